@@ -5,10 +5,10 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/internal/await"
 )
@@ -33,9 +33,8 @@ type handlerSet struct {
 
 type handler struct {
 	*runner.Runner
-	retire   context.CancelCauseFunc
-	tried    chan struct{}         // closed when it has attached, or failed to
-	rejected atomic.Pointer[error] // why the agent does not let it attach; nil if it does
+	retire context.CancelCauseFunc
+	tried  chan struct{} // closed when it has attached, or failed to
 }
 
 // init prepares the set. Parley commands within handlers use this agent, and do not inherit its secrets.
@@ -45,11 +44,11 @@ func (s *handlerSet) init(a *Agent, log *slog.Logger, socket string) {
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 }
 
-// listenedTopics returns the patterns of each handler that is no subscription.
-func listenedTopics(specs []runner.Spec) (all [][]string) {
+// listenedScopes returns the scope of each handler that is no subscription.
+func listenedScopes(specs []runner.Spec) (all []hub.Scope) {
 	for _, spec := range specs {
 		if !spec.Subscribes {
-			all = append(all, spec.Topics)
+			all = append(all, hub.Scope{Topics: spec.Topics, Groups: spec.Groups})
 		}
 	}
 	return all
@@ -74,7 +73,7 @@ func (s *handlerSet) apply(ctx context.Context, specs []runner.Spec, freshWorker
 			result.Replaced++
 		default:
 			result.Unchanged++
-			if state := h.state(); !state.Down && state.Outdated == 0 {
+			if state := h.State(); !state.Down && state.Outdated == 0 {
 				continue
 			}
 		}
@@ -83,7 +82,7 @@ func (s *handlerSet) apply(ctx context.Context, specs []runner.Spec, freshWorker
 	s.mu.Lock()
 	s.current = next
 	s.mu.Unlock()
-	s.agent.hub.Reserve(listenedTopics(specs))
+	s.agent.hub.Reserve(listenedScopes(specs))
 
 	for _, h := range next {
 		select {
@@ -134,7 +133,6 @@ func (s *handlerSet) start(spec runner.Spec) *handler {
 	h.Runner = runner.Start(spec, runner.Config{
 		Env: s.env, Configured: true,
 		Attached: func(string) {
-			h.rejected.Store(nil)
 			log(slog.LevelInfo, "handler started", "for", spec.Scope.String())
 			tried()
 		},
@@ -162,7 +160,6 @@ func (s *handlerSet) start(spec runner.Spec) *handler {
 		defer retire(nil)
 		defer tried()
 		s.keepAttached(ctx, h, func(err error, pause time.Duration) {
-			h.rejected.Store(&err)
 			log(slog.LevelError, "handler cannot run", "err", err.Error(), "retry", pause)
 			tried()
 		})
@@ -189,22 +186,6 @@ func (s *handlerSet) keepAttached(ctx context.Context, h *handler, rejected func
 			return
 		}
 	}
-}
-
-// awaitService waits until the handler's present command serves in all slots, or has failed.
-func (h *handler) awaitService(ctx context.Context) error {
-	if err := h.rejected.Load(); err != nil {
-		return *err
-	}
-	return h.Settled(ctx)
-}
-
-func (h *handler) state() api.CommandState {
-	state := h.State()
-	if err := h.rejected.Load(); err != nil {
-		state.Ready, state.Starting, state.CameUp, state.Down, state.Error = 0, 0, false, true, (*err).Error()
-	}
-	return state
 }
 
 func (s *handlerSet) list() []*handler {
@@ -242,7 +223,7 @@ func (a *Agent) describeHandlers() (configured, attached []api.Handler) {
 		scope := h.Scope()
 		configured = append(configured, api.Handler{
 			Subscribes: scope.Subscribes, Topics: scope.Topics, Groups: scope.Groups,
-			CommandState: h.state(), HandlerCounts: counts[h.Session()],
+			CommandState: h.State(), HandlerCounts: counts[h.Session()],
 		})
 	}
 	return configured, attached

@@ -41,7 +41,7 @@ func (a *Agent) checkReady(ctx context.Context) error {
 		return errors.New(`the agent is still joining, or its seeds reject it; "parley info" shows each seed`)
 	}
 	for _, h := range a.handlers.list() {
-		if !h.state().CameUp {
+		if !h.State().CameUp {
 			return fmt.Errorf(`the handler for %s has not come up yet; "parley info" says why`, h.Scope())
 		}
 	}

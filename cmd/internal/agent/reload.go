@@ -27,7 +27,7 @@ func (a *Agent) Reload(ctx context.Context, opts api.ReloadOptions) (api.Reload,
 		problems = append(problems, result.Error)
 	}
 	for _, h := range started {
-		err := h.awaitService(ctx)
+		err := h.Settled(ctx)
 		switch {
 		case a.ctx.Err() != nil:
 			return result, api.Stopping("", hub.ErrStopping)

@@ -108,7 +108,7 @@ func (a *Agent) stop() {
 	a.watchers.Wait()
 	a.examiner.Close()
 	a.hub.Drain()
-	a.err = errors.Join(a.Cluster.Err(), a.shutDownNode(ctx, grace), a.awaitReaders(ctx, grace))
+	a.err = errors.Join(a.Cluster.Err(), a.shutDownNode(ctx, grace), a.lostAtListeners(), a.awaitReaders(ctx, grace))
 	a.hub.Close()
 	_ = a.parts.Close() // waits until the data directory is free, which Shutdown does only within ctx
 	a.logBacklog()
@@ -144,15 +144,22 @@ func (a *Agent) shutDownNode(ctx context.Context, grace time.Duration) error {
 	return nil
 }
 
-// awaitReaders gives clients the rest of the grace to read the pushes and published messages that are queued for them.
+// awaitReaders gives clients the rest of the grace to read the published messages that are queued for them.
 func (a *Agent) awaitReaders(ctx context.Context, grace time.Duration) error {
-	lost := func(n int, who, what string) error {
-		if n == 0 {
-			return nil
-		}
-		return fmt.Errorf("%s had not read all %s within --grace (%s), and may have lost the rest", display.Count(n, who), what, display.Duration(grace))
+	n := a.hub.AwaitStreams(ctx)
+	if n == 0 {
+		return nil
 	}
-	return errors.Join(lost(a.hub.AwaitStreams(ctx), "subscriber", "published messages"), lost(a.hub.AwaitPushes(ctx), "listener", "pushes"))
+	return fmt.Errorf("%s had not read all published messages within --grace (%s), and may have lost the rest", display.Count(n, "subscriber"), display.Duration(grace))
+}
+
+// lostAtListeners counts the acknowledged messages that the stop has dropped, since no listener was there for them.
+func (a *Agent) lostAtListeners() error {
+	n := a.hub.Lost()
+	if n == 0 {
+		return nil
+	}
+	return fmt.Errorf("it lost %s whose listener had ended or could not run; stop an agent before its listeners", display.Count(n, "received message"))
 }
 
 // Leave stops the agent for a caller at the control socket. It returns when the node has left,

@@ -81,7 +81,7 @@ func newAgent(cfg Config, ports ports) (*Agent, error) {
 	a.printer = newPrinter(cfg.Output, a.log)
 	a.ctx, a.cancel = context.WithCancel(context.Background())
 	a.hub = hub.New(hub.Config{Node: cfg.Cluster.Name, Mode: cfg.Print, Print: a.printer.print, Proven: a.HasIdentity(), Groups: cfg.Groups})
-	a.hub.Reserve(listenedTopics(cfg.Handlers))
+	a.hub.Reserve(listenedScopes(cfg.Handlers))
 	if err := a.openNode(); err != nil {
 		a.cancel()
 		a.printer.close()
@@ -110,7 +110,7 @@ func (a *Agent) openNode() (err error) {
 	if err != nil {
 		return err
 	}
-	if err := a.hub.Bind(a.Cluster, a.parts.Topics); err != nil {
+	if err := a.hub.Bind(a.Cluster, a.parts.Topics, a.Mail.Budget()); err != nil {
 		return errors.Join(err, a.Node.Close())
 	}
 	a.feedReports()

@@ -29,7 +29,7 @@ const (
 	// listener reports a free slot.
 	Returned
 
-	// Declined is Returned by a listener that wants no further messages. Only released commands send it.
+	// Declined is Returned by a listener that wants no further messages; see also SeqDrain.
 	Declined
 
 	// Skipped: a subscriber leaves the message to another subscription of its own. Only released commands send it.

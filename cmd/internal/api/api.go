@@ -58,7 +58,7 @@ type Agent interface {
 	Events(ctx context.Context) iter.Seq2[Event, error]
 	// Listen yields a listener's records. It attaches when called, before the loop begins.
 	Listen(ctx context.Context, opts ListenOptions) iter.Seq2[Record, error]
-	// Subscribe is Listen for published messages, with one pattern and at most one group.
+	// Subscribe is Listen for published messages, with several patterns, or one pattern in one group.
 	// Its first record follows when all publishers know of it.
 	Subscribe(ctx context.Context, opts ListenOptions) iter.Seq2[Record, error]
 	// Answer acknowledges or fails message seq of a listener.

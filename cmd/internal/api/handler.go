@@ -36,8 +36,12 @@ type CommandState struct {
 // HandlerCounts says what became of the messages of a Handler.
 type HandlerCounts struct {
 	Running int    `json:"running"`
+	Waiting int    `json:"waiting,omitempty"` // in its queue; other listeners may take them too
 	Handled uint64 `json:"handled"`
 	Failed  uint64 `json:"failed"` // without those that were put off with "not now"
+
+	Full        bool      `json:"full,omitempty"`        // a sender's pushes wait for room in its queue
+	FrozenSince time.Time `json:"frozen_since,omitzero"` // its client has stopped working, and gets no messages
 
 	// A handled message resets these.
 	FailedInARow int       `json:"failed_in_a_row,omitempty"` // without stored jobs that can never be handled

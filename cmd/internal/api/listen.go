@@ -6,7 +6,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// SeqDrain is the seq of an Answer with which a listener asks for no further messages.
+// SeqDrain is the seq of an Answer with which a listener asks for no further messages. It still gets those
+// that wait for it. With the verdict Declined it ends at once, after a RecordLagged that counts them.
 const SeqDrain = 0
 
 // MaxSlots bounds how many messages one listener answers at a time.

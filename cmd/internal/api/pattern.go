@@ -8,13 +8,13 @@ import (
 	"github.com/parley-mesh/parley/internal/pattern"
 )
 
-// maxTopics bounds the patterns of one listener.
-const maxTopics = 64
+// MaxPatterns bounds the patterns of one listener or subscription.
+const MaxPatterns = 64
 
 // CheckTopics returns the fault of a listener that has too many patterns, or a wrong one.
 func CheckTopics(topics []string) error {
-	if len(topics) > maxTopics {
-		return NewFault(CodeUsage, "", fmt.Sprintf("%d topics are more than %d", len(topics), maxTopics), nil)
+	if len(topics) > MaxPatterns {
+		return NewFault(CodeUsage, "", fmt.Sprintf("%d topics are more than %d", len(topics), MaxPatterns), nil)
 	}
 	for _, t := range topics {
 		if err := CheckPattern(t); err != nil {

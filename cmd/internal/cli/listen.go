@@ -15,8 +15,8 @@ func listenCommand() *command.Command {
 group. It does not get what is published: use "parley subscribe" for that.
 
 A listener prints each message of its topics, and a printed message counts as handled.
-With --watch it does not count: use that to look at the messages of a worker. Without
---topic a listener gets all topics; "orders.*" means all that begin with "orders.".
+It does not count with --watch, nor where the topic has a handler, even one that is down.
+Without --topic a listener gets all topics; "orders.*" means all that begin with "orders.".
 A star before the end stands for one part between dots: "orders.*.new".
 
 With --exec, the listeners of a topic share its messages and run COMMAND for each. The
@@ -47,10 +47,12 @@ With --group workers, the node is a member of @workers while the listener runs. 
 a message of the group only when fewer than --parallel commands run.
 
 When the agent stops, the listener waits for it and attaches again. After SIGTERM it
-accepts no further messages and gives running commands the time of --grace. A command is stopped
-when its sender gives up, after --timeout, when the agent dies, and at an interrupt: it
-gets SIGTERM, and SIGKILL five seconds later. After kill -9 of
-the listener only Linux kills the command, and not the command's children.
+accepts no further messages. It has the time of --grace for its running commands and for
+the pushes that its node has received; an error counts those that are left.
+
+A command is stopped when its sender gives up, after --timeout, when the agent dies, and
+at an interrupt: it gets SIGTERM, and SIGKILL five seconds later. After kill -9 of the
+listener only Linux kills the command, and not the command's children.
 
 The messages of one sender's outbox come in order, one at a time. A message comes again if
 the command fails, or if the listener or the agent dies before acknowledging it. When it
@@ -90,7 +92,7 @@ func (o *listenOptions) Flags(f *command.Flags) {
 	f.Int(&o.parallel, "parallel", "run up to `N` commands at a time (default: 4, and 1 with --worker)").Alias("p").Source(&o.parallelFrom)
 	o.timeoutFlag(f)
 	f.Int(&o.count, "count", "end after `N` messages; 0: never").Alias("c")
-	f.Duration(&o.grace, "grace", "after SIGTERM, let running commands finish within this `TIME`").Default(defaultGrace)
+	f.Duration(&o.grace, "grace", "after SIGTERM, finish the accepted messages within this `TIME`").Default(defaultGrace)
 	f.Bool(&o.watch, "watch", "only show messages: they do not count as handled")
 	o.followOptions.Flags(f)
 }

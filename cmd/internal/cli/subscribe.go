@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/pubsub"
@@ -27,7 +27,7 @@ Once "subscribed" is printed, every publisher sends to it. The messages of one p
 subscriber that is 8 MiB behind loses the oldest, and is told how many.
 
 Without --group there may be several patterns. A message that matches more than one comes
-once, and the order holds within each pattern.
+once.
 
 With --group, the subscribers of that name form a subscription group, and each message goes
 to one of them that is free. It is not a @GROUP that "parley send" can address.
@@ -100,8 +100,8 @@ func (o *subscribeOptions) subscribeToAll(s *runner.Spec, args []string) error {
 		return usage("the %d patterns are names of files, as if the shell had expanded a star; put it in quotes, or give each with --topic", len(args))
 	case len(patterns) > 1 && len(s.Groups) > 0:
 		return usage("with --group, subscribe takes one PATTERN and got %d; run one subscribe for each pattern", len(patterns))
-	case len(patterns) > client.MaxPatterns:
-		return usage("subscribe takes up to %d patterns and got %d; a star matches many topics", client.MaxPatterns, len(patterns))
+	case len(patterns) > api.MaxPatterns:
+		return usage("subscribe takes up to %d patterns and got %d; a star matches many topics", api.MaxPatterns, len(patterns))
 	}
 	if err := o.subscribeTo(s, patterns[0]); err != nil {
 		return usage("%v", err)

@@ -4,14 +4,12 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"strings"
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/frame"
 )
-
-// MaxPatterns bounds the patterns of one subscription of a Receiver.
-const MaxPatterns = 64
 
 // Receiver runs one listener or subscription over a session. With an agent that has no sessions it makes
 // a request for each answer and report, as Client does. Its methods may be called concurrently.
@@ -55,7 +53,7 @@ func (r *Receiver) Report(ctx context.Context, session string, report api.Listen
 	if a == nil {
 		return r.client.Report(ctx, session, report)
 	}
-	a.session.send(&frame.Client{Type: frame.TypeReport, Ref: frame.NumberRef(0), Report: &report})
+	a.session.send(&frame.Client{Type: frame.TypeReport, Ref: attachmentRef, Report: &report})
 	return nil
 }
 
@@ -78,6 +76,9 @@ func (r *Receiver) records(ctx context.Context, kind string, opts api.ListenOpti
 		if !ok {
 			f = r.client.ended(err)
 		}
+		if hasSeveralPatterns(kind, opts) && f.Code == api.CodeUsage && strings.Contains(f.Message, `"topics"`) { // it does not know the field
+			f = r.onePatternFault()
+		}
 		yield(api.Record{}, f)
 	}
 }
@@ -87,9 +88,8 @@ func (r *Receiver) releasedRecords(ctx context.Context, kind string, opts api.Li
 	if kind == frame.TypeSubscribe {
 		records = r.client.Subscribe
 	}
-	if kind == frame.TypeSubscribe && len(opts.Topics) > 1 {
-		yield(api.Record{}, api.NewFault(api.CodeUsage, "",
-			"the agent at "+r.client.path+" is of an earlier release, which takes one pattern; upgrade it, or run one subscribe for each", nil))
+	if hasSeveralPatterns(kind, opts) {
+		yield(api.Record{}, r.onePatternFault())
 		return
 	}
 	for rec, err := range records(ctx, opts) {
@@ -97,4 +97,13 @@ func (r *Receiver) releasedRecords(ctx context.Context, kind string, opts api.Li
 			return
 		}
 	}
+}
+
+func hasSeveralPatterns(kind string, opts api.ListenOptions) bool {
+	return kind == frame.TypeSubscribe && len(opts.Topics) > 1
+}
+
+func (r *Receiver) onePatternFault() *api.Fault {
+	return api.NewFault(api.CodeUsage, "",
+		"the agent at "+r.client.path+" is of an earlier release, which takes one pattern; upgrade it, or run one subscribe for each", nil)
 }

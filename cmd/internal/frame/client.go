@@ -27,7 +27,7 @@ type Client struct {
 
 	Raw bool // of hello
 
-	// Only the commands of the program use these, like Listener.Paused and
+	// Only the commands of the program use these, like Listener.Paused, the several patterns of a subscription, and
 	// the verdicts of a message that has not run.
 	Wording string              // of hello: WordingCommand, or empty
 	Report  *api.ListenerReport // of report
@@ -63,7 +63,8 @@ func (f *Client) IsPlain() bool {
 
 // IsForCommands reports whether f uses what only the commands of the program may.
 func (f *Client) IsForCommands() bool {
-	return f.Type == TypeReport || f.Wording != "" || f.Listener.Paused || !f.Answer.Verdict.HasRun()
+	return f.Type == TypeReport || f.Wording != "" || f.Listener.Paused || !f.Answer.Verdict.HasRun() ||
+		f.Type == TypeSubscribe && len(f.Listener.Topics) > 1
 }
 
 // Delivery returns the message of f, which shares its Body.
@@ -100,6 +101,8 @@ func appendField(b []byte, name string, value any) []byte {
 		return appendString(b, v.String())
 	case single:
 		return appendString(b, (*v.list)[0])
+	case several:
+		return appendJSON(b, v.list)
 	case verdictFlag:
 		return append(b, "true"...)
 	}
@@ -109,7 +112,9 @@ func appendField(b []byte, name string, value any) []byte {
 func isZero(value any) bool {
 	switch v := value.(type) {
 	case single:
-		return len(*v.list) == 0
+		return len(*v.list) != 1
+	case several:
+		return len(*v.list) < 2
 	case verdictFlag:
 		return *v.verdict != v.means
 	}
@@ -127,6 +132,9 @@ func (s single) decode(data []byte) error {
 	}
 	return err
 }
+
+// several is the field for the list of a single that has more than one string.
+type several struct{ list *[]string }
 
 // verdictFlag is a boolean field that stands for one verdict.
 type verdictFlag struct {

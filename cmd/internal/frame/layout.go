@@ -15,7 +15,7 @@ type layout struct {
 
 type field struct {
 	name        string
-	in          func(*Client) any // returns a pointer to the value, a single or a verdictFlag
+	in          func(*Client) any // returns a pointer to the value, a single, several or verdictFlag
 	forCommands bool
 }
 
@@ -54,6 +54,7 @@ var layouts = map[string]layout{
 	}},
 	TypeSubscribe: {fields: []field{
 		{name: "topic", in: func(f *Client) any { return single{&f.Listener.Topics} }},
+		{name: "topics", forCommands: true, in: func(f *Client) any { return several{&f.Listener.Topics} }},
 		{name: "group", in: func(f *Client) any { return single{&f.Listener.Groups} }},
 		fieldAnswers, fieldSlots, fieldLimit, fieldPaused,
 	}},
@@ -61,8 +62,10 @@ var layouts = map[string]layout{
 	TypeReport: {fields: []field{
 		{name: "report", forCommands: true, in: func(f *Client) any { return &f.Report }},
 	}},
-	TypeFlush:  {},
-	TypeDrain:  {},
+	TypeFlush: {},
+	TypeDrain: {fields: []field{
+		{name: api.Declined.Flag(), forCommands: true, in: func(f *Client) any { return verdictFlag{&f.Answer.Verdict, api.Declined} }},
+	}},
 	TypeCancel: {},
 }
 

@@ -171,6 +171,8 @@ func decode(data []byte, into any) error {
 	switch v := into.(type) {
 	case single:
 		return v.decode(data)
+	case several:
+		into = v.list
 	case verdictFlag:
 		return v.decode(data)
 	case *time.Duration:
@@ -206,7 +208,7 @@ func describe(into any) string {
 		return "a whole number"
 	case *string, single:
 		return "a string"
-	case *[]string:
+	case *[]string, several:
 		return "a list of strings"
 	case *time.Duration:
 		return `a duration above zero, such as "500ms" or "5s"`

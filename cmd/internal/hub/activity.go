@@ -2,6 +2,7 @@ package hub
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"time"
 
@@ -14,6 +15,7 @@ type activity struct {
 	attached time.Time
 	slots    int              // messages that it can have now
 	command  api.CommandState // as last reported
+	timeout  time.Duration    // for an answer, of a client that does not report
 	counts   api.HandlerCounts
 
 	outageBegan time.Time    // when the command went down, unless it has worked since
@@ -25,7 +27,7 @@ func newActivity(opts api.ListenOptions) activity {
 	if opts.Answer && opts.Paused {
 		return activity{attached: time.Now(), command: api.CommandState{Parallel: slots}}
 	}
-	return activity{attached: time.Now(), slots: slots, command: api.CommandState{Parallel: slots, Ready: slots, CameUp: true}}
+	return activity{attached: time.Now(), slots: slots, timeout: opts.Timeout, command: api.CommandState{Parallel: slots, Ready: slots, CameUp: true}}
 }
 
 func (a *activity) apply(r api.ListenerReport) {
@@ -37,6 +39,45 @@ func (a *activity) apply(r api.ListenerReport) {
 	case r.Down && a.outageBegan.IsZero():
 		a.outageBegan = time.Now()
 	}
+}
+
+// capacity returns how many messages it can have now.
+func (a *activity) capacity() int {
+	if a.isFrozen() {
+		return 0
+	}
+	return a.slots
+}
+
+func (a *activity) isFrozen() bool { return !a.counts.FrozenSince.IsZero() }
+
+func (a *activity) setFrozen(frozen bool) {
+	switch {
+	case !frozen:
+		a.counts.FrozenSince = time.Time{}
+	case !a.isFrozen():
+		a.counts.FrozenSince = time.Now()
+	}
+}
+
+// commandTime is how long after its command's timeout a listener has to stop the command and say so.
+const commandTime = 10 * time.Second
+
+// answerLimit returns after what time the work on a message is stopped, or 0. A listener that runs commands
+// applies its own timeout, so the hub steps in only if that listener's process may be suspended.
+func (a *activity) answerLimit() time.Duration {
+	switch {
+	case a.command.Configured:
+		return 0
+	case a.command.Timeout > 0:
+		return a.command.Timeout + commandTime
+	}
+	return a.timeout
+}
+
+// timeoutError is the failure of a message whose work was stopped at the answerLimit.
+func (a *activity) timeoutError() error {
+	return fmt.Errorf("it ran for longer than its timeout of %v, which its listener sets", cmp.Or(a.command.Timeout, a.timeout))
 }
 
 // count records the answer to m.
@@ -89,18 +130,24 @@ func (a *activity) describe(session string, opts api.ListenOptions, running int)
 	return Handler{Session: session, Handler: h, attached: a.attached}
 }
 
-// Handlers describes the listeners and subscribers that answer messages, the oldest first.
+// Handlers describes the listeners and subscribers that answer messages, and others that hold messages up.
+// The oldest come first.
 func (h *Hub) Handlers() (all []Handler) {
 	for _, value := range h.subscribers.Range {
-		if s := value.(*subscriber); s.opts.Answer {
-			all = append(all, s.describe())
+		s := value.(*subscriber)
+		if described := s.describe(); s.opts.Answer || !described.FrozenSince.IsZero() {
+			all = append(all, described)
 		}
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, l := range h.listeners {
-		if l.opts.Answer {
-			all = append(all, l.describe(l.session, l.opts, l.load()))
+	for l := range h.roster.all() {
+		isAtWork := l.presence.isAttached() && (l.role == answers || l.role == prints && l.isFrozen())
+		isFull := l.blocked > 0 && l.waiting.len > 0
+		if isAtWork || isFull {
+			described := l.describe(l.session, l.opts, l.load())
+			described.Waiting, described.Full = l.waiting.len, isFull
+			all = append(all, described)
 		}
 	}
 	slices.SortFunc(all, func(a, b Handler) int {

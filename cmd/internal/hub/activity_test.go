@@ -42,7 +42,7 @@ func TestRejectionDoesNotQuoteAnotherMessage(t *testing.T) {
 		w := newWorld()
 		report := w.attachReporting(t, say("ok"))
 		send := func() string {
-			_, err := w.Handle(t.Context(), message(codec.KindRequest, "t", "a salary"))
+			_, err := w.Handle(t.Context(), mail(codec.KindRequest, "t", "a salary"))
 			return err.Error()
 		}
 		report(0, api.CommandState{Down: true, Error: "no such module", AtStart: true})

@@ -1,72 +1,150 @@
 package hub
 
 import (
-	"context"
-	"errors"
 	"slices"
-	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 )
 
-// stallTime is how long a push waits for a printing listener that is full and confirms nothing.
-const stallTime = time.Second
+// This file gives copies to the listeners that print or watch. One that is too far behind misses messages,
+// and is told how many.
 
-// awaitCopyRoom releases h.mu while a printing listener of the push m is full, and works off its queue. So it
-// slows the sender down, as a handler would. One that has stalled is passed over until it confirms again.
-func (h *Hub) awaitCopyRoom(ctx context.Context, m *api.Message) {
-	for ctx.Err() == nil {
-		i := slices.IndexFunc(h.listeners, func(l *listener) bool {
-			return !l.opts.Answer && !l.opts.Watch && !l.stalled && l.isFull(len(m.Body)) && l.wants(m.Topic) && h.serves(l, m.Group)
-		})
-		if i < 0 {
-			return
+// maxShown bounds Hub.shown: a sender may never come back.
+const maxShown = 1024
+
+// shown has the listeners that have seen a message of an outbox, so that its retries are not shown again.
+type shown struct {
+	id string
+	to []*listener
+}
+
+// retryKey returns m's key in Hub.shown. An outbox has one message under way to a node, and several to a group.
+func retryKey(m *message) string {
+	if m.Group == "" {
+		return m.From
+	}
+	return m.From + " " + m.ID
+}
+
+// show gives the new message m to the listeners that only watch it.
+func (h *Hub) show(m *message) {
+	a := h.audienceOf(m.Group, m.Topic)
+	printersDecide := h.decide(a, m.Kind, m.claim) == byPrinters
+	for _, l := range a.listeners {
+		if l.getsCopies() && !(l.role == prints && printersDecide) && h.isNewTo(l, m) {
+			h.copyTo(l, m, false)
 		}
-		h.awaitProgress(ctx, h.listeners[i])
 	}
 }
 
-// awaitProgress releases h.mu until l has confirmed a message or ended, or else marks it as stalled.
-func (h *Hub) awaitProgress(ctx context.Context, l *listener) {
-	ctx, cancel := context.WithTimeoutCause(ctx, stallTime, errLagging)
-	defer cancel()
-	for before := l.bytes; l.bytes >= before && !l.gone; {
-		if err := h.awaitChange(ctx); err != nil {
-			l.stalled = errors.Is(err, errLagging)
-			return
-		}
+// isNewTo reports whether l has not been shown an earlier attempt of m, and records that it is shown this one.
+func (h *Hub) isNewTo(l *listener, m *message) bool {
+	if m.Kind != api.KindOutbox {
+		return true
 	}
-}
-
-// AwaitPushes waits until the printing listeners have confirmed their pushes, which count as handled once they are
-// queued here. It returns how many listeners still have some when ctx ends.
-func (h *Hub) AwaitPushes(ctx context.Context) (unfinished int) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	for {
-		unfinished = 0
-		for _, l := range h.listeners {
-			if l.holdsPush() {
-				unfinished++
-			}
+	s := h.shown[retryKey(m)]
+	if s == nil || s.id != m.ID {
+		if len(h.shown) >= maxShown {
+			clear(h.shown) // at worst a listener gets a second copy
 		}
-		if unfinished == 0 || ctx.Err() != nil {
-			return unfinished
-		}
-		_ = h.awaitChange(ctx)
+		s = &shown{id: m.ID}
+		h.shown[retryKey(m)] = s
 	}
-}
-
-// holdsPush reports whether l prints, and has a push that no listener has confirmed.
-func (l *listener) holdsPush() bool {
-	if l.opts.Answer || l.opts.Watch {
+	if slices.Contains(s.to, l) {
 		return false
 	}
-	isOpen := func(d *delivery) bool { return d.msg.Kind == api.KindPush && !d.copies.confirmed }
-	for _, d := range l.given {
-		if isOpen(d) {
-			return true
+	s.to = append(slices.DeleteFunc(s.to, func(old *listener) bool { return !old.presence.isAttached() }), l)
+	return true
+}
+
+func (h *Hub) forgetShown(m *message) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	delete(h.shown, retryKey(m))
+}
+
+// offerToPrinters gives m to those of its printing listeners that do not have it yet. Their confirmations count for
+// this attempt alone.
+func (h *Hub) offerToPrinters(m *message, a *audience) {
+	wasQueued := m.stage == queued
+	for _, l := range a.listeners {
+		if l.role != prints || l.presence != serving || slices.Contains(m.printers, l) {
+			continue
+		}
+		m.printers = append(m.printers, l)
+		if wasQueued { // its memory is counted already, and it must not be dropped for having waited
+			h.addCopy(l, m, true)
+		} else if !h.copyTo(l, m, true) {
+			m.failure = errLagging
 		}
 	}
-	return slices.ContainsFunc(l.queue, isOpen)
+	if m.unconfirmed == 0 {
+		m.claim = pastPrinters
+		h.route(m)
+		return
+	}
+	h.leaveQueues(m)
+	m.stage = atPrinters
+	if m.Kind == api.KindOutbox { // it has no deadline, so a listener that comes later must be able to take it
+		h.list(m)
+	} else {
+		h.unlist(m)
+	}
+}
+
+// copyTo queues a copy of m unless l is too far behind. When the copies of all listeners fill their memory,
+// one unconfirmed copy is too far.
+func (h *Hub) copyTo(l *listener, m *message, decides bool) bool {
+	needed := messageBytes
+	if m.copies == 0 {
+		needed += len(m.Body)
+	}
+	if l.isFull(m) || l.bytes > 0 && h.copyMemory.Held()+needed > copiesBytes {
+		l.lost++
+		l.signal()
+		return false
+	}
+	h.addCopy(l, m, decides)
+	return true
+}
+
+func (h *Hub) addCopy(l *listener, m *message, decides bool) {
+	if m.copies == 0 {
+		h.copyMemory.Force(len(m.Body))
+	}
+	h.copyMemory.Force(messageBytes)
+	m.copies++
+	if decides {
+		m.unconfirmed++
+	}
+	l.push(&delivery{to: l, msg: m, decides: decides})
+	h.touch(l)
+}
+
+// finishCopy records what a listener has made of its copy.
+func (h *Hub) finishCopy(d *delivery, err error) {
+	m := d.msg
+	m.copies--
+	h.copyMemory.Give(messageBytes)
+	if m.copies == 0 {
+		h.copyMemory.Give(len(m.Body))
+	}
+	if !d.decides || m.stage != atPrinters {
+		return
+	}
+	if err == nil {
+		h.settle(m, result{})
+		return
+	}
+	if err != errUnseen {
+		m.failure = err
+	}
+	m.unconfirmed--
+	if m.unconfirmed > 0 {
+		return
+	}
+	if m.failure != nil { // it may have been printed, so no successor gets it
+		m.claim = pastPrinters
+	}
+	h.route(m)
 }

@@ -1,10 +1,8 @@
 package hub
 
 import (
-	"errors"
 	"fmt"
 	"net"
-	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -21,57 +19,49 @@ const sweepTime = 25 * time.Millisecond
 var errGivenBack = fmt.Errorf("%w: %w", unicast.ErrBusy, errUnseen)
 
 // Start implements unicast.Starter. It takes a message only if nothing speaks against giving it to a listener at once.
-func (h *Hub) Start(p *unicast.Pending, m *unicast.Message, b *flush.Batch) bool {
-	id, now := m.ID.String(), time.Now()
+func (h *Hub) Start(p *unicast.Pending, um *unicast.Message, b *flush.Batch) bool {
+	id, now := um.ID.String(), time.Now()
+	m := &message{Message: api.Message{Kind: kindName(um.Kind), Topic: um.Topic, Group: um.Group}, pending: p, lane: laneKey{plain: um.Plain}}
 	h.mu.Lock()
-	defer h.mu.Unlock()
-	if len(h.waiting) > 0 && h.waiting[m.Topic] > 0 || h.wantsCopy(m.Group, m.Topic) {
+	defer h.unlock(b)
+	h.arrivals++
+	m.number = h.arrivals
+	a := h.audienceOf(m.Group, m.Topic)
+	l := nextFree(a.listeners, m)
+	if l == nil || !l.takesDirectly() || a.find((*listener).getsCopies) != nil {
 		return false
 	}
-	msg := &h.offered
-	*msg = api.Message{
-		Time: now, Kind: kindName(m.Kind), ID: id, From: m.From, Proven: m.Proven,
-		Topic: m.Topic, Body: m.Body, Headers: m.Headers, Plain: m.Plain, Group: m.Group, Remote: h.remote.text(m.Remote),
+	h.offered = api.Message{
+		Time: now, Kind: m.Kind, ID: id, From: um.From, Proven: um.Proven,
+		Topic: um.Topic, Body: um.Body, Headers: um.Headers, Plain: um.Plain, Group: um.Group, Remote: h.remote.text(um.Remote),
 	}
-	defer func() { msg.Body = nil }()
-	l, _ := h.nextFree(msg)
-	if l == nil || !l.takesDirectly() || !l.opts.Sink.Offer(l.seq+1, msg, b) {
+	isTaken := l.opts.Sink.Offer(l.seq+1, &h.offered, b)
+	h.offered.Body = nil
+	if !isTaken {
 		return false
 	}
-	d := &delivery{to: l, msg: api.Message{Kind: msg.Kind, Topic: msg.Topic, Group: msg.Group}, pending: p, pool: h.poolOf(msg)}
-	l.number(d)
+	d := &delivery{to: l, msg: m}
+	l.enter(d)
 	l.given[d.seq] = d
 	h.occupy(d)
-	h.sweepSoon()
+	h.sweepSoon(l)
 	return true
-}
-
-// wantsCopy reports whether a printing or watching listener gets messages to group on topic.
-func (h *Hub) wantsCopy(group, topic string) bool {
-	return slices.ContainsFunc(h.listeners, func(l *listener) bool { return !l.opts.Answer && l.wants(topic) && h.serves(l, group) })
 }
 
 // takesDirectly reports whether l may be given a message whose body the hub does not keep. A listener that
 // runs commands may give one back, and then another needs the body.
 func (l *listener) takesDirectly() bool {
-	return l.opts.Sink != nil && !l.opts.Paused && len(l.queue) == 0
+	return l.opts.Sink != nil && !l.opts.Paused && len(l.unsent) == 0
 }
 
-// finishPending tells the sender of a message on the fast way what became of it.
-func finishPending(p *unicast.Pending, topic string, r result, b *flush.Batch) {
-	if why, ok := errors.AsType[notStartedError](r.err); ok {
-		r.err = why.rejection(topic)
+// sweepSoon makes sure that a sweep of l is due.
+func (h *Hub) sweepSoon(l *listener) {
+	if l.isSwept {
+		return
 	}
-	if !r.attempted {
-		r.err = errGivenBack
-	}
-	p.Finish(r.reply, r.err, b)
-}
-
-// sweepSoon makes sure that a sweep is due.
-func (h *Hub) sweepSoon() {
-	if !h.sweeps {
-		h.sweeps = true
+	l.isSwept = true
+	h.swept = append(h.swept, l)
+	if len(h.swept) == 1 {
 		time.AfterFunc(sweepTime, h.sweep)
 	}
 }
@@ -81,32 +71,22 @@ func (h *Hub) sweep() {
 	var b flush.Batch
 	defer b.Flush()
 	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.sweeps = false
-	changed := false
-	for _, l := range h.listeners {
+	defer h.unlock(&b)
+	listeners := h.swept
+	h.swept = nil
+	for _, l := range listeners {
+		l.isSwept = false
 		for _, d := range l.given {
-			if d.pending == nil {
+			if d.msg.pending == nil || d.msg.at != d {
 				continue
 			}
-			err := d.pending.Err()
-			if err == nil {
-				h.sweepSoon()
-				continue
+			if err := d.msg.pending.Err(); err != nil {
+				h.cancel(d, err)
+			} else {
+				h.sweepSoon(l)
 			}
-			l.cancel(d, "")
-			changed = true
-			d.takePending().Finish(nil, err, &b)
 		}
 	}
-	if changed {
-		h.notify()
-	}
-}
-
-func (d *delivery) takePending() (p *unicast.Pending) {
-	p, d.pending = d.pending, nil
-	return p
 }
 
 // addrText remembers the text of the latest address, since a peer's messages come in a row.

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -19,20 +18,19 @@ type Membership interface {
 	Exit(group string) error
 }
 
-var errNoSlot = fmt.Errorf("%w: all slots of the topic's listeners are in use", unicast.ErrBusy)
-
 // pool is the capacity of one set of answering listeners, as the mailbox offers it to the senders
 // of groups. A listener can be in several pools, and also gets messages that name the node. So the
 // size of a pool is the slots of its listeners, less those that other messages use.
 type pool struct {
 	listeners []*listener
 	slots     *unicast.Slots
+	jobs      int // deliveries that hold one of slots
 }
 
 func (p *pool) resize() {
-	size := 0
+	size := p.jobs
 	for _, l := range p.listeners {
-		size += max(l.slots-l.load(), 0) + l.jobs[p]
+		size += max(l.capacity()-l.load(), 0)
 	}
 	p.slots.Resize(size)
 }
@@ -47,75 +45,81 @@ func (h *Hub) Slots(group, topic string) *unicast.Slots {
 	return nil
 }
 
-// poolOf returns the pool of which m takes a slot, or nil if m names no group.
-func (h *Hub) poolOf(m *api.Message) *pool {
-	if m.Group == "" {
-		return nil
-	}
-	return h.poolFor(m.Group, m.Topic)
-}
-
 // poolFor returns the pool of a group's messages on topic, or nil if no listener answers them.
 func (h *Hub) poolFor(group, topic string) *pool {
 	set := make([]*listener, 0, 8) // seldom leaves the stack
-	for _, l := range h.listeners {
-		if l.opts.Answer && l.wants(topic) && h.serves(l, group) {
+	for _, l := range h.audienceOf(group, topic).listeners {
+		if l.role == answers && l.presence == serving {
 			set = append(set, l)
 		}
 	}
 	if len(set) == 0 {
 		return nil
 	}
-	slices.SortFunc(set, func(a, b *listener) int { return strings.Compare(a.session, b.session) })
-	for _, p := range h.pools {
+	for _, p := range set[0].pools {
 		if slices.Equal(p.listeners, set) {
 			return p
 		}
 	}
-	p := &pool{slices.Clone(set), unicast.NewSlots(0)}
+	p := &pool{listeners: slices.Clone(set), slots: unicast.NewSlots(0)}
 	p.resize()
-	h.pools = append(h.pools, p)
+	for _, l := range set {
+		l.pools = append(l.pools, p)
+	}
 	return p
 }
 
-// resizePools brings all pools up to date, and discards those that have lost a listener.
-func (h *Hub) resizePools() {
-	h.pools = slices.DeleteFunc(h.pools, func(p *pool) bool {
-		if slices.ContainsFunc(p.listeners, func(l *listener) bool { return l.gone || !l.accepting() || l.command.Down }) {
-			return true
-		}
+// takePoolSlot records that the mailbox counts d, if its message names a group.
+func (h *Hub) takePoolSlot(d *delivery) {
+	if d.msg.Group == "" {
+		return
+	}
+	d.pool = h.poolFor(d.msg.Group, d.msg.Topic)
+	if d.pool != nil {
+		d.pool.jobs++
+	}
+}
+
+// leavePool records that the mailbox frees the slot of d.
+func (d *delivery) leavePool() {
+	if d.pool != nil {
+		d.pool.jobs--
+		d.pool = nil
+	}
+}
+
+func (l *listener) resizePools() {
+	for _, p := range l.pools {
 		p.resize()
-		return false
-	})
+	}
+}
+
+// discardPools ends the pools of l, which no longer serves. The remaining listeners get new ones.
+func (l *listener) discardPools() {
+	for _, p := range slices.Clone(l.pools) {
+		for _, member := range p.listeners {
+			member.pools = slices.DeleteFunc(member.pools, func(other *pool) bool { return other == p })
+		}
+	}
 }
 
 // GroupLoad supplies the figures of unicast.GroupStats.
 func (h *Hub) GroupLoad(group string) (slots, running int, lines []*unicast.Slots) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	serves := func(l *listener) bool { return l.opts.Answer && l.accepting() && !l.command.Down && h.serves(l, group) }
-	for _, l := range h.listeners {
-		if serves(l) {
-			slots, running = slots+l.command.Parallel, running+l.load()
+	for l := range h.roster.all() {
+		if l.role != answers || l.presence != serving || !h.reaches(group, l.opts.Groups) {
+			continue
 		}
-	}
-	for _, p := range h.pools {
-		if slices.ContainsFunc(p.listeners, serves) {
-			lines = append(lines, p.slots)
+		slots += l.command.Parallel
+		running += l.load()
+		for _, p := range l.pools {
+			if !slices.Contains(lines, p.slots) {
+				lines = append(lines, p.slots)
+			}
 		}
 	}
 	return slots, running, lines
-}
-
-// serves reports whether l gets messages that were sent to group, which may be empty.
-func (h *Hub) serves(l *listener, group string) bool {
-	return l.opts.Watch || h.meansNode(group) || slices.Contains(l.opts.Groups, group)
-}
-
-// meansNode reports whether messages to group are delivered as if they named the node.
-// That holds for tags and for the agent's own groups.
-func (h *Hub) meansNode(group string) bool {
-	return group == "" || strings.Contains(group, "=") || slices.Contains(h.groups, group)
 }
 
 // enter enters all the groups, or none.
@@ -137,11 +141,21 @@ func (h *Hub) enter(groups []string) error {
 // keeps its groups, so that a broadcast to them names it as missing.
 func (h *Hub) exitUnserved(groups []string) {
 	for _, group := range groups {
-		needs := func(l *listener) bool { return !l.draining && !l.command.Down && slices.Contains(l.opts.Groups, group) }
-		if h.draining.Err() == nil && !h.meansNode(group) && !slices.ContainsFunc(h.listeners, needs) {
+		if h.state == running && !h.meansNode(group) && !h.isServed(group) {
 			_ = h.member.Exit(group) // fails only when the node has ended
 		}
 	}
+}
+
+// isServed reports whether a listener keeps the node in group. One that has had its limit does until it ends,
+// since it may give a message back.
+func (h *Hub) isServed(group string) bool {
+	for l := range h.roster.all() {
+		if (l.presence == serving || l.presence == spent && l.drain == nil) && slices.Contains(l.opts.Groups, group) {
+			return true
+		}
+	}
+	return false
 }
 
 func enterFault(group string, err error) *api.Fault {

@@ -102,7 +102,7 @@ func TestSlotsCountAllWork(t *testing.T) {
 			}
 		}
 		wide := oneSlot(h, "*", "@g")
-		oneSlot(h, "a", "@g")
+		narrow := oneSlot(h, "a", "@g")
 		offers("a", 2, "idle")
 		for group, own := range map[string]int{"": 0, "@g": 1} { // the mailbox itself counts a job
 			done := submit(t, h, group, "b")
@@ -118,7 +118,7 @@ func TestSlotsCountAllWork(t *testing.T) {
 			h.Answer(wide.session, rec.Seq, api.Answer{})
 			offers("b", 1, "answered")
 		}
-		if h.detach(wide); len(h.pools) != 0 {
+		if h.detach(wide); len(wide.pools)+len(narrow.pools) != 0 {
 			t.Error("pools outlive their listener")
 		}
 	})

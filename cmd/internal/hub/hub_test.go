@@ -72,22 +72,29 @@ func say(s string) func(api.Record) *api.Answer {
 	}
 }
 
-func message(kind codec.Kind, topic, body string) unicast.Message {
+func mail(kind codec.Kind, topic, body string) unicast.Message {
 	return unicast.Message{Kind: kind, From: "n2", Topic: topic, Body: []byte(body)}
+}
+
+// push brings a push as the mailbox does, and returns where its result arrives.
+func (w *world) push(from, topic, body string) <-chan error {
+	done := make(chan error, 1)
+	w.Take(context.Background(), unicast.Message{Kind: codec.KindPush, From: from, Topic: topic, Body: []byte(body)}, func(err error) { done <- err })
+	return done
 }
 
 func TestNobodyListens(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		for _, kind := range []codec.Kind{codec.KindSend, codec.KindPush} {
-			if _, err := w.Handle(t.Context(), message(kind, "t", "x")); err != nil {
+			if _, err := w.Handle(t.Context(), mail(kind, "t", "x")); err != nil {
 				t.Errorf("%v: %v", kind, err)
 			}
 		}
 		if err := w.HandleBroadcast(t.Context(), broadcast.Message{From: "n2", Body: []byte("x")}); err != nil {
 			t.Error(err)
 		}
-		if _, err := w.Handle(t.Context(), message(codec.KindRequest, "t", "x")); !errors.Is(err, unicast.ErrNoListener) {
+		if _, err := w.Handle(t.Context(), mail(codec.KindRequest, "t", "x")); !errors.Is(err, unicast.ErrNoListener) {
 			t.Errorf("a request: %v", err)
 		}
 		if got := w.hasPrinted(); !slices.Equal(got, []string{"send x", "push x", "broadcast x"}) {
@@ -99,7 +106,7 @@ func TestNobodyListens(t *testing.T) {
 func TestPrinterFails(t *testing.T) {
 	broken := errors.New("disk full")
 	h := New(Config{Mode: PrintOn, Print: func(context.Context, api.Message) error { return broken }})
-	if _, err := h.Handle(t.Context(), message(codec.KindSend, "t", "x")); !errors.Is(err, broken) {
+	if _, err := h.Handle(t.Context(), mail(codec.KindSend, "t", "x")); !errors.Is(err, broken) {
 		t.Errorf("a send that could not be printed: %v", err)
 	}
 }
@@ -126,14 +133,14 @@ func TestPrintingListeners(t *testing.T) {
 		synctest.Wait()
 
 		for _, m := range []unicast.Message{
-			message(codec.KindSend, "orders.new", "1"), message(codec.KindPush, "x", "2"), message(codec.KindSend, "orders", "3"),
+			mail(codec.KindSend, "orders.new", "1"), mail(codec.KindPush, "x", "2"), mail(codec.KindSend, "orders", "3"),
 		} {
 			if _, err := w.Handle(t.Context(), m); err != nil {
 				t.Error(err)
 			}
 		}
 		// A request is shown too, but printing it is no answer.
-		if _, err := w.Handle(t.Context(), message(codec.KindRequest, "x", "4")); !errors.Is(err, unicast.ErrNoListener) {
+		if _, err := w.Handle(t.Context(), mail(codec.KindRequest, "x", "4")); !errors.Is(err, unicast.ErrNoListener) {
 			t.Errorf("a request: %v", err)
 		}
 		synctest.Wait()
@@ -149,7 +156,7 @@ func TestPrintingListeners(t *testing.T) {
 			t.Errorf("the agent printed %q", got)
 		}
 		// They are gone, so the agent prints again.
-		if _, err := w.Handle(t.Context(), message(codec.KindSend, "x", "5")); err != nil {
+		if _, err := w.Handle(t.Context(), mail(codec.KindSend, "x", "5")); err != nil {
 			t.Error(err)
 		}
 		if got := w.hasPrinted(); !slices.Equal(got, []string{"send 5"}) {
@@ -177,7 +184,7 @@ func TestPrintingListenerFails(t *testing.T) {
 				return &api.Answer{Err: "terminal closed"}
 			})
 			synctest.Wait()
-			if _, err := w.Handle(t.Context(), message(codec.KindSend, "t", "x")); err != nil {
+			if _, err := w.Handle(t.Context(), mail(codec.KindSend, "t", "x")); err != nil {
 				t.Error(err)
 			}
 			if got := w.hasPrinted(); !slices.Equal(got, []string{"send x"}) {
@@ -199,7 +206,7 @@ func TestAnsweringListenersTakeTurns(t *testing.T) {
 		synctest.Wait()
 		count := map[string]int{}
 		for i := range 30 {
-			reply, err := w.Handle(t.Context(), message(codec.KindRequest, "t", fmt.Sprint(i)))
+			reply, err := w.Handle(t.Context(), mail(codec.KindRequest, "t", fmt.Sprint(i)))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -226,7 +233,7 @@ func TestAnswerIsAnError(t *testing.T) {
 		w.attach(ctx, api.ListenOptions{Answer: true}, func(api.Record) *api.Answer { return &api.Answer{Err: "no such order"} })
 		synctest.Wait()
 		for _, kind := range []codec.Kind{codec.KindSend, codec.KindRequest} {
-			if _, err := w.Handle(t.Context(), message(kind, "t", "x")); err == nil || err.Error() != "no such order" {
+			if _, err := w.Handle(t.Context(), mail(kind, "t", "x")); err == nil || err.Error() != "no such order" {
 				t.Errorf("%v: %v", kind, err)
 			}
 		}
@@ -252,7 +259,7 @@ func TestWaitingMessagesKeepTheirOrder(t *testing.T) {
 		var senders sync.WaitGroup
 		for i := range messages {
 			want = append(want, fmt.Sprint(i))
-			senders.Go(func() { w.Handle(ctx, message(codec.KindRequest, fmt.Sprint("t", i%2), fmt.Sprint(i))) })
+			senders.Go(func() { w.Handle(ctx, mail(codec.KindRequest, fmt.Sprint("t", i%2), fmt.Sprint(i))) })
 			synctest.Wait()
 		}
 		close(release)

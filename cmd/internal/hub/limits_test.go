@@ -41,7 +41,7 @@ func TestSlots(t *testing.T) {
 		results := make(chan error, 5)
 		for i := range 5 {
 			go func() {
-				_, err := w.Handle(t.Context(), message(codec.KindRequest, "t", fmt.Sprint(i)))
+				_, err := w.Handle(t.Context(), mail(codec.KindRequest, "t", fmt.Sprint(i)))
 				results <- err
 			}()
 		}
@@ -80,7 +80,7 @@ func TestWaitEndsWithTheSender(t *testing.T) {
 			go func() {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				defer cancel()
-				if _, err := w.Handle(ctx, message(codec.KindRequest, "t", "x")); !errors.Is(err, context.DeadlineExceeded) {
+				if _, err := w.Handle(ctx, mail(codec.KindRequest, "t", "x")); !errors.Is(err, context.DeadlineExceeded) {
 					t.Errorf("got %v", err)
 				}
 			}()
@@ -110,7 +110,7 @@ func TestListenerGoesAway(t *testing.T) {
 		}
 		first, second := make(chan result, 1), make(chan result, 1)
 		ask := func(body string, to chan result) {
-			reply, err := w.Handle(t.Context(), message(codec.KindRequest, "t", body))
+			reply, err := w.Handle(t.Context(), mail(codec.KindRequest, "t", body))
 			to <- result{string(reply), err}
 		}
 		go ask("1", first)
@@ -137,11 +137,11 @@ func TestLastListenerGoesAway(t *testing.T) {
 		ctx, leave := context.WithCancel(t.Context())
 		w.attach(ctx, api.ListenOptions{Answer: true, Slots: 1}, func(api.Record) *api.Answer { return nil })
 		synctest.Wait()
-		go w.Handle(t.Context(), message(codec.KindRequest, "t", "keeps it busy"))
+		go w.Handle(t.Context(), mail(codec.KindRequest, "t", "keeps it busy"))
 		synctest.Wait()
 		request, send := make(chan error, 1), make(chan error, 1)
-		go func() { _, err := w.Handle(t.Context(), message(codec.KindRequest, "t", "r")); request <- err }()
-		go func() { _, err := w.Handle(t.Context(), message(codec.KindSend, "t", "s")); send <- err }()
+		go func() { _, err := w.Handle(t.Context(), mail(codec.KindRequest, "t", "r")); request <- err }()
+		go func() { _, err := w.Handle(t.Context(), mail(codec.KindSend, "t", "s")); send <- err }()
 		synctest.Wait()
 		leave()
 		if err := <-request; !errors.Is(err, unicast.ErrNoListener) {
@@ -170,7 +170,7 @@ func TestLimit(t *testing.T) {
 			})
 			synctest.Wait()
 			for i := range 3 {
-				if _, err := w.Handle(t.Context(), message(codec.KindSend, "t", fmt.Sprint(i))); err != nil {
+				if _, err := w.Handle(t.Context(), mail(codec.KindSend, "t", fmt.Sprint(i))); err != nil {
 					t.Error(err)
 				}
 			}
@@ -252,8 +252,8 @@ func TestStoppedListenerHoldsUpNobody(t *testing.T) {
 		go func() {
 			defer close(returned)
 			for range n {
-				_, _ = w.Handle(t.Context(), message(codec.KindPush, "", ""))
-				_ = w.HandleBroadcast(t.Context(), broadcast.Message{From: "n2"})
+				w.push("n2", "", "")
+				w.TakeBroadcast(t.Context(), broadcast.Message{From: "n2"}, func(error) {})
 			}
 		}()
 		time.Sleep(stallTime)
@@ -283,11 +283,12 @@ func TestPushesWaitForListenerThatWorks(t *testing.T) {
 			}
 			return &api.Answer{}
 		})
+		var last <-chan error
 		for range pushes {
-			_, _ = w.Handle(ctx, message(codec.KindPush, "", strings.Repeat("x", api.MaxMessage)))
+			last = w.push("n2", "", strings.Repeat("x", api.MaxMessage))
 		}
-		if w.AwaitPushes(ctx) != 0 {
-			t.Error("pushes are left")
+		if err := <-last; err != nil {
+			t.Error(err)
 		}
 		cancel()
 		if <-gone; got != pushes {
@@ -323,18 +324,18 @@ func TestQueuesOfAllAreBounded(t *testing.T) {
 		})
 		synctest.Wait()
 		push := func(topic string) {
-			_, _ = w.Handle(t.Context(), message(codec.KindPush, topic, strings.Repeat("x", size)))
+			w.push("n2", topic, strings.Repeat("x", size))
 			synctest.Wait()
 		}
 		held := func() int {
 			w.Hub.mu.Lock()
 			defer w.Hub.mu.Unlock()
-			return w.queued
+			return w.copyMemory.Held()
 		}
 		for range 2 {
 			push("all")
 		}
-		if got := held(); got != 2*(size+listeners*copyBytes) {
+		if got := held(); got != 2*(size+listeners*messageBytes) {
 			t.Errorf("two messages to all hold %d bytes", got)
 		}
 		for i := range listeners {
@@ -342,7 +343,7 @@ func TestQueuesOfAllAreBounded(t *testing.T) {
 				push(fmt.Sprint("own", i))
 			}
 		}
-		if got := held(); got > queuesBytes || got < queuesBytes-2*size {
+		if got := held(); got > copiesBytes || got < copiesBytes-2*size {
 			t.Errorf("all hold %d bytes", got)
 		}
 		late, stop := context.WithCancel(t.Context())
@@ -356,7 +357,7 @@ func TestQueuesOfAllAreBounded(t *testing.T) {
 		before := held()
 		push("late")
 		push("late")
-		if got := held(); got != before+size+copyBytes {
+		if got := held(); got != before+size+messageBytes {
 			t.Errorf("one that comes when all is full has %d bytes, want a message", got-before)
 		}
 		if want := 2 + 8*listeners + 2; heard != want {
@@ -379,7 +380,7 @@ func TestClose(t *testing.T) {
 		gone := w.attach(t.Context(), api.ListenOptions{Answer: true}, func(api.Record) *api.Answer { return nil })
 		synctest.Wait()
 		got := make(chan error, 1)
-		go func() { _, err := w.Handle(t.Context(), message(codec.KindRequest, "t", "x")); got <- err }()
+		go func() { _, err := w.Handle(t.Context(), mail(codec.KindRequest, "t", "x")); got <- err }()
 		synctest.Wait()
 		w.Close()
 		if err := <-got; !errors.Is(err, ErrStopping) {

@@ -48,10 +48,10 @@ func TestPushWaitsForACommandThatIsDown(t *testing.T) {
 			began := time.Now()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 			defer cancel()
-			if _, err := w.Handle(ctx, message(codec.KindSend, "t", "x")); !errors.Is(err, unicast.ErrNoListener) {
+			if _, err := w.Handle(ctx, mail(codec.KindSend, "t", "x")); !errors.Is(err, unicast.ErrNoListener) {
 				t.Errorf("%s: a send got %v", name, err)
 			}
-			_, err := w.Handle(t.Context(), message(codec.KindPush, "t", "x"))
+			_, err := w.Handle(t.Context(), mail(codec.KindPush, "t", "x"))
 			if (err != nil) != c.rejected || time.Since(began) != c.waits {
 				t.Errorf("%s: a push got %v after %v", name, err, time.Since(began))
 			}

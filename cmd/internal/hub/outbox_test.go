@@ -71,42 +71,48 @@ func TestOutboxMessages(t *testing.T) {
 		w.attach(ctx, api.ListenOptions{}, silent)
 		notNow(t, bring(ctx, w.Hub))
 	})
-	for _, limit := range []int{0, 1} {
-		run(fmt.Sprintf("a printing listener with limit %d is stopped for a while", limit), func(t *testing.T, w *world, ctx context.Context) {
-			l, err := w.Hub.attach(api.ListenOptions{Limit: limit})
-			if err != nil {
-				t.Fatal(err)
-			}
-			notNow(t, bring(ctx, w.Hub))
-			start := time.Now()
-			notNow(t, bring(ctx, w.Hub))
-			rec, _ := w.next(l)
-			notNow(t, bring(ctx, w.Hub))
-			if took := time.Since(start); took > 0 {
-				t.Errorf("what others send waits for it again, %v", took)
-			}
-			w.Answer(l.session, rec.Seq, api.Answer{}) // between two attempts
-			if limit > 0 {
-				w.detach(l) // it has what it wanted
-			}
-			if err := bring(ctx, w.Hub); err != nil || len(w.hasPrinted()) > 0 {
-				t.Errorf("it says %v, and printed %q", err, w.hasPrinted())
-			}
-			if again, _ := w.next(l); again.Type == api.RecordMessage {
-				t.Errorf("it is told %+v, and then %+v", rec, again)
-			}
-			if len(w.retried) > 0 {
-				t.Error("what was handled is remembered")
-			}
-		})
-	}
+	run("a printing listener is stopped for an hour", func(t *testing.T, w *world, ctx context.Context) {
+		l, _ := w.Hub.attach(api.ListenOptions{Limit: 1})
+		done := make(chan error, 1)
+		go func() { done <- w.HandleOutbox(ctx, nil, outbox.Message{ID: "n2/s/1", From: "n2"}) }()
+		time.Sleep(time.Hour)
+		rec, _ := w.next(l)
+		w.Answer(l.session, rec.Seq, api.Answer{})
+		if err := <-done; err != nil || len(w.hasPrinted()) > 0 {
+			t.Errorf("it says %v, and printed %q", err, w.hasPrinted())
+		}
+	})
+	run("a confirmation comes between two attempts", func(t *testing.T, w *world, ctx context.Context) {
+		w.mode = PrintOff
+		l, _ := w.Hub.attach(api.ListenOptions{Limit: 1})
+		notNow(t, bring(ctx, w.Hub))
+		rec, _ := w.next(l)
+		w.Answer(l.session, rec.Seq, api.Answer{})
+		w.detach(l)
+		notNow(t, bring(ctx, w.Hub))
+	})
+	run("a handler comes when a printing listener is stopped", func(t *testing.T, w *world, ctx context.Context) {
+		printer, _ := w.Hub.attach(api.ListenOptions{})
+		done := make(chan error, 1)
+		go func() { done <- bring(ctx, w.Hub) }()
+		synctest.Wait()
+		handler, _ := w.Hub.attach(api.ListenOptions{Answer: true})
+		copied, _ := w.next(printer)
+		w.Answer(printer.session, copied.Seq, api.Answer{})
+		job, _ := w.next(handler)
+		w.Answer(handler.session, job.Seq, api.Answer{Err: "no"})
+		if err := <-done; err == nil || err.Error() != "no" {
+			t.Errorf("it says %v", err)
+		}
+	})
 	run("another one comes when a printing listener is stopped", func(t *testing.T, w *world, ctx context.Context) {
 		w.attach(ctx, api.ListenOptions{}, silent)
 		synctest.Wait()
-		notNow(t, bring(ctx, w.Hub))
-		w.attach(ctx, api.ListenOptions{}, answer(""))
+		done := make(chan error, 1)
+		go func() { done <- bring(ctx, w.Hub) }()
 		synctest.Wait()
-		if err := bring(ctx, w.Hub); err != nil || len(w.hasPrinted()) > 0 {
+		w.attach(ctx, api.ListenOptions{}, answer(""))
+		if err := <-done; err != nil || len(w.hasPrinted()) > 0 {
 			t.Errorf("it says %v, and printed %q", err, w.hasPrinted())
 		}
 	})
@@ -140,10 +146,10 @@ func TestOutboxMessages(t *testing.T) {
 		if heard != 1 {
 			t.Errorf("one that prints heard it %d times", heard)
 		}
-		for i := range 2 * maxRetried {
+		for i := range 2 * maxShown {
 			_ = w.HandleOutbox(ctx, nil, outbox.Message{ID: fmt.Sprint("n2/s/", 2+i), From: fmt.Sprint("n", i)})
 		}
-		if n := len(w.retried); n > maxRetried {
+		if n := len(w.shown); n > maxShown {
 			t.Errorf("%d messages that failed are remembered", n)
 		}
 	})

@@ -102,7 +102,7 @@ func TestNodesGoFirst(t *testing.T) {
 		synctest.Wait()
 		for i := range nodes {
 			wg.Go(func() {
-				if reply, err := w.Handle(t.Context(), message(codec.KindRequest, fmt.Sprint(i), "node")); string(reply) != "ok" || err != nil {
+				if reply, err := w.Handle(t.Context(), mail(codec.KindRequest, fmt.Sprint(i), "node")); string(reply) != "ok" || err != nil {
 					t.Errorf("%q, %v", reply, err)
 				}
 			})
@@ -110,7 +110,7 @@ func TestNodesGoFirst(t *testing.T) {
 		// One that gives up does not leave the others waiting.
 		brief, giveUp := context.WithCancel(t.Context())
 		wg.Go(func() {
-			if _, err := w.Handle(brief, message(codec.KindRequest, "brief", "node")); !errors.Is(err, context.Canceled) {
+			if _, err := w.Handle(brief, mail(codec.KindRequest, "brief", "node")); !errors.Is(err, context.Canceled) {
 				t.Errorf("it gave up, and got %v", err)
 			}
 		})

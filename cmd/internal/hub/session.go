@@ -3,43 +3,49 @@ package hub
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
 	"errors"
 	"iter"
-	"slices"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/status"
-	"github.com/parley-mesh/parley/unicast"
 )
 
 // attach adds a listener and enters its groups. Its errors are *api.Faults.
 func (h *Hub) attach(opts api.ListenOptions) (*listener, error) {
 	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.closed {
+	defer h.unlock(nil)
+	if h.state == closed {
 		return nil, api.Stopping("", ErrStopping)
 	}
 	if err := h.enter(opts.Groups); err != nil {
 		return nil, err
 	}
-	l := newListener(rand.Text(), opts)
-	h.listeners = append(h.listeners, l)
+	l := newListener(opts, h.memory)
+	l.hasMoved = true
+	h.roster.add(l)
 	h.rememberPatterns(l)
-	h.notify()
+	h.touch(l)
 	return l, nil
 }
 
-// detach removes a listener. Its delivered messages fail, and its queued ones go to other listeners.
+// detach ends a listener whose client has gone.
 func (h *Hub) detach(l *listener) {
 	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.listeners = slices.DeleteFunc(h.listeners, func(other *listener) bool { return other == l })
-	l.abandon(errListenerGone)
+	defer h.unlock(nil)
+	h.detachLocked(l)
+}
+
+func (h *Hub) detachLocked(l *listener) {
+	if !l.presence.isAttached() {
+		return
+	}
+	h.end(l, errListenerGone)
 	h.exitUnserved(l.opts.Groups)
-	h.notify()
+	if l.presence == ended {
+		h.rememberEnded(l)
+	}
 }
 
 // Listen attaches a listener and yields its records, until ctx or the loop ends.
@@ -88,7 +94,7 @@ func (h *Hub) next(l *listener) (api.Record, bool) {
 	if rec, ok := l.pop(); ok {
 		return rec, true
 	}
-	if l.finished() {
+	if l.isFinished() || !l.presence.isAttached() && h.state != closed {
 		return api.Record{Type: api.RecordEnd}, true
 	}
 	return api.Record{}, false
@@ -97,24 +103,11 @@ func (h *Hub) next(l *listener) (api.Record, bool) {
 func (h *Hub) isClosed() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.closed
+	return h.state == closed
 }
-
-// errUnseen is the result of a message that a listener gave back.
-var errUnseen = errors.New("the listener gave the message back")
-
-// notStartedError stands for api.Answer.NotStarted.
-type notStartedError struct{ why string }
 
 // NotStartedText begins the detail of a NoListenerError whose command could not start.
 const NotStartedText = "its command could not start: "
-
-func (e notStartedError) Error() string { return NotStartedText + e.why }
-
-// rejection is what the sender of a message on topic is told.
-func (e notStartedError) rejection(topic string) error {
-	return &NoListenerError{Topic: topic, detail: " (" + e.Error() + ")"}
-}
 
 // verdictError is a listener's failure that tells an outbox what to do next.
 type verdictError struct {
@@ -125,17 +118,18 @@ type verdictError struct {
 func (e verdictError) Error() string { return e.text }
 func (e verdictError) Unwrap() error { return e.verdict }
 
-// errorOf returns the error that a listener's answer stands for, or nil.
-func errorOf(a api.Answer) error {
+// errorOf returns the error that a listener's answer to a message on topic stands for, or nil.
+func errorOf(a api.Answer, topic string) error {
 	switch a.Verdict {
-	case api.Declined, api.Returned:
-		return errUnseen
-	case api.NotStarted:
-		return notStartedError{a.Err}
-	case api.NotNow:
-		return verdictError{a.Err, outbox.ErrNotNow}
+	case api.Finished:
 	case api.Never:
 		return verdictError{a.Err, outbox.ErrNever}
+	case api.NotNow:
+		return verdictError{a.Err, outbox.ErrNotNow}
+	case api.NotStarted:
+		return &NoListenerError{Topic: topic, detail: " (" + NotStartedText + a.Err + ")"}
+	default:
+		return errUnseen
 	}
 	if a.Err != "" {
 		return errors.New(a.Err)
@@ -149,83 +143,111 @@ func (h *Hub) Answer(session string, seq uint64, a api.Answer) { h.AnswerNow(ses
 
 // AnswerNow is Answer on a goroutine that reads a connection. It does not keep a.Reply.
 func (h *Hub) AnswerNow(session string, seq uint64, a api.Answer, b *flush.Batch) {
-	h.mu.Lock()
-	l := h.find(session)
-	if l == nil {
-		h.mu.Unlock()
-		if s, ok := h.subscribers.Load(session); ok {
-			a.Reply = nil // a published message has none
-			s.(*subscriber).answer(seq, a)
-		}
+	if s := h.findSubscriber(session); s != nil {
+		a.Reply = nil // a published message has none
+		s.answer(seq, a)
 		return
 	}
-	if seq == api.SeqDrain || a.Verdict == api.Declined {
-		l.drain()
-		h.exitUnserved(l.opts.Groups)
+	h.mu.Lock()
+	defer h.unlock(b)
+	l := h.find(session)
+	if l == nil {
+		return
 	}
-	err := errorOf(a)
-	r := result{reply: a.Reply, err: err, attempted: err != errUnseen}
-	var pending *unicast.Pending
+	switch declines := a.Verdict == api.Declined; {
+	case seq == api.SeqDrain && declines:
+		h.dismiss(l)
+	case seq == api.SeqDrain:
+		h.beginDrain(l, h.arrivals)
+	case declines:
+		h.beginDrain(l, 0)
+	}
 	d := l.given[seq]
-	if d != nil {
-		pending = d.takePending()
-		if pending == nil {
-			r.reply = bytes.Clone(r.reply)
-		}
-		l.answer(d, r)
-		l.count(&d.msg, a)
+	if d == nil {
+		return
 	}
-	h.notify()
-	h.mu.Unlock()
-	if pending != nil {
-		finishPending(pending, d.msg.Topic, r, b)
+	r := result{reply: a.Reply, err: errorOf(a, d.msg.Topic), attempted: a.Verdict.HasRun()}
+	if d.msg.pending == nil {
+		r.reply = bytes.Clone(r.reply)
 	}
+	l.count(&d.msg.Message, a)
+	h.finish(d, r)
+}
+
+// beginDrain lets l get no further messages, except the acknowledged ones up to the number last.
+func (h *Hub) beginDrain(l *listener, last uint64) {
+	if l.drain == nil || last < l.drain.last {
+		l.drain = &drain{last}
+	}
+	h.touch(l)
+	h.exitUnserved(l.opts.Groups)
+}
+
+// dismiss ends a listener whose time to drain is over. It is told how many messages it leaves without a successor.
+func (h *Hub) dismiss(l *listener) {
+	h.detachLocked(l)
+	l.lost += l.waiting.count(func(m *message) bool { return m.acknowledged && !m.hasSuccessor() })
 }
 
 // Report changes the slots and the state of a listener or subscriber. While the command of a
 // listener is down, the node is out of its groups. The error says that it cannot enter them again.
 func (h *Hub) Report(session string, r api.ListenerReport) error {
-	if s, ok := h.subscribers.Load(session); ok {
-		s.(*subscriber).report(r)
+	if s := h.findSubscriber(session); s != nil {
+		s.change(func() { s.apply(r) })
 		return nil
 	}
 	h.mu.Lock()
-	defer h.mu.Unlock()
+	defer h.unlock(nil)
 	l := h.find(session)
 	if l == nil {
 		return nil
 	}
-	if l.command.Down && !r.Down && !l.draining {
+	if l.command.Down && !r.Down && l.drain == nil {
 		if err := h.enter(l.opts.Groups); err != nil {
 			return err
 		}
 	}
 	l.apply(r)
+	h.touch(l)
 	if r.Down {
 		h.exitUnserved(l.opts.Groups)
 	}
-	h.notify()
 	return nil
 }
 
-// SetFrozen says whether the client of a listener or subscriber has stopped reading.
-func (h *Hub) SetFrozen(string, bool) {}
+// SetFrozen says whether the client of a listener or subscriber has stopped working. A frozen one has no free slots.
+func (h *Hub) SetFrozen(session string, frozen bool) {
+	if s := h.findSubscriber(session); s != nil {
+		s.change(func() { s.setFrozen(frozen) })
+		return
+	}
+	h.mu.Lock()
+	defer h.unlock(nil)
+	if l := h.find(session); l != nil {
+		l.setFrozen(frozen)
+		h.touch(l)
+	}
+}
 
-// find returns the listener of a session, or nil.
+// find returns the attached listener of a session, or nil.
 func (h *Hub) find(session string) *listener {
-	for _, l := range h.listeners {
-		if l.session == session {
-			return l
-		}
+	if l := h.roster.bySession[session]; l != nil && l.presence.isAttached() {
+		return l
 	}
 	return nil
 }
 
-// Size returns the number of listeners.
+func (h *Hub) findSubscriber(session string) *subscriber {
+	value, _ := h.subscribers.Load(session)
+	s, _ := value.(*subscriber)
+	return s
+}
+
+// Size returns the number of attached listeners.
 func (h *Hub) Size() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return len(h.listeners)
+	return len(h.roster.bySession) - len(h.roster.ended)
 }
 
 // Limits returns how full the queues of listeners are.
@@ -233,11 +255,14 @@ func (h *Hub) Limits() []status.Limit {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	var fullest int
-	for _, l := range h.listeners {
-		fullest = max(fullest, l.bytes)
+	for l := range h.roster.all() {
+		fullest = max(fullest, l.waiting.memory.Held())
+		if l.role != answers {
+			fullest = max(fullest, l.bytes)
+		}
 	}
 	return []status.Limit{
 		{Name: "listener_queue_bytes", Unit: "bytes", Used: int64(fullest), Max: queueBytes},
-		{Name: "all_listener_queues_bytes", Unit: "bytes", Used: int64(h.queued), Max: queuesBytes},
+		{Name: "all_listener_queues_bytes", Unit: "bytes", Used: int64(h.copyMemory.Held()), Max: copiesBytes},
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/pattern"
 	"github.com/parley-mesh/parley/pubsub"
 )
 
@@ -31,6 +32,7 @@ type subscriber struct {
 	opts      api.ListenOptions
 	records   chan api.Record
 	announced chan struct{} // closed when the client has the first record
+	dismissed chan struct{} // closed when the client's time to drain is over
 	changed   await.Bell    // rung after a report, after retire, and when a mark is answered
 	stream    stream
 	messages  atomic.Uint64 // numbers their IDs
@@ -43,10 +45,20 @@ type subscriber struct {
 	seq     uint64
 	taken   int // messages that count toward opts.Limit
 	pending map[uint64]chan api.Answer
-	retired bool // by the client or its limit
+	ending  ending
+	left    int // messages of its queue that it did not get
 }
 
-// Subscribe yields the records of a subscription to the one pattern of opts, in at most one group.
+// ending says how far the client has brought its subscription to an end.
+type ending uint8
+
+const (
+	subscribed ending = iota
+	retired           // by the client or its limit; it still gets its queue
+	dismissed         // its time to drain is over: it does not get its queue, and is told how many messages that had
+)
+
+// Subscribe yields the records of a subscription to the patterns of opts, or to one pattern in one group.
 func (h *Hub) Subscribe(ctx context.Context, agent string, opts api.ListenOptions) iter.Seq2[api.Record, error] {
 	return func(yield func(api.Record, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
@@ -76,11 +88,15 @@ func (h *Hub) Subscribe(ctx context.Context, agent string, opts api.ListenOption
 				if isStream(opts) && !opts.Sink.AwaitWritten(ctx) { // AwaitStreams must find it until then
 					return
 				}
-				rec = api.Record{Type: api.RecordEnd}
-				if !s.isRetired() {
+				ending, left := s.end()
+				if ending == subscribed {
 					yield(api.Record{}, api.Stopping("", ErrStopping))
 					return
 				}
+				if left > 0 && !yield(api.Record{Type: api.RecordLagged, Lost: left}, nil) {
+					return
+				}
+				rec = api.Record{Type: api.RecordEnd}
 			case <-ctx.Done():
 				return
 			}
@@ -89,13 +105,15 @@ func (h *Hub) Subscribe(ctx context.Context, agent string, opts api.ListenOption
 }
 
 func (h *Hub) newSubscriber(ctx context.Context, opts api.ListenOptions) (s *subscriber, err error) {
-	if len(opts.Topics) != 1 || len(opts.Groups) > 1 || opts.Slots > api.MaxSlots {
-		return nil, api.NewFault(api.CodeUsage, "", fmt.Sprintf("a subscription has one pattern, at most one group, and at most %d slots", api.MaxSlots), nil)
+	patterns := len(opts.Topics)
+	if patterns == 0 || patterns > api.MaxPatterns || len(opts.Groups) > 1 || patterns > 1 && len(opts.Groups) > 0 || opts.Slots > api.MaxSlots {
+		return nil, api.NewFault(api.CodeUsage, "", fmt.Sprintf(
+			"a subscription has up to %d patterns, or one pattern in one group, and at most %d slots", api.MaxPatterns, api.MaxSlots), nil)
 	}
 	s = &subscriber{
 		ctx: ctx, session: rand.Text(), group: strings.Join(opts.Groups, ""), proven: h.proven, opts: opts,
 		stopping: h.draining.Done(), activity: newActivity(opts),
-		records: make(chan api.Record), announced: make(chan struct{}), pending: make(map[uint64]chan api.Answer),
+		records: make(chan api.Record), announced: make(chan struct{}), dismissed: make(chan struct{}), pending: make(map[uint64]chan api.Answer),
 	}
 	parallel := s.slots
 	if s.group == "" {
@@ -103,8 +121,8 @@ func (h *Hub) newSubscriber(ctx context.Context, opts api.ListenOptions) (s *sub
 	}
 	handle := s.handle
 	options := []pubsub.SubscribeOption{
-		pubsub.Group(s.group), pubsub.Parallel(parallel),
-		pubsub.OnLagged(func(n int) { s.emit(h.draining, api.Record{Type: api.RecordLagged, Lost: n}) }),
+		pubsub.Group(s.group), pubsub.Parallel(parallel), pattern.Further(opts.Topics[1:]).(pubsub.SubscribeOption),
+		pubsub.OnLagged(func(n int) { s.tellLagged(h.draining, n) }),
 	}
 	if isStream(opts) {
 		handle, options = s.pass, append(options, pubsub.Borrow())
@@ -141,6 +159,20 @@ func (s *subscriber) emit(ctx context.Context, rec api.Record) bool {
 	case <-s.ctx.Done():
 	}
 	return false
+}
+
+// lastNoteTime is how long a stopping agent waits to tell a client what it has missed.
+const lastNoteTime = 10 * time.Millisecond
+
+// tellLagged tells the client of missed messages. Once stopping has ended, a client that does not read delays nothing.
+func (s *subscriber) tellLagged(stopping context.Context, missed int) {
+	rec := api.Record{Type: api.RecordLagged, Lost: missed}
+	if s.emit(stopping, rec) {
+		return
+	}
+	brief, cancel := context.WithTimeout(s.ctx, lastNoteTime)
+	defer cancel()
+	s.emit(brief, rec)
 }
 
 func (s *subscriber) awaitAnnounced(ctx context.Context) bool {
@@ -191,12 +223,18 @@ func (s *subscriber) awaitSlot(ctx context.Context) error {
 	for {
 		changed := s.changed.Next()
 		s.mu.Lock()
-		free, command, ending := s.slots > 0 || s.group != "", s.command, s.retired || stopped
+		free, command, ending := s.capacity() > 0 || s.group != "", s.command, s.ending
+		isLeft := ending == dismissed || !free && command.Down && ending == retired
+		if isLeft && s.group == "" { // a group's message goes to another member
+			s.left++
+		}
 		s.mu.Unlock()
 		switch {
+		case ending == dismissed:
+			return fmt.Errorf("%w: its subscriber has ended", pubsub.ErrUnseen)
 		case free:
 			return nil
-		case command.Down && ending:
+		case command.Down && (ending == retired || stopped):
 			return fmt.Errorf("%w: its handler cannot run: %s", pubsub.ErrUnseen, command.Error)
 		}
 		select {
@@ -211,7 +249,7 @@ func (s *subscriber) awaitSlot(ctx context.Context) error {
 
 // offer gives m to the client once.
 func (s *subscriber) offer(ctx context.Context, id string, m pubsub.Message) (api.Answer, error) {
-	seq, answered := s.begin()
+	seq, limit, answered := s.begin()
 	if answered == nil {
 		return api.Answer{}, pubsub.ErrSkip
 	}
@@ -221,44 +259,57 @@ func (s *subscriber) offer(ctx context.Context, id string, m pubsub.Message) (ap
 	if !s.emit(ctx, api.Record{Type: api.RecordMessage, Seq: seq, Message: msg}) {
 		return api.Answer{}, pubsub.ErrSkip
 	}
+	var overdue <-chan time.Time
+	if limit > 0 {
+		overdue = time.After(limit)
+	}
+	reason := ""
 	select {
 	case a := <-answered:
 		return a, nil
+	case <-s.dismissed:
+		return api.Answer{}, errListenerGone
+	case <-overdue:
+		reason = errListenerStuck.Error()
 	case <-ctx.Done():
 	}
 	// The command keeps its slot until it has ended, unless the agent stops.
 	brief, cancel := context.WithTimeout(s.ctx, stopTime)
 	defer cancel()
-	s.emit(brief, api.Record{Type: api.RecordCancel, Seq: seq})
+	s.emit(brief, api.Record{Type: api.RecordCancel, Seq: seq, Reason: reason})
 	select {
-	case <-answered:
+	case a := <-answered:
+		if ctx.Err() == nil {
+			return a, nil
+		}
 	case <-s.stopping:
 	case <-brief.Done():
 	}
 	if s.ctx.Err() != nil {
 		return api.Answer{}, errListenerGone
 	}
-	return api.Answer{}, ctx.Err()
+	return api.Answer{}, cmp.Or(ctx.Err(), errListenerStuck)
 }
 
+// result returns the error that the subscription gets for an answer.
 func (s *subscriber) result(a api.Answer) error {
 	switch {
-	case a.Verdict == api.Skipped, (a.Verdict == api.Declined || a.Verdict == api.Returned) && s.group != "":
-		return pubsub.ErrSkip
-	case a.Verdict == api.Deferred: // an event stream has stored it for its client's return
+	case a.Verdict.HasRun():
+		return errorOf(a, "")
+	case a.Verdict == api.Deferred:
 		return pubsub.ErrDeferred
-	case a.Verdict == api.Declined || a.Verdict == api.NotStarted:
-		return fmt.Errorf("%w: %s", pubsub.ErrUnseen, a.Err)
+	case a.Verdict == api.Skipped, a.Verdict != api.NotStarted && s.group != "":
+		return pubsub.ErrSkip
 	}
-	return errorOf(a)
+	return fmt.Errorf("%w: %s", pubsub.ErrUnseen, a.Err)
 }
 
-// begin numbers a message. answered is nil beyond the limit.
-func (s *subscriber) begin() (seq uint64, answered chan api.Answer) {
+// begin numbers a message, and returns the time for its answer. answered is nil beyond the limit.
+func (s *subscriber) begin() (seq uint64, limit time.Duration, answered chan api.Answer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.opts.Limit > 0 && s.taken == s.opts.Limit {
-		return 0, nil
+		return 0, 0, nil
 	}
 	s.seq++
 	s.taken++
@@ -266,7 +317,7 @@ func (s *subscriber) begin() (seq uint64, answered chan api.Answer) {
 	if s.taken == s.opts.Limit {
 		s.resize()
 	}
-	return s.seq, s.pending[s.seq]
+	return s.seq, s.answerLimit(), s.pending[s.seq]
 }
 
 // forget ends the wait for the answer to seq, and the subscription after its last message.
@@ -275,15 +326,19 @@ func (s *subscriber) forget(seq uint64) {
 	defer s.mu.Unlock()
 	delete(s.pending, seq)
 	if s.opts.Limit > 0 && s.taken == s.opts.Limit && len(s.pending) == 0 {
-		s.retire()
+		s.retire(retired)
 	}
 }
 
 func (s *subscriber) answer(seq uint64, a api.Answer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if seq == api.SeqDrain || a.Verdict == api.Declined {
-		s.retire()
+	switch declines := a.Verdict == api.Declined; {
+	case seq == api.SeqDrain && declines && s.ending != dismissed:
+		close(s.dismissed)
+		s.retire(dismissed)
+	case seq == api.SeqDrain, declines:
+		s.retire(retired)
 	}
 	if s.stream.release(seq) {
 		s.changed.Ring()
@@ -301,10 +356,11 @@ func (s *subscriber) answer(seq uint64, a api.Answer) {
 	answered <- a
 }
 
-func (s *subscriber) report(r api.ListenerReport) {
+// change changes the activity, and offers the new capacity.
+func (s *subscriber) change(do func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.apply(r)
+	do()
 	s.resize()
 	s.changed.Ring()
 }
@@ -314,21 +370,22 @@ func (s *subscriber) resize() {
 	if s.opts.Limit > 0 && s.taken == s.opts.Limit {
 		s.sub.Resize(0)
 	} else {
-		s.sub.Resize(s.slots)
+		s.sub.Resize(s.capacity())
 	}
 }
 
-// retire ends the stream after the queued messages. s.mu is held.
-func (s *subscriber) retire() {
-	s.retired = true
+// retire stops new messages. s.mu is held.
+func (s *subscriber) retire(to ending) {
+	s.ending = max(s.ending, to)
 	s.sub.Unsubscribe()
 	s.changed.Ring()
 }
 
-func (s *subscriber) isRetired() bool {
+// end returns who has ended the subscription, and how many queued messages its client did not get.
+func (s *subscriber) end() (_ ending, left int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.retired
+	return s.ending, s.left
 }
 
 func (s *subscriber) describe() Handler {

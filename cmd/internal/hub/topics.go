@@ -8,7 +8,6 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/nearest"
-	"github.com/parley-mesh/parley/internal/pattern"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -43,10 +42,6 @@ func (p Print) String() string {
 	return "auto"
 }
 
-func matchAny(patterns []string, topic string) bool {
-	return slices.ContainsFunc(patterns, func(p string) bool { return pattern.Match(p, topic) })
-}
-
 // maxPatterns bounds the patterns that a Hub remembers.
 const maxPatterns = 256
 
@@ -55,7 +50,7 @@ const MaxNear = 3
 
 // rememberPatterns records the topics of l, so that a worker that restarts is not taken for a typo.
 func (h *Hub) rememberPatterns(l *listener) {
-	if l.opts.Watch {
+	if l.role == watches {
 		return
 	}
 	for _, p := range l.opts.Topics {
@@ -69,13 +64,16 @@ func (h *Hub) rememberPatterns(l *listener) {
 	}
 }
 
+// isListed reports whether l is there to handle messages, even if its command is down.
+func (l *listener) isListed() bool { return l.role != watches && l.presence < draining }
+
 // Topics returns the sorted patterns of the listeners that handle messages.
 func (h *Hub) Topics() []string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	all := []string{}
-	for _, l := range h.listeners {
-		if !l.opts.Watch && l.accepting() {
+	for l := range h.roster.all() {
+		if l.isListed() {
 			all = append(all, l.opts.Topics...)
 		}
 	}
@@ -88,13 +86,15 @@ func (h *Hub) Topics() []string {
 func (h *Hub) Served(group string) (all []string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, l := range h.listeners {
-		if !l.opts.Watch && l.accepting() && h.serves(l, group) {
+	for l := range h.roster.all() {
+		if l.isListed() && h.reaches(group, l.opts.Groups) {
 			all = append(all, l.opts.Topics...)
 		}
 	}
-	if h.meansNode(group) {
-		all = append(all, slices.Concat(h.reserved...)...)
+	for _, s := range h.roster.reserved {
+		if h.reaches(group, s.Groups) {
+			all = append(all, s.Topics...)
+		}
 	}
 	slices.Sort(all)
 	return slices.Compact(all)
@@ -116,64 +116,34 @@ func (h *Hub) CheckGroupTopic(group, topic string) error {
 func (h *Hub) Check(kind, group, topic string) *NoListenerError {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.prints(kind, group, topic) || h.listens(kind, group, topic) {
+	a := h.audienceOf(group, topic)
+	if h.decide(a, kind, unclaimed).delivers() {
 		return nil
 	}
-	return h.noListener(kind, group, topic)
+	return h.noListener(a, kind)
 }
 
-// prints reports whether the agent itself handles a message that has no listener.
-func (h *Hub) prints(kind, group, topic string) bool {
-	return h.mode.covers(kind, topic) && h.meansNode(group) && !h.configured(topic) && h.downListener(topic) == nil
-}
-
-// Reserve names the patterns of each configured handler; none means all topics. The agent never
-// prints a message in place of one, so a handler that is not attached loses nothing.
-func (h *Hub) Reserve(patterns [][]string) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.reserved = patterns
-}
-
-// configured reports whether topic belongs to a configured handler.
-func (h *Hub) configured(topic string) bool {
-	return slices.ContainsFunc(h.reserved, func(patterns []string) bool { return len(patterns) == 0 || matchAny(patterns, topic) })
-}
-
-// downListener returns a listener of topic whose command is down, or nil.
-func (h *Hub) downListener(topic string) *listener {
-	for _, l := range h.listeners {
-		if l.command.Down && l.accepting() && matchAny(l.opts.Topics, topic) {
-			return l
-		}
-	}
-	return nil
-}
-
-func (h *Hub) listens(kind, group, topic string) bool {
-	return slices.ContainsFunc(h.listeners, func(l *listener) bool {
-		return !l.opts.Watch && (l.opts.Answer || kind != api.KindRequest) && l.wants(topic) && h.serves(l, group)
-	})
-}
-
-func (h *Hub) noListener(kind, group, topic string) *NoListenerError {
-	e := &NoListenerError{Topic: topic}
-	down := h.downListener(topic)
+// noListener explains why nobody takes a message of that kind for a.
+func (h *Hub) noListener(a *audience, kind string) *NoListenerError {
+	e := &NoListenerError{Topic: a.topic}
+	broken := a.find(func(l *listener) bool { return l.presence == recovering || l.presence == down })
+	ofNode := h.audienceOf("", a.topic)
+	nodeDecider := h.decide(ofNode, kind, unclaimed)
 	switch {
-	case down != nil && !down.command.AtStart: // a traceback may quote the message of another sender
+	case broken != nil && !broken.command.AtStart: // a traceback may quote the message of another sender
 		e.detail = h.cannotRun()
-	case down != nil:
-		e.detail = " (its handler cannot run: " + down.command.Error + ")"
-	case kind == api.KindRequest && h.listens(api.KindSend, group, topic):
+	case broken != nil:
+		e.detail = " (its handler cannot run: " + broken.command.Error + ")"
+	case a.isConfigured:
+		e.detail = h.cannotRun()
+	case kind == api.KindRequest && h.decide(a, api.KindSend, unclaimed) == byPrinters:
 		e.detail = " (its listeners only print)"
-	case h.listens(kind, "", topic):
+	case !h.meansNode(a.group) && (nodeDecider == byHandlers || nodeDecider == byPrinters):
 		e.detail = " (its listeners have not entered the group)"
-	case h.configured(topic):
-		e.detail = h.cannotRun()
-	case matchAny(h.patterns, topic):
+	case matchAny(h.patterns, a.topic):
 		e.detail = " (its listener has ended)"
 	default:
-		e.Near = NearTopics(topic, h.patterns)
+		e.Near = NearTopics(a.topic, h.patterns)
 	}
 	return e
 }

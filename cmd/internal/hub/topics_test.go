@@ -26,7 +26,7 @@ func TestPrintModes(t *testing.T) {
 		var handled []string
 		for _, topic := range []string{api.DefaultTopic, "t"} {
 			for _, kind := range []string{api.KindSend, api.KindRequest, api.KindPush, api.KindBroadcast, api.KindOutbox} {
-				err := w.deliver(t.Context(), api.Message{Kind: kind, Topic: topic, Body: []byte(topic)}).err
+				err := w.deliver(newMessage(t.Context(), api.Message{Kind: kind, Topic: topic, Body: []byte(topic)})).err
 				if err == nil {
 					handled = append(handled, kind+" "+topic)
 				} else if !errors.Is(err, unicast.ErrNoListener) {
@@ -97,7 +97,7 @@ func TestReceivedCopyIsNoMissingListener(t *testing.T) {
 			}
 			return nil
 		})
-		if _, err := w.Handle(t.Context(), message(codec.KindSend, "t", "x")); !errors.Is(err, errListenerGone) {
+		if _, err := w.Handle(t.Context(), mail(codec.KindSend, "t", "x")); !errors.Is(err, errListenerGone) {
 			t.Errorf("got %v", err)
 		}
 	})

@@ -31,7 +31,20 @@ func newSpawner(line string, env []string, log func(string)) *spawner {
 func (s *spawner) awaitReady(context.Context) bool { return true }
 func (s *spawner) stopped() <-chan struct{}        { return s.life.Done() }
 func (s *spawner) retire()                         {}
-func (s *spawner) close() (bool, error)            { return true, context.Cause(s.life) }
+
+func (s *spawner) close() ending {
+	err := context.Cause(s.life)
+	if over, ok := err.(stoppedOver); ok {
+		return ending{used: true, job: over.job, err: over.error}
+	}
+	return ending{used: true, err: err}
+}
+
+// stoppedOver is the cause of a spawner's stop that may be the fault of one message.
+type stoppedOver struct {
+	error
+	job string // its storedID
+}
 
 func (s *spawner) run(ctx context.Context, m job) (reply []byte, err error) {
 	ctx, stop := context.WithCancelCause(ctx)
@@ -63,7 +76,7 @@ func (s *spawner) run(ctx context.Context, m job) (reply []byte, err error) {
 		s.stop(err)
 		return nil, errUnseen
 	case !unstarted && shell.CannotExecute(err):
-		s.stop(err) // the message still fails: earlier lines of a script may have run
+		s.stop(stoppedOver{err, m.storedID()}) // the message still fails: earlier lines of a script may have run
 	}
 	return nil, err
 }

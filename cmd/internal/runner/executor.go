@@ -19,15 +19,29 @@ type executor interface {
 	stopped() <-chan struct{}
 	// retire announces that no further messages come.
 	retire()
-	// close ends the executor, and reports whether it has begun a message. The error says why it had
-	// stopped by itself, unless that was a worker's orderly exit or a cancellation.
-	close() (used bool, err error)
+	// close ends the executor.
+	close() ending
+}
+
+// ending says how an executor has ended.
+type ending struct {
+	used bool   // it has begun a message
+	job  string // the storedID of the message that it stopped over, if any
+	err  error  // why it had stopped by itself, unless that was a worker's orderly exit or a cancellation
 }
 
 // job is a message for a command.
 type job struct {
 	api.Message
 	sender context.Context // ends when nobody waits for the answer any more
+}
+
+// storedID identifies a stored job across its attempts. It is empty for any other message.
+func (j job) storedID() string {
+	if j.Kind != api.KindOutbox {
+		return ""
+	}
+	return j.From + " " + j.ID
 }
 
 var (

@@ -31,7 +31,8 @@ type pool struct {
 	command    Command
 	generation int
 	units      []*unit
-	fatalJobs  []string         // stored jobs that have ended a worker, the latest last
+	failure    error            // why a current unit went down, since the last update
+	fatalJobs  []string         // stored jobs that have ended a command, the latest last
 	state      api.CommandState // only what outlasts the units: CameUp, Failures, Error, AtStart and Retry
 }
 
@@ -77,12 +78,12 @@ func (p *pool) update(c Command, fresh bool) (replaces bool) {
 		if replaces {
 			p.generation++
 		}
+		p.failure = nil
 		for _, u := range p.units {
 			if p.isCurrent(u) {
-				u.failure, u.cameUp = nil, u.cameUp && u.ready()
+				u.on(updated)
 			}
-			if u.phase == pausing {
-				u.phase = checking
+			if u.state.isPaused() {
 				select {
 				case u.wake <- struct{}{}:
 				default:
@@ -116,23 +117,25 @@ func (p *pool) capacityOf(match func(*unit) bool) (n int) {
 // retireOutdated retires the units of older generations that can be spared. A busy worker stays
 // until the new generation is complete, so that its long job does not hold up the replacement of others.
 func (p *pool) retireOutdated() {
-	replaced := p.capacityOf(func(u *unit) bool { return p.isCurrent(u) && u.ready() && u.cameUp })
-	spare := p.capacityOf(func(u *unit) bool { return u.ready() && u.cameUp }) - p.command.Parallel
+	replaced := p.capacityOf(func(u *unit) bool { return p.isCurrent(u) && u.ready() && u.state == serving })
+	spare := p.capacityOf(func(u *unit) bool { return u.ready() && u.state == serving }) - p.command.Parallel
 	for _, u := range p.units {
 		switch {
-		case p.isCurrent(u), u.retired:
+		case p.isCurrent(u), u.state == retired:
 		case replaced >= p.command.Parallel:
-			u.retired = true
+			u.on(spared)
 		case !u.ready():
-			u.retired = replaced > 0 || !p.isFallback(u)
+			if replaced > 0 || !p.isFallback(u) {
+				u.on(spared)
+			}
 		case u.running == 0 && u.capacity() <= spare:
 			spare -= u.capacity()
-			u.retired = true
+			u.on(spared)
 		}
-		if u.retired && u.executor != nil {
+		if u.state == retired && u.executor != nil {
 			u.executor.retire()
 		}
-		if u.retired && u.running == 0 {
+		if u.state == retired && u.running == 0 {
 			u.end()
 		}
 	}
@@ -142,8 +145,8 @@ func (p *pool) retireOutdated() {
 // It must leave room for a new worker to start.
 func (p *pool) isFallback(u *unit) bool {
 	differs := u.command.Line != p.command.Line || u.command.Worker != p.command.Worker
-	outdated := p.capacityOf(func(u *unit) bool { return u.command.Worker && !u.retired && !p.isCurrent(u) })
-	return differs && u.cameUp && !u.down && outdated <= p.command.Parallel
+	outdated := p.capacityOf(func(u *unit) bool { return u.command.Worker && u.state != retired && !p.isCurrent(u) })
+	return differs && u.state.hasComeUp() && outdated <= p.command.Parallel
 }
 
 // startMissing starts the units that the current generation lacks. Workers can be large, so there
@@ -212,17 +215,9 @@ func (p *pool) run(ctx context.Context, s slot, j job) ([]byte, error) {
 		ctx, cancel = context.WithTimeoutCause(ctx, s.command.Timeout, timeoutError(s.command, p.cfg.Configured))
 		defer cancel()
 	}
-	if s.unit.command.Worker && j.Kind == api.KindOutbox {
-		p.mu.Lock()
-		s.unit.job = j.From + " " + j.ID
-		p.mu.Unlock()
-	}
 	reply, err := s.executor.run(ctx, j)
 	p.change(func() {
 		s.unit.running--
-		if !isClosed(s.executor.stopped()) || errors.Is(err, errUnseen) {
-			s.unit.job = ""
-		}
 		if err == nil {
 			p.recordSuccess(s.unit)
 		}
@@ -233,14 +228,26 @@ func (p *pool) run(ctx context.Context, s slot, j job) ([]byte, error) {
 // release frees a slot that was not used.
 func (p *pool) release(s slot) { p.change(func() { s.unit.running-- }) }
 
+// describeCommand returns the part of the state that is configured.
+func (p *pool) describeCommand() api.CommandState {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.withCommandLocked(api.CommandState{})
+}
+
+func (p *pool) withCommandLocked(s api.CommandState) api.CommandState {
+	c := p.command
+	s.Command = strings.ToValidUTF8(c.Line[:min(len(c.Line), maxReportedLine)], "")
+	s.Worker, s.Configured, s.Timeout, s.Parallel = c.Worker, p.cfg.Configured, c.Timeout, c.Parallel
+	return s
+}
+
 // report returns the state for the agent.
 func (p *pool) report() api.ListenerReport {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c := p.command
-	r := api.ListenerReport{CommandState: p.state}
-	r.Command = strings.ToValidUTF8(c.Line[:min(len(c.Line), maxReportedLine)], "")
-	r.Worker, r.Configured, r.Timeout, r.Parallel = c.Worker, p.cfg.Configured, c.Timeout, c.Parallel
+	r := api.ListenerReport{CommandState: p.withCommandLocked(p.state)}
 	r.Down = slices.ContainsFunc(p.units, p.isCurrent)
 	for _, u := range p.units {
 		if u.ready() {
@@ -250,14 +257,14 @@ func (p *pool) report() api.ListenerReport {
 			r.Slots += u.running
 		}
 		switch {
-		case u.retired:
+		case u.state == retired:
 			continue
 		case u.ready() && !p.isCurrent(u):
 			r.Outdated += u.capacity()
-		case u.phase == starting:
+		case u.state.isStarting():
 			r.Starting++
 		}
-		r.Down = r.Down && u.down
+		r.Down = r.Down && u.state.isDown()
 		r.FailuresInARow = max(r.FailuresInARow, u.failures)
 	}
 	r.Slots, r.Ready, r.Outdated = min(r.Slots, c.Parallel), min(r.Ready, c.Parallel), min(r.Outdated, c.Parallel)
@@ -269,7 +276,7 @@ func (p *pool) awaitCheck(ctx context.Context) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.changed.Await(&p.mu, ctx.Done(), nil, func() bool {
-		return !slices.ContainsFunc(p.units, func(u *unit) bool { return u.phase == checking })
+		return !slices.ContainsFunc(p.units, func(u *unit) bool { return u.state == checking })
 	})
 }
 
@@ -277,18 +284,13 @@ func (p *pool) awaitSettled(ctx context.Context) (err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	settled := p.changed.Await(&p.mu, ctx.Done(), p.ctx.Done(), func() bool {
-		for _, u := range p.units {
-			if p.isCurrent(u) && u.failure != nil {
-				err = u.failure
-				return true
-			}
-		}
-		return p.capacityOf(func(u *unit) bool { return p.isCurrent(u) && u.cameUp }) >= p.command.Parallel
+		err = p.failure
+		return err != nil || p.capacityOf(func(u *unit) bool { return p.isCurrent(u) && u.state.hasComeUp() }) >= p.command.Parallel
 	})
 	switch {
 	case !settled:
 		return errors.Join(context.Cause(ctx), p.ctx.Err())
-	case err != nil && slices.ContainsFunc(p.units, func(u *unit) bool { return !u.retired && !p.isCurrent(u) }):
+	case err != nil && slices.ContainsFunc(p.units, func(u *unit) bool { return u.state != retired && !p.isCurrent(u) }):
 		return fmt.Errorf("%w; the previous command serves until this one can", err)
 	}
 	return err

@@ -32,11 +32,12 @@ type farm struct {
 
 type fakeWorker struct {
 	*farm
-	line   string
-	probed bool
-	life   context.Context
-	end    context.CancelCauseFunc
-	read   int
+	line     string
+	probed   bool
+	life     context.Context
+	end      context.CancelCauseFunc
+	read     int
+	fatalJob string
 }
 
 func (f *farm) start(_ context.Context, c Command, probed bool) (executor, error) {
@@ -87,6 +88,7 @@ func (w *fakeWorker) run(ctx context.Context, j job) ([]byte, error) {
 		return nil, errUnseen
 	}
 	if string(j.Body) == "crash" {
+		w.fatalJob = j.storedID()
 		w.end(errors.New("crashed"))
 		return nil, context.Cause(w.life)
 	}
@@ -105,14 +107,14 @@ func (w *fakeWorker) run(ctx context.Context, j job) ([]byte, error) {
 func (w *fakeWorker) stopped() <-chan struct{} { return w.life.Done() }
 func (w *fakeWorker) retire()                  {}
 
-func (w *fakeWorker) close() (bool, error) {
+func (w *fakeWorker) close() ending {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.live--
 	if err := context.Cause(w.life); err != errExited || w.read == 0 {
-		return w.read > 0, err
+		return ending{used: w.read > 0, job: w.fatalJob, err: err}
 	}
-	return true, nil
+	return ending{used: true}
 }
 
 func workers(line string, n int) Command {
@@ -332,7 +334,7 @@ func TestSubscriptionOutlivesItsWorkers(t *testing.T) {
 			c := parleytest.New(t)
 			publisher, node := c.Start(parley.Config{Name: "a"}), c.Start(parley.Config{Name: "b"})
 			a, f := newTestAgent(), &farm{startTime: 20 * time.Second, lifetime: 5}
-			if err := a.hub.Bind(node.Cluster, node.Topics); err != nil {
+			if err := a.hub.Bind(node.Cluster, node.Topics, nil); err != nil {
 				t.Fatal(err)
 			}
 			r := a.serve(t, Spec{Scope{Topics: []string{"t"}, Groups: groups, Subscribes: true}, workers("v1", 1)}, f.start)
@@ -368,7 +370,7 @@ func TestSubscriptionOutlivesItsWorkers(t *testing.T) {
 func TestEndOfGraceNamesTheLostQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node, a := parleytest.New(t).Start(parley.Config{Name: "a"}), newTestAgent()
-		if err := a.hub.Bind(node.Cluster, node.Topics); err != nil {
+		if err := a.hub.Bind(node.Cluster, node.Topics, nil); err != nil {
 			t.Fatal(err)
 		}
 		ctx, stop := context.WithCancelCause(t.Context())
@@ -383,7 +385,7 @@ func TestEndOfGraceNamesTheLostQueue(t *testing.T) {
 			},
 		}, (&farm{startTime: time.Hour}).start)
 		defer r.Close()
-		if err := r.Serve(ctx, a); err != nil || !a.hasLogged("are lost") {
+		if err := r.Serve(ctx, a); err == nil || !strings.Contains(err.Error(), "1 message not handled (lost)") {
 			t.Errorf("got %v and the log %q", err, a.lines)
 		}
 	})

@@ -48,6 +48,7 @@ type Runner struct {
 	pool     *pool        // nil without a command
 	finished atomic.Int64 // messages that count toward Scope.Limit
 	session  atomic.Pointer[string]
+	rejected atomic.Pointer[error] // why the agent does not let it attach; nil if it does
 }
 
 // Start starts the commands of spec. The caller must call Close.
@@ -65,7 +66,7 @@ func newRunner(spec Spec, cfg Config, start startFunc) *Runner {
 
 // Serve handles the messages of one session at source. It returns when ctx ends, the limit is reached
 // or the agent stops, and can then be called again. Running commands are stopped, unless the cause
-// of ctx is ErrDrain.
+// of ctx is ErrDrain. If Config.Grace then ends before messages whose senders do not learn of it, the error counts them.
 func (r *Runner) Serve(ctx context.Context, source Source) error {
 	opts := api.ListenOptions{Topics: r.scope.Topics, Groups: r.scope.Groups, Watch: r.scope.Watch, Slots: 1}
 	opts.Limit = max(r.scope.Limit-int(r.finished.Load()), 0)
@@ -74,7 +75,12 @@ func (r *Runner) Serve(ctx context.Context, source Source) error {
 		opts.Answer, opts.Paused, opts.Slots = true, true, r.State().Parallel
 	}
 	defer r.session.Store(nil)
-	return newSession(r, source).serve(ctx, opts)
+	s := newSession(r, source)
+	err := s.serve(ctx, opts)
+	if err != nil && !isClosed(s.attached) {
+		r.rejected.Store(&err)
+	}
+	return err
 }
 
 // Done reports whether the Runner has had all messages of its limit.
@@ -100,8 +106,15 @@ func (r *Runner) Close() {
 
 // The remaining methods need a Runner with a command.
 
-// State describes the commands.
-func (r *Runner) State() api.CommandState { return r.pool.report().CommandState }
+// State describes the commands. While the agent rejects the Runner they serve nobody, and count as down.
+func (r *Runner) State() api.CommandState {
+	if err := r.rejected.Load(); err != nil {
+		state := r.pool.describeCommand()
+		state.Down, state.Error = true, (*err).Error()
+		return state
+	}
+	return r.pool.report().CommandState
+}
 
 // Command returns the command that is to run.
 func (r *Runner) Command() Command { return r.pool.wanted() }
@@ -115,4 +128,9 @@ func (r *Runner) Update(c Command, fresh bool) (replaces bool) { return r.pool.u
 
 // Settled waits until the command of the last Update serves in all slots. It returns the first
 // failure of that command, which is tried again all the same.
-func (r *Runner) Settled(ctx context.Context) error { return r.pool.awaitSettled(ctx) }
+func (r *Runner) Settled(ctx context.Context) error {
+	if err := r.rejected.Load(); err != nil {
+		return *err
+	}
+	return r.pool.awaitSettled(ctx)
+}

@@ -15,9 +15,6 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// ErrDrain, as the cause of the context of Serve, lets running commands finish.
-var ErrDrain = errors.New("the listener was told to stop")
-
 // callTime is how long the agent has to accept an answer or a report, before that is sent again.
 const callTime = 5 * time.Second
 
@@ -32,25 +29,27 @@ type session struct {
 
 	unflushed []uint64 // printed messages that are answered after the next flush; the agent's window bounds them
 
-	reporting sync.Mutex // keeps the reports in order
-	reported  *api.ListenerReport
-	rejected  chan struct{} // has an element after the agent has rejected a frame, which may be a report
-	rejection string        // the latest reason, which is logged once
+	reporting   sync.Mutex // keeps the reports in order
+	reported    *api.ListenerReport
+	misreported chan struct{} // has an element after the agent has rejected a frame, which may be a report
+	rejection   string        // the latest reason, which is logged once
 
 	mu      sync.Mutex
 	running map[uint64]task
+	cut     *cut            // nil unless the grace has ended
 	printed map[string]bool // IDs of the printed messages that were returned, and may come again
 }
 
 // task is a message whose command runs.
 type task struct {
+	kind    string // of the message
 	abandon context.CancelFunc
 	stop    context.CancelCauseFunc
 }
 
 func newSession(r *Runner, source Source) *session {
 	return &session{
-		Runner: r, source: source, attached: make(chan struct{}), rejected: make(chan struct{}, 1),
+		Runner: r, source: source, attached: make(chan struct{}), misreported: make(chan struct{}, 1),
 		running: make(map[uint64]task), printed: make(map[string]bool),
 	}
 }
@@ -58,7 +57,10 @@ func newSession(r *Runner, source Source) *session {
 func (s *session) serve(ctx context.Context, opts api.ListenOptions) (err error) {
 	defer s.tasks.Wait()
 	stream, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
-	defer func() { cancel(err) }()
+	defer func() {
+		cancel(cmp.Or(err, context.Cause(ctx)))
+		err = cmp.Or(err, s.lossAtEnd())
+	}()
 	s.tasks.Go(func() {
 		select {
 		case <-ctx.Done():
@@ -84,45 +86,6 @@ func (s *session) serve(ctx context.Context, opts api.ListenOptions) (err error)
 	return s.flush(stream)
 }
 
-// drain asks the agent for no further messages, and waits until the agent ends the stream.
-func (s *session) drain(ctx context.Context) {
-	if s.cfg.Grace > 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, s.cfg.Grace)
-		defer cancel()
-	}
-	select {
-	case <-s.attached:
-	case <-ctx.Done():
-		return
-	}
-	if s.source.Answer(ctx, s.name, api.SeqDrain, api.Answer{}) != nil {
-		return
-	}
-	if !await.Sleep(ctx, 100*time.Millisecond) { // a shorter wait is not worth a note
-		return
-	}
-	if n := s.commands(); n > 0 {
-		s.warn("waiting for %s to finish", display.Count(n, "command"))
-	}
-	<-ctx.Done()
-	if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return
-	}
-	if n := s.commands(); n > 0 {
-		s.warn("stopping %s, since --grace (%s) is over", display.Count(n, "command"), display.Duration(s.cfg.Grace))
-	}
-	if s.scope.Subscribes && len(s.scope.Groups) == 0 {
-		s.warn("published messages that still wait are lost; a longer --grace than %s lets them be handled", display.Duration(s.cfg.Grace))
-	}
-}
-
-func (s *session) commands() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(s.running)
-}
-
 func (s *session) warn(format string, args ...any) { s.cfg.Warn(fmt.Sprintf(format, args...)) }
 
 func (s *session) handleRecord(ctx context.Context, rec api.Record) error {
@@ -130,7 +93,7 @@ func (s *session) handleRecord(ctx context.Context, rec api.Record) error {
 	case rec.Type == api.RecordAttached && !isClosed(s.attached):
 		s.begin(ctx, rec)
 	case rec.Type == api.RecordLagged:
-		s.warn("%s missed: this listener was too slow or out of reach", display.Count(rec.Lost, "message"))
+		s.noteLagged(rec.Lost)
 	case rec.Type == api.RecordCancel:
 		s.cancel(rec)
 	case rec.Type == api.RecordWarning:
@@ -147,6 +110,7 @@ func (s *session) handleRecord(ctx context.Context, rec api.Record) error {
 
 func (s *session) begin(ctx context.Context, rec api.Record) {
 	s.name, s.reports = rec.Session, rec.Reports && s.pool != nil
+	s.rejected.Store(nil)
 	close(s.attached)
 	if s.reports {
 		_ = s.report(ctx) // keepReporting tries again
@@ -166,7 +130,7 @@ func (s *session) keepReporting(ctx context.Context) {
 		s.retry(ctx, "the state of the command", s.report)
 		select {
 		case <-changed:
-		case <-s.rejected:
+		case <-s.misreported:
 			s.forgetReport()
 			await.Sleep(ctx, time.Second)
 		case <-ctx.Done():
@@ -182,7 +146,7 @@ func (s *session) noteRejection(reason string) {
 	}
 	s.rejection = reason
 	select {
-	case s.rejected <- struct{}{}:
+	case s.misreported <- struct{}{}:
 	default:
 	}
 }
@@ -256,7 +220,7 @@ func (s *session) accept(ctx context.Context, seq uint64, m api.Message) error {
 	work, stop := context.WithCancelCause(ctx)
 	sender, abandon := context.WithCancel(context.Background())
 	s.mu.Lock()
-	s.running[seq] = task{abandon, stop}
+	s.running[seq] = task{m.Kind, abandon, stop}
 	s.mu.Unlock()
 	s.tasks.Go(func() { // at most one for each reported slot; ends with ctx
 		defer stop(nil)

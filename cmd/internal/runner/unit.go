@@ -1,30 +1,6 @@
 package runner
 
-import (
-	"context"
-	"errors"
-	"slices"
-	"time"
-
-	"github.com/parley-mesh/parley/cmd/internal/shell"
-)
-
-// The pause before a restart doubles from firstPause to longestPause. A command that stays in
-// service for longestPause starts over.
-const (
-	firstPause   = 100 * time.Millisecond
-	longestPause = 30 * time.Second
-)
-
-// proofTime is how long a worker that reads must stay up before it has come up, unless it answers
-// sooner. A wrapper such as "docker run -i" reads for a program that is about to fail.
-const proofTime = time.Second
-
-// downAfter is the number of failures in a row after which a command that does come up counts as down.
-const downAfter = 4
-
-// maxFatalJobs bounds the stored jobs that are remembered for having ended a worker.
-const maxFatalJobs = 256
+import "context"
 
 // unit is the part of a pool that is restarted together: one worker, or all slots of a command
 // that starts a process for each message. The pool's mutex guards it.
@@ -34,25 +10,72 @@ type unit struct {
 	end        context.CancelFunc
 	wake       chan struct{} // ends a pause
 
-	phase    phase
-	executor executor // in service, or nil
+	state    state
+	executor executor // from the event read until its end
 	running  int      // messages
-	retired  bool     // it gets no further messages
-	cameUp   bool     // since the last update that kept its generation
-	failure  error    // why it was down, since the last update
 	failures int      // in a row
-	down     bool     // its last start came to nothing, or it keeps failing
-	job      string   // the stored job that its worker has, or ended with
 }
 
-type phase int
+// state says what a unit does, and how far its command is trusted. Workers and other commands have the same states.
+type state uint8
 
 const (
-	checking phase = iota // whether the command can run
-	starting
-	serving
-	pausing
+	checking state = iota // whether the command can run
+
+	// The command has not come up yet.
+	starting  // it runs, and has not read
+	proving   // it takes messages
+	faltering // it has ended, and waits for its next start
+
+	// The command has come up.
+	serving    // it takes messages
+	pausing    // it has ended, and waits for its next start
+	restarting // it runs, and has not read
+
+	// The command cannot run or keeps ending, so messages are rejected.
+	down     // it waits for its next start
+	retrying // it runs, and has not read
+
+	retired // it gets no further messages
 )
+
+// event is something that happens to a unit.
+type event uint8
+
+const (
+	started event = iota // the command runs
+	read                 // it can take messages
+	proved               // it has handled a message, or stayed up
+	ended                // in order, or by a failure that does not take it down
+	broke                // its start came to nothing, or it has failed too often in a row
+	updated              // a reload wants to see it come up again
+	spared               // newer units have taken over
+)
+
+// transitions has the next state for each event. Other events change nothing, such as the success of a
+// message that is reported after the command has gone down.
+var transitions = map[state]map[event]state{
+	checking:   {started: starting, broke: down, spared: retired},
+	starting:   {read: proving, proved: restarting, ended: faltering, broke: down, spared: retired},
+	proving:    {proved: serving, ended: faltering, broke: down, spared: retired},
+	faltering:  {started: starting, proved: pausing, broke: down, spared: retired},
+	serving:    {ended: pausing, broke: down, spared: retired},
+	pausing:    {started: restarting, broke: down, updated: faltering, spared: retired},
+	restarting: {read: serving, ended: pausing, broke: down, updated: starting, spared: retired},
+	down:       {started: retrying, spared: retired},
+	retrying:   {read: proving, ended: down, broke: down, spared: retired},
+}
+
+func (u *unit) on(e event) {
+	if next, ok := transitions[u.state][e]; ok {
+		u.state = next
+	}
+}
+
+func (s state) hasComeUp() bool  { return s == serving || s == pausing || s == restarting }
+func (s state) isDown() bool     { return s == down || s == retrying }
+func (s state) isStarting() bool { return s == starting || s == restarting || s == retrying }
+func (s state) isPaused() bool   { return s == faltering || s == pausing || s == down }
 
 func (u *unit) capacity() int {
 	if u.command.Worker {
@@ -61,158 +84,7 @@ func (u *unit) capacity() int {
 	return u.command.Parallel
 }
 
-// ready reports whether the unit takes messages, if it has room.
+// ready reports whether the unit takes messages, if it has room. An executor stops a moment before its unit learns of it.
 func (u *unit) ready() bool {
-	return u.executor != nil && !u.retired && !isClosed(u.executor.stopped())
-}
-
-// startMode says how a start of a worker is seen to be over.
-type startMode struct {
-	probed   bool          // by the probe
-	loadTime time.Duration // otherwise by the time that the worker once took to read the probe
-}
-
-// outcome is what became of one start of a command.
-type outcome struct {
-	read     bool          // it became ready
-	loadTime time.Duration // until then
-	worked   bool          // it came up or began a message
-	err      error         // why it failed; nil after an orderly end
-}
-
-// supervise keeps u in service until ctx ends.
-func (p *pool) supervise(ctx context.Context, u *unit) {
-	defer p.change(func() { p.remove(u) })
-	for mode := (startMode{probed: true}); ; {
-		o := p.serveOnce(ctx, u, mode)
-		// A worker that parses whatever one read returns dies of the probe, so it gets a start
-		// without one. If that comes to nothing too, the probe was not the cause.
-		diedOfProbe := mode.probed && o.read && !o.worked
-		if !o.worked {
-			mode = startMode{probed: !diedOfProbe, loadTime: o.loadTime}
-		}
-		var pause time.Duration
-		var retired bool
-		p.change(func() {
-			u.executor, retired = nil, u.retired
-			excused := diedOfProbe && u.failures == 0
-			if o.err != nil && !retired && !excused {
-				pause = p.recordFailure(u, o.err, o.worked)
-			}
-			u.job = ""
-		})
-		switch {
-		case retired || ctx.Err() != nil:
-			<-ctx.Done() // its last messages have their results
-			return
-		case o.err == nil:
-			continue
-		case pause == 0:
-			p.cfg.Warn("the worker ended after it had read only the space that precedes its first line; starting it without that")
-			continue
-		}
-		p.cfg.Failed(o.err, pause)
-		select {
-		case <-time.After(pause):
-		case <-u.wake:
-		case <-ctx.Done():
-			return
-		}
-	}
-}
-
-// serveOnce starts the command and keeps it in service until it stops or ctx ends.
-func (p *pool) serveOnce(ctx context.Context, u *unit, mode startMode) outcome {
-	e, err := p.start(ctx, u.command, mode.probed)
-	if err != nil {
-		return outcome{err: err}
-	}
-	if u.command.Worker {
-		p.change(func() { u.phase = starting })
-	}
-	began := time.Now()
-	if !e.awaitReady(ctx) || !mode.probed && !outlasts(ctx, e, mode.loadTime) {
-		_, err := e.close()
-		return outcome{err: err}
-	}
-	o := outcome{read: true, loadTime: time.Since(began)}
-	p.change(func() {
-		u.phase, u.executor, u.down = serving, e, false
-		if !u.command.Worker {
-			p.recordUp(u)
-		}
-	})
-
-	proof := proofTime
-	if !mode.probed {
-		proof += mode.loadTime // this start may be slower
-	}
-	cameUp := outlasts(ctx, e, proof)
-	if cameUp {
-		p.change(func() { p.recordUp(u) })
-	}
-	if outlasts(ctx, e, longestPause) {
-		p.change(func() { p.recordSuccess(u) })
-	}
-	select {
-	case <-e.stopped():
-	case <-ctx.Done():
-	}
-	used, err := e.close()
-	o.worked = cameUp || used
-	if endedIdle := cameUp && !used && errors.Is(err, errExited); !endedIdle {
-		o.err = err
-	}
-	return o
-}
-
-// outlasts waits for d, and returns false if e stops or ctx ends first.
-func outlasts(ctx context.Context, e executor, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return !isClosed(e.stopped())
-	case <-e.stopped():
-	case <-ctx.Done():
-	}
-	return false
-}
-
-func (p *pool) startExecutor(ctx context.Context, c Command, probed bool) (executor, error) {
-	if err := shell.Check(ctx, c.Line); err != nil {
-		return nil, err
-	}
-	if c.Worker {
-		return startWorker(c, p.cfg.Env, probed, p.output.write, p.cfg.Warn)
-	}
-	return newSpawner(c.Line, p.cfg.Env, p.output.write), nil
-}
-
-func (p *pool) recordUp(u *unit) { u.cameUp, p.state.CameUp = true, true }
-
-func (p *pool) recordSuccess(u *unit) {
-	u.failures = 0
-	p.recordUp(u)
-}
-
-// recordFailure takes u out of service and returns the pause before its next start.
-//
-// A stored job that ends a worker counts only once. Otherwise the retries of one bad job would
-// take a sound worker away from all other messages.
-func (p *pool) recordFailure(u *unit, err error, worked bool) time.Duration {
-	switch {
-	case !worked || u.job == "":
-		u.failures++
-	case !slices.Contains(p.fatalJobs, u.job):
-		u.failures++
-		p.fatalJobs = append(p.fatalJobs[max(len(p.fatalJobs)+1-maxFatalJobs, 0):], u.job)
-	}
-	pause := min(firstPause<<min(max(u.failures-1, 0), 16), longestPause)
-	u.phase = pausing
-	u.down = !worked || u.failures >= downAfter
-	if u.down {
-		u.failure = err
-	}
-	p.state.Failures++
-	p.state.Error, p.state.AtStart, p.state.Retry = err.Error(), !worked, time.Now().Add(pause)
-	return pause
+	return (u.state == proving || u.state == serving) && !isClosed(u.executor.stopped())
 }

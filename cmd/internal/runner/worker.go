@@ -41,8 +41,9 @@ type worker struct {
 
 	mu       sync.Mutex // held by run
 	ready    bool
-	used     bool // it has read a message
-	answered bool // it has answered one
+	used     bool   // it has read a message
+	answered bool   // it has answered one
+	fatalJob string // the storedID of the message that it has read and not answered
 
 	ended chan struct{}
 	exit  error // why it ended by itself; set before ended is closed
@@ -152,6 +153,7 @@ func (w *worker) run(ctx context.Context, m job) ([]byte, error) {
 	}
 	w.used = true
 	if !answered {
+		w.fatalJob = m.storedID()
 		return nil, w.exit
 	}
 	w.answered = true
@@ -198,7 +200,7 @@ func (w *worker) awaitAnswer(ctx, sender context.Context) (a answer, answered bo
 }
 
 // close ends the worker by the end of its input. One that is starting or does not end soon gets SIGTERM.
-func (w *worker) close() (used bool, err error) {
+func (w *worker) close() ending {
 	stoppedItself := w.life.Err() != nil
 	w.mu.Lock() // a stopped worker's message has its result soon
 	defer w.mu.Unlock()
@@ -213,7 +215,7 @@ func (w *worker) close() (used bool, err error) {
 	<-w.ended
 	w.input.close()
 	if !stoppedItself || w.cancelled.Load() || w.answered && errors.Is(w.exit, errExited) {
-		return w.used, nil
+		return ending{used: w.used}
 	}
-	return w.used, w.exit
+	return ending{used: w.used, job: w.fatalJob, err: w.exit}
 }

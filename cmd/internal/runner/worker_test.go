@@ -22,7 +22,7 @@ func quietWorker(t *testing.T, line string, patience time.Duration) *worker {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _, _ = w.close() })
+	t.Cleanup(func() { w.close() })
 	w.awaitReady(t.Context())
 	return w
 }
@@ -132,7 +132,7 @@ func TestCancellationIsNoFailureOfTheWorker(t *testing.T) {
 	for ctx, fails := range map[context.Context]bool{cancelled: false, timedOut: true} {
 		w := quietWorker(t, "cat >/dev/null", time.Hour)
 		_, _ = w.run(ctx, request(t.Context(), ""))
-		if _, err := w.close(); (err != nil) != fails {
+		if err := w.close().err; (err != nil) != fails {
 			t.Errorf("after %q: got %v", ctx.Err(), err)
 		}
 	}

@@ -287,9 +287,9 @@ func (s *session) report(f *frame.Client) error {
 }
 
 // drain ends a listener or subscription after its accepted messages.
-func (s *session) drain(ref frame.Ref) error {
+func (s *session) drain(ref frame.Ref, how api.Answer) error {
 	if a, name := s.findAttached(ref); a != nil {
-		return s.Agent.Answer(s.ctx, name, api.SeqDrain, api.Answer{})
+		return s.Agent.Answer(s.ctx, name, api.SeqDrain, how)
 	}
 	if s.find(ref) != nil {
 		return usage("drain must wait for attached; cancel ends it at once")

@@ -235,7 +235,7 @@ func TestStoppingAgentSaysThatPushesWereNotRead(t *testing.T) {
 	p.hear(frame.TypeMessage)
 	control := client.New(a.info.Socket)
 	defer control.Close()
-	if err := control.Leave(t.Context()); err == nil || !strings.Contains(err.Error(), "1 listener had not read all pushes") {
+	if err := control.Leave(t.Context()); err == nil || !strings.Contains(err.Error(), "1 received push") {
 		t.Errorf("the agent has left with %v", err)
 	}
 }

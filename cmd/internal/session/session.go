@@ -130,7 +130,7 @@ func (s *session) dispatch(f *frame.Client) error {
 	case frame.TypeReport:
 		return s.report(f)
 	case frame.TypeDrain:
-		return s.drain(f.Ref)
+		return s.drain(f.Ref, f.Answer)
 	case frame.TypeCancel:
 		s.calls.cancel(f.Ref)
 		s.cancelAttachment(f.Ref)

@@ -1,0 +1,177 @@
+package hub
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/shell"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// delivery is one message at one listener. It holds a slot until it is answered, which may be long after its
+// message is settled.
+type delivery struct {
+	to      *listener
+	seq     uint64
+	msg     *message
+	decides bool  // of a copy: its confirmation counts
+	pool    *pool // of which a group's message holds a slot
+
+	due     time.Time // of its answer; zero: never
+	stopped *stop     // nil unless the listener was told to stop the work
+}
+
+// stop has the results of a message whose work was told to stop, unless the work still succeeds.
+type stop struct {
+	answered error // if the listener answers
+	silent   error // if it does not within stopTime
+}
+
+// stopTime is how long a message whose work was told to stop waits for its end, so that its next attempt
+// does not run beside it. A command is killed sooner.
+const stopTime = shell.KillAfter + time.Second
+
+var errListenerStuck = fmt.Errorf("%w: the listener has not answered within its timeout; its process may be suspended", unicast.ErrNoResult)
+
+func (d *delivery) size() int { return len(d.msg.Body) + messageBytes }
+
+// finish frees the slot of d, and passes r on to its message. With errUnseen the message goes elsewhere.
+func (h *Hub) finish(d *delivery, r result) {
+	l, m := d.to, d.msg
+	delete(l.given, d.seq)
+	l.bytes -= d.size()
+	l.answered++
+	l.isStalled = false
+	if r.err == errUnseen {
+		l.taken--
+	}
+	d.leavePool()
+	h.touch(l)
+
+	switch {
+	case l.role != answers:
+		h.finishCopy(d, r.err)
+	case m.at != d: // its sender has given up
+	case d.stopped != nil && r.err != nil:
+		h.settle(m, result{err: d.stopped.answered, attempted: r.attempted})
+	case r.err != errUnseen:
+		h.settle(m, r)
+	case m.pending != nil: // the fast way has not kept its body
+		h.settle(m, result{err: errGivenBack})
+	default:
+		m.at = nil
+		l.waiting.release(m.lane)
+		h.route(m)
+	}
+}
+
+// cancel withdraws d, whose sender has given up.
+func (h *Hub) cancel(d *delivery, cause error) {
+	l, m := d.to, d.msg
+	d.leavePool()
+	h.touch(l)
+	switch i := slices.Index(l.unsent, d); {
+	case i >= 0:
+		l.unsent = slices.Delete(l.unsent, i, i+1)
+		h.settle(m, result{err: m.notBegun(cause)})
+		h.finish(d, result{err: errUnseen})
+	case d.stopped != nil: // its result is due soon
+	case m.Kind == api.KindOutbox:
+		h.stopWork(d, stop{answered: cause, silent: cause})
+	default:
+		l.sendCancel(d, "")
+		h.settle(m, result{err: cause, attempted: true})
+	}
+}
+
+// stopWork tells the listener to stop the work on d at once.
+func (h *Hub) stopWork(d *delivery, s stop) {
+	d.stopped = &s
+	d.to.sendCancel(d, s.answered.Error())
+	h.expectAnswer(d, time.Now().Add(stopTime))
+}
+
+func (l *listener) sendCancel(d *delivery, reason string) {
+	l.cancels = append(l.cancels, api.Record{Type: api.RecordCancel, Seq: d.seq, Reason: reason})
+	l.signal()
+}
+
+// end detaches l. The messages that it has been sent fail with err, and the others go elsewhere.
+func (h *Hub) end(l *listener, err error) {
+	if !l.endedAt.IsZero() {
+		return
+	}
+	l.endedAt = time.Now()
+	h.touch(l)
+	for _, seq := range slices.Sorted(maps.Keys(l.given)) {
+		h.finish(l.given[seq], result{err: err, attempted: true})
+	}
+	unsent := l.unsent
+	l.unsent, l.cancels = nil, nil
+	for _, d := range unsent {
+		h.finish(d, result{err: errUnseen})
+	}
+	l.overdue.stop()
+	l.signal()
+}
+
+// overdueTimer is the one timer for the answers of a listener, so that a message needs none of its own.
+type overdueTimer struct {
+	timer *time.Timer
+	due   time.Time // zero while it does not run
+}
+
+func (t *overdueTimer) stop() {
+	if t.timer != nil {
+		t.timer.Stop()
+	}
+	t.due = time.Time{}
+}
+
+// limitAnswer sets the time for the answer to a message that a listener gets now.
+func (h *Hub) limitAnswer(d *delivery) {
+	if limit := d.to.answerLimit(); limit > 0 {
+		h.expectAnswer(d, time.Now().Add(limit))
+	}
+}
+
+func (h *Hub) expectAnswer(d *delivery, due time.Time) {
+	d.due = due
+	l := d.to
+	t := &l.overdue
+	if !t.due.IsZero() && !due.Before(t.due) {
+		return
+	}
+	t.stop()
+	t.due, t.timer = due, time.AfterFunc(time.Until(due), func() { h.endOverdue(l) })
+}
+
+// endOverdue stops the work of l that has had its time, and settles the messages whose work has not stopped.
+func (h *Hub) endOverdue(l *listener) {
+	h.mu.Lock()
+	defer h.unlock(nil)
+	l.overdue.stop()
+	for _, d := range slices.AppendSeq(slices.Clone(l.unsent), maps.Values(l.given)) {
+		switch {
+		case d.due.IsZero():
+		case time.Now().Before(d.due):
+			h.expectAnswer(d, d.due)
+		case d.stopped == nil && l.given[d.seq] == nil: // its client does not even read
+			h.cancel(d, errListenerSilent)
+		case d.stopped == nil:
+			h.stopWork(d, stop{answered: l.timeoutError(), silent: errListenerStuck})
+		default:
+			d.due = time.Time{}
+			d.leavePool()
+			if d.msg.at == d {
+				h.settle(d.msg, result{err: d.stopped.silent, attempted: true})
+			}
+		}
+	}
+}
+
+var errListenerSilent = errors.New("the listener has not read it within its timeout; its process may be suspended")

@@ -1,0 +1,133 @@
+package hub
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/broadcast"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/handoff"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// This file has the methods by which the node's parts bring their messages.
+
+// Handle delivers a send, a request or a push to a group, and waits for the result.
+func (h *Hub) Handle(ctx context.Context, m unicast.Message) ([]byte, error) {
+	r := h.deliver(newMessage(ctx, fromMailbox(&m)))
+	return r.reply, r.err
+}
+
+// Take delivers a push or an Accepted send in its sender's order. It waits only while the queues of its listeners
+// are full, which slows that sender down.
+func (h *Hub) Take(ctx context.Context, um unicast.Message, done handoff.Done) {
+	m := newMessage(context.Background(), fromMailbox(&um))
+	m.lane, m.expires = laneKey{kind: m.Kind, from: m.From, plain: m.Plain}, um.Expires
+	if m.Plain {
+		m.lane.from = m.Remote
+	}
+	m.done = func(r result) { done(r.err) }
+	h.mu.Lock()
+	defer h.unlock(nil)
+	if h.awaitRoom(ctx, m) {
+		h.accept(m)
+	} else {
+		h.settle(m, result{err: m.notBegun(context.Cause(ctx))})
+	}
+}
+
+// HandleBroadcast delivers a broadcast, and waits for the result.
+func (h *Hub) HandleBroadcast(ctx context.Context, m broadcast.Message) error {
+	done := make(chan error, 1)
+	h.TakeBroadcast(ctx, m, func(err error) { done <- err })
+	return <-done
+}
+
+// TakeBroadcast delivers a broadcast in the order of all. It rejects one that finds the queues of its listeners full,
+// since waiting would hold up the broadcasts of other listeners.
+func (h *Hub) TakeBroadcast(ctx context.Context, b broadcast.Message, done handoff.Done) {
+	m := newMessage(ctx, api.Message{
+		Time: time.Now(), Kind: api.KindBroadcast, ID: b.ID.String(), From: b.From, Proven: b.Proven, Topic: b.Topic, Body: b.Body, Headers: b.Headers,
+	})
+	m.lane = laneKey{kind: m.Kind}
+	h.mu.Lock()
+	defer h.unlock(nil)
+	unwatch := context.AfterFunc(ctx, func() { h.giveUp(m) })
+	m.done = func(r result) {
+		unwatch()
+		done(r.err)
+	}
+	if len(h.fullQueues(m)) > 0 {
+		h.settle(m, result{err: errLagging})
+	} else {
+		h.accept(m)
+	}
+}
+
+// HandleOutbox delivers a message of an outbox. Listeners work outside the transaction,
+// so they may see a message twice; the repeat has the same ID.
+//
+// Only the failure of an answering listener counts as an attempt, unless it says "not now".
+// Every other error matches outbox.ErrNotNow, and the message waits in the sender's outbox.
+func (h *Hub) HandleOutbox(ctx context.Context, _ *outbox.Tx, om outbox.Message) error {
+	m := newMessage(ctx, api.Message{
+		Time: time.Now(), Kind: api.KindOutbox, ID: om.ID, From: om.From, Proven: h.proven, Topic: om.Topic, Body: om.Body, Headers: om.Headers, Group: om.Group,
+	})
+	r := h.deliver(m)
+	switch {
+	case r.err == nil:
+		h.forgetShown(m)
+	case errors.Is(r.err, outbox.ErrNotNow):
+	case !r.attempted || errors.Is(r.err, ErrStopping) && m.Group == "": // the sender to a group must know that it ran
+		return fmt.Errorf("%w: %w", outbox.ErrNotNow, r.err)
+	}
+	return r.err
+}
+
+// deliver accepts m, and waits for its result.
+func (h *Hub) deliver(m *message) result {
+	done := make(chan result, 1)
+	m.done = func(r result) { done <- r }
+	h.mu.Lock()
+	h.accept(m)
+	h.unlock(nil)
+	select {
+	case r := <-done:
+		return r
+	case <-m.ctx.Done():
+	}
+	h.giveUp(m)
+	return <-done
+}
+
+func newMessage(ctx context.Context, m api.Message) *message {
+	// Of sends and broadcasts, the Accepted ones and those by gossip have no deadline.
+	_, awaited := ctx.Deadline()
+	acknowledged := m.Kind == api.KindPush || !awaited && (m.Kind == api.KindSend || m.Kind == api.KindBroadcast)
+	return &message{Message: m, ctx: ctx, acknowledged: acknowledged, lane: laneKey{plain: m.Plain}}
+}
+
+func fromMailbox(m *unicast.Message) api.Message {
+	msg := api.Message{
+		Time: time.Now(), Kind: kindName(m.Kind), ID: m.ID.String(), From: m.From, Proven: m.Proven,
+		Topic: m.Topic, Body: m.Body, Headers: m.Headers, Plain: m.Plain, Group: m.Group,
+	}
+	if m.Remote != nil {
+		msg.Remote = m.Remote.String()
+	}
+	return msg
+}
+
+func kindName(k codec.Kind) string {
+	switch k {
+	case codec.KindPush:
+		return api.KindPush
+	case codec.KindRequest:
+		return api.KindRequest
+	}
+	return api.KindSend
+}

@@ -1,0 +1,139 @@
+package hub
+
+import (
+	"container/list"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// message is a message from its arrival until its sender is told the result. The Hub's mutex guards it.
+type message struct {
+	api.Message
+	ctx          context.Context // ends when its sender gives up
+	expires      time.Time       // after which it is not begun; zero: never
+	acknowledged bool            // its sender has stopped waiting, so a rejection would lose it
+	lane         laneKey
+
+	// One of these gets the result. On the fast way the message has no body.
+	done    func(result)
+	pending *unicast.Pending
+
+	number uint64 // of its arrival
+	stage  stage
+	claim  claim
+
+	entry   *list.Element   // in Hub.waiting, or nil
+	places  []place         // while it is queued
+	payer   *budget.Account // of its memory while it is queued, if it has a lane
+	charged int             // bytes, to payer
+	resume  func()          // starts its handler's clock again; nil unless it is queued
+
+	at *delivery // while it is assigned
+
+	copies      int         // unanswered ones, which share its body
+	printers    []*listener // whose copies can decide it
+	unconfirmed int         // how many of these have not answered
+	failure     error       // why one of them did not confirm
+
+	result      result
+	nextSettled *message
+}
+
+// stage says where a message is.
+type stage uint8
+
+const (
+	arriving   stage = iota
+	queued           // it waits for a slot, or for a listener that is away
+	assigned         // an answering listener has it
+	atPrinters       // it waits for the first confirmation of a copy
+	settled          // it has its result
+)
+
+// claim says who may still decide a message.
+type claim uint8
+
+const (
+	unclaimed    claim = iota
+	forHandlers        // it was meant for a handler, so no printer takes it in the handler's place
+	pastPrinters       // its printers have failed it
+)
+
+// result is what became of a message.
+type result struct {
+	reply     []byte
+	err       error
+	attempted bool // an answering listener had the message
+}
+
+var (
+	errListenerGone = fmt.Errorf("%w: the listener went away before it answered the message, and may have acted on it", unicast.ErrNoResult)
+	errLagging      = fmt.Errorf("%w: the listeners of the topic are too far behind", unicast.ErrBusy)
+	errNoSlot       = fmt.Errorf("%w: all slots of the topic's listeners are in use", unicast.ErrBusy)
+
+	// errUnseen is the result of a delivery whose message can go elsewhere.
+	errUnseen = errors.New("the listener gave the message back")
+)
+
+// ErrNotBegun rejects a message whose time ended before a listener was free.
+var ErrNotBegun = fmt.Errorf("%w: no listener was free in time", unicast.ErrBusy)
+
+// notBegun rejects m, whose sender gave up before an answering listener had it. A retry with the same
+// idempotency key is then handled. An outbox retries in any case.
+func (m *message) notBegun(cause error) error {
+	if m.Kind == api.KindOutbox {
+		return cause
+	}
+	return fmt.Errorf("%w: %w", ErrNotBegun, cause)
+}
+
+// tooLate returns why m may no longer begin, or nil.
+func (m *message) tooLate() error {
+	switch {
+	case m.ctx.Err() != nil:
+		return m.notBegun(context.Cause(m.ctx))
+	case !m.expires.IsZero() && time.Now().After(m.expires):
+		return unicast.ErrExpired
+	}
+	return nil
+}
+
+// canGoElsewhere reports whether the sender of m would give it to another member of its group.
+func (m *message) canGoElsewhere() bool { return m.Group != "" && !m.acknowledged }
+
+// settle gives m its result. Its sender is told when h.mu is released.
+func (h *Hub) settle(m *message, r result) {
+	if h.state == stopping && m.isLostBy(r) {
+		h.lost++
+	}
+	h.leaveQueues(m)
+	h.unlist(m)
+	if m.at != nil {
+		m.at.to.waiting.release(m.lane)
+		h.touch(m.at.to)
+	}
+	m.stage, m.at, m.result = settled, nil, r
+	m.nextSettled, h.settled = h.settled, m
+}
+
+// isLostBy reports whether r loses a message that a listener was to get, as opposed to a handler's own failure.
+func (m *message) isLostBy(r result) bool {
+	return m.acknowledged && m.stage != arriving && m.ctx.Err() == nil &&
+		r.err != nil && (!r.attempted || errors.Is(r.err, unicast.ErrNoResult))
+}
+
+// tellSender passes on the result of m. No lock is held.
+func (m *message) tellSender(b *flush.Batch) {
+	if m.pending != nil {
+		m.pending.Finish(m.result.reply, m.result.err, b)
+	} else {
+		m.done(m.result)
+	}
+}

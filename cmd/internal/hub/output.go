@@ -1,0 +1,50 @@
+package hub
+
+import "github.com/parley-mesh/parley/cmd/internal/api"
+
+// output is the agent's own printing, as an answering listener that no audience has. So a terminal that is
+// stopped holds up only the messages for it.
+type output struct {
+	listener *listener
+	isAtWork bool // a goroutine prints
+}
+
+func (h *Hub) offerToOutput(m *message) {
+	only := []*listener{h.output.listener}
+	if l := nextFree(only, m); l != nil {
+		h.assign(m, l)
+	} else if !h.enqueue(m, only) { // a later message of its lane is printed already
+		h.settle(m, result{err: h.noListener(h.audienceOf(m.Group, m.Topic), m.Kind)})
+	}
+}
+
+// startOutput makes sure that the assigned messages are printed.
+func (h *Hub) startOutput() {
+	if o := &h.output; !o.isAtWork && len(o.listener.unsent) > 0 {
+		o.isAtWork = true
+		go h.printAssigned() // ends when none is left; Config.Print returns once the agent has stopped
+	}
+}
+
+func (h *Hub) printAssigned() {
+	l := h.output.listener
+	for {
+		h.mu.Lock()
+		rec, ok := l.pop()
+		d := l.given[rec.Seq]
+		h.output.isAtWork = ok
+		h.mu.Unlock()
+		if !ok {
+			return
+		}
+		if rec.Type != api.RecordMessage {
+			continue
+		}
+		err := h.print(d.msg.ctx, *rec.Message)
+		h.mu.Lock()
+		if l.given[d.seq] == d {
+			h.finish(d, result{err: err})
+		}
+		h.unlock(nil)
+	}
+}

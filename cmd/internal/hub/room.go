@@ -1,0 +1,130 @@
+package hub
+
+import (
+	"context"
+	"errors"
+	"time"
+)
+
+// This file bounds the memory of the messages that have a lane. Others hold memory of their connections while
+// they wait, and copies.go bounds the copies.
+
+// stallTime is how long a push waits for a printing listener that is full and confirms nothing.
+const stallTime = time.Second
+
+// cost returns the memory of m while it waits in so many queues.
+func (m *message) cost(queues int) int { return len(m.Body) + messageBytes + queues*placeBytes }
+
+// charge charges the memory of a queued message to one of its listeners, if possible to one that has room.
+func (m *message) charge() {
+	if !m.lane.isOrdered() {
+		return
+	}
+	m.payer, m.charged = &m.places[0].at.waiting.memory, m.cost(len(m.places))
+	for _, p := range m.places {
+		if p.at.waiting.memory.Fits(m.charged) {
+			m.payer = &p.at.waiting.memory
+			break
+		}
+	}
+	m.payer.Force(m.charged)
+}
+
+func (m *message) refund() {
+	if m.payer != nil {
+		m.payer.Give(m.charged)
+		m.payer = nil
+	}
+}
+
+// hasRoom reports whether m may join q, among so many queues. A full queue still takes one message of each
+// further sender, up to twice its size, so that a flood of small messages does not keep a large one out.
+func (q *queue) hasRoom(m *message, queues int) bool {
+	return q.memory.Fits(m.cost(queues)) || q.lanes[m.lane] == nil && q.memory.Held() < 2*queueBytes
+}
+
+// fullQueues returns the listeners for which the new message m would wait, if none of them has room for it.
+func (h *Hub) fullQueues(m *message) (full []*listener) {
+	a := h.audienceOf(m.Group, m.Topic)
+	listeners := a.listeners
+	switch h.decide(a, m.Kind, m.claim) {
+	case byPrinters:
+		return nil
+	case byAgent:
+		listeners = []*listener{h.output.listener}
+	}
+	if nextFree(listeners, m) != nil {
+		return nil
+	}
+	for _, l := range listeners {
+		if !l.holds(m) {
+			continue
+		}
+		if l.waiting.hasRoom(m, len(listeners)) {
+			return nil
+		}
+		full = append(full, l)
+	}
+	return full
+}
+
+// fullPrinter returns a printing listener that would decide the new message m, is full, and works off its copies.
+func (h *Hub) fullPrinter(m *message) *listener {
+	a := h.audienceOf(m.Group, m.Topic)
+	if h.decide(a, m.Kind, m.claim) != byPrinters {
+		return nil
+	}
+	return a.find(func(l *listener) bool {
+		return l.role == prints && l.presence == serving && !l.isStalled && l.isFull(m)
+	})
+}
+
+// awaitRoom releases h.mu until there is room for the new message m. It returns false if ctx ends first.
+func (h *Hub) awaitRoom(ctx context.Context, m *message) bool {
+	m.number = h.arrivals + 1 // it stands behind all that wait
+	for h.state != closed {
+		if full := h.fullQueues(m); len(full) > 0 {
+			h.awaitChangeOf(ctx, full...)
+		} else if l := h.fullPrinter(m); l != nil {
+			h.awaitProgress(ctx, l)
+		} else {
+			break
+		}
+		if ctx.Err() != nil {
+			return false
+		}
+		m.number = h.arrivals + 1
+	}
+	return true
+}
+
+// awaitProgress releases h.mu until the printing listener l has confirmed a copy or no longer serves. One that does
+// neither is passed over until it confirms again, since it may be a terminal that somebody has suspended.
+func (h *Hub) awaitProgress(ctx context.Context, l *listener) {
+	ctx, cancel := context.WithTimeoutCause(ctx, stallTime, errLagging)
+	defer cancel()
+	for before := l.answered; l.answered == before && l.presence == serving; {
+		if ctx.Err() != nil {
+			l.isStalled = errors.Is(context.Cause(ctx), errLagging)
+			return
+		}
+		h.awaitChangeOf(ctx, l)
+	}
+}
+
+// awaitChangeOf releases h.mu until one of the listeners changes, any listener comes or goes, or ctx ends.
+func (h *Hub) awaitChangeOf(ctx context.Context, listeners ...*listener) {
+	for _, l := range listeners {
+		l.blocked++
+	}
+	changed := h.room.Next()
+	h.mu.Unlock()
+	select {
+	case <-changed:
+	case <-ctx.Done():
+	}
+	h.mu.Lock()
+	for _, l := range listeners {
+		l.blocked--
+	}
+}

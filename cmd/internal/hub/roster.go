@@ -1,0 +1,123 @@
+package hub
+
+import (
+	"cmp"
+	"iter"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/pattern"
+)
+
+// roster finds the listeners of a message, at a cost that does not grow with the number of other listeners.
+type roster struct {
+	bySession map[string]*listener // also those that have ended and are not forgotten
+	byPattern pattern.Index[*listener]
+	attached  uint64      // numbers the listeners
+	ended     []*listener // the oldest first
+	reserved  []Scope
+
+	audiences map[address]*audience // emptied at each change
+	cached    int                   // their size, in entries and listeners
+}
+
+// maxCached bounds roster.cached, since senders choose the topics.
+const maxCached = 1 << 14
+
+// address is where a message was sent to. group may be empty.
+type address struct{ group, topic string }
+
+// audience is all who have to do with the messages of an address.
+type audience struct {
+	address
+	listeners    []*listener // of any role and presence, the oldest first
+	isConfigured bool        // a configured handler has the address
+}
+
+func newRoster() roster {
+	return roster{bySession: make(map[string]*listener), audiences: make(map[address]*audience)}
+}
+
+func (r *roster) all() iter.Seq[*listener] { return maps.Values(r.bySession) }
+
+func (r *roster) add(l *listener) {
+	r.attached++
+	l.number = r.attached
+	r.bySession[l.session] = l
+	for p := range indexable(l.opts.Topics) {
+		r.byPattern.Add(p, l)
+	}
+	r.forgetAudiences()
+}
+
+func (r *roster) remove(l *listener) {
+	if r.bySession[l.session] != l {
+		return
+	}
+	delete(r.bySession, l.session)
+	for p := range indexable(l.opts.Topics) {
+		r.byPattern.Remove(p, l)
+	}
+	r.ended = slices.DeleteFunc(r.ended, func(other *listener) bool { return other == l })
+	r.forgetAudiences()
+}
+
+// indexable yields each pattern once, without those that are too long to match a topic.
+func indexable(patterns []string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for _, p := range slices.Compact(slices.Sorted(slices.Values(patterns))) {
+			if head, _, _ := strings.Cut(p, "*"); len(head) <= codec.MaxTopic && !yield(p) {
+				return
+			}
+		}
+	}
+}
+
+func (r *roster) reserve(scopes []Scope) {
+	r.reserved = scopes
+	r.forgetAudiences()
+}
+
+func (r *roster) forgetAudiences() {
+	clear(r.audiences)
+	r.cached = 0
+}
+
+// audienceOf returns the audience of messages to group on topic. The caller must not change it.
+func (h *Hub) audienceOf(group, topic string) *audience {
+	r, to := &h.roster, address{group, topic}
+	if a := r.audiences[to]; a != nil {
+		return a
+	}
+	a := &audience{address: to}
+	for l := range r.byPattern.Matching(topic) {
+		if l.role == watches || h.reaches(group, l.opts.Groups) {
+			a.listeners = append(a.listeners, l)
+		}
+	}
+	slices.SortFunc(a.listeners, func(a, b *listener) int { return cmp.Compare(a.number, b.number) })
+	a.listeners = slices.Compact(a.listeners)
+	a.isConfigured = slices.ContainsFunc(r.reserved, func(s Scope) bool {
+		return (len(s.Topics) == 0 || matchAny(s.Topics, topic)) && h.reaches(group, s.Groups)
+	})
+	if r.cached > maxCached {
+		r.forgetAudiences()
+	}
+	r.audiences[to] = a
+	r.cached += 1 + len(a.listeners)
+	return a
+}
+
+// find returns a listener of a that matches, or nil.
+func (a *audience) find(match func(*listener) bool) *listener {
+	if i := slices.IndexFunc(a.listeners, match); i >= 0 {
+		return a.listeners[i]
+	}
+	return nil
+}
+
+func matchAny(patterns []string, topic string) bool {
+	return slices.ContainsFunc(patterns, func(p string) bool { return pattern.Match(p, topic) })
+}
