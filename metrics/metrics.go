@@ -137,7 +137,7 @@ func (c *collector) addLimits(node *parley.Node) {
 }
 
 func (c *collector) addStatus(reporter *status.Reporter) {
-	troubled := c.gauge("parley_handlers_troubled", "Handlers that keep crashing, fail or put off all their messages, keep failing one job, or are starting.", "trouble")
+	troubled := c.gauge("parley_handlers_troubled", "Handlers that are frozen, keep crashing, fail or put off all their messages, have a full queue, keep failing one job, or are starting.", "trouble")
 	free := c.gauge("parley_disk_free_bytes", "Free space on the volume of the data directory.")
 	size := c.gauge("parley_disk_size_bytes", "Size of the volume of the data directory.")
 	c.add(func(ch sink) {

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/failing"
 )
 
 // Handler is a handler of the reporting node. It never has the command line, which may hold credentials.
@@ -14,7 +16,8 @@ type Handler struct {
 	Subscribes bool     `json:"subscribes,omitempty"`
 	Worker     bool     `json:"worker,omitempty"` // a long-lived process
 
-	// Trouble is set by the Reporter, from the fields below.
+	// Trouble is set by the Reporter, from the fields below. An agent also reports "frozen", for a listener
+	// whose process is suspended or blocked, and "full", for one whose queue holds up its senders.
 	Trouble Trouble `json:"trouble,omitempty"`
 
 	// The figures of a handler that the program reports; see Reporter.SetHandlers.
@@ -52,7 +55,9 @@ const (
 )
 
 // Troubles returns all kinds of Trouble, the worst first.
-func Troubles() []Trouble { return []Trouble{Crashing, Failing, NotNow, Retrying, Starting} }
+func Troubles() []Trouble {
+	return []Trouble{failing.Frozen, Crashing, Failing, failing.Full, NotNow, Retrying, Starting}
+}
 
 const (
 	crashStreak   = 3
@@ -68,14 +73,18 @@ func (h *Handler) trouble() Trouble {
 	quiet := time.Since(h.LastFailureAt)
 	lasts := h.FailedInARow+h.NotNowInARow >= slowStreak && h.LastFailureAt.Sub(h.FailingSince) >= streakTime
 	mostlyFailed := h.FailedInARow >= h.NotNowInARow
-	failing := mostlyFailed && (lasts || h.FailedInARow >= failStreak) && quiet < h.failureMemory()
+	fails := mostlyFailed && (lasts || h.FailedInARow >= failStreak) && quiet < h.failureMemory()
 	switch {
+	case h.Trouble == failing.Frozen:
+		return failing.Frozen
 	case h.Down || h.CrashesInARow >= crashStreak:
 		return Crashing
-	case failing && h.FewJobs:
+	case fails && h.FewJobs:
 		return Retrying
-	case failing:
+	case fails:
 		return Failing
+	case h.Trouble == failing.Full:
+		return failing.Full
 	case !mostlyFailed && lasts && quiet < notNowMemory:
 		return NotNow
 	case h.Starting > 0:

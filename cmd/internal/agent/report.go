@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/failing"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -31,13 +32,20 @@ func reportedHandler(h api.Handler) status.Handler {
 	if len(topics) == 0 {
 		topics = []string{"*"}
 	}
-	return status.Handler{
+	reported := status.Handler{
 		Topics: topics, Groups: h.Groups, Subscribes: h.Subscribes, Worker: h.Worker,
 		Slots: h.Parallel, Ready: h.Ready, Starting: h.Starting, Running: h.Running, Handled: h.Handled, Failed: h.Failed,
 		Down: h.Down, Crashes: h.Failures, CrashesInARow: h.FailuresInARow, LastCrash: withoutCommand(h.Error, h.Command),
 		FailedInARow: h.FailedInARow, NotNowInARow: h.NotNowInARow, FailingSince: h.FailingSince, FewJobs: h.FewJobs,
 		LastFailure: withoutCommand(h.LastFailure, h.Command), LastFailureAt: h.LastFailureAt,
 	}
+	switch {
+	case !h.FrozenSince.IsZero():
+		reported.Trouble, reported.FailingSince = failing.Frozen, h.FrozenSince
+	case h.Full:
+		reported.Trouble = failing.Full
+	}
+	return reported
 }
 
 // withoutCommand removes a command line with arguments from an error that quotes it, as a shell's may.

@@ -18,16 +18,20 @@ func handlerCell(h api.Handler) cell {
 	for _, part := range []struct {
 		n    int
 		what string
-	}{{h.Starting, "starting"}, {h.Outdated, "to be replaced"}, {h.Running, "running"}} {
+	}{{h.Starting, "starting"}, {h.Outdated, "to be replaced"}, {h.Running, "running"}, {h.Waiting, "waiting"}} {
 		if part.n > 0 {
 			text += sprintf(", %d %s", part.n, part.what)
 		}
 	}
 	switch failing := h.FailedInARow + h.NotNowInARow; {
+	case !h.FrozenSince.IsZero():
+		return cell{sprintf("%s; frozen for %s: its process is suspended or blocked", text, short(time.Since(h.FrozenSince))), red}
 	case h.Error != "" && time.Now().Before(h.Retry):
 		return cell{sprintf("%s; next attempt in %s: %s", text, short(time.Until(h.Retry)), h.Error), red}
 	case h.Down:
 		return cell{sprintf("%s; it cannot run: %s", text, h.Error), red}
+	case h.Full:
+		return cell{text + "; its queue is full", yellow}
 	case failing > 0:
 		return cell{sprintf("%s; %s in a row not handled, the last: %s", text, counted(failing, "message"), h.LastFailure), yellow}
 	case h.Error != "":

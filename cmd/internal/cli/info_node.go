@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
 	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/failing"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -139,6 +140,10 @@ func reportedHandlerCell(h status.Handler) cell {
 	}
 	const withheld = "the node's log has the error"
 	switch streak := h.FailedInARow + h.NotNowInARow; {
+	case h.Trouble == failing.Frozen:
+		return cell{text + "; it is frozen: its process is suspended or blocked", red}
+	case h.Trouble == failing.Full:
+		return cell{text + "; its queue is full", yellow}
 	case h.Trouble == status.Crashing && h.Worker && !h.Down:
 		return cell{sprintf("%s; it keeps crashing: %s", text, cmp.Or(h.LastCrash, withheld)), red}
 	case h.Trouble == status.Crashing:

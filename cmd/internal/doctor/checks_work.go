@@ -9,6 +9,7 @@ import (
 	"unicode"
 
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/failing"
 	"github.com/parley-mesh/parley/internal/pattern"
 	"github.com/parley-mesh/parley/status"
 )
@@ -20,6 +21,7 @@ type troubled struct {
 	first          string // that node
 	messages       int    // not handled, on all of them
 	starting       int
+	running        int
 	lastFailure    time.Time // on any of them, by this node's clock
 }
 
@@ -39,6 +41,7 @@ func (e *evidence) troubledHandlers(trouble status.Trouble) (all []*troubled) {
 			t.Nodes = append(t.Nodes, n.Name)
 			t.messages += h.FailedInARow + h.NotNowInARow
 			t.starting += h.Starting
+			t.running += h.Running
 			if trouble != status.Crashing && trouble != status.Starting {
 				t.Since = earlier(t.Since, e.local(n, h.FailingSince))
 			}
@@ -88,6 +91,30 @@ func quote(lead, err string) string {
 // showNode ends a remedy with the command that shows the node's handlers.
 func (t *troubled) showNode(do string) {
 	t.Do, t.Command = do+" To see its state and last error:", command("parley info %s", t.first)
+}
+
+func frozenHandlers(e *evidence) (found []Finding) {
+	for _, t := range e.troubledHandlers(failing.Frozen) {
+		t.Result, t.Title = Warn, t.subject()+" is frozen"
+		t.Why = "Its process is suspended, or a handler blocks it. It gets no further messages meanwhile."
+		if t.running > 0 {
+			t.Result = Fail
+			t.Why += " It holds " + display.Count(t.running, "message") + ", until it answers or their timeout ends."
+		}
+		t.showNode("Resume or end the process, which releases its messages. If a long job blocks its event loop, run that job in a thread.")
+		found = append(found, t.Finding)
+	}
+	return found
+}
+
+func fullHandlers(e *evidence) (found []Finding) {
+	for _, t := range e.troubledHandlers(failing.Full) {
+		t.Result, t.Title = Warn, t.subject()+" does not keep up"
+		t.Why = "Its queue is full. The nodes that push to it wait, also with their pushes on other topics."
+		t.showNode("Push more slowly, or start another listener for the topic. A listener handles one sender's pushes one at a time.")
+		found = append(found, t.Finding)
+	}
+	return found
 }
 
 func crashingHandlers(e *evidence) (found []Finding) {

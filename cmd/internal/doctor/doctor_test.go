@@ -231,6 +231,18 @@ var faults = []struct {
 		s.reportHandler(3, status.Handler{Worker: true, Topics: []string{"job"}, Groups: []string{"@pool"}, Down: true, LastCrash: "Traceback:\n  no module"})
 		s.nodes[3].Status.NoListener("node1", "job")
 	}, `FAIL handler_crashing The worker for job in @pool on node3 keeps crashing .* Traceback: no module`},
+	{"frozen client with jobs", 0, func(s *site) {
+		s.up(3)
+		s.reportHandler(3, status.Handler{Topics: []string{"job"}, Groups: []string{"@pool"}, Running: 4, Trouble: "frozen"})
+	}, `FAIL handler_frozen The handler for job in @pool on node3 is frozen .* It holds 4 messages`},
+	{"frozen idle client", 0, func(s *site) {
+		s.up(3)
+		s.reportHandler(3, status.Handler{Topics: []string{"job"}, Trouble: "frozen"})
+	}, `WARN handler_frozen The handler for job on node3 is frozen`},
+	{"full queue", 0, func(s *site) {
+		s.up(3)
+		s.reportHandler(3, status.Handler{Topics: []string{"log"}, Trouble: "full"})
+	}, `WARN handler_full The handler for log on node3 does not keep up`},
 	{"starting worker", 0, func(s *site) {
 		s.up(3)
 		s.reportHandler(3, status.Handler{Worker: true, Topics: []string{"job"}, Starting: 2})
