@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // DefaultMaxLeaves is Config.MaxLeaves when it is 0.
@@ -45,8 +46,9 @@ var (
 // guests is a home's side of its tethers: those of its leaves, the guests, and those of the members that watch it.
 // It admits and serves them (this file), feeds them (feed.go), and connects leaves to each other (splice.go).
 type guests struct {
-	node    *Node
-	splices splices
+	node        *Node
+	splices     splices
+	pushSplices underlay.PushSplices // those of them that carry pushes
 
 	// Node.mu guards this block.
 	byKey    map[string]*follower // its leaves

@@ -10,8 +10,9 @@ import (
 // Leave says goodbye and closes the node. The members list it as [Left] at once. Shut the mailbox down first
 // (unicast.Messenger.Shutdown), since calls under way need the cluster.
 //
-// Leave first lets the next nodes take the latest changes of shared states, for up to half of ctx's time, or less
-// if the goodbye needs the rest. It logs a warning if they have not.
+// A home first passes on the pushes between leaves that it holds, in the time that the goodbye can spare, or for up
+// to 30 s if ctx has no deadline. Then Leave lets the next nodes take the latest changes of shared states,
+// for up to half of the remaining time, or less if the goodbye needs the rest. It logs a warning for either that is cut short.
 // The goodbye then takes five gossip intervals: 1 s with LAN, 2.5 s with WAN, 0.5 s with Local. It returns at once for an
 // observer, and if no other member is alive. Calling it again, or after Close, is no error.
 // In the first seconds after a restart from a crash, Leave takes up to twice as long.
@@ -19,6 +20,7 @@ import (
 // Close or the end of ctx cuts the goodbye short; in the latter case Leave returns the cause of ctx. The node is
 // closed either way. Some members may then list it as [Failed] until their next state exchange.
 func (n *Node) Leave(ctx context.Context) error {
+	n.guests.drainSplices(ctx)
 	n.sharing.drain(ctx)
 	if !n.stop(ErrClosed) {
 		select {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/internal/nearest"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // Lookup returns where node, which may be this one, offers service. It reads memory, so the answer is as old as
@@ -45,6 +46,19 @@ func (n *Node) Generation(directory any) *atomic.Uint64 {
 		return nil
 	}
 	return n.view.counter()
+}
+
+// Lineage tells the receivers of messages which instances of a name were replaced; see underlay.LineageOf.
+func (w *ways) Lineage(name string, instance uint64) underlay.Lineage {
+	n := w.node
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	lineage := underlay.Lineage{Former: n.table.Former(name)}
+	if r := n.table.Current(name); r != nil {
+		lineage.Current = r.Instance
+	}
+	lineage.Unknown = n.table.Get(roster.Key(name, instance)) == nil && !slices.Contains(lineage.Former, instance)
+	return lineage
 }
 
 // withSuggestions adds similar names to the error for an unknown node. It compares them without holding n.mu.

@@ -7,12 +7,14 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"sync"
 
 	"github.com/parley-mesh/parley/cluster/internal/conns"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
@@ -63,6 +65,14 @@ func (g *guests) serveSplice(ctx context.Context, conn net.Conn, sealed []byte) 
 	}
 	unguard := n.verifier.guard(&splice{cancel}, func() error { return g.checkSplice(call, leaf.Key) })
 	defer unguard()
+	join := underlay.Splice
+	if at, _ := netip.ParseAddrPort(leaf.Endpoint(underlay.ServicePushes).HostPort()); at.IsValid() && at.Port() == call.Port.Number {
+		if g.pushSplices.IsDraining() { // the caller tries its other home
+			_, _ = conn.Write([]byte{wire.NoWay})
+			return
+		}
+		join = g.pushSplices.Splice
+	}
 	n.ways.track(conn, conns.Way{Peer: call.From})
 	waiting, stop := context.WithTimeout(ctx, callTime)
 	defer stop()
@@ -72,12 +82,22 @@ func (g *guests) serveSplice(ctx context.Context, conn net.Conn, sealed []byte) 
 		return
 	}
 	context.AfterFunc(ctx, func() { _ = back.Close() })
-	underlay.Splice(conn, back, func(to io.Writer, from io.Reader) (int64, error) { // the leaf's answer is the first byte
+	join(conn, back, func(to io.Writer, from io.Reader) (int64, error) { // the leaf's answer is the first byte
 		if rate := n.settings.LeafRate; rate > 0 {
 			from = share.bytes.Reader(ctx, from, rate)
 		}
 		return io.Copy(to, from)
 	})
+}
+
+// drainSplices precedes a goodbye. It passes on the pushes that this home holds, in the time that the goodbye can spare.
+func (g *guests) drainSplices(ctx context.Context) {
+	n := g.node
+	ctx, cancel := await.Reserve(ctx, n.goodbyeTime()+n.timing.gossipInterval(), 1)
+	defer cancel()
+	if unfinished := g.pushSplices.Drain(ctx); unfinished > 0 {
+		n.log.Warn(underlay.UndrainedWarning, "connections", unfinished)
+	}
 }
 
 // splice is a copied connection, as verifier.guard closes it.

@@ -150,6 +150,22 @@ import "encoding/binary"
 //	1     1  index
 //	2     …  body, to the end
 //
+// # Series of pushes
+//
+// The pushes of one instance for another are numbered from 0, by their position on their connections. A connection
+// begins such a series, unless this frame precedes its first push. It needs a receiver of level 4.
+//
+//	offset  size  field
+//	     0     1  magic, 'N' (0x4e)
+//	     1     1  version, 1
+//	     2     8  id of the series: below the sequence numbers of its pushes, and above those of earlier ones
+//	    10     8  number of the connection's first push, at most 2^60
+//	    18     8  how many of its first pushes were written before, at most 2^60
+//
+// The receiver drops the repeats that it has had, and counts the numbers that it never got.
+// The body of a ping with the topic "$pushed" is the id of a series. Its reply has, in 8 bytes, the number below which
+// no push needs to be repeated. A reply without a body means that the receiver cannot tell.
+//
 // # Reply
 //
 //	offset  size  field

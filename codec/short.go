@@ -2,7 +2,7 @@ package codec
 
 import "encoding/binary"
 
-// Levels of the mailbox protocol; see [Version]. This release speaks LinksProtocol.
+// Levels of the mailbox protocol; see [Version]. This release speaks level 4, which adds series of pushes.
 const (
 	// Protocol adds headers, short frames and splices to the first level.
 	Protocol = 2

@@ -75,6 +75,8 @@ var mailRows = []statstable.Row{
 	{"arrived_total", receivedKinds + "Received", "Messages that arrived, including those still being handled."},
 	{"received_total", receivedKinds + "{result:Handled,HandlerErrors=handler_error,HandlerPanics=handler_panic,Timeouts=timeout,RepliesTooLarge=reply_too_large," +
 		"NoListener,Busy,WrongNode,Closing,Unproven,Forbidden,Duplicates=duplicate,KeyReused,Expired,Overtaken,Forgotten}", "Messages received, by what became of them."},
+	{"pushes_missing_total", "Push.Missing", "Pushes that their senders accepted for this node and that never arrived."},
+	{excused, "{Send,Request,Ping,PlainRequest,PlainPush}.Missing", "Only the pushes of nodes are numbered."},
 	{"received_bytes_total", receivedKinds + "BytesReceived", "Size of the bodies received."},
 	{"unreadable_total", "{reason:NotUnderstood,Foreign}", "Received messages without a valid envelope."},
 	{"cancellations_received_total", "Canceled", "Cancellations received."},
@@ -124,7 +126,7 @@ var peerRows = []statstable.Row{
 	{"unresponsive_timestamp_seconds", "Unresponsive", "When the peer stopped answering; absent while it answers."},
 	{"pushes_lost_total", "PushesLost.{reason:ConnectionLost,NodeGone,Closed}", "Pushes for the peer that were never written."},
 	{"pushes_lost_bytes_total", "PushesLost.Bytes", "Size of those pushes."},
-	{"pushes_dropped_total", "PushesDropped.{reason:Duplicates=duplicate,Overtaken,NoListener,Busy,WrongNode,Unproven,Forbidden,HandlerFailed}", "Pushes of the peer that were not handled."},
+	{"pushes_dropped_total", "PushesDropped.{reason:Duplicates=duplicate,Overtaken,NoListener,Busy,WrongNode,Unproven,Forbidden,HandlerFailed,Missing}", "Pushes of the peer that were not handled."},
 }
 
 // socketRows export sp.Stats: as parley_endpoint_* for the mailbox, and as parley_socket_*.

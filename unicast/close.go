@@ -57,6 +57,8 @@ func (m *Messenger) Shutdown(ctx context.Context) error {
 	}
 	lingering.Wait()
 	m.withdraw()
+	var relayed sync.WaitGroup
+	relayed.Go(func() { m.pool.DrainPushSplices(ctx) })
 
 	left.calls = m.calls.Wait(ctx)
 	left.handlers = m.handlers.Wait(ctx)
@@ -64,6 +66,7 @@ func (m *Messenger) Shutdown(ctx context.Context) error {
 	if rep := m.listeners[ServiceRep]; rep != nil {
 		rep.LetGo(ctx)
 	}
+	relayed.Wait()
 	m.pool.CloseSplices()
 	// Replies may not have been written yet, and received pushes are still being handled.
 	m.shutdownListeners(ctx, &left)

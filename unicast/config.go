@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
+	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
 // Config configures a Messenger. The zero value works. All nodes of a cluster should have the
@@ -114,7 +115,7 @@ const reservedOverhead = 1<<10 + codec.HeadersOverhead
 func (c Config) withDefaults() (Config, error) {
 	c.fitWindow = c.InFlight == 0
 	c.fitStreamWindow = c.StreamWindow == 0
-	c.level = cmp.Or(c.level, codec.LinksProtocol)
+	c.level = cmp.Or(c.level, series.Protocol)
 	for _, f := range []struct {
 		name  string
 		value *int

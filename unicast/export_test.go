@@ -12,6 +12,12 @@ func Level2(cfg Config) Config {
 	return cfg
 }
 
+// Level3 configures a node that answers as the third release does: it does not count pushes.
+func Level3(cfg Config) Config {
+	cfg.level = 3
+	return cfg
+}
+
 // HandedOver returns how many calls of Start have continued on the general way.
 func HandedOver(m *Messenger) uint64 {
 	m.unattended.mu.Lock()

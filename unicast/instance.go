@@ -30,7 +30,8 @@ type instanceKey struct {
 
 // instanceState is shared by the Messengers of one instance.
 type instanceState struct {
-	numbers recent.Map[string, *atomic.Uint64] // by receiver; process.mu guards it
+	numbers  recent.Map[string, *atomic.Uint64] // by receiver; process.mu guards it
+	listened atomic.Bool                        // one of them has had a Handler
 }
 
 const (

@@ -165,6 +165,7 @@ func (m *Messenger) listen() error {
 	if err := m.claimEndpoints(); err != nil {
 		return err
 	}
+	m.order.reopened = m.shared.listened.Swap(true)
 	if x, ok := m.handler.(*Mux); ok {
 		m.warnOfForeignWildcards(x)
 	}

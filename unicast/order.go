@@ -3,103 +3,145 @@ package unicast
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/recent"
+	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
-// order keeps a sender's pushes in order across its connections. A sender has one at a time, but an
-// abandoned one may still bring pushes when the next has begun. Pushes that have arrived are handled
+// order keeps a sender's pushes in order across its connections and its restarts. An instance has one connection at a
+// time, but an abandoned one may still bring pushes when the next has begun. Pushes that have arrived are handled
 // first. Later ones are dropped and counted: there may be gaps, but nothing goes backwards.
 type order struct {
-	mu    sync.Mutex
-	lanes recent.Map[instanceKey, *lane]
-}
-
-// lane is the connection that brings a sender's pushes.
-type lane struct {
-	instanceKey
-	conn     <-chan struct{} // identifies it; closed when it has ended and its pushes are handled
-	first    uint64          // the number of its first push
-	turn     atomic.Uint64   // odd while a push is being handled
-	replaced atomic.Bool     // by a newer connection
+	mu       sync.Mutex
+	lanes    recent.Map[instanceKey, *lane] // the latest of each instance
+	added    int                            // instances, ever
+	reopened bool                           // an earlier Messenger of this instance may have had pushes
 }
 
 // orderedSenders is how many lanes are kept at least.
 const orderedSenders = 2048
 
-// overtakeWait is how long a new connection waits for a silent predecessor to end.
-// That ends at once unless its path is cut.
-const overtakeWait = time.Second
+// isCompleteLocked reports whether every instance that has pushed to this one has a lane.
+func (o *order) isCompleteLocked() bool { return !o.reopened && o.added <= orderedSenders }
 
-// begin waits until the push env may be handled; s.lane.end must follow. False means that it was overtaken.
-func (o *order) begin(ctx context.Context, s *session, env *codec.Envelope, in *sp.Inbound) bool {
-	if key := (instanceKey{env.From, env.ID.Instance()}); s.lane == nil || s.lane.instanceKey != key {
-		s.lane = o.admit(ctx, &lane{instanceKey: key, conn: in.Done, first: env.ID.Seq()})
-	}
-	if s.lane == nil || s.lane.replaced.Load() {
-		return false
-	}
-	s.lane.turn.Add(1)
-	return true
-}
-
-func (l *lane) end() { l.turn.Add(1) }
-
-// admit makes next the lane of its sender once the present one has ended. It returns nil if that one is newer.
-func (o *order) admit(ctx context.Context, next *lane) *lane {
+func (o *order) lane(key instanceKey) *lane {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for ended := (*lane)(nil); ; {
-		switch l, _ := o.lanes.Get(next.instanceKey, orderedSenders); {
-		case l == nil || l == ended:
-			if l != nil {
-				l.replaced.Store(true)
-			}
-			o.lanes.Put(next.instanceKey, next, orderedSenders)
-			return next
-		case l.conn == next.conn:
-			return l
-		case next.first < l.first:
-			return nil
-		default:
-			o.mu.Unlock()
-			l.awaitEnd(ctx)
-			o.mu.Lock()
-			ended = l
-		}
-	}
+	l, _ := o.lanes.Get(key, orderedSenders)
+	return l
 }
 
-// awaitEnd waits until the pushes of l are handled, and its connection has ended or is silent.
-func (l *lane) awaitEnd(ctx context.Context) {
-	tick := time.NewTicker(overtakeWait)
-	defer tick.Stop()
-	for last := l.turn.Load(); ; {
-		select {
-		case <-l.conn:
-			return
-		case <-ctx.Done():
-			return
-		case <-tick.C:
+// follow makes next the latest lane of its instance, and returns the one before, or nil.
+// After false, that one is no older than next and stays the latest.
+func (o *order) follow(next *lane) (previous *lane, complete, ok bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	previous, _ = o.lanes.Get(next.instanceKey, orderedSenders)
+	if previous != nil && (previous.conn == next.conn || next.firstSeq < previous.firstSeq) {
+		return previous, false, false
+	}
+	complete = o.isCompleteLocked()
+	if previous == nil {
+		o.added++
+	}
+	o.lanes.Put(next.instanceKey, next, orderedSenders)
+	return previous, complete, true
+}
+
+// confirmation answers a ping to series.Topic.
+func (o *order) confirmation(env *codec.Envelope) []byte {
+	id, _ := series.ParseNumber(env.Body)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	l, _ := o.lanes.Get(instanceKey{env.From, env.ID.Instance()}, orderedSenders)
+	switch {
+	case l.isOf(id):
+		return series.AppendNumber(nil, l.passed())
+	case l != nil || o.isCompleteLocked(): // its first push is still on the way
+		return series.AppendNumber(nil, 0)
+	}
+	return nil
+}
+
+// beginTurn waits until the push env may be handled; s.endPush must follow.
+// False means that it is a repeat or comes too late, and has been accounted for.
+func (m *Messenger) beginTurn(ctx context.Context, s *session, env *codec.Envelope, in *sp.Inbound) bool {
+	if !s.lane.carries(env) {
+		s.lane = m.admitLane(ctx, newLane(env, in, s.start))
+	}
+	switch {
+	case s.lane == nil:
+		m.overtaken(env, "overtaken by pushes of its sender's next instance")
+	case !s.lane.begin():
+		if !s.lane.covered.Load() {
+			m.overtaken(env, "overtaken by pushes on a newer connection")
 		}
-		now := l.turn.Load()
-		if now == last && now%2 == 0 {
-			return
+	case s.pushFrames() <= s.lane.skip:
+		s.endPush()
+	default:
+		return true
+	}
+	return false
+}
+
+// admitLane returns the lane for the connection of next, once the lanes before it have ended.
+// It returns nil if the sender's next instance has pushed already.
+func (m *Messenger) admitLane(ctx context.Context, next *lane) *lane {
+	lineage := m.awaitLineage(ctx, next.instanceKey)
+	if slices.Contains(lineage.Former, next.instance) && m.order.lane(instanceKey{next.name, lineage.Current}) != nil {
+		return nil
+	}
+	previous, complete, ok := m.order.follow(next)
+	switch {
+	case !ok && previous.conn == next.conn:
+		return previous
+	case !ok:
+		next.closeFor(previous)
+		return next
+	}
+
+	if previous != nil {
+		previous.handOver(ctx, next)
+	}
+	if lineage.Current == next.instance {
+		for _, former := range lineage.Former {
+			if l := m.order.lane(instanceKey{next.name, former}); l != nil {
+				l.handOver(ctx, next)
+			}
 		}
-		last = now
+	}
+	if missing := next.open(previous, complete); missing > 0 {
+		m.counters.kinds[codec.KindPush].missing.Add(missing)
+		m.counters.losses.dropped(next.name, func(d *DroppedPushes) { d.Missing += missing })
+		m.quiet.Warn("pushes were lost on their way to this node", slog.String("peer", next.name), slog.Uint64("messages", missing))
+	}
+	return next
+}
+
+// awaitLineage returns the instances of a sender's name. A restarted sender can be quicker than the gossip about it,
+// so an unknown instance waits a moment while the listed one is still connected.
+func (m *Messenger) awaitLineage(ctx context.Context, from instanceKey) underlay.Lineage {
+	pauses := await.Backoff{Min: 10 * time.Millisecond, Max: overtakeWait / 10}
+	for begun := time.Now(); ; {
+		lineage := underlay.LineageOf(m.pool.Router, from.name, from.instance)
+		listed := m.order.lane(instanceKey{from.name, lineage.Current})
+		if !lineage.Unknown || listed == nil || listed.hasEnded() || time.Since(begun) >= overtakeWait || !pauses.Sleep(ctx) {
+			return lineage
+		}
 	}
 }
 
 // overtaken accounts for a push that came after later ones.
-func (m *Messenger) overtaken(env *codec.Envelope) {
+func (m *Messenger) overtaken(env *codec.Envelope, why string) {
 	m.countArrival(env)
 	m.counters.of(env).overtaken.Add(1)
 	m.counters.losses.dropped(env.From, func(d *DroppedPushes) { d.Overtaken++ })
-	m.quiet.Warn("push dropped: overtaken by pushes on a newer connection",
-		slog.String("peer", env.From), slog.String("topic", env.Topic), slog.String("id", env.ID.String()))
+	m.quiet.Warn("push dropped: "+why, slog.String("peer", env.From), slog.String("topic", env.Topic), slog.String("id", env.ID.String()))
 }

@@ -50,6 +50,15 @@ func (m *Messenger) prove(env *codec.Envelope, in *sp.Inbound) (codec.Status, st
 	return m.countResult(env, codec.StatusForbidden), ""
 }
 
+// isAuthentic reports whether env has the name that the certificate of its connection has, if there are certificates.
+func (m *Messenger) isAuthentic(env *codec.Envelope, in *sp.Inbound) bool {
+	if m.cfg.identity == nil {
+		return true
+	}
+	p, err := m.cfg.identity.Known(in.Peer)
+	return err == nil && p.Name == env.From
+}
+
 // isProven reports whether prove would accept env, a user's call. It counts nothing.
 func (m *Messenger) isProven(env *codec.Envelope, in *sp.Inbound) bool {
 	id := m.cfg.identity

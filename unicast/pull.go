@@ -1,6 +1,7 @@
 package unicast
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -10,15 +11,20 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
+	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
 // onPush handles a message at the endpoint for pushes. Package sp calls it one at a time for each connection.
 func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 	s := sessionOf(&in)
 	r, rules := s.pushRoute(in.Body), m.rules()
-	if r != nil && r.rules == rules && ctx.Err() == nil && m.order.begin(ctx, s, &r.env, &in) { // the fast way
-		defer s.lane.end()
+	if r != nil && r.rules == rules && ctx.Err() == nil && s.lane.carries(&r.env) && s.lane.begin() { // the fast way
+		defer s.endPush()
 		m.handleRun(ctx, s, r, &in)
+		return
+	}
+	if start, ok := series.ParseStart(in.Body); ok && s.pushFrames() == 0 && m.cfg.level >= series.Protocol {
+		s.start = start
 		return
 	}
 	var env codec.Envelope
@@ -27,23 +33,31 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 		s.hello(&env, &in)
 		return
 	}
+	if r == nil {
+		s.wholes++
+	}
 	if err == nil && (env.Kind != codec.KindPush || isJob(&env)) {
 		err = fmt.Errorf("a %v is not accepted at this endpoint", env.Kind)
 	}
 	if err != nil {
 		m.countUnread(in.Remote, err)
+		s.passPush()
 		return
 	}
-	if status, text := m.prove(&env, &in); status != codec.StatusOK {
-		m.notHandled(&env, status, text)
+
+	// The lane of an authenticated sender also has the pushes that the policy rejects, or they would count as missing.
+	isAuthentic := m.isAuthentic(&env, &in)
+	if isAuthentic {
+		if !m.beginTurn(ctx, s, &env, &in) {
+			return
+		}
+		defer s.endPush()
+	}
+	if status, text := m.prove(&env, &in); status != codec.StatusOK || !isAuthentic {
+		m.notHandled(&env, cmp.Or(status, codec.StatusUnproven), text)
 		return
 	}
 	m.noteRelay(s, &in)
-	if !m.order.begin(ctx, s, &env, &in) {
-		m.overtaken(&env)
-		return
-	}
-	defer s.lane.end()
 	if r != nil {
 		env.ID = codec.NewID(env.ID.Instance(), s.base+s.shorts)
 	}
@@ -52,6 +66,19 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 		m.handleRun(ctx, s, r, &in)
 	} else if status, text, _ := m.receive(ctx, &env, &in); status != codec.StatusOK && status != noReply {
 		m.notHandled(&env, status, text)
+	}
+}
+
+// pushFrames returns how many pushes the connection has brought, including those that were not understood.
+func (s *session) pushFrames() uint64 { return s.wholes + s.shorts }
+
+// endPush ends the turn of the connection's lane.
+func (s *session) endPush() { s.lane.end(s.pushFrames()) }
+
+// passPush moves the connection's lane past a push that has no turn.
+func (s *session) passPush() {
+	if s.lane != nil && s.lane.begin() {
+		s.endPush()
 	}
 }
 

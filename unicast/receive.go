@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
+	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
 // receiveCall is the general way for a message at the endpoint for calls. It returns the reply, or nil for none.
@@ -179,16 +180,28 @@ func encode(in *sp.Inbound, r *codec.Reply) (frame []byte) {
 	return frame
 }
 
-// isControl reports whether env is about its connection.
+// isControl reports whether env is about connections, and no message.
 func (m *Messenger) isControl(env *codec.Envelope) bool {
-	return env.Kind == codec.KindPing && (env.Topic == peer.HelloTopic || env.Topic == peer.SpliceTopic) && m.isReceiver(env) && m.cfg.level > 1
+	if env.Kind != codec.KindPing || !m.isReceiver(env) {
+		return false
+	}
+	switch env.Topic {
+	case peer.HelloTopic, peer.SpliceTopic:
+		return m.cfg.level >= codec.Protocol
+	case series.Topic:
+		return m.cfg.level >= series.Protocol
+	}
+	return false
 }
 
-// onControl answers a hello or a frame of a splice. ctx is that of the connection.
+// onControl answers a hello, a question about pushes, or a frame of a splice. ctx is that of the connection.
 func (m *Messenger) onControl(ctx context.Context, s *session, env *codec.Envelope, in *sp.Inbound) (_ codec.Status, text string, body []byte) {
-	if env.Topic == peer.HelloTopic {
+	switch env.Topic {
+	case peer.HelloTopic:
 		s.hello(env, in)
 		return codec.StatusOK, "", []byte{byte(m.cfg.level)}
+	case series.Topic:
+		return codec.StatusOK, "", m.order.confirmation(env)
 	}
 	return m.onSplice(ctx, s, env, in)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
+	"github.com/parley-mesh/parley/unicast/internal/series"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
@@ -30,8 +31,10 @@ type session struct {
 	contexts []wait.Lazy   // for the next calls
 	pushes   []*knownRoute // by the index of their short frames
 	lane     *lane
+	start    series.Start
 	base     uint64 // see codec.Definition
 	shorts   uint64 // short frames so far
+	wholes   uint64 // other pushes so far
 	block    []byte // see own
 
 	intake *intake // nil: not needed yet

@@ -87,8 +87,12 @@ type KindStats struct {
 	Duplicates      uint64 // copies: dropped if pushes, otherwise answered with the first result
 	KeyReused       uint64 // their idempotency key belongs to another message
 	Expired         uint64 // Accepted messages whose TTL passed in the queue
-	Overtaken       uint64 // pushes that arrived on an old connection after later ones on the next
+	Overtaken       uint64 // pushes that arrived after later ones, of a newer connection or of the sender's next instance
 	Forgotten       uint64 // copies whose first result was no longer known
+
+	// Missing counts the pushes that a sender accepted for this instance and that never arrived, so they are not
+	// among Received. The count grows when the sender's next push arrives.
+	Missing uint64
 }
 
 // LostPushes counts queued pushes that were never written, by cause.
@@ -112,6 +116,7 @@ type DroppedPushes struct {
 	Unproven      uint64 // see KindStats
 	Forbidden     uint64
 	HandlerFailed uint64 // with an error, or a panic
+	Missing       uint64 // these were not received; see KindStats
 }
 
 // RelayStats count messages that went through a third node.
@@ -156,7 +161,7 @@ type kindCounters struct {
 	received, bytesReceived atomic.Uint64
 	duplicates, forgotten   atomic.Uint64
 	expired                 atomic.Uint64
-	overtaken               atomic.Uint64
+	overtaken, missing      atomic.Uint64
 	became                  [codec.StatusForbidden + 1]atomic.Uint64 // by codec.Status
 }
 
@@ -199,6 +204,7 @@ func (c *kindCounters) stats() KindStats {
 		Expired:         c.expired.Load(),
 		Overtaken:       c.overtaken.Load(),
 		Forgotten:       c.forgotten.Load(),
+		Missing:         c.missing.Load(),
 	}
 	s.Sent = s.OK + s.NotDelivered + s.Unknown + s.HandlerFailed
 	return s

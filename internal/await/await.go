@@ -97,6 +97,14 @@ func Share(ctx context.Context, share float64) (context.Context, context.CancelF
 	return context.WithCancel(ctx)
 }
 
+// Reserve returns a context that ends reserve before ctx does, but leaves no more than that share of ctx's remaining time.
+func Reserve(ctx context.Context, reserve time.Duration, share float64) (context.Context, context.CancelFunc) {
+	if end, ok := ctx.Deadline(); ok {
+		return context.WithDeadline(ctx, end.Add(-max(min(reserve, time.Duration(share*float64(time.Until(end)))), 0)))
+	}
+	return context.WithCancel(ctx)
+}
+
 // Cause returns the error of a wait that ran out. It matches ctx's error and cause.
 // If ctx has not ended, a separate deadline has passed.
 func Cause(ctx context.Context) error {

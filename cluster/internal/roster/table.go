@@ -35,6 +35,7 @@ type Table struct {
 	max       int    // of live instances, and of names
 	instances map[string]*Record
 	names     map[string][]*Record // the current instance first; no observers
+	replaced  map[string][]uint64  // by name: instances whose records rank has dropped
 	goodbyes  map[string]goodbye
 }
 
@@ -47,7 +48,8 @@ type goodbye struct {
 // NewTable returns an empty table for the instance own.
 func NewTable(own string, maxMembers int) *Table {
 	return &Table{own: own, max: maxMembers, InMemberlist: make(map[string]uint64),
-		instances: make(map[string]*Record), names: make(map[string][]*Record), goodbyes: make(map[string]goodbye)}
+		instances: make(map[string]*Record), names: make(map[string][]*Record), goodbyes: make(map[string]goodbye),
+		replaced: make(map[string][]uint64)}
 }
 
 // Get returns the record of an instance, or nil.
@@ -166,8 +168,31 @@ func (t *Table) rank(name string) {
 			last = r
 		} else {
 			t.Remove(r.Key)
+			t.noteReplaced(r)
 		}
 	}
+}
+
+// maxReplaced is how many dropped instances of a name are remembered.
+const maxReplaced = 4
+
+func (t *Table) noteReplaced(r *Record) {
+	if known := t.replaced[r.Name]; !slices.Contains(known, r.Instance) {
+		t.replaced[r.Name] = append(known[max(len(known)+1-maxReplaced, 0):], r.Instance)
+	}
+}
+
+// Former returns the latest instances of name that are not its current one, without observers.
+func (t *Table) Former(name string) []uint64 {
+	records := t.names[name]
+	if len(records) == 0 {
+		return nil
+	}
+	former := slices.Clone(t.replaced[name])
+	for _, r := range records[1:] {
+		former = append(former, r.Instance)
+	}
+	return slices.DeleteFunc(former, func(instance uint64) bool { return instance == records[0].Instance })
 }
 
 // evict drops the member that left longest ago, or else the one that failed longest ago.
@@ -194,6 +219,7 @@ func (t *Table) Expire(now time.Time, left, failed time.Duration) bool {
 			t.Remove(key)
 		}
 	}
+	maps.DeleteFunc(t.replaced, func(name string, _ []uint64) bool { return t.names[name] == nil })
 	return t.Len() < before
 }
 

@@ -175,6 +175,9 @@ func (w *Writer) Unsent() (messages [][]byte) {
 		from := at + wire.LengthSize
 		if at = from + int(binary.BigEndian.Uint64(all[at:])); at > w.partial {
 			messages = append(messages, all[from:at:at])
+		} else { // advance counts only whole segments
+			w.stats.MessagesOut.Add(1)
+			w.stats.BytesOut.Add(uint64(at - from))
 		}
 	}
 	w.segments, w.partial, w.frames, w.tail = nil, 0, 0, nil

@@ -4,28 +4,31 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
-// carried are the pushes that a link had accepted and not written when it ended. The peer has
-// seen none of them. They go first on the next link to the same instance, and are lost when
-// none could be written for IdleTimeout.
+// carried are the pushes that a link had accepted and not written when it ended. Before them come
+// the repeats: those that a spliced link had written and kept; see kept. They go first on the next link
+// to the same instance, and are lost when none could be written for IdleTimeout.
 //
 // Exactly one goroutine owns them: that of the link which dials or sends for them, or else that
 // of the last link that ended.
 type carried struct {
 	stall
-	instance uint64
-	pushes   []carriedPush
-	bytes    int           // of their frames
-	url      string        // of the last attempt
-	err      error         // of the last attempt
-	sending  bool          // a link is queuing them
-	guarded  bool          // an ended link is in redialForCarried
-	over     chan struct{} // closed when they are queued or lost
+	numbering *numbering
+	spliced   bool // the link was, so the failure of their node may be that of a third one
+	pushes    []carriedPush
+	bytes     int           // of their frames
+	url       string        // of the last attempt
+	err       error         // of the last attempt
+	sending   bool          // a link is queuing them
+	guarded   bool          // an ended link is in redialForCarried
+	over      chan struct{} // closed when they are queued or lost
 }
 
 // stall says since when, and over how many links, no carried push was written.
@@ -39,7 +42,21 @@ type carriedPush struct {
 	topic string // of a short frame
 }
 
-// carryUnwritten closes the connection, which ended with err, and keeps its unwritten pushes.
+// maxRepeats is over how many links in a row pushes are repeated without progress. One of them may be the cause,
+// as a push over the receiver's MaxMessage is.
+const maxRepeats = 3
+
+// dropRepeats gives up the pushes that were written before. The receiver counts those that it has not got.
+func (c *carried) dropRepeats() {
+	count := min(c.numbering.repeats(), len(c.pushes))
+	for _, push := range c.pushes[:count] {
+		c.bytes -= len(push.frame)
+	}
+	c.pushes = slices.Delete(c.pushes, 0, count)
+	c.numbering.next += uint64(count)
+}
+
+// carryUnwritten closes the connection, which ended with err, and keeps the pushes for the next link.
 func (l *Link) carryUnwritten(err error) {
 	l.out.Shut()
 	if queued, _ := l.out.Queued(); queued > 0 || isDone(l.out) {
@@ -49,37 +66,58 @@ func (l *Link) carryUnwritten(err error) {
 	} else {
 		l.out.Close()
 	}
+	s := l.numbering
+	frames := l.out.Unsent()
+	written := s.next + max(l.out.Stats().MessagesOut, l.greetings) - l.greetings
+	next, spliced := written, false
+	if l.kept != nil {
+		if copies, first, ok := l.kept.take(); ok {
+			frames, next, spliced = copies, first, true
+		}
+	}
+	pushes, size := l.toCarried(frames)
+
+	l.pool.mu.Lock()
+	defer l.pool.mu.Unlock()
+	// After progress the time for giving up begins anew. A slow handler confirms nothing, but its link lasts.
+	progressed := next > s.next || spliced && l.isOpen() && time.Since(l.openedAt) > confirmAfter
+	s.next, s.written, s.broke = next, max(s.written, written), err != errMoved
+	c := l.peer.carried
+	if c == nil {
+		if len(pushes) == 0 {
+			return
+		}
+		c = &carried{stall: l.stall, numbering: s, over: make(chan struct{})}
+		l.peer.carried = c
+	}
+	c.pushes, c.bytes = append(pushes, c.pushes...), c.bytes+size
+	c.sending, c.spliced, c.url, c.err = false, spliced, l.Endpoint.URL, err
+	c.tries++
+	if progressed || c.since.IsZero() {
+		c.stall = stall{since: time.Now()}
+	}
+	if c.tries >= maxRepeats {
+		c.dropRepeats()
+	}
+}
+
+// toCarried returns frames of l in a form that suits any link, and their size.
+func (l *Link) toCarried(frames [][]byte) (pushes []carriedPush, size int) {
 	l.topics.mu.Lock()
 	targets := l.topics.byIndex
 	l.topics.mu.Unlock()
-	var unwritten []carriedPush
-	size := 0
-	for _, frame := range l.out.Unsent() {
+	for _, frame := range frames {
 		push := carriedPush{frame: frame}
 		if index, _, ok := codec.ParseShort(frame); ok {
 			push.topic = targets[index].Topic
 		} else if d, ok := codec.ParseDefinition(frame); ok {
 			push.frame = d.Envelope
+		} else if _, ok := series.ParseStart(frame); ok {
+			continue
 		}
-		unwritten, size = append(unwritten, push), size+len(push.frame)
+		pushes, size = append(pushes, push), size+len(push.frame)
 	}
-	l.pool.mu.Lock()
-	defer l.pool.mu.Unlock()
-	c := l.peer.carried
-	if c == nil {
-		if len(unwritten) == 0 {
-			return
-		}
-		c = &carried{stall: l.stall, instance: l.Endpoint.Instance, over: make(chan struct{})}
-		l.peer.carried = c
-	}
-	c.pushes, c.bytes = append(unwritten, c.pushes...), c.bytes+size
-	c.sending, c.url, c.err = false, l.Endpoint.URL, err
-	c.tries++
-	// A link that wrote some pushes has made progress, so the time for giving up begins anew.
-	if l.out.Stats().MessagesOut > l.greetings || c.since.IsZero() {
-		c.stall = stall{since: time.Now()}
-	}
+	return pushes, size
 }
 
 // sendCarried queues the carried pushes on a new connection, before it admits users.
@@ -88,7 +126,7 @@ func (l *Link) sendCarried() error {
 	p, n := l.pool, l.peer
 	l.greetings = l.out.Stats().MessagesOut
 	p.mu.Lock()
-	if n.carried != nil && n.carried.instance != l.Endpoint.Instance {
+	if n.carried != nil && n.carried.numbering.instance != l.Endpoint.Instance {
 		p.loseCarried(n, ErrReplaced)
 	}
 	c := n.carried
@@ -96,6 +134,10 @@ func (l *Link) sendCarried() error {
 		c.sending = true
 	}
 	p.mu.Unlock()
+	if err := l.continueSeries(c); err != nil {
+		return err
+	}
+	l.startKeeping()
 	var e Encoder
 	for c != nil && len(c.pushes) > 0 {
 		push := c.pushes[0]
@@ -134,9 +176,14 @@ func (p *Pool) redialForCarried(n *peer) {
 		case !ownerless():
 		case p.IsClosing():
 			p.loseCarried(n, ErrClosed)
+		case NodeFailed(err) && c.spliced && !p.draining.Load() && time.Since(c.since) <= p.IdleTimeout:
+			// A leaf lists all others as failed while its only home restarts.
+			p.mu.Unlock()
+			await.Sleep(p.ctx, redialMin)
+			p.mu.Lock()
 		case err != nil:
 			p.loseCarried(n, goneError{err})
-		case ep.Instance != c.instance:
+		case ep.Instance != c.numbering.instance:
 			p.loseCarried(n, ErrReplaced)
 		case time.Since(c.since) > p.IdleTimeout:
 			p.loseCarried(n, c.err)
@@ -164,7 +211,10 @@ func IsGone(cause error) bool {
 
 // loseCarried counts and logs the carried pushes of n as lost. p.mu is held.
 func (p *Pool) loseCarried(n *peer, cause error) {
-	if c := n.carried; len(c.pushes) > 0 {
+	c := n.carried
+	c.dropRepeats() // they are not known to be lost
+	c.numbering.next += uint64(len(c.pushes))
+	if len(c.pushes) > 0 {
 		p.Lost(n.name, cause, len(c.pushes), c.bytes)
 		p.Warn("queued pushes were lost", slog.String("peer", n.name), slog.String("url", c.url),
 			slog.Int("messages", len(c.pushes)), slog.Int("bytes", c.bytes), slog.Any("err", cause))

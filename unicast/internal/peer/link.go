@@ -33,6 +33,8 @@ type Link struct {
 	out       *sp.PushConn    // for Pushes
 	relayTrip time.Duration   // the round trip through that relay
 	greetings uint64          // messages on out that were no pushes
+	numbering *numbering      // of the pushes
+	kept      *kept           // nil: written pushes are forgotten
 
 	pool    *Pool
 	peer    *peer
@@ -63,6 +65,7 @@ type Link struct {
 	hasFailed bool       // an attempt has failed, and so have the relays
 	failed    await.Bell // that has happened again
 	stall     stall      // of the carried pushes that it took over
+	openedAt  time.Time
 }
 
 // newLink returns a link that is not yet dialed. p.mu is held.
@@ -142,6 +145,7 @@ func (l *Link) admitUsers() {
 	}
 	l.Spliced = l.Progress().Spliced
 	l.used.Store(p.epoch.Add(1))
+	l.openedAt = time.Now()
 	l.open.Store(true)
 	close(l.opened)
 	p.startMonitor(n)
@@ -286,7 +290,7 @@ func (l *Link) retireIfIdle() {
 	}
 }
 
-// idle reports whether l is open, and has neither users nor queued pushes.
+// idle reports whether l is open, and has neither users nor queued or kept pushes.
 func (l *Link) idle() bool {
 	if !l.isOpen() || l.users.Count() > 0 {
 		return false
@@ -295,5 +299,6 @@ func (l *Link) idle() bool {
 		return true
 	}
 	messages, _ := l.out.Queued()
-	return messages == 0
+	unconfirmed, _ := l.kept.state()
+	return messages == 0 && !unconfirmed
 }

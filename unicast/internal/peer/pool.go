@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/quiet"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/recent"
 )
 
 // Directory is the part of unicast.Directory that a Pool reads.
@@ -68,6 +69,9 @@ type Pool struct {
 	changed await.Bell                // of listed
 	splices map[*Splice]struct{}      // served for other nodes
 	closed  Usage                     // the pushes of closed links
+
+	numberings  recent.Map[string, *numbering] // by node
+	pushSplices underlay.PushSplices           // those of splices that carry pushes; it has its own lock
 }
 
 // maxPendingLines bounds the lines that wait for a blocked log. The counters miss no event.

@@ -36,6 +36,9 @@ func (p *Pool) TryPush(node, topic string, body []byte) bool {
 		return false
 	}
 	t.Link.touch()
+	if k := t.Link.kept; k != nil {
+		return k.offer(codec.ShortHead(t.index), body)
+	}
 	return t.out.Offer(codec.ShortHead(t.index), body)
 }
 
@@ -57,7 +60,7 @@ func (l *Link) Push(ctx context.Context, env *codec.Envelope, e *Encoder) error 
 			return err
 		}
 	}
-	if err := l.out.Send(ctx, e.Head, env.Body); err != nil || t == nil {
+	if err := l.queue(ctx, e.Head, env.Body); err != nil || t == nil {
 		return Cause(err)
 	}
 	t.defined.Store(true)
@@ -66,6 +69,13 @@ func (l *Link) Push(ctx context.Context, env *codec.Envelope, e *Encoder) error 
 		p.validate(t)
 	}
 	return nil
+}
+
+func (l *Link) queue(ctx context.Context, head, body []byte) error {
+	if l.kept != nil {
+		return l.kept.send(ctx, head, body)
+	}
+	return l.out.Send(ctx, head, body)
 }
 
 // Encoder holds the memory for the head of an envelope, from one message to the next.

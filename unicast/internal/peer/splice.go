@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"strings"
 	"sync"
@@ -37,6 +38,7 @@ type Splice struct {
 	buf  []byte
 
 	toListeners bool // and not to the mailbox
+	ofPushes    bool
 
 	reading sync.Mutex // for the content of buf
 }
@@ -107,6 +109,7 @@ func (p *Pool) openSplice(ctx context.Context, s *Splice, from string, f codec.S
 		conn.Close()
 		return ErrClosed
 	}
+	s.ofPushes = kind == Pushes
 	s.conn, s.to, s.buf = conn, ep.Instance, make([]byte, p.spliceChunk(f.Chunk))
 	return nil
 }
@@ -173,6 +176,13 @@ func (p *Pool) dialTCP(ctx context.Context, node string, kind Kind, url string, 
 		return p.Network.DialContext(ctx, address)
 	}
 	return new(net.Dialer).DialContext(ctx, "tcp", address)
+}
+
+// DrainPushSplices makes the nodes move whose pushes this node relays, and passes on what they have written, within ctx.
+func (p *Pool) DrainPushSplices(ctx context.Context) {
+	if unfinished := p.pushSplices.Drain(ctx); unfinished > 0 {
+		p.Warn(underlay.UndrainedWarning, slog.Int("connections", unfinished))
+	}
 }
 
 // CloseSplices ends the connections that this node relays.

@@ -130,7 +130,7 @@ func (p *Pool) ServeTunnel(t *sp.Tunnel, s *Splice, answer func(request []byte) 
 	}
 	_ = t.SetReadDeadline(time.Time{})
 	p.mu.RLock()
-	receiver, toListeners := s.conn, s.toListeners
+	receiver, toListeners, ofPushes := s.conn, s.toListeners, s.ofPushes
 	p.mu.RUnlock()
 	if receiver == nil {
 		return
@@ -140,7 +140,11 @@ func (p *Pool) ServeTunnel(t *sp.Tunnel, s *Splice, answer func(request []byte) 
 		sender = t.Strip()
 		defer sp.WatchHost(receiver, func() { _ = receiver.Close() })()
 	}
-	underlay.Splice(sender, receiver, func(to io.Writer, from io.Reader) (int64, error) {
+	splice := underlay.Splice
+	if ofPushes {
+		splice = p.pushSplices.Splice
+	}
+	splice(sender, receiver, func(to io.Writer, from io.Reader) (int64, error) {
 		// The structs hide ReadFrom and WriteTo, which would not use the buffer.
 		return io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, copyBytes))
 	})

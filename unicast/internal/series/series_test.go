@@ -1,0 +1,31 @@
+package series
+
+import (
+	"bytes"
+	"encoding/hex"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
+)
+
+func TestStartKeepsItsBytes(t *testing.T) {
+	const want = "4e01" + "8102030405060708" + "0000000000000109" + "000000000000000a"
+	start := Start{ID: 0x8102030405060708, First: 0x109, Repeats: 10}
+	b := start.Append(nil)
+	if got, ok := ParseStart(b); hex.EncodeToString(b) != want || !ok || got != start {
+		t.Errorf("%x, which is read as %+v, %v", b, got, ok)
+	}
+}
+
+func FuzzFormats(f *testing.F) {
+	fuzzing.Add(f, Start{1, 2, 3}.Append(nil))
+	fuzzing.Add(f, AppendNumber(nil, 7))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if s, ok := ParseStart(b); ok && (!bytes.Equal(s.Append(nil), b) || s.First+s.Repeats < s.First) {
+			t.Errorf("%x is read as %+v", b, s)
+		}
+		if n, ok := ParseNumber(b); ok && !bytes.Equal(AppendNumber(nil, n), b) {
+			t.Errorf("%x is read as %d", b, n)
+		}
+	})
+}

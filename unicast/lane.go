@@ -1,0 +1,145 @@
+package unicast
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/series"
+)
+
+// lane is a connection that brings a sender's pushes, and its place in their series; see package series.
+type lane struct {
+	instanceKey
+	conn     <-chan struct{} // identifies it; closed when it has ended and its pushes are handled
+	firstSeq uint64          // the sequence number of its first push
+	start    series.Start    // zero: it begins a series
+
+	state   atomic.Uint64 // see laneBusy
+	floor   atomic.Uint64 // how many pushes of the series came before it, or are missing; 0 until it is open
+	covered atomic.Bool   // what it brings after its close is repeated by its successor, or counted as missing there
+
+	// Only the goroutine that reads the connection uses these.
+	skip  uint64 // how many of its first pushes are repeats that an earlier lane has brought
+	ended uint64 // the pushes that state counts
+}
+
+// The parts of lane.state. They share one word, so that a push costs two atomic operations, and a lane is never
+// closed between a check and its handler.
+const (
+	laneBusy   = 1       // it waits for its predecessors, or a push is being handled
+	lanePush   = 2       // the unit of the count of its finished pushes
+	laneClosed = 1 << 63 // it begins no further push
+)
+
+// overtakeWait is how long a new connection waits for a silent predecessor to end.
+// That ends at once unless its path is cut.
+const overtakeWait = time.Second
+
+// newLane returns the lane of the connection that has brought env. It is busy until open.
+func newLane(env *codec.Envelope, in *sp.Inbound, start series.Start) *lane {
+	l := &lane{instanceKey: instanceKey{env.From, env.ID.Instance()}, conn: in.Done, firstSeq: env.ID.Seq(), start: start}
+	l.state.Store(laneBusy)
+	return l
+}
+
+// carries reports whether l, which may be nil, is of the sender of env.
+func (l *lane) carries(env *codec.Envelope) bool {
+	return l != nil && l.instance == env.ID.Instance() && l.name == env.From
+}
+
+func (l *lane) continuesSeries() bool { return l.start.ID != 0 }
+
+// isOf reports whether l, which may be nil, belongs to the series id.
+func (l *lane) isOf(id uint64) bool {
+	return l != nil && (l.start.ID == id || !l.continuesSeries() && l.firstSeq > id)
+}
+
+// passed returns how many pushes of the series need not come again.
+func (l *lane) passed() uint64 {
+	count := l.state.Load() &^ laneClosed / lanePush
+	if count == 0 {
+		return l.floor.Load()
+	}
+	return max(l.floor.Load(), l.start.First+count)
+}
+
+// open lets the pushes of l begin after those of previous, which is closed or nil. complete says that a nil means
+// that there was none. It returns how many pushes between the two have not arrived.
+func (l *lane) open(previous *lane, complete bool) (missing uint64) {
+	var passed uint64
+	switch {
+	case !l.continuesSeries():
+	case previous.isOf(l.start.ID):
+		passed = previous.passed()
+	case previous == nil && !complete: // any repeat may have been handled
+		passed = l.start.First + l.start.Repeats
+	}
+	floor := max(passed, l.start.First)
+	l.skip = min(floor-l.start.First, l.start.Repeats)
+	l.floor.Store(floor)
+	l.state.And(^uint64(laneBusy))
+	return floor - passed
+}
+
+// begin starts the handling of pushes, unless l is closed. end must follow.
+func (l *lane) begin() bool {
+	state := l.state.Load()
+	return state&laneClosed == 0 && l.state.CompareAndSwap(state, state|laneBusy)
+}
+
+// end finishes the handling. pushes is how many the connection has brought in all.
+func (l *lane) end(pushes uint64) {
+	l.state.Add((pushes-l.ended)*lanePush - laneBusy)
+	l.ended = pushes
+}
+
+func (l *lane) hasEnded() bool {
+	select {
+	case <-l.conn:
+		return true
+	default:
+		return false
+	}
+}
+
+// isContinuedBy reports whether next goes on with the series of l.
+func (l *lane) isContinuedBy(next *lane) bool {
+	return next.instance == l.instance && next.continuesSeries() && l.isOf(next.start.ID)
+}
+
+// closeFor lets l begin no further push, because next follows it.
+func (l *lane) closeFor(next *lane) {
+	if l.isContinuedBy(next) {
+		l.covered.Store(true)
+	}
+	l.state.Or(laneClosed)
+}
+
+// handOver closes l for next, and waits for its last handler. Unless next repeats the pushes that l may still
+// bring, it first waits until the connection of l has ended or is silent.
+func (l *lane) handOver(ctx context.Context, next *lane) {
+	pauses := await.Backoff{Min: time.Millisecond, Max: overtakeWait / 4}
+	last, since := l.state.Load(), time.Now()
+	for ctx.Err() == nil {
+		if state := l.state.Load(); state != last || state&laneBusy != 0 {
+			last, since = state, time.Now()
+		}
+		isRepeated := l.isContinuedBy(next) && next.start.First <= l.passed()
+		if isRepeated || l.hasEnded() || time.Since(since) >= overtakeWait {
+			l.closeFor(next)
+		}
+		if l.state.Load()&(laneClosed|laneBusy) == laneClosed || l.hasEnded() {
+			break
+		}
+		select {
+		case <-l.conn:
+		case <-ctx.Done():
+		case <-time.After(pauses.Next()):
+		}
+	}
+	l.closeFor(next)
+}
