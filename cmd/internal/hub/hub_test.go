@@ -76,10 +76,14 @@ func mail(kind codec.Kind, topic, body string) unicast.Message {
 	return unicast.Message{Kind: kind, From: "n2", Topic: topic, Body: []byte(body)}
 }
 
+func push(from, topic, body string) unicast.Message {
+	return unicast.Message{Kind: codec.KindPush, From: from, Topic: topic, Body: []byte(body)}
+}
+
 // push brings a push as the mailbox does, and returns where its result arrives.
 func (w *world) push(from, topic, body string) <-chan error {
 	done := make(chan error, 1)
-	w.Take(context.Background(), unicast.Message{Kind: codec.KindPush, From: from, Topic: topic, Body: []byte(body)}, func(err error) { done <- err })
+	w.Take(context.Background(), push(from, topic, body), func(err error) { done <- err })
 	return done
 }
 

@@ -45,6 +45,7 @@ func (q *queue) hasRoom(m *message, queues int) bool {
 
 // fullQueues returns the listeners for which the new message m would wait, if none of them has room for it.
 func (h *Hub) fullQueues(m *message) (full []*listener) {
+	m.number = h.arrivals + 1 // it stands behind all that wait
 	a := h.audienceOf(m.Group, m.Topic)
 	listeners := a.listeners
 	switch h.decide(a, m.Kind, m.claim) {
@@ -81,7 +82,6 @@ func (h *Hub) fullPrinter(m *message) *listener {
 
 // awaitRoom releases h.mu until there is room for the new message m. It returns false if ctx ends first.
 func (h *Hub) awaitRoom(ctx context.Context, m *message) bool {
-	m.number = h.arrivals + 1 // it stands behind all that wait
 	for h.state != closed {
 		if full := h.fullQueues(m); len(full) > 0 {
 			h.awaitChangeOf(ctx, full...)
@@ -93,7 +93,6 @@ func (h *Hub) awaitRoom(ctx context.Context, m *message) bool {
 		if ctx.Err() != nil {
 			return false
 		}
-		m.number = h.arrivals + 1
 	}
 	return true
 }

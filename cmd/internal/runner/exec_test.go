@@ -70,3 +70,19 @@ func TestMissingToolDoesNotWaitForOtherJobs(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestRetriesOfOneJobThatLacksAToolLeaveTheCommandInService(t *testing.T) {
+	t.Parallel()
+	a, r := serveScripts(t)
+	const attempts = downAfter + 1
+	for i := range attempts {
+		job := outbox.Message{ID: "bad", Body: []byte("./no-such-tool")}
+		if err := a.hub.HandleOutbox(t.Context(), nil, job); err == nil || errors.Is(err, outbox.ErrNotNow) {
+			t.Fatalf("attempt %d: %v", i+1, err)
+		}
+	}
+	testwait.For(t, "the last failure", func() bool { return r.State().Failures == attempts })
+	if s := r.State(); s.Down || s.FailuresInARow != 1 {
+		t.Errorf("%+v", s)
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 	"sync"
@@ -13,8 +14,10 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/pubsub"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -367,26 +370,137 @@ func TestSubscriptionOutlivesItsWorkers(t *testing.T) {
 	}
 }
 
-func TestEndOfGraceNamesTheLostQueue(t *testing.T) {
+// serveUntilGraceEnds lets a worker of ten-second jobs get the messages of send, and drains it within 25 s.
+func serveUntilGraceEnds(t *testing.T, a *testAgent, scope Scope, send func()) (handled int, _ error) {
+	f := new(farm)
+	ctx, stop := context.WithCancelCause(t.Context())
+	r := newRunner(Spec{scope, workers("v1", 1)}, Config{
+		Grace: 25 * time.Second, Warn: a.log, Print: func(api.Message) error { return nil },
+		Attached: func(string) {
+			send()
+			time.AfterFunc(time.Second, func() { stop(ErrDrain) })
+		},
+	}, f.start)
+	defer r.Close()
+	err := r.Serve(ctx, a)
+	return len(f.handled()), err
+}
+
+func TestEndOfGraceCountsTheLostQueue(t *testing.T) {
+	for messages, want := range map[int]string{2: "<nil>", 10: "ended with 8 messages not handled (lost)"} {
+		synctest.Test(t, func(t *testing.T) {
+			node, a := parleytest.New(t).Start(parley.Config{Name: "a"}), newTestAgent()
+			if err := a.hub.Bind(node.Cluster, node.Topics, nil); err != nil {
+				t.Fatal(err)
+			}
+			handled, err := serveUntilGraceEnds(t, a, Scope{Topics: []string{"t"}, Subscribes: true}, func() {
+				for range messages {
+					if _, err := node.Topics.Publish(t.Context(), "t", []byte("10s")); err != nil {
+						t.Error(err)
+					}
+				}
+			})
+			if handled != 2 || !strings.Contains(fmt.Sprint(err), want) {
+				t.Errorf("it has handled %d of %d, and says %v", handled, messages, err)
+			}
+		})
+	}
+}
+
+func TestEndOfGraceCountsThePushes(t *testing.T) {
+	for messages, want := range map[int]string{
+		2:  "<nil>",
+		10: "8 messages not handled (1 stopped while running, 7 kept for a minute for the next listener)",
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			a := newTestAgent()
+			handled, err := serveUntilGraceEnds(t, a, Scope{}, func() {
+				for range messages {
+					a.hub.Take(t.Context(), unicast.Message{Kind: codec.KindPush, From: "n2", Body: []byte("10s")}, func(error) {})
+				}
+			})
+			if handled != 2 || !strings.Contains(fmt.Sprint(err), want) {
+				t.Errorf("it has handled %d of %d, and says %v", handled, messages, err)
+			}
+		})
+	}
+}
+
+func TestSubscriptionWithSeveralPatterns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		node, a := parleytest.New(t).Start(parley.Config{Name: "a"}), newTestAgent()
+		c := parleytest.New(t)
+		publisher, node := c.Start(parley.Config{Name: "a"}), c.Start(parley.Config{Name: "b"})
+		a, f := newTestAgent(), new(farm)
 		if err := a.hub.Bind(node.Cluster, node.Topics, nil); err != nil {
 			t.Fatal(err)
 		}
-		ctx, stop := context.WithCancelCause(t.Context())
-		r := newRunner(Spec{Scope{Topics: []string{"t"}, Subscribes: true}, workers("v1", 1)}, Config{
-			Grace: time.Second, Warn: a.log,
-			Attached: func(string) {
-				if _, err := node.Topics.Publish(ctx, "t", nil); err != nil {
-					t.Error(err)
-				}
-				time.Sleep(time.Minute) // it arrives
-				stop(ErrDrain)
-			},
-		}, (&farm{startTime: time.Hour}).start)
+		publish := func(topic, body string, options ...pubsub.PublishOption) {
+			if _, err := publisher.Topics.Publish(t.Context(), topic, []byte(body), options...); err != nil {
+				t.Error(err)
+			}
+		}
+		publish("orders.new", "1s", pubsub.Keep)
+		r := a.serve(t, Spec{Scope{Topics: []string{"orders.*", "*.new", "alerts", "alerts"}, Subscribes: true, Limit: 5}, workers("v1", 1)}, f.start)
+		time.Sleep(time.Minute)
+		for i, topic := range []string{"alerts", "orders.new", "weather", "users.new", "orders.old", "alerts"} {
+			publish(topic, fmt.Sprint(9-i, "s"))
+		}
+		if handlers := a.hub.Handlers(); len(handlers) != 1 || handlers[0].Command != "v1" {
+			t.Errorf("the agent knows %+v", handlers)
+		}
+		time.Sleep(time.Minute)
+		if got := fmt.Sprint(f.handled()); got != "[1s 9s 8s 6s 5s]" || !r.Done() || len(node.Topics.Patterns()) > 0 {
+			t.Errorf("it has handled %s, and the patterns %q are left", got, node.Topics.Patterns())
+		}
+	})
+}
+
+func TestReturnedMessageDoesNotCountTowardTheLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newTestAgent()
+		r := a.serve(t, Spec{Scope{Limit: 3}, workers("v1", 1)}, (&farm{lifetime: 1}).start)
+		for i := range 3 { // each but the first meets a worker that has ended
+			if r.Done() {
+				t.Errorf("it is done after %d messages", i)
+			}
+			if _, err := a.request(t.Context(), ""); err != nil {
+				t.Error(err)
+			}
+		}
+		if !r.Done() {
+			t.Error("it is not done")
+		}
+	})
+}
+
+func TestSuccessEndsARowOfFailures(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newTestAgent()
+		r := a.serve(t, Spec{Command: workers("v1", 1)}, new(farm).start)
+		for i := range 2 * downAfter {
+			_, _ = a.request(t.Context(), "crash")
+			if _, err := a.request(t.Context(), ""); err != nil || r.State().FailuresInARow != 0 {
+				t.Fatalf("after crash %d: %v in the state %+v", i+1, err, r.State())
+			}
+		}
+	})
+}
+
+// refusingAgent rejects all listeners.
+type refusingAgent struct{ Source }
+
+func (refusingAgent) Listen(context.Context, api.ListenOptions) iter.Seq2[api.Record, error] {
+	return func(yield func(api.Record, error) bool) { yield(api.Record{}, errors.New("forbidden")) }
+}
+
+func TestRejectedRunnerIsDown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRunner(Spec{Command: workers("v1", 1)}, Config{}, new(farm).start)
 		defer r.Close()
-		if err := r.Serve(ctx, a); err == nil || !strings.Contains(err.Error(), "1 message not handled (lost)") {
-			t.Errorf("got %v and the log %q", err, a.lines)
+		err := r.Serve(t.Context(), refusingAgent{})
+		time.Sleep(time.Minute)
+		if s := r.State(); !s.Down || s.CameUp || s.Ready != 0 || s.Error != "forbidden" || s.Command != "v1" || r.Settled(t.Context()) != err {
+			t.Errorf("%+v", s)
 		}
 	})
 }

@@ -1,0 +1,111 @@
+package hub
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"testing/synctest"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/outbox"
+)
+
+func TestWhoDecides(t *testing.T) {
+	with := func(h *Hub, opts api.ListenOptions) *listener {
+		l, _ := h.attach(opts)
+		return l
+	}
+	printer := func(h *Hub) { with(h, api.ListenOptions{Groups: []string{"@g"}}) }
+	watcher := func(h *Hub) { with(h, api.ListenOptions{Watch: true}) }
+	handler := func(h *Hub) { oneSlot(h, "t") }
+	downHandler := func(h *Hub) {
+		_ = h.Report(oneSlot(h, "t").session, api.ListenerReport{CommandState: api.CommandState{Down: true}})
+	}
+	drainingHandler := func(h *Hub) { h.Answer(oneSlot(h, "t").session, api.SeqDrain, api.Answer{}) }
+	endedHandler := func(h *Hub) { h.detach(oneSlot(h, "t")) }
+	configured := func(s Scope) func(*Hub) { return func(h *Hub) { h.Reserve([]Scope{s}) } }
+	type present = []func(*Hub)
+	for name, c := range map[string]struct {
+		present present
+		group   string
+		want    decider
+	}{
+		"nothing":                          {want: byAgent},
+		"a watcher":                        {present: present{watcher}, want: byAgent},
+		"a printer":                        {present: present{printer}, want: byPrinters},
+		"a printer and a handler":          {present: present{printer, handler}, want: byHandlers},
+		"a handler beside one that's down": {present: present{downHandler, handler}, want: byHandlers},
+		"a handler that is down":           {present: present{printer, downHandler}, want: byAwayHandler},
+		"a handler that drains":            {present: present{printer, drainingHandler}, want: byAwayHandler},
+		"a handler that has ended":         {present: present{printer, endedHandler}, want: byPrinters},
+		"a configured handler":             {present: present{printer, configured(Scope{Topics: []string{"t"}})}, want: byAwayHandler},
+		"one for all topics":               {present: present{printer, configured(Scope{})}, want: byAwayHandler},
+		"one for another topic":            {present: present{printer, configured(Scope{Topics: []string{"u"}})}, want: byPrinters},
+		"a group without listeners":        {present: present{handler}, group: "@g", want: byNobody},
+		"a handler outside the group":      {present: present{printer, downHandler, configured(Scope{})}, group: "@g", want: byPrinters},
+		"a configured handler in it":       {present: present{printer, configured(Scope{Groups: []string{"@g"}})}, group: "@g", want: byAwayHandler},
+	} {
+		h, _ := groupHub()
+		for _, add := range c.present {
+			h.Check(api.KindSend, c.group, "t") // what the hub remembers of the topic must not outlast the change
+			add(h)
+		}
+		h.mu.Lock()
+		got := h.decide(h.audienceOf(c.group, "t"), api.KindSend, unclaimed)
+		h.mu.Unlock()
+		if got != c.want || (h.Check(api.KindSend, c.group, "t") == nil) != c.want.delivers() {
+			t.Errorf("with %s the decider is %d, want %d; a query says %v", name, got, c.want, h.Check(api.KindSend, c.group, "t"))
+		}
+		h.Close()
+	}
+}
+
+func TestLookAtAFailingJobDoesNotHandleIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld()
+		w.mode = PrintOff
+		job := outbox.Message{ID: "n2/s/1", From: "n2", Topic: "t"}
+		w.attach(t.Context(), api.ListenOptions{Answer: true, Limit: 1}, func(api.Record) *api.Answer {
+			return &api.Answer{Verdict: api.NotNow, Err: "no database"}
+		})
+		looked := w.attach(t.Context(), api.ListenOptions{Limit: 1}, say(""))
+		for range 2 { // at the second attempt both have ended
+			if err := w.HandleOutbox(t.Context(), nil, job); !errors.Is(err, outbox.ErrNotNow) {
+				t.Errorf("got %v", err)
+			}
+			<-looked
+			synctest.Wait()
+		}
+	})
+}
+
+func TestListenerWithOverlappingPatternsGetsOneCopy(t *testing.T) {
+	h, _ := groupHub()
+	defer h.Close()
+	l, _ := h.attach(api.ListenOptions{Topics: []string{"a.*", "a.b", "a.b", "*.b"}, Watch: true})
+	h.Take(t.Context(), push("n2", "a.b", ""), func(error) {})
+	if got := take(h, l); len(got) != 1 {
+		t.Errorf("it has %d copies", len(got))
+	}
+}
+
+func BenchmarkRequestBesideListeners(b *testing.B) {
+	for _, others := range []int{0, 2000} {
+		b.Run(fmt.Sprint(others), func(b *testing.B) {
+			w := newWorld()
+			w.member = entered{}
+			for i := range others {
+				l := oneSlot(w.Hub, fmt.Sprint("*.device", i), fmt.Sprint("@g", i))
+				w.Slots(l.opts.Groups[0], fmt.Sprint("a.device", i))
+			}
+			gone := w.attach(b.Context(), api.ListenOptions{Topics: []string{"t"}, Answer: true}, say(""))
+			defer func() { <-gone }()
+			defer w.Close()
+			for b.Loop() {
+				if r := w.deliver(newMessage(b.Context(), api.Message{Kind: api.KindRequest, Topic: "t"})); r.err != nil {
+					b.Fatal(r.err)
+				}
+			}
+		})
+	}
+}

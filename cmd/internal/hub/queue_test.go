@@ -1,0 +1,372 @@
+package hub
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/broadcast"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// simulate runs test in simulated time, on a hub that prints nothing.
+func simulate(t *testing.T, test func(t *testing.T, w *world)) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld()
+		w.mode, w.member = PrintOff, entered{}
+		defer w.Close()
+		test(t, w)
+	})
+}
+
+func (w *world) withSlots(slots int, topics ...string) *listener {
+	l, _ := w.Hub.attach(api.ListenOptions{Topics: topics, Answer: true, Slots: slots})
+	return l
+}
+
+// take returns the records that are ready for l.
+func take(h *Hub, l *listener) (all []api.Record) {
+	for {
+		rec, ok := h.next(l)
+		if !ok {
+			return all
+		}
+		all = append(all, rec)
+		if rec.Type == api.RecordEnd {
+			return all
+		}
+	}
+}
+
+// text shows the bodies of messages, and the types of other records.
+func text(records []api.Record) string {
+	var words []string
+	for _, rec := range records {
+		switch rec.Type {
+		case api.RecordMessage:
+			words = append(words, string(rec.Message.Body))
+		case api.RecordLagged:
+			words = append(words, fmt.Sprint("lagged:", rec.Lost))
+		default:
+			words = append(words, rec.Type)
+		}
+	}
+	return strings.Join(words, " ")
+}
+
+// workOff answers all that l gets, and returns its text.
+func (w *world) workOff(l *listener) string {
+	var all []api.Record
+	for {
+		records := take(w.Hub, l)
+		all = append(all, records...)
+		if len(records) == 0 || records[len(records)-1].Type == api.RecordEnd {
+			return text(all)
+		}
+		for _, rec := range records {
+			if rec.Type == api.RecordMessage {
+				w.Answer(l.session, rec.Seq, api.Answer{})
+			}
+		}
+	}
+}
+
+func (w *world) pushAll(from, topic string, bodies ...string) (results []<-chan error) {
+	for _, body := range bodies {
+		results = append(results, w.push(from, topic, body))
+	}
+	return results
+}
+
+func (w *world) described(l *listener) Handler {
+	all := w.Handlers()
+	return all[slices.IndexFunc(all, func(h Handler) bool { return h.Session == l.session })]
+}
+
+func expect[T comparable](t *testing.T, what string, got, want T) {
+	t.Helper()
+	if got != want {
+		t.Errorf("%s: got %v, want %v", what, got, want)
+	}
+}
+
+func TestEachListenerKeepsASendersOrder(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		both, other := w.withSlots(8, "a", "b"), w.withSlots(1, "c")
+		w.push("n2", "a", "1")
+		w.push("n2", "b", "2")
+		w.push("n3", "b", "x")
+		w.push("n2", "c", "3")
+		w.push("n2", "a", "4")
+		first := take(w.Hub, both)
+		expect(t, "at once", text(first), "1 x")
+		expect(t, "the other listener", w.workOff(other), "3")
+		w.Answer(both.session, first[0].Seq, api.Answer{Err: "failed"})
+		expect(t, "later", w.workOff(both), "2 4")
+	})
+}
+
+func TestBroadcastsWaitOnlyForTheirListener(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		slow, quick := w.withSlots(8, "slow"), w.withSlots(1, "quick")
+		var results []error
+		for i, topic := range []string{"slow", "slow", "quick"} {
+			m := broadcast.Message{From: fmt.Sprint("n", i), Topic: topic, Body: []byte(fmt.Sprint(i))}
+			w.TakeBroadcast(t.Context(), m, func(err error) { results = append(results, err) })
+		}
+		expect(t, "the slow listener", text(take(w.Hub, slow)), "0")
+		expect(t, "the quick listener", w.workOff(quick), "2")
+
+		results = nil
+		for range 2 * queueBytes / api.MaxMessage {
+			w.TakeBroadcast(t.Context(), broadcast.Message{Topic: "slow", Body: make([]byte, api.MaxMessage)}, func(err error) { results = append(results, err) })
+		}
+		if len(results) != 9 || !errors.Is(results[0], unicast.ErrBusy) {
+			t.Errorf("beyond its queue: %v", results)
+		}
+	})
+}
+
+func TestFrozenListenerLeavesItsTopicToAnother(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		frozen, well := w.withSlots(4, "t"), w.withSlots(1, "t")
+		w.pushAll("n2", "t", "1", "2", "3", "4")
+		expect(t, "the listener that is well", w.workOff(well), "2 3 4")
+		w.SetFrozen(frozen.session, true)
+		w.pushAll("n3", "t", "5", "6")
+		expect(t, "once the other is known to be frozen", w.workOff(well), "5 6")
+		expect(t, "the report says so", w.described(frozen).FrozenSince.IsZero(), false)
+		w.detach(well)
+		w.push("n3", "t", "7")
+		expect(t, "the frozen one", text(take(w.Hub, frozen)), "1")
+		w.SetFrozen(frozen.session, false)
+		expect(t, "after its thaw", w.workOff(frozen), "7")
+	})
+}
+
+func TestFrozenListenerIsNoFreeMember(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		l := oneSlot(w.Hub, "t", "@g")
+		slots := w.Slots("@g", "t")
+		for _, frozen := range []bool{true, false} {
+			w.SetFrozen(l.session, frozen)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			_, err := slots.Acquire(ctx)
+			cancel()
+			expect(t, "its group finds no slot", err != nil, frozen)
+		}
+	})
+}
+
+func TestGivenBackPushOvertakesNothing(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		first, second := w.withSlots(1, "t"), w.withSlots(1, "t")
+		w.pushAll("n2", "t", "1", "2")
+		expect(t, "the second listener", w.workOff(second), "2")
+		_ = w.Report(first.session, api.ListenerReport{})
+		w.Answer(first.session, take(w.Hub, first)[0].Seq, api.Answer{Verdict: api.Returned, Err: "the worker has ended"})
+		expect(t, "the second listener", w.workOff(second), "")
+		_ = w.Report(first.session, api.ListenerReport{Slots: 1})
+		expect(t, "the first listener", w.workOff(first), "1")
+	})
+}
+
+func TestFullQueueHoldsUpOnlyItsSender(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		memory := budget.New(512 << 20)
+		_ = w.Bind(entered{}, nil, memory)
+		slow, other := w.withSlots(1, "slow"), w.withSlots(1, "other")
+		const pushes = 30
+		body := strings.Repeat("x", api.MaxMessage)
+		queued := make(chan struct{}, pushes)
+		go func() {
+			for range pushes {
+				w.push("n2", "slow", body)
+				queued <- struct{}{}
+			}
+		}()
+		synctest.Wait()
+		expect(t, "pushes taken", len(queued), queueBytes/api.MaxMessage)
+		expect(t, "it is reported as full", w.described(slow).Full, true)
+		expect(t, "the node's budget has them", memory.Used() > queueBytes*3/4, true)
+		w.push("n3", "other", "1")
+		expect(t, "another listener", w.workOff(other), "1")
+		w.push("n3", "slow", body) // it would block if the flood kept it out
+
+		handled := 0
+		for range pushes + 1 {
+			handled += strings.Count(w.workOff(slow), body)
+			synctest.Wait()
+		}
+		expect(t, "handled", handled, pushes+1)
+		expect(t, "memory in use", memory.Used(), 0)
+	})
+}
+
+func TestStoppedOutputHoldsUpNoListener(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		resume, print := make(chan struct{}), w.print
+		w.mode = PrintOn
+		w.print = func(ctx context.Context, m api.Message) error {
+			<-resume
+			return print(ctx, m)
+		}
+		l := w.withSlots(1, "t")
+		printed := w.pushAll("n2", "u", "1", "2")
+		w.push("n2", "t", "3")
+		expect(t, "the listener", w.workOff(l), "3")
+		close(resume)
+		expect(t, "the result", <-printed[1], nil)
+		expect(t, "printed", fmt.Sprint(w.hasPrinted()), "[push 1 push 2]")
+	})
+}
+
+func TestAcceptedSendExpiresInTheQueue(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		l := w.withSlots(1)
+		w.push("n2", "t", "1")
+		var result error
+		w.Take(t.Context(), unicast.Message{Kind: codec.KindSend, Expires: time.Now().Add(time.Second)}, func(err error) { result = err })
+		time.Sleep(time.Minute)
+		expect(t, "handled", w.workOff(l), "1")
+		expect(t, "the result", result, unicast.ErrExpired)
+	})
+}
+
+func TestDrainGetsWhatHadArrived(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		l := w.withSlots(1, "t")
+		w.pushAll("n2", "t", "1", "2", "3")
+		awaited := submit(t, w.Hub, "", "t")
+		w.Answer(l.session, api.SeqDrain, api.Answer{})
+		if err := <-awaited; !errors.Is(err, unicast.ErrNoListener) {
+			t.Errorf("a send that its sender can repeat: %v", err)
+		}
+		late := w.push("n2", "t", "4")
+		expect(t, "the draining listener", w.workOff(l), "1 2 3 end")
+		w.detach(l)
+		looker, _ := w.Hub.attach(api.ListenOptions{})
+		time.Sleep(recoveryTime - time.Second)
+		expect(t, "a look", w.workOff(looker), "")
+		expect(t, "its successor", w.workOff(w.withSlots(1, "t")), "4")
+		expect(t, "the result", <-late, nil)
+	})
+}
+
+func TestDrainLeavesItsQueueToASuccessor(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		old := w.withSlots(1, "a", "b")
+		w.pushAll("n2", "a", "1", "2", "3")
+		w.push("n2", "b", "4")
+		successor := w.withSlots(1, "a")
+		w.Answer(old.session, api.SeqDrain, api.Answer{})
+		expect(t, "the old listener", w.workOff(old), "1 4 end")
+		expect(t, "its successor", w.workOff(successor), "2 3")
+	})
+}
+
+func TestEndOfADrainCountsWhatIsLeft(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		l := w.withSlots(1, "t")
+		results := w.pushAll("n2", "t", "1", "2", "3")
+		take(w.Hub, l)
+		w.Answer(l.session, api.SeqDrain, api.Answer{})
+		w.Answer(l.session, api.SeqDrain, api.Answer{Verdict: api.Declined})
+		expect(t, "its last records", text(take(w.Hub, l)), "lagged:2 end")
+		expect(t, "the push that ran", <-results[0], errListenerGone)
+		expect(t, "listeners", w.Size(), 0)
+		began := time.Now()
+		if err := <-results[2]; !errors.Is(err, unicast.ErrNoListener) || time.Since(began) != recoveryTime {
+			t.Errorf("without a successor: %v after %v", err, time.Since(began))
+		}
+	})
+}
+
+func TestPushesWaitForThePrintersSuccessor(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		old, _ := w.Hub.attach(api.ListenOptions{})
+		seen := w.push("n2", "t", "1")
+		take(w.Hub, old)
+		w.push("n2", "t", "2")
+		w.detach(old)
+		expect(t, "a push that it may have printed", <-seen, errListenerGone)
+		w.push("n2", "t", "3")
+		successor, _ := w.Hub.attach(api.ListenOptions{})
+		expect(t, "its successor", w.workOff(successor), "2 3")
+	})
+}
+
+func TestStopCountsWhatWaitedForAnEndedListener(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		gone, working := w.withSlots(1, "a"), w.withSlots(1, "b")
+		w.detach(gone)
+		w.pushAll("n2", "a", "1", "2")
+		w.pushAll("n2", "b", "3", "4", "5")
+		w.Drain()
+		w.push("n2", "nobody", "6")
+		w.Answer(working.session, take(w.Hub, working)[0].Seq, api.Answer{Err: "its own failure"})
+		expect(t, "a listener that goes on", w.workOff(working), "4 5")
+		expect(t, "lost", w.Lost(), 2)
+	})
+}
+
+func TestEndedListenersAreForgotten(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.detach(w.withSlots(1, "t"))
+		w.push("n2", "t", "1")
+		for i := range 10 * maxEnded {
+			w.detach(w.withSlots(1, fmt.Sprint("reply", i)))
+		}
+		expect(t, "remembered", len(w.roster.bySession), maxEnded)
+		expect(t, "the successor of the first", w.workOff(w.withSlots(1, "t")), "1")
+		time.Sleep(recoveryTime)
+		synctest.Wait()
+		expect(t, "remembered later", len(w.roster.bySession), 1)
+	})
+}
+
+func TestTimeoutOfAClient(t *testing.T) {
+	for name, c := range map[string]struct {
+		answer *api.Answer // to the cancel
+		took   time.Duration
+		want   string
+	}{
+		"it stops":          {&api.Answer{Err: "cancelled"}, time.Minute, "longer than its timeout of 1m0s"},
+		"it still finishes": {&api.Answer{}, time.Minute, "<nil>"},
+		"it is frozen":      {nil, time.Minute + stopTime, errListenerStuck.Error()},
+	} {
+		simulate(t, func(t *testing.T, w *world) {
+			l, _ := w.Hub.attach(api.ListenOptions{Answer: true, Timeout: time.Minute})
+			w.push("n2", "t", "1")
+			time.Sleep(time.Minute / 2)
+			w.workOff(l) // the time of an earlier message must not count
+			began := time.Now()
+			done := make(chan error, 1)
+			go func() { done <- w.HandleOutbox(t.Context(), nil, outbox.Message{}) }()
+			synctest.Wait()
+			job := take(w.Hub, l)[0]
+			time.Sleep(time.Minute - time.Second)
+			expect(t, "records before the timeout", text(take(w.Hub, l)), "")
+			time.Sleep(time.Second)
+			synctest.Wait()
+			if !slices.ContainsFunc(take(w.Hub, l), func(r api.Record) bool { return r.Seq == job.Seq && r.Reason != "" }) {
+				t.Errorf("%s: the client is not told to stop", name)
+			}
+			if c.answer != nil {
+				w.Answer(l.session, job.Seq, *c.answer)
+			}
+			if err := <-done; !strings.Contains(fmt.Sprint(err), c.want) || errors.Is(err, outbox.ErrNotNow) || time.Since(began) != c.took {
+				t.Errorf("%s: got %v after %v", name, err, time.Since(began))
+			}
+		})
+	}
+}

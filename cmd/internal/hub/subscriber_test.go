@@ -1,0 +1,104 @@
+package hub
+
+import (
+	"context"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/pubsub"
+)
+
+// subscribe subscribes at a new node, and returns that and the name of the subscriber.
+func (w *world) subscribe(t *testing.T, opts api.ListenOptions, fn func(api.Record)) (node *parley.Node, session string) {
+	node = parleytest.New(t).Start(parley.Config{Name: "a"})
+	if err := w.Bind(node.Cluster, node.Topics, nil); err != nil {
+		t.Fatal(err)
+	}
+	attached := make(chan string)
+	go func() {
+		for rec := range w.Subscribe(t.Context(), "a", opts) {
+			if rec.Type == api.RecordAttached {
+				attached <- rec.Session
+			} else {
+				fn(rec)
+			}
+		}
+	}()
+	return node, <-attached
+}
+
+// countingSink is the connection of a stream. It keeps the seq of each mark.
+type countingSink struct {
+	messages atomic.Int32
+	marks    chan uint64
+}
+
+func (s *countingSink) Offer(uint64, *api.Message, *flush.Batch) bool { return false }
+func (s *countingSink) AwaitWritten(context.Context) bool             { return true }
+
+func (s *countingSink) Put(_ context.Context, rec api.Record) bool {
+	s.messages.Add(1)
+	if rec.Seq != 0 {
+		s.marks <- rec.Seq
+	}
+	return true
+}
+
+func TestStreamGoesOnAsItsMarksAreAnswered(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		const messages, window = 3 * maxMarks, maxMarks
+		sink := &countingSink{marks: make(chan uint64, messages)}
+		node, session := w.subscribe(t, api.ListenOptions{Topics: []string{"t"}, Sink: sink}, func(api.Record) {})
+		for range messages {
+			if _, err := node.Topics.Publish(t.Context(), "t", make([]byte, markBytes)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for answered := 0; answered < messages; answered += window {
+			time.Sleep(time.Second)
+			expect(t, "messages", int(sink.messages.Load()), answered+window)
+			for range len(sink.marks) {
+				w.Answer(session, <-sink.marks, api.Answer{})
+			}
+		}
+	})
+}
+
+func TestFrozenSubscriberIsNoFreeMember(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		var got atomic.Int32
+		opts := api.ListenOptions{Topics: []string{"t"}, Groups: []string{"@g"}, Answer: true}
+		node, session := w.subscribe(t, opts, func(api.Record) { got.Add(1) })
+		w.SetFrozen(session, true)
+		if _, err := node.Topics.Publish(t.Context(), "t", nil); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Minute)
+		expect(t, "messages while it is frozen", got.Load(), 0)
+		w.SetFrozen(session, false)
+		time.Sleep(time.Minute)
+		expect(t, "messages after its thaw", got.Load(), 1)
+	})
+}
+
+func TestSuspendedSubscriberDoesNotKeepAMessage(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		node, session := w.subscribe(t, api.ListenOptions{Topics: []string{"t"}, Answer: true, Paused: true}, func(api.Record) {})
+		_ = w.Report(session, api.ListenerReport{Slots: 1, CommandState: api.CommandState{Timeout: time.Minute}})
+		synctest.Wait()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		began := time.Now()
+		receipt, _ := node.Topics.Publish(ctx, "t", nil, pubsub.Acked)
+		if err := receipt.Failed["a"]; err == nil || !strings.Contains(err.Error(), "may be suspended") || time.Since(began) > 2*time.Minute {
+			t.Errorf("got %v after %v", err, time.Since(began))
+		}
+	})
+}
