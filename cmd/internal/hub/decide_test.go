@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 func TestWhoDecides(t *testing.T) {
@@ -108,4 +109,18 @@ func BenchmarkRequestBesideListeners(b *testing.B) {
 			}
 		})
 	}
+}
+
+func TestPrinterDoesNotTakeWhatAHandlerLeaves(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		handler := w.withSlots(1, "t")
+		printer, _ := w.Hub.attach(api.ListenOptions{})
+		done := submit(t, w.Hub, "", "t")
+		w.workOff(printer)
+		w.detach(handler) // before it was sent the message
+		expect(t, "a second copy", len(take(w.Hub, printer)), 0)
+		if err := <-done; !errors.Is(err, unicast.ErrNoListener) {
+			t.Errorf("got %v", err)
+		}
+	})
 }

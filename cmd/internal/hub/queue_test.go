@@ -274,6 +274,41 @@ func TestDrainLeavesItsQueueToASuccessor(t *testing.T) {
 	})
 }
 
+func TestDrainLeavesNothingToAFrozenListener(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		old := w.withSlots(1, "t")
+		w.SetFrozen(w.withSlots(1, "t").session, true)
+		w.pushAll("n2", "t", "1", "2", "3")
+		w.Answer(old.session, api.SeqDrain, api.Answer{})
+		expect(t, "the draining listener", w.workOff(old), "1 2 3 end")
+	})
+}
+
+func TestGivenBackMessageDoesNotCountTowardTheLimit(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		l, _ := w.Hub.attach(api.ListenOptions{Answer: true, Limit: 1})
+		w.pushAll("n2", "t", "1", "2")
+		w.Answer(l.session, take(w.Hub, l)[0].Seq, api.Answer{Verdict: api.Returned, Err: "the worker has ended"})
+		expect(t, "it then gets", w.workOff(l), "1 end")
+	})
+}
+
+func TestReplyIsNotKept(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		l := w.withSlots(1)
+		replies := make(chan []byte)
+		go func() {
+			reply, _ := w.Handle(t.Context(), mail(codec.KindRequest, "t", ""))
+			replies <- reply
+		}()
+		synctest.Wait()
+		buffer := []byte("tea")
+		w.AnswerNow(l.session, take(w.Hub, l)[0].Seq, api.Answer{Reply: buffer}, nil)
+		copy(buffer, "the next frame")
+		expect(t, "the reply", string(<-replies), "tea")
+	})
+}
+
 func TestEndOfADrainCountsWhatIsLeft(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		l := w.withSlots(1, "t")

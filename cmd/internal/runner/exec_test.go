@@ -71,18 +71,22 @@ func TestMissingToolDoesNotWaitForOtherJobs(t *testing.T) {
 	}
 }
 
-func TestRetriesOfOneJobThatLacksAToolLeaveTheCommandInService(t *testing.T) {
-	t.Parallel()
-	a, r := serveScripts(t)
-	const attempts = downAfter + 1
-	for i := range attempts {
-		job := outbox.Message{ID: "bad", Body: []byte("./no-such-tool")}
-		if err := a.hub.HandleOutbox(t.Context(), nil, job); err == nil || errors.Is(err, outbox.ErrNotNow) {
-			t.Fatalf("attempt %d: %v", i+1, err)
-		}
-	}
-	testwait.For(t, "the last failure", func() bool { return r.State().Failures == attempts })
-	if s := r.State(); s.Down || s.FailuresInARow != 1 {
-		t.Errorf("%+v", s)
+func TestRetriesOfOneBadJobLeaveAnyCommandInService(t *testing.T) {
+	for _, c := range []Command{{Line: "cat; ./no-such-tool", Parallel: 2}, workers("read -r line; exit 1", 1)} {
+		t.Run(c.Line, func(t *testing.T) {
+			t.Parallel()
+			a := newTestAgent()
+			r := a.serve(t, Spec{Command: c}, nil)
+			const attempts = downAfter + 1
+			for i := range attempts {
+				if err := a.hub.HandleOutbox(t.Context(), nil, outbox.Message{ID: "bad"}); err == nil || errors.Is(err, outbox.ErrNotNow) {
+					t.Fatalf("attempt %d: %v", i+1, err)
+				}
+			}
+			testwait.For(t, "the last failure", func() bool { return r.State().Failures == attempts })
+			if s := r.State(); s.Down || s.FailuresInARow != 1 {
+				t.Errorf("%+v", s)
+			}
+		})
 	}
 }

@@ -426,6 +426,35 @@ func TestEndOfGraceCountsThePushes(t *testing.T) {
 	}
 }
 
+func TestEndOfGraceIsNoErrorWhereSendersLearnOfIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, result := newTestAgent(), make(chan error, 1)
+		_, err := serveUntilGraceEnds(t, a, Scope{}, func() {
+			go func() {
+				_, err := a.request(t.Context(), "1m")
+				result <- err
+			}()
+		})
+		if sender := <-result; err != nil || !errors.Is(sender, unicast.ErrNoResult) {
+			t.Errorf("the listener says %v, and the sender gets %v", err, sender)
+		}
+	})
+}
+
+// A wrapper such as "docker run -i" reads at each start, although the program behind it fails.
+func TestCommandThatWasDownProvesItselfAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTestAgent().serve(t, Spec{Command: workers("doomed", 1)}, new(farm).start)
+		for range 100 {
+			time.Sleep(proofTime / 3)
+			r.Update(workers("doomed", 1), false)
+			if err := r.Settled(t.Context()); err == nil {
+				t.Fatalf("it counts as up in the state %+v", r.State())
+			}
+		}
+	})
+}
+
 func TestSubscriptionWithSeveralPatterns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := parleytest.New(t)
