@@ -63,6 +63,18 @@ var deliveryClaims = map[string][4]string{
 		"unicast.TestStreamBackPressure",
 		"outbox.TestPutRefuses outbox.TestReceiversDoNotWaitForEachOther",
 	},
+	"a listener stops in order": {
+		"cmd/internal/runner.TestModelOfHubAndRunners cmd/internal/hub.TestDrainGetsWhatHadArrived cmd/internal/runner.TestEndOfGraceCountsThePushes",
+		"cmd/internal/hub.TestDrainGetsWhatHadArrived",
+		noPromise,
+		"cmd/internal/runner.TestModelOfHubAndRunners",
+	},
+	"a listener is frozen": {
+		"cmd/internal/hub.TestFrozenListenerLeavesItsTopicToAnother cmd/internal/hub.TestFullQueueHoldsUpOnlyItsSender",
+		"cmd/internal/hub.TestFrozenListenerIsNoFreeMember",
+		noPromise,
+		"cmd/internal/hub.TestTimeoutOfAClient",
+	},
 	"the handler fails": {
 		"unicast.TestPushesDroppedAreCounted",
 		"unicast.TestHandlerOutcomes",
