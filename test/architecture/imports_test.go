@@ -62,7 +62,12 @@ var layers = map[string][]string{
 //   - test/ may import the dependencies of testImporters, to test interoperability and to measure them.
 var (
 	testOnly      = []string{"go.uber.org/goleak", "pgregory.net/rapid", "golang.org/x/net/nettest", module + "/internal/fuzzing", module + "/internal/testwait"}
-	testImporters = map[string][]string{"go.nanomsg.org/mangos/v3": {"test"}, "github.com/miekg/dns": {"test"}, "github.com/hashicorp/memberlist": {"test"}}
+	testImporters = map[string][]string{
+		"go.nanomsg.org/mangos/v3":            {"test"},
+		"github.com/miekg/dns":                {"test"},
+		"github.com/hashicorp/memberlist":     {"test"},
+		"github.com/prometheus/client_golang": {"test"},
+	}
 )
 
 // otherModules have dependencies that the library does not.

@@ -16,6 +16,9 @@ func TestSocketRoutesOfReleases(t *testing.T) {
 	}
 	fill := strings.NewReplacer("{", "", "}", "")
 	for _, release := range releases {
+		if filepath.Ext(release) != "" { // a file beside the releases' folders
+			continue
+		}
 		list, err := os.ReadFile(filepath.Join(release, "socket.txt"))
 		if len(list) == 0 {
 			t.Fatalf("%s lists no routes: %v", release, err)
