@@ -47,6 +47,11 @@ func (s step) exitCode() int {
 	return code
 }
 
+// repeatMark in a command's comment says that its output is as shown only once an earlier step has taken effect.
+const repeatMark = "after a moment"
+
+func (s step) repeats() bool { return strings.Contains(s.comment, repeatMark) }
+
 // A block is fenced code.
 type block struct {
 	language string

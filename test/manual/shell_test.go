@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -34,10 +35,18 @@ type shell struct {
 	localize  func(string) string // adapts the addresses in a command or a file to the test's network
 	seed      string              // the address of the first agent
 	terminals []*harness.Process  // foreground commands
+	agents    *[]agent            // of the whole page; the shells of its machines share them
+}
+
+// An agent is one that a page has started.
+type agent struct {
+	name    string
+	shell   *shell
+	process *harness.Process
 }
 
 func newShell(t *testing.T) *shell {
-	s := &shell{Machine: harness.NewMachine(t), t: t}
+	s := &shell{Machine: harness.NewMachine(t), t: t, agents: new([]agent)}
 	s.localize = func(text string) string { return text }
 	s.must(os.Mkdir(filepath.Join(s.Dir, ".bin"), 0o700))
 	s.must(os.Symlink(harness.Build(t), filepath.Join(s.Dir, ".bin", "parley")))
@@ -64,7 +73,7 @@ func (s *shell) follow(next step) {
 	case keepsRunning(next):
 		s.start(next)
 	default:
-		s.finish(next)
+		s.must(s.finish(next))
 	}
 }
 
@@ -82,26 +91,29 @@ func (s *shell) save(name, content string) {
 	s.must(os.WriteFile(path, []byte(content), 0o700))
 }
 
-// await repeats attempt until that finds nothing wrong. A reader types more slowly than gossip
-// and signals travel, so a step may take several attempts here.
-func (s *shell) await(next step, attempt func() (output string, ok bool)) {
-	s.t.Helper()
+// await repeats attempt until that finds nothing wrong, or until limit has passed. It makes at least one attempt.
+func await(next step, limit time.Duration, attempt func() (output string, ok bool)) error {
 	var output string
 	done := harness.Paced(func() (ok bool) {
 		output, ok = attempt()
 		return ok
 	})
-	for end := time.Now().Add(*patience); !done(); {
+	for end := time.Now().Add(limit); !done(); {
 		if time.Now().After(end) {
-			s.t.Fatalf("%s: %s\n--- the page shows:\n%s\n--- the run gave:\n%s", next.where, next.command, strings.Join(next.lines, "\n"), output)
+			return fmt.Errorf("%s: %s\n--- the page shows:\n%s\n--- the run gave:\n%s", next.where, next.command, strings.Join(next.lines, "\n"), output)
 		}
 	}
+	return nil
 }
 
-// finish runs a command until its exit code and its output are those of the page.
-func (s *shell) finish(next step) {
-	s.t.Helper()
-	s.await(next, func() (string, bool) {
+// finish runs a command, and compares its exit code and its output with those of the page.
+// The command runs once, unless the page marks it.
+func (s *shell) finish(next step) error {
+	var limit time.Duration
+	if next.repeats() {
+		limit = *patience
+	}
+	return await(next, limit, func() (string, bool) {
 		p := s.Start("sh", "-c", "exec 2>&1; "+s.localize(next.command))
 		p.EndOfInput()
 		code := p.Wait()
@@ -132,26 +144,48 @@ func (s *shell) start(next step) {
 	switch {
 	case isAgent:
 		s.seed = cmp.Or(s.seed, p.AwaitReady(ready))
+		s.introduce(next, p, ready)
 	case announcesItself.MatchString(command + " "):
 		p.Await(`.`)
 	}
-	s.await(next, func() (string, bool) {
+	s.must(await(next, *patience, func() (string, bool) {
 		output := s.asOnThePage(p.Out())
 		return output, shows(next.lines, output, beginning)
-	})
+	}))
+}
+
+// introduce waits until the running agents list a new one, since gossip is faster than a reader who changes terminals.
+func (s *shell) introduce(next step, p *harness.Process, readyFile string) {
+	s.t.Helper()
+	content, err := os.ReadFile(readyFile)
+	s.must(err)
+	name, _, _ := strings.Cut(strings.TrimPrefix(string(content), "name="), "\n")
+	for _, other := range *s.agents {
+		if other.process.Ended() || other.name == name {
+			continue // the page has stopped it
+		}
+		s.must(other.shell.finish(step{
+			where:   next.where,
+			command: "parley members --agent " + other.name,
+			comment: repeatMark,
+			lines:   []string{"...", name + " ... alive ...", "..."},
+			compare: true,
+		}))
+	}
+	*s.agents = append(*s.agents, agent{name: name, shell: s, process: p})
 }
 
 // look waits until one of the foreground commands has printed the lines of the step.
 func (s *shell) look(next step) {
 	s.t.Helper()
-	s.await(next, func() (string, bool) {
+	s.must(await(next, *patience, func() (string, bool) {
 		var outputs []string
 		for _, p := range s.terminals {
 			outputs = append(outputs, s.asOnThePage(p.Out()))
 		}
 		found := slices.ContainsFunc(outputs, func(output string) bool { return shows(next.lines, output, part) })
 		return strings.Join(outputs, "\n--- in the next terminal:\n"), found
-	})
+	}))
 }
 
 // asOnThePage replaces the test's directory and cluster name by those of a reader.
@@ -174,4 +208,23 @@ func missingTool(next step) string {
 		}
 	}
 	return ""
+}
+
+func TestOnlyMarkedCommandsAreRepeated(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("the commands are for a POSIX shell")
+	}
+	t.Parallel()
+	// Each is as shown from its second run on.
+	for command, wantPass := range map[string]bool{
+		"cat ran; echo yes >ran":                                                false,
+		"cat ran; echo yes >ran   # after a moment":                             true,
+		"echo yes; test -e ran && exit 3; touch ran   # exit 3":                 false,
+		"echo yes; test -e ran && exit 3; touch ran   # exit 3, after a moment": true,
+	} {
+		steps := stepsOf("page", "```console\n$ "+command+"\nyes\n```")
+		if err := newShell(t).finish(steps[0]); (err == nil) != wantPass {
+			t.Errorf("%s: %v", command, err)
+		}
+	}
 }

@@ -24,6 +24,7 @@ func TestTutorial(t *testing.T) {
 		addr := fmt.Sprint("203.0.113.", i+1)
 		connectServer(t, host, addr)
 		s := newShellOn(t, host)
+		s.agents = shells["laptop"].agents
 		s.must(os.Symlink(s.Dir, filepath.Join(homes, addr+":")))
 		shells[fmt.Sprint("host", i+1)] = s
 	}

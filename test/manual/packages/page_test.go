@@ -61,17 +61,18 @@ func (s step) shownBy(out string) bool {
 
 var scp = regexp.MustCompile(`^scp -r (\S+) (host\d):$`)
 
-// follow types the steps. A command that only looks is repeated, since a reader is slower than a test.
+// follow types the steps. It repeats only the commands that the page marks.
 func follow(t *testing.T, machines map[string]*machine, steps []step) {
 	t.Helper()
 	for _, s := range steps {
 		m := machines[s.host]
 		copied := scp.FindStringSubmatch(s.command)
+		command, repeats := strings.CutSuffix(s.command, "# after a moment")
 		switch {
 		case copied != nil:
 			m.copyTo(machines[copied[2]], copied[1])
-		case strings.Contains(s.command, "parley members"), strings.Contains(s.command, "journalctl"):
-			m.until(s.command, s.output, s.shownBy)
+		case repeats:
+			m.until(command, s.output, s.shownBy)
 		default:
 			if out := m.must(s.command); !s.shownBy(out) {
 				t.Errorf("%s$ %s\n%sthe page shows:\n%s", s.host, s.command, out, s.output)
