@@ -38,6 +38,10 @@ func (b *Broadcaster) accept(ctx context.Context, from string, payload []byte) (
 		b.forbidden(from, env.Topic)
 		return nil, errForbidden
 	}
+	if !b.isInOrder(ctx, &env) {
+		b.dropped(b.message(env), errOvertaken)
+		return nil, errOvertaken
+	}
 
 	out, first := b.claim(keyOf(&env))
 	if first {

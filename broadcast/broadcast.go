@@ -153,6 +153,8 @@ type Broadcaster struct {
 	answered window[*outcome] // reliable messages taken, and what became of them
 	recent   recent           // gossip offered to others in push/pull
 
+	senders senders
+
 	lifeMu  sync.Mutex
 	closed  bool
 	running sync.WaitGroup // the worker, Reliable calls and reliable messages being answered
@@ -187,6 +189,7 @@ func Open(g Gossip, s Sender, h Handler, cfg Config) (*Broadcaster, error) {
 		queue:    newQueue(maxQueued, max(maxQueuedBytes, parts*cfg.MaxMessage), maxWaiting),
 		heard:    newWindow[struct{}](seenIDs),
 		answered: newWindow[*outcome](seenIDs),
+		senders:  senders{seen: newWindow[struct{}](seenIDs)},
 		done:     make(chan struct{}),
 	}
 	if d, ok := g.(identified); ok {

@@ -39,7 +39,8 @@
 // # Receiving
 //
 // Both kinds reach the same [Handler], on one goroutine and in order of arrival. A node does
-// not receive its own broadcasts, except as a member of the group given to To.
+// not receive its own broadcasts, except as a member of the group given to To. A mailbox drops
+// a late reliable message of a restarted node once the new instance has brought one.
 //
 // The handler's queue holds 1,024 messages and 8 MiB, or four of the largest messages if that
 // is more. When it is full:

@@ -92,6 +92,7 @@ var (
 	errBusy     = &refusal{codec.StatusBusy, "no room in the node's broadcast queue"}
 	errNotBegun = &refusal{codec.StatusBusy, "not begun in time"}
 
+	errOvertaken = &refusal{codec.StatusBusy, "overtaken by a broadcast of its sender's next instance"}
 	errForbidden = &refusal{codec.StatusForbidden, "the node's policy does not allow the broadcast"}
 
 	errNotAcked = errors.New("reliable broadcasts come here by acknowledged links only")

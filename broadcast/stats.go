@@ -31,7 +31,7 @@ type Stats struct {
 	Handled       uint64 // handler calls
 	HandlerErrors uint64 // calls that returned an error or panicked
 	HandlerPanics uint64 // calls that panicked
-	Dropped       uint64 // lost without an answer: queue full, closing, or no handler
+	Dropped       uint64 // lost without an answer: queue full, closing, no handler, or overtaken after its sender's restart
 	Malformed     uint64 // unreadable or invalid messages
 	Unproven      uint64 // part of Malformed: the signature does not prove the sender's name
 	Old           uint64 // part of Malformed: signed gossip that is replayed, or from a slow clock

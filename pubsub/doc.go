@@ -15,7 +15,8 @@
 // A publisher sends one copy to each interested node, whose subscriptions share it. A subscription gets
 // a publisher's messages in order and at most once. A broken connection loses nothing. Messages are dropped
 // when a queue is full or a node is listed as failed, and [OnLagged] tells the subscriber how many.
-// Queues are in memory: what a crashed publisher had not sent is lost without a report.
+// Queues are in memory: what a crashed publisher had not sent is lost without a report. What it had sent
+// is dropped and reported if it arrives after a message of its next instance.
 //
 // A slow link slows its publisher; a slow handler does not. [Topics.Publish] says when it stops waiting for a node.
 //

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/succession"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -37,6 +39,11 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *call) (fo
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	f := x.feedOf(from)
+	source := x.sources[from.name]
+	hasNamesakes := func() bool { return len(source.feeds) > 1 }
+	if f.latest == 0 && hasNamesakes() {
+		x.senderOf(from, source).AwaitListed(ctx, &x.mu)
+	}
 	if !x.awaitPrevious(ctx, f, c.Previous) {
 		return nil, fmt.Errorf("%w: the batch before this one has not arrived", unicast.ErrBusy)
 	}
@@ -45,6 +52,9 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *call) (fo
 	}
 	f.latest = c.Number
 	x.advanced.Ring()
+	if hasNamesakes() && x.senderOf(from, source).IsOvertaken() {
+		x.dropOvertaken(from, c)
+	}
 
 	subs := make([]*Subscription, 0, 64)
 	for _, r := range c.runs {
@@ -68,6 +78,27 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *call) (fo
 	}
 	x.sweepResults()
 	return forbidden, nil
+}
+
+// senderOf returns a publisher among the instances of its name. Its methods need x.mu held.
+func (x *subscriber) senderOf(from instance, s *source) succession.Sender {
+	return succession.Sender{Directory: x.node, Name: from.name, Instance: from.id, HasDelivered: s.hasDelivered}
+}
+
+func (s *source) hasDelivered(instance uint64) bool {
+	return slices.ContainsFunc(s.feeds, func(f *feed) bool { return f.id == instance && f.latest > 0 })
+}
+
+// dropOvertaken turns the messages of a batch into gaps.
+func (x *subscriber) dropOvertaken(from instance, c *call) {
+	c.runs = slices.DeleteFunc(c.runs, (*run).isStampOnly)
+	dropped := 0
+	for _, r := range c.runs {
+		dropped += r.Count
+		r.TopicHead = codec.TopicHead{Kind: codec.TopicGap, Topic: r.Topic, After: r.After, Through: r.Through}
+		r.Bodies = nil
+	}
+	x.log.Warn("published messages dropped: overtaken by those of their publisher's next instance", "peer", from.name, "messages", dropped)
 }
 
 // awaitPrevious reports whether the batch with that number has been queued. The mailbox may serve the

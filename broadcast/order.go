@@ -1,0 +1,34 @@
+package broadcast
+
+import (
+	"context"
+	"sync"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/succession"
+)
+
+// senders remembers the instances that have brought reliable broadcasts. Gossip has no order to keep.
+type senders struct {
+	mu   sync.Mutex
+	seen window[struct{}]
+}
+
+// isInOrder notes the sender of a reliable message. It returns false if that sender's next instance has
+// brought one already.
+func (b *Broadcaster) isInOrder(ctx context.Context, env *codec.Envelope) bool {
+	x := &b.senders
+	keyFor := func(instance uint64) key { return key{env.From, codec.NewID(instance, 0)} }
+	isSeen := func(instance uint64) bool {
+		_, ok := x.seen.get(keyFor(instance))
+		return ok
+	}
+	from := succession.Sender{Directory: b.gossip, Name: env.From, Instance: env.ID.Instance(), HasDelivered: isSeen}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if !isSeen(from.Instance) {
+		from.AwaitListed(ctx, &x.mu)
+		x.seen.put(keyFor(from.Instance), struct{}{})
+	}
+	return !from.IsOvertaken()
+}
