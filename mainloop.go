@@ -57,25 +57,34 @@ func (m *mainLoops) releaseCaller() bool {
 	return loop != nil
 }
 
-// wait waits for the main loops for half of the time of ctx, or half of grace if ctx has no deadline.
-func (m *mainLoops) wait(ctx context.Context, grace time.Duration) error {
+// awaitHandOver waits for the main loops for half of the time of ctx, or half of grace if ctx has no deadline.
+// The node accepts new work meanwhile, so the other half must remain for that. awaitEnd waits on for them
+// while the node drains.
+func (m *mainLoops) awaitHandOver(ctx context.Context, grace time.Duration) (awaitEnd func(context.Context) error) {
 	m.mu.Lock()
 	loops := slices.Collect(maps.Values(m.running))
 	m.mu.Unlock()
 
 	began := time.Now()
+	awaitEnd = func(ctx context.Context) error {
+		ctx, cancel := withDefaultDeadline(ctx, grace-time.Since(began))
+		defer cancel()
+		for len(loops) > 0 {
+			select {
+			case <-loops[0].released:
+				loops = loops[1:]
+			case <-ctx.Done():
+				return mainLoopError{waited: time.Since(began)}
+			}
+		}
+		return nil
+	}
 	ctx, cancel := withDefaultDeadline(ctx, grace)
 	defer cancel()
 	half, cancelHalf := await.Share(ctx, 0.5)
 	defer cancelHalf()
-	for _, loop := range loops {
-		select {
-		case <-loop.released:
-		case <-half.Done():
-			return mainLoopError{waited: time.Since(began)}
-		}
-	}
-	return nil
+	_ = awaitEnd(half)
+	return awaitEnd
 }
 
 // mainLoopError says that a main loop has outlasted its time.

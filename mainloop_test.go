@@ -95,7 +95,7 @@ func TestRunsFunctionMayCallShutdown(t *testing.T) {
 }
 
 func TestShutdownOutlastsAStuckFunction(t *testing.T) {
-	for timeout, want := range map[time.Duration]string{0: "within 4s", time.Minute: "within 30s"} {
+	for timeout, want := range map[time.Duration]string{0: "within 8s", time.Minute: "within 58.5s"} {
 		simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 			a := c.Start(parley.Config{Name: "a"})
 			b := c.Start(parley.Config{Name: "b"})

@@ -24,7 +24,8 @@ import (
 // ready may be nil. It may return nil at once, or be the main loop of the
 // service. Its context ends when the node is to stop. Whatever stops the node,
 // it keeps working until ready returns, for at most half of the shutdown's time.
-// So ready can hand its state to other nodes at its end.
+// So ready can hand its state to other nodes at its end. After that half the node rejects
+// new messages, and ready can still call and publish for as long as handlers can.
 func (n *Node) Run(ctx context.Context, ready func(context.Context) error) error {
 	if !n.cfg.IgnoreSignals {
 		var release context.CancelFunc

@@ -8,28 +8,30 @@ import (
 	"sync"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/stopping"
 	"github.com/parley-mesh/parley/pubsub"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 // Shutdown ends the node in order:
 //
-//  1. The context of the function given to [Node.Run] ends. The node keeps working until that function
+//  1. The context of the function given to [Node.Run] ends. The node accepts messages until that function
 //     returns, for at most half of ctx's time, or half of [Config.Grace] if ctx has no deadline.
-//  2. Listeners close. The outbox stops delivering. Subscriptions end and handle their queues,
-//     and the broadcasts that have arrived are handled.
-//  3. The mailbox rejects new messages. Their senders wait for the next instance.
-//  4. Running handlers, calls and streams finish. Handlers can still call other
-//     nodes and put messages into the outbox. The senders of stored messages learn
+//  2. Listeners close, subscriptions end, and the outbox stops delivering. The mailbox rejects new messages.
+//     Their senders wait for the next instance.
+//  3. All accepted work finishes at the same time: running handlers, calls and streams, that function, received pushes
+//     and broadcasts, the queues of subscriptions, and published messages. Handlers can still call other
+//     nodes, publish, and put messages into the outbox. The senders of stored messages learn
 //     the results. Such a message that is cut off goes to another member, and uses no attempt.
-//  5. The connections of [Node.Dial] and [Node.Listen] close, and deliver what was written to them.
-//  6. The node leaves the cluster, for which a quarter of ctx's time is reserved.
-//  7. Broadcasts that came by gossip meanwhile are handled. Their calls fail.
-//  8. All parts close. Messages in the outbox stay there for the next instance.
+//  4. The connections of [Node.Dial] and [Node.Listen] close, and deliver what was written to them.
+//  5. The node leaves the cluster. For that it reserves 1.5 s, or 3 s with [cluster.WAN], and at most a quarter of ctx's time.
+//  6. Broadcasts that came by gossip meanwhile are handled. Their calls fail.
+//  7. All parts close. Messages in the outbox stay there for the next instance.
 //
-// It returns nil if all work was finished. When ctx ends first, the node closes
-// at once and the error says what was cut off. If that includes running handlers, it
+// It returns nil if all work was finished. When the time ends first, the error counts
+// what was cut off. If that includes running handlers, it
 // is a [*ShutdownError]. A further call only waits for the
 // first, within its own context, and returns its result.
 //
@@ -54,12 +56,22 @@ func (n *Node) Shutdown(ctx context.Context) error {
 // beginShutdown starts a shutdown within ctx. It reports false if one has begun already.
 func (n *Node) beginShutdown(ctx context.Context) bool {
 	return n.shutdown.start(func() error {
-		late := n.mainLoops.wait(ctx, n.cfg.Grace)
-		drain := newEnding()
-		drain.start(func() error { return n.drainAndLeave(ctx) })
-		drained := drain.wait(ctx)
+		working, cancel := await.Reserve(ctx, n.goodbyeTime(), 0.25)
+		defer cancel()
+		// Each step has its own result, so that one which outlasts ctx does not hide the counts of another.
+		drained := within(ctx, func() error { return n.drain(ctx, working) })
+		var casts error
+		isCutOff := working.Err() != nil
+		if isCutOff {
+			casts = n.cutOff(working)
+		}
+		// The goodbye is last: streams and nested calls need the node to be a member.
+		left := within(ctx, func() error { return errors.Join(n.Net.Shutdown(working), n.Cluster.Leave(ctx)) })
+		if !isCutOff { // broadcasts by gossip arrive until the node has left
+			casts = n.Broadcast.Flush(ctx)
+		}
 		n.close.start(n.closeParts)
-		return countHandlers(errors.Join(late, drained, n.close.wait(ctx)))
+		return countHandlers(errors.Join(drained, unflushed(casts), left, n.close.wait(ctx)))
 	})
 }
 
@@ -97,22 +109,53 @@ func (n *Node) Close() error {
 	return n.close.wait(context.Background())
 }
 
-func (n *Node) drainAndLeave(ctx context.Context) error {
+// goodbyeTime returns the part of a shutdown that handlers do not get: that of cluster.Node.Leave, and some to spare.
+func (n *Node) goodbyeTime() time.Duration {
+	if n.cfg.Cluster.Profile == cluster.WAN {
+		return 3 * time.Second
+	}
+	return 1500 * time.Millisecond
+}
+
+// countTime is the most that counting the unread pushes takes of goodbyeTime.
+const countTime = 400 * time.Millisecond
+
+// drain lets all parts finish their work until working ends, and counts the rest within ctx.
+func (n *Node) drain(ctx, working context.Context) error {
+	awaitLoops := n.mainLoops.awaitHandOver(ctx, n.cfg.Grace)
 	_ = n.Status.Close() // a check of silent ports would hold up the mailbox
 	n.Net.StopListening()
 	if n.Outbox != nil {
 		n.Outbox.StopDelivery()
 	}
-	forTopics, cancelTopics := await.Share(ctx, 0.5)
-	defer cancelTopics()
-	forMail, cancelMail := await.Share(ctx, 0.75)
-	defer cancelMail()
-	topics := n.Topics.Drain(forTopics)
-	_ = n.Broadcast.Flush(forTopics) // while their handler can call other nodes; the second Flush reports what is left
-	// The goodbye is last: streams and nested calls need the node to be a member.
-	err := errors.Join(n.Mail.Shutdown(forMail), n.Net.Shutdown(forMail), n.Cluster.Leave(ctx))
-	// Broadcasts by gossip arrive until the node has left.
-	return errors.Join(unflushed(topics), err, unflushed(n.Broadcast.Flush(ctx)))
+
+	var loops, topics error
+	drained := make(chan struct{})
+	go func() { // ends with working
+		defer close(drained)
+		var parts sync.WaitGroup
+		parts.Go(func() { loops = awaitLoops(working) })
+		parts.Go(func() { topics = n.Topics.Drain(working) })
+		parts.Go(func() { _ = n.Broadcast.Flush(working) }) // a later Flush reports what is left
+		parts.Wait()
+	}()
+	plan := stopping.Plan{Drained: drained, Topic: stopping.TopicsTopic, CountTime: reportTime / 2}
+	if end, ok := ctx.Deadline(); ok {
+		cut, _ := working.Deadline()
+		plan.CountTime = min(countTime, end.Sub(cut)/2)
+	}
+	mail := stopping.Mailbox(n.Mail, working, plan)
+	<-drained
+	return errors.Join(loops, unflushed(topics), mail)
+}
+
+// cutOff counts the broadcasts that are left when working has ended. It then stops the remaining handlers,
+// or they would go on during the goodbye with messages that count as lost.
+func (n *Node) cutOff(working context.Context) error {
+	err := n.Broadcast.Flush(working)
+	go n.Broadcast.Close() // closeParts waits for it
+	stopping.CutOff(working)
+	return err
 }
 
 // unflushedError marks the error of a part that had to drop messages.
@@ -165,6 +208,13 @@ type ending struct {
 
 func newEnding() *ending { return &ending{begun: make(chan struct{}), done: make(chan struct{})} }
 
+// within returns the result of f, unless f outlasts ctx.
+func within(ctx context.Context, f func() error) error {
+	e := newEnding()
+	e.start(f)
+	return e.wait(ctx)
+}
+
 func (e *ending) start(f func() error) (first bool) {
 	e.once.Do(func() {
 		first = true
@@ -178,7 +228,8 @@ func (e *ending) start(f func() error) (first bool) {
 }
 
 // reportTime is how long wait outlasts its context for the function's own, more exact error.
-const reportTime = 20 * time.Millisecond
+// A shutdown waits three times.
+const reportTime = 15 * time.Millisecond
 
 func (e *ending) wait(ctx context.Context) error {
 	select {

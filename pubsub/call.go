@@ -7,10 +7,11 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/stopping"
 )
 
 // reservedTopic is where all calls of this package go. See codec.TopicCall for their formats.
-const reservedTopic = "$topics"
+const reservedTopic = stopping.TopicsTopic
 
 var errMalformed = errors.New("malformed message about topics")
 

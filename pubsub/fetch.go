@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
@@ -295,8 +294,8 @@ func (x *publisher) install(p *peer, in codec.TopicInterest) error {
 		x.relied = slices.DeleteFunc(x.relied, func(w *peer) bool { return w == p })
 	}
 
-	if had == 0 { // its gaps were noted for all topics
-		maps.DeleteFunc(p.gaps, func(topic string, _ int) bool { return topic != "" && !p.subscribesTo(topic, 0) })
+	if had == 0 {
+		x.releaseHeld(p)
 		x.queueGaps(p)
 	}
 	x.replayKept(p, had)

@@ -256,6 +256,7 @@ func (x *publisher) abandon(j *groupJob, why error) {
 func (x *publisher) dropJob(j *groupJob) {
 	if j.done == nil && !j.notice {
 		j.queue.miss(j.topic)
+		x.noteGivenUp(j.queue.name, 1)
 		x.dropped(j.queue.name, 1, j.failure)
 	}
 	x.finishJob(j)

@@ -83,7 +83,7 @@ func (x *subscriber) serveJob(ctx context.Context, from string, c *call) ([]byte
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.running--
-		if s.withdrawn {
+		if s.withdrawn.Load() {
 			s.wake() // Drain waits for the last handler
 		}
 	}()
@@ -97,7 +97,7 @@ func (x *subscriber) serveJob(ctx context.Context, from string, c *call) ([]byte
 	if r.Kind == codec.TopicGap {
 		return nil, nil
 	}
-	err = s.handle(limited, r)
+	_, err = s.handle(limited, r)
 	skipped := errors.Is(err, ErrSkip) || errors.Is(err, ErrUnseen)
 	switch { // another member gets a skipped message
 	case skipped && c.To == codec.TopicJobReportsSkip:

@@ -50,7 +50,10 @@ type Receipt struct {
 	// Without Acked, only a full queue or a smaller message limit is known in time.
 	Failed map[string]error
 
-	Lacking []string // members whose interest did not arrive in time; they may have subscribers, or know of new ones
+	// Lacking lists the members whose interest did not arrive in time; they may have subscribers, or know of new ones.
+	// Up to Config.QueueBytes of messages are held for each for 30 s, and follow when it answers.
+	// Its subscribers are told of the others as missed, and so of those with Acked.
+	Lacking []string
 
 	// Down lists the subscribers that are listed as failed. They learn how much they missed if they return.
 	// It includes those that failed before this node had fetched their patterns, whatever the topic.
@@ -216,7 +219,14 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 		return rest, nil // the caller is told that it failed, so no subscriber has missed it
 	}
 	for _, p := range to.down {
-		p.noteGap(h.Topic, 1)
+		if p.have == 0 { // its patterns are unknown
+			p.held.miss(h.Topic, to.groupNames)
+		} else {
+			p.noteGap(h.Topic, 1)
+		}
+	}
+	if len(x.lacking) > 0 {
+		x.hold(to.route, h, body, kept)
 	}
 	for _, name := range to.downGroups {
 		x.groupQueue(name).miss(h.Topic)
@@ -285,48 +295,4 @@ func gather(ctx context.Context, outcomes []outcome, r Receipt) (_ Receipt, defe
 	}
 	wg.Wait()
 	return r, deferred
-}
-
-// Flush waits until the messages published so far have left their queues: delivered to their nodes, handled by
-// their groups, or dropped. It does not wait for nodes that are listed as failed.
-// If ctx ends or [Topics.Close] comes first, the error names the nodes and groups that remain.
-func (t *Topics) Flush(ctx context.Context) error {
-	x := &t.pub
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	var waiting []string
-	last := x.number
-	for {
-		if x.closed && waiting != nil {
-			return fmt.Errorf("pubsub: flush: messages for %s were dropped: %w", nameSome(waiting), ErrClosed)
-		}
-		waiting = nil
-		for _, p := range x.peers {
-			if p.presence == alive && p.holds(last) {
-				waiting = append(waiting, p.name)
-			}
-		}
-		for name, q := range x.groups {
-			if q.holds(last) {
-				waiting = append(waiting, name)
-			}
-		}
-		if waiting == nil {
-			return nil
-		}
-		if ctx.Err() != nil {
-			return fmt.Errorf("pubsub: flush: messages for %s are still queued: %w", nameSome(waiting), context.Cause(ctx))
-		}
-		x.await(ctx, time.Minute)
-	}
-}
-
-// flushToSelf waits until the messages published so far are in the queues of this node's subscriptions, or ctx ends.
-func (x *publisher) flushToSelf(ctx context.Context) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	self, last := x.peers[x.self()], x.number
-	for self != nil && self.holds(last) && !x.closed && ctx.Err() == nil {
-		x.await(ctx, time.Minute)
-	}
 }

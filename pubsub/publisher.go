@@ -46,6 +46,10 @@ type publisher struct {
 	progress await.Bell // of a fetch or a queue
 	stats    Stats
 
+	flushes       map[*uint64]bool // for each waiting Flush, the number up to which it waits
+	givenUp       tally            // since Drain began; nil before
+	queuedAtClose tally
+
 	started bool    // witnesses have been chosen
 	digest  uint64  // of the live members, without leaves, when the witnesses were chosen
 	relied  []*peer // the steady witnesses of the first choice; nil if it fetched from all members
@@ -61,6 +65,7 @@ type peer struct {
 	peerInterest
 	sendQueue
 	awaitedResults
+	held heldMessages
 }
 
 func (x *publisher) init(t *Topics) {
@@ -68,6 +73,7 @@ func (x *publisher) init(t *Topics) {
 	x.maxCall = t.mail.MaxReserved()
 	x.peers = make(map[instance]*peer)
 	x.lacking = make(map[*peer]time.Time)
+	x.flushes = make(map[*uint64]bool)
 	x.routes = make(map[string]*route)
 	x.groups = make(map[string]*groupQueue)
 }
@@ -76,6 +82,9 @@ func (x *publisher) close() {
 	defer x.closeGroups()
 	x.mu.Lock()
 	defer x.mu.Unlock()
+	if !x.closed {
+		x.queuedAtClose = x.queued(x.number)
+	}
 	x.closed = true
 	for _, p := range x.peers {
 		x.remove(p)
@@ -169,6 +178,7 @@ func (x *publisher) reconcile() {
 	for _, p := range x.peers {
 		if p.presence == alive {
 			x.noteOffer(p, offers[p.name])
+			x.expireHeld(p)
 		}
 	}
 	x.routesChanged()
@@ -241,6 +251,7 @@ func (x *publisher) peer(i instance) *peer {
 	}
 	p.ctx, p.cancel = context.WithCancel(x.ctx)
 	p.memory = x.mail.Budget().Account(0)
+	p.held.memory = x.mail.Budget().Account(x.cfg.QueueBytes)
 	x.peers[i] = p
 	x.expire(p)
 	return p
@@ -261,6 +272,10 @@ func (x *publisher) giveUp(p *peer) {
 	if x.closed {
 		why = ErrClosed
 	}
+	if x.givenUp != nil && p.maySubscribe() && x.hasFailed(p) {
+		x.noteGivenUp(p.name, p.countMessages(x.number))
+	}
+	p.held.giveUp()
 	x.dropQueue(p, why)
 	p.failResults(why)
 	p.wake()

@@ -54,7 +54,7 @@ type Config struct {
 	MaxLag time.Duration
 
 	// InterestWait is how long Publish waits for a member's interest, beyond the round trips
-	// that fetching it takes. Default 1 s.
+	// that fetching it takes. After that, messages are held for the member; see Receipt.Lacking. Default 1 s.
 	InterestWait time.Duration
 
 	// GroupTimeout ends the context of a handler in a group. It begins with the handler. A publisher
@@ -146,16 +146,6 @@ func Open(node Directory, mail *unicast.Messenger, cfg Config) (*Topics, error) 
 	}
 	mail.ReserveSlots(reservedTopic, &t.sub)
 	return t, nil
-}
-
-// Drain prepares the end of the node; call it before the mailbox shuts down. It drains all subscriptions,
-// with what this node has published for them, and then calls [Topics.Flush]. Afterwards Subscribe fails, and each Publish waits for its message to leave.
-func (t *Topics) Drain(ctx context.Context) error {
-	defer t.interest.stopNotifying()
-	t.pub.flushToSelf(ctx)
-	err := t.sub.drain(ctx)
-	t.pub.draining.Store(true)
-	return errors.Join(err, t.Flush(ctx))
 }
 
 // Close drops what is queued, cancels the contexts of handlers and waits for them.

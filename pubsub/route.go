@@ -14,6 +14,7 @@ type route struct {
 	groups            []*groupRoute
 	downNames, denied []string
 	downGroups        []string // all their members are down
+	groupNames        []string // of groups and downGroups
 }
 
 // routesChanged follows a change of members, interest or policy.
@@ -93,6 +94,7 @@ func (x *publisher) newRoute(topic string) *route {
 	}
 	slices.Sort(r.downGroups)
 	r.downGroups = slices.DeleteFunc(slices.Compact(r.downGroups), func(name string) bool { return groups[name] != nil })
+	r.groupNames = slices.AppendSeq(slices.Clone(r.downGroups), maps.Keys(groups))
 	slices.Sort(r.downNames)
 	slices.Sort(r.denied)
 	return r

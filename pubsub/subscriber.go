@@ -1,6 +1,7 @@
 package pubsub
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -23,6 +24,7 @@ type subscriber struct {
 
 	mu      sync.Mutex
 	ended   bool
+	working map[*Subscription]bool // also the withdrawn ones, until they have handled their queues
 	entries map[selector]*entry
 	index   pattern.Index[*entry]
 
@@ -47,6 +49,7 @@ func (x *subscriber) init(t *Topics) {
 	x.Topics = t
 	x.memory = t.mail.Budget().Shared(0)
 	x.finishing, x.finish = context.WithCancel(t.ctx)
+	x.working = make(map[*Subscription]bool)
 	x.entries = make(map[selector]*entry)
 	x.sources = make(map[string]*source)
 }
@@ -75,6 +78,7 @@ func (x *subscriber) add(s *Subscription) error {
 	if x.ended || !x.crew.Start(s.work) {
 		return ErrClosed
 	}
+	x.working[s] = true
 	for _, sel := range selectors {
 		e := x.entries[sel]
 		if e == nil {
@@ -101,7 +105,7 @@ func (x *subscriber) resize(s *Subscription, parallel int) {
 	defer x.mu.Unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.group == "" || s.withdrawn {
+	if s.group == "" || s.withdrawn.Load() {
 		return
 	}
 	x.entries[s.selector].resize(parallel - s.parallel)
@@ -113,8 +117,7 @@ func (x *subscriber) withdraw(s *Subscription) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	s.mu.Lock()
-	again := s.withdrawn
-	s.withdrawn = true
+	again := s.withdrawn.Swap(true)
 	s.mu.Unlock()
 	if again {
 		return
@@ -133,50 +136,28 @@ func (x *subscriber) withdraw(s *Subscription) {
 	}
 }
 
-// withdrawAll withdraws and returns all subscriptions, and rejects new ones.
+// forget removes a subscription that has ended.
+func (x *subscriber) forget(s *Subscription) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	delete(x.working, s)
+}
+
+// withdrawAll withdraws and returns all subscriptions that still have work, and rejects new ones.
 func (x *subscriber) withdrawAll() (all []*Subscription) {
 	x.mu.Lock()
 	x.ended = true
-	for _, e := range x.entries {
-		for _, s := range e.subs {
-			if e.selector == s.selector { // and not one of its further patterns
-				all = append(all, s)
-			}
+	for s := range x.working {
+		if s.ctx.Err() == nil || !s.withdrawn.Load() {
+			all = append(all, s)
 		}
 	}
+	slices.SortFunc(all, func(a, b *Subscription) int { return cmp.Compare(a.revision, b.revision) })
 	x.mu.Unlock()
 	for _, s := range all {
 		x.withdraw(s)
 	}
 	return all
-}
-
-// drain ends all subscriptions, and lets their publishers learn the results. Its error is a *DrainError.
-func (x *subscriber) drain(ctx context.Context) error {
-	all := x.withdrawAll()
-	for _, s := range all {
-		select {
-		case <-s.done:
-		case <-ctx.Done():
-		}
-	}
-	x.finish()
-
-	var first *DrainError
-	for _, s := range all {
-		switch cut := s.drain(ctx); {
-		case cut == nil:
-		case first == nil:
-			first = cut
-		default:
-			first.Handlers += cut.Handlers
-		}
-	}
-	x.awaitResultsTaken(ctx)
-	if first != nil {
-		return first
-	}
-	return nil
 }
 
 // close gives back the memory of the results.

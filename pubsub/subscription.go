@@ -74,6 +74,7 @@ func Borrow() SubscribeOption { return func(s *Subscription) { s.borrows = true 
 
 // OnLagged has f called with the number of messages that were dropped, before the handler gets a later one.
 // f runs in place of a handler, and a panic in it is logged. In a group, one member is told.
+// Outside of groups, a drain that runs out of time calls f once more, with the number of unhandled messages.
 //
 // The number can be too high if a publisher dropped messages from before the subscription, or of more than
 // 1,024 topics. In a group it includes those whose outcome is unknown.
@@ -106,10 +107,10 @@ type Subscription struct {
 	mu        sync.Mutex
 	queue     []*run
 	bytes     int
-	untold    int  // dropped from the head of the queue
-	running   int  // a group's messages
-	busy      bool // with a run of its queue
-	withdrawn bool
+	untold    int // dropped from the head of the queue
+	running   int // a group's messages
+	rest      rest
+	withdrawn atomic.Bool // written with mu held
 }
 
 // Subscribe calls h for messages whose topics match pattern. It returns at once. Messages that this node
@@ -187,49 +188,6 @@ func (s *Subscription) Close() {
 // Unsubscribe stops new messages. The subscription ends when its queued messages are handled.
 func (s *Subscription) Unsubscribe() { s.t.sub.withdraw(s) }
 
-// Drain calls Unsubscribe and waits for the end. If ctx ends first, it closes
-// the subscription and returns a [*DrainError]. A handler must not call it.
-func (s *Subscription) Drain(ctx context.Context) error {
-	if cut := s.drain(ctx); cut != nil {
-		return cut
-	}
-	return nil
-}
-
-func (s *Subscription) drain(ctx context.Context) *DrainError {
-	s.Unsubscribe()
-	select {
-	case <-s.done:
-		return nil
-	case <-ctx.Done():
-	}
-	s.mu.Lock()
-	handlers := s.running
-	if s.group == "" && s.busy {
-		handlers = 1
-	}
-	queued := len(s.queue) > 0
-	s.mu.Unlock()
-	s.cancel()
-	if handlers == 0 && !queued {
-		return nil
-	}
-	return &DrainError{Pattern: s.pattern, Handlers: handlers, Err: context.Cause(ctx)}
-}
-
-// DrainError means that the time of a Drain ended before the handlers did.
-type DrainError struct {
-	Pattern  string // of the first such subscription
-	Handlers int    // running handlers that were cut off
-	Err      error  // the cause of the context
-}
-
-func (e *DrainError) Error() string {
-	return fmt.Sprintf("pubsub: drain %q: its handler has not finished: %v", e.Pattern, e.Err)
-}
-
-func (e *DrainError) Unwrap() error { return e.Err }
-
 func (s *Subscription) wake() {
 	select {
 	case s.wakeUp <- struct{}{}:
@@ -277,20 +235,24 @@ func (s *Subscription) work() {
 	var r *run
 	defer close(s.done)
 	defer func() { s.end(r) }()
+	dropped := 0 // in the last turn, because the subscription is closed
 	for {
 		s.mu.Lock()
 		r = s.pop()
 		missed := s.untold
-		over := s.withdrawn && s.running == 0
+		over := s.withdrawn.Load() && s.running == 0
 		s.untold = 0
-		s.busy = r != nil
+		s.rest.advance(dropped, r)
 		s.mu.Unlock()
 
+		dropped = 0
 		switch {
 		case r != nil:
-			r.finish(s.take(r, missed))
+			var err error
+			dropped, err = s.take(r, missed)
+			r.finish(err)
 		case missed > 0:
-			s.lagged(missed)
+			dropped = s.lagged(missed)
 		case over:
 			return
 		default:
@@ -302,37 +264,47 @@ func (s *Subscription) work() {
 // end closes the subscription. Runs are left only if a handler has ended the goroutine, during current.
 func (s *Subscription) end(current *run) {
 	s.Close()
+	s.t.sub.forget(s)
 	if current != nil {
 		current.finish(fmt.Errorf("%w: the handler ended its goroutine", unicast.ErrNoResult))
 	}
 	s.mu.Lock()
-	defer s.mu.Unlock()
 	for len(s.queue) > 0 {
 		s.pop().finish(errUnsubscribed)
 	}
+	s.mu.Unlock()
+	if unhandled, _ := s.countUnhandled(); unhandled > 0 && s.group == "" { // a group is told by the publisher
+		s.tellMissed(unhandled)
+	}
 }
 
-// take reports the messages that were dropped before r, and handles r.
-func (s *Subscription) take(r *run, missed int) error {
+// take reports the messages that were dropped before r, and handles r. It returns how many messages
+// it has neither handled nor reported, because the subscription is closed.
+func (s *Subscription) take(r *run, missed int) (dropped int, err error) {
 	if r.Kind == codec.TopicGap {
-		s.lagged(missed + r.Count)
-		return nil
+		return s.lagged(missed + r.Count), nil
 	}
 	if r.Stamp != 0 && !s.values.admit(r) {
 		if r.Kind == codec.TopicLive {
 			missed++
 		}
-		s.lagged(missed)
-		return ErrSkip
+		return s.lagged(missed), ErrSkip
 	}
-	s.lagged(missed)
-	return s.handle(s.ctx, r)
+	untold := s.lagged(missed)
+	dropped, err = s.handle(s.ctx, r)
+	return untold + dropped, err
 }
 
-func (s *Subscription) lagged(missed int) {
+// lagged reports missed messages. It returns their number instead if the subscription is closed.
+func (s *Subscription) lagged(missed int) (untold int) {
 	if missed == 0 || s.ctx.Err() != nil {
-		return
+		return missed
 	}
+	s.tellMissed(missed)
+	return 0
+}
+
+func (s *Subscription) tellMissed(missed int) {
 	s.missed.Add(uint64(missed))
 	s.t.count.missed.Add(uint64(missed))
 	s.t.log.Warn("a subscription missed messages", "pattern", s.pattern, "missed", missed)
@@ -349,10 +321,21 @@ func (s *Subscription) lagged(missed int) {
 
 var errUnsubscribed = fmt.Errorf("%w", ErrUnseen) // of a closed subscription; no handler can return it
 
-// handle passes the messages of r to the handler, and returns the error of the last one.
-func (s *Subscription) handle(ctx context.Context, r *run) (err error) {
-	for rest := r.Bodies; len(rest) > 0 && err != errUnsubscribed; {
+// cursor is the messages of a run that the handler has not begun.
+type cursor struct {
+	bodies []byte
+	count  int
+}
+
+// handle passes the messages of r to the handler. It returns how many the close of the subscription has cut off,
+// and the error of the last one.
+func (s *Subscription) handle(ctx context.Context, r *run) (dropped int, err error) {
+	rest := cursor{r.Bodies, r.Count}
+	for len(rest.bodies) > 0 && err != errUnsubscribed {
 		err = s.handleUntilError(ctx, r, &rest)
+		if err != nil && err != errUnsubscribed && s.ctx.Err() != nil { // it was closed while the handler ran
+			dropped++
+		}
 		if limited, ok := ctx.(*timeout.Context); ok {
 			err = limited.Explain(err)
 		}
@@ -362,10 +345,10 @@ func (s *Subscription) handle(ctx context.Context, r *run) (err error) {
 			s.t.log.Warn("a subscription's handler failed", "peer", r.from, "topic", r.Topic, "err", err)
 		}
 	}
-	return err
+	return dropped + rest.count, err
 }
 
-func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *[]byte) (err error) {
+func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *cursor) (err error) {
 	var handled uint64
 	defer func() {
 		s.t.count.handled.Add(handled)
@@ -379,11 +362,15 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *[]byt
 	}()
 	handler := s.handlerWithMiddleware()
 	m := Message{From: r.from, Topic: r.Topic, Headers: r.Headers, Kept: r.Kind == codec.TopicReplay, Acked: r.Ack != 0}
-	for ; len(*rest) > 0; handled++ {
+	for ; len(rest.bodies) > 0; handled++ {
 		if s.ctx.Err() != nil {
 			return errUnsubscribed
 		}
-		m.Body, *rest = codec.CutTopicBody(*rest)
+		if s.withdrawn.Load() && s.group == "" {
+			s.noteProgress(rest.count)
+		}
+		m.Body, rest.bodies = codec.CutTopicBody(rest.bodies)
+		rest.count--
 		if r.loan != nil && !s.borrows {
 			m.Body = bytes.Clone(m.Body)
 		}

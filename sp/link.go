@@ -31,6 +31,7 @@ type link struct {
 	remote net.Addr
 	ctx    context.Context // ends when the connection breaks, or with the socket's
 	cancel context.CancelCauseFunc
+	read   chan struct{} // closed when the reader has ended
 	done   chan struct{} // closed when the reader and all handlers have ended
 
 	// freeSlot, if not nil, releases the listener's slot. The link keeps that until its handlers
@@ -52,8 +53,11 @@ type link struct {
 
 	// Of a Puller.
 	busy     atomic.Bool // the reading goroutine is handling messages
-	lingers  bool        // the peer was told to stop
+	lingers  atomic.Bool // the peer was told to stop
 	lingered atomic.Bool // it had its time
+
+	inBacklog    atomic.Bool  // its messages go to pullBacklog
+	backlogBytes atomic.Int64 // that were read since lingers was set
 
 	credit *queue.Budget // bytes of received messages
 	inlineHandler
@@ -106,8 +110,9 @@ func (l *link) runReader() {
 
 // end brings the link to its end, after the last message was read.
 func (l *link) end() {
+	close(l.read)
 	var departed sync.WaitGroup
-	if (l.s.isDraining() || l.departs.Load()) && !l.s.isClosing() && !l.lingers {
+	if (l.s.isDraining() || l.departs.Load()) && !l.s.isClosing() && !l.lingers.Load() {
 		l.in.Resume()
 		departed.Go(func() {
 			l.closeGracefully()

@@ -47,7 +47,7 @@ func (in *Inbound) Session() *atomic.Value {
 // Deprecated:
 // It is for Parley's own packages. Return from the handler, which is then called with the next message.
 func (in *Inbound) Next(head [2]byte) bool {
-	if in.Done == nil || in.run == nil || in.run.own || in.run.link.s.isClosing() {
+	if in.Done == nil || in.run == nil || in.run.own || in.run.link.s.isClosing() || in.run.link.s.backlog.isAwaited.Load() {
 		return false
 	}
 	return in.run.link.in.NextIf(head, &in.Body)

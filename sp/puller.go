@@ -34,6 +34,7 @@ func NewPuller(handle func(ctx context.Context, in Inbound), cfg Config) (*Pulle
 	if err != nil {
 		return nil, err
 	}
+	s.backlog.handling, s.backlog.cutOff = context.WithCancelCause(s.ctx)
 	return &Puller{s}, nil
 }
 
@@ -49,8 +50,7 @@ func (l *link) readPushes(g *reading, handle func(context.Context, Inbound)) boo
 		body, own, err := l.in.Next()
 		if err == stream.ErrInterrupted {
 			l.in.Resume()
-			if !l.lingers {
-				l.lingers = true
+			if l.lingers.CompareAndSwap(false, true) {
 				l.s.wg.Go(l.linger)
 			}
 			continue
@@ -73,8 +73,15 @@ func (l *link) readPushes(g *reading, handle func(context.Context, Inbound)) boo
 			l.busy.Store(true)
 		}
 		in.Body, g.own, g.taken = body, own, false
+		if l.s.backlog.isAwaited.Load() {
+			if l.pullBacklog(in, handle) {
+				continue
+			}
+			l.s.cutOff.Add(1)
+			return true
+		}
 		g.pulling = true
-		handle(l.s.ctx, in)
+		handle(l.s.backlog.handling, in)
 		g.pulling = false
 		if g.taken {
 			l.in.Keep()
@@ -82,17 +89,28 @@ func (l *link) readPushes(g *reading, handle func(context.Context, Inbound)) boo
 	}
 }
 
-// linger tells the peer to stop, and gives it lingerTime. It then closes the connection once the
-// reader is idle, so that the reader can tell a backlog from a silent peer.
+// linger tells the peer to stop, and closes the connection if the peer does not.
 func (l *link) linger() {
-	l.pipe.closeWrite()
+	if l.s.backlog.isAwaited.Load() {
+		l.awaitPeersQueue()
+		l.pipe.closeWrite()
+		l.awaitSilence()
+	} else {
+		l.pipe.closeWrite()
+		l.awaitIdle()
+	}
+	_ = l.pipe.conn.Close() // an interrupt does not reach a reader that waits inside crypto/tls
+}
+
+// awaitIdle gives the peer lingerTime. It then waits until the reader is idle, so that the reader can
+// tell a backlog from a silent peer.
+func (l *link) awaitIdle() {
 	queue.Wait(l.ctx, nil, lingerTime)
 	l.lingered.Store(true)
 	for idle := false; !idle && l.ctx.Err() == nil; {
 		idle = !l.busy.Load()
 		queue.Wait(l.ctx, nil, lingerTime/10)
 	}
-	_ = l.pipe.conn.Close() // an interrupt does not reach a reader that waits inside crypto/tls
 }
 
 // Shutdown withdraws the offered names and serves on, as [Replier.Shutdown] does. Then it tells

@@ -31,11 +31,7 @@ func (s *Socket) shutdownLinks(ctx context.Context) error {
 	if s.role.serves && s.withdraw(s.listening) {
 		s.LetGo(ctx) // until the followers have heard of it
 	}
-	s.beginDraining()
-	for _, l := range s.snapshot() {
-		l.in.Interrupt() // a reader that waits would take one more message
-	}
-	s.closeListeners()
+	s.stopReceiving()
 	for _, l := range s.snapshot() {
 		select {
 		case <-l.done:
@@ -55,6 +51,15 @@ func (s *Socket) shutdownLinks(ctx context.Context) error {
 		return &callError{"shutdown of", s.label(), fmt.Errorf("%w: %d peers had written more than was handled within %v; the rest is lost", ErrConnectionLost, n, lingerTime)}
 	}
 	return nil
+}
+
+// stopReceiving stops dialing and accepting, and tells the readers.
+func (s *Socket) stopReceiving() {
+	s.beginDraining()
+	for _, l := range s.snapshot() {
+		l.in.Interrupt() // a reader that waits would take one more message
+	}
+	s.closeListeners()
 }
 
 // StopListening closes the TCP and TLS listeners. Existing connections go on, so a server can

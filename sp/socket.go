@@ -38,6 +38,7 @@ type Socket struct {
 	closing     chan struct{}  // closed by Close
 	closes      atomic.Bool    // it is, or is about to be
 	cutOff      atomic.Int32   // Puller: connections that Shutdown closed with messages unread
+	backlog     backlog        // of a Puller
 	wg          sync.WaitGroup // all goroutines of links, dialings and followings
 	dialCtx     context.Context
 	stopDialing context.CancelFunc // ends work: dialings and followings; with draining
@@ -186,6 +187,7 @@ func (s *Socket) add(tp *pipe, from *dialing) (*link, error) {
 		credit: queue.NewBudget(s.cfg.QueueBytes), inlineHandler: inlineHandler{slots: make(chan struct{}, s.cfg.InFlight)},
 		done: make(chan struct{}), freeSlot: tp.onClose,
 	}
+	l.read = make(chan struct{})
 	l.ctx, l.cancel = context.WithCancelCause(s.ctx)
 	l.out.OnRoom = s.changed.Ring
 	tp.onClose = func() {

@@ -6,12 +6,11 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/stopping"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
@@ -21,13 +20,13 @@ import (
 //
 //  1. It rejects new streams, sends and requests. Their senders get [ErrClosing], on which
 //     they wait up to Config.RestartWait for this node's next instance.
-//  2. It waits for open streams, for up to half of ctx's time, and aborts the idle ones (see [Stream]). Then it
-//     withdraws the endpoints. [ServiceRep] stays until the handlers of messages from outboxes have ended, since
-//     their senders ask for the results.
+//     It withdraws the endpoint for pushes, and handles those that peers have written during all further steps.
+//  2. It waits for open streams, until shortly before ctx ends, and aborts the idle ones (see [Stream]). It also waits
+//     for the handlers of messages from outboxes, whose senders ask for the results. Then it withdraws [ServiceRep].
 //  3. It waits for calls in flight and for running handlers.
 //  4. It waits for peers to disconnect, for up to two seconds or half of the remaining time.
 //     A call that is cut off would be Unknown, while a rejected one can be retried.
-//  5. It handles the received pushes, writes the queued ones, and closes.
+//  5. It waits for the received pushes, writes the queued ones, and closes.
 //
 // While any handler runs, this node can still call and open streams, so that handlers can finish.
 // Otherwise those fail with [ErrClosed]. So does, at the end of step 5, a push to this node itself.
@@ -39,37 +38,57 @@ import (
 // When ctx ends, the rest is cut off as by Close; the error is a [*ShutdownError], which counts it and
 // wraps the cause of ctx.
 // Pushes lost with their connection or node give [ErrPushesLost]; their bytes include envelopes.
-// So do incoming pushes that a slow handler leaves unread for a second of step 5.
+// The count of received pushes includes those that were still on their connections. If a connection could not be
+// read to its end, the error says so.
 // nil means that nothing was left or lost, or that the Messenger was already closed.
 func (m *Messenger) Shutdown(ctx context.Context) error {
+	return m.shutdown(ctx, stopping.Plan{CountTime: 30 * time.Millisecond})
+}
+
+func init() {
+	stopping.Mailbox = func(mail any, ctx context.Context, plan stopping.Plan) error {
+		return mail.(*Messenger).shutdown(ctx, plan)
+	}
+}
+
+func (m *Messenger) shutdown(ctx context.Context, plan stopping.Plan) error {
 	var left leftover
 	before := m.counters.losses.sum()
+	if plan.Drained != nil {
+		m.otherParts.Store(&plan)
+	}
 	m.pool.BeginShutdown()
 	m.calls.Shut()
 	m.handlers.Shut()
 	m.groups.stopServing()
-	// These two come first, since peers must find this node for them.
-	var lingering sync.WaitGroup
-	lingering.Go(func() { left.stopped = m.drainLingerer(ctx) })
-	left.streams = m.streams.drain(ctx, false)
-	if m.lingererRuns() {
+
+	// Pushes depend on no other step, so nothing that is stuck takes their time.
+	var pulled stopping.Unhandled
+	var pulling, relaying sync.WaitGroup
+	pulling.Go(func() {
 		m.withdrawAllButCalls()
-	}
+		pulled = m.shutdownPullers(ctx, plan.CountTime)
+	})
+	relaying.Go(func() { m.pool.DrainPushSplices(ctx) })
+
+	// Peers must find this node for these two.
+	var lingering sync.WaitGroup
+	lingering.Go(func() { left.stopped = m.drainLingering(ctx) })
+	left.streams = m.streams.drain(ctx, false)
 	lingering.Wait()
 	m.withdraw()
-	var relayed sync.WaitGroup
-	relayed.Go(func() { m.pool.DrainPushSplices(ctx) })
 
 	left.calls = m.calls.Wait(ctx)
 	left.handlers = m.handlers.Wait(ctx)
-	m.pool.RetireAll(peer.Calls) // a peer that also shuts down waits for that
+	waiting, _ := m.accepted.queued() // they are inside the gates of the handlers
+	m.pool.RetireAll(peer.Calls)      // a peer that also shuts down waits for that
 	if rep := m.listeners[ServiceRep]; rep != nil {
 		rep.LetGo(ctx)
 	}
-	relayed.Wait()
+	relaying.Wait()
 	m.pool.CloseSplices()
-	// Replies may not have been written yet, and received pushes are still being handled.
-	m.shutdownListeners(ctx, &left)
+	left.replies = m.shutdownRepliers(ctx) - max(left.handlers-waiting, 0)
+	pulling.Wait()
 	m.handedOff.wait(ctx)
 
 	// Only the work that handlers have made remains.
@@ -80,8 +99,11 @@ func (m *Messenger) Shutdown(ctx context.Context) error {
 	}
 	m.lateHandlers.Shut()
 	left.handlers += m.lateHandlers.Wait(ctx)
-	left.received += m.handedOff.pushes.Wait(ctx)
-	left.handlers += m.handedOff.accepted.Wait(ctx)
+	left.received = pulled.Messages + m.handedOff.pushes.Wait(ctx)
+	left.unread = pulled.Unread
+	left.accepted, _ = m.accepted.queued()
+	left.handlers = max(left.handlers-left.accepted, 0)
+	left.accepted += m.handedOff.accepted.Wait(ctx)
 	left.streams += m.streams.drain(ctx, true)
 	m.holds.Shut()
 	left.calls += m.holds.Wait(ctx)
@@ -139,84 +161,43 @@ func (m *Messenger) enterHandler(in *sp.Inbound) *wait.Gate {
 	return nil
 }
 
-// leftover is what a Shutdown could not finish.
-type leftover struct {
-	calls, handlers, received, replies int
-	streams                            int
-	stopped                            int // handlers that the Lingerer has cut off
-	pushes, bytes                      int // not written
-	unread                             int // endpoints that closed before their pushes were read
+// shutdownRepliers ends the endpoints for calls within ctx, and returns how many calls have no reply.
+func (m *Messenger) shutdownRepliers(ctx context.Context) int {
+	var unanswered atomic.Int64
+	m.eachListener([]string{ServiceRep, ServicePlainRep}, func(e *sp.Socket) {
+		cut, cancel := context.WithCancel(context.Background())
+		defer cancel()
+		defer context.AfterFunc(ctx, func() {
+			unanswered.Add(int64(e.Stats().Handling)) // before the endpoint drops them
+			cancel()
+		})()
+		_ = e.Shutdown(cut)
+	})
+	return int(unanswered.Load())
 }
 
-func (l *leftover) err(ctx context.Context) error {
-	var parts []string
-	for _, p := range []struct {
-		n    int
-		text string
-	}{
-		{l.calls, fmt.Sprintf("%d calls in flight", l.calls)},
-		{l.handlers + l.stopped, fmt.Sprintf("%d handlers running", l.handlers+l.stopped)},
-		{l.streams, fmt.Sprintf("%d streams unfinished", l.streams)},
-		{l.received, fmt.Sprintf("%d received pushes not handled", l.received)},
-		{l.unread, "incoming pushes left unread"},
-		{l.replies, fmt.Sprintf("%d replies not written", l.replies)},
-		{l.pushes, fmt.Sprintf("%d pushes (%d bytes) not written", l.pushes, l.bytes)},
-	} {
-		if p.n > 0 {
-			parts = append(parts, p.text)
+// shutdownPullers ends the endpoints for pushes. It handles their backlog within ctx, and counts the rest.
+func (m *Messenger) shutdownPullers(ctx context.Context, countTime time.Duration) (all stopping.Unhandled) {
+	var mu sync.Mutex
+	m.eachListener([]string{ServicePull, ServicePlainPull}, func(e *sp.Socket) {
+		left := stopping.Puller(e, ctx, countTime)
+		mu.Lock()
+		defer mu.Unlock()
+		all.Messages += left.Messages
+		all.Unread += left.Unread
+	})
+	return all
+}
+
+// eachListener calls f for the endpoints of services at the same time, and waits for all.
+func (m *Messenger) eachListener(services []string, f func(*sp.Socket)) {
+	var wg sync.WaitGroup
+	for _, service := range services {
+		if e := m.listeners[service]; e != nil {
+			wg.Go(func() { f(e) })
 		}
 	}
-	cause := ErrPushesLost
-	switch {
-	case len(parts) == 0:
-		return nil
-	case ctx.Err() != nil:
-		cause = await.Cause(ctx)
-	case l.stopped > 0: // shortly before the deadline
-		cause = context.DeadlineExceeded
-	case l.pushes+l.unread == 0:
-		cause = ErrClosed // Close was quicker
-	}
-	return &ShutdownError{
-		Handlers: l.handlers + l.stopped, Lost: l.received+l.unread+l.pushes > 0,
-		Err: fmt.Errorf("%s: %w", strings.Join(parts, ", "), cause),
-	}
-}
-
-// ShutdownError reports the work that [Messenger.Shutdown] could not finish.
-type ShutdownError struct {
-	Handlers int   // running handlers that were cut off
-	Lost     bool  // pushes are among the work, so no caller has got an error for them
-	Err      error // lists all unfinished work, and wraps the cause
-}
-
-func (e *ShutdownError) Error() string { return "unicast: shutdown: " + e.Err.Error() }
-func (e *ShutdownError) Unwrap() error { return e.Err }
-
-// shutdownListeners ends the endpoints within ctx, and adds their unfinished work to left.
-func (m *Messenger) shutdownListeners(ctx context.Context, left *leftover) {
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	for service, e := range m.listeners {
-		wg.Go(func() {
-			var handling atomic.Int64 // when ctx ends, before the endpoint drops what is left
-			cut, cancel := context.WithCancel(context.Background())
-			defer context.AfterFunc(ctx, func() { handling.Store(int64(e.Stats().Handling)); cancel() })()
-			err := e.Shutdown(cut)
-			mu.Lock()
-			defer mu.Unlock()
-			if service == ServiceRep || service == ServicePlainRep {
-				left.replies += int(handling.Load())
-				return
-			}
-			left.received += int(handling.Load())
-			if errors.Is(err, sp.ErrConnectionLost) {
-				left.unread++
-			}
-		})
-	}
 	wg.Wait()
-	left.replies -= left.handlers
 }
 
 // Close ends the Messenger at once. It withdraws the endpoints, closes all connections, cancels
@@ -268,7 +249,7 @@ func (m *Messenger) startClose() {
 	})
 }
 
-// withdrawAllButCalls leaves only the endpoint that a Lingerer needs. Pushes cannot be rejected, so their
+// withdrawAllButCalls leaves only the endpoint for calls. Pushes cannot be rejected, so their
 // senders would otherwise go on until no time is left to handle them.
 func (m *Messenger) withdrawAllButCalls() {
 	for _, service := range m.advertised {

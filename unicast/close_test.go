@@ -306,39 +306,41 @@ func TestAnotherMessengerOfTheSameNode(t *testing.T) {
 func TestShutdownHandlesThePushesItReceived(t *testing.T) {
 	const n = 100
 	for _, inTime := range []bool{true, false} {
-		w := newWorld()
-		h := newBlock()
-		there := w.listen(t, "node2", h, unicast.Config{})
-		m := w.listen(t, "node1", nil, unicast.Config{})
-		for range n {
-			if err := m.Push(within(t), "node2", "", nil); err != nil {
-				t.Fatal(err)
+		runSimulated(t, fmt.Sprint("in time: ", inTime), func(t *testing.T) {
+			w := newWorld()
+			h := newBlock()
+			there := w.listen(t, "node2", h, unicast.Config{})
+			m := w.listen(t, "node1", nil, unicast.Config{})
+			for range n {
+				if err := m.Push(within(t), "node2", "", nil); err != nil {
+					t.Fatal(err)
+				}
 			}
-		}
-		testwait.Receive(t, "the first arrives", h.arrived)
-		testwait.For(t, "all are written, and the first is being handled", func() bool {
-			return m.Stats().PushesQueued == 0 && there.Stats().PullListener.Handling == 1
+			testwait.Receive(t, "the first arrives", h.arrived)
+			testwait.For(t, "all are written, and the first is being handled", func() bool {
+				return m.Stats().PushesQueued == 0 && there.Stats().PullListener.Handling == 1
+			})
+			ctx, cancel := context.WithCancel(within(t))
+			defer cancel()
+			down := make(chan error, 1)
+			go func() { down <- there.Shutdown(ctx) }()
+			testwait.For(t, "it is closing", func() bool {
+				return w.url("node2", unicast.ServicePull) == ""
+			})
+			if inTime {
+				close(h.let)
+			} else {
+				cancel()
+			}
+			err := testwait.Receive(t, "Shutdown", down)
+			s := there.Stats().Push
+			if inTime && (err != nil || s.Handled != n) {
+				t.Errorf("%d of %d were handled; Shutdown: %v", s.Handled, n, err)
+			}
+			if want := "unicast: shutdown: 100 received pushes not handled: context canceled"; !inTime && (err == nil || err.Error() != want) {
+				t.Errorf("Shutdown: %v, want %s", err, want)
+			}
 		})
-		ctx, cancel := context.WithCancel(within(t))
-		defer cancel()
-		down := make(chan error, 1)
-		go func() { down <- there.Shutdown(ctx) }()
-		testwait.For(t, "it is closing", func() bool {
-			return w.url("node2", unicast.ServicePull) == ""
-		})
-		if inTime {
-			close(h.let)
-		} else {
-			cancel()
-		}
-		err := testwait.Receive(t, "Shutdown", down)
-		s := there.Stats().Push
-		if inTime && (err != nil || s.Handled != n) {
-			t.Errorf("%d of %d were handled; Shutdown: %v", s.Handled, n, err)
-		}
-		if want := "unicast: shutdown: 1 received pushes not handled: context canceled"; !inTime && (err == nil || err.Error() != want) {
-			t.Errorf("Shutdown: %v, want %s", err, want)
-		}
 	}
 }
 

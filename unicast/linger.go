@@ -38,20 +38,37 @@ func (m *Messenger) Linger(l Lingerer) {
 
 // enterLingering admits a call that a closing mailbox still serves, and returns the gate to leave, or nil.
 func (m *Messenger) enterLingering(topic string) *wait.Gate {
-	if l := m.lingerer.Load(); l != nil && slices.Contains((*l).Topics(), topic) && m.lingering.Enter() {
+	if m.lingersFor(topic) && m.lingering.Enter() {
 		return &m.lingering
 	}
 	return nil
 }
 
-func (m *Messenger) lingererRuns() bool {
+func (m *Messenger) lingersFor(topic string) bool {
+	if plan := m.otherParts.Load(); plan != nil && plan.Topic == topic {
+		return true
+	}
 	l := m.lingerer.Load()
-	return l != nil && (*l).Running()
+	return l != nil && slices.Contains((*l).Topics(), topic)
 }
 
-func (m *Messenger) drainLingerer(ctx context.Context) (cutOff int) {
+// lingererRuns reports whether a handler of the Lingerer runs, or the node's other parts still drain.
+func (m *Messenger) lingererRuns() bool {
+	l := m.lingerer.Load()
+	return l != nil && (*l).Running() || m.otherParts.Load() != nil
+}
+
+// drainLingering drains the Lingerer, and waits for the node's other parts.
+func (m *Messenger) drainLingering(ctx context.Context) (cutOff int) {
 	if l := m.lingerer.Load(); l != nil {
 		cutOff = (*l).Drain(ctx)
+	}
+	if plan := m.otherParts.Load(); plan != nil {
+		select {
+		case <-plan.Drained: // they end with ctx
+		case <-m.ctx.Done():
+		}
+		m.otherParts.Store(nil)
 	}
 	m.lingering.Shut()
 	m.lingering.Wait(ctx)

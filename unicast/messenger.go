@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/internal/failing"
 	"github.com/parley-mesh/parley/internal/handoff"
 	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/internal/stopping"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
@@ -82,8 +83,9 @@ type Messenger struct {
 	lateCalls    wait.Gate // calls that began during Shutdown
 	lingering    wait.Gate // calls that a closing mailbox still serves
 	lingerer     atomic.Pointer[Lingerer]
-	lateHandlers wait.Gate  // messages of this node to itself that are handled during Shutdown
-	crew         await.Crew // the Messenger's goroutines; the pool has a crew of its own
+	otherParts   atomic.Pointer[stopping.Plan] // while they drain
+	lateHandlers wait.Gate                     // messages of this node to itself that are handled during Shutdown
+	crew         await.Crew                    // the Messenger's goroutines; the pool has a crew of its own
 	closing      sync.Once
 	withdrawn    await.Once
 	advertised   []string      // services, that withdraw takes back

@@ -229,16 +229,16 @@ func TestPreparedCallsFailAlike(t *testing.T) {
 	})
 }
 
-func TestShutdownReportsUnreadPushes(t *testing.T) {
+func TestShutdownHandlesUnreadPushes(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
 		there := w.listen(t, "node2", on(func(context.Context, unicast.Message) ([]byte, error) {
-			time.Sleep(500 * time.Millisecond)
+			time.Sleep(150 * time.Millisecond)
 			return nil, nil
 		}), unicast.Config{})
 		push(t, w.listen(t, "node1", nil, unicast.Config{}), "", slices.Repeat([]string{strings.Repeat("x", 8<<10)}, 50)...)
 		time.Sleep(time.Second)
-		if err := there.Shutdown(within(t)); !errors.Is(err, unicast.ErrPushesLost) {
+		if err := there.Shutdown(within(t)); err != nil || there.Stats().Push.Handled != 50 {
 			t.Errorf("%v after %d pushes", err, there.Stats().Push.Handled)
 		}
 	})

@@ -12,6 +12,7 @@ import (
 const (
 	idleAfter = time.Second           // without data, and four round trips
 	idlePoll  = 50 * time.Millisecond // how often Shutdown looks for idle streams
+	abortTime = time.Second           // is kept for the resets, and for the handlers to return
 )
 
 // direction is the way that data has gone.
@@ -26,20 +27,20 @@ const (
 // noteData records that data moves. The caller holds mu.
 func (s *Stream) noteData(d direction) { s.dataAt, s.dataWent = time.Now(), d }
 
-// drain gives the late Streams, or the others, half of ctx's time to end. It ends the idle ones meanwhile.
+// drain gives the late Streams, or the others, nearly all of ctx's time to end. It ends the idle ones meanwhile.
 // Then it aborts the rest and returns their number.
 func (x *streams) drain(ctx context.Context, late bool) (aborted int) {
 	open := slices.DeleteFunc(x.all(), func(s *Stream) bool { return s.late != late })
-	half, cancel := await.Share(ctx, 0.5)
+	working, cancel := await.Reserve(ctx, abortTime, 0.25)
 	defer cancel()
 	busy := slices.Clone(open)
-	for len(busy) > 0 && half.Err() == nil && x.m.ctx.Err() == nil {
+	for len(busy) > 0 && working.Err() == nil && x.m.ctx.Err() == nil {
 		select {
 		case <-busy[0].removed:
 			busy = busy[1:]
 		case <-time.After(idlePoll):
 			busy = slices.DeleteFunc(busy, (*Stream).endIfIdle)
-		case <-half.Done():
+		case <-working.Done():
 		}
 	}
 

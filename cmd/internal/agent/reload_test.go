@@ -184,7 +184,7 @@ func TestStopThatDropsPushesIsAFailure(t *testing.T) {
 		}
 	}
 	testwait.For(t, "the first job", func() bool { return a.handlerStates()[0].Running == 1 })
-	if err := a.Leave(t.Context()); err == nil {
-		t.Error("the stop counts as clean")
+	if err := a.Leave(t.Context()); err == nil || !strings.Contains(err.Error(), " 3 received pushes") || strings.Contains(err.Error(), "\n") {
+		t.Errorf("got %v, want one line that counts the pushes", err)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"sync"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/stopping"
 )
 
 // Defaults of Config.Grace.
@@ -35,7 +37,7 @@ func (a *Agent) Run(ctx context.Context, reloads <-chan os.Signal) error {
 	case err != nil:
 		return err
 	case a.err != nil:
-		return api.NewFault(api.CodeInternal, "", fmt.Sprintf("the agent %s did not end cleanly: %v", a.Cluster.Name(), a.err), a.err)
+		return api.NewFault(api.CodeInternal, "", fmt.Sprintf("the agent %s did not end cleanly: %v", a.Cluster.Name(), describeStop(a.err)), a.err)
 	}
 	a.cfg.Say("left")
 	return nil
@@ -127,10 +129,19 @@ func (a *Agent) stop() {
 	a.printer.close()
 }
 
+// describeStop returns the error of a stop as one line, so that the agent's last line has all counts.
+func describeStop(err error) string {
+	text := strings.ReplaceAll(err.Error(), "\n", "; ")
+	if errors.Is(err, context.DeadlineExceeded) {
+		text += "; a longer --grace gives the stop more time"
+	}
+	return text
+}
+
 // shutDownNode ends the node in order. To cut off jobs after the grace is part of that order, since their
 // senders learn of it. To drop pushes or published messages is an error, since their senders do not.
 func (a *Agent) shutDownNode(ctx context.Context, grace time.Duration) error {
-	err := a.parts.Shutdown(ctx)
+	err := a.parts.Shutdown(stopping.WithCutOff(ctx, a.hub.Close))
 	cut, ok := errors.AsType[*parley.ShutdownError](err)
 	if !ok {
 		return err
@@ -146,11 +157,12 @@ func (a *Agent) shutDownNode(ctx context.Context, grace time.Duration) error {
 
 // awaitReaders gives clients the rest of the grace to read the published messages that are queued for them.
 func (a *Agent) awaitReaders(ctx context.Context, grace time.Duration) error {
-	n := a.hub.AwaitStreams(ctx)
+	n, messages := a.hub.AwaitStreams(ctx)
 	if n == 0 {
 		return nil
 	}
-	return fmt.Errorf("%s had not read all published messages within --grace (%s), and may have lost the rest", display.Count(n, "subscriber"), display.Duration(grace))
+	return fmt.Errorf("%s had not read all published messages within --grace (%s), and may have lost up to %d that were on their way",
+		display.Count(n, "subscriber"), display.Duration(grace), messages)
 }
 
 // lostAtListeners counts the acknowledged messages that the stop has dropped, since no listener was there for them.
@@ -172,7 +184,7 @@ func (a *Agent) Leave(ctx context.Context) error {
 		return api.NewFault(api.CodeTimeout, "", "the agent is still leaving; it ends within "+display.Duration(a.grace()), ctx.Err())
 	}
 	if a.err != nil {
-		return api.NewFault(api.CodeInternal, "", "the agent has ended, but its leave was not clean: "+a.err.Error(), a.err)
+		return api.NewFault(api.CodeInternal, "", "the agent has ended, but its leave was not clean: "+describeStop(a.err), a.err)
 	}
 	return nil
 }

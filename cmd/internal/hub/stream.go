@@ -30,8 +30,8 @@ type stream struct {
 
 // mark stands for itself and the messages since the one before.
 type mark struct {
-	seq   uint64
-	bytes int
+	seq             uint64
+	messages, bytes int
 }
 
 // release records the answer to seq, and reports whether that was a mark.
@@ -97,7 +97,7 @@ func (s *subscriber) mark(ctx context.Context) (seq uint64) {
 		if len(s.stream.marks) < maxMarks && s.stream.markedBytes < streamBytes {
 			s.seq++
 			seq = s.seq
-			s.stream.marks = append(s.stream.marks, mark{seq, s.stream.bytes})
+			s.stream.marks = append(s.stream.marks, mark{seq, s.stream.messages, s.stream.bytes})
 			s.stream.markedBytes += s.stream.bytes
 		}
 		s.mu.Unlock()
@@ -113,12 +113,29 @@ func (s *subscriber) mark(ctx context.Context) (seq uint64) {
 }
 
 // AwaitStreams waits until the messages of all streams have left the agent. A subscription regards them as handled
-// once they are queued for the client. It returns how many streams still have some when ctx ends.
-func (h *Hub) AwaitStreams(ctx context.Context) (unfinished int) {
+// once they are queued for the client. It returns how many streams still have some when ctx ends,
+// and how many messages their clients have not confirmed.
+func (h *Hub) AwaitStreams(ctx context.Context) (unfinished, messages int) {
 	for _, value := range h.subscribers.Range {
 		if s := value.(*subscriber); isStream(s.opts) && !s.opts.Sink.AwaitWritten(ctx) {
 			unfinished++
+			messages += s.countUnconfirmed()
 		}
 	}
-	return unfinished
+	return unfinished, messages
+}
+
+// countUnconfirmed returns an upper bound for the messages of a stream that its client has not read.
+func (s *subscriber) countUnconfirmed() (messages int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, m := range s.stream.marks {
+		messages += m.messages
+	}
+	select {
+	case <-s.sub.Done():
+		return messages + s.stream.messages
+	default: // its handler still owns that count
+		return messages + markMessages
+	}
 }

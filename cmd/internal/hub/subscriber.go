@@ -26,6 +26,7 @@ const knownTime = 10 * time.Second
 type subscriber struct {
 	ctx       context.Context // of the client
 	stopping  <-chan struct{} // closed when the agent begins to stop
+	countLost func()          // counts a message for the error of a stopping agent
 	session   string
 	group     string
 	proven    bool
@@ -68,7 +69,7 @@ func (h *Hub) Subscribe(ctx context.Context, agent string, opts api.ListenOption
 			yield(api.Record{}, err)
 			return
 		}
-		defer s.sub.Close()
+		defer s.close(h.draining)
 		h.subscribers.Store(s.session, s)
 		defer h.subscribers.Delete(s.session)
 
@@ -89,11 +90,11 @@ func (h *Hub) Subscribe(ctx context.Context, agent string, opts api.ListenOption
 					return
 				}
 				ending, left := s.end()
-				if ending == subscribed {
-					yield(api.Record{}, api.Stopping("", ErrStopping))
+				if left > 0 && !yield(api.Record{Type: api.RecordLagged, Lost: left}, nil) {
 					return
 				}
-				if left > 0 && !yield(api.Record{Type: api.RecordLagged, Lost: left}, nil) {
+				if ending == subscribed {
+					yield(api.Record{}, api.Stopping("", ErrStopping))
 					return
 				}
 				rec = api.Record{Type: api.RecordEnd}
@@ -112,7 +113,7 @@ func (h *Hub) newSubscriber(ctx context.Context, opts api.ListenOptions) (s *sub
 	}
 	s = &subscriber{
 		ctx: ctx, session: rand.Text(), group: strings.Join(opts.Groups, ""), proven: h.proven, opts: opts,
-		stopping: h.draining.Done(), activity: newActivity(opts),
+		stopping: h.draining.Done(), countLost: h.countLost, activity: newActivity(opts),
 		records: make(chan api.Record), announced: make(chan struct{}), dismissed: make(chan struct{}), pending: make(map[uint64]chan api.Answer),
 	}
 	parallel := s.slots
@@ -172,7 +173,28 @@ func (s *subscriber) tellLagged(stopping context.Context, missed int) {
 	}
 	brief, cancel := context.WithTimeout(s.ctx, lastNoteTime)
 	defer cancel()
-	s.emit(brief, rec)
+	if !s.emit(brief, rec) { // the last records of the subscription tell it
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.left += missed
+	}
+}
+
+// close ends the subscription of a client that has gone. Once stopping has ended, the agent's error counts its queue.
+func (s *subscriber) close(stopping context.Context) {
+	if stopping.Err() != nil {
+		_ = s.sub.Drain(stopping)
+	}
+	s.sub.Close()
+}
+
+// countLost counts a published message that a subscriber could not take, if the agent is stopping.
+func (h *Hub) countLost() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.state == stopping {
+		h.lost++
+	}
 }
 
 func (s *subscriber) awaitAnnounced(ctx context.Context) bool {
@@ -224,11 +246,15 @@ func (s *subscriber) awaitSlot(ctx context.Context) error {
 		changed := s.changed.Next()
 		s.mu.Lock()
 		free, command, ending := s.capacity() > 0 || s.group != "", s.command, s.ending
-		isLeft := ending == dismissed || !free && command.Down && ending == retired
-		if isLeft && s.group == "" { // a group's message goes to another member
+		isLeft := ending == dismissed || !free && command.Down && (ending == retired || stopped)
+		isLost := isLeft && s.group == "" // a group's message goes to another member
+		if isLost {
 			s.left++
 		}
 		s.mu.Unlock()
+		if isLost {
+			s.countLost()
+		}
 		switch {
 		case ending == dismissed:
 			return fmt.Errorf("%w: its subscriber has ended", pubsub.ErrUnseen)

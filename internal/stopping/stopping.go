@@ -1,0 +1,53 @@
+// Package stopping lets the parts of a node drain at the same time, so that each has the whole grace and
+// a stuck one costs the others nothing.
+package stopping
+
+import (
+	"context"
+	"time"
+)
+
+// Plan is what a mailbox needs to know to shut down beside the other parts of its node.
+type Plan struct {
+	// Drained is closed when the other parts have finished or given up. Until then their handlers can call,
+	// peers find the node, and the mailbox serves the reserved Topic. nil: there are no other parts.
+	Drained <-chan struct{}
+	Topic   string
+
+	// CountTime is how long the mailbox may outlast its context to count the pushes that it has not read.
+	CountTime time.Duration
+}
+
+// TopicsTopic is the reserved topic of package pubsub.
+const TopicsTopic = "$topics"
+
+// Unhandled counts the messages that a puller has received and not handled.
+type Unhandled struct {
+	Messages int
+	Unread   int // connections that were not read to their end, and may have had more
+}
+
+// The package of each first parameter sets its variable when it is initialized; after that nobody writes to it.
+var (
+	// Mailbox is Shutdown of a *unicast.Messenger, with a plan.
+	Mailbox func(mail any, ctx context.Context, plan Plan) error
+
+	// Puller is Shutdown of the *sp.Socket of a puller. It handles all that the peers have written, until ctx ends.
+	// Then it counts the rest, for up to countTime.
+	Puller func(socket any, ctx context.Context, countTime time.Duration) Unhandled
+)
+
+type cutOffKey struct{}
+
+// WithCutOff returns a context for a node's Shutdown whose handler has queues of its own. If the time for handlers
+// ends, the node counts their messages as lost and calls drop, which must make that true.
+func WithCutOff(ctx context.Context, drop func()) context.Context {
+	return context.WithValue(ctx, cutOffKey{}, drop)
+}
+
+// CutOff calls the function of WithCutOff, if ctx has one.
+func CutOff(ctx context.Context) {
+	if drop, ok := ctx.Value(cutOffKey{}).(func()); ok {
+		drop()
+	}
+}

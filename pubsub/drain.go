@@ -1,0 +1,183 @@
+package pubsub
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+const (
+	// lastMessagesTime is kept from the subscriptions of a stopping node, so that the last results and
+	// the last published messages leave although a handler is stuck.
+	lastMessagesTime = 250 * time.Millisecond
+
+	// returnTime is how long a drain outlasts its context for the handlers that it has cancelled.
+	returnTime = 10 * time.Millisecond
+)
+
+// Drain prepares the end of the node; call it before the mailbox shuts down. It drains all subscriptions,
+// with what this node has published for them, and then waits as [Topics.Flush] does. The error counts the messages
+// that were not handled or not delivered. Afterwards Subscribe fails, and each Publish waits for its message to leave.
+func (t *Topics) Drain(ctx context.Context) error {
+	defer t.interest.stopNotifying()
+	t.pub.beginStop()
+	t.pub.flushToSelf(ctx)
+	err := t.sub.drain(ctx)
+	t.pub.draining.Store(true)
+	return errors.Join(err, t.Flush(ctx), t.pub.lostInStop())
+}
+
+// drain ends all subscriptions, and lets their publishers learn the results. Its error is a *DrainError.
+func (x *subscriber) drain(ctx context.Context) error {
+	all := x.withdrawAll()
+	handling, cancel := await.Reserve(ctx, lastMessagesTime, 0.05)
+	defer cancel()
+	awaitEnd(handling, all...)
+	x.finish()
+
+	patience := returnTime
+	if end, ok := ctx.Deadline(); ok && ctx.Err() == nil {
+		patience = max(patience, min(time.Until(end), lastMessagesTime)/2)
+	}
+	err := cutOff(context.Cause(handling), patience, all...)
+	x.awaitResultsTaken(ctx)
+	return err
+}
+
+// Drain calls Unsubscribe and waits for the end. If ctx ends first, it closes the subscription and returns
+// a [*DrainError], and [OnLagged] gets the number of unhandled messages. A handler must not call it.
+func (s *Subscription) Drain(ctx context.Context) error {
+	s.Unsubscribe()
+	if awaitEnd(ctx, s) {
+		return nil
+	}
+	return cutOff(context.Cause(ctx), returnTime, s)
+}
+
+// awaitEnd reports whether the subscriptions have ended before ctx.
+func awaitEnd(ctx context.Context, subs ...*Subscription) bool {
+	for _, s := range subs {
+		select {
+		case <-s.done:
+		case <-ctx.Done():
+			return false
+		}
+	}
+	return true
+}
+
+// cutOff closes withdrawn subscriptions, and waits for their handlers for up to patience. It returns a *DrainError
+// unless all had finished their work.
+func cutOff(cause error, patience time.Duration, subs ...*Subscription) error {
+	handlers := make([]int, len(subs))
+	for i, s := range subs {
+		handlers[i] = s.cutOff()
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	defer cancel()
+	awaitEnd(ctx, subs...)
+
+	e := &DrainError{Err: cmp.Or(cause, ErrClosed)} // without a cause, a subscription's own Drain has cut it off
+	for i, s := range subs {
+		messages, isBound := s.countUnhandled()
+		if handlers[i]+messages == 0 {
+			continue
+		}
+		e.Pattern = cmp.Or(e.Pattern, s.pattern)
+		e.Handlers += handlers[i]
+		e.subscriptions++
+		e.messages += messages
+		e.isBound = e.isBound || isBound
+	}
+	if e.subscriptions == 0 {
+		return nil
+	}
+	return e
+}
+
+// cutOff closes s, and returns how many handlers were running.
+func (s *Subscription) cutOff() (handlers int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ctx.Err() != nil { // it has ended, or its user has closed it
+		return 0
+	}
+	s.rest.isCutOff = true
+	s.rest.dropped += s.running
+	s.cancel()
+	return s.running + min(s.rest.current, 1)
+}
+
+// rest counts the messages that have left a subscription's queue and are not handled. Subscription.mu guards it.
+type rest struct {
+	isCutOff bool // by a drain; what Close drops is not reported
+	dropped  int  // since the subscription was closed
+	current  int  // of the run at the handler
+
+	// isBound says that current may include handled messages. To count each would slow every subscription down,
+	// so that begins with the first message after Unsubscribe.
+	isBound bool
+}
+
+// advance records how many messages of the last run were dropped, and that next follows. next may be nil.
+func (x *rest) advance(dropped int, next *run) {
+	x.dropped += dropped
+	x.current = 0
+	if next != nil {
+		x.current = next.lost()
+	}
+	x.isBound = x.current > 1
+}
+
+// noteProgress records that the handler begins the first of so many remaining messages of its run.
+func (s *Subscription) noteProgress(remaining int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.rest.current, s.rest.isBound = remaining, false
+}
+
+// countUnhandled returns how many messages a drain has cost s, or an upper bound.
+func (s *Subscription) countUnhandled() (messages int, isBound bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.rest.isCutOff {
+		return 0, false
+	}
+	messages = s.rest.dropped + s.rest.current + s.untold
+	for _, r := range s.queue {
+		messages += r.lost()
+	}
+	return messages, s.rest.isBound
+}
+
+// DrainError means that the time of a Drain ended before the handlers did. Its text counts the messages that
+// were not handled, including those whose handlers were cut off.
+type DrainError struct {
+	Pattern  string // of the first such subscription
+	Handlers int    // running handlers that were cut off
+	Err      error  // the cause of the context
+
+	subscriptions, messages int
+	isBound                 bool // see rest
+}
+
+func (e *DrainError) Error() string {
+	which := fmt.Sprintf("%q", e.Pattern)
+	if e.subscriptions > 1 {
+		which += fmt.Sprintf(" and %d more", e.subscriptions-1)
+	}
+	left := fmt.Sprintf("%d published messages not handled", e.messages)
+	switch {
+	case e.messages == 0:
+		left = "its handler has not finished"
+	case e.isBound:
+		left = "up to " + left
+	}
+	return fmt.Sprintf("pubsub: drain %s: %s: %v", which, left, e.Err)
+}
+
+func (e *DrainError) Unwrap() error { return e.Err }

@@ -1,0 +1,175 @@
+package pubsub
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+)
+
+// Flush waits until the messages published so far have left their queues: delivered to their nodes, handled by
+// their groups, or dropped. It does not wait for nodes that are listed as failed.
+// If ctx ends or [Topics.Close] comes first, the error names the nodes and groups that remain, and counts their
+// copies. That includes those on their way, which may still arrive.
+func (t *Topics) Flush(ctx context.Context) error {
+	x := &t.pub
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	last := x.number
+	x.flushes[&last] = true
+	defer delete(x.flushes, &last)
+	for x.holds(last) {
+		if ctx.Err() != nil {
+			return fmt.Errorf("pubsub: flush: %v are still queued%s: %w", x.queued(last), x.describeUnderWay(last), context.Cause(ctx))
+		}
+		x.await(ctx, time.Minute)
+		if x.closed && len(x.queuedAtClose) > 0 {
+			return fmt.Errorf("pubsub: flush: %v were dropped: %w", x.queuedAtClose, ErrClosed)
+		}
+	}
+	return nil
+}
+
+// extendFlushes makes each Flush that waits for the number from wait for all that is queued now.
+func (x *publisher) extendFlushes(from uint64) {
+	for last := range x.flushes {
+		if *last >= from {
+			*last = x.number
+		}
+	}
+}
+
+// holds reports whether Flush has to wait for something up to the number last.
+func (x *publisher) holds(last uint64) bool {
+	for _, p := range x.peers {
+		if p.delaysFlush(last) {
+			return true
+		}
+	}
+	for _, q := range x.groups {
+		if q.holds(last) {
+			return true
+		}
+	}
+	return false
+}
+
+func (p *peer) delaysFlush(last uint64) bool {
+	return p.presence == alive && (p.holds(last) || p.maySubscribe() && p.held.holds(last))
+}
+
+// queued counts the messages for which holds is true.
+func (x *publisher) queued(last uint64) tally {
+	queued := make(tally)
+	for _, p := range x.peers {
+		if p.delaysFlush(last) {
+			queued[p.name] += p.countMessages(last)
+		}
+	}
+	for name, q := range x.groups {
+		if q.holds(last) {
+			queued[name] = q.countMessages(last)
+		}
+	}
+	return queued
+}
+
+func (p *peer) countMessages(last uint64) (n int) {
+	for _, b := range p.batches {
+		if b.number <= last {
+			n += b.messages
+		}
+	}
+	for _, m := range p.held.messages {
+		if m.number <= last {
+			n++
+		}
+	}
+	return n
+}
+
+func (q *groupQueue) countMessages(last uint64) (n int) {
+	for e := q.unfinished.Front(); e != nil; e = e.Next() {
+		if j := e.Value.(*groupJob); j.number <= last && !j.notice {
+			n++
+		}
+	}
+	return n
+}
+
+// describeUnderWay says how many of the queued messages have left and have no answer yet, if any.
+func (x *publisher) describeUnderWay(last uint64) string {
+	n := 0
+	for _, p := range x.peers {
+		for _, b := range p.batches[:p.sent] {
+			if b.number <= last && p.presence == alive {
+				n += b.messages
+			}
+		}
+	}
+	for _, q := range x.groups {
+		for e := q.unfinished.Front(); e != nil; e = e.Next() {
+			if j := e.Value.(*groupJob); j.number <= last && !j.notice && j.waiting == nil {
+				n++
+			}
+		}
+	}
+	if n == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" (%d were sent, and may be handled)", n)
+}
+
+// tally counts messages by node or group.
+type tally map[string]int
+
+func (t tally) String() string {
+	sum := 0
+	for _, n := range t {
+		sum += n
+	}
+	return fmt.Sprintf("%d messages for %s", sum, nameSome(slices.Collect(maps.Keys(t))))
+}
+
+// flushToSelf waits until the messages published so far are in the queues of this node's subscriptions, or ctx ends.
+func (x *publisher) flushToSelf(ctx context.Context) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	self, last := x.peers[x.self()], x.number
+	for self != nil && self.holds(last) && !x.closed && ctx.Err() == nil {
+		x.await(ctx, time.Minute)
+	}
+}
+
+// beginStop starts to count the messages that are given up. A running publisher tells their subscribers later,
+// and a stopping one cannot. It locks x.mu.
+func (x *publisher) beginStop() {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.givenUp = make(tally)
+}
+
+func (x *publisher) noteGivenUp(target string, messages int) {
+	if x.givenUp != nil && messages > 0 && !x.closed {
+		x.givenUp[target] += messages
+	}
+}
+
+// hasFailed tells a peer that may still have subscribers from one that has ended them in order.
+func (x *publisher) hasFailed(p *peer) bool {
+	m, ok := x.node.Member(p.name)
+	return ok && m.Instance == p.id && m.Status == cluster.Failed
+}
+
+// lostInStop returns an error if messages were given up since beginStop. It locks x.mu.
+func (x *publisher) lostInStop() error {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if len(x.givenUp) == 0 {
+		return nil
+	}
+	return fmt.Errorf("pubsub: drain: %v were given up, since their subscribers are out of reach: %w", x.givenUp, ErrIncomplete)
+}

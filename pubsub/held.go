@@ -1,0 +1,204 @@
+package pubsub
+
+import (
+	"bytes"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/budget"
+)
+
+// Until its first fetch from a peer, a publisher cannot tell which messages that peer wants. Publish waits only
+// briefly for the fetch. After that the publisher holds all messages for the peer, and sorts them when the interest arrives.
+
+const (
+	// holdTime is how long messages are held for a peer that is listed as alive and does not answer.
+	holdTime = 30 * time.Second
+
+	// heldOverhead is the memory of a heldMessage beside its head and body.
+	heldOverhead = 256
+)
+
+// heldMessages is what was published while the interest of a peer was unknown. It holds up to Config.QueueBytes,
+// for up to holdTime and while the peer has not failed. Beyond that it only counts.
+type heldMessages struct {
+	messages []*heldMessage // oldest first
+	since    time.Time      // of the oldest
+	memory   budget.Account
+	missed   map[string]*missedMessages // by topic, or "" beyond maxGapTopics; they follow messages
+}
+
+// heldMessage is shared by the peers that it is held for.
+type heldMessage struct {
+	number uint64
+	head   codec.TopicHead
+	body   []byte
+	kept   *keptMessage // nil without Keep
+	groups []string     // that have got it, or have counted it as missed
+}
+
+// missedMessages counts the messages of one topic that were not held.
+type missedMessages struct {
+	count    int
+	atGroups map[string]int // how many of them each group has got, or has counted as missed
+}
+
+func (m *heldMessage) cost() int { return heldOverhead + m.head.Size() + len(m.body) }
+
+// holds reports whether a message up to that number is held.
+func (h *heldMessages) holds(number uint64) bool {
+	return len(h.messages) > 0 && h.messages[0].number <= number
+}
+
+// add holds m, or else counts it.
+func (h *heldMessages) add(m *heldMessage) {
+	if !h.memory.Take(m.cost()) {
+		h.miss(m.head.Topic, m.groups)
+		return
+	}
+	if len(h.messages) == 0 {
+		h.since = time.Now()
+	}
+	h.messages = append(h.messages, m)
+}
+
+// miss counts a message, which those groups have not missed.
+func (h *heldMessages) miss(topic string, groups []string) {
+	if h.missed == nil {
+		h.missed = make(map[string]*missedMessages)
+	}
+	if h.missed[topic] == nil && len(h.missed) >= maxGapTopics {
+		topic = ""
+	}
+	missed := h.missed[topic]
+	if missed == nil {
+		missed = &missedMessages{atGroups: make(map[string]int)}
+		h.missed[topic] = missed
+	}
+	missed.count++
+	for _, name := range groups {
+		missed.atGroups[name]++
+	}
+}
+
+// take removes and returns the messages.
+func (h *heldMessages) take() []*heldMessage {
+	messages := h.messages
+	h.messages = nil
+	h.memory.Give(h.memory.Held())
+	return messages
+}
+
+// giveUp keeps only the counts of the messages.
+func (h *heldMessages) giveUp() {
+	for _, m := range h.take() {
+		h.miss(m.head.Topic, m.groups)
+	}
+}
+
+// maySubscribe reports whether a peer has shown a sign of subscriptions.
+func (p *peer) maySubscribe() bool { return p.offers || p.named || len(p.selectors) > 0 }
+
+// hold holds a message that was published on route for the lacking peers that have never answered.
+func (x *publisher) hold(route *route, h *codec.TopicHead, body []byte, kept *keptMessage) {
+	m := &heldMessage{number: x.nextNumber(), head: *h, kept: kept, groups: route.groupNames}
+	isCopied := false
+	for p := range x.lacking {
+		switch {
+		case p.have != 0 || p.noTopics: // route follows its last known interest
+		case p.held.missed != nil:
+			p.held.miss(h.Topic, m.groups)
+		default:
+			if !isCopied && h.Ack == 0 {
+				m.body = bytes.Clone(body)
+				isCopied = true
+			}
+			p.held.add(m)
+		}
+	}
+}
+
+// expireHeld gives up the messages that have waited too long for the interest of p.
+func (x *publisher) expireHeld(p *peer) {
+	if len(p.held.messages) == 0 || time.Since(p.held.since) < holdTime {
+		return
+	}
+	if p.maySubscribe() {
+		x.noteGivenUp(p.name, len(p.held.messages))
+	}
+	p.held.giveUp()
+}
+
+// releaseHeld queues what p has turned out to subscribe to: the held messages, and then the counts of the missed ones.
+func (x *publisher) releaseHeld(p *peer) {
+	messages, missed := p.held.take(), p.held.missed
+	p.held.missed = nil
+	if len(messages)+len(missed) == 0 {
+		return
+	}
+	x.routesChanged()
+	for _, m := range messages {
+		route := x.route(m.head.Topic)
+		if slices.Contains(route.peers, p) {
+			x.releaseToNode(p, m)
+		}
+		for _, g := range route.groups {
+			if slices.Contains(g.members, p) && !slices.Contains(m.groups, g.name) {
+				x.releaseToGroup(g, m)
+			}
+		}
+	}
+	for topic, m := range missed {
+		x.reportMissed(p, topic, m)
+	}
+	x.queueGaps(p)
+	x.updateGroups()       // which queues their notices
+	if len(messages) > 0 { // their batches and jobs have new numbers
+		x.extendFlushes(messages[0].number)
+	}
+}
+
+func (x *publisher) releaseToNode(p *peer, m *heldMessage) {
+	switch {
+	case m.head.Ack != 0: // its Publish has failed, and may have been repeated
+		p.noteGap(m.head.Topic, 1)
+	case m.kept != nil && len(m.kept.body) > 0 && !p.extended: // without stamps it would not recognize the replay as a copy
+	default:
+		_, _ = x.queue(p, &m.head, m.body, m.kept, false) // a failure is a gap
+	}
+}
+
+func (x *publisher) releaseToGroup(g *groupRoute, m *heldMessage) {
+	m.groups = append(slices.Clip(m.groups), g.name)
+	if m.head.Ack != 0 {
+		x.groupQueue(g.name).miss(m.head.Topic)
+		return
+	}
+	_ = x.queueJob(g, newJob(&m.head, m.body), false) // a failure is a gap
+}
+
+// reportMissed turns the count of a topic into gaps for p and for its groups.
+func (x *publisher) reportMissed(p *peer, topic string, m *missedMessages) {
+	if topic == "" {
+		p.noteGap(topic, m.count)
+		return
+	}
+	if p.subscribesTo(topic, 0) {
+		p.noteGap(topic, m.count)
+	}
+	for _, g := range x.route(topic).groups {
+		count := m.count - m.atGroups[g.name]
+		if count <= 0 || !slices.Contains(g.members, p) {
+			continue
+		}
+		q := x.groupQueue(g.name)
+		q.untold += count
+		q.untoldTopic = topic
+		for _, other := range x.peers { // another member may be silent too, and the group is told once
+			if same := other.held.missed[topic]; same != nil {
+				same.atGroups[g.name] = min(same.atGroups[g.name]+count, same.count)
+			}
+		}
+	}
+}

@@ -1,0 +1,65 @@
+package unicast
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// leftover is what a Shutdown could not finish.
+type leftover struct {
+	calls, handlers, received, replies int
+	accepted                           int // Accepted messages that were queued
+	streams                            int
+	stopped                            int // handlers that the Lingerer has cut off
+	pushes, bytes                      int // not written
+	unread                             int // connections that closed before their pushes were read
+}
+
+func (l *leftover) err(ctx context.Context) error {
+	var parts []string
+	for _, p := range []struct {
+		n    int
+		text string
+	}{
+		{l.calls, fmt.Sprintf("%d calls in flight", l.calls)},
+		{l.handlers + l.stopped, fmt.Sprintf("%d handlers running", l.handlers+l.stopped)},
+		{l.streams, fmt.Sprintf("%d streams unfinished", l.streams)},
+		{l.received, fmt.Sprintf("%d received pushes not handled", l.received)},
+		{l.unread, fmt.Sprintf("%d connections with pushes not read to their end", l.unread)},
+		{l.accepted, fmt.Sprintf("%d accepted messages not handled", l.accepted)},
+		{l.replies, fmt.Sprintf("%d replies not written", l.replies)},
+		{l.pushes, fmt.Sprintf("%d pushes (%d bytes) not written", l.pushes, l.bytes)},
+	} {
+		if p.n > 0 {
+			parts = append(parts, p.text)
+		}
+	}
+	cause := ErrPushesLost
+	switch {
+	case len(parts) == 0:
+		return nil
+	case ctx.Err() != nil:
+		cause = await.Cause(ctx)
+	case l.stopped > 0: // shortly before the deadline
+		cause = context.DeadlineExceeded
+	case l.pushes+l.unread == 0:
+		cause = ErrClosed // Close was quicker
+	}
+	return &ShutdownError{
+		Handlers: l.handlers + l.stopped, Lost: l.received+l.accepted+l.unread+l.pushes > 0,
+		Err: fmt.Errorf("%s: %w", strings.Join(parts, ", "), cause),
+	}
+}
+
+// ShutdownError reports the work that [Messenger.Shutdown] could not finish.
+type ShutdownError struct {
+	Handlers int   // running handlers that were cut off
+	Lost     bool  // pushes or Accepted messages are among the work, so no caller has got an error for them
+	Err      error // lists all unfinished work, and wraps the cause
+}
+
+func (e *ShutdownError) Error() string { return "unicast: shutdown: " + e.Err.Error() }
+func (e *ShutdownError) Unwrap() error { return e.Err }
