@@ -18,10 +18,23 @@ const step = 32 << 10
 type Budget struct {
 	limit int64
 	used  atomic.Int64
+	whole *Budget // nil unless this is a part
 }
 
 // New returns a Budget of limit bytes.
 func New(limit int) *Budget { return &Budget{limit: int64(limit)} }
+
+// Part returns a Budget of limit bytes within b. Its accounts count in both, and share what is free in both.
+// So owners of one kind leave the rest of b to the others, however many they are.
+func (b *Budget) Part(limit int) *Budget { return &Budget{limit: int64(limit), whole: b} }
+
+func (b *Budget) free() int64 {
+	free := b.limit - b.used.Load()
+	if b.whole != nil {
+		return min(free, b.whole.free())
+	}
+	return free
+}
 
 // Limit returns the size of the budget.
 func (b *Budget) Limit() int { return int(b.limit) }
@@ -55,7 +68,7 @@ func (a *Account) Fits(bytes int) bool {
 	case total <= a.reserved || a.budget == nil:
 		return true
 	}
-	free := a.budget.limit - a.budget.used.Load() - int64(total-a.reserved)
+	free := a.budget.free() - int64(total-a.reserved)
 	return int64(total) <= free
 }
 
@@ -85,8 +98,8 @@ func (a *Account) Give(bytes int) {
 }
 
 func (a *Account) reserve(total int) {
-	if a.budget != nil {
-		a.budget.used.Add(int64(total - a.reserved))
+	for b := a.budget; b != nil; b = b.whole {
+		b.used.Add(int64(total - a.reserved))
 	}
 	a.reserved = total
 }

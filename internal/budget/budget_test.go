@@ -65,3 +65,17 @@ func TestBudgetIsKeptAndReturned(t *testing.T) {
 		t.Errorf("%d bytes are used by empty accounts", b.Used())
 	}
 }
+
+func TestPartLeavesTheRest(t *testing.T) {
+	whole := New(64 * mib)
+	part := whole.Part(16 * mib)
+	for range 20 {
+		fill(new(part.Account(0)))
+	}
+	if used := whole.Used(); used != part.Used() || used < 15*mib || used > 17*mib {
+		t.Errorf("the whole has %d bytes, and the part %d", used, part.Used())
+	}
+	if got := fill(new(whole.Part(64 * mib).Account(0))); got > 25*mib {
+		t.Errorf("another part got %d bytes, more than half of what was free", got)
+	}
+}
