@@ -13,7 +13,13 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-var _ session.Direct = (*Agent)(nil)
+// served is an Agent as its servers see it.
+type served struct {
+	*Agent
+	memory *session.Memory
+}
+
+var _ session.Direct = served{}
 
 // StartCall implements session.Direct.
 func (a *Agent) StartCall(ctx context.Context, c *unicast.Call, d *api.Delivery, timeout time.Duration, then unicast.Completion, b *flush.Batch) bool {
@@ -49,3 +55,6 @@ func (a *Agent) AnswerNow(session string, seq uint64, ans api.Answer, b *flush.B
 
 // SetFrozen implements session.Direct.
 func (a *Agent) SetFrozen(session string, frozen bool) { a.hub.SetFrozen(session, frozen) }
+
+// SessionMemory implements session.Direct.
+func (s served) SessionMemory() *session.Memory { return s.memory }

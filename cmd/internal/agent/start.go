@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/files"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/cmd/internal/server"
+	"github.com/parley-mesh/parley/cmd/internal/session"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -132,13 +133,14 @@ func (a *Agent) serve() {
 	a.systemd = newSupervisor(os.LookupEnv, a.cfg.Cluster.Logger)
 	a.handlers.init(a, a.cfg.Cluster.Logger, a.ports.control.Current())
 	a.parts.AddLimits(a.limits)
+	backend := served{a, session.NewMemory(a.Mail.Budget())}
 	if a.ports.gateway != nil {
-		a.gateway = server.ServeHTTP(a.ports.gateway, a, a.log)
+		a.gateway = server.ServeHTTP(a.ports.gateway, backend, a.log)
 	}
 	if a.ports.monitor != nil {
 		a.ports.monitor.Serve(a.monitorRoutes(), a.log)
 	}
-	a.server = server.Serve(a.ports.control, a, a.log)
+	a.server = server.Serve(a.ports.control, backend, a.log)
 	if a.insecure() {
 		a.log.Warn("INSECURE: any host that reaches this node can read its messages and claim any name; "+
 			"make an --identity with \"parley ca init\" and \"parley ca issue "+a.Cluster.Name()+"\"",

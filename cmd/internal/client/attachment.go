@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -50,6 +51,11 @@ var errUnwanted = errors.New("no further records are wanted")
 func (a *attachment) run(ctx context.Context, yield func(api.Record) bool) error {
 	s := a.session
 	defer s.close(grace)
+	var pulse sync.WaitGroup
+	defer pulse.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	pulse.Go(func() { s.showLife(ctx) })
 	defer context.AfterFunc(ctx, func() { _ = s.conn.SetReadDeadline(time.Now()) })()
 	frames := frame.NewReader(readerFunc(func(b []byte) (int, error) {
 		if !yield(api.Record{Type: api.RecordIdle}) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // ErrNoSessions says that the agent is of a release without the client protocol.
@@ -75,7 +76,7 @@ func (c *Client) greet(ctx context.Context, s *session) error {
 		return c.fault(resp, "")
 	}
 
-	hello := frame.Client{Type: frame.TypeHello, Raw: true, Wording: frame.WordingCommand}
+	hello := frame.Client{Type: frame.TypeHello, Raw: true, Pings: true, Wording: frame.WordingCommand}
 	if _, err := s.conn.Write(hello.Append(nil)); err != nil {
 		return c.unreachable(ctx, err, "")
 	}
@@ -119,6 +120,22 @@ func (s *session) transmit() {
 func (s *session) send(f *frame.Client) {
 	s.queue(f)
 	s.transmit()
+}
+
+// pulseTime is the time between a listener's signs of life.
+const pulseTime = 2 * time.Second
+
+// showLife writes an empty line now and then, until ctx ends. That answers the agent's pings without reading them:
+// they may wait behind messages for an output that is merely slow.
+func (s *session) showLife(ctx context.Context) {
+	for await.Sleep(ctx, pulseTime) {
+		s.mu.Lock()
+		if len(s.queued) == 0 {
+			s.queued = append(s.queued, '\n')
+		}
+		s.mu.Unlock()
+		s.transmit()
+	}
 }
 
 // write runs until close or a failed write. The reader meets that failure too, behind the agent's last frames.

@@ -25,7 +25,10 @@ type Client struct {
 	Seq    uint64     // of an answer
 	Answer api.Answer // without Reply, which is Body
 
-	Raw bool // of hello
+	Raw   bool // of hello
+	Pings bool // of hello: the client writes something after each ping
+
+	Kind string // of flush: it covers only the publishes, or only the pushes to Node
 
 	// Only the commands of the program use these, like Listener.Paused, the several patterns of a subscription, and
 	// the verdicts of a message that has not run.
@@ -63,7 +66,7 @@ func (f *Client) IsPlain() bool {
 
 // IsForCommands reports whether f uses what only the commands of the program may.
 func (f *Client) IsForCommands() bool {
-	return f.Type == TypeReport || f.Wording != "" || f.Listener.Paused || !f.Answer.Verdict.HasRun() ||
+	return f.Type == TypeReport || f.Wording != "" || f.Listener.Paused || f.Type == TypeAnswer && !f.Answer.Verdict.HasRun() ||
 		f.Type == TypeSubscribe && len(f.Listener.Topics) > 1
 }
 

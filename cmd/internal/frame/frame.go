@@ -11,7 +11,7 @@ import (
 )
 
 // Version is that of the protocol. It grows with each addition that a client may want to check for.
-const Version = 1
+const Version = 2
 
 // Types of a [Client], beside the kinds of messages: api.KindSend and so on.
 const (
@@ -28,6 +28,7 @@ const (
 // Types of an [Agent]. Those about a listener equal the types of an api.Record.
 const (
 	TypeWelcome  = "welcome"
+	TypePing     = "ping"
 	TypeResult   = "result"
 	TypeFault    = "fault"
 	TypeAttached = api.RecordAttached

@@ -44,12 +44,14 @@ var layouts = map[string]layout{
 
 	TypeHello: {fields: []field{
 		{name: "raw", in: func(f *Client) any { return &f.Raw }},
+		{name: "pings", in: func(f *Client) any { return &f.Pings }},
 		{name: "wording", forCommands: true, in: func(f *Client) any { return &f.Wording }},
 	}},
 	TypeListen: {fields: []field{
 		{name: "topics", in: func(f *Client) any { return &f.Listener.Topics }},
 		{name: "groups", in: func(f *Client) any { return &f.Listener.Groups }},
 		{name: "watch", in: func(f *Client) any { return &f.Listener.Watch }},
+		{name: api.ParamTimeout, in: func(f *Client) any { return &f.Listener.Timeout }},
 		fieldAnswers, fieldSlots, fieldLimit, fieldPaused,
 	}},
 	TypeSubscribe: {fields: []field{
@@ -62,9 +64,12 @@ var layouts = map[string]layout{
 	TypeReport: {fields: []field{
 		{name: "report", forCommands: true, in: func(f *Client) any { return &f.Report }},
 	}},
-	TypeFlush: {},
+	TypeFlush: {fields: []field{
+		{name: "kind", in: func(f *Client) any { return &f.Kind }},
+		{name: api.ParamNode, in: func(f *Client) any { return &f.Node }},
+	}},
 	TypeDrain: {fields: []field{
-		{name: api.Declined.Flag(), forCommands: true, in: func(f *Client) any { return verdictFlag{&f.Answer.Verdict, api.Declined} }},
+		{name: api.Declined.Flag(), in: func(f *Client) any { return verdictFlag{&f.Answer.Verdict, api.Declined} }},
 	}},
 	TypeCancel: {},
 }

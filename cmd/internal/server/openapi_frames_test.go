@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/frame"
 )
 
 // frames has every kind of frame said and heard over a websocket.
@@ -36,8 +37,10 @@ func (w *witness) frames() {
 			t.Errorf("%s, want %s", data, kind)
 		}
 	}
-	say(`{"type":"hello","ref":0,"raw":false}`)
+	say(`{"type":"hello","ref":0,"raw":false,"pings":false}`)
 	hear("welcome")
+	ping := frame.Agent{Type: frame.TypePing} // a real one takes seconds
+	w.valid("ServerFrame", ping.Append(nil))
 
 	const acknowledged = `"node":"@g","owner":"o","idempotent":true,"wait":true,"key":"k","ttl":"1m"`
 	for kind, options := range map[string]string{
@@ -61,7 +64,7 @@ func (w *witness) frames() {
 	say(`{"type":"send","ref":1,"node":"@g"}`)
 	hear("fault")
 	say(`{"type":"push","node":"n"}`)
-	say(`{"type":"flush","ref":2}`)
+	say(`{"type":"flush","ref":2,"kind":"push","node":"n"}`)
 	hear("fault")
 	hear("result")
 	a.say(nil)
@@ -77,10 +80,10 @@ func (w *witness) frames() {
 		records <- api.Record{Type: api.RecordMessage, Seq: uint64(seq), Message: &streamed}
 		hear("message")
 	}
-	say(`{"type":"drain","ref":3}`)
+	say(`{"type":"drain","ref":3,"declined":true}`)
 	say(`{"type":"cancel","ref":3}`)
 	hear("end")
-	say(`{"type":"listen","ref":4,"topics":["t.*"],"groups":["@g"],"answer":true,"watch":false,"slots":3,"limit":9}`)
+	say(`{"type":"listen","ref":4,"topics":["t.*"],"groups":["@g"],"answer":true,"watch":false,"timeout":"1m","slots":3,"limit":9}`)
 	hear("attached")
 	records <- api.Record{Type: api.RecordAttached, Session: "session", Agent: "node1", Warning: "why"}
 	hear("attached")

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/cmd/internal/session"
 )
 
@@ -49,9 +50,13 @@ func (c *call) session(ctx context.Context) (any, error) {
 // sessionConfig returns what the sessions of the control socket and the gateway have in common.
 func (b *base) sessionConfig() session.Config {
 	direct, _ := b.agent.(session.Direct)
+	var memory *session.Memory
+	if direct != nil {
+		memory = direct.SessionMemory()
+	}
 	return session.Config{
-		Agent: joinedAgent{b.agent, b}, Direct: direct, Log: b.log,
-		Calls: b.limits.inFlight, Window: b.limits.window, Timeout: callTime,
+		Agent: joinedAgent{b.agent, b}, Direct: direct, Memory: memory, Log: b.log,
+		Calls: b.limits.inFlight, Window: b.limits.window, Timeout: callTime, HandlerTimeout: runner.DefaultTimeout,
 		Detached: b.ctx, Closing: b.closing,
 	}
 }

@@ -2,6 +2,7 @@ package session
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -49,6 +50,10 @@ func (s *session) attach(f *frame.Client) error {
 		cancel(nil)
 		return err
 	}
+	s.wantPulse()
+	if opts.Answer && !isSubscription && !s.forCommand { // a command reports its own timeout, which may be none
+		opts.Timeout = cmp.Or(opts.Timeout, s.HandlerTimeout)
+	}
 	opts.Sink = a
 	open := s.Agent.Listen
 	if isSubscription {
@@ -92,6 +97,8 @@ func checkAttachment(o *api.ListenOptions, isSubscription bool) error {
 		return usage("a listener that only watches cannot answer or enter groups; leave out watch, or the others")
 	case o.Slots > 0 && !o.Answer:
 		return usage("slots needs answer: other listeners get copies of all messages")
+	case o.Timeout > 0 && !o.Answer:
+		return usage("timeout needs answer: other listeners get copies, which have no time limit")
 	}
 	return api.CheckTopics(o.Topics)
 }
@@ -142,6 +149,18 @@ func (s *session) findAttached(ref frame.Ref) (a *attachment, name string) {
 		}
 	}
 	return nil, ""
+}
+
+// names returns the agent's names for those that are attached.
+func (as *attachments) names() (names []string) {
+	as.mu.Lock()
+	defer as.mu.Unlock()
+	for _, a := range as.byRef {
+		if name := a.name.Load(); name != nil {
+			names = append(names, *name)
+		}
+	}
+	return names
 }
 
 func (as *attachments) endAll(why error) {

@@ -38,19 +38,20 @@ const fakeWindow = 64 << 10
 
 // serveFake serves a session over a connection without a buffer. The result of end is its log.
 func serveFake(t *testing.T, deliver deliverFunc) (p *peer, end func() string) {
-	return serveFakeUntil(t, deliver, nil)
+	return serveFakeWith(t, hello, deliver, func(*session.Config) {})
 }
 
-// serveFakeUntil is serveFake for a server that begins to close with closing.
-func serveFakeUntil(t *testing.T, deliver deliverFunc, closing <-chan struct{}) (p *peer, end func() string) {
+// serveFakeWith is serveFake with another first frame and Config.
+func serveFakeWith(t *testing.T, hello string, deliver deliverFunc, change func(*session.Config)) (p *peer, end func() string) {
 	ours, theirs := net.Pipe()
 	var log strings.Builder
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		session.Serve(context.Background(), session.NewSocketConn(theirs, nil), session.Config{
+		cfg := session.Config{
 			Agent: fakeAgent{deliver: deliver}, Log: slog.New(slog.NewTextHandler(&log, nil)),
-			Calls: 100, Window: fakeWindow, Timeout: time.Hour, Detached: context.Background(), Closing: closing,
+			Calls: 100, Window: fakeWindow, Timeout: time.Hour, Detached: context.Background(),
+			Lost:  func(int) {},
 			Check: func(*api.Delivery, time.Duration) error { return nil },
 			Fault: func(err error, _, _ bool) *api.Fault {
 				if f, ok := errors.AsType[*api.Fault](err); ok {
@@ -58,10 +59,13 @@ func serveFakeUntil(t *testing.T, deliver deliverFunc, closing <-chan struct{}) 
 				}
 				return api.NewFault(api.CodeInternal, "", err.Error(), err)
 			},
-		})
+		}
+		change(&cfg)
+		session.Serve(context.Background(), session.NewSocketConn(theirs, nil), cfg)
 	}()
 	p = newPeer(t, ours, ours)
-	p.sync()
+	p.say("%s", hello)
+	p.hear(frame.TypeWelcome)
 	end = func() string {
 		ours.Close()
 		<-ended
@@ -134,11 +138,8 @@ func TestUnreadRepliesAreBounded(t *testing.T) {
 		}
 		close(release)
 		synctest.Wait()
-		for range 64 {
-			p.hear(frame.TypeResult)
-		}
-		for range 6 {
-			p.hearFault(api.CodeBusy, api.Unknown)
+		if got := p.countReplies(70); got != 64 {
+			t.Errorf("got %d replies", got)
 		}
 	})
 }
@@ -242,7 +243,7 @@ func TestQuietPushWaitsWhileItsLinkMoves(t *testing.T) {
 func TestStoppingSessionAnswersAFlush(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		release, closing := make(chan struct{}), make(chan struct{})
-		p, _ := serveFakeUntil(t, stuckAt("slow", release), closing)
+		p, _ := serveFakeWith(t, hello, stuckAt("slow", release), func(c *session.Config) { c.Closing = closing })
 		p.say(`{"type":"push","node":"slow"}`)
 		synctest.Wait()
 		close(closing)
@@ -274,4 +275,62 @@ func TestPanicFailsOnlyItsCall(t *testing.T) {
 		p.hearFault(api.CodeInternal, "")
 		p.sync()
 	})
+}
+
+func TestFlushOfOneLane(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, _ := serveFake(t, func(_ context.Context, d api.Delivery) (api.Result, error) {
+			time.Sleep(map[string]time.Duration{"quick": time.Second, "": 2 * time.Second, "slow": 3 * time.Second}[d.Node])
+			return api.Result{}, nil
+		})
+		p.say(`{"type":"push","node":"slow"}`)
+		p.say(`{"type":"push","node":"quick"}`)
+		p.say(`{"type":"publish","topic":"t"}`)
+		start := time.Now()
+		for seconds, lane := range []string{`"push","node":"idle"`, `"push","node":"quick"`, `"publish"`, `"push","node":"slow"`} {
+			p.say(`{"type":"flush","ref":1,"kind":%s}`, lane)
+			p.hear(frame.TypeResult)
+			if took := time.Since(start); took != time.Duration(seconds)*time.Second {
+				t.Errorf("%s: flushed after %v", lane, took)
+			}
+		}
+		p.say(`{"type":"flush","ref":1,"node":"slow"}`)
+		p.hearFault(api.CodeUsage, "")
+	})
+}
+
+// The reader uses its buffer again for the next frame.
+func TestWaitingMessageKeepsItsBody(t *testing.T) {
+	for _, fields := range []string{`"type":"send","ref":1`, `"type":"push"`} {
+		synctest.Test(t, func(t *testing.T) {
+			p, _ := serveFake(t, func(_ context.Context, d api.Delivery) (api.Result, error) {
+				time.Sleep(time.Second)
+				if string(d.Body) != d.Node {
+					t.Errorf("%s: the message for %s has the body %q", fields, d.Node, d.Body)
+				}
+				return api.Result{}, nil
+			})
+			for _, node := range []string{"one", "two"} {
+				p.say(`{%s,"node":%q,"size":3}`+"\n%[2]s", fields, node)
+			}
+		})
+	}
+}
+
+func TestWhatOutlivesItsConnection(t *testing.T) {
+	for kind, want := range map[string]error{api.KindOutbox: nil, api.KindSend: context.Canceled} {
+		synctest.Test(t, func(t *testing.T) {
+			got := errors.New("it has not begun")
+			p, end := serveFake(t, func(ctx context.Context, _ api.Delivery) (api.Result, error) {
+				time.Sleep(time.Second)
+				got = ctx.Err()
+				return api.Result{}, got
+			})
+			p.call(1, kind, "n", "t", nil)
+			end()
+			if got != want {
+				t.Errorf("%s: got %v, want %v", kind, got, want)
+			}
+		})
+	}
 }

@@ -182,11 +182,11 @@ func (c *call) handled(member string, reply []byte, b *flush.Batch) {
 	s, ref, isRequest := c.session, c.ref, c.kind == api.KindRequest
 	defer s.work.done()
 	s.calls.remove(c) // before the client can see the result, and use its place
-	if len(reply) == 0 {
+	if !isRequest || len(reply) <= smallReply {
 		s.out.lock()
-	} else if !s.out.lockIfRoom(replyBacklog) {
-		s.queue(frame.Agent{Type: frame.TypeFault, Ref: ref, Node: member, Error: s.fault(replyDropped(), true)})
-		return // the writer is at work, or the connection has ended
+	} else if !s.out.lockIfRoom(messageBacklog) {
+		s.out.park(parkedReply{to: s, ref: ref, member: member, body: reply})
+		return
 	}
 	if isRequest {
 		s.out.buf = frame.AppendReply(s.out.buf, ref, member, reply, s.raw)
@@ -195,12 +195,6 @@ func (c *call) handled(member string, reply []byte, b *flush.Batch) {
 	}
 	s.out.unlock()
 	b.Add(s.out)
-}
-
-func replyDropped() error {
-	return api.NewFault(api.CodeBusy, api.Unknown, fmt.Sprintf(
-		"the request was handled and its reply dropped (%s): this connection has not read %d MiB; read faster, or make fewer requests at a time",
-		api.Unknown, replyBacklog>>20), nil)
 }
 
 func (c *call) fail(member string, err error) {

@@ -9,10 +9,11 @@ import (
 
 // calls is the window of a session: the calls that have no result yet.
 type calls struct {
-	mu    sync.Mutex
-	open  []*call // in no order; each knows its index
-	bytes int
-	idle  []*call // to be used again; only the reading goroutine takes one
+	mu     sync.Mutex
+	open   []*call // in no order; each knows its index
+	bytes  int
+	memory share   // for bytes
+	idle   []*call // to be used again; only the reading goroutine takes one
 }
 
 // openCall returns a call with a body of that size, if the window has room for it. The call must be closed.
@@ -39,6 +40,8 @@ func (w *calls) add(s *session, ref frame.Ref, size int) (c *call, err error) {
 		return nil, busy("%d calls of this connection are under way; wait for a result", s.Calls)
 	case size > 0 && w.bytes+size > s.Window:
 		return nil, busy("the calls of this connection have %d bytes under way, and the window is %d; wait for a result", w.bytes, s.Window)
+	case size > 0 && !w.memory.allows(w.bytes+size):
+		return nil, busy("the calls of all clients have filled the agent's memory, %d bytes of it by this connection; wait for a result", w.bytes)
 	}
 	if s.Bodies != nil {
 		if err := s.Bodies.Take(size); err != nil {
@@ -54,6 +57,7 @@ func (w *calls) add(s *session, ref frame.Ref, size int) (c *call, err error) {
 	c.cancel, c.isStarted = nil, false
 	w.open = append(w.open, c)
 	w.bytes += size
+	w.memory.set(w.bytes)
 	return c, nil
 }
 
@@ -68,6 +72,7 @@ func (w *calls) remove(c *call) {
 	last.index, w.open[c.index] = c.index, last
 	w.open = w.open[:len(w.open)-1]
 	w.bytes -= c.size
+	w.memory.set(w.bytes)
 	w.idle = append(w.idle, c)
 }
 

@@ -16,12 +16,14 @@ import (
 // Config is what a session needs of its server. All fields must be set, unless they say otherwise.
 type Config struct {
 	Agent  Agent
-	Direct Direct // nil: all takes the general way
+	Direct Direct  // nil: all takes the general way
+	Memory *Memory // nil: only the bounds of one session apply
 	Log    *slog.Logger
 
-	Calls   int           // at a time
-	Window  int           // bytes of calls, and again of the messages in lanes
-	Timeout time.Duration // of a message that names none
+	Calls          int           // at a time
+	Window         int           // bytes of calls, and again of the messages in lanes
+	Timeout        time.Duration // of a message that names none
+	HandlerTimeout time.Duration // of an answering listener that names none
 
 	IsLocal bool   // the client may use what only the commands do
 	Bodies  Budget // that the bodies of calls share with other sessions; may be nil
@@ -68,6 +70,9 @@ type Direct interface {
 	// SetFrozen says whether the client of a listener or subscriber has stopped working. A frozen one gets no new
 	// messages, and keeps those that it has.
 	SetFrozen(session string, frozen bool)
+
+	// SessionMemory returns the one Memory for the sessions of all servers.
+	SessionMemory() *Memory
 }
 
 // Budget bounds the memory of bodies.

@@ -7,7 +7,8 @@
 //   - a publish, push or message for the outbox to a lane, which keeps their order (lane.go)
 //   - the frames of listeners and subscriptions to their attachments (attachment.go)
 //
-// All frames for the client go through one buffer (output.go).
+// All frames for the client go through one buffer (output.go). All sessions share one [Memory].
+// A client that stops working gets no further messages (pulse.go).
 //
 // The fast way needs no goroutine for a message: see [Direct]. It serves only plain success.
 // Everything else takes the general way, Agent.Deliver and the records of a listener, like an HTTP request.

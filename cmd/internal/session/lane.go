@@ -5,6 +5,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,14 +18,16 @@ import (
 // lanes keep the order of a session's messages where that is promised. A lane has the publishes, or the pushes to
 // one node, or the stored messages for one node. So a node that is slow holds up no other.
 //
-// Only the reading goroutine adds to them. It waits while they hold a window of bytes, or are as many as calls may be.
+// Only the reading goroutine adds to them. It waits while they hold a window of bytes or their share of the Memory,
+// or are as many as calls may be.
 type lanes struct {
 	s *session
 
-	mu    sync.Mutex
-	room  sync.Cond // on mu
-	all   map[laneKey]*lane
-	bytes int
+	mu     sync.Mutex
+	room   sync.Cond // on mu
+	all    map[laneKey]*lane
+	bytes  int
+	memory share // for bytes
 
 	publishes *lane // it stays in all, with its memory
 
@@ -73,6 +77,7 @@ type item struct {
 
 func (ls *lanes) init(s *session) {
 	ls.s = s
+	ls.memory = share{s.Memory.bodies.Account(0)}
 	ls.room.L = &ls.mu
 	ls.publishes = &lane{lanes: ls, key: laneOf(api.KindPublish, "")}
 	ls.all = map[laneKey]*lane{ls.publishes.key: ls.publishes}
@@ -184,9 +189,12 @@ func (ls *lanes) logLosses() {
 	}
 }
 
-// flush gets its result when each lane has reached its present end.
-func (s *session) flush(ref frame.Ref) error {
-	c, err := s.openCall(ref, frame.TypeFlush, 0)
+// flush gets its result when each lane that it covers has reached its present end.
+func (s *session) flush(f *frame.Client) error {
+	if f.Kind != api.KindPush && (f.Node != "" || f.Kind != "" && f.Kind != api.KindPublish) {
+		return usage(`a flush has the kind "push" and a node, or the kind "publish", or neither`)
+	}
+	c, err := s.openCall(f.Ref, frame.TypeFlush, 0)
 	if err != nil {
 		return err
 	}
@@ -198,7 +206,7 @@ func (s *session) flush(ref frame.Ref) error {
 	}
 	left.Add(1)
 	s.lanes.mu.Lock()
-	for _, l := range s.lanes.all {
+	for _, l := range s.lanes.coveredLocked(f) {
 		if l.state != laneIdle && l.key.kind != api.KindOutbox {
 			left.Add(1)
 			l.add(item{job: arrive})
@@ -206,6 +214,17 @@ func (s *session) flush(ref frame.Ref) error {
 	}
 	s.lanes.mu.Unlock()
 	arrive(nil)
+	return nil
+}
+
+// coveredLocked returns the lanes that a flush names. One for pushes without a node covers all.
+func (ls *lanes) coveredLocked(flush *frame.Client) []*lane {
+	if flush.Kind != api.KindPublish && flush.Node == "" {
+		return slices.Collect(maps.Values(ls.all))
+	}
+	if l := ls.all[laneOf(flush.Kind, flush.Node)]; l != nil {
+		return []*lane{l}
+	}
 	return nil
 }
 
@@ -247,7 +266,9 @@ func (ls *lanes) addPublish(topic string, body []byte, number uint64) error {
 	return nil
 }
 
-func (ls *lanes) hasRoom() bool { return ls.bytes < ls.s.Window }
+func (ls *lanes) hasRoom() bool {
+	return ls.bytes < ls.s.Window && ls.memory.allows(ls.bytes+assuredBytes)
+}
 
 // await releases ls.mu until a lane has made room.
 func (ls *lanes) await() {
@@ -256,7 +277,9 @@ func (ls *lanes) await() {
 	ls.s.batch.Flush()
 	ls.mu.Lock()
 	if ls.bytes == bytes && len(ls.all) == count {
+		ls.s.pulse.reader.Store(awaitsLanes)
 		ls.room.Wait()
+		ls.s.pulse.reader.Store(awaitsFrames)
 	}
 }
 
@@ -269,6 +292,7 @@ func (l *lane) setDue() {
 func (l *lane) add(it item) {
 	l.waiting.items = append(l.waiting.items, it)
 	l.bytes += it.size + frame.Overhead
+	l.memory.set(l.bytes)
 }
 
 // Flush starts a lane that is due.
@@ -283,7 +307,7 @@ func (l *lane) run() {
 	defer l.s.work.done()
 	for t, ok := l.next(turns{}); ok; t, ok = l.next(t) {
 		bodies, finished := t.bodies, 0
-		for _, it := range t.items {
+		for i, it := range t.items {
 			finished += it.size + frame.Overhead
 			if it.job == nil {
 				l.s.publish(it.topic, bodies[:it.size], it.number)
@@ -292,6 +316,7 @@ func (l *lane) run() {
 			}
 			l.free(finished) // before the result of a flush can tell the client so
 			finished = 0
+			t.items[i].job = nil // its body is no longer counted
 			it.job(l)
 		}
 		l.free(finished)
@@ -323,5 +348,6 @@ func (ls *lanes) free(bytes int) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	ls.bytes -= bytes
+	ls.memory.set(ls.bytes)
 	ls.room.Signal()
 }

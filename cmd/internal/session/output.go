@@ -6,9 +6,9 @@ import (
 	"sync"
 )
 
-// Bounds on the bytes that a client has not read.
+// Bounds on the bytes that a client has not read. They are lower while the Memory is short.
 const (
-	messageBacklog = 1 << 20  // beyond it, messages wait in the queues of their listeners
+	messageBacklog = 1 << 20  // beyond it, messages wait in the queues of their listeners, and replies are parked
 	readBacklog    = 8 << 20  // beyond it, the client's frames wait in the connection
 	replyBacklog   = 64 << 20 // beyond it, replies are dropped
 )
@@ -22,8 +22,9 @@ var errOutputClosed = errors.New("the connection to the client has ended")
 //
 // To queue frames, call lock or one of its variants, append to buf, and call unlock. Then call Flush or flushSoon.
 type output struct {
-	conn Conn
-	wake chan struct{} // for run; buffered
+	conn    Conn
+	parking *parking
+	wake    chan struct{} // for run; buffered
 
 	mu      sync.Mutex
 	room    sync.Cond // on mu: unread has fallen, or closed is set
@@ -34,15 +35,32 @@ type output struct {
 	written uint64 // bytes, ever
 	writing bool   // a goroutine has taken on buf
 	closed  bool
+	memory  share // for buf and rest
+
+	parked      []parkedReply // the oldest first
+	parkedBytes int
 }
 
-func newOutput(conn Conn) *output {
-	o := &output{conn: conn, wake: make(chan struct{}, 1)}
+func newOutput(conn Conn, m *Memory) *output {
+	o := &output{conn: conn, parking: &m.replies, memory: share{m.frames.Account(0)}, wake: make(chan struct{}, 1)}
 	o.room.L = &o.mu
 	return o
 }
 
-func (o *output) unread() int { return len(o.buf) + len(o.rest) }
+func (o *output) buffered() int { return len(o.buf) + len(o.rest) }
+
+func (o *output) unread() int { return o.buffered() + o.parkedBytes }
+
+// hasRoom reports whether fewer than limit bytes are unread, and the Memory allows more.
+func (o *output) hasRoom(limit int) bool {
+	return o.unread() < limit && o.memory.allows(o.buffered()+assuredBytes)
+}
+
+func (o *output) writtenBytes() uint64 {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.written
+}
 
 func (o *output) lock() { o.mu.Lock() }
 
@@ -50,13 +68,20 @@ func (o *output) unlock() {
 	if o.closed {
 		o.buf = o.buf[:0]
 	}
+	o.chargeLocked()
 	o.mu.Unlock()
+}
+
+func (o *output) chargeLocked() {
+	if !o.closed {
+		o.memory.set(o.buffered())
+	}
 }
 
 // lockIfRoom locks o if fewer than limit bytes are unread.
 func (o *output) lockIfRoom(limit int) bool {
 	o.mu.Lock()
-	if o.closed || o.unread() >= limit {
+	if o.closed || !o.hasRoom(limit) {
 		o.mu.Unlock()
 		return false
 	}
@@ -71,7 +96,7 @@ func (o *output) lockWhenRoom(ctx context.Context, limit int) error {
 	defer context.AfterFunc(ctx, o.ring)()
 	o.flushSoon()
 	o.mu.Lock()
-	for !o.closed && o.unread() >= limit && ctx.Err() == nil {
+	for !o.closed && !o.hasRoom(limit) && ctx.Err() == nil {
 		o.room.Wait()
 	}
 	err := ctx.Err()
@@ -99,7 +124,7 @@ func (o *output) awaitWritten(ctx context.Context) bool {
 	o.flushSoon()
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for end := o.written + uint64(o.unread()); !o.closed && o.written < end; o.room.Wait() {
+	for end := o.written + uint64(o.buffered()); !o.closed && o.written < end; o.room.Wait() {
 		if ctx.Err() != nil {
 			return false
 		}
@@ -140,7 +165,7 @@ func (o *output) flushSoon() {
 }
 
 func (o *output) unlockAndFlushSoon() {
-	if !o.writing && len(o.buf) > 0 {
+	if !o.writing && o.unread() > 0 {
 		o.writing = true
 		o.handOver()
 	}
@@ -156,6 +181,8 @@ func (o *output) handOver() {
 
 // take begins the writing of buf.
 func (o *output) take() {
+	o.unparkLocked()
+	o.chargeLocked()
 	o.taken, o.rest = o.buf, o.buf
 	o.buf, o.spare = o.spare[:0], nil
 }
@@ -170,6 +197,7 @@ func (o *output) advance(n int) {
 		}
 		o.taken, o.rest = nil, nil
 	}
+	o.chargeLocked()
 	o.room.Broadcast()
 }
 
@@ -208,6 +236,10 @@ func (o *output) close() {
 	defer o.mu.Unlock()
 	o.closed = true
 	o.buf = nil
+	o.memory.set(0)
+	for len(o.parked) > 0 {
+		o.popParkedLocked()
+	}
 	o.room.Broadcast()
 	o.handOver()
 }

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"runtime/debug"
 	"sync"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/flush"
 )
 
@@ -20,9 +22,10 @@ type session struct {
 	out  *output
 
 	// The first frame sets these.
-	greeted    bool // it was hello
-	raw        bool
-	forCommand bool
+	greeted      bool // it was hello
+	raw          bool
+	forCommand   bool
+	answersPings bool
 
 	// Only the reading goroutine uses these.
 	begun bool // a frame was read
@@ -33,7 +36,8 @@ type session struct {
 	lanes       lanes
 	attachments attachments
 
-	work work
+	pulse pulse
+	work  work
 }
 
 // Serve speaks the protocol on conn until the client leaves or the server closes, and closes conn.
@@ -41,13 +45,19 @@ type session struct {
 func Serve(ctx context.Context, conn Conn, cfg Config) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	s := &session{Config: cfg, ctx: ctx, conn: conn, out: newOutput(conn)}
+	if cfg.Memory == nil {
+		cfg.Memory = NewMemory(budget.New(math.MaxInt))
+	}
+	s := &session{Config: cfg, ctx: ctx, conn: conn, out: newOutput(conn, cfg.Memory)}
+	s.calls.memory = share{cfg.Memory.bodies.Account(0)}
+	s.pulse.wanted = make(chan struct{}, 1)
 	s.lanes.init(s)
 
 	var helpers sync.WaitGroup
 	defer helpers.Wait()
 	ended := make(chan struct{})
-	helpers.Go(s.out.run) // ends with s.out.close
+	helpers.Go(s.out.run)    // ends with s.out.close
+	helpers.Go(s.watchPulse) // ends with ctx
 	helpers.Go(func() {
 		select {
 		case <-s.Closing:
@@ -105,10 +115,13 @@ func (s *session) recoverPanic(err *error) {
 	}
 }
 
-// idle is called when the client's frames have run dry.
+// idle is called when the bytes of the latest read are used up.
 func (s *session) idle() {
 	s.batch.Flush()
+	s.heard()
+	s.pulse.reader.Store(awaitsOutput)
 	_ = s.out.awaitRoom(readBacklog) // a client that has gone may have left frames to read
+	s.pulse.reader.Store(awaitsFrames)
 }
 
 func (s *session) dispatch(f *frame.Client) error {
@@ -124,7 +137,7 @@ func (s *session) dispatch(f *frame.Client) error {
 	case frame.TypeHello:
 		return s.hello(f)
 	case frame.TypeFlush:
-		return s.flush(f.Ref)
+		return s.flush(f)
 	case frame.TypeListen, frame.TypeSubscribe:
 		return s.attach(f)
 	case frame.TypeReport:
@@ -142,6 +155,7 @@ func (s *session) dispatch(f *frame.Client) error {
 func (s *session) hello(f *frame.Client) error {
 	if !s.begun {
 		s.greeted, s.raw, s.forCommand = true, f.Raw && s.conn.CarriesRaw(), f.Wording == frame.WordingCommand
+		s.answersPings = f.Pings
 	}
 	if !s.greeted {
 		return usage("hello must be the first frame")

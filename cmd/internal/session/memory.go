@@ -1,0 +1,43 @@
+package session
+
+import "github.com/parley-mesh/parley/internal/budget"
+
+// assuredBytes is what each buffer of a session may hold whatever the other sessions do.
+const assuredBytes = 64 << 10
+
+// Memory is what all sessions of an agent share: three quarters of the node's budget at most, so the node's own
+// queues always have room. It has a part for each use, so clients that do not read leave room for the calls of others.
+type Memory struct {
+	bodies  *budget.Budget // of calls and quiet messages; beyond it a call is refused, and a quiet message is not read
+	frames  *budget.Budget // on their way to clients; beyond it messages wait in their queues, and replies are parked
+	replies parking
+}
+
+// NewMemory returns the Memory within a node's budget.
+func NewMemory(node *budget.Budget) *Memory {
+	eighth := node.Limit() / 8
+	return &Memory{
+		bodies:  node.Part(3 * eighth),
+		frames:  node.Part(eighth),
+		replies: parking{memory: node.Account(2 * eighth), lastRead: make(map[*output]uint64)},
+	}
+}
+
+// share is the charge for one buffer of a session. Its first assuredBytes are free, which also keeps
+// a client that keeps up away from the shared counters. The buffer's lock guards it.
+type share struct{ account budget.Account }
+
+// allows reports whether the buffer may grow to size bytes.
+func (s *share) allows(size int) bool {
+	return size <= assuredBytes || s.account.Fits(size-assuredBytes-s.account.Held())
+}
+
+// set records that the buffer has size bytes.
+func (s *share) set(size int) {
+	switch change := max(size-assuredBytes, 0) - s.account.Held(); {
+	case change > 0:
+		s.account.Force(change)
+	case change < 0:
+		s.account.Give(-change)
+	}
+}

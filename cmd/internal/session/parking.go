@@ -1,0 +1,137 @@
+package session
+
+import (
+	"bytes"
+	"fmt"
+	"sync"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/budget"
+)
+
+// smallReply is the size up to which a reply is never parked, since the fault for its loss would be no smaller.
+const smallReply = 256
+
+// parking is the memory for the replies of all clients that are behind with reading. A reply cannot wait at its
+// sender as a message does. When the memory is full, the client that has not read for longest loses its replies,
+// so frozen clients take nothing from those that read.
+type parking struct {
+	mu       sync.Mutex // comes after output.mu
+	memory   budget.Account
+	clock    uint64
+	lastRead map[*output]uint64 // of each output with parked replies: the clock when it took one, or parked its first
+}
+
+// parkedReply is the result of a request that waits outside of the output's buffer, where it can still be dropped.
+type parkedReply struct {
+	to     *session
+	ref    frame.Ref
+	member string
+	body   []byte
+}
+
+// park queues a reply for which the buffer has no room, or else the fault for its loss. It copies the body.
+func (o *output) park(r parkedReply) {
+	for {
+		loser := o.tryPark(r)
+		switch loser {
+		case nil:
+			return
+		case o:
+			r.reportLoss()
+			return
+		}
+		if lost, ok := loser.dropParked(); ok {
+			lost.reportLoss()
+		}
+	}
+}
+
+// tryPark parks r, or returns the output that must lose a reply.
+func (o *output) tryPark(r parkedReply) (loser *output) {
+	o.lock()
+	defer o.unlockAndFlushSoon()
+	if o.closed || o.unread() >= replyBacklog {
+		return o
+	}
+	if loser := o.parking.take(o, len(r.body)); loser != nil {
+		return loser
+	}
+	r.body = bytes.Clone(r.body)
+	o.parked = append(o.parked, r)
+	o.parkedBytes += len(r.body)
+	return nil
+}
+
+// dropParked removes a parked reply, unless the client has just read the last one.
+func (o *output) dropParked() (r parkedReply, ok bool) {
+	o.lock()
+	defer o.unlock()
+	if len(o.parked) == 0 {
+		return r, false
+	}
+	return o.popParkedLocked(), true
+}
+
+// unparkLocked moves parked replies into the buffer: one at least, so that other frames cannot starve them.
+func (o *output) unparkLocked() {
+	for moved := 0; len(o.parked) > 0 && moved < assuredBytes; {
+		o.parking.noteRead(o)
+		r := o.popParkedLocked()
+		o.buf = frame.AppendReply(o.buf, r.ref, r.member, r.body, r.to.raw)
+		moved += len(r.body)
+	}
+}
+
+func (o *output) popParkedLocked() parkedReply {
+	r := o.parked[0]
+	o.parked[0] = parkedReply{}
+	o.parked = o.parked[1:]
+	o.parkedBytes -= len(r.body)
+	o.parking.give(o, len(r.body), len(o.parked) == 0)
+	return r
+}
+
+func (r parkedReply) reportLoss() {
+	why := api.NewFault(api.CodeBusy, api.Unknown, fmt.Sprintf(
+		"the request was handled and its reply dropped (%s): this connection has left more unread than the agent can keep; "+
+			"read faster, or make fewer requests at a time", api.Unknown), nil)
+	r.to.send(frame.Agent{Type: frame.TypeFault, Ref: r.ref, Node: r.member, Error: r.to.fault(why, true)})
+}
+
+// take reserves size bytes for o. If they do not fit, it returns the output that has not read for longest.
+func (p *parking) take(o *output, size int) (stalest *output) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	fits := p.memory.Take(size)
+	if !fits { // so the account is not empty, and some output has a reply
+		for other, read := range p.lastRead {
+			if stalest == nil || read < p.lastRead[stalest] {
+				stalest = other
+			}
+		}
+		return stalest
+	}
+	if _, ok := p.lastRead[o]; !ok {
+		p.clock++
+		p.lastRead[o] = p.clock
+	}
+	return nil
+}
+
+func (p *parking) give(o *output, size int, isLast bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.memory.Give(size)
+	if isLast {
+		delete(p.lastRead, o)
+	}
+}
+
+func (p *parking) noteRead(o *output) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.clock++
+	p.lastRead[o] = p.clock
+}

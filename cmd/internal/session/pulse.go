@@ -1,0 +1,98 @@
+package session
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// A client that is silent for one beat gets a ping, and is frozen after frozenBeats. Silence is counted in beats and
+// not by the clock, so the time in which the agent itself was suspended counts as one beat at most.
+const (
+	beat        = 3 * time.Second
+	frozenBeats = 3
+)
+
+// readerState says what the goroutine that reads the client's frames waits for.
+type readerState = int32
+
+const (
+	awaitsFrames readerState = iota
+	awaitsOutput             // the client has too much to read
+	awaitsLanes              // which is not the client's doing
+)
+
+// pulse tells whether a client that has promised to answer pings still works. Any byte from it is a sign of life.
+// A frozen client has a ping to read, so it thaws as soon as it works again.
+type pulse struct {
+	wanted chan struct{} // has an element once the client has something attached; buffered
+
+	reader   atomic.Int32 // a readerState
+	isHeard  atomic.Bool  // since the latest beat
+	isFrozen atomic.Bool
+
+	telling sync.Mutex // keeps the calls of SetFrozen in order
+}
+
+// wantPulse has the client watched from now on, if it answers pings.
+func (s *session) wantPulse() {
+	if !s.answersPings || s.Direct == nil {
+		return
+	}
+	select {
+	case s.pulse.wanted <- struct{}{}:
+	default: // an earlier attachment has asked
+	}
+}
+
+// watchPulse runs until the session ends.
+func (s *session) watchPulse() {
+	select {
+	case <-s.pulse.wanted:
+	case <-s.ctx.Done():
+		return
+	}
+	silentBeats, written := 0, uint64(0)
+	for await.Sleep(s.ctx, beat) {
+		writtenBefore := written
+		written = s.out.writtenBytes()
+		isHeard, reader := s.pulse.isHeard.Swap(false), s.pulse.reader.Load()
+		// While the session does not read, the client's answer may wait in the connection.
+		if isHeard || reader == awaitsLanes || reader == awaitsOutput && written > writtenBefore {
+			silentBeats = 0
+			s.thaw()
+			continue
+		}
+		silentBeats++
+		switch {
+		case silentBeats == 1:
+			s.send(frame.Agent{Type: frame.TypePing})
+		case silentBeats >= frozenBeats: // at each beat, since a subscription may have been attached meanwhile
+			s.setFrozen(true)
+		}
+	}
+}
+
+// heard records that bytes have come from the client.
+func (s *session) heard() {
+	s.pulse.isHeard.Store(true)
+	s.thaw()
+}
+
+func (s *session) thaw() {
+	if s.pulse.isFrozen.Load() {
+		s.setFrozen(false)
+	}
+}
+
+func (s *session) setFrozen(frozen bool) {
+	s.pulse.telling.Lock()
+	defer s.pulse.telling.Unlock()
+	s.pulse.isFrozen.Store(frozen)
+	for _, name := range s.attachments.names() {
+		s.Direct.SetFrozen(name, frozen)
+	}
+}
