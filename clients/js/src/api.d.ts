@@ -113,6 +113,8 @@ export interface ListenOptions extends Omit<SubscribeOptions, "group" | "slots">
   answer?: boolean;
   /** True: it gets copies of all messages, which never count as handled. */
   watch?: boolean;
+  /** After so many milliseconds a message fails, and its signal aborts. An hour by default; Infinity for no limit. */
+  timeout?: number;
 }
 
 /** Its result, or that of its promise, is the reply to a request. An exception fails the message. */

@@ -12,7 +12,7 @@ import { Deferred, waitAtMost } from "./waiting.js";
 /** @typedef {import("./frames.js").Frame} Frame */
 /** @typedef {import("./session.js").Platform} Platform */
 
-const CLEANUP_TIME = 1000; // for cancelled handlers
+const FOREVER = 100 * 365 * 86400000;
 
 /**
  * @param {Platform} platform
@@ -119,8 +119,8 @@ class Client {
   }
 
   async #confirmAll() {
-    await this.#connection.waitForLine();
-    await this.#connection.session?.flush();
+    await this.#connection.waitForLines();
+    await this.#connection.session?.window.flush();
   }
 
   /**
@@ -132,12 +132,18 @@ class Client {
   async listen(topics, options, handler) {
     if (typeof options === "function" && handler === undefined) return this.listen(topics, {}, options);
     if (typeof options === "function" || typeof handler !== "function") throw new ParleyError("usage", "the last argument of listen is its handler");
-    const { group = [], watch, answer = !watch, slots = answer ? 1 : undefined, limit, onLagged, ...unknown } = options;
+    const { group = [], watch, answer = !watch, slots = answer ? 1 : undefined, limit, timeout, onLagged, ...unknown } = options;
     rejectUnknown("listen", unknown);
     rejectZero({ slots, limit });
     if (topics?.length === 0) throw new ParleyError("usage", "the topics are empty; null stands for all topics");
+    if (timeout !== undefined && !(typeof timeout === "number" && timeout > 0)) {
+      throw new ParleyError("usage", `the timeout of listen is ${timeout}; it is a number of milliseconds above 0, or Infinity for no limit`);
+    }
     const groups = [group].flat().map(groupName);
-    const fields = setFields({ type: "listen", topics: topics && [topics].flat(), groups: groups.length > 0 && groups, answer, slots, watch, limit });
+    const fields = setFields({
+      type: "listen", topics: topics && [topics].flat(), groups: groups.length > 0 && groups, answer, slots, watch, limit,
+      timeout: timeout && duration(Math.min(timeout, FOREVER)),
+    });
     return this.#begin(fields, onLagged, (receiver) => new Listener(receiver, handler, slots ?? 1));
   }
 
@@ -217,8 +223,7 @@ class Client {
     const allEnded = Promise.all(receivers.map((receiver) => receiver.ended.promise));
     for (const receiver of receivers) receiver.beginDrain();
     await waitAtMost(Promise.race([allEnded, this.#cancelled.promise]), grace);
-    for (const receiver of receivers) receiver.cancel();
-    await waitAtMost(allEnded, CLEANUP_TIME);
+    await Promise.all(receivers.map((receiver) => receiver.cutOff()));
     for (const receiver of receivers) this.#receivers.delete(receiver);
   }
 

@@ -4,6 +4,7 @@ import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, errorLog, failure, te
 import { duration } from "./frames.js";
 import { Lost, Session } from "./session.js";
 import { Deferred, Queue, waitAtMost } from "./waiting.js";
+import { laneKey } from "./window.js";
 
 /** @typedef {import("./frames.js").Frame} Frame */
 
@@ -34,6 +35,8 @@ class Waiter {
   /** @type {Deferred<void>} */
   woken = new Deferred();
   hasLeft = false;
+  /** @type {Deferred<void> | undefined} */
+  passed; // when it and all before it have left their line
 }
 
 /** Keeps a session with one agent, from open until close. */
@@ -55,8 +58,8 @@ export class Connection {
   #interrupted = new Deferred(); // by the end of the session, or by close
   #keeper = Promise.resolve();
   #forgetExit = () => {};
-  /** @type {Queue<Waiter>} */
-  #line = new Queue();
+  /** @type {Map<string, Queue<Waiter>>} */
+  #lines = new Map(); // by lane; none is empty
   /** @type {Set<Waiter>} */
   #waiters = new Set();
   /** @type {{first: ParleyError, count: number, outcome: import("./api.js").Outcome} | undefined} */
@@ -165,8 +168,7 @@ export class Connection {
   }
 
   roomFreed() {
-    while (this.#line.first?.hasLeft) this.#line.shift();
-    this.#line.first?.woken.resolve();
+    for (const line of this.#lines.values()) line.first?.woken.resolve();
   }
 
   /** @param {ParleyError} error */
@@ -202,7 +204,7 @@ export class Connection {
   // Sending.
 
   /**
-   * Calls write with a session that has room for a message, in the order of the callers, and returns its result.
+   * Calls write with a session that has room for a message, in the order of its lane's callers, and returns its result.
    * A quiet message has a deadline only while there is no session.
    * @template T
    * @param {Outgoing} message
@@ -212,7 +214,8 @@ export class Connection {
    * @returns {T | Promise<T>}
    */
   withRoom(message, deadline, quiet, write) {
-    if (this.#waiters.size === 0 && this.session?.hasRoom(message.body.length, quiet) && !message.signal?.aborted) {
+    const isFirst = this.#lines.size === 0 || !this.#lines.has(laneKey(message.fields));
+    if (isFirst && this.session?.hasRoom(message.fields, message.body.length, quiet) && !message.signal?.aborted) {
       return write(this.session, false);
     }
     return this.#waitForRoom(message, deadline, quiet, write);
@@ -231,7 +234,10 @@ export class Connection {
     if (this.isClosed) throw refusal("usage", "the client is closed");
     const waiter = new Waiter();
     const wake = () => waiter.woken.resolve();
-    this.#line.push(waiter);
+    const key = laneKey(fields);
+    const line = this.#lines.get(key) ?? new Queue();
+    this.#lines.set(key, line);
+    line.push(waiter);
     this.#waiters.add(waiter);
     signal?.addEventListener("abort", wake);
     try {
@@ -245,7 +251,10 @@ export class Connection {
         }
         if (left <= 0 && !session) throw refusal(UNREACHABLE, this.#outage);
         if (left <= 0 && !quiet) throw refusal("timeout", "earlier calls filled the window until its timeout");
-        if (this.#line.first === waiter && session?.hasRoom(body.length, quiet)) return write(session, true);
+        if (session && line.first === waiter) {
+          if (session.hasRoom(fields, body.length, quiet)) return write(session, true);
+          session.window.flushLane(session.window.lane(fields)); // beside slow lanes, its share is full before a flush is due
+        }
         waiter.woken = new Deferred();
         await waitAtMost(waiter.woken.promise, quiet && session ? Infinity : left);
       }
@@ -253,7 +262,9 @@ export class Connection {
       signal?.removeEventListener("abort", wake);
       waiter.hasLeft = true;
       this.#waiters.delete(waiter);
-      this.roomFreed();
+      while (line.first?.hasLeft) line.shift()?.passed?.resolve();
+      if (line.first) line.first.woken.resolve();
+      else this.#lines.delete(key);
     }
   }
 
@@ -262,10 +273,14 @@ export class Connection {
   }
 
   /** Waits until the callers that are in line now have left it, so that a flush covers the publishes that nobody awaits. */
-  async waitForLine() {
-    if (this.#waiters.size === 0) return;
-    const marker = { fields: { type: "flush" }, body: new Uint8Array(0), timeout: DEFAULT_TIMEOUT };
-    await this.#waitForRoom(marker, performance.now() + DEFAULT_TIMEOUT, true, () => {}).catch(() => {}); // each caller gets its own error
+  async waitForLines() {
+    const passings = [];
+    for (const { last } of this.#lines.values()) {
+      if (!last) continue;
+      last.passed ??= new Deferred();
+      passings.push(last.passed.promise);
+    }
+    await Promise.all(passings);
   }
 
   /** @param {Outgoing} message */

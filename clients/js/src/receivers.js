@@ -1,8 +1,9 @@
 // Listeners and subscriptions: they attach to each session, queue their messages, and answer them.
 
+import { Cut } from "./cut.js";
 import { HANDLER_FAILED, Never, NotNow, ParleyError, UNREACHABLE, decodeError, textOf } from "./errors.js";
 import { Delivery, NO_BYTES, encodeBody } from "./messages.js";
-import { Deferred, Queue } from "./waiting.js";
+import { Deferred, Queue, waitAtMost } from "./waiting.js";
 
 /** @typedef {import("./frames.js").Frame} Frame */
 /** @typedef {import("./session.js").Session} Session */
@@ -18,6 +19,8 @@ import { Deferred, Queue } from "./waiting.js";
  * @property {(receiver: Receiver, error: ParleyError | undefined) => void} onEnd
  */
 
+const CLEANUP_TIME = 1000; // for cancelled handlers
+const COUNT_TIME = 2000; // of silence, after which a drain that is cut off no longer waits for the agent's count
 const RETRY_PAUSE = 250;
 const ERROR_CHARACTERS = 2000;
 const TURN_TIME = 2; // of work on messages, after which the event loop gets its turn
@@ -51,6 +54,11 @@ export class Receiver {
   #ref = 0;
   #isAttached = false;
   #isDraining = false;
+  /** @type {Cut | undefined} */
+  #cut; // once the drain's grace is over
+  #cutting = Promise.resolve();
+  /** @type {Deferred<void>} */
+  #exhausted = new Deferred();
   #hasEnded = false;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #retry;
@@ -92,6 +100,77 @@ export class Receiver {
     else if (this.#isAttached) this.#session.write({ type: "drain", ref: this.#ref });
   }
 
+  /** Ends a drain whose grace is over: cancels the handlers, and counts what is left, here and at the agent. */
+  cutOff() {
+    if (!this.#cut && !this.#hasEnded) {
+      this.#cut = new Cut();
+      this.#cutting = this.#cancelAndCount(this.#cut);
+    }
+    return this.#cutting;
+  }
+
+  /** @param {Cut} cut */
+  async #cancelAndCount(cut) {
+    cut.isComplete = this.isExhausted;
+    cut.lost = [...this.inProgress].filter((delivery) => this.#isLostSilently(delivery)).length;
+    if (this.#session && this.#isAttached && this.#session.version > 1) {
+      this.#session.write({ type: "drain", ref: this.#ref, declined: true });
+    } else { // the agent cannot count
+      this.#session?.write({ type: "cancel", ref: this.#ref });
+      this.#detach();
+    }
+    this.#interrupt("it was cancelled", () => true);
+    this.#discardQueue(cut);
+
+    // Wait for the agent's end for as long as the rest of a stream keeps coming.
+    let receivedBefore = -1;
+    while (this.#session && this.#received > receivedBefore) {
+      receivedBefore = this.#received;
+      await waitAtMost(this.#exhausted.promise, COUNT_TIME);
+    }
+    this.cancel();
+    await waitAtMost(this.ended.promise, CLEANUP_TIME);
+    const loss = cut.error(this.#name);
+    if (loss) this.#settings.connection.report(loss);
+  }
+
+  /** @param {Cut} cut */
+  #discardQueue(cut) {
+    for (let item = this.#queue.shift(); item; item = this.#queue.shift()) {
+      if (item instanceof Gap) {
+        this.#reportGap(item.lost);
+        continue;
+      }
+      if (this.#isLostSilently(item)) cut.lost++;
+      this.#answer(item, { error: "its receiver has stopped", not_now: true }); // a stream goes on only after an answer
+    }
+  }
+
+  /**
+   * Returns whether nobody else reports or repeats a message, if it is not handled.
+   * @param {Delivery} delivery
+   */
+  #isLostSilently({ message }) {
+    const { type, group, watch } = this.#settings.fields;
+    if (type === "subscribe") return !group;
+    return !watch && (message.kind === "push" || message.kind === "broadcast");
+  }
+
+  /**
+   * @param {Cut} cut
+   * @param {Frame} frame
+   */
+  #countRest(cut, frame) {
+    if (frame.type === "lagged" && this.#settings.fields.type === "listen" && this.#hasJobs) {
+      cut.kept += frame.lost;
+    } else if (frame.type === "lagged") {
+      cut.lost += frame.lost;
+    } else if (frame.type === "end") {
+      cut.isComplete = !frame.error;
+      this.#exhaust(undefined);
+    }
+  }
+
   // What the connection and the session report.
 
   /** @param {Session} session */
@@ -115,14 +194,17 @@ export class Receiver {
   onMessage(delivery) {
     this.#queue.push(delivery);
     this.#received++;
-    this.wake();
+    if (this.#cut) this.#discardQueue(this.#cut);
+    else this.wake();
   }
 
   /** @param {Frame} frame */
   onFrame(frame) {
     const error = frame.error && decodeError(frame.error);
     const session = this.#session;
-    if (frame.type === "attached") {
+    if (this.#cut) {
+      this.#countRest(this.#cut, frame);
+    } else if (frame.type === "attached") {
       this.#attached(frame.warning);
     } else if (frame.type === "lagged") {
       this.#addGap(frame.lost);
@@ -130,6 +212,8 @@ export class Receiver {
       this.#cancelJob(frame.seq, frame.reason);
     } else if (frame.type === "fault" && this.#isAttached) {
       this.#settings.connection.report(error);
+    } else if (frame.type === "fault" && this.#settings.fields.timeout && session && session.version < 2) {
+      this.#exhaust(new ParleyError("agent_too_old", `${this.#name}: the agent is too old for a timeout; upgrade it, or leave timeout out`));
     } else if (session && error?.code === UNREACHABLE) {
       this.#loseAttachment();
       if (!this.isExhausted) this.#retry = setTimeout(() => this.attach(session), RETRY_PAUSE);
@@ -166,6 +250,7 @@ export class Receiver {
   #exhaust(error) {
     if (!this.isExhausted) {
       this.isExhausted = true;
+      this.#exhausted.resolve();
       this.#detach();
       this.#settings.connection.attachments.delete(this);
       if (this.#beginning) this.#beginning.reject(error ?? new ParleyError("canceled", `${this.#name} ended before it began`));
@@ -246,6 +331,7 @@ export class Receiver {
    * @param {boolean} [mayWait] for the answers to the next messages in the queue
    */
   succeed(delivery, reply, mayWait) {
+    if (this.#cut && this.#isLostSilently(delivery)) this.#cut.lost--; // it has finished all the same
     const limit = this.#session?.messageBytes ?? Infinity;
     if (reply.length <= limit) {
       this.#answer(delivery, {}, reply, mayWait && this.#queue.length > 0);

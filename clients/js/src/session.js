@@ -1,11 +1,13 @@
-// One session of the protocol: its frames in both directions, its calls and its window.
+// One session of the protocol: its frames in both directions, and its calls.
 
 import { ParleyError, UNKNOWN, UNREACHABLE, decodeError, textOf } from "./errors.js";
 import { ByteBuffer, FrameReader, appendFrame } from "./frames.js";
 import { Delivery } from "./messages.js";
 import { Deferred } from "./waiting.js";
+import { SendWindow } from "./window.js";
 
 /** @typedef {import("./frames.js").Frame} Frame */
+/** @typedef {import("./window.js").Lane} Lane */
 
 /**
  * The byte stream to the agent.
@@ -44,16 +46,14 @@ import { Deferred } from "./waiting.js";
  * @property {(frame: Frame) => void} onFrame Takes any other frame with the receiver's ref.
  */
 
-const OVERHEAD = 128; // of each message in the window, in bytes
-const FLUSHES = 8; // under way at most; the window keeps room for them
-const FLUSH_DELAY = 50; // after which a quiet message is confirmed
 const BATCH_BYTES = 64 << 10; // after which a publisher lets the event loop run
 const FROZEN_TIME = 4000; // and a tick after its timeout, a call no longer waits for the agent
 const TICK = 1000;
 const TICKS_TO_PROBE = 15;
 const TICKS_TO_GIVE_UP = 60;
 const PROBE_BYTES = 128 << 10; // of output, after which the agent is asked for a sign of life
-const HELLO = { type: "hello", raw: true };
+const HELLO = { type: "hello", raw: true, pings: true };
+const SIGN_OF_LIFE = Uint8Array.of(10); // an empty line
 
 /** The session ended before a call had its answer. */
 export class Lost {
@@ -67,7 +67,9 @@ export class Lost {
 export class Session {
   node = "";
   instance = "";
+  version = 0; // of the agent's protocol
   messageBytes = 0;
+  window = new SendWindow((lane) => this.#writeFlush(lane), (error, count) => this.#owner.quietFailed(error, count));
   hasEnded = false;
   /** @type {ParleyError | undefined} */
   refusal; // of a frame, for which the agent ends the session
@@ -83,30 +85,16 @@ export class Session {
   #ticks = 0;
   #lastTick = -Infinity;
   #silentTicks = 0;
-  #freeCalls = 0;
-  #freeBytes = 0;
 
   #reader = new FrameReader();
   #output = new ByteBuffer();
   #unprobedBytes = 0;
   #lastRef = 0;
   #writtenRef = 0; // frames with a higher ref have not left
-  /** @type {Map<number, {answer: Deferred<Frame>, cost: number, deadline: number}>} */
+  /** @type {Map<number, {answer: Deferred<Frame>, lane: Lane, size: number, deadline: number}>} */
   #calls = new Map();
   /** @type {Map<number, Receiver>} */
   #receivers = new Map();
-
-  #quietSent = 0;
-  #quietConfirmed = 0;
-  #unflushedBytes = 0; // of the quiet messages after the last flush
-  #flushBytes = 0; // a quarter of the window
-  /** @type {Map<number, {sent: number, bytes: number}>} */
-  #flushes = new Map();
-  #flushIsDue = false;
-  /** @type {ReturnType<typeof setTimeout> | undefined} */
-  #flushTimer;
-  /** @type {{sent: number, resolve: () => void}[]} */
-  #flushWaiters = [];
 
   /**
    * @param {Owner} owner
@@ -148,11 +136,10 @@ export class Session {
     this.#greeted.resolve(error ?? new ParleyError(UNREACHABLE, `no session with the agent began: ${reason}`));
     this.#link?.close();
     clearInterval(this.#ticker);
-    clearTimeout(this.#flushTimer);
     this.#owner.sessionEnded(this, reason);
     for (const [ref, call] of this.#calls) call.answer.reject(new Lost(ref <= this.#writtenRef));
     this.#calls.clear();
-    this.#confirm(this.#quietSent, `the connection to the agent ended: ${reason}`);
+    this.window.end(`the connection to the agent ended: ${reason}`);
   }
 
   /** Notices an agent that is frozen or cut off. Silence is counted in ticks, so that a blocked program does not blame the agent. */
@@ -165,6 +152,8 @@ export class Session {
         call.answer.reject(new ParleyError("timeout", `the agent has not answered a call within its timeout (${UNKNOWN})`, UNKNOWN));
       }
     }
+    this.window.forgetIdleLanes();
+    if (this.#receivers.size > 0 && this.#silentTicks === 0) this.#showLife(); // on a thin link, a ping may wait behind what is arriving
     this.#silentTicks++;
     if (++this.#ticks % TICKS_TO_PROBE === 0) this.write(HELLO); // also while a backlog arrives, behind which the ping of a gateway waits
     if (this.#silentTicks === TICKS_TO_GIVE_UP) this.end(`it was silent for ${TICKS_TO_GIVE_UP} s`);
@@ -173,11 +162,17 @@ export class Session {
   // Writing.
 
   /**
+   * @param {Frame} fields
    * @param {number} size of the body
    * @param {boolean} quiet
    */
-  hasRoom(size, quiet) {
-    return size <= this.messageBytes && size + OVERHEAD <= this.#freeBytes && (quiet || this.#freeCalls > 0);
+  hasRoom(fields, size, quiet) {
+    return size <= this.messageBytes && this.window.hasRoom(this.window.lane(fields), size, quiet);
+  }
+
+  #showLife() {
+    this.#output.append(SIGN_OF_LIFE);
+    this.writeNow();
   }
 
   /**
@@ -213,10 +208,9 @@ export class Session {
     this.write({ ...fields, ref }, body);
     /** @type {Deferred<Frame>} */
     const answer = new Deferred();
-    const cost = body.length + OVERHEAD;
-    this.#calls.set(ref, { answer, cost, deadline });
-    this.#freeCalls--;
-    this.#freeBytes -= cost;
+    const lane = this.window.lane(fields);
+    this.#calls.set(ref, { answer, lane, size: body.length, deadline });
+    this.window.addCall(lane, body.length);
     return { ref, result: answer.promise };
   }
 
@@ -247,52 +241,20 @@ export class Session {
    */
   sendQuiet(fields, body) {
     this.write(fields, body);
-    this.#quietSent++;
-    this.#freeBytes -= body.length + OVERHEAD;
-    this.#unflushedBytes += body.length + OVERHEAD;
-    if (this.#unflushedBytes >= this.#flushBytes) {
-      this.#sendFlush();
-    } else {
-      this.#flushTimer ??= setTimeout(() => this.#sendFlush(), FLUSH_DELAY);
-    }
+    this.window.addQuiet(this.window.lane(fields), body.length);
     return this.#output.length < BATCH_BYTES ? undefined : new Promise((resolve) => this.#platform.defer(resolve));
   }
 
-  /** Waits until the quiet messages so far are confirmed, or reported to the owner. */
-  async flush() {
-    if (this.#quietConfirmed === this.#quietSent) return;
-    /** @type {Deferred<void>} */
-    const confirmed = new Deferred();
-    this.#flushWaiters.push({ sent: this.#quietSent, resolve: confirmed.resolve });
-    this.#sendFlush();
-    await confirmed.promise;
-  }
-
-  #sendFlush() {
-    clearTimeout(this.#flushTimer);
-    this.#flushTimer = undefined;
-    this.#flushIsDue = this.#flushes.size >= FLUSHES;
-    if (this.#flushIsDue || this.#unflushedBytes === 0) return;
-    const ref = ++this.#lastRef;
-    this.#flushes.set(ref, { sent: this.#quietSent, bytes: this.#unflushedBytes });
-    this.#unflushedBytes = 0;
-    this.write({ type: "flush", ref });
-  }
-
   /**
-   * Settles the quiet messages up to number sent. With a doubt, they may be lost.
-   * @param {number} sent
-   * @param {string | undefined} doubt
+   * Queues a flush for one lane, and returns its ref. An agent of version 1 can only flush all lanes.
+   * @param {Lane} lane
+   * @returns {number}
    */
-  #confirm(sent, doubt) {
-    const count = sent - this.#quietConfirmed;
-    if (count <= 0) return;
-    this.#quietConfirmed = sent;
-    if (doubt !== undefined) {
-      const message = `the last ${count} of the pushes and publishes may be lost (${UNKNOWN}): ${doubt}`;
-      this.#owner.quietFailed(new ParleyError(UNREACHABLE, message, UNKNOWN), count);
-    }
-    while (this.#flushWaiters[0]?.sent <= sent) this.#flushWaiters.shift()?.resolve();
+  #writeFlush({ kind, node }) {
+    const ref = ++this.#lastRef;
+    const scope = this.version > 1 ? { kind, node: kind === "push" && node ? String(node) : undefined } : {};
+    this.write({ type: "flush", ref, ...scope });
+    return ref;
   }
 
   // Reading.
@@ -321,6 +283,8 @@ export class Session {
       receiver.onFrame(frame);
     } else if (frame.type === "result" || frame.type === "fault") {
       this.#answered(frame, body);
+    } else if (frame.type === "ping") {
+      this.#showLife();
     } else if (frame.type === "welcome" && !this.instance) {
       this.#welcome(frame);
     }
@@ -332,35 +296,29 @@ export class Session {
    */
   #answered(frame, body) {
     const call = this.#calls.get(frame.ref);
-    const flush = this.#flushes.get(frame.ref);
     if (call) {
       this.#calls.delete(frame.ref);
-      this.#freeCalls++;
-      this.#freeBytes += call.cost;
+      this.window.removeCall(call.lane, call.size);
       frame.body = body;
       if (frame.error) call.answer.reject(decodeError(frame.error, frame.node));
       else call.answer.resolve(frame);
-    } else if (flush) {
-      this.#flushes.delete(frame.ref);
-      this.#freeBytes += flush.bytes;
-      this.#confirm(flush.sent, frame.error?.message);
-      if (this.#flushIsDue) this.#sendFlush();
     } else if (frame.number !== undefined) {
       this.#owner.quietFailed(decodeError(frame.error), 1);
     } else if (frame.ref === undefined) {
       this.refusal = decodeError(frame.error);
       this.#owner.report(this.refusal);
+    } else {
+      this.window.flushed(frame.ref, frame.error?.message);
     }
   }
 
   /** @param {Frame} frame */
-  #welcome({ node, instance, limits }) {
+  #welcome({ version, node, instance, limits }) {
     this.node = node;
     this.instance = instance;
     this.messageBytes = limits.message_bytes;
-    this.#freeCalls = limits.calls - FLUSHES;
-    this.#freeBytes = limits.window_bytes - FLUSHES * OVERHEAD;
-    this.#flushBytes = limits.window_bytes / 4;
+    this.version = version;
+    this.window.open(limits);
     this.#greeted.resolve(undefined);
   }
 }

@@ -141,11 +141,11 @@ test("a publisher waits for room, and hears of the loss", async (t) => {
   const publishing = fails((async () => {
     for (; published < 20; published++) await client.publish("news", new Uint8Array(MIB), { timeout: 10 });
   })(), "agent_unreachable", NOT_DELIVERED);
-  await until(() => published === 15);
-  assert.deepEqual([await Promise.race([publishing, sleep(50, "waits")]), published], ["waits", 15]);
+  await until(() => published === 8);
+  assert.deepEqual([await Promise.race([publishing, sleep(50, "waits")]), published], ["waits", 8]);
   await agent.kill();
   await publishing;
-  assert.match((await fails(client.flush(), "agent_unreachable", UNKNOWN)).message, /15/);
+  assert.match((await fails(client.flush(), "agent_unreachable", UNKNOWN)).message, /8 of/);
 });
 
 test("a call gives up a frozen agent", async (t) => {
@@ -235,7 +235,7 @@ test("an exit without close is not silent", async (t) => {
   const { machine, client } = await agentAndClient(t);
   const news = await client.subscribe("news", { limit: 3 });
   const program = run(machine, `const p = await connect(); for (const i of [0, 1, 2]) await p.publish("news", i); process.exit();`);
-  assert.match(String(await once(program.stderr, "data")), /last 3 .* may be lost/);
+  assert.match(String(await once(program.stderr, "data")), /3 of the last .* may be lost/);
   assert.deepEqual((await collect(news)).map((m) => m.json()), range(3));
 });
 

@@ -54,7 +54,7 @@ async function openSession(t) {
     session.writeNow();
     return written.slice(1);
   };
-  return { session, types, ...made };
+  return { session, link, types, ...made };
 }
 
 test("a backlog to the agent asks for signs of life", async (t) => {
@@ -82,4 +82,13 @@ test("a program that was blocked gets the answer that has waited", async (t) => 
   tick();
   feed({ type: "result", ref, outcome: "handled" });
   assert.equal((await result).outcome, "handled");
+});
+
+test("a ping is answered", async (t) => {
+  const { session, link, feed } = await openSession(t);
+  session.writeNow();
+  const written = [];
+  link.write = (data) => written.push(...data);
+  feed({ type: "ping" });
+  assert.deepEqual(written, [10]);
 });

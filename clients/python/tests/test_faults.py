@@ -162,13 +162,13 @@ class Restarts(AsyncCase):
 
         self.agent.freeze()
         publishing = asyncio.create_task(publish())
-        await until(lambda: published == 15)
+        await until(lambda: published == 8)
         await asyncio.sleep(0.05)
-        self.assertEqual((published, publishing.done()), (15, False))
+        self.assertEqual((published, publishing.done()), (8, False))
         self.agent.kill()
         await self.fails(publishing, "agent_unreachable", NOT_DELIVERED)
         error = await self.fails(self.client.flush(), "agent_unreachable", UNKNOWN)
-        self.assertIn("15", str(error))
+        self.assertIn("8 of", str(error))
 
     async def test_concurrent_flushes_all_hear_of_the_loss(self) -> None:
         self.agent.freeze()

@@ -50,7 +50,7 @@ class Reading(AsyncCase):
         await session.open(mock.NonCallableMock(dial=dial))
         got: list[parley.Message] = []
         session.attach(mock.NonCallableMock(on_message=got.append), "listen", {})
-        calls = [session.call(b"%d %d %b", b"", 0)[1] for _ in range(2)]
+        calls = [session.call(session.window.lane(("send", "b")), b"%d %d %b", b"", 0)[1] for _ in range(2)]
         for piece in pieces:
             feeds[0](piece)
         self.assertEqual(
@@ -80,8 +80,9 @@ class Probing(AsyncCase):
         return re.findall(rb'"type":"(\w+)"', self.written)
 
     async def test_backlog_to_the_agent_asks_for_signs_of_life(self) -> None:
+        lane = self.session.window.lane(("send", "b"))
         for _ in range(4):
-            self.session.call(b'{"type":"send","ref":%d,"size":%d}\n%b\n', bytes(100_000), 0)
+            self.session.call(lane, b'{"type":"send","ref":%d,"size":%d}\n%b\n', bytes(100_000), 0)
         self.assertEqual(self.types(), [b"send", b"send", b"hello"] * 2)
 
     async def test_client_that_only_reads_gives_signs_of_life(self) -> None:
@@ -89,3 +90,8 @@ class Probing(AsyncCase):
             self.feed(b"\n")
             self.session.tick()
         self.assertEqual(self.types(), [b"hello"] * 2)
+
+    async def test_ping_is_answered(self) -> None:
+        self.feed(b'{"type":"ping"}\n')
+        self.session.write_now()
+        self.assertEqual(self.written, b"\n")

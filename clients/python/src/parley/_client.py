@@ -18,7 +18,9 @@ from ._link import Gateway, LocalAgent
 from ._messages import Published, Receipt, Reply, Stored
 from ._receivers import CLEANUP_SECONDS, Handler, Listener, OnLagged, Receiver, Subscription
 from ._session import Frame
+from ._window import PUBLISHES
 
+_FOREVER_SECONDS = 100 * 365 * 86400
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 _ECHO_SECONDS = 0.5  # in which a further signal is the same stop: npm and timeout(1) deliver one twice
 
@@ -142,18 +144,18 @@ class Client:
             return Published(published["nodes"], published["groups"], published.get("handled", []))
         if headers or keep:
             await self._send_quiet("publish", None, topic, data, timeout, _options(headers, None, keep=keep))
-        elif timeout != DEFAULT_TIMEOUT or not (session := self._connection.session_with_room(len(data))):
+        elif timeout != DEFAULT_TIMEOUT or not (lane := self._connection.lane_with_room(PUBLISHES, len(data))):
             await self._send_quiet("publish", None, topic, data, timeout, None)
-        elif session.send_quiet(publish_template(topic), data):
+        elif lane.session.send_quiet(lane, publish_template(topic), data):
             await asyncio.sleep(0)
         return None
 
     async def _send_quiet(self, kind: str, node: str | None, topic: str, body: bytes, timeout: float, more: Frame | None) -> None:
         form = template(kind, node, topic, timeout, True, more) if more else plain_template(kind, node, topic, timeout, True)
-        session = self._connection.session_with_room(len(body))
-        if session is None:
-            session = await self._connection.wait_for_room(f"{kind} on {topic}", len(body), _after(timeout), quiet=True)
-        if session.send_quiet(form, body):
+        lane = self._connection.lane_with_room((kind, node), len(body))
+        if lane is None:
+            lane = await self._connection.wait_for_room(f"{kind} on {topic}", (kind, node), len(body), _after(timeout), quiet=True)
+        if lane.session.send_quiet(lane, form, body):
             await asyncio.sleep(0)
 
     async def flush(self) -> None:
@@ -161,19 +163,24 @@ class Client:
         await self._connection.flush()
 
     async def listen(self, topics: str | Iterable[str] | None, handler: Handler, *, group: str | Iterable[str] = (), slots: int = 1,
-                     answer: bool = True, watch: bool = False, limit: int | None = None, on_lagged: OnLagged | None = None) -> Listener:
+                     answer: bool = True, watch: bool = False, limit: int | None = None, timeout: float | None = None,
+                     on_lagged: OnLagged | None = None) -> Listener:
         """Call handler with the messages for this node on some topics or patterns, or on all with None.
 
         The handler is a function or a coroutine function, and up to slots of them run at once. Its result is the reply to a request.
-        An exception fails the message; see also NotNow and Never. The handler is cancelled when its sender gives up.
+        An exception fails the message; see also NotNow and Never. The handler is cancelled when its sender gives up,
+        and after timeout seconds: an hour by default, and never with math.inf.
 
         The node is a member of each group while the listener lasts. It ends after limit messages.
         With answer=False it gets copies of all but requests. With watch it gets copies of all, which never count as handled.
         """
+        if timeout is not None and not timeout > 0:
+            raise Error("usage", f"the timeout of listen is {timeout}; it must be above 0, or math.inf for no limit")
         answer = answer and not watch
         fields = options(
             topics=None if topics is None else _as_list(topics), groups=[group_name(g) for g in _as_list(group)] or None,
             answer=answer, slots=slots if answer else None, watch=watch, limit=limit,
+            timeout=timeout and duration(min(timeout, _FOREVER_SECONDS)),
         )
         listener = Listener(self._connection, "listen", fields, on_lagged, self._receiver_ended, handler)
         await self._begin(listener)
@@ -206,7 +213,10 @@ class Client:
         return receiver
 
     async def _begin(self, receiver: Receiver) -> None:
-        session = self._connection.session or await self._connection.wait_for_room(receiver._name, 0, _after(DEFAULT_TIMEOUT), quiet=True)
+        session = self._connection.session
+        if session is None:
+            lane = await self._connection.wait_for_room(receiver._name, ("listen", None), 0, _after(DEFAULT_TIMEOUT), quiet=True)
+            session = lane.session
         self._receivers.add(receiver)
         await receiver._begin(session)
 
@@ -246,16 +256,21 @@ class Client:
         if self._stopped:
             self._stopped.set()
         if self._stops > 1:
-            self._cancel(self._receivers)
+            for receiver in list(self._receivers):
+                receiver._cut_off()
 
     async def drain(self, grace: float | None = None) -> None:
-        """Drain all listeners and subscriptions, and wait for their end. Those that take longer than grace are cancelled."""
+        """Drain all listeners and subscriptions, and wait for their end.
+
+        Those that take longer than grace are cancelled, and on_error gets the number of their messages that were not handled.
+        """
         self._forbid_in_handler("drain")
         receivers = set(self._receivers)
         for receiver in receivers:
             receiver.begin_drain()
         await _wait_for_end(receivers, grace)
-        self._cancel(receivers)
+        for receiver in receivers:
+            receiver._cut_off()
         await _wait_for_end(receivers, None)
 
     async def close(self, grace: float | None = None) -> None:
@@ -290,7 +305,7 @@ class Client:
 
     async def _confirm_all(self) -> None:
         if session := self._connection.session:
-            await session.flush()
+            await session.window.flush()
 
     def _cancel(self, receivers: Iterable[Receiver]) -> None:
         for receiver in list(receivers):

@@ -11,7 +11,8 @@ from typing import Any, Callable, Protocol
 from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, ErrorLog, failure, log, require_plain
 from ._frames import plain_template, template
 from ._link import Gateway, LocalAgent
-from ._session import OVERHEAD, Lost, Result, Session
+from ._session import Lost, Result, Session
+from ._window import OVERHEAD, Lane, LaneKey
 
 FORKED = "the client belongs to the process that this one was forked from; connect after the fork"
 
@@ -38,7 +39,7 @@ class Connection:
         self._agent = agent
         self._on_error = on_error or ErrorLog()
         self._keeper: asyncio.Task[None] | None = None
-        self._line: deque[asyncio.Event] = deque()  # the callers that wait for a session or for room
+        self._lines: dict[LaneKey, deque[asyncio.Event]] = {}  # the callers that wait for a session or for room; none is empty
         self._closed = False
         self._outage = "the client is not connected yet"
         self._first_quiet_error: Error | None = None
@@ -149,8 +150,8 @@ class Connection:
         self._wake_all()
 
     def room_freed(self) -> None:
-        if self._line:
-            self._line[0].set()
+        for line in self._lines.values():
+            line[0].set()
 
     def report(self, error: Error) -> None:
         try:
@@ -182,24 +183,30 @@ class Connection:
         """Wait for the quiet messages, and raise their failure, also if another flush has raised it meanwhile."""
         raised_before = self._raised_quiet_error
         if self.session:
-            await self.session.flush()
+            await self.session.window.flush()
         self.raise_quiet_failure()
         if self._raised_quiet_error and self._raised_quiet_error is not raised_before:
             raise self._raised_quiet_error
 
     # Sending.
 
-    def session_with_room(self, size: int) -> Session | None:
-        """Return the session if a message can be written to it at once."""
+    def lane_with_room(self, key: LaneKey, size: int, is_first: bool = False) -> Lane | None:
+        """Return the lane if it has room for a body of that size, and no other caller is first in its line."""
         session = self.session
-        if session and size <= session.message_bytes and size + OVERHEAD <= session.free_bytes and not self._line:
-            return session
-        return None
+        if session is None or size > session.message_bytes or self._lines and key in self._lines and not is_first:
+            return None
+        window = session.window
+        try:
+            lane = window.lanes[key]
+        except KeyError:
+            lane = window.lane(key)
+        return lane if lane.bytes + size + OVERHEAD <= window.free_bytes else None
 
-    async def wait_for_room(self, what: str, size: int, deadline: float, quiet: bool) -> Session:
-        """Wait in line for a session with room. A quiet message has a deadline only while there is no session."""
+    async def wait_for_room(self, what: str, key: LaneKey, size: int, deadline: float, quiet: bool) -> Lane:
+        """Wait in the line of a lane until it has room. A quiet message has a deadline only while there is no session."""
         woken = asyncio.Event()
-        self._line.append(woken)
+        line = self._lines.setdefault(key, deque())
+        line.append(woken)
         timer = None
         try:
             if self.is_forked:
@@ -216,38 +223,46 @@ class Connection:
                         raise failure(UNREACHABLE, what, NOT_DELIVERED, self._outage)
                     if not quiet:
                         raise failure("timeout", what, NOT_DELIVERED, "earlier calls filled the window until its timeout")
-                if session and self._line[0] is woken and size + OVERHEAD <= session.free_bytes and (quiet or session.free_calls > 0):
-                    return session
+                if session and line[0] is woken:
+                    lane = self.lane_with_room(key, size, is_first=True)
+                    if lane and (quiet or session.window.has_call_for(lane)):
+                        return lane
+                    session.window.flush_lane(session.window.lane(key))  # beside slow lanes, its share is full before a flush is due
                 woken.clear()
                 await woken.wait()
             raise failure("canceled", what, NOT_DELIVERED, "the client was closed")
         finally:
             if timer:
                 timer.cancel()
-            self._line.remove(woken)
-            self.room_freed()
+            line.remove(woken)
+            if line:
+                line[0].set()
+            else:
+                del self._lines[key]
 
     def _wake_all(self) -> None:
-        for woken in self._line:
-            woken.set()
+        for line in self._lines.values():
+            for woken in line:
+                woken.set()
 
     async def call(self, kind: str, node: str | None, topic: str, body: bytes, timeout: float, more: dict[str, Any] | None) -> Result:
         """Make a call, by the rules for a connection that ends, and return its result."""
         deadline = asyncio.get_running_loop().time() + timeout
-        session = self.session_with_room(len(body))
+        lane = self.lane_with_room((kind, node), len(body))
         maybe_handled_by = None  # the instance of the agent that got the call and gave no answer
         while True:
             try:
-                if session is None or session.free_calls <= 0:
-                    session = await self.wait_for_room(_describe(kind, node, topic), len(body), deadline, quiet=False)
+                if lane is None or not lane.session.window.has_call_for(lane):
+                    lane = await self.wait_for_room(_describe(kind, node, topic), (kind, node), len(body), deadline, quiet=False)
                     timeout = deadline - self._loop.time()
                     more = more or {}  # keeps this timeout out of the cache
+                session = lane.session
                 if maybe_handled_by and not _may_repeat(kind, more, maybe_handled_by == session.instance):
                     raise Error(UNREACHABLE, "the agent has restarted, and no longer knows the key", NOT_DELIVERED)
                 if more is None:
-                    ref, answer = session.call(plain_template(kind, node, topic, timeout, False), body, deadline)
+                    ref, answer = session.call(lane, plain_template(kind, node, topic, timeout, False), body, deadline)
                 else:
-                    ref, answer = session.call(template(kind, node, topic, timeout, False, more), body, deadline)
+                    ref, answer = session.call(lane, template(kind, node, topic, timeout, False, more), body, deadline)
                 try:
                     return await answer
                 except asyncio.CancelledError:
@@ -263,7 +278,7 @@ class Connection:
                         raise failure(UNREACHABLE, _describe(kind, node, topic), UNKNOWN, self._outage) from None
                     if lost.written:
                         maybe_handled_by = session.instance
-                session = None
+                lane = None
             except Error as e:
                 if maybe_handled_by and e.outcome == NOT_DELIVERED:
                     reason = f"it had no answer when the connection to the agent ended, and could not be repeated ({e.code})"

@@ -49,7 +49,7 @@ def _encode_head(fields: dict[str, Any]) -> bytes:
     return head
 
 
-def frame(kind: str, **fields: Any) -> bytes:
+def frame(kind: str, /, **fields: Any) -> bytes:
     """Return a frame without a body."""
     return _encode_head({"type": kind, **fields}) + b"\n"
 

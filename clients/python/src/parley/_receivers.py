@@ -9,6 +9,7 @@ from time import monotonic
 from typing import Any, AsyncIterator, Callable, Optional, Union
 
 from ._connection import Connection
+from ._cut import Cut
 from ._errors import HANDLER_FAILED, UNREACHABLE, Error, Never, NotNow, decode_error, require_plain
 from ._frames import encode_body, frame
 from ._messages import Head, Message
@@ -19,6 +20,7 @@ OnLagged = Callable[[Optional[int]], object]
 
 CLEANUP_SECONDS = 1.0  # for cancelled handlers, and for the last flush after an exception
 
+_COUNT_SECONDS = 2.0  # of silence, after which a drain that is cut off no longer waits for the agent's count
 _RETRY_SECONDS = 0.25
 _ERROR_CHARACTERS = 2000
 _TURN_SECONDS = 0.002  # of work on messages, after which the event loop gets its turn
@@ -62,6 +64,8 @@ class Receiver:
         self._began: asyncio.Future[None] = self._loop.create_future()
         self._ended: asyncio.Future[None] = self._loop.create_future()
         self._draining = False
+        self._cut: Cut | None = None  # once the drain's grace is over
+        self._counting: asyncio.TimerHandle | None = None
         self._exhausted = False  # no more messages will come
         self._error: Error | None = None
 
@@ -97,6 +101,48 @@ class Receiver:
             self._exhaust(None)
         elif self._is_attached:
             self._session.write(frame("drain", ref=self._ref))
+
+    def _cut_off(self) -> None:
+        """End a drain whose grace is over: cancel the handlers, and count what is left, here and at the agent."""
+        if self._cut or self._ended.done():
+            return
+        cut = Cut()
+        cut.is_complete = self._exhausted
+        cut.lost = sum(self._is_lost_silently(message) for message in self._running())
+        self._cut = cut
+        self._draining = True
+        if self._session and self._is_attached and self._session.version > 1:
+            self._session.write(frame("drain", ref=self._ref, declined=True))
+            self._await_count(-1)
+        elif self._session:  # the agent cannot count
+            self._session.cancel(self._ref)
+            self._detach()
+        self._interrupt(lambda head: True)
+        self._discard_queue(cut)
+        if not self._session:
+            self.cancel()
+
+    def _await_count(self, received_before: int) -> None:
+        """Wait for the agent's end for as long as the rest of a stream keeps coming."""
+        if self._received > received_before:
+            self._counting = self._loop.call_later(_COUNT_SECONDS, self._await_count, self._received)
+        else:
+            self.cancel()
+
+    def _discard_queue(self, cut: Cut) -> None:
+        while self._queue:
+            item = self._queue.popleft()
+            if isinstance(item, Gap):
+                self._report_gap(item)
+            else:
+                cut.lost += self._is_lost_silently(item)
+                self._answer_error(item._head, "its receiver has stopped", not_now=True)  # a stream goes on only after an answer
+
+    def _is_lost_silently(self, message: Message) -> bool:
+        """Return whether nobody else reports or repeats the message, if it is not handled."""
+        if self._kind == "subscribe":
+            return "group" not in self._fields
+        return "watch" not in self._fields and message.kind in ("push", "broadcast")
 
     async def _begin(self, session: Session) -> None:
         self._connection.attachments.append(self)
@@ -134,13 +180,17 @@ class Receiver:
     def on_message(self, message: Message) -> None:
         self._queue.append(message)
         self._received += 1
-        if self._is_idle:
+        if self._cut:
+            self._discard_queue(self._cut)
+        elif self._is_idle:
             self._wake()
 
     def on_frame(self, fields: Frame) -> None:
         kind = fields["type"]
         error = decode_error(fields["error"]) if "error" in fields else None
-        if kind == "attached":
+        if self._cut:
+            self._count_rest(self._cut, fields)
+        elif kind == "attached":
             self._attached(fields.get("warning"))
         elif kind == "lagged":
             self._add_gap(fields.get("lost"))
@@ -148,12 +198,23 @@ class Receiver:
             self._cancel_job(fields["seq"])
         elif kind == "fault" and error and self._is_attached:
             self._connection.report(error)
+        elif kind == "fault" and "timeout" in self._fields and self._session and self._session.version < 2:
+            self._exhaust(Error("agent_too_old", f"{self._name}: the agent is too old for a timeout; upgrade it, or leave timeout out"))
         elif kind in ("end", "fault"):
             if error and error.code == UNREACHABLE and (session := self._session):
                 self._lose_attachment()
                 self._retry = self._loop.call_later(_RETRY_SECONDS, self.attach, session)
             else:
                 self._exhaust(error)
+
+    def _count_rest(self, cut: Cut, fields: Frame) -> None:
+        if fields["type"] == "lagged" and self._kind == "listen" and self._has_jobs:
+            cut.kept += fields["lost"]
+        elif fields["type"] == "lagged":
+            cut.lost += fields["lost"]
+        elif fields["type"] == "end":
+            cut.is_complete = "error" not in fields
+            self.cancel()
 
     def _attached(self, warning: str | None) -> None:
         self._is_attached = True
@@ -193,8 +254,12 @@ class Receiver:
     def _end(self) -> None:
         if self._abandon:
             self._abandon.cancel()
+        if self._counting:
+            self._counting.cancel()
         if not self._ended.done():
             self._ended.set_result(None)
+            if self._cut and (loss := self._cut.error(self._name)):
+                self._connection.report(loss)
             self._on_end(self, self._error)
 
     def _add_gap(self, lost: int | None) -> None:
@@ -222,6 +287,10 @@ class Receiver:
     def _interrupt(self, matches: Callable[[Head], bool]) -> None:
         """Cancel the work on the matching messages."""
         raise NotImplementedError
+
+    def _running(self) -> list[Message]:
+        """Return the messages that handlers have."""
+        return []
 
     def _report_gap(self, gap: Gap) -> None:
         if self._on_lagged is None:
@@ -267,7 +336,7 @@ class Listener(Receiver):
         super().__init__(connection, kind, fields, on_lagged, on_end)
         self._handler = handler
         self._slots: int = fields.get("slots", 1)
-        self._workers: dict[asyncio.Task[None], Head | None] = {}  # with the message that each one handles
+        self._workers: dict[asyncio.Task[None], Message | None] = {}  # with the message that each one handles
         self._starting: asyncio.Task[None] | None = None  # a worker that has not run yet
         self._quick_replies = 0  # since a handler last ran beyond its turn
 
@@ -316,11 +385,14 @@ class Listener(Receiver):
                     self._is_idle = True
                 elif self._starting is None and len(workers) < self._slots:
                     self._wake()
-                head = workers[worker] = message._head
+                workers[worker] = message
+                head = message._head
                 try:
                     result = self._handler(message)
                     if result is not None and type(result) is not bytes and inspect.isawaitable(result):
                         result = await result
+                    if self._cut:  # it has finished all the same
+                        self._cut.lost -= self._is_lost_silently(message)
                     if head.is_request:
                         self._quick_replies += 1
                         self._answer(head, encode_body(result), may_wait=self._quick_replies > _QUICK_REPLIES)
@@ -342,6 +414,9 @@ class Listener(Receiver):
             if self._session:
                 self._session.write_now()
 
+    def _running(self) -> list[Message]:
+        return [message for message in self._workers.values() if message]
+
     def _fail(self, head: Head, exception: Exception) -> None:
         if isinstance(exception, NotNow):
             self._answer_error(head, str(exception) or "not now", not_now=True)
@@ -352,9 +427,9 @@ class Listener(Receiver):
             self._report_exception("the handler", exception)
 
     def _interrupt(self, matches: Callable[[Head], bool]) -> None:
-        for worker, head in self._workers.items():
-            if head and matches(head) and not head.cancelled:
-                head.cancelled = True
+        for worker, message in self._workers.items():
+            if message and matches(message._head) and not message._head.cancelled:
+                message._head.cancelled = True
                 worker.cancel()
 
 

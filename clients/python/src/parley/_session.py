@@ -1,29 +1,25 @@
-"""One session of the protocol: its frames in both directions, its calls and its window."""
+"""One session of the protocol: its frames in both directions, and its calls."""
 
 from __future__ import annotations
 
 import asyncio
 import json
 import re
-from collections import deque
 from typing import Any, Callable, Protocol
 
 from ._errors import UNKNOWN, UNREACHABLE, Error, decode_error
-from ._frames import frame
+from ._frames import frame, options
 from ._link import Gateway, Link, LocalAgent
 from ._messages import Head, Message
+from ._window import OVERHEAD, Lane, LaneKey, Window
 
-OVERHEAD = 128  # of each message in the window, in bytes
-
-_FLUSHES = 8  # under way at most; the window keeps room for them
-_FLUSH_DELAY = 0.05  # after which a quiet message is confirmed, in seconds
-_BATCH_BYTES = 32 << 10  # after which a publisher lets the event loop run
 _BATCH_FRAMES = 32  # after which calls and answers leave, so that the agents work while the program makes more
 _CACHED_HEADS = 1024
 _FROZEN_SECONDS = 5  # after its timeout, a call no longer waits for the agent
 _TICKS_TO_PROBE = 15
 _TICKS_TO_GIVE_UP = 60
-_HELLO = frame("hello", raw=True)
+_HELLO = frame("hello", raw=True, pings=True)
+_SIGN_OF_LIFE = b"\n"
 
 _parse = json.JSONDecoder().raw_decode
 _match_reply = re.compile(rb'{"type":"result","ref":(\d+),"outcome":"handled"(?:,"node":"([\w.-]+)")?,"size":(\d+)}').fullmatch
@@ -71,15 +67,8 @@ class Receiver(Protocol):
 class Session:
     """A connection to the agent, from hello until it is lost. The windows bound its buffers."""
 
-    # Without slots, CPython is slower at each attribute of an object that has this many.
-    __slots__ = (
-        "_link", "_owner", "_loop", "_greeted", "ended", "node", "instance", "message_bytes", "free_calls", "free_bytes", "_output",
-        "_unprobed_bytes", "_last_ref", "_written_ref", "_calls", "_receivers", "_partial", "_needed", "_heads", "_ticks", "_silent_ticks",
-        "_quiet_sent", "_quiet_confirmed", "_unflushed_bytes", "_check_bytes", "_flush_bytes", "_flushes", "_flush_is_due", "_flush_timer",
-        "_flush_waiters", "refusal",
-    )
-
     _link: Link
+    window: Window  # from the welcome on
 
     def __init__(self, owner: Owner) -> None:
         self._owner = owner
@@ -90,14 +79,13 @@ class Session:
         self.node = ""
         self.instance = ""
         self.message_bytes = 0
-        self.free_calls = 0
-        self.free_bytes = 0
+        self.version = 0  # of the agent's protocol
 
         self._output: list[bytes] = []
         self._unprobed_bytes = 0
         self._last_ref = 0
         self._written_ref = 0  # frames with a higher ref have not left
-        self._calls: dict[int, tuple[asyncio.Future[Result], int, float]] = {}  # by ref: the answer, the cost, the deadline
+        self._calls: dict[int, tuple[asyncio.Future[Result], Lane, int, float]] = {}  # by ref: the answer, the lane, the cost, the deadline
         self._receivers: dict[int, Receiver] = {}
 
         self._partial = bytearray()  # the beginning of a frame
@@ -105,16 +93,6 @@ class Session:
         self._heads: dict[bytes, tuple[Callable[[Message], None], Head, int]] = {}
         self._ticks = 0
         self._silent_ticks = 0
-
-        self._quiet_sent = 0
-        self._quiet_confirmed = 0
-        self._unflushed_bytes = 0  # of the quiet messages after the last flush
-        self._check_bytes = 0  # the value of _unflushed_bytes at which send_quiet looks up
-        self._flush_bytes = 0  # a quarter of the window
-        self._flushes: dict[int, tuple[int, int]] = {}  # by ref: _quiet_sent then, the bytes that it frees
-        self._flush_is_due = False
-        self._flush_timer: asyncio.TimerHandle | None = None
-        self._flush_waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
 
     async def open(self, agent: LocalAgent | Gateway) -> None:
         """Connect, and wait for the welcome."""
@@ -137,14 +115,12 @@ class Session:
         if not self.instance:
             return  # nothing is under way, and open closes the link
         self._link.abort()
-        if self._flush_timer:
-            self._flush_timer.cancel()
         self._owner.session_ended(self)
-        for ref, (answer, _, _) in self._calls.items():
+        for ref, (answer, _, _, _) in self._calls.items():
             if not answer.done():
                 answer.set_exception(Lost(ref <= self._written_ref))
         self._calls.clear()
-        self._confirm(self._quiet_sent, f"the connection to the agent ended: {reason}")
+        self.window.end(f"the connection to the agent ended: {reason}")
 
     def disown(self) -> None:
         """Leave the connection to the process that this one was forked from."""
@@ -156,9 +132,12 @@ class Session:
         Silence is counted in ticks, so that a program that blocks its own event loop does not blame the agent.
         """
         overdue = self._loop.time() - _FROZEN_SECONDS
-        for answer, _, deadline in self._calls.values():
+        for answer, _, _, deadline in self._calls.values():
             if deadline < overdue and not answer.done():
                 answer.set_exception(Error("timeout", f"the agent has not answered a call within its timeout ({UNKNOWN})", UNKNOWN))
+        self.window.forget_idle_lanes()
+        if self._receivers and not self._silent_ticks:
+            self.write(_SIGN_OF_LIFE)  # on a thin link, a ping may wait behind what is arriving
         self._silent_ticks += 1
         self._ticks += 1
         if self._ticks % _TICKS_TO_PROBE == 0:
@@ -199,16 +178,19 @@ class Session:
                 frames.append(_HELLO)
         return b"".join(frames)
 
-    def call(self, template: bytes, body: bytes, deadline: float) -> tuple[int, asyncio.Future[Result]]:
+    def call(self, lane: Lane, template: bytes, body: bytes, deadline: float) -> tuple[int, asyncio.Future[Result]]:
         """Begin a call that fits the window. Return its ref, and the future of its result."""
         size = len(body)
         ref = self._last_ref + 1
         self._last_ref = ref
-        self.free_calls -= 1
-        self.free_bytes -= size + OVERHEAD
+        cost = size + OVERHEAD
+        self.window.free_calls -= 1
+        self.window.free_bytes -= cost
+        lane.calls += 1
+        lane.bytes += cost
         answer: asyncio.Future[Result] = asyncio.Future(loop=self._loop)
         self.write(template % (ref, size, body))
-        self._calls[ref] = (answer, size + OVERHEAD, deadline)
+        self._calls[ref] = (answer, lane, cost, deadline)
         return ref, answer
 
     def cancel(self, ref: int) -> None:
@@ -228,69 +210,26 @@ class Session:
 
     # Quiet messages.
 
-    def send_quiet(self, template: bytes, body: bytes) -> bool:
+    def send_quiet(self, lane: Lane, template: bytes, body: bytes) -> bool:
         """Queue a quiet message that fits the window. True asks the caller to let the event loop run."""
         size = len(body)
         if not self._output:
             self._loop.call_soon(self.write_now)
         self._output.append(template % (size, body))
-        self._quiet_sent += 1
         cost = size + OVERHEAD
-        self.free_bytes -= cost
-        self._unflushed_bytes += cost
-        return self._unflushed_bytes > self._check_bytes and self._check_quiet()
+        self.window.free_bytes -= cost
+        lane.sent += 1
+        lane.bytes += cost
+        lane.unflushed_bytes += cost
+        return lane.unflushed_bytes > lane.check_bytes and self.window.check_quiet(lane)
 
-    def _check_quiet(self) -> bool:
-        """Arrange for the flush. It runs for the first quiet message after a flush, and then once for each batch."""
-        batch_is_full = self._unflushed_bytes > _BATCH_BYTES
-        self._check_bytes = self._unflushed_bytes + _BATCH_BYTES
-        if self._unflushed_bytes >= self._flush_bytes:
-            self._flush()
-        elif self._flush_timer is None:
-            self._flush_timer = self._loop.call_later(_FLUSH_DELAY, self._flush)
-        return batch_is_full
-
-    async def flush(self) -> None:
-        """Wait until the quiet messages so far are confirmed, or reported to the owner."""
-        if self._quiet_confirmed < self._quiet_sent:
-            confirmed = self._loop.create_future()
-            self._flush_waiters.append((self._quiet_sent, confirmed))
-            self._flush()
-            await confirmed
-
-    def _flush(self) -> None:
-        if self._flush_timer:
-            self._flush_timer.cancel()
-            self._flush_timer = None
-        self._flush_is_due = len(self._flushes) >= _FLUSHES
-        if self._flush_is_due or not self._unflushed_bytes:
-            return
+    def write_flush(self, key: LaneKey) -> int:
+        """Queue a flush for one lane, and return its ref. An agent of version 1 can only flush all lanes."""
+        kind, node = key
+        scope = options(kind=kind, node=str(node) if node else None) if self.version > 1 else {}
         self._last_ref += 1
-        self._flushes[self._last_ref] = (self._quiet_sent, self._unflushed_bytes)
-        self._unflushed_bytes = 0
-        self._check_bytes = 0
-        self.write(frame("flush", ref=self._last_ref))
-
-    def _flushed(self, fields: Frame) -> None:
-        sent, size = self._flushes.pop(fields["ref"])
-        self.free_bytes += size
-        self._confirm(sent, decode_error(fields["error"]).message if "error" in fields else None)
-        if self._flush_is_due:
-            self._flush()
-
-    def _confirm(self, sent: int, doubt: str | None) -> None:
-        """Settle the quiet messages up to number sent. With a doubt, they may be lost."""
-        count = sent - self._quiet_confirmed
-        if count <= 0:
-            return
-        self._quiet_confirmed = sent
-        if doubt is not None:
-            message = f"the last {count} of the pushes and publishes may be lost ({UNKNOWN}): {doubt}"
-            self._owner.quiet_failed(Error(UNREACHABLE, message, UNKNOWN), count)
-        while self._flush_waiters and self._flush_waiters[0][0] <= sent:
-            _, confirmed = self._flush_waiters.popleft()
-            if not confirmed.done():
-                confirmed.set_result(None)
+        self.write(frame("flush", ref=self._last_ref, **scope))
+        return self._last_ref
 
     # Reading.
 
@@ -363,6 +302,8 @@ class Session:
             receiver.on_message(Message(head, body))
         elif kind == "result" or kind == "fault":
             self._answered(fields, body)
+        elif kind == "ping":
+            self.write(_SIGN_OF_LIFE)
         elif kind == "welcome" and not self._greeted.is_set():
             self._welcome(fields)
 
@@ -373,8 +314,8 @@ class Session:
         elif ref is None:
             self.refusal = decode_error(fields["error"])
             self._owner.report(self.refusal)
-        elif ref in self._flushes:
-            self._flushed(fields)
+        elif ref in self.window.flushes:
+            self.window.flushed(ref, decode_error(fields["error"]).message if "error" in fields else None)
         elif answer := self._finish_call(ref):
             if "error" in fields:
                 answer.set_exception(decode_error(fields["error"], fields.get("node")))
@@ -386,17 +327,18 @@ class Session:
         call = self._calls.pop(ref, None)
         if call is None:
             return None
-        answer, cost, _ = call
-        self.free_calls += 1
-        self.free_bytes += cost
+        answer, lane, cost, _ = call
+        self.window.free_calls += 1
+        self.window.free_bytes += cost
+        lane.calls -= 1
+        lane.bytes -= cost
         return None if answer.done() else answer
 
     def _welcome(self, fields: Frame) -> None:
         limits = fields["limits"]
+        self.window = Window(self, limits, self._owner.quiet_failed)
+        self.version = fields.get("version", 1)
         self.node = fields["node"]
         self.instance = fields["instance"]
         self.message_bytes = limits["message_bytes"]
-        self.free_calls = limits["calls"] - _FLUSHES
-        self.free_bytes = limits["window_bytes"] - _FLUSHES * OVERHEAD
-        self._flush_bytes = limits["window_bytes"] // 4
         self._greeted.set()

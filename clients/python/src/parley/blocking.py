@@ -207,11 +207,12 @@ class Client:
     flush = _blocking(parley.Client.flush)
 
     def listen(self, topics: str | Iterable[str] | None, handler: Handler, *, group: str | Iterable[str] = (), slots: int = 1,
-               answer: bool = True, watch: bool = False, limit: int | None = None, on_lagged: OnLagged | None = None) -> Listener:
+               answer: bool = True, watch: bool = False, limit: int | None = None, timeout: float | None = None,
+               on_lagged: OnLagged | None = None) -> Listener:
         """See parley.Client.listen. Handlers run in threads, which cannot be cancelled: a long one checks Message.cancelled."""
         threads = _HandlerThreads(self._loop, handler)
         return self._start(threads, self._client.listen(
-            topics, threads.handle, group=group, slots=slots, answer=answer, watch=watch, limit=limit, on_lagged=on_lagged,
+            topics, threads.handle, group=group, slots=slots, answer=answer, watch=watch, limit=limit, timeout=timeout, on_lagged=on_lagged,
         ))
 
     @overload

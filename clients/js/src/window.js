@@ -1,0 +1,226 @@
+// The window of a session, which its lanes share, and the flushes that free the room of quiet messages.
+
+import { ParleyError, UNKNOWN, UNREACHABLE } from "./errors.js";
+import { Queue } from "./waiting.js";
+
+/** @typedef {import("./frames.js").Frame} Frame */
+
+const OVERHEAD = 128; // of each message in the window, in bytes
+const SPARE_CALLS = 8; // which only flushes may use
+const CALLS_SHARE = 3; // a lane may have so many times the calls that are still free
+const LANE_FLUSHES = 2; // under way at most
+const FLUSH_DELAY = 50; // after which a quiet message is confirmed
+
+/** @type {(fields: Frame) => string} */
+export const laneKey = ({ type, node }) => `${type} ${node ?? ""}`;
+
+/** The messages of one kind for one node or group that are under way. */
+export class Lane {
+  calls = 0;
+  bytes = 0;
+
+  sent = 0; // quiet messages
+  confirmed = 0;
+  unflushedBytes = 0; // of the quiet messages after the last flush
+  flushes = 0;
+  flushIsDue = false; // and could not leave yet
+  /** @type {{sent: number, resolve: (value: unknown) => void}[]} */
+  waiters = [];
+
+  /** @param {Frame} fields of one of its messages */
+  constructor({ type, node }) {
+    this.kind = type;
+    this.node = node;
+  }
+
+  /**
+   * Settles the quiet messages up to number sent, and returns how many were open.
+   * @param {number} sent
+   */
+  confirm(sent) {
+    const count = Math.max(sent - this.confirmed, 0);
+    this.confirmed += count;
+    while (this.waiters[0]?.sent <= sent) this.waiters.shift()?.resolve(undefined);
+    return count;
+  }
+}
+
+/** What a session may have under way. A lane may hold no more bytes than are still free, so a slow node leaves room for the others. */
+export class SendWindow {
+  #writeFlush;
+  #onDoubt;
+  #freeCalls = 0;
+  #freeBytes = 0;
+  #flushBytes = 0;
+  /** @type {Map<string, Lane>} */
+  #lanes = new Map();
+  /** @type {Lane | undefined} */
+  #latest; // spares most messages the making of a key
+  /** @type {Map<number, {lane: Lane, sent: number, bytes: number}>} */
+  #flushes = new Map();
+  /** @type {Queue<Lane>} */
+  #lackACall = new Queue(); // for their flush
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  #timer;
+
+  /**
+   * @param {(lane: Lane) => number} writeFlush Returns the ref.
+   * @param {(error: ParleyError, count: number) => void} onDoubt
+   */
+  constructor(writeFlush, onDoubt) {
+    this.#writeFlush = writeFlush;
+    this.#onDoubt = onDoubt;
+  }
+
+  /** @param {Frame} limits of the welcome */
+  open(limits) {
+    this.#freeCalls = limits.calls - SPARE_CALLS;
+    this.#freeBytes = limits.window_bytes - limits.calls * OVERHEAD; // each call may be a flush
+    this.#flushBytes = limits.window_bytes / 8;
+  }
+
+  /**
+   * Returns the lane of a message, which is valid until the event loop runs again, or while it has messages.
+   * @param {Frame} fields
+   */
+  lane(fields) {
+    const latest = this.#latest;
+    if (latest && latest.kind === fields.type && latest.node === fields.node) return latest;
+    const key = laneKey(fields);
+    this.#latest = this.#lanes.get(key) ?? new Lane(fields);
+    this.#lanes.set(key, this.#latest);
+    return this.#latest;
+  }
+
+  forgetIdleLanes() {
+    this.#latest = undefined;
+    for (const [key, lane] of this.#lanes) {
+      if (lane.bytes === 0) this.#lanes.delete(key);
+    }
+  }
+
+  /**
+   * @param {Lane} lane
+   * @param {number} size of the body
+   * @param {boolean} quiet
+   */
+  hasRoom(lane, size, quiet) {
+    return lane.bytes + size + OVERHEAD <= this.#freeBytes && (quiet || lane.calls < CALLS_SHARE * this.#freeCalls);
+  }
+
+  /**
+   * @param {Lane} lane
+   * @param {number} size of the body
+   */
+  addCall(lane, size) {
+    this.#freeCalls--;
+    this.#freeBytes -= size + OVERHEAD;
+    lane.calls++;
+    lane.bytes += size + OVERHEAD;
+  }
+
+  /**
+   * @param {Lane} lane
+   * @param {number} size of the body
+   */
+  removeCall(lane, size) {
+    this.#freeCalls++;
+    this.#freeBytes += size + OVERHEAD;
+    lane.calls--;
+    lane.bytes -= size + OVERHEAD;
+  }
+
+  /**
+   * @param {Lane} lane
+   * @param {number} size of the body
+   */
+  addQuiet(lane, size) {
+    this.#freeBytes -= size + OVERHEAD;
+    lane.sent++;
+    lane.bytes += size + OVERHEAD;
+    lane.unflushedBytes += size + OVERHEAD;
+    if (lane.unflushedBytes >= this.#flushBytes) {
+      this.flushLane(lane);
+    } else {
+      this.#timer ??= setTimeout(() => this.#flushAll(), FLUSH_DELAY);
+    }
+  }
+
+  /** Waits until the quiet messages so far are confirmed, or reported as doubtful. */
+  async flush() {
+    const open = [...this.#lanes.values()].filter((lane) => lane.confirmed < lane.sent);
+    if (open.length === 0) return;
+    const confirmations = open.map((lane) => new Promise((resolve) => lane.waiters.push({ sent: lane.sent, resolve })));
+    this.#flushAll();
+    await Promise.all(confirmations);
+  }
+
+  #flushAll() {
+    clearTimeout(this.#timer);
+    this.#timer = undefined;
+    for (const lane of this.#lanes.values()) this.flushLane(lane);
+  }
+
+  /**
+   * Asks the agent to confirm the lane's quiet messages, now or when an earlier flush has its answer.
+   * @param {Lane} lane
+   */
+  flushLane(lane) {
+    if (lane.unflushedBytes === 0 || lane.flushIsDue) return;
+    if (lane.flushes >= LANE_FLUSHES || this.#freeCalls <= -SPARE_CALLS) {
+      lane.flushIsDue = true;
+      if (lane.flushes === 0) this.#lackACall.push(lane); // no answer of its own will bring it up again
+      return;
+    }
+    this.#flushes.set(this.#writeFlush(lane), { lane, sent: lane.sent, bytes: lane.unflushedBytes });
+    this.#freeCalls--;
+    lane.flushes++;
+    lane.unflushedBytes = 0;
+  }
+
+  /**
+   * Takes the answer to a flush, and ignores any other ref. With a doubt, the messages may be lost.
+   * @param {number} ref
+   * @param {string | undefined} doubt
+   */
+  flushed(ref, doubt) {
+    const flush = this.#flushes.get(ref);
+    if (!flush) return;
+    const { lane, sent, bytes } = flush;
+    this.#flushes.delete(ref);
+    this.#freeCalls++;
+    this.#freeBytes += bytes;
+    lane.bytes -= bytes;
+    lane.flushes--;
+    this.#report(lane.confirm(sent), doubt);
+    while (this.#lackACall.length > 0 && this.#freeCalls > -SPARE_CALLS) this.#flushIfDue(this.#lackACall.shift());
+    this.#flushIfDue(lane);
+  }
+
+  /** @param {Lane | undefined} lane */
+  #flushIfDue(lane) {
+    if (!lane?.flushIsDue) return;
+    lane.flushIsDue = false;
+    this.flushLane(lane);
+  }
+
+  /**
+   * Reports the quiet messages that are not confirmed.
+   * @param {string} doubt
+   */
+  end(doubt) {
+    clearTimeout(this.#timer);
+    let count = 0;
+    for (const lane of this.#lanes.values()) count += lane.confirm(lane.sent);
+    this.#report(count, doubt);
+  }
+
+  /**
+   * @param {number} count
+   * @param {string | undefined} doubt
+   */
+  #report(count, doubt) {
+    if (count === 0 || doubt === undefined) return;
+    this.#onDoubt(new ParleyError(UNREACHABLE, `${count} of the last pushes and publishes may be lost (${UNKNOWN}): ${doubt}`, UNKNOWN), count);
+  }
+}
