@@ -46,7 +46,7 @@ func FuzzRequest(f *testing.F) {
 	fuzzing.Add(f, []byte("GET /v1//outbox?dead="+strings.Repeat("\xd9", 9000)+" HTTP/1.1\r\nHost: x\r\n\r\n"))
 	fuzzing.Add(f, []byte("GET /v1/outbox?dead="+strings.Repeat("\xd9", 9000)+" HTTP/1.1\r\nHost: x\r\n\r\n"))
 	a := &apitest.Scripted{}
-	routes := &Server{base: &base{agent: a, log: slog.New(slog.DiscardHandler)}}
+	routes := &Server{base: &base{agent: a, ctx: f.Context(), log: slog.New(slog.DiscardHandler)}}
 	gone, cancel := context.WithCancel(context.Background())
 	cancel()
 	f.Fuzz(func(t *testing.T, b []byte) {
