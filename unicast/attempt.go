@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
+	"github.com/parley-mesh/parley/unicast/internal/slots"
 )
 
 // resume continues a call on the general way, after the fast way got x.Reply or err. It releases the link.
@@ -152,16 +153,19 @@ func (m *Messenger) exchangeOn(c *call, l *peer.Link, env *codec.Envelope) ([]by
 		class := peer.ClassOf(env.Topic, isJob(env))
 		waiting, stop := c.waiting()
 		defer stop()
+		var slot slots.Slot
 		if c.options.claim == nil || l.NeedsSlot(waiting) {
-			if err := l.TakeSlot(waiting, class, len(env.Body)); err == sp.ErrConnectionLost {
+			var err error
+			slot, err = l.TakeSlot(waiting, class, env.Topic, len(env.Body))
+			if err == sp.ErrConnectionLost {
 				return nil, notDelivered(url, err), notSent
 			} else if err != nil {
 				return nil, notDelivered(url, err), final
 			}
-			defer l.ReleaseSlot(class)
+			defer slot.Release()
 		}
 		c.step("slot", "", nil)
-		if l.WantsBulk(class, env.Topic, len(env.Body)) {
+		if class, ok := l.BulkFor(&slot, class, env.Topic, len(env.Body)); ok {
 			if bulk := l.Bulk(waiting, class); bulk != nil {
 				defer bulk.Release()
 				l = bulk

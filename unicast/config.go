@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 	"github.com/parley-mesh/parley/unicast/internal/series"
+	"github.com/parley-mesh/parley/unicast/internal/slots"
 )
 
 // Config configures a Messenger. The zero value works. All nodes of a cluster should have the
@@ -47,6 +48,7 @@ type Config struct {
 	// InFlight limits the sends and requests outstanding per peer, and their handlers running per
 	// connection. Jobs for groups and each kind of Parley's own calls have as many slots of their own.
 	// Default 256; then a far peer gets up to 4,096 calls, as many as are needed to fill the link.
+	// And while some topics hold all slots, each other topic can have 32 calls on a further connection.
 	InFlight int
 
 	// MaxConnections limits the outgoing connections. Default 4096.
@@ -201,7 +203,7 @@ const stallTimeout = 30 * time.Second
 
 // callsPerConnection is how many calls a connection carries at once: the slots of all classes, and the
 // windows that the user's calls and jobs get on a far link. So a receiver reads on while one class is stuck.
-func (c *Config) callsPerConnection() int { return peer.Classes*c.InFlight + 2*peer.MaxWindow }
+func (c *Config) callsPerConnection() int { return peer.Classes*c.InFlight + 2*slots.MaxWindow }
 
 // Relay says whether a Messenger takes part in relaying.
 type Relay uint8

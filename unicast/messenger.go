@@ -22,6 +22,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
+	"github.com/parley-mesh/parley/unicast/internal/slots"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
@@ -139,7 +140,7 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 	m.seq.Store(uint64(time.Now().UnixNano()))
 	m.pushSeq.Store(m.seq.Load() | once.PushSeq)
 	m.seen.Start(time.Now())
-	m.own.slots = make(chan struct{}, cfg.InFlight)
+	m.own.slots.Config = slots.Config{Calls: cfg.InFlight, Bytes: cfg.QueueBytes, Elastic: cfg.fitWindow}
 	m.own.pushes = backlogs{m: m, senders: make(map[string]*backlog)}
 	m.accepted = backlogs{m: m, senders: make(map[string]*backlog)}
 	if cfg.byTopic {

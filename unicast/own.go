@@ -7,6 +7,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
+	"github.com/parley-mesh/parley/unicast/internal/slots"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
@@ -14,33 +15,35 @@ import (
 // otherwise as over it, with bodies that are copies, the same limits, and
 // handlers that run in goroutines of their own.
 type own struct {
-	slots   chan struct{} // a token for each Send and Request being handled
+	slots   slots.Pool // of the sends and requests being handled
 	pushes  backlogs
 	pushing wait.Gate // those pushes, until they are handled
 }
 
+// FarRoundTrip implements slots.Path.
+func (*own) FarRoundTrip() time.Duration { return 0 }
+
+// HasSpare implements slots.Path.
+func (*own) HasSpare() bool { return true }
+
 // exchange is a Send, Request or Ping to this node.
 func (o *own) exchange(c *call, m *Messenger, env codec.Envelope) ([]byte, *Error) {
 	ctx := c.ctx
-	leave := func() {}
+	var slot slots.Slot
 	if env.Kind != codec.KindPing {
 		waiting, stop := c.waiting()
 		defer stop()
-		select {
-		case o.slots <- struct{}{}:
-			leave = func() { <-o.slots }
-		case <-waiting.Done():
-			if len(o.slots) < cap(o.slots) {
-				return nil, notDelivered("", await.Cause(waiting))
-			}
-			return nil, notDelivered("", peer.Busy(waiting, cap(o.slots), "requests in flight"))
-		case <-m.ctx.Done():
+		slot = o.slots.Take(waiting, slots.Call{Path: o, Topic: env.Topic, Size: len(env.Body)}, m.ctx.Done())
+		if !slot.IsHeld() && m.ctx.Err() != nil {
 			return nil, notDelivered("", ErrClosed)
+		}
+		if !slot.IsHeld() {
+			return nil, notDelivered("", peer.Busy(waiting, o.slots.Taken(), "requests in flight"))
 		}
 	}
 	env.ID = m.nextID()
 	if c.options.expired(time.Now(), &env) {
-		leave()
+		slot.Release()
 		return nil, notDelivered("", ErrExpired)
 	}
 	env.Timeout = c.timeout(time.Now())
@@ -50,7 +53,7 @@ func (o *own) exchange(c *call, m *Messenger, env codec.Envelope) ([]byte, *Erro
 	started := m.crew.Start(func() {
 		reply := codec.Reply{Status: codec.StatusHandlerPanic, Text: endedGoroutine}
 		defer func() {
-			leave()
+			slot.Release()
 			replies <- reply
 		}()
 		m.countArrival(&env)
@@ -61,7 +64,7 @@ func (o *own) exchange(c *call, m *Messenger, env codec.Envelope) ([]byte, *Erro
 		}
 	})
 	if !started {
-		leave()
+		slot.Release()
 		return nil, notDelivered("", ErrClosed)
 	}
 	select {

@@ -9,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
+	"github.com/parley-mesh/parley/unicast/internal/slots"
 )
 
 // Send delivers a message to node. nil means that the handler there has returned nil.
@@ -80,8 +81,9 @@ func (m *Messenger) Ping(ctx context.Context, node string, options ...CallOption
 // success. Other calls and other results take the general way of attempt.go.
 func (m *Messenger) call(ctx context.Context, kind codec.Kind, node, topic string, body, into []byte, options []CallOption) ([]byte, error) {
 	var t *peer.Target
+	var slot slots.Slot
 	if len(options) == 0 && len(body) <= m.cfg.MaxMessage && ctx.Err() == nil && codec.HeadersFrom(ctx).IsZero() && m.calls.Enter() {
-		t = m.pool.TryCall(node, topic, len(body))
+		t, slot = m.pool.TryCall(node, topic, len(body))
 		if t == nil {
 			m.calls.Leave()
 		}
@@ -107,7 +109,7 @@ func (m *Messenger) call(ctx context.Context, kind codec.Kind, node, topic strin
 	x.Head = c.encoder.Head
 
 	err := t.Link.Conn.Do(ctx, &x) // writes the call and waits for the reply
-	t.Link.ReleaseSlot(peer.User)
+	slot.Release()
 	t.Link.NoteReply(topic, len(x.Reply))
 
 	var failure *Error

@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
+	"github.com/parley-mesh/parley/unicast/internal/slots"
 )
 
 // Completion gets the result of a call that [Messenger.Start] began.
@@ -49,7 +50,7 @@ type startedCall struct {
 
 	link    *peer.Link // for calls; nil: not yet entered
 	carrier *peer.Link // link, or the bulk connection beside it; nil: the message was not queued
-	waiter  peer.Waiter
+	waiter  slots.Waiter
 	request sp.Begun
 	sent    time.Duration // after Messenger.started
 
@@ -156,11 +157,11 @@ func (c *Call) advance(now time.Duration) *sp.RequestConn {
 		c.handOver(nil)
 		return nil
 	}
-	if c.stage != awaitsSlot && !c.link.RequestSlot(&c.waiter, c.class(), len(c.env.Body), (*listener)(c)) {
+	if c.stage != awaitsSlot && !c.link.RequestSlot(&c.waiter, c.class(), c.env.Topic, len(c.env.Body), (*listener)(c)) {
 		c.stage = awaitsSlot
 		return nil
 	}
-	if !c.waiter.HasSlot() || c.cause(now) != nil || c.link.IsRetired() || !c.send(now) {
+	if !c.waiter.IsHeld() || c.cause(now) != nil || c.link.IsRetired() || !c.send(now) {
 		c.handOver(nil)
 		return nil
 	}
@@ -195,8 +196,9 @@ func (c *Call) class() peer.Class {
 // send queues the message of a call that has its slot, if that needs no dial and no waiting.
 func (c *Call) send(now time.Duration) bool {
 	l, env, e := c.link, &c.env, &c.m.unattended.encoder
-	if l.WantsBulk(c.class(), env.Topic, len(env.Body)) {
-		if l = l.OpenBulk(c.class()); l == nil {
+	if class, ok := l.BulkFor(&c.waiter.Slot, c.class(), env.Topic, len(env.Body)); ok {
+		l = l.OpenBulk(class)
+		if l == nil {
 			return false
 		}
 	}

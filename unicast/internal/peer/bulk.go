@@ -7,6 +7,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/unicast/internal/once"
+	"github.com/parley-mesh/parley/unicast/internal/slots"
 )
 
 // TCP delivers a connection's bytes in order, so a small call waits for all that was written before it. Bulk
@@ -40,13 +41,17 @@ func (l *Link) NextNumber() uint64 {
 func (l *Link) WantsBulk(class Class, topic string, size int) bool {
 	n := l.peer
 	bulk := size > largeCall ||
-		size > mediumCall && int64(size)*l.slots[class].taken.Load() > manyBytes ||
+		size > mediumCall && size*l.slots[class].Taken() > manyBytes ||
 		n.largeReplies.Load()&topicBit(topic) != 0
-	if !bulk {
-		return false
+	return bulk && l.HasSpare()
+}
+
+// BulkFor returns the class whose bulk connection should carry a call with that slot. False means none.
+func (l *Link) BulkFor(slot *slots.Slot, class Class, topic string, size int) (Class, bool) {
+	if slot.IsSpare() {
+		return Lines, true // that class has no bulk of its own, and the format has room for no further one
 	}
-	level := l.protocol.Load()
-	return level == 0 || level >= codec.LinksProtocol
+	return class, l.WantsBulk(class, topic, size)
 }
 
 // NoteReply remembers whether the replies to a topic are bulk. Its next call then takes the bulk connection,

@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/slots"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
@@ -39,8 +40,8 @@ type Link struct {
 	pool    *Pool
 	peer    *peer
 	kind    Kind
-	numbers *atomic.Uint64  // of the calls to the peer
-	slots   *[Classes]slots // shared by the links to this endpoint
+	numbers *atomic.Uint64       // of the calls to the peer
+	slots   *[Classes]slots.Pool // shared by the links to this endpoint
 	motion  motion
 	target  Target
 	topics  topics
@@ -77,7 +78,7 @@ func newLink(p *Pool, n *peer, kind Kind, ep codec.Endpoint) *Link {
 	l.target = Target{Node: n.name, Topic: anyTopic, kind: kind, Link: l}
 	if kind != Pushes {
 		if n.slots == nil || n.slotsAt != ep {
-			n.slots, n.slotsAt = new([Classes]slots), ep
+			n.slots, n.slotsAt = p.newSlots(), ep
 		}
 		l.numbers, l.slots = p.CallNumbers(n.name), n.slots
 	}

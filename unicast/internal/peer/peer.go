@@ -2,7 +2,7 @@
 //
 // A [Pool] has one peer for each node that it talks to. The peer holds all state about that node:
 // connections, unwritten pushes, liveness, presence, protocol level and relays. One lock, the
-// Pool's, guards all peers but for their slots. A message on an open connection takes no lock of this package.
+// Pool's, guards all peers but for their slots. A message on an open connection takes no other lock here.
 //
 // A [Link] is one connection, direct or spliced through a relay. One goroutine owns it from
 // before the dial until it is closed.
@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/slots"
 )
 
 // Kind selects one of a peer's connections.
@@ -53,10 +54,10 @@ type peer struct {
 	links   []*Link      // those, and the retired ones that are not yet closed
 	carried *carried     // pushes without a connection
 
-	slots        *[Classes]slots // nil: it has had no link for calls
-	slotsAt      codec.Endpoint  // calls that wait at an earlier endpoint hold no slots of this one
-	largeReplies atomic.Uint64   // see NoteReply
-	noBulkUntil  time.Time       // see Link.Bulk
+	slots        *[Classes]slots.Pool // nil: it has had no link for calls
+	slotsAt      codec.Endpoint       // calls that wait at an earlier endpoint hold no slots of this one
+	largeReplies atomic.Uint64        // see NoteReply
+	noBulkUntil  time.Time            // see Link.Bulk
 
 	lastTrip time.Duration // the round trip of the latest connection
 	cautious bool          // it has not admitted the latest connection, so the next dial waits for that

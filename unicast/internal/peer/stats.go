@@ -58,7 +58,7 @@ func (p *Pool) Usage() Usage {
 			}
 		}
 		if n.slots != nil {
-			u.MostCalls = max(u.MostCalls, int(n.slots[User].taken.Load()), int(n.slots[Jobs].taken.Load()))
+			u.MostCalls = max(u.MostCalls, n.slots[User].Taken(), n.slots[Jobs].Taken())
 		}
 		if c := n.carried; c != nil {
 			u.Queued, u.QueuedBytes = u.Queued+len(c.pushes), u.QueuedBytes+c.bytes

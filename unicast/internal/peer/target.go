@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/slots"
 )
 
 // Target is the link for messages to one node on one topic, with what their heads have in common.
@@ -27,23 +28,24 @@ type Target struct {
 const anyTopic = "\x00"
 
 // TryCall returns the target for a call of the class User, if an earlier call has prepared it and a slot is free.
-// Then the link's ReleaseSlot and Release must follow. Otherwise it returns nil.
-func (p *Pool) TryCall(node, topic string, size int) *Target {
+// Then the Release of the slot and of the link must follow. Otherwise it returns nil.
+func (p *Pool) TryCall(node, topic string, size int) (_ *Target, slot slots.Slot) {
 	t := p.cached(Calls, node, topic)
 	if t == nil || t.Link.WantsBulk(User, topic, size) {
 		t = p.cached(bulkKind(User), node, topic)
 		if t == nil || !t.Link.WantsBulk(User, topic, size) {
-			return nil
+			return nil, slot
 		}
 	}
 	if topic == anyTopic || !t.Link.users.Enter() {
-		return nil
+		return nil, slot
 	}
-	if !t.Link.tryTakeSlot(User, size) {
+	slot = t.Link.slots[User].TryTake(slots.Call{Path: t.Link, Topic: topic, Size: size, Bulk: t.Link.IsBulk()})
+	if !slot.IsHeld() {
 		t.Link.Release()
-		return nil
+		return nil, slot
 	}
-	return t
+	return t, slot
 }
 
 // cached returns a valid target, or nil.

@@ -1,0 +1,122 @@
+package slots
+
+import (
+	"container/list"
+	"context"
+)
+
+// Waiter is a call's claim to a slot. Its Slot may be used while it is not in line.
+type Waiter struct {
+	Slot
+
+	call  Call
+	place *list.Element // nil: it is not in line
+	ready interface{ Ready() }
+}
+
+// Request gives w a slot, or else puts it in line and returns false. Then ready is called once, when w leaves
+// the line. It runs under the lock of p and must not block.
+func (p *Pool) Request(w *Waiter, c Call, ready interface{ Ready() }) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	t := p.topics.get(c.Topic)
+	p.serveLocked(t) // the window may have grown
+	if t.line.Len() == 0 {
+		if k := p.kindForLocked(t, &c); k != none {
+			w.Slot = p.takeLocked(t, c.Size, k)
+			return true
+		}
+		t.turn = p.waiting.PushBack(t)
+	}
+	*w = Waiter{Slot: Slot{pool: p, topic: t}, call: c, ready: ready}
+	w.place = t.line.PushBack(w)
+	return false
+}
+
+// Withdraw takes w out of its line, unless it has left.
+func (w *Waiter) Withdraw() {
+	p := w.pool
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if w.place != nil {
+		t := w.topic
+		p.leaveLocked(w)
+		p.serveLocked(t) // the next call may be smaller
+	}
+}
+
+// Take waits for a slot. It returns none if ctx ends or stop is closed first.
+func (p *Pool) Take(ctx context.Context, c Call, stop <-chan struct{}) Slot {
+	if s := p.TryTake(c); s.IsHeld() {
+		return s
+	}
+	w, left := new(Waiter), make(signal)
+	if p.Request(w, c, left) {
+		return w.Slot
+	}
+	select {
+	case <-left:
+		return w.Slot
+	case <-ctx.Done():
+	case <-stop:
+	}
+	w.Withdraw()
+	w.Release() // it may have got a slot at the same moment
+	return Slot{}
+}
+
+type signal chan struct{}
+
+func (s signal) Ready() { close(s) }
+
+// grantLocked passes on the room that freed has left. The topics take turns.
+func (p *Pool) grantLocked(freed *Slot) {
+	for turn := p.waiting.Front(); turn != nil; {
+		t := turn.Value.(*topic)
+		turn = turn.Next()
+		if freed.kind == common && !p.hasCommonLocked(&t.first().call) {
+			break
+		}
+		// The search ends with one call for a spare slot, or each release would look at all topics.
+		if p.admitFirstLocked(t) && freed.kind == spare {
+			break
+		}
+	}
+	p.serveLocked(freed.topic) // it may be within its share again
+}
+
+// serveLocked admits the calls in the line of t for which there are slots.
+func (p *Pool) serveLocked(t *topic) {
+	for t.line.Len() > 0 {
+		if !p.admitFirstLocked(t) {
+			return
+		}
+	}
+}
+
+// admitFirstLocked gives a slot to the first call in the line of t, if it can have one.
+func (p *Pool) admitFirstLocked(t *topic) bool {
+	w := t.first()
+	k := p.kindForLocked(t, &w.call)
+	if k == none {
+		return false
+	}
+	w.kind, w.size = k, w.call.Size // Withdraw reads w.pool without the lock
+	p.countLocked(&w.Slot, 1)
+	p.waiting.MoveToBack(t.turn)
+	p.leaveLocked(w)
+	return true
+}
+
+func (t *topic) first() *Waiter { return t.line.Front().Value.(*Waiter) }
+
+// leaveLocked ends the wait of w, which then belongs to its caller again.
+func (p *Pool) leaveLocked(w *Waiter) {
+	t := w.topic
+	t.line.Remove(w.place)
+	w.place = nil
+	if t.line.Len() == 0 {
+		p.waiting.Remove(t.turn)
+	}
+	w.ready.Ready()
+}

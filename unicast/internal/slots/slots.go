@@ -1,0 +1,171 @@
+// Package slots limits the calls that are in flight to one node, so that calls which wait for one handler
+// leave room for calls to others.
+//
+// A [Pool] has common slots, all of which one topic may take. The calls of other topics then pass it on spare
+// slots, of which each topic gets only a share. Those calls travel on another connection, since a receiver limits
+// each connection by itself. All further calls wait at their sender, where a timeout means NOT DELIVERED.
+package slots
+
+import (
+	"container/list"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// Config is what a receiver admits on one connection.
+type Config struct {
+	Calls, Bytes int
+
+	// Elastic allows more than Calls: a window that fills a far link, and spare slots.
+	Elastic bool
+}
+
+// Path is the way to the receiver. A Pool calls it with its lock held.
+type Path interface {
+	// FarRoundTrip is the round trip that the slots should fill, or 0.
+	FarRoundTrip() time.Duration
+
+	// HasSpare reports whether the receiver may take a further connection.
+	HasSpare() bool
+}
+
+// Call describes a call that needs a slot.
+type Call struct {
+	Path  Path
+	Topic string
+	Size  int
+	Bulk  bool // it shares its connection with large calls
+}
+
+// Pool is the slots of one class of traffic at one node. It is safe for concurrent use once Config is set.
+type Pool struct {
+	Config
+
+	taken atomic.Int64 // common.calls, for readers without mu
+
+	mu            sync.Mutex
+	common, spare load
+	topics        topics
+	waiting       list.List // of *topic: those with a line, which take turns
+	window        window
+}
+
+// load is a number of calls and their size.
+type load struct{ calls, bytes int }
+
+func (l *load) add(calls, size int) {
+	l.calls += calls
+	l.bytes += calls * size
+}
+
+// admits reports whether one more call stays within the limits. The first call may have any size.
+func (l load) admits(size, maxCalls, maxBytes int) bool {
+	return l.calls == 0 || l.calls < maxCalls && l.bytes+size <= maxBytes
+}
+
+type kind uint8
+
+const (
+	none kind = iota
+	common
+	spare
+)
+
+// Slot is the right of one call to be in flight. The zero value is no slot.
+type Slot struct {
+	pool  *Pool
+	topic *topic
+	size  int
+	kind  kind
+}
+
+// IsHeld reports whether s is a slot that has not been released.
+func (s *Slot) IsHeld() bool { return s.kind != none }
+
+// IsSpare reports whether the call belongs on the spare connection.
+func (s *Slot) IsSpare() bool { return s.kind == spare }
+
+// Release frees s, if it is held, and lets waiting calls go.
+func (s *Slot) Release() {
+	if !s.IsHeld() {
+		return
+	}
+	p := s.pool
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.countLocked(s, -1)
+	if s.kind == common && 2*p.common.calls >= p.Calls {
+		p.window.answered++
+	}
+	if p.waiting.Len() > 0 {
+		p.grantLocked(s)
+	}
+	s.kind = none
+}
+
+// Taken returns the number of common slots that are held.
+func (p *Pool) Taken() int { return int(p.taken.Load()) }
+
+// TryTake returns a common slot if that needs no waiting, and otherwise none.
+func (p *Pool) TryTake(c Call) Slot {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	t := p.topics.get(c.Topic)
+	if p.waiting.Len() > 0 || p.kindForLocked(t, &c) != common {
+		return Slot{}
+	}
+	return p.takeLocked(t, c.Size, common)
+}
+
+// kindForLocked returns the kind of slot that c, a call of t, can have now.
+func (p *Pool) kindForLocked(t *topic, c *Call) kind {
+	switch {
+	case p.hasCommonLocked(c) && !p.isCloggedLocked(t, c):
+		return common
+	case p.hasSpareLocked(t, c):
+		return spare
+	}
+	return none
+}
+
+func (p *Pool) hasCommonLocked(c *Call) bool {
+	return p.common.calls < p.Calls || p.Elastic && p.common.calls < p.window.slots(c, p.Bytes)
+}
+
+// isCloggedLocked reports whether the calls of other topics may fill the receiver's memory for the connection,
+// so that it would not read c. Its buffers can be twice as large as their calls.
+func (p *Pool) isCloggedLocked(t *topic, c *Call) bool {
+	others := p.common.bytes - t.common.bytes
+	return p.Elastic && c.Bulk && others > 0 && others+c.Size > p.Bytes/2 && c.Path.HasSpare()
+}
+
+// hasSpareLocked reports whether c is within the shares of its topic and its family. A topic's common slots count
+// too, so the topic that has used those up gets no spare ones.
+func (p *Pool) hasSpareLocked(t *topic, c *Call) bool {
+	return p.Elastic &&
+		t.all.admits(c.Size, p.Calls/8, p.Bytes/4) &&
+		t.family.admits(c.Size, p.Calls/2, p.Bytes/2) &&
+		p.spare.admits(c.Size, p.Calls, p.Bytes) &&
+		c.Path.HasSpare()
+}
+
+func (p *Pool) takeLocked(t *topic, size int, k kind) Slot {
+	s := Slot{pool: p, topic: t, size: size, kind: k}
+	p.countLocked(&s, 1)
+	return s
+}
+
+// countLocked adds s to the loads, or with -1 removes it.
+func (p *Pool) countLocked(s *Slot, calls int) {
+	t := s.topic
+	t.all.add(calls, s.size)
+	if s.kind == spare {
+		t.family.add(calls, s.size)
+		p.spare.add(calls, s.size)
+		return
+	}
+	t.common.add(calls, s.size)
+	p.common.add(calls, s.size)
+	p.taken.Store(int64(p.common.calls))
+}

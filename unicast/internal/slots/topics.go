@@ -1,0 +1,69 @@
+package slots
+
+import (
+	"container/list"
+	"strings"
+)
+
+// idleTopics is how many topics without calls may be kept, so that a lone call allocates nothing.
+const idleTopics = 64
+
+// topic has the calls of one topic.
+type topic struct {
+	name        string
+	all, common load
+	family      *load // the spare slots of all topics with the same first token, as "render.1" and "render.2"
+
+	line list.List     // of *Waiter
+	turn *list.Element // in Pool.waiting, while line is not empty
+}
+
+// topics are those that have calls, and some idle ones.
+type topics struct {
+	latest   *topic
+	byName   map[string]*topic
+	families map[string]*load
+	kept     int // by the last sweep
+}
+
+// get returns the topic of that name. It may forget any other that is idle.
+func (ts *topics) get(name string) *topic {
+	if ts.latest != nil && ts.latest.name == name {
+		return ts.latest
+	}
+	t := ts.byName[name]
+	if t == nil {
+		if ts.byName == nil || len(ts.byName) >= 2*ts.kept+idleTopics {
+			ts.sweep()
+		}
+		t = &topic{name: name, family: ts.families[familyOf(name)]}
+		if t.family == nil {
+			t.family = new(load)
+		}
+		ts.put(t)
+	}
+	ts.latest = t
+	return t
+}
+
+func (ts *topics) put(t *topic) {
+	ts.byName[t.name] = t
+	ts.families[familyOf(t.name)] = t.family
+}
+
+// sweep forgets the idle topics.
+func (ts *topics) sweep() {
+	all := ts.byName
+	ts.byName, ts.families = make(map[string]*topic), make(map[string]*load)
+	for _, t := range all {
+		if t.all.calls > 0 || t.line.Len() > 0 {
+			ts.put(t)
+		}
+	}
+	ts.kept = len(ts.byName)
+}
+
+func familyOf(topic string) string {
+	family, _, _ := strings.Cut(topic, ".")
+	return family
+}
