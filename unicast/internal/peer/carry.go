@@ -47,13 +47,14 @@ type carriedPush struct {
 const maxRepeats = 3
 
 // dropRepeats gives up the pushes that were written before. The receiver counts those that it has not got.
-func (c *carried) dropRepeats() {
-	count := min(c.numbering.repeats(), len(c.pushes))
+func (c *carried) dropRepeats() (count int) {
+	count = min(c.numbering.repeats(), len(c.pushes))
 	for _, push := range c.pushes[:count] {
 		c.bytes -= len(push.frame)
 	}
 	c.pushes = slices.Delete(c.pushes, 0, count)
 	c.numbering.next += uint64(count)
+	return count
 }
 
 // carryUnwritten closes the connection, which ended with err, and keeps the pushes for the next link.
@@ -212,7 +213,14 @@ func IsGone(cause error) bool {
 // loseCarried counts and logs the carried pushes of n as lost. p.mu is held.
 func (p *Pool) loseCarried(n *peer, cause error) {
 	c := n.carried
-	c.dropRepeats() // they are not known to be lost
+	// The repeats are not known to be lost. A receiver that stops in order reads them, and does its own counting.
+	hasStopped := errors.As(cause, new(goneError)) && !NodeFailed(cause)
+	unconfirmed := c.dropRepeats()
+	if unconfirmed > 0 && !hasStopped {
+		p.Counters.Unconfirmed.Add(uint64(unconfirmed))
+		p.Warn("pushes through a home or relay were not confirmed, and may be lost", slog.String("peer", n.name),
+			slog.Int("messages", unconfirmed), slog.Any("err", cause))
+	}
 	c.numbering.next += uint64(len(c.pushes))
 	if len(c.pushes) > 0 {
 		p.Lost(n.name, cause, len(c.pushes), c.bytes)

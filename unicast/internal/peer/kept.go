@@ -131,6 +131,18 @@ func (k *kept) addLocked(head, body []byte) {
 	}
 }
 
+// awaitConfirmed waits until k, which may be nil, has no copies. It returns false if ctx or the connection ends first.
+func (k *kept) awaitConfirmed(ctx context.Context) bool {
+	if k == nil {
+		return true
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.enough = 1 // no further push follows, so any copy is worth a question
+	k.wake()
+	return k.changed.Await(&k.mu, ctx.Done(), k.out.Done(), func() bool { return len(k.frames) == 0 })
+}
+
 // wake has collectConfirmations look at k again.
 func (k *kept) wake() {
 	select {

@@ -244,6 +244,7 @@ func (p *Pool) RetireAll(kind Kind) {
 func (p *Pool) BeginShutdown() { p.draining.Store(true) }
 
 // Drain stops the open links from accepting pushes, and waits within ctx until all are written or lost.
+// Those that pass a third node must also be confirmed.
 func (p *Pool) Drain(ctx context.Context) {
 	for drained := false; !drained; {
 		var ends []<-chan struct{}
@@ -257,7 +258,7 @@ func (p *Pool) Drain(ctx context.Context) {
 		p.mu.RUnlock()
 		for _, l := range pushing {
 			l.out.Shut()
-			if l.out.Drain(ctx) != nil || isDone(l.out) { // its unwritten pushes will be carried
+			if l.out.Drain(ctx) != nil || !l.kept.awaitConfirmed(ctx) || isDone(l.out) { // its other pushes will be carried
 				ends = append(ends, l.closed)
 			}
 		}

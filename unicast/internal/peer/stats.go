@@ -9,6 +9,8 @@ import (
 type Counters struct {
 	Dials, DialFailures, Evictions, IdleClosed, Lost     atomic.Uint64
 	Heartbeats, Unresponsive, SilentLinks, CancelsUnsent atomic.Uint64
+
+	Unconfirmed atomic.Uint64 // pushes that were left with a home or relay, and will not be repeated
 }
 
 // Usage is the state of a Pool.
