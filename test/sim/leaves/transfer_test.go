@@ -69,6 +69,7 @@ func TestWorkBetweenLeavesOutlastsChanges(t *testing.T) {
 	for name, change := range map[string]func(w *world, from, to *node){
 		"the sender moves":   func(w *world, from, _ *node) { from.process.Move(w.newAddress(true)) },
 		"the receiver moves": func(w *world, _, to *node) { to.process.Move(w.newAddress(true)) },
+		"a home stops":       func(w *world, from, _ *node) { must(w.t, w.busiestHome().stop()) },
 		"a home is killed":   func(w *world, from, _ *node) { w.busiestHome().process.Kill() },
 		"a home goes silent": func(w *world, from, _ *node) { w.cut(w.busiestHome()) },
 	} {
