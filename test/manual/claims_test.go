@@ -16,7 +16,7 @@ var deliveryClaims = map[string][4]string{
 		"outbox.TestKill outbox.TestReceiverJoinsLater examples.TestExactlyOnce",
 	},
 	"connections break": {
-		"unicast.TestPushesGoOnOnTheNextConnection unicast.TestPushesSurviveBreaks",
+		"unicast.TestPushesGoOnOnTheNextConnection unicast.TestPushesSurviveBreaks test/sim/leaves.TestReceiverCountsMissingPushes",
 		"unicast.TestConnectionLostMidRequest test/faults/processes.TestResets test/faults/processes.TestLoss",
 		"test/faults/chaos.TestStreams",
 		"outbox.TestLostAnswers",
@@ -40,7 +40,7 @@ var deliveryClaims = map[string][4]string{
 		"outbox.TestKill cmd/parley.TestOutboxListener",
 	},
 	"the sender is killed": {
-		noPromise,
+		"test/sim/leaves.TestPushesOfADeadInstanceDoNotOvertake",
 		"unicast.TestHandlersOfTheDeadEnd",
 		"unicast.TestStreamEndsWhenPeerIsKilled",
 		"outbox.TestKill",
@@ -59,15 +59,21 @@ var deliveryClaims = map[string][4]string{
 	},
 	"the receiver is slow": {
 		"unicast.TestPushesToASlowNodeAreBoundedAndDisturbNobody",
-		"unicast.TestRequestsInFlightAreBounded test/faults/processes.TestSlowReceiver",
+		"unicast.TestRequestsInFlightAreBounded unicast.TestWaitingCallsLeaveRoomForOtherTopics test/faults/processes.TestSlowReceiver",
 		"unicast.TestStreamBackPressure",
 		"outbox.TestPutRefuses outbox.TestReceiversDoNotWaitForEachOther",
 	},
 	"a listener stops in order": {
-		"cmd/internal/runner.TestModelOfHubAndRunners cmd/internal/hub.TestDrainGetsWhatHadArrived cmd/internal/runner.TestEndOfGraceCountsThePushes",
+		"test/faults/processes.TestReceiverStopsUnderABacklog cmd/internal/runner.TestModelOfHubAndRunners cmd/internal/hub.TestDrainGetsWhatHadArrived cmd/internal/runner.TestEndOfGraceCountsThePushes",
 		"cmd/internal/hub.TestDrainGetsWhatHadArrived",
 		noPromise,
 		"cmd/internal/runner.TestModelOfHubAndRunners",
+	},
+	"a home or relay stops": {
+		"test/sim/leaves.TestPushesSurviveARollingRestart test/faults/processes.TestHomesRestartUnderABacklog",
+		"test/sim/leaves.TestWorkBetweenLeavesOutlastsChanges",
+		"test/sim/leaves.TestWorkBetweenLeavesOutlastsChanges",
+		noPromise,
 	},
 	"a listener is frozen": {
 		"cmd/internal/hub.TestFrozenListenerLeavesItsTopicToAnother cmd/internal/hub.TestFullQueueHoldsUpOnlyItsSender",
