@@ -26,7 +26,8 @@ import (
 //  3. It waits for calls in flight and for running handlers.
 //  4. It waits for peers to disconnect, for up to two seconds or half of the remaining time.
 //     A call that is cut off would be Unknown, while a rejected one can be retried.
-//  5. It waits for the received pushes, writes the queued ones, and closes.
+//  5. It waits for the received pushes, writes the queued ones, and closes. Those that pass a home or relay
+//     must first be confirmed by their receiver.
 //
 // While any handler runs, this node can still call and open streams, so that handlers can finish.
 // Otherwise those fail with [ErrClosed]. So does, at the end of step 5, a push to this node itself.
@@ -54,6 +55,7 @@ func init() {
 func (m *Messenger) shutdown(ctx context.Context, plan stopping.Plan) error {
 	var left leftover
 	before := m.counters.losses.sum()
+	unconfirmedBefore := m.pool.Counters.Unconfirmed.Load()
 	if plan.Drained != nil {
 		m.otherParts.Store(&plan)
 	}
@@ -114,6 +116,7 @@ func (m *Messenger) shutdown(ctx context.Context, plan stopping.Plan) error {
 	lost := m.counters.losses.sum()
 	left.pushes += int(lost.messages() - before.messages())
 	left.bytes += int(lost.Bytes - before.Bytes)
+	left.unconfirmed = int(m.pool.Counters.Unconfirmed.Load() - unconfirmedBefore)
 
 	m.startClose()
 	select {

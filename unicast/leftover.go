@@ -15,6 +15,7 @@ type leftover struct {
 	streams                            int
 	stopped                            int // handlers that the Lingerer has cut off
 	pushes, bytes                      int // not written
+	unconfirmed                        int // pushes that were left with a home or relay
 	unread                             int // connections that closed before their pushes were read
 }
 
@@ -32,6 +33,7 @@ func (l *leftover) err(ctx context.Context) error {
 		{l.accepted, fmt.Sprintf("%d accepted messages not handled", l.accepted)},
 		{l.replies, fmt.Sprintf("%d replies not written", l.replies)},
 		{l.pushes, fmt.Sprintf("%d pushes (%d bytes) not written", l.pushes, l.bytes)},
+		{l.unconfirmed, fmt.Sprintf("%d pushes not confirmed by their receiver", l.unconfirmed)},
 	} {
 		if p.n > 0 {
 			parts = append(parts, p.text)
@@ -45,11 +47,11 @@ func (l *leftover) err(ctx context.Context) error {
 		cause = await.Cause(ctx)
 	case l.stopped > 0: // shortly before the deadline
 		cause = context.DeadlineExceeded
-	case l.pushes+l.unread == 0:
+	case l.pushes+l.unconfirmed+l.unread == 0:
 		cause = ErrClosed // Close was quicker
 	}
 	return &ShutdownError{
-		Handlers: l.handlers + l.stopped, Lost: l.received+l.accepted+l.unread+l.pushes > 0,
+		Handlers: l.handlers + l.stopped, Lost: l.received+l.accepted+l.unread+l.pushes+l.unconfirmed > 0,
 		Err: fmt.Errorf("%s: %w", strings.Join(parts, ", "), cause),
 	}
 }

@@ -100,7 +100,7 @@ var deliveryClaims = map[string][4]string{
 		"outbox.TestKeys",
 	},
 	"the sender shuts down": {
-		"unicast.TestShutdownDrainsPushes unicast.TestShutdownTellsOfLostPushes",
+		"unicast.TestShutdownDrainsPushes unicast.TestShutdownTellsOfLostPushes test/sim/leaves.TestStoppingSenderAwaitsConfirmations",
 		"unicast.TestShutdownFinishesWhatWasBegun unicast.TestShutdownSaysWhatIsLeft",
 		"unicast.TestStreamsAndShutdown unicast.TestIdleStreamsDoNotHoldShutdown",
 		"cmd/parley.TestOutboxOutlivesItsNodes",
