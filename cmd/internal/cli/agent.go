@@ -126,7 +126,7 @@ func (o *agentOptions) Flags(f *command.Flags) {
 		Heading("Network")
 	f.List(&o.tag, "tag", "a `KEY=VALUE` that all nodes know about this one; repeatable").Source(&o.tagFrom)
 	f.List(&o.group, "group", "be a member of this `GROUP` while the agent runs, with all its listeners; repeatable")
-	f.Duration(&o.grace, "grace", "`TIME` to stop in; running messages get three quarters of it, subscriptions half (default: 5s, and 40s with a [[handler]])").
+	f.Duration(&o.grace, "grace", "`TIME` to stop in; accepted messages get all of it but the last seconds (default: 5s, and 40s with a [[handler]])").
 		Source(&o.graceFrom).Heading("Process")
 	f.Bool(&o.check, "check", "check the flags and all of --config, and start nothing").CommandLineOnly().Heading("Process")
 	f.String(&o.dataDir, "data-dir", "`DIRECTORY` in which this node alone keeps its outbox and what it must remember across restarts")

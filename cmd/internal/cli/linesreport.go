@@ -121,7 +121,7 @@ func (r *linesReport) noteSuccess(l lines.Result) {
 		if waitsForMiss(r.message.Node, l.Stored) {
 			r.sayAdvice(true)
 		}
-	case r.message.Kind == api.KindPublish && p.Nodes+p.Groups == 0 && !r.message.Keep:
+	case r.message.Kind == api.KindPublish && p.Nodes+p.Groups+len(p.Lacking) == 0 && !r.message.Keep:
 		r.call.Say("line %d went to no subscriber%s", l.Line, p.Hint())
 		if p.HasNoSubscribers() {
 			r.sayAdvice(true)
