@@ -18,7 +18,6 @@ from ._link import Gateway, LocalAgent
 from ._messages import Published, Receipt, Reply, Stored
 from ._receivers import CLEANUP_SECONDS, Handler, Listener, OnLagged, Receiver, Subscription
 from ._session import Frame
-from ._window import PUBLISHES
 
 _FOREVER_SECONDS = 100 * 365 * 86400
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
@@ -144,7 +143,7 @@ class Client:
             return Published(published["nodes"], published["groups"], published.get("handled", []))
         if headers or keep:
             await self._send_quiet("publish", None, topic, data, timeout, _options(headers, None, keep=keep))
-        elif timeout != DEFAULT_TIMEOUT or not (lane := self._connection.lane_with_room(PUBLISHES, len(data))):
+        elif timeout != DEFAULT_TIMEOUT or not (lane := self._connection.publishes_with_room(len(data))):
             await self._send_quiet("publish", None, topic, data, timeout, None)
         elif lane.session.send_quiet(lane, publish_template(topic), data):
             await asyncio.sleep(0)

@@ -202,6 +202,15 @@ class Connection:
             lane = window.lane(key)
         return lane if lane.bytes + size + OVERHEAD <= window.free_bytes else None
 
+    def publishes_with_room(self, size: int) -> Lane | None:
+        """Do what lane_with_room does for the most frequent message, without a look-up, while no caller waits at all."""
+        session = self.session
+        if session is None or self._lines or size > session.message_bytes:
+            return None
+        window = session.window
+        lane = window.publishes
+        return lane if lane.bytes + size + OVERHEAD <= window.free_bytes else None
+
     async def wait_for_room(self, what: str, key: LaneKey, size: int, deadline: float, quiet: bool) -> Lane:
         """Wait in the line of a lane until it has room. A quiet message has a deadline only while there is no session."""
         woken = asyncio.Event()

@@ -52,7 +52,8 @@ class Window:
         self._flush_bytes = limits["window_bytes"] // 8
         self.free_calls = limits["calls"] - _SPARE_CALLS
         self.free_bytes = limits["window_bytes"] - limits["calls"] * OVERHEAD  # each call may be a flush
-        self.lanes: dict[LaneKey, Lane] = {}
+        self.publishes = Lane(PUBLISHES, session)
+        self.lanes = {PUBLISHES: self.publishes}
         self.flushes: dict[int, tuple[Lane, int, int]] = {}  # by ref: the lane, what it had sent, the bytes to free
         self._unflushed: set[Lane] = set()
         self._lack_a_call: deque[Lane] = deque()  # for their flush
@@ -66,7 +67,7 @@ class Window:
         return self.lanes[key]
 
     def forget_idle_lanes(self) -> None:
-        self.lanes = {key: lane for key, lane in self.lanes.items() if lane.bytes}
+        self.lanes = {key: lane for key, lane in self.lanes.items() if lane.bytes or lane is self.publishes}
 
     def has_call_for(self, lane: Lane) -> bool:
         return lane.calls < _CALLS_SHARE * self.free_calls
