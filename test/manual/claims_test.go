@@ -77,7 +77,7 @@ var deliveryClaims = map[string][4]string{
 	},
 	"a listener is frozen": {
 		"cmd/internal/hub.TestFrozenListenerLeavesItsTopicToAnother cmd/internal/hub.TestFullQueueHoldsUpOnlyItsSender",
-		"cmd/internal/hub.TestFrozenListenerIsNoFreeMember",
+		"cmd/internal/hub.TestFrozenListenerIsNoFreeMember cmd/internal/session.TestSilentClientIsFrozenUntilItsNextByte",
 		noPromise,
 		"cmd/internal/hub.TestTimeoutOfAClient",
 	},
