@@ -60,6 +60,7 @@ func (h *Hub) finish(d *delivery, r result) {
 		h.settle(m, result{err: d.stopped.answered, attempted: r.attempted})
 	case r.err != errUnseen:
 		h.settle(m, r)
+		m.isReusable = m.pending != nil
 	case m.pending != nil: // the fast way has not kept its body
 		h.settle(m, result{err: errGivenBack})
 	default:
@@ -133,9 +134,9 @@ func (t *overdueTimer) stop() {
 }
 
 // limitAnswer sets the time for the answer to a message that a listener gets now.
-func (h *Hub) limitAnswer(d *delivery) {
+func (h *Hub) limitAnswer(d *delivery, now time.Time) {
 	if limit := d.to.answerLimit(); limit > 0 {
-		h.expectAnswer(d, time.Now().Add(limit))
+		h.expectAnswer(d, now.Add(limit))
 	}
 }
 

@@ -124,8 +124,10 @@ func (h *Hub) unlock(b *flush.Batch) {
 	m := h.settled
 	h.settled = nil
 	h.mu.Unlock()
-	for ; m != nil; m = m.nextSettled {
+	for m != nil {
+		next := m.nextSettled // tellSender may give m away
 		m.tellSender(b)
+		m = next
 	}
 }
 

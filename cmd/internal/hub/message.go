@@ -44,6 +44,7 @@ type message struct {
 
 	result      result
 	nextSettled *message
+	isReusable  bool // it took the fast way and was answered, so nothing refers to it once its sender is told
 }
 
 // stage says where a message is.
@@ -135,5 +136,9 @@ func (m *message) tellSender(b *flush.Batch) {
 		m.pending.Finish(m.result.reply, m.result.err, b)
 	} else {
 		m.done(m.result)
+	}
+	if m.isReusable {
+		*m = message{}
+		directMessages.Put(m)
 	}
 }

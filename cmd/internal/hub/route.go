@@ -4,6 +4,7 @@ import (
 	"context"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/internal/timeout"
@@ -129,18 +130,18 @@ func (h *Hub) assign(m *message, l *listener) {
 	h.unlist(m)
 	d := &delivery{to: l, msg: m}
 	l.push(d)
-	h.occupy(d)
+	h.occupy(d, time.Now())
 }
 
 // occupy records that d holds a slot of its listener, whose turn is then the last.
-func (h *Hub) occupy(d *delivery) {
+func (h *Hub) occupy(d *delivery, now time.Time) {
 	l, m := d.to, d.msg
 	m.stage, m.at = assigned, d
 	l.waiting.begin(m)
 	h.turns++
 	l.turn = h.turns
 	h.takePoolSlot(d)
-	h.limitAnswer(d)
+	h.limitAnswer(d, now)
 	h.touch(l)
 }
 
