@@ -13,6 +13,9 @@ import (
 //
 // op is the kind of a message, or another call to one receiver, such as "ping", which has the options of a send.
 func (t Target) CheckOptions(op string) error {
+	if t == (Target{Node: t.Node, Topic: t.Topic}) { // as most messages are
+		return nil
+	}
 	why, next := t.findConflict(op)
 	if why == "" {
 		return nil
