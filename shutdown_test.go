@@ -172,3 +172,51 @@ func TestStopCountsWhatItHasNotPublished(t *testing.T) {
 		})
 	}
 }
+
+func TestStopHandlesTheBacklogOfItsOwnGroup(t *testing.T) {
+	const backlog = 10
+	for name, row := range map[string]struct {
+		hasOtherMember bool
+		grace          time.Duration
+		wantOwn        int64
+	}{
+		"the only member":   {false, time.Minute, backlog},
+		"too short a grace": {false, 12 * time.Second, 3},
+		"one of two":        {true, time.Minute, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+				join := func(n *parley.Node, handled *atomic.Int64) {
+					subscribeKnown(t, n, func(ctx context.Context, _ pubsub.Message) error {
+						if await.Sleep(ctx, 3*time.Second) {
+							handled.Add(1)
+						}
+						return ctx.Err()
+					}, pubsub.Group("g"))
+				}
+				var own, others atomic.Int64
+				a := c.Start(parley.Config{Name: "a"})
+				join(a, &own)
+				if row.hasOtherMember {
+					join(c.Start(parley.Config{Name: "b"}), &others)
+				}
+				for range backlog {
+					_, err := a.Topics.Publish(t.Context(), "news", nil)
+					must(t, err)
+				}
+				time.Sleep(time.Second)
+
+				err := stopWithin(a, row.grace)
+				if own.Load() != row.wantOwn {
+					t.Errorf("it has handled %d, want %d: %v", own.Load(), row.wantOwn, err)
+				}
+				if left := backlog - own.Load() - others.Load(); left > 0 {
+					wantCount(t, err, 1, "published messages not handled")
+					wantCount(t, err, left-1, "messages for @g")
+				} else {
+					must(t, err)
+				}
+			})
+		})
+	}
+}

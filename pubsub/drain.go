@@ -33,9 +33,10 @@ func (t *Topics) Drain(ctx context.Context) error {
 
 // drain ends all subscriptions, and lets their publishers learn the results. Its error is a *DrainError.
 func (x *subscriber) drain(ctx context.Context) error {
-	all := x.withdrawAll()
+	all := x.shut()
 	handling, cancel := await.Reserve(ctx, lastMessagesTime, 0.05)
 	defer cancel()
+	x.withdrawAll(handling, all)
 	awaitEnd(handling, all...)
 	x.finish()
 
@@ -46,6 +47,27 @@ func (x *subscriber) drain(ctx context.Context) error {
 	err := cutOff(context.Cause(handling), patience, all...)
 	x.awaitResultsTaken(ctx)
 	return err
+}
+
+// withdrawAll withdraws the subscriptions of a stopping node. A member of a group stays, until ctx ends, while
+// this node has messages for the group that no other node can take.
+func (x *subscriber) withdrawAll(ctx context.Context, subs []*Subscription) {
+	pauses := await.Backoff{Min: time.Millisecond, Max: 50 * time.Millisecond}
+	for {
+		var needed []*Subscription
+		for _, s := range subs {
+			if ctx.Err() == nil && x.pub.hasJobsForSelf(s.group) {
+				needed = append(needed, s)
+			} else {
+				x.withdraw(s)
+			}
+		}
+		if len(needed) == 0 {
+			return
+		}
+		subs = needed
+		pauses.Sleep(ctx)
+	}
 }
 
 // Drain calls Unsubscribe and waits for the end. If ctx ends first, it closes the subscription and returns

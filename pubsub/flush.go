@@ -144,6 +144,22 @@ func (x *publisher) flushToSelf(ctx context.Context) {
 	}
 }
 
+// hasJobsForSelf reports whether group has unfinished messages that only this node may get. It locks x.mu.
+func (x *publisher) hasJobsForSelf(group string) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	q := x.groups[group]
+	if q == nil || x.closed {
+		return false
+	}
+	for _, b := range q.backlogs {
+		if slices.Equal(b.members, []string{x.node.Name()}) {
+			return true
+		}
+	}
+	return false
+}
+
 // beginStop starts to count the messages that are given up. A running publisher tells their subscribers later,
 // and a stopping one cannot. It locks x.mu.
 func (x *publisher) beginStop() {

@@ -104,6 +104,7 @@ func (g *groupRoute) backlogFor(j *groupJob) (key backlogKey, members []*peer, e
 // groupBacklog is the jobs that wait for the same slots of the same members. The mailbox pulls them.
 type groupBacklog struct {
 	key     backlogKey
+	members []string      // that may get them
 	waiting list.List     // of *groupJob, by number
 	bytes   int           // of their calls
 	feed    *unicast.Feed // nil: they have no subscriber
@@ -212,8 +213,9 @@ func (x *publisher) backlog(j *groupJob, key backlogKey, members []*peer) *group
 		names = append(names, p.name)
 	}
 	slices.Sort(names)
+	b.members = slices.Compact(names)
 	b.feed = x.mail.Feed(unicast.FeedConfig{
-		Group: q.name, Topic: j.topic, Reserved: reservedTopic, Members: slices.Compact(names), Class: fmt.Sprint(key.class),
+		Group: q.name, Topic: j.topic, Reserved: reservedTopic, Members: b.members, Class: fmt.Sprint(key.class),
 		Pull: func(claim *unicast.Claim) { x.pull(b, claim) },
 	})
 	return b

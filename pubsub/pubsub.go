@@ -154,7 +154,9 @@ func (t *Topics) Close() error {
 	t.crew.Dismiss()
 	t.cancel()
 	t.pub.close()
-	t.sub.withdrawAll()
+	for _, s := range t.sub.shut() {
+		t.sub.withdraw(s)
+	}
 	t.crew.Wait()
 	t.sub.close()
 	t.lines.Close()

@@ -143,9 +143,10 @@ func (x *subscriber) forget(s *Subscription) {
 	delete(x.working, s)
 }
 
-// withdrawAll withdraws and returns all subscriptions that still have work, and rejects new ones.
-func (x *subscriber) withdrawAll() (all []*Subscription) {
+// shut rejects new subscriptions, and returns those that still have work.
+func (x *subscriber) shut() (all []*Subscription) {
 	x.mu.Lock()
+	defer x.mu.Unlock()
 	x.ended = true
 	for s := range x.working {
 		if s.ctx.Err() == nil || !s.withdrawn.Load() {
@@ -153,10 +154,6 @@ func (x *subscriber) withdrawAll() (all []*Subscription) {
 		}
 	}
 	slices.SortFunc(all, func(a, b *Subscription) int { return cmp.Compare(a.revision, b.revision) })
-	x.mu.Unlock()
-	for _, s := range all {
-		x.withdraw(s)
-	}
 	return all
 }
 

@@ -119,14 +119,14 @@ func (g *groups) serveLine(ctx context.Context, env *codec.Envelope, in *sp.Inbo
 		topic = line.Reserved
 	}
 	id := jobs.TicketID{From: env.From, Number: j.Ticket}
-	slots := g.slotsFor(j, topic)
+	slots, serving := g.slotsFor(j, topic), g.servingFor(env.From, topic)
 	switch {
 	case line.Release:
 		if slots != nil {
 			slots.Release(id, int(line.Slots))
 		}
 		return codec.StatusOK, "", nil
-	case g.serving.Err() != nil:
+	case serving.Err() != nil:
 		return codec.StatusClosing, "", nil
 	case !g.serves(j, topic):
 		return codec.StatusBusy, notAMember(j.Group), nil
@@ -153,6 +153,7 @@ func (g *groups) serveLine(ctx context.Context, env *codec.Envelope, in *sp.Inbo
 func (g *groups) awaitGrant(ctx context.Context, slots *jobs.Slots, t *jobs.Ticket, j *codec.Job, topic string) int {
 	recheck := time.NewTicker(recheckSlots)
 	defer recheck.Stop()
+	serving := g.servingFor(t.From, topic)
 	for {
 		select {
 		case n := <-t.Granted():
@@ -162,7 +163,7 @@ func (g *groups) awaitGrant(ctx context.Context, slots *jobs.Slots, t *jobs.Tick
 				continue
 			}
 		case <-ctx.Done():
-		case <-g.serving.Done():
+		case <-serving.Done():
 		}
 		return slots.Withdraw(t)
 	}

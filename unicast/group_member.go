@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/stopping"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
@@ -103,6 +104,15 @@ func (g *groups) serves(j *codec.Job, topic string) bool {
 	return j.Unlisted && reservedTopic(topic) || g.dir != nil && g.dir.InGroup(j.Group)
 }
 
+// servingFor returns the context during which a sender's jobs, whose envelopes have that topic, may wait for slots.
+// What this node has published ends with it, so package pubsub decides how long a stop serves those.
+func (g *groups) servingFor(from, topic string) context.Context {
+	if from == g.m.name && topic == stopping.TopicsTopic {
+		return g.m.ctx
+	}
+	return g.serving
+}
+
 func notAMember(group string) string { return "it is not a member of " + group }
 
 // room returns codec.Reply.Room for the answer to env.
@@ -178,7 +188,7 @@ func (g *groups) awaitTurn(e *execution, slots *jobs.Slots, a jobs.Admission, en
 		select {
 		case <-a.Turn:
 		case <-check.C:
-		case <-g.serving.Done():
+		case <-g.servingFor(env.From, env.Topic).Done():
 		}
 		s, text := g.mayStillBegin(e, env, arrived)
 		select {
@@ -217,7 +227,7 @@ func waitLimit(env *codec.Envelope, a jobs.Admission, left time.Duration) time.D
 // mayStillBegin returns StatusOK, or why a job that has waited must not begin.
 func (g *groups) mayStillBegin(e *execution, env *codec.Envelope, arrived time.Time) (codec.Status, string) {
 	switch j := &env.Extras.Job; {
-	case g.serving.Err() != nil:
+	case g.servingFor(env.From, env.Topic).Err() != nil:
 		return codec.StatusClosing, ""
 	case !g.serves(j, env.Topic):
 		return codec.StatusBusy, notAMember(j.Group)
