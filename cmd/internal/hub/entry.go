@@ -33,11 +33,11 @@ func (h *Hub) Take(ctx context.Context, um unicast.Message, done handoff.Done) {
 	m.done = func(r result) { done(r.err) }
 	h.mu.Lock()
 	defer h.unlock(nil)
-	if h.awaitRoom(ctx, m) {
-		h.accept(m)
-	} else {
-		h.settle(m, result{err: m.notBegun(context.Cause(ctx))})
+	if err := h.awaitRoom(ctx, m); err != nil {
+		h.settle(m, result{err: err})
+		return
 	}
+	h.accept(m)
 }
 
 // HandleBroadcast delivers a broadcast, and waits for the result.

@@ -405,3 +405,19 @@ func TestTimeoutOfAClient(t *testing.T) {
 		})
 	}
 }
+
+func TestEndedPrinterHoldsUpNoSender(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		_ = w.Bind(entered{}, nil, budget.New(512<<20))
+		look, _ := w.Hub.attach(api.ListenOptions{})
+		w.detach(look)
+		began, body := time.Now(), strings.Repeat("x", api.MaxMessage)
+		for range queueBytes / api.MaxMessage {
+			w.push("n2", "t", body)
+		}
+		expect(t, "a push beyond its queue is rejected", <-w.push("n2", "t", body) != nil, true)
+		expect(t, "the sender has waited", time.Since(began), 0)
+		successor, _ := w.Hub.attach(api.ListenOptions{})
+		expect(t, "its successor gets", len(take(w.Hub, successor)), queueBytes/api.MaxMessage-1)
+	})
+}

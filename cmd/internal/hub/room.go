@@ -3,6 +3,7 @@ package hub
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 )
 
@@ -80,10 +81,13 @@ func (h *Hub) fullPrinter(m *message) *listener {
 	})
 }
 
-// awaitRoom releases h.mu until there is room for the new message m. It returns false if ctx ends first.
-func (h *Hub) awaitRoom(ctx context.Context, m *message) bool {
+// awaitRoom releases h.mu until there is room for the new message m. Its error rejects m.
+func (h *Hub) awaitRoom(ctx context.Context, m *message) error {
 	for h.state != closed {
 		if full := h.fullQueues(m); len(full) > 0 {
+			if !slices.ContainsFunc(full, (*listener).holdsUpSenders) {
+				return h.noListener(h.audienceOf(m.Group, m.Topic), m.Kind)
+			}
 			h.awaitChangeOf(ctx, full...)
 		} else if l := h.fullPrinter(m); l != nil {
 			h.awaitProgress(ctx, l)
@@ -91,11 +95,15 @@ func (h *Hub) awaitRoom(ctx context.Context, m *message) bool {
 			break
 		}
 		if ctx.Err() != nil {
-			return false
+			return m.notBegun(context.Cause(ctx))
 		}
 	}
-	return true
+	return nil
 }
+
+// holdsUpSenders reports whether senders wait while the queue of l is full. A printing listener that has ended was
+// probably somebody's look and gets no successor, so it must not stop their pushes for other listeners.
+func (l *listener) holdsUpSenders() bool { return l.role == answers || l.presence.isAttached() }
 
 // awaitProgress releases h.mu until the printing listener l has confirmed a copy or no longer serves. One that does
 // neither is passed over until it confirms again, since it may be a terminal that somebody has suspended.
