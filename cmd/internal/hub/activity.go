@@ -147,6 +147,7 @@ func (h *Hub) Handlers() (all []Handler) {
 		if isAtWork || isFull {
 			described := l.describe(l.session, l.opts, l.load())
 			described.Waiting, described.Full = l.waiting.len, isFull
+			described.FrozenSince = cmp.Or(described.FrozenSince, l.stuckSince())
 			all = append(all, described)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
@@ -53,5 +54,23 @@ func TestRejectionDoesNotQuoteAnotherMessage(t *testing.T) {
 		if got := send(); strings.Contains(got, "salary") || !strings.Contains(got, "cannot run") {
 			t.Errorf("after a crash: %s", got)
 		}
+	})
+}
+
+func TestListenerWhoseHandlersNeverEndIsReportedAsFrozen(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		l, _ := w.Hub.attach(api.ListenOptions{Answer: true, Slots: 2, Timeout: time.Minute})
+		isReported := func() bool { return !w.described(l).FrozenSince.IsZero() }
+		first := w.push("n2", "t", "1")
+		stuck := take(w.Hub, l)[0]
+		<-first
+		expect(t, "with a free slot", isReported(), false)
+		second := w.push("n2", "t", "2")
+		take(w.Hub, l)
+		expect(t, "with a message within its time", isReported(), false)
+		<-second
+		expect(t, "with all slots stuck", isReported(), true)
+		w.Answer(l.session, stuck.Seq, api.Answer{})
+		expect(t, "after an answer", isReported(), false)
 	})
 }

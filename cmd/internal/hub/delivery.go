@@ -23,6 +23,7 @@ type delivery struct {
 
 	due     time.Time // of its answer; zero: never
 	stopped *stop     // nil unless the listener was told to stop the work
+	stuckAt time.Time // when its time to stop the work ended; zero: it has not
 }
 
 // stop has the results of a message whose work was told to stop, unless the work still succeeds.
@@ -166,7 +167,7 @@ func (h *Hub) endOverdue(l *listener) {
 		case d.stopped == nil:
 			h.stopWork(d, stop{answered: l.timeoutError(), silent: errListenerStuck})
 		default:
-			d.due = time.Time{}
+			d.due, d.stuckAt = time.Time{}, d.due
 			d.leavePool()
 			if d.msg.at == d {
 				h.settle(d.msg, result{err: d.stopped.silent, attempted: true})

@@ -95,6 +95,23 @@ func (l *listener) load() int { return len(l.unsent) + len(l.given) }
 
 func (l *listener) hasSlot() bool { return l.load() < l.capacity() }
 
+// stuckSince returns since when all slots of l are held by work that was told to stop and goes on, or zero.
+// Its client may still answer pings, but it gets no more messages than a frozen one.
+func (l *listener) stuckSince() (since time.Time) {
+	if l.hasSlot() {
+		return time.Time{}
+	}
+	for _, d := range l.given {
+		if d.stuckAt.IsZero() {
+			return time.Time{}
+		}
+		if d.stuckAt.After(since) {
+			since = d.stuckAt
+		}
+	}
+	return since
+}
+
 // isFull reports whether the listener has no room for a copy of m.
 func (l *listener) isFull(m *message) bool {
 	return l.bytes > 0 && l.bytes+len(m.Body)+messageBytes > queueBytes
