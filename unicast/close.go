@@ -50,6 +50,7 @@ func init() {
 	stopping.Mailbox = func(mail any, ctx context.Context, plan stopping.Plan) error {
 		return mail.(*Messenger).shutdown(ctx, plan)
 	}
+	stopping.Prolong = func(mail any) func() { return mail.(*Messenger).prolong() }
 }
 
 func (m *Messenger) shutdown(ctx context.Context, plan stopping.Plan) error {
@@ -101,6 +102,7 @@ func (m *Messenger) shutdown(ctx context.Context, plan stopping.Plan) error {
 	}
 	m.lateHandlers.Shut()
 	left.handlers += m.lateHandlers.Wait(ctx)
+	m.handedOff.prolonged.Wait(ctx) // also after those handlers; what is cut off counts as a call
 	left.received = pulled.Messages + m.handedOff.pushes.Wait(ctx)
 	left.unread = pulled.Unread
 	left.accepted, _ = m.accepted.queued()
@@ -150,6 +152,15 @@ func (m *Messenger) Hold() (release func(), ok bool) {
 		return nil, false
 	}
 	return func() { m.holds.Leave() }, true
+}
+
+// prolong is stopping.Prolong.
+func (m *Messenger) prolong() (end func()) {
+	if !m.calls.IsShut() || !m.handlerRuns() {
+		return nil
+	}
+	m.handedOff.prolonged.Add()
+	return m.handedOff.prolonged.Remove
 }
 
 // enterHandler admits a message and returns the gate to leave, or nil. During Shutdown it

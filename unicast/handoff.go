@@ -29,17 +29,19 @@ type taker interface {
 // handedOff counts the messages that takers have.
 type handedOff struct {
 	pushes, accepted handoff.Count
+	prolonged        handoff.Count               // handled ones whose handlers have messages on their way to the mailbox
 	byTopic          *handoff.Lanes[senderTopic] // nil without parley.Config.OrderByTopic
 }
 
 type senderTopic struct{ from, topic string }
 
-func (h *handedOff) open() int { return h.pushes.Open() + h.accepted.Open() }
+func (h *handedOff) open() int { return h.pushes.Open() + h.accepted.Open() + h.prolonged.Open() }
 
 // wait waits until all messages have their results or ctx ends.
 func (h *handedOff) wait(ctx context.Context) {
 	h.pushes.Wait(ctx)
 	h.accepted.Wait(ctx)
+	h.prolonged.Wait(ctx)
 }
 
 // errHandedOff is what the handler of a knownRoute returns for a push that a taker has.

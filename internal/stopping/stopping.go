@@ -32,6 +32,10 @@ var (
 	// Mailbox is Shutdown of a *unicast.Messenger, with a plan.
 	Mailbox func(mail any, ctx context.Context, plan Plan) error
 
+	// Prolong makes a *unicast.Messenger that shuts down count one more handler as running, until end is called.
+	// It returns nil before the shutdown, and once no handler runs.
+	Prolong func(mail any) (end func())
+
 	// Puller is Shutdown of the *sp.Socket of a puller. It handles all that the peers have written, until ctx ends.
 	// Then it counts the rest, for up to countTime.
 	Puller func(socket any, ctx context.Context, countTime time.Duration) Unhandled

@@ -9,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/session"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/internal/stopping"
 	"github.com/parley-mesh/parley/pubsub"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -52,6 +53,9 @@ func (a *Agent) PublishPlain(ctx context.Context, topic string, body []byte) (do
 func (a *Agent) AnswerNow(session string, seq uint64, ans api.Answer, b *flush.Batch) {
 	a.hub.AnswerNow(session, seq, ans, b)
 }
+
+// ProlongHandler implements session.Direct.
+func (a *Agent) ProlongHandler() (end func()) { return stopping.Prolong(a.Mail) }
 
 // SetFrozen implements session.Direct.
 func (a *Agent) SetFrozen(session string, frozen bool) { a.hub.SetFrozen(session, frozen) }

@@ -278,6 +278,10 @@ func (s *session) answer(f *frame.Client) error {
 	answer := f.Answer
 	answer.Reply, answer.Err = f.Body, answer.Err[:min(len(answer.Err), api.MaxReason)]
 	if s.Direct != nil {
+		end := s.Direct.ProlongHandler()
+		if end != nil { // the node stops, and the answer overtakes what its handler has pushed or published
+			s.lanes.afterFlush(new(frame.Client), end)
+		}
 		s.Direct.AnswerNow(name, f.Seq, answer, &s.batch)
 		return nil
 	}

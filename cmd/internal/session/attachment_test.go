@@ -239,3 +239,27 @@ func TestStoppingAgentSaysThatPushesWereNotRead(t *testing.T) {
 		t.Errorf("the agent has left with %v", err)
 	}
 }
+
+func TestStopDeliversWhatTheLastHandlerHasSent(t *testing.T) {
+	for kind, row := range map[string]struct{ attach, send string }{
+		"push":    {`{"type":"listen","ref":1,"topics":["next"]}`, `{"type":"push","node":"a","topic":"next"}`},
+		"publish": {`{"type":"subscribe","ref":1,"topics":["next"]}`, `{"type":"publish","topic":"next"}`},
+	} {
+		t.Run(kind, func(t *testing.T) {
+			const count = 20
+			a, b := startPair(t)
+			caller, service, receiver := a.connect(), b.connect(), a.connect()
+			serve(caller, service, "b", 1)
+			receiver.say("%s", row.attach)
+			receiver.hear(frame.TypeAttached)
+			caller.call(1, api.KindSend, "b", "t", nil)
+			last := service.hear(frame.TypeMessage)
+
+			beginStop(b, caller)
+			service.say(`%s{"type":"answer","ref":1,"seq":%d}`, strings.Repeat(row.send+"\n", count), last.Seq)
+			for range count {
+				receiver.hear(frame.TypeMessage)
+			}
+		})
+	}
+}

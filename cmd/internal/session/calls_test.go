@@ -212,11 +212,7 @@ func TestStop(t *testing.T) {
 	serve(caller, service, "b", 1)
 	caller.call(1, api.KindRequest, "b", "t", nil)
 	m := service.hear(frame.TypeMessage)
-	go b.stop()
-	testwait.For(t, "b rejects calls", func() bool {
-		caller.say(`{"type":"send","ref":2,"node":"b","topic":"unheard","timeout":"200ms"}`)
-		return caller.hear(frame.TypeFault).Error.Code != api.CodeNoListener
-	})
+	beginStop(b, caller)
 	service.answer(m, []byte("done"))
 	if got := caller.hear(frame.TypeResult); string(got.Reply) != "done" {
 		t.Errorf("%+v", got)
@@ -227,4 +223,13 @@ func TestStop(t *testing.T) {
 	if f, err := service.read(); err == nil {
 		t.Errorf("it goes on with %+v", f)
 	}
+}
+
+// beginStop stops the agent b, and returns when it rejects calls.
+func beginStop(b *agent, caller *peer) {
+	go b.stop()
+	testwait.For(b.t, "b rejects calls", func() bool {
+		caller.say(`{"type":"send","ref":2,"node":"b","topic":"unheard","timeout":"200ms"}`)
+		return caller.hear(frame.TypeFault).Error.Code != api.CodeNoListener
+	})
 }

@@ -67,6 +67,10 @@ type Direct interface {
 	// AnswerNow is Answer that does not keep a.Reply. The reply leaves when b is flushed.
 	AnswerNow(session string, seq uint64, a api.Answer, b *flush.Batch)
 
+	// ProlongHandler makes a stopping node accept messages until end is called, as it does while a handler runs.
+	// It returns nil if the node does not stop, or accepts none any more.
+	ProlongHandler() (end func())
+
 	// SetFrozen says whether the client of a listener or subscriber has stopped working. A frozen one gets no new
 	// messages, and keeps those that it has.
 	SetFrozen(session string, frozen bool)

@@ -198,23 +198,28 @@ func (s *session) flush(f *frame.Client) error {
 	if err != nil {
 		return err
 	}
+	s.lanes.afterFlush(f, func() { c.finish(frame.Agent{Type: frame.TypeResult}) })
+	return nil
+}
+
+// afterFlush calls then when the lanes that flush names have reached their present ends. An empty one names all.
+func (ls *lanes) afterFlush(flush *frame.Client, then func()) {
 	var left atomic.Int64
 	arrive := func(*lane) {
 		if left.Add(-1) == 0 {
-			c.finish(frame.Agent{Type: frame.TypeResult})
+			then()
 		}
 	}
 	left.Add(1)
-	s.lanes.mu.Lock()
-	for _, l := range s.lanes.coveredLocked(f) {
+	ls.mu.Lock()
+	for _, l := range ls.coveredLocked(flush) {
 		if l.state != laneIdle && l.key.kind != api.KindOutbox {
 			left.Add(1)
 			l.add(item{job: arrive})
 		}
 	}
-	s.lanes.mu.Unlock()
+	ls.mu.Unlock()
 	arrive(nil)
-	return nil
 }
 
 // coveredLocked returns the lanes that a flush names. One for pushes without a node covers all.
