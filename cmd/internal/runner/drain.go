@@ -57,7 +57,7 @@ func (s *session) cutOff(stream context.Context) {
 	running := len(s.running)
 	s.cut = new(cut)
 	for _, t := range s.running {
-		if t.kind == api.KindPush || s.hasQueue() {
+		if t.kind == api.KindPush || t.kind == api.KindBroadcast || s.hasQueue() {
 			s.cut.running++
 		}
 	}

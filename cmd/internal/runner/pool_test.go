@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/outbox"
@@ -405,6 +406,18 @@ func TestEndOfGraceCountsTheLostQueue(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestEndOfGraceCountsARunningBroadcast(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newTestAgent()
+		_, err := serveUntilGraceEnds(t, a, Scope{}, func() {
+			a.hub.TakeBroadcast(context.Background(), broadcast.Message{From: "n2", Body: []byte("10m")}, func(error) {})
+		})
+		if want := "1 message not handled (1 stopped while running)"; !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("got %v, want %s", err, want)
+		}
+	})
 }
 
 func TestEndOfGraceCountsThePushes(t *testing.T) {
