@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
@@ -19,11 +20,11 @@ import (
 //
 //  1. The context of the function given to [Node.Run] ends. The node accepts messages until that function
 //     returns, for at most half of ctx's time, or half of [Config.Grace] if ctx has no deadline.
-//  2. Listeners close, subscriptions end, and the outbox stops delivering. The mailbox rejects new messages.
-//     Their senders wait for the next instance.
+//  2. Listeners close, subscriptions end for other nodes, and the outbox stops delivering.
+//     The mailbox rejects new messages. Their senders wait for the next instance.
 //  3. All accepted work finishes at the same time: running handlers, calls and streams, that function, received pushes
 //     and broadcasts, the queues of subscriptions, and published messages. Handlers can still call other
-//     nodes, publish, and put messages into the outbox. The senders of stored messages learn
+//     nodes, publish, also to this node, and put messages into the outbox. The senders of stored messages learn
 //     the results. Such a message that is cut off goes to another member, and uses no attempt.
 //  4. The connections of [Node.Dial] and [Node.Listen] close, and deliver what was written to them.
 //  5. The node leaves the cluster. For that it reserves 1.5 s, or 3 s with [cluster.WAN], and at most a quarter of ctx's time.
@@ -134,9 +135,13 @@ func (n *Node) drain(ctx, working context.Context) error {
 	go func() { // ends with working
 		defer close(drained)
 		var parts sync.WaitGroup
-		parts.Go(func() { loops = awaitLoops(working) })
-		parts.Go(func() { topics = n.Topics.Drain(working) })
-		parts.Go(func() { _ = n.Broadcast.Flush(working) }) // a later Flush reports what is left
+		var haveReturned atomic.Bool // the main loops and the handlers of broadcasts
+		parts.Go(func() {
+			loops = awaitLoops(working)
+			_ = n.Broadcast.Flush(working) // a later Flush reports what is left
+			haveReturned.Store(true)
+		})
+		topics = stopping.Topics(n.Topics, working, func() bool { return haveReturned.Load() && stopping.MailboxIsIdle(n.Mail) })
 		parts.Wait()
 	}()
 	plan := stopping.Plan{Drained: drained, Topic: stopping.TopicsTopic, CountTime: reportTime / 2}

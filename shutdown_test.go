@@ -220,3 +220,56 @@ func TestStopHandlesTheBacklogOfItsOwnGroup(t *testing.T) {
 		})
 	}
 }
+
+// Each message passes a first handler and two subscriptions of the stopping node.
+func TestStopHandlesWhatItsHandlersPublish(t *testing.T) {
+	const backlog = 30
+	for _, kind := range []string{"push", "accepted", "broadcast", "publish"} {
+		for _, group := range []string{"", "g"} {
+			t.Run(kind+"@"+group, func(t *testing.T) {
+				simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+					var self atomic.Pointer[parley.Node]
+					var handled atomic.Int64
+					pass := func(ctx context.Context, topic string) error {
+						time.Sleep(time.Second)
+						_, err := self.Load().Topics.Publish(ctx, topic, nil)
+						return err
+					}
+					a := c.Start(parley.Config{Name: "a"})
+					b := c.Start(parley.Config{
+						Name:             "b",
+						Handler:          unicast.HandlerFunc(func(ctx context.Context, _ unicast.Message) ([]byte, error) { return nil, pass(ctx, "second") }),
+						BroadcastHandler: broadcast.HandlerFunc(func(ctx context.Context, _ broadcast.Message) error { return pass(ctx, "second") }),
+					})
+					self.Store(b)
+					_, err := b.Topics.Subscribe("third", func(context.Context, pubsub.Message) error { handled.Add(1); return nil })
+					must(t, err)
+					_, err = b.Topics.Subscribe("second", func(ctx context.Context, _ pubsub.Message) error { return pass(ctx, "third") }, pubsub.Group(group))
+					must(t, err)
+					subscribeKnown(t, b, func(ctx context.Context, _ pubsub.Message) error { return pass(ctx, "second") })
+					c.Converge()
+					for range backlog {
+						switch kind {
+						case "push":
+							err = a.Mail.Push(t.Context(), "b", "t", nil)
+						case "accepted":
+							err = a.Mail.Send(t.Context(), "b", "t", nil, unicast.Accepted)
+						case "broadcast":
+							err = a.Broadcast.BestEffort("t", nil)
+						case "publish":
+							_, err = a.Topics.Publish(t.Context(), "news", nil)
+						}
+						must(t, err)
+					}
+					time.Sleep(2 * time.Second)
+
+					began := time.Now()
+					must(t, stopWithin(b, time.Minute))
+					if took := time.Since(began); handled.Load() != backlog || took > 35*time.Second {
+						t.Errorf("%d of %d were handled in %v", handled.Load(), backlog, took)
+					}
+				})
+			})
+		}
+	}
+}

@@ -20,22 +20,34 @@ const (
 )
 
 // Drain prepares the end of the node; call it before the mailbox shuts down. It drains all subscriptions,
-// with what this node has published for them, and then waits as [Topics.Flush] does. The error counts the messages
-// that were not handled or not delivered. Afterwards Subscribe fails, and each Publish waits for its message to leave.
+// with what this node has published for them and what their handlers publish meanwhile. It then waits as
+// [Topics.Flush] does. The error counts the messages that were not handled or not delivered.
+// Afterwards Subscribe fails, and each Publish waits for its message to leave.
 func (t *Topics) Drain(ctx context.Context) error {
+	return t.drain(ctx, func() bool { return true })
+}
+
+func (t *Topics) drain(ctx context.Context, othersAreIdle func() bool) error {
 	defer t.interest.stopNotifying()
 	t.pub.beginStop()
-	t.pub.flushToSelf(ctx)
-	err := t.sub.drain(ctx)
+	err := t.sub.drain(ctx, othersAreIdle)
 	t.pub.draining.Store(true)
 	return errors.Join(err, t.Flush(ctx), t.pub.lostInStop())
 }
 
 // drain ends all subscriptions, and lets their publishers learn the results. Its error is a *DrainError.
-func (x *subscriber) drain(ctx context.Context) error {
+func (x *subscriber) drain(ctx context.Context, othersAreIdle func() bool) error {
 	all := x.shut()
+	x.interest.hide()
 	handling, cancel := await.Reserve(ctx, lastMessagesTime, 0.05)
 	defer cancel()
+
+	own := settling{subscriber: x, subs: all, othersAreIdle: othersAreIdle, consumed: make(map[*Subscription]uint64)}
+	own.leaveSharedGroups()
+	own.settle(handling)
+	x.pub.closeToSelf(all)
+	x.pub.flushToSelf(ctx)
+	own.awaitQueued(handling)
 	x.withdrawAll(handling, all)
 	awaitEnd(handling, all...)
 	x.finish()
@@ -141,7 +153,7 @@ type rest struct {
 	current  int  // of the run at the handler
 
 	// isBound says that current may include handled messages. To count each would slow every subscription down,
-	// so that begins with the first message after Unsubscribe.
+	// so that begins with the first message after Unsubscribe or Topics.Drain.
 	isBound bool
 }
 

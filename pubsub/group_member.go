@@ -35,11 +35,11 @@ func (x *subscriber) Slots(group, topic string) *unicast.Slots {
 }
 
 // occupy returns a free member of group, and counts one more message as running there.
-func (x *subscriber) occupy(group, topic string) (*Subscription, error) {
+func (x *subscriber) occupy(from, group, topic string) (*Subscription, error) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	e := x.groupEntry(group, topic)
-	if e == nil {
+	if e == nil || x.ended && from != x.node.Name() {
 		return nil, unicast.ErrNoListener
 	}
 	for range e.subs {
@@ -75,7 +75,7 @@ func (x *subscriber) serveJob(ctx context.Context, from string, c *call) ([]byte
 		x.count.forbidden.Add(1)
 		return nil, statusError{unicast.ErrForbidden, codec.StatusForbidden}
 	}
-	s, err := x.occupy(unicast.GroupOf(ctx), r.Topic)
+	s, err := x.occupy(from, unicast.GroupOf(ctx), r.Topic)
 	if err != nil {
 		return nil, err
 	}

@@ -42,6 +42,7 @@ type interest struct {
 	bytes     int                 // of the selectors on the wire
 	removals  []removal           // oldest first
 	horizon   uint64              // all removals after this revision are remembered
+	isHidden  bool                // other nodes see no selectors
 
 	watchers    map[instance]*watcher
 	lapsed      map[string]contact // see retire
@@ -129,6 +130,16 @@ func (x *interest) remove(s selector) {
 	x.removals = append(x.removals, removal{s, x.revision})
 }
 
+// hide withdraws all selectors from other nodes.
+func (x *interest) hide() {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.isHidden = true
+	if len(x.selectors) > 0 {
+		x.beginRevision()
+	}
+}
+
 // beginRevision tells all publishers of a change, which they fetch once x.mu is released.
 func (x *interest) beginRevision() {
 	x.revision++
@@ -150,6 +161,9 @@ func (x *interest) serveFetch(from instance, c codec.TopicCall) ([]byte, error) 
 		in.Extended = c.Number == codec.TopicFetchExtended
 		in.Selectors = x.addedSince(0)
 		c.Newcomers = c.Number != codec.TopicFetchPlain
+	}
+	if x.isHidden && from != x.self() {
+		in.Since, in.Selectors = 0, nil
 	}
 	if c.Newcomers {
 		x.sweep()

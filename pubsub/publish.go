@@ -72,6 +72,18 @@ func (r *Receipt) fail(target string, err error) {
 	r.Failed[target] = err
 }
 
+// addEnded adds a receiver that the stop of node has ended: group, or the node itself if that is empty.
+func (r *Receipt) addEnded(node, group string) {
+	target := node
+	if group == "" {
+		r.Nodes++
+	} else {
+		r.Groups++
+		target = group
+	}
+	r.fail(target, failure(target, unicast.NotDelivered, ErrClosed))
+}
+
 func failure(target string, outcome unicast.Outcome, err error) error {
 	return &unicast.Error{Op: "publish", Node: target, Outcome: outcome, Err: err}
 }
@@ -92,7 +104,8 @@ func failure(target string, outcome unicast.Outcome, err error) error {
 //
 // After [Topics.Drain] a queued message could be lost with the node. Publish then waits as [Topics.Flush] does,
 // and fails with [ErrIncomplete] if the message was dropped. Once the mailbox accepts no further calls, it fails
-// with [ErrClosed].
+// with [ErrClosed]. A message for a subscription that Drain has ended fails too: with ErrIncomplete if it has
+// other receivers, and otherwise with ErrClosed.
 //
 // Errors:
 //   - [ErrInvalid], *codec.LimitError, [ErrQuota], [ErrClosed], that of ctx: nothing was published.
@@ -125,7 +138,7 @@ func (t *Topics) publishAndWait(ctx context.Context, topic string, body []byte, 
 		r = gatherDelivered(ctx, pending.outcomes, r)
 	}
 	switch {
-	case awaited && len(r.Failed) > 0:
+	case (awaited || pending.isLate) && len(r.Failed) > 0:
 		names := slices.Sorted(maps.Keys(r.Failed))
 		err = fmt.Errorf("%w: failed at %s: %v", ErrIncomplete, nameSome(names), r.Failed[names[0]])
 	case o&Acked != 0 && len(r.Lacking) > 0:
@@ -142,6 +155,7 @@ func (t *Topics) publishAndWait(ctx context.Context, topic string, body []byte, 
 type pending struct {
 	outcomes []outcome
 	release  func() // ends the hold on the mailbox; nil if Publish does not wait
+	isLate   bool   // the stop of this node has ended one of the receivers
 }
 
 // outcome is the pending result of a message at one node or group.
@@ -164,6 +178,9 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 	if err := x.awaitPlan(ctx, &to, h, len(body), o&Acked != 0); err != nil {
 		return rest, err
 	}
+	if to.ended != nil && len(to.peers)+len(to.groups) == 0 {
+		return rest, ErrClosed
+	}
 	// Drain sets draining before it flushes under x.mu, so either it waits for this message or Publish does.
 	awaited := o&Acked != 0 || x.draining.Load()
 	if awaited {
@@ -182,6 +199,10 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 	}
 	x.stats.Published++
 	r.Nodes, r.Groups, r.Down, r.Denied = len(to.peers), len(to.groups), to.downNames, to.denied
+	for _, group := range to.ended {
+		r.addEnded(x.node.Name(), group)
+		rest.isLate = true
+	}
 	if len(x.lacking) > 0 {
 		x.stats.Incomplete++
 		for p := range x.lacking {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/pattern"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -46,8 +47,9 @@ type publisher struct {
 	progress await.Bell // of a fetch or a queue
 	stats    Stats
 
-	flushes       map[*uint64]bool // for each waiting Flush, the number up to which it waits
-	givenUp       tally            // since Drain began; nil before
+	flushes       map[*uint64]bool         // for each waiting Flush, the number up to which it waits
+	ended         *pattern.Index[selector] // nil before closeToSelf
+	givenUp       tally                    // since Drain began; nil before
 	queuedAtClose tally
 
 	started bool    // witnesses have been chosen

@@ -62,6 +62,7 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *call) (fo
 		subs = subs[:0]
 		allowed := x.allows(ctx, r)
 		switch {
+		case allowed && x.ended && from != x.self(): // its publisher has not heard of the stop yet
 		case allowed:
 			subs = x.appendMatching(subs, r)
 		case !r.isStampOnly():

@@ -15,6 +15,7 @@ type route struct {
 	downNames, denied []string
 	downGroups        []string // all their members are down
 	groupNames        []string // of groups and downGroups
+	ended             []string // the groups whose last member the stop of this node has ended; "" is the node itself
 }
 
 // routesChanged follows a change of members, interest or policy.
@@ -91,6 +92,9 @@ func (x *publisher) newRoute(topic string) *route {
 	}
 	for _, name := range slices.Sorted(maps.Keys(groups)) {
 		r.groups = append(r.groups, groups[name])
+	}
+	if x.ended != nil {
+		x.excludeEnded(r)
 	}
 	slices.Sort(r.downGroups)
 	r.downGroups = slices.DeleteFunc(slices.Compact(r.downGroups), func(name string) bool { return groups[name] != nil })

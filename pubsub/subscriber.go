@@ -122,6 +122,7 @@ func (x *subscriber) withdraw(s *Subscription) {
 	if again {
 		return
 	}
+	s.isEnding.Store(true)
 	s.wake()
 	for _, sel := range s.selectors() {
 		e := x.entries[sel]
@@ -143,13 +144,14 @@ func (x *subscriber) forget(s *Subscription) {
 	delete(x.working, s)
 }
 
-// shut rejects new subscriptions, and returns those that still have work.
+// shut rejects new subscriptions and the messages of other nodes. It returns the subscriptions that still have work.
 func (x *subscriber) shut() (all []*Subscription) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.ended = true
 	for s := range x.working {
 		if s.ctx.Err() == nil || !s.withdrawn.Load() {
+			s.isEnding.Store(true)
 			all = append(all, s)
 		}
 	}

@@ -97,6 +97,8 @@ type Subscription struct {
 	borrows  bool
 	revision uint64 // of the interest, when its last pattern was added
 
+	awaitConsumer func(context.Context) // see stopping.AwaitConsumer; may be nil
+
 	ctx    context.Context
 	cancel context.CancelFunc
 	done   chan struct{}
@@ -106,11 +108,13 @@ type Subscription struct {
 
 	mu        sync.Mutex
 	queue     []*run
+	pushed    uint64 // runs, ever
 	bytes     int
 	untold    int // dropped from the head of the queue
 	running   int // a group's messages
 	rest      rest
 	withdrawn atomic.Bool // written with mu held
+	isEnding  atomic.Bool // it is withdrawn, or its node stops
 }
 
 // Subscribe calls h for messages whose topics match pattern. It returns at once. Messages that this node
@@ -200,6 +204,7 @@ func (s *Subscription) push(r *run) {
 	s.mu.Lock()
 	s.shrink(s.t.cfg.QueueBytes - r.cost())
 	s.queue = append(s.queue, r)
+	s.pushed++
 	s.bytes += r.cost()
 	s.mu.Unlock()
 	s.wake()
@@ -366,7 +371,7 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *curso
 		if s.ctx.Err() != nil {
 			return errUnsubscribed
 		}
-		if s.withdrawn.Load() && s.group == "" {
+		if s.isEnding.Load() && s.group == "" {
 			s.noteProgress(rest.count)
 		}
 		m.Body, rest.bodies = codec.CutTopicBody(rest.bodies)

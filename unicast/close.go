@@ -51,6 +51,7 @@ func init() {
 		return mail.(*Messenger).shutdown(ctx, plan)
 	}
 	stopping.Prolong = func(mail any) func() { return mail.(*Messenger).prolong() }
+	stopping.MailboxIsIdle = func(mail any) bool { return mail.(*Messenger).isIdle() }
 }
 
 func (m *Messenger) shutdown(ctx context.Context, plan stopping.Plan) error {
@@ -71,6 +72,7 @@ func (m *Messenger) shutdown(ctx context.Context, plan stopping.Plan) error {
 	pulling.Go(func() {
 		m.withdrawAllButCalls()
 		pulled = m.shutdownPullers(ctx, plan.CountTime)
+		m.hasPulled.Store(true)
 	})
 	relaying.Go(func() { m.pool.DrainPushSplices(ctx) })
 
@@ -152,6 +154,15 @@ func (m *Messenger) Hold() (release func(), ok bool) {
 		return nil, false
 	}
 	return func() { m.holds.Leave() }, true
+}
+
+// isIdle is stopping.MailboxIsIdle. It looks at the places in the order in which a message passes them.
+func (m *Messenger) isIdle() bool {
+	if l := m.lingerer.Load(); l != nil && (*l).Running() {
+		return false
+	}
+	return m.hasPulled.Load() && m.streams.handling.Load() == 0 &&
+		m.handlers.Count()+m.own.pushing.Count()+m.lateHandlers.Count()+m.handedOff.open() == 0
 }
 
 // prolong is stopping.Prolong.

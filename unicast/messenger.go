@@ -85,6 +85,7 @@ type Messenger struct {
 	lingering    wait.Gate // calls that a closing mailbox still serves
 	lingerer     atomic.Pointer[Lingerer]
 	otherParts   atomic.Pointer[stopping.Plan] // while they drain
+	hasPulled    atomic.Bool                   // Shutdown has read the last push of its peers
 	lateHandlers wait.Gate                     // messages of this node to itself that are handled during Shutdown
 	crew         await.Crew                    // the Messenger's goroutines; the pool has a crew of its own
 	closing      sync.Once

@@ -1,0 +1,156 @@
+package pubsub
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/stopping"
+)
+
+// This file has the first part of a drain, in which the subscriptions get only what their own node publishes.
+
+// maxRounds bounds a chain of handlers that publish for each other during a stop. Nothing tells their
+// messages from those of a publisher that never pauses.
+const maxRounds = 16
+
+func init() {
+	stopping.Topics = func(topics any, ctx context.Context, othersAreIdle func() bool) error {
+		return topics.(*Topics).drain(ctx, othersAreIdle)
+	}
+	stopping.AwaitConsumer = func(f func(context.Context)) any {
+		return SubscribeOption(func(s *Subscription) { s.awaitConsumer = f })
+	}
+}
+
+// settling follows the subscriptions of a stopping node until no handler can publish for them.
+type settling struct {
+	*subscriber
+	subs          []*Subscription
+	othersAreIdle func() bool              // the node's handlers outside of this package
+	consumed      map[*Subscription]uint64 // the runs for which awaitConsumer was called
+}
+
+// settle returns when the node has come to rest, shows no sign of doing so, or ctx ends.
+func (x *settling) settle(ctx context.Context) {
+	if x.round(ctx) {
+		return
+	}
+	// The work from before the stop is done. If publishing never ends, the queues need the other half.
+	ctx, cancel := await.Share(ctx, 0.5)
+	defer cancel()
+	for range maxRounds - 1 {
+		if x.round(ctx) {
+			return
+		}
+	}
+}
+
+// round waits for the work that the node has now, and reports whether that has made no further work.
+func (x *settling) round(ctx context.Context) (isAtRest bool) {
+	x.poll(ctx, x.othersAreIdle)
+	published := x.pub.countPublished()
+	x.pub.flushToSelf(ctx)
+	x.awaitQueued(ctx)
+	return x.othersAreIdle() && x.pub.countPublished() == published
+}
+
+// awaitQueued waits until the subscriptions have handled what they have now.
+func (x *settling) awaitQueued(ctx context.Context) {
+	queued := make([]uint64, len(x.subs))
+	for i, s := range x.subs {
+		queued[i] = s.countPushed()
+	}
+	for i, s := range x.subs {
+		x.poll(ctx, func() bool {
+			return s.ctx.Err() != nil || !x.pub.hasJobsForSelf(s.group) && s.hasFinished(queued[i])
+		})
+		if s.awaitConsumer != nil && x.consumed[s] < queued[i] && ctx.Err() == nil {
+			s.awaitConsumer(ctx)
+			x.consumed[s] = queued[i]
+		}
+	}
+}
+
+// poll waits for a condition, which costs a running node nothing. It returns early if no subscription is left.
+func (x *settling) poll(ctx context.Context, isMet func() bool) {
+	isOpen := func(s *Subscription) bool { return s.ctx.Err() == nil }
+	pauses := await.Backoff{Min: time.Millisecond, Max: 20 * time.Millisecond}
+	for ctx.Err() == nil && slices.ContainsFunc(x.subs, isOpen) && !isMet() {
+		x.leaveSharedGroups()
+		pauses.Sleep(ctx)
+	}
+}
+
+// leaveSharedGroups withdraws the members of groups whose messages another node can take.
+func (x *settling) leaveSharedGroups() {
+	for _, s := range x.subs {
+		if s.group != "" && !s.withdrawn.Load() && x.pub.hasOtherMember(s.selector) && !x.pub.hasJobsForSelf(s.group) {
+			x.withdraw(s)
+		}
+	}
+}
+
+func (s *Subscription) countPushed() uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.pushed
+}
+
+// hasFinished reports whether so many runs are handled or dropped, and no message of a group is at a handler.
+func (s *Subscription) hasFinished(runs uint64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	unfinished := len(s.queue) + min(s.rest.current, 1)
+	return s.running == 0 && s.pushed-uint64(unfinished) >= runs
+}
+
+// countPublished locks x.mu.
+func (x *publisher) countPublished() uint64 {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.stats.Published
+}
+
+// hasOtherMember reports whether another live node is known to have s. It locks x.mu.
+func (x *publisher) hasOtherMember(s selector) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for _, p := range x.peers {
+		if p.presence == alive && p.instance != x.self() && p.selectors[s] != 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// closeToSelf makes further messages fail for subs, which the stop is about to end. It locks x.mu.
+func (x *publisher) closeToSelf(subs []*Subscription) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.ended == nil {
+		x.ended = new(pattern.Index[selector])
+	}
+	for _, s := range subs {
+		if s.withdrawn.Load() { // by its user, or in favour of another member
+			continue
+		}
+		for _, sel := range s.selectors() {
+			x.ended.Add(sel.pattern, sel)
+		}
+	}
+	x.routesChanged()
+}
+
+// excludeEnded moves the receivers that the stop has ended into r.ended.
+func (x *publisher) excludeEnded(r *route) {
+	r.peers = slices.DeleteFunc(r.peers, func(p *peer) bool { return p.instance == x.self() })
+	for s := range x.ended.Matching(r.topic) {
+		hasMember := slices.ContainsFunc(r.groups, func(g *groupRoute) bool { return g.name == s.group })
+		if !hasMember && !slices.Contains(r.ended, s.group) {
+			r.ended = append(r.ended, s.group)
+		}
+	}
+}
