@@ -292,3 +292,15 @@ func TestListenersAtAnAgentWithoutSessions(t *testing.T) {
 	}
 	h.fails(1, []string{"earlier release"}, "subscribe", "--socket", earlier, "a", "b")
 }
+
+func TestFrozenSubscriberLearnsOfTheLossAtAStop(t *testing.T) {
+	h := linesHost(t)
+	agent := h.agent("node1", "--grace", "500ms")
+	subscriber := h.subscribe("--raw", "news")
+	subscriber.suspend()
+	h.feed(strings.Repeat(strings.Repeat("x", 250)+"\n", 10_000), "publish", "--lines", "news").ended(t, 0)
+	agent.signal(syscall.SIGTERM)
+	agent.ends(1)
+	subscriber.signal(syscall.SIGCONT)
+	subscriber.says("missed")
+}

@@ -34,6 +34,14 @@ class Gap {
   }
 }
 
+/** A place in the queue of a stream. A stopping agent waits until the consumer has reached it. */
+class Mark {
+  /** @param {number} seq */
+  constructor(seq) {
+    this.seq = seq;
+  }
+}
+
 /** What listeners and subscriptions share. The agent's window bounds the queue. */
 export class Receiver {
   /** @type {Deferred<void>} */
@@ -64,7 +72,7 @@ export class Receiver {
   #retry;
   /** @type {Deferred<void> | undefined} */
   #beginning;
-  /** @type {Queue<Delivery | Gap>} */
+  /** @type {Queue<Delivery | Gap | Mark>} */
   #queue = new Queue();
   #received = 0;
   #turnEnds = 0;
@@ -137,8 +145,8 @@ export class Receiver {
   /** @param {Cut} cut */
   #discardQueue(cut) {
     for (let item = this.#queue.shift(); item; item = this.#queue.shift()) {
-      if (item instanceof Gap) {
-        this.#reportGap(item.lost);
+      if (!(item instanceof Delivery)) {
+        this.#reach(item);
         continue;
       }
       if (this.#isLostSilently(item)) cut.lost++;
@@ -208,6 +216,9 @@ export class Receiver {
       this.#attached(frame.warning);
     } else if (frame.type === "lagged") {
       this.#addGap(frame.lost);
+    } else if (frame.type === "mark") {
+      this.#queue.push(new Mark(frame.seq));
+      this.wake();
     } else if (frame.type === "cancel" && this.#hasJobs) {
       this.#cancelJob(frame.seq, frame.reason);
     } else if (frame.type === "fault" && this.#isAttached) {
@@ -241,6 +252,7 @@ export class Receiver {
 
   #detach() {
     clearTimeout(this.#retry);
+    this.#queue.remove((item) => item instanceof Mark);
     this.#session?.detach(this.#ref);
     this.#session = undefined;
     this.#isAttached = false;
@@ -308,7 +320,7 @@ export class Receiver {
         this.inProgress.add(item);
         return item;
       }
-      this.#reportGap(item.lost);
+      this.#reach(item);
     }
     this.#endIfDone();
     return undefined;
@@ -372,6 +384,12 @@ export class Receiver {
     }
     this.inProgress.delete(delivery);
     this.#endIfDone();
+  }
+
+  /** @param {Gap | Mark} place */
+  #reach(place) {
+    if (place instanceof Mark) this.#session?.write({ type: "answer", ref: this.#ref, seq: place.seq });
+    else this.#reportGap(place.lost);
   }
 
   /** @param {number | undefined} lost */

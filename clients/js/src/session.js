@@ -52,7 +52,7 @@ const TICK = 1000;
 const TICKS_TO_PROBE = 15;
 const TICKS_TO_GIVE_UP = 60;
 const PROBE_BYTES = 128 << 10; // of output, after which the agent is asked for a sign of life
-const HELLO = { type: "hello", raw: true, pings: true };
+const HELLO = { type: "hello", raw: true, pings: true, marks: true };
 const SIGN_OF_LIFE = Uint8Array.of(10); // an empty line
 
 /** The session ended before a call had its answer. */

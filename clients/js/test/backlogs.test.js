@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { HANDLER_FAILED, NOT_DELIVERED } from "parley-mesh";
 import { Gate, LIMIT, Machine, fails, range, until } from "./agents.js";
 
@@ -82,4 +83,20 @@ test("the grace counts what it cuts off", async (t) => {
   let kept = 0;
   await client.listen("job", () => kept++);
   await until(() => kept === 59);
+});
+
+test("a stopping agent waits for the handlers of a stream", { timeout }, async (t) => {
+  const machine = Machine.of(t);
+  const agent = await machine.agent("a", "--grace", "1h");
+  const client = await machine.connect();
+  let pushed = 0;
+  await client.listen("next", () => void pushed++);
+  await client.subscribe("news", async () => {
+    await sleep(20);
+    await client.push("a", "next");
+  });
+  await Promise.all(range(20).map(() => client.publish("news")));
+  await client.flush();
+  await agent.kill("SIGTERM");
+  assert.deepEqual([pushed, agent.process.exitCode], [20, 0]);
 });

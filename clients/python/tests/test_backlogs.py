@@ -95,3 +95,22 @@ class Backlogs(AsyncCase):
         kept: list[parley.Message] = []
         await self.client.listen(self.topic, kept.append)
         await until(lambda: len(kept) == 59)
+
+
+class StoppingAgent(AsyncCase):
+    async def test_waits_for_the_handlers_of_a_stream(self) -> None:
+        agent = Machine(self.addCleanup).agent("a", "--grace", "1h")
+        client = await self.connect()
+        pushed: list[parley.Message] = []
+
+        async def forward(message: parley.Message) -> None:
+            await asyncio.sleep(0.02)
+            await client.push("a", "next")
+
+        await client.listen("next", pushed.append)
+        await client.subscribe("news", forward)
+        for _ in range(20):
+            await client.publish("news")
+        await client.flush()
+        await asyncio.to_thread(agent.stop)
+        self.assertEqual((len(pushed), agent.process.returncode), (20, 0))

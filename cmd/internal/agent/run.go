@@ -161,7 +161,7 @@ func (a *Agent) awaitReaders(ctx context.Context, grace time.Duration) error {
 	if n == 0 {
 		return nil
 	}
-	return fmt.Errorf("%s had not read all published messages within --grace (%s), and may have lost up to %d that were on their way",
+	return fmt.Errorf("%s had not read all published messages within --grace (%s), and lost %d that were on their way",
 		display.Count(n, "subscriber"), display.Duration(grace), messages)
 }
 

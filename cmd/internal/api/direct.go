@@ -16,4 +16,8 @@ type Sink interface {
 	// AwaitWritten waits until all that is queued has left the agent, or the connection has ended.
 	// It returns false if ctx ends first.
 	AwaitWritten(ctx context.Context) bool
+	// AnswersMarks reports whether the client answers a RecordMark.
+	AnswersMarks() bool
+	// Abandon ends the connection, and returns how many streamed messages were queued and not wholly written.
+	Abandon() (unwritten int)
 }

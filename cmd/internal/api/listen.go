@@ -53,11 +53,12 @@ const (
 	RecordMessage  = "message"  // to be answered with Seq
 	RecordCancel   = "cancel"   // the sender no longer waits for the answer to Seq
 	RecordLagged   = "lagged"   // messages were missed because the listener was slow
+	RecordMark     = "mark"     // to be answered with Seq when the earlier messages of a stream are handled
 	RecordEnd      = "end"      // the limit was reached; nothing follows
 
 	// A client makes these for its own reader. They never cross the socket.
 	RecordIdle    = "idle"    // no further record is ready
-	RecordWarning = "warning" // the agent has rejected an answer or a report; has Warning
+	RecordWarning = "warning" // the agent has rejected an answer or a report, or has broken off; has Warning
 )
 
 // Message is a message that has arrived at the agent.

@@ -57,6 +57,9 @@ func (r *Receiver) Report(ctx context.Context, session string, report api.Listen
 	return nil
 }
 
+// brokenOff is the warning for a stream without its last frame. No count fits into a connection that is full.
+const brokenOff = "messages may have been missed: the agent ended before this subscriber had read all; if it was stopped, its last line counts them"
+
 func (r *Receiver) records(ctx context.Context, kind string, opts api.ListenOptions) iter.Seq2[api.Record, error] {
 	return func(yield func(api.Record, error) bool) {
 		s, err := r.client.openSession(ctx)
@@ -68,6 +71,10 @@ func (r *Receiver) records(ctx context.Context, kind string, opts api.ListenOpti
 			a := attach(s, kind, opts)
 			r.attached.Store(a)
 			err = a.run(ctx, func(rec api.Record) bool { return yield(rec, nil) })
+			isBrokenOff := err != nil && a.isAttached && !errors.As(err, new(*api.Fault))
+			if isBrokenOff && kind == frame.TypeSubscribe && !opts.Answer && !yield(api.Record{Type: api.RecordWarning, Warning: brokenOff}, nil) {
+				return
+			}
 		}
 		if err == nil || ctx.Err() != nil {
 			return

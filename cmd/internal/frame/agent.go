@@ -31,7 +31,7 @@ type Agent struct {
 	Error  *api.Fault `json:"error,omitempty"`  // fault, end
 
 	Warning string `json:"warning,omitempty"` // attached
-	Seq     uint64 `json:"seq,omitempty"`     // message, cancel
+	Seq     uint64 `json:"seq,omitempty"`     // message, cancel, mark
 	Reason  string `json:"reason,omitempty"`  // cancel
 	Lost    int    `json:"lost,omitempty"`    // lagged
 

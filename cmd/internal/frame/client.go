@@ -27,6 +27,7 @@ type Client struct {
 
 	Raw   bool // of hello
 	Pings bool // of hello: the client writes something after each ping
+	Marks bool // of hello: the client answers frames of TypeMark
 
 	Kind string // of flush: it covers only the publishes, or only the pushes to Node
 

@@ -34,6 +34,7 @@ const (
 	TypeAttached = api.RecordAttached
 	TypeMessage  = api.RecordMessage
 	TypeLagged   = api.RecordLagged
+	TypeMark     = api.RecordMark
 	TypeEnd      = api.RecordEnd
 )
 

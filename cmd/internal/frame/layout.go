@@ -45,6 +45,7 @@ var layouts = map[string]layout{
 	TypeHello: {fields: []field{
 		{name: "raw", in: func(f *Client) any { return &f.Raw }},
 		{name: "pings", in: func(f *Client) any { return &f.Pings }},
+		{name: "marks", in: func(f *Client) any { return &f.Marks }},
 		{name: "wording", forCommands: true, in: func(f *Client) any { return &f.Wording }},
 	}},
 	TypeListen: {fields: []field{

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	nodestop "github.com/parley-mesh/parley/internal/stopping"
 	"github.com/parley-mesh/parley/pubsub"
 )
 
@@ -30,8 +31,8 @@ type stream struct {
 
 // mark stands for itself and the messages since the one before.
 type mark struct {
-	seq             uint64
-	messages, bytes int
+	seq   uint64
+	bytes int
 }
 
 // release records the answer to seq, and reports whether that was a mark.
@@ -48,6 +49,15 @@ func (s *stream) release(seq uint64) bool {
 // isStream reports whether a subscriber with these options streams.
 func isStream(opts api.ListenOptions) bool {
 	return opts.Sink != nil && !opts.Answer && len(opts.Groups) == 0
+}
+
+// streamOptions returns the options that the subscription of a stream has beside the usual ones.
+func (s *subscriber) streamOptions() []pubsub.SubscribeOption {
+	options := []pubsub.SubscribeOption{pubsub.Borrow()}
+	if s.opts.Sink.AnswersMarks() {
+		options = append(options, nodestop.AwaitConsumer(s.awaitHandled).(pubsub.SubscribeOption))
+	}
+	return options
 }
 
 // pass is handle for a stream. It waits for the answer only if the publisher does.
@@ -97,7 +107,7 @@ func (s *subscriber) mark(ctx context.Context) (seq uint64) {
 		if len(s.stream.marks) < maxMarks && s.stream.markedBytes < streamBytes {
 			s.seq++
 			seq = s.seq
-			s.stream.marks = append(s.stream.marks, mark{seq, s.stream.messages, s.stream.bytes})
+			s.stream.marks = append(s.stream.marks, mark{seq, s.stream.bytes})
 			s.stream.markedBytes += s.stream.bytes
 		}
 		s.mu.Unlock()
@@ -112,30 +122,52 @@ func (s *subscriber) mark(ctx context.Context) (seq uint64) {
 	}
 }
 
+// awaitHandled waits until the client has handled the messages that were streamed so far, or has ended, or ctx ends.
+// It sends a mark without a message.
+func (s *subscriber) awaitHandled(ctx context.Context) {
+	s.mu.Lock()
+	s.seq++
+	last, ended := mark{seq: s.seq}, s.sub.Done()
+	s.stream.marks = append(s.stream.marks, last)
+	s.mu.Unlock()
+	if !s.emit(ctx, api.Record{Type: api.RecordMark, Seq: last.seq}) {
+		s.answer(last.seq, api.Answer{}) // or it would keep its place in the window
+		return
+	}
+	for {
+		changed := s.changed.Next()
+		s.mu.Lock()
+		isAnswered := !slices.Contains(s.stream.marks, last)
+		s.mu.Unlock()
+		if isAnswered {
+			return
+		}
+		select {
+		case <-changed:
+		case <-ended:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
 // AwaitStreams waits until the messages of all streams have left the agent. A subscription regards them as handled
-// once they are queued for the client. It returns how many streams still have some when ctx ends,
-// and how many messages their clients have not confirmed.
+// once they are queued for the client. When ctx ends it disconnects the remaining clients, and returns how many
+// streams have lost how many messages.
 func (h *Hub) AwaitStreams(ctx context.Context) (unfinished, messages int) {
+	var stuck []api.Sink // all are found first, since several may end with one connection
 	for _, value := range h.subscribers.Range {
 		if s := value.(*subscriber); isStream(s.opts) && !s.opts.Sink.AwaitWritten(ctx) {
+			stuck = append(stuck, s.opts.Sink)
+		}
+	}
+	for _, sink := range stuck {
+		unwritten := sink.Abandon()
+		if unwritten > 0 {
 			unfinished++
-			messages += s.countUnconfirmed()
+			messages += unwritten
 		}
 	}
 	return unfinished, messages
-}
-
-// countUnconfirmed returns an upper bound for the messages of a stream that its client has not read.
-func (s *subscriber) countUnconfirmed() (messages int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, m := range s.stream.marks {
-		messages += m.messages
-	}
-	select {
-	case <-s.sub.Done():
-		return messages + s.stream.messages
-	default: // its handler still owns that count
-		return messages + markMessages
-	}
 }

@@ -126,7 +126,7 @@ func (h *Hub) newSubscriber(ctx context.Context, opts api.ListenOptions) (s *sub
 		pubsub.OnLagged(func(n int) { s.tellLagged(h.draining, n) }),
 	}
 	if isStream(opts) {
-		handle, options = s.pass, append(options, pubsub.Borrow())
+		handle, options = s.pass, append(options, s.streamOptions()...)
 	}
 	s.mu.Lock() // a handler may run at once
 	defer s.mu.Unlock()

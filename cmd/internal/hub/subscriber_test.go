@@ -41,6 +41,8 @@ type countingSink struct {
 }
 
 func (s *countingSink) Offer(uint64, *api.Message, *flush.Batch) bool { return false }
+func (s *countingSink) Abandon() int                                  { return 0 }
+func (s *countingSink) AnswersMarks() bool                            { return false }
 func (s *countingSink) AwaitWritten(context.Context) bool             { return true }
 
 func (s *countingSink) Put(_ context.Context, rec api.Record) bool {

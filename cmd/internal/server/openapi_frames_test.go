@@ -37,7 +37,7 @@ func (w *witness) frames() {
 			t.Errorf("%s, want %s", data, kind)
 		}
 	}
-	say(`{"type":"hello","ref":0,"raw":false,"pings":false}`)
+	say(`{"type":"hello","ref":0,"raw":false,"pings":false,"marks":true}`)
 	hear("welcome")
 	ping := frame.Agent{Type: frame.TypePing} // a real one takes seconds
 	w.valid("ServerFrame", ping.Append(nil))
@@ -80,6 +80,8 @@ func (w *witness) frames() {
 		records <- api.Record{Type: api.RecordMessage, Seq: uint64(seq), Message: &streamed}
 		hear("message")
 	}
+	records <- api.Record{Type: api.RecordMark, Seq: 2}
+	hear("mark")
 	say(`{"type":"drain","ref":3,"declined":true}`)
 	say(`{"type":"cancel","ref":3}`)
 	hear("end")

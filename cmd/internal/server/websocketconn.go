@@ -131,13 +131,18 @@ func (c *websocketConn) Read(b []byte) (n int, err error) {
 func (c *websocketConn) TryWrite([]byte) int { return 0 }
 
 // Write writes one message from the start of b. It has no time limit; see keepAlive.
-func (c *websocketConn) Write(b []byte) (int, error) {
+func (c *websocketConn) Write(b []byte) (n int, err error) {
 	if c.isBinary.Load() {
 		piece := b[:min(len(b), websocketPiece)]
-		return len(piece), c.watch(func() error { return c.ws.Write(context.Background(), websocket.MessageBinary, piece) })
+		n, err = len(piece), c.watch(func() error { return c.ws.Write(context.Background(), websocket.MessageBinary, piece) })
+	} else {
+		line, _, _ := bytes.Cut(b, []byte{'\n'})
+		n, err = len(line)+1, c.writeText(line)
 	}
-	line, _, _ := bytes.Cut(b, []byte{'\n'})
-	return len(line) + 1, c.writeText(line)
+	if err != nil { // a client gets no part of a message
+		return 0, err
+	}
+	return n, nil
 }
 
 func (c *websocketConn) writeText(text []byte) error {

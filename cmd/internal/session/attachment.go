@@ -240,6 +240,9 @@ func (a *attachment) Put(ctx context.Context, rec api.Record) bool {
 // AwaitWritten implements api.Sink.
 func (a *attachment) AwaitWritten(ctx context.Context) bool { return a.out.awaitWritten(ctx) }
 
+// AnswersMarks implements api.Sink.
+func (a *attachment) AnswersMarks() bool { return a.answersMarks }
+
 // putNote is Put for a record without a message.
 func (a *attachment) putNote(ctx context.Context, rec api.Record) bool {
 	if a.out.lockWhenRoom(ctx, readBacklog) != nil {

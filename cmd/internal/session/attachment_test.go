@@ -3,7 +3,9 @@ package session_test
 import (
 	"bytes"
 	"fmt"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -261,5 +263,59 @@ func TestStopDeliversWhatTheLastHandlerHasSent(t *testing.T) {
 				receiver.hear(frame.TypeMessage)
 			}
 		})
+	}
+}
+
+func TestStopWaitsForTheHandlersOfAStream(t *testing.T) {
+	t.Parallel()
+	a := startAgent(t, "a", "--grace", testwait.Limit.String())
+	service, unmarked := a.connectWith(`{"type":"hello","marks":true}`), a.connect()
+	service.say(`{"type":"subscribe","ref":1,"topic":"t"}`)
+	service.hear(frame.TypeAttached)
+	service.say(`{"type":"subscribe","ref":2,"topic":"silent"}`)
+	service.hear(frame.TypeAttached)
+	unmarked.say(`{"type":"subscribe","ref":1,"topic":"next"}`)
+	unmarked.hear(frame.TypeAttached)
+	service.say(`{"type":"publish","topic":"t"}`)
+	service.hear(frame.TypeMessage)
+
+	go a.stop()
+	mark := service.hear(frame.TypeMark)
+	service.say(`{"type":"publish","topic":"next"}`+"\n"+`{"type":"answer","ref":1,"seq":%d}`, mark.Seq)
+	unmarked.hear(frame.TypeMessage)
+	unmarked.hear(frame.TypeEnd)
+	service.hear(frame.TypeEnd)
+	service.hear(frame.TypeEnd)
+}
+
+func TestStopCountsWhatAFrozenSubscriberDoesNotGet(t *testing.T) {
+	t.Parallel()
+	const messages, streams = 200, 2
+	a := startAgent(t, "a", "--grace", "1s")
+	publisher, frozen := a.connect(), a.connect()
+	for ref := range streams {
+		frozen.say(`{"type":"subscribe","ref":%d,"topic":"t"}`, ref)
+		frozen.hear(frame.TypeAttached)
+	}
+	for i := range uint64(messages) {
+		publisher.call(i, api.KindPublish, "", "t", make([]byte, 20_000))
+		publisher.hear(frame.TypeResult)
+	}
+	control := client.New(a.info.Socket)
+	defer control.Close()
+	report := fmt.Sprint(control.Leave(t.Context()))
+
+	lost, got := 0, 0
+	for _, match := range regexp.MustCompile(`(\d+) (published messages not handled|that were on their way)`).FindAllStringSubmatch(report, -1) {
+		n, _ := strconv.Atoi(match[1])
+		lost += n
+	}
+	for f, err := frozen.read(); err == nil; f, err = frozen.read() {
+		if f.Type == frame.TypeMessage {
+			got++
+		}
+	}
+	if got+lost != messages*streams {
+		t.Errorf("%d of %d have arrived: %s", got, messages*streams, report)
 	}
 }

@@ -92,7 +92,7 @@ type Conn interface {
 	// CarriesRaw reports whether raw bodies can be sent. It is known once a frame was read.
 	CarriesRaw() bool
 
-	// Write waits until it has written some of b, which ends with a frame, and returns how much.
+	// Write waits until it has written some of b, which ends with a frame, and returns how much, also with an error.
 	Write(b []byte) (int, error)
 	// TryWrite writes what the connection takes without waiting, which may be nothing.
 	TryWrite(b []byte) int

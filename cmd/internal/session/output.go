@@ -34,6 +34,7 @@ type output struct {
 	rest    []byte // what is left of it
 	written uint64 // bytes, ever
 	writing bool   // a goroutine has taken on buf
+	inWrite bool   // it is in a write of conn
 	closed  bool
 	memory  share // for buf and rest
 
@@ -142,11 +143,12 @@ func (o *output) ring() {
 func (o *output) Flush() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.writing || len(o.buf) == 0 {
+	if o.writing || o.closed || len(o.buf) == 0 {
 		return
 	}
 	o.writing = true
 	o.take()
+	o.inWrite = true
 	o.mu.Unlock()
 	n := o.conn.TryWrite(o.rest)
 	o.mu.Lock()
@@ -187,8 +189,9 @@ func (o *output) take() {
 	o.buf, o.spare = o.spare[:0], nil
 }
 
-// advance records that n bytes were written.
+// advance records that a write has ended after n bytes.
 func (o *output) advance(n int) {
+	o.inWrite = false
 	o.rest = o.rest[n:]
 	o.written += uint64(n)
 	if len(o.rest) == 0 {
@@ -218,13 +221,14 @@ func (o *output) writeAll() (ok bool) {
 		if len(o.rest) == 0 {
 			o.take()
 		}
+		o.inWrite = true
 		o.mu.Unlock()
 		n, err := o.conn.Write(o.rest)
 		o.mu.Lock()
+		o.advance(n)
 		if err != nil {
 			return false
 		}
-		o.advance(n)
 	}
 	o.writing = o.closed
 	return !o.closed

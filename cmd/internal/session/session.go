@@ -26,6 +26,7 @@ type session struct {
 	raw          bool
 	forCommand   bool
 	answersPings bool
+	answersMarks bool
 
 	// Only the reading goroutine uses these.
 	begun bool // a frame was read
@@ -35,6 +36,9 @@ type session struct {
 	calls       calls
 	lanes       lanes
 	attachments attachments
+
+	abandoning sync.Once
+	unwritten  map[frame.Ref]int // see Abandon
 
 	pulse pulse
 	work  work
@@ -155,7 +159,7 @@ func (s *session) dispatch(f *frame.Client) error {
 func (s *session) hello(f *frame.Client) error {
 	if !s.begun {
 		s.greeted, s.raw, s.forCommand = true, f.Raw && s.conn.CarriesRaw(), f.Wording == frame.WordingCommand
-		s.answersPings = f.Pings
+		s.answersPings, s.answersMarks = f.Pings, f.Marks
 	}
 	if !s.greeted {
 		return usage("hello must be the first frame")

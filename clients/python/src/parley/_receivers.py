@@ -36,6 +36,15 @@ class Gap:
         self.lost = lost
 
 
+class Mark:
+    """A place in the queue of a stream. A stopping agent waits until the consumer has reached it."""
+
+    __slots__ = ("_head",)
+
+    def __init__(self, seq: int, session: Session | None) -> None:
+        self._head = Head({}, seq, False, session)
+
+
 class Receiver:
     """What a Listener and a Subscription share. The agent's window bounds the queue."""
 
@@ -69,7 +78,7 @@ class Receiver:
         self._exhausted = False  # no more messages will come
         self._error: Error | None = None
 
-        self._queue: deque[Union[Message, Gap]] = deque()
+        self._queue: deque[Union[Message, Gap, Mark]] = deque()
         self._received = 0
         self._is_idle = True  # the consumer needs _wake to notice the next message
 
@@ -132,8 +141,8 @@ class Receiver:
     def _discard_queue(self, cut: Cut) -> None:
         while self._queue:
             item = self._queue.popleft()
-            if isinstance(item, Gap):
-                self._report_gap(item)
+            if not isinstance(item, Message):
+                self._reach(item)
             else:
                 cut.lost += self._is_lost_silently(item)
                 self._answer_error(item._head, "its receiver has stopped", not_now=True)  # a stream goes on only after an answer
@@ -194,6 +203,9 @@ class Receiver:
             self._attached(fields.get("warning"))
         elif kind == "lagged":
             self._add_gap(fields.get("lost"))
+        elif kind == "mark":
+            self._queue.append(Mark(fields["seq"], self._session))
+            self._wake()
         elif kind == "cancel" and self._has_jobs:
             self._cancel_job(fields["seq"])
         elif kind == "fault" and error and self._is_attached:
@@ -292,6 +304,12 @@ class Receiver:
         """Return the messages that handlers have."""
         return []
 
+    def _reach(self, place: Gap | Mark) -> None:
+        if isinstance(place, Mark):
+            self._answer(place._head, b"")
+        else:
+            self._report_gap(place)
+
     def _report_gap(self, gap: Gap) -> None:
         if self._on_lagged is None:
             count = "may have missed messages" if gap.lost is None else f"missed {gap.lost} of its messages"
@@ -378,8 +396,8 @@ class Listener(Receiver):
         try:
             while queue:
                 message = queue.popleft()
-                if isinstance(message, Gap):
-                    self._report_gap(message)
+                if not isinstance(message, Message):
+                    self._reach(message)
                     continue
                 if not queue:
                     self._is_idle = True
@@ -472,7 +490,7 @@ class Subscription(Receiver):
                 if message._head.seq is not None:
                     self._held = message._head
                 return message
-            self._report_gap(message)
+            self._reach(message)
 
     def _take_unanswered(self) -> list[Message]:
         """Take the queued messages up to the first that needs an answer, unless the program holds such a one."""

@@ -18,7 +18,7 @@ _CACHED_HEADS = 1024
 _FROZEN_SECONDS = 5  # after its timeout, a call no longer waits for the agent
 _TICKS_TO_PROBE = 15
 _TICKS_TO_GIVE_UP = 60
-_HELLO = frame("hello", raw=True, pings=True)
+_HELLO = frame("hello", raw=True, pings=True, marks=True)
 _SIGN_OF_LIFE = b"\n"
 
 _parse = json.JSONDecoder().raw_decode
