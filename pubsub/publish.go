@@ -84,6 +84,16 @@ func (r *Receipt) addEnded(node, group string) {
 	r.fail(target, failure(target, unicast.NotDelivered, ErrClosed))
 }
 
+// hasEnded reports whether r has a receiver of addEnded.
+func (r *Receipt) hasEnded() bool {
+	for _, err := range r.Failed {
+		if errors.Is(err, ErrClosed) {
+			return true
+		}
+	}
+	return false
+}
+
 func failure(target string, outcome unicast.Outcome, err error) error {
 	return &unicast.Error{Op: "publish", Node: target, Outcome: outcome, Err: err}
 }
@@ -138,7 +148,7 @@ func (t *Topics) publishAndWait(ctx context.Context, topic string, body []byte, 
 		r = gatherDelivered(ctx, pending.outcomes, r)
 	}
 	switch {
-	case (awaited || pending.isLate) && len(r.Failed) > 0:
+	case len(r.Failed) > 0 && (awaited || r.hasEnded()):
 		names := slices.Sorted(maps.Keys(r.Failed))
 		err = fmt.Errorf("%w: failed at %s: %v", ErrIncomplete, nameSome(names), r.Failed[names[0]])
 	case o&Acked != 0 && len(r.Lacking) > 0:
@@ -155,7 +165,6 @@ func (t *Topics) publishAndWait(ctx context.Context, topic string, body []byte, 
 type pending struct {
 	outcomes []outcome
 	release  func() // ends the hold on the mailbox; nil if Publish does not wait
-	isLate   bool   // the stop of this node has ended one of the receivers
 }
 
 // outcome is the pending result of a message at one node or group.
@@ -201,7 +210,6 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 	r.Nodes, r.Groups, r.Down, r.Denied = len(to.peers), len(to.groups), to.downNames, to.denied
 	for _, group := range to.ended {
 		r.addEnded(x.node.Name(), group)
-		rest.isLate = true
 	}
 	if len(x.lacking) > 0 {
 		x.stats.Incomplete++
