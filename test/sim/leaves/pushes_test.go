@@ -119,6 +119,24 @@ func TestStoppingSenderAwaitsConfirmations(t *testing.T) {
 	}
 }
 
+// The receiver cannot count what a dead home has held.
+func TestSenderNamesUnconfirmedPushesForANodeThatHasLeft(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.members(2)
+		c := &counter{t: t}
+		from, to := w.leaf("from"), w.leaf("to", c.install)
+		w.settle()
+		pushNumbers(t, from, to, 1, 5, 40<<10)
+		time.Sleep(5 * time.Second)
+		w.cut(w.busiestHome())
+		pushNumbers(t, from, to, 6, 12, 8)
+		_ = to.stop() // it may find its connection unfinished
+		w.until("the sender warns", func() bool {
+			return regexp.MustCompile(`not confirmed.* messages=7 `).MatchString(from.log.String())
+		})
+	})
+}
+
 func TestReceiverCountsMissingPushes(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		c := &counter{t: t}

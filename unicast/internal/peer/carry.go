@@ -213,11 +213,12 @@ func IsGone(cause error) bool {
 // loseCarried counts and logs the carried pushes of n as lost. p.mu is held.
 func (p *Pool) loseCarried(n *peer, cause error) {
 	c := n.carried
-	// The repeats are not known to be lost. A receiver that stops in order reads them, and does its own counting.
-	hasStopped := errors.As(cause, new(goneError)) && !NodeFailed(cause)
-	unconfirmed := c.dropRepeats()
-	if unconfirmed > 0 && !hasStopped {
+	unconfirmed := c.dropRepeats() // they are not known to be lost
+	// A receiver that stops in order reads them and counts what it leaves, so they do not fail this node's stop.
+	if hasStopped := errors.As(cause, new(goneError)) && !NodeFailed(cause); !hasStopped {
 		p.Counters.Unconfirmed.Add(uint64(unconfirmed))
+	}
+	if unconfirmed > 0 {
 		p.Warn("pushes through a home or relay were not confirmed, and may be lost", slog.String("peer", n.name),
 			slog.Int("messages", unconfirmed), slog.Any("err", cause))
 	}
