@@ -65,7 +65,7 @@ func TestOneNameGetsOnlyItsShare(t *testing.T) {
 			acks = upTo(50)
 		}
 		for id := range uint64(100) {
-			_, _ = n.ask("greedy", codec.TopicCall{Op: op, From: id, Number: 1}, acks...)
+			_, _ = n.ask("greedy", codec.TopicCall{Op: op, From: id + 1, Number: 1}, acks...)
 		}
 		if _, err := n.ask("modest", codec.TopicCall{Op: op, From: 1, Number: 1}, acks...); err != nil {
 			t.Error(err)
