@@ -56,11 +56,6 @@ func (s *session) cutOff(stream context.Context) {
 	s.mu.Lock()
 	running := len(s.running)
 	s.cut = new(cut)
-	for _, t := range s.running {
-		if t.kind == api.KindPush || t.kind == api.KindBroadcast || s.hasQueue() {
-			s.cut.running++
-		}
-	}
 	s.mu.Unlock()
 	if running > 0 {
 		s.warn("stopping %s, since --grace (%s) is over", display.Count(running, "command"), display.Duration(s.cfg.Grace))
@@ -72,6 +67,16 @@ func (s *session) cutOff(stream context.Context) {
 	}
 	if stream.Err() == nil && s.hasQueue() { // the agent is older, or this process does not get to read
 		s.warn("published messages that still wait are lost; a longer --grace than %s lets them be handled", display.Duration(s.cfg.Grace))
+	}
+}
+
+// noteStopped counts a message whose command the end of the stream has stopped. cutOff cannot count those:
+// commands finish and begin until the agent has learned that the grace is over.
+func (s *session) noteStopped(kind string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.cut != nil && (kind == api.KindPush || kind == api.KindBroadcast || s.hasQueue()) {
+		s.cut.running++
 	}
 }
 

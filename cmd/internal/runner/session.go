@@ -42,7 +42,6 @@ type session struct {
 
 // task is a message whose command runs.
 type task struct {
-	kind    string // of the message
 	abandon context.CancelFunc
 	stop    context.CancelCauseFunc
 }
@@ -55,10 +54,10 @@ func newSession(r *Runner, source Source) *session {
 }
 
 func (s *session) serve(ctx context.Context, opts api.ListenOptions) (err error) {
-	defer s.tasks.Wait()
 	stream, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer func() {
 		cancel(cmp.Or(err, context.Cause(ctx)))
+		s.tasks.Wait()
 		err = cmp.Or(err, s.lossAtEnd())
 	}()
 	s.tasks.Go(func() {
@@ -220,12 +219,15 @@ func (s *session) accept(ctx context.Context, seq uint64, m api.Message) error {
 	work, stop := context.WithCancelCause(ctx)
 	sender, abandon := context.WithCancel(context.Background())
 	s.mu.Lock()
-	s.running[seq] = task{m.Kind, abandon, stop}
+	s.running[seq] = task{abandon, stop}
 	s.mu.Unlock()
 	s.tasks.Go(func() { // at most one for each reported slot; ends with ctx
 		defer stop(nil)
 		defer abandon()
 		reply, err := s.handle(work, room, reserved, job{m, sender})
+		if ctx.Err() != nil {
+			s.noteStopped(m.Kind)
+		}
 		a := s.answerFor(m, reply, err)
 		s.endTask(seq, m, a)
 		s.answer(ctx, seq, a)
