@@ -92,7 +92,10 @@ func (b *Broadcaster) contextFor(j *job) (ctx context.Context, release func()) {
 
 // finish counts the result of j, and tells its sender or the log.
 func (b *Broadcaster) finish(j *job, err error) {
-	defer b.queue.finish(j)
+	// A job that Close has cut off stays unfinished, like those in the queue, so that Flush counts it.
+	if err == nil || b.ctx.Err() == nil {
+		defer b.queue.finish(j)
+	}
 	if err == errClosing || err == errNotBegun || err == errBusy {
 		b.giveUp(j, err)
 		return

@@ -1,0 +1,34 @@
+package broadcast
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"testing/synctest"
+)
+
+func TestFlushCountsWhatCloseDrops(t *testing.T) {
+	for _, byTopic := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			stuck := HandlerFunc(func(ctx context.Context, _ Message) error {
+				<-ctx.Done()
+				return ctx.Err()
+			})
+			a := newNetwork(t).add("a", stuck, Config{byTopic: byTopic})
+			for seq := range uint64(5) {
+				a.post(gossipFrom(t, "b", 7, seq+1, ""))
+			}
+			synctest.Wait()
+			waiting := make(chan error)
+			go func() { waiting <- a.all.Flush(t.Context()) }()
+			synctest.Wait()
+			a.all.Close()
+			for when, err := range map[string]error{"before": <-waiting, "after": a.all.Flush(t.Context())} {
+				if !errors.Is(err, ErrClosed) || !strings.Contains(err.Error(), " 5 received") {
+					t.Errorf("by topic %v: a Flush that began %s Close says %v", byTopic, when, err)
+				}
+			}
+		})
+	}
+}
