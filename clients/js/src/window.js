@@ -128,6 +128,7 @@ export class SendWindow {
     this.#freeBytes += size + OVERHEAD;
     lane.calls--;
     lane.bytes -= size + OVERHEAD;
+    this.#resumeFlushes();
   }
 
   /**
@@ -193,8 +194,13 @@ export class SendWindow {
     lane.bytes -= bytes;
     lane.flushes--;
     this.#report(lane.confirm(sent), doubt);
-    while (this.#lackACall.length > 0 && this.#freeCalls > -SPARE_CALLS) this.#flushIfDue(this.#lackACall.shift());
+    this.#resumeFlushes();
     this.#flushIfDue(lane);
+  }
+
+  /** Sends the flushes that have waited for a free call. */
+  #resumeFlushes() {
+    while (this.#lackACall.length > 0 && this.#freeCalls > -SPARE_CALLS) this.#flushIfDue(this.#lackACall.shift());
   }
 
   /** @param {Lane | undefined} lane */

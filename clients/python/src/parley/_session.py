@@ -247,6 +247,8 @@ class Session:
             self.end(f"it sent an invalid frame: {e!r}")
             return
         self._partial += data[used:]
+        if self.instance:  # the welcome has brought the window
+            self.window.resume_flushes()
         self._owner.room_freed()
 
     def _read_frames(self, data: bytes) -> int:

@@ -126,9 +126,13 @@ class Window:
         lane.bytes -= size
         lane.flushes -= 1
         self._report(_confirm(lane, sent), doubt)
+        self.resume_flushes()
+        self._flush_if_due(lane)
+
+    def resume_flushes(self) -> None:
+        """Send the flushes that have waited for a free call."""
         while self._lack_a_call and self.free_calls > -_SPARE_CALLS:
             self._flush_if_due(self._lack_a_call.popleft())
-        self._flush_if_due(lane)
 
     def _flush_if_due(self, lane: Lane) -> None:
         if lane in self._due:
