@@ -71,6 +71,7 @@ func (l *ledger) feed(mail *unicast.Messenger, node string, batch int, tick time
 // one restarts, and one is slow. Every result is true, and the others notice nothing.
 // The sender counts every lost push, except those already written to the connection that broke.
 func TestTenReceiversThreeInTrouble(t *testing.T) {
+	testwait.Heavy(t)
 	t.Run("short cut", func(t *testing.T) { tenReceivers(t, 6*time.Second) })
 	t.Run("long cut", func(t *testing.T) { tenReceivers(t, longCut) })
 }

@@ -185,6 +185,7 @@ func endsSoon(conn net.Conn) bool {
 }
 
 func TestCallsAreSignedFreshAndTakenOnce(t *testing.T) {
+	testwait.Heavy(t)
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		good := s.call(s.server, "server")
 		if got := s.callBacksAfter(good); got != 1 {

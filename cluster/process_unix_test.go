@@ -17,6 +17,7 @@ import (
 
 // TestProcessStopped stops a real process long enough to be taken for dead.
 func TestProcessStopped(t *testing.T) {
+	testwait.Heavy(t)
 	t.Parallel()
 	nodes := startCluster(t, "node1", "node2")
 	log := &recorder{}

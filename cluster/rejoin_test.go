@@ -29,6 +29,7 @@ func TestRejoinUnderNews(t *testing.T) {
 
 // In a cluster of 1,000 with 400 members that failed hours ago, a node seldom dials one.
 func TestOldFailuresAreSeldomDialled(t *testing.T) {
+	testwait.Heavy(t)
 	simulated(t, func(t *testing.T) {
 		n := start(t, "a", onLAN, withLog(&recorder{}))
 		n.mu.Lock()
@@ -64,6 +65,7 @@ func TestExpiredMemberIsNotDialled(t *testing.T) {
 }
 
 func TestMissingSeedsAreLoggedHourly(t *testing.T) {
+	testwait.Heavy(t)
 	simulated(t, func(t *testing.T) {
 		log := &recorder{}
 		n := start(t, "a", onLAN, withLog(log), func(c *Config) {

@@ -15,6 +15,7 @@ import (
 )
 
 func TestCloseWrite(t *testing.T) {
+	testwait.Heavy(t)
 	eachWay(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) {
 		near, far := connect(t, a, b)
 		io.WriteString(near, "question")

@@ -20,6 +20,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
@@ -64,6 +65,7 @@ func answering(t *testing.T, client *http.Client) []string {
 
 // All requests are in their handlers at the same time, so each has a connection.
 func TestThousandConcurrentRequests(t *testing.T) {
+	testwait.Heavy(t)
 	const requests = 1000
 	onLoopback(t, func(t *testing.T, a, b *parley.Node) {
 		var arrived sync.WaitGroup

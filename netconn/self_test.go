@@ -6,11 +6,13 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
 func TestNodeDialsItself(t *testing.T) {
+	testwait.Heavy(t)
 	check := func(t *testing.T, node *parley.Node, idle time.Duration) {
 		near, far := connect(t, node, node)
 		time.Sleep(idle)

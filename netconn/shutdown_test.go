@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/conntest"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
@@ -229,6 +230,7 @@ func TestShutdownEndsDialsAtOnce(t *testing.T) {
 
 // A client that has ended its request with CloseWrite still waits for the answer.
 func TestShutdownWaitsForAPeerThatHasEndedItsDirection(t *testing.T) {
+	testwait.Heavy(t)
 	check := func(t *testing.T, a, b *parley.Node) {
 		near, far := connect(t, a, b)
 		must(t, far.CloseWrite())
@@ -242,6 +244,7 @@ func TestShutdownWaitsForAPeerThatHasEndedItsDirection(t *testing.T) {
 }
 
 func TestShutdownEndsWhenAHalfClosedPeerIsDone(t *testing.T) {
+	testwait.Heavy(t)
 	ends := map[string]func(t *testing.T, peer net.Conn, written int){
 		"it reads all": func(t *testing.T, peer net.Conn, written int) {
 			if n, err := io.Copy(io.Discard, peer); err != nil || int(n) != written {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/parleytest"
 )
@@ -86,6 +87,7 @@ func TestRevocationClosesConnections(t *testing.T) {
 }
 
 func TestRenewalKeepsConnectionsAndExpiryEndsThem(t *testing.T) {
+	testwait.Heavy(t)
 	short := identity.Leaf{Lifetime: 5 * time.Minute}
 	for _, way := range []string{"direct", "relay"} {
 		t.Run(way, func(t *testing.T) {

@@ -295,6 +295,7 @@ func TestMessagesBeforeALongOneInItsBatchAreAcknowledged(t *testing.T) {
 }
 
 func TestSmallInboxSlowsAStreamingSender(t *testing.T) {
+	testwait.Heavy(t)
 	onPair(t, func(t *testing.T, p *pair) {
 		p.inbox.MaxWaiting = 128 << 10
 		p.work = func(context.Context, outbox.Message) error {
@@ -342,6 +343,7 @@ func (w *wrapped) RequestReserved(ctx context.Context, node, topic string, body 
 }
 
 func TestOwnSenderGetsAllBatchesAndTimeForThem(t *testing.T) {
+	testwait.Heavy(t)
 	onPair(t, func(t *testing.T, p *pair) {
 		n := p.Start(parley.Config{Name: "own", Logger: slog.New(slog.DiscardHandler)})
 		sender := &wrapped{Messenger: n.Mail}

@@ -76,6 +76,7 @@ func remove(t *testing.T, o *Outbox, id ID) {
 
 // Another program takes every free byte, again after each step.
 func TestDeliveryOnADiskThatOthersFill(t *testing.T) {
+	testwait.Heavy(t)
 	for _, c := range []struct{ messages, size int }{{2000, 100}, {200, 3000}, {21, 100_000}, {7, 1 << 20}} {
 		t.Run(fmt.Sprint(c.size), func(t *testing.T) {
 			disk, w, cfg := smallDisk(t, "32m"), newNetwork(), Config{noSync: true}
@@ -244,6 +245,7 @@ func TestLeftoverOutlivesADamagedState(t *testing.T) {
 }
 
 func TestRunningOutboxShrinks(t *testing.T) {
+	testwait.Heavy(t)
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
 	o := w.node("node1").open(t, dir, Config{noSync: true})
@@ -291,6 +293,7 @@ func FuzzLeftover(f *testing.F) {
 
 // Each dead letter interrupts a run of delivered messages, so there are many leftovers. They need a little room.
 func TestDeliveryAmongDeadLettersOnAFullDisk(t *testing.T) {
+	testwait.Heavy(t)
 	for _, size := range []int{10, 20_000} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
 			disk, w := smallDisk(t, "32m"), newNetwork()

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -16,6 +17,7 @@ import (
 // A receiver that takes less than its sender sends, and less than it took before it was started anew,
 // gets all that it takes. No connection is broken for that, and others still get what is larger.
 func TestReceiverTakesLess(t *testing.T) {
+	testwait.Heavy(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

@@ -62,6 +62,7 @@ func shrinkForEver(dir string) {
 }
 
 func TestKillWhileShrinking(t *testing.T) {
+	testwait.Heavy(t)
 	dir, ctx := outbox.SmallDisk(t, "2m"), t.Context()
 	o, err := openAlone(dir)
 	if err != nil {

@@ -58,6 +58,7 @@ func TestTidyingDoesNotFailOnceForEachReceiver(t *testing.T) {
 }
 
 func TestCloseLeavesManyLettersToTheNextOutbox(t *testing.T) {
+	testwait.Heavy(t)
 	t.Parallel()
 	w, dir, cfg := newNetwork(), t.TempDir(), Config{noSync: true}
 	o := w.node("node1").open(t, dir, cfg)

@@ -5,11 +5,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/pubsub"
 )
 
 // A node that has never published finds a subscriber whose offer gossip has not brought, and stays no publisher.
 func TestCensusOfALargeCluster(t *testing.T) {
+	testwait.Heavy(t)
 	simulate(t, func(w *world) {
 		asker, first, last := w.node("asker"), w.node("first"), w.node("last")
 		for i := range 20 {

@@ -98,6 +98,7 @@ func TestSocketOptions(t *testing.T) {
 
 // A peer that does not read is there, and one that vanished is not.
 func TestWatchTellsBackPressureFromBlackHole(t *testing.T) {
+	testwait.Heavy(t)
 	t.Parallel()
 	const limit = time.Second
 	set := quietSettings(wire.Push)

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/browsertest"
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // The page has no code for reconnecting.
@@ -25,6 +26,7 @@ follow("/v1/events", events);
 </script>`
 
 func TestEventSourceResumesInChromium(t *testing.T) {
+	testwait.Heavy(t)
 	h := newHost(t)
 	b := browsertest.New(t)
 	h.agent("web", "--http", "127.0.0.1:0")

@@ -53,6 +53,7 @@ func printedBy(t *testing.T, args ...string) string {
 // All addresses are replaced by free loopback ports. The short form has the
 // pages that a new user reads first.
 func TestHelpExamples(t *testing.T) {
+	testwait.Heavy(t)
 	t.Parallel()
 	pages := [][]string{nil}
 	for _, m := range regexp.MustCompile(`(?m)^\.SH PARLEY (.*)`).FindAllStringSubmatch(printedBy(t, "man"), -1) {

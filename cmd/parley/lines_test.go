@@ -17,6 +17,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // numbered returns the lines first to last.
@@ -102,6 +103,7 @@ func (r result) ended(t *testing.T, code int, texts ...string) {
 }
 
 func TestLinesArriveInOrder(t *testing.T) {
+	testwait.Heavy(t)
 	h := linesHost(t)
 	one := h.agent("node1", "--data-dir", "data")
 	h.agent("node2", "--join", one.addr)

@@ -27,6 +27,7 @@ const (
 // order while orders are sent. What was sent, what was handled and the exit codes must agree.
 // The short form has one order for each way of ending, the long form all six.
 func TestDayOfRestarts(t *testing.T) {
+	testwait.Heavy(t)
 	sequences := []string{
 		"shop plant workers", "plant workers shop", "workers shop plant",
 		"shop workers plant", "plant shop workers", "workers plant shop",

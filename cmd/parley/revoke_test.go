@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // says runs a command that must end with the code, and must print the words.
@@ -22,6 +24,7 @@ func (h *host) says(code int, words []string, args ...string) {
 }
 
 func TestRevokePublishesTheList(t *testing.T) {
+	testwait.Heavy(t)
 	h := newHost(t)
 	one, two, three := h.securedTrio()
 	h.issued("admin")

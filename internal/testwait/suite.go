@@ -33,6 +33,16 @@ func LongOnly(t testing.TB) {
 	}
 }
 
+// Heavy marks a test that takes seconds even in its short form, and keeps it out of a plain "go test".
+// It runs with PARLEY_TEST_HEAVY, which the gate sets, with the long forms, and whenever -run selects it.
+func Heavy(t testing.TB) {
+	t.Helper()
+	isSelected := flag.Lookup("test.run").Value.String() != ""
+	if !isSelected && !Long() && !enabled("PARLEY_TEST_HEAVY") {
+		t.Skip("heavy: set PARLEY_TEST_HEAVY=1, or name it with -run")
+	}
+}
+
 // Size returns long if [Long] is true, and short otherwise.
 func Size[T any](short, long T) T {
 	if Long() {
@@ -43,7 +53,7 @@ func Size[T any](short, long T) T {
 
 // Timed reports whether PARLEY_TEST_TIMED says that the machine is otherwise idle.
 // Only then may a test fail because something took too much real time.
-// The Makefile's long runs set it; CI does not.
+// The nightly run and the Makefile's long runs set it; the gate does not.
 func Timed() bool { return enabled("PARLEY_TEST_TIMED") }
 
 func enabled(variable string) bool {

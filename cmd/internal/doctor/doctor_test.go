@@ -479,6 +479,7 @@ func TestFarLeaf(t *testing.T) {
 
 // Many leaves are one row, and cost each a few connections.
 func TestManyLeaves(t *testing.T) {
+	testwait.Heavy(t)
 	simulate(t, func(s *site) {
 		const members = 3
 		last := members + testwait.Size(maxDialBacks+2, 100)

@@ -24,7 +24,10 @@ import (
 	"go.uber.org/goleak"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	testwait.Overlap(8)
+	goleak.VerifyTestMain(m)
+}
 
 // agent is a real agent in this process.
 type agent struct {

@@ -36,6 +36,7 @@ func TestProgramsOfACommandCanCleanUp(t *testing.T) {
 }
 
 func TestCommandThatIgnoresSIGTERMIsKilled(t *testing.T) {
+	testwait.Heavy(t)
 	t.Parallel()
 	cancelAtOutput(t, `trap "" TERM; echo started; sleep 3600`)
 }

@@ -16,6 +16,7 @@ import (
 // Each node leaves, ends and comes back, one after the other, and all go on
 // sending to all: no call fails.
 func TestRollingRestart(t *testing.T) {
+	testwait.Heavy(t)
 	t.Parallel()
 	n, _ := cycles(t, 1)
 	nodes := testwait.Size(3, 5)

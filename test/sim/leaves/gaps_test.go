@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // site has two leaves whose homes are hub0 and hub1, and a member that is no home.
@@ -152,6 +153,7 @@ func TestMemberWithoutIdentityMoves(t *testing.T) {
 
 // A host may have its new address some seconds before its switch forwards anything.
 func TestMemberMovesBeforeTheNetworkWorks(t *testing.T) {
+	testwait.Heavy(t)
 	for name, change := range map[string]func(*parley.Config){
 		"with identities": func(*parley.Config) {},
 		"without":         func(cfg *parley.Config) { cfg.Cluster.Security = nil },
@@ -223,6 +225,7 @@ func TestSilentLeafFails(t *testing.T) {
 }
 
 func TestSlowLeafIsNotDead(t *testing.T) {
+	testwait.Heavy(t)
 	for name, link := range map[string]simnet.Fault{
 		"thin":  {Rate: 250_000, Buffer: 2 * time.Second},
 		"far":   {Latency: 300 * time.Millisecond},
@@ -316,6 +319,7 @@ func TestLeafBecomesAMemberThoughItsSeedIsALeafNow(t *testing.T) {
 }
 
 func TestLeafDoesNotRejoinADeadSeed(t *testing.T) {
+	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, w *world) {
 		s := w.site()
 		before := len(s.a.log.String())

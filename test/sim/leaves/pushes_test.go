@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -60,6 +61,7 @@ func (w *world) separate(a, b *node) (heal func()) {
 
 // The backlog takes far longer than the grace of the nodes that copy it.
 func TestPushesSurviveARollingRestart(t *testing.T) {
+	testwait.Heavy(t)
 	const count = 150
 	for _, through := range []string{"homes", "relays"} {
 		for _, end := range []string{"stop", "crash"} {

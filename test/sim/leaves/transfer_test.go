@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -66,6 +67,7 @@ func (w *world) limitLink(n *node, rate int64, buffer time.Duration) {
 }
 
 func TestWorkBetweenLeavesOutlastsChanges(t *testing.T) {
+	testwait.Heavy(t)
 	for name, change := range map[string]func(w *world, from, to *node){
 		"the sender moves":   func(w *world, from, _ *node) { from.process.Move(w.newAddress(true)) },
 		"the receiver moves": func(w *world, _, to *node) { to.process.Move(w.newAddress(true)) },

@@ -100,6 +100,7 @@ func (w *world) settle() {
 }
 
 func TestSeeds(t *testing.T) {
+	testwait.Heavy(t)
 	if s := os.Getenv(envSeed); s != "" {
 		seed, err := strconv.ParseUint(s, 10, 64)
 		if err != nil {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
@@ -135,6 +136,7 @@ func TestLeaveDeliversTheLastChanges(t *testing.T) {
 }
 
 func TestSlowPeerHoldsNobodyUpAndCatchesUp(t *testing.T) {
+	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(3)
 		for _, other := range []string{"n0", "n1"} {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
@@ -206,6 +207,7 @@ func TestSyncedWaitsForTheFirstAttemptOfRetryJoin(t *testing.T) {
 }
 
 func TestJoinerWithManyStatesDoesNotFloodItsPeer(t *testing.T) {
+	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, w *world) {
 		const count = 300
 		shareAll := func(n node) (all []*parley.Map[int]) {

@@ -1,0 +1,40 @@
+package testwait
+
+import (
+	"flag"
+	"testing"
+)
+
+// skipRecorder notes a skip, and lets the test go on.
+type skipRecorder struct {
+	testing.TB
+	skipped bool
+}
+
+func (r *skipRecorder) Skip(...any) { r.skipped = true }
+
+func TestHeavyTestsRunOnRequest(t *testing.T) {
+	run := flag.Lookup("test.run").Value
+	defer run.Set(run.String())
+	for _, c := range []struct {
+		heavy, long, run string
+		wantSkip         bool
+	}{
+		{wantSkip: true},
+		{heavy: "0", wantSkip: true},
+		{heavy: "1"},
+		{long: "1"},
+		{run: "TestSeeds"},
+	} {
+		t.Setenv("PARLEY_TEST_HEAVY", c.heavy)
+		t.Setenv("PARLEY_TEST_LONG", c.long)
+		if err := run.Set(c.run); err != nil {
+			t.Fatal(err)
+		}
+		test := &skipRecorder{TB: t}
+		Heavy(test)
+		if test.skipped != c.wantSkip {
+			t.Errorf("%+v: skipped is %v", c, test.skipped)
+		}
+	}
+}
