@@ -29,9 +29,9 @@ jobs:
           fetch-depth: 0 # test/released builds the commits of earlier releases
           persist-credentials: false
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - run: make nightly
+      - run: .ci/run --nightly -compose -packages
 
-  # These two steps need a Docker engine, so they skip in the container above.
+  # These two steps need a Docker engine, which the container above lacks.
   containers:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
@@ -44,4 +44,4 @@ jobs:
           go-version: "1.26"
       - run: sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: sudo apt-get update && sudo apt-get install -y debian-archive-keyring
-      - run: sudo env "PATH=$PATH" .ci/run --nightly compose packages
+      - run: sudo env "PATH=$PATH" CI=true .ci/run --nightly compose packages
