@@ -199,7 +199,9 @@ func (id *Identity) read() (*state, [sha256.Size]byte, error) {
 		}
 		return fault(FileCertificate, err)
 	}
-	if s.compact, err = id.pack(s); err != nil {
+	if inUse && slices.EqualFunc(old.authorities, s.authorities, (*x509.Certificate).Equal) {
+		s.compact = old.compact // a compressor takes a megabyte, and a node reloads every few seconds
+	} else if s.compact, err = id.pack(s); err != nil {
 		return fault(FileCertificate, err)
 	}
 	// Only now: a node that a stored list rejects must be able to start, or it would never hear that this was lifted.

@@ -298,3 +298,16 @@ func BenchmarkOpen(b *testing.B) {
 		}
 	}
 }
+
+func TestReloadCompressesAnUnchangedCertificateOnce(t *testing.T) {
+	_, dirs := town(t, "shop", "node1")
+	id := load(t, dirs["node1"])
+	before := id.current.Load().compact
+	putFile(t, dirs["node1"], FileRevoked, []byte("# nobody yet\n"))
+	if !mustReload(t, id) {
+		t.Fatal("the new list is no change")
+	}
+	if after := id.current.Load().compact; &after[0] != &before[0] {
+		t.Error("the certificate was compressed again")
+	}
+}
