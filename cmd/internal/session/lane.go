@@ -29,7 +29,8 @@ type lanes struct {
 	bytes  int
 	memory share // for bytes
 
-	publishes *lane // it stays in all, with its memory
+	publishes *lane   // it stays in all, with its memory
+	kept      trimmer // for that memory
 
 	lost      int // quiet messages that failed when the client had gone
 	firstLoss error
@@ -67,6 +68,12 @@ type turns struct {
 	bodies []byte // of the plain publishes, one after the other
 }
 
+// capacity returns the size of t's buffers, in bytes.
+func (t turns) capacity() int {
+	const itemBytes = 40
+	return cap(t.items)*itemBytes + cap(t.bodies)
+}
+
 // item is a job, or else a quiet publish without options and headers.
 type item struct {
 	job    func(*lane)
@@ -80,6 +87,7 @@ func (ls *lanes) init(s *session) {
 	ls.memory = share{s.Memory.bodies.Account(0)}
 	ls.room.L = &ls.mu
 	ls.publishes = &lane{lanes: ls, key: laneOf(api.KindPublish, "")}
+	ls.kept = trimmer{mu: &ls.mu, trim: ls.publishes.trimLocked}
 	ls.all = map[laneKey]*lane{ls.publishes.key: ls.publishes}
 }
 
@@ -336,6 +344,7 @@ func (l *lane) next(done turns) (t turns, ok bool) {
 	defer l.mu.Unlock()
 	if cap(done.items) > 0 && cap(done.items) <= keptItems && cap(done.bodies) <= 2*keptBuffer {
 		l.spare = turns{done.items[:0], done.bodies[:0]}
+		l.kept.keep(l.spare.capacity())
 	}
 	if len(l.waiting.items) > 0 {
 		t, l.waiting, l.spare = l.waiting, l.spare, turns{}
@@ -355,4 +364,11 @@ func (ls *lanes) free(bytes int) {
 	ls.bytes -= bytes
 	ls.memory.set(ls.bytes)
 	ls.room.Signal()
+}
+
+func (l *lane) trimLocked() {
+	l.spare = turns{}
+	if len(l.waiting.items) == 0 {
+		l.waiting = turns{}
+	}
 }

@@ -36,7 +36,8 @@ type output struct {
 	writing bool   // a goroutine has taken on buf
 	inWrite bool   // it is in a write of conn
 	closed  bool
-	memory  share // for buf and rest
+	memory  share   // for buf and rest
+	kept    trimmer // for buf and spare
 
 	parked      []parkedReply // the oldest first
 	parkedBytes int
@@ -45,6 +46,7 @@ type output struct {
 func newOutput(conn Conn, m *Memory) *output {
 	o := &output{conn: conn, parking: &m.replies, memory: share{m.frames.Account(0)}, wake: make(chan struct{}, 1)}
 	o.room.L = &o.mu
+	o.kept = trimmer{mu: &o.mu, trim: o.trimLocked}
 	return o
 }
 
@@ -197,11 +199,19 @@ func (o *output) advance(n int) {
 	if len(o.rest) == 0 {
 		if cap(o.taken) <= keptBuffer {
 			o.spare = o.taken
+			o.kept.keep(cap(o.spare))
 		}
 		o.taken, o.rest = nil, nil
 	}
 	o.chargeLocked()
 	o.room.Broadcast()
+}
+
+func (o *output) trimLocked() {
+	o.spare = nil
+	if len(o.buf) <= assuredBytes {
+		o.buf = append([]byte(nil), o.buf...)
+	}
 }
 
 // run writes what was handed over, until close or a failed write.

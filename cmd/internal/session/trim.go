@@ -1,0 +1,31 @@
+package session
+
+import (
+	"sync"
+	"time"
+)
+
+// keptTime is how long a session keeps large buffers for reuse. The Memory counts only the contents of
+// buffers, so without it each idle session would hold the megabytes of its largest burst.
+const keptTime = time.Second
+
+// trimmer frees the large buffers of its owner, whose lock guards it.
+type trimmer struct {
+	mu    *sync.Mutex
+	trim  func() // runs with mu held
+	isDue bool
+}
+
+// keep notes that a buffer of so many bytes is kept for reuse.
+func (t *trimmer) keep(capacity int) {
+	if capacity <= assuredBytes || t.isDue {
+		return
+	}
+	t.isDue = true
+	time.AfterFunc(keptTime, func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.isDue = false
+		t.trim()
+	})
+}
