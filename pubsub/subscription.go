@@ -180,6 +180,9 @@ func (s *Subscription) Resize(n int) { s.t.sub.resize(s, min(max(n, 0), maxParal
 func (s *Subscription) Missed() uint64 { return s.missed.Load() }
 
 // Done is closed when the subscription has ended and its handlers have returned.
+//
+// A stopping node ends its subscriptions last, since its other handlers and its main loop may still publish.
+// If one of those waits for Done, it must end the subscription first, or the stop takes all of its time.
 func (s *Subscription) Done() <-chan struct{} { return s.done }
 
 // Close ends the subscription, drops its queue and cancels its handlers' context. It does not wait, so a
