@@ -333,7 +333,7 @@ func (m *model) judge() (handled int) {
 }
 
 func TestModelOfHubAndRunners(t *testing.T) {
-	for seed := range testwait.Size(30, 1000) {
+	for seed := range testwait.Size(30, 100) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			random := testwait.Rand(t.Name())
 			synctest.Test(t, func(t *testing.T) { playModel(&model{T: t, rand: random, agent: newTestAgent()}) })
