@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 func atoi(t *testing.T, s string) int {
@@ -84,6 +85,7 @@ func TestSecondSignalEndsAtOnce(t *testing.T) {
 }
 
 func TestAgentIsKilled(t *testing.T) {
+	testwait.Heavy(t)
 	h := newHost(t)
 	one, two := h.pair()
 	two.dies()

@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -88,6 +89,7 @@ func (f *followed) sees(want ...string) {
 }
 
 func TestNamesThroughAnAgent(t *testing.T) {
+	testwait.Heavy(t)
 	h := newHost(t)
 	one, two := h.pair()
 	d1, d2 := h.names("node1"), h.names("node2")

@@ -132,6 +132,7 @@ func TestLinesArriveInOrder(t *testing.T) {
 }
 
 func TestRequestLines(t *testing.T) {
+	testwait.Heavy(t)
 	h := linesHost(t)
 	h.agent("node1")
 	h.listen("node1", "--topic", "default", "--exec", "cat")

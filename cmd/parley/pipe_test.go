@@ -90,6 +90,7 @@ func TestPipe(t *testing.T) {
 }
 
 func TestCopy(t *testing.T) {
+	testwait.Heavy(t)
 	h := newHost(t)
 	incoming := filepath.Join(h.dir, "incoming")
 	if err := os.Mkdir(incoming, 0o700); err != nil {

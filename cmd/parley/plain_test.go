@@ -60,6 +60,7 @@ func (h *host) addr(args ...string) string {
 
 // TestPlainRequests: what other programs ask, a listener answers.
 func TestPlainRequests(t *testing.T) {
+	testwait.Heavy(t)
 	eachCat(t, func(t *testing.T, c cat) {
 		h := newHost(t)
 		one := h.agent("node1")

@@ -237,6 +237,7 @@ func TestSPTLS(t *testing.T) {
 }
 
 func TestSPNames(t *testing.T) {
+	testwait.Heavy(t)
 	h := newHost(t)
 	one, two := h.pair()
 	// Who follows may come first.

@@ -6,9 +6,12 @@ import (
 	"io"
 	"log/slog"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 func TestRun(t *testing.T) {
+	testwait.Heavy(t)
 	t.Parallel()
 	var out bytes.Buffer
 	if err := Run(t.Context(), Options{Out: &out, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))}); err != nil {
