@@ -27,11 +27,11 @@ func TestNoDescriptorsLeft(t *testing.T) {
 		conns = append(conns, c)
 	}
 	var r report
-	to.eventually("it cannot accept", func() bool {
+	to.eventually("it cannot accept, and has greeted those before", func() bool {
 		r = to.look()
-		return r.Lines["sp: cannot accept connections"] > 0
+		return r.Lines["sp: cannot accept connections"] > 0 && r.Stats.Pipes >= free/2
 	}, func() any { return r })
-	if r.Stats.Pipes < free/2 || r.Files > base.Files+free {
+	if r.Files > base.Files+free {
 		t.Errorf("%+v, %d descriptors of %d", r.Stats, r.Files, base.Files+free)
 	}
 	honest.tell("without descriptors")
