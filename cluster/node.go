@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/internal/vigil"
 )
 
 // Node is one member of a gossip cluster. End it with Leave or Close. Its methods are safe for concurrent use.
@@ -29,6 +30,7 @@ type Node struct {
 	instance  uint64
 	key       string             // memberlist's name for this node
 	identity  *identity.Identity // nil without certificates
+	gate      *vigil.Gate        // nil without certificates
 	transport *mlnet.Transport
 	ml        *memberlist.Memberlist
 
@@ -124,6 +126,9 @@ func newNode(s *settings, queue *quiet.Queue) *Node {
 		logs:     newLogs(queue),
 	}
 	n.lifetime.begin()
+	if n.identity != nil {
+		n.gate = vigil.New()
+	}
 	n.table = roster.NewTable(n.key, s.MaxMembers)
 	n.view = newView(n)
 	config := n.memberlistConfig()
