@@ -38,7 +38,7 @@ func TestRevokePublishesTheList(t *testing.T) {
 	h.becomes("node1", "node2", "failed")
 	h.identityFile("admin", "gossip.key", h.gossipKey("node1"))
 	h.says(6, []string{"at 1 of 2 nodes", "not confirmed by node2", "when it is back", "no member nodr4"},
-		"ca", "revoke", "nodr4", "--join", one.addr, "--identity", "admin", "--timeout", "1m")
+		"ca", "revoke", "node:nodr4", "--join", one.addr, "--identity", "admin", "--timeout", "1m")
 	h.identityFile("node3", "gossip.key", h.gossipKey("node1"))
 	two = h.secured("node2")
 	h.says(8, []string{"revoked"}, "send", "--join", two.addr, "--identity", "node3", "node2", "hello")
@@ -106,7 +106,7 @@ func TestLeafWithoutHomeNamesItsObstacle(t *testing.T) {
 
 func TestRevokeWithoutAWayToTheCluster(t *testing.T) {
 	h := newHost(t)
-	h.issued("node1")
+	h.issued("node1", "node2", "node3", "node4")
 	h.secured("node1")
 	h.says(0, []string{"no node has the list yet", "--agent", "ca/revoked.signed"}, "ca", "revoke", "node2")
 	h.says(1, []string{"revoke whom?"}, "ca", "revoke")
@@ -115,7 +115,7 @@ func TestRevokeWithoutAWayToTheCluster(t *testing.T) {
 	}
 
 	h.must("ca", "init", "--dir", "other")
-	h.says(8, []string{"node1 does not trust this authority"}, "ca", "revoke", "node2", "--ca", "other", "--agent", "node1")
+	h.says(8, []string{"node1 does not trust this authority"}, "ca", "revoke", "node:node2", "--ca", "other", "--agent", "node1")
 	if r := h.do("ca", "revoke", "node3", "--agent", "nobody"); r.code == 0 || !strings.Contains(r.err, "no node is known to have them") {
 		t.Errorf("with an agent that is not there: %+v", r)
 	}
@@ -128,6 +128,7 @@ func TestRevokeLiftsNothingUnseen(t *testing.T) {
 	h := newHost(t)
 	h.issued("node1")
 	h.secured("node1")
+	h.forgetIssued()
 	publish := []string{"ca", "revoke", "--agent", "node1", "--timeout", "1m"}
 	h.must(append(publish, "a", "b")...)
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 )
@@ -33,40 +34,29 @@ $ parley ca show node3`,
 		Subcommands: []*command.Command{
 			{
 				Name: "init", Summary: "make an authority and the first gossip key", ArgumentFlag: "cluster",
-				Description: `The directory gets ca.crt, ca.key and gossip.key. No file is replaced.
+				Description: `The directory gets ca.crt, ca.key, gossip.key and the record "issued". No file is replaced.
 If the directory holds ca.crt and ca.key of your own PKI, only the gossip key is made.`,
 				Examples: `
 $ parley ca init
 $ parley ca init --cluster shop --dir shop-ca`,
 				Options: command.New[caInitOptions],
 			},
-			{
-				Name: "issue", Summary: "make or renew the identities of nodes", Args: "NAME...", MinArgs: 1, MaxArgs: command.Many,
-				Description: `Each NAME gets a directory with ca.crt, node.crt, node.key and gossip.key, and the
-files "policy" and "revoked" if the authority's directory has them. Copy it only to that
-node, for example with "scp -r".
-
-In an existing directory the certificate and its key are replaced, and missing lines are
-added to "revoked". The gossip keys and the policy stay. A running agent loads the new
-certificate within ten seconds.`,
-				Examples: `
-$ parley ca issue node1 node2 node3
-$ parley ca issue --tag role=admin alice
-$ parley ca issue --days 30 --out identities node1`,
-				Options: command.New[caIssueOptions],
-			},
+			caIssueCommand(),
 			{
 				Name: "revoke", Summary: "revoke a node's name or one certificate", Args: "[NAME|serial:SERIAL]...", MaxArgs: command.Many,
 				Description: `A revoked NAME is rejected with any certificate. If only a key was stolen, revoke the
-serial that "parley ca show" prints and issue a new certificate.
+serial that "parley ca show" prints and issue a new certificate. A NAME that the authority
+knows it has never issued is an error; node:NAME revokes it all the same.
 
 The entry goes into the file "revoked" in the authority's directory. With --agent, --join
 or a context, the command signs that list and publishes it. Every node stores it, and
 passes it on to those that join or return. The command names the nodes that lack it.
 Without a way to the cluster, the list takes effect at each node that gets a copy.
 
-To accept a node again, delete its line and publish the list without a NAME.`,
+To accept a node again, delete the lines with its name and publish the list without a NAME.
+For a new machine of that name, "parley ca issue NAME" says what to do.`,
 				Examples: `
+$ parley ca issue node7
 $ parley ca revoke node7
 $ parley ca revoke serial:4f2ac10b93d5e677`,
 				Options: command.New[caRevokeOptions],
@@ -101,12 +91,13 @@ func authorityFlag(f *command.Flags, dir *string) {
 
 // certificateOptions describe a new certificate.
 type certificateOptions struct {
-	keyType string
-	days    int
+	keyType     string
+	days        int
+	keyTypeFrom command.Source
 }
 
 func (o *certificateOptions) keyTypeFlag(f *command.Flags) {
-	f.String(&o.keyType, "key-type", "`KIND` of private key: ed25519 or p256").Default(string(identity.Ed25519)).Choices(keyTypes...)
+	f.String(&o.keyType, "key-type", "`KIND` of private key: ed25519 or p256").Default(string(identity.Ed25519)).Choices(keyTypes...).Source(&o.keyTypeFrom)
 }
 
 var keyTypes = []string{string(identity.Ed25519), string(identity.P256)}
@@ -183,6 +174,9 @@ func makeAuthority(dir, cluster string, cfg identity.AuthorityConfig) (*identity
 		if err := a.Save(dir); err != nil {
 			return nil, usage("the authority could not be written: %v", err)
 		}
+		if err := issued.Begin(dir); err != nil {
+			return nil, usage("the authority's record could not be written: %v", err)
+		}
 	}
 	if err := writeKey(keys); err != nil {
 		return nil, usage("the gossip key could not be written: %v", err)
@@ -202,100 +196,4 @@ func openAuthority(dir, cluster string) (*identity.Authority, error) {
 		return nil, usage("the authority cannot be used: %v", err)
 	}
 	return a, nil
-}
-
-type caIssueOptions struct {
-	certificateOptions
-	ca, cluster, out string
-	tags             []string
-	init             bool
-}
-
-func (o *caIssueOptions) Flags(f *command.Flags) {
-	f.Config()
-	authorityFlag(f, &o.ca)
-	f.Cluster(&o.cluster, "`NAME` of the cluster, if ca.crt comes from your own PKI and names none")
-	f.String(&o.out, "out", "`DIRECTORY` in which to make the nodes' directories").Alias("o").Default(".")
-	f.List(&o.tags, "tag", "a `KEY=VALUE` that the certificate proves, for policies; repeatable")
-	f.Int(&o.days, "days", "how many `DAYS` the certificate lasts").Default(int(identity.LeafLifetime / day))
-	o.keyTypeFlag(f)
-	f.Bool(&o.init, "init", "make the authority first, if there is none")
-}
-
-func (o *caIssueOptions) Run(_ context.Context, c *command.Call) error {
-	kind, lifetime, err := o.read()
-	if err != nil {
-		return err
-	}
-	tags, err := parseTags(o.tags)
-	if err != nil {
-		return err
-	}
-	ca, out, cluster := o.ca, o.out, o.cluster
-	if o.init {
-		switch _, err := makeAuthority(ca, cluster, identity.AuthorityConfig{Key: kind}); {
-		case err == nil:
-			c.Say("%s is a new authority; keep it where no node runs", ca)
-		case !errors.Is(err, fs.ErrExist):
-			return err
-		}
-	}
-	authority, err := openAuthority(ca, cluster)
-	if err != nil {
-		return err
-	}
-	for _, name := range c.Args { // check all before issuing any
-		if err := codec.ValidName(name); err != nil {
-			return usage("%s cannot name a node: %v", quote(name), err)
-		}
-		if sameFile(ca, filepath.Join(out, name)) {
-			return usage("%s is the authority's own directory; choose another --out", filepath.Join(out, name))
-		}
-		for _, dir := range []string{ca, filepath.Join(out, name)} {
-			file := filepath.Join(dir, identity.FileRevoked)
-			b, err := readIdentityFile(file)
-			if err != nil && !errors.Is(err, fs.ErrNotExist) {
-				return usage("%v", err)
-			}
-			if revokedIn(b)["node:"+name] {
-				return usage("%s is revoked; delete the line \"node:%s\" in %s, or choose another name", name, name, file)
-			}
-		}
-	}
-	for _, name := range c.Args {
-		dir := filepath.Join(out, name)
-		cert, err := authority.Issue(dir, name, identity.Leaf{Key: kind, Lifetime: lifetime, Tags: tags})
-		if err == nil {
-			err = copyClusterFiles(c, ca, dir)
-		}
-		if err == nil {
-			err = checkIdentity(c, dir)
-		}
-		if err != nil {
-			return usage("%s got no new identity: %v", name, err)
-		}
-		c.Say("%s is the identity of %s until %s: parley agent --identity %s", dir, name, cert.NotAfter.Format(time.DateOnly), dir)
-	}
-	return nil
-}
-
-// checkIdentity loads an identity as its node will, and prints its warnings.
-func checkIdentity(c *command.Call, dir string) error {
-	id, err := identity.Load(dir)
-	if err != nil {
-		return err
-	}
-	for _, w := range id.Warnings() {
-		c.Say("warning: %s: %s", dir, w)
-	}
-	return nil
-}
-
-func sameFile(a, b string) bool {
-	first, err := os.Stat(a)
-	if err != nil {
-		return false
-	}
-	second, err := os.Stat(b)
-	return err == nil && os.SameFile(first, second)
 }

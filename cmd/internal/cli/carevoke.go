@@ -13,14 +13,18 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/boundedfile"
+	"github.com/parley-mesh/parley/internal/nearest"
 )
 
 type caRevokeOptions struct {
 	clusterOptions
 	ca   string
 	json bool
+
+	record *issued.Record // read by Run
 }
 
 func (o *caRevokeOptions) Flags(f *command.Flags) {
@@ -41,13 +45,14 @@ func (o *caRevokeOptions) Run(ctx context.Context, c *command.Call) error {
 	if _, err := os.Stat(o.file(identity.FileAuthority)); err != nil {
 		return usage("there is no authority in %s: %v; --ca says where it is", o.ca, err)
 	}
-	var lines []string
-	for _, subject := range c.Args {
-		line, err := identity.RevokedLine(subject)
-		if err != nil {
-			return usage("%v; it is written NAME, or serial:SERIAL as \"parley ca show\" prints it", err)
-		}
-		lines = append(lines, line)
+	var err error
+	if o.record, err = issued.Read(o.ca); err != nil {
+		c.Say("warning: %v", err) // that must not stop a revocation
+		o.record = new(issued.Record)
+	}
+	lines, err := revocationLines(c, o.ca, o.record)
+	if err != nil {
+		return err
 	}
 	if len(lines) > 0 {
 		lines = append(o.lostEntries(c), lines...)
@@ -59,7 +64,7 @@ func (o *caRevokeOptions) Run(ctx context.Context, c *command.Call) error {
 		o.signForCopying(c)
 		return nil
 	}
-	err := o.publish(ctx, c)
+	err = o.publish(ctx, c)
 	if err != nil && len(c.Args) > 0 && o.way() != command.FromFlag { // scripts that copy the file go on
 		c.Say("warning: %s", display.Line(err.Error()))
 		o.sayHowToCopy(c)
@@ -204,9 +209,13 @@ func (o *caRevokeOptions) publishedElsewhere(c *command.Call, authority *identit
 	return lines
 }
 
-// lists reports whether the report has a member of that name.
-func lists(r api.PublicationReport, name string) bool {
-	return slices.Contains(r.Unasked, name) || slices.ContainsFunc(r.Nodes, func(n api.NodeList) bool { return n.Node == name })
+// membersIn returns the names of the members in a report.
+func membersIn(r api.PublicationReport) []string {
+	names := slices.Clone(r.Unasked)
+	for _, n := range r.Nodes {
+		names = append(names, n.Node)
+	}
+	return names
 }
 
 // someOf joins the first few words.
@@ -237,12 +246,13 @@ func (o *caRevokeOptions) report(c *command.Call, r api.PublicationReport, entri
 	if len(lacking) > 0 && !o.json {
 		printTable(c, rows)
 	}
-	c.Say("the list has %s, and is in force at %d of %s", display.Count(len(entries), "revocation"),
+	c.Say("the list has %s, and is in force at %d of %s", display.Count(countRevocations(o.record, entries), "revocation"),
 		len(nodes)-len(lacking), display.Count(len(nodes), "node"))
+	members := membersIn(r)
 	for _, subject := range c.Args {
 		name := strings.TrimPrefix(subject, "node:")
-		if !strings.HasPrefix(name, "serial:") && !lists(r, name) {
-			c.Say("the cluster lists no member %s; if that is a typo, delete its line in %s", name, o.file(identity.FileRevoked))
+		if !strings.HasPrefix(name, "serial:") && !slices.Contains(members, name) && len(o.record.Of(name)) == 0 {
+			c.Say("the cluster lists no member %s%s", name, nearest.Hint(name, members, "if that is a typo, delete its line in "+o.file(identity.FileRevoked)))
 		}
 	}
 	if len(lacking) > 0 {

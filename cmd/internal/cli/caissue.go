@@ -1,0 +1,238 @@
+package cli
+
+import (
+	"context"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/issued"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+)
+
+func caIssueCommand() *command.Command {
+	return &command.Command{
+		Name: "issue", Summary: "make or renew the identities of nodes", Args: "NAME...", MinArgs: 1, MaxArgs: command.Many,
+		Description: `Each NAME gets a directory with ca.crt, node.crt, node.key and gossip.key, and the
+files "policy" and "revoked" if the authority's directory has them. Copy it only to that
+node, for example with "scp -r".
+
+In an existing directory the certificate and its key are replaced, and missing lines are
+added to "revoked". The gossip keys and the policy stay. A running agent loads the new
+certificate within ten seconds.
+
+The authority records each certificate in its file "issued". A renewal keeps the tags,
+lifetime and key type of the last one, unless flags set them. "--tag none" drops the tags.`,
+		Examples: `
+$ parley ca issue node1 node2 node3
+$ parley ca issue --tag role=admin alice
+$ parley ca issue --days 30 --out identities node1`,
+		Options: command.New[caIssueOptions],
+	}
+}
+
+type caIssueOptions struct {
+	certificateOptions
+	ca, cluster, out string
+	tags             []string
+	init             bool
+
+	tagsFrom, daysFrom command.Source
+}
+
+func (o *caIssueOptions) Flags(f *command.Flags) {
+	f.Config()
+	authorityFlag(f, &o.ca)
+	f.Cluster(&o.cluster, "`NAME` of the cluster, if ca.crt comes from your own PKI and names none")
+	f.String(&o.out, "out", "`DIRECTORY` in which to make the nodes' directories").Alias("o").Default(".")
+	f.List(&o.tags, "tag", "a `KEY=VALUE` that the certificate proves, for policies; repeatable").Source(&o.tagsFrom)
+	f.Int(&o.days, "days", "how many `DAYS` the certificate lasts").Default(int(identity.LeafLifetime / day)).Source(&o.daysFrom)
+	o.keyTypeFlag(f)
+	f.Bool(&o.init, "init", "make the authority first, if there is none")
+}
+
+func (o *caIssueOptions) Run(_ context.Context, c *command.Call) error {
+	kind, lifetime, err := o.read()
+	if err != nil {
+		return err
+	}
+	tags, err := parseTags(slices.DeleteFunc(o.tags, func(tag string) bool { return tag == noTags }))
+	if err != nil {
+		return err
+	}
+	if o.init {
+		switch _, err := makeAuthority(o.ca, o.cluster, identity.AuthorityConfig{Key: kind}); {
+		case err == nil:
+			c.Say("%s is a new authority; keep it where no node runs", o.ca)
+		case !errors.Is(err, fs.ErrExist):
+			return err
+		}
+	}
+	run := issuing{caIssueOptions: o, call: c}
+	if run.authority, err = openAuthority(o.ca, o.cluster); err != nil {
+		return err
+	}
+	if run.record, err = issued.Read(o.ca); err != nil {
+		return usage("%v", err)
+	}
+	for _, name := range c.Args { // check all before issuing any
+		if err := run.check(name); err != nil {
+			return err
+		}
+	}
+	for _, name := range c.Args {
+		if err := run.issue(name, identity.Leaf{Key: kind, Lifetime: lifetime, Tags: tags}); err != nil {
+			return usage("%s got no new identity: %v", name, err)
+		}
+	}
+	return nil
+}
+
+// noTags is the value of --tag that renews a certificate without its tags.
+const noTags = "none"
+
+// issuing is one run of "ca issue".
+type issuing struct {
+	*caIssueOptions
+	call      *command.Call
+	authority *identity.Authority
+	record    *issued.Record
+}
+
+func (r *issuing) dir(name string) string { return filepath.Join(r.out, name) }
+
+// check returns why a name can get no certificate.
+func (r *issuing) check(name string) error {
+	if err := codec.ValidName(name); err != nil {
+		return usage("%s cannot name a node: %v", quote(name), err)
+	}
+	if sameFile(r.ca, r.dir(name)) {
+		return usage("%s is the authority's own directory; choose another --out", r.dir(name))
+	}
+	if cert, found := r.replaced(name); found && r.hasSigned(cert) && !r.record.Has(cert.Serial) {
+		r.record.Complete = false
+	}
+	if err := checkNotRevoked(r.ca, r.ca, name, r.record); err != nil {
+		return err
+	}
+	return checkNotRevoked(r.ca, r.dir(name), name, r.record)
+}
+
+func (r *issuing) issue(name string, leaf identity.Leaf) error {
+	dir := r.dir(name)
+	if last, found := r.last(name); found {
+		leaf = r.renewal(last, leaf)
+	}
+	cert, err := r.authority.Issue(dir, name, leaf)
+	if err != nil {
+		return err
+	}
+	r.warnUnrecorded(name, issued.Add(r.ca, cert))
+	if err := copyClusterFiles(r.call, r.ca, dir); err != nil {
+		return err
+	}
+	if err := checkIdentity(r.call, dir); err != nil {
+		return err
+	}
+	until := cert.NotAfter.Format(time.DateOnly)
+	r.call.Say("%s is the identity of %s until %s: parley agent --identity %s", dir, name, until, dir)
+	if r.endsWithAuthority(cert) {
+		r.call.Say("warning: the authority ends on %s, and no certificate lasts longer; replace the authority before then", until)
+	}
+	return nil
+}
+
+// warnUnrecorded reports a failure to write the record. An authority on a read-only medium still issues.
+func (r *issuing) warnUnrecorded(name string, err error) {
+	if err != nil {
+		r.call.Say("warning: the authority will not remember a certificate of %s: %v; if it is stolen, revoke node:%[1]s and never use the name again", name, err)
+	}
+}
+
+func (r *issuing) endsWithAuthority(cert *x509.Certificate) bool {
+	return cert.NotAfter.Equal(r.authority.Certificate().NotAfter)
+}
+
+func (r *issuing) hasSigned(cert issued.Certificate) bool {
+	return cert.X509.CheckSignatureFrom(r.authority.Certificate()) == nil
+}
+
+// replaced returns the certificate in the directory of a name, if it is readable and has that name.
+func (r *issuing) replaced(name string) (cert issued.Certificate, found bool) {
+	text, err := readIdentityFile(filepath.Join(r.dir(name), identity.FileCertificate))
+	block, _ := pem.Decode([]byte(strings.TrimPrefix(string(text), "\ufeff")))
+	if err != nil || block == nil {
+		return cert, false
+	}
+	cert, err = issued.Parse(block.Bytes)
+	return cert, err == nil && cert.Name == name
+}
+
+// last returns the latest certificate of a name. That of its directory counts, and is recorded, only if this authority
+// has signed it: a node must not choose its own tags.
+func (r *issuing) last(name string) (last issued.Certificate, found bool) {
+	last, found = r.record.Latest(name)
+	switch cert, exists := r.replaced(name); {
+	case !exists || r.record.Has(cert.Serial):
+	case r.hasSigned(cert):
+		r.warnUnrecorded(name, issued.AddMissed(r.ca, cert.X509))
+		if !found || !cert.X509.NotBefore.Before(last.X509.NotBefore) {
+			return cert, true
+		}
+	case !found && len(cert.Tags) > 0 && !r.tagsFrom.Given():
+		r.call.Say("warning: %s had the tags %s from another authority; to keep them, repeat the command with --tag", name, tagText(cert.Tags))
+	}
+	return last, found
+}
+
+// renewal returns leaf with the settings of the last certificate, where the user has chosen none.
+func (r *issuing) renewal(last issued.Certificate, leaf identity.Leaf) identity.Leaf {
+	switch had, gets := tagText(last.Tags), tagText(leaf.Tags); {
+	case len(last.Tags) == 0:
+	case !r.tagsFrom.Given():
+		leaf.Tags = last.Tags
+		r.call.Say("%s keeps its tags: %s", last.Name, had)
+	case had != gets:
+		r.call.Say("--tag replaces the tags of %s, which were %s", last.Name, had)
+	}
+	if !r.daysFrom.Given() {
+		lasted := max(day, last.X509.NotAfter.Sub(last.X509.NotBefore).Round(day))
+		if r.endsWithAuthority(last.X509) {
+			lasted += day // it was cut short, and rounding must not shorten it further
+		}
+		leaf.Lifetime = lasted
+	}
+	if !r.keyTypeFrom.Given() && last.X509.PublicKeyAlgorithm == x509.ECDSA {
+		leaf.Key = identity.P256
+	}
+	return leaf
+}
+
+// checkIdentity loads an identity as its node will, and prints its warnings.
+func checkIdentity(c *command.Call, dir string) error {
+	id, err := identity.Load(dir)
+	if err != nil {
+		return err
+	}
+	for _, w := range id.Warnings() {
+		c.Say("warning: %s: %s", dir, w)
+	}
+	return nil
+}
+
+func sameFile(a, b string) bool {
+	first, err := os.Stat(a)
+	if err != nil {
+		return false
+	}
+	second, err := os.Stat(b)
+	return err == nil && os.SameFile(first, second)
+}

@@ -1,0 +1,110 @@
+package cli
+
+import (
+	"errors"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/issued"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/nearest"
+)
+
+// revocationLines returns the lines of the file "revoked" for the arguments of "ca revoke". With a complete record a
+// name must be known, and the serials of its certificates follow it: they stay when a new machine gets the name.
+func revocationLines(c *command.Call, ca string, record *issued.Record) (lines []string, err error) {
+	listed, err := readRevoked(ca)
+	if err != nil {
+		return nil, usage("nothing was revoked: %v", err)
+	}
+	for _, subject := range c.Args {
+		line, err := identity.RevokedLine(subject)
+		if err != nil {
+			return nil, usage("%v; it is written NAME, or serial:SERIAL as \"parley ca show\" prints it", err)
+		}
+		lines = append(lines, line)
+		kind, value, _ := strings.Cut(line, ":")
+		switch {
+		case kind == "serial":
+			if record.Complete && !record.Has(strings.TrimLeft(strings.ToLower(value), "0")) {
+				c.Say("warning: %s has issued no certificate with the serial %s; \"parley ca show %s\" lists them", ca, value, filepath.Join(ca, issued.File))
+			}
+		case len(record.Of(value)) > 0:
+			for _, serial := range serialLines(record, value) {
+				lines = append(lines, serial+" # of "+value)
+			}
+		case subject == line || listed[line]:
+		case record.Complete:
+			return nil, usage("nothing was revoked: %s has issued no certificate for %s%s", ca, value,
+				nearest.Hint(value, record.Names(), "if it was issued elsewhere, write "+line))
+		default:
+			c.Say("%s has no complete record of its certificates, and none for %s%s", ca, value,
+				nearest.Hint(value, record.Names(), "it is revoked as it is spelled"))
+		}
+	}
+	return lines, nil
+}
+
+// serialLines returns the entries that reject all unexpired certificates of a name, or none if the record cannot tell.
+func serialLines(record *issued.Record, name string) (lines []string) {
+	if !record.Complete {
+		return nil
+	}
+	for _, cert := range record.Of(name) {
+		if time.Since(cert.X509.NotAfter) < day { // clocks differ
+			lines = append(lines, "serial:"+cert.Serial)
+		}
+	}
+	return lines
+}
+
+// countRevocations counts the entries of a list, a name and its serials as one.
+func countRevocations(record *issued.Record, entries []string) int {
+	count := len(entries)
+	for _, entry := range entries {
+		for _, cert := range record.Of(strings.TrimPrefix(entry, "node:")) {
+			if slices.Contains(entries, "serial:"+cert.Serial) {
+				count--
+			}
+		}
+	}
+	return count
+}
+
+// checkNotRevoked fails if the file "revoked" in dir has the name. It advises lifting that only if the authority's list
+// rejects the name's certificates without it.
+func checkNotRevoked(ca, dir, name string, record *issued.Record) error {
+	listed, err := readRevoked(dir)
+	if err != nil {
+		return usage("%v", err)
+	}
+	if !listed["node:"+name] {
+		return nil
+	}
+	file := filepath.Join(dir, identity.FileRevoked)
+	if !record.Complete || len(record.Of(name)) == 0 {
+		return usage("%s is revoked in %s; choose another name. %s has no complete record of its certificates, so a stolen one would work again without that entry", name, file, ca)
+	}
+	if listed, err = readRevoked(ca); err != nil {
+		return usage("%v", err)
+	}
+	if slices.ContainsFunc(serialLines(record, name), func(line string) bool { return !listed[line] }) {
+		return usage("%s is revoked in %s; choose another name, or first revoke its certificates too: parley ca revoke%s %[1]s", name, file, caFlag(ca))
+	}
+	return usage("%s is revoked. For a new machine of that name, delete the line \"node:%[1]s\" in %s and in its copies, publish the list with \"parley ca revoke%s --agent NAME\", and repeat this command. "+
+		"Keep the serials, which shut out the old machine. If it got a certificate that %s lacks, as from another copy of the authority, choose another name instead",
+		name, file, caFlag(ca), filepath.Join(ca, issued.File))
+}
+
+// readRevoked returns the entries of the file "revoked" in dir, which may be missing.
+func readRevoked(dir string) (map[string]bool, error) {
+	b, err := readIdentityFile(filepath.Join(dir, identity.FileRevoked))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	return revokedIn(b), nil
+}

@@ -1,0 +1,132 @@
+// Package issued keeps an authority's record of the certificates that "parley ca issue" has made.
+//
+// The record is the file "issued" in the authority's directory: certificates in PEM, the oldest first. It is only
+// appended to, so commands that run at once lose nothing.
+package issued
+
+import (
+	"bytes"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/boundedfile"
+)
+
+// File is the name of the record in the authority's directory.
+const File = "issued"
+
+const (
+	maxFile = 256 * boundedfile.MiB // about 400,000 certificates
+
+	markBegun = "# This record began with its authority."
+	markGap   = "# The authority has also issued certificates elsewhere."
+	pemBegin  = "-----BEGIN "
+	pemEnd    = "-----END "
+)
+
+// Certificate is a certificate with the name, serial and tags in it.
+type Certificate struct {
+	*identity.Peer
+	X509 *x509.Certificate
+}
+
+// Record is what an authority remembers.
+type Record struct {
+	// Complete is set if the record began with the authority, and no gap is known. It cannot know what another copy of
+	// the directory has issued.
+	Complete bool
+
+	byName map[string][]Certificate
+}
+
+// Begin starts the record of a new authority, which has issued nothing.
+func Begin(dir string) error {
+	return identity.Replace(filepath.Join(dir, File), 0o644, []byte(markBegun+"\n"))
+}
+
+// Add records a new certificate.
+func Add(dir string, cert *x509.Certificate) error { return appendTo(dir, encode(cert)) }
+
+// AddMissed records a certificate of this authority that the record lacked, which is then no longer complete.
+func AddMissed(dir string, cert *x509.Certificate) error {
+	return appendTo(dir, markGap+"\n"+encode(cert))
+}
+
+func encode(cert *x509.Certificate) string {
+	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw}))
+}
+
+func appendTo(dir, text string) error {
+	f, err := os.OpenFile(filepath.Join(dir, File), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteString("\n" + text) // the last write may have ended within a line
+	return errors.Join(err, f.Sync(), f.Close())
+}
+
+// Read returns the record in an authority's directory. A missing or damaged one is not complete.
+func Read(dir string) (*Record, error) {
+	text, err := boundedfile.ReadRegular(filepath.Join(dir, File), maxFile)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("the authority's record cannot be read: %w", err)
+	}
+	return parse(text), nil
+}
+
+func parse(text []byte) *Record {
+	text = bytes.TrimPrefix(text, []byte("\ufeff"))
+	r := &Record{byName: make(map[string][]Certificate)}
+	unread := max(bytes.Count(text, []byte(pemBegin)), bytes.Count(text, []byte(pemEnd)))
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if cert, err := Parse(block.Bytes); err == nil {
+			r.byName[cert.Name] = append(r.byName[cert.Name], cert)
+			unread--
+		}
+	}
+	r.Complete = unread == 0 && bytes.HasPrefix(text, []byte(markBegun)) && !bytes.Contains(text, []byte(markGap))
+	return r
+}
+
+// Parse reads a node's certificate in DER, without verifying it.
+func Parse(der []byte) (Certificate, error) {
+	cert, err := x509.ParseCertificate(der)
+	if err != nil {
+		return Certificate{}, err
+	}
+	_, peer, err := identity.PeerOf(cert)
+	return Certificate{peer, cert}, err
+}
+
+// Names returns the names that have a certificate, sorted.
+func (r *Record) Names() []string { return slices.Sorted(maps.Keys(r.byName)) }
+
+// Of returns the certificates of a name, in the order of their recording.
+func (r *Record) Of(name string) []Certificate { return r.byName[name] }
+
+// Latest returns the last certificate of a name.
+func (r *Record) Latest(name string) (cert Certificate, found bool) {
+	all := r.byName[name]
+	if len(all) == 0 {
+		return Certificate{}, false
+	}
+	return all[len(all)-1], true
+}
+
+// Has reports whether a certificate has that serial, in the form of identity.Peer.
+func (r *Record) Has(serial string) bool {
+	for _, all := range r.byName {
+		if slices.ContainsFunc(all, func(c Certificate) bool { return c.Serial == serial }) {
+			return true
+		}
+	}
+	return false
+}
