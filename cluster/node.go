@@ -160,7 +160,7 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 		Label:     s.Cluster,
 		Advertise: advertise,
 		Network:   s.hooks.network,
-		Security:  mlnet.Security{Identity: s.identity, Keys: s.keys.all},
+		Security:  mlnet.Security{Identity: s.identity, Keys: s.keys.all, OnAccept: n.verifier.noteProven, OnDistrust: n.verifier.noteDistrust},
 		Log:       n.log,
 
 		StreamTimeout: config.TCPTimeout,

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"crypto/x509"
 	"errors"
 	"net"
 	"net/netip"
@@ -30,9 +31,27 @@ type Rejection struct {
 	Cause       RejectionCause // the kind of failure
 	Reason      string         // with CauseCertificate: such as "it is revoked"
 	First, Last time.Time      // of the failures
+	Ended       bool           // the peer has since shown a valid certificate, or this node's identity has changed
 }
 
 const maxRejections = 32
+
+// listedRejection is a Rejection with the state of the identity under which it happened.
+type listedRejection struct {
+	Rejection
+	identityChanged <-chan struct{} // nil without an identity
+}
+
+// isOutdated reports whether this node has since got another certificate, authority or revocation list. A peer that
+// still fails is listed again at its next attempt.
+func (r listedRejection) isOutdated() bool {
+	select {
+	case <-r.identityChanged:
+		return true
+	default:
+		return false
+	}
+}
 
 // noteRejection counts, lists and logs a packet or stream that the transport has dropped.
 func (v *verifier) noteRejection(peer net.Addr, err error) {
@@ -67,6 +86,9 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 		r.Cause = CauseCertificate
 		r.Name = rejected.Name
 		r.Reason = rejected.Err.Error()
+		if errors.Is(err, identity.ErrRevoked) {
+			counter = &s.RevokedStreams
+		}
 	case errors.Is(err, mlnet.ErrOtherKind):
 		r.Cause = CauseCertificate
 		r.Reason = mlnet.ErrOtherKind.Error()
@@ -88,22 +110,61 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 
 // listRejection adds a failure of authentication to Rejections.
 func (v *verifier) listRejection(from net.Addr, r Rejection) {
-	r.Addr = from.String()
+	r.Addr = sourceOf(from)
 	r.Last = time.Now()
-	if tcp, ok := from.(*net.TCPAddr); ok {
-		r.Addr = tcp.IP.String() // the source port of a stream says nothing
-	}
 	r.First = r.Last
+	var changed <-chan struct{}
+	if id := v.node.identity; id != nil {
+		changed = id.Changed()
+	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	same := func(o Rejection) bool { return o.Addr == r.Addr && o.Name == r.Name && o.Cause == r.Cause }
+	same := func(o listedRejection) bool { return o.Addr == r.Addr && o.Name == r.Name && o.Cause == r.Cause }
 	if i := slices.IndexFunc(v.rejections, same); i >= 0 {
 		r.First = v.rejections[i].First
 		v.rejections = slices.Delete(v.rejections, i, i+1)
 	} else if len(v.rejections) == maxRejections {
 		v.rejections = slices.Delete(v.rejections, 0, 1)
 	}
-	v.rejections = append(v.rejections, r)
+	v.rejections = append(v.rejections, listedRejection{r, changed})
+}
+
+// sourceOf returns the Addr of a Rejection.
+func sourceOf(peer net.Addr) string {
+	if tcp, ok := peer.(*net.TCPAddr); ok {
+		return tcp.IP.String() // the source port of a stream says nothing
+	}
+	return peer.String()
+}
+
+// noteDistrust lists a dialed peer whose certificate is not valid by this node's clock. That peer learns neither who
+// has rejected it nor why, and the clock may be at fault.
+func (v *verifier) noteDistrust(peer net.Addr, err *identity.PeerError) {
+	if errors.Is(err, identity.ErrExpired) || errors.Is(err, identity.ErrNotYetValid) {
+		v.listRejection(peer, Rejection{Name: err.Name, Cause: CauseCertificate, Reason: err.Err.Error()})
+	}
+}
+
+// refusalRepeats is the time within which a peer that still rejects this node has said so again.
+const refusalRepeats = time.Minute
+
+// noteProven withdraws what a successful handshake with a peer has disproved.
+func (v *verifier) noteProven(peer net.Addr, cert *x509.Certificate) {
+	_, proven, err := identity.PeerOf(cert)
+	if err != nil {
+		return
+	}
+	if r := v.lastRefusal.Load(); r != nil && time.Since(r.Time) > refusalRepeats && v.node.isLeaf() {
+		v.lastRefusal.CompareAndSwap(r, nil) // a leaf that rejects its home never hears that it is accepted
+	}
+	source := sourceOf(peer)
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for i, r := range v.rejections {
+		if r.Name == proven.Name && r.Addr == source {
+			v.rejections[i].Ended = true
+		}
+	}
 }
 
 // Rejections returns the members whose certificates are no longer valid, and then the latest 32 peers
@@ -125,10 +186,14 @@ func (n *Node) Rejections() (all []Rejection) {
 }
 
 // latestRejections returns a copy of what listRejection has listed.
-func (v *verifier) latestRejections() []Rejection {
+func (v *verifier) latestRejections() (all []Rejection) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return slices.Clone(v.rejections)
+	for _, r := range v.rejections {
+		r.Ended = r.Ended || r.isOutdated()
+		all = append(all, r.Rejection)
+	}
+	return all
 }
 
 // Refusal reports that a peer rejects this node's certificate. Such peers stop answering, so this node lists

@@ -33,7 +33,7 @@ type verifier struct {
 
 	mu         sync.Mutex                         // guards this block
 	missing    map[identity.Fingerprint]time.Time // see noteMissing
-	rejections []Rejection                        // the latest last
+	rejections []listedRejection                  // the latest last
 }
 
 func newVerifier(n *Node) *verifier {

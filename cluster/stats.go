@@ -95,6 +95,7 @@ type Strangers struct {
 
 	PlainStreams   uint64 // only one of the two nodes encrypts
 	ForeignStreams uint64 // the peer has another key or no valid certificate
+	RevokedStreams uint64 // the peer is revoked; these are no ForeignStreams
 	MuteStreams    uint64 // closed or timed out during the handshake
 	SurplusStreams uint64 // closed because too many handshakes were under way
 

@@ -59,6 +59,7 @@ func (w *ways) greet(ctx context.Context, conn *tether.Conn, addr netip.AddrPort
 	if err != nil || kind != wire.NoteRefusal {
 		return nil, errors.New("answered, but not as a node")
 	}
+	n.verifier.noteAccepted()
 	return nil, &refusedError{refusal}
 }
 

@@ -30,7 +30,7 @@ var clusterRows = []statstable.Row{
 	{"gossip_direct_total", "{outcome:ReliableSent=ok,ReliableFailed=failed}", "Messages sent on a gossip stream."},
 	{"gossip_rejected_total", "{kind:StreamsRefused=stream,PacketsRefused=packet}", "Gossip traffic that was malformed or over a limit."},
 	{"gossip_handshakes", "Strangers.Pending", "Gossip handshakes under way."},
-	{"strangers_total", "Strangers.{kind:PlainPackets,SealedPackets,ForeignPackets,PlainStreams,ForeignStreams,MuteStreams,SurplusStreams}", "Gossip traffic that failed authentication."},
+	{"strangers_total", "Strangers.{kind:PlainPackets,SealedPackets,ForeignPackets,PlainStreams,ForeignStreams,RevokedStreams,MuteStreams,SurplusStreams}", "Gossip traffic that failed authentication."},
 	{"certificate_rejected_timestamp_seconds", "Refusal.Time", "When a peer last rejected this node's certificate; 0 once one accepts it."},
 	{excused, "Refusal.{Node,Reason,Remedy}", "Text, which parley info shows."},
 	{"leaves", "Leaves.Alive", "Live leaves."},

@@ -32,8 +32,9 @@ type Report struct {
 	Disk         Disk      `json:"disk,omitzero"`
 	Reach        *Reach    `json:"reach,omitempty"`
 
-	Expires  time.Time `json:"expires,omitzero"`  // the end of the certificate, if the node has one
-	Conflict Conflict  `json:"conflict,omitzero"` // the latest, within the last 15 minutes
+	Expires   time.Time `json:"expires,omitzero"`    // the end of the certificate, if the node has one
+	ValidFrom time.Time `json:"valid_from,omitzero"` // its beginning; zero from earlier releases
+	Conflict  Conflict  `json:"conflict,omitzero"`   // the latest, within the last 15 minutes
 
 	Revoked  RevocationList `json:"revoked,omitzero"`   // zero without an identity, and from earlier releases
 	Warnings []string       `json:"warnings,omitempty"` // the problems of [cluster.Node.Warnings]
@@ -112,6 +113,7 @@ type Rejection struct {
 	Reason string                 `json:"reason,omitempty"`
 	First  time.Time              `json:"first"`
 	Last   time.Time              `json:"last"`
+	Ended  bool                   `json:"ended,omitempty"`
 }
 
 // Unheard counts the messages on one topic that found no listener.

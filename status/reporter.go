@@ -112,7 +112,7 @@ func (r *Reporter) report(ctx context.Context, q Query, hidden func(topic string
 		out.Limits = first(maxList, r.parts.Limits())
 	}
 	if id := r.parts.Cluster.Identity(); id != nil {
-		out.Expires = id.Certificate().NotAfter
+		out.ValidFrom, out.Expires = id.Certificate().NotBefore, id.Certificate().NotAfter
 	}
 	out.Revoked.Entries, out.Revoked.Digest = r.parts.Cluster.Revocations()
 	for _, w := range first(maxList, r.parts.Cluster.Warnings()) {
@@ -163,15 +163,22 @@ func (r *Reporter) seeds() (all []Seed) {
 
 func (r *Reporter) rejections() (all []Rejection) {
 	if own := r.parts.Cluster.Stats().Refusal; own.Node != "" {
-		all = append(all, Rejection{Name: own.Node, Cause: cluster.CauseOwnCertificate, Reason: own.Reason, First: own.Time, Last: own.Time})
+		all = append(all, Rejection{Name: own.Node, Cause: cluster.CauseOwnCertificate, Reason: own.Reason, First: byPresentClock(own.Time), Last: byPresentClock(own.Time)})
 	}
 	for _, rejection := range r.parts.Cluster.Rejections() {
 		if time.Since(rejection.Last) < Recent {
 			rejection.Reason = fmt.Sprintf("%.200s", rejection.Reason)
+			rejection.First, rejection.Last = byPresentClock(rejection.First), byPresentClock(rejection.Last)
 			all = append(all, Rejection(rejection))
 		}
 	}
 	return first(maxList, all)
+}
+
+// byPresentClock corrects a time of this process by the steps that the clock has made since.
+func byPresentClock(t time.Time) time.Time {
+	now := time.Now()
+	return now.Add(t.Sub(now))
 }
 
 const maxWaiting = 16

@@ -400,7 +400,13 @@ func TestCertificates(t *testing.T) {
 				}
 			}
 		}
-		victim.bear(t, attack{name + ", gossip", knock(victim.addr(), "parley/certified"), func(s *nodeStats) *uint64 { return &s.Gossip.Strangers.ForeignStreams }, nil})
+		rejected := func(s *nodeStats) *uint64 {
+			if name == "revoked" {
+				return &s.Gossip.Strangers.RevokedStreams
+			}
+			return &s.Gossip.Strangers.ForeignStreams
+		}
+		victim.bear(t, attack{name + ", gossip", knock(victim.addr(), "parley/certified"), rejected, nil})
 		victim.bear(t, attack{name + ", messages", knock(rep, ""), func(s *nodeStats) *uint64 { return &s.Rep.HandshakeFailed },
 			func(s *nodeStats) { s.Rep.Unidentified = 0 }})
 	}

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"io"
 	"math"
@@ -20,6 +21,9 @@ import (
 type Security struct {
 	Identity *identity.Identity // nil: the gossip key authenticates streams too
 	Keys     func() Ring
+
+	OnAccept   func(peer net.Addr, cert *x509.Certificate)  // a peer has proved a valid certificate; may be nil
+	OnDistrust func(peer net.Addr, err *identity.PeerError) // Client has rejected one; may be nil
 }
 
 // handshakeBytes limits what a peer may send before it is authenticated; a chain of certificates fits.
@@ -118,7 +122,10 @@ func (s Security) Client(ctx context.Context, conn net.Conn, protocols ...string
 		if cause := context.Cause(ctx); cause != nil {
 			return nil, cause
 		}
-		if _, rejected := errors.AsType[*identity.PeerError](err); rejected {
+		if why, rejected := errors.AsType[*identity.PeerError](err); rejected {
+			if s.OnDistrust != nil {
+				s.OnDistrust(conn.RemoteAddr(), why)
+			}
 			awaitHangUp(ctx, conn)
 		}
 		return nil, &HandshakeError{err}
@@ -138,7 +145,11 @@ func awaitHangUp(ctx context.Context, conn net.Conn) {
 // rememberPeer keeps the certificate of an authenticated peer for opening its short seals.
 func (s Security) rememberPeer(c *tls.Conn) {
 	if s.Identity != nil {
-		_ = s.Identity.Remember(c.ConnectionState().PeerCertificates[0].Raw)
+		cert := c.ConnectionState().PeerCertificates[0]
+		_ = s.Identity.Remember(cert.Raw)
+		if s.OnAccept != nil {
+			s.OnAccept(c.RemoteAddr(), cert)
+		}
 	}
 }
 

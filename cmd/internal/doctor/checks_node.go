@@ -79,7 +79,7 @@ func clocksApart(e *evidence) (found []Finding) {
 		found = append(found, Finding{
 			Result: Warn, Nodes: []string{n.Name}, Title: fmt.Sprintf("The clock of %s is %s %s", name(n.Name), span(apart), way),
 			Why: "It was compared with the median of all nodes. Certificates, signed broadcasts and the order of restarts depend on clocks.",
-			Do:  "Synchronize it. With systemd, on " + name(n.Name) + ":", Command: "timedatectl set-ntp true",
+			Do:  "Synchronize it. With systemd, on " + name(n.Name) + ":", Command: setClock,
 		})
 	}
 	return found

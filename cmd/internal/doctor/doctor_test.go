@@ -154,7 +154,7 @@ var faults = []struct {
 		s.check(s.nodes[3].Cluster.Keys().Replace(time.Now(), key(2)))
 	}, `FAIL gossip_key node3 has another gossip key .* parley keys list`},
 	{"no key", 0, func(s *site) { s.up(2, keyed); s.start(3) }, `WARN gossip_key A node at 127.1.0.3 has no gossip key`},
-	{"revoked", 0, revoked, `FAIL certificate_refused The certificate of node3 is rejected by node1 and node2 .* revoked.* parley ca issue node3`},
+	{"revoked", 0, revoked, `NOTE certificate_refused node3 is revoked, and shut out by node1 and node2 .* parley ca issue node3`},
 	{"just revoked, from inside", 3, revoked, `FAIL certificate_refused The certificate of node3 is rejected by node[12] `},
 	{"revoked, from inside", 3, func(s *site) { revoked(s); time.Sleep(time.Minute) }, `FAIL certificate_refused The certificate of node3 is rejected by node[12] `},
 	{"revoked by some", 0, func(s *site) {

@@ -77,3 +77,5 @@ func span(d time.Duration) string {
 	}
 	return display.Count(int(d.Round(unit)/unit), noun)
 }
+
+func date(t time.Time) string { return t.UTC().Format("2006-01-02 15:04 MST") }

@@ -1,0 +1,153 @@
+package doctor
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// refusedCertificates finds the side that is at fault in each rejection of a certificate.
+func refusedCertificates(e *evidence) []Finding {
+	owners, rejecters := e.disputes(cluster.CauseCertificate), e.rejecters()
+	found := e.untimelyNodes(owners)
+	found = append(found, e.rejectedOwners(owners)...)
+	found = append(found, e.rejectedOwners(e.toldRejected(rejecters))...)
+	found = append(found, e.wrongRejecters(rejecters)...)
+	return append(found, e.rejectingSeeds(cluster.CauseCertificate, "do not accept each other's certificates",
+		"Give both nodes identities from one authority:", e.newIdentity("NAME"))...)
+}
+
+// isTimely reports whether the certificate of a node is valid by its own clock.
+func (n *node) isTimely() bool { return !n.Begun.Before(n.ValidFrom) && !n.Begun.After(n.Expires) }
+
+// untimelyNodes names the nodes whose clocks make both their own certificates and those of others invalid. It removes
+// their verdicts from owners.
+func (e *evidence) untimelyNodes(owners map[string]dispute) (found []Finding) {
+	for n := range e.reporters {
+		if n.isTimely() {
+			continue
+		}
+		var others []string
+		for owner, d := range sorted(owners) {
+			if d.isAboutTime() && slices.Contains(d.by, n.Name) {
+				others = append(others, owner)
+				d.by = slices.DeleteFunc(d.by, func(by string) bool { return by == n.Name })
+				owners[owner] = d
+			}
+		}
+		if len(others) > 0 {
+			e.explain(n.Name)
+			found = append(found, Finding{
+				Result: Fail, Nodes: []string{n.Name}, Peers: others,
+				Title: "By the clock of " + name(n.Name) + ", neither its certificate nor that of " + names(others) + " is valid",
+				Why:   "That clock says " + date(n.Begun) + ". If it is right, the certificates need renewing.",
+				Do:    "Check the clock first. With systemd, on " + name(n.Name) + ":", Command: setClock,
+			})
+		}
+	}
+	return found
+}
+
+const setClock = "timedatectl set-ntp true"
+
+// rejecters returns the peers that reject the certificates of reporting nodes, each with those nodes.
+func (e *evidence) rejecters() map[string]dispute {
+	all := e.disputes(cluster.CauseOwnCertificate)
+	for _, n := range e.nodes { // the mailbox learns of a rejection sooner than gossip
+		if _, ours := errors.AsType[*identity.PeerError](n.err); !ours && errors.Is(n.err, unicast.ErrIdentity) {
+			d := all[n.Name].with(e.self, "", time.Time{})
+			if !e.isAccepted() {
+				d.reason = cmp.Or(d.reason, `ends the handshake, and "parley doctor" there says why`)
+			}
+			all[n.Name] = d
+		}
+	}
+	return all
+}
+
+// isAccepted reports whether any other node has answered the examining one.
+func (e *evidence) isAccepted() bool {
+	return slices.ContainsFunc(e.nodes, func(n *node) bool { return n.Report != nil && !n.self })
+}
+
+// toldRejected returns the nodes that are rightly rejected, as far as they can tell.
+func (e *evidence) toldRejected(rejecters map[string]dispute) map[string]dispute {
+	owners := make(map[string]dispute)
+	for peer, d := range sorted(rejecters) {
+		for _, owner := range d.by {
+			n := e.byName[owner]
+			switch reported := n != nil && n.Report != nil && !n.Expires.IsZero(); {
+			case reported && !n.isTimely():
+				owners[owner] = owners[owner].with(peer, "it is not valid by the node's own clock either", d.since)
+			case d.reason == "", reported && d.isAboutTime():
+			default:
+				owners[owner] = owners[owner].with(peer, "the peer "+d.reason, d.since)
+			}
+		}
+	}
+	return owners
+}
+
+func (e *evidence) rejectedOwners(owners map[string]dispute) (found []Finding) {
+	for owner, d := range sorted(owners) {
+		if len(d.by) == 0 || e.explained[owner] {
+			continue
+		}
+		f := Finding{
+			Result: Fail, Nodes: []string{owner}, Peers: d.by, Since: d.since,
+			Title: "The certificate of " + name(owner) + " is rejected by " + names(d.by),
+			Why:   "The reason: " + text(d.reason) + ". No messages pass between them.",
+		}
+		f.Do, f.Command = e.adviceForRejected(owner, d)
+		n := e.byName[owner]
+		if d.isRevocation() && owner != e.self && (n == nil || n.Report == nil) {
+			f.Result, f.Title = Note, name(owner)+" is revoked, and shut out by "+names(d.by)
+			f.Why = "The revocation works. This note ends a few minutes after the node's last attempt to connect."
+		}
+		if f.Result == Fail || d.listed || n == nil { // a new machine of that name may have a fault of its own
+			e.explain(owner)
+		}
+		found = append(found, f)
+	}
+	return found
+}
+
+// wrongRejecters names the peers that reject certificates with which nothing is wrong.
+func (e *evidence) wrongRejecters(rejecters map[string]dispute) (found []Finding) {
+	for peer, d := range sorted(rejecters) {
+		isNamed := slices.ContainsFunc(e.byAddr[peer], func(m *node) bool { return len(rejecters[m.Name].by) > 0 })
+		if isNamed || e.explained[peer] || slices.ContainsFunc(d.by, func(n string) bool { return e.explained[n] }) {
+			continue
+		}
+		e.explain(peer)
+		f := Finding{
+			Result: Fail, Nodes: []string{peer}, Peers: d.by, Since: d.since,
+			Title: e.describe(peer) + " rejects the certificate of " + names(d.by),
+			Why:   "It ends each handshake. Its clock may be far off, or its identity from another authority or cluster; its log has the reason.",
+			Do:    "Check its clock. If that is right and the node belongs here, give it an identity from this cluster's authority:", Command: e.newIdentity("NAME"),
+		}
+		if d.isAboutTime() {
+			f.Why = "It " + text(d.reason) + ". By the clock of " + names(d.by) + " the certificate is valid."
+			f.Do, f.Command = "Correct the clock that is wrong. With systemd, on its machine:", setClock
+		}
+		found = append(found, f)
+	}
+	return found
+}
+
+// revokedSeed is no fault of the cluster, unless it keeps n from joining.
+func (e *evidence) revokedSeed(n *node, addr string) Finding {
+	f := Finding{
+		Result: Note, Nodes: []string{n.Name}, Title: "The seed " + name(addr) + " of " + name(n.Name) + " is revoked",
+		Why: "No node can join through it.", Do: "Replace it in --join or --retry-join. To join another member now:", Command: "parley join HOST:PORT",
+	}
+	if !e.isAccepted() {
+		f.Result = Warn
+	}
+	return f
+}

@@ -1,0 +1,124 @@
+package doctor
+
+import (
+	"cmp"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/status"
+)
+
+// dispute collects the rejections of one peer.
+type dispute struct {
+	by     []string
+	reason string
+	since  time.Time
+	listed bool // it concerns the member of that name, and not only somebody who has dialed under it
+}
+
+// with returns d and one more node that is a party to it.
+func (d dispute) with(node, reason string, since time.Time) dispute {
+	return dispute{append(d.by, node), cmp.Or(reason, d.reason), earlier(d.since, since), d.listed}
+}
+
+func (d dispute) isRevocation() bool { return strings.Contains(d.reason, identity.ErrRevoked.Error()) }
+
+// isAboutTime reports whether a clock has decided the dispute.
+func (d dispute) isAboutTime() bool {
+	return strings.Contains(d.reason, identity.ErrExpired.Error()) || strings.Contains(d.reason, identity.ErrNotYetValid.Error())
+}
+
+// disputes returns the rejections with a cause that still matter, by peer.
+func (e *evidence) disputes(cause cluster.RejectionCause) map[string]dispute {
+	all := make(map[string]dispute)
+	for n := range e.reporters {
+		for _, r := range n.Rejections {
+			if r.Cause == cause && !e.mended(n, r) && !e.isEcho(n, r) {
+				peer := e.peerOf(r)
+				d := all[peer].with(n.Name, r.Reason, e.local(n, r.First))
+				d.listed = d.listed || isOfMember(r)
+				all[peer] = d
+			}
+		}
+	}
+	return all
+}
+
+// isOfMember reports whether a rejection comes from the member list, and so is a state and no past event.
+func isOfMember(r status.Rejection) bool {
+	_, _, err := net.SplitHostPort(r.Addr)
+	return r.Name != "" && err == nil
+}
+
+// mended reports whether the cause of a rejection in n's report has ended.
+func (e *evidence) mended(n *node, r status.Rejection) bool {
+	last := e.local(n, r.Last)
+	peer := e.byName[e.peerOf(r)]
+	switch self := e.byName[e.self]; {
+	case r.Ended:
+		return true
+	case r.Cause == cluster.CauseOwnCertificate && r.Reason != "":
+		return peer != nil && e.talk(n, peer) // otherwise n withdraws it by itself
+	case peer != nil:
+	case self == nil || !self.self: // a temporary node knows no history
+		return false
+	case r.Name != "":
+		return isOfMember(r) // n still lists a member that this node has forgotten
+	default: // a node has joined from that host since
+		return self.Since.Before(last) && slices.ContainsFunc(e.byAddr[r.Addr], func(m *node) bool { return m.alive() && m.Since.After(last) })
+	}
+	if r.Cause == cluster.CauseCertificate && e.talk(n, peer) {
+		return true
+	}
+	if i := slices.IndexFunc(peer.seen, func(l link) bool { return l.from == n }); i >= 0 {
+		return peer.seen[i].UDP == status.Open
+	}
+	return peer.alive() && e.now.Sub(last) > time.Minute
+}
+
+// talk reports whether two nodes have both just reported, and each lists the other as alive.
+func (e *evidence) talk(a, b *node) bool {
+	sees := func(from, to *node) bool {
+		return slices.ContainsFunc(to.seen, func(l link) bool { return l.from == from && l.Failed.IsZero() })
+	}
+	return sees(a, b) && sees(b, a)
+}
+
+// isEcho reports whether r says only that some host has ended a handshake with n, and a member reports the same
+// handshake with its reason.
+func (e *evidence) isEcho(n *node, r status.Rejection) bool {
+	if r.Cause != cluster.CauseOwnCertificate || r.Reason != "" {
+		return false
+	}
+	notBefore := e.local(n, r.Last).Add(-clockTolerance)
+	for m := range e.reporters {
+		for _, other := range m.Rejections {
+			if other.Cause == cluster.CauseCertificate && other.Name == n.Name && e.local(m, other.Last).After(notBefore) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// explain marks a rejected peer. If that is this node, its view of all others is explained, too.
+func (e *evidence) explain(peer string) {
+	e.explained[peer] = true
+	if peer == e.self {
+		for _, n := range e.nodes {
+			e.explained[n.Name] = e.explained[n.Name] || !n.alive()
+		}
+	}
+}
+
+// describe names a member, or says that a peer is known only by its address.
+func (e *evidence) describe(peer string) string {
+	if e.byName[peer] == nil {
+		return "A node at " + name(peer)
+	}
+	return name(peer)
+}
