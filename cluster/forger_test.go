@@ -44,7 +44,7 @@ func (f *forger) send(to *Node, kind byte, fields ...field) {
 			b = binary.BigEndian.AppendUint32(append(b, 0xce), uint32(v))
 		}
 	}
-	if _, err := f.node.transport.WriteToAddress(labeled(to, b), memberlist.Address{Addr: to.Addr()}); err != nil {
+	if _, err := f.node.transport.WriteToAddress(labeled(to, b), memberlist.Address{Name: to.key, Addr: to.Addr()}); err != nil {
 		f.t.Fatal(err)
 	}
 }

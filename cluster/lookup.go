@@ -86,7 +86,7 @@ func (n *Node) withSuggestions(err error) error {
 
 // lookupError returns nil if node is alive and offers all the services, else the reason. n.mu is held.
 func (n *Node) lookupError(node string, services ...string) error {
-	r := n.find(node)
+	r := n.findOrRevoked(node)
 	if r == nil {
 		return &LookupError{Node: node, Refusal: n.refusalIfAlone(), NoHome: n.isAlone() && n.homes.isHomeless(), Err: ErrUnknownNode}
 	}

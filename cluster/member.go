@@ -20,7 +20,7 @@ type Status string
 const (
 	Alive  Status = "alive"
 	Left   Status = "left"   // said goodbye; listed for an hour
-	Failed Status = "failed" // stopped answering; listed and dialled for a day
+	Failed Status = "failed" // stopped answering; listed and dialled for a day, unless it is revoked
 )
 
 // How long the departed stay in Members. When alive and departed together are
@@ -109,7 +109,7 @@ func (n *Node) Forget(names ...string) (forgotten []string, err error) {
 		return nil, n.closedError("forget")
 	}
 	for _, name := range names {
-		r := n.find(name)
+		r := n.findOrRevoked(name)
 		if r == nil {
 			return nil, fmt.Errorf("cluster: forget %s: %w", name, ErrUnknownNode)
 		}

@@ -289,8 +289,9 @@ func (n *Node) store(r *roster.Record) {
 	n.catalog.updateWatchers(r.Name, after)
 }
 
-// expire removes the members that departed long ago.
+// expire removes the members that departed long ago, and the revoked ones.
 func (n *Node) expire() {
+	n.verifier.unlistRevoked()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.table.Expire(time.Now(), LeftRetention, FailedRetention) {

@@ -169,6 +169,7 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 		Patience:      n.timing.patience,
 
 		IsMember:   n.isMember,
+		Audience:   n.verifier.audience,
 		Locate:     n.locate,
 		OnLateAck:  n.timing.noteLateAck,
 		OnReject:   n.verifier.noteRejection,

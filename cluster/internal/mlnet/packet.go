@@ -90,6 +90,9 @@ func (t *Transport) WriteToAddress(packet []byte, a memberlist.Address) (time.Ti
 		t.OnReject(net.UDPAddrFromAddrPort(to), err)
 		return time.Now(), nil
 	}
+	if packet = t.Audience(a.Name, to).share(packet); packet == nil {
+		return time.Now(), nil
+	}
 	t.echoes.note(packet, time.Now())
 	t.distances.noteSent(packet, a.Name, to)
 	_, err = t.udp.WriteToUDPAddrPort(t.Keys().Encrypt(packet), to)

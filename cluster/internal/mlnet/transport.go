@@ -37,6 +37,9 @@ type Config struct {
 	// IsMember reports whether memberlist's node of that name is a member at addr.
 	IsMember func(key string, addr netip.AddrPort) bool
 
+	// Audience returns what memberlist's node of that name may read at addr. If nil, all are Trusted.
+	Audience func(key string, addr netip.AddrPort) Audience
+
 	// Patience returns the extra time for a probe whose connection was accepted.
 	Patience func() time.Duration
 
@@ -105,6 +108,9 @@ func Listen(bind netip.AddrPort, cfg Config) (*Transport, error) {
 	}
 	if cfg.Locate == nil {
 		cfg.Locate = func(_, addr string) string { return addr }
+	}
+	if cfg.Audience == nil {
+		cfg.Audience = func(string, netip.AddrPort) Audience { return Trusted }
 	}
 	tcp, udp, err := listenBoth(bind, cfg.Network)
 	if err != nil {

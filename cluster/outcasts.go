@@ -1,0 +1,73 @@
+package cluster
+
+import (
+	"errors"
+	"net/netip"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/identity"
+)
+
+// Handshakes keep a node with an invalid certificate out of all streams. This file keeps it out of the packets, which
+// have no handshake, and takes a revoked one off the member list.
+
+// revokedRetention is how long a revoked member is listed as failed.
+const revokedRetention = 30 * time.Second
+
+// audience tells the transport what the instance key may read at addr. The sender of a probe chooses both.
+func (v *verifier) audience(key string, addr netip.AddrPort) mlnet.Audience {
+	if v.node.identity == nil {
+		return mlnet.Trusted
+	}
+	switch r := v.node.record(key); {
+	case r == nil:
+		return mlnet.Unknown
+	case r.CertificateErr != nil, v.certificateError(r) != nil: // the first is quicker, but set only for those that were alive
+		return mlnet.Rejected
+	case r.Addr != addr, r.Leaf: // the address of a leaf may be that of another node
+		return mlnet.Unknown
+	}
+	return mlnet.Trusted
+}
+
+// unlistRevoked forgets the failed members that are revoked, also if they had failed before.
+func (v *verifier) unlistRevoked() {
+	n := v.node
+	if n.identity == nil {
+		return
+	}
+	for _, r := range n.collect(n.table.Listed) {
+		if r.Status != roster.Failed || time.Since(r.Since) < revokedRetention {
+			continue
+		}
+		err := v.certificateError(r)
+		if !errors.Is(err, identity.ErrRevoked) {
+			continue
+		}
+		unlisted := new(*r)
+		if !isRevoked(r) {
+			unlisted = v.withInvalidCertificate(r, err)
+		}
+		unlisted.Forgotten = true
+		n.mu.Lock()
+		if n.table.Get(r.Key) == r {
+			n.store(unlisted)
+		}
+		n.mu.Unlock()
+	}
+}
+
+// findOrRevoked is find, but also returns a revoked member that is no longer listed. n.mu is held.
+func (n *Node) findOrRevoked(name string) *roster.Record {
+	if r := n.find(name); r != nil {
+		return r
+	}
+	if r := n.table.Current(name); r != nil && isRevoked(r) {
+		return r
+	}
+	return nil
+}
+
+func isRevoked(r *roster.Record) bool { return errors.Is(r.CertificateErr, identity.ErrRevoked) }

@@ -1,0 +1,105 @@
+package cluster
+
+import (
+	"errors"
+	"net/netip"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/identity"
+)
+
+func countGossip(t *testing.T, n *Node) *atomic.Int64 {
+	heard := new(atomic.Int64)
+	_, err := n.AttachGossip(func([]byte) { heard.Add(1) }, nil, nil)
+	must(t, err)
+	return heard
+}
+
+func TestInvalidCertificateHearsNoGossip(t *testing.T) {
+	for why, lifetime := range map[string]time.Duration{"revoked": time.Hour, "expired": 10 * time.Second} {
+		t.Run(why, func(t *testing.T) {
+			simulated(t, func(t *testing.T) {
+				w := newPKI(t)
+				a, b := w.start(t, "a"), w.start(t, "b")
+				out := start(t, "out", withSecurity(w.security(t, "out", identity.Leaf{Lifetime: lifetime})))
+				join(t, b, a)
+				join(t, out, a)
+				converge(t, a, b, out)
+				heard, leaked := countGossip(t, b), countGossip(t, out)
+				time.Sleep(11 * time.Second)
+				if why == "revoked" {
+					for _, n := range []*Node{a, b} {
+						writeRevoked(t, n.identity, "serial:"+out.identity.Certificate().SerialNumber.Text(16))
+						must(t, n.ReloadIdentity())
+					}
+				}
+
+				for range 10 {
+					for _, name := range []string{out.key, b.key, "other", ""} {
+						must(t, a.Gossip([]byte("secret"), false))
+						probeAs(t, out, name, a)
+						time.Sleep(time.Second)
+					}
+				}
+				if leaked.Load() > 0 || heard.Load() == 0 {
+					t.Errorf("the rejected node has heard %d messages, and a member %d", leaked.Load(), heard.Load())
+				}
+				if held := a.ml.NumMembers(); held != 2 {
+					t.Errorf("state exchanges have %d live nodes", held)
+				}
+
+				renew(t, w, out)
+				converge(t, a, b, out)
+			})
+		})
+	}
+}
+
+// probeAs sends a probe that names another sender.
+func probeAs(t *testing.T, from *Node, name string, to *Node) {
+	source := netip.MustParseAddrPort(from.Addr())
+	ping := wire.Message(wire.KindPing, "SeqNo", uint32(1), "Node", to.key,
+		"SourceAddr", string(source.Addr().AsSlice()), "SourcePort", uint32(source.Port()), "SourceNode", name)
+	_, err := from.transport.WriteToAddress(wire.Labeled(from.settings.Cluster, ping), memberlist.Address{Name: to.key, Addr: to.Addr()})
+	must(t, err)
+}
+
+func renew(t *testing.T, w *pki, n *Node) {
+	_, err := w.authority.Issue(n.identity.Dir(), n.name, identity.Leaf{})
+	must(t, err)
+	must(t, n.ReloadIdentity())
+}
+
+func TestRevokedMemberLeavesTheList(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newPKI(t)
+		a, running, off := w.start(t, "a"), w.start(t, "running"), w.start(t, "off")
+		join(t, running, a)
+		join(t, off, a)
+		converge(t, a, running, off)
+		must(t, off.Close())
+		waitStatus(t, a, "off", Failed)
+		writeRevoked(t, a.identity, "node:running\nnode:off\n")
+		must(t, a.ReloadIdentity())
+
+		time.Sleep(2 * revokedRetention)
+		if members := a.Members(); len(members) != 1 || len(a.Expected("", 0)) > 0 {
+			t.Errorf("the list is %v", members)
+		}
+		for _, name := range []string{"running", "off"} {
+			if _, err := a.Lookup(name, "mail"); !errors.Is(err, identity.ErrRevoked) {
+				t.Errorf("the lookup of %s says %v", name, err)
+			}
+			_, err := a.Forget(name)
+			must(t, err)
+		}
+
+		writeRevoked(t, a.identity, "# nobody")
+		waitStatus(t, a, "running", Alive)
+	})
+}
