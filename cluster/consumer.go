@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/parley-mesh/parley/cluster/internal/tether"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
@@ -66,6 +68,9 @@ func (in *inbox) attach(receive func(payload []byte), c *consumer) (detach func(
 	}
 	receiving.Go(func() {
 		for payload := c.next(ctx); payload != nil; payload = c.next(ctx) {
+			if n.gate.Await(ctx) != nil {
+				return
+			}
 			n.count(&n.stats.GossipReceived)
 			receive(payload)
 		}
@@ -142,7 +147,7 @@ func (in *inbox) state() (state []byte) {
 	c := cmp.Or(in.consumer.Load(), new(consumer))
 	c.calling.RLock()
 	defer c.calling.RUnlock()
-	if c.state != nil {
+	if c.state != nil && n.gate.IsOpen() {
 		state = c.state()
 	}
 	if len(state) > MaxGossipState {
@@ -153,13 +158,37 @@ func (in *inbox) state() (state []byte) {
 	return state
 }
 
-// mergeState passes a peer's part to the consumer. The first exchange is merged before any other.
+// sendState sends the consumer's part over a tether, which has only one exchange. Node.mu is not held.
+func (in *inbox) sendState(conn *tether.Conn) {
+	in.node.whenOpen(0, func() { conn.Send(wire.NoteState, in.state()) })
+}
+
+// mergeState passes a peer's part to the consumer. The first exchange is merged before any other. It only tells what
+// was said before this instance came, so it does not wait for the gate.
 func (in *inbox) mergeState(state []byte) {
+	state = bytes.Clone(state)
+	if !in.mergeFirst(state) && len(state) > 0 {
+		in.node.whenOpen(len(state), func() { in.mergeLater(state) })
+	}
+}
+
+// mergeFirst merges a state if it is the first, and reports that.
+func (in *inbox) mergeFirst(state []byte) bool {
 	c := cmp.Or(in.consumer.Load(), new(consumer))
 	c.calling.Lock()
 	defer c.calling.Unlock()
 	fresh := !in.merged.Swap(true)
-	if c.merge != nil && len(state) > 0 {
-		c.merge(bytes.Clone(state), fresh)
+	if fresh && c.merge != nil && len(state) > 0 {
+		c.merge(state, true)
+	}
+	return fresh
+}
+
+func (in *inbox) mergeLater(state []byte) {
+	c := cmp.Or(in.consumer.Load(), new(consumer))
+	c.calling.Lock()
+	defer c.calling.Unlock()
+	if c.merge != nil {
+		c.merge(state, false)
 	}
 }

@@ -38,6 +38,7 @@ type gossip struct {
 	queue  memberlist.TransmitLimitedQueue
 	packet int // bytes of a packet that messages can use
 	config *memberlist.Config
+	held   heldGossip
 
 	mu     sync.Mutex
 	tokens float64 // packets
@@ -140,13 +141,8 @@ func (n *Node) Gossip(payload []byte, relay bool) error {
 	if busy != nil {
 		return n.counted(&n.stats.GossipBusy, busy)
 	}
-	if !relay {
-		n.homes.gossip(wire.Frame(wire.FrameGossip, payload))
-	}
-	if missed := n.guests.gossip(wire.Frame(wire.FrameGossip, payload)); missed > 0 {
-		n.count(&n.stats.GossipDropped)
-		n.quiet.Warn("gossip not passed on to some leaves: their connections are full", "leaves", missed)
-	}
+	frame := wire.Frame(wire.FrameGossip, payload)
+	n.whenOpen(len(frame), func() { n.gossipOverTethers(frame, relay) })
 	if dropped {
 		n.count(&n.stats.GossipDropped)
 		n.quiet.Warn("gossip cut short: more is relayed than the cluster can carry", "queued", gossipQueue)
@@ -157,6 +153,17 @@ func (n *Node) Gossip(payload []byte, relay bool) error {
 		n.count(&n.stats.GossipSent)
 	}
 	return nil
+}
+
+// gossipOverTethers sends a frame to the homes of a leaf, or to the leaves of a home.
+func (n *Node) gossipOverTethers(frame []byte, relay bool) {
+	if !relay {
+		n.homes.gossip(frame)
+	}
+	if missed := n.guests.gossip(frame); missed > 0 {
+		n.count(&n.stats.GossipDropped)
+		n.quiet.Warn("gossip not passed on to some leaves: their connections are full", "leaves", missed)
+	}
 }
 
 // MaxGossip returns the largest payload of [Node.Gossip] in bytes, which fills one packet.

@@ -367,7 +367,7 @@ func (g *guests) handleNote(ctx context.Context, f *follower, kind byte, body []
 		return g.takeStay(f, body)
 	case kind == wire.NoteState && len(body) <= MaxGossipState && !f.merged:
 		f.merged = true
-		f.conn.Send(wire.NoteState, n.inbox.state())
+		n.inbox.sendState(f.conn)
 		n.inbox.mergeState(body)
 	case kind == wire.NoteCheck:
 		check, err := wire.ParseCheck(body)

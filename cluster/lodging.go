@@ -36,7 +36,7 @@ func (h *homes) lodge(ctx context.Context, addr netip.AddrPort, connected func()
 	h.noteKey(welcome.KeyID)
 	l := &lodging{source: s, place: place{addrPortOf(s.conn.LocalAddr()).Addr(), welcome.SeenAs.Addr()}}
 	h.latestTrip.Store(int64(s.conn.RoundTrip()))
-	state := n.inbox.state()
+	defer n.inbox.sendState(s.conn) // last, and without the lock
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !n.publisher.saysLeaf() || !n.spawn(func() { h.runLodging(l) }) {
@@ -56,7 +56,6 @@ func (h *homes) lodge(ctx context.Context, addr netip.AddrPort, connected func()
 		s.conn.Send(wire.NoteStay, n.table.Get(n.key).Stay.Append(nil))
 	}
 	s.conn.Send(wire.NoteFollow, n.vouching.follow(s).Append(nil))
-	s.conn.Send(wire.NoteState, state)
 	return l, nil
 }
 

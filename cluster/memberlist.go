@@ -327,6 +327,9 @@ func (d *delegate) NotifyMsg(frame []byte) { d.n.handleFrame(frame) }
 
 // GetBroadcasts fills a packet with frames of Node.Gossip.
 func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
+	if !d.n.gate.IsOpen() {
+		return nil
+	}
 	return d.n.gossip.next(overhead, limit)
 }
 

@@ -96,6 +96,7 @@ func Start(cfg Config) (*Node, error) {
 	n.publisher.spreadCertificate()
 	n.transport.Hidden.Store(s.Hidden)
 	if n.identity != nil {
+		vigil.Attach(n.identity, n.gate)
 		n.revocations.start()
 	}
 	n.transport.Start() // not earlier: the callbacks use n.ml

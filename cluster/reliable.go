@@ -43,6 +43,11 @@ func (n *Node) SendReliable(ctx context.Context, node string, payload []byte) (e
 	case ctx.Err() != nil:
 		return fmt.Errorf("cluster: %s: %w", op, context.Cause(ctx))
 	}
+	if node != n.name {
+		if err := n.gate.Await(ctx); err != nil {
+			return fmt.Errorf("cluster: %s: %w", op, err)
+		}
+	}
 	r, err := n.liveMember(node)
 	if err != nil {
 		return err

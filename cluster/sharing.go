@@ -203,6 +203,10 @@ func (s *sharing) connOf(conn *tether.Conn, stream *mlnet.Tether) share.Conn {
 	if peer, err := id.Peer(stream.TLS); err == nil {
 		c.Peer = peer.Name
 	}
+	c.Pass = s.node.gate.Pass(func() error {
+		_, err := id.Peer(stream.TLS)
+		return err
+	})
 	c.Writes = func(state string) (bool, error) {
 		peer, err := id.Peer(stream.TLS) // anew, for revocation and expiry
 		return err == nil && (share.IsReserved(state) || id.Allows(peer, writeKind, state)), err

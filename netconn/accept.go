@@ -63,6 +63,9 @@ func (n *Network) serveHandshake(socket net.Conn) {
 	defer stop()
 
 	request, err := c.readRequest()
+	if err == nil {
+		err = c.beginHolding(ctx)
+	}
 	if err != nil {
 		n.noteFailedHandshake(ctx, socket, err)
 		c.closeSocket()

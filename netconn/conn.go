@@ -46,7 +46,7 @@ type Conn struct {
 	received atomic.Uint64          // bytes that Read has returned
 	ended    atomic.Pointer[ending] // set under mu
 	timed    atomic.Bool            // writeDeadline is not zero; set under mu
-	changed  await.Bell             // rings when ended or writeDeadline changes
+	changed  await.Bell             // rings when ended or a deadline changes
 
 	mu                          sync.Mutex
 	readDeadline, writeDeadline time.Time
@@ -192,6 +192,7 @@ func (c *Conn) SetReadDeadline(t time.Time) error {
 	if c.ended.Load() == nil {
 		_ = c.socket.SetReadDeadline(t) // a broken socket shows at the next Read
 	}
+	c.changed.Ring()
 	return nil
 }
 

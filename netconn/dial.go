@@ -55,7 +55,11 @@ func (n *Network) dial(ctx context.Context, r route, listener string) (c *Conn, 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(n.dialing, func() { cancel(ErrClosed) })()
-	switch err = cmp.Or(codec.ValidTarget(r.target), codec.ValidListener(listener)); {
+	err = cmp.Or(codec.ValidTarget(r.target), codec.ValidListener(listener))
+	if err == nil && r.target != n.node.Name() {
+		err = n.vigil.Await(ctx)
+	}
+	switch {
 	case err != nil:
 	case n.isStopping():
 		err = ErrClosed
@@ -141,6 +145,9 @@ func (n *Network) connect(ctx context.Context, node, listener string, r route) (
 		Listener: listener,
 		Group:    r.group(),
 	})
+	if err == nil {
+		err = c.beginHolding(ctx)
+	}
 	switch {
 	case !stop():
 		err = await.Cause(ctx)

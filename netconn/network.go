@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/places"
 	"github.com/parley-mesh/parley/internal/quiet"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/vigil"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -25,6 +26,7 @@ type Network struct {
 	cfg      Config
 	log      *quiet.Log
 	identity *identity.Identity // nil: no TLS, and names are claims
+	vigil    *vigil.Gate        // of that identity
 	tls      *tls.Config
 	secret   [32]byte     // of this instance's tokens
 	port     net.Listener // what the gossip port passes on
@@ -69,6 +71,7 @@ func Open(node *cluster.Node, mail *unicast.Messenger, cfg Config) (*Network, er
 		cfg:        cfg,
 		log:        quiet.New(cfg.Logger.With("node", node.Name())),
 		identity:   node.Identity(),
+		vigil:      vigil.Of(node.Identity()),
 		port:       underlay.ListenConnections(node.Router()),
 		listeners:  make(map[string]*listener),
 		conns:      make(map[*Conn]struct{}),

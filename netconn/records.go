@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/vigil"
 )
 
 const (
@@ -30,14 +32,30 @@ type records struct {
 	holding atomic.Bool
 	mu      sync.Mutex
 	held    []byte
+
+	// See hold.go.
+	pass      *vigil.Pass
+	awaitPass func() error
+	unread    []byte // has arrived, and waits for the pass
 }
 
 func (r *records) Read(b []byte) (int, error) {
-	n, err := r.Conn.Read(b)
-	if err == io.EOF {
-		err = errCut
+	if len(r.unread) == 0 {
+		n, err := r.Conn.Read(b)
+		if err == io.EOF {
+			err = errCut
+		}
+		if n == 0 || r.pass.IsValid() {
+			return n, err
+		}
+		r.unread = slices.Clone(b[:n]) // the socket repeats its error
 	}
-	return n, err
+	if err := r.awaitPass(); err != nil {
+		return 0, err
+	}
+	n := copy(b, r.unread)
+	r.unread = r.unread[n:]
+	return n, nil
 }
 
 // Write is never called twice at once.

@@ -109,6 +109,14 @@ func (t *trust) check() {
 
 // checkTrust returns why c may not go on, or nil.
 func (c *Conn) checkTrust(verdicts map[string]error) error {
+	if err := c.checkCertificate(verdicts); err != nil {
+		return err
+	}
+	return c.checkPolicy()
+}
+
+// checkCertificate is checkTrust without the policy.
+func (c *Conn) checkCertificate(verdicts map[string]error) error {
 	id, certificate := c.network.identity, c.proof.latest.Load().certificate
 	err, known := verdicts[string(certificate.Raw)]
 	if !known {
@@ -118,10 +126,8 @@ func (c *Conn) checkTrust(verdicts map[string]error) error {
 	if err != nil {
 		return err
 	}
-	if _, err := id.Known(c.proof.first.String()); err != nil {
-		return err
-	}
-	return c.checkPolicy()
+	_, err = id.Known(c.proof.first.String())
+	return err
 }
 
 // askForRenewal gives the present certificate of node to the connections that it proves.

@@ -34,6 +34,9 @@ func (c *Conn) write(b []byte) (written int, _ error) {
 		if c.records.holding.Load() {
 			return written, os.ErrDeadlineExceeded
 		}
+		if err := c.awaitPass(&c.writeDeadline); err != nil {
+			return written, err
+		}
 		n, err := c.tls.Write(b[written:min(len(b), written+maxRecord)])
 		written += n
 		if err != nil {

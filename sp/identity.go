@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/vigil"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 )
 
@@ -155,10 +156,31 @@ func Advertised(dir Directory, bound string) string {
 	return scheme + "://" + net.JoinHostPort(host, port)
 }
 
+// checkTrust returns why the peer of an established connection is no longer trusted, or nil.
+func (set *settings) checkTrust(state *tls.ConnectionState) error {
+	peer, err := set.Identity.Peer(state)
+	if err == nil {
+		err = set.checkPolicy(peer)
+	}
+	if err != nil {
+		return &unidentified{err}
+	}
+	return nil
+}
+
+// passFor returns what holds up a connection while its node may have missed a revocation, or nil.
+func (set *settings) passFor(state *tls.ConnectionState) *vigil.Pass {
+	if set.Identity == nil {
+		return nil
+	}
+	gate := vigil.Of(set.Identity).Between(set.Identity.Certificate(), state.PeerCertificates[0])
+	return gate.Pass(func() error { return set.checkTrust(state) })
+}
+
 // reauthenticate ends the connection when its peer is no longer trusted.
 func (p *pipe) reauthenticate() {
 	if err := p.set.awaitDistrust(p.peer.tls, p.closed); err != nil {
-		p.broken(&unidentified{err})
+		p.broken(err)
 	}
 }
 
@@ -167,11 +189,7 @@ func (p *pipe) reauthenticate() {
 func (set *settings) awaitDistrust(state *tls.ConnectionState, closed <-chan struct{}) error {
 	for {
 		changed := set.Identity.Changed()
-		peer, err := set.Identity.Peer(state)
-		if err == nil {
-			err = set.checkPolicy(peer)
-		}
-		if err != nil {
+		if err := set.checkTrust(state); err != nil {
 			return err
 		}
 		left := time.Until(state.PeerCertificates[0].NotAfter)

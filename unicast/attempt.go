@@ -80,9 +80,19 @@ func (m *Messenger) callUnchecked(ctx context.Context, kind codec.Kind, node, to
 		}
 		env.Extras = c.options.extras
 	}
+	toSelf := node == m.name && m.handler != nil
+	var held error
+	if !toSelf && !m.cfg.vigil.IsOpen() {
+		waiting, stop := c.waiting()
+		held = m.awaitVigil(waiting)
+		stop()
+	}
 	var reply []byte
 	var failure *Error
-	switch toSelf := node == m.name && m.handler != nil; {
+	switch {
+	case held != nil:
+		failure = notDelivered("", held)
+		c.options.markExpired(failure)
 	case codec.IsGroup(node):
 		reply, failure = m.groups.call(c, env)
 	case toSelf && kind == codec.KindPush:

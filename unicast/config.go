@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/internal/timeout"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/vigil"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 	"github.com/parley-mesh/parley/unicast/internal/series"
@@ -95,6 +96,7 @@ type Config struct {
 	Logger *slog.Logger // nil: slog.Default()
 
 	identity        *identity.Identity // the Directory's; nil: names are claims
+	vigil           *vigil.Gate        // of that identity
 	network         underlay.Network   // nil: the system's
 	hook            *callhook.Hook     // nil: calls are not intercepted
 	fitWindow       bool               // InFlight was not set

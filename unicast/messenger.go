@@ -19,6 +19,7 @@ import (
 	"github.com/parley-mesh/parley/internal/quiet"
 	"github.com/parley-mesh/parley/internal/stopping"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/vigil"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
@@ -108,6 +109,7 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 		return nil, err
 	}
 	cfg.identity = identityOf(dir)
+	cfg.vigil = vigil.Of(cfg.identity)
 	m := &Messenger{
 		dir:       dir,
 		name:      dir.Name(),

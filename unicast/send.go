@@ -82,7 +82,8 @@ func (m *Messenger) Ping(ctx context.Context, node string, options ...CallOption
 func (m *Messenger) call(ctx context.Context, kind codec.Kind, node, topic string, body, into []byte, options []CallOption) ([]byte, error) {
 	var t *peer.Target
 	var slot slots.Slot
-	if len(options) == 0 && len(body) <= m.cfg.MaxMessage && ctx.Err() == nil && codec.HeadersFrom(ctx).IsZero() && m.calls.Enter() {
+	plain := len(options) == 0 && len(body) <= m.cfg.MaxMessage && codec.HeadersFrom(ctx).IsZero()
+	if plain && ctx.Err() == nil && m.cfg.vigil.IsOpen() && m.calls.Enter() {
 		t, slot = m.pool.TryCall(node, topic, len(body))
 		if t == nil {
 			m.calls.Leave()

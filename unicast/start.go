@@ -112,9 +112,12 @@ func (m *Messenger) Start(ctx context.Context, c *Call, kind codec.Kind, node, t
 // maxStartTimeout keeps a deadline from overflowing.
 const maxStartTimeout = 100 * 365 * 24 * time.Hour
 
-// mayStart reports whether a message needs neither an interceptor nor an error.
+// mayStart reports whether a message needs neither an interceptor, a wait for the gate, nor an error.
 func (m *Messenger) mayStart(kind codec.Kind, topic string, body []byte) bool {
-	return m.cfg.hook == nil && (kind == codec.KindSend || kind == codec.KindRequest) && len(body) <= m.cfg.MaxMessage && userTopic(topic) == nil
+	if m.cfg.hook != nil || !m.cfg.vigil.IsOpen() {
+		return false
+	}
+	return (kind == codec.KindSend || kind == codec.KindRequest) && len(body) <= m.cfg.MaxMessage && userTopic(topic) == nil
 }
 
 // findWay enters the link to the node of c, or the queue of its group. False means that nothing was done.

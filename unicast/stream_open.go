@@ -66,6 +66,11 @@ func (x *streams) open(ctx context.Context, node, topic string, restartWait time
 		ctx, cancel = context.WithTimeout(ctx, m.cfg.Timeout+openRoundTrips*m.RoundTrip(node))
 		defer cancel()
 	}
+	if node != m.name {
+		if err := m.awaitVigil(ctx); err != nil {
+			return nil, notDelivered("", err)
+		}
+	}
 	if codec.IsGroup(node) {
 		return m.groups.openStream(ctx, node, topic)
 	}

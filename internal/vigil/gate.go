@@ -3,18 +3,28 @@ package vigil
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"sync"
 	"sync/atomic"
+)
+
+// Why traffic has not passed.
+var (
+	ErrShut  = errors.New("this node has just joined or woken, and is still asking other members who is revoked")
+	ErrEnded = errors.New("this node has stopped before it could ask other members who is revoked")
 )
 
 // Gate is shut from the moment that a node may be out of date until it has asked other members. A nil Gate, as
 // that of a node without an identity, is always open. The methods are safe for concurrent use, and take no other lock.
 type Gate struct {
-	opening atomic.Pointer[chan struct{}] // closed when the gate opens; nil while it is open
-	shuts   chan struct{}
+	shuts chan struct{}
 
-	mu   sync.Mutex
-	mark Mark
+	mu      sync.Mutex                    // held to change this block
+	opening atomic.Pointer[chan struct{}] // closed when the gate opens or ends; nil while it is open
+	mark    atomic.Uint64
+	look    atomic.Pointer[look] // nil without Watch
+	ended   atomic.Bool
 }
 
 // Mark counts the calls of Shut.
@@ -23,31 +33,61 @@ type Mark uint64
 // New returns an open gate.
 func New() *Gate { return &Gate{shuts: make(chan struct{}, 1)} }
 
-// IsOpen reports whether traffic may pass now.
-func (g *Gate) IsOpen() bool { return g == nil || g.opening.Load() == nil }
+// IsOpen reports whether traffic may pass now. It reads the clock.
+func (g *Gate) IsOpen() bool {
+	if g == nil {
+		return true
+	}
+	g.noticeSleep()
+	return g.opening.Load() == nil
+}
 
-// Await returns nil when the gate is open, or the cause of ctx.
-func (g *Gate) Await(ctx context.Context) error {
-	for !g.IsOpen() {
-		opening := g.opening.Load()
-		if opening == nil {
-			continue
+// Opening returns nil if the gate is open, and else a channel after whose closing the caller asks again, or ErrEnded.
+func (g *Gate) Opening() (retry <-chan struct{}, err error) {
+	if g == nil {
+		return nil, nil
+	}
+	g.noticeSleep()
+	switch opening := g.opening.Load(); {
+	case opening == nil:
+		return nil, nil
+	case g.ended.Load():
+		return nil, ErrEnded
+	default:
+		return *opening, nil
+	}
+}
+
+// Await returns nil when the gate is open. An error is ErrEnded, or wraps ErrShut and the cause of ctx.
+func (g *Gate) Await(ctx context.Context) error { return await(ctx, g.Opening) }
+
+func await(ctx context.Context, try func() (retry <-chan struct{}, err error)) error {
+	for {
+		retry, err := try()
+		if retry == nil {
+			return err
 		}
 		select {
-		case <-*opening:
+		case <-retry:
 		case <-ctx.Done():
-			return context.Cause(ctx)
+			return fmt.Errorf("%w: %w", ErrShut, context.Cause(ctx))
 		}
 	}
-	return nil
 }
 
 // Shut holds up traffic, and voids the answers that members have given so far.
 func (g *Gate) Shut() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.mark++
+	g.shutLocked()
+}
+
+func (g *Gate) shutLocked() {
+	if g.ended.Load() {
+		return
+	}
 	g.opening.CompareAndSwap(nil, new(make(chan struct{})))
+	g.mark.Add(1) // second, or a Pass could be renewed for this mark at once
 	select {
 	case g.shuts <- struct{}{}:
 	default:
@@ -59,19 +99,33 @@ func (g *Gate) Shuts() <-chan struct{} { return g.shuts }
 
 // Mark is taken before members are asked, for Open.
 func (g *Gate) Mark() Mark {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.mark
+	g.noticeSleep()
+	return Mark(g.mark.Load())
 }
 
 // Open lets traffic pass, unless Shut was called after the mark was taken.
 func (g *Gate) Open(mark Mark) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if mark != g.mark {
+	if mark != Mark(g.mark.Load()) || g.ended.Load() {
 		return
 	}
 	if opening := g.opening.Swap(nil); opening != nil {
+		close(*opening)
+	}
+}
+
+// End leaves the gate as it is for good, since nobody would open it any more. Those who wait get ErrEnded.
+func (g *Gate) End() {
+	if g == nil {
+		return
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.ended.Swap(true) {
+		return
+	}
+	if opening := g.opening.Load(); opening != nil {
 		close(*opening)
 	}
 }

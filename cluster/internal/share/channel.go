@@ -42,24 +42,42 @@ type channel struct {
 
 // outgoing is what is left to write of a note.
 type outgoing struct {
+	state      string
 	kind       byte
 	head, body []byte
 }
 
-// send queues a note whose body is head and then body. It does not copy or change them.
-func (c *channel) send(kind byte, head, body []byte) {
+// send queues a note about a state, whose body is head and then body. It does not copy or change them.
+func (c *channel) send(state string, kind byte, head, body []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.out = append(c.out, outgoing{kind, head, body})
+	c.out = append(c.out, outgoing{state, kind, head, body})
 	c.Tether.Wake()
 }
 
-// appendPieces appends about a piece's worth of the queued notes.
-func (c *channel) appendPieces(b []byte) []byte {
+// appendMore is appendPieces, but waits for the Pass if there is nothing else to write.
+func (c *channel) appendMore(ctx context.Context, b []byte) []byte {
+	for {
+		more, held := c.appendPieces(b)
+		if !held || len(more) > 0 {
+			return more
+		}
+		if c.Pass.Await(ctx) != nil {
+			c.Tether.Close()
+			return nil
+		}
+	}
+}
+
+// appendPieces appends about a piece's worth of the queued notes. It stops at one that needs the Pass.
+func (c *channel) appendPieces(b []byte) (_ []byte, held bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for len(c.out) > 0 && len(b) < pieceSize {
 		note := &c.out[0]
+		if !IsReserved(note.state) && !c.Pass.IsValid() {
+			return b, true
+		}
 		if len(note.body) > pieceSize {
 			b = tether.AppendNote(b, wire.NotePiece, slices.Concat(note.head, note.body[:pieceSize]))
 			note.head, note.body = nil, note.body[pieceSize:]
@@ -69,7 +87,7 @@ func (c *channel) appendPieces(b []byte) []byte {
 		*note = outgoing{}
 		c.out = c.out[1:]
 	}
-	return b
+	return b, false
 }
 
 // run passes each whole note to handle, until that fails, the connection ends or ctx does. It closes the connection.
@@ -77,7 +95,7 @@ func (c *channel) run(ctx context.Context, handle func(kind byte, body []byte) e
 	defer context.AfterFunc(ctx, c.Tether.Close)()
 	defer c.dropPieces()
 	return c.Tether.Run(tether.Handler{
-		More: c.appendPieces,
+		More: func(b []byte) []byte { return c.appendMore(ctx, b) },
 		Late: func() {},
 		Note: func(kind byte, body []byte) error {
 			if kind == wire.NotePiece {

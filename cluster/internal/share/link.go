@@ -33,7 +33,7 @@ func (d delivery) size() int { return len(d.batch.changes.List) + deliveryCost }
 func (d delivery) sendOver(c *channel) {
 	changes := d.batch.changes
 	changes.Span = d.span
-	c.send(wire.NoteChanges, changes.Head(), changes.List)
+	c.send(changes.State, wire.NoteChanges, changes.Head(), changes.List)
 }
 
 // deliver puts a batch into the link of a hop. p.mu is held.

@@ -189,7 +189,7 @@ func (sh *Shared) fetch(ctx context.Context, peer Peer) (tell wire.Tell, err err
 	}
 	c := &channel{Conn: conn, sharer: sh.sharer}
 	ask := wire.Ask{State: sh.name, From: sh.sharer.self.ID, Others: sh.peers().writersBesides(peer.Instance), Digest: m.digest}
-	c.send(wire.NoteAsk, ask.Head(), m.summary)
+	c.send(sh.name, wire.NoteAsk, ask.Head(), m.summary)
 	var answer []byte
 	err = c.run(ctx, func(kind byte, body []byte) error {
 		if kind != wire.NoteTell {
@@ -200,6 +200,9 @@ func (sh *Shared) fetch(ctx context.Context, peer Peer) (tell wire.Tell, err err
 	})
 	if err != errTold {
 		return tell, cmp.Or(context.Cause(ctx), sh.sharer.cluster.Explain(err))
+	}
+	if err := conn.awaitPass(ctx, sh.name); err != nil {
+		return tell, err
 	}
 	allowed, err := conn.Writes(sh.name)
 	if err != nil {

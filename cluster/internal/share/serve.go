@@ -51,6 +51,9 @@ func (s *Sharer) takeChanges(c *channel, body []byte) error {
 	if err != nil {
 		return err
 	}
+	if err := c.awaitPass(s.ctx, changes.State); err != nil {
+		return err
+	}
 	allowed, err := c.Writes(changes.State)
 	if err != nil {
 		return err
@@ -124,7 +127,7 @@ func (s *Sharer) answer(c *channel, body []byte) (held int, err error) {
 	default:
 		tell = wire.Tell{Status: wire.TellBusy}
 	}
-	c.send(wire.NoteTell, tell.Head(), tell.Lacking)
+	c.send(ask.State, wire.NoteTell, tell.Head(), tell.Lacking)
 	return held, nil
 }
 

@@ -26,6 +26,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/internal/vigil"
 )
 
 const (
@@ -59,6 +60,17 @@ type Conn struct {
 
 	// Writes reports whether the peer may write a state. It fails once the peer's certificate is invalid.
 	Writes func(state string) (bool, error)
+
+	// Pass holds up the states that are not reserved. It may be nil.
+	Pass *vigil.Pass
+}
+
+// awaitPass returns nil once a state may be given to the peer, or taken from it.
+func (c Conn) awaitPass(ctx context.Context, state string) error {
+	if IsReserved(state) {
+		return nil
+	}
+	return c.Pass.Await(ctx)
 }
 
 // Cluster is what a Sharer needs of its node. No method is called under a lock of this package.

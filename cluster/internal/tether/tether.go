@@ -12,6 +12,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
@@ -42,6 +43,8 @@ type Conn struct {
 	in    *bufio.Reader
 	close func() // does not wait
 	wake  chan struct{}
+
+	closed atomic.Bool // close may take a moment, in which a revoked peer must get no further note
 
 	mu        sync.Mutex
 	beat      time.Duration
@@ -86,7 +89,10 @@ func (c *Conn) SetBeat(beat time.Duration) {
 }
 
 // Close ends the connection. It does not wait, and may be called again.
-func (c *Conn) Close() { c.close() }
+func (c *Conn) Close() {
+	c.closed.Store(true)
+	c.close()
+}
 
 // LocalAddr and RemoteAddr return the ends of the connection.
 func (c *Conn) LocalAddr() net.Addr  { return c.conn.LocalAddr() }
@@ -215,6 +221,9 @@ func (c *Conn) write(more func([]byte) []byte, ended <-chan struct{}) {
 		c.mu.Unlock()
 		if more != nil {
 			b = more(b)
+		}
+		if c.closed.Load() {
+			return
 		}
 		if len(b) > 0 {
 			if _, err := c.conn.Write(b); err != nil {

@@ -129,6 +129,16 @@ func (w *Writer) writeSealed(all bool) error {
 			w.mu.Unlock()
 			return nil
 		}
+		if !w.sealer.conn.pass.IsValid() {
+			w.mu.Unlock()
+			if !all {
+				return nil // the Writer's goroutine takes over
+			}
+			if err := w.release(); err != nil {
+				return err
+			}
+			continue
+		}
 		var err error
 		if wait {
 			w.watchStall()

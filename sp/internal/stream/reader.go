@@ -55,6 +55,10 @@ type Reader struct {
 	begun       time.Time
 	lastRead    atomic.Int64 // when something was read last, in nanoseconds after begun
 	ReadAt      time.Time    // the same, for the reading goroutine
+
+	hold       hold
+	held       bool          // bytes have arrived that wait for the Pass
+	interrupts chan struct{} // ends that wait
 }
 
 // ErrInterrupted is the error of Next after Interrupt.
@@ -64,8 +68,11 @@ var ErrInterrupted = errors.New("interrupted")
 func NewReader(conn net.Conn, raw syscall.RawConn, limit int, stall, poll time.Duration, stats *Counters) *Reader {
 	r := &Reader{conn: conn, raw: raw, max: limit, inPlace: InPlace, stall: stall, step: StallStep, stats: stats, begun: time.Now()}
 	r.poll.limit = poll
-	if c, ok := conn.(*tlsConn); ok && raw != nil {
-		r.tls = c
+	if c, ok := conn.(*tlsConn); ok {
+		r.hold, r.interrupts = c.hold, make(chan struct{}, 1)
+		if raw != nil {
+			r.tls = c
+		}
 	}
 	r.tryRead = r.readRaw
 	return r
@@ -74,6 +81,11 @@ func NewReader(conn net.Conn, raw syscall.RawConn, limit int, stall, poll time.D
 // Next waits for the next message, which is valid until the following call. If own is true, the
 // message has its own memory, which Keep can take.
 func (r *Reader) Next() (message []byte, own bool, err error) {
+	if r.held {
+		if err := r.release(); err != nil {
+			return nil, false, err
+		}
+	}
 	if r.want > 0 { // an interrupt came in the middle of it
 		return r.finishLarge()
 	}
@@ -131,7 +143,7 @@ func (r *Reader) Widen() { r.inPlace = ChunkSize/2 - wire.LengthSize }
 
 // Ready reports whether Next would not have to wait for a small message.
 func (r *Reader) Ready() bool {
-	if r.w-r.r < wire.LengthSize {
+	if r.held || r.w-r.r < wire.LengthSize {
 		return false
 	}
 	size := binary.BigEndian.Uint64(r.chunk[r.r:])
@@ -257,6 +269,11 @@ func (r *Reader) read() (int, error) {
 		r.ReadAt = time.Now()
 		r.lastRead.Store(int64(r.ReadAt.Sub(r.begun)))
 	}
+	if n > 0 && !r.hold.pass.IsValid() {
+		if err := r.release(); err != nil {
+			return n, err
+		}
+	}
 	switch {
 	case err == nil && n == 0:
 		return 0, io.EOF
@@ -363,6 +380,10 @@ func (r *Reader) Interrupt() {
 	defer r.deadline.Unlock()
 	r.interrupted.Store(true)
 	_ = r.conn.SetReadDeadline(longAgo)
+	select {
+	case r.interrupts <- struct{}{}:
+	default:
+	}
 }
 
 // Resume lets Next wait again after an interrupt.
@@ -386,7 +407,7 @@ func (r *Reader) Close() {
 
 // NextIf stores the next message, if that has arrived, is small and begins with head.
 func (r *Reader) NextIf(head [2]byte, message *[]byte) bool {
-	if r.w-r.r < wire.LengthSize+len(head) {
+	if r.held || r.w-r.r < wire.LengthSize+len(head) {
 		return false
 	}
 	size, from := binary.BigEndian.Uint64(r.chunk[r.r:]), r.r+wire.LengthSize

@@ -52,6 +52,14 @@ func (w *Writer) watchStall() {
 	_ = w.conn.SetWriteDeadline(due)
 }
 
+// endStall undoes watchStall. The caller holds mu.
+func (w *Writer) endStall() {
+	if w.stalling {
+		w.stalling = false
+		_ = w.conn.SetWriteDeadline(time.Time{})
+	}
+}
+
 func (w *Writer) beginStep() {
 	w.stallAt, w.stallDue = w.written, time.Now().Add(w.stall)
 	if w.Acknowledged != nil {

@@ -61,7 +61,7 @@ func ClientTLS(cfg *tls.Config, hostport string) *tls.Config {
 // StartTLS runs the TLS handshake. The caller sets conn's deadline and closes it after an error.
 func StartTLS(conn net.Conn, cfg *tls.Config, dialed bool) (*tlsConn, *tls.ConnectionState, error) {
 	under := &underTLS{Conn: conn}
-	c := &tlsConn{under: under}
+	c := &tlsConn{under: under, hold: hold{closing: make(chan struct{})}}
 	if dialed {
 		c.Conn = tls.Client(under, cfg)
 	} else {
@@ -88,6 +88,7 @@ func tlsError(err error) error {
 type tlsConn struct {
 	*tls.Conn
 	under *underTLS
+	hold
 
 	pendingErr error // of a read that brought something first; of the goroutine that reads
 
@@ -129,6 +130,7 @@ func (c *tlsConn) Close() error {
 	if !first {
 		return net.ErrClosed
 	}
+	close(c.closing)
 	if c.under.writing.Load() > 0 || c.under.broken.Load() {
 		// close_notify would not fit, and crypto/tls would wait.
 		err := c.under.Conn.Close()

@@ -308,10 +308,7 @@ func (w *Writer) becomeIdle() {
 	if w.streams { // the clock costs as much as all of this
 		w.idleSince = time.Since(epoch)
 	}
-	if w.stalling {
-		w.stalling = false
-		_ = w.conn.SetWriteDeadline(time.Time{})
-	}
+	w.endStall()
 	if len(w.segments) == 0 && w.tail != nil {
 		PutChunk(w.tail)
 		w.tail = nil

@@ -1,0 +1,52 @@
+package netconn
+
+import (
+	"context"
+	"os"
+	"time"
+)
+
+// While this node may have missed a revocation, a Conn writes nothing and keeps what arrives; see package vigil.
+
+// beginHolding follows the handshake, and returns nil once the peer is known to be trusted.
+func (c *Conn) beginHolding(ctx context.Context) error {
+	if c.tls == nil {
+		return nil
+	}
+	gate := c.network.vigil.Between(c.network.identity.Certificate(), c.proof.latest.Load().certificate)
+	first := gate.Pass(func() error { return c.checkCertificate(make(map[string]error)) }) // admit answers for the policy
+	c.records.pass = gate.Pass(func() error { return c.checkTrust(make(map[string]error)) })
+	c.records.awaitPass = func() error { return c.awaitPass(&c.readDeadline) }
+	return first.Await(ctx)
+}
+
+// awaitPass returns nil once bytes may pass. deadline is one of the two fields of c.
+func (c *Conn) awaitPass(deadline *time.Time) error {
+	for !c.records.pass.IsValid() {
+		changed := c.changed.Next()
+		retry, err := c.records.pass.Renew()
+		if retry == nil {
+			return err
+		}
+		if e := c.ended.Load(); e != nil && !e.readable {
+			return os.ErrDeadlineExceeded // as the socket says after endLocked
+		}
+		select {
+		case <-retry:
+		case <-changed:
+		case <-c.timerFor(deadline):
+			return os.ErrDeadlineExceeded
+		}
+	}
+	return nil
+}
+
+// timerFor returns a channel that is ready at the deadline, or nil without one.
+func (c *Conn) timerFor(deadline *time.Time) <-chan time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if deadline.IsZero() {
+		return nil
+	}
+	return time.After(time.Until(*deadline))
+}

@@ -1,0 +1,223 @@
+package state
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/vigil"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// talker is a node that takes data on every way, and notes it.
+type talker struct {
+	node
+	mu    sync.Mutex
+	heard map[string]bool
+}
+
+func (k *talker) note(text string) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.heard[text] = true
+}
+
+func (k *talker) noteLines(r io.Reader) {
+	for lines := bufio.NewScanner(r); lines.Scan(); {
+		k.note(lines.Text())
+	}
+}
+
+// heardOf returns what has arrived of a call of say.
+func (k *talker) heardOf(word string) []string {
+	for key := range k.all() {
+		k.note(key)
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(k.heard)), func(text string) bool { return !strings.HasPrefix(text, word) })
+}
+
+func (w *world) talker(name string) *talker {
+	k := &talker{heard: make(map[string]bool)}
+	mux := parley.NewMux()
+	must(w.t, mux.Func("news", func(_ context.Context, m unicast.Message) ([]byte, error) {
+		k.note(string(m.Body))
+		return nil, nil
+	}))
+	must(w.t, mux.RouteStream("news", unicast.StreamHandlerFunc(func(ctx context.Context, s *unicast.Stream) error {
+		k.noteLines(s.Reader(ctx))
+		return nil
+	})))
+	cfg := parley.Config{Name: name, Handler: mux, DataDir: filepath.Join(w.dir, name), Logger: slog.New(slog.NewTextHandler(w.log, nil))}
+	cfg.Cluster.Security = w.security(name)
+	k.Node = w.Start(cfg)
+	must(w.t, k.Enter("@"+name))
+
+	var err error
+	k.flags, err = parley.ShareMap[string](k.Node, "flags")
+	must(w.t, err)
+	_, err = parley.Subscribe(k.Node, name, func(_ context.Context, _ parley.Published, text string) error {
+		k.note(text)
+		return nil
+	})
+	must(w.t, err)
+	puller, err := sp.NewPuller(func(_ context.Context, in sp.Inbound) { k.note(string(in.Body)) }, w.SP(name, sp.Config{Logger: cfg.Logger}))
+	must(w.t, err)
+	w.t.Cleanup(func() { _ = puller.Close() })
+	_, err = puller.Offer(k.Cluster, name)
+	must(w.t, err)
+	listener, err := k.Listen("news")
+	must(w.t, err)
+	go func() {
+		if conn, err := listener.Accept(); err == nil {
+			defer conn.Close()
+			k.noteLines(conn)
+		}
+	}()
+	return k
+}
+
+// line has the open connections from one talker to another.
+type line struct {
+	from, to *talker
+	stream   *unicast.Stream
+	conn     net.Conn
+	pusher   *sp.Pusher
+}
+
+func (w *world) connect(from, to *talker) *line {
+	l := &line{from: from, to: to}
+	var err error
+	l.stream, err = from.Mail.Stream(w.t.Context(), to.Name(), "news")
+	must(w.t, err)
+	l.conn, err = from.Dial(w.t.Context(), to.Name(), "news")
+	must(w.t, err)
+	l.pusher, err = sp.NewPusher(w.SP(from.Name(), sp.Config{Logger: slog.New(slog.DiscardHandler)}))
+	must(w.t, err)
+	w.t.Cleanup(func() { _ = l.pusher.Close() })
+	must(w.t, l.pusher.Follow(from.Cluster, to.Name()))
+	for _, word := range []string{"cold ", "warm "} {
+		l.say(w.t.Context(), word+from.Name())
+		w.within(20*time.Second, "all ways work", func() bool { return len(to.heardOf(word+from.Name())) == ways })
+	}
+	return l
+}
+
+// ways is the number of messages of say.
+const ways = 12
+
+// say sends a message on each way. The errors do not matter, but what arrives.
+func (l *line) say(ctx context.Context, word string) {
+	n, to := l.from, l.to.Name()
+	by := func(way string) []byte { return []byte(word + " by " + way) }
+	go n.Mail.Send(ctx, to, "news", by("send"))
+	go n.Mail.Push(ctx, to, "news", by("push"))
+	go n.Mail.Send(ctx, "@"+to, "news", by("job"))
+	go n.Outbox.Put(ctx, to, "news", by("outbox"), outbox.Options{})
+	go n.Outbox.Put(ctx, "@"+to, "news", by("stored job"), outbox.Options{})
+	go parley.Publish(ctx, n.Node, to, string(by("topic")))
+	go n.Broadcast.Reliable(ctx, "news", by("broadcast"))
+	go n.Broadcast.BestEffort("news", by("gossip"))
+	go n.flags.Set(string(by("map")), "set")
+	go l.stream.Send(ctx, by("stream\n"))
+	go l.conn.Write(by("connection\n"))
+	go l.pusher.Send(ctx, by("socket"))
+}
+
+// wake lets the laptop miss a revocation list, and shuts its gate as a sleep does. The only node with the list is far.
+func (w *world) wake(laptop *talker, server *parley.Node, list string) {
+	w.CutLink(laptop.Name(), server.Name())
+	signed := w.sign(list)
+	_, err := server.Cluster.Identity().AcceptPublished(signed)
+	must(w.t, err)
+	must(w.t, server.Cluster.ReloadIdentity())
+	w.SetLink(laptop.Name(), server.Name(), parleytest.Link{RoundTrip: 300 * time.Millisecond})
+	w.Heal()
+	gate := vigil.Of(laptop.Cluster.Identity())
+	gate.Shut()
+	time.AfterFunc(time.Second, func() {
+		_, _ = laptop.Cluster.Identity().AcceptPublished(signed)
+		_ = laptop.Cluster.ReloadIdentity()
+		gate.Open(gate.Mark())
+	})
+}
+
+func TestWakingNodeHoldsEveryWay(t *testing.T) {
+	for _, leaf := range []bool{false, true} {
+		for revoked, want := range map[string]int{"peer": 0, "another": ways} {
+			t.Run(fmt.Sprintf("leaf=%v/revoked=%s", leaf, revoked), func(t *testing.T) {
+				simulate(t, func(t *testing.T, w *world) {
+					w.secure("")
+					server, peer := w.bare("server"), w.talker("peer")
+					w.SetDialable("laptop", !leaf)
+					laptop := w.talker("laptop")
+					w.Converge()
+					out, in := w.connect(laptop, peer), w.connect(peer, laptop)
+
+					w.wake(laptop, server, "node:"+revoked)
+					out.say(t.Context(), "secret")
+					in.say(t.Context(), "order")
+					time.Sleep(20 * time.Second)
+					if given, taken := peer.heardOf("secret"), laptop.heardOf("order"); len(given) != want || len(taken) != want {
+						t.Errorf("the laptop has given %q, and taken %q", given, taken)
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestHeldCallsKeepTheirLimits(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure("")
+		server, peer, laptop := w.bare("server"), w.talker("peer"), w.talker("laptop")
+		w.Converge()
+		out, in := w.connect(laptop, peer), w.connect(peer, laptop)
+		w.wake(laptop, server, "node:another")
+		const brief = 20 * time.Millisecond
+		begun := time.Now()
+
+		must(t, laptop.Mail.Send(w.timeout(brief), "laptop", "news", nil))
+		_, opening := laptop.Mail.Stream(w.timeout(brief), "peer", "news")
+		for _, err := range []error{laptop.Mail.Send(w.timeout(brief), "peer", "news", nil), opening} {
+			failure, _ := errors.AsType[*unicast.Error](err)
+			if !errors.Is(err, vigil.ErrShut) || !errors.Is(err, context.DeadlineExceeded) || failure.Outcome != unicast.NotDelivered {
+				t.Errorf("a call: %v", err)
+			}
+		}
+		if _, err := laptop.Dial(w.timeout(brief), "peer", "news"); !errors.Is(err, vigil.ErrShut) {
+			t.Errorf("a dial: %v", err)
+		}
+		must(t, out.conn.SetWriteDeadline(time.Now().Add(brief)))
+		if n, err := out.conn.Write([]byte("late")); n > 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("a write: %d bytes, %v", n, err)
+		}
+
+		must(t, out.conn.SetWriteDeadline(time.Time{}))
+		out.say(t.Context(), "last")
+		in.say(t.Context(), "last")
+		time.Sleep(brief)
+		_ = out.pusher.Close()
+		_ = laptop.Close()
+		if took := time.Since(begun); took > 20*brief {
+			t.Errorf("the calls and Close took %v", took)
+		}
+	})
+}
