@@ -76,6 +76,7 @@ func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream
 				s, failure = m.streams.open(c.ctx, w.Name, topic, 0)
 			}
 			if failure == nil {
+				s.noteGroup(group)
 				return s, nil
 			}
 			failure.Node = w.Name

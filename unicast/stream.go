@@ -65,6 +65,8 @@ type Stream struct {
 	reset    codec.StreamAck // why this side aborted it; zero: it did not
 	handling bool            // its handler runs
 	holders  int             // goroutines that keep its place, see hold
+	caller   string          // of an accepted one: the name of its opener's latest connection
+	group    string          // that it was opened at, or ""
 
 	// The state of the pump.
 	pumping       bool        // it was started

@@ -83,6 +83,9 @@ func (x *streams) receive(env *codec.Envelope, in *sp.Inbound) (status codec.Sta
 	}
 
 	s, final := x.find(key)
+	if s != nil && in != nil {
+		s.checkCaller(in.Peer)
+	}
 	switch {
 	case f.Fetch && !f.Open:
 		return s.serveFetch(&f, in)
@@ -137,7 +140,9 @@ func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Head
 		owner: trusted, pickup: newPickup(f.Fetch), handling: true,
 	}
 	authenticated := in != nil && in.Peer != ""
-	if in != nil && !authenticated {
+	if authenticated {
+		s.caller = in.Peer
+	} else if in != nil {
 		s.owner = places.Owner(in.Remote) // all relayed streams have one owner together
 	}
 	// A node that has restarted can call before gossip announces it.

@@ -12,17 +12,19 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// watch ends the streams whose peers are gone or silent. It runs while there are streams.
+// watch ends the streams whose peers are gone, silent or no longer allowed. It runs while there are streams.
 func (x *streams) watch() {
 	m := x.m
 	ticker := time.NewTicker(max(min(m.cfg.StreamTimeout/12, time.Second), time.Millisecond))
 	defer ticker.Stop()
-	changed := m.pool.Changed()
+	changed, policy := m.pool.Changed(), m.policyChanged()
 	for {
 		select {
 		case <-ticker.C:
 		case <-changed:
 			changed = m.pool.Changed()
+		case <-policy:
+			policy = m.policyChanged()
 		case <-m.ctx.Done():
 			return
 		}
@@ -31,6 +33,7 @@ func (x *streams) watch() {
 		}
 		x.followPeers()
 		for _, s := range x.all() {
+			s.checkPolicy()
 			s.check()
 		}
 	}

@@ -1,0 +1,46 @@
+package state
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+func TestNewPolicyEndsTheStreamsThatItForbids(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure("")
+		server, kept, barred := w.talker("server"), w.talker("kept"), w.talker("barred")
+		w.Converge()
+		open := func(from *talker, to string) *unicast.Stream {
+			s, err := from.Mail.Stream(t.Context(), to, "news")
+			must(t, err)
+			return s
+		}
+		allowed, busy, idle, atGroup := open(kept, "server"), open(barred, "server"), open(barred, "server"), open(server, "@barred")
+
+		policy := "node:kept stream news\nnode:kept enter barred\n"
+		must(t, os.WriteFile(filepath.Join(server.Cluster.Identity().Dir(), identity.FilePolicy), []byte(policy), 0o600))
+		must(t, server.Cluster.ReloadIdentity())
+		_ = busy.Send(t.Context(), []byte("from barred\n"))
+		must(t, allowed.Send(t.Context(), []byte("from kept\n")))
+
+		for _, s := range []*unicast.Stream{busy, idle} {
+			if _, err := s.Recv(w.timeout(time.Second)); !errors.Is(err, unicast.ErrStreamReset) || !strings.Contains(err.Error(), "policy") {
+				t.Errorf("the opener is told: %v", err)
+			}
+		}
+		if _, err := atGroup.Recv(w.timeout(time.Second)); !errors.Is(err, unicast.ErrForbidden) {
+			t.Errorf("the stream to a group: %v", err)
+		}
+		time.Sleep(time.Second)
+		if heard := server.heardOf("from"); len(heard) != 1 || heard[0] != "from kept" {
+			t.Errorf("the handlers have read %q", heard)
+		}
+	})
+}
