@@ -5,7 +5,6 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -14,7 +13,6 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/durable"
 )
 
 // maxKeys is how many keys a Keyring can have.
@@ -36,6 +34,11 @@ type Keyring struct {
 	changing sync.Mutex               // held during a change, which may wait for the disk
 	path     string                   // empty: the ring is kept in memory only
 	state    atomic.Pointer[keyState] // read for every packet
+
+	// See keyfile.go.
+	origin   string       // the ID of the first key in the file at path
+	fallback *keyFallback // nil unless a node uses the ring
+	unstored atomic.Pointer[identity.Warning]
 }
 
 // keyState is replaced, never changed.
@@ -71,7 +74,8 @@ func NewKeyring(keys ...[]byte) (*Keyring, error) {
 }
 
 // LoadKeyring reads a file with one base64 key a line, the primary key first. It rejects a world-readable file.
-// Each change of the ring is written to the file before it takes effect, with Since in a comment.
+// Each change of the ring is written to the file before it takes effect, with Since in a comment. If the file cannot be
+// written, a Node that uses the ring stores it in Config.DataDir, or else warns. The later keys win at its next start.
 func LoadKeyring(path string) (*Keyring, error) {
 	b, err := identity.ReadSecret(path)
 	if err != nil {
@@ -81,7 +85,7 @@ func LoadKeyring(path string) (*Keyring, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	k.path = path
+	k.path, k.origin = path, k.IDs()[0]
 	return k, nil
 }
 
@@ -215,8 +219,8 @@ func (k *Keyring) change(f func(*keyState) error) error {
 	}
 	s.since = s.since.UTC().Truncate(time.Millisecond)
 	if k.path != "" && (!slices.Equal(s.keys, k.all()) || !s.since.Equal(k.Since())) {
-		if err := durable.WriteFile(k.path, 0o600, encodeKeyring(s.keys, s.since)); err != nil {
-			return fmt.Errorf("%s could not be written: %w", filepath.Base(k.path), err)
+		if err := k.store(s); err != nil {
+			return err
 		}
 	}
 	k.state.Store(s)

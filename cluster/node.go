@@ -96,6 +96,7 @@ func Start(cfg Config) (*Node, error) {
 	n.publisher.spreadCertificate()
 	n.transport.Hidden.Store(s.Hidden)
 	if n.identity != nil {
+		s.keys.useFallback(s.DataDir, n.log)
 		vigil.Attach(n.identity, n.gate)
 		n.revocations.start()
 	}

@@ -1,6 +1,10 @@
 package cluster
 
-import "github.com/parley-mesh/parley/identity"
+import (
+	"slices"
+
+	"github.com/parley-mesh/parley/identity"
+)
 
 // keyAlone is the warning for a node that offers services beyond loopback with a gossip key and no identity.
 var keyAlone = identity.Warning{
@@ -16,7 +20,7 @@ const adviceIdentity = "give the node an identity (parley.Config.Identity, clust
 func (n *Node) Warnings() []identity.Warning {
 	switch {
 	case n.identity != nil:
-		return append(n.identity.Warnings(), n.revocations.warnings()...)
+		return slices.Concat(n.identity.Warnings(), n.revocations.warnings(), n.Keys().warnings())
 	case n.publisher.hasOfferedOpenly():
 		return []identity.Warning{keyAlone}
 	}
