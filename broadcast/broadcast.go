@@ -142,8 +142,10 @@ type Broadcaster struct {
 
 	ctx      context.Context // ends with Close, cause ErrClosed
 	cancel   context.CancelCauseFunc
-	detach   func() // nil until gossip is attached
-	reserved bool   // the overlay's topic is ours
+	detach   func()   // nil until gossip is attached
+	reserved []string // the overlay's topics that are ours
+
+	tellsClock atomic.Bool // see tellClock
 
 	queue   *queue                 // to the worker; idle without a handler
 	byTopic *handoff.Lanes[string] // from the worker; nil if it runs the handler itself
@@ -207,20 +209,34 @@ func Open(g Gossip, s Sender, h Handler, cfg Config) (*Broadcaster, error) {
 		_ = b.Close()
 		return nil, fmt.Errorf("broadcast: open on %s: %w", b.self, err)
 	}
-	if s != nil && h != nil {
-		if err = s.Reserve(reliableTopic, b.accept); err != nil {
-			_ = b.Close()
-			return nil, fmt.Errorf("broadcast: open on %s: %w", b.self, err)
-		}
-		b.reserved = true
-		if _, ok := g.(roster); ok {
-			if err = s.Reserve(downTopic, b.answerDown); err != nil {
-				_ = b.Close()
-				return nil, fmt.Errorf("broadcast: open on %s: %w", b.self, err)
-			}
-		}
+	if err := b.reserveTopics(); err != nil {
+		_ = b.Close()
+		return nil, fmt.Errorf("broadcast: open on %s: %w", b.self, err)
 	}
 	return b, nil
+}
+
+// reserveTopics takes the overlay's topics that this Broadcaster answers.
+func (b *Broadcaster) reserveTopics() error {
+	_, hasRoster := b.gossip.(roster)
+	for _, r := range []struct {
+		topic  string
+		needed bool
+		answer func(ctx context.Context, from string, body []byte) ([]byte, error)
+	}{
+		{reliableTopic, b.handler != nil, b.accept},
+		{downTopic, b.handler != nil && hasRoster, b.answerDown},
+		{clockTopic, b.identity != nil, b.takeClock},
+	} {
+		if b.sender == nil || !r.needed {
+			continue
+		}
+		if err := b.sender.Reserve(r.topic, r.answer); err != nil {
+			return err
+		}
+		b.reserved = append(b.reserved, r.topic)
+	}
+	return nil
 }
 
 // budgetOf returns the node's memory budget, or one of its own for a Sender that has none.
@@ -264,10 +280,9 @@ func (b *Broadcaster) Close() error {
 	}
 	b.running.Wait()
 	b.byTopic.Wait()
-	if b.reserved {
+	for _, topic := range b.reserved {
 		// After the wait: until here the others are told that we are closing.
-		_ = b.sender.Reserve(reliableTopic, nil)
-		_ = b.sender.Reserve(downTopic, nil)
+		_ = b.sender.Reserve(topic, nil)
 	}
 	return nil
 }

@@ -46,17 +46,17 @@ type fakeNode struct {
 	mailbox bool               // fixed before open
 	id      *identity.Identity // the same; nil: names are claims
 
-	mu       sync.Mutex
-	budget   error // what Gossip answers
-	down     bool
-	inbox    [][]byte
-	gossiped int // Gossip calls, relays included
-	arrived  chan struct{}
-	receive  func([]byte)
-	state    func() []byte
-	merge    func([]byte, bool)
-	fresh    bool
-	reserved func(context.Context, string, []byte) ([]byte, error)
+	mu              sync.Mutex
+	budget          error // what Gossip answers
+	down            bool
+	inbox           [][]byte
+	gossiped        int // Gossip calls, relays included
+	arrived         chan struct{}
+	receive         func([]byte)
+	state           func() []byte
+	merge           func([]byte, bool)
+	fresh           bool
+	reserved, clock func(context.Context, string, []byte) ([]byte, error)
 
 	pumping sync.WaitGroup
 	stop    chan struct{}
@@ -293,6 +293,10 @@ func (f *fakeNode) SendReliable(ctx context.Context, node string, payload []byte
 func (f *fakeNode) Reserve(topic string, fn func(context.Context, string, []byte) ([]byte, error)) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if topic == clockTopic {
+		f.clock = fn
+		return nil
+	}
 	if fn != nil && f.reserved != nil {
 		return errors.New("topic is reserved already")
 	}
@@ -306,9 +310,9 @@ func (f *fakeNode) SendReserved(ctx context.Context, node, topic string, body []
 		return errDown
 	}
 	to.mu.Lock()
-	fn := to.reserved
+	fn := map[string]func(context.Context, string, []byte) ([]byte, error){"$broadcast": to.reserved, clockTopic: to.clock}[topic]
 	to.mu.Unlock()
-	if fn == nil || topic != "$broadcast" {
+	if fn == nil {
 		return errNoListener
 	}
 	answer := make(chan error, 1)

@@ -94,6 +94,7 @@ func (b *Broadcaster) proveNews(l *letter) error {
 	switch {
 	case age > maxRecentAge+maxSkew:
 		err = fmt.Errorf("sent %v ago by the local clock: it is a replay, or a clock is wrong", age.Round(time.Second))
+		b.tellClock(l.env.From)
 	case forgotten:
 		err = errForgotten
 	default:

@@ -3,6 +3,7 @@ package broadcast
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"log/slog"
 	"os"
@@ -257,5 +258,34 @@ func broadcastPolicy(t *testing.T) {
 	}
 	if s := strict.all.Stats(); s.Forbidden != 2 || s.GossipRelayed != 2 {
 		t.Errorf("%+v", s)
+	}
+}
+
+func TestSenderIsToldThatItsClockIsBehind(t *testing.T) {
+	for behind, lines := range map[time.Duration]int{10 * time.Minute: 1, 0: 0} { // 0: the message is a replay
+		synctest.Test(t, func(t *testing.T) {
+			nodes := newNetwork(t).certified("", "node1", "node2")
+			sender, receiver := nodes[0], nodes[1]
+			var log bytes.Buffer
+			sender.open(nil, Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+			receiver.open(receiver.got, Config{})
+			take, notices := sender.clock, 0
+			sender.clock = func(ctx context.Context, from string, body []byte) ([]byte, error) {
+				notices++
+				theirs := binary.BigEndian.Uint64(body) + uint64(behind.Seconds())
+				return take(ctx, from, binary.BigEndian.AppendUint64(nil, theirs))
+			}
+			payload, err := sender.all.sign(gossipFrom(t, "node1", sender.instance, uint64(time.Now().Add(-10*time.Minute).UnixNano()), "late"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			for range 100 {
+				receiver.all.receive(payload)
+			}
+			synctest.Wait()
+			if notices != 1 || strings.Count(log.String(), "peer=node2 behind=") != lines {
+				t.Errorf("%v behind: %d notices, and the log says %q", behind, notices, log.String())
+			}
+		})
 	}
 }

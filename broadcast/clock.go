@@ -1,0 +1,47 @@
+package broadcast
+
+import (
+	"context"
+	"encoding/binary"
+	"log/slog"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// The gossip of a node whose clock is far behind looks like a replay, and is dropped. Nothing acknowledges gossip, so
+// the receiver sends that node its own time: 8 bytes, Unix seconds, big endian. After a true replay the clocks agree,
+// and the notice has no effect.
+
+const (
+	clockTopic = "$broadcast.clock"
+	clockPause = 10 * time.Second // between two notices of one receiver, and the time limit of each
+)
+
+// tellClock sends node a notice, unless one has just been sent. It does not wait.
+func (b *Broadcaster) tellClock(node string) {
+	if b.sender == nil || node == b.self || b.tellsClock.Swap(true) || !b.begin() {
+		return
+	}
+	go func() {
+		defer b.running.Done()
+		defer b.tellsClock.Store(false)
+		ctx, cancel := context.WithTimeout(b.ctx, clockPause)
+		defer cancel()
+		now := binary.BigEndian.AppendUint64(nil, uint64(time.Now().Unix()))
+		_ = b.sender.SendReserved(ctx, node, clockTopic, now) // the drop is logged here in any case
+		await.Sleep(ctx, clockPause)
+	}()
+}
+
+// takeClock handles a notice.
+func (b *Broadcaster) takeClock(_ context.Context, from string, body []byte) ([]byte, error) {
+	if len(body) < 8 {
+		return nil, malformed("a time has 8 bytes, not %d", len(body))
+	}
+	if behind := time.Until(time.Unix(int64(binary.BigEndian.Uint64(body)), 0)); behind > maxSkew {
+		b.log.Warn(`a peer drops this node's best-effort broadcasts, since this clock is behind its own; set the clock that "parley doctor" names`,
+			slog.String("peer", from), slog.Duration("behind", behind.Round(time.Second)))
+	}
+	return nil, nil
+}
