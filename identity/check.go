@@ -1,55 +1,84 @@
 package identity
 
 import (
+	"bytes"
 	"crypto/x509"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/charter"
 )
 
-// check says whose certificate it is, if it is to be believed at that time. An authority of ca.crt has signed
-// it itself: to look for a way through certificates that a stranger brings along takes a hundred times as long.
+// check says whose certificate it is, if it is to be believed at that time.
 func (s *state) check(leaf *x509.Certificate, now time.Time) (*Peer, error) {
+	c, err := s.verify(leaf, now)
+	return c.peer, err
+}
+
+func (s *state) verify(leaf *x509.Certificate, now time.Time) (checked, error) {
 	cluster, p, err := PeerOf(leaf)
 	if err != nil {
-		return nil, &PeerError{Err: fmt.Errorf("%w: %w", ErrNotANode, err)}
+		return checked{}, &PeerError{Err: fmt.Errorf("%w: %w", ErrNotANode, err)}
 	}
-	refuse := func(err error) (*Peer, error) { return nil, &PeerError{Name: p.Name, Err: err} }
+	c := checked{cert: leaf, peer: p, until: leaf.NotAfter}
+	isPass := charter.IsPass(leaf)
+	if !isPass {
+		err = s.checkIssued(p.Name, leaf, now)
+	} else if cluster == s.cluster {
+		c.until, err = s.checkPass(leaf, now)
+	}
+	switch {
+	case err != nil:
+	case cluster != s.cluster:
+		err = fmt.Errorf("%w, %s; this one is %s", ErrOtherCluster, cluster, s.cluster)
+	case s.isRevoked(s.holder.State(), p):
+		err = ErrRevoked
+	}
+	if err != nil {
+		return checked{}, &PeerError{Name: p.Name, Err: err}
+	}
+	if isPass && c.until.Equal(leaf.NotAfter) {
+		s.holder.NoteValid(p.Name, leaf)
+	}
+	return c, nil
+}
+
+// checkIssued is check for a certificate of an authority. One of ca.crt must have signed it itself: to look for a way
+// through certificates that a stranger brings along takes a hundred times as long.
+func (s *state) checkIssued(name string, leaf *x509.Certificate, now time.Time) error {
 	if !usable(leaf.PublicKey) {
-		return refuse(fmt.Errorf("%w: its key is neither Ed25519 nor ECDSA P-256", ErrNotANode))
+		return fmt.Errorf("%w: its key is neither Ed25519 nor ECDSA P-256", ErrNotANode)
 	}
 	for _, usage := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {
 		if !slices.Contains(leaf.ExtKeyUsage, usage) {
-			return refuse(fmt.Errorf("%w: it must be for clients and for servers", ErrNotANode))
+			return fmt.Errorf("%w: it must be for clients and for servers", ErrNotANode)
 		}
 	}
-	options := x509.VerifyOptions{Roots: s.roots, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}}
-	if err := s.inTime(leaf, now); err != nil {
-		return refuse(err)
+	if err := inTime(leaf.NotBefore, leaf.NotAfter, now); err != nil {
+		return err
 	}
-	if _, err := leaf.Verify(options); err != nil {
-		if _, unknown := errors.AsType[x509.UnknownAuthorityError](err); unknown {
-			err = ErrStranger
-		}
-		return refuse(err)
+	if s.holder.State().Adopted(name, leaf) != nil {
+		return nil // whatever has become of its authority
 	}
-	if s.cluster != "" && cluster != s.cluster { // its own, when it is read
-		return refuse(fmt.Errorf("%w, %s; this one is %s", ErrOtherCluster, cluster, s.cluster))
+	_, err := leaf.Verify(x509.VerifyOptions{Roots: s.roots, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
+	if _, unknown := errors.AsType[x509.UnknownAuthorityError](err); !unknown {
+		return err
 	}
-	if s.revoked.has(p) {
-		return refuse(ErrRevoked)
+	if slices.ContainsFunc(s.retired, func(a *x509.Certificate) bool { return bytes.Equal(a.SubjectKeyId, leaf.AuthorityKeyId) }) {
+		return fmt.Errorf("%w, or that was replaced", ErrStranger)
 	}
-	return p, nil
+	return ErrStranger
 }
 
-func (s *state) inTime(leaf *x509.Certificate, now time.Time) error {
+func inTime(from, until, now time.Time) error {
 	switch {
-	case now.After(leaf.NotAfter):
-		return fmt.Errorf("%w: on %s, and the clock here says %s", ErrExpired, leaf.NotAfter.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
-	case now.Before(leaf.NotBefore):
+	case now.After(until):
+		return fmt.Errorf("%w: on %s, and the clock here says %s", ErrExpired, until.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
+	case now.Before(from):
 		return fmt.Errorf("%w: it begins at %s, and the clock here says %s; one of the two clocks is wrong", ErrNotYetValid,
-			leaf.NotBefore.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
+			from.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
 	}
 	return nil
 }
@@ -72,7 +101,7 @@ func (id *Identity) Known(text string) (*Peer, error) {
 		}
 		s.peers.put(text, p)
 	}
-	if s.revoked.has(p) {
+	if s.isRevoked(s.holder.State(), p) {
 		return nil, &PeerError{Name: p.Name, Err: ErrRevoked}
 	}
 	return p, nil

@@ -8,7 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/charter"
 )
 
 // A certificate that travels in gossip has to be small. Most of it is known already to
@@ -23,8 +26,9 @@ const (
 
 // checked is a certificate that was believed once, under this list of the revoked; its time is looked at again.
 type checked struct {
-	cert *x509.Certificate
-	peer *Peer
+	cert  *x509.Certificate
+	peer  *Peer
+	until time.Time
 }
 
 var (
@@ -39,9 +43,12 @@ func issuerID(cert *x509.Certificate) []byte {
 }
 
 // pack makes the compact form of a node's own certificate.
-func (id *Identity) pack(s *state) ([]byte, error) {
+func (s *state) pack() ([]byte, error) {
+	if pass, err := charter.PassOf(s.leaf); err == nil {
+		return packPass(pass), nil
+	}
 	var issuer *x509.Certificate
-	for _, a := range s.authorities {
+	for _, a := range slices.Concat(s.authorities, s.retired) {
 		if s.leaf.CheckSignatureFrom(a) == nil {
 			issuer = a
 			break
@@ -79,7 +86,7 @@ func (id *Identity) unpack(s *state, compact []byte) (checked, error) {
 func (id *Identity) verifyDER(s *state, der []byte) (checked, error) {
 	now, sum := time.Now(), sha256.Sum256(der)
 	if c, ok := s.leaves.get(sum); ok {
-		if err := s.inTime(c.cert, now); err != nil {
+		if err := inTime(c.cert.NotBefore, c.until, now); err != nil {
 			return checked{}, &PeerError{Name: c.peer.Name, Err: err}
 		}
 		if _, ok := id.certificates.get(sum); !ok {
@@ -91,11 +98,10 @@ func (id *Identity) verifyDER(s *state, der []byte) (checked, error) {
 	if err != nil {
 		return checked{}, &PeerError{Err: fmt.Errorf("%w: %w", errCompact, err)}
 	}
-	p, err := s.check(cert, now)
+	c, err := s.verify(cert, now)
 	if err != nil {
 		return checked{}, err
 	}
-	c := checked{cert, p}
 	id.certificates.put(sum, der)
 	s.leaves.put(sum, c)
 	return c, nil
@@ -105,7 +111,7 @@ func (id *Identity) decompress(s *state, compact []byte) ([]byte, error) {
 	if len(compact) <= issuerBytes || len(compact) > maxCompact {
 		return nil, errCompact
 	}
-	for _, a := range s.authorities {
+	for _, a := range slices.Concat(s.authorities, s.retired) {
 		if !bytes.Equal(issuerID(a), compact[:issuerBytes]) {
 			continue
 		}
@@ -128,5 +134,5 @@ func (id *Identity) decompress(s *state, compact []byte) ([]byte, error) {
 		}
 		return der, nil
 	}
-	return nil, ErrStranger
+	return unpackPass(s.cluster, compact)
 }

@@ -28,6 +28,8 @@
 //	revoked     optional: nodes and certificates to reject
 //	revoked.signed  optional: more of those, from Authority.SignRevoked; a node stores what the cluster has
 //	policy      optional: which nodes may send what; without it, everything is allowed
+//	trust       written by the node, in a cluster with invitations: the renewed certificate, the gossip key,
+//	            and what the authority has published. It takes the place of node.crt and gossip.key
 //
 // Replace files by renaming, so that no node reads half of one. If revoked or policy is empty,
 // or vanishes while the node runs, that is an error and the last contents still apply. To

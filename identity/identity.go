@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/fileerr"
 )
 
@@ -20,9 +21,12 @@ import (
 // its policy. It is safe for concurrent use.
 type Identity struct {
 	dir     string
+	holder  *charter.Holder
 	current atomic.Pointer[state]
 
-	reloadErr atomic.Pointer[error] // of the last Reload; nil if it succeeded
+	reloading      sync.Mutex            // taken before mu
+	mayHaveExpired bool                  // see loadUnchecked
+	reloadErr      atomic.Pointer[error] // of the last Reload; nil if it succeeded
 
 	mu    sync.Mutex // of those who replace current
 	files [sha256.Size]byte
@@ -34,8 +38,17 @@ type Identity struct {
 
 // state is what is in force between two changes. It is never changed, but for its caches.
 type state struct {
-	contents
+	contents // files, as the charter amends them
+	files    contents
+	roots    *x509.CertPool
+	policies []*policy
 	replaced chan struct{} // closed when the next state is installed
+
+	// See charter.go.
+	holder  *charter.Holder
+	rulings uint64
+	pass    *charter.Pass
+	retired []*x509.Certificate
 
 	// See published.go.
 	published     published
@@ -45,20 +58,6 @@ type state struct {
 
 	peers  recent[string, *Peer]              // by their String
 	leaves recent[[sha256.Size]byte, checked] // by their hash
-}
-
-// contents is what one reading of the directory gave.
-type contents struct {
-	cluster     string
-	self        *Peer
-	chain       tls.Certificate
-	leaf        *x509.Certificate
-	authorities []*x509.Certificate
-	roots       *x509.CertPool
-	compact     []byte  // leaf, as seals carry it
-	listed      revoked // in the file
-	policy      *policy
-	warnings    []Warning
 }
 
 // Load reads an identity directory, as Authority.Issue writes it. An error names the file and
@@ -79,28 +78,32 @@ func Load(dir string) (*Identity, error) {
 //
 // A running cluster.Node reloads every ten seconds, and at once on its ReloadIdentity.
 func (id *Identity) Reload() (changed bool, err error) {
-	id.mu.Lock()
-	defer id.mu.Unlock()
-	changed, err = id.reload()
-	if err != nil {
+	id.reloading.Lock()
+	defer id.reloading.Unlock()
+	before := id.current.Load()
+	if err := id.reload(); err != nil {
 		id.reloadErr.Store(&err)
+		return false, err
 	}
-	return changed, err
+	id.holder.Reload(id.current.Load().files.forHolder())
+	return id.current.Load() != before, nil
 }
 
 // reload clears reloadErr before it announces a change, so that Warnings is up to date by then.
-func (id *Identity) reload() (changed bool, err error) {
+func (id *Identity) reload() error {
+	id.mu.Lock()
+	defer id.mu.Unlock()
 	s, files, err := id.read()
 	if err != nil {
-		return false, fmt.Errorf("identity: %w", err)
+		return fmt.Errorf("identity: %w", err)
 	}
 	old := id.current.Load()
 	if old != nil && files == id.files && bytes.Equal(s.signed, old.signed) {
 		id.reloadErr.Store(nil)
-		return false, nil
+		return nil
 	}
 	if old != nil && (old.self.Name != s.self.Name || old.cluster != s.cluster) {
-		return false, fmt.Errorf("identity: %s is now for %s of %s; this node is %s of %s, until it is started again",
+		return fmt.Errorf("identity: %s is now for %s of %s; this node is %s of %s, until it is started again",
 			filepath.Join(id.dir, FileCertificate), s.self.Name, s.cluster, old.self.Name, old.cluster)
 	}
 	id.current.Store(s)
@@ -109,10 +112,11 @@ func (id *Identity) reload() (changed bool, err error) {
 	if old != nil {
 		close(old.replaced)
 	}
-	return true, nil
+	return nil
 }
 
-// Changed returns a channel that is closed when Reload next finds a change, or AcceptPublished makes one.
+// Changed returns a channel that is closed at the next change: of the files, of what the cluster has published, or
+// by a renewal.
 func (id *Identity) Changed() <-chan struct{} { return id.current.Load().replaced }
 
 // Dir returns the directory given to Load.
@@ -127,101 +131,55 @@ func (id *Identity) Cluster() string { return id.current.Load().cluster }
 // Certificate returns the node's certificate, which must not be modified.
 func (id *Identity) Certificate() *x509.Certificate { return id.current.Load().leaf }
 
-func (id *Identity) read() (*state, [sha256.Size]byte, error) {
-	sum := sha256.New()
-	note := func(b []byte, err error) ([]byte, error) {
-		fmt.Fprintf(sum, "%d ", len(b))
-		sum.Write(b)
-		return b, err
-	}
-	fault := func(name string, err error) (*state, [sha256.Size]byte, error) {
-		return nil, [sha256.Size]byte{}, fileerr.In(name, fmt.Errorf("%s: %w", filepath.Join(id.dir, name), err))
-	}
-	s := &state{contents: contents{roots: x509.NewCertPool()}, replaced: make(chan struct{})}
-	var err error
-	if s.authorities, err = readAuthorities(id.dir); err != nil {
-		return nil, [sha256.Size]byte{}, fileerr.In(FileAuthority, err)
-	}
-	for _, a := range s.authorities {
-		s.roots.AddCert(a)
-		_, _ = note(a.Raw, nil)
-	}
-	text, err := note(read(id.dir, FileCertificate, false))
-	if err != nil {
-		return nil, [sha256.Size]byte{}, err
-	}
-	secret, err := note(readSecret(id.dir, FileKey))
-	if err != nil {
-		return nil, [sha256.Size]byte{}, err
-	}
-	key, err := parseKey(filepath.Join(id.dir, FileKey), secret)
-	if err != nil {
-		return nil, [sha256.Size]byte{}, err
-	}
-	s.chain = tls.Certificate{Certificate: blocks(text, pemCertificate), PrivateKey: key}
-	if len(s.chain.Certificate) == 0 {
-		return fault(FileCertificate, notPEM("certificate", text))
-	}
-	if s.leaf, err = x509.ParseCertificate(s.chain.Certificate[0]); err != nil {
-		return fault(FileCertificate, err)
-	}
-	s.chain.Leaf = s.leaf
-	if !matches(s.leaf, key) {
-		return fault(FileCertificate, fmt.Errorf("its key is not the one in %s; a new certificate has both", FileKey))
-	}
-	if s.cluster, s.self, err = PeerOf(s.leaf); err != nil {
-		return fault(FileCertificate, err)
-	}
+// read returns the next state, and a hash of what the directory has given to it.
+func (id *Identity) read() (_ *state, sum [sha256.Size]byte, err error) {
 	old := id.current.Load()
-	if text, err = note(id.readList(FileRevoked, old != nil && old.listed.isThere())); err != nil {
-		return nil, [sha256.Size]byte{}, fileerr.In(FileRevoked, err)
+	var before contents
+	if old != nil {
+		before = old.files
+		before.policy = old.policy // a copy that does not apply may be deleted
 	}
-	if text == nil {
-		s.warnings = misnamed(id.dir, FileRevoked)
-	} else if s.listed, s.warnings, err = parseLines(FileRevoked, text, parseRevoked); err != nil {
-		return fault(FileRevoked, err)
+	r, err := id.readContents(&before)
+	if err != nil {
+		return nil, sum, err
 	}
-	s.revoked = s.listed
-	if text, err = note(id.readList(FilePolicy, old != nil && old.policy != nil)); err != nil {
-		return nil, [sha256.Size]byte{}, fileerr.In(FilePolicy, err)
+	if old == nil {
+		id.holder = charter.NewHolder(owner{id}, id.dir, r.forHolder())
 	}
-	if err := s.setPolicy(id.dir, text); err != nil {
-		return fault(FilePolicy, err)
+	inUse := r.leaf.Equal(before.leaf)
+	if inUse && slices.EqualFunc(before.authorities, r.authorities, (*x509.Certificate).Equal) {
+		r.compact = before.compact // a compressor takes a megabyte, and a node reloads every few seconds
 	}
-	// What others would refuse must not be found out by their refusals. A clock that is wrong
-	// here is named as well as a certificate that is old. One that is in use already, and has expired or is revoked, does
-	// not keep this node from hearing who else is revoked.
-	inUse := old != nil && old.leaf.Equal(s.leaf)
-	if _, err = s.check(s.leaf, time.Now()); err != nil && !(inUse && (errors.Is(err, ErrExpired) || errors.Is(err, ErrRevoked))) {
-		if errors.Is(err, ErrStranger) && len(s.chain.Certificate) > 1 {
-			err = fmt.Errorf("%w; chains are not followed, so take the certificate of %q and append it to %s on every node", err, s.leaf.Issuer, FileAuthority)
-			err = fileerr.WithCure(err)
+	s := id.newState(r.contents)
+	if err := s.checkOwn(inUse, id.mayHaveExpired); err != nil {
+		return nil, sum, id.faultIn(FileCertificate, err)
+	}
+	if s.compact == nil {
+		if s.compact, err = s.pack(); err != nil {
+			return nil, sum, id.faultIn(FileCertificate, err)
 		}
-		return fault(FileCertificate, err)
-	}
-	if inUse && slices.EqualFunc(old.authorities, s.authorities, (*x509.Certificate).Equal) {
-		s.compact = old.compact // a compressor takes a megabyte, and a node reloads every few seconds
-	} else if s.compact, err = id.pack(s); err != nil {
-		return fault(FileCertificate, err)
+		s.files.compact = s.compact
 	}
 	// Only now: a node that a stored list rejects must be able to start, or it would never hear that this was lifted.
 	s.readPublished(id.dir, old)
-	fmt.Fprint(sum, s.warnings) // a misnamed file is a change, too
-	return s, [sha256.Size]byte(sum.Sum(nil)), nil
+	fmt.Fprint(r.sum, s.warnings) // a misnamed file is a change, too
+	return s, [sha256.Size]byte(r.sum.Sum(nil)), nil
 }
 
-// setPolicy parses the policy of dir and adds its warnings. text is nil if there is no such file.
-func (s *state) setPolicy(dir string, text []byte) error {
-	if text == nil {
-		s.warnings = append(s.warnings, misnamed(dir, FilePolicy)...)
-		return nil
+// checkOwn returns what others would refuse, so that it is not found out by their refusals. A certificate that is in
+// use already, and has expired or is revoked, does not keep this node from hearing who else is revoked.
+func (s *state) checkOwn(inUse, mayHaveExpired bool) error {
+	if charter.IsPass(s.leaf) || s.holder.State().Adopted(s.self.Name, s.leaf) != nil {
+		return nil // the node renews it
 	}
-	p, warnings, err := parseLines(FilePolicy, text, func(b []byte) (*policy, error) { return parsePolicy(bytes.NewReader(b)) })
-	if err != nil {
+	switch _, err := s.check(s.leaf, time.Now()); {
+	case errors.Is(err, ErrExpired) && (inUse || mayHaveExpired), errors.Is(err, ErrRevoked) && inUse:
+		return nil
+	case errors.Is(err, ErrStranger) && len(s.chain.Certificate) > 1:
+		return fileerr.WithCure(fmt.Errorf("%w; chains are not followed, so take the certificate of %q and append it to %s on every node", err, s.leaf.Issuer, FileAuthority))
+	default:
 		return err
 	}
-	s.policy, s.warnings = p, slices.Concat(s.warnings, warnings, p.warnings)
-	return nil
 }
 
 // TLS returns a configuration for mutual TLS 1.3, for listening and for dialing. It follows
@@ -253,5 +211,12 @@ func (id *Identity) Peer(cs *tls.ConnectionState) (*Peer, error) {
 	if cs == nil || len(cs.PeerCertificates) == 0 {
 		return nil, &PeerError{Err: ErrNoCertificate}
 	}
-	return id.current.Load().check(cs.PeerCertificates[0], time.Now())
+	s, shown := id.current.Load(), cs.PeerCertificates[0]
+	p, err := s.check(shown, time.Now())
+	if errors.Is(err, ErrExpired) {
+		if renewed := id.holder.Latest(shown); renewed != shown { // the peer has proven the same key
+			return s.check(renewed, time.Now())
+		}
+	}
+	return p, err
 }

@@ -143,14 +143,22 @@ func validPattern(s string) bool {
 // is the name of a listener, and for write that of a shared state. For sp, topic is the
 // offered name that p connects to. With subscribe, p may receive what this node publishes on topic.
 func (id *Identity) Allows(p *Peer, kind, topic string) bool {
-	policy := id.current.Load().policy
-	return policy == nil || policy.allows(p, kind, topic)
+	return id.allPolicies(func(policy *policy) bool { return policy.allows(p, kind, topic) })
+}
+
+// allPolicies reports whether the node's own policy and the published one, as far as they exist, both say yes.
+func (id *Identity) allPolicies(allows func(*policy) bool) bool {
+	for _, policy := range id.current.Load().policies {
+		if !allows(policy) {
+			return false
+		}
+	}
+	return true
 }
 
 // AllowsSome reports whether there is any topic to which p may send a message of that kind.
 func (id *Identity) AllowsSome(p *Peer, kind string) bool {
-	policy := id.current.Load().policy
-	return policy == nil || policy.allowsSome(p, kind)
+	return id.allPolicies(func(policy *policy) bool { return policy.allowsSome(p, kind) })
 }
 
 func (p *policy) allowsSome(peer *Peer, kind string) bool {
@@ -166,8 +174,7 @@ func (p *policy) isOpen() bool {
 // offer rules for that name; then only the nodes they match. This keeps a compromised node from
 // attracting the requests of others.
 func (id *Identity) MayOffer(p *Peer, name string) bool {
-	policy := id.current.Load().policy
-	return policy == nil || policy.mayOffer(p, name)
+	return id.allPolicies(func(policy *policy) bool { return policy.mayOffer(p, name) })
 }
 
 func (p *policy) mayOffer(peer *Peer, name string) bool {
@@ -177,8 +184,7 @@ func (p *policy) mayOffer(peer *Peer, name string) bool {
 // MayEnter reports whether p may be a member of group, such as "@workers" or "@role=web". Any node
 // may, unless the policy has enter rules for that group; then only the nodes they match.
 func (id *Identity) MayEnter(p *Peer, group string) bool {
-	policy := id.current.Load().policy
-	return policy == nil || policy.mayEnter(p, group)
+	return id.allPolicies(func(policy *policy) bool { return policy.mayEnter(p, group) })
 }
 
 func (p *policy) mayEnter(peer *Peer, group string) bool {
@@ -188,8 +194,7 @@ func (p *policy) mayEnter(peer *Peer, group string) bool {
 // MayBeHome reports whether p may be a home of leaves. Any node may, unless the policy has home
 // rules; then only the nodes they match.
 func (id *Identity) MayBeHome(p *Peer) bool {
-	policy := id.current.Load().policy
-	return policy == nil || policy.mayBeHome(p)
+	return id.allPolicies(func(policy *policy) bool { return policy.mayBeHome(p) })
 }
 
 func (p *policy) mayBeHome(peer *Peer) bool {

@@ -238,7 +238,7 @@ func (id *Identity) AcceptPublished(signed []byte) (changed bool, err error) {
 	if bytes.Equal(lists.encode(), old.signed) {
 		return false, err
 	}
-	s := &state{contents: old.contents, replaced: make(chan struct{})}
+	s := id.newState(old.files)
 	s.setPublished(lists)
 	id.current.Store(s)
 	close(old.replaced)

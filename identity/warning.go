@@ -27,7 +27,7 @@ const maxWarnings = 16
 // Warnings returns the mistakes in the directory that did not keep it from loading, such as a policy
 // line that can never match. While Reload fails, the last one says so.
 func (id *Identity) Warnings() []Warning {
-	all := slices.Clone(id.current.Load().warnings)
+	all := slices.Concat(id.current.Load().warnings, id.charterWarnings())
 	if err := id.reloadErr.Load(); err != nil {
 		all = append(all, Warning{"the identity cannot be read again, so changes of revoked and policy do not apply", (*err).Error()})
 	}

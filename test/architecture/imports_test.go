@@ -44,6 +44,7 @@ var flagUsers = []string{"cmd/internal/cli", "cmd/internal/command", "cmd/intern
 var layers = map[string][]string{
 	"internal":  {},
 	"codec":     {},
+	"trust":     {"identity", "codec", "internal"},
 	"identity":  {"codec", "internal"},
 	"sp":        {"identity", "codec", "internal"},
 	"cluster":   {"identity", "codec", "internal"},
@@ -89,10 +90,13 @@ func (f goFile) within(dirs []string) bool {
 }
 
 // layerOf returns the first element of a path. internal/preset configures a whole node, so it
-// counts as a part of the program.
+// counts as a part of the program. internal/charter and internal/trust use the lowest layers.
 func layerOf(path string) string {
 	if strings.HasPrefix(path, "internal/preset/") {
 		return "cmd"
+	}
+	if strings.HasPrefix(path, "internal/charter/") || strings.HasPrefix(path, "internal/trust/") {
+		return "trust"
 	}
 	return strings.Split(path, "/")[0]
 }
@@ -111,6 +115,9 @@ func violations(f goFile) (bad []string) {
 		if own, ok := strings.CutPrefix(imp+"/", module+"/"); ok {
 			allowed, layered := layers[f.layer()]
 			target := layerOf(own)
+			if target == "trust" && f.layer() != "internal" {
+				target = "internal"
+			}
 			if layered && !external && target != f.layer() && !slices.Contains(allowed, target) {
 				bad = append(bad, f.path+" imports "+imp+"; "+f.layer()+" may import only "+strings.Join(allowed, ", "))
 			}

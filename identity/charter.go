@@ -1,0 +1,245 @@
+package identity
+
+import (
+	"bytes"
+	"crypto"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+// In a cluster with a charter, the files are only where an identity begins. This file puts in force what the charter
+// adds: the renewed certificate, the present authorities, revocations and the published policy.
+
+func init() {
+	charter.Of = func(id any) *charter.Holder { return id.(*Identity).holder }
+	charter.AuthorityOf = func(authority any) charter.Authority {
+		a := authority.(*Authority)
+		return charter.Authority{Cluster: a.cluster, Certificate: a.cert, Key: a.key}
+	}
+	charter.Describe = describe
+	charter.CheckPolicy = checkPolicy
+	charter.LoadUnchecked = loadUnchecked
+}
+
+func describe(cert *x509.Certificate) (cluster, name string, tags map[string]string, err error) {
+	cluster, p, err := PeerOf(cert)
+	if err != nil {
+		return "", "", nil, err
+	}
+	return cluster, p.Name, p.Tags, nil
+}
+
+func checkPolicy(text []byte) (lines []string, err error) {
+	_, warnings, err := parsePolicyText(text)
+	for _, w := range warnings {
+		lines = append(lines, w.String())
+	}
+	return lines, err
+}
+
+func loadUnchecked(dir string) (_ any, invalid, err error) {
+	id, invalid := Load(dir)
+	if !errors.Is(invalid, ErrExpired) {
+		return id, nil, invalid
+	}
+	id = &Identity{dir: dir, mayHaveExpired: true}
+	_, err = id.Reload()
+	id.mayHaveExpired = false
+	return id, invalid, err
+}
+
+func (c *contents) forHolder() charter.Self {
+	return charter.Self{Cluster: c.cluster, Name: c.self.Name, Key: c.chain.PrivateKey.(crypto.Signer), Anchors: c.authorities}
+}
+
+// newState returns the files together with the charter. The published lists are up to the caller.
+func (id *Identity) newState(files contents) *state {
+	known := id.holder.State()
+	s := &state{
+		contents: files, files: files, revoked: files.listed, replaced: make(chan struct{}),
+		holder: id.holder, rulings: known.Rulings(), pass: id.holder.Pass(),
+	}
+	s.authorities, s.retired = known.Authorities(files.authorities)
+	s.roots = x509.NewCertPool()
+	for _, a := range s.authorities {
+		s.roots.AddCert(a)
+	}
+	s.setPolicies(known.Charter())
+	if s.pass != nil && s.pass.Key.Equal(charter.KeyOf(files.leaf.PublicKey)) {
+		s.usePass(s.pass)
+	}
+	return s
+}
+
+// usePass puts a pass in the place of node.crt.
+func (s *state) usePass(pass *charter.Pass) {
+	leaf, err := x509.ParseCertificate(pass.DER())
+	if err != nil {
+		return // its key is that of node.crt, and the rest is well formed
+	}
+	if _, self, err := PeerOf(leaf); err == nil {
+		s.self, s.leaf, s.compact = self, leaf, packPass(pass)
+		s.chain.Certificate, s.chain.Leaf = [][]byte{leaf.Raw}, leaf
+	}
+}
+
+// setPolicies sets those that apply. A message must pass both, so that no publication opens a node.
+func (s *state) setPolicies(c *charter.Charter) {
+	if text := c.Policy.Text; len(text) > 0 {
+		published, _, err := parsePolicyText(text)
+		if err != nil {
+			published = new(policy)
+			s.warnings = append(slices.Clip(s.warnings), Warning{
+				"this release cannot read the published policy, so the node accepts no message",
+				fmt.Sprintf(`%v; upgrade the node, or publish another with "parley ca policy"`, err),
+			})
+		}
+		s.policies = append(s.policies, published)
+		if slices.Contains(c.Copies, s.policyDigest) {
+			s.policy = nil
+		}
+	}
+	if s.policy != nil {
+		s.policies = append(s.policies, s.policy)
+	}
+}
+
+// checkPass is check for a certificate of an issuer.
+func (s *state) checkPass(leaf *x509.Certificate, now time.Time) (until time.Time, err error) {
+	pass, err := charter.PassOf(leaf)
+	if err != nil {
+		return until, fmt.Errorf("%w: %w", ErrNotANode, err)
+	}
+	if until, err = s.holder.State().Check(pass); err != nil {
+		return until, reasonOf(err)
+	}
+	return until, inTime(leaf.NotBefore, until, now)
+}
+
+// reasonOf makes an error of package charter match the one of this package that programs know.
+func reasonOf(err error) error {
+	switch err {
+	case charter.ErrRevoked:
+		return ErrRevoked
+	case charter.ErrSpent, charter.ErrContested, charter.ErrSuperseded, charter.ErrEnded:
+		return fmt.Errorf("%w: %w", ErrRevoked, err)
+	}
+	return unadmittedError{err}
+}
+
+// unadmittedError is ErrStranger in the words of the charter.
+type unadmittedError struct{ error }
+
+func (e unadmittedError) Unwrap() []error { return []error{e.error, ErrStranger} }
+
+// isRevoked asks the lists and the charter. Once the charter has revoked a name, it alone decides on that name's
+// passes: the copies of a list would otherwise keep out the replacement of a stolen machine.
+func (s *state) isRevoked(known *charter.State, p *Peer) bool {
+	if !known.Exists() {
+		return s.revoked.has(p)
+	}
+	if known.Revokes(p.Name, p.Serial) {
+		return true
+	}
+	if !s.revoked.isThere() {
+		return false
+	}
+	grant, _ := known.GrantOf(p.Serial)
+	byName := s.revoked.nodes[p.Name] && known.Charter().Revoked[p.Name] == 0
+	return byName || s.revoked.serials[p.Serial] || s.revoked.serials[grant.Serial]
+}
+
+// charterWarnings are those about the files of the charter.
+func (id *Identity) charterWarnings() (warnings []Warning) {
+	unusable, unstored := id.holder.Problems()
+	for _, err := range unusable {
+		warnings = append(warnings, Warning{
+			"a file with the charter cannot be used",
+			fmt.Sprintf("%v; delete it, and the node fetches the charter that the cluster has", err),
+		})
+	}
+	if unstored != nil {
+		warnings = append(warnings, Warning{
+			"the charter and the renewed certificate cannot be stored, so a restart needs a seed that answers",
+			fmt.Sprintf("%v; let the node write to its identity directory, or give it a data directory", unstored),
+		})
+	}
+	return warnings
+}
+
+// owner is an Identity as a charter.Owner.
+type owner struct{ id *Identity }
+
+func (o owner) Follow() {
+	id := o.id
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	old := id.current.Load()
+	if old.rulings == id.holder.State().Rulings() && old.pass == id.holder.Pass() {
+		return
+	}
+	s := id.newState(old.files)
+	lists, _ := published{}.with(old.signed, s.cluster, s.authorities) // that of a replaced authority ends
+	s.setPublished(lists)
+	id.current.Store(s)
+	close(old.replaced)
+}
+
+func (o owner) Recognize(known *charter.State, cert *x509.Certificate) (charter.Role, *charter.Pass, error) {
+	o.Follow() // so that the authorities are no older than known
+	s := o.id.current.Load()
+	cluster, p, err := PeerOf(cert)
+	var pass *charter.Pass
+	if err == nil && cluster == s.cluster {
+		if pass, err = charter.PassOf(cert); err != nil {
+			pass = known.Adopted(p.Name, cert)
+		}
+	}
+	if pass == nil {
+		if _, err := s.check(cert, time.Now()); err != nil {
+			return charter.Stranger, nil, err
+		}
+		return charter.Member, nil, nil
+	}
+	role, err := known.Recognize(pass)
+	if err == nil && s.isRevoked(known, p) {
+		err = charter.ErrRevoked
+	}
+	if err != nil {
+		return charter.Stranger, nil, &PeerError{Name: p.Name, Err: reasonOf(err)}
+	}
+	return role, pass, nil
+}
+
+func (o owner) SealedBy(seal []byte) *x509.Certificate {
+	c, _, _ := o.id.sealer(o.id.current.Load(), seal)
+	return c.cert
+}
+
+func (o owner) LocalPolicy() (charter.Digest, bool) {
+	s := o.id.current.Load()
+	return s.policyDigest, s.policy != nil
+}
+
+// passMark stands in a compact certificate where the hash of an authority would. The short form of a pass follows.
+var passMark = []byte("pass")
+
+func packPass(pass *charter.Pass) []byte { return slices.Concat(passMark, pass.Bytes()) }
+
+// unpackPass returns the DER of what packPass has made, or else ErrStranger.
+func unpackPass(cluster string, compact []byte) ([]byte, error) {
+	short, marked := bytes.CutPrefix(compact, passMark)
+	if !marked {
+		return nil, ErrStranger
+	}
+	pass, err := charter.ParsePass(cluster, short)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", errCompact, err)
+	}
+	return pass.DER(), nil
+}

@@ -1,0 +1,144 @@
+package charter
+
+import (
+	"bytes"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
+	"encoding/base64"
+	"math/big"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Every node must turn a pass into the same bytes, in every release, and x509.CreateCertificate does not promise
+// that. So this file names the fields of RFC 5280 itself. A golden test pins the result.
+
+// passIssuer begins the issuer's common name, and the ID of its key follows.
+const passIssuer = "parley issuer "
+
+// admissionScheme is that of the second URI of a pass, which has its admission.
+const admissionScheme = "parley-admission"
+
+var (
+	oidEd25519     = asn1.ObjectIdentifier{1, 3, 101, 112}
+	oidECKey       = asn1.ObjectIdentifier{1, 2, 840, 10045, 2, 1}
+	oidP256        = asn1.ObjectIdentifier{1, 2, 840, 10045, 3, 1, 7}
+	oidECDSASHA256 = asn1.ObjectIdentifier{1, 2, 840, 10045, 4, 3, 2}
+	oidCommonName  = asn1.ObjectIdentifier{2, 5, 4, 3}
+	oidUnit        = asn1.ObjectIdentifier{2, 5, 4, 11}
+	oidAltNames    = asn1.ObjectIdentifier{2, 5, 29, 17}
+	oidUsages      = asn1.ObjectIdentifier{2, 5, 29, 37}
+	oidServer      = asn1.ObjectIdentifier{1, 3, 6, 1, 5, 5, 7, 3, 1}
+	oidClient      = asn1.ObjectIdentifier{1, 3, 6, 1, 5, 5, 7, 3, 2}
+)
+
+type certificate struct {
+	Signed    asn1.RawValue
+	Algorithm []asn1.ObjectIdentifier
+	Signature asn1.BitString
+}
+
+type signedPart struct {
+	Version    int `asn1:"explicit,tag:0"`
+	Serial     *big.Int
+	Algorithm  []asn1.ObjectIdentifier
+	Issuer     pkix.RDNSequence
+	Validity   struct{ From, Until time.Time }
+	Subject    pkix.RDNSequence
+	Key        publicKeyInfo
+	Extensions []pkix.Extension `asn1:"explicit,tag:3"`
+}
+
+type publicKeyInfo struct {
+	Algorithm []asn1.ObjectIdentifier
+	Key       asn1.BitString
+}
+
+// DER returns the pass as an X.509 certificate.
+func (p *Pass) DER() []byte {
+	return marshal(certificate{asn1.RawValue{FullBytes: p.signed()}, p.algorithm(), bits(p.signature)})
+}
+
+// signed returns what the issuer signs.
+func (p *Pass) signed() []byte {
+	const version3 = 2
+	names := []asn1.RawValue{
+		uri("parley://" + p.Cluster + "/" + p.Name),
+		uri(admissionScheme + ":" + base64.RawURLEncoding.EncodeToString(slices.Concat(p.Grant[:], p.admission))),
+	}
+	part := signedPart{
+		Version:   version3,
+		Serial:    new(big.Int).SetBytes(p.serial()),
+		Algorithm: p.algorithm(),
+		Issuer:    pkix.RDNSequence{attribute(oidCommonName, passIssuer+p.issuer.String())},
+		Subject:   pkix.RDNSequence{attribute(oidCommonName, p.Name)},
+		Key:       publicKeyInfo{[]asn1.ObjectIdentifier{oidEd25519}, bits(p.Key)},
+		Extensions: []pkix.Extension{
+			{Id: oidUsages, Value: marshal([]asn1.ObjectIdentifier{oidServer, oidClient})},
+			{Id: oidAltNames, Value: marshal(names)},
+		},
+	}
+	part.Validity.From = time.Unix(0, 0).UTC()
+	part.Validity.Until = p.Until()
+	for _, tag := range p.Tags {
+		part.Subject = append(part.Subject, attribute(oidUnit, tag))
+	}
+	if !p.Key.isEd25519() {
+		part.Key.Algorithm = []asn1.ObjectIdentifier{oidECKey, oidP256}
+	}
+	return marshal(part)
+}
+
+func (p *Pass) algorithm() []asn1.ObjectIdentifier {
+	if p.byECDSA {
+		return []asn1.ObjectIdentifier{oidECDSASHA256}
+	}
+	return []asn1.ObjectIdentifier{oidEd25519}
+}
+
+func attribute(kind asn1.ObjectIdentifier, text string) pkix.RelativeDistinguishedNameSET {
+	return pkix.RelativeDistinguishedNameSET{{Type: kind, Value: asn1.RawValue{Tag: asn1.TagUTF8String, Bytes: []byte(text)}}}
+}
+
+func uri(text string) asn1.RawValue {
+	const tagURI = 6
+	return asn1.RawValue{Class: asn1.ClassContextSpecific, Tag: tagURI, Bytes: []byte(text)}
+}
+
+func bits(b []byte) asn1.BitString { return asn1.BitString{Bytes: b, BitLength: 8 * len(b)} }
+
+func marshal(value any) []byte {
+	der, _ := asn1.Marshal(value) // every value of the types above has an encoding
+	return der
+}
+
+// IsPass reports whether a certificate claims to be a pass, and not one that an authority has signed.
+func IsPass(cert *x509.Certificate) bool {
+	return len(cert.URIs) == 2 && cert.URIs[1].Scheme == admissionScheme
+}
+
+// PassOf is the reverse of DER. It verifies nothing, but rejects a certificate that says more than its pass.
+func PassOf(cert *x509.Certificate) (*Pass, error) {
+	if !IsPass(cert) {
+		return nil, errMalformed
+	}
+	p := &Pass{
+		Cluster:   cert.URIs[0].Host,
+		Name:      cert.Subject.CommonName,
+		Tags:      cert.Subject.OrganizationalUnit,
+		Key:       KeyOf(cert.PublicKey),
+		until:     uint32(cert.NotAfter.Unix()),
+		byECDSA:   cert.SignatureAlgorithm == x509.ECDSAWithSHA256,
+		signature: cert.Signature,
+	}
+	// What cannot be decoded shows in the comparison.
+	_ = p.issuer.UnmarshalText([]byte(strings.TrimPrefix(cert.Issuer.CommonName, passIssuer)))
+	admission, _ := base64.RawURLEncoding.DecodeString(cert.URIs[1].Opaque)
+	p.admission = admission[copy(p.Grant[:], admission):]
+	if !p.isWellFormed() || !bytes.Equal(p.DER(), cert.Raw) {
+		return nil, errMalformed
+	}
+	return p, nil
+}

@@ -1,0 +1,214 @@
+// Package charter decides who belongs to a cluster. It has the documents and their rules, and no network.
+//
+//   - The [Charter] is what the authority has decided: whom it has invited and revoked, who issues, the policy and
+//     the gossip key. Each change is signed at a [Desk] as a new edition. Editions that were made apart are united.
+//   - An [Invitation] is the secret of one [Grant] of the charter. With it a node signs its own name and key.
+//   - A [Pass] is a certificate that carries this signature, the admission. An issuer signs it, and thereby says only
+//     that the invitation was open and that the node is not revoked today. Every node checks the admission itself.
+//   - The register has the latest passes of the nodes that were invited by name. It makes an invitation work once.
+//
+// A [State] is the editions and the register that one process knows. A [Holder] keeps that of an identity.
+package charter
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// Limits of a charter.
+const (
+	MaxGrants  = 20_000
+	MaxPolicy  = 1 << 20 // bytes
+	maxTags    = 16
+	maxStamp   = 1 << 53
+	maxTrusted = 16
+)
+
+// Lifetime is how long a pass lasts.
+const Lifetime = 30 * 24 * time.Hour
+
+// Stamp orders the decisions of an authority. It is the time in milliseconds, or else one more than the last stamp.
+type Stamp int64
+
+// Time returns about when the decision was made.
+func (s Stamp) Time() time.Time { return time.UnixMilli(int64(s)) }
+
+// Charter is what an authority has decided. Nothing in it is ever taken back, so any two can be united.
+type Charter struct {
+	Stamp     Stamp            `json:"stamp"` // the latest
+	Lifetime  time.Duration    `json:"lifetime"`
+	Grants    map[ID]Grant     `json:"grants"`
+	Revoked   map[string]Stamp `json:"revoked"`           // by name or pattern: the grants up to that stamp have ended
+	Serials   []string         `json:"serials,omitempty"` // of revoked certificates, sorted
+	Policy    Policy           `json:"policy,omitzero"`
+	Copies    []Digest         `json:"copies,omitempty"`  // of the local policies that nodes ignore, sorted
+	Trusted   [][]byte         `json:"trusted,omitempty"` // the certificates of a foreign PKI's authorities, sorted
+	GossipKey GossipKey        `json:"gossip_key"`
+}
+
+// Policy is the text of the published policy, if there is one.
+type Policy struct {
+	Stamp Stamp  `json:"stamp"`
+	Text  []byte `json:"text"`
+}
+
+// GossipKey names the gossip key. The key itself travels apart from the charter.
+type GossipKey struct {
+	Stamp  Stamp  `json:"stamp"`
+	Digest Digest `json:"digest"`
+}
+
+// Grant is the right to a name and its tags, or to all names of a pattern.
+type Grant struct {
+	Name  string   `json:"name"`
+	Tags  []string `json:"tags,omitempty"` // KEY=VALUE, sorted
+	Stamp Stamp    `json:"stamp"`
+
+	// An invited node proves its right with the invitation.
+	Invitation ed25519.PublicKey `json:"invitation,omitempty"`
+	Until      int64             `json:"until,omitempty"`  // of the first use, in Unix seconds
+	Closed     bool              `json:"closed,omitempty"` // it has ended unused
+
+	// An adopted node has had a certificate of the authority.
+	Certificate Digest `json:"certificate,omitzero"`
+	Serial      string `json:"serial,omitempty"`
+
+	// Keys has the node's key, once the authority knows it. With more than one, the name is contested.
+	Keys []Key `json:"keys,omitempty"`
+
+	// The node is an issuer if it was appointed after its last dismissal.
+	Appointed Stamp `json:"appointed,omitempty"`
+	Dismissed Stamp `json:"dismissed,omitempty"`
+}
+
+// IsPattern reports whether a name stands for many.
+func IsPattern(name string) bool { return strings.Contains(name, "*") }
+
+// Matches reports whether a name or pattern of a grant covers the name of a node.
+func Matches(pattern, name string) bool {
+	matches, _ := path.Match(pattern, name) // of its special characters, a valid pattern has only *
+	return matches
+}
+
+func validPattern(name string) error {
+	if codec.ValidName(strings.ReplaceAll(name, "*", "x")) != nil {
+		return fmt.Errorf("%.80q is no name or pattern: that has 1 to %d of a-z A-Z 0-9 . _ - *, and does not begin with . _ -", name, codec.MaxName)
+	}
+	return nil
+}
+
+func validTags(tags []string) error {
+	if len(tags) > maxTags {
+		return fmt.Errorf("there are %d tags, and the limit is %d", len(tags), maxTags)
+	}
+	for _, tag := range tags {
+		key, value, _ := strings.Cut(tag, "=")
+		if err := codec.ValidTagKey(key); err != nil {
+			return err
+		}
+		if codec.ValidService(value) != nil {
+			return fmt.Errorf("tag %s: a certified value consists of a-z A-Z 0-9 . _ - /, not %.80q", key, value)
+		}
+	}
+	return nil
+}
+
+func (c *Charter) validate() error {
+	switch {
+	case len(c.Grants) > MaxGrants:
+		return fmt.Errorf("it has more than %d invitations; invite machines that come and go by one pattern", MaxGrants)
+	case len(c.Policy.Text) > MaxPolicy:
+		return fmt.Errorf("its policy has more than %d bytes", MaxPolicy)
+	case len(c.Trusted) > maxTrusted:
+		return fmt.Errorf("it trusts more than %d further authorities", maxTrusted)
+	case c.Stamp <= 0 || c.Stamp > maxStamp || c.Lifetime < time.Second:
+		return errors.New("its stamp or its lifetime is out of range")
+	}
+	stamps := []Stamp{c.Policy.Stamp, c.GossipKey.Stamp}
+	for name, stamp := range c.Revoked {
+		if err := validPattern(name); err != nil {
+			return err
+		}
+		stamps = append(stamps, stamp)
+	}
+	for _, g := range c.Grants {
+		if err := g.validate(); err != nil {
+			return err
+		}
+		stamps = append(stamps, g.Stamp, g.Appointed, g.Dismissed)
+	}
+	if slices.Max(stamps) > c.Stamp { // a later decision could not overrule it
+		return errors.New("one of its decisions is later than itself")
+	}
+	return nil
+}
+
+func (g *Grant) validate() error {
+	if err := cmp.Or(validPattern(g.Name), validTags(g.Tags)); err != nil {
+		return err
+	}
+	if size := len(g.Invitation); size != 0 && size != ed25519.PublicKeySize {
+		return fmt.Errorf("the invitation of %s is malformed", g.Name)
+	}
+	if IsPattern(g.Name) && (g.Appointed != 0 || len(g.Keys) > 0) {
+		return fmt.Errorf("%s is a pattern, and only a single node can be an issuer", g.Name)
+	}
+	return nil
+}
+
+// unite returns all decisions of the charters, in maps of its own. Their order does not matter.
+func unite(charters ...*Charter) *Charter {
+	all := &Charter{Grants: make(map[ID]Grant), Revoked: make(map[string]Stamp)}
+	for _, c := range charters {
+		all.Stamp = max(all.Stamp, c.Stamp)
+		all.Lifetime = max(all.Lifetime, c.Lifetime)
+		for id, g := range c.Grants {
+			all.Grants[id] = g.with(all.Grants[id])
+		}
+		for name, stamp := range c.Revoked {
+			all.Revoked[name] = max(all.Revoked[name], stamp)
+		}
+		all.Serials = union(all.Serials, c.Serials, strings.Compare)
+		all.Copies = union(all.Copies, c.Copies, Digest.compare)
+		all.Trusted = union(all.Trusted, c.Trusted, bytes.Compare)
+		if cmp.Or(cmp.Compare(c.Policy.Stamp, all.Policy.Stamp), bytes.Compare(c.Policy.Text, all.Policy.Text)) > 0 {
+			all.Policy = c.Policy
+		}
+		if cmp.Or(cmp.Compare(c.GossipKey.Stamp, all.GossipKey.Stamp), c.GossipKey.Digest.compare(all.GossipKey.Digest)) > 0 {
+			all.GossipKey = c.GossipKey
+		}
+	}
+	return all
+}
+
+// with adds what has happened to the grant in another edition.
+func (g Grant) with(other Grant) Grant {
+	g.Closed = g.Closed || other.Closed
+	g.Keys = union(g.Keys, other.Keys, Key.compare)
+	g.Appointed = max(g.Appointed, other.Appointed)
+	g.Dismissed = max(g.Dismissed, other.Dismissed)
+	return g
+}
+
+// union returns a new, sorted slice without duplicates, or nil.
+func union[T any](a, b []T, compare func(T, T) int) []T {
+	both := slices.SortedFunc(slices.Values(slices.Concat(a, b)), compare)
+	return slices.CompactFunc(both, func(x, y T) bool { return compare(x, y) == 0 })
+}
+
+func tagList(tags map[string]string) (list []string) {
+	for _, key := range slices.Sorted(maps.Keys(tags)) {
+		list = append(list, key+"="+tags[key])
+	}
+	return list
+}

@@ -1,0 +1,217 @@
+package charter
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/ed25519"
+	"crypto/sha256"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Why a Desk does not take a decision.
+var (
+	ErrAdmitted    = errors.New("a node has that name already")
+	ErrUnknownName = errors.New("the charter has no node of that name")
+)
+
+// Terms are those of an invitation.
+type Terms struct {
+	Name   string // or a pattern, whose invitation works many times
+	Tags   map[string]string
+	Until  time.Time
+	Issuer bool
+	Seeds  []string
+}
+
+// Invite adds an invitation. It takes the place of an unused or contested one for the same single name.
+//
+// Errors: ErrAdmitted, or that the terms are malformed.
+func (d *Desk) Invite(t Terms) (Invitation, error) {
+	if err := validSeeds(t.Seeds); err != nil {
+		return Invitation{}, err
+	}
+	signer := &x509.Certificate{Raw: d.line[len(d.line)-1].Authority} // as nodes show it
+	i := Invitation{
+		Cluster: d.authority.Cluster, Name: t.Name, Seeds: t.Seeds,
+		pin: pinOf(signer), secret: (*[secretSize]byte)(randomBytes(secretSize)),
+	}
+	g := Grant{Name: t.Name, Tags: tagList(t.Tags), Invitation: i.key().Public().(ed25519.PublicKey), Until: t.Until.Unix()}
+	if t.Issuer {
+		g.Appointed = d.nextStamp()
+	}
+	return i, d.add(i.Grant(), g)
+}
+
+// Admit gives a name to a key without an invitation, as to the first node. It returns what the node applies with.
+func (d *Desk) Admit(name string, key Key, tags map[string]string) (*Pass, error) {
+	p := &Pass{Cluster: d.authority.Cluster, Name: name, Key: key, Grant: ID(randomBytes(len(ID{})))}
+	return p, d.add(p.Grant, Grant{Name: name, Tags: tagList(tags), Keys: []Key{key}})
+}
+
+// Adopt admits the name, key and tags of a valid certificate that this authority or one of Trust has signed. Its node
+// renews itself from then on.
+//
+// Errors: ErrAdmitted, ErrRevoked, or why the certificate is not valid.
+func (d *Desk) Adopt(cert *x509.Certificate) error {
+	options := x509.VerifyOptions{Roots: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}}
+	options.Roots.AddCert(d.authority.Certificate)
+	for _, der := range d.draft.Trusted {
+		if authority, err := x509.ParseCertificate(der); err == nil && !d.state.Retires(authority) {
+			options.Roots.AddCert(authority)
+		}
+	}
+	if _, err := cert.Verify(options); err != nil {
+		return err
+	}
+	cluster, name, tags, err := Describe(cert)
+	key, serial := KeyOf(cert.PublicKey), cert.SerialNumber.Text(16)
+	switch {
+	case err != nil:
+		return err
+	case cluster != d.authority.Cluster || key == nil:
+		return fmt.Errorf("it is no certificate of a node of %s", d.authority.Cluster)
+	case d.draft.Revoked[name] != 0 || slices.Contains(d.draft.Serials, serial):
+		return ErrRevoked
+	}
+	// The lowest stamp, since the certificate is older than any decision. So two copies of the authority that
+	// adopt it apart make the same grant, and none lifts a revocation that it does not know of.
+	g := Grant{Name: name, Tags: tagList(tags), Stamp: 1, Keys: []Key{key}, Certificate: sha256.Sum256(cert.Raw), Serial: serial}
+	if _, taken := d.grantOf(name); taken {
+		return ErrAdmitted
+	}
+	d.draft.Grants[ID(g.Certificate[:])] = g
+	return nil
+}
+
+func (d *Desk) add(id ID, g Grant) error {
+	if err := g.validate(); err != nil {
+		return err
+	}
+	if owner, found := d.grantOf(g.Name); found && cmp.Or(len(d.draft.Grants[owner].Keys), len(d.state.keysOf(owner))) == 1 {
+		return ErrAdmitted
+	}
+	d.dismiss(g.Name)
+	g.Stamp = d.nextStamp()
+	d.draft.Grants[id] = g
+	return nil
+}
+
+// grantOf returns the latest grant of a single name, unless it is revoked.
+func (d *Desk) grantOf(name string) (grant ID, found bool) {
+	latest := d.draft.Revoked[name]
+	for id, g := range d.draft.Grants {
+		if g.Name == name && g.Stamp > latest && !IsPattern(name) {
+			grant, found, latest = id, true, g.Stamp
+		}
+	}
+	return grant, found
+}
+
+// dismiss ends the offices of a name. The stamp then stays, however often the name is revoked later.
+func (d *Desk) dismiss(name string) {
+	for id, g := range d.draft.Grants {
+		if g.Name == name && g.Appointed > g.Dismissed {
+			g.Dismissed = d.nextStamp()
+			d.draft.Grants[id] = g
+		}
+	}
+}
+
+// SetIssuer appoints or dismisses a node that was invited by name or adopted.
+//
+// Errors: ErrUnknownName.
+func (d *Desk) SetIssuer(name string, issues bool) error {
+	id, found := d.grantOf(name)
+	if !found {
+		return ErrUnknownName
+	}
+	if !issues {
+		d.dismiss(name)
+		return nil
+	}
+	g := d.draft.Grants[id]
+	g.Appointed = d.nextStamp()
+	d.draft.Grants[id] = g
+	return nil
+}
+
+// Revoke ends the invitations and identities of a name or a pattern, and replaces the gossip key. It takes any name,
+// since the charter does not know all nodes.
+func (d *Desk) Revoke(name string) error {
+	if err := validPattern(name); err != nil {
+		return err
+	}
+	d.dismiss(name)
+	d.draft.Revoked[name] = d.nextStamp()
+	d.newKey = true
+	return nil
+}
+
+// RevokeSerial rejects one certificate with its renewals, and replaces the gossip key. If the certificate holds a
+// name of the charter, that is revoked.
+func (d *Desk) RevokeSerial(serial string) error {
+	digits := strings.TrimLeft(strings.ToLower(serial), "0")
+	if digits == "" || strings.Trim(digits, "0123456789abcdef") != "" {
+		return fmt.Errorf("%.80q is no serial in hexadecimal digits", serial)
+	}
+	d.draft.Serials = union(d.draft.Serials, []string{digits}, strings.Compare)
+	d.newKey = true
+	for id, g := range d.draft.Grants {
+		if g.Serial != digits && id != grantOfSerial(digits) {
+			continue
+		}
+		if owner, found := d.grantOf(g.Name); found && owner == id {
+			return d.Revoke(g.Name)
+		}
+	}
+	return nil
+}
+
+// ReplaceGossipKey gives the next edition a new gossip key.
+func (d *Desk) ReplaceGossipKey() { d.newKey = true }
+
+// SetPolicy publishes a policy, and returns the warnings about it. A node's own policy applies beside it.
+func (d *Desk) SetPolicy(text []byte) (warnings []string, err error) {
+	text = bytes.TrimPrefix(text, []byte("\ufeff"))
+	if len(bytes.TrimSpace(text)) == 0 {
+		return nil, errors.New(`it is empty, as after a failed copy; "node:* * *" allows everything`)
+	}
+	if warnings, err = CheckPolicy(text); err == nil {
+		d.draft.Policy = Policy{d.nextStamp(), text}
+	}
+	return warnings, err
+}
+
+// IgnoreCopies makes nodes ignore their own policy while it has these rules and one is published. The copies of the
+// authority's former file would otherwise block each widening.
+func (d *Desk) IgnoreCopies(policy []byte) {
+	d.draft.Copies = union(d.draft.Copies, []Digest{PolicyDigest(policy)}, Digest.compare)
+}
+
+// Trust makes all nodes accept the certificates of a foreign PKI, also those nodes that join by an invitation.
+func (d *Desk) Trust(authority *x509.Certificate) {
+	d.draft.Trusted = union(d.draft.Trusted, [][]byte{authority.Raw}, bytes.Compare)
+}
+
+// SetLifetime sets that of passes, in the first edition.
+func (d *Desk) SetLifetime(lifetime time.Duration) { d.draft.Lifetime = lifetime }
+
+// closeAfter is how long the news of an invitation's use may take to reach the authority.
+const closeAfter = 24 * time.Hour
+
+// CloseUnused closes the invitations that have expired unused, so that not even a stolen issuer can honour them.
+// It is only for a desk that has just learnt the register of all issuers.
+func (d *Desk) CloseUnused() {
+	for id, g := range d.draft.Grants {
+		unused := !IsPattern(g.Name) && len(g.Keys)+len(d.state.keysOf(id)) == 0
+		if unused && time.Since(time.Unix(g.Until, 0)) > closeAfter {
+			g.Closed = true
+			d.draft.Grants[id] = g
+		}
+	}
+}

@@ -1,0 +1,125 @@
+package charter
+
+import (
+	"bytes"
+	"cmp"
+	"crypto"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"slices"
+	"time"
+)
+
+// Authority is what signs a charter.
+type Authority struct {
+	Cluster     string
+	Certificate *x509.Certificate
+	Key         crypto.Signer
+}
+
+// Desk is where an authority changes the charter: it learns what is known, takes decisions (decisions.go), and signs
+// them. It is for one goroutine, and writes no file.
+type Desk struct {
+	authority Authority
+	line      []Handover // that leads to the authority
+	state     *State
+	draft     *Charter
+	newKey    bool // the next edition gets a new gossip key
+}
+
+// NewDesk returns a desk without a charter.
+func NewDesk(a Authority) *Desk {
+	return &Desk{
+		authority: a,
+		line:      []Handover{{Authority: a.Certificate.Raw}},
+		state:     NewState(a.Cluster, []*x509.Certificate{a.Certificate}),
+		draft:     unite(),
+	}
+}
+
+// State returns what the desk has learnt and signed. Decisions show there after Sign.
+func (d *Desk) State() *State { return d.state }
+
+// Learn takes an encoded Bundle: from the authority's file, from the cluster, or a node's file. It comes before
+// the decisions.
+//
+// Errors: ErrReplaced if this authority has handed over, ErrNotSigned, or that the bundle is damaged.
+func (d *Desk) Learn(encoded []byte) error {
+	b, err := ParseBundle(encoded)
+	if err != nil {
+		return err
+	}
+	b.Editions = slices.DeleteFunc(b.Editions, d.isOfPredecessor) // a node may not have heard of the handover yet
+	d.state, _, err = d.state.Merge(b)
+	d.draft = unite(d.draft, d.state.charter)
+	if d.state.Retires(d.authority.Certificate) {
+		return ErrReplaced
+	}
+	for _, e := range d.state.editions {
+		if len(e.Line) >= len(d.line) {
+			d.line = e.Line
+		}
+	}
+	return err
+}
+
+func (d *Desk) isOfPredecessor(e Edition) bool {
+	last := len(e.Line) - 1
+	return last >= 0 && last < len(d.line)-1 && bytes.Equal(e.Line[last].Authority, d.line[last].Authority)
+}
+
+func (d *Desk) nextStamp() Stamp {
+	d.draft.Stamp = max(d.draft.Stamp+1, Stamp(time.Now().UnixMilli()))
+	return d.draft.Stamp
+}
+
+// HandOver makes next the authority, which signs from now on. Nodes then reject the editions and the certificates
+// of the present one, except the certificates that were adopted.
+func (d *Desk) HandOver(next Authority) (err error) {
+	if next.Cluster != d.authority.Cluster || d.state.Retires(next.Certificate) || KeyOf(next.Key.Public()).Equal(KeyOf(d.authority.Key.Public())) {
+		return errors.New("the successor must be a new authority of the same cluster")
+	}
+	h := Handover{Authority: next.Certificate.Raw}
+	if h.Signature, err = sign(d.authority.Key, h.signed(next.Cluster)); err != nil {
+		return err
+	}
+	d.line = append(slices.Clone(d.line), h)
+	d.authority = next
+	d.newKey = true
+	return nil
+}
+
+// Sign makes the next edition. It lists the keys of the nodes that have joined, which spends their invitations for
+// good. The result is an encoded Bundle of all that the desk knows. It is a secret, since it may have the gossip key.
+func (d *Desk) Sign() ([]byte, error) {
+	for id, g := range d.draft.Grants {
+		if len(g.Keys) == 0 {
+			g.Keys = d.state.keysOf(id)
+			d.draft.Grants[id] = g
+		}
+	}
+	d.draft.Lifetime = cmp.Or(d.draft.Lifetime, Lifetime)
+	stamp := d.nextStamp()
+	var b Bundle
+	if d.newKey || len(d.state.editions) != 1 { // of a fork's keys, each may be known to a node that the other revokes
+		secret := randomBytes(gossipKeySize)
+		d.draft.GossipKey = GossipKey{stamp, digestOfSecret(secret)}
+		b.Secrets = [][]byte{secret}
+	}
+	text, err := json.Marshal(d.draft)
+	if err != nil {
+		return nil, err
+	}
+	e := Edition{Line: d.line, Charter: text}
+	digest := e.digest(d.authority.Cluster)
+	if e.Signature, err = sign(d.authority.Key, digest[:]); err != nil {
+		return nil, err
+	}
+	b.Editions = []Edition{e}
+	if d.state, _, err = d.state.Merge(b); err != nil {
+		return nil, err
+	}
+	d.newKey = false
+	return d.state.Beyond(nil).Encode(), nil
+}

@@ -1,0 +1,150 @@
+package charter
+
+import (
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+)
+
+// Limits of editions.
+const (
+	maxEdition = 12 << 20 // bytes of the charter
+	maxLine    = 64       // authorities that have followed each other
+	maxForks   = 64
+)
+
+// Why an edition is rejected.
+var (
+	ErrNotSigned = errors.New("no authority in ca.crt has signed the charter")
+	ErrReplaced  = errors.New("the authority that has signed the charter was replaced; use its successor")
+)
+
+// Edition is a signed charter. It carries the line of authorities that leads to its signer, so a node that trusts
+// any of them can follow, and none learns of a new authority without its charter.
+type Edition struct {
+	Line      []Handover `json:"line"`
+	Charter   []byte     `json:"charter"` // in JSON
+	Signature []byte     `json:"signature"`
+}
+
+// Handover names an authority. Each but the first is signed by the one before it.
+type Handover struct {
+	Authority []byte `json:"authority"`
+	Signature []byte `json:"signature,omitempty"`
+}
+
+func (h Handover) signed(cluster string) []byte {
+	digest := digestOf("handover", []byte(cluster), h.Authority)
+	return digest[:]
+}
+
+// digest is what the authority signs, and identifies the edition.
+func (e Edition) digest(cluster string) Digest {
+	parts := [][]byte{[]byte(cluster), e.Charter}
+	for _, h := range e.Line {
+		parts = append(parts, h.Authority, h.Signature)
+	}
+	return digestOf("edition", parts...)
+}
+
+// edition is an Edition that was verified.
+type edition struct {
+	Edition
+	id      Digest
+	line    []*x509.Certificate
+	charter *Charter
+}
+
+func (e Edition) open(cluster string, anchors []*x509.Certificate) (*edition, error) {
+	if len(e.Line) > maxLine || len(e.Charter) > maxEdition {
+		return nil, fmt.Errorf("the charter has more than %d bytes, or has had more than %d authorities", maxEdition, maxLine)
+	}
+	opened := &edition{Edition: e, id: e.digest(cluster)}
+	anchored := false
+	for i, h := range e.Line {
+		authority, err := x509.ParseCertificate(h.Authority)
+		if err != nil || indexOfKey(opened.line, authority) >= 0 {
+			return nil, ErrNotSigned
+		}
+		if i > 0 && !KeyOf(opened.signer().PublicKey).verifies(h.signed(cluster), h.Signature) {
+			return nil, ErrNotSigned
+		}
+		anchored = anchored || indexOfKey(anchors, authority) >= 0
+		opened.line = append(opened.line, authority)
+	}
+	if !anchored || !KeyOf(opened.signer().PublicKey).verifies(opened.id[:], e.Signature) {
+		return nil, ErrNotSigned
+	}
+	var c Charter
+	err := json.Unmarshal(e.Charter, &c)
+	if err == nil {
+		err = c.validate()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("the charter cannot be used: %w", err)
+	}
+	opened.charter = unite(&c)
+	return opened, nil
+}
+
+// indexOfKey finds an authority by its key, which may have several certificates.
+func indexOfKey(authorities []*x509.Certificate, wanted *x509.Certificate) int {
+	return slices.IndexFunc(authorities, func(a *x509.Certificate) bool {
+		return slices.Equal(a.RawSubjectPublicKeyInfo, wanted.RawSubjectPublicKeyInfo)
+	})
+}
+
+func (e *edition) signer() *x509.Certificate { return e.line[len(e.line)-1] }
+
+// retires reports whether the authority has handed over, according to e.
+func (e *edition) retires(authority *x509.Certificate) bool {
+	return indexOfKey(e.line[:len(e.line)-1], authority) >= 0
+}
+
+// voids reports whether other rests on an authority that e has retired, and does not follow the same handover.
+func (e *edition) voids(other *edition) bool {
+	for i, authority := range other.line {
+		if e.retires(authority) && indexOfKey(other.line, e.line[indexOfKey(e.line, authority)+1]) != i+1 {
+			return true
+		}
+	}
+	return false
+}
+
+// replaces reports whether e has all decisions and handovers of other.
+func (e *edition) replaces(other *edition) bool {
+	for _, authority := range other.line {
+		if indexOfKey(e.line, authority) < 0 || other.retires(authority) && !e.retires(authority) {
+			return false
+		}
+	}
+	return e.charter.Stamp > other.charter.Stamp && reflect.DeepEqual(e.charter, unite(e.charter, other.charter))
+}
+
+// editions are those that no other replaces, sorted. There are several while copies of the authority have decided
+// apart. The slice is never changed.
+type editions []*edition
+
+func (all editions) has(id Digest) bool {
+	return slices.ContainsFunc(all, func(e *edition) bool { return e.id == id })
+}
+
+// with adds an edition. Of two handovers by one authority, the one that came first stays.
+func (all editions) with(e *edition) (editions, error) {
+	for _, known := range all {
+		switch {
+		case known.replaces(e):
+			return all, nil
+		case known.voids(e):
+			return all, ErrReplaced
+		}
+	}
+	next := slices.DeleteFunc(slices.Clone(all), func(known *edition) bool { return e.voids(known) || e.replaces(known) })
+	if len(next) >= maxForks {
+		return all, fmt.Errorf("%d charters were signed apart already; sign the next one with a way to the cluster", maxForks)
+	}
+	return union(next, editions{e}, func(a, b *edition) int { return a.id.compare(b.id) }), nil
+}

@@ -1,0 +1,155 @@
+package charter
+
+import (
+	"crypto"
+	"crypto/x509"
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// Holder keeps the State of an identity, and its own pass. It is safe for concurrent use. When a method returns, its
+// change is in force in the identity and stored (store.go).
+type Holder struct {
+	Owner
+	successors
+
+	state   atomic.Pointer[State]
+	own     atomic.Pointer[Pass]
+	changed await.Bell
+
+	mu    sync.Mutex // of those who change anything. Owner is not called under it
+	self  Self
+	seeds []string
+	store store
+}
+
+// Self is what an identity's directory says.
+type Self struct {
+	Cluster string
+	Name    string
+	Key     crypto.Signer
+	Anchors []*x509.Certificate
+}
+
+// NewHolder reads the files of an identity's directory.
+func NewHolder(owner Owner, dir string, self Self) *Holder {
+	h := &Holder{Owner: owner, self: self}
+	h.store.begin(dir)
+	h.state.Store(NewState(self.Cluster, self.Anchors))
+	h.readFiles()
+	return h
+}
+
+// State returns what is known now.
+func (h *Holder) State() *State { return h.state.Load() }
+
+// Pass returns the identity's latest pass, or nil.
+func (h *Holder) Pass() *Pass { return h.own.Load() }
+
+// Changed returns a channel that is closed at the next change of the state or the pass.
+func (h *Holder) Changed() <-chan struct{} { return h.changed.Next() }
+
+// Seeds returns those of the invitation that the identity has come from.
+func (h *Holder) Seeds() []string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Clone(h.seeds)
+}
+
+// change runs f under the lock, and then has the owner follow. It does so also if f finds no news: the caller that has
+// found it may not have got that far.
+func (h *Holder) change(f func()) {
+	h.mu.Lock()
+	state, own := h.State(), h.Pass()
+	f()
+	changed := state != h.State() || own != h.Pass()
+	h.writeIfDue()
+	h.mu.Unlock()
+	h.Follow()
+	if changed {
+		h.changed.Ring()
+	}
+}
+
+// Merge is State.Merge.
+func (h *Holder) Merge(b Bundle) (news Bundle, err error) {
+	h.change(func() { news, err = h.merge(b, fromAnybody) })
+	return news, err
+}
+
+func (h *Holder) merge(b Bundle, from provenance) (Bundle, error) {
+	next, news, err := h.State().merge(b, from)
+	h.state.Store(next)
+	return news, err
+}
+
+// Issue is State.Issue with the identity's key. The pass is registered before anybody else can use the invitation.
+func (h *Holder) Issue(shown *Pass) (p *Pass, news Bundle, err error) {
+	h.change(func() {
+		if p, err = h.State().Issue(shown, h.self.Key, time.Now()); err == nil {
+			news, err = h.merge(Bundle{Passes: [][]byte{p.Bytes()}}, fromAnybody)
+		}
+	})
+	return p, news, err
+}
+
+// Use makes a pass that the identity has asked for its certificate. No pass of the register gets there by itself, or
+// any issuer could impose a bad one.
+func (h *Holder) Use(p *Pass) (err error) {
+	h.change(func() {
+		if !h.isOwn(p) {
+			err = errors.New("it is for another name or key")
+		} else if _, err = h.State().Check(p); err == nil {
+			h.own.Store(p)
+		}
+	})
+	return err
+}
+
+func (h *Holder) isOwn(p *Pass) bool {
+	return p.Name == h.self.Name && p.Key.Equal(KeyOf(h.self.Key.Public()))
+}
+
+// Reload follows a reload of the identity, and reads the files that have changed.
+func (h *Holder) Reload(self Self) {
+	h.change(func() {
+		old := h.State()
+		h.self = self
+		if own := h.Pass(); own != nil && !h.isOwn(own) {
+			h.own.Store(nil)
+		}
+		if !slices.EqualFunc(old.anchors, self.Anchors, (*x509.Certificate).Equal) {
+			fresh := NewState(self.Cluster, self.Anchors)
+			fresh.rulings = old.rulings + 1
+			fresh, _, _ = fresh.merge(old.Beyond(nil), fromOwnFile) // a charter ends with the trust in its authorities
+			h.state.Store(fresh)
+			clear(h.store.seen)
+		}
+		h.readFiles()
+	})
+}
+
+// Export returns the state and the pass for another process with the same identity, without secrets. It is nil where
+// there is no charter.
+func (h *Holder) Export() []byte {
+	if !h.State().Exists() {
+		return nil
+	}
+	return EncodeFile(h.State().Beyond(nil).Public(), h.Pass(), nil)
+}
+
+// Import takes the result of Export. From then on the holder leaves the storing to the exporter.
+func (h *Holder) Import(exported []byte) (err error) {
+	if len(exported) > 0 {
+		h.change(func() {
+			h.store.fed = true
+			_, err = h.take(exported, fromOwnFile)
+		})
+	}
+	return err
+}

@@ -1,0 +1,132 @@
+package charter
+
+import (
+	"crypto/ed25519"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// An invitation is written as the prefix and, in base64 for URLs: the pin, the secret, fields for the cluster, the
+// name and each seed, and a CRC-32 of all that. No host name has a plus sign, so none is mistaken for an invitation.
+const (
+	invitationPrefix = "parley1+"
+	pinSize          = 16
+	secretSize       = 16
+
+	// MaxSeeds limits the seeds of an invitation.
+	MaxSeeds = 8
+
+	// MaxInvitation limits the text of an invitation, in bytes.
+	MaxInvitation = 8 << 10
+)
+
+// Invitation lets a machine join. Only Reveal shows its secret.
+type Invitation struct {
+	Cluster string
+	Name    string // or a pattern
+	Seeds   []string
+
+	pin    [pinSize]byte     // of the authority's key
+	secret *[secretSize]byte // a pointer, which no verb of fmt follows
+}
+
+func (i Invitation) String() string { return "the invitation for " + i.Name }
+
+// Reveal returns the text that ParseInvitation reads.
+func (i Invitation) Reveal() string {
+	b := slices.Concat(i.pin[:], i.secret[:])
+	b = appendFields(b, i.Cluster, i.Name)
+	b = appendFields(b, i.Seeds...)
+	b = binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b))
+	return invitationPrefix + base64.RawURLEncoding.EncodeToString(b)
+}
+
+// HasInvitation reports whether text contains an invitation, whole or damaged, and must therefore not be shown.
+func HasInvitation(text string) bool {
+	return strings.Contains(strings.ToLower(text), invitationPrefix)
+}
+
+// ErrDamaged means that the text of an invitation is not as it was made.
+var ErrDamaged = errors.New("the invitation is cut off or altered, as by a mail program; copy all of it again")
+
+// ParseInvitation reads an invitation. It ignores what stands before it, and blanks, line breaks and quotation marks.
+// No error quotes the text.
+func ParseInvitation(text string) (Invitation, error) {
+	if len(text) > MaxInvitation {
+		return Invitation{}, fmt.Errorf("that is no invitation: it has more than %d bytes", MaxInvitation)
+	}
+	text = strings.Replace(text, "Parley1+", invitationPrefix, 1) // as a phone begins a message
+	_, encoded, found := strings.Cut(strings.Map(dropWrapping, text), invitationPrefix)
+	if !found {
+		return Invitation{}, errors.New(`that is no invitation: one begins with "parley1" and a plus sign, as "parley ca invite" prints it`)
+	}
+	b, err := base64.RawURLEncoding.DecodeString(encoded)
+	end := len(b) - crc32.Size
+	if err != nil || end < 0 || crc32.ChecksumIEEE(b[:end]) != binary.BigEndian.Uint32(b[end:]) {
+		return Invitation{}, ErrDamaged
+	}
+	r := fieldReader{rest: b[:end]}
+	var i Invitation
+	i.pin = [pinSize]byte(r.fixed(pinSize))
+	i.secret = (*[secretSize]byte)(r.fixed(secretSize))
+	i.Cluster = string(r.field())
+	i.Name = string(r.field())
+	i.Seeds = r.remainingFields()
+	if r.short || codec.ValidName(i.Cluster) != nil || validPattern(i.Name) != nil || validSeeds(i.Seeds) != nil {
+		return Invitation{}, ErrDamaged
+	}
+	return i, nil
+}
+
+// dropWrapping is for strings.Map. It drops what editors, shells and mail programs put around and into a long word.
+func dropWrapping(r rune) rune {
+	if unicode.In(r, unicode.White_Space, unicode.Quotation_Mark, unicode.Cf) || strings.ContainsRune("`<>\\=.,;", r) {
+		return -1
+	}
+	return r
+}
+
+func validSeeds(seeds []string) error {
+	if len(seeds) > MaxSeeds {
+		return fmt.Errorf("an invitation takes up to %d seeds, not %d", MaxSeeds, len(seeds))
+	}
+	for _, seed := range seeds {
+		odd := strings.ContainsFunc(seed, func(r rune) bool { return r <= ' ' || r > '~' })
+		if odd || seed == "" || len(seed) > maxField || strings.HasPrefix(strings.ToLower(seed), "exec:") {
+			return fmt.Errorf("%.80q cannot be the seed of an invitation; give an address or a DNS name", seed)
+		}
+	}
+	return nil
+}
+
+func (i Invitation) key() ed25519.PrivateKey {
+	seed := digestOf("invitation", i.pin[:], i.secret[:])
+	return ed25519.NewKeyFromSeed(seed[:])
+}
+
+// Grant returns the ID of the invitation's grant.
+func (i Invitation) Grant() ID { return KeyOf(i.key().Public()).id() }
+
+// Pins reports whether the authority has made the invitation.
+func (i Invitation) Pins(authority *x509.Certificate) bool { return pinOf(authority) == i.pin }
+
+func pinOf(authority *x509.Certificate) [pinSize]byte {
+	digest := digestOf("pin", authority.Raw)
+	return [pinSize]byte(digest[:])
+}
+
+// Apply returns the pass that a node shows to be admitted. No issuer has signed it.
+func (i Invitation) Apply(name string, key Key) *Pass {
+	p := &Pass{Cluster: i.Cluster, Name: name, Key: key, Grant: i.Grant()}
+	p.admission = ed25519.Sign(i.key(), p.admitted())
+	return p
+}

@@ -1,0 +1,84 @@
+package charter
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+// Condition is what has become of a grant.
+type Condition string
+
+const (
+	Invited   Condition = "invited"   // the invitation is open
+	Ended     Condition = "ended"     // it has expired: unused, or for further nodes of its pattern
+	Admitted  Condition = "admitted"  // a node has the name
+	Contested Condition = "contested" // two machines have used the invitation, and both are shut out
+	Revoked   Condition = "revoked"
+)
+
+// Entry describes a name, or one invitation for a pattern.
+type Entry struct {
+	Name      string
+	Tags      []string
+	Condition Condition
+	Issuer    bool
+	Since     time.Time // of the invitation or the revocation
+	Until     time.Time // of the invitation, or of the latest pass; zero if there is none
+}
+
+// List returns all that the charter names, sorted. The nodes of a pattern are not among them.
+func (s *State) List(now time.Time) (entries []Entry) {
+	live := make(map[string]bool)
+	for id, g := range s.charter.Grants {
+		if g.Stamp > s.charter.Revoked[g.Name] && (IsPattern(g.Name) || s.named[g.Name] == id) {
+			live[g.Name] = true
+			entries = append(entries, s.entryOf(id, now))
+		}
+	}
+	for name, stamp := range s.charter.Revoked {
+		if !live[name] {
+			entries = append(entries, Entry{Name: name, Condition: Revoked, Since: stamp.Time()})
+		}
+	}
+	for _, serial := range s.charter.Serials {
+		entries = append(entries, Entry{Name: "serial:" + serial, Condition: Revoked})
+	}
+	slices.SortFunc(entries, func(a, b Entry) int { return cmp.Or(cmp.Compare(a.Name, b.Name), a.Since.Compare(b.Since)) })
+	return entries
+}
+
+func (s *State) entryOf(id ID, now time.Time) Entry {
+	g := s.charter.Grants[id]
+	e := Entry{Name: g.Name, Tags: g.Tags, Since: g.Stamp.Time(), Issuer: g.Appointed > g.Dismissed}
+	switch len(s.keysOf(id)) {
+	case 0:
+		e.Until = time.Unix(g.Until, 0)
+		e.Condition = Invited
+		if g.Closed || now.After(e.Until) {
+			e.Condition = Ended
+		}
+	case 1:
+		e.Condition = Admitted
+		for _, p := range s.register.passes[id] {
+			issuer, _ := s.issuerOf(p)
+			if end := s.endOf(p, issuer); end.After(e.Until) {
+				e.Until = end
+			}
+		}
+	default:
+		e.Condition = Contested
+	}
+	return e
+}
+
+// Contested returns the names whose invitation was used twice, sorted.
+func (s *State) Contested() (names []string) {
+	for name, id := range s.named {
+		if len(s.keysOf(id)) > 1 && s.charter.Grants[id].Stamp > s.charter.Revoked[name] {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}

@@ -1,0 +1,90 @@
+package charter
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/subtle"
+	"maps"
+	"slices"
+)
+
+const (
+	// Two registers are compared in so many parts.
+	buckets  = 64
+	sumsSize = buckets * len(ID{})
+
+	// maxClaims bounds the keys that are registered for one grant. Two are enough to contest it.
+	maxClaims = 4
+)
+
+// register has, for each node that was invited by name, the latest pass of each issuer. One pass for a node would not
+// do: an issuer that renews itself would erase the proof that another one has admitted it.
+//
+// The nodes of a pattern are not registered. So the register grows only with the charter, and needs no clock.
+type register struct {
+	passes map[ID][]*Pass // by grant. The slices are sorted, and never changed
+	sums   [buckets]ID
+}
+
+func (r register) clone() register {
+	passes := make(map[ID][]*Pass, len(r.passes))
+	maps.Copy(passes, r.passes)
+	return register{passes, r.sums}
+}
+
+func bucketOf(grant ID) int { return int(grant[0]) % buckets }
+
+func compareSlots(a, b *Pass) int { return cmp.Or(a.Key.compare(b.Key), a.issuer.compare(b.issuer)) }
+
+// keys returns those that have used an invitation.
+func (r *register) keys(grant ID) (keys []Key) {
+	for _, p := range r.passes[grant] {
+		keys = append(keys, p.Key)
+	}
+	return slices.CompactFunc(keys, Key.Equal)
+}
+
+// wants reports whether a pass is news.
+func (r *register) wants(p *Pass) bool {
+	known := r.passes[p.Grant]
+	if i, found := slices.BinarySearchFunc(known, p, compareSlots); found {
+		return cmp.Or(cmp.Compare(p.until, known[i].until), bytes.Compare(p.signature, known[i].signature)) > 0
+	}
+	keys := r.keys(p.Grant)
+	return len(keys) < maxClaims || slices.ContainsFunc(keys, p.Key.Equal)
+}
+
+// put adds a pass that the register wants.
+func (r *register) put(p *Pass) {
+	passes := slices.Clone(r.passes[p.Grant])
+	if i, found := slices.BinarySearchFunc(passes, p, compareSlots); found {
+		r.toggle(passes[i])
+		passes[i] = p
+	} else {
+		passes = slices.Insert(passes, i, p)
+	}
+	r.toggle(p)
+	r.passes[p.Grant] = passes
+}
+
+// toggle adds a pass to the sums, or takes it out.
+func (r *register) toggle(p *Pass) {
+	sum := r.sums[bucketOf(p.Grant)][:]
+	digest := digestOf("pass", p.Bytes())
+	subtle.XORBytes(sum, sum, digest[:])
+}
+
+// beyond returns the passes of the parts that differ from a summary, in a fixed order.
+func (r *register) beyond(other Summary) (passes []*Pass) {
+	var grants []ID
+	for grant := range r.passes {
+		if bucket := bucketOf(grant); r.sums[bucket] != other.sum(bucket) {
+			grants = append(grants, grant)
+		}
+	}
+	slices.SortFunc(grants, ID.compare)
+	for _, grant := range grants {
+		passes = append(passes, r.passes[grant]...)
+	}
+	return passes
+}

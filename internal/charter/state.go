@@ -1,0 +1,265 @@
+package charter
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/x509"
+	"errors"
+	"maps"
+	"slices"
+)
+
+// State is what one process knows. It is never changed; Merge returns another.
+type State struct {
+	cluster string
+	anchors []*x509.Certificate // of ca.crt
+
+	editions editions
+	charter  *Charter          // the editions, united
+	named    map[string]ID     // the latest grant of each single name
+	offices  []ID              // the grants of present and former issuers, sorted
+	secrets  map[Digest][]byte // those that the editions name
+
+	register register
+	rulings  uint64
+}
+
+// NewState returns a state without a charter, which accepts those of the anchors and their successors.
+func NewState(cluster string, anchors []*x509.Certificate) *State {
+	return &State{cluster: cluster, anchors: anchors, charter: unite()}
+}
+
+// Exists reports whether the cluster has a charter.
+func (s *State) Exists() bool { return len(s.editions) > 0 }
+
+// Charter returns the decisions in force, which must not be modified.
+func (s *State) Charter() *Charter { return s.charter }
+
+// Forked reports whether copies of the authority have decided apart. The next edition ends that.
+func (s *State) Forked() bool { return len(s.editions) > 1 }
+
+// Rulings returns a number that grows whenever a certificate that was accepted may no longer be.
+func (s *State) Rulings() uint64 { return s.rulings }
+
+// Digest identifies the editions.
+func (s *State) Digest() Digest { return digestOf("editions", s.Summary().editions()) }
+
+// Summary describes the state for Beyond.
+func (s *State) Summary() (summary Summary) {
+	if !s.Exists() {
+		return nil
+	}
+	for _, sum := range s.register.sums {
+		summary = append(summary, sum[:]...)
+	}
+	for _, e := range s.editions {
+		summary = append(summary, e.id[:]...)
+	}
+	return summary
+}
+
+// Beyond returns what a state with that summary may lack, and the secrets. With nil it returns everything.
+func (s *State) Beyond(other Summary) (b Bundle) {
+	for _, e := range s.editions {
+		if !other.hasEdition(e.id) {
+			b.Editions = append(b.Editions, e.Edition)
+		}
+	}
+	for _, p := range s.register.beyond(other) {
+		b.Passes = append(b.Passes, p.Bytes())
+	}
+	b.Secrets = slices.SortedFunc(maps.Values(s.secrets), bytes.Compare)
+	return b
+}
+
+// provenance says whether the signatures of passes need a check.
+type provenance int
+
+const (
+	fromAnybody provenance = iota
+	fromOwnFile            // checking a thousand passes would cost each command a tenth of a second
+)
+
+// Merge returns the state with all that is genuine in b, and the part of b that was news. The error is about
+// something that was not taken; the rest applies all the same.
+func (s *State) Merge(b Bundle) (next *State, news Bundle, err error) { return s.merge(b, fromAnybody) }
+
+func (s *State) merge(b Bundle, from provenance) (next *State, news Bundle, err error) {
+	next = new(*s)
+	news.Editions, err = next.addEditions(b.Editions)
+	news.Secrets = next.addSecrets(b.Secrets)
+
+	var candidates []candidate
+	if len(news.Editions) > 0 { // they may void passes
+		for _, p := range s.register.beyond(nil) {
+			candidates = append(candidates, candidate{Pass: p, from: fromOwnFile})
+		}
+		next.register = register{}
+	}
+	for _, raw := range b.Passes {
+		if p, malformed := ParsePass(s.cluster, raw); malformed != nil {
+			err = cmp.Or(err, malformed)
+		} else if next.register.wants(p) {
+			candidates = append(candidates, candidate{Pass: p, from: from, raw: raw})
+		}
+	}
+	var forged error
+	news.Passes, forged = next.addPasses(candidates)
+	if news.IsZero() {
+		next = s
+	}
+	return next, news, cmp.Or(err, forged)
+}
+
+func (s *State) addEditions(offered []Edition) (news []Edition, failure error) {
+	if len(offered) > maxForks {
+		return nil, errors.New("it has too many charters")
+	}
+	for _, raw := range offered {
+		if s.editions.has(raw.digest(s.cluster)) {
+			continue
+		}
+		e, err := raw.open(s.cluster, s.anchors)
+		if err == nil {
+			s.editions, err = s.editions.with(e)
+		}
+		if err == nil && s.editions.has(e.id) {
+			news = append(news, raw)
+		}
+		failure = cmp.Or(failure, err)
+	}
+	if len(news) > 0 {
+		var charters []*Charter
+		for _, e := range s.editions {
+			charters = append(charters, e.charter)
+		}
+		s.setCharter(unite(charters...))
+	}
+	return news, failure
+}
+
+func (s *State) setCharter(c *Charter) {
+	s.charter = c
+	s.rulings++
+	s.named = make(map[string]ID)
+	s.offices = nil
+	for _, id := range slices.SortedFunc(maps.Keys(c.Grants), ID.compare) {
+		g := c.Grants[id]
+		if !IsPattern(g.Name) && g.Stamp > c.Grants[s.named[g.Name]].Stamp {
+			s.named[g.Name] = id
+		}
+		if g.Appointed != 0 {
+			s.offices = append(s.offices, id)
+		}
+	}
+}
+
+const gossipKeySize = 32
+
+func digestOfSecret(secret []byte) Digest { return digestOf("gossip key", secret) }
+
+// addSecrets keeps only the secrets that the editions name. So whoever has a key also has the revocations that it
+// was made for.
+func (s *State) addSecrets(offered [][]byte) (news [][]byte) {
+	offered = offered[:min(len(offered), maxForks)]
+	kept := make(map[Digest][]byte)
+	for _, e := range s.editions {
+		digest := e.charter.GossipKey.Digest
+		if secret, known := s.secrets[digest]; known {
+			kept[digest] = secret
+		} else if i := slices.IndexFunc(offered, func(secret []byte) bool { return digestOfSecret(secret) == digest }); i >= 0 {
+			kept[digest] = offered[i]
+			news = append(news, offered[i])
+		}
+	}
+	s.secrets = kept
+	return news
+}
+
+// GossipKey returns the key to use, or nil while a secret is missing. It depends on the secrets of all editions,
+// since a node that one of them revokes may have the secret of another.
+func (s *State) GossipKey() []byte {
+	if !s.Exists() || slices.ContainsFunc(s.editions, func(e *edition) bool { return s.secrets[e.charter.GossipKey.Digest] == nil }) {
+		return nil
+	}
+	key := digestOf("gossip", slices.SortedFunc(maps.Values(s.secrets), bytes.Compare)...)
+	return key[:]
+}
+
+// LacksGossipKey reports whether a secret of the charter has not arrived.
+func (s *State) LacksGossipKey() bool { return s.Exists() && s.GossipKey() == nil }
+
+// candidate is a pass on its way into the register.
+type candidate struct {
+	*Pass
+	from provenance
+	raw  []byte // nil if the register has had it
+}
+
+// addPasses registers the genuine passes. One may prove the issuer of others, so it repeats while it makes progress.
+// Those that the charter does not know yet come again with the next comparison.
+func (s *State) addPasses(candidates []candidate) (news [][]byte, forged error) {
+	if len(candidates) > 0 {
+		s.register = s.register.clone()
+	}
+	for progress := true; progress; {
+		progress = false
+		var waiting []candidate
+		for _, c := range candidates {
+			// No honest node sends a forgery, so the first one ends the work for its sender.
+			if IsPattern(s.charter.Grants[c.Grant].Name) || !s.register.wants(c.Pass) || forged != nil && c.raw != nil {
+				continue
+			}
+			switch _, err := s.attest(c.Pass, c.from); err {
+			case ErrUnknownIssuer:
+				waiting = append(waiting, c)
+			case ErrForged:
+				forged = errors.New("the register's entry for " + c.Name + " is forged")
+			case nil:
+				progress = true
+				s.enter(c.Pass)
+				if c.raw != nil {
+					news = append(news, c.raw)
+				}
+			}
+		}
+		candidates = waiting
+	}
+	return news, forged
+}
+
+func (s *State) enter(p *Pass) {
+	if keys := s.keysOf(p.Grant); len(keys) == 1 && !keys[0].Equal(p.Key) {
+		s.rulings++ // the name is contested from now on
+	}
+	s.register.put(p)
+}
+
+// Authorities returns those whose own certificates are accepted, and those that have handed over: of the anchors,
+// and of the charter.
+func (s *State) Authorities(anchors []*x509.Certificate) (trusted, retired []*x509.Certificate) {
+	all := slices.Clone(anchors)
+	for _, e := range s.editions {
+		all = append(all, e.line...)
+	}
+	for _, der := range s.charter.Trusted {
+		if authority, err := x509.ParseCertificate(der); err == nil {
+			all = append(all, authority)
+		}
+	}
+	for i, authority := range all {
+		switch {
+		case slices.ContainsFunc(all[:i], authority.Equal):
+		case s.Retires(authority):
+			retired = append(retired, authority)
+		default:
+			trusted = append(trusted, authority)
+		}
+	}
+	return trusted, retired
+}
+
+// Retires reports whether an authority has handed over to another.
+func (s *State) Retires(authority *x509.Certificate) bool {
+	return slices.ContainsFunc(s.editions, func(e *edition) bool { return e.retires(authority) })
+}
