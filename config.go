@@ -2,6 +2,7 @@ package parley
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -18,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Config describes a node. It needs a Name or an Identity; all other fields have defaults.
+// Config describes a node. It needs a Name, an Invitation or an Identity; all other fields have defaults.
 type Config struct {
 	// Name is the node's name, unique in its cluster. Default: the name in Identity.
 	Name string
@@ -32,8 +33,14 @@ type Config struct {
 	// list, and may start in any order: seeds are retried while the node runs.
 	Seeds []string
 
-	// Identity is a directory that "parley ca issue" made. It secures all
-	// connections and gives the names of node and cluster.
+	// Invitation is one that "parley ca invite" has printed. It is a secret, so take it from a file or a variable.
+	// It gives the node its name, its seeds and an identity that renews itself, and needs DataDir or Identity to
+	// keep that. The first Start waits up to 30 s for a seed; later ones do not use the invitation again.
+	Invitation string
+
+	// Identity is the directory of an identity: the place for that of an Invitation, or one that "parley ca issue"
+	// made. It secures all connections and gives the names of node and cluster.
+	// Default with an Invitation: "identity" in DataDir.
 	Identity string
 
 	// DataDir holds the outbox, the inbox and the epoch. Without it the node has
@@ -93,7 +100,10 @@ func init() {
 	underlay.OnStart = func(config any, started func(node any)) { config.(*Config).started = started }
 }
 
-const defaultGrace = 8 * time.Second
+const (
+	defaultGrace   = 8 * time.Second
+	invitationTime = 30 * time.Second
+)
 
 // complete fills in defaults and passes the common fields on to the parts.
 func (c *Config) complete() (err error) {
@@ -115,12 +125,15 @@ func (c *Config) complete() (err error) {
 		handoff.UnicastByTopic(&c.Mail)
 		handoff.BroadcastByTopic(&c.Broadcast)
 	}
-	if c.Identity == "" {
+	if c.Identity == "" && c.Invitation == "" {
 		return nil
 	}
 	if c.Cluster.Security != nil {
-		return errors.New("both Identity and Cluster.Security are set; give one of them")
+		return errors.New("both Identity and Cluster.Security are set, or an Invitation beside the latter; give one of them")
 	}
-	c.Cluster.Security, err = cluster.LoadSecurity(c.Identity)
+	ctx, cancel := context.WithTimeout(context.Background(), invitationTime)
+	defer cancel()
+	c.Cluster.Security, err = cluster.OpenSecurity(ctx, c.Identity, c.Invitation, c.Cluster)
+	c.Invitation = ""
 	return err
 }

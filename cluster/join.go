@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/recall"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/internal/await"
 )
@@ -36,6 +37,8 @@ const (
 type joiner struct {
 	node          *Node
 	seeds         seeds.Book
+	memory        *recall.Memory
+	remembered    atomic.Uint64       // the version of the member list that memory has seen
 	responders    sync.Map            // a CancelFunc for each name that the node answers mDNS queries for
 	rejoinNow     chan struct{}       // buffered: wakes rejoin
 	exchangeNow   chan netip.AddrPort // buffered: the peer for the next exchange of rejoin
@@ -46,6 +49,7 @@ type joiner struct {
 func newJoiner(n *Node) *joiner {
 	j := &joiner{
 		node:        n,
+		memory:      recall.Load(n.name, n.settings.Cluster, n.settings.memoryDir()),
 		rejoinNow:   make(chan struct{}, 1),
 		exchangeNow: make(chan netip.AddrPort, 1),
 		comparison:  comparison{agreed: time.Now()},
@@ -59,6 +63,9 @@ func newJoiner(n *Node) *joiner {
 //
 // A seed is "host:port", "host" (port 7946), or an IPv6 address with or without brackets. A DNS name stands for up
 // to 32 of its addresses. Seeds that answered are dialled again whenever no other member is alive.
+//
+// If the node is alone and no seed admits it, it tries the members that it remembers (see [Config.DataDir]), which
+// then count as one seed. With [Config.Security] it asks seeds and members for revocations before it sends anything.
 //
 // Three further forms each find up to 32 addresses, within 10 s:
 //   - "dns+srv://NAME": the hosts and ports of the SRV records of NAME.
@@ -144,7 +151,7 @@ func (n *Node) Bootstrap(ctx context.Context, seeds ...string) (joined int, err 
 	}
 	n.sharing.setUntried(false)
 	all := n.joiner.allSeeds()
-	if len(all) == 0 {
+	if len(all) == 0 && (!n.view.isAlone() || len(n.joiner.fallbackSeeds(nil)) == 0) {
 		return 0, nil
 	}
 	joined, err = n.joiner.join(ctx, all)
@@ -206,13 +213,15 @@ func permanent(err error) bool {
 
 func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error) {
 	n := j.node
-	if len(seeds) == 0 {
+	var fallback []seed
+	if n.view.isAlone() {
+		fallback = j.fallbackSeeds(seeds)
+	}
+	if len(seeds)+len(fallback) == 0 {
 		return 0, &JoinError{Cause: errors.New("no seeds were given")}
 	}
-	slots := make(chan struct{}, joinParallel)
-	errs := j.staggered(ctx, len(seeds), n.settings.profile.joinGrace, func(ctx context.Context, i int) error {
-		return j.trySeed(ctx, seeds[i], slots)
-	})
+	errs, interrupted := j.inquireAround(ctx, func() []error { return j.trySeeds(ctx, seeds, fallback) })
+	j.remember()
 	if slices.Contains(errs, nil) && n.conflicts.outranked() {
 		if err := n.conflicts.resolveAll(ctx); errors.Is(err, ErrNameTaken) {
 			return 0, err
@@ -237,12 +246,21 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 		}
 		failed = append(failed, &SeedError{Seed: s.Text, Err: err})
 	}
-	if joined == 0 {
+	for i, err := range errs[len(seeds):] {
+		switch {
+		case joined > 0:
+		case (err == nil || err == errNotNeeded) && !n.view.isAlone():
+			joined = 1
+		case err != nil && len(seeds) == 0:
+			failed = append(failed, &SeedError{Seed: fallback[i].Text, Err: fallbackError(err)})
+		}
+	}
+	if joined == 0 || interrupted {
 		return 0, &JoinError{Seeds: failed, Cause: context.Cause(ctx)}
 	}
 	n.sharing.setUntried(false)
 	for _, f := range failed {
-		if !errors.Is(f.Err, ErrSelf) {
+		if !errors.Is(f.Err, ErrSelf) && len(seeds) > 0 {
 			n.logQueue.To.Warn("a seed did not answer", "seed", f.Seed, "err", f.Err)
 		}
 	}
@@ -332,7 +350,7 @@ func (j *joiner) tryAddress(ctx context.Context, addr netip.AddrPort, slots chan
 func (j *joiner) joinAt(ctx context.Context, addr netip.AddrPort) error {
 	n := j.node
 	return j.tryWithOthers(ctx, addr, func(addr netip.AddrPort) error {
-		err := j.joinAtMember(ctx, addr)
+		err := j.greetAndJoin(ctx, addr, func() error { return j.joinAtMember(ctx, addr) })
 		if err == ErrHungUp && n.identity != nil && !n.isLeaf() {
 			if _, why := n.reach.checkDialBack(ctx, addr, netip.AddrPort{}, 0); isRefusal(why) {
 				return why

@@ -91,6 +91,7 @@ func (n *Node) tearDown() {
 	n.inbox.detach()
 	n.sharing.Close()
 	n.crew.Wait()
+	n.joiner.remember()
 	n.logQueue.Close()
 	close(n.done)
 }

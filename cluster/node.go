@@ -16,7 +16,9 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/internal/trust"
 	"github.com/parley-mesh/parley/internal/vigil"
 )
 
@@ -31,6 +33,7 @@ type Node struct {
 	key       string             // memberlist's name for this node
 	identity  *identity.Identity // nil without certificates
 	gate      *vigil.Gate        // nil without certificates
+	trust     *trust.Keeper      // nil without certificates
 	transport *mlnet.Transport
 	ml        *memberlist.Memberlist
 
@@ -87,6 +90,9 @@ func Start(cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cluster: data directory: %w", err)
 	}
+	if s.identity != nil {
+		charter.Of(s.identity).UseDataDir(s.DataDir)
+	}
 	n := newNode(s, quiet.NewQueue(logger, logQueueSize))
 	if err := n.listen(bind, advertise); err != nil {
 		n.logQueue.Close()
@@ -99,6 +105,7 @@ func Start(cfg Config) (*Node, error) {
 		s.keys.useFallback(s.DataDir, n.log)
 		vigil.Attach(n.identity, n.gate)
 		n.revocations.start()
+		n.startTrust()
 	}
 	n.transport.Start() // not earlier: the callbacks use n.ml
 	n.spawn(n.conflicts.watch)
@@ -176,6 +183,7 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 		OnLateAck:  n.timing.noteLateAck,
 		OnReject:   n.verifier.noteRejection,
 		OnPreamble: n.ways.handlePreamble,
+		OnGreeting: n.serveGreeting,
 		OnTether:   n.guests.serveTether,
 	})
 	if err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
@@ -51,6 +52,7 @@ func (j *joiner) rejoin() {
 		case <-n.ctx.Done():
 			return
 		}
+		j.remember()
 		if time.Now().Before(next) || n.transport.Hidden.Load() {
 			continue
 		}
@@ -62,6 +64,9 @@ func (j *joiner) rejoin() {
 		}
 		others = peers
 		missing := j.dialMissing(n.ctx, failed, alive, others)
+		if others == 0 && n.view.gossiping() < 2 && j.retryFallback(failed) {
+			missing = true
+		}
 		endRetry()
 		if !missing && others <= smallCluster { // a large census is costly, and a failure rings rejoinNow
 			pauses.Reset()
@@ -157,7 +162,7 @@ func (j *joiner) census() (failed map[netip.AddrPort]*roster.Record, alive map[n
 				others++
 			}
 			delete(failed, r.Addr)
-		} else if r.Status == roster.Failed && r.CertificateErr == nil && !alive[r.Addr] && !n.publisher.saysLeaf() {
+		} else if r.Status == roster.Failed && !errors.Is(r.CertificateErr, identity.ErrRevoked) && !alive[r.Addr] && !n.publisher.saysLeaf() {
 			failed[r.Addr] = r
 		}
 	}

@@ -3,6 +3,7 @@ package cluster
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"fmt"
 	"log/slog"
 	"path/filepath"
@@ -13,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/fileerr"
 )
 
@@ -34,7 +36,21 @@ func LoadSecurity(dir string) (*Security, error) {
 	if err != nil {
 		return nil, err
 	}
-	keys, err := LoadKeyring(filepath.Join(dir, identity.FileGossipKeys))
+	return securityOf(id)
+}
+
+// securityOf adds the gossip keys: the charter's, or else those of the file.
+func securityOf(id *identity.Identity) (*Security, error) {
+	key := charter.Of(id).State().GossipKey()
+	if key == nil && charter.IsPass(id.Certificate()) {
+		key = make([]byte, 32) // until the first greeting
+		_, _ = rand.Read(key)  // never fails
+	}
+	if key != nil {
+		keys, err := NewKeyring(key)
+		return &Security{Identity: id, Keys: keys}, err
+	}
+	keys, err := LoadKeyring(filepath.Join(id.Dir(), identity.FileGossipKeys))
 	if err != nil {
 		return nil, fileerr.In(identity.FileGossipKeys, fmt.Errorf("gossip keys: %w", err))
 	}
@@ -51,12 +67,7 @@ func (v *verifier) watchIdentity() {
 	defer ticker.Stop()
 	for {
 		reloaded := n.identity.Changed()
-		err := n.publisher.update("renew", n.publisher.signAnew)
-		if err != nil && n.ctx.Err() == nil {
-			n.log.Error("cannot sign with the new certificate; gossip keeps the old one", "err", err)
-		}
-		v.checkCertificates()
-		n.guests.retireAsHome()
+		v.applyIdentity()
 		select {
 		case <-reloaded: // reloaded by another caller
 		case <-ticker.C:
@@ -76,6 +87,17 @@ func (v *verifier) watchIdentity() {
 			}
 		}
 	}
+}
+
+// applyIdentity makes the node's record and its member list agree with the identity.
+func (v *verifier) applyIdentity() {
+	n := v.node
+	err := n.publisher.update("renew", n.publisher.signAnew)
+	if err != nil && n.ctx.Err() == nil {
+		n.log.Error("cannot sign with the new certificate; gossip keeps the old one", "err", err)
+	}
+	v.checkCertificates()
+	n.guests.retireAsHome()
 }
 
 // ReloadIdentity reads the identity's files without waiting for the periodic check. When it returns, no member

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/discover"
 )
 
@@ -60,6 +61,9 @@ func (j *joiner) seedStatus() []SeedStatus {
 func addressError(addr string, reason error) error {
 	if reason == nil {
 		return nil
+	}
+	if charter.HasInvitation(addr) {
+		return &AddressError{Addr: "(a secret)", Reason: "is an invitation, and no address; it belongs to an agent's start, to a new context, or to Config.Invitation"}
 	}
 	return &AddressError{Addr: addr, Reason: reason.Error()}
 }

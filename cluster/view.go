@@ -31,7 +31,11 @@ func (v *view) isAlone() bool { return v.alive.Load() < 2 }
 // countMembers updates the counts that need no lock. Node.mu is held.
 func (v *view) countMembers() {
 	v.members.Store(int64(max(v.node.table.Gossiping(), 1)))
+	wasAlone := v.isAlone()
 	v.alive.Store(int64(v.node.table.Live))
+	if wasAlone && !v.isAlone() && v.node.trust != nil {
+		v.node.trust.Doubt() // the first peer may be one that was revoked meanwhile
+	}
 }
 
 // version returns a number that grows whenever the table changes.

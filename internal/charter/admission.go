@@ -193,6 +193,12 @@ func (s *State) Issue(shown *Pass, issuer crypto.Signer, now time.Time) (*Pass, 
 	p.until = uint32(min(max(now.Add(s.charter.Lifetime).Unix(), 0), math.MaxUint32))
 	p.issuer = key.id()
 	p.byECDSA = !key.isEd25519()
+	for _, recent := range s.register.passes[p.Grant] {
+		// However often a member asks, the cluster hears of few renewals.
+		if age := p.Until().Sub(recent.Until()); compareSlots(recent, &p) == 0 && 0 <= age && age < s.charter.Lifetime/100 {
+			return recent, nil
+		}
+	}
 	p.signature, err = sign(issuer, p.signed())
 	return &p, err
 }

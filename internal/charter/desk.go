@@ -38,6 +38,9 @@ func NewDesk(a Authority) *Desk {
 	}
 }
 
+// Authority returns the certificate of the authority that signs.
+func (d *Desk) Authority() *x509.Certificate { return d.authority.Certificate }
+
 // State returns what the desk has learnt and signed. Decisions show there after Sign.
 func (d *Desk) State() *State { return d.state }
 

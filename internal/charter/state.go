@@ -59,14 +59,28 @@ func (s *State) Summary() (summary Summary) {
 }
 
 // Beyond returns what a state with that summary may lack, and the secrets. With nil it returns everything.
-func (s *State) Beyond(other Summary) (b Bundle) {
+func (s *State) Beyond(other Summary) Bundle {
+	return s.beyond(other, func(ID) bool { return true })
+}
+
+// Essentials is Beyond with only those entries of the register that the check of other passes depends on.
+func (s *State) Essentials(other Summary) Bundle {
+	return s.beyond(other, func(grant ID) bool {
+		g := s.charter.Grants[grant]
+		return len(g.Keys) == 0 && (g.Appointed != 0 || len(s.keysOf(grant)) > 1)
+	})
+}
+
+func (s *State) beyond(other Summary, wanted func(grant ID) bool) (b Bundle) {
 	for _, e := range s.editions {
 		if !other.hasEdition(e.id) {
 			b.Editions = append(b.Editions, e.Edition)
 		}
 	}
 	for _, p := range s.register.beyond(other) {
-		b.Passes = append(b.Passes, p.Bytes())
+		if wanted(p.Grant) {
+			b.Passes = append(b.Passes, p.Bytes())
+		}
 	}
 	b.Secrets = slices.SortedFunc(maps.Values(s.secrets), bytes.Compare)
 	return b
@@ -234,6 +248,9 @@ func (s *State) enter(p *Pass) {
 	}
 	s.register.put(p)
 }
+
+// Anchors returns the authorities of NewState.
+func (s *State) Anchors() []*x509.Certificate { return s.anchors }
 
 // Authorities returns those whose own certificates are accepted, and those that have handed over: of the anchors,
 // and of the charter.

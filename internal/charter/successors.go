@@ -42,16 +42,31 @@ func (s *successors) later(holder string, cert *x509.Certificate) *x509.Certific
 }
 
 // Latest returns the latest pass with the name, key and tags of cert that was valid when it was seen, or else cert.
-func (s *successors) Latest(cert *x509.Certificate) *x509.Certificate {
+func (h *Holder) Latest(cert *x509.Certificate) *x509.Certificate {
 	_, name, tags, err := Describe(cert)
 	if err != nil {
 		return cert
 	}
-	s.lock.Lock()
-	latest := s.later(holderOf(name, cert), cert)
-	s.lock.Unlock()
+	h.successors.lock.Lock()
+	latest := h.later(holderOf(name, cert), cert)
+	h.successors.lock.Unlock()
+	latest = h.State().laterRegistered(name, latest)
 	if _, _, latestTags, _ := Describe(latest); !maps.Equal(tags, latestTags) {
 		return cert
 	}
 	return latest
+}
+
+// laterRegistered is for a process that sees no records of members.
+func (s *State) laterRegistered(name string, cert *x509.Certificate) *x509.Certificate {
+	for _, p := range s.register.passes[s.named[name]] {
+		issuer, _ := s.issuerOf(p)
+		if !p.Until().After(cert.NotAfter) || !p.Key.Equal(KeyOf(cert.PublicKey)) || s.endOf(p, issuer).Before(p.Until()) {
+			continue
+		}
+		if later, err := x509.ParseCertificate(p.DER()); err == nil {
+			cert = later
+		}
+	}
+	return cert
 }

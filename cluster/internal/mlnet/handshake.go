@@ -15,6 +15,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/trust"
 )
 
 // Security authenticates peers. Without keys, every peer is accepted.
@@ -176,7 +177,7 @@ func (s Security) Server(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	}
 	config := s.config()
 	if s.Identity != nil {
-		config.NextProtos = []string{protocolCertificates, protocolCertified}
+		config.NextProtos = []string{trust.Protocol, protocolCertificates, protocolCertified}
 		config.VerifyConnection = nil // verified below, where the peer can be sent the reason
 	}
 	c := tls.Server(limited, config)
@@ -189,6 +190,9 @@ func (s Security) Server(ctx context.Context, conn net.Conn) (net.Conn, error) {
 		return nil, err
 	}
 	limited.left = math.MaxInt
+	if trust.IsGreeting(c) { // it is open to expired certificates, and to the holders of invitations
+		return c, trust.Admit(s.Identity, c)
+	}
 	if s.Identity != nil {
 		cs := c.ConnectionState()
 		if _, err := s.Identity.Peer(&cs); err != nil {

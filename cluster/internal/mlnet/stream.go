@@ -2,7 +2,9 @@ package mlnet
 
 import (
 	"bufio"
+	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -15,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/places"
+	"github.com/parley-mesh/parley/internal/trust"
 )
 
 // Limits of inbound connections. Source addresses share the slots; see package places.
@@ -104,6 +107,13 @@ func isFromOwnHost(conn net.Conn) bool {
 
 // dispatch reports whether memberlist has taken the stream. Otherwise it has been served.
 func (t *Transport) dispatch(s *stream, release func()) (taken bool) {
+	if trust.IsGreeting(s.Conn) {
+		reserve := func(size int) bool { return s.reserve(size) == nil }
+		if err := t.OnGreeting(s.ctx, s.Conn.(*tls.Conn), reserve); err != nil && !HungUp(err) {
+			t.Log.Debug("a greeting has failed", "peer", s.RemoteAddr().String(), "err", err)
+		}
+		return false
+	}
 	if isCertificateStream(s.Conn) {
 		_ = s.SetDeadline(time.Now().Add(t.StreamTimeout))
 		if err := serveCertificates(s.Conn, t.Identity); err != nil {
@@ -213,12 +223,17 @@ func (s *stream) checkHeader() error {
 		return nil
 	}
 	s.left = size + smallStream
+	return cmp.Or(s.reserve(memory), err)
+}
+
+// reserve waits for so many bytes of memory, which the stream keeps until it ends.
+func (s *stream) reserve(memory int) error {
 	for began := time.Now(); memory > smallStream && !s.t.Memory.Acquire(s.ctx, s.RemoteAddr(), memory); {
 		if time.Since(began) > memoryWait || !await.Sleep(s.ctx, pace.Jitter(20*time.Millisecond)) {
 			return errMemory
 		}
 	}
-	return err
+	return nil
 }
 
 // checkEntry peeks at the next entry of a state exchange, and lets it be read if it is well formed.

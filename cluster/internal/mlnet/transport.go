@@ -7,6 +7,7 @@ package mlnet
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"fmt"
 	"hash/maphash"
 	"log/slog"
@@ -55,6 +56,9 @@ type Config struct {
 
 	// OnTether serves an inbound tether, which is closed afterwards. Until release it counts against MaxStreams.
 	OnTether func(t *Tether, release func())
+
+	// OnGreeting serves a greeting of package trust, which is closed afterwards. reserve takes bytes of Memory.
+	OnGreeting func(ctx context.Context, conn *tls.Conn, reserve func(int) bool) error
 
 	// Locate returns the present address of memberlist's node of that name, which memberlist knows at addr.
 	Locate func(key, addr string) string

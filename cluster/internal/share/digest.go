@@ -17,10 +17,10 @@ const (
 	// maxArrived bounds the packets of digests that wait. More are dropped, as by a network.
 	maxArrived = 256
 
-	// An empty reserved state is shown in the first eagerRounds that find a peer, since a peer answers only a joiner
-	// that it lists. After that it is shown once in emptyRounds.
+	// A quiet state is shown in the first eagerRounds that find a peer, since a peer answers only a joiner
+	// that it lists. After that it is shown once in quietRounds.
 	eagerRounds = 10
-	emptyRounds = 20
+	quietRounds = 20
 
 	// nudges is the number of peers that a node shows its digest to when a repair has brought news. Those that lack
 	// the news fetch it and do the same, so it crosses a healed partition in a few steps.
@@ -49,9 +49,9 @@ func (s *Sharer) compareRegularly() {
 		case d := <-s.arrived:
 			s.compare(d)
 		case <-next.C:
-			withEmpty := rounds < eagerRounds || rounds%emptyRounds == 0
-			sent := s.showAll(withEmpty)
-			if sent || !withEmpty {
+			withQuiet := rounds < eagerRounds || rounds%quietRounds == 0
+			sent := s.showAll(withQuiet)
+			if sent || !withQuiet {
 				rounds++
 			}
 			next.Reset(s.pause())
@@ -69,12 +69,21 @@ func (s *Sharer) pause() time.Duration {
 	return pace.Jitter(s.interval)
 }
 
+// isQuiet reports whether a state is shown only now and then: a reserved one that is empty, and the charter. Every
+// node has that, and learns by other ways that it has missed a revocation.
+func (sh *Shared) isQuiet(m measurement) bool {
+	return IsReserved(sh.name) && (m.digest == 0 || sh.name == CharterState)
+}
+
+// CharterState is the name of that state.
+const CharterState = wire.ReservedState + "charter"
+
 // showAll sends the digest of each state to one of its writers, in as few packets as it easily can. It reports
 // whether it has sent any.
-func (s *Sharer) showAll(withEmpty bool) (sent bool) {
+func (s *Sharer) showAll(withQuiet bool) (sent bool) {
 	digests := make(map[*Shared]uint64)
 	for _, sh := range s.all() {
-		if m, ok := sh.measure(); ok && (m.digest != 0 || withEmpty || !IsReserved(sh.name)) {
+		if m, ok := sh.measure(); ok && (withQuiet || !sh.isQuiet(m)) {
 			digests[sh] = m.digest
 		}
 	}

@@ -1,0 +1,167 @@
+package cluster
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"slices"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/recall"
+	"github.com/parley-mesh/parley/cluster/internal/share"
+	"github.com/parley-mesh/parley/internal/trust"
+)
+
+// This file connects a node with an identity to package trust.
+
+func init() {
+	trust.Of = func(node any) *trust.Keeper { return node.(*Node).trust }
+}
+
+// trustee is a Node as a trust.Node.
+type trustee struct {
+	n      *Node
+	shared *share.Shared
+}
+
+// startTrust precedes the first peer.
+func (n *Node) startTrust() {
+	t := &trustee{n: n}
+	n.trust = trust.New(n.ctx, trust.Config{
+		Node: t, Identity: n.identity, Gate: n.gate, Observer: n.settings.Observer, Log: n.quiet,
+		Patience: n.settings.profile.retryDial, Grace: n.settings.profile.joinGrace / 2,
+	})
+	t.shared, _ = n.sharing.Add(share.CharterState, trust.Shared{Keeper: n.trust}) // nil beyond the limit; greetings still carry it
+	if !n.settings.Hidden && len(t.Remembered()) > 0 {
+		n.trust.Doubt()
+	}
+	n.trust.Start()
+}
+
+func (n *Node) serveGreeting(ctx context.Context, conn *tls.Conn, reserve func(int) bool) error {
+	return n.trust.Serve(ctx, conn, reserve)
+}
+
+func (t *trustee) Dial(ctx context.Context, to trust.Contact) (net.Conn, error) {
+	switch r := t.n.current(to.Name); {
+	case r != nil && r.Leaf:
+		return t.n.ways.dialLeaf(ctx, r, 0)
+	case t.n.isSelf(to.Addr):
+		return nil, ErrSelf
+	}
+	return t.n.transport.Network.DialContext(ctx, to.Addr.String())
+}
+
+func (t *trustee) Members() (members []trust.Member) {
+	for _, r := range t.n.collect(t.n.table.Listed) {
+		if r.Key != t.n.key {
+			contact := trust.Contact{Name: r.Name, Addr: t.n.ways.dialAddr(r), Leaf: r.Leaf}
+			members = append(members, trust.Member{Contact: contact, Status: string(r.Status), Alive: r.Alive(), Seal: r.Seal})
+		}
+	}
+	rand.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
+	return members
+}
+
+func (t *trustee) Remembered() (contacts []trust.Contact) {
+	for _, m := range t.n.joiner.memory.Members() {
+		contacts = append(contacts, trust.Contact{Name: m.Name, Addr: m.Addr})
+	}
+	return contacts
+}
+
+func (t *trustee) Apply() { t.n.verifier.applyIdentity() }
+
+func (t *trustee) MergeLists(signed []byte) {
+	_ = t.n.revocations.Merge(signed) // the sender may be a stranger. A member's list comes again as a shared state
+}
+
+func (t *trustee) Spread(change []byte) {
+	if t.shared != nil {
+		_ = t.shared.Write(func() ([]byte, error) { return change, nil }) // fails only if the node is stopping
+	}
+}
+
+func (t *trustee) GossipKey() trust.GossipKey {
+	keys := t.n.Keys().load()
+	return trust.GossipKey{Secret: keys.keys[0].Secret, Since: keys.since}
+}
+
+func (t *trustee) SetGossipKeys(primary trust.GossipKey, others [][]byte) {
+	ring, secrets := t.n.Keys(), append([][]byte{primary.Secret}, others...)
+	if slices.EqualFunc(ring.Secrets(), secrets, slices.Equal) && ring.Since().Equal(primary.Since) {
+		return
+	}
+	ring.changing.Lock()
+	ring.path = "" // gossip.key is only where the node has begun
+	ring.changing.Unlock()
+	_ = ring.Replace(primary.Since, secrets...) // their number and sizes are checked
+}
+
+func (t *trustee) ForeignPackets() uint64 { return t.n.counts().Strangers.ForeignPackets }
+func (t *trustee) Go(f func()) bool       { return t.n.spawn(f) }
+
+// greetAndJoin greets the node at addr, and then calls join. Most failures of the greeting are left for that to explain.
+func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join func() error) error {
+	n := j.node
+	if n.trust == nil {
+		return join()
+	}
+	prolong := func() { mlnet.Prolong(ctx, n.settings.profile.retryDial) }
+	greeting := n.trust.Greet(ctx, addr, prolong)
+	if cause := ended(ctx); cause != nil {
+		return cause
+	}
+	switch err := greeting.(type) {
+	case *trust.DialError:
+		return mlnet.Cause(err.Err)
+	case *trust.RenewalError:
+		return err
+	}
+	prolong()
+	err := join()
+	switch {
+	case err == nil && greeting == trust.ErrEarlierRelease && !n.gate.IsOpen():
+		n.revocations.askAt(ctx, addr)
+	case greeting == nil && n.settings.hasCharter() && errors.As(err, new(*CertificateError)):
+		// Both know each other as members, so a renewal or a clock that is set will end this.
+		return errors.New(err.Error())
+	}
+	return err
+}
+
+// inquireAround runs the attempts of a join. A node that was alone asks for revocations meanwhile, and waits for the
+// answers unless ctx interrupts that.
+func (j *joiner) inquireAround(ctx context.Context, attempts func() []error) (errs []error, interrupted bool) {
+	if j.node.trust == nil || !j.node.view.isAlone() {
+		return attempts(), false
+	}
+	end := j.node.trust.BeginJoin()
+	errs = attempts()
+	end()
+	return errs, slices.Contains(errs, nil) && j.awaitInquiry(ctx) != nil
+}
+
+// awaitInquiry ends the join of a node that was alone. It then joins the members that have answered and are not
+// listed: the seed may have turned out to be revoked, or have started apart from the others.
+func (j *joiner) awaitInquiry(ctx context.Context) error {
+	n := j.node
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(n.ctx, cancel)()
+	if err := n.gate.Await(ctx); err != nil {
+		return err
+	}
+	_, alive, others := j.census()
+	if others > 0 && (n.settings.Observer || n.isLeaf()) {
+		return nil
+	}
+	remembered := j.memory.Members()
+	j.attempt(ctx, slices.DeleteFunc(n.trust.Answered(), func(addr netip.AddrPort) bool {
+		return alive[addr] || others > 0 && !slices.ContainsFunc(remembered, func(m recall.Member) bool { return m.Addr == addr })
+	})...)
+	return n.gate.Await(ctx)
+}

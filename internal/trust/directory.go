@@ -1,0 +1,135 @@
+package trust
+
+import (
+	"bytes"
+	"crypto"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/boundedfile"
+	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/durable"
+)
+
+// newIdentity is what a node has after its admission.
+type newIdentity struct {
+	key       crypto.Signer
+	authority *x509.Certificate
+	known     *charter.State
+	pass      *charter.Pass
+	seeds     []string
+}
+
+// write ends with node.crt. After a crash before that, the admission is repeated with the pending key.
+func (n newIdentity) write(dir string) error {
+	known, _, err := n.known.Merge(charter.Bundle{Passes: [][]byte{n.pass.Bytes()}})
+	if err != nil {
+		return err
+	}
+	for _, f := range []struct {
+		name string
+		mode fs.FileMode
+		text []byte
+	}{
+		{charter.FileTrust, 0o600, charter.EncodeFile(known.Beyond(nil), n.pass, n.seeds)},
+		{identity.FileAuthority, 0o644, encodeCertificate(n.authority.Raw)},
+		{identity.FileKey, 0o600, encodeKey(n.key)},
+		{identity.FileCertificate, 0o644, encodeCertificate(n.pass.DER())},
+	} {
+		if err := durable.WriteFileForOwner(filepath.Join(dir, f.name), f.mode, f.text); err != nil {
+			return unwritable(dir, err)
+		}
+	}
+	_ = os.Remove(pendingPath(dir, n.pass.Grant)) // it is a copy of node.key
+	return nil
+}
+
+func unwritable(dir string, err error) error {
+	return fmt.Errorf("the new identity cannot be written to %s: %w; name a directory that this user may write", dir, err)
+}
+
+func encodeCertificate(der []byte) []byte {
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
+}
+
+func encodeKey(key crypto.Signer) []byte {
+	der, _ := x509.MarshalPKCS8PrivateKey(key) // it is one of Ed25519
+	return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
+}
+
+// readPEM returns the first block of a file, or nil.
+func readPEM(path string) ([]byte, error) {
+	text, err := boundedfile.ReadRegular(path, boundedfile.MiB)
+	if block, _ := pem.Decode(bytes.TrimPrefix(text, []byte("\ufeff"))); block != nil {
+		return block.Bytes, err
+	}
+	return nil, err
+}
+
+// pendingPath names the invitation, so that the next one never admits a key that was stolen with the disk.
+func pendingPath(dir string, grant charter.ID) string {
+	return filepath.Join(dir, identity.FileKey+"."+grant.String())
+}
+
+// pendingKey returns the key that applies with an invitation, and makes it if there is none.
+func pendingKey(dir string, grant charter.ID) (crypto.Signer, error) {
+	path := pendingPath(dir, grant)
+	der, err := readPEM(path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, unwritable(dir, err)
+	}
+	stored, _ := x509.ParsePKCS8PrivateKey(der)
+	if key, ok := stored.(ed25519.PrivateKey); ok {
+		return key, nil
+	}
+	key, err := newKey(dir)
+	if err != nil {
+		return nil, err
+	}
+	if err := durable.WriteFileForOwner(path, 0o600, encodeKey(key)); err != nil {
+		return nil, unwritable(dir, err)
+	}
+	return key, nil
+}
+
+// newKey makes a key, and the directory for it.
+func newKey(dir string) (crypto.Signer, error) {
+	if err := durable.MkdirAll(dir, 0o700); err != nil {
+		return nil, unwritable(dir, err)
+	}
+	_, key, err := ed25519.GenerateKey(rand.Reader)
+	return key, err
+}
+
+// Found makes the identity of a cluster's first node in dir. That node is an issuer, and signs its own first pass.
+// Found signs the desk's decisions too, and returns the result of charter.Desk.Sign.
+func Found(desk *charter.Desk, dir, name string, tags map[string]string) (signed []byte, err error) {
+	made := newIdentity{authority: desk.Authority()}
+	if made.key, err = newKey(dir); err != nil {
+		return nil, err
+	}
+	request, err := desk.Admit(name, charter.KeyOf(made.key.Public()), tags)
+	if err != nil {
+		return nil, err
+	}
+	if err := desk.SetIssuer(name, true); err != nil {
+		return nil, err
+	}
+	if signed, err = desk.Sign(); err != nil {
+		return nil, err
+	}
+	made.known = desk.State()
+	if made.pass, err = made.known.Issue(request, made.key, time.Now()); err != nil {
+		return nil, err
+	}
+	return signed, made.write(dir)
+}

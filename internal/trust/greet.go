@@ -1,0 +1,175 @@
+package trust
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"net"
+	"time"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+// ErrEarlierRelease means that a node knows no greetings.
+var ErrEarlierRelease = errors.New("it is of an earlier release; upgrade it")
+
+// DialError means that no connection was made.
+type DialError struct{ Err error }
+
+func (e *DialError) Error() string { return e.Err.Error() }
+func (e *DialError) Unwrap() error { return e.Err }
+
+// call is the caller's side of a greeting.
+type call struct {
+	channel
+	peer *x509.Certificate // the other side has proven its key. Nothing else is checked
+	end  func()
+}
+
+type dialer func(context.Context, Contact) (net.Conn, error)
+
+// open connects and shakes hands. The call ends with ctx at the latest.
+func open(ctx context.Context, dial dialer, to Contact, own *tls.Config) (*call, error) {
+	opening, cancel := context.WithTimeout(ctx, pieceTime)
+	defer cancel()
+	raw, err := dial(opening, to)
+	if err != nil {
+		return nil, &DialError{err}
+	}
+	own.MinVersion = tls.VersionTLS13
+	own.NextProtos = []string{Protocol, earlierProtocol}
+	own.InsecureSkipVerify = true // the answer brings what the check needs
+	own.VerifyConnection = nil
+	conn := tls.Client(raw, own)
+	if err := conn.HandshakeContext(opening); err != nil {
+		_ = raw.Close()
+		return nil, err
+	}
+	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
+	end := func() {
+		stop()
+		_ = raw.Close()
+	}
+	return &call{channel: channel{conn: conn}, peer: conn.ConnectionState().PeerCertificates[0], end: end}, nil
+}
+
+func (c *call) ask(message any) (a answer, err error) {
+	if !IsGreeting(c.conn) {
+		return a, ErrEarlierRelease
+	}
+	if err = c.send(message); err == nil {
+		err = c.receive(&a, charter.MaxBundle)
+	}
+	return a, err
+}
+
+// outcome is what a greeting has brought.
+type outcome struct {
+	answer
+	peer *x509.Certificate // nil unless the node has answered, if only as an earlier release
+	name string            // of peer, if that is a member
+}
+
+// greet swaps what this node and another lack. connected, if not nil, is told of the handshake.
+func (k *Keeper) greet(ctx context.Context, to Contact, h hello, connected func(*x509.Certificate)) (o outcome, err error) {
+	c, err := open(ctx, k.node.Dial, to, k.id.TLS())
+	if err != nil {
+		return o, cmp.Or(context.Cause(ctx), err)
+	}
+	defer c.end()
+	if connected != nil {
+		connected(c.peer)
+	}
+	h.Knows = k.knowledge()
+	h.Register = h.Register || k.isIssuer()
+	o.answer, err = c.ask(h)
+	if err == nil || err == ErrEarlierRelease {
+		o.peer = c.peer
+	}
+	if err != nil {
+		return o, cmp.Or(context.Cause(ctx), err)
+	}
+	rejected := k.take(o.Update.Bundle, o.Update.Lists)
+	o.Update = update{}
+	if o.Knows == nil {
+		return o, cmp.Or(o.Refusal, &Refusal{Reason: "nothing"})
+	}
+
+	known := k.holder.State() // the secrets come from the state that has checked the peer
+	if o.name, err = k.member(known, c.peer); err != nil {
+		return o, err
+	}
+	if rejected == nil {
+		k.ring.accept(o.Gossip.Secret)
+	}
+	if err := k.bringUpToDate(c, known, &o); err != nil {
+		return o, cmp.Or(context.Cause(ctx), err)
+	}
+	if o.Refusal != nil {
+		return o, o.Refusal
+	}
+	return o, nil
+}
+
+// bringUpToDate sends a member what it lacks, apart from entries of the register, which can wait.
+func (k *Keeper) bringUpToDate(c *call, known *charter.State, o *outcome) error {
+	u := k.updateFor(known, *o.Knows, false)
+	if len(u.Editions)+len(u.Secrets)+len(u.Lists) == 0 {
+		return nil
+	}
+	receipt, err := c.ask(u)
+	o.Knows = cmp.Or(receipt.Knows, o.Knows)
+	o.Refusal = cmp.Or(o.Refusal, receipt.Refusal)
+	return err
+}
+
+// member returns the name of a member that is not revoked. Its pass may have expired.
+func (k *Keeper) member(known *charter.State, cert *x509.Certificate) (string, error) {
+	role, _, err := k.holder.Recognize(known, cert)
+	if err != nil {
+		return "", err
+	}
+	_, peer, _ := identity.PeerOf(cert) // it was recognized
+	if role != charter.Member {
+		return "", &identity.PeerError{Name: peer.Name, Err: charter.ErrUnknownIssuer}
+	}
+	return peer.Name, nil
+}
+
+func (k *Keeper) knowledge() knowledge {
+	known := k.holder.State()
+	return knowledge{Charter: known.Summary(), Lists: hashOf(k.id.Published()), LacksKey: known.LacksGossipKey()}
+}
+
+// updateFor returns what a member lacks.
+func (k *Keeper) updateFor(known *charter.State, theirs knowledge, wholeRegister bool) (u update) {
+	if wholeRegister {
+		u.Bundle = known.Beyond(theirs.Charter)
+	} else {
+		u.Bundle = known.Essentials(theirs.Charter)
+	}
+	if len(u.Editions) == 0 && !theirs.LacksKey {
+		u.Secrets = nil
+	}
+	if lists := k.id.Published(); !bytes.Equal(hashOf(lists), theirs.Lists) {
+		u.Lists = lists
+	}
+	return u
+}
+
+// ErrNoAnswer means that a node has not completed the handshake within Config.Patience.
+var ErrNoAnswer = errors.New("it does not answer")
+
+// greetBriefly is greet for a node that may be dead or frozen.
+func (k *Keeper) greetBriefly(ctx context.Context, to Contact, h hello, patience time.Duration) (outcome, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(k.ctx, func() { cancel(context.Cause(k.ctx)) })()
+	silence := time.AfterFunc(patience, func() { cancel(ErrNoAnswer) })
+	defer silence.Stop()
+	return k.greet(ctx, to, h, func(*x509.Certificate) { silence.Stop() })
+}

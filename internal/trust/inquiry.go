@@ -1,0 +1,246 @@
+package trust
+
+import (
+	"context"
+	"crypto/x509"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/vigil"
+)
+
+// A node that starts, wakes or was alone may have missed a revocation. Its gate is shut until it has asked its seeds,
+// the members that it knows, and some that those name. That is an inquiry; tally.go says when one has heard enough.
+
+const (
+	// askedOfEach bounds the remembered members that an inquiry asks, and the listed ones.
+	askedOfEach = 8
+
+	// maxInquiry ends the wait of a node that lists members as alive, and reaches none of them.
+	maxInquiry = time.Minute
+)
+
+// inquiries runs one inquiry after each shutting of the gate.
+type inquiries struct {
+	keeper  *Keeper
+	changed await.Bell
+
+	mu       sync.Mutex // the node may hold its own lock, so it is not called under this one
+	current  *inquiry   // nil while the gate is open
+	version  int        // counts the changes of current
+	answered []netip.AddrPort
+}
+
+type inquiry struct {
+	mark     vigil.Mark
+	began    time.Time
+	attempts []*attempt
+}
+
+// attempt is one greeting, or a join whose seeds are still to come. inquiries.mu guards it until done is closed.
+type attempt struct {
+	addr      netip.AddrPort // zero for a join
+	began     time.Time
+	connected *x509.Certificate
+	ended     time.Time
+	outcome   outcome
+	err       error
+	done      chan struct{}
+}
+
+// change runs f under the lock, and has the inquiry look again.
+func (q *inquiries) change(f func()) {
+	q.mu.Lock()
+	f()
+	q.version++
+	q.mu.Unlock()
+	q.changed.Ring()
+}
+
+// present returns the inquiry for the latest shutting of the gate, or nil. q.mu is held.
+func (q *inquiries) present() *inquiry {
+	gate := q.keeper.cfg.Gate
+	if gate.IsOpen() {
+		q.current = nil
+	} else if mark := gate.Mark(); q.current == nil || q.current.mark != mark {
+		q.current = &inquiry{mark: mark, began: time.Now()}
+	}
+	return q.current
+}
+
+// begin shuts the gate, unless an inquiry is under way. q.mu is held.
+func (q *inquiries) begin() {
+	if q.present() == nil {
+		q.keeper.cfg.Gate.Shut()
+	}
+}
+
+// add returns a new attempt, which counts for the inquiry if there is one. q.mu is held.
+func (q *inquiries) add(addr netip.AddrPort) *attempt {
+	a := &attempt{addr: addr, began: time.Now(), done: make(chan struct{})}
+	if in := q.present(); in != nil {
+		in.attempts = append(in.attempts, a)
+	}
+	return a
+}
+
+func (q *inquiries) finish(a *attempt, o outcome, err error) {
+	q.change(func() { a.ended, a.outcome, a.err = time.Now(), o, err })
+	close(a.done)
+}
+
+// ask greets a node on a goroutine of its own, unless the inquiry is doing so just now. The greeting outlasts the
+// inquiry, since a late answer is better than none.
+func (q *inquiries) ask(addr netip.AddrPort) (a *attempt) {
+	k, isNew := q.keeper, false
+	q.change(func() {
+		if in := q.present(); in != nil {
+			for _, known := range in.attempts {
+				if known.addr == addr && known.err == nil && time.Since(known.began) < k.cfg.Grace {
+					a = known
+					return
+				}
+			}
+		}
+		a, isNew = q.add(addr), true
+	})
+	connected := func(cert *x509.Certificate) { q.change(func() { a.connected = cert }) }
+	greet := func() {
+		o, err := k.catchUpAt(k.ctx, Contact{Addr: addr}, connected)
+		q.finish(a, o, err)
+	}
+	if isNew && !k.node.Go(greet) {
+		q.finish(a, outcome{}, context.Cause(k.ctx))
+	}
+	return a
+}
+
+// run opens the gate after each inquiry, until the node stops.
+func (q *inquiries) run() {
+	k := q.keeper
+	var members recognitions
+	for {
+		changed := q.changed.Next()
+		var again <-chan time.Time
+		if q.advance(&members) {
+			again = time.After(k.cfg.Grace / 4)
+		} else {
+			members = recognitions{}
+		}
+		select {
+		case <-k.cfg.Gate.Shuts():
+		case <-changed:
+		case <-again:
+		case <-k.ctx.Done():
+			return
+		}
+	}
+}
+
+// advance asks whom the inquiry has yet to ask, or ends it. It reports whether there was one.
+func (q *inquiries) advance(members *recognitions) bool {
+	k := q.keeper
+	q.mu.Lock()
+	in, version := q.present(), q.version
+	if in == nil {
+		q.mu.Unlock()
+		return false
+	}
+	t := tally{now: time.Now(), patience: k.cfg.Patience, grace: k.cfg.Grace}
+	for _, a := range in.attempts {
+		t.attempts = append(t.attempts, *a)
+	}
+	q.mu.Unlock()
+
+	t.nameOf = members.of(k)
+	t.remembered, t.listed = k.node.Remembered(), k.dialable(askedOfEach)
+	t.count()
+	if time.Since(in.began) < maxInquiry {
+		for _, addr := range t.toAsk() {
+			q.ask(addr) // a change, so the inquiry goes on
+		}
+		if !t.isEnough() {
+			return true
+		}
+	}
+	k.apply()
+	k.ring.borrow(t.answers)
+
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if version == q.version {
+		q.answered = nil
+		for _, a := range t.answers {
+			q.answered = append(q.answered, a.addr)
+		}
+		k.cfg.Gate.Open(in.mark)
+	}
+	return true
+}
+
+// recognitions remembers who is a member until the identity changes, since an inquiry asks that many times.
+type recognitions struct {
+	until <-chan struct{}
+	names map[*x509.Certificate]string
+}
+
+func (r *recognitions) of(k *Keeper) func(*x509.Certificate) string {
+	if present := k.id.Changed(); r.until != present {
+		*r = recognitions{present, make(map[*x509.Certificate]string)}
+	}
+	return func(cert *x509.Certificate) string {
+		if cert != nil && r.names[cert] == "" {
+			r.names[cert], _ = k.member(k.holder.State(), cert)
+		}
+		return r.names[cert]
+	}
+}
+
+// Doubt begins an inquiry, or makes the one that is under way look at the member list again. It does not wait, and
+// does not call the node.
+func (k *Keeper) Doubt() { k.inquiries.change(k.inquiries.begin) }
+
+// BeginJoin is Doubt for a node that is about to Greet its seeds. The inquiry waits for end as it does for an answer.
+func (k *Keeper) BeginJoin() (end func()) {
+	q := &k.inquiries
+	var a *attempt
+	q.change(func() {
+		q.begin()
+		a = q.add(netip.AddrPort{})
+	})
+	return func() { q.finish(a, outcome{}, nil) }
+}
+
+// Greet precedes a join at addr. progress is called now and then while the node there is answering.
+//
+// Errors: *DialError, *RenewalError, *Refusal, ErrEarlierRelease, the cause of ctx, and those of TLS.
+func (k *Keeper) Greet(ctx context.Context, addr netip.AddrPort, progress func()) error {
+	q := &k.inquiries
+	a := q.ask(addr)
+	for {
+		select {
+		case <-a.done:
+			return a.err
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-time.After(k.cfg.Grace):
+		}
+		q.mu.Lock()
+		connected := a.connected != nil
+		q.mu.Unlock()
+		if connected {
+			progress()
+		}
+	}
+}
+
+// Answered returns where members have answered the latest inquiry.
+func (k *Keeper) Answered() []netip.AddrPort {
+	q := &k.inquiries
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return slices.Clone(q.answered)
+}

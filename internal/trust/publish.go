@@ -1,0 +1,126 @@
+package trust
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+// Survey is what a node can tell an authority. It has no secret.
+type Survey struct {
+	Bundle []byte   `json:"bundle,omitempty"` // for charter.Desk.Learn
+	Self   Report   `json:"self"`             // the node that has asked; without a Status for a command's
+	Nodes  []Report `json:"nodes"`            // the other members, by name
+}
+
+// Report is about one node.
+type Report struct {
+	Name        string `json:"name"`
+	Status      string `json:"status,omitempty"`
+	Addr        string `json:"addr,omitempty"`        // empty for a leaf, and for Survey.Self
+	Certificate []byte `json:"certificate,omitempty"` // nil if that has expired or is revoked
+	Confirmed   bool   `json:"confirmed,omitempty"`   // it was asked, and has the charter and its gossip key
+	Earlier     bool   `json:"earlier,omitempty"`     // it is of a release without charters
+	Error       string `json:"error,omitempty"`       // why it was asked and has not confirmed
+}
+
+// Read asks the live issuers, which know who has joined.
+func (k *Keeper) Read(ctx context.Context) Survey {
+	_ = k.cfg.Gate.Await(ctx) // the reports have the error
+	issuers := k.holder.State().Issuers()
+	return k.survey(ctx, func(m Member) bool { return slices.Contains(issuers, m.Name) }, 1)
+}
+
+// ErrRevokesPublisher means that a charter would give its new gossip key to a node that it revokes.
+var ErrRevokesPublisher = errors.New("the charter revokes the node that is to publish it; use another agent or identity")
+
+// Publish puts the result of charter.Desk.Sign in force, and brings it to each live member. Without a charter it only
+// asks them. A member that does not answer takes three times Config.Patience, within ctx.
+//
+// Errors: ErrRevokesPublisher, charter.ErrNotSigned, charter.ErrReplaced, or that the charter is damaged.
+func (k *Keeper) Publish(ctx context.Context, signed []byte) (Survey, error) {
+	b, err := charter.ParseBundle(signed)
+	if err != nil {
+		return Survey{}, err
+	}
+	next, _, err := k.holder.State().Merge(b)
+	if err != nil {
+		return Survey{}, err
+	}
+	if next.Revokes(k.id.Name(), k.id.Certificate().SerialNumber.Text(16)) {
+		return Survey{}, ErrRevokesPublisher
+	}
+	if err := k.cfg.Gate.Await(ctx); err != nil {
+		return Survey{}, err
+	}
+	if err := k.take(b, nil); err != nil {
+		return Survey{}, err
+	}
+	return k.survey(ctx, func(Member) bool { return true }, 3), nil
+}
+
+// survey gives each chosen member so many times Config.Patience.
+func (k *Keeper) survey(ctx context.Context, chosen func(Member) bool, patiences int) Survey {
+	members := k.node.Members()
+	slices.SortFunc(members, func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
+	s := Survey{Nodes: make([]Report, len(members))}
+	inParallel(len(members), func(i int) {
+		m, r := members[i], &s.Nodes[i]
+		r.Name, r.Status = m.Name, m.Status
+		if !m.Leaf {
+			r.Addr = m.Addr.String()
+		}
+		if cert := k.holder.SealedBy(m.Seal); cert != nil {
+			r.Certificate = cert.Raw
+		}
+		if !m.Alive || !chosen(m) {
+			return
+		}
+		err := k.confirm(ctx, m.Contact, time.Duration(patiences)*k.cfg.Patience)
+		r.Confirmed, r.Earlier = err == nil, err == ErrEarlierRelease
+		if err != nil {
+			r.Error = err.Error()
+		}
+	})
+	known := k.holder.State()
+	s.Bundle = known.Beyond(nil).Public().Encode()
+	s.Self = Report{Name: k.id.Name(), Certificate: k.id.Certificate().Raw, Confirmed: !known.LacksGossipKey()}
+	if !k.cfg.Observer {
+		s.Self.Status = "alive"
+	}
+	return s
+}
+
+// confirm greets a member, and again after a failure that may pass.
+func (k *Keeper) confirm(ctx context.Context, m Contact, patience time.Duration) (err error) {
+	const attempts = 3
+	pauses := await.Backoff{Min: k.cfg.Grace / 4, Max: k.cfg.Grace}
+	isIssuer := slices.Contains(k.holder.State().Issuers(), m.Name)
+	for range attempts {
+		var o outcome
+		o, err = k.greetBriefly(ctx, m, hello{Register: isIssuer}, patience)
+		switch {
+		case err == ErrEarlierRelease, err == ErrNoAnswer:
+			return err
+		case err != nil:
+		case o.name != m.Name:
+			return fmt.Errorf("%s has answered at its address", o.name)
+		case !o.Knows.Charter.SameCharter(k.holder.State().Summary()):
+			err = errors.New("it has another charter")
+		case o.Knows.LacksKey:
+			err = errors.New("it lacks the charter's gossip key")
+		default:
+			return nil
+		}
+		if !pauses.Sleep(ctx) {
+			break
+		}
+	}
+	return err
+}

@@ -1,0 +1,155 @@
+package trust
+
+import (
+	"bytes"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// GossipKey is a key, and since when the cluster uses it.
+type GossipKey struct {
+	Secret []byte    `json:"secret"`
+	Since  time.Time `json:"since"`
+}
+
+// ring makes the node's gossip keys follow the charter. A new key is accepted at once, and sent with once all nodes
+// can have it. The former one is accepted for a while longer. So no packet is lost, and no node must be asked.
+type ring struct {
+	keeper *Keeper
+
+	mu       sync.Mutex
+	next     []byte // the charter's key
+	useAt    time.Time
+	accepted []acceptedKey // the latest last
+}
+
+type acceptedKey struct {
+	secret []byte
+	until  time.Time
+}
+
+// maxAccepted leaves room for the primary key and the next one in a ring of eight.
+const maxAccepted = 6
+
+// follow takes the step that is due.
+func (r *ring) follow() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	k := r.keeper
+	known := k.holder.State()
+	if !known.Exists() {
+		return
+	}
+	if key := known.GossipKey(); key != nil && !bytes.Equal(key, r.next) {
+		r.add(r.next) // others may have begun to use it
+		r.next, r.useAt = key, time.Now()
+		if k.cfg.Gate.IsOpen() && !k.isAlone() { // otherwise it is this node that is late
+			r.useAt = r.useAt.Add(k.settleTime())
+		}
+	}
+	primary := k.node.GossipKey()
+	if !r.useAt.IsZero() && !time.Now().Before(r.useAt) {
+		r.add(primary.Secret)
+		r.useAt = time.Time{}
+		primary = GossipKey{r.next, known.Charter().GossipKey.Stamp.Time()}
+	}
+	r.install(primary)
+}
+
+// add accepts a key for a while. r.mu is held.
+func (r *ring) add(secret []byte) {
+	if isKey(secret) {
+		r.accepted = slices.DeleteFunc(r.accepted, func(a acceptedKey) bool { return bytes.Equal(a.secret, secret) })
+		r.accepted = append(r.accepted, acceptedKey{secret, time.Now().Add(4 * r.keeper.settleTime())})
+		r.accepted = r.accepted[max(0, len(r.accepted)-maxAccepted):]
+	}
+}
+
+func isKey(secret []byte) bool { return slices.Contains([]int{16, 24, 32}, len(secret)) }
+
+// install hands the keys to the node. r.mu is held.
+func (r *ring) install(primary GossipKey) {
+	r.accepted = slices.DeleteFunc(r.accepted, func(a acceptedKey) bool { return time.Now().After(a.until) })
+	var others [][]byte
+	for _, a := range r.accepted {
+		if !bytes.Equal(a.secret, r.next) {
+			others = append(others, a.secret)
+		}
+	}
+	others = slices.DeleteFunc(append(others, r.next), func(secret []byte) bool { return secret == nil || bytes.Equal(secret, primary.Secret) })
+	r.keeper.node.SetGossipKeys(primary, others)
+}
+
+// accept takes the key that a member sends with, for a node that joins in the middle of a change.
+func (r *ring) accept(secret []byte) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.keeper.holder.State().Exists() {
+		r.add(secret)
+		r.install(r.keeper.node.GossipKey())
+	}
+}
+
+// borrow makes the latest key of the members that have answered this node's own, if it has no better source: in a
+// command whose file has missed a rotation, and while no member has the charter's key.
+func (r *ring) borrow(answers []attempt) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	k := r.keeper
+	known := k.holder.State()
+	if isCommand := k.cfg.Observer && !known.Exists(); !isCommand && !known.LacksGossipKey() {
+		return
+	}
+	for _, a := range answers {
+		if own, theirs := k.node.GossipKey(), a.outcome.Gossip; isKey(theirs.Secret) && theirs.Since.After(own.Since) {
+			r.add(own.Secret)
+			r.install(theirs)
+		}
+	}
+}
+
+// keepGossipKey follows the charter's key until the node stops. It greets a member while it lacks that key, and when
+// packets come that it cannot read: each revocation replaces the key, so the node may have missed one.
+func (k *Keeper) keepGossipKey() {
+	fetches := await.Backoff{Min: k.cfg.Grace / 4, Max: 5 * k.cfg.Patience}
+	doubts := await.Backoff{Min: k.cfg.Patience, Max: 30 * k.cfg.Patience} // a revoked node may send for ever
+	var foreign uint64
+	var rested time.Time
+	for {
+		changed := k.holder.Changed()
+		k.ring.follow()
+		next := time.After(k.cfg.Patience)
+		switch known := k.holder.State(); {
+		case !known.Exists():
+			next = nil
+		case known.LacksGossipKey():
+			changed, next = nil, time.After(fetches.Next())
+			k.greetAnyMember()
+		case time.Now().Before(rested):
+			fetches.Reset()
+		case k.node.ForeignPackets() != foreign:
+			foreign, rested = k.node.ForeignPackets(), time.Now().Add(doubts.Next())
+			k.greetAnyMember()
+		default:
+			fetches.Reset()
+			doubts.Reset()
+		}
+		select {
+		case <-changed:
+		case <-next:
+		case <-k.ctx.Done():
+			return
+		}
+	}
+}
+
+// greetAnyMember includes leaves, since the authority's file may have been carried to one.
+func (k *Keeper) greetAnyMember() {
+	members := k.node.Members()
+	if i := slices.IndexFunc(members, func(m Member) bool { return m.Alive }); i >= 0 {
+		_, _ = k.greetBriefly(k.ctx, members[i].Contact, hello{}, 2*k.cfg.Patience) // the caller tries another one later
+	}
+}
