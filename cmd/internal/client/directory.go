@@ -66,33 +66,15 @@ func OpenDirectory(ctx context.Context, c *Client, report func(string)) (*Direct
 	d := &Directory{client: c, name: info.Name, bindHost: info.BindHost, session: rand.Text(), report: report, rejoin: rejoinTime, offers: make(map[string]*offering)}
 	d.overdue = make(map[string][]string)
 	if info.Identity != nil {
-		d.identity, err = identity.Load(info.Identity.Dir)
-		if err != nil {
-			return nil, api.NewFault(api.CodeRefused, "", "the identity of "+info.Name+" cannot be read: "+err.Error()+"; run this command as the agent's user", err)
+		if err := d.loadIdentity(ctx, info.Identity.Dir); err != nil {
+			return nil, err
 		}
 	}
 	d.ctx, d.cancel = context.WithCancel(context.Background())
 	if d.identity != nil {
-		d.running.Go(d.keepIdentity)
+		d.keepIdentity()
 	}
 	return d, nil
-}
-
-// identityEvery is how often the identity is reloaded.
-const identityEvery = 10 * time.Second
-
-// keepIdentity reloads the identity until Close. The agent reads the same files and logs their errors.
-func (d *Directory) keepIdentity() {
-	tick := time.NewTicker(identityEvery)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-			_, _ = d.identity.Reload()
-		case <-d.ctx.Done():
-			return
-		}
-	}
 }
 
 // Identity returns the identity of the agent's node, or nil if it has none.

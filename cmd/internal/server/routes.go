@@ -118,6 +118,7 @@ var routes = []route{
 	{method: "POST", local: api.PathListen + "/{session}/{seq}", localQuery: answerQuery(), handle: (*call).answer},
 	{method: "POST", local: api.PathListen + "/{session}", handle: (*call).report},
 	{method: "GET", local: api.PathProviders, stream: true, joined: true, localQuery: []string{api.ParamService}, handle: (*call).providers},
+	{method: "GET", local: api.PathIdentityFeed, stream: true, handle: (*call).identityFeed},
 	{method: "GET", local: api.PathLookup, joined: true, localQuery: []string{api.ParamNode, api.ParamService}, handle: (*call).lookup},
 	{method: "POST", local: api.PathOffer, stream: true, localQuery: offerQuery, handle: (*call).offer},
 	{method: "POST", local: api.PathDial, stream: true, joined: true, localQuery: dialQuery, handle: (*call).dial},

@@ -1,0 +1,35 @@
+package agent
+
+import (
+	"context"
+	"iter"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/hub"
+	"github.com/parley-mesh/parley/internal/vigil"
+)
+
+// IdentityFeed serves api.PathIdentityFeed, until ctx ends.
+func (a *Agent) IdentityFeed(ctx context.Context) iter.Seq2[api.IdentityFeed, error] {
+	return func(yield func(api.IdentityFeed, error) bool) {
+		id := a.Cluster.Identity()
+		if id == nil {
+			yield(api.IdentityFeed{}, api.NewFault(api.CodeUsage, "", "the agent has no identity", nil))
+			return
+		}
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		defer context.AfterFunc(a.ctx, cancel)()
+		for ctx.Err() == nil && a.AwaitJoin(ctx) == nil && vigil.Of(id).Await(ctx) == nil {
+			reloaded := id.Changed()
+			if !yield(api.IdentityFeed{Revoked: id.Published()}, nil) {
+				return
+			}
+			select {
+			case <-reloaded:
+			case <-ctx.Done():
+			}
+		}
+		yield(api.IdentityFeed{}, api.Stopping("", hub.ErrStopping))
+	}
+}

@@ -1,0 +1,115 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"net/http"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/vigil"
+)
+
+// A Directory uses the identity of its agent. It reads the files itself, and gets from the agent what the cluster has
+// published. After a sleep its sockets wait until the agent has answered anew.
+
+// identityEvery is how often the identity is reloaded.
+const identityEvery = 10 * time.Second
+
+func (c *Client) identityFeed(ctx context.Context) iter.Seq2[api.IdentityFeed, error] {
+	return streamOf[api.IdentityFeed](ctx, c, http.MethodGet, api.PathIdentityFeed, nil)
+}
+
+// firstFeed returns the present feed. That of an earlier release, which lacks the route, is empty.
+func (c *Client) firstFeed(ctx context.Context) (api.IdentityFeed, error) {
+	for feed, err := range c.identityFeed(ctx) {
+		if lacksFeed(err) {
+			return api.IdentityFeed{}, nil
+		}
+		return feed, err
+	}
+	const text = `the agent has not said in time who is revoked; it may still be joining, so try again, and see its seeds in "parley info"`
+	return api.IdentityFeed{}, api.NewFault(api.CodeUnreachable, "", text, context.Cause(ctx))
+}
+
+func lacksFeed(err error) bool {
+	f, ok := errors.AsType[*api.Fault](err)
+	return ok && f.Code == api.CodeUsage
+}
+
+// loadIdentity reads the identity in dir, and applies the agent's feed.
+func (d *Directory) loadIdentity(ctx context.Context, dir string) error {
+	feed, err := d.client.firstFeed(ctx)
+	if err != nil {
+		return err
+	}
+	d.identity, err = identity.Load(dir)
+	if err != nil {
+		return api.NewFault(api.CodeRefused, "", "the identity of "+d.name+" cannot be read: "+err.Error()+"; run this command as the agent's user", err)
+	}
+	d.applyFeed(feed)
+	return nil
+}
+
+func (d *Directory) applyFeed(feed api.IdentityFeed) {
+	var err error
+	if len(feed.Revoked) > 0 {
+		_, err = d.identity.AcceptPublished(feed.Revoked)
+	}
+	if err != nil {
+		d.report("cannot use the agent's revocations: " + err.Error() + "; if the agent has another identity now, start this command again")
+	}
+}
+
+// keepIdentity starts the goroutines that keep the identity up to date until Close.
+func (d *Directory) keepIdentity() {
+	gate := vigil.New()
+	vigil.Attach(d.identity, gate)
+	d.running.Go(func() { gate.Watch(d.ctx) })
+	d.running.Go(func() {
+		defer gate.End()
+		_ = Reconnect(d.ctx, func(connected func()) (bool, error) { // offers and followers report an outage
+			d.followFeed(gate, connected)
+			return true, nil
+		})
+	})
+	d.running.Go(func() {
+		for await.Sleep(d.ctx, identityEvery) {
+			d.reloadIdentity()
+		}
+	})
+}
+
+// reloadIdentity reports no error: the agent reads the same files, and logs it.
+func (d *Directory) reloadIdentity() { _, _ = d.identity.Reload() }
+
+// followFeed applies one stream of feeds, until it ends or the gate is shut.
+func (d *Directory) followFeed(gate *vigil.Gate, connected func()) {
+	ctx, cancel := context.WithCancel(d.ctx)
+	watched := make(chan struct{})
+	defer func() { cancel(); <-watched }()
+	go func() {
+		defer close(watched)
+		select {
+		case <-gate.Shuts():
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+
+	mark := gate.Mark()
+	for feed, err := range d.client.identityFeed(ctx) {
+		if err == nil {
+			connected()
+			d.reloadIdentity()
+			d.applyFeed(feed)
+		}
+		gate.Open(mark) // after an error too: sockets outlast their agent, and there is nobody else to ask
+		if lacksFeed(err) {
+			await.Sleep(ctx, identityEvery) // it may be upgraded
+		}
+	}
+}
