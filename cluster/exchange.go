@@ -44,7 +44,7 @@ func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
 	if cause := ended(ctx); cause != nil {
 		return cause
 	}
-	err = explainExchange(n.verifier.explainHandshake(c.DialErr), err)
+	err = explainExchange(n.identity, n.verifier.explainHandshake(c.DialErr), err)
 	if rejected, ok := errors.AsType[*CertificateError](err); ok && c.DialErr == nil && certificate != nil {
 		n.verifier.noteRefusal(addr, certificate, rejected) // with a DialErr it is this node that rejects the peer
 	}

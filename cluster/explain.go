@@ -9,13 +9,12 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/sockerr"
 )
 
-const issue = `"parley ca issue NAME"`
-
 // explainExchange says in an operator's words why an exchange failed.
-func explainExchange(dialErr, err error) error {
+func explainExchange(id *identity.Identity, dialErr, err error) error {
 	if dialErr != nil {
 		return mlnet.Cause(dialErr)
 	}
@@ -26,7 +25,7 @@ func explainExchange(dialErr, err error) error {
 		}
 	}
 	if reason, found := strings.CutPrefix(text, "remote error: "); found {
-		return explainRejection(reason)
+		return explainRejection(id, reason)
 	}
 	if strings.HasSuffix(text, "EOF") || sockerr.SaysBroken(text) {
 		return ErrHungUp
@@ -35,39 +34,75 @@ func explainExchange(dialErr, err error) error {
 }
 
 // explainRejection turns the reason that a peer sent into an error.
-func explainRejection(text string) error {
+func explainRejection(id *identity.Identity, text string) error {
 	switch {
 	case strings.Contains(text, mlnet.TextKeyed):
 		return fmt.Errorf("answered but %w: it has one, and this node has none", ErrKeyMismatch)
 	case strings.Contains(text, mlnet.TextCertified):
-		return &CertificateError{Reason: "answered but wants a certificate, and this node has none", Remedy: issue + " makes one"}
+		return &CertificateError{Reason: "answered but wants a certificate, and this node has none", Remedy: firstIdentity}
 	case strings.Contains(text, mlnet.TextRejected):
 		_, why, _ := strings.Cut(text, mlnet.TextRejected)
 		var reason error
-		for _, known := range identityErrors {
+		for known, meant := range identityErrors {
 			if strings.HasPrefix(why, known.Error()) {
-				reason = known
+				reason = meant
 			}
 		}
-		return &CertificateError{Reason: fmt.Sprintf("refuses this node's certificate and says %.500q", why), Remedy: remedy(reason), Err: reason}
+		return &CertificateError{Reason: fmt.Sprintf("refuses this node's certificate and says %.500q", why), Remedy: remedy(id, reason), Err: reason}
 	}
 	return fmt.Errorf("answered, but refuses to talk: %.200q", text)
 }
 
-var identityErrors = []error{identity.ErrNoCertificate, identity.ErrStranger, identity.ErrOtherCluster,
-	identity.ErrExpired, identity.ErrNotYetValid, identity.ErrRevoked, identity.ErrNotANode}
+// identityErrors are the reasons that a peer may send, each with the error that it stands for.
+var identityErrors = map[error]error{
+	identity.ErrNoCertificate: identity.ErrNoCertificate,
+	identity.ErrStranger:      identity.ErrStranger,
+	identity.ErrOtherCluster:  identity.ErrOtherCluster,
+	identity.ErrExpired:       identity.ErrExpired,
+	identity.ErrNotYetValid:   identity.ErrNotYetValid,
+	identity.ErrRevoked:       identity.ErrRevoked,
+	identity.ErrNotANode:      identity.ErrNotANode,
+	charter.ErrAuthorityEnded: charter.ErrAuthorityEnded,
+	charter.ErrUnknownGrant:   identity.ErrStranger,
+	charter.ErrUnknownIssuer:  identity.ErrStranger,
+	charter.ErrForged:         identity.ErrStranger,
+}
 
-// remedy says what to do about a rejected certificate.
-func remedy(err error) string {
+const (
+	issue  = `"parley ca issue NAME"`
+	invite = `"parley ca invite NAME"`
+
+	// firstIdentity is the remedy for a node without one, which cannot know how the cluster is run.
+	firstIdentity = invite + " or " + issue + " makes one"
+)
+
+func hasCharter(id *identity.Identity) bool { return id != nil && charter.Of(id).State().Exists() }
+
+// newIdentity returns the command that gives a node an identity in the cluster of id.
+func newIdentity(id *identity.Identity) string {
+	if hasCharter(id) {
+		return invite
+	}
+	return issue
+}
+
+// remedy says what to do about a rejected certificate. id is that of this node, and may be nil.
+func remedy(id *identity.Identity, err error) string {
 	switch {
-	case errors.Is(err, identity.ErrStranger):
-		return issue + " makes certificates for both with the same authority"
 	case errors.Is(err, identity.ErrOtherCluster):
 		return "name a node of the same cluster"
-	case errors.Is(err, identity.ErrRevoked):
-		return issue + ` makes a new one; it needs another name if this one is in the file "revoked" there`
 	case errors.Is(err, identity.ErrNotYetValid):
 		return "set the clocks of both nodes"
+	case hasCharter(id) && errors.Is(err, identity.ErrExpired):
+		return `check the clocks of both nodes; an invited node renews itself while an issuer runs, and "parley doctor" there says why not`
+	case hasCharter(id):
+		return "if that node belongs here, " + invite + " admits it with a new identity"
+	case errors.Is(err, charter.ErrAuthorityEnded):
+		return `check the clocks of both nodes, then replace the authority: "parley ca init --dir DIRECTORY" makes a new one`
+	case errors.Is(err, identity.ErrStranger):
+		return issue + " makes certificates for both with the same authority"
+	case errors.Is(err, identity.ErrRevoked):
+		return issue + ` makes a new one; it needs another name if this one is in the file "revoked" there`
 	case errors.Is(err, identity.ErrExpired):
 		return "check the clocks of both nodes, then " + issue + " makes a new one"
 	}
@@ -85,15 +120,15 @@ func (v *verifier) explainHandshake(err error) error {
 	header, _ := errors.AsType[tls.RecordHeaderError](err)
 	switch {
 	case rejected:
-		return &CertificateError{Reason: "answered, but " + peer.Error(), Remedy: remedy(err), Err: err}
+		return &CertificateError{Reason: "answered, but " + peer.Error(), Remedy: remedy(v.node.identity, err), Err: err}
 	case header.RecordHeader[0] == wire.KindError && v.node.identity != nil:
-		return &CertificateError{Reason: "answered, but its gossip is not encrypted, and this node's is", Remedy: issue + " makes a certificate for it"}
+		return &CertificateError{Reason: "answered, but its gossip is not encrypted, and this node's is", Remedy: newIdentity(v.node.identity) + " makes a certificate for it"}
 	case header.RecordHeader[0] == wire.KindError:
 		return fmt.Errorf("answered but %w: it has none", ErrKeyMismatch)
 	case mlnet.IsAlert(err, mlnet.AlertOtherKind) && v.node.identity != nil:
-		return &CertificateError{Reason: "answered, but has a gossip key and no certificate", Remedy: issue + " makes one for it"}
+		return &CertificateError{Reason: "answered, but has a gossip key and no certificate", Remedy: newIdentity(v.node.identity) + " makes one for it"}
 	case mlnet.IsAlert(err, mlnet.AlertOtherKind):
-		return &CertificateError{Reason: "answered but wants a certificate, and this node has only a gossip key", Remedy: issue + " makes one"}
+		return &CertificateError{Reason: "answered but wants a certificate, and this node has only a gossip key", Remedy: firstIdentity}
 	case mlnet.IsAlert(err, mlnet.AlertNoProtocol), errors.Is(err, mlnet.ErrForeignKey):
 		return fmt.Errorf("answered but %w: it has another one", ErrKeyMismatch)
 	case mlnet.HungUp(err):

@@ -368,7 +368,7 @@ func TestMemberlistOutboundStreams(t *testing.T) {
 			return client, nil
 		})
 		_, err := r.Join([]string{"a/127.0.0.1:1"})
-		r.expect("the peer's reason", errors.Is(explainExchange(nil, err), ErrKeyMismatch), true)
+		r.expect("the peer's reason", errors.Is(explainExchange(nil, nil, err), ErrKeyMismatch), true)
 		r.expect("SendReliable", r.SendReliable(rigPeer, []byte(r.meta)), nil)
 	})
 }

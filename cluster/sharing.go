@@ -179,7 +179,7 @@ func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
 
 func (s *sharing) Explain(err error) error {
 	if rejected, ok := errors.AsType[*tether.RejectedError](err); ok {
-		return explainRejection(wire.ErrorText([]byte(rejected.Text)))
+		return explainRejection(s.node.identity, wire.ErrorText([]byte(rejected.Text)))
 	}
 	return err
 }

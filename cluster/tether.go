@@ -45,7 +45,7 @@ func (w *ways) greet(ctx context.Context, conn *tether.Conn, addr netip.AddrPort
 	case ended(ctx) != nil:
 		return nil, ended(ctx)
 	case isRejected:
-		err = explainRejection(wire.ErrorText([]byte(rejected.Text)))
+		err = explainRejection(n.identity, wire.ErrorText([]byte(rejected.Text)))
 		if why, ok := errors.AsType[*CertificateError](err); ok && certificate != nil {
 			n.verifier.noteRefusal(addr, certificate, why)
 		}

@@ -64,7 +64,7 @@ func (s *state) checkIssued(name string, leaf *x509.Certificate, now time.Time) 
 	}
 	_, err := leaf.Verify(x509.VerifyOptions{Roots: s.roots, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
 	if _, unknown := errors.AsType[x509.UnknownAuthorityError](err); !unknown {
-		return err
+		return s.explainInvalid(leaf, now, err)
 	}
 	if slices.ContainsFunc(s.retired, func(a *x509.Certificate) bool { return bytes.Equal(a.SubjectKeyId, leaf.AuthorityKeyId) }) {
 		return fmt.Errorf("%w, or that was replaced", ErrStranger)

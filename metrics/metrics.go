@@ -76,9 +76,9 @@ func SocketCollector(name string, socket interface{ Stats() sp.Stats }) promethe
 
 func (c *collector) addCluster(node *cluster.Node) {
 	addStats(c, "parley_", clusterRows, node.Stats)
+	c.addCertificate(node)
 	info := c.gauge("parley_node_info", "The node's name; always 1.", "name")
 	seeds := c.gauge("parley_seeds_failing", "Seeds whose latest attempt failed.")
-	expiry := c.gauge("parley_certificate_expiry_seconds", "Time until this node's certificate expires.")
 	ages := c.histogram("parley_gossip_age_seconds", "Age of a change of a member's signed record on arrival, including the offset of the clocks.")
 	c.add(func(ch sink) {
 		info(ch, 1, node.Name())
@@ -89,8 +89,7 @@ func (c *collector) addCluster(node *cluster.Node) {
 			}
 		}
 		seeds(ch, failing)
-		if id := node.Identity(); id != nil {
-			expiry(ch, time.Until(id.Certificate().NotAfter).Seconds())
+		if node.Identity() != nil {
 			ages(ch, node.GossipAges())
 		}
 	})

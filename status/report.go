@@ -36,6 +36,7 @@ type Report struct {
 	ValidFrom time.Time `json:"valid_from,omitzero"` // its beginning; zero from earlier releases
 	Conflict  Conflict  `json:"conflict,omitzero"`   // the latest, within the last 15 minutes
 
+	Trust    *Trust         `json:"trust,omitempty"`    // nil without an identity, and from earlier releases
 	Revoked  RevocationList `json:"revoked,omitzero"`   // zero without an identity, and from earlier releases
 	Warnings []string       `json:"warnings,omitempty"` // the problems of [cluster.Node.Warnings]
 }
@@ -160,6 +161,9 @@ func parseReport(b []byte) (*Report, error) {
 	}
 	for i, h := range r.Handlers {
 		r.Handlers[i].Topics, r.Handlers[i].Groups = first(maxScope, h.Topics), first(maxScope, h.Groups)
+	}
+	if t := r.Trust; t != nil {
+		t.Issuers, t.Contested = first(maxList, t.Issuers), first(maxList, t.Contested)
 	}
 	if r.Reach != nil {
 		r.Reach.Homes = first(maxList, r.Reach.Homes)

@@ -114,6 +114,7 @@ func (r *Reporter) report(ctx context.Context, q Query, hidden func(topic string
 	if id := r.parts.Cluster.Identity(); id != nil {
 		out.ValidFrom, out.Expires = id.Certificate().NotBefore, id.Certificate().NotAfter
 	}
+	out.Trust = r.Trust()
 	out.Revoked.Entries, out.Revoked.Digest = r.parts.Cluster.Revocations()
 	for _, w := range first(maxList, r.parts.Cluster.Warnings()) {
 		out.Warnings = append(out.Warnings, w.Problem) // the detail may quote topics that the asking node is denied

@@ -104,12 +104,31 @@ groups:
           runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyauthenticationfailing
 
       - alert: ParleyCertificateExpiring
-        expr: parley_certificate_expiry_seconds < 7 * 86400
+        expr: |
+          parley_certificate_expiry_seconds < 7 * 86400
+          unless parley_certificate_expiry_seconds > parley_certificate_lifetime_seconds / 4
+          unless parley_certificate_renewal_overdue == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "the certificate of {{ $labels.instance }} expires within a week"
           runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleycertificateexpiring
+
+      - alert: ParleyRenewalOverdue
+        expr: parley_certificate_renewal_overdue == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the certificate of {{ $labels.instance }} is not being renewed"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyrenewaloverdue
+
+      - alert: ParleyAuthorityExpiring
+        expr: parley_authority_expiry_seconds < 30 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the authority of {{ $labels.instance }} expires within 30 days"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyauthorityexpiring
 
       - alert: ParleyHandlerCrashing
         expr: max by (job, instance) (parley_handlers_troubled{trouble="crashing"}) > 0

@@ -193,6 +193,8 @@ tests:
     input_series:
       - {series: 'parley_certificate_expiry_seconds{job="parley",instance="bad"}', values: 86400x30}
       - {series: 'parley_certificate_expiry_seconds{job="parley",instance="good"}', values: 2592000x30}
+      - {series: 'parley_certificate_expiry_seconds{job="parley",instance="short"}', values: 86400x30}
+      - {series: 'parley_certificate_lifetime_seconds{job="parley",instance="short"}', values: 172800x30}
     alert_rule_test:
       - alertname: ParleyCertificateExpiring
         eval_time: 20m
@@ -281,3 +283,29 @@ tests:
             exp_annotations:
               summary: the policy of bad keeps rejecting messages
               runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleypolicyrejecting
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_certificate_renewal_overdue{job="parley",instance="bad"}', values: 1x30}
+      - {series: 'parley_certificate_renewal_overdue{job="parley",instance="good"}', values: 0x30}
+    alert_rule_test:
+      - alertname: ParleyRenewalOverdue
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad}
+            exp_annotations:
+              summary: the certificate of bad is not being renewed
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyrenewaloverdue
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_authority_expiry_seconds{job="parley",instance="bad"}', values: 86400x30}
+      - {series: 'parley_authority_expiry_seconds{job="parley",instance="good"}', values: 8640000x30}
+    alert_rule_test:
+      - alertname: ParleyAuthorityExpiring
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad}
+            exp_annotations:
+              summary: the authority of bad expires within 30 days
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyauthorityexpiring

@@ -1,6 +1,13 @@
 package charter
 
-import "crypto/x509"
+import (
+	"crypto/x509"
+	"errors"
+	"time"
+)
+
+// ErrAuthorityEnded is why package identity rejects a certificate that has outlasted its authority.
+var ErrAuthorityEnded = errors.New("the authority of its certificate has expired")
 
 // Package identity sets these, so that it exports nothing for its siblings.
 var (
@@ -31,6 +38,9 @@ type Owner interface {
 
 	// SealedBy returns the valid certificate of a seal, or nil.
 	SealedBy(seal []byte) *x509.Certificate
+
+	// AuthorityEnd returns the end of the authority on which the certificate in use depends, or the zero time.
+	AuthorityEnd() time.Time
 
 	// LocalPolicy returns the digest of the file "policy", if that applies.
 	LocalPolicy() (digest Digest, applies bool)

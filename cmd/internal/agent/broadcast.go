@@ -17,7 +17,7 @@ func (n *Node) broadcast(ctx context.Context, d api.Delivery) (api.Receipt, erro
 	switch {
 	case d.IsGossip():
 		if err := n.Cast.BestEffort(d.Topic, d.Body); err != nil {
-			return api.Receipt{}, fault(ctx, n.Cluster.Name(), "broadcast", d.Target, err)
+			return api.Receipt{}, fault(ctx, senderOf(n.Cluster), "broadcast", d.Target, err)
 		}
 		return api.Receipt{Members: len(n.Cluster.Recipients(unicast.ServiceRep))}, nil
 	case d.Node == "":
@@ -36,7 +36,7 @@ func (n *Node) Recipients(ctx context.Context, to api.Target) (api.Recipients, e
 	return await.Fetched(ctx, n.Cluster, to.Node, func() (api.Recipients, error) {
 		live, unreached, err := n.Cast.Members(to.Node)
 		if err != nil {
-			return api.Recipients{}, fault(ctx, n.Cluster.Name(), "cp", to, err)
+			return api.Recipients{}, fault(ctx, senderOf(n.Cluster), "cp", to, err)
 		}
 		return api.Recipients{Alive: slices.Sorted(maps.Keys(live)), Unreached: n.failures(ctx, to.Topic, unreached)}, nil
 	})
@@ -46,7 +46,7 @@ func (n *Node) Recipients(ctx context.Context, to api.Target) (api.Recipients, e
 func (n *Node) receipt(ctx context.Context, to api.Target, receipt broadcast.Receipt, err error) (api.Receipt, error) {
 	var partial *broadcast.PartialError
 	if err != nil && !errors.As(err, &partial) {
-		return api.Receipt{}, fault(ctx, n.Cluster.Name(), "broadcast", to, err)
+		return api.Receipt{}, fault(ctx, senderOf(n.Cluster), "broadcast", to, err)
 	}
 	return api.Receipt{
 		ID: receipt.ID.String(), Reliable: true,
@@ -64,7 +64,7 @@ func (n *Node) failures(ctx context.Context, topic string, errs map[string]error
 	}
 	all := make(map[string]api.Failure, len(errs))
 	for name, err := range errs {
-		code, why, _ := explain(ctx, n.Cluster.Name(), "broadcast", api.Target{Node: name, Topic: topic}, err)
+		code, why, _ := explain(ctx, senderOf(n.Cluster), "broadcast", api.Target{Node: name, Topic: topic}, err)
 		if errors.Is(err, broadcast.ErrListedDown) {
 			code, why = api.CodeNodeFailed, err.Error()
 		}

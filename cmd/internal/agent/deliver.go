@@ -64,7 +64,7 @@ func (n *Node) deliverToOne(ctx context.Context, d api.Delivery) (r api.Result, 
 		return err
 	})
 	if err != nil {
-		f := fault(ctx, n.Cluster.Name(), op, d.Target, err)
+		f := fault(ctx, senderOf(n.Cluster), op, d.Target, err)
 		r.Steps = trace.failed(f)
 		return r, f
 	}

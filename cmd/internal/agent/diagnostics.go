@@ -50,7 +50,7 @@ func (n *Node) reportOf(ctx context.Context, node string) (doctor.View, error) {
 	case errors.Is(err, status.ErrUnsupported):
 		return view, api.NewFault(api.CodeNoService, "", display.Word(node)+` runs an older version of Parley, which sends no reports; run "parley info" on its machine`, err)
 	case err != nil:
-		return view, fault(ctx, n.Cluster.Name(), "status query", api.Target{Node: node}, err)
+		return view, fault(ctx, senderOf(n.Cluster), "status query", api.Target{Node: node}, err)
 	}
 	return view, nil
 }
@@ -87,7 +87,7 @@ func (n *Node) RoundTrip(ctx context.Context, between api.Pair) (status.Link, er
 	case errors.Is(err, status.ErrUnsupported):
 		err = api.NewFault(api.CodeNoService, "", fmt.Sprintf(`%s and %s run an older version of Parley, which keeps no round trips; use "parley ping" there`, q.Peer, from), err)
 	case err != nil:
-		err = fault(ctx, n.Cluster.Name(), "status query", api.Target{Node: from}, err)
+		err = fault(ctx, senderOf(n.Cluster), "status query", api.Target{Node: from}, err)
 	case len(answer.Links) == 0:
 		err = api.NewFault(api.CodeNoReply, "", fmt.Sprintf(`%s does not answer the probes of %s; "parley doctor %[1]s" looks for the cause`, q.Peer, from), nil)
 	default:

@@ -33,7 +33,7 @@ func (a *Agent) StartCall(ctx context.Context, c *unicast.Call, d *api.Delivery,
 
 // ExplainCall implements session.Direct.
 func (a *Agent) ExplainCall(kind string, to api.Target, err error) error {
-	return fault(context.Background(), a.Cluster.Name(), kind, to, err)
+	return fault(context.Background(), senderOf(a.Cluster), kind, to, err)
 }
 
 // PublishPlain implements session.Direct. It leaves to Deliver a message that was not published at all.

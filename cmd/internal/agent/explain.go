@@ -21,8 +21,8 @@ import (
 )
 
 // fault turns the error of op into a sentence with an exit code: what was tried
-// and on whom, what became of it, why, and what to do next. own is the name of this node.
-func fault(ctx context.Context, own, op string, to api.Target, err error) *api.Fault {
+// and on whom, what became of it, why, and what to do next.
+func fault(ctx context.Context, own sender, op string, to api.Target, err error) *api.Fault {
 	outcome := outcomeOf(err)
 	what := op
 	if to.Node != "" {
@@ -49,7 +49,7 @@ func outcomeOf(err error) string {
 }
 
 // explain classifies err: its code, why it happened, and what to do.
-func explain(ctx context.Context, own, op string, to api.Target, err error) (code api.Code, why string, next api.Advice) {
+func explain(ctx context.Context, own sender, op string, to api.Target, err error) (code api.Code, why string, next api.Advice) {
 	var (
 		remote *unicast.RemoteError
 		limit  *codec.LimitError
@@ -94,7 +94,7 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 	case errors.Is(err, cluster.ErrFailed):
 		return api.CodeNodeFailed, "it has failed" + ago(err), api.Advise("look at its machine and its log, or wait for it with %s", api.OptionWait)
 	case errors.Is(err, cluster.ErrUnproven):
-		return api.CodeRefused, unproven(err), api.Advise("it needs a new certificate, as %s makes it, unless it was revoked on purpose", api.Command("ca issue "+display.Word(to.Node)))
+		return api.CodeRefused, unproven(err), own.adviseUnproven(to.Node, err)
 	case errors.Is(err, cluster.ErrNotFetched):
 		lookup, _ := errors.AsType[*cluster.LookupError](err)
 		return api.CodeNoReply, display.Word(lookup.Node) + " has not sent its services yet", api.Advise("try again, or with %s; %s checks its gossip port", api.OptionWait, api.Command("doctor"))
@@ -124,9 +124,9 @@ func explain(ctx context.Context, own, op string, to api.Target, err error) (cod
 	case errors.Is(err, unicast.ErrForgotten):
 		return api.CodeNoReply, "it was sent again after the connection broke, and " + display.Word(to.Node) + " does not remember what became of it", api.Advise("its log may tell")
 	case errors.Is(err, unicast.ErrForbidden):
-		return api.CodeRefused, "its policy does not allow this node to send that", policyHint(own, op, to)
+		return api.CodeRefused, "its policy does not allow this node to send that", own.advisePolicy(op, to)
 	case errors.Is(err, unicast.ErrIdentity):
-		return api.CodeRefused, reason(err), api.Advise("%s tells what a certificate says, and %s makes a new one", api.Command("ca show"), api.Command("ca issue"))
+		return api.CodeRefused, reason(err), own.adviseIdentity()
 	case errors.Is(err, unicast.ErrWrongNode):
 		return api.CodeRefused, "another node answered at its address", api.Advise("wait until the cluster knows where it is now, and try again")
 	case errors.Is(err, unicast.ErrBusy) && peerHadNoFreeListener(err):
@@ -175,14 +175,6 @@ func causeOf(err error) error {
 		return call.Err
 	}
 	return err
-}
-
-// policyHint names the policy line that would allow the call to the node own.
-func policyHint(own, op string, to api.Target) api.Advice {
-	if op == pipeCommand(to) {
-		op = "stream"
-	}
-	return api.Advise(`a line "node:%s %s %s" in the file "policy" of its identity would allow it`, own, op, to.Topic)
 }
 
 // isOnly reports whether the cause of err is target and nothing beside it.

@@ -86,7 +86,7 @@ func testFaults(t *testing.T) {
 		if c.op == "broadcast" {
 			to.Node = ""
 		}
-		got := fault(t.Context(), "n1", c.op, to, c.err)
+		got := fault(t.Context(), sender{name: "n1"}, c.op, to, c.err)
 		if got.Code != c.code || got.Outcome != c.outcome || got.Exit != api.ExitCode(c.code) {
 			t.Errorf("%s: code %s, exit %d, outcome %q", c.name, got.Code, got.Exit, got.Outcome)
 		}
@@ -106,7 +106,7 @@ func testFaults(t *testing.T) {
 
 func TestStreamOfARevokedNodeIsRefused(t *testing.T) {
 	cause := &unicast.Error{Op: "request", Node: "n2", Outcome: unicast.NotDelivered, Err: unicast.ErrIdentity}
-	got := pipeFault(t.Context(), "n1", api.Target{Node: "n2"}, &unicast.StreamError{Bytes: 100, Err: cause})
+	got := pipeFault(t.Context(), sender{name: "n1"}, api.Target{Node: "n2"}, &unicast.StreamError{Bytes: 100, Err: cause})
 	if got.Code != api.CodeRefused || strings.Contains(got.Message, api.NotDelivered) {
 		t.Errorf("%s: %s", got.Code, got.Message)
 	}

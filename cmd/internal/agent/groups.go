@@ -28,7 +28,7 @@ func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, err
 	if group != "" {
 		names, err := n.Cluster.GroupMembers(group)
 		if len(names) == 0 {
-			code, why, next := explain(ctx, n.Cluster.Name(), "groups", api.Target{Node: group}, err)
+			code, why, next := explain(ctx, senderOf(n.Cluster), "groups", api.Target{Node: group}, err)
 			return nil, api.Explain(code, "", display.Word(group)+": "+why, next, err)
 		}
 		groups = map[string][]string{group: names}
@@ -59,7 +59,7 @@ func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, err
 				if errors.Is(err, unicast.ErrNoListener) {
 					all[i].Error = "its version reports no figures"
 				} else if err != nil {
-					_, all[i].Error, _ = explain(ctx, n.Cluster.Name(), "ping", api.Target{Node: node}, err)
+					_, all[i].Error, _ = explain(ctx, senderOf(n.Cluster), "ping", api.Target{Node: node}, err)
 				}
 			}
 		})

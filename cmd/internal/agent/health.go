@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"sync"
@@ -33,7 +32,7 @@ func (a *Agent) checkReady(ctx context.Context) error {
 		return errors.New("the agent is stopping")
 	}
 	if id := a.Cluster.Identity(); id != nil {
-		if err := checkValidity(id.Certificate(), time.Now()); err != nil {
+		if err := checkValidity(id.Name(), id.Certificate(), a.parts.Status.Trust(), time.Now()); err != nil {
 			return err
 		}
 	}
@@ -46,16 +45,6 @@ func (a *Agent) checkReady(ctx context.Context) error {
 		}
 	}
 	return a.CheckLive(ctx)
-}
-
-func checkValidity(cert *x509.Certificate, now time.Time) error {
-	switch {
-	case now.After(cert.NotAfter):
-		return fmt.Errorf(`the certificate expired at %s; renew it with "parley ca issue"`, cert.NotAfter.UTC().Format(time.RFC3339))
-	case now.Before(cert.NotBefore):
-		return fmt.Errorf("the certificate is not valid before %s; correct the clock", cert.NotBefore.UTC().Format(time.RFC3339))
-	}
-	return nil
 }
 
 // selfCheck runs a check that may hang. Callers share the one in progress, so a deadlock costs one goroutine.

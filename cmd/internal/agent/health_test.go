@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/parley-mesh/parley/status"
 )
 
 func TestEveryHTTPFieldIsExported(t *testing.T) {
@@ -46,7 +48,7 @@ func TestReasonsNotToBeReady(t *testing.T) {
 	}
 	cert := &x509.Certificate{NotBefore: time.Unix(10, 0), NotAfter: time.Unix(20, 0)}
 	for now, want := range map[int64]string{5: "clock", 15: "<nil>", 25: "expired"} {
-		if err := checkValidity(cert, time.Unix(now, 0)); !strings.Contains(fmt.Sprint(err), want) {
+		if err := checkValidity("node1", cert, new(status.Trust), time.Unix(now, 0)); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("at %d: %v, want %s", now, err, want)
 		}
 	}

@@ -49,7 +49,9 @@ func (a *Agent) Keys(ctx context.Context, change api.KeyChange) (r api.KeyReport
 		}
 	}
 	slices.SortFunc(r.Nodes, func(a, b api.NodeKeys) int { return strings.Compare(a.Node, b.Node) })
-	r.Warnings = revocationWarnings(nodes.Revocations(), r.Nodes)
+	if !senderOf(a.Cluster).hasCharter { // with one, nobody has the key without the revocations
+		r.Warnings = revocationWarnings(nodes.Revocations(), r.Nodes)
+	}
 	return r, nil
 }
 

@@ -44,7 +44,7 @@ func (n *Node) Ping(ctx context.Context, to api.Target) (pong api.Pong, err erro
 		pong.Took, err = n.Mail.Ping(ctx, to.Node, options...)
 	}
 	if err != nil {
-		return pong, fault(ctx, n.Cluster.Name(), "ping", to, err)
+		return pong, fault(ctx, senderOf(n.Cluster), "ping", to, err)
 	}
 	return pong, nil
 }
@@ -76,7 +76,7 @@ func (n *Node) await(ctx context.Context, op string, to api.Target, service stri
 		reason := fmt.Sprintf("%s to %s failed (%s): %s", op, display.Word(to.Node), api.NotDelivered, why)
 		return api.Explain(api.CodeTimeout, api.NotDelivered, reason, next, err)
 	}
-	return fault(ctx, n.Cluster.Name(), op, to, err)
+	return fault(ctx, senderOf(n.Cluster), op, to, err)
 }
 
 func (n *Node) member(m cluster.Member) api.Member {

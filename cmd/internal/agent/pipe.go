@@ -36,7 +36,7 @@ func (a *Agent) Pipe(ctx context.Context, to api.Target, within time.Duration, i
 	}
 	s, err := a.openStream(opening, to)
 	if err != nil {
-		return pipeFault(opening, a.Cluster.Name(), to, err)
+		return pipeFault(opening, senderOf(a.Cluster), to, err)
 	}
 	to.Node = s.Node()
 	begun(s.Node())
@@ -118,7 +118,7 @@ func (a *Agent) pipeError(ctx context.Context, to api.Target, err error) error {
 	case a.ctx.Err() != nil:
 		return api.Stopping("", err)
 	}
-	return pipeFault(ctx, a.Cluster.Name(), to, err)
+	return pipeFault(ctx, senderOf(a.Cluster), to, err)
 }
 
 // copyBothWays connects s to in and out. It returns when both directions have ended, or one has failed.
@@ -167,8 +167,8 @@ var anotherTopic = api.Advise("choose another %s", api.OptionTopic)
 
 var errInput = errors.New("the input broke off")
 
-// pipeFault turns the error of a stream into a sentence with an exit code. own is the name of this node.
-func pipeFault(ctx context.Context, own string, to api.Target, err error) *api.Fault {
+// pipeFault turns the error of a stream into a sentence with an exit code.
+func pipeFault(ctx context.Context, own sender, to api.Target, err error) *api.Fault {
 	failed, isStream := errors.AsType[*unicast.StreamError](err)
 	var remote *unicast.RemoteError
 	node := display.Word(to.Node)

@@ -64,6 +64,7 @@ func (a *Agent) reload(ctx context.Context, opts api.ReloadOptions) (result api.
 	})
 	result.Time = time.Now()
 	a.reloaded.Store(new(result))
+	result.Identity = a.identity()
 	return result, started
 }
 

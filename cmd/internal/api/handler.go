@@ -70,4 +70,6 @@ type Reload struct {
 	Unchanged int `json:"unchanged"`
 
 	NeedRestart []string `json:"need_restart,omitempty"` // changed keys that apply only after a restart
+
+	Identity *Identity `json:"identity,omitempty"` // as it is in force afterwards; only in the answer to a reload
 }

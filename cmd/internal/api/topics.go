@@ -82,7 +82,7 @@ func (p Published) whyNobody() (why string, next Advice) {
 	case len(p.Down) > 0:
 		return "its subscribers are listed as failed", Advise("see %s", Command("members"))
 	case len(p.Denied) > 0:
-		return "this node's policy excludes its subscribers", Advise(`add a "subscribe" line to the file "policy"`)
+		return "this node's policy excludes its subscribers", Advise(`add a "subscribe" line to the file "policy", or to the published one`)
 	case p.advice() != "":
 		return "it has no subscribers", Advise("%s", p.advice())
 	}

@@ -2,6 +2,8 @@ package api
 
 import (
 	"time"
+
+	"github.com/parley-mesh/parley/status"
 )
 
 // Identity describes a node's certificate and gossip keys.
@@ -13,7 +15,8 @@ type Identity struct {
 	Tags   map[string]string `json:"tags,omitempty"` // certified tags
 	Keys   []string          `json:"keys"`           // IDs of the gossip keys, the active one first
 
-	Refusal *Refusal `json:"refusal,omitempty"` // the latest, until a peer accepts the certificate
+	Trust   *status.Trust `json:"trust,omitempty"`   // nil from earlier releases
+	Refusal *Refusal      `json:"refusal,omitempty"` // the latest, until a peer accepts the certificate
 }
 
 // Refusal reports that a peer has rejected this node's certificate.

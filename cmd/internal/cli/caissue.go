@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
 )
 
 func caIssueCommand() *command.Command {
@@ -83,6 +84,9 @@ func (o *caIssueOptions) Run(_ context.Context, c *command.Call) error {
 	if run.record, err = issued.Read(o.ca); err != nil {
 		return usage("%v", err)
 	}
+	if err := run.readCharter(); err != nil {
+		return err
+	}
 	for _, name := range c.Args { // check all before issuing any
 		if err := run.check(name); err != nil {
 			return err
@@ -105,6 +109,7 @@ type issuing struct {
 	call      *command.Call
 	authority *identity.Authority
 	record    *issued.Record
+	charter   *charter.State // nil if the authority has none
 }
 
 func (r *issuing) dir(name string) string { return filepath.Join(r.out, name) }
@@ -116,6 +121,9 @@ func (r *issuing) check(name string) error {
 	}
 	if sameFile(r.ca, r.dir(name)) {
 		return usage("%s is the authority's own directory; choose another --out", r.dir(name))
+	}
+	if r.charter != nil {
+		return r.checkCharter(name)
 	}
 	if cert, found := r.replaced(name); found && r.hasSigned(cert) && !r.record.Has(cert.Serial) {
 		r.record.Complete = false
@@ -136,7 +144,7 @@ func (r *issuing) issue(name string, leaf identity.Leaf) error {
 		return err
 	}
 	r.warnUnrecorded(name, issued.Add(r.ca, cert))
-	if err := copyClusterFiles(r.call, r.ca, dir); err != nil {
+	if err := r.writeClusterFiles(dir); err != nil {
 		return err
 	}
 	if err := checkIdentity(r.call, dir); err != nil {

@@ -11,8 +11,10 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/expiry"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/boundedfile"
+	"github.com/parley-mesh/parley/internal/charter"
 )
 
 // certificate is the JSON record of "ca show".
@@ -25,6 +27,7 @@ type certificate struct {
 	From     time.Time         `json:"from"`
 	Until    time.Time         `json:"until"`
 	DaysLeft int               `json:"days_left"` // negative when it has expired
+	Renews   bool              `json:"renews,omitempty"`
 	Tags     map[string]string `json:"tags,omitempty"`
 }
 
@@ -42,7 +45,7 @@ func (o *caShowOptions) Run(_ context.Context, c *command.Call) error {
 	}
 	var all []certificate
 	for _, path := range paths {
-		found, err := readCertificates(path)
+		found, err := certificatesAt(c, path)
 		if err != nil {
 			return err
 		}
@@ -57,9 +60,13 @@ func (o *caShowOptions) Run(_ context.Context, c *command.Call) error {
 		if cert.Kind != "node" {
 			name = "(" + cert.Kind + ") " + name
 		}
-		left, colour := lifeLeft(cert.Until)
+		from := cert.From.Format(time.DateOnly)
+		left, colour := lifeLeft(cert.From, cert.Until)
+		if cert.Renews {
+			from, left, colour = "-", left+", renews itself", plain
+		}
 		rows = append(rows, []cell{
-			{name, bold}, {cert.Cluster, plain}, {cert.Serial, plain}, {cert.From.Format(time.DateOnly), plain},
+			{name, bold}, {cert.Cluster, plain}, {cert.Serial, plain}, {from, plain},
 			{cert.Until.Format(time.DateOnly), plain}, {left, colour}, {tagText(cert.Tags), plain},
 		})
 	}
@@ -68,17 +75,45 @@ func (o *caShowOptions) Run(_ context.Context, c *command.Call) error {
 }
 
 // lifeLeft returns the time left until an expiry, and its colour.
-func lifeLeft(until time.Time) (text, colour string) {
-	switch left := time.Until(until); {
-	case left <= 0:
+func lifeLeft(from, until time.Time) (text, colour string) {
+	switch expiry.Of(from, until, time.Now()) {
+	case expiry.Ended:
 		return "expired", red
-	case left < 2*day:
-		return short(left.Round(time.Minute)), red
-	case left < 30*day:
-		return counted(int(left/day), "day"), yellow
+	case expiry.Imminent:
+		colour = red
+	case expiry.Due, expiry.Near:
+		colour = yellow
 	default:
-		return counted(int(left/day), "day"), plain
+		colour = plain
 	}
+	left := time.Until(until)
+	if left < 2*day {
+		return short(left.Round(time.Minute)), colour
+	}
+	return counted(int(left/day), "day"), colour
+}
+
+// renewedIn returns the certificate that has taken the place of node.crt in an identity's directory, or nil.
+func renewedIn(dir string) *x509.Certificate {
+	loaded, _, err := charter.LoadUnchecked(dir)
+	if err != nil || charter.Of(loaded).Pass() == nil {
+		return nil
+	}
+	return loaded.(*identity.Identity).Certificate()
+}
+
+// certificatesAt is readCertificates, with the certificate in use if path is an identity's directory.
+func certificatesAt(c *command.Call, path string) ([]certificate, error) {
+	all, err := readCertificates(path)
+	if err != nil || all[0].Kind != "node" {
+		return all, err
+	}
+	if cert := renewedIn(path); cert != nil {
+		all[0] = describe(filepath.Join(path, charter.FileTrust), cert)
+	} else if all[0].Renews {
+		c.Say("%s is not rewritten at renewals; \"parley info\" shows the certificate in use", all[0].File)
+	}
+	return all, nil
 }
 
 // readCertificates reads a file in PEM, or those of a directory.
@@ -124,7 +159,7 @@ func readCertificates(path string) (all []certificate, err error) {
 func describe(file string, cert *x509.Certificate) certificate {
 	c := certificate{
 		File: file, Kind: "other", Name: cert.Subject.CommonName, Serial: cert.SerialNumber.Text(16),
-		From: cert.NotBefore, Until: cert.NotAfter, DaysLeft: int(time.Until(cert.NotAfter) / day),
+		From: cert.NotBefore, Until: cert.NotAfter, DaysLeft: int(time.Until(cert.NotAfter) / day), Renews: charter.IsPass(cert),
 	}
 	if cluster, peer, err := identity.PeerOf(cert); err == nil {
 		c.Kind, c.Name, c.Cluster, c.Tags = "node", peer.Name, cluster, peer.Tags

@@ -6,11 +6,14 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"time"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/fileerr"
 )
 
@@ -61,6 +64,10 @@ func identityFault(dir string, err error) error {
 		next = sprintf("run the agent as the user that owns the files, or give them to this user: chown -R USER: %s", dir)
 	case fileerr.HasCure(err):
 		return refused(err, "the identity in %s cannot be used: %v", dir, err)
+	case file != identity.FileRevoked && file != identity.FilePolicy && renewsItself(dir):
+		next = adviseInvited(dir, err)
+	case errors.Is(err, charter.ErrAuthorityEnded), errors.Is(err, identity.ErrExpired) && authoritiesHaveEnded(dir):
+		next = `its authority has ended; correct the clock, or make a new one with "parley ca init --dir DIRECTORY" and issue all identities anew`
 	case errors.Is(err, identity.ErrStranger):
 		next = sprintf("ca.crt must hold the certificate that signed node.crt, also if that is an intermediate; \"parley ca issue %s\" writes both", nodeOf(dir))
 	case file == identity.FileGossipKeys, file == identity.FileAuthority && noCertificate == nil: // "parley ca issue" leaves them as they are
@@ -79,6 +86,25 @@ func identityFault(dir string, err error) error {
 		next = "correct that file; a new certificate does not replace it"
 	}
 	return refused(err, "the identity in %s cannot be used: %v; %s", dir, err, next)
+}
+
+// renewsItself reports whether the identity in dir has come from an invitation, or was adopted and renewed.
+func renewsItself(dir string) bool {
+	certs, err := readCertificates(filepath.Join(dir, identity.FileCertificate))
+	return err == nil && certs[0].Renews || renewedIn(dir) != nil
+}
+
+// adviseInvited says what to do about such an identity that does not load.
+func adviseInvited(dir string, err error) string {
+	if errors.Is(err, identity.ErrExpired) {
+		return "check the clock; an agent with this identity renews it when it joins"
+	}
+	return sprintf(`delete the directory, and join with a new invitation: "parley ca invite %s" makes one, once the old identity is revoked`, nodeOf(dir))
+}
+
+func authoritiesHaveEnded(dir string) bool {
+	certs, err := readCertificates(filepath.Join(dir, identity.FileAuthority))
+	return err == nil && !slices.ContainsFunc(certs, func(c certificate) bool { return time.Now().Before(c.Until) })
 }
 
 // issueAgain returns the command that renews the identity in dir. "parley ca issue"

@@ -148,9 +148,10 @@ func infoRows(info api.Info) [][]cell {
 		rows = append(rows, []cell{{"outbox", faint}, {outboxText(*info.Outbox), plain}})
 	}
 	if info.Identity != nil {
-		left, colour := lifeLeft(info.Identity.Until)
+		left, colour := certificateLeft(info.Identity.From, info.Identity.Until, info.Identity.Trust)
 		rows = append(rows, []cell{{"identity", faint}, {sprintf("%s, certificate %s until %s (%s)", display.Line(info.Identity.Dir), info.Identity.Serial,
 			info.Identity.Until.Format(time.DateOnly), left), colour}})
+		rows = append(rows, trustRows(info.Identity.Trust)...)
 		if r := info.Identity.Refusal; r != nil {
 			rows = append(rows, []cell{{"REFUSED", red}, {sprintf("%s %s (%s ago); %s", r.Node, r.Reason, age(r.Time), r.Remedy), red}})
 		}

@@ -112,9 +112,10 @@ func nodeRows(n nodeInfo) (rows [][]cell) {
 		add("seed", red, "%s failed: %s", s.Addr, s.Error)
 	}
 	if !n.Expires.IsZero() {
-		left, colour := lifeLeft(n.Expires)
+		left, colour := certificateLeft(n.ValidFrom, n.Expires, n.Trust)
 		add("identity", colour, "certificate until %s (%s)", n.Expires.Format(time.DateOnly), left)
 	}
+	rows = append(rows, trustRows(n.Trust)...)
 	add("tags", plain, "%s", tagText(n.Tags))
 	add("messages", plain, "%.1f sent, %.1f received and %.1f failed a second", n.Rates.Sent, n.Rates.Received, n.Rates.Failed)
 	add("version", plain, "%s", n.Version)

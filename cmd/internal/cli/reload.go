@@ -57,6 +57,9 @@ func (o *reloadOptions) Run(ctx context.Context, c *command.Call) error {
 			return c.PrintJSON(result)
 		}
 		c.Say("reloaded: %s added, %d replaced, %d removed, %d unchanged", counted(result.Added, "handler"), result.Replaced, result.Removed, result.Unchanged)
+		if id := result.Identity; id != nil && id.Trust != nil {
+			c.Say("in force: certificate %s until %s; policy %s", id.Serial, id.Until.Format(time.DateOnly), policiesText(id.Trust))
+		}
 		if len(result.NeedRestart) > 0 {
 			c.Say("these keys have changed and apply only after a restart: %s", strings.Join(result.NeedRestart, ", "))
 		}

@@ -44,6 +44,7 @@ type check struct {
 
 // checks run in this order, causes before their symptoms. docs/troubleshooting.md lists the codes.
 var checks = []check{
+	{"authority_expiry", "No authority ends within 30 days", endingAuthorities, hasCertificates},
 	{"certificate_refused", "No certificate was rejected", refusedCertificates, nil},
 	{"leaf_upgrade", "All members know leaves", membersBeforeLeaves, hasLeaves},
 	{"gossip_key", "No peer came with another gossip key", otherKeys, nil},
@@ -59,9 +60,12 @@ var checks = []check{
 	{"long_link", "No round trip is over 400 ms", longLinks, hasLinks},
 	{"no_report", "No report is missing without a known cause", missingReports, nil},
 	{"leaf", "No node is a leaf", describeLeaves, mayDescribeLeaves},
-	{"revocation", "No reported revocation lists differ", differingRevocations, hasCertificates},
+	{"revocation", "No reported revocation lists differ", differingRevocations, isRunByFiles},
+	{"charter", "All nodes have one charter, and it is in order", charterFaults, hasCharter},
+	{"issuer", "An issuer is alive", missingIssuers, hasCharter},
 	{"protection", "No node reports a protection that cannot work", idleProtections, nil},
 	{"policy", "No policy rejects messages", policyRejections, hasCertificates},
+	{"policy_drift", "All nodes have the same policy", differingPolicies, hasCertificates},
 	{"disk", "No data directory is short of room", fullDisks, hasDisks},
 	{"reload", "No reload was refused", refusedReloads, nil},
 	{"handler_frozen", "No handler is frozen", frozenHandlers, nil},
@@ -74,7 +78,7 @@ var checks = []check{
 	{"no_listener", "Every recent message found a listener", unheardTopics, nil},
 	{"outbox_stuck", "No outbox is stuck", stuckOutboxes, nil},
 	{"dead_letters", "No outbox has dead letters", deadLetters, nil},
-	{"certificate_expiry", "No certificate ends within 30 days", endingCertificates, hasCertificates},
+	{"certificate_expiry", "No certificate is overdue for renewal", endingCertificates, hasCertificates},
 	{"clock", "The clocks agree within 5 seconds", clocksApart, hasLinks},
 	{"seed", "No seed fails to answer", silentSeeds, nil},
 	{"limit", "No limit is over 80 %", fullLimits, nil},

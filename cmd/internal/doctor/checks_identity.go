@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
@@ -14,6 +13,9 @@ func otherKeys(e *evidence) (found []Finding) {
 	do, compare := "If it belongs here, give it the --key-file of the others and restart it. To compare the files, run on each machine:", "sha256sum KEY-FILE"
 	if hasCertificates(e) {
 		do, compare = "If it belongs here, copy the file "+name(identity.FileGossipKeys)+" from another node's identity directory, and restart it. This shows the keys of each node:", "parley keys list"
+	}
+	if hasCharter(e) {
+		do, compare = "A node fetches the key by itself. If this lasts, publish the charter anew, with a new key:", publishAnew
 	}
 	disputes := e.disputes(cluster.CauseOtherKey)
 	for peer, d := range sorted(disputes) {
@@ -76,33 +78,6 @@ func namesTwice(e *evidence) (found []Finding) {
 				Do:    "Give one of them another name, or another identity:", Command: "parley agent --name NEW-NAME",
 			})
 		}
-	}
-	return found
-}
-
-const (
-	expiryWarning = 30 * 24 * time.Hour
-	expiryFailure = 24 * time.Hour
-)
-
-func endingCertificates(e *evidence) (found []Finding) {
-	for n := range e.reporters {
-		left := n.Expires.Sub(e.now)
-		if n.Expires.IsZero() || left > expiryWarning {
-			continue
-		}
-		f := Finding{
-			Result: Warn, Nodes: []string{n.Name}, Title: "The certificate of " + name(n.Name) + " ends in " + span(left),
-			Why: "From " + n.Expires.UTC().Format("2006-01-02 15:04 MST") + " on, all other nodes reject it.",
-			Do:  "Issue a new one and copy it to the node's identity directory. The node reloads it without a restart:", Command: command("parley ca issue %s", n.Name),
-		}
-		if left < expiryFailure {
-			f.Result = Fail
-		}
-		if left < 0 {
-			f.Title = "The certificate of " + name(n.Name) + " ended " + span(left) + " ago"
-		}
-		found = append(found, f)
 	}
 	return found
 }

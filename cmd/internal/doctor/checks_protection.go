@@ -10,6 +10,9 @@ import (
 func idleProtections(e *evidence) (found []Finding) {
 	nodes := make(map[string][]string)
 	for n := range e.reporters {
+		if e.explained[n.Name] && !n.isTimely() {
+			continue // that is why its identity does not load
+		}
 		for _, w := range n.Warnings {
 			nodes[w] = append(nodes[w], n.Name)
 		}
@@ -19,6 +22,9 @@ func idleProtections(e *evidence) (found []Finding) {
 			Result: Warn, Nodes: at, Title: "A protection of " + names(at) + " does not work as written",
 			Why: "The cause: " + text(warning) + ".",
 			Do:  "Correct the file; the node reloads it within ten seconds. The node's log has the details, and so has this command on its machine:", Command: "parley agent --check --identity DIRECTORY",
+		}
+		if hasCharter(e) {
+			f.Do = "The node's log has the remedy. A published policy is corrected with " + name("parley ca policy FILE") + ". To check the node's own files, on its machine:"
 		}
 		if e.byName[at[0]].Expires.IsZero() {
 			f.Title = subject(at, "accepts", "accept") + " messages from hosts without the gossip key"

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/expiry"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -23,7 +24,12 @@ func refusedCertificates(e *evidence) []Finding {
 }
 
 // isTimely reports whether the certificate of a node is valid by its own clock.
-func (n *node) isTimely() bool { return !n.Begun.Before(n.ValidFrom) && !n.Begun.After(n.Expires) }
+func (n *node) isTimely() bool {
+	if n.Expires.IsZero() {
+		return true
+	}
+	return !n.Begun.Before(n.ValidFrom) && !n.Begun.After(n.Expires) && expiry.OfAuthority(n.trust().AuthorityEnd, n.Begun) != expiry.Ended
+}
 
 // untimelyNodes names the nodes whose clocks make both their own certificates and those of others invalid. It removes
 // their verdicts from owners.
@@ -40,7 +46,7 @@ func (e *evidence) untimelyNodes(owners map[string]dispute) (found []Finding) {
 				owners[owner] = d
 			}
 		}
-		if len(others) > 0 {
+		if len(others) > 0 && !e.explained[n.Name] {
 			e.explain(n.Name)
 			found = append(found, Finding{
 				Result: Fail, Nodes: []string{n.Name}, Peers: others,

@@ -207,7 +207,7 @@ func policyRejections(e *evidence) (found []Finding) {
 			rule := name("node:" + policyWord(r.From, "NAME") + " " + policyWord(r.Kind, "KIND") + " " + policyWord(r.Topic, "TOPIC"))
 			f := rules[what]
 			f.Nodes, f.Peers, f.Since = append(f.Nodes, n.Name), []string{r.From}, earlier(f.Since, e.local(n, r.First))
-			f.Do = "Stop the sender. Or, if it is meant to send this, add the line " + rule + " to the file `policy` there, and check it:"
+			f.Do, f.Command = adviceForForbidden(n, rule)
 			rules[what] = f
 			messages[what] += r.Messages
 		}
@@ -215,7 +215,6 @@ func policyRejections(e *evidence) (found []Finding) {
 	for what, f := range sorted(rules) {
 		f.Result, f.Title = Warn, "The policy of "+names(f.Nodes)+" rejects "+what
 		f.Why = fmt.Sprintf("Attempts that were rejected: %d.", messages[what])
-		f.Command = "parley agent --check --identity DIRECTORY"
 		found = append(found, f)
 	}
 	return found

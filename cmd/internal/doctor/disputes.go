@@ -88,8 +88,8 @@ func (e *evidence) talk(a, b *node) bool {
 	return sees(a, b) && sees(b, a)
 }
 
-// isEcho reports whether r says only that some host has ended a handshake with n, and a member reports the same
-// handshake with its reason.
+// isEcho reports whether r says only that some host has ended a handshake with n, and either side reports the same
+// dispute with a name and a reason.
 func (e *evidence) isEcho(n *node, r status.Rejection) bool {
 	if r.Cause != cluster.CauseOwnCertificate || r.Reason != "" {
 		return false
@@ -97,7 +97,8 @@ func (e *evidence) isEcho(n *node, r status.Rejection) bool {
 	notBefore := e.local(n, r.Last).Add(-clockTolerance)
 	for m := range e.reporters {
 		for _, other := range m.Rejections {
-			if other.Cause == cluster.CauseCertificate && other.Name == n.Name && e.local(m, other.Last).After(notBefore) {
+			isSame := other.Name == n.Name || m == n && other.Addr == r.Addr
+			if other.Cause == cluster.CauseCertificate && isSame && e.local(m, other.Last).After(notBefore) {
 				return true
 			}
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/simnet"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/outbox"
@@ -66,6 +67,34 @@ func revoked(s *site) {
 	s.up(3, s.secured)
 	s.identityFile(1, "revoked", "node:node3")
 	s.identityFile(2, "revoked", "node:node3")
+}
+
+func endingAuthority(lifetime time.Duration) func(*site) {
+	return func(s *site) {
+		var err error
+		s.authority, err = identity.NewAuthority("shop", identity.AuthorityConfig{Lifetime: lifetime})
+		s.check(err)
+		s.up(3, s.secured)
+		time.Sleep(time.Minute)
+	}
+}
+
+// chartered makes three nodes report a charter, node3 with a change and as the latest. node4 is a temporary node.
+func chartered(change func(*status.Trust)) func(*site) {
+	return func(s *site) {
+		s.up(3, s.secured)
+		signed := time.Now().Add(-time.Hour)
+		for i := range s.nodes {
+			s.alter(i, func(r *status.Report) {
+				r.ValidFrom, r.Expires = time.Unix(0, 0), signed.Add(28*24*time.Hour)
+				r.Trust = &status.Trust{Charter: "new", Signed: signed.Add(time.Duration(i)), PublishedPolicy: "all", Renews: true, Issuers: []string{"node1"}}
+				if i == 3 {
+					change(r.Trust)
+				}
+			})
+		}
+		s.start(4, s.secured, on(4, func(c *parley.Config) { c.Cluster.Observer = true }))
+	}
 }
 
 func fillOutbox(s *site, messages int) {
@@ -176,11 +205,31 @@ var faults = []struct {
 	}, `WARN protection A protection of node2 and node3 .* line 1 of the policy has a malformed name after enter\. .* --check`},
 	{"key alone", 0, altered(func(r *status.Report) { r.Warnings = []string{"a gossip key protects only the member list"} }),
 		`WARN protection node3 accepts messages from hosts without the gossip key .* parley ca issue`},
-	{"another authority", 0, otherAuthority, `FAIL certificate_refused A node at 127.1.0.3 rejects the certificate of node1 `},
+	{"another authority", 0, otherAuthority, `FAIL certificate_refused The certificate of node3 is rejected by node1 .* authority`},
 	{"another authority, from inside", 3, otherAuthority, `FAIL certificate_refused node3 and its seed`},
 	{"certificate ends", 0, func(s *site) {
 		s.up(2, s.secured, on(2, func(c *parley.Config) { s.issue(c, 72*time.Hour) }))
+		s.wantWell("with a short certificate that is new")
+		s.alter(2, func(r *status.Report) { r.ValidFrom = r.Expires.Add(-10 * 24 * time.Hour) })
 	}, `WARN certificate_expiry The certificate of node2 ends in 3 days .* parley ca issue node2`},
+	{"authority ends", 0, endingAuthority(5 * 24 * time.Hour), `WARN authority_expiry The authority of node1, node2 and node3 ends in 5 days .* parley ca init`},
+	{"authority has ended", 0, endingAuthority(30 * time.Second), `FAIL authority_expiry The authority of node1 ended`},
+	{"missed policy", 0, func(s *site) {
+		s.up(3, s.secured)
+		s.identityFile(1, "policy", "node:* * *")
+		s.identityFile(2, "policy", "# all\r\nnode:*  *  *")
+	}, `NOTE policy_drift .* node3 has none.*; node1 and node2 have`},
+	{"policy beside the published one", 4, chartered(func(t *status.Trust) { t.LocalPolicy = "own" }), `NOTE policy_drift node3 has a file policy beside`},
+	{"old charter", 4, chartered(func(t *status.Trust) {
+		t.Charter, t.Signed, t.PublishedPolicy = "old", t.Signed.Add(-time.Hour), ""
+	}), `FAIL charter node3 lacks the charter of node1 and node2 .* another policy`},
+	{"charter without its key", 4, chartered(func(t *status.Trust) { t.LacksGossipKey = true }), `WARN charter node3 lacks the gossip key`},
+	{"forked charter", 4, chartered(func(t *status.Trust) { t.Forked = true }), `WARN charter Two copies`},
+	{"contested name", 4, chartered(func(t *status.Trust) { t.Contested = []string{"node9"} }), `FAIL charter .* node9 was used twice .* parley ca invite node9`},
+	{"no issuer", 4, chartered(func(t *status.Trust) { t.Issuers = []string{"node9"} }), `WARN issuer No issuer is alive .* Start node9.* parley ca issuer`},
+	{"overdue renewal", 4, chartered(func(t *status.Trust) {
+		t.Overdue, t.RenewalError = true, "node1: timeout"
+	}), `WARN certificate_expiry The renewal of node3 is overdue .* node1: timeout`},
 	{"clock", 0, altered(shift(-time.Minute)), `WARN clock The clock of node3 is 60 seconds behind`},
 	{"own clock", 0, func(s *site) {
 		s.up(3)
@@ -278,6 +327,9 @@ func TestPlantedFaults(t *testing.T) {
 				fault.plant(s)
 				time.Sleep(2 * time.Second)
 				v := s.examine(cmp.Or(fault.from, 1), Query{})
+				if len(v.Findings) > 0 { // a fault in one node's policy also makes that differ
+					v.Notes = slices.DeleteFunc(v.Notes, func(f Finding) bool { return f.Code == "policy_drift" })
+				}
 				if all := slices.Concat(v.Findings, v.Notes); len(all) != 1 || all[0].Command == "" || !regexp.MustCompile("^"+fault.want).MatchString(rows(v)) {
 					s.Errorf("got\n%swant only %s", rows(v), fault.want)
 				}

@@ -93,7 +93,7 @@ func TestMendedPolicy(t *testing.T) {
 			s.Errorf("a third node learns:\n%s", got)
 		}
 		s.identityFile(2, "policy", "node:node1 send payroll")
-		s.wantWell("with the rule")
+		s.wantNoFault(1)
 	})
 }
 

@@ -1,0 +1,85 @@
+package agent
+
+import (
+	"crypto/x509"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/expiry"
+	"github.com/parley-mesh/parley/status"
+)
+
+// expiryInterval is the interval between checks of the certificate's expiry.
+const expiryInterval = 10 * time.Second
+
+// ending is what limits the life of this node's certificate. It is zero while nothing needs attention.
+type ending struct {
+	stage expiry.Stage
+	until time.Time
+	text  string // the problem and its remedy
+}
+
+// endingOf returns the ending of the certificate of that node.
+func endingOf(node string, cert *x509.Certificate, t *status.Trust, now time.Time) ending {
+	own, authority := expiry.Of(cert.NotBefore, cert.NotAfter, now), expiry.OfAuthority(t.AuthorityEnd, now)
+	verb := "ends soon"
+	if max(own, authority) == expiry.Ended {
+		verb = "has expired, so others refuse this node"
+	}
+	switch {
+	case t.Renews && own == expiry.Ended:
+		return ending{own, cert.NotAfter, "the certificate of this node " + verb + "; " + findIssuer}
+	case t.Renews && t.Overdue:
+		return ending{max(own, expiry.Due), cert.NotAfter, "the renewal of this node's certificate is overdue; " + findIssuer}
+	case t.Renews, max(own, authority) == expiry.Far:
+		return ending{}
+	case authority >= own:
+		return ending{authority, t.AuthorityEnd, "the authority of this node's certificate " + verb + `; a renewal does not help, and "parley doctor" says what does`}
+	}
+	return ending{own, cert.NotAfter, fmt.Sprintf(`the certificate of this node %s; renew it with "parley ca issue %s"`, verb, node)}
+}
+
+const findIssuer = `check the clock, and start an issuer or appoint one with "parley ca issuer NAME"`
+
+// watchExpiry logs a warning at each stage of an ending, until a.ctx ends.
+func (a *Agent) watchExpiry() {
+	tick := time.NewTicker(expiryInterval)
+	defer tick.Stop()
+	var logged ending
+	for {
+		id, t := a.Cluster.Identity(), a.parts.Status.Trust()
+		e := endingOf(id.Name(), id.Certificate(), t, time.Now())
+		isRenewing := t.Renews && t.RenewalError == "" // as after a long absence
+		if e != logged && !isRenewing {
+			a.logEnding(e, t)
+			logged = e
+		}
+		select {
+		case <-tick.C:
+		case <-a.ctx.Done():
+			return
+		}
+	}
+}
+
+func (a *Agent) logEnding(e ending, t *status.Trust) {
+	if e.stage == expiry.Far {
+		return
+	}
+	attrs := []any{"until", e.until.UTC().Format(time.RFC3339), "identity", a.Cluster.Identity().Dir()}
+	if t.RenewalError != "" {
+		attrs = append(attrs, "err", t.RenewalError)
+	}
+	a.log.Warn(e.text, attrs...)
+}
+
+// checkValidity returns why the certificate of that node is not valid now, or nil.
+func checkValidity(node string, cert *x509.Certificate, t *status.Trust, now time.Time) error {
+	if e := endingOf(node, cert, t, now); e.stage == expiry.Ended {
+		return fmt.Errorf("since %s %s", e.until.UTC().Format(time.RFC3339), e.text)
+	}
+	if now.Before(cert.NotBefore) {
+		return fmt.Errorf("the certificate is not valid before %s; correct the clock", cert.NotBefore.UTC().Format(time.RFC3339))
+	}
+	return nil
+}

@@ -1,0 +1,37 @@
+package agent
+
+import (
+	"crypto/x509"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/status"
+)
+
+func TestEndingNamesItsCause(t *testing.T) {
+	now := time.Now()
+	in := func(days int) time.Time { return now.Add(time.Duration(days) * 24 * time.Hour) }
+	for name, c := range map[string]struct {
+		from, until int
+		trust       status.Trust
+		want        string
+		ready       bool
+	}{
+		"short and new":        {0, 20, status.Trust{}, "", true},
+		"short and old":        {-14, 6, status.Trust{}, "parley ca issue node1", true},
+		"long":                 {-336, 29, status.Trust{}, "parley ca issue node1", true},
+		"cut short":            {0, 5, status.Trust{AuthorityEnd: in(5)}, "authority", true},
+		"beyond its authority": {-9, 300, status.Trust{AuthorityEnd: in(-1)}, "authority", false},
+		"before its authority": {-9, -1, status.Trust{AuthorityEnd: in(20)}, "parley ca issue node1", false},
+		"renewing":             {-9999, 28, status.Trust{Renews: true}, "", true},
+		"overdue":              {-9999, 24, status.Trust{Renews: true, Overdue: true}, "overdue", true},
+		"never renewed":        {-9999, -1, status.Trust{Renews: true, Overdue: true}, "parley ca issuer", false},
+	} {
+		cert := &x509.Certificate{NotBefore: in(c.from), NotAfter: in(c.until)}
+		got, err := endingOf("node1", cert, &c.trust, now).text, checkValidity("node1", cert, &c.trust, now)
+		if !strings.Contains(got, c.want) || (got == "") != (c.want == "") || (err == nil) != c.ready {
+			t.Errorf("%s: %q, %v", name, got, err)
+		}
+	}
+}

@@ -1,0 +1,58 @@
+package cli
+
+import (
+	"errors"
+	"io/fs"
+	"path/filepath"
+	"time"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/boundedfile"
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+// readCharter reads the one that was last signed in the authority's directory, if there is one.
+func (r *issuing) readCharter() error {
+	path := filepath.Join(r.ca, charter.FileSigned)
+	signed, err := boundedfile.ReadRegular(path, charter.MaxBundle)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	desk := charter.NewDesk(charter.AuthorityOf(r.authority))
+	if err == nil {
+		err = desk.Learn(signed)
+	}
+	switch {
+	case errors.Is(err, charter.ErrReplaced):
+		return usage("the authority in %s was replaced, so nodes reject its certificates; --ca names its successor", r.ca)
+	case err != nil:
+		return usage("%s cannot be used: %v; restore it from a backup", path, err)
+	case !desk.State().Exists():
+		return usage("%s is empty; restore it from a backup", path)
+	}
+	r.charter = desk.State()
+	return nil
+}
+
+// checkCharter fails for a name whose certificate nodes would reject, and warns of one that a node has.
+func (r *issuing) checkCharter(name string) error {
+	if r.charter.Charter().Revoked[name] != 0 {
+		return usage("%s has been revoked, and only an invitation admits that name again: parley ca invite%s %[1]s", name, caFlag(r.ca))
+	}
+	for _, e := range r.charter.List(time.Now()) {
+		if e.Name == name && (e.Condition == charter.Admitted || e.Condition == charter.Invited) {
+			r.call.Say("warning: %s is %s, and that identity stays valid and renews itself, which the new one does not; "+
+				"to replace it, run \"parley ca revoke%s %[1]s\" and \"parley ca invite%[3]s %[1]s\"", name, e.Condition, caFlag(r.ca))
+		}
+	}
+	return nil
+}
+
+// writeClusterFiles gives an identity what all nodes share. A charter has policy, revocations and gossip key, and
+// copies of those would go stale.
+func (r *issuing) writeClusterFiles(dir string) error {
+	if r.charter == nil {
+		return copyClusterFiles(r.call, r.ca, dir)
+	}
+	return identity.Replace(filepath.Join(dir, charter.FileSigned), 0o600, r.charter.Beyond(nil).Encode())
+}

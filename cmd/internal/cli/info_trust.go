@@ -1,0 +1,60 @@
+package cli
+
+import (
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/expiry"
+	"github.com/parley-mesh/parley/status"
+)
+
+// certificateLeft is lifeLeft for the certificate of a running node. t is nil for an earlier release.
+func certificateLeft(from, until time.Time, t *status.Trust) (text, colour string) {
+	text, colour = lifeLeft(from, until)
+	if t != nil && t.Renews && !t.Overdue && time.Now().Before(until) {
+		colour = plain
+	}
+	return text, colour
+}
+
+// trustRows describes the renewal, charter and policy of a node. printTable escapes their texts.
+func trustRows(t *status.Trust) (rows [][]cell) {
+	if t == nil {
+		return nil
+	}
+	add := func(label, colour, text string) { rows = append(rows, []cell{{label, faint}, {text, colour}}) }
+	switch {
+	case t.Overdue:
+		add("renewal", red, "overdue: "+t.RenewalError)
+	case t.RenewalError != "":
+		add("renewal", yellow, "automatic; the last attempt failed: "+t.RenewalError)
+	case t.Renews:
+		add("renewal", plain, "automatic")
+	case !t.AuthorityEnd.IsZero():
+		isNear := expiry.OfAuthority(t.AuthorityEnd, time.Now()) != expiry.Far
+		add("renewal", colourIf(isNear, red), "by new files; the authority ends on "+t.AuthorityEnd.Format(time.DateOnly))
+	}
+	if t.Charter != "" {
+		add("charter", plain, t.Charter+", signed on "+t.Signed.Format(time.DateOnly))
+	}
+	if len(t.Issuers) > 0 {
+		add("issuers", plain, someOf(t.Issuers))
+	}
+	add("policy", plain, policiesText(t))
+	return rows
+}
+
+// policiesText names the policies in force by their digests.
+func policiesText(t *status.Trust) string {
+	var all []string
+	if t.PublishedPolicy != "" {
+		all = append(all, t.PublishedPolicy+" (published)")
+	}
+	if t.LocalPolicy != "" {
+		all = append(all, t.LocalPolicy+" (its own file)")
+	}
+	if len(all) == 0 {
+		return "none, so any member may send anything"
+	}
+	return strings.Join(all, " and ")
+}

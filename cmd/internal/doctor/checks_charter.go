@@ -1,0 +1,162 @@
+package doctor
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/status"
+)
+
+// trust returns what a node has reported of it, or the zero value.
+func (n *node) trust() status.Trust {
+	if n.Report == nil || n.Trust == nil {
+		return status.Trust{}
+	}
+	return *n.Trust
+}
+
+func hasCharter(e *evidence) bool { return e.latestCharter().Charter != "" }
+
+func isRunByFiles(e *evidence) bool { return hasCertificates(e) && !hasCharter(e) }
+
+// latestCharter returns the trust of a node that has the latest one.
+func (e *evidence) latestCharter() (latest status.Trust) {
+	for _, n := range e.nodes {
+		if t := n.trust(); t.Signed.After(latest.Signed) || t.Signed.Equal(latest.Signed) && t.Forked {
+			latest = t
+		}
+	}
+	return latest
+}
+
+// spreadTime is how long a new charter may be on its way before its absence is a finding.
+const spreadTime = 15 * time.Second
+
+func charterFaults(e *evidence) (found []Finding) {
+	latest := e.latestCharter()
+	if e.now.Sub(latest.Signed).Abs() > spreadTime {
+		found = e.behindCharter(latest)
+	}
+	if names := latest.Contested; len(names) > 0 {
+		found = append(found, contestedNames(names))
+	}
+	if latest.Forked {
+		found = append(found, Finding{
+			Result: Warn, Nodes: []string{e.self}, Title: "Two copies of the authority have changed the charter apart",
+			Why: "The revocations and invitations of both apply, but only the later policy.",
+			Do:  "Check that the policy is the intended one. Any change of the charter unites the two, and so does:", Command: publishAnew,
+		})
+	}
+	return found
+}
+
+func contestedNames(all []string) Finding {
+	return Finding{
+		Result: Fail, Nodes: all, Title: "The invitation of " + names(all) + " was used twice",
+		Why: "Both machines are shut out, since one of them may have stolen it.",
+		Do:  "Delete the identity on the right machine, and invite it again:", Command: command("parley ca invite %s", all[0]),
+	}
+}
+
+// behindCharter names the nodes that lack the latest charter or its gossip key.
+func (e *evidence) behindCharter(latest status.Trust) (found []Finding) {
+	var current, behind, keyless []string
+	consequence := "A node without it may serve revoked nodes and reject new ones."
+	for n := range e.reporters {
+		switch t := n.trust(); {
+		case t.Charter != latest.Charter:
+			behind = append(behind, n.Name)
+			if t.PublishedPolicy != latest.PublishedPolicy {
+				consequence = "A node without it applies another policy, and may serve revoked nodes."
+			}
+		case t.LacksGossipKey:
+			keyless = append(keyless, n.Name)
+			fallthrough
+		default:
+			current = append(current, n.Name)
+		}
+	}
+	if len(behind) > 0 {
+		found = append(found, Finding{
+			Result: Fail, Nodes: behind, Peers: current, Title: subject(behind, "lacks", "lack") + " the charter of " + names(current),
+			Why: "It was signed at " + date(latest.Signed) + ". " + consequence,
+			Do:  "Upgrade a node of an earlier release. Otherwise publish the charter anew, which names who does not take it:", Command: publishAnew,
+		})
+	}
+	if len(keyless) > 0 {
+		found = append(found, Finding{
+			Result: Warn, Nodes: keyless, Title: subject(keyless, "lacks", "lack") + " the gossip key of the charter",
+			Why: "Its gossip goes under an earlier key, which a revoked node may have.",
+			Do:  "Publish the charter anew, with a new key:", Command: publishAnew,
+		})
+	}
+	return found
+}
+
+func missingIssuers(e *evidence) []Finding {
+	issuers := e.latestCharter().Issuers
+	isIssuer := func(n *node) bool {
+		return n.trust().Issuer || slices.Contains(issuers, n.Name) && n.alive() && !n.down()
+	}
+	var renewing []string
+	for n := range e.reporters {
+		if n.trust().Renews {
+			renewing = append(renewing, n.Name)
+		}
+	}
+	if len(renewing) == 0 || slices.ContainsFunc(e.nodes, isIssuer) || e.explained[e.self] { // then it sees nobody
+		return nil
+	}
+	f := Finding{
+		Result: Warn, Nodes: issuers, Peers: renewing, Title: "No issuer is alive",
+		Why: "No invitation works, and no certificate is renewed. Messages pass until the certificates end.",
+		Do:  "Start " + names(issuers) + ", or appoint a server that stays up:", Command: "parley ca issuer NAME",
+	}
+	if len(issuers) == 0 {
+		f.Nodes, f.Peers, f.Do = renewing, nil, "Appoint a server that stays up:"
+	}
+	return []Finding{f}
+}
+
+// differingPolicies is a note, since a node may be meant to have a policy of its own.
+func differingPolicies(e *evidence) []Finding {
+	byDigest := make(map[string][]string)
+	for n := range e.reporters {
+		if n.Trust != nil {
+			byDigest[n.Trust.LocalPolicy] = append(byDigest[n.Trust.LocalPolicy], n.Name)
+		}
+	}
+	isPublished := e.latestCharter().PublishedPolicy != ""
+	if isPublished {
+		delete(byDigest, "")
+	}
+	if len(byDigest) == 0 || len(byDigest) == 1 && !isPublished {
+		return nil
+	}
+	f := Finding{
+		Result: Note, Title: "The nodes have different policies",
+		Do: "If they are meant to agree, copy one file `policy` to each identity directory. To see which is in force:", Command: "parley info NODE",
+	}
+	var groups []string
+	for digest, nodes := range sorted(byDigest) {
+		f.Nodes = append(f.Nodes, nodes...)
+		switch {
+		case digest == "":
+			groups = append(groups, subject(nodes, "has none, and accepts", "have none, and accept")+" anything from any member")
+		case len(groups) < maxFindings:
+			groups = append(groups, subject(nodes, "has ", "have ")+name(digest))
+		case len(groups) == maxFindings:
+			groups = append(groups, "there are more")
+		}
+	}
+	f.Why = strings.Join(groups, "; ") + "."
+	switch {
+	case isPublished:
+		f.Title = subject(f.Nodes, "has", "have") + " a file `policy` beside the published policy"
+		f.Do = "A message must pass both. If that is not meant, delete the file and restart the node. To see what is in force:"
+	case hasCharter(e):
+		f.Do, f.Command = "If they are meant to agree, publish one for all:", "parley ca policy FILE"
+	}
+	return []Finding{f}
+}

@@ -1,0 +1,44 @@
+// Package expiry says when the end of a certificate needs attention, for the log, the doctor and the commands.
+package expiry
+
+import (
+	"time"
+)
+
+// Stage is how near an end is.
+type Stage int
+
+// The stages, in their order.
+const (
+	Far      Stage = iota
+	Due            // 30 days are left, or a third of the lifetime if that is less
+	Near           // 7 days, or a quarter; the Prometheus alert has the same rule
+	Imminent       // a day, or a tenth
+	Ended
+)
+
+const day = 24 * time.Hour
+
+// Of returns the stage of a certificate. from is zero if it is unknown.
+func Of(from, until, now time.Time) Stage {
+	switch left, lifetime := until.Sub(now), until.Sub(from); {
+	case left < 0:
+		return Ended
+	case left <= min(day, lifetime/10):
+		return Imminent
+	case left <= min(7*day, lifetime/4):
+		return Near
+	case left <= min(30*day, lifetime/3):
+		return Due
+	}
+	return Far
+}
+
+// OfAuthority returns the stage of an authority, whose replacement takes time however short it has lived. until is
+// zero if nothing depends on one.
+func OfAuthority(until, now time.Time) Stage {
+	if until.IsZero() {
+		return Far
+	}
+	return Of(time.Time{}, until, now)
+}

@@ -1,0 +1,41 @@
+package identity
+
+import (
+	"bytes"
+	"crypto/x509"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+// authorityEnd returns the end of the trusted authority that has signed leaf, or the zero time. A PKI may have renewed
+// its certificate under the same key, so the latest end counts.
+func (s *state) authorityEnd(leaf *x509.Certificate) (end time.Time) {
+	for _, a := range s.authorities {
+		if a.NotAfter.After(end) && bytes.Equal(a.RawSubject, leaf.RawIssuer) && leaf.CheckSignatureFrom(a) == nil {
+			end = a.NotAfter
+		}
+	}
+	return end
+}
+
+// explainInvalid names the authority's end if that is why x509 has rejected leaf, which is itself in time.
+func (s *state) explainInvalid(leaf *x509.Certificate, now time.Time, err error) error {
+	if invalid, ok := err.(x509.CertificateInvalidError); !ok || invalid.Reason != x509.Expired {
+		return err
+	}
+	end := s.authorityEnd(leaf)
+	if end.IsZero() || !now.After(end) {
+		return err
+	}
+	return fmt.Errorf("%w on %s, and the clock here says %s", charter.ErrAuthorityEnded, end.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
+}
+
+func (o owner) AuthorityEnd() time.Time {
+	s := o.id.current.Load()
+	if charter.IsPass(s.leaf) || s.holder.State().Adopted(s.self.Name, s.leaf) != nil {
+		return time.Time{}
+	}
+	return s.authorityEnd(s.leaf)
+}

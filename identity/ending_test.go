@@ -1,0 +1,35 @@
+package identity
+
+import (
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+func TestCertificateThatOutlastsItsAuthority(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, err := NewAuthority("shop", AuthorityConfig{Lifetime: time.Hour})
+		if err != nil {
+			t.Fatal(err)
+		}
+		dir, end := t.TempDir(), a.cert.NotAfter
+		a.cert.NotAfter = end.Add(LeafLifetime) // another PKI does not shorten what it signs
+		if _, err := a.Issue(dir, "node1", Leaf{}); err != nil {
+			t.Fatal(err)
+		}
+		id, err := Load(dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := charter.Of(id).AuthorityEnd(); !got.Equal(end) {
+			t.Errorf("the authority ends at %v, want %v", got, end)
+		}
+		time.Sleep(2 * time.Hour)
+		if _, err := Load(dir); !errors.Is(err, charter.ErrAuthorityEnded) {
+			t.Errorf("after its end: %v", err)
+		}
+	})
+}

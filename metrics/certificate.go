@@ -1,0 +1,37 @@
+package metrics
+
+import (
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/trust"
+)
+
+func (c *collector) addCertificate(node *cluster.Node) {
+	expiry := c.gauge("parley_certificate_expiry_seconds", "Time until this node's certificate expires.")
+	lifetime := c.gauge("parley_certificate_lifetime_seconds", "How long this node's certificate lasts in all.")
+	overdue := c.gauge("parley_certificate_renewal_overdue", "1 if this node's certificate should have renewed itself days ago.")
+	authority := c.gauge("parley_authority_expiry_seconds", "Time until the authority of this node's certificate expires; absent if the certificate renews itself.")
+	c.add(func(ch sink) {
+		id := node.Identity()
+		if id == nil {
+			return
+		}
+		cert, holder := id.Certificate(), charter.Of(id)
+		expiry(ch, time.Until(cert.NotAfter).Seconds())
+		if charter.IsPass(cert) { // it begins in 1970
+			lifetime(ch, holder.State().Charter().Lifetime.Seconds())
+		} else {
+			lifetime(ch, cert.NotAfter.Sub(cert.NotBefore).Seconds())
+		}
+		if trust.Of(node).Status().Overdue {
+			overdue(ch, 1)
+		} else {
+			overdue(ch, 0)
+		}
+		if end := holder.AuthorityEnd(); !end.IsZero() {
+			authority(ch, time.Until(end).Seconds())
+		}
+	})
+}
