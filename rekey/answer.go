@@ -109,10 +109,14 @@ func (forbidden) ReplyStatus() codec.Status { return codec.StatusForbidden }
 func (k *Keys) do(c call) (a answer, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+	secrets := k.ring.Secrets() // first: the ring gets the key of a charter only after the node has that
+	if c.Op != opList && k.hasCharter() {
+		return a, errCharter
+	}
 	switch c.Op {
 	case opList:
 	case opFetch:
-		a.Keys, a.Next = k.ring.Secrets(), k.next
+		a.Keys, a.Next = secrets, k.next
 	case opAdd:
 		_, err = k.ring.Add(c.Key)
 	case opUse:

@@ -133,6 +133,9 @@ func (k *Keys) confirm(ctx context.Context, from string, c call) error {
 // witness of a rotation. So this node first announces that it would follow, and follows once
 // half of the other members it asked would too.
 func (k *Keys) CatchUp(ctx context.Context) (changed bool, err error) {
+	if k.hasCharter() {
+		return false, nil
+	}
 	own, err := k.do(call{Op: opFetch})
 	if err != nil {
 		return false, err
@@ -148,7 +151,7 @@ func (k *Keys) CatchUp(ctx context.Context) (changed bool, err error) {
 		}
 		return false, err
 	}
-	if !slices.Equal(k.ring.IDs(), own.IDs) { // somebody has told this node meanwhile
+	if !slices.Equal(k.ring.IDs(), own.IDs) || k.hasCharter() { // somebody has told this node meanwhile
 		return false, nil
 	}
 	for _, c := range k.candidates(own, votes) {

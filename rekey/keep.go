@@ -37,6 +37,8 @@ func (k *Keys) keep() {
 		}
 		every := keepEvery
 		switch now := k.dir.ForeignPackets(); {
+		case k.hasCharter():
+			every = keepRest
 		case len(k.dir.Recipients(service)) == 0:
 			alone, every = true, keepSoon
 		case alone: // the others have just begun to send

@@ -60,6 +60,9 @@ type Mail interface {
 
 // Keys changes the key rings of all nodes, answers their requests, and catches up on changes
 // that its node missed. It is safe for concurrent use.
+//
+// In a cluster of "parley init" or "parley ca adopt" the authority sets the key. There List works, CatchUp does
+// nothing, and all changes fail.
 type Keys struct {
 	dir  Directory
 	mail Mail
@@ -150,6 +153,9 @@ func (k *Keys) List(ctx context.Context) Report { return k.everywhere(ctx, call{
 // names the nodes that failed. No node gets the key if this node cannot read its revocation
 // list.
 func (k *Keys) Add(ctx context.Context, key []byte) (id string, r Report, err error) {
+	if k.hasCharter() {
+		return "", nil, errCharter
+	}
 	if err = k.dir.ReloadIdentity(); err != nil {
 		return "", nil, err
 	}
@@ -170,6 +176,9 @@ func (k *Keys) Add(ctx context.Context, key []byte) (id string, r Report, err er
 //
 // Errors: ErrUnknownKey; *LockoutError if a node lacks the key or does not answer.
 func (k *Keys) Use(ctx context.Context, id string) (Report, error) {
+	if k.hasCharter() {
+		return nil, errCharter
+	}
 	now := k.List(ctx)
 	if silent := now.Failed(); len(silent) > 0 {
 		return now, &LockoutError{silent, "did not answer the request for keys"}
@@ -192,6 +201,9 @@ func (k *Keys) Use(ctx context.Context, id string) (Report, error) {
 //
 // Errors: *LockoutError if a node seals with the key or does not answer.
 func (k *Keys) Remove(ctx context.Context, id string) (Report, error) {
+	if k.hasCharter() {
+		return nil, errCharter
+	}
 	now := k.List(ctx)
 	if silent := now.Failed(); len(silent) > 0 {
 		return now, &LockoutError{silent, "did not answer the request for keys"}
@@ -211,6 +223,9 @@ func (k *Keys) Remove(ctx context.Context, id string) (Report, error) {
 // After an error the cluster keeps working, and Rotate may be called again. If no node uses the
 // new key yet, id is empty and the key is withdrawn, in the background once ctx has ended.
 func (k *Keys) Rotate(ctx context.Context) (id string, r Report, err error) {
+	if k.hasCharter() {
+		return "", nil, errCharter
+	}
 	// Nothing is changed where somebody would not follow.
 	now := k.List(ctx)
 	if silent := now.Failed(); len(silent) > 0 {

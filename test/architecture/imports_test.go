@@ -54,7 +54,7 @@ var layers = map[string][]string{
 	"status":    {"cluster", "unicast", "broadcast", "outbox", "internal"},
 	"pubsub":    {"cluster", "unicast", "identity", "codec", "internal"},
 	"netconn":   {"cluster", "unicast", "sp", "identity", "codec", "internal"},
-	"rekey":     {"codec", "internal"},
+	"rekey":     {"identity", "codec", "internal"},
 }
 
 // Test files have three exceptions:
