@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
 )
 
 // TLS shows a certificate only once, and a connection must not outlive the trust in it. So shortly before a peer's
@@ -90,7 +91,7 @@ func (t *trust) check() {
 	maps.DeleteFunc(t.asked, func(_ string, at time.Time) bool { return now.Sub(at) >= renewalPause })
 	verdicts := make(map[string]error) // by certificate; many connections have the same
 	for _, c := range n.allConns() {
-		left := c.proof.latest.Load().certificate.NotAfter.Sub(now)
+		left := c.provenFor(now)
 		if reloaded || left < 0 || now.Sub(c.proof.checked) >= recheckTime {
 			c.proof.checked = now
 			if err := c.checkTrust(verdicts); err != nil {
@@ -105,6 +106,17 @@ func (t *trust) check() {
 			n.crew.Start(func() { n.askForRenewal(node) })
 		}
 	}
+}
+
+// provenFor returns the time until the peer's certificate ends. A later one for the same key needs no dial.
+func (c *Conn) provenFor(now time.Time) time.Duration {
+	known := c.proof.latest.Load()
+	certificate := known.certificate
+	if certificate.NotAfter.Sub(now) < renewalTime {
+		certificate = charter.Of(c.network.identity).Latest(certificate)
+		c.proof.latest.CompareAndSwap(known, &credentials{known.peer, certificate})
+	}
+	return certificate.NotAfter.Sub(now)
 }
 
 // checkTrust returns why c may not go on, or nil.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/internal/vigil"
 	"github.com/parley-mesh/parley/sp/internal/stream"
@@ -193,6 +194,9 @@ func (set *settings) awaitDistrust(state *tls.ConnectionState, closed <-chan str
 			return err
 		}
 		left := time.Until(state.PeerCertificates[0].NotAfter)
+		if left < 0 { // the peer has a later certificate for the same key
+			left = time.Until(charter.Of(set.Identity).Latest(state.PeerCertificates[0]).NotAfter)
+		}
 		select {
 		case <-changed:
 		case <-time.After(min(max(left, 0)+time.Millisecond, time.Minute)):

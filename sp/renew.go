@@ -21,8 +21,8 @@ var errAged = errors.New("retired to renew its certificates")
 const renewLeast = time.Second
 
 // renewal returns when the dialer should replace a connection made now, and until when it may
-// wait for the successor. A connection ends with the first of its two certificates. Renewal
-// begins when about half of that time is over, with jitter so that a cluster does not renew at once.
+// wait for the successor. A connection ends with the first of its two certificates, unless an issuer has renewed that.
+// Renewal begins when about half of that time is over, with jitter so that a cluster does not renew at once.
 func renewal(own, peer *x509.Certificate) (from, until time.Time) {
 	left := min(time.Until(own.NotAfter), time.Until(peer.NotAfter))
 	wait := max(left/2, renewLeast)
