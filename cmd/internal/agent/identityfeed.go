@@ -6,6 +6,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
+	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/vigil"
 )
 
@@ -21,12 +22,14 @@ func (a *Agent) IdentityFeed(ctx context.Context) iter.Seq2[api.IdentityFeed, er
 		defer cancel()
 		defer context.AfterFunc(a.ctx, cancel)()
 		for ctx.Err() == nil && a.AwaitJoin(ctx) == nil && vigil.Of(id).Await(ctx) == nil {
-			reloaded := id.Changed()
-			if !yield(api.IdentityFeed{Revoked: id.Published()}, nil) {
+			holder := charter.Of(id)
+			reloaded, renewed := id.Changed(), holder.Changed()
+			if !yield(api.IdentityFeed{Revoked: id.Published(), Charter: holder.Export()}, nil) {
 				return
 			}
 			select {
 			case <-reloaded:
+			case <-renewed:
 			case <-ctx.Done():
 			}
 		}

@@ -8,4 +8,5 @@ const PathIdentityFeed = "/v1/identity/feed"
 // that use the same identity. All of it is signed, and nothing is secret.
 type IdentityFeed struct {
 	Revoked []byte `json:"revoked,omitempty"` // the published revocation lists
+	Charter []byte `json:"charter,omitempty"` // with the certificates of the members, and the agent's latest
 }

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -8,8 +9,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/trust"
 	"github.com/parley-mesh/parley/internal/vigil"
 )
 
@@ -46,7 +48,7 @@ func (d *Directory) loadIdentity(ctx context.Context, dir string) error {
 	if err != nil {
 		return err
 	}
-	d.identity, err = identity.Load(dir)
+	d.identity, err = trust.LoadFed(dir, feed.Charter)
 	if err != nil {
 		return api.NewFault(api.CodeRefused, "", "the identity of "+d.name+" cannot be read: "+err.Error()+"; run this command as the agent's user", err)
 	}
@@ -59,7 +61,7 @@ func (d *Directory) applyFeed(feed api.IdentityFeed) {
 	if len(feed.Revoked) > 0 {
 		_, err = d.identity.AcceptPublished(feed.Revoked)
 	}
-	if err != nil {
+	if err = cmp.Or(err, charter.Of(d.identity).Import(feed.Charter)); err != nil {
 		d.report("cannot use the agent's revocations: " + err.Error() + "; if the agent has another identity now, start this command again")
 	}
 }
