@@ -114,6 +114,7 @@ func Start(cfg Config) (*Node, error) {
 	if n.identity != nil {
 		n.spawn(n.verifier.watchIdentity)
 		n.spawn(n.homes.keep)
+		n.spawn(func() { n.gate.Watch(n.ctx) })
 	}
 	if !s.Observer {
 		n.spawn(n.reach.watchInbound)

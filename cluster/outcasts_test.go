@@ -103,3 +103,21 @@ func TestRevokedMemberLeavesTheList(t *testing.T) {
 		waitStatus(t, a, "running", Alive)
 	})
 }
+
+func TestExpiredNodesFindEachOtherAfterRenewal(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w, brief := newPKI(t), identity.Leaf{Lifetime: 10 * time.Second}
+		seed := w.start(t, "seed")
+		a, b := start(t, "a", withSecurity(w.security(t, "a", brief))), start(t, "b", withSecurity(w.security(t, "b", brief)))
+		join(t, a, seed)
+		join(t, b, seed)
+		converge(t, seed, a, b)
+		must(t, seed.Leave(t.Context()))
+		for _, n := range []*Node{a, b} {
+			time.Sleep(time.Minute)
+			renew(t, w, n)
+		}
+		waitStatus(t, a, "b", Alive)
+		waitStatus(t, b, "a", Alive)
+	})
+}

@@ -143,20 +143,11 @@ func (l *line) say(ctx context.Context, word string) {
 
 // wake lets the laptop miss a revocation list, and shuts its gate as a sleep does. The only node with the list is far.
 func (w *world) wake(laptop *talker, server *parley.Node, list string) {
-	w.CutLink(laptop.Name(), server.Name())
-	signed := w.sign(list)
-	_, err := server.Cluster.Identity().AcceptPublished(signed)
+	_, err := server.Cluster.Identity().AcceptPublished(w.sign(list))
 	must(w.t, err)
 	must(w.t, server.Cluster.ReloadIdentity())
 	w.SetLink(laptop.Name(), server.Name(), parleytest.Link{RoundTrip: 300 * time.Millisecond})
-	w.Heal()
-	gate := vigil.Of(laptop.Cluster.Identity())
-	gate.Shut()
-	time.AfterFunc(time.Second, func() {
-		_, _ = laptop.Cluster.Identity().AcceptPublished(signed)
-		_ = laptop.Cluster.ReloadIdentity()
-		gate.Open(gate.Mark())
-	})
+	vigil.Of(laptop.Cluster.Identity()).Shut()
 }
 
 func TestWakingNodeHoldsEveryWay(t *testing.T) {
