@@ -1,0 +1,63 @@
+//go:build unix
+
+package main
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+func TestIssueBesideACharter(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	check := func(errs ...error) {
+		t.Helper()
+		if err := errors.Join(errs...); err != nil {
+			t.Fatal(err)
+		}
+	}
+	h.issued("node1")
+	authority, err := identity.OpenAuthority(filepath.Join(h.dir, "ca"), "")
+	check(err)
+	first, err := identity.Load(filepath.Join(h.dir, "node1"))
+	check(err)
+	desk := charter.NewDesk(charter.AuthorityOf(authority))
+	signInto := func(dirs ...string) {
+		signed, err := desk.Sign()
+		check(err)
+		for _, dir := range dirs {
+			check(os.WriteFile(filepath.Join(h.dir, dir, charter.FileSigned), signed, 0o600))
+		}
+	}
+	_, err = desk.SetPolicy([]byte("node:* send orders\n"))
+	check(err, desk.Adopt(first.Certificate()), desk.SetIssuer("node1", true), desk.Revoke("lost"))
+	signInto("ca", "node1")
+	one := h.secured("node1")
+
+	h.identityFile("ca", "policy", "node:* * *\n")
+	h.must("ca", "issue", "node2")
+	if _, err := os.Stat(filepath.Join(h.dir, "node2", "policy")); err == nil {
+		t.Error("the former policy was copied")
+	}
+	h.secured("node2", "--join", one.addr)
+	testwait.For(t, "node1 has renewed", func() bool { return strings.Contains(h.do("ca", "show", "node1").out, "renews itself") })
+	h.says(0, []string{"automatic", "issuers", "(published)"}, "info", "--agent", "node1")
+	h.says(0, []string{"(published)"}, "reload", "--agent", "node2")
+	h.says(0, []string{"An issuer is alive", "All nodes have one charter"}, "doctor", "--agent", "node2", "--timeout", "1m")
+	h.says(8, []string{"parley ca policy FILE"}, "send", "--agent", "node2", "--timeout", "1m", "node1", "x")
+
+	h.says(1, []string{"parley ca invite lost"}, "ca", "issue", "lost")
+	h.says(0, []string{"node1 is admitted"}, "ca", "issue", "--out", "again", "node1")
+	next, err := identity.NewAuthority(authority.Cluster(), identity.AuthorityConfig{})
+	check(err)
+	check(desk.HandOver(charter.AuthorityOf(next)))
+	signInto("ca")
+	h.says(1, []string{"was replaced"}, "ca", "issue", "node3")
+}
