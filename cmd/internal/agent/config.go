@@ -26,6 +26,7 @@ type Config struct {
 	Outbox    outbox.Config  // retries of stored messages
 	Join      []string       // seeds, of which one must answer
 	HostNamed bool           // Cluster.Name is that of the host, not the user's choice
+	Invited   bool           // the identity comes from an invitation, so an empty Bind means all interfaces
 	Insecure  bool           // allow other machines to reach it without an identity
 	Groups    []string       // that the node is in while it runs, as "@workers"
 	Version   string         // of the program
@@ -87,7 +88,9 @@ func (cfg Config) socketPath() string {
 }
 
 func (cfg Config) checkNode() error {
-	if cfg.Cluster.Security == nil && !cfg.Insecure {
+	if cfg.Cluster.Security == nil && cfg.Invited { // the identity that a leaf needs is still to be made
+		cfg.Cluster.Leaf = cluster.LeafAuto
+	} else if cfg.Cluster.Security == nil && !cfg.Insecure {
 		if err := checkClosed(cfg.Cluster); err != nil {
 			return err
 		}
@@ -135,7 +138,7 @@ func (cfg Config) Warnings() (all []string) {
 		}
 		return all
 	}
-	if open, ok := errors.AsType[*OpenError](checkClosed(cfg.Cluster)); ok {
+	if open, ok := errors.AsType[*OpenError](checkClosed(cfg.Cluster)); ok && !cfg.Invited {
 		all = append(all, fmt.Sprintf(`%v; "parley ca issue --init %s" makes an --identity`, open, open.Name))
 	}
 	return all

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/files"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/cmd/internal/server"
@@ -57,14 +56,18 @@ func open(cfg Config) (*Agent, error) {
 		}
 	}
 	anyPort := cfg.Cluster.Bind == ""
+	var port int
 	if anyPort {
-		cfg.Cluster.Bind = fmt.Sprintf("127.0.0.1:%d", cluster.DefaultPort)
+		port = cfg.defaultPort()
+		cfg.Cluster.Bind = cfg.defaultBind(port)
 	}
 	a, err := newAgent(cfg, ports)
 	if anyPort && gossipPortInUse(err) {
-		cfg.Say("port %d is taken, so this node uses another one; --bind says which", cluster.DefaultPort)
-		cfg.Cluster.Bind = "127.0.0.1:0"
-		a, err = newAgent(cfg, ports)
+		cfg.Say("port %d is taken, so this node uses another one; --bind says which", port)
+		cfg.Cluster.Bind = cfg.defaultBind(0)
+		if a, err = newAgent(cfg, ports); err == nil {
+			a.keepPort()
+		}
 	}
 	if err != nil {
 		ports.close()

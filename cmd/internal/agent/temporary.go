@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -49,13 +50,12 @@ const (
 
 // Dial makes a temporary node and joins, within ctx. Its errors are *api.Faults.
 func Dial(ctx context.Context, cfg TemporaryConfig) (*Temporary, error) {
-	seeds, err := cfg.discover(ctx)
-	if err != nil {
-		return nil, dialFault(ctx, cfg.Seeds, err)
-	}
-	bind, advertise, err := localAddr(ctx, seeds)
-	if err != nil {
-		return nil, dialFault(ctx, cfg.Seeds, err)
+	seeds, bind, advertise, noSeed := cfg.locate(ctx)
+	if noSeed != nil {
+		if cfg.Security == nil {
+			return nil, dialFault(ctx, cfg.Seeds, noSeed)
+		}
+		bind = "0.0.0.0:0" // for the members that the identity remembers
 	}
 	member := cluster.Config{
 		Name:    "cli-" + strings.ToLower(rand.Text()[:10]),
@@ -71,9 +71,23 @@ func Dial(ctx context.Context, cfg TemporaryConfig) (*Temporary, error) {
 	}
 	if _, err := n.Cluster.Join(ctx, seeds...); err != nil {
 		_ = n.Close()
-		return nil, dialFault(ctx, cfg.Seeds, err)
+		return nil, dialFault(ctx, cfg.Seeds, cmp.Or(noSeed, err))
 	}
 	return &Temporary{Node: n, seeds: cfg.Seeds}, nil
+}
+
+// locate returns the seeds, and the addresses from which they are reached.
+func (cfg TemporaryConfig) locate(ctx context.Context) (seeds []string, bind, advertise string, err error) {
+	if seeds, err = cfg.discover(ctx); err != nil {
+		return nil, "", "", err
+	}
+	if cfg.Security != nil { // a silent name server must leave time for the remembered members. The join asks it again
+		var cancel context.CancelFunc
+		ctx, cancel = await.Share(ctx, 0.3)
+		defer cancel()
+	}
+	bind, advertise, err = localAddr(ctx, seeds)
+	return seeds, bind, advertise, err
 }
 
 // maxDiscovered is how many addresses of one seed a temporary node tries.

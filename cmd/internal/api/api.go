@@ -53,6 +53,8 @@ type Agent interface {
 	Keys(ctx context.Context, change KeyChange) (KeyReport, error)
 	// Revocations publishes a signed revocation list, or returns the published ones.
 	Revocations(ctx context.Context, p Publication) (PublicationReport, error)
+	// Charter serves a command of the authority.
+	Charter(ctx context.Context, call CharterCall) (CharterAnswer, error)
 
 	// Events yields the cluster's changes. It subscribes when called, before the loop begins.
 	Events(ctx context.Context) iter.Seq2[Event, error]

@@ -11,6 +11,7 @@ const (
 	PathReload      = "/v1/reload"
 	PathTags        = "/v1/tags"
 	PathKeys        = "/v1/keys"
+	PathCharter     = "/v1/charter"
 	PathRevocations = "/v1/revocations"
 	PathSend        = "/v1/send"
 	PathRequest     = "/v1/request"

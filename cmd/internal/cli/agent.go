@@ -23,8 +23,13 @@ To join a cluster, give the agent a seed: any node that is in it already. A seed
 or --retry-join is HOST:PORT, dns+srv://NAME, mdns://CLUSTER for nodes in one network, or
 exec:COMMAND, which prints addresses.
 
-Only this machine can reach the agent unless --bind says otherwise. Then it needs an
---identity, which "parley ca init" and "parley ca issue NAME" make.
+A secured cluster begins with "parley init". Other nodes join it by an invitation in place
+of a seed, or by file:PATH with one. The same command serves for each restart. Such a node
+listens on all interfaces, and keeps its identity in --data-dir, which then defaults to
+~/.local/state/parley/nodes/CLUSTER/NAME.
+
+Only this machine can reach any other agent, unless --bind says otherwise. Then it needs
+an --identity, which "parley ca init" and "parley ca issue NAME" make.
 
 An agent with an identity becomes a leaf if its seed cannot connect back to it, as behind
 NAT or without --bind. A leaf keeps connections to two members, its homes, and sends and
@@ -86,6 +91,7 @@ $ parley agent --bind 0.0.0.0:7946 --identity node3 --retry-join 10.0.0.5:7946 #
 type agentOptions struct {
 	command.GossipOptions
 	httpOptions
+	origin
 
 	name, bind, advertise      string
 	join, retryJoin, endpoints []string
@@ -103,12 +109,12 @@ type agentOptions struct {
 	grace                             time.Duration
 	graceFrom                         command.Source
 	retryForFrom, groupRetryForFrom   command.Source
-	check                             bool
+	check, setup                      bool
 }
 
 func (o *agentOptions) Flags(f *command.Flags) {
 	f.String(&o.name, "name", "`NAME` of the node, unique in the cluster (default: the host's name)").Alias("n")
-	f.String(&o.bind, "bind", "`ADDRESS` to listen on for other nodes, TCP and UDP (default: 127.0.0.1:7946, or a free port there if that one is taken)").
+	f.String(&o.bind, "bind", "`ADDRESS` to listen on for other nodes, TCP and UDP (default: 127.0.0.1:7946, or a free port there if that one is taken; 0.0.0.0 for an invited node)").
 		Alias("b").Heading("Network")
 	f.String(&o.advertise, "advertise", "`ADDRESS` that other nodes connect to (default: that of --bind, or of the default route)").
 		Heading("Network")
@@ -120,8 +126,8 @@ func (o *agentOptions) Flags(f *command.Flags) {
 	f.Int(&o.mtu, "mtu", "limit gossip to IP packets of so many `BYTES`, for a tunnel that drops fragments; give it to all nodes (default: 1453)").
 		Heading("Network")
 	f.Bool(&o.Insecure, "insecure", "allow other machines without an --identity: any of them can read messages and claim any name").Heading("Security")
-	f.Seeds(&o.join, "join", "join the cluster at `HOST:PORT`, and fail if no seed answers; repeatable").Heading("Cluster")
-	f.Seeds(&o.retryJoin, "retry-join", "join the cluster at `HOST:PORT`, and keep trying; repeatable").Heading("Cluster")
+	f.SeedsOrInvitation(&o.join, "join", "join the cluster at `HOST:PORT` or by an invitation, and fail if no seed answers; repeatable").Heading("Cluster")
+	f.SeedsOrInvitation(&o.retryJoin, "retry-join", "join the cluster at `HOST:PORT` or by an invitation, and keep trying; repeatable").Heading("Cluster")
 	f.List(&o.endpoints, "endpoints", "let other nodes offer services at hosts in `NETWORK`, not only at their own address; such as 10.1.0.0/16 or example.com; repeatable").
 		Heading("Network")
 	f.List(&o.tag, "tag", "a `KEY=VALUE` that all nodes know about this one; repeatable").Source(&o.tagFrom)
@@ -129,6 +135,7 @@ func (o *agentOptions) Flags(f *command.Flags) {
 	f.Duration(&o.grace, "grace", "`TIME` to stop in; accepted messages get all of it but the last seconds (default: 5s, and 40s with a [[handler]])").
 		Source(&o.graceFrom).Heading("Process")
 	f.Bool(&o.check, "check", "check the flags and all of --config, and start nothing").CommandLineOnly().Heading("Process")
+	f.Bool(&o.setup, "setup", "only make the identity, for a service that runs the node; as root, for that of the package").CommandLineOnly().Heading("Process")
 	f.String(&o.dataDir, "data-dir", "`DIRECTORY` in which this node alone keeps its outbox and what it must remember across restarts")
 	f.Duration(&o.retryFor, "retry-for", "retry a failing message of the outbox for at least this `TIME`, then set it aside as a dead letter; later messages for its node wait meanwhile (default: 10m)").
 		Source(&o.retryForFrom)
@@ -167,12 +174,19 @@ func (o *agentOptions) Run(ctx context.Context, c *command.Call) error {
 
 func (o *agentOptions) run(ctx context.Context, c *command.Call) error {
 	stderr := c.Stderr // agentConfig may replace it
-	cfg, err := o.agentConfig(c)
+	defer o.release()
+	cfg, err := o.agentConfig(ctx, c)
 	if err != nil {
 		return err
 	}
 	if o.check {
 		return checkAgent(ctx, c, cfg)
+	}
+	if o.setup {
+		return o.finishSetup(ctx, c, cfg)
+	}
+	if o.founder != nil {
+		o.founder.inviteAtStart(ctx, c, &cfg)
 	}
 	interactive := display.IsTerminal(stderr) && len(cfg.Handlers) == 0
 	nothingToReload := cfg.Reread == nil && cfg.Cluster.Security == nil

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"log/slog"
 	"maps"
 	"net/netip"
@@ -20,19 +21,54 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// agentConfig checks the flags and the handlers of the configuration file.
-func (o *agentOptions) agentConfig(c *command.Call) (cfg agent.Config, err error) {
-	cfg = agent.Config{
-		Join: o.join, Version: version().String(), Socket: o.socket, ReadyFile: o.readyFile, Files: o.files,
-		Output: messagePrinter(c, o.logsJSON()), Grace: o.grace, Say: c.Say, LogLevel: new(slog.LevelVar),
-	}
-	log, err := o.agentLog(c, cfg.LogLevel)
+// agentConfig checks the flags and the handlers of the configuration file, and gives the node its credentials.
+// An identity is made only after all else has passed.
+func (o *agentOptions) agentConfig(ctx context.Context, c *command.Call) (cfg agent.Config, err error) {
+	level := new(slog.LevelVar)
+	log, err := o.agentLog(c, level)
 	if err != nil {
 		return cfg, err
 	}
+	if err := o.takeInvitation(c); err != nil {
+		return cfg, err
+	}
+	if o.setup && !o.makesIdentity() {
+		return cfg, usage(`--setup needs an invitation as --join; "parley ca invite NAME" makes one`)
+	}
+	if err := o.choosePlaces(); err != nil {
+		return cfg, err
+	}
+	if !o.lacksIdentity() {
+		member, err := o.openMembership(ctx, c, log)
+		if err != nil {
+			return cfg, err
+		}
+		return o.configOf(c, member, log, level)
+	}
+	planned, err := o.planMembership()
+	if err != nil {
+		return cfg, err
+	}
+	if cfg, err = o.configOf(c, planned, log, level); err != nil || o.check {
+		return cfg, err
+	}
+	if err := cfg.Check(); err != nil {
+		return cfg, err
+	}
+	made, err := o.openMembership(ctx, c, log)
+	cfg.Cluster.Name, cfg.Cluster.Cluster, cfg.Cluster.Security = made.name, made.cluster, made.security
+	return cfg, err
+}
+
+func (o *agentOptions) configOf(c *command.Call, member membership, log *slog.Logger, level *slog.LevelVar) (cfg agent.Config, err error) {
+	cfg = agent.Config{
+		Join: o.join, Version: version().String(), Socket: o.socket, ReadyFile: o.readyFile, Files: o.files,
+		Output: messagePrinter(c, o.logsJSON()), Grace: o.grace, Say: c.Say, LogLevel: level,
+		Invited: member.planned || isInvited(o.Identity),
+	}
 	cfg.Started = func(info api.Info) { o.banner(c, info, log) }
 	cfg.Joined = func(info api.Info) { o.bannerAfterJoin(c, info) }
-	if err := o.readCluster(c, &cfg, log); err != nil {
+	if err := o.readCluster(member, &cfg, log); err != nil {
 		return cfg, err
 	}
 	if err := o.readMail(&cfg); err != nil {
@@ -64,11 +100,7 @@ func (o *agentOptions) agentConfig(c *command.Call) (cfg agent.Config, err error
 }
 
 // readCluster sets the node's name, credentials and membership.
-func (o *agentOptions) readCluster(c *command.Call, cfg *agent.Config, log *slog.Logger) error {
-	member, err := membershipOf(c, o.GossipOptions)
-	if err != nil {
-		return err
-	}
+func (o *agentOptions) readCluster(member membership, cfg *agent.Config, log *slog.Logger) error {
 	name, err := o.nodeName(member)
 	if err != nil {
 		return err
@@ -77,7 +109,7 @@ func (o *agentOptions) readCluster(c *command.Call, cfg *agent.Config, log *slog
 	if err != nil {
 		return err
 	}
-	cfg.Insecure, cfg.HostNamed = member.insecure, o.name == "" && member.security == nil
+	cfg.Insecure, cfg.HostNamed = member.insecure, o.name == "" && member.name == ""
 	cfg.Cluster = cluster.Config{
 		Name: name, Cluster: member.cluster, Bind: o.bind, Advertise: o.advertise, MTU: o.mtu,
 		Profile: cluster.Profile(o.Profile), Key: member.key, Security: member.security, Tags: tags,
@@ -103,7 +135,7 @@ func (o *agentOptions) readCluster(c *command.Call, cfg *agent.Config, log *slog
 func (o *agentOptions) nodeName(member membership) (string, error) {
 	name := o.name
 	switch {
-	case member.security == nil:
+	case member.name == "":
 	case name != "" && name != member.name:
 		return "", refused(nil, "--name is %s, and the identity in %s is for %s; omit --name, or give it an identity of its own: \"parley ca issue %s\"",
 			quote(name), o.Identity, member.name, name)
@@ -128,7 +160,7 @@ func (o *agentOptions) nodeName(member membership) (string, error) {
 
 // readMail sets the mailbox. cfg has its credentials.
 func (o *agentOptions) readMail(cfg *agent.Config) error {
-	plain, err := plainMessages(o.plain, cfg.Cluster.Key != nil || cfg.Cluster.Security != nil)
+	plain, err := plainMessages(o.plain, cfg.Cluster.Key != nil || o.Identity != "")
 	if err != nil {
 		return err
 	}

@@ -45,14 +45,14 @@ func leafMode(flag string) (cluster.LeafMode, error) {
 	return cluster.LeafAuto, nil
 }
 
-// readLeaves sets whether the node is a leaf, and its limits as a home. cfg has its credentials.
+// readLeaves sets whether the node is a leaf, and its limits as a home.
 func (o *agentOptions) readLeaves(cfg *cluster.Config) (err error) {
 	cfg.Leaf, err = leafMode(o.leaf)
 	switch {
 	case err != nil:
 		return err
-	case cfg.Leaf == cluster.LeafAlways && cfg.Security == nil:
-		return usage(`--leaf needs an --identity, which "parley ca issue NAME" makes`)
+	case cfg.Leaf == cluster.LeafAlways && cfg.Security == nil && !o.makesIdentity():
+		return usage(`--leaf needs an --identity, or an invitation of "parley ca invite NAME" as --join`)
 	case o.maxLeaves < 0:
 		return usage("--max-leaves is %d; it must be at least 0, which makes this node no home", o.maxLeaves)
 	case o.maxLeaves == 0:

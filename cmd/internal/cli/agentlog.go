@@ -102,7 +102,7 @@ func (o *agentOptions) banner(c *command.Call, info api.Info, log *slog.Logger) 
 		fmt.Fprintf(&b, "  %-13s %s\n", "INSECURE", insecureText)
 	}
 	if !o.mayBecomeLeaf(info) {
-		b.WriteString(invitation(info))
+		b.WriteString(o.howToJoin(info))
 	}
 	fmt.Fprint(c.Stderr, b.String())
 }
@@ -115,12 +115,15 @@ func (o *agentOptions) mayBecomeLeaf(info api.Info) bool {
 // bannerAfterJoin adds what banner could not know yet.
 func (o *agentOptions) bannerAfterJoin(c *command.Call, info api.Info) {
 	if !o.logsJSON() && o.mayBecomeLeaf(info) {
-		fmt.Fprint(c.Stderr, invitation(info))
+		fmt.Fprint(c.Stderr, o.howToJoin(info))
 	}
 }
 
-// invitation says how another node joins the agent.
-func invitation(info api.Info) string {
+// howToJoin says how another node joins the agent.
+func (o *agentOptions) howToJoin(info api.Info) string {
+	if isInvited(o.Identity) {
+		return "Further nodes join by \"parley ca invite NAME\", which runs where the authority is.\n"
+	}
 	if info.Leaf != nil {
 		return "Other nodes cannot join at a leaf; give them the address of a member.\n"
 	}

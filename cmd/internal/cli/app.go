@@ -32,7 +32,7 @@ func newProgram() *command.Program {
 	return &command.Program{
 		Summary: "a gossip cluster whose nodes send messages to each other by name",
 		Commands: []*command.Command{
-			agentCommand(), demoCommand(),
+			agentCommand(), initCommand(), demoCommand(),
 			sendCommand(), requestCommand(), pushCommand(), broadcastCommand(), listenCommand(), pingCommand(),
 			publishCommand(), subscribeCommand(), pipeCommand(), cpCommand(), outboxCommand(),
 			membersCommand(), groupsCommand(), subscriptionsCommand(), addrCommand(), eventsCommand(), infoCommand(),

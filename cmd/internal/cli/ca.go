@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/issued"
+	"github.com/parley-mesh/parley/cmd/internal/statedir"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 )
@@ -20,11 +21,17 @@ const day = 24 * time.Hour
 func caCommand() *command.Command {
 	return &command.Command{
 		Name: "ca", Category: "Security",
-		Summary: "issue and revoke the certificates of nodes",
-		Description: `In a secured cluster each node has a certificate with its name, signed by the
-cluster's authority. "ca init" makes the authority, and "ca issue" a directory for
-each node, for "parley agent --identity". Nodes never need the authority's directory:
-keep it on a machine that runs none.`,
+		Summary: "invite, list and revoke nodes",
+		Description: `In a secured cluster each node has a certificate with its name. "parley init" makes the
+cluster's authority, "ca invite" adds a node, and certificates renew themselves.
+
+What the authority decides is one signed document, the charter. The commands publish it
+through a local agent, or with --context or --join. If they reach no node they fail, and
+say which file to carry to one. They use the authority in ./ca, or else that of
+"parley init". No node needs that directory.
+
+A cluster can also be run by files: "ca init" makes the authority, and "ca issue" a
+directory for each node, for "parley agent --identity".`,
 		Examples: `
 $ parley ca init --cluster shop
 $ parley ca issue node1 node2 node3
@@ -32,6 +39,7 @@ $ parley agent --identity node3 --bind 0.0.0.0:7946  # until Ctrl-C
 $ parley ca show node3`,
 		Options: command.New[caOptions],
 		Subcommands: []*command.Command{
+			caInviteCommand(), caListCommand(), caRevokeCommand(), caPolicyCommand(), caIssuerCommand(),
 			{
 				Name: "init", Summary: "make an authority and the first gossip key", ArgumentFlag: "cluster",
 				Description: `The directory gets ca.crt, ca.key, gossip.key and the record "issued". No file is replaced.
@@ -42,25 +50,6 @@ $ parley ca init --cluster shop --dir shop-ca`,
 				Options: command.New[caInitOptions],
 			},
 			caIssueCommand(),
-			{
-				Name: "revoke", Summary: "revoke a node's name or one certificate", Args: "[NAME|serial:SERIAL]...", MaxArgs: command.Many,
-				Description: `A revoked NAME is rejected with any certificate. If only a key was stolen, revoke the
-serial that "parley ca show" prints and issue a new certificate. A NAME that the authority
-knows it has never issued is an error; node:NAME revokes it all the same.
-
-The entry goes into the file "revoked" in the authority's directory. With --agent, --join
-or a context, the command signs that list and publishes it. Every node stores it, and
-passes it on to those that join or return. The command names the nodes that lack it.
-Without a way to the cluster, the list takes effect at each node that gets a copy.
-
-To accept a node again, delete the lines with its name and publish the list without a NAME.
-For a new machine of that name, "parley ca issue NAME" says what to do.`,
-				Examples: `
-$ parley ca issue node7
-$ parley ca revoke node7
-$ parley ca revoke serial:4f2ac10b93d5e677`,
-				Options: command.New[caRevokeOptions],
-			},
 			{
 				Name: "show", Summary: "show the names and lifetimes of certificates", Args: "[DIRECTORY|FILE]...", MaxArgs: command.Many,
 				Examples: `
@@ -83,6 +72,23 @@ func (*caOptions) Run(context.Context, *command.Call) error {
 
 // defaultAuthority is the default directory of the authority.
 const defaultAuthority = "ca"
+
+// defaultCluster is the name of a new authority's cluster.
+const defaultCluster = "parley"
+
+// findAuthority returns dir, unless that is only the default and has no authority, while "parley init" has made one.
+func findAuthority(c *command.Call, dir string) string {
+	if dir != defaultAuthority || c.Settings()["ca"].From.Given() || hasFile(dir, identity.FileAuthority) {
+		return dir
+	}
+	if own, err := statedir.Authority(); err == nil && hasFile(own, identity.FileAuthority) {
+		return own
+	}
+	if _, err := os.ReadDir(statedir.SystemAuthority); errors.Is(err, fs.ErrPermission) {
+		return statedir.SystemAuthority // so that the error names it
+	}
+	return dir
+}
 
 // authorityFlag declares --ca.
 func authorityFlag(f *command.Flags, dir *string) {
@@ -166,7 +172,7 @@ func makeAuthority(dir, cluster string, cfg identity.AuthorityConfig) (*identity
 		}
 	} else {
 		if cluster == "" {
-			cluster = "parley"
+			cluster = defaultCluster
 		}
 		if a, err = identity.NewAuthority(cluster, cfg); err != nil {
 			return nil, usage("--cluster: %v", err)
@@ -189,7 +195,9 @@ func openAuthority(dir, cluster string) (*identity.Authority, error) {
 	a, err := identity.OpenAuthority(dir, cluster)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return nil, usage("there is no authority in %s: %v; \"parley ca init --dir %s\" makes one, and --ca says where another one is", dir, err, dir)
+		return nil, usage("there is no authority in %s: %v; \"parley init\" or \"parley ca init --dir %s\" makes one, and --ca says where another one is", dir, err, dir)
+	case errors.Is(err, fs.ErrPermission):
+		return nil, usage("the authority cannot be used: %v; repeat the command as its owner, such as with sudo", err)
 	case errors.As(err, new(*codec.NameError)):
 		return nil, usage("%v; name the cluster with --cluster NAME", err)
 	case err != nil:

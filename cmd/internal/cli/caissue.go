@@ -77,6 +77,7 @@ func (o *caIssueOptions) Run(_ context.Context, c *command.Call) error {
 			return err
 		}
 	}
+	o.ca = findAuthority(c, o.ca)
 	run := issuing{caIssueOptions: o, call: c}
 	if run.authority, err = openAuthority(o.ca, o.cluster); err != nil {
 		return err

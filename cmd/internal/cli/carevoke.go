@@ -2,264 +2,53 @@ package cli
 
 import (
 	"context"
-	"errors"
-	"io/fs"
-	"os"
-	"path/filepath"
-	"slices"
-	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/authority"
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/issued"
-	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/boundedfile"
-	"github.com/parley-mesh/parley/internal/nearest"
 )
 
+func caRevokeCommand() *command.Command {
+	return &command.Command{
+		Name: "revoke", Summary: "shut out a node, the nodes of a pattern, or one certificate", Args: "[NAME|PATTERN|serial:SERIAL]...", MaxArgs: command.Many,
+		Description: `The command ends the identities and invitations of a NAME or PATTERN at all nodes, replaces
+the gossip key, and names the nodes that have not confirmed. "parley ca invite NAME" then
+admits only a new machine. An unknown NAME is an error; node:NAME revokes it all the same.
+Without a NAME the command publishes what the authority has, with a new gossip key.
+
+In a cluster that is run by files, the entry goes into the authority's file "revoked", and
+the gossip key stays. With --agent, --join or a context, the command signs that list and
+publishes it. Otherwise it takes effect at each node that gets a copy. If only a key was
+stolen, revoke the serial that "parley ca show" prints. To accept a node again there, delete
+the lines with its name and publish the list without a NAME. For a new machine of that
+name, "parley ca issue NAME" says what to do.`,
+		Examples: `
+$ parley ca issue node7
+$ parley ca revoke node7
+$ parley ca revoke serial:4f2ac10b93d5e677`,
+		Options: command.New[caRevokeOptions],
+	}
+}
+
 type caRevokeOptions struct {
-	clusterOptions
-	ca   string
-	json bool
-
-	record *issued.Record // read by Run
+	officeOptions
+	record *issued.Record // read by revokeByList
 }
-
-func (o *caRevokeOptions) Flags(f *command.Flags) {
-	authorityFlag(f, &o.ca)
-	f.JSON(&o.json)
-	o.clusterOptions.Flags(f)
-}
-
-func (o *caRevokeOptions) file(name string) string { return filepath.Join(o.ca, name) }
-
-// way returns who has named a way to the cluster. An agent that merely runs on this machine is none.
-func (o *caRevokeOptions) way() command.Source { return max(o.AgentFrom, o.SocketFrom, o.JoinFrom) }
 
 func (o *caRevokeOptions) Run(ctx context.Context, c *command.Call) error {
-	if len(c.Args) == 0 && !o.way().Given() {
-		return usage("revoke whom? Give a NAME or serial:SERIAL, or --agent or --join to publish the list as it is")
+	o.ca = findAuthority(c, o.ca)
+	if !authority.HasCharter(o.ca) {
+		return o.revokeByList(ctx, c)
 	}
-	if _, err := os.Stat(o.file(identity.FileAuthority)); err != nil {
-		return usage("there is no authority in %s: %v; --ca says where it is", o.ca, err)
-	}
-	var err error
-	if o.record, err = issued.Read(o.ca); err != nil {
-		c.Say("warning: %v", err) // that must not stop a revocation
-		o.record = new(issued.Record)
-	}
-	lines, err := revocationLines(c, o.ca, o.record)
-	if err != nil {
-		return err
-	}
-	if len(lines) > 0 {
-		lines = append(o.lostEntries(c), lines...)
-	}
-	if _, err := o.addToList(lines); err != nil {
-		return usage("nothing was revoked: %v", err)
-	}
-	if !o.way().Given() {
-		o.signForCopying(c)
-		return nil
-	}
-	err = o.publish(ctx, c)
-	if err != nil && len(c.Args) > 0 && o.way() != command.FromFlag { // scripts that copy the file go on
-		c.Say("warning: %s", display.Line(err.Error()))
-		o.sayHowToCopy(c)
-		return nil
-	}
-	return err
-}
-
-// addToList adds the missing lines to the authority's file "revoked", and returns its text.
-func (o *caRevokeOptions) addToList(lines []string) ([]byte, error) {
-	path := o.file(identity.FileRevoked)
-	text, err := readIdentityFile(path)
-	if len(lines) == 0 && err == nil && len(text) == 0 {
-		return nil, errors.New(path + " is empty, as after a failed copy; write a # comment in it for a list without entries")
-	}
-	if len(lines) == 0 || err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return text, err
-	}
-	text = withRevoked(text, []byte(strings.Join(lines, "\n")))
-	return text, writeIdentityFile(path, 0o644, text)
-}
-
-// lostEntries returns those of the last signed list if the file "revoked" is missing or empty. A new file with only
-// the present names would lift them all.
-func (o *caRevokeOptions) lostEntries(c *command.Call) []string {
-	path := o.file(identity.FileRevoked)
-	if text, err := readIdentityFile(path); len(text) > 0 || err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	authority, err := identity.OpenAuthority(o.ca, o.Cluster)
-	if err != nil {
-		return nil // nothing is signed without it
-	}
-	lines := authority.Revoked(o.lastSigned())
-	if len(lines) > 0 {
-		c.Say("%s is missing or empty, and gets %s back from %s", path, someOf(lines), o.file(identity.FilePublished))
-	}
-	return lines
-}
-
-// sayLifted names the entries of an earlier list that the signed one lacks. An old copy of the file lifts them too.
-func (o *caRevokeOptions) sayLifted(c *command.Call, authority *identity.Authority, earlier, signed []byte) {
-	kept := authority.Revoked(signed)
-	lifted := slices.DeleteFunc(authority.Revoked(earlier), func(line string) bool {
-		_, found := slices.BinarySearch(kept, line)
-		return found
+	return o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
+		outcome, err := office.Revoke(ctx, c.Args)
+		if err != nil {
+			return err
+		}
+		what := "nobody was named; the charter is in force"
+		if len(c.Args) > 0 {
+			what = namesAre(c.Args) + " revoked"
+		}
+		return o.confirm(c, outcome, what, ", and the gossip key is replaced")
 	})
-	if len(lifted) > 0 {
-		c.Say("the list accepts %s again, which %s no longer has", someOf(lifted), o.file(identity.FileRevoked))
-	}
-}
-
-// lastSigned returns the list that was last signed in this directory, or nil.
-func (o *caRevokeOptions) lastSigned() []byte {
-	signed, _ := boundedfile.ReadRegular(o.file(identity.FilePublished), identity.MaxPublished) // as if there were none
-	return signed
-}
-
-// sign signs the authority's list with more lines, so that it replaces the last one and that of the cluster.
-func (o *caRevokeOptions) sign(authority *identity.Authority, more []string, ofCluster []byte) ([]byte, error) {
-	text, err := o.addToList(more)
-	if err != nil {
-		return nil, usage("%v", err)
-	}
-	signed, err := authority.SignRevoked(text, o.lastSigned(), ofCluster)
-	if err != nil {
-		return nil, usage("%s cannot be signed: %v", o.file(identity.FileRevoked), err)
-	}
-	return signed, nil
-}
-
-// signForCopying signs the list if the authority's key is here, and says how the list gets to the nodes.
-func (o *caRevokeOptions) signForCopying(c *command.Call) {
-	c.Say("no node has the list yet; to publish it, repeat the command with --agent NAME, or with --join HOST:PORT --identity DIRECTORY")
-	o.sayHowToCopy(c)
-	authority, err := identity.OpenAuthority(o.ca, o.Cluster)
-	if err != nil {
-		return
-	}
-	signed, err := o.sign(authority, nil, nil)
-	if err == nil {
-		o.sayLifted(c, authority, o.lastSigned(), signed)
-		err = identity.Replace(o.file(identity.FilePublished), 0o644, signed)
-	}
-	if err != nil {
-		c.Say("warning: %s", display.Line(err.Error()))
-		return
-	}
-	c.Say("or copy %s likewise to one node, which passes it on", o.file(identity.FilePublished))
-}
-
-func (o *caRevokeOptions) sayHowToCopy(c *command.Call) {
-	c.Say("or copy %s to every node's identity directory under another name, then rename it to %s; agents reload it within ten seconds",
-		o.file(identity.FileRevoked), identity.FileRevoked)
-}
-
-// publish signs the list, hands it to the cluster, and reports on each node.
-func (o *caRevokeOptions) publish(ctx context.Context, c *command.Call) error {
-	authority, err := openAuthority(o.ca, o.Cluster)
-	if err != nil {
-		return err
-	}
-	published := false
-	err = o.withCluster(ctx, c, func(ctx context.Context, nodes client.Cluster) error {
-		present, err := nodes.Revocations(ctx, api.Publication{})
-		if err != nil {
-			return err
-		}
-		signed, err := o.sign(authority, o.publishedElsewhere(c, authority, []byte(present.Signed)), []byte(present.Signed))
-		if err != nil {
-			return err
-		}
-		o.sayLifted(c, authority, []byte(present.Signed), signed)
-		report, err := nodes.Revocations(ctx, api.Publication{Signed: string(signed)})
-		if err != nil {
-			return err
-		}
-		published = true
-		if err := identity.Replace(o.file(identity.FilePublished), 0o644, signed); err != nil {
-			c.Say("warning: the next run cannot tell which lines were deleted since this one: %v", err)
-		}
-		return o.report(c, report, authority.Revoked(signed))
-	})
-	if err != nil && !published {
-		c.Say("%s has the entries, but no node is known to have them; repeat the command", o.file(identity.FileRevoked))
-	}
-	return err
-}
-
-// publishedElsewhere returns the entries of the cluster's list that this directory has never had. Another copy of the
-// authority has published them, and they must not be lifted unseen.
-func (o *caRevokeOptions) publishedElsewhere(c *command.Call, authority *identity.Authority, ofCluster []byte) []string {
-	text, _ := readIdentityFile(o.file(identity.FileRevoked)) // sign reports a failure
-	known := revokedIn(text)
-	for _, line := range authority.Revoked(o.lastSigned()) {
-		known[line] = true
-	}
-	lines := slices.DeleteFunc(authority.Revoked(ofCluster), func(line string) bool { return known[line] })
-	if len(lines) > 0 {
-		c.Say("the cluster's list also has %s, which %s gets too", someOf(lines), o.file(identity.FileRevoked))
-	}
-	return lines
-}
-
-// membersIn returns the names of the members in a report.
-func membersIn(r api.PublicationReport) []string {
-	names := slices.Clone(r.Unasked)
-	for _, n := range r.Nodes {
-		names = append(names, n.Node)
-	}
-	return names
-}
-
-// someOf joins the first few words.
-func someOf(words []string) string {
-	const most = 8
-	if len(words) > most {
-		return sprintf("%s and %d more", strings.Join(words[:most], ", "), len(words)-most)
-	}
-	return strings.Join(words, ", ")
-}
-
-func (o *caRevokeOptions) report(c *command.Call, r api.PublicationReport, entries []string) error {
-	rows := [][]cell{{{"NODE", faint}, {"STATUS", faint}, {"LACKS THE LIST BECAUSE", faint}}}
-	var lacking []string
-	// A temporary node hears of failed members by hearsay, which includes the revoked ones.
-	nodes := slices.DeleteFunc(slices.Clone(r.Nodes), func(n api.NodeList) bool { return slices.Contains(entries, "node:"+n.Node) })
-	for _, n := range nodes {
-		if o.json {
-			if err := c.PrintJSON(n); err != nil {
-				return err
-			}
-		}
-		if n.Error != "" {
-			rows = append(rows, []cell{{n.Node, bold}, {n.Status, statusColour(n.Status)}, {n.Error, plain}})
-			lacking = append(lacking, n.Node)
-		}
-	}
-	if len(lacking) > 0 && !o.json {
-		printTable(c, rows)
-	}
-	c.Say("the list has %s, and is in force at %d of %s", display.Count(countRevocations(o.record, entries), "revocation"),
-		len(nodes)-len(lacking), display.Count(len(nodes), "node"))
-	members := membersIn(r)
-	for _, subject := range c.Args {
-		name := strings.TrimPrefix(subject, "node:")
-		if !strings.HasPrefix(name, "serial:") && !slices.Contains(members, name) && len(o.record.Of(name)) == 0 {
-			c.Say("the cluster lists no member %s%s", name, nearest.Hint(name, members, "if that is a typo, delete its line in "+o.file(identity.FileRevoked)))
-		}
-	}
-	if len(lacking) > 0 {
-		return api.NewFault(api.CodePartial, "", sprintf("not confirmed by %s; \"parley doctor\" shows when all lists agree", someOf(lacking)), nil)
-	}
-	if len(c.Args) > 0 {
-		c.Say("a revoked node still has the gossip key; replace it: parley keys rotate")
-	}
-	return nil
 }

@@ -41,7 +41,7 @@ func (o *caShowOptions) Flags(f *command.Flags) {
 func (o *caShowOptions) Run(_ context.Context, c *command.Call) error {
 	paths := c.Args
 	if len(paths) == 0 {
-		paths = []string{defaultAuthority}
+		paths = []string{findAuthority(c, defaultAuthority)}
 	}
 	var all []certificate
 	for _, path := range paths {

@@ -119,7 +119,7 @@ func leaveFault(err error) error {
 
 // dial starts a temporary node and joins the seeds of --join.
 func (o *clusterOptions) dial(ctx context.Context, c *command.Call) (*agent.Temporary, error) {
-	m, err := membershipOf(c, o.GossipOptions)
+	m, err := openMembership(ctx, c, o.GossipOptions, nil, cluster.Config{RetryJoin: o.Join, SeedCommand: seedCommands(o.Join)})
 	if err != nil {
 		return nil, err
 	}
@@ -140,11 +140,7 @@ func (o *clusterOptions) directory(ctx context.Context, c *command.Call, do func
 		if err != nil {
 			return err
 		}
-		defer func() {
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTime)
-			defer cancel()
-			_ = node.Close(ctx) // nothing was sent through it
-		}()
+		defer leaveQuietly(ctx, node)
 		return do(ctx, node.Directory())
 	}
 	a, err := o.agent(ctx, c)
@@ -158,6 +154,13 @@ func (o *clusterOptions) directory(ctx context.Context, c *command.Call, do func
 	}
 	defer dir.Close()
 	return do(ctx, dir)
+}
+
+// leaveQuietly ends a temporary node through which no message was sent.
+func leaveQuietly(ctx context.Context, node *agent.Temporary) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTime)
+	defer cancel()
+	_ = node.Close(ctx)
 }
 
 func remaining(ctx context.Context) time.Duration {

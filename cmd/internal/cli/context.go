@@ -6,6 +6,7 @@ import (
 	"os"
 	"strings"
 
+	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
@@ -30,9 +31,12 @@ $ PARLEY_CONTEXT=prod parley send node2 "hello"`,
 		Subcommands: []*command.Command{
 			{
 				Name: "add", Summary: "save a context", Args: "NAME", MinArgs: 1, MaxArgs: 1,
-				Description: "Only the flags on the command line are saved. Paths are saved as absolute paths.",
-				Examples:    sample + "\n$ parley context add here --agent node1",
-				Options:     command.New[contextAddOptions],
+				Description: `Only the flags on the command line are saved. Paths are saved as absolute paths.
+
+With an invitation of "parley ca invite", the command makes your identity, and saves its
+place and the seeds. The invitation is the value of --join, or else of PARLEY_JOIN.`,
+				Examples: sample + "\n$ parley context add here --agent node1",
+				Options:  command.New[contextAddOptions],
 			},
 			{
 				Name: "ls", Aliases: []string{"list"}, Summary: "list the contexts; a star marks that of PARLEY_CONTEXT",
@@ -63,7 +67,7 @@ func (o *contextAddOptions) Flags(f *command.Flags) {
 	f.Bool(&o.force, "force", "replace an existing context of that name").CommandLineOnly()
 }
 
-func (o *contextAddOptions) Run(_ context.Context, c *command.Call) error {
+func (o *contextAddOptions) Run(ctx context.Context, c *command.Call) error {
 	name := c.Arg(0)
 	path, err := c.ContextPath(name)
 	if err != nil {
@@ -72,14 +76,19 @@ func (o *contextAddOptions) Run(_ context.Context, c *command.Call) error {
 	if _, err := os.Lstat(path); err == nil && !o.force {
 		return usage("the context %s exists; --force replaces it", name)
 	}
-	credentials := command.GossipOptions{Identity: o.saved.Identity, Cluster: o.saved.Cluster, KeyFile: o.saved.KeyFile}
+	invitation, err := o.takeInvitation(c)
+	if err != nil {
+		return err
+	}
+	credentials := command.GossipOptions{Profile: o.saved.Profile, Identity: o.saved.Identity, Cluster: o.saved.Cluster, KeyFile: o.saved.KeyFile}
 	if credentials.KeyFile != "" {
 		credentials.KeyFileFrom = command.FromFlag
 	}
 	if err := o.saved.Resolve("."); err != nil {
 		return usage("the context %s was not saved: %v", name, err)
 	}
-	if _, err := membershipOf(c, credentials); err != nil {
+	err = command.Timed(ctx, agent.JoinTime, func(ctx context.Context) error { return o.open(ctx, c, credentials, invitation) })
+	if err != nil {
 		return err
 	}
 	if err := o.saved.Save(path); err != nil {

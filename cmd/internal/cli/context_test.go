@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
@@ -48,7 +49,7 @@ func TestContextPrecedence(t *testing.T) {
 					t.Errorf("%+v: --%s is %q", c, flag, v)
 				}
 			}
-			if m, err := membershipOf(got, gossipOptions(got)); err != nil || m.insecure != (m.cluster == "1.10") {
+			if m, err := openMembership(t.Context(), got, gossipOptions(got), nil, cluster.Config{}); err != nil || m.insecure != (m.cluster == "1.10") {
 				t.Errorf("%+v: insecure is %v, %v", c, m.insecure, err)
 			}
 		}, append(strings.Fields(c.args), "--config", write(t, c.file))...)
@@ -104,7 +105,7 @@ func TestCompletionWithoutCluster(t *testing.T) {
 		"send --file ":       "",
 		"ca init --d":        "--days --dir",
 		"agent --profile l":  "lan local",
-		"help ca i":          "init issue",
+		"help ca i":          "init invite issue issuer",
 		"send node2 -- --to": "",
 	} {
 		i := strings.LastIndex(line, " ") + 1

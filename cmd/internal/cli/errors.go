@@ -37,7 +37,7 @@ func reportJSON(c *command.Console, err error, exit int) {
 		return
 	}
 	f := faultOf(err)
-	out := api.Fault{Code: f.Code, Exit: exit, Message: err.Error(), Outcome: f.Outcome}
+	out := api.Fault{Code: f.Code, Exit: exit, Message: command.Conceal(err.Error()), Outcome: f.Outcome}
 	_ = c.PrintJSON(map[string]api.Fault{"error": out}) // standard error has it too
 	_ = c.Flush()
 }

@@ -13,7 +13,7 @@ func report(c *command.Console, err error) int {
 	if err == nil {
 		return 0
 	}
-	c.Say("parley: %s", display.Line(err.Error()))
+	c.Say("parley: %s", command.Conceal(display.Line(err.Error())))
 	var sig *command.SignalError
 	if errors.As(err, &sig) {
 		return sig.ExitCode()

@@ -9,7 +9,7 @@ import (
 )
 
 // commonCommands lead the help.
-var commonCommands = []string{"agent", "demo", "send", "request", "listen", "publish", "subscribe", "members", "info", "doctor", "outbox", "ca"}
+var commonCommands = []string{"agent", "init", "demo", "send", "request", "listen", "publish", "subscribe", "members", "info", "doctor", "outbox", "ca"}
 
 const introduction = `Nodes find each other by gossip and talk directly, without a broker. "parley agent"
 runs a node. Most other commands call that agent over a socket on the same machine.

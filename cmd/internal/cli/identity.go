@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"encoding/base64"
 	"errors"
 	"io/fs"
@@ -11,10 +12,12 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/fileerr"
+	"github.com/parley-mesh/parley/internal/trust"
 )
 
 // membership holds the cluster and the credentials that the flags name.
@@ -24,10 +27,12 @@ type membership struct {
 	key      []byte            // of gossip, without an identity
 	security *cluster.Security // nil: names are not authenticated
 	insecure bool
+	planned  bool // the identity is still to be made
 }
 
-// membershipOf reads the cluster and the credentials that the flags name.
-func membershipOf(c *command.Call, o command.GossipOptions) (membership, error) {
+// openMembership reads the cluster and the credentials that the flags name, for a node as cluster.OpenSecurity takes it.
+// The invitation may be nil.
+func openMembership(ctx context.Context, c *command.Call, o command.GossipOptions, i *charter.Invitation, node cluster.Config) (membership, error) {
 	m := membership{cluster: o.Cluster, insecure: o.Insecure || c.Selected.Insecure}
 	dir := o.Identity
 	if dir == "" {
@@ -35,13 +40,18 @@ func membershipOf(c *command.Call, o command.GossipOptions) (membership, error) 
 		m.key, err = gossipKey(c, o)
 		return m, err
 	}
-	hasKeyFile := o.KeyFileFrom.Given() && o.KeyFileFrom >= o.IdentityFrom
-	hasKey := o.Key != "" && o.KeyFrom >= o.IdentityFrom
-	if hasKeyFile || hasKey {
-		return m, usage("there is both an --identity and a gossip key; an identity has its keys in %s, so omit the key", filepath.Join(dir, identity.FileGossipKeys))
+	if err := checkCredentials(o, i); err != nil {
+		return m, err
+	}
+	var secret string
+	if i != nil {
+		secret = i.Reveal()
 	}
 	var err error
-	m.security, err = cluster.LoadSecurity(dir)
+	m.security, err = cluster.OpenSecurity(ctx, dir, secret, node)
+	if err != nil && i != nil {
+		return m, invitationFault(err)
+	}
 	if err != nil {
 		return m, identityFault(dir, err)
 	}
@@ -51,6 +61,27 @@ func membershipOf(c *command.Call, o command.GossipOptions) (membership, error) 
 	}
 	m.name, m.cluster = id.Name(), id.Cluster()
 	return m, nil
+}
+
+// checkCredentials rejects the flags that contradict an identity, or its invitation if there is one.
+func checkCredentials(o command.GossipOptions, i *charter.Invitation) error {
+	hasKeyFile := o.KeyFileFrom.Given() && o.KeyFileFrom >= o.IdentityFrom
+	hasKey := o.Key != "" && o.KeyFrom >= o.IdentityFrom
+	if hasKeyFile || hasKey {
+		return usage("there is both an --identity and a gossip key; an identity has its keys in %s, so omit the key", filepath.Join(o.Identity, identity.FileGossipKeys))
+	}
+	if i != nil && o.Cluster != "" && o.Cluster != i.Cluster {
+		return refused(nil, "--cluster is %s, and the invitation is for %s; omit --cluster", quote(o.Cluster), i.Cluster)
+	}
+	return nil
+}
+
+// invitationFault is the fault for an invitation that has given no identity.
+func invitationFault(err error) error {
+	if errors.Is(err, trust.ErrNoSeed) {
+		return api.NewFault(api.CodeNoReply, "", err.Error()+"; a further --join HOST:PORT adds a seed, and an agent with --retry-join keeps trying", err)
+	}
+	return refused(err, "%v", err)
 }
 
 // identityFault says what is wrong with an identity, and what to run.

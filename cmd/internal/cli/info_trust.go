@@ -4,6 +4,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/expiry"
 	"github.com/parley-mesh/parley/status"
 )
@@ -38,7 +39,7 @@ func trustRows(t *status.Trust) (rows [][]cell) {
 		add("charter", plain, t.Charter+", signed on "+t.Signed.Format(time.DateOnly))
 	}
 	if len(t.Issuers) > 0 {
-		add("issuers", plain, someOf(t.Issuers))
+		add("issuers", plain, display.Some(t.Issuers))
 	}
 	add("policy", plain, policiesText(t))
 	return rows

@@ -113,6 +113,11 @@ func (c *Client) Keys(ctx context.Context, change api.KeyChange) (api.KeyReport,
 	return postJSON[api.KeyReport](ctx, c, api.PathKeys, change)
 }
 
+// Charter takes a step of a command of the authority.
+func (c *Client) Charter(ctx context.Context, call api.CharterCall) (api.CharterAnswer, error) {
+	return postJSON[api.CharterAnswer](ctx, c, api.PathCharter, call)
+}
+
 // Revocations publishes a signed revocation list, or returns the published ones.
 func (c *Client) Revocations(ctx context.Context, p api.Publication) (api.PublicationReport, error) {
 	return postJSON[api.PublicationReport](ctx, c, api.PathRevocations, p)

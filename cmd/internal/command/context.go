@@ -38,7 +38,8 @@ type Context struct {
 func (s *Context) Flags(f *Flags) {
 	f.agent(&s.Agent).CommandLineOnly()
 	f.socket(&s.Socket).CommandLineOnly()
-	f.join(&s.Join).CommandLineOnly()
+	f.SeedsOrInvitation(&s.Join, "join", "join at `HOST:PORT` for each call; repeatable. An invitation, or file:PATH with one, gives seeds and identity").
+		Heading(JoinHeading).CommandLineOnly()
 	f.insecure(&s.Insecure).CommandLineOnly()
 	f.String(&s.Identity, "identity", identityUsage).Heading(JoinHeading).CommandLineOnly()
 	f.Cluster(&s.Cluster, clusterUsage).Heading(JoinHeading).CommandLineOnly()
@@ -92,6 +93,8 @@ func (s Context) check() error {
 	switch local := s.Agent != "" || s.Socket != ""; {
 	case local == (len(s.Join) > 0), s.Agent != "" && s.Socket != "":
 		return errors.New("a context needs exactly one of --join, --agent and --socket")
+	case slices.ContainsFunc(s.Join, IsInvitation):
+		return errors.New(invitationPlace)
 	case local && (s.Insecure || s.Identity+s.Cluster+s.KeyFile+s.Profile != ""):
 		return errors.New("a local agent has its own identity and cluster settings; give those only with --join")
 	case !slices.Contains(profiles, cmp.Or(s.Profile, "lan")):

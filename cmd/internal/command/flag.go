@@ -165,6 +165,7 @@ type flag struct {
 
 	hidden, global, commandLineOnly bool
 	keepSpace, verbatim             bool
+	takesInvitation                 bool
 	selectsJSON                     bool // errors are printed as JSON too
 
 	normalize func(value string) ([]string, error) // checks a text; may be nil

@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/nearest"
 )
 
@@ -46,11 +47,11 @@ func (p *Program) Run(ctx context.Context, console *Console, args []string) erro
 		return nil
 	}
 	c, options, err := p.Parse(console, args)
-	if err != nil {
-		return err
+	if err == nil {
+		err = c.checkArgs()
 	}
-	if err := c.checkArgs(); err != nil {
-		return err
+	if err != nil {
+		return concealUsage(args, err)
 	}
 	return options.Run(ctx, c)
 }
@@ -168,6 +169,9 @@ func (c *Call) checkArgs() error {
 	command := c.Command
 	name, wanted := command.Path(), cmp.Or(command.Args, "no arguments")
 	hint := fmt.Sprintf("\"parley help %s\" has examples", name)
+	if slices.ContainsFunc(c.Args, charter.HasInvitation) && !strings.Contains(wanted, "BODY") {
+		return Usage("%s", invitationPlace)
+	}
 	if len(c.Args) < command.MinArgs {
 		return Usage("%s needs %s; %s", name, wanted, hint)
 	}

@@ -112,7 +112,7 @@ type GossipOptions struct {
 }
 
 const (
-	identityUsage = "`DIRECTORY` from \"parley ca issue\", whose certificate proves the node's name and cluster"
+	identityUsage = "`DIRECTORY` of the identity, whose certificate proves the node's name and cluster"
 	clusterUsage  = "`NAME` of the cluster, the same on all nodes; nodes of other clusters are ignored (default: that of --identity, or none)"
 	keyFileUsage  = "`FILE` with the gossip key in base64, from \"parley keygen\", for a cluster without identities"
 	profileUsage  = "`NAME` of the gossip timing, the same on all nodes: lan, wan or local"

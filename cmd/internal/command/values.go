@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/discover"
 )
 
@@ -65,6 +66,9 @@ func (f *flag) store(values []string) (err error) {
 // reads. A list of seeds becomes several values. The command line, the
 // environment and all files pass through here, so they accept the same forms.
 func (f *flag) check(value string) ([]string, error) {
+	if charter.HasInvitation(value) && !f.takesInvitation && !f.verbatim {
+		return nil, fmt.Errorf("this --%s takes no invitation; %s", f.name, invitationPlace)
+	}
 	if f.normalize != nil {
 		return f.normalize(value)
 	}

@@ -46,3 +46,12 @@ func Wrap(s string, width int) []string {
 	}
 	return lines
 }
+
+// Some joins the first few words.
+func Some(words []string) string {
+	const most = 8
+	if len(words) > most {
+		return fmt.Sprintf("%s and %d more", strings.Join(words[:most], ", "), len(words)-most)
+	}
+	return strings.Join(words, ", ")
+}

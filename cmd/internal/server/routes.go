@@ -96,6 +96,7 @@ var routes = []route{
 	{method: "POST", local: api.PathGroups, joined: true, handle: withJSON(Backend.Groups)},
 	{method: "POST", local: api.PathTags, handle: withJSON(Backend.Tags)},
 	{method: "POST", local: api.PathKeys, joined: true, handle: withJSON(Backend.Keys)},
+	{method: "POST", local: api.PathCharter, handle: withJSONUpTo(api.MaxCharterCall, Backend.Charter)},
 	{method: "POST", local: api.PathRevocations, joined: true, handle: withJSONUpTo(api.MaxPublication, Backend.Revocations)},
 	{method: "POST", local: api.PathLeave, handle: (*call).leave},
 	{method: "POST", local: api.PathReload, stream: true, handle: withJSON(Backend.Reload)},

@@ -14,7 +14,10 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"slices"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/charter"
 )
 
 // KillAfter is the time that a command has to end after SIGTERM.
@@ -23,7 +26,7 @@ const KillAfter = 5 * time.Second
 // Command is a command line with its environment and standard streams.
 type Command struct {
 	Line  string
-	Env   []string  // in addition to the environment of this process
+	Env   []string  // in addition to the environment of this process, without its invitations
 	Stdin io.Reader // nil: empty
 
 	// Stdout and Stderr get the output until Run returns; nil discards it. Their errors are ignored.
@@ -77,7 +80,7 @@ func (c Command) run(ctx context.Context) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	cmd := shellCommand(c.Line)
-	cmd.Env = append(os.Environ(), c.Env...)
+	cmd.Env = append(slices.DeleteFunc(os.Environ(), charter.HasInvitation), c.Env...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = c.Stdin, stdout.writeEnd, stderr.writeEnd
 	cmd.WaitDelay = time.Second // for a program in the background that keeps the input open
 	p, err := start(cmd)

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"syscall"
 
+	"github.com/parley-mesh/parley/cmd/internal/filelock"
 	"github.com/parley-mesh/parley/internal/durable"
 )
 
@@ -29,8 +30,8 @@ type Socket struct {
 // binding is a socket at one path. The lock gives the right to create and remove its files.
 type binding struct {
 	path     string
-	private  bool  // the directory must belong to this user alone
-	lock     *lock // nil while unbound
+	private  bool           // the directory must belong to this user alone
+	lock     *filelock.Lock // nil while unbound
 	listener net.Listener
 }
 
@@ -128,7 +129,7 @@ func (s *Socket) Close() error {
 }
 
 func (b *binding) restore(token string) (l net.Listener, err error) {
-	if b.lock == nil || !b.lock.held() || missing(b.path) {
+	if b.lock == nil || !b.lock.Held() || missing(b.path) {
 		_ = b.unbind(token) // bind reports what is still in the way
 		if err := b.bind(); err != nil {
 			return nil, err
@@ -157,8 +158,8 @@ func (b *binding) bind() error {
 			}
 		}
 	}
-	lock, err := acquire(lockPath(b.path))
-	if errors.Is(err, errLocked) {
+	lock, err := filelock.Acquire(lockPath(b.path))
+	if errors.Is(err, filelock.ErrLocked) {
 		return &LiveError{Path: b.path}
 	}
 	if err != nil {
@@ -166,7 +167,7 @@ func (b *binding) bind() error {
 	}
 	b.listener, err = listenUnix(b.path)
 	if err != nil {
-		lock.release()
+		lock.Release()
 		return err
 	}
 	b.lock = lock
@@ -179,13 +180,13 @@ func (b *binding) unbind(token string) (err error) {
 		return nil
 	}
 	_ = b.listener.Close() // the server may have closed it
-	if b.lock.held() {
+	if b.lock.Held() {
 		if token != "" {
 			err = removeFile(tokenPath(b.path))
 		}
 		err = errors.Join(err, removeFile(b.path))
 	}
-	b.lock.release()
+	b.lock.Release()
 	b.lock = nil
 	return err
 }

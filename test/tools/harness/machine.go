@@ -32,6 +32,7 @@ func NewMachine(t testing.TB) *Machine {
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	return &Machine{t: t, Dir: dir, Env: environment(
 		"XDG_RUNTIME_DIR="+dir,
+		"XDG_STATE_HOME="+filepath.Join(dir, ".state"),
 		"XDG_CONFIG_HOME="+filepath.Join(dir, ".config"),
 		"PARLEY_SOCKET_DIR="+filepath.Join(dir, "parley"),
 		"PARLEY_PROFILE=lan",                 // "local" lists an agent as failed that stands still for 3 s

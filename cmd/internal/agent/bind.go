@@ -1,0 +1,80 @@
+package agent
+
+import (
+	"cmp"
+	"log/slog"
+	"net"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/boundedfile"
+	"github.com/parley-mesh/parley/internal/durable"
+)
+
+// filePort has the port that a node took because the default one was in use. Its peers remember that one.
+const filePort = "port"
+
+// defaultBind returns the address of a node whose user has chosen none.
+func (cfg Config) defaultBind(port int) string {
+	host := "127.0.0.1"
+	if cfg.Invited {
+		host = "0.0.0.0"
+	}
+	return net.JoinHostPort(host, strconv.Itoa(port))
+}
+
+// defaultPort returns the port to try first.
+func (cfg Config) defaultPort() int {
+	if !cfg.keepsPort() {
+		return cluster.DefaultPort
+	}
+	path := filepath.Join(cfg.Cluster.DataDir, filePort)
+	text, _ := boundedfile.ReadRegular(path, 64) // as if there were none
+	port, err := strconv.ParseUint(strings.TrimSpace(string(text)), 10, 16)
+	if err != nil {
+		return cluster.DefaultPort
+	}
+	cfg.Say("this node uses port %d as before; --bind chooses another", port)
+	return int(port)
+}
+
+func (cfg Config) keepsPort() bool { return cfg.Invited && cfg.Cluster.DataDir != "" }
+
+// keepPort lets the nodes of one machine find each other, in whichever order they start again.
+func (a *Agent) keepPort() {
+	if !a.cfg.keepsPort() || a.cfg.Cluster.Advertise != "" {
+		return
+	}
+	_, port, _ := net.SplitHostPort(a.Cluster.Addr())
+	if err := durable.WriteFile(filepath.Join(a.cfg.Cluster.DataDir, filePort), 0o600, []byte(port+"\n")); err != nil {
+		a.log.Warn("the next start will use another port", "err", err)
+	}
+}
+
+// ExpectedAddr returns where other nodes will reach an agent that has not started.
+func (cfg Config) ExpectedAddr() (string, error) {
+	host, port := splitAddr(cmp.Or(cfg.Cluster.Bind, cfg.defaultBind(cluster.DefaultPort)), strconv.Itoa(cluster.DefaultPort))
+	if cfg.Cluster.Advertise != "" {
+		return net.JoinHostPort(splitAddr(cfg.Cluster.Advertise, port)), nil
+	}
+	if host != "" && !net.ParseIP(host).IsUnspecified() {
+		return net.JoinHostPort(host, port), nil
+	}
+	// A node that answers nobody chooses among the interfaces as the agent will.
+	probe, err := cluster.Start(cluster.Config{Name: cfg.Cluster.Name, Bind: net.JoinHostPort(host, "0"), Hidden: true, Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		return "", StartFault(cfg.Cluster, err)
+	}
+	host, _ = splitAddr(probe.Addr(), "")
+	return net.JoinHostPort(host, port), probe.Close()
+}
+
+func splitAddr(addr, defaultPort string) (host, port string) {
+	host, port, err := net.SplitHostPort(addr)
+	if err != nil {
+		return strings.Trim(addr, "[]"), defaultPort
+	}
+	return host, port
+}

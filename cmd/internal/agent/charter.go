@@ -1,0 +1,72 @@
+package agent
+
+import (
+	"context"
+	"crypto"
+	"crypto/rand"
+	"crypto/x509"
+	"fmt"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/trust"
+)
+
+// Charter waits a while for the join. An agent that its seeds reject still takes a charter, which may be the cure.
+func (a *Agent) Charter(ctx context.Context, call api.CharterCall) (api.CharterAnswer, error) {
+	if call.Step == api.StepRead {
+		joining, cancel := await.Share(ctx, 0.5)
+		defer cancel()
+		_ = a.AwaitJoin(joining)
+	}
+	return a.Node.Charter(ctx, call)
+}
+
+// Charter serves a command of the authority.
+func (n *Node) Charter(ctx context.Context, call api.CharterCall) (a api.CharterAnswer, err error) {
+	id := n.Cluster.Identity()
+	if id == nil {
+		return a, api.NewFault(api.CodeUsage, "", n.Cluster.Name()+" has no identity; use an agent or an --identity of the authority's cluster", nil)
+	}
+	ctx, cancel := await.Share(ctx, 0.9) // the rest is for the answer
+	defer cancel()
+	switch call.Step {
+	case api.StepIdentify:
+		return identify(id, call.Challenge())
+	case api.StepRead:
+		a.Survey = trust.Of(n.Cluster).Read(ctx)
+		a.Revoked = id.Published()
+	case api.StepPublish:
+		a.Survey, err = trust.Of(n.Cluster).Publish(ctx, call.Signed)
+	default:
+		return a, api.NewFault(api.CodeUsage, "", fmt.Sprintf("the agent knows no step %.40q, and may be of another version", call.Step), nil)
+	}
+	if err != nil {
+		code := api.CodeRefused
+		if ctx.Err() != nil {
+			code = api.CodeTimeout
+		}
+		return a, api.NewFault(code, "", fmt.Sprintf("%s has not taken the charter: %v", id.Name(), err), err)
+	}
+	if self, listed := n.Cluster.Member(id.Name()); listed && !self.Leaf && !n.Cluster.IsObserver() {
+		a.Self.Addr = self.Addr
+	}
+	return a, nil
+}
+
+func identify(id *identity.Identity, challenge []byte) (a api.CharterAnswer, err error) {
+	own, err := id.TLS().GetCertificate(nil)
+	if err != nil {
+		return a, err
+	}
+	a.Self = trust.Report{Name: id.Name(), Certificate: own.Certificate[0]}
+	a.Bundle = charter.Of(id).State().Beyond(nil).Public().Encode()
+	var hash crypto.Hash // none for Ed25519
+	if own.Leaf.PublicKeyAlgorithm == x509.ECDSA {
+		hash = crypto.SHA256
+	}
+	a.Proof, err = crypto.SignMessage(own.PrivateKey.(crypto.Signer), rand.Reader, challenge, hash)
+	return a, err
+}

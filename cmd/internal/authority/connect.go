@@ -1,0 +1,195 @@
+package authority
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/issued"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/trust"
+)
+
+// Link leads to a node: a local agent, or the command's own.
+type Link interface {
+	Charter(context.Context, api.CharterCall) (api.CharterAnswer, error)
+}
+
+// publisher is a node that has proved who it is. A charter has the gossip key, so no other gets one.
+type publisher struct {
+	Link
+	issued.Certificate
+}
+
+// Connect learns what the cluster knows, through those of the links that belong to it. If none does, or none answers,
+// the office is offline. The only error is that the authority has been replaced.
+func (o *Office) Connect(ctx context.Context, links ...Link) error {
+	ctx, cancel := await.Share(ctx, 0.5) // the rest is for the publication
+	defer cancel()
+	var failure error
+	for _, link := range links {
+		attempt, cancel := await.Share(ctx, 0.5)
+		p, err := o.identify(attempt, link)
+		cancel()
+		if err == nil {
+			o.publishers = append(o.publishers, p)
+		}
+		failure = cmp.Or(failure, err)
+	}
+	if len(o.publishers) > 0 {
+		failure = o.dropRevokedPublishers()
+	}
+	if failure == nil {
+		failure = o.ask(ctx, api.CharterCall{Step: api.StepRead})
+	}
+	if o.desk.State().Retires(o.signer.Certificate()) {
+		return o.replaced()
+	}
+	if failure != nil {
+		o.GoOffline(failure)
+		return nil
+	}
+	o.learn(o.cluster.Bundle)
+	o.oldLists = o.cluster.Revoked
+	return nil
+}
+
+// GoOffline says why the office reaches no node.
+func (o *Office) GoOffline(why error) { o.publishers, o.offline = nil, why }
+
+// Offline returns why the office reaches no node, or nil.
+func (o *Office) Offline() error { return o.offline }
+
+func (o *Office) learn(bundle []byte) {
+	if err := o.desk.Learn(bundle); err != nil {
+		o.say("warning: some of what the cluster knows was not taken: %s", display.Line(err.Error()))
+	}
+}
+
+func (o *Office) identify(ctx context.Context, link Link) (publisher, error) {
+	call := api.CharterCall{Step: api.StepIdentify, Nonce: rand.Text()}
+	answer, err := link.Charter(ctx, call)
+	if err != nil {
+		return publisher{}, err
+	}
+	_ = o.desk.Learn(answer.Bundle) // the check below fails if something that it needs was rejected
+	cert, err := issued.Parse(answer.Self.Certificate)
+	if err == nil {
+		err = cmp.Or(checkProof(cert.X509, call.Challenge(), answer.Proof), o.checkOrigin(cert))
+	}
+	if err != nil {
+		return publisher{}, api.NewFault(api.CodeRefused, "", fmt.Sprintf(
+			"%.80q is no node of the authority in %s (%v); choose another with --agent or --context, or another authority with --ca", answer.Self.Name, o.dir, err), err)
+	}
+	return publisher{link, cert}, nil
+}
+
+func checkProof(cert *x509.Certificate, challenge, proof []byte) error {
+	algorithm := x509.PureEd25519
+	if cert.PublicKeyAlgorithm == x509.ECDSA {
+		algorithm = x509.ECDSAWithSHA256
+	}
+	if cert.CheckSignature(algorithm, challenge, proof) != nil {
+		return errors.New("it lacks the key of its certificate")
+	}
+	return nil
+}
+
+// checkOrigin returns nil if a certificate is one of this cluster. One that renews itself may have expired, since the
+// command may be about to appoint the issuer that it waits for.
+func (o *Office) checkOrigin(cert issued.Certificate) error {
+	known := o.desk.State()
+	if pass, err := charter.PassOf(cert.X509); err == nil {
+		_, err = known.Check(pass)
+		return err
+	}
+	if known.Adopted(cert.Name, cert.X509) != nil {
+		return nil
+	}
+	trusted, _ := known.Authorities(append(o.furtherAuthorities(), o.signer.Certificate()))
+	switch {
+	case !slices.ContainsFunc(trusted, func(a *x509.Certificate) bool { return cert.X509.CheckSignatureFrom(a) == nil }):
+		return errors.New("another authority has signed its certificate")
+	case time.Now().After(cert.X509.NotAfter):
+		return identity.ErrExpired
+	}
+	return nil
+}
+
+// furtherAuthorities returns the certificates of ca.crt beside the authority's own.
+func (o *Office) furtherAuthorities() (further []*x509.Certificate) {
+	text, _ := o.readFile(identity.FileAuthority) // the signer has come from it
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if cert, err := x509.ParseCertificate(block.Bytes); err == nil && !cert.Equal(o.signer.Certificate()) {
+			further = append(further, cert)
+		}
+	}
+	return further
+}
+
+// dropRevokedPublishers keeps the gossip key from the nodes that the charter shuts out. It fails if that leaves none.
+func (o *Office) dropRevokedPublishers() error {
+	if len(o.publishers) == 0 {
+		return nil
+	}
+	first := o.publishers[0].Name
+	o.publishers = slices.DeleteFunc(o.publishers, func(p publisher) bool {
+		return o.desk.State().Revokes(p.Name, p.Serial) || o.checkOrigin(p.Certificate) != nil
+	})
+	if len(o.publishers) > 0 {
+		return nil
+	}
+	return api.NewFault(api.CodeRefused, "", fmt.Sprintf(
+		`nothing was published: the charter would shut out %s, and go through it with the gossip key; go through another node with --agent or --context `+
+			`("parley ca invite NAME" and "parley context add" make one)`, first), trust.ErrRevokesPublisher)
+}
+
+// ask takes a step through the first publisher, and keeps the answer.
+func (o *Office) ask(ctx context.Context, call api.CharterCall) error {
+	if o.offline != nil {
+		return o.offline
+	}
+	answer, err := o.publishers[0].Charter(ctx, call)
+	if err == nil {
+		o.cluster = answer
+	}
+	return err
+}
+
+// members returns those of the latest answer.
+func (o *Office) members() []trust.Report {
+	if o.cluster.Self.Status == "" {
+		return o.cluster.Nodes
+	}
+	return append([]trust.Report{o.cluster.Self}, o.cluster.Nodes...)
+}
+
+// certificates returns the valid ones of the members, and that of the command's own node.
+func (o *Office) certificates() (all []issued.Certificate) {
+	for _, r := range slices.Concat(o.cluster.Nodes, []trust.Report{o.cluster.Self}) {
+		if cert, err := issued.Parse(r.Certificate); err == nil {
+			all = append(all, cert)
+		}
+	}
+	return all
+}
+
+func (o *Office) confirmedIssuers() (count int) {
+	members := o.members()
+	for _, name := range o.desk.State().Issuers() {
+		if slices.ContainsFunc(members, func(r trust.Report) bool { return r.Name == name && r.Confirmed }) {
+			count++
+		}
+	}
+	return count
+}

@@ -1,0 +1,89 @@
+package authority
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+// Request asks for one invitation for each name.
+type Request struct {
+	charter.Terms          // without a Name. Its Seeds are those that the user has given
+	Names         []string // or patterns
+	Reached       []string // the addresses by which the command has reached the cluster
+}
+
+// Invite commits the invitations.
+func (o *Office) Invite(ctx context.Context, r Request) ([]charter.Invitation, Outcome, error) {
+	if err := o.begin(); err != nil {
+		return nil, Outcome{}, err
+	}
+	if len(o.desk.State().Issuers()) == 0 {
+		return nil, Outcome{}, usage(`an invitation needs an issuer, and the cluster has none; "parley ca issuer NAME" appoints one`)
+	}
+	invitations, err := o.invite(r)
+	if err != nil {
+		return nil, Outcome{}, err
+	}
+	outcome, err := o.commit(ctx)
+	if err != nil {
+		return nil, outcome, err
+	}
+	if outcome.Unpublished == nil && o.confirmedIssuers() == 0 {
+		o.say(`warning: no issuer has answered, so nobody can join until one of %s is back, or "parley ca issuer NAME" appoints another`, display.Some(o.desk.State().Issuers()))
+	}
+	if copied, _ := o.readFile(identity.FilePolicy); len(copied) > 0 && len(o.Policy()) == 0 {
+		o.say(`warning: an invited node gets no copy of %s, and accepts all messages of members until "parley ca policy %[1]s" publishes it`, o.file(identity.FilePolicy))
+	}
+	return invitations, outcome, nil
+}
+
+func (o *Office) invite(r Request) (invitations []charter.Invitation, err error) {
+	rows := o.List()
+	for i, name := range r.Names {
+		if slices.Contains(r.Names[:i], name) {
+			return nil, usage("nobody was invited: %.80q is named twice", name)
+		}
+		if err := o.checkFree(name, rows); err != nil {
+			return nil, usage("nobody was invited: %v", err)
+		}
+	}
+	terms := r.Terms
+	if terms.Seeds, err = o.chooseSeeds(r.Seeds, r.Reached); err != nil {
+		return nil, err
+	}
+	for _, terms.Name = range r.Names {
+		invitation, err := o.desk.Invite(terms)
+		if err != nil {
+			return nil, usage("nobody was invited: %v", err)
+		}
+		invitations = append(invitations, invitation)
+	}
+	o.rememberSeeds(r.Seeds)
+	return invitations, nil
+}
+
+// checkFree fails if an invitation would take a name from the machine that has it.
+func (o *Office) checkFree(name string, rows []Row) error {
+	next := fmt.Sprintf(`choose another name, or first run "parley ca revoke %s", which shuts out the machine that has it`, name)
+	for _, row := range rows {
+		switch {
+		case !charter.Matches(name, row.Name):
+		case charter.IsPattern(name):
+			if row.Files && row.holdsName() {
+				return fmt.Errorf(`the holders of %s could pose as %s, which has a certificate by files; choose another pattern, or first run "parley ca adopt"`, name, row.Name)
+			}
+		case row.holdsName():
+			return fmt.Errorf("a node is called %s already; %s", name, next)
+		case row.isUnused() && o.confirmedIssuers() == 0:
+			return fmt.Errorf("%s has an invitation, and no issuer has said whether it was used; %s", name, next)
+		case row.State == string(charter.Invited):
+			o.say("this replaces the earlier invitation for %s", name)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,55 @@
+package authority
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/nearest"
+)
+
+// SetIssuers commits that the nodes issue, or that they no longer do.
+func (o *Office) SetIssuers(ctx context.Context, names []string, issue bool) (Outcome, error) {
+	if err := o.begin(); err != nil {
+		return Outcome{}, err
+	}
+	if err := o.setIssuers(names, issue); err != nil {
+		return Outcome{}, err
+	}
+	outcome, err := o.commit(ctx)
+	if err == nil {
+		o.warnWithoutIssuer()
+	}
+	return outcome, err
+}
+
+func (o *Office) setIssuers(names []string, issue bool) error {
+	for _, name := range names {
+		if o.desk.SetIssuer(name, issue) != nil {
+			return usage("nothing was changed: %s", o.whyNoIssuer(name))
+		}
+	}
+	return nil
+}
+
+func (o *Office) whyNoIssuer(name string) string {
+	rows := o.List()
+	names := namesOf(rows)
+	switch i := slices.Index(names, name); {
+	case i < 0:
+		return fmt.Sprintf("no node is called %.80q%s", name, nearest.Hint(name, names, `"parley ca list" shows the names`))
+	case rows[i].State == stateRevoked, rows[i].State == stateExpired:
+		return fmt.Sprintf("%s is %s; choose another node", name, rows[i].State)
+	case rows[i].Files:
+		return fmt.Sprintf(`%s has a certificate by files; "parley ca adopt --issuer %[1]s" adopts and appoints it`, name)
+	}
+	return fmt.Sprintf("an issuer needs an invitation of its own, and that of %s is for a pattern; choose another node", name)
+}
+
+func (o *Office) warnWithoutIssuer() {
+	if known := o.desk.State(); len(known.Issuers()) == 0 {
+		o.say(`warning: no issuer is left, so nobody can join, and all certificates end within %d days; "parley ca issuer NAME" appoints one`,
+			known.Charter().Lifetime/(24*time.Hour))
+	}
+}

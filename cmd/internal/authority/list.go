@@ -1,0 +1,170 @@
+package authority
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/issued"
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+// The states of a Row beside those of a member and of package charter.
+const (
+	stateExpired = "expired" // a certificate by files
+	stateRevoked = string(charter.Revoked)
+)
+
+// Row is a node, an invitation or a revocation.
+type Row struct {
+	Name    string            `json:"name"` // or a pattern, or serial:SERIAL
+	Tags    map[string]string `json:"tags,omitempty"`
+	Until   time.Time         `json:"until,omitzero"` // of the certificate, or of the invitation
+	State   string            `json:"state"`          // alive, away, admitted (nobody was asked), invited, ended, contested, expired or revoked
+	Issuer  bool              `json:"issuer,omitempty"`
+	Pattern string            `json:"pattern,omitempty"` // by whose invitation it has joined
+	Files   bool              `json:"files,omitempty"`   // its certificate does not renew itself
+}
+
+func (r Row) holdsName() bool {
+	return r.State == stateAlive || r.State == stateAway || r.State == string(charter.Admitted)
+}
+
+func (r Row) isUnused() bool {
+	return r.State == string(charter.Invited) || r.State == string(charter.Ended)
+}
+
+// Describe returns the state for people.
+func (r Row) Describe() string {
+	text := r.State
+	if r.Issuer {
+		text += ", issuer"
+	}
+	if r.Pattern != "" {
+		text += ", of " + r.Pattern
+	}
+	switch {
+	case r.State == stateRevoked:
+	case r.Files:
+		text += "; renewed by hand"
+	case r.State == stateAway:
+		text += "; renews when it returns"
+	case r.State == string(charter.Contested):
+		text += "; two machines used its invitation, so invite it again"
+	case r.State == string(charter.Ended):
+		text += "; the invitation has expired"
+	}
+	return text
+}
+
+// listing gathers rows from the most exact source to the least.
+type listing struct {
+	*Office
+	rows    []Row
+	index   map[string]int  // of rows, by name
+	alive   map[string]bool // by name
+	revoked []string        // the entries of the old lists that the charter lacks
+}
+
+// List returns all that the charter, the members and the authority's record name, sorted.
+func (o *Office) List() []Row {
+	l := listing{Office: o, index: make(map[string]int), alive: make(map[string]bool)}
+	var err error
+	if l.revoked, err = o.oldRevocations(); err != nil {
+		o.say("warning: %v", err)
+	}
+	for _, m := range o.members() {
+		l.alive[m.Name] = m.Status == stateAlive
+	}
+	l.alive[o.cluster.Self.Name] = true
+	for _, e := range o.desk.State().List(time.Now()) {
+		l.addEntry(e)
+	}
+	for _, cert := range slices.Concat(o.certificates(), o.recorded()) {
+		l.addCertificate(cert)
+	}
+	for _, entry := range l.revoked {
+		name := strings.TrimPrefix(entry, "node:")
+		if _, listed := l.index[name]; !listed {
+			l.add(Row{Name: name, State: stateRevoked})
+		}
+	}
+	slices.SortStableFunc(l.rows, func(a, b Row) int { return cmp.Compare(a.Name, b.Name) })
+	return l.rows
+}
+
+// recorded returns the latest certificate of each name in the record, unless a former authority has signed it.
+func (o *Office) recorded() (all []issued.Certificate) {
+	for _, name := range o.record.Names() {
+		if cert, _ := o.record.Latest(name); o.hasSigned(cert) {
+			all = append(all, cert)
+		}
+	}
+	return all
+}
+
+func (o *Office) hasSigned(cert issued.Certificate) bool {
+	return cert.X509.CheckSignatureFrom(o.signer.Certificate()) == nil
+}
+
+func (l *listing) add(row Row) {
+	if serial, ok := strings.CutPrefix(row.Name, "serial:"); ok && l.record.Has(serial) {
+		return // its name has a row
+	}
+	l.index[row.Name] = len(l.rows)
+	l.rows = append(l.rows, row)
+}
+
+func (l *listing) presence(name string) string {
+	switch {
+	case l.offline != nil:
+		return string(charter.Admitted)
+	case l.alive[name]:
+		return stateAlive
+	}
+	return stateAway
+}
+
+func (l *listing) addEntry(e charter.Entry) {
+	row := Row{Name: e.Name, Tags: make(map[string]string), Until: e.Until, State: string(e.Condition), Issuer: e.Issuer}
+	for _, tag := range e.Tags {
+		key, value, _ := strings.Cut(tag, "=")
+		row.Tags[key] = value
+	}
+	if e.Condition == charter.Admitted {
+		row.State = l.presence(e.Name)
+	}
+	l.add(row)
+}
+
+func (l *listing) addCertificate(cert issued.Certificate) {
+	known := l.desk.State()
+	row := Row{Name: cert.Name, Tags: cert.Tags, Until: cert.X509.NotAfter, State: l.presence(cert.Name)}
+	grant, isPass := known.GrantOf(cert.Serial)
+	row.Files = !isPass
+	if charter.IsPattern(grant.Name) {
+		row.Pattern = grant.Name
+	}
+	switch {
+	case known.Revokes(cert.Name, cert.Serial), slices.Contains(l.revoked, "node:"+cert.Name), slices.Contains(l.revoked, "serial:"+cert.Serial):
+		row.State, row.Until = stateRevoked, time.Time{}
+	case row.Files && time.Now().After(row.Until):
+		row.State = stateExpired
+	}
+	switch i, listed := l.index[cert.Name]; {
+	case !listed:
+		l.add(row)
+	case l.rows[i].State == stateRevoked && row.holdsName(): // a later pattern has given the name again
+		l.rows[i] = row
+	case l.rows[i].holdsName() && l.rows[i].Until.IsZero(): // adopted, and not renewed yet
+		l.rows[i].Until = row.Until
+	}
+}
+
+func namesOf(rows []Row) (names []string) {
+	for _, row := range rows {
+		names = append(names, row.Name)
+	}
+	return names
+}

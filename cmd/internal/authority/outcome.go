@@ -1,0 +1,79 @@
+package authority
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+// The states of a node beside those of a member.
+const (
+	stateAlive  = string(cluster.Alive)
+	stateFailed = string(cluster.Failed)
+	stateAway   = "away"
+)
+
+// Outcome says how far a charter has come. It is in the authority's directory in any case.
+type Outcome struct {
+	Unpublished error          // why no node is known to have it
+	Nodes       []api.NodeList // the members that should have it
+	Away        []string       // the other admitted nodes, which fetch it before they send
+}
+
+// Lacking returns the members that have not confirmed.
+func (r Outcome) Lacking() (names []string) {
+	for _, n := range r.Nodes {
+		if n.Error != "" {
+			names = append(names, n.Node)
+		}
+	}
+	return names
+}
+
+func (o *Office) publish(ctx context.Context, signed []byte) (r Outcome) {
+	if err := o.ask(ctx, api.CharterCall{Step: api.StepPublish, Signed: signed}); err != nil {
+		return Outcome{Unpublished: o.unpublished(err)}
+	}
+	counted := map[string]bool{o.cluster.Self.Name: true}
+	for _, m := range o.members() {
+		row := api.NodeList{Node: m.Name, Status: m.Status}
+		switch {
+		case m.Confirmed:
+		case m.Status == stateAlive:
+			row.Error = cmp.Or(m.Error, "it lacks the charter's gossip key")
+		case m.Status == stateFailed && m.Certificate != nil:
+			row.Error = "it is down or cut off, and fetches the charter when it is back"
+		default:
+			continue
+		}
+		counted[m.Name] = true
+		r.Nodes = append(r.Nodes, row)
+	}
+	slices.SortFunc(r.Nodes, func(a, b api.NodeList) int { return cmp.Compare(a.Node, b.Node) })
+	for _, e := range o.desk.State().List(time.Now()) {
+		if e.Condition == charter.Admitted && !counted[e.Name] {
+			r.Away = append(r.Away, e.Name)
+		}
+	}
+	if len(r.Lacking()) == len(r.Nodes) {
+		r.Unpublished = o.unpublished(api.NewFault(api.CodeNoReply, "", "no member has confirmed it", nil))
+	}
+	return r
+}
+
+// unpublished says how a stored charter gets to the cluster. The fault has the code of its cause.
+func (o *Office) unpublished(cause error) error {
+	o.say("%s has the change. The next change takes it along, and \"parley ca revoke\" without a name publishes it.\n"+
+		"Or copy that file, which is a secret, into the identity directory of one node that stays, for its user; the node passes it on.", o.file(charter.FileSigned))
+	code := api.CodeUnreachable
+	if f, ok := errors.AsType[*api.Fault](cause); ok {
+		code = f.Code
+	}
+	return api.NewFault(code, "", "no node is known to have the change: "+cause.Error(), cause)
+}

@@ -1,0 +1,117 @@
+package authority
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/nearest"
+)
+
+// Revoke commits the end of names, patterns and serial:SERIAL, and a new gossip key. A name that nobody knows must be
+// written node:NAME.
+func (o *Office) Revoke(ctx context.Context, subjects []string) (Outcome, error) {
+	if err := o.begin(); err != nil {
+		return Outcome{}, err
+	}
+	rows := o.List()
+	known := namesOf(rows)
+	for _, m := range o.members() {
+		known = append(known, m.Name)
+	}
+	for _, subject := range subjects {
+		if !strings.Contains(subject, ":") && !slices.Contains(known, subject) {
+			return Outcome{}, unknownSubject(subject, known)
+		}
+		if err := o.revoke(subject); err != nil {
+			return Outcome{}, usage("nothing was revoked: %v", err)
+		}
+	}
+	o.desk.ReplaceGossipKey()
+	hadIssuers := len(o.desk.State().Issuers()) > 0
+	outcome, err := o.commit(ctx)
+	if err != nil {
+		return outcome, err
+	}
+	for _, subject := range subjects {
+		o.sayWhatRemains(strings.TrimPrefix(subject, "node:"))
+	}
+	if hadIssuers {
+		o.warnWithoutIssuer()
+	}
+	return outcome, nil
+}
+
+func unknownSubject(subject string, known []string) error {
+	if charter.IsPattern(subject) {
+		return usage("nothing was revoked: there is no invitation for %.80q%s", subject, nearest.Hint(subject, known, `"parley ca list" shows the patterns`))
+	}
+	return usage("nothing was revoked: no node or invitation is called %.80q%s", subject,
+		nearest.Hint(subject, known, `"parley ca list" shows the names, and node:NAME revokes any other`))
+}
+
+func (o *Office) revoke(subject string) error {
+	if serial, ok := strings.CutPrefix(subject, "serial:"); ok {
+		return o.desk.RevokeSerial(serial)
+	}
+	return o.desk.Revoke(strings.TrimPrefix(subject, "node:"))
+}
+
+// sayWhatRemains names what a person may take to be revoked along with a name or a pattern.
+func (o *Office) sayWhatRemains(revoked string) {
+	var patterns, nodes []string
+	for _, e := range o.desk.State().List(time.Now()) {
+		switch {
+		case e.Condition == charter.Invited && charter.Matches(e.Name, revoked):
+			patterns = append(patterns, e.Name)
+		case e.Condition == charter.Admitted && charter.Matches(revoked, e.Name):
+			nodes = append(nodes, e.Name)
+		}
+	}
+	for _, pattern := range slices.Compact(patterns) {
+		o.say(`the invitation for %s still works under other names; if %s had it, "parley ca revoke '%[1]s'" ends it with all its nodes`, pattern, revoked)
+	}
+	if len(nodes) > 0 {
+		o.say("not revoked, since they were admitted by name and not by %s: %s", revoked, display.Some(nodes))
+	}
+}
+
+// oldRevocations returns the entries of the file "revoked" and of the published list that the charter lacks.
+func (o *Office) oldRevocations() (entries []string, err error) {
+	text, err := o.readFile(identity.FileRevoked)
+	c := o.desk.State().Charter()
+	for _, entry := range slices.Concat(words(text), o.signer.Revoked(o.oldLists)) {
+		has := c.Revoked[strings.TrimPrefix(entry, "node:")] != 0
+		if serial, ok := strings.CutPrefix(entry, "serial:"); ok {
+			serial = strings.TrimLeft(strings.ToLower(strings.ReplaceAll(serial, ":", "")), "0")
+			entry = "serial:" + serial
+			_, has = slices.BinarySearch(c.Serials, serial)
+		}
+		if !has {
+			entries = append(entries, entry)
+		}
+	}
+	slices.Sort(entries)
+	return slices.Compact(entries), err
+}
+
+// takeOldRevocations takes each entry once, so a name that is invited again stays admitted.
+func (o *Office) takeOldRevocations() error {
+	entries, err := o.oldRevocations()
+	if err != nil {
+		return err
+	}
+	for _, entry := range entries {
+		if line, err := identity.RevokedLine(entry); err != nil || line != entry || o.revoke(entry) != nil {
+			return usage("nothing was changed: %s has %.80q, which is neither node:NAME nor serial:SERIAL; correct that line", o.file(identity.FileRevoked), entry)
+		}
+	}
+	if len(entries) > 0 {
+		o.say("the charter takes over the revocation of %s", display.Some(entries))
+	}
+	return nil
+}

@@ -1,0 +1,119 @@
+package authority
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/durable"
+)
+
+// fileSeeds has the seeds that were last given, one a line.
+const fileSeeds = "seeds"
+
+// enoughSeeds keeps an invitation short. A node needs them only once.
+const enoughSeeds = 3
+
+// chooseSeeds returns the given seeds. Without any it takes those given earlier, those that the command has come by,
+// and the live members.
+func (o *Office) chooseSeeds(given, reached []string) ([]string, error) {
+	if len(given) > 0 {
+		return given, nil
+	}
+	text, err := o.readFile(fileSeeds)
+	if err != nil {
+		return nil, err
+	}
+	seeds := words(text)
+	for _, seed := range seeds {
+		if err := cluster.CheckSeed(seed); err != nil {
+			return nil, usage("%s: %v; --seed replaces that file", o.file(fileSeeds), err)
+		}
+	}
+	found := slices.DeleteFunc(slices.Concat(reached, o.liveAddresses()), func(seed string) bool { return strings.HasPrefix(seed, "exec:") })
+	if widestScope(found) > scopeMachine {
+		found = slices.DeleteFunc(found, func(seed string) bool { return scopeOf(seed) == scopeMachine })
+	}
+	slices.SortStableFunc(found, func(a, b string) int { return cmp.Compare(scopeOf(b), scopeOf(a)) })
+	for _, seed := range found {
+		if len(seeds) < enoughSeeds && !slices.Contains(seeds, seed) {
+			seeds = append(seeds, seed)
+		}
+	}
+	const other = "--seed HOST:PORT gives the address that a new node can reach"
+	switch list := strings.Join(seeds, ", "); {
+	case len(seeds) == 0 && o.offline != nil:
+		return nil, fmt.Errorf("nobody was invited, since that needs --seed or a way to the cluster: %w", o.offline)
+	case len(seeds) == 0:
+		return nil, usage("nobody was invited, since no live member can be dialed; %s", other)
+	case len(text) > 0: // the user has chosen
+	case widestScope(seeds) == scopeMachine:
+		o.say("only this machine reaches the seeds (%s); otherwise \"parley ca invite\" with %s", list, other)
+	case widestScope(seeds) == scopeNetwork:
+		o.say("the seeds are private addresses (%s); for another network, \"parley ca invite\" with %s", list, other)
+	}
+	return seeds, nil
+}
+
+// liveAddresses returns those of the members, the issuers first.
+func (o *Office) liveAddresses() []string {
+	issuers := o.desk.State().Issuers()
+	var first, rest []string
+	for _, m := range o.members() {
+		switch {
+		case m.Status != stateAlive || m.Addr == "":
+		case slices.Contains(issuers, m.Name):
+			first = append(first, m.Addr)
+		default:
+			rest = append(rest, m.Addr)
+		}
+	}
+	return append(first, rest...)
+}
+
+func (o *Office) rememberSeeds(given []string) {
+	if len(given) == 0 {
+		return
+	}
+	if err := durable.WriteFileForOwner(o.file(fileSeeds), 0o644, []byte(strings.Join(given, "\n")+"\n")); err != nil {
+		o.say("warning: the next invitation needs --seed again: %v", err)
+	}
+}
+
+// scope says from where a seed can be reached.
+type scope int
+
+const (
+	scopeMachine scope = iota
+	scopeNetwork
+	scopeAnywhere // as far as its spelling tells
+)
+
+// sharedSpace is that of carriers' NAT and of overlay networks (RFC 6598).
+var sharedSpace = netip.MustParsePrefix("100.64.0.0/10")
+
+func scopeOf(seed string) scope {
+	host, _, err := net.SplitHostPort(seed)
+	if err != nil {
+		host = strings.Trim(seed, "[]")
+	}
+	ip, _ := netip.ParseAddr(host) // a name is none of the following
+	switch {
+	case ip.IsLoopback(), host == "localhost":
+		return scopeMachine
+	case ip.IsPrivate(), ip.IsLinkLocalUnicast(), sharedSpace.Contains(ip), host == "mdns":
+		return scopeNetwork
+	}
+	return scopeAnywhere
+}
+
+func widestScope(seeds []string) (widest scope) {
+	for _, seed := range seeds {
+		widest = max(widest, scopeOf(seed))
+	}
+	return widest
+}

@@ -1,0 +1,225 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/agent"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/cmd/internal/statedir"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/trust"
+)
+
+// origin is how an agent comes by its identity, beyond what the flags say.
+type origin struct {
+	founder    *initOptions        // of "parley init"
+	invitation *charter.Invitation // of --join or --retry-join
+	waits      bool                // for a seed or the clock, without a limit
+	slot       statedir.Slot       // if the invitation is for a pattern, and no flag names a place
+}
+
+// makesIdentity reports whether the agent can begin without one.
+func (o *origin) makesIdentity() bool { return o.founder != nil || o.invitation != nil }
+
+func (o *origin) release() {
+	if o.slot.Lock != nil {
+		o.slot.Release()
+	}
+}
+
+// takeInvitation removes the invitation from the seeds, which are shown. The others then need not answer at a restart.
+func (o *agentOptions) takeInvitation(c *command.Call) (err error) {
+	o.waits = len(o.retryJoin) > 0 && len(o.join) == 0
+	values := slices.Concat(o.join, o.retryJoin)
+	if !slices.ContainsFunc(values, command.IsInvitation) {
+		return nil
+	}
+	for _, key := range []string{"join", "retry-join"} {
+		if s := c.Settings()[key]; s.From == command.FromFile && slices.ContainsFunc(s.Values, charter.HasInvitation) && openToAll(c.ConfigPath) {
+			c.Say(`warning: all users can read the invitation in %s; write %s = "file:PATH" for a file that only the agent's user can read`, c.ConfigPath, key)
+		}
+	}
+	o.join = nil
+	o.invitation, o.retryJoin, err = command.TakeInvitation(values)
+	if errors.Is(err, fs.ErrNotExist) && hasFile(o.givenIdentity(), identity.FileCertificate) {
+		return nil // it was deleted after its use
+	}
+	return err
+}
+
+// givenIdentity returns the place that the flags name for an identity, or "".
+func (o *agentOptions) givenIdentity() string {
+	if o.Identity != "" || o.dataDir == "" {
+		return o.Identity
+	}
+	return filepath.Join(o.dataDir, statedir.Identity)
+}
+
+// choosePlaces gives --identity and --data-dir their defaults.
+func (o *agentOptions) choosePlaces() (err error) {
+	switch {
+	case o.Identity != "":
+		o.dataDir = cmp.Or(o.dataDir, statedir.DataOf(o.Identity))
+	case !o.makesIdentity() && !isInvited(o.givenIdentity()):
+		return nil
+	case o.dataDir != "":
+	case o.setup && statedir.HasService():
+		o.Identity = statedir.ServiceIdentity
+	default:
+		o.dataDir, err = o.defaultDataDir()
+	}
+	o.Identity = o.givenIdentity()
+	if o.setsUpService() && !o.check {
+		err = statedir.PrepareService()
+	}
+	if err != nil {
+		return usage("there is no place for the node's identity: %v; give one with --data-dir", err)
+	}
+	return nil
+}
+
+func (o *agentOptions) setsUpService() bool {
+	return o.setup && o.Identity == statedir.ServiceIdentity && statedir.HasService()
+}
+
+func (o *agentOptions) defaultDataDir() (dir string, err error) {
+	switch i := o.invitation; {
+	case i == nil:
+		return statedir.Node(cmp.Or(o.Cluster, defaultCluster), o.name)
+	case o.name != "" || !charter.IsPattern(i.Name):
+		return statedir.Node(i.Cluster, cmp.Or(o.name, i.Name))
+	case o.check:
+		return statedir.OfPattern(i.Cluster, i.Name, "1")
+	default:
+		o.slot, err = statedir.TakeSlot(i.Cluster, i.Name)
+		return o.slot.Dir, err
+	}
+}
+
+// newName returns the name that the node takes if it has no identity yet. Only one agent gets that of the host.
+func (o *agentOptions) newName() (string, error) {
+	if o.invitation == nil {
+		return o.name, nil
+	}
+	name, err := trust.NameFor(*o.invitation, o.name)
+	if err != nil {
+		return "", usage("%v", err)
+	}
+	if o.name == "" && (o.slot.Number > 1 || socket.Live(socket.DefaultPath(name))) {
+		name = randomName(o.invitation.Name)
+	}
+	return name, nil
+}
+
+// randomName returns a name of a pattern. A single name stays as it is.
+func randomName(pattern string) string {
+	return strings.ReplaceAll(pattern, "*", strings.ToLower(rand.Text()[:8]))
+}
+
+// planMembership returns what the node will be, and neither writes nor dials.
+func (o *agentOptions) planMembership() (m membership, err error) {
+	m = membership{cluster: cmp.Or(o.Cluster, defaultCluster), planned: true}
+	if m.name, err = o.newName(); err != nil {
+		return m, err
+	}
+	return m, checkCredentials(o.GossipOptions, o.invitation)
+}
+
+// openMembership loads the node's credentials, after it has made them if that is needed.
+func (o *agentOptions) openMembership(ctx context.Context, c *command.Call, log *slog.Logger) (m membership, err error) {
+	seeds := slices.Concat(o.join, o.retryJoin)
+	node := cluster.Config{DataDir: o.dataDir, RetryJoin: seeds, SeedCommand: seedCommands(seeds), Logger: log}
+	if node.Name, err = o.newName(); err != nil {
+		return m, err
+	}
+	if o.check {
+		return openMembership(ctx, c, o.GossipOptions, nil, cluster.Config{DataDir: o.dataDir})
+	}
+	if o.founder != nil && o.lacksIdentity() {
+		if err := o.founder.found(ctx, c); err != nil {
+			return m, err
+		}
+	}
+	if !o.waits {
+		ctx, cancel := context.WithTimeout(ctx, agent.JoinTime)
+		defer cancel()
+		return openMembership(ctx, c, o.GossipOptions, o.invitation, node)
+	}
+	for said := false; ; said = true {
+		m, err = openMembership(ctx, c, o.GossipOptions, o.invitation, node)
+		if !errors.Is(err, identity.ErrNotYetValid) {
+			return m, err
+		}
+		if !said {
+			log.Warn("waiting for the clock to be set", "err", err)
+		}
+		if !await.Sleep(ctx, time.Second) {
+			return m, err
+		}
+	}
+}
+
+func (o *agentOptions) lacksIdentity() bool {
+	_, err := os.Stat(filepath.Join(o.Identity, identity.FileCertificate))
+	return o.makesIdentity() && errors.Is(err, fs.ErrNotExist)
+}
+
+// hasFile reports whether dir is named, and has that file.
+func hasFile(dir, name string) bool {
+	_, err := os.Stat(filepath.Join(dir, name))
+	return dir != "" && err == nil
+}
+
+// isInvited reports whether an identity has come from an invitation or from "parley init". An adopted one keeps its
+// node.crt, and with it the defaults that it has had.
+func isInvited(dir string) bool {
+	if dir == "" {
+		return false
+	}
+	text, _ := readIdentityFile(filepath.Join(dir, identity.FileCertificate)) // loading it names the fault
+	block, _ := pem.Decode(text)
+	if block == nil {
+		return false
+	}
+	cert, err := x509.ParseCertificate(block.Bytes)
+	return err == nil && charter.IsPass(cert)
+}
+
+// finishSetup says how the node is started.
+func (o *agentOptions) finishSetup(ctx context.Context, c *command.Call, cfg agent.Config) error {
+	if o.founder != nil {
+		addr, err := cfg.ExpectedAddr()
+		if err != nil {
+			return err
+		}
+		if err := o.founder.invite(ctx, c, cfg.Cluster.Security.Identity, addr); err != nil {
+			return err
+		}
+	}
+	start := "parley agent --identity " + display.Word(o.Identity)
+	switch {
+	case o.setsUpService():
+		start = "sudo systemctl enable --now parley"
+	case o.dataDir != statedir.DataOf(o.Identity):
+		start += " --data-dir " + display.Word(o.dataDir)
+	}
+	c.Say("%s is the identity of %s; start the node:\n  %s", o.Identity, cfg.Cluster.Name, start)
+	return nil
+}

@@ -1,0 +1,77 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/authority"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+)
+
+func caListCommand() *command.Command {
+	return &command.Command{
+		Name: "list", Aliases: []string{"ls"}, Summary: "list who exists, until when, and who is revoked",
+		Description: `ENDS is the end of a node's certificate, or of an open invitation. The nodes of a pattern
+are listed while they are members. Without a way to the cluster, the list has what the
+authority knew at its last change.`,
+		Examples: `
+$ parley ca list
+$ parley ca list --json | jq -r 'select(.issuer).name'`,
+		Options: command.New[caListOptions],
+	}
+}
+
+type caListOptions struct{ officeOptions }
+
+func (o *caListOptions) Run(ctx context.Context, c *command.Call) error {
+	return o.withOffice(ctx, c, func(_ context.Context, office *authority.Office) error {
+		if err := o.checkRead(c, office); err != nil {
+			return err
+		}
+		if o.json {
+			return printEach(c, office.List())
+		}
+		rows := [][]cell{{{"NAME", faint}, {"TAGS", faint}, {"ENDS", faint}, {"STATE", faint}}}
+		for _, r := range office.List() {
+			rows = append(rows, []cell{{r.Name, bold}, {cmp.Or(tagText(r.Tags), "-"), plain}, {endText(r.Until), plain}, {r.Describe(), plain}})
+		}
+		printTable(c, rows)
+		return nil
+	})
+}
+
+// checkRead fails if a way to the cluster was named, and has failed. Without one, the directory is enough for reading.
+func (o *officeOptions) checkRead(c *command.Call, office *authority.Office) error {
+	err := office.Offline()
+	if err == nil || o.way().Given() {
+		return err
+	}
+	c.Say("this is only what %s knows, since no local agent of its cluster has answered; --agent or --context asks a node", o.ca)
+	return nil
+}
+
+func endText(end time.Time) string {
+	switch left := time.Until(end); {
+	case end.IsZero():
+		return "-"
+	case left < 0:
+		return roughly(-left) + " ago"
+	default:
+		return roughly(left)
+	}
+}
+
+// roughly returns a time in one unit.
+func roughly(d time.Duration) string {
+	in := func(unit time.Duration, noun string) string { return counted(int(d.Round(unit)/unit), noun) }
+	switch {
+	case d >= 2*day:
+		return in(day, "day")
+	case d >= 2*time.Hour, d == time.Hour:
+		return in(time.Hour, "hour")
+	case d >= 2*time.Minute:
+		return in(time.Minute, "minute")
+	}
+	return in(time.Second, "second")
+}

@@ -1,0 +1,138 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/authority"
+	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
+)
+
+// officeOptions are the flags of the commands that work on the charter.
+type officeOptions struct {
+	clusterOptions
+	ca   string
+	json bool
+}
+
+// officeTime lets a publication outlast the members that do not answer.
+const officeTime = 30 * time.Second
+
+func (o *officeOptions) Flags(f *command.Flags) {
+	authorityFlag(f, &o.ca)
+	f.JSON(&o.json)
+	f.Timeout(&o.timeout).Default(officeTime)
+	o.AgentOptions.Flags(f)
+	o.JoinOptions.Flags(f)
+}
+
+// way returns who has named a way to the cluster. An agent that merely runs on this machine is none.
+func (o *officeOptions) way() command.Source { return max(o.AgentFrom, o.SocketFrom, o.JoinFrom) }
+
+// withOffice runs do with the authority, which knows what the cluster knows unless it is offline.
+func (o *officeOptions) withOffice(ctx context.Context, c *command.Call, do func(context.Context, *authority.Office) error) error {
+	o.ca = findAuthority(c, o.ca)
+	return command.Timed(ctx, o.timeout, func(ctx context.Context) error {
+		office, err := openOffice(ctx, c, o.ca, o.Cluster)
+		if err != nil {
+			return err
+		}
+		defer office.Close()
+		links, disconnect, err := o.links(ctx, c)
+		if err != nil {
+			if code := faultOf(err).Code; code == api.CodeUsage || errors.Is(ctx.Err(), context.Canceled) {
+				return err
+			}
+			office.GoOffline(err)
+			return do(ctx, office)
+		}
+		defer disconnect()
+		if err := office.Connect(ctx, links...); err != nil {
+			return err
+		}
+		if errors.Is(ctx.Err(), context.Canceled) {
+			return ctx.Err()
+		}
+		return do(ctx, office)
+	})
+}
+
+func openOffice(ctx context.Context, c *command.Call, dir, cluster string) (*authority.Office, error) {
+	signer, err := openAuthority(dir, cluster)
+	if err != nil {
+		return nil, err
+	}
+	return authority.Open(ctx, dir, signer, c.Say)
+}
+
+// links returns the way to the cluster that the flags name, or else all local agents.
+func (o *officeOptions) links(ctx context.Context, c *command.Call) (links []authority.Link, disconnect func(), err error) {
+	if len(o.Join) > 0 {
+		node, err := o.dial(ctx, c)
+		return []authority.Link{node}, func() { leaveQuietly(ctx, node) }, err
+	}
+	var agents []*client.Client
+	if !o.way().Given() {
+		found, _ := socket.Agents() // without any, the search below says why
+		for _, a := range found {
+			agents = append(agents, client.New(a.Path))
+		}
+	}
+	if len(agents) == 0 {
+		a, err := o.agent(ctx, c)
+		if err != nil {
+			return nil, nil, err
+		}
+		agents = append(agents, a)
+	}
+	for _, a := range agents {
+		links = append(links, a)
+	}
+	return links, func() {
+		for _, a := range agents {
+			a.Close()
+		}
+	}, nil
+}
+
+// confirm reports at how many nodes something is so, and fails unless that is all members.
+func (o *officeOptions) confirm(c *command.Call, r authority.Outcome, what, also string) error {
+	if r.Unpublished != nil {
+		return r.Unpublished
+	}
+	lacking := r.Lacking()
+	if o.json {
+		if err := printEach(c, r.Nodes); err != nil {
+			return err
+		}
+	} else if len(lacking) > 0 {
+		rows := [][]cell{{{"NODE", faint}, {"STATUS", faint}, {"HAS NOT CONFIRMED BECAUSE", faint}}}
+		for _, n := range r.Nodes {
+			if n.Error != "" {
+				rows = append(rows, []cell{{n.Node, bold}, {n.Status, statusColour(n.Status)}, {n.Error, plain}})
+			}
+		}
+		printTable(c, rows)
+	}
+	c.Say("%s at %d of %s%s", what, len(r.Nodes)-len(lacking), counted(len(r.Nodes), "node"), also)
+	if len(r.Away) > 0 {
+		c.Say("away, and will catch up before sending: %s", display.Some(r.Away))
+	}
+	if len(lacking) > 0 {
+		return api.NewFault(api.CodePartial, "", sprintf(`not confirmed by %s; the others pass it on, and "parley doctor" shows when all agree`, display.Some(lacking)), nil)
+	}
+	return nil
+}
+
+// namesAre returns "a is" or "a, b are".
+func namesAre(names []string) string {
+	if len(names) == 1 {
+		return names[0] + " is"
+	}
+	return display.Some(names) + " are"
+}

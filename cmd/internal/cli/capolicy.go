@@ -1,0 +1,60 @@
+package cli
+
+import (
+	"context"
+
+	"github.com/parley-mesh/parley/cmd/internal/authority"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/internal/boundedfile"
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+func caPolicyCommand() *command.Command {
+	return &command.Command{
+		Name: "policy", Summary: "publish who may send what, or print that", Args: "[FILE]", MaxArgs: 1,
+		Description: `The command checks FILE, and puts it in force at all nodes. A file "policy" in a node's
+identity applies beside it: both must allow a message. The line "node:* * *" allows
+everything.`,
+		Examples: `
+$ echo 'node:* * *' > policy.txt
+$ parley ca policy policy.txt
+$ parley ca policy`,
+		Options: command.New[caPolicyOptions],
+	}
+}
+
+type caPolicyOptions struct{ officeOptions }
+
+func (o *caPolicyOptions) Run(ctx context.Context, c *command.Call) error {
+	if len(c.Args) == 0 {
+		return o.withOffice(ctx, c, func(_ context.Context, office *authority.Office) error { return o.print(c, office) })
+	}
+	content, err := boundedfile.Read(c.Arg(0), charter.MaxPolicy)
+	if err != nil {
+		return usage("the policy cannot be read: %v", err)
+	}
+	text, err := command.DecodeText(content)
+	if err != nil {
+		return usage("the policy in %s cannot be read: %v", c.Arg(0), err)
+	}
+	return o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
+		outcome, err := office.SetPolicy(ctx, c.Arg(0), []byte(text))
+		if err != nil {
+			return err
+		}
+		return o.confirm(c, outcome, "the policy is in force", "")
+	})
+}
+
+func (o *caPolicyOptions) print(c *command.Call, office *authority.Office) error {
+	if err := o.checkRead(c, office); err != nil {
+		return err
+	}
+	if o.json {
+		return c.PrintJSON(map[string]string{"policy": string(office.Policy())})
+	}
+	if len(office.Policy()) == 0 {
+		c.Say(`no policy is published; "parley ca policy FILE" publishes one`)
+	}
+	return c.PrintBody(office.Policy())
+}

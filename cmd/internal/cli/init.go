@@ -1,0 +1,234 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/agent"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/authority"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/statedir"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+func initCommand() *command.Command {
+	return &command.Command{
+		Name: "init", Category: "Nodes", Args: "NAME [NAME...]", MinArgs: 1, MaxArgs: command.Many, TopLevel: true,
+		Summary: "begin a secured cluster, and run its first node",
+		Description: `The first NAME is this machine's. The command makes the cluster's authority and this node's
+identity, and prints a line to run on each further machine. Then it runs the agent, and
+takes the flags of "parley agent". The same command serves for each restart.
+
+The named machines are the issuers, which renew all certificates. "parley ca invite" adds
+other nodes.
+
+The authority is in ./ca if that has one, else in /etc/parley/ca for root, else in
+~/.local/state/parley/ca. No agent needs it, so it can be moved to another machine.
+
+The lines are secrets, so none is made if standard output is the agent's log. For a service
+or a container, run the command with --setup first.`,
+		Examples: `
+$ parley init host1 host2 host3  # until Ctrl-C`,
+		Headings: agentCommand().Headings,
+		Rewrite:  bareLeaf,
+		Options:  command.New[initOptions],
+	}
+}
+
+type initOptions struct {
+	agentOptions
+	ca    string
+	seeds []string
+
+	outputIsLog bool
+}
+
+func (o *initOptions) Flags(f *command.Flags) {
+	f.String(&o.ca, "ca", "`DIRECTORY` of the authority").CommandLineOnly()
+	seedFlag(f, &o.seeds).CommandLineOnly()
+	o.agentOptions.Flags(f)
+}
+
+func (o *initOptions) Run(ctx context.Context, c *command.Call) error {
+	if err := o.checkArgs(c); err != nil {
+		return err
+	}
+	o.name = c.Arg(0)
+	o.founder = o
+	o.outputIsLog = isLog(c, !o.setup)
+	return o.agentOptions.Run(ctx, c)
+}
+
+func (o *initOptions) checkArgs(c *command.Call) error {
+	for i, name := range c.Args {
+		if err := codec.ValidName(name); err != nil {
+			return usage(`init takes the names of single machines: %v`, err)
+		}
+		if slices.Contains(c.Args[:i], name) {
+			return usage("%s is named twice", name)
+		}
+	}
+	if o.name != "" && o.name != c.Arg(0) {
+		return usage("--name is %s, and the first NAME is %s; omit --name", quote(o.name), c.Arg(0))
+	}
+	if slices.ContainsFunc(slices.Concat(o.join, o.retryJoin), command.IsInvitation) {
+		return usage(`init begins a new cluster; an invitation is for "parley agent --join"`)
+	}
+	return nil
+}
+
+// authorityDir returns where the other commands will look for the authority.
+func (o *initOptions) authorityDir(c *command.Call) (string, error) {
+	if dir := cmp.Or(o.ca, command.Unquote(c.Getenv("PARLEY_CA_CA"))); dir != "" {
+		return dir, nil
+	}
+	if hasFile(defaultAuthority, identity.FileAuthority) {
+		return defaultAuthority, nil
+	}
+	dir, err := statedir.Authority()
+	if err != nil {
+		return "", usage("there is no place for the authority: %v; give one with --ca", err)
+	}
+	return dir, nil
+}
+
+// found makes the authority and the node's identity.
+func (o *initOptions) found(ctx context.Context, c *command.Call) error {
+	dir, err := o.authorityDir(c)
+	if err != nil {
+		return err
+	}
+	if dir == statedir.SystemAuthority { // a service must be able to read its files beside the authority
+		_ = os.MkdirAll(filepath.Dir(dir), 0o755) // the next step reports a failure
+	}
+	if _, err := makeAuthority(dir, o.Cluster, identity.AuthorityConfig{}); err != nil && !errors.Is(err, fs.ErrExist) {
+		return fmt.Errorf("%w; --ca names another place", err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, officeTime)
+	defer cancel()
+	office, err := openOffice(ctx, c, dir, o.Cluster)
+	if err != nil {
+		return err
+	}
+	defer office.Close()
+	if err := office.Found(o.Identity, o.name, o.seeds); err != nil {
+		return err
+	}
+	c.Say("the authority is in %s; no agent needs it. Back it up.", dir)
+	return nil
+}
+
+// inviteAtStart has the agent invite once it knows its address, and what its cluster knows. It runs on after a failure.
+func (o *initOptions) inviteAtStart(ctx context.Context, c *command.Call, cfg *agent.Config) {
+	id, banner := cfg.Cluster.Security.Identity, cfg.Joined
+	cfg.Joined = func(info api.Info) {
+		banner(info)
+		if err := o.invite(ctx, c, id, info.Addr); err != nil {
+			c.Say("warning: %s", display.Line(err.Error()))
+		}
+	}
+	if dir, err := o.authorityDir(c); err == nil && len(cfg.Handlers) > 0 && hasFile(dir, identity.FileAuthorityKey) {
+		c.Say("warning: handlers run as this user, so they can read the authority in %s; move it to another user or machine", dir)
+	}
+}
+
+// invite prints a line for each further name that the cluster has never had. addr is this node's.
+func (o *initOptions) invite(ctx context.Context, c *command.Call, id *identity.Identity, addr string) error {
+	known := charter.Of(id).State()
+	if !known.Exists() {
+		return usage(`%s is an identity of a cluster that is run by files; "parley ca adopt" takes that over`, id.Dir())
+	}
+	names := uninvited(c, known)
+	if len(names) == 0 {
+		return nil
+	}
+	if o.outputIsLog {
+		c.Say(`standard output is a log, which must not have invitations; "parley ca invite --issuer %s" makes them`, strings.Join(names, " "))
+		return nil
+	}
+	dir, err := o.authorityDir(c)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, officeTime)
+	defer cancel()
+	office, err := openOffice(ctx, c, dir, id.Cluster())
+	if err != nil {
+		return err
+	}
+	defer office.Close()
+	terms := charter.Terms{Until: time.Now().Add(invitationTime), Issuer: true, Seeds: o.seeds}
+	invitations, err := office.InviteBeside(id, authority.Request{Terms: terms, Names: names, Reached: []string{addr}})
+	if err != nil {
+		return err
+	}
+	c.Say("Run each line on its machine. It admits one node, within an hour:")
+	var lines strings.Builder
+	for _, i := range invitations {
+		fmt.Fprintf(&lines, "  %s: %s %s\n", i.Name, o.joinCommand(), i.Reveal())
+	}
+	return c.Print(lines.String())
+}
+
+// uninvited returns the further names that the charter lacks. A restart must not void the lines that are under way.
+func uninvited(c *command.Call, known *charter.State) (names []string) {
+	conditions := make(map[string]charter.Condition)
+	for _, e := range known.List(time.Now()) {
+		conditions[e.Name] = e.Condition
+	}
+	for _, name := range c.Args[1:] {
+		switch conditions[name] {
+		case "":
+			names = append(names, name)
+		case charter.Invited, charter.Ended:
+			c.Say(`%s has not joined yet; "parley ca invite --issuer %[1]s" replaces its invitation`, name)
+		}
+	}
+	return names
+}
+
+// joinCommand returns what precedes an invitation, for a machine that is run like this one.
+func (o *initOptions) joinCommand() string {
+	line := "parley agent"
+	if o.setsUpService() {
+		line = "sudo parley agent --setup"
+	}
+	if o.Profile != string(cluster.LAN) {
+		line += " --profile " + o.Profile
+	}
+	return line + " --join"
+}
+
+// isLog reports whether standard output is the journal or, for a running agent, its log or that of its container.
+func isLog(c *command.Call, runsAgent bool) bool {
+	out, log := infoOf(c.Stdout), infoOf(c.Stderr)
+	switch {
+	case out == nil, display.IsTerminal(c.Stdout):
+		return false
+	case c.Getenv("JOURNAL_STREAM") != "" && out.Mode()&fs.ModeSocket != 0:
+		return true
+	}
+	return runsAgent && (os.Getpid() == 1 || os.SameFile(out, log))
+}
+
+// infoOf returns nil unless w is an open file.
+func infoOf(w io.Writer) (info fs.FileInfo) {
+	if file, ok := w.(*os.File); ok {
+		info, _ = file.Stat()
+	}
+	return info
+}

@@ -1,0 +1,120 @@
+package command
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/boundedfile"
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+// An invitation is a secret. Only the flags that are made for one accept it, and no error shows it.
+
+// SeedsOrInvitation is Seeds for a flag that also takes an invitation, or file:PATH with one. See [TakeInvitation].
+func (f *Flags) SeedsOrInvitation(field *[]string, name, usage string) Flag[[]string] {
+	seeds := f.Seeds(field, name, usage)
+	ofSeeds := seeds.d.normalize
+	seeds.d.takesInvitation = true
+	seeds.d.normalize = func(value string) (all []string, err error) {
+		if _, isFile := invitationFile(value); isFile {
+			return []string{value}, nil
+		}
+		if !charter.HasInvitation(value) {
+			return ofSeeds(value)
+		}
+		for _, part := range splitList(value) {
+			more := []string{part}
+			if charter.HasInvitation(part) {
+				_, err = charter.ParseInvitation(part)
+			} else {
+				more, err = ofSeeds(part)
+			}
+			if err != nil {
+				return nil, err
+			}
+			all = append(all, more...)
+		}
+		return all, nil
+	}
+	return seeds
+}
+
+// invitationFile returns the PATH of file:PATH. With a port in its place, "file" is a host.
+func invitationFile(value string) (path string, ok bool) {
+	path, ok = strings.CutPrefix(value, "file:")
+	first, _, _ := strings.Cut(path, ",")
+	return path, ok && strings.Trim(first, "0123456789") != ""
+}
+
+// IsInvitation reports whether a value of [Flags.SeedsOrInvitation] is no seed.
+func IsInvitation(value string) bool {
+	_, isFile := invitationFile(value)
+	return isFile || charter.HasInvitation(value)
+}
+
+// TakeInvitation divides the values of [Flags.SeedsOrInvitation]. The invitation is nil if there is none. The seeds
+// come with an error too, which matches fs.ErrNotExist for a missing file.
+func TakeInvitation(values []string) (invitation *charter.Invitation, seeds []string, err error) {
+	seeds = slices.DeleteFunc(slices.Clone(values), IsInvitation)
+	for _, value := range values {
+		if !IsInvitation(value) {
+			continue
+		}
+		next, err := readInvitation(value)
+		if err != nil {
+			return nil, seeds, api.NewFault(api.CodeUsage, "", err.Error(), err)
+		}
+		if invitation != nil && invitation.Grant() != next.Grant() {
+			return nil, seeds, Usage("there are two invitations, for %s and for %s; give one", invitation.Name, next.Name)
+		}
+		invitation = &next
+	}
+	return invitation, seeds, nil
+}
+
+func readInvitation(value string) (i charter.Invitation, err error) {
+	if charter.HasInvitation(value) {
+		return charter.ParseInvitation(value)
+	}
+	path, _ := invitationFile(value)
+	content, err := boundedfile.Read(path, 2*charter.MaxInvitation) // UTF-16
+	if err != nil {
+		return i, fmt.Errorf("the invitation cannot be read: %w", err)
+	}
+	text, err := DecodeText(content)
+	if len(invitationText.FindAllString(text, 2)) > 1 {
+		return i, fmt.Errorf("%s has several invitations; keep only the line for this node", path)
+	}
+	if err == nil {
+		i, err = charter.ParseInvitation(text)
+	}
+	if err != nil {
+		return i, fmt.Errorf("%s: %w", path, err)
+	}
+	return i, nil
+}
+
+const invitationPlace = `an invitation is the value of --join, for "parley agent" and "parley context add"`
+
+// invitationText matches an invitation, also across the line breaks that quoting has escaped.
+var invitationText = regexp.MustCompile(`(?i)parley1\+([\w=-]|\\+[rnt][ >]*)+`)
+
+// Conceal returns text without the invitations in it.
+func Conceal(text string) string { return invitationText.ReplaceAllString(text, "(an invitation)") }
+
+// concealUsage replaces the error about a command line, if it may quote a part of an invitation.
+func concealUsage(args []string, err error) error {
+	for _, arg := range args {
+		before, _, _ := strings.Cut(arg, ",")
+		if _, damaged := charter.ParseInvitation(before); damaged != nil && charter.HasInvitation(before) {
+			return Usage("%v, and put it in quotes if it has blanks or line breaks", damaged)
+		}
+	}
+	if charter.HasInvitation(err.Error()) && slices.ContainsFunc(args, charter.HasInvitation) {
+		return Usage("%s", invitationPlace)
+	}
+	return err
+}

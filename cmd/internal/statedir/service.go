@@ -1,0 +1,44 @@
+package statedir
+
+import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"os"
+	"os/user"
+	"strconv"
+)
+
+// ServiceIdentity is where the package's service has its identity.
+const ServiceIdentity = systemDir + "/" + Identity
+
+const serviceUser = "parley"
+
+// HasService reports whether the package's service is installed, and this user may set it up.
+func HasService() bool {
+	if _, err := os.Stat(systemDir + "/agent.toml"); err != nil || !usesSystemDir() {
+		return false
+	}
+	_, err := user.Lookup(serviceUser)
+	return err == nil
+}
+
+// PrepareService makes ServiceIdentity for the service's user, unless it exists. What root writes there gets that owner.
+func PrepareService() error {
+	account, err := user.Lookup(serviceUser)
+	if err != nil {
+		return err
+	}
+	uid, badUID := strconv.Atoi(account.Uid)
+	gid, badGID := strconv.Atoi(account.Gid)
+	if err := cmp.Or(badUID, badGID); err != nil {
+		return err
+	}
+	switch err := os.Mkdir(ServiceIdentity, 0o700); {
+	case errors.Is(err, fs.ErrExist):
+		return nil
+	case err != nil:
+		return err
+	}
+	return os.Lchown(ServiceIdentity, uid, gid)
+}

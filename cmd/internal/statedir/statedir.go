@@ -1,0 +1,102 @@
+// Package statedir has the default places of an authority, and of the nodes that begin with "parley init" or an
+// invitation. None depends on the working directory.
+package statedir
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/user"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/filelock"
+	"github.com/parley-mesh/parley/internal/durable"
+)
+
+// Identity is the name of a node's identity in its data directory.
+const Identity = "identity"
+
+const (
+	variable  = "XDG_STATE_HOME"
+	systemDir = "/etc/parley"
+)
+
+// root returns the directory of this user's state.
+func root() (string, error) {
+	if dir := os.Getenv(variable); filepath.IsAbs(dir) {
+		return filepath.Join(dir, "parley"), nil
+	}
+	home, err := os.UserHomeDir()
+	if err != nil { // as under cloud-init
+		account, unknown := user.Current()
+		if unknown != nil || account.HomeDir == "" {
+			return "", fmt.Errorf("this user has no home directory, and %s is not set", variable)
+		}
+		home = account.HomeDir
+	}
+	return filepath.Join(home, ".local", "state", "parley"), nil
+}
+
+// usesSystemDir reports whether this is root, who has chosen no other place.
+func usesSystemDir() bool { return os.Geteuid() == 0 && !filepath.IsAbs(os.Getenv(variable)) }
+
+// SystemAuthority is the place of root's authority.
+const SystemAuthority = systemDir + "/ca"
+
+// Authority returns the place of this user's authority.
+func Authority() (string, error) {
+	if usesSystemDir() {
+		return SystemAuthority, nil
+	}
+	dir, err := root()
+	return filepath.Join(dir, "ca"), err
+}
+
+// Node returns the data directory of a node.
+func Node(cluster, name string) (string, error) {
+	dir, err := root()
+	return filepath.Join(dir, "nodes", cluster, name), err
+}
+
+// OfPattern returns the data directory of one of a pattern's nodes, whose name is still to be chosen.
+func OfPattern(cluster, pattern, which string) (string, error) {
+	return Node(cluster, strings.ReplaceAll(pattern, "*", "+")+"+"+which) // no node's name has a plus sign
+}
+
+// DataOf returns the default data directory that an identity lies in, or "".
+func DataOf(identity string) string {
+	identity, _ = filepath.Abs(identity) // an empty result lies in none
+	data := filepath.Dir(identity)
+	nodes, err := Node("", "")
+	if err != nil || filepath.Base(identity) != Identity || filepath.Dir(filepath.Dir(data)) != nodes {
+		return ""
+	}
+	return data
+}
+
+// Slot is the data directory of one of the agents that a machine runs with the same pattern.
+type Slot struct {
+	*filelock.Lock
+	Dir    string
+	Number int // from 1
+}
+
+const maxSlots = 1000
+
+// TakeSlot locks the first slot that no agent uses. So a restart finds an identity and its outbox again.
+func TakeSlot(cluster, pattern string) (s Slot, err error) {
+	for s.Number = 1; s.Number <= maxSlots; s.Number++ {
+		if s.Dir, err = OfPattern(cluster, pattern, strconv.Itoa(s.Number)); err != nil {
+			return s, err
+		}
+		if err := durable.MkdirAll(s.Dir, 0o700); err != nil {
+			return s, err
+		}
+		if s.Lock, err = filelock.Acquire(s.Dir + ".lock"); !errors.Is(err, filelock.ErrLocked) {
+			return s, err
+		}
+	}
+	return s, fmt.Errorf("%d agents of %s run here already", maxSlots, pattern)
+}
