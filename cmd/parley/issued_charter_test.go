@@ -51,6 +51,7 @@ func TestIssueBesideACharter(t *testing.T) {
 	h.says(0, []string{"automatic", "issuers", "(published)"}, "info", "--agent", "node1")
 	h.says(0, []string{"(published)"}, "reload", "--agent", "node2")
 	h.says(0, []string{"An issuer is alive", "All nodes have one charter"}, "doctor", "--agent", "node2", "--timeout", "1m")
+	h.says(1, []string{"parley ca revoke"}, "keys", "rotate", "--agent", "node1")
 	h.says(8, []string{"parley ca policy FILE"}, "send", "--agent", "node2", "--timeout", "1m", "node1", "x")
 
 	h.says(1, []string{"parley ca invite lost"}, "ca", "issue", "lost")

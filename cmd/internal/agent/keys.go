@@ -33,6 +33,10 @@ func (a *Agent) Keys(ctx context.Context, change api.KeyChange) (r api.KeyReport
 	default:
 		return r, api.NewFault(api.CodeUsage, "", "keys can be listed, added, used, removed and rotated, and not "+display.Word(change.Do), nil)
 	}
+	hasCharter := senderOf(a.Cluster).hasCharter
+	if err != nil && hasCharter { // the error says what replaces the key there
+		return r, api.NewFault(api.CodeUsage, "", "keys "+change.Do+" failed: "+err.Error(), err)
+	}
 	if err != nil {
 		return r, keysFault(change, nodes, err)
 	}
@@ -49,7 +53,7 @@ func (a *Agent) Keys(ctx context.Context, change api.KeyChange) (r api.KeyReport
 		}
 	}
 	slices.SortFunc(r.Nodes, func(a, b api.NodeKeys) int { return strings.Compare(a.Node, b.Node) })
-	if !senderOf(a.Cluster).hasCharter { // with one, nobody has the key without the revocations
+	if !hasCharter { // with one, nobody has the key without the revocations
 		r.Warnings = revocationWarnings(nodes.Revocations(), r.Nodes)
 	}
 	return r, nil
