@@ -53,6 +53,7 @@ func (j *joiner) rejoin() {
 			return
 		}
 		j.remember()
+		n.homes.seekSecondOpinion()
 		if time.Now().Before(next) || n.transport.Hidden.Load() {
 			continue
 		}

@@ -8,10 +8,15 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/recall"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/share"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/trust"
 )
 
@@ -121,14 +126,27 @@ func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join fun
 	case *trust.RenewalError:
 		return err
 	}
-	prolong()
+	mlnet.Restart(ctx)
 	err := join()
-	switch {
-	case err == nil && greeting == trust.ErrEarlierRelease && !n.gate.IsOpen():
+	if err == nil && greeting == trust.ErrEarlierRelease && !n.gate.IsOpen() {
 		n.revocations.askAt(ctx, addr)
-	case greeting == nil && n.settings.hasCharter() && errors.As(err, new(*CertificateError)):
-		// Both know each other as members, so a renewal or a clock that is set will end this.
-		return errors.New(err.Error())
+	}
+	if errors.As(err, new(*CertificateError)) {
+		return j.explainByGreeting(err, greeting)
+	}
+	return err
+}
+
+// explainByGreeting corrects the error of a join that has failed over a certificate.
+func (j *joiner) explainByGreeting(err, greeting error) error {
+	n := j.node
+	refusal, refused := greeting.(*trust.Refusal)
+	if refused && (errors.Is(err, charter.ErrUnknownGrant) || errors.Is(err, charter.ErrUnknownIssuer)) {
+		// This node cannot check the peer only because that has not given it the charter.
+		err = explainRejection(n.identity, mlnet.TextRejected+refusal.Reason)
+	}
+	if n.settings.hasCharter() && (greeting == nil || errors.Is(greeting, identity.ErrRevoked)) {
+		return errors.New(err.Error()) // not permanent: a renewal, a clock that is set or another seed will end it
 	}
 	return err
 }
@@ -164,4 +182,27 @@ func (j *joiner) awaitInquiry(ctx context.Context) error {
 		return alive[addr] || others > 0 && !slices.ContainsFunc(remembered, func(m recall.Member) bool { return m.Addr == addr })
 	})...)
 	return n.gate.Await(ctx)
+}
+
+// secondOpinions is how often a leaf with one home greets another member.
+var secondOpinions = pace.Rate{Every: 30 * time.Second, Burst: 1}
+
+// seekSecondOpinion is for a leaf that hears everything through one home, which would not pass on its own revocation.
+func (h *homes) seekSecondOpinion() {
+	n := h.node
+	var home string
+	n.mu.RLock()
+	if len(h.lodgings) == 1 {
+		home = h.lodgings[0].name
+	}
+	n.mu.RUnlock()
+	if home == "" || !n.limiter.Allow("second opinion", secondOpinions) {
+		return
+	}
+	others := slices.DeleteFunc(n.records(), func(r *roster.Record) bool {
+		return r.Leaf || r.Name == home || r.Status == roster.Left
+	})
+	if len(others) > 0 {
+		n.trust.Consult(n.ways.dialAddr(others[rand.IntN(len(others))]))
+	}
 }

@@ -49,6 +49,7 @@ type store struct {
 	unusable map[string]error
 	stored   milestone
 	unstored error
+	carried  Bundle
 }
 
 // milestone is what is worth a write. The renewals of other nodes are not, and go along with the next one.
@@ -79,6 +80,14 @@ func (h *Holder) UseDataDir(dir string) {
 			h.readFiles()
 		}
 	})
+}
+
+// TakeCarried returns, once, the news that a copy of FileSigned has brought. No other node may have it yet.
+func (h *Holder) TakeCarried() (news Bundle) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	news, h.store.carried = h.store.carried, Bundle{}
+	return news
 }
 
 // Problems returns why files cannot be read, and why the state is on no disk.
@@ -138,8 +147,9 @@ func (h *Holder) take(text []byte, from provenance) (complete bool, err error) {
 	if err := Decode(text, &f); err != nil {
 		return false, err
 	}
-	_, err = h.merge(f.Bundle, from)
+	news, err := h.merge(f.Bundle, from)
 	if from == fromAnybody {
+		h.store.carried = news
 		return false, err
 	}
 	if len(f.Seeds) > 0 && validSeeds(f.Seeds) == nil {

@@ -74,16 +74,32 @@ type outcome struct {
 	name string            // of peer, if that is a member
 }
 
-// greet swaps what this node and another lack. connected, if not nil, is told of the handshake.
-func (k *Keeper) greet(ctx context.Context, to Contact, h hello, connected func(*x509.Certificate)) (o outcome, err error) {
-	c, err := open(ctx, k.node.Dial, to, k.id.TLS())
+// progress is how far a greeting has come. It tells a far node from a silent one.
+type progress struct {
+	trip      time.Duration     // that the dial has taken
+	connected *x509.Certificate // the peer's, after the handshake
+}
+
+// handshakeTime returns how long the dial and the handshake may take together.
+func (p progress) handshakeTime(patience time.Duration) time.Duration {
+	const trips = 5 // two are needed
+	return max(patience, trips*p.trip)
+}
+
+// greet swaps what this node and another lack.
+func (k *Keeper) greet(ctx context.Context, to Contact, h hello, note func(progress)) (o outcome, err error) {
+	dial := func(ctx context.Context, to Contact) (net.Conn, error) {
+		begun := time.Now()
+		conn, err := k.node.Dial(ctx, to)
+		note(progress{trip: time.Since(begun)})
+		return conn, err
+	}
+	c, err := open(ctx, dial, to, k.id.TLS())
 	if err != nil {
 		return o, cmp.Or(context.Cause(ctx), err)
 	}
 	defer c.end()
-	if connected != nil {
-		connected(c.peer)
-	}
+	note(progress{connected: c.peer})
 	h.Knows = k.knowledge()
 	h.Register = h.Register || k.isIssuer()
 	o.answer, err = c.ask(h)
@@ -161,7 +177,7 @@ func (k *Keeper) updateFor(known *charter.State, theirs knowledge, wholeRegister
 	return u
 }
 
-// ErrNoAnswer means that a node has not completed the handshake within Config.Patience.
+// ErrNoAnswer means that a node has not completed the handshake in time.
 var ErrNoAnswer = errors.New("it does not answer")
 
 // greetBriefly is greet for a node that may be dead or frozen.
@@ -171,5 +187,9 @@ func (k *Keeper) greetBriefly(ctx context.Context, to Contact, h hello, patience
 	defer context.AfterFunc(k.ctx, func() { cancel(context.Cause(k.ctx)) })()
 	silence := time.AfterFunc(patience, func() { cancel(ErrNoAnswer) })
 	defer silence.Stop()
-	return k.greet(ctx, to, h, func(*x509.Certificate) { silence.Stop() })
+	return k.greet(ctx, to, h, func(p progress) {
+		if silence.Stop() && p.connected == nil {
+			silence.Reset(p.handshakeTime(patience) - p.trip)
+		}
+	})
 }

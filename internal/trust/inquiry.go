@@ -42,13 +42,13 @@ type inquiry struct {
 
 // attempt is one greeting, or a join whose seeds are still to come. inquiries.mu guards it until done is closed.
 type attempt struct {
-	addr      netip.AddrPort // zero for a join
-	began     time.Time
-	connected *x509.Certificate
-	ended     time.Time
-	outcome   outcome
-	err       error
-	done      chan struct{}
+	addr  netip.AddrPort // zero for a join
+	began time.Time
+	progress
+	ended   time.Time
+	outcome outcome
+	err     error
+	done    chan struct{}
 }
 
 // change runs f under the lock, and has the inquiry look again.
@@ -107,9 +107,9 @@ func (q *inquiries) ask(addr netip.AddrPort) (a *attempt) {
 		}
 		a, isNew = q.add(addr), true
 	})
-	connected := func(cert *x509.Certificate) { q.change(func() { a.connected = cert }) }
+	note := func(p progress) { q.change(func() { a.progress = p }) }
 	greet := func() {
-		o, err := k.catchUpAt(k.ctx, Contact{Addr: addr}, connected)
+		o, err := k.catchUpAt(k.ctx, Contact{Addr: addr}, note)
 		q.finish(a, o, err)
 	}
 	if isNew && !k.node.Go(greet) {
@@ -214,10 +214,10 @@ func (k *Keeper) BeginJoin() (end func()) {
 	return func() { q.finish(a, outcome{}, nil) }
 }
 
-// Greet precedes a join at addr. progress is called now and then while the node there is answering.
+// Greet precedes a join at addr. prolong is called now and then while the node there is answering.
 //
 // Errors: *DialError, *RenewalError, *Refusal, ErrEarlierRelease, the cause of ctx, and those of TLS.
-func (k *Keeper) Greet(ctx context.Context, addr netip.AddrPort, progress func()) error {
+func (k *Keeper) Greet(ctx context.Context, addr netip.AddrPort, prolong func()) error {
 	q := &k.inquiries
 	a := q.ask(addr)
 	for {
@@ -226,16 +226,19 @@ func (k *Keeper) Greet(ctx context.Context, addr netip.AddrPort, progress func()
 			return a.err
 		case <-ctx.Done():
 			return context.Cause(ctx)
-		case <-time.After(k.cfg.Grace):
+		case <-time.After(k.cfg.Grace / 4):
 		}
 		q.mu.Lock()
-		connected := a.connected != nil
+		answering := a.connected != nil || time.Since(a.began) < a.handshakeTime(0)
 		q.mu.Unlock()
-		if connected {
-			progress()
+		if answering {
+			prolong()
 		}
 	}
 }
+
+// Consult greets the node at addr, and does not wait.
+func (k *Keeper) Consult(addr netip.AddrPort) { k.inquiries.ask(addr) }
 
 // Answered returns where members have answered the latest inquiry.
 func (k *Keeper) Answered() []netip.AddrPort {

@@ -122,7 +122,7 @@ func (k *Keeper) Start() {
 	k.ring.follow()
 	k.node.Go(k.inquiries.run)
 	k.node.Go(k.keepRenewed)
-	k.node.Go(k.keepGossipKey)
+	k.node.Go(k.keepUp)
 }
 
 // take merges what a peer or an authority has sent, and passes the news on.

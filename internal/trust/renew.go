@@ -2,7 +2,6 @@ package trust
 
 import (
 	"context"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"slices"
@@ -15,7 +14,8 @@ import (
 
 // renewals is the state of this node's own.
 type renewals struct {
-	turn    chan struct{} // the lock
+	turn    chan struct{}             // the lock
+	noticed atomic.Pointer[time.Time] // that a new charter has made the certificate due
 	failure atomic.Pointer[error]
 }
 
@@ -30,12 +30,21 @@ func (k *Keeper) due() (at time.Time, renews bool) {
 	case known.Adopted(k.id.Name(), cert) == nil:
 		return at, false
 	}
-	// A pass that a new charter has made due waits until all nodes have that charter, and can check its successor.
-	settled := known.Charter().Stamp.Time().Add(k.settleTime())
-	if at.IsZero() && time.Until(settled) <= k.settleTime() && k.Invalid() == nil {
-		at = settled
+	if !at.IsZero() || k.Invalid() != nil {
+		k.renewals.noticed.Store(nil)
+		return at, true
 	}
-	return at, true
+	// A new charter has made it due. It waits until all nodes have that charter, and can check its successor.
+	// A command would never see that time, and goes by the authority's clock.
+	if k.cfg.Observer && time.Since(known.Charter().Stamp.Time()).Abs() > k.settleTime() {
+		return at, true
+	}
+	noticed := k.renewals.noticed.Load()
+	if noticed == nil {
+		noticed = new(time.Now())
+		k.renewals.noticed.Store(noticed)
+	}
+	return noticed.Add(k.settleTime()), true
 }
 
 // settleTime is how long news takes to reach all nodes, generously.
@@ -137,8 +146,8 @@ func (e *RenewalError) Error() string {
 
 // catchUpAt greets a node before a join or after a sleep. It renews through that node if that cannot wait: without a
 // valid certificate, or in a command, which may end soon.
-func (k *Keeper) catchUpAt(ctx context.Context, to Contact, connected func(*x509.Certificate)) (outcome, error) {
-	o, err := k.greet(ctx, to, hello{}, connected)
+func (k *Keeper) catchUpAt(ctx context.Context, to Contact, note func(progress)) (outcome, error) {
+	o, err := k.greet(ctx, to, hello{}, note)
 	switch {
 	case o.name == "" || !k.isDue():
 	case k.Invalid() != nil:

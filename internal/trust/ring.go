@@ -111,15 +111,16 @@ func (r *ring) borrow(answers []attempt) {
 	}
 }
 
-// keepGossipKey follows the charter's key until the node stops. It greets a member while it lacks that key, and when
+// keepUp follows the charter and its key until the node stops. It greets a member while it lacks that key, and when
 // packets come that it cannot read: each revocation replaces the key, so the node may have missed one.
-func (k *Keeper) keepGossipKey() {
+func (k *Keeper) keepUp() {
 	fetches := await.Backoff{Min: k.cfg.Grace / 4, Max: 5 * k.cfg.Patience}
 	doubts := await.Backoff{Min: k.cfg.Patience, Max: 30 * k.cfg.Patience} // a revoked node may send for ever
 	var foreign uint64
 	var rested time.Time
 	for {
 		changed := k.holder.Changed()
+		k.spread(k.holder.TakeCarried())
 		k.ring.follow()
 		next := time.After(k.cfg.Patience)
 		switch known := k.holder.State(); {

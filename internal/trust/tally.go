@@ -97,7 +97,7 @@ func (t *tally) needsRepeating(a attempt) bool {
 	case failed:
 		return len(t.listed) > 0 && t.now.Sub(a.began) >= t.grace
 	}
-	return len(t.listed) > 0 && t.now.Sub(a.began) >= t.patience
+	return len(t.listed) > 0 && t.now.Sub(a.began) >= a.handshakeTime(t.patience)
 }
 
 // isEnough reports whether the gate may open. The first answer starts no clock, since it may be the thief's.
@@ -113,5 +113,5 @@ func (t *tally) isEnough() bool {
 
 // isAwaited reports whether an attempt may still bring news. A member that is answering gets its time.
 func (t *tally) isAwaited(a attempt) bool {
-	return a.ended.IsZero() && (t.now.Sub(a.began) < t.patience || t.nameOf(a.connected) != "")
+	return a.ended.IsZero() && (t.now.Sub(a.began) < a.handshakeTime(t.patience) || t.nameOf(a.connected) != "")
 }

@@ -11,9 +11,10 @@ import (
 // timeLimit is the time of a context of WithinTrips.
 type timeLimit struct {
 	trips int
-	begun time.Time
+	least time.Duration
 
 	mu    sync.Mutex
+	begun time.Time
 	timer *time.Timer
 	limit time.Duration // from begun on
 	trip  time.Duration // of the latest stream
@@ -28,7 +29,7 @@ var ErrNoAnswer = errors.New("no answer")
 // dialed, whichever is later. Its cause says so.
 func WithinTrips(ctx context.Context, limit time.Duration, trips int) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	l := &timeLimit{trips: trips, begun: time.Now(), limit: limit}
+	l := &timeLimit{trips: trips, least: limit, begun: time.Now(), limit: limit}
 	l.timer = time.AfterFunc(limit, func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -43,7 +44,20 @@ func WithinTrips(ctx context.Context, limit time.Duration, trips int) (context.C
 // Prolong lets a context of WithinTrips last for at least d from now on. It is for work that progresses.
 func Prolong(ctx context.Context, d time.Duration) {
 	if l, ok := ctx.Value(limitKey{}).(*timeLimit); ok {
+		l.mu.Lock()
+		defer l.mu.Unlock()
 		l.raise(time.Since(l.begun) + d)
+	}
+}
+
+// Restart gives a context of WithinTrips its whole time again, after a step that does not count.
+func Restart(ctx context.Context) {
+	if l, ok := ctx.Value(limitKey{}).(*timeLimit); ok {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		left := l.limit - time.Since(l.begun)
+		l.begun, l.limit = time.Now(), left
+		l.raise(l.least)
 	}
 }
 
@@ -61,14 +75,13 @@ func RoundTripOf(ctx context.Context) time.Duration {
 // fitTrips takes the round trip of a stream.
 func (l *timeLimit) fitTrips(took time.Duration) {
 	l.mu.Lock()
+	defer l.mu.Unlock()
 	l.trip = min(took, maxRoundTrip)
-	l.mu.Unlock()
 	l.raise((time.Duration(l.trips) * min(took, maxRoundTrip)).Round(100 * time.Millisecond))
 }
 
+// raise never shortens the time. l.mu is held.
 func (l *timeLimit) raise(limit time.Duration) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
 	if limit > l.limit {
 		l.limit = limit
 		l.timer.Reset(limit - time.Since(l.begun))

@@ -62,7 +62,8 @@ func TestRevocationSpreadsByItself(t *testing.T) {
 		w.within(20*time.Second, "the node that was away has the list", revoke(1, away))
 		joiner := w.prepareSecured("joiner")
 		must(t, joiner.Join(t.Context()))
-		w.within(5*time.Second, "a joiner has the list", revoke(1, joiner))
+		w.within(0, "a joiner has the list", revoke(1, joiner))
+		time.Sleep(15 * time.Second) // until all list each other
 
 		_, err = a.Cluster.PublishRevocations(t.Context(), w.sign("# nobody", first))
 		must(t, err)

@@ -1,0 +1,149 @@
+package charter
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestStolenIssuerAdmitsNobody(t *testing.T) {
+	w := newTown(t)
+	alice, aliceKey := w.admit(w.invite("alice", false), "alice")
+	worker, _ := w.admit(w.invite("w-*", false), "w-1")
+	unused, thief := w.invite("bob", false), KeyOf(newKey().Public())
+	s := w.desk.State()
+	for _, p := range []*Pass{alice, worker} {
+		w.expect(s, forge(*p, w.host, func(*Pass) {}), nil)
+		w.expect(s, forge(*p, aliceKey, func(*Pass) {}), ErrUnknownIssuer)
+		w.expect(s, forge(*p, aliceKey, func(p *Pass) { p.issuer = alice.issuer }), ErrForged)
+		for _, change := range []func(*Pass){
+			func(p *Pass) { p.Key = thief },
+			func(p *Pass) { p.Name = "w-2" },
+			func(p *Pass) { p.Tags = []string{"role=admin"} },
+			func(p *Pass) { p.Tags = nil },
+			func(p *Pass) { p.admission = nil },
+			func(p *Pass) { p.Name, p.Grant = "bob", unused.Grant() },
+			func(p *Pass) { p.Name, p.Grant, p.Tags = "host", s.named["host"], nil },
+			func(p *Pass) { p.Key, p.Grant, p.Tags = KeyOf(w.host.Public()), s.named["host"], nil },
+		} {
+			forged := forge(*p, w.host, change)
+			w.expect(s, forged, ErrForged)
+			if role, _ := s.Recognize(forged); merged(s, entry(forged)) != s || role == Member {
+				t.Errorf("%+v is registered or recognized", forged)
+			}
+		}
+	}
+	w.expect(s, unused.Apply("bob", thief), ErrUnknownIssuer)
+
+	asAuthority := w.copy()
+	asAuthority.authority.Key = w.host
+	if _, err := asAuthority.Sign(); err != ErrNotSigned {
+		t.Errorf("an issuer's charter: %v", err)
+	}
+}
+
+func TestRevocationGoesByNoClock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { // all within one millisecond
+		w := newTown(t)
+		stolen, _ := w.admit(w.invite("laptop", false), "laptop")
+		unaware := w.desk.State()
+		check(w.desk.Revoke("laptop"))
+		replacement, _ := w.admit(w.invite("laptop", false), "laptop")
+		renewed := must(unaware.Issue(stolen, w.host, time.Now().Add(Lifetime)))
+		s := w.desk.State()
+		w.expect(s, renewed, ErrRevoked)
+		w.expect(s, replacement, nil)
+		if !s.Revokes("laptop", renewed.Serial()) || s.Revokes("laptop", replacement.Serial()) || !s.Revokes("laptop", "4f2a") {
+			t.Error("an open connection is judged otherwise than its certificate")
+		}
+	})
+}
+
+func TestFormerIssuer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newTown(t)
+		spent, unused := w.invite("alice", false), w.invite("bob", false)
+		alice, _ := w.admit(spent, "alice")
+		time.Sleep(2 * closeAfter)
+		check(w.desk.Learn(entry(alice).Encode()))
+		check(w.desk.Revoke("host"))
+		w.desk.CloseUnused()
+		later := w.invite("carol", false)
+		s := w.desk.State()
+
+		until := must(s.Check(forge(*alice, w.host, func(p *Pass) { p.until += 1e9 })))
+		if time.Until(until) > Lifetime+time.Second || !s.RenewAt(alice).IsZero() {
+			t.Errorf("its passes last until %v, and are renewed at %v", until, s.RenewAt(alice))
+		}
+		for want, i := range map[error]Invitation{ErrSpent: spent, ErrEnded: unused, ErrUnknownIssuer: later} {
+			w.expect(s, forge(*i.Apply(i.Name, KeyOf(newKey().Public())), w.host, func(p *Pass) { p.Tags = alice.Tags }), want)
+		}
+	})
+}
+
+func TestForksNeedBothSecrets(t *testing.T) {
+	w := newTown(t)
+	other := w.copy()
+	check(w.desk.Revoke("x"))
+	check(other.Revoke("y"))
+	one, two := signed(w.desk), signed(other)
+	key := w.node(one, two).GossipKey()
+	for _, revoked := range []*State{w.node(one), w.node(two), w.node(one, two.Public()), w.node(two, one.Public())} {
+		if bytes.Equal(revoked.GossipKey(), key) {
+			t.Error("one side's secret gives the key")
+		}
+	}
+	if s := w.node(one.Public(), Bundle{Secrets: two.Secrets}); !s.LacksGossipKey() || len(s.secrets) > 0 {
+		t.Error("a secret was kept without its edition")
+	}
+	check(other.Learn(one.Public().Encode()))
+	if s := w.node(one, two, signed(other)); s.Forked() || s.GossipKey() == nil || bytes.Equal(s.GossipKey(), w.node(two).GossipKey()) {
+		t.Error("the edition that unites them has no key of its own")
+	}
+}
+
+func TestFirstHandoverStays(t *testing.T) {
+	w := newTown(t)
+	thief, racer := w.copy(), w.copy()
+	check(w.desk.HandOver(newAuthority()))
+	check(thief.HandOver(newAuthority()))
+	check(racer.Revoke("host"))
+	s := w.node(signed(w.desk))
+	for _, d := range []*Desk{thief, racer} {
+		if next, _, err := s.Merge(signed(d)); next != s || err != ErrReplaced {
+			t.Errorf("got %v", err)
+		}
+	}
+	if err := racer.Learn(s.Beyond(nil).Encode()); !errors.Is(err, ErrReplaced) {
+		t.Errorf("a copy of the old authority is told %v", err)
+	}
+}
+
+func TestRenewalIsASmallChange(t *testing.T) {
+	const nodes = 200
+	w := newTown(t)
+	var invitations []Invitation
+	for i := range nodes {
+		invitations = append(invitations, must(w.desk.Invite(Terms{Name: fmt.Sprint("node", i), Until: time.Now().Add(time.Hour)})))
+	}
+	s := w.node(signed(w.desk))
+	var p *Pass
+	for _, i := range invitations {
+		p, _ = w.admit(i, i.Name)
+		s = merged(s, entry(p))
+	}
+	next := merged(s, entry(must(s.Issue(p, w.host, time.Now().Add(Lifetime/10)))))
+	diff := next.Beyond(s.Summary())
+	if len(diff.Editions) > 0 || len(diff.Passes) > nodes/8 || next.Rulings() != s.Rulings() || len(next.Essentials(nil).Passes) > 0 {
+		t.Errorf("it takes %d editions and %d passes, or empties the caches", len(diff.Editions), len(diff.Passes))
+	}
+	if next == s || !bytes.Equal(merged(s, diff).Summary(), next.Summary()) {
+		t.Error("the difference lacks the renewal")
+	}
+	if again := must(s.Issue(p, w.host, time.Now().Add(time.Minute))); merged(s, entry(again)) != s {
+		t.Error("a node that keeps asking keeps the cluster busy")
+	}
+}

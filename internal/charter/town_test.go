@@ -1,0 +1,96 @@
+package charter
+
+import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/x509"
+	"math/big"
+	"testing"
+	"time"
+)
+
+// town is a cluster without a network. Its first node, "host", is an issuer.
+type town struct {
+	t         testing.TB
+	authority Authority
+	desk      *Desk
+	host      ed25519.PrivateKey
+}
+
+func must[T any](value T, err error) T {
+	check(err)
+	return value
+}
+
+func check(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
+
+func newKey() ed25519.PrivateKey { return ed25519.NewKeyFromSeed(randomBytes(ed25519.SeedSize)) }
+
+func newAuthority() Authority {
+	key := newKey()
+	template := &x509.Certificate{SerialNumber: big.NewInt(1), IsCA: true, BasicConstraintsValid: true}
+	der := must(x509.CreateCertificate(rand.Reader, template, template, key.Public(), key))
+	return Authority{"shop", must(x509.ParseCertificate(der)), key}
+}
+
+func newTown(t testing.TB) *town {
+	w := &town{t: t, authority: newAuthority(), host: newKey()}
+	w.desk = NewDesk(w.authority)
+	must(w.desk.Admit("host", KeyOf(w.host.Public()), nil))
+	check(w.desk.SetIssuer("host", true))
+	must(w.desk.Sign())
+	return w
+}
+
+func signed(d *Desk) Bundle { return must(ParseBundle(must(d.Sign()))) }
+
+// copy returns another desk that knows what the town's does.
+func (w *town) copy() *Desk {
+	d := NewDesk(w.authority)
+	check(d.Learn(w.desk.State().Beyond(nil).Encode()))
+	return d
+}
+
+func (w *town) invite(name string, issuer bool) Invitation {
+	terms := Terms{Name: name, Issuer: issuer, Tags: map[string]string{"role": "guest"}, Until: time.Now().Add(time.Hour), Seeds: []string{"host:7946"}}
+	defer signed(w.desk)
+	return must(w.desk.Invite(terms))
+}
+
+func (w *town) admit(i Invitation, name string) (*Pass, ed25519.PrivateKey) {
+	key := newKey()
+	return must(w.desk.State().Issue(i.Apply(name, KeyOf(key.Public())), w.host, time.Now())), key
+}
+
+// node returns the state of a node that has got the bundles.
+func (w *town) node(bundles ...Bundle) *State {
+	return merged(NewState("shop", []*x509.Certificate{w.authority.Certificate}), bundles...)
+}
+
+func merged(s *State, bundles ...Bundle) *State {
+	for _, b := range bundles {
+		s, _, _ = s.Merge(b)
+	}
+	return s
+}
+
+func entry(p *Pass) Bundle { return Bundle{Passes: [][]byte{p.Bytes()}} }
+
+// forge signs whatever it is given, as the thief of an issuer would.
+func forge(p Pass, issuer ed25519.PrivateKey, change func(*Pass)) *Pass {
+	p.issuer = KeyOf(issuer.Public()).id()
+	change(&p)
+	p.signature = ed25519.Sign(issuer, p.signed())
+	return &p
+}
+
+func (w *town) expect(s *State, p *Pass, want error) {
+	w.t.Helper()
+	if _, err := s.Check(p); err != want {
+		w.t.Errorf("%s: got %v, want %v", p.Name, err, want)
+	}
+}

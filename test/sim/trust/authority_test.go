@@ -1,0 +1,103 @@
+package trust
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/trust"
+)
+
+func TestAdoptionWithoutDowntime(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		short := identity.Leaf{Key: identity.P256, Lifetime: time.Minute, Tags: map[string]string{"role": "old"}}
+		a := w.withFiles("a", short).on()
+		readOnly, away := w.withFiles("read-only", short, a), w.withFiles("away", short, a)
+		must(t, os.Mkdir(filepath.Join(readOnly.cfg.Identity, charter.FileTrust), 0o700)) // also for root
+		leaf, byHand := w.withFiles("leaf", short, a).behindNAT().on(), w.withFiles("by-hand", identity.Leaf{}, a).on()
+		stop := w.keepTalking(200*time.Millisecond, a, readOnly.on(), leaf, byHand)
+		defer stop()
+
+		unconfirmed := w.decide(w.desk, a, func() error {
+			for _, m := range []*machine{a, readOnly, leaf, away} {
+				id, err := identity.Load(m.cfg.Identity)
+				must(t, err)
+				must(t, w.desk.Adopt(id.Certificate()))
+			}
+			return w.desk.SetIssuer("a", true)
+		})
+		time.Sleep(80 * time.Second)
+		stop()
+		if unconfirmed != nil || byHand.status().Renews {
+			t.Errorf("unconfirmed: %v; by-hand: %+v", unconfirmed, byHand.status())
+		}
+		readOnly.off()
+		w.talk(a, readOnly.on(), away.on(), byHand, w.invited(w.invite("new", byHand)).on())
+		if _, self, _ := identity.PeerOf(away.Cluster.Identity().Certificate()); self.Tags["role"] != "old" {
+			t.Errorf("after its renewal it is %v", self)
+		}
+	})
+}
+
+func TestNewAuthority(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		hosts := w.found("a", "b")
+		a := hosts[0]
+		away, earlier := w.invited(w.invite("away", a)).on(), w.invite("earlier", a)
+		must(t, away.Shutdown(t.Context()))
+		thief := w.copyOfAuthority()
+		must(t, thief.Learn(trust.Of(a.Cluster).Read(t.Context()).Bundle))
+		defer w.keepTalking(100*time.Millisecond, hosts...)()
+
+		for range 2 {
+			next := charter.AuthorityOf(newAuthority(t))
+			if unconfirmed := w.decide(w.desk, a, func() error { return w.desk.HandOver(next) }); unconfirmed != nil {
+				t.Error(unconfirmed)
+			}
+			w.desk = charter.NewDesk(next)
+		}
+		w.talk(a, away.on(), w.invited(earlier).on(), w.invited(w.invite("later", a)).on())
+
+		// The old key signs no charter, no list and no certificate any more.
+		must(t, thief.Revoke("b"))
+		signed, err := thief.Sign()
+		must(t, err)
+		if _, err := trust.Of(away.Cluster).Publish(t.Context(), signed); !errors.Is(err, charter.ErrReplaced) {
+			t.Errorf("its charter: %v", err)
+		}
+		signed, err = w.authority.SignRevoked([]byte("node:b"))
+		must(t, err)
+		if _, err := a.Cluster.PublishRevocations(t.Context(), signed); !errors.Is(err, identity.ErrNotSigned) {
+			t.Errorf("its list: %v", err)
+		}
+		failsWith(t, w.withFiles("forged", identity.Leaf{}, a).start(), "was replaced")
+		time.Sleep(10 * time.Second)
+	})
+}
+
+func TestPublishedPolicy(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		hosts := w.found("a", "strict", "copy")
+		guest := w.invited(w.invite("guest", hosts[0])).on()
+		w.settle(append(hosts, guest)...)
+		hosts[1].write(identity.FilePolicy, "node:a send *\n")
+		hosts[2].write(identity.FilePolicy, "# as issued\r\nnode:nobody  *  *\r\n")
+		time.Sleep(11 * time.Second)
+		w.decide(w.desk, hosts[0], func() error {
+			w.desk.IgnoreCopies([]byte("node:nobody * *"))
+			_, err := w.desk.SetPolicy([]byte("tag:role=guest send topic"))
+			return err
+		})
+		must(t, guest.send("a"))
+		must(t, guest.send("copy"))
+		failsWith(t, guest.send("strict"), "policy")
+		failsWith(t, hosts[0].send("strict"), "policy")
+		if guest.status().PublishedPolicy == "" || hosts[1].status().LocalPolicy == "" || hosts[2].status().LocalPolicy != "" {
+			t.Errorf("%+v\n%+v", hosts[1].status(), hosts[2].status())
+		}
+	})
+}

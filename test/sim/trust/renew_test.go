@@ -1,0 +1,153 @@
+package trust
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// Three years of gossip are too many packets even for a simulation. So one test has nodes that run all the time and
+// certificates of two minutes for thirty days, and the other has the true calendar and nodes that are mostly off.
+
+func TestThreeYearsOfRenewals(t *testing.T) {
+	testwait.Heavy(t)
+	simulate(t, func(t *testing.T, w *world) {
+		const month = 2 * time.Minute
+		w.desk.SetLifetime(month)
+		hosts := w.found("a", "b")
+		invitation := w.invite("n*", hosts[0])
+		laptop := w.invited(w.invite("laptop", hosts[0])).behindNAT().on()
+		defer w.keepTalking(time.Second, append(hosts, w.invited(invitation).on(), w.invited(invitation).behindNAT().on())...)()
+		rnd := testwait.Rand("sleeps")
+		for end := time.Now().Add(testwait.Size(4*month, 37*month)); time.Now().Before(end); {
+			wake := w.cut(laptop)
+			time.Sleep(month/2 + time.Duration(rnd.Int64N(int64(2*month))))
+			wake()
+			w.talk(laptop, hosts[1])
+		}
+	})
+}
+
+func TestThreeYearsByTheCalendar(t *testing.T) {
+	testwait.Heavy(t)
+	simulate(t, func(t *testing.T, w *world) {
+		all := w.found("a", "b")
+		all = append(all, w.invited(w.invite("plain", all[0])).on())
+		all = append(all, w.invited(w.invite("laptop-*", all[2])).behindNAT().on())
+		rnd := testwait.Rand("pauses")
+		pause := 365 * day
+		for end := time.Now().Add(3 * 365 * day); time.Now().Before(end); {
+			w.talk(all...)
+			for _, m := range all {
+				w.within(time.Minute, m.Name()+" has renewed", func() bool { return time.Until(m.until()) > 26*day })
+			}
+			for _, m := range all {
+				m.off()
+			}
+			time.Sleep(pause)
+			pause = time.Duration(rnd.Int64N(int64(testwait.Size(200*day, 45*day))))
+			for _, i := range rnd.Perm(len(all)) {
+				all[i].on()
+			}
+		}
+		w.talk(all...)
+	})
+}
+
+// No decision follows the first, so only the register proves the key of the second issuer.
+func TestIssuerThatRenewsItselfStaysKnown(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		hosts := w.found("a", "b", "c")
+		for range 2 {
+			for _, m := range hosts {
+				m.off()
+			}
+			time.Sleep(40 * day)
+			w.talk(hosts[1].on(), hosts[2].on())
+		}
+		w.talk(hosts[0].on(), hosts[1])
+	})
+}
+
+func TestNoIssuerIsAlive(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		issuer := w.found("issuer")[0]
+		a, b := w.invited(w.invite("a", issuer)).on(), w.invited(w.invite("b", issuer)).on()
+		w.settle(a, b)
+		restartAfter := func(pause time.Duration) {
+			for _, m := range w.machines {
+				m.off()
+			}
+			time.Sleep(pause)
+			a.on()
+			b.on()
+			time.Sleep(10 * time.Second)
+		}
+		restartAfter(4 * day)
+		if a.status().Overdue {
+			t.Error("a weekend is a finding")
+		}
+		restartAfter(2 * day)
+		w.talk(a, b)
+		if s := a.status(); !s.Overdue {
+			t.Errorf("%+v", s)
+		}
+		failsWith(t, a.status().RenewalErr, "parley ca issuer")
+
+		restartAfter(30 * day) // the advice works also when all certificates have expired
+		w.decide(w.desk, a, func() error { return w.desk.SetIssuer("b", true) })
+		w.talk(a, b)
+		if s := a.status(); s.Overdue || s.RenewalErr != nil {
+			t.Errorf("%+v", s)
+		}
+	})
+}
+
+// Every node hears of each renewal, so what 1,000 identities cost a node is the cost of one renewal times their rate.
+func TestTrafficOfRenewals(t *testing.T) {
+	testwait.Heavy(t)
+	const window = time.Minute
+	nodes := testwait.Size(6, 40)
+	measure := func(lifetime time.Duration) (bytes, renewals float64) {
+		simulate(t, func(t *testing.T, w *world) {
+			if lifetime > 0 {
+				w.desk.SetLifetime(lifetime)
+				w.found("a", "b", "c")
+			}
+			for len(w.machines) < nodes {
+				if name := fmt.Sprint("n", len(w.machines)); lifetime > 0 {
+					w.invited(w.invite(name, w.machines[0])).on()
+				} else {
+					w.withFiles(name, identity.Leaf{}, w.machines[:min(1, len(w.machines))]...).on()
+				}
+			}
+			w.settle(w.machines...)
+			time.Sleep(window)
+			before := w.net.Counts().Bytes
+			ends := make(map[string]bool)
+			for range window / time.Second {
+				for _, m := range w.machines {
+					ends[fmt.Sprint(m.Name(), m.until())] = true
+				}
+				time.Sleep(time.Second)
+			}
+			bytes, renewals = float64(w.net.Counts().Bytes-before), float64(len(ends)-nodes)
+		})
+		return bytes, renewals
+	}
+	byFiles, _ := measure(0)
+	idle, _ := measure(charter.Lifetime)
+	busy, renewals := measure(10 * window)
+	each := (busy - idle) / renewals
+	ofThousand := 1000 * window.Seconds() / (charter.Lifetime / 20).Seconds() // at the shortest interval
+	ratio := (idle + each*ofThousand) / byFiles
+	t.Logf("bytes of a node: %.0f a second with files, %.0f with a charter, %.0f for a renewal; ratio for 1,000 identities: %.3f",
+		byFiles/window.Seconds()/float64(nodes), idle/window.Seconds()/float64(nodes), each/float64(nodes), ratio)
+	if renewals < float64(nodes)/2 || ratio > 1.1 {
+		t.Errorf("%v renewals, and the ratio is %.3f", renewals, ratio)
+	}
+}

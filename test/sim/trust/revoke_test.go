@@ -1,0 +1,177 @@
+package trust
+
+import (
+	"net/netip"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/trust"
+)
+
+func TestStolenIssuerIsRevokedAndReplaced(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		hosts := w.found("stolen", "b", "c")
+		thief, b, c := hosts[0], hosts[1], hosts[2]
+		laptop := w.invited(w.invite("laptop", b)).behindNAT().on()
+		defer w.keepTalking(100*time.Millisecond, b, c, laptop)()
+		oldKey, oldEnd := b.gossipKey(), b.until()
+
+		w.revoke(laptop, "stolen")
+		failsWith(t, c.send("stolen"), "revoked")
+		time.Sleep(40 * time.Second)
+		for _, m := range []*machine{b, c, laptop} {
+			if keys := m.Cluster.Keys().IDs(); !slices.Equal(keys, []string{b.gossipKey()}) || keys[0] == oldKey {
+				t.Errorf("%s has the keys %v; the old one is %s", m.Name(), keys, oldKey)
+			}
+		}
+		if slices.Contains(thief.Cluster.Keys().IDs(), b.gossipKey()) || !b.until().After(oldEnd) {
+			t.Errorf("the thief has the new key, or b still has the thief's certificate")
+		}
+
+		replacement := w.invited(w.invite("stolen", b)).on()
+		thief.off()
+		failsWith(t, thief.start(), "revoked")
+		w.talk(b, replacement)
+		if thief.send("b") == nil || thief.handled.Load() > 0 {
+			t.Error("the thief is back")
+		}
+	})
+}
+
+func TestRecoveredMachineGetsANewKey(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		host := w.found("host")[0]
+		old := w.invite("laptop", host)
+		laptop := w.invited(old).on()
+		stolen := laptop.Cluster.Identity().Certificate()
+		w.revoke(host, "laptop")
+		for _, invitation := range []string{w.invite("laptop", host), old} {
+			laptop.off()
+			laptop.cfg.Invitation = invitation
+			w.talk(host, laptop.on())
+		}
+		if slices.Equal(stolen.RawSubjectPublicKeyInfo, laptop.Cluster.Identity().Certificate().RawSubjectPublicKeyInfo) {
+			t.Error("the key has stayed")
+		}
+	})
+}
+
+func TestNodeWhoseOnlySeedIsStolen(t *testing.T) {
+	for _, kind := range []string{"member", "leaf", "command"} {
+		t.Run(kind, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				thief := w.withFiles("stolen", identity.Leaf{}).on()
+				honest := w.withFiles("honest", identity.Leaf{}, thief).on()
+				m := w.withFiles("victim", identity.Leaf{}, thief)
+				if m.cfg.Cluster.Observer = kind == "command"; kind != "command" {
+					m.cfg.DataDir = t.TempDir()
+				}
+				if kind == "leaf" {
+					m.behindNAT()
+				}
+				must(t, m.on().Shutdown(t.Context()))
+				signed, err := w.authority.SignRevoked([]byte("node:stolen"))
+				must(t, err)
+				_, err = honest.Cluster.PublishRevocations(t.Context(), signed)
+				must(t, err)
+				time.Sleep(time.Minute) // the thief lists nobody by now
+
+				w.net.Add(simnet.Fault{Latency: 150 * time.Millisecond, Hits: func(_, to netip.Addr) bool { return to == honest.ip }})
+				if m.on().send("stolen") == nil || thief.handled.Load() > 0 {
+					t.Error("the thief has got a message")
+				}
+				must(t, m.send("honest"))
+			})
+		})
+	}
+}
+
+func TestLeafWhoseOnlyHomeIsStolen(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		hosts := w.found("stolen", "honest")
+		leaf := w.invited(w.invite("leaf", hosts[0])).behindNAT()
+		leaf.write(identity.FilePolicy, "node:stolen home *")
+		w.talk(leaf.on(), hosts[0], hosts[1])
+		time.Sleep(5 * time.Second)
+		w.decide(w.desk, hosts[1], func() error { return w.desk.Revoke("stolen") })
+		w.within(31*time.Second, "the leaf knows", func() bool { return leaf.status().Charter == hosts[1].status().Charter })
+		failsWith(t, leaf.send("stolen"), "revoked")
+	})
+}
+
+func TestBothSidesOfAPartitionDecide(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		hosts := w.found("a", "b", "x", "y")
+		a, b, x, y := hosts[0], hosts[1], hosts[2], hosts[3]
+		invitation := w.invite("twice", a, b)
+		one, two := w.invited(invitation), w.invited(invitation)
+		heal := w.cut(a, y, one)
+		time.Sleep(40 * time.Second)
+		oldKey := a.gossipKey()
+		second := w.copyOfAuthority()
+		w.revoke(a, "x")
+		w.decide(second, b, func() error { return second.Revoke("y") })
+		w.talk(a, one.on())
+		w.talk(b, two.on())
+
+		heal()
+		w.within(time.Minute, "a and b agree", func() bool {
+			newKey := a.gossipKey() == b.gossipKey() && a.gossipKey() != oldKey
+			return newKey && a.status().Forked && len(a.status().Contested)+len(b.status().Contested) == 2
+		})
+		w.talk(a, b)
+		for _, out := range []*machine{x, y, one, two} {
+			if out.send("a") == nil || out.send("b") == nil {
+				t.Errorf("%s is still in", out.Name())
+			}
+		}
+		for _, out := range []*machine{x, y} {
+			if slices.Contains(out.Cluster.Keys().IDs(), a.gossipKey()) {
+				t.Errorf("%s has the gossip key", out.Name())
+			}
+		}
+		w.talk(a, b, w.invited(w.invite("twice", a)).on())
+		if s := b.status(); s.Forked || s.Contested != nil {
+			t.Errorf("after the next decision: %+v", s)
+		}
+	})
+}
+
+func TestAuthorityWithoutANetwork(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		hosts := w.found("stolen", "b", "c") // the authority never learns the keys of b and c
+		b, c, oldKey := hosts[1], hosts[2], hosts[2].gossipKey()
+		defer w.keepTalking(200*time.Millisecond, b, c)()
+		must(t, w.desk.Revoke("stolen"))
+		signed, err := w.desk.Sign()
+		must(t, err)
+		if _, err := trust.Of(hosts[0].Cluster).Publish(t.Context(), signed); err != trust.ErrRevokesPublisher {
+			t.Errorf("through the revoked node: %v", err)
+		}
+		b.write(charter.FileSigned, string(signed))
+		w.within(11*time.Second, "c has the charter", func() bool { return !c.lists(hosts[0]) })
+		w.within(10*time.Second, "both use the new key", func() bool { return c.gossipKey() != oldKey && c.gossipKey() == b.gossipKey() })
+	})
+}
+
+func TestNewGossipKeyLosesNoPacket(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		all := w.found("a", "b", "c")
+		invitation := w.invite("n*", all[0])
+		w.revoke(all[0], "anybody")
+		for range 4 { // nodes join in each phase
+			all = append(all, w.invited(invitation).on())
+			time.Sleep(4 * time.Second)
+		}
+		time.Sleep(30 * time.Second)
+		for _, m := range all {
+			if lost := m.Cluster.Stats().Strangers.ForeignPackets; lost > 0 || m.gossipKey() != all[0].gossipKey() {
+				t.Errorf("%s has lost %d packets, and has the keys %v", m.Name(), lost, m.Cluster.Keys().IDs())
+			}
+		}
+	})
+}

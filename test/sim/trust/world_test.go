@@ -1,0 +1,294 @@
+package trust
+
+import (
+	"context"
+	"encoding/base64"
+	"log/slog"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/preset"
+	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/trust"
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/test/tools/harness"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+const day = 24 * time.Hour
+
+type world struct {
+	t         *testing.T
+	net       *simnet.Network
+	log       *harness.Buffer
+	authority *identity.Authority
+	desk      *charter.Desk
+	machines  []*machine
+}
+
+// machine outlasts its nodes.
+type machine struct {
+	*parley.Node // nil while it is off
+	w            *world
+	ip           netip.Addr
+	cfg          parley.Config
+	process      *simnet.Process
+	handled      atomic.Int64
+}
+
+func simulate(t *testing.T, test func(*testing.T, *world)) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &world{t: t, net: simnet.New(testwait.Rand(t.Name()).Uint64()), log: new(harness.Buffer), authority: newAuthority(t)}
+		w.desk = w.copyOfAuthority()
+		defer w.end()
+		test(t, w)
+	})
+}
+
+func newAuthority(t *testing.T) *identity.Authority {
+	a, err := identity.NewAuthority("sim", identity.AuthorityConfig{})
+	must(t, err)
+	return a
+}
+
+func (w *world) copyOfAuthority() *charter.Desk {
+	return charter.NewDesk(charter.AuthorityOf(w.authority))
+}
+
+func (w *world) end() {
+	if log := w.log.String(); w.t.Failed() {
+		w.t.Log(log[max(0, len(log)-20_000):])
+	}
+	for _, m := range w.machines {
+		m.off()
+	}
+	time.Sleep(3 * time.Minute) // memberlist's goroutines end by timers
+}
+
+func (w *world) newMachine() *machine {
+	number := len(w.machines) + 1
+	m := &machine{w: w, ip: netip.AddrFrom4([4]byte{10, 1, byte(number >> 8), byte(number)})}
+	m.cfg = parley.Config{
+		Bind: "0.0.0.0:7946", Identity: w.t.TempDir(), IgnoreSignals: true, Logger: slog.New(slog.NewTextHandler(w.log, nil)),
+		Handler: unicast.HandlerFunc(func(context.Context, unicast.Message) ([]byte, error) {
+			m.handled.Add(1)
+			return nil, nil
+		}),
+	}
+	preset.Agent(&m.cfg)
+	w.machines = append(w.machines, m)
+	return m
+}
+
+// found starts the first node, and invites the others as issuers in the same edition.
+func (w *world) found(first string, others ...string) []*machine {
+	all := []*machine{w.newMachine()}
+	for _, name := range others {
+		i, err := w.desk.Invite(charter.Terms{Name: name, Issuer: true, Until: time.Now().Add(time.Hour), Seeds: []string{all[0].ip.String()}})
+		must(w.t, err)
+		all = append(all, w.invited(i.Reveal()))
+	}
+	_, err := trust.Found(w.desk, all[0].cfg.Identity, first, nil)
+	must(w.t, err)
+	for _, m := range all {
+		m.on()
+	}
+	w.settle(all...)
+	return all
+}
+
+// decide changes the charter through a node, and returns the live nodes that have not confirmed it.
+func (w *world) decide(desk *charter.Desk, through *machine, decision func() error) (unconfirmed []string) {
+	w.t.Helper()
+	keeper := trust.Of(through.Cluster)
+	must(w.t, desk.Learn(keeper.Read(w.t.Context()).Bundle))
+	must(w.t, decision())
+	signed, err := desk.Sign()
+	must(w.t, err)
+	survey, err := keeper.Publish(w.t.Context(), signed)
+	must(w.t, err)
+	for _, r := range survey.Nodes {
+		if r.Error != "" {
+			unconfirmed = append(unconfirmed, r.Name+": "+r.Error)
+		}
+	}
+	return unconfirmed
+}
+
+func (w *world) revoke(through *machine, name string) {
+	w.t.Helper()
+	if unconfirmed := w.decide(w.desk, through, func() error { return w.desk.Revoke(name) }); unconfirmed != nil {
+		w.t.Errorf("the revocation of %s: %q", name, unconfirmed)
+	}
+}
+
+// invite returns an invitation for an hour, with the tag role=guest.
+func (w *world) invite(name string, seeds ...*machine) string {
+	w.t.Helper()
+	terms := charter.Terms{Name: name, Tags: map[string]string{"role": "guest"}, Until: time.Now().Add(time.Hour)}
+	for _, seed := range seeds {
+		terms.Seeds = append(terms.Seeds, seed.ip.String())
+	}
+	var i charter.Invitation
+	w.decide(w.desk, seeds[0], func() (err error) {
+		i, err = w.desk.Invite(terms)
+		return err
+	})
+	return i.Reveal()
+}
+
+func (w *world) invited(invitation string) *machine {
+	m := w.newMachine()
+	m.cfg.Invitation = invitation
+	return m
+}
+
+// withFiles returns a machine with an identity as "parley ca issue" makes it.
+func (w *world) withFiles(name string, leaf identity.Leaf, seeds ...*machine) *machine {
+	m := w.newMachine()
+	_, err := w.authority.Issue(m.cfg.Identity, name, leaf)
+	must(w.t, err)
+	m.write(identity.FileGossipKeys, base64.StdEncoding.EncodeToString(make([]byte, 32)))
+	for _, seed := range seeds {
+		m.cfg.Seeds = append(m.cfg.Seeds, seed.ip.String())
+	}
+	return m
+}
+
+func (m *machine) write(name, text string) {
+	must(m.w.t, os.WriteFile(filepath.Join(m.cfg.Identity, name), []byte(text), 0o600))
+}
+
+func (m *machine) behindNAT() *machine {
+	m.w.net.Firewall(m.ip, nil)
+	return m
+}
+
+func (m *machine) start() (err error) {
+	m.process = m.w.net.Start(m.ip)
+	cfg := m.cfg
+	underlay.Cluster(&cfg.Cluster, m.process)
+	underlay.Unicast(&cfg.Mail, m.process)
+	if m.Node, err = parley.Start(cfg); err != nil {
+		return err
+	}
+	return m.Join(m.w.t.Context())
+}
+
+func (m *machine) on() *machine {
+	m.w.t.Helper()
+	must(m.w.t, m.start())
+	return m
+}
+
+// off is a crash.
+func (m *machine) off() {
+	if m.Node != nil {
+		m.process.Kill()
+		_ = m.Close()
+		m.Node = nil
+	}
+}
+
+func (m *machine) send(to string) error {
+	ctx, cancel := context.WithTimeout(m.w.t.Context(), 10*time.Second)
+	defer cancel()
+	return m.Mail.Send(ctx, to, "topic", nil)
+}
+
+func (m *machine) lists(other *machine) bool {
+	member, _ := m.Cluster.Member(other.Name())
+	return member.Status == cluster.Alive && member.Instance == other.Cluster.Instance()
+}
+
+func (m *machine) status() trust.Status { return trust.Of(m.Cluster).Status() }
+func (m *machine) until() time.Time     { return m.Cluster.Identity().Certificate().NotAfter }
+func (m *machine) gossipKey() string    { return m.Cluster.Keys().IDs()[0] }
+
+// cut separates some machines from all others.
+func (w *world) cut(side ...*machine) (heal func()) {
+	inside := func(ip netip.Addr) bool {
+		return slices.ContainsFunc(side, func(m *machine) bool { return m.ip == ip })
+	}
+	return w.net.Add(simnet.Fault{Cut: true, Hits: func(a, b netip.Addr) bool { return inside(a) != inside(b) }})
+}
+
+func (w *world) within(limit time.Duration, what string, ok func() bool) {
+	w.t.Helper()
+	for begun := time.Now(); !ok(); time.Sleep(100 * time.Millisecond) {
+		if time.Since(begun) > limit {
+			w.t.Fatalf("not within %v: %s", limit, what)
+		}
+	}
+}
+
+func (w *world) settle(all ...*machine) {
+	w.t.Helper()
+	for _, a := range all {
+		for _, b := range all {
+			w.within(45*time.Second, a.Name()+" lists "+b.Name(), func() bool { return a.lists(b) })
+		}
+	}
+}
+
+// talk waits until all list each other, and sends a message around.
+func (w *world) talk(all ...*machine) {
+	w.t.Helper()
+	w.settle(all...)
+	for i, m := range all {
+		must(w.t, m.send(all[(i+1)%len(all)].Name()))
+	}
+}
+
+// keepTalking sends around until stop, and fails the test for any error.
+func (w *world) keepTalking(every time.Duration, all ...*machine) (stop func()) {
+	w.settle(all...)
+	ctx, cancel := context.WithCancel(w.t.Context())
+	var wg sync.WaitGroup
+	for i, m := range all {
+		wg.Go(func() {
+			for await.Sleep(ctx, every) {
+				if err := m.send(all[(i+1)%len(all)].Name()); err != nil {
+					w.t.Errorf("at %v, %s: %v", time.Now(), m.Name(), err)
+					return
+				}
+			}
+		})
+	}
+	return func() {
+		cancel()
+		wg.Wait()
+	}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func failsWith(t *testing.T, err error, text string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), text) {
+		t.Errorf("got %v, want an error with %q", err, text)
+	}
+}
