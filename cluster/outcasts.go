@@ -32,28 +32,29 @@ func (v *verifier) audience(key string, addr netip.AddrPort) mlnet.Audience {
 	return mlnet.Trusted
 }
 
-// unlistRevoked forgets the failed members that are revoked, also if they had failed before.
+// unlistRevoked forgets the revoked members in time. It also marks those that had failed before their revocation.
 func (v *verifier) unlistRevoked() {
 	n := v.node
 	if n.identity == nil {
 		return
 	}
 	for _, r := range n.collect(n.table.Listed) {
-		if r.Status != roster.Failed || time.Since(r.Since) < revokedRetention {
+		due := time.Since(r.Since) >= revokedRetention
+		if r.Status != roster.Failed || isRevoked(r) && !due {
 			continue
 		}
 		err := v.certificateError(r)
 		if !errors.Is(err, identity.ErrRevoked) {
 			continue
 		}
-		unlisted := new(*r)
+		revoked := new(*r)
 		if !isRevoked(r) {
-			unlisted = v.withInvalidCertificate(r, err)
+			revoked = v.withInvalidCertificate(r, err)
 		}
-		unlisted.Forgotten = true
+		revoked.Since, revoked.Forgotten = r.Since, due
 		n.mu.Lock()
 		if n.table.Get(r.Key) == r {
-			n.store(unlisted)
+			n.store(revoked)
 		}
 		n.mu.Unlock()
 	}
