@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/sockerr"
+	"github.com/parley-mesh/parley/internal/vigil"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -135,6 +136,8 @@ func explain(ctx context.Context, own sender, op string, to api.Target, err erro
 		return api.CodeBusy, "the cluster's gossip has no room for it now", api.Advise("try again in a moment, or use %s, which does not go by gossip", api.OptionReliable)
 	case errors.Is(err, unicast.ErrBusy):
 		return api.CodeBusy, reason(err), api.Advise("try again in a moment")
+	case errors.Is(err, vigil.ErrShut) && !errors.Is(ctx.Err(), context.Canceled):
+		return api.CodeTimeout, vigil.ErrShut.Error(), api.Advise("try again, or give it a longer %s", api.OptionTimeout)
 	case errors.Is(err, unicast.ErrInTransit):
 		return api.CodeTimeout, "the message was still on its way when the time was over", api.Advise("the link is slow or cut; give it a longer %s, or use %s", api.OptionTimeout, api.Command("cp"))
 	case errors.As(err, &remote):
@@ -149,7 +152,7 @@ func explain(ctx context.Context, own sender, op string, to api.Target, err erro
 		return api.CodeTimeout, "there was no answer in time", api.Advise("%s tells whether it is reachable; its handler may need a longer %s", api.Command("ping"), api.OptionTimeout)
 	case errors.Is(err, context.Canceled):
 		return api.CodeCanceled, "interrupted", api.Advise("repeat it if it is still wanted")
-	case errors.Is(err, cluster.ErrClosed), errors.Is(err, unicast.ErrClosed), errors.Is(err, broadcast.ErrClosed):
+	case errors.Is(err, cluster.ErrClosed), errors.Is(err, unicast.ErrClosed), errors.Is(err, broadcast.ErrClosed), errors.Is(err, vigil.ErrEnded):
 		return api.CodeUnreachable, "this agent is stopping", api.Advise("%s starts it again", api.Command("agent"))
 	case errors.As(err, new(*unicast.Error)):
 		return api.CodeNoReply, reason(err), adviseUnreachable()

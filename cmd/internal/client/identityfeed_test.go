@@ -2,6 +2,9 @@ package client
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
 	"iter"
 	"log/slog"
 	"path/filepath"
@@ -12,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/server"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/internal/vigil"
 )
@@ -113,4 +117,32 @@ func TestDirectoryWorksWithoutAFeed(t *testing.T) {
 	gate := vigil.Of(directoryOf(t, agent).Identity())
 	gate.Shut()
 	testwait.For(t, "the gate opens", gate.IsOpen)
+}
+
+func TestDirectoryGetsTheCharterFromItsAgent(t *testing.T) {
+	t.Parallel()
+	c, authority := newCertified(t)
+	agent := feeding{c, make(chan chan api.IdentityFeed, 8)}
+	desk := charter.NewDesk(charter.AuthorityOf(authority))
+	revoking := func(name string) api.IdentityFeed {
+		if err := desk.Revoke(name); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := desk.Sign(); err != nil {
+			t.Fatal(err)
+		}
+		return api.IdentityFeed{Charter: charter.EncodeFile(desk.State().Beyond(nil).Public(), nil, nil)}
+	}
+
+	first := revoking("a")
+	go func() { <-agent.calls <- first }()
+	id := directoryOf(t, agent).Identity()
+	if !charter.Of(id).State().Exists() {
+		t.Error("the Directory is open without the charter")
+	}
+	<-agent.calls <- revoking("self")
+	testwait.For(t, "a revocation arrives", func() bool {
+		_, err := id.Peer(&tls.ConnectionState{PeerCertificates: []*x509.Certificate{id.Certificate()}})
+		return errors.Is(err, identity.ErrRevoked)
+	})
 }

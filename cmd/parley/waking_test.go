@@ -1,0 +1,31 @@
+//go:build unix
+
+package main
+
+import (
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// An agent that was stopped asks the members for revocations, and holds its messages until they have had their time.
+func TestWokenAgentAsksBeforeItSends(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	one, two, laptop := h.securedTrio()
+	h.becomes("node3", "node2", "alive")
+	h.must("send", "--agent", "node3", "--wait", "--timeout", "1m", "node2", "warm")
+
+	laptop.suspend()
+	one.suspend()
+	two.suspend()
+	time.Sleep(5500 * time.Millisecond) // a sleep that is always noticed
+	laptop.signal(syscall.SIGCONT)
+	h.timesOut([]string{"NOT DELIVERED", "who is revoked"}, "send", "--agent", "node3", "--timeout", "200ms", "node2", "secret")
+
+	one.signal(syscall.SIGCONT)
+	two.signal(syscall.SIGCONT)
+	h.must("send", "--agent", "node3", "--wait", "--timeout", "1m", "node2", "hello")
+}
