@@ -107,16 +107,20 @@ func newStage(h *host, verb, script string) *stage {
 	s.installProgram()
 	s.env = append(s.env, "PARLEY_PRINT=", "PARLEY_PROFILE=")
 	start, remote := s.agent, strings.Contains(script, "10.0.0.5")
-	if remote || matches(`^(keys|ca (issue|revoke|show))`, verb) {
+	if remote || matches(`^(keys|ca (issue|revoke|show|adopt))`, verb) {
 		s.must("ca", "issue", "--init", "node1", "node2", "node3", "seed", "alice")
 		start = s.secured
 	}
 	switch {
+	case verb == "ca adopt":
+		start("node1")
+	case matches(`^ca (invite|list|policy|issuer|replace)$`, verb):
+		s.founded("host1", "host2")
 	case verb == "ca":
 		s.env = append(s.env, "PARLEY_CLUSTER=")
 	case verb == "agent" && remote:
 		s.addresses["10.0.0.5:7946"] = start("seed").addr
-	case matches(`^(|agent|demo|keygen|version|completion|man|help|ca .*|context .*)$`, verb):
+	case matches(`^(|agent|init|demo|keygen|version|completion|man|help|ca .*|context .*)$`, verb):
 	default:
 		var flags []string
 		if strings.Contains(script, "outbox") {
@@ -224,7 +228,7 @@ func (s *stage) play(example string) {
 	}
 	command = s.prepare(s.onLoopback(command))
 	switch {
-	case strings.HasPrefix(command, "parley agent"):
+	case matches(`^parley (agent|init)`, command):
 		s.playAgent(command)
 	case background || strings.Contains(note, "until Ctrl-C"):
 		p := s.bash(command)

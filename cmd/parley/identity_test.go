@@ -246,7 +246,7 @@ func TestBadIdentities(t *testing.T) {
 		t.Helper()
 		h.fails(8, words, append([]string{"agent"}, args...)...)
 	}
-	agent([]string{"0.0.0.0:0", "parley ca init", "parley ca issue node9", "--identity node9 --bind 0.0.0.0:0", "--insecure"}, "--name", "node9", "--bind", "0.0.0.0:0")
+	agent([]string{"0.0.0.0:0", "parley init node9 --bind 0.0.0.0:0", "parley ca invite node9", "--insecure"}, "--name", "node9", "--bind", "0.0.0.0:0")
 	agent([]string{"gossip key"}, "--name", "node9", "--bind", ":0", "--key-file", "ca/gossip.key")
 	agent([]string{"node1", "parley ca issue node9"}, "--name", "node9", "--identity", "node1")
 	agent([]string{"--cluster"}, "--cluster", "mars", "--identity", "node1")

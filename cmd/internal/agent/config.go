@@ -139,7 +139,7 @@ func (cfg Config) Warnings() (all []string) {
 		return all
 	}
 	if open, ok := errors.AsType[*OpenError](checkClosed(cfg.Cluster)); ok && !cfg.Invited {
-		all = append(all, fmt.Sprintf(`%v; "parley ca issue --init %s" makes an --identity`, open, open.Name))
+		all = append(all, fmt.Sprintf(`%v; "parley init %s" begins a secured cluster`, open, open.Name))
 	}
 	return all
 }

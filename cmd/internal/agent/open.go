@@ -36,9 +36,9 @@ func (e *OpenError) Error() string {
 func (e *OpenError) next() string {
 	const otherwise = "; or pass --insecure if you trust the whole network"
 	if e.Short {
-		return `pass an --identity, which "parley ca issue NAME" makes` + otherwise
+		return `use a --context, which "parley context add NAME --join INVITATION" makes, or an --identity` + otherwise
 	}
-	return fmt.Sprintf(`run "parley ca init" and "parley ca issue %s", and then "parley agent --identity %[1]s %s"`, e.Name, e.Flag) + otherwise
+	return fmt.Sprintf(`begin a secured cluster with "parley init %s %s", or join one by an invitation of "parley ca invite %[1]s" or with an --identity`, e.Name, e.Flag) + otherwise
 }
 
 // checkClosed returns an *OpenError if other machines could reach the node. An

@@ -146,7 +146,7 @@ func (a *Agent) serve() {
 	a.server = server.Serve(a.ports.control, backend, a.log)
 	if a.insecure() {
 		a.log.Warn("INSECURE: any host that reaches this node can read its messages and claim any name; "+
-			"make an --identity with \"parley ca init\" and \"parley ca issue "+a.Cluster.Name()+"\"",
+			"\"parley init "+a.Cluster.Name()+"\" begins a secured cluster",
 			"bind", a.cfg.Cluster.Bind)
 	}
 	if a.HasIdentity() {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/doctor"
 	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
@@ -23,6 +24,7 @@ import (
 // Link leads to a node: a local agent, or the command's own.
 type Link interface {
 	Charter(context.Context, api.CharterCall) (api.CharterAnswer, error)
+	Examine(context.Context, doctor.Query) (doctor.View, error)
 }
 
 // publisher is a node that has proved who it is. A charter has the gossip key, so no other gets one.
@@ -62,6 +64,12 @@ func (o *Office) Connect(ctx context.Context, links ...Link) error {
 	o.learn(o.cluster.Bundle)
 	o.oldLists = o.cluster.Revoked
 	return nil
+}
+
+// InUseAt reports whether a node says that its cluster has a charter.
+func InUseAt(ctx context.Context, link Link) bool {
+	answer, err := link.Charter(ctx, api.CharterCall{Step: api.StepIdentify})
+	return err == nil && len(answer.Bundle) > 0
 }
 
 // GoOffline says why the office reaches no node.

@@ -7,8 +7,8 @@ import (
 	"github.com/parley-mesh/parley/internal/trust"
 )
 
-// IsUnused reports whether the authority is known to have admitted nobody.
-func (o *Office) IsUnused() bool {
+// isUnused reports whether the authority is known to have admitted nobody.
+func (o *Office) isUnused() bool {
 	return !HasCharter(o.dir) && o.record.Complete && len(o.record.Names()) == 0
 }
 
@@ -18,7 +18,7 @@ func (o *Office) Found(dir, name string, seeds []string) error {
 	switch {
 	case HasCharter(o.dir):
 		return usage(`the authority in %s has a cluster already, and %s has no identity; "parley ca invite %s" adds a node to it; %s`, o.dir, dir, name, otherwise)
-	case !o.IsUnused():
+	case !o.isUnused():
 		return usage(`the authority in %s may have a cluster that is run by files, which "parley ca adopt" takes over; %s`, o.dir, otherwise)
 	}
 	policy, err := o.readFile(identity.FilePolicy)

@@ -87,7 +87,7 @@ func (o *Office) oldRevocations() (entries []string, err error) {
 	for _, entry := range slices.Concat(words(text), o.signer.Revoked(o.oldLists)) {
 		has := c.Revoked[strings.TrimPrefix(entry, "node:")] != 0
 		if serial, ok := strings.CutPrefix(entry, "serial:"); ok {
-			serial = strings.TrimLeft(strings.ToLower(strings.ReplaceAll(serial, ":", "")), "0")
+			serial = strings.TrimLeft(strings.ToLower(serial), "0")
 			entry = "serial:" + serial
 			_, has = slices.BinarySearch(c.Serials, serial)
 		}

@@ -44,7 +44,7 @@ func (o *Office) chooseSeeds(given, reached []string) ([]string, error) {
 			seeds = append(seeds, seed)
 		}
 	}
-	const other = "--seed HOST:PORT gives the address that a new node can reach"
+	const other = `give an address that the new node reaches: "parley ca invite --seed HOST:PORT NAME"`
 	switch list := strings.Join(seeds, ", "); {
 	case len(seeds) == 0 && o.offline != nil:
 		return nil, fmt.Errorf("nobody was invited, since that needs --seed or a way to the cluster: %w", o.offline)
@@ -52,9 +52,9 @@ func (o *Office) chooseSeeds(given, reached []string) ([]string, error) {
 		return nil, usage("nobody was invited, since no live member can be dialed; %s", other)
 	case len(text) > 0: // the user has chosen
 	case widestScope(seeds) == scopeMachine:
-		o.say("only this machine reaches the seeds (%s); otherwise \"parley ca invite\" with %s", list, other)
+		o.say("only this machine reaches the seeds (%s); for another one, %s", list, other)
 	case widestScope(seeds) == scopeNetwork:
-		o.say("the seeds are private addresses (%s); for another network, \"parley ca invite\" with %s", list, other)
+		o.say("the seeds are private addresses (%s); for another network, %s", list, other)
 	}
 	return seeds, nil
 }

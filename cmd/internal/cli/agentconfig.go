@@ -137,8 +137,12 @@ func (o *agentOptions) nodeName(member membership) (string, error) {
 	switch {
 	case member.name == "":
 	case name != "" && name != member.name:
-		return "", refused(nil, "--name is %s, and the identity in %s is for %s; omit --name, or give it an identity of its own: \"parley ca issue %s\"",
-			quote(name), o.Identity, member.name, name)
+		verb := "issue"
+		if isInvited(o.Identity) {
+			verb = "invite"
+		}
+		return "", refused(nil, "--name is %s, and the identity in %s is for %s; omit --name, or give it an identity of its own: \"parley ca %s %s\"",
+			quote(name), o.Identity, member.name, verb, name)
 	default:
 		name = member.name
 	}

@@ -31,7 +31,7 @@ say which file to carry to one. They use the authority in ./ca, or else that of
 "parley init". No node needs that directory.
 
 A cluster can also be run by files: "ca init" makes the authority, and "ca issue" a
-directory for each node, for "parley agent --identity".`,
+directory for each node, for "parley agent --identity". "ca adopt" gives it a charter.`,
 		Examples: `
 $ parley ca init --cluster shop
 $ parley ca issue node1 node2 node3
@@ -39,7 +39,7 @@ $ parley agent --identity node3 --bind 0.0.0.0:7946  # until Ctrl-C
 $ parley ca show node3`,
 		Options: command.New[caOptions],
 		Subcommands: []*command.Command{
-			caInviteCommand(), caListCommand(), caRevokeCommand(), caPolicyCommand(), caIssuerCommand(),
+			caInviteCommand(), caListCommand(), caRevokeCommand(), caPolicyCommand(), caIssuerCommand(), caReplaceCommand(), caAdoptCommand(),
 			{
 				Name: "init", Summary: "make an authority and the first gossip key", ArgumentFlag: "cluster",
 				Description: `The directory gets ca.crt, ca.key, gossip.key and the record "issued". No file is replaced.

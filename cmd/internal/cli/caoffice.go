@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"errors"
+	"io/fs"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -11,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/identity"
 )
 
 // officeOptions are the flags of the commands that work on the charter.
@@ -68,6 +70,14 @@ func openOffice(ctx context.Context, c *command.Call, dir, cluster string) (*aut
 		return nil, err
 	}
 	return authority.Open(ctx, dir, signer, c.Say)
+}
+
+// newOffice makes an authority in dir, unless an earlier attempt has.
+func newOffice(ctx context.Context, c *command.Call, dir, cluster string, cfg identity.AuthorityConfig) (*authority.Office, error) {
+	if _, err := makeAuthority(dir, cluster, cfg); err != nil && !errors.Is(err, fs.ErrExist) {
+		return nil, err
+	}
+	return openOffice(ctx, c, dir, cluster)
 }
 
 // links returns the way to the cluster that the flags name, or else all local agents.

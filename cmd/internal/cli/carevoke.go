@@ -40,6 +40,10 @@ func (o *caRevokeOptions) Run(ctx context.Context, c *command.Call) error {
 	if !authority.HasCharter(o.ca) {
 		return o.revokeByList(ctx, c)
 	}
+	return o.revokeByCharter(ctx, c)
+}
+
+func (o *caRevokeOptions) revokeByCharter(ctx context.Context, c *command.Call) error {
 	return o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
 		outcome, err := office.Revoke(ctx, c.Args)
 		if err != nil {

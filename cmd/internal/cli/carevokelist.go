@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/authority"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
@@ -49,6 +50,9 @@ func (o *caRevokeOptions) revokeByList(ctx context.Context, c *command.Call) err
 		return nil
 	}
 	err = o.publish(ctx, c)
+	if err == errAdopted {
+		return o.revokeByCharter(ctx, c)
+	}
 	if err != nil && len(c.Args) > 0 && o.way() != command.FromFlag { // scripts that copy the file go on
 		c.Say("warning: %s", display.Line(err.Error()))
 		o.sayHowToCopy(c)
@@ -78,11 +82,11 @@ func (o *caRevokeOptions) lostEntries(c *command.Call) []string {
 	if text, err := readIdentityFile(path); len(text) > 0 || err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	authority, err := identity.OpenAuthority(o.ca, o.Cluster)
+	signer, err := identity.OpenAuthority(o.ca, o.Cluster)
 	if err != nil {
 		return nil // nothing is signed without it
 	}
-	lines := authority.Revoked(o.lastSigned())
+	lines := signer.Revoked(o.lastSigned())
 	if len(lines) > 0 {
 		c.Say("%s is missing or empty, and gets %s back from %s", path, display.Some(lines), o.file(identity.FilePublished))
 	}
@@ -90,9 +94,9 @@ func (o *caRevokeOptions) lostEntries(c *command.Call) []string {
 }
 
 // sayLifted names the entries of an earlier list that the signed one lacks. An old copy of the file lifts them too.
-func (o *caRevokeOptions) sayLifted(c *command.Call, authority *identity.Authority, earlier, signed []byte) {
-	kept := authority.Revoked(signed)
-	lifted := slices.DeleteFunc(authority.Revoked(earlier), func(line string) bool {
+func (o *caRevokeOptions) sayLifted(c *command.Call, signer *identity.Authority, earlier, signed []byte) {
+	kept := signer.Revoked(signed)
+	lifted := slices.DeleteFunc(signer.Revoked(earlier), func(line string) bool {
 		_, found := slices.BinarySearch(kept, line)
 		return found
 	})
@@ -108,12 +112,12 @@ func (o *caRevokeOptions) lastSigned() []byte {
 }
 
 // sign signs the authority's list with more lines, so that it replaces the last one and that of the cluster.
-func (o *caRevokeOptions) sign(authority *identity.Authority, more []string, ofCluster []byte) ([]byte, error) {
+func (o *caRevokeOptions) sign(signer *identity.Authority, more []string, ofCluster []byte) ([]byte, error) {
 	text, err := o.addToList(more)
 	if err != nil {
 		return nil, usage("%v", err)
 	}
-	signed, err := authority.SignRevoked(text, o.lastSigned(), ofCluster)
+	signed, err := signer.SignRevoked(text, o.lastSigned(), ofCluster)
 	if err != nil {
 		return nil, usage("%s cannot be signed: %v", o.file(identity.FileRevoked), err)
 	}
@@ -124,13 +128,13 @@ func (o *caRevokeOptions) sign(authority *identity.Authority, more []string, ofC
 func (o *caRevokeOptions) signForCopying(c *command.Call) {
 	c.Say("no node has the list yet; to publish it, repeat the command with --agent NAME, or with --join HOST:PORT --identity DIRECTORY")
 	o.sayHowToCopy(c)
-	authority, err := identity.OpenAuthority(o.ca, o.Cluster)
+	signer, err := identity.OpenAuthority(o.ca, o.Cluster)
 	if err != nil {
 		return
 	}
-	signed, err := o.sign(authority, nil, nil)
+	signed, err := o.sign(signer, nil, nil)
 	if err == nil {
-		o.sayLifted(c, authority, o.lastSigned(), signed)
+		o.sayLifted(c, signer, o.lastSigned(), signed)
 		err = identity.Replace(o.file(identity.FilePublished), 0o644, signed)
 	}
 	if err != nil {
@@ -145,23 +149,28 @@ func (o *caRevokeOptions) sayHowToCopy(c *command.Call) {
 		o.file(identity.FileRevoked), identity.FileRevoked)
 }
 
+var errAdopted = errors.New("another copy of the authority has given the cluster a charter")
+
 // publish signs the list, hands it to the cluster, and reports on each node.
 func (o *caRevokeOptions) publish(ctx context.Context, c *command.Call) error {
-	authority, err := openAuthority(o.ca, o.Cluster)
+	signer, err := openAuthority(o.ca, o.Cluster)
 	if err != nil {
 		return err
 	}
 	published := false
 	err = o.withCluster(ctx, c, func(ctx context.Context, nodes client.Cluster) error {
+		if authority.InUseAt(ctx, nodes) {
+			return errAdopted
+		}
 		present, err := nodes.Revocations(ctx, api.Publication{})
 		if err != nil {
 			return err
 		}
-		signed, err := o.sign(authority, o.publishedElsewhere(c, authority, []byte(present.Signed)), []byte(present.Signed))
+		signed, err := o.sign(signer, o.publishedElsewhere(c, signer, []byte(present.Signed)), []byte(present.Signed))
 		if err != nil {
 			return err
 		}
-		o.sayLifted(c, authority, []byte(present.Signed), signed)
+		o.sayLifted(c, signer, []byte(present.Signed), signed)
 		report, err := nodes.Revocations(ctx, api.Publication{Signed: string(signed)})
 		if err != nil {
 			return err
@@ -170,9 +179,9 @@ func (o *caRevokeOptions) publish(ctx context.Context, c *command.Call) error {
 		if err := identity.Replace(o.file(identity.FilePublished), 0o644, signed); err != nil {
 			c.Say("warning: the next run cannot tell which lines were deleted since this one: %v", err)
 		}
-		return o.report(c, report, authority.Revoked(signed))
+		return o.report(c, report, signer.Revoked(signed))
 	})
-	if err != nil && !published {
+	if err != nil && !published && err != errAdopted {
 		c.Say("%s has the entries, but no node is known to have them; repeat the command", o.file(identity.FileRevoked))
 	}
 	return err
@@ -180,13 +189,13 @@ func (o *caRevokeOptions) publish(ctx context.Context, c *command.Call) error {
 
 // publishedElsewhere returns the entries of the cluster's list that this directory has never had. Another copy of the
 // authority has published them, and they must not be lifted unseen.
-func (o *caRevokeOptions) publishedElsewhere(c *command.Call, authority *identity.Authority, ofCluster []byte) []string {
+func (o *caRevokeOptions) publishedElsewhere(c *command.Call, signer *identity.Authority, ofCluster []byte) []string {
 	text, _ := readIdentityFile(o.file(identity.FileRevoked)) // sign reports a failure
 	known := revokedIn(text)
-	for _, line := range authority.Revoked(o.lastSigned()) {
+	for _, line := range signer.Revoked(o.lastSigned()) {
 		known[line] = true
 	}
-	lines := slices.DeleteFunc(authority.Revoked(ofCluster), func(line string) bool { return known[line] })
+	lines := slices.DeleteFunc(signer.Revoked(ofCluster), func(line string) bool { return known[line] })
 	if len(lines) > 0 {
 		c.Say("the cluster's list also has %s, which %s gets too", display.Some(lines), o.file(identity.FileRevoked))
 	}

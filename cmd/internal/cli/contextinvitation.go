@@ -46,6 +46,7 @@ func (o *contextAddOptions) open(ctx context.Context, c *command.Call, credentia
 	node := cluster.Config{RetryJoin: o.saved.Join, SeedCommand: seedCommands(o.saved.Join), Logger: warningLog(c)}
 	if i != nil {
 		node.Name = randomName(i.Name)
+		node.RetryJoin = slices.DeleteFunc(slices.Clone(o.saved.Join), func(seed string) bool { return slices.Contains(i.Seeds, seed) })
 	}
 	m, err := openMembership(ctx, c, credentials, i, node)
 	if err != nil || m.security == nil || !charter.Of(m.security.Identity).State().Exists() {

@@ -49,7 +49,7 @@ func openMembership(ctx context.Context, c *command.Call, o command.GossipOption
 	}
 	var err error
 	m.security, err = cluster.OpenSecurity(ctx, dir, secret, node)
-	if err != nil && i != nil {
+	if err != nil && i != nil && fileerr.File(err) == "" {
 		return m, invitationFault(err)
 	}
 	if err != nil {
@@ -104,7 +104,8 @@ func identityFault(dir string, err error) error {
 	case file == identity.FileGossipKeys, file == identity.FileAuthority && noCertificate == nil: // "parley ca issue" leaves them as they are
 		next = "the file is the same on all nodes, so copy it from another node"
 	case errors.Is(err, fs.ErrNotExist) && noCertificate != nil && baseOf(dir) == "identity": // the place of a service, not a node's name
-		next = sprintf(`run "parley ca issue NAME" where the authority is ("parley ca init" makes one), copy the directory NAME to %s, and give it to the agent's user`, dir)
+		next = sprintf(`"parley init --setup NAME" begins a cluster, and "parley agent --setup --join INVITATION" joins one (with sudo for the package's service); `+
+			`or copy the directory of "parley ca issue NAME" to %s, and give it to the agent's user`, dir)
 	case errors.Is(err, fs.ErrNotExist):
 		next = sprintf("\"%s\" makes it, after \"parley ca init\" has made an authority", issue)
 	case errors.Is(err, identity.ErrExpired):

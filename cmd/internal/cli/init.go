@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -115,14 +114,11 @@ func (o *initOptions) found(ctx context.Context, c *command.Call) error {
 	if dir == statedir.SystemAuthority { // a service must be able to read its files beside the authority
 		_ = os.MkdirAll(filepath.Dir(dir), 0o755) // the next step reports a failure
 	}
-	if _, err := makeAuthority(dir, o.Cluster, identity.AuthorityConfig{}); err != nil && !errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("%w; --ca names another place", err)
-	}
 	ctx, cancel := context.WithTimeout(ctx, officeTime)
 	defer cancel()
-	office, err := openOffice(ctx, c, dir, o.Cluster)
+	office, err := newOffice(ctx, c, dir, o.Cluster, identity.AuthorityConfig{})
 	if err != nil {
-		return err
+		return fmt.Errorf("%w; --ca names another place", err)
 	}
 	defer office.Close()
 	if err := office.Found(o.Identity, o.name, o.seeds); err != nil {

@@ -22,6 +22,8 @@ type Cluster interface {
 	Nearby(ctx context.Context, miss api.Miss) (api.Nearby, error)
 	// Revocations publishes a signed revocation list, or returns the published ones.
 	Revocations(ctx context.Context, p api.Publication) (api.PublicationReport, error)
+	// Charter takes a step of a command of the authority.
+	Charter(ctx context.Context, call api.CharterCall) (api.CharterAnswer, error)
 }
 
 // Examine returns the agent's diagnosis of the cluster.

@@ -122,7 +122,7 @@ func (o *socketOptions) tlsFlags(f *command.Flags) {
 func (o *socketOptions) clusterFlags(f *command.Flags) {
 	c := &o.cluster
 	f.Seeds(&c.Join, "join", "follow names without a local agent, through the seed at `HOST:PORT`; repeatable").Heading(command.JoinHeading)
-	f.String(&c.Identity, "identity", "with --join: identity `DIRECTORY` from \"parley ca issue\"").
+	f.String(&c.Identity, "identity", "with --join: identity `DIRECTORY`").
 		Global().Source(&c.IdentityFrom).Heading(command.JoinHeading)
 	f.Cluster(&c.Cluster, "`NAME` of the cluster of --join (default: none)").Heading(command.JoinHeading)
 	f.String(&c.KeyFile, "key-file", "`FILE` with the gossip key of --join in base64").

@@ -1,0 +1,139 @@
+package authority
+
+import (
+	"context"
+	"crypto/x509"
+	"fmt"
+	"slices"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/issued"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/durable"
+)
+
+// A handover is written to the new directory, then to the old one, and only then published. After a crash, Replace is
+// repeated if the old authority is still in office, and otherwise FinishReplacing follows in the new directory.
+
+// Replace hands over to a new authority. open makes that, or opens the one of an earlier attempt.
+func (o *Office) Replace(ctx context.Context, open func(cluster string, cfg identity.AuthorityConfig) (*Office, error)) (Outcome, error) {
+	if err := o.askAll(ctx); err != nil {
+		return Outcome{}, err
+	}
+	if err := o.begin(); err != nil {
+		return Outcome{}, err
+	}
+	if needy := o.dependents(o.certificates()); len(needy) > 0 {
+		return Outcome{}, usage(`nothing was changed, since that would shut out %s, whose certificates depend on the old authority; `+
+			`"parley ca adopt --issuer NAME" ends that, or revoke them`, display.Some(needy))
+	}
+	var cfg identity.AuthorityConfig
+	if o.signer.Certificate().PublicKeyAlgorithm == x509.ECDSA {
+		cfg.Key = identity.P256
+	}
+	next, err := open(o.signer.Cluster(), cfg)
+	if err != nil {
+		return Outcome{}, err
+	}
+	defer next.Close()
+	signed, err := o.handOver(next)
+	if err != nil {
+		return Outcome{}, err
+	}
+	o.sayReplaced(next.dir)
+	o.dir = next.dir
+	return o.publish(ctx, signed), nil
+}
+
+// dependents returns the names of the certificates that end with this authority.
+func (o *Office) dependents(certs []issued.Certificate) (names []string) {
+	for _, cert := range o.byFiles(certs) {
+		if o.hasSigned(cert) {
+			names = append(names, cert.Name)
+		}
+	}
+	return names
+}
+
+// handOver signs the first edition of next, and stores it in both directories.
+func (o *Office) handOver(next *Office) (signed []byte, err error) {
+	if !next.isUnused() && !next.succeeds(o.signer) {
+		return nil, usage("nothing was changed: %s has an authority that is in use; name a new directory", next.dir)
+	}
+	if err := o.desk.HandOver(charter.AuthorityOf(next.signer)); err != nil {
+		return nil, usage("nothing was changed: %v; name a new directory", err)
+	}
+	o.learn(next.desk.State().Beyond(nil).Encode())
+	if signed, err = o.sign(); err != nil {
+		return nil, err
+	}
+	if err := o.dropRevokedPublishers(); err != nil {
+		return nil, err
+	}
+	if err := next.store(signed); err != nil {
+		return nil, err
+	}
+	if err := o.carryRecords(next); err != nil {
+		return nil, api.NewFault(api.CodeStorage, "", fmt.Sprintf("nothing was published, since the records were not copied: %v; repeat the command", err), err)
+	}
+	if err := o.store(o.desk.State().Beyond(nil).Public().Encode()); err != nil { // the new gossip key is not for this directory
+		o.say("warning: %s cannot be written, and learns only from the cluster that it is replaced", o.dir)
+	}
+	return signed, nil
+}
+
+func (o *Office) succeeds(old *identity.Authority) bool {
+	return o.desk.State().Retires(old.Certificate())
+}
+
+// carryRecords copies what "parley ca issue" and later invitations need. The charter has the revocations.
+func (o *Office) carryRecords(next *Office) error {
+	for _, name := range []string{fileSeeds, identity.FilePolicy} {
+		text, err := o.readFile(name)
+		if len(text) > 0 {
+			err = durable.WriteFileForOwner(next.file(name), 0o644, text)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	for _, name := range o.record.Names() {
+		for _, cert := range o.record.Of(name) {
+			if next.record.Has(cert.Serial) {
+				continue
+			}
+			if err := issued.Add(next.dir, cert.X509); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (o *Office) sayReplaced(dir string) {
+	o.say("%s is the new authority: back it up, and give --ca %s from now on. %s and its copies are void", dir, display.Word(dir), o.dir)
+	if away := o.dependents(slices.Concat(o.certificates(), o.recorded())); len(away) > 0 {
+		o.say(`warning: not adopted, and now shut out: %s; "parley ca invite NAME" admits each again`, display.Some(away))
+	}
+	if !o.record.Complete {
+		o.say(`a certificate of the old authority that "parley ca list" does not name is now rejected`)
+	}
+	trusted, _ := o.desk.State().Authorities(nil)
+	for _, further := range trusted {
+		if !further.Equal(o.desk.Authority()) {
+			o.say("the charter still trusts the further authority %.80q", further.Subject)
+		}
+	}
+	o.say(`if the old one was stolen, check "parley ca list" and "parley ca policy": what a thief has published stays in force`)
+}
+
+// FinishReplacing publishes the charter again, if this authority has taken over from old.
+func (o *Office) FinishReplacing(ctx context.Context, old *identity.Authority) (Outcome, error) {
+	if !o.succeeds(old) {
+		return Outcome{}, usage("the authority has been replaced already, and not by that in %s; --ca says where the new one is", o.dir)
+	}
+	o.say("%s is the new authority already", o.dir)
+	return o.commit(ctx)
+}

@@ -1,0 +1,67 @@
+package cli
+
+import (
+	"context"
+	"errors"
+
+	"github.com/parley-mesh/parley/cmd/internal/authority"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+func caReplaceCommand() *command.Command {
+	return &command.Command{
+		Name: "replace", Summary: "hand the cluster over to a new authority", Args: "DIRECTORY", MinArgs: 1, MaxArgs: 1,
+		Description: `The command makes the new authority in DIRECTORY, and voids the old one with all its
+copies. Nodes and open invitations keep working, also the nodes that are away. Certificates
+of "parley ca issue" end, unless "parley ca adopt" has adopted them.
+
+All live members must answer. After a failure, repeat the same command.`,
+		Examples: `
+$ parley ca replace new-ca
+$ parley ca list --ca new-ca`,
+		Options: command.New[caReplaceOptions],
+	}
+}
+
+type caReplaceOptions struct{ officeOptions }
+
+func (o *caReplaceOptions) Run(ctx context.Context, c *command.Call) error {
+	dir := c.Arg(0)
+	if dir == "" || sameFile(dir, findAuthority(c, o.ca)) {
+		return usage("the new authority needs a directory of its own")
+	}
+	outcome, err := o.replace(ctx, c, dir)
+	if errors.Is(err, charter.ErrReplaced) && authority.HasCharter(dir) {
+		outcome, err = o.finish(ctx, c, dir)
+	}
+	if err != nil {
+		return err
+	}
+	return o.confirm(c, outcome, "the authority is replaced", "")
+}
+
+func (o *caReplaceOptions) replace(ctx context.Context, c *command.Call, dir string) (outcome authority.Outcome, err error) {
+	err = o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
+		outcome, err = office.Replace(ctx, func(cluster string, cfg identity.AuthorityConfig) (*authority.Office, error) {
+			return newOffice(ctx, c, dir, cluster, cfg)
+		})
+		return err
+	})
+	return outcome, err
+}
+
+// finish follows an attempt that has ended after the handover.
+func (o *caReplaceOptions) finish(ctx context.Context, c *command.Call, dir string) (outcome authority.Outcome, err error) {
+	old, err := openAuthority(o.ca, o.Cluster)
+	if err != nil {
+		return outcome, err
+	}
+	o.ca = dir
+	err = o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
+		outcome, err = office.FinishReplacing(ctx, old)
+		return err
+	})
+	return outcome, err
+}

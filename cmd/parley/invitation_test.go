@@ -1,0 +1,155 @@
+//go:build unix
+
+package main
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+// runs starts a command that runs an agent, and waits until that is ready.
+func (h *host) runs(label string, args ...string) *node {
+	h.t.Helper()
+	n := &node{name: label, ready: filepath.Join(h.dir, label+".ready")}
+	_ = os.Remove(n.ready)
+	n.process = h.start("", append(args, "--bind", "127.0.0.1:0", "--ready-file", n.ready)...)
+	n.isReady()
+	return n
+}
+
+// founded runs "parley init", and returns the invitations that it has printed.
+func (h *host) founded(names ...string) (*node, []string) {
+	h.t.Helper()
+	n := h.runs(names[0], append([]string{"init"}, names...)...)
+	if len(names) > 1 {
+		n.prints(names[len(names)-1] + ": parley agent")
+	}
+	return n, regexp.MustCompile(`parley1\S+`).FindAllString(n.out.String(), -1)
+}
+
+func (h *host) invitation(args ...string) string {
+	h.t.Helper()
+	return strings.TrimSpace(h.must(append([]string{"ca", "invite"}, args...)...))
+}
+
+func (n *node) stop() {
+	n.t.Helper()
+	n.signal(syscall.SIGTERM)
+	n.ends(0)
+}
+
+// caLists waits until "ca list" has a row for each pattern.
+func (h *host) caLists(patterns ...string) {
+	h.t.Helper()
+	eventually(h.t, fmt.Sprint("ca list has ", patterns), func() bool {
+		table := h.must("ca", "list")
+		return !slices.ContainsFunc(patterns, func(p string) bool { return !matches("(?m)^"+p, table) })
+	})
+}
+
+func TestOneCommandOnEachMachine(t *testing.T) {
+	h := newHost(t)
+	one, lines := h.founded("host1", "host2", "host3")
+	one.says("only this machine reaches the seeds")
+	two := h.runs("host2", "agent", "--join", lines[0])
+	h.must("send", "-a", "host2", "host1", "hello")
+	h.caLists(`host1 +- +30 days +alive, issuer`, `host2 .* alive, issuer`, `host3 .* invited, issuer`)
+	h.says(8, []string{"used by another machine"}, "agent", "--setup", "--data-dir", "elsewhere", "--join", lines[0])
+	h.fails(1, []string{"parley ca revoke host2"}, "ca", "invite", "host2")
+	h.fails(1, []string{"has a cluster already"}, "init", "--setup", "host9")
+
+	// The same lines serve for restarts, without the seed, and void no invitation.
+	one.stop()
+	two.stop()
+	h.runs("host2", "agent", "--join", lines[0]).stop()
+	two = h.runs("host2", "agent", "--identity", regexp.MustCompile(`identity +(/\S+),`).FindStringSubmatch(two.Err())[1])
+	two.says("data-dir")
+	h.runs("host1", "init", "host1", "host2", "host3", "--join", two.addr).says("host3 has not joined yet")
+	h.runs("host3", "agent", "--join", lines[1], "--join", two.addr)
+}
+
+func TestWorkersOfOnePatternShareAMachine(t *testing.T) {
+	h := newHost(t)
+	h.founded("host1")
+	h.script("invitation", "\ufeff\""+h.invitation("--tag", "role=worker", "--for", "365d", "*")+"\"\r\n") // it matches the host's name
+	start := func(label string) *node {
+		n := h.runs(label, "agent", "--retry-join", "file:invitation")
+		n.says("joined")
+		n.name = regexp.MustCompile(`parley agent (\S+)`).FindStringSubmatch(n.Err())[1]
+		return n
+	}
+	first, second := start("first"), start("second")
+	second.stop()
+	if again := start("second"); again.name != second.name || again.name == first.name {
+		t.Fatalf("the workers are %s and %s, and then %s", first.name, second.name, again.name)
+	}
+	h.caLists(`\* +role=worker +365 days +invited`, second.name+` +role=worker .* alive, of \*`)
+	h.says(0, []string{"still works"}, "ca", "revoke", second.name)
+	h.says(0, []string{"at 1 of 1 node", "not revoked"}, "ca", "revoke", "*")
+	h.says(8, []string{"revoked"}, "agent", "--setup", "--data-dir", "late", "--join", "file:invitation")
+}
+
+func TestContextOutlivesItsSeed(t *testing.T) {
+	h := newHost(t)
+	one, _ := h.founded("host1")
+	h.must("context", "add", "prod", "--join", h.invitation("alice"), "--identity", "alice")
+	h.must("send", "--context", "prod", "host1", "hello")
+	h.must("send", "--join", "exec:exit 1", "--identity", "alice", "host1", "by memory")
+	one.prints("by memory")
+}
+
+func TestInvitationIsShownNowhere(t *testing.T) {
+	h := newHost(t)
+	h.founded("host1")
+	secret := h.invitation("worker-*")
+	conceals := func(text string) {
+		t.Helper()
+		if strings.Contains(text, secret[30:40]) || strings.Contains(text, secret[42:52]) {
+			t.Errorf("the invitation is in: %s", text)
+		}
+	}
+	h.script("wrong.toml", "name = '"+secret+"'")
+	h.script("bare.toml", "join = "+secret)
+	for _, args := range [][]string{
+		{secret}, {"agent", secret}, {"join", secret}, {"ca", "invite", secret}, {"send", "--json", secret, "x"},
+		{"agent", "--identity", secret}, {"agent", "--join" + secret}, {"members", "--json", "--join", secret},
+		{"agent", "--join", secret[:41], secret[41:]}, {"agent", "--join", secret[:41], "-" + secret[41:]},
+		{"agent", "--config", "wrong.toml"}, {"agent", "--config", "bare.toml"},
+	} {
+		r := h.do(args...)
+		if r.code == 0 {
+			t.Errorf("%v has succeeded", args)
+		}
+		conceals(r.out + r.err)
+	}
+	h.must("agent", "--check", "--leaf", "--data-dir", "checked", "--join", secret[:41]+"\r\n "+secret[41:])
+	if _, err := os.Stat(filepath.Join(h.dir, "checked")); err == nil {
+		t.Error("--check has made an identity")
+	}
+	h.must("context", "add", "prod", "--join", secret)
+	conceals(h.must("context", "show", "prod"))
+
+	h.script("agent.toml", "[[handler]]\ntopic = 'env'\nexec = 'env'")
+	h.env = append(h.env, "PARLEY_JOIN="+secret)
+	worker := h.runs("worker", "agent", "--name", "worker-1", "--config", "agent.toml", "--log-level", "debug")
+	conceals(h.must("request", "-a", "worker-1", "--wait", "--topic", "env", "worker-1", "x"))
+	conceals(h.must("info", "--json", "-a", "worker-1") + worker.Err())
+}
+
+func TestInitKeepsInvitationsOutOfItsLog(t *testing.T) {
+	h := newHost(t)
+	h.installProgram()
+	p := h.bash("parley init host1 host2 --bind 127.0.0.1:0 1>&2")
+	p.says("parley ca invite --issuer host2")
+	if charter.HasInvitation(p.Err()) {
+		t.Error(p.Err())
+	}
+}
