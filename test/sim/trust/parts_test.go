@@ -1,0 +1,86 @@
+package trust
+
+import (
+	"context"
+	"io"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/rekey"
+	"github.com/parley-mesh/parley/sp"
+)
+
+func (m *machine) socketConfig() sp.Config {
+	cfg := sp.Config{Logger: m.cfg.Logger}
+	underlay.SP(&cfg, m.process)
+	return cfg
+}
+
+func TestConnectionsOutlastTheirCertificates(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		const lifetime = 2 * time.Minute
+		w.desk.SetLifetime(lifetime)
+		hosts := w.found("a", "b")
+		a, b := hosts[0], hosts[1]
+		ctx, cancel := context.WithTimeout(t.Context(), 3*lifetime)
+		defer cancel()
+
+		publisher, err := sp.NewPublisher(a.socketConfig())
+		must(t, err)
+		defer publisher.Close()
+		_, err = publisher.Offer(a.Cluster, "prices")
+		must(t, err)
+		subscriber, err := sp.NewSubscriber(b.socketConfig())
+		must(t, err)
+		defer subscriber.Close()
+		subscriber.Subscribe("")
+		must(t, subscriber.Follow(b.Cluster, "prices"))
+		must(t, publisher.WaitConnected(ctx, 1))
+		since := publisher.Peers()[0].Since
+
+		listener, err := a.Listen("db")
+		must(t, err)
+		dialed, err := b.Dial(ctx, "a", "db")
+		must(t, err)
+		accepted, err := listener.Accept()
+		must(t, err)
+
+		time.Sleep(5 * lifetime / 2)
+		if peers := publisher.Peers(); len(peers) != 1 || !peers[0].Since.Equal(since) {
+			t.Errorf("the subscriber's connection of %v has ended: %+v", since, peers)
+		}
+		must(t, publisher.Send([]byte("price")))
+		_, err = subscriber.Recv(ctx)
+		must(t, err)
+		_, err = dialed.Write([]byte{1})
+		must(t, err)
+		_, err = io.ReadFull(accepted, make([]byte, 1))
+		must(t, err)
+
+		w.revoke(a, "b")
+		w.within(time.Second, "a revocation still ends the connection", func() bool { return len(publisher.Peers()) == 0 })
+	})
+}
+
+func TestKeysOfACharterCanOnlyBeListed(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a := w.found("a", "b")[0]
+		if report := a.Keys.List(t.Context()); len(report) != 2 || len(report.Failed()) > 0 {
+			t.Errorf("the list is %v", report)
+		}
+		const advice = "parley ca revoke"
+		_, _, err := a.Keys.Rotate(t.Context())
+		failsWith(t, err, advice)
+		_, _, err = a.Keys.Add(t.Context(), nil)
+		failsWith(t, err, advice)
+		_, err = a.Keys.Use(t.Context(), a.gossipKey())
+		failsWith(t, err, advice)
+		_, err = a.Keys.Remove(t.Context(), a.gossipKey())
+		failsWith(t, err, advice)
+		for _, request := range []string{`{"op":"fetch"}`, `{"op":"add","key":"AAAAAAAAAAAAAAAAAAAAAA=="}`} {
+			_, err = a.Mail.RequestReserved(t.Context(), "b", rekey.Topic, []byte(request))
+			failsWith(t, err, advice)
+		}
+	})
+}
