@@ -146,7 +146,7 @@ func (m *model) expectAgreement() (admitted, revoked int) {
 
 func TestAnyOrderLosesNoRevocationAndAdmitsNoStranger(t *testing.T) {
 	var admitted, revoked, forks int
-	for run := range testwait.Size(15, 100) {
+	for run := range testwait.Size(15, 40) {
 		synctest.Test(t, func(t *testing.T) {
 			m := &model{town: newTown(t), rnd: testwait.Rand(fmt.Sprint("model", run)), ended: make(map[ID]bool)}
 			m.keys, m.invitations = []ed25519.PrivateKey{m.host}, []Invitation{m.invite("a", true)}

@@ -186,8 +186,41 @@ var securityClaims = map[string][]string{
 		"test/sim/state.TestMemberCannotForgeARevocation", "cmd/parley.TestRevokePublishesTheList",
 		"cmd/parley.TestRotateNamesDifferingLists",
 		"unicast.TestRevoked", "cluster.TestRevoked", "cmd/parley.TestGossipKeys",
+		"cluster.TestInvalidCertificateHearsNoGossip", "internal/trust.TestRevokedNodeNeverGetsTheNewKey",
+	},
+	"Nodes that were away": {
+		"test/sim/trust.TestNodeWhoseOnlySeedIsStolen",
+		"test/sim/trust.TestLeafWhoseOnlyHomeIsStolen",
+		"test/sim/state.TestWakingNodeHoldsEveryWay",
+		"internal/trust.TestWhenAnInquiryEnds",
+	},
+	"A stolen invitation": {
+		"test/sim/trust.TestInvitationWorksOnce",
+		"test/sim/trust.TestOneOfTwoRacingUsersWins",
+		"test/sim/trust.TestBothSidesOfAPartitionDecide",
+	},
+	"A stolen invitation for a pattern": {
+		"test/sim/trust.TestPatternAdmitsMany",
+	},
+	"A stolen issuer": {
+		"internal/charter.TestStolenIssuerAdmitsNobody",
+		"internal/trust.TestIssuerIsNoAuthority",
+		"internal/trust.TestBadIssuerIsPassedOver",
+		"test/sim/trust.TestStolenIssuerIsRevokedAndReplaced",
+	},
+	"An issuer stolen together with an invitation": {
+		"internal/charter.TestFormerIssuer",
+	},
+	"Copies of the authority": {
+		"internal/charter.TestForksNeedBothSecrets",
+		"internal/charter.TestAnyOrderLosesNoRevocationAndAdmitsNoStranger",
+	},
+	"A stolen authority": {
+		"internal/charter.TestFirstHandoverStays",
+		"test/sim/trust.TestNewAuthority",
 	},
 	"Expiry": {
+		"test/sim/trust.TestThreeYearsOfRenewals",
 		"sp.TestExpiredPeersEnd", "unicast.TestRenewedInTime", "sp.TestPushesWhileReplaced",
 	},
 	"On the same machine": {

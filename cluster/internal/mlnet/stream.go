@@ -15,6 +15,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/places"
 	"github.com/parley-mesh/parley/internal/trust"
@@ -266,6 +267,10 @@ func (s *stream) reject(err error) {
 
 // Write shortens a state exchange, which memberlist writes in one piece.
 func (s *stream) Write(b []byte) (int, error) {
+	if err := s.checkPeerAgain(); err != nil {
+		_ = s.Close()
+		return 0, err
+	}
 	size := len(b)
 	if s.dialed.IsValid() {
 		b = wire.ShortenRequest(b, s.t.Name, s.dialed)
@@ -277,6 +282,19 @@ func (s *stream) Write(b []byte) (int, error) {
 		return 0, err
 	}
 	return size, nil
+}
+
+// checkPeerAgain keeps a node that was revoked after its handshake from getting the reply.
+func (s *stream) checkPeerAgain() error {
+	conn, ok := s.Conn.(*tls.Conn)
+	if !ok || s.t.Identity == nil {
+		return nil
+	}
+	_, peer, err := identity.PeerOf(conn.ConnectionState().PeerCertificates[0])
+	if err == nil {
+		_, err = s.t.Identity.Known(peer.String())
+	}
+	return err
 }
 
 func (s *stream) Close() error {
