@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/test/manual/internal/clipboard"
 )
 
 // varying lists what may differ between a page and a run. Everything else must be equal.
@@ -12,6 +14,7 @@ var varying = []struct {
 	pattern *regexp.Regexp
 	name    string
 }{
+	{clipboard.Invitation, "<invitation>"},
 	{regexp.MustCompile(`\d{4}-\d\d-\d\d([T ]\d\d:\d\d(:\d\d)?(\.\d+)?(Z|[+-]\d\d:\d\d)?)?|\b\d\d:\d\d:\d\d(\.\d+)?`), "<time>"},
 	{regexp.MustCompile(`(\d+\.\d+\.\d+\.\d+):\d+`), "$1:<port>"},
 	{regexp.MustCompile(`\b([0-9a-f]{8}|[0-9a-f]{12,}(-\d+)?)\b`), "<id>"},

@@ -26,6 +26,7 @@ var ownTests = map[string]string{
 var runElsewhere = regexp.MustCompile(`^(go (install|get|test|run -C bench)|docker compose|bash \.ci/run|make\b|go run \./cmd/parley demo$)`)
 
 // TestPages follows each page in a directory of its own, and compares the output that the page shows.
+// Each machine that a prompt names has a further directory, and listens on loopback.
 func TestPages(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("the commands are for a POSIX shell")
@@ -46,10 +47,18 @@ func TestPages(t *testing.T) {
 		}
 		t.Run(path.Base(page), func(t *testing.T) {
 			t.Parallel()
-			s := newLoopbackShell(t)
+			local, named := newLoopbackShell(t), machines{}
 			for _, next := range steps {
 				if tool := missingTool(next); tool != "" {
 					t.Skipf("%s needs %s, which is not installed; the steps before it have passed", next.where, tool)
+				}
+				s := named[next.host]
+				switch {
+				case next.host == "":
+					s = local
+				case s == nil:
+					s = named.add(t, next.host)
+					s.Env = append(s.Env, "PARLEY_BIND=127.0.0.1:0")
 				}
 				s.follow(next)
 			}

@@ -16,13 +16,14 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/manual/internal/clipboard"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 var patience = flag.Duration("patience", testwait.Limit, "how long a step of a page may take to show its output; shorten it while you write")
 
 // foreground matches the commands that keep their terminal. A page marks any other with the comment "keeps running".
-var foreground = regexp.MustCompile(`^(parley (agent|listen|subscribe|events|sp (rep|pull|respondent|expose|bridge)|expose|bridge|pipe --agent)|nngcat --rep|curl -N) `)
+var foreground = regexp.MustCompile(`^(parley (agent|init|listen|subscribe|events|sp (rep|pull|respondent|expose|bridge)|expose|bridge|pipe --agent)|nngcat --rep|curl -N) `)
 
 // announcesItself matches the foreground commands that print a line when they are ready.
 var announcesItself = regexp.MustCompile(`^parley (listen|subscribe|pipe|(sp )?bridge) `)
@@ -36,6 +37,7 @@ type shell struct {
 	seed      string              // the address of the first agent
 	terminals []*harness.Process  // foreground commands
 	agents    *[]agent            // of the whole page; the shells of its machines share them
+	clipboard clipboard.Clipboard // shared likewise
 }
 
 // An agent is one that a page has started.
@@ -46,11 +48,27 @@ type agent struct {
 }
 
 func newShell(t *testing.T) *shell {
-	s := &shell{Machine: harness.NewMachine(t), t: t, agents: new([]agent)}
+	s := &shell{Machine: harness.NewMachine(t), t: t, agents: new([]agent), clipboard: clipboard.Clipboard{}}
 	s.localize = func(text string) string { return text }
 	s.must(os.Mkdir(filepath.Join(s.Dir, ".bin"), 0o700))
 	s.must(os.Symlink(harness.Build(t), filepath.Join(s.Dir, ".bin", "parley")))
 	s.Env = append(s.Env, "PATH="+filepath.Join(s.Dir, ".bin")+":"+os.Getenv("PATH"))
+	return s
+}
+
+// machines has the shells of a page's machines, by their prompts.
+type machines map[string]*shell
+
+// add returns the shell of a new machine, where Parley has its default settings.
+// Only the timeout stays long, for a busy machine.
+func (m machines) add(t *testing.T, prompt string) *shell {
+	s := newShell(t)
+	s.Env = slices.DeleteFunc(s.Env, func(variable string) bool { return strings.HasPrefix(variable, "PARLEY_CLUSTER=") })
+	for _, other := range m {
+		s.agents = other.agents
+		s.clipboard = other.clipboard
+	}
+	m[prompt] = s
 	return s
 }
 
@@ -114,10 +132,11 @@ func (s *shell) finish(next step) error {
 		limit = *patience
 	}
 	return await(next, limit, func() (string, bool) {
-		p := s.Start("sh", "-c", "exec 2>&1; "+s.localize(next.command))
+		p := s.Start("sh", "-c", "exec 2>&1; "+s.clipboard.Paste(s.localize(next.command)))
 		p.EndOfInput()
 		code := p.Wait()
 		output := s.asOnThePage(p.Out())
+		s.clipboard.Copy(strings.Join(next.lines, "\n"), output)
 		if code != next.exitCode() {
 			return fmt.Sprintf("%s\n--- exit code %d, not %d", output, code, next.exitCode()), false
 		}
@@ -128,13 +147,18 @@ func (s *shell) finish(next step) error {
 // start runs a command that keeps its terminal, and waits until it is ready.
 func (s *shell) start(next step) {
 	s.t.Helper()
-	command := s.localize(next.command)
+	command := s.clipboard.Paste(s.localize(next.command))
 	ready := filepath.Join(s.Dir, "."+rand.Text())
-	isAgent := strings.HasPrefix(command, "parley agent")
+	isInit := strings.HasPrefix(command, "parley init")
+	isAgent := isInit || strings.HasPrefix(command, "parley agent")
 	if isAgent {
 		command += " --ready-file " + ready
 	}
-	p := s.Start("sh", "-c", "exec 2>&1; exec "+command)
+	script := "exec " + command
+	if !isInit { // init prints no invitation into the pipe of its log
+		script = "exec 2>&1; " + script
+	}
+	p := s.Start("sh", "-c", script)
 	s.terminals = append(s.terminals, p)
 	s.t.Cleanup(func() {
 		if p.Ended() && p.Wait() != 0 {
@@ -149,7 +173,8 @@ func (s *shell) start(next step) {
 		p.Await(`.`)
 	}
 	s.must(await(next, *patience, func() (string, bool) {
-		output := s.asOnThePage(p.Out())
+		output := s.asOnThePage(p.Err() + p.Out())
+		s.clipboard.Copy(strings.Join(next.lines, "\n"), output)
 		return output, shows(next.lines, output, beginning)
 	}))
 }
@@ -188,9 +213,13 @@ func (s *shell) look(next step) {
 	}))
 }
 
+// loopbackSeeds matches a note that a reader with several machines does not get.
+var loopbackSeeds = regexp.MustCompile(`(?m)^only this machine reaches the seeds .*\n`)
+
 // asOnThePage replaces the test's directory and cluster name by those of a reader.
 func (s *shell) asOnThePage(output string) string {
-	return strings.NewReplacer(s.Dir, "/home/me", filepath.Base(s.Dir), "parley").Replace(output)
+	output = loopbackSeeds.ReplaceAllString(output, "")
+	return strings.NewReplacer(s.Dir+"/.state", "/home/me/.local/state", s.Dir, "/home/me", filepath.Base(s.Dir), "parley").Replace(output)
 }
 
 // optionalTools matches the programs that pages use and that a machine with only Go may lack.

@@ -2,9 +2,6 @@ package manual
 
 import (
 	"fmt"
-	"os"
-	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -18,20 +15,13 @@ func TestTutorial(t *testing.T) {
 	t.Parallel()
 	servers, router, laptop := hosts[:3], hosts[3], hosts[4]
 
-	shells := map[string]*shell{"laptop": newShellOn(t, laptop)}
-	homes := t.TempDir()
+	shells := machines{}
 	for i, host := range servers {
-		addr := fmt.Sprint("203.0.113.", i+1)
-		connectServer(t, host, addr)
-		s := newShellOn(t, host)
-		s.agents = shells["laptop"].agents
-		s.must(os.Symlink(s.Dir, filepath.Join(homes, addr+":")))
-		shells[fmt.Sprint("host", i+1)] = s
+		connectServer(t, host, fmt.Sprint("203.0.113.", i+1))
+		shells.add(t, fmt.Sprint("host", i+1)).Host = host
 	}
 	connectBehindNAT(t, laptop, router)
-
-	// In place of "scp -qr DIRECTORY ADDRESS:", which would need a server of SSH on each machine.
-	shells["laptop"].save(".bin/scp", fmt.Sprintf("#!/bin/sh\nexec cp -rp \"$2\" \"%s/$3/\"\n", homes))
+	shells.add(t, "laptop").Host = laptop
 
 	const page = "docs/tutorial.md"
 	for _, next := range stepsOf(page, readPage(t, page)) {
@@ -41,15 +31,6 @@ func TestTutorial(t *testing.T) {
 		}
 		s.follow(next)
 	}
-}
-
-// newShellOn returns a shell on a machine of its own, where Parley has its default settings.
-// Only the timeout stays long, for a busy machine.
-func newShellOn(t *testing.T, host *harness.Host) *shell {
-	s := newShell(t)
-	s.Host = host
-	s.Env = slices.DeleteFunc(s.Env, func(variable string) bool { return strings.HasPrefix(variable, "PARLEY_CLUSTER=") })
-	return s
 }
 
 func connectServer(t *testing.T, host *harness.Host, addr string) {

@@ -31,12 +31,11 @@ fi
 if [ ! -e /etc/parley/identity ] && [ -z "$upgrade" ]; then
   cat <<'END'
 Parley is installed. To run a node as a service:
-  1. Run "parley ca issue NAME" where your cluster's authority is, and copy NAME here.
-     For a new cluster, "parley ca init" makes the authority.
-  2. sudo cp -rT NAME /etc/parley/identity
-     sudo chown -R parley: /etc/parley/identity
-  3. Name some other nodes as retry-join in /etc/parley/agent.toml.
-  4. sudo systemctl enable --now parley
+  1. For a new cluster, name this node and the others:
+       sudo parley init --setup NAME [NAME...]
+     Or join a cluster, with an invitation from "parley ca invite NAME":
+       sudo parley agent --setup --join INVITATION
+  2. sudo systemctl enable --now parley
 /usr/share/doc/parley/docs/install.md explains these steps.
 END
 fi

@@ -14,6 +14,9 @@ fi
 if [ "$1" = remove ]; then
   exit 0 # dpkg keeps the configuration, too
 fi
+if [ -d /etc/parley/ca ]; then
+  echo "parley: kept the cluster's authority in /etc/parley/ca; move it to another machine if the cluster stays"
+fi
 if [ -d /etc/parley/identity ]; then
   echo "parley: kept the node's identity in /etc/parley/identity; delete it if the node is gone for good"
 fi

@@ -1,6 +1,10 @@
 package packages_test
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/parley-mesh/parley/test/manual/internal/clipboard"
+)
 
 const (
 	deb     = "parley_0.3.0_linux_amd64.deb"
@@ -13,7 +17,7 @@ COMP_LINE='parley mem' COMP_POINT=10; _parley_complete; echo "${COMPREPLY[@]}"`
 
 func TestDeb(t *testing.T) {
 	need(t, "docker", "debootstrap")
-	machines := startMachines(t, "host1", "host2")
+	machines := startMachines(t, "host1", "host2", "worker-7")
 	host1, host2 := machines["host1"], machines["host2"]
 	dist, next := release(t, "0.3.0", "linux/amd64"), release(t, "0.3.1", "linux/amd64")
 
@@ -28,7 +32,7 @@ func TestDeb(t *testing.T) {
 	t.Log("the deb installs, with manual pages and completion")
 
 	host1.must("! sudo systemctl start parley")
-	host1.eventually("sudo journalctl -u parley", `"parley ca issue NAME"`)
+	host1.eventually("sudo journalctl -u parley", "parley init")
 	host1.eventually("systemctl status --full parley || true", `Status: "the identity in /etc/parley/identity cannot be used`)
 	host1.must("sudo systemctl stop parley")
 	t.Log("without an identity the service fails, and says what to do")
@@ -42,6 +46,12 @@ func TestDeb(t *testing.T) {
 	host1.must("sudo parley request --topic shout node2 hello", "HELLO")
 	t.Log("two services exchange messages, and a reload starts the sample handler")
 
+	host1.must("sudo ls /etc/parley/ca/ca.key && ! sudo -u parley cat /etc/parley/ca/ca.key")
+	followCloudInit(machines["worker-7"], clipboard.Invitation.FindString(host1.must("sudo parley ca invite 'worker-*'")))
+	host1.eventually("sudo parley send worker-7 hello", "handled by worker-7")
+	t.Log("the commands for cloud-init join a machine under its host's name")
+
+	host1.must("echo '# mine' | sudo tee -a /etc/parley/agent.toml")
 	host1.must("sudo parley send --outbox node2 --topic nobody-listens kept")
 	before := host1.agentPID()
 	host1.put(next, nextDeb)
@@ -51,7 +61,7 @@ func TestDeb(t *testing.T) {
 	}
 	host1.must("sudo parley info", "v0.3.1")
 	host1.must("sudo parley doctor || true", "v0.3.0", "v0.3.1")
-	host1.must("systemctl is-enabled parley && grep ^retry-join /etc/parley/agent.toml")
+	host1.must("systemctl is-enabled parley && grep mine /etc/parley/agent.toml")
 	host2.must("sudo systemctl stop parley && sudo apt-get install --reinstall ./" + deb + " && ! systemctl is-active parley")
 	host2.must("sudo systemctl start parley")
 	t.Log("an upgrade restarts a running agent, and no stopped one")
@@ -96,7 +106,7 @@ func TestRPM(t *testing.T) {
 	t.Log("the rpm installs, upgrades a running agent, and goes")
 }
 
-// startAlone starts the service with an identity, and with the configuration as it is shipped.
+// startAlone starts the service with a certificate from files, and with the configuration as it is shipped.
 func startAlone(m *machine) {
 	m.t.Helper()
 	m.must("parley ca issue --init alone && sudo cp -rT alone /etc/parley/identity && sudo chown -R parley: /etc/parley/identity")

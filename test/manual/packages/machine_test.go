@@ -116,14 +116,6 @@ func (m *machine) put(dir string, names ...string) {
 	}
 }
 
-// copyTo does what scp would: the machines have no ssh.
-func (m *machine) copyTo(other *machine, name string) {
-	m.t.Helper()
-	dir := m.t.TempDir()
-	run(m.t, ".", "docker", "cp", m.container+":"+home+"/"+name, dir)
-	other.put(dir, name)
-}
-
 // agentPID returns the process id of the service, which is 0 while it is stopped.
 func (m *machine) agentPID() string {
 	m.t.Helper()

@@ -5,6 +5,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/test/manual/internal/clipboard"
 )
 
 // step is a command of the page, with the machine that its prompt names and the output below it.
@@ -12,8 +14,8 @@ type step struct{ host, command, output string }
 
 var prompt = regexp.MustCompile(`^(host\d)\$ (.*)\n`)
 
-// stepsOf returns the commands under a heading of docs/install.md, with those of its subsections.
-func stepsOf(t *testing.T, heading string) []step {
+// sectionOf returns the text under a heading of docs/install.md, with its subsections.
+func sectionOf(t *testing.T, heading string) string {
 	t.Helper()
 	page, err := os.ReadFile(root + "/docs/install.md")
 	if err != nil {
@@ -21,9 +23,15 @@ func stepsOf(t *testing.T, heading string) []step {
 	}
 	_, section, _ := strings.Cut(string(page), "\n## "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n## ")
+	return section
+}
+
+// stepsOf returns the commands of a section.
+func stepsOf(t *testing.T, heading string) []step {
+	t.Helper()
 	var steps []step
 	inOutput := false
-	for line := range strings.Lines(section) {
+	for line := range strings.Lines(sectionOf(t, heading)) {
 		m := prompt.FindStringSubmatch(line)
 		switch {
 		case m != nil:
@@ -51,6 +59,7 @@ var (
 func (s step) shownBy(out string) bool {
 	blur := func(text string) string {
 		text = strings.ReplaceAll(text, "(release, modified)", "(release)") // the clone may have uncommitted changes
+		text = clipboard.Invitation.ReplaceAllString(text, "INVITATION")
 		return spaces.ReplaceAllString(varying.ReplaceAllString(text, "N"), " ")
 	}
 	pattern := regexp.QuoteMeta(blur(s.output))
@@ -59,24 +68,32 @@ func (s step) shownBy(out string) bool {
 	return regexp.MustCompile(`^` + pattern + `$`).MatchString(blur(out))
 }
 
-var scp = regexp.MustCompile(`^scp -r (\S+) (host\d):$`)
-
 // follow types the steps. It repeats only the commands that the page marks.
 func follow(t *testing.T, machines map[string]*machine, steps []step) {
 	t.Helper()
+	invitations := clipboard.Clipboard{}
 	for _, s := range steps {
 		m := machines[s.host]
-		copied := scp.FindStringSubmatch(s.command)
-		command, repeats := strings.CutSuffix(s.command, "# after a moment")
-		switch {
-		case copied != nil:
-			m.copyTo(machines[copied[2]], copied[1])
-		case repeats:
+		command, repeats := strings.CutSuffix(invitations.Paste(s.command), "# after a moment")
+		if repeats {
 			m.until(command, s.output, s.shownBy)
-		default:
-			if out := m.must(s.command); !s.shownBy(out) {
-				t.Errorf("%s$ %s\n%sthe page shows:\n%s", s.host, s.command, out, s.output)
-			}
+			continue
 		}
+		out := m.must(command)
+		if !s.shownBy(out) {
+			t.Errorf("%s$ %s\n%sthe page shows:\n%s", s.host, s.command, out, s.output)
+		}
+		invitations.Copy(s.output, out)
+	}
+}
+
+// followCloudInit does what cloud-init would do with the page's user data.
+func followCloudInit(m *machine, invitation string) {
+	m.t.Helper()
+	files, commands, _ := strings.Cut(sectionOf(m.t, "With cloud-init"), "runcmd:")
+	file := regexp.MustCompile(`path: (\S+)\s+permissions: (\S+)`).FindStringSubmatch(files)
+	m.must("echo " + invitation + " | sudo install -m " + file[2] + " /dev/stdin " + file[1])
+	for _, command := range regexp.MustCompile(`(?m)^  - (.*)`).FindAllStringSubmatch(commands, -1) {
+		m.must("sudo env -u HOME " + command[1])
 	}
 }
