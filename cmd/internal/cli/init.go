@@ -22,6 +22,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/durable"
 )
 
 func initCommand() *command.Command {
@@ -51,6 +52,7 @@ $ parley init host1 host2 host3  # until Ctrl-C`,
 type initOptions struct {
 	agentOptions
 	ca    string
+	out   string
 	seeds []string
 
 	outputIsLog bool
@@ -58,6 +60,7 @@ type initOptions struct {
 
 func (o *initOptions) Flags(f *command.Flags) {
 	f.String(&o.ca, "ca", "`DIRECTORY` of the authority").CommandLineOnly()
+	f.String(&o.out, "out", "write each invitation to `DIRECTORY`/NAME/invitation, and print none").CommandLineOnly()
 	seedFlag(f, &o.seeds).CommandLineOnly()
 	o.agentOptions.Flags(f)
 }
@@ -68,7 +71,7 @@ func (o *initOptions) Run(ctx context.Context, c *command.Call) error {
 	}
 	o.name = c.Arg(0)
 	o.founder = o
-	o.outputIsLog = isLog(c, !o.setup)
+	o.outputIsLog = o.out == "" && isLog(c, !o.setup)
 	return o.agentOptions.Run(ctx, c)
 }
 
@@ -172,12 +175,31 @@ func (o *initOptions) invite(ctx context.Context, c *command.Call, id *identity.
 	if err != nil {
 		return err
 	}
+	if o.out != "" {
+		return o.save(c, invitations)
+	}
 	c.Say("Run each line on its machine. It admits one node, within an hour:")
 	var lines strings.Builder
 	for _, i := range invitations {
 		fmt.Fprintf(&lines, "  %s: %s %s\n", i.Name, o.joinCommand(), i.Reveal())
 	}
 	return c.Print(lines.String())
+}
+
+// save hands the invitations over where no shell can redirect them, as between the volumes of containers.
+func (o *initOptions) save(c *command.Call, invitations []charter.Invitation) error {
+	for _, i := range invitations {
+		path := filepath.Join(o.out, i.Name, "invitation")
+		err := os.MkdirAll(filepath.Dir(path), 0o700)
+		if err == nil {
+			err = durable.WriteFileForOwner(path, 0o600, []byte(i.Reveal()+"\n"))
+		}
+		if err != nil {
+			return fmt.Errorf(`the invitations from %s on were not saved: %w; start this node, and run "parley ca invite --issuer NAME" for each`, i.Name, err)
+		}
+		c.Say("%s joins within an hour by: %s %s", i.Name, o.joinCommand(), display.Word("file:"+path))
+	}
+	return nil
 }
 
 // uninvited returns the further names that the charter lacks. A restart must not void the lines that are under way.
