@@ -1,11 +1,10 @@
 # A small image of the parley binary alone: no shell, no package manager, no root.
 #
 #   docker build -t parley .
-#   docker run --rm -v ca:/identity/ca -v node1:/identity/node1 \
-#     parley ca issue --init --ca /identity/ca --out /identity node1
-#   docker run --rm -it --name node1 -v node1:/identity parley agent --identity /identity
+#   docker run --rm -it --name node1 -v node1:/identity parley agent --identity /identity --join INVITATION
 #   docker exec node1 parley info
 #
+# "parley ca invite node1" prints the invitation; docker-compose.yml begins a new cluster.
 # For nodes on other machines, publish the one port and advertise where it is:
 #
 #   docker run -p 7946:7946 -p 7946:7946/udp ... parley agent --identity /identity --advertise HOST:7946

@@ -5,24 +5,27 @@
 #   docker compose exec node1 parley members
 #   docker compose exec node1 parley send node3 "hello"
 #   docker compose logs node3
+#   docker compose run --rm authority ca list
 #
 # The nodes need only the port 7946 of each other, and publish none.
 #
 # One node more: a service like node3 with a volume of its own, its name in the command and the
-# volumes of "identities", and its directory in the Dockerfile.
+# volumes of "authority", and its directory in the Dockerfile. Then "down" and "up --build".
 
 x-program: &program
   build: .
+  networks: [mesh]
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
 
 x-node: &node
   <<: *program
-  command: ["agent"]
+  # A node reads its invitation only while it has no identity. It retries the seeds whenever it is
+  # alone, so the nodes may start in any order.
+  command: ["agent", "--retry-join", "file:/identity/invitation", "--retry-join", "node1,node2,node3"]
   depends_on:
-    identities: {condition: service_completed_successfully}
-  networks: [mesh]
+    authority: {condition: service_completed_successfully}
   # Keep the limit. An agent whose name another node has taken exits with 10, and Docker cannot
   # exempt one exit code: with unlimited restarts the two would evict each other for ever.
   restart: on-failure:5
@@ -32,17 +35,17 @@ x-node: &node
     - /run:uid=65532,gid=65532,size=1m
   environment:
     PARLEY_IDENTITY: /identity
-    # The nodes may start in any order: a node retries these seeds whenever it is alone.
-    # It is healthy once it has joined another node, or has tried them all.
-    PARLEY_RETRY_JOIN: node1,node2,node3
 
 services:
-  # Runs first, and ends: makes an authority, once, and a certificate for each node, which is
-  # renewed with every "up". A node sees its own volume only, and none that of the authority.
-  identities:
+  # Runs first, and ends. The first time, it makes the authority, the identity of node1 and an
+  # invitation for each other node. A node sees its own volume only, and none that of the authority.
+  authority:
     <<: *program
-    command: ["ca", "issue", "--init", "--ca", "/identity/ca", "--out", "/identity", "node1", "node2", "node3"]
-    network_mode: none
+    command: ["init", "--setup", "--seed", "node1", "--out", "/identity", "node1", "node2", "node3"]
+    environment:
+      PARLEY_CA_CA: /identity/ca
+      PARLEY_IDENTITY: /identity/node1
+      PARLEY_CA_JOIN: node1,node2,node3 # for "run authority ca ..."
     volumes:
       - ca:/identity/ca
       - node1:/identity/node1

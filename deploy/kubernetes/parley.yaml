@@ -1,26 +1,13 @@
-# Three secured agents. Build the image from the Dockerfile, set its name below, then:
+# Three agents that keep their names and their stored messages. Apply authority.yaml first, then in bash:
 #
-#   ./identities.sh 3
-#   kubectl create secret generic parley-identities --from-file=secret
+#   invite() { kubectl exec parley-first-0 -c authority -- parley ca invite --issuer "$1"; }
+#   kubectl create secret generic parley-invitations --from-file=parley-0=<(invite parley-0) \
+#     --from-file=parley-1=<(invite parley-1) --from-file=parley-2=<(invite parley-2)
 #   kubectl apply -f parley.yaml
 #   kubectl exec parley-0 -- parley doctor
 #
-# A pod sees only its own key. Files that are mounted singly are read-only and do not follow the
-# Secret: after a renewal or revocation, replace the Secret and restart the pods.
-# "parley keys rotate" needs the identity on a writable volume instead.
-apiVersion: v1
-kind: Service
-metadata:
-  name: parley
-  labels: {app.kubernetes.io/name: parley}
-spec:
-  clusterIP: None
-  publishNotReadyAddresses: true # pods look for each other before they are ready
-  selector: {app.kubernetes.io/name: parley}
-  ports:
-    - {name: gossip, port: 7946}
-    - {name: monitor, port: 7949}
----
+# A pod sees only its own invitation, which works once, within an hour. Its identity stays on its volume.
+# If that volume is lost, revoke the pod's name, and put a new invitation into the Secret.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -28,7 +15,7 @@ metadata:
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {app.kubernetes.io/name: parley}
+    matchLabels: {app.kubernetes.io/name: parley, app.kubernetes.io/component: agent}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -40,10 +27,10 @@ spec:
   podManagementPolicy: Parallel
   minReadySeconds: 5
   selector:
-    matchLabels: {app.kubernetes.io/name: parley}
+    matchLabels: {app.kubernetes.io/name: parley, app.kubernetes.io/component: agent}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: parley}
+      labels: {app.kubernetes.io/name: parley, app.kubernetes.io/component: agent}
     spec:
       terminationGracePeriodSeconds: 60 # above --grace; SIGTERM drains the agent, so it needs no preStop hook
       automountServiceAccountToken: false
@@ -60,15 +47,16 @@ spec:
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: {app.kubernetes.io/name: parley}
+            matchLabels: {app.kubernetes.io/name: parley, app.kubernetes.io/component: agent}
       containers:
         - name: parley
           image: parley
           imagePullPolicy: IfNotPresent
           args:
             - agent
-            - --identity=/identity
+            - --identity=/data/identity
             - --data-dir=/data/parley
+            - --retry-join=file:/invitation
             - --retry-join=parley.$(POD_NAMESPACE).svc
             - --bind=$(POD_IP)
             - --monitor=[::]:7949
@@ -103,16 +91,12 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           volumeMounts:
-            - {name: identities, mountPath: /identity/node.crt, subPathExpr: $(POD_NAME).crt}
-            - {name: identities, mountPath: /identity/node.key, subPathExpr: $(POD_NAME).key}
-            - {name: identities, mountPath: /identity/ca.crt, subPath: ca.crt}
-            - {name: identities, mountPath: /identity/gossip.key, subPath: gossip.key}
-            - {name: identities, mountPath: /identity/revoked, subPath: revoked}
+            - {name: invitations, mountPath: /invitation, subPathExpr: $(POD_NAME)}
             - {name: data, mountPath: /data}
             - {name: run, mountPath: /run}
       volumes:
-        - name: identities
-          secret: {secretName: parley-identities, defaultMode: 0440}
+        - name: invitations
+          secret: {secretName: parley-invitations, defaultMode: 0440}
         - name: run
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
   volumeClaimTemplates:

@@ -69,7 +69,8 @@ func serveHeadless(pods []string) error {
 	}))
 }
 
-// The pods have the arguments, ports, identity files and probes of deploy/kubernetes.
+// The pods have the arguments, ports and probes of deploy/kubernetes/parley.yaml. Their volumes have identities
+// already, since an invitation would introduce them to each other.
 func TestFourPodsThatMeetInPairs(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
@@ -79,7 +80,6 @@ func TestFourPodsThatMeetInPairs(t *testing.T) {
 	names.Await("serving")
 
 	admin, manifest := newMachine(t), readFile(t, "../../../deploy/kubernetes/parley.yaml")
-	admin.Start("sh", "-c", `parley() { "$0" "$@"; }; `+readFile(t, "../../../deploy/kubernetes/identities.sh"), harness.Build(t), "4").End(0)
 	resolver := writeFile(t, admin.Dir+"/resolv.conf", "search shop.svc.cluster.test svc.cluster.test cluster.test\noptions ndots:5\nnameserver "+server.IP+"\n")
 	inPod := []string{"--mount", "sh", "-c", `mount --bind "$0" /etc/resolv.conf && exec "$@"`, resolver}
 	if out, err := server.Command("unshare", append(inPod, "true")...).CombinedOutput(); err != nil {
@@ -90,14 +90,14 @@ func TestFourPodsThatMeetInPairs(t *testing.T) {
 	for i, pod := range pods {
 		m := newMachine(t)
 		m.Host, m.Env = pod, append(m.Env, "PARLEY_PROFILE=lan", "GODEBUG=netdns=go")
-		own := strings.NewReplacer("$(POD_NAME)", fmt.Sprint("parley-", i), "$(POD_NAMESPACE)", "shop", "$(POD_IP)", pod.IP, "=/", "="+m.Dir+"/").Replace(manifest)
+		own := strings.NewReplacer("file:", "file:"+m.Dir, "$(POD_NAMESPACE)", "shop", "$(POD_IP)", pod.IP, "=/", "="+m.Dir+"/").Replace(manifest)
 		admitOnly(t, pod, manifest)
 		if i < 2 { // one pair uses the SRV records
-			own = strings.Replace(own, "--retry-join=", "--retry-join=dns+srv://_gossip._tcp.", 1)
+			own = strings.Replace(own, "--retry-join=parley", "--retry-join=dns+srv://_gossip._tcp.parley", 1)
 		}
-		for _, mount := range regexp.MustCompile(`mountPath: (\S+), subPath\w*: (\S+)\}`).FindAllStringSubmatch(own, -1) {
-			writeFile(t, m.Dir+mount[1], readFile(t, admin.Dir+"/secret/"+mount[2]))
-		}
+		name := fmt.Sprint("parley-", i)
+		admin.Parley("ca", "issue", "--init", "--out", m.Dir+"/data", name).End(0)
+		m.Start("mv", "data/"+name, "data/identity").End(0)
 		args := append(slices.Clone(inPod), harness.Build(t), "agent")
 		for _, arg := range regexp.MustCompile(`- (--\S+)`).FindAllStringSubmatch(own, -1) {
 			args = append(args, arg[1])

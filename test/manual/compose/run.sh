@@ -138,14 +138,18 @@ code=0
 [ "$code" -eq 8 ] || { cat "$log"; fail "without an identity it exits $code, want 8"; }
 ok "without one it is refused with exit code 8"
 
-parley node2 keys rotate >"$log" 2>&1 || { cat "$log"; fail "keys rotate exits $?"; }
+if "${compose[@]}" logs --no-color | grep -F 'parley1+'; then
+  fail "a log has an invitation"
+fi
+ok "no log has an invitation"
+quietly "${compose[@]}" run --rm -T authority ca list
+[ "$(grep -c 'alive, issuer' "$log")" -eq 3 ] || { cat "$log"; fail "the authority does not list three issuers"; }
+ok "the authority lists three issuers"
+quietly "${compose[@]}" run --rm -T authority ca revoke
 ok "the gossip key is replaced"
-quietly "${compose[@]}" run --rm -T identities
-quietly "${compose[@]}" kill -s SIGHUP node1
-eventually "node1 takes its new certificate" heard node1 "identity was read again"
-counts node1 3 || fail "it has lost others"
-parley node1 send node2 "hello with a new certificate" || fail "send exits $?"
-ok "and is believed with it"
+quietly "${compose[@]}" up --detach
+parley node1 send node2 "hello after another up" || fail "send exits $?"
+ok "another up does no harm"
 
 quietly "${compose[@]}" stop node2
 [ "$(docker inspect --format '{{.State.ExitCode}}' "$("${compose[@]}" ps -aq node2)")" -eq 0 ] || fail "a stopped agent exits other than 0"

@@ -1,0 +1,141 @@
+# The cluster's authority and its first node. Build the image from the Dockerfile, set its name in
+# these files, then:
+#
+#   kubectl apply -f authority.yaml
+#   kubectl rollout status statefulset/parley-first
+#   kubectl exec parley-first-0 -c authority -- parley ca list
+#
+# parley.yaml and workers.yaml add nodes. The agent's container does not mount the authority.
+# Back up the volume "ca", and restrict who may exec into this pod or mount that volume.
+apiVersion: v1
+kind: Service
+metadata:
+  name: parley
+  labels: {app.kubernetes.io/name: parley}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true # pods look for each other before they are ready
+  selector: {app.kubernetes.io/name: parley}
+  ports:
+    - {name: gossip, port: 7946}
+    - {name: monitor, port: 7949}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: parley-first
+spec:
+  serviceName: parley
+  replicas: 1 # a second pod would begin a second cluster
+  selector:
+    matchLabels: {app.kubernetes.io/name: parley, app.kubernetes.io/component: first}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: parley, app.kubernetes.io/component: first}
+    spec:
+      terminationGracePeriodSeconds: 60 # above --grace; SIGTERM drains the agent, so it needs no preStop hook
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      initContainers:
+        - name: setup # changes nothing after its first run
+          image: parley
+          imagePullPolicy: IfNotPresent
+          args:
+            - init
+            - --setup
+            - --identity=/data/identity
+            - --seed=parley.$(POD_NAMESPACE).svc
+            - first
+          env:
+            - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: PARLEY_CA_CA, value: /ca/parley}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: ca, mountPath: /ca}
+            - {name: data, mountPath: /data}
+      containers:
+        - name: parley
+          image: parley
+          imagePullPolicy: IfNotPresent
+          args:
+            - agent
+            - --identity=/data/identity
+            - --data-dir=/data/parley
+            - --retry-join=parley.$(POD_NAMESPACE).svc
+            - --bind=$(POD_IP)
+            - --monitor=[::]:7949
+            - --log-format=json
+          env:
+            - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            - {name: GOMEMLIMIT, value: 900MiB}
+          ports:
+            - {name: gossip, containerPort: 7946} # all traffic between nodes
+            - {name: gossip-udp, containerPort: 7946, protocol: UDP} # optional
+            - {name: monitor, containerPort: 7949}
+          startupProbe: # the agent verifies its outbox before it answers
+            httpGet: {path: /livez, port: monitor}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 60
+          livenessProbe:
+            httpGet: {path: /livez, port: monitor}
+            periodSeconds: 10
+            timeoutSeconds: 5
+          readinessProbe:
+            httpGet: {path: /readyz, port: monitor}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          resources:
+            requests: {cpu: 100m, memory: 128Mi}
+            limits: {memory: 1Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: run, mountPath: /run}
+        - name: authority # the place for "parley ca"; in between it logs who joins and leaves
+          image: parley
+          imagePullPolicy: IfNotPresent
+          args:
+            - events
+            - --wait=5m
+          env:
+            - {name: PARLEY_CA_CA, value: /ca/parley}
+          resources:
+            requests: {cpu: 10m, memory: 32Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: ca, mountPath: /ca}
+            - {name: run, mountPath: /run}
+      volumes:
+        - name: run
+          emptyDir: {medium: Memory, sizeLimit: 1Mi}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 2Gi}
+    - metadata:
+        name: ca
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 1Gi}

@@ -1,0 +1,83 @@
+# Any number of agents that share one invitation. Apply authority.yaml first, then:
+#
+#   kubectl exec parley-first-0 -c authority -- parley ca invite --tag role=worker --for 365d 'worker-*' |
+#     kubectl create secret generic parley-workers --from-file=invitation=/dev/stdin
+#   kubectl apply -f workers.yaml
+#
+# Each pod makes its own key, and joins under the pod's name. Add your handlers to the image, with --config.
+# Replace the Secret within the year: after that, running pods stay and new ones cannot join.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: worker
+spec:
+  replicas: 2
+  selector:
+    matchLabels: {app.kubernetes.io/name: parley-worker}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: parley-worker}
+    spec:
+      terminationGracePeriodSeconds: 60 # above --grace; SIGTERM drains the agent, so it needs no preStop hook
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: parley
+          image: parley
+          imagePullPolicy: IfNotPresent
+          args:
+            - agent
+            - --name=$(POD_NAME)
+            - --data-dir=/data/parley
+            - --retry-join=file:/invitation
+            - --retry-join=parley.$(POD_NAMESPACE).svc
+            - --bind=$(POD_IP)
+            - --monitor=[::]:7949
+            - --log-format=json
+          env:
+            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            - {name: GOMEMLIMIT, value: 900MiB}
+          ports:
+            - {name: gossip, containerPort: 7946} # all traffic between nodes
+            - {name: gossip-udp, containerPort: 7946, protocol: UDP} # optional
+            - {name: monitor, containerPort: 7949}
+          startupProbe: # the agent verifies its outbox before it answers
+            httpGet: {path: /livez, port: monitor}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 60
+          livenessProbe:
+            httpGet: {path: /livez, port: monitor}
+            periodSeconds: 10
+            timeoutSeconds: 5
+          readinessProbe:
+            httpGet: {path: /readyz, port: monitor}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          resources:
+            requests: {cpu: 100m, memory: 128Mi}
+            limits: {memory: 1Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: invitation, mountPath: /invitation, subPath: invitation}
+            - {name: data, mountPath: /data}
+            - {name: run, mountPath: /run}
+      volumes:
+        - name: invitation
+          secret: {secretName: parley-workers, defaultMode: 0440}
+        - name: data # lost with the pod, and with it the outbox
+          emptyDir: {}
+        - name: run
+          emptyDir: {medium: Memory, sizeLimit: 1Mi}

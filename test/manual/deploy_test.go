@@ -1,0 +1,162 @@
+package manual
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/manual/internal/clipboard"
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+// These tests run the command lines of the files for containers as processes, so they need no engine.
+
+func needLinux(t *testing.T) {
+	t.Helper()
+	if runtime.GOOS != "linux" {
+		t.Skip("the containers run on Linux")
+	}
+}
+
+// captures returns the first group of each match. There must be one.
+func captures(t *testing.T, pattern, text string) (all []string) {
+	t.Helper()
+	for _, found := range regexp.MustCompile(pattern).FindAllStringSubmatch(text, -1) {
+		all = append(all, found[1])
+	}
+	if len(all) == 0 {
+		t.Fatalf("no %s in:\n%s", pattern, text)
+	}
+	return all
+}
+
+func TestComposeCommands(t *testing.T) {
+	needLinux(t)
+	testwait.Heavy(t)
+	t.Parallel()
+	s, seed := machines{}.add(t, "engine"), freeport.Addr(t)
+	file := strings.NewReplacer("node1,node2,node3", seed, `"--seed", "node1"`, `"--seed", "`+seed+`"`).Replace(readPage(t, "docker-compose.yml"))
+	node, authority, _ := strings.Cut(file, "\nservices:")
+	start := func(service, volume, bind string) *harness.Process {
+		service = strings.ReplaceAll(service, "/identity", filepath.Join(s.Dir, volume))
+		env := []string{"PARLEY_BIND=" + bind}
+		for _, variable := range captures(t, `(PARLEY_\w+: \S+)`, service) {
+			env = append(env, strings.Replace(variable, ": ", "=", 1))
+		}
+		var args []string
+		s.must(json.Unmarshal([]byte(captures(t, `command: (.*)`, service)[0]), &args))
+		return s.Start("env", slices.Concat(env, []string{"parley"}, args)...)
+	}
+
+	for range 2 { // each "up" runs it
+		setup := start(authority, ".", seed)
+		setup.End(0)
+		if clipboard.Invitation.MatchString(setup.Out() + setup.Err()) {
+			t.Error("the container's log has an invitation")
+		}
+	}
+	info, err := os.Stat(filepath.Join(s.Dir, "node2", "invitation"))
+	s.must(err)
+	if info.Mode().Perm() != 0o600 {
+		t.Errorf("an invitation has the mode %v", info.Mode())
+	}
+	start(node, "node1", seed).Await("parley agent node1")
+	start(node, "node2", "127.0.0.1:0").Await("joined")
+	start(node, "node3", "127.0.0.1:0").Await("joined")
+	s.Parley("send", "--agent", "node3", "node2", "hello").End(0)
+}
+
+// A pod has a directory in place of its volumes.
+type pod struct {
+	*shell
+	manifest string
+}
+
+func newPod(t *testing.T, file, name, addr, service string) pod {
+	s := machines{}.add(t, name)
+	return pod{s, strings.NewReplacer(
+		"parley.$(POD_NAMESPACE).svc", service,
+		"$(POD_NAME)", name,
+		"$(POD_IP)", addr,
+		"[::]:7949", "127.0.0.1:0",
+		"=/", "="+s.Dir+"/",
+		"file:/", "file:"+s.Dir+"/",
+		"value: /", "value: "+s.Dir+"/",
+	).Replace(readPage(t, "deploy/kubernetes/"+file))}
+}
+
+// container returns the part of the manifest that describes one.
+func (p pod) container(name string) string {
+	return captures(p.t, `(?m)^ {8}- name: `+name+`\b.*\n((?: {10}.*\n)+)`, p.manifest)[0]
+}
+
+// exec runs a command with the variables of a container.
+func (p pod) exec(container string, command ...string) *harness.Process {
+	var env []string
+	for _, variable := range captures(p.t, `name: (\w+, value: [^}]+)`, p.container(container)) {
+		env = append(env, strings.Replace(variable, ", value: ", "=", 1))
+	}
+	return p.Start("env", append(env, command...)...)
+}
+
+func (p pod) run(container string) *harness.Process {
+	args := captures(p.t, `(?m)^ +- ([^{\s]\S*)$`, p.container(container))
+	if args[0] == "agent" && strings.Contains(p.container(container), "{name: ca,") {
+		p.t.Error("an agent's container mounts the authority")
+	}
+	return p.exec(container, append([]string{"parley"}, args...)...)
+}
+
+// inviteCommand returns the one in the comment at the top of the manifest.
+func (p pod) inviteCommand() string {
+	return captures(p.t, `-c authority -- (parley ca invite [^|;]+)`, p.manifest)[0]
+}
+
+// join mounts the pod's Secret, and starts its agent.
+func (p pod) join(invitation string) {
+	p.save(captures(p.t, `mountPath: (\S+), subPath`, p.manifest)[0], invitation)
+	p.run("parley").Await("member joined")
+}
+
+func TestKubernetesCommands(t *testing.T) {
+	needLinux(t)
+	testwait.Heavy(t)
+	t.Parallel()
+	service := freeport.Addr(t)
+	first := newPod(t, "authority.yaml", "parley-first-0", service, service)
+	first.run("setup").End(0)
+	first.Start("chmod", "-R", "g+rw", "ca", "data").End(0) // as fsGroup may do at the pod's next start
+	first.run("setup").End(0)
+	authority := first.run("authority")
+	first.run("parley")
+	first.follow(step{command: "parley info --ready", comment: repeatMark})
+
+	issuer := newPod(t, "parley.yaml", "parley-0", "127.0.0.1:0", service)
+	issuer.join(first.exec("authority", "sh", "-c", issuer.inviteCommand(), "invite", "parley-0").End(0))
+	var secret string
+	for i := range 2 {
+		worker := newPod(t, "workers.yaml", fmt.Sprint("worker-5d8f-", i), "127.0.0.1:0", service)
+		if secret == "" {
+			secret = first.exec("authority", "sh", "-c", worker.inviteCommand()).End(0)
+		}
+		worker.join(secret)
+		worker.follow(step{command: "parley send parley-0 hello", comment: repeatMark})
+	}
+
+	list := first.exec("authority", "parley", "ca", "list").End(0)
+	want := []string{"parley-0 ... alive, issuer", "...", "worker-5d8f-0 role=worker ...", "worker-5d8f-1 role=worker ..."}
+	if !shows(want, list, part) {
+		t.Errorf("the authority lists:\n%s", list)
+	}
+	if authority.Ended() {
+		t.Errorf("the authority's container has ended: %s", authority.Err())
+	}
+}
