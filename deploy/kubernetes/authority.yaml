@@ -106,12 +106,14 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: run, mountPath: /run}
-        - name: authority # the place for "parley ca"; in between it logs who joins and leaves
+        - name: authority # the place for "parley ca"; the image has no "sleep", so it watches an unused topic
           image: parley
           imagePullPolicy: IfNotPresent
           args:
-            - events
-            - --wait=5m
+            - listen
+            - --wait
+            - --watch
+            - --topic=unused
           env:
             - {name: PARLEY_CA_CA, value: /ca/parley}
           resources:
