@@ -264,9 +264,11 @@ var securityClaims = map[string][]string{
 	"Disks": {
 		"cmd/parley.TestDataDirectories",
 	},
-	"Handlers":      {"cmd/parley.TestHandlersCanReadTheKey"},
-	"The authority": {noPromise},
-	"The network":   {noPromise},
+	"Handlers":          {"cmd/parley.TestHandlersCanReadTheKey"},
+	"The authority":     {noPromise},
+	"A copied identity": {noPromise},
+	"A process that reaches only revoked nodes": {noPromise},
+	"The network": {noPromise},
 	"Secrets": {
 		"cmd/parley.TestAuthority", "cmd/internal/cli.TestKey", "cmd/parley.TestHTTPFlags",
 		"cmd/parley.TestSecretsAreNotTold",
