@@ -91,6 +91,11 @@ type Grant struct {
 	Dismissed Stamp `json:"dismissed,omitempty"`
 }
 
+// isOpenTo reports whether the authority has left the grant to that key, or to any.
+func (g Grant) isOpenTo(key Key) bool {
+	return slices.ContainsFunc(g.Keys, key.Equal) || len(g.Keys) == 0 && !g.Closed
+}
+
 // IsPattern reports whether a name stands for many.
 func IsPattern(name string) bool { return strings.Contains(name, "*") }
 

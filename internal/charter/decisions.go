@@ -92,8 +92,11 @@ func (d *Desk) add(id ID, g Grant) error {
 	if err := g.validate(); err != nil {
 		return err
 	}
-	if owner, found := d.grantOf(g.Name); found && cmp.Or(len(d.draft.Grants[owner].Keys), len(d.state.keysOf(owner))) == 1 {
-		return ErrAdmitted
+	if owner, found := d.grantOf(g.Name); found {
+		if cmp.Or(len(d.draft.Grants[owner].Keys), len(d.state.keysOf(owner))) == 1 {
+			return ErrAdmitted
+		}
+		d.newKey = true // a machine may have used the earlier invitation, and is now shut out
 	}
 	d.dismiss(g.Name)
 	g.Stamp = d.nextStamp()

@@ -100,6 +100,7 @@ func (d *Desk) Sign() ([]byte, error) {
 		if len(g.Keys) == 0 {
 			g.Keys = d.state.keysOf(id)
 			d.draft.Grants[id] = g
+			d.newKey = d.newKey || len(g.Keys) > 1 // both machines are shut out
 		}
 	}
 	d.draft.Lifetime = cmp.Or(d.draft.Lifetime, Lifetime)

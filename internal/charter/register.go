@@ -36,6 +36,11 @@ func bucketOf(grant ID) int { return int(grant[0]) % buckets }
 
 func compareSlots(a, b *Pass) int { return cmp.Or(a.Key.compare(b.Key), a.issuer.compare(b.issuer)) }
 
+// compareEnds orders the passes of one slot.
+func compareEnds(a, b *Pass) int {
+	return cmp.Or(cmp.Compare(a.until, b.until), bytes.Compare(a.signature, b.signature))
+}
+
 // keys returns those that have used an invitation.
 func (r *register) keys(grant ID) (keys []Key) {
 	for _, p := range r.passes[grant] {
@@ -48,7 +53,7 @@ func (r *register) keys(grant ID) (keys []Key) {
 func (r *register) wants(p *Pass) bool {
 	known := r.passes[p.Grant]
 	if i, found := slices.BinarySearchFunc(known, p, compareSlots); found {
-		return cmp.Or(cmp.Compare(p.until, known[i].until), bytes.Compare(p.signature, known[i].signature)) > 0
+		return compareEnds(p, known[i]) > 0
 	}
 	keys := r.keys(p.Grant)
 	return len(keys) < maxClaims || slices.ContainsFunc(keys, p.Key.Equal)

@@ -110,19 +110,13 @@ func (s *State) merge(b Bundle, from provenance) (next *State, news Bundle, err 
 		}
 		next.register = register{}
 	}
-	for _, raw := range b.Passes {
-		if p, malformed := ParsePass(s.cluster, raw); malformed != nil {
-			err = cmp.Or(err, malformed)
-		} else if next.register.wants(p) {
-			candidates = append(candidates, candidate{Pass: p, from: from, raw: raw})
-		}
-	}
+	offered, malformed := next.candidatesOf(b.Passes, from)
 	var forged error
-	news.Passes, forged = next.addPasses(candidates)
+	news.Passes, forged = next.addPasses(append(candidates, offered...))
 	if news.IsZero() {
 		next = s
 	}
-	return next, news, cmp.Or(err, forged)
+	return next, news, cmp.Or(err, malformed, forged)
 }
 
 func (s *State) addEditions(offered []Edition) (news []Edition, failure error) {
@@ -208,6 +202,20 @@ type candidate struct {
 	*Pass
 	from provenance
 	raw  []byte // nil if the register has had it
+}
+
+// candidatesOf returns the passes that may be news, the latest first. So each slot of the register costs one check
+// and is passed on once, however many passes a thief has signed for it.
+func (s *State) candidatesOf(offered [][]byte, from provenance) (candidates []candidate, malformed error) {
+	for _, raw := range offered {
+		if p, err := ParsePass(s.cluster, raw); err != nil {
+			malformed = err
+		} else if s.charter.Grants[p.Grant].isOpenTo(p.Key) && s.register.wants(p) {
+			candidates = append(candidates, candidate{Pass: p, from: from, raw: raw})
+		}
+	}
+	slices.SortFunc(candidates, func(a, b candidate) int { return compareEnds(b.Pass, a.Pass) })
+	return candidates, malformed
 }
 
 // addPasses registers the genuine passes. One may prove the issuer of others, so it repeats while it makes progress.

@@ -1,0 +1,103 @@
+package charter
+
+import (
+	"bytes"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestShutOutMachineLosesTheGossipKey(t *testing.T) {
+	for name, decide := range map[string]func(*town, Invitation){
+		"its name is contested": func(w *town, i Invitation) {
+			one, _ := w.admit(i, i.Name)
+			two, _ := w.admit(i, i.Name)
+			check(w.desk.Learn(Bundle{Passes: [][]byte{one.Bytes(), two.Bytes()}}.Encode()))
+			signed(w.desk)
+		},
+		"its invitation is replaced": func(w *town, i Invitation) { w.invite(i.Name, false) },
+	} {
+		w := newTown(t)
+		i := w.invite("alice", false)
+		before := w.desk.State().GossipKey()
+		decide(w, i)
+		after := w.desk.State().GossipKey()
+		if bytes.Equal(before, after) {
+			t.Errorf("%s, and the key stays", name)
+		}
+		if w.invite("bob", false); !bytes.Equal(after, w.desk.State().GossipKey()) {
+			t.Errorf("%s, and each later change replaces the key", name)
+		}
+	}
+}
+
+func TestFloodOfPassesCostsLittle(t *testing.T) {
+	const flood = 100
+	w := newTown(t)
+	i := w.invite("alice", false)
+	alice, _ := w.admit(i, "alice")
+	second, _ := w.admit(i, "alice")
+	check(w.desk.Learn(entry(alice).Encode()))
+	check(w.desk.Revoke("host"))
+	s := w.node(signed(w.desk))
+
+	var renewals Bundle
+	for later := range uint32(flood) {
+		renewals.Passes = append(renewals.Passes, forge(*alice, w.host, func(p *Pass) { p.until += later }).Bytes())
+	}
+	if _, news, _ := s.Merge(renewals); len(news.Passes) != 1 {
+		t.Errorf("%d renewals of one node are checked, and passed on to the cluster", len(news.Passes))
+	}
+
+	// A spent invitation signs any number of keys. A bad signature shows whether they are checked.
+	spent := forge(*second, w.host, func(p *Pass) { p.admission = alice.admission })
+	if next, _, err := s.Merge(Bundle{Passes: slices.Repeat([][]byte{spent.Bytes()}, flood)}); next != s || err != nil {
+		t.Errorf("passes that cannot count are checked: %v", err)
+	}
+}
+
+// The following tests pin limits that SECURITY.md states.
+
+func TestHiddenUseOfAnInvitationShutsOutItsNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newTown(t)
+		listed, _ := w.admit(w.invite("listed", false), "listed")
+		check(w.desk.Learn(entry(listed).Encode()))
+		hidden, _ := w.admit(w.invite("hidden", false), "hidden")
+		s := w.node(signed(w.desk), entry(hidden))
+		time.Sleep(2 * closeAfter)
+		w.desk.CloseUnused()
+		s = merged(s, signed(w.desk))
+		w.expect(s, listed, nil)
+		w.expect(s, hidden, ErrEnded)
+	})
+}
+
+func TestAuthorityWhoseClockIsAhead(t *testing.T) {
+	w := newTown(t)
+	apart := w.copy()
+	w.desk.draft.Stamp = Stamp(time.Now().Add(Lifetime).UnixMilli())
+	alice, _ := w.admit(w.invite("alice", false), "alice")
+	check(w.desk.Revoke("host"))
+	check(apart.Revoke("alice"))
+	s := w.node(signed(w.desk), signed(apart))
+	until, err := s.Check(forge(*alice, w.host, func(p *Pass) { p.until += 1e9 }))
+	if err != nil || (time.Until(until)-2*Lifetime).Abs() > time.Hour {
+		t.Errorf("the pass lasts until %v: %v", until, err)
+	}
+	check(apart.Learn(s.Beyond(nil).Encode()))
+	check(apart.Revoke("alice"))
+	w.expect(merged(s, signed(apart)), alice, ErrRevoked)
+}
+
+func TestSuccessorInheritsAThiefsDecisions(t *testing.T) {
+	w := newTown(t)
+	thief, backDoor := w.copy(), newAuthority().Certificate
+	thief.Trust(backDoor)
+	check(w.desk.Learn(must(thief.Sign())))
+	check(w.desk.HandOver(newAuthority()))
+	if trusted, _ := w.node(signed(w.desk)).Authorities(nil); !slices.ContainsFunc(trusted, backDoor.Equal) {
+		t.Error("the thief's authority is gone; say so in SECURITY.md")
+	}
+}
