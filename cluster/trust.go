@@ -106,6 +106,15 @@ func (t *trustee) SetGossipKeys(primary trust.GossipKey, others [][]byte) {
 	_ = ring.Replace(primary.Since, secrets...) // their number and sizes are checked
 }
 
+func (t *trustee) LastHeard() time.Time {
+	t.n.mu.RLock()
+	defer t.n.mu.RUnlock()
+	if len(t.n.homes.lodgings) > 0 { // a silent home is given up
+		return time.Now()
+	}
+	return time.Unix(t.n.transport.Heard.Load(), 0)
+}
+
 func (t *trustee) ForeignPackets() uint64 { return t.n.counts().Strangers.ForeignPackets }
 func (t *trustee) Go(f func()) bool       { return t.n.spawn(f) }
 

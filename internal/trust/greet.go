@@ -27,12 +27,13 @@ func (e *DialError) Unwrap() error { return e.Err }
 type call struct {
 	channel
 	peer *x509.Certificate // the other side has proven its key. Nothing else is checked
+	ctx  context.Context   // ends with the call
 	end  func()
 }
 
 type dialer func(context.Context, Contact) (net.Conn, error)
 
-// open connects and shakes hands. The call ends with ctx at the latest.
+// open connects and shakes hands. The call ends with ctx, or after maxGreeting.
 func open(ctx context.Context, dial dialer, to Contact, own *tls.Config) (*call, error) {
 	opening, cancel := context.WithTimeout(ctx, pieceTime)
 	defer cancel()
@@ -49,12 +50,14 @@ func open(ctx context.Context, dial dialer, to Contact, own *tls.Config) (*call,
 		_ = raw.Close()
 		return nil, err
 	}
+	ctx, hangUp := context.WithTimeoutCause(ctx, maxGreeting, errSlow)
 	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
 	end := func() {
 		stop()
+		hangUp()
 		_ = raw.Close()
 	}
-	return &call{channel: channel{conn: conn}, peer: conn.ConnectionState().PeerCertificates[0], end: end}, nil
+	return &call{channel: channel{conn: conn}, peer: conn.ConnectionState().PeerCertificates[0], ctx: ctx, end: end}, nil
 }
 
 func (c *call) ask(message any) (a answer, err error) {
@@ -64,7 +67,10 @@ func (c *call) ask(message any) (a answer, err error) {
 	if err = c.send(message); err == nil {
 		err = c.receive(&a, charter.MaxBundle)
 	}
-	return a, err
+	if err != nil {
+		return a, cmp.Or(context.Cause(c.ctx), err)
+	}
+	return a, nil
 }
 
 // outcome is what a greeting has brought.
@@ -99,6 +105,7 @@ func (k *Keeper) greet(ctx context.Context, to Contact, h hello, note func(progr
 		return o, cmp.Or(context.Cause(ctx), err)
 	}
 	defer c.end()
+	k.limitAnswers(c)
 	note(progress{connected: c.peer})
 	h.Knows = k.knowledge()
 	h.Register = h.Register || k.isIssuer()
@@ -107,7 +114,7 @@ func (k *Keeper) greet(ctx context.Context, to Contact, h hello, note func(progr
 		o.peer = c.peer
 	}
 	if err != nil {
-		return o, cmp.Or(context.Cause(ctx), err)
+		return o, err
 	}
 	rejected := k.take(o.Update.Bundle, o.Update.Lists)
 	o.Update = update{}
@@ -123,7 +130,7 @@ func (k *Keeper) greet(ctx context.Context, to Contact, h hello, note func(progr
 		k.ring.accept(o.Gossip.Secret)
 	}
 	if err := k.bringUpToDate(c, known, &o); err != nil {
-		return o, cmp.Or(context.Cause(ctx), err)
+		return o, err
 	}
 	if o.Refusal != nil {
 		return o, o.Refusal

@@ -19,7 +19,8 @@ const (
 	// askedOfEach bounds the remembered members that an inquiry asks, and the listed ones.
 	askedOfEach = 8
 
-	// maxInquiry ends the wait of a node that lists members as alive, and reaches none of them.
+	// maxInquiry ends the wait of a node that hears members, and gets no answer from them. Without a network the node
+	// begins anew, for as long as it lists members as alive.
 	maxInquiry = time.Minute
 )
 
@@ -37,6 +38,7 @@ type inquiries struct {
 type inquiry struct {
 	mark     vigil.Mark
 	began    time.Time
+	offline  time.Time // when the node last seemed to have no network. Only advance uses it
 	attempts []*attempt
 }
 
@@ -158,13 +160,20 @@ func (q *inquiries) advance(members *recognitions) bool {
 	t.nameOf = members.of(k)
 	t.remembered, t.listed = k.node.Remembered(), k.dialable(askedOfEach)
 	t.count()
-	if time.Since(in.began) < maxInquiry {
+	if len(t.answers) == 0 && time.Since(k.node.LastHeard()) > 5*k.cfg.Patience {
+		in.offline = t.now
+	}
+	switch {
+	case time.Since(in.began) < maxInquiry:
 		for _, addr := range t.toAsk() {
 			q.ask(addr) // a change, so the inquiry goes on
 		}
 		if !t.isEnough() {
 			return true
 		}
+	case time.Since(in.offline) < maxInquiry/2:
+		k.cfg.Gate.Shut()
+		return true
 	}
 	k.apply()
 	k.ring.borrow(t.answers)
@@ -229,12 +238,25 @@ func (k *Keeper) Greet(ctx context.Context, addr netip.AddrPort, prolong func())
 		case <-time.After(k.cfg.Grace / 4):
 		}
 		q.mu.Lock()
-		answering := a.connected != nil || time.Since(a.began) < a.handshakeTime(0)
+		reached := a.progress
 		q.mu.Unlock()
-		if answering {
+		if k.isAnswering(reached, time.Since(a.began)) {
 			prolong()
 		}
 	}
+}
+
+// isAnswering reports whether a join still waits for its greeting. Only a known member may take long. The greeting of
+// another node goes on, and serves the next attempt.
+func (k *Keeper) isAnswering(p progress, taken time.Duration) bool {
+	switch {
+	case p.connected == nil:
+		return taken < p.handshakeTime(0)
+	case taken < pieceTime:
+		return true
+	}
+	_, err := k.member(k.holder.State(), p.connected)
+	return err == nil
 }
 
 // Consult greets the node at addr, and does not wait.

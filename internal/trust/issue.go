@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/charter"
 )
 
@@ -57,13 +58,20 @@ func (k *Keeper) obtain(ctx context.Context, shown *x509.Certificate, clock int6
 		return nil, err
 	}
 	var failures []string
-	for _, issuer := range k.issuersFor(request.Name) {
+	issuers := k.issuersFor(request.Name)
+	for i, issuer := range issuers {
+		share := 0.5 // so that a silent issuer leaves time for the next
+		if i == len(issuers)-1 {
+			share = 1
+		}
+		ctx, cancel := await.Share(ctx, share)
 		var pass *charter.Pass
 		if issuer.Name == k.id.Name() {
 			pass, err = k.issue(ctx, shown, clock)
 		} else {
 			pass, err = k.askFor(ctx, issuer, request, renewal{Clock: clock, For: shown.Raw})
 		}
+		cancel()
 		// On a member the charter decides, so no stolen issuer can keep it from the others.
 		if err == nil || role == charter.Applicant && refusalOf(err).Final {
 			return pass, err
@@ -102,6 +110,8 @@ func (k *Keeper) issuersFor(name string) (issuers []Contact) {
 
 // askFor returns the pass that another node gives, if that is the one that was asked for.
 func (k *Keeper) askFor(ctx context.Context, from Contact, request *charter.Pass, r renewal) (*charter.Pass, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, briefGreeting, errSlow)
+	defer cancel()
 	o, err := k.greetBriefly(ctx, from, hello{Renew: &r}, 2*k.cfg.Patience)
 	if o.Pass == nil && err != nil {
 		return nil, err

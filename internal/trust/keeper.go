@@ -75,6 +75,9 @@ type Node interface {
 	// ForeignPackets counts the packets that no gossip key has opened.
 	ForeignPackets() uint64
 
+	// LastHeard returns when a member last showed that this node has a network.
+	LastHeard() time.Time
+
 	// Go runs f on a goroutine that the node waits for, unless the node is stopping.
 	Go(f func()) bool
 }
@@ -102,6 +105,7 @@ type Keeper struct {
 	inquiries inquiries
 	renewals  renewals
 	ring      ring
+	turns     turns
 
 	applying await.Mutex
 	applied  <-chan struct{} // Identity.Changed at the last Apply
@@ -122,6 +126,7 @@ func (k *Keeper) Start() {
 	k.ring.follow()
 	k.node.Go(k.inquiries.run)
 	k.node.Go(k.keepRenewed)
+	k.node.Go(k.keepFollowing)
 	k.node.Go(k.keepUp)
 }
 

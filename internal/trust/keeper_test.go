@@ -17,6 +17,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -44,6 +45,8 @@ type stub struct {
 	peers    []*stub
 	key      GossipKey
 	spread   [][]byte
+	trickles bool
+	trickled atomic.Int64                          // pieces
 	onKey    func()                                // runs when the gossip key is next read
 	override func(*x509.Certificate, hello) answer // in place of the keeper's
 }
@@ -65,9 +68,13 @@ func (s *stub) serve(ctx context.Context, raw net.Conn) {
 	config.NextProtos, config.VerifyConnection = []string{Protocol}, nil
 	conn := tls.Server(raw, config)
 	var h hello
-	if s.override == nil {
+	switch c := (channel{conn: conn}); {
+	case s.override == nil && !s.trickles:
 		_ = s.Serve(context.WithoutCancel(ctx), conn, nil)
-	} else if c := (channel{conn: conn}); c.receive(&h, smallMessage) == nil {
+	case c.receive(&h, smallMessage) != nil:
+	case s.trickles:
+		s.trickle(conn)
+	default:
 		_ = c.send(s.override(conn.ConnectionState().PeerCertificates[0], h))
 	}
 }
@@ -93,6 +100,7 @@ func (s *stub) MergeLists([]byte)                       {}
 func (s *stub) Spread(change []byte)                    { s.spread = append(s.spread, change) }
 func (s *stub) SetGossipKeys(key GossipKey, _ [][]byte) { s.key = key }
 func (s *stub) ForeignPackets() uint64                  { return 0 }
+func (s *stub) LastHeard() time.Time                    { return time.Now() }
 func (s *stub) Go(func()) bool                          { return false }
 
 // issuers returns nodes with the same charter.

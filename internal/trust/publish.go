@@ -30,11 +30,21 @@ type Report struct {
 	Error       string `json:"error,omitempty"`       // why it was asked and has not confirmed
 }
 
-// Read asks the live issuers, which know who has joined.
+// witnesses is how many members Read asks beside the issuers.
+const witnesses = 2
+
+// Read asks the live issuers, which know who has joined. It also asks other members: the authority would close an
+// invitation whose use a stolen issuer hides.
 func (k *Keeper) Read(ctx context.Context) Survey {
 	_ = k.cfg.Gate.Await(ctx) // the reports have the error
-	issuers := k.holder.State().Issuers()
-	return k.survey(ctx, func(m Member) bool { return slices.Contains(issuers, m.Name) }, 1)
+	asked := k.holder.State().Issuers()
+	most := len(asked) + witnesses
+	for _, m := range k.node.Members() {
+		if m.Alive && len(asked) < most && !slices.Contains(asked, m.Name) {
+			asked = append(asked, m.Name)
+		}
+	}
+	return k.survey(ctx, func(m Member) bool { return slices.Contains(asked, m.Name) }, 1)
 }
 
 // ErrRevokesPublisher means that a charter would give its new gossip key to a node that it revokes.
@@ -101,10 +111,9 @@ func (k *Keeper) survey(ctx context.Context, chosen func(Member) bool, patiences
 func (k *Keeper) confirm(ctx context.Context, m Contact, patience time.Duration) (err error) {
 	const attempts = 3
 	pauses := await.Backoff{Min: k.cfg.Grace / 4, Max: k.cfg.Grace}
-	isIssuer := slices.Contains(k.holder.State().Issuers(), m.Name)
 	for range attempts {
 		var o outcome
-		o, err = k.greetBriefly(ctx, m, hello{Register: isIssuer}, patience)
+		o, err = k.greetBriefly(ctx, m, hello{Register: true}, patience)
 		switch {
 		case err == ErrEarlierRelease, err == ErrNoAnswer:
 			return err

@@ -2,6 +2,7 @@ package trust
 
 import (
 	"bytes"
+	"context"
 	"slices"
 	"sync"
 	"time"
@@ -93,7 +94,7 @@ func (r *ring) accept(secret []byte) {
 	}
 }
 
-// borrow makes the latest key of the members that have answered this node's own, if it has no better source: in a
+// borrow makes the key of the members that have answered this node's own, if it has no better source: in a
 // command whose file has missed a rotation, and while no member has the charter's key.
 func (r *ring) borrow(answers []attempt) {
 	r.mu.Lock()
@@ -103,16 +104,55 @@ func (r *ring) borrow(answers []attempt) {
 	if isCommand := k.cfg.Observer && !known.Exists(); !isCommand && !known.LacksGossipKey() {
 		return
 	}
+	own := k.node.GossipKey()
+	if theirs := mostUsed(own, answers); theirs.Since.After(own.Since) {
+		r.add(own.Secret)
+		r.install(theirs)
+	}
+}
+
+// mostUsed returns the key that most members have answered with, since one of them may lie. In a tie it returns own if
+// that is among them, and otherwise the latest.
+func mostUsed(own GossipKey, answers []attempt) GossipKey {
+	users := make(map[string]int)
+	var keys []GossipKey
 	for _, a := range answers {
-		if own, theirs := k.node.GossipKey(), a.outcome.Gossip; isKey(theirs.Secret) && theirs.Since.After(own.Since) {
-			r.add(own.Secret)
-			r.install(theirs)
+		if key := a.outcome.Gossip; isKey(key.Secret) {
+			users[string(key.Secret)]++
+			keys = append(keys, key)
+		}
+	}
+	slices.SortFunc(keys, func(a, b GossipKey) int { return b.Since.Compare(a.Since) })
+	best := own
+	for _, key := range keys {
+		if users[string(key.Secret)] > users[string(best.Secret)] {
+			best = key
+		}
+	}
+	return best
+}
+
+// keepFollowing follows the charter and its key until the node stops. It waits for no peer.
+func (k *Keeper) keepFollowing() {
+	for {
+		changed := k.holder.Changed()
+		k.spread(k.holder.TakeCarried())
+		k.ring.follow()
+		var next <-chan time.Time
+		if k.holder.State().Exists() {
+			next = time.After(k.cfg.Patience)
+		}
+		select {
+		case <-changed:
+		case <-next:
+		case <-k.ctx.Done():
+			return
 		}
 	}
 }
 
-// keepUp follows the charter and its key until the node stops. It greets a member while it lacks that key, and when
-// packets come that it cannot read: each revocation replaces the key, so the node may have missed one.
+// keepUp greets a member while the node lacks the charter's key, and when packets come that it cannot read: each
+// revocation replaces the key, so the node may have missed one.
 func (k *Keeper) keepUp() {
 	fetches := await.Backoff{Min: k.cfg.Grace / 4, Max: 5 * k.cfg.Patience}
 	doubts := await.Backoff{Min: k.cfg.Patience, Max: 30 * k.cfg.Patience} // a revoked node may send for ever
@@ -120,8 +160,6 @@ func (k *Keeper) keepUp() {
 	var rested time.Time
 	for {
 		changed := k.holder.Changed()
-		k.spread(k.holder.TakeCarried())
-		k.ring.follow()
 		next := time.After(k.cfg.Patience)
 		switch known := k.holder.State(); {
 		case !known.Exists():
@@ -149,8 +187,10 @@ func (k *Keeper) keepUp() {
 
 // greetAnyMember includes leaves, since the authority's file may have been carried to one.
 func (k *Keeper) greetAnyMember() {
+	ctx, cancel := context.WithTimeout(k.ctx, briefGreeting)
+	defer cancel()
 	members := k.node.Members()
 	if i := slices.IndexFunc(members, func(m Member) bool { return m.Alive }); i >= 0 {
-		_, _ = k.greetBriefly(k.ctx, members[i].Contact, hello{}, 2*k.cfg.Patience) // the caller tries another one later
+		_, _ = k.greetBriefly(ctx, members[i].Contact, hello{}, 2*k.cfg.Patience) // the caller tries another one later
 	}
 }

@@ -83,9 +83,17 @@ const (
 	// A greeting fails if a piece of a message takes longer than pieceTime. So a thin link is no failure.
 	piece     = 16 << 10
 	pieceTime = 15 * time.Second
+
+	// At that pace a thief could take hours. So a caller gives up after maxGreeting, or after briefGreeting if it
+	// can ask another node instead.
+	maxGreeting   = 5 * time.Minute
+	briefGreeting = 2 * pieceTime
 )
 
-var errBusy = errors.New("it is busy with other large messages")
+var (
+	errBusy = errors.New("it is busy with other large messages")
+	errSlow = errors.New("it has not finished its answer in time")
+)
 
 // channel carries the messages of one greeting.
 type channel struct {

@@ -49,6 +49,7 @@ func (t *Transport) readPackets() {
 			t.OnReject(net.UDPAddrFromAddrPort(from), err)
 			continue
 		}
+		t.Heard.Store(time.Now().Unix())
 		if p := t.distances.noteReceived(packet, from); p != nil && t.OnLateAck != nil && time.Since(p.sent) > t.AckTimeout {
 			t.OnLateAck(p.key, time.Since(p.sent))
 		}

@@ -75,6 +75,7 @@ type Transport struct {
 	Late   atomic.Bool // while set, most probes are skipped
 
 	Admitted atomic.Uint64 // inbound streams of other hosts that have passed the handshake
+	Heard    atomic.Int64  // when the latest valid packet came, in Unix seconds
 
 	Handshakes Slots // inbound, not yet authenticated
 	Streams    Slots // inbound, authenticated

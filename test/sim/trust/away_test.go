@@ -1,0 +1,48 @@
+package trust
+
+import (
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/vigil"
+)
+
+// In a cluster of this size, a node without a network lists members as alive for minutes.
+func TestNetworkComesLongAfterWaking(t *testing.T) {
+	testwait.Heavy(t)
+	simulate(t, func(t *testing.T, w *world) {
+		all := w.found("host")
+		host := all[0]
+		invitation := w.invite("n*", host)
+		for range 12 {
+			all = append(all, w.invited(invitation).on())
+		}
+		w.settle(all...)
+		laptop := all[1]
+		heal := w.cut(laptop)
+		vigil.Of(laptop.Cluster.Identity()).Shut() // as after a sleep
+		time.Sleep(65 * time.Second)
+
+		var thieves []*machine
+		w.decide(w.desk, host, func() error {
+			for _, m := range all[2:] {
+				if laptop.lists(m) {
+					thieves = append(thieves, m)
+					must(t, w.desk.Revoke(m.Name()))
+				}
+			}
+			return nil
+		})
+		if len(thieves) == 0 {
+			t.Fatal("the laptop lists nobody any more")
+		}
+		heal()
+		for _, thief := range thieves {
+			if laptop.send(thief.Name()) == nil || thief.handled.Load() > 0 {
+				t.Error("a revoked node has got a message")
+			}
+		}
+		w.talk(laptop, host)
+	})
+}
