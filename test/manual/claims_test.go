@@ -193,10 +193,13 @@ var securityClaims = map[string][]string{
 		"test/sim/trust.TestLeafWhoseOnlyHomeIsStolen",
 		"test/sim/state.TestWakingNodeHoldsEveryWay",
 		"internal/trust.TestWhenAnInquiryEnds",
+		"test/sim/trust.TestNetworkComesLongAfterWaking",
+		"internal/trust.TestSlowStrangerGetsBoundedTimeAndMemory",
 	},
 	"A stolen invitation": {
 		"test/sim/trust.TestInvitationWorksOnce",
 		"test/sim/trust.TestOneOfTwoRacingUsersWins",
+		"internal/charter.TestShutOutMachineLosesTheGossipKey",
 		"test/sim/trust.TestBothSidesOfAPartitionDecide",
 	},
 	"A stolen invitation for a pattern": {
@@ -206,10 +209,20 @@ var securityClaims = map[string][]string{
 		"internal/charter.TestStolenIssuerAdmitsNobody",
 		"internal/trust.TestIssuerIsNoAuthority",
 		"internal/trust.TestBadIssuerIsPassedOver",
+		"internal/trust.TestSlowIssuerIsPassedOver",
+		"internal/charter.TestFloodOfPassesCostsLittle",
 		"test/sim/trust.TestStolenIssuerIsRevokedAndReplaced",
 	},
 	"An issuer stolen together with an invitation": {
 		"internal/charter.TestFormerIssuer",
+	},
+	"A lying agent": {
+		"internal/charter.TestHiddenUseOfAnInvitationShutsOutItsNode",
+		"internal/trust.TestIssuerHidesNoNodeFromTheAuthority",
+	},
+	"The authority's clock": {
+		"internal/charter.TestAuthorityWhoseClockIsAhead",
+		"internal/charter.TestRevocationGoesByNoClock",
 	},
 	"Copies of the authority": {
 		"internal/charter.TestForksNeedBothSecrets",
@@ -217,6 +230,7 @@ var securityClaims = map[string][]string{
 	},
 	"A stolen authority": {
 		"internal/charter.TestFirstHandoverStays",
+		"internal/charter.TestSuccessorInheritsAThiefsDecisions",
 		"test/sim/trust.TestNewAuthority",
 	},
 	"Expiry": {
