@@ -126,7 +126,7 @@ func (o *Office) sayReplaced(dir string) {
 			o.say("the charter still trusts the further authority %.80q", further.Subject)
 		}
 	}
-	o.say(`if the old one was stolen, check "parley ca list" and "parley ca policy": what a thief has published stays in force`)
+	o.say(`if the old one was stolen, check "parley ca list" and "parley ca policy": if a thief has published anything, found a new cluster`)
 }
 
 // FinishReplacing publishes the charter again, if this authority has taken over from old.
