@@ -5,6 +5,8 @@ package main
 import (
 	"os/exec"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // ownAuthority is where "parley init" puts that of a host.
@@ -83,6 +85,7 @@ func TestReplaceTheAuthority(t *testing.T) {
 }
 
 func TestAdoptARunningCluster(t *testing.T) {
+	testwait.Heavy(t)
 	h := newHost(t)
 	h.must("ca", "init")
 	h.script("ca/policy", "node:node2 * *\n")

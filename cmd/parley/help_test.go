@@ -107,7 +107,7 @@ func newStage(h *host, verb, script string) *stage {
 	s.installProgram()
 	s.env = append(s.env, "PARLEY_PRINT=", "PARLEY_PROFILE=")
 	start, remote := s.agent, strings.Contains(script, "10.0.0.5")
-	if remote || matches(`^(keys|ca (issue|revoke|show|adopt))`, verb) {
+	if remote || matches(`^(keys|ca (issue|revoke|show|adopt)$)`, verb) {
 		s.must("ca", "issue", "--init", "node1", "node2", "node3", "seed", "alice")
 		start = s.secured
 	}

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // runs starts a command that runs an agent, and waits until that is ready.
@@ -77,6 +78,7 @@ func TestOneCommandOnEachMachine(t *testing.T) {
 }
 
 func TestWorkersOfOnePatternShareAMachine(t *testing.T) {
+	testwait.Heavy(t)
 	h := newHost(t)
 	h.founded("host1")
 	h.script("invitation", "\ufeff\""+h.invitation("--tag", "role=worker", "--for", "365d", "*")+"\"\r\n") // it matches the host's name

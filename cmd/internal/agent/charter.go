@@ -5,6 +5,7 @@ import (
 	"crypto"
 	"crypto/rand"
 	"crypto/x509"
+	"errors"
 	"fmt"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -42,6 +43,9 @@ func (n *Node) Charter(ctx context.Context, call api.CharterCall) (a api.Charter
 		a.Survey, err = trust.Of(n.Cluster).Publish(ctx, call.Signed)
 	default:
 		return a, api.NewFault(api.CodeUsage, "", fmt.Sprintf("the agent knows no step %.40q, and may be of another version", call.Step), nil)
+	}
+	if errors.Is(err, charter.ErrNotSigned) {
+		err = fmt.Errorf(`%w; append the authority's certificate to ca.crt at each node, run "parley reload" there, and repeat the command`, err)
 	}
 	if err != nil {
 		code := api.CodeRefused

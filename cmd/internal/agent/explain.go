@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -246,7 +247,7 @@ func joinFault(ctx context.Context, seeds []string, err error) *api.Fault {
 	if code == api.CodeNoReply || code == api.CodeTimeout {
 		next += `, or keep trying with "parley agent --retry-join ADDRESS"`
 	}
-	return api.NewFault(code, "", fmt.Sprintf("join via %s failed: %s; %s", strings.Join(seeds, ", "), why, next), err)
+	return api.NewFault(code, "", fmt.Sprintf("join via %s failed: %s; %s", cmp.Or(strings.Join(seeds, ", "), "the members that it remembers"), why, next), err)
 }
 
 // explainJoin is explain for an error of cluster.Node.Join.

@@ -39,9 +39,9 @@ func TestMistypedAddressIsNoOpenDoor(t *testing.T) {
 
 func TestOpenNodeNeedsAnIdentity(t *testing.T) {
 	for want, cfg := range map[string]cluster.Config{
-		"--identity a --bind [::]:1":        {Name: "a", Bind: "[::]:1"},
-		"--identity a --advertise 10.0.0.4": {Name: "a", Bind: "127.0.0.1", Advertise: "10.0.0.4"},
-		"pass an --identity":                {Observer: true, Bind: "0.0.0.0:0"},
+		"parley init a --bind [::]:1":        {Name: "a", Bind: "[::]:1"},
+		"parley init a --advertise 10.0.0.4": {Name: "a", Bind: "127.0.0.1", Advertise: "10.0.0.4"},
+		"or an --identity":                {Observer: true, Bind: "0.0.0.0:0"},
 	} {
 		if f := StartFault(cfg, checkClosed(cfg)); f.Exit != 8 || !strings.Contains(f.Message, want) {
 			t.Errorf("exit code %d, %v; want %s", f.Exit, f, want)

@@ -127,7 +127,7 @@ func (o *Office) checkOrigin(cert issued.Certificate) error {
 	trusted, _ := known.Authorities(append(o.furtherAuthorities(), o.signer.Certificate()))
 	switch {
 	case !slices.ContainsFunc(trusted, func(a *x509.Certificate) bool { return cert.X509.CheckSignatureFrom(a) == nil }):
-		return errors.New("another authority has signed its certificate")
+		return fmt.Errorf("no certificate in %s has signed its own", o.file(identity.FileAuthority))
 	case time.Now().After(cert.X509.NotAfter):
 		return identity.ErrExpired
 	}

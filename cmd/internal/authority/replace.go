@@ -113,7 +113,7 @@ func (o *Office) carryRecords(next *Office) error {
 }
 
 func (o *Office) sayReplaced(dir string) {
-	o.say("%s is the new authority: back it up, and give --ca %s from now on. %s and its copies are void", dir, display.Word(dir), o.dir)
+	o.say("%s is the new authority: back it up, and give --ca %s from now on, or set PARLEY_CA_CA. %s and its copies are void", dir, display.Word(dir), o.dir)
 	if away := o.dependents(slices.Concat(o.certificates(), o.recorded())); len(away) > 0 {
 		o.say(`warning: not adopted, and now shut out: %s; "parley ca invite NAME" admits each again`, display.Some(away))
 	}

@@ -102,7 +102,7 @@ func (o *agentOptions) banner(c *command.Call, info api.Info, log *slog.Logger) 
 		fmt.Fprintf(&b, "  %-13s %s\n", "INSECURE", insecureText)
 	}
 	if !o.mayBecomeLeaf(info) {
-		b.WriteString(o.howToJoin(info))
+		b.WriteString(o.howToJoin(c, info))
 	}
 	fmt.Fprint(c.Stderr, b.String())
 }
@@ -115,12 +115,15 @@ func (o *agentOptions) mayBecomeLeaf(info api.Info) bool {
 // bannerAfterJoin adds what banner could not know yet.
 func (o *agentOptions) bannerAfterJoin(c *command.Call, info api.Info) {
 	if !o.logsJSON() && o.mayBecomeLeaf(info) {
-		fmt.Fprint(c.Stderr, o.howToJoin(info))
+		fmt.Fprint(c.Stderr, o.howToJoin(c, info))
 	}
 }
 
 // howToJoin says how another node joins the agent.
-func (o *agentOptions) howToJoin(info api.Info) string {
+func (o *agentOptions) howToJoin(c *command.Call, info api.Info) string {
+	if o.founder != nil && len(c.Args) > 1 {
+		return "" // their lines follow
+	}
 	if isInvited(o.Identity) {
 		return "Further nodes join by \"parley ca invite NAME\", which runs where the authority is.\n"
 	}

@@ -14,6 +14,7 @@ func FuzzArrange(f *testing.F) {
 	fuzzing.Add(f, "send -ja node1 node2 -T5 --join=a,b --wait=yes -- -x")
 	fuzzing.Add(f, "--json sp --- -= -Dx")
 	fuzzing.Add(f, "-k tags -- set")
+	fuzzing.Add(f, "agent --retry-join file:x --join a,parley1+AAAA,file:1")
 	p := newProgram()
 	f.Fuzz(func(t *testing.T, line string) {
 		if strings.Contains(line, "config") || strings.Contains(line, "context") {

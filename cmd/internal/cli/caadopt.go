@@ -11,15 +11,16 @@ import (
 func caAdoptCommand() *command.Command {
 	return &command.Command{
 		Name: "adopt", Summary: "let a cluster that is run by files renew itself and take invitations", ArgumentFlag: "issuer",
-		Description: `Upgrade all nodes first, since earlier releases cannot join afterwards. No node restarts.
+		Description: `Upgrade all nodes first, since a program without this command cannot join afterwards. No node restarts.
 The command gives the cluster a charter, and admits the certificates of the members, the
 caller and the authority's record. Repeat it for others, when they are back.
 
 The charter takes over the revocations, and the authority's file "policy" if all live
 members have that.
 
-Without issuers the certificates stay as they are, as a PKI of your own needs it. Further
-certificates in the authority's ca.crt are then trusted by all nodes.`,
+Without issuers the certificates stay as they are, as a PKI of your own needs it. First
+append that PKI's certificate to the ca.crt of "parley ca init", and the authority's
+certificate to the ca.crt of each node.`,
 		Examples: `
 $ parley ca adopt --issuer node1`,
 		Options: command.New[caAdoptOptions],
