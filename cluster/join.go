@@ -38,11 +38,12 @@ type joiner struct {
 	node          *Node
 	seeds         seeds.Book
 	memory        *recall.Memory
-	remembered    atomic.Uint64       // the version of the member list that memory has seen
-	responders    sync.Map            // a CancelFunc for each name that the node answers mDNS queries for
-	rejoinNow     chan struct{}       // buffered: wakes rejoin
-	exchangeNow   chan netip.AddrPort // buffered: the peer for the next exchange of rejoin
-	selfExchanges atomic.Uint64       // state exchanges that reached this node itself
+	remembered    atomic.Uint64                    // the version of the member list that memory has seen
+	missing       atomic.Pointer[[]netip.AddrPort] // some seeds and failed members, from the latest round of rejoin
+	responders    sync.Map                         // a CancelFunc for each name that the node answers mDNS queries for
+	rejoinNow     chan struct{}                    // buffered: wakes rejoin
+	exchangeNow   chan netip.AddrPort              // buffered: the peer for the next exchange of rejoin
+	selfExchanges atomic.Uint64                    // state exchanges that reached this node itself
 	comparison    comparison
 }
 

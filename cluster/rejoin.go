@@ -93,6 +93,9 @@ func trySend[T any](c chan T, v T) {
 func (j *joiner) dialMissing(ctx context.Context, failed map[netip.AddrPort]*roster.Record, alive map[netip.AddrPort]bool, others int) bool {
 	urgent := others == 0 || j.seeds.Waiting()
 	seeds, reached, anyDue := j.seedAddresses(ctx, urgent, alive)
+	someSeeds := pick(slices.Collect(maps.Keys(seeds)), rejoinUrgent/2)
+	someFailed := pick(slices.Collect(maps.Keys(failed)), rejoinUrgent)
+	j.missing.Store(new(slices.Concat(someSeeds, someFailed)))
 	if len(failed)+len(seeds) == 0 {
 		return urgent && anyDue
 	}

@@ -71,9 +71,15 @@ func (t *trustee) Members() (members []trust.Member) {
 	return members
 }
 
+// Remembered adds the missing seeds and the failed members, which are all that a node without a data directory has.
 func (t *trustee) Remembered() (contacts []trust.Contact) {
 	for _, m := range t.n.joiner.memory.Members() {
 		contacts = append(contacts, trust.Contact{Name: m.Name, Addr: m.Addr})
+	}
+	if missing := t.n.joiner.missing.Load(); missing != nil {
+		for _, addr := range *missing {
+			contacts = append(contacts, trust.Contact{Addr: addr})
+		}
 	}
 	return contacts
 }
@@ -193,8 +199,12 @@ func (j *joiner) awaitInquiry(ctx context.Context) error {
 	return n.gate.Await(ctx)
 }
 
-// secondOpinions is how often a leaf with one home greets another member.
-var secondOpinions = pace.Rate{Every: 30 * time.Second, Burst: 1}
+// How often a leaf with one home greets another member: while the home lists none as alive, as a revoked one soon
+// does, and otherwise, since it may lie.
+var (
+	opinionsOfLoneHome = pace.Rate{Every: 10 * time.Second, Burst: 1}
+	opinionsOfAnyHome  = pace.Rate{Every: 5 * time.Minute, Burst: 1}
+)
 
 // seekSecondOpinion is for a leaf that hears everything through one home, which would not pass on its own revocation.
 func (h *homes) seekSecondOpinion() {
@@ -205,13 +215,14 @@ func (h *homes) seekSecondOpinion() {
 		home = h.lodgings[0].name
 	}
 	n.mu.RUnlock()
-	if home == "" || !n.limiter.Allow("second opinion", secondOpinions) {
+	if home == "" || !n.limiter.Allow("lone home", opinionsOfLoneHome) {
 		return
 	}
 	others := slices.DeleteFunc(n.records(), func(r *roster.Record) bool {
 		return r.Leaf || r.Name == home || r.Status == roster.Left
 	})
-	if len(others) > 0 {
+	isLone := !slices.ContainsFunc(others, (*roster.Record).Alive)
+	if len(others) > 0 && (isLone || n.limiter.Allow("any home", opinionsOfAnyHome)) {
 		n.trust.Consult(n.ways.dialAddr(others[rand.IntN(len(others))]))
 	}
 }

@@ -33,6 +33,18 @@ type inquiries struct {
 	current  *inquiry   // nil while the gate is open
 	version  int        // counts the changes of current
 	answered []netip.AddrPort
+	visit    visit // the latest
+}
+
+// visit is a greeting by a member that knows of no other revocations than this node. If that member then joins as the
+// first peer, the node need not ask back.
+type visit struct {
+	name string
+	at   time.Time // by the wall clock, which goes on in a sleep
+}
+
+func (q *inquiries) noteVisit(name string) {
+	q.change(func() { q.visit = visit{name, time.Now().Round(0)} })
 }
 
 type inquiry struct {
@@ -40,6 +52,7 @@ type inquiry struct {
 	began    time.Time
 	offline  time.Time // when the node last seemed to have no network. Only advance uses it
 	attempts []*attempt
+	visitor  string // see visit; empty after a sleep
 }
 
 // attempt is one greeting, or a join whose seeds are still to come. inquiries.mu guards it until done is closed.
@@ -77,6 +90,10 @@ func (q *inquiries) present() *inquiry {
 func (q *inquiries) begin() {
 	if q.present() == nil {
 		q.keeper.cfg.Gate.Shut()
+		if in := q.present(); in != nil && time.Since(q.visit.at).Abs() < briefGreeting {
+			in.visitor = q.visit.name
+		}
+		q.visit = visit{}
 	}
 }
 
@@ -159,6 +176,7 @@ func (q *inquiries) advance(members *recognitions) bool {
 
 	t.nameOf = members.of(k)
 	t.remembered, t.listed = k.node.Remembered(), k.dialable(askedOfEach)
+	t.listed = slices.DeleteFunc(t.listed, func(c Contact) bool { return c.Name == in.visitor })
 	t.count()
 	if len(t.answers) == 0 && time.Since(k.node.LastHeard()) > 5*k.cfg.Patience {
 		in.offline = t.now

@@ -44,7 +44,12 @@ func (k *Keeper) Serve(ctx context.Context, conn *tls.Conn, reserve func(size in
 	if err := c.receive(&h, smallMessage); err != nil {
 		return err
 	}
-	a := k.answer(ctx, conn.ConnectionState().PeerCertificates[0], h)
+	caller := conn.ConnectionState().PeerCertificates[0]
+	a := k.answer(ctx, caller, h)
+	if a.Knows != nil && a.Knows.agrees(h.Knows) {
+		_, peer, _ := identity.PeerOf(caller) // it was recognized
+		k.inquiries.noteVisit(peer.Name)
+	}
 	if err := c.send(a); err != nil || a.Knows == nil {
 		return err
 	}

@@ -48,6 +48,11 @@ type knowledge struct {
 	LacksKey bool            `json:"lacks_key,omitempty"`
 }
 
+// agrees reports whether both have the same revocations.
+func (k knowledge) agrees(other knowledge) bool {
+	return k.Charter.SameCharter(other.Charter) && bytes.Equal(k.Lists, other.Lists)
+}
+
 func hashOf(lists []byte) []byte {
 	sum := sha256.Sum256(lists)
 	return sum[:]

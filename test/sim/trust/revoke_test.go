@@ -90,6 +90,28 @@ func TestNodeWhoseOnlySeedIsStolen(t *testing.T) {
 	}
 }
 
+// The node has no data directory and no seed, so only its list of failed members leads to the news.
+func TestThiefIsFirstAfterAPartition(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		m := w.withFiles("victim", identity.Leaf{}).on()
+		thief, honest := w.withFiles("stolen", identity.Leaf{}, m).on(), w.withFiles("honest", identity.Leaf{}, m).on()
+		w.settle(m, thief, honest)
+		heal := w.cut(m)
+		signed, err := w.authority.SignRevoked([]byte("node:stolen"))
+		must(t, err)
+		_, err = honest.Cluster.PublishRevocations(t.Context(), signed)
+		must(t, err)
+		time.Sleep(2 * time.Minute)
+
+		w.net.Add(simnet.Fault{Latency: 150 * time.Millisecond, Hits: func(_, to netip.Addr) bool { return to == honest.ip }})
+		heal()
+		_, _ = thief.Cluster.Join(t.Context(), m.Addr())
+		if m.send("stolen") == nil || thief.send("victim") == nil {
+			t.Error("a message has passed")
+		}
+	})
+}
+
 func TestLeafWhoseOnlyHomeIsStolen(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		hosts := w.found("stolen", "honest")
