@@ -201,6 +201,14 @@ func (d *Desk) Trust(authority *x509.Certificate) {
 	d.draft.Trusted = union(d.draft.Trusted, [][]byte{authority.Raw}, bytes.Compare)
 }
 
+// KeepTrustOnly ends the trust in all other further authorities. It follows HandOver, since only a new authority can
+// take a decision back.
+func (d *Desk) KeepTrustOnly(kept []*x509.Certificate) {
+	d.draft.Trusted = slices.DeleteFunc(d.draft.Trusted, func(der []byte) bool {
+		return !slices.ContainsFunc(kept, func(authority *x509.Certificate) bool { return bytes.Equal(authority.Raw, der) })
+	})
+}
+
 // SetLifetime sets that of passes, in the first edition.
 func (d *Desk) SetLifetime(lifetime time.Duration) { d.draft.Lifetime = lifetime }
 

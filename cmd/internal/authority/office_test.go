@@ -3,6 +3,8 @@ package authority
 import (
 	"context"
 	"crypto"
+	"encoding/pem"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -69,6 +71,25 @@ func TestCharterGoesOnlyToAProvenNodeThatStays(t *testing.T) {
 	must(o.Revoke(t.Context(), []string{"node:stolen"}))
 	if got := []int{posing.charters, foreign.charters, revoked.charters, honest.charters}; !slices.Equal(got, []int{0, 0, 0, 1}) {
 		t.Errorf("the agents got %v charters", got)
+	}
+}
+
+func TestNewAuthorityTrustsOnlyThePKIsOfItsFile(t *testing.T) {
+	newAuthority := func() *identity.Authority { return must(identity.NewAuthority("shop", identity.AuthorityConfig{})) }
+	o, _ := founded(t)
+	kept, dropped := newAuthority().Certificate(), newAuthority().Certificate()
+	o.desk.Trust(kept)
+	o.desk.Trust(dropped)
+	must(o.sign())
+	dir, text := t.TempDir(), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: kept.Raw})
+	must(0, os.WriteFile(o.file(identity.FileAuthority), text, 0o600))
+	must(0, issued.Begin(dir))
+	next := must(Open(t.Context(), dir, newAuthority(), t.Logf))
+	defer next.Close()
+	must(o.handOver(next))
+	trusted, _ := o.desk.State().Authorities(nil)
+	if !slices.ContainsFunc(trusted, kept.Equal) || slices.ContainsFunc(trusted, dropped.Equal) || len(next.furtherAuthorities()) != 1 {
+		t.Errorf("the charter trusts %d authorities, and the new file has %d further ones", len(trusted), len(next.furtherAuthorities()))
 	}
 }
 

@@ -3,6 +3,7 @@ package authority
 import (
 	"context"
 	"crypto/x509"
+	"encoding/pem"
 	"fmt"
 	"slices"
 
@@ -27,7 +28,8 @@ func (o *Office) Replace(ctx context.Context, open func(cluster string, cfg iden
 	}
 	if needy := o.dependents(o.certificates()); len(needy) > 0 {
 		return Outcome{}, usage(`nothing was changed, since that would shut out %s, whose certificates depend on the old authority; `+
-			`"parley ca adopt --issuer NAME" ends that, or revoke them`, display.Some(needy))
+			`"parley ca adopt --issuer NAME" ends that, or revoke them; if they are of your own PKI, append its certificate to %s`,
+			display.Some(needy), o.file(identity.FileAuthority))
 	}
 	var cfg identity.AuthorityConfig
 	if o.signer.Certificate().PublicKeyAlgorithm == x509.ECDSA {
@@ -47,10 +49,11 @@ func (o *Office) Replace(ctx context.Context, open func(cluster string, cfg iden
 	return o.publish(ctx, signed), nil
 }
 
-// dependents returns the names of the certificates that end with this authority.
+// dependents returns the names of the certificates that end with this authority, or with one that ca.crt lacks.
 func (o *Office) dependents(certs []issued.Certificate) (names []string) {
+	kept := o.furtherAuthorities()
 	for _, cert := range o.byFiles(certs) {
-		if o.hasSigned(cert) {
+		if !slices.ContainsFunc(kept, func(a *x509.Certificate) bool { return cert.X509.CheckSignatureFrom(a) == nil }) {
 			names = append(names, cert.Name)
 		}
 	}
@@ -66,6 +69,7 @@ func (o *Office) handOver(next *Office) (signed []byte, err error) {
 		return nil, usage("nothing was changed: %v; name a new directory", err)
 	}
 	o.learn(next.desk.State().Beyond(nil).Encode())
+	o.desk.KeepTrustOnly(o.furtherAuthorities())
 	if signed, err = o.sign(); err != nil {
 		return nil, err
 	}
@@ -90,6 +94,13 @@ func (o *Office) succeeds(old *identity.Authority) bool {
 
 // carryRecords copies what "parley ca issue" and later invitations need. The charter has the revocations.
 func (o *Office) carryRecords(next *Office) error {
+	var authorities []byte
+	for _, cert := range slices.Insert(o.furtherAuthorities(), 0, next.signer.Certificate()) {
+		authorities = append(authorities, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw})...)
+	}
+	if err := durable.WriteFileForOwner(next.file(identity.FileAuthority), 0o644, authorities); err != nil {
+		return err
+	}
 	for _, name := range []string{fileSeeds, identity.FilePolicy} {
 		text, err := o.readFile(name)
 		if len(text) > 0 {
