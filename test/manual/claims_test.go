@@ -194,6 +194,7 @@ var securityClaims = map[string][]string{
 		"test/sim/state.TestWakingNodeHoldsEveryWay",
 		"internal/trust.TestWhenAnInquiryEnds",
 		"test/sim/trust.TestNetworkComesLongAfterWaking",
+		"test/sim/trust.TestNodeWhoseAcquaintancesAreGoneNeedsASeed",
 		"internal/trust.TestSlowStrangerGetsBoundedTimeAndMemory",
 	},
 	"A stolen invitation": {

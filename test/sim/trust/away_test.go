@@ -46,3 +46,23 @@ func TestNetworkComesLongAfterWaking(t *testing.T) {
 		w.talk(laptop, host)
 	})
 }
+
+// A node takes no charter from a caller that it cannot recognize. It must be the one that calls.
+func TestNodeWhoseAcquaintancesAreGoneNeedsASeed(t *testing.T) {
+	testwait.Heavy(t)
+	simulate(t, func(t *testing.T, w *world) {
+		hosts := w.found("away", "gone")
+		away, gone := hosts[0], hosts[1]
+		must(t, away.Shutdown(t.Context()))
+		later := w.invited(w.invite("later", gone, away)).on()
+		gone.off()
+		_ = away.start() // no member that it remembers answers
+		time.Sleep(2 * time.Minute)
+		if away.lists(later) {
+			t.Error("they have found each other; say so in SECURITY.md")
+		}
+		away.off()
+		away.cfg.Seeds = []string{later.ip.String()}
+		w.talk(away.on(), later)
+	})
+}
