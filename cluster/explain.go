@@ -96,7 +96,7 @@ func remedy(id *identity.Identity, err error) string {
 	case hasCharter(id) && errors.Is(err, identity.ErrExpired):
 		return `check the clocks of both nodes; an invited node renews itself while an issuer runs, and "parley doctor" there says why not`
 	case hasCharter(id):
-		return "if that node belongs here, " + invite + " admits it with a new identity"
+		return "if the rejected node belongs here, " + invite + " admits it with a new identity"
 	case errors.Is(err, charter.ErrAuthorityEnded):
 		return `check the clocks of both nodes, then replace the authority: "parley ca init --dir DIRECTORY" makes a new one`
 	case errors.Is(err, identity.ErrStranger):

@@ -136,7 +136,7 @@ func (j *joiner) retryFallback(failed map[netip.AddrPort]*roster.Record) bool {
 		addrs = append(addrs, found...)
 	}
 	if slices.Contains(j.attempt(n.ctx, pick(addrs, rejoinUrgent)...), nil) {
-		n.log.Info("rejoined through a member that this node remembers")
+		n.log.Info("joined through an address that this node remembers")
 	}
 	return len(fallback) > 0
 }

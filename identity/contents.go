@@ -76,7 +76,7 @@ func (r *reading) readCertificate() error {
 	}
 	key, err := parseKey(filepath.Join(dir, FileKey), secret)
 	if err != nil {
-		return err
+		return fileerr.In(FileKey, err)
 	}
 	r.chain = tls.Certificate{Certificate: blocks(text, pemCertificate), PrivateKey: key}
 	if len(r.chain.Certificate) == 0 {

@@ -97,7 +97,10 @@ func create(dir, name string, mode fs.FileMode, b []byte) error {
 		return err
 	}
 	_, err = f.Write(b)
-	return errors.Join(err, f.Sync(), f.Close())
+	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
+		_ = os.Remove(f.Name()) // it would block the next attempt
+	}
+	return err
 }
 
 func encodePEM(kind string, der []byte) []byte {

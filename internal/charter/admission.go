@@ -1,6 +1,7 @@
 package charter
 
 import (
+	"cmp"
 	"crypto"
 	"crypto/sha256"
 	"crypto/x509"
@@ -155,10 +156,11 @@ const (
 
 // Recognize returns the role of the holder of a pass, or Stranger and the reason. A stranger costs one signature check.
 func (s *State) Recognize(p *Pass) (Role, error) {
-	if err := s.admits(p, fromAnybody); err != nil {
-		return Stranger, err
+	err := s.admits(p, fromAnybody)
+	if err == nil || err == ErrSpent { // that an invitation is revoked says more than that it was used
+		err = cmp.Or(s.standing(p), err)
 	}
-	if err := s.standing(p); err != nil {
+	if err != nil {
 		return Stranger, err
 	}
 	if len(s.keysOf(p.Grant)) == 1 {

@@ -95,6 +95,16 @@ func dropWrapping(r rune) rune {
 	return r
 }
 
+// SeedsWith returns the invitation's seeds after those of more that it could have had, up to MaxSeeds.
+func (i Invitation) SeedsWith(more []string) (seeds []string) {
+	for _, seed := range slices.Concat(more, i.Seeds) {
+		if !slices.Contains(seeds, seed) && validSeeds(append(seeds, seed)) == nil {
+			seeds = append(seeds, seed)
+		}
+	}
+	return seeds
+}
+
 func validSeeds(seeds []string) error {
 	if len(seeds) > MaxSeeds {
 		return fmt.Errorf("an invitation takes up to %d seeds, not %d", MaxSeeds, len(seeds))

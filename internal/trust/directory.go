@@ -54,7 +54,7 @@ func (n newIdentity) write(dir string) error {
 }
 
 func unwritable(dir string, err error) error {
-	return fmt.Errorf("the new identity cannot be written to %s: %w; name a directory that this user may write", dir, err)
+	return fmt.Errorf("the new identity cannot be written to %s: %w; name a directory that has room, and that this user may write", dir, err)
 }
 
 func encodeCertificate(der []byte) []byte {

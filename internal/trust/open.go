@@ -124,10 +124,12 @@ func (s Source) replace(ctx context.Context, i charter.Invitation, present *x509
 	if err != nil {
 		return nil // loading it names the fault
 	}
-	other := fmt.Errorf("%s has the identity of %s in cluster %s, and the invitation is for %s, or from another authority; "+
-		"name another directory for the identity, or move that one away", s.Dir, self.Name, cluster, i.Name)
+	conflict := func(invitationIs string) error {
+		return fmt.Errorf("%s has the identity of %s in cluster %s, and the invitation is %s; "+
+			"name another directory for the identity, or move that one away", s.Dir, self.Name, cluster, invitationIs)
+	}
 	if cluster != i.Cluster || !charter.Matches(i.Name, self.Name) {
-		return other
+		return conflict("for " + i.Name + " in " + i.Cluster)
 	}
 	s.Name = self.Name
 	id, expired, err := loadUnchecked(s.Dir)
@@ -136,7 +138,7 @@ func (s Source) replace(ctx context.Context, i charter.Invitation, present *x509
 	}
 	known := charter.Of(id).State()
 	if !slices.ContainsFunc(slices.Concat(known.Authorities(known.Anchors())), i.Pins) {
-		return other
+		return conflict("from another authority")
 	}
 	own, _ := known.GrantOf(self.Serial)
 	if offered, isKnown := known.Charter().Grants[i.Grant()]; isKnown && offered.Stamp < own.Stamp {

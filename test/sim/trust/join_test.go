@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 func TestInvitationWorksOnce(t *testing.T) {
@@ -51,6 +52,19 @@ func TestLostAnswerSpendsNoInvitation(t *testing.T) {
 		failsWith(t, m.start(), "cannot be written")
 		must(t, os.Remove(obstacle))
 		w.talk(host, m.on())
+	})
+}
+
+func TestSeedBesideAnInvitationIsKept(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		hosts := w.found("a", "gone")
+		m := w.invited(w.invite("node", hosts[1]))
+		hosts[1].off()
+		setup := cluster.Config{RetryJoin: []string{hosts[0].Addr()}}
+		underlay.Cluster(&setup, w.net.Start(m.ip))
+		_, err := cluster.OpenSecurity(t.Context(), m.cfg.Identity, m.cfg.Invitation, setup)
+		must(t, err)
+		w.talk(hosts[0], m.on())
 	})
 }
 

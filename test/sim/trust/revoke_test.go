@@ -49,6 +49,7 @@ func TestRecoveredMachineGetsANewKey(t *testing.T) {
 		laptop := w.invited(old).on()
 		stolen := laptop.Cluster.Identity().Certificate()
 		w.revoke(host, "laptop")
+		failsWith(t, w.invited(old).start(), "it is revoked")
 		for _, invitation := range []string{w.invite("laptop", host), old} {
 			laptop.off()
 			laptop.cfg.Invitation = invitation
