@@ -205,7 +205,7 @@ func (a *Agent) Info(context.Context) (api.Info, error) {
 		Tags:    m.Tags, PID: os.Getpid(), Started: a.started, Version: a.cfg.Version,
 		Limits:    api.Limits{Message: api.MaxMessage, Gossip: broadcast.MaxGossip},
 		Listeners: a.hub.Size(), Topics: a.hub.Topics(), Print: a.cfg.Print.String(), Seeds: a.seeds(),
-		NotReady: !a.hasJoined() || a.stopped.Load(), Handlers: configured, Attached: attached, Reload: a.lastReload(),
+		NotReady: !a.hasJoined() || a.stopped.Load() || isShutOut(membership), Handlers: configured, Attached: attached, Reload: a.lastReload(),
 		HTTP: http, Monitor: a.ports.monitor.URL(), DataDir: a.dataDir(), Outbox: a.outboxInfo(), Stats: stats,
 	}, nil
 }

@@ -26,7 +26,7 @@ func (a *Agent) CheckLive(ctx context.Context) error {
 	return err
 }
 
-// checkReady returns why the agent should get no work, or nil. Once it has joined, peers do not affect that.
+// checkReady returns why the agent should get no work, or nil. Once it has joined, failed peers do not affect that.
 func (a *Agent) checkReady(ctx context.Context) error {
 	if a.stopped.Load() {
 		return errors.New("the agent is stopping")
@@ -35,6 +35,9 @@ func (a *Agent) checkReady(ctx context.Context) error {
 		if err := checkValidity(id.Name(), id.Certificate(), a.parts.Status.Trust(), time.Now()); err != nil {
 			return err
 		}
+	}
+	if why := a.whyShutOut(); why != "" {
+		return errors.New(why)
 	}
 	if !a.hasJoined() {
 		return errors.New(`the agent is still joining, or its seeds reject it; "parley info" shows each seed`)

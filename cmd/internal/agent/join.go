@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
+	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -33,7 +34,7 @@ func (a *Agent) joinSeeds(ctx context.Context) error {
 	if len(seeds) == 0 || a.Cluster.Stats().Alive <= 1 {
 		err := a.bootstrap(ctx)
 		if errors.As(err, new(*cluster.JoinError)) && ctx.Err() == nil {
-			status := "not ready, still trying: " + err.Error()
+			status := "not ready, still trying: " + cmp.Or(a.whyShutOut(), err.Error())
 			a.systemd.send(statusLine(status))
 			a.cfg.Say("%s", display.Line(status))
 			err = a.waitForPeer(ctx)
@@ -46,8 +47,16 @@ func (a *Agent) joinSeeds(ctx context.Context) error {
 		a.cfg.Say("joined: %s alive", display.Count(alive, "node"))
 	} else if len(seeds)+len(a.cfg.Cluster.RetryJoin) > 0 {
 		a.cfg.Say("alone so far: no other seed has answered; \"parley info\" shows each seed")
+	} else if a.cfg.Invited && a.knowsOtherIssuer() {
+		a.cfg.Say(`alone so far: no member that this node remembers has accepted it; it keeps trying, and "parley join HOST:PORT" tries another`)
 	}
 	return nil
+}
+
+// knowsOtherIssuer tells a node that misses its cluster from one that has just founded it.
+func (a *Agent) knowsOtherIssuer() bool {
+	issuers := charter.Of(a.Cluster.Identity()).State().Issuers()
+	return slices.ContainsFunc(issuers, func(name string) bool { return name != a.Cluster.Name() })
 }
 
 // waitForPeer waits until another node is alive.
@@ -98,14 +107,14 @@ func (a *Agent) AwaitJoin(ctx context.Context) error {
 	case <-a.ctx.Done():
 		return api.Stopping(api.NotDelivered, hub.ErrStopping)
 	case <-ctx.Done():
-		return notReady(stillJoining)
+		return a.notReady(stillJoining)
 	}
 }
 
 // CheckJoined implements server.Backend.
 func (a *Agent) CheckJoined() error {
 	if !a.hasJoined() {
-		return notReady(stillJoining)
+		return a.notReady(stillJoining)
 	}
 	if a.hasMet.Load() {
 		return nil
@@ -115,16 +124,16 @@ func (a *Agent) CheckJoined() error {
 		return nil
 	}
 	if slices.ContainsFunc(a.seeds(), func(s api.Seed) bool { return s.Error != "" }) {
-		return notReady("none of its seeds has answered, so it knows no other node yet")
+		return a.notReady("none of its seeds has answered, so it knows no other node yet")
 	}
 	return nil
 }
 
 const stillJoining = "it is still joining its cluster"
 
-func notReady(why string) *api.Fault {
-	return api.NewFault(api.CodeUnreachable, api.NotDelivered,
-		"the agent is not ready ("+api.NotDelivered+"): "+why+`; try again, and see its seeds in "parley info"`, nil)
+func (a *Agent) notReady(why string) *api.Fault {
+	why = cmp.Or(a.whyShutOut(), why+`; try again, and see its seeds in "parley info"`)
+	return api.NewFault(api.CodeUnreachable, api.NotDelivered, "the agent is not ready ("+api.NotDelivered+"): "+why, nil)
 }
 
 func (a *Agent) seeds() (all []api.Seed) {

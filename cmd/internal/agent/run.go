@@ -82,7 +82,14 @@ func (a *Agent) runUntilStop(ctx context.Context, reloads <-chan os.Signal) erro
 }
 
 func (a *Agent) nameConflict(err error) error {
-	return api.NewFault(api.CodeNameConflict, "", fmt.Sprintf("the agent %s stopped: %v (--name)", a.Cluster.Name(), err), err)
+	how := " (--name)"
+	if a.cfg.Invited {
+		how = fmt.Sprintf(". Both have one identity, as after a disk was cloned: on the copy, delete %s and any data directory, and join by an invitation", a.Cluster.Identity().Dir())
+		if data := a.dataDir(); data != "" {
+			how += ". The data directory here is " + data
+		}
+	}
+	return api.NewFault(api.CodeNameConflict, "", fmt.Sprintf("the agent %s stopped: %v%s", a.Cluster.Name(), err, how), err)
 }
 
 // grace returns the time that a stop has now.

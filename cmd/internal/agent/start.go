@@ -151,6 +151,7 @@ func (a *Agent) serve() {
 	}
 	if a.HasIdentity() {
 		a.watchers.Go(a.watchExpiry)
+		a.watchers.Go(a.watchShutOut)
 	}
 	if a.cfg.Started != nil {
 		info, _ := a.Info(a.ctx) // it cannot fail

@@ -25,7 +25,7 @@ type Info struct {
 	Limits    Limits            `json:"limits"`
 	Listeners int               `json:"listeners"`           // attached with "listen"
 	Topics    []string          `json:"topics,omitempty"`    // patterns of the listeners, sorted
-	NotReady  bool              `json:"not_ready,omitempty"` // the agent is still joining, or is stopping
+	NotReady  bool              `json:"not_ready,omitempty"` // the agent is still joining, is stopping, or is revoked
 	Print     string            `json:"print,omitempty"`     // the value of --print
 	Handlers  []Handler         `json:"handlers,omitempty"`  // of the configuration
 	Attached  []Handler         `json:"attached,omitempty"`  // the other listeners and subscribers that answer

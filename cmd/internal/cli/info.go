@@ -78,6 +78,9 @@ func (o *infoOptions) checkReady(ctx context.Context, c *command.Call) error {
 		switch {
 		case err != nil:
 			return err
+		case info.NotReady && info.Identity != nil && info.Identity.Refusal != nil:
+			r := info.Identity.Refusal
+			return api.NewFault(api.CodeUnreachable, "", sprintf("%s is not ready: %s %s; %s", info.Name, r.Node, r.Reason, r.Remedy), nil)
 		case info.NotReady:
 			return api.NewFault(api.CodeUnreachable, "", info.Name+" is not ready: it is joining or stopping; \"parley info\" shows its seeds", nil)
 		}

@@ -1,0 +1,54 @@
+package agent
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// A revoked node gets no proof, only a peer's word. So its agent never ends for that. It says so, and is not ready
+// until a member accepts it.
+
+// shutOutInterval is the interval between the checks for the log.
+const shutOutInterval = 2 * time.Second
+
+// isShutOut reports whether a peer calls this node revoked, and no member answers it.
+func isShutOut(s cluster.Stats) bool {
+	return s.Alive <= 1 && strings.Contains(s.Refusal.Reason, identity.ErrRevoked.Error())
+}
+
+// whyShutOut returns the cause and its remedy, or "".
+func (a *Agent) whyShutOut() string {
+	s := a.Cluster.Stats()
+	if !isShutOut(s) {
+		return ""
+	}
+	remedy := s.Refusal.Remedy
+	if own := senderOf(a.Cluster); own.hasCharter {
+		remedy = fmt.Sprintf(`if it belongs to the cluster, run "parley ca invite %s" where the authority is, and restart the agent with that invitation as --join`, own.name)
+	}
+	return fmt.Sprintf("%s says that this node is revoked, and no member accepts it; %s", display.Word(s.Refusal.Node), remedy)
+}
+
+// watchShutOut tells the log and systemd when that state begins and ends, until a.ctx ends.
+func (a *Agent) watchShutOut() {
+	wasShutOut := false
+	for await.Sleep(a.ctx, shutOutInterval) {
+		why := a.whyShutOut()
+		switch {
+		case why != "" && !wasShutOut:
+			a.log.Error(why)
+		case why == "" && wasShutOut:
+			a.log.Info("this node no longer counts as revoked")
+		default:
+			continue
+		}
+		a.systemd.send(statusLine(why))
+		wasShutOut = !wasShutOut
+	}
+}

@@ -1,0 +1,17 @@
+package agent
+
+import (
+	"testing"
+
+	"github.com/parley-mesh/parley/cluster"
+)
+
+func TestOnePeersWordShutsNoMemberOut(t *testing.T) {
+	revoked := cluster.Refusal{Node: "liar", Reason: `refuses this node's certificate and says "it is revoked"`}
+	if isShutOut(cluster.Stats{Alive: 2, Refusal: revoked}) {
+		t.Error("a node that a member accepts is shut out")
+	}
+	if isShutOut(cluster.Stats{Alive: 1}) {
+		t.Error("a node that is only alone is shut out")
+	}
+}
