@@ -73,6 +73,7 @@ func TestOneCommandOnEachMachine(t *testing.T) {
 	h.runs("host2", "agent", "--join", lines[0]).stop()
 	two = h.runs("host2", "agent", "--identity", regexp.MustCompile(`identity +(/\S+),`).FindStringSubmatch(two.Err())[1])
 	two.says("data-dir")
+	two.says("alone so far")
 	h.runs("host1", "init", "host1", "host2", "host3", "--join", two.addr).says("host3 has not joined yet")
 	h.runs("host3", "agent", "--join", lines[1], "--join", two.addr)
 }
@@ -124,6 +125,7 @@ func TestInvitationIsShownNowhere(t *testing.T) {
 		{secret}, {"agent", secret}, {"join", secret}, {"ca", "invite", secret}, {"send", "--json", secret, "x"},
 		{"agent", "--identity", secret}, {"agent", "--join" + secret}, {"members", "--json", "--join", secret},
 		{"agent", "--join", secret[:41], secret[41:]}, {"agent", "--join", secret[:41], "-" + secret[41:]},
+		{"agent", "--join", secret[1:]}, {"agent", "--join", strings.TrimPrefix(secret, "parley1+")},
 		{"agent", "--config", "wrong.toml"}, {"agent", "--config", "bare.toml"},
 	} {
 		r := h.do(args...)

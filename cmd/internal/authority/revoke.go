@@ -32,7 +32,7 @@ func (o *Office) Revoke(ctx context.Context, subjects []string) (Outcome, error)
 		}
 	}
 	o.desk.ReplaceGossipKey()
-	hadIssuers := len(o.desk.State().Issuers()) > 0
+	issuers := o.desk.State().Issuers()
 	outcome, err := o.commit(ctx)
 	if err != nil {
 		return outcome, err
@@ -40,7 +40,12 @@ func (o *Office) Revoke(ctx context.Context, subjects []string) (Outcome, error)
 	for _, subject := range subjects {
 		o.sayWhatRemains(strings.TrimPrefix(subject, "node:"))
 	}
-	if hadIssuers {
+	for _, name := range issuers {
+		if !slices.Contains(o.desk.State().Issuers(), name) {
+			o.say(`%s was an issuer; "parley ca invite --issuer %[1]s" gives its replacement that role`, name)
+		}
+	}
+	if len(issuers) > 0 {
 		o.warnWithoutIssuer()
 	}
 	return outcome, nil

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -46,7 +47,7 @@ func (o *origin) release() {
 
 // takeInvitation removes the invitation from the seeds, which are shown. The others then need not answer at a restart.
 func (o *agentOptions) takeInvitation(c *command.Call) (err error) {
-	o.waits = len(o.retryJoin) > 0 && len(o.join) == 0
+	o.waits = len(o.retryJoin) > 0 && len(o.join) == 0 || slices.ContainsFunc(o.retryJoin, command.IsInvitation)
 	values := slices.Concat(o.join, o.retryJoin)
 	if !slices.ContainsFunc(values, command.IsInvitation) {
 		return nil
@@ -58,10 +59,14 @@ func (o *agentOptions) takeInvitation(c *command.Call) (err error) {
 	}
 	o.join = nil
 	o.invitation, o.retryJoin, err = command.TakeInvitation(values)
-	if errors.Is(err, fs.ErrNotExist) && hasFile(o.givenIdentity(), identity.FileCertificate) {
+	switch {
+	case !errors.Is(err, fs.ErrNotExist):
+		return err
+	case hasFile(o.givenIdentity(), identity.FileCertificate):
 		return nil // it was deleted after its use
 	}
-	return err
+	place, _ := statedir.Node("CLUSTER", "NAME") // without a home directory, the end of the path is still a hint
+	return usage("%v; a node that has joined already starts without it if --data-dir names its directory, by default %s", err, place)
 }
 
 // givenIdentity returns the place that the flags name for an identity, or "".
@@ -194,12 +199,13 @@ func isInvited(dir string) bool {
 		return false
 	}
 	text, _ := readIdentityFile(filepath.Join(dir, identity.FileCertificate)) // loading it names the fault
-	block, _ := pem.Decode(text)
-	if block == nil {
-		return false
+	block, _ := pem.Decode(bytes.TrimPrefix(text, []byte("\ufeff")))
+	if block != nil {
+		if cert, err := x509.ParseCertificate(block.Bytes); err == nil {
+			return charter.IsPass(cert)
+		}
 	}
-	cert, err := x509.ParseCertificate(block.Bytes)
-	return err == nil && charter.IsPass(cert)
+	return hasFile(dir, charter.FileTrust) // a damaged identity must not count as none
 }
 
 // finishSetup says how the node is started.
@@ -220,6 +226,29 @@ func (o *agentOptions) finishSetup(ctx context.Context, c *command.Call, cfg age
 	case o.dataDir != statedir.DataOf(o.Identity):
 		start += " --data-dir " + display.Word(o.dataDir)
 	}
+	if flags := o.flagsToRepeat(); !o.setsUpService() {
+		start += flags
+	} else if flags != "" {
+		c.Say("the identity does not store these settings, so the service's agent.toml must have them:%s", flags)
+	}
 	c.Say("%s is the identity of %s; start the node:\n  %s", o.Identity, cfg.Cluster.Name, start)
 	return nil
+}
+
+// flagsToRepeat returns those of a setup without which the node and its cluster may not find each other.
+func (o *agentOptions) flagsToRepeat() (flags string) {
+	add := func(name, value string) {
+		if value != "" {
+			flags += " --" + name + " " + display.Word(value)
+		}
+	}
+	add("bind", o.bind)
+	add("advertise", o.advertise)
+	if o.Profile != string(cluster.LAN) {
+		add("profile", o.Profile)
+	}
+	for _, seed := range o.retryJoin {
+		add("retry-join", seed)
+	}
+	return flags
 }

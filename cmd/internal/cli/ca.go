@@ -177,17 +177,33 @@ func makeAuthority(dir, cluster string, cfg identity.AuthorityConfig) (*identity
 		if a, err = identity.NewAuthority(cluster, cfg); err != nil {
 			return nil, usage("--cluster: %v", err)
 		}
-		if err := a.Save(dir); err != nil {
+		if err := saveAuthority(a, dir); err != nil {
 			return nil, usage("the authority could not be written: %v", err)
-		}
-		if err := issued.Begin(dir); err != nil {
-			return nil, usage("the authority's record could not be written: %v", err)
 		}
 	}
 	if err := writeKey(keys); err != nil {
 		return nil, usage("the gossip key could not be written: %v", err)
 	}
 	return a, nil
+}
+
+// saveAuthority leaves no part of a new authority after a failure, since that would fail each later attempt.
+func saveAuthority(a *identity.Authority, dir string) error {
+	isNew := isAbsent(dir, identity.FileAuthorityKey) && isAbsent(dir, identity.FileAuthority)
+	err := a.Save(dir)
+	if err == nil {
+		err = issued.Begin(dir)
+	}
+	if err != nil && isNew && !errors.Is(err, fs.ErrExist) { // or another command has made them
+		_ = os.Remove(filepath.Join(dir, identity.FileAuthority))
+		_ = os.Remove(filepath.Join(dir, identity.FileAuthorityKey))
+	}
+	return err
+}
+
+func isAbsent(dir, name string) bool {
+	_, err := os.Lstat(filepath.Join(dir, name))
+	return errors.Is(err, fs.ErrNotExist)
 }
 
 // openAuthority opens the authority in dir. Its errors name the next step.

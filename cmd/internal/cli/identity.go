@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/statedir"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/fileerr"
@@ -49,7 +50,7 @@ func openMembership(ctx context.Context, c *command.Call, o command.GossipOption
 	}
 	var err error
 	m.security, err = cluster.OpenSecurity(ctx, dir, secret, node)
-	if err != nil && i != nil && fileerr.File(err) == "" {
+	if err != nil && i != nil && fileerr.File(err) == "" && !isLoadError(dir, err) {
 		return m, invitationFault(err)
 	}
 	if err != nil {
@@ -61,6 +62,12 @@ func openMembership(ctx context.Context, c *command.Call, o command.GossipOption
 	}
 	m.name, m.cluster = id.Name(), id.Cluster()
 	return m, nil
+}
+
+// isLoadError reports whether err is what the identity in dir gives without any invitation.
+func isLoadError(dir string, err error) bool {
+	_, _, alone := charter.LoadUnchecked(dir)
+	return alone != nil && strings.Contains(err.Error(), alone.Error())
 }
 
 // checkCredentials rejects the flags that contradict an identity, or its invitation if there is one.
@@ -122,8 +129,7 @@ func identityFault(dir string, err error) error {
 
 // renewsItself reports whether the identity in dir has come from an invitation, or was adopted and renewed.
 func renewsItself(dir string) bool {
-	certs, err := readCertificates(filepath.Join(dir, identity.FileCertificate))
-	return err == nil && certs[0].Renews || renewedIn(dir) != nil
+	return isInvited(dir) || renewedIn(dir) != nil
 }
 
 // adviseInvited says what to do about such an identity that does not load.
@@ -131,7 +137,14 @@ func adviseInvited(dir string, err error) string {
 	if errors.Is(err, identity.ErrExpired) {
 		return "check the clock; an agent with this identity renews it when it joins"
 	}
-	return sprintf(`delete the directory, and join with a new invitation: "parley ca invite %s" makes one, once the old identity is revoked`, nodeOf(dir))
+	if errors.Is(err, identity.ErrNotYetValid) {
+		return `correct the clock, which "date -u" shows; an agent with --retry-join waits for that`
+	}
+	name := nodeOf(dir)
+	if name == statedir.Identity { // the certificate is unreadable
+		name = "NAME"
+	}
+	return sprintf(`restore the directory, or delete it and join with a new invitation: "parley ca invite %s" makes one, once the old identity is revoked`, name)
 }
 
 func authoritiesHaveEnded(dir string) bool {

@@ -62,5 +62,8 @@ func writeKey(path string) error {
 		return err
 	}
 	_, err = f.Write(newKey())
-	return errors.Join(err, f.Close())
+	if err = errors.Join(err, f.Close()); err != nil {
+		_ = os.Remove(path) // an empty file would count as a key
+	}
+	return err
 }

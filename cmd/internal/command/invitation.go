@@ -1,6 +1,7 @@
 package command
 
 import (
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -101,6 +102,17 @@ const invitationPlace = `an invitation is the value of --join, for "parley agent
 
 // invitationText matches an invitation, also across the line breaks that quoting has escaped.
 var invitationText = regexp.MustCompile(`(?i)parley1\+([\w=-]|\\+[rnt][ >]*)+`)
+
+// longWord is longer than a label of a host's name can be.
+var longWord = regexp.MustCompile(`[\w-]{64}`)
+
+var errMangled = errors.New(`that is no address, and may be an invitation that is encoded or has lost its beginning; ` +
+	`give it as "parley ca invite" prints it, with "parley1" and the plus sign`)
+
+// mayBeInvitation reports whether a seed looks like an invitation without its prefix, as a double click selects it.
+func mayBeInvitation(seed string) bool {
+	return !isCommandSeed(seed) && !strings.Contains(seed, "://") && longWord.MatchString(seed)
+}
 
 // Conceal returns text without the invitations in it.
 func Conceal(text string) string { return invitationText.ReplaceAllString(text, "(an invitation)") }

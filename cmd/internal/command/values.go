@@ -152,6 +152,9 @@ func ParseSeeds(list string) ([]string, error) {
 		return nil, errors.New("the address is empty; write HOST:PORT")
 	}
 	for _, seed := range seeds {
+		if mayBeInvitation(seed) {
+			return nil, errMangled
+		}
 		if err := cluster.CheckSeed(seed); err != nil {
 			return nil, err
 		}

@@ -1,0 +1,63 @@
+//go:build unix
+
+package cli
+
+import (
+	"io"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/command"
+)
+
+// makeIdentities makes "founded/identity" as for an invited node, and "issued" by files.
+func makeIdentities(t *testing.T) {
+	for _, line := range []string{"parley init --setup --ca first --data-dir founded --bind 127.0.0.1 host1", "parley ca issue --init --ca second issued"} {
+		var out strings.Builder
+		if code := Run(t.Context(), strings.Fields(line), Streams{Stdout: io.Discard, Stderr: &out}); code != 0 {
+			t.Fatalf("%s: exit code %d: %s", line, code, &out)
+		}
+	}
+}
+
+func TestOnlyAnInvitedIdentityChangesTheDefaults(t *testing.T) {
+	t.Chdir(t.TempDir())
+	t.Setenv("PARLEY_SOCKET_DIR", "sockets")
+	makeIdentities(t)
+	for dir, want := range map[string]bool{"founded/identity": true, "issued": false, "missing": false, "": false} {
+		if got := isInvited(dir); got != want {
+			t.Errorf("%q is invited: %v", dir, got)
+		}
+	}
+}
+
+func TestRetryJoinWaitsForTheClock(t *testing.T) {
+	t.Chdir(t.TempDir())
+	t.Setenv("PARLEY_SOCKET_DIR", "sockets")
+	synctest.Test(t, func(t *testing.T) { // each bubble begins at the same time
+		time.Sleep(time.Hour + time.Minute) // certificates begin an hour early
+		makeIdentities(t)
+	})
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		open := func(o agentOptions) error {
+			o.Identity = "issued"
+			c := &command.Call{Console: new(command.Console)}
+			if err := o.takeInvitation(c); err != nil {
+				t.Fatal(err)
+			}
+			_, err := o.openMembership(t.Context(), c, slog.New(slog.NewTextHandler(&log, nil)))
+			return err
+		}
+		seeds := []string{"127.0.0.1:1"}
+		if err := open(agentOptions{join: seeds}); err == nil || !strings.Contains(err.Error(), "correct the clock") {
+			t.Errorf("with --join: %v", err)
+		}
+		if err := open(agentOptions{retryJoin: seeds}); err != nil || strings.Count(log.String(), "waiting for the clock") != 1 {
+			t.Errorf("with --retry-join: %v; %s", err, &log)
+		}
+	})
+}
