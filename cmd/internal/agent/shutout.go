@@ -14,12 +14,18 @@ import (
 // A revoked node gets no proof, only a peer's word. So its agent never ends for that. It says so, and is not ready
 // until a member accepts it.
 
-// shutOutInterval is the interval between the checks for the log.
-const shutOutInterval = 2 * time.Second
+const (
+	shutOutInterval = time.Second // between the checks for the log
+	hearsayInterval = time.Hour   // between the warnings while members still answer
+)
+
+func isCalledRevoked(s cluster.Stats) bool {
+	return strings.Contains(s.Refusal.Reason, identity.ErrRevoked.Error())
+}
 
 // isShutOut reports whether a peer calls this node revoked, and no member answers it.
 func isShutOut(s cluster.Stats) bool {
-	return s.Alive <= 1 && strings.Contains(s.Refusal.Reason, identity.ErrRevoked.Error())
+	return s.Alive <= 1 && isCalledRevoked(s)
 }
 
 // whyShutOut returns the cause and its remedy, or "".
@@ -38,7 +44,13 @@ func (a *Agent) whyShutOut() string {
 // watchShutOut tells the log and systemd when that state begins and ends, until a.ctx ends.
 func (a *Agent) watchShutOut() {
 	wasShutOut := false
+	var warned time.Time
 	for await.Sleep(a.ctx, shutOutInterval) {
+		// Nodes that were revoked together still answer each other.
+		if s := a.Cluster.Stats(); isCalledRevoked(s) && !isShutOut(s) && time.Since(warned) > hearsayInterval {
+			a.log.Warn(`a peer calls this node revoked; "parley ca list" shows whether it is`, "peer", s.Refusal.Node)
+			warned = time.Now()
+		}
 		why := a.whyShutOut()
 		switch {
 		case why != "" && !wasShutOut:
