@@ -43,6 +43,10 @@ func TestDamagedInvitedIdentityNamesItsCure(t *testing.T) {
 		h.fails(8, []string{"parley ca invite"}, "agent", "--setup", "--data-dir", data, "--join", invitation)
 		h.fails(8, []string{"parley ca invite"}, "agent", "--check", "--data-dir", data)
 	}
+	if err := os.Remove(filepath.Join(h.dir, "without-node.key", "identity", "node.key")); err != nil {
+		t.Fatal(err)
+	}
+	h.fails(8, []string{"parley ca invite"}, "agent", "--setup", "--data-dir", "without-node.key", "--join", invitation)
 	h.fails(1, []string{"--data-dir"}, "agent", "--join", "file:deleted")
 }
 

@@ -50,7 +50,7 @@ func openMembership(ctx context.Context, c *command.Call, o command.GossipOption
 	}
 	var err error
 	m.security, err = cluster.OpenSecurity(ctx, dir, secret, node)
-	if err != nil && i != nil && fileerr.File(err) == "" {
+	if err != nil && i != nil && fileerr.File(err) == "" && !isLoadError(dir, err) {
 		return m, invitationFault(err)
 	}
 	if err != nil {
@@ -62,6 +62,12 @@ func openMembership(ctx context.Context, c *command.Call, o command.GossipOption
 	}
 	m.name, m.cluster = id.Name(), id.Cluster()
 	return m, nil
+}
+
+// isLoadError reports whether err is what the identity in dir gives without any invitation.
+func isLoadError(dir string, err error) bool {
+	_, _, alone := charter.LoadUnchecked(dir)
+	return alone != nil && strings.Contains(err.Error(), alone.Error())
 }
 
 // checkCredentials rejects the flags that contradict an identity, or its invitation if there is one.
