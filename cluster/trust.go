@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/recall"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/share"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/trust"
@@ -37,6 +38,7 @@ func (n *Node) startTrust() {
 	t := &trustee{n: n}
 	n.trust = trust.New(n.ctx, trust.Config{
 		Node: t, Identity: n.identity, Gate: n.gate, Observer: n.settings.Observer, Log: n.quiet,
+		Ping:     wire.Labeled(n.settings.Cluster, wire.Message(wire.KindPing, "Node", "")),
 		Patience: n.settings.profile.retryDial, Grace: n.settings.profile.joinGrace / 2,
 	})
 	t.shared, _ = n.sharing.Add(share.CharterState, trust.Shared{Keeper: n.trust}) // nil beyond the limit; greetings still carry it

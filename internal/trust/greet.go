@@ -73,6 +73,14 @@ func (c *call) ask(message any) (a answer, err error) {
 	return a, nil
 }
 
+// takeLeave sends a request of another protocol, and waits for the start of its answer.
+func (c *call) takeLeave(request []byte, patience time.Duration) {
+	_ = c.conn.SetDeadline(time.Now().Add(patience))
+	if _, err := c.conn.Write(request); err == nil {
+		_, _ = c.conn.Read(make([]byte, 1))
+	}
+}
+
 // outcome is what a greeting has brought.
 type outcome struct {
 	answer
@@ -110,6 +118,9 @@ func (k *Keeper) greet(ctx context.Context, to Contact, h hello, note func(progr
 	h.Knows = k.knowledge()
 	h.Register = h.Register || k.isIssuer()
 	o.answer, err = c.ask(h)
+	if err == ErrEarlierRelease {
+		c.takeLeave(k.cfg.Ping, k.cfg.Patience)
+	}
 	if err == nil || err == ErrEarlierRelease {
 		o.peer = c.peer
 	}

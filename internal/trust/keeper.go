@@ -90,6 +90,9 @@ type Config struct {
 	Observer bool
 	Log      *quiet.Log
 
+	// Ping is written to a node of an earlier release, which would take an empty stream for one of another cluster.
+	Ping []byte
+
 	Patience time.Duration // for a node that does not answer
 	Grace    time.Duration // for the other nodes, once two have answered
 }
