@@ -80,7 +80,11 @@ func (v *verifier) watchIdentity() {
 		}
 		if n.identity.Changed() != reloaded {
 			cert := n.identity.Certificate()
-			n.log.Info("the identity was read again", "identity", n.identity.Dir(), "serial", cert.SerialNumber.Text(16),
+			text := "the identity was read again"
+			if n.settings.hasCharter() {
+				text = "the certificate, the charter or a file of the identity has changed"
+			}
+			n.log.Info(text, "identity", n.identity.Dir(), "serial", cert.SerialNumber.Text(16),
 				"until", cert.NotAfter.UTC().Format(time.RFC3339))
 			for _, w := range n.Warnings() {
 				n.log.Warn(w.String())

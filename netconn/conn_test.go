@@ -50,6 +50,7 @@ func readAndChatter(conn net.Conn, pause time.Duration) ([]byte, error) {
 }
 
 func TestCloseLosesNoWrittenBytes(t *testing.T) {
+	testwait.Heavy(t)
 	check := func(t *testing.T, writer, reader net.Conn, size int, pause time.Duration) {
 		data := conntest.Pattern(size)
 		go func() {

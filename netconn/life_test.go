@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/conntest"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/parleytest"
 )
@@ -94,6 +95,7 @@ func TestConnectionOutlastsAShortPartition(t *testing.T) {
 }
 
 func TestSlowIsNotDead(t *testing.T) {
+	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b := start(c, "a"), start(c, "b")
 		near, far := connect(t, a, b)

@@ -235,7 +235,7 @@ var securityClaims = map[string][]string{
 		"test/sim/trust.TestNewAuthority",
 	},
 	"Expiry": {
-		"test/sim/trust.TestThreeYearsOfRenewals",
+		"test/sim/trust.TestAdoptionWithoutDowntime",
 		"sp.TestExpiredPeersEnd", "unicast.TestRenewedInTime", "sp.TestPushesWhileReplaced",
 	},
 	"On the same machine": {

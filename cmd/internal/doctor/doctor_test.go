@@ -490,6 +490,7 @@ func TestReportsRespectThePolicy(t *testing.T) {
 
 // Viewers share their queries, and a sample of links still finds a closed port.
 func TestLargeCluster(t *testing.T) {
+	testwait.Heavy(t)
 	simulate(t, func(s *site) {
 		size := testwait.Size(20, 60)
 		s.up(size)
@@ -510,6 +511,7 @@ func TestLargeCluster(t *testing.T) {
 }
 
 func TestFarLeaf(t *testing.T) {
+	testwait.Heavy(t)
 	for _, roundTrip := range []time.Duration{600 * time.Millisecond, 1500 * time.Millisecond} {
 		simulate(t, func(s *site) {
 			s.degrade(3, simnet.Fault{Latency: roundTrip / 2})

@@ -8,6 +8,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -35,6 +36,7 @@ func (s *site) wantRows(from int, want string) {
 }
 
 func TestFindingsEndWithARenewal(t *testing.T) {
+	testwait.Heavy(t)
 	simulate(t, func(s *site) {
 		s.up(3, s.secured, on(1, func(c *parley.Config) { s.issue(c, time.Minute) }))
 		time.Sleep(2 * time.Minute)
@@ -50,6 +52,7 @@ func TestFindingsEndWithARenewal(t *testing.T) {
 }
 
 func TestKnockingRevokedNodeIsNoFault(t *testing.T) {
+	testwait.Heavy(t)
 	simulate(t, func(s *site) {
 		s.up(3, s.secured)
 		for i := 2; i <= 3; i++ {
@@ -68,6 +71,7 @@ func TestKnockingRevokedNodeIsNoFault(t *testing.T) {
 }
 
 func TestLiftedRevocationHidesNothing(t *testing.T) {
+	testwait.Heavy(t)
 	simulate(t, func(s *site) {
 		withLeaf(s)
 		for i := 1; i <= 2; i++ {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/status"
 	"github.com/parley-mesh/parley/unicast"
@@ -59,6 +60,7 @@ func forbiddenSend(s *site) {
 }
 
 func TestOutageIsNamedWhileItLasts(t *testing.T) {
+	testwait.Heavy(t)
 	simulate(t, func(s *site) {
 		var mended atomic.Bool
 		s.up(3, stores(s, 1), handles(func() error {

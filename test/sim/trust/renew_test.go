@@ -109,7 +109,7 @@ func TestNoIssuerIsAlive(t *testing.T) {
 
 // Every node hears of each renewal, so what 1,000 identities cost a node is the cost of one renewal times their rate.
 func TestTrafficOfRenewals(t *testing.T) {
-	testwait.Heavy(t)
+	testwait.LongOnly(t)
 	const window = time.Minute
 	nodes := testwait.Size(6, 40)
 	measure := func(lifetime time.Duration) (bytes, renewals float64) {
