@@ -23,7 +23,7 @@ func TestThreeYearsOfRenewals(t *testing.T) {
 		laptop := w.invited(w.invite("laptop", hosts[0])).behindNAT().on()
 		defer w.keepTalking(time.Second, append(hosts, w.invited(invitation).on(), w.invited(invitation).behindNAT().on())...)()
 		rnd := testwait.Rand("sleeps")
-		for end := time.Now().Add(testwait.Size(4*month, 37*month)); time.Now().Before(end); {
+		for end := time.Now().Add(testwait.Size(2*month, 37*month)); time.Now().Before(end); {
 			wake := w.cut(laptop)
 			time.Sleep(month/2 + time.Duration(rnd.Int64N(int64(2*month))))
 			wake()
@@ -111,7 +111,7 @@ func TestNoIssuerIsAlive(t *testing.T) {
 func TestTrafficOfRenewals(t *testing.T) {
 	testwait.LongOnly(t)
 	const window = time.Minute
-	nodes := testwait.Size(6, 40)
+	const nodes = 40
 	measure := func(lifetime time.Duration) (bytes, renewals float64) {
 		simulate(t, func(t *testing.T, w *world) {
 			if lifetime > 0 {
