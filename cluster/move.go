@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/conns"
-	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
@@ -30,14 +29,6 @@ const (
 
 // address returns where this node is dialed now.
 func (n *Node) address() netip.AddrPort { return n.record(n.key).Addr }
-
-// locate translates memberlist's address of an instance.
-func (n *Node) locate(key, addr string) string {
-	if r := n.record(key); r != nil && r.Addr != r.FirstAddr && addr == r.FirstAddr.String() {
-		return r.Addr.String()
-	}
-	return addr
-}
 
 // watchAddress runs while the node does.
 func (re *reach) watchAddress() {
@@ -155,20 +146,4 @@ func (re *reach) noteMove() {
 	re.moves++
 	re.moved.Ring()
 	re.node.ways.closeConns(func(conns.Way) bool { return true })
-}
-
-// closeStranded closes the connections to an instance that has moved, and those of a leaf that has failed.
-// previous is the instance's record before r, or nil. Node.mu is held.
-func (w *ways) closeStranded(previous, r *roster.Record) {
-	n := w.node
-	if previous == nil || r.Key == n.key || r.Observer || n.isReplaced(r) {
-		return
-	}
-	moved := !r.Leaf && r.Addr != previous.Addr
-	lostLeaf := r.Leaf && !n.publisher.saysLeaf() && previous.Alive() && r.Status == roster.Failed
-	if !moved && !lostLeaf {
-		return
-	}
-	w.closeConns(func(way conns.Way) bool { return way.Peer == r.Name || way.Home == r.Name })
-	n.vouching.hangUpOn(r.Name)
 }

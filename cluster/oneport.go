@@ -139,7 +139,7 @@ func (w *ways) dialPort(ctx context.Context, r *roster.Record, port wire.Port) (
 
 // dialWithPreamble connects to a gossip address, and waits for no answer.
 func (w *ways) dialWithPreamble(ctx context.Context, addr netip.AddrPort, preamble []byte) (net.Conn, error) {
-	conn, err := w.node.transport.Network.DialContext(ctx, addr.String())
+	conn, err := w.node.transport.DialForPreamble(ctx, addr, false)
 	if err != nil {
 		return nil, err
 	}
@@ -290,4 +290,28 @@ func (w *ways) closeConns(chosen func(conns.Way) bool) {
 			}
 		})
 	}
+}
+
+// closeStranded closes the connections to an instance that has moved, and those of a leaf that has failed.
+// previous is the instance's record before r, or nil. Node.mu is held.
+func (w *ways) closeStranded(previous, r *roster.Record) {
+	n := w.node
+	if previous == nil || r.Key == n.key || r.Observer || n.isReplaced(r) {
+		return
+	}
+	moved := !r.Leaf && r.Addr != previous.Addr
+	lostLeaf := r.Leaf && !n.publisher.saysLeaf() && previous.Alive() && r.Status == roster.Failed
+	if !moved && !lostLeaf {
+		return
+	}
+	w.closeConns(func(way conns.Way) bool { return way.Peer == r.Name || way.Home == r.Name })
+	n.vouching.hangUpOn(r.Name)
+}
+
+// locate translates memberlist's address of an instance.
+func (n *Node) locate(key, addr string) string {
+	if r := n.record(key); r != nil && r.Addr != r.FirstAddr && addr == r.FirstAddr.String() {
+		return r.Addr.String()
+	}
+	return addr
 }

@@ -42,10 +42,12 @@ func RouterOf(directory any) Router {
 	return nil
 }
 
-// Spliced is a connection that ends at a third node, which copies its bytes.
+// Spliced is a connection that ends at a third node or a proxy, which copies its bytes.
 type Spliced struct {
 	net.Conn
 	Beyond time.Duration // the round trip from there on, which the kernel does not see
+	Via    string        // the name of that node; "" for a proxy
+	Home   bool          // it is a home, which connects to a leaf
 }
 
 // CloseWrite ends the sending direction.

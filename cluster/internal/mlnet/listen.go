@@ -1,7 +1,6 @@
 package mlnet
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -17,28 +16,6 @@ const (
 	udpReceiveBuffer = 2 << 20 // bytes, requested from the kernel
 	portAttempts     = 16      // to find one port that is free for both TCP and UDP
 )
-
-// system is the operating system's network.
-type system struct{}
-
-func (system) Listen(addr string) (net.Listener, error) {
-	var lc net.ListenConfig
-	lc.SetMultipathTCP(false) // such sockets lack the options that package sp sets on the connections it is given
-	return lc.Listen(context.Background(), "tcp", addr)
-}
-
-func (system) DialContext(ctx context.Context, addr string) (net.Conn, error) {
-	return new(net.Dialer).DialContext(ctx, "tcp", addr)
-}
-
-func (system) ListenPacket(addr netip.AddrPort) (underlay.PacketConn, error) {
-	udp, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(addr))
-	if err != nil {
-		return nil, err
-	}
-	_ = udp.SetReadBuffer(udpReceiveBuffer) // less is only slower
-	return udp, nil
-}
 
 func listenBoth(bind netip.AddrPort, network underlay.Network) (net.Listener, underlay.PacketConn, error) {
 	for attempt := 1; ; attempt++ {

@@ -1,0 +1,69 @@
+package mlnet
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// system is the operating system's network.
+type system struct{}
+
+func (system) Listen(addr string) (net.Listener, error) {
+	var lc net.ListenConfig
+	lc.SetMultipathTCP(false) // such sockets lack the options that package sp sets on the connections it is given
+	return lc.Listen(context.Background(), "tcp", addr)
+}
+
+func (system) DialContext(ctx context.Context, addr string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, "tcp", addr)
+}
+
+func (system) ListenPacket(addr netip.AddrPort) (underlay.PacketConn, error) {
+	udp, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(addr))
+	if err != nil {
+		return nil, err
+	}
+	_ = udp.SetReadBuffer(udpReceiveBuffer) // less is only slower
+	return udp, nil
+}
+
+// DialFrom implements underlay.Machine. It binds also for a zero local, since the kernel may give a port that it
+// chooses in connect to other connections too.
+func (system) DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Conn, error) {
+	dialer := net.Dialer{
+		LocalAddr: net.TCPAddrFromAddrPort(local),
+		Control:   func(_, _ string, c syscall.RawConn) error { return c.Control(shareLocalPort) },
+	}
+	return dialer.DialContext(ctx, "tcp", to.String())
+}
+
+// interfaces is the latest result of Networks.
+var interfaces struct {
+	sync.Mutex
+	networks []netip.Prefix
+	read     time.Time
+}
+
+// Networks implements underlay.Machine.
+func (system) Networks() []netip.Prefix {
+	interfaces.Lock()
+	defer interfaces.Unlock()
+	if time.Since(interfaces.read).Abs() < time.Second {
+		return interfaces.networks
+	}
+	interfaces.networks = nil
+	interfaces.read = time.Now()
+	addrs, _ := net.InterfaceAddrs() // without them no other host counts as a neighbour
+	for _, addr := range addrs {
+		if prefix, err := netip.ParsePrefix(addr.String()); err == nil && prefix.Addr().IsGlobalUnicast() {
+			interfaces.networks = append(interfaces.networks, prefix)
+		}
+	}
+	return interfaces.networks
+}

@@ -1,0 +1,106 @@
+package underlay
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"time"
+)
+
+// Paths is the Router of a cluster. It chooses the way of each connection before the first byte.
+type Paths interface {
+	Router
+
+	// DialWith is Dial with options. An error wraps that of the direct way; what third nodes say is only text.
+	DialWith(ctx context.Context, node, service, address string, o DialOptions) (net.Conn, error)
+
+	// Doubt reports that a connection to node was made, and has then failed its handshake or fallen silent.
+	// via is its Spliced.Via, or "". Further dials prefer other ways until that one has proved itself.
+	Doubt(node, via string)
+
+	// Way returns the way of the latest connection that this node has dialed to node. It reads memory.
+	Way(node string) Way
+
+	// Relays returns the few members that are most likely to connect this node to node.
+	Relays(node string) []string
+
+	// SetRelay says whether this node sends through others, and copies for others. At first it does.
+	SetRelay(on bool)
+
+	// RelayCounts returns how many connections this node has copied for others, and how many it has refused.
+	RelayCounts() (copied, refused uint64)
+
+	// AddHearing adds a source of signs of life, until remove is called.
+	AddHearing(heard Hearing) (remove func())
+}
+
+// Hearing returns when bytes last came from an instance on a connection that is still open, or zero.
+// It is called without locks of the cluster, and only for instances that are about to be listed as failed.
+type Hearing func(node string, instance uint64) time.Time
+
+// PathsOf returns router as Paths, or nil if it is not that of a cluster.
+func PathsOf(router Router) Paths {
+	paths, _ := router.(Paths)
+	return paths
+}
+
+// DialOptions are those of one dial. Its functions may be nil, and are not called after the dial has returned.
+type DialOptions struct {
+	DirectOnly bool   // fail rather than ask a third node to copy. A load balancer may still lead to one
+	Via        string // ask only this member to copy
+
+	Begun        func()          // the dial has waited for its turn among those that others limit, and begins
+	DirectFailed func(err error) // the direct way has failed, and third nodes may still be tried
+}
+
+// ErrCrowded is in the error of a dial that a third node has refused, since it copies as many connections for this
+// node as it may. Closing an idle one makes room.
+var ErrCrowded = errors.New("it copies as many connections for this node as it may")
+
+// WayKind says how a connection was made.
+type WayKind string
+
+const (
+	WayUnknown  WayKind = ""          // none was dialed yet
+	WayDirect   WayKind = "direct"    // to an address of the node
+	WayCallBack WayKind = "call-back" // the node is a leaf, and has dialed this one
+	WayPunched  WayKind = "punched"   // two leaves have dialed each other through their routers
+	WayRelayed  WayKind = "relayed"   // a home or another member copies the bytes
+)
+
+// Way is how a node is reached.
+type Way struct {
+	Kind WayKind
+	Addr netip.AddrPort // of the node, as this one sees it; zero with WayRelayed
+	Via  string         // the member that copies
+}
+
+// Machine is a Network that knows its interfaces, and can dial twice from one port.
+type Machine interface {
+	// Networks returns each address of the host, but for loopback and link-local ones, with the length of its
+	// network's prefix. The caller must not change the result, which may be a second old.
+	Networks() []netip.Prefix
+
+	// DialFrom is DialContext from a port that further calls may use too. A zero local takes any free one.
+	// Two hosts that dial each other's ports at once get one connection, without a listener.
+	DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Conn, error)
+}
+
+// NetworksOf returns the Networks of a Machine, and else none.
+func NetworksOf(network Network) []netip.Prefix {
+	if machine, ok := network.(Machine); ok {
+		return machine.Networks()
+	}
+	return nil
+}
+
+// IsOnLink reports whether ip is in one of the host's networks.
+func IsOnLink(network Network, ip netip.Addr) bool {
+	for _, prefix := range NetworksOf(network) {
+		if prefix.Contains(ip) {
+			return true
+		}
+	}
+	return false
+}
