@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/netip"
 	"sync/atomic"
 	"time"
 
@@ -123,12 +124,18 @@ func (p *publisher) setWith(own servicesync.Own, change func(*codec.Metadata)) e
 	signer := n.certificate()
 	md.Services = maps.Clone(md.Services)
 	change(&md)
+	also := md.Also
+	md.Also = p.fittingAddresses(md)
 	if n.settings.FetchOnDemand {
 		md.SetFilter(own.All, own.Len(), codec.MaxMetadata-p.signingOverhead())
 	}
 	encoded, err := md.Append(nil)
-	if err != nil || bytes.Equal(encoded, p.encoded) && bytes.Equal(signer, p.signer) {
+	if err != nil {
 		return err
+	}
+	if bytes.Equal(encoded, p.encoded) && bytes.Equal(signer, p.signer) {
+		p.metadata.Also = also
+		return nil
 	}
 	previous := cmp.Or(n.table.Get(n.key), new(roster.Record))
 	raw, err := p.sign(encoded, md.Revision != 0, previous.Stamp)
@@ -136,12 +143,25 @@ func (p *publisher) setWith(own servicesync.Own, change func(*codec.Metadata)) e
 		return err
 	}
 	p.metadata = md
+	p.metadata.Also = also // a later record may have room for all
 	p.own = own
 	p.encoded = encoded
 	p.signer = signer
 	r := roster.New(n.transport.Advertise, raw, md, anyHost).Inherit(previous)
 	r.Fetched = own.Services
 	n.store(r)
+	return nil
+}
+
+// fittingAddresses returns as many of md.Also as the record has room for. They give way to tags and services.
+func (p *publisher) fittingAddresses(md codec.Metadata) []netip.Addr {
+	md.Filter = ""  // it takes what is left
+	md.Revision = 1 // see revisionSize
+	for ; len(md.Also) > 0; md.Also = md.Also[:len(md.Also)-1] {
+		if encoded, err := md.Append(nil); err == nil && len(encoded)+p.signingOverhead() <= codec.MaxMetadata {
+			return md.Also
+		}
+	}
 	return nil
 }
 

@@ -219,7 +219,8 @@ import "encoding/binary"
 // The tag "parley/home" with the value "leaves" marks a home. The tag "parley/at" has the IP
 // address of a node that has moved, in the form of RFC 5952; its gossip keeps the first
 // address as a name. The tag "parley/states" has a filter, as above, of the names of the
-// node's shared states. Other values are ordinary tags.
+// node's shared states. The tag "parley/also" has one or two further IP addresses of the
+// node, with a comma between them. Other values are ordinary tags.
 //
 // # Record
 //

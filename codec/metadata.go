@@ -27,6 +27,9 @@ type Metadata struct {
 	Home bool       // has leaves
 	At   netip.Addr // where the node is now, if that is not the address that it began with
 
+	// Also has further addresses of the node, at the same port. Only two are written, and none if Tags has their key.
+	Also []netip.Addr
+
 	States ServiceFilter // of the names of its shared states; empty if it has none
 }
 
@@ -52,7 +55,7 @@ var errZero = errors.New("must not be 0")
 // Errors: *LimitError when the encoding is over MaxMetadata, with size and
 // limit; *NameError for a name, tag or endpoint that is not valid, or the tag
 // "parley/services", which is reserved, or a tag that peers would
-// take for Filter, Home, At or States; *FormatError when Instance is 0.
+// take for Filter, Home, At, Also or States; *FormatError when Instance is 0.
 func (m *Metadata) Append(dst []byte) ([]byte, error) {
 	if err := ValidName(m.Name); err != nil {
 		return dst, err
@@ -79,7 +82,7 @@ func (m *Metadata) Append(dst []byte) ([]byte, error) {
 			tags[filterTag] = m.Filter.tagValue()
 		}
 	}
-	if err := cmp.Or(m.putPlace(tags), m.putStates(tags)); err != nil {
+	if err := cmp.Or(m.putPlace(tags), m.putAlso(tags), m.putStates(tags)); err != nil {
 		return dst, err
 	}
 	if size := len(tags[filterTag]); size > MaxTagValue {
@@ -135,6 +138,7 @@ func ParseMetadata(b []byte) (Metadata, error) {
 	m.Epoch = r.msgpack("epoch", mpUint)
 	m.Tags = r.msgpackMap("tags", r.tagValue)
 	m.takeStates()
+	m.takeAlso()
 	m.takePlace()
 	r.check("revision", m.takeRevision())
 	m.Services = r.msgpackMap("services", r.serviceValue)

@@ -10,6 +10,9 @@ import (
 func TestPlaceTravelsInTags(t *testing.T) {
 	for _, m := range []Metadata{
 		{Leaf: true},
+		{Also: []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")}},
+		{Tags: map[string]string{alsoTag: "10.0.0.1,10.0.0.2,10.0.0.3"}},
+		{Tags: map[string]string{alsoTag: "10.0.0.1,"}},
 		{Home: true, Tags: map[string]string{"role": "db"}},
 		{At: netip.MustParseAddr("10.0.0.9")},
 		{At: netip.MustParseAddr("2001:db8::1"), Home: true, Revision: 3},
@@ -30,6 +33,7 @@ func TestPlaceTravelsInTags(t *testing.T) {
 func TestTagsCannotFeignAPlace(t *testing.T) {
 	for _, m := range []Metadata{
 		{Tags: map[string]string{homeTag: homeValue}},
+		{Tags: map[string]string{alsoTag: "10.0.0.9"}},
 		{Tags: map[string]string{atTag: "10.0.0.9"}},
 		{Tags: map[string]string{homeTag: "/root"}, Home: true},
 		{Tags: map[string]string{atTag: "noon"}, At: netip.MustParseAddr("10.0.0.9")},

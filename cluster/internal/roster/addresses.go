@@ -1,6 +1,43 @@
 package roster
 
-import "net/netip"
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+)
 
 // Addrs returns the gossip addresses that the instance has announced, the cheapest first. Addr is among them.
-func (r *Record) Addrs() []netip.AddrPort { return []netip.AddrPort{r.Addr} }
+// No other is a loopback or link-local address, which would aim a peer at its own host or link.
+func (r *Record) Addrs() []netip.AddrPort {
+	addrs := []netip.AddrPort{r.Addr}
+	for _, ip := range r.Also {
+		if addr := netip.AddrPortFrom(ip, r.Addr.Port()); ip.IsGlobalUnicast() && !slices.Contains(addrs, addr) {
+			addrs = append(addrs, addr)
+		}
+	}
+	slices.SortStableFunc(addrs, func(a, b netip.AddrPort) int { return r.cost(a.Addr()) - r.cost(b.Addr()) })
+	return addrs
+}
+
+// cost orders the instance's addresses. Clouds charge for traffic to a public one. That of the other family comes
+// last, since no witness may have tried it.
+func (r *Record) cost(ip netip.Addr) int {
+	switch {
+	case ip.Is4() != r.Addr.Addr().Is4():
+		return 2
+	case seeds.IsPublic(ip):
+		return 1
+	}
+	return 0
+}
+
+// AddrFor returns the address of the instance that the host at from is most likely to reach.
+func (r *Record) AddrFor(from netip.Addr) netip.AddrPort {
+	for _, addr := range r.Addrs() {
+		if seeds.IsPublic(from) && seeds.IsPublic(addr.Addr()) && addr.Addr().Is4() == from.Is4() {
+			return addr
+		}
+	}
+	return r.Addr
+}

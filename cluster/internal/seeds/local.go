@@ -75,3 +75,11 @@ func LocalAddrs() (ips []netip.Addr) {
 	}
 	return ips
 }
+
+// sharedSpace is for carrier NAT (RFC 6598). Clouds and overlay networks use it too.
+var sharedSpace = netip.MustParsePrefix("100.64.0.0/10")
+
+// IsPublic reports whether ip means the same host everywhere.
+func IsPublic(ip netip.Addr) bool {
+	return ip.IsGlobalUnicast() && !ip.IsPrivate() && !sharedSpace.Contains(ip)
+}

@@ -1,0 +1,50 @@
+package codec
+
+import (
+	"net/netip"
+	"strings"
+)
+
+// alsoTag carries Metadata.Also; format.go has the layout.
+const alsoTag = "parley/also"
+
+// maxAlso limits Metadata.Also, since peers dial each address.
+const maxAlso = 2
+
+// parseAlso returns the addresses in a value of alsoTag, or nil if the value has another form.
+func parseAlso(value string) (ips []netip.Addr) {
+	for text := range strings.SplitSeq(value, ",") {
+		ip, ok := parseAt(text)
+		if !ok || len(ips) == maxAlso {
+			return nil
+		}
+		ips = append(ips, ip)
+	}
+	return ips
+}
+
+// putAlso adds Also to the tags that are written.
+func (m *Metadata) putAlso(tags map[string]string) error {
+	value, taken := tags[alsoTag]
+	if parseAlso(value) != nil {
+		return &NameError{What: "tag", Value: alsoTag + "=" + value, Reason: "has a key that Parley uses itself", Allowed: "any other key"}
+	}
+	var texts []string
+	for _, ip := range m.Also {
+		if ip.IsValid() && len(texts) < maxAlso {
+			texts = append(texts, ip.Unmap().WithZone("").String())
+		}
+	}
+	if len(texts) > 0 && !taken {
+		tags[alsoTag] = strings.Join(texts, ",")
+	}
+	return nil
+}
+
+// takeAlso moves Also from the tags to its field.
+func (m *Metadata) takeAlso() {
+	m.Also = parseAlso(m.Tags[alsoTag])
+	if m.Also != nil {
+		delete(m.Tags, alsoTag)
+	}
+}
