@@ -21,14 +21,14 @@ type ack struct {
 // expectAck sends the acknowledgement of a segment that has just arrived.
 func (s *stream) expectAck(g segment, now time.Time) {
 	s.countAcks(now)
-	back := s.peer.way()
+	back := s.peer.way
 	due := now.Add(latency + back.now.Latency + back.backlog())
 	s.returning = append(s.returning, ack{due, len(g.data), due.Sub(g.sent)})
 }
 
 // countAcks takes in the acknowledgements that have arrived by now.
 func (s *stream) countAcks(now time.Time) {
-	if s.peer.way().now.Cut {
+	if s.peer.way.now.Cut {
 		return
 	}
 	for len(s.returning) > 0 && !s.returning[0].due.After(now) {

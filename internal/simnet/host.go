@@ -1,72 +1,226 @@
 package simnet
 
 import (
+	"math/rand/v2"
 	"net/netip"
 	"slices"
 )
 
-// host is a machine, or an address where none is.
-type host struct {
-	ip        netip.Addr
+// firstFreePort is the lowest port that hosts and routers give out.
+const firstFreePort = 32768
+
+// Host is a machine. Inside the package it also stands for an address where none is.
+type Host struct {
+	n *Network
+
+	// Guarded by n.mu.
+	nics      []nic
+	bridges   []nic
 	off       bool
-	started   bool   // a process was started on it
-	vacant    bool   // the machine has moved away, and nothing answers
+	started   bool   // it was added, or a process was started on it
+	vacant    bool   // no machine is here, and nothing answers
 	port      uint16 // the last that was given out
 	listens   map[uint16]*listener
 	packets   map[uint16]*packetConn
 	firewalls []*firewall
+	traffic   Traffic
 }
+
+// place is an address at a site. The site of the internet is nil.
+type place struct {
+	site *Site
+	ip   netip.Addr
+}
+
+// nic is an address of a host, with its network.
+type nic struct {
+	site   *Site
+	prefix netip.Prefix
+}
+
+func (c nic) place() place { return place{c.site, c.prefix.Addr()} }
+
+// alone returns the network that has no address but ip.
+func alone(ip netip.Addr) netip.Prefix { return netip.PrefixFrom(ip, ip.BitLen()) }
 
 type firewall struct {
 	admits func(port uint16, udp bool) bool
 }
 
-func (n *Network) host(ip netip.Addr) *host {
-	h := n.hosts[ip]
+func (n *Network) newHost() *Host {
+	return &Host{n: n, port: firstFreePort, listens: make(map[uint16]*listener), packets: make(map[uint16]*packetConn)}
+}
+
+// host returns the host at a place. An unused address refuses dials on the internet, and is silent at a site.
+func (n *Network) host(at place) *Host {
+	h := n.hosts[at]
 	if h == nil {
-		h = &host{ip: ip, port: 32768, listens: make(map[uint16]*listener), packets: make(map[uint16]*packetConn)}
-		n.hosts[ip] = h
+		h = n.newHost()
+		h.nics = []nic{{at.site, alone(at.ip)}}
+		h.vacant = at.site != nil
+		n.hosts[at] = h
 	}
 	return h
 }
 
-func (h *host) silent() bool { return h.off || h.vacant }
+// AddHost adds a host to the internet. Each prefix is an address with the length of its network. The host has no
+// route to a family in which it has no address. AddHost panics if another host has one of the addresses.
+func (n *Network) AddHost(addrs ...netip.Prefix) *Host { return n.addHost(nil, addrs) }
 
-// answersAt reports whether a socket that is bound to ip gets what is sent to the host.
-func (h *host) answersAt(ip netip.Addr) bool { return ip.IsUnspecified() || ip == h.ip }
+func (n *Network) addHost(site *Site, addrs []netip.Prefix) *Host {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	h := n.newHost()
+	h.started = true
+	h.port = randomPort(&n.ports) // or else the hosts of a site would always compete for their router's ports
+	h.attach(site, addrs)
+	return h
+}
+
+func randomPort(source *rand.PCG) uint16 { return uint16(source.Uint64()) | firstFreePort }
+
+// AddBridge gives the host an address that no other host reaches, such as that of docker0 or of loopback.
+func (h *Host) AddBridge(addr netip.Prefix) {
+	h.n.mu.Lock()
+	defer h.n.mu.Unlock()
+	bridge := nic{&Site{n: h.n}, addr}
+	h.bridges = append(h.bridges, bridge)
+	h.n.takeAddress(h, bridge.place())
+	h.n.recompute()
+}
+
+// MoveTo replaces the addresses of the host, but for its bridges, as [Process.Move] describes. A nil site is the
+// internet. Streams go on if the host keeps their address and site. Without addresses the host is offline.
+func (h *Host) MoveTo(site *Site, addrs ...netip.Prefix) {
+	h.n.mu.Lock()
+	defer h.n.mu.Unlock()
+	h.attach(site, addrs)
+}
+
+func (h *Host) attach(site *Site, addrs []netip.Prefix) {
+	n := h.n
+	var nics []nic
+	for _, addr := range addrs {
+		c := nic{site, addr}
+		if other := n.host(c.place()); other.started && other != h {
+			panic("simnet: move to " + addr.Addr().String() + ", which another host has")
+		}
+		nics = append(nics, c)
+	}
+	for _, c := range h.nics {
+		delete(n.hosts, c.place())
+		n.host(c.place()).vacant = true
+	}
+	h.nics = nics
+	for _, c := range nics {
+		n.takeAddress(h, c.place())
+		if site != nil && !c.prefix.Addr().IsPrivate() {
+			n.routers[c.prefix.Addr()] = site
+		}
+	}
+	n.recompute()
+}
+
+// takeAddress makes h answer at a place. It resets the streams that another host had there. The caller recomputes.
+func (n *Network) takeAddress(h *Host, at place) {
+	n.hosts[at] = h
+	h.vacant = false
+	if at.site == nil {
+		delete(n.routers, at.ip)
+	} else {
+		n.silence(at.ip)
+	}
+	for _, s := range slices.Clone(n.streams) {
+		for _, end := range []*stream{s, s.peer} {
+			if end.ends.from.place == at && end.p.host != h {
+				end.fail(errTimedOut)
+				end.peer.fail(errReset)
+			}
+		}
+	}
+}
+
+// silence keeps an address on the internet from refusing dials, unless a host has it.
+func (n *Network) silence(ip netip.Addr) {
+	if h := n.host(place{ip: ip}); !h.started {
+		h.vacant = true
+	}
+}
+
+func (h *Host) silent() bool { return h.off || h.vacant }
+
+// allNICs returns the bridges last. The caller must not change the result.
+func (h *Host) allNICs() []nic { return append(slices.Clip(h.nics), h.bridges...) }
+
+// canBind reports whether ip is the wildcard or an address of the host.
+func (h *Host) canBind(ip netip.Addr) bool {
+	return ip.IsUnspecified() || slices.ContainsFunc(h.allNICs(), func(c nic) bool { return c.prefix.Addr() == ip })
+}
+
+// covers reports whether a socket that is bound to an address uses ip.
+func covers(bound, ip netip.Addr) bool { return bound.IsUnspecified() || bound == ip }
+
+// listenerAt returns the listener that takes dials to an address of the host, or nil.
+func (h *Host) listenerAt(ip netip.Addr, port uint16) *listener {
+	if l := h.listens[port]; l != nil && covers(l.at.Addr(), ip) {
+		return l
+	}
+	return nil
+}
 
 // freePort returns a port that was not used lately.
-func (h *host) freePort() uint16 {
+func (h *Host) freePort() uint16 {
 	for {
-		h.port++
-		if h.port < 32768 {
-			h.port = 32768
-		}
+		h.port = max(h.port+1, firstFreePort)
 		if h.listens[h.port] == nil && h.packets[h.port] == nil {
 			return h.port
 		}
 	}
 }
 
-// Firewall filters what other hosts send to the host at ip, until end is called. A dial that is not admitted
-// gets silence, and such a datagram is dropped, even a reply. Streams that stand, or that the host dials, work.
+// Power switches the host on or off. A host that is off sends nothing, not even resets. The caller kills its
+// processes.
+func (h *Host) Power(on bool) {
+	h.n.mu.Lock()
+	defer h.n.mu.Unlock()
+	h.off = !on
+	h.n.recompute()
+}
+
+// Power is [Host.Power] for the host at ip on the internet.
+func (n *Network) Power(ip netip.Addr, on bool) { n.publicHost(ip).Power(on) }
+
+// Firewall is [Host.Firewall] for the host at ip on the internet.
+func (n *Network) Firewall(ip netip.Addr, admits func(port uint16, udp bool) bool) (end func()) {
+	return n.publicHost(ip).Firewall(admits)
+}
+
+func (n *Network) publicHost(ip netip.Addr) *Host {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.host(place{ip: ip})
+}
+
+// Firewall filters what other hosts send to this one, until end is called. A dial that is not admitted gets
+// silence, even in a simultaneous open, and such a datagram is dropped, even a reply. Streams that stand, or that
+// the host dials, work.
 //
 // A nil admits admits nothing. It must not call the Network. Several firewalls of a host must all admit, and
 // they move with the host.
-func (n *Network) Firewall(ip netip.Addr, admits func(port uint16, udp bool) bool) (end func()) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	h, added := n.host(ip), &firewall{admits}
+func (h *Host) Firewall(admits func(port uint16, udp bool) bool) (end func()) {
+	h.n.mu.Lock()
+	defer h.n.mu.Unlock()
+	added := &firewall{admits}
 	h.firewalls = append(h.firewalls, added)
 	return func() {
-		n.mu.Lock()
-		defer n.mu.Unlock()
+		h.n.mu.Lock()
+		defer h.n.mu.Unlock()
 		h.firewalls = slices.DeleteFunc(h.firewalls, func(f *firewall) bool { return f == added })
 	}
 }
 
-func (h *host) admits(from netip.Addr, port uint16, udp bool) bool {
-	if from == h.ip {
+func (h *Host) admits(from place, port uint16, udp bool) bool {
+	if h.n.hosts[from] == h {
 		return true
 	}
 	for _, f := range h.firewalls {
@@ -77,45 +231,36 @@ func (h *host) admits(from netip.Addr, port uint16, udp bool) bool {
 	return true
 }
 
-// Addr returns the present address of the process's host.
+// Host returns the host of the process.
+func (p *Process) Host() *Host { return p.host }
+
+// Addr returns the first of the present addresses of the process's host, or zero if it has none.
 func (p *Process) Addr() netip.Addr {
 	p.n.mu.Lock()
 	defer p.n.mu.Unlock()
-	return p.host.ip
+	if nics := p.host.allNICs(); len(nics) > 0 {
+		return nics[0].prefix.Addr()
+	}
+	return netip.Addr{}
 }
 
-// Move gives the host of the process, with all its processes, another address. It panics if a host has that one.
-//
-// Sockets that are bound to the wildcard follow; those bound to the old address get nothing more. The old
-// address is silent, and so are its streams, until they time out or the host moves back. Faults select
-// addresses, so they do not follow.
-func (p *Process) Move(ip netip.Addr) {
-	n, h := p.n, p.host
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if ip == h.ip {
-		return
-	}
-	if n.host(ip).started {
-		panic("simnet: move to " + ip.String() + ", which another host has")
-	}
-	delete(n.hosts, h.ip)
-	n.host(h.ip).vacant = true
-	h.ip = ip
-	n.hosts[ip] = h
-	n.takeAddress(h)
-}
-
-// takeAddress makes h answer at its address. It resets the streams that another host had there.
-func (n *Network) takeAddress(h *host) {
-	h.vacant = false
-	for _, s := range slices.Clone(n.streams) {
-		for _, end := range []*stream{s, s.peer} {
-			if end.local.Addr() == h.ip && end.p.host != h {
-				end.fail(errTimedOut)
-				end.peer.fail(errReset)
-			}
+// Networks implements underlay.Machine.
+func (p *Process) Networks() []netip.Prefix {
+	p.n.mu.Lock()
+	defer p.n.mu.Unlock()
+	var networks []netip.Prefix
+	for _, c := range p.host.allNICs() {
+		if c.prefix.Addr().IsGlobalUnicast() {
+			networks = append(networks, c.prefix)
 		}
 	}
-	n.recompute()
+	return networks
 }
+
+// Move gives the host of the process, with all its processes, another address on the internet. It panics if a
+// host has that one.
+//
+// Sockets that are bound to the wildcard follow; those bound to the old address get nothing more. The old
+// address is silent, and so are its streams, until they time out or the host moves back. Fault.Hits selects
+// addresses, so such faults do not follow.
+func (p *Process) Move(ip netip.Addr) { p.host.MoveTo(nil, alone(ip)) }

@@ -12,77 +12,85 @@ const (
 	packetMax = 1400      // the smallest segment that a stream is cut into
 )
 
-// bottleneck is the buffer in front of a path with a rate.
+// bottleneck is the buffer in front of a path or an uplink with a rate.
 //
 // Streams keep it full, as TCP's usual congestion control does, and take turns segment by segment. Datagrams,
 // handshakes and acknowledgements wait behind what is in it. It drops nothing: Fault.Loss does that.
 type bottleneck struct {
+	rate    int64
+	buffer  time.Duration
 	emptyAt time.Time   // when its last byte has left
 	senders []*stream   // with unsent bytes, in the order of their turns
 	timer   *time.Timer // for the next turn
 }
 
+func (b *bottleneck) limit(f Fault) { b.rate, b.buffer = f.Rate, f.Buffer }
+
 // backlog returns how long a byte that enters the path now waits in its buffer.
-func (p *path) backlog() time.Duration {
-	if p.now.Rate == 0 {
+func (b *bottleneck) backlog() time.Duration {
+	if b.rate == 0 {
 		return 0
 	}
-	return max(time.Until(p.emptyAt), 0)
+	return max(time.Until(b.emptyAt), 0)
 }
 
 // occupy puts bytes into the buffer.
-func (p *path) occupy(bytes int) {
-	if p.now.Rate > 0 {
-		takes := time.Duration(float64(8*bytes) / float64(p.now.Rate) * float64(time.Second))
-		p.emptyAt = time.Now().Add(p.backlog() + takes)
+func (b *bottleneck) occupy(bytes int) {
+	if b.rate > 0 {
+		takes := time.Duration(float64(8*bytes) / float64(b.rate) * float64(time.Second))
+		b.emptyAt = time.Now().Add(b.backlog() + takes)
 	}
 }
 
 // segmentSize is what the path carries in two milliseconds, so that fast links need few timers.
-func (p *path) segmentSize() int {
-	if p.now.Rate == 0 {
+func (b *bottleneck) segmentSize() int {
+	if b.rate == 0 {
 		return segmentMax
 	}
-	return int(min(max(p.now.Rate/8/500, packetMax), segmentMax))
+	return int(min(max(b.rate/8/500, packetMax), segmentMax))
 }
 
 // offer gives s turns on its path while it has unsent bytes.
 func (n *Network) offer(s *stream) {
-	p := s.way()
-	if len(s.unsent) > 0 && !slices.Contains(p.senders, s) {
-		p.senders = append(p.senders, s)
-		n.fill(p)
+	b := s.way.bottleneck
+	if len(s.unsent) > 0 && !slices.Contains(b.senders, s) {
+		b.senders = append(b.senders, s)
+		n.fill(b)
 	}
 }
 
-// fill moves unsent bytes into the buffer of p until that is full. The caller holds mu.
-func (n *Network) fill(p *path) {
-	for len(p.senders) > 0 {
-		if excess := p.backlog() - p.now.Buffer; excess > 0 {
-			n.fillAfter(p, excess)
+// fill moves unsent bytes into the buffer of b until that is full. The caller holds mu.
+func (n *Network) fill(b *bottleneck) {
+	for len(b.senders) > 0 {
+		if excess := b.backlog() - b.buffer; excess > 0 {
+			n.fillAfter(b, excess)
 			return
 		}
-		s := p.senders[0]
-		p.senders = p.senders[1:]
+		s := b.senders[0]
+		b.senders = b.senders[1:]
+		if s.way.bottleneck != b {
+			n.offer(s) // another link has become the narrowest of its path
+			continue
+		}
 		if len(s.unsent) == 0 || s.queued >= flyingMax {
 			continue // an arrival offers it again
 		}
-		s.transmit(s.takeUnsent(p.segmentSize()))
+		s.transmit(s.takeUnsent(b.segmentSize()))
 		if len(s.unsent) > 0 {
-			p.senders = append(p.senders, s)
+			b.senders = append(b.senders, s)
 		}
 	}
 }
 
-func (n *Network) fillAfter(p *path, d time.Duration) {
-	if p.timer != nil {
-		p.timer.Reset(d)
+func (n *Network) fillAfter(b *bottleneck, d time.Duration) {
+	if b.timer != nil {
+		b.timer.Reset(d)
 		return
 	}
-	p.timer = time.AfterFunc(d, func() {
+	b.timer = time.AfterFunc(d, func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		n.fill(p)
+		n.fill(b)
 	})
 }
 

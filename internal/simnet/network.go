@@ -6,7 +6,9 @@
 // dead process; a host without power sends nothing. A [Fault] with a rate makes a link thin: streams fill its
 // buffer and share it fairly, without a slow start.
 //
-// A host can stand behind a [Network.Firewall], and take another address by [Process.Move].
+// A host can stand behind a [Network.Firewall], and take another address by [Process.Move]. A [Host] can
+// have several addresses. A [Site] is a private network behind a [NAT] router, with mapped addresses, forwarded
+// ports and an uplink; two hosts pass their routers by [Process.DialFrom]. [Network.Balance] is a load balancer.
 //
 // All randomness comes from the seed. The fate of the n-th packet or segment between two hosts does not depend
 // on other traffic. Goroutine scheduling still varies, so two runs with one seed are similar but not identical.
@@ -31,9 +33,13 @@ const (
 	giveUp = 30 * time.Second
 )
 
-// Fault degrades the traffic between the ordered pairs of hosts that Hits selects. Concurrent faults add up.
+// Fault degrades the traffic between the ordered pairs of hosts that it selects. Concurrent faults add up.
 type Fault struct {
+	// Hits selects by the hosts' own addresses, which are private ones at a site.
 	Hits func(from, to netip.Addr) bool
+
+	// HitsHosts, if set, selects instead of Hits, whatever addresses the hosts use. Neither may call the Network.
+	HitsHosts func(from, to *Host) bool
 
 	Cut     bool          // nothing arrives
 	Loss    float64       // of packets and segments
@@ -51,12 +57,16 @@ type Fault struct {
 type Network struct {
 	seed uint64
 
-	mu      sync.Mutex
-	hosts   map[netip.Addr]*host
-	paths   map[pair]*path
-	faults  []*Fault
-	streams []*stream // the ends that dialed, of those that are not over
-	counts  Counts
+	mu        sync.Mutex
+	hosts     map[place]*Host
+	routers   map[netip.Addr]*Site // the last to have each public address; see routerOf
+	balancers map[netip.AddrPort]*balancer
+	opening   []*dial // those of DialFrom that wait for an answer
+	ports     rand.PCG
+	paths     map[pair]*path
+	faults    []*Fault
+	streams   []*stream // the ends that dialed, of those that are not over
+	counts    Counts
 }
 
 // Counts holds the traffic counters of a Network.
@@ -68,20 +78,26 @@ type Counts struct {
 	GivenUp                int // streams between hosts that could not reach each other
 }
 
-type pair struct{ from, to netip.Addr }
-
 // path is one way from a host to another.
 type path struct {
-	now      Fault     // the sum of the faults
-	broken   time.Time // since when one of the hosts does not hear the other; zero: both do
-	packets  rand.PCG
-	segments rand.PCG
-	bottleneck
+	now         Fault     // the sum of the faults
+	broken      time.Time // since when one of the hosts does not hear the other; zero: both do
+	packets     rand.PCG
+	segments    rand.PCG
+	own         bottleneck // for the rate of a fault
+	*bottleneck            // the narrowest of that and the uplinks; the path does not load the others
 }
 
 // New returns a network without hosts.
 func New(seed uint64) *Network {
-	return &Network{seed: seed, hosts: make(map[netip.Addr]*host), paths: make(map[pair]*path)}
+	return &Network{
+		seed:      seed,
+		hosts:     make(map[place]*Host),
+		routers:   make(map[netip.Addr]*Site),
+		balancers: make(map[netip.AddrPort]*balancer),
+		ports:     *rand.NewPCG(seed, 0),
+		paths:     make(map[pair]*path),
+	}
 }
 
 // Counts returns the counters.
@@ -95,10 +111,7 @@ func (n *Network) Counts() Counts {
 func (n *Network) Add(f Fault) (end func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, s := range n.streams { // a cut must not hold back the acknowledgements that have arrived before it
-		s.countAcks(time.Now())
-		s.peer.countAcks(time.Now())
-	}
+	n.countAcks()
 	p := &f
 	n.faults = append(n.faults, p)
 	n.recompute()
@@ -112,13 +125,12 @@ func (n *Network) Add(f Fault) (end func()) {
 	}
 }
 
-// Power switches a host on or off. A host that is off sends nothing, not even resets. The caller kills its
-// processes.
-func (n *Network) Power(ip netip.Addr, on bool) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.host(ip).off = !on
-	n.recompute()
+// countAcks precedes a cut, which must not hold back the acknowledgements that have arrived before it.
+func (n *Network) countAcks() {
+	for _, s := range n.streams {
+		s.countAcks(time.Now())
+		s.peer.countAcks(time.Now())
+	}
 }
 
 // Reset breaks a random stream at both ends, after delivering part of the data in flight. It reports whether
@@ -142,8 +154,7 @@ func (n *Network) Reset(rnd *rand.Rand) bool {
 }
 
 // path is made when it is first used.
-func (n *Network) path(from, to netip.Addr) *path {
-	key := pair{from, to}
+func (n *Network) path(key pair) *path {
 	p := n.paths[key]
 	if p == nil {
 		p = &path{packets: n.chance("packets", key), segments: n.chance("segments", key)}
@@ -156,7 +167,7 @@ func (n *Network) path(from, to netip.Addr) *path {
 func (n *Network) chance(what string, key pair) rand.PCG {
 	var buf [96]byte
 	h := fnv.New64a()
-	h.Write(key.to.AppendTo(append(key.from.AppendTo(append(buf[:0], what...)), ' ')))
+	h.Write(key.to.ip.AppendTo(append(key.from.ip.AppendTo(append(buf[:0], what...)), ' ')))
 	return *rand.NewPCG(n.seed, h.Sum64())
 }
 
@@ -167,14 +178,27 @@ func (n *Network) recompute() {
 		n.refresh(key, p, now)
 	}
 	for _, p := range n.paths {
-		n.fill(p) // its rate may have changed
+		n.fill(p.bottleneck) // its rate may have changed
+	}
+	for _, s := range n.streams {
+		n.offer(s) // its narrowest link may be another one
+		n.offer(s.peer)
 	}
 	time.AfterFunc(giveUp, func() { n.giveUp(now) })
 }
 
 func (n *Network) refresh(key pair, p *path, now time.Time) {
 	p.now = n.sum(key)
-	if !p.now.Cut && !n.sum(pair{key.to, key.from}).Cut {
+	p.own.limit(p.now)
+	switch left, entered := key.uplinks(); {
+	case p.now.Rate > 0 && left != nil && left.up.rate == p.now.Rate:
+		p.bottleneck = &left.up
+	case p.now.Rate > 0 && entered != nil && entered.down.rate == p.now.Rate:
+		p.bottleneck = &entered.down
+	default:
+		p.bottleneck = &p.own
+	}
+	if !p.now.Cut && !n.sum(key.reverse()).Cut {
 		p.broken = time.Time{}
 	} else if p.broken.IsZero() {
 		p.broken = now
@@ -182,21 +206,37 @@ func (n *Network) refresh(key pair, p *path, now time.Time) {
 }
 
 func (n *Network) sum(key pair) Fault {
-	var s Fault
+	s := Fault{Cut: !n.passable(key)}
 	for _, f := range n.faults {
-		if !f.Hits(key.from, key.to) {
-			continue
-		}
-		s.Cut = s.Cut || f.Cut
-		s.Loss = 1 - (1-s.Loss)*(1-f.Loss)
-		s.Latency += f.Latency
-		s.Jitter += f.Jitter
-		if f.Rate > 0 && (s.Rate == 0 || f.Rate < s.Rate) {
-			s.Rate, s.Buffer = f.Rate, f.Buffer
+		if n.hits(f, key) {
+			s.add(f)
 		}
 	}
-	s.Cut = s.Cut || n.host(key.from).silent() || n.host(key.to).silent()
+	left, entered := key.uplinks()
+	if left != nil {
+		s.add(&left.uplink)
+	}
+	if entered != nil {
+		s.add(&entered.uplink)
+	}
 	return s
+}
+
+func (n *Network) hits(f *Fault, key pair) bool {
+	if f.HitsHosts != nil {
+		return f.HitsHosts(n.host(key.from.place), n.host(key.to.place))
+	}
+	return f.Hits(key.from.ip, key.to.ip)
+}
+
+func (f *Fault) add(other *Fault) {
+	f.Cut = f.Cut || other.Cut
+	f.Loss = 1 - (1-f.Loss)*(1-other.Loss)
+	f.Latency += other.Latency
+	f.Jitter += other.Jitter
+	if other.Rate > 0 && (f.Rate == 0 || other.Rate < f.Rate) {
+		f.Rate, f.Buffer = other.Rate, other.Buffer
+	}
 }
 
 // giveUp ends the streams between two hosts that have not heard each other since then.
@@ -204,7 +244,7 @@ func (n *Network) giveUp(since time.Time) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, s := range slices.Clone(n.streams) {
-		if n.path(s.local.Addr(), s.remote.Addr()).broken.Equal(since) {
+		if s.way.broken.Equal(since) {
 			n.counts.GivenUp++
 			s.fail(errTimedOut)
 			s.peer.fail(errTimedOut)

@@ -58,35 +58,44 @@ func (c *packetConn) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error
 	if c.closed {
 		return 0, net.ErrClosed
 	}
-	if !c.p.host.answersAt(c.at.Addr()) {
+	source, ok := c.p.host.source(c.at.Addr(), to.Addr())
+	if !ok {
 		return 0, os.NewSyscallError("sendto", syscall.ENETUNREACH)
 	}
-	from := netip.AddrPortFrom(c.p.host.ip, c.at.Port())
+	from := netip.AddrPortFrom(source.ip, c.at.Port())
+	if source.public.IsValid() {
+		from = source.site.datagramOut(from, to)
+	}
+	target, port := n.destination(source, to, func(s *Site, public netip.AddrPort) (netip.AddrPort, bool) {
+		return s.datagramIn(public, from)
+	})
+	ends := pair{source, target}
 	n.counts.Packets++
-	n.counts.Bytes += len(b)
-	way := n.path(from.Addr(), to.Addr())
+	c.p.host.countSent(ends, len(b))
+	way := n.path(ends)
 	way.occupy(len(b))
 	d, lost := way.delay(&way.packets)
-	if lost || way.now.Cut {
+	if lost || way.now.Cut || target.router {
 		n.counts.PacketsLost++
 		return len(b), nil
 	}
 	p := packet{from, slices.Clone(b)}
-	time.AfterFunc(d, func() { n.arrive(to, p) })
+	time.AfterFunc(d, func() { n.arrive(ends, port, p) })
 	return len(b), nil
 }
 
 // arrive gives a datagram to whoever has the address by now.
-func (n *Network) arrive(to netip.AddrPort, p packet) {
+func (n *Network) arrive(ends pair, port uint16, p packet) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	h := n.host(to.Addr())
-	c := h.packets[to.Port()]
-	listening := c != nil && h.answersAt(c.at.Addr())
-	if h.off || !listening || !h.admits(p.from.Addr(), to.Port(), true) || len(c.queue) >= packetQueue {
+	h := n.host(ends.to.place)
+	c := h.packets[port]
+	listening := c != nil && covers(c.at.Addr(), ends.to.ip)
+	if h.off || !listening || !h.admits(ends.from.place, port, true) || len(c.queue) >= packetQueue {
 		n.counts.PacketsLost++
 		return
 	}
+	h.countReceived(ends, len(p.data))
 	c.queue = append(c.queue, p)
 	c.came.Signal()
 }

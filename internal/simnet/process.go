@@ -1,8 +1,6 @@
 package simnet
 
 import (
-	"context"
-	"errors"
 	"net"
 	"net/netip"
 	"os"
@@ -15,7 +13,7 @@ import (
 // Process is a process on a host. Its sockets are its own, and end with it.
 type Process struct {
 	n    *Network
-	host *host
+	host *Host
 
 	// Guarded by n.mu.
 	killed  bool
@@ -23,7 +21,10 @@ type Process struct {
 	sockets map[socket]struct{}
 }
 
-var _ underlay.Network = (*Process)(nil)
+var (
+	_ underlay.Network = (*Process)(nil)
+	_ underlay.Machine = (*Process)(nil)
+)
 
 // socket is what the kernel closes when a process dies. The caller holds the network's mu.
 type socket interface {
@@ -31,16 +32,22 @@ type socket interface {
 	wake() // its readers, after a stall
 }
 
-// Start starts a process on the host at ip.
+// Start starts a process on the host at ip on the internet. If that is a new host, its network has only this address.
 func (n *Network) Start(ip netip.Addr) *Process {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	h := n.host(ip)
+	h := n.host(place{ip: ip})
 	h.started = true
 	if h.vacant {
-		n.takeAddress(h)
+		n.takeAddress(h, place{ip: ip})
+		n.recompute()
 	}
-	return &Process{n: n, host: h, sockets: make(map[socket]struct{})}
+	return h.Start()
+}
+
+// Start starts a process on the host.
+func (h *Host) Start() *Process {
+	return &Process{n: h.n, host: h, sockets: make(map[socket]struct{})}
 }
 
 // Kill ends the process as kill -9 does: from now on it has no sockets, and gets no new
@@ -114,113 +121,10 @@ func (p *Process) may(at netip.AddrPort, taken bool) error {
 	switch {
 	case p.killed:
 		return net.ErrClosed
-	case !p.host.answersAt(at.Addr()):
+	case !p.host.canBind(at.Addr()):
 		return os.NewSyscallError("bind", syscall.EADDRNOTAVAIL)
 	case taken:
 		return os.NewSyscallError("bind", syscall.EADDRINUSE)
 	}
 	return nil
-}
-
-// synRepeat is how long the system waits before it asks again for a stream; then twice as
-// long each time.
-const synRepeat = time.Second
-
-// DialContext implements underlay.Network.
-func (p *Process) DialContext(ctx context.Context, address string) (net.Conn, error) {
-	to, err := netip.ParseAddrPort(address)
-	if err == nil {
-		var s *stream
-		if s, err = p.dial(ctx, to); err == nil {
-			return s, nil
-		}
-	}
-	return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: tcpAddr(to), Err: err}
-}
-
-func (p *Process) dial(ctx context.Context, to netip.AddrPort) (*stream, error) {
-	for wait := synRepeat; ; wait *= 2 {
-		there, back, arrives, err := p.handshake(to)
-		if err != nil {
-			return nil, err
-		}
-		if !arrives {
-			if err := sleep(ctx, wait); err != nil {
-				return nil, err
-			}
-			continue
-		}
-		if err := sleep(ctx, there); err != nil {
-			return nil, err
-		}
-		s, err := p.connect(to, there+back)
-		if errors.Is(err, errMovedAway) {
-			continue
-		}
-		if late := sleep(ctx, back); late != nil {
-			if s != nil {
-				_ = s.Close()
-			}
-			return nil, late
-		}
-		return s, err
-	}
-}
-
-// handshake draws what becomes of the packets that make a stream.
-func (p *Process) handshake(to netip.AddrPort) (there, back time.Duration, arrives bool, err error) {
-	p.n.mu.Lock()
-	defer p.n.mu.Unlock()
-	if p.killed {
-		return 0, 0, false, net.ErrClosed
-	}
-	p.n.counts.Dials++
-	out, in := p.n.path(p.host.ip, to.Addr()), p.n.path(to.Addr(), p.host.ip)
-	there, lostOut := out.delay(&out.segments)
-	back, lostIn := in.delay(&in.segments)
-	admitted := p.n.host(to.Addr()).admits(p.host.ip, to.Port(), false)
-	arrives = admitted && !lostOut && !lostIn && !out.now.Cut && !in.now.Cut
-	return there, back, arrives, nil
-}
-
-// errMovedAway means that the host left its address while the first packet of a dial was on its way.
-var errMovedAway = errors.New("simnet: the host has moved away")
-
-// connect makes the stream, if somebody listens.
-func (p *Process) connect(to netip.AddrPort, roundTrip time.Duration) (*stream, error) {
-	p.n.mu.Lock()
-	defer p.n.mu.Unlock()
-	if p.killed {
-		return nil, net.ErrClosed
-	}
-	h := p.n.host(to.Addr())
-	if h.vacant {
-		return nil, errMovedAway
-	}
-	l := h.listens[to.Port()]
-	if l == nil || !h.answersAt(l.at.Addr()) || len(l.queue) >= backlog {
-		p.n.counts.Refused++
-		return nil, os.NewSyscallError("connect", syscall.ECONNREFUSED)
-	}
-	from := netip.AddrPortFrom(p.host.ip, p.host.freePort())
-	near, far := newStream(p, from, to), newStream(l.p, to, from)
-	near.peer, far.peer = far, near
-	near.dialed = true
-	near.measure(roundTrip)
-	far.measure(roundTrip)
-	p.n.streams = append(p.n.streams, near)
-	l.queue = append(l.queue, far)
-	l.came.Signal()
-	return near, nil
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

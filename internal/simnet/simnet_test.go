@@ -323,7 +323,7 @@ func TestSeed(t *testing.T) {
 	fates := func(seed uint64, others bool) (lost []bool) {
 		n := New(seed)
 		n.Add(Fault{Hits: everywhere, Loss: 0.5})
-		p, q := n.path(left, right), n.path(right, left)
+		p, q := n.path(between(left, right)), n.path(between(right, left))
 		for range 64 {
 			_, l := p.delay(&p.packets)
 			lost = append(lost, l)
@@ -348,4 +348,8 @@ func TestSeed(t *testing.T) {
 	if same(fates(1, false), fates(2, false)) {
 		t.Error("two seeds, one fate")
 	}
+}
+
+func between(from, to netip.Addr) pair {
+	return pair{endpoint{place: place{ip: from}}, endpoint{place: place{ip: to}}}
 }

@@ -30,9 +30,12 @@ var (
 type stream struct {
 	p             *Process
 	n             *Network
+	ends          pair  // from this one
+	way           *path // of what it sends
 	local, remote netip.AddrPort
 	peer          *stream
 	dialed        bool
+	reusable      bool // DialFrom may share its port
 	readable      sync.Cond
 	writable      sync.Cond
 
@@ -64,8 +67,8 @@ type segment struct {
 	again time.Duration // 0, or it was lost, and if that happens again, this is the next wait
 }
 
-func newStream(p *Process, local, remote netip.AddrPort) *stream {
-	s := &stream{p: p, n: p.n, local: local, remote: remote}
+func newStream(p *Process, ends pair, port uint16, remote netip.AddrPort) *stream {
+	s := &stream{p: p, n: p.n, ends: ends, way: p.n.path(ends), local: netip.AddrPortFrom(ends.from.ip, port), remote: remote}
 	s.readable.L, s.writable.L = &s.n.mu, &s.n.mu
 	s.reading.changed, s.writing.changed = &s.readable, &s.writable
 	p.sockets[s] = struct{}{}
@@ -128,12 +131,9 @@ func (s *stream) Write(b []byte) (written int, err error) {
 	return written, nil
 }
 
-// way returns the path of what s sends.
-func (s *stream) way() *path { return s.n.path(s.local.Addr(), s.remote.Addr()) }
-
 // room returns how many bytes s accepts now.
 func (s *stream) room() int {
-	if s.way().now.Rate > 0 {
+	if s.way.now.Rate > 0 {
 		return unsentMax - s.unsentBytes
 	}
 	return window - s.queued - s.unsentBytes
@@ -142,7 +142,7 @@ func (s *stream) room() int {
 // push accepts a segment. Those before it arrive before it.
 func (s *stream) push(g segment) {
 	s.written += uint64(len(g.data))
-	if s.way().now.Rate == 0 && len(s.unsent) == 0 {
+	if s.way.now.Rate == 0 && len(s.unsent) == 0 {
 		s.transmit(g)
 		return
 	}
@@ -154,8 +154,8 @@ func (s *stream) push(g segment) {
 // transmit puts a segment on its way.
 func (s *stream) transmit(g segment) {
 	s.n.counts.Segments++
-	s.n.counts.Bytes += len(g.data)
-	way := s.way()
+	s.p.host.countSent(s.ends, len(g.data))
+	way := s.way
 	way.occupy(len(g.data))
 	took, lost := way.delay(&way.segments)
 	switch {
@@ -200,7 +200,7 @@ func (s *stream) deliver() {
 		case g.due.After(now):
 			s.send(g.due.Sub(now))
 			return
-		case s.way().now.Cut, answered && s.peer.way().now.Cut:
+		case s.way.now.Cut, answered && s.peer.way.now.Cut:
 			s.n.counts.Repeated++
 			s.send(min(max(repeatMin, now.Sub(g.due)), repeatMax)) // each wait is as long as all before it
 			return
@@ -217,6 +217,7 @@ func (s *stream) deliver() {
 		s.queue = s.queue[1:]
 		s.queued -= len(g.data)
 		s.expectAck(g, now)
+		s.peer.p.host.countReceived(s.ends, len(g.data))
 		if !s.peer.closed {
 			s.peer.buf = append(s.peer.buf, g.data...)
 			s.peer.eof = s.peer.eof || g.fin
@@ -232,7 +233,7 @@ func (s *stream) deliver() {
 // resend sends the first segment again, which was lost, by the way as it is now.
 func (s *stream) resend(g *segment, now time.Time) {
 	s.n.counts.Repeated++
-	way := s.way()
+	way := s.way
 	took, lost := way.delay(&way.segments)
 	if lost {
 		took, g.again = g.again, min(2*g.again, repeatMax)
@@ -322,7 +323,7 @@ func (s *stream) shut() {
 
 // abort ends the stream with a reset, which may get lost.
 func (s *stream) abort() {
-	way := s.way()
+	way := s.way
 	took, lost := way.delay(&way.segments)
 	if s.err == nil && !lost && !way.now.Cut {
 		time.AfterFunc(took, func() {

@@ -1,0 +1,41 @@
+package simnet
+
+import (
+	"net/netip"
+	"slices"
+)
+
+// balancer is a load balancer.
+type balancer struct {
+	port     uint16
+	backends []*Host
+	turn     int
+}
+
+// Balance deals the streams to an address on the internet out to a port of the backends, in turn, until end is
+// called. It skips those that do not listen, and refuses if none does. Backends may be at sites, and see the
+// balancer's address as the source. Datagrams are lost.
+func (n *Network) Balance(at netip.AddrPort, port uint16, backends ...*Host) (end func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.balancers[at] = &balancer{port: port, backends: slices.Clone(backends)}
+	return func() {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		delete(n.balancers, at)
+	}
+}
+
+// next returns the backend whose turn it is.
+func (b *balancer) next() (_ endpoint, ok bool) {
+	for range b.backends {
+		h := b.backends[b.turn]
+		b.turn = (b.turn + 1) % len(b.backends)
+		for _, c := range h.nics {
+			if !h.off && h.listenerAt(c.prefix.Addr(), b.port) != nil {
+				return endpoint{place: c.place()}, true
+			}
+		}
+	}
+	return endpoint{}, false
+}

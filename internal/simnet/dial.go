@@ -1,0 +1,313 @@
+package simnet
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"syscall"
+	"time"
+)
+
+// synRepeat is how long the system waits before it asks again for a stream; then twice as
+// long each time.
+const synRepeat = time.Second
+
+var (
+	errNoRoute = os.NewSyscallError("connect", syscall.ENETUNREACH)
+	errRefused = os.NewSyscallError("connect", syscall.ECONNREFUSED)
+
+	// These become of a SYN on its way.
+	errMovedAway = errors.New("simnet: the host has moved away")
+	errDropped   = errors.New("simnet: the SYN was dropped")
+)
+
+// dial is a socket that connects.
+type dial struct {
+	p        *Process
+	to       netip.AddrPort
+	reusable bool          // made by DialFrom
+	crossed  chan struct{} // closed when the SYN of another dial has made the stream
+
+	// Guarded by the network's mu.
+	from   endpoint
+	port   uint16
+	seenAs netip.AddrPort // by the other end
+	stream *stream
+}
+
+// syn is one attempt of a dial.
+type syn struct {
+	to          endpoint
+	port        uint16
+	balanced    bool
+	there, back time.Duration
+	arrives     bool // and so does its answer
+}
+
+// DialContext implements underlay.Network.
+func (p *Process) DialContext(ctx context.Context, address string) (net.Conn, error) {
+	to, err := netip.ParseAddrPort(address)
+	if err != nil {
+		return nil, dialError(to, err)
+	}
+	d := &dial{p: p, to: to}
+	return d.run(ctx)
+}
+
+// DialFrom implements underlay.Machine. As on Linux, it cannot share the port of a listener or of DialContext.
+func (p *Process) DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Conn, error) {
+	d := &dial{p: p, to: to, reusable: true, crossed: make(chan struct{})}
+	if err := d.bind(local); err != nil {
+		return nil, dialError(to, err)
+	}
+	return d.run(ctx)
+}
+
+func dialError(to netip.AddrPort, err error) error {
+	return &net.OpError{Op: "dial", Net: "tcp", Addr: tcpAddr(to), Err: err}
+}
+
+// bind fixes the source of d, and opens it for the SYN of the other end.
+func (d *dial) bind(local netip.AddrPort) error {
+	n, h := d.p.n, d.p.host
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if !local.IsValid() {
+		local = netip.AddrPortFrom(netip.IPv4Unspecified(), local.Port())
+	}
+	if err := d.p.may(local, h.listens[local.Port()] != nil); err != nil {
+		return err
+	}
+	if err := d.route(local.Addr()); err != nil {
+		return err
+	}
+	port := local.Port()
+	if port == 0 {
+		port = h.freePort()
+	} else if err := d.mayShare(port); err != nil {
+		return err
+	}
+	d.takePort(port)
+	n.opening = append(n.opening, d)
+	return nil
+}
+
+// mayShare says why d cannot use a port beside the other sockets of its host.
+func (d *dial) mayShare(port uint16) error {
+	duplicate := slices.ContainsFunc(d.p.n.opening, func(other *dial) bool {
+		return other.from == d.from && other.port == port && other.to == d.to
+	})
+	for _, s := range d.p.n.streams {
+		for _, end := range []*stream{s, s.peer} {
+			if end.closed || end.ends.from.place != d.from.place || end.local.Port() != port {
+				continue
+			}
+			if !end.reusable {
+				return os.NewSyscallError("bind", syscall.EADDRINUSE)
+			}
+			duplicate = duplicate || end.remote == d.to
+		}
+	}
+	if duplicate {
+		return os.NewSyscallError("connect", syscall.EADDRNOTAVAIL)
+	}
+	return nil
+}
+
+func (d *dial) route(bound netip.Addr) error {
+	from, ok := d.p.host.source(bound, d.to.Addr())
+	if !ok {
+		return errNoRoute
+	}
+	d.from = from
+	return nil
+}
+
+// reroute lets a dial that is not bound follow its host.
+func (d *dial) reroute() error {
+	switch {
+	case d.p.killed:
+		return net.ErrClosed
+	case d.reusable:
+		return nil
+	}
+	return d.route(netip.IPv4Unspecified())
+}
+
+func (d *dial) takePort(port uint16) {
+	d.port = port
+	d.seenAs = netip.AddrPortFrom(d.from.ip, port)
+	if d.from.public.IsValid() {
+		d.seenAs = d.from.site.streamOut(d.seenAs, d.to)
+	}
+}
+
+func (d *dial) run(ctx context.Context) (net.Conn, error) {
+	err := d.handshake(ctx)
+	d.p.n.mu.Lock()
+	defer d.p.n.mu.Unlock()
+	d.stopOpening()
+	if err == nil {
+		return d.stream, nil
+	}
+	if d.stream != nil {
+		d.stream.shut()
+	}
+	return nil, dialError(d.to, err)
+}
+
+func (d *dial) stopOpening() {
+	d.p.n.opening = slices.DeleteFunc(d.p.n.opening, func(other *dial) bool { return other == d })
+}
+
+// handshake sends SYNs until one is answered, or one of the other end arrives.
+func (d *dial) handshake(ctx context.Context) error {
+	for wait := synRepeat; ; wait *= 2 {
+		repeatAt := time.Now().Add(wait)
+		s, err := d.send()
+		if err != nil {
+			return err
+		}
+		err = d.awaitAnswer(ctx, s)
+		if errors.Is(err, errMovedAway) {
+			continue
+		}
+		if !errors.Is(err, errDropped) {
+			return err
+		}
+		select {
+		case <-time.After(time.Until(repeatAt)):
+		case <-d.crossed:
+			return sleep(ctx, s.there+s.back) // this end answers, and waits for the acknowledgement
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// send draws what becomes of a SYN and its answer.
+func (d *dial) send() (s syn, err error) {
+	n := d.p.n
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if err := d.reroute(); err != nil {
+		return s, err
+	}
+	n.counts.Dials++
+	s.to, s.port = n.destination(d.from, d.to, (*Site).inside)
+	if b := n.balancers[d.to]; b != nil && d.from.scope() == nil {
+		if backend, ok := b.next(); ok {
+			s = syn{to: backend, port: b.port, balanced: true}
+		}
+	}
+	out, in := n.path(pair{d.from, s.to}), n.path(pair{s.to, d.from})
+	var lostOut, lostIn bool
+	s.there, lostOut = out.delay(&out.segments)
+	s.back, lostIn = in.delay(&in.segments)
+	admitted := s.to.router || n.host(s.to.place).admits(d.from.place, s.port, false)
+	s.arrives = admitted && !lostOut && !lostIn && !out.now.Cut && !in.now.Cut
+	return s, nil
+}
+
+func (d *dial) awaitAnswer(ctx context.Context, s syn) error {
+	if !s.arrives {
+		return errDropped
+	}
+	if err := sleep(ctx, s.there); err != nil {
+		return err
+	}
+	answer := d.arrive(s)
+	if errors.Is(answer, errMovedAway) || errors.Is(answer, errDropped) {
+		return answer
+	}
+	if err := sleep(ctx, s.back); err != nil {
+		return err
+	}
+	return answer
+}
+
+// arrive makes the stream, if the other end listens or dials this one.
+func (d *dial) arrive(s syn) error {
+	n := d.p.n
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	scope := d.from.scope()
+	if err := d.reroute(); err != nil {
+		return err
+	}
+	if d.stream != nil {
+		return nil // the two SYNs have crossed, and the other was faster
+	}
+	if i := slices.IndexFunc(n.opening, d.mirrors); i >= 0 {
+		return d.cross(n.opening[i], s)
+	}
+	h := n.host(s.to.place)
+	l := h.listenerAt(s.to.ip, s.port)
+	switch {
+	case s.to.router && s.to.site.nat != NATRejects:
+		return errDropped
+	case !s.to.router && h.vacant, d.from.scope() != scope:
+		return errMovedAway
+	case s.to.router, l == nil, len(l.queue) >= backlog:
+		n.counts.Refused++
+		d.stopOpening()
+		return errRefused
+	}
+	if !d.reusable {
+		d.takePort(d.p.host.freePort())
+	}
+	if s.balanced {
+		d.seenAs = netip.AddrPortFrom(d.to.Addr(), n.host(place{ip: d.to.Addr()}).freePort())
+	}
+	l.queue = append(l.queue, d.connect(l.p, s))
+	l.came.Signal()
+	return nil
+}
+
+// mirrors reports whether each of two dials goes to the source of the other.
+func (d *dial) mirrors(other *dial) bool {
+	return other != d && other.seenAs == d.to && other.to == d.seenAs && other.from.scope() == d.from.scope()
+}
+
+// cross completes a simultaneous open.
+func (d *dial) cross(other *dial, s syn) error {
+	admitted := other.p.host.admits(d.from.place, other.port, false) && d.p.host.admits(other.from.place, d.port, false)
+	if !admitted || other.p.killed || !d.p.n.path(pair{d.from, other.from}).broken.IsZero() {
+		return errDropped
+	}
+	s.to, s.port = other.from, other.port
+	other.stream = d.connect(other.p, s)
+	other.stream.reusable = true
+	other.stopOpening()
+	close(other.crossed)
+	return nil
+}
+
+// connect makes the stream of d, and returns the end that belongs to peer.
+func (d *dial) connect(peer *Process, s syn) *stream {
+	ends := pair{d.from, s.to}
+	near, far := newStream(d.p, ends, d.port, d.to), newStream(peer, ends.reverse(), s.port, d.seenAs)
+	near.peer, far.peer = far, near
+	near.dialed = true
+	near.reusable = d.reusable
+	near.measure(s.there + s.back)
+	far.measure(s.there + s.back)
+	d.p.n.streams = append(d.p.n.streams, near)
+	d.stream = near
+	d.stopOpening()
+	return far
+}
+
+func sleep(ctx context.Context, d time.Duration) error {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-t.C:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}

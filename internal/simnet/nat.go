@@ -1,0 +1,120 @@
+package simnet
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+)
+
+// NAT is a kind of router. Like Linux's masquerade, each admits packets only from the address and port that a host
+// has sent to.
+type NAT int
+
+const (
+	NATDrops   NAT = iota // keeps a host's port if that is free, and drops unsolicited dials
+	NATRejects            // keeps ports too, and answers unsolicited dials with a reset
+	NATRandom             // takes a random port for each destination, and drops; no simultaneous open passes it
+)
+
+// flowIdle is how long a router remembers an exchange of datagrams after the last one.
+const flowIdle = 30 * time.Second
+
+// flow is an exchange of datagrams through a router.
+type flow struct {
+	private, public, remote netip.AddrPort
+	used                    time.Time
+}
+
+// outside returns the address at which the internet sees a host, and whether other hosts share it.
+func (s *Site) outside(ip netip.Addr) (public netip.Addr, shared bool) {
+	for _, r := range s.rules {
+		if r.private == netip.AddrPortFrom(ip, 0) {
+			return r.public.Addr(), false
+		}
+	}
+	if !ip.IsPrivate() {
+		return ip, false
+	}
+	return s.public, true
+}
+
+// inside returns where a rule leads a public address.
+func (s *Site) inside(public netip.AddrPort) (private netip.AddrPort, ok bool) {
+	for _, r := range s.rules {
+		switch {
+		case r.public.Addr() == public.Addr():
+			return netip.AddrPortFrom(r.private.Addr(), public.Port()), true
+		case r.public.Port() == public.Port() && public.Addr() == s.public:
+			return r.private, true
+		}
+	}
+	return netip.AddrPort{}, false
+}
+
+// translate returns the public source of a new stream or flow.
+func (s *Site) translate(private netip.AddrPort, taken func(public netip.AddrPort) bool) netip.AddrPort {
+	ip, shared := s.outside(private.Addr())
+	public := netip.AddrPortFrom(ip, private.Port())
+	if !shared || s.nat != NATRandom && !taken(public) {
+		return public
+	}
+	for {
+		public = netip.AddrPortFrom(ip, randomPort(&s.ports))
+		if public.Port() != private.Port() && !taken(public) {
+			return public
+		}
+	}
+}
+
+// streamOut returns the public source of a dial.
+func (s *Site) streamOut(private, remote netip.AddrPort) netip.AddrPort {
+	public := s.translate(private, func(public netip.AddrPort) bool {
+		stands := func(c *stream) bool { return c.peer.remote == public && c.remote == remote && !c.closed }
+		waits := func(d *dial) bool { return d.seenAs == public && d.to == remote }
+		return slices.ContainsFunc(s.n.streams, stands) || slices.ContainsFunc(s.n.opening, waits)
+	})
+	s.dialers[public.Port()] = private.Addr()
+	return public
+}
+
+// datagramOut returns the public source of a datagram.
+func (s *Site) datagramOut(private, remote netip.AddrPort) netip.AddrPort {
+	ip, _ := s.outside(private.Addr())
+	f := s.findFlow(func(f *flow) bool { return f.private == private && f.remote == remote && f.public.Addr() == ip })
+	if f == nil {
+		public := s.translate(private, func(public netip.AddrPort) bool { return s.flowAt(public, remote) != nil })
+		f = &flow{private: private, public: public, remote: remote}
+		s.flows = append(s.flows, f)
+	}
+	f.used = time.Now()
+	return f.public
+}
+
+// datagramIn returns where the router passes a datagram.
+func (s *Site) datagramIn(public, remote netip.AddrPort) (private netip.AddrPort, ok bool) {
+	f := s.flowAt(public, remote)
+	if f == nil {
+		private, ok = s.inside(public)
+		if !ok {
+			return private, false
+		}
+		f = &flow{private: private, public: public, remote: remote}
+		s.flows = append(s.flows, f)
+	}
+	f.used = time.Now()
+	return f.private, true
+}
+
+func (s *Site) flowAt(public, remote netip.AddrPort) *flow {
+	return s.findFlow(func(f *flow) bool { return f.public == public && f.remote == remote })
+}
+
+// findFlow also forgets the idle flows.
+func (s *Site) findFlow(match func(*flow) bool) *flow {
+	oldest := time.Now().Add(-flowIdle)
+	s.flows = slices.DeleteFunc(s.flows, func(f *flow) bool { return f.used.Before(oldest) })
+	if i := slices.IndexFunc(s.flows, match); i >= 0 {
+		return s.flows[i]
+	}
+	return nil
+}

@@ -1,0 +1,85 @@
+package simnet
+
+import "net/netip"
+
+// endpoint is where a path begins or ends.
+type endpoint struct {
+	place
+	public netip.Addr // at the site's router, if the path passes that
+	router bool       // the path ends there. The place is that of the host that was probably meant
+}
+
+// pair is the ends of a path.
+type pair struct{ from, to endpoint }
+
+func (k pair) reverse() pair { return pair{k.to, k.from} }
+
+// uplinks returns the site that the path leaves and the one that it enters. Each may be nil.
+func (k pair) uplinks() (left, entered *Site) {
+	if k.from.site == k.to.site {
+		return nil, nil
+	}
+	return k.from.site, k.to.site
+}
+
+// source returns where the packets of a socket that is bound to an address set out for another, if there is a route.
+func (h *Host) source(bound, to netip.Addr) (_ endpoint, ok bool) {
+	for _, c := range h.allNICs() {
+		if covers(bound, c.prefix.Addr()) && c.prefix.Contains(to) {
+			return endpoint{place: c.place()}, true
+		}
+	}
+	for _, c := range h.nics {
+		if !covers(bound, c.prefix.Addr()) || !sameFamily(c.prefix.Addr(), to) {
+			continue
+		}
+		if c.site == nil || h.n.host(place{c.site, to}).started {
+			return endpoint{place: c.place()}, true
+		}
+		if public, _ := c.site.outside(c.prefix.Addr()); sameFamily(public, to) {
+			return endpoint{place: c.place(), public: public}, true
+		}
+	}
+	return endpoint{}, false
+}
+
+func sameFamily(a, b netip.Addr) bool { return a.Unmap().Is4() == b.Unmap().Is4() }
+
+// scope returns the site in which the packets from e are delivered, or nil for the internet.
+func (e endpoint) scope() *Site {
+	if e.public.IsValid() {
+		return nil
+	}
+	return e.site
+}
+
+// destination returns the endpoint and port at which a packet arrives. inside translates it at a router.
+func (n *Network) destination(from endpoint, to netip.AddrPort, inside func(*Site, netip.AddrPort) (netip.AddrPort, bool)) (endpoint, uint16) {
+	site := n.routerOf(to.Addr())
+	if site == nil || from.scope() != nil {
+		return endpoint{place: place{from.scope(), to.Addr()}}, to.Port()
+	}
+	if private, ok := inside(site, to); ok {
+		return endpoint{place: place{site, private.Addr()}, public: to.Addr()}, private.Port()
+	}
+	// The delays and faults towards a host also hold for a dial that comes too early for a simultaneous open.
+	meant, ok := site.dialers[to.Port()]
+	if !ok {
+		meant = to.Addr()
+	}
+	return endpoint{place: place{site, meant}, public: to.Addr(), router: true}, to.Port()
+}
+
+// passable reports whether the hosts and routers of a path are there, and let it through.
+func (n *Network) passable(k pair) bool {
+	for _, e := range []endpoint{k.from, k.to} {
+		if e.public.IsValid() && n.routerOf(e.public) != e.site {
+			return false
+		}
+		if !e.router && n.host(e.place).silent() {
+			return false
+		}
+	}
+	turnsAtRouter := k.from.site == k.to.site && k.from.public.IsValid() && k.to.public.IsValid()
+	return !turnsAtRouter || k.from.site.hairpin
+}

@@ -1,0 +1,132 @@
+package simnet
+
+import (
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+)
+
+// Site is a private network behind a router. Its hosts reach each other, and the internet by the site's uplink.
+// Several sites may use the same private addresses. All methods may be called concurrently.
+type Site struct {
+	n   *Network
+	nat NAT
+
+	// Guarded by n.mu.
+	public   netip.Addr
+	hairpin  bool
+	rules    []*rule
+	flows    []*flow
+	dialers  map[uint16]netip.Addr // the host that has last dialed from each port of the router
+	ports    rand.PCG
+	uplink   Fault
+	up, down bottleneck
+	traffic  Traffic
+}
+
+// rule is a mapped address, which has no ports, or a forwarded port, which has no public address.
+type rule struct {
+	public, private netip.AddrPort
+}
+
+// AddSite adds a site whose router has a public address. It panics if that address is in use.
+func (n *Network) AddSite(public netip.Addr, nat NAT) *Site {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	s := &Site{n: n, nat: nat, public: public, dialers: make(map[uint16]netip.Addr)}
+	s.ports.Seed(n.seed, n.ports.Uint64())
+	s.claim(public)
+	return s
+}
+
+// claim routes a public address to the site.
+func (s *Site) claim(public netip.Addr) {
+	n := s.n
+	if other := n.routerOf(public); other != nil && other != s || n.host(place{ip: public}).started {
+		panic("simnet: " + public.String() + " is in use")
+	}
+	n.routers[public] = s
+	n.silence(public) // for the time after the site has given it up
+	n.recompute()
+}
+
+// routerOf returns the site that has a public address now, or nil.
+func (n *Network) routerOf(public netip.Addr) *Site {
+	s := n.routers[public]
+	if s == nil {
+		return nil
+	}
+	mapped := slices.ContainsFunc(s.rules, func(r *rule) bool { return r.public.Addr() == public })
+	if public == s.public || mapped || n.host(place{s, public}).started {
+		return s
+	}
+	return nil
+}
+
+// AddHost is [Network.AddHost] at the site. The router translates private addresses. Others, such as global IPv6
+// addresses, it only filters; Map(ip, ip) opens one.
+func (s *Site) AddHost(addrs ...netip.Prefix) *Host { return s.n.addHost(s, addrs) }
+
+// Map translates between a public and a private address as clouds do, for all ports of TCP and UDP and in both
+// directions, until end is called. The public address may be the router's own.
+func (s *Site) Map(public, private netip.Addr) (end func()) {
+	s.n.mu.Lock()
+	defer s.n.mu.Unlock()
+	end = s.add(&rule{netip.AddrPortFrom(public, 0), netip.AddrPortFrom(private, 0)})
+	s.claim(public)
+	return end
+}
+
+// Forward passes TCP and UDP from a port of the router to a host, until end is called.
+func (s *Site) Forward(port uint16, to netip.AddrPort) (end func()) {
+	s.n.mu.Lock()
+	defer s.n.mu.Unlock()
+	return s.add(&rule{netip.AddrPortFrom(netip.Addr{}, port), to})
+}
+
+func (s *Site) add(added *rule) (end func()) {
+	s.rules = append(s.rules, added)
+	return func() {
+		s.n.mu.Lock()
+		defer s.n.mu.Unlock()
+		s.rules = slices.DeleteFunc(s.rules, func(r *rule) bool { return r == added })
+		s.n.recompute()
+	}
+}
+
+// SetHairpin says whether the site's hosts reach its public addresses. At first those are silent from inside.
+func (s *Site) SetHairpin(on bool) {
+	s.n.mu.Lock()
+	defer s.n.mu.Unlock()
+	s.hairpin = on
+	s.n.recompute()
+}
+
+// SetUplink applies f, without its selectors, to each direction between the site and all else. The hosts share
+// its rate. The zero Fault restores the uplink.
+func (s *Site) SetUplink(f Fault) {
+	s.n.mu.Lock()
+	defer s.n.mu.Unlock()
+	s.n.countAcks()
+	s.uplink = f
+	s.up.limit(f)
+	s.down.limit(f)
+	s.n.recompute()
+}
+
+// Renumber gives the router another public address. The old one is silent, and so are its streams, until they
+// time out. Forwarded ports follow, and mapped addresses stay.
+func (s *Site) Renumber(public netip.Addr) {
+	s.n.mu.Lock()
+	defer s.n.mu.Unlock()
+	s.public = public
+	s.flows = nil
+	s.claim(public)
+}
+
+// Public returns the present address of the router.
+func (s *Site) Public() netip.Addr {
+	s.n.mu.Lock()
+	defer s.n.mu.Unlock()
+	return s.public
+}
