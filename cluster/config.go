@@ -124,9 +124,13 @@ type Config struct {
 	// MaxLeaves limits the leaves that this node is a home to. Default 1024; negative: none.
 	MaxLeaves int
 
-	// LeafRate limits the bytes a second that this node, as a home, copies for the connections of one leaf to others.
+	// LeafRate limits the bytes a second that this node, as a home or relay, copies for the connections of one caller.
 	// Default 0: no limit.
 	LeafRate int
+
+	// NoLeafDirect keeps the connections between this leaf and other leaves at a home, so that those do not learn
+	// its router's address. A home with it tells no leaf where it sees another.
+	NoLeafDirect bool
 
 	// Logger receives the lines of the node and of memberlist. It is never called under a lock of the node. While it
 	// blocks, up to 4,096 lines wait; more are dropped and counted. Default slog.Default().

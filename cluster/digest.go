@@ -60,7 +60,9 @@ func (j *joiner) handleAck(other *memberlist.Node, took time.Duration, payload [
 	same := n.table.Digest == binary.BigEndian.Uint64(payload[1:digestSize])
 	n.mu.RUnlock()
 	if j.comparison.repairDue(same, time.Now(), j.repairDelay(), n.settings.profile.recheck) {
-		j.requestExchange(peerAddr(other))
+		if r := n.record(other.Name); r != nil {
+			j.requestExchange(n.ways.Addr(r))
+		}
 	}
 }
 

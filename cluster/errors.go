@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/dial"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/internal/await"
 )
@@ -192,13 +193,13 @@ func (e *LookupError) Reason() string {
 		if e.Refusal.Node != "" {
 			reason += fmt.Sprintf(", and %s %s", e.Refusal.Node, e.Refusal.Reason)
 		} else if e.NoHome {
-			reason += ", or seems so because " + errNoHome.Error()
+			reason += ", or seems so because " + dial.ErrNoHome.Error()
 		}
 		return reason
 	case e.Refusal.Node != "":
 		return fmt.Sprintf("%v, or seems so because %s %s", e.Err, e.Refusal.Node, e.Refusal.Reason)
 	case e.NoHome:
-		return fmt.Sprintf("%v, or seems so because %v", e.Err, errNoHome)
+		return fmt.Sprintf("%v, or seems so because %v", e.Err, dial.ErrNoHome)
 	case len(e.Similar) > 0:
 		return fmt.Sprintf("%v (did you mean %s?)", e.Err, strings.Join(e.Similar, " or "))
 	case e.Elsewhere != "":

@@ -3,11 +3,9 @@ package cluster
 import (
 	"context"
 	"encoding/binary"
-	"net"
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
@@ -49,7 +47,7 @@ func (n *Node) handleFrame(frame []byte) {
 	case wire.FrameAnswer:
 		n.catalog.handleAnswer(payload)
 	case wire.FrameCall:
-		n.ways.handleCall(payload)
+		n.ways.HandleCall(payload)
 	case wire.FrameDigests:
 		if n.sharing.HandleDigests(payload) != nil {
 			n.count(&n.stats.Malformed)
@@ -75,12 +73,4 @@ func (n *Node) sendStream(ctx context.Context, r *roster.Record, frame []byte) e
 	addr := n.ways.dialAddr(r)
 	to := &memberlist.Node{Name: c.Name, Addr: addr.Addr().AsSlice(), Port: addr.Port()}
 	return n.verifier.explainHandshake(n.ml.SendReliable(to, frame))
-}
-
-// withDialOf returns a context whose streams reach r also if it is a leaf.
-func (w *ways) withDialOf(ctx context.Context, r *roster.Record) context.Context {
-	if !r.Leaf {
-		return ctx
-	}
-	return mlnet.WithDial(ctx, func(ctx context.Context) (net.Conn, error) { return w.dialLeaf(ctx, r, 0) })
 }

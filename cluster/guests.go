@@ -17,7 +17,6 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // DefaultMaxLeaves is Config.MaxLeaves when it is 0.
@@ -44,11 +43,9 @@ var (
 )
 
 // guests is a home's side of its tethers: those of its leaves, the guests, and those of the members that watch it.
-// It admits and serves them (this file), feeds them (feed.go), and connects leaves to each other (splice.go).
+// It admits and serves them (this file), and feeds them (feed.go).
 type guests struct {
-	node        *Node
-	splices     splices
-	pushSplices underlay.PushSplices // those of them that carry pushes
+	node *Node
 
 	// Node.mu guards this block.
 	byKey    map[string]*follower // its leaves
@@ -59,7 +56,6 @@ type guests struct {
 func newGuests(n *Node) *guests {
 	return &guests{
 		node:     n,
-		splices:  splices{byName: make(map[string]*spliceShare)},
 		byKey:    make(map[string]*follower),
 		watchers: make(map[string]*follower),
 	}

@@ -16,11 +16,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/dial"
 	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // These tests hold the claims of SECURITY.md about leaves and homes for which a test must speak their protocol.
@@ -36,6 +38,8 @@ type guardSite struct {
 
 func forcedLeaf(c *Config) { c.Leaf = LeafAlways }
 
+func throughHomes(c *Config) { c.NoLeafDirect = true }
+
 func takesLeaves(count int) option { return func(c *Config) { c.MaxLeaves = count } }
 
 func withGuardSite(t *testing.T, test func(*testing.T, *guardSite)) {
@@ -43,7 +47,7 @@ func withGuardSite(t *testing.T, test func(*testing.T, *guardSite)) {
 		s := &guardSite{t: t, pki: newPKI(t)}
 		s.home1 = s.start("home1")
 		s.home2, s.server = s.join("home2"), s.join("server", takesLeaves(-1))
-		s.a, s.b = s.join("a", forcedLeaf), s.join("b", forcedLeaf)
+		s.a, s.b = s.join("a", forcedLeaf, throughHomes), s.join("b", forcedLeaf, throughHomes)
 		time.Sleep(5 * time.Second)
 		s.wantHomes(s.a, "home1", "home2")
 		s.wantHomes(s.b, "home1", "home2")
@@ -93,7 +97,7 @@ func (s *guardSite) setFile(name, text string, nodes ...*Node) {
 // call returns a good call of from for the gossip port of the leaf a.
 func (s *guardSite) call(from *Node, meet string) wire.Call {
 	s.t.Helper()
-	call, err := from.ways.newCall(s.a.record(s.a.key), 0, meet, time.Now())
+	call, err := from.ways.NewCall(s.a.record(s.a.key), 0, meet)
 	must(s.t, err)
 	return call
 }
@@ -101,7 +105,7 @@ func (s *guardSite) call(from *Node, meet string) wire.Call {
 func (s *guardSite) sealedBy(n *Node, call wire.Call) wire.Call {
 	s.t.Helper()
 	var err error
-	call.Seal, err = n.identity.Seal(purposeCall, call.Signed())
+	call.Seal, err = n.identity.Seal(dial.PurposeCall, call.Signed())
 	must(s.t, err)
 	return call
 }
@@ -178,6 +182,11 @@ func (s *guardSite) dial(from *Node, to, service string) net.Conn {
 	return conn
 }
 
+// dialPort takes any way if via is empty.
+func (s *guardSite) dialPort(from *Node, via string, to *Node, port uint16) (net.Conn, error) {
+	return from.ways.Dialer.Dial(s.t.Context(), dial.Request{To: from.record(to.key), Port: port, DialOptions: underlay.DialOptions{Via: via}})
+}
+
 func endsSoon(conn net.Conn) bool {
 	_ = conn.SetReadDeadline(time.Now().Add(time.Second))
 	_, err := conn.Read(make([]byte, 1))
@@ -211,7 +220,7 @@ func TestCallsAreSignedFreshAndTakenOnce(t *testing.T) {
 			}
 		}
 		for range 3 { // until the leaf has forgotten the token
-			time.Sleep(maxCallAge - time.Second)
+			time.Sleep(dial.MaxCallAge - time.Second)
 			if got := s.callBacksAfter(s.call(s.server, "server"), good); got != 1 {
 				t.Errorf("a new call and a copy have drawn %d connections", got)
 			}
@@ -240,13 +249,13 @@ func TestCallBacksOfOneNameAreLimited(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		mallory := s.join("mallory", takesLeaves(-1))
 		time.Sleep(2 * time.Second)
-		calls := make([]wire.Call, 5*callRate.Burst)
+		calls := make([]wire.Call, 5*dial.CallRate.Burst)
 		for i := range calls {
 			calls[i] = s.call(mallory, "mallory")
 		}
 		must(t, mallory.Close())
 		received := s.bystander(mallory.Addr(), s.a)
-		if got := s.callBacksAfter(calls...); got == 0 || got > callRate.Burst+2 {
+		if got := s.callBacksAfter(calls...); got == 0 || got > dial.CallRate.Burst+2 {
 			t.Errorf("%d calls have drawn %d connections", len(calls), got)
 		}
 		if got := s.callBacksAfter(s.call(s.server, "server")); got != 1 {
@@ -280,17 +289,18 @@ func TestCopiesOfASpliceCostItsCallerNothing(t *testing.T) {
 			conn, err := s.b.ways.dialWithPreamble(t.Context(), to.address(), preamble)
 			must(t, err)
 			defer conn.Close()
-			return awaitAccepted(t.Context(), conn)
+			_, err = s.b.ways.AwaitAccepted(t.Context(), conn)
+			return err
 		}
 		first := recorded()
 		must(t, send(s.home1, first))
-		for range 2 * callRate.Burst {
-			if err := send(s.home1, first); err != errHomeBusy {
+		for range 2 * dial.CallRate.Burst {
+			if err := send(s.home1, first); err != dial.ErrRefused {
 				t.Fatalf("a copy: %v", err)
 			}
 		}
 		must(t, send(s.home1, recorded()))
-		if err := send(s.home2, recorded()); err != errHomeBusy {
+		if err := send(s.home2, recorded()); err != dial.ErrRefused {
 			t.Errorf("at another home than it names: %v", err)
 		}
 	})
@@ -460,7 +470,7 @@ func TestLeafOpensOnlySharedPorts(t *testing.T) {
 		for _, from := range []*Node{s.server, s.b} {
 			s.dial(from, "a", "shared")
 			for _, port := range []uint16{7002, 22, 7946} {
-				if _, err := from.ways.dialLeaf(t.Context(), from.record(s.a.key), port); err == nil || !strings.Contains(err.Error(), "does not share") {
+				if _, err := s.dialPort(from, "", s.a, port); err == nil || !strings.Contains(err.Error(), "does not share") {
 					t.Errorf("%s has dialed port %d: %v", from.name, port, err)
 				}
 			}
@@ -525,17 +535,17 @@ func TestSplicesOfOneNameAreLimited(t *testing.T) {
 		s.serve(s.a, "shared", 7001, true)
 		c := s.join("c", forcedLeaf)
 		splice := func(from *Node) error {
-			time.Sleep(callRate.Every)
-			conn, err := from.ways.dialSplice(t.Context(), sourceAt(s.home1), from.record(s.a.key), 7001)
+			time.Sleep(dial.CallRate.Every)
+			conn, err := s.dialPort(from, "home1", s.a, 7001)
 			if err == nil {
 				t.Cleanup(func() { _ = conn.Close() })
 			}
 			return err
 		}
-		for range maxSplicesOfName {
+		for range dial.MaxCopiesOfName {
 			must(t, splice(s.b))
 		}
-		if err := splice(s.b); err != errHomeBusy {
+		if err := splice(s.b); !errors.Is(err, underlay.ErrCrowded) {
 			t.Errorf("one more: %v", err)
 		}
 		must(t, splice(c))
@@ -560,7 +570,7 @@ func TestLeafRateBoundsAllSplicesOfAName(t *testing.T) {
 		var sending sync.WaitGroup
 		defer sending.Wait()
 		for range cap(arrived) {
-			conn, err := c.ways.dialLeaf(t.Context(), c.record(s.a.key), 7001)
+			conn, err := s.dialPort(c, "", s.a, 7001)
 			must(t, err)
 			sending.Go(func() {
 				defer conn.Close()
@@ -596,7 +606,7 @@ func TestRevocationEndsALeafsConnections(t *testing.T) {
 		time.Sleep(time.Minute)
 		s.wantHomes(s.a)
 		s.wantStatus(s.b, "a", Failed)
-		if _, err := s.a.ways.dialSplice(t.Context(), sourceAt(s.home1), s.a.record(s.b.key), 7001); err != errHomeBusy {
+		if _, err := s.dialPort(s.a, "home1", s.b, 7001); !strings.Contains(fmt.Sprint(err), dial.ErrRefused.Error()) {
 			t.Errorf("a new splice: %v", err)
 		}
 	})
@@ -617,7 +627,7 @@ func TestPolicySaysWhoIsAHome(t *testing.T) {
 	t.Run("at the home", func(t *testing.T) {
 		withGuardSite(t, func(t *testing.T, s *guardSite) {
 			s.serve(s.a, "shared", 7001, true)
-			conn, err := s.b.ways.dialSplice(t.Context(), sourceAt(s.home2), s.b.record(s.a.key), 7001)
+			conn, err := s.dialPort(s.b, "home2", s.a, 7001)
 			must(t, err)
 			defer conn.Close()
 			s.setFile(identity.FilePolicy, onlyHome1, s.home2)
@@ -638,9 +648,4 @@ func TestPolicySaysWhoIsAHome(t *testing.T) {
 			s.wantStatus(s.server, "a", Alive)
 		})
 	})
-}
-
-// sourceAt is what a node knows about a home for a splice.
-func sourceAt(home *Node) *source {
-	return &source{name: home.name, addr: home.address(), now: time.Now}
 }

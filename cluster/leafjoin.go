@@ -40,13 +40,12 @@ func (h *homes) lodgeAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	}
 	if err == nil {
 		h.spreadFromSeed(l)
-		n.spawn(func() { n.ways.checkAlias(l) })
 	}
 	return err
 }
 
 func (h *homes) candidatesAt(addr netip.AddrPort) []*roster.Record {
-	return slices.DeleteFunc(h.candidates(), func(r *roster.Record) bool { return h.node.ways.dialAddr(r) != addr })
+	return slices.DeleteFunc(h.candidates(), func(r *roster.Record) bool { return !slices.Contains(h.node.ways.Candidates(r), addr) })
 }
 
 // awaitKnownSeed is the join at a seed that is listed. keep dials it, when its turn has come.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/conns"
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
@@ -26,6 +27,11 @@ type lodging struct {
 // place is where a leaf's connections come from: on its own host, and as a home sees them.
 type place struct{ local, seenAs netip.Addr }
 
+// isLike reports whether two places may be the same. seenAs is zero where a home cannot tell it.
+func (p place) isLike(other place) bool {
+	return p.local == other.local && (p.seenAs == other.seenAs || !p.seenAs.IsValid() || !other.seenAs.IsValid())
+}
+
 // lodge makes the node at addr a home of this leaf. The tether outlasts ctx.
 func (h *homes) lodge(ctx context.Context, addr netip.AddrPort, connected func()) (*lodging, error) {
 	n := h.node
@@ -34,6 +40,9 @@ func (h *homes) lodge(ctx context.Context, addr netip.AddrPort, connected func()
 		return nil, err
 	}
 	h.noteKey(welcome.KeyID)
+	if home := n.current(s.name); home != nil && mlnet.HasDial(ctx) { // the dialer may have found another address
+		s.addr = n.ways.Addr(home)
+	}
 	l := &lodging{source: s, place: place{addrPortOf(s.conn.LocalAddr()).Addr(), welcome.SeenAs.Addr()}}
 	h.latestTrip.Store(int64(s.conn.RoundTrip()))
 	defer n.inbox.sendState(s.conn) // last, and without the lock
@@ -76,9 +85,9 @@ func (h *homes) notePlace(l *lodging) {
 	var moved bool
 	switch {
 	case known:
-		moved = before != l.place
+		moved = !before.isLike(l.place)
 	case !h.isOnline() && len(h.places) > 0:
-		moved = !slices.Contains(slices.Collect(maps.Values(h.places)), l.place)
+		moved = !slices.ContainsFunc(slices.Collect(maps.Values(h.places)), l.place.isLike)
 	}
 	if moved || len(h.places) > homePool {
 		clear(h.places)
@@ -88,7 +97,7 @@ func (h *homes) notePlace(l *lodging) {
 		return
 	}
 	for _, old := range slices.Clone(h.lodgings) {
-		if old.place != l.place {
+		if !old.place.isLike(l.place) {
 			h.dropLodging(old)
 		}
 	}

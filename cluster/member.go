@@ -224,5 +224,6 @@ func (n *Node) current(name string) *roster.Record {
 func (n *Node) isMember(key string, addr netip.AddrPort) bool {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	return n.table.HasAddress(key, addr)
+	r := n.table.Get(key)
+	return n.table.HasAddress(key, addr) || r != nil && !r.Leaf && n.ways.PacketAddr(r) == addr
 }

@@ -260,7 +260,7 @@ func (n *Node) store(r *roster.Record) {
 	before, after := n.table.Put(r)
 	n.guests.tell(previous, r)
 	n.vouching.updateWatch(r)
-	n.ways.closeStranded(previous, r)
+	n.ways.noteRecord(previous, r)
 	if n.publisher.saysLeaf() && !r.Leaf {
 		n.homes.wake() // a home may have left, or a member have come that can be one
 	}
@@ -298,6 +298,7 @@ func (n *Node) expire() {
 		n.view.advance()
 	}
 	n.timing.forgetExpired()
+	n.ways.Expire(n.table)
 }
 
 // NotifyLeave is memberlist's verdict that an instance is gone, after a goodbye and after a crash alike. A goodbye

@@ -180,16 +180,19 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 
 		IsMember:   n.isMember,
 		Audience:   n.verifier.audience,
-		Locate:     n.locate,
+		Locate:     n.ways.locate,
+		Route:      n.ways.route,
+		OnMet:      n.ways.Met,
 		OnLateAck:  n.timing.noteLateAck,
 		OnReject:   n.verifier.noteRejection,
-		OnPreamble: n.ways.handlePreamble,
+		OnPreamble: n.ways.HandlePreamble,
 		OnGreeting: n.serveGreeting,
 		OnTether:   n.guests.serveTether,
 	})
 	if err != nil {
 		return err
 	}
+	n.ways.Transport = n.transport
 	n.transport.Leaf.Store(n.publisher.saysLeaf())
 	if err := n.publisher.signAnew(); err != nil { // no lock: n is not shared yet
 		_ = n.transport.Shutdown()

@@ -124,7 +124,7 @@ func (n *Node) ProbeUDP(ctx context.Context, name string) error {
 		case <-ctx.Done():
 		}
 		if !await.Sleep(ctx, probePause) {
-			return fmt.Errorf("cluster: probe %s at UDP %v: %w", name, r.Addr, context.Cause(ctx))
+			return fmt.Errorf("cluster: probe %s at UDP %v: %w", name, n.ways.PacketAddr(r), context.Cause(ctx))
 		}
 	}
 	return n.closedError("probe " + name)
@@ -150,13 +150,11 @@ func (w *ways) dialForProbe(ctx context.Context, name, service string) (net.Conn
 	if service != "" || r == nil {
 		return n.DialService(ctx, name, service)
 	}
-	var conn net.Conn
-	var err error
-	if r.Leaf && r.Key != n.key {
-		conn, err = w.dialLeaf(ctx, r, 0)
-	} else {
-		conn, err = n.transport.Network.DialContext(ctx, r.Addr.String())
+	dial := w.Probe
+	if r.Key == n.key {
+		dial = w.dialGossip
 	}
+	conn, err := dial(ctx, r)
 	if err != nil {
 		return nil, fmt.Errorf("cluster: probe %s: %w", name, err)
 	}

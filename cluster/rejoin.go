@@ -13,7 +13,6 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
@@ -139,6 +138,9 @@ func (j *joiner) dialMissing(ctx context.Context, failed map[netip.AddrPort]*ros
 			}
 			continue
 		}
+		if member := failed[addr]; member != nil {
+			j.node.ways.Search(member)
+		}
 		if isSeed && !reached[s] {
 			j.seeds.Failed(s, err)
 		}
@@ -160,14 +162,17 @@ func (j *joiner) census() (failed map[netip.AddrPort]*roster.Record, alive map[n
 		if r.Leaf && r.Key != n.key {
 			continue // it is not dialed, and its address may be that of another node
 		}
+		addr := n.ways.Addr(r)
 		if r.Alive() {
-			alive[r.Addr], alive[n.ways.dialAddr(r)] = true, true
+			for _, addr := range append(n.ways.Candidates(r), addr) {
+				alive[addr] = true
+				delete(failed, addr)
+			}
 			if r.Key != n.key {
 				others++
 			}
-			delete(failed, r.Addr)
-		} else if r.Status == roster.Failed && !errors.Is(r.CertificateErr, identity.ErrRevoked) && !alive[r.Addr] && !n.publisher.saysLeaf() {
-			failed[r.Addr] = r
+		} else if r.Status == roster.Failed && !isRevoked(r) && !alive[addr] && !n.publisher.saysLeaf() {
+			failed[addr] = r
 		}
 	}
 	return failed, alive, others

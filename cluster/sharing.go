@@ -166,11 +166,13 @@ func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
 	defer stop()
 	stream, err := n.transport.OpenTether(n.ways.withDialOf(ctx, r), n.ways.dialAddr(r), func() {})
 	if err != nil {
+		n.ways.Doubt(r.Name, "")
 		return share.Conn{}, cmp.Or(ended(ctx), mlnet.Cause(n.verifier.explainHandshake(err)))
 	}
 	conn := s.connOf(tether.New(stream, stream.End, share.Beat, stream.RoundTrip), stream)
 	if n.identity != nil && conn.Peer != r.Name {
 		stream.End()
+		n.ways.Doubt(r.Name, "")
 		return share.Conn{}, fmt.Errorf("%s has answered at its address", conn.Peer)
 	}
 	_ = conn.Tether.Write(wire.NoteShare, nil) // a failure shows at the first read

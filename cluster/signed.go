@@ -47,7 +47,6 @@ const (
 	purposeRequest  = "question"
 	purposeAlive    = "alive"
 	purposeStay     = "stay"
-	purposeCall     = "call"
 )
 
 // certificate returns this node's current certificate, or nil.

@@ -57,6 +57,18 @@ type Stats struct {
 	Services ServiceStats
 	Leaves   LeafStats
 	Shared   SharedStats
+	Ways     WayStats
+}
+
+// WayStats counts the connections that this node has dialed to others, by the way that they took.
+type WayStats struct {
+	Direct   uint64 // to an address of the node
+	CallBack uint64 // made by a leaf for this member
+	Punched  uint64 // between two leaves, through their routers
+	Relayed  uint64 // copied by a home or a relay
+
+	PunchesFailed uint64 // attempts to pass two routers that came to nothing
+	Searches      uint64 // for the address at which a node answers
 }
 
 // SharedStats has the figures of all shared states together; see [Node.Share].
@@ -78,7 +90,7 @@ type LeafStats struct {
 	Alive   int // live leaves, observers included
 	Homes   int // that this leaf is connected to
 	Guests  int // leaves that this node is a home to
-	Spliced int // connections between leaves that this home copies
+	Spliced int // connections that this node copies, as a home or a relay
 
 	CallBacks     uint64 // connections that this leaf has made for callers
 	CallsRejected uint64 // requests for such a connection that were forged, stale or over a limit
@@ -175,6 +187,7 @@ func (n *Node) Stats() Stats {
 	s.InboundQueued = n.inbox.queued()
 	s.Strangers.Pending = n.transport.Handshakes.Used()
 	s.Refusal = n.verifier.refusal()
+	n.ways.addCounts(&s)
 	s.Shared = SharedStats(n.sharing.Figures())
 	n.mu.RLock()
 	defer n.mu.RUnlock()
@@ -183,7 +196,7 @@ func (n *Node) Stats() Stats {
 	s.Leaves.Alive = n.table.Leaves
 	s.Leaves.Homes = n.homes.count()
 	s.Leaves.Guests = n.guests.count()
-	s.Leaves.Spliced = n.guests.spliceCount()
+	s.Leaves.Spliced, _ = n.ways.RelayLoad()
 	s.Leaves.Moves = uint64(n.reach.moveCount())
 	s.Services.Own = n.publisher.serviceCount()
 	s.Services.Known = n.table.Fetched
@@ -199,6 +212,23 @@ func (n *Node) Stats() Stats {
 		}
 	}
 	return s
+}
+
+// addCounts adds the dialer's counts to s.
+func (w *ways) addCounts(s *Stats) {
+	c := &w.Counts
+	s.Ways = WayStats{
+		Direct:        c.Direct.Load(),
+		CallBack:      c.CalledBack.Load(),
+		Punched:       c.Punched.Load(),
+		Relayed:       c.Relayed.Load(),
+		PunchesFailed: c.PunchesFailed.Load(),
+		Searches:      c.Searches.Load(),
+	}
+	s.Leaves.CallBacks = c.CallBacks.Load()
+	s.Leaves.CallsRejected = c.CallsRejected.Load()
+	s.Malformed += c.Malformed.Load()
+	s.StreamsRefused += c.StreamsRefused.Load()
 }
 
 // GossipAges returns how old the changes of members' records were when they arrived. Only signed records have a
@@ -218,12 +248,12 @@ func (n *Node) Usage() []meter.Limit {
 	services := n.publisher.furtherServices().Len()
 	fetched := n.table.Weight
 	guests := n.guests.count()
-	spliced := n.guests.spliceCount()
+	spliced, maxSpliced := n.ways.RelayLoad()
 	n.mu.RUnlock()
 	return []meter.Limit{
 		meter.Count("members", members, n.settings.MaxMembers, "Config.Cluster.MaxMembers"),
 		meter.Count("leaves", guests, max(n.settings.MaxLeaves, 1), "Config.Cluster.MaxLeaves"),
-		meter.Count("leaf_splices", spliced, maxSplices, ""),
+		meter.Count("leaf_splices", spliced, maxSpliced, ""),
 		meter.Count("services", services, codec.MaxServices, ""),
 		meter.Bytes("fetched_service_bytes", fetched, roster.MaxWeight, ""),
 		meter.Count("gossip_queue", n.gossip.queued(), gossipQueue, ""),

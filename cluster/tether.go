@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 
+	"github.com/parley-mesh/parley/cluster/internal/dial"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/tether"
@@ -86,8 +87,6 @@ func isRefusal(err error) bool {
 	return is
 }
 
-var errNoHome = errors.New("this node is a leaf, and has no home now")
-
 // sendByHome sends a frame to or from a leaf. It may get lost, as a packet may.
 func (w *ways) sendByHome(to *roster.Record, frame []byte) error {
 	n := w.node
@@ -95,7 +94,10 @@ func (w *ways) sendByHome(to *roster.Record, frame []byte) error {
 	defer n.mu.RUnlock()
 	tethers := w.tethersTo(to)
 	if len(tethers) == 0 && n.publisher.saysLeaf() {
-		return errNoHome
+		if w.sendToNeighbour(to, frame) {
+			return nil
+		}
+		return dial.ErrNoHome
 	}
 	if len(tethers) == 0 {
 		return fmt.Errorf("no home of the leaf %s is connected", to.Name)

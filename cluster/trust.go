@@ -54,8 +54,8 @@ func (n *Node) serveGreeting(ctx context.Context, conn *tls.Conn, reserve func(i
 
 func (t *trustee) Dial(ctx context.Context, to trust.Contact) (net.Conn, error) {
 	switch r := t.n.current(to.Name); {
-	case r != nil && r.Leaf:
-		return t.n.ways.dialLeaf(ctx, r, 0)
+	case r != nil && (r.Leaf || r.Alive() && r.Key != t.n.key && slices.Contains(t.n.ways.Candidates(r), to.Addr)):
+		return t.n.ways.dialGossip(ctx, r)
 	case t.n.isSelf(to.Addr):
 		return nil, ErrSelf
 	}

@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/conns"
+	"github.com/parley-mesh/parley/cluster/internal/dial"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/tether"
@@ -27,14 +27,20 @@ import (
 type vouching struct {
 	node      *Node
 	sources   []*source
-	watches   map[string]*homeWatch // by the home's key
-	unvouched map[string]int        // the instances in their grace time, and how many steps of it have passed
-	failing   bool                  // failUnvouched runs
-	changed   await.Bell            // a source has sent its list, or has ended
+	watches   map[string]*homeWatch         // by the home's key
+	unvouched map[string]int                // the instances in their grace time, and how many steps of it have passed
+	listening map[string]context.CancelFunc // the instances that are judged by their own signs of life
+	failing   bool                          // failUnvouched runs
+	changed   await.Bell                    // a source has sent its list, or has ended
 }
 
 func newVouching(n *Node) *vouching {
-	return &vouching{node: n, watches: make(map[string]*homeWatch), unvouched: make(map[string]int)}
+	return &vouching{
+		node:      n,
+		watches:   make(map[string]*homeWatch),
+		unvouched: make(map[string]int),
+		listening: make(map[string]context.CancelFunc),
+	}
 }
 
 // nextChange returns a channel that is closed when a source has sent its list, or has ended.
@@ -230,6 +236,7 @@ func (v *vouching) vouch(r *roster.Record) {
 		n.apply(r)
 	default:
 		delete(v.unvouched, r.Key)
+		v.stopListening(r.Key)
 		n.apply(r.With(roster.Alive))
 	}
 }
@@ -293,13 +300,6 @@ func (v *vouching) failUnvouched() {
 	}
 }
 
-// failUnheard lists an instance as failed, if it is alive by the word of homes. Node.mu is held.
-func (v *vouching) failUnheard(key string) {
-	if r := v.node.table.Get(key); r.Alive() && v.isVouchedFor(r) {
-		v.node.store(r.With(roster.Failed))
-	}
-}
-
 // addSource begins to take the word of a home. Node.mu is held.
 func (v *vouching) addSource(s *source) { v.sources = append(v.sources, s) }
 
@@ -352,15 +352,33 @@ func (v *vouching) dropSources() {
 	v.changed.Ring()
 }
 
-// splicers returns the homes that can connect this node to a leaf, at random, and those that are late last.
-func (v *vouching) splicers(leaf *roster.Record) []*source {
+// homesOf returns the homes that can connect this node to a leaf.
+func (v *vouching) homesOf(leaf *roster.Record) (homes []dial.Home) {
 	n := v.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	homes := slices.DeleteFunc(slices.Clone(v.sources), func(s *source) bool { return !n.publisher.saysLeaf() && !s.vouches[leaf.Key] })
-	rand.Shuffle(len(homes), func(i, j int) { homes[i], homes[j] = homes[j], homes[i] })
-	slices.SortStableFunc(homes, func(a, b *source) int { return compareBool(a.conn.IsLate(), b.conn.IsLate()) })
+	for _, s := range v.sources {
+		if n.publisher.saysLeaf() || s.vouches[leaf.Key] {
+			homes = append(homes, dial.Home{Name: s.name, RoundTrip: s.conn.RoundTrip(), Late: s.conn.IsLate()})
+		}
+	}
 	return homes
+}
+
+// timeAt returns the time by a member's clock, as well as this node knows it. A leaf trusts any home's more than its own.
+func (v *vouching) timeAt(member string) time.Time {
+	n := v.node
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	for _, s := range v.sources {
+		if s.name == member {
+			return s.now()
+		}
+	}
+	if n.publisher.saysLeaf() && len(v.sources) > 0 {
+		return v.sources[0].now()
+	}
+	return time.Now()
 }
 
 // sayHello connects to a home, as its leaf or to watch it. It returns the home's name.
@@ -392,6 +410,9 @@ func (v *vouching) sayHello(ctx context.Context, addr netip.AddrPort, connected 
 		_, err := n.verifier.checkHome(stream)
 		return err
 	})
+	if stream.Spliced { // the home sees whichever node or proxy has copied it
+		welcome.SeenAs = netip.AddrPort{}
+	}
 	welcomed := time.Now()
 	now := func() time.Time { return welcome.Time.Add(time.Since(welcomed)) } // setting this host's clock changes nothing
 	return &source{name: home.Name, addr: addr, conn: conn, now: now, vouches: make(map[string]bool)}, welcome, nil

@@ -28,8 +28,15 @@ type Paths interface {
 	// SetRelay says whether this node sends through others, and copies for others. At first it does.
 	SetRelay(on bool)
 
-	// RelayCounts returns how many connections this node has copied for others, and how many it has refused.
+	// RelayCounts returns how many connections this node has copied to members, and how many it has refused.
 	RelayCounts() (copied, refused uint64)
+
+	// RelayLoad returns how many connections this node copies now, and how many it may.
+	RelayLoad() (copying, limit int)
+
+	// AddIdle has closeIdle called, without locks, when via has no room for a further connection of this node.
+	// The dial then asks again.
+	AddIdle(closeIdle func(via string)) (remove func())
 
 	// AddHearing adds a source of signs of life, until remove is called.
 	AddHearing(heard Hearing) (remove func())
@@ -45,17 +52,18 @@ func PathsOf(router Router) Paths {
 	return paths
 }
 
-// DialOptions are those of one dial. Its functions may be nil, and are not called after the dial has returned.
+// DialOptions are those of one dial. Its functions may be nil, may run concurrently, and are not called after the dial has returned.
 type DialOptions struct {
 	DirectOnly bool   // fail rather than ask a third node to copy. A load balancer may still lead to one
 	Via        string // ask only this member to copy
 
 	Begun        func()          // the dial has waited for its turn among those that others limit, and begins
 	DirectFailed func(err error) // the direct way has failed, and third nodes may still be tried
+	ThirdsFailed func(err error) // no third node is left, and the direct way may go on; err is nil if none was asked
 }
 
 // ErrCrowded is in the error of a dial that a third node has refused, since it copies as many connections for this
-// node as it may. Closing an idle one makes room.
+// node as it may. None of them was idle.
 var ErrCrowded = errors.New("it copies as many connections for this node as it may")
 
 // WayKind says how a connection was made.

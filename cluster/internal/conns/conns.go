@@ -14,6 +14,9 @@ import (
 type Way struct {
 	Peer string // at the far end
 	Home string // that splices it
+
+	// Watched says that its user ends it when the peer has failed, and nothing else may do so.
+	Watched bool
 }
 
 // Open holds connections until their users have closed them. When an address changes, nothing tells the kernel, and
@@ -26,8 +29,17 @@ type Open struct {
 	pruneAt int
 }
 
+// socketOf returns conn without the mark of a splice.
+func socketOf(conn net.Conn) net.Conn {
+	if s, ok := conn.(*underlay.Spliced); ok {
+		return s.Conn
+	}
+	return conn
+}
+
 // Add remembers conn.
 func (o *Open) Add(conn net.Conn, way Way) {
+	conn = socketOf(conn)
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.ways == nil {
@@ -42,6 +54,7 @@ func (o *Open) Add(conn net.Conn, way Way) {
 
 // Substitute remembers standIn in the place of conn.
 func (o *Open) Substitute(conn, standIn net.Conn) {
+	conn = socketOf(conn)
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if way, known := o.ways[conn]; known {

@@ -2,6 +2,7 @@ package mlnet
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"net"
 	"net/netip"
@@ -53,19 +54,22 @@ func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 	if !ok && t.Leaf.Load() {
 		return nil, ErrLeaf
 	}
-	a.Addr = t.Locate(a.Name, a.Addr)
+	ctx := t.ctx
+	if t.Route != nil {
+		ctx = t.Route(ctx, a.Name, a.Addr)
+	}
 	if !ok && timeout != t.StreamTimeout { // a probe, with the rest of its interval
 		if conn := t.awaitLateAck(a.Name); conn != nil {
 			return conn, nil
 		}
-		s, err := t.openProbe(t.ctx, a.Addr, a.Name, timeout)
+		s, err := t.openProbe(ctx, a.Addr, a.Name, timeout)
 		return probeConn{s}, err
 	}
 	if !ok && !t.distances.allowExchange(a.Name) {
 		return nil, ErrLinkFull
 	}
 	if !ok {
-		return t.DialTimeout(a.Addr, timeout)
+		return t.open(ctx, a.Addr, timeout)
 	}
 	c := call.(*Call)
 	c.stream, c.DialErr = t.open(c.ctx, a.Addr, timeout)
@@ -80,6 +84,7 @@ func (t *Transport) open(ctx context.Context, addr string, timeout time.Duration
 	}
 	s := t.newStream(ctx, conn, raw)
 	s.dialed, _ = netip.ParseAddrPort(addr)
+	t.noteMet(ctx, conn, s.dialed)
 	return s, nil
 }
 
@@ -106,6 +111,19 @@ type dialKey struct{}
 // WithDial returns a context whose streams are made by dial, and not to their address.
 func WithDial(ctx context.Context, dial func(context.Context) (net.Conn, error)) context.Context {
 	return context.WithValue(ctx, dialKey{}, dial)
+}
+
+// HasDial reports whether ctx is one of WithDial.
+func HasDial(ctx context.Context) bool { return ctx.Value(dialKey{}) != nil }
+
+// noteMet follows a handshake that has succeeded.
+func (t *Transport) noteMet(ctx context.Context, conn net.Conn, addr netip.AddrPort) {
+	if t.OnMet == nil || t.Identity == nil || HasDial(ctx) {
+		return
+	}
+	if peer, err := t.Identity.Peer(new(conn.(*tls.Conn).ConnectionState())); err == nil {
+		t.OnMet(peer.Name, addr)
+	}
 }
 
 func (t *Transport) dial(ctx context.Context, addr string) (net.Conn, error) {

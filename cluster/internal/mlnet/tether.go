@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // ErrLeaf is why memberlist gets nothing sent while the node is a leaf. It suspects nobody after a local error.
@@ -24,6 +25,7 @@ type Tether struct {
 	Context   context.Context      // ends with it
 	End       func()               // closes it, and does not wait
 	RoundTrip time.Duration        // of TCP's handshake; 0 if it was accepted
+	Spliced   bool                 // a third node or a proxy copies it, and this end has dialed
 
 	in *bufio.Reader // nil: Conn
 }
@@ -56,6 +58,8 @@ func (t *Transport) OpenTether(ctx context.Context, addr netip.AddrPort, connect
 	}
 	tether := newTether(t.newStream(t.ctx, conn, raw))
 	tether.RoundTrip = roundTrip
+	_, tether.Spliced = raw.(*underlay.Spliced)
+	t.noteMet(ctx, conn, addr)
 	_, _ = conn.Write(wire.TetherOpening(t.Label)) // a failure shows at the first read, which may also have the reason
 	return tether, nil
 }

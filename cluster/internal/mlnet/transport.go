@@ -63,6 +63,12 @@ type Config struct {
 	// Locate returns the present address of memberlist's node of that name, which memberlist knows at addr.
 	Locate func(key, addr string) string
 
+	// Route, if not nil, returns the context for a stream to that node; see WithDial.
+	Route func(ctx context.Context, key, addr string) context.Context
+
+	// OnMet, if not nil, is told whose certificate the dial of an address has found.
+	OnMet func(name string, addr netip.AddrPort)
+
 	Network underlay.Network // nil: the system's
 }
 

@@ -30,6 +30,9 @@ func (r *reader) token() (t Token) {
 
 // Call asks a leaf to connect: the leaf's short name, a Port, the short names of From and Meet, token, time in Unix
 // milliseconds (8), and a sized seal. It names no address. The leaf dials the one in Meet's signed record.
+//
+// A byte of Wishes may follow. A Call whose Meet equals its Leaf names a member instead, and asks whichever node gets
+// it for a connection there.
 type Call struct {
 	Leaf  string
 	Port  Port   // number 0 is gossip
@@ -38,7 +41,16 @@ type Call struct {
 	Token Token
 	Time  time.Time
 	Seal  []byte // over Signed
+
+	// Wishes are not sealed, since a home clears those that it does not grant. One of an earlier release clears all.
+	Wishes byte
 }
+
+// The bits of Call.Wishes.
+const (
+	WishDetails = 1 << iota // the caller knows the answers from Through on
+	WishMeeting             // see Introduction
+)
 
 // Signed returns the bytes in front of the seal.
 func (c Call) Signed() []byte {
@@ -48,13 +60,23 @@ func (c Call) Signed() []byte {
 }
 
 // Append appends the encoding of c.
-func (c Call) Append(b []byte) []byte { return append(append(b, c.Signed()...), Sized(c.Seal)...) }
+func (c Call) Append(b []byte) []byte {
+	b = append(append(b, c.Signed()...), Sized(c.Seal)...)
+	if c.Wishes != 0 {
+		b = append(b, c.Wishes)
+	}
+	return b
+}
 
 // ParseCall decodes a Call. The result aliases b.
 func ParseCall(b []byte) (Call, error) {
 	r := &reader{b: b}
-	return result(r, Call{
+	call := Call{
 		Leaf: r.name(), Port: r.port(), From: r.name(), Meet: r.name(),
 		Token: r.token(), Time: time.UnixMilli(int64(r.number(8))), Seal: r.sized(2),
-	})
+	}
+	if len(r.b) > 0 {
+		call.Wishes = r.b[0]
+	}
+	return result(r, call)
 }

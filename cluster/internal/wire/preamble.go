@@ -9,7 +9,7 @@ import (
 // A connection to the gossip port that is not for gossip begins with a preamble: a kind, which neither TLS nor
 // memberlist uses, and a sized body. Bare bytes follow, so TLS runs from end to end.
 const (
-	PreamblePort   = 0xb0 // a Port
+	PreamblePort   = 0xb0 // a Port; behind it perhaps an encrypted Call, for any other node that answers
 	PreambleToken  = 0xb1 // a token: this is the connection that the receiver has asked for
 	PreambleSplice = 0xb2 // a Call, encrypted with the gossip key: connect me to that leaf
 )
@@ -46,12 +46,21 @@ type Port struct {
 	Confirm  bool   // the node first sends Accepted or NotShared
 }
 
-// The answers to a Port. A home that does not splice gives one of the last two.
+// PortSize is the length of an encoded Port.
+const PortSize = 11
+
+// The answers to a Port or a Call.
 const (
 	Accepted  = 1
 	NotShared = 2
-	NoWay     = 3
-	HomeBusy  = 4
+	NoWay     = 3 // the third node does not reach the instance
+	HomeBusy  = 4 // the third node refuses
+
+	// Only after WishDetails.
+	Through  = 5 // a sized and encrypted short name of the node that copies, empty for a proxy; then another answer
+	Meets    = 6 // see Introduction
+	Crowded  = 7 // the third node copies as many connections as it may
+	RelayOff = 8 // the third node copies for nobody
 )
 
 // Append appends the encoding of p.

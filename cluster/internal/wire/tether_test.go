@@ -42,7 +42,8 @@ func formats() map[string]format {
 		"follow":  {&Follow{Sums: [Buckets]Sum{{1, 2}, 63: {3, 4}}, Failed: []uint64{5, 6}}, parser(ParseFollow), ""},
 		"entry": {Entry{"k", true, []string{"a"}, []byte("r"), []byte("c"), []byte("s")}, parser(ParseEntry),
 			"016b" + "01" + "010161" + "000172" + "000163" + "000173"},
-		"call": {Call{"l", port, "f", "m", token, at, []byte("s")}, parser(ParseCall),
+		"introduction": {Introduction{addr, addr, true, []byte("s")}, parser(ParseIntroduction), addrHex + addrHex + "01" + "000173"},
+		"call": {Call{"l", port, "f", "m", token, at, []byte("s"), 0}, parser(ParseCall),
 			"016c" + portHex + "0166" + "016d" + tokenHex + atHex + "000173"},
 	}
 }
@@ -53,7 +54,7 @@ func TestFormatsOfTethers(t *testing.T) {
 		if got := hex.EncodeToString(b); f.hex != "" && got != f.hex {
 			t.Errorf("%s is written as %s, want %s", name, got, f.hex)
 		}
-		if got, err := f.parse(append(b, "a later field"...)); err != nil || !reflect.DeepEqual(got, f.value) {
+		if got, err := f.parse(append(b, "\x00a later field"...)); err != nil || !reflect.DeepEqual(got, f.value) {
 			t.Errorf("%s is read as %+v, %v", name, got, err)
 		}
 		for n := 1; n < len(b); n++ {

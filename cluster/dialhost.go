@@ -1,0 +1,77 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"net"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/dial"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/identity"
+)
+
+// dialHost is a Node as a dial.Cluster.
+type dialHost struct{ n *Node }
+
+func (h dialHost) Self() *roster.Record               { return h.n.record(h.n.key) }
+func (h dialHost) Record(key string) *roster.Record   { return h.n.record(key) }
+func (h dialHost) Current(name string) *roster.Record { return h.n.current(name) }
+func (h dialHost) Live() []*roster.Record             { return h.n.live() }
+func (h dialHost) AgeOf(t time.Time) time.Duration    { return h.n.homes.ageOf(t) }
+func (h dialHost) MayBeHome(r *roster.Record) bool    { return h.n.verifier.mayBeHome(r) }
+
+func (h dialHost) Homes(leaf *roster.Record) []dial.Home { return h.n.vouching.homesOf(leaf) }
+
+func (h dialHost) Port(number uint16) func(context.Context, net.Conn) { return h.n.ways.port(number) }
+
+func (h dialHost) SendToLeaf(leaf *roster.Record, frame []byte) bool {
+	h.n.mu.RLock()
+	defer h.n.mu.RUnlock()
+	tethers := h.n.ways.tethersTo(leaf)
+	for _, conn := range tethers {
+		conn.Send(wire.NoteFrame, wire.Addressed(leaf.Key, frame))
+	}
+	return len(tethers) > 0 || h.n.table.Get(leaf.Key).Alive()
+}
+
+func (h dialHost) Now(member string) time.Time { return h.n.vouching.timeAt(member) }
+
+func (h dialHost) VerifySeal(name string, seal []byte, purpose string, message ...[]byte) error {
+	return h.n.verifier.verifySeal(name, seal, purpose, message...)
+}
+
+func (h dialHost) CheckCopy(call wire.Call, to *roster.Record) error {
+	n := h.n
+	if n.identity == nil {
+		return nil
+	}
+	if _, err := n.identity.Sealer(call.Seal); err != nil && !h.isRenewed(call.From, err) {
+		return err
+	}
+	if now := n.record(to.Key); now != nil {
+		if err := n.verifier.certificateError(now); err != nil && !isUnknownCertificate(err) {
+			return err
+		}
+	}
+	if to.Leaf {
+		return n.guests.checkOwnRole()
+	}
+	return nil
+}
+
+// isRenewed reports whether err is only the expiry of a certificate whose owner has a valid one now.
+func (h dialHost) isRenewed(name string, err error) bool {
+	r := h.n.current(name)
+	return errors.Is(err, identity.ErrExpired) && r != nil && h.n.verifier.certificateError(r) == nil
+}
+
+func (h dialHost) Guard(end func(), check func() error) (release func()) {
+	return h.n.verifier.guard(&ender{end}, check)
+}
+
+// ender is a function as verifier.guard closes it.
+type ender struct{ end func() }
+
+func (e *ender) Close() { e.end() }

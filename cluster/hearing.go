@@ -1,0 +1,121 @@
+package cluster
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// The word of homes is not the only sign of life. An instance that none vouches for stays listed while its bytes
+// arrive, or while it answers as a leaf at this leaf's own site. So direct traffic outlasts a home, and an uplink.
+
+const (
+	// silentBeats is after how many beats without a byte such an instance has failed.
+	silentBeats = 4
+
+	// neighbourPause, for each such instance, spreads the handshakes of a large site.
+	neighbourPause = 100 * time.Millisecond
+)
+
+// AddHearing implements underlay.Paths.
+func (w *ways) AddHearing(heard underlay.Hearing) (remove func()) {
+	w.hearings.Store(&heard, nil)
+	return func() { w.hearings.Delete(&heard) }
+}
+
+// hasHeard reports whether bytes of r have arrived within that time. Node.mu is not held.
+func (w *ways) hasHeard(r *roster.Record, within time.Duration) bool {
+	for heard := range w.hearings.Range {
+		if time.Since((*heard.(*underlay.Hearing))(r.Name, r.Instance)) < within {
+			return true
+		}
+	}
+	return false
+}
+
+// failUnheard lists an instance that has lost the word of homes as failed, unless it shows life by itself.
+// Node.mu is held.
+func (v *vouching) failUnheard(key string) {
+	n := v.node
+	r := n.table.Get(key)
+	cutOff := n.publisher.saysLeaf() && !n.homes.isOnline()
+	switch {
+	case !r.Alive() || !v.isVouchedFor(r) || v.listening[key] != nil:
+	case r.Observer || !r.Leaf && !cutOff: // a home has made its own checks of that member
+		n.store(r.With(roster.Failed))
+	default:
+		ctx, stop := context.WithCancel(n.ctx)
+		v.listening[key] = stop
+		n.spawn(func() { v.listenFor(ctx, r, cutOff) })
+	}
+}
+
+// stopListening hands an instance back to the word of homes. Node.mu is held.
+func (v *vouching) stopListening(key string) {
+	if stop := v.listening[key]; stop != nil {
+		stop()
+		delete(v.listening, key)
+	}
+}
+
+// listenFor judges r by its own signs of life, until stopListening. While homes answer, the first verdict waits for
+// no dial and counts no bytes from before their word ended. So a crash is noticed no later.
+func (v *vouching) listenFor(ctx context.Context, r *roster.Record, cutOff bool) {
+	n := v.node
+	isNeighbour := func() bool { return r.Leaf && n.isLeaf() && n.ways.IsNeighbour(ctx, r) }
+	alive := n.ways.hasHeard(r, v.grace()) || cutOff && isNeighbour()
+	for {
+		pause := v.applySigns(ctx, r.Key, alive)
+		if !await.Sleep(ctx, pause) {
+			return
+		}
+		alive = n.ways.hasHeard(r, silentBeats*n.timing.beat()) || isNeighbour()
+	}
+}
+
+// applySigns lists an instance as alive or failed, and returns the pause before the next verdict. A neighbour that
+// has failed may wake up, and without a home nobody else would tell.
+func (v *vouching) applySigns(ctx context.Context, key string, alive bool) time.Duration {
+	n := v.node
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	switch r := n.table.Get(key); {
+	case ctx.Err() != nil:
+	case r == nil || r.Status == roster.Left || r.CertificateErr != nil || !v.isVouchedFor(r) || v.hasVoucher(key):
+		v.stopListening(key)
+	case alive && !n.isReplaced(r):
+		if !r.Alive() {
+			n.apply(r.With(roster.Alive))
+		}
+	default:
+		if r.Alive() {
+			n.store(r.With(roster.Failed))
+		}
+		if !r.Leaf || !n.homes.isHomeless() || len(n.ways.Candidates(r)) == 0 {
+			v.stopListening(key)
+		}
+	}
+	return pace.Jitter(max(n.timing.beat(), time.Duration(len(v.listening))*neighbourPause))
+}
+
+// neighbourFrameRate limits the streams that stand in for packets.
+var neighbourFrameRate = pace.Rate{Every: 50 * time.Millisecond, Burst: 32}
+
+// sendToNeighbour sends a frame that no home can take, and reports whether it is on its way. Node.mu may be held.
+func (w *ways) sendToNeighbour(to *roster.Record, frame []byte) bool {
+	n := w.node
+	if !to.Leaf || !to.Alive() || len(w.Candidates(to)) == 0 || !n.limiter.Allow("neighbour frames", neighbourFrameRate) {
+		return false
+	}
+	frame = slices.Clone(frame)
+	return n.spawn(func() {
+		ctx, cancel := context.WithTimeout(n.ctx, attemptTime)
+		defer cancel()
+		_ = n.sendStream(ctx, to, frame) // an error is a lost packet
+	})
+}

@@ -1,0 +1,105 @@
+package dial
+
+import (
+	"context"
+	"io"
+	"net"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// answer is what precedes the user's bytes on a connection.
+type answer struct {
+	copied       bool // by via, or by a proxy
+	via          string
+	introduction *wire.Introduction // not yet verified; nil unless a meeting begins
+}
+
+// AwaitAccepted reads the answer to a wire.Port or a wire.Call. It closes conn after an error.
+func (d *Dialer) AwaitAccepted(ctx context.Context, conn net.Conn) (net.Conn, error) {
+	a, err := d.readAnswer(ctx, conn)
+	switch {
+	case err != nil:
+		return nil, err
+	case a.copied:
+		return spliced(conn, a.via, 0), nil
+	}
+	return conn, nil
+}
+
+// readAnswer closes conn after an error, and then still tells who has answered.
+func (d *Dialer) readAnswer(ctx context.Context, conn net.Conn) (answer, error) {
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	a, err := parseAnswer(conn, d.Transport.Keys())
+	if !stop() {
+		err = context.Cause(ctx)
+	}
+	if err != nil {
+		_ = conn.Close()
+	}
+	return a, err
+}
+
+// parseAnswer reads no byte beyond the answer.
+func parseAnswer(r io.Reader, keys mlnet.Ring) (a answer, _ error) {
+	kind := readKind(r)
+	if kind == wire.Through {
+		name, _ := wire.CutAddressed(readEncrypted(r, keys))
+		a.copied = true
+		if codec.ValidName(name) == nil {
+			a.via = name
+		}
+		kind = readKind(r)
+	}
+	switch kind {
+	case wire.Accepted:
+		return a, nil
+	case wire.Meets:
+		introduction, err := wire.ParseIntroduction(readEncrypted(r, keys))
+		a.introduction = &introduction
+		return a, err
+	case wire.NotShared:
+		return a, underlay.ErrDirect
+	case wire.NoWay:
+		return a, ErrNoWay
+	case wire.HomeBusy:
+		return a, ErrRefused
+	case wire.Crowded:
+		return a, underlay.ErrCrowded
+	case wire.RelayOff:
+		return a, errCopyOff
+	}
+	return a, errHungUp
+}
+
+// readKind returns the next byte, or 0 after an error.
+func readKind(r io.Reader) byte {
+	var kind [1]byte
+	_, _ = io.ReadFull(r, kind[:])
+	return kind[0]
+}
+
+// readEncrypted returns nil after an error.
+func readEncrypted(r io.Reader, keys mlnet.Ring) []byte {
+	encrypted, err := wire.ReadPreamble(r)
+	if err != nil {
+		return nil
+	}
+	plain, _ := keys.Decrypt(encrypted)
+	return plain
+}
+
+// say writes an answer. A failure shows at the next read.
+func say(conn net.Conn, kind byte) { _, _ = conn.Write([]byte{kind}) }
+
+// sayWith is say for the answers that have a body.
+func (d *Dialer) sayWith(conn net.Conn, kind byte, body []byte) {
+	_, _ = conn.Write(wire.Preamble(kind, d.Transport.Keys().Encrypt(body)))
+}
+
+func (d *Dialer) sayThrough(conn net.Conn, via string) {
+	d.sayWith(conn, wire.Through, wire.Addressed(via, nil))
+}

@@ -1,0 +1,183 @@
+package dial
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/netip"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/conns"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// Between two nodes that do not reach each other, a third copies the bytes: a home towards a leaf, and any member
+// towards another. TLS runs from end to end, so it reads nothing.
+
+// onwardTime is what a relay gives a near member to answer.
+const onwardTime = 4 * time.Second
+
+// serveCopy answers an encrypted call that asks this node to copy. It closes conn, with ctx at the latest.
+func (d *Dialer) serveCopy(ctx context.Context, conn net.Conn, encrypted []byte) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	context.AfterFunc(ctx, func() { _ = conn.Close() })
+	plain, err := d.Transport.Keys().Decrypt(encrypted)
+	call, malformed := wire.ParseCall(plain)
+	if err != nil || malformed != nil {
+		d.Counts.StreamsRefused.Add(1)
+		return
+	}
+	if isForMember(call) {
+		d.sayThrough(conn, d.Cluster.Self().Name)
+	}
+	if isForMember(call) || !d.LeafDirect || !AddrOf(conn.RemoteAddr()).Addr().IsGlobalUnicast() {
+		call.Wishes &^= wire.WishMeeting
+	}
+	if err := d.copyFor(ctx, cancel, conn, call); err != nil {
+		d.refuseCopy(conn, call, err)
+	}
+}
+
+func isForMember(call wire.Call) bool { return call.Meet == call.Leaf }
+
+func (d *Dialer) refuseCopy(conn net.Conn, call wire.Call, err error) {
+	kind := byte(wire.HomeBusy)
+	switch {
+	case err == underlay.ErrDirect:
+		say(conn, wire.NotShared)
+		return
+	case err == ErrNoWay:
+		kind = wire.NoWay
+	case call.Wishes&wire.WishDetails == 0:
+		d.rejectCall(call, err)
+	case err == errCopyOff:
+		kind = wire.RelayOff
+	case errors.Is(err, underlay.ErrCrowded):
+		kind = wire.Crowded
+		d.rejectCall(call, err)
+	default:
+		d.rejectCall(call, err)
+	}
+	if isForMember(call) {
+		d.Counts.CopiesRefused.Add(1)
+	}
+	say(conn, kind)
+}
+
+// copyFor returns when the connection has ended, or with the reason for a refusal. end ends ctx.
+func (d *Dialer) copyFor(ctx context.Context, end func(), caller net.Conn, call wire.Call) error {
+	copies := !d.relayOff.Load()
+	if !copies && call.Wishes&wire.WishMeeting == 0 {
+		return errCopyOff
+	}
+	to, err := d.admitCopy(call)
+	if err != nil {
+		return err
+	}
+	isPushes := isPortOf(to, underlay.ServicePushes, call.Port.Number)
+	limit := MaxCopiesOfName
+	if isPushes || isPortOf(to, underlay.ServiceCalls, call.Port.Number) || call.Port.Number == Gossip {
+		limit += mailboxCopies
+	}
+	share, release, err := d.copies.take(call.From, limit)
+	if err != nil {
+		return err
+	}
+	defer release()
+	defer d.Cluster.Guard(end, func() error { return d.Cluster.CheckCopy(call, to) })()
+	join := underlay.Splice
+	if isPushes {
+		if d.pushes.IsDraining() { // the caller tries another node
+			return ErrNoWay
+		}
+		join = d.pushes.Splice
+	}
+	d.Conns.Add(caller, conns.Way{Peer: call.From})
+	next, answer, err := d.dialOnward(ctx, call, to)
+	if err != nil {
+		return err
+	}
+	context.AfterFunc(ctx, func() { _ = next.Close() })
+	d.Conns.Add(next, conns.Way{Peer: to.Name})
+	switch {
+	case answer == wire.Meets && call.Wishes&wire.WishMeeting != 0:
+		d.introduce(call, caller, next, copies)
+		if awaitKind(ctx, caller) != wire.Accepted || !copies {
+			return nil
+		}
+		say(next, wire.Accepted)
+	case !copies:
+		return errCopyOff
+	default:
+		say(caller, answer)
+	}
+	if isForMember(call) {
+		d.Counts.Copied.Add(1)
+	}
+	join(caller, next, func(to io.Writer, from io.Reader) (int64, error) {
+		if d.Rate > 0 {
+			from = share.bytes.Reader(ctx, from, d.Rate)
+		}
+		return io.Copy(to, from)
+	})
+	return nil
+}
+
+func isPortOf(r *roster.Record, service string, port uint16) bool {
+	at, err := netip.ParseAddrPort(r.Endpoint(service).HostPort())
+	return err == nil && at.Port() == port
+}
+
+// admitCopy checks a call, and returns the instance that it names.
+func (d *Dialer) admitCopy(call wire.Call) (*roster.Record, error) {
+	self := d.Cluster.Self()
+	if !isForMember(call) && (call.Meet != self.Name || !self.Home) {
+		return nil, errors.New("this node is not the home that it names")
+	}
+	if err := d.acceptCall(call); err != nil {
+		return nil, err
+	}
+	to := d.Cluster.Record(roster.Key(call.Leaf, call.Port.Instance))
+	switch {
+	case to == nil || to.Name == self.Name:
+		return nil, ErrNoWay
+	case isForMember(call) && (!mayRelay(to) || !mayRelay(self)), !isForMember(call) && !to.Leaf:
+		return nil, ErrNoWay
+	}
+	return to, d.Cluster.CheckCopy(call, to)
+}
+
+// dialOnward makes the second leg, and returns the first byte of the answer for the caller.
+func (d *Dialer) dialOnward(ctx context.Context, call wire.Call, to *roster.Record) (_ net.Conn, answer byte, _ error) {
+	if to.Leaf {
+		ctx, cancel := context.WithTimeout(ctx, callTime)
+		defer cancel()
+		conn, err := d.awaitCallBack(ctx, to, call)
+		if err != nil {
+			return nil, 0, ErrNoWay
+		}
+		return conn, awaitKind(ctx, conn), nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, onwardTime+8*d.roundTrip(to))
+	defer cancel()
+	f, err := d.dialDirect(ctx, Request{To: to, Port: call.Port.Number, use: forCopy})
+	if err != nil && err != underlay.ErrDirect {
+		err = ErrNoWay
+	}
+	return f.Conn, wire.Accepted, err
+}
+
+// awaitKind is readKind that closes conn when ctx ends or the time of a call has passed.
+func awaitKind(ctx context.Context, conn net.Conn) byte {
+	ctx, cancel := context.WithTimeout(ctx, callTime)
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+	return readKind(conn)
+}
+
+// Drain passes on the pushes that this node holds for others. It returns how many connections still have some.
+func (d *Dialer) Drain(ctx context.Context) (unfinished int) { return d.pushes.Drain(ctx) }

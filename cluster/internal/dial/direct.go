@@ -1,0 +1,165 @@
+package dial
+
+import (
+	"cmp"
+	"context"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/sockerr"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// detourSearchRate limits the searches for a better address than a load balancer's.
+var detourSearchRate = pace.Rate{Every: time.Minute, Burst: 1}
+
+// dialDirect connects at the best address of q.To. If that is slow or fails, a search looks for another.
+func (d *Dialer) dialDirect(ctx context.Context, q Request) (found, error) {
+	r := q.To
+	d.mu.Lock()
+	addr, standing := d.choose(r)
+	doubted := d.pathOf(r).doubted && q.use != forProbe
+	isOnly := !r.Leaf && len(d.candidates(r)) == 1
+	if standing == likely {
+		d.searchIfDue(r)
+	}
+	d.mu.Unlock()
+	switch {
+	case standing == unknown || doubted:
+		winner, err := d.awaitSearch(ctx, r)
+		if err != nil {
+			return found{}, err
+		}
+		return d.dialAt(ctx, q, winner)
+	case isOnly:
+		return d.dialAt(ctx, q, addr)
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	atBest := func(ctx context.Context) (found, error) {
+		f, err := d.dialAt(ctx, q, addr)
+		switch {
+		case sockerr.Refused(err) && standing == proven: // the process is gone, and that news waits for no search
+			d.Search(r)
+			cancel()
+		case f.way().Via != "" && d.limiter.Allow("detour "+r.Name, detourSearchRate):
+			d.Search(r)
+		}
+		return f, err
+	}
+	atOther := func(ctx context.Context) (found, error) {
+		_, _ = d.awaitSearch(ctx, r) // the first attempt has the error that counts
+		winner := d.known(r).winner
+		if !winner.IsValid() || winner == addr {
+			return found{}, errUntried
+		}
+		return d.dialAt(ctx, q, winner)
+	}
+	return first(ctx, attempt{Run: atBest, Patience: searchGap + 3*d.roundTrip(r)}, attempt{Run: atOther})
+}
+
+// dialAt connects at one candidate of q.To.
+func (d *Dialer) dialAt(ctx context.Context, q Request, addr netip.AddrPort) (f found, err error) {
+	r := q.To
+	f = found{kind: underlay.WayDirect, addr: addr}
+	isSigned := slices.Contains(r.Addrs(), addr)
+	if !isSigned || r.Leaf { // another node may answer there
+		f.Conn, err = d.ask(ctx, q, addr, !isSigned && q.use != forCopy && !d.relayOff.Load())
+		if err != underlay.ErrDirect || q.Port != Gossip { // as an earlier release answers for its gossip port
+			return f, err
+		}
+	}
+	begun := time.Now()
+	if q.Port == Gossip && q.use != forPreamble && q.use != forMeeting {
+		f.Conn, err = d.Transport.Network.DialContext(ctx, addr.String())
+	} else {
+		f.Conn, err = d.Transport.DialForPreamble(ctx, addr, q.use == forMeeting)
+	}
+	if err != nil {
+		return found{}, err
+	}
+	d.noteTrip(r, time.Since(begun))
+	if q.Port == Gossip {
+		return f, nil
+	}
+	port := wire.Port{Instance: r.Instance, Number: q.Port, Confirm: !q.Mailbox}
+	err = write(f.Conn, wire.Preamble(wire.PreamblePort, port.Append(nil)))
+	if err == nil && port.Confirm {
+		f.Conn, err = d.AwaitAccepted(ctx, f.Conn)
+	}
+	return f, err
+}
+
+// noteTrip lets the round trip grow only slowly, since a lost SYN makes a handshake last for seconds.
+func (d *Dialer) noteTrip(r *roster.Record, took time.Duration) {
+	d.update(r, func(p *path) { p.trip = min(took, cmp.Or(2*p.trip, time.Second)) })
+}
+
+// ask names the instance and the port of q to whichever node answers at addr. With mayCopy, another node than q.To
+// passes the connection on. So one request serves a relay and a load balancer.
+func (d *Dialer) ask(ctx context.Context, q Request, addr netip.AddrPort, mayCopy bool) (net.Conn, error) {
+	begun := time.Now()
+	conn, err := d.Transport.DialForPreamble(ctx, addr, q.use == forMeeting)
+	if err != nil {
+		return nil, err
+	}
+	firstLeg := time.Since(begun)
+	body := wire.Port{Instance: q.To.Instance, Number: q.Port, Confirm: true}.Append(nil)
+	if mayCopy {
+		call, err := d.NewCall(q.To, q.Port, q.To.Name)
+		if err != nil {
+			_ = conn.Close()
+			return nil, err
+		}
+		body = append(body, d.Transport.Keys().Encrypt(call.Append(nil))...)
+	}
+	if err := write(conn, wire.Preamble(wire.PreamblePort, body)); err != nil {
+		return nil, err
+	}
+	a, err := d.readAnswer(ctx, conn)
+	if a.via != "" && d.Cluster.Current(a.via) != nil {
+		d.Met(a.via, addr)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if a.via == "" {
+		d.noteTrip(q.To, firstLeg)
+		return conn, nil
+	}
+	return spliced(conn, a.via, beyond(begun, firstLeg)), nil
+}
+
+// beyond estimates the round trip behind a third node. An opening crosses each leg twice.
+func beyond(begun time.Time, firstLeg time.Duration) time.Duration {
+	return max(time.Since(begun)/2-firstLeg, 0)
+}
+
+// spliced marks conn as copied by via. It may have such a mark for an earlier hop.
+func spliced(conn net.Conn, via string, beyond time.Duration) *underlay.Spliced {
+	if s, ok := conn.(*underlay.Spliced); ok {
+		conn = s.Conn
+		beyond += s.Beyond
+	}
+	return &underlay.Spliced{Conn: conn, Via: via, Beyond: beyond}
+}
+
+func isSpliced(conn net.Conn) bool {
+	_, is := conn.(*underlay.Spliced)
+	return is
+}
+
+// write closes conn after an error.
+func write(conn net.Conn, b []byte) error {
+	_, err := conn.Write(b)
+	if err != nil {
+		_ = conn.Close()
+	}
+	return err
+}

@@ -1,0 +1,70 @@
+package dial
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// What the other end of a connection answers.
+var (
+	ErrNoWay   = errors.New("it has no way to that node")
+	ErrRefused = errors.New("it refuses to connect this node there; its log has the reason")
+	errHungUp  = errors.New("the gossip port hung up: the node has restarted, is starting, or is overloaded")
+	errCopyOff = errors.New("it copies for no other node; turn its relaying on")
+)
+
+// Why a leaf is not reached.
+var (
+	ErrNoHome       = errors.New("this node is a leaf, and has no home now")
+	errLeafGone     = errors.New("the node is a leaf, and no home is connected to it")
+	errNoCallBack   = fmt.Errorf("the leaf has not called back within %v", callTime)
+	errNotDirect    = errors.New("the node is a leaf that cannot be reached directly from here, and relaying is off")
+	errLeafUnshared = errors.New("the node is a leaf, and does not share that service; plain endpoints of a leaf cannot be reached")
+)
+
+// errUntried is the result of a way that is not worth a word.
+var errUntried = errors.New("no way is known")
+
+// viaError is the failure of a way through a third node. It hides its cause: a relay's refused port says nothing
+// about the node behind it.
+type viaError struct {
+	via string
+	err error
+}
+
+func (e *viaError) Error() string { return fmt.Sprintf("via %s: %v", e.via, mlnet.Cause(e.err)) }
+
+func (e *viaError) Is(target error) bool {
+	return target == underlay.ErrCrowded && errors.Is(e.err, target)
+}
+
+// failedVia wraps an error that is not the last word of the node that was dialed.
+func failedVia(via string, err error) error {
+	if err == nil || err == underlay.ErrDirect || err == errNotDirect {
+		return err
+	}
+	return &viaError{via, err}
+}
+
+// summarize returns the first error of a race, with the most useful of the others.
+func summarize(errs []error) error {
+	errs = slices.DeleteFunc(errs, func(err error) bool { return err == errUntried })
+	errs = slices.Compact(errs)
+	switch len(errs) {
+	case 0:
+		return errUntried
+	case 1:
+		return errs[0]
+	}
+	other := errs[1]
+	for _, err := range errs[2:] {
+		if errors.Is(err, underlay.ErrCrowded) {
+			other = err
+		}
+	}
+	return fmt.Errorf("%w; %w", mlnet.Cause(errs[0]), other)
+}

@@ -1,0 +1,168 @@
+package dial
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// dialLeaf connects to a leaf: a member by a call-back, and any other node at the leaf's own site or at a home.
+func (d *Dialer) dialLeaf(ctx context.Context, q Request) (f found, err error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, callTime, errNoCallBack)
+	defer cancel()
+	q.DirectOnly = q.DirectOnly || d.relayOff.Load()
+	atHomes := func(ctx context.Context) (found, error) { return d.dialAtHomes(ctx, q) }
+	switch {
+	case q.Via != "":
+		f, err = d.dialAtHome(ctx, q, q.Via, noMeeting)
+	case !d.isCalledBack():
+		f, err = first(ctx, d.atOwnSite(q), attempt{Run: atHomes})
+	default:
+		f, err = d.preferDirect(ctx, q, d.dialByCallBack, d.dialAtHomes)
+	}
+	switch {
+	case err == errUntried && d.Transport.Leaf.Load():
+		err = ErrNoHome
+	case err == errUntried:
+		err = errLeafGone
+	case err == underlay.ErrDirect && q.Port != underlay.PortConnections:
+		// A caller would dial the leaf's own address. Connections have none, so for them ErrDirect is final.
+		err = errLeafUnshared
+	}
+	return f, err
+}
+
+// isCalledBack reports whether leaves can dial this node.
+func (d *Dialer) isCalledBack() bool {
+	self := d.Cluster.Self()
+	return !self.Leaf && !self.Observer
+}
+
+// atOwnSite is the attempt to dial a leaf as a neighbour. Most addresses that look so are at another site.
+func (d *Dialer) atOwnSite(q Request) attempt {
+	a := attempt{Patience: shortHeadStart}
+	if p := d.known(q.To); p.winner.IsValid() && !p.doubted {
+		a.Patience = headStart
+	}
+	a.Run = func(ctx context.Context) (found, error) {
+		f, err := d.dialDirect(ctx, q)
+		if err != nil && err != underlay.ErrDirect {
+			return found{}, errUntried
+		}
+		return f, err
+	}
+	return a
+}
+
+// homesFor returns the homes to ask for a way to leaf: those that this node has a tether to, the nearest first, and
+// then the leaf's own, which may be the only ones that it can dial.
+func (d *Dialer) homesFor(leaf *roster.Record) []Home {
+	homes := d.Cluster.Homes(leaf)
+	if len(homes) == 0 {
+		return nil
+	}
+	tethered := slices.Clone(homes)
+	for _, name := range leaf.Stay.Homes {
+		r := d.Cluster.Current(name)
+		if mayRelay(r) && r.Key != d.Transport.Name && !slices.ContainsFunc(homes, func(h Home) bool { return h.Name == name }) {
+			homes = append(homes, Home{Name: name, RoundTrip: d.roundTrip(r)})
+		}
+	}
+	latest := d.known(leaf).way.Via
+	sortByRank(homes, func(home Home) rank {
+		switch {
+		case home.Late || d.isAvoided(leaf, home.Name):
+			return rank{unpromising, home.RoundTrip}
+		case slices.Contains(tethered, home):
+			return rank{reached, home.RoundTrip}
+		case home.Name == latest:
+			return rank{helped, home.RoundTrip}
+		}
+		return rank{untested, home.RoundTrip}
+	})
+	return homes
+}
+
+// dialAtHomes has a home introduce this node to the leaf, or copy between the two.
+func (d *Dialer) dialAtHomes(ctx context.Context, q Request) (found, error) {
+	plan := d.planMeeting(q.To)
+	if plan == noMeeting && q.DirectOnly {
+		return found{}, errNotDirect
+	}
+	return d.askHomes(ctx, q, plan)
+}
+
+func (d *Dialer) askHomes(ctx context.Context, q Request, plan meetingPlan) (found, error) {
+	var attempts []attempt
+	for _, home := range d.homesFor(q.To) {
+		run := func(ctx context.Context) (found, error) {
+			if d.known(q.To).meeting == meetingFailed && plan != retriedMeeting { // at the home before this one
+				return d.dialAtHome(ctx, q, home.Name, noMeeting)
+			}
+			return d.dialAtHome(ctx, q, home.Name, plan)
+		}
+		attempts = append(attempts, attempt{Run: run, Patience: headStart + 4*home.RoundTrip + plan.punchTime(4*home.RoundTrip)})
+	}
+	return first(ctx, attempts...)
+}
+
+func (d *Dialer) dialAtHome(ctx context.Context, q Request, name string, plan meetingPlan) (found, error) {
+	if plan == noMeeting && q.DirectOnly {
+		return found{}, errNotDirect
+	}
+	home := d.Cluster.Current(name)
+	if home == nil || home.Leaf {
+		return found{}, failedVia(name, errors.New("it is no member that can be dialed"))
+	}
+	f, err := d.makingRoom(ctx, home, func() (found, error) { return d.callAtHome(ctx, q, home, plan) })
+	if err == ErrNoWay {
+		err = errLeafGone
+	}
+	return f, failedVia(name, err)
+}
+
+func (d *Dialer) callAtHome(ctx context.Context, q Request, home *roster.Record, plan meetingPlan) (found, error) {
+	call, err := d.NewCall(q.To, q.Port, home.Name)
+	if err != nil {
+		return found{}, err
+	}
+	toHome := Request{To: home, use: forPreamble}
+	if plan != noMeeting {
+		toHome.use = forMeeting
+	}
+	via, err := d.dialMember(ctx, toHome)
+	if err != nil {
+		return found{}, err
+	}
+	firstLeg := d.known(home).trip
+	begun := time.Now().Add(-firstLeg)
+	if plan != noMeeting && !isSpliced(via.Conn) { // else the home would see another's address
+		call.Wishes |= wire.WishMeeting
+	}
+	if err := write(via.Conn, wire.Preamble(wire.PreambleSplice, d.Transport.Keys().Encrypt(call.Append(nil)))); err != nil {
+		return found{}, err
+	}
+	a, err := d.readAnswer(ctx, via.Conn)
+	if err != nil {
+		return found{}, err
+	}
+	copied := spliced(via.Conn, home.Name, beyond(begun, firstLeg))
+	copied.Home = true
+	if a.introduction != nil && call.Wishes&wire.WishMeeting != 0 {
+		m := meeting{call: call, via: via.Conn, Introduction: *a.introduction}
+		return d.attend(ctx, q, m, plan.punchTime(time.Since(begun)), copied)
+	}
+	if plan != noMeeting {
+		d.update(q.To, (*path).noteMeetingFailed)
+	}
+	if q.DirectOnly {
+		_ = copied.Close()
+		return found{}, errNotDirect
+	}
+	return found{Conn: copied}, nil
+}

@@ -1,0 +1,267 @@
+package dial
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/race"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// A meeting is a splice that may turn out not to be needed. The home tells both ends at one moment where it sees
+// them, and they dial each other from those ports. Each router takes the other's SYN for the answer to its own.
+// Package wire has the steps.
+
+// PurposeMeeting is that of the seal of an introduction. Without one, a caller could aim a leaf at any address
+// through a home that only copies.
+const PurposeMeeting = "meeting"
+
+const (
+	quickPunch = 400 * time.Millisecond // all that a user waits for routers that cannot be passed
+	maxPunch   = 3 * time.Second
+
+	maxConnects = 8    // for one meeting
+	lowestPort  = 1024 // routers and hosts dial from higher ones
+)
+
+var meetingPauses = await.Backoff{Min: 10 * time.Second, Max: time.Hour}
+
+// meetingState is what the meetings with one leaf have shown.
+type meetingState int
+
+const (
+	meetingUntried meetingState = iota
+	meetingWorked
+	meetingFailed // users go through a home at once, and it is tried again beside them
+)
+
+// noteMeetingFailed forgives one failure after a success.
+func (p *path) noteMeetingFailed() {
+	switch p.meeting {
+	case meetingWorked:
+		p.meeting = meetingUntried
+	case meetingUntried:
+		p.meeting = meetingFailed
+		p.meetings.postpone(meetingPauses)
+	}
+}
+
+// meetingPlan says whether a dial asks for a meeting, and how long it then waits.
+type meetingPlan int
+
+const (
+	noMeeting meetingPlan = iota
+	firstMeeting
+	usualMeeting   // one has worked
+	retriedMeeting // no user waits for it
+)
+
+// punchTime returns how long the caller dials, if the introduction has taken opening.
+func (plan meetingPlan) punchTime(opening time.Duration) time.Duration {
+	switch plan {
+	case firstMeeting:
+		return quickPunch
+	case usualMeeting, retriedMeeting:
+		return min(quickPunch+opening, maxPunch)
+	}
+	return 0
+}
+
+func (d *Dialer) mayMeet() bool {
+	_, isMachine := d.Transport.Network.(underlay.Machine)
+	return isMachine && d.LeafDirect && !d.isCalledBack()
+}
+
+// planMeeting also starts the retry of a meeting that has failed, if that is due.
+func (d *Dialer) planMeeting(leaf *roster.Record) meetingPlan {
+	if !d.mayMeet() {
+		return noMeeting
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	switch p := d.pathOf(leaf); {
+	case p.meeting == meetingWorked:
+		return usualMeeting
+	case p.meeting == meetingUntried:
+		return firstMeeting
+	case p.meetings.isDue():
+		p.meetings.postpone(meetingPauses)
+		d.Transport.Go(func() { d.retryMeeting(leaf) })
+	}
+	return noMeeting
+}
+
+// retryMeeting ends with a ping, since a leaf would report a mute connection.
+func (d *Dialer) retryMeeting(leaf *roster.Record) {
+	q := Request{To: leaf}
+	q.DirectOnly = d.relayOff.Load()
+	err := d.ping(d.Transport.Context(), leaf, callTime, func(ctx context.Context) (found, error) {
+		return d.askHomes(ctx, q, retriedMeeting)
+	})
+	d.update(leaf, func(p *path) {
+		switch {
+		case err != nil: // also if the routers pass only small packets
+			p.meeting = meetingFailed
+		case p.meeting == meetingWorked:
+			p.meetings = retries{}
+		}
+	})
+}
+
+// meeting is one end's view of a meeting.
+type meeting struct {
+	wire.Introduction
+	call wire.Call
+	via  net.Conn // to the home
+}
+
+// greeting is all that the caller writes before the leaf has answered. The home can choose none of it.
+func (m meeting) greeting() []byte { return tokenPreamble(m.call.Token) }
+
+// mayAim reports whether a home that is reached at home may have a leaf dial peer.
+func mayAim(home netip.Addr, peer netip.AddrPort) bool {
+	ip := peer.Addr()
+	return ip.IsGlobalUnicast() && peer.Port() >= lowestPort && (!isInternal(ip) || isInternal(home))
+}
+
+// carrierNAT is the shared address space of RFC 6598, which clouds and VPNs use too.
+var carrierNAT = netip.MustParsePrefix("100.64.0.0/10")
+
+func isInternal(ip netip.Addr) bool { return ip.IsPrivate() || carrierNAT.Contains(ip) }
+
+// punch dials peer from the port that the home has seen, and returns nil if that fails. It never gives up a pending
+// SYN for a new one, which routers would take as invalid. But one that has rejected a SYN may admit the next.
+func (d *Dialer) punch(ctx context.Context, m meeting, peer netip.AddrPort, limit time.Duration) net.Conn {
+	if !mayAim(AddrOf(m.via.RemoteAddr()).Addr(), peer) {
+		return nil
+	}
+	if d.Cluster.VerifySeal(m.call.Meet, m.Seal, PurposeMeeting, m.call.Token[:], m.Signed()) != nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	for range maxConnects {
+		if !d.limiter.Allow("punch "+m.call.Meet, CallRate) {
+			return nil
+		}
+		conn, err := d.Transport.Network.(underlay.Machine).DialFrom(ctx, AddrOf(m.via.LocalAddr()), peer)
+		if err == nil {
+			return conn
+		}
+		if !await.Sleep(ctx, 10*time.Millisecond+rand.N(30*time.Millisecond)) {
+			return nil
+		}
+	}
+	return nil
+}
+
+// attend is the caller's part. It goes on with a direct connection or with copied, and closes the other.
+func (d *Dialer) attend(ctx context.Context, q Request, m meeting, limit time.Duration, copied net.Conn) (found, error) {
+	sameSite := m.Caller.Addr() == m.Leaf.Addr()
+	d.update(q.To, func(p *path) { p.sameSite = sameSite })
+	if sameSite { // few routers turn such a dial around
+		d.Search(q.To)
+	}
+	if direct := d.punchAndGreet(ctx, m, limit); direct != nil {
+		say(direct, wire.Accepted)
+		_ = copied.Close()
+		d.update(q.To, func(p *path) { p.meeting = meetingWorked })
+		return found{direct, underlay.WayPunched, m.Leaf}, nil
+	}
+	if ctx.Err() != nil {
+		_ = copied.Close()
+		return found{}, context.Cause(ctx)
+	}
+	d.Counts.PunchesFailed.Add(1)
+	d.update(q.To, (*path).noteMeetingFailed)
+	switch p := d.known(q.To); {
+	case sameSite && p.winner.IsValid() && !p.doubted:
+		_ = copied.Close()
+		return d.dialAt(ctx, q, p.winner)
+	case q.DirectOnly:
+		_ = copied.Close()
+		return found{}, errNotDirect
+	case !m.Copies:
+		_ = copied.Close()
+		return found{}, errCopyOff
+	}
+	say(copied, wire.Accepted)
+	return found{Conn: copied}, nil
+}
+
+// punchAndGreet returns a connection on which the leaf has answered, or nil.
+func (d *Dialer) punchAndGreet(ctx context.Context, m meeting, limit time.Duration) net.Conn {
+	begun := time.Now()
+	conn := d.punch(ctx, m, m.Leaf, limit)
+	if conn == nil || write(conn, m.greeting()) != nil {
+		return nil
+	}
+	took := time.Since(begun)
+	ctx, cancel := context.WithTimeout(ctx, max(limit-took, 3*took))
+	defer cancel()
+	if _, err := d.readAnswer(ctx, conn); err != nil {
+		return nil
+	}
+	return conn
+}
+
+// host is the called leaf's part. It returns the connection that the caller has chosen, or nil, and closes the others.
+func (d *Dialer) host(ctx context.Context, call wire.Call, via net.Conn) net.Conn {
+	ctx, cancel := context.WithTimeout(ctx, callTime)
+	defer cancel()
+	say(via, wire.Meets)
+	a, err := d.readAnswer(ctx, via)
+	if err != nil || a.introduction == nil {
+		_ = via.Close()
+		return nil
+	}
+	m := meeting{call: call, via: via, Introduction: *a.introduction}
+	chosen, _, _ := race.First(ctx, []race.Attempt[net.Conn]{
+		{Run: func(ctx context.Context) (net.Conn, error) { return d.AwaitAccepted(ctx, via) }},
+		{Run: func(ctx context.Context) (net.Conn, error) { return d.punchAndAnswer(ctx, m) }},
+	})
+	if caller := d.Cluster.Current(call.From); chosen == via && caller != nil { // so that the way back does not wait too
+		d.update(caller, (*path).noteMeetingFailed)
+	}
+	return chosen
+}
+
+// punchAndAnswer writes nothing to a connection before that has shown the greeting.
+func (d *Dialer) punchAndAnswer(ctx context.Context, m meeting) (net.Conn, error) {
+	conn := d.punch(ctx, m, m.Caller, maxPunch)
+	if conn == nil {
+		return nil, errNotDirect
+	}
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	got := make([]byte, len(m.greeting()))
+	_, err := io.ReadFull(conn, got)
+	if !stop() || err != nil || !bytes.Equal(got, m.greeting()) {
+		_ = conn.Close()
+		return nil, errNotDirect
+	}
+	say(conn, wire.Accepted)
+	return d.AwaitAccepted(ctx, conn)
+}
+
+// introduce is the home's part.
+func (d *Dialer) introduce(call wire.Call, caller, leaf net.Conn, copies bool) {
+	i := wire.Introduction{Caller: AddrOf(caller.RemoteAddr()), Leaf: AddrOf(leaf.RemoteAddr()), Copies: copies}
+	i.Seal, _ = d.Transport.Identity.Seal(PurposeMeeting, call.Token[:], i.Signed()) // without one, the ends do not dial
+	d.sayWith(caller, wire.Meets, i.Append(nil))
+	d.sayWith(leaf, wire.Meets, i.Append(nil))
+}
+
+// AddrOf returns an end of a TCP connection in its usual form.
+func AddrOf(addr net.Addr) netip.AddrPort {
+	tcp, _ := addr.(*net.TCPAddr)
+	at := tcp.AddrPort()
+	return netip.AddrPortFrom(at.Addr().Unmap().WithZone(""), at.Port())
+}

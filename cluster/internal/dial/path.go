@@ -1,0 +1,163 @@
+package dial
+
+import (
+	"cmp"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// path is what this node has found out about the ways to one instance. Dialer.mu guards it.
+type path struct {
+	winner   netip.AddrPort // the address that has last proved the instance
+	doubted  bool           // a connection has failed its user, and no address has proved the instance since
+	search   *search        // the latest
+	searches retries
+	trip     time.Duration // of TCP's latest handshake with the instance
+
+	way      underlay.Way         // of the latest dial
+	avoided  map[string]time.Time // third nodes that have not helped, and until when
+	relaysAt time.Time            // no relay is asked before
+
+	meeting  meetingState
+	meetings retries
+	sameSite bool // a home sees that leaf and this node at one address
+}
+
+// retries spaces the repetitions of something that fails.
+type retries struct {
+	due      time.Time
+	failures int
+}
+
+func (r *retries) isDue() bool { return !time.Now().Before(r.due) }
+
+func (r *retries) postpone(pauses await.Backoff) {
+	r.due = time.Now().Add(pauses.After(r.failures))
+	r.failures++
+}
+
+// pathOf returns the path of an instance. d.mu is held.
+func (d *Dialer) pathOf(r *roster.Record) *path {
+	p := d.paths[r.Key]
+	if p == nil {
+		p = new(path)
+		d.paths[r.Key] = p
+	}
+	return p
+}
+
+// known returns a copy of the path of an instance. Its map and its search may not be used.
+func (d *Dialer) known(r *roster.Record) path {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if p := d.paths[r.Key]; p != nil {
+		return *p
+	}
+	return path{}
+}
+
+func (d *Dialer) update(r *roster.Record, change func(*path)) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	change(d.pathOf(r))
+}
+
+// roundTrip returns that of the direct way to r, or 0.
+func (d *Dialer) roundTrip(r *roster.Record) time.Duration {
+	probed, _ := d.Transport.RoundTrip(r.Key)
+	return cmp.Or(probed, d.known(r).trip)
+}
+
+func (d *Dialer) noteWay(r *roster.Record, way underlay.Way) {
+	switch way.Kind {
+	case underlay.WayDirect:
+		d.Counts.Direct.Add(1)
+	case underlay.WayCallBack:
+		d.Counts.CalledBack.Add(1)
+	case underlay.WayPunched:
+		d.Counts.Punched.Add(1)
+	case underlay.WayRelayed:
+		d.Counts.Relayed.Add(1)
+	}
+	d.update(r, func(p *path) { p.way = way })
+}
+
+// Way implements underlay.Paths. Before the first dial it tells where gossip has reached the node.
+func (d *Dialer) Way(node string) underlay.Way {
+	r := d.Cluster.Current(node)
+	if !r.Alive() || r.Key == d.Transport.Name {
+		return underlay.Way{}
+	}
+	probed := d.roundTrip(r) > 0 && !r.Leaf
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	p := d.pathOf(r)
+	if p.way.Kind != underlay.WayUnknown {
+		return p.way
+	}
+	addr, standing := d.choose(r)
+	if standing == unknown || standing == presumed && !probed {
+		return underlay.Way{}
+	}
+	return underlay.Way{Kind: underlay.WayDirect, Addr: addr}
+}
+
+// Doubt implements underlay.Paths.
+func (d *Dialer) Doubt(node, via string) {
+	r := d.Cluster.Current(node)
+	switch {
+	case r == nil || !wire.HasOnePort(r.Instance):
+	case via != "":
+		d.avoid(r, via)
+	case r.Leaf:
+		d.update(r, func(p *path) {
+			p.doubted = p.winner.IsValid()
+			if p.way.Kind == underlay.WayPunched {
+				p.noteMeetingFailed()
+			}
+		})
+	case len(d.Candidates(r)) > 1 || len(d.relaysFor(r)) > 0: // else a proof would only delay the one way
+		d.update(r, func(p *path) { p.doubted = true })
+	}
+}
+
+// NoteRecord follows each change of the member list. previous may be nil. The node's lock may be held.
+func (d *Dialer) NoteRecord(previous, r *roster.Record) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	switch p := d.paths[r.Key]; {
+	case p == nil || previous == nil:
+	case r.Leaf != previous.Leaf, r.Addr != previous.Addr, r.Stay.Moves != previous.Stay.Moves:
+		delete(d.paths, r.Key)
+	case r.Alive() && !previous.Alive(), !slices.Equal(r.Addrs(), previous.Addrs()):
+		p.searches = retries{}
+		p.meetings = retries{}
+	}
+	if r.Alive() && !r.Observer {
+		d.adoptMet(r)
+	}
+}
+
+// ForgetAll follows a move of this node. The node's lock may be held.
+func (d *Dialer) ForgetAll() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	clear(d.paths)
+}
+
+// Expire forgets the instances and names that table no longer has. The node's lock is held.
+func (d *Dialer) Expire(table *roster.Table) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	maps.DeleteFunc(d.paths, func(key string, _ *path) bool { return table.Get(key) == nil })
+	maps.DeleteFunc(d.met, func(name string, met []metAt) bool {
+		return table.Current(name) == nil && time.Since(met[0].time) > joinTime
+	})
+}

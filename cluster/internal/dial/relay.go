@@ -1,0 +1,210 @@
+package dial
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+const (
+	// headStart is for how long a way that should work is tried alone, beside its round trips. A connection keeps its
+	// way for life, so this outlasts the second after which a lost SYN is repeated.
+	headStart = 1200 * time.Millisecond
+
+	// shortHeadStart is that of a way which has failed before. If it works again it should still win.
+	shortHeadStart = 50 * time.Millisecond
+
+	relaysTried = 3                      // for one dial
+	relayGap    = 250 * time.Millisecond // the head start of each
+	relayPause  = time.Second            // after all of them have failed
+	avoidTime   = 5 * time.Second        // for a third node that has not helped
+
+	alike = 20 * time.Millisecond // third nodes whose round trips differ by less share the load
+)
+
+// dialMember connects directly, or through a relay.
+func (d *Dialer) dialMember(ctx context.Context, q Request) (found, error) {
+	if q.Via != "" {
+		return d.dialThroughRelay(ctx, q, q.Via)
+	}
+	return d.preferDirect(ctx, q, d.dialDirect, d.dialThroughRelays)
+}
+
+// preferDirect races the two kinds of ways, and tells the user when each has failed.
+func (d *Dialer) preferDirect(ctx context.Context, q Request, direct, copied func(context.Context, Request) (found, error)) (found, error) {
+	tell := func(ctx context.Context, failed func(error), err error) {
+		switch {
+		case failed == nil || err == nil || err == underlay.ErrDirect || ctx.Err() != nil:
+		case err == errUntried:
+			failed(nil)
+		default:
+			failed(err)
+		}
+	}
+	if q.DirectOnly || d.relayOff.Load() {
+		tell(ctx, q.ThirdsFailed, errUntried)
+		return direct(ctx, q)
+	}
+	patience := headStart
+	if p := d.known(q.To); p.way.Kind == underlay.WayRelayed || p.doubted {
+		patience = shortHeadStart
+	}
+	directly := func(ctx context.Context) (found, error) {
+		f, err := direct(ctx, q)
+		tell(ctx, q.DirectFailed, err)
+		return f, err
+	}
+	byThirds := func(ctx context.Context) (found, error) {
+		f, err := copied(ctx, q)
+		tell(ctx, q.ThirdsFailed, err)
+		return f, err
+	}
+	return first(ctx, attempt{Run: directly, Patience: patience + 3*d.roundTrip(q.To)}, attempt{Run: byThirds})
+}
+
+func (d *Dialer) dialThroughRelays(ctx context.Context, q Request) (found, error) {
+	if time.Now().Before(d.known(q.To).relaysAt) {
+		return found{}, errUntried
+	}
+	var attempts []attempt
+	for _, relay := range d.relaysFor(q.To) {
+		run := func(ctx context.Context) (found, error) { return d.dialThroughRelay(ctx, q, relay.Name) }
+		attempts = append(attempts, attempt{Run: run, Patience: relayGap + 2*d.roundTrip(relay)})
+	}
+	f, err := first(ctx, attempts...)
+	if len(attempts) > 0 && isLetDown(ctx, err) {
+		d.update(q.To, func(p *path) { p.relaysAt = time.Now().Add(relayPause) })
+	}
+	return f, err
+}
+
+// isLetDown reports whether err speaks against a third node.
+func isLetDown(ctx context.Context, err error) bool {
+	return err != nil && err != underlay.ErrDirect && ctx.Err() == nil && !errors.Is(err, underlay.ErrCrowded)
+}
+
+func (d *Dialer) dialThroughRelay(ctx context.Context, q Request, name string) (found, error) {
+	relay := d.Cluster.Current(name)
+	if !mayRelay(relay) {
+		return found{}, failedVia(name, errors.New("it is no live member that can be dialed"))
+	}
+	addr := d.AwaitAddr(ctx, relay)
+	asking, cancel := context.WithTimeoutCause(ctx, callTime+8*d.roundTrip(relay), mlnet.ErrNoAnswer)
+	defer cancel()
+	f, err := d.makingRoom(asking, relay, func() (found, error) {
+		conn, err := d.ask(asking, q, addr, true)
+		return found{conn, underlay.WayDirect, addr}, err
+	})
+	if isLetDown(ctx, err) {
+		d.avoid(q.To, name)
+	}
+	if err == errHungUp {
+		err = errors.New("it hung up: it is stopping, or of an earlier release, which is no relay for this one")
+	}
+	return f, failedVia(name, err)
+}
+
+// mayRelay leaves out leaves, which are probably laptops on thin links.
+func mayRelay(r *roster.Record) bool {
+	return r.Alive() && !r.Leaf && !r.Observer && wire.HasOnePort(r.Instance)
+}
+
+// avoid makes a third node the last choice on the way to r, for a while.
+func (d *Dialer) avoid(r *roster.Record, via string) {
+	d.update(r, func(p *path) {
+		now := time.Now()
+		if p.avoided == nil {
+			p.avoided = make(map[string]time.Time)
+		}
+		maps.DeleteFunc(p.avoided, func(_ string, until time.Time) bool { return now.After(until) })
+		p.avoided[via] = now.Add(avoidTime)
+	})
+}
+
+func (d *Dialer) isAvoided(r *roster.Record, via string) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return time.Now().Before(d.pathOf(r).avoided[via])
+}
+
+// Relays implements underlay.Paths.
+func (d *Dialer) Relays(node string) (names []string) {
+	r := d.Cluster.Current(node)
+	if r == nil || d.relayOff.Load() {
+		return nil
+	}
+	if r.Leaf {
+		for _, home := range d.homesFor(r) {
+			names = append(names, home.Name)
+		}
+		return names
+	}
+	for _, relay := range d.relaysFor(r) {
+		names = append(names, relay.Name)
+	}
+	return names
+}
+
+// rank orders third nodes: by their prospect, and then by their distance.
+type rank struct {
+	prospect prospect
+	trip     time.Duration
+}
+
+type prospect int
+
+const (
+	helped  prospect = iota // with the latest dial
+	reached                 // directly, by this node
+	untested
+	unpromising
+)
+
+// sortByRank puts those that are alike into a random order.
+func sortByRank[T comparable](nodes []T, rankOf func(T) rank) {
+	ranks := make(map[T]rank, len(nodes))
+	for _, node := range nodes {
+		ranks[node] = rankOf(node)
+	}
+	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
+	slices.SortStableFunc(nodes, func(a, b T) int {
+		return cmp.Or(cmp.Compare(ranks[a].prospect, ranks[b].prospect), cmp.Compare(ranks[a].trip/alike, ranks[b].trip/alike))
+	})
+}
+
+// relaysFor returns the members to ask for a way to r. The last is any, since the nearest may all share this node's cut.
+func (d *Dialer) relaysFor(r *roster.Record) []*roster.Record {
+	if !mayRelay(r) || d.relayOff.Load() {
+		return nil
+	}
+	relays := slices.DeleteFunc(d.Cluster.Live(), func(relay *roster.Record) bool {
+		return !mayRelay(relay) || relay.Name == r.Name || relay.Key == d.Transport.Name
+	})
+	latest := d.known(r).way.Via
+	sortByRank(relays, func(relay *roster.Record) rank {
+		trip := d.roundTrip(relay)
+		switch way := d.Way(relay.Name); {
+		case d.isAvoided(r, relay.Name):
+			return rank{unpromising, trip}
+		case relay.Name == latest:
+			return rank{helped, trip}
+		case way.Kind == underlay.WayDirect:
+			return rank{reached, trip}
+		}
+		return rank{prospect: untested}
+	})
+	if len(relays) <= relaysTried {
+		return relays
+	}
+	const best = relaysTried - 1
+	return append(relays[:best], relays[best+rand.IntN(len(relays)-best)])
+}

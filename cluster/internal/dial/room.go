@@ -1,0 +1,89 @@
+package dial
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// The connections that a node copies at once.
+const (
+	MaxCopies       = 4096
+	MaxCopiesOfName = 256
+	mailboxCopies   = 32 // more for a name's mailbox and gossip, so that busy connections leave room for messages
+)
+
+// copies counts those connections.
+type copies struct {
+	mu     sync.Mutex // guards the fields, and the counts of the shares
+	all    int
+	byName map[string]*copyShare // of the caller
+}
+
+// copyShare is what the connections of one caller use together.
+type copyShare struct {
+	count int
+	bytes pace.Meter
+}
+
+// take takes a place for a connection of the named caller, if one is free.
+func (c *copies) take(name string, limit int) (_ *copyShare, release func(), _ error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	share := cmp.Or(c.byName[name], new(copyShare))
+	if c.all >= MaxCopies || share.count >= limit {
+		return nil, nil, fmt.Errorf("%w: %d, and %d for all nodes", underlay.ErrCrowded, share.count, c.all)
+	}
+	c.byName[name] = share
+	c.all++
+	share.count++
+	return share, func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.all--
+		share.count--
+		if share.count == 0 {
+			delete(c.byName, name)
+		}
+	}, nil
+}
+
+func (c *copies) count() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.all
+}
+
+// roomPauses are the waits for closed connections to end at a third node.
+var roomPauses = []time.Duration{100 * time.Millisecond, 300 * time.Millisecond, time.Second}
+
+// AddIdle implements underlay.Paths.
+func (d *Dialer) AddIdle(closeIdle func(via string)) (remove func()) {
+	d.idlers.Store(&closeIdle, nil)
+	return func() { d.idlers.Delete(&closeIdle) }
+}
+
+// makingRoom repeats a dial through via while that has no room, and has idle connections closed in between.
+func (d *Dialer) makingRoom(ctx context.Context, via *roster.Record, dial func() (found, error)) (found, error) {
+	f, err := dial()
+	for _, pause := range roomPauses {
+		if err != underlay.ErrCrowded {
+			break
+		}
+		for closeIdle := range d.idlers.Range {
+			(*closeIdle.(*func(string)))(via.Name)
+		}
+		if !await.Sleep(ctx, pause+d.roundTrip(via)) {
+			break
+		}
+		f, err = dial()
+	}
+	return f, err
+}

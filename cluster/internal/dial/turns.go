@@ -1,0 +1,88 @@
+package dial
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// turnRate keeps the dials that need a call below CallRate, and leaves some of that to mailbox and gossip.
+var turnRate = pace.Rate{Every: 60 * time.Millisecond, Burst: 48}
+
+// turns has a line of dials for each receiver of calls. The zero value is ready for concurrent use.
+type turns struct {
+	mu    sync.Mutex
+	lines map[string]*line
+}
+
+type line struct {
+	head    chan struct{} // has a token while a dial is the first
+	waiting int
+}
+
+func (t *turns) enter(name string) (_ *line, leave func()) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.lines == nil {
+		t.lines = make(map[string]*line)
+	}
+	l := t.lines[name]
+	if l == nil {
+		l = &line{head: make(chan struct{}, 1)}
+		t.lines[name] = l
+	}
+	l.waiting++
+	return l, func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		l.waiting--
+		if l.waiting == 0 {
+			delete(t.lines, name)
+		}
+	}
+}
+
+// lineOf returns the line in which q waits, or "". A leaf limits the calls for itself, and a third node those for
+// all the nodes behind it.
+func (d *Dialer) lineOf(q Request) string {
+	const thirdNodes = "*"
+	if q.Mailbox || q.Port == Gossip {
+		return ""
+	}
+	switch way := d.known(q.To).way; {
+	case way.Kind == underlay.WayRelayed:
+		return thirdNodes
+	case way.Kind == underlay.WayDirect || !q.To.Leaf:
+		return ""
+	case d.isCalledBack():
+		return q.To.Name
+	}
+	return thirdNodes
+}
+
+// awaitTurn waits where the receiver of a call would reject it. A dial that gives up has delayed no other.
+func (d *Dialer) awaitTurn(ctx context.Context, q Request) error {
+	name := d.lineOf(q)
+	if name == "" {
+		return nil
+	}
+	l, leave := d.turns.enter(name)
+	defer leave()
+	select {
+	case l.head <- struct{}{}:
+		defer func() { <-l.head }()
+	case <-ctx.Done():
+	}
+	for ctx.Err() == nil {
+		if d.limiter.Allow("turn "+name, turnRate) {
+			return nil
+		}
+		await.Sleep(ctx, turnRate.Every)
+	}
+	return fmt.Errorf("waiting for other dials to that node: %w", await.Cause(ctx))
+}

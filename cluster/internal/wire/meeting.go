@@ -1,0 +1,35 @@
+package wire
+
+import "net/netip"
+
+// A meeting begins as a splice whose Call has WishMeeting:
+//
+//	leaf to home      Meets, in place of Accepted
+//	home to both      Meets, and a sized Introduction that is encrypted with the gossip key
+//	                  both dial each other, from the ports that the home has seen
+//	caller to leaf    on that connection: a PreambleToken
+//	leaf to caller    on that connection: Accepted
+//	caller to leaf    Accepted, on the one of the two connections that it goes on with
+
+// Introduction tells two nodes where their home sees them: two addresses, 1 if Copies, and a sized seal.
+type Introduction struct {
+	Caller, Leaf netip.AddrPort
+	Copies       bool   // the home copies if they do not get through
+	Seal         []byte // of the home, over the Call's token and Signed
+}
+
+// Signed returns the bytes in front of the seal.
+func (i Introduction) Signed() []byte {
+	return appendBool(appendAddr(appendAddr(nil, i.Caller), i.Leaf), i.Copies)
+}
+
+// Append appends the encoding of i.
+func (i Introduction) Append(b []byte) []byte {
+	return append(append(b, i.Signed()...), Sized(i.Seal)...)
+}
+
+// ParseIntroduction decodes an Introduction. The result aliases b.
+func ParseIntroduction(b []byte) (Introduction, error) {
+	r := &reader{b: b}
+	return result(r, Introduction{Caller: r.addr(), Leaf: r.addr(), Copies: r.number(1) == 1, Seal: r.sized(2)})
+}

@@ -1,0 +1,176 @@
+package cluster
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+
+	"github.com/parley-mesh/parley/cluster/internal/conns"
+	"github.com/parley-mesh/parley/cluster/internal/dial"
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/ports"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// ways makes and accepts the connections between nodes. It is the node's underlay.Paths, and leaves the choice of
+// each way to package dial. Each of its fields is safe for concurrent use by itself.
+type ways struct {
+	*dial.Dialer
+	node     *Node
+	ports    ports.Table
+	hearings sync.Map // of *underlay.Hearing
+}
+
+var _ underlay.Paths = (*ways)(nil)
+
+func newWays(n *Node) *ways {
+	dialer := dial.New(dial.Config{Cluster: dialHost{n}, Log: n.quiet, Rate: n.settings.LeafRate, LeafDirect: !n.settings.NoLeafDirect})
+	return &ways{Dialer: dialer, node: n}
+}
+
+// Dial implements underlay.Router.
+func (w *ways) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
+	return w.DialWith(ctx, node, service, address, underlay.DialOptions{})
+}
+
+// DialWith implements underlay.Paths.
+func (w *ways) DialWith(ctx context.Context, node, service, address string, o underlay.DialOptions) (net.Conn, error) {
+	n := w.node
+	n.mu.RLock()
+	r := n.find(node)
+	n.mu.RUnlock()
+	to, _ := netip.ParseAddrPort(address)
+	if r == nil || !wire.HasOnePort(r.Instance) || to.Addr() != r.Addr.Addr() || to.Port() == dial.Gossip {
+		return nil, underlay.ErrDirect
+	}
+	if at := r.Endpoint(service); at.URL != "" && at.HostPort() != address {
+		return nil, underlay.ErrDirect // a Directory around this node has its own idea
+	}
+	if r.Key != n.key {
+		isMailbox := service == underlay.ServiceCalls || service == underlay.ServicePushes
+		return w.Dialer.Dial(ctx, dial.Request{To: r, Port: to.Port(), Mailbox: isMailbox, DialOptions: o})
+	}
+	if o.Begun != nil {
+		o.Begun()
+	}
+	if to.Port() == underlay.PortConnections { // no socket is bound to it
+		return w.dialOwnGossipPort(ctx, wire.Port{Instance: r.Instance, Number: to.Port(), Confirm: true})
+	}
+	return w.dialOwnPort(ctx, to.Port())
+}
+
+// dialGossip connects to the gossip port of r by the best way.
+func (w *ways) dialGossip(ctx context.Context, r *roster.Record) (net.Conn, error) {
+	if r.Key == w.node.key {
+		return w.dialOwnPort(ctx, w.Transport.Bound.Port())
+	}
+	return w.Dialer.Dial(ctx, dial.Request{To: r})
+}
+
+// withDialOf returns a context whose streams reach r by the best way.
+func (w *ways) withDialOf(ctx context.Context, r *roster.Record) context.Context {
+	return mlnet.WithDial(ctx, func(ctx context.Context) (net.Conn, error) { return w.dialGossip(ctx, r) })
+}
+
+// withProbeOf is withDialOf for the streams that a relay must not carry.
+func (w *ways) withProbeOf(ctx context.Context, r *roster.Record) context.Context {
+	return mlnet.WithDial(ctx, func(ctx context.Context) (net.Conn, error) { return w.Probe(ctx, r) })
+}
+
+// named returns the instance that memberlist means by a key and an address, or nil.
+func (w *ways) named(key, addr string) *roster.Record {
+	r := w.node.record(key)
+	if r == nil || r.Leaf || r.Key == w.node.key || addr != r.FirstAddr.String() && addr != r.Addr.String() {
+		return nil
+	}
+	return r
+}
+
+// locate translates memberlist's address of an instance, for a packet.
+func (w *ways) locate(key, addr string) string {
+	if r := w.named(key, addr); r != nil {
+		return w.PacketAddr(r).String()
+	}
+	return addr
+}
+
+// route is locate for a stream.
+func (w *ways) route(ctx context.Context, key, addr string) context.Context {
+	if r := w.named(key, addr); r != nil {
+		return w.withProbeOf(ctx, r)
+	}
+	return ctx
+}
+
+func (w *ways) dialAddr(r *roster.Record) netip.AddrPort { return w.Addr(r) }
+
+func (w *ways) awaitAddr(ctx context.Context, r *roster.Record) netip.AddrPort {
+	return w.AwaitAddr(ctx, r)
+}
+
+// expect returns the connection that will bring the proof of token, unless done is called first.
+func (w *ways) expect(token wire.Token) (arrived <-chan net.Conn, done func()) {
+	return w.Expected.Expect(token)
+}
+
+// dialWithPreamble connects to a gossip address, and waits for no answer.
+func (w *ways) dialWithPreamble(ctx context.Context, addr netip.AddrPort, preamble []byte) (net.Conn, error) {
+	conn, err := w.Transport.DialForPreamble(ctx, addr, false)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := conn.Write(preamble); err != nil {
+		_ = conn.Close()
+		return nil, err
+	}
+	return conn, nil
+}
+
+// Substitute implements underlay.Substituter.
+func (w *ways) Substitute(conn, standIn net.Conn) { w.Conns.Substitute(conn, standIn) }
+
+// closeConns closes the chosen connections of mailboxes and sockets, whose users then dial again. Node.mu may be held.
+func (w *ways) closeConns(chosen func(conns.Way) bool) {
+	if taken := w.Conns.Take(chosen); len(taken) > 0 {
+		w.node.spawn(func() { // Close waits for reads and writes under way
+			for _, conn := range taken {
+				_ = conn.Close()
+			}
+		})
+	}
+}
+
+// noteRecord closes the connections to an instance that has moved, and those of a leaf that has failed.
+// previous is the instance's record before r, or nil. Node.mu is held.
+func (w *ways) noteRecord(previous, r *roster.Record) {
+	n := w.node
+	if r.Key == n.key || r.Observer || n.isReplaced(r) {
+		return
+	}
+	w.NoteRecord(previous, r)
+	switch {
+	case previous == nil:
+	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.publisher.saysLeaf()): // members go by a leaf's Stay
+		w.closeConns(func(way conns.Way) bool {
+			return way.Peer == r.Name && (!r.Leaf || way.Home == "") || way.Home == r.Name
+		})
+		n.vouching.hangUpOn(r.Name)
+	case r.Leaf && previous.Alive() && r.Status == roster.Failed && !n.homes.isHomeless():
+		w.closeConns(func(way conns.Way) bool { return way.Peer == r.Name && !way.Watched })
+	}
+}
+
+// drain precedes a goodbye. It passes on the pushes that this node holds, in the time that the goodbye can spare.
+func (w *ways) drain(ctx context.Context) {
+	n := w.node
+	ctx, cancel := await.Reserve(ctx, n.goodbyeTime()+n.timing.gossipInterval(), 1)
+	defer cancel()
+	if unfinished := w.Drain(ctx); unfinished > 0 {
+		n.log.Warn(underlay.UndrainedWarning, "connections", unfinished)
+	}
+}
