@@ -71,6 +71,8 @@ import "encoding/binary"
 //
 // # Splice frame
 //
+// Only earlier releases ask a mailbox to relay, by this frame or by a tunnel. A mailbox refuses both with a reply.
+//
 // The body of a ping with the topic "$splice", and of its reply. A reply without a body comes from a
 // relay of level 1. A connection to a relay carries one splice, which ends with it.
 //

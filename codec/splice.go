@@ -16,6 +16,7 @@ const (
 )
 
 // SpliceFrame is a request to a relay that splices a connection, or the relay's answer; see [Version].
+// Only earlier releases send it.
 type SpliceFrame struct {
 	Op       SpliceOp
 	Chunk    uint32 // when opening: the most Data that this side accepts in a frame

@@ -34,11 +34,13 @@ type Conn struct {
 	remote  Addr
 	group   string // that was dialed, or ""
 	dialed  bool
-	spliced bool // a relay or a home copies the bytes
-	relayed bool // it is a relay; only the dialer knows
+	spliced bool   // a relay or a home copies the bytes
+	via     string // its name; only the dialer knows
+	relayed bool   // it is a relay
 
-	proof proof
-	life  life
+	proof  proof
+	life   life
+	motion motion
 
 	reading, writing turn
 	wroteEnd         bool // guarded by writing
@@ -74,6 +76,7 @@ func (n *Network) newConn(socket net.Conn, dialed bool) *Conn {
 		stream:  socket,
 		records: &records{Conn: socket},
 		dialed:  dialed,
+		motion:  motion{sampled: time.Now()},
 	}
 	if n.tls != nil {
 		side := tls.Server
@@ -152,10 +155,11 @@ func (c *Conn) explain(err error) error {
 	if e := c.ended.Load(); e != nil {
 		return e.err
 	}
-	switch {
-	case errors.Is(err, os.ErrDeadlineExceeded):
+	if errors.Is(err, os.ErrDeadlineExceeded) {
 		return os.ErrDeadlineExceeded
-	case errors.Is(err, net.ErrClosed): // by package cluster
+	}
+	c.motion.broken.Store(true)
+	if errors.Is(err, net.ErrClosed) { // by package cluster
 		return lost(c.whyStranded())
 	}
 	return lost(cause(err))

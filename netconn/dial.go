@@ -6,12 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/netip"
-	"os"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
@@ -38,9 +37,9 @@ type route struct {
 	member string // of that group, to try first; "": any
 	alone  bool   // the member has just taken a connection, so no other is tried beside it
 
-	// unneeded is closed when nobody waits for the connection any more; it may be nil. A dial that still waits for
+	// unneeded ends when nobody waits for the connection any more; it may be nil. A dial that still waits for
 	// its turn then gives up. One that has begun goes on, so that the next request finds its connection.
-	unneeded <-chan struct{}
+	unneeded context.Context
 }
 
 // group returns the group that is dialed, or "".
@@ -112,59 +111,88 @@ func (n *Network) dialNode(ctx context.Context, node, listener string, r route) 
 
 // connect returns a connection that has passed its handshake. The caller owns its socket.
 func (n *Network) connect(ctx context.Context, node, listener string, r route) (*Conn, error) {
-	member, err := n.lookup(node)
-	if err != nil {
+	if _, err := n.lookup(node); err != nil {
 		return nil, err
 	}
-	done, err := n.peers.awaitTurn(ctx, node, n.pacerFor(member), r.unneeded)
+	r.unneeded = cmp.Or(r.unneeded, context.Background())
+	done, err := n.peers.awaitTurn(ctx, node, r.unneeded.Done())
 	if err != nil {
 		return nil, fmt.Errorf("waiting for other dials to that node: %w", err)
 	}
 	defer done()
-	if member, err = n.lookup(node); err != nil { // the wait may have been long
-		return nil, err
+	c, tryAgain, err := n.connectOnce(ctx, node, listener, r)
+	if tryAgain && ctx.Err() == nil {
+		c, _, err = n.connectOnce(ctx, node, listener, r)
 	}
+	return c, err
+}
 
-	begun := time.Now()
-	socket, relayed, err := n.reach(ctx, member)
+// stallTime is the least time after which an unfinished handshake speaks against its way.
+const stallTime = 2 * time.Second
+
+// connectOnce is one try of connect. tryAgain says that its way was bad, and that the dialer may know another.
+func (n *Network) connectOnce(ctx context.Context, node, listener string, r route) (_ *Conn, tryAgain bool, _ error) {
+	member, err := n.lookup(node) // anew, since the wait may have been long
 	if err != nil {
-		return nil, err
+		return nil, false, err
+	}
+	socket, begun, err := n.reach(ctx, member, r)
+	if err != nil {
+		return nil, false, err
 	}
 	reached := time.Now()
-	ctx, cancel := n.withDialTimeout(ctx) // anew, since the node has answered
+	ctx, cancel := context.WithTimeoutCause(ctx, n.cfg.DialTimeout, n.noAnswer()) // anew, since the node has answered
 	defer cancel()
-	_, spliced := socket.(*underlay.Spliced)
 	c := n.newConn(socket, true)
-	c.relayed = relayed
-	stop := context.AfterFunc(ctx, func() { _ = socket.Close() })
-	err = c.ask(node, member.Instance, codec.DialRequest{
+	err = c.open(ctx, member, listener, r.group())
+	handshake := time.Since(reached)
+	if err == nil {
+		n.peers.noteConnected(node, c.relayed, time.Since(begun), handshake)
+		return c, false, nil
+	}
+	c.closeSocket()
+
+	isOtherNode := errors.Is(err, identity.ErrNotMeant)
+	hasStalled := ctx.Err() != nil && handshake >= min(n.cfg.DialTimeout, max(stallTime, n.peers.patience(node)))
+	if !isOtherNode && !hasStalled {
+		return nil, false, err
+	}
+	n.paths.Doubt(node, c.via)
+	return nil, isOtherNode || len(n.paths.Relays(node)) > 0, err
+}
+
+// open runs the dialer's handshake within ctx.
+func (c *Conn) open(ctx context.Context, member cluster.Member, listener, group string) error {
+	n := c.network
+	third, spliced := c.socket.(*underlay.Spliced)
+	if spliced {
+		c.via = third.Via
+		c.relayed = third.Via != "" && !third.Home
+	}
+	stop := context.AfterFunc(ctx, func() { _ = c.socket.Close() })
+	err := c.ask(member.Name, member.Instance, codec.DialRequest{
 		Spliced:  spliced,
 		Instance: n.node.Instance(),
-		Token:    n.tokenFor(node),
+		Token:    n.tokenFor(member.Name),
 		From:     n.node.Name(),
 		Listener: listener,
-		Group:    r.group(),
+		Group:    group,
 	})
 	if err == nil {
 		err = c.beginHolding(ctx)
 	}
 	switch {
 	case !stop():
-		err = await.Cause(ctx)
-	case err == nil:
-		n.peers.noteConnected(node, relayed, time.Since(begun), time.Since(reached))
-		return c, nil
-	case hungUp(err):
-		err = errors.New("it hung up during the handshake: it is stopping or overloaded, or rejects this node's certificate (see its log)")
+		return await.Cause(ctx)
+	case err != nil && hungUp(err):
+		return errors.New("it hung up during the handshake: it is stopping or overloaded, or rejects this node's certificate (see its log)")
 	}
-	c.closeSocket()
-	return nil, cause(err)
+	return cause(err)
 }
 
-// withDialTimeout bounds one step of a dial.
-func (n *Network) withDialTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	late := fmt.Errorf(`no answer within %v ("parley doctor" checks the way): %w`, n.cfg.DialTimeout, os.ErrDeadlineExceeded)
-	return context.WithTimeoutCause(ctx, n.cfg.DialTimeout, late)
+// noAnswer is the error of a step of a dial that has used up Config.DialTimeout.
+func (n *Network) noAnswer() error {
+	return fmt.Errorf(`no answer within %v ("parley doctor" checks the way): %w`, n.cfg.DialTimeout, timeoutError{})
 }
 
 // lookup returns a live member that may take connections.
@@ -178,76 +206,4 @@ func (n *Network) lookup(node string) (cluster.Member, error) {
 		return member, fmt.Errorf("%w: it runs an earlier release (upgrade it)", ErrUnsupported)
 	}
 	return member, nil
-}
-
-// reach returns a bare connection to member: a direct one if that is quick, or else the first of any way.
-func (n *Network) reach(ctx context.Context, member cluster.Member) (_ net.Conn, relayed bool, _ error) {
-	ctx, cancel := n.withDialTimeout(ctx)
-	defer cancel()
-	direct := func(ctx context.Context) (net.Conn, error) { return n.reachDirectly(ctx, member) }
-	throughRelay := func(ctx context.Context) (net.Conn, error) { return n.reachThroughRelay(ctx, member) }
-	socket, winner, errs := race(ctx, []attempt[net.Conn]{
-		{run: direct, patience: n.peers.patienceForDirect(member.Name)},
-		{run: throughRelay},
-	})
-	switch {
-	case winner >= 0:
-		return socket, winner == 1, nil
-	case len(errs) == 1, errs[1] == errNoRelay, errors.Is(errs[0], ErrUnsupported):
-		return nil, false, errs[0]
-	}
-	return nil, false, fmt.Errorf("%w; %v", errs[0], errs[1]) // a relay's claim is only text
-}
-
-func (n *Network) reachDirectly(ctx context.Context, member cluster.Member) (net.Conn, error) {
-	addr, err := netip.ParseAddrPort(member.Addr)
-	if err != nil {
-		return nil, err
-	}
-	socket, err := underlay.DialConnections(ctx, n.node.Router(), member.Name, addr.Addr())
-	switch {
-	case err == nil:
-		return socket, nil
-	case ctx.Err() != nil:
-		err = await.Cause(ctx)
-	case errors.Is(err, underlay.ErrDirect):
-		return nil, fmt.Errorf("%w: it is stopping, or was not started by parley.Start", ErrUnsupported)
-	}
-	if member.Leaf {
-		return nil, cause(err)
-	}
-	return nil, fmt.Errorf("at %s: %w", member.Addr, cause(err))
-}
-
-var errNoRelay = errors.New("no relay")
-
-func (n *Network) reachThroughRelay(ctx context.Context, member cluster.Member) (net.Conn, error) {
-	relays := n.mail.Relays(member.Name)
-	if len(relays) == 0 || member.Name == n.node.Name() {
-		return nil, errNoRelay
-	}
-	var attempts []attempt[net.Conn]
-	for _, relay := range relays {
-		through := func(ctx context.Context) (net.Conn, error) {
-			return n.mail.DialThrough(ctx, relay, member.Name, member.Instance)
-		}
-		attempts = append(attempts, attempt[net.Conn]{run: through, patience: n.peers.patience(member.Name)})
-	}
-	socket, winner, errs := race(ctx, attempts)
-	if winner < 0 {
-		return nil, fmt.Errorf("via %s: %w", relays[0], errs[0])
-	}
-	return socket, nil
-}
-
-// pacerFor returns the name under which dials to member are paced, or "" if they are not. Each dial to a leaf is a
-// call, and calls are limited by the leaf; those that a home splices also by the home, for all leaves together.
-func (n *Network) pacerFor(member cluster.Member) string {
-	switch own := n.node.Name(); {
-	case !member.Leaf, member.Name == own:
-		return ""
-	case n.node.IsLeaf(own), n.node.IsObserver():
-		return own
-	}
-	return member.Name
 }

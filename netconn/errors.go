@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"strings"
 
 	"github.com/parley-mesh/parley/codec"
@@ -55,6 +56,14 @@ type closedError struct{}
 
 func (closedError) Error() string        { return "node is closed" }
 func (closedError) Is(target error) bool { return target == net.ErrClosed }
+
+// timeoutError matches the errors of both kinds of deadline.
+type timeoutError struct{}
+
+func (timeoutError) Error() string { return os.ErrDeadlineExceeded.Error() }
+func (timeoutError) Unwrap() []error {
+	return []error{os.ErrDeadlineExceeded, context.DeadlineExceeded}
+}
 
 // DialError is the error of a dial. The program's bytes have gone nowhere.
 type DialError struct {

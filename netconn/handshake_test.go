@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"sync"
 	"testing"
 	"time"
 
@@ -63,14 +64,33 @@ func TestListenerMustBeTheNamedNode(t *testing.T) {
 		b.Net.Close()
 		port := underlay.ListenConnections(b.Cluster.Router())
 		defer port.Close()
-		go func() {
-			conn, _ := port.Accept()
-			defer conn.Close()
-			if n, _ := io.Copy(io.Discard, tls.Server(conn, tlsOf(m.Cluster.Identity()))); n > 0 {
-				t.Errorf("the wrong node has got %d bytes", n)
-			}
-		}()
+		for range 2 { // the dial has a second try
+			go func() {
+				conn, _ := port.Accept()
+				defer conn.Close()
+				if n, _ := io.Copy(io.Discard, tls.Server(conn, tlsOf(m.Cluster.Identity()))); n > 0 {
+					t.Errorf("the wrong node has got %d bytes", n)
+				}
+			}()
+		}
 		refused(t, a, "b", "test", identity.ErrNotMeant)
+	})
+}
+
+func TestStalledHandshakeGetsASecondTryOnAnotherWay(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b, _ := start(c, "a"), start(c, "b"), start(c, "m")
+		listen(t, b, "test")
+		c.SetLink("a", "b", parleytest.Link{RoundTrip: 100 * time.Millisecond})
+		var dialing sync.WaitGroup
+		var err error
+		dialing.Go(func() { _, err = a.Dial(t.Context(), "b", "test") })
+		time.Sleep(220 * time.Millisecond) // the port has just accepted the connection
+		c.CutLink("a", "b")
+		dialing.Wait()
+		if s := a.Net.Stats(); err != nil || s.Relayed != 1 {
+			t.Errorf("%v, %+v", err, s)
+		}
 	})
 }
 

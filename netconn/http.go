@@ -37,6 +37,7 @@ func Caller(r *http.Request) *Addr {
 // http.Transport does so.
 //
 // Calls with the same name return the same transport. It keeps up to 256 idle connections to a node for 90 s.
+// It closes them sooner when a relay or home has no room for another connection of this node.
 func (n *Network) HTTPTransport(listener string) http.RoundTripper {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -76,8 +77,8 @@ func (t *transport) RoundTrip(req *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	// Package http does not cancel a dial with its request, so those to a silent node would pile up.
-	ended := make(chan struct{})
-	defer close(ended)
+	ended, end := context.WithCancel(context.Background())
+	defer end()
 	r.unneeded = ended
 	for {
 		routed := req.WithContext(context.WithValue(req.Context(), routeKey{}, r))
@@ -152,3 +153,18 @@ func (t *transport) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 
 // CloseIdleConnections serves http.Client.CloseIdleConnections.
 func (t *transport) CloseIdleConnections() { t.pool.CloseIdleConnections() }
+
+// closeIdle makes room at a node that copies connections. Package http can only close all idle ones of a transport.
+func (n *Network) closeIdle(via string) {
+	crowding := make(map[*transport]struct{})
+	n.mu.Lock()
+	for c := range n.conns {
+		if t := n.transports[c.remote.Listener]; t != nil && c.via == via {
+			crowding[t] = struct{}{}
+		}
+	}
+	n.mu.Unlock()
+	for t := range crowding {
+		t.CloseIdleConnections()
+	}
+}

@@ -28,10 +28,12 @@ var silent = slog.New(slog.DiscardHandler)
 
 // simulate runs test in simulated time, once without identities and once with them.
 func simulate(t *testing.T, test func(*testing.T, *parleytest.Cluster)) {
-	t.Run("plain", func(t *testing.T) {
-		synctest.Test(t, func(t *testing.T) { test(t, parleytest.New(t)) })
-	})
+	t.Run("plain", func(t *testing.T) { simulatePlain(t, test) })
 	t.Run("secured", func(t *testing.T) { simulateSecured(t, test) })
+}
+
+func simulatePlain(t *testing.T, test func(*testing.T, *parleytest.Cluster)) {
+	synctest.Test(t, func(t *testing.T) { test(t, parleytest.New(t)) })
 }
 
 func simulateSecured(t *testing.T, test func(*testing.T, *parleytest.Cluster)) {

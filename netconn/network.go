@@ -22,7 +22,8 @@ import (
 // Network dials and listens by name. A node has one. All methods may be called concurrently.
 type Network struct {
 	node     *cluster.Node
-	mail     *unicast.Messenger // knows the relays
+	mail     *unicast.Messenger
+	paths    underlay.Paths
 	cfg      Config
 	log      *quiet.Log
 	identity *identity.Identity // nil: no TLS, and names are claims
@@ -58,7 +59,7 @@ type quota struct {
 	byNode map[string]int
 }
 
-// Open starts to take connections at the gossip port of node. mail is the node's mailbox, whose relays are used.
+// Open starts to take connections at the gossip port of node. mail is the node's mailbox, which is told of forbidden dials.
 // It fails only for an invalid Config.
 func Open(node *cluster.Node, mail *unicast.Messenger, cfg Config) (*Network, error) {
 	cfg, err := cfg.withDefaults()
@@ -68,6 +69,7 @@ func Open(node *cluster.Node, mail *unicast.Messenger, cfg Config) (*Network, er
 	n := &Network{
 		node:       node,
 		mail:       mail,
+		paths:      underlay.PathsOf(node.Router()),
 		cfg:        cfg,
 		log:        quiet.New(cfg.Logger.With("node", node.Name())),
 		identity:   node.Identity(),
@@ -85,6 +87,8 @@ func Open(node *cluster.Node, mail *unicast.Messenger, cfg Config) (*Network, er
 	}
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())
 	n.dialing, n.stopDialing = context.WithCancel(n.ctx)
+	context.AfterFunc(n.ctx, n.paths.AddHearing(n.lastHeard))
+	context.AfterFunc(n.ctx, n.paths.AddIdle(n.closeIdle))
 	n.crew.Start(n.acceptLoop)
 	return n, nil
 }

@@ -14,16 +14,8 @@ const (
 	// maxDials limits the dials under way to one node. Further ones wait, where its gossip port would drop them.
 	maxDials = 64
 
-	// Package cluster allows 64 calls to leaves at once, and then one in 50 ms. Dials leave some to the mailbox.
-	leafBurst = 48
-	leafEvery = 60 * time.Millisecond
-
-	// leastPatience is the wait for a near node before another member or relay is tried beside it.
+	// leastPatience is the wait for a near node before another member is tried beside it.
 	leastPatience = 250 * time.Millisecond
-
-	// directPatience is the wait before relays are tried. A connection keeps its way for life, so this outlasts
-	// the second after which a lost SYN is repeated.
-	directPatience = 1500 * time.Millisecond
 
 	avoidTime    = 5 * time.Second // for a member that was passed over
 	rememberTime = time.Minute     // for all else
@@ -41,9 +33,7 @@ type peer struct {
 	dialers int           // that have a turn or wait for one
 	used    time.Time
 
-	paced   time.Time            // when the dials to a leaf have been paid off
 	took    time.Duration        // by the latest dial that succeeded
-	relayed bool                 // that dial needed a relay
 	avoided map[string]time.Time // until when, by listener
 }
 
@@ -69,9 +59,9 @@ func (p *peers) use(node string) *peer {
 // errUnneeded ends the dial for a request that has ended, or has got another connection.
 var errUnneeded = errors.New("the request needs no connection any more")
 
-// awaitTurn waits until another dial to node may begin. pacer is the result of Network.pacerFor.
+// awaitTurn waits until another dial to node may begin.
 // It gives up with errUnneeded when unneeded, which may be nil, is closed.
-func (p *peers) awaitTurn(ctx context.Context, node, pacer string, unneeded <-chan struct{}) (done func(), _ error) {
+func (p *peers) awaitTurn(ctx context.Context, node string, unneeded <-chan struct{}) (done func(), _ error) {
 	p.mu.Lock()
 	e := p.use(node)
 	e.dialers++
@@ -90,34 +80,10 @@ func (p *peers) awaitTurn(ctx context.Context, node, pacer string, unneeded <-ch
 		leave()
 		return nil, await.Cause(ctx)
 	}
-	done = func() {
+	return func() {
 		<-e.turns
 		leave()
-	}
-	if pacer != "" && !await.Sleep(ctx, p.pace(pacer)) {
-		p.refund(pacer)
-		done()
-		return nil, await.Cause(ctx)
-	}
-	return done, nil
-}
-
-// pace books a dial to a leaf, and returns how long it has to wait.
-func (p *peers) pace(pacer string) time.Duration {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	e := p.use(pacer)
-	debt := max(0, time.Until(e.paced)) + leafEvery
-	e.paced = time.Now().Add(debt)
-	return max(0, debt-leafBurst*leafEvery)
-}
-
-// refund undoes pace for a dial that has given up before its call.
-func (p *peers) refund(pacer string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	e := p.use(pacer)
-	e.paced = e.paced.Add(-leafEvery)
+	}, nil
 }
 
 // noteConnected records a dial that has succeeded: how long it took, and how long its handshake.
@@ -125,7 +91,7 @@ func (p *peers) noteConnected(node string, relayed bool, took, handshake time.Du
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	e := p.use(node)
-	e.took, e.relayed = took, relayed
+	e.took = took
 	if relayed {
 		e.took = 3 * handshake // without the wait for the direct way
 	}
@@ -139,20 +105,6 @@ func (p *peers) patience(node string) time.Duration {
 		return max(leastPatience, 2*e.took)
 	}
 	return leastPatience
-}
-
-// patienceForDirect returns how long the direct way to node is tried alone.
-func (p *peers) patienceForDirect(node string) time.Duration {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	switch e := p.byName[node]; {
-	case e == nil:
-		return directPatience
-	case e.relayed:
-		return e.took // a direct way that works again should win
-	default:
-		return max(directPatience, 2*e.took)
-	}
 }
 
 // avoid makes node come last among the members that have listener, for a while.

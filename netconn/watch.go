@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/sp"
 )
 
 // A connection has no heartbeat, since all its bytes are the programs'. The member list stands in for one.
@@ -14,7 +13,7 @@ import (
 // watchInterval is the time between two checks of all connections.
 const watchInterval = time.Second
 
-// life is what watch knows about the instance at the other end of a Conn. Only watch uses it after the handshake.
+// life is what watch knows about the instance at the other end of a Conn. Only watch changes it after the handshake.
 type life struct {
 	instance uint64
 
@@ -22,8 +21,8 @@ type life struct {
 	// Other instances of the name then say nothing about this one.
 	wasListed bool
 
-	received, acknowledged uint64    // at the last check
-	silentSince            time.Time // the instance is not listed as alive, and no bytes have moved; zero: not so
+	moved       time.Time // the result of lastMoved at the last check
+	silentSince time.Time // the instance is not listed as alive, and no bytes have moved; zero: not so
 }
 
 // watch ends the connections whose peers are gone or no longer trusted. It runs while there are connections,
@@ -56,11 +55,15 @@ func (n *Network) stopWatchingIfEmpty() bool {
 
 func (n *Network) checkLives() {
 	members := make(map[string]cluster.Member)
+	isLeaf := n.node.IsLeaf(n.node.Name())
 	for _, c := range n.allConns() {
 		member, known := members[c.remote.Node]
 		if !known {
 			member, _ = n.node.Member(c.remote.Node)
 			members[c.remote.Node] = member
+		}
+		if isLeaf || member.Leaf {
+			c.lastMoved() // for lastHeard, which the cluster asks when the homes are gone
 		}
 		if err := c.checkLife(member); err != nil {
 			c.lose(err)
@@ -91,21 +94,11 @@ func (c *Conn) checkLife(member cluster.Member) error {
 		l.silentSince = time.Time{}
 		return nil
 	}
-	if c.hasMoved() || l.silentSince.IsZero() {
-		l.silentSince = time.Now()
+	if moved := c.lastMoved(); moved.After(l.moved) || l.silentSince.IsZero() {
+		l.moved, l.silentSince = moved, time.Now()
 	}
 	if limit := c.network.cfg.LostAfter; time.Since(l.silentSince) >= limit {
 		return fmt.Errorf("%w, and nothing has moved for %v", gone, limit)
 	}
 	return nil
-}
-
-// hasMoved reports whether the peer has shown life since the last call. Acknowledgements count only while more bytes
-// wait for them, since the kernel of a frozen process acknowledges too.
-func (c *Conn) hasMoved() bool {
-	l := &c.life
-	received, progress := c.received.Load(), sp.ProgressOf(c.socket)
-	moved := received != l.received || progress.Acknowledged != l.acknowledged && progress.Pending > 0
-	l.received, l.acknowledged = received, progress.Acknowledged
-	return moved
 }

@@ -74,22 +74,7 @@ func TestRelayOff(t *testing.T) {
 		serveEcho(t, b, "echo")
 		c.CutLink("a", "b")
 		_, err := a.Dial(t.Context(), "b", "echo")
-		wantError(t, err, nil, "dial echo of b", "no answer within 10s", "via m: relaying is turned off")
-	})
-}
-
-func TestRelayedConnectionsLeaveRoomForMessages(t *testing.T) {
-	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
-		a, b, _ := start(c, "a"), start(c, "b"), start(c, "m")
-		serveEcho(t, b, "echo")
-		c.CutLink("a", "b")
-		for range 32 {
-			dial(t, a, "b", "echo")
-		}
-		_, err := a.Dial(t.Context(), "b", "echo")
-		wantError(t, err, nil, "via m", "32 of them for a")
-		_, err = a.Mail.Ping(t.Context(), "b")
-		must(t, err)
+		wantError(t, err, nil, "dial echo of b", "no answer within 10s", "via m: ", "turn its relaying on")
 	})
 }
 

@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"iter"
 	"log/slog"
 	"net"
 	"time"
@@ -159,9 +160,10 @@ type Config struct {
 	followed string // the name that a dialer looks for
 }
 
-// A simulation is outside of this package.
+// Simulations and the mailbox are outside of this package.
 func init() {
 	underlay.SP = func(config any, network underlay.Network) { config.(*Config).network = network }
+	underlay.Sessions = func(socket any) iter.Seq2[any, time.Time] { return socket.(*Socket).sessions }
 }
 
 // normalized checks cfg and fills in the defaults.

@@ -41,6 +41,15 @@ func (in *Inbound) Session() *atomic.Value {
 	return &in.run.link.session
 }
 
+// sessions is underlay.Sessions.
+func (s *Socket) sessions(yield func(any, time.Time) bool) {
+	for _, l := range s.snapshot() {
+		if !l.pipe.hasEnded() && !yield(l.session.Load(), l.in.LastRead()) {
+			return
+		}
+	}
+}
+
 // Next replaces Body by the Puller's next message, if that has arrived, is small and begins with
 // head. The handler must then handle it. After false, Body is unchanged.
 //

@@ -79,8 +79,12 @@ const maxRoundTrip = 5 * time.Second
 
 // roundTripOf returns the round trip of a new connection. took is how long its dial took, or 0.
 func roundTripOf(conn net.Conn, took time.Duration) time.Duration {
-	if progress, known := tcp.Progress(conn); known && progress.RoundTrip > 0 {
+	switch progress, known := tcp.Progress(conn); {
+	case known && progress.RoundTrip > 0:
 		took = progress.RoundTrip
+	case progress.RoundTrip > 0:
+		// Only the leg beyond a third node is known, and the dial has waited for the direct way first.
+		took = min(took, 2*progress.RoundTrip)
 	}
 	return min(took, maxRoundTrip)
 }

@@ -130,10 +130,8 @@ func (m *Messenger) attempt(c *call, env *codec.Envelope) (reply []byte, failure
 		return nil, failure, classOf(failure, env.To)
 	}
 	defer l.Release()
-	if l.Via != "" {
-		c.step("relay", l.Via, nil)
-	} else {
-		c.step("connect", l.Endpoint.URL, nil)
+	if c.options.trace != nil {
+		c.traceWay(l)
 	}
 	return m.exchangeOn(c, l, env)
 }
@@ -200,7 +198,7 @@ func (m *Messenger) exchangeOn(c *call, l *peer.Link, env *codec.Envelope) ([]by
 		x.Reply = c.ack[:0]
 	}
 	var unseen time.Duration
-	if l.Via != "" || l.Spliced {
+	if l.Spliced {
 		unseen = l.EnterRelay(len(env.Body))
 		defer l.LeaveRelay(len(env.Body))
 	}

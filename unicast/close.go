@@ -68,13 +68,12 @@ func (m *Messenger) shutdown(ctx context.Context, plan stopping.Plan) error {
 
 	// Pushes depend on no other step, so nothing that is stuck takes their time.
 	var pulled stopping.Unhandled
-	var pulling, relaying sync.WaitGroup
+	var pulling sync.WaitGroup
 	pulling.Go(func() {
 		m.withdrawAllButCalls()
 		pulled = m.shutdownPullers(ctx, plan.CountTime)
 		m.hasPulled.Store(true)
 	})
-	relaying.Go(func() { m.pool.DrainPushSplices(ctx) })
 
 	// Peers must find this node for these two.
 	var lingering sync.WaitGroup
@@ -90,8 +89,6 @@ func (m *Messenger) shutdown(ctx context.Context, plan stopping.Plan) error {
 	if rep := m.listeners[ServiceRep]; rep != nil {
 		rep.LetGo(ctx)
 	}
-	relaying.Wait()
-	m.pool.CloseSplices()
 	left.replies = m.shutdownRepliers(ctx) - max(left.handlers-waiting, 0)
 	pulling.Wait()
 	m.handedOff.wait(ctx)
@@ -260,6 +257,9 @@ func (m *Messenger) startClose() {
 		m.crew.Dismiss()
 		go func() {
 			defer close(m.done)
+			for _, leave := range m.leavePaths {
+				leave()
+			}
 			var wg sync.WaitGroup
 			wg.Go(m.withdraw)
 			wg.Go(m.pool.Close)

@@ -72,7 +72,7 @@ type Config struct {
 	// None of them gets more than what is still free, so slow peers leave room for the others. Default 512 MiB.
 	MemoryBytes int
 
-	// Relay says whether this node uses relays and serves as one. Default RelayOn.
+	// Relay says whether this node uses relays and serves as one, for all its traffic. Default RelayOn.
 	Relay Relay
 
 	// StreamTimeout ends a stream whose peer is silent for this long, while none of its frames move. Default 30 s.

@@ -124,7 +124,8 @@
 // over when it works. [ReportVia] and [Message].Via name the relay, and [RelayOff] turns relaying off.
 //
 // With certificates, TLS runs from end to end, so the relay can only delay or cut the connection.
-// A node of the first release can be reached through a relay, but serves as none.
+// Relays are members of a cluster: a Messenger on another Directory has none. Nodes of earlier releases relay only
+// for each other, and what they relay to this node arrives.
 //
 // # For Parley's own packages
 //

@@ -1,12 +1,14 @@
 package unicast
 
-// Level1 configures a node that answers as the first release does: no headers, short frames or splices.
+import "github.com/parley-mesh/parley/internal/underlay"
+
+// Level1 configures a node that answers as the first release does: no headers or short frames.
 func Level1(cfg Config) Config {
 	cfg.level = 1
 	return cfg
 }
 
-// Level2 configures a node that answers as the second release does: no bulk connections, and splices in frames.
+// Level2 configures a node that answers as the second release does: no bulk connections.
 func Level2(cfg Config) Config {
 	cfg.level = 2
 	return cfg
@@ -24,3 +26,6 @@ func HandedOver(m *Messenger) uint64 {
 	defer m.unattended.mu.Unlock()
 	return m.unattended.handedOver
 }
+
+// NetworkOf returns the network that a simulation has given to cfg.
+func NetworkOf(cfg Config) underlay.Network { return cfg.network }

@@ -19,7 +19,6 @@ func TestFailureReachesTheCaller(t *testing.T) {
 		mux := unicast.NewMux()
 		there := w.listen(t, "node2", mux, unicast.Config{})
 		m := w.listen(t, "node1", mux, unicast.Config{})
-		cutOff := listen(t, &detour{directory: w.node("node3"), way: refusing}, nil, unicast.Config{})
 		mux.Func("bare", func(context.Context, unicast.Message) ([]byte, error) { return nil, want })
 		mux.Func("wrapped", func(context.Context, unicast.Message) ([]byte, error) {
 			return nil, fmt.Errorf("load: %w: %w", want, unicast.ErrBusy)
@@ -36,7 +35,7 @@ func TestFailureReachesTheCaller(t *testing.T) {
 				t.Errorf("%#v in %v", got, err)
 			}
 		}
-		for _, from := range []*unicast.Messenger{m, there, cutOff} {
+		for _, from := range []*unicast.Messenger{m, there} {
 			for _, topic := range []string{"bare", "bare", "wrapped", "nested"} { // the second is a repeat
 				check(wantFailure(t, from.Send(within(t), "node2", topic, nil, unicast.Key(topic)), unicast.Handled))
 			}

@@ -91,6 +91,7 @@ type Messenger struct {
 	crew         await.Crew                    // the Messenger's goroutines; the pool has a crew of its own
 	closing      sync.Once
 	withdrawn    await.Once
+	leavePaths   []func()      // undo joinPaths
 	advertised   []string      // services, that withdraw takes back
 	done         chan struct{} // closed when Close has finished
 }
@@ -132,8 +133,8 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 	m.log = cfg.Logger
 	m.quiet = quiet.New(cfg.Logger)
 	m.pool = peer.NewPool(peer.Config{
-		Directory: dir, SP: cfg.sp(), Overlay: m.overlay(), Network: cfg.network, Router: underlay.RouterOf(dir),
-		Relay: cfg.Relay == RelayOn, FitWindow: cfg.fitWindow,
+		Directory: dir, SP: cfg.sp(), Overlay: m.overlay(), Router: underlay.RouterOf(dir),
+		NoRelays: cfg.Relay == RelayOff && m.isSecondary(), HasStreams: m.streams.hasPeer, FitWindow: cfg.fitWindow,
 		MaxMessage: cfg.MaxMessage, InFlight: cfg.InFlight, MaxConnections: cfg.MaxConnections,
 		IdleTimeout: cfg.IdleTimeout, Heartbeat: cfg.Heartbeat, RestartWait: cfg.RestartWait,
 		NextID: m.nextID, NextPushID: m.nextPushID, CallNumbers: m.shared.callNumbers, Lost: m.counters.losses.lost,
@@ -160,6 +161,7 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 		}
 		m.crew.Start(m.cancelOrphans)
 	}
+	m.joinPaths()
 	for _, kind := range []peer.Kind{peer.Calls, peer.Pushes} {
 		m.crew.Start(func() { m.pool.Follow(m.ctx, kind) })
 	}
@@ -178,7 +180,7 @@ func (m *Messenger) listen() error {
 	cfg, overlay := m.cfg.sp().WithRouter(m.pool.Router, ""), m.overlay()
 	pull, _ := sp.NewPuller(m.onPush, cfg.WithOverlay(overlay)) // cfg has been checked
 	if m.cfg.level >= codec.LinksProtocol {
-		overlay.OnTunnel = m.onTunnel
+		overlay.OnTunnel = m.refuseTunnel
 	}
 	overlay.Intake = m.onIntake
 	rep, _ := sp.NewReplier(m.onRequest, cfg.WithOverlay(overlay))

@@ -3,7 +3,6 @@ package unicast
 import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/meter"
-	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
 // timings are the durations of users' calls and handlers, by codec.Kind.
@@ -32,6 +31,10 @@ func (m *Messenger) Usage() []meter.Limit {
 		s := e.Stats()
 		incoming, handshakes = max(incoming, s.Pipes), max(handshakes, s.Pending)
 	}
+	var relayed, maxRelayed int
+	if paths := m.pool.Paths; paths != nil {
+		relayed, maxRelayed = paths.RelayLoad()
+	}
 	_, accepted := m.accepted.queued()
 	m.streams.mu.Lock()
 	streams, windows := len(m.streams.live), m.streams.granted
@@ -40,7 +43,7 @@ func (m *Messenger) Usage() []meter.Limit {
 		meter.Bytes("memory_bytes", m.budget.Used(), m.budget.Limit(), "Config.Mail.MemoryBytes"),
 		meter.Count("outgoing_connections", u.Connections, m.cfg.MaxConnections, "Config.Mail.MaxConnections"),
 		meter.Count("incoming_connections", incoming, maxIncoming, ""),
-		meter.Count("relayed_connections", u.Splices, peer.MaxSplices, ""),
+		meter.Count("relayed_connections", relayed, maxRelayed, ""),
 		meter.Count("handshakes", handshakes, maxHandshakes, ""),
 		meter.Count("calls_per_peer", min(u.MostCalls, m.cfg.InFlight), m.cfg.InFlight, "Config.Mail.InFlight"),
 		meter.Bytes("push_queue_bytes", u.MostBytes, m.cfg.QueueBytes, "Config.Mail.QueueBytes"),

@@ -30,10 +30,13 @@ func (m *Messenger) receiveCall(ctx context.Context, s *session, in *sp.Inbound)
 	}
 	r, rules := codec.Reply{ID: env.ID}, m.rules()
 	r.Status, r.Text = m.prove(&env, in)
+	if r.Status == codec.StatusOK {
+		s.noteSender(&env)
+	}
 	switch {
 	case r.Status != codec.StatusOK:
 	case m.isControl(&env):
-		r.Status, r.Text, r.Body = m.onControl(ctx, s, &env, in)
+		r.Status, r.Text, r.Body = m.onControl(s, &env, in)
 	default:
 		m.noteRelay(s, in)
 		if m.hasStarter.Load() {
@@ -194,8 +197,8 @@ func (m *Messenger) isControl(env *codec.Envelope) bool {
 	return false
 }
 
-// onControl answers a hello, a question about pushes, or a frame of a splice. ctx is that of the connection.
-func (m *Messenger) onControl(ctx context.Context, s *session, env *codec.Envelope, in *sp.Inbound) (_ codec.Status, text string, body []byte) {
+// onControl answers a hello, a question about pushes, or a request to relay.
+func (m *Messenger) onControl(s *session, env *codec.Envelope, in *sp.Inbound) (_ codec.Status, text string, body []byte) {
 	switch env.Topic {
 	case peer.HelloTopic:
 		s.hello(env, in)
@@ -203,5 +206,5 @@ func (m *Messenger) onControl(ctx context.Context, s *session, env *codec.Envelo
 	case series.Topic:
 		return codec.StatusOK, "", m.order.confirmation(env)
 	}
-	return m.onSplice(ctx, s, env, in)
+	return m.refuseSplice()
 }

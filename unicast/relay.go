@@ -2,23 +2,32 @@ package unicast
 
 import (
 	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
 	"net"
+	"net/netip"
+	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// This file has what a relay and the receiver behind it do. The sender's side is in package peer.
+// The node's dialer finds relays and serves as one. A mailbox only marks the messages that came through a relay,
+// and refuses the nodes of earlier releases that ask it to be theirs.
 
 // Relays returns the few nodes that are most likely to reach node; none with RelayOff.
 //
 // Deprecated:
 // It is for Parley's own packages. Use Dial of a parley.Node, which finds a relay by itself.
 func (m *Messenger) Relays(node string) []string {
-	if m.cfg.Relay != RelayOn {
+	if m.cfg.Relay != RelayOn || m.pool.Paths == nil {
 		return nil
 	}
-	return m.pool.Relays(node)
+	return m.pool.Paths.Relays(node)
 }
 
 // DialThrough has relay connect to the listeners of an instance of node, and returns the bare connection.
@@ -26,45 +35,65 @@ func (m *Messenger) Relays(node string) []string {
 // Deprecated:
 // It is for Parley's own packages. Use Dial of a parley.Node, which finds a relay by itself.
 func (m *Messenger) DialThrough(ctx context.Context, relay, node string, instance uint64) (net.Conn, error) {
-	return m.pool.SpliceListeners(ctx, relay, node, instance)
+	if m.pool.Paths == nil {
+		return nil, fmt.Errorf("unicast: dial %s through %s: only the nodes of a cluster have relays: %w", node, relay, errors.ErrUnsupported)
+	}
+	ep, err := m.dir.Lookup(node, ServiceRep)
+	if err != nil {
+		return nil, err
+	}
+	if ep.Instance != instance {
+		return nil, peer.ErrReplaced
+	}
+	mailbox, err := netip.ParseAddrPort(ep.HostPort())
+	if err != nil {
+		return nil, err
+	}
+	listeners := netip.AddrPortFrom(mailbox.Addr(), underlay.PortConnections)
+	return m.pool.Paths.DialWith(ctx, node, "", listeners.String(), underlay.DialOptions{Via: relay})
 }
 
-// onTunnel takes a connection that a node wants spliced. After one request to splice it carries bare bytes.
-func (m *Messenger) onTunnel(t *sp.Tunnel) {
+// refuseSplice is the answer to an earlier release's request to relay. That node then asks another.
+func (m *Messenger) refuseSplice() (_ codec.Status, text string, body []byte) {
+	m.counters.relayRefused.Add(1)
+	return codec.StatusHandlerError, "it relays only for nodes of its own release or later (upgrade this node)", nil
+}
+
+// tunnelTime is how long a tunnel may take to bring its request.
+const tunnelTime = 10 * time.Second
+
+// refuseTunnel answers the request to relay that a tunnel begins with, and closes it.
+func (m *Messenger) refuseTunnel(t *sp.Tunnel) {
 	started := m.crew.Start(func() {
-		ctx, cancel := context.WithCancel(m.ctx)
+		ctx, cancel := context.WithTimeout(m.ctx, tunnelTime)
 		defer cancel()
 		defer t.Close()
 		defer context.AfterFunc(ctx, func() { t.Close() })()
-		var s session
-		m.pool.ServeTunnel(t, &s.splice, func(request []byte) []byte {
-			return m.receiveCall(ctx, &s, &sp.Inbound{Body: request, Remote: t.RemoteAddr(), Peer: t.Peer, Node: t.Node})
-		})
+		var size uint16
+		if binary.Read(t, binary.BigEndian, &size) != nil {
+			return
+		}
+		request, _ := io.ReadAll(io.LimitReader(t, int64(size))) // whatever it is, the answer is the same
+		var reply codec.Reply
+		reply.ID, _ = codec.EnvelopeID(request)
+		reply.Status, reply.Text, _ = m.refuseSplice()
+		frame, _ := reply.Append(nil)
+		_, _ = t.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(frame))), frame...))
 	})
 	if !started {
 		t.Close()
 	}
 }
 
-// onSplice answers a frame of a splice. ctx is that of the connection.
-func (m *Messenger) onSplice(ctx context.Context, s *session, env *codec.Envelope, in *sp.Inbound) (_ codec.Status, text string, body []byte) {
-	f, err := codec.ParseSpliceFrame(env.Body)
-	if err != nil {
-		m.countUnread(in.Remote, err)
-		return codec.StatusMalformed, err.Error(), nil
+// relayStats joins the counts of the mailbox with those of the node's dialer.
+func (m *Messenger) relayStats() RelayStats {
+	c := &m.counters
+	s := RelayStats{Sent: c.relayed.Load(), Arrived: c.relayArrived.Load()}
+	if paths := m.pool.Paths; paths != nil {
+		s.PassedOn, s.Refused = paths.RelayCounts()
 	}
-	in.Detach()
-	body, err = m.pool.ServeSplice(ctx, &s.splice, env.From, f)
-	if err != nil {
-		if f.Opens() {
-			m.counters.relayRefused.Add(1)
-		}
-		return codec.StatusHandlerError, reason(err), nil
-	}
-	if f.Opens() {
-		m.counters.relayPassedOn.Add(1)
-	}
-	return codec.StatusOK, "", body
+	s.Refused += c.relayRefused.Load()
+	return s
 }
 
 // passedOn is the address of a connection that a relay splices.

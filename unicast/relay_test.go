@@ -3,151 +3,129 @@ package unicast_test
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
+	"net"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// detour is a directory of a node that has another way to node2 than the others.
-type detour struct {
-	*directory
-	mu  sync.Mutex
-	way string // host:port, for requests
+// inCluster runs test on real nodes in simulated time, once without identities and once with them.
+func inCluster(t *testing.T, test func(*testing.T, *parleytest.Cluster)) {
+	t.Run("plain", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) { test(t, parleytest.New(t)) })
+	})
+	t.Run("secured", func(t *testing.T) { inSecuredCluster(t, test) })
 }
 
-func (d *detour) Lookup(node, service string) (codec.Endpoint, error) {
-	ep, err := d.directory.Lookup(node, service)
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if err == nil && node == "node2" && service == unicast.ServiceRep && d.way != "" {
-		scheme, _, _ := strings.Cut(ep.URL, "://")
-		ep.URL = scheme + "://" + d.way
+func inSecuredCluster(t *testing.T, test func(*testing.T, *parleytest.Cluster)) {
+	synctest.Test(t, func(t *testing.T) { test(t, parleytest.NewSecured(t)) })
+}
+
+func member(c *parleytest.Cluster, name string, h unicast.Handler) *unicast.Messenger {
+	return c.Start(parley.Config{Name: name, Handler: h}).Mail
+}
+
+// triangle starts node1, node2 with h, and node3.
+func triangle(c *parleytest.Cluster, h unicast.Handler) (here, there, third *unicast.Messenger) {
+	return member(c, "node1", echo), member(c, "node2", h), member(c, "node3", deaf)
+}
+
+// startBystander starts a node that relays nothing, and whose probes keep the others listed as alive.
+func startBystander(c *parleytest.Cluster) *unicast.Messenger {
+	return c.Start(parley.Config{Name: "off", Handler: echo, Mail: unicast.Config{Relay: unicast.RelayOff}}).Mail
+}
+
+// relayTo sends a message, and returns its relay.
+func relayTo(t *testing.T, m *unicast.Messenger, node string) (via string) {
+	t.Helper()
+	if err := m.Send(t.Context(), node, "", nil, unicast.ReportVia(&via)); err != nil {
+		t.Fatal(err)
 	}
-	return ep, err
+	return via
 }
 
-// refusing is an address at which connections are refused. Nobody is given its port, as
-// may be one that was closed just now.
-const refusing = "127.0.0.1:1"
-
-// noted is a Handler that notes what came, and answers with the body.
-func noted(came chan unicast.Message) unicast.Handler {
-	return on(func(_ context.Context, m unicast.Message) ([]byte, error) {
-		came <- m
-		if m.Topic == "fail" {
-			return nil, errors.New("out of paper")
+// What cannot go directly goes through a third node, and directly again once that works.
+func TestRelay(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
+		came := make(chan unicast.Message, 100)
+		m, there, third := triangle(c, noted(came))
+		signed := c.Node("node1").Cluster.Identity() != nil
+		c.CutLink("node1", "node2")
+		via := "?"
+		if err := m.Send(within(t), "node2", "", nil, unicast.ReportVia(&via)); err != nil || via != "node3" {
+			t.Errorf("send: %v, via %q", err, via)
 		}
-		return m.Body, nil
+		testwait.Receive(t, "it arrives", came)
+		via = "?"
+		if _, err := m.Ping(within(t), "node2", unicast.ReportVia(&via)); err != nil || via != "node3" {
+			t.Errorf("ping: %v, via %q", err, via)
+		}
+		big := bytes.Repeat([]byte("x"), 1<<20)
+		for _, body := range [][]byte{nil, []byte("hello"), big} {
+			via = "?"
+			reply, err := m.Request(within(t), "node2", "orders", body, unicast.ReportVia(&via))
+			if err != nil || !bytes.Equal(reply, body) || via != "node3" {
+				t.Errorf("%d bytes: %d bytes, %v, via %q", len(body), len(reply), err, via)
+			}
+			got := testwait.Receive(t, "it arrives", came)
+			if got.From != "node1" || got.Via != "node3" || got.Topic != "orders" || got.Kind != codec.KindRequest || got.Remote == nil || got.Proven != signed {
+				t.Errorf("%+v", got)
+			}
+		}
+		if err := m.Send(within(t), "node2", "", nil, unicast.Accepted, unicast.Key("k"), unicast.TTL(time.Hour)); err != nil {
+			t.Error(err)
+		}
+		if got := testwait.Receive(t, "it arrives", came); got.Expires.IsZero() || got.Via != "node3" || got.Topic != "" {
+			t.Errorf("%+v", got)
+		}
+		e := wantFailure(t, m.Send(within(t), "node2", "fail", nil), unicast.Handled)
+		if remote, ok := errors.AsType[*unicast.RemoteError](e); !ok || remote.Text != "out of paper" || !strings.Contains(e.Error(), "via node3") {
+			t.Errorf("error is %v", e)
+		}
+		if s := m.Stats().Relay; s.Sent != 7 || s.Arrived+s.PassedOn+s.Refused != 0 {
+			t.Errorf("here: %+v", s)
+		}
+		if s := third.Stats().Relay; s.PassedOn == 0 || s.Sent+s.Arrived+s.Refused != 0 {
+			t.Errorf("in between: %+v", s)
+		}
+		if s := there.Stats(); s.Relay.Arrived != 7 || s.Send.Received != 3 || s.Ping.Received == 0 {
+			t.Errorf("there: %+v", s)
+		}
+
+		c.Heal()
+		time.Sleep(5 * time.Second)
+		if via := relayTo(t, m, "node2"); via != "" {
+			t.Errorf("still via %s", via)
+		}
 	})
 }
 
-// TestRelay: what cannot go directly goes through a third node, with all that belongs
-// to it, and directly again as soon as that can be.
-func TestRelay(t *testing.T) {
-	for _, name := range []string{"refused", "mute", "refused, signed", "mute, signed"} {
-		runSimulated(t, name, func(t *testing.T) {
-			secured, signed := newSecured(t), strings.HasSuffix(name, "signed")
-			w, node := secured.world, secured.world.node
-			if signed {
-				node = func(name string) *directory { return secured.node(t, name) }
-			}
-			came := make(chan unicast.Message, 100)
-			there := listen(t, node("node2"), noted(came), unicast.Config{})
-			third := listen(t, node("node3"), deaf, unicast.Config{})
-			way := newProxy(t, tcp(w.url("node2", unicast.ServiceRep)))
-			way.pause()
-			dir := &detour{directory: node("node1"), way: way.addr}
-			if strings.HasPrefix(name, "refused") {
-				dir.way = refusing
-			}
-			m := listen(t, dir, echo, unicast.Config{})
-			via := "?"
-			if err := m.Send(within(t), "node2", "", nil, unicast.ReportVia(&via)); err != nil || via != "node3" {
-				t.Errorf("send: %v, via %q", err, via)
-			}
-			testwait.Receive(t, "it arrives", came)
-			via = "?"
-			if _, err := m.Ping(within(t), "node2", unicast.ReportVia(&via)); err != nil || via != "node3" {
-				t.Errorf("ping: %v, via %q", err, via)
-			}
-			big := bytes.Repeat([]byte("x"), 1<<20)
-			for _, body := range [][]byte{nil, []byte("hello"), big} {
-				via = "?"
-				reply, err := m.Request(within(t), "node2", "orders", body, unicast.ReportVia(&via))
-				if err != nil || !bytes.Equal(reply, body) || via != "node3" {
-					t.Errorf("%d bytes: %d bytes, %v, via %q", len(body), len(reply), err, via)
-				}
-				got := testwait.Receive(t, "it arrives", came)
-				if got.From != "node1" || got.Via != "node3" || got.Topic != "orders" || got.Kind != codec.KindRequest || got.Remote == nil || got.Proven != signed {
-					t.Errorf("%+v", got)
-				}
-			}
-			if err := m.Send(within(t), "node2", "", nil, unicast.Accepted, unicast.Key("k"), unicast.TTL(time.Hour)); err != nil {
-				t.Error(err)
-			}
-			if got := testwait.Receive(t, "it arrives", came); got.Expires.IsZero() || got.Via != "node3" || got.Topic != "" {
-				t.Errorf("%+v", got)
-			}
-			e := wantFailure(t, m.Send(within(t), "node2", "fail", nil), unicast.Handled)
-			if remote, ok := errors.AsType[*unicast.RemoteError](e); !ok || remote.Text != "out of paper" || !strings.Contains(e.Error(), "via node3") {
-				t.Errorf("error is %v", e)
-			}
-			if s := m.Stats().Relay; s.Sent != 7 || s.Arrived+s.PassedOn+s.Refused != 0 {
-				t.Errorf("here: %+v", s)
-			}
-			if s := third.Stats().Relay; s.PassedOn == 0 || s.Sent+s.Arrived+s.Refused != 0 {
-				t.Errorf("in between: %+v", s)
-			}
-			if s := there.Stats(); s.Relay.Arrived != 7 || s.Send.Received != 3 || s.Ping.Received == 0 {
-				t.Errorf("there: %+v", s)
-			}
-
-			if strings.HasPrefix(name, "refused") {
-				dir.mu.Lock()
-				dir.way = way.addr
-				dir.mu.Unlock()
-			}
-			way.resume()
-			testwait.For(t, "it goes directly", func() bool {
-				via = "?"
-				if err := m.Send(within(t), "node2", "", nil, unicast.ReportVia(&via)); err != nil {
-					t.Fatal(err)
-				}
-				return via == ""
-			})
-		})
-	}
-}
-
-// deaf handles nothing.
-var deaf = on(func(context.Context, unicast.Message) ([]byte, error) { return nil, unicast.ErrNoListener })
-
-// TestRelayOfWhatWasUnderWay: a call whose peer is cut off goes on through another
-// node, and is handled once.
+// A call whose peer is cut off goes on through another node, and is handled once.
 func TestRelayOfWhatWasUnderWay(t *testing.T) {
-	simulated(t, func(t *testing.T) {
-		w := newWorld()
+	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
 		h := newBlock()
-		w.listen(t, "node2", h, unicast.Config{})
-		w.listen(t, "node3", echo, unicast.Config{})
-		way := newProxy(t, tcp(w.url("node2", unicast.ServiceRep)))
-		m := listen(t, &detour{directory: w.node("node1"), way: way.addr}, nil, unicast.Config{Heartbeat: beat})
+		m, _, _ := triangle(c, h)
 		result := make(chan error, 1)
 		via := "?"
-		go func() {
-			_, err := m.Request(within(t), "node2", "", nil, unicast.ReportVia(&via))
-			result <- err
-		}()
+		go func() { result <- m.Send(t.Context(), "node2", "", nil, unicast.ReportVia(&via)) }()
 		testwait.Receive(t, "it arrives", h.arrived)
-		way.pause()
-		testwait.For(t, "the peer does not answer", func() bool { return m.Stats().Unresponsive == 1 })
+		c.CutLink("node1", "node2")
 		close(h.let)
 		if err := testwait.Receive(t, "the reply", result); err != nil || via != "node3" {
 			t.Errorf("%v, via %q", err, via)
@@ -158,89 +136,333 @@ func TestRelayOfWhatWasUnderWay(t *testing.T) {
 	})
 }
 
-// TestRelayIsLost: what becomes of a message whose relay goes while it is handled.
+// The relay dies while the message is handled.
 func TestRelayIsLost(t *testing.T) {
-	for _, found := range []bool{true, false} {
-		runSimulated(t, fmt.Sprintf("another way: %v", found), func(t *testing.T) {
-			w := newWorld()
-			h := newBlock()
-			w.listen(t, "node2", h, unicast.Config{})
-			third := w.listen(t, "node3", echo, unicast.Config{})
-			m := listen(t, &detour{directory: w.node("node1"), way: refusing}, nil, unicast.Config{})
-			ctx, cancel := context.WithCancel(within(t))
-			defer cancel()
-			result := make(chan error, 1)
-			go func() { result <- m.Send(ctx, "node2", "", nil) }()
-			testwait.Receive(t, "it arrives", h.arrived)
-			third.Close()
-			if !found {
-				testwait.For(t, "it is tried again", func() bool { return m.Stats().Send.Retried > 0 })
-				cancel()
-				wantFailure(t, testwait.Receive(t, "the call ends", result), unicast.Unknown, context.Canceled)
-				return
-			}
-			w.listen(t, "node4", echo, unicast.Config{})
-			close(h.let)
-			if err := testwait.Receive(t, "the call ends", result); err != nil {
-				t.Error(err)
-			}
-			if n := len(h.arrived); n != 0 {
-				t.Errorf("it was handled %d times more", n)
-			}
+	for name, replaced := range map[string]bool{"another takes over": true, "it was the only one": false} {
+		t.Run(name, func(t *testing.T) {
+			inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
+				h := newBlock()
+				m, _, _ := triangle(c, h)
+				c.CutLink("node1", "node2")
+				result := make(chan error, 1)
+				go func() { result <- m.Send(t.Context(), "node2", "", nil) }()
+				testwait.Receive(t, "it arrives", h.arrived)
+				if replaced {
+					member(c, "node4", deaf)
+				}
+				c.Kill("node3")
+				close(h.let)
+				err := testwait.Receive(t, "the call ends", result)
+				if !replaced {
+					wantFailure(t, err, unicast.Unknown)
+				} else if err != nil || len(h.arrived) != 0 {
+					t.Errorf("%v, and it was handled %d times more", err, len(h.arrived))
+				}
+			})
 		})
 	}
 }
 
-// TestNoRelayHelps: neither those that cannot reach the node either nor those that do
-// not take part; and a relay asks nobody else.
+// One relay does not reach the node either, and asks nobody else. The other does not take part.
 func TestNoRelayHelps(t *testing.T) {
-	simulated(t, func(t *testing.T) {
-		w := newWorld()
-		w.listen(t, "node2", echo, unicast.Config{})
-		var others []*unicast.Messenger
-		for i := range 3 {
-			dir := &detour{directory: w.node(fmt.Sprint("blind", i)), way: refusing}
-			others = append(others, listen(t, dir, echo, unicast.Config{}))
+	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
+		m, there, blind := triangle(c, echo)
+		off := startBystander(c)
+		c.CutLink("node1", "node2")
+		c.CutLink("node3", "node2")
+		_, err := m.Ping(within(t), "node2")
+		if e := wantFailure(t, err, unicast.NotDelivered); !strings.Contains(e.Error(), "via ") {
+			t.Errorf("the error names no relay: %v", e)
 		}
-		w.listen(t, "off", echo, unicast.Config{Relay: unicast.RelayOff})
-		m := listen(t, &detour{directory: w.node("node1"), way: refusing}, nil, unicast.Config{})
-		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-		defer cancel()
-		wantFailure(t, m.Send(ctx, "node2", "", nil), unicast.NotDelivered, context.DeadlineExceeded)
-		_, err := m.Ping(within(t), "node2") // tells at once
-		wantFailure(t, err, unicast.NotDelivered)
-		refused := uint64(0)
-		for _, other := range others {
-			s := other.Stats()
-			if refused += s.Relay.Refused; s.Relay.Sent+s.Relay.PassedOn > 0 {
-				t.Errorf("in between: %+v", s.Relay)
+		wantFailure(t, m.Send(t.Context(), "node2", "", nil), unicast.NotDelivered, context.DeadlineExceeded)
+		for _, third := range []*unicast.Messenger{blind, off} {
+			if s := third.Stats().Relay; s.Refused == 0 || s.Sent+s.PassedOn > 0 {
+				t.Errorf("in between: %+v", s)
 			}
 		}
-		if s := m.Stats().Relay; refused == 0 || s != (unicast.RelayStats{}) {
-			t.Errorf("%d refused; here: %+v", refused, s)
-		}
-
-		// Who does not take part does not ask either, and takes what comes.
-		off := listen(t, &detour{directory: w.node("node5"), way: refusing}, nil, unicast.Config{Relay: unicast.RelayOff})
-		ctx, cancel = context.WithTimeout(t.Context(), 100*time.Millisecond)
-		defer cancel()
-		wantFailure(t, off.Send(ctx, "node2", "", nil), unicast.NotDelivered, context.DeadlineExceeded)
-		if off.Stats().Relay != (unicast.RelayStats{}) {
-			t.Errorf("off: %+v", off.Stats().Relay)
+		if s := there.Stats(); s.Send.Received > 0 {
+			t.Errorf("there: %+v", s.Send)
 		}
 	})
 }
 
-// TestRelayCannotDowngrade: a member that poses as the first release is sent no message to pass on.
-func TestRelayCannotDowngrade(t *testing.T) {
+func TestFailurePassesARelay(t *testing.T) {
+	inSecuredCluster(t, func(t *testing.T, c *parleytest.Cluster) {
+		want := &unicast.Failure{Code: "not_found", Text: "no order 7"}
+		m, _, _ := triangle(c, on(func(context.Context, unicast.Message) ([]byte, error) { return nil, want }))
+		c.CutLink("node1", "node2")
+		wantFailure(t, m.Send(t.Context(), "node2", "", nil), unicast.Handled, want)
+	})
+}
+
+func TestRelayOffAsksNobodyAndTakesWhatComes(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
+		m, _, _ := triangle(c, echo)
+		off := startBystander(c)
+		c.CutLink("off", "node1")
+		begun := time.Now()
+		wantFailure(t, off.Push(t.Context(), "node1", "", nil), unicast.NotDelivered)
+		if took := time.Since(begun); took > 2*time.Second || len(off.Relays("node1")) > 0 {
+			t.Errorf("the push failed after %v; relays: %v", took, off.Relays("node1"))
+		}
+		if relayTo(t, m, "off") == "" {
+			t.Error("it went directly")
+		}
+	})
+}
+
+// tap is a network that records the bytes which its node writes to dialed connections.
+type tap struct {
+	underlay.Network
+	mu   sync.Mutex
+	seen []byte
+}
+
+type tapped struct {
+	net.Conn
+	tap *tap
+}
+
+func (n *tap) DialContext(ctx context.Context, address string) (net.Conn, error) {
+	conn, err := n.Network.DialContext(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+	return tapped{conn, n}, nil
+}
+
+func (c tapped) Write(b []byte) (int, error) {
+	c.tap.mu.Lock()
+	c.tap.seen = append(c.tap.seen, b...)
+	c.tap.mu.Unlock()
+	return c.Conn.Write(b)
+}
+
+// Every kind of message passes a relay with its headers. With certificates the relay sees only ciphertext.
+func TestSplicedRelay(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
+		came, ended := make(chan unicast.Message, 5), make(chan error, 1)
+		mux := everyKind(came)
+		abandoned, abandon := context.WithCancel(within(t))
+		mux.Func("slow", func(ctx context.Context, _ unicast.Message) ([]byte, error) {
+			abandon()
+			<-ctx.Done()
+			ended <- ctx.Err()
+			return nil, nil
+		})
+		m := member(c, "node1", deaf)
+		member(c, "node2", mux)
+		wire := new(tap)
+		relay := memberOn(t, c, "node3", func(network underlay.Network) underlay.Network {
+			wire.Network = network
+			return wire
+		})
+		proven := c.Node("node1").Cluster.Identity() != nil
+		c.CutLink("node1", "node2")
+
+		ctx, h := traced(t)
+		body := bytes.Repeat([]byte("a secret "), 10_000)
+		if err := sendEveryKind(ctx, m, "node2", body); err != nil {
+			t.Fatal(err)
+		}
+		for range 5 {
+			got := testwait.Receive(t, "a message", came)
+			if got.Headers != h || !bytes.Equal(got.Body, body) || got.Topic != "stream" && (got.Via != "node3" || got.Proven != proven) {
+				t.Errorf("%s: via %q, proven %v, %v", got.Topic, got.Via, got.Proven, got.Headers)
+			}
+		}
+		wantFailure(t, m.Send(abandoned, "node2", "slow", nil), unicast.Unknown, context.Canceled)
+		if err := testwait.Receive(t, "the handler ends", ended); err != context.Canceled {
+			t.Errorf("the handler ended with %v", err)
+		}
+		c.Stop("node3")
+		if s := relay.Stats().Relay; s.PassedOn < 4 { // calls, large calls, frames, pushes
+			t.Errorf("%+v", s)
+		}
+		if readable := bytes.Contains(wire.seen, []byte("a secret")); readable == proven || len(wire.seen) < 5*len(body) {
+			t.Errorf("the relay forwarded %d bytes, readable: %v", len(wire.seen), readable)
+		}
+	})
+}
+
+// memberOn starts a node whose dialer has the network that wrap returns.
+func memberOn(t *testing.T, c *parleytest.Cluster, name string, wrap func(underlay.Network) underlay.Network) *unicast.Messenger {
+	cfg := c.Config(parley.Config{Name: name, Handler: deaf})
+	underlay.Cluster(&cfg.Cluster, wrap(unicast.NetworkOf(cfg.Mail)))
+	node, err := parley.Start(cfg)
+	if err == nil {
+		err = node.Join(t.Context())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Converge()
+	return node.Mail
+}
+
+// swallowing is a network on which the connections to one address are made, and then carry nothing.
+type swallowing struct {
+	underlay.Network
+	address string
+	on      atomic.Bool
+}
+
+type swallowed struct{ net.Conn }
+
+func (swallowed) Write(b []byte) (int, error) { return len(b), nil }
+
+func (n *swallowing) DialContext(ctx context.Context, address string) (net.Conn, error) {
+	conn, err := n.Network.DialContext(ctx, address)
+	if err == nil && address == n.address && n.on.Load() {
+		return swallowed{conn}, nil
+	}
+	return conn, err
+}
+
+func TestStalledHandshakeLeadsToARelay(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
+		member(c, "node2", echo)
+		member(c, "node3", deaf)
+		way := &swallowing{address: c.Node("node2").Addr()}
+		m := memberOn(t, c, "node1", func(network underlay.Network) underlay.Network {
+			way.Network = network
+			return way
+		})
+		way.on.Store(true)
+		if _, err := m.Ping(t.Context(), "node2"); err != nil { // it would give up after one failed dial
+			t.Fatal(err)
+		}
+		for range 20 {
+			time.Sleep(time.Second)
+			relayTo(t, m, "node2")
+		}
+		if s := m.Stats(); s.DialFailures != 1 {
+			t.Errorf("%d dials have failed", s.DialFailures)
+		}
+		way.on.Store(false)
+		for begun := time.Now(); relayTo(t, m, "node2") != ""; time.Sleep(time.Second) {
+			if time.Since(begun) > time.Minute {
+				t.Fatal("it keeps the relay")
+			}
+		}
+	})
+}
+
+func TestPushesLeaveTheRelayInOrder(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
+		const n = 800
+		came := make(chan unicast.Message, n)
+		m, _, _ := triangle(c, noted(came))
+		c.SetLink("node3", "node2", parleytest.Link{RoundTrip: 200 * time.Millisecond}) // direct pushes could overtake
+		c.CutLink("node1", "node2")
+		for i := range n {
+			push(t, m, "", fmt.Sprint(i))
+			time.Sleep(10 * time.Millisecond)
+			if i == 100 {
+				c.Heal()
+			}
+		}
+		for i := range n {
+			got := testwait.Receive(t, "a push", came)
+			if string(got.Body) != fmt.Sprint(i) || i < 100 && got.Via != "node3" || i == n-1 && got.Via != "" {
+				t.Fatalf("push %d is %s, via %q", i, got.Body, got.Via)
+			}
+		}
+	})
+}
+
+// Calls go directly, so their liveness checks say nothing about the relay of the pushes.
+func TestPushesLeaveASilentRelay(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
+		came := make(chan unicast.Message, 2)
+		member(c, "node2", noted(came))
+		member(c, "node3", deaf)
+		way := &swallowing{address: c.Node("node2").Addr()}
+		m := memberOn(t, c, "node1", func(network underlay.Network) underlay.Network {
+			way.Network = network
+			return way
+		})
+		relayTo(t, m, "node2")
+		<-came
+		way.on.Store(true)
+		push(t, m, "", "")
+		testwait.Receive(t, "the first push", came)
+		member(c, "node4", deaf)
+		c.CutLink("node3", "node2")
+		time.Sleep(6 * time.Second)
+		push(t, m, "", "")
+		if got := testwait.Receive(t, "the second push", came); got.Via != "node4" {
+			t.Errorf("via %q", got.Via)
+		}
+	})
+}
+
+func TestWaitForTheDirectWayIsNoRoundTrip(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
+		m, _, _ := triangle(c, echo)
+		c.CutLink("node1", "node2")
+		relayTo(t, m, "node2")
+		if trip := m.RoundTrip("node2"); trip == 0 || trip > 20*time.Millisecond {
+			t.Errorf("the round trip is %v", trip)
+		}
+	})
+}
+
+func TestDialThroughANamedRelay(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
+		m, _, _ := triangle(c, echo)
+		if relays := m.Relays("node2"); !slices.Equal(relays, []string{"node3"}) {
+			t.Errorf("the relays are %v", relays)
+		}
+		instance := c.Node("node2").Cluster.Instance()
+		conn, err := m.DialThrough(t.Context(), "node3", "node2", instance)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		if at := conn.RemoteAddr().String(); at != c.Node("node3").Addr() {
+			t.Errorf("it has dialed %s", at)
+		}
+		if _, err := m.DialThrough(t.Context(), "node3", "node2", instance+1); err == nil {
+			t.Error("it has reached another instance")
+		}
+	})
+}
+
+func TestEarlierReleaseIsRefusedAsARelay(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
-		w.listen(t, "node2", echo, unicast.Config{})
-		third := w.listen(t, "node3", echo, unicast.Level1(unicast.Config{}))
-		m := listen(t, &detour{directory: w.node("node1"), way: refusing}, nil, unicast.Config{})
-		wantFailure(t, m.Send(t.Context(), "node2", "", []byte("secret")), unicast.NotDelivered, context.DeadlineExceeded)
-		if s := third.Stats(); s.Ping.Received == 0 || s.Send.Received+s.Request.Received > 0 {
-			t.Errorf("want a hello, and no message: %+v", s)
+		third := w.listen(t, "node3", echo, unicast.Config{})
+		url, cfg := w.url("node3", unicast.ServiceRep), spConfig(t, sp.Config{})
+		env := codec.Envelope{Kind: codec.KindPing, ID: codec.NewID(1, 2), From: "node1", To: "node3", Topic: "$splice",
+			Body: codec.SpliceFrame{Op: codec.SpliceCalls, Data: []byte("node2")}.Append(nil)}
+		request, _ := env.Append(nil)
+		wantRefusal := func(frame []byte) {
+			t.Helper()
+			r, err := codec.ParseReply(frame, codec.MaxBody)
+			if err != nil || r.ID != env.ID || r.Status != codec.StatusHandlerError || !strings.Contains(r.Text, "upgrade") {
+				t.Errorf("%+v, %v", r, err)
+			}
+		}
+
+		conn, err := sp.DialRequestConn(within(t), url, cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		frame, _ := conn.Request(within(t), request)
+		wantRefusal(frame)
+
+		tunnel, err := sp.DialTunnel(within(t), url, cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer tunnel.Close()
+		tunnel.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(request))), request...))
+		frame, _ = io.ReadAll(tunnel)
+		wantRefusal(frame[2:])
+		if s := third.Stats().Relay; s.Refused != 2 {
+			t.Errorf("%+v", s)
 		}
 	})
 }

@@ -11,15 +11,14 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
-	"github.com/parley-mesh/parley/unicast/internal/peer"
 	"github.com/parley-mesh/parley/unicast/internal/series"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
 // session is the state of one inbound connection.
 type session struct {
-	relayed atomic.Pointer[net.Addr] // a passedOn, if a relay splices the connection
-	splice  peer.Splice              // if this node is the relay
+	relayed atomic.Pointer[net.Addr]    // a passedOn, if a relay splices the connection
+	sender  atomic.Pointer[instanceKey] // of its first authenticated call
 
 	handlers     chan struct{} // a token for each of the user's calls at its handler; see awaitTurn
 	makeHandlers sync.Once

@@ -243,3 +243,32 @@ func TestShutdownHandlesUnreadPushes(t *testing.T) {
 		}
 	})
 }
+
+// walled is the directory of a node that cannot reach node2, until the wall falls.
+type walled struct {
+	*directory
+	ways map[string]*proxy // by service
+}
+
+func wall(t *testing.T, d *directory) *walled {
+	w := &walled{d, make(map[string]*proxy)}
+	for _, service := range []string{unicast.ServiceRep, unicast.ServicePull} {
+		w.ways[service] = newProxy(t, tcp(d.w.url("node2", service)))
+		w.ways[service].pause()
+	}
+	return w
+}
+
+func (w *walled) fall() {
+	for _, way := range w.ways {
+		way.resume()
+	}
+}
+
+func (w *walled) Lookup(node, service string) (codec.Endpoint, error) {
+	ep, err := w.directory.Lookup(node, service)
+	if scheme, _, _ := strings.Cut(ep.URL, "://"); err == nil && node == "node2" {
+		ep.URL = scheme + "://" + w.ways[service].addr
+	}
+	return ep, err
+}

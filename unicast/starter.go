@@ -77,6 +77,7 @@ func (m *Messenger) onIntake(in *sp.Inbound, b *flush.Batch) bool {
 	if !p.admit(s, env, in) {
 		return false
 	}
+	s.noteSender(env)
 	msg.fill(env, in)
 	p.start(msg, b)
 	return true

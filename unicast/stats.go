@@ -147,7 +147,7 @@ type counters struct {
 	notUnderstood, foreign     atomic.Uint64
 	canceled, headersDropped   atomic.Uint64
 	acceptedLost               atomic.Uint64
-	relayed, relayPassedOn     atomic.Uint64
+	relayed                    atomic.Uint64
 	relayRefused, relayArrived atomic.Uint64
 
 	losses losses
@@ -240,12 +240,7 @@ func (m *Messenger) Stats() Stats {
 		SilentLinks:    pool.SilentLinks.Load(),
 		Peers:          m.peerStats(u.Peers),
 		HeadersDropped: c.headersDropped.Load(),
-		Relay: RelayStats{
-			Sent:     c.relayed.Load(),
-			PassedOn: c.relayPassedOn.Load(),
-			Refused:  c.relayRefused.Load(),
-			Arrived:  c.relayArrived.Load(),
-		},
+		Relay:          m.relayStats(),
 	}
 	s.Connections, s.PushesQueued, s.PushesQueuedBytes = u.Connections, u.Queued, u.QueuedBytes
 	tally := m.seen.Tally()

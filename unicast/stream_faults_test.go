@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -224,11 +225,9 @@ func TestStreamIsNotOpened(t *testing.T) {
 
 // A stream, too, goes through a third node where it cannot go directly.
 func TestStreamThroughRelay(t *testing.T) {
-	simulated(t, func(t *testing.T) {
-		w := newWorld()
-		w.listen(t, "node2", streaming("echo", echoStream), unicast.Config{})
-		w.listen(t, "node3", echo, unicast.Config{})
-		m := listen(t, &detour{directory: w.node("node1"), way: refusing}, echo, unicast.Config{})
+	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
+		m, _, _ := triangle(c, streaming("echo", echoStream))
+		c.CutLink("node1", "node2")
 		s := openStream(t, m, "node2", "echo")
 		body := make([]byte, 300<<10)
 		for i := range 5 {

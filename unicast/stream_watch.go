@@ -8,7 +8,6 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/sockerr"
-	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
@@ -167,11 +166,7 @@ func (x *streams) probe(node string, p *streamPeer, ep codec.Endpoint) {
 	m := x.m
 	ctx, cancel := context.WithTimeout(m.ctx, m.pool.TimeFor(node, 2, m.cfg.Heartbeat))
 	defer cancel()
-	conn, err := sp.DialRequestConn(ctx, ep.URL, m.pool.DialConfig(node, peer.Calls))
-	if err == nil {
-		conn.Close()
-	}
-	if sockerr.Refused(err) {
+	if sockerr.Refused(m.pool.ProbeDirectly(ctx, node, ep)) {
 		x.loseAll(node, func(s *Stream) bool { return s.instance == ep.Instance && !s.pickup.inUse() })
 	}
 	x.mu.Lock()

@@ -169,3 +169,10 @@ func (x *streams) allPeers() map[string]*streamPeer {
 	defer x.mu.Unlock()
 	return maps.Clone(x.peers)
 }
+
+// hasPeer reports whether a stream with node is open.
+func (x *streams) hasPeer(node string) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.peers[node] != nil
+}

@@ -240,3 +240,21 @@ func (b *block) Handle(ctx context.Context, m unicast.Message) ([]byte, error) {
 		return nil, ctx.Err()
 	}
 }
+
+// refusing is an address at which connections are refused. Nobody is given its port, as
+// may be one that was closed just now.
+const refusing = "127.0.0.1:1"
+
+// noted is a Handler that notes what came, and answers with the body.
+func noted(came chan unicast.Message) unicast.Handler {
+	return on(func(_ context.Context, m unicast.Message) ([]byte, error) {
+		came <- m
+		if m.Topic == "fail" {
+			return nil, errors.New("out of paper")
+		}
+		return m.Body, nil
+	})
+}
+
+// deaf handles nothing.
+var deaf = on(func(context.Context, unicast.Message) ([]byte, error) { return nil, unicast.ErrNoListener })

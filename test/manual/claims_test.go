@@ -158,8 +158,8 @@ var securityClaims = map[string][]string{
 		"outbox.TestForbiddenSender",
 	},
 	"Relays": {
-		"unicast.TestRelayCannotDowngrade",
-		"unicast.TestNoRelayHelps", "unicast.TestSplicedRelay", "unicast.TestSplicesAreBounded",
+		"unicast.TestRelayOffAsksNobodyAndTakesWhatComes",
+		"unicast.TestNoRelayHelps", "unicast.TestSplicedRelay", "netconn.TestIdleConnectionsGiveWayAtARelay",
 	},
 	"Malformed input": {
 		"test/attack.TestMember", "test/attack.TestEndpointOfAThirdParty", "test/attack.TestMemberAtABystander",

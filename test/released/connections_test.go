@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
@@ -48,11 +49,11 @@ func TestDialOfAReleasedNode(t *testing.T) {
 	})
 }
 
-// A dial that fails directly tries relays. A node before 0.3 cannot be one, and the error says so.
-func TestReleasedNodeIsNoRelayForConnections(t *testing.T) {
+// A dial that fails directly tries relays. Today's node asks no released one, and refuses those that ask it.
+func TestReleasesDoNotRelayForEachOther(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseBefore(t, v03, func(t *testing.T, r release) {
+	eachReleaseSince(t, v02, func(t *testing.T, r release) {
 		m, current := newMachine(t, "shop"), harness.Build(t)
 		m.Start(current, "ca", "init").End(0)
 		m.Start(current, "ca", "issue", "old", "today", "gone").End(0)
@@ -61,8 +62,12 @@ func TestReleasedNodeIsNoRelayForConnections(t *testing.T) {
 		check(t, today.Cluster.WaitForNode(t.Context(), "gone"))
 		check(t, gone.Close())
 
+		ping := old.verb("ping", "--count", "1", "gone")
 		_, err := today.Dial(t.Context(), "gone", "http")
-		contains(t, fmt.Sprint(err), "dial http of gone", "via old: its release does not splice connections")
+		contains(t, fmt.Sprint(err), "dial http of gone", "refused")
+		testwait.For(t, "the released node is refused", func() bool { return today.Mail.Stats().Relay.Refused > 0 })
+		ping.Until("it quotes the refusal", func() bool { return strings.Contains(ping.Out()+ping.Err(), "upgrade this node") })
+		wantUndisturbed(t, old, today)
 	})
 }
 

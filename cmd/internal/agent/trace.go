@@ -36,6 +36,9 @@ func (t *tracer) step(name, detail string, err error) {
 		detail = "no direct connection, so through " + detail
 	case "connect":
 		detail, err = hostOf(detail), causeOf(err)
+	case "way": // it says more than the advertised address in the step before
+		t.steps[len(t.steps)-1].Detail = detail
+		return
 	}
 	s := api.Step{Name: name, End: time.Since(t.begun), Detail: cmp.Or(detail, stepDetails[name])}
 	if err != nil {

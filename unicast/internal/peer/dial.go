@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -27,54 +26,47 @@ const (
 // redial spaces the dials of one link. Each user has a copy.
 var redial = await.Backoff{Min: redialMin, Max: redialMax}
 
-// dialed is the result of an attempt to connect.
+// dialed is the result of an attempt to connect. The path is also known after a failed handshake.
 type dialed struct {
 	conn connection
-	via  string
-	trip time.Duration // the round trip through that relay
-	err  error
+	path
+	err error
 }
 
-// race runs attempts to connect side by side.
-type race struct {
-	ctx    context.Context
-	cancel context.CancelFunc
-	wg     sync.WaitGroup
+// attempts are those of one link. Link.dial ends their goroutines, and waits for them.
+type attempts struct {
+	link *Link
+	ctx  context.Context
+	wg   sync.WaitGroup
+	won  chan dialed
+	next chan struct{} // buffered: the latest attempt has failed or is overdue
 
-	lingering atomic.Bool // see startDirect
+	lingering  atomic.Pointer[attempt] // the overdue one that goes on
+	hasDoubted atomic.Bool             // see attempt.judgeFailure
 }
 
-func newRace(ctx context.Context) *race {
-	r := new(race)
-	r.ctx, r.cancel = context.WithCancel(ctx)
-	return r
+// start begins a further attempt.
+func (all *attempts) start() {
+	l := all.link
+	limit := l.pool.TimeFor(l.peer.name, dialTrips, DialTimeout)
+	a := &attempt{attempts: all, limit: limit, timer: time.NewTimer(limit), changed: make(chan struct{}, 1)}
+	all.wg.Go(func() {
+		a.run()
+		all.lingering.CompareAndSwap(a, nil)
+	})
 }
 
-// start runs attempt and reports its result.
-func (r *race) start(results chan<- dialed, attempt func(context.Context) dialed) {
-	r.wg.Go(func() { r.report(results, attempt(r.ctx)) })
-}
-
-// report sends d to results, which must be unbuffered. It closes a connection that comes too late.
-func (r *race) report(results chan<- dialed, d dialed) {
+// win gives a connection to the link, or closes one that comes too late.
+func (all *attempts) win(d dialed) {
 	select {
-	case results <- d:
-	case <-r.ctx.Done():
-		if d.err == nil {
-			d.conn.Close()
-		}
+	case all.won <- d:
+	case <-all.ctx.Done():
+		d.conn.Close()
 	}
 }
 
-// end cancels the remaining attempts and closes their connections.
-func (r *race) end() {
-	r.cancel()
-	r.wg.Wait()
-}
-
-// dial connects, until l is retired. Once the direct path has failed, relays are tried beside it.
+// dial connects, until l is retired.
 func (l *Link) dial(after []*Link) (connection, error) {
-	p := l.pool
 	for _, earlier := range after {
 		select {
 		case <-earlier.closed:
@@ -82,58 +74,29 @@ func (l *Link) dial(after []*Link) (connection, error) {
 			return nil, l.Err()
 		}
 	}
-	var nextDial, tryRelays <-chan time.Time
-	stalls, troubled := l.history()
-	if stalls > 0 {
+	if stalls := l.stalls(); stalls > 0 {
 		await.Sleep(l.ctx, redial.After(stalls-1))
 	}
-	if troubled && p.Relay {
-		tryRelays = time.After(redialMin) // a direct path that works again should win
-	}
-	r := newRace(l.ctx)
-	defer r.end()
-	direct, spliced := make(chan dialed), make(chan dialed)
-	l.startDirect(r, direct)
-	var (
-		directErr, relayErr error
-		begun               = time.Now() // the latest direct attempt
-		pauses              = redial
-		splicing            bool      // a round of relays runs
-		relayed             time.Time // when the last one ended
-	)
+	ctx, cancel := context.WithCancel(l.ctx)
+	all := &attempts{link: l, ctx: ctx, won: make(chan dialed), next: make(chan struct{}, 1)}
+	defer all.wg.Wait()
+	defer cancel()
+
+	var nextDial <-chan time.Time
+	pauses, begun := redial, time.Now()
+	all.start()
 	for {
 		select {
+		case d := <-all.won:
+			l.path = d.path
+			return d.conn, nil
+		case <-all.next:
+			nextDial = time.After(pauses.Next() - time.Since(begun))
 		case <-nextDial:
 			l.reconcile() // the node may have moved
 			if l.ctx.Err() == nil {
 				begun = time.Now()
-				l.startDirect(r, direct)
-			}
-		case <-tryRelays:
-			splicing = true
-			r.start(spliced, l.dialRelays)
-		case d := <-direct:
-			if d.err == nil {
-				return d.conn, nil
-			}
-			directErr, tryRelays = d.err, nil
-			nextDial = time.After(pauses.Next() - time.Since(begun))
-			if p.Relay && MayRelay(d.err) && !splicing && time.Since(relayed) >= RelayPause {
-				splicing = true
-				r.start(spliced, l.dialRelays)
-			}
-			l.noteFailure(directErr, relayErr, !splicing || !MayRelay(d.err))
-		case d := <-spliced:
-			if d.err == nil {
-				l.Via, l.relayTrip = d.via, d.trip
-				return d.conn, nil
-			}
-			splicing = false
-			if d.err != errNoRelay {
-				relayErr, relayed = d.err, time.Now()
-			}
-			if directErr != nil {
-				l.noteFailure(directErr, relayErr, true)
+				all.start()
 			}
 		case <-l.ctx.Done():
 			return nil, l.Err()
@@ -141,93 +104,27 @@ func (l *Link) dial(after []*Link) (connection, error) {
 	}
 }
 
-// startDirect starts a direct attempt, which sends one failure at most to results.
-//
-// An attempt that is overdue counts as failed, so that relays and a fresh SYN get their turn. But the peer may
-// only be farther away than was known. So one such attempt at a time goes on, and still wins if it connects.
-func (l *Link) startDirect(r *race, results chan<- dialed) {
-	r.wg.Go(func() {
-		ctx, cancel := context.WithCancel(r.ctx)
-		defer cancel()
-		overdue, done := make(chan struct{}), make(chan dialed, 1)
-		r.wg.Go(func() { done <- l.dialDirect(ctx, true, func() { close(overdue) }) })
-		select {
-		case d := <-done:
-			r.report(results, d)
-			return
-		case <-overdue:
-		}
-		r.report(results, dialed{err: errNoConnection})
-		if r.lingering.CompareAndSwap(false, true) {
-			defer r.lingering.Store(false)
-		} else {
-			cancel()
-		}
-		if d := <-done; d.err == nil {
-			r.report(results, d)
-		}
-	})
-}
-
-// history returns how many links in a row wrote none of the carried pushes, and whether the
-// direct path to the peer is known to be in trouble.
-func (l *Link) history() (stalls int, troubled bool) {
+// stalls returns how many links in a row wrote none of the carried pushes.
+func (l *Link) stalls() int {
 	l.pool.mu.RLock()
 	defer l.pool.mu.RUnlock()
-	n := l.peer
-	if l.kind == Pushes && n.carried != nil {
-		stalls = n.carried.tries
+	if c := l.peer.carried; l.kind == Pushes && c != nil {
+		return c.tries
 	}
-	isRelayed := func(other *Link) bool { return other != nil && other.isOpen() && other.Via != "" }
-	return stalls, !n.silent.IsZero() || slices.ContainsFunc(n.current[:], isRelayed)
+	return 0
 }
 
-// dialDirect is one attempt without a relay. forUse says that calls will follow. See handshake for overdue.
-func (l *Link) dialDirect(ctx context.Context, forUse bool, overdue func()) dialed {
+// noteFailure records a failed attempt. A final one, with no other path left to wait for, wakes the users.
+func (l *Link) noteFailure(err error, final bool) {
 	p, n := l.pool, l.peer
-	p.Counters.Dials.Add(1)
-	p.mu.RLock()
-	early := forUse && !n.cautious
-	p.mu.RUnlock()
-	var counted atomic.Bool
-	fail := func() {
-		if !counted.Swap(true) {
-			p.Counters.DialFailures.Add(1)
-		}
-	}
-	h := handshake{kind: l.kind, node: n.name, ep: l.Endpoint, early: early}
-	if overdue != nil {
-		h.overdue = func() {
-			fail()
-			overdue()
-		}
-	}
-	conn, err := p.handshake(ctx, h)
-	if err != nil {
-		fail()
-	} else if !early {
-		p.mu.Lock()
-		n.cautious = false
-		p.mu.Unlock()
-	}
-	return dialed{conn: conn, err: err}
-}
-
-// noteFailure records a failed attempt. A final one, with no relay left to wait for, wakes the users.
-func (l *Link) noteFailure(err, relayErr error, final bool) {
-	p, n := l.pool, l.peer
-	if err == errNoConnection && p.isLeaf(n.name) {
-		err = fmt.Errorf("%w: the node is a leaf, which is not dialed there, and has not called back yet; its link may be slow or cut", err)
-	}
-	if relayErr != nil {
-		err = fmt.Errorf("%w; %v", err, relayErr) // a relay's claim must not decide about retries
-	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if l.isRetired {
 		return
 	}
-	l.dialErr = err
+	if final || !l.hasFailed { // a final error also has what the third nodes said
+		l.dialErr = err
+	}
 	if final {
 		l.hasFailed = true
 		l.failed.Ring()

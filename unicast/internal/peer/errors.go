@@ -23,6 +23,7 @@ var (
 	errMoved        = errors.New("the node has moved or left")
 	errUnresponsive = errors.New("the node does not answer")
 	errNoConnection = fmt.Errorf("no connection within %v", DialTimeout)
+	errNoCallBack   = fmt.Errorf("%w: the node is a leaf, which is not dialed there, and has not called back yet; its link may be slow or cut", errNoConnection)
 )
 
 type closedError struct{}
@@ -47,10 +48,6 @@ func IsLocal(err error) bool {
 	return errors.Is(err, ErrBusy) || errors.Is(err, ErrClosed) || errors.As(err, new(*sp.URLError))
 }
 
-// MayRelay reports whether a relay may be tried after a failure to connect. A peer that failed to
-// authenticate gets no second chance, because the relay may not know that it is revoked.
-func MayRelay(err error) bool { return !IsLocal(err) && !errors.Is(err, sp.ErrIdentity) }
-
 // Cause strips the operation and address from an error of package sp. The caller's error names both.
 func Cause(err error) error {
 	if inner := errors.Unwrap(err); inner != nil && strings.HasPrefix(err.Error(), "sp: ") {
@@ -60,6 +57,14 @@ func Cause(err error) error {
 		err = call.Err // not "connect: connection refused"
 	}
 	return err
+}
+
+// dialCause is Cause for an error of the dialer.
+func dialCause(err error) error {
+	if op, ok := err.(*net.OpError); ok {
+		err = op.Err
+	}
+	return Cause(err)
 }
 
 // Busy is the error of a call whose ctx ended while it waited at a limit.

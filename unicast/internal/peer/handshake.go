@@ -5,8 +5,8 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"net/netip"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -14,81 +14,139 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// handshake describes one attempt to connect.
-type handshake struct {
-	kind   Kind
-	node   string
-	ep     codec.Endpoint
-	tunnel net.Conn      // nil: it dials
-	limit  time.Duration // 0: by the round trip
-	early  bool          // see sp.Overlay
-
-	// overdue, if not nil, is called when the time of the attempt is up, and the attempt goes on within the
-	// limits of package sp. Otherwise it ends then.
-	overdue func()
+// path is the way that the dialer has chosen for one connection.
+type path struct {
+	Way underlay.Way // zero without a dialer; its Via is a relay or a home
+	Via string       // the relay that splices the connection, or ""
 }
 
-// handshake connects to a node's endpoint. Both nodes have certificates, or neither.
-func (p *Pool) handshake(ctx context.Context, h handshake) (conn connection, err error) {
-	err = p.withinDialTime(ctx, h, func(ctx context.Context, cfg sp.Config) error {
-		if h.kind == Pushes {
-			conn, err = sp.DialPushConn(ctx, h.ep.URL, cfg)
-		} else {
-			conn, err = sp.DialRequestConn(ctx, h.ep.URL, cfg)
-		}
-		return err
-	})
+// again returns the options for a further connection on the same path.
+func (p path) again() underlay.DialOptions {
+	return underlay.DialOptions{Via: p.Way.Via, DirectOnly: p.Way.Via == ""}
+}
+
+// steering is the Router of one dial. It passes options to the dialer, and notes the path.
+type steering struct {
+	underlay.Paths
+	options underlay.DialOptions
+	path    path
+}
+
+// Dial implements underlay.Router.
+func (s *steering) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
+	conn, err := s.DialWith(ctx, node, service, address, s.options)
+	if err == underlay.ErrDirect && s.options.ThirdsFailed != nil { // package sp now dials the address alone
+		s.options.ThirdsFailed(nil)
+	}
 	if err != nil {
 		return nil, err
 	}
+	s.path = s.pathOf(conn, node)
 	return conn, nil
 }
 
-// DialConfig returns the settings for a connection to one endpoint of node.
-func (p *Pool) DialConfig(node string, kind Kind) sp.Config {
-	cfg := p.SP.WithRouter(p.Router, kind.service())
-	cfg.Node = node
-	return cfg
+// pathOf describes a connection that was just dialed.
+func (s *steering) pathOf(conn net.Conn, node string) path {
+	spliced, _ := conn.(*underlay.Spliced)
+	if spliced != nil && spliced.Via != "" {
+		p := path{Way: underlay.Way{Kind: underlay.WayRelayed, Via: spliced.Via}}
+		if !spliced.Home {
+			p.Via = spliced.Via
+		}
+		return p
+	}
+	way := s.Way(node)
+	if way.Kind == underlay.WayRelayed || way.Kind == underlay.WayUnknown { // another dial has ended meanwhile
+		way = underlay.Way{Kind: underlay.WayDirect}
+	}
+	if spliced == nil { // else the socket ends at a proxy
+		way.Addr, _ = netip.ParseAddrPort(conn.RemoteAddr().String())
+	}
+	return path{Way: way}
 }
 
-// withinDialTime runs dial with the settings and the time for h.
-func (p *Pool) withinDialTime(ctx context.Context, h handshake, dial func(context.Context, sp.Config) error) error {
-	cfg := p.DialConfig(h.node, h.kind)
-	switch secure := strings.HasPrefix(h.ep.URL, "tls+tcp://"); {
-	case !h.ep.IsSP():
-		return &sp.URLError{URL: h.ep.URL, Reason: "the peer advertises it in place of its mailbox, which is at tcp:// or tls+tcp://"}
-	case secure && cfg.Identity == nil:
-		return fmt.Errorf("%w: the peer requires a certificate, and this node has none", sp.ErrIdentity)
-	case !secure && cfg.Identity != nil:
-		return fmt.Errorf("%w: the peer's endpoint has no TLS", sp.ErrIdentity)
-	}
-	if h.tunnel != nil {
-		cfg = cfg.WithRouter(nil, "")
-		underlay.SP(&cfg, tunnelNetwork{tunnel: h.tunnel})
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	if h.overdue == nil {
-		h.overdue = cancel
-	}
-	limit := cmp.Or(h.limit, p.TimeFor(h.node, dialTrips, DialTimeout))
-	due, timer := time.Now().Add(limit), time.AfterFunc(limit, sync.OnceFunc(h.overdue))
-	defer timer.Stop()
+// handshake describes one connection that is to be made.
+type handshake struct {
+	kind    Kind
+	node    string
+	ep      codec.Endpoint
+	options underlay.DialOptions
+	early   bool // see sp.Overlay
 
-	// TCP's handshake is the first measure of the round trip, and the rest of the dial gets its time from that.
-	connected := func(roundTrip time.Duration) {
-		timer.Reset(max(time.Until(due), dialTrips*roundTrip))
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		if h.tunnel == nil {
-			p.peer(h.node).lastTrip = roundTrip
-		}
+	connected func(_ path, roundTrip time.Duration) // nil, or called before TLS and SP begin
+}
+
+// handshake connects to a node's endpoint. Both nodes have certificates, or neither.
+func (p *Pool) handshake(ctx context.Context, h handshake) dialed {
+	if err := p.checkEndpoint(h.ep); err != nil {
+		return dialed{err: err}
+	}
+	router, steered := p.Router, &steering{Paths: p.Paths, options: h.options}
+	if p.Paths != nil {
+		router = steered
 	}
 	overlay := p.Overlay
-	overlay.Early, overlay.Connected = h.early, connected
-	err := dial(ctx, cfg.WithOverlay(overlay))
-	if err != nil && ctx.Err() != nil {
-		return errNoConnection
+	overlay.Early = h.early
+	if h.connected != nil {
+		overlay.Connected = func(roundTrip time.Duration) { h.connected(steered.path, roundTrip) }
 	}
-	return Cause(err)
+	cfg := p.SP.WithRouter(router, h.kind.service()).WithOverlay(overlay)
+	cfg.Node = h.node
+
+	var conn connection
+	var err error
+	if h.kind == Pushes {
+		conn, err = sp.DialPushConn(ctx, h.ep.URL, cfg)
+	} else {
+		conn, err = sp.DialRequestConn(ctx, h.ep.URL, cfg)
+	}
+	if err != nil {
+		return dialed{path: steered.path, err: Cause(err)}
+	}
+	return dialed{conn: conn, path: steered.path}
 }
+
+func (p *Pool) checkEndpoint(ep codec.Endpoint) error {
+	switch secure := strings.HasPrefix(ep.URL, "tls+tcp://"); {
+	case !ep.IsSP():
+		return &sp.URLError{URL: ep.URL, Reason: "the peer advertises it in place of its mailbox, which is at tcp:// or tls+tcp://"}
+	case secure && p.SP.Identity == nil:
+		return fmt.Errorf("%w: the peer requires a certificate, and this node has none", sp.ErrIdentity)
+	case !secure && p.SP.Identity != nil:
+		return fmt.Errorf("%w: the peer's endpoint has no TLS", sp.ErrIdentity)
+	}
+	return nil
+}
+
+// probe makes a connection and closes it.
+func (p *Pool) probe(ctx context.Context, h handshake) (path, error) {
+	d := p.handshake(ctx, h)
+	if d.err == nil {
+		d.conn.Close()
+	}
+	return d.path, d.err
+}
+
+// ProbeDirectly returns why no direct connection can be made to node's endpoint for calls, or nil.
+func (p *Pool) ProbeDirectly(ctx context.Context, node string, ep codec.Endpoint) error {
+	_, err := p.probe(ctx, handshake{kind: Calls, node: node, ep: ep, options: underlay.DialOptions{DirectOnly: true}})
+	return err
+}
+
+// greet names the relay to the peer. Every release that a relay connects to understands that.
+func (l *Link) greet(ctx context.Context, conn connection, relay string) error {
+	c := control{pool: l.pool, node: l.peer.name, instance: l.Endpoint.Instance}
+	out, pushes := conn.(*sp.PushConn)
+	if !pushes {
+		c.conn = conn.(*sp.RequestConn)
+		ctx, cancel := context.WithTimeout(ctx, greetingTime+dialTrips*c.conn.Progress().RoundTrip)
+		defer cancel()
+		_, err := c.hello(ctx, relay)
+		return err
+	}
+	hello, _ := c.envelope(codec.KindPing, HelloTopic, []byte(relay)).Append(nil) // the names have been used before
+	return cmp.Or(out.Send(ctx, hello), out.Drain(ctx))
+}
+
+// greetingTime is generous, since an attempt is reported as overdue long before.
+const greetingTime = 10 * time.Second

@@ -47,7 +47,7 @@ type kept struct {
 // startKeeping makes l keep its pushes, if a third node splices it. No push has been queued yet.
 func (l *Link) startKeeping() {
 	p, level := l.pool, l.KnownProtocol()
-	if l.Via == "" && !l.Progress().Spliced || level != 0 && level < series.Protocol {
+	if !l.Progress().Spliced || level != 0 && level < series.Protocol {
 		return
 	}
 	limit := max(p.SP.QueueBytes, minKeptBytes)

@@ -28,11 +28,10 @@ type Link struct {
 	Endpoint codec.Endpoint
 
 	// Constant once the link is open.
-	Via       string          // the relay that splices it, or ""
-	Spliced   bool            // by the home of a leaf, which is none of this package's business otherwise
+	path
+	Spliced   bool            // a relay, a home or a proxy acknowledges its bytes
 	Conn      *sp.RequestConn // for all kinds but Pushes
 	out       *sp.PushConn    // for Pushes
-	relayTrip time.Duration   // the round trip through that relay
 	greetings uint64          // messages on out that were no pushes
 	numbering *numbering      // of the pushes
 	kept      *kept           // nil: written pushes are forgotten
@@ -150,11 +149,13 @@ func (l *Link) admitUsers() {
 	l.open.Store(true)
 	close(l.opened)
 	p.startMonitor(n)
+	if l.Way.Via != "" {
+		p.crew.Start(l.awaitDirectPath)
+	}
 	if l.Via == "" {
 		n.silent = time.Time{}
 		return
 	}
-	p.crew.Start(l.awaitDirectPath)
 	if l.kind == Pushes {
 		p.crew.Start(l.watchRelay)
 	}
@@ -182,7 +183,7 @@ func (l *Link) serve(conn connection) error {
 			l.Retire(nil)
 		case <-idle.C:
 			checks++
-			if l.used.Load() >= epoch || !l.idle() {
+			if l.used.Load() >= epoch || !l.idle() || l.isReserve() {
 				checks = 0
 			}
 			epoch = p.epoch.Add(1)
@@ -280,6 +281,12 @@ func (l *Link) replace(grace time.Duration) {
 	if l.ctx.Err() == nil {
 		l.Retire(sp.ErrConnectionLost)
 	}
+}
+
+// isReserve reports whether a stream will need l again, and could not replace it while a leaf's homes are away.
+func (l *Link) isReserve() bool {
+	p, node := l.pool, l.peer.name
+	return l.kind == Calls && l.Way.Via == "" && p.isLeaf(node) && p.HasStreams(node)
 }
 
 func (l *Link) retireIfIdle() {

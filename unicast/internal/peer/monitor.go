@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/sockerr"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -196,38 +197,38 @@ func (l *Link) ping(ctx context.Context, timeout time.Duration) error {
 	return err
 }
 
-// answersOnNewConnection pings over the path of the silent link, if any. A rejection is an answer too.
+// answersOnNewConnection pings over the path of the silent link, or else of another. A rejection is an answer too.
 func (m *monitor) answersOnNewConnection(ctx context.Context, silent *Link) bool {
 	node := m.peer.name
 	ep, err := m.Directory.Lookup(node, ServiceCalls)
 	if err != nil {
 		return true // links follow the Directory
 	}
-	if silent != nil && silent.Via != "" {
-		ctx, cancel := context.WithTimeout(ctx, m.TimeFor(node, 3*dialTrips, m.Heartbeat))
-		defer cancel()
-		begun := time.Now()
-		d := m.dialThrough(ctx, silent.Via, Calls, node, ep)
-		if d.err == nil {
-			d.conn.Close()
-		}
-		if d.err == nil || !silent.Conn.LastRead().After(begun) { // a late answer acquits the relay
-			m.NoteRelay(silent.Via, node, d.err == nil)
-		}
-		return d.err == nil
+	var taken path
+	if silent != nil {
+		taken = silent.path
+	} else if links := m.openLinks(node); len(links) > 0 {
+		taken = links[0].path
 	}
-	ctx, cancel := context.WithTimeout(ctx, m.TimeFor(node, dialTrips+1, m.Heartbeat))
+	trips := dialTrips + 1
+	if taken.Via != "" {
+		trips = 3 * dialTrips // the kernel sees no queue beyond the relay
+	}
+	ctx, cancel := context.WithTimeout(ctx, m.TimeFor(node, trips, m.Heartbeat))
 	defer cancel()
-	conn, err := sp.DialRequestConn(ctx, ep.URL, m.DialConfig(node, Calls))
-	if err != nil {
-		return ctx.Err() == nil && (sockerr.Refused(err) || sockerr.Reset(err) || errors.Is(err, sp.ErrHandshake))
+	d := m.handshake(ctx, handshake{kind: Calls, node: node, ep: ep, options: taken.again()})
+	if err := d.err; err != nil {
+		isRejected := sockerr.Refused(err) || sockerr.Reset(err) || errors.Is(err, sp.ErrHandshake)
+		return ctx.Err() == nil && isRejected && taken.Via == ""
 	}
+	conn := d.conn.(*sp.RequestConn)
 	defer conn.Close()
 	_, err = control{m.Pool, conn, node, ep.Instance}.ping(ctx, "", nil)
 	return err == nil || ctx.Err() == nil
 }
 
 func (m *monitor) declareUnresponsive() {
+	m.doubtPaths() // first, since the calls on the links dial again at once
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.Counters.Unresponsive.Add(1)
@@ -241,6 +242,17 @@ func (m *monitor) declareUnresponsive() {
 	}
 	m.Warn("peer does not answer, closing its connections", slog.String("peer", m.peer.name),
 		slog.Duration("silent", 3*m.Heartbeat), slog.Int("connections", open))
+}
+
+// doubtPaths reports the path of each open link to the dialer, once.
+func (m *monitor) doubtPaths() {
+	doubted := make(map[string]bool)
+	for _, l := range m.openLinks(m.peer.name) {
+		if l.Way.Kind != underlay.WayUnknown && !doubted[l.Way.Via] {
+			doubted[l.Way.Via] = true
+			m.Paths.Doubt(m.peer.name, l.Way.Via)
+		}
+	}
 }
 
 func (m *monitor) replaceSilentLink(l *Link) {
@@ -275,7 +287,7 @@ func (l *Link) Suspect(silence time.Duration) {
 	if time.Since(crawled) < silence || silence < 2*l.Progress().RoundTrip {
 		return // the call's time was too short for the link
 	}
-	if silence >= suspectTime && l.Via == "" && !l.Spliced {
+	if silence >= suspectTime && !l.Spliced {
 		l.Retire(nil)
 	} else if !l.probing.Swap(true) {
 		l.pool.crew.Start(func() {

@@ -1,10 +1,10 @@
 // Package peer keeps a mailbox's outgoing connections.
 //
 // A [Pool] has one peer for each node that it talks to. The peer holds all state about that node:
-// connections, unwritten pushes, liveness, presence, protocol level and relays. One lock, the
+// connections, unwritten pushes, liveness, presence and protocol level. One lock, the
 // Pool's, guards all peers but for their slots. A message on an open connection takes no other lock here.
 //
-// A [Link] is one connection, direct or spliced through a relay. One goroutine owns it from
+// A [Link] is one connection, on the path that the node's dialer has chosen. One goroutine owns it from
 // before the dial until it is closed.
 package peer
 
@@ -71,9 +71,6 @@ type peer struct {
 
 	protocol   int    // its level, see codec.Protocol
 	protocolOf uint64 // the instance which has that level
-
-	relay string               // the relay that last reached it
-	avoid map[string]time.Time // until when it is no relay to a node; "" stands for all nodes
 
 	cancels    []byte // sequence numbers of abandoned calls, not yet reported
 	cancelling bool   // a goroutine reports them
@@ -173,7 +170,7 @@ func (p *Pool) GoneSince(node string, err error) (time.Time, bool) {
 	return n.gone, !n.gone.IsZero()
 }
 
-// reconcile retires l unless the Directory still lists its endpoint and its relay.
+// reconcile retires l if the Directory no longer lists its endpoint, or lists its relay as failed.
 func (l *Link) reconcile() {
 	ep, err := l.pool.Directory.Lookup(l.peer.name, l.kind.service())
 	switch {
@@ -186,8 +183,6 @@ func (l *Link) reconcile() {
 	case l.isOpen() && l.Via != "":
 		if _, err := l.pool.Directory.Lookup(l.Via, ServiceCalls); NodeFailed(err) {
 			l.Retire(sp.ErrConnectionLost)
-		} else if err != nil {
-			l.Retire(nil)
 		}
 	}
 }

@@ -29,17 +29,17 @@ type Directory interface {
 type Config struct {
 	Directory Directory
 	SP        sp.Config
-	Overlay   sp.Overlay       // of all dials
-	Network   underlay.Network // nil: the system's
-	Router    underlay.Router  // nil: endpoints are dialed at their own ports
-	Relay     bool
-	FitWindow bool // InFlight is only the least number of slots
+	Overlay   sp.Overlay      // of all dials
+	Router    underlay.Router // nil: endpoints are dialed at their own ports
+	NoRelays  bool            // although the node uses them
+	FitWindow bool            // InFlight is only the least number of slots
 
 	MaxMessage, InFlight, MaxConnections int
 	IdleTimeout, Heartbeat, RestartWait  time.Duration
 
 	NextID, NextPushID func() codec.ID
 	CallNumbers        func(node string) *atomic.Uint64
+	HasStreams         func(node string) bool
 	Lost               func(node string, cause error, messages, bytes int) // counts pushes; must not block
 }
 
@@ -47,6 +47,7 @@ type Config struct {
 type Pool struct {
 	Config
 	Counters Counters
+	Paths    underlay.Paths // the Router, or nil if that is not a cluster's
 
 	name       string
 	generation *atomic.Uint64 // of the Directory; nil: it has none, so no target is cached
@@ -67,11 +68,9 @@ type Pool struct {
 	used    int                       // slots of MaxConnections
 	listed  map[string]codec.Endpoint // the nodes that accept calls
 	changed await.Bell                // of listed
-	splices map[*Splice]struct{}      // served for other nodes
 	closed  Usage                     // the pushes of closed links
 
-	numberings  recent.Map[string, *numbering] // by node
-	pushSplices underlay.PushSplices           // those of splices that carry pushes; it has its own lock
+	numberings recent.Map[string, *numbering] // by node
 }
 
 // maxPendingLines bounds the lines that wait for a blocked log. The counters miss no event.
@@ -80,9 +79,9 @@ const maxPendingLines = 16
 // NewPool returns a Pool without connections. Its owner runs Follow for both kinds.
 func NewPool(cfg Config) *Pool {
 	p := &Pool{
-		Config: cfg, name: cfg.Directory.Name(), seed: maphash.MakeSeed(),
+		Config: cfg, Paths: underlay.PathsOf(cfg.Router), name: cfg.Directory.Name(), seed: maphash.MakeSeed(),
 		log: quiet.New(cfg.SP.Logger), logSlots: make(chan struct{}, maxPendingLines),
-		peers: make(map[string]*peer), splices: make(map[*Splice]struct{}),
+		peers: make(map[string]*peer),
 	}
 	if d, ok := cfg.Directory.(interface{ Generation(any) *atomic.Uint64 }); ok {
 		p.generation = d.Generation(d)
@@ -282,7 +281,6 @@ func (p *Pool) Close() {
 		l.retireLocked(ErrClosed)
 	}
 	p.mu.Unlock()
-	p.CloseSplices()
 	p.crew.Wait()
 }
 

@@ -20,16 +20,10 @@ type motion struct {
 
 // Progress returns the state of the bytes of an open link.
 func (l *Link) Progress() sp.Progress {
-	var p sp.Progress
 	if l.out != nil {
-		p = l.out.Progress()
-	} else {
-		p = l.Conn.Progress()
+		return l.out.Progress()
 	}
-	// The kernel knows only the way to the relay.
-	p.RoundTrip = max(p.RoundTrip, l.relayTrip)
-	p.MinRoundTrip = max(p.MinRoundTrip, l.relayTrip)
-	return p
+	return l.Conn.Progress()
 }
 
 // LastProgress returns when bytes last moved on an open link, in either direction.
@@ -102,6 +96,24 @@ func (p *Pool) LastProgress(node string) (last time.Time) {
 		if at := l.LastProgress(); at.After(last) {
 			last = at
 		}
+	}
+	return last
+}
+
+// LastHeard returns when an instance last showed life on a link that is still open, or the zero time.
+// Links for pushes read nothing, but the monitor's pings run beside them.
+func (p *Pool) LastHeard(node string, instance uint64) (last time.Time) {
+	for _, l := range p.openLinks(node) {
+		if l.Endpoint.Instance != instance || l.Conn == nil || isDone(l.Conn) {
+			continue
+		}
+		signs := []time.Time{last, l.Conn.LastRead()}
+		if !l.Spliced {
+			p.mu.RLock()
+			signs = append(signs, l.peer.crawled)
+			p.mu.RUnlock()
+		}
+		last = slices.MaxFunc(signs, time.Time.Compare)
 	}
 	return last
 }

@@ -15,7 +15,7 @@ type Counters struct {
 
 // Usage is the state of a Pool.
 type Usage struct {
-	Connections, Splices int
+	Connections          int
 	Queued, QueuedBytes  int     // unwritten pushes
 	MostCalls, MostBytes int     // of the fullest peer
 	Pushed, PushedBytes  uint64  // by TryPush, since the start
@@ -34,13 +34,6 @@ func (p *Pool) Usage() Usage {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
 	u := p.closed
-	toListeners := 0
-	for s := range p.splices {
-		if s.toListeners {
-			toListeners++
-		}
-	}
-	u.Splices = max(toListeners, len(p.splices)-toListeners) // each kind has MaxSplices
 	for _, n := range p.peers {
 		s := State{Node: n.name, Unresponsive: n.silent}
 		for _, l := range n.links {

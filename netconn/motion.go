@@ -1,0 +1,56 @@
+package netconn
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/sp"
+)
+
+// livelyRate is from how many bytes a second prompt acknowledgements are a sign of life. The kernel of a frozen
+// process gives them too, but at this rate not for long: its buffer fills.
+const livelyRate = 4 << 10
+
+// motion remembers when the peer of a Conn last showed life. It samples counters, so Read and Write need no clock.
+type motion struct {
+	broken atomic.Bool // a Read or Write has failed
+
+	mu                     sync.Mutex
+	received, acknowledged uint64 // at the last sample
+	sampled                time.Time
+	moved                  time.Time // the sample after which bytes last moved
+}
+
+// lastMoved takes a sample, and returns a time since which the peer has shown life, or zero.
+func (c *Conn) lastMoved() time.Time {
+	m := &c.motion
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	elapsed := time.Since(m.sampled)
+	if elapsed < watchInterval/2 { // too short for a rate
+		return m.moved
+	}
+	received, progress := c.received.Load(), sp.ProgressOf(c.socket)
+	taken := progress.Acknowledged - min(m.acknowledged, progress.Acknowledged)
+	crawls := taken > 0 && progress.Pending > 0
+	flows := !c.spliced && float64(taken) >= livelyRate*elapsed.Seconds()
+	if received != m.received || crawls || flows {
+		m.moved = m.sampled
+	}
+	m.received, m.acknowledged, m.sampled = received, progress.Acknowledged, time.Now()
+	return m.moved
+}
+
+// lastHeard is an underlay.Hearing.
+func (n *Network) lastHeard(node string, instance uint64) (last time.Time) {
+	for _, c := range n.allConns() {
+		if c.remote.Node != node || c.life.instance != instance || c.motion.broken.Load() {
+			continue
+		}
+		if moved := c.lastMoved(); moved.After(last) {
+			last = moved
+		}
+	}
+	return last
+}

@@ -1,0 +1,73 @@
+package netconn
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// reach returns a bare connection to member, and when its dial began. The dialer may have it wait for its turn
+// before that, which does not count against Config.DialTimeout.
+func (n *Network) reach(ctx context.Context, member cluster.Member, r route) (_ net.Conn, begun time.Time, _ error) {
+	addr, err := netip.ParseAddrPort(member.Addr)
+	if err != nil {
+		return nil, begun, err
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	keep := context.AfterFunc(r.unneeded, func() { cancel(errUnneeded) })
+	defer keep()
+
+	var timeout *time.Timer
+	var directErr, thirdsErr error
+	begun = time.Now()
+	options := underlay.DialOptions{
+		Begun: sync.OnceFunc(func() {
+			keep()
+			begun = time.Now()
+			timeout = time.AfterFunc(n.cfg.DialTimeout, func() { cancel(n.noAnswer()) })
+		}),
+		DirectFailed: func(err error) { directErr = err },
+		ThirdsFailed: func(err error) { thirdsErr = err },
+	}
+	listeners := netip.AddrPortFrom(addr.Addr(), underlay.PortConnections)
+	socket, err := n.paths.DialWith(ctx, member.Name, "", listeners.String(), options)
+	if timeout != nil {
+		timeout.Stop()
+	}
+	switch {
+	case err == nil:
+		return socket, begun, nil
+	case errors.Is(err, underlay.ErrDirect):
+		return nil, begun, fmt.Errorf("%w: it is stopping, or was not started by parley.Start", ErrUnsupported)
+	case ctx.Err() != nil:
+		err = interrupted(ctx, directErr, thirdsErr)
+	}
+	if member.Leaf {
+		return nil, begun, cause(err)
+	}
+	return nil, begun, fmt.Errorf("at %s: %w", member.Addr, cause(err))
+}
+
+// interrupted returns the error of a dial whose time has ended, with the failures that were known by then.
+func interrupted(ctx context.Context, directErr, thirdsErr error) error {
+	err := context.Cause(ctx)
+	if !errors.Is(err, timeoutError{}) { // which must not look like the caller's cancellation
+		err = await.Cause(ctx)
+	}
+	if directErr != nil && !errors.Is(directErr, ctx.Err()) && !errors.Is(directErr, context.Cause(ctx)) {
+		err = fmt.Errorf("%w; through other nodes: %w", cause(directErr), err)
+	}
+	if thirdsErr != nil {
+		err = fmt.Errorf("%w; %v", err, thirdsErr) // a relay's claim is only text
+	}
+	return err
+}

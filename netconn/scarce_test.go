@@ -1,0 +1,88 @@
+package netconn_test
+
+import (
+	"context"
+	"net/http"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/parleytest"
+)
+
+// serveSlowly answers each request after a delay.
+func serveSlowly(t *testing.T, node *parley.Node, delay time.Duration) {
+	go http.Serve(listen(t, node, "http"), http.HandlerFunc(func(http.ResponseWriter, *http.Request) { time.Sleep(delay) }))
+}
+
+// burst makes requests to b at once, and waits for them.
+func burst(t *testing.T, from *parley.Node, count int) {
+	client := &http.Client{Transport: from.Net.HTTPTransport("http")}
+	var requests sync.WaitGroup
+	for range count {
+		requests.Go(func() {
+			resp, err := client.Get("http://b/")
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			resp.Body.Close()
+		})
+	}
+	requests.Wait()
+}
+
+// crowd dials b until its relay takes no more, and returns how many connections it has got.
+func crowd(t *testing.T, from *parley.Node) (count int, err error) {
+	for ; count < 1000; count++ {
+		if _, err := from.Dial(t.Context(), "b", "echo"); err != nil {
+			return count, err
+		}
+	}
+	return count, nil
+}
+
+func TestIdleConnectionsGiveWayAtARelay(t *testing.T) {
+	simulatePlain(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b, _ := start(c, "a"), start(c, "b"), start(c, "m")
+		serveEcho(t, b, "echo")
+		serveSlowly(t, b, 10*time.Second)
+		c.CutLink("a", "b")
+		burst(t, a, 100)
+		_, err := a.Mail.Ping(t.Context(), "b")
+		must(t, err)
+
+		count, err := crowd(t, a)
+		wantError(t, err, nil, "via m", "as many connections")
+		if idle := a.Net.Stats().Outgoing - count; idle > 0 || count < 200 {
+			t.Errorf("%d dials have found room, beside %d idle connections", count, idle)
+		}
+		if a.Mail.Stats().Evictions == 0 {
+			t.Error("the mailbox has kept its idle connection")
+		}
+
+		// Connections in use leave room for messages.
+		_, err = a.Mail.Ping(t.Context(), "b")
+		must(t, err)
+	})
+}
+
+func TestDialToALeafDoesNotWaitForRequestsThatHaveEnded(t *testing.T) {
+	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
+		a := start(c, "a")
+		c.SetDialable("b", false)
+		b := start(c, "b")
+		serveEcho(t, b, "echo")
+		serveSlowly(t, b, time.Second)
+		ctx, cancel := context.WithCancel(t.Context())
+		go func() {
+			burst(t, a, 300)
+			time.AfterFunc(time.Second, cancel)
+		}()
+		time.Sleep(300 * time.Millisecond)
+		_, err := a.Dial(ctx, "b", "echo")
+		<-ctx.Done()
+		must(t, err)
+	})
+}

@@ -1,0 +1,213 @@
+package peer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/sp"
+)
+
+// stage says how far an attempt has got.
+type stage uint8
+
+const (
+	racing     stage = iota // the dialer tries the direct way, and may ask third nodes
+	directOnly              // no third node is left to wait for
+	connected               // the dialer has chosen a path, and the handshake runs
+)
+
+// attempt is one dial of a link, with its handshake.
+//
+// An attempt that is overdue counts as failed, so that a fresh SYN gets its turn. But the peer may only be farther
+// away than was known, or behind a slow relay. So one such attempt at a time goes on, and still wins if it connects.
+type attempt struct {
+	*attempts
+	limit   time.Duration // for the dialer, and again for the handshake
+	timer   *time.Timer
+	changed chan struct{} // buffered: the dialer has reported a failure
+
+	mu                   sync.Mutex
+	stage                stage
+	path                 path
+	directErr, thirdsErr error
+}
+
+// run makes the attempt, and passes on what becomes of it.
+func (a *attempt) run() {
+	ctx, cancel := context.WithCancel(a.ctx)
+	defer cancel()
+	defer a.timer.Stop()
+	done := make(chan dialed, 1)
+	a.wg.Go(func() { done <- a.connect(ctx) })
+	giveWay := sync.OnceFunc(func() {
+		a.link.pool.Counters.DialFailures.Add(1)
+		a.next <- struct{}{}
+	})
+
+	isOverdue, isJudged := false, false
+	for {
+		select {
+		case d := <-done:
+			if d.err == nil {
+				a.win(d)
+				return
+			}
+			giveWay()
+			if ctx.Err() == nil && !isJudged {
+				a.judgeFailure(d.err)
+			}
+			return
+		case <-a.changed:
+			if !isJudged {
+				isJudged = a.judgeDial(isOverdue)
+			}
+		case <-a.timer.C:
+			if !isJudged {
+				isJudged = a.judgeDial(true) || a.judgeStall()
+			}
+			giveWay()
+			if isOverdue { // that was the time of its handshake
+				continue
+			}
+			isOverdue = true
+			if a.lingering.CompareAndSwap(nil, a) {
+				continue
+			}
+			cancel()
+			isJudged = true
+		}
+	}
+}
+
+// connect dials, and shakes hands.
+func (a *attempt) connect(ctx context.Context) dialed {
+	l := a.link
+	p, n := l.pool, l.peer
+	p.Counters.Dials.Add(1)
+	p.mu.RLock()
+	early := !n.cautious
+	p.mu.RUnlock()
+	options := underlay.DialOptions{
+		DirectOnly:   p.NoRelays && !p.isLeaf(n.name),
+		DirectFailed: a.onDirectFailed,
+		ThirdsFailed: a.onThirdsFailed,
+	}
+	if p.Paths == nil || options.DirectOnly {
+		a.onThirdsFailed(nil)
+	}
+	d := p.handshake(ctx, handshake{kind: l.kind, node: n.name, ep: l.Endpoint, options: options, early: early, connected: a.onConnected})
+	if d.err == nil && d.Via != "" {
+		d.err = l.greet(ctx, d.conn, d.Via)
+		if d.err != nil {
+			d.conn.Close()
+		}
+	}
+	if d.err == nil && !early {
+		p.mu.Lock()
+		n.cautious = false
+		p.mu.Unlock()
+	}
+	return d
+}
+
+func (a *attempt) onDirectFailed(err error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.directErr = dialCause(err)
+	a.wake()
+}
+
+func (a *attempt) onThirdsFailed(err error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.stage, a.thirdsErr = directOnly, err
+	a.wake()
+}
+
+func (a *attempt) wake() {
+	select {
+	case a.changed <- struct{}{}:
+	default:
+	}
+}
+
+// onConnected gives the handshake a time of its own, whatever the dialer has used up.
+func (a *attempt) onConnected(chosen path, roundTrip time.Duration) {
+	a.timer.Reset(max(a.limit, dialTrips*roundTrip))
+	a.mu.Lock()
+	a.stage, a.path = connected, chosen
+	a.mu.Unlock()
+
+	p := a.link.pool
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	a.link.peer.lastTrip = roundTrip
+}
+
+// judgeDial records what is known of a dial that still runs. It reports whether the users need wait no longer.
+func (a *attempt) judgeDial(isOverdue bool) (final bool) {
+	a.mu.Lock()
+	stage, err, thirdsErr := a.stage, a.directErr, a.thirdsErr
+	a.mu.Unlock()
+	if stage == connected || err == nil && !isOverdue {
+		return false
+	}
+	l := a.link
+	if err == nil && l.pool.isLeaf(l.peer.name) {
+		err = errNoCallBack
+	}
+	err = withThirds(cmp.Or(err, errNoConnection), thirdsErr)
+	final = isOverdue && stage == directOnly
+	l.noteFailure(err, final)
+	return final
+}
+
+// judgeStall records an overdue handshake, and reports whether there is one.
+func (a *attempt) judgeStall() bool {
+	a.mu.Lock()
+	stalls := a.stage == connected
+	a.mu.Unlock()
+	if stalls {
+		a.judgeFailure(errNoConnection)
+	}
+	return stalls
+}
+
+// judgeFailure records that the attempt has failed. If its path may be the cause, the dialer is told, and the
+// users wait for one more attempt.
+func (a *attempt) judgeFailure(err error) {
+	a.mu.Lock()
+	way := a.path.Way
+	err = withThirds(err, a.thirdsErr)
+	a.mu.Unlock()
+	l := a.link
+	p, node := l.pool, l.peer.name
+	isOtherNode := errors.Is(err, identity.ErrNotMeant)
+	final := true
+	// No other path makes a certificate valid.
+	if way.Kind != underlay.WayUnknown && (isOtherNode || !errors.Is(err, sp.ErrIdentity)) {
+		p.Paths.Doubt(node, way.Via)
+		hasChoice := isOtherNode || len(p.Paths.Relays(node)) > 0
+		final = !hasChoice || a.hasDoubted.Swap(true)
+	}
+	if way.Via != "" {
+		err = fmt.Errorf("via %s: %w", way.Via, err)
+	}
+	l.noteFailure(err, final)
+}
+
+// withThirds adds what third nodes have said, unless package sp has left it in err. It is only text, since their
+// claims must not decide about retries.
+func withThirds(err, thirdsErr error) error {
+	if thirdsErr == nil || strings.Contains(err.Error(), thirdsErr.Error()) {
+		return err
+	}
+	return fmt.Errorf("%w; %v", err, thirdsErr)
+}

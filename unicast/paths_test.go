@@ -1,0 +1,135 @@
+package unicast_test
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// leaf starts a leaf that has no firewall, so that it can meet another one.
+func leaf(c *parleytest.Cluster, name string, h unicast.Handler) *unicast.Messenger {
+	return c.Start(parley.Config{Name: name, Handler: h, Cluster: cluster.Config{Leaf: cluster.LeafAlways}}).Mail
+}
+
+// wantWay checks what the trace of a ping says about its connection.
+func wantWay(t *testing.T, m *unicast.Messenger, node, want string) {
+	t.Helper()
+	var steps strings.Builder
+	_, err := m.Ping(t.Context(), node, unicast.Trace(func(step, detail string, _ error) {
+		fmt.Fprintf(&steps, "%s %s; ", step, detail)
+	}))
+	if err != nil || !strings.Contains(steps.String(), want) {
+		t.Errorf("to %s: %s%v; want %q", node, &steps, err, want)
+	}
+}
+
+func TestTraceTellsTheWay(t *testing.T) {
+	inSecuredCluster(t, func(t *testing.T, c *parleytest.Cluster) {
+		home, m := member(c, "home", echo), leaf(c, "node1", echo)
+		leaf(c, "node2", echo)
+		c.SetDialable("walled", false)
+		leaf(c, "walled", echo)
+		wantWay(t, m, "home", "way direct, "+c.Node("home").Addr())
+		wantWay(t, home, "walled", "way call-back, ")
+		wantWay(t, m, "node2", "way punched, ")
+		wantWay(t, m, "walled", "relay home;")
+		if via := relayTo(t, m, "walled"); via != "" || m.Stats().Relay.Sent > 0 {
+			t.Errorf("the home counts as a relay: %q, %+v", via, m.Stats().Relay)
+		}
+	})
+}
+
+func TestPushesLeaveTheHomeInOrder(t *testing.T) {
+	inSecuredCluster(t, func(t *testing.T, c *parleytest.Cluster) {
+		const n = 600
+		came := make(chan unicast.Message, n)
+		member(c, "home", echo)
+		m := leaf(c, "node1", echo)
+		leaf(c, "node2", noted(came))
+		c.SetLink("home", "node2", parleytest.Link{RoundTrip: 400 * time.Millisecond})
+		c.CutLink("node1", "node2")
+		wantWay(t, m, "node2", "relay home;")
+		for i := range n {
+			push(t, m, "", fmt.Sprint(i))
+			time.Sleep(50 * time.Millisecond)
+			if i == 20 {
+				c.Heal()
+			}
+		}
+		for i := range n {
+			if got := testwait.Receive(t, "a push", came); string(got.Body) != fmt.Sprint(i) {
+				t.Fatalf("push %d is %s", i, got.Body)
+			}
+		}
+		if copied := c.Node("home").Cluster.Stats().Leaves.Spliced; copied > 0 {
+			t.Errorf("the home still copies %d connections", copied)
+		}
+	})
+}
+
+// The transfer lasts longer than an idle connection does, and no new one can be made for the answer.
+func TestStreamBetweenLeavesOutlastsTheirHome(t *testing.T) {
+	inSecuredCluster(t, func(t *testing.T, c *parleytest.Cluster) {
+		member(c, "home", echo)
+		m := leaf(c, "node1", echo)
+		leaf(c, "node2", streaming("upload", func(ctx context.Context, s *unicast.Stream) error {
+			for count := 0; ; count++ {
+				if _, err := s.Recv(ctx); err == io.EOF {
+					return s.Send(ctx, fmt.Append(nil, count))
+				} else if err != nil {
+					return err
+				}
+			}
+		}))
+		s, err := m.Stream(t.Context(), "node2", "upload")
+		if err != nil {
+			t.Fatal(err)
+		}
+		for i := range 200 {
+			if err := s.Send(within(t), make([]byte, 1<<10)); err != nil {
+				t.Fatalf("after %d s: %v", i, err)
+			}
+			time.Sleep(time.Second)
+			if i == 3 {
+				c.Kill("home")
+			}
+		}
+		if err := s.CloseWrite(within(t)); err != nil {
+			t.Fatal(err)
+		}
+		if count, err := s.Recv(within(t)); string(count) != "200" {
+			t.Errorf("%q, %v", count, err)
+		}
+	})
+}
+
+func TestPushesKeepBothLeavesAlive(t *testing.T) {
+	inSecuredCluster(t, func(t *testing.T, c *parleytest.Cluster) {
+		member(c, "home", echo)
+		m, there := leaf(c, "node1", echo), leaf(c, "node2", echo)
+		for i := range 100 {
+			push(t, m, "", "")
+			time.Sleep(time.Second)
+			if i == 3 {
+				c.Kill("home")
+			}
+		}
+		if sender, _ := c.Node("node2").Cluster.Member("node1"); sender.Status != cluster.Alive || there.Stats().Push.Received != 100 {
+			t.Errorf("the sender is %v; %+v", sender.Status, there.Stats().Push)
+		}
+		c.Kill("node1")
+		time.Sleep(10 * time.Second)
+		if sender, _ := c.Node("node2").Cluster.Member("node1"); sender.Status != cluster.Failed {
+			t.Errorf("after its crash the sender is %v", sender.Status)
+		}
+	})
+}
