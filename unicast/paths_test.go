@@ -55,7 +55,7 @@ func TestPushesLeaveTheHomeInOrder(t *testing.T) {
 		member(c, "home", echo)
 		m := leaf(c, "node1", echo)
 		leaf(c, "node2", noted(came))
-		c.SetLink("home", "node2", parleytest.Link{RoundTrip: 400 * time.Millisecond})
+		c.SetLinks(parleytest.Link{RoundTrip: 200 * time.Millisecond}) // direct pushes could overtake
 		c.CutLink("node1", "node2")
 		wantWay(t, m, "node2", "relay home;")
 		for i := range n {
