@@ -46,12 +46,14 @@ type Config struct {
 	// name, and the node logs a warning.
 	Bind string
 
-	// Advertise is the address that peers dial, "host" or "host:port". Start resolves a host name once. Set it
-	// on hosts with several networks, and where a router or a container publishes the gossip port.
+	// Advertise is the only address that the node announces, "host" or "host:port". A host name is resolved again
+	// every 30 s. Set it on hosts with several networks, and where a router or a container publishes the gossip port
+	// under another number.
 	//
 	// The default is Bind. For all interfaces it is the source address of the default route. Without such a route it
 	// is the first address of an interface that is up, private before public and IPv4 before IPv6.
-	// When the host loses such an address, the node takes its new one.
+	// When the host loses such an address, the node takes its new one. By default a node also announces its host's
+	// address in the other family, and a mapped address at which members in other networks reach it.
 	Advertise string
 
 	// Profile fits the timing to the network. Default LAN.
@@ -299,11 +301,8 @@ func (s *settings) addresses(ctx context.Context) (bind, advertise netip.AddrPor
 		return bind, advertise, "", &ConfigError{Field: "Bind", Err: err}
 	}
 	bind = netip.AddrPortFrom(ips[0], uint16(s.bind.Port))
-	if host, simulated := s.hooks.network.(underlay.Host); simulated && s.advertise.Host == "" && bind.Addr().IsUnspecified() {
-		return bind, netip.AddrPortFrom(host.Addr(), 0), seeds.DefaultRoute, nil
-	}
 	if s.advertise.Host == "" {
-		ip, guess := seeds.AdvertiseAddr(bind.Addr())
+		ip, guess := seeds.AdvertiseAddr(s.hooks.network, bind.Addr())
 		return bind, netip.AddrPortFrom(ip, 0), guess, nil
 	}
 	ips, err = s.advertise.Resolve(ctx, s.hooks.lookup)

@@ -1,23 +1,37 @@
 package cluster
 
 import (
+	"errors"
 	"net/netip"
+	"slices"
+	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A member can become undialable and keep its address: a firewall goes up, or a laptop gets the same address behind
-// another router. Its own exchanges refute every suspicion, so it would stay listed as alive, and deaf.
+// A member can be undialable and not notice: a firewall goes up, its router gets another address, or it has met only
+// neighbours so far. Its own exchanges refute every suspicion, so it would stay listed as alive, and deaf. This file
+// has the two reasons for doubt, and the hearing of witnesses that follows both.
 
 // quietExchanges is for how many intervals of state exchanges no stream may arrive before a member doubts that it
 // can be dialed. On average one arrives in each. Beyond 32 members memberlist exchanges less often, and healthy ones
 // doubt now and then.
 const quietExchanges = 12
 
-// deafChecks is how many dial backs a member asks for before it becomes a leaf, which sends its own leaves away.
+// deafChecks is how many dial backs must fail before a member becomes a leaf, which sends its own leaves away.
 const deafChecks = 3
 
-// watchInbound has a member dial back when no node has dialed this one for a while.
+const (
+	witnessPoll    = time.Second      // between looks at the member list, for each smallCluster of members
+	mappingRecheck = 30 * time.Second // between checks of a mapped address
+	outsideRecheck = 2 * time.Minute  // between checks of a member whose neighbours keep it from being quiet
+)
+
+// errLeavesDepend is why a member that witnesses cannot dial stays one.
+var errLeavesDepend = errors.New("it stays a member, since leaves depend on it and no second member has tried")
+
+// watchInbound has members dial back when no node has dialed this one for a while.
 func (re *reach) watchInbound() {
 	n := re.node
 	quiet := quietExchanges * n.settings.profile.memberlist.PushPullInterval
@@ -27,7 +41,7 @@ func (re *reach) watchInbound() {
 		if !await.Sleep(n.ctx, n.timing.scaled(pauses.Next())) {
 			return
 		}
-		if n.transport.Admitted.Load() != before || n.isLeaf() || len(re.checkers()) == 0 {
+		if n.transport.Admitted.Load() != before || n.isLeaf() || len(re.witnesses()) == 0 {
 			pauses.Reset()
 			continue
 		}
@@ -38,30 +52,128 @@ func (re *reach) watchInbound() {
 }
 
 // checkInbound makes a leaf of this member if no dial back arrives, and the count of inbound streams stays at admitted.
-// It asks different members as far as there are any. It is no error if none can be asked.
 func (re *reach) checkInbound(admitted uint64) error {
 	n := re.node
-	var failed *DialBackError
-	var judge netip.AddrPort
-	checkers := pick(re.checkers(), deafChecks)
-	for i := 0; i < deafChecks && len(checkers) > 0; i++ {
-		addr := checkers[i%len(checkers)]
-		verdict, err := re.checkOwnAddress(n.ctx, addr)
-		switch {
-		case n.transport.Admitted.Load() != admitted || n.isLeaf():
-			return nil
-		case err != nil:
-		case verdict.Cause == nil:
-			return re.applyVerdict(n.ctx, addr, verdict)
+	failed, err := re.hear(re.witnesses())
+	if failed == nil || n.transport.Admitted.Load() != admitted {
+		return err
+	}
+	return re.demote(failed)
+}
+
+// watchOutside has the farthest members dial back: soon if none so far away has done so yet, and then now and again.
+func (re *reach) watchOutside() {
+	n := re.node
+	pauses := await.Backoff{Min: recheckMin, Max: recheckMax}
+	var retry time.Time // of an open question
+	var asked []witness
+	checked := time.Now()
+	for await.Sleep(n.ctx, witnessPoll*time.Duration(1+n.view.gossiping()/smallCluster)) {
+		n.mu.RLock()
+		standing, proven, mapped := re.standing, re.proven, re.own.mapped
+		n.mu.RUnlock()
+		if standing.isLeaf() || standing == moved {
+			asked = nil
+			continue
+		}
+		all := re.witnesses()
+		far := farthest(all)
+		if len(far) == 0 {
+			continue
+		}
+		if len(asked) == 0 || far[0].scope != asked[0].scope || len(asked) == 1 && len(far) > 1 {
+			pauses.Reset()
+			retry = time.Time{}
+		}
+		asked = far
+		hasNearer := len(far) < len(all)
+		var err error
+		switch mayRetry := time.Now().After(retry); {
+		case mayRetry && slices.ContainsFunc(all, mapped.needs):
+			err = re.reviewMapping(mapped)
+		case mayRetry && far[0].scope > proven,
+			far[0].scope == mapped.scope && time.Since(checked) > mappingRecheck,
+			hasNearer && time.Since(checked) > outsideRecheck:
+			err = re.checkOutside(far, hasNearer)
+			checked = time.Now()
 		default:
-			failed, judge = verdict, addr
+			continue
+		}
+		if time.Now().After(retry) {
+			retry = time.Now().Add(pauses.Next())
+		}
+		if err != nil && !n.stopping() {
+			n.quiet.Warn("members in other networks cannot reach this node; retrying", "err", err)
 		}
 	}
-	if failed == nil {
-		return nil
-	}
-	n.mu.Lock()
-	re.dialable = false
-	n.mu.Unlock()
-	return re.applyVerdict(n.ctx, judge, failed)
 }
+
+// checkOutside makes a leaf of this member if the witnesses find no way to it. In one flat network that is more
+// likely a passing fault of a link, and is left to watchInbound.
+func (re *reach) checkOutside(far []witness, hasNearer bool) error {
+	failed, err := re.hear(far)
+	if failed == nil || !failed.noDetour || !hasNearer && failed.SeenAs == failed.Addr.Addr() {
+		return err
+	}
+	return re.demote(failed)
+}
+
+// failure is the result of a hearing in which no witness has reached this node.
+type failure struct {
+	*testimony      // the last
+	witnesses  int  // different ones
+	noDetour   bool // one has tried through other members too
+}
+
+// hear asks witnesses until one reaches this node, and accepts its testimony. It returns a failure only on the word of
+// two witnesses, where there are two.
+func (re *reach) hear(witnesses []witness) (*failure, error) {
+	n := re.node
+	mapped := re.addresses().mapped
+	var last *testimony
+	byName := make(map[string]*testimony)
+	failures := 0
+	for i := 0; i < 2*deafChecks && failures < deafChecks && len(witnesses) > 0 && !n.isLeaf(); i++ {
+		t, err := re.ask(n.ctx, witnesses[i%len(witnesses)].Record)
+		if err != nil {
+			continue
+		}
+		if t.reached() {
+			return nil, re.accept(t)
+		}
+		last = t
+		byName[t.Member] = t
+		failures++
+	}
+	if failures < deafChecks || len(byName) < min(2, len(witnesses)) {
+		return nil, nil
+	}
+	f := &failure{testimony: last, witnesses: len(byName)}
+	if mapped.scope == f.scope && !re.isOutweighed(f) {
+		if err := re.dropMapping(mapped.ip); err != nil {
+			return nil, err
+		}
+	}
+	for _, t := range byName {
+		switch re.askForDetour(n.ctx, t.at) {
+		case wire.Connected: // as behind a load balancer or a bastion
+			return nil, nil
+		case wire.NoDetour:
+			f.noDetour = true
+			return f, nil
+		}
+	}
+	return f, nil
+}
+
+// isOutweighed reports whether a single witness stands against leaves that have dialed this node from as far away.
+func (re *reach) isOutweighed(f *failure) bool {
+	local := f.Addr.Addr()
+	return f.witnesses < 2 && re.node.guests.anyComesFrom(func(source, own netip.Addr) bool {
+		isTranslated := source != own && source.Is4() == own.Is4() // by a router, a load balancer or a tunnel
+		return isTranslated || re.scopeOf(source, local) >= min(f.scope, scopeOtherFamily)
+	})
+}
+
+// demote makes a leaf of a settled member.
+func (re *reach) demote(f *failure) error { return re.becomeLeaf(re.node.ctx, f, demoted) }

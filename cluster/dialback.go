@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/sockerr"
 )
 
@@ -21,6 +23,7 @@ import (
 
 // The time that a dial back gets, beside three round trips. TCP repeats a lost SYN after one second and after three.
 const (
+	hastyDialBack   = 250 * time.Millisecond  // at the address of a router, which most joins try in vain
 	quickDialBack   = 1500 * time.Millisecond // a mistake only makes a leaf for a moment
 	patientDialBack = 3500 * time.Millisecond // a mistake fails the join
 	maxDialBack     = 20 * time.Second
@@ -99,26 +102,11 @@ func (n *Node) CheckDialBack(ctx context.Context, member string, addr netip.Addr
 	if !addr.IsValid() {
 		addr = n.address()
 	}
-	verdict, err := n.reach.checkDialBack(ctx, r.Addr, addr, quickDialBack)
+	verdict, err := n.reach.checkDialBack(ctx, n.ways.AwaitAddr(ctx, r), addr, quickDialBack)
 	if err != nil {
 		return DialBack{}, fmt.Errorf("cluster: ask %s to dial back: %w", member, err)
 	}
 	return DialBack{Err: verdict.Cause, SeenAs: verdict.SeenAs}, nil
-}
-
-// checkOwnAddress is checkDialBack for the address that this node has when the result comes.
-func (re *reach) checkOwnAddress(ctx context.Context, member netip.AddrPort) (*DialBackError, error) {
-	patience := quickDialBack
-	if re.whyNoLeaf() != nil {
-		patience = patientDialBack
-	}
-	for {
-		own := re.node.address()
-		verdict, err := re.checkDialBack(ctx, member, own, patience)
-		if own == re.node.address() || ctx.Err() != nil {
-			return verdict, err
-		}
-	}
 }
 
 // advertisesLoopbackTo reports whether the node at addr is on another host, and this node's address is of no use there.
@@ -126,20 +114,38 @@ func (re *reach) advertisesLoopbackTo(addr netip.AddrPort) bool {
 	return re.node.address().Addr().IsLoopback() && !addr.Addr().IsLoopback()
 }
 
-// checkDialBack has the node at member dial own, if that is not zero. The Cause of the verdict is nil after a success.
-func (re *reach) checkDialBack(ctx context.Context, member, own netip.AddrPort, patience time.Duration) (*DialBackError, error) {
+// checkResult is the result of one check. Its Cause is nil if the dial back has arrived, or if none was asked for.
+type checkResult struct {
+	DialBackError
+	outcome byte // as the member reports it
+	copied  bool // the member sees another address or port than the connection has on this host
+}
+
+// askWhereSeen asks the node at member for no dial.
+func (re *reach) askWhereSeen(ctx context.Context, member netip.AddrPort) (*checkResult, error) {
+	return re.sendCheck(ctx, member, wire.Check{})
+}
+
+// checkDialBack has the node at member dial own.
+func (re *reach) checkDialBack(ctx context.Context, member, own netip.AddrPort, patience time.Duration) (*checkResult, error) {
+	return re.sendCheck(ctx, member, wire.Check{Addr: own, Patience: patience})
+}
+
+// sendCheck adds a token and the round trips to check, and has the node at member execute it.
+func (re *reach) sendCheck(ctx context.Context, member netip.AddrPort, check wire.Check) (*checkResult, error) {
 	n := re.node
-	conn, _, err := n.ways.openTether(ctx, member, func() {})
+	conn, stream, err := n.ways.openTether(ctx, member, func() {})
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, conn.Close)()
-	verdict := &DialBackError{Addr: own}
-	check := wire.Check{Addr: own, Token: wire.NewToken(), Patience: patience + 3*conn.RoundTrip()}
-	if own.Addr().IsLoopback() && !member.Addr().IsLoopback() {
+	v := &checkResult{DialBackError: DialBackError{Addr: check.Addr}}
+	check.Token = wire.NewToken()
+	check.Patience += 3 * conn.RoundTrip()
+	if check.Addr.Addr().IsLoopback() && !member.Addr().IsLoopback() {
 		check.Addr = netip.AddrPort{}
-		verdict.Cause = errLoopback
+		v.Cause = errLoopback
 	}
 	arrived, done := n.ways.expect(check.Token)
 	defer done()
@@ -153,18 +159,25 @@ func (re *reach) checkDialBack(ctx context.Context, member, own netip.AddrPort, 
 	if err != nil {
 		return nil, fmt.Errorf("answered, but not as a node: %w", err)
 	}
-	verdict.Member = checked.Member
-	verdict.SeenAs = checked.SeenAs.Addr()
+	if n.identity == nil {
+		n.ways.Met(checked.Member, member)
+	} else if peer, err := n.identity.Peer(stream.TLS); err != nil || peer.Name != checked.Member { // it would count as several witnesses
+		return nil, cmp.Or(err, fmt.Errorf("answered as %s with the certificate of another node", checked.Member))
+	}
+	v.Member = checked.Member
+	v.SeenAs = checked.SeenAs.Addr()
+	v.outcome = checked.Outcome
+	v.copied = checked.SeenAs != addrPortOf(conn.LocalAddr())
 	switch {
 	case !check.Addr.IsValid():
 	case checked.Outcome == wire.PortRefused:
-		verdict.Cause = errPortRefused
+		v.Cause = errPortRefused
 	case checked.Outcome != wire.Connected:
-		verdict.Cause = mlnet.ErrNoAnswer
+		v.Cause = mlnet.ErrNoAnswer
 	case !awaitArrival(ctx, arrived, check.Patience):
-		verdict.Cause = errOtherAnswer
+		v.Cause = errOtherAnswer
 	}
-	return verdict, context.Cause(ctx)
+	return v, context.Cause(ctx)
 }
 
 // awaitArrival reports whether a dial back arrives within d, and closes it.
@@ -180,10 +193,10 @@ func awaitArrival(ctx context.Context, arrived <-chan net.Conn, d time.Duration)
 	return false
 }
 
-// checkOverTether reports whether a home can dial this leaf.
-func (re *reach) checkOverTether(home *tether.Conn) bool {
+// checkOverTether reports whether a home can dial this leaf at own.
+func (re *reach) checkOverTether(home *tether.Conn, own netip.AddrPort) bool {
 	n := re.node
-	check := wire.Check{Addr: n.address(), Token: wire.NewToken(), Patience: quickDialBack + 3*home.RoundTrip()}
+	check := wire.Check{Addr: own, Token: wire.NewToken(), Patience: quickDialBack + 3*home.RoundTrip()}
 	arrived, done := n.ways.expect(check.Token)
 	defer done()
 	return home.Send(wire.NoteCheck, check.Append(nil)) && awaitArrival(n.ctx, arrived, check.Patience+2*home.RoundTrip())
@@ -196,11 +209,12 @@ func (re *reach) serveCheck(conn *tether.Conn, stream *mlnet.Tether, body []byte
 	if err != nil {
 		return err
 	}
+	from := addrPortOf(conn.RemoteAddr())
 	if n.isLeaf() {
+		re.noteSought(from.Addr())
 		return n.guests.refuse(conn, wire.RefusedForGood, "it is a leaf")
 	}
-	from := addrPortOf(conn.RemoteAddr()).Addr()
-	if n.identity != nil && check.Addr.IsValid() && check.Addr.Addr() != from {
+	if n.identity != nil && (check.Key != "" || check.Addr.IsValid() && check.Addr.Addr() != from.Addr()) {
 		peer, err := n.identity.Peer(stream.TLS)
 		if err != nil {
 			return err
@@ -209,11 +223,37 @@ func (re *reach) serveCheck(conn *tether.Conn, stream *mlnet.Tether, body []byte
 			return n.guests.refuse(conn, wire.RefusedForNow, "that name asks it too often to dial other hosts")
 		}
 	}
-	outcome, allowed := re.dialBack(check, from)
+	var outcome byte
+	var allowed bool
+	if check.Key != "" {
+		outcome, allowed = re.findDetour(check)
+	} else {
+		outcome, allowed = re.dialBack(check, from.Addr())
+	}
 	if !allowed {
 		return n.guests.refuse(conn, wire.RefusedForNow, "too many nodes ask it to dial that host")
 	}
-	return conn.Write(wire.NoteChecked, wire.Checked{Member: n.name, SeenAs: addrPortOf(conn.RemoteAddr()), Outcome: outcome}.Append(nil))
+	return conn.Write(wire.NoteChecked, wire.Checked{Member: n.name, SeenAs: from, Outcome: outcome}.Append(nil))
+}
+
+// findDetour executes a check that names a member.
+func (re *reach) findDetour(check wire.Check) (outcome byte, allowed bool) {
+	n := re.node
+	r := n.record(check.Key)
+	if r == nil || r.Leaf {
+		return wire.NoAnswer, true
+	}
+	if !n.limiter.Allow("detour "+r.Name, checkRate) {
+		return 0, false
+	}
+	ctx, cancel := context.WithTimeout(n.ctx, min(check.Patience, maxDialBack))
+	defer cancel()
+	for n.transport.Ping(n.ways.withDialOf(ctx, r), r.Addr, r.Name, r.Key, maxDialBack) != nil {
+		if !await.Sleep(ctx, time.Second) { // the dialer may have been between two attempts
+			return wire.NoDetour, true
+		}
+	}
+	return wire.Connected, true
 }
 
 // dialBack executes the check of a node at the host from.

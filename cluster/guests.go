@@ -78,6 +78,18 @@ func (g *guests) tetherOf(key string) *tether.Conn {
 	return nil
 }
 
+// anyComesFrom reports whether match holds for a guest, given the source of its tether and the address in its record.
+func (g *guests) anyComesFrom(match func(source, own netip.Addr) bool) bool {
+	g.node.mu.RLock()
+	defer g.node.mu.RUnlock()
+	for _, f := range g.byKey {
+		if match(addrPortOf(f.conn.RemoteAddr()).Addr(), cmp.Or(f.latest, f.record).Addr.Addr()) {
+			return true
+		}
+	}
+	return false
+}
+
 // serveTether takes an inbound tether, and returns when it has ended.
 func (g *guests) serveTether(stream *mlnet.Tether, release func()) {
 	n := g.node
@@ -120,6 +132,9 @@ func (g *guests) serveHello(conn *tether.Conn, stream *mlnet.Tether, body []byte
 	}
 	if err := checkPeer(); err != nil {
 		return err
+	}
+	if r.Leaf && n.isLeaf() {
+		n.reach.noteSought(addrPortOf(conn.RemoteAddr()).Addr())
 	}
 	f := &follower{conn: conn, record: r}
 	if refusal := g.admitFollower(f); refusal != nil {
@@ -272,7 +287,7 @@ func (g *guests) refuse(conn *tether.Conn, cause byte, reason string) error {
 		pool := others[:min(len(others), 2*homePool)]
 		rand.Shuffle(len(pool), func(i, j int) { pool[i], pool[j] = pool[j], pool[i] })
 		for _, r := range pool[:min(len(pool), wire.MaxOthers)] {
-			refusal.Others = append(refusal.Others, r.Addr)
+			refusal.Others = append(refusal.Others, r.AddrFor(addrPortOf(conn.RemoteAddr()).Addr()))
 		}
 	}
 	return conn.Write(wire.NoteRefusal, refusal.Append(nil))

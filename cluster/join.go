@@ -353,79 +353,12 @@ func (j *joiner) joinAt(ctx context.Context, addr netip.AddrPort) error {
 	return j.tryWithOthers(ctx, addr, func(addr netip.AddrPort) error {
 		err := j.greetAndJoin(ctx, addr, func() error { return j.joinAtMember(ctx, addr) })
 		if err == ErrHungUp && n.identity != nil && !n.isLeaf() {
-			if _, why := n.reach.checkDialBack(ctx, addr, netip.AddrPort{}, 0); isRefusal(why) {
+			if _, why := n.reach.askWhereSeen(ctx, addr); isRefusal(why) {
 				return why
 			}
 		}
 		return err
 	})
-}
-
-func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort) error {
-	n := j.node
-	switch {
-	case n.isLeaf():
-		return n.homes.lodgeAtSeed(ctx, addr)
-	case !n.reach.needsCheck(addr):
-		return j.exchangeAndAwaitLeaves(ctx, addr)
-	case n.settings.Observer:
-		return j.joinAsObserver(ctx, addr)
-	}
-	verdict, err := n.reach.checkOwnAddress(ctx, addr)
-	if errors.Is(err, ErrHungUp) { // as an earlier release does
-		return j.joinUnchecked(ctx, addr)
-	}
-	if err == nil {
-		err = n.reach.applyVerdict(ctx, addr, verdict)
-	}
-	if err != nil || n.isLeaf() {
-		return err
-	}
-	return j.exchangeAndAwaitLeaves(ctx, addr)
-}
-
-func (j *joiner) exchangeAndAwaitLeaves(ctx context.Context, addr netip.AddrPort) error {
-	err := j.exchange(ctx, addr)
-	if err == nil {
-		j.node.vouching.awaitWatches(ctx)
-	}
-	return err
-}
-
-// joinUnchecked joins at a seed that makes no check, and then asks a member that does, if there is one.
-func (j *joiner) joinUnchecked(ctx context.Context, seed netip.AddrPort) error {
-	n := j.node
-	if n.reach.advertisesLoopbackTo(seed) {
-		return fmt.Errorf("%w, which advertises %s, and makes no leaf of it; upgrade the seed, or give this node an address of this host to bind", ErrUnreachableFrom, n.Addr())
-	}
-	if err := j.exchangeAndAwaitLeaves(ctx, seed); err != nil {
-		return err
-	}
-	return n.reach.checkAtMember(ctx)
-}
-
-// joinAsObserver spends no time on a dial back, since an observer is dialed only for the answers to its queries.
-// It asks beside the exchange where it is seen, and becomes a leaf behind NAT.
-func (j *joiner) joinAsObserver(ctx context.Context, addr netip.AddrPort) error {
-	n := j.node
-	if n.reach.advertisesLoopbackTo(addr) {
-		return n.reach.applyVerdict(ctx, addr, &DialBackError{Addr: n.address(), Cause: errLoopback})
-	}
-	if n.reach.whyNoLeaf() != nil {
-		return j.exchangeAndAwaitLeaves(ctx, addr)
-	}
-	checked := make(chan *DialBackError, 1)
-	go func() { // received below
-		verdict, _ := n.reach.checkDialBack(ctx, addr, netip.AddrPort{}, 0)
-		checked <- verdict
-	}()
-	err := j.exchangeAndAwaitLeaves(ctx, addr)
-	if verdict := <-checked; err == nil && verdict != nil && verdict.SeenAs != n.address().Addr() {
-		verdict.Addr = n.address()
-		verdict.Cause = errNotTried
-		_ = n.reach.applyVerdict(ctx, addr, verdict) // it can send without a home, too
-	}
-	return err
 }
 
 // tryWithOthers calls try for addr, and after a refusal for the members that this names. Its error names no further ones.

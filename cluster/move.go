@@ -8,17 +8,20 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/conns"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
-// A node whose address was guessed follows its host to another one, and stays the same instance: calls in flight are
+// A node follows its host or its advertised name to another address, and stays the same instance: calls in flight are
 // retried and handled once. memberlist cannot change the address of a live node, so there the first address remains
 // as a name, and the transport sends to the one in the record.
 
-// addressPoll is how often the address is looked at. That usually takes one lookup of a route.
-const addressPoll = 500 * time.Millisecond
+// How often the addresses are looked at.
+const (
+	addressPoll = 500 * time.Millisecond // usually takes one lookup of a route
+	familyPoll  = 5 * time.Second        // lists the interfaces
+	namePoll    = 30 * time.Second       // asks the name server
+)
 
 // A host may have its new address before the network carries its packets, so a member repeats the news. A longer
 // outage is a partition, which rejoin mends.
@@ -30,15 +33,12 @@ const (
 // address returns where this node is dialed now.
 func (n *Node) address() netip.AddrPort { return n.record(n.key).Addr }
 
-// watchAddress runs while the node does.
-func (re *reach) watchAddress() {
+// watchAddress moves the node to the address that next returns for the present one, until the node stops.
+func (re *reach) watchAddress(poll time.Duration, next func(present netip.Addr) netip.Addr) {
 	stopCheck := func() {}
-	for await.Sleep(re.node.ctx, addressPoll) {
-		ip, moved := re.newAddress()
-		if !moved {
-			continue
-		}
-		if re.moveTo(ip) {
+	for await.Sleep(re.node.ctx, poll) {
+		present := re.addresses().local
+		if ip := next(present); ip != present && re.moveTo(ip) {
 			stopCheck()
 			stopCheck = re.startCheckAfterMove()
 		}
@@ -46,22 +46,54 @@ func (re *reach) watchAddress() {
 	stopCheck()
 }
 
-// newAddress returns the address that the node should have in place of its present one, if any.
-func (re *reach) newAddress() (_ netip.Addr, moved bool) {
+// watchHost follows the addresses of the host. firstGuess says how the first one was chosen.
+func (re *reach) watchHost(firstGuess string) {
+	listed := time.Now()
+	re.watchAddress(addressPoll, func(present netip.Addr) netip.Addr {
+		if time.Since(listed) >= familyPoll {
+			re.updateOtherFamily()
+			listed = time.Now()
+		}
+		return re.guessAgain(present, firstGuess)
+	})
+}
+
+// guessAgain returns the address of the host that the node should have now.
+func (re *reach) guessAgain(present netip.Addr, firstGuess string) netip.Addr {
 	n := re.node
-	own := n.record(n.key)
-	present := own.Addr.Addr()
-	if host, simulated := n.transport.Network.(underlay.Host); simulated {
-		return host.Addr(), host.Addr() != present
+	ip, guess := seeds.AdvertiseAddr(n.transport.Network, n.transport.Bound.Addr())
+	if ip == present || !ip.IsValid() || ip.IsLoopback() {
+		return present // or the host is offline, and may get the same address again
 	}
-	ip, guess := seeds.AdvertiseAddr(n.transport.Bound.Addr())
-	switch {
-	case ip == present || ip.IsLoopback():
-		return ip, false // or the host is offline, and may get the same address again
-	case present.IsLoopback(), own.At.IsValid() && guess == seeds.DefaultRoute:
-		return ip, true // the present one was a stopgap, such as that of a bridge while the cable was out
+	if _, simulated := n.transport.Network.(underlay.Host); simulated || present.IsLoopback() {
+		return ip
 	}
-	return ip, !slices.Contains(seeds.LocalAddrs(), present) // a VPN that takes the default route moves nothing
+
+	// A stopgap is an address such as that of docker0, taken at the boot or while the cable was out.
+	n.mu.RLock()
+	isStopgap := present != n.transport.Advertise.Addr() || firstGuess != seeds.DefaultRoute && re.standing != dialable
+	n.mu.RUnlock()
+	if isStopgap && guess == seeds.DefaultRoute || !slices.Contains(seeds.LocalAddrs(), present) {
+		return ip
+	}
+	return present // a VPN that takes the default route moves nothing
+}
+
+// resolveAgain returns the address that the name in Config.Advertise stands for now.
+func (re *reach) resolveAgain(present netip.Addr) netip.Addr {
+	n := re.node
+	ips, err := n.settings.advertise.Resolve(n.ctx, n.settings.hooks.lookup)
+	if err != nil {
+		n.log.Debug("cannot resolve the advertised name, so its address stays", "err", err)
+		return present
+	}
+
+	// An answer may lack one family for a moment, and some providers park a name at a loopback address.
+	i := slices.IndexFunc(ips, func(ip netip.Addr) bool { return ip.Is4() == present.Is4() && ip.IsGlobalUnicast() })
+	if i < 0 || slices.Contains(ips, present) {
+		return present
+	}
+	return ips[i]
 }
 
 // moveTo makes ip this node's address, and reports whether it could.
@@ -69,21 +101,21 @@ func (re *reach) moveTo(ip netip.Addr) bool {
 	n := re.node
 	from := n.address()
 	err := n.publisher.update("move", func() error {
-		at := ip
-		if ip == n.transport.Advertise.Addr() {
-			at = netip.Addr{}
-		}
-		if err := n.publisher.fit(func(md *codec.Metadata) { md.At = at }); err != nil {
+		if err := re.signLocked(addresses{local: ip}, n.publisher.saysLeaf()); err != nil {
 			return err
 		}
-		re.dialable = false
+		re.proven = scopeHost
 		n.joiner.stopResponders()
 		n.guests.dropAll()
 		n.vouching.hangUp()
 		n.homes.forgetTrials()
-		if !n.publisher.saysLeaf() { // a leaf does so when a home has confirmed it
-			re.noteMove()
+		if re.standing.isLeaf() { // it notes the move when a home has confirmed it
+			n.ways.ForgetAll()
+			re.moved.Ring()
+			return nil
 		}
+		re.standing = moved
+		re.noteMove()
 		return nil
 	})
 	if err != nil {
@@ -138,12 +170,13 @@ func (re *reach) isReachable() bool {
 	n := re.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	return re.dialable || n.homes.isLodged()
+	return re.standing == dialable || n.homes.isLodged()
 }
 
 // noteMove closes this node's connections, which all come from an address that it has lost. Node.mu is held.
 func (re *reach) noteMove() {
 	re.moves++
+	re.node.ways.ForgetAll()
 	re.moved.Ring()
 	re.node.ways.closeConns(func(conns.Way) bool { return true })
 }

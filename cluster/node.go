@@ -101,6 +101,7 @@ func Start(cfg Config) (*Node, error) {
 	n.logStart(guess)
 	n.publisher.spreadCertificate()
 	n.transport.Hidden.Store(s.Hidden)
+	n.reach.start(guess)
 	if n.identity != nil {
 		s.keys.useFallback(s.DataDir, n.log)
 		vigil.Attach(n.identity, n.gate)
@@ -115,12 +116,6 @@ func Start(cfg Config) (*Node, error) {
 		n.spawn(n.verifier.watchIdentity)
 		n.spawn(n.homes.keep)
 		n.spawn(func() { n.gate.Watch(n.ctx) })
-	}
-	if !s.Observer {
-		n.spawn(n.reach.watchInbound)
-	}
-	if guess != "" {
-		n.spawn(n.reach.watchAddress)
 	}
 	return n, nil
 }
@@ -251,7 +246,7 @@ func (n *Node) Keys() *Keyring { return n.settings.keys }
 // IsObserver reports whether the node was started with Config.Observer.
 func (n *Node) IsObserver() bool { return n.settings.Observer }
 
-// Addr returns the advertised gossip address as ip:port. It changes if the host loses an address that was guessed.
+// Addr returns the advertised gossip address as ip:port. It can change unless [Config.Advertise] is an IP address.
 func (n *Node) Addr() string { return n.address().String() }
 
 // BindHost returns the IP address, or wildcard, on which the node's services should listen.
@@ -277,7 +272,7 @@ func (n *Node) Err() error {
 // isSelf reports whether addr is where this node listens.
 func (n *Node) isSelf(addr netip.AddrPort) bool {
 	bound := n.transport.Bound
-	if addr == n.address() || addr == bound {
+	if slices.Contains(n.record(n.key).Addrs(), addr) || addr == bound {
 		return true
 	}
 	return bound.Addr().IsUnspecified() && addr.Port() == bound.Port() &&

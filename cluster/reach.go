@@ -5,18 +5,17 @@ import (
 	"errors"
 	"net/netip"
 	"slices"
-	"time"
 
-	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
 // A node that cannot be dialed is a leaf. It is in every member list and in no memberlist, whose probes and gossip
 // a crowd of absent leaves would use up. It keeps a tether to two homes instead. These files have the parts:
 //
-//	reach.go     whether this node is a leaf, and the change in both directions
-//	dialback.go  the check that decides it; deaf.go repeats it for a member that nobody dials
+//	reach.go     whether this node is a leaf: the states and their changes
+//	dialback.go  one dial back; witness.go chooses whom to ask, and mapping.go finds an address behind NAT
+//	joincheck.go the first check; deaf.go repeats it for a member, and promotion.go for a leaf
+//	addresses.go the addresses that this node signs
 //	leafjoin.go  the join of a leaf
 //	homes.go     a leaf chooses and keeps its homes; lodging.go is one of them, alias.go one at another address
 //	guests.go    a home admits and serves its leaves
@@ -52,11 +51,37 @@ type Reach struct {
 	Moves  int      // changes of its address, or of its router's
 }
 
-// reach finds out whether this node can be dialed, makes a leaf or a member of it, and follows its host to another
-// address. Node.mu guards its fields.
+// standing is what a node knows about being dialed.
+//
+//	from              to         when
+//	unchecked, moved  dialable   a dial back arrives
+//	unchecked, moved  undialable the first dial back fails, in a join or after a move
+//	any member        demoted    witnesses find no way to it (deaf.go)
+//	any member        moved      its host has another address
+//	any leaf          dialable   its homes dial it
+//	any leaf          unchecked  no home takes it, or it stands in for homes that are gone
+type standing uint8
+
+const (
+	unchecked  standing = iota // a member that no witness has dialed
+	moved                      // a member that no witness has dialed at its new address
+	dialable                   // a member that a witness has dialed
+	undialable                 // a leaf
+	demoted                    // a leaf that was a settled member
+)
+
+func (s standing) isLeaf() bool { return s == undialable || s == demoted }
+
+// reach finds out where this node can be dialed, makes a leaf or a member of it, and follows its host to another
+// address.
 type reach struct {
-	node     *Node
-	dialable bool   // a member has dialed back since the latest move
+	node   *Node
+	sought chan netip.Addr // buffered: a node that wanted to join at this leaf
+
+	// Node.mu guards this block.
+	standing standing
+	proven   scope // the widest from which a dial back has arrived
+	own      addresses
 	reason   string // why the node is a leaf
 	judge    string // the member that could not dial back
 	moves    int
@@ -64,11 +89,31 @@ type reach struct {
 }
 
 func newReach(n *Node) *reach {
-	re := &reach{node: n}
+	re := &reach{node: n, sought: make(chan netip.Addr, 1)}
 	if n.settings.Leaf == LeafAlways {
+		re.standing = undialable
 		re.reason = "it is configured to be one"
 	}
 	return re
+}
+
+// start signs the first addresses, and begins to watch them. guess is as in seeds.AdvertiseAddr.
+func (re *reach) start(guess string) {
+	n := re.node
+	n.mu.Lock()
+	re.own.local = n.transport.Advertise.Addr()
+	n.mu.Unlock()
+	switch {
+	case guess != "":
+		re.updateOtherFamily()
+		n.spawn(func() { re.watchHost(guess) })
+	case n.settings.advertise.IsName():
+		n.spawn(func() { re.watchAddress(namePoll, re.resolveAgain) })
+	}
+	if !n.settings.Observer {
+		n.spawn(re.watchInbound)
+		n.spawn(re.watchOutside)
+	}
 }
 
 // whyLeaf returns why this node is a leaf, if it is one. Node.mu is held.
@@ -113,78 +158,114 @@ func (re *reach) whyNoLeaf() error {
 	return nil
 }
 
-// needsCheck reports whether it is still open if the node at addr can dial this one. A node that others have joined
-// is dialable, unless it has moved since.
-func (re *reach) needsCheck(addr netip.AddrPort) bool {
-	n := re.node
-	n.mu.RLock()
-	joined := n.table.Live > 1 && re.moves == 0
-	n.mu.RUnlock()
-	return !joined && re.isUnchecked() && addr.Addr() != n.address().Addr()
+// needsCheck reports whether a join must begin with a dial back. A node that others have joined is settled, and is
+// left to deaf.go.
+func (re *reach) needsCheck() bool {
+	re.node.mu.RLock()
+	defer re.node.mu.RUnlock()
+	return re.needsCheckLocked()
+}
+
+func (re *reach) needsCheckLocked() bool {
+	return re.standing == moved || re.standing == unchecked && re.node.view.isAlone()
 }
 
 // isUnchecked reports whether this node counts as a member, and none has dialed it back.
 func (re *reach) isUnchecked() bool {
-	n := re.node
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	return !re.dialable && !n.publisher.saysLeaf()
+	re.node.mu.RLock()
+	defer re.node.mu.RUnlock()
+	return re.standing == unchecked || re.standing == moved
 }
 
 // checkAtMember has some member dial back, and applies the result. It is no error if none can be asked.
 func (re *reach) checkAtMember(ctx context.Context) error {
-	for _, addr := range pick(re.checkers(), 3) {
+	witnesses := re.witnesses()
+	for _, w := range witnesses[:min(len(witnesses), deafChecks)] {
 		if !re.isUnchecked() {
 			break
 		}
-		if verdict, err := re.checkOwnAddress(ctx, addr); err == nil {
-			return re.applyVerdict(ctx, addr, verdict)
+		if t, err := re.ask(ctx, w.Record); err == nil {
+			return re.applyFirstTestimony(ctx, t)
 		}
 	}
 	return nil
 }
 
-// checkers returns the addresses of the live members on other hosts that can dial back.
-func (re *reach) checkers() (addrs []netip.AddrPort) {
-	own := re.node.address().Addr()
-	for _, r := range re.node.live() {
-		if r.Addr.Addr() != own && !r.Leaf && wire.HasOnePort(r.Instance) {
-			addrs = append(addrs, r.Addr)
-		}
+// applyFirstTestimony acts on the word of one witness, for a node that joins or has moved.
+func (re *reach) applyFirstTestimony(ctx context.Context, t *testimony) error {
+	if t.reached() {
+		return re.accept(t)
 	}
-	return addrs
+	return re.becomeLeaf(ctx, &failure{testimony: t, witnesses: 1}, undialable)
 }
 
-// applyVerdict acts on the result of a check at addr. It returns the verdict if the node neither can be dialed nor
-// has become a leaf.
-func (re *reach) applyVerdict(ctx context.Context, addr netip.AddrPort, verdict *DialBackError) error {
+// accept records that a witness has reached this member.
+func (re *reach) accept(t *testimony) error {
+	return re.node.publisher.update("sign the mapped address", func() error { return re.acceptLocked(t) })
+}
+
+func (re *reach) acceptLocked(t *testimony) error {
+	if re.standing.isLeaf() || t.Addr.Addr() != re.own.local {
+		return nil // another witness or a move was sooner
+	}
+	if err := re.setMappingLocked(re.mappingOfLocked(t)); err != nil {
+		return err
+	}
+	re.standing = dialable
+	re.proven = max(re.proven, t.proves())
+	return nil
+}
+
+// mappingOfLocked returns the mapping that this node has after a testimony in its favour.
+func (re *reach) mappingOfLocked(t *testimony) mapping {
+	m, present := t.mapped, re.own.mapped
+	if !m.ip.IsValid() || m.ip == present.ip || m.scope < present.scope {
+		return present
+	}
+	isNew := re.needsCheckLocked() || re.standing.isLeaf()
+	m.main = (isNew || present.main) && t.Cause != nil && m.ip.Is4() == re.own.local.Is4()
+	return m
+}
+
+// errOverruled ends a change to a leaf that a dial back or a move has overtaken.
+var errOverruled = errors.New("the check is out of date")
+
+// becomeLeaf lodges this node at the witness that could not dial it. It returns a [*DialBackError] if the node
+// cannot be a leaf.
+func (re *reach) becomeLeaf(ctx context.Context, f *failure, as standing) error {
 	n := re.node
-	n.mu.Lock()
-	if verdict.Cause == nil {
-		re.dialable = true
-	}
-	dialable := re.dialable // also if another seed has got through meanwhile
-	n.mu.Unlock()
-	if dialable {
-		return nil
-	}
-	verdict.NoLeaf = re.whyNoLeaf()
-	if verdict.NoLeaf != nil {
-		return verdict
+	why := &f.DialBackError
+	why.NoLeaf = re.whyNoLeaf()
+	if why.NoLeaf == nil && re.isOutweighed(f) {
+		why.NoLeaf = errLeavesDepend
 	}
 	err := n.publisher.update("become a leaf", func() error {
-		if !n.publisher.saysLeaf() {
-			re.reason = verdict.Reason()
-			re.judge = verdict.Member
+		switch {
+		case as == undialable && re.standing == dialable, f.Addr.Addr() != re.own.local:
+			return errOverruled
+		case why.NoLeaf != nil, re.standing.isLeaf():
+			return nil
 		}
-		return re.setLeaf(true)
+		if err := re.setLeaf(true); err != nil {
+			return err
+		}
+		re.standing = as
+		re.reason = why.Reason()
+		re.judge = why.Member
+		return nil
 	})
-	if err == nil {
-		err = n.homes.lodgeAtSeed(ctx, addr)
+	switch {
+	case errors.Is(err, errOverruled):
+		return nil
+	case err != nil:
+		return err
+	case why.NoLeaf != nil:
+		return why
 	}
+	err = n.homes.lodgeAtSeed(ctx, f.at)
 	if refused, ok := errors.AsType[*refusedError](err); ok && refused.isLasting() {
-		verdict.NoLeaf = refused
-		return verdict
+		why.NoLeaf = refused
+		return why
 	}
 	return err
 }
@@ -210,16 +291,15 @@ func (re *reach) setLeaf(leaf bool) error {
 	if n.publisher.saysLeaf() == leaf {
 		return nil
 	}
-	change := func(md *codec.Metadata) {
-		md.Leaf = leaf
-		md.Home = false
-	}
-	if err := n.publisher.fit(change); err != nil {
+	if err := re.signLocked(re.own, leaf); err != nil {
 		return err
 	}
 	n.transport.Leaf.Store(leaf)
-	if !leaf {
-		re.reason = ""
+	re.proven = scopeHost
+	re.reason = ""
+	re.standing = unchecked
+	if leaf {
+		re.standing = undialable
 	}
 	n.guests.dropAll()
 	n.homes.reset()
@@ -234,86 +314,4 @@ func (re *reach) setLeaf(leaf bool) error {
 		}
 	}
 	return nil
-}
-
-// The pauses between the checks of a leaf. The first is short, since a busy moment may have made it one.
-const (
-	recheckMin = 2 * time.Second
-	recheckMax = 10 * time.Minute
-)
-
-// awaitDialable makes a member of this leaf when it can be dialed.
-func (re *reach) awaitDialable() {
-	n := re.node
-	pauses := await.Backoff{Min: recheckMin, Max: recheckMax}
-	for {
-		stranded := re.isStranded()
-		admitted := n.transport.Admitted.Load()
-		if stranded {
-			pauses.Reset()
-		}
-		select {
-		case <-time.After(pauses.Next()):
-		case <-re.moved.Next():
-			pauses.Reset()
-			continue
-		case <-n.ctx.Done():
-			return
-		}
-		if home, ok := re.isDialableAgain(); ok {
-			re.becomeMember(home)
-			return
-		}
-		if stranded && n.transport.Admitted.Load() != admitted && re.isStranded() {
-			re.becomeMember(netip.AddrPort{})
-			return
-		}
-	}
-}
-
-// isStranded reports whether all members that could be homes have left, and no seed can come back. None can dial this
-// leaf back then, and it could name none to a node that joins it. So the dial of such a node has to do, though it may
-// come from behind the same router.
-func (re *reach) isStranded() bool {
-	n := re.node
-	hasSeed := slices.ContainsFunc(n.Seeds(), func(s SeedStatus) bool { return !errors.Is(s.Err, ErrSelf) })
-	return !hasSeed && len(n.Reach().Homes) == 0 && len(n.homes.candidates()) == 0
-}
-
-// isDialableAgain reports whether all homes can dial this leaf, and also the member that could not. A home may be
-// in the same network as the leaf. It returns the address of a home.
-func (re *reach) isDialableAgain() (home netip.AddrPort, ok bool) {
-	n := re.node
-	n.mu.RLock()
-	lodgings := n.homes.all()
-	judge := n.table.Current(re.judge)
-	n.mu.RUnlock()
-	for _, l := range lodgings {
-		if re.advertisesLoopbackTo(l.addr) || !re.checkOverTether(l.conn) {
-			return home, false
-		}
-		home = l.addr
-	}
-	if !home.IsValid() || !judge.Alive() || judge.Leaf || slices.ContainsFunc(lodgings, func(l *lodging) bool { return l.name == judge.Name }) {
-		return home, home.IsValid()
-	}
-	verdict, err := re.checkOwnAddress(n.ctx, judge.Addr)
-	return home, err == nil && verdict.Cause == nil
-}
-
-// becomeMember ends this node's time as a leaf. home is zero if no member has dialed back.
-func (re *reach) becomeMember(home netip.AddrPort) {
-	n := re.node
-	err := n.publisher.update("become a member", func() error {
-		re.dialable = home.IsValid()
-		return re.setLeaf(false)
-	})
-	if err != nil {
-		return // the node is stopping
-	}
-	n.log.Info("this node can be dialed now, and is no longer a leaf")
-	n.publisher.announceRecord()
-	if home.IsValid() {
-		_ = n.joiner.attempt(n.ctx, home) // after a failure, liveness checks ask for further exchanges
-	}
 }

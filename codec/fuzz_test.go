@@ -125,6 +125,7 @@ func FuzzParseMetadata(f *testing.F) {
 		fuzzing.Add(f, b)
 		fuzzing.Add(f, b[:len(b)-1])
 	}
+	fuzzing.Add(f, []byte("\x97\x01\x00\xa1n\x01\x00\x81\xabparley/also\xab1.2.3.4,::2\x80"))
 	fuzzing.Add(f, []byte("\xdd\x00\x00\x00\x07\xcc\x01\xd0\x00\xda\x00\x01n\x01\x00\xde\x00\x00\xdf\xff\xff\xff\xff"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() { _, _ = ParseMetadata(b) })

@@ -27,6 +27,9 @@ type HostPort struct {
 	Port int
 }
 
+// IsName reports whether h has a host that must be resolved.
+func (h HostPort) IsName() bool { return h.Host != "" && !h.ip.IsValid() }
+
 // ParseRemote is ParseHostPort for an address that is to be dialled.
 func ParseRemote(text string, defaultPort int) (HostPort, error) {
 	h, err := ParseHostPort(text, defaultPort)

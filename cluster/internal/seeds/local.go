@@ -5,11 +5,13 @@ import (
 	"net"
 	"net/netip"
 	"strings"
+
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // CheckNotInterface returns an error if the host of h names a network interface.
 func (h HostPort) CheckNotInterface() error {
-	if h.Host == "" || h.ip.IsValid() {
+	if !h.IsName() {
 		return nil
 	}
 	iface, err := net.InterfaceByName(h.Host)
@@ -28,9 +30,12 @@ func (h HostPort) CheckNotInterface() error {
 const DefaultRoute = "the address of the default route"
 
 // AdvertiseAddr returns the default address to advertise for bind. For a wildcard, guess says how it was chosen.
-func AdvertiseAddr(bind netip.Addr) (ip netip.Addr, guess string) {
+func AdvertiseAddr(network underlay.Network, bind netip.Addr) (ip netip.Addr, guess string) {
 	if !bind.IsUnspecified() {
 		return bind, ""
+	}
+	if host, simulated := network.(underlay.Host); simulated {
+		return host.Addr(), DefaultRoute
 	}
 	// The route to a documentation address (RFC 5737, RFC 3849) is the default
 	// route. Connecting a UDP socket chooses the source address and sends nothing.
@@ -82,4 +87,17 @@ var sharedSpace = netip.MustParsePrefix("100.64.0.0/10")
 // IsPublic reports whether ip means the same host everywhere.
 func IsPublic(ip netip.Addr) bool {
 	return ip.IsGlobalUnicast() && !ip.IsPrivate() && !sharedSpace.Contains(ip)
+}
+
+// OtherFamily returns one of a host's addresses that is not of the family of ip, or zero. It prefers a public one,
+// and then the present choice, since hosts add temporary addresses.
+func OtherFamily(networks []netip.Prefix, ip, present netip.Addr) (best netip.Addr) {
+	for _, network := range networks {
+		next := network.Addr()
+		better := IsPublic(next) && !IsPublic(best) || IsPublic(next) == IsPublic(best) && next == present
+		if next.Is4() != ip.Is4() && (better || !best.IsValid()) {
+			best = next
+		}
+	}
+	return best
 }

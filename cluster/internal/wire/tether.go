@@ -106,21 +106,33 @@ func Beat(roundTrip time.Duration) []byte { return appendMillis(nil, roundTrip) 
 func ParseBeat(b []byte) time.Duration { return (&reader{b: b}).millis() }
 
 // Check asks a member to dial an address and write a PreambleToken: address, token, patience in milliseconds (2).
+// Without an address, a short key may follow.
 type Check struct {
 	Addr     netip.AddrPort // none: only Checked.SeenAs is wanted
 	Token    Token
 	Patience time.Duration // for the connection
+
+	// Key names an instance to reach by any way, in place of Addr. An earlier release answers NoAnswer.
+	Key string
 }
 
 // Append appends the encoding of c.
 func (c Check) Append(b []byte) []byte {
-	return appendMillis(append(appendAddr(b, c.Addr), c.Token[:]...), c.Patience)
+	b = appendMillis(append(appendAddr(b, c.Addr), c.Token[:]...), c.Patience)
+	if c.Key != "" {
+		b = appendShort(b, c.Key)
+	}
+	return b
 }
 
 // ParseCheck decodes a Check.
 func ParseCheck(b []byte) (Check, error) {
 	r := &reader{b: b}
-	return result(r, Check{Addr: r.addr(), Token: r.token(), Patience: r.millis()})
+	c := Check{Addr: r.addr(), Token: r.token(), Patience: r.millis()}
+	if !c.Addr.IsValid() && len(r.b) > 0 {
+		c.Key = string(r.sized(1))
+	}
+	return result(r, c)
 }
 
 // Checked is the result of a Check: the member's short name, an address, and the outcome.
@@ -135,6 +147,7 @@ const (
 	Connected   = 1
 	NoAnswer    = 2
 	PortRefused = 3
+	NoDetour    = 4 // no way leads to Check.Key
 )
 
 // Append appends the encoding of c.

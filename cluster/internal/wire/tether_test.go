@@ -33,7 +33,7 @@ func formats() map[string]format {
 	const portHex = "0000000000000007" + "0102" + "01"
 	return map[string]format{
 		"port":    {port, parser(ParsePort), portHex},
-		"check":   {Check{addr, token, time.Second}, parser(ParseCheck), addrHex + tokenHex + "03e8"},
+		"check":   {Check{addr, token, time.Second, ""}, parser(ParseCheck), addrHex + tokenHex + "03e8"},
 		"checked": {Checked{"a", addr, PortRefused}, parser(ParseChecked), "0161" + addrHex + "03"},
 		"hello":   {Hello{2 * time.Second, []byte("r")}, parser(ParseHello), "07d0" + "000172"},
 		"welcome": {Welcome{addr, at, "k"}, parser(ParseWelcome), addrHex + atHex + "016b"},
@@ -65,11 +65,20 @@ func TestFormatsOfTethers(t *testing.T) {
 	}
 }
 
+func TestKeyOfACheckIsOptional(t *testing.T) {
+	for _, c := range []Check{{}, {Key: "a~1"}} {
+		if got, err := ParseCheck(c.Append(nil)); err != nil || got != c {
+			t.Errorf("%+v is read as %+v, %v", c, got, err)
+		}
+	}
+}
+
 func FuzzNotes(f *testing.F) {
 	all := formats()
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		fuzzing.Add(f, all[name].value.Append(nil))
 	}
+	fuzzing.Add(f, Check{Key: "a~1"}.Append(nil))
 	fuzzing.Add(f, Message(KindError, "Error", "a reason"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		for name, format := range all {

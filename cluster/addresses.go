@@ -1,0 +1,128 @@
+package cluster
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// addresses are those that this node signs. With Config.Advertise there is only the first.
+type addresses struct {
+	local  netip.Addr // configured, or one of the host's
+	mapped mapping
+	other  netip.Addr // the host's in the other family
+}
+
+// mapping is an address at which a witness has seen and reached this node, such as the public one of a cloud machine.
+type mapping struct {
+	ip    netip.Addr // zero: there is none
+	scope scope      // of the witnesses that can judge it
+	sole  string     // the only witness so far; "" once a second has agreed
+
+	// main makes it the record's first address, the only one that earlier releases dial. A member that they may be
+	// dialing at its local address keeps that one first.
+	main bool
+}
+
+// addresses returns this node's own.
+func (re *reach) addresses() addresses {
+	re.node.mu.RLock()
+	defer re.node.mu.RUnlock()
+	return re.own
+}
+
+// localAddr is Node.address without regard to a mapping.
+func (re *reach) localAddr() netip.AddrPort { return re.withPort(re.addresses().local) }
+
+func (re *reach) withPort(ip netip.Addr) netip.AddrPort {
+	return netip.AddrPortFrom(ip, re.node.transport.Advertise.Port())
+}
+
+// signLocked puts the addresses and the role into this node's record. After an error nothing has changed.
+func (re *reach) signLocked(own addresses, leaf bool) error {
+	n := re.node
+	all := []netip.Addr{own.local, own.mapped.ip, own.other}
+	switch {
+	case leaf:
+		own.mapped = mapping{}
+		all = all[:1]
+	case own.mapped.main:
+		all = []netip.Addr{own.mapped.ip, own.local, own.other}
+	}
+	all = slices.Compact(slices.DeleteFunc(all, func(ip netip.Addr) bool { return !ip.IsValid() }))
+	err := n.publisher.fit(func(md *codec.Metadata) {
+		md.Leaf = leaf
+		md.Home = md.Home && !leaf
+		md.Also = all[1:]
+		md.At = all[0]
+		if md.At == n.transport.Advertise.Addr() {
+			md.At = netip.Addr{}
+		}
+	})
+	if err == nil {
+		re.own = own
+	}
+	return err
+}
+
+// setMappingLocked adds, changes or removes the mapped address of a member.
+func (re *reach) setMappingLocked(m mapping) error {
+	n := re.node
+	own := re.own
+	before := own.mapped
+	own.mapped = m
+	if err := re.signLocked(own, n.publisher.saysLeaf()); err != nil || re.own.mapped.ip == before.ip {
+		return err
+	}
+	n.spawn(n.publisher.announceRecord)
+	if !m.ip.IsValid() {
+		n.log.Info("this node is no longer reached at its mapped address", "addr", re.withPort(before.ip).String())
+		return nil
+	}
+	n.log.Info("other networks reach this node at a mapped address", "addr", re.withPort(m.ip).String())
+	if !slices.Contains(n.table.Get(n.key).Addrs(), re.withPort(m.ip)) {
+		n.log.Warn("this node's record has no room for its mapped address; shorten its tags, or advertise that address")
+	}
+	if before.scope == m.scope && !re.isOfHost(m.ip) { // the router has another address
+		re.noteMove()
+	}
+	return nil
+}
+
+// dropMapping stops signing ip, if that is still the mapped address. What it has proved is open again.
+func (re *reach) dropMapping(ip netip.Addr) error {
+	return re.node.publisher.update("withdraw the mapped address", func() error {
+		if re.own.mapped.ip != ip {
+			return nil
+		}
+		re.proven = scopeHost
+		return re.setMappingLocked(mapping{})
+	})
+}
+
+// isOfHost reports whether an interface of this host has ip.
+func (re *reach) isOfHost(ip netip.Addr) bool {
+	return slices.ContainsFunc(underlay.NetworksOf(re.node.transport.Network), func(p netip.Prefix) bool { return p.Addr() == ip })
+}
+
+// updateOtherFamily follows the host's address in the family that the local one is not of. It is for a node that is
+// bound to a wildcard, which listens in both.
+func (re *reach) updateOtherFamily() {
+	n := re.node
+	if n.settings.Observer {
+		return
+	}
+	before := re.addresses()
+	other := seeds.OtherFamily(underlay.NetworksOf(n.transport.Network), before.local, before.other)
+	if other == before.other {
+		return
+	}
+	_ = n.publisher.update("sign an address", func() error { // the next poll tries again
+		own := re.own
+		own.other = other
+		return re.signLocked(own, n.publisher.saysLeaf())
+	})
+}

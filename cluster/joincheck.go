@@ -1,0 +1,121 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+)
+
+// This file is the step of a join that decides between a member and a leaf.
+
+func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort) error {
+	n := j.node
+	switch {
+	case n.isLeaf():
+		return n.homes.lodgeAtSeed(ctx, addr)
+	case !n.reach.needsCheck():
+		return j.exchangeAndAwaitLeaves(ctx, addr)
+	case addr.Addr() == n.reach.localAddr().Addr():
+		return j.joinOnOwnHost(ctx, addr)
+	case n.settings.Observer:
+		return j.joinAsObserver(ctx, addr)
+	}
+	return j.joinChecked(ctx, addr)
+}
+
+// joinChecked has the seed dial back first.
+func (j *joiner) joinChecked(ctx context.Context, seed netip.AddrPort) error {
+	n := j.node
+	t, err := n.reach.examine(ctx, seed)
+	if errors.Is(err, ErrHungUp) { // as an earlier release does
+		return j.joinUnchecked(ctx, seed)
+	}
+	// A node is no witness for itself. The exchange tells whether the seed is this instance or another one.
+	if err == nil && (t.Member != n.name || n.settings.Observer) {
+		err = n.reach.applyFirstTestimony(ctx, t)
+	}
+	if err != nil || n.isLeaf() {
+		return err
+	}
+	return j.exchangeAndAwaitLeaves(ctx, seed)
+}
+
+// joinOnOwnHost needs no dial back, unless the seed is the near end of a tunnel.
+func (j *joiner) joinOnOwnHost(ctx context.Context, seed netip.AddrPort) error {
+	n := j.node
+	isTunnel := func() bool {
+		v, err := n.reach.askWhereSeen(ctx, seed)
+		return err == nil && v.copied
+	}
+	mayBeLeaf := n.reach.whyNoLeaf() == nil
+	if mayBeLeaf && !n.settings.Observer {
+		// It asks first, so that the cluster never lists a member at a loopback address.
+		if isTunnel() {
+			return j.joinChecked(ctx, seed)
+		}
+		return j.exchangeAndAwaitLeaves(ctx, seed)
+	}
+	err := j.exchangeAndAwaitLeaves(ctx, seed)
+	if err != nil || j.isAnnounced(seed) || n.settings.Observer && !mayBeLeaf || !isTunnel() {
+		return err
+	}
+	return j.joinChecked(ctx, seed)
+}
+
+// isAnnounced reports whether a live member has addr in its record.
+func (j *joiner) isAnnounced(addr netip.AddrPort) bool {
+	return slices.ContainsFunc(j.node.livePeers(), func(r *roster.Record) bool { return slices.Contains(r.Addrs(), addr) })
+}
+
+func (j *joiner) exchangeAndAwaitLeaves(ctx context.Context, addr netip.AddrPort) error {
+	n := j.node
+	if err := j.exchange(ctx, addr); err != nil {
+		return err
+	}
+	if n.identity == nil && !j.isAnnounced(addr) {
+		_, _ = n.reach.askWhereSeen(ctx, addr) // no certificate has told the dialer who answers there
+	}
+	n.vouching.awaitWatches(ctx)
+	return nil
+}
+
+// joinUnchecked joins at a seed that makes no check, and then asks a member that does, if there is one.
+func (j *joiner) joinUnchecked(ctx context.Context, seed netip.AddrPort) error {
+	n := j.node
+	if n.reach.advertisesLoopbackTo(seed) {
+		return fmt.Errorf("%w, which advertises %s, and makes no leaf of it; upgrade the seed, or give this node an address of this host to bind", ErrUnreachableFrom, n.Addr())
+	}
+	if err := j.exchangeAndAwaitLeaves(ctx, seed); err != nil {
+		return err
+	}
+	return n.reach.checkAtMember(ctx)
+}
+
+// joinAsObserver spends no time on a dial back, since an observer is dialed only for the answers to its queries.
+// It asks beside the exchange where it is seen, and becomes a leaf behind NAT.
+func (j *joiner) joinAsObserver(ctx context.Context, addr netip.AddrPort) error {
+	n := j.node
+	if n.reach.advertisesLoopbackTo(addr) {
+		v := &checkResult{DialBackError: DialBackError{Addr: n.address(), Cause: errLoopback}}
+		return n.reach.applyFirstTestimony(ctx, &testimony{checkResult: v, at: addr})
+	}
+	if n.reach.whyNoLeaf() != nil {
+		return j.exchangeAndAwaitLeaves(ctx, addr)
+	}
+	checked := make(chan *checkResult, 1)
+	go func() { // received below
+		v, _ := n.reach.askWhereSeen(ctx, addr)
+		checked <- v
+	}()
+	err := j.exchangeAndAwaitLeaves(ctx, addr)
+	if v := <-checked; err == nil && v != nil && v.SeenAs != n.address().Addr() {
+		v.Addr = n.address()
+		v.Cause = errNotTried
+		_ = n.reach.applyFirstTestimony(ctx, &testimony{checkResult: v, at: addr}) // it can send without a home, too
+	}
+	return err
+}

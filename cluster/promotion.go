@@ -1,0 +1,142 @@
+package cluster
+
+import (
+	"errors"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// A leaf becomes a member when its homes can dial it, or when the cluster would have only leaves.
+
+// The pauses between the checks of a leaf. The first is short, since a busy moment may have made it one.
+const (
+	recheckMin = 2 * time.Second
+	recheckMax = 10 * time.Minute
+)
+
+// homelessTime is how long a leaf waits for its homes to come back before it may take their place.
+const homelessTime = 15 * time.Second
+
+// awaitDialable makes a member of this leaf when it can be dialed.
+func (re *reach) awaitDialable() {
+	n := re.node
+	pauses := await.Backoff{Min: recheckMin, Max: recheckMax}
+	recheck := time.After(pauses.Next())
+	var homeless time.Time // since when seekers have found it so
+	var lists uint64       // the version of the member list at that time
+	for {
+		select {
+		case <-recheck:
+			if t := re.findDialable(); t != nil && re.becomeMember(t) {
+				return
+			}
+			recheck = time.After(pauses.Next())
+		case <-re.moved.Next():
+			pauses.Reset()
+			recheck = time.After(pauses.Next())
+		case from := <-re.sought:
+			if len(n.Reach().Homes) > 0 {
+				continue
+			}
+			if now := n.view.version(); now != lists { // it may have had a home meanwhile
+				homeless = time.Now()
+				lists = now
+			}
+			if (re.isStranded() || time.Since(homeless) >= homelessTime && re.mayStandIn(from)) && re.becomeMember(nil) {
+				return
+			}
+		case <-n.ctx.Done():
+			return
+		}
+	}
+}
+
+// noteSought follows the refusal of a node that wanted to join at this leaf.
+func (re *reach) noteSought(from netip.Addr) { trySend(re.sought, from) }
+
+// isStranded reports whether all members that could be homes have left, and no seed can come back. None can dial this
+// leaf back then, and it could name none to a node that joins it. So the dial of such a node has to do, though it may
+// come from behind the same router.
+func (re *reach) isStranded() bool {
+	n := re.node
+	hasSeed := slices.ContainsFunc(n.Seeds(), func(s SeedStatus) bool { return !errors.Is(s.Err, ErrSelf) })
+	return !hasSeed && len(n.homes.candidates()) == 0
+}
+
+// mayStandIn reports whether the dial of a node at from is reason enough to replace homes that have failed: this leaf
+// was a member before, or the dial has come from the internet.
+func (re *reach) mayStandIn(from netip.Addr) bool {
+	re.node.mu.RLock()
+	standing, local := re.standing, re.own.local
+	re.node.mu.RUnlock()
+	return standing == demoted || seeds.IsPublic(from) && re.scopeOf(from, local) > scopeLink
+}
+
+// findDialable returns a testimony if all homes can dial this leaf, and also the member that could not. A home may be
+// in the same network as the leaf.
+func (re *reach) findDialable() *testimony {
+	n := re.node
+	n.mu.RLock()
+	lodgings := n.homes.all()
+	judge := n.table.Current(re.judge)
+	n.mu.RUnlock()
+	var asked []netip.AddrPort
+	for _, l := range lodgings {
+		if !re.isDialedBy(l) {
+			return nil
+		}
+		asked = append(asked, l.addr)
+	}
+	if len(asked) > 0 && judge.Alive() && !judge.Leaf && !slices.ContainsFunc(lodgings, func(l *lodging) bool { return l.name == judge.Name }) {
+		asked = append(asked, n.ways.AwaitAddr(n.ctx, judge))
+	}
+	var best *testimony
+	for _, addr := range asked {
+		t, err := re.examine(n.ctx, addr)
+		if err != nil || !t.reached() {
+			return nil
+		}
+		if best == nil || t.proves() > best.proves() {
+			best = t
+		}
+	}
+	return best
+}
+
+// isDialedBy reports whether a dial of a home arrives. It costs no handshake, which suits the many leaves that stay so.
+func (re *reach) isDialedBy(l *lodging) bool {
+	if seen := l.place.seenAs; re.mayMap() && re.isPlausible(l.addr, seen) && re.checkOverTether(l.conn, re.withPort(seen)) {
+		return true
+	}
+	return !re.advertisesLoopbackTo(l.addr) && re.checkOverTether(l.conn, re.localAddr())
+}
+
+// becomeMember ends this node's time as a leaf, and reports whether it has. t is nil if no member has dialed back.
+func (re *reach) becomeMember(t *testimony) bool {
+	n := re.node
+	err := n.publisher.update("become a member", func() error {
+		if t != nil && t.Addr.Addr() != re.own.local {
+			return errors.New("this node has moved since")
+		}
+		if t != nil {
+			re.own.mapped = re.mappingOfLocked(t) // so the first record of the member has it
+		}
+		if err := re.setLeaf(false); err != nil || t == nil {
+			return err
+		}
+		return re.acceptLocked(t)
+	})
+	if err != nil {
+		return !n.isLeaf()
+	}
+	n.log.Info("this node can be dialed now, and is no longer a leaf", "addr", n.Addr())
+	n.publisher.announceRecord()
+	if t != nil {
+		_ = n.joiner.attempt(n.ctx, t.at) // after a failure, liveness checks ask for further exchanges
+	}
+	return true
+}

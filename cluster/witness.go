@@ -1,0 +1,163 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// scope says how far away another node is. Its dial proves nothing about nodes of a wider scope.
+type scope uint8
+
+const (
+	scopeHost        scope = iota
+	scopeLink              // in one of this host's networks
+	scopePrivate           // behind a router, at a private address
+	scopeOtherFamily       // cannot dial the local address at all
+	scopePublic
+)
+
+// scopeOf returns the scope of ip for a node whose address is local.
+func (re *reach) scopeOf(ip, local netip.Addr) scope {
+	switch {
+	case ip == local:
+		return scopeHost
+	case !ip.IsGlobalUnicast() || underlay.IsOnLink(re.node.transport.Network, ip):
+		return scopeLink
+	case ip.Is4() != local.Is4():
+		return scopeOtherFamily
+	case seeds.IsPublic(ip):
+		return scopePublic
+	}
+	return scopePrivate
+}
+
+// witness is a live member on another host that can dial back.
+type witness struct {
+	*roster.Record
+	scope scope
+}
+
+// witnesses returns all in random order.
+func (re *reach) witnesses() (all []witness) {
+	n := re.node
+	local := re.addresses().local
+	for _, r := range n.live() {
+		if r.Leaf || r.Name == n.name || !wire.HasOnePort(r.Instance) {
+			continue
+		}
+		if s := re.scopeOf(n.ways.Addr(r).Addr(), local); s > scopeHost {
+			all = append(all, witness{r, s})
+		}
+	}
+	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	return all
+}
+
+// farthest returns the witnesses of the widest scope.
+func farthest(all []witness) []witness {
+	var widest scope
+	for _, w := range all {
+		widest = max(widest, w.scope)
+	}
+	return slices.DeleteFunc(slices.Clone(all), func(w witness) bool { return w.scope < widest })
+}
+
+// testimony is what one witness has found.
+type testimony struct {
+	*checkResult // about the local address
+
+	at     netip.AddrPort // where the witness was asked
+	scope  scope          // of the witness
+	mapped mapping        // another address at which it has reached this node
+}
+
+func (t *testimony) reached() bool { return t.Cause == nil || t.mapped.ip.IsValid() }
+
+// proves returns the scope from which this node is reached. A witness that reaches a private address is in the same
+// private network, wherever it was asked.
+func (t *testimony) proves() scope {
+	if t.mapped.ip.IsValid() || seeds.IsPublic(t.Addr.Addr()) {
+		return t.scope
+	}
+	return min(t.scope, scopePrivate)
+}
+
+// ask is examine for a listed member.
+func (re *reach) ask(ctx context.Context, r *roster.Record) (*testimony, error) {
+	t, err := re.examine(ctx, re.node.ways.AwaitAddr(ctx, r))
+	if err == nil && t.Member == re.node.name { // a load balancer, or the same private address at two sites
+		return nil, ErrSelf
+	}
+	return t, err
+}
+
+// examine has the node at addr dial this one, at the addresses that this node has when the result comes.
+func (re *reach) examine(ctx context.Context, addr netip.AddrPort) (*testimony, error) {
+	for {
+		own := re.addresses()
+		t, err := re.examineAddresses(ctx, addr, own)
+		if own.local == re.addresses().local || ctx.Err() != nil {
+			return t, err
+		}
+	}
+}
+
+func (re *reach) examineAddresses(ctx context.Context, addr netip.AddrPort, own addresses) (*testimony, error) {
+	t := &testimony{at: addr, scope: re.scopeOf(addr.Addr(), own.local)}
+	local := re.withPort(own.local)
+	patience := quickDialBack
+	if re.whyNoLeaf() != nil {
+		patience = patientDialBack
+	}
+	var err error
+	if own.mapped.ip.IsValid() && own.mapped.scope == t.scope {
+		t.checkResult, err = re.checkDialBack(ctx, addr, re.withPort(own.mapped.ip), patience)
+		if err != nil {
+			return nil, err
+		}
+		if t.Cause == nil {
+			t.Addr = local
+			t.Cause = errNotTried
+			t.mapped = own.mapped
+			return t, nil
+		}
+	}
+
+	// The internet answers a dial to a private address with silence. The search uses that time, so that the join of
+	// a laptop takes no longer for it.
+	var found chan mapping
+	if re.mayMap() && t.scope >= scopeOtherFamily && !seeds.IsPublic(own.local) {
+		found = make(chan mapping, 1)
+		go func() { found <- re.searchMapping(ctx, addr, netip.Addr{}) }() // received below
+	}
+	t.checkResult, err = re.checkDialBack(ctx, addr, local, patience)
+	switch {
+	case found != nil:
+		t.mapped = <-found
+	case err == nil && t.Cause != nil && re.mayMap():
+		t.mapped = re.searchMapping(ctx, addr, t.SeenAs)
+	}
+	return t, cmp.Or(err, context.Cause(ctx))
+}
+
+// detourTime is how long a witness looks for a way through other members.
+const detourTime = 4 * time.Second
+
+// askForDetour returns wire.Connected if a witness reaches this node by any way of its dialer, and wire.NoDetour if it
+// finds none. One of an earlier release says neither.
+func (re *reach) askForDetour(ctx context.Context, addr netip.AddrPort) (outcome byte) {
+	v, err := re.sendCheck(ctx, addr, wire.Check{Key: re.node.key, Patience: detourTime})
+	if err != nil {
+		return wire.NoAnswer
+	}
+	return v.outcome
+}
