@@ -28,11 +28,11 @@ func (s *settings) hasCharter() bool {
 	return s.identity != nil && (charter.Of(s.identity).State().Exists() || charter.IsPass(s.identity.Certificate()))
 }
 
-// remember notes the present members, if the list has changed.
+// remember notes the present members, if the list or the way to one of them has changed.
 func (j *joiner) remember() {
 	n := j.node
 	dir, version := n.settings.memoryDir(), n.view.version()
-	if dir == "" || j.remembered.Swap(version) == version {
+	if dir == "" || j.remembered.Swap(version) == version && !j.hasNewWay() {
 		return
 	}
 	var issuers []string
@@ -41,7 +41,7 @@ func (j *joiner) remember() {
 	}
 	var listed []recall.Listed
 	for _, r := range n.collect(n.table.Listed) {
-		l := recall.Listed{Member: recall.Member{Name: r.Name, Addr: n.ways.dialAddr(r)}, Rank: recall.Departed, Alive: r.Alive()}
+		l := recall.Listed{Member: recall.Member{Name: r.Name, Addr: n.ways.Addr(r)}, Rank: recall.Departed, Alive: r.Alive()}
 		switch {
 		case r.Leaf || r.Key == n.key:
 			continue
@@ -52,6 +52,9 @@ func (j *joiner) remember() {
 		case r.Alive():
 			l.Rank = recall.Alive
 		}
+		for _, addr := range r.Addrs() {
+			l.Add(addr)
+		}
 		listed = append(listed, l)
 	}
 	if err := j.memory.Update(dir, listed); err != nil && dir == n.settings.DataDir { // an identity may be read-only
@@ -59,11 +62,21 @@ func (j *joiner) remember() {
 	}
 }
 
+// hasNewWay reports whether a remembered member is dialed at an address that is not remembered.
+func (j *joiner) hasNewWay() bool {
+	return slices.ContainsFunc(j.memory.Members(), func(m recall.Member) bool {
+		r := j.node.current(m.Name)
+		return r.Alive() && !r.Leaf && !slices.Contains(m.Addrs(), j.node.ways.Addr(r))
+	})
+}
+
 // fallbackSeeds returns the remembered members and the seeds of the invitation, apart from those given.
 func (j *joiner) fallbackSeeds(given []seed) (fallback []seed) {
 	var texts []string
 	for _, m := range j.memory.Members() {
-		texts = append(texts, m.Addr.String())
+		for _, addr := range m.Addrs() {
+			texts = append(texts, addr.String())
+		}
 	}
 	if id := j.node.identity; id != nil {
 		texts = append(texts, charter.Of(id).Seeds()...)

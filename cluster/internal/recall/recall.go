@@ -18,7 +18,8 @@ import (
 	"github.com/parley-mesh/parley/internal/durable"
 )
 
-// File has a line "cluster NAME", and a line "member NAME ADDRESS" for each.
+// File has a line "cluster NAME", and a line "member NAME ADDRESS" for each. Lines "also NAME ADDRESS" may follow
+// that one, and earlier releases skip them.
 const File = "members"
 
 const (
@@ -30,7 +31,22 @@ const (
 // Member is one that could be dialed.
 type Member struct {
 	Name string
-	Addr netip.AddrPort
+	Addr netip.AddrPort // where it was dialed
+
+	also [3]netip.AddrPort // for a node that starts in another network; the valid ones first
+}
+
+// Add adds a further address, if it is new and there is room.
+func (m *Member) Add(addr netip.AddrPort) {
+	if free := slices.Index(m.also[:], netip.AddrPort{}); free >= 0 && !slices.Contains(m.Addrs(), addr) {
+		m.also[free] = addr
+	}
+}
+
+// Addrs returns Addr and the further addresses.
+func (m Member) Addrs() []netip.AddrPort {
+	further := slices.DeleteFunc(m.also[:], func(addr netip.AddrPort) bool { return !addr.IsValid() })
+	return append([]netip.AddrPort{m.Addr}, further...)
 }
 
 // Rank says how much a member is worth remembering.
@@ -76,7 +92,13 @@ func parse(text, cluster string) (members []Member) {
 		case len(words) == 3 && words[0] == "member" && len(members) < most:
 			addr, err := netip.ParseAddrPort(words[2])
 			if err == nil && codec.ValidName(words[1]) == nil && seeds.CheckHost(addr.Addr()) == nil {
-				members = append(members, Member{words[1], addr})
+				members = append(members, Member{Name: words[1], Addr: addr})
+			}
+		case len(words) == 3 && words[0] == "also" && len(members) > 0:
+			last := &members[len(members)-1]
+			addr, err := netip.ParseAddrPort(words[2])
+			if err == nil && words[1] == last.Name && seeds.CheckHost(addr.Addr()) == nil {
+				last.Add(addr)
 			}
 		}
 	}
@@ -103,6 +125,9 @@ func (m *Memory) Update(dir string, listed []Listed) error {
 	text := fmt.Appendf(nil, "# Parley joins these if no seed answers. Delete this file to move the node to another cluster.\ncluster %s\n", m.cluster)
 	for _, member := range chosen {
 		text = fmt.Appendf(text, "member %s %v\n", member.Name, member.Addr)
+		for _, addr := range member.Addrs()[1:] {
+			text = fmt.Appendf(text, "also %s %v\n", member.Name, addr)
+		}
 	}
 	return durable.WriteFileForOwner(filepath.Join(dir, File), 0o644, text)
 }

@@ -12,7 +12,7 @@ import (
 func TestWhomANodeRemembers(t *testing.T) {
 	dir := t.TempDir()
 	entry := func(name string, rank Rank) Listed {
-		return Listed{Member{name, netip.MustParseAddrPort("192.0.2.1:7946")}, rank, rank == Alive}
+		return Listed{Member{Name: name, Addr: netip.MustParseAddrPort("192.0.2.1:7946")}, rank, rank == Alive}
 	}
 	after := func(listed ...Listed) (names []string) {
 		if err := Load("self", "shop", dir).Update(dir, listed); err != nil {
@@ -48,8 +48,21 @@ func TestWhomANodeRemembers(t *testing.T) {
 	}
 }
 
+func TestFurtherAddressesAreRemembered(t *testing.T) {
+	dir := t.TempDir()
+	m := Member{Name: "a", Addr: netip.MustParseAddrPort("10.0.0.1:1")}
+	m.Add(m.Addr)
+	m.Add(netip.MustParseAddrPort("192.0.2.1:1"))
+	if err := Load("self", "shop", dir).Update(dir, []Listed{{m, Alive, true}}); err != nil {
+		t.Fatal(err)
+	}
+	if got := fmt.Sprint(Load("self", "shop", dir).Members()[0].Addrs()); got != "[10.0.0.1:1 192.0.2.1:1]" {
+		t.Error(got)
+	}
+}
+
 func FuzzFile(f *testing.F) {
-	fuzzing.Add(f, "\ufeff# a comment\r\ncluster shop\r\nmember a 192.0.2.1:7946\r\nmember b 224.0.0.1:1\n")
+	fuzzing.Add(f, "\ufeff# a comment\r\ncluster shop\r\nmember a 192.0.2.1:7946\r\nalso a 10.0.0.1:7946\nmember b 224.0.0.1:1\n")
 	f.Fuzz(func(t *testing.T, text string) {
 		members := parse(text, "shop")
 		if len(members) > most || slices.ContainsFunc(members, func(m Member) bool { return !m.Addr.IsValid() || m.Addr.Addr().IsMulticast() }) {
