@@ -32,18 +32,19 @@ func (n *Node) whenOpen(size int, step func()) {
 	}
 	h.bytes += size + heldCost
 	h.steps = append(h.steps, step)
-	if len(h.steps) == 1 {
-		n.spawn(n.runHeld)
+	if len(h.steps) == 1 && !n.spawn(n.runHeld) {
+		n.count(&n.stats.GossipDropped)
+		h.steps, h.bytes = nil, 0
 	}
 }
 
 func (n *Node) runHeld() {
-	if n.gate.Await(n.ctx) != nil {
-		return
-	}
+	_ = n.gate.Await(n.ctx) // if the node stops first, the steps are counted below
 	for _, step := range n.gossip.held.take() {
 		if n.gate.Await(n.ctx) == nil {
 			step()
+		} else {
+			n.count(&n.stats.GossipDropped)
 		}
 	}
 }
