@@ -312,7 +312,7 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 // trialOf returns the attempts at a member. Its earlier failures do not count once it has restarted, moved or come back.
 func (h *homes) trialOf(r *roster.Record) *trial {
 	t := cmp.Or(h.tried[r.Name], &trial{member: r})
-	if r.Key != t.member.Key || r.Addr != t.member.Addr || r.Alive() && !t.member.Alive() {
+	if r.Key != t.member.Key || !slices.Equal(r.Addrs(), t.member.Addrs()) || r.Alive() && !t.member.Alive() {
 		t.next = time.Time{}
 		t.failures = 0
 	}

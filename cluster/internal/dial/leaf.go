@@ -45,9 +45,12 @@ func (d *Dialer) isCalledBack() bool {
 
 // atOwnSite is the attempt to dial a leaf as a neighbour. Most addresses that look so are at another site.
 func (d *Dialer) atOwnSite(q Request) attempt {
-	a := attempt{Patience: shortHeadStart}
-	if p := d.known(q.To); p.winner.IsValid() && !p.doubted {
+	var a attempt
+	switch p := d.known(q.To); {
+	case p.winner.IsValid() && !p.doubted:
 		a.Patience = headStart
+	case p.way.Kind == underlay.WayUnknown:
+		a.Patience = shortHeadStart
 	}
 	a.Run = func(ctx context.Context) (found, error) {
 		f, err := d.dialDirect(ctx, q)

@@ -183,7 +183,7 @@ func sortByRank[T comparable](nodes []T, rankOf func(T) rank) {
 
 // relaysFor returns the members to ask for a way to r. The last is any, since the nearest may all share this node's cut.
 func (d *Dialer) relaysFor(r *roster.Record) []*roster.Record {
-	if !mayRelay(r) || d.relayOff.Load() {
+	if r.Observer || !wire.HasOnePort(r.Instance) || d.relayOff.Load() {
 		return nil
 	}
 	relays := slices.DeleteFunc(d.Cluster.Live(), func(relay *roster.Record) bool {
