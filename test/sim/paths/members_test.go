@@ -1,0 +1,82 @@
+package paths
+
+import (
+	"fmt"
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/test/tools/internet"
+)
+
+// vpc starts members that know only their private addresses.
+func vpc(w *world, count int) (site *simnet.Site, hosts []*simnet.Host) {
+	site = w.Site(simnet.NATDrops)
+	w.Seeds = []string{"10.0.0.1"}
+	for i := 1; i <= count; i++ {
+		hosts = append(hosts, w.Start(fmt.Sprint("s", i), internet.At(site, fmt.Sprintf("10.0.0.%d/24", i))).Host)
+	}
+	return site, hosts
+}
+
+func TestLoadBalancerLeadsToAllMembers(t *testing.T) {
+	internet.Simulate(t, func(t *testing.T, w *world) {
+		_, hosts := vpc(w, 3)
+		door := netip.AddrPortFrom(w.NewPublic(), cluster.DefaultPort)
+		w.Net.Balance(door, cluster.DefaultPort, hosts...)
+		w.Seeds = []string{door.String()}
+		a, _ := laptops(w, simnet.NATDrops, simnet.NATDrops)
+		w.WantAllReached()
+		for _, n := range w.Nodes {
+			if n.Name() == a.Cluster.Reach().Homes[0] {
+				n.Process.Kill()
+				break
+			}
+		}
+		time.Sleep(15 * time.Second)
+		w.WantAllReached()
+		if moves := a.Cluster.Reach().Moves; moves > 0 {
+			t.Errorf("the leaf believes in %d moves", moves)
+		}
+	})
+}
+
+func TestLaptopThatComesHomeFindsTheServerThere(t *testing.T) {
+	internet.Simulate(t, func(t *testing.T, w *world) {
+		home, cafe := w.Site(simnet.NATDrops), w.Site(simnet.NATDrops)
+		inside := netip.MustParseAddrPort("192.168.1.2:7946")
+		home.Forward(cluster.DefaultPort, inside)
+		server := w.Start("server", internet.At(home, "192.168.1.2/24"))
+		laptop := w.Start("laptop", internet.At(cafe, "192.168.1.77/24"))
+		w.Settle()
+		w.WantAllReached()
+		laptop.Host.MoveTo(home, internet.Prefixes("192.168.1.10/24")...)
+		w.Settle()
+		w.WantAllReached()
+		if way := laptop.WayTo(server); way.Addr != inside {
+			t.Errorf("at home the way is %+v", way)
+		}
+		laptop.Host.MoveTo(cafe, internet.Prefixes("192.168.1.77/24")...)
+		time.Sleep(10 * time.Second)
+		w.WantAllReached()
+	})
+}
+
+// A node of the same cluster has the private address of the one that is wanted.
+func TestTheSameAddressAtAnotherSiteMisleadsNobody(t *testing.T) {
+	internet.Simulate(t, func(_ *testing.T, w *world) {
+		site, _ := vpc(w, 2)
+		site.Forward(cluster.DefaultPort, netip.MustParseAddrPort("10.0.0.1:7946"))
+		w.Seeds = []string{site.Public().String()}
+		office := w.Site(simnet.NATDrops)
+		w.Start("a", internet.At(office, "10.0.0.1/24"))
+		w.Start("b", internet.At(office, "10.0.0.2/24"))
+		w.Settle()
+		w.WantAllReached()
+		for from, to := range w.Pairs {
+			transfer(w, from, to, 1)
+		}
+	})
+}
