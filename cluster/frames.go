@@ -3,12 +3,16 @@ package cluster
 import (
 	"context"
 	"encoding/binary"
+	"fmt"
+	"time"
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // handleFrame dispatches a frame from a peer.
@@ -64,6 +68,31 @@ func (n *Node) sendPacket(r *roster.Record, frame []byte) error {
 	}
 	to := &memberlist.Node{Name: r.Key, Addr: r.Addr.Addr().AsSlice(), Port: r.Addr.Port()}
 	return n.ml.SendBestEffort(to, frame)
+}
+
+// The streams that stand in for packets: of one kind of frame to one node, and all together.
+var (
+	standInRate     = pace.Rate{Every: 3 * time.Second, Burst: 3}
+	allStandInsRate = pace.Rate{Every: 50 * time.Millisecond, Burst: 32}
+)
+
+// sendAnyWay is sendPacket for the frames that nothing else makes up for. Where packets do not get through, as
+// behind a relay or between neighbours without a home, some of them take a stream. Node.mu is not held.
+func (n *Node) sendAnyWay(r *roster.Record, frame []byte) error {
+	err := n.sendPacket(r, frame)
+	isLost := err != nil
+	if !r.Leaf && !n.isLeaf() {
+		isLost = n.transport.LosesPackets(r.Key) || n.ways.Way(r.Name).Kind == underlay.WayRelayed
+	}
+	if !isLost || !n.limiter.Allow(fmt.Sprint("stand-in ", frame[1], r.Key), standInRate) || !n.limiter.Allow("stand-ins", allStandInsRate) {
+		return err
+	}
+	n.spawn(func() {
+		ctx, cancel := context.WithTimeout(n.ctx, n.settings.profile.dial)
+		defer cancel()
+		_ = n.sendStream(ctx, r, frame) // an error is a lost packet
+	})
+	return nil
 }
 
 // sendStream writes a frame over a new connection, which ends with ctx.

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
@@ -101,21 +100,4 @@ func (v *vouching) applySigns(ctx context.Context, key string, alive bool) time.
 		}
 	}
 	return pace.Jitter(max(n.timing.beat(), time.Duration(len(v.listening))*neighbourPause))
-}
-
-// neighbourFrameRate limits the streams that stand in for packets.
-var neighbourFrameRate = pace.Rate{Every: 50 * time.Millisecond, Burst: 32}
-
-// sendToNeighbour sends a frame that no home can take, and reports whether it is on its way. Node.mu may be held.
-func (w *ways) sendToNeighbour(to *roster.Record, frame []byte) bool {
-	n := w.node
-	if !to.Leaf || !to.Alive() || len(w.Candidates(to)) == 0 || !n.limiter.Allow("neighbour frames", neighbourFrameRate) {
-		return false
-	}
-	frame = slices.Clone(frame)
-	return n.spawn(func() {
-		ctx, cancel := context.WithTimeout(n.ctx, attemptTime)
-		defer cancel()
-		_ = n.sendStream(ctx, to, frame) // an error is a lost packet
-	})
 }

@@ -152,7 +152,7 @@ const writeKind = "write"
 
 func (s *sharing) SendPacket(to wire.Instance, frame []byte) {
 	if r := s.node.record(roster.Key(to.Name, to.ID)); r.Alive() && wire.HasOnePort(r.Instance) && !s.node.stopping() {
-		_ = s.node.sendPacket(r, frame) // an error is a lost packet
+		_ = s.node.sendAnyWay(r, frame) // an error is a lost packet
 	}
 }
 

@@ -94,9 +94,6 @@ func (w *ways) sendByHome(to *roster.Record, frame []byte) error {
 	defer n.mu.RUnlock()
 	tethers := w.tethersTo(to)
 	if len(tethers) == 0 && n.publisher.saysLeaf() {
-		if w.sendToNeighbour(to, frame) {
-			return nil
-		}
 		return dial.ErrNoHome
 	}
 	if len(tethers) == 0 {

@@ -196,7 +196,7 @@ func (j *joiner) awaitInquiry(ctx context.Context) error {
 	}
 	remembered := j.memory.Members()
 	j.attempt(ctx, slices.DeleteFunc(n.trust.Answered(), func(addr netip.AddrPort) bool {
-		return alive[addr] || others > 0 && !slices.ContainsFunc(remembered, func(m recall.Member) bool { return m.Addr == addr })
+		return alive[addr] || others > 0 && !slices.ContainsFunc(remembered, func(m recall.Member) bool { return slices.Contains(m.Addrs(), addr) })
 	})...)
 	return n.gate.Await(ctx)
 }

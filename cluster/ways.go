@@ -82,11 +82,6 @@ func (w *ways) withProbeOf(ctx context.Context, r *roster.Record) context.Contex
 	return mlnet.WithDial(ctx, func(ctx context.Context) (net.Conn, error) { return w.Probe(ctx, r) })
 }
 
-// pingAnyWay returns nil if r proves its name and instance on any way, also while it is listed as failed.
-func (w *ways) pingAnyWay(ctx context.Context, r *roster.Record) error {
-	return w.Transport.Ping(w.withDialOf(ctx, r), r.Addr, r.Name, r.Key, w.node.settings.profile.dial)
-}
-
 // named returns the instance that memberlist means by a key and an address, or nil.
 func (w *ways) named(key, addr string) *roster.Record {
 	r := w.node.record(key)

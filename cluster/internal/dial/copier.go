@@ -18,7 +18,7 @@ import (
 // towards another. TLS runs from end to end, so it reads nothing.
 
 // onwardTime is what a relay gives a near member to answer.
-const onwardTime = 4 * time.Second
+const onwardTime = 2500 * time.Millisecond
 
 // serveCopy answers an encrypted call that asks this node to copy. It closes conn, with ctx at the latest.
 func (d *Dialer) serveCopy(ctx context.Context, conn net.Conn, encrypted []byte) {

@@ -140,7 +140,8 @@ type Request struct {
 
 	underlay.DialOptions
 
-	use use
+	use  use
+	line string // in which it has waited for its turn
 }
 
 // use is what a connection to the gossip port is for.
@@ -173,7 +174,8 @@ func (d *Dialer) Dial(ctx context.Context, q Request) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(d.Transport.Context(), cancel)()
-	if err := d.awaitTurn(ctx, q); err != nil {
+	q.line = d.lineOf(q)
+	if err := d.awaitTurn(ctx, q, q.line); err != nil {
 		return nil, err
 	}
 	if q.Begun != nil {

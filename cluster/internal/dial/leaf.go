@@ -69,6 +69,11 @@ func (d *Dialer) homesFor(leaf *roster.Record) []Home {
 	if len(homes) == 0 {
 		return nil
 	}
+	for i, home := range homes { // the tether's also has queues in it, and the wait for its dial
+		if r := d.Cluster.Current(home.Name); r != nil && d.roundTrip(r) > 0 {
+			homes[i].RoundTrip = min(home.RoundTrip, d.roundTrip(r))
+		}
+	}
 	tethered := slices.Clone(homes)
 	for _, name := range leaf.Stay.Homes {
 		r := d.Cluster.Current(name)
@@ -96,6 +101,9 @@ func (d *Dialer) dialAtHomes(ctx context.Context, q Request) (found, error) {
 	plan := d.planMeeting(q.To)
 	if plan == noMeeting && q.DirectOnly {
 		return found{}, errNotDirect
+	}
+	if err := d.awaitThirdsTurn(ctx, q); err != nil {
+		return found{}, err
 	}
 	return d.askHomes(ctx, q, plan)
 }

@@ -75,6 +75,9 @@ func (d *Dialer) dialThroughRelays(ctx context.Context, q Request) (found, error
 	if time.Now().Before(d.known(q.To).relaysAt) {
 		return found{}, errUntried
 	}
+	if err := d.awaitThirdsTurn(ctx, q); err != nil {
+		return found{}, err
+	}
 	var attempts []attempt
 	for _, relay := range d.relaysFor(q.To) {
 		run := func(ctx context.Context) (found, error) { return d.dialThroughRelay(ctx, q, relay.Name) }

@@ -47,13 +47,12 @@ func (t *turns) enter(name string) (_ *line, leave func()) {
 	}
 }
 
+// thirdNodes is the line of all dials through homes and relays.
+const thirdNodes = "*"
+
 // lineOf returns the line in which q waits, or "". A leaf limits the calls for itself, and a third node those for
 // all the nodes behind it.
 func (d *Dialer) lineOf(q Request) string {
-	const thirdNodes = "*"
-	if q.Mailbox || q.Port == Gossip {
-		return ""
-	}
 	switch way := d.known(q.To).way; {
 	case way.Kind == underlay.WayRelayed:
 		return thirdNodes
@@ -66,9 +65,8 @@ func (d *Dialer) lineOf(q Request) string {
 }
 
 // awaitTurn waits where the receiver of a call would reject it. A dial that gives up has delayed no other.
-func (d *Dialer) awaitTurn(ctx context.Context, q Request) error {
-	name := d.lineOf(q)
-	if name == "" {
+func (d *Dialer) awaitTurn(ctx context.Context, q Request, name string) error {
+	if name == "" || q.Mailbox || q.Port == Gossip {
 		return nil
 	}
 	l, leave := d.turns.enter(name)
@@ -85,4 +83,12 @@ func (d *Dialer) awaitTurn(ctx context.Context, q Request) error {
 		await.Sleep(ctx, turnRate.Every)
 	}
 	return fmt.Errorf("waiting for other dials to that node: %w", await.Cause(ctx))
+}
+
+// awaitThirdsTurn is for a dial that turns to third nodes, and may not have expected to.
+func (d *Dialer) awaitThirdsTurn(ctx context.Context, q Request) error {
+	if q.line == thirdNodes {
+		return nil
+	}
+	return d.awaitTurn(ctx, q, thirdNodes)
 }

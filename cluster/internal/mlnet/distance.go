@@ -59,12 +59,13 @@ type probe struct {
 
 // distance is what is known about the way to one instance.
 type distance struct {
-	latest    *probe        // that was sent
-	roundTrip time.Duration // 0: unknown
-	shortest  time.Duration
-	measured  time.Time // when the probe was sent that took roundTrip
-	full      time.Time // when a probe last met a queue
-	exchanged time.Time // when states were last exchanged with it
+	latest     *probe        // that was sent
+	roundTrip  time.Duration // 0: unknown
+	unanswered int           // probes since the latest ack
+	shortest   time.Duration
+	measured   time.Time // when the probe was sent that took roundTrip
+	full       time.Time // when a probe last met a queue
+	exchanged  time.Time // when states were last exchanged with it
 }
 
 // noteSent records the probe that an outgoing packet begins with, if any.
@@ -85,6 +86,7 @@ func (d *distances) noteSent(packet []byte, key string, to netip.AddrPort) {
 		d.byKey[key] = new(distance)
 	}
 	d.byKey[key].latest = p
+	d.byKey[key].unanswered++
 }
 
 // noteReceived returns the probe that an incoming packet acknowledges, or nil. An ack that another member passes on
@@ -105,12 +107,22 @@ func (d *distances) noteReceived(packet []byte, from netip.AddrPort) *probe {
 	close(p.acked)
 	if way := d.byKey[p.key]; way != nil && !p.sent.Before(way.measured) {
 		way.roundTrip, way.measured = min(time.Since(p.sent), maxRoundTrip), p.sent
+		way.unanswered = 0
 		way.shortest = min(cmp.Or(way.shortest, way.roundTrip), way.roundTrip)
 		if way.roundTrip > way.shortest+queueTime {
 			way.full = p.sent
 		}
 	}
 	return p
+}
+
+// LosesPackets reports whether several probes in a row have got no direct ack from the instance key.
+func (t *Transport) LosesPackets(key string) bool {
+	const several = 3
+	t.distances.mu.Lock()
+	defer t.distances.mu.Unlock()
+	way := t.distances.byKey[key]
+	return way != nil && way.unanswered >= several
 }
 
 // ErrLinkFull is why a routine state exchange is left out. Those that repair a difference are not.
