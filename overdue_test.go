@@ -19,7 +19,8 @@ import (
 func TestOwnerWhoseFetchIsOverdue(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		h := unicast.HandlerFunc(func(context.Context, unicast.Message) ([]byte, error) { return nil, nil })
-		front, informed := c.Start(parley.Config{Name: "front", Cluster: onDemand}), c.Start(parley.Config{Name: "informed"})
+		front := c.Start(parley.Config{Name: "front", Cluster: onDemand, Mail: unicast.Config{Relay: unicast.RelayOff}})
+		informed := c.Start(parley.Config{Name: "informed"})
 		startUnfetchedWorkers(t, c, h)
 		keyOf := make(map[string]string) // by owner
 		for i := range 20 {

@@ -140,7 +140,7 @@ func (c *Cluster) Cut(names ...string) {
 	c.addCut(true, func(a, b netip.Addr) bool { return inside[a] != inside[b] })
 }
 
-// CutLink drops the packets between two nodes only. A third node then relays their calls.
+// CutLink drops the packets between two nodes only. A third node then relays their connections.
 func (c *Cluster) CutLink(a, b string) {
 	c.t.Helper()
 	x, y := c.host(a).ip, c.host(b).ip
