@@ -1,0 +1,49 @@
+package proxy
+
+import (
+	"cmp"
+	"encoding/base64"
+	"errors"
+	"net"
+	"net/url"
+	"strconv"
+	"strings"
+)
+
+// Address names a proxy. It prints as "host:port".
+type Address struct {
+	hostPort string
+	basic    *string // the encoded credentials, or nil. A pointer, so that no verb of fmt shows them
+}
+
+// Parse reads [http://][USER:PASSWORD@]HOST:PORT. With the scheme the port defaults to 80.
+// An error is the rest of a sentence about text, and quotes no part of it.
+func Parse(text string) (a Address, err error) {
+	defaultPort := "80"
+	if !strings.Contains(text, "://") {
+		text = "http://" + text
+		defaultPort = ""
+	}
+	u, err := url.Parse(text)
+	if err != nil || u.Hostname() == "" || strings.Trim(u.Path, "/") != "" || strings.ContainsAny(text, "?#") {
+		return a, errors.New("is malformed; write HOST:PORT or http://USER:PASSWORD@HOST:PORT, and escape special characters as in a URL, such as %2F for /")
+	}
+	if u.Scheme != "http" {
+		return a, errors.New("has a scheme other than http://; SOCKS, and TLS to the proxy itself, are not supported")
+	}
+	port := cmp.Or(u.Port(), defaultPort)
+	if number, err := strconv.ParseUint(port, 10, 16); err != nil || number == 0 {
+		return a, errors.New("has no port from 1 to 65535; write HOST:PORT")
+	}
+	a.hostPort = net.JoinHostPort(u.Hostname(), port)
+	if u.User != nil {
+		password, _ := u.User.Password()
+		a.basic = new(base64.StdEncoding.EncodeToString([]byte(u.User.Username() + ":" + password)))
+	}
+	return a, nil
+}
+
+func (a Address) String() string { return a.hostPort }
+
+// HasPassword reports whether the address came with credentials.
+func (a Address) HasPassword() bool { return a.basic != nil }

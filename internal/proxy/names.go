@@ -1,0 +1,96 @@
+package proxy
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Behind a proxy the host's resolver often knows no outside names, while a node deals only in addresses. So such a
+// name gets a stand-in address, which a dial turns into the name again.
+
+// standIns is the prefix that routers discard (RFC 6666), so no node has such an address.
+var standIns = netip.MustParsePrefix("100::/64")
+
+var errUnknownStandIn = errors.New("the address stands for a DNS name that is no longer among the seeds")
+
+const (
+	lookupTime = time.Second // for the host's resolver, which may be silent
+	maxNames   = 4096        // a further address replaces a random one
+)
+
+// Lookup is net.Resolver.LookupNetIP.
+type Lookup = func(ctx context.Context, network, host string) ([]netip.Addr, error)
+
+// name is what an address was resolved from.
+type name struct {
+	host   string
+	needed bool // the proxy is asked for the name, and not for the address
+}
+
+// Lookup resolves host by the host's resolver, or else returns its stand-in, which is the same in each run.
+func (p *Proxy) Lookup(ctx context.Context, network, host string) ([]netip.Addr, error) {
+	if strings.ContainsFunc(host, func(r rune) bool { return r <= ' ' || r > '~' }) { // it goes into a request
+		return nil, fmt.Errorf("%.100q is no host name", host)
+	}
+	brief, cancel := context.WithTimeout(ctx, lookupTime)
+	defer cancel()
+	ips, err := p.lookup(brief, network, host)
+	if ctx.Err() != nil {
+		return nil, ctx.Err()
+	}
+	if err != nil || len(ips) == 0 {
+		ips = []netip.Addr{standIn(host)}
+	}
+	for _, ip := range ips {
+		p.remember(ip.Unmap(), name{host: host, needed: standIns.Contains(ip)})
+	}
+	return ips, nil
+}
+
+func standIn(host string) netip.Addr {
+	ip, sum := standIns.Addr().As16(), sha256.Sum256([]byte(host))
+	copy(ip[8:], sum[:])
+	return netip.AddrFrom16(ip)
+}
+
+// resolve returns the first address of "host:port". The endpoint of a service may have a DNS name.
+func (p *Proxy) resolve(ctx context.Context, address string) (netip.AddrPort, error) {
+	if to, err := netip.ParseAddrPort(address); err == nil {
+		return to, nil
+	}
+	host, digits, _ := net.SplitHostPort(address)
+	port, err := strconv.ParseUint(digits, 10, 16)
+	if err != nil {
+		return netip.AddrPort{}, fmt.Errorf("%.100q is no host:port", address)
+	}
+	ips, err := p.Lookup(ctx, "ip", host)
+	if err != nil {
+		return netip.AddrPort{}, err
+	}
+	return netip.AddrPortFrom(ips[0].Unmap(), uint16(port)), nil
+}
+
+func (p *Proxy) remember(ip netip.Addr, n name) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if _, known := p.names[ip]; !known && len(p.names) >= maxNames {
+		for other := range p.names {
+			delete(p.names, other)
+			break
+		}
+	}
+	p.names[ip] = n
+}
+
+func (p *Proxy) nameOf(ip netip.Addr) name {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.names[ip]
+}
