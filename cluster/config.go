@@ -123,6 +123,13 @@ type Config struct {
 	// becomes a leaf until it can be dialed, and the join of any other fails with a [*DialBackError].
 	Leaf LeafMode
 
+	// Proxy is an HTTP proxy through which the node dials, by CONNECT: "host:port" or "http://user:password@host:port".
+	// Loopback and the host's own networks are dialed directly. The proxy resolves the seeds that this host cannot.
+	//
+	// A node with a proxy is a leaf, as with LeafAlways, and needs Security. No error or log line shows the password.
+	// Default none; HTTPS_PROXY is not read.
+	Proxy string
+
 	// MaxLeaves limits the leaves that this node is a home to. Default 1024; negative: none.
 	MaxLeaves int
 
@@ -170,6 +177,7 @@ func init() {
 // settings is a Config that was checked and filled in.
 type settings struct {
 	Config
+	outbound
 	metadata  codec.Metadata     // the node's first
 	identity  *identity.Identity // nil without Security
 	keys      *Keyring           // nil without Key and Security
@@ -238,6 +246,9 @@ func (c Config) check() (*settings, error) {
 	if c.Leaf == LeafAlways && s.identity == nil {
 		return fault("Leaf", fmt.Errorf("%w; %s", ErrLeafNeedsIdentity, adviceIdentity))
 	}
+	if err := s.applyProxy(); err != nil {
+		return fault("Proxy", err)
+	}
 	if c.LeafRate < 0 {
 		return fault("LeafRate", fmt.Errorf("is %d; give bytes a second, or 0 for no limit", c.LeafRate))
 	}
@@ -260,7 +271,7 @@ func (c Config) check() (*settings, error) {
 		Instance: wire.NewInstance(),
 		Epoch:    maxEpoch,
 		Observer: c.Observer,
-		Leaf:     c.Leaf == LeafAlways,
+		Leaf:     s.Leaf == LeafAlways,
 		Tags:     s.Tags,
 		Services: map[string]string{},
 	}

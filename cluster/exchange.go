@@ -41,7 +41,7 @@ func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
 		}
 		return nil
 	}
-	if cause := ended(ctx); cause != nil {
+	if cause := endedIn(ctx, c.DialErr); cause != nil {
 		return cause
 	}
 	err = explainExchange(n.identity, n.verifier.explainHandshake(c.DialErr), err)

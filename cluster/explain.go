@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -10,8 +11,18 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/middlebox"
 	"github.com/parley-mesh/parley/internal/sockerr"
 )
+
+// endedIn is ended after a step that has returned err. It keeps the news that a handshake has stalled.
+func endedIn(ctx context.Context, err error) error {
+	cause := ended(ctx)
+	if cause != nil && errors.As(err, new(*middlebox.StallError)) {
+		return &middlebox.StallError{Err: cause}
+	}
+	return cause
+}
 
 // explainExchange says in an operator's words why an exchange failed.
 func explainExchange(id *identity.Identity, dialErr, err error) error {
@@ -125,11 +136,11 @@ func (v *verifier) explainHandshake(err error) error {
 		return &CertificateError{Reason: "answered, but its gossip is not encrypted, and this node's is", Remedy: newIdentity(v.node.identity) + " makes a certificate for it"}
 	case header.RecordHeader[0] == wire.KindError:
 		return fmt.Errorf("answered but %w: it has none", ErrKeyMismatch)
-	case mlnet.IsAlert(err, mlnet.AlertOtherKind) && v.node.identity != nil:
+	case middlebox.IsAlert(err, mlnet.AlertOtherKind) && v.node.identity != nil:
 		return &CertificateError{Reason: "answered, but has a gossip key and no certificate", Remedy: newIdentity(v.node.identity) + " makes one for it"}
-	case mlnet.IsAlert(err, mlnet.AlertOtherKind):
+	case middlebox.IsAlert(err, mlnet.AlertOtherKind):
 		return &CertificateError{Reason: "answered but wants a certificate, and this node has only a gossip key", Remedy: firstIdentity}
-	case mlnet.IsAlert(err, mlnet.AlertNoProtocol), errors.Is(err, mlnet.ErrForeignKey):
+	case middlebox.IsAlert(err, middlebox.AlertNoProtocol), errors.Is(err, mlnet.ErrForeignKey):
 		return fmt.Errorf("answered but %w: it has another one", ErrKeyMismatch)
 	case mlnet.HungUp(err):
 		return ErrHungUp

@@ -22,7 +22,7 @@ import (
 // The node renews its certificate by itself, and [Node.Bootstrap] finds the cluster without further seeds.
 //
 // An empty dir means "identity" in cfg.DataDir. cfg.Name chooses among the names of a pattern.
-// No error shows the invitation.
+// It dials through cfg.Proxy. No error shows the invitation.
 func OpenSecurity(ctx context.Context, dir, invitation string, cfg Config) (*Security, error) {
 	if dir == "" && cfg.DataDir == "" {
 		return nil, errors.New("a node needs a place for its private key; name an identity directory or a data directory")
@@ -30,10 +30,14 @@ func OpenSecurity(ctx context.Context, dir, invitation string, cfg Config) (*Sec
 	if _, err := cfg.parseSeeds(cfg.RetryJoin); err != nil {
 		return nil, &ConfigError{Field: "RetryJoin", Err: err}
 	}
+	out, err := newOutbound(&cfg)
+	if err != nil {
+		return nil, &ConfigError{Field: "Proxy", Err: err}
+	}
 	id, err := trust.Open(ctx, trust.Source{
 		Dir: cmp.Or(dir, filepath.Join(cfg.DataDir, "identity")), DataDir: cfg.DataDir,
 		Invitation: invitation, Name: cfg.Name, Seeds: slices.Clone(cfg.RetryJoin),
-		Network: seedNetwork{&cfg}, Log: cmp.Or(cfg.Logger, slog.Default()),
+		Network: seedNetwork{&cfg, out}, Log: cmp.Or(cfg.Logger, slog.Default()),
 	})
 	if err != nil {
 		return nil, err
@@ -42,26 +46,21 @@ func OpenSecurity(ctx context.Context, dir, invitation string, cfg Config) (*Sec
 }
 
 // seedNetwork is the trust.Network of a node that has not started.
-type seedNetwork struct{ cfg *Config }
+type seedNetwork struct {
+	cfg *Config
+	outbound
+}
 
 func (s seedNetwork) Resolve(ctx context.Context, text string) ([]netip.AddrPort, error) {
 	parsed, err := s.cfg.parseSeeds([]string{text})
 	if err != nil {
 		return nil, err
 	}
-	lookup := s.cfg.hooks.lookup
-	if lookup == nil {
-		lookup = net.DefaultResolver.LookupNetIP
-	}
-	return parsed[0].Addresses(ctx, lookup, discover.Finder{Run: s.cfg.SeedCommand}, func(error) {})
+	return parsed[0].Addresses(ctx, s.lookupSeed, discover.Finder{Run: s.cfg.SeedCommand}, func(error) {})
 }
 
-func (s seedNetwork) Dial(ctx context.Context, to trust.Contact) (conn net.Conn, err error) {
-	if network := s.cfg.hooks.network; network != nil {
-		conn, err = network.DialContext(ctx, to.Addr.String())
-	} else {
-		conn, err = new(net.Dialer).DialContext(ctx, "tcp", to.Addr.String())
-	}
+func (s seedNetwork) Dial(ctx context.Context, to trust.Contact) (net.Conn, error) {
+	conn, err := s.network.DialContext(ctx, to.Addr.String())
 	if err != nil {
 		return nil, mlnet.Cause(err)
 	}

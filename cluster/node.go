@@ -164,7 +164,8 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 		Name:      n.key,
 		Label:     s.Cluster,
 		Advertise: advertise,
-		Network:   s.hooks.network,
+		Network:   s.network,
+		Observer:  s.Observer,
 		Security:  mlnet.Security{Identity: s.identity, Keys: s.keys.all, OnAccept: n.verifier.noteProven, OnDistrust: n.verifier.noteDistrust},
 		Log:       n.log,
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/middlebox"
 )
 
 // RejectionCause says why a peer failed authentication.
@@ -29,7 +30,7 @@ type Rejection struct {
 	Addr        string         // the gossip address, or only the host if the port is unknown
 	Name        string         // from the peer's certificate, if it showed one
 	Cause       RejectionCause // the kind of failure
-	Reason      string         // with CauseCertificate: such as "it is revoked"
+	Reason      string         // with CauseCertificate: such as "it is revoked"; with CauseNoKey: set for the PROXY protocol
 	First, Last time.Time      // of the failures
 	Ended       bool           // the peer has since shown a valid certificate, or this node's identity has changed
 }
@@ -82,6 +83,10 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 		what, counter, r.Cause = "plain stream", &s.PlainStreams, CauseNoKey
 	case err == mlnet.ErrTLSStream:
 		what, counter, r.Cause = "plain stream", &s.PlainStreams, CauseOtherKey
+	case err == middlebox.ErrProxyProtocol:
+		what = "stream with the PROXY protocol"
+		r.Cause = CauseNoKey
+		r.Reason = err.Error()
 	case certified:
 		r.Cause = CauseCertificate
 		r.Name = rejected.Name

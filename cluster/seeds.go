@@ -96,7 +96,7 @@ func (j *joiner) resolveSeed(ctx context.Context, s seed) ([]netip.AddrPort, err
 		}
 	}
 	finder := discover.Finder{From: n.reach.localAddr().Addr(), Run: n.settings.SeedCommand}
-	addrs, err := s.Addresses(ctx, n.settings.hooks.lookup, finder, func(err error) {
+	addrs, err := s.Addresses(ctx, n.settings.lookupSeed, finder, func(err error) {
 		n.quiet.Warn("skipped the malformed words in a seed's list", "seed", s.Text, "first", err)
 	})
 	var usable []netip.AddrPort

@@ -20,7 +20,7 @@ func (w *ways) openTether(ctx context.Context, addr netip.AddrPort, connected fu
 	n := w.node
 	stream, err := n.transport.OpenTether(ctx, addr, connected)
 	if err != nil {
-		if cause := ended(ctx); cause != nil {
+		if cause := endedIn(ctx, err); cause != nil {
 			return nil, nil, cause
 		}
 		return nil, nil, mlnet.Cause(n.verifier.explainHandshake(err))

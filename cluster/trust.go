@@ -134,7 +134,7 @@ func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join fun
 	}
 	prolong := func() { mlnet.Prolong(ctx, n.settings.profile.retryDial) }
 	greeting := n.trust.Greet(ctx, addr, prolong)
-	if cause := ended(ctx); cause != nil {
+	if cause := endedIn(ctx, greeting); cause != nil {
 		return cause
 	}
 	switch err := greeting.(type) {

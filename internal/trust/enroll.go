@@ -16,6 +16,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/middlebox"
 )
 
 // Network leads a process without a node to its seeds.
@@ -123,6 +124,8 @@ func askSeed(ctx context.Context, network Network, addr netip.AddrPort, own *tls
 		a, err = c.ask(hello{Renew: &renewal{Clock: clock}})
 	}
 	switch {
+	case errors.As(err, new(*middlebox.StallError)):
+		return a, &middlebox.StallError{Err: ErrNoAnswer}
 	case err != nil && (ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded)):
 		return a, ErrNoAnswer
 	case err == nil && a.Pass == nil:

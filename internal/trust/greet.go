@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/middlebox"
 )
 
 // ErrEarlierRelease means that a node knows no greetings.
@@ -45,8 +46,8 @@ func open(ctx context.Context, dial dialer, to Contact, own *tls.Config) (*call,
 	own.NextProtos = []string{Protocol, earlierProtocol}
 	own.InsecureSkipVerify = true // the answer brings what the check needs
 	own.VerifyConnection = nil
-	conn := tls.Client(raw, own)
-	if err := conn.HandshakeContext(opening); err != nil {
+	conn, err := middlebox.Handshake(opening, raw, own, true)
+	if err != nil {
 		_ = raw.Close()
 		return nil, err
 	}
@@ -91,8 +92,11 @@ type outcome struct {
 // progress is how far a greeting has come. It tells a far node from a silent one.
 type progress struct {
 	trip      time.Duration     // that the dial has taken
+	dialed    bool              // it has succeeded
 	connected *x509.Certificate // the peer's, after the handshake
 }
+
+func (p progress) isInHandshake() bool { return p.dialed && p.connected == nil }
 
 // handshakeTime returns how long the dial and the handshake may take together.
 func (p progress) handshakeTime(patience time.Duration) time.Duration {
@@ -105,7 +109,7 @@ func (k *Keeper) greet(ctx context.Context, to Contact, h hello, note func(progr
 	dial := func(ctx context.Context, to Contact) (net.Conn, error) {
 		begun := time.Now()
 		conn, err := k.node.Dial(ctx, to)
-		note(progress{trip: time.Since(begun)})
+		note(progress{trip: time.Since(begun), dialed: err == nil})
 		return conn, err
 	}
 	c, err := open(ctx, dial, to, k.id.TLS())

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/middlebox"
 	"github.com/parley-mesh/parley/internal/vigil"
 )
 
@@ -251,14 +252,18 @@ func (k *Keeper) Greet(ctx context.Context, addr netip.AddrPort, prolong func())
 		select {
 		case <-a.done:
 			return a.err
-		case <-ctx.Done():
-			return context.Cause(ctx)
+		case <-ctx.Done(): // the error depends on the progress
 		case <-time.After(k.cfg.Grace / 4):
 		}
 		q.mu.Lock()
 		reached := a.progress
 		q.mu.Unlock()
-		if k.isAnswering(reached, time.Since(a.began)) {
+		switch taken := time.Since(a.began); {
+		case ctx.Err() != nil && reached.isInHandshake():
+			return middlebox.Interrupted(ctx, taken-reached.trip)
+		case ctx.Err() != nil:
+			return context.Cause(ctx)
+		case k.isAnswering(reached, taken):
 			prolong()
 		}
 	}

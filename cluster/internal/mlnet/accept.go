@@ -73,14 +73,29 @@ func readOpening(conn net.Conn) (o opening, err error) {
 	return o, err
 }
 
+// openInbound returns an opening with a preamble, which may have followed a cover, or else an authenticated stream.
+func (t *Transport) openInbound(ctx context.Context, raw net.Conn) (opening, net.Conn, error) {
+	o, err := readOpening(raw)
+	if err != nil || o.preamble != nil {
+		return o, nil, err
+	}
+	records := &recordConn{Conn: &rewoundConn{Conn: raw, read: []byte{o.first}}, bounded: o.first == wire.KindTLS}
+	conn, err := t.Server(ctx, records)
+	if err != nil || !isCover(conn) {
+		records.bounded = false
+		return o, conn, err
+	}
+	o, err = readOpening(raw)
+	if err == nil && o.preamble == nil {
+		err = errAfterCover
+	}
+	return o, nil, err
+}
+
 // admit reads a preamble or runs the handshake within ctx, which release ends, and then passes raw on.
 func (t *Transport) admit(ctx context.Context, release func(), raw net.Conn) {
 	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
-	var conn net.Conn
-	o, err := readOpening(raw)
-	if err == nil && o.preamble == nil {
-		conn, err = t.Server(ctx, &rewoundConn{Conn: raw, read: []byte{o.first}})
-	}
+	o, conn, err := t.openInbound(ctx, raw)
 	late := !stop() || ctx.Err() != nil
 	release()
 	switch peer := raw.RemoteAddr(); {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/middlebox"
 	"github.com/parley-mesh/parley/internal/trust"
 )
 
@@ -111,15 +112,20 @@ func (e *HandshakeError) Error() string { return "handshake: " + e.Err.Error() }
 func (e *HandshakeError) Unwrap() error { return e.Err }
 
 // Client authenticates an outbound connection, and offers the protocols first. It closes conn after an error.
+//
+// Errors: *HandshakeError, those of package middlebox, the cause of ctx.
 func (s Security) Client(ctx context.Context, conn net.Conn, protocols ...string) (net.Conn, error) {
 	if s.Keys() == nil {
 		return conn, nil
 	}
 	config := s.config()
 	config.NextProtos = append(protocols, config.NextProtos...)
-	c := tls.Client(conn, config)
-	if err := c.HandshakeContext(ctx); err != nil {
+	c, err := middlebox.Handshake(ctx, conn, config, s.Identity != nil)
+	if err != nil {
 		defer conn.Close()
+		if middlebox.Recognized(err) {
+			return nil, err
+		}
 		if cause := context.Cause(ctx); cause != nil {
 			return nil, cause
 		}
@@ -155,6 +161,7 @@ func (s Security) rememberPeer(c *tls.Conn) {
 }
 
 // Server authenticates an inbound connection. A rejected peer is told the reason where possible.
+// The peer of a cover is not authenticated, so the caller must check isCover.
 func (s Security) Server(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	limited := &limitedConn{Conn: conn, r: bufio.NewReaderSize(conn, 512), left: handshakeBytes}
 	first, err := limited.r.Peek(1)
@@ -162,6 +169,9 @@ func (s Security) Server(ctx context.Context, conn net.Conn) (net.Conn, error) {
 		return nil, err
 	}
 	switch encrypted := first[0] == wire.KindTLS; {
+	case middlebox.BeginsProxyProtocol(limited.r):
+		sendLast(conn, []byte(middlebox.ProxyProtocolAnswer))
+		return nil, middlebox.ErrProxyProtocol
 	case s.Keys() == nil && encrypted:
 		sendRejection(conn, textPlain)
 		return nil, ErrTLSStream
@@ -177,12 +187,12 @@ func (s Security) Server(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	}
 	config := s.config()
 	if s.Identity != nil {
-		config.NextProtos = []string{trust.Protocol, protocolCertificates, protocolCertified}
+		config.NextProtos = []string{protocolCover, trust.Protocol, protocolCertificates, protocolCertified}
 		config.VerifyConnection = nil // verified below, where the peer can be sent the reason
 	}
 	c := tls.Server(limited, config)
 	switch err := c.HandshakeContext(ctx); {
-	case IsAlert(err, alertBadCertificate):
+	case middlebox.IsAlert(err, alertBadCertificate):
 		return nil, ErrOwnCertificate
 	case err != nil && strings.Contains(err.Error(), "unsupported application protocols"): // package tls has no value for it
 		return nil, ErrForeignKey
@@ -190,6 +200,9 @@ func (s Security) Server(ctx context.Context, conn net.Conn) (net.Conn, error) {
 		return nil, err
 	}
 	limited.left = math.MaxInt
+	if isCover(c) {
+		return c, nil
+	}
 	if trust.IsGreeting(c) { // it is open to expired certificates, and to the holders of invitations
 		return c, trust.Admit(s.Identity, c)
 	}
@@ -206,16 +219,9 @@ func (s Security) Server(ctx context.Context, conn net.Conn) (net.Conn, error) {
 
 // Alerts of TLS that nodes send for one reason only.
 const (
-	alertBadCertificate = 42  // VerifyConnection failed
-	AlertOtherKind      = 80  // "internal error", from GetConfigForClient
-	AlertNoProtocol     = 120 // the nodes share no key
+	alertBadCertificate = 42 // VerifyConnection failed
+	AlertOtherKind      = 80 // "internal error", from GetConfigForClient
 )
-
-// IsAlert reports whether the peer ended the handshake with that alert.
-func IsAlert(err error, alert tls.AlertError) bool {
-	op, ok := errors.AsType[*net.OpError](err)
-	return ok && op.Op == "remote error" && op.Err.Error() == alert.Error()
-}
 
 // ReasonOf returns the text of an error of package identity, without the peer's name.
 func ReasonOf(err error) string {
@@ -247,10 +253,15 @@ func (c *limitedConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// sendRejection sends memberlist's error message and discards input until the peer hangs up. A peer writes its
-// whole state before it reads, and closing with unread bytes would lose the message.
+// sendRejection sends memberlist's error message.
 func sendRejection(conn net.Conn, text string) {
-	if _, err := conn.Write(wire.Message(wire.KindError, "Error", text[:min(len(text), 1<<10)])); err == nil {
+	sendLast(conn, wire.Message(wire.KindError, "Error", text[:min(len(text), 1<<10)]))
+}
+
+// sendLast sends a message and discards input until the peer hangs up. A peer writes its whole state before it
+// reads, and closing with unread bytes would lose the message.
+func sendLast(conn net.Conn, message []byte) {
+	if _, err := conn.Write(message); err == nil {
 		_, _ = io.CopyN(io.Discard, conn, wire.MaxStream)
 	}
 }

@@ -14,6 +14,9 @@ import (
 // system is the operating system's network.
 type system struct{}
 
+// System returns the operating system's network, which is an underlay.Machine.
+func System() underlay.Network { return system{} }
+
 func (system) Listen(addr string) (net.Listener, error) {
 	var lc net.ListenConfig
 	lc.SetMultipathTCP(false) // such sockets lack the options that package sp sets on the connections it is given

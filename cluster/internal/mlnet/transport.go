@@ -33,6 +33,7 @@ type Config struct {
 	StreamTimeout time.Duration  // memberlist's TCPTimeout
 	ProbeTimeout  time.Duration  // the least time for a probe over TCP
 	AckTimeout    time.Duration  // memberlist's ProbeTimeout
+	Observer      bool           // the node is one
 	Log           *slog.Logger
 
 	// IsMember reports whether memberlist's node of that name is a member at addr.
@@ -97,6 +98,7 @@ type Transport struct {
 	echoes    echoes
 	distances distances
 	padded    paddedProbes
+	uncovered uncovered
 
 	// sources are those of the packet that memberlist handles and of the next one. memberlist answers a
 	// probe before it takes another packet.

@@ -1,0 +1,108 @@
+package mlnet
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/binary"
+	"errors"
+	"maps"
+	"net"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/middlebox"
+)
+
+// Some firewalls admit only connections to port 443 that begin as TLS does. There a preamble follows a cover: a
+// handshake after which both ends drop TLS. So nothing is encrypted twice, and the result is still a bare socket.
+//
+// A cover authenticates nobody, and allows only what a bare preamble does.
+
+const (
+	protocolCover = "parley/cover"
+	coverPort     = 443
+
+	// uncoveredTime is how long an address is dialed without a cover after an earlier release has answered there.
+	uncoveredTime = time.Minute
+)
+
+var (
+	errKnowsNoCover = errors.New("the peer is of an earlier release")
+	errAfterCover   = errors.New("no preamble follows the covering handshake")
+)
+
+// needsCover reports whether a preamble to addr gets a cover. A node that others dial is behind no such firewall.
+func (t *Transport) needsCover(addr netip.AddrPort) bool {
+	onlyDials := t.Leaf.Load() || t.Observer
+	return addr.Port() == coverPort && onlyDials && t.Identity != nil && !t.uncovered.has(addr)
+}
+
+// cover runs the client's side. The server sends nothing after its part, so package tls cannot read too far.
+func (t *Transport) cover(ctx context.Context, raw net.Conn) error {
+	config := t.Identity.TLS()
+	config.VerifyConnection = nil
+	// An earlier release chooses the second protocol, and does not warn when such a stream ends without a request.
+	config.NextProtos = []string{protocolCover, protocolCertificates, protocolCertified}
+	conn, err := middlebox.Handshake(ctx, raw, config, true)
+	if err == nil && !isCover(conn) {
+		return errKnowsNoCover
+	}
+	return err
+}
+
+func isCover(conn net.Conn) bool {
+	c, ok := conn.(*tls.Conn)
+	return ok && c.ConnectionState().NegotiatedProtocol == protocolCover
+}
+
+// uncovered has the addresses at which an earlier release has answered within uncoveredTime.
+type uncovered struct {
+	mu    sync.Mutex
+	since map[netip.AddrPort]time.Time
+}
+
+func (u *uncovered) add(addr netip.AddrPort) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.since == nil {
+		u.since = make(map[netip.AddrPort]time.Time)
+	}
+	maps.DeleteFunc(u.since, func(_ netip.AddrPort, since time.Time) bool { return time.Since(since) >= uncoveredTime })
+	u.since[addr] = time.Now()
+}
+
+func (u *uncovered) has(addr netip.AddrPort) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return time.Since(u.since[addr]) < uncoveredTime
+}
+
+// recordHeader is the size of a TLS record's kind, version and length.
+const recordHeader = 5
+
+// recordConn ends each Read with a TLS record at the latest, so that the preamble after a cover stays in the socket.
+type recordConn struct {
+	net.Conn
+	bounded bool   // false: it only passes reads on
+	header  []byte // the part of the next one that was read
+	left    int    // of the present record's body
+}
+
+func (c *recordConn) Read(b []byte) (int, error) {
+	if !c.bounded {
+		return c.Conn.Read(b)
+	}
+	if c.left > 0 {
+		n, err := c.Conn.Read(b[:min(len(b), c.left)])
+		c.left -= n
+		return n, err
+	}
+	n, err := c.Conn.Read(b[:min(len(b), recordHeader-len(c.header))])
+	c.header = append(c.header, b[:n]...)
+	if len(c.header) == recordHeader {
+		c.left = int(binary.BigEndian.Uint16(c.header[3:]))
+		c.header = c.header[:0]
+	}
+	return n, err
+}

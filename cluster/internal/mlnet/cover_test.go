@@ -1,0 +1,108 @@
+package mlnet
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/simnet"
+)
+
+var homeAt = netip.MustParseAddrPort("10.0.0.1:443")
+
+// withObserver runs test with a transport that covers its preambles, and the host of homeAt.
+func withObserver(t *testing.T, test func(t *testing.T, observer *Transport, home *simnet.Process)) {
+	synctest.Test(t, func(t *testing.T) {
+		n := simnet.New(1)
+		home := n.Start(homeAt.Addr())
+		defer home.Kill()
+		test(t, &Transport{Config: Config{Security: certified(t), Observer: true, Network: n.Start(homeAt.Addr().Next())}}, home)
+	})
+}
+
+func TestCoverAllowsOnlyAPreamble(t *testing.T) {
+	withObserver(t, func(t *testing.T, observer *Transport, host *simnet.Process) {
+		rejected := make(chan error, 1)
+		home, err := Listen(homeAt, Config{
+			Security: certified(t), Network: host, Log: slog.New(slog.DiscardHandler),
+			OnReject: func(_ net.Addr, err error) { rejected <- err },
+			OnPreamble: func(_ context.Context, conn net.Conn, _ byte, body []byte) {
+				_, _ = conn.Write(body)
+				conn.Close()
+			},
+		})
+		must(t, err)
+		home.Start()
+		defer home.Shutdown()
+		answerTo := func(request []byte) string {
+			conn, err := observer.DialForPreamble(t.Context(), homeAt, false)
+			must(t, err)
+			_, _ = conn.Write(request)
+			host.Stall(time.Second) // so that it finds the request together with the end of the handshake
+			answer, _ := io.ReadAll(conn)
+			return string(answer)
+		}
+		if got := answerTo(wire.Preamble(wire.PreamblePort, []byte("body"))); got != "body" {
+			t.Fatalf("the preamble has arrived as %q", got)
+		}
+		answerTo(wire.TetherOpening(""))
+		if err := <-rejected; !errors.Is(err, errAfterCover) {
+			t.Errorf("gossip after a cover: %v", err)
+		}
+	})
+}
+
+func TestEarlierReleaseGetsBarePreambles(t *testing.T) {
+	withObserver(t, func(t *testing.T, observer *Transport, home *simnet.Process) {
+		l, err := home.Listen(homeAt.String())
+		must(t, err)
+		seen := make(chan string, 8)
+		go func() {
+			for raw, err := l.Accept(); err == nil; raw, err = l.Accept() {
+				o, _ := readOpening(raw)
+				if o.preamble != nil {
+					seen <- "bare"
+					continue
+				}
+				config := observer.config()
+				config.NextProtos = []string{protocolCertificates, protocolCertified}
+				conn := tls.Server(&rewoundConn{Conn: raw, read: []byte{o.first}}, config)
+				if err := conn.Handshake(); err != nil {
+					t.Errorf("the home would warn of %v", err)
+				}
+				seen <- conn.ConnectionState().NegotiatedProtocol
+			}
+		}()
+		for range 3 {
+			conn, err := observer.DialForPreamble(t.Context(), homeAt, false)
+			must(t, err)
+			_, _ = conn.Write(wire.Preamble(wire.PreamblePort, []byte("body")))
+			time.Sleep(uncoveredTime / 2)
+		}
+		for i, want := range []string{protocolCertificates, "bare", "bare", protocolCertificates, "bare"} {
+			if got := <-seen; got != want {
+				t.Fatalf("connection %d is %s; want %s", i, got, want)
+			}
+		}
+	})
+}
+
+func FuzzRecordConn(f *testing.F) {
+	fuzzing.Add(f, []byte("a record"), []byte("what follows"))
+	f.Fuzz(func(t *testing.T, body, rest []byte) {
+		record := append([]byte{wire.KindTLS, 3, 3}, wire.Sized(body[:min(len(body), 1<<14)])...)
+		conn := &recordConn{Conn: &rewoundConn{read: append(record, rest...)}, bounded: true}
+		if n, err := io.ReadAtLeast(conn, make([]byte, len(record)+len(rest)), len(record)); n != len(record) {
+			t.Errorf("read %d bytes of a record of %d: %v", n, len(record), err)
+		}
+	})
+}

@@ -1,0 +1,56 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"net"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/internal/proxy"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// outbound is how a node, or an enrolment, resolves seeds and dials: directly, or through Config.Proxy.
+type outbound struct {
+	network    underlay.Network
+	lookupSeed seeds.Lookup
+	proxied    bool
+}
+
+// newOutbound fails for a Config.Proxy that cannot be used.
+func newOutbound(c *Config) (outbound, error) {
+	direct := outbound{network: c.hooks.network, lookupSeed: c.hooks.lookup}
+	if direct.network == nil {
+		direct.network = mlnet.System()
+	}
+	if direct.lookupSeed == nil {
+		direct.lookupSeed = net.DefaultResolver.LookupNetIP
+	}
+	if c.Proxy == "" {
+		return direct, nil
+	}
+	if c.Leaf == LeafNever {
+		return outbound{}, errors.New("makes this node a leaf, and it is configured never to be one; leave one of the two out")
+	}
+	address, err := proxy.Parse(c.Proxy)
+	if err != nil {
+		return outbound{}, err
+	}
+	p := proxy.New(address, direct.network, direct.lookupSeed)
+	return outbound{network: p.Network(), lookupSeed: p.Lookup, proxied: true}, nil
+}
+
+// applyProxy sets the outbound of s, and makes a leaf of a node with a proxy.
+func (s *settings) applyProxy() (err error) {
+	s.outbound, err = newOutbound(&s.Config)
+	if err != nil || !s.proxied {
+		return err
+	}
+	if s.identity == nil {
+		return fmt.Errorf("makes this node a leaf, and %w; %s", ErrLeafNeedsIdentity, adviceIdentity)
+	}
+	s.Proxy = "" // it may have a password
+	s.Leaf = LeafAlways
+	return nil
+}
