@@ -90,6 +90,7 @@ func (cfg Config) socketPath() string {
 func (cfg Config) checkNode() error {
 	if cfg.Cluster.Security == nil && cfg.Invited { // the identity that a leaf needs is still to be made
 		cfg.Cluster.Leaf = cluster.LeafAuto
+		cfg.Cluster.Proxy = ""
 	} else if cfg.Cluster.Security == nil && !cfg.Insecure {
 		if err := checkClosed(cfg.Cluster); err != nil {
 			return err

@@ -17,6 +17,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/middlebox"
+	"github.com/parley-mesh/parley/internal/proxy"
 	"github.com/parley-mesh/parley/internal/sockerr"
 	"github.com/parley-mesh/parley/internal/vigil"
 	"github.com/parley-mesh/parley/unicast"
@@ -245,7 +247,7 @@ func ago(err error) string {
 func joinFault(ctx context.Context, seeds []string, err error) *api.Fault {
 	code, why, next := explainJoin(ctx, err)
 	if code == api.CodeNoReply || code == api.CodeTimeout {
-		next += `, or keep trying with "parley agent --retry-join ADDRESS"`
+		next += `, or keep trying with "parley agent --retry-join ADDRESS"` + ProxyHint()
 	}
 	return api.NewFault(code, "", fmt.Sprintf("join via %s failed: %s; %s", cmp.Or(strings.Join(seeds, ", "), "the members that it remembers"), why, next), err)
 }
@@ -267,6 +269,9 @@ func explainJoin(ctx context.Context, err error) (code api.Code, why, next strin
 		why = strings.Join(texts, "; ")
 	}
 	code, next = api.CodeNoReply, "check the address, --cluster, and that a node runs there"
+	if namesObstacle(err) {
+		next = "then try again"
+	}
 	switch {
 	case errors.As(err, &addr):
 		code, next = api.CodeUsage, "write HOST:PORT, or HOST for port 7946"
@@ -295,9 +300,17 @@ func explainJoin(ctx context.Context, err error) (code api.Code, why, next strin
 	return code, why, next
 }
 
+// namesObstacle reports whether err says what is in the way to a seed, and what to do about it.
+func namesObstacle(err error) bool {
+	return middlebox.Recognized(err) || errors.As(err, new(*proxy.Error))
+}
+
 // dialFault explains why no seed accepted a temporary node.
 func dialFault(ctx context.Context, seeds []string, err error) *api.Fault {
 	code, why, next := explainJoin(ctx, err)
+	if code == api.CodeNoReply || code == api.CodeTimeout {
+		next += ProxyHint()
+	}
 	return api.NewFault(code, api.NotDelivered, fmt.Sprintf("join via %s failed (%s): %s; %s", strings.Join(seeds, ", "), api.NotDelivered, why, next), err)
 }
 

@@ -18,7 +18,7 @@ func describeLeaf(r cluster.Reach) *api.Leaf {
 	}
 	leaf := &api.Leaf{Homes: append([]string{}, r.Homes...), Reason: r.Reason}
 	if r.Forced {
-		leaf.Reason = "it was started with --leaf"
+		leaf.Reason = "it was started with --leaf or --proxy"
 	}
 	return leaf
 }

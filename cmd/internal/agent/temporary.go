@@ -38,7 +38,10 @@ type TemporaryConfig struct {
 	Profile  cluster.Profile
 	Logger   *slog.Logger
 
-	SeedCommand func(ctx context.Context, command string) ([]byte, error) // as in cluster.Config
+	// These are as in cluster.Config.
+	Proxy        string
+	NoLeafDirect bool
+	SeedCommand  func(ctx context.Context, command string) ([]byte, error)
 }
 
 // Limits on the steps around the call.
@@ -60,7 +63,7 @@ func Dial(ctx context.Context, cfg TemporaryConfig) (*Temporary, error) {
 	member := cluster.Config{
 		Name:    "cli-" + strings.ToLower(rand.Text()[:10]),
 		Cluster: cfg.Cluster, Bind: bind, Advertise: advertise, Profile: cfg.Profile, Key: cfg.Key, Security: cfg.Security,
-		Observer: true, Logger: cfg.Logger,
+		Observer: true, Proxy: cfg.Proxy, NoLeafDirect: cfg.NoLeafDirect, Logger: cfg.Logger,
 	}
 	if cfg.Security != nil {
 		member.Name = cfg.Security.Identity.Name()
@@ -80,6 +83,9 @@ func Dial(ctx context.Context, cfg TemporaryConfig) (*Temporary, error) {
 func (cfg TemporaryConfig) locate(ctx context.Context) (seeds []string, bind, advertise string, err error) {
 	if seeds, err = cfg.discover(ctx); err != nil {
 		return nil, "", "", err
+	}
+	if cfg.Proxy != "" { // the host may have neither the addresses of the seeds nor a route to them
+		return seeds, "0.0.0.0:0", "", nil
 	}
 	if cfg.Security != nil { // a silent name server must leave time for the remembered members. The join asks it again
 		var cancel context.CancelFunc

@@ -121,8 +121,9 @@ func (o *agentOptions) Flags(f *command.Flags) {
 	f.String(&o.leaf, "leaf", "be reached through other members, and need no open port: `auto|on|off`; auto does so if the seed cannot dial this node, and a bare --leaf means on").
 		Default("auto").OnOff().Choices("auto", "on", "off").Heading("Network")
 	f.Int(&o.maxLeaves, "max-leaves", "let at most `N` leaves be reached through this node; 0: none").Default(cluster.DefaultMaxLeaves).Heading("Network")
-	f.String(&o.leafRate, "leaf-rate", "forward at most this `SIZE` a second, such as 2MiB, for the connections of one leaf to other nodes (default: no limit)").
+	f.String(&o.leafRate, "leaf-rate", "as a home or relay, forward at most this `SIZE` a second, such as 2MiB, for one caller (default: no limit)").
 		Heading("Network")
+	o.DialFlags(f, "Network")
 	f.Int(&o.mtu, "mtu", "limit gossip to IP packets of so many `BYTES`, for a tunnel that drops fragments; give it to all nodes (default: 1453)").
 		Heading("Network")
 	f.Bool(&o.Insecure, "insecure", "allow other machines without an --identity: any of them can read messages and claim any name").Heading("Security")
@@ -147,7 +148,7 @@ func (o *agentOptions) Flags(f *command.Flags) {
 		OnOff().Choices("on", "off").Heading("Plain SP")
 	f.Int(&o.plainRepPort, "plain-rep-port", "TCP `PORT` for plain requests; 0: any free one").Heading("Plain SP")
 	f.Int(&o.plainPullPort, "plain-pull-port", "TCP `PORT` for plain pushes; 0: any free one").Heading("Plain SP")
-	f.String(&o.relay, "relay", "send through another node when the direct path is cut, and relay for others; without certificates, a relay can read the messages: `on|off`").
+	f.String(&o.relay, "relay", "send through another node when there is no direct path, and relay for others, also as a home between leaves; without certificates, a relay can read the messages: `on|off`").
 		Default("on").OnOff().Choices("on", "off").Heading("Network")
 	f.String(&o.print, "print", "print and acknowledge messages that have no listener: `auto|on|off`; auto prints those without a topic").
 		Default("auto").OnOff().Choices("auto", "on", "off")

@@ -111,7 +111,7 @@ func (o *agentOptions) readCluster(member membership, cfg *agent.Config, log *sl
 	}
 	cfg.Insecure, cfg.HostNamed = member.insecure, o.name == "" && member.name == ""
 	cfg.Cluster = cluster.Config{
-		Name: name, Cluster: member.cluster, Bind: o.bind, Advertise: o.advertise, MTU: o.mtu,
+		Name: name, Cluster: member.cluster, Bind: o.bind, Advertise: o.advertise, MTU: o.mtu, Proxy: o.Proxy,
 		Profile: cluster.Profile(o.Profile), Key: member.key, Security: member.security, Tags: tags,
 		RetryJoin: o.retryJoin, DataDir: o.dataDir, Logger: log,
 		SeedCommand: seedCommands(slices.Concat(o.join, o.retryJoin)),

@@ -154,6 +154,9 @@ func (o *agentOptions) openMembership(ctx context.Context, c *command.Call, log 
 	if node.Name, err = o.newName(); err != nil {
 		return m, err
 	}
+	if err := checkProxy(c, o.GossipOptions); err != nil {
+		return m, err
+	}
 	if o.check {
 		return openMembership(ctx, c, o.GossipOptions, nil, cluster.Config{DataDir: o.dataDir})
 	}
@@ -244,6 +247,10 @@ func (o *agentOptions) flagsToRepeat() (flags string) {
 	}
 	add("bind", o.bind)
 	add("advertise", o.advertise)
+	add("proxy", proxyToRepeat(o.Proxy))
+	if o.NoLeafDirect() {
+		add("leaf-direct", "off")
+	}
 	if o.Profile != string(cluster.LAN) {
 		add("profile", o.Profile)
 	}

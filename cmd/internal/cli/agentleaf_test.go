@@ -62,3 +62,19 @@ func TestLeafFlags(t *testing.T) {
 		}
 	}
 }
+
+func TestLeafDirectFlag(t *testing.T) {
+	for value, want := range map[string]bool{"": false, "on": false, "off": true, "false": true} {
+		_, options, err := newProgram().Parse(testConsole(map[string]string{"PARLEY_LEAF_DIRECT": value}), []string{"parley", "agent"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		var cfg cluster.Config
+		if err := options.(*agentOptions).readLeaves(&cfg); err != nil || cfg.NoLeafDirect != want {
+			t.Errorf("%q: NoLeafDirect is %v, %v", value, cfg.NoLeafDirect, err)
+		}
+	}
+	if _, err := parsed("members", "--leaf-direct", "of"); err == nil {
+		t.Error("a mistyped value is accepted")
+	}
+}

@@ -119,12 +119,16 @@ func leaveFault(err error) error {
 
 // dial starts a temporary node and joins the seeds of --join.
 func (o *clusterOptions) dial(ctx context.Context, c *command.Call) (*agent.Temporary, error) {
+	if err := checkProxy(c, o.GossipOptions); err != nil {
+		return nil, err
+	}
 	m, err := openMembership(ctx, c, o.GossipOptions, nil, cluster.Config{RetryJoin: o.Join, SeedCommand: seedCommands(o.Join)})
 	if err != nil {
 		return nil, err
 	}
 	return agent.Dial(ctx, agent.TemporaryConfig{
 		Seeds: o.Join, Cluster: m.cluster, Key: m.key, Security: m.security, Insecure: m.insecure,
+		Proxy: o.Proxy, NoLeafDirect: o.NoLeafDirect(),
 		Profile: cluster.Profile(o.Profile), Logger: verboseLog(c, o.Verbose), SeedCommand: seedCommands(o.Join),
 	})
 }

@@ -32,6 +32,7 @@ $ PARLEY_CONTEXT=prod parley send node2 "hello"`,
 			{
 				Name: "add", Summary: "save a context", Args: "NAME", MinArgs: 1, MaxArgs: 1,
 				Description: `Only the flags on the command line are saved. Paths are saved as absolute paths.
+--proxy and --leaf-direct are not saved.
 
 With an invitation of "parley ca invite", the command makes your identity, and saves its
 place and the seeds. The invitation is the value of --join, or else of PARLEY_JOIN.`,
@@ -60,10 +61,12 @@ place and the seeds. The invitation is the value of --join, or else of PARLEY_JO
 type contextAddOptions struct {
 	saved command.Context
 	force bool
+	dial  command.DialOptions // for this call only
 }
 
 func (o *contextAddOptions) Flags(f *command.Flags) {
 	o.saved.Flags(f)
+	o.dial.DialFlags(f, command.JoinHeading)
 	f.Bool(&o.force, "force", "replace an existing context of that name").CommandLineOnly()
 }
 
@@ -81,6 +84,7 @@ func (o *contextAddOptions) Run(ctx context.Context, c *command.Call) error {
 		return err
 	}
 	credentials := command.GossipOptions{Profile: o.saved.Profile, Identity: o.saved.Identity, Cluster: o.saved.Cluster, KeyFile: o.saved.KeyFile}
+	credentials.DialOptions = o.dial
 	if credentials.KeyFile != "" {
 		credentials.KeyFileFrom = command.FromFlag
 	}
@@ -93,6 +97,9 @@ func (o *contextAddOptions) Run(ctx context.Context, c *command.Call) error {
 	}
 	if err := o.saved.Save(path); err != nil {
 		return usage("the context %s was not saved: %v", name, err)
+	}
+	if c.Settings()["proxy"].From == command.FromFlag || c.Settings()["leaf-direct"].From == command.FromFlag {
+		c.Say("a context holds neither --proxy nor --leaf-direct; set PARLEY_PROXY or PARLEY_LEAF_DIRECT while this host needs it")
 	}
 	c.Say("saved %s; try it:\n  parley members --context %s", path, name)
 	return nil

@@ -21,7 +21,8 @@ $ parley send --agent node1 node2 "hello"`
 
 // globalFlags are the flags that the help names as global.
 var globalFlags = []string{
-	"config", "context", "agent", "socket", "timeout", "json", "identity", "cluster", "key", "key-file", "profile", "log-level", "log-format",
+	"config", "context", "agent", "socket", "timeout", "json", "identity", "cluster", "key", "key-file", "profile",
+	"proxy", "leaf-direct", "log-level", "log-format",
 }
 
 // helpTopics describe what all commands have in common.

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/statedir"
@@ -49,6 +50,7 @@ func openMembership(ctx context.Context, c *command.Call, o command.GossipOption
 		secret = i.Reveal()
 	}
 	var err error
+	node.Proxy = o.Proxy
 	m.security, err = cluster.OpenSecurity(ctx, dir, secret, node)
 	if err != nil && i != nil && fileerr.File(err) == "" && !isLoadError(dir, err) {
 		return m, invitationFault(err)
@@ -86,7 +88,7 @@ func checkCredentials(o command.GossipOptions, i *charter.Invitation) error {
 // invitationFault is the fault for an invitation that has given no identity.
 func invitationFault(err error) error {
 	if errors.Is(err, trust.ErrNoSeed) {
-		return api.NewFault(api.CodeNoReply, "", err.Error()+"; a further --join HOST:PORT adds a seed, and an agent with --retry-join keeps trying", err)
+		return api.NewFault(api.CodeNoReply, "", err.Error()+"; a further --join HOST:PORT adds a seed, and an agent with --retry-join keeps trying"+agent.ProxyHint(), err)
 	}
 	return refused(err, "%v", err)
 }

@@ -107,8 +107,9 @@ func completeAgents(context.Context, *Call) (names []string) {
 // GossipOptions name a cluster and the credentials for it.
 type GossipOptions struct {
 	Identity, Cluster, KeyFile, Key, Profile string
-	IdentityFrom, KeyFileFrom, KeyFrom       Source
-	Insecure                                 bool // each command declares this flag in its own words
+	DialOptions
+	IdentityFrom, KeyFileFrom, KeyFrom Source
+	Insecure                           bool // each command declares this flag in its own words
 }
 
 const (
@@ -143,6 +144,7 @@ func (o *JoinOptions) Flags(f *Flags) {
 	f.Bool(&o.Verbose, "verbose", "with --join: show the log of the temporary node")
 	f.insecure(&o.Insecure)
 	o.FlagsUnder(f, JoinHeading, JoinHeading)
+	o.DialFlags(f, JoinHeading)
 }
 
 func (f *Flags) join(field *[]string) Flag[[]string] {

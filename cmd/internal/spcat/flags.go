@@ -128,6 +128,7 @@ func (o *socketOptions) clusterFlags(f *command.Flags) {
 	f.String(&c.KeyFile, "key-file", "`FILE` with the gossip key of --join in base64").
 		Global().Source(&c.KeyFileFrom).Heading(command.JoinHeading)
 	f.Profile(&c.Profile, "timing of the gossip of --join: lan, wan or local (`NAME`)").Heading(command.JoinHeading)
+	c.DialFlags(f, command.JoinHeading)
 	c.AgentOptions.Flags(f)
 }
 

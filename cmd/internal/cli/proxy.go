@@ -1,0 +1,34 @@
+package cli
+
+import (
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/internal/proxy"
+)
+
+// checkProxy rejects a --proxy that cannot be used, and warns of a password that other users can read.
+func checkProxy(c *command.Call, o command.GossipOptions) error {
+	if o.Proxy == "" {
+		return nil
+	}
+	if o.Identity == "" {
+		return usage(`--proxy makes this node a leaf, which needs an --identity; "parley ca invite NAME" or "parley ca issue NAME" makes one`)
+	}
+	address, _ := proxy.Parse(o.Proxy) // the flag has checked it
+	switch from := c.Settings()["proxy"].From; {
+	case !address.HasPassword():
+	case from == command.FromFlag:
+		c.Say("other users can see the password of --proxy in the list of processes; prefer PARLEY_PROXY")
+	case from == command.FromFile && openToAll(c.ConfigPath):
+		c.Say("other users can read the proxy's password in %s; run: chmod o-r %[1]s", c.ConfigPath)
+	}
+	return nil
+}
+
+// proxyToRepeat returns the value of --proxy for a command line that is printed, or "".
+func proxyToRepeat(text string) string {
+	address, _ := proxy.Parse(text)
+	if address.HasPassword() {
+		return "http://USER:PASSWORD@" + address.String()
+	}
+	return address.String()
+}

@@ -1,0 +1,39 @@
+package command
+
+import (
+	"fmt"
+
+	"github.com/parley-mesh/parley/internal/proxy"
+)
+
+// DialOptions say how a node makes its connections. They belong to the host and its network, so no context holds them.
+type DialOptions struct {
+	Proxy      string // may have a password
+	leafDirect string
+}
+
+const (
+	proxyUsage      = "dial through the HTTP proxy at `HOST:PORT` or http://USER:PASSWORD@HOST:PORT, as a leaf"
+	leafDirectUsage = "connect leaves directly, which shows each the other's public address: `on|off`; off on a leaf or its home keeps the traffic at the home"
+)
+
+// DialFlags declares the global --proxy and --leaf-direct. No error quotes the value of --proxy.
+func (o *DialOptions) DialFlags(f *Flags, heading string) {
+	through := f.String(&o.Proxy, "proxy", proxyUsage).Global().Heading(heading)
+	through.d.normalize = func(value string) ([]string, error) {
+		if _, err := proxy.Parse(value); err != nil && value != "" {
+			return nil, fmt.Errorf("--proxy %w", err)
+		}
+		return []string{value}, nil
+	}
+	direct := f.String(&o.leafDirect, "leaf-direct", leafDirectUsage).Default("on").Choices("on", "off").Global().Heading(heading)
+	direct.d.normalize = func(value string) ([]string, error) {
+		if _, ok := ParseSwitch(value); !ok {
+			return nil, direct.d.invalid(value, "it can be on or off")
+		}
+		return normalizeOnOff(value)
+	}
+}
+
+// NoLeafDirect reports whether --leaf-direct is off.
+func (o DialOptions) NoLeafDirect() bool { return o.leafDirect == "off" }
