@@ -246,13 +246,16 @@ func (d *Dialer) searchIfDue(r *roster.Record) *search {
 	return d.startSearch(r, p, candidates)
 }
 
-// awaitSearch returns the address that proves r now. Between two searches only a member's best address is tried,
-// and only if nothing else would dial it.
+// awaitSearch returns the address that proves r now. Between two searches only a member's main address, or one that
+// has worked, is tried, and only if nothing else would dial it.
 func (d *Dialer) awaitSearch(ctx context.Context, r *roster.Record) (netip.AddrPort, error) {
 	d.mu.Lock()
 	p := d.pathOf(r)
 	s := d.searchIfDue(r)
 	if addr, standing := d.choose(r); s == nil && !r.Leaf && (p.doubted || standing == unknown) {
+		if standing == unknown {
+			addr = r.Addr
+		}
 		s = d.startSearch(r, p, []netip.AddrPort{addr})
 	}
 	d.mu.Unlock()

@@ -1,0 +1,72 @@
+package cluster
+
+import (
+	"fmt"
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/dial"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+func TestRelayLeadsOnlyToSharedPortsOfLiveMembers(t *testing.T) {
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		s.serve(s.server, "shared", 7001, true)
+		unshared := s.bystander(fmt.Sprint(s.server.address().Addr(), ":22"), s.home1)
+		request := func(to *Node, port uint16) wire.Call {
+			call, err := s.home2.ways.NewCall(s.home2.record(to.key), port, to.name)
+			must(t, err)
+			return call
+		}
+		ask := func(relay *Node, call wire.Call) error {
+			body := append(call.Port.Append(nil), s.home2.transport.Keys().Encrypt(call.Append(nil))...)
+			conn, err := s.home2.ways.dialWithPreamble(t.Context(), relay.address(), wire.Preamble(wire.PreamblePort, body))
+			must(t, err)
+			defer conn.Close()
+			_, err = s.home2.ways.AwaitAccepted(t.Context(), conn)
+			return err
+		}
+		want := func(what string, got, want error) {
+			t.Helper()
+			if got != want {
+				t.Errorf("%s: got %v, want %v", what, got, want)
+			}
+		}
+		good := request(s.server, 7001)
+		want("a good request", ask(s.home1, good), nil)
+		want("its copy", ask(s.home1, good), dial.ErrRefused)
+		want("the seal of another", ask(s.home1, s.sealedBy(s.a, request(s.server, 7001))), dial.ErrRefused)
+		want("another port", ask(s.home1, request(s.server, 22)), underlay.ErrDirect)
+		want("the address of a leaf", ask(s.home1, request(s.a, 0)), dial.ErrNoWay)
+		want("a leaf as the relay", ask(s.join("c", forcedLeaf), request(s.server, 7001)), dial.ErrNoWay)
+		if len(unshared()) > 0 {
+			t.Error("the other port was dialed")
+		}
+		s.setFile(identity.FileRevoked, "node:server", s.home1)
+		want("a revoked member", ask(s.home1, request(s.server, 7001)), dial.ErrNoWay)
+	})
+}
+
+func TestSearchesAtAFurtherAddressBackOff(t *testing.T) {
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		const further = "10.0.9.9:7946"
+		received := s.bystander(further, s.home1)
+		r := *s.home1.record(s.server.key)
+		r.Also = []netip.Addr{netip.MustParseAddrPort(further).Addr()}
+		must(t, s.server.Close())
+		for begun := time.Now(); time.Since(begun) < 3*time.Minute; time.Sleep(200 * time.Millisecond) {
+			if _, err := s.home1.ways.Probe(t.Context(), &r); err == nil {
+				t.Fatal("an address without a proof has got a connection")
+			}
+			if to := s.home1.ways.PacketAddr(&r); to != r.Addr {
+				t.Fatalf("packets go to %v", to)
+			}
+		}
+		if got := len(received()); got == 0 || got > 16 {
+			t.Errorf("the further address has got %d handshakes", got)
+		}
+	})
+}
