@@ -209,7 +209,7 @@ func TestPunchedTransferOutlastsTheOnlyHome(t *testing.T) {
 		server := w.Start("server", w.Server())
 		a, b := laptops(w, simnet.NATDrops, simnet.NATDrops)
 		w.Must(a.Reaches(b))
-		a.Site.SetUplink(simnet.Fault{Latency: 10 * time.Millisecond, Rate: 50_000})
+		a.Site.SetUplink(simnet.Fault{Latency: 10 * time.Millisecond, Rate: 600_000})
 		time.AfterFunc(2*time.Second, server.Process.Kill)
 		transfer(w, a, b, 2<<20)
 		w.Must(a.Reaches(b))
