@@ -155,10 +155,10 @@ func (p *publisher) setWith(own servicesync.Own, change func(*codec.Metadata)) e
 
 // fittingAddresses returns as many of md.Also as the record has room for. They give way to tags and services.
 func (p *publisher) fittingAddresses(md codec.Metadata) []netip.Addr {
-	md.Filter = ""  // it takes what is left
-	md.Revision = 1 // see revisionSize
+	md.Revision = 0 // which also leaves out the filter
+	room := codec.MaxMetadata - p.signingOverhead() - revisionSize
 	for ; len(md.Also) > 0; md.Also = md.Also[:len(md.Also)-1] {
-		if encoded, err := md.Append(nil); err == nil && len(encoded)+p.signingOverhead() <= codec.MaxMetadata {
+		if encoded, err := md.Append(nil); err == nil && len(encoded) <= room {
 			return md.Also
 		}
 	}
