@@ -54,7 +54,7 @@ func (o *Office) chooseSeeds(given, reached []string) ([]string, error) {
 	case widestScope(seeds) == scopeMachine:
 		o.say("only this machine reaches the seeds (%s); for another one, %s", list, other)
 	case widestScope(seeds) == scopeNetwork:
-		o.say("the seeds are private addresses (%s); for another network, %s", list, other)
+		o.say(`the seeds are private addresses (%s); in another network, add "--join HOST:PORT" to the line, with a member's public address. --seed puts that into new invitations`, list)
 	}
 	return seeds, nil
 }

@@ -88,7 +88,7 @@ func checkCredentials(o command.GossipOptions, i *charter.Invitation) error {
 // invitationFault is the fault for an invitation that has given no identity.
 func invitationFault(err error) error {
 	if errors.Is(err, trust.ErrNoSeed) {
-		return api.NewFault(api.CodeNoReply, "", err.Error()+"; a further --join HOST:PORT adds a seed, and an agent with --retry-join keeps trying"+agent.ProxyHint(), err)
+		return api.NewFault(api.CodeNoReply, "", err.Error()+"; a further --join HOST:PORT adds a seed, such as a member's public address, and an agent with --retry-join keeps trying"+agent.ProxyHint(), err)
 	}
 	return refused(err, "%v", err)
 }

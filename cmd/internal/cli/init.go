@@ -34,7 +34,7 @@ identity, and prints a line to run on each further machine. Then it runs the age
 takes the flags of "parley agent". The same command serves for each restart.
 
 The named machines are the issuers, which renew all certificates. "parley ca invite" adds
-other nodes.
+other nodes. A cloud machine does not know its public address: give it with --seed.
 
 The authority is in ./ca if that has one, else in /etc/parley/ca for root, else in
 ~/.local/state/parley/ca. No agent needs it, so it can be moved to another machine.
