@@ -68,11 +68,11 @@ func (re *reach) watchOutside() {
 	var retry time.Time // of an open question
 	var asked []witness
 	checked := time.Now()
-	for await.Sleep(n.ctx, witnessPoll*time.Duration(1+n.view.gossiping()/smallCluster)) {
+	for re.awaitPoll() {
 		n.mu.RLock()
 		standing, proven, mapped := re.standing, re.proven, re.own.mapped
 		n.mu.RUnlock()
-		if standing.isLeaf() || standing == moved {
+		if standing.isLeaf() {
 			asked = nil
 			continue
 		}
@@ -81,7 +81,9 @@ func (re *reach) watchOutside() {
 		if len(far) == 0 {
 			continue
 		}
-		if len(asked) == 0 || far[0].scope != asked[0].scope || len(asked) == 1 && len(far) > 1 {
+		isUnconfirmed := slices.ContainsFunc(all, mapped.needs)
+		isOpen := isUnconfirmed || far[0].scope > proven
+		if !isOpen || mayDiffer(asked, far) {
 			pauses.Reset()
 			retry = time.Time{}
 		}
@@ -89,9 +91,9 @@ func (re *reach) watchOutside() {
 		hasNearer := len(far) < len(all)
 		var err error
 		switch mayRetry := time.Now().After(retry); {
-		case mayRetry && slices.ContainsFunc(all, mapped.needs):
+		case mayRetry && isUnconfirmed:
 			err = re.reviewMapping(mapped)
-		case mayRetry && far[0].scope > proven,
+		case mayRetry && isOpen,
 			far[0].scope == mapped.scope && time.Since(checked) > mappingRecheck,
 			hasNearer && time.Since(checked) > outsideRecheck:
 			err = re.checkOutside(far, hasNearer)
@@ -104,6 +106,34 @@ func (re *reach) watchOutside() {
 		}
 		if err != nil && !n.stopping() {
 			n.quiet.Warn("members in other networks cannot reach this node; retrying", "err", err)
+		}
+	}
+}
+
+// mayDiffer reports whether the farthest witnesses have changed so much that a question is worth asking again at once.
+func mayDiffer(before, now []witness) bool {
+	if len(before) == 0 || before[0].scope != now[0].scope {
+		return true
+	}
+	return len(before) == 1 && (len(now) > 1 || before[0].Key != now[0].Key)
+}
+
+// awaitPoll returns when watchOutside should look again, or false when the node stops. The first other member ends the
+// wait at once: its packets get lost until this node has signed its mapped address.
+func (re *reach) awaitPoll() bool {
+	n := re.node
+	if members := n.view.gossiping(); members > 1 {
+		return await.Sleep(n.ctx, witnessPoll*time.Duration(1+members/smallCluster))
+	}
+	for {
+		changed := n.view.nextChange()
+		if n.view.gossiping() > 1 {
+			return true
+		}
+		select {
+		case <-changed:
+		case <-n.ctx.Done():
+			return false
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
@@ -132,21 +133,36 @@ func (re *reach) examineAddresses(ctx context.Context, addr netip.AddrPort, own 
 		}
 	}
 
-	// The internet answers a dial to a private address with silence. The search uses that time, so that the join of
-	// a laptop takes no longer for it.
-	var found chan mapping
 	if re.mayMap() && t.scope >= scopeOtherFamily && !seeds.IsPublic(own.local) {
-		found = make(chan mapping, 1)
-		go func() { found <- re.searchMapping(ctx, addr, netip.Addr{}) }() // received below
+		t.checkResult, t.mapped, err = re.checkBesideSearch(ctx, addr, local, patience)
+		return t, cmp.Or(err, context.Cause(ctx))
 	}
 	t.checkResult, err = re.checkDialBack(ctx, addr, local, patience)
-	switch {
-	case found != nil:
-		t.mapped = <-found
-	case err == nil && t.Cause != nil && re.mayMap():
+	if err == nil && t.Cause != nil && re.mayMap() {
 		t.mapped = re.searchMapping(ctx, addr, t.SeenAs)
 	}
 	return t, cmp.Or(err, context.Cause(ctx))
+}
+
+// checkBesideSearch runs checkDialBack and searchMapping at once, since the internet answers a dial to a private
+// address with silence. So a laptop waits only once, and a cloud machine not at all.
+func (re *reach) checkBesideSearch(ctx context.Context, addr, local netip.AddrPort, patience time.Duration) (*checkResult, mapping, error) {
+	checking, stop := context.WithCancel(ctx)
+	defer stop()
+	var m mapping
+	var search sync.WaitGroup
+	search.Go(func() {
+		m = re.searchMapping(ctx, addr, netip.Addr{})
+		if m.ip.IsValid() {
+			stop()
+		}
+	})
+	result, err := re.checkDialBack(checking, addr, local, patience)
+	search.Wait()
+	if err != nil && m.ip.IsValid() {
+		return &checkResult{DialBackError: DialBackError{Addr: local, SeenAs: m.ip, Cause: errNotTried}}, m, nil
+	}
+	return result, m, err
 }
 
 // detourTime is how long a witness looks for a way through other members.
