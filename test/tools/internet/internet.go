@@ -49,6 +49,8 @@ type Machine struct {
 	Host   *simnet.Host
 	Site   *simnet.Site // nil for a server
 	Public netip.Addr
+
+	Distort func(*simnet.Process) underlay.Network // not nil: gives the cluster of a node its network
 }
 
 // Option changes the configuration of a node.
@@ -154,6 +156,9 @@ func (w *World) Prepare(name string, m Machine, options ...Option) *Node {
 	cfg.Cluster.Security = w.security(name)
 	preset.Agent(&cfg)
 	underlay.Cluster(&cfg.Cluster, n.Process)
+	if m.Distort != nil {
+		underlay.Cluster(&cfg.Cluster, m.Distort(n.Process))
+	}
 	underlay.Unicast(&cfg.Mail, n.Process)
 	for _, option := range options {
 		option(&cfg)
