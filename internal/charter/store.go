@@ -173,7 +173,8 @@ func (h *Holder) writeIfDue() {
 	h.readFiles() // another process may know more
 	text := EncodeFile(h.State().Beyond(nil), h.Pass(), h.seeds)
 	for _, path := range h.store.paths {
-		if h.store.unstored = durable.WriteFileForOwner(path, 0o600, text); h.store.unstored == nil {
+		h.store.unstored = durable.WriteFileForOwner(path, 0o600, text)
+		if h.store.unstored == nil {
 			h.store.stored = h.milestone()
 			h.store.hasChanged(path)
 			delete(h.store.unusable, path)

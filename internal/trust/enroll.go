@@ -56,7 +56,8 @@ func Enroll(ctx context.Context, network Network, dir, name string, i charter.In
 	own := &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{request.DER()}, PrivateKey: key}}}
 	made := newIdentity{key: key, seeds: i.SeedsWith(moreSeeds)}
 	err = askSeeds(ctx, network, slices.Concat(moreSeeds, i.Seeds), own, func(a answer, clock int64) (err error) {
-		if made.authority = a.Update.Pinned(i); made.authority == nil {
+		made.authority = a.Update.Pinned(i)
+		if made.authority == nil {
 			return errors.New("it belongs to a cluster with another authority")
 		}
 		// The check of the pass fails if something that it needs was rejected.

@@ -91,7 +91,8 @@ func (t *Transport) WriteToAddress(packet []byte, a memberlist.Address) (time.Ti
 		t.OnReject(net.UDPAddrFromAddrPort(to), err)
 		return time.Now(), nil
 	}
-	if packet = t.Audience(a.Name, to).share(packet); packet == nil {
+	packet = t.Audience(a.Name, to).share(packet)
+	if packet == nil {
 		return time.Now(), nil
 	}
 	t.echoes.note(packet, time.Now())
