@@ -99,7 +99,7 @@ func (n *Node) sendAnyWay(r *roster.Record, frame []byte) error {
 func (n *Node) sendStream(ctx context.Context, r *roster.Record, frame []byte) error {
 	c, end := n.transport.Begin(n.ways.withDialOf(ctx, r))
 	defer end()
-	addr := n.ways.dialAddr(r)
+	addr := n.ways.Addr(r)
 	to := &memberlist.Node{Name: c.Name, Addr: addr.Addr().AsSlice(), Port: addr.Port()}
 	return n.verifier.explainHandshake(n.ml.SendReliable(to, frame))
 }

@@ -338,7 +338,7 @@ func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, online 
 	defer cancel()
 	connected := false
 	isFormer := slices.Contains(n.record(n.key).Stay.Homes, r.Name)
-	_, err := h.lodge(n.ways.withProbeOf(dialing, r), n.ways.dialAddr(r), func() {
+	_, err := h.lodge(n.ways.withProbeOf(dialing, r), n.ways.Addr(r), func() {
 		mlnet.Prolong(dialing, n.timing.streamTimeout())
 		n.mu.Lock()
 		defer n.mu.Unlock()

@@ -164,7 +164,7 @@ func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
 	}
 	ctx, stop := mlnet.WithinTrips(ctx, n.settings.profile.dial, exchangeTrips)
 	defer stop()
-	stream, err := n.transport.OpenTether(n.ways.withDialOf(ctx, r), n.ways.dialAddr(r), func() {})
+	stream, err := n.transport.OpenTether(n.ways.withDialOf(ctx, r), n.ways.Addr(r), func() {})
 	if err != nil {
 		n.ways.Doubt(r.Name, "")
 		return share.Conn{}, cmp.Or(ended(ctx), mlnet.Cause(n.verifier.explainHandshake(err)))

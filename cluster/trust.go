@@ -65,7 +65,7 @@ func (t *trustee) Dial(ctx context.Context, to trust.Contact) (net.Conn, error) 
 func (t *trustee) Members() (members []trust.Member) {
 	for _, r := range t.n.collect(t.n.table.Listed) {
 		if r.Key != t.n.key {
-			contact := trust.Contact{Name: r.Name, Addr: t.n.ways.dialAddr(r), Leaf: r.Leaf}
+			contact := trust.Contact{Name: r.Name, Addr: t.n.ways.Addr(r), Leaf: r.Leaf}
 			members = append(members, trust.Member{Contact: contact, Status: string(r.Status), Alive: r.Alive(), Seal: r.Seal})
 		}
 	}
@@ -225,6 +225,6 @@ func (h *homes) seekSecondOpinion() {
 	})
 	isLone := !slices.ContainsFunc(others, (*roster.Record).Alive)
 	if len(others) > 0 && (isLone || n.limiter.Allow("any home", opinionsOfAnyHome)) {
-		n.trust.Consult(n.ways.dialAddr(others[rand.IntN(len(others))]))
+		n.trust.Consult(n.ways.Addr(others[rand.IntN(len(others))]))
 	}
 }

@@ -107,12 +107,6 @@ func (w *ways) route(ctx context.Context, key, addr string) context.Context {
 	return ctx
 }
 
-func (w *ways) dialAddr(r *roster.Record) netip.AddrPort { return w.Addr(r) }
-
-func (w *ways) awaitAddr(ctx context.Context, r *roster.Record) netip.AddrPort {
-	return w.AwaitAddr(ctx, r)
-}
-
 // expect returns the connection that will bring the proof of token, unless done is called first.
 func (w *ways) expect(token wire.Token) (arrived <-chan net.Conn, done func()) {
 	return w.Expected.Expect(token)
