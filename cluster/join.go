@@ -340,6 +340,9 @@ func (j *joiner) tryAddress(ctx context.Context, addr netip.AddrPort, slots chan
 	pause := await.Backoff{Min: j.node.settings.profile.rejoinMin / 4, Max: j.node.settings.profile.rejoinMax}
 	for retry := 0; ; retry++ {
 		err := j.joinAt(ctx, addr)
+		if err != nil && j.node.isSelf(addr) { // another seed has shown meanwhile that it is the mapped address
+			return ErrSelf
+		}
 		if !errors.Is(err, ErrHungUp) || retry == hangUpRetries || !pause.Sleep(ctx) {
 			return err
 		}

@@ -32,6 +32,17 @@ func TestThreeCloudsAndTwoLaptops(t *testing.T) {
 	})
 }
 
+func TestOwnMappedAddressIsNoMissingSeed(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.Start("server", w.server(1))
+		m := w.cloud(2)
+		m.Site.SetHairpin(false)
+		if said(w.Start("cloud", m, seeds(public(1).String(), public(2).String())), "a seed did not answer") {
+			t.Error("it warns of itself")
+		}
+	})
+}
+
 func TestCloudsWithoutIdentities(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.Start("first", w.cloud(1), noIdentity)
