@@ -22,7 +22,8 @@ import (
 // dialBare connects to the listeners of a node, and begins no handshake.
 func dialBare(t *testing.T, from *parley.Node, to string) net.Conn {
 	member, _ := from.Cluster.Member(to)
-	conn, err := underlay.DialConnections(t.Context(), from.Cluster.Router(), to, netip.MustParseAddrPort(member.Addr).Addr())
+	paths, host := underlay.PathsOf(from.Cluster.Router()), netip.MustParseAddrPort(member.Addr).Addr()
+	conn, err := underlay.DialConnections(t.Context(), paths, to, host, underlay.DialOptions{})
 	must(t, err)
 	return conn
 }

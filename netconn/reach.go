@@ -38,8 +38,7 @@ func (n *Network) reach(ctx context.Context, member cluster.Member, r route) (_ 
 		DirectFailed: func(err error) { directErr = err },
 		ThirdsFailed: func(err error) { thirdsErr = err },
 	}
-	listeners := netip.AddrPortFrom(addr.Addr(), underlay.PortConnections)
-	socket, err := n.paths.DialWith(ctx, member.Name, "", listeners.String(), options)
+	socket, err := underlay.DialConnections(ctx, n.paths, member.Name, addr.Addr(), options)
 	if timeout != nil {
 		timeout.Stop()
 	}

@@ -49,8 +49,7 @@ func (m *Messenger) DialThrough(ctx context.Context, relay, node string, instanc
 	if err != nil {
 		return nil, err
 	}
-	listeners := netip.AddrPortFrom(mailbox.Addr(), underlay.PortConnections)
-	return m.pool.Paths.DialWith(ctx, node, "", listeners.String(), underlay.DialOptions{Via: relay})
+	return underlay.DialConnections(ctx, m.pool.Paths, node, mailbox.Addr(), underlay.DialOptions{Via: relay})
 }
 
 // refuseSplice is the answer to an earlier release's request to relay. That node then asks another.

@@ -13,8 +13,8 @@ const PortConnections = 1
 
 // DialConnections connects to PortConnections of node, whose present address is host.
 // ErrDirect means that the node does not take such connections.
-func DialConnections(ctx context.Context, router Router, node string, host netip.Addr) (net.Conn, error) {
-	return router.Dial(ctx, node, "", netip.AddrPortFrom(host, PortConnections).String())
+func DialConnections(ctx context.Context, paths Paths, node string, host netip.Addr, o DialOptions) (net.Conn, error) {
+	return paths.DialWith(ctx, node, "", netip.AddrPortFrom(host, PortConnections).String(), o)
 }
 
 // ListenConnections accepts what DialConnections dials.
