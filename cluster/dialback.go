@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/dial"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
@@ -167,7 +168,7 @@ func (re *reach) sendCheck(ctx context.Context, member netip.AddrPort, check wir
 	v.Member = checked.Member
 	v.SeenAs = checked.SeenAs.Addr()
 	v.outcome = checked.Outcome
-	v.copied = checked.SeenAs != addrPortOf(conn.LocalAddr())
+	v.copied = checked.SeenAs != dial.AddrOf(conn.LocalAddr())
 	switch {
 	case !check.Addr.IsValid():
 	case checked.Outcome == wire.PortRefused:
@@ -209,7 +210,7 @@ func (re *reach) serveCheck(conn *tether.Conn, stream *mlnet.Tether, body []byte
 	if err != nil {
 		return err
 	}
-	from := addrPortOf(conn.RemoteAddr())
+	from := dial.AddrOf(conn.RemoteAddr())
 	if n.isLeaf() {
 		re.noteSought(from.Addr())
 		return n.guests.refuse(conn, wire.RefusedForGood, "it is a leaf")
@@ -278,10 +279,4 @@ func (re *reach) dialBack(check wire.Check, from netip.Addr) (outcome byte, allo
 		return wire.PortRefused, true
 	}
 	return wire.NoAnswer, true
-}
-
-func addrPortOf(addr net.Addr) netip.AddrPort {
-	tcp, _ := addr.(*net.TCPAddr)
-	at := tcp.AddrPort()
-	return netip.AddrPortFrom(at.Addr().Unmap().WithZone(""), at.Port())
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/dial"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
@@ -83,7 +84,7 @@ func (g *guests) anyComesFrom(match func(source, own netip.Addr) bool) bool {
 	g.node.mu.RLock()
 	defer g.node.mu.RUnlock()
 	for _, f := range g.byKey {
-		if match(addrPortOf(f.conn.RemoteAddr()).Addr(), cmp.Or(f.latest, f.record).Addr.Addr()) {
+		if match(dial.AddrOf(f.conn.RemoteAddr()).Addr(), cmp.Or(f.latest, f.record).Addr.Addr()) {
 			return true
 		}
 	}
@@ -134,7 +135,7 @@ func (g *guests) serveHello(conn *tether.Conn, stream *mlnet.Tether, body []byte
 		return err
 	}
 	if r.Leaf && n.isLeaf() {
-		n.reach.noteSought(addrPortOf(conn.RemoteAddr()).Addr())
+		n.reach.noteSought(dial.AddrOf(conn.RemoteAddr()).Addr())
 	}
 	f := &follower{conn: conn, record: r}
 	if refusal := g.admitFollower(f); refusal != nil {
@@ -144,7 +145,7 @@ func (g *guests) serveHello(conn *tether.Conn, stream *mlnet.Tether, body []byte
 	release()
 	n.verifier.guardTether(conn, stream, func() error { return cmp.Or(checkPeer(), g.checkOwnRole()) })
 	conn.SetBeat(min(max(hello.Beat, minBeat), maxBeat))
-	welcome := wire.Welcome{SeenAs: addrPortOf(conn.RemoteAddr()), Time: time.Now(), KeyID: n.Keys().IDs()[0]}
+	welcome := wire.Welcome{SeenAs: dial.AddrOf(conn.RemoteAddr()), Time: time.Now(), KeyID: n.Keys().IDs()[0]}
 	if err := conn.Write(wire.NoteWelcome, welcome.Append(nil)); err != nil {
 		return err
 	}
@@ -287,7 +288,7 @@ func (g *guests) refuse(conn *tether.Conn, cause byte, reason string) error {
 		pool := others[:min(len(others), 2*homePool)]
 		rand.Shuffle(len(pool), func(i, j int) { pool[i], pool[j] = pool[j], pool[i] })
 		for _, r := range pool[:min(len(pool), wire.MaxOthers)] {
-			refusal.Others = append(refusal.Others, r.AddrFor(addrPortOf(conn.RemoteAddr()).Addr()))
+			refusal.Others = append(refusal.Others, r.AddrFor(dial.AddrOf(conn.RemoteAddr()).Addr()))
 		}
 	}
 	return conn.Write(wire.NoteRefusal, refusal.Append(nil))
@@ -383,7 +384,7 @@ func (g *guests) handleNote(ctx context.Context, f *follower, kind byte, body []
 	case kind == wire.NoteCheck:
 		check, err := wire.ParseCheck(body)
 		if err == nil && n.limiter.Allow("check "+f.record.Name, checkRate) {
-			n.spawn(func() { n.reach.dialBack(check, addrPortOf(f.conn.RemoteAddr()).Addr()) }) // the leaf sees it arrive, or not
+			n.spawn(func() { n.reach.dialBack(check, dial.AddrOf(f.conn.RemoteAddr()).Addr()) }) // the leaf sees it arrive, or not
 		}
 		return err
 	}

@@ -163,7 +163,7 @@ func (s *guardSite) bystander(addr string, n *Node) func() [][]byte {
 	acceptAll(s.t, listenAt(s.t, addr), func(conn net.Conn, got []byte) {
 		mu.Lock()
 		defer mu.Unlock()
-		if addrPortOf(conn.RemoteAddr()).Addr() == n.address().Addr() {
+		if dial.AddrOf(conn.RemoteAddr()).Addr() == n.address().Addr() {
 			all = append(all, got)
 		}
 	})

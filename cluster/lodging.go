@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/conns"
+	"github.com/parley-mesh/parley/cluster/internal/dial"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
@@ -43,7 +44,7 @@ func (h *homes) lodge(ctx context.Context, addr netip.AddrPort, connected func()
 	if home := n.current(s.name); home != nil && mlnet.HasDial(ctx) { // the dialer may have found another address
 		s.addr = n.ways.Addr(home)
 	}
-	l := &lodging{source: s, place: place{addrPortOf(s.conn.LocalAddr()).Addr(), welcome.SeenAs.Addr()}}
+	l := &lodging{source: s, place: place{dial.AddrOf(s.conn.LocalAddr()).Addr(), welcome.SeenAs.Addr()}}
 	h.latestTrip.Store(int64(s.conn.RoundTrip()))
 	defer n.inbox.sendState(s.conn) // last, and without the lock
 	n.mu.Lock()

@@ -82,6 +82,7 @@ var memberlistLevels = []struct {
 	{"Refuting an alive message", slog.LevelDebug},    // prints two whole metadata as numbers
 	{"Refuting", slog.LevelInfo},                      // a peer missed this node's ack
 	{"failed to receive and remove the stream label", slog.LevelDebug},
+	{"Binding to public address", slog.LevelDebug}, // it does not see the encryption of the transport; logStart warns
 	{"Encryption of message failed", slog.LevelError},
 }
 

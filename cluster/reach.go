@@ -17,11 +17,11 @@ import (
 //	joincheck.go the first check; deaf.go repeats it for a member, and promotion.go for a leaf
 //	addresses.go the addresses that this node signs
 //	leafjoin.go  the join of a leaf
-//	homes.go     a leaf chooses and keeps its homes; lodging.go is one of them, alias.go one at another address
+//	homes.go     a leaf chooses and keeps its homes; lodging.go is one of them
 //	guests.go    a home admits and serves its leaves
 //	feed.go      a home tells its leaves the member list, and the members its leaves
 //	vouching.go  what a node makes of that; watching.go connects a member to the homes
-//	callback.go  connections to a leaf
+//	hearing.go   signs of life beside the word of homes
 //	move.go      a change of address, of a leaf or a member
 
 // LeafMode says whether a node is a leaf: a member that only dials, as behind NAT.

@@ -107,6 +107,14 @@ func (w *ways) route(ctx context.Context, key, addr string) context.Context {
 	return ctx
 }
 
+// OuterAddr implements underlay.Paths.
+func (w *ways) OuterAddr() netip.AddrPort {
+	if mapped := w.node.reach.addresses().mapped.ip; mapped.Is4() {
+		return w.node.reach.withPort(mapped)
+	}
+	return w.node.address()
+}
+
 // expect returns the connection that will bring the proof of token, unless done is called first.
 func (w *ways) expect(token wire.Token) (arrived <-chan net.Conn, done func()) {
 	return w.Expected.Expect(token)

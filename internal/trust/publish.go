@@ -23,7 +23,7 @@ type Survey struct {
 type Report struct {
 	Name        string `json:"name"`
 	Status      string `json:"status,omitempty"`
-	Addr        string `json:"addr,omitempty"`        // empty for a leaf, and for Survey.Self
+	Addr        string `json:"addr,omitempty"`        // empty for a leaf
 	Certificate []byte `json:"certificate,omitempty"` // nil if that has expired or is revoked
 	Confirmed   bool   `json:"confirmed,omitempty"`   // it was asked, and has the charter and its gossip key
 	Earlier     bool   `json:"earlier,omitempty"`     // it is of a release without charters

@@ -22,6 +22,9 @@ type Paths interface {
 	// Way returns the way of the latest connection that this node has dialed to node. It reads memory.
 	Way(node string) Way
 
+	// OuterAddr returns the address of this node that most other networks reach: a mapped one, if it has signed one.
+	OuterAddr() netip.AddrPort
+
 	// Relays returns the few members that are most likely to connect this node to node.
 	Relays(node string) []string
 

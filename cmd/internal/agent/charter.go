@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/trust"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // Charter waits a while for the join. An agent that its seeds reject still takes a charter, which may be the cure.
@@ -55,7 +56,7 @@ func (n *Node) Charter(ctx context.Context, call api.CharterCall) (a api.Charter
 		return a, api.NewFault(code, "", fmt.Sprintf("%s has not taken the charter: %v", id.Name(), err), err)
 	}
 	if self, listed := n.Cluster.Member(id.Name()); listed && !self.Leaf && !n.Cluster.IsObserver() {
-		a.Self.Addr = self.Addr
+		a.Self.Addr = underlay.PathsOf(n.Cluster.Router()).OuterAddr().String()
 	}
 	return a, nil
 }

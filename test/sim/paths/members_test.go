@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/test/tools/internet"
 )
 
@@ -78,5 +79,17 @@ func TestTheSameAddressAtAnotherSiteMisleadsNobody(t *testing.T) {
 		for from, to := range w.Pairs {
 			transfer(w, from, to, 1)
 		}
+	})
+}
+
+func TestCloudMachineKnowsWhereToInvite(t *testing.T) {
+	internet.Simulate(t, func(t *testing.T, w *world) {
+		first := w.Start("first", w.Cloud("10.0.0.4/24"))
+		second := w.Start("second", w.Server())
+		w.Settle()
+		if got := underlay.PathsOf(underlay.RouterOf(first.Cluster)).OuterAddr(); got.Addr() != first.Public {
+			t.Errorf("got %v, want %v", got, first.Public)
+		}
+		w.Must(second.Reaches(first))
 	})
 }
