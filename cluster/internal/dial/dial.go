@@ -140,8 +140,9 @@ type Request struct {
 
 	underlay.DialOptions
 
-	use  use
-	line string // in which it has waited for its turn
+	use         use
+	line        string        // in which it has waited for its turn
+	connectTime time.Duration // for reaching a relay
 }
 
 // use is what a connection to the gossip port is for.

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
@@ -105,9 +106,11 @@ func (d *Dialer) noteTrip(r *roster.Record, took time.Duration) {
 // passes the connection on. So one request serves a relay and a load balancer.
 func (d *Dialer) ask(ctx context.Context, q Request, addr netip.AddrPort, mayCopy bool) (net.Conn, error) {
 	begun := time.Now()
-	conn, err := d.Transport.DialForPreamble(ctx, addr, q.use == forMeeting)
+	dialing, cancel := context.WithTimeoutCause(ctx, cmp.Or(q.connectTime, callTime), mlnet.ErrNoAnswer)
+	defer cancel()
+	conn, err := d.Transport.DialForPreamble(dialing, addr, q.use == forMeeting)
 	if err != nil {
-		return nil, err
+		return nil, cmp.Or(context.Cause(dialing), err)
 	}
 	firstLeg := time.Since(begun)
 	body := wire.Port{Instance: q.To.Instance, Number: q.Port, Confirm: true}.Append(nil)

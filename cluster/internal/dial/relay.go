@@ -23,10 +23,11 @@ const (
 	// shortHeadStart is that of a way which has failed before. If it works again it should still win.
 	shortHeadStart = 50 * time.Millisecond
 
-	relaysTried = 3                      // for one dial
-	relayGap    = 250 * time.Millisecond // the head start of each
-	relayPause  = time.Second            // after all of them have failed
-	avoidTime   = 5 * time.Second        // for a third node that has not helped
+	relaysTried      = 3                      // for one dial
+	relayGap         = 250 * time.Millisecond // the head start of each
+	relayConnectTime = 2 * time.Second        // a silent one holds up the news that the node is gone
+	relayPause       = time.Second            // after all of them have failed
+	avoidTime        = 5 * time.Second        // for a third node that has not helped
 
 	alike = 20 * time.Millisecond // third nodes whose round trips differ by less share the load
 )
@@ -101,6 +102,7 @@ func (d *Dialer) dialThroughRelay(ctx context.Context, q Request, name string) (
 		return found{}, failedVia(name, errors.New("it is no live member that can be dialed"))
 	}
 	addr := d.AwaitAddr(ctx, relay)
+	q.connectTime = relayConnectTime + 4*d.roundTrip(relay)
 	asking, cancel := context.WithTimeoutCause(ctx, callTime+8*d.roundTrip(relay), mlnet.ErrNoAnswer)
 	defer cancel()
 	f, err := d.makingRoom(asking, relay, func() (found, error) {
@@ -109,6 +111,9 @@ func (d *Dialer) dialThroughRelay(ctx context.Context, q Request, name string) (
 	})
 	if isLetDown(ctx, err) {
 		d.avoid(q.To, name)
+	}
+	if err == mlnet.ErrNoAnswer {
+		d.Search(relay)
 	}
 	if err == errHungUp {
 		err = errors.New("it hung up: it is stopping, or of an earlier release, which is no relay for this one")

@@ -8,8 +8,10 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/sockerr"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/test/tools/internet"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // vpc starts members that know only their private addresses.
@@ -91,5 +93,19 @@ func TestCloudMachineKnowsWhereToInvite(t *testing.T) {
 			t.Errorf("got %v, want %v", got, first.Public)
 		}
 		w.Must(second.Reaches(first))
+	})
+}
+
+func TestSilentRelayHoldsUpARefusalOnlyBriefly(t *testing.T) {
+	internet.Simulate(t, func(t *testing.T, w *world) {
+		a, killed, unplugged := w.Start("a", w.Server()), w.Start("killed", w.Server()), w.Start("unplugged", w.Server())
+		w.Settle()
+		unplugged.Host.Power(false)
+		killed.Process.Kill()
+		begun := time.Now()
+		_, err := a.Cluster.DialService(t.Context(), "killed", unicast.ServiceRep)
+		if took := time.Since(begun); !sockerr.Refused(err) || took > 2100*time.Millisecond {
+			t.Errorf("after %v: %v", took, err)
+		}
 	})
 }
