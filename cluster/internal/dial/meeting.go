@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/race"
@@ -129,13 +130,8 @@ func (m meeting) greeting() []byte { return tokenPreamble(m.call.Token) }
 // mayAim reports whether a home that is reached at home may have a leaf dial peer.
 func mayAim(home netip.Addr, peer netip.AddrPort) bool {
 	ip := peer.Addr()
-	return ip.IsGlobalUnicast() && peer.Port() >= lowestPort && (!isInternal(ip) || isInternal(home))
+	return ip.IsGlobalUnicast() && peer.Port() >= lowestPort && (seeds.IsPublic(ip) || home.IsGlobalUnicast() && !seeds.IsPublic(home))
 }
-
-// carrierNAT is the shared address space of RFC 6598, which clouds and VPNs use too.
-var carrierNAT = netip.MustParsePrefix("100.64.0.0/10")
-
-func isInternal(ip netip.Addr) bool { return ip.IsPrivate() || carrierNAT.Contains(ip) }
 
 // punch dials peer from the port that the home has seen, and returns nil if that fails. It never gives up a pending
 // SYN for a new one, which routers would take as invalid. But one that has rejected a SYN may admit the next.

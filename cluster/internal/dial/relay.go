@@ -1,12 +1,8 @@
 package dial
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"maps"
-	"math/rand/v2"
-	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
@@ -23,13 +19,10 @@ const (
 	// shortHeadStart is that of a way which has failed before. If it works again it should still win.
 	shortHeadStart = 50 * time.Millisecond
 
-	relaysTried      = 3                      // for one dial
-	relayGap         = 250 * time.Millisecond // the head start of each
+	relayGap         = 250 * time.Millisecond // the head start of each relay
 	relayConnectTime = 2 * time.Second        // a silent one holds up the news that the node is gone
 	relayPause       = time.Second            // after all of them have failed
-	avoidTime        = 5 * time.Second        // for a third node that has not helped
 
-	alike = 20 * time.Millisecond // third nodes whose round trips differ by less share the load
 )
 
 // dialMember connects directly, or through a relay.
@@ -124,95 +117,4 @@ func (d *Dialer) dialThroughRelay(ctx context.Context, q Request, name string) (
 // mayRelay leaves out leaves, which are probably laptops on thin links.
 func mayRelay(r *roster.Record) bool {
 	return r.Alive() && !r.Leaf && !r.Observer && wire.HasOnePort(r.Instance)
-}
-
-// avoid makes a third node the last choice on the way to r, for a while.
-func (d *Dialer) avoid(r *roster.Record, via string) {
-	d.update(r, func(p *path) {
-		now := time.Now()
-		if p.avoided == nil {
-			p.avoided = make(map[string]time.Time)
-		}
-		maps.DeleteFunc(p.avoided, func(_ string, until time.Time) bool { return now.After(until) })
-		p.avoided[via] = now.Add(avoidTime)
-	})
-}
-
-func (d *Dialer) isAvoided(r *roster.Record, via string) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return time.Now().Before(d.pathOf(r).avoided[via])
-}
-
-// Relays implements underlay.Paths.
-func (d *Dialer) Relays(node string) (names []string) {
-	r := d.Cluster.Current(node)
-	if r == nil || d.relayOff.Load() {
-		return nil
-	}
-	if r.Leaf {
-		for _, home := range d.homesFor(r) {
-			names = append(names, home.Name)
-		}
-		return names
-	}
-	for _, relay := range d.relaysFor(r) {
-		names = append(names, relay.Name)
-	}
-	return names
-}
-
-// rank orders third nodes: by their prospect, and then by their distance.
-type rank struct {
-	prospect prospect
-	trip     time.Duration
-}
-
-type prospect int
-
-const (
-	helped  prospect = iota // with the latest dial
-	reached                 // directly, by this node
-	untested
-	unpromising
-)
-
-// sortByRank puts those that are alike into a random order.
-func sortByRank[T comparable](nodes []T, rankOf func(T) rank) {
-	ranks := make(map[T]rank, len(nodes))
-	for _, node := range nodes {
-		ranks[node] = rankOf(node)
-	}
-	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
-	slices.SortStableFunc(nodes, func(a, b T) int {
-		return cmp.Or(cmp.Compare(ranks[a].prospect, ranks[b].prospect), cmp.Compare(ranks[a].trip/alike, ranks[b].trip/alike))
-	})
-}
-
-// relaysFor returns the members to ask for a way to r. The last is any, since the nearest may all share this node's cut.
-func (d *Dialer) relaysFor(r *roster.Record) []*roster.Record {
-	if r.Observer || !wire.HasOnePort(r.Instance) || d.relayOff.Load() {
-		return nil
-	}
-	relays := slices.DeleteFunc(d.Cluster.Live(), func(relay *roster.Record) bool {
-		return !mayRelay(relay) || relay.Name == r.Name || relay.Key == d.Transport.Name
-	})
-	latest := d.known(r).way.Via
-	sortByRank(relays, func(relay *roster.Record) rank {
-		trip := d.roundTrip(relay)
-		switch way := d.Way(relay.Name); {
-		case d.isAvoided(r, relay.Name):
-			return rank{unpromising, trip}
-		case relay.Name == latest:
-			return rank{helped, trip}
-		case way.Kind == underlay.WayDirect:
-			return rank{reached, trip}
-		}
-		return rank{prospect: untested}
-	})
-	if len(relays) <= relaysTried {
-		return relays
-	}
-	const best = relaysTried - 1
-	return append(relays[:best], relays[best+rand.IntN(len(relays)-best)])
 }

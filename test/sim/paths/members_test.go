@@ -9,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/simnet"
 	"github.com/parley-mesh/parley/internal/sockerr"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/test/tools/internet"
 	"github.com/parley-mesh/parley/unicast"
@@ -106,6 +107,23 @@ func TestSilentRelayHoldsUpARefusalOnlyBriefly(t *testing.T) {
 		_, err := a.Cluster.DialService(t.Context(), "killed", unicast.ServiceRep)
 		if took := time.Since(begun); !sockerr.Refused(err) || took > 2100*time.Millisecond {
 			t.Errorf("after %v: %v", took, err)
+		}
+	})
+}
+
+func TestBastionIsFoundAmongManyMembers(t *testing.T) {
+	testwait.Heavy(t)
+	internet.Simulate(t, func(_ *testing.T, w *world) {
+		site, _ := vpc(w, 2)
+		inner := w.Nodes[1]
+		site.Forward(cluster.DefaultPort, netip.MustParseAddrPort("10.0.0.1:7946"))
+		w.Seeds = []string{site.Public().String()}
+		for i := range 12 {
+			w.Start(fmt.Sprint("server", i), w.Server())
+		}
+		w.Settle()
+		for _, server := range w.Nodes[2:] {
+			w.Must(server.Reaches(inner))
 		}
 	})
 }

@@ -1,0 +1,139 @@
+package dial
+
+import (
+	"cmp"
+	"maps"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// This file chooses among the third nodes.
+
+const (
+	relaysTried   = 3 // for one dial
+	gatewaysTried = 8 // the same for a member in a private network, which few may reach
+
+	avoidTime = 5 * time.Second       // for a third node that has not helped
+	alike     = 20 * time.Millisecond // third nodes whose round trips differ by less share the load
+
+	privateBits = 16 // that the addresses of one private network usually share
+)
+
+// avoid makes a third node the last choice on the way to r, for a while.
+func (d *Dialer) avoid(r *roster.Record, via string) {
+	d.update(r, func(p *path) {
+		now := time.Now()
+		if p.avoided == nil {
+			p.avoided = make(map[string]time.Time)
+		}
+		maps.DeleteFunc(p.avoided, func(_ string, until time.Time) bool { return now.After(until) })
+		p.avoided[via] = now.Add(avoidTime)
+	})
+}
+
+func (d *Dialer) isAvoided(r *roster.Record, via string) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return time.Now().Before(d.pathOf(r).avoided[via])
+}
+
+// Relays implements underlay.Paths.
+func (d *Dialer) Relays(node string) (names []string) {
+	r := d.Cluster.Current(node)
+	if r == nil || d.relayOff.Load() {
+		return nil
+	}
+	if r.Leaf {
+		for _, home := range d.homesFor(r) {
+			names = append(names, home.Name)
+		}
+		return names
+	}
+	for _, relay := range d.relaysFor(r) {
+		names = append(names, relay.Name)
+	}
+	return names
+}
+
+// rank orders third nodes: by their prospect, and then by their distance.
+type rank struct {
+	prospect prospect
+	trip     time.Duration
+}
+
+type prospect int
+
+const (
+	helped  prospect = iota // with the latest dial
+	gateway                 // it seems to be in the private network of the node
+	reached                 // directly, by this node
+	untested
+	unpromising
+)
+
+// sortByRank puts those that are alike into a random order.
+func sortByRank[T comparable](nodes []T, rankOf func(T) rank) {
+	ranks := make(map[T]rank, len(nodes))
+	for _, node := range nodes {
+		ranks[node] = rankOf(node)
+	}
+	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
+	slices.SortStableFunc(nodes, func(a, b T) int {
+		return cmp.Or(cmp.Compare(ranks[a].prospect, ranks[b].prospect), cmp.Compare(ranks[a].trip/alike, ranks[b].trip/alike))
+	})
+}
+
+// relaysFor returns the members to ask for a way to r. The last is any, since the nearest may all share this node's cut.
+func (d *Dialer) relaysFor(r *roster.Record) []*roster.Record {
+	if r.Observer || !wire.HasOnePort(r.Instance) || d.relayOff.Load() {
+		return nil
+	}
+	relays := slices.DeleteFunc(d.Cluster.Live(), func(relay *roster.Record) bool {
+		return !mayRelay(relay) || relay.Name == r.Name || relay.Key == d.Transport.Name
+	})
+	latest := d.known(r).way.Via
+	enclosed := d.isEnclosed(r)
+	sortByRank(relays, func(relay *roster.Record) rank {
+		trip := d.roundTrip(relay)
+		switch way := d.Way(relay.Name); {
+		case d.isAvoided(r, relay.Name):
+			return rank{unpromising, trip}
+		case relay.Name == latest:
+			return rank{helped, trip}
+		case enclosed && d.looksLikeGateway(relay, r):
+			return rank{gateway, trip}
+		case way.Kind == underlay.WayDirect:
+			return rank{reached, trip}
+		}
+		return rank{prospect: untested}
+	})
+	tried := relaysTried
+	if enclosed {
+		tried = gatewaysTried
+	}
+	if len(relays) <= tried {
+		return relays
+	}
+	best := tried - 1
+	return append(relays[:best], relays[best+rand.IntN(len(relays)-best)])
+}
+
+// isEnclosed reports whether r has a private address, at which it has never answered a probe of this node.
+func (d *Dialer) isEnclosed(r *roster.Record) bool {
+	probed, _ := d.Transport.RoundTrip(r.Key)
+	return probed == 0 && !seeds.IsPublic(r.Addr.Addr())
+}
+
+// looksLikeGateway reports whether relay has an address in the private network of r, and another one.
+func (d *Dialer) looksLikeGateway(relay, r *roster.Record) bool {
+	network := netip.PrefixFrom(r.Addr.Addr(), privateBits)
+	addrs := d.Candidates(relay)
+	return len(addrs) > 1 && slices.ContainsFunc(addrs, func(addr netip.AddrPort) bool { return addr != r.Addr && network.Contains(addr.Addr()) })
+}
