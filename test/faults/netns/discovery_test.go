@@ -137,6 +137,7 @@ func TestMulticastDiscovery(t *testing.T) {
 	hosts := harness.Hosts(t, 2)
 	var machines []*harness.Machine
 	for _, h := range hosts {
+		h.AddIPv6()
 		m := newMachine(t)
 		m.Host, m.Env = h, append(m.Env, "PARLEY_INSECURE=true")
 		m.Start("ip", "route", "del", "default").End(0) // a network without a router

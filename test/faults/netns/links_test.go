@@ -81,6 +81,19 @@ func TestOneWayFirewall(t *testing.T) {
 	one.sends(t, two, "directly")
 }
 
+// A firewall stops only IPv4, and there is no third node: messages take IPv6.
+func TestOtherFamilyPassesAFirewall(t *testing.T) {
+	t.Parallel()
+	hosts := newNetwork(t, 2)
+	for _, h := range hosts {
+		h.AddIPv6()
+	}
+	agents := cluster(t, hosts, "0.0.0.0:7946")
+	one, two := agents[0], agents[1]
+	one.drop(t, two.host, false)
+	one.sends(t, two, "over-six")
+}
+
 // Two nodes that can no longer say anything to each other, but by gossip, while they
 // have connections: those are found dead, messages go through the third node, and when
 // the cut ends directly again.

@@ -33,7 +33,7 @@ func cluster(t *testing.T, hosts []*host, bind string) []*agent {
 	return agents
 }
 
-func everyPair(agents []*agent, do func(from, to *agent)) {
+func everyPair[A comparable](agents []A, do func(from, to A)) {
 	for _, from := range agents {
 		for _, to := range agents {
 			if from != to {
@@ -75,6 +75,9 @@ func endpoints(t *testing.T, from, to *agent) {
 func TestIPv6(t *testing.T) {
 	t.Parallel()
 	hosts := newNetwork(t, 2)
+	for _, h := range hosts {
+		h.AddIPv6()
+	}
 	one := hosts[0].start(t, "node1", "--bind", "[::]:7946", "--advertise", hosts[0].IP6)
 	two := hosts[1].start(t, "node2", "--bind", "[::]:7946", "--advertise", hosts[1].IP6, "--join", "["+hosts[0].IP6+"]:7946")
 	one.sees(t, "alive", one, two)

@@ -22,7 +22,7 @@ const decoy = "192.168.99.1"
 type Host struct {
 	Name string // h1 and so on
 	IP   string // its IPv4 address
-	IP6  string // its IPv6 address
+	IP6  string // its IPv6 address, after [Host.AddIPv6]
 
 	t      testing.TB
 	ns     string
@@ -31,12 +31,19 @@ type Host struct {
 
 var networks atomic.Int32
 
-// Hosts makes a network of n hosts: h1 at 10.77.0.1 and fd77::1, h2 at 10.77.0.2 and
+// Hosts makes a network of n hosts: h1 at 10.77.0.1, h2 at 10.77.0.2 and
 // so on. The test skips with the reason where that cannot be: it takes Linux, root and
 // the tools of iproute2 besides those that are named. All is gone when the test ends.
 func Hosts(t testing.TB, n int, tools ...string) []*Host {
 	t.Helper()
 	testwait.LongOnly(t) // real cuts take real time
+	return QuickHosts(t, n, tools...)
+}
+
+// QuickHosts is [Hosts] for a test that takes only seconds, and so also runs among the heavy tests.
+func QuickHosts(t testing.TB, n int, tools ...string) []*Host {
+	t.Helper()
+	testwait.Heavy(t)
 	if os.Geteuid() != 0 {
 		t.Skip("network namespaces need root, and Linux")
 	}
@@ -69,7 +76,6 @@ func Hosts(t testing.TB, n int, tools ...string) []*Host {
 		tool(t, "ip", "-n", bridge, "link", "set", name, "master", "br0", "up")
 		h.configure("link set eth0 up")
 		h.Move(h.IP)
-		h.configure("-6 addr add " + h.IP6 + "/64 dev eth0 nodad")
 		hosts = append(hosts, h)
 	}
 	return hosts
@@ -97,6 +103,12 @@ func (h *Host) Move(ip string) {
 	h.configure("-4 addr flush dev eth0")
 	h.configure("addr add " + ip + "/24 dev eth0")
 	h.configure("route add default via 10.77.0.254")
+}
+
+// AddIPv6 gives the host its IPv6 address. Drop, Lose and Reset filter only IPv4, so nodes can then go around them.
+func (h *Host) AddIPv6() {
+	h.t.Helper()
+	h.configure("-6 addr add " + h.IP6 + "/64 dev eth0 nodad")
 }
 
 // Isolate makes the bridge drop silently what isolated hosts send each other.

@@ -15,9 +15,10 @@ import (
 // Machine isolates the processes of a test. They share a cluster name and a
 // directory for control sockets, and see none of the user's agents or settings.
 type Machine struct {
-	Dir  string   // working directory; its path is short enough for sockets
-	Env  []string // environment; of two entries for a variable the later counts
-	Host *Host    // network namespace; nil means that of the test
+	Dir     string   // working directory; its path is short enough for sockets
+	Env     []string // environment; of two entries for a variable the later counts
+	Host    *Host    // network namespace; nil means that of the test
+	Program string   // path of the parley command; empty means that of [Build]
 
 	t testing.TB
 }
@@ -62,6 +63,9 @@ func (m *Machine) Start(path string, args ...string) *Process {
 // Parley starts the parley command.
 func (m *Machine) Parley(args ...string) *Process {
 	m.t.Helper()
+	if m.Program != "" {
+		return m.Start(m.Program, args...)
+	}
 	return m.Start(Build(m.t), args...)
 }
 
