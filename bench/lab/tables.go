@@ -94,7 +94,7 @@ var tables = []table{
 			{"first-in", "to a leaf there", firstSend(third, near, true), roundTrips, ""},
 			{"first-out", "from that leaf to a member", firstSend(near, third, true), roundTrips, ""},
 			{"first-members", "between members behind two links", firstSend(other, near, false), roundTrips, ""},
-			{"first-across", "between leaves there", firstSend(other, near, true), roundTrips, ""},
+			{"first-across", "between leaves there, through a home after a failed punch", firstSend(other, near, true), roundTrips, ""},
 			{"idle", "an idle leaf", idleLeaf, bytesPerSecond, ""},
 			{"idle-used", "in the minute after a message to and one from a member", usedLeaf, bytesPerSecond, ""},
 			{"silent", "until all list a silent leaf as failed", silentLeaf, gap, ""},
