@@ -18,6 +18,7 @@ import (
 func TestMain(m *testing.M) {
 	harness.Role("dns", serveHeadless)
 	harness.Role("fetch", fetchLines)
+	harness.Role("middlebox", middlebox.serve)
 	os.Exit(harness.Main(m, func() error { return goleak.Find() }))
 }
 

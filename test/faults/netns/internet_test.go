@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
@@ -27,19 +28,28 @@ type internet struct {
 	spare     []*harness.Host
 	authority string
 	nats      int
+	publics   int
 }
 
 // station is a host of an internet. Its interface towards another station is named to-OTHER.
 type station struct {
 	*harness.Host
-	net  *internet
-	name string
+	net     *internet
+	name    string
+	program string // the parley command; empty means today's
 }
 
 // newInternet makes one with room for n stations beside the router. Each NAT counts as one.
 func newInternet(t *testing.T, n int) *internet {
 	t.Helper()
-	w := &internet{t: t, spare: harness.Hosts(t, n+1, "iptables", "sysctl"), authority: filepath.Join(t.TempDir(), "ca")}
+	testwait.LongOnly(t)
+	return newQuickInternet(t, n)
+}
+
+// newQuickInternet is newInternet for the few tests that the gate has time for.
+func newQuickInternet(t *testing.T, n int) *internet {
+	t.Helper()
+	w := &internet{t: t, spare: harness.QuickHosts(t, n+1, "iptables", "sysctl"), authority: filepath.Join(t.TempDir(), "ca")}
 	newMachine(t).Parley("ca", "init", "--dir", w.authority).End(0)
 	w.router = w.station("net")
 	w.router.run("ip route add blackhole default")
@@ -52,7 +62,7 @@ func (w *internet) station(name string) *station {
 	if len(w.spare) == 0 {
 		w.t.Fatalf("no room for the station %s; ask newInternet for more", name)
 	}
-	s := &station{w.spare[0], w, name}
+	s := &station{Host: w.spare[0], net: w, name: name}
 	w.spare = w.spare[1:]
 	s.run("ip link del eth0")
 	s.run("sysctl -qw net.ipv4.ip_forward=1")
@@ -74,12 +84,18 @@ func (w *internet) behindNAT(name string) (inside, nat *station) {
 	nat = w.open(fmt.Sprint("nat", w.nats), fmt.Sprintf("10.77.1%d.2", w.nats))
 	inside = w.station(name)
 	inside.wire(fmt.Sprintf("192.168.%d.2", w.nats), nat)
-	nat.iptables("-t nat -A POSTROUTING -o to-net -j MASQUERADE")
-	nat.iptables("-A INPUT -i to-net -j DROP")
-	nat.iptables("-A FORWARD -m conntrack --ctstate INVALID -j DROP")
-	nat.iptables("-A FORWARD -i to-net -m conntrack --ctstate ESTABLISHED,RELATED,DNAT -j ACCEPT")
-	nat.iptables("-A FORWARD -i to-net -j DROP")
+	nat.masquerade()
 	return inside, nat
+}
+
+// masquerade makes the station a NAT router that keeps ports, and drops what nobody inside has asked for.
+func (s *station) masquerade() {
+	s.net.t.Helper()
+	s.iptables("-t nat -A POSTROUTING -o to-net -j MASQUERADE")
+	s.iptables("-A INPUT -i to-net -j DROP")
+	s.iptables("-A FORWARD -m conntrack --ctstate INVALID -j DROP")
+	s.iptables("-A FORWARD -i to-net -m conntrack --ctstate ESTABLISHED,RELATED,DNAT -j ACCEPT")
+	s.iptables("-A FORWARD -i to-net -j DROP")
 }
 
 // publish has a NAT forward its port outer to the port inner of a station.

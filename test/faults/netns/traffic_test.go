@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/parley-mesh/parley/internal/testwait"
@@ -28,6 +29,7 @@ func (s *station) machine(identity string) *harness.Machine {
 	m.Env = append(m.Env, "PARLEY_PROFILE=lan")
 	m.Parley("ca", "issue", "--ca", s.net.authority, "--out", m.Dir, identity).End(0)
 	m.Host = s.Host
+	m.Program = s.program
 	return m
 }
 
@@ -38,7 +40,10 @@ func (s *station) start(flags ...string) *peer {
 	if err := os.Mkdir(filepath.Join(m.Dir, "files"), 0o700); err != nil {
 		s.net.t.Fatal(err)
 	}
-	flags = append(flags, "--identity", s.name, "--bind", "0.0.0.0:7946", "--files", "files", "--data-dir", "data")
+	if !slices.Contains(flags, "--bind") {
+		flags = append(flags, "--bind", "0.0.0.0:7946")
+	}
+	flags = append(flags, "--identity", s.name, "--files", "files", "--data-dir", "data")
 	p := &peer{Agent: m.Agent(s.name, flags...), at: s, dir: m.Dir}
 	echo := p.Parley("listen", "--topic", "echo", "--group", "at-"+s.name, "--exec", "cat")
 	p.inbox = p.Parley("listen", "--topic", "default")
@@ -98,17 +103,35 @@ func (p *peer) subscribe(topic string) *harness.Process {
 	return subscriber
 }
 
-// copies fails unless a file of 2 MiB arrives unchanged.
+// fileSize is the size of the file that copies sends.
+const fileSize = 2 << 20
+
+// copies fails unless a file arrives unchanged.
 func (p *peer) copies(to *peer) {
+	p.at.net.t.Helper()
+	p.copiesWhile(to, func(*harness.Process) {})
+}
+
+// copiesWhile is copies, and calls meanwhile once the command has started.
+func (p *peer) copiesWhile(to *peer, meanwhile func(cp *harness.Process)) {
 	t := p.at.net.t
 	t.Helper()
-	name, content := rand.Text(), make([]byte, 2<<20)
+	name, content := rand.Text(), make([]byte, fileSize)
 	rand.Read(content)
 	writeFile(t, filepath.Join(p.dir, name), string(content))
-	p.Parley("cp", name, to.Name+":").End(0)
+	cp := p.Parley("cp", name, to.Name+":")
+	meanwhile(cp)
+	cp.End(0)
 	if readFile(t, filepath.Join(to.dir, "files", name)) != string(content) {
 		t.Fatalf("the file from %s has changed on its way to %s", p.Name, to.Name)
 	}
+}
+
+// allAnswer waits until the peers list each other. Then each must answer the first request of every other.
+func allAnswer(peers ...*peer) {
+	peers[0].at.net.t.Helper()
+	meet(peers...)
+	everyPair(peers, func(from, to *peer) { from.asks(to.Name, "hello") })
 }
 
 // exercise sends each kind of traffic in one direction, without a second attempt.

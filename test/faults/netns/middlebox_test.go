@@ -1,0 +1,99 @@
+//go:build linux
+
+package netns
+
+import (
+	"bufio"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+// middlebox passes TCP connections on to one target. Without further fields it is a tunnel, as "ssh -L" makes.
+type middlebox struct {
+	Listen, Target string
+	OnlyTLS        bool   // it closes connections that do not begin as TLS does
+	Login          string // USER:PASSWORD, which makes it an HTTP proxy
+}
+
+// runMiddlebox starts one on the station, and waits until it listens.
+func (s *station) runMiddlebox(box middlebox) {
+	s.net.t.Helper()
+	harness.Launch(s.net.t, harness.Self(s.net.t, s.Host, "middlebox", box)).Await("ready")
+}
+
+// serve runs in a process of its own, whose end also ends the goroutines.
+func (m middlebox) serve() error {
+	listener, err := net.Listen("tcp", m.Listen)
+	if err != nil {
+		return err
+	}
+	fmt.Println("ready")
+	for {
+		client, err := listener.Accept()
+		if err != nil {
+			return err
+		}
+		go func() {
+			defer client.Close()
+			if err := m.pass(client); err != nil {
+				fmt.Println(client.RemoteAddr(), err)
+			}
+		}()
+	}
+}
+
+func (m middlebox) pass(client net.Conn) error {
+	in := bufio.NewReader(client)
+	if m.Login != "" {
+		if err := m.answerConnect(client, in); err != nil {
+			return err
+		}
+	}
+	if m.OnlyTLS {
+		const handshakeRecord = "\x16\x03"
+		if first, _ := in.Peek(len(handshakeRecord)); string(first) != handshakeRecord {
+			return fmt.Errorf("begins with %q, which is no TLS", first)
+		}
+	}
+	server, err := net.Dial("tcp", m.Target)
+	if err != nil {
+		return err
+	}
+	defer server.Close()
+	sent := make(chan error, 1)
+	go func() { sent <- copyToEnd(server, in) }()
+	return errors.Join(copyToEnd(client, server), <-sent)
+}
+
+// answerConnect reads the request of a proxy's client and answers it. A refusal is an error.
+func (m middlebox) answerConnect(client net.Conn, in *bufio.Reader) error {
+	request, err := http.ReadRequest(in)
+	if err != nil {
+		return err
+	}
+	status := http.StatusOK
+	switch {
+	case request.Header.Get("Proxy-Authorization") != "Basic "+base64.StdEncoding.EncodeToString([]byte(m.Login)):
+		status = http.StatusProxyAuthRequired
+	case request.Method != http.MethodConnect || request.Host != m.Target:
+		status = http.StatusForbidden
+	}
+	_, err = fmt.Fprintf(client, "HTTP/1.1 %d %s\r\n\r\n", status, http.StatusText(status))
+	if status != http.StatusOK {
+		return fmt.Errorf("%s %s: refused with %d", request.Method, request.Host, status)
+	}
+	return err
+}
+
+// copyToEnd copies one direction of a connection, and passes its end on.
+func copyToEnd(to net.Conn, from io.Reader) error {
+	_, err := io.Copy(to, from)
+	_ = to.(*net.TCPConn).CloseWrite() // the peer may be gone
+	return err
+}
