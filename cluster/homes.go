@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"slices"
@@ -127,6 +128,9 @@ type trial struct {
 	failures int
 	begun    time.Time // of the latest attempt that has no TCP connection yet
 	greeting int       // attempts that have one
+
+	err       error // of the latest attempt that has ended
+	connected bool  // that attempt had a TCP connection
 }
 
 func (t *trial) isUnderWay() bool { return t.greeting > 0 || time.Since(t.begun) < attemptGap }
@@ -362,6 +366,10 @@ func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, online 
 	if connected {
 		t.greeting--
 	}
+	if !errors.Is(err, context.Canceled) {
+		t.err = err
+		t.connected = connected
+	}
 	if err == nil || errors.Is(err, context.Canceled) {
 		t.next = time.Now().Add(attemptGap) // should the home hang up at once
 		return
@@ -385,6 +393,17 @@ func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, online 
 	if connected {
 		n.rejoinLog.Line("home "+r.Name, slog.LevelInfo, "a member is no home for this leaf; retrying", "peer", r.Name, "err", err)
 	}
+}
+
+// latestFailure returns the error of the latest attempt at some member, or nil. One that has connected says most.
+// Node.mu is held.
+func (h *homes) latestFailure() (err error) {
+	for _, name := range slices.Sorted(maps.Keys(h.tried)) {
+		if t := h.tried[name]; t.err != nil && (err == nil || t.connected) {
+			err = fmt.Errorf("%s: %w", name, t.err)
+		}
+	}
+	return err
 }
 
 // isHomeless reports whether this node is a leaf that hears of no other node. Node.mu is held.

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/proxy"
 )
 
 // A node that cannot be dialed is a leaf. It is in every member list and in no memberlist, whose probes and gossip
@@ -93,6 +94,9 @@ func newReach(n *Node) *reach {
 	if n.settings.Leaf == LeafAlways {
 		re.standing = undialable
 		re.reason = "it is configured to be one"
+	}
+	if n.settings.proxied {
+		re.reason = proxy.LeafReason
 	}
 	return re
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/middlebox"
 )
@@ -176,18 +177,27 @@ func (v *verifier) noteProven(peer net.Addr, cert *x509.Certificate) {
 // that failed authentication at the gossip port.
 func (n *Node) Rejections() (all []Rejection) {
 	for _, r := range n.records() {
-		if r.CertificateErr != nil {
+		if err := n.verifier.whyInvalid(r); err != nil {
 			all = append(all, Rejection{
 				Addr:   r.Addr.String(),
 				Name:   r.Name,
 				Cause:  CauseCertificate,
-				Reason: mlnet.ReasonOf(r.CertificateErr),
+				Reason: mlnet.ReasonOf(err),
 				First:  r.Since,
 				Last:   time.Now(),
 			})
 		}
 	}
 	return append(all, n.verifier.latestRejections()...)
+}
+
+// whyInvalid returns why the certificate of r is no longer valid, or nil. A record does not show what has
+// happened while its leaf was away.
+func (v *verifier) whyInvalid(r *roster.Record) error {
+	if r.CertificateErr == nil && r.Leaf && r.Status == roster.Failed {
+		return v.certificateError(r)
+	}
+	return r.CertificateErr
 }
 
 // latestRejections returns a copy of what listRejection has listed.

@@ -152,3 +152,6 @@ func (p *Proxy) noteRejection(err *Error) {
 	defer p.mu.Unlock()
 	p.rejections[err.Target] = rejection{err, time.Now()}
 }
+
+// LeafReason is the reason that a node with a proxy gives for being a leaf.
+const LeafReason = "it dials through a proxy"

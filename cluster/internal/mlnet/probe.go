@@ -88,6 +88,20 @@ var ErrOtherInstance = errors.New("another node or instance has the address")
 // Ping sends memberlist's own probe over a stream, and returns nil if the instance key acknowledges it. memberlist
 // hangs up on a probe for another instance. With certificates, the peer must also prove the name.
 func (t *Transport) Ping(ctx context.Context, addr netip.AddrPort, name, key string, timeout time.Duration) error {
+	err := t.PingForReason(ctx, addr, name, key, timeout)
+	if errors.As(err, new(RejectedError)) {
+		return ErrOtherInstance
+	}
+	return err
+}
+
+// RejectedError is the text with which a peer has answered in place of an ack.
+type RejectedError string
+
+func (e RejectedError) Error() string { return string(e) }
+
+// PingForReason is Ping, with a RejectedError if the peer says why it does not acknowledge.
+func (t *Transport) PingForReason(ctx context.Context, addr netip.AddrPort, name, key string, timeout time.Duration) error {
 	s, err := t.openProbe(ctx, addr.String(), key, timeout)
 	if err != nil {
 		return err
@@ -102,9 +116,13 @@ func (t *Transport) Ping(ctx context.Context, addr netip.AddrPort, name, key str
 	if _, err := s.Write(wire.Labeled(t.Label, wire.Message(wire.KindPing, "Node", key))); err != nil {
 		return err
 	}
-	var kind [1]byte
-	if _, err = io.ReadFull(s, kind[:]); err == nil && kind[0] != wire.KindAck {
-		return ErrOtherInstance
+	answer := make([]byte, 2<<10) // a rejection is one write of half that
+	n, err := io.ReadAtLeast(s, answer, 1)
+	switch {
+	case err != nil, answer[0] == wire.KindAck:
+		return err
+	case answer[0] == wire.KindError:
+		return RejectedError(wire.ErrorText(answer[:n]))
 	}
-	return err
+	return ErrOtherInstance
 }

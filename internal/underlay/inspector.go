@@ -1,0 +1,35 @@
+package underlay
+
+import (
+	"context"
+	"net/netip"
+	"time"
+)
+
+// Inspector is what the Router of a cluster tells diagnostic tools.
+type Inspector interface {
+	// CheckWay dials node as a message does, and has it prove its name and instance. Each connection has
+	// patience to be made, and a few seconds more for the proof.
+	CheckWay(ctx context.Context, node string, patience time.Duration) WayCheck
+
+	// WhyHomeless returns why the latest attempt of a leaf without a home has failed, or nil.
+	WhyHomeless() error
+
+	// Away returns the names of the leaves that are listed as failed while their certificates are in order.
+	Away() map[string]bool
+}
+
+// InspectorOf returns the Inspector of a cluster's router. It panics for any other.
+func InspectorOf(router Router) Inspector { return router.(Inspector) }
+
+// WayCheck is the result of Inspector.CheckWay. All but Via describes the way without a relay.
+type WayCheck struct {
+	Addr     netip.AddrPort // at which a member was dialed
+	Unsigned bool           // Addr is not in its record, like a tunnel's or a load balancer's, and gets no packets
+	Took     time.Duration  // to connect
+
+	DialErr  error // no connection was made
+	ProofErr error // one was made, and the node did not answer on it
+
+	Via string // after either error: the relay through which a live member has answered
+}
