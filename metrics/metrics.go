@@ -23,6 +23,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/status"
@@ -79,9 +80,11 @@ func (c *collector) addCluster(node *cluster.Node) {
 	c.addCertificate(node)
 	info := c.gauge("parley_node_info", "The node's name; always 1.", "name")
 	seeds := c.gauge("parley_seeds_failing", "Seeds whose latest attempt failed.")
+	away := c.gauge("parley_leaves_away", "Leaves that sleep or are offline. They also count as failed members.")
 	ages := c.histogram("parley_gossip_age_seconds", "Age of a change of a member's signed record on arrival, including the offset of the clocks.")
 	c.add(func(ch sink) {
 		info(ch, 1, node.Name())
+		away(ch, float64(len(underlay.InspectorOf(node.Router()).Away())))
 		var failing float64
 		for _, s := range node.Seeds() {
 			if s.Err != nil && !errors.Is(s.Err, cluster.ErrSelf) {

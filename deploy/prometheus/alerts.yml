@@ -29,8 +29,13 @@ groups:
           summary: Prometheus knows no Parley node
           runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleynotargets
 
+      # A leaf that is away is no failure. Earlier releases do not count those, so they speak only where no other node does.
       - alert: ParleyMemberFailed
-        expr: max by (job) (parley_members{status="failed"}) > 0
+        expr: |
+          (
+            max by (job) (parley_members{status="failed"} - ignoring (status) parley_leaves_away)
+            or max by (job) (parley_members{status="failed"})
+          ) > 0
         for: 2m
         labels: {severity: warning}
         annotations:

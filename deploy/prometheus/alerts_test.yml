@@ -42,6 +42,11 @@ tests:
     input_series:
       - {series: 'parley_members{job="parley",instance="bad",status="failed"}', values: 1x30}
       - {series: 'parley_members{job="parley2",instance="good",status="failed"}', values: 0x30}
+      - {series: 'parley_members{job="parley3",instance="home",status="failed"}', values: 2x30}
+      - {series: 'parley_leaves_away{job="parley3",instance="home"}', values: 2x30}
+      - {series: 'parley_members{job="parley3",instance="earlier",status="failed"}', values: 2x30}
+      - {series: 'parley_members{job="parley4",instance="home",status="failed"}', values: 3x30}
+      - {series: 'parley_leaves_away{job="parley4",instance="home"}', values: 2x30}
     alert_rule_test:
       - alertname: ParleyMemberFailed
         eval_time: 20m
@@ -49,6 +54,10 @@ tests:
           - exp_labels: {severity: warning, job: parley}
             exp_annotations:
               summary: a member of parley is listed as failed
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleymemberfailed
+          - exp_labels: {severity: warning, job: parley4}
+            exp_annotations:
+              summary: a member of parley4 is listed as failed
               runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleymemberfailed
 
   - interval: 1m
