@@ -3,6 +3,7 @@ package status
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"slices"
 	"strings"
@@ -11,7 +12,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/proxy"
 	"github.com/parley-mesh/parley/internal/sockerr"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -97,16 +100,12 @@ func (r *Reporter) checkLink(m cluster.Member, fromLeaf bool, known cluster.Roun
 	}
 
 	node := r.parts.Cluster
-	ctx, cancel := context.WithTimeout(r.ctx, portTimeout+2*known.Median)
+	patience := portTimeout + 2*known.Median
+	ctx, cancel := context.WithTimeout(r.ctx, patience)
 	defer cancel()
 	var wg sync.WaitGroup
-	wg.Go(func() {
-		took, err := r.timeConnection(ctx, m.Name)
-		l.Gossip = portOf(err)
-		if err == nil && alive && fromLeaf {
-			l.setRoundTrip(r.connectionTrip(m.Name, took))
-		}
-	})
+	var way underlay.WayCheck
+	wg.Go(func() { way = underlay.InspectorOf(node.Router()).CheckWay(r.ctx, m.Name, patience) })
 	if alive && !m.OnePort {
 		wg.Go(func() { l.Rep = portOf(node.ProbeTCP(ctx, m.Name, unicast.ServiceRep)) })
 		wg.Go(func() { l.Pull = portOf(node.ProbeTCP(ctx, m.Name, unicast.ServicePull)) })
@@ -118,8 +117,30 @@ func (r *Reporter) checkLink(m cluster.Member, fromLeaf bool, known cluster.Roun
 		l.MTU, _ = node.ProbeMTU(r.ctx, m.Name) // an error says nothing about sizes
 	}
 	wg.Wait()
+	l.setWay(way)
+	if l.isDirect() && alive && fromLeaf {
+		l.setRoundTrip(r.connectionTrip(m.Name, way.Took))
+	}
 	return l
 }
+
+func (l *Link) setWay(way underlay.WayCheck) {
+	l.Gossip, l.Via = portOf(way.DialErr), way.Via
+	if way.Addr.IsValid() && way.Addr.String() != l.Addr {
+		l.At = way.Addr.String()
+	}
+	switch {
+	case way.ProofErr != nil:
+		l.Error = fmt.Sprintf("%.300s", way.ProofErr)
+	case errors.As(way.DialErr, new(*proxy.Error)):
+		l.Error = fmt.Sprintf("%.300s", way.DialErr)
+	case way.DialErr == nil && way.Unsigned && l.UDP.Closed():
+		l.UDP = ""
+	}
+}
+
+// isDirect reports whether the member has answered without a relay.
+func (l *Link) isDirect() bool { return l.Gossip == Open && l.Error == "" }
 
 // timeConnection connects to the gossip port of a member.
 func (r *Reporter) timeConnection(ctx context.Context, member string) (time.Duration, error) {

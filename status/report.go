@@ -77,7 +77,8 @@ const (
 func (p Port) Closed() bool { return p == Refused || p == Silent }
 
 // Link is a node's view of one member. Of a failed member only Gossip is checked, and of a leaf nothing.
-// A leaf checks no UDP. Rep and Pull are checked only at earlier releases, since others take all traffic at Gossip.
+// UDP is not checked by a leaf, or behind a load balancer or tunnel.
+// Rep and Pull are checked only at earlier releases, since others take all traffic at Gossip.
 type Link struct {
 	Peer     string    `json:"peer"`            // the member's name
 	Addr     string    `json:"addr"`            // its gossip address
@@ -89,6 +90,11 @@ type Link struct {
 	Gossip Port `json:"gossip,omitempty"` // the gossip port by TCP
 	Rep    Port `json:"rep,omitempty"`    // the port for sends and requests
 	Pull   Port `json:"pull,omitempty"`   // the port for pushes
+
+	// Earlier releases report none of these three.
+	At    string `json:"at,omitempty"`    // the address that was dialed, if it is not Addr
+	Error string `json:"error,omitempty"` // why the member has not proved its name at an open port, or what a proxy said
+	Via   string `json:"via,omitempty"`   // the relay through which it has, after the direct way failed
 
 	// MTU is set if small UDP packets reach the member and full ones do not. It is the size
 	// of the largest IP packet that has arrived, in bytes.

@@ -83,7 +83,7 @@ func (r *Reporter) Close() error {
 	return nil
 }
 
-// Report returns this node's report. It takes two seconds when a port is silent, and longer on a far link.
+// Report returns this node's report. It takes two to five seconds when a port is silent, and longer on a far link.
 // It fails only when ctx ends or the Reporter is closed.
 func (r *Reporter) Report(ctx context.Context, q Query) (*Report, error) {
 	return r.report(ctx, q, func(string) bool { return false })

@@ -9,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/proxy"
 )
 
 // describeLeaf returns nil for a member.
@@ -17,8 +18,8 @@ func describeLeaf(r cluster.Reach) *api.Leaf {
 		return nil
 	}
 	leaf := &api.Leaf{Homes: append([]string{}, r.Homes...), Reason: r.Reason}
-	if r.Forced {
-		leaf.Reason = "it was started with --leaf or --proxy"
+	if r.Forced && r.Reason != proxy.LeafReason {
+		leaf.Reason = "it was started with --leaf"
 	}
 	return leaf
 }

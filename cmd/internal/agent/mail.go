@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -19,11 +20,16 @@ func (n *Node) Members(ctx context.Context) ([]api.Member, error) {
 	n.fetchServices(ctx, "")
 	all := n.Cluster.Members()
 	members := make([]api.Member, len(all))
+	away := n.awayLeaves()
 	for i, m := range all {
 		members[i] = n.member(m)
+		members[i].Away = away[m.Name] && m.Status == cluster.Failed
+		members[i].Way = display.WayTo(n.Cluster.Router(), m.Name)
 	}
 	return members, nil
 }
+
+func (n *Node) awayLeaves() map[string]bool { return underlay.InspectorOf(n.Cluster.Router()).Away() }
 
 // fetchServices brings the services of a node, a group or, for "", all members up to date. It takes at most half of
 // the time that ctx has left. A member that does not answer keeps its last known services.

@@ -65,6 +65,7 @@ type MemberCounts struct {
 	Alive  int `json:"alive"`
 	Left   int `json:"left"`
 	Failed int `json:"failed"`
+	Away   int `json:"away,omitempty"` // those of Failed that are leaves, with certificates in order
 }
 
 // HTTPStats are a gateway's counters since it started.

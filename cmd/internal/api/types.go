@@ -3,6 +3,7 @@ package api
 import (
 	"time"
 
+	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -54,6 +55,8 @@ type Member struct {
 	Stale    bool              `json:"stale,omitempty"` // the node has changed its services since they were fetched
 	Leaf     bool              `json:"leaf,omitempty"`  // it cannot be dialed at Addr, and is reached through its homes
 	Homes    []string          `json:"homes,omitempty"` // of a leaf
+	Away     bool              `json:"away,omitempty"`  // a leaf whose Status is failed, and whose certificate is in order
+	Way      display.Way       `json:"way,omitzero"`    // of the latest connection that the answering node has dialed to it
 }
 
 // Pong is the answer to a ping.

@@ -172,7 +172,7 @@ func infoRows(info api.Info) [][]cell {
 		rows = append(rows, []cell{{"seed", faint}, seedCell(s)})
 	}
 	for _, kv := range [][2]string{
-		{"members", sprintf("%d alive, %d left, %d failed", info.Members.Alive, info.Members.Left, info.Members.Failed)},
+		{"members", memberSummary(*info.Members)},
 		{"tags", tagText(info.Tags)},
 		{"encrypted", encryptedText(info)},
 		{"profile", info.Profile},

@@ -19,7 +19,12 @@ func membersCommand() *command.Command {
 		Description: `A node is alive, left (it said goodbye) or failed (it did not). With several
 filters a node must match all of them; a repeated --status means either.
 A leaf is a node without an open port, as behind NAT. Its address is shown as leaf@HOME,HOME,
-with the members through which it is reached.
+with the members through which others find it.
+
+WAY is how this node has last connected to each: direct, direct@ADDRESS if that is another than
+the one shown, call-back (a leaf has dialed this node), punched (through two NAT routers) or
+relayed@MEMBER. It is - before the first connection. A leaf that sleeps or is offline has the
+status failed and the way "away".
 
 --forget removes the matching nodes that have left or failed from the local agent's list,
 and prints them. Other agents keep their lists. A node that comes back is listed again.`,
@@ -118,7 +123,7 @@ func (o *membersOptions) print(c *command.Call, members []api.Member) error {
 }
 
 func (o *membersOptions) rows(members []api.Member) [][]cell {
-	rows := [][]cell{{{"NAME", faint}, {"ADDRESS", faint}, {"STATUS", faint}, {"SINCE", faint}, {"TAGS", faint}}}
+	rows := [][]cell{{{"NAME", faint}, {"ADDRESS", faint}, {"STATUS", faint}, {"SINCE", faint}, {"TAGS", faint}, {"WAY", faint}}}
 	for _, m := range members {
 		since := age(m.Since)
 		if len(o.Join) > 0 {
@@ -128,12 +133,25 @@ func (o *membersOptions) rows(members []api.Member) [][]cell {
 		if m.Leaf {
 			addr = leafWord(m.Homes)
 		}
+		colour, way := statusColour(m.Status), m.Way.Word(addr)
+		if m.Away {
+			colour, way = faint, "away"
+		}
 		rows = append(rows, []cell{
-			{m.Name, bold}, {addr, plain}, {m.Status, statusColour(m.Status)},
-			{since, plain}, {tagText(m.Tags), plain},
+			{m.Name, bold}, {addr, plain}, {m.Status, colour},
+			{since, plain}, {tagText(m.Tags), plain}, {way, plain},
 		})
 	}
 	return rows
+}
+
+// memberSummary counts the leaves that are away apart from the failed nodes.
+func memberSummary(n api.MemberCounts) string {
+	summary := sprintf("%d alive, %d left, %d failed", n.Alive, n.Left, n.Failed-n.Away)
+	if n.Away > 0 {
+		summary += sprintf(", %d away", n.Away)
+	}
+	return summary
 }
 
 // leafWord describes a leaf in one word, so that scripts can still split a table at white space.

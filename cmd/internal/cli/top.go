@@ -96,7 +96,7 @@ func topText(c *command.Call, view doctor.View) string {
 }
 
 func topRow(m doctor.Member) []cell {
-	state, rtt, figures := string(m.Status), "-", slices.Repeat([]cell{{"-", plain}}, 5)
+	state, rtt, figures := string(m.State()), "-", slices.Repeat([]cell{{"-", plain}}, 5)
 	if m.Leaf && m.Status == cluster.Alive {
 		state = leafWord(m.Homes)
 	}

@@ -47,16 +47,19 @@ var checks = []check{
 	{"authority_expiry", "No authority ends within 30 days", endingAuthorities, hasCertificates},
 	{"certificate_refused", "No certificate was rejected", refusedCertificates, nil},
 	{"leaf_upgrade", "All members know leaves", membersBeforeLeaves, hasLeaves},
+	{"proxy_protocol", "No load balancer sent the PROXY protocol", proxyProtocolSenders, nil},
 	{"gossip_key", "No peer came with another gossip key", otherKeys, nil},
 	{"name_twice", "No two nodes had one name", namesTwice, nil},
 	{"unreachable", "No member reports that it cannot be dialed", undialableMembers, hasLinks},
 	{"leaf_homes", "Each leaf has two homes", leavesShortOfHomes, hasLeaves},
 	{"node_failed", "No node has crashed or gone silent", failedNodes, nil},
+	{"leaf_away", "No leaf is away", awayLeaves, hasLeaves},
 	{"cut_off", "No nodes are cut off from each other", cutLinks, hasLinks},
 	{"data_port", "The data ports are open", closedDataPorts, hasLinks},
 	{"gossip_udp", "UDP gets through", closedUDP, hasLinks},
 	{"gossip_tcp", "The gossip ports accept TCP", closedGossipPorts, hasLinks},
-	{"mtu", "Full packets get through", smallMTUs, hasLinks},
+	{"mtu", "Full packets get through", smallMTUs, hasPeers},
+	{"handshake", "Each member proves its name where it is dialed", failedHandshakes, hasLinks},
 	{"long_link", "No round trip is over 400 ms", longLinks, hasLinks},
 	{"no_report", "No report is missing without a known cause", missingReports, nil},
 	{"leaf", "No node is a leaf", describeLeaves, mayDescribeLeaves},
@@ -87,6 +90,8 @@ var checks = []check{
 }
 
 func hasLinks(e *evidence) bool { return len(e.links) > 0 }
+
+func hasPeers(e *evidence) bool { return hasLinks(e) || hasLeaves(e) }
 
 func hasCertificates(e *evidence) bool {
 	return slices.ContainsFunc(e.nodes, func(n *node) bool { return n.Report != nil && !n.Expires.IsZero() })

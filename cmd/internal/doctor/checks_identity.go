@@ -33,6 +33,9 @@ func otherKeys(e *evidence) (found []Finding) {
 		})
 	}
 	for peer, d := range sorted(e.disputes(cluster.CauseNoKey)) {
+		if proxyProtocol.isIn(d.reason) {
+			continue
+		}
 		e.explain(peer)
 		found = append(found, Finding{
 			Result: Warn, Nodes: []string{peer}, Peers: d.by, Since: d.since,

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/status"
 )
 
 func hasLeaves(e *evidence) bool {
@@ -56,6 +55,7 @@ func leavesShortOfHomes(e *evidence) (found []Finding) {
 		case n.alive() && !n.Leaf && n.OnePort:
 			members = append(members, n.Name)
 		case !n.reportsLeaf():
+		case e.explained[n.Name]: // as by a rejected certificate
 		case len(n.Reach.Homes) == 0:
 			found = append(found, e.homeless(n))
 		case len(n.Reach.Homes) == 1:
@@ -70,9 +70,14 @@ func leavesShortOfHomes(e *evidence) (found []Finding) {
 		}
 		f.Command = "parley agent --identity DIRECTORY --bind 0.0.0.0:7946 --join HOST:PORT"
 		if m := e.byName[home]; m != nil {
-			f.Command = command("parley agent --identity DIRECTORY --bind 0.0.0.0:7946 --join %s", m.Addr)
+			f.Command = command("parley agent --identity DIRECTORY --bind 0.0.0.0:7946 --join %s", m.dialedAt())
 		}
-		if others := slices.DeleteFunc(slices.Clone(members), func(m string) bool { return m == home }); len(others) > 0 {
+		switch others := slices.DeleteFunc(slices.Clone(members), func(m string) bool { return m == home }); {
+		case len(others) == 0: // as described above
+		case e.haveOneDoor(leaves, home):
+			f.Why = "The other members have private addresses, and are reached through that one. While it is down, a leaf is cut off."
+			f.Do, f.Command = "Nothing needs to be done. For a second home, make a tunnel or forward a port to another member, and add it as a seed:", "parley agent --retry-join HOST:PORT"
+		default:
 			f.Result = Warn
 			f.Why = "While that one is down, a leaf is cut off. It is not connected to " + names(others) + ": the gossip port is closed to it, " +
 				"--max-leaves is reached, or the policy does not let that member be a home."
@@ -83,22 +88,40 @@ func leavesShortOfHomes(e *evidence) (found []Finding) {
 	return found
 }
 
+// haveOneDoor reports whether the leaves have checked other members than home, and reach all of them only through a door.
+func (e *evidence) haveOneDoor(leaves []string, home string) bool {
+	checked := false
+	for _, l := range e.links {
+		if l.to.alive() && l.to.Name != home && slices.Contains(leaves, l.from.Name) {
+			if l.Via == "" || !l.throughDoor() {
+				return false
+			}
+			checked = true
+		}
+	}
+	return checked
+}
+
 // homeless describes a leaf without a home. Such a leaf lists all others as failed, which is no further finding.
 func (e *evidence) homeless(leaf *node) Finding {
 	f := Finding{
 		Result: Fail, Nodes: []string{leaf.Name}, Title: "The leaf " + name(leaf.Name) + " has no home",
-		Why: "No member answers it, so nothing can reach it. It keeps trying.",
+		Why: "No member answers it, so no new connection reaches it from outside its network. It keeps trying.",
 		Do:  "Check its network, and that TCP to the gossip port of a member gets out. This shows the last attempt at each seed:",
 	}
 	f.Command = command("parley info --agent %s", leaf.Name)
 	for _, l := range e.links {
-		if l.from == leaf && l.Gossip == status.Open {
+		if l.from == leaf && l.direct() {
 			f.Peers = append(f.Peers, l.to.Name)
 		}
 	}
 	if len(f.Peers) > 0 {
-		f.Why = "It can connect to " + names(f.Peers) + ", but no member has accepted it, so nothing can reach it. It keeps trying."
-		f.Do = "Check --max-leaves of the members, and that the policy lets them be homes. Its log has their answers, and this shows its seeds:"
+		f.Why = "It can connect to " + names(f.Peers) + ", but no member has accepted it. It keeps trying."
+		f.Do = "Check --max-leaves of the members, and that the policy lets them be homes. This shows its seeds:"
+	}
+	if cause := e.homelessCause(leaf); cause != "" {
+		f.Why += " The last attempt, at " + text(cause) + "."
+		f.adviseOn(cause)
 	}
 	e.explained[leaf.Name] = true
 	if leaf.self {
@@ -109,17 +132,39 @@ func (e *evidence) homeless(leaf *node) Finding {
 	return f
 }
 
-// failedLeaves describes leaves that no home hears from. They have no port that could tell more.
-func (e *evidence) failedLeaves(leaves []*node) Finding {
-	f := Finding{Result: Fail, Nodes: namesOf(leaves)}
-	for _, n := range leaves {
-		e.explained[n.Name] = true
-		f.Since = earlier(f.Since, n.Since)
+// homelessCause returns "PEER: ERROR" of a leaf's latest attempt to find a home, or "".
+func (e *evidence) homelessCause(leaf *node) string {
+	for _, l := range e.links { // these are fresher than attempts that back off
+		if l.from == leaf && portal.isIn(l.Error) {
+			return l.to.Name + ": " + l.Error
+		}
 	}
-	f.Title = subject(f.Nodes, "has", "have") + " failed"
-	f.Why = "No home hears from such a leaf: it sleeps, is offline, or has ended without a goodbye."
+	switch {
+	case leaf.self && e.whyHomeless != nil:
+		return e.whyHomeless.Error()
+	case len(leaf.Seeds) > 0:
+		return leaf.Seeds[0].Addr + ": " + leaf.Seeds[0].Error
+	}
+	return ""
+}
+
+// awayLeaves notes the leaves that no home hears from. Laptops do that every day, and have no port that could tell more.
+func awayLeaves(e *evidence) []Finding {
+	f := Finding{Result: Note}
+	for _, n := range e.nodes {
+		if n.Leaf && n.Status == cluster.Failed && !e.explained[n.Name] {
+			n.away = true
+			f.Nodes = append(f.Nodes, n.Name)
+			f.Since = earlier(f.Since, n.Since)
+		}
+	}
+	if len(f.Nodes) == 0 {
+		return nil
+	}
+	f.Title = subject(f.Nodes, "is", "are") + " away"
+	f.Why = "No home hears from such a leaf: it sleeps, is offline, or has ended without a goodbye. Messages in an outbox wait for it."
 	f.Do, f.Command = "It returns by itself. If it is gone for good:", command("parley members --forget --name %s", f.Nodes[0])
-	return f
+	return []Finding{f}
 }
 
 // fewLeaves is how many leaves with one obstacle get a row each.
@@ -170,7 +215,7 @@ func describeLeaf(n *node) Finding {
 	o := obstacleOf(n)
 	return Finding{
 		Result: Note, Nodes: []string{n.Name}, Title: name(n.Name) + " is a leaf" + o.kind,
-		Why:     fmt.Sprintf("%s It is reached through %s, and sends and receives all that a member does.", o.why, names(n.Reach.Homes)),
+		Why:     fmt.Sprintf("%s Others find it through %s, and it sends and receives all that a member does.", o.why, names(n.Reach.Homes)),
 		Do:      "Nothing needs to be done. To make it a member, " + o.do,
 		Command: o.command,
 	}
@@ -182,7 +227,7 @@ func undialableMembers(e *evidence) (found []Finding) {
 		if n.Reach == nil || n.Reach.Leaf || n.Reach.DialBack == nil || n.Reach.DialBack.Reached || e.explained[n.Name] {
 			continue
 		}
-		if slices.ContainsFunc(n.seen, func(l link) bool { return l.Gossip == status.Open }) {
+		if slices.ContainsFunc(n.seen, link.works) {
 			continue // only some links are blocked, and other checks name them
 		}
 		e.explained[n.Name] = true

@@ -24,7 +24,7 @@ func (l link) cut() bool {
 
 // down reports whether n has failed, or answers no node and is about to be listed as failed.
 func (n *node) down() bool {
-	unanswered := n.Report == nil && len(n.seen) > 0 && !slices.ContainsFunc(n.seen, func(l link) bool { return !l.cut() })
+	unanswered := n.Report == nil && len(n.seen) > 0 && !slices.ContainsFunc(n.seen, func(l link) bool { return !l.cut() || l.works() })
 	return n.Status == cluster.Failed || n.alive() && unanswered
 }
 
@@ -42,12 +42,9 @@ func (n *node) gossipPort() status.Port {
 // failedNodes tells dead processes from silent hosts by what their gossip ports answer.
 func failedNodes(e *evidence) (found []Finding) {
 	groups, up := make(map[status.Port][]*node), 0
-	var leaves []*node
 	for _, n := range e.nodes {
-		switch down := n.down() && !e.explained[n.Name]; {
-		case down && n.Leaf:
-			leaves = append(leaves, n)
-		case down:
+		switch {
+		case n.down() && !n.Leaf && !e.explained[n.Name]:
 			groups[n.gossipPort()] = append(groups[n.gossipPort()], n)
 		case n.alive():
 			up++
@@ -57,7 +54,7 @@ func failedNodes(e *evidence) (found []Finding) {
 		f := Finding{Result: Fail}
 		var addrs []string
 		for _, n := range group {
-			f.Nodes, addrs, e.explained[n.Name] = append(f.Nodes, n.Name), append(addrs, n.Addr), true
+			f.Nodes, addrs, e.explained[n.Name] = append(f.Nodes, n.Name), append(addrs, n.dialedAt()), true
 			if !n.alive() {
 				f.Since = earlier(f.Since, n.Since)
 			}
@@ -69,6 +66,10 @@ func failedNodes(e *evidence) (found []Finding) {
 			f.Why = "Connections to " + names(addrs) + " are refused: the machine runs, and the process has ended without a goodbye."
 		case status.Open:
 			f.Why += " TCP connects, so the process is suspended or overloaded, or another one has the port."
+			if i := slices.IndexFunc(group[0].seen, func(l link) bool { return l.unproven() && !stall.isIn(l.Error) }); i >= 0 {
+				f.Why += " The handshake: " + text(group[0].seen[i].Error) + "."
+				f.adviseOn(group[0].seen[i].Error)
+			}
 		case status.Silent:
 			f.Title = subject(f.Nodes, "is", "are") + " cut off or powered down"
 			if up == 1 && len(group) > 1 {
@@ -84,9 +85,6 @@ func failedNodes(e *evidence) (found []Finding) {
 			}
 		}
 		found = append(found, f)
-	}
-	if len(leaves) > 0 {
-		found = append(found, e.failedLeaves(leaves))
 	}
 	return found
 }
@@ -164,28 +162,32 @@ func (b blockage) peers() (all []*node) {
 	return all
 }
 
-// finding says that what is blocked, and in which direction. ports returns the closed ports of a link.
+// finding adds the direction to the title what. ports returns the closed ports of a link.
 func (b blockage) finding(result Result, what, protocol string, ports func(link) []string) Finding {
 	f := Finding{Result: result, Nodes: []string{b.Name}}
 	var in, out, hosts []string
 	for _, l := range b.in {
-		f.Peers, in, hosts = append(f.Peers, l.from.Name), append(in, ports(l)...), append(hosts, hostOf(l.from.Addr))
+		f.Peers, in, hosts = append(f.Peers, l.from.Name), append(in, ports(l)...), append(hosts, l.source())
 	}
 	for _, l := range b.out {
-		f.Peers, out, hosts = append(f.Peers, l.to.Name), append(out, ports(l)...), append(hosts, hostOf(l.to.Addr))
+		f.Peers, out, hosts = append(f.Peers, l.to.Name), append(out, ports(l)...), append(hosts, hostOf(l.dialed()))
+	}
+	own := b.Addr
+	if len(b.in) > 0 {
+		own = b.in[0].dialed()
 	}
 	chain, open := "INPUT -s", distinct(in)
-	f.Do = fmt.Sprintf("Open %s %s at %s", strings.ToUpper(protocol), names(open), name(hostOf(b.Addr)))
+	f.Do = fmt.Sprintf("Open %s %s at %s", strings.ToUpper(protocol), names(open), name(hostOf(own)))
 	switch {
 	case len(out) == 0:
-		f.Title = what + " blocked from " + names(f.Peers) + " to " + name(b.Name)
+		f.Title = what + " from " + names(f.Peers) + " to " + name(b.Name)
 	case len(in) == 0:
 		chain, open = "OUTPUT -d", distinct(out)
-		f.Title = what + " blocked from " + name(b.Name) + " to " + names(f.Peers)
+		f.Title = what + " from " + name(b.Name) + " to " + names(f.Peers)
 		f.Do = fmt.Sprintf("Let %s connect to %s %s of its peers", name(hostOf(b.Addr)), strings.ToUpper(protocol), names(open))
 	default:
-		f.Title = what + " blocked between " + name(b.Name) + " and " + names(f.Peers)
-		f.Do += ", and " + names(out) + " at " + names(hosts)
+		f.Title = what + " between " + name(b.Name) + " and " + names(f.Peers)
+		f.Do += ", and " + names(out) + " at " + names(hosts) + "; the firewall may be at either end"
 	}
 	f.Do += ". With iptables, on " + name(b.Name) + ":"
 	const maxHosts, maxMultiport = 4, 15
@@ -193,7 +195,7 @@ func (b blockage) finding(result Result, what, protocol string, ports func(link)
 		hosts = []string{"CLUSTER-NETWORK"}
 	}
 	program := "iptables"
-	if strings.HasPrefix(b.Addr, "[") {
+	if strings.HasPrefix(own, "[") {
 		program = "ip6tables"
 	}
 	f.Command = command(program+" -I "+chain+" %s -p %s -m multiport --dports %s -j ACCEPT",
@@ -217,21 +219,43 @@ func dataPorts(l link) (ports []string) {
 	return ports
 }
 
+// blameWays is blame for links without a direct way. Those that a relay makes up for are blamed apart from the others.
+func (e *evidence) blameWays(broken func(link) bool) []blockage {
+	return slices.Concat(
+		e.blame(func(l link) bool { return broken(l) && !l.works() }),
+		e.blame(func(l link) bool { return broken(l) && l.works() && !l.throughDoor() }))
+}
+
+// withoutDirectWay describes one of blameWays. cause is a sentence.
+func (b blockage) withoutDirectWay(cause string) Finding {
+	f := b.finding(Warn, "There is no direct way", "tcp", gossipPorts)
+	f.Why = cause + " " + b.detour()
+	if !b.isRelayed() {
+		f = b.finding(Fail, "No new connection can be made", "tcp", gossipPorts)
+		f.Why = cause + " No relay was found either: that takes a third member of this release that reaches both, and --relay on."
+		if !slices.ContainsFunc(b.links(), func(l link) bool { return !l.isInUse() }) {
+			f.Result = Warn
+			f.Why += " Connections that are open still work."
+		}
+	}
+	if l := b.links()[0]; l.Error != "" {
+		f.Why += " The error: " + text(l.Error) + "."
+		f.adviseOn(l.Error)
+	}
+	return f
+}
+
 func cutLinks(e *evidence) (found []Finding) {
-	for _, b := range e.blame(link.cut) {
-		f := b.finding(Fail, "All traffic is", "tcp", gossipPorts)
-		f.Why = "No port answers. Other nodes can relay gossip, sends and requests, but no pushes."
-		f.Do = "Check routes and firewalls, and that " + name(b.Addr) + " is the right address to --advertise. On " + name(f.Peers[0]) + ":"
-		f.Command = command("traceroute %s", hostOf(b.Addr))
-		found = append(found, f)
+	for _, b := range e.blameWays(link.cut) {
+		found = append(found, b.withoutDirectWay("The gossip port does not answer: a firewall drops the traffic, or a route is missing."))
 	}
 	return found
 }
 
 func closedDataPorts(e *evidence) (found []Finding) {
 	for _, b := range e.blame(func(l link) bool { return l.dataClosed() && !l.cut() }) {
-		f := b.finding(Fail, "Data ports are", "tcp", dataPorts)
-		f.Why = "Gossip gets through, so the nodes are listed as alive. Their messages need a third node as a relay. " +
+		f := b.finding(Fail, "Data ports are blocked", "tcp", dataPorts)
+		f.Why = "Gossip gets through, so the nodes are listed as alive. Messages to those ports fail. " +
 			"Only an earlier release needs these ports. They change with each restart unless --rep-port and --pull-port fix them."
 		found = append(found, f)
 	}
@@ -239,11 +263,11 @@ func closedDataPorts(e *evidence) (found []Finding) {
 }
 
 func closedUDP(e *evidence) (found []Finding) {
-	for _, b := range e.blame(func(l link) bool { return l.UDP.Closed() && !l.cut() }) {
-		f := b.finding(Warn, "UDP is", "udp", gossipPorts)
+	for _, b := range e.blame(func(l link) bool { return l.lacksUDP() && !l.cut() }) {
+		f := b.finding(Warn, "UDP is lost", "udp", gossipPorts)
 		f.Why = "TCP connects, but UDP probes or their answers are lost. Messages are not affected. Changes and best-effort broadcasts " +
 			"arrive seconds late, and each probe costs a TCP connection."
-		if b.Report == nil && b.version() == "" {
+		if b.Report == nil && b.version() == "" && !slices.ContainsFunc(b.in, link.works) {
 			f.Result = Fail
 			f.Why = "TCP connects, but UDP probes or their answers are lost. The node has not reported either, so its process may be suspended."
 		}
@@ -253,12 +277,11 @@ func closedUDP(e *evidence) (found []Finding) {
 }
 
 func closedGossipPorts(e *evidence) (found []Finding) {
-	for _, b := range e.blame(func(l link) bool { return l.Gossip.Closed() && !l.cut() }) {
-		f := b.finding(Warn, "Gossip by TCP is", "tcp", gossipPorts)
+	for _, b := range e.blameWays(func(l link) bool { return l.Gossip.Closed() && !l.cut() }) {
+		f := b.finding(Warn, "Gossip by TCP is lost", "tcp", gossipPorts)
 		f.Why = "Joins and repairs of the member list need TCP on the gossip port."
 		if slices.ContainsFunc(b.links(), link.onePort) {
-			f = b.finding(Fail, "TCP is", "tcp", gossipPorts)
-			f.Why = "UDP gets through, so the nodes are listed as alive. But all messages go to the gossip port by TCP, and need a third node as a relay now."
+			f = b.withoutDirectWay("UDP gets through, and TCP to the gossip port does not.")
 		}
 		found = append(found, f)
 	}
@@ -268,7 +291,9 @@ func closedGossipPorts(e *evidence) (found []Finding) {
 // missingReports finds the failed queries that no closed port explains.
 func missingReports(e *evidence) (found []Finding) {
 	for _, n := range e.nodes {
-		blocked := slices.ContainsFunc(n.seen, func(l link) bool { return l.Rep.Closed() || l.cut() || l.onePort() && l.Gossip.Closed() })
+		blocked := slices.ContainsFunc(n.seen, func(l link) bool {
+			return l.Rep.Closed() || !l.works() && (l.cut() || l.unproven() || l.onePort() && l.Gossip.Closed())
+		})
 		noMailbox := errors.Is(n.err, cluster.ErrNoService) || errors.Is(n.err, unicast.ErrClosing)
 		if n.err == nil || errors.Is(n.err, status.ErrUnsupported) || noMailbox || blocked || e.explained[n.Name] || e.explained[e.self] {
 			continue
@@ -288,7 +313,8 @@ func silentSeeds(e *evidence) (found []Finding) {
 		for _, s := range n.Seeds {
 			// A seed that is a live member now is retried within a minute, or has a finding about its ports.
 			member := slices.ContainsFunc(e.byAddr[s.Addr], func(m *node) bool { return m.Addr == s.Addr && m.alive() })
-			if s.Cause == "" && !member && !e.explainedAt(s.Addr) {
+			homeless := n.reportsLeaf() && len(n.Reach.Homes) == 0
+			if s.Cause == "" && !member && !homeless && !e.explainedAt(s.Addr) {
 				seeds[s.Addr] = dispute{by: append(seeds[s.Addr].by, n.Name), reason: s.Error}
 			}
 		}
@@ -299,6 +325,7 @@ func silentSeeds(e *evidence) (found []Finding) {
 			Why: "The last attempt: " + text(d.reason) + ". A node whose seeds are all silent stays alone after a restart.",
 			Do:  "Start a node there, or correct --join and --retry-join. To try it again now, on " + name(d.by[0]) + ":", Command: command("parley join %s", addr),
 		}
+		f.adviseOn(d.reason)
 		if len(e.nodes) == 1 {
 			f.Result = Fail
 		}

@@ -41,7 +41,7 @@ func smallMTUs(e *evidence) (found []Finding) {
 		}
 		found = append(found, f)
 	}
-	return found
+	return append(found, stalledLeaves(e)...)
 }
 
 const (

@@ -121,16 +121,16 @@ var faults = []struct {
 		s.alter(2, func(r *status.Report) { r.Links[1].Rep, r.Links[1].Pull = status.Silent, status.Refused })
 	}, `FAIL data_port .* from node2 to node4 .* INPUT -s 127.1.0.2 -p tcp .* 7947,7948`},
 	{"TCP, one way", 0, firewall(func(from, to int, port string) bool { return from == 2 && to == 4 && port == "gossip" }),
-		`FAIL gossip_tcp .* from node2 to node4 .* INPUT -s 127.1.0.2 -p tcp .* 7946`},
+		`WARN gossip_tcp There is no direct way from node2 to node4 .* INPUT -s 127.1.0.2 -p tcp .* 7946`},
 	{"TCP, both ways", 0, firewall(func(from, to int, port string) bool { return from*to == 3 && port == "gossip" }),
-		`FAIL gossip_tcp .* between node1 and node3 `},
+		`WARN gossip_tcp .* between node1 and node3 `},
 	{"TCP, from all", 0, firewall(func(_, to int, port string) bool { return to == 4 && port == "gossip" }),
 		`FAIL gossip_tcp .* from node1, node2, node3 and node5 to node4 .* INPUT`},
 	{"TCP, to all", 0, firewall(func(from, _ int, port string) bool { return from == 1 && port == "gossip" }),
 		`FAIL gossip_tcp .* from node1 to node2, node3, node4 and node5 .* OUTPUT`},
 	{"UDP", 0, firewall(func(_, to int, port string) bool { return to == 4 && port == "udp" }),
 		`WARN gossip_udp .* between node4 and node1, node2, node3 and node5 .* seconds late.* -p udp .* 7946`},
-	{"one link", 0, firewall(func(from, to int, _ string) bool { return from*to == 10 }), `FAIL cut_off .* between node2 and node5 `},
+	{"one link", 0, firewall(func(from, to int, _ string) bool { return from*to == 10 }), `WARN cut_off .* between node2 and node5 .* All messages arrive, through node`},
 	{"small MTU", 0, func(s *site) { s.up(5, s.secured); s.narrow.Store(4) },
 		`WARN mtu Packets over 1280 bytes are lost between node4 and node1, node2, node3 and node5 .* --mtu 1280`},
 	{"small MTU, and TCP stalls", 0, func(s *site) { s.up(5); s.narrow.Store(4); s.mute(4) },
@@ -147,14 +147,22 @@ var faults = []struct {
 	}, `FAIL node_failed node3 has failed`},
 	{"leaf", 0, withLeaf, `NOTE leaf node3 is a leaf: a firewall blocks its port .* through node[12] and node[12].* iptables -I INPUT -p tcp --dport 7946`},
 	{"leaf, from inside", 3, withLeaf, `NOTE leaf node3 is a leaf: a firewall`},
-	{"failed leaf", 0, func(s *site) { withLeaf(s); s.cut(3) }, `FAIL node_failed node3 has failed . No home hears`},
-	{"failed leaf, seen by a temporary node", 4, func(s *site) {
+	{"absent leaf", 0, func(s *site) { withLeaf(s); s.cut(3) }, `NOTE leaf_away node3 is away . No home hears`},
+	{"absent leaf, seen by a temporary node", 4, func(s *site) {
 		withLeaf(s)
 		s.kill(3)
 		time.Sleep(time.Minute)
 		s.start(4, s.secured, on(4, func(c *parley.Config) { c.Cluster.Observer = true }))
-	}, `FAIL node_failed node3 has failed . No home hears`},
-	{"leaf without a home", 3, func(s *site) { withLeaf(s); s.cut(3) }, `FAIL leaf_homes The leaf node3 has no home`},
+	}, `NOTE leaf_away node3 is away . No home hears`},
+	{"leaf without a home", 3, func(s *site) { withLeaf(s); s.cut(3) }, `FAIL leaf_homes The leaf node3 has no home .* The last attempt, at node[12]: no answer`},
+	{"leaf behind a captive portal", 3, leafBehindPortal, `FAIL leaf_homes .* a captive portal .* Log in`},
+	{"leaf that expires asleep", 0, leafExpiresAsleep, `FAIL certificate_refused The certificate of node3 .* expired`},
+	{"leaf with a small MTU", 0, narrowLeaf, `FAIL mtu Large packets .* between node3 and node1 .* mtu 1280`},
+	{"leaf with a small MTU, from inside", 3, narrowLeaf, `FAIL mtu Large packets .* between node3 and node1 and node2 `},
+	{"web server at a member's address", 0, func(s *site) { s.up(3, s.secured); s.tamper(2, 3, asPortal) },
+		`WARN handshake .* node2 connects to 127.1.0.3:7946.* web server .* through node1`},
+	{"PROXY protocol", 0, balancerWithProxyProtocol, `WARN proxy_protocol A load balancer at 127.1.0.3 `},
+	{"PROXY protocol, from outside", 3, balancerWithProxyProtocol, `FAIL seed .* Turn the PROXY protocol off`},
 	{"earlier release beside a leaf", 0, func(s *site) { withLeaf(s); s.earlier = "node2" },
 		`FAIL leaf_upgrade node2 runs an earlier release, which does not know leaves .* node3`},
 	{"member behind a firewall", 0, withHiddenMember,
@@ -436,7 +444,7 @@ func TestReachAndFocus(t *testing.T) {
 		s.up(5)
 		s.drop(func(from, to int, port string) bool { return from == 1 && to == 5 && port == "gossip" })
 		v := s.examine(1, Query{Node: "node5"})
-		const want = "&{[[node1] [node2 node3 node4] [node5]] [[unknown direct no_data] [direct direct direct] [direct direct unknown]]}"
+		const want = "&{[[node1] [node2 node3 node4] [node5]] [[unknown direct relayed] [direct direct direct] [direct direct unknown]]}"
 		if fmt.Sprint(v.Reach) != want || len(v.Findings) != 1 || v.Members[4].Via == "" {
 			s.Errorf("%v %+v\n%s", v.Reach, v.Members[4], rows(v))
 		}

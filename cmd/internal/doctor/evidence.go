@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -18,6 +19,8 @@ type evidence struct {
 	focus  string  // the node that was asked about, if any
 	nodes  []*node // sorted by name
 	events []status.Event
+
+	whyHomeless error // of the examining node
 
 	// Set by index.
 	byName map[string]*node
@@ -34,6 +37,8 @@ type node struct {
 	cluster.Member
 	result
 	self bool
+	away bool // a leaf that is absent for no other known cause; set by awayLeaves
+	way  display.Way
 	trip cluster.RoundTrip
 	seen []link // the links that lead to it
 }

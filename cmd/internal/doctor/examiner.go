@@ -9,6 +9,9 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/middlebox"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/status"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -41,6 +44,9 @@ const (
 
 	// blindTime is added where the round trip is unknown: for a leaf, and at a node that has measured none.
 	blindTime = 8 * time.Second
+
+	// callBackTime is for the connection to a leaf whose query has failed.
+	callBackTime = 2 * time.Second
 
 	// maxDialBacks is how many leaves are asked for a dial-back, which takes seconds each and keeps members busy.
 	maxDialBacks = 32
@@ -85,6 +91,7 @@ type result struct {
 	via  string
 	ping time.Duration // over the connection of the query
 
+	stalled bool // the node is a leaf that has not answered: it connects, and its handshake does not end
 	skipped bool // the node was not asked
 }
 
@@ -133,9 +140,11 @@ func (x *Examiner) collect(ctx context.Context, q Query) *evidence {
 	e := &evidence{now: time.Now(), self: x.node.Name(), focus: q.Node, events: x.node.Status.Events()}
 	members, trips := x.node.Cluster.Members(), x.node.Cluster.RoundTrips()
 	selfIsLeaf := x.node.Cluster.Reach().Leaf
+	router := x.node.Cluster.Router()
+	e.whyHomeless = underlay.InspectorOf(router).WhyHomeless()
 	x.mu.Lock()
 	for _, m := range members {
-		n := &node{Member: m, trip: trips[m.Name], self: m.Instance == x.node.Cluster.Instance()}
+		n := &node{Member: m, way: display.WayTo(router, m.Name), trip: trips[m.Name], self: m.Instance == x.node.Cluster.Instance()}
 		if known := x.entries[m.Name]; known != nil && known.instance == m.Instance && n.alive() && (q.Live || !known.ended.Before(begun)) {
 			n.result = known.result
 		}
@@ -205,6 +214,7 @@ func (x *Examiner) renew(q Query) (waits []chan struct{}) {
 			query := status.Query{Fresh: !live, DialBack: chosen || !m.Leaf || !manyLeaves}
 			x.wg.Go(func() {
 				r := x.ask(m.Name, query, chosen && m.Leaf)
+				r.stalled = r.err != nil && m.Leaf && x.stalls(m.Name)
 				x.mu.Lock()
 				defer x.mu.Unlock()
 				close(e.done)
@@ -257,6 +267,17 @@ func (x *Examiner) ask(name string, q status.Query, patient bool) result {
 		r = x.askWithin(longer, name, q)
 	}
 	return r
+}
+
+// stalls reports whether a live leaf connects, and then does not finish its handshake.
+func (x *Examiner) stalls(leaf string) bool {
+	if m, _ := x.node.Cluster.Member(leaf); m.Status != cluster.Alive || leaf == x.node.Name() {
+		return false
+	}
+	x.slots <- struct{}{}
+	defer func() { <-x.slots }()
+	check := underlay.InspectorOf(x.node.Cluster.Router()).CheckWay(x.ctx, leaf, callBackTime)
+	return errors.As(check.ProofErr, new(*middlebox.StallError))
 }
 
 // askTime returns the time that a query to a node gets.

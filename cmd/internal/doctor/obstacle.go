@@ -3,7 +3,9 @@ package doctor
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 
+	"github.com/parley-mesh/parley/internal/proxy"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -19,8 +21,15 @@ type obstacle struct {
 func obstacleOf(n *node) obstacle {
 	r, back := n.Reach, n.Reach.DialBack
 	switch {
+	case r.Forced && r.Reason == proxy.LeafReason:
+		return obstacle{": it dials through a proxy", "It was started with --proxy.", "let it and the members dial each other, and restart it with:", "parley agent --proxy="}
 	case r.Forced:
 		return obstacle{" by choice", "It was started with --leaf.", "restart it with:", "parley agent --leaf=auto"}
+	case isSeenAsItsDoor(n):
+		return obstacle{
+			": it comes through a tunnel or load balancer", "Members see only the address of that, so they cannot dial it back.",
+			"give it a network in common with the members, and one of their own addresses as its seed:", "parley agent --retry-join HOST:PORT",
+		}
 	case r.Bound.Addr().IsLoopback() && (back == nil || !back.SeenAs.IsLoopback()):
 		return onLoopback(r)
 	case back == nil:
@@ -45,6 +54,22 @@ func obstacleOf(n *node) obstacle {
 	return o
 }
 
+// isSeenAsItsDoor reports whether n dials members at another's address, which also hides its own from them.
+func isSeenAsItsDoor(n *node) bool {
+	back := n.Reach.DialBack
+	if back == nil || back.Reached {
+		return false
+	}
+	return slices.ContainsFunc(n.Links, func(l status.Link) bool {
+		at, err := netip.ParseAddrPort(l.At)
+		if err != nil || !slices.Contains(back.By, l.Peer) {
+			return false
+		}
+		seenInside := back.Translated && back.SeenAs.IsPrivate() && !isInner(l.At)
+		return at.Addr().IsLoopback() || at.Addr() == back.SeenAs || back.SeenAs.IsLoopback() || seenInside
+	})
+}
+
 // onLoopback is for a node that listens only on its own machine, as an agent without --bind does.
 func onLoopback(r *status.Reach) obstacle {
 	o := obstacle{
@@ -53,8 +78,7 @@ func onLoopback(r *status.Reach) obstacle {
 	}
 	if back := r.DialBack; back != nil && back.Translated {
 		o.why += " It is also behind NAT: its connections come from " + name(back.SeenAs.String()) + "."
-		o.do = "publish its port 7946 there, TCP and UDP, and restart it with the published number as PORT:"
-		o.command += " --advertise " + hostWord(back.SeenAs) + ":PORT"
+		o.do = "publish its port 7946 there under the same number, TCP and UDP, and restart it with:"
 	}
 	return o
 }
@@ -68,6 +92,9 @@ func wrongAddress(r *status.Reach) obstacle {
 		do: "restart it with:", command: "parley agent --advertise " + addressWord(right),
 	}
 	switch {
+	case back.Translated && !r.Foreign && r.Addr.Port() == r.Bound.Port():
+		o.kind = ": it has not taken up its published port yet"
+		o.do = "wait up to ten minutes for its next check. If it has --advertise, drop that or restart it with:"
 	case back.Translated:
 		o.kind = ": it does not advertise its published port"
 	case r.Foreign:
@@ -86,7 +113,7 @@ func behindNAT(r *status.Reach) obstacle {
 	router := r.DialBack.SeenAs
 	o := obstacle{
 		kind: ": it is behind NAT", why: "Its connections come from " + name(router.String()) + ", which none of its interfaces has.",
-		do:      fmt.Sprintf("publish its port %d there, TCP and UDP. If that is done, under any number, restart it with that number as PORT:", r.Bound.Port()),
+		do:      fmt.Sprintf("publish its port %d there, TCP and UDP; it notices within ten minutes. Only if the outer number differs, restart it with that as PORT:", r.Bound.Port()),
 		command: "parley agent --advertise " + hostWord(router) + ":PORT",
 	}
 	if r.Addr.Addr() == router {

@@ -25,7 +25,7 @@ func TestObstacles(t *testing.T) {
 		"NAT of IPv6": {reach("[::]:7946", "[fd00::2]:7946", seen("2001:db8::1%$(id)", true)),
 			"behind NAT", "parley agent --advertise '[2001:db8::1]':PORT"},
 		"loopback behind NAT": {reach("127.0.0.1:7946", "127.0.0.1:7946", seen("203.0.113.9", true)),
-			"loopback", "parley agent --bind 0.0.0.0:7946 --advertise 203.0.113.9:PORT"},
+			"loopback", "parley agent --bind 0.0.0.0:7946"},
 		"firewall of IPv6": {reach("[::]:7000", "[fd00::2]:7000", seen("fd00::2", false)),
 			"firewall", "ip6tables -I INPUT -p tcp --dport 7000 -j ACCEPT && ip6tables -I INPUT -p udp --dport 7000 -j ACCEPT"},
 		"open again":   {reach("0.0.0.0:7946", "10.1.0.2:7946", status.DialBack{Reached: true}), "dialed again", "parley agent --leaf=false"},

@@ -67,6 +67,8 @@ func story(t *testing.T) map[string]View {
 	simulate(t, func(s *site) {
 		withLeaf(s)
 		views["leaf"] = s.examine(1, Query{})
+		s.cut(3)
+		views["away"] = s.examine(1, Query{})
 	})
 	e := &evidence{now: time.Now(), self: "node0"}
 	for i := range 600 {
@@ -105,7 +107,7 @@ func TestPageInChromium(t *testing.T) {
 
 	becomes("died", "node4 has failed")
 	b.Shows("#todo", "parley members --forget --name node4")
-	b.Shows("#reach", "data port closed")
+	b.Shows("#reach", "by relay")
 	b.Shows("#waits", "the receiver is away")
 	b.Shows("#limits", "outbox bytes")
 	if focus := b.Eval("document.activeElement.id"); focus != "pic" {
@@ -129,6 +131,9 @@ func TestPageInChromium(t *testing.T) {
 	becomes("leaf", "All 3 nodes are well")
 	b.Shows("#list", "leaf at node")
 	b.Shows("#todo", "node3 is a leaf")
+	b.Shows("#list", "call-back")
+	becomes("away", "All 2 nodes are well")
+	b.Shows("#keys", "1 away")
 	becomes("large", "node77 has failed")
 	b.Shows("#list", "Show all 600")
 

@@ -15,17 +15,19 @@ type Reach struct {
 }
 
 // linkStates are the values of a cell, from the least to the most severe.
-var linkStates = []string{"unknown", "direct", "no_tcp", "no_udp", "no_data", "none"}
+var linkStates = []string{"unknown", "direct", "no_tcp", "no_udp", "relayed", "no_data", "none"}
 
 const maxGroups = 8 // the last one takes all further nodes
 
 func (l link) state() string {
 	switch {
+	case l.Via != "" && l.to.alive():
+		return "relayed"
 	case l.cut(), !l.Failed.IsZero(), !l.to.alive():
 		return "none"
-	case l.dataClosed(), l.onePort() && l.Gossip.Closed():
+	case l.dataClosed(), l.onePort() && l.Gossip.Closed(), l.unproven():
 		return "no_data"
-	case l.UDP.Closed():
+	case l.lacksUDP():
 		return "no_udp"
 	case l.Gossip.Closed():
 		return "no_tcp"
@@ -35,9 +37,10 @@ func (l link) state() string {
 
 func (e *evidence) reach() *Reach {
 	broken, troubled := make(map[*node][]string), false
-	for _, l := range e.links {
+	links := slices.DeleteFunc(slices.Clone(e.links), func(l link) bool { return l.to.Leaf }) // they only say that it is absent
+	for _, l := range links {
 		state := l.state()
-		troubled = troubled || state != "direct"
+		troubled = troubled || state != "direct" && !l.throughDoor()
 		if state != "direct" && l.to.alive() { // failed nodes are one group, whichever nodes checked them
 			broken[l.from] = append(broken[l.from], state+">"+l.to.Name)
 			broken[l.to] = append(broken[l.to], state+"<"+l.from.Name)
@@ -48,7 +51,7 @@ func (e *evidence) reach() *Reach {
 	}
 	r, groups, groupOf := new(Reach), make(map[string]int), make(map[*node]int)
 	for _, n := range e.nodes {
-		if n.Status == cluster.Left {
+		if n.Status == cluster.Left || n.Leaf && !n.alive() {
 			continue
 		}
 		key := string(n.Status) + strings.Join(distinct(broken[n]), " ")
@@ -64,7 +67,7 @@ func (e *evidence) reach() *Reach {
 	for range r.Groups {
 		r.Cells = append(r.Cells, slices.Repeat(linkStates[:1], len(r.Groups)))
 	}
-	for _, l := range e.links {
+	for _, l := range links {
 		if cell := &r.Cells[groupOf[l.from]][groupOf[l.to]]; slices.Index(linkStates, l.state()) > slices.Index(linkStates, *cell) {
 			*cell = l.state()
 		}

@@ -31,6 +31,7 @@ type site struct {
 	nodes     map[int]*parley.Node
 	hosts     map[int]host
 	firewall  atomic.Pointer[rule]
+	middlebox atomic.Pointer[tampering]
 	narrow    atomic.Int32 // the host to and from which UDP packets over tunnelMTU are dropped
 	earlier   string       // a node that the doctor takes for one of an earlier release
 	authority *identity.Authority
@@ -59,7 +60,11 @@ func (h host) DialContext(ctx context.Context, addr string) (net.Conn, error) {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
-	return h.Process.DialContext(ctx, addr)
+	conn, err := h.Process.DialContext(ctx, addr)
+	if tamper := h.site.middlebox.Load(); tamper != nil && err == nil {
+		conn = (*tamper)(h.id, int(to.Addr().As4()[3]), conn)
+	}
+	return conn, err
 }
 
 func (h host) ListenPacket(addr netip.AddrPort) (underlay.PacketConn, error) {

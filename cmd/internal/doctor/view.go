@@ -52,7 +52,9 @@ type Member struct {
 	Tags    map[string]string `json:"tags,omitempty"`
 	Self    bool              `json:"self,omitempty"`
 	Leaf    bool              `json:"leaf,omitempty"`
-	Homes   []string          `json:"homes,omitempty"`   // of a leaf
+	Homes   []string          `json:"homes,omitempty"` // of a leaf
+	Away    bool              `json:"away,omitempty"`  // a leaf whose Status is failed, which is no fault
+	Way     display.Way       `json:"way,omitzero"`
 	Finding string            `json:"finding,omitempty"` // the code of the worst finding that the node is the subject of
 	Result  Result            `json:"result,omitempty"`  // of that finding
 
@@ -65,6 +67,16 @@ type Member struct {
 	Rates   *status.Rates `json:"rates,omitempty"`
 	Waiting uint64        `json:"waiting,omitempty"` // messages in its outbox
 	Fullest status.Limit  `json:"fullest,omitzero"`  // the limit that it is closest to
+}
+
+const away cluster.Status = "away"
+
+// State returns the status for people, to whom a sleeping leaf has not failed.
+func (m Member) State() cluster.Status {
+	if m.Away {
+		return away
+	}
+	return m.Status
 }
 
 // Event is a line of the history.
@@ -88,7 +100,7 @@ func (e *evidence) view(q Query) View {
 		m := e.member(n)
 		m.Finding, m.Result = worst[n.Name].Code, worst[n.Name].Result
 		v.Members = append(v.Members, m)
-		states[n.Status]++
+		states[m.State()]++
 		switch {
 		case n.Report != nil:
 			reported++
@@ -108,7 +120,7 @@ func (e *evidence) view(q Query) View {
 		}
 	}
 	v.Summary = display.Count(states[cluster.Alive], "node") + " alive"
-	for _, state := range []cluster.Status{cluster.Failed, cluster.Left} {
+	for _, state := range []cluster.Status{away, cluster.Failed, cluster.Left} {
 		if states[state] > 0 {
 			v.Summary += fmt.Sprintf(", %d %s", states[state], state)
 		}
@@ -141,7 +153,7 @@ func (e *evidence) view(q Query) View {
 func (e *evidence) member(n *node) Member {
 	m := Member{
 		Name: n.Name, Addr: n.Addr, Status: n.Status, Since: n.Since, Tags: n.Tags, Self: n.self, Via: n.via, Version: n.version(),
-		Leaf: n.Leaf, Homes: n.homes(),
+		Leaf: n.Leaf, Homes: n.homes(), Away: n.away, Way: n.way,
 		RTT: float64(n.trip.Last.Microseconds()) / 1000, Median: float64(n.trip.Median.Microseconds()) / 1000,
 	}
 	if n.Report == nil {
@@ -171,6 +183,9 @@ const maxHistory = 10
 func (e *evidence) history() (all []Event) {
 	for _, event := range e.events {
 		text := fmt.Sprintf("%s %s.", name(event.Node), event.Type)
+		if n := e.byName[event.Node]; n != nil && n.Leaf && event.Type == cluster.EventFailed {
+			text = name(event.Node) + " went away."
+		}
 		if event.Type == cluster.EventConflict {
 			text = "The node at " + name(event.Addr) + " had this node's name."
 		}

@@ -163,7 +163,7 @@ func TestDoctorOnLongLink(t *testing.T) {
 			hosts[2].delay(t, roundTrip)
 			var agents []*agent
 			for i, h := range hosts {
-				flags := []string{"--bind", "0.0.0.0:7946", "--profile", "lan", "--retry-join", hosts[0].IP}
+				flags := []string{"--bind", h.IP + ":7946", "--profile", "lan", "--retry-join", hosts[0].IP} // IPv6 has no delay
 				agents = append(agents, h.start(t, fmt.Sprint("node", i+1), flags...))
 			}
 			for _, a := range agents {
@@ -317,7 +317,7 @@ func TestDoctorOnNAT(t *testing.T) {
 		t.Errorf("the banner of a leaf invites others:\n%s", e.Err())
 	}
 	const homes = `(hub,hub2|hub2,hub)`
-	wantOutput(t, hub.Parley("members"), `^edge +leaf@`+homes+` +alive`)
+	wantOutput(t, hub.Parley("members"), `^edge +leaf@`+homes+` +alive .* call-back$`)
 	wantOutput(t, hub.Parley("members", "--json", "--name", "edge"), `"leaf":true,"homes":\["hub2?","hub2?"\]`)
 	wantOutput(t, hub.Parley("top", "--count", "1"), `^edge +leaf@`+homes+` +\d`)
 	wantOutput(t, hub.Parley("info"), `^leaves +1 `)
@@ -347,7 +347,6 @@ func TestDoctorOnPublishedPort(t *testing.T) {
 		flags []string
 		want  string
 	}{
-		"not advertised": {7946, nil, `it does not advertise its published port .* --advertise 10.77.11.2:7946$`},
 		"another number": {17946, []string{"--advertise", publicIP}, `its port is not published under the advertised number .* --advertise 10.77.11.2:PORT$`},
 		"wrong number":   {7946, []string{"--advertise", publicIP + ":17946"}, `it does not advertise its published port .* --advertise 10.77.11.2:7946$`},
 	} {
@@ -363,6 +362,18 @@ func TestDoctorOnPublishedPort(t *testing.T) {
 			e.mend(found.withPort(fmt.Sprint(c.outer)), hub)
 		})
 	}
+}
+
+func TestDoctorOnPortPublishedUnderItsOwnNumber(t *testing.T) {
+	t.Parallel()
+	w := newInternet(t, 4)
+	container, nat := w.behindNAT("edge")
+	nat.publish("tcp", 7946, container, 7946)
+	nat.publish("udp", 7946, container, 7946)
+	hub, _ := w.hubs()
+	e := startEdge(container)
+	diagnoses(t, hub.Agent)
+	diagnoses(t, e.Agent)
 }
 
 // closeFirewall lets only answers reach the station.
@@ -447,7 +458,9 @@ func TestDoctorOnHomes(t *testing.T) {
 
 	w.router.iptables("-A FORWARD -i to-edge -j DROP")
 	hub.WaitStatus("failed", "edge")
-	diagnoses(t, hub.Agent, `FAIL node_failed \[edge\] edge has failed \| No home hears`)
+	diagnoses(t, hub.Agent, `NOTE leaf_away \[edge\] edge is away \| No home hears`)
+	wantOutput(t, hub.Parley("members"), `^edge .* failed .* away$`)
+	wantOutput(t, hub.Parley("info"), `0 failed, 1 away$`)
 	diagnoses(t, e.Agent, `FAIL leaf_homes \[edge\] The leaf edge has no home \| No member answers`)
 	w.router.iptables("-F FORWARD")
 	hub.WaitStatus("alive", "edge")

@@ -74,18 +74,27 @@ export const kinds = {
   relay: {label: 'by relay', path: 'M6 0l6 6-6 6-6-6zM6 3.4 3.4 6 6 8.6 8.6 6z'},
   slow: {label: 'slow', path: 'M1 .5h10L7 6l4 5.5H1L5 6z'},
   well: {label: 'well', path: 'M6 1a5 5 0 1 0 .01 0z'},
+  away: {label: 'away', path: 'M5 .6A5.5 5.5 0 1 0 11.4 7 4.6 4.6 0 0 1 5 .6z'},
   left: {label: 'left', path: 'M6 .5a5.5 5.5 0 1 0 .01 0zM6 2.3a3.7 3.7 0 1 1-.01 0z'},
   lost: {label: 'not known', path: 'M1 5h10v2H1z'},
 };
 
 // kindOf classifies a member. Slow is measured against the member's own median, so a distant one is not slow.
 export function kindOf(m) {
+  if (m.away) return 'away';
   if (m.status !== 'alive') return m.status;
   return m.result ?? (m.via ? 'relay' : m.rtt_ms > 20 && m.rtt_ms > 3 * m.rtt_median_ms ? 'slow' : 'well');
 }
 
 export const isLeaf = m => m.leaf && m.status === 'alive';
 export const homesOf = m => m.homes?.length ? m.homes.map((home, i) => [i > 0 && ', ', name(home)]) : 'no home';
+
+// wayOf says how this node's latest connection to a member was made. The usual address goes without saying.
+export function wayOf({way, addr, leaf}) {
+  if (!way) return '–';
+  if (way.via) return `via ${clean(way.via)}`;
+  return clean(way.kind === 'direct' && (leaf || way.addr !== addr) ? `direct, ${way.addr}` : way.kind);
+}
 
 const urgency = Object.keys(kinds);
 export const byUrgency = (a, b) => urgency.indexOf(kindOf(a)) - urgency.indexOf(kindOf(b));

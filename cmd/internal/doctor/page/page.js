@@ -1,6 +1,6 @@
 // The page draws the View in status.json: the verdict, then what to do, then the evidence.
 
-import {$, ago, byUrgency, bytes, clean, clock, count, homesOf, html, isLeaf, kindOf, kinds, mark, millis, name, number, put, sentence, setNow, svg, words} from './dom.js';
+import {$, ago, byUrgency, bytes, clean, clock, count, homesOf, html, isLeaf, kindOf, kinds, mark, millis, name, number, put, sentence, setNow, svg, wayOf, words} from './dom.js';
 import {drawPicture} from './picture.js';
 
 const interval = 2000, timeout = 8000, shortList = 12;
@@ -79,7 +79,7 @@ function drawNodes() {
   const search = $('find').value.toLowerCase();
   $('find').hidden = view.members.length <= shortList && !search;
   const found = view.members.filter(m => (!only || kindOf(m) === only) && [m.name, m.version, tagsOf(m), m.leaf ? 'leaf' : ''].join(' ').toLowerCase().includes(search)).sort(byUrgency);
-  const columns = {Name: 'n', 'Round trip': 'r', State: 's', Version: 'wide', Tags: 'wide n'};
+  const columns = {Name: 'n', 'Round trip': 'r', State: 's', Way: 'wide s', Version: 'wide', Tags: 'wide'};
   put('list',
     html('table', {}, html('tr', {}, Object.entries(columns).map(([title, className]) => html('th', {class: className, scope: 'col'}, title))),
       (showAll ? found : found.slice(0, shortList)).map(nodeRow)),
@@ -92,19 +92,20 @@ const tagsOf = m => clean(Object.entries(m.tags ?? {}).map(tag => tag.join('='))
 
 function nodeRow(m) {
   const kind = kindOf(m), version = clean(m.version ?? '–');
-  const state = kind === m.result ? words(m.finding) : kind === 'relay' ? ['via ', name(m.via)] :
-    kind === 'slow' ? `last ${millis(m.rtt_ms)}` : isLeaf(m) ? ['leaf at ', homesOf(m)] : `${m.status} ${ago(m.since)}`;
+  const state = kind === m.result ? words(m.finding) :
+    kind === 'slow' ? `last ${millis(m.rtt_ms)}` : isLeaf(m) ? ['leaf at ', homesOf(m)] : `${m.away ? 'away' : m.status} ${ago(m.since)}`;
   return html('tr', {},
     html('td', {}, mark(kind), ' ', name(m.name)),
     html('td', {class: 'r'}, m.self ? 'this node' : m.rtt_median_ms ? millis(m.rtt_median_ms) : '–'),
     html('td', {}, state),
+    html('td', {class: 'wide way'}, wayOf(m)),
     html('td', {class: 'wide', title: version}, version.replace(/^v.*\d{14}-(\w{7})\w{5}/, '$1')), // of an untagged build, the commit
     html('td', {class: 'wide dim', title: tagsOf(m)}, tagsOf(m)));
 }
 
 const linkStates = {
   direct: ['well', 'reach'], unknown: ['lost', 'not known'], none: ['failed', 'no contact'],
-  no_data: ['FAIL', 'data port closed'], no_udp: ['WARN', 'no UDP'], no_tcp: ['WARN', 'no gossip by TCP'],
+  relayed: ['relay', 'by relay'], no_data: ['FAIL', 'data port closed'], no_udp: ['WARN', 'no UDP'], no_tcp: ['WARN', 'no gossip by TCP'],
 };
 
 function drawReach() {

@@ -1,7 +1,7 @@
 // The picture. Each node stands at its median round trip on a logarithmic axis, and nodes without
 // one stand apart on the right. Flags name all nodes of a small cluster, and the unwell ones of a large one.
 
-import {$, ago, byUrgency, clip, homesOf, isLeaf, kindOf, millis, name, put, shape, svg, words} from './dom.js';
+import {$, ago, byUrgency, clip, homesOf, isLeaf, kindOf, millis, name, put, shape, svg, wayOf, words} from './dom.js';
 
 const smallCluster = 24, laneHeight = 19, letterWidth = 7.3, nameWidth = 118, maxStack = 190;
 
@@ -96,10 +96,10 @@ function placeFlags(small, tally, width) {
 }
 
 function describe(m) {
-  const state = m.self ? 'is this node' : m.status !== 'alive' ? `${m.status} ${ago(m.since)} ago` :
+  const state = m.self ? 'is this node' : m.status !== 'alive' ? `${m.away ? 'went away' : m.status} ${ago(m.since)} ago` :
     m.rtt_ms ? `last answered in ${millis(m.rtt_ms)}, usually in ${millis(m.rtt_median_ms)}` : 'has answered no probe yet';
   return [name(m.name), ' at ', name(m.addr), ` ${state}.`, isLeaf(m) && [' It is a leaf at ', homesOf(m), '.'],
-    m.via && [' Calls go through ', name(m.via), '.'], m.finding && ` Finding: ${words(m.finding)}.`];
+    m.way && ` Way: ${wayOf(m)}.`, m.finding && ` Finding: ${words(m.finding)}.`];
 }
 
 function pick(dot) {

@@ -1,0 +1,124 @@
+package doctor
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/middlebox"
+	"github.com/parley-mesh/parley/status"
+)
+
+// This file has the checks of what stands between two nodes, and lets TCP connect.
+
+// interference is something that spoils handshakes. Reports carry errors as text, so a phrase identifies it.
+type interference struct {
+	phrase  string
+	do      string
+	command string
+}
+
+var (
+	stall = interference{
+		"the handshake stalled", "Unless the other end is frozen, lower the MTU of the node's network interface:", "ip link set dev DEVICE mtu 1280",
+	}
+	portal = interference{
+		"a captive portal", "Log in to the node's network with a browser, or have the address exempted from TLS inspection. Then check again:", "parley doctor",
+	}
+	proxyProtocol = interference{
+		middlebox.ErrProxyProtocol.Error(), "Turn the PROXY protocol off for the gossip port at the load balancer. Then check again:", "parley doctor",
+	}
+	unwillingProxy = interference{
+		"the proxy ", "Mend what the error says of the proxy. If its address or password is wrong, restart the node with:", "parley agent --proxy USER:PASSWORD@HOST:PORT",
+	}
+)
+
+func (i interference) isIn(errorText string) bool { return strings.Contains(errorText, i.phrase) }
+
+// adviseOn replaces the remedy of f if an error names an interference.
+func (f *Finding) adviseOn(errorText string) {
+	for _, i := range []interference{stall, portal, proxyProtocol, unwillingProxy} {
+		if i.isIn(errorText) {
+			f.Do, f.Command = i.do, i.command
+			return
+		}
+	}
+}
+
+// unproven reports whether TCP connects, and the member does not answer there.
+func (l link) unproven() bool { return l.Gossip == status.Open && l.Error != "" }
+
+// proxyProtocolSenders finds the load balancers whose connections members reject.
+func proxyProtocolSenders(e *evidence) (found []Finding) {
+	for peer, d := range sorted(e.disputes(cluster.CauseNoKey)) {
+		if proxyProtocol.isIn(d.reason) {
+			found = append(found, Finding{
+				Result: Warn, Nodes: []string{peer}, Peers: d.by, Since: d.since,
+				Title: "A load balancer at " + name(peer) + " sends the PROXY protocol",
+				Why:   names(d.by) + " rejected its connections, so no node gets in through it.",
+				Do:    proxyProtocol.do, Command: proxyProtocol.command,
+			})
+		}
+	}
+	return found
+}
+
+// failedHandshakes finds the addresses at which something else answers than the member, or nothing more than TCP.
+func failedHandshakes(e *evidence) (found []Finding) {
+	// Lost packets have their own findings, which also cover a suspended process and a small MTU.
+	isBroken := func(l link) bool {
+		return l.unproven() && !l.throughDoor() && (!stall.isIn(l.Error) || !l.UDP.Closed() && l.MTU == 0)
+	}
+	for _, b := range e.blame(isBroken) {
+		l := b.links()[0]
+		f := Finding{Result: Warn, Nodes: []string{b.Name}, Peers: namesOf(b.peers())}
+		f.Title = "Handshakes fail between " + name(b.Name) + " and " + names(f.Peers)
+		f.Why = name(l.from.Name) + " connects to " + name(l.dialed()) + ", but " + name(l.to.Name) + " does not answer there: " + text(l.Error) + "."
+		f.Do, f.Command = "Find out what has that address. On "+name(l.from.Name)+":", command("traceroute %s", hostOf(l.dialed()))
+		f.adviseOn(l.Error)
+		switch {
+		case b.isRelayed():
+			f.Why += " " + b.detour()
+		case slices.ContainsFunc(b.links(), func(l link) bool { return l.to.err != nil }):
+			f.Result = Fail
+		default:
+			f.Why += " Connections that are open still work."
+		}
+		found = append(found, f)
+	}
+	return found
+}
+
+// stalledLeaves finds the leaves whose small packets arrive while their handshakes stall. They have no UDP to measure with.
+func stalledLeaves(e *evidence) (found []Finding) {
+	stalls := make(map[*node][]*node) // the peers of each leaf
+	proven := make(map[*node]bool)
+	for _, l := range e.links {
+		if l.from.Leaf && stall.isIn(l.Error) && slices.Contains(l.from.homes(), l.to.Name) {
+			stalls[l.from] = append(stalls[l.from], l.to)
+		}
+		proven[l.from] = proven[l.from] || l.direct()
+	}
+	self := e.byName[e.self]
+	for _, n := range e.nodes {
+		peers := namesOf(stalls[n])
+		if n.stalled && len(stalls[self]) == 0 {
+			peers = append(peers, e.self)
+		}
+		if len(peers) == 0 || proven[n] || e.explained[n.Name] {
+			continue
+		}
+		f := Finding{
+			Result: Warn, Nodes: []string{n.Name}, Peers: peers, Title: "Large packets seem to be lost between " + name(n.Name) + " and " + names(peers),
+			Why: "TCP connects and the leaf's heartbeats arrive, but handshakes stall. A path with a small MTU does that, and so does an overloaded link. " +
+				"New connections and large messages hang, while the leaf is listed as alive.",
+			Do: "Lower the MTU of the network interface on " + name(n.Name) + ":", Command: stall.command,
+		}
+		if n.stalled || n.self && !e.isAccepted() {
+			f.Result = Fail
+		}
+		e.explained[n.Name] = true
+		found = append(found, f)
+	}
+	return found
+}

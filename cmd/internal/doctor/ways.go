@@ -1,0 +1,78 @@
+package doctor
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+
+	"github.com/parley-mesh/parley/status"
+)
+
+// This file reads from a link which way its messages take.
+
+// direct reports whether the member has answered without a relay.
+func (l link) direct() bool { return l.Gossip == status.Open && l.Error == "" }
+
+// works reports whether the member has answered by any way.
+func (l link) works() bool { return l.direct() || l.Via != "" }
+
+// isInUse reports whether bytes pass, whatever the check has found: the status query, or a leaf's heartbeats.
+func (l link) isInUse() bool {
+	return l.from.self && l.to.Report != nil || l.from.reportsLeaf() && slices.Contains(l.from.Reach.Homes, l.to.Name)
+}
+
+// dialed returns the address that was checked.
+func (l link) dialed() string { return cmp.Or(l.At, l.to.Addr) }
+
+// source returns the host from which the member sees the link's connections come, as far as that is known.
+func (l link) source() string {
+	if r := l.from.Reach; r != nil && r.DialBack != nil && r.DialBack.SeenAs.IsValid() && (r.Leaf || !isInner(l.dialed())) {
+		return r.DialBack.SeenAs.String()
+	}
+	return hostOf(l.from.Addr)
+}
+
+// throughDoor reports whether the link enters a private network from outside, by a load balancer, a tunnel or a member
+// with a public address. No firewall rule would make it direct, or let UDP pass.
+func (l link) throughDoor() bool {
+	if l.Via == "" {
+		return l.direct() && l.At != "" && l.UDP == ""
+	}
+	return isInner(l.dialed()) && (l.from.Leaf || !isInner(l.from.dialedAt()))
+}
+
+// lacksUDP reports whether UDP is lost where it should pass. Its answers cannot return through a door either.
+func (l link) lacksUDP() bool {
+	answersNeedDoor := slices.ContainsFunc(l.from.seen, func(back link) bool { return back.from == l.to && back.throughDoor() })
+	return l.UDP.Closed() && !l.throughDoor() && !answersNeedDoor
+}
+
+// dialedAt returns a public address at which others dial n, or else its own.
+func (n *node) dialedAt() string {
+	for _, l := range n.seen {
+		if l.At != "" && !isInner(l.At) {
+			return l.At
+		}
+	}
+	return n.Addr
+}
+
+// isInner reports whether an ip:port means nothing on the internet.
+func isInner(addr string) bool {
+	ip, _ := netip.ParseAddr(hostOf(addr))
+	return ip.IsPrivate() || ip.IsLoopback()
+}
+
+// isRelayed reports whether a relay makes up for each broken link.
+func (b blockage) isRelayed() bool {
+	return !slices.ContainsFunc(b.links(), func(l link) bool { return l.Via == "" })
+}
+
+// detour is the sentence about a blockage that isRelayed.
+func (b blockage) detour() string {
+	var relays []string
+	for _, l := range b.links() {
+		relays = append(relays, l.Via)
+	}
+	return "All messages arrive, through " + names(relays) + ", which is slower and ends when no relay is left."
+}
