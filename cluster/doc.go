@@ -51,6 +51,7 @@
 // Package unicast and the sockets of package sp reach other nodes through their gossip port; see [Node.DialService].
 // At its join a node has the seed dial back. If that fails, a node with [Config.Security] becomes a leaf: it keeps
 // connections to two other members, its homes, and dials whoever asks for it there. See [Config.Leaf] and [Node.Reach].
+// Each connection takes the best way: an address that proves the node, through both routers of two leaves, or a third node.
 //
 // # Groups
 //

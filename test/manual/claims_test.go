@@ -158,7 +158,7 @@ var securityClaims = map[string][]string{
 		"outbox.TestForbiddenSender",
 	},
 	"Relays": {
-		"unicast.TestRelayOffAsksNobodyAndTakesWhatComes",
+		"unicast.TestRelayOffAsksNobodyAndTakesWhatComes", "test/sim/paths.TestRelayOffLeavesOnlyDirectWays",
 		"unicast.TestNoRelayHelps", "unicast.TestSplicedRelay", "netconn.TestIdleConnectionsGiveWayAtARelay",
 	},
 	"Malformed input": {
@@ -257,9 +257,19 @@ var securityClaims = map[string][]string{
 	},
 	"Where a leaf dials": {"cluster.TestCallsNameNoThirdParty", "cluster.TestCallBacksOfOneNameAreLimited"},
 	"Dial-backs":         {"cluster.TestDialBacksAtOtherHostsAreLimited"},
-	"No open relay":      {"cluster.TestHomeIsNoOpenRelay"},
-	"A home's word":      {"cluster.TestOnlyItsPresentHomesKeepALeafListed", "cluster.TestOneHomeFailsNobody"},
-	"A leaf's ports":     {"cluster.TestLeafOpensOnlySharedPorts"},
+	"No open relay":      {"cluster.TestHomeIsNoOpenRelay", "cluster.TestRelayLeadsOnlyToSharedPortsOfLiveMembers"},
+	"Meetings": {
+		"cluster/internal/dial.TestHomeAimsALeafOnlyWithinBounds", "cluster/internal/dial.TestConnectsOfOneHomeAreLimited",
+		"cluster/internal/dial.TestBystanderOfAMeetingGetsOnlyTheGreeting",
+	},
+	"A leaf's address":  {"test/sim/paths.TestOneSettingKeepsLeavesApart"},
+	"Further addresses": {"cluster.TestSearchesAtAFurtherAddressBackOff"},
+	"Witnesses": {
+		"test/sim/reach.TestPublicWitnessCannotNameAnInnerAddress", "test/sim/reach.TestLiarCannotChangeAConfirmedAddress",
+		"test/sim/reach.TestSecondWitnessEndsALie", "test/sim/reach.TestOneWitnessMakesNoLeafOfAHome",
+	},
+	"A home's word":  {"cluster.TestOnlyItsPresentHomesKeepALeafListed", "cluster.TestOneHomeFailsNobody"},
+	"A leaf's ports": {"cluster.TestLeafOpensOnlySharedPorts"},
 	"Quotas of a home": {
 		"cluster.TestLeafTakesNoTetherOfAnother", "cluster.TestQuotasOfAHome", "cluster.TestSplicesOfOneNameAreLimited",
 		"cluster.TestLeafRateBoundsAllSplicesOfAName",
