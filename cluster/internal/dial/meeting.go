@@ -100,20 +100,22 @@ func (d *Dialer) planMeeting(leaf *roster.Record) meetingPlan {
 	return noMeeting
 }
 
-// retryMeeting ends with a ping, since a leaf would report a mute connection.
+// retryMeeting ends with a ping, since routers may pass only small packets.
 func (d *Dialer) retryMeeting(leaf *roster.Record) {
-	q := Request{To: leaf}
+	q := Request{To: leaf, use: forProbe}
 	q.DirectOnly = d.relayOff.Load()
+	var taken underlay.WayKind
 	err := d.ping(d.Transport.Context(), leaf, callTime, func(ctx context.Context) (found, error) {
-		return d.askHomes(ctx, q, retriedMeeting)
+		f, err := d.askHomes(ctx, q, retriedMeeting)
+		taken = f.kind
+		return f, err
 	})
+	if err != nil || taken != underlay.WayPunched {
+		return
+	}
 	d.update(leaf, func(p *path) {
-		switch {
-		case err != nil: // also if the routers pass only small packets
-			p.meeting = meetingFailed
-		case p.meeting == meetingWorked:
-			p.meetings = retries{}
-		}
+		p.meeting = meetingWorked
+		p.meetings = retries{}
 	})
 }
 
@@ -169,7 +171,9 @@ func (d *Dialer) attend(ctx context.Context, q Request, m meeting, limit time.Du
 	if direct := d.punchAndGreet(ctx, m, limit); direct != nil {
 		say(direct, wire.Accepted)
 		_ = copied.Close()
-		d.update(q.To, func(p *path) { p.meeting = meetingWorked })
+		if q.use != forProbe {
+			d.update(q.To, func(p *path) { p.meeting = meetingWorked })
+		}
 		return found{direct, underlay.WayPunched, m.Leaf}, nil
 	}
 	if ctx.Err() != nil {

@@ -22,7 +22,7 @@ type path struct {
 	trip     time.Duration // of TCP's latest handshake with the instance
 
 	way      underlay.Way         // of the latest dial
-	avoided  map[string]time.Time // third nodes that have not helped, and until when
+	avoided  map[string]time.Time // third nodes that have not helped, or a leaf for its call-backs, and until when
 	relaysAt time.Time            // no relay is asked before
 
 	meeting  meetingState
@@ -116,11 +116,13 @@ func (d *Dialer) Doubt(node, via string) {
 	case r == nil || !wire.HasOnePort(r.Instance):
 	case via != "":
 		d.avoid(r, via)
+	case r.Leaf && d.isCalledBack():
+		d.avoid(r, r.Name)
 	case r.Leaf:
 		d.update(r, func(p *path) {
 			p.doubted = p.winner.IsValid()
-			if p.way.Kind == underlay.WayPunched {
-				p.noteMeetingFailed()
+			if p.way.Kind == underlay.WayPunched { // the next meeting would succeed too, so only a retry's ping counts
+				p.meeting = meetingFailed
 			}
 		})
 	case len(d.Candidates(r)) > 1 || len(d.relaysFor(r)) > 0: // else a proof would only delay the one way

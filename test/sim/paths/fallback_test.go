@@ -1,0 +1,68 @@
+package paths
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/test/tools/internet"
+)
+
+// narrow is a network that loses large segments, except on the way to one host.
+type narrow struct {
+	*simnet.Process
+	except netip.Addr
+}
+
+func (n narrow) DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Conn, error) {
+	conn, err := n.Process.DialFrom(ctx, local, to)
+	if err != nil || to.Addr() == n.except {
+		return conn, err
+	}
+	return &narrowConn{Conn: conn}, nil
+}
+
+func (n narrow) DialContext(ctx context.Context, to string) (net.Conn, error) {
+	return n.DialFrom(ctx, netip.AddrPort{}, netip.MustParseAddrPort(to))
+}
+
+type narrowConn struct {
+	net.Conn
+	stuck atomic.Bool
+}
+
+func (c *narrowConn) Write(b []byte) (int, error) {
+	if len(b) <= 1200 && !c.stuck.Load() {
+		return c.Conn.Write(b)
+	}
+	c.stuck.Store(true)
+	return len(b), nil
+}
+
+func TestHomeCopiesWhereOnlySmallPacketsPass(t *testing.T) {
+	for name, machine := range map[string]func(*world) internet.Machine{
+		"punched":   func(w *world) internet.Machine { return internet.At(w.Site(simnet.NATDrops), "192.168.2.10/24") },
+		"call-back": func(w *world) internet.Machine { return w.Server() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			internet.Simulate(t, func(_ *testing.T, w *world) {
+				server := w.Start("server", w.Server())
+				caller := w.Start("caller", machine(w))
+				m := internet.At(w.Site(simnet.NATDrops), "192.168.1.10/24")
+				m.Distort = func(p *simnet.Process) underlay.Network { return narrow{p, server.Public} }
+				leaf := w.Start("leaf", m)
+				w.Settle()
+				for range 3 {
+					w.Must(caller.Reaches(leaf))
+					transfer(w, caller, leaf, 1)
+					time.Sleep(7 * time.Second)
+				}
+			})
+		})
+	}
+}
