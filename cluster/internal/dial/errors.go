@@ -39,7 +39,7 @@ type viaError struct {
 func (e *viaError) Error() string { return fmt.Sprintf("via %s: %v", e.via, mlnet.Cause(e.err)) }
 
 func (e *viaError) Is(target error) bool {
-	return target == underlay.ErrCrowded && errors.Is(e.err, target)
+	return (target == underlay.ErrCrowded || target == errCopyOff) && errors.Is(e.err, target)
 }
 
 // failedVia wraps an error that is not the last word of the node that was dialed.

@@ -108,7 +108,11 @@ func (d *Dialer) dialAtHomes(ctx context.Context, q Request) (found, error) {
 	if err := d.awaitThirdsTurn(ctx, q); err != nil {
 		return found{}, err
 	}
-	return d.askHomes(ctx, q, plan)
+	f, err := d.askHomes(ctx, q, plan)
+	if plan == noMeeting && d.mayMeet() && errors.Is(err, errCopyOff) {
+		return d.askHomes(ctx, q, retriedMeeting)
+	}
+	return f, err
 }
 
 func (d *Dialer) askHomes(ctx context.Context, q Request, plan meetingPlan) (found, error) {

@@ -62,7 +62,7 @@ const (
 	noMeeting meetingPlan = iota
 	firstMeeting
 	usualMeeting   // one has worked
-	retriedMeeting // no user waits for it
+	retriedMeeting // one has failed; no user waits for it, or there is no other way
 )
 
 // punchTime returns how long the caller dials, if the introduction has taken opening.
@@ -89,6 +89,8 @@ func (d *Dialer) planMeeting(leaf *roster.Record) meetingPlan {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch p := d.pathOf(leaf); {
+	case d.relayOff.Load():
+		return retriedMeeting
 	case p.meeting == meetingWorked:
 		return usualMeeting
 	case p.meeting == meetingUntried:
@@ -102,11 +104,9 @@ func (d *Dialer) planMeeting(leaf *roster.Record) meetingPlan {
 
 // retryMeeting ends with a ping, since routers may pass only small packets.
 func (d *Dialer) retryMeeting(leaf *roster.Record) {
-	q := Request{To: leaf, use: forProbe}
-	q.DirectOnly = d.relayOff.Load()
 	var taken underlay.WayKind
 	err := d.ping(d.Transport.Context(), leaf, callTime, func(ctx context.Context) (found, error) {
-		f, err := d.askHomes(ctx, q, retriedMeeting)
+		f, err := d.askHomes(ctx, Request{To: leaf, use: forProbe}, retriedMeeting)
 		taken = f.kind
 		return f, err
 	})

@@ -66,3 +66,32 @@ func TestHomeCopiesWhereOnlySmallPacketsPass(t *testing.T) {
 		})
 	}
 }
+
+// cut drops all packets between two nodes.
+func cut(w *world, a, b *node) (end func()) {
+	return w.Net.Add(simnet.Fault{Cut: true, HitsHosts: func(from, to *simnet.Host) bool {
+		return from == a.Host && to == b.Host || from == b.Host && to == a.Host
+	}})
+}
+
+func TestMeetingThatIsTheOnlyWayIsNotPutOff(t *testing.T) {
+	for name, c := range map[string]struct{ home, leaf internet.Option }{
+		"relay off at the home": {relayOff, asUsual},
+		"relay off at the leaf": {asUsual, relayOff},
+	} {
+		t.Run(name, func(t *testing.T) {
+			internet.Simulate(t, func(t *testing.T, w *world) {
+				w.Start("server", w.Server(), c.home)
+				a, b := laptops(w, simnet.NATDrops, simnet.NATDrops, c.leaf)
+				heal := cut(w, a, b)
+				for range 8 {
+					if a.Reaches(b) == nil {
+						t.Fatal("the home has copied")
+					}
+				}
+				heal()
+				w.Must(a.Reaches(b))
+			})
+		})
+	}
+}
