@@ -106,7 +106,7 @@ func (d *Dialer) callBack(call wire.Call, meet *roster.Record) {
 	if home != "" && call.Wishes&wire.WishMeeting != 0 && serve != nil && d.mayMeet() {
 		q.use = forMeeting
 	}
-	conn, err := d.dialWithToken(ctx, q, call.Token)
+	conn, err := d.dialWithToken(ctx, q, call)
 	<-d.callBacks
 	if err != nil {
 		if ctx.Err() == nil && d.limiter.Allow("no call-back "+meet.Name, noCallBackRate) {
@@ -138,12 +138,12 @@ func (d *Dialer) callBack(call wire.Call, meet *roster.Record) {
 // noCallBackRate limits the warnings about one member, whose mailbox keeps trying the direct way.
 var noCallBackRate = pace.Rate{Every: time.Hour, Burst: 1}
 
-func (d *Dialer) dialWithToken(ctx context.Context, q Request, token wire.Token) (net.Conn, error) {
+func (d *Dialer) dialWithToken(ctx context.Context, q Request, call wire.Call) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTime)
 	defer cancel()
-	f, err := d.dialDirect(ctx, q)
+	f, err := d.dialForMeeting(ctx, q, d.Cluster.Current(call.From), d.dialDirect)
 	if err != nil {
 		return nil, err
 	}
-	return f.Conn, write(f.Conn, tokenPreamble(token))
+	return f.Conn, write(f.Conn, tokenPreamble(call.Token))
 }

@@ -214,6 +214,9 @@ func (d *Dialer) track(conn net.Conn, peer, via string, port uint16) {
 
 type attempt = race.Attempt[found]
 
+// dialFunc connects by one kind of way.
+type dialFunc = func(context.Context, Request) (found, error)
+
 // first runs a race. The peer's word that the port is not shared ends it. The error wraps that of the first attempt.
 func first(ctx context.Context, attempts ...attempt) (found, error) {
 	if len(attempts) == 1 {

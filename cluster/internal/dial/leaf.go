@@ -153,7 +153,7 @@ func (d *Dialer) callAtHome(ctx context.Context, q Request, home *roster.Record,
 	if plan != noMeeting {
 		toHome.use = forMeeting
 	}
-	via, err := d.dialMember(ctx, toHome)
+	via, err := d.dialForMeeting(ctx, toHome, q.To, d.dialMember)
 	if err != nil {
 		return found{}, err
 	}

@@ -129,6 +129,38 @@ type meeting struct {
 // greeting is all that the caller writes before the leaf has answered. The home can choose none of it.
 func (m meeting) greeting() []byte { return tokenPreamble(m.call.Token) }
 
+func (m meeting) isOfOneSite() bool     { return m.Caller.Addr() == m.Leaf.Addr() }
+func (m meeting) isOfTwoFamilies() bool { return m.Caller.Addr().Is4() != m.Leaf.Addr().Is4() }
+
+func (d *Dialer) isSealed(m meeting) bool {
+	return d.Cluster.VerifySeal(m.call.Meet, m.Seal, PurposeMeeting, m.call.Token[:], m.Signed()) == nil
+}
+
+// noteIntroduction remembers what a home has seen of this node and peer.
+func (d *Dialer) noteIntroduction(m meeting, peer *roster.Record) {
+	sameSite := m.isOfOneSite() && d.isSealed(m)
+	d.update(peer, func(p *path) {
+		p.sameSite = sameSite
+		p.meetsByIPv4 = p.meetsByIPv4 || m.isOfTwoFamilies()
+	})
+}
+
+// dialForMeeting connects to a home by usual. It tries IPv4 first if this node and peer have come in two families.
+func (d *Dialer) dialForMeeting(ctx context.Context, toHome Request, peer *roster.Record, usual dialFunc) (found, error) {
+	if toHome.use != forMeeting || peer == nil || !d.known(peer).meetsByIPv4 || d.Addr(toHome.To).Addr().Is4() {
+		return usual(ctx, toHome)
+	}
+	var attempts []attempt
+	for _, addr := range d.Candidates(toHome.To) {
+		if addr.Addr().Is4() && seeds.IsPublic(addr.Addr()) { // a private one would need a proof
+			run := func(ctx context.Context) (found, error) { return d.dialAt(ctx, toHome, addr) }
+			attempts = append(attempts, attempt{Run: run, Patience: searchGap + d.roundTrip(toHome.To)})
+		}
+	}
+	asUsual := func(ctx context.Context) (found, error) { return usual(ctx, toHome) }
+	return first(ctx, append(attempts, attempt{Run: asUsual})...)
+}
+
 // mayAim reports whether a home that is reached at home may have a leaf dial peer.
 func mayAim(home netip.Addr, peer netip.AddrPort) bool {
 	ip := peer.Addr()
@@ -141,7 +173,7 @@ func (d *Dialer) punch(ctx context.Context, m meeting, peer netip.AddrPort, limi
 	if !mayAim(AddrOf(m.via.RemoteAddr()).Addr(), peer) {
 		return nil
 	}
-	if d.Cluster.VerifySeal(m.call.Meet, m.Seal, PurposeMeeting, m.call.Token[:], m.Signed()) != nil {
+	if m.isOfTwoFamilies() || !d.isSealed(m) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
@@ -163,9 +195,8 @@ func (d *Dialer) punch(ctx context.Context, m meeting, peer netip.AddrPort, limi
 
 // attend is the caller's part. It goes on with a direct connection or with copied, and closes the other.
 func (d *Dialer) attend(ctx context.Context, q Request, m meeting, limit time.Duration, copied net.Conn) (found, error) {
-	sameSite := m.Caller.Addr() == m.Leaf.Addr()
-	d.update(q.To, func(p *path) { p.sameSite = sameSite })
-	if sameSite { // few routers turn such a dial around
+	d.noteIntroduction(m, q.To)
+	if m.isOfOneSite() { // few routers turn such a dial around
 		d.Search(q.To)
 	}
 	if direct := d.punchAndGreet(ctx, m, limit); direct != nil {
@@ -183,7 +214,7 @@ func (d *Dialer) attend(ctx context.Context, q Request, m meeting, limit time.Du
 	d.Counts.PunchesFailed.Add(1)
 	d.update(q.To, (*path).noteMeetingFailed)
 	switch p := d.known(q.To); {
-	case sameSite && p.winner.IsValid() && !p.doubted:
+	case p.sameSite && p.winner.IsValid() && !p.doubted:
 		_ = copied.Close()
 		return d.dialAt(ctx, q, p.winner)
 	case q.DirectOnly:
@@ -224,11 +255,15 @@ func (d *Dialer) host(ctx context.Context, call wire.Call, via net.Conn) net.Con
 		return nil
 	}
 	m := meeting{call: call, via: via, Introduction: *a.introduction}
+	caller := d.Cluster.Current(call.From)
+	if caller != nil {
+		d.noteIntroduction(m, caller)
+	}
 	chosen, _, _ := race.First(ctx, []race.Attempt[net.Conn]{
 		{Run: func(ctx context.Context) (net.Conn, error) { return d.AwaitAccepted(ctx, via) }},
 		{Run: func(ctx context.Context) (net.Conn, error) { return d.punchAndAnswer(ctx, m) }},
 	})
-	if caller := d.Cluster.Current(call.From); chosen == via && caller != nil { // so that the way back does not wait too
+	if chosen == via && caller != nil { // so that the way back does not wait too
 		d.update(caller, (*path).noteMeetingFailed)
 	}
 	return chosen

@@ -25,9 +25,10 @@ type path struct {
 	avoided  map[string]time.Time // third nodes that have not helped, or a leaf for its call-backs, and until when
 	relaysAt time.Time            // no relay is asked before
 
-	meeting  meetingState
-	meetings retries
-	sameSite bool // a home sees that leaf and this node at one address
+	meeting     meetingState
+	meetings    retries
+	sameSite    bool // a home sees that leaf and this node at one address
+	meetsByIPv4 bool // a home has seen only one of the two come by IPv6
 }
 
 // retries spaces the repetitions of something that fails.

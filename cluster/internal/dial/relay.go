@@ -34,7 +34,7 @@ func (d *Dialer) dialMember(ctx context.Context, q Request) (found, error) {
 }
 
 // preferDirect races the two kinds of ways, and tells the user when each has failed.
-func (d *Dialer) preferDirect(ctx context.Context, q Request, direct, copied func(context.Context, Request) (found, error)) (found, error) {
+func (d *Dialer) preferDirect(ctx context.Context, q Request, direct, copied dialFunc) (found, error) {
 	tell := func(ctx context.Context, failed func(error), err error) {
 		switch {
 		case failed == nil || err == nil || err == underlay.ErrDirect || ctx.Err() != nil:

@@ -95,3 +95,32 @@ func TestMeetingThatIsTheOnlyWayIsNotPutOff(t *testing.T) {
 		})
 	}
 }
+
+func TestCalledNeighbourFindsTheWayBack(t *testing.T) {
+	internet.Simulate(t, func(_ *testing.T, w *world) {
+		w.Start("server", w.Server())
+		a, b := neighbours(w, "192.168.2.11/24")
+		w.Must(a.Reaches(b))
+		a.Site.SetUplink(simnet.Fault{Cut: true})
+		time.Sleep(30 * time.Second)
+		w.Must(b.Reaches(a))
+	})
+}
+
+func TestLeavesMeetThoughOnlyOneHasIPv6(t *testing.T) {
+	for name, caller := range map[string]int{"it is called": 0, "it calls": 1} {
+		t.Run(name, func(t *testing.T) {
+			internet.Simulate(t, func(_ *testing.T, w *world) {
+				w.Start("server", w.Server("2001:db8::1/128"))
+				w.Start("one", internet.At(w.Site(simnet.NATDrops), "192.168.2.10/24"))
+				w.Seeds = []string{"[2001:db8::1]:7946"}
+				w.Start("both", internet.At(w.Site(simnet.NATDrops), "192.168.1.10/24", "2001:db8:1::5/64"))
+				w.Settle()
+				leaves := w.Nodes[1:]
+				from, to := leaves[caller], leaves[1-caller]
+				w.Must(from.Reaches(to))
+				w.Within(20*time.Second, "a direct connection", func() bool { return from.WayTo(to).Kind == underlay.WayPunched })
+			})
+		})
+	}
+}
