@@ -101,9 +101,13 @@ func (re *reach) moveTo(ip netip.Addr) bool {
 	n := re.node
 	from := n.address()
 	err := n.publisher.update("move", func() error {
+		lost := re.own
 		if err := re.signLocked(addresses{local: ip}, n.publisher.saysLeaf()); err != nil {
 			return err
 		}
+		n.ways.closeConns(func(way conns.Way) bool {
+			return !way.LeavesSite() && (way.Local == lost.local || way.Local == lost.other)
+		})
 		re.proven = scopeHost
 		n.joiner.stopResponders()
 		n.guests.dropAll()
@@ -173,10 +177,11 @@ func (re *reach) isReachable() bool {
 	return re.standing == dialable || n.homes.isLodged()
 }
 
-// noteMove closes this node's connections, which all come from an address that it has lost. Node.mu is held.
+// noteMove closes the connections with other sites, which know this node by an address that it has lost. Those
+// within the site outlast a new address of the router. Node.mu is held.
 func (re *reach) noteMove() {
 	re.moves++
 	re.node.ways.ForgetAll()
 	re.moved.Ring()
-	re.node.ways.closeConns(func(conns.Way) bool { return true })
+	re.node.ways.closeConns(conns.Way.LeavesSite)
 }

@@ -255,7 +255,7 @@ func (v *vouching) applyStay(key string, stay wire.Stay) {
 		}
 	}
 	if stay.Moves != known.Stay.Moves && known.Stay.Number != 0 && !known.Observer {
-		n.ways.closeConns(func(way conns.Way) bool { return way.Peer == known.Name })
+		n.ways.closeConns(func(way conns.Way) bool { return way.Peer == known.Name && way.LeavesSite() })
 	}
 }
 

@@ -155,11 +155,14 @@ func (w *ways) noteRecord(previous, r *roster.Record) {
 		return
 	}
 	w.NoteRecord(previous, r)
+	if previous != nil && !slices.Equal(previous.Addrs(), r.Addrs()) {
+		w.closeConns(func(way conns.Way) bool { return way.Peer == r.Name && !way.LeavesSite() && !r.HasIP(way.Remote) })
+	}
 	switch {
 	case previous == nil:
 	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.publisher.saysLeaf()): // members go by a leaf's Stay
 		w.closeConns(func(way conns.Way) bool {
-			return way.Peer == r.Name && (!r.Leaf || way.Home == "") || way.Home == r.Name
+			return way.Peer == r.Name && way.LeavesSite() && (!r.Leaf || way.Home == "") || way.Home == r.Name
 		})
 		n.vouching.hangUpOn(r.Name)
 	case r.Leaf && previous.Alive() && r.Status == roster.Failed && !n.homes.isHomeless():

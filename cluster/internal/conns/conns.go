@@ -4,6 +4,7 @@ package conns
 import (
 	"maps"
 	"net"
+	"net/netip"
 	"sync"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
@@ -17,7 +18,13 @@ type Way struct {
 
 	// Watched says that its user ends it when the peer has failed, and nothing else may do so.
 	Watched bool
+
+	// Local and Remote are the ends of a connection within one site, and else zero.
+	Local, Remote netip.Addr
 }
+
+// LeavesSite reports whether the connection may depend on the address of a router.
+func (w Way) LeavesSite() bool { return !w.Local.IsValid() }
 
 // Open holds connections until their users have closed them. When an address changes, nothing tells the kernel, and
 // the users would wait for their own timeouts. The zero value is ready for concurrent use.

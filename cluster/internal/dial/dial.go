@@ -209,7 +209,21 @@ func (d *Dialer) Probe(ctx context.Context, r *roster.Record) (net.Conn, error) 
 }
 
 func (d *Dialer) track(conn net.Conn, peer, via string, port uint16) {
-	d.Conns.Add(conn, conns.Way{Peer: peer, Home: via, Watched: port == underlay.PortConnections})
+	way := conns.Way{Peer: peer, Home: via, Watched: port == underlay.PortConnections}
+	if remote := AddrOf(conn.RemoteAddr()); via == "" && !isSpliced(conn) && d.isAtOwnSite(peer, remote) {
+		way.Local = AddrOf(conn.LocalAddr()).Addr()
+		way.Remote = remote.Addr()
+	}
+	d.Conns.Add(conn, way)
+}
+
+// isAtOwnSite reports whether no router translates a connection with remote. peer is "" if that has dialed.
+func (d *Dialer) isAtOwnSite(peer string, remote netip.AddrPort) bool {
+	if peer == "" {
+		return d.isOnLink(remote) || d.Transport.Leaf.Load() && remote.Addr().IsPrivate()
+	}
+	r := d.Cluster.Current(peer)
+	return r != nil && r.HasIP(remote.Addr()) && (d.isOnLink(remote) || r.Leaf && d.known(r).winner == remote)
 }
 
 type attempt = race.Attempt[found]

@@ -20,6 +20,11 @@ func (r *Record) Addrs() []netip.AddrPort {
 	return addrs
 }
 
+// HasIP reports whether ip is that of one of Addrs.
+func (r *Record) HasIP(ip netip.Addr) bool {
+	return slices.Contains(r.Addrs(), netip.AddrPortFrom(ip, r.Addr.Port()))
+}
+
 // cost orders the instance's addresses. Clouds charge for traffic to a public one. That of the other family comes
 // last, since no witness may have tried it.
 func (r *Record) cost(ip netip.Addr) int {

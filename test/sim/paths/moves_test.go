@@ -1,0 +1,56 @@
+package paths
+
+import (
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/test/tools/internet"
+)
+
+// hold opens a connection. use sends a byte on it, and closes it.
+func hold(w *world, from, to *node) (use func() error) {
+	w.T.Helper()
+	ln, err := to.Listen("held")
+	w.Must(err)
+	defer ln.Close()
+	out, err := from.Dial(w.T.Context(), to.Name(), "held")
+	w.Must(err)
+	in, err := ln.Accept()
+	w.Must(err)
+	return func() error {
+		defer out.Close()
+		defer in.Close()
+		if _, err := out.Write([]byte{1}); err != nil {
+			return err
+		}
+		_ = in.SetReadDeadline(time.Now().Add(time.Second))
+		_, err := in.Read(make([]byte, 1))
+		return err
+	}
+}
+
+func TestConnectionsWithinASiteOutlastItsAddress(t *testing.T) {
+	internet.Simulate(t, func(t *testing.T, w *world) {
+		w.Start("server", w.Server())
+		a, b := neighbours(w, "192.168.1.11/24")
+		a.Site.Forward(cluster.DefaultPort, netip.MustParseAddrPort("192.168.1.2:7946"))
+		member := w.Start("member", internet.At(a.Site, "192.168.1.2/24"))
+		w.Settle()
+		w.WantAllReached()
+		held := map[string]func() error{
+			"between leaves": hold(w, a, b),
+			"to a member":    hold(w, a, member),
+			"from a member":  hold(w, member, a),
+		}
+		a.Site.Renumber(w.NewPublic())
+		time.Sleep(time.Minute)
+		for name, use := range held {
+			if err := use(); err != nil {
+				t.Errorf("%s: %v", name, err)
+			}
+		}
+		w.WantAllReached()
+	})
+}
