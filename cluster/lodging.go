@@ -83,12 +83,15 @@ func (h *homes) noteKey(id string) {
 // Homes may see a leaf at different addresses for good, so a new home says something only while no other answers.
 func (h *homes) notePlace(l *lodging) {
 	before, known := h.places[l.name]
+	mayRemain := func(old place) bool { // the dialer may take either family to a home
+		return old.isLike(l.place) || old.local.Is4() != l.place.local.Is4() && h.node.reach.isOfHost(old.local)
+	}
 	var moved bool
 	switch {
 	case known:
-		moved = !before.isLike(l.place)
+		moved = !mayRemain(before)
 	case !h.isOnline() && len(h.places) > 0:
-		moved = !slices.ContainsFunc(slices.Collect(maps.Values(h.places)), l.place.isLike)
+		moved = !slices.ContainsFunc(slices.Collect(maps.Values(h.places)), mayRemain)
 	}
 	if moved || len(h.places) > homePool {
 		clear(h.places)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/simnet"
 	"github.com/parley-mesh/parley/test/tools/internet"
 )
 
@@ -52,5 +53,22 @@ func TestConnectionsWithinASiteOutlastItsAddress(t *testing.T) {
 			}
 		}
 		w.WantAllReached()
+	})
+}
+
+func TestHomeThatReturnsInTheOtherFamilyIsNoMove(t *testing.T) {
+	internet.Simulate(t, func(_ *testing.T, w *world) {
+		home := w.Start("home", w.Server("2001:db8::1/128"))
+		other := w.Start("other", w.Server())
+		w.Seeds = []string{"[2001:db8::1]:7946"}
+		leaf := w.Start("leaf", internet.At(w.Site(simnet.NATDrops), "192.168.1.10/24", "2001:db8:1::5/64"))
+		w.Settle()
+		use := hold(w, leaf, other)
+		w.Must(home.Close())
+		home.Process.Kill()
+		w.Seeds = []string{other.Public.String()}
+		w.Start("home", home.Machine)
+		w.Settle()
+		w.Must(use())
 	})
 }
