@@ -6,6 +6,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/conns"
 	"github.com/parley-mesh/parley/cluster/internal/dial"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
@@ -25,6 +26,8 @@ func (h dialHost) MayBeHome(r *roster.Record) bool    { return h.n.verifier.mayB
 func (h dialHost) Homes(leaf *roster.Record) []dial.Home { return h.n.vouching.homesOf(leaf) }
 
 func (h dialHost) Port(number uint16) func(context.Context, net.Conn) { return h.n.ways.port(number) }
+
+func (h dialHost) CloseConns(chosen func(conns.Way) bool) { h.n.ways.closeConns(chosen) }
 
 func (h dialHost) SendToLeaf(leaf *roster.Record, frame []byte) bool {
 	h.n.mu.RLock()

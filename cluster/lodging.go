@@ -106,6 +106,7 @@ func (h *homes) notePlace(l *lodging) {
 		}
 	}
 	h.node.log.Info("this leaf has another address; its connections are made anew", "local", l.place.local, "seen_as", l.place.seenAs)
+	h.node.ways.AnnounceMove()
 	h.node.reach.noteMove()
 }
 

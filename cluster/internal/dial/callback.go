@@ -73,7 +73,8 @@ func (d *Dialer) HandleCall(payload []byte) {
 	if !meet.Alive() {
 		return // it has just joined, and repeats the call
 	}
-	if meet.Leaf || call.Meet != call.From && !(meet.Home && d.Cluster.MayBeHome(meet)) {
+	mayBeDialed := !meet.Leaf && (call.Meet == call.From || meet.Home && d.Cluster.MayBeHome(meet))
+	if !mayBeDialed && !isMoveNotice(call) {
 		d.rejectCall(call, fmt.Errorf("it names %s, which is neither the caller nor a home", call.Meet))
 		return
 	}
@@ -81,6 +82,10 @@ func (d *Dialer) HandleCall(payload []byte) {
 		if err != errCallSeen || !d.callsSeen.has(call.Token) {
 			d.rejectCall(call, err)
 		}
+		return
+	}
+	if isMoveNotice(call) {
+		d.handleMoveNotice(call)
 		return
 	}
 	select {

@@ -53,6 +53,9 @@ type Cluster interface {
 	// Guard calls end when check fails after a change of the identity, until release is called.
 	Guard(end func(), check func() error) (release func())
 
+	// CloseConns closes those of Dialer.Conns that are chosen. It does not wait.
+	CloseConns(chosen func(conns.Way) bool)
+
 	// Port returns what serves and closes the connections for a port of this node, or nil if it is not shared.
 	Port(number uint16) func(context.Context, net.Conn)
 }

@@ -140,6 +140,7 @@ func (d *Dialer) isSealed(m meeting) bool {
 func (d *Dialer) noteIntroduction(m meeting, peer *roster.Record) {
 	sameSite := m.isOfOneSite() && d.isSealed(m)
 	d.update(peer, func(p *path) {
+		p.introduced = true
 		p.sameSite = sameSite
 		p.meetsByIPv4 = p.meetsByIPv4 || m.isOfTwoFamilies()
 	})

@@ -27,6 +27,7 @@ type path struct {
 
 	meeting     meetingState
 	meetings    retries
+	introduced  bool // to that leaf, whichever has called
 	sameSite    bool // a home sees that leaf and this node at one address
 	meetsByIPv4 bool // a home has seen only one of the two come by IPv6
 }

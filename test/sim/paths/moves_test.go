@@ -1,12 +1,15 @@
 package paths
 
 import (
+	"errors"
 	"net/netip"
+	"os"
 	"testing"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/test/tools/internet"
 )
 
@@ -70,5 +73,38 @@ func TestHomeThatReturnsInTheOtherFamilyIsNoMove(t *testing.T) {
 		w.Start("home", home.Machine)
 		w.Settle()
 		w.Must(use())
+	})
+}
+
+func TestPunchedConnectionEndsWithThePeersAddress(t *testing.T) {
+	internet.Simulate(t, func(t *testing.T, w *world) {
+		w.Start("server", w.Server())
+		a, b := laptops(w, simnet.NATDrops, simnet.NATDrops)
+		ln, err := b.Listen("mute")
+		w.Must(err)
+		defer ln.Close()
+		conn, err := a.Dial(t.Context(), "b", "mute")
+		w.Must(err)
+		defer conn.Close()
+		b.Site.Renumber(w.NewPublic())
+		w.Must(conn.SetReadDeadline(time.Now().Add(8 * time.Second)))
+		if _, err := conn.Read(make([]byte, 1)); errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Error("the reader still waits")
+		}
+	})
+}
+
+func TestLeavesMeetSoonBehindABetterRouter(t *testing.T) {
+	internet.Simulate(t, func(_ *testing.T, w *world) {
+		w.Start("server", w.Server())
+		a, b := laptops(w, simnet.NATDrops, simnet.NATRandom)
+		for range 18 {
+			w.Must(a.Reaches(b))
+			time.Sleep(5 * time.Second)
+		}
+		b.Host.MoveTo(w.Site(simnet.NATDrops), internet.Prefixes("192.168.1.11/24")...)
+		w.Within(15*time.Second, "a direct connection", func() bool {
+			return a.Reaches(b) == nil && a.WayTo(b).Kind == underlay.WayPunched
+		})
 	})
 }
