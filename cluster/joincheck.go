@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 )
 
@@ -34,6 +35,7 @@ func (j *joiner) joinChecked(ctx context.Context, seed netip.AddrPort) error {
 	if errors.Is(err, ErrHungUp) { // as an earlier release does
 		return j.joinUnchecked(ctx, seed)
 	}
+	mlnet.Restart(ctx) // on a far link the checks take most of the round trips of a join
 	// A node is no witness for itself. The exchange tells whether the seed is this instance or another one.
 	if err == nil && (t.Member != n.name || n.settings.Observer) {
 		err = n.reach.applyFirstTestimony(ctx, t)

@@ -124,3 +124,13 @@ func TestLeavesMeetThoughOnlyOneHasIPv6(t *testing.T) {
 		})
 	}
 }
+
+func TestFarLaptopJoins(t *testing.T) {
+	internet.Simulate(t, func(_ *testing.T, w *world) {
+		w.Start("server", w.Server())
+		site := w.Site(simnet.NATDrops)
+		site.SetUplink(simnet.Fault{Latency: 900 * time.Millisecond})
+		w.Start("laptop", internet.At(site, "192.168.1.10/24"))
+		w.Settle()
+	})
+}
