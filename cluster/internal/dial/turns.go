@@ -54,12 +54,12 @@ const thirdNodes = "*"
 // all the nodes behind it.
 func (d *Dialer) lineOf(q Request) string {
 	switch way := d.known(q.To).way; {
+	case q.To.Leaf && d.isCalledBack():
+		return q.To.Name
 	case way.Kind == underlay.WayRelayed:
 		return thirdNodes
 	case way.Kind == underlay.WayDirect || !q.To.Leaf:
 		return ""
-	case d.isCalledBack():
-		return q.To.Name
 	}
 	return thirdNodes
 }
@@ -89,6 +89,9 @@ func (d *Dialer) awaitTurn(ctx context.Context, q Request, name string) error {
 func (d *Dialer) awaitThirdsTurn(ctx context.Context, q Request) error {
 	if q.line == thirdNodes {
 		return nil
+	}
+	if err := d.awaitTurn(ctx, q, q.line); err != nil { // a leaf gets a second call, after that to call back
+		return err
 	}
 	return d.awaitTurn(ctx, q, thirdNodes)
 }

@@ -4,11 +4,14 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/test/tools/internet"
 )
@@ -132,5 +135,35 @@ func TestFarLaptopJoins(t *testing.T) {
 		site.SetUplink(simnet.Fault{Latency: 900 * time.Millisecond})
 		w.Start("laptop", internet.At(site, "192.168.1.10/24"))
 		w.Settle()
+	})
+}
+
+func TestDialsThatCallALeafTwiceKeepItsRate(t *testing.T) {
+	testwait.Heavy(t)
+	internet.Simulate(t, func(t *testing.T, w *world) {
+		w.Start("server", w.Server())
+		caller := w.Start("caller", w.Server())
+		leaf := w.Start("leaf", internet.At(w.Site(simnet.NATDrops), "192.168.1.10/24"))
+		cut(w, caller, leaf)
+		w.Settle()
+		w.Must(caller.Reaches(leaf))
+		ln, err := leaf.Listen("many")
+		w.Must(err)
+		defer ln.Close()
+		var dials sync.WaitGroup
+		for range 60 {
+			dials.Go(func() {
+				conn, err := caller.Dial(t.Context(), "leaf", "many")
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				_ = conn.Close()
+			})
+		}
+		dials.Wait()
+		if strings.Contains(leaf.Log.String(), "calls too often") {
+			t.Error("the leaf has rejected calls")
+		}
 	})
 }
