@@ -69,6 +69,7 @@ func TestHomeThatReturnsInTheOtherFamilyIsNoMove(t *testing.T) {
 		use := hold(w, leaf, other)
 		w.Must(home.Close())
 		home.Process.Kill()
+		time.Sleep(3 * time.Second) // so the leaf hears of the return before it tries its seed again
 		w.Seeds = []string{other.Public.String()}
 		w.Start("home", home.Machine)
 		w.Settle()
