@@ -73,6 +73,7 @@ func TestLeavingWriterHandsOverWhatOnlyReadersHave(t *testing.T) {
 		w.secure(adminsWrite)
 		one, two, reader := w.start("admin1"), w.start("admin2"), w.start("reader")
 		time.Sleep(10 * time.Second)
+		stopRelaying(reader.Node)
 		w.CutLink("admin1", "admin2")
 		must(t, one.flags.Set("k", "v"))
 		time.Sleep(20 * time.Second)

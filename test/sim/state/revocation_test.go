@@ -242,7 +242,7 @@ func TestSilentMemberIsReportedAsSuch(t *testing.T) {
 		w.secure("")
 		a := w.bare("a")
 		w.bare("b")
-		w.bare("c")
+		stopRelaying(w.bare("c"))
 		w.CutLink("a", "b")
 		for _, limit := range []time.Duration{time.Second, time.Minute} {
 			results, err := a.Cluster.PublishRevocations(w.timeout(limit), w.sign("node:thief", a.Cluster.Identity().Published()))

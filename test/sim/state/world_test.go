@@ -18,6 +18,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
@@ -152,3 +153,6 @@ func must(t *testing.T, err error) {
 func (w *world) hasLogged(text string) func() bool {
 	return func() bool { return strings.Contains(w.log.String(), text) }
 }
+
+// stopRelaying keeps n from being the way around a cut link.
+func stopRelaying(n *parley.Node) { underlay.PathsOf(underlay.RouterOf(n.Cluster)).SetRelay(false) }
