@@ -228,6 +228,10 @@ func (e *evidence) blameWays(broken func(link) bool) []blockage {
 
 // withoutDirectWay describes one of blameWays. cause is a sentence.
 func (b blockage) withoutDirectWay(cause string) Finding {
+	ofProxy := b.links()[0].Error
+	if ofProxy != "" {
+		cause = "The error: " + text(ofProxy) + "."
+	}
 	f := b.finding(Warn, "There is no direct way", "tcp", gossipPorts)
 	f.Why = cause + " " + b.detour()
 	if !b.isRelayed() {
@@ -238,10 +242,7 @@ func (b blockage) withoutDirectWay(cause string) Finding {
 			f.Why += " Connections that are open still work."
 		}
 	}
-	if l := b.links()[0]; l.Error != "" {
-		f.Why += " The error: " + text(l.Error) + "."
-		f.adviseOn(l.Error)
-	}
+	f.adviseOn(ofProxy)
 	return f
 }
 
