@@ -45,7 +45,7 @@ func TestDoctorAndItsNeighbours(t *testing.T) {
 	}
 	listener := h.listen("node2", "--topic", "orders")
 	prints(0, `lookup.*connect.*reply.*listener.*nothing was delivered`, "trace", "--dry-run", "-t", "orders", "node2", "dry")
-	prints(0, `lookup.*connect [^:]* 127\.0\.0\.1\s+slot.*encode.*reply.*outcome.*handled`, "trace", "-t", "orders", "node2", "wet")
+	prints(0, `lookup.*connect .* direct, 127\.0\.0\.1:\d+\s+slot.*encode.*reply.*outcome.*handled`, "trace", "-t", "orders", "node2", "wet")
 	listener.prints("wet")
 	if strings.Contains(listener.Out(), "dry") {
 		t.Error("the dry run was delivered")
