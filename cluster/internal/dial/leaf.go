@@ -22,6 +22,8 @@ func (d *Dialer) dialLeaf(ctx context.Context, q Request) (f found, err error) {
 		f, err = d.dialAtHome(ctx, q, q.Via, noMeeting)
 	case !d.isCalledBack():
 		f, err = first(ctx, d.atOwnSite(q), attempt{Run: atHomes})
+	case q.DirectOnly && d.isAvoided(q.To, q.To.Name) && d.known(q.To).way.Kind == underlay.WayRelayed:
+		err = errStalled // a success would promise that the next dial is direct too
 	case !q.DirectOnly && d.isAvoided(q.To, q.To.Name) && len(d.homesFor(q.To)) > 0:
 		byCallBack := func(ctx context.Context) (found, error) { return d.dialByCallBack(ctx, q) }
 		f, err = first(ctx, attempt{Run: atHomes, Patience: headStart}, attempt{Run: byCallBack})

@@ -167,3 +167,21 @@ func TestDialsThatCallALeafTwiceKeepItsRate(t *testing.T) {
 		}
 	})
 }
+
+func TestDoubtedCallBackIsTakenAgainOnce(t *testing.T) {
+	internet.Simulate(t, func(t *testing.T, w *world) {
+		w.Start("server", w.Server())
+		caller := w.Start("caller", w.Server())
+		leaf := w.Start("leaf", internet.At(w.Site(simnet.NATDrops), "192.168.1.10/24"))
+		w.Settle()
+		underlay.PathsOf(underlay.RouterOf(caller.Cluster)).Doubt("leaf", "")
+		for range 20 {
+			w.Must(caller.Reaches(leaf))
+			time.Sleep(500 * time.Millisecond)
+		}
+		wantWay(t, caller, leaf, underlay.WayCallBack)
+		if ways := caller.Cluster.Stats().Ways; ways.Relayed > 1 {
+			t.Errorf("the mailbox has gone back and forth: %+v", ways)
+		}
+	})
+}
