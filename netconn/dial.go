@@ -153,13 +153,16 @@ func (n *Network) connectOnce(ctx context.Context, node, listener string, r rout
 	c.closeSocket()
 
 	isOtherNode := errors.Is(err, identity.ErrNotMeant)
-	hasStalled := ctx.Err() != nil && handshake >= min(n.cfg.DialTimeout, max(stallTime, n.peers.patience(node)))
+	isGivenUp := ctx.Err() != nil || err == errHungUp // the peer's time may end first
+	hasStalled := isGivenUp && handshake >= min(n.cfg.DialTimeout, max(stallTime, n.peers.patience(node)))
 	if !isOtherNode && !hasStalled {
 		return nil, false, err
 	}
 	n.paths.Doubt(node, c.via)
 	return nil, isOtherNode || len(n.paths.Relays(node)) > 0, err
 }
+
+var errHungUp = errors.New("it hung up during the handshake: it is stopping or overloaded, or rejects this node's certificate (see its log)")
 
 // open runs the dialer's handshake within ctx.
 func (c *Conn) open(ctx context.Context, member cluster.Member, listener, group string) error {
@@ -185,7 +188,7 @@ func (c *Conn) open(ctx context.Context, member cluster.Member, listener, group 
 	case !stop():
 		return await.Cause(ctx)
 	case err != nil && hungUp(err):
-		return errors.New("it hung up during the handshake: it is stopping or overloaded, or rejects this node's certificate (see its log)")
+		return errHungUp
 	}
 	return cause(err)
 }
