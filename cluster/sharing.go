@@ -164,9 +164,12 @@ func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
 	}
 	ctx, stop := mlnet.WithinTrips(ctx, n.settings.profile.dial, exchangeTrips)
 	defer stop()
-	stream, err := n.transport.OpenTether(n.ways.withDialOf(ctx, r), n.ways.Addr(r), func() {})
+	connected := false
+	stream, err := n.transport.OpenTether(n.ways.withDialOf(ctx, r), n.ways.Addr(r), func() { connected = true })
 	if err != nil {
-		n.ways.Doubt(r.Name, "")
+		if connected {
+			n.ways.Doubt(r.Name, "")
+		}
 		return share.Conn{}, cmp.Or(ended(ctx), mlnet.Cause(n.verifier.explainHandshake(err)))
 	}
 	conn := s.connOf(tether.New(stream, stream.End, share.Beat, stream.RoundTrip), stream)

@@ -68,13 +68,17 @@ func (v *vouching) runWatch(ctx context.Context, key string, w *homeWatch) error
 	}
 	dialing, cancel := mlnet.WithinTrips(ctx, n.timing.scaled(attemptTime), exchangeTrips)
 	defer cancel()
-	s, _, err := v.sayHello(n.ways.withDialOf(dialing, home), n.ways.Addr(home), func() { mlnet.Prolong(dialing, n.timing.streamTimeout()) })
+	connected := false
+	s, _, err := v.sayHello(n.ways.withDialOf(dialing, home), n.ways.Addr(home), func() {
+		connected = true
+		mlnet.Prolong(dialing, n.timing.streamTimeout())
+	})
 	if err == nil && s.name != home.Name {
 		s.conn.Close()
 		err = mlnet.ErrOtherInstance
 	}
 	if err != nil {
-		if ctx.Err() == nil {
+		if connected && ctx.Err() == nil {
 			n.ways.Doubt(home.Name, "")
 		}
 		return err

@@ -205,6 +205,7 @@ func (d *Dialer) AwaitAddr(ctx context.Context, r *roster.Record) netip.AddrPort
 
 // search is a race of the candidates of one instance. All who need its result share it.
 type search struct {
+	begun  time.Time
 	done   chan struct{}
 	winner netip.AddrPort
 	err    error
@@ -246,10 +247,29 @@ func (d *Dialer) searchIfDue(r *roster.Record) *search {
 	return d.startSearch(r, p, candidates)
 }
 
-// awaitSearch returns the address that proves r now. Between two searches only a member's main address, or one that
-// has worked, is tried, and only if nothing else would dial it.
+// awaitSearch returns the address that proves r now.
 func (d *Dialer) awaitSearch(ctx context.Context, r *roster.Record) (netip.AddrPort, error) {
+	asked := time.Now()
+	err := errUntried
+	for s := d.searchFor(r); s != nil; s = d.searchFor(r) {
+		select {
+		case <-s.done:
+		case <-ctx.Done():
+			return netip.AddrPort{}, context.Cause(ctx)
+		}
+		if s.err == nil || !s.begun.Before(asked) { // an earlier one may have failed before the network came back
+			return s.winner, s.err
+		}
+		err = s.err
+	}
+	return netip.AddrPort{}, err
+}
+
+// searchFor returns the search that a dial of r can wait for, or nil. Between two searches only a member's main
+// address, or one that has worked, is tried, and only if nothing else would dial it.
+func (d *Dialer) searchFor(r *roster.Record) *search {
 	d.mu.Lock()
+	defer d.mu.Unlock()
 	p := d.pathOf(r)
 	s := d.searchIfDue(r)
 	if addr, standing := d.choose(r); s == nil && !r.Leaf && (p.doubted || standing == unknown) {
@@ -258,21 +278,12 @@ func (d *Dialer) awaitSearch(ctx context.Context, r *roster.Record) (netip.AddrP
 		}
 		s = d.startSearch(r, p, []netip.AddrPort{addr})
 	}
-	d.mu.Unlock()
-	if s == nil {
-		return netip.AddrPort{}, errUntried
-	}
-	select {
-	case <-s.done:
-		return s.winner, s.err
-	case <-ctx.Done():
-		return netip.AddrPort{}, context.Cause(ctx)
-	}
+	return s
 }
 
 // startSearch returns nil if the node is stopping. d.mu is held.
 func (d *Dialer) startSearch(r *roster.Record, p *path, candidates []netip.AddrPort) *search {
-	s := &search{done: make(chan struct{})}
+	s := &search{begun: time.Now(), done: make(chan struct{})}
 	started := d.Transport.Go(func() {
 		s.winner, s.err = d.raceCandidates(r, candidates)
 		d.mu.Lock()
