@@ -66,7 +66,7 @@ func (d *Dialer) HandleCall(payload []byte) {
 		return
 	}
 	isOwn := roster.Key(call.Leaf, call.Port.Instance) == d.Transport.Name
-	if !d.Transport.Leaf.Load() || !isOwn || d.callsSeen.has(call.Token) {
+	if !d.Transport.Leaf.Load() || !isOwn || d.callsSeen.has(call) {
 		return // each home brings a copy
 	}
 	meet := d.Cluster.Current(call.Meet)
@@ -79,7 +79,7 @@ func (d *Dialer) HandleCall(payload []byte) {
 		return
 	}
 	if err := d.acceptCall(call); err != nil {
-		if err != errCallSeen || !d.callsSeen.has(call.Token) {
+		if err != errCallSeen || !d.callsSeen.has(call) {
 			d.rejectCall(call, err)
 		}
 		return

@@ -3,8 +3,6 @@ package dial
 import (
 	"errors"
 	"fmt"
-	"maps"
-	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
@@ -24,8 +22,6 @@ const (
 	// MaxCallAge is by how much the time in a call may differ from the receiver's. The clock of a laptop may
 	// be far off, so leaves go by those of their homes.
 	MaxCallAge = 5 * time.Minute
-
-	maxCallsSeen = 1 << 16
 )
 
 // CallRate limits the calls of one name. A mailbox makes up to a dozen connections to a peer.
@@ -54,13 +50,13 @@ func (d *Dialer) acceptCall(call wire.Call) error {
 	if age := d.Cluster.AgeOf(call.Time); age > MaxCallAge {
 		return fmt.Errorf("its time is off by %v; set the clocks of the members", age.Round(time.Second))
 	}
-	if d.callsSeen.has(call.Token) { // first, or copies would use up the caller's rate
+	if d.callsSeen.has(call) { // first, or copies would use up the caller's rate
 		return errCallSeen
 	}
 	if !d.limiter.Allow("call "+call.From, CallRate) {
 		return errors.New("that node calls too often")
 	}
-	if !d.callsSeen.add(call.Token) {
+	if !d.callsSeen.add(call) {
 		return errCallSeen
 	}
 	return nil
@@ -69,35 +65,4 @@ func (d *Dialer) acceptCall(call wire.Call) error {
 func (d *Dialer) rejectCall(call wire.Call, err error) {
 	d.Counts.CallsRejected.Add(1)
 	d.Log.Warn("rejected a request to connect to a node", "from", call.From, "to", call.Leaf, "err", err)
-}
-
-// callsSeen holds the tokens of the accepted calls for as long as a copy would count as fresh.
-type callsSeen struct {
-	mu     sync.Mutex
-	times  map[wire.Token]time.Time
-	pruned time.Time
-}
-
-func (c *callsSeen) has(token wire.Token) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return !c.times[token].IsZero()
-}
-
-// add reports false if the token is known, or there is no room for it.
-func (c *callsSeen) add(token wire.Token) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if time.Since(c.pruned) > time.Minute {
-		c.pruned = time.Now()
-		maps.DeleteFunc(c.times, func(_ wire.Token, seen time.Time) bool { return time.Since(seen) > 2*MaxCallAge })
-	}
-	if !c.times[token].IsZero() || len(c.times) >= maxCallsSeen {
-		return false
-	}
-	if c.times == nil {
-		c.times = make(map[wire.Token]time.Time)
-	}
-	c.times[token] = time.Now()
-	return true
 }
