@@ -33,97 +33,12 @@ const (
 	lowestPort  = 1024 // routers and hosts dial from higher ones
 )
 
-var meetingPauses = await.Backoff{Min: 10 * time.Second, Max: time.Hour}
-
-// meetingState is what the meetings with one leaf have shown.
-type meetingState int
-
-const (
-	meetingUntried meetingState = iota
-	meetingWorked
-	meetingFailed // users go through a home at once, and it is tried again beside them
-)
-
-// noteMeetingFailed forgives one failure after a success.
-func (p *path) noteMeetingFailed() {
-	switch p.meeting {
-	case meetingWorked:
-		p.meeting = meetingUntried
-	case meetingUntried:
-		p.meeting = meetingFailed
-		p.meetings.postpone(meetingPauses)
-	}
-}
-
-// meetingPlan says whether a dial asks for a meeting, and how long it then waits.
-type meetingPlan int
-
-const (
-	noMeeting meetingPlan = iota
-	firstMeeting
-	usualMeeting   // one has worked
-	retriedMeeting // one has failed; no user waits for it, or there is no other way
-)
-
-// punchTime returns how long the caller dials, if the introduction has taken opening.
-func (plan meetingPlan) punchTime(opening time.Duration) time.Duration {
-	switch plan {
-	case firstMeeting:
-		return quickPunch
-	case usualMeeting, retriedMeeting:
-		return min(quickPunch+opening, maxPunch)
-	}
-	return 0
-}
-
-func (d *Dialer) mayMeet() bool {
-	_, isMachine := d.Transport.Network.(underlay.Machine)
-	return isMachine && d.LeafDirect && !d.isCalledBack()
-}
-
-// planMeeting also starts the retry of a meeting that has failed, if that is due.
-func (d *Dialer) planMeeting(leaf *roster.Record) meetingPlan {
-	if !d.mayMeet() {
-		return noMeeting
-	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	switch p := d.pathOf(leaf); {
-	case d.relayOff.Load():
-		return retriedMeeting
-	case p.meeting == meetingWorked:
-		return usualMeeting
-	case p.meeting == meetingUntried:
-		return firstMeeting
-	case p.meetings.isDue():
-		p.meetings.postpone(meetingPauses)
-		d.Transport.Go(func() { d.retryMeeting(leaf) })
-	}
-	return noMeeting
-}
-
-// retryMeeting ends with a ping, since routers may pass only small packets.
-func (d *Dialer) retryMeeting(leaf *roster.Record) {
-	var taken underlay.WayKind
-	err := d.ping(d.Transport.Context(), leaf, callTime, func(ctx context.Context) (found, error) {
-		f, err := d.askHomes(ctx, Request{To: leaf, use: forProbe}, retriedMeeting)
-		taken = f.kind
-		return f, err
-	})
-	if err != nil || taken != underlay.WayPunched {
-		return
-	}
-	d.update(leaf, func(p *path) {
-		p.meeting = meetingWorked
-		p.meetings = retries{}
-	})
-}
-
 // meeting is one end's view of a meeting.
 type meeting struct {
 	wire.Introduction
 	call wire.Call
-	via  net.Conn // to the home
+	via  net.Conn      // to the home
+	lag  time.Duration // after which this end dials
 }
 
 // greeting is all that the caller writes before the leaf has answered. The home can choose none of it.
@@ -179,6 +94,9 @@ func (d *Dialer) punch(ctx context.Context, m meeting, peer netip.AddrPort, limi
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
+	if !await.Sleep(ctx, m.lag) {
+		return nil
+	}
 	for range maxConnects {
 		if !d.limiter.Allow("punch "+m.call.Meet, CallRate) {
 			return nil
@@ -195,8 +113,11 @@ func (d *Dialer) punch(ctx context.Context, m meeting, peer netip.AddrPort, limi
 }
 
 // attend is the caller's part. It goes on with a direct connection or with copied, and closes the other.
-func (d *Dialer) attend(ctx context.Context, q Request, m meeting, limit time.Duration, copied net.Conn) (found, error) {
+func (d *Dialer) attend(ctx context.Context, q Request, m meeting, limit time.Duration, copied *underlay.Spliced) (found, error) {
 	d.noteIntroduction(m, q.To)
+	if d.known(q.To).start == afterTheLeaf {
+		m.lag = min(copied.Beyond+lagMargin, limit/3)
+	}
 	if m.isOfOneSite() { // few routers turn such a dial around
 		d.Search(q.To)
 	}
@@ -213,7 +134,12 @@ func (d *Dialer) attend(ctx context.Context, q Request, m meeting, limit time.Du
 		return found{}, context.Cause(ctx)
 	}
 	d.Counts.PunchesFailed.Add(1)
-	d.update(q.To, (*path).noteMeetingFailed)
+	d.update(q.To, func(p *path) {
+		if p.meeting != meetingWorked {
+			p.start = m.otherStart()
+		}
+		p.noteMeetingFailed()
+	})
 	switch p := d.known(q.To); {
 	case p.sameSite && p.winner.IsValid() && !p.doubted:
 		_ = copied.Close()
@@ -237,7 +163,7 @@ func (d *Dialer) punchAndGreet(ctx context.Context, m meeting, limit time.Durati
 		return nil
 	}
 	took := time.Since(begun)
-	ctx, cancel := context.WithTimeout(ctx, max(limit-took, 3*took))
+	ctx, cancel := context.WithTimeout(ctx, max(limit-took, 3*(took-m.lag)))
 	defer cancel()
 	if _, err := d.readAnswer(ctx, conn); err != nil {
 		return nil

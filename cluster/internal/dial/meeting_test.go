@@ -2,6 +2,7 @@ package dial
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/fuzzing"
@@ -32,6 +34,7 @@ func (farHome) VerifySeal(_ string, seal []byte, _ string, _ ...[]byte) error {
 type recorder struct {
 	underlay.Network
 	connects int
+	first    time.Time // of them
 	pipe     net.Conn
 }
 
@@ -39,6 +42,7 @@ func (*recorder) Networks() []netip.Prefix { return nil }
 
 func (r *recorder) DialFrom(context.Context, netip.AddrPort, netip.AddrPort) (net.Conn, error) {
 	r.connects++
+	r.first = cmp.Or(r.first, time.Now())
 	if r.pipe == nil {
 		return nil, errors.New("refused")
 	}
@@ -142,6 +146,23 @@ func FuzzAnswer(f *testing.F) {
 		}
 		if read := b[:len(b)-in.Len()]; err == nil && a.introduction == nil && read[len(read)-1] != wire.Accepted {
 			t.Errorf("%x is accepted", read)
+		}
+	})
+}
+
+func TestCallerDialsLateAndAfterAFailureAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const beyond = 50 * time.Millisecond
+		d, host, m := introduced(publicHome, publicPeer, "good")
+		m.Caller = netip.MustParseAddrPort("203.0.113.8:40000")
+		for _, want := range []time.Duration{beyond + lagMargin, 0, beyond + lagMargin} {
+			host.first = time.Time{}
+			toHome, _ := net.Pipe()
+			begun := time.Now()
+			_, _ = d.attend(t.Context(), Request{To: &roster.Record{Key: "leaf"}}, m, quickPunch, spliced(toHome, "home", beyond))
+			if got := host.first.Sub(begun); got != want {
+				t.Errorf("it has dialed after %v, want %v", got, want)
+			}
 		}
 	})
 }

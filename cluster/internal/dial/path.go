@@ -26,6 +26,7 @@ type path struct {
 	relaysAt time.Time            // no relay is asked before
 
 	meeting     meetingState
+	start       start
 	meetings    retries
 	introduced  bool // to that leaf, whichever has called
 	sameSite    bool // a home sees that leaf and this node at one address

@@ -1,0 +1,199 @@
+package dial
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/race"
+	"github.com/parley-mesh/parley/internal/sockerr"
+)
+
+const (
+	searchGap  = 250 * time.Millisecond  // the head start of each candidate
+	searchTime = 2500 * time.Millisecond // for the proof of a near one; TCP repeats a lost SYN after a second
+)
+
+// The pauses after searches that have failed. A node may have signed the address of a bystander.
+var (
+	memberSearchPauses = await.Backoff{Min: time.Second, Max: 30 * time.Second}
+	leafSearchPauses   = await.Backoff{Min: 5 * time.Second, Max: 5 * time.Minute}
+)
+
+// search is a race of the candidates of one instance. All who need its result share it.
+type search struct {
+	begun  time.Time
+	done   chan struct{}
+	winner netip.AddrPort
+	err    error
+}
+
+func (s *search) isRunning() bool {
+	select {
+	case <-s.done:
+		return false
+	default:
+		return true
+	}
+}
+
+// Search looks for another address of r, if it has several and no search has just run. It does not wait.
+func (d *Dialer) Search(r *roster.Record) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if r.Leaf || len(d.candidates(r)) > 1 {
+		d.searchIfDue(r)
+	}
+}
+
+// searchIfDue returns the search that runs afterwards, or nil. d.mu is held.
+func (d *Dialer) searchIfDue(r *roster.Record) *search {
+	p := d.pathOf(r)
+	if p.search != nil && p.search.isRunning() {
+		return p.search
+	}
+	candidates := d.candidates(r)
+	if !p.searches.isDue() || len(candidates) == 0 {
+		return nil
+	}
+	if r.Leaf {
+		p.searches.postpone(leafSearchPauses)
+	} else {
+		p.searches.postpone(memberSearchPauses)
+	}
+	return d.startSearch(r, p, candidates)
+}
+
+// awaitSearch returns the address that proves r now.
+func (d *Dialer) awaitSearch(ctx context.Context, r *roster.Record) (netip.AddrPort, error) {
+	asked := time.Now()
+	err := errUntried
+	for s := d.searchFor(r); s != nil; s = d.searchFor(r) {
+		select {
+		case <-s.done:
+		case <-ctx.Done():
+			return netip.AddrPort{}, context.Cause(ctx)
+		}
+		if s.err == nil || !s.begun.Before(asked) { // an earlier one may have failed before the network came back
+			return s.winner, s.err
+		}
+		err = s.err
+	}
+	return netip.AddrPort{}, err
+}
+
+// searchFor returns the search that a dial of r can wait for, or nil. Between two searches only a member's main
+// address, or one that has worked, is tried, and only if nothing else would dial it.
+func (d *Dialer) searchFor(r *roster.Record) *search {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	p := d.pathOf(r)
+	s := d.searchIfDue(r)
+	if addr, standing := d.choose(r); s == nil && !r.Leaf && (p.doubted || standing == unknown) {
+		if standing == unknown {
+			addr = r.Addr
+		}
+		s = d.startSearch(r, p, []netip.AddrPort{addr})
+	}
+	return s
+}
+
+// startSearch returns nil if the node is stopping. d.mu is held.
+func (d *Dialer) startSearch(r *roster.Record, p *path, candidates []netip.AddrPort) *search {
+	s := &search{begun: time.Now(), done: make(chan struct{})}
+	started := d.Transport.Go(func() {
+		s.winner, s.err = d.raceCandidates(r, candidates)
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		defer close(s.done)
+		switch {
+		case s.err == nil:
+			if s.winner != cmp.Or(p.winner, r.Addr) {
+				d.Log.Info("found another address of a node", "peer", r.Name, "addr", s.winner.String(), "advertised", r.Addr.String())
+			}
+			p.winner = s.winner
+			p.doubted = false
+			p.searches = retries{due: time.Now().Add(memberSearchPauses.Min)}
+		case r.Leaf: // it has other ways, which should not wait for this one
+			p.winner = netip.AddrPort{}
+			p.doubted = false
+		}
+	})
+	if !started {
+		return nil
+	}
+	d.Counts.Searches.Add(1)
+	p.search = s
+	return s
+}
+
+// proof is the result of an attempt that leaves nothing open.
+type proof struct{}
+
+func (proof) Close() error { return nil }
+
+// raceCandidates returns the first address at which r proves its name and instance.
+func (d *Dialer) raceCandidates(r *roster.Record, candidates []netip.AddrPort) (netip.AddrPort, error) {
+	var attempts []race.Attempt[proof]
+	for _, addr := range candidates {
+		run := func(ctx context.Context) (proof, error) { return proof{}, d.proveAt(ctx, r, addr) }
+		attempts = append(attempts, race.Attempt[proof]{Run: run, Patience: searchGap})
+	}
+	_, winner, errs := race.First(d.Transport.Context(), attempts)
+	if winner >= 0 {
+		return candidates[winner], nil
+	}
+	// Only the word of all addresses, or of one that has proved itself before, says that the process is gone.
+	if former := slices.Index(candidates[:len(errs)], d.known(r).winner); former >= 0 {
+		return netip.AddrPort{}, errs[former]
+	}
+	var texts []string
+	refusals := 0
+	for i, err := range errs {
+		texts = append(texts, fmt.Sprintf("at %v: %v", candidates[i], mlnet.Cause(err)))
+		if err == mlnet.ErrOtherInstance || sockerr.Refused(err) {
+			refusals++
+		}
+	}
+	if refusals == len(d.Candidates(r)) {
+		return netip.AddrPort{}, errs[0]
+	}
+	return netip.AddrPort{}, errors.New(strings.Join(texts, "; "))
+}
+
+func (d *Dialer) proveAt(ctx context.Context, r *roster.Record, addr netip.AddrPort) error {
+	return d.ping(ctx, r, searchTime+4*d.roundTrip(r), func(ctx context.Context) (found, error) {
+		return d.dialAt(ctx, Request{To: r}, addr)
+	})
+}
+
+// ping returns nil if r proves its name and instance on the connection that dial makes.
+func (d *Dialer) ping(ctx context.Context, r *roster.Record, timeout time.Duration, dial func(context.Context) (found, error)) error {
+	ctx = mlnet.WithDial(ctx, func(ctx context.Context) (net.Conn, error) {
+		f, err := dial(ctx)
+		return f.Conn, err
+	})
+	err := d.Transport.Ping(ctx, r.Addr, r.Name, r.Key, timeout)
+	if errors.Is(err, context.Canceled) {
+		return mlnet.ErrNoAnswer
+	}
+	return err
+}
+
+// IsNeighbour reports whether the leaf r answers now at this node's own site.
+func (d *Dialer) IsNeighbour(ctx context.Context, r *roster.Record) bool {
+	if winner := d.known(r).winner; winner.IsValid() && d.proveAt(ctx, r, winner) == nil {
+		return true
+	}
+	_, err := d.awaitSearch(ctx, r)
+	return err == nil
+}
