@@ -101,11 +101,13 @@ func (d *Dialer) punch(ctx context.Context, m meeting, peer netip.AddrPort, limi
 		if !d.limiter.Allow("punch "+m.call.Meet, CallRate) {
 			return nil
 		}
+		// The pause counts from here, since the own router admits the peer only while a connect is under way.
+		next := time.Now().Add(10*time.Millisecond + rand.N(30*time.Millisecond))
 		conn, err := d.Transport.Network.(underlay.Machine).DialFrom(ctx, AddrOf(m.via.LocalAddr()), peer)
 		if err == nil {
 			return conn
 		}
-		if !await.Sleep(ctx, 10*time.Millisecond+rand.N(30*time.Millisecond)) {
+		if !await.Sleep(ctx, time.Until(next)) {
 			return nil
 		}
 	}
