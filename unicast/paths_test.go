@@ -15,9 +15,13 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// leaf starts a leaf that has no firewall, so that it can meet another one.
+// leaf starts a leaf that has no firewall, so that it can meet another one. Its host rejects a SYN at once, so
+// that takes some distance.
 func leaf(c *parleytest.Cluster, name string, h unicast.Handler) *unicast.Messenger {
-	return c.Start(parley.Config{Name: name, Handler: h, Cluster: cluster.Config{Leaf: cluster.LeafAlways}}).Mail
+	c.SetLinks(parleytest.Link{RoundTrip: 50 * time.Millisecond})
+	m := c.Start(parley.Config{Name: name, Handler: h, Cluster: cluster.Config{Leaf: cluster.LeafAlways}}).Mail
+	time.Sleep(time.Second) // until the others list it
+	return m
 }
 
 // wantWay checks what the trace of a ping says about its connection.

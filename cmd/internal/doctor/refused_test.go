@@ -83,7 +83,7 @@ func TestLiftedRevocationHidesNothing(t *testing.T) {
 			s.identityFile(i, "revoked", "# nobody")
 		}
 		time.Sleep(2 * time.Minute)
-		s.wantRows(1, "^FAIL node_failed node3")
+		s.wantRows(1, "^NOTE leaf_away node3")
 		s.wantRows(3, "^FAIL leaf_homes")
 	})
 }
