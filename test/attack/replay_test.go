@@ -184,8 +184,14 @@ func TestReplay(t *testing.T) {
 		}
 		_, _ = c.Write(s.Bytes())
 		_ = c.(*net.TCPConn).CloseWrite()
-		_, _ = io.Copy(io.Discard, c)
+		answered, _ := io.Copy(io.Discard, c)
 		_ = c.Close()
+		const dialBack = 0xb1 // it brings a token that nobody waits for any more, and no handshake
+		if !bytes.HasPrefix(s.Bytes(), []byte{dialBack}) {
+			refused++
+		} else if answered > 0 {
+			t.Errorf("the copy of a dial back has got %d bytes", answered)
+		}
 	}
-	victim.wait("the streams are refused", func(now nodeReport) bool { return strangers(now) == refused+uint64(len(r.streams)) })
+	victim.wait("the streams are refused", func(now nodeReport) bool { return strangers(now) == refused })
 }
