@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
@@ -44,6 +45,7 @@ func crowd(t *testing.T, from *parley.Node) (count int, err error) {
 }
 
 func TestIdleConnectionsGiveWayAtARelay(t *testing.T) {
+	testwait.Heavy(t)
 	simulatePlain(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b, _ := start(c, "a"), start(c, "b"), start(c, "m")
 		serveEcho(t, b, "echo")

@@ -159,7 +159,7 @@ var securityClaims = map[string][]string{
 	},
 	"Relays": {
 		"unicast.TestRelayOffAsksNobodyAndTakesWhatComes", "test/sim/paths.TestRelayOffLeavesOnlyDirectWays",
-		"unicast.TestNoRelayHelps", "unicast.TestSplicedRelay", "netconn.TestIdleConnectionsGiveWayAtARelay",
+		"unicast.TestNoRelayHelps", "unicast.TestSplicedRelay", "cluster.TestSplicesOfOneNameAreLimited",
 	},
 	"Malformed input": {
 		"test/attack.TestMember", "test/attack.TestEndpointOfAThirdParty", "test/attack.TestMemberAtABystander",
