@@ -47,7 +47,7 @@ func (v *revocations) start() {
 			n.log.Warn("cannot use a stored revocation list; the node fetches the one that the cluster has", "file", path, "err", err)
 		}
 	}
-	v.shared, _ = n.sharing.Add(revocationsState, v) // it is the first state, and within the limit
+	v.shared, _ = n.sharing.Add(revocationsState, v, share.Traits{}) // it is the first state, and within the limit
 }
 
 func (v *revocations) Snapshot() []byte { return v.node.identity.Published() }

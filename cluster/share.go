@@ -19,6 +19,10 @@ var (
 
 	// ErrMayNotWrite means that this node's policy has no "write" line for this node and the state.
 	ErrMayNotWrite = share.ErrMayNotWrite
+
+	// ErrOtherOptions means that another node holds a map of that name with other options, or is of a release that
+	// has none. The two copies stay apart.
+	ErrOtherOptions = share.ErrOtherOptions
 )
 
 // State is data that nodes keep equal by merging what the others have; see [Node.Share].
@@ -65,12 +69,16 @@ type Shared struct {
 // Errors: [*codec.NameError], [ErrShared], [ErrClosed], or [*codec.LimitError] above [MaxState] and if tags leave no
 // room for the 28 bytes that a node's first state takes in its metadata.
 func (n *Node) Share(name string, state State) (*Shared, error) {
+	return n.share(name, state, share.Traits{})
+}
+
+func (n *Node) share(name string, state State, traits share.Traits) (*Shared, error) {
 	if err := codec.ValidService(name); err != nil {
 		return nil, fmt.Errorf("cluster: share: %w", err)
 	}
 	s := &Shared{node: n, name: name}
 	var err error
-	if s.state, err = n.sharing.Add(name, state); err != nil {
+	if s.state, err = n.sharing.Add(name, state, traits); err != nil {
 		return nil, s.explain("share", err)
 	}
 	if err := n.sharing.announce("share " + name); err != nil {
@@ -102,6 +110,10 @@ func (s *Shared) Send(change []byte) error {
 func (s *Shared) Synced(ctx context.Context) error {
 	return s.explain("sync", s.state.Synced(ctx))
 }
+
+// CaughtUp tells the two successes of [Shared.Synced] apart. It reports true if this node has caught up with another,
+// and false if it has found nobody: it is the first, or its seeds are down. It turns true when the node meets the others.
+func (s *Shared) CaughtUp() bool { return s.state.CaughtUp() }
 
 // Close ends the sharing at this node, and waits for the calls of the state. The other nodes keep theirs.
 // Calling it again is no error.

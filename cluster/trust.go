@@ -41,7 +41,7 @@ func (n *Node) startTrust() {
 		Ping:     wire.Labeled(n.settings.Cluster, wire.Message(wire.KindPing, "Node", "")),
 		Patience: n.settings.profile.retryDial, Grace: n.settings.profile.joinGrace / 2,
 	})
-	t.shared, _ = n.sharing.Add(share.CharterState, trust.Shared{Keeper: n.trust}) // nil beyond the limit; greetings still carry it
+	t.shared, _ = n.sharing.Add(share.CharterState, trust.Shared{Keeper: n.trust}, share.Traits{}) // nil beyond the limit; greetings still carry it
 	if !n.settings.Hidden && len(t.Remembered()) > 0 {
 		n.trust.Doubt()
 	}

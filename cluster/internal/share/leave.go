@@ -75,8 +75,7 @@ func (sh *Shared) Close() {
 	}
 	s.mu.Unlock()
 	sh.cancel()
-	sh.callers.Dismiss()
-	sh.callers.Wait()
+	<-sh.ended
 }
 
 // Flush waits until the next nodes have taken the changes that are on their way, or cannot, or ctx ends.

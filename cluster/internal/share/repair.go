@@ -159,6 +159,7 @@ func (sh *Shared) ask(ctx context.Context, peer Peer) (wire.Tell, error) {
 		return tell, fmt.Errorf("ask %s: %w", peer.Name, err)
 	}
 	sh.noteIncluded(tell.Digest)
+	sh.noteMet()
 	if m, ok := sh.measure(); ok && m.digest == tell.Digest {
 		sh.noteEqual(m, peer.Writes)
 	}

@@ -31,6 +31,8 @@ type Shared struct {
 	id     uint64
 	state  State
 	differ Differ // nil if state is none
+	traits Traits
+	ended  chan struct{} // closed when tend has returned
 
 	ctx     context.Context // ends with Close, or with the Sharer
 	cancel  context.CancelFunc
@@ -51,6 +53,7 @@ type Shared struct {
 	measured measurement
 	size     int      // of the snapshot at most
 	included []uint64 // digests of states that this one includes, the latest last
+	met      bool     // it has merged the copy of a peer
 	synced   bool
 	syncErr  error // why it is not
 
@@ -58,8 +61,9 @@ type Shared struct {
 }
 
 // Add begins to share a state. Errors: ErrShared, ErrClosed, *codec.LimitError.
-func (s *Sharer) Add(name string, state State) (*Shared, error) {
+func (s *Sharer) Add(name string, state State, traits Traits) (*Shared, error) {
 	sh := &Shared{sharer: s, name: name, id: wire.DigestOf([]byte(name)), state: state, source: make(chan rumour, 1)}
+	sh.traits, sh.ended = traits, make(chan struct{})
 	sh.differ, _ = state.(Differ)
 	sh.synced = IsReserved(name) // it is nearly always empty, which a digest shows for less
 	sh.size = len(state.Snapshot())
@@ -79,7 +83,7 @@ func (s *Sharer) Add(name string, state State) (*Shared, error) {
 		return nil, ErrShared
 	}
 	sh.ctx, sh.cancel = context.WithCancel(s.ctx)
-	if !s.crew.Start(sh.keepEqual) {
+	if !s.crew.Start(sh.tend) || !s.crew.Start(sh.keepEqual) {
 		return nil, ErrClosed
 	}
 	s.states[sh.id] = sh
@@ -90,7 +94,7 @@ func (s *Sharer) Add(name string, state State) (*Shared, error) {
 // Done returns a channel that is closed when the sharing ends.
 func (sh *Shared) Done() <-chan struct{} { return sh.ctx.Done() }
 
-// Write runs apply, which changes the state and returns the change, and spreads that.
+// Write runs apply, which changes the state and returns the change, and spreads that unless it is nil.
 //
 // Errors: ErrMayNotWrite, ErrClosed, and that of apply.
 func (sh *Shared) Write(apply func() ([]byte, error)) error {
@@ -102,7 +106,7 @@ func (sh *Shared) Write(apply func() ([]byte, error)) error {
 		return ErrMayNotWrite
 	}
 	change, err := apply()
-	if err != nil {
+	if err != nil || change == nil {
 		return err
 	}
 	sh.noteChange(len(change))

@@ -39,9 +39,10 @@ const (
 
 // Errors of a Sharer and its states.
 var (
-	ErrClosed      = errors.New("the state is closed")
-	ErrShared      = errors.New("this node already shares a state of that name")
-	ErrMayNotWrite = errors.New(`the policy does not let this node write it; add a "write" line for it on all nodes`)
+	ErrClosed       = errors.New("the state is closed")
+	ErrShared       = errors.New("this node already shares a state of that name")
+	ErrOtherOptions = errors.New("nodes disagree on its options")
+	ErrMayNotWrite  = errors.New(`the policy does not let this node write it; add a "write" line for it on all nodes`)
 )
 
 // Peer is another live instance, as one state sees it.

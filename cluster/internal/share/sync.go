@@ -66,6 +66,20 @@ func (sh *Shared) whyUnsynced() error {
 	return nil
 }
 
+// CaughtUp reports whether Synced has nothing to wait for, and not just for lack of peers.
+func (sh *Shared) CaughtUp() bool {
+	sh.mu.Lock()
+	met := sh.met
+	sh.mu.Unlock()
+	return met && sh.whyUnsynced() == nil
+}
+
+func (sh *Shared) noteMet() {
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	sh.met = true
+}
+
 func (sh *Shared) isSynced() bool {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()

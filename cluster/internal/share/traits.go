@@ -1,0 +1,54 @@
+package share
+
+import "context"
+
+// Traits are what Parley knows of a state of its own making. A user's state has none. All fields are optional.
+type Traits struct {
+	// Kind names an option that all holders must agree on, in words that follow "with". Earlier releases know none.
+	Kind string
+
+	// Transient says that every part of the state has an owner, and ends with it. So nothing is handed over.
+	Transient bool
+
+	// Identify returns what a change writes. Among the changes of one origin and key, that of the highest rank makes
+	// the others needless. It takes no lock, and reports false for all but a well-formed change of one key.
+	Identify func(change []byte) (key string, rank uint64, ok bool)
+
+	// Size returns the bytes that count towards MaxState, at little cost.
+	Size func() int
+
+	// Save puts the state on disk, before the node leaves.
+	Save func() error
+
+	// Run tends the state in a goroutine of its own. Its context ends after the last write and merge, and the end of
+	// the sharing waits for it.
+	Run func(ctx context.Context, sh *Shared)
+}
+
+// NoteForgotten says that the state's summary has changed without a write or merge, as by expiry. The state then no
+// longer includes all that it has been.
+func (sh *Shared) NoteForgotten() {
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	sh.version++
+	sh.included = nil
+}
+
+// Recheck says that the state may lack something although no change was lost. It soon fetches from a peer.
+func (sh *Shared) Recheck() { sh.NoteForgotten() }
+
+// tend runs Traits.Run, and ends the calls of the state when the sharing ends.
+func (sh *Shared) tend() {
+	defer close(sh.ended)
+	ctx, cancel := context.WithCancel(context.Background())
+	context.AfterFunc(sh.ctx, func() {
+		defer cancel()
+		sh.endWriting()
+		sh.callers.Dismiss()
+		sh.callers.Wait()
+	})
+	if sh.traits.Run != nil {
+		sh.traits.Run(ctx, sh)
+	}
+	<-ctx.Done()
+}
