@@ -3,9 +3,12 @@ package cluster
 import (
 	"context"
 	"encoding/json"
+	"errors"
+	"fmt"
 	"iter"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -29,6 +32,7 @@ import (
 type Map[V any] struct {
 	shared  *Shared
 	replica *lww.Map
+	writing keyLocks
 
 	mu       sync.Mutex
 	watchers map[*keyQueue]bool
@@ -36,6 +40,23 @@ type Map[V any] struct {
 
 // ShareMap shares a [Map] under a name. Its errors are those of [Node.Share].
 func ShareMap[V any](n *Node, name string) (*Map[V], error) {
+	return ShareMapWith[V](n, name, MapOptions{})
+}
+
+// MapOptions let a [Map] forget keys. At most one may be set.
+type MapOptions struct {
+	// Owned makes each key belong to the instance that has set it, and go with that instance.
+	Owned bool
+
+	// MaxAge deletes each key that long after its last write.
+	MaxAge time.Duration
+}
+
+// ShareMapWith is [ShareMap] for a map with options.
+func ShareMapWith[V any](n *Node, name string, options MapOptions) (*Map[V], error) {
+	if options != (MapOptions{}) {
+		return nil, fmt.Errorf("cluster: share %s with options: %w", name, errors.ErrUnsupported)
+	}
 	m := &Map[V]{watchers: make(map[*keyQueue]bool)}
 	m.replica = lww.New(lww.Config{
 		MaxWritten: share.MaxState,
@@ -72,10 +93,19 @@ func (m *Map[V]) decode(key, text string) (value V, ok bool) {
 }
 
 // All yields the keys and values that the map has when the loop begins, sorted by key. The loop may change the map.
-func (m *Map[V]) All() iter.Seq2[string, V] {
+func (m *Map[V]) All() iter.Seq2[string, V] { return m.Prefix("") }
+
+// Len returns the number of keys that have a value, whether or not it is a V.
+func (m *Map[V]) Len() int { return m.replica.Len() }
+
+// Prefix is [Map.All] for the keys that begin with prefix.
+func (m *Map[V]) Prefix(prefix string) iter.Seq2[string, V] {
 	return func(yield func(string, V) bool) {
 		values := m.replica.Values()
 		for _, key := range slices.Sorted(maps.Keys(values)) {
+			if !strings.HasPrefix(key, prefix) {
+				continue
+			}
 			if value, ok := m.decode(key, values[key]); ok && !yield(key, value) {
 				return
 			}
@@ -89,12 +119,49 @@ func (m *Map[V]) All() iter.Seq2[string, V] {
 //   - [*codec.LimitError] for a key of more than 1,024 bytes, or if the map would grow beyond [MaxState].
 //   - That of [json.Marshal], [ErrMayNotWrite], [ErrClosed].
 func (m *Map[V]) Set(key string, value V) error {
+	defer m.writing.lock(key)()
+	return m.write(key, value, m.replica.Set)
+}
+
+// SetDefault gives a key a value that loses to every [Map.Set] and [Map.Delete] of any node, earlier or later. So
+// each node can set its defaults at every start, also before [Map.Synced]. Of two different defaults, the one whose
+// JSON sorts last wins.
+//
+// Its errors are those of [Map.Set]. It fails in a map with [MapOptions], which forgets what a default has lost to.
+func (m *Map[V]) SetDefault(key string, value V) error {
+	defer m.writing.lock(key)()
+	return m.write(key, value, m.replica.SetDefault)
+}
+
+// Update sets a key to what change makes of its value. ok is false if the key has none. This node's other writers
+// of the key wait meanwhile, so change must not write that key. Other nodes do not wait, and the last write wins.
+//
+// Errors, after which the map is unchanged: that of change, those of [Map.Set], and that of [json.Unmarshal] if the
+// present value is not a V.
+func (m *Map[V]) Update(key string, change func(old V, ok bool) (V, error)) error {
+	defer m.writing.lock(key)()
+	var old V
+	text, ok := m.replica.Get(key)
+	if ok {
+		if err := json.Unmarshal([]byte(text), &old); err != nil {
+			return m.shared.explain("update a key of", fmt.Errorf("%q has a value of another type; set or delete the key: %w", key, err))
+		}
+	}
+	value, err := change(old, ok)
+	if err != nil {
+		return err
+	}
+	return m.write(key, value, m.replica.Set)
+}
+
+// write encodes a value, applies it by set, and spreads the change. The caller holds the key's lock.
+func (m *Map[V]) write(key string, value V, set func(key, text string) ([]byte, error)) error {
 	err := m.shared.state.Write(func() ([]byte, error) {
 		text, err := json.Marshal(value)
 		if err != nil {
 			return nil, err
 		}
-		return m.replica.Set(key, string(text))
+		return set(key, string(text))
 	})
 	return m.shared.explain("set a key of", err)
 }
@@ -102,12 +169,16 @@ func (m *Map[V]) Set(key string, value V) error {
 // Delete deletes a key, also if this node has not heard of it. Its errors are those of [Map.Set], but a full map
 // always lets its keys be deleted.
 func (m *Map[V]) Delete(key string) error {
+	defer m.writing.lock(key)()
 	err := m.shared.state.Write(func() ([]byte, error) { return m.replica.Delete(key) })
 	return m.shared.explain("delete a key of", err)
 }
 
 // Synced waits until the map has what the cluster has; see [Shared.Synced].
 func (m *Map[V]) Synced(ctx context.Context) error { return m.shared.Synced(ctx) }
+
+// CaughtUp reports whether [Map.Synced] has caught up with another node, or has found nobody; see [Shared.CaughtUp].
+func (m *Map[V]) CaughtUp() bool { return m.shared.CaughtUp() }
 
 // Close ends the sharing at this node. The map can still be read. Calling it again is no error.
 func (m *Map[V]) Close() error { return m.shared.Close() }
@@ -117,6 +188,9 @@ type Change[V any] struct {
 	Key     string
 	Value   V // zero if Deleted
 	Deleted bool
+
+	// Ready marks the end of the first pass of [Map.WatchPrefix]. The other fields are then zero.
+	Ready bool `json:",omitempty"`
 }
 
 // Watch yields a [Change] for each key that the map has, and then for each that changes at any node. It ends with ctx
@@ -125,16 +199,35 @@ type Change[V any] struct {
 // A slow loop holds nobody up and misses no key, but gets only the latest of several changes of one key.
 func (m *Map[V]) Watch(ctx context.Context) iter.Seq[Change[V]] {
 	return func(yield func(Change[V]) bool) {
+		for change := range m.WatchPrefix(ctx, "") {
+			if !change.Ready && !yield(change) {
+				return
+			}
+		}
+	}
+}
+
+// WatchPrefix is [Map.Watch] for the keys that begin with prefix. After the keys that the map has, if any, it yields
+// one [Change] with Ready set.
+func (m *Map[V]) WatchPrefix(ctx context.Context, prefix string) iter.Seq[Change[V]] {
+	return func(yield func(Change[V]) bool) {
 		queue := &keyQueue{queued: make(map[string]bool)}
 		defer m.addWatcher(queue)()
-		present := slices.Sorted(maps.Keys(m.replica.Values()))
-		for _, key := range present {
-			queue.add(key)
+		for key, value := range m.Prefix(prefix) {
+			if ctx.Err() != nil || !yield(Change[V]{Key: key, Value: value}) {
+				return
+			}
+		}
+		if ctx.Err() != nil || !yield(Change[V]{Ready: true}) {
+			return
 		}
 		for {
 			key, ok := queue.next(ctx.Done(), m.shared.state.Done())
 			if !ok || ctx.Err() != nil {
 				return
+			}
+			if !strings.HasPrefix(key, prefix) {
+				continue
 			}
 			value, has := m.Get(key)
 			if !yield(Change[V]{Key: key, Value: value, Deleted: !has}) {

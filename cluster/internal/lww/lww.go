@@ -70,7 +70,10 @@ type write struct {
 	value   string
 }
 
-const maxStamp = math.MaxInt64
+const (
+	defaultStamp = 1
+	maxStamp     = math.MaxInt64
+)
 
 // beats reports whether w wins over another write of the same key. The zero write loses to all.
 func (w write) beats(other write) bool {
@@ -95,7 +98,7 @@ func (m *Map) bucketOf(key string) *bucket {
 	return &m.buckets[(sum^sum>>16)%bucketCount]
 }
 
-func (m *Map) now() uint64 { return uint64(max(1, m.config.Now().UnixMicro())) }
+func (m *Map) now() uint64 { return uint64(max(defaultStamp+1, m.config.Now().UnixMicro())) }
 
 // Get returns the value of a key.
 func (m *Map) Get(key string) (value string, ok bool) {
@@ -123,6 +126,18 @@ func (m *Map) Values() map[string]string {
 // Set writes a value, and returns the change for other replicas. Errors: *codec.LimitError.
 func (m *Map) Set(key, value string) ([]byte, error) { return m.write(key, write{value: value}) }
 
+// SetDefault writes a value that loses to all others. It returns no change if the value has lost.
+func (m *Map) SetDefault(key, value string) ([]byte, error) {
+	return m.write(key, write{stamp: defaultStamp, value: value})
+}
+
+// Len returns the number of keys that have a value.
+func (m *Map) Len() int {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.live
+}
+
 // Delete deletes a key, also one that this replica has not heard of, and returns the change for other replicas.
 // Errors: *codec.LimitError, but never for a key that the map has.
 func (m *Map) Delete(key string) ([]byte, error) { return m.write(key, write{deleted: true}) }
@@ -141,7 +156,12 @@ func (m *Map) write(key string, w write) ([]byte, error) {
 	}
 	// The clock of the last writer has gone on meanwhile. Without that, its later writes would beat this one also
 	// if they were made before it, behind a partition.
-	w.stamp = min(max(now+old.ahead, old.stamp+1), maxStamp)
+	if w.stamp != defaultStamp {
+		w.stamp = min(max(now+old.ahead, old.stamp+1), maxStamp)
+	}
+	if !w.beats(old.write) {
+		return nil, nil
+	}
 	if growth := entrySize(key, w) - entrySize(key, old.write); growth > 0 && m.size+growth > m.config.MaxWritten {
 		return nil, m.fullError(growth, m.config.MaxWritten)
 	}

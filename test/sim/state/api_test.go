@@ -168,7 +168,7 @@ func TestWatch(t *testing.T) {
 				}
 			}
 		}
-		want("{a 1 false}", "{b 1 false}")
+		want("{a 1 false false}", "{b 1 false false}")
 		must(t, nodes[0].flags.Set("a", "1"))
 		must(t, nodes[0].flags.Delete("never"))
 		must(t, nodes[0].flags.Delete("b"))
@@ -176,7 +176,7 @@ func TestWatch(t *testing.T) {
 		for i := range 100 {
 			must(t, nodes[1].flags.Set("a", fmt.Sprint(i)))
 		}
-		want("{b  true}", "{a 99 false}")
+		want("{b  true false}", "{a 99 false false}")
 		must(t, nodes[1].flags.Close())
 		want("")
 	})
