@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/pubsub"
@@ -114,6 +115,9 @@ func (n *Node) openMail() (err error) {
 		h = unicast.NewMux() // pings and key rotation need a mailbox
 	}
 	n.Mail, err = unicast.Listen(n.Cluster, h, n.cfg.Mail)
+	if err == nil {
+		budget.LendToCluster(n.Cluster, n.Mail.Budget())
+	}
 	return err
 }
 

@@ -27,7 +27,8 @@ import (
 //     nodes, publish, also to this node, and put messages into the outbox. The senders of stored messages learn
 //     the results. Such a message that is cut off goes to another member, and uses no attempt.
 //  4. The connections of [Node.Dial] and [Node.Listen] close, and deliver what was written to them.
-//  5. The node leaves the cluster. For that it reserves 1.5 s, or 3 s with [cluster.WAN], and at most a quarter of ctx's time.
+//  5. The node hands its shared states over, in the time that is left, and leaves the cluster.
+//     For that it reserves 1.5 s, or 3 s with [cluster.WAN], and at most a quarter of ctx's time.
 //  6. Broadcasts that came by gossip meanwhile are handled. Their calls fail.
 //  7. All parts close. Messages in the outbox stay there for the next instance.
 //

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/parley-mesh/parley/internal/await"
@@ -11,8 +12,11 @@ import (
 // (unicast.Messenger.Shutdown), since calls under way need the cluster.
 //
 // A home first passes on the pushes between leaves that it holds, in the time that the goodbye can spare, or for up
-// to 30 s if ctx has no deadline. Then Leave lets the next nodes take the latest changes of shared states,
-// for up to half of the remaining time, or less if the goodbye needs the rest. It logs a warning for either that is cut short.
+// to 30 s if ctx has no deadline. It logs a warning if that is cut short.
+//
+// Then Leave hands each shared state to a writer that stays, again in the time that the goodbye can spare. If there
+// are other writers and none confirms a state, the node still leaves, and the error names the state.
+//
 // The goodbye then takes five gossip intervals: 1 s with LAN, 2.5 s with WAN, 0.5 s with Local. It returns at once for an
 // observer, and if no other member is alive. Calling it again, or after Close, is no error.
 // In the first seconds after a restart from a crash, Leave takes up to twice as long.
@@ -21,7 +25,12 @@ import (
 // closed either way. Some members may then list it as [Failed] until their next state exchange.
 func (n *Node) Leave(ctx context.Context) error {
 	n.ways.drain(ctx)
-	n.sharing.drain(ctx)
+	unconfirmed := n.sharing.drain(ctx)
+	return errors.Join(unconfirmed, n.depart(ctx))
+}
+
+// depart says goodbye and closes the node.
+func (n *Node) depart(ctx context.Context) error {
 	if !n.stop(ErrClosed) {
 		select {
 		case <-n.done:

@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/budget"
 )
 
 // sharing is the part of a node that has its shared states. Package share keeps them equal, and this is the
@@ -26,6 +27,10 @@ type sharing struct {
 	mu      sync.Mutex
 	joins   int  // calls of Join and its kin that are under way
 	untried bool // RetryJoin has seeds whose first attempt has not begun
+}
+
+func init() {
+	budget.LendToCluster = func(node any, b *budget.Budget) { node.(*Node).sharing.UseBudget(b) }
 }
 
 // maxDigestInterval lets a healed partition agree within seconds also under WAN, whose probes are rarer.
@@ -81,25 +86,34 @@ func (s *sharing) setUntried(untried bool) {
 	s.untried = untried
 }
 
-// drain precedes a goodbye. It waits for the changes on their way.
-func (s *sharing) drain(ctx context.Context) {
+// drain precedes a goodbye. It hands the states over, and waits for the changes on their way.
+func (s *sharing) drain(ctx context.Context) error {
+	if s.node.stopping() {
+		return nil
+	}
 	ctx, cancel := await.Share(ctx, s.drainShare(ctx))
 	defer cancel()
-	if !s.Drain(ctx) && ctx.Err() != nil {
+	flushing, cancel := await.Share(ctx, 0.5) // nothing is lost without it
+	defer cancel()
+	if err := s.Drain(ctx); err != nil {
+		return fmt.Errorf("cluster: leave: %w", err)
+	}
+	if !s.Flush(flushing) && flushing.Err() != nil {
 		s.node.log.Warn("leaving before all next nodes have taken the latest changes of shared states; they can fetch them from those that have")
 	}
+	return nil
 }
 
-// drainShare returns drain's share of ctx's time: what the goodbye can spare, between a tenth and a half.
+// drainShare returns drain's share of ctx's time: what the goodbye can spare, and at least a tenth.
 func (s *sharing) drainShare(ctx context.Context) float64 {
-	const least, most = 0.1, 0.5
+	const least = 0.1
 	end, _ := ctx.Deadline()
 	left := time.Until(end)
 	if left <= 0 { // any share of no deadline, or of no time, is the same
-		return most
+		return least
 	}
 	spare := left - s.node.goodbyeTime() - s.node.timing.gossipInterval()
-	return min(max(float64(spare)/float64(left), least), most)
+	return max(float64(spare)/float64(left), least)
 }
 
 func (s *sharing) Changed() <-chan struct{} { return s.node.view.nextChange() }
@@ -135,6 +149,11 @@ func (s *sharing) Find(state string, who wire.Instance) (share.Peer, bool) {
 		return share.Peer{}, false
 	}
 	return s.peerOf(r, state), true
+}
+
+func (s *sharing) HasLeft(peer share.Peer) bool {
+	r := s.node.record(roster.Key(peer.Name, peer.Instance))
+	return r != nil && r.Status == roster.Left
 }
 
 // peerOf may verify a certificate, so n.mu is not held.
@@ -178,6 +197,7 @@ func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
 		n.ways.Doubt(r.Name, "")
 		return share.Conn{}, fmt.Errorf("%s has answered at its address", conn.Peer)
 	}
+	conn.Peer = r.Name
 	_ = conn.Tether.Write(wire.NoteShare, nil) // a failure shows at the first read
 	return conn, nil
 }

@@ -256,6 +256,7 @@ func (n *Node) Usage() []meter.Limit {
 		meter.Count("leaf_splices", spliced, maxSpliced, ""),
 		meter.Count("services", services, codec.MaxServices, ""),
 		meter.Bytes("fetched_service_bytes", fetched, roster.MaxWeight, ""),
+		meter.Bytes("state_bytes", n.sharing.Largest(), MaxState, ""),
 		meter.Count("gossip_queue", n.gossip.queued(), gossipQueue, ""),
 		meter.Count("gossip_inbound_queue", n.inbox.queued(), inboxMessages, ""),
 		meter.Count("gossip_handshakes", n.transport.Handshakes.Used(), mlnet.MaxHandshakes, ""),

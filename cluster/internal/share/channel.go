@@ -1,9 +1,9 @@
 package share
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -21,20 +21,21 @@ const (
 
 	// maxNote limits a whole note: a state, and what precedes it.
 	maxNote = MaxMerged + 1<<10
-
-	// maxPieces limits the bytes of all notes that have arrived in part.
-	maxPieces = 4 * maxNote
 )
-
-var errNoMemory = errors.New("too many large transfers of shared states arrive at once")
 
 // channel carries notes of any size over a Conn.
 type channel struct {
 	Conn
 	sharer *Sharer
 
-	pieces [][]byte // of the note that is arriving
-	size   int      // their bytes
+	isEarlier bool // the peer's release knows no parts and no offers; see learnRelease
+
+	// Only the reader uses this block.
+	arriving   assembly
+	terms      *wire.Terms // the peer's latest; nil if it has sent none
+	askedAt    uint64      // the version of the state in this end's Ask
+	hasRequest bool        // see parseRequest
+	answerSize int         // see reserveAnswer
 
 	mu  sync.Mutex
 	out []outgoing // bounded by those that call send
@@ -93,38 +94,66 @@ func (c *channel) appendPieces(b []byte) (_ []byte, held bool) {
 // run passes each whole note to handle, until that fails, the connection ends or ctx does. It closes the connection.
 func (c *channel) run(ctx context.Context, handle func(kind byte, body []byte) error) error {
 	defer context.AfterFunc(ctx, c.Tether.Close)()
-	defer c.dropPieces()
+	defer c.sharer.discard(&c.arriving)
+	defer c.releaseAnswer()
 	return c.Tether.Run(tether.Handler{
 		More: func(b []byte) []byte { return c.appendMore(ctx, b) },
 		Late: func() {},
 		Note: func(kind byte, body []byte) error {
 			if kind == wire.NotePiece {
-				return c.keepPiece(body)
+				return c.sharer.keep(&c.arriving, body)
 			}
-			if c.pieces != nil {
-				body = slices.Concat(append(c.pieces, body)...)
-				c.dropPieces()
+			body = c.sharer.complete(&c.arriving, body)
+			if kind != wire.NoteTerms {
+				return handle(kind, body)
 			}
-			return handle(kind, body)
+			terms, err := wire.ParseTerms(body)
+			c.terms = &terms
+			return err
 		},
 	})
 }
 
-func (c *channel) keepPiece(piece []byte) error {
-	switch s := c.sharer; {
-	case len(piece) < pieceSize:
-		return fmt.Errorf("a piece has only %d bytes", len(piece))
-	case c.size+len(piece) > maxNote:
-		return fmt.Errorf("a note has more than %d bytes", maxNote)
-	case !s.reserve(&s.pieces, len(piece), maxPieces):
-		return errNoMemory
+// learnRelease reads the acceptor's first note, before run. After an error the connection is closed.
+func (c *channel) learnRelease(ctx context.Context) error {
+	defer context.AfterFunc(ctx, c.Tether.Close)()
+	kind, _, err := c.Tether.Read()
+	if err != nil {
+		c.Tether.Close()
+		return c.explain(ctx, err)
 	}
-	c.pieces = append(c.pieces, piece)
-	c.size += len(piece)
+	c.isEarlier = kind == wire.NoteBeat
+	if c.isEarlier {
+		c.Tether.Send(wire.NoteEcho, nil)
+	}
 	return nil
 }
 
-func (c *channel) dropPieces() {
-	c.sharer.reserve(&c.sharer.pieces, -c.size, maxPieces)
-	c.pieces, c.size = nil, 0
+var errArrived = errors.New("the awaited note has arrived")
+
+// await is run until a note of one kind arrives, whose body is not empty. If asked is not nil, the peer may ask first.
+func (c *channel) await(ctx context.Context, wanted byte, asked func(wire.Ask)) (answer []byte, err error) {
+	err = c.run(ctx, func(kind byte, body []byte) error {
+		if kind == wanted && len(body) > 0 {
+			answer = body
+			return errArrived
+		}
+		if kind != wire.NoteAsk || asked == nil {
+			return nil
+		}
+		ask, err := c.parseRequest(body)
+		if err == nil {
+			asked(ask)
+		}
+		return err
+	})
+	if err != errArrived {
+		return nil, c.explain(ctx, err)
+	}
+	return answer, nil
+}
+
+// explain words the error that has ended a dialed connection.
+func (c *channel) explain(ctx context.Context, err error) error {
+	return cmp.Or(context.Cause(ctx), c.sharer.cluster.Explain(err))
 }

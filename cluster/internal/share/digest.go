@@ -2,7 +2,6 @@ package share
 
 import (
 	"math/rand/v2"
-	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
@@ -30,7 +29,7 @@ const (
 // HandleDigests takes the payload of a frame. It does not wait.
 func (s *Sharer) HandleDigests(payload []byte) error {
 	d, err := wire.ParseDigests(payload)
-	if err == nil && slices.ContainsFunc(d.States, func(state wire.Digest) bool { return s.byID(state.ID) != nil }) {
+	if err == nil && len(s.reportsIn(d)) > 0 {
 		select {
 		case s.arrived <- d:
 		default:
@@ -71,75 +70,105 @@ func (s *Sharer) pause() time.Duration {
 
 // isQuiet reports whether a state is shown only now and then: a reserved one that is empty, and the charter. Every
 // node has that, and learns by other ways that it has missed a revocation.
-func (sh *Shared) isQuiet(m measurement) bool {
-	return IsReserved(sh.name) && (m.digest == 0 || sh.name == CharterState)
+func (sh *Shared) isQuiet() bool {
+	return IsReserved(sh.name) && (sh.name == CharterState || sh.lastMeasurement().digest == 0)
 }
 
 // CharterState is the name of that state.
 const CharterState = wire.ReservedState + "charter"
 
-// showAll sends the digest of each state to one of its writers, in as few packets as it easily can. It reports
-// whether it has sent any.
+// showAll shows each state to one of its writers, in as few packets as it easily can. It reports whether it has sent any.
 func (s *Sharer) showAll(withQuiet bool) (sent bool) {
-	digests := make(map[*Shared]uint64)
+	unshown := make(map[*Shared]bool)
 	for _, sh := range s.all() {
-		if m, ok := sh.measure(); ok && (withQuiet || !sh.isQuiet(m)) {
-			digests[sh] = m.digest
+		sh.refreshSize()
+		if withQuiet || !sh.isQuiet() {
+			unshown[sh] = true
 		}
 	}
-	for first := range digests { // in random order, and without those that are deleted meanwhile
+	for first := range unshown { // in random order, and without those that are deleted meanwhile
 		to, ok := first.peers().anyWriter()
 		if !ok {
 			continue
 		}
-		states := []wire.Digest{{ID: first.id, Sum: digests[first]}}
-		delete(digests, first)
-		for sh, digest := range digests {
-			if len(states) < wire.MaxDigests && sh.peers().hasWriter(to.Instance) {
-				states = append(states, wire.Digest{ID: sh.id, Sum: digest})
-				delete(digests, sh)
+		var reports []report
+		for sh := range unshown {
+			if sh.peers().hasWriter(to.Instance) {
+				reports = append(reports, sh.reportFor(to.Instance))
+				delete(unshown, sh)
 			}
 		}
-		s.show(wire.Instance{Name: to.Name, ID: to.Instance}, states, false)
+		s.show(wire.Instance{Name: to.Name, ID: to.Instance}, reports, false)
 		sent = true
 	}
 	return sent
 }
 
-func (s *Sharer) show(to wire.Instance, states []wire.Digest, isReply bool) {
-	d := wire.Digests{From: s.self, IsReply: isReply, States: states}
-	s.cluster.SendPacket(to, wire.Frame(wire.FrameDigests, d.Append(nil)))
+// show sends reports, in as many packets as they need.
+func (s *Sharer) show(to wire.Instance, reports []report, isReply bool) {
+	for len(reports) > 0 {
+		d := wire.Digests{From: s.self, IsReply: isReply}
+		for len(reports) > 0 {
+			more := reports[0].addedTo(d)
+			if more.Pairs() > wire.MaxDigests { // never with the first
+				break
+			}
+			d, reports = more, reports[1:]
+		}
+		s.cluster.SendPacket(to, wire.Frame(wire.FrameDigests, d.Append(nil)))
+	}
 }
 
-// compare acts on a peer's digests. Nobody knows which of two different states lacks something, so both are told.
+func (r report) addedTo(d wire.Digests) wire.Digests {
+	if r.digest != nil {
+		d.States = append(d.States, *r.digest)
+	}
+	if r.tally != nil {
+		d.Tallies = append(d.Tallies, *r.tally)
+	}
+	return d
+}
+
+// reportsIn returns what a packet says of this node's states. A digest beside a tally is only for earlier releases.
+func (s *Sharer) reportsIn(d wire.Digests) map[*Shared]report {
+	reports := make(map[*Shared]report)
+	for _, digest := range d.States {
+		reports[s.byID(digest.ID)] = report{digest: &digest}
+	}
+	for _, tally := range d.Tallies {
+		reports[s.byID(tally.ID)] = report{tally: &tally}
+	}
+	delete(reports, nil)
+	return reports
+}
+
+// compare acts on a peer's packet. Nobody knows which of two different states lacks something, so both are told.
 func (s *Sharer) compare(d wire.Digests) {
-	var differing []wire.Digest
-	for _, theirs := range d.States {
-		sh := s.byID(theirs.ID)
-		if sh == nil {
-			continue
-		}
-		m, ok := sh.measure()
-		if !ok {
-			continue
-		}
-		if m.digest == theirs.Sum {
-			sh.noteEqual(m, sh.peers().hasWriter(d.From.ID))
-			continue
-		}
-		differing = append(differing, wire.Digest{ID: sh.id, Sum: m.digest})
-		if peer, ok := s.cluster.Find(sh.name, d.From); ok && peer.Writes && !sh.includes(theirs.Sum) {
-			sh.suggest(rumour{peer, theirs.Sum})
+	var replies, questions []report
+	for sh, theirs := range s.reportsIn(d) {
+		switch {
+		case theirs.tally != nil:
+			replies = append(replies, sh.compareTally(d.From, *theirs.tally))
+		case !d.IsReply && sh.counts() && !sh.isAtRest(d.From.ID):
+			// A peer that counts replies with its tally. Any other replies with its digest, which must then do.
+			questions = append(questions, report{digest: sh.digest(), tally: sh.tallyFor(d.From.ID)})
+		case sh.compareDigest(d.From, theirs.digest.Sum):
+			replies = append(replies, report{digest: sh.digest()})
 		}
 	}
-	if len(differing) > 0 && !d.IsReply {
-		s.show(d.From, differing, true)
+	if !d.IsReply {
+		s.show(d.From, replies, true)
+		s.show(d.From, questions, false)
 	}
 }
 
-// nudge shows a digest to a few writers at once.
-func (sh *Shared) nudge(digest uint64) {
-	for _, to := range sh.SomeWriters(nudges) {
-		sh.sharer.show(wire.Instance{Name: to.Name, ID: to.Instance}, []wire.Digest{{ID: sh.id, Sum: digest}}, false)
+func (sh *Shared) showTo(peer Peer) {
+	sh.sharer.show(wire.Instance{Name: peer.Name, ID: peer.Instance}, []report{sh.reportFor(peer.Instance)}, false)
+}
+
+// nudge shows the state to a few writers at once.
+func (sh *Shared) nudge() {
+	for _, peer := range sh.SomeWriters(nudges) {
+		sh.showTo(peer)
 	}
 }

@@ -3,40 +3,67 @@ package share
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/window"
 )
 
-// idleTime is how long a link stays open after its last delivery.
+// idleTime is how long a link stays open after its last answer.
 const idleTime = 30 * time.Second
 
-// link is the connection over which a peer gets changes. spreader.mu guards it.
+// link is the connection over which a peer gets changes. It writes only what the way can carry, so that the rest waits
+// in its lanes. Those take turns, and a long value of one state holds up no other. spreader.mu guards it.
 type link struct {
 	peer    Peer
 	cancel  context.CancelFunc
 	idle    *time.Timer
-	channel *channel   // nil while it is dialed
-	open    []delivery // not yet answered, the oldest first
-	behind  int        // their bytes
+	channel *channel  // nil while it is dialed
+	moved   time.Time // when it last got work after a pause, or an answer
+
+	lanes  map[string]*lane // those that are not empty, by state
+	turns  []*lane          // the same, the next first
+	window window.Window
+	flying []flight // the oldest first
 }
 
-// delivery is a batch in a link.
-type delivery struct {
-	batch    *batch
-	span     uint64
-	toWriter bool // of the batch's state; a link serves all states
+// flight is a note that has no answer yet.
+type flight struct {
+	state     string
+	mark      window.Mark
+	completes *batch // or nil
 }
 
-func (d delivery) size() int { return len(d.batch.changes.List) + deliveryCost }
+func (l *link) isEmpty() bool { return len(l.turns) == 0 && len(l.flying) == 0 }
 
-func (d delivery) sendOver(c *channel) {
-	changes := d.batch.changes
-	changes.Span = d.span
-	c.send(changes.State, wire.NoteChanges, changes.Head(), changes.List)
+// unanswered returns the link's batches.
+func (l *link) unanswered() (batches []*batch) {
+	for _, f := range l.flying {
+		if f.completes != nil {
+			batches = append(batches, f.completes)
+		}
+	}
+	for _, n := range l.turns {
+		if n.sending != nil {
+			batches = append(batches, n.sending)
+		}
+		batches = append(batches, n.waiting...)
+	}
+	return batches
 }
 
-// deliver puts a batch into the link of a hop. p.mu is held.
+// backlog returns the memory of the batches that have not begun to leave.
+func (l *link) backlog() (bytes int) {
+	for _, n := range l.turns {
+		for _, b := range n.waiting {
+			bytes += b.cost()
+		}
+	}
+	return bytes
+}
+
+// deliver puts a copy of a batch into the link of a hop. p.mu is held.
 func (p *spreader) deliver(b *batch, h hop) {
 	l := p.links[h.to.Instance]
 	if l == nil && !p.hasFailed(h.to, redialTime) {
@@ -46,20 +73,51 @@ func (p *spreader) deliver(b *batch, h hop) {
 		p.sharer.count(&p.sharer.stats.Dropped, 1)
 		return
 	}
-	d := delivery{batch: b, span: h.span, toWriter: h.to.Writes}
-	b.holders++
-	p.queued += deliveryCost
-	l.open = append(l.open, d)
-	l.behind += d.size()
-	if l.channel != nil {
-		d.sendOver(l.channel)
+	if l.isEmpty() {
+		l.moved = time.Now()
 	}
+	n := l.lanes[b.state]
+	if n == nil {
+		n = newLane(b.state)
+		l.lanes[b.state] = n
+		l.turns = append(l.turns, n)
+	}
+	p.enqueue(n, b, h.span)
+	l.fillWindow()
+}
+
+// fillWindow sends notes while the window has room.
+func (l *link) fillWindow() {
+	for l.channel != nil && len(l.turns) > 0 && l.window.HasRoom() {
+		n := l.turns[0]
+		l.turns = l.turns[1:]
+		size, completed := l.sendNext(n)
+		l.flying = append(l.flying, flight{n.state, l.window.Sent(size), completed})
+		if n.isEmpty() {
+			delete(l.lanes, n.state)
+		} else {
+			l.turns = append(l.turns, n)
+		}
+	}
+}
+
+// sendNext sends one note of a lane.
+func (l *link) sendNext(n *lane) (size int, completed *batch) {
+	if l.channel.isEarlier {
+		completed = n.dequeue()
+		changes := completed.onWire().AsChanges()
+		l.channel.send(n.state, wire.NoteChanges, changes.Head(), changes.List)
+		return len(changes.List), completed
+	}
+	part, completed := n.nextPart(min(l.window.BatchSize(), pieceSize))
+	l.channel.send(n.state, wire.NotePart, part.Head(), part.Bytes)
+	return len(part.Bytes), completed
 }
 
 // startLink returns a new link, or nil if the Sharer is closed. p.mu is held.
 func (p *spreader) startLink(to Peer) *link {
 	ctx, cancel := context.WithCancel(p.sharer.ctx)
-	l := &link{peer: to, cancel: cancel}
+	l := &link{peer: to, cancel: cancel, lanes: make(map[string]*lane)}
 	if ctx.Err() != nil || !p.sharer.crew.Start(func() { p.runLink(ctx, l) }) {
 		cancel()
 		return nil
@@ -71,38 +129,47 @@ func (p *spreader) startLink(to Peer) *link {
 
 // runLink serves a link until it ends. After a failure, the arcs behind its peer go to others.
 func (p *spreader) runLink(ctx context.Context, l *link) {
-	conn, err := p.sharer.cluster.Dial(ctx, l.peer)
-	if err == nil {
-		c := &channel{Conn: conn, sharer: p.sharer}
-		p.mu.Lock()
-		l.channel = c
-		for _, d := range l.open {
-			d.sendOver(c)
-		}
-		p.mu.Unlock()
-		err = c.run(ctx, func(kind byte, body []byte) error { return p.handleTaken(l, kind, body) })
-		err = p.sharer.cluster.Explain(err)
-	}
-
+	err := p.serveLink(ctx, l)
 	failed := ctx.Err() == nil
 	p.mu.Lock()
 	unanswered := p.end(l)
 	if failed && len(unanswered) > 0 {
 		p.noteFailure(l.peer)
 		p.sharer.log.Debug("changes of shared states have not reached a peer", "peer", l.peer.Name, "err", err)
+		own := slices.IndexFunc(unanswered, func(b *batch) bool { return b.origin == p.sharer.self.ID })
+		if own >= 0 && len(p.links) == 0 {
+			p.sharer.log.Warn("a change of a shared state has reached no other node yet; they can fetch it while this node runs",
+				"state", unanswered[own].state)
+		}
 	}
 	p.mu.Unlock()
-	for _, d := range unanswered {
-		p.route(d.batch, arc{l.peer.Instance, d.span})
+	for _, b := range unanswered {
+		p.route(b, arc{l.peer.Instance, b.span})
 	}
+}
+
+func (p *spreader) serveLink(ctx context.Context, l *link) error {
+	conn, err := p.sharer.cluster.Dial(ctx, l.peer)
+	if err != nil {
+		return err
+	}
+	c := &channel{Conn: conn, sharer: p.sharer}
+	if err := c.learnRelease(ctx); err != nil {
+		return err
+	}
+	p.mu.Lock()
+	l.channel, l.moved = c, time.Now()
+	l.fillWindow()
+	p.mu.Unlock()
+	return c.explain(ctx, c.run(ctx, func(kind byte, body []byte) error { return p.handleTaken(l, kind, body) }))
 }
 
 var (
 	errUnasked  = errors.New("it has answered what was not asked")
-	errRejected = errors.New("its policy rejects the change")
+	errRejected = errors.New(`its policy has no "write" line for this node`)
 )
 
-// handleTaken takes the answer to a link's oldest delivery.
+// handleTaken takes the answer to a link's oldest note.
 func (p *spreader) handleTaken(l *link, kind byte, body []byte) error {
 	if kind != wire.NoteTaken || len(body) == 0 {
 		return nil
@@ -112,45 +179,44 @@ func (p *spreader) handleTaken(l *link, kind byte, body []byte) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(l.open) == 0 {
+	if len(l.flying) == 0 {
 		return errUnasked
 	}
-	d := l.open[0]
+	f := l.flying[0]
 	if body[0] == 0 {
 		p.sharer.log.Warn(`a peer's policy does not let this node write a shared state; give all nodes the same "write" lines`,
-			"state", d.batch.changes.State, "peer", l.peer.Name)
+			"state", f.state, "peer", l.peer.Name)
 		return errRejected
 	}
-	l.open[0] = delivery{}
-	l.open = l.open[1:]
-	l.behind -= d.size()
+	l.flying[0] = flight{}
+	l.flying = l.flying[1:]
+	l.window.Answered(f.mark)
+	l.moved = time.Now()
 	l.idle.Reset(idleTime)
-	p.queued -= deliveryCost
-	d.batch.taken = true
-	d.batch.kept = d.batch.kept || d.toWriter
-	p.release(d.batch)
+	if f.completes != nil {
+		p.release(f.completes)
+	}
+	l.fillWindow()
 	return nil
 }
 
 func (p *spreader) endIfIdle(l *link) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(l.open) == 0 {
+	if l.isEmpty() {
 		p.end(l)
 	}
 }
 
-// end closes a link, and returns its open deliveries, whose holds pass to the caller. It may be called again.
-// p.mu is held.
-func (p *spreader) end(l *link) (unanswered []delivery) {
+// end closes a link, and returns its batches, which pass to the caller. It may be called again. p.mu is held.
+func (p *spreader) end(l *link) (unanswered []*batch) {
 	l.cancel()
 	l.idle.Stop()
 	if p.links[l.peer.Instance] == l {
 		delete(p.links, l.peer.Instance)
 	}
-	unanswered = l.open
-	l.open, l.behind = nil, 0
-	p.queued -= len(unanswered) * deliveryCost
+	unanswered = l.unanswered()
+	l.lanes, l.turns, l.flying = nil, nil, nil
 	p.sharer.count(&p.sharer.stats.Dropped, len(unanswered))
 	return unanswered
 }

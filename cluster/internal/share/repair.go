@@ -2,10 +2,7 @@ package share
 
 import (
 	"bytes"
-	"cmp"
-	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
@@ -20,31 +17,41 @@ const (
 	// repairBurst is the number of repairs that may follow each other at once. After that there is one an interval.
 	repairBurst = 8
 
-	// repairTime is the pause after a repair for each MiB that it took. The digests of a busy state nearly always differ.
+	// repairTime is the pause after a repair for each MiB that it took.
 	repairTime = 250 * time.Millisecond
 
 	// futileRounds is the pause, in intervals, after a repair that will not make digests equal.
 	futileRounds = 10
 )
 
-// rumour is a peer's digest, which may stand for news.
+// rumour says that a peer may have news.
 type rumour struct {
-	peer   Peer
-	digest uint64
+	peer  Peer
+	holds func() bool // whether that is still so
 }
 
 // suggest names a peer to ask, in place of one that waits. Only compareRegularly calls it.
-func (sh *Shared) suggest(r rumour) {
+func (sh *Shared) suggest(from wire.Instance, holds func() bool) {
+	peer, ok := sh.sharer.cluster.Find(sh.name, from)
+	if !ok || !peer.Writes || sh.conflictWith(peer) != nil {
+		return
+	}
 	select {
 	case <-sh.source:
 	default:
 	}
-	sh.source <- r
+	sh.source <- rumour{peer, holds}
 }
 
 // keepEqual catches up, and then repairs the state until the sharing ends.
-func (sh *Shared) keepEqual() {
+func (sh *Shared) keepEqual(beganWithData bool) {
 	sh.catchUp()
+	if m, ok := sh.measure(); ok && m.digest != 0 && !IsReserved(sh.name) {
+		if beganWithData && sh.witnessOf(m) == 0 {
+			sh.sharer.spreader.countUnsent(sh)
+		}
+		sh.nudge() // for what this node has brought along
+	}
 	sh.repairUntil(nil)
 }
 
@@ -75,20 +82,21 @@ func (sh *Shared) repairUntil(stop <-chan struct{}) {
 func (sh *Shared) repair(r rumour) time.Duration {
 	s := sh.sharer
 	before, ok := sh.measure()
-	if !ok || sh.includes(r.digest) {
+	if !ok || !r.holds() {
 		return 0
 	}
-	tell, err := sh.ask(sh.ctx, r.peer)
+	tell, err := sh.ask(r.peer)
 	s.count(&s.stats.Repairs, 1)
 	s.count(&s.stats.RepairBytes, len(tell.Lacking))
 	pause := repairTime * time.Duration(len(tell.Lacking)) >> 20
 	if err != nil {
 		s.log.Debug("cannot repair a shared state", "state", sh.name, "err", err)
-		if len(tell.Lacking) > 0 { // the state has rejected it, and will do so again
+		if len(tell.Lacking) > 0 && !errors.Is(err, ErrOtherOptions) { // the state has rejected it, and will do so again
 			pause += futileRounds * s.interval
 		}
 		return pause
 	}
+	sh.noteAudit(len(tell.Lacking))
 	if len(tell.Lacking) == 0 {
 		return 0
 	}
@@ -97,7 +105,7 @@ func (sh *Shared) repair(r rumour) time.Duration {
 		return pause + futileRounds*s.interval
 	}
 	if after, ok := sh.measure(); ok && after.digest != before.digest {
-		sh.nudge(after.digest)
+		sh.nudge()
 	}
 	return pause
 }
@@ -120,97 +128,29 @@ func (sh *Shared) isErratic() bool {
 	return sh.currentVersion() == version
 }
 
-var (
-	errNotShared = errors.New("it does not share the state")
-	errTold      = errors.New("the answer has arrived")
+// audit is a fetch without a sign of loss. A state that never rests compares no digests, and counts do not show all:
+// not a change that was never sent, nor those of an origin that is long gone.
+type audit struct {
+	last time.Time // when the state was last known to include a peer's
+	cost int       // the bytes of the last repair
+}
+
+// An audit is due after minAuditTime and the time in which auditRate pays for it, or after maxAuditTime.
+const (
+	minAuditTime = 30 * time.Second
+	maxAuditTime = 15 * time.Minute
+	auditRate    = 100 // bytes a second
 )
 
-// Ask merges what a peer has beyond this node. It returns that, or reports that the peer has the same state.
-func (sh *Shared) Ask(ctx context.Context, peer Peer) (theirs []byte, same bool, err error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(sh.ctx, cancel)()
-	tell, err := sh.ask(ctx, peer)
-	if err != nil {
-		return tell.Lacking, false, errors.Unwrap(err)
-	}
-	m, ok := sh.measure()
-	if ok && m.digest != tell.Digest {
-		sh.sharer.show(wire.Instance{Name: peer.Name, ID: peer.Instance}, []wire.Digest{{ID: sh.id, Sum: m.digest}}, false)
-	}
-	return tell.Lacking, ok && m.digest == tell.Digest, nil
+func (sh *Shared) isAuditDue() bool {
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	cost := max(sh.audit.cost, sh.measured.cost)
+	return time.Since(sh.audit.last) >= min(minAuditTime+time.Duration(cost)*time.Second/auditRate, maxAuditTime)
 }
 
-// ask fetches and merges what a peer has beyond this node. After a failed merge it returns the answer too.
-func (sh *Shared) ask(ctx context.Context, peer Peer) (wire.Tell, error) {
-	tell, err := sh.fetch(ctx, peer)
-	switch {
-	case err != nil:
-	case tell.Status == wire.TellNotShared:
-		err = errNotShared
-	case tell.Status == wire.TellBusy:
-		err = errors.New("it is busy with the answers to other nodes")
-	case tell.Status == wire.TellTooLarge:
-		err = fmt.Errorf("its state has more than %d bytes", MaxMerged)
-	case len(tell.Lacking) > 0:
-		err = sh.merge(tell.Lacking, peer.Name)
-	}
-	if err != nil {
-		return tell, fmt.Errorf("ask %s: %w", peer.Name, err)
-	}
-	sh.noteIncluded(tell.Digest)
-	sh.noteMet()
-	if m, ok := sh.measure(); ok && m.digest == tell.Digest {
-		sh.noteEqual(m, peer.Writes)
-	}
-	return tell, nil
-}
-
-// fetch asks a peer over a connection of its own, so that changes do not wait behind the answer.
-func (sh *Shared) fetch(ctx context.Context, peer Peer) (tell wire.Tell, err error) {
-	var dialErr error
-	if !IsReserved(sh.name) { // a revocation does not wait behind large states
-		endTurn, err := sh.sharer.turns.take(ctx, peer)
-		if err != nil {
-			return tell, err
-		}
-		defer func() { endTurn(dialErr) }()
-	}
-	conn, err := sh.sharer.cluster.Dial(ctx, peer)
-	if err != nil {
-		if ctx.Err() == nil {
-			dialErr = err
-		}
-		return tell, err
-	}
-	m, ok := sh.measure()
-	if !ok {
-		conn.Tether.Close()
-		return tell, ErrClosed
-	}
-	c := &channel{Conn: conn, sharer: sh.sharer}
-	ask := wire.Ask{State: sh.name, From: sh.sharer.self.ID, Others: sh.peers().writersBesides(peer.Instance), Digest: m.digest}
-	c.send(sh.name, wire.NoteAsk, ask.Head(), m.summary)
-	var answer []byte
-	err = c.run(ctx, func(kind byte, body []byte) error {
-		if kind != wire.NoteTell {
-			return nil
-		}
-		answer = body
-		return errTold
-	})
-	if err != errTold {
-		return tell, cmp.Or(context.Cause(ctx), sh.sharer.cluster.Explain(err))
-	}
-	if err := conn.awaitPass(ctx, sh.name); err != nil {
-		return tell, err
-	}
-	allowed, err := conn.Writes(sh.name)
-	if err != nil {
-		return tell, err
-	}
-	if !allowed {
-		return tell, errors.New(`the policy has no "write" line for it`)
-	}
-	return wire.ParseTell(answer)
+func (sh *Shared) noteAudit(cost int) {
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	sh.audit = audit{last: time.Now(), cost: cost}
 }

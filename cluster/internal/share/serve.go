@@ -1,21 +1,26 @@
 package share
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-const (
-	maxAccepted = 4096 // connections
+const maxAccepted = 4096 // connections
 
-	// maxAnswers bounds the bytes of the answers that are being written. Those up to a piece are not counted.
-	maxAnswers = 2 * MaxMerged
-)
+// visit is a connection that a peer has dialed. Only its reader uses it.
+type visit struct {
+	*channel
+	unfinished map[string]*unfinished // by state
+	offer      *takenOffer            // while this node waits for the Tell that follows it
+}
 
-var errAskedTwice = errors.New("it asks twice over one connection")
+// unfinished is a batch of which more parts will come.
+type unfinished struct {
+	assembly
+	state *Shared // nil if this node does not share it
+}
 
 // Serve serves a connection that a peer has dialed, until it ends.
 func (s *Sharer) Serve(conn Conn) error {
@@ -23,129 +28,145 @@ func (s *Sharer) Serve(conn Conn) error {
 		return nil
 	}
 	defer s.crew.Leave()
-	if !s.reserve(&s.accepted, 1, maxAccepted) {
+	defer s.accepted.Add(-1)
+	if s.accepted.Add(1) > maxAccepted {
 		return fmt.Errorf("%d connections for shared states are open", maxAccepted)
 	}
-	defer s.reserve(&s.accepted, -1, maxAccepted)
+	v := &visit{channel: &channel{Conn: conn, sharer: s}, unfinished: make(map[string]*unfinished)}
+	defer v.end()
+	conn.Tether.Send(wire.NoteShare, nil)
+	return v.run(s.ctx, v.handle)
+}
 
-	c := &channel{Conn: conn, sharer: s}
-	asked, held := false, 0
-	defer func() { s.reserve(&s.answers, -held, maxAnswers) }()
-	return c.run(s.ctx, func(kind byte, body []byte) (err error) {
-		switch {
-		case kind == wire.NoteChanges:
-			err = s.takeChanges(c, body)
-		case kind == wire.NoteAsk && asked:
-			err = errAskedTwice
-		case kind == wire.NoteAsk:
-			asked = true
-			held, err = s.answer(c, body)
+func (v *visit) handle(kind byte, body []byte) error {
+	switch kind {
+	case wire.NotePart:
+		return v.takePart(body)
+	case wire.NoteChanges:
+		return v.takeChanges(body)
+	case wire.NoteAsk:
+		ask, err := v.parseRequest(body)
+		if err != nil {
+			return err
+		}
+		v.answer(v.sharer.byName(ask.State), ask)
+	case wire.NoteOffer:
+		return v.takeOffer(body)
+	case wire.NoteTell:
+		return v.takeOffered(body)
+	}
+	return nil
+}
+
+func (v *visit) end() {
+	for state := range v.unfinished {
+		v.forget(state)
+	}
+	if v.offer != nil {
+		v.offer.endFetch()
+	}
+}
+
+func (v *visit) takePart(body []byte) error {
+	part, err := wire.ParsePart(body)
+	if err != nil {
+		return err
+	}
+	return v.takeIfAllowed(part.State, func() error {
+		if part.More {
+			return v.keepPart(part)
+		}
+		if u := v.unfinished[part.State]; u != nil {
+			part.Bytes = v.sharer.complete(&u.assembly, part.Bytes)
+			defer v.forget(part.State)
+		}
+		b, err := wire.ParseBatch(part.State, part.Bytes)
+		if err == nil {
+			v.takeBatch(b)
 		}
 		return err
 	})
 }
 
-// takeChanges passes changes on, merges them, and says so. A node passes on also what it does not share.
-func (s *Sharer) takeChanges(c *channel, body []byte) error {
+func (v *visit) keepPart(part wire.Part) error {
+	u := v.unfinished[part.State]
+	if u == nil {
+		u = &unfinished{state: v.sharer.byName(part.State)}
+		v.unfinished[part.State] = u
+		if u.state != nil {
+			u.state.inbox.noteArriving(1)
+		}
+	}
+	return v.sharer.keep(&u.assembly, part.Bytes)
+}
+
+// forget ends a state's unfinished batch.
+func (v *visit) forget(state string) {
+	u := v.unfinished[state]
+	delete(v.unfinished, state)
+	v.sharer.discard(&u.assembly)
+	if u.state != nil {
+		u.state.inbox.noteArriving(-1)
+	}
+}
+
+// takeChanges takes the changes of an earlier release, which have no numbers.
+func (v *visit) takeChanges(body []byte) error {
 	changes, err := wire.ParseChanges(body)
 	if err != nil {
 		return err
 	}
-	if err := c.awaitPass(s.ctx, changes.State); err != nil {
-		return err
+	return v.takeIfAllowed(changes.State, func() error {
+		b := wire.Batch{State: changes.State, Origin: changes.Origin, Span: changes.Span}
+		for change := range changes.All() {
+			if len(b.Changes) == wire.MaxChanges {
+				v.takeBatch(b)
+				b.Changes = nil
+			}
+			b.Changes = append(b.Changes, change)
+		}
+		v.takeBatch(b)
+		return nil
+	})
+}
+
+// takeIfAllowed calls take if the peer may write a state, and answers the note.
+func (v *visit) takeIfAllowed(state string, take func() error) error {
+	s := v.sharer
+	err := v.checkWriter(s.ctx, state)
+	if errors.Is(err, errNoWriteLine) {
+		s.count(&s.stats.Rejected, 1)
+		s.log.Warn(`rejected a change of a shared state: the policy has no "write" line for the peer`, "state", state, "peer", v.Peer)
+		return v.sayTaken(0)
 	}
-	allowed, err := c.Writes(changes.State)
 	if err != nil {
 		return err
 	}
-	if !allowed {
-		s.count(&s.stats.Rejected, 1)
-		s.log.Warn(`rejected a change of a shared state: the policy has no "write" line for the peer`, "state", changes.State, "peer", c.Peer)
-		return c.sayTaken(0)
+	if err := take(); err != nil {
+		return err
 	}
-	if !IsReserved(changes.State) {
-		s.spreader.forward(changes) // first, so that a slow merge holds up no other node
-		s.mergeAll(changes, c.Peer)
-	} else if s.mergeAll(changes, c.Peer) { // first, since anybody may send it, and a revocation changes the tree
-		s.spreader.forward(changes)
-	}
-	return c.sayTaken(1)
+	return v.sayTaken(1)
 }
 
-// mergeAll reports whether this node shares the state, and has merged all the changes.
-func (s *Sharer) mergeAll(changes wire.Changes, from string) bool {
-	sh := s.byName(changes.State)
-	if sh == nil {
-		return false
-	}
-	merged, all := 0, true
-	for change := range changes.All() {
-		if sh.merge(bytes.Clone(change), from) == nil { // links read the original
-			merged++
-		} else {
-			all = false
-		}
-	}
-	s.count(&s.stats.Received, merged)
-	return all
-}
-
-func (c *channel) sayTaken(taken byte) error {
-	if !c.Tether.Send(wire.NoteTaken, []byte{taken}) {
+func (v *visit) sayTaken(taken byte) error {
+	if !v.Tether.Send(wire.NoteTaken, []byte{taken}) {
 		return errors.New("it does not read its answers")
 	}
 	return nil
 }
 
-// answer queues the answer to an Ask, and returns the bytes that it has reserved for it.
-func (s *Sharer) answer(c *channel, body []byte) (held int, err error) {
-	ask, err := wire.ParseAsk(body)
-	if err != nil {
-		return 0, err
+// takeBatch gives changes to their state, and passes them on. A node passes on also what it does not share.
+func (v *visit) takeBatch(b wire.Batch) {
+	sh := v.sharer.byName(b.State)
+	if IsReserved(b.State) {
+		// The merge comes first, since anybody may send it, and a revocation changes the tree.
+		if sh != nil && sh.mergeBatch(b, v.Peer) {
+			v.sharer.spreader.forward(sh, b)
+		}
+		return
 	}
-	if _, err := c.Writes(ask.State); err != nil { // all may read, while their certificate is valid
-		return 0, err
+	v.sharer.spreader.forward(sh, b)
+	if sh != nil {
+		sh.receive(b, v.Peer)
 	}
-	select { // one at a time, so that a crowd of joiners does not make a snapshot each before any is counted
-	case s.telling <- struct{}{}:
-		defer func() { <-s.telling }()
-	case <-s.ctx.Done():
-		return 0, ErrClosed
-	}
-
-	tell := wire.Tell{Status: wire.TellNotShared}
-	if sh := s.byName(ask.State); sh != nil {
-		tell = sh.tell(ask)
-	}
-	switch size := len(tell.Lacking); {
-	case size <= pieceSize:
-	case size > MaxMerged:
-		s.log.Warn("a shared state is too large to be sent; make it smaller", "state", ask.State, "size", size, "limit", MaxMerged)
-		tell = wire.Tell{Status: wire.TellTooLarge}
-	case s.reserve(&s.answers, size, maxAnswers):
-		held = size
-	default:
-		tell = wire.Tell{Status: wire.TellBusy}
-	}
-	c.send(ask.State, wire.NoteTell, tell.Head(), tell.Lacking)
-	return held, nil
-}
-
-// tell returns what an asker lacks. Status and digest are taken first, so that the bytes include what they claim.
-func (sh *Shared) tell(ask wire.Ask) wire.Tell {
-	tell := wire.Tell{Status: sh.statusFor(ask)}
-	m, ok := sh.measure()
-	if !ok || !sh.callers.Enter() {
-		return wire.Tell{Status: wire.TellNotShared}
-	}
-	defer sh.callers.Leave()
-	tell.Digest = m.digest
-	switch {
-	case ask.Digest == m.digest:
-	case sh.differ != nil && len(ask.Summary) > 0:
-		tell.Lacking = sh.differ.Diff(ask.Summary)
-	default:
-		tell.Lacking = sh.state.Snapshot()
-	}
-	return tell
 }

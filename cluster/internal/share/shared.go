@@ -2,8 +2,8 @@ package share
 
 import (
 	"context"
-	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
@@ -39,40 +39,67 @@ type Shared struct {
 	writers await.Crew // the calls of Write
 	callers await.Crew // all others that call state
 
-	source  chan rumour // holds the peer to ask next
-	changed await.Bell  // of synced
+	source      chan rumour  // holds the peer to ask next
+	changed     await.Bell   // of synced and fetching
+	telling     await.Mutex  // held while an answer is made
+	isLeaving   atomic.Bool  // the state is no heir
+	isMeasuring atomic.Bool  // see lastMeasurement
+	isSizing    atomic.Bool  // see refreshSize
+	final       *measurement // of the copy of a closed state
+
+	gathering gathering
+	inbox     inbox
+	ledger    ledger
 
 	// Only keepEqual uses this block.
 	repairs pace.Limiter
 	resting <-chan time.Time // ends the pause after a repair; nil outside it
 
-	mu       sync.Mutex
-	ring     ring
-	outdated <-chan struct{} // closed when ring is
-	version  uint64          // counts the changes that this package knows of
-	measured measurement
-	size     int      // of the snapshot at most
-	included []uint64 // digests of states that this one includes, the latest last
-	met      bool     // it has merged the copy of a peer
-	synced   bool
-	syncErr  error // why it is not
+	mu        sync.Mutex
+	ring      ring
+	outdated  <-chan struct{} // closed when ring is
+	version   uint64          // counts the changes that this package knows of
+	forgotten uint64          // the version of the last NoteForgotten
+	measured  measurement
+	size      int      // of the snapshot at most
+	included  []uint64 // digests of states that this one includes, the latest last
+	met       bool     // it has merged the copy of a peer
+	synced    bool
+	syncErr   error               // why it is not
+	fetching  map[uint64]bool     // see beginFetch
+	conflicts map[uint64]conflict // by instance
+	witness   witness
+	audit     audit
 
-	allLack, writersLack doubt // see leave.go
+	snapshotSize  int       // of the last snapshot
+	sized         time.Time // when it was taken
+	lastChange    time.Time // when one was made here, or arrived with a number
+	lastUncounted time.Time // when one arrived without
+}
+
+func (s *Sharer) newShared(name string, state State, traits Traits) *Shared {
+	sh := &Shared{
+		sharer: s, name: name, id: wire.DigestOf([]byte(name)), state: state, traits: traits,
+		ended:     make(chan struct{}),
+		source:    make(chan rumour, 1),
+		conflicts: make(map[uint64]conflict),
+		fetching:  make(map[uint64]bool),
+		synced:    IsReserved(name), // it is nearly always empty, and a digest shows that in fewer bytes than a fetch
+	}
+	sh.differ, _ = state.(Differ)
+	return sh
 }
 
 // Add begins to share a state. Errors: ErrShared, ErrClosed, *codec.LimitError.
 func (s *Sharer) Add(name string, state State, traits Traits) (*Shared, error) {
-	sh := &Shared{sharer: s, name: name, id: wire.DigestOf([]byte(name)), state: state, source: make(chan rumour, 1)}
-	sh.traits, sh.ended = traits, make(chan struct{})
-	sh.differ, _ = state.(Differ)
-	sh.synced = IsReserved(name) // it is nearly always empty, which a digest shows for less
-	sh.size = len(state.Snapshot())
-	if sh.size > 0 {
-		sh.noteUnique(false)
+	sh := s.newShared(name, state, traits)
+	if traits.Size == nil { // a map keeps its own limits
+		if size := sh.takeSize(); size > MaxState {
+			return nil, &codec.LimitError{What: "state", Size: size, Limit: MaxState}
+		}
 	}
-	if sh.size > MaxState {
-		return nil, &codec.LimitError{What: "state", Size: sh.size, Limit: MaxState}
-	}
+	first, _ := sh.measure()
+	sh.audit.last = time.Now()
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -83,7 +110,9 @@ func (s *Sharer) Add(name string, state State, traits Traits) (*Shared, error) {
 		return nil, ErrShared
 	}
 	sh.ctx, sh.cancel = context.WithCancel(s.ctx)
-	if !s.crew.Start(sh.tend) || !s.crew.Start(sh.keepEqual) {
+	sh.inbox.memory = s.budget.Account(maxQueued)
+	keepEqual := func() { sh.keepEqual(first.digest != 0) }
+	if !s.crew.Start(keepEqual) || !s.crew.Start(sh.mergeArrivals) || !s.crew.Start(sh.tend) {
 		return nil, ErrClosed
 	}
 	s.states[sh.id] = sh
@@ -109,9 +138,10 @@ func (sh *Shared) Write(apply func() ([]byte, error)) error {
 	if err != nil || change == nil {
 		return err
 	}
+	sh.stamp(&sh.lastChange)
 	sh.noteChange(len(change))
 	sh.sharer.count(&sh.sharer.stats.Sent, 1)
-	sh.sharer.spreader.add(sh.name, change)
+	sh.sharer.spreader.add(sh, change)
 	return nil
 }
 
@@ -123,25 +153,6 @@ func (sh *Shared) Send(change []byte) error {
 		}
 		return change, sh.state.Merge(change)
 	})
-}
-
-// checkRoom fails if the state and so many more bytes exceed MaxState. It takes a snapshot only when all that was
-// merged since the last one could have filled the state.
-func (sh *Shared) checkRoom(more int) error {
-	sh.mu.Lock()
-	estimate := sh.size
-	sh.mu.Unlock()
-	if estimate+more <= MaxState {
-		return nil
-	}
-	size := len(sh.state.Snapshot())
-	sh.mu.Lock()
-	sh.size = max(size, size+sh.size-estimate) // with what was merged meanwhile
-	sh.mu.Unlock()
-	if size+more > MaxState {
-		return &codec.LimitError{What: "state with this change", Size: size + more, Limit: MaxState}
-	}
-	return nil
 }
 
 // merge applies bytes of a peer.
@@ -160,81 +171,21 @@ func (sh *Shared) merge(b []byte, from string) error {
 	return err
 }
 
+// callAside runs f, which calls the state, in a goroutine of its own, unless the last one with that flag still runs.
+func (sh *Shared) callAside(isRunning *atomic.Bool, f func()) {
+	if isRunning.CompareAndSwap(false, true) {
+		sh.callers.Start(func() {
+			defer isRunning.Store(false)
+			f()
+		})
+	}
+}
+
 func (sh *Shared) noteChange(size int) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
 	sh.version++
 	sh.size = min(sh.size+size, MaxMerged)
-}
-
-// measurement is a digest, and how long it holds.
-type measurement struct {
-	digest  uint64
-	summary []byte // of a Differ
-	version uint64
-	until   time.Time // its owner may change the state without a word, as by expiry
-}
-
-// measureTime is how long the digest of an unchanged state holds, for each MiB that it is made of.
-const measureTime = 5 * time.Second
-
-// measure returns the state's digest. It reports false if the sharing has ended.
-func (sh *Shared) measure() (measurement, bool) {
-	sh.mu.Lock()
-	m, version := sh.measured, sh.version
-	sh.mu.Unlock()
-	if m.version == version && time.Now().Before(m.until) {
-		return m, true
-	}
-	if !sh.callers.Enter() {
-		return measurement{}, false
-	}
-	defer sh.callers.Leave()
-
-	b := sh.describe()
-	m = measurement{digest: wire.DigestOf(b), version: version}
-	if sh.differ != nil {
-		m.summary = b
-	}
-	m.until = time.Now().Add(sh.sharer.interval/2 + measureTime*time.Duration(len(b))>>20)
-
-	sh.noteIncluded(m.digest)
-	sh.mu.Lock()
-	defer sh.mu.Unlock()
-	sh.measured = m
-	return m, true
-}
-
-// describe returns the bytes that the digest is made of. The caller is one of sh.callers.
-func (sh *Shared) describe() []byte {
-	if sh.differ != nil {
-		return sh.differ.Summary()
-	}
-	return sh.state.Snapshot()
-}
-
-func (sh *Shared) currentVersion() uint64 {
-	sh.mu.Lock()
-	defer sh.mu.Unlock()
-	return sh.version
-}
-
-// maxIncluded bounds Shared.included.
-const maxIncluded = 32
-
-// noteIncluded remembers the digest of a state that this one has been, or has merged. A peer that shows it has no news.
-func (sh *Shared) noteIncluded(digest uint64) {
-	sh.mu.Lock()
-	defer sh.mu.Unlock()
-	if !slices.Contains(sh.included, digest) {
-		sh.included = append(sh.included[max(0, len(sh.included)+1-maxIncluded):], digest)
-	}
-}
-
-func (sh *Shared) includes(digest uint64) bool {
-	sh.mu.Lock()
-	defer sh.mu.Unlock()
-	return digest == 0 || slices.Contains(sh.included, digest)
 }
 
 // peers returns the other nodes that share the state.

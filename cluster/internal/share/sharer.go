@@ -3,12 +3,15 @@
 // Gossip would be the obvious way, but a large cluster gossips only a few changes a second, and needs them for joins
 // and failures. So there are three other ways:
 //
-//	spread.go  a change goes down a tree of connections; ring.go makes the tree, and link.go is one branch
-//	digest.go  a packet of digests to a random peer finds what the tree has missed
-//	repair.go  the node then asks that peer for what it lacks; sync.go does so for a new state
+//	spread.go  a change goes down a tree of connections: through gather.go, ring.go, link.go with its lanes,
+//	           and at the other end serve.go and inbox.go
+//	digest.go  a packet to a random peer finds what the tree has missed; report.go and ledger.go tell late from lost
+//	repair.go  the node then fetches what it lacks from that peer (fetch.go); sync.go does so for a new state
 //
-// serve.go is the other end of both kinds of connection, and channel.go what all ends have in common. leave.go
-// sees to it that a node takes nothing with it when it leaves.
+// leave.go sees to it that a node takes nothing with it: heirs.go chooses the peers for offer.go.
+// channel.go has what the ends of all connections have in common, and memory.go their bounds.
+//
+// A user's code runs only on goroutines and connections that belong to its state.
 //
 // Nothing is signed. A node takes bytes only from a peer that may write the state, which could as well make them up.
 package share
@@ -20,11 +23,13 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/quiet"
 	"github.com/parley-mesh/parley/internal/vigil"
 )
@@ -66,12 +71,20 @@ type Conn struct {
 	Pass *vigil.Pass
 }
 
-// awaitPass returns nil once a state may be given to the peer, or taken from it.
-func (c Conn) awaitPass(ctx context.Context, state string) error {
-	if IsReserved(state) {
-		return nil
+var errNoWriteLine = errors.New(`the policy has no "write" line for the sender`)
+
+// checkWriter returns nil once a state may be taken from the peer.
+func (c Conn) checkWriter(ctx context.Context, state string) error {
+	if !IsReserved(state) {
+		if err := c.Pass.Await(ctx); err != nil {
+			return err
+		}
 	}
-	return c.Pass.Await(ctx)
+	allowed, err := c.Writes(state)
+	if err == nil && !allowed {
+		return errNoWriteLine
+	}
+	return err
 }
 
 // Cluster is what a Sharer needs of its node. No method is called under a lock of this package.
@@ -87,6 +100,9 @@ type Cluster interface {
 
 	// Find returns a live instance, whatever it shares. An observer does not write: nobody can ask it.
 	Find(state string, who wire.Instance) (Peer, bool)
+
+	// HasLeft reports whether a peer has said goodbye.
+	HasLeft(peer Peer) bool
 
 	// IsJoining reports whether the node has yet to learn who the members are.
 	IsJoining() bool
@@ -128,31 +144,36 @@ type Sharer struct {
 
 	comparing sync.Once         // starts compareRegularly
 	arrived   chan wire.Digests // digests that wait for it
-	telling   chan struct{}     // held while an answer is made
 
-	spreader spreader
-	turns    turns
+	spreader   spreader
+	fetchTurns turns
+	offerTurns turns        // apart, since a peer answers an offer only after its own fetch
+	accepted   atomic.Int64 // connections
 
-	mu       sync.Mutex
-	states   map[uint64]*Shared // by ID
-	accepted int                // connections
-	pieces   int                // bytes of the notes that have arrived in part
-	answers  int                // bytes of the answers that are being written
-	draining bool
-	stats    Figures
+	mu          sync.Mutex         // after spreader.mu
+	states      map[uint64]*Shared // by ID
+	closed      map[*Shared]bool   // the copies of closed states that are being handed over
+	budget      *budget.Budget
+	pieces      budget.Account
+	overdrawing *assembly // see keep
+	answers     budget.Account
+	draining    bool
+	stats       Figures
 }
 
 // New returns a Sharer without states, which has no goroutines yet.
 func New(cluster Cluster, self wire.Instance, interval time.Duration, log *quiet.Log) *Sharer {
 	s := &Sharer{
 		cluster: cluster, self: self, interval: interval, log: log,
-		arrived: make(chan wire.Digests, maxArrived),
-		telling: make(chan struct{}, 1),
-		turns:   turns{queues: make(map[uint64]*queue)},
-		states:  make(map[uint64]*Shared),
+		arrived:    make(chan wire.Digests, maxArrived),
+		fetchTurns: turns{queues: make(map[uint64]*queue)},
+		offerTurns: turns{queues: make(map[uint64]*queue)},
+		closed:     make(map[*Shared]bool),
+		states:     make(map[uint64]*Shared),
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.spreader.init(s)
+	s.UseBudget(nil)
 	return s
 }
 
@@ -187,16 +208,18 @@ func (s *Sharer) count(counter *uint64, n int) {
 	*counter += uint64(n)
 }
 
-// reserve adds n to a gauge of s, unless it would pass the limit. A negative n always succeeds.
-func (s *Sharer) reserve(gauge *int, n, limit int) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if n > 0 && *gauge+n > limit {
-		return false
+// Largest returns the size of the largest state that is not reserved. It waits for no user's code.
+func (s *Sharer) Largest() (size int) {
+	for _, sh := range s.all() {
+		if !IsReserved(sh.name) {
+			size = max(size, sh.knownSize())
+		}
 	}
-	*gauge += n
-	return true
+	return size
 }
+
+// members returns the other live members, whatever they share.
+func (s *Sharer) members() []Peer { return s.cluster.Peers(wire.ReservedState) }
 
 func (s *Sharer) all() []*Shared {
 	s.mu.Lock()

@@ -9,19 +9,15 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/budget"
 )
 
 const (
-	// The first change leaves at once. Those that follow within gatherTime leave together, or when they have batchSize.
-	gatherTime = 5 * time.Millisecond
-	batchSize  = 256 << 10
+	// stuckTime is how long a link may be without an answer while its changes still count as under way.
+	stuckTime = 3 * time.Second
 
-	// maxQueued bounds the bytes of all batches on their way. Beyond it the link that is furthest behind ends, and
-	// digests lead its peer to what it has missed.
-	maxQueued = 64 << 20
-
-	// deliveryCost is what a batch takes in each link that has it, in bytes.
-	deliveryCost = 160
+	// minBacklog is what may wait in a link however little memory there is, in bytes.
+	minBacklog = 4 * batchSize
 
 	// After a link has failed, its peer is not dialed for redialTime, and not asked to forward for doubtTime.
 	redialTime = time.Second
@@ -33,28 +29,21 @@ type spreader struct {
 	sharer *Sharer
 
 	mu        sync.Mutex
-	gathered  map[string]*batch // this node's latest changes, by state
-	gathering bool              // sendGathered runs
-	batches   map[*batch]bool   // on their way
-	queued    int               // their bytes
-	settled   await.Bell        // one is no longer on its way
-	links     map[uint64]*link  // by instance
+	gathered  map[*Shared]bool // the states whose gathering has a batch
+	gathering bool             // sendRegularly runs
+	number    uint64           // see nextNumbers
+	serial    uint64           // of the latest batch
+	open      map[uint64]int   // the number of batches, by serial
+	memory    budget.Account   // that they take
+	settled   await.Bell       // one was released
+	links     map[uint64]*link // by instance
 	failed    map[uint64]time.Time
-}
-
-// batch is some changes on their way. spreader.mu guards all but changes.
-type batch struct {
-	changes wire.Changes // without a Span
-	holders int          // deliveries, and calls of route
-	sent    bool         // a peer was to get it
-	taken   bool         // one has
-	kept    bool         // one that may write has
 }
 
 func (p *spreader) init(s *Sharer) {
 	p.sharer = s
-	p.gathered = make(map[string]*batch)
-	p.batches = make(map[*batch]bool)
+	p.gathered = make(map[*Shared]bool)
+	p.open = make(map[uint64]int)
 	p.links = make(map[uint64]*link)
 	p.failed = make(map[uint64]time.Time)
 }
@@ -62,103 +51,46 @@ func (p *spreader) init(s *Sharer) {
 func (p *spreader) load() (links, queued int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.links), p.queued
+	return len(p.links), p.memory.Held()
 }
 
-// newBatch returns a batch that its caller holds, and passes to route. p.mu is held.
-func (p *spreader) newBatch(changes wire.Changes) *batch {
-	b := &batch{changes: changes, holders: 1}
-	p.batches[b] = true
-	p.queued += len(changes.List)
-	return b
-}
-
-// release gives up one hold on a batch. p.mu is held.
-func (p *spreader) release(b *batch) {
-	b.holders--
-	if b.holders > 0 {
+// forward passes a peer's changes on to the arc that they name. sh is nil if this node does not share their state.
+func (p *spreader) forward(sh *Shared, arrived wire.Batch) {
+	a := arc{p.sharer.self.ID, arrived.Span}
+	if len(p.receivers(arrived.State, arrived.Origin, a)) == 0 {
 		return
 	}
-	delete(p.batches, b)
-	p.queued -= len(b.changes.List)
-	p.settled.Ring()
-	s := p.sharer
-	if b.changes.Origin != s.self.ID || b.kept {
-		return
-	}
-	if sh := s.byName(b.changes.State); sh != nil {
-		sh.noteUnique(b.taken)
-	}
-	if b.sent && !b.taken && s.ctx.Err() == nil {
-		s.log.Warn("a change of a shared state has reached no other node yet; they can fetch it while this node runs", "state", b.changes.State)
-	}
-}
-
-// add spreads a change of this node. It copies the change, and does not wait.
-func (p *spreader) add(state string, change []byte) {
-	p.mu.Lock()
-	b := p.gathered[state]
-	if b == nil {
-		b = p.newBatch(wire.Changes{State: state, Origin: p.sharer.self.ID})
-		p.gathered[state] = b
-	}
-	p.queued -= len(b.changes.List)
-	b.changes.List = wire.AppendChange(b.changes.List, change)
-	p.queued += len(b.changes.List)
-
-	full := len(b.changes.List) >= batchSize
-	if full {
-		delete(p.gathered, state)
-	} else if !p.gathering {
-		p.gathering = p.sharer.crew.Start(p.sendGathered)
-	}
-	p.mu.Unlock()
-	if full {
-		p.route(b, arc{p.sharer.self.ID, wholeRing})
-	}
-}
-
-// sendGathered runs until gatherTime passes without a change.
-func (p *spreader) sendGathered() {
-	for {
-		p.mu.Lock()
-		batches := slices.Collect(maps.Values(p.gathered))
-		clear(p.gathered)
-		p.gathering = len(batches) > 0
-		p.mu.Unlock()
-		if len(batches) == 0 {
-			return
-		}
-		for _, b := range batches {
-			p.route(b, arc{p.sharer.self.ID, wholeRing})
-		}
-		await.Sleep(p.sharer.ctx, gatherTime)
-	}
-}
-
-// forward passes a peer's changes on to the arc that they name. They must not be changed afterwards.
-func (p *spreader) forward(changes wire.Changes) {
-	a := arc{p.sharer.self.ID, changes.Span}
-	if a.span == 0 {
-		return
+	changes, size := make([]*change, len(arrived.Changes)), 0
+	for i, bytes := range arrived.Changes {
+		changes[i] = newChange(sh, bytes)
+		size += len(bytes)
 	}
 	p.mu.Lock()
-	b := p.newBatch(changes)
+	p.shedFor(size)
+	b := p.newBatch(arrived.State, arrived.Origin, arrived.Numbers)
+	for _, c := range changes {
+		p.put(b, c)
+	}
 	p.mu.Unlock()
 	p.route(b, a)
 }
 
-// route hands a batch to the links that cover an arc, and ends the caller's hold on it.
-func (p *spreader) route(b *batch, a arc) {
-	s, state := p.sharer, b.changes.State
+// receivers returns the peers in an arc that need the changes of an origin.
+func (p *spreader) receivers(state string, origin uint64, a arc) []Peer {
 	var all ring
-	if sh := s.byName(state); sh != nil {
+	if sh := p.sharer.byName(state); sh != nil {
 		all = sh.peers()
 	} else {
-		all = newRing(s.cluster.Peers(state))
+		all = newRing(p.sharer.cluster.Peers(state))
 	}
-	peers := slices.DeleteFunc(all.within(a), func(peer Peer) bool { return peer.Instance == b.changes.Origin })
-	ownOfLeaf := b.changes.Origin == s.self.ID && a.span == wholeRing && s.cluster.Self(state).Leaf
+	return slices.DeleteFunc(all.within(a), func(peer Peer) bool { return peer.Instance == origin })
+}
+
+// route hands a batch to the links that cover an arc, and releases it.
+func (p *spreader) route(b *batch, a arc) {
+	s := p.sharer
+	peers := p.receivers(b.state, b.origin, a)
+	ownOfLeaf := b.origin == s.self.ID && a.span == wholeRing && s.cluster.Self(b.state).Leaf
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -167,11 +99,9 @@ func (p *spreader) route(b *batch, a arc) {
 		hops = []hop{{to: peers[i], span: wholeRing}}
 	}
 	for _, h := range hops {
-		b.sent = true
 		p.deliver(b, h)
 	}
 	p.release(b)
-	p.shed()
 }
 
 // forwards reports whether a peer is fit to pass changes on. p.mu is held.
@@ -191,18 +121,53 @@ func (p *spreader) noteFailure(peer Peer) {
 	p.failed[peer.Instance] = time.Now()
 }
 
-// shed ends the links that are furthest behind, until the batches fit maxQueued. p.mu is held.
-func (p *spreader) shed() {
-	for p.queued > maxQueued && len(p.links) > 0 {
-		slowest := slices.MaxFunc(slices.Collect(maps.Values(p.links)), func(a, b *link) int { return a.behind - b.behind })
-		if slowest.behind == 0 {
+// shedFor ends the links that are furthest behind, until there is memory for a batch with so many more bytes.
+// Their peers fetch what they have missed. p.mu is held.
+func (p *spreader) shedFor(bytes int) {
+	const spare = 64 << 10 // more than an account reserves ahead, so that the budget is asked
+	for !p.memory.Fits(bytes + spare) {
+		var slowest *link
+		most := minBacklog
+		for _, l := range p.links {
+			if backlog := l.backlog(); backlog > most {
+				slowest, most = l, backlog
+			}
+		}
+		if slowest == nil {
 			return
 		}
 		p.sharer.log.Warn("a peer takes the changes of shared states too slowly; it will fetch what it lacks",
-			"peer", slowest.peer.Name, "behind", slowest.behind)
+			"peer", slowest.peer.Name, "behind", most)
 		p.noteFailure(slowest.peer)
-		for _, d := range p.end(slowest) {
-			p.release(d.batch)
+		for _, b := range p.end(slowest) {
+			p.release(b)
+		}
+	}
+}
+
+// underWay has the origins whose changes of a state are moving towards a peer, and for each the number before them.
+func (p *spreader) underWay(state string, peer uint64) map[uint64]uint64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	l := p.links[peer]
+	if l == nil || l.isEmpty() || time.Since(l.moved) >= stuckTime {
+		return nil
+	}
+	before := make(map[uint64]uint64)
+	for _, b := range l.unanswered() {
+		if least, ok := before[b.origin]; b.state == state && (!ok || b.numbers.From < least) {
+			before[b.origin] = b.numbers.From
+		}
+	}
+	return before
+}
+
+// awaitDelivery waits while changes that this node has made to a state are under way to a peer.
+func (p *spreader) awaitDelivery(ctx context.Context, state string, peer uint64) {
+	pauses := await.Backoff{Min: time.Millisecond, Max: settleTime} // a link says nothing when it gets stuck
+	for {
+		if _, ok := p.underWay(state, peer)[p.sharer.self.ID]; !ok || !pauses.Sleep(ctx) {
+			return
 		}
 	}
 }
@@ -210,11 +175,14 @@ func (p *spreader) shed() {
 // flush waits until the batches that are on their way have been taken by the next nodes, or cannot be.
 // It reports false if ctx ends first.
 func (p *spreader) flush(ctx context.Context) bool {
+	p.hurry()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	waiting := slices.Collect(maps.Keys(p.batches))
+	waiting := slices.Collect(maps.Keys(p.open))
 	return p.settled.Await(&p.mu, ctx.Done(), p.sharer.ctx.Done(), func() bool {
-		waiting = slices.DeleteFunc(waiting, func(b *batch) bool { return b.holders == 0 })
+		for len(waiting) > 0 && p.open[waiting[0]] == 0 {
+			waiting = waiting[1:]
+		}
 		return len(waiting) == 0
 	})
 }

@@ -21,12 +21,13 @@ import (
 
 var (
 	errJoining  = errors.New("the node has not joined yet")
+	errRefused  = errors.New("a node has held the state with other options")
 	errNoWriter = errors.New("this node may not write the state, and no node that may is alive and shares it")
 )
 
 // Synced waits until the state is synced, or this node has joined and is its only writer.
 //
-// Errors: ErrClosed, or the cause of ctx and what was missing.
+// Errors: ErrClosed, ErrOtherOptions, or the cause of ctx and what was missing.
 func (sh *Shared) Synced(ctx context.Context) error {
 	for {
 		members, progress := sh.sharer.cluster.Changed(), sh.changed.Next()
@@ -34,8 +35,8 @@ func (sh *Shared) Synced(ctx context.Context) error {
 			return ErrClosed
 		}
 		missing := sh.whyUnsynced()
-		if missing == nil {
-			return nil
+		if missing == nil || errors.Is(missing, ErrOtherOptions) {
+			return missing
 		}
 		select {
 		case <-members:
@@ -54,6 +55,9 @@ func (sh *Shared) whyUnsynced() error {
 	}
 	if cluster.IsJoining() {
 		return errJoining
+	}
+	if err := sh.refusal(); err != nil {
+		return err
 	}
 	if _, ok := sh.peers().anyWriter(); ok {
 		sh.mu.Lock()
@@ -111,9 +115,6 @@ func (sh *Shared) catchUp() {
 			clear(asked) // those without the state may have it now
 		}
 	}
-	if m, ok := sh.measure(); ok && m.digest != 0 && !IsReserved(sh.name) {
-		sh.nudge(m.digest) // for what this node has brought along
-	}
 }
 
 // forgetSome deletes up to count random answers.
@@ -132,8 +133,9 @@ func (sh *Shared) askWriters(asked map[uint64]bool) (failure error) {
 			sh.concludeFrom(asked)
 			return nil
 		}
+		var conflict error
 		for _, peer := range writers {
-			tell, err := sh.ask(sh.ctx, peer)
+			tell, err := sh.ask(peer)
 			if err == nil && tell.Status == wire.TellMoreToAsk {
 				err = fmt.Errorf("%s is still joining, or knows writers that this node does not yet", peer.Name)
 			}
@@ -142,6 +144,8 @@ func (sh *Shared) askWriters(asked map[uint64]bool) (failure error) {
 				return nil
 			case errors.Is(err, errNotShared):
 				asked[peer.Instance] = false
+			case errors.Is(err, ErrOtherOptions):
+				conflict = err
 			case err != nil:
 				failure = err
 				sh.noteSync(false, err)
@@ -151,6 +155,10 @@ func (sh *Shared) askWriters(asked map[uint64]bool) (failure error) {
 			default:
 				asked[peer.Instance] = true
 			}
+		}
+		if conflict != nil { // only now, so that one node with a typo does not refuse all that join the others
+			sh.noteSync(false, errRefused)
+			return conflict
 		}
 	}
 	return failure
@@ -197,6 +205,6 @@ func (sh *Shared) statusFor(ask wire.Ask) byte {
 func (sh *Shared) noteSync(synced bool, err error) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
-	sh.synced, sh.syncErr = synced, err
+	sh.synced, sh.syncErr = sh.synced || synced, err
 	sh.changed.Ring()
 }

@@ -1,6 +1,9 @@
 package share
 
-import "context"
+import (
+	"context"
+	"time"
+)
 
 // Traits are what Parley knows of a state of its own making. A user's state has none. All fields are optional.
 type Traits struct {
@@ -31,11 +34,16 @@ func (sh *Shared) NoteForgotten() {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
 	sh.version++
-	sh.included = nil
+	sh.included, sh.forgotten = nil, sh.version
 }
 
 // Recheck says that the state may lack something although no change was lost. It soon fetches from a peer.
-func (sh *Shared) Recheck() { sh.NoteForgotten() }
+func (sh *Shared) Recheck() {
+	sh.NoteForgotten()
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	sh.audit.last = time.Time{}
+}
 
 // tend runs Traits.Run, and ends the calls of the state when the sharing ends.
 func (sh *Shared) tend() {

@@ -4,15 +4,22 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"iter"
+	"strings"
+	"time"
 
 	"github.com/parley-mesh/parley/codec"
 )
 
 // Shared states travel over tethers that begin with NoteShare. Both ends beat.
 //
-//	dialer                acceptor
-//	NoteChanges …         a NoteTaken for each, in order
-//	NoteAsk               NoteTell
+//	dialer                 acceptor
+//	                       NoteShare
+//	NotePart …             a NoteTaken for each, in order
+//	NoteTerms, NoteAsk     NoteTerms, NoteTell
+//	NoteTerms, NoteOffer   NoteVerdict; or first it asks, and the dialer tells
+//
+// An acceptor of an earlier release begins with a beat. It takes NoteChanges in place of NotePart, and ignores the
+// kinds from NotePart on.
 //
 // A long body is cut up. All pieces but the last are NotePieces, and the last has the kind of the whole.
 const (
@@ -22,6 +29,17 @@ const (
 	NoteTaken   = 19 // 1 if the changes were taken, 0 if the policy forbids them (1)
 	NoteAsk     = 20 // an Ask
 	NoteTell    = 21 // a Tell
+	NotePart    = 22 // a Part
+	NoteTerms   = 23 // Terms
+	NoteOffer   = 24 // an Ask without a Summary: its sender leaves, and wants the acceptor to have its state
+	NoteVerdict = 25 // one of the Verdict values (1), and for VerdictFailed the reason
+)
+
+// The answers to an offer.
+const (
+	VerdictKept     = 1 // the acceptor has all of the state, and stays
+	VerdictDeclined = 2 // it leaves too, or does not share the state
+	VerdictFailed   = 3
 )
 
 // FrameDigests is the kind of frame that has Digests. Only instances with HasOnePort get it.
@@ -138,12 +156,70 @@ func ParseTell(body []byte) (Tell, error) {
 	return result(r, t)
 }
 
-// Digests describe some states of an instance: its short name, its number (8), 1 for a reply or else 0 (1), and for
-// each state its ID (8) and its digest (8).
+// Terms precede an Ask or a Tell: short Kind, and for each Count its Origin (8), its Number (8) and its Age in
+// milliseconds (4).
+type Terms struct {
+	Kind   string  // of the sender's state; empty for one without options
+	Counts []Count // that the Tell includes
+}
+
+// Count says that a state includes all changes of an origin up to a number.
+type Count struct {
+	Origin, Number uint64
+	Age            time.Duration // of the last of them; only Terms carry it
+}
+
+// MaxCounts limits Terms.Counts.
+const MaxCounts = 16384
+
+// Append appends the encoding of t.
+func (t Terms) Append(b []byte) []byte {
+	b = appendShort(b, t.Kind)
+	for _, c := range t.Counts {
+		b = appendPair(b, c.Origin, c.Number)
+		b = binary.BigEndian.AppendUint32(b, uint32(min(c.Age.Milliseconds(), 1<<32-1)))
+	}
+	return b
+}
+
+// ParseTerms decodes the body of a NoteTerms.
+func ParseTerms(body []byte) (Terms, error) {
+	r := &reader{b: body}
+	t := Terms{Kind: string(r.sized(1))}
+	for len(r.b) > 0 && len(t.Counts) < MaxCounts {
+		t.Counts = append(t.Counts, Count{Origin: r.number(8), Number: r.number(8), Age: time.Duration(r.number(4)) * time.Millisecond})
+	}
+	r.malformed = strings.ContainsFunc(t.Kind, func(c rune) bool { return c < ' ' || c > '~' }) // errors show it
+	return result(r, t)
+}
+
+func appendPair(b []byte, first, second uint64) []byte {
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, first), second)
+}
+
+// Digests describe some states of an instance: its short name, its number (8), 1 for a reply or else 0 (1), and
+// pairs of numbers (8, 8). A Digest is one pair. A Tally is the pair of the number of its Counts and its ID, and then
+// a pair for each Count. Earlier releases take those for the digests of states that they do not share.
 type Digests struct {
 	From    Instance
 	IsReply bool
 	States  []Digest
+	Tallies []Tally
+}
+
+// Tally describes a state whose digest would say nothing, since changes are on their way.
+type Tally struct {
+	ID     uint64
+	Counts []Count
+}
+
+// Pairs returns the number of pairs in the encoding.
+func (d Digests) Pairs() int {
+	pairs := len(d.States)
+	for _, t := range d.Tallies {
+		pairs += 1 + len(t.Counts)
+	}
+	return pairs
 }
 
 // Digest describes one state.
@@ -152,7 +228,7 @@ type Digest struct {
 	Sum uint64 // DigestOf its summary, or else of its snapshot
 }
 
-// MaxDigests limits Digests.States, so that the frame fits the smallest packet.
+// MaxDigests limits Digests.Pairs, so that the frame fits the smallest packet.
 const MaxDigests = 20
 
 // DigestOf returns the first 8 bytes of b's SHA-256, or 0 for no bytes.
@@ -167,14 +243,15 @@ func DigestOf(b []byte) uint64 {
 // Append appends the encoding of d.
 func (d Digests) Append(b []byte) []byte {
 	b = binary.BigEndian.AppendUint64(appendShort(b, d.From.Name), d.From.ID)
-	if d.IsReply {
-		b = append(b, 1)
-	} else {
-		b = append(b, 0)
-	}
+	b = appendFlag(b, d.IsReply)
 	for _, s := range d.States {
-		b = binary.BigEndian.AppendUint64(b, s.ID)
-		b = binary.BigEndian.AppendUint64(b, s.Sum)
+		b = appendPair(b, s.ID, s.Sum)
+	}
+	for _, t := range d.Tallies {
+		b = appendPair(b, uint64(len(t.Counts)), t.ID)
+		for _, c := range t.Counts {
+			b = appendPair(b, c.Origin, c.Number)
+		}
 	}
 	return b
 }
@@ -183,8 +260,18 @@ func (d Digests) Append(b []byte) []byte {
 func ParseDigests(payload []byte) (Digests, error) {
 	r := &reader{b: payload}
 	d := Digests{From: Instance{Name: r.name(), ID: r.number(8)}, IsReply: r.number(1) != 0}
-	for len(r.b) > 0 && len(d.States) < MaxDigests {
-		d.States = append(d.States, Digest{ID: r.number(8), Sum: r.number(8)})
+	r.b = r.b[:min(len(r.b), 16*MaxDigests)]
+	for len(r.b) > 0 {
+		first, second := r.number(8), r.number(8)
+		if first >= MaxDigests { // as good as every hash
+			d.States = append(d.States, Digest{ID: first, Sum: second})
+			continue
+		}
+		t := Tally{ID: second}
+		for range first {
+			t.Counts = append(t.Counts, Count{Origin: r.number(8), Number: r.number(8)})
+		}
+		d.Tallies = append(d.Tallies, t)
 	}
 	return result(r, d)
 }

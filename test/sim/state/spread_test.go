@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
@@ -135,30 +134,6 @@ func TestLeaveDeliversTheLastChanges(t *testing.T) {
 	})
 }
 
-func TestSlowPeerHoldsNobodyUpAndCatchesUp(t *testing.T) {
-	testwait.Heavy(t)
-	simulate(t, func(t *testing.T, w *world) {
-		nodes := w.startAll(3)
-		for _, other := range []string{"n0", "n1"} {
-			w.SetLink(other, "n2", parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 2 << 20, Buffer: 100 * time.Millisecond})
-		}
-		value := strings.Repeat("x", 200<<10)
-		for range 400 { // 80 MiB
-			must(t, nodes[0].flags.Set("big", value))
-			time.Sleep(5 * time.Millisecond)
-			if queued := nodes[0].stats().QueuedBytes; queued > 65<<20 {
-				t.Fatalf("%d bytes are queued", queued)
-			}
-		}
-		must(t, nodes[0].flags.Set("last", "1"))
-		w.within(time.Second, "the quick peer has the last change", have(nodes[:2], "last", "1"))
-		w.within(30*time.Second, "the slow peer has it", have(nodes, "last", "1"))
-		if !w.hasLogged("too slowly")() || nodes[0].stats().Dropped == 0 {
-			t.Error("nothing says that changes were dropped")
-		}
-	})
-}
-
 func TestManyStatesWithDifferentNodes(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		const count, states = 5, 100
@@ -249,9 +224,9 @@ func TestUndeliveredChangeLeavesTheGoodbyeItsTime(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		w.Cut("laptop")
 		must(t, leaf.flags.Set("k", "v"))
-		must(t, leaf.Shutdown(w.timeout(4*time.Second)))
-		if !w.hasLogged("latest changes of shared states")() {
-			t.Error("the change was given up without a word")
+		err := leaf.Shutdown(w.timeout(4 * time.Second))
+		if err == nil || !strings.Contains(err.Error(), "flags, so it may be lost") || strings.Contains(err.Error(), "\n") {
+			t.Errorf("want one error, about the state: %v", err)
 		}
 	})
 }

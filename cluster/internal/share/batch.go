@@ -1,0 +1,116 @@
+package share
+
+import (
+	"bytes"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+const (
+	// batchSize is the size at which a batch takes no more changes.
+	batchSize = 16 << 10
+
+	// What a batch takes in memory beside the bytes of its changes: for itself, and for each change.
+	batchCost = 256
+	placeCost = 96
+)
+
+// change is a change on its way. All links share it, so its bytes count once.
+type change struct {
+	bytes []byte
+
+	// See Traits.Identify.
+	key    string
+	rank   uint64
+	hasKey bool
+
+	holders int // batches; guarded by spreader.mu
+}
+
+// newChange copies a change. sh is nil at a node that only passes it on.
+func newChange(sh *Shared, b []byte) *change {
+	c := &change{bytes: bytes.Clone(b)}
+	if sh != nil && sh.traits.Identify != nil {
+		c.key, c.rank, c.hasKey = sh.traits.Identify(c.bytes)
+	}
+	return c
+}
+
+// batch is some changes of one state and origin. It has one owner, who ends it with spreader.release.
+// spreader.mu is held for all that follows.
+type batch struct {
+	state   string
+	origin  uint64
+	numbers wire.Numbers
+	span    uint64 // in a link: of the arc that its peer passes the changes on to
+	serial  uint64 // the order in which batches came to this node; copies share it
+
+	changes []*change
+	size    int // their bytes
+}
+
+func (b *batch) isFull() bool { return b.size >= batchSize || len(b.changes) >= wire.MaxChanges }
+
+// cost returns the memory that b would take alone.
+func (b *batch) cost() int { return batchCost + placeCost*len(b.changes) + b.size }
+
+func (b *batch) onWire() wire.Batch {
+	w := wire.Batch{State: b.state, Origin: b.origin, Span: b.span, Numbers: b.numbers}
+	for _, c := range b.changes {
+		w.Changes = append(w.Changes, c.bytes)
+	}
+	return w
+}
+
+func (p *spreader) newBatch(state string, origin uint64, numbers wire.Numbers) *batch {
+	p.serial++
+	return p.emptyCopy(&batch{state: state, origin: origin, numbers: numbers, serial: p.serial}, 0)
+}
+
+func (p *spreader) emptyCopy(b *batch, span uint64) *batch {
+	p.open[b.serial]++
+	p.memory.Force(batchCost)
+	return &batch{state: b.state, origin: b.origin, numbers: b.numbers, span: span, serial: b.serial}
+}
+
+func (p *spreader) release(b *batch) {
+	for _, c := range b.changes {
+		p.letGo(c)
+	}
+	p.memory.Give(batchCost)
+	p.open[b.serial]--
+	if p.open[b.serial] == 0 {
+		delete(p.open, b.serial)
+	}
+	p.settled.Ring()
+}
+
+func (p *spreader) put(b *batch, c *change) {
+	p.hold(c)
+	b.changes = append(b.changes, c)
+	b.size += len(c.bytes)
+}
+
+func (p *spreader) replace(b *batch, index int, c *change) {
+	old := b.changes[index]
+	p.hold(c)
+	p.letGo(old)
+	b.changes[index] = c
+	b.size += len(c.bytes) - len(old.bytes)
+}
+
+func (p *spreader) hold(c *change) {
+	if c.holders == 0 {
+		p.memory.Force(len(c.bytes) + len(c.key))
+	}
+	c.holders++
+	p.memory.Force(placeCost)
+}
+
+func (p *spreader) letGo(c *change) {
+	c.holders--
+	p.memory.Give(placeCost)
+	if c.holders == 0 {
+		p.memory.Give(len(c.bytes) + len(c.key))
+	}
+}

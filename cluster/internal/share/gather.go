@@ -1,0 +1,115 @@
+package share
+
+import (
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// A batch and its answer take about 90 bytes beside the changes, in each link. So the first changes of a state leave at
+// once, but under a steady trickle they wait for each other.
+const (
+	gatherTime = 5 * time.Millisecond // between two batches that are not full
+
+	// A batch of worthSize bytes pays for itself. A smaller one pays the rest by waiting, up to maxGatherTime.
+	worthSize     = 512
+	maxGatherTime = 400 * time.Millisecond
+
+	// gatherCredit is the waiting that a state is spared after a pause.
+	gatherCredit = 12 * maxGatherTime
+)
+
+// gathering has the changes that this node has made to a state, until they leave. spreader.mu guards it.
+type gathering struct {
+	batch  *batch    // nil: there are none
+	number uint64    // of the last batch
+	paid   time.Time // when the batches so far have been waited for
+}
+
+// price returns how long the batch has to wait, but for the credit.
+func (g *gathering) price() time.Duration {
+	return maxGatherTime * time.Duration(max(0, worthSize-g.batch.size)) / worthSize
+}
+
+func (g *gathering) isDue() bool { return time.Until(g.paid)+g.price() <= gatherCredit }
+
+// add spreads a change of this node. It copies the change, and does not wait.
+func (p *spreader) add(sh *Shared, bytes []byte) {
+	c := newChange(sh, bytes)
+	p.mu.Lock()
+	g := &sh.gathering
+	if g.batch == nil {
+		g.batch = p.newBatch(sh.name, p.sharer.self.ID, wire.Numbers{})
+		p.gathered[sh] = true
+	}
+	p.shedFor(len(bytes))
+	p.put(g.batch, c)
+	var full *batch
+	if g.batch.isFull() {
+		full = p.takeGathered(sh)
+	} else if !p.gathering {
+		p.gathering = p.sharer.crew.Start(p.sendRegularly)
+	}
+	p.mu.Unlock()
+	if full != nil {
+		p.route(full, arc{p.sharer.self.ID, wholeRing})
+	}
+}
+
+// takeGathered numbers and returns a state's batch. p.mu is held.
+func (p *spreader) takeGathered(sh *Shared) *batch {
+	g := &sh.gathering
+	g.paid = time.Now().Add(max(0, time.Until(g.paid)) + g.price())
+	b := g.batch
+	g.batch = nil
+	delete(p.gathered, sh)
+	b.numbers = p.nextNumbers(sh)
+	return b
+}
+
+// nextNumbers counts a batch of this node. All states draw from one series, so that one which is closed and shared
+// again repeats no number. p.mu is held.
+func (p *spreader) nextNumbers(sh *Shared) wire.Numbers {
+	p.number++
+	numbers := wire.Numbers{From: sh.gathering.number, To: p.number}
+	sh.gathering.number = p.number
+	sh.ledger.add(p.sharer.self.ID, numbers, time.Now())
+	return numbers
+}
+
+// countUnsent counts what a state has brought along as a change that all peers have missed.
+func (p *spreader) countUnsent(sh *Shared) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.nextNumbers(sh)
+}
+
+// sendRegularly runs until gatherTime passes without a change that waits.
+func (p *spreader) sendRegularly() {
+	for again := true; again; {
+		p.sendGathered((*gathering).isDue)
+		await.Sleep(p.sharer.ctx, gatherTime)
+		p.mu.Lock()
+		again = len(p.gathered) > 0 && p.sharer.ctx.Err() == nil
+		p.gathering = again
+		p.mu.Unlock()
+	}
+}
+
+// hurry sends all gathered changes now.
+func (p *spreader) hurry() { p.sendGathered(func(*gathering) bool { return true }) }
+
+func (p *spreader) sendGathered(isDue func(*gathering) bool) {
+	var batches []*batch
+	p.mu.Lock()
+	for sh := range p.gathered {
+		if isDue(&sh.gathering) {
+			batches = append(batches, p.takeGathered(sh))
+		}
+	}
+	p.mu.Unlock()
+	for _, b := range batches {
+		p.route(b, arc{p.sharer.self.ID, wholeRing})
+	}
+}

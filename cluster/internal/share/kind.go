@@ -1,0 +1,73 @@
+package share
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"time"
+)
+
+// checkKind fails with ErrOtherOptions, and logs that, if the peer's state of this name is of another kind.
+func (sh *Shared) checkKind(c *channel) error {
+	var err error
+	switch ours := sh.traits.Kind; {
+	case c.terms == nil && ours != "":
+		err = fmt.Errorf("%w: this node holds it with %s, which the other's release does not know; use another name",
+			ErrOtherOptions, ours)
+	case c.terms != nil && c.terms.Kind != ours:
+		const none = "no option"
+		err = fmt.Errorf("%w: this node holds it with %s, and the other with %s; give both the same, or use another name",
+			ErrOtherOptions, cmp.Or(ours, none), cmp.Or(c.terms.Kind, none))
+	default:
+		return nil
+	}
+	sh.sharer.count(&sh.sharer.stats.Rejected, 1)
+	sh.sharer.log.Warn("a shared map stays apart from a peer's of the same name", "state", sh.name, "peer", c.Peer, "err", err)
+	return err
+}
+
+// conflict is the result of asking a peer whose state is of another kind.
+type conflict struct {
+	err error
+	at  time.Time
+}
+
+// conflictTime is how long such a peer is not asked again. One of an earlier release answers with all that it has.
+const conflictTime = time.Minute
+
+// noteConflict takes the result of asking a peer, and keeps it if that is a conflict.
+func (sh *Shared) noteConflict(peer Peer, err error) {
+	peers := sh.peers()
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	maps.DeleteFunc(sh.conflicts, func(instance uint64, _ conflict) bool {
+		return instance == peer.Instance || !peers.hasWriter(instance)
+	})
+	if errors.Is(err, ErrOtherOptions) {
+		sh.conflicts[peer.Instance] = conflict{err, time.Now()}
+	}
+}
+
+// conflictWith returns the error of a recent conflict with a peer, or nil.
+func (sh *Shared) conflictWith(peer Peer) error {
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	if c := sh.conflicts[peer.Instance]; time.Since(c.at) < conflictTime {
+		return c.err
+	}
+	return nil
+}
+
+// refusal returns the conflict that keeps the state from catching up, while its peer holds the name.
+func (sh *Shared) refusal() error {
+	peers := sh.peers()
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	for instance, c := range sh.conflicts {
+		if sh.syncErr == errRefused && peers.hasWriter(instance) {
+			return c.err
+		}
+	}
+	return nil
+}

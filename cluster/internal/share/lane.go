@@ -1,0 +1,106 @@
+package share
+
+import "github.com/parley-mesh/parley/cluster/internal/wire"
+
+// lane has the batches of one state that wait in a link. spreader.mu guards it.
+//
+// A new value takes the place of the one that it overwrites. So it leaves no later than its number, and a key that
+// changes all the time is not pushed back for ever.
+type lane struct {
+	state   string
+	waiting []*batch // the oldest first
+	latest  map[route]*batch
+	places  map[routedKey]place
+
+	sending *batch   // has left in part
+	rest    [][]byte // of its encoding
+}
+
+// route is what batches must have in common to exchange their changes.
+type route struct{ origin, span uint64 }
+
+type routedKey struct {
+	route
+	key string
+}
+
+// place is where a change waits.
+type place struct {
+	batch *batch
+	index int
+}
+
+func newLane(state string) *lane {
+	return &lane{state: state, latest: make(map[route]*batch), places: make(map[routedKey]place)}
+}
+
+func (n *lane) isEmpty() bool { return n.sending == nil && len(n.waiting) == 0 }
+
+// enqueue puts a copy of a batch into a lane. p.mu is held.
+func (p *spreader) enqueue(n *lane, b *batch, span uint64) {
+	r := route{b.origin, span}
+	tail := n.latest[r]
+	if tail == nil || !tail.canContinueWith(b) {
+		tail = p.emptyCopy(b, span)
+		n.waiting = append(n.waiting, tail)
+		n.latest[r] = tail
+	}
+	tail.numbers.To = b.numbers.To
+	for _, c := range b.changes {
+		if !c.hasKey {
+			p.put(tail, c)
+			continue
+		}
+		key := routedKey{r, c.key}
+		if at, ok := n.places[key]; ok && at.batch.changes[at.index].rank < c.rank {
+			p.replace(at.batch, at.index, c)
+			continue
+		}
+		n.places[key] = place{tail, len(tail.changes)}
+		p.put(tail, c)
+	}
+}
+
+func (b *batch) canContinueWith(next *batch) bool {
+	return b.numbers.To == next.numbers.From && !b.isFull() && len(b.changes)+len(next.changes) <= wire.MaxChanges
+}
+
+// dequeue returns the oldest batch, which then no longer changes.
+func (n *lane) dequeue() *batch {
+	b := n.waiting[0]
+	n.waiting[0] = nil
+	n.waiting = n.waiting[1:]
+	r := route{b.origin, b.span}
+	if n.latest[r] == b {
+		delete(n.latest, r)
+	}
+	for _, c := range b.changes {
+		if key := (routedKey{r, c.key}); c.hasKey && n.places[key].batch == b {
+			delete(n.places, key)
+		}
+	}
+	return b
+}
+
+// nextPart returns up to size bytes of a lane that is not empty, and with a last part the batch that it completes.
+func (n *lane) nextPart(size int) (part wire.Part, completed *batch) {
+	if n.sending == nil {
+		n.sending = n.dequeue()
+		n.rest = n.sending.onWire().Encode()
+	}
+	part.State = n.state
+	for len(n.rest) > 0 && len(part.Bytes) < size {
+		count := min(len(n.rest[0]), size-len(part.Bytes))
+		part.Bytes = append(part.Bytes, n.rest[0][:count]...)
+		n.rest[0] = n.rest[0][count:]
+		if len(n.rest[0]) == 0 {
+			n.rest = n.rest[1:]
+		}
+	}
+	part.More = len(n.rest) > 0
+	if !part.More {
+		completed = n.sending
+		n.sending, n.rest = nil, nil
+	}
+	return part, completed
+}

@@ -1,0 +1,147 @@
+package share
+
+import (
+	"cmp"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+const (
+	// lateTime is what a change gets to reach the others, after it has reached this node. Until then it is not shown.
+	lateTime = time.Second
+
+	// The count of an origin that has gone is shown for shownTime after its last change. It is kept for twice as long,
+	// so that no peer shows it once it is forgotten.
+	shownTime = 10 * time.Minute
+
+	// maxHoles bounds progress.beyond. What is dropped there counts as lost.
+	maxHoles = 32
+)
+
+// ledger counts the changes that a state includes, by origin. It tells a late change from a lost one.
+type ledger struct {
+	mu      sync.Mutex
+	origins map[uint64]*progress
+}
+
+// progress is what a state has of one origin.
+type progress struct {
+	have   uint64         // all numbers up to this one
+	moved  time.Time      // when have last grew
+	beyond []wire.Numbers // those behind holes, in order
+
+	settled   uint64 // what have was at least lateTime ago
+	settling  uint64 // the next value of settled
+	settlesAt time.Time
+}
+
+// add records changes that the state has had since a time.
+func (l *ledger) add(origin uint64, numbers wire.Numbers, since time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.origins == nil {
+		l.origins = make(map[uint64]*progress)
+	}
+	p := l.origins[origin]
+	if p == nil {
+		if len(l.origins) == wire.MaxCounts {
+			return
+		}
+		p = &progress{moved: since}
+		l.origins[origin] = p
+	}
+	p.settle()
+	p.insert(numbers)
+	if first := p.beyond[0]; first.From <= p.have {
+		p.beyond = p.beyond[1:]
+		if first.To > p.have {
+			p.have, p.moved = first.To, since
+		}
+	}
+	p.beyond = p.beyond[max(0, len(p.beyond)-maxHoles):]
+}
+
+// insert adds numbers to p.beyond, and joins those that touch.
+func (p *progress) insert(numbers wire.Numbers) {
+	p.beyond = append(p.beyond, numbers)
+	slices.SortFunc(p.beyond, func(a, b wire.Numbers) int { return cmp.Compare(a.From, b.From) })
+	joined := p.beyond[:1]
+	for _, next := range p.beyond[1:] {
+		if last := &joined[len(joined)-1]; next.From <= last.To {
+			last.To = max(last.To, next.To)
+		} else {
+			joined = append(joined, next)
+		}
+	}
+	p.beyond = joined
+}
+
+// settle brings p.settled up to date.
+func (p *progress) settle() {
+	for p.settled < p.have && !time.Now().Before(p.settlesAt) {
+		p.settled = p.settling
+		p.settling, p.settlesAt = p.have, p.moved.Add(lateTime)
+	}
+}
+
+// adopt records the counts of a state that this one has merged.
+func (l *ledger) adopt(counts []wire.Count) {
+	for _, c := range counts {
+		l.add(c.Origin, wire.Numbers{To: c.Number}, time.Now().Add(-c.Age))
+	}
+}
+
+// hasLost reports whether a peer's counts have changes that this state lacks, of an origin whose changes have
+// stopped arriving in order.
+func (l *ledger) hasLost(theirs []wire.Count) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.ContainsFunc(theirs, func(c wire.Count) bool {
+		p := l.origins[c.Origin]
+		if p == nil {
+			return c.Number > 0 && len(l.origins) < wire.MaxCounts
+		}
+		return c.Number > p.have && time.Since(p.moved) >= lateTime
+	})
+}
+
+// all returns what the state includes now.
+func (l *ledger) all() (counts []wire.Count) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for origin, p := range l.origins {
+		counts = append(counts, wire.Count{Origin: origin, Number: p.have, Age: time.Since(p.moved)})
+	}
+	return counts
+}
+
+// maxShown is the number of counts that fit a packet beside their head and a digest.
+const maxShown = wire.MaxDigests - 2
+
+// sample returns what all peers should have by now. Of many origins it returns the latest few, and some at random.
+// It also forgets the origins that are long gone.
+func (l *ledger) sample(isLive func(origin uint64) bool) (counts []wire.Count) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	maps.DeleteFunc(l.origins, func(origin uint64, p *progress) bool {
+		return time.Since(p.moved) > 2*shownTime && !isLive(origin)
+	})
+	for origin, p := range l.origins {
+		p.settle()
+		if age := time.Since(p.moved); p.settled > 0 && (age < shownTime || isLive(origin)) {
+			counts = append(counts, wire.Count{Origin: origin, Number: p.settled, Age: age})
+		}
+	}
+	if len(counts) <= maxShown {
+		return counts
+	}
+	slices.SortFunc(counts, func(a, b wire.Count) int { return cmp.Compare(a.Age, b.Age) })
+	rest := counts[maxShown/3:]
+	rand.Shuffle(len(rest), func(i, j int) { rest[i], rest[j] = rest[j], rest[i] })
+	return counts[:maxShown]
+}

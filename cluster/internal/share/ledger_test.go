@@ -1,0 +1,59 @@
+package share
+
+import (
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+func TestLedgerCountsUpToTheFirstHole(t *testing.T) {
+	for seed := range uint64(200) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		var l ledger
+		var has [64]bool
+		for range 80 {
+			from := random.Uint64N(56)
+			to := from + 1 + random.Uint64N(4)
+			l.add(1, wire.Numbers{From: from, To: to}, time.Now())
+			for i := from; i < to; i++ {
+				has[i] = true
+			}
+			if got, want := l.all()[0].Number, slices.Index(has[:], false); got != uint64(want) {
+				t.Fatalf("seed %d: it counts %d, want %d", seed, got, want)
+			}
+		}
+	}
+}
+
+func TestLedgerTellsLateFromLostAndForgets(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		gone := func(uint64) bool { return false }
+		var ahead, behind ledger
+		ahead.add(1, wire.Numbers{To: 9}, time.Now())
+		if behind.hasLost(ahead.sample(gone)) {
+			t.Error("a change that has only just been made counts as lost")
+		}
+		time.Sleep(lateTime)
+		behind.add(1, wire.Numbers{To: 1}, time.Now())
+		if behind.hasLost(ahead.sample(gone)) {
+			t.Error("changes that arrive in order count as lost")
+		}
+		time.Sleep(lateTime)
+		behind.add(1, wire.Numbers{From: 2, To: 9}, time.Now())
+		if !behind.hasLost(ahead.sample(gone)) {
+			t.Error("a hole does not count")
+		}
+		behind.adopt(ahead.all())
+		if behind.hasLost(ahead.sample(gone)) {
+			t.Error("a fetch leaves the hole")
+		}
+		time.Sleep(2 * shownTime)
+		if len(behind.sample(gone))+len(behind.all()) > 0 {
+			t.Error("an origin that is long gone is still there")
+		}
+	})
+}

@@ -1,0 +1,123 @@
+package share
+
+import (
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+// measurement is a digest, and how long it holds.
+type measurement struct {
+	digest  uint64
+	summary []byte // of a Differ
+	cost    int    // the bytes that the digest is made of
+	version uint64
+	until   time.Time // its owner may change the state without a word, as by expiry
+}
+
+// measureTime is how long the digest of an unchanged state holds, for each MiB that it is made of.
+const measureTime = 5 * time.Second
+
+// cached returns the last measurement, and whether it still holds.
+func (sh *Shared) cached() (measurement, bool) {
+	if sh.final != nil {
+		return *sh.final, true
+	}
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	return sh.measured, sh.measured.version == sh.version && time.Now().Before(sh.measured.until)
+}
+
+// lastMeasurement is measure for the goroutine that serves all states. It does not wait for a user's code, so its
+// result may be outdated. The next one is then under way.
+func (sh *Shared) lastMeasurement() measurement {
+	if IsReserved(sh.name) {
+		sh.measure()
+	}
+	m, holds := sh.cached()
+	if !holds {
+		sh.callAside(&sh.isMeasuring, func() { sh.measure() })
+	}
+	return m
+}
+
+// measure returns the state's digest. It reports false if the sharing has ended.
+func (sh *Shared) measure() (measurement, bool) {
+	m, holds := sh.cached()
+	if holds {
+		return m, true
+	}
+	version := sh.currentVersion()
+	if !sh.callers.Enter() {
+		return measurement{}, false
+	}
+	defer sh.callers.Leave()
+
+	b := sh.describe()
+	m = measurement{digest: wire.DigestOf(b), cost: len(b), version: version}
+	if sh.differ != nil {
+		m.summary = b
+	}
+	m.until = time.Now().Add(sh.sharer.interval/2 + measureTime*time.Duration(len(b))>>20)
+
+	sh.noteIncluded(m.digest, version)
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	sh.measured = m
+	return m, true
+}
+
+// describe returns the bytes that the digest is made of. The caller is one of sh.callers.
+func (sh *Shared) describe() []byte {
+	if sh.differ != nil {
+		return sh.differ.Summary()
+	}
+	return sh.state.Snapshot()
+}
+
+func (sh *Shared) currentVersion() uint64 {
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	return sh.version
+}
+
+// maxIncluded bounds Shared.included.
+const maxIncluded = 32
+
+// noteIncluded remembers the digest of a state that this one has been, or has merged. A peer that shows it has no news.
+// That does not hold if the state has forgotten something since a version.
+func (sh *Shared) noteIncluded(digest, since uint64) {
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	if sh.forgotten <= since && !slices.Contains(sh.included, digest) {
+		sh.included = append(sh.included[max(0, len(sh.included)+1-maxIncluded):], digest)
+	}
+}
+
+func (sh *Shared) includes(digest uint64) bool {
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	return digest == 0 || slices.Contains(sh.included, digest)
+}
+
+// witness is the last writer that has shown this node's own digest.
+type witness struct{ instance, digest uint64 }
+
+// noteEqual says that a writer has the state that was measured.
+func (sh *Shared) noteEqual(m measurement, writer uint64) {
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	sh.witness = witness{writer, m.digest}
+	sh.audit.last = time.Now()
+}
+
+// witnessOf returns the instance of a writer that has shown that it has a measured state, or 0.
+func (sh *Shared) witnessOf(m measurement) uint64 {
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	if sh.witness.digest != m.digest {
+		return 0
+	}
+	return sh.witness.instance
+}

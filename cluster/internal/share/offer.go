@@ -1,0 +1,156 @@
+package share
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+// An offer is a fetch that the teller begins. The peer asks for what it lacks, and then says whether it stays.
+// Equal digests would not do: those of a busy state never are, and two nodes that leave together would rely on each other.
+
+var errDeclined = errors.New("it leaves too, or does not share the state")
+
+// offer returns nil once a peer that stays has all of the state. It calls answered when the peer first answers.
+func (sh *Shared) offer(ctx context.Context, peer Peer, answered func()) error {
+	c, endTurn, err := sh.dial(ctx, &sh.sharer.offerTurns, peer)
+	if err != nil {
+		return err
+	}
+	defer endTurn()
+	if err := c.learnRelease(ctx); err != nil {
+		return err
+	}
+	answered()
+	if c.isEarlier {
+		c.Tether.Close()
+		return sh.pushTo(ctx, peer)
+	}
+
+	// The channel beats while the last changes arrive, which the peer would otherwise fetch as well.
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	sh.sharer.crew.Start(func() {
+		sh.sharer.spreader.awaitDelivery(ctx, sh.name, peer.Instance)
+		m, ok := sh.measure()
+		if !ok {
+			cancel()
+			return
+		}
+		sh.sendTerms(c, nil)
+		c.send(sh.name, wire.NoteOffer, wire.Ask{State: sh.name, From: sh.sharer.self.ID, Digest: m.digest}.Head(), nil)
+	})
+	verdict, err := c.await(ctx, wire.NoteVerdict, func(ask wire.Ask) {
+		ask.State = sh.name // whatever the peer says
+		c.answer(sh, ask)
+	})
+	switch {
+	case err != nil:
+		return err
+	case verdict[0] == wire.VerdictKept:
+		return nil
+	case verdict[0] == wire.VerdictDeclined:
+		return errDeclined
+	}
+	return fmt.Errorf("it answers %.300q", verdict[1:])
+}
+
+// pushTo is offer for a peer of an earlier release. That gets a snapshot unless its state is equal, and cannot say
+// whether it stays.
+func (sh *Shared) pushTo(ctx context.Context, peer Peer) error {
+	sh.sharer.spreader.awaitDelivery(ctx, sh.name, peer.Instance)
+	tell, err := sh.fetch(ctx, peer)
+	if errors.Is(err, errNotShared) || errors.Is(err, ErrOtherOptions) {
+		return errDeclined
+	}
+	if err != nil && peer.Writes { // a reader's answer is never taken
+		return err
+	}
+	ours := sh.tell(wire.Ask{Digest: tell.Digest})
+	if ours.Status == wire.TellNotShared {
+		return ErrClosed
+	}
+	if len(ours.Lacking) == 0 {
+		return nil
+	}
+	c, endTurn, err := sh.dial(ctx, &sh.sharer.fetchTurns, peer)
+	if err != nil {
+		return err
+	}
+	defer endTurn()
+	changes := wire.Changes{State: sh.name, Origin: sh.sharer.self.ID, List: wire.AppendChange(nil, ours.Lacking)}
+	c.send(sh.name, wire.NoteChanges, changes.Head(), changes.List)
+	taken, err := c.await(ctx, wire.NoteTaken, nil)
+	if err == nil && taken[0] == 0 {
+		return errRejected
+	}
+	return err
+}
+
+// takenOffer is an offer for which this node has asked.
+type takenOffer struct {
+	state    *Shared
+	from     uint64
+	endFetch func()
+}
+
+// takeOffer asks for what this node lacks of an offered state. It does so also while it leaves, for its disk and its
+// own offers.
+func (v *visit) takeOffer(body []byte) error {
+	offer, err := v.parseRequest(body)
+	if err != nil {
+		return err
+	}
+	sh := v.sharer.byName(offer.State)
+	if sh == nil || sh.checkKind(v.channel) != nil {
+		v.send(offer.State, wire.NoteVerdict, []byte{wire.VerdictDeclined}, nil)
+		return nil
+	}
+	endFetch, err := sh.beginFetch(offer.From)
+	if err != nil {
+		v.sendVerdict(sh, err)
+		return nil
+	}
+	sh.inbox.awaitMerged(sh.ctx)
+	m, isOpen := sh.measure()
+	if !isOpen || sh.includes(offer.Digest) {
+		endFetch()
+		v.sendVerdict(sh, nil)
+		return nil
+	}
+	v.offer = &takenOffer{sh, offer.From, endFetch}
+	sh.sendAsk(v.channel, offer.From, m)
+	return nil
+}
+
+// takeOffered takes the Tell that takeOffer has asked for.
+func (v *visit) takeOffered(body []byte) error {
+	offer := v.offer
+	if offer == nil {
+		return errUnasked
+	}
+	v.offer = nil
+	defer offer.endFetch()
+	sh := offer.state
+	tell, err := sh.takeTell(sh.ctx, v.channel, offer.from, body)
+	if err == nil && tell.Status == wire.TellSynced {
+		sh.noteSync(true, nil)
+	}
+	v.sendVerdict(sh, err)
+	sh.nudge()
+	return nil
+}
+
+// sendVerdict follows the merge. If this node begins to leave after it, its own offer includes what it has got.
+func (v *visit) sendVerdict(sh *Shared, err error) {
+	verdict := []byte{wire.VerdictKept}
+	switch {
+	case sh.isLeaving.Load() || sh.ctx.Err() != nil:
+		verdict = []byte{wire.VerdictDeclined}
+	case err != nil:
+		verdict = append([]byte{wire.VerdictFailed}, err.Error()...)
+	}
+	v.send(sh.name, wire.NoteVerdict, nil, verdict)
+}

@@ -1,0 +1,213 @@
+package state
+
+import (
+	"encoding/binary"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/parleytest"
+)
+
+// counters only grow. A change has 12 bytes, and a snapshot 48,000.
+type counters struct {
+	mu     sync.Mutex
+	values [4000]uint64
+}
+
+func appendCounter(b []byte, index int, value uint64) []byte {
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(b, uint32(index)), value)
+}
+
+func (c *counters) Snapshot() (b []byte) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for index, value := range c.values {
+		b = appendCounter(b, index, value)
+	}
+	return b
+}
+
+func (c *counters) Merge(b []byte) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for ; len(b) >= 12; b = b[12:] {
+		index := binary.BigEndian.Uint32(b)
+		c.values[index] = max(c.values[index], binary.BigEndian.Uint64(b[4:]))
+	}
+	return nil
+}
+
+// A workload prepares nodes, and returns a function that makes change number i and returns its size.
+type workload func(w *world, nodes []node) (change func(i int) int)
+
+func tinyChanges(w *world, nodes []node) func(int) int {
+	var states []*parley.Shared
+	for _, n := range nodes {
+		shared, err := n.Share("counters", new(counters))
+		must(w.t, err)
+		states = append(states, shared)
+	}
+	return func(i int) int {
+		must(w.t, states[i%len(states)].Send(appendCounter(nil, i, 1)))
+		return 12
+	}
+}
+
+func mapWrites(w *world, nodes []node) func(int) int {
+	for i := range testwait.Size(3000, 30_000) {
+		must(w.t, nodes[0].flags.Set(fmt.Sprintf("%08d", i), strings.Repeat("x", 76)))
+	}
+	return func(i int) int {
+		must(w.t, nodes[i%len(nodes)].flags.Set(fmt.Sprintf("%08d", i), strings.Repeat("y", 76)))
+		return 100 // as the map counts it
+	}
+}
+
+// Four nodes with identities make 200 changes a second for 20 s. docs/benchmarks.md has the figures that it logs.
+func TestBytesOfABusyState(t *testing.T) {
+	testwait.Heavy(t)
+	for name, prepare := range map[string]workload{"counters": tinyChanges, "map": mapWrites} {
+		for _, roundTrip := range []time.Duration{time.Millisecond, 120 * time.Millisecond} {
+			t.Run(fmt.Sprint(name, " ", roundTrip), func(t *testing.T) {
+				simulate(t, func(t *testing.T, w *world) {
+					w.secure("")
+					w.SetLinks(parleytest.Link{RoundTrip: roundTrip})
+					nodes := w.startAll(4)
+					change := prepare(w, nodes)
+					time.Sleep(time.Minute)
+					idle := w.trafficOf(func() { time.Sleep(10 * time.Minute) }) / 24
+					for i := range nodes { // opens the connections
+						change(i)
+					}
+					time.Sleep(5 * time.Second)
+
+					needed := 0
+					before, _ := repairs(nodes)
+					sent := w.trafficOf(func() {
+						for i := range 4000 {
+							needed += change(i) * (len(nodes) - 1)
+							time.Sleep(5 * time.Millisecond)
+						}
+						time.Sleep(5 * time.Second)
+					})
+					after, _ := repairs(nodes)
+					ratio := float64(sent-idle) / float64(needed)
+					t.Logf("changes %d KiB, idle %d KiB, sent %d KiB: %.2f times", needed>>10, idle>>10, sent>>10, ratio)
+					if ratio > 1.5 || after > before {
+						t.Errorf("that is too much; %d repairs", after-before)
+					}
+				})
+			})
+		}
+	}
+}
+
+func (w *world) trafficOf(f func()) int {
+	before := w.Traffic()
+	f()
+	return w.Traffic() - before
+}
+
+// keepBusy calls change ten times a second, until the test ends.
+func (w *world) keepBusy(change func(i int)) {
+	var busy sync.WaitGroup
+	w.t.Cleanup(busy.Wait)
+	busy.Go(func() {
+		for i := 0; await.Sleep(w.t.Context(), 100*time.Millisecond); i++ {
+			change(i)
+		}
+	})
+}
+
+func TestBusyStateRepairsWhatIsLost(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(4)
+		for i := range 3000 { // so that no audit comes to help
+			must(t, nodes[0].flags.Set(fmt.Sprint(i), "x"))
+		}
+		time.Sleep(5 * time.Second)
+		for _, n := range nodes[:2] {
+			w.keepBusy(func(i int) { _ = n.flags.Set(n.Name(), fmt.Sprint(i)) })
+		}
+		w.Cut("n0")
+		w.Converge()
+		must(t, nodes[0].flags.Set("in a hole", "1"))
+		must(t, nodes[3].flags.Set("last words", "1"))
+		time.Sleep(time.Second)
+		w.Kill("n3")
+		w.Heal()
+		w.Converge()
+		for _, key := range []string{"in a hole", "last words"} {
+			w.within(5*time.Second, key, have(nodes[:3], key, "1"))
+		}
+
+		time.Sleep(5 * time.Second)
+		before, _ := repairs(nodes)
+		time.Sleep(15 * time.Second)
+		if after, _ := repairs(nodes); after > before {
+			t.Errorf("%d further repairs", after-before)
+		}
+	})
+}
+
+func TestBusyStateSpreadsWhatWasNeverSent(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		var a, b, c words
+		shared := w.shareWords(w.bare("a"), &a, "")
+		w.shareWords(w.bare("b"), &b, "")
+		w.keepBusy(func(int) { _ = shared.Send([]byte("busy")) })
+		time.Sleep(5 * time.Second)
+		w.shareWords(w.bare("c"), &c, "stored")
+		w.within(10*time.Second, "b has what c has brought along", b.is("busy stored"))
+		must(t, b.Merge([]byte("unsent")))
+		w.within(10*time.Minute, "a has what b has merged by itself", a.is("busy stored unsent"))
+	})
+}
+
+func TestLongValueTravelsOnceAndLetsOtherStatesPass(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(3)
+		var here, there words
+		shared := w.shareWords(nodes[0].Node, &here, "")
+		w.shareWords(nodes[2].Node, &there, "")
+		time.Sleep(5 * time.Second)
+		w.SetLink("n0", "n2", thinLink)
+		value := strings.Repeat("x", 500_000)
+		sent := w.trafficOf(func() {
+			must(t, nodes[0].flags.Set("k", value))
+			time.Sleep(3 * time.Second)
+			must(t, shared.Send([]byte("quick")))
+			w.within(3*time.Second, "another state passes", there.is("quick"))
+			time.Sleep(30 * time.Second)
+		})
+		if !have(nodes, "k", value)() || sent > 2*len(value)*11/10 {
+			t.Errorf("it has not arrived, or took %d bytes", sent)
+		}
+	})
+}
+
+func TestOverwrittenValueIsNotSent(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(2)
+		w.SetLinks(thinLink)
+		var value string
+		for i := range 200 { // three times what the link carries
+			value = fmt.Sprintf("%010000d", i)
+			must(t, nodes[0].flags.Set("status", value))
+			time.Sleep(100 * time.Millisecond)
+		}
+		if queued := nodes[0].stats().QueuedBytes; queued > 10*len(value) {
+			t.Errorf("%d bytes wait", queued)
+		}
+		w.within(3*time.Second, "the last value arrives", have(nodes, "status", value))
+		if count, _ := repairs(nodes); count > 0 {
+			t.Errorf("%d repairs", count)
+		}
+	})
+}

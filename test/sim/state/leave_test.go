@@ -1,0 +1,159 @@
+package state
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/parleytest"
+)
+
+// thinLink carries the 200 keys of fill in 7 s.
+var thinLink = parleytest.Link{RoundTrip: 120 * time.Millisecond, Rate: 250_000, Buffer: 200 * time.Millisecond}
+
+const filled = 200
+
+func (w *world) fill(n node) {
+	for i := range filled {
+		must(w.t, n.flags.Set(fmt.Sprint("key", i), strings.Repeat("x", 1000)))
+	}
+}
+
+func (w *world) wantKeys(n node, want int) {
+	w.t.Helper()
+	if got := len(n.all()); got != want {
+		w.t.Errorf("%s has %d of %d keys", n.Name(), got, want)
+	}
+}
+
+func (w *world) stopTogether(nodes ...node) {
+	var stops sync.WaitGroup
+	ctx := w.timeout(2 * time.Minute)
+	for _, n := range nodes {
+		stops.Go(func() {
+			if err := n.Shutdown(ctx); err != nil {
+				w.t.Errorf("stop %s: %v", n.Name(), err)
+			}
+		})
+	}
+	stops.Wait()
+}
+
+// Nobody waits for Synced, and each node writes just before it stops.
+func TestReplacingAllNodesInTurnLosesNoKey(t *testing.T) {
+	for name, link := range map[string]parleytest.Link{"near": {RoundTrip: time.Millisecond}, "thin": thinLink} {
+		for _, size := range []int{1, 3} {
+			t.Run(fmt.Sprint(size, " ", name), func(t *testing.T) {
+				simulate(t, func(t *testing.T, w *world) {
+					nodes := w.startAll(size)
+					w.fill(nodes[0])
+					time.Sleep(10 * time.Second)
+					w.SetLinks(link)
+					for i := range 2 * size {
+						old := nodes[0]
+						nodes = append(nodes[1:], w.start(fmt.Sprint("new", i)))
+						must(t, old.flags.Set(old.Name(), "last"))
+						w.stopTogether(old)
+					}
+					time.Sleep(30 * time.Second)
+					for _, n := range nodes {
+						w.wantKeys(n, filled+2*size)
+						if !n.flags.CaughtUp() {
+							t.Errorf("%s says that it has found nobody", n.Name())
+						}
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestNodesThatLeaveTogetherDoNotRelyOnEachOther(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		old := w.startAll(2)
+		w.fill(old[0])
+		time.Sleep(10 * time.Second)
+		w.SetLinks(thinLink)
+		next := w.start("next")
+		w.stopTogether(old...)
+		w.wantKeys(next, filled)
+	})
+}
+
+func TestSuccessorGetsAStateOnce(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		old := w.start("old")
+		w.fill(old)
+		w.SetLinks(thinLink)
+		next := w.start("next")
+		before := w.Traffic()
+		w.stopTogether(old)
+		w.wantKeys(next, filled)
+		if sent := w.Traffic() - before; sent > 1200*filled {
+			t.Errorf("the hand-over took %d bytes", sent)
+		}
+	})
+}
+
+func TestShutdownSaysThatItsTimeDidNotSuffice(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		old := w.start("old")
+		w.fill(old)
+		w.SetLinks(thinLink)
+		next := w.start("next")
+		err := old.Shutdown(w.timeout(4 * time.Second))
+		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "flags, so it may be lost: next was still fetching it") {
+			t.Errorf("Shutdown: %v", err)
+		}
+		must(t, next.flags.Synced(w.timeout(time.Minute)))
+		if next.flags.CaughtUp() {
+			t.Errorf("the successor has %d keys, and claims to have caught up", len(next.all()))
+		}
+	})
+}
+
+func TestNodeThatIsCutOffFailsOnlyWithNews(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(3)
+		must(t, nodes[0].flags.Set("k", "known"))
+		time.Sleep(10 * time.Second)
+		w.Cut("n0")
+		must(t, nodes[0].Shutdown(t.Context()))
+
+		w.Cut("n1")
+		must(t, nodes[1].flags.Set("k", "news"))
+		if err := nodes[1].Shutdown(t.Context()); err == nil || !strings.Contains(err.Error(), "flags, so it may be lost") {
+			t.Errorf("Shutdown: %v", err)
+		}
+	})
+}
+
+func TestStopOfAllNodesIsQuickAndWarns(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(6)
+		w.SetLinks(parleytest.Link{RoundTrip: 20 * time.Millisecond})
+		must(t, nodes[0].flags.Set("k", "v"))
+		time.Sleep(time.Second)
+		begun := time.Now()
+		w.stopTogether(nodes...)
+		if took := time.Since(begun); took > 3*time.Second || !w.hasLogged("a shared state ends with this node")() {
+			t.Errorf("it took %v, or gave no warning", took)
+		}
+	})
+}
+
+func TestClosedMapIsHandedOver(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		old := w.start("old")
+		w.fill(old)
+		w.SetLinks(thinLink)
+		next := w.start("next")
+		must(t, old.flags.Close()) // as a deferred call does
+		w.stopTogether(old)
+		w.wantKeys(next, filled)
+	})
+}
