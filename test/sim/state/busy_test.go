@@ -69,43 +69,62 @@ func mapWrites(w *world, nodes []node) func(int) int {
 	}
 }
 
-// Four nodes with identities make 200 changes a second for 20 s. docs/benchmarks.md has the figures that it logs.
+// docs/benchmarks.md has the figures that the long form logs.
 func TestBytesOfABusyState(t *testing.T) {
 	testwait.Heavy(t)
-	for name, prepare := range map[string]workload{"counters": tinyChanges, "map": mapWrites} {
+	for _, tt := range []struct {
+		name     string
+		prepare  workload
+		isSecure bool
+		limit    float64
+	}{
+		{"map with identities", mapWrites, true, 1.5},
+		{"counters", tinyChanges, false, 1.5},
+		{"counters with identities", tinyChanges, true, 2.5}, // a record of TLS is longer than such a change
+	} {
 		for _, roundTrip := range []time.Duration{time.Millisecond, 120 * time.Millisecond} {
-			t.Run(fmt.Sprint(name, " ", roundTrip), func(t *testing.T) {
+			t.Run(fmt.Sprint(tt.name, " ", roundTrip), func(t *testing.T) {
 				simulate(t, func(t *testing.T, w *world) {
-					w.secure("")
-					w.SetLinks(parleytest.Link{RoundTrip: roundTrip})
-					nodes := w.startAll(4)
-					change := prepare(w, nodes)
-					time.Sleep(time.Minute)
-					idle := w.trafficOf(func() { time.Sleep(10 * time.Minute) }) / 24
-					for i := range nodes { // opens the connections
-						change(i)
+					if tt.isSecure {
+						w.secure("")
 					}
-					time.Sleep(5 * time.Second)
-
-					needed := 0
-					before, _ := repairs(nodes)
-					sent := w.trafficOf(func() {
-						for i := range 4000 {
-							needed += change(i) * (len(nodes) - 1)
-							time.Sleep(5 * time.Millisecond)
-						}
-						time.Sleep(5 * time.Second)
-					})
-					after, _ := repairs(nodes)
-					ratio := float64(sent-idle) / float64(needed)
-					t.Logf("changes %d KiB, idle %d KiB, sent %d KiB: %.2f times", needed>>10, idle>>10, sent>>10, ratio)
-					if ratio > 1.5 || after > before {
-						t.Errorf("that is too much; %d repairs", after-before)
+					w.SetLinks(parleytest.Link{RoundTrip: roundTrip})
+					if ratio := w.bytesPerByte(tt.prepare); ratio > tt.limit {
+						t.Errorf("that is more than %v", tt.limit)
 					}
 				})
 			})
 		}
 	}
+}
+
+// bytesPerByte lets four nodes make 200 changes a second for 20 s. It returns the traffic beyond that of idle nodes,
+// for each byte that a node needs.
+func (w *world) bytesPerByte(prepare workload) float64 {
+	nodes := w.startAll(4)
+	change := prepare(w, nodes)
+	time.Sleep(10 * time.Second)
+	idle := w.trafficOf(func() { time.Sleep(42 * time.Second) }) / 2
+	for i := range nodes { // opens the connections
+		change(i)
+	}
+	time.Sleep(5 * time.Second)
+
+	needed := 0
+	before, _ := repairs(nodes)
+	sent := w.trafficOf(func() {
+		for i := range 4000 {
+			needed += change(i) * (len(nodes) - 1)
+			time.Sleep(5 * time.Millisecond)
+		}
+		time.Sleep(time.Second)
+	})
+	if after, _ := repairs(nodes); after > before {
+		w.t.Errorf("%d repairs, although nothing was lost", after-before)
+	}
+	ratio := float64(sent-idle) / float64(needed)
+	w.t.Logf("changes %d KiB, idle %d KiB, sent %d KiB: %.2f times", needed>>10, idle>>10, sent>>10, ratio)
+	return ratio
 }
 
 func (w *world) trafficOf(f func()) int {

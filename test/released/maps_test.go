@@ -1,0 +1,105 @@
+package released
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+// besideFlags runs test with a seed, and a way to start the release's examples/flags. That program sets a key for each
+// line of its input, and prints all changes.
+func besideFlags(t *testing.T, test func(t *testing.T, seed *parley.Node, startOld func() *harness.Process)) {
+	needHistory(t)
+	t.Parallel()
+	eachReleaseSince(t, v03, func(t *testing.T, r release) {
+		program := harness.BuildIn(t, r.source(t), "./examples/flags", "-buildvcs=false")
+		seed := embed(t, "seed")
+		test(t, seed, func() *harness.Process {
+			old := harness.NewMachine(t).Start(program, "old", "127.0.0.1:0", seed.Addr())
+			old.Type("from old\n")
+			old.Await(`"from" is "old"`)
+			return old
+		})
+	})
+}
+
+func embed(t *testing.T, name string, seeds ...string) *parley.Node {
+	node, err := parley.Start(parley.Config{Name: name, Bind: "127.0.0.1:0", Seeds: seeds, Logger: slog.New(slog.DiscardHandler)})
+	check(t, err)
+	t.Cleanup(func() { node.Close() })
+	check(t, node.Join(t.Context()))
+	return node
+}
+
+func TestMapBesideAReleasedNode(t *testing.T) {
+	besideFlags(t, func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
+		flags, err := parley.ShareMap[string](seed, "flags")
+		check(t, err)
+		check(t, flags.SetDefault("colour", "grey"))
+		old := startOld()
+		old.Await(`"colour" is "grey"`)
+
+		old.Type("colour red\nfrom\n")
+		writes := 0
+		testwait.For(t, "a busy map has the released node's value and deletion", func() bool {
+			writes++
+			check(t, flags.Set("busy", fmt.Sprint(writes)))
+			colour, _ := flags.Get("colour")
+			return colour == "red" && flags.Len() == 2
+		})
+		check(t, flags.Set("long", strings.Repeat("x", 100_000)+"y"))
+		old.Await(`xy"`)
+		check(t, seed.Shutdown(t.Context()))
+		old.Await(fmt.Sprintf(`"busy" is "%d"`, writes))
+		if log := old.Err(); strings.Contains(log, "shared state") {
+			t.Errorf("the released node complains:\n%s", log)
+		}
+	})
+}
+
+func TestMapIsHandedToAReleasedNode(t *testing.T) {
+	besideFlags(t, func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
+		old, job := startOld(), embed(t, "job")
+		flags, err := parley.ShareMap[string](job, "flags")
+		check(t, err)
+		check(t, flags.Set("unsent", "here"))
+		_, err = job.Cluster.Join(t.Context(), seed.Addr(), addrOf(t, seed, "old"))
+		check(t, err)
+		check(t, flags.Close()) // so that the other cannot fetch it
+		check(t, job.Shutdown(t.Context()))
+		old.Await(`"unsent" is "here"`)
+	})
+}
+
+func addrOf(t *testing.T, node *parley.Node, name string) string {
+	check(t, node.Cluster.WaitForNode(t.Context(), name))
+	member, _ := node.Cluster.Member(name)
+	return fmt.Sprint(member.Addr)
+}
+
+func TestOptionsAreRefusedWhereAReleasedNodeHoldsTheMap(t *testing.T) {
+	besideFlags(t, func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
+		startOld()
+		for _, options := range []parley.MapOptions{{Owned: true}, {MaxAge: time.Hour}} {
+			flags, err := parley.ShareMapWith[string](seed, "flags", options)
+			check(t, err)
+			testwait.For(t, "gossip says that the released node holds the map", func() bool {
+				err = flags.Synced(t.Context())
+				return err != nil
+			})
+			if !errors.Is(err, cluster.ErrOtherOptions) || flags.Len() > 0 {
+				t.Errorf("%+v: %d keys, and %v", options, flags.Len(), err)
+			}
+			contains(t, err.Error(), "sync flags", "ask old", "release", "use another name")
+			check(t, flags.Close())
+		}
+	})
+}
