@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
+	"github.com/parley-mesh/parley/cmd/internal/mapset"
 	"github.com/parley-mesh/parley/cmd/internal/server"
 	"github.com/parley-mesh/parley/cmd/internal/tunnel"
 	"github.com/parley-mesh/parley/unicast"
@@ -30,6 +31,7 @@ type Agent struct {
 	printer *printer
 	ports   ports
 	tunnels *tunnel.Set
+	maps    *mapset.Set
 	server  *server.Server
 	gateway *server.HTTPServer // may be nil
 	cfg     Config
@@ -208,6 +210,6 @@ func (a *Agent) Info(context.Context) (api.Info, error) {
 		Limits:    api.Limits{Message: api.MaxMessage, Gossip: broadcast.MaxGossip},
 		Listeners: a.hub.Size(), Topics: a.hub.Topics(), Print: a.cfg.Print.String(), Seeds: a.seeds(),
 		NotReady: !a.hasJoined() || a.stopped.Load() || isShutOut(membership), Handlers: configured, Attached: attached, Ports: a.tunnels.List(), Reload: a.lastReload(),
-		HTTP: http, Monitor: a.ports.monitor.URL(), DataDir: a.dataDir(), Outbox: a.outboxInfo(), Stats: stats,
+		HTTP: http, Monitor: a.ports.monitor.URL(), DataDir: a.dataDir(), Outbox: a.outboxInfo(), Maps: a.maps.Describe(), Stats: stats,
 	}, nil
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
+	"github.com/parley-mesh/parley/cmd/internal/mapset"
 	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/cmd/internal/server"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
@@ -42,6 +43,7 @@ type Config struct {
 
 	Handlers []runner.Spec
 	Ports    []tunnel.Spec
+	Maps     []mapset.Spec
 	Print    hub.Print               // which messages the agent prints when they have no listener
 	Output   func(api.Message) error // prints one; never called concurrently
 
@@ -65,6 +67,7 @@ type Config struct {
 type Settings struct {
 	Handlers []runner.Spec
 	Ports    []tunnel.Spec
+	Maps     []mapset.Spec
 	LogLevel slog.Level
 	Tags     map[string]string // nil: the file does not decide them
 

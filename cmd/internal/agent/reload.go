@@ -118,23 +118,40 @@ func (a *Agent) reloadFile(ctx context.Context, opts api.ReloadOptions) (api.Rel
 	}
 	s, err := a.cfg.Reread()
 	if err == nil {
-		err = a.applyTagsAndPorts(s)
+		err = a.applyFallible(s)
 	}
 	if err != nil {
 		log.Error("configuration not read again, the old one stays", "err", err)
 		return api.Reload{}, nil, fmt.Errorf("the old configuration stays: %w", err)
 	}
+	if optionsDiffer := a.maps.Retain(s.Maps); optionsDiffer {
+		s.NeedRestart = append(s.NeedRestart, "map")
+		slices.Sort(s.NeedRestart)
+	}
 	a.cfg.LogLevel.Set(s.LogLevel)
 	result, started := a.handlers.apply(ctx, s.Handlers, opts.Workers)
 	result.NeedRestart = s.NeedRestart
-	log.Info("configuration read again: handler, port, log-level and tag apply now, other keys after a restart", "log-level", s.LogLevel.String())
+	log.Info("configuration read again: handler, port, map, log-level and tag apply now, other keys after a restart", "log-level", s.LogLevel.String())
 	if len(s.NeedRestart) > 0 {
 		log.Warn("changed keys wait for a restart", "keys", strings.Join(s.NeedRestart, ","))
 	}
 	return result, started, nil
 }
 
-// applyTagsAndPorts applies the two settings that can fail, or neither.
+// applyFallible applies all settings that can fail, or none. It removes no map, since that could not be undone.
+func (a *Agent) applyFallible(s Settings) error {
+	before := a.maps.Specs()
+	err := a.maps.Add(s.Maps)
+	if err == nil {
+		err = a.applyTagsAndPorts(s)
+	}
+	if err != nil {
+		a.maps.Retain(before)
+	}
+	return err
+}
+
+// applyTagsAndPorts applies both settings, or neither.
 func (a *Agent) applyTagsAndPorts(s Settings) error {
 	if s.Tags == nil {
 		return a.tunnels.Apply(s.Ports)

@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cmd/internal/files"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
+	"github.com/parley-mesh/parley/cmd/internal/mapset"
 	"github.com/parley-mesh/parley/cmd/internal/server"
 	"github.com/parley-mesh/parley/cmd/internal/session"
 	"github.com/parley-mesh/parley/outbox"
@@ -117,11 +118,13 @@ func (a *Agent) openNode() (err error) {
 	if err := a.hub.Bind(a.Cluster, a.parts.Topics, a.Mail.Budget()); err != nil {
 		return errors.Join(err, a.Node.Close())
 	}
+	a.maps = mapset.New(a.Cluster, a.Mail.Budget(), a.log)
 	a.feedReports()
 	err = errors.Join(
 		a.Mail.Reserve(queryTopic, a.answerQuery),
 		a.Mail.Reserve(groupQueryTopic, a.answerQuery),
 		a.Mail.Reserve(topicsQueryTopic, a.answerTopicsQuery),
+		a.maps.Add(a.cfg.Maps),
 	)
 	if err == nil {
 		err = a.openTunnels()

@@ -36,6 +36,8 @@ const (
 	CodeTooLarge      Code = "too_large"         // over a size limit
 	CodeNoOutbox      Code = "no_outbox"         // the agent has no data directory
 	CodeNoMessage     Code = "no_such_message"   // in the outbox
+	CodeNoMap         Code = "no_such_map"       // the agent does not hold it
+	CodeNoKey         Code = "no_such_key"       // in a map
 	CodeDiskFull      Code = "disk_full"         // no space for the message
 	CodeStorage       Code = "storage"           // what is on disk cannot be read or written, or is damaged
 
@@ -70,6 +72,8 @@ var table = map[Code]struct{ exit, http int }{
 	CodeNameConflict:  {10, http.StatusConflict},
 	CodeNoOutbox:      {1, http.StatusBadRequest},
 	CodeNoMessage:     {1, http.StatusNotFound},
+	CodeNoMap:         {1, http.StatusNotFound},
+	CodeNoKey:         {3, http.StatusNotFound},
 	CodeDiskFull:      {8, http.StatusInsufficientStorage},
 	CodeStorage:       {1, http.StatusInternalServerError},
 	CodeUnauthorized:  {8, http.StatusUnauthorized},

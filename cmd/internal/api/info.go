@@ -30,6 +30,7 @@ type Info struct {
 	Handlers  []Handler         `json:"handlers,omitempty"`  // of the configuration
 	Attached  []Handler         `json:"attached,omitempty"`  // the other listeners and subscribers that answer
 	Ports     []Port            `json:"ports,omitempty"`
+	Maps      []MapInfo         `json:"maps,omitempty"`
 	Reload    *Reload           `json:"reload,omitempty"` // the latest
 	Seeds     []Seed            `json:"seeds,omitempty"`
 	HTTP      *Gateway          `json:"http,omitempty"`

@@ -73,7 +73,7 @@ The --ready-file appears when a seed has accepted the node, or when each seed of
 An interrupt or SIGTERM makes the agent leave the cluster within --grace. A second signal
 ends it at once. Two signals within a moment, as timeout(1) sends them, count as one.
 
-SIGHUP reloads the identity, and the handlers, ports, log level and tags of --config. "parley reload"
+SIGHUP reloads the identity, and the handlers, ports, maps, log level and tags of --config. "parley reload"
 does that too, and says whether it worked. If there is nothing to reload, or the agent runs
 at a terminal without handlers, SIGHUP makes it leave instead (not under nohup).
 A reload also applies the --http-token-file.
@@ -99,7 +99,7 @@ type agentOptions struct {
 
 	name, bind, advertise      string
 	join, retryJoin, endpoints []string
-	tag, group                 []string
+	tag, group, maps           []string
 	tagFrom                    command.Source
 	leaf, leafRate             string
 	mtu, maxLeaves             int
@@ -138,11 +138,12 @@ func (o *agentOptions) Flags(f *command.Flags) {
 		Heading("Network")
 	f.List(&o.tag, "tag", "a `KEY=VALUE` that all nodes know about this one; repeatable").Source(&o.tagFrom)
 	f.List(&o.group, "group", "be a member of this `GROUP` while the agent runs, with all its listeners; repeatable")
+	f.List(&o.maps, "map", "hold a copy of the shared map `NAME`, for \"parley map\" and clients; in NAME:owned a key goes with its node, and in NAME:24h at that age; repeatable")
 	f.Duration(&o.grace, "grace", "`TIME` to stop in; accepted messages get all of it but the last seconds (default: 5s, and 40s with a [[handler]])").
 		Source(&o.graceFrom).Heading("Process")
 	f.Bool(&o.check, "check", "check the flags and all of --config, and start nothing").CommandLineOnly().Heading("Process")
 	f.Bool(&o.setup, "setup", "only make the identity, for a service that runs the node; as root, for that of the package").CommandLineOnly().Heading("Process")
-	f.String(&o.dataDir, "data-dir", "`DIRECTORY` in which this node alone keeps its outbox and what it must remember across restarts")
+	f.String(&o.dataDir, "data-dir", "`DIRECTORY` in which this node alone keeps its outbox, its maps and what it must remember across restarts")
 	f.Duration(&o.retryFor, "retry-for", "retry a failing message of the outbox for at least this `TIME`, then set it aside as a dead letter; later messages for its node wait meanwhile (default: 10m)").
 		Source(&o.retryForFrom)
 	f.Duration(&o.groupRetryFor, "group-retry-for", "the `TIME` of --retry-for for a message to a group; other messages do not wait for it (default: 1h)").

@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
+	"github.com/parley-mesh/parley/cmd/internal/mapset"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/outbox"
@@ -82,6 +83,10 @@ func (o *agentOptions) configOf(c *command.Call, member membership, log *slog.Lo
 	cfg.Groups, err = parseGroups(o.group)
 	if err != nil {
 		return cfg, usage("--%v", err)
+	}
+	cfg.Maps, err = mapset.ParseSpecs(o.maps)
+	if err != nil {
+		return cfg, usage("--map: %v", err)
 	}
 	cfg.Handlers, err = configuredHandlers(c)
 	if err != nil {
@@ -230,6 +235,10 @@ func rereadConfig(c *command.Call) (s agent.Settings, err error) {
 	if err != nil {
 		return s, err
 	}
+	s.Maps, err = mapset.ParseSpecs(fresh.maps)
+	if err != nil {
+		return s, usage("map: %v", err)
+	}
 	s.LogLevel, err = parseLogLevel(fresh.logLevel)
 	if err != nil {
 		return s, err
@@ -244,7 +253,7 @@ func rereadConfig(c *command.Call) (s agent.Settings, err error) {
 	}
 	atStart := c.Settings()
 	for key, now := range again.Settings() {
-		if key != "log-level" && key != "tag" && !slices.Equal(now.Values, atStart[key].Values) {
+		if key != "log-level" && key != "tag" && key != "map" && !slices.Equal(now.Values, atStart[key].Values) {
 			s.NeedRestart = append(s.NeedRestart, key)
 		}
 	}

@@ -47,7 +47,7 @@ var exitCodes = []string{
 	0:  "success",
 	1:  "wrong usage, or an internal error",
 	2:  "no local agent, or it does not answer",
-	3:  "unknown node, or empty group",
+	3:  "unknown node, empty group, or no such key in a map",
 	4:  "the node has left or failed",
 	5:  "timeout, or no reply",
 	6:  "some of several operations failed",

@@ -14,7 +14,7 @@ func reloadCommand() *command.Command {
 	return &command.Command{
 		Name: "reload", Category: "Cluster", ArgumentFlag: "agent",
 		Summary: "make the local agent read its configuration again, and say whether that worked",
-		Description: `The agent reads its identity, and the handlers, ports, log level and tags of its --config file.
+		Description: `The agent reads its identity, and the handlers, ports, maps, log level and tags of its --config file.
 A wrong file changes nothing. The exit code is 0 when each new or changed handler is in
 service, however long its workers take to start.
 

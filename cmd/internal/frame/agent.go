@@ -26,16 +26,22 @@ type Agent struct {
 	Receipt   *api.Receipt   `json:"receipt,omitempty"`   // result of broadcast
 	Published *api.Published `json:"published,omitempty"` // result of publish
 
-	Number uint64     `json:"number,omitempty"` // fault: of a quiet message, from 1
-	Error  *api.Fault `json:"error,omitempty"`  // fault, end
+	Maps    []api.MapInfo `json:"maps,omitempty"`    // result of maps
+	Sync    api.Sync      `json:"sync,omitempty"`    // result and attached, for one map
+	Found   bool          `json:"found,omitempty"`   // result of map_get
+	Key     *string       `json:"key,omitempty"`     // entry
+	Deleted bool          `json:"deleted,omitempty"` // entry
 
-	Warning string `json:"warning,omitempty"` // attached
-	Seq     uint64 `json:"seq,omitempty"`     // message, cancel, mark
+	Number uint64     `json:"number,omitempty"` // fault: of a quiet message, from 1
+	Error  *api.Fault `json:"error,omitempty"`  // fault, end, entry
+
+	Warning string `json:"warning,omitempty"` // attached, and with Sync
+	Seq     uint64 `json:"seq,omitempty"`     // message, cancel, mark, entry
 	Reason  string `json:"reason,omitempty"`  // cancel
 	Lost    int    `json:"lost,omitempty"`    // lagged
 
-	// Only reading sets these. [AppendReply] and [AppendMessage] write the frames that have them.
-	Reply   []byte      `json:"-"` // result of request
+	// Only reading sets these. [AppendReply], [AppendMessage] and [Agent.AppendValue] write the frames that have them.
+	Reply   []byte      `json:"-"` // result of request, or the value of a key
 	Message api.Message `json:"-"` // message
 }
 

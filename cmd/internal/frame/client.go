@@ -13,7 +13,7 @@ import (
 type Client struct {
 	Type string
 	Ref  Ref
-	Body []byte // of a message or an answer
+	Body []byte // of a message or an answer, or the value for a map
 
 	// Of a message. Node is the field "to" of a broadcast.
 	api.Target
@@ -21,6 +21,7 @@ type Client struct {
 	Timeout time.Duration // 0: the default
 
 	Listener api.ListenOptions // of listen and subscribe
+	Map      MapFields
 
 	Seq    uint64     // of an answer
 	Answer api.Answer // without Reply, which is Body

@@ -11,7 +11,7 @@ import (
 )
 
 // Version is that of the protocol. It grows with each addition that a client may want to check for.
-const Version = 3
+const Version = 4
 
 // Types of a [Client], beside the kinds of messages: api.KindSend and so on.
 const (

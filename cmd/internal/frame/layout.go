@@ -75,6 +75,14 @@ var layouts = map[string]layout{
 		{name: api.Declined.Flag(), in: func(f *Client) any { return verdictFlag{&f.Answer.Verdict, api.Declined} }},
 	}},
 	TypeCancel: {},
+
+	TypeMaps:      {},
+	TypeMapGet:    {fields: mapFields(fieldMapKey)},
+	TypeMapSet:    {fields: mapFields(fieldMapKey, fieldDefault), hasBody: true},
+	TypeMapDelete: {fields: mapFields(fieldMapKey)},
+	TypeMapList:   {fields: mapFields(fieldPrefix)},
+	TypeMapWatch:  {fields: mapFields(fieldPrefix)},
+	TypeMapHold:   {fields: mapFields(fieldMapKey), hasBody: true},
 }
 
 // messageLayout returns the layout of a kind of message. receiver is the field that names its node or group, if it has one.

@@ -206,7 +206,7 @@ func describe(into any) string {
 		return "true or false"
 	case *int, *uint64:
 		return "a whole number"
-	case *string, single:
+	case *string, **string, single:
 		return "a string"
 	case *[]string, several:
 		return "a list of strings"

@@ -30,7 +30,7 @@ const (
 var (
 	// Owner may do everything.
 	Owner = Rights{level: owner}
-	// Program may send and receive everything, and cannot administer the agent.
+	// Program may send and receive everything and use all maps, and cannot administer the agent.
 	Program = Rights{level: program}
 )
 
@@ -69,6 +69,12 @@ func (r Rights) Check(kind, name string) error {
 
 // CheckMembers requires the right to see the nodes of the cluster.
 func (r Rights) CheckMembers() error { return r.Check(kindMembers, all) }
+
+// CheckReadMap requires the right to get, list and watch the keys of a map.
+func (r Rights) CheckReadMap(name string) error { return r.Check(kindRead, name) }
+
+// CheckWriteMap requires the right to set, delete and hold the keys of a map.
+func (r Rights) CheckWriteMap(name string) error { return r.Check(kindWrite, name) }
 
 // CheckListener requires the rights for the topics and groups of a listener.
 func (r Rights) CheckListener(o api.ListenOptions) error {

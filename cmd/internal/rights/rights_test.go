@@ -62,3 +62,15 @@ func TestAllowedPatternMatchesOnlyAllowedTopics(t *testing.T) {
 		}
 	}
 }
+
+func TestScopesOfTopicsGiveNoRightToMaps(t *testing.T) {
+	for _, line := range []string{"* *", "watch,listen *", "subscribe read write *"} {
+		scope, err := ParseScope(line)
+		if r := Narrowed(scope); err != nil || r.CheckReadMap("flags") == nil || r.CheckWriteMap("flags") == nil {
+			t.Errorf("%q is rejected, or allows a map: %v", line, err)
+		}
+	}
+	if _, err := ParseScope("write online read *"); err == nil {
+		t.Error("a misplaced kind allows all maps to be written")
+	}
+}

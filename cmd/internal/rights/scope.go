@@ -12,10 +12,12 @@ import (
 	"github.com/parley-mesh/parley/internal/policyword"
 )
 
-// Kinds of a scope, beside those of messages. A policy lacks the last three.
+// Kinds of a scope, beside those of messages. A policy lacks the last four.
 const (
 	kindSubscribe = "subscribe"
 	kindEnter     = "enter"
+	kindWrite     = "write"  // a map
+	kindRead      = "read"   // a map
 	kindListen    = "listen" // includes kindWatch
 	kindWatch     = "watch"
 	kindMembers   = "members"
@@ -25,16 +27,19 @@ const all = "*"
 
 var (
 	// starKinds are what the kind * stands for. As in a policy, it gives no right to take the messages of others.
+	// It gives none for maps either: its names were chosen as topics.
 	starKinds = []string{api.KindPush, api.KindSend, api.KindRequest, api.KindBroadcast, api.KindOutbox, api.KindPublish, kindSubscribe}
-	kinds     = slices.Concat(starKinds, []string{kindListen, kindWatch, kindEnter, kindMembers})
+	mapKinds  = []string{kindRead, kindWrite}
+	kinds     = slices.Concat(starKinds, []string{kindListen, kindWatch, kindEnter, kindMembers}, mapKinds)
 )
 
-// Scope is a line of a policy without its sender: kinds that commas join, and then topics or groups.
+// Scope is a line of a policy without its sender: kinds that commas join, and then topics, groups or maps.
 //
 //	subscribe     orders.*
 //	send,request  prices invoices.*
 //	enter         workers
 //	members       *
+//	read,write    flags
 type Scope struct {
 	kinds []string
 	names []string // patterns of policyword.Match
@@ -61,13 +66,24 @@ func ParseScope(line string) (Scope, error) {
 			return Scope{}, err
 		}
 		// In "subscribe orders members *" the star would allow every subscription.
-		if i < len(words)-1 && slices.Contains(kinds, word) {
+		if i < len(words)-1 && s.takesForKind(word) {
 			return Scope{}, fmt.Errorf("%.80q stands among the topics; join kinds by commas, begin another scope, or write a topic of that name last", word)
 		}
 		s.names = append(s.names, strings.TrimPrefix(word, "@"))
 	}
 	return s, nil
 }
+
+// takesForKind reports whether a word among the names is probably a misplaced kind. In a scope that is not about
+// maps, "read" and "write" are ordinary topics, which token files in use may have.
+func (s Scope) takesForKind(word string) bool {
+	if isMapKind(word) {
+		return slices.ContainsFunc(s.kinds, isMapKind)
+	}
+	return slices.Contains(kinds, word)
+}
+
+func isMapKind(word string) bool { return slices.Contains(mapKinds, word) }
 
 func (s Scope) checkName(word string) error {
 	switch {

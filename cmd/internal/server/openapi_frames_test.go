@@ -69,6 +69,8 @@ func (w *witness) frames() {
 	hear("result")
 	a.say(nil)
 
+	w.mapFrames(say, hear)
+
 	// The stream beside it takes records too, so the listeners get their own.
 	records := make(chan api.Record)
 	defer a.feed(a.feed(records))
@@ -100,4 +102,32 @@ func (w *witness) frames() {
 	hear("lagged")
 	close(records)
 	hear("end")
+}
+
+// mapFrames is frames for maps. This agent holds none, so its other frames are made here.
+func (w *witness) mapFrames(say, hear func(string)) {
+	say(`{"type":"maps","ref":1}`)
+	hear("result")
+	for _, fields := range []string{
+		`"map_get","key":"k"`, `"map_delete","key":"k"`, `"map_list","prefix":"k"`, `"map_watch","prefix":"k"`,
+		`"map_set","key":"k","body":"1","default":true`, `"map_set","key":"k","body_base64":"MQ=="`,
+		`"map_hold","key":"k","body":"1"`, `"map_hold","key":"k","body_base64":"MQ=="`,
+	} {
+		say(`{"type":` + fields + `,"ref":1,"map":"m","timeout":"1s","wait":true}`)
+		hear("fault")
+	}
+	valid := func(f frame.Agent, value []byte) {
+		f.Ref = frame.NumberRef(1)
+		w.valid("ServerFrame", f.AppendValue(nil, value, false))
+	}
+	behind := api.MapState{Sync: api.SyncBehind, Warning: "why"}
+	valid(frame.Agent{Type: frame.TypeResult, Maps: []api.MapInfo{{Name: "m", Owned: true, MaxAge: "1h", MapState: behind}}}, nil)
+	valid(frame.Agent{Type: frame.TypeAttached, Node: "n", Sync: api.SyncAlone}, nil)
+	valid(frame.Agent{Type: frame.TypeReady}, nil)
+	valid(frame.Agent{Type: frame.TypeEntry, Key: new(""), Deleted: true}, nil)
+	valid(frame.Agent{Type: frame.TypeEntry, Key: new("k"), Error: &api.Fault{Code: api.CodeTooLarge, Message: "why"}}, nil)
+	for _, value := range []string{"1", "\"\xff\""} {
+		valid(frame.Agent{Type: frame.TypeResult, Sync: behind.Sync, Warning: behind.Warning, Found: true}, []byte(value))
+		valid(frame.Agent{Type: frame.TypeEntry, Key: new("k"), Seq: 1}, []byte(value))
+	}
 }

@@ -112,6 +112,7 @@ var foreign = map[api.Code]string{
 	api.CodeNameConflict: "it ends the agent",
 	api.CodeTaken:        "the gateway offers nothing",
 	api.CodeNoMessage:    "the gateway does not show the outbox",
+	api.CodeNoKey:        "only the command takes a missing key for an error",
 }
 
 func TestOpenAPICodes(t *testing.T) {

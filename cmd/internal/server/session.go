@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/mapset"
 	"github.com/parley-mesh/parley/cmd/internal/rights"
 	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/cmd/internal/session"
@@ -52,11 +53,13 @@ func (c *call) session(ctx context.Context) (any, error) {
 func (b *base) sessionConfig(caller rights.Rights) session.Config {
 	direct, _ := b.agent.(session.Direct)
 	var memory *session.Memory
+	var maps *mapset.Set
 	if direct != nil {
 		memory = direct.SessionMemory()
+		maps = direct.Maps()
 	}
 	return session.Config{
-		Agent: joinedAgent{b.agent, b, caller}, Direct: direct, Memory: memory, Log: b.log, Rights: caller,
+		Agent: joinedAgent{b.agent, b, caller}, Direct: direct, Memory: memory, Maps: maps, Log: b.log, Rights: caller,
 		Calls: b.limits.inFlight, Window: b.limits.window, Timeout: callTime, HandlerTimeout: runner.DefaultTimeout,
 		Detached: b.ctx, Closing: b.closing,
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/flush"
 )
 
-// maxAttachments bounds the listeners and subscriptions of one session.
+// maxAttachments bounds the attachments of one session, except for its holds, which package mapset bounds.
 const maxAttachments = 256
 
 // returnTime is how long stored jobs wait for a remote client. The socket of a local one ends only with its process.
@@ -28,7 +28,8 @@ const (
 	maxHeld   = 256
 )
 
-// attachment is a listener or subscription of a session. It is the api.Sink of its messages.
+// attachment is a listener or subscription of a session, and the api.Sink of its messages.
+// Or it is a list, watch or hold of a map, which has no name at the agent.
 type attachment struct {
 	*session
 	ref    frame.Ref
@@ -37,12 +38,16 @@ type attachment struct {
 	confirmsItself bool                   // the client does not answer: a message is handled once it is queued
 	name           atomic.Pointer[string] // at the agent; set once it is attached
 	isAnnounced    atomic.Bool            // the frame "attached" is queued
+
+	entries *entryWindow // only of a list or watch
+	isHold  bool
 }
 
 // attachments are those of one session.
 type attachments struct {
 	mu    sync.Mutex
 	byRef map[frame.Ref]*attachment
+	holds int // among them
 }
 
 // attach begins a listener or subscription.
@@ -132,8 +137,8 @@ func (as *attachments) add(a *attachment) error {
 		return usage("this connection listens already; begin a connection with hello for several listeners")
 	case as.byRef[a.key(a.ref)] != nil:
 		return usage("the ref %s belongs to another listener or subscription", a.ref)
-	case len(as.byRef) >= maxAttachments:
-		return busy("this connection has %d listeners and subscriptions; end one, or use patterns", maxAttachments)
+	case !a.isHold && len(as.byRef)-as.holds >= maxAttachments:
+		return busy("this connection has %d listeners, subscriptions and watches; end one, or use patterns", maxAttachments)
 	}
 	if err := a.work.begin(); err != nil {
 		return err
@@ -142,7 +147,19 @@ func (as *attachments) add(a *attachment) error {
 		as.byRef = make(map[frame.Ref]*attachment)
 	}
 	as.byRef[a.key(a.ref)] = a
+	if a.isHold {
+		as.holds++
+	}
 	return nil
+}
+
+func (as *attachments) remove(a *attachment) {
+	as.mu.Lock()
+	defer as.mu.Unlock()
+	delete(as.byRef, a.key(a.ref))
+	if a.isHold {
+		as.holds--
+	}
 }
 
 // key returns the key of ref among the attachments. Without hello there is only one, whatever its ref.
@@ -193,9 +210,9 @@ func (as *attachments) endAll(why error) {
 
 // finish sends the last frame of a. err is nil if it has reached its limit or was drained.
 func (a *attachment) finish(err error) {
-	a.isAnnounced.Store(false)
+	wasAnnounced := a.isAnnounced.Swap(false)
 	last := frame.Agent{Type: frame.TypeEnd, Ref: a.ref}
-	isRefused := err != nil && err != api.ErrListenerCancelled && a.name.Load() == nil
+	isRefused := err != nil && err != api.ErrListenerCancelled && !wasAnnounced
 	if err != nil && err != api.ErrListenerCancelled {
 		last.Error = a.fault(err, false)
 	}
@@ -205,9 +222,7 @@ func (a *attachment) finish(err error) {
 	case last.Error != nil && !a.greeted:
 		last.Type, last.Ref = frame.TypeFault, frame.Ref{}
 	}
-	a.attachments.mu.Lock()
-	delete(a.attachments.byRef, a.key(a.ref))
-	a.attachments.mu.Unlock()
+	a.attachments.remove(a)
 	if err != context.Canceled { // which is the end of the whole session
 		a.send(last)
 	}
@@ -308,6 +323,9 @@ func (s *session) answer(f *frame.Client) error {
 	case f.Answer.Err == "" && (f.Answer.Verdict == api.NotNow || f.Answer.Verdict == api.Never):
 		return usage("not_now and never need an error that says why")
 	case a == nil:
+		if watch := s.find(f.Ref); watch != nil && watch.entries != nil {
+			watch.entries.noteAnswer()
+		}
 		return nil
 	}
 	answer := f.Answer
@@ -350,7 +368,7 @@ func (s *session) drain(ref frame.Ref, how api.Answer) error {
 		return s.Agent.Answer(s.ctx, name, api.SeqDrain, how)
 	}
 	if s.find(ref) != nil {
-		return usage("drain must wait for attached; cancel ends it at once")
+		return usage("drain must wait for attached, and is not for maps; cancel ends it at once")
 	}
 	return nil
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/cmd/internal/mapset"
 	"github.com/parley-mesh/parley/cmd/internal/rights"
 	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/unicast"
@@ -17,8 +18,9 @@ import (
 // Config is what a session needs of its server. All fields must be set, unless they say otherwise.
 type Config struct {
 	Agent  Agent
-	Direct Direct  // nil: all takes the general way
-	Memory *Memory // nil: only the bounds of one session apply
+	Direct Direct      // nil: all takes the general way
+	Memory *Memory     // nil: only the bounds of one session apply
+	Maps   *mapset.Set // nil: the agent holds none
 	Log    *slog.Logger
 
 	Calls          int           // at a time
@@ -79,6 +81,9 @@ type Direct interface {
 
 	// SessionMemory returns the one Memory for the sessions of all servers.
 	SessionMemory() *Memory
+
+	// Maps returns the maps that the agent holds.
+	Maps() *mapset.Set
 }
 
 // Budget bounds the memory of bodies.

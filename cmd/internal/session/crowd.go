@@ -55,6 +55,22 @@ func (a *attachment) queueLarge(ctx context.Context, seq uint64, m api.Message) 
 	return true
 }
 
+// offerLargeValue is offerValue for a value that needs a place. It waits for that within ctx.
+func (s *session) offerLargeValue(ctx context.Context, f *frame.Agent, value []byte) bool {
+	room := s.Memory.largeMessages
+	p := room.take(ctx, s.holder, room.loadOf(value))
+	if p == nil {
+		return false
+	}
+	if !s.out.lockIfRoom(messageBacklog) {
+		p.leave()
+		return false
+	}
+	s.out.addLargeLocked(&largeFrame{pieces: f.ValuePieces(p.body, s.raw), place: p, ref: f.Ref})
+	s.out.unlockAndFlushSoon()
+	return true
+}
+
 // unparkLargeLocked queues a reply that needs a place, or else the fault for its loss.
 func (o *output) unparkLargeLocked(r parkedReply) {
 	p := o.parking.large.takeNow(r.to.holder, load{size: len(r.body)})

@@ -6,6 +6,7 @@
 //   - a send, request or broadcast to a call, which runs beside the others (call.go)
 //   - a publish, push or message for the outbox to a lane, which keeps their order (lane.go)
 //   - the frames of listeners and subscriptions to their attachments (attachment.go)
+//   - the frames for a map to its lane (maps.go), where lists, watches and holds become attachments (mapattach.go)
 //
 // All frames for the client go through one buffer (output.go). All sessions share one [Memory].
 // A client that stops working gets no further messages (pulse.go).

@@ -16,7 +16,7 @@ import (
 )
 
 // lanes keep the order of a session's messages where that is promised. A lane has the publishes, or the pushes to
-// one node, or the stored messages for one node. So a node that is slow holds up no other.
+// one node, or the stored messages for one node, or the frames for one map. So a node that is slow holds up no other.
 //
 // Only the reading goroutine adds to them. It waits while they hold a window of bytes or their share of the Memory,
 // or are as many as calls may be.
@@ -221,7 +221,7 @@ func (ls *lanes) afterFlush(flush *frame.Client, then func()) {
 	left.Add(1)
 	ls.mu.Lock()
 	for _, l := range ls.coveredLocked(flush) {
-		if l.state != laneIdle && l.key.kind != api.KindOutbox {
+		if l.state != laneIdle && l.key.kind != api.KindOutbox && l.key.kind != mapLane {
 			left.Add(1)
 			l.add(item{job: arrive})
 		}

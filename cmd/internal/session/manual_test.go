@@ -12,17 +12,17 @@ import (
 	"github.com/parley-mesh/parley/internal/testwait"
 )
 
-// The request and the first session of the protocol's page are what an agent takes and says.
+// The request and the sessions of the protocol's page are what an agent takes and says.
 func TestSessionOfTheManual(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../../../docs/protocol.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	blocks := regexp.MustCompile("(?s)```text\n(.*?)```").FindAllStringSubmatch(strings.ReplaceAll(string(page), "\r", ""), 2)
-	session, request := blocks[0][1], blocks[1][1]
+	blocks := regexp.MustCompile("(?s)```text\n(.*?)```").FindAllStringSubmatch(strings.ReplaceAll(string(page), "\r", ""), -1)
+	session, request := blocks[0][1]+blocks[len(blocks)-1][1], blocks[1][1]
 
-	conn, err := net.Dial("unix", startAgent(t, "shop").info.Socket)
+	conn, err := net.Dial("unix", startAgent(t, "shop", "--map", "flags").info.Socket)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,6 +13,12 @@ func (s *session) authorize(f *frame.Client) error {
 		return s.Rights.CheckListener(f.Listener)
 	case frame.TypeSubscribe:
 		return s.Rights.CheckSubscription(f.Listener)
+	case frame.TypeMapGet, frame.TypeMapList, frame.TypeMapWatch:
+		return s.Rights.CheckReadMap(f.Map.Name)
+	case frame.TypeMapSet, frame.TypeMapDelete, frame.TypeMapHold:
+		return s.Rights.CheckWriteMap(f.Map.Name)
+	case frame.TypeMaps:
+		return nil // its result has only the maps that the client may read
 	case frame.TypeHello, frame.TypeFlush, frame.TypeAnswer, frame.TypeReport, frame.TypeDrain, frame.TypeCancel:
 		return nil // they reach only what this session has begun
 	}

@@ -63,7 +63,7 @@ func TestScopesAgainstEveryFrame(t *testing.T) {
 	const worker = "listen,subscribe t*;enter @g"
 	scopes := []string{
 		"send t*", "request t*", "push t*", "outbox t*", "broadcast t*", "publish t*", "subscribe t*", "* t*",
-		"listen t*", "watch t*", "enter *", "members *", "* other;listen other", worker,
+		"listen t*", "watch t*", "enter *", "members *", "* other;listen other", worker, "read t*", "write t*", "read,write other",
 	}
 	rows := []struct {
 		kind, fields string
@@ -91,6 +91,13 @@ func TestScopesAgainstEveryFrame(t *testing.T) {
 		{"listen", `"ref":16,"topics":["t.x"],"answer":true,"groups":["@g","@h"]`, nil},
 		{"listen", `"ref":17,"topics":["t.x","u"]`, nil},
 		{"listen", `"ref":18`, nil},
+		{"maps", `"ref":21`, scopes},
+		{"map_get", `"ref":22,"map":"t","key":"k"`, []string{"read t*"}},
+		{"map_list", `"ref":23,"map":"t"`, []string{"read t*"}},
+		{"map_watch", `"ref":24,"map":"t"`, []string{"read t*"}},
+		{"map_set", `"ref":25,"map":"t","key":"k","body":"1"`, []string{"write t*"}},
+		{"map_hold", `"ref":26,"map":"t","key":"k","body":"1"`, []string{"write t*"}},
+		{"map_delete", `"ref":27,"map":"t","key":"k"`, []string{"write t*"}},
 		{"hello", `"ref":19`, scopes},
 		{"flush", `"ref":20`, scopes},
 		{"answer", `"ref":12,"seq":1`, scopes},

@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/cmd/internal/mapset"
 	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/flush"
 )
@@ -53,6 +54,9 @@ func Serve(ctx context.Context, conn Conn, cfg Config) {
 	defer cancel()
 	if cfg.Memory == nil {
 		cfg.Memory = NewMemory(budget.New(math.MaxInt))
+	}
+	if cfg.Maps == nil {
+		cfg.Maps = new(mapset.Set)
 	}
 	s := &session{Config: cfg, ctx: ctx, conn: conn, out: newOutput(conn, cfg.Memory)}
 	s.calls.memory = newShare(cfg.Memory.bodies)
@@ -169,6 +173,12 @@ func (s *session) dispatch(f *frame.Client) error {
 		return s.flush(f)
 	case frame.TypeListen, frame.TypeSubscribe:
 		return s.attach(f)
+	case frame.TypeMaps:
+		return s.describeMaps(f)
+	case frame.TypeMapGet, frame.TypeMapSet, frame.TypeMapDelete:
+		return s.callMap(f)
+	case frame.TypeMapList, frame.TypeMapWatch, frame.TypeMapHold:
+		return s.attachMap(f)
 	case frame.TypeReport:
 		return s.report(f)
 	case frame.TypeDrain:

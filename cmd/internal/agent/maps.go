@@ -1,0 +1,34 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/mapset"
+)
+
+// Maps implements session.Direct.
+func (a *Agent) Maps() *mapset.Set { return a.maps }
+
+// FetchMap returns a copy of a map that has caught up within ctx, and follows the others until the node ends.
+// It is only for reading: members take no state from a temporary node.
+func (c *Temporary) FetchMap(ctx context.Context, spec mapset.Spec) (*mapset.Map, error) {
+	set := mapset.New(c.Cluster, c.Mail.Budget(), slog.New(slog.DiscardHandler))
+	if err := set.Add([]mapset.Spec{spec}); err != nil {
+		return nil, err
+	}
+	m, err := set.Find(spec.Name, nil)
+	if err != nil {
+		return nil, err
+	}
+	state, err := m.AwaitSync(ctx)
+	switch {
+	case state.Sync == api.SyncConflict:
+		return nil, fmt.Errorf("%w; with --join, write the map as the agents do: %s, %[2]s:owned or %[2]s:AGE", err, spec.Name)
+	case err == nil && state.Sync == api.SyncAlone:
+		return nil, api.NewFault(api.CodeNoMap, "", "no live node that may write the map "+spec.Name+` holds it; "parley map" at an agent lists its maps`, nil)
+	}
+	return m, err
+}

@@ -1,0 +1,69 @@
+package frame
+
+import (
+	"bytes"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// VersionMaps is the first Version that has the frames of maps.
+const VersionMaps = 4
+
+// Types of a [Client] about maps.
+const (
+	TypeMaps      = "maps"
+	TypeMapGet    = "map_get"
+	TypeMapSet    = "map_set"
+	TypeMapDelete = "map_delete"
+	TypeMapList   = "map_list"
+	TypeMapWatch  = "map_watch"
+	TypeMapHold   = "map_hold"
+)
+
+// Types of an [Agent] for a list or watch.
+const (
+	TypeEntry = "entry"
+	TypeReady = "ready"
+)
+
+// MapFields are the fields of a [Client] about one map. Its value is the Body, and it also has Timeout and Wait.
+type MapFields struct {
+	Name    string
+	Key     *string // nil if absent, since a key may be empty
+	Prefix  string
+	Default bool
+}
+
+var (
+	fieldMapKey  = field{name: "key", in: func(f *Client) any { return &f.Map.Key }}
+	fieldPrefix  = field{name: "prefix", in: func(f *Client) any { return &f.Map.Prefix }}
+	fieldDefault = field{name: "default", in: func(f *Client) any { return &f.Map.Default }}
+)
+
+// mapFields returns the fields that each frame about one map has, and more.
+func mapFields(more ...field) []field {
+	return append([]field{
+		{name: "map", in: func(f *Client) any { return &f.Map.Name }},
+		{name: api.ParamTimeout, in: func(f *Client) any { return &f.Timeout }},
+		{name: "wait", in: func(f *Client) any { return &f.Wait }},
+	}, more...)
+}
+
+// AppendValue appends f with a map's value as its body. With a nil value it has none.
+func (f *Agent) AppendValue(b, value []byte, raw bool) []byte {
+	switch {
+	case value == nil:
+		return f.Append(b)
+	case raw:
+		return endWithRaw(f.appendOpen(b), value)
+	}
+	return end(appendBody(f.appendOpen(b), value))
+}
+
+// ValuePieces is [Agent.AppendValue] in pieces.
+func (f *Agent) ValuePieces(value []byte, raw bool) Pieces {
+	return newPieces(f.appendOpen(nil), value, raw, "}\n")
+}
+
+// appendOpen appends f without its closing brace.
+func (f *Agent) appendOpen(b []byte) []byte { return bytes.TrimSuffix(appendJSON(b, f), []byte("}")) }

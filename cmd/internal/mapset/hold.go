@@ -1,0 +1,120 @@
+package mapset
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"slices"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+const (
+	// maxHoldBytes bounds the holds of all clients. The map's own limit does not, since many can have one key.
+	maxHoldBytes = 64 << 20
+
+	// holdOverhead is what a client's hold takes here and in its session, beside its key and value.
+	holdOverhead = 1 << 10
+)
+
+// holds share the node's one entry for each key of an owned map. The entry has the value of the key's latest hold.
+type holds struct {
+	mu    await.Mutex        // held during the write, so that the entry follows byKey
+	byKey map[string][]*hold // the oldest first; never empty
+}
+
+// hold is one reason for the node to have a key.
+type hold struct {
+	value    json.RawMessage
+	isAgents bool // it is from Map.Set, and a key has at most one such
+}
+
+func isAgents(h *hold) bool { return h.isAgents }
+
+// Hold gives a key a value until release is called, which must happen once. The key stays while it has other holds.
+func (m *Map) Hold(key string, value []byte) (release func(), err error) {
+	if !m.spec.Owned {
+		return nil, fault(api.CodeUsage, "cannot hold a key in the map %s: it would outlast an agent that is killed; use a map that all agents hold as NAME:owned", m.spec)
+	}
+	value, err = stored(value)
+	if err != nil {
+		return nil, err
+	}
+	memory, size := m.set.holdMemory, len(key)+len(value)+holdOverhead
+	if !memory.Take(size) {
+		return nil, fault(api.CodeBusy, "cannot hold %.80q in the map %s: held keys fill their part of the agent's memory; release some, or use smaller values", key, m.spec.Name)
+	}
+	h := &hold{value: value}
+	if err := m.addHold(key, h); err != nil {
+		memory.Give(size)
+		return nil, err
+	}
+	return func() {
+		defer memory.Give(size)
+		if err := m.release(key, h); err != nil && !errors.Is(err, cluster.ErrClosed) {
+			m.set.log.Warn("a key keeps the value of a client that no longer holds it", "map", m.spec.Name, "key", key, "err", err)
+		}
+	}, nil
+}
+
+func (m *Map) addHold(key string, h *hold) error {
+	m.holds.mu.Lock()
+	defer m.holds.mu.Unlock()
+	if err := m.shared.Set(key, h.value); err != nil {
+		return m.explain("set", key, err)
+	}
+	earlier := m.holds.byKey[key]
+	if h.isAgents {
+		earlier = slices.DeleteFunc(earlier, isAgents)
+	}
+	m.holds.byKey[key] = append(earlier, h)
+	return nil
+}
+
+// release ends a client's hold, also if the write fails.
+func (m *Map) release(key string, h *hold) error {
+	m.holds.mu.Lock()
+	defer m.holds.mu.Unlock()
+	i := slices.Index(m.holds.byKey[key], h)
+	defer m.holds.removeLocked(key, i)
+	return m.writeWithoutLocked(key, i)
+}
+
+func (m *Map) deleteOwned(key string) error {
+	m.holds.mu.Lock()
+	defer m.holds.mu.Unlock()
+	all := m.holds.byKey[key]
+	if len(all) == 0 { // the error names the node that owns the key, if there is one
+		return m.explain("delete", key, m.shared.Delete(key))
+	}
+	i := slices.IndexFunc(all, isAgents)
+	if i < 0 {
+		return fault(api.CodeRefused, "cannot delete %.80q in the map %s: a client of this agent holds it; it goes when that client releases it or ends", key, m.spec.Name)
+	}
+	if err := m.writeWithoutLocked(key, i); err != nil {
+		return m.explain("delete", key, err)
+	}
+	m.holds.removeLocked(key, i)
+	return nil
+}
+
+// writeWithoutLocked gives the node's entry the state that it has without the key's hold at index i.
+func (m *Map) writeWithoutLocked(key string, i int) error {
+	all := m.holds.byKey[key]
+	if len(all) == 1 {
+		return m.shared.Delete(key)
+	}
+	if isLatest := i == len(all)-1; !isLatest || bytes.Equal(all[i].value, all[i-1].value) {
+		return nil
+	}
+	return m.shared.Set(key, all[i-1].value)
+}
+
+func (hs *holds) removeLocked(key string, i int) {
+	hs.byKey[key] = slices.Delete(hs.byKey[key], i, i+1)
+	if len(hs.byKey[key]) == 0 {
+		delete(hs.byKey, key)
+	}
+}

@@ -1,0 +1,162 @@
+package mapset
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"iter"
+	"time"
+	"unicode/utf8"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/codec"
+)
+
+// Map is one map of a Set. Its methods are safe for concurrent use, and leave the map unchanged if they fail.
+type Map struct {
+	set    *Set
+	spec   Spec
+	shared *cluster.Map[json.RawMessage]
+	opened time.Time
+	holds  holds
+
+	inSet  context.Context // ends when the Set drops the map, with the fault that says so
+	cancel context.CancelCauseFunc
+}
+
+func (s *Set) open(spec Spec) (*Map, error) {
+	shared, err := cluster.ShareMapWith[json.RawMessage](s.node, spec.Name, spec.MapOptions)
+	if err != nil {
+		return nil, err
+	}
+	m := &Map{set: s, spec: spec, shared: shared, opened: time.Now(), holds: holds{byKey: make(map[string][]*hold)}}
+	m.inSet, m.cancel = context.WithCancelCause(context.Background())
+	return m, nil
+}
+
+func (m *Map) remove() {
+	m.cancel(fault(api.CodeNoMap, `the agent no longer holds the map %s: a reload has removed it from "map" in its configuration`, m.spec.Name))
+	if err := m.shared.Close(); err != nil {
+		m.set.log.Warn("a map was not closed cleanly", "map", m.spec.Name, "err", err)
+	}
+}
+
+// AfterRemoval calls f with the fault for that event, in the manner of context.AfterFunc.
+func (m *Map) AfterRemoval(f func(why error)) (stop func() bool) {
+	return context.AfterFunc(m.inSet, func() { f(context.Cause(m.inSet)) })
+}
+
+// Get returns the value of a key, or nil.
+func (m *Map) Get(key string) json.RawMessage {
+	value, _ := m.shared.Get(key)
+	return value
+}
+
+// Set gives a key a value. In an owned map the key then lasts as long as the agent.
+func (m *Map) Set(key string, value []byte) error {
+	value, err := stored(value)
+	if err != nil {
+		return err
+	}
+	if m.spec.Owned {
+		return m.addHold(key, &hold{value: value, isAgents: true})
+	}
+	return m.explain("set", key, m.shared.Set(key, value))
+}
+
+// SetDefault gives a key a value that loses to every other write.
+func (m *Map) SetDefault(key string, value []byte) error {
+	if m.spec.MapOptions != (cluster.MapOptions{}) {
+		return fault(api.CodeUsage, "the map %s forgets keys, so it takes no defaults; set the key, or use a map without an option", m.spec)
+	}
+	value, err := stored(value)
+	if err != nil {
+		return err
+	}
+	return m.explain("set", key, m.shared.SetDefault(key, value))
+}
+
+// stored checks a value, and returns a copy in the form that the map keeps.
+func stored(value []byte) (json.RawMessage, error) {
+	if !utf8.Valid(value) || !json.Valid(value) {
+		return nil, fault(api.CodeUsage, "the value %.40q is not JSON in UTF-8; text needs its double quotes", value)
+	}
+	text, err := json.Marshal(json.RawMessage(value))
+	if len(text) > api.MaxMessage {
+		return nil, fault(api.CodeTooLarge, "the value has %d bytes with its escapes, and the limit is %d; spread it over several keys", len(text), api.MaxMessage)
+	}
+	return text, err
+}
+
+// Delete deletes a key. In an owned map it takes back only what Set has written.
+func (m *Map) Delete(key string) error {
+	if m.spec.Owned {
+		return m.deleteOwned(key)
+	}
+	return m.explain("delete", key, m.shared.Delete(key))
+}
+
+// List yields the keys that begin with prefix, sorted. The last error is the cause of ctx, if that ends first.
+func (m *Map) List(ctx context.Context, prefix string) iter.Seq2[api.MapEntry, error] {
+	return func(yield func(api.MapEntry, error) bool) {
+		for key, value := range m.shared.Prefix(prefix) {
+			err := context.Cause(ctx)
+			if !yield(api.MapEntry{Key: key, Value: value}, err) || err != nil {
+				return
+			}
+		}
+	}
+}
+
+// Watch yields the keys that begin with prefix, the mark, and then their changes. It ends with the cause of ctx, or
+// with the fault for the end of the map.
+func (m *Map) Watch(ctx context.Context, prefix string) iter.Seq2[api.MapEntry, error] {
+	return func(yield func(api.MapEntry, error) bool) {
+		for change := range m.shared.WatchPrefix(ctx, prefix) {
+			if !yield(api.MapEntry{Key: change.Key, Value: change.Value, Ready: change.Ready}, nil) {
+				return
+			}
+		}
+		if err := context.Cause(ctx); err != nil {
+			yield(api.MapEntry{}, err)
+			return
+		}
+		yield(api.MapEntry{}, m.whyClosed())
+	}
+}
+
+func (m *Map) whyClosed() error {
+	if err := context.Cause(m.inSet); err != nil {
+		return err
+	}
+	return api.Stopping("", cluster.ErrClosed)
+}
+
+// explain returns the fault for the error of a write, or nil for nil.
+func (m *Map) explain(verb, key string, err error) error {
+	const failed = "cannot %s %.80q in the map %s: "
+	name := m.spec.Name
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, cluster.ErrClosed):
+		return m.whyClosed()
+	case errors.Is(err, cluster.ErrMayNotWrite):
+		return fault(api.CodeForbidden, failed+`the policy does not let %s write it; use the agent of a node that may, or add "node:%[4]s write %[3]s" to the policy of all nodes`,
+			verb, key, name, m.set.node.Name())
+	}
+	if limit, ok := errors.AsType[*codec.LimitError](err); ok {
+		return fault(api.CodeTooLarge, failed+"it would have %d bytes, and its limit is %d; delete keys with large values, or use a further map",
+			verb, key, name, limit.Size, limit.Limit)
+	}
+	return fault(api.CodeRefused, failed+"%v", verb, key, name, reason(err))
+}
+
+// reason returns an error of package cluster without the name of its call.
+func reason(err error) error {
+	if inner := errors.Unwrap(err); inner != nil {
+		return inner
+	}
+	return err
+}

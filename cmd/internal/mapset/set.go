@@ -1,0 +1,122 @@
+// Package mapset has the shared maps that an agent holds for its clients.
+//
+// A [Set] follows the agent's configuration. Each [Map] is a cluster.Map of JSON values, whose errors are *api.Faults.
+// In an owned map, clients hold keys in the name of the agent's node (hold.go).
+package mapset
+
+import (
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/nearest"
+)
+
+// Set is the maps of one node. They end with the node. The zero value has none, and takes none.
+//
+// Add and Retain must not run concurrently with each other. The other methods may be called at any time.
+type Set struct {
+	node       *cluster.Node
+	holdMemory *budget.Shared
+	log        *slog.Logger
+
+	mu     sync.Mutex
+	byName map[string]*Map
+}
+
+// New returns an empty Set, whose holds count in the node's memory.
+func New(node *cluster.Node, memory *budget.Budget, log *slog.Logger) *Set {
+	return &Set{node: node, holdMemory: memory.Shared(maxHoldBytes), log: log, byName: make(map[string]*Map)}
+}
+
+// Add shares the maps whose names the Set lacks. After an error it may have some of them.
+func (s *Set) Add(specs []Spec) error {
+	present := s.Specs()
+	for _, spec := range specs {
+		if _, ok := specOf(present, spec.Name); ok {
+			continue
+		}
+		m, err := s.open(spec)
+		if err != nil {
+			return fmt.Errorf("the map %s cannot be held: %w", spec, err)
+		}
+		s.mu.Lock()
+		s.byName[spec.Name] = m
+		s.mu.Unlock()
+	}
+	return nil
+}
+
+// Retain ends the maps that specs does not name. A map keeps its option, since it would lose its keys with it:
+// Retain reports whether specs has another.
+func (s *Set) Retain(specs []Spec) (optionsDiffer bool) {
+	for _, m := range s.sorted() {
+		if wanted, ok := specOf(specs, m.spec.Name); ok {
+			optionsDiffer = optionsDiffer || wanted != m.spec
+			continue
+		}
+		s.mu.Lock()
+		delete(s.byName, m.spec.Name)
+		s.mu.Unlock()
+		s.log.Info("this node no longer holds a map", "map", m.spec.Name, "keys", m.shared.Len())
+		m.remove()
+	}
+	return optionsDiffer
+}
+
+func (s *Set) sorted() []*Map {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.SortedFunc(maps.Values(s.byName), func(a, b *Map) int { return strings.Compare(a.spec.Name, b.spec.Name) })
+}
+
+// Specs returns the names and options of the maps, sorted.
+func (s *Set) Specs() (all []Spec) {
+	for _, m := range s.sorted() {
+		all = append(all, m.spec)
+	}
+	return all
+}
+
+// Describe returns the maps as they are now, sorted.
+func (s *Set) Describe() (all []api.MapInfo) {
+	for _, m := range s.sorted() {
+		all = append(all, m.describe())
+	}
+	return all
+}
+
+// Find returns the map of that name. Its fault suggests only names that mayKnow accepts.
+func (s *Set) Find(name string, mayKnow func(name string) bool) (*Map, error) {
+	s.mu.Lock()
+	m := s.byName[name]
+	s.mu.Unlock()
+	if m != nil {
+		return m, nil
+	}
+	if spec, err := ParseSpec(name); err != nil {
+		return nil, fault(api.CodeUsage, "%v", err)
+	} else if spec.Name != name {
+		return nil, fault(api.CodeUsage, "the agent's configuration has the option of a map; write only %s here", spec.Name)
+	}
+	var known []string
+	for _, spec := range s.Specs() {
+		if mayKnow(spec.Name) {
+			known = append(known, spec.Name)
+		}
+	}
+	advice := fmt.Sprintf(`to hold it, start the agent with --map %s, or add it to "map" in its configuration file and run "parley reload"`,
+		display.Argument(name, "NAME"))
+	return nil, fault(api.CodeNoMap, "the agent does not hold the map %s%s", name, nearest.Hint(name, known, advice))
+}
+
+func fault(code api.Code, format string, args ...any) *api.Fault {
+	return api.NewFault(code, "", fmt.Sprintf(format, args...), nil)
+}

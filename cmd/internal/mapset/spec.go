@@ -1,0 +1,89 @@
+package mapset
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/codec"
+)
+
+const optionOwned = "owned"
+
+// Spec names a map and its option. It is written NAME, NAME:owned or NAME:AGE.
+type Spec struct {
+	Name string
+	cluster.MapOptions
+}
+
+// ParseSpec reads one Spec.
+func ParseSpec(text string) (Spec, error) {
+	const maxOption = 32 // bytes; the error of a longer duration would copy it several times
+	name, option, hasOption := strings.Cut(text, ":")
+	if codec.ValidService(name) != nil {
+		return Spec{}, fmt.Errorf("%.80q cannot name a map: a name has 1 to 63 letters, digits and . _ - /, and its option follows a colon", name)
+	}
+	s := Spec{Name: name}
+	s.Owned = option == optionOwned
+	if !hasOption || s.Owned {
+		return s, nil
+	}
+	if len(option) <= maxOption {
+		s.MaxAge, _ = time.ParseDuration(option) // 0 if it is none
+	}
+	if s.MaxAge <= 0 {
+		return Spec{}, fmt.Errorf("%.40q is no option of a map; write %s:owned, or a maximum age in s, m or h, as in %[2]s:24h", option, name)
+	}
+	return s, nil
+}
+
+// ParseSpecs reads the maps of an agent. A map may be repeated with the same option.
+func ParseSpecs(texts []string) (all []Spec, err error) {
+	for _, text := range texts {
+		s, err := ParseSpec(text)
+		if err != nil {
+			return nil, err
+		}
+		earlier, isRepeat := specOf(all, s.Name)
+		switch {
+		case !isRepeat:
+			all = append(all, s)
+		case earlier != s:
+			return nil, fmt.Errorf("%s and %s name the same map; give one of them", earlier, s)
+		}
+	}
+	return all, nil
+}
+
+func specOf(all []Spec, name string) (s Spec, ok bool) {
+	i := slices.IndexFunc(all, func(s Spec) bool { return s.Name == name })
+	if i < 0 {
+		return s, false
+	}
+	return all[i], true
+}
+
+func (s Spec) String() string {
+	switch {
+	case s.Owned:
+		return s.Name + ":" + optionOwned
+	case s.MaxAge > 0:
+		return s.Name + ":" + s.age()
+	}
+	return s.Name
+}
+
+// age returns MaxAge as people write it: 24h, and not 24h0m0s. It is empty for 0.
+func (s Spec) age() string {
+	switch {
+	case s.MaxAge == 0:
+		return ""
+	case s.MaxAge%time.Hour == 0:
+		return strings.TrimSuffix(s.MaxAge.String(), "0m0s")
+	case s.MaxAge%time.Minute == 0:
+		return strings.TrimSuffix(s.MaxAge.String(), "0s")
+	}
+	return s.MaxAge.String()
+}

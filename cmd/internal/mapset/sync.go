@@ -1,0 +1,57 @@
+package mapset
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// AwaitSync waits until the copy has caught up or has found nobody, and fails if ctx ends first.
+func (m *Map) AwaitSync(ctx context.Context) (api.MapState, error) {
+	state, err := m.stateAfter(ctx)
+	if state.Sync == api.SyncBehind {
+		return state, fault(api.CodeTimeout, `%s; try again, and see "parley doctor"`, state.Warning)
+	}
+	return state, err
+}
+
+// AwaitStart is AwaitSync that accepts a copy which is behind, once the map has been held for so long or most of the
+// time of ctx has passed. So a node that cannot catch up, such as a reader without a writer, stays usable.
+func (m *Map) AwaitStart(ctx context.Context, held time.Duration) (api.MapState, error) {
+	ctx, cancelShare := await.Share(ctx, 0.75)
+	defer cancelShare()
+	ctx, cancel := context.WithDeadline(ctx, m.opened.Add(held))
+	defer cancel()
+	return m.stateAfter(ctx)
+}
+
+// stateAfter waits within ctx while the copy is behind. An error means that the map cannot be used.
+func (m *Map) stateAfter(ctx context.Context) (api.MapState, error) {
+	err := m.shared.Synced(ctx)
+	switch {
+	case err == nil && m.shared.CaughtUp():
+		return api.MapState{Sync: api.SyncCaughtUp}, nil
+	case err == nil:
+		return api.MapState{Sync: api.SyncAlone}, nil
+	case errors.Is(err, cluster.ErrClosed):
+		return api.MapState{Sync: api.SyncAlone}, m.whyClosed()
+	case errors.Is(err, cluster.ErrOtherOptions):
+		conflict := fault(api.CodeRefused, "the map %s cannot be used: %v", m.spec, reason(err))
+		return api.MapState{Sync: api.SyncConflict, Warning: conflict.Message}, conflict
+	}
+	missing := reason(err).Error()
+	if cause := context.Cause(ctx); cause != nil {
+		missing = strings.TrimPrefix(missing, cause.Error()+": ")
+	}
+	return api.MapState{Sync: api.SyncBehind, Warning: "this node's copy of the map " + m.spec.Name + " has not caught up: " + missing}, nil
+}
+
+func (m *Map) describe() api.MapInfo {
+	state, _ := m.AwaitStart(context.Background(), 0) // the state has the reason
+	return api.MapInfo{Name: m.spec.Name, Owned: m.spec.Owned, MaxAge: m.spec.age(), Keys: m.shared.Len(), MapState: state}
+}
