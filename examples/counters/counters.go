@@ -2,90 +2,151 @@ package main
 
 import (
 	"context"
-	"errors"
+	"fmt"
 	"log"
+	"maps"
+	"slices"
 	"sync"
+	"time"
 
 	"github.com/parley-mesh/parley"
 )
 
-const group = "@counters"
+const (
+	group        = "@counters"
+	handOverTime = 3 * time.Second // Run leaves the function half of Config.Grace, 4 s
+)
 
-// counters is one member's shard. Only a key's owner counts it, so of two copies the higher is the newer.
+type phase int
+
+const (
+	joining phase = iota // some members may not know this one yet
+	counting
+	leaving
+)
+
+// counters is one member's shard. Only one member counts a key at a time, so of two copies the higher is the newer.
+// The newest copy is always at some member of the group.
 type counters struct {
 	node *parley.Node
 
-	mu      sync.Mutex
-	counts  map[string]int
-	settled parley.Group // the latest group for which this member has fetched its counts
+	mu     sync.Mutex
+	phase  phase
+	counts map[string]int
+	views  []parley.Group // the last group whose counts were fetched, and each one since
 }
 
 // hit counts a key. While the key moves, ErrBusy makes the sender wait and choose the owner again.
 func (c *counters) hit(_ context.Context, _ parley.Message, key string) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !owns(c.node.Group(group), c.node.Name(), key) || !owns(c.settled, c.node.Name(), key) {
+	hasMoved := slices.ContainsFunc(c.views, func(g parley.Group) bool { return !owns(g, c.node.Name(), key) })
+	if c.phase != counting || hasMoved {
 		return 0, parley.ErrBusy
 	}
 	c.counts[key]++
 	return c.counts[key], nil
 }
 
-// follow fetches counts from the previous owners after each change, until ctx ends.
+// follow fetches this member's counts after each change, until ctx ends. A further change interrupts the fetch.
 func (c *counters) follow(ctx context.Context) {
-	for present := range c.node.Watch(ctx, group) {
-		for _, member := range c.settled.Members() {
-			part, err := parley.Ask[map[string]int](ctx, c.node, member, "fetch", struct{}{})
-			if err != nil {
-				log.Print("no counts fetched: ", err) // one that has left has sent them; one that crashed has lost them
-			}
-			c.merge(part)
-		}
-		c.settle(present)
+	var fetching sync.WaitGroup
+	defer fetching.Wait()
+	interrupt := func() {}
+	for view := range c.node.Watch(ctx, group) {
+		interrupt()
+		fetching.Wait()
+		c.mu.Lock()
+		c.views = append(c.views, view)
+		c.mu.Unlock()
+
+		current, cancel := context.WithCancel(ctx)
+		interrupt = cancel
+		fetching.Go(func() { c.catchUp(current, view) })
 	}
+	interrupt()
 }
 
-func (c *counters) settle(g parley.Group) {
+// catchUp asks each member for the keys that this one owns in view, and then begins to count them.
+func (c *counters) catchUp(ctx context.Context, view parley.Group) {
+	var parts []map[string]int
+	for _, member := range view.Members() {
+		part, err := c.ask(ctx, member, view)
+		if err != nil {
+			return // the next view begins anew
+		}
+		parts = append(parts, part)
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.settled = g
+	for _, part := range parts {
+		c.mergeLocked(part)
+	}
+	c.views = []parley.Group{view}
+	if c.phase == joining {
+		c.phase = counting
+	}
 }
 
-// fetch answers once this member knows the sender as a member, and so has stopped counting the sender's keys.
-func (c *counters) fetch(ctx context.Context, m parley.Message, _ struct{}) (map[string]int, error) {
-	for present := range c.node.Watch(ctx, group) {
-		if _, isMember := present.Instance(m.From); isMember {
-			return c.partOf(present, m.From), nil
+// ask retries until ctx ends. No member may be skipped: one that has gone may have left its counts to one that was asked before.
+func (c *counters) ask(ctx context.Context, member string, view parley.Group) (map[string]int, error) {
+	for {
+		part, err := parley.Ask[map[string]int](ctx, c.node, member, "fetch", view.Members())
+		if err == nil {
+			return part, nil
+		}
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-time.After(time.Second):
+			log.Print("fetching counts again: ", err)
 		}
 	}
-	return nil, errors.New("this member has not heard that the sender entered " + group)
 }
 
-// leave exits the group and sends all counts to their next owners.
+// fetch answers once this member sees the same members as the sender, and so has stopped counting the sender's keys.
+func (c *counters) fetch(_ context.Context, m parley.Message, members []string) (map[string]int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	view := c.views[len(c.views)-1]
+	if !slices.Equal(view.Members(), members) {
+		return nil, parley.ErrBusy
+	}
+	part := maps.Clone(c.counts)
+	maps.DeleteFunc(part, func(key string, _ int) bool { return !owns(view, m.From, key) })
+	return part, nil
+}
+
+// leave stops counting and gives all counts to a member that stays. Only then does it exit the group,
+// which makes the next owners fetch them from there.
 func (c *counters) leave(ctx context.Context) error {
-	err := c.node.Exit(ctx, group)
-	rest := c.node.Group(group)
-	for _, member := range rest.Members() {
-		err = errors.Join(err, parley.Send(ctx, c.node, member, "merge", c.partOf(rest, member)))
-	}
-	return err
-}
-
-func (c *counters) partOf(g parley.Group, member string) map[string]int {
+	ctx, cancel := context.WithTimeout(ctx, handOverTime)
+	defer cancel()
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	part := make(map[string]int)
-	for key, count := range c.counts {
-		if owns(g, member, key) {
-			part[key] = count
+	c.phase = leaving
+	counts := maps.Clone(c.counts)
+	c.mu.Unlock()
+
+	if len(counts) > 0 {
+		if err := parley.Send(ctx, c.node, group, "inherit", counts, parley.Idempotent); err != nil {
+			return fmt.Errorf("%d counts may be lost, since no member of %s has confirmed them: %w", len(counts), group, err)
 		}
 	}
-	return part
+	return c.node.Exit(ctx, group)
 }
 
-func (c *counters) merge(part map[string]int) {
+// inherit takes the counts of a member that leaves. ErrBusy sends them to another member.
+func (c *counters) inherit(_ context.Context, _ parley.Message, counts map[string]int) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.phase != counting {
+		return parley.ErrBusy
+	}
+	c.mergeLocked(counts)
+	return nil
+}
+
+func (c *counters) mergeLocked(part map[string]int) {
 	for key, count := range part {
 		c.counts[key] = max(c.counts[key], count)
 	}

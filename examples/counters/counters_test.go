@@ -5,12 +5,14 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
@@ -22,6 +24,7 @@ type shop struct {
 	t      *testing.T
 	client *parley.Node
 	last   [keys]int
+	ended  map[string]chan error // by member: the result of run
 }
 
 func simulate(t *testing.T, test func(*shop)) {
@@ -29,14 +32,24 @@ func simulate(t *testing.T, test func(*shop)) {
 	defer log.SetOutput(os.Stderr)
 	synctest.Test(t, func(t *testing.T) {
 		c := parleytest.New(t)
-		test(&shop{Cluster: c, t: t, client: c.Start(parley.Config{Name: "client"})})
+		test(&shop{Cluster: c, t: t, ended: make(map[string]chan error), client: c.Start(parley.Config{Name: "client"})})
 	})
 }
 
-// start runs a member as main does, and waits until all nodes know of it.
-func (s *shop) start(name string) {
+// launch runs a member as main does.
+func (s *shop) launch(name string) {
 	cfg := s.Config(parley.Config{Name: name})
-	go run(context.Background(), cfg)
+	ended := make(chan error, 1)
+	s.ended[name] = ended
+	go func() { ended <- run(context.Background(), cfg) }()
+}
+
+// interrupt begins to stop a member. Its result goes to s.ended.
+func (s *shop) interrupt(name string) { go s.Node(name).Shutdown(context.Background()) }
+
+// start launches a member, and waits until all nodes know of it.
+func (s *shop) start(name string) {
+	s.launch(name)
 	s.Converge()
 	time.Sleep(2 * time.Second)
 }
@@ -94,6 +107,61 @@ func TestStopLosesNoCount(t *testing.T) {
 			s.Stop("a")
 			s.Stop("c")
 		})
+	})
+}
+
+func TestOverlappingChangesLoseNoCount(t *testing.T) {
+	gaps := []time.Duration{0, 30, 300, 10, 60, 120, 600}[:testwait.Size(2, 7)]
+	for _, changes := range []string{"-c -d", "-b -c -d", "-c +e -d", "+e +f -a -b -c"} {
+		for _, gap := range gaps {
+			gap *= time.Millisecond
+			t.Run(fmt.Sprint(changes, " every ", gap), func(t *testing.T) {
+				simulate(t, func(s *shop) {
+					s.SetLinks(parleytest.Link{RoundTrip: 40 * time.Millisecond})
+					for _, name := range []string{"a", "b", "c", "d"} {
+						s.start(name)
+					}
+					s.underLoad(func() { s.change(changes, gap) })
+				})
+			})
+		}
+	}
+}
+
+// change launches each "+name" and interrupts each "-name", gap apart, and waits until the latter have ended.
+func (s *shop) change(changes string, gap time.Duration) {
+	var leavers []string
+	for _, change := range strings.Fields(changes) {
+		if name := change[1:]; change[0] == '+' {
+			s.launch(name)
+		} else {
+			s.interrupt(name)
+			leavers = append(leavers, name)
+		}
+		time.Sleep(gap)
+	}
+	for _, name := range leavers {
+		if err := <-s.ended[name]; err != nil {
+			s.t.Errorf("%s ended with %v", name, err)
+		}
+	}
+}
+
+func TestTheLastMembersReportTheLoss(t *testing.T) {
+	simulate(t, func(s *shop) {
+		s.SetLinks(parleytest.Link{RoundTrip: 40 * time.Millisecond})
+		s.start("a")
+		s.start("b")
+		for key := range keys {
+			s.hit(key)
+		}
+		s.interrupt("a")
+		s.interrupt("b")
+		for name, ended := range s.ended {
+			if err := <-ended; err == nil || !strings.Contains(err.Error(), "counts may be lost") {
+				s.t.Errorf("%s ended with %v", name, err)
+			}
+		}
 	})
 }
 

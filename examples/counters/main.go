@@ -5,6 +5,7 @@ import (
 	"context"
 	"log"
 	"os"
+	"sync"
 
 	"github.com/parley-mesh/parley"
 )
@@ -20,26 +21,26 @@ func main() {
 
 // run serves until SIGTERM or the end of ctx.
 func run(ctx context.Context, cfg parley.Config) (err error) {
-	c := &counters{counts: make(map[string]int)}
+	c := &counters{counts: make(map[string]int), views: []parley.Group{{}}}
 	mux := parley.NewMux()
 	parley.Handle(mux, "hit", c.hit)
 	parley.Handle(mux, "fetch", c.fetch)
-	parley.Receive(mux, "merge", func(_ context.Context, _ parley.Message, part map[string]int) error {
-		c.merge(part)
-		return nil
-	})
+	parley.Receive(mux, "inherit", c.inherit)
 	cfg.Handler = mux
 	cfg.Mail.RestartWait = -1 // a member that returns has no counts, so nothing waits for it
 	if c.node, err = parley.Start(cfg); err != nil {
 		return err
 	}
+	var following sync.WaitGroup
+	defer following.Wait()
 	return c.node.Run(ctx, func(ctx context.Context) error {
-		c.settle(c.node.Group(group)) // the members before this one
 		if err := c.node.Enter(group); err != nil {
 			return err
 		}
 		log.Print(c.node.Name(), " counts on ", c.node.Addr())
-		c.follow(ctx)
-		return c.leave(context.WithoutCancel(ctx)) // the node works until this function returns
+		working := context.WithoutCancel(ctx)      // the node works until this function returns
+		following.Go(func() { c.follow(working) }) // ends with the node
+		<-ctx.Done()
+		return c.leave(working)
 	})
 }
