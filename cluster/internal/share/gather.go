@@ -74,7 +74,7 @@ func (p *spreader) nextNumbers(sh *Shared) wire.Numbers {
 	p.number++
 	numbers := wire.Numbers{From: sh.gathering.number, To: p.number}
 	sh.gathering.number = p.number
-	sh.ledger.add(p.sharer.self.ID, numbers, time.Now())
+	sh.ledger.add(p.sharer.self.ID, numbers)
 	return numbers
 }
 

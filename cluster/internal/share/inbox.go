@@ -86,7 +86,7 @@ func (sh *Shared) mergeBatch(b wire.Batch, peer string) bool {
 		sh.stamp(&sh.lastUncounted)
 	} else {
 		sh.stamp(&sh.lastChange)
-		sh.ledger.add(b.Origin, b.Numbers, time.Now())
+		sh.ledger.add(b.Origin, b.Numbers)
 	}
 	return merged == len(b.Changes)
 }

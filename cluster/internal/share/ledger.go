@@ -32,7 +32,8 @@ type ledger struct {
 // progress is what a state has of one origin.
 type progress struct {
 	have   uint64         // all numbers up to this one
-	moved  time.Time      // when have last grew
+	moved  time.Time      // when the last of them arrived, here or at the peer that it was fetched from
+	flowed time.Time      // when have last grew without a fetch
 	beyond []wire.Numbers // those behind holes, in order
 
 	settled   uint64 // what have was at least lateTime ago
@@ -40,30 +41,42 @@ type progress struct {
 	settlesAt time.Time
 }
 
-// add records changes that the state has had since a time.
-func (l *ledger) add(origin uint64, numbers wire.Numbers, since time.Time) {
+// add records changes that were made here, or have come down the tree.
+func (l *ledger) add(origin uint64, numbers wire.Numbers) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if p := l.of(origin); p.advance(numbers) {
+		p.moved = time.Now()
+		p.flowed = p.moved
+	}
+}
+
+// of returns the progress of an origin. A full ledger does not keep it. l.mu is held.
+func (l *ledger) of(origin uint64) *progress {
+	if p := l.origins[origin]; p != nil {
+		return p
+	}
 	if l.origins == nil {
 		l.origins = make(map[uint64]*progress)
 	}
-	p := l.origins[origin]
-	if p == nil {
-		if len(l.origins) == wire.MaxCounts {
-			return
-		}
-		p = &progress{moved: since}
+	p := &progress{moved: time.Now()}
+	if len(l.origins) < wire.MaxCounts {
 		l.origins[origin] = p
 	}
+	return p
+}
+
+// advance adds numbers, and reports whether p.have has grown.
+func (p *progress) advance(numbers wire.Numbers) bool {
+	before := p.have
 	p.settle()
 	p.insert(numbers)
 	if first := p.beyond[0]; first.From <= p.have {
+		p.have = max(p.have, first.To)
 		p.beyond = p.beyond[1:]
-		if first.To > p.have {
-			p.have, p.moved = first.To, since
-		}
 	}
 	p.beyond = p.beyond[max(0, len(p.beyond)-maxHoles):]
+	return p.have > before
 }
 
 // insert adds numbers to p.beyond, and joins those that touch.
@@ -89,10 +102,16 @@ func (p *progress) settle() {
 	}
 }
 
-// adopt records the counts of a state that this one has merged.
+// adopt records the counts of a state that this one has merged. They are shown at once, since others are likely to
+// have missed the same changes.
 func (l *ledger) adopt(counts []wire.Count) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	for _, c := range counts {
-		l.add(c.Origin, wire.Numbers{To: c.Number}, time.Now().Add(-c.Age))
+		if p := l.of(c.Origin); p.advance(wire.Numbers{To: c.Number}) {
+			p.moved = time.Now().Add(-c.Age)
+			p.settled, p.settling = c.Number, c.Number
+		}
 	}
 }
 
@@ -106,7 +125,7 @@ func (l *ledger) hasLost(theirs []wire.Count) bool {
 		if p == nil {
 			return c.Number > 0 && len(l.origins) < wire.MaxCounts
 		}
-		return c.Number > p.have && time.Since(p.moved) >= lateTime
+		return c.Number > p.have && time.Since(p.flowed) >= lateTime
 	})
 }
 
@@ -115,7 +134,9 @@ func (l *ledger) all() (counts []wire.Count) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for origin, p := range l.origins {
-		counts = append(counts, wire.Count{Origin: origin, Number: p.have, Age: time.Since(p.moved)})
+		if p.have > 0 {
+			counts = append(counts, wire.Count{Origin: origin, Number: p.have, Age: time.Since(p.moved)})
+		}
 	}
 	return counts
 }

@@ -18,11 +18,11 @@ func TestLedgerCountsUpToTheFirstHole(t *testing.T) {
 		for range 80 {
 			from := random.Uint64N(56)
 			to := from + 1 + random.Uint64N(4)
-			l.add(1, wire.Numbers{From: from, To: to}, time.Now())
+			l.add(1, wire.Numbers{From: from, To: to})
 			for i := from; i < to; i++ {
 				has[i] = true
 			}
-			if got, want := l.all()[0].Number, slices.Index(has[:], false); got != uint64(want) {
+			if got, want := l.origins[1].have, slices.Index(has[:], false); got != uint64(want) {
 				t.Fatalf("seed %d: it counts %d, want %d", seed, got, want)
 			}
 		}
@@ -33,17 +33,17 @@ func TestLedgerTellsLateFromLostAndForgets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		gone := func(uint64) bool { return false }
 		var ahead, behind ledger
-		ahead.add(1, wire.Numbers{To: 9}, time.Now())
+		ahead.add(1, wire.Numbers{To: 9})
 		if behind.hasLost(ahead.sample(gone)) {
 			t.Error("a change that has only just been made counts as lost")
 		}
 		time.Sleep(lateTime)
-		behind.add(1, wire.Numbers{To: 1}, time.Now())
+		behind.add(1, wire.Numbers{To: 1})
 		if behind.hasLost(ahead.sample(gone)) {
 			t.Error("changes that arrive in order count as lost")
 		}
 		time.Sleep(lateTime)
-		behind.add(1, wire.Numbers{From: 2, To: 9}, time.Now())
+		behind.add(1, wire.Numbers{From: 2, To: 9})
 		if !behind.hasLost(ahead.sample(gone)) {
 			t.Error("a hole does not count")
 		}
