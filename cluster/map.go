@@ -1,20 +1,14 @@
 package cluster
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"iter"
-	"maps"
-	"slices"
-	"strings"
-	"sync"
-	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/lww"
-	"github.com/parley-mesh/parley/cluster/internal/share"
-	"github.com/parley-mesh/parley/internal/await"
 )
 
 // Map is a shared state of keys and values, in which the last write of each key wins; see [Node.Share].
@@ -25,88 +19,64 @@ import (
 // increments, one is lost.
 //
 // A deleted key stays deleted until it is set again. For that it keeps its length and 14 bytes of [MaxState], for as
-// long as the map exists. A map is therefore not for keys that are used only once.
+// long as the map exists. For keys that are used only once, see [MapOptions].
+//
+// With [Config.DataDir], each change is on disk within a second, and the map outlasts a stop of all nodes.
 //
 // Values are kept as JSON, and each read returns a copy. One that is not a V, since another program has written
-// it, counts as absent and is logged.
+// it, is logged. [Map.Get] reports it as absent, and loops and watches skip it.
 type Map[V any] struct {
-	shared  *Shared
-	replica *lww.Map
+	open    *openMap
 	writing keyLocks
-
-	mu       sync.Mutex
-	watchers map[*keyQueue]bool
 }
 
-// ShareMap shares a [Map] under a name. Its errors are those of [Node.Share].
+// ShareMap shares a [Map] under a name. Its errors are those of [Node.Share]. It also fails if the map's file in
+// [Config.DataDir] cannot be read, or is of a later release. A damaged file is set aside with a warning.
 func ShareMap[V any](n *Node, name string) (*Map[V], error) {
 	return ShareMapWith[V](n, name, MapOptions{})
 }
 
-// MapOptions let a [Map] forget keys. At most one may be set.
-type MapOptions struct {
-	// Owned makes each key belong to the instance that has set it, and go with that instance.
-	Owned bool
-
-	// MaxAge deletes each key that long after its last write.
-	MaxAge time.Duration
-}
-
-// ShareMapWith is [ShareMap] for a map with options.
+// ShareMapWith is [ShareMap] for a map that forgets keys. It also fails for invalid options.
 func ShareMapWith[V any](n *Node, name string, options MapOptions) (*Map[V], error) {
-	if options != (MapOptions{}) {
-		return nil, fmt.Errorf("cluster: share %s with options: %w", name, errors.ErrUnsupported)
-	}
-	m := &Map[V]{watchers: make(map[*keyQueue]bool)}
-	m.replica = lww.New(lww.Config{
-		MaxWritten: share.MaxState,
-		MaxMerged:  share.MaxMerged - 1, // a snapshot has a byte more
-		Now:        time.Now,
-		Changed:    m.noteChange,
-		Ahead: func(key string, by time.Duration) {
-			n.quiet.Warn("a shared map has a write from the future; set the clock of its node, or of this one",
-				"state", name, "key", key, "ahead", by.Round(time.Second))
-		},
-	})
-	var err error
-	if m.shared, err = n.Share(name, m.replica); err != nil {
+	open, err := n.openMap(name, options)
+	if err != nil {
 		return nil, err
 	}
-	return m, nil
+	return &Map[V]{open: open}, nil
 }
 
 // Get returns the value of a key, and whether it has one.
 func (m *Map[V]) Get(key string) (value V, ok bool) {
-	text, ok := m.replica.Get(key)
+	text, ok := m.open.replica.Get(key)
 	if !ok {
 		return value, false
 	}
 	return m.decode(key, text)
 }
 
-func (m *Map[V]) decode(key, text string) (value V, ok bool) {
-	if err := json.Unmarshal([]byte(text), &value); err != nil {
-		m.shared.node.quiet.Warn("a shared map has a value of another type, which counts as absent", "state", m.shared.name, "key", key, "err", err)
+// decode logs a text that is not a V.
+func (m *Map[V]) decode(key string, text []byte) (value V, ok bool) {
+	if err := unmarshalCopy(text, &value); err != nil {
+		m.open.warn("a shared map has a value of another type, which this node skips", "key", key, "err", err)
 		return *new(V), false
 	}
 	return value, true
 }
 
+// unmarshalCopy keeps the map's own bytes from an UnmarshalJSON that retains or modifies them.
+func unmarshalCopy(text []byte, value any) error { return json.Unmarshal(bytes.Clone(text), value) }
+
 // All yields the keys and values that the map has when the loop begins, sorted by key. The loop may change the map.
 func (m *Map[V]) All() iter.Seq2[string, V] { return m.Prefix("") }
 
 // Len returns the number of keys that have a value, whether or not it is a V.
-func (m *Map[V]) Len() int { return m.replica.Len() }
+func (m *Map[V]) Len() int { return m.open.replica.Len() }
 
 // Prefix is [Map.All] for the keys that begin with prefix.
 func (m *Map[V]) Prefix(prefix string) iter.Seq2[string, V] {
 	return func(yield func(string, V) bool) {
-		values := m.replica.Values()
-		for _, key := range slices.Sorted(maps.Keys(values)) {
-			if !strings.HasPrefix(key, prefix) {
-				continue
-			}
-			if value, ok := m.decode(key, values[key]); ok && !yield(key, value) {
+		for key, text := range m.open.replica.Prefix(prefix) {
+			if value, ok := m.decode(key, text); ok && !yield(key, value) {
 				return
 			}
 		}
@@ -120,7 +90,7 @@ func (m *Map[V]) Prefix(prefix string) iter.Seq2[string, V] {
 //   - That of [json.Marshal], [ErrMayNotWrite], [ErrClosed].
 func (m *Map[V]) Set(key string, value V) error {
 	defer m.writing.lock(key)()
-	return m.write(key, value, m.replica.Set)
+	return m.write(key, value, m.open.replica.Set)
 }
 
 // SetDefault gives a key a value that loses to every [Map.Set] and [Map.Delete] of any node, earlier or later. So
@@ -129,8 +99,12 @@ func (m *Map[V]) Set(key string, value V) error {
 //
 // Its errors are those of [Map.Set]. It fails in a map with [MapOptions], which forgets what a default has lost to.
 func (m *Map[V]) SetDefault(key string, value V) error {
+	plain, ok := m.open.replica.(*lww.Plain)
+	if !ok {
+		return m.open.shared.explain("set a default in", errors.New("a map with owned keys or a maximum age has no defaults; use a map without options"))
+	}
 	defer m.writing.lock(key)()
-	return m.write(key, value, m.replica.SetDefault)
+	return m.write(key, value, plain.SetDefault)
 }
 
 // Update sets a key to what change makes of its value. ok is false if the key has none. This node's other writers
@@ -141,47 +115,48 @@ func (m *Map[V]) SetDefault(key string, value V) error {
 func (m *Map[V]) Update(key string, change func(old V, ok bool) (V, error)) error {
 	defer m.writing.lock(key)()
 	var old V
-	text, ok := m.replica.Get(key)
+	text, ok := m.open.replica.Get(key)
 	if ok {
-		if err := json.Unmarshal([]byte(text), &old); err != nil {
-			return m.shared.explain("update a key of", fmt.Errorf("%q has a value of another type; set or delete the key: %w", key, err))
+		if err := unmarshalCopy(text, &old); err != nil {
+			return m.open.shared.explain("update a key of", fmt.Errorf("%q has a value of another type; set or delete the key: %w", key, err))
 		}
 	}
 	value, err := change(old, ok)
 	if err != nil {
 		return err
 	}
-	return m.write(key, value, m.replica.Set)
+	return m.write(key, value, m.open.replica.Set)
 }
 
 // write encodes a value, applies it by set, and spreads the change. The caller holds the key's lock.
-func (m *Map[V]) write(key string, value V, set func(key, text string) ([]byte, error)) error {
-	err := m.shared.state.Write(func() ([]byte, error) {
+func (m *Map[V]) write(key string, value V, set func(key string, text []byte) ([]byte, error)) error {
+	return m.open.write("set a key of", func() ([]byte, error) {
 		text, err := json.Marshal(value)
 		if err != nil {
 			return nil, err
 		}
-		return set(key, string(text))
+		return set(key, text)
 	})
-	return m.shared.explain("set a key of", err)
 }
 
 // Delete deletes a key, also if this node has not heard of it. Its errors are those of [Map.Set], but a full map
 // always lets its keys be deleted.
+//
+// With [MapOptions.Owned] it deletes only this instance's value. If only others have one, the error names the owner.
 func (m *Map[V]) Delete(key string) error {
 	defer m.writing.lock(key)()
-	err := m.shared.state.Write(func() ([]byte, error) { return m.replica.Delete(key) })
-	return m.shared.explain("delete a key of", err)
+	return m.open.write("delete a key of", func() ([]byte, error) { return m.open.replica.Delete(key) })
 }
 
 // Synced waits until the map has what the cluster has; see [Shared.Synced].
-func (m *Map[V]) Synced(ctx context.Context) error { return m.shared.Synced(ctx) }
+func (m *Map[V]) Synced(ctx context.Context) error { return m.open.shared.Synced(ctx) }
 
 // CaughtUp reports whether [Map.Synced] has caught up with another node, or has found nobody; see [Shared.CaughtUp].
-func (m *Map[V]) CaughtUp() bool { return m.shared.CaughtUp() }
+func (m *Map[V]) CaughtUp() bool { return m.open.shared.CaughtUp() }
 
-// Close ends the sharing at this node. The map can still be read. Calling it again is no error.
-func (m *Map[V]) Close() error { return m.shared.Close() }
+// Close ends the sharing at this node, and deletes the keys that it owns. The map can still be read. Close fails if
+// the last changes cannot be stored. Calling it again is no error.
+func (m *Map[V]) Close() error { return m.open.close() }
 
 // Change is the present state of a key that has changed.
 type Change[V any] struct {
@@ -194,7 +169,7 @@ type Change[V any] struct {
 }
 
 // Watch yields a [Change] for each key that the map has, and then for each that changes at any node. It ends with ctx
-// or with the sharing.
+// or with the sharing. A key that expires, or goes with its owner, is Deleted.
 //
 // A slow loop holds nobody up and misses no key, but gets only the latest of several changes of one key.
 func (m *Map[V]) Watch(ctx context.Context) iter.Seq[Change[V]] {
@@ -211,78 +186,20 @@ func (m *Map[V]) Watch(ctx context.Context) iter.Seq[Change[V]] {
 // one [Change] with Ready set.
 func (m *Map[V]) WatchPrefix(ctx context.Context, prefix string) iter.Seq[Change[V]] {
 	return func(yield func(Change[V]) bool) {
-		queue := &keyQueue{queued: make(map[string]bool)}
-		defer m.addWatcher(queue)()
-		for key, value := range m.Prefix(prefix) {
-			if ctx.Err() != nil || !yield(Change[V]{Key: key, Value: value}) {
-				return
-			}
-		}
-		if ctx.Err() != nil || !yield(Change[V]{Ready: true}) {
-			return
-		}
+		watcher := m.open.replica.Watch(prefix)
+		defer watcher.Close()
 		for {
-			key, ok := queue.next(ctx.Done(), m.shared.state.Done())
+			event, ok := watcher.Await(ctx.Done(), m.open.shared.state.Done())
 			if !ok || ctx.Err() != nil {
 				return
 			}
-			if !strings.HasPrefix(key, prefix) {
-				continue
+			change := Change[V]{Key: event.Key, Deleted: event.Deleted, Ready: event.Ready}
+			if !event.Deleted && !event.Ready {
+				change.Value, ok = m.decode(event.Key, event.Value)
 			}
-			value, has := m.Get(key)
-			if !yield(Change[V]{Key: key, Value: value, Deleted: !has}) {
+			if ok && !yield(change) {
 				return
 			}
 		}
 	}
-}
-
-func (m *Map[V]) addWatcher(q *keyQueue) (remove func()) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.watchers[q] = true
-	return func() {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		delete(m.watchers, q)
-	}
-}
-
-func (m *Map[V]) noteChange(key string) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for q := range m.watchers {
-		q.add(key)
-	}
-}
-
-// keyQueue has the keys that a watcher has yet to see, each once. So the map's limit bounds it.
-type keyQueue struct {
-	mu     sync.Mutex
-	added  await.Bell
-	order  []string
-	queued map[string]bool
-}
-
-func (q *keyQueue) add(key string) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if !q.queued[key] {
-		q.queued[key] = true
-		q.order = append(q.order, key)
-		q.added.Ring()
-	}
-}
-
-// next waits for a key. It reports false if there is none and a stop channel is closed.
-func (q *keyQueue) next(stop1, stop2 <-chan struct{}) (string, bool) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if !q.added.Await(&q.mu, stop1, stop2, func() bool { return len(q.order) > 0 }) {
-		return "", false
-	}
-	key := q.order[0]
-	q.order = q.order[1:]
-	delete(q.queued, key)
-	return key, true
 }

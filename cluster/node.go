@@ -64,6 +64,7 @@ type Node struct {
 	// The parts for shared states.
 	sharing     *sharing     // all of them
 	revocations *revocations // the one that Parley has itself
+	mapNames    sync.Map     // the names of the open maps
 
 	// The parts for leaves; reach.go is their map.
 	reach    *reach    // whether this node can be dialed

@@ -1,0 +1,286 @@
+package lww
+
+import (
+	"encoding/binary"
+	"fmt"
+	"iter"
+	"time"
+)
+
+// MinAge is the lowest maximum age, and the precision of expiry.
+const MinAge = time.Millisecond
+
+// Aged is a Replica whose values and tombstones expire at a maximum age. A tombstone is younger than the values that
+// it has beaten, so those have expired before it goes.
+//
+// Each replica applies its own age and its own clock, and no peer can make it expire anything. An expired entry is
+// hidden at once, and dropped later with its generation; see generations.go. agedclock.go deals with clocks that step.
+type Aged struct {
+	savable
+	age uint64
+
+	clock       steadyClock
+	generations generations
+	due         uint64 // no entry above the horizon has a lower stamp
+	held        int    // the size with the expired entries
+	rewound     bool   // since the last Tend
+}
+
+// NewAged returns an empty map. Its Tend must be called.
+func NewAged(config Config, maxAge time.Duration) *Aged {
+	m := &Aged{age: micros(maxAge)}
+	m.init(config)
+	m.generations = newGenerations(shiftFor(m.age))
+	m.refresh = func() { m.expire() }
+	m.clock.set(config, config.stamp())
+	m.Tend()
+	return m
+}
+
+func (m *Aged) expire() (now uint64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.expireLocked()
+}
+
+// expireLocked hides what has expired, and returns the time.
+func (m *Aged) expireLocked() (now uint64) {
+	now = m.clock.read(m.config)
+	step := micros(MinAge) // so that not each call of a busy map sweeps
+	m.raiseHorizonLocked((excess(now, m.age) + step - 1) / step * step)
+	return now
+}
+
+func (m *Aged) raiseHorizonLocked(horizon uint64) {
+	if horizon <= m.horizon {
+		return
+	}
+	if horizon >= m.due {
+		m.due = m.table.Sweep(m.horizon, horizon, func(e entry) {
+			m.accountLocked(e, entry{}, entry{})
+			m.touchLocked() // saves the horizon, for a restart with an earlier clock or a longer age
+		})
+	}
+	m.horizon = horizon
+}
+
+// Tend tells watchers of expired keys, and frees their memory.
+func (m *Aged) Tend() Needs {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	now := m.expireLocked()
+	needs := Needs{Forgotten: m.dropLocked() || m.rewound, Lacking: m.rewound || m.isClockInDoubt(now)}
+	m.rewound = false
+	next := min(m.due, m.generations.nextDrop(), m.horizon+m.age)
+	needs.Next = min(duration(excess(next, m.horizon)), tendInterval)
+	return needs
+}
+
+// dropLocked drops the generations that have expired, and reports whether the summary has changed.
+func (m *Aged) dropLocked() bool {
+	if m.horizon < m.generations.nextDrop() {
+		return false
+	}
+	if !m.generations.dropBefore(m.horizon) {
+		return m.held > 0
+	}
+	for e := range m.table.All() {
+		if m.generations.hasDropped(e) {
+			m.table.Remove(e.Key, 0)
+			m.held -= entrySize(e)
+		}
+	}
+	m.touchLocked() // lets the file shrink
+	return true
+}
+
+// Set implements Replica.
+func (m *Aged) Set(key string, value []byte) ([]byte, error) {
+	return m.write(entry{Key: []byte(key), Value: value})
+}
+
+// Delete deletes a key, also one that this replica has not heard of.
+func (m *Aged) Delete(key string) ([]byte, error) {
+	return m.write(entry{Key: []byte(key), Deleted: true})
+}
+
+func (m *Aged) write(e entry) (change []byte, err error) {
+	if err := checkKey(e.Key); err != nil {
+		return nil, err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	old, now := m.table.Get(e.Key, 0), m.expireLocked()
+	earliest := now
+	if e.Deleted { // as in Plain; a value would outlive its age by that much
+		earliest += old.Ahead
+	}
+	e.Stamp, err = stampAfter(old.Stamp, earliest)
+	if err != nil {
+		return nil, err
+	}
+	if err := m.checkRoomLocked(old, e, m.config.MaxWritten); err != nil {
+		return nil, err
+	}
+	e.Round = m.touchLocked()
+	m.putLocked(old, e, now)
+	return changeOf(formatAgedChange, e), nil
+}
+
+func (m *Aged) checkRoomLocked(old, e entry, limit int) error {
+	if err := checkRoom(m.Size(), m.growthLocked(old, e), limit); err != nil {
+		return fmt.Errorf("%w; keys count for %v, also deleted ones, so lower the maximum age, or divide the data among several maps", err, duration(m.age))
+	}
+	if err := checkRoom(m.held, entrySize(e)-entrySize(old), m.config.MaxMerged); err != nil {
+		return fmt.Errorf("%w, with expired keys that are not freed yet; try again later, or divide the data among several maps", err)
+	}
+	return nil
+}
+
+func (m *Aged) putLocked(old, e entry, now uint64) {
+	m.generations.add(e)
+	if old.Stamp != 0 {
+		m.generations.remove(old)
+	}
+	m.held += entrySize(e) - entrySize(old)
+	m.due = min(m.due, e.Stamp)
+	e.Ahead = excess(e.Stamp, now)
+	m.replaceLocked(old, e, entry{})
+}
+
+// parseAged returns the entries of a change or a copy. Only a copy has the time at which it was sent.
+func parseAged(b []byte) (sent uint64, list []byte, err error) {
+	switch {
+	case len(b) == 0:
+		return 0, nil, nil
+	case b[0] == formatAgedChange:
+		list = b[1:]
+	case b[0] != formatAgedCopy:
+		return 0, nil, errFormat
+	case len(b) < 1+8:
+		return 0, nil, errMalformed
+	default:
+		sent, list = binary.BigEndian.Uint64(b[1:]), b[1+8:]
+	}
+	return sent, list, checkEntries(list, maxStamp)
+}
+
+// Merge implements Replica. It also fails for entries that are too far in the future, and applies the others.
+func (m *Aged) Merge(b []byte) error {
+	sent, list, err := parseAged(b)
+	if err != nil {
+		return err
+	}
+	if sent != 0 {
+		m.compareClocks(sent)
+	}
+	var future futureWrite
+	var late entry
+	now := m.expire()
+	err = m.applyAll(list, func(e entry) error {
+		old := m.table.Get(e.Key, 0)
+		if !beats(e, old) {
+			return nil
+		}
+		if e.Stamp > m.latestStamp(now) {
+			return futureError{string(e.Key), e.Stamp - now}
+		}
+		if e.Stamp+m.age <= now && e.Stamp+m.age/2 > sent { // expired here, and young for its sender
+			late = e
+		}
+		if m.generations.hasDropped(e) {
+			return nil
+		}
+		if err := m.checkRoomLocked(old, e, m.config.MaxMerged); err != nil {
+			return err
+		}
+		future.note(old, e, now)
+		e.Round = m.touchLocked()
+		m.putLocked(old, e, now)
+		return nil
+	})
+	future.report(m.config)
+	if late.Stamp != 0 {
+		m.config.Warn("a write to a shared map has expired before it arrived; set the clock of its node or of this one, or raise the maximum age",
+			"key", string(late.Key), "age", duration(now-late.Stamp).Round(time.Millisecond), "max_age", duration(m.age))
+	}
+	return err
+}
+
+// Snapshot implements Replica.
+func (m *Aged) Snapshot() []byte { return m.Diff(nil) }
+
+// Summary implements Replica.
+func (m *Aged) Summary() []byte {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.generations.summary()
+}
+
+// Diff implements Replica. An asker that lacks nothing still gets the time, which compareClocks may wait for.
+func (m *Aged) Diff(summary []byte) []byte {
+	m.mu.Lock()
+	now := m.expireLocked()
+	own, v := m.generations.clone(), m.clone(nil)
+	m.mu.Unlock()
+	if len(summary) == 0 && len(own.sums) == 0 {
+		return nil
+	}
+	head := binary.BigEndian.AppendUint64([]byte{formatAgedCopy}, now)
+	return appendWanted(head, v, own.lackedBy(summary, v))
+}
+
+// Identify implements Replica.
+func (*Aged) Identify(change []byte) (key string, rank uint64, ok bool) {
+	return identify(formatAgedChange, change)
+}
+
+// agedChunkHead is the size of the time and the horizon, which precede the entries of a chunk.
+const agedChunkHead = 8 + 8
+
+// Chunks implements mapfile.Source.
+func (m *Aged) Chunks(round uint64) iter.Seq[[]byte] {
+	return m.chunks(round, func(b []byte) []byte {
+		b = binary.BigEndian.AppendUint64(b, m.clock.last)
+		return binary.BigEndian.AppendUint64(b, m.horizon)
+	})
+}
+
+// SavedSize implements mapfile.Source.
+func (m *Aged) SavedSize() int {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.held
+}
+
+// Check implements mapfile.Source.
+func (*Aged) Check(chunk []byte) error {
+	if len(chunk) < agedChunkHead {
+		return errMalformed
+	}
+	saved, horizon := binary.BigEndian.Uint64(chunk), binary.BigEndian.Uint64(chunk[8:])
+	if saved > maxStamp || horizon >= saved {
+		return errMalformed
+	}
+	return checkEntries(chunk[agedChunkHead:], maxStamp)
+}
+
+// Restore implements mapfile.Source.
+func (m *Aged) Restore(chunk []byte) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if saved := binary.BigEndian.Uint64(chunk); saved > m.clock.read(m.config) {
+		m.clock.set(m.config, saved)
+	}
+	m.raiseHorizonLocked(binary.BigEndian.Uint64(chunk[8:]))
+	now := m.expireLocked()
+	m.dropLocked()
+	for e := range entriesOf(chunk[agedChunkHead:]) {
+		if e.Stamp <= m.horizon { // it may have expired while the node was down
+			m.touchLocked()
+		}
+		if old := m.table.Get(e.Key, 0); beats(e, old) && !m.generations.hasDropped(e) {
+			m.putLocked(old, e, now)
+		}
+	}
+}

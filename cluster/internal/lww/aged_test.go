@@ -1,0 +1,149 @@
+package lww
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+)
+
+const year = 365 * 24 * time.Hour
+
+// agedPair returns two nodes with a maximum age of worldAge, whose clocks are right.
+func agedPair(t *testing.T) (w *world, a, b *node) {
+	w, a, b = &world{T: t, clock: newClock(), kind: "aged"}, new(node), new(node)
+	w.open(a, worldAge)
+	w.open(b, worldAge)
+	return w, a, b
+}
+
+func (w *world) wantWarning(text string) {
+	w.Helper()
+	if !strings.Contains(fmt.Sprint(w.warnings), text) {
+		w.Fatalf("the warnings %q lack %q", w.warnings, text)
+	}
+	w.warnings = nil
+}
+
+// withAndWithoutRestart gives a test a function that restarts a node from disk, and one that does nothing.
+func withAndWithoutRestart(t *testing.T, test func(w *world, a, b *node, restart func(*node))) {
+	t.Run("running", func(t *testing.T) {
+		w, a, b := agedPair(t)
+		test(w, a, b, func(*node) {})
+	})
+	t.Run("restarted", func(t *testing.T) {
+		w, a, b := agedPair(t)
+		test(w, a, b, func(n *node) {
+			n.save()
+			w.open(n, worldAge)
+		})
+	})
+}
+
+func TestClockThatStepsBackBringsNothingBack(t *testing.T) {
+	for _, step := range []time.Duration{time.Second, worldAge, 60 * year} {
+		withAndWithoutRestart(t, func(w *world, a, b *node, restart func(*node)) {
+			change := must(set(a, "expired", "1"))
+			a.save()
+			merge(b, change)
+			w.pass(worldAge - MinAge)
+			wantValues(w.T, a, "expired:1")
+			w.pass(MinAge)
+			wantValues(w.T, a, "")
+
+			a.skew = -step
+			restart(a)
+			merge(a, change, b.Snapshot())
+			merge(b, must(set(a, "new", "2")))
+			wantValues(w.T, a, "new:2")
+			wantValues(w.T, b, "new:2")
+			w.pass(worldAge + worldAge/50)
+			wantValues(w.T, a, "")
+		})
+	}
+}
+
+func TestClockThatWasFarAheadRecovers(t *testing.T) {
+	withAndWithoutRestart(t, func(w *world, a, b *node, restart func(*node)) {
+		merge(a, must(set(b, "kept", "1")), must(set(b, "deleted", "1")))
+		w.pass(time.Second)
+		a.skew = year
+		w.tend(a)
+		repair(a, b)
+		w.wantWarning("has expired before it arrived")
+		must(set(a, "own", "2"))
+		must(a.Delete("deleted"))
+		if err := b.Merge(a.Snapshot()); !errors.As(err, new(futureError)) {
+			w.Fatalf("writes of next year: %v", err)
+		}
+		wantValues(w.T, b, "deleted:1 kept:1")
+
+		a.skew = 0
+		restart(a)
+		for i := 0; i < 5 && a.Replica.(*Aged).Tend().Lacking; i++ {
+			repair(a, b)
+		}
+		w.wantWarning("this node's clock was ahead")
+		restart(a)
+		repair(b, a)
+		wantValues(w.T, a, "kept:1 own:2")
+		wantValues(w.T, b, "kept:1 own:2")
+		w.pass(worldAge)
+		wantValues(w.T, a, "")
+	})
+}
+
+func TestWriteOfASlowClockIsReported(t *testing.T) {
+	w, a, b := agedPair(t)
+	a.skew = -time.Hour
+	w.open(a, worldAge)
+	merge(b, must(set(a, "k", "v")))
+	w.wantWarning("has expired before it arrived")
+	repair(b, a)
+	w.wantWarning("has expired before it arrived")
+}
+
+func TestSteadyExpiryNeedsNoRepair(t *testing.T) {
+	w, a, b := agedPair(t)
+	b.skew = 3 * time.Second
+	const seconds = 2000
+	differing := 0
+	for i := range seconds {
+		w.pass(time.Second)
+		merge(b, must(set(a, fmt.Sprint(i%620), "v"))) // some overwrite what has just expired
+		merge(a, must(set(b, fmt.Sprint("once", i), "v")))
+		w.tend(a)
+		w.tend(b)
+		if bytes.Equal(a.Summary(), b.Summary()) {
+			continue
+		}
+		differing++
+		if size := max(len(a.Diff(b.Summary())), len(b.Diff(a.Summary()))); size > 1+8 {
+			t.Fatalf("after %d s a repair has %d bytes", i, size)
+		}
+	}
+	if differing > seconds/20 || len(w.warnings) > 0 {
+		t.Errorf("the summaries differ in %d of %d seconds; warnings: %q", differing, seconds, w.warnings)
+	}
+	w.pass(worldAge + worldAge/8)
+	if m := a.Replica.(*Aged); !m.Tend().Forgotten || m.Summary() != nil || m.held != 0 || m.Size() != 0 {
+		t.Errorf("%d bytes are left", m.held)
+	}
+}
+
+func TestDifferentAgesRepairLittle(t *testing.T) {
+	w, short, long := agedPair(t)
+	w.open(long, 4*worldAge)
+	for i := range 3000 {
+		w.pass(time.Second)
+		merge(long, must(set(short, fmt.Sprint(i), "v")))
+		w.tend(short)
+		w.tend(long)
+	}
+	toShort, toLong := long.Diff(short.Summary()), short.Diff(long.Summary())
+	if len(toShort) > 1+8 || len(toLong) > short.Size()/2 || short.Len() != 600 || long.Len() != 2400 {
+		t.Errorf("repairs of %d and %d bytes, for %d and %d keys", len(toShort), len(toLong), short.Len(), long.Len())
+	}
+}

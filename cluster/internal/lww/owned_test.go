@@ -1,0 +1,84 @@
+package lww
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+// ownedPair returns two replicas. The reader lists the writer while *listed is true.
+func ownedPair() (c *clock, writer, reader *Owned, listed *bool) {
+	c, listed = newClock(), new(true)
+	isListed := func(Owner) bool { return *listed }
+	return c, NewOwned(c.config(0), owner(1), isListed), NewOwned(c.config(0), owner(2), isListed), listed
+}
+
+func TestChangesWaitForTheirOwner(t *testing.T) {
+	for _, size := range []int{1, maxWaiting} {
+		_, writer, reader, listed := ownedPair()
+		*listed = false
+		merge(reader, must(set(writer, "a", "1")), must(set(writer, "b", strings.Repeat("x", size))))
+		wantValues(t, reader, "")
+		*listed = true
+		needs := reader.Tend()
+		if fits := size == 1; !needs.Forgotten || needs.Lacking == fits || (reader.Len() == 2) != fits || reader.waiting != 0 {
+			t.Errorf("a value of %d bytes: %d keys, and %+v", size, reader.Len(), needs)
+		}
+	}
+}
+
+func TestOwnerThatReturnsIsFetched(t *testing.T) {
+	_, writer, reader, listed := ownedPair()
+	change := must(set(writer, "deleted", "1"))
+	stale := writer.Snapshot()
+	merge(reader, change, must(writer.Delete("deleted")))
+	*listed = false
+	reader.Tend()
+	*listed = true
+	if !reader.Tend().Lacking {
+		t.Error("it asks for no fetch")
+	}
+	merge(reader, change, stale)
+	wantValues(t, reader, "")
+}
+
+func TestTombstonesAfterALostChangeAreBounded(t *testing.T) {
+	_, writer, reader, _ := ownedPair()
+	must(set(writer, "lost", "1"))
+	var sets [][]byte
+	for i := range 3000 {
+		key := fmt.Sprintf("%01000d", i)
+		sets = append(sets, must(set(writer, key, "")))
+		merge(reader, must(writer.Delete(key)))
+	}
+	merge(reader, sets...)
+	wantValues(t, reader, "")
+	s := reader.sections[1]
+	if s.buried > maxBuried || !reader.Tend().Lacking {
+		t.Errorf("it has %d bytes of tombstones, and needs %+v", s.buried, reader.Tend())
+	}
+	repair(reader, writer)
+	wantValues(t, reader, "lost:1")
+	if s.tombstones != nil || s.buried != 0 || reader.Tend().Lacking {
+		t.Errorf("%d tombstones are left", len(s.tombstones))
+	}
+}
+
+func TestDeadOwnersLeaveNothing(t *testing.T) {
+	c, _, reader, listed := ownedPair()
+	for i := range uint64(2 * maxUnlisted) {
+		*listed = i%2 == 0
+		merge(reader, must(set(kinds["owned"](c.config(0), 10+i), fmt.Sprint(i), "v")))
+	}
+	reader.Tend()
+	if reader.Size() != 0 || reader.Summary() != nil {
+		t.Errorf("%d bytes are left", reader.Size())
+	}
+	for _, most := range []int{1 + 2*maxUnlisted, 1} {
+		c.pass(absentTime)
+		reader.Tend()
+		if len(reader.sections) > most || reader.waiting != 0 {
+			t.Errorf("%d sections and %d waiting bytes are left", len(reader.sections), reader.waiting)
+		}
+	}
+}

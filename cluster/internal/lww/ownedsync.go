@@ -1,0 +1,197 @@
+package lww
+
+import (
+	"cmp"
+	"iter"
+	"slices"
+)
+
+// Merge implements Replica.
+func (m *Owned) Merge(b []byte) error {
+	if len(b) == 0 {
+		return nil
+	}
+	parts, err := parseOwned(b)
+	if err != nil {
+		return err
+	}
+	return m.mergeParts(parts)
+}
+
+// mergeParts adds before it prunes, so that readers do not miss a key that was only overwritten.
+func (m *Owned) mergeParts(parts iter.Seq[part]) (err error) {
+	unsettled := make(map[*section]part)
+	for p := range parts {
+		s, due := m.admit(p)
+		for _, p := range due {
+			err = cmp.Or(m.applyAll(p.list, func(e entry) error { return m.mergeEntryLocked(s, e, p) }), err)
+			if !m.settle(s) && len(p.exact) > 0 && p.stamp >= unsettled[s].stamp {
+				unsettled[s] = p
+			}
+		}
+	}
+	if len(unsettled) > 0 {
+		m.prune(unsettled)
+	}
+	return err
+}
+
+// admit notes a part's claim. It returns the owner's section, and the parts to apply to it now.
+func (m *Owned) admit(p part) (s *section, due []part) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	s = m.sectionForLocked(p.Owner)
+	if s == nil {
+		return nil, nil
+	}
+	if p.stamp > s.stamp {
+		if s.isComplete() {
+			s.fetchAt = m.config.Uptime() + overtakeTime
+		}
+		s.stamp, s.sum = p.stamp, p.sum
+	}
+	switch {
+	case s.standing == present:
+		return s, []part{p}
+	case m.isListed(s.Owner):
+		return s, append(m.becomeLocked(s, present), p)
+	case s.standing == awaited:
+		m.holdBackLocked(s, p)
+	default: // by the owner's return, the part may be stale
+		s.raiseFloor(s.stamp)
+		s.fetchAt = 0
+	}
+	return s, nil
+}
+
+func (m *Owned) mergeEntryLocked(s *section, e entry, from part) (err error) {
+	if s.standing != present { // it has gone during the merge
+		return nil
+	}
+	old, rival := m.lookUp(e.Key, s.id)
+	if e.Stamp <= old.Stamp {
+		return nil
+	}
+	if old.Stamp != 0 || !e.Deleted && s.mayAdd(e, from) {
+		err = m.applyLocked(s, old, e, rival, m.config.MaxMerged)
+	}
+	if e.Deleted {
+		s.bury(e)
+	}
+	return err
+}
+
+func (m *Owned) settle(s *section) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return s.settle()
+}
+
+// prune removes the entries that exact parts would have if they still existed.
+func (m *Owned) prune(parts map[*section]part) {
+	stamps := make(map[*section][]uint64) // no two entries of an owner have the same
+	for s, p := range parts {
+		var all []uint64
+		for e := range entriesOf(p.list) {
+			all = append(all, e.Stamp)
+		}
+		slices.Sort(all)
+		stamps[s] = all
+	}
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.removeLocked(func(s *section, e entry) bool {
+		if p := parts[s]; e.Stamp > p.stamp || !p.exact.hasEntry(e) {
+			return false
+		}
+		_, exists := slices.BinarySearch(stamps[s], e.Stamp)
+		return !exists
+	})
+	for s, p := range parts {
+		s.raiseFloor(p.stamp)
+		s.settle()
+	}
+}
+
+// Snapshot implements Replica.
+func (m *Owned) Snapshot() []byte { return m.Diff(nil) }
+
+// Summary implements Replica.
+func (m *Owned) Summary() []byte {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.allSumsLocked().summary(keysPerSum)
+}
+
+// allSumsLocked counts each section like an entry. So a summary does not grow with the owners, and still shows which
+// of them differ.
+func (m *Owned) allSumsLocked() *sums {
+	all := &sums{slices.Clone(m.sums.buckets), m.sums.entries}
+	for _, s := range m.sections {
+		if s.isShared() {
+			all.add(s.bucket(), s.hash())
+		}
+	}
+	return all
+}
+
+// draft is a part that Diff is making.
+type draft struct {
+	claim
+	exact bool
+	list  []byte
+	size  int // of the finished list
+}
+
+// Diff implements Replica.
+func (m *Owned) Diff(summary []byte) []byte {
+	m.mu.RLock()
+	buckets, v := m.allSumsLocked().differing(summary), m.clone(nil)
+	drafts := m.draftsLocked(buckets)
+	m.mu.RUnlock()
+	if len(drafts) == 0 {
+		return nil
+	}
+
+	// The table is sorted by key, not by owner. One pass measures the parts, and a second fills them in place.
+	for e := range v.table.From(nil) {
+		if d := drafts[e.Owner]; d != nil && buckets.hasEntry(e) {
+			d.size += entrySize(e)
+		}
+	}
+	size := 0
+	for _, d := range drafts {
+		size += partHead + len(d.Name) + d.size
+	}
+	diff := slices.Grow(appendOwnedHead(nil, buckets), size)
+	for _, d := range drafts {
+		diff = appendPartHead(diff, d.claim, d.exact, d.size)
+		d.list = append(diff[len(diff):], d.list...)
+		diff = diff[:len(diff)+d.size]
+	}
+	for e := range v.table.From(nil) {
+		if d := drafts[e.Owner]; d != nil && buckets.hasEntry(e) {
+			d.list = appendEntry(d.list, e)
+		}
+	}
+	return diff
+}
+
+// draftsLocked begins the part of each section in the buckets with its tombstones. It returns them by id.
+func (m *Owned) draftsLocked(buckets bucketSet) map[uint64]*draft {
+	drafts := make(map[uint64]*draft)
+	for _, s := range m.sections {
+		if !s.isShared() || !buckets.has(s.bucket()) {
+			continue
+		}
+		var list []byte
+		for key, stamp := range s.tombstones {
+			if e := (entry{Key: []byte(key), Stamp: stamp, Deleted: true}); buckets.hasEntry(e) && m.table.Get(e.Key, s.id).Stamp == 0 {
+				list = appendEntry(list, e)
+			}
+		}
+		drafts[s.id] = &draft{claim: s.claim, exact: s.isComplete(), list: list, size: len(list)}
+	}
+	return drafts
+}

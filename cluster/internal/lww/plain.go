@@ -1,0 +1,195 @@
+package lww
+
+import (
+	"fmt"
+	"iter"
+	"time"
+)
+
+// Plain is a Replica that forgets nothing. A deleted key is kept without its value: any replica may still have the
+// value, and nothing else could tell that value from a new one.
+//
+// Each key has a hybrid logical clock. A write is stamped with the time of day, or later if the key's last write
+// requires it. One clock for the whole map would do as well, but a single wrong time would then move all keys.
+type Plain struct {
+	savable
+	sums sums
+	dead int // the part of the size that deleted keys take
+}
+
+// NewPlain returns an empty map.
+func NewPlain(config Config) *Plain {
+	m := new(Plain)
+	m.init(config)
+	return m
+}
+
+// Set implements Replica.
+func (m *Plain) Set(key string, value []byte) ([]byte, error) {
+	return m.write(entry{Key: []byte(key), Value: value})
+}
+
+// SetDefault writes a value that loses to all others. It returns no change if the value has lost.
+func (m *Plain) SetDefault(key string, value []byte) ([]byte, error) {
+	return m.write(entry{Key: []byte(key), Value: value, Stamp: defaultStamp})
+}
+
+// Delete deletes a key, also one that this replica has not heard of.
+func (m *Plain) Delete(key string) ([]byte, error) {
+	return m.write(entry{Key: []byte(key), Deleted: true})
+}
+
+func (m *Plain) write(e entry) (change []byte, err error) {
+	if err := checkKey(e.Key); err != nil {
+		return nil, err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	old, now := m.table.Get(e.Key, 0), m.config.stamp()
+	if e.Stamp != defaultStamp {
+		// The clock of the last writer has gone on meanwhile. Without that, its later writes would beat this one also
+		// if they were made before it, behind a partition.
+		e.Stamp, err = stampAfter(old.Stamp, now+old.Ahead)
+	}
+	if err != nil || !beats(e, old) {
+		return nil, err
+	}
+	if err := m.checkRoomLocked(old, e, m.config.MaxWritten); err != nil {
+		return nil, err
+	}
+	e.Round = m.touchLocked()
+	m.putLocked(old, e, now)
+	return changeOf(formatPlain, e), nil
+}
+
+func (m *Plain) checkRoomLocked(old, e entry, limit int) error {
+	err := checkRoom(m.Size(), m.growthLocked(old, e), limit)
+	switch {
+	case err == nil:
+		return nil
+	case m.dead > limit/4:
+		return fmt.Errorf("%w; %d deleted keys take %d bytes of it for good, so reuse keys, or move to a map with a maximum age or owned keys",
+			err, m.sums.entries-m.live, m.dead)
+	}
+	return fmt.Errorf("%w; delete keys, divide the data among several maps, or move to a map with a maximum age or owned keys", err)
+}
+
+func (m *Plain) putLocked(old, e entry, now uint64) {
+	bucket := bucketOf(e.Key)
+	m.sums.add(bucket, entryHash(e))
+	if old.Stamp != 0 {
+		m.sums.remove(bucket, entryHash(old))
+	}
+	if old.Deleted {
+		m.dead -= entrySize(old)
+	}
+	if e.Deleted {
+		m.dead += entrySize(e)
+	}
+	e.Ahead = excess(e.Stamp, now)
+	m.replaceLocked(old, e, entry{})
+}
+
+// Merge implements Replica.
+func (m *Plain) Merge(b []byte) error {
+	if len(b) == 0 {
+		return nil
+	}
+	if b[0] != formatPlain {
+		return errFormat
+	}
+	if err := checkEntries(b[1:], maxStamp); err != nil {
+		return err
+	}
+	var future futureWrite
+	defer future.report(m.config)
+	return m.applyAll(b[1:], func(e entry) error {
+		old := m.table.Get(e.Key, 0)
+		if !beats(e, old) {
+			return nil
+		}
+		if err := m.checkRoomLocked(old, e, m.config.MaxMerged); err != nil {
+			return err
+		}
+		now := m.config.stamp()
+		future.note(old, e, now)
+		e.Round = m.touchLocked()
+		m.putLocked(old, e, now)
+		return nil
+	})
+}
+
+// farAhead is the step of a key's clock that is worth a warning.
+const farAhead = time.Minute
+
+// futureWrite is the last entry of a merge that has made such a step.
+type futureWrite struct {
+	key   []byte
+	ahead uint64
+}
+
+func (f *futureWrite) note(old, e entry, now uint64) {
+	if e.Stamp > now+old.Ahead+micros(farAhead) {
+		f.key, f.ahead = e.Key, e.Stamp-now
+	}
+}
+
+func (f *futureWrite) report(config Config) {
+	if f.ahead > 0 {
+		config.Warn("a shared map has a write from the future; set the clock of its node, or of this one",
+			"key", string(f.key), "ahead", duration(f.ahead).Round(time.Second))
+	}
+}
+
+// Snapshot implements Replica.
+func (m *Plain) Snapshot() []byte { return m.Diff(nil) }
+
+// Summary implements Replica.
+func (m *Plain) Summary() []byte {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.sums.summary(keysPerSum)
+}
+
+// Diff implements Replica.
+func (m *Plain) Diff(summary []byte) []byte {
+	m.mu.RLock()
+	buckets, v := m.sums.differing(summary), m.clone(nil)
+	m.mu.RUnlock()
+	if buckets == nil {
+		return nil
+	}
+	diff := appendWanted([]byte{formatPlain}, v, buckets.hasEntry)
+	if len(diff) == 1 {
+		return nil
+	}
+	return diff
+}
+
+// Identify implements Replica.
+func (*Plain) Identify(change []byte) (key string, rank uint64, ok bool) {
+	return identify(formatPlain, change)
+}
+
+// Chunks implements mapfile.Source. A chunk is a list of entries.
+func (m *Plain) Chunks(round uint64) iter.Seq[[]byte] {
+	return m.chunks(round, func(b []byte) []byte { return b })
+}
+
+// SavedSize implements mapfile.Source.
+func (m *Plain) SavedSize() int { return m.Size() }
+
+// Check implements mapfile.Source.
+func (*Plain) Check(chunk []byte) error { return checkEntries(chunk, maxStamp) }
+
+// Restore implements mapfile.Source.
+func (m *Plain) Restore(chunk []byte) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	now := m.config.stamp()
+	for e := range entriesOf(chunk) {
+		if old := m.table.Get(e.Key, 0); beats(e, old) {
+			m.putLocked(old, e, now)
+		}
+	}
+}

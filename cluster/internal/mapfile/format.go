@@ -1,0 +1,144 @@
+package mapfile
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"iter"
+	"slices"
+)
+
+// A file begins with the line "parley-map 1", and 8 bytes with the size that it had when it got its name. No crash
+// can tear that part. A frame for each chunk follows. Numbers are big endian, and checksums CRC-32 (IEEE).
+//
+//	4  L
+//	4  the checksum of the chunk
+//	4  the checksum of those 8 bytes
+//	L  the chunk
+//	1  a line feed
+const (
+	firstLine = "parley-map 1\n"
+	fileHead  = len(firstLine) + 8
+	frameHead = 4 + 4 + 4
+	frameEnd  = '\n'
+)
+
+var (
+	errLater   = errors.New("a later release has written it; run that release, or move the file away")
+	errDamaged = errors.New("it is damaged")
+	errTorn    = errors.New("its last write was not finished")
+)
+
+func headOf(size int64) []byte { return binary.BigEndian.AppendUint64([]byte(firstLine), uint64(size)) }
+
+// writeFrames writes a frame for each chunk, and returns their size.
+func writeFrames(w io.Writer, chunks iter.Seq[[]byte]) (size int64, err error) {
+	var frame []byte
+	for chunk := range chunks {
+		frame = slices.Grow(frame[:0], frameHead+len(chunk)+1)
+		frame = binary.BigEndian.AppendUint32(frame, uint32(len(chunk)))
+		frame = binary.BigEndian.AppendUint32(frame, crc32.ChecksumIEEE(chunk))
+		frame = binary.BigEndian.AppendUint32(frame, crc32.ChecksumIEEE(frame))
+		frame = append(append(frame, chunk...), frameEnd)
+		if _, err := w.Write(frame); err != nil {
+			return 0, err
+		}
+		size += int64(len(frame))
+	}
+	return size, nil
+}
+
+// scan calls take for each chunk in a file of that size, and returns the size without a torn tail.
+//
+// Errors: errLater, errDamaged, also for a chunk that take rejects, and those of the file.
+func scan(file io.ReaderAt, size int64, take func(chunk []byte) error) (intact int64, err error) {
+	r := reader{in: bufio.NewReader(io.NewSectionReader(file, 0, size)), left: size}
+	sealed, err := r.readHead()
+	if err != nil {
+		return 0, err
+	}
+	for {
+		intact = size - r.left
+		chunk, err := r.readFrame()
+		switch {
+		case err == errTorn && uint64(intact) >= sealed:
+			return intact, nil
+		case err == errTorn, err == errDamaged, err == nil && take(chunk) != nil:
+			return 0, fmt.Errorf("%w after byte %d", errDamaged, intact)
+		case err != nil:
+			return 0, err
+		}
+	}
+}
+
+type reader struct {
+	in     *bufio.Reader
+	left   int64
+	buffer []byte
+}
+
+// read returns the next bytes, which are valid until the next call, or errTorn if the file has fewer.
+func (r *reader) read(size int64) ([]byte, error) {
+	if size > r.left {
+		return nil, errTorn
+	}
+	if size > int64(len(r.buffer)) {
+		r.buffer = make([]byte, size)
+	}
+	r.left -= size
+	_, err := io.ReadFull(r.in, r.buffer[:size])
+	return r.buffer[:size], err
+}
+
+func (r *reader) readHead() (sealed uint64, err error) {
+	head, err := r.read(min(int64(fileHead), r.left))
+	if err != nil {
+		return 0, err
+	}
+	if len(head) == fileHead && bytes.HasPrefix(head, []byte(firstLine)) {
+		return binary.BigEndian.Uint64(head[len(firstLine):]), nil
+	}
+	var version int
+	if _, err := fmt.Sscanf(string(head), "parley-map %d\n", &version); err == nil && version > 1 {
+		return 0, errLater
+	}
+	return 0, fmt.Errorf("%w: it begins with %q", errDamaged, head)
+}
+
+// readFrame returns the next chunk. The end of the file is errTorn, too.
+func (r *reader) readFrame() ([]byte, error) {
+	head, err := r.read(frameHead)
+	if err != nil {
+		return nil, err
+	}
+	if crc32.ChecksumIEEE(head[:8]) != binary.BigEndian.Uint32(head[8:]) {
+		return nil, r.diagnose(head)
+	}
+	size, sum := int64(binary.BigEndian.Uint32(head)), binary.BigEndian.Uint32(head[4:])
+	body, err := r.read(size + 1)
+	if err != nil {
+		return nil, err
+	}
+	if body[size] != frameEnd || crc32.ChecksumIEEE(body[:size]) != sum {
+		return nil, r.diagnose(body)
+	}
+	return body[:size], nil
+}
+
+// diagnose says why the bytes last read are wrong. After a power cut, a file may have its new size and end in zeros.
+func (r *reader) diagnose(wrong []byte) (err error) {
+	for b := wrong[len(wrong)-1]; b == 0; {
+		b, err = r.in.ReadByte()
+		if err == io.EOF {
+			return errTorn
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return errDamaged
+}

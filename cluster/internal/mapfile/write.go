@@ -1,0 +1,114 @@
+package mapfile
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/durable"
+)
+
+const (
+	// slack is what a file may have beyond twice its map, so that a small one is not rewritten all the time.
+	slack = 64 << 10
+
+	// compactRetry is the pause after a rewrite has failed that was only to make the file smaller.
+	compactRetry = time.Minute
+)
+
+// warning is a line to log once the lock is free.
+type warning struct {
+	msg, path string
+	err       error
+}
+
+func (f *File) saveLocked() (warnings []warning, err error) {
+	if f.damage != nil {
+		aside := fmt.Sprintf("%s.damaged-%d", f.path, time.Now().UnixMilli())
+		if err := os.Rename(f.path, aside); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, fmt.Errorf("%w, and cannot be set aside: %w", f.damage, err)
+		}
+		warnings = append(warnings, warning{"the damaged file of a shared map is set aside; the map has only what other nodes have", aside, f.damage})
+		f.damage = nil
+	}
+
+	latest, rewrite := f.source.EndRound()
+	switch {
+	case latest == f.saved:
+		return warnings, nil
+	case rewrite > f.saved || !f.isIntactLocked():
+		err = f.rewriteLocked()
+	default:
+		err = f.appendLocked()
+	}
+	if err != nil {
+		return warnings, err
+	}
+	f.saved = latest
+
+	if f.size > 2*int64(f.source.SavedSize())+slack && !time.Now().Before(f.compactAt) {
+		if err := f.rewriteLocked(); err != nil {
+			f.compactAt = time.Now().Add(compactRetry)
+			warnings = append(warnings, warning{"cannot make the file of a shared map smaller; give its disk room for a second copy", f.path, err})
+		}
+	}
+	return warnings, nil
+}
+
+// isIntactLocked reports false for a file that is missing, has a torn tail, or was changed by somebody else.
+func (f *File) isIntactLocked() bool {
+	info, err := os.Stat(f.path)
+	return err == nil && f.size > 0 && info.Size() == f.size
+}
+
+func (f *File) appendLocked() error {
+	file, err := os.OpenFile(f.path, os.O_WRONLY|os.O_APPEND, 0)
+	if err != nil {
+		return err
+	}
+	added, err := writeFrames(file, f.source.Chunks(f.saved+1))
+	if err := cmp.Or(err, file.Sync(), file.Close()); err != nil {
+		_ = os.Truncate(f.path, f.size) // if that fails too, the next save rewrites the file
+		return err
+	}
+	f.size += added
+	return nil
+}
+
+// rewriteLocked replaces the file. The new one has a fixed name meanwhile, so that crashes leave at most one behind.
+func (f *File) rewriteLocked() error {
+	dir, temporary := filepath.Dir(f.path), f.path+".new"
+	if err := durable.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	_ = os.Remove(temporary)
+	size, err := f.writeWhole(temporary)
+	if err == nil {
+		err = os.Rename(temporary, f.path)
+	}
+	if err != nil {
+		_ = os.Remove(temporary)
+		return err
+	}
+	_ = durable.SyncDir(dir) // not every system can
+	f.size = size
+	return nil
+}
+
+func (f *File) writeWhole(path string) (size int64, err error) {
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return 0, err
+	}
+	size, err = writeFrames(io.NewOffsetWriter(file, int64(fileHead)), f.source.Chunks(0))
+	size += int64(fileHead)
+	if err == nil {
+		_, err = file.WriteAt(headOf(size), 0)
+	}
+	return size, cmp.Or(err, file.Sync(), file.Close())
+}

@@ -1,0 +1,79 @@
+package packed
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+)
+
+// Entry is one write of a key. The slices of an entry from a Table stay valid, and must not be modified.
+type Entry struct {
+	Key, Value []byte
+	Stamp      uint64 // 0 only in the zero Entry, which stands for none
+	Deleted    bool
+
+	// These are local to one node, and take a byte each while they are small.
+	Owner uint64 // tells the entries of one key apart
+	Ahead uint64 // how far Stamp was ahead of the clock when the entry arrived
+	Round uint64 // see Table.Since
+}
+
+// A record is an entry in a page. All numbers but the stamp are uvarints:
+//
+//	the key's length, the body's length, the key
+//	the body: 2*Owner + Deleted, Ahead, Round, Stamp, Value
+func appendRecord(b []byte, e Entry) []byte {
+	flagged := e.Owner << 1
+	if e.Deleted {
+		flagged |= 1
+	}
+	numbers := make([]byte, 0, 3*binary.MaxVarintLen64+8)
+	numbers = binary.AppendUvarint(numbers, flagged)
+	numbers = binary.AppendUvarint(numbers, e.Ahead)
+	numbers = binary.AppendUvarint(numbers, e.Round)
+	numbers = binary.LittleEndian.AppendUint64(numbers, e.Stamp)
+
+	b = binary.AppendUvarint(b, uint64(len(e.Key)))
+	b = binary.AppendUvarint(b, uint64(len(numbers)+len(e.Value)))
+	b = append(b, e.Key...)
+	b = append(b, numbers...)
+	return append(b, e.Value...)
+}
+
+func cutNumber(b []byte) (uint64, []byte) {
+	number, size := binary.Uvarint(b)
+	return number, b[size:]
+}
+
+// measure returns the offsets of the key, the body and the end of b's first record.
+func measure(b []byte) (key, body, end int) {
+	if b[0]|b[1] < 0x80 { // searches spend their time on short records
+		return 2, 2 + int(b[0]), 2 + int(b[0]) + int(b[1])
+	}
+	keySize, rest := cutNumber(b)
+	bodySize, rest := cutNumber(rest)
+	key = len(b) - len(rest)
+	return key, key + int(keySize), key + int(keySize+bodySize)
+}
+
+// cutRecord splits b behind its first record.
+func cutRecord(b []byte) (e Entry, rest []byte) {
+	key, body, end := measure(b)
+	e.Key = b[key:body:body]
+	flagged, fields := cutNumber(b[body:end:end])
+	e.Owner, e.Deleted = flagged>>1, flagged&1 == 1
+	e.Ahead, fields = cutNumber(fields)
+	e.Round, fields = cutNumber(fields)
+	e.Stamp, e.Value = binary.LittleEndian.Uint64(fields), fields[8:]
+	return e, b[end:]
+}
+
+// compareRecord compares b's first record with a key and an owner, and returns its size too.
+func compareRecord(b, key []byte, owner uint64) (order, size int) {
+	start, body, end := measure(b)
+	if order := bytes.Compare(b[start:body], key); order != 0 {
+		return order, end
+	}
+	flagged, _ := cutNumber(b[body:])
+	return cmp.Compare(flagged>>1, owner), end
+}

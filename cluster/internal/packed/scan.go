@@ -1,0 +1,115 @@
+package packed
+
+import (
+	"bytes"
+	"iter"
+	"math"
+	"slices"
+)
+
+// From yields the entries from a key on. The loop must not change the table.
+func (t *Table) From(key []byte) iter.Seq[Entry] { return t.Since(key, 0) }
+
+// Since is From for the entries of that Round or a higher one. It skips the pages that have none.
+func (t *Table) Since(key []byte, round uint64) iter.Seq[Entry] {
+	return func(yield func(Entry) bool) {
+		at := t.find(key, 0)
+		for _, p := range t.pages[at.page:] {
+			for rest := p.records[at.start:]; p.round >= round && len(rest) > 0; {
+				var e Entry
+				e, rest = cutRecord(rest)
+				if e.Round >= round && !yield(e) {
+					return
+				}
+			}
+			at.start = 0
+		}
+	}
+}
+
+// Sweep visits the entries whose stamps are above after and at most upTo, and returns a lower bound of the stamps
+// above those. after must be at least the upTo of the last call. visit must not change the table.
+func (t *Table) Sweep(after, upTo uint64, visit func(Entry)) (due uint64) {
+	due = math.MaxUint64
+	for i := range t.pages {
+		p := &t.pages[i]
+		if p.due <= upTo {
+			p.sweep(after, upTo, visit)
+		}
+		due = min(due, p.due)
+	}
+	return due
+}
+
+func (p *page) sweep(after, upTo uint64, visit func(Entry)) {
+	p.due = math.MaxUint64
+	for rest := p.records; len(rest) > 0; {
+		var e Entry
+		e, rest = cutRecord(rest)
+		if e.Stamp > upTo {
+			p.due = min(p.due, e.Stamp)
+		} else if e.Stamp > after {
+			visit(e)
+		}
+	}
+}
+
+// Clone returns a table of the entries whose keys begin with prefix. It copies 40 bytes for each of their pages.
+func (t *Table) Clone(prefix []byte) Table {
+	if len(t.pages) == 0 {
+		return Table{}
+	}
+	first := t.find(prefix, 0)
+	last := place{page: len(t.pages) - 1, start: len(t.pages[len(t.pages)-1].records)}
+	if key := keyBehind(prefix); key != nil {
+		last = t.find(key, 0)
+	}
+	pages := slices.Clone(t.pages[first.page : last.page+1])
+	end := &pages[len(pages)-1]
+	end.records = end.records[:last.start]
+	pages[0].records = pages[0].records[first.start:]
+	for i := range pages {
+		pages[i].records = slices.Clip(pages[i].records) // the room behind a page stays t's
+	}
+	return Table{slices.DeleteFunc(pages, func(p page) bool { return len(p.records) == 0 })}
+}
+
+// keyBehind returns the lowest key above all that begin with prefix, or nil if there is none.
+func keyBehind(prefix []byte) []byte {
+	for i, b := range slices.Backward(prefix) {
+		if b < 0xff {
+			return append(bytes.Clone(prefix[:i]), b+1)
+		}
+	}
+	return nil
+}
+
+// First returns the first entry, or the zero Entry.
+func (t *Table) First() (e Entry) {
+	if len(t.pages) > 0 {
+		e, _ = cutRecord(t.pages[0].records)
+	}
+	return e
+}
+
+// Pop removes and returns the first entry, which must exist. A clone that is read this way frees its pages as it goes.
+func (t *Table) Pop() (e Entry) {
+	p := &t.pages[0]
+	e, p.records = cutRecord(p.records)
+	if len(p.records) == 0 {
+		p.records = nil
+		t.pages = t.pages[1:]
+	}
+	return e
+}
+
+// All yields the entries that the table has when the loop begins. The loop may change the table.
+func (t *Table) All() iter.Seq[Entry] {
+	return func(yield func(Entry) bool) {
+		for clone := t.Clone(nil); len(clone.pages) > 0; {
+			if !yield(clone.Pop()) {
+				return
+			}
+		}
+	}
+}

@@ -1,0 +1,151 @@
+// Package packed has Table, which keeps the entries of a shared map sorted, in about as much memory as they have bytes.
+// A Go map or a tree takes 100 bytes more for each entry.
+//
+// Entries lie end to end in pages. Bytes in a page never change: a write replaces the page. So a clone shares
+// the pages of its table, and needs no lock against it.
+package packed
+
+import (
+	"bytes"
+	"slices"
+	"sort"
+)
+
+// pageSize limits a page of several entries. A write copies one page, and a split moves the list of pages.
+const pageSize = 2048
+
+// Table is a set of entries, sorted by key and owner. The zero value is empty. It has no lock.
+type Table struct {
+	pages []page
+}
+
+type page struct {
+	records []byte // at least one
+	due     uint64 // no stamp that Sweep has yet to visit is lower
+	round   uint64 // no Round is higher
+}
+
+// place is where an entry is in a table. If start equals end, it is where the entry would be.
+type place struct{ page, start, end int }
+
+func (t *Table) find(key []byte, owner uint64) place {
+	if len(t.pages) == 0 {
+		return place{}
+	}
+	i := sort.Search(len(t.pages)-1, func(i int) bool {
+		order, _ := compareRecord(t.pages[i+1].records, key, owner)
+		return order > 0
+	})
+	records, start := t.pages[i].records, 0
+	for start < len(records) {
+		order, size := compareRecord(records[start:], key, owner)
+		if order == 0 {
+			return place{i, start, start + size}
+		}
+		if order > 0 {
+			break
+		}
+		start += size
+	}
+	return place{i, start, start}
+}
+
+// Get returns an entry, or the zero Entry.
+func (t *Table) Get(key []byte, owner uint64) Entry {
+	at := t.find(key, owner)
+	if at.start == at.end {
+		return Entry{}
+	}
+	e, _ := cutRecord(t.pages[at.page].records[at.start:])
+	return e
+}
+
+// Put stores a copy of e, in place of the entry with its key and owner.
+func (t *Table) Put(e Entry) {
+	record := appendRecord(make([]byte, 0, 256), e)
+	at := t.find(e.Key, e.Owner)
+	if len(t.pages) == 0 {
+		t.pages = []page{{due: e.Stamp}}
+	}
+	p := &t.pages[at.page]
+	p.due, p.round = min(p.due, e.Stamp), max(p.round, e.Round)
+
+	before, after := p.records[:at.start], p.records[at.end:]
+	switch {
+	case len(before)+len(record)+len(after) > pageSize:
+		t.split(at, slices.Concat(record))
+	case at.page > 0 && at.page == len(t.pages)-1 && at.start == len(p.records):
+		p.extend(record)
+	default:
+		t.replace(at.page, slices.Concat(before, record, after))
+	}
+}
+
+// extend adds a record at the end, and leaves room for more of its size. A sorted snapshot thus makes no garbage.
+func (p *page) extend(record []byte) {
+	if len(p.records)+len(record) > cap(p.records) {
+		size := pageSize - (pageSize-len(p.records))%len(record)
+		p.records = append(make([]byte, 0, size), p.records...)
+	}
+	p.records = append(p.records, record...)
+}
+
+// split puts a record into a page that has no room for it.
+func (t *Table) split(at place, record []byte) {
+	old := t.pages[at.page].records
+	before, after := old[:at.start], old[at.end:]
+	switch {
+	case len(before) == len(old) || len(after) == len(old): // the page stays whole, and may be one large entry
+		t.replace(at.page, before, record, after)
+	case len(before)+len(record) <= pageSize:
+		t.replace(at.page, slices.Concat(before, record), bytes.Clone(after))
+	default:
+		t.replace(at.page, bytes.Clone(before), record, bytes.Clone(after))
+	}
+}
+
+// Remove removes an entry, if the table has it.
+func (t *Table) Remove(key []byte, owner uint64) {
+	at := t.find(key, owner)
+	if at.start == at.end {
+		return
+	}
+	records := t.pages[at.page].records
+	if at.start == 0 { // so that removing a run of entries copies nothing
+		t.replace(at.page, records[at.end:])
+		return
+	}
+	t.replace(at.page, slices.Concat(records[:at.start], records[at.end:]))
+}
+
+// replace puts a page for each part that is not empty in place of page i.
+func (t *Table) replace(i int, parts ...[]byte) {
+	pages := make([]page, 0, 3)
+	for _, records := range parts {
+		if len(records) > 0 {
+			pages = append(pages, page{records, t.pages[i].due, t.pages[i].round})
+		}
+	}
+	if len(pages) == 1 {
+		t.pages[i] = pages[0]
+	} else {
+		t.pages = slices.Replace(t.pages, i, i+1, pages...)
+	}
+	t.joinIfSmall(i + len(pages))
+	t.joinIfSmall(i)
+	if len(t.pages) < cap(t.pages)/4 {
+		t.pages = slices.Concat(t.pages)
+	}
+}
+
+// joinIfSmall joins page i to the one before it, if that leaves room.
+func (t *Table) joinIfSmall(i int) {
+	if i == 0 || i >= len(t.pages) {
+		return
+	}
+	a, b := t.pages[i-1], t.pages[i]
+	if len(a.records)+len(b.records) <= pageSize*3/4 {
+		t.pages[i-1] = page{slices.Concat(a.records, b.records), min(a.due, b.due), max(a.round, b.round)}
+		t.pages = slices.Delete(t.pages, i, i+1)
+	}
+}

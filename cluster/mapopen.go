@@ -1,0 +1,236 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/lww"
+	"github.com/parley-mesh/parley/cluster/internal/mapfile"
+	"github.com/parley-mesh/parley/cluster/internal/share"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// MapOptions let a [Map] forget keys, so that it suits keys that are used only once. At most one may be set, and all
+// nodes must set the same one; see [ErrOtherOptions].
+type MapOptions struct {
+	// Owned makes each key belong to the instance that has set it. The key goes when that instance closes the map,
+	// leaves, or is listed as failed, and returns with it after a partition. Deleted keys take no room.
+	//
+	// Several instances may set one key. Readers see the latest of their writes, and the key goes with the last owner.
+	// The map is never stored. An observer can only read it.
+	Owned bool
+
+	// MaxAge deletes each key that long after its last write. A deleted key takes room for as long. It is at least a
+	// millisecond. Default: keys do not expire.
+	//
+	// Each node applies its own MaxAge to all keys, so a rolling restart can change it. Clocks must agree to well within
+	// MaxAge. A node logs writes that arrive expired, and rejects those that are more than both MaxAge and a minute ahead.
+	MaxAge time.Duration
+}
+
+func (o MapOptions) check() error {
+	switch {
+	case o.Owned && o.MaxAge != 0:
+		return errors.New("a map cannot have both owned keys and a maximum age; choose one")
+	case o.MaxAge != 0 && o.MaxAge < lww.MinAge:
+		return fmt.Errorf("its maximum age is %v; give at least %v, or 0 for none", o.MaxAge, lww.MinAge)
+	}
+	return nil
+}
+
+// openMap is the part of a Map that does not depend on the type of its values.
+type openMap struct {
+	node    *Node
+	name    string
+	replica lww.Replica
+	file    *mapfile.File // nil if the map is not stored
+	shared  *Shared
+}
+
+// mapOpenings orders the openings of owned maps.
+var mapOpenings atomic.Uint64
+
+// The extensions of the files of maps. Each kind has its own, so a change of options destroys no file.
+const (
+	plainExtension = "plain"
+	agedExtension  = "aged"
+)
+
+// headroom is the part of share.MaxMerged that a map with options leaves for what a snapshot has besides entries.
+const headroom = 1 << 20
+
+func (n *Node) openMap(name string, options MapOptions) (*openMap, error) {
+	if err := codec.ValidService(name); err != nil {
+		return nil, fmt.Errorf("cluster: share: %w", err)
+	}
+	if err := options.check(); err != nil {
+		return nil, fmt.Errorf("cluster: share %s: %w", name, err)
+	}
+	// The name is taken from before the file is read until after its last write, which is longer than it is shared.
+	if _, taken := n.mapNames.LoadOrStore(name, true); taken {
+		return nil, fmt.Errorf("cluster: share %s: %w", name, ErrShared)
+	}
+	release := sync.OnceFunc(func() { n.mapNames.Delete(name) })
+
+	m := &openMap{node: n, name: name}
+	kind, err := m.makeReplica(options)
+	if err != nil {
+		release()
+		return nil, fmt.Errorf("cluster: share %s: %w", name, err)
+	}
+	traits := share.Traits{Kind: kind, Transient: options.Owned, Identify: m.replica.Identify, Size: m.replica.Size}
+	if m.file != nil {
+		traits.Save = m.file.Save
+	}
+	traits.Run = func(ctx context.Context, sh *share.Shared) {
+		defer release()
+		m.run(ctx, sh)
+	}
+	m.shared, err = n.share(name, m.replica, traits)
+	if err != nil {
+		release()
+		return nil, err
+	}
+	return m, nil
+}
+
+// makeReplica makes the replica and loads its file. It returns share.Traits.Kind.
+func (m *openMap) makeReplica(options MapOptions) (kind string, err error) {
+	opened := time.Now()
+	config := lww.Config{
+		MaxWritten: share.MaxState,
+		MaxMerged:  share.MaxMerged - headroom,
+		Now:        time.Now,
+		Uptime:     func() time.Duration { return time.Since(opened) },
+		Warn:       m.warn,
+	}
+	switch {
+	case options.Owned:
+		self := lww.Owner{Name: m.node.name, Instance: m.node.instance, Opening: mapOpenings.Add(1)}
+		m.replica = lww.NewOwned(config, self, m.isListed)
+		m.warnOfOtherFiles("")
+		return "owned keys", nil
+	case options.MaxAge > 0:
+		aged := lww.NewAged(config, options.MaxAge)
+		m.replica = aged
+		return "a maximum age", m.load(aged, agedExtension)
+	}
+	config.MaxMerged = share.MaxMerged - 1 // a snapshot has a byte more
+	plain := lww.NewPlain(config)
+	m.replica = plain
+	return "", m.load(plain, plainExtension)
+}
+
+// warn logs a line that peers can cause.
+func (m *openMap) warn(msg string, args ...any) {
+	m.node.quiet.Warn(msg, append([]any{"state", m.name}, args...)...)
+}
+
+// isListed reports whether an owner is a live member that shares the map.
+func (m *openMap) isListed(owner lww.Owner) bool {
+	r := m.node.current(owner.Name)
+	return r.Alive() && r.Instance == owner.Instance && !r.Observer && r.States != "" && r.States.MayHave(m.name)
+}
+
+func (m *openMap) load(source mapfile.Source, extension string) (err error) {
+	dir := m.node.settings.DataDir
+	if dir == "" {
+		return nil
+	}
+	m.warnOfOtherFiles(extension)
+	m.file, err = mapfile.Load(mapfile.Path(dir, m.name, extension), source, m.node.log.With("state", m.name).Warn)
+	return err
+}
+
+func (m *openMap) warnOfOtherFiles(own string) {
+	dir := m.node.settings.DataDir
+	for _, extension := range []string{plainExtension, agedExtension} {
+		if dir == "" || extension == own {
+			continue
+		}
+		path := mapfile.Path(dir, m.name, extension)
+		if _, err := os.Stat(path); err == nil {
+			m.node.log.Warn("a shared map was stored with other options, and does not have those keys; go back to those options, or delete the file",
+				"state", m.name, "file", path)
+		}
+	}
+}
+
+// run is share.Traits.Run. The file has a goroutine of its own, so that a slow disk delays no expiry.
+func (m *openMap) run(ctx context.Context, sh *share.Shared) {
+	var tending sync.WaitGroup
+	defer tending.Wait()
+	if replica, forgets := m.replica.(interface{ Tend() lww.Needs }); forgets {
+		tending.Go(func() { m.tend(ctx, sh, replica.Tend) })
+	}
+	if m.file != nil {
+		m.file.Run(ctx)
+	}
+	<-ctx.Done()
+}
+
+// tendPause gathers the expiries and changes of members that follow each other closely.
+const tendPause = 20 * time.Millisecond
+
+// tend lets a replica forget, and does what it needs, until ctx ends.
+func (m *openMap) tend(ctx context.Context, sh *share.Shared, tend func() lww.Needs) {
+	fetches := await.Backoff{Min: time.Second, Max: 30 * time.Second}
+	var nextFetch time.Time
+	for ctx.Err() == nil {
+		members := m.node.view.nextChange()
+		needs := tend()
+		if needs.Forgotten {
+			sh.NoteForgotten()
+		}
+		if needs.Change != nil {
+			_ = sh.Write(func() ([]byte, error) { return needs.Change, nil }) // it fails only if the node can own nothing
+		}
+		if !needs.Lacking || needs.Forgotten {
+			fetches.Reset()
+			nextFetch = time.Time{}
+		}
+		if needs.Lacking && !time.Now().Before(nextFetch) {
+			sh.Recheck()
+			nextFetch = time.Now().Add(fetches.Next())
+		}
+
+		select {
+		case <-time.After(max(needs.Next, tendPause)):
+		case <-members:
+			await.Sleep(ctx, tendPause)
+		case <-ctx.Done():
+		}
+	}
+}
+
+var errObserverOwns = errors.New("an observer is no member, so it cannot own keys; write at a member")
+
+// write applies a change and spreads it. An error names verb.
+func (m *openMap) write(verb string, apply func() ([]byte, error)) error {
+	if _, owned := m.replica.(*lww.Owned); owned && m.node.settings.Observer {
+		return m.shared.explain(verb, errObserverOwns)
+	}
+	err := m.shared.state.Write(apply)
+	if errors.Is(err, lww.ErrResigned) {
+		err = stateClosedError{}
+	}
+	return m.shared.explain(verb, err)
+}
+
+func (m *openMap) close() error {
+	if owned, ok := m.replica.(*lww.Owned); ok {
+		// Gossip tells the others too, but later, and not if the map is shared again at once.
+		_ = m.shared.state.Write(func() ([]byte, error) { return owned.Resign(), nil })
+	}
+	again := m.shared.closed.Load()
+	if err := m.shared.Close(); err != nil || again || m.file == nil {
+		return err
+	}
+	return m.shared.explain("store", m.file.Save())
+}

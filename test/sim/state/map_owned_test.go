@@ -1,0 +1,113 @@
+package state
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/parleytest"
+)
+
+var ownedKeys = parley.MapOptions{Owned: true}
+
+// startOwners starts nodes, each of which sets the key of its name at once.
+func (w *world) startOwners(names ...string) (nodes []node) {
+	for _, name := range names {
+		n := w.openFlags(w.bare(name), ownedKeys)
+		must(w.t, n.flags.Set(name, "1"))
+		nodes = append(nodes, n)
+	}
+	for _, name := range names {
+		w.within(5*time.Second, "all have "+name, have(nodes, name, "1"))
+	}
+	return nodes
+}
+
+func TestOwnedKeysGoWithTheirOwner(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startOwners("a", "closes", "reopens", "leaves", "restarts", "fails")
+		a := nodes[:1]
+		watched := w.follow(nodes[0].flags, "")
+		watched("a=1 closes=1 fails=1 leaves=1 reopens=1 restarts=1 ready")
+
+		must(t, nodes[1].flags.Close())
+		if err := nodes[1].flags.Set("k", "v"); !errors.Is(err, cluster.ErrClosed) {
+			t.Errorf("after Close: %v", err)
+		}
+		w.within(time.Second, "a closed map", have(nodes, "closes", ""))
+		must(t, nodes[2].flags.Close())
+		must(t, w.openFlags(nodes[2].Node, ownedKeys).flags.Set("again", "1"))
+		w.within(5*time.Second, "a map that is shared anew", have(a, "again", "1"))
+		w.Stop("leaves")
+		w.within(time.Second, "a node that has left", have(a, "leaves", ""))
+		w.Kill("restarts")
+		w.openFlags(w.bare("restarts"), ownedKeys)
+		w.within(time.Second, "a new instance", have(a, "restarts", ""))
+		w.Kill("fails")
+		w.Converge()
+		time.Sleep(time.Second)
+		watched("-closes -reopens again=1 -leaves -restarts -fails")
+		time.Sleep(time.Minute)
+		watched("")
+	})
+}
+
+func TestSeveralOwnersOfOneKey(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startOwners("a", "b")
+		b := nodes[1].flags
+		if err := b.Delete("a"); err == nil || !strings.Contains(err.Error(), `"a" belongs to a`) {
+			t.Errorf("Delete of another's key: %v", err)
+		}
+		must(t, b.Delete("nobody's"))
+		must(t, b.Set("a", "2"))
+		w.within(time.Second, "the later write shows", show("a:2 b:1", nodes...))
+		must(t, b.Delete("a"))
+		w.within(time.Second, "the earlier one is left", show("a:1 b:1", nodes...))
+	})
+}
+
+// The map stays busy, so that its digests prove nothing.
+func TestOwnedKeysReturnAfterAPartition(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.SetLinks(parleytest.Link{RoundTrip: 40 * time.Millisecond})
+		nodes := w.startOwners("a", "b", "c", "d")
+		c := nodes[2].flags
+		must(t, c.Set("c-deleted", "1"))
+		time.Sleep(time.Second)
+		watched := w.follow(nodes[0].flags, "c-")
+		w.Cut("c", "d")
+		w.Converge()
+		w.within(time.Second, "the other half's keys go", show("a:1 b:1", nodes[:2]...))
+		must(t, c.Delete("c-deleted"))
+		must(t, c.Set("c-new", "1"))
+		time.Sleep(time.Minute)
+
+		w.Heal()
+		writes := 0
+		w.within(30*time.Second, "the keys return", func() bool {
+			writes++
+			must(t, nodes[1].flags.Set("busy", fmt.Sprint(writes)))
+			return have(nodes, "a", "1")() && have(nodes, "c", "1")() && have(nodes, "d", "1")()
+		})
+		watched("c-deleted=1 ready -c-deleted c-new=1")
+	})
+}
+
+func TestLeafOwnsKeys(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure("")
+		w.SetDialable("leaf", false)
+		nodes := w.startOwners("a", "b", "leaf")
+		if m, _ := nodes[0].Cluster.Member("leaf"); !m.Leaf {
+			t.Fatal("it is no leaf")
+		}
+		w.Kill("leaf")
+		w.Converge()
+		w.within(time.Second, "its key goes", show("a:1 b:1", nodes[:2]...))
+	})
+}
