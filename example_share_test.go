@@ -8,6 +8,7 @@ import (
 	"log"
 	"log/slog"
 	"sync"
+	"time"
 
 	"github.com/parley-mesh/parley"
 )
@@ -51,6 +52,69 @@ func ExampleShareMap() {
 	// Output:
 	// uploads is now 20
 	// 20 true
+}
+
+func ExampleShareMap_defaults() {
+	node, err := parley.Start(parley.Config{Name: "first", Bind: "127.0.0.1:0"})
+	check(err)
+	defer node.Close()
+
+	limits, err := parley.ShareMap[int](node, "limits")
+	check(err)
+	check(limits.Set("uploads", 50)) // the operator's choice
+
+	// At each start of each node:
+	check(limits.SetDefault("uploads", 20))
+	check(limits.SetDefault("downloads", 100))
+	for key, limit := range limits.All() {
+		fmt.Println(key, limit)
+	}
+	// Output:
+	// downloads 100
+	// uploads 50
+}
+
+func ExampleShareMapWith_owned() {
+	first, second := joinedPair()
+	defer first.Close()
+	defer second.Close()
+	ctx := context.Background()
+
+	// At the first node:
+	online, err := parley.ShareMapWith[string](first, "online", parley.MapOptions{Owned: true})
+	check(err)
+	check(online.Set("ada", "lobby"))
+
+	// At the second node:
+	copied, err := parley.ShareMapWith[string](second, "online", parley.MapOptions{Owned: true})
+	check(err)
+	for change := range copied.Watch(ctx) {
+		if change.Deleted {
+			fmt.Println(change.Key, "has gone")
+			break
+		}
+		fmt.Println(change.Key, "is in the", change.Value)
+		check(first.Shutdown(ctx)) // its keys go with it
+	}
+	// Output:
+	// ada is in the lobby
+	// ada has gone
+}
+
+func ExampleShareMapWith_maxAge() {
+	node, err := parley.Start(parley.Config{Name: "first", Bind: "127.0.0.1:0"})
+	check(err)
+	defer node.Close()
+
+	sessions, err := parley.ShareMapWith[string](node, "sessions", parley.MapOptions{MaxAge: 30 * time.Minute})
+	check(err)
+	check(sessions.Set("f3a9", "ada")) // expires in 30 minutes, unless it is set again
+	fmt.Println(sessions.Get("f3a9"))
+	check(sessions.Delete("f3a9")) // takes room for 30 minutes, and then none
+	fmt.Println(sessions.Len())
+	// Output:
+	// ada true
+	// 0
 }
 
 // highScore is a state whose merge is the maximum, so neither order nor repetition matters.

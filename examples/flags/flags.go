@@ -17,6 +17,9 @@ func share(ctx context.Context, node *parley.Node, in io.Reader, out io.Writer) 
 	if err != nil {
 		return err
 	}
+	if err := flags.SetDefault("beta", "off"); err != nil { // loses to whatever anybody types
+		return err
+	}
 	if err := flags.Synced(ctx); err != nil {
 		return err
 	}

@@ -56,6 +56,7 @@ func TestFlags(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := parleytest.New(t)
 		a, b := start(t, c, "a"), start(t, c, "b")
+		b.want(t, `"beta" is "off"`)
 		a.enter("dark on")
 		a.enter("beta on")
 		b.want(t, `"dark" is "on"`, `"beta" is "on"`)
@@ -73,5 +74,6 @@ func TestFlags(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		b.want(t, `"beta" is ""`, `"dark" is "off"`)
 		late.want(t, `"dark" is "off"`, `"beta" is ""`)
+		start(t, c, "last").want(t, `"dark" is "off"`)
 	})
 }
