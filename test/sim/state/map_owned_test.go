@@ -111,3 +111,17 @@ func TestLeafOwnsKeys(t *testing.T) {
 		w.within(time.Second, "its key goes", show("a:1 b:1", nodes[:2]...))
 	})
 }
+
+func TestObserverOnlyReadsOwnedKeys(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.startOwners("a")
+		n, err := parley.Start(w.Config(parley.Config{Name: "observer", Cluster: cluster.Config{Observer: true}}))
+		must(t, err)
+		observer := w.openFlags(n, ownedKeys)
+		must(t, n.Join(t.Context()))
+		must(t, observer.flags.Synced(w.timeout(time.Minute)))
+		if err := observer.flags.Set("k", "v"); err == nil || !show("a:1", observer)() {
+			t.Errorf("got %v and %v", err, observer.all())
+		}
+	})
+}

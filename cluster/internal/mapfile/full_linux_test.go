@@ -1,0 +1,30 @@
+package mapfile
+
+import (
+	"bytes"
+	"errors"
+	"syscall"
+	"testing"
+)
+
+// A limit on the size of files ends a write midway, as a full disk does. It is far above what other files of the
+// process have, and no test runs beside this one.
+func TestFullDiskKeepsTheFile(t *testing.T) {
+	s := load(t, newPath(t))
+	s.set("a", 1)
+	before := s.save()
+
+	var limit syscall.Rlimit
+	must(t, syscall.Getrlimit(syscall.RLIMIT_FSIZE, &limit))
+	must(t, syscall.Setrlimit(syscall.RLIMIT_FSIZE, &syscall.Rlimit{Cur: 4 << 20, Max: limit.Max}))
+	s.set("b", 5<<20)
+	err := s.file.Save()
+	must(t, syscall.Setrlimit(syscall.RLIMIT_FSIZE, &limit))
+	if !errors.Is(err, syscall.EFBIG) || load(t, s.file.path).Len() != 1 {
+		t.Fatalf("got %v", err)
+	}
+	if !bytes.HasPrefix(s.save(), before) {
+		t.Error("the retry has needed room for a second copy")
+	}
+	s.wantOnDisk()
+}

@@ -1,0 +1,60 @@
+package state
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/parleytest"
+)
+
+var aMinute = parley.MapOptions{MaxAge: time.Minute}
+
+func TestKeysExpireAtEachNodesMaximumAge(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a, b := w.openFlags(w.bare("a"), aMinute), w.openFlags(w.bare("b"), aMinute)
+		longer := w.openFlags(w.bare("longer"), parley.MapOptions{MaxAge: 2 * time.Minute})
+		must(t, longer.flags.Synced(t.Context()))
+		watched := w.follow(b.flags, "")
+		must(t, a.flags.Set("once", "1"))
+		must(t, a.flags.Set("renewed", "1"))
+		time.Sleep(59 * time.Second)
+		must(t, longer.flags.Set("renewed", "1"))
+		watched("ready once=1 renewed=1")
+		time.Sleep(time.Second + 50*time.Millisecond)
+		watched("-once")
+		w.within(0, "the longer age keeps it", show("once:1 renewed:1", longer))
+		time.Sleep(2 * time.Minute)
+		watched("-renewed")
+		w.within(0, "all has expired", show("", a, b, longer))
+	})
+}
+
+// The sessions together have more than a map's 16 MiB.
+func TestSessionsNeitherFillAMapNorCauseRepairs(t *testing.T) {
+	testwait.Heavy(t)
+	for name, options := range map[string]parley.MapOptions{"aged": aMinute, "owned": ownedKeys} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				w.SetLinks(parleytest.Link{RoundTrip: 120 * time.Millisecond})
+				nodes := []node{w.openFlags(w.bare("a"), options), w.openFlags(w.bare("b"), options)}
+				time.Sleep(10 * time.Second)
+				for i := range 17_000 {
+					m, key := nodes[i%2].flags, fmt.Sprintf("%01000d", i)
+					must(t, m.Set(key, "open"))
+					must(t, m.Delete(key))
+					if i%20 == 0 {
+						time.Sleep(200 * time.Millisecond)
+					}
+				}
+				count, bytes := repairs(nodes)
+				time.Sleep(2 * time.Minute)
+				if bytes > 1<<20 || !show("", nodes...)() { // an audit fetches what is on its way
+					t.Errorf("%d repairs have taken %d bytes, and %d keys are left", count, bytes, nodes[0].flags.Len())
+				}
+			})
+		})
+	}
+}
