@@ -64,7 +64,7 @@ type Shared struct {
 // The states are eventually consistent. Each node reads and writes its own, also while it is cut off, and nodes that
 // reach each other become equal. So a shared state is no lock, and cannot give a job to exactly one node.
 //
-// Parley keeps a state only in memory. It lasts while a node that may write it runs.
+// Parley keeps such a state only in memory. It lasts while a node that may write it runs; [Node.Leave] hands it over.
 //
 // Errors: [*codec.NameError], [ErrShared], [ErrClosed], or [*codec.LimitError] above [MaxState] and if tags leave no
 // room for the 28 bytes that a node's first state takes in its metadata.
@@ -106,7 +106,7 @@ func (s *Shared) Send(change []byte) error {
 // The seeds of [Config.RetryJoin] get one attempt first. A node without those or [Config.Hidden] counts as joined
 // until it calls [Node.Join].
 //
-// Errors: [ErrClosed], or the cause of ctx together with what was missing.
+// Errors: [ErrClosed], [ErrOtherOptions], or the cause of ctx together with what was missing.
 func (s *Shared) Synced(ctx context.Context) error {
 	return s.explain("sync", s.state.Synced(ctx))
 }
@@ -115,8 +115,8 @@ func (s *Shared) Synced(ctx context.Context) error {
 // and false if it has found nobody: it is the first, or its seeds are down. It turns true when the node meets the others.
 func (s *Shared) CaughtUp() bool { return s.state.CaughtUp() }
 
-// Close ends the sharing at this node, and waits for the calls of the state. The other nodes keep theirs.
-// Calling it again is no error.
+// Close ends the sharing at this node, and waits for the calls of the state. The other nodes keep theirs, and
+// get what they lack in the background; [Node.Leave] waits for that. Calling it again is no error.
 func (s *Shared) Close() error {
 	s.closed.Store(true)
 	s.state.Close()

@@ -79,9 +79,9 @@ type SharedStats struct {
 
 	Sent        uint64 // changes made at this node
 	Received    uint64 // changes merged from other nodes
-	Dropped     uint64 // batches of changes that a next node did not take; it fetches what it lacks
+	Dropped     uint64 // batches of changes that a next node did not take, or that found no room here; they are fetched later
 	Rejected    uint64 // batches that the policy forbade, and what a state could not merge
-	Repairs     uint64 // fetches because a peer's digest differed
+	Repairs     uint64 // fetches because a peer may have had news
 	RepairBytes uint64 // that they brought
 }
 

@@ -84,6 +84,9 @@ func TestBytesOfABusyState(t *testing.T) {
 	} {
 		for _, roundTrip := range []time.Duration{time.Millisecond, 120 * time.Millisecond} {
 			t.Run(fmt.Sprint(tt.name, " ", roundTrip), func(t *testing.T) {
+				if tt.isSecure && (tt.limit > 1.5 || roundTrip == time.Millisecond) {
+					testwait.LongOnly(t)
+				}
 				simulate(t, func(t *testing.T, w *world) {
 					if tt.isSecure {
 						w.secure("")
