@@ -43,6 +43,11 @@
 // [Node.Listen] and [Node.Dial] give a net.Listener and a net.Conn by the name of a node
 // or group, for net/http, gRPC or raft. [Node.HTTPClient] makes requests over them.
 //
+// # Shared state
+//
+// [ShareMap] gives every node a copy of a map, such as feature flags. With [ShareMapWith] its
+// keys expire, or go with their node. [Node.Share] shares a state that merges in its own way.
+//
 // # Packages
 //
 // The parts of a [Node] are its fields:
