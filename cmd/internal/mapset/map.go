@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"iter"
+	"sync/atomic"
 	"time"
 	"unicode/utf8"
 
@@ -20,6 +21,8 @@ type Map struct {
 	shared *cluster.Map[json.RawMessage]
 	opened time.Time
 	holds  holds
+
+	wasUsed atomic.Bool // see AwaitStart
 
 	inSet  context.Context // ends when the Set drops the map, with the fault that says so
 	cancel context.CancelCauseFunc

@@ -23,17 +23,21 @@ import (
 //
 // Add and Retain must not run concurrently with each other. The other methods may be called at any time.
 type Set struct {
-	node       *cluster.Node
-	holdMemory *budget.Shared
-	log        *slog.Logger
+	node        *cluster.Node
+	holdMemory  *budget.Shared
+	stallMemory *budget.Shared
+	log         *slog.Logger
 
 	mu     sync.Mutex
 	byName map[string]*Map
 }
 
-// New returns an empty Set, whose holds count in the node's memory.
+// New returns an empty Set, whose holds and stalled clients count in the node's memory.
 func New(node *cluster.Node, memory *budget.Budget, log *slog.Logger) *Set {
-	return &Set{node: node, holdMemory: memory.Shared(maxHoldBytes), log: log, byName: make(map[string]*Map)}
+	return &Set{
+		node: node, log: log, byName: make(map[string]*Map),
+		holdMemory: memory.Shared(maxHoldBytes), stallMemory: memory.Shared(maxStalledBytes),
+	}
 }
 
 // Add shares the maps whose names the Set lacks. After an error it may have some of them.

@@ -33,7 +33,7 @@ func ParseSpec(text string) (Spec, error) {
 	if len(option) <= maxOption {
 		s.MaxAge, _ = time.ParseDuration(option) // 0 if it is none
 	}
-	if s.MaxAge <= 0 {
+	if s.MaxAge < time.Millisecond {
 		return Spec{}, fmt.Errorf("%.40q is no option of a map; write %s:owned, or a maximum age in s, m or h, as in %[2]s:24h", option, name)
 	}
 	return s, nil

@@ -22,15 +22,24 @@ func (m *Map) AwaitSync(ctx context.Context) (api.MapState, error) {
 
 // AwaitStart is AwaitSync that accepts a copy which is behind, once the map has been held for so long or most of the
 // time of ctx has passed. So a node that cannot catch up, such as a reader without a writer, stays usable.
+//
+// It also accepts a conflict if the copy has keys or has been used, so that a wrong setting elsewhere stops no client here.
 func (m *Map) AwaitStart(ctx context.Context, held time.Duration) (api.MapState, error) {
 	ctx, cancelShare := await.Share(ctx, 0.75)
 	defer cancelShare()
 	ctx, cancel := context.WithDeadline(ctx, m.opened.Add(held))
 	defer cancel()
-	return m.stateAfter(ctx)
+	state, err := m.stateAfter(ctx)
+	if state.Sync == api.SyncConflict && (m.wasUsed.Load() || m.shared.Len() > 0) {
+		return state, nil
+	}
+	if err == nil && state.Sync != api.SyncBehind {
+		m.wasUsed.Store(true)
+	}
+	return state, err
 }
 
-// stateAfter waits within ctx while the copy is behind. An error means that the map cannot be used.
+// stateAfter waits within ctx while the copy is behind. The error is that of a conflict, or of the map's end.
 func (m *Map) stateAfter(ctx context.Context) (api.MapState, error) {
 	err := m.shared.Synced(ctx)
 	switch {
@@ -41,7 +50,7 @@ func (m *Map) stateAfter(ctx context.Context) (api.MapState, error) {
 	case errors.Is(err, cluster.ErrClosed):
 		return api.MapState{Sync: api.SyncAlone}, m.whyClosed()
 	case errors.Is(err, cluster.ErrOtherOptions):
-		conflict := fault(api.CodeRefused, "the map %s cannot be used: %v", m.spec, reason(err))
+		conflict := fault(api.CodeRefused, "the map %s stays apart from another node's: %v", m.spec, reason(err))
 		return api.MapState{Sync: api.SyncConflict, Warning: conflict.Message}, conflict
 	}
 	missing := reason(err).Error()
@@ -52,6 +61,8 @@ func (m *Map) stateAfter(ctx context.Context) (api.MapState, error) {
 }
 
 func (m *Map) describe() api.MapInfo {
-	state, _ := m.AwaitStart(context.Background(), 0) // the state has the reason
+	noWait, expire := context.WithCancel(context.Background())
+	expire()
+	state, _ := m.stateAfter(noWait) // the state has the reason
 	return api.MapInfo{Name: m.spec.Name, Owned: m.spec.Owned, MaxAge: m.spec.age(), Keys: m.shared.Len(), MapState: state}
 }

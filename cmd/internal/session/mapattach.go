@@ -82,44 +82,36 @@ func (a *attachment) sendEntries(ctx context.Context, u *mapUse) error {
 		entries = u.Watch
 	}
 	for e, err := range entries(ctx, u.prefix) {
-		switch {
-		case err != nil:
-			return err
-		case e.Ready:
-			a.send(frame.Agent{Type: frame.TypeReady, Ref: a.ref})
-		case !a.putEntry(ctx, u, e.Key, e.Value) || !a.entries.await(ctx):
-			return cmp.Or(context.Cause(ctx), errOutputClosed)
+		if err == nil {
+			err = a.putEntry(ctx, u, e)
+		}
+		if err != nil {
+			return cmp.Or(context.Cause(ctx), err)
 		}
 	}
 	return nil
 }
 
-// putEntry queues an entry. It keeps no value while it waits for the client to read, and takes the latest afterwards.
-func (a *attachment) putEntry(ctx context.Context, u *mapUse, key string, value []byte) bool {
-	for !a.offerEntry(ctx, key, value) {
-		if !a.awaitValueRoom(ctx) {
-			return false
-		}
-		value = u.Get(key)
-		if value == nil && u.kind == frame.TypeMapList {
-			break
-		}
+// putEntry queues an entry, and waits until the window has room for the next.
+func (a *attachment) putEntry(ctx context.Context, u *mapUse, e api.MapEntry) error {
+	if e.Ready {
+		a.send(frame.Agent{Type: frame.TypeReady, Ref: a.ref})
+		return nil
 	}
-	return true
-}
-
-func (a *attachment) offerEntry(ctx context.Context, key string, value []byte) bool {
-	f := frame.Agent{Type: frame.TypeEntry, Ref: a.ref, Key: &key, Deleted: value == nil, Error: a.checkValue(key, value)}
+	f := frame.Agent{Type: frame.TypeEntry, Ref: a.ref, Key: &e.Key, Deleted: e.Value == nil, Error: a.checkValue(e.Key, e.Value)}
 	if f.Error != nil {
-		value = nil
+		e.Value = nil
 	}
-	size := len(key) + len(value) + frame.Overhead
-	f.Seq = a.entries.seqFor(size)
-	if !a.offerValue(ctx, &f, value) {
-		return false
+	f.Seq = a.entries.add(len(e.Key) + len(e.Value) + frame.Overhead)
+	for !a.offerValue(ctx, &f, e.Value) {
+		if err := u.AwaitClient(ctx, a.awaitValueRoom); err != nil {
+			return err
+		}
 	}
-	a.entries.noteSent(size)
-	return true
+	if a.entries.isFull() {
+		return u.AwaitClient(ctx, a.entries.await)
+	}
+	return nil
 }
 
 // entryWindow bounds the entries that a client has read and its program has not taken.
@@ -132,20 +124,15 @@ type entryWindow struct {
 	bytes int    // since then
 }
 
-// seqFor returns the seq for the next entry, or 0 if it has none.
-func (w *entryWindow) seqFor(size int) uint64 {
-	if w.bytes+size < entryStep {
+// add counts an entry, and returns its seq, or 0 if it has none.
+func (w *entryWindow) add(size int) uint64 {
+	w.bytes += size
+	if w.bytes < entryStep {
 		return 0
 	}
-	return w.seq + 1
-}
-
-func (w *entryWindow) noteSent(size int) {
-	w.bytes += size
-	if w.bytes >= entryStep {
-		w.seq++
-		w.bytes = 0
-	}
+	w.bytes = 0
+	w.seq++
+	return w.seq
 }
 
 func (w *entryWindow) noteAnswer() {
@@ -153,14 +140,16 @@ func (w *entryWindow) noteAnswer() {
 	notify(w.opened)
 }
 
-// await waits until another entry may be sent. It reports false if ctx ends first.
-func (w *entryWindow) await(ctx context.Context) bool {
-	for w.seq >= w.answers.Load()+entrySteps {
+func (w *entryWindow) isFull() bool { return w.seq >= w.answers.Load()+entrySteps }
+
+// await waits until another entry may be sent.
+func (w *entryWindow) await(ctx context.Context) error {
+	for w.isFull() {
 		select {
 		case <-w.opened:
 		case <-ctx.Done():
-			return false
+			return ctx.Err()
 		}
 	}
-	return true
+	return nil
 }

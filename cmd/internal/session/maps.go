@@ -129,7 +129,7 @@ func (c *call) finishGet(u *mapUse, result frame.Agent) {
 	s := c.session
 	defer s.work.done()
 	s.calls.remove(c)
-	for s.awaitValueRoom(s.ctx) {
+	for s.awaitValueRoom(s.ctx) == nil {
 		value := u.Get(u.key)
 		if tooLarge := s.checkValue(u.key, value); tooLarge != nil {
 			s.send(frame.Agent{Type: frame.TypeFault, Ref: result.Ref, Error: tooLarge})
@@ -151,13 +151,13 @@ func (s *session) checkValue(key string, value []byte) *api.Fault {
 	return s.fault(api.NewFault(api.CodeTooLarge, "", why, nil), false)
 }
 
-// awaitValueRoom waits until offerValue is worth a try. It reports false if ctx or the session has ended.
-func (s *session) awaitValueRoom(ctx context.Context) bool {
-	if ctx.Err() != nil || s.out.lockWhenRoom(ctx, messageBacklog) != nil {
-		return false
+// awaitValueRoom waits until offerValue is worth a try. It fails if ctx or the session has ended.
+func (s *session) awaitValueRoom(ctx context.Context) error {
+	if err := s.out.lockWhenRoom(ctx, messageBacklog); err != nil {
+		return err
 	}
 	s.out.unlock()
-	return true
+	return ctx.Err()
 }
 
 // offerValue queues f with a value or nil, unless the client has too much to read.

@@ -1,0 +1,46 @@
+package mapset
+
+import (
+	"context"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+const (
+	// stallTime is how long a list or watch may wait for its client before that costs memory. It shares its view with
+	// the map, and is left with a copy of its own only as the map changes.
+	stallTime = 5 * time.Second
+
+	// stallOverhead covers a watch's queue of keys and the value in hand, in bytes.
+	stallOverhead = 2 << 20
+
+	// maxStalledBytes bounds the lists and watches of all clients that have waited for longer.
+	maxStalledBytes = 128 << 20
+)
+
+// AwaitClient runs wait for a loop over List or Watch whose client is behind, and returns its error. It fails with
+// api.CodeBusy if the wait lasts, and other stalled clients have filled the memory for them. The loop must end then.
+func (m *Map) AwaitClient(ctx context.Context, wait func(context.Context) error) error {
+	free, cancel := context.WithTimeout(ctx, stallTime)
+	defer cancel()
+	if err := wait(free); err == nil || free.Err() != context.DeadlineExceeded {
+		return err
+	}
+	size := stallOverhead + m.set.largestState()
+	if !m.set.stallMemory.Take(size) {
+		return fault(api.CodeBusy, "this client is behind with the map %s, and such clients fill their part of the agent's memory; begin again, and read faster", m.spec.Name)
+	}
+	defer m.set.stallMemory.Give(size)
+	return wait(ctx)
+}
+
+// largestState returns a bound on the bytes of each map.
+func (s *Set) largestState() int {
+	for _, u := range s.node.Usage() {
+		if u.Name == "state_bytes" {
+			return int(u.Used)
+		}
+	}
+	return 0
+}
