@@ -32,6 +32,7 @@ type Report struct {
 	Disk         Disk      `json:"disk,omitzero"`
 	Reach        *Reach    `json:"reach,omitempty"`
 	Exposed      []Exposed `json:"exposed,omitempty"` // those that the asking node may dial
+	Maps         []Map     `json:"maps,omitempty"`    // of an agent
 
 	Expires   time.Time `json:"expires,omitzero"`    // the end of the certificate, if the node has one
 	ValidFrom time.Time `json:"valid_from,omitzero"` // its beginning; zero from earlier releases
@@ -163,7 +164,7 @@ func parseReport(b []byte) (*Report, error) {
 	if err := json.Unmarshal(b, r); err != nil {
 		return nil, fmt.Errorf("the report is malformed: %w", err)
 	}
-	if n := max(len(r.Limits), len(r.Links), len(r.Seeds), len(r.Rejections), len(r.Unheard), len(r.Waiting), len(r.Warnings), len(r.Forbidden), len(r.Handlers), len(r.Exposed)); n > maxList {
+	if n := max(len(r.Limits), len(r.Links), len(r.Seeds), len(r.Rejections), len(r.Unheard), len(r.Waiting), len(r.Warnings), len(r.Forbidden), len(r.Handlers), len(r.Exposed), len(r.Maps)); n > maxList {
 		return nil, fmt.Errorf("the report has a list of %d entries, the limit is %d", n, maxList)
 	}
 	for i, h := range r.Handlers {

@@ -55,6 +55,7 @@ type Reporter struct {
 	forbidden    []Forbidden // the most recent last
 	readHandlers func() []Handler
 	readReload   func() Reload
+	listMaps     func() []Map
 	listExposed  func(ctx context.Context, fresh bool) []exposed.Port
 }
 
@@ -106,6 +107,7 @@ func (r *Reporter) report(ctx context.Context, q Query, hidden func(topic string
 	out.Rates, out.Files, out.Unheard = r.rates(), files(), r.recentUnheard()
 	out.Seeds, out.Rejections, out.Waiting = r.seeds(), r.rejections(), r.waiting()
 	out.Forbidden, out.Reload, out.Disk = r.recentForbidden(), r.reload(), r.Disk()
+	out.Maps = r.maps()
 	handlers := r.Handlers()
 	for _, h := range first(maxHandlers, handlers) {
 		out.Handlers = append(out.Handlers, h.forReport(hidden))

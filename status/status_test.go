@@ -106,7 +106,7 @@ func TestLongestReportFits(t *testing.T) {
 func FuzzReport(f *testing.F) {
 	fuzzing.Add(f, []byte(`{"version":"v1.0.0","begun":"2026-01-02T03:04:05Z","links":[{"peer":"a","instance":"7","udp":"open"}],"later":1}`))
 	fuzzing.Add(f, []byte(`{"begun":"2026-01-02T03:04:05+24:00"}`))
-	fuzzing.Add(f, []byte(`{"handlers":[{"topics":["a"],"trouble":"later","failing_since":"2026-01-02T03:04:05Z"}],"disk":{"free":1},"reload":{"refused":true}}`))
+	fuzzing.Add(f, []byte(`{"handlers":[{"topics":["a"],"trouble":"later","failing_since":"2026-01-02T03:04:05Z"}],"maps":[{"name":"m","conflict":"why"}],"disk":{"free":1},"reload":{"refused":true}}`))
 	fuzzing.Add(f, []byte(`{"reach":{"addr":"10.0.0.1:1","bound":"","leaf":true,"homes":["a"],"dial_back":{"seen_as":"fe80::1%eth0"}}}`))
 	fuzzing.Add(f, []byte(`null`))
 	f.Fuzz(func(t *testing.T, b []byte) {

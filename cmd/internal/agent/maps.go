@@ -7,10 +7,22 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/mapset"
+	"github.com/parley-mesh/parley/status"
 )
 
 // Maps implements session.Direct.
 func (a *Agent) Maps() *mapset.Set { return a.maps }
+
+func (a *Agent) reportedMaps() (all []status.Map) {
+	for _, m := range a.maps.Describe() {
+		reported := status.Map{Name: m.Name, Owned: m.Owned, Aged: m.MaxAge != ""}
+		if m.Sync == api.SyncConflict {
+			reported.Conflict = m.Warning
+		}
+		all = append(all, reported)
+	}
+	return all
+}
 
 // FetchMap returns a copy of a map that has caught up within ctx, and follows the others until the node ends.
 // It is only for reading: members take no state from a temporary node.

@@ -17,6 +17,7 @@ func (a *Agent) feedReports() {
 		}
 		return all
 	})
+	a.parts.Status.SetMaps(a.reportedMaps)
 	a.parts.Status.SetReload(func() status.Reload {
 		last := a.lastReload()
 		if last == nil {

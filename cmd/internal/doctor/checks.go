@@ -85,6 +85,7 @@ var checks = []check{
 	{"certificate_expiry", "No certificate is overdue for renewal", endingCertificates, hasCertificates},
 	{"clock", "The clocks agree within 5 seconds", clocksApart, hasLinks},
 	{"seed", "No seed fails to answer", silentSeeds, nil},
+	{"map_options", "Each map has the same option everywhere", conflictingMaps, hasMaps},
 	{"limit", "No limit is over 80 %", fullLimits, nil},
 	{"file_descriptors", "File descriptors suffice", fewFiles, nil},
 	{"versions", "The nodes run one version", mixedVersions, nil},

@@ -104,6 +104,10 @@ func fullLimits(e *evidence) (found []Finding) {
 			switch {
 			case strings.HasPrefix(l.Name, "outbox"):
 				do, show = "Bring the receivers back or remove messages", "outbox ls"
+			case l.Name == "state_bytes":
+				do = "Delete or shorten values of its largest map or state. Deleted keys keep some room, so if keys come and go, " +
+					"replace the map by one with a maximum age, as in --map NEW:24h"
+				show = "map"
 			case l.Name == "leaves":
 				do = "Add members, or raise --max-leaves"
 			case strings.HasPrefix(l.Name, "dead_letter"):

@@ -308,6 +308,14 @@ var faults = []struct {
 		s.up(3)
 		s.nodes[3].Status.SetReload(func() status.Reload { return status.Reload{Time: time.Now(), Refused: true, Error: "a secret"} })
 	}, `WARN reload node3 has refused .* new one\. \| .* parley reload`},
+	{"options of a map", 0, func(s *site) {
+		s.up(3)
+		for i := 1; i <= 3; i++ {
+			s.nodes[i].Status.SetMaps(func() []status.Map { return []status.Map{{Name: "flags"}, {Name: "online", Owned: i < 3}} })
+		}
+	}, `FAIL map_options The map online .* node3 holds it without an option.* parley map`},
+	{"options of a program's map", 0, altered(func(r *status.Report) { r.Maps = []status.Map{{Name: "m", Conflict: "node2 differs"}} }), `FAIL map_options .*node2 differs`},
+	{"full map", 0, altered(func(r *status.Report) { r.Limits = []status.Limit{{Name: "state_bytes", Used: 9, Max: 10}} }), `WARN limit .* maximum age.* parley map`},
 	{"port without a program", 0, altered(func(r *status.Report) { r.Exposed = []status.Exposed{{Name: "web"}, {Name: "ssh", Down: "refused"}} }), `FAIL port_down .* port ssh of node3 .* refused`},
 	{"policy", 0, forbiddenSend, `WARN policy The policy of node2 rejects the kind send from node1 on payroll .* node:node1 send payroll`},
 	{"disk", 0, altered(func(r *status.Report) { r.Disk = status.Disk{Free: 50 << 20, Size: 1 << 30} }), `WARN disk .* node3 is nearly full .* 50 of 1024 MiB`},

@@ -1,0 +1,41 @@
+package status
+
+import "slices"
+
+// Map is a shared map that an agent holds.
+type Map struct {
+	Name     string `json:"name"`
+	Owned    bool   `json:"owned,omitempty"`
+	Aged     bool   `json:"aged,omitempty"`     // it has a maximum age
+	Conflict string `json:"conflict,omitempty"` // why it cannot catch up with a node that has other options
+}
+
+// SetMaps sets the function that lists the node's maps. It may be called concurrently.
+//
+// Deprecated:
+// It is for Parley's own packages. A program learns of a conflict from [cluster.Map.Synced].
+func (r *Reporter) SetMaps(list func() []Map) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.listMaps = list
+}
+
+// maps returns as many as a report takes, those with a conflict first.
+func (r *Reporter) maps() []Map {
+	r.mu.Lock()
+	list := r.listMaps
+	r.mu.Unlock()
+	if list == nil {
+		return nil
+	}
+	var conflicting, others []Map
+	for _, m := range list() {
+		if m.Conflict == "" {
+			others = append(others, m)
+			continue
+		}
+		m.Conflict = excerpt(m.Conflict)
+		conflicting = append(conflicting, m)
+	}
+	return first(maxList, slices.Concat(conflicting, others))
+}
