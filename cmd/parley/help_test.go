@@ -126,12 +126,18 @@ func newStage(h *host, verb, script string) *stage {
 		if strings.Contains(script, "outbox") {
 			flags = []string{"--data-dir", "outbox"}
 		}
+		if strings.HasPrefix(verb, "map") {
+			flags = []string{"--map", "flags"}
+		}
 		one := start("node1", flags...)
 		if remote || matches(`node2|broadcast`, script) && !strings.HasPrefix(verb, "outbox") {
 			s.addresses["10.0.0.5:7946"] = start("node2", "--join", one.addr, "--files", s.t.TempDir()).addr
 		}
 		if matches(`^(send|request|push|broadcast|addr)$`, verb) {
 			s.listen("node2", "--exec", "cat")
+		}
+		if verb == "map get" {
+			s.must("map", "set", "flags", "banner", "--text", "Closed")
 		}
 		if verb == "tags delete" {
 			s.must("tags", "set", "zone=b")

@@ -179,6 +179,7 @@ var securityClaims = map[string][]string{
 		"netconn.TestRenewalDoesNotProveAnotherHolderOfTheOldKey",
 	},
 	"Shared state": {
+		"cmd/parley.TestMapAtAReaderWithoutAWriter",
 		"test/sim/state.TestPolicySaysWhoMayWrite", "test/sim/state.TestNodeWithoutThePolicyWritesOnlyForItself",
 	},
 	"Revocation": {

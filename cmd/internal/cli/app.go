@@ -37,7 +37,7 @@ func newProgram() *command.Program {
 			publishCommand(), subscribeCommand(), pipeCommand(), cpCommand(), outboxCommand(),
 			spcat.ExposeCommand(spHost{}), connectCommand(),
 			membersCommand(), groupsCommand(), subscriptionsCommand(), addrCommand(), eventsCommand(), infoCommand(),
-			tagsCommand(), joinCommand(), leaveCommand(), reloadCommand(),
+			tagsCommand(), mapCommand(), joinCommand(), leaveCommand(), reloadCommand(),
 			doctorCommand(), topCommand(), rttCommand(), traceCommand(),
 			spCommand(), spcat.SurveyCommand(spHost{}), spcat.BridgeCommand(spHost{}),
 			caCommand(), keysCommand(), keygenCommand(),

@@ -13,7 +13,7 @@ import (
 // foreignCommands maps their commands to the closest one here.
 var foreignCommands = map[string]string{
 	"reply": "listen --exec COMMAND --topic SUBJECT --group GROUP", "req": "request --topic SUBJECT @GROUP BODY",
-	"stream": "outbox", "consumer": "outbox", "kv": "publish --keep KEY VALUE", "object": "cp",
+	"stream": "outbox", "consumer": "outbox", "kv": "map", "object": "cp",
 	"account": "ca", "latency": "ping", "micro": "groups", "service": "groups",
 	"query": "survey", "check": "doctor", "reachability": "doctor",
 	"status": "info", "monitor": "events", "force-leave": "members --forget", "keyring": "keys",
@@ -46,6 +46,7 @@ var foreignFlags = []struct{ commands, flags, advice string }{
 	{"request", "replies reply-timeout", `a request has one reply; "parley survey" collects many`},
 	{"request", "r raw translate", "the output is the bare reply, which you can pipe into a command"},
 	{"cp", "r R recursive", `cp sends only files, and "tar c DIRECTORY | parley pipe NODE" sends a directory to a pipe there`},
+	{"map", "j join", `only an agent can write a map; start one here with "parley agent --join ADDRESS --map NAME"`},
 	{"listen", "queue", "write --group"},
 	{"listen", "command echo", "write --exec COMMAND, such as --exec cat"},
 }

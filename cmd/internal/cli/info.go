@@ -171,6 +171,9 @@ func infoRows(info api.Info) [][]cell {
 	for _, p := range info.Ports {
 		rows = append(rows, portRow(p))
 	}
+	for _, m := range info.Maps {
+		rows = append(rows, []cell{{"map", faint}, {sprintf("%s, %s, %s", mapSpelling(m), counted(m.Keys, "key"), m.Sync), syncColours[m.Sync]}})
+	}
 	for _, s := range info.Seeds {
 		rows = append(rows, []cell{{"seed", faint}, seedCell(s)})
 	}

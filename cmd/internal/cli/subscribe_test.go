@@ -36,7 +36,7 @@ func TestCommandsOfNATSGetAdvice(t *testing.T) {
 		"request a x --replies 3":         "parley survey",
 		"request -s nats://localhost a x": "--join",
 		"listen --queue q":                "--group",
-		"kv put a x":                      "publish --keep",
+		"kv put a x":                      "parley map",
 		"reply a x":                       "listen --exec",
 	} {
 		var out strings.Builder

@@ -28,6 +28,7 @@ type session struct {
 	conn    net.Conn
 	in      io.Reader // conn, behind what was read with the response
 	limits  frame.Limits
+	version int           // of the agent's protocol
 	wake    chan struct{} // has an element when the writer has work
 	written chan struct{} // closed when the writer has ended
 
@@ -88,7 +89,7 @@ func (c *Client) greet(ctx context.Context, s *session) error {
 	if welcome.Type != frame.TypeWelcome {
 		return faultIn(&welcome)
 	}
-	s.in, s.limits = in, welcome.Limits
+	s.in, s.limits, s.version = in, welcome.Limits, welcome.Version
 	return nil
 }
 

@@ -133,12 +133,13 @@ func (e unknownFlag) Error() string { return "there is no flag " + strconv.Quote
 // explainUnknown names a related subcommand that has the flag, or a similar flag of c.
 func (p *Program) explainUnknown(e unknownFlag, c *Command) error {
 	known, top := flagsByName(c), c.top()
+	advice := p.foreignFlag(top.Name, e.name)
 	for _, sibling := range top.Subcommands {
 		if flagsByName(sibling)[e.name] != nil {
-			return Usage("%s has no %s; %q has it", c.Path(), e.typed, sibling.fullName())
+			return Usage("%s has no %s; %s", c.Path(), e.typed, cmp.Or(advice, strconv.Quote(sibling.fullName())+" has it"))
 		}
 	}
-	if advice := p.foreignFlag(top.Name, e.name); advice != "" {
+	if advice != "" {
 		return Usage("%s has no %s; %s", top.Name, e.typed, advice)
 	}
 	if e.name == "join" && known["agent"] != nil {

@@ -1,0 +1,158 @@
+package cli
+
+import (
+	"context"
+	"unicode/utf8"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+)
+
+func mapCommand() *command.Command {
+	return &command.Command{
+		Name: "map", Category: "Cluster",
+		Summary: "list, get, set, delete or watch the keys of a shared map",
+		Description: `A map has keys and JSON values, such as feature flags. Each agent with --map NAME holds a
+copy, and so does each Go program that shares that name. The last write of a key wins.
+A map is eventually consistent, and it is no lock.
+
+The commands use the local agent's copy, also while the agent is cut off. They say so if it
+has found no other copy, or has not caught up. With --wait, they fail unless it has caught
+up or is alone.
+
+With --join, ls, get and watch fetch a copy for themselves. Write the map as the agents do
+then, such as online:owned. Only an agent can write.`,
+		Examples: `
+$ parley map
+$ parley map set flags uploads 20
+$ parley map get flags uploads
+$ parley map watch flags # until Ctrl-C`,
+		Options: command.New[mapListOptions],
+		Subcommands: []*command.Command{
+			{
+				Name: "ls", Aliases: []string{"list"}, Summary: "list the agent's maps, or the keys and values of one", Args: "[MAP [PREFIX]]", MaxArgs: 2,
+				Description: `Keys are sorted. A key that is not one printable word stands in quotes.`,
+				Examples: `
+$ parley map ls
+$ parley map ls flags beta/
+$ parley map ls flags --json | jq -s from_entries`,
+				Options: command.New[mapListOptions],
+			},
+			{
+				Name: "get", Summary: "print the value of a key", Args: "MAP KEY", MinArgs: 2, MaxArgs: 2,
+				Description: `The value is printed as JSON. If the key has none, the exit code is 3, or 5 while the
+agent's copy has not caught up.`,
+				Examples: `
+$ parley map get flags banner
+$ parley map get flags banner --text`,
+				Options: command.New[mapGetOptions],
+			},
+			{
+				Name: "set", Summary: "set a key", Args: "MAP KEY [VALUE]", MinArgs: 2, MaxArgs: 3,
+				Description: `VALUE is JSON of up to 1 MiB, or with --text any text. If it is absent or "-", standard
+input is read, without its final newline. The command returns when the agent has the value.
+In an owned map, the key lasts as long as the agent.`,
+				Examples: `
+$ parley map set flags uploads 20
+$ parley map set flags banner --text "Closed today"
+$ echo '{"percent": 5}' | parley map set flags beta/search --default`,
+				Options: command.New[mapSetOptions],
+			},
+			{
+				Name: "delete", Aliases: []string{"rm"}, Summary: "delete a key", Args: "MAP KEY", MinArgs: 2, MaxArgs: 2,
+				Description: `A key that is not there is no error. In an owned map, an agent can delete only what was set
+through it.`,
+				Examples: "$ parley map delete flags banner",
+				Options:  command.New[mapDeleteOptions],
+			},
+			{
+				Name: "watch", Summary: "print the keys of a map, and then their changes", Args: "MAP [PREFIX]", MinArgs: 1, MaxArgs: 2,
+				Description: `Prints "set KEY VALUE" for each key, then "ready", and then "set KEY VALUE" or "deleted KEY"
+for each change. With --json these are the fields type, key and value. A slow reader gets
+only the latest value of each key. When the agent stops, the exit code is 2.`,
+				Examples: `
+$ parley map watch flags # until Ctrl-C
+$ parley map watch flags beta/ --json # until Ctrl-C`,
+				Options: command.New[mapWatchOptions],
+			},
+		},
+	}
+}
+
+// mapOptions are the flags of all subcommands. Their own flags have no keys in the configuration file, where the
+// table [map] would collide with the agent's key of that name.
+type mapOptions struct {
+	clusterOptions
+	json bool
+
+	state api.MapState // of the agent's copy, once it has answered
+}
+
+func (o *mapOptions) Flags(f *command.Flags) {
+	o.localFlags(f)
+	o.JoinOptions.Flags(f)
+}
+
+func (o *mapOptions) localFlags(f *command.Flags) {
+	f.Bool(&o.wait, "wait", "wait up to --timeout for the local agent, and fail if its copy is still catching up").Alias("w").CommandLineOnly()
+	f.JSON(&o.json)
+	f.CompleteArgs(o.completeMaps)
+	o.localOptions.Flags(f)
+}
+
+// completeMaps offers the agent's maps for the first argument.
+func (o *mapOptions) completeMaps(ctx context.Context, c *command.Call) (names []string) {
+	if len(c.Args) > 0 || c.Command.MaxArgs == 0 {
+		return nil
+	}
+	maps, _ := o.heldMaps(ctx, c) // none if that fails
+	for _, m := range maps {
+		names = append(names, m.Name)
+	}
+	return names
+}
+
+func (o *mapOptions) heldMaps(ctx context.Context, c *command.Call) (maps []api.MapInfo, err error) {
+	err = o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
+		maps, err = a.Maps(ctx, o.timeout)
+		return err
+	})
+	return maps, err
+}
+
+func (o *mapOptions) check(c *command.Call) error {
+	if !utf8.ValidString(c.Arg(1)) {
+		return usage("a key is text in UTF-8, and %s is not", quote(c.Arg(1)))
+	}
+	if o.timeout <= 0 {
+		return usage("--timeout is %v; it must be greater than 0", o.timeout)
+	}
+	return nil
+}
+
+// withAgentsMap runs do with the local agent's map that the first argument names, until an interrupt.
+func (o *mapOptions) withAgentsMap(ctx context.Context, c *command.Call, do func(context.Context, client.Map) error) error {
+	if err := o.check(c); err != nil {
+		return err
+	}
+	return command.Interruptible(ctx, func(ctx context.Context) error {
+		a, err := o.agent(ctx, c)
+		if err != nil {
+			return err
+		}
+		defer a.Close()
+		found := func(state api.MapState) { o.noteState(c, state) }
+		return do(ctx, client.Map{Agent: a, Name: c.Arg(0), Timeout: o.timeout, Wait: o.wait, Found: found, Idle: c.Flush})
+	})
+}
+
+func (o *mapOptions) noteState(c *command.Call, state api.MapState) {
+	o.state = state
+	if state.Warning != "" {
+		c.Say("warning: %s", display.Line(state.Warning))
+	} else if state.Sync == api.SyncAlone {
+		c.Say("the agent has found no other copy of the map %s to catch up with", c.Arg(0))
+	}
+}

@@ -1,0 +1,89 @@
+package cli
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"io"
+	"unicode/utf8"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+)
+
+type mapSetOptions struct {
+	mapOptions
+	text, isDefault bool
+}
+
+func (o *mapSetOptions) Flags(f *command.Flags) {
+	f.Bool(&o.text, "text", "VALUE is text, and is stored as a JSON string").CommandLineOnly()
+	f.Bool(&o.isDefault, "default", "set a default, which loses to every other value and deletion, earlier or later").CommandLineOnly()
+	o.localFlags(f)
+}
+
+func (o *mapSetOptions) Run(ctx context.Context, c *command.Call) error {
+	value, err := o.value(c)
+	if err != nil {
+		return err
+	}
+	return o.write(ctx, c, func(ctx context.Context, m client.Map) error { return m.Set(ctx, c.Arg(1), value, o.isDefault) })
+}
+
+// value returns the JSON to set. It never guesses: 1.10 or true would otherwise change the type of a key that has text.
+func (o *mapSetOptions) value(c *command.Call) ([]byte, error) {
+	value, err := givenValue(c)
+	if err != nil {
+		return nil, err
+	}
+	isUTF8 := utf8.Valid(value)
+	if o.text {
+		value, _ = json.Marshal(string(value)) // every string has an encoding
+	}
+	switch {
+	case len(value) > api.MaxMessage:
+		return nil, api.NewFault(api.CodeTooLarge, "", sprintf("the value has more than %d bytes as JSON; spread it over several keys", api.MaxMessage), nil)
+	case !isUTF8:
+		return nil, usage("the value is not UTF-8; encode it, as with base64, and set it with --text")
+	}
+	if err := json.Unmarshal(value, new(json.RawMessage)); err != nil {
+		return nil, usage("the value %.40q is not JSON (%v); add --text to store it as a string", value, err)
+	}
+	return value, nil
+}
+
+// givenValue returns the third argument, or standard input.
+func givenValue(c *command.Call) (value []byte, err error) {
+	isGiven := len(c.Args) > 2
+	if isGiven && c.Arg(2) != "-" {
+		return []byte(c.Arg(2)), nil
+	}
+	if isGiven || c.HasInput() {
+		value, err = io.ReadAll(io.LimitReader(c.Stdin, api.MaxMessage+2)) // too much also without the newline
+	}
+	if err != nil {
+		return nil, usage("the value could not be read from standard input: %v", err)
+	}
+	if len(value) == 0 && !isGiven {
+		return nil, usage("there is no VALUE; give it after the KEY, or on standard input")
+	}
+	return bytes.TrimSuffix(value, []byte("\n")), nil
+}
+
+type mapDeleteOptions struct{ mapOptions }
+
+func (o *mapDeleteOptions) Flags(f *command.Flags) { o.localFlags(f) }
+
+func (o *mapDeleteOptions) Run(ctx context.Context, c *command.Call) error {
+	return o.write(ctx, c, func(ctx context.Context, m client.Map) error { return m.Delete(ctx, c.Arg(1)) })
+}
+
+// write makes a change, and with --json prints its record.
+func (o *mapOptions) write(ctx context.Context, c *command.Call, change func(context.Context, client.Map) error) error {
+	err := o.withAgentsMap(ctx, c, change)
+	if err != nil || !o.json {
+		return err
+	}
+	return c.PrintJSON(mapRecord{Key: new(c.Arg(1)), Sync: o.state.Sync})
+}

@@ -1,0 +1,107 @@
+//go:build unix
+
+package main
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+func TestMapValuesAndMistakes(t *testing.T) {
+	h := newHost(t)
+	one := h.agent("node1", "--map", "flags")
+	prints := func(want string, args ...string) {
+		t.Helper()
+		if got := h.must(append([]string{"map"}, args...)...); got != want+"\n" {
+			t.Errorf("%q prints %q, want %q", args, got, want)
+		}
+	}
+	for _, value := range []string{"-18446744073709551617.10", "null", `"a?b&c\\u0026"`, `{"b":1,"a":[]}`} {
+		h.must("map", "set", "flags", "k", value)
+		prints(value, "get", "flags", "k")
+		prints(`{"key":"k","value":`+value+`}`, "ls", "flags", "--json")
+	}
+	h.feed("1.10\n", "map", "set", "flags", "k", "--text")
+	prints(`"1.10"`, "get", "flags", "k", "--join", one.addr)
+	prints("1.10", "get", "flags", "k", "--text")
+	h.must("map", "set", "flags", "x\x1b[2J\n", "--text", "\u009b")
+	prints(`"x\x1b[2J\n" "\u009b"`, "ls", "flags", "x")
+
+	h.fails(1, []string{"not JSON", "--text"}, "map", "set", "flags", "k", "on")
+	h.fails(1, []string{"no VALUE"}, "map", "set", "flags", "k")
+	h.fails(1, []string{"did you mean", "--map flgas"}, "map", "get", "flgas", "k")
+	h.fails(1, []string{"no live node"}, "map", "ls", "flgas", "--join", one.addr)
+	h.fails(1, []string{"only an agent"}, "map", "set", "flags", "k", "1", "--join", one.addr)
+	if r := h.do("map", "get", "flags", "other", "--json"); r.code != 3 || !strings.Contains(r.out, "no_such_key") || !strings.Contains(r.err, "no other copy") {
+		t.Errorf("a missing key gives %+v", r)
+	}
+}
+
+func TestMapBeyondTheWindow(t *testing.T) {
+	h := newHost(t)
+	one := h.agent("node1", "--map", "m")
+	keys := testwait.Size(6, 55)
+	for i := range keys {
+		h.feed(strings.Repeat("x", 300_000), "map", "set", "m", fmt.Sprint(i), "--text")
+	}
+	if got := strings.Count(h.must("map", "ls", "m"), "\n"); got != keys {
+		t.Errorf("it lists %d of %d keys", got, keys)
+	}
+	watch := h.start("", "map", "watch", "m")
+	watch.prints("\nready\n")
+	one.signal(syscall.SIGTERM)
+	watch.ends(2)
+	one.ends(0)
+}
+
+func TestMapAtAReaderWithoutAWriter(t *testing.T) {
+	h := newHost(t)
+	h.issued("reader", "writer", "alice")
+	for _, name := range []string{"reader", "writer"} {
+		if err := os.WriteFile(filepath.Join(h.dir, name, "policy"), []byte("node:writer write flags\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	reader := h.secured("reader", "--map", "flags")
+	for _, row := range []struct {
+		args string
+		code int
+		says string
+	}{
+		{"ls flags", 0, "has not caught up"},
+		{"ls flags --wait", 5, "has not caught up"},
+		{"get flags k", 5, "others may"},
+		{"set flags k 1", 8, `"node:reader write flags"`},
+	} {
+		eventually(t, row.args+" says "+row.says, func() bool { // a busy machine may miss so short a time
+			r := h.do(strings.Fields("map " + row.args + " --timeout 100ms")...)
+			return r.code == row.code && strings.Contains(r.err, row.says)
+		})
+	}
+	watch := h.start("", "map", "watch", "flags", "--agent", "reader", "--wait")
+	h.secured("writer", "--map", "flags", "--join", reader.addr)
+	h.must("map", "set", "flags", "k", "1", "--agent", "writer")
+	watch.prints("set k 1\n")
+	h.must("map", "get", "flags", "k", "--join", reader.addr, "--identity", "alice")
+}
+
+func TestMapWithOtherOptions(t *testing.T) {
+	h := newHost(t)
+	one := h.agent("node1", "--map", "m")
+	h.must("map", "set", "m", "k", "1")
+	h.agent("node2", "--map", "m:owned", "--join", one.addr)
+	h.fails(8, []string{"m:owned", "node1"}, "map", "ls", "m", "--agent", "node2")
+	eventually(t, "the copy that was in use answers with a warning", func() bool {
+		r := h.do("map", "get", "m", "k", "--agent", "node1")
+		return r.out == "1\n" && strings.Contains(r.err, "node2")
+	})
+	if r := h.do("doctor", "--agent", "node1"); !strings.Contains(r.out, "The map m has different options") {
+		t.Errorf("doctor prints %s", r.out)
+	}
+}
