@@ -43,7 +43,7 @@ type Config struct {
 	// Default with an Invitation: "identity" in DataDir.
 	Identity string
 
-	// DataDir holds the outbox, the inbox and the epoch. Without it the node has
+	// DataDir holds the outbox, the inbox, shared maps and the epoch. Without it the node has
 	// no outbox, and its inbox is a temporary file.
 	DataDir string
 

@@ -109,6 +109,7 @@ type Config struct {
 
 	// DataDir stores the epoch, so that it grows even if the clock goes backwards. Start creates the directory.
 	// It also has a few members, which the node joins if no seed answers, and what a read-only identity cannot take.
+	// Each [Map] without owned keys has a file in its folder "maps".
 	// Default none: the epoch is the start time in milliseconds.
 	DataDir string
 

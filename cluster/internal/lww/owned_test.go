@@ -82,3 +82,41 @@ func TestDeadOwnersLeaveNothing(t *testing.T) {
 		}
 	}
 }
+
+// The repair leaves the reader incomplete, so no matching sum raises the floor.
+func TestKeyThatARepairDeletesStaysDeleted(t *testing.T) {
+	_, writer, reader, _ := ownedPair()
+	must(set(writer, "lost", "1"))
+	change := must(set(writer, "deleted", "1"))
+	must(writer.Delete("deleted"))
+	answer := writer.Snapshot()
+	must(set(writer, "lost too", "1"))
+	merge(reader, change, must(set(writer, "last", "1")), answer, change)
+	wantValues(t, reader, "last:1 lost:1")
+}
+
+func TestKeyThatAnUnlistedOwnerDeletesStaysDeleted(t *testing.T) {
+	_, writer, reader, listed := ownedPair()
+	merge(reader, must(set(writer, "kept", "1")), must(set(writer, "deleted", "1")))
+	stale := writer.Snapshot()
+	*listed = false
+	reader.Tend()
+	merge(reader, must(writer.Delete("deleted")))
+	*listed = true
+	merge(reader, stale)
+	wantValues(t, reader, "")
+	repair(reader, writer)
+	wantValues(t, reader, "kept:1")
+}
+
+func TestOverwrittenValueDoesNotReturnWithItsOwner(t *testing.T) {
+	_, writer, reader, listed := ownedPair()
+	must(set(writer, "lost", "1"))
+	old := must(set(writer, "k", "1"))
+	merge(reader, old, must(set(writer, "k", "2")))
+	*listed = false
+	reader.Tend()
+	*listed = true
+	merge(reader, old)
+	wantValues(t, reader, "")
+}
