@@ -74,14 +74,14 @@ func (n *Node) beginShutdown(ctx context.Context) bool {
 			casts = n.Broadcast.Flush(ctx)
 		}
 		n.close.start(n.closeParts)
-		return countHandlers(errors.Join(drained, unflushed(casts), left, n.close.wait(ctx)))
+		return countHandlers(errors.Join(drained, stopping.Loss(casts), left, n.close.wait(ctx)))
 	})
 }
 
 // ShutdownError is the error of a shutdown whose time ended while handlers ran.
 type ShutdownError struct {
 	Handlers int   // that were cut off: of calls, stored messages and subscriptions
-	Lost     bool  // pushes, published messages or broadcasts were dropped too, whose senders do not learn of it
+	Lost     bool  // pushes, published messages or broadcasts were dropped too, whose senders do not learn of it; or a shared state was not handed over
 	Err      error // all that was not finished
 }
 
@@ -90,7 +90,7 @@ func (e *ShutdownError) Unwrap() error { return e.Err }
 
 // countHandlers returns err as a *ShutdownError if handlers were cut off.
 func countHandlers(err error) error {
-	handlers, lost := 0, errors.As(err, new(unflushedError))
+	handlers, lost := 0, stopping.IsLoss(err)
 	if mail, ok := errors.AsType[*unicast.ShutdownError](err); ok {
 		handlers += mail.Handlers
 		lost = lost || mail.Lost
@@ -153,7 +153,7 @@ func (n *Node) drain(ctx, working context.Context) error {
 	}
 	mail := stopping.Mailbox(n.Mail, working, plan)
 	<-drained
-	return errors.Join(loops, unflushed(topics), mail)
+	return errors.Join(loops, stopping.Loss(topics), mail)
 }
 
 // cutOff counts the broadcasts that are left when working has ended. It then stops the remaining handlers,
@@ -163,18 +163,6 @@ func (n *Node) cutOff(working context.Context) error {
 	go n.Broadcast.Close() // closeParts waits for it
 	stopping.OwnerOf(working).Drop()
 	return err
-}
-
-// unflushedError marks the error of a part that had to drop messages.
-type unflushedError struct{ error }
-
-func (e unflushedError) Unwrap() error { return e.error }
-
-func unflushed(err error) error {
-	if err == nil {
-		return nil
-	}
-	return unflushedError{err}
 }
 
 // closeParts closes the parts that are open.

@@ -1,8 +1,8 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 
 	"github.com/parley-mesh/parley/internal/await"
@@ -26,7 +26,7 @@ import (
 func (n *Node) Leave(ctx context.Context) error {
 	n.ways.drain(ctx)
 	unconfirmed := n.sharing.drain(ctx)
-	return errors.Join(unconfirmed, n.depart(ctx))
+	return cmp.Or(unconfirmed, n.depart(ctx))
 }
 
 // depart says goodbye and closes the node.

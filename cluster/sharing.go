@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/stopping"
 )
 
 // sharing is the part of a node that has its shared states. Package share keeps them equal, and this is the
@@ -96,7 +97,7 @@ func (s *sharing) drain(ctx context.Context) error {
 	flushing, cancel := await.Share(ctx, 0.5) // nothing is lost without it
 	defer cancel()
 	if err := s.Drain(ctx); err != nil {
-		return fmt.Errorf("cluster: leave: %w", err)
+		return stopping.Loss(fmt.Errorf("cluster: leave: %w", err))
 	}
 	if !s.Flush(flushing) && flushing.Err() != nil {
 		s.node.log.Warn("leaving before all next nodes have taken the latest changes of shared states; they can fetch them from those that have")
@@ -113,6 +114,7 @@ func (s *sharing) drainShare(ctx context.Context) float64 {
 		return least
 	}
 	spare := left - s.node.goodbyeTime() - s.node.timing.gossipInterval()
+	spare -= min(spare/4, s.node.goodbyeTime()) // a frozen peer delays the goodbye as well
 	return max(float64(spare)/float64(left), least)
 }
 

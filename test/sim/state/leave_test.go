@@ -9,7 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // thinLink carries the 200 keys of fill in 7 s.
@@ -112,6 +114,28 @@ func TestShutdownSaysThatItsTimeDidNotSuffice(t *testing.T) {
 		must(t, next.flags.Synced(w.timeout(time.Minute)))
 		if next.flags.CaughtUp() {
 			t.Errorf("the successor has %d keys, and claims to have caught up", len(next.all()))
+		}
+	})
+}
+
+func TestHandlerThatIsCutOffDoesNotHideALostState(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		endless := unicast.HandlerFunc(func(ctx context.Context, _ unicast.Message) ([]byte, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		})
+		old := node{Node: w.Start(parley.Config{Name: "old", Handler: endless})}
+		var err error
+		old.flags, err = parley.ShareMap[string](old.Node, "flags")
+		must(t, err)
+		w.fill(old)
+		w.SetLinks(thinLink)
+		next := w.start("next")
+		go func() { _ = next.Mail.Send(t.Context(), "old", "work", nil) }()
+		time.Sleep(2 * time.Second)
+		err = old.Shutdown(w.timeout(3 * time.Second))
+		if cut, ok := errors.AsType[*parley.ShutdownError](err); !ok || !cut.Lost {
+			t.Errorf("Shutdown: %#v", err)
 		}
 	})
 }

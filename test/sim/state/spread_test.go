@@ -224,9 +224,10 @@ func TestUndeliveredChangeLeavesTheGoodbyeItsTime(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		w.Cut("laptop")
 		must(t, leaf.flags.Set("k", "v"))
-		err := leaf.Shutdown(w.timeout(4 * time.Second))
-		if err == nil || !strings.Contains(err.Error(), "flags, so it may be lost") || strings.Contains(err.Error(), "\n") {
-			t.Errorf("want one error, about the state: %v", err)
+		ctx := w.timeout(4 * time.Second)
+		err := leaf.Shutdown(ctx)
+		if err == nil || !strings.Contains(err.Error(), "flags, so it may be lost") || ctx.Err() != nil {
+			t.Errorf("want an error about the state, in time: %v", err)
 		}
 	})
 }
