@@ -44,7 +44,7 @@ func (e *example) Run(args ...string) *harness.Process {
 	return e.Start(e.path, append([]string{e.dir}, args...)...)
 }
 
-var programs = []string{"chat", "chatserver", "counters", "flags", "orders", "outbox", "peer/client", "peer/server", "pingpong", "pipeline", "prices", "reqrep", "star", "survey", "web", "workers"}
+var programs = []string{"chat", "chatserver", "counters", "flags", "orders", "outbox", "peer/client", "peer/server", "pingpong", "pipeline", "presence", "prices", "reqrep", "star", "survey", "web", "workers"}
 
 var built struct {
 	sync.Mutex
