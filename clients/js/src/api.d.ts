@@ -164,15 +164,18 @@ export interface Client {
   subscribe(topic: string, options: SubscribeOptions, handler: Handler): Promise<Listener>;
   subscribe(topic: string, options?: SubscribeOptions): Promise<Subscription>;
 
+  /** Returns a map that the agent's configuration names. The agent is asked only by the map's methods. Values are not checked against V. */
+  map<V = any>(name: string, options?: MapOptions): SharedMap<V>;
+
   /**
    * Serves until SIGTERM, Ctrl-C or `stop`, and then closes the client. A second of those cancels the handlers, as does the end of `grace`.
    * Two signals within half a second count as one.
-   * It also ends when no listener or subscription is left. It rejects with the error of one that the agent has ended for good.
+   * It also ends when no listener, subscription, watch or held key is left. It rejects with the error of one that the agent has ended for good.
    */
   serve(options?: StopOptions): Promise<void>;
   /** Does to `serve` what SIGTERM does. A handler may call it, but must not await `drain` or `close`, which wait for the handler. */
   stop(): void;
-  /** Drains all listeners and subscriptions, and waits for their end. */
+  /** Drains all listeners and subscriptions, and waits for their end. Watches end, and held keys stay until `close`. */
   drain(options?: StopOptions): Promise<void>;
   /**
    * Drains the handlers, flushes, and disconnects. Subscriptions without a handler are cancelled, and so are calls under way.
@@ -202,6 +205,63 @@ export interface Subscription extends AsyncIterable<Message> {
   drain(): void;
   /** Ends at once. The senders of unanswered messages get UNKNOWN. */
   cancel(): void;
+}
+
+export interface MapOptions {
+  /** For each method; 5000 by default. */
+  timeout?: number;
+  /** Fail rather than use a copy that has not caught up with the other nodes. */
+  wait?: boolean;
+}
+
+/** The state of an agent's copy: it has caught up with another node, has found no other, or may still lack keys. */
+export type Sync = "caught_up" | "alone" | "behind";
+
+/**
+ * A map that the agent shares with other nodes. A write resolves when the agent's copy has it.
+ * A value is whatever JSON can express, and null is a value too. Any other, such as NaN or a Set, rejects with a TypeError.
+ */
+export interface SharedMap<V = any> {
+  /** The state of the agent's copy at its latest answer. */
+  readonly sync: Sync | undefined;
+  /** Returns undefined if the map has no such key. */
+  get(key: string): Promise<V | undefined>;
+  /** Of concurrent writes, the latest wins. */
+  set(key: string, value: V): Promise<void>;
+  /** Sets a value that loses to every `set` and `delete` of the key, earlier or later, at any node. */
+  setDefault(key: string, value: V): Promise<void>;
+  /** A missing key is no error. */
+  delete(key: string): Promise<void>;
+  /** Returns the keys that begin with the prefix, sorted, with their values. */
+  list(prefix?: string): Promise<Map<string, V>>;
+  /** Follows the keys that begin with the prefix: first a "set" for each, then "ready", then each change. */
+  watch(prefix?: string): Promise<Watch<V>>;
+  /** Sets a key of an owned map for as long as the client is connected, and again after each reconnect. */
+  hold(key: string, value: V): Promise<Hold<V>>;
+}
+
+/**
+ * An event of a watch. At "ready" the changes so far add up to the agent's copy; it comes again after each reconnect.
+ * An "unreadable" key has a value that is too large for a client.
+ */
+export type Change<V = any> =
+  | { kind: "set"; key: string; value: V; error?: undefined }
+  | { kind: "delete"; key: string; value?: undefined; error?: undefined }
+  | { kind: "ready"; key?: undefined; value?: undefined; error?: undefined }
+  | { kind: "unreadable"; key: string; value?: undefined; error: ParleyError };
+
+/** The changes of a map, for one loop. Leaving the loop cancels it. A slow loop misses no key, but may skip values. */
+export interface Watch<V = any> extends AsyncIterable<Change<V>> {
+  /** Ends the watch and its loop. */
+  cancel(): void;
+}
+
+/** A held key. It lasts until `release`, or the end of the client. */
+export interface Hold<V = any> {
+  /** Changes the value. The key is never missing in between, and keeps its value if this fails. */
+  set(value: V): Promise<void>;
+  /** Gives up the key, and waits until the agent has confirmed that, for the map's timeout at most. */
+  release(): Promise<void>;
 }
 
 export interface Content {

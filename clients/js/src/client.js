@@ -3,6 +3,8 @@
 import { Connection, DEFAULT_TIMEOUT } from "./connection.js";
 import { NOT_DELIVERED, ParleyError } from "./errors.js";
 import { duration, groupName } from "./frames.js";
+import { MapAccess } from "./map-access.js";
+import { SharedMap } from "./maps.js";
 import { NO_BYTES, Reply, encodeBody, isOpaque } from "./messages.js";
 import { Listener, Receiver, Subscription } from "./receivers.js";
 import { Deferred, waitAtMost } from "./waiting.js";
@@ -37,6 +39,8 @@ class Client {
   #hasOnError;
   /** @type {Map<Receiver, Listener | Subscription>} */
   #receivers = new Map();
+  /** @type {Map<import("./standing.js").Standing, import("./api.js").Watch | undefined>} */
+  #standing = new Map(); // the watches and holds
   /** @type {ParleyError | undefined} */
   #receiverError;
   #stops = 0;
@@ -190,11 +194,35 @@ class Client {
    */
   #receiverEnded(receiver, error) {
     this.#receivers.delete(receiver);
+    this.#noteEnd(error);
+  }
+
+  /**
+   * @param {string} name
+   * @param {import("./api.js").MapOptions} options
+   */
+  map(name, { timeout = DEFAULT_TIMEOUT, wait = false, ...unknown } = {}) {
+    rejectUnknown("map", unknown);
+    checkTimeout(timeout);
+    return new SharedMap(new MapAccess(this.#connection, this.#platform, { name, timeout, wait }), async (standing, watch) => {
+      this.#standing.set(standing, watch);
+      await standing.ended.promise;
+      this.#standing.delete(standing);
+      this.#noteEnd(standing.error);
+    });
+  }
+
+  get #hasWork() {
+    return this.#receivers.size > 0 || this.#standing.size > 0;
+  }
+
+  /** @param {ParleyError | undefined} error */
+  #noteEnd(error) {
     if (error) {
       this.#receiverError = error;
       this.#connection.report(error);
     }
-    if (error || this.#receivers.size === 0) this.#stopped?.resolve();
+    if (error || !this.#hasWork) this.#stopped?.resolve();
   }
 
   /** @type {PublicClient["serve"]} */
@@ -202,7 +230,7 @@ class Client {
     this.#stopped ??= new Deferred();
     const restoreSignals = this.#platform.onStopSignal(() => this.stop());
     try {
-      if (this.#receivers.size > 0 && this.#stops === 0 && !this.#receiverError) await this.#stopped.promise;
+      if (this.#hasWork && this.#stops === 0 && !this.#receiverError) await this.#stopped.promise;
       await this.drain(options);
     } finally {
       restoreSignals();
@@ -219,6 +247,7 @@ class Client {
 
   /** @type {PublicClient["drain"]} */
   async drain({ grace = Infinity } = {}) {
+    for (const watch of this.#standing.values()) watch?.cancel();
     const receivers = [...this.#receivers.keys()];
     const allEnded = Promise.all(receivers.map((receiver) => receiver.ended.promise));
     for (const receiver of receivers) receiver.beginDrain();
@@ -254,12 +283,17 @@ class Client {
  */
 function outgoing(fields, body, options) {
   const { timeout = DEFAULT_TIMEOUT, signal, ttl, ...others } = options ?? {};
-  if (!(Number.isFinite(timeout) && timeout > 0)) {
-    throw new ParleyError("usage", `the timeout is the ${typeof timeout} ${timeout}, not a number of milliseconds above 0`, NOT_DELIVERED);
-  }
+  checkTimeout(timeout);
   if (signal && !signal.addEventListener) throw new ParleyError("usage", "the signal is no AbortSignal", NOT_DELIVERED);
   if (others.headers && isOpaque(others.headers)) throw new ParleyError("usage", "the headers are no plain object", NOT_DELIVERED);
   return { fields: Object.assign(fields, setFields({ ...others, ttl: ttl && duration(ttl) })), body: encodeBody(body), timeout, signal };
+}
+
+/** @param {number} timeout */
+function checkTimeout(timeout) {
+  if (!(Number.isFinite(timeout) && timeout > 0)) {
+    throw new ParleyError("usage", `the timeout is the ${typeof timeout} ${timeout}, not a number of milliseconds above 0`, NOT_DELIVERED);
+  }
 }
 
 /**

@@ -2,7 +2,7 @@
 
 import { Dialer, FIRST_PAUSE, jittered } from "./dialer.js";
 import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, errorLog, failure } from "./errors.js";
-import { duration } from "./frames.js";
+import { describe, duration } from "./frames.js";
 import { UsedKeys } from "./keys.js";
 import { Lost } from "./session.js";
 import { Deferred, Queue, waitAtMost } from "./waiting.js";
@@ -12,10 +12,12 @@ import { laneKey } from "./window.js";
 /** @typedef {import("./session.js").Session} Session */
 
 /**
- * A listener or subscription, which outlives sessions.
+ * A listener, a subscription or a lasting frame of a map, which outlives sessions.
  * @typedef {object} Attachment
  * @property {(session: Session) => void} attach
  * @property {(session: Session) => void} sessionEnded
+ * @property {() => void} [connectionClosed] No further session will come.
+ * @property {boolean} [isCall] A caller waits for its end, so it is no reason to go on at another node.
  * @property {boolean} isBoundToNode Its senders name the node, so it is useless at another.
  * @property {(error: ParleyError) => void} giveUp Ends it after the messages that have arrived.
  */
@@ -103,6 +105,7 @@ export class Connection {
     this.#forgetExit();
     this.session?.writeNow();
     this.session?.end(reason);
+    for (const attachment of this.attachments) attachment.connectionClosed?.();
     this.#dialer?.stop();
     this.#interrupted.resolve();
     this.#wakeAll();
@@ -140,7 +143,7 @@ export class Connection {
       throw new ParleyError(REPLACED, `the agent is now "${node}", and a listener without a group needs "${this.node}"; ${advice}`);
     }
     // Results go to a sender's name, its stored messages are in order only within one outbox, and it may listen later.
-    if (this.attachments.size === 0 && !this.#takesAnyNode) {
+    if ([...this.attachments].every((attachment) => attachment.isCall) && !this.#takesAnyNode) {
       const advice = "give the agent a fixed --name, or pass an array as url to accept any gateway";
       throw new ParleyError("usage", `the agent at this address is now "${node}", and the client waits for "${this.node}"; ${advice}`);
     }
@@ -183,7 +186,7 @@ export class Connection {
   }
 
   /** @param {number} milliseconds */
-  #pause(milliseconds) {
+  pause(milliseconds) {
     return waitAtMost(this.#interrupted.promise, milliseconds);
   }
 
@@ -358,7 +361,7 @@ export class Connection {
         } else if (!(e instanceof ParleyError) || e.outcome !== NOT_DELIVERED) {
           throw e;
         } else if (e.code === UNREACHABLE && performance.now() + 2 * FIRST_PAUSE < deadline) {
-          await this.#pause(FIRST_PAUSE); // the agent is stopping, so the call waits for its successor
+          await this.pause(FIRST_PAUSE); // the agent is stopping, so the call waits for its successor
         } else if (maybeHandledBy) {
           const reason = `it had no answer when the connection to the agent ended, and could not be repeated (${e.code})`;
           throw failure(e.code, describe(fields), UNKNOWN, reason);
@@ -394,6 +397,3 @@ function mayRepeat(fields, sameInstance) {
 
 /** @type {(fields: Frame, timeout: number) => Frame} */
 const withTimeout = (fields, timeout) => timeout === DEFAULT_TIMEOUT ? fields : { ...fields, timeout: duration(timeout) };
-
-/** @type {(fields: Frame) => string} */
-const describe = ({ type, node, topic }) => node ? `${type} to ${node}` : topic ? `${type} on ${topic}` : type;

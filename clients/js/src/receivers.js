@@ -27,7 +27,7 @@ const TICK = 1000;
 const ORPHAN_TICKS = 90; // for a running stored job to come again; an outbox waits a minute for a silent member
 const SECRET_BYTES = 16;
 const ERROR_CHARACTERS = 2000;
-const TURN_TIME = 2; // of work on messages, after which the event loop gets its turn
+export const TURN_TIME = 2; // of work on messages, after which the event loop gets its turn
 const QUICK_REPLIES = 16; // in a row, after which a listener's replies may leave together
 
 /** The place of missed messages in a queue. */

@@ -46,11 +46,11 @@ import { SendWindow } from "./window.js";
 /**
  * @typedef {object} Receiver
  * @property {(delivery: Delivery) => void} onMessage
- * @property {(frame: Frame) => void} onFrame Takes any other frame with the receiver's ref.
+ * @property {(frame: Frame, body: Uint8Array) => void} onFrame Takes any other frame with the receiver's ref.
  */
 
 const BATCH_BYTES = 64 << 10; // after which a publisher lets the event loop run
-const FROZEN_TIME = 4000; // and a tick after its timeout, a call no longer waits for the agent
+export const FROZEN_TIME = 4000; // and a tick after its timeout, a call no longer waits for the agent
 const TICK = 1000;
 const TICKS_TO_PROBE = 15;
 const TICKS_TO_GIVE_UP = 60;
@@ -200,7 +200,7 @@ export class Session {
   /**
    * Begins a call that fits the window.
    * @param {Frame} fields
-   * @param {Uint8Array} body
+   * @param {Uint8Array | undefined} body
    * @param {number} deadline
    */
   call(fields, body, deadline) {
@@ -209,19 +209,21 @@ export class Session {
     /** @type {Deferred<Frame>} */
     const answer = new Deferred();
     const lane = this.window.lane(fields);
-    this.#calls.set(ref, { answer, lane, size: body.length, deadline });
-    this.window.addCall(lane, body.length);
+    const size = body?.length ?? 0;
+    this.#calls.set(ref, { answer, lane, size, deadline });
+    this.window.addCall(lane, size);
     return { ref, result: answer.promise };
   }
 
   /**
-   * Begins a listener or subscription, and returns its ref.
+   * Begins a listener, a subscription or a lasting frame of a map, and returns its ref.
    * @param {Receiver} receiver
    * @param {Frame} fields
+   * @param {Uint8Array} [body]
    */
-  attach(receiver, fields) {
+  attach(receiver, fields, body) {
     const ref = ++this.#lastRef;
-    this.write({ ...fields, ref });
+    this.write({ ...fields, ref }, body);
     this.#receivers.set(ref, receiver);
     return ref;
   }
@@ -280,7 +282,7 @@ export class Session {
     if (receiver && frame.type === "message") {
       receiver.onMessage(new Delivery(frame, body, this));
     } else if (receiver) {
-      receiver.onFrame(frame);
+      receiver.onFrame(frame, body);
     } else if (frame.type === "result" || frame.type === "fault") {
       this.#answered(frame, body);
     } else if (frame.type === "ping") {

@@ -1,7 +1,7 @@
 // Small tools for code that waits.
 
 /** The most that setTimeout takes. */
-const LONGEST_TIMER = 2 ** 31 - 1;
+export const LONGEST_TIMER = 2 ** 31 - 1;
 
 /**
  * A promise with its two functions.

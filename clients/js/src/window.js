@@ -12,7 +12,7 @@ const LANE_FLUSHES = 2; // under way at most
 const FLUSH_DELAY = 50; // after which a quiet message is confirmed
 
 /** @type {(fields: Frame) => string} */
-export const laneKey = ({ type, node }) => `${type} ${node ?? ""}`;
+export const laneKey = ({ type, node, map }) => map === undefined ? `${type} ${node ?? ""}` : `map ${map}`; // a map's frames keep their order
 
 /** The messages of one kind for one node or group that are under way. */
 export class Lane {

@@ -10,3 +10,8 @@ await p.request("@pricing", "price", { item: "tea" }).catch((e) => e instanceof 
 // @ts-expect-error: a send cannot be acked.
 await p.send("billing", "invoice", "", { acked: true });
 await listener.drain();
+
+const limits = p.map<number>("limits");
+for await (const change of await limits.watch()) if (change.kind === "set") console.log(change.key.length, change.value.toFixed());
+// @ts-expect-error: the key may be missing.
+(await limits.get("uploads")).toFixed();

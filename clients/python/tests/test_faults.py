@@ -190,7 +190,7 @@ class Restarts(AsyncCase):
 
     async def test_frozen_agent(self) -> None:
         self.agent.freeze()
-        with mock.patch.multiple("parley._session", _FROZEN_SECONDS=0, _TICKS_TO_GIVE_UP=2):
+        with mock.patch.multiple("parley._session", FROZEN_SECONDS=0, _TICKS_TO_GIVE_UP=2):
             await self.fails(self.ask("tea", timeout=0.01), "timeout", UNKNOWN)
             await until(lambda: not self.client.connected)
         self.agent.thaw()

@@ -17,7 +17,7 @@ import (
 )
 
 // page has the manual's example, and goes on with its client and one that has the token.
-const page = `<pre id=orders></pre><pre id=log></pre><script>const url = %q, token = %q;</script>
+const page = `<pre id=orders></pre><pre id=online></pre><pre id=log></pre><script>const url = %q, token = %q;</script>
 <script type="module">
 %s
 const note = (text) => log.append(text + ";");
@@ -27,6 +27,8 @@ await p.listen("echo", () => {}).catch((e) => note(e.code));
 await p.subscribe("*", () => {}).catch((e) => note(e.code));
 await p.publish("orders.new", "forged", { timeout });
 await p.flush().catch((e) => note(e.code + " " + e.outcome));
+await p.map("online").list().catch((e) => note(e.code));
+await p.map("online").hold("forged", 1).catch((e) => note(e.code));
 
 // More websockets than a browser has connections for HTTP.
 for (let i = 0; i < 8; i++) await connect({ url, token, onError: () => {} });
@@ -46,6 +48,10 @@ let next = 0;
 for await (const m of numbers) next += m.json() === next;
 await q.subscribe("other", () => {});
 note(next);
+
+const online = q.map("online", { timeout });
+await online.hold("page", "open");
+for await (const { kind, value } of await online.watch()) document.querySelector("#online").append(value ?? kind, ";");
 </script>`
 
 // The page comes from another origin than the gateway, and has the client as it is installed, without a bundler.
@@ -74,19 +80,23 @@ func TestJavaScriptInChromium(t *testing.T) {
 
 	m := harness.NewMachine(t)
 	m.Env = append(m.Env, "PARLEY_HTTP_TOKEN="+token)
-	startAgent := func() *harness.Agent { return m.Agent("web", "--http", gateway, "--http-origin", site.URL) }
+	startAgent := func() *harness.Agent {
+		return m.Agent("web", "--http", gateway, "--http-origin", site.URL, "--map", "online:owned")
+	}
 	agent := startAgent()
 	b.Call("Page.navigate", browsertest.Object{"url": site.URL})
-	const before = "unauthorized;forbidden;forbidden;forbidden NOT DELIVERED;echoed;unknown_node NOT DELIVERED;10000;"
+	const before = "unauthorized;forbidden;forbidden;forbidden NOT DELIVERED;forbidden;forbidden;echoed;unknown_node NOT DELIVERED;10000;"
 	b.Shows("#log", before)
 	agent.Parley("publish", "--acked", "orders.new", "2 teas").End(0)
 	b.Shows("#orders", "2 teas")
+	b.Shows("#online", "open;ready;")
 
 	agent.Kill()
 	b.Shows("#log", before+"lagged;")
 	agent = startAgent()
 	agent.Parley("publish", "--keep", "orders.new", "1 cake").End(0)
 	b.Shows("#orders", "1 cake")
+	b.Shows("#online", "open;ready;open;ready;")
 	agent.Parley("request", "--wait", "--topic", "echo", "@pages", "still there?").Await(`still there\?`)
 	b.Call("Page.navigate", browsertest.Object{"url": "about:blank"})
 }

@@ -18,6 +18,7 @@ var codeBlock = regexp.MustCompile("(?s)```([a-z-]+)\n(.*?)```")
 type example struct{ source, output string }
 
 // The examples, in the order of the pages. Only JavaScript has the last. test/manual runs Python's further ones.
+// Both pages end with the two of mapExamples.
 const (
 	script = iota
 	service
@@ -40,7 +41,7 @@ func examples(t *testing.T, l Language) (all []example) {
 			all[len(all)-1].output = output
 		}
 	}
-	if want := map[Language]int{Python: 4, JavaScript: 3}[l]; len(all) != want {
+	if want := map[Language]int{Python: 6, JavaScript: 5}[l]; len(all) != want {
 		t.Fatalf("the page of %s has %d examples, and the tests run %d", l, len(all), want)
 	}
 	return all

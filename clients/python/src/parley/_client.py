@@ -11,14 +11,18 @@ import time
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Callable, Generator, Iterable, Iterator, Mapping, Sequence, overload
 
+from ._changes import Changes
 from ._connection import Connection
 from ._errors import Error
 from ._frames import DEFAULT_TIMEOUT, duration, encode_body, group_name, options, plain_template, publish_template, template
 from ._gateway import Gateway
 from ._link import Address, LocalAgent
+from ._map_access import MapAccess
+from ._maps import Map
 from ._messages import Published, Receipt, Reply, Stored
 from ._receivers import CLEANUP_SECONDS, Handler, Listener, OnLagged, Receiver, Subscription
 from ._session import Frame
+from ._standing import Standing
 from ._token import Token
 
 if TYPE_CHECKING:
@@ -63,6 +67,7 @@ class Client:
         self._wait = wait
         self._has_on_error = on_error is not None
         self._receivers: set[Receiver] = set()
+        self._standing: set[Standing] = set()  # the watches and holds
         self._receiver_error: Error | None = None
         self._stops = 0
         self._stopped: asyncio.Event | None = None  # of serve
@@ -236,10 +241,32 @@ class Client:
 
     def _receiver_ended(self, receiver: Receiver, error: Error | None) -> None:
         self._receivers.discard(receiver)
+        self._note_end(error)
+
+    def map(self, name: str, *, timeout: float = DEFAULT_TIMEOUT, wait: bool = False) -> Map:
+        """Return a map that the agent's configuration names. The agent is asked only by the map's methods, each within timeout.
+
+        With wait, they fail rather than use a copy that has not caught up with the other nodes.
+        """
+        return Map(MapAccess(self._connection, name, timeout, wait), self._serve_standing)
+
+    def _serve_standing(self, standing: Standing) -> None:
+        def ended() -> None:
+            self._standing.remove(standing)
+            self._note_end(standing.error)
+
+        if not standing.ended.is_set():
+            self._standing.add(standing)
+            standing.on_end = ended
+
+    def _has_work(self) -> bool:
+        return bool(self._receivers or self._standing)
+
+    def _note_end(self, error: Error | None) -> None:
         if error:
             self._receiver_error = error
             self._connection.report(error)
-        if self._stopped and (error or not self._receivers):
+        if self._stopped and (error or not self._has_work()):
             self._stopped.set()
 
     async def serve(self, grace: float | None = None) -> None:
@@ -247,14 +274,14 @@ class Client:
 
         Two signals within half a second count as one.
 
-        It also returns when no listener or subscription is left. It raises the error of one that cannot go on.
+        It also returns when no listener, subscription, watch or held key is left. It raises the error of one that cannot go on.
         """
         self._forbid_in_handler("serve")
         self._stopped = asyncio.Event()
         loop = asyncio.get_running_loop()
         try:
             with stop_on_signals(lambda: loop.call_soon_threadsafe(self.stop)):
-                if self._receivers and not self._stops and not self._receiver_error:
+                if self._has_work() and not self._stops and not self._receiver_error:
                     await self._stopped.wait()
                 await self.drain(grace)
         finally:
@@ -274,11 +301,13 @@ class Client:
                 receiver._cut_off()
 
     async def drain(self, grace: float | None = None) -> None:
-        """Drain all listeners and subscriptions, and wait for their end.
+        """Drain all listeners and subscriptions, and wait for their end. Watches end, and held keys stay until close.
 
         Those that take longer than grace are cancelled, and on_error gets the number of their messages that were not handled.
         """
         self._forbid_in_handler("drain")
+        for watch in [standing for standing in self._standing if isinstance(standing, Changes)]:
+            watch.cancel()
         receivers = set(self._receivers)
         for receiver in receivers:
             receiver.begin_drain()

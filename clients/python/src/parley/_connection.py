@@ -24,9 +24,10 @@ _REFUSAL_GAP_SECONDS = 5.0  # the most that counts between two refusals; more is
 
 
 class Attachment(Protocol):
-    """A listener or subscription, which outlives sessions."""
+    """A listener, a subscription or a lasting frame of a map, which outlives sessions."""
 
     _is_bound_to_node: bool  # its senders name the node, so it is useless at another
+    _is_call: bool  # a caller waits for its end, so it is no reason to go on at another node
 
     def _exhaust(self, error: Error | None) -> None:
         """End after the messages that have arrived."""
@@ -36,6 +37,9 @@ class Attachment(Protocol):
 
     def session_ended(self, session: Session) -> None:
         """The session takes no more answers."""
+
+    def connection_closed(self) -> None:
+        """No further session will come."""
 
 
 class Connection:
@@ -89,6 +93,8 @@ class Connection:
         if self.session:
             self.session.write_now()
             self.session.end("the client was closed")
+        for attachment in list(self.attachments):
+            attachment.connection_closed()
         self._wake_all()
 
     def disown(self) -> None:
@@ -105,7 +111,7 @@ class Connection:
             self._check_move(session.node)
         self.session = session
         self.node = session.node
-        for attachment in self.attachments:
+        for attachment in list(self.attachments):
             attachment.attach(session)
         self.room_freed()
         if session.node != former:
@@ -119,7 +125,7 @@ class Connection:
                 "listen in a group, or give the agent a fixed --name"
             ))
         # Results go to a sender's name, its stored messages are in order only within one outbox, and it may listen later.
-        if not self.attachments and not self._takes_any_node:
+        if all(attachment._is_call for attachment in self.attachments) and not self._takes_any_node:
             raise Error("usage", (
                 f'the agent at this address is now "{node}", and the client waits for "{self.node}"; '
                 "give the agent a fixed --name, or pass a list as url to accept any gateway"

@@ -26,7 +26,11 @@ def encode_body(body: object) -> bytes:
         return bytes(body)
     if body is None:
         return b""
-    return _to_json(body).encode()
+    return encode_json(body)
+
+
+def encode_json(value: object) -> bytes:
+    return _to_json(value).encode()
 
 
 def duration(seconds: float) -> str:
@@ -62,6 +66,12 @@ def template(kind: str, node: str | None, topic: str, timeout: float, quiet: boo
     fields.update(more or ())
     head = _encode_head(fields)[:-1].replace(b"%", b"%%")
     return head + (b"" if quiet else b',"ref":%d') + b',"size":%d}\n%b\n'
+
+
+def map_template(kind: str, fields: dict[str, Any], has_body: bool) -> bytes:
+    """Return a call about a map as a format for (ref, size, body). The precision 0 leaves out the last two."""
+    head = _encode_head({"type": kind, **fields})[:-1].replace(b"%", b"%%")
+    return head + (b',"ref":%d,"size":%d}\n%b\n' if has_body else b',"ref":%d}\n%.0a%.0b')
 
 
 plain_template = functools.lru_cache(maxsize=1024)(template)

@@ -26,7 +26,7 @@ _RETRY_SECONDS = 0.25
 _TICK_SECONDS = 1.0
 _ORPHAN_TICKS = 90  # for a running stored job to come again; an outbox waits a minute for a silent member
 _ERROR_CHARACTERS = 2000
-_TURN_SECONDS = 0.002  # of work on messages, after which the event loop gets its turn
+TURN_SECONDS = 0.002  # of work on messages, after which the event loop gets its turn
 _QUICK_REPLIES = 16  # in a row, after which a listener's replies may leave together
 
 
@@ -50,6 +50,8 @@ class Mark:
 
 class Receiver:
     """What a Listener and a Subscription share. The agent's window bounds the queue."""
+
+    _is_call = False
 
     def __init__(self, connection: Connection, kind: str, fields: Frame, on_lagged: OnLagged | None,
                  on_end: Callable[[Receiver, Error | None], None]) -> None:
@@ -194,6 +196,9 @@ class Receiver:
         if self._has_jobs:
             self._interrupt(lambda head: head.session is session)
 
+    def connection_closed(self) -> None:
+        """The client has ended its listeners and subscriptions before."""
+
     def on_message(self, message: Message) -> None:
         self._received += 1
         if self._stored and not message._head.is_request and self._take_repeat(self._stored, message._head):
@@ -225,7 +230,7 @@ class Receiver:
     def _cancel_orphans(self) -> None:
         self._interrupt(lambda head: head.session is None)
 
-    def on_frame(self, fields: Frame) -> None:
+    def on_frame(self, fields: Frame, body: bytes) -> None:
         kind = fields["type"]
         error = decode_error(fields["error"]) if "error" in fields else None
         if self._cut:
@@ -436,7 +441,7 @@ class Listener(Receiver):
         worker, queue, workers = self._starting, self._queue, self._workers
         assert worker
         self._starting = None
-        turn_ends = monotonic() + _TURN_SECONDS
+        turn_ends = monotonic() + TURN_SECONDS
         try:
             while queue:
                 message = queue.popleft()
@@ -529,7 +534,7 @@ class Subscription(Receiver):
             self._release()
         if self._queue and monotonic() > self._turn_ends:
             await asyncio.sleep(0)  # a loop that never suspends would keep the client from the agent for a whole backlog
-            self._turn_ends = monotonic() + _TURN_SECONDS
+            self._turn_ends = monotonic() + TURN_SECONDS
         while True:
             if not self._queue:
                 await self._wait_for_queue()

@@ -15,7 +15,7 @@ from ._window import OVERHEAD, Lane, LaneKey, Window
 
 _BATCH_FRAMES = 32  # after which calls and answers leave, so that the agents work while the program makes more
 _CACHED_HEADS = 1024
-_FROZEN_SECONDS = 5  # after its timeout, a call no longer waits for the agent
+FROZEN_SECONDS = 5  # after its timeout, a call no longer waits for the agent
 _TICKS_TO_PROBE = 15
 _TICKS_TO_GIVE_UP = 60
 _HELLO = frame("hello", raw=True, pings=True, marks=True)
@@ -60,7 +60,7 @@ class Receiver(Protocol):
     def on_message(self, message: Message) -> None:
         """Take a message."""
 
-    def on_frame(self, fields: Frame) -> None:
+    def on_frame(self, fields: Frame, body: bytes) -> None:
         """Take any other frame with the receiver's ref."""
 
 
@@ -131,7 +131,7 @@ class Session:
 
         Silence is counted in ticks, so that a program that blocks its own event loop does not blame the agent.
         """
-        overdue = self._loop.time() - _FROZEN_SECONDS
+        overdue = self._loop.time() - FROZEN_SECONDS
         for answer, _, _, deadline in self._calls.values():
             if deadline < overdue and not answer.done():
                 answer.set_exception(Error("timeout", f"the agent has not answered a call within its timeout ({UNKNOWN})", UNKNOWN))
@@ -196,10 +196,13 @@ class Session:
     def cancel(self, ref: int) -> None:
         self.write(frame("cancel", ref=ref))
 
-    def attach(self, receiver: Receiver, kind: str, fields: Frame) -> int:
-        """Begin a listener or subscription, and return its ref."""
+    def attach(self, receiver: Receiver, kind: str, fields: Frame, body: bytes | None = None) -> int:
+        """Begin a listener, a subscription or a lasting frame of a map, and return its ref."""
         self._last_ref += 1
-        self.write(frame(kind, ref=self._last_ref, **fields))
+        if body is None:
+            self.write(frame(kind, ref=self._last_ref, **fields))
+        else:
+            self.write(frame(kind, ref=self._last_ref, **fields, size=len(body)) + body + b"\n")
         self._receivers[self._last_ref] = receiver
         return self._last_ref
 
@@ -293,7 +296,7 @@ class Session:
         kind, ref = fields["type"], fields.get("ref", -1)
         if receiver := self._receivers.get(ref):
             if kind != "message":
-                receiver.on_frame(fields)
+                receiver.on_frame(fields, body)
                 return
             head = Head(fields["message"], fields.get("seq"), fields["message"]["kind"] == "request", self)
             if head.seq is None and "size" in fields:

@@ -10,6 +10,7 @@ import atexit
 import contextlib
 import functools
 import inspect
+import itertools
 import os
 import queue
 import sys
@@ -18,9 +19,11 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Callable, Coroutine, Iterable, Iterator, TypeVar, overload
 
 import parley
+from ._changes import Change, Changes
 from ._client import stop_on_signals
 from ._connection import FORKED
 from ._errors import NOT_DELIVERED, Error, require_plain
+from ._frames import DEFAULT_TIMEOUT
 from ._messages import Message
 from ._receivers import Handler, OnLagged
 from ._token import Token
@@ -32,9 +35,11 @@ if TYPE_CHECKING:
 
     _P = ParamSpec("_P")
 
-__all__ = ["Client", "Listener", "Subscription", "connect"]
+__all__ = ["Client", "Hold", "Listener", "Map", "Subscription", "Watch", "connect"]
 
 _T = TypeVar("_T")
+
+_BATCH_CHANGES = 256  # that a watch takes with one change of threads
 
 _calling = threading.local()  # its attribute "handlers" is the _HandlerThreads that the thread belongs to
 
@@ -245,6 +250,10 @@ class Client:
 
         return Listener(threads, self._loop.run(begin()))
 
+    def map(self, name: str, *, timeout: float = DEFAULT_TIMEOUT, wait: bool = False) -> Map:
+        """See parley.Client.map."""
+        return Map(self._loop, self._client.map(name, timeout=timeout, wait=wait))
+
     def serve(self, grace: float | None = None) -> None:
         """See parley.Client.serve. Only the main thread gets signals."""
         self._forbid_in_handler("serve")
@@ -346,3 +355,96 @@ class Subscription:
         async for message in self._subscription:
             return [message, *self._subscription._take_unanswered()]
         return []
+
+
+class Map:
+    """A map that the agent shares with other nodes; see parley.Map."""
+
+    def __init__(self, loop: _LoopThread, shared: parley.Map) -> None:
+        self._loop = loop
+        self._map = shared
+
+    @property
+    def sync(self) -> str | None:
+        """See parley.Map.sync."""
+        return self._map.sync
+
+    def get(self, key: str, default: object = None) -> Any:
+        """Return the value of key, or default if the map has no such key."""
+        return self._loop.run(self._map.get(key, default))
+
+    def set(self, key: str, value: object) -> None:
+        """See parley.Map.set."""
+        self._loop.run(self._map.set(key, value))
+
+    def set_default(self, key: str, value: object) -> None:
+        """See parley.Map.set_default."""
+        self._loop.run(self._map.set_default(key, value))
+
+    def delete(self, key: str) -> None:
+        """See parley.Map.delete."""
+        self._loop.run(self._map.delete(key))
+
+    def list(self, prefix: str = "") -> dict[str, Any]:
+        """See parley.Map.list."""
+        return self._loop.run(self._map.list(prefix))
+
+    def watch(self, prefix: str = "") -> Watch:
+        """See parley.Map.watch."""
+        return Watch(self._loop, self._loop.run(self._map.watch(prefix)))
+
+    def hold(self, key: str, value: object) -> Hold:
+        """See parley.Map.hold."""
+        return Hold(self._loop, self._loop.run(self._map.hold(key, value)))
+
+
+class Watch:
+    """The changes of a map, for one loop; see parley.Watch."""
+
+    def __init__(self, loop: _LoopThread, watch: parley.Watch) -> None:
+        self._loop = loop
+        self._watch = watch
+        self._is_cancelled = False
+
+    def cancel(self) -> None:
+        """End the watch and its loop, from any thread."""
+        self._is_cancelled = True
+        self._loop.soon(self._watch.cancel)
+
+    def __iter__(self) -> Iterator[Change]:
+        changes = self._watch._claim()
+        try:
+            while not self._loop.is_stopped and (batch := self._loop.run(self._next_batch(changes))):
+                for change in batch:
+                    if self._is_cancelled:
+                        return
+                    yield change
+        finally:
+            self.cancel()
+
+    async def _next_batch(self, changes: Changes) -> list[Change]:
+        first = await changes.next()
+        return [first, *itertools.islice(iter(changes.take, None), _BATCH_CHANGES)] if first else []
+
+
+class Hold:
+    """A held key; see parley.Hold."""
+
+    def __init__(self, loop: _LoopThread, hold: parley.Hold) -> None:
+        self._loop = loop
+        self._hold = hold
+
+    def __enter__(self) -> Hold:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    def set(self, value: object) -> None:
+        """See parley.Hold.set."""
+        self._loop.run(self._hold.set(value))
+
+    def release(self) -> None:
+        """See parley.Hold.release."""
+        if not self._loop.is_stopped and not self._loop.is_forked:
+            self._loop.run(self._hold.release())

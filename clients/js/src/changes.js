@@ -1,0 +1,126 @@
+// The entries of a list or a watch, as changes of what the program has seen.
+
+import { ParleyError, decodeError } from "./errors.js";
+import { decodeValue } from "./map-access.js";
+import { TURN_TIME } from "./receivers.js";
+import { Deferred, Queue } from "./waiting.js";
+
+/** @typedef {import("./api.js").Change} Change */
+/** @typedef {import("./frames.js").Frame} Frame */
+
+/** Queues the entries for one loop. The agent's window bounds the queue, since an entry is answered only when it is taken. */
+export class Changes {
+  #standing;
+  #platform;
+  #hasLoop = false;
+  /** @type {Queue<{frame: Frame, body: Uint8Array}>} */
+  #queue = new Queue();
+  /** @type {Deferred<void>} */
+  #arrival = new Deferred();
+  /** @type {Set<string>} */
+  #known = new Set(); // the keys that the program takes to exist
+  /** @type {Set<string>} */
+  #unconfirmed = new Set(); // those of them that the present pass has not brought yet
+
+  /**
+   * @param {import("./standing.js").Standing} standing
+   * @param {import("./session.js").Platform} platform
+   */
+  constructor(standing, platform) {
+    this.#standing = standing;
+    this.#platform = platform;
+    standing.onContent = (frame, body) => this.#onContent(frame, body);
+    standing.ended.promise.then(() => this.#arrival.resolve());
+  }
+
+  cancel() {
+    this.#queue = new Queue();
+    this.#standing.cancel();
+    this.#standing.giveUp();
+  }
+
+  async *[Symbol.asyncIterator]() {
+    if (this.#hasLoop) throw new ParleyError("usage", "a watch serves one loop; call watch again");
+    this.#hasLoop = true;
+    let turnEnds = performance.now() + TURN_TIME;
+    try {
+      while (this.#queue.length > 0 || this.#standing.phase !== "ended") {
+        const entry = this.#queue.shift();
+        if (!entry) {
+          this.#arrival = new Deferred();
+          await this.#arrival.promise;
+          continue;
+        }
+        for (const change of this.#changesOf(entry.frame, entry.body)) {
+          yield change;
+          if (performance.now() > turnEnds) {
+            await new Promise((resolve) => this.#platform.defer(() => resolve(undefined)));
+            turnEnds = performance.now() + TURN_TIME;
+          }
+        }
+      }
+      if (this.#standing.error) throw this.#standing.error;
+      if (this.#standing.isCall) yield* this.#endPass(); // a list has no "ready"
+    } finally {
+      this.cancel();
+    }
+  }
+
+  /**
+   * @param {Frame} frame
+   * @param {Uint8Array} body
+   * @returns {Generator<Change>}
+   */
+  *#changesOf({ type, seq, key = "", deleted, error }, body) {
+    if (seq !== undefined) this.#standing.answer(seq);
+    if (type === "ready") {
+      yield* this.#endPass();
+      return;
+    }
+    this.#unconfirmed.delete(key);
+    if (!deleted) {
+      this.#known.add(key);
+      yield error ? { kind: "unreadable", key, error: decodeError(error) } : { kind: "set", key, value: decodeValue(body) };
+    } else if (this.#known.delete(key)) {
+      yield { kind: "delete", key };
+    }
+  }
+
+  /**
+   * Yields the keys that went while the client was away, and the mark.
+   * @returns {Generator<Change>}
+   */
+  *#endPass() {
+    const pass = this.#queue;
+    for (const key of this.#unconfirmed) {
+      this.#unconfirmed.delete(key);
+      this.#known.delete(key);
+      yield { kind: "delete", key };
+      if (this.#queue !== pass) return; // cancelled, or connected again
+    }
+    yield { kind: "ready" };
+  }
+
+  /**
+   * @param {Frame} frame
+   * @param {Uint8Array} body
+   */
+  #onContent(frame, body) {
+    if (frame.type === "attached") {
+      this.#beginPass(frame.sync);
+    } else if (frame.type === "entry" || frame.type === "ready") {
+      this.#queue.push({ frame, body });
+      this.#arrival.resolve();
+    }
+  }
+
+  /** @param {import("./api.js").Sync} sync */
+  #beginPass(sync) {
+    if (sync === "behind" && this.#known.size > 0 && !this.#standing.isCall) {
+      this.#standing.postpone(); // the keys that this copy still lacks would look deleted
+      return;
+    }
+    this.#queue = new Queue(); // the new pass replaces the rest of the old one
+    this.#unconfirmed = new Set(this.#known);
+  }
+}

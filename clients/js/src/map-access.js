@@ -1,0 +1,126 @@
+// What all uses of one map share: its options, its values and its calls.
+
+import { FIRST_PAUSE } from "./dialer.js";
+import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, failure } from "./errors.js";
+import { describe, duration } from "./frames.js";
+import { NO_BYTES, isOpaque } from "./messages.js";
+import { Lost } from "./session.js";
+
+/** @typedef {import("./frames.js").Frame} Frame */
+
+const FIRST_VERSION = 4; // of the protocol with maps
+
+const encoder = new TextEncoder();
+const decoder = new TextDecoder();
+
+/** The way to one map of the agent. */
+export class MapAccess {
+  /** @type {import("./api.js").Sync | undefined} */
+  sync;
+  #name;
+  #wait;
+
+  /**
+   * @param {import("./connection.js").Connection} connection
+   * @param {import("./session.js").Platform} platform
+   * @param {{name: string, timeout: number, wait: boolean}} options
+   */
+  constructor(connection, platform, { name, timeout, wait }) {
+    this.connection = connection;
+    this.platform = platform;
+    this.timeout = timeout;
+    this.#name = requireText("name", name);
+    this.#wait = wait ? true : undefined;
+  }
+
+  /**
+   * @param {string} type
+   * @param {Frame} more
+   * @returns {Frame}
+   */
+  fields(type, more) {
+    return { type, map: this.#name, timeout: duration(this.timeout), wait: this.#wait, ...more };
+  }
+
+  /** @param {Frame} answer */
+  noteSync({ sync, warning }) {
+    const before = this.sync;
+    this.sync = sync;
+    if (sync === "behind" && before !== "behind") {
+      this.connection.report(new ParleyError("lagged", `keys of the map "${this.#name}" may be missing or old: ${warning}`));
+    }
+  }
+
+  /**
+   * Makes a call. A write that may have taken effect is not repeated, since it could overwrite a later one.
+   * @param {string} type
+   * @param {Frame} more
+   * @param {Uint8Array} [body]
+   */
+  async call(type, more, body) {
+    requireText("key", more.key);
+    const fields = this.fields(type, more);
+    const deadline = performance.now() + this.timeout;
+    while (true) {
+      try {
+        const result = await this.connection.withRoom({ fields, body: body ?? NO_BYTES, timeout: this.timeout }, deadline, false, (session) => {
+          const tooOld = checkVersion(session);
+          if (tooOld) throw tooOld;
+          return session.call({ ...fields, timeout: duration(deadline - performance.now()) }, body, deadline).result;
+        });
+        this.noteSync(result);
+        return result;
+      } catch (e) {
+        if (e instanceof Lost) {
+          if (e.written && type !== "map_get") throw failure(UNREACHABLE, describe(fields), UNKNOWN, "the connection to the agent ended");
+          continue;
+        }
+        if (!(e instanceof ParleyError)) throw e;
+        e.outcome ??= NOT_DELIVERED; // a fault leaves the map unchanged
+        if (e.code !== UNREACHABLE || performance.now() + 2 * FIRST_PAUSE >= deadline) throw e;
+        await this.connection.pause(FIRST_PAUSE); // the agent is stopping
+      }
+    }
+  }
+}
+
+/** @param {import("./session.js").Session} session */
+export function checkVersion({ version, node }) {
+  if (version >= FIRST_VERSION) return undefined;
+  return new ParleyError("agent_too_old", `the agent "${node}" is too old for maps; upgrade it`, NOT_DELIVERED);
+}
+
+/**
+ * @param {string} what
+ * @param {unknown} value
+ */
+export function requireText(what, value) {
+  if (typeof value !== "string") throw new TypeError(`a map's ${what} must be a string, not ${typeof value}`);
+  // UTF-8 has no form for it, so different keys would become one.
+  if (/\p{Surrogate}/u.test(value)) throw new TypeError(`the ${what} ${JSON.stringify(value)} has half of a surrogate pair`);
+  return value;
+}
+
+/**
+ * Returns a value as JSON. It throws where JSON.stringify would store something else, but leaves out properties that are undefined.
+ * @param {unknown} value
+ */
+export function encodeValue(value) {
+  const json = JSON.stringify(value, function (_, part) {
+    if (part === undefined ? Array.isArray(this) : !hasJSONForm(part)) {
+      throw new TypeError(`${typeof part === "number" ? part : Object.prototype.toString.call(part)} has no JSON form, so a map cannot store it`);
+    }
+    return part;
+  });
+  if (json === undefined) throw new TypeError("a map cannot store undefined; use null, or delete the key");
+  return encoder.encode(json);
+}
+
+/** @param {unknown} part */
+function hasJSONForm(part) {
+  if (typeof part === "object") return part === null || !isOpaque(part) && !ArrayBuffer.isView(part);
+  return typeof part === "string" || typeof part === "boolean" || Number.isFinite(part);
+}
+
+/** @type {(body: Uint8Array) => any} */
+export const decodeValue = (body) => JSON.parse(decoder.decode(body));

@@ -1,0 +1,225 @@
+// The frames of a map that last: lists, watches and holds. Each is sent again in every session.
+
+import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, decodeError } from "./errors.js";
+import { describe } from "./frames.js";
+import { checkVersion } from "./map-access.js";
+import { NO_BYTES } from "./messages.js";
+import { FROZEN_TIME } from "./session.js";
+import { Deferred, LONGEST_TIMER } from "./waiting.js";
+
+/** @typedef {import("./frames.js").Frame} Frame */
+/** @typedef {import("./session.js").Session} Session */
+
+/**
+ * It is "waiting" for a session or for the next attempt, and "cancelled" until the agent has confirmed that.
+ * @typedef {"waiting" | "asked" | "attached" | "cancelled" | "ended"} Phase
+ */
+
+const RETRY_TIME = 250;
+const PASSING = [UNREACHABLE, "busy", "timeout"]; // the codes of faults that a later attempt may not meet
+
+/** One such frame, from begin until it is cancelled or refused for good. */
+export class Standing {
+  isBoundToNode = false;
+  /** @type {Phase} */
+  phase = "waiting";
+  /** @type {Deferred<void>} */
+  ended = new Deferred();
+  /** @type {ParleyError | undefined} */
+  error;
+  /** @type {(frame: Frame, body: Uint8Array) => void} Takes each "attached", and what follows it. */
+  onContent = () => {};
+
+  #access;
+  #fields;
+  #body;
+  /** @type {Session | undefined} */
+  #session;
+  #ref = 0;
+  #unrefused = 0; // attempts, each of which may have set a key for a while
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  #retry;
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  #expiry;
+  /** @type {ParleyError | undefined} */
+  #obstacle; // of the latest attempt
+  /** @type {Deferred<void> | undefined} */
+  #beginning = new Deferred();
+
+  /**
+   * @param {import("./map-access.js").MapAccess} access
+   * @param {string} type
+   * @param {Frame} more
+   * @param {Uint8Array} [body]
+   */
+  constructor(access, type, more, body) {
+    this.#access = access;
+    this.#fields = access.fields(type, more);
+    this.#body = body;
+    this.isCall = type === "map_list";
+  }
+
+  /** Waits until the agent has accepted the frame. */
+  async begin() {
+    const { connection, timeout } = this.#access;
+    const deadline = performance.now() + timeout;
+    try {
+      await connection.withRoom({ fields: this.#fields, body: this.#body ?? NO_BYTES, timeout }, deadline, false, (session) => {
+        if (this.phase !== "waiting") return;
+        connection.attachments.add(this);
+        this.#expireAfter(deadline - performance.now());
+        this.attach(session);
+      });
+    } catch (e) {
+      this.cancel();
+      throw e;
+    }
+    await this.#beginning?.promise;
+    if (this.error) throw Object.assign(this.error, { outcome: this.#unrefused > 0 ? UNKNOWN : NOT_DELIVERED });
+  }
+
+  cancel() {
+    if (!this.#session) {
+      this.giveUp();
+    } else if (this.phase !== "cancelled") {
+      this.phase = "cancelled";
+      this.#writeCancel();
+    }
+  }
+
+  /** Drops what the agent has begun to send, and asks again soon. */
+  postpone() {
+    this.#writeCancel();
+    this.#pause();
+  }
+
+  /** @param {number} seq */
+  answer(seq) {
+    if (this.phase === "attached") this.#session?.write({ type: "answer", ref: this.#ref, seq });
+  }
+
+  #writeCancel() {
+    this.#session?.write({ type: "cancel", ref: this.#ref });
+  }
+
+  /** @param {number} milliseconds */
+  #expireAfter(milliseconds, isOverdue = false) {
+    this.#expiry = setTimeout(() => {
+      if (this.phase === "asked" && !isOverdue) { // the agent has the same timeout, and a better error
+        this.#expireAfter(FROZEN_TIME, true);
+        return;
+      }
+      this.#writeCancel();
+      this.giveUp(this.#obstacle ?? this.#failure("timeout", "the agent has not answered within the timeout"));
+    }, Math.min(Math.max(milliseconds, 0), LONGEST_TIMER));
+  }
+
+  /**
+   * @param {string} code
+   * @param {string} reason
+   */
+  #failure(code, reason) {
+    return new ParleyError(code, `${describe(this.#fields)}: ${reason}`);
+  }
+
+  // What the connection and the session report.
+
+  /** @param {Session} session */
+  attach(session) {
+    if (this.phase !== "waiting" || session.hasEnded) return;
+    const tooOld = checkVersion(session);
+    if (tooOld) {
+      this.giveUp(tooOld);
+      return;
+    }
+    this.#ref = session.attach(this, this.#fields, this.#body);
+    this.#session = session;
+    this.#unrefused++;
+    this.phase = "asked";
+  }
+
+  /** @param {Session} session */
+  sessionEnded(session) {
+    if (this.phase === "cancelled") {
+      this.giveUp();
+    } else if (session.refusal && this.#beginning) {
+      this.giveUp(session.refusal); // its own frame may be the cause, and would end the next session too
+    } else {
+      this.#obstacle = this.#failure(UNREACHABLE, "the connection to the agent ended");
+      this.#pause();
+    }
+  }
+
+  connectionClosed() {
+    this.giveUp(this.isCall || this.#beginning ? this.#failure("canceled", "the client was closed") : undefined);
+  }
+
+  onMessage() {
+    throw new TypeError("a message for a map");
+  }
+
+  /**
+   * @param {Frame} frame
+   * @param {Uint8Array} body
+   */
+  onFrame(frame, body) {
+    if (frame.type === "fault") this.#unrefused--;
+    if (frame.type === "end" || frame.type === "fault") {
+      this.#onLastFrame(frame.error && decodeError(frame.error));
+    } else if (this.phase === "attached") {
+      this.onContent(frame, body);
+    } else if (this.phase === "asked" && frame.type === "attached") {
+      this.phase = "attached";
+      this.#obstacle = undefined;
+      this.#endBeginning();
+      this.onContent(frame, body);
+      this.#access.noteSync(frame);
+    }
+  }
+
+  /** @param {ParleyError | undefined} error */
+  #onLastFrame(error) {
+    if (this.phase === "cancelled" || !error) {
+      this.giveUp();
+    } else if (!PASSING.includes(error.code) || error.code === "timeout" && this.#beginning) {
+      this.giveUp(error);
+    } else {
+      const isRepeat = this.#obstacle?.code === error.code;
+      this.#obstacle = error;
+      this.#pause();
+      if (!this.#beginning && error.code !== UNREACHABLE && !isRepeat) this.#access.connection.report(error);
+    }
+  }
+
+  /** Tries again soon, or in the next session. */
+  #pause() {
+    if (this.isCall && this.phase === "attached") this.#expireAfter(this.#access.timeout);
+    const session = this.#session;
+    this.#detach("waiting");
+    if (session && !session.hasEnded) this.#retry = setTimeout(() => this.attach(session), RETRY_TIME);
+  }
+
+  /** @param {Phase} phase */
+  #detach(phase) {
+    clearTimeout(this.#retry);
+    this.#session?.detach(this.#ref);
+    this.#session = undefined;
+    this.phase = phase;
+  }
+
+  #endBeginning() {
+    clearTimeout(this.#expiry);
+    this.#beginning?.resolve();
+    this.#beginning = undefined;
+  }
+
+  /** @param {ParleyError} [error] */
+  giveUp(error) {
+    if (this.phase === "ended") return;
+    this.#detach("ended");
+    this.#access.connection.attachments.delete(this);
+    this.error = error;
+    this.#endBeginning();
+    this.ended.resolve();
+  }
+}

@@ -1,0 +1,162 @@
+// Maps: values, watches and held keys, also across broken connections.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import net from "node:net";
+import path from "node:path";
+import { test } from "node:test";
+import { NOT_DELIVERED, UNKNOWN } from "parley-mesh";
+import { LIMIT as timeout, MIB, Machine, collect, fails, range, until } from "./agents.js";
+
+const READY = { kind: "ready" };
+const set = (key, value) => ({ kind: "set", key, value });
+
+async function start(t) {
+  const machine = Machine.of(t);
+  const agent = await machine.agent("a", "--map", "flags", "--map", "online:owned");
+  const client = await machine.connect();
+  return { machine, agent, client, flags: client.map("flags", { timeout }), online: client.map("online", { timeout }) };
+}
+
+/** Returns a proxy of the agent's socket with its client. Its forge may change what the agent sends. */
+async function startProxy(t, agent, forge = (text) => text) {
+  const proxy = { forge, received: 0 };
+  const socket = path.join(agent.machine.dir, "proxy");
+  const server = net.createServer((near) => {
+    const far = net.connect(agent.socket).on("error", () => near.destroy());
+    near.on("error", () => {}).on("close", () => far.destroy()).pipe(far);
+    proxy.cut = () => near.destroy();
+    far.on("data", (data) => {
+      proxy.received += data.length;
+      near.write(proxy.forge(data.toString("latin1")), "latin1");
+    });
+  }).listen(socket);
+  t.after(() => server.close());
+  await once(server, "listening");
+  proxy.client = await agent.machine.connect({ socket });
+  return proxy;
+}
+
+/** Returns a function that takes the next changes of a watch. */
+function reader(watch) {
+  const changes = watch[Symbol.asyncIterator]();
+  return (count) => Promise.all(range(count).map(async () => (await changes.next()).value));
+}
+
+test("values", { timeout }, async (t) => {
+  const { flags } = await start(t);
+  const values = [["", 0], ["__proto__", JSON.parse('{"__proto__":1}')], ["a/1", null], ["a/2", "20"], ["ü😀", ["<\u2028>"]]];
+  for (const [key, value] of [...values].reverse()) {
+    await flags.set(key, value);
+    assert.deepEqual(await flags.get(key), value);
+  }
+  assert.deepEqual([...await flags.list()], values);
+  await flags.delete("a/2");
+  for (const key of ["a/1", "a/2", "a/3"]) await flags.setDefault(key, 3);
+  assert.deepEqual([...await flags.list("a/")], [["a/1", null], ["a/3", 3]]);
+  assert.deepEqual([await flags.get("constructor"), flags.sync], [undefined, "alone"]);
+});
+
+test("refusals", { timeout }, async (t) => {
+  const { machine, agent, client, flags, online } = await start(t);
+  for (const value of [undefined, NaN, { a: Infinity }, [undefined], { a: new Set([1]) }, Uint8Array.of(1), () => {}]) {
+    await assert.rejects(flags.set("k", value), TypeError);
+  }
+  for (const key of [undefined, 1, "\ud800"]) await assert.rejects(flags.set(key, 1), TypeError);
+  await fails(client.map("flag").get("k"), "no_such_map", NOT_DELIVERED);
+  await fails(client.map("flag").watch(), "no_such_map", NOT_DELIVERED);
+  await fails(flags.hold("k", 1), "usage", NOT_DELIVERED);
+  await fails(flags.set("k".repeat(1025), 1), "too_large", NOT_DELIVERED);
+  await fails(online.hold("k".repeat(2 * MIB), 1), "usage", NOT_DELIVERED);
+  assert.deepEqual([(await flags.list()).size, machine.errors], [0, []]);
+
+  const old = (await startProxy(t, agent, (text) => text.replace(/"version":\d+/, '"version":3'))).client.map("online");
+  await Promise.all([old.get("k"), old.list(), old.hold("k", 1)].map((call) => fails(call, "agent_too_old", NOT_DELIVERED)));
+});
+
+test("a held key", { timeout }, async (t) => {
+  const { online } = await start(t);
+  const take = reader(await online.watch());
+  assert.deepEqual(await take(1), [READY]);
+  const hold = await online.hold("ada", 1);
+  assert.deepEqual(await take(1), [set("ada", 1)]);
+  await hold.set(2);
+  assert.deepEqual(await take(1), [set("ada", 2)]);
+  await Promise.all(range(10).map((i) => hold.set(i)));
+  await fails(hold.set("x".repeat(2 * MIB)), "too_large", NOT_DELIVERED);
+  assert.equal(await online.get("ada"), 9);
+  await hold.release();
+  assert.equal(await online.get("ada"), undefined);
+  await fails(hold.set(3), "usage", NOT_DELIVERED);
+});
+
+test("more holds than the window outlive the agent", { timeout }, async (t) => {
+  const { machine, agent, online } = await start(t);
+  await Promise.all(range(3000).map((i) => online.hold(String(i), i)));
+  await agent.kill();
+  await agent.start();
+  assert.equal(await online.get("2999"), 2999);
+  assert.deepEqual([(await online.list()).size, machine.codes], [3000, ["agent_unreachable"]]);
+});
+
+test("a watch resumes when the copy has caught up, and a write is not repeated", { timeout }, async (t) => {
+  const { machine, agent, flags: direct } = await start(t);
+  const proxy = await startProxy(t, agent);
+  const flags = proxy.client.map("flags", { timeout });
+  await Promise.all([flags.set("gone", 1), flags.set("late", 1)]);
+  const take = reader(await flags.watch());
+  assert.deepEqual(await take(3), [set("gone", 1), set("late", 1), READY]);
+  const resumed = take(3);
+
+  proxy.forge = () => "";
+  const writes = ["gone", "late"].map((key) => fails(flags.delete(key), "agent_unreachable", UNKNOWN));
+  const reading = flags.get("gone");
+  await until(async () => (await direct.list()).size === 0);
+  proxy.cut();
+  proxy.forge = (text) => text.replaceAll('"alone"', '"behind"');
+  await Promise.all([...writes, reading]);
+  assert.ok(machine.codes.includes("lagged"));
+
+  await direct.set("late", 2);
+  proxy.forge = (text) => text;
+  assert.deepEqual(await resumed, [set("late", 2), { kind: "delete", key: "gone" }, READY]);
+});
+
+test("a hold without an answer is UNKNOWN", { timeout }, async (t) => {
+  const { agent, client, online } = await start(t);
+  await agent.freeze();
+  await Promise.all([fails(online.hold("ada", 1), "canceled", UNKNOWN), client.close()]);
+});
+
+test("a slow watcher is bounded, and misses no key", { timeout }, async (t) => {
+  const { agent, flags } = await start(t);
+  const proxy = await startProxy(t, agent);
+  const proxied = proxy.client.map("flags", { timeout });
+  const watch = await proxied.watch();
+  await Promise.all(range(150).map((i) => flags.set(String(i), "x".repeat(100000))));
+  assert.equal((await flags.list()).size, 150);
+  await proxied.get("other");
+  assert.ok(proxy.received < 3 * MIB);
+  assert.equal(new Set((await reader(watch)(151)).map(({ key }) => key)).size, 151);
+
+  // A list that breaks off begins again, and forgets what has gone.
+  proxy.forge = (text) => {
+    if (!text.includes('"key":"2"')) return text;
+    proxy.forge = (later) => later;
+    proxy.cut();
+    agent.run("map", "delete", "flags", "0");
+    return "";
+  };
+  assert.deepEqual([...(await proxied.list()).keys()], [...(await flags.list()).keys()]);
+});
+
+test("serve lasts until a hold cannot go on", { timeout }, async (t) => {
+  const { agent, client, flags, online } = await start(t);
+  await online.hold("ada", 1);
+  const watching = collect(await flags.watch());
+  const serving = fails(client.serve(), "no_such_map", undefined);
+  await agent.kill();
+  agent.flags = ["--map", "flags"];
+  await agent.start();
+  await Promise.all([serving, watching]);
+});

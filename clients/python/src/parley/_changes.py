@@ -1,0 +1,110 @@
+"""The entries of a list or a watch, as changes of what the program has seen."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from dataclasses import dataclass
+from time import monotonic
+from typing import Any, Literal
+
+from ._errors import Error, decode_error
+from ._frames import frame
+from ._map_access import MapAccess, require_text
+from ._receivers import TURN_SECONDS
+from ._session import Frame
+from ._standing import Phase, Standing
+
+
+@dataclass(frozen=True)
+class Change:
+    """An event of a watch. Its kind is one of these:
+
+    - "set": key has value.
+    - "delete": key is gone.
+    - "ready": the changes so far add up to the agent's copy. It comes again after each reconnect.
+    - "unreadable": key has a value that this client cannot take, and error says why.
+    """
+
+    kind: Literal["set", "delete", "ready", "unreadable"]
+    key: str = ""
+    value: Any = None
+    error: Error | None = None
+
+
+class Changes(Standing):
+    """Queues the entries of a list or a watch. The agent's window bounds the queue, since an entry is answered only when it is taken."""
+
+    def __init__(self, access: MapAccess, kind: str, prefix: str) -> None:
+        super().__init__(access, kind, {"prefix": require_text("prefix", prefix)})
+        self._queue: deque[tuple[Frame, bytes]] = deque()
+        self._arrival = asyncio.Event()
+        self._turn_ends = 0.0
+        self._known: set[str] = set()  # the keys that the program takes to exist
+        self.unconfirmed: set[str] = set()  # those of them that the present pass has not brought yet
+
+    def cancel(self) -> None:
+        self._queue.clear()
+        super().cancel()
+        self._exhaust(None)
+
+    async def next(self) -> Change | None:
+        """Wait for a change. Return None at the end, or raise its error."""
+        if monotonic() > self._turn_ends:
+            await asyncio.sleep(0)  # a loop that never suspends would hold up the client's other work
+            self._turn_ends = monotonic() + TURN_SECONDS
+        while (change := self.take()) is None and self.phase is not Phase.ENDED:
+            self._arrival.clear()
+            await self._arrival.wait()
+        if change is None and self.error:
+            raise self.error
+        return change
+
+    def take(self) -> Change | None:
+        """Return the next change that has arrived."""
+        while self._queue:
+            fields, body = self._queue[0]
+            if fields["type"] == "ready" and self.unconfirmed:  # these went while the client was away
+                return self._forget(self.unconfirmed.pop())
+            self._queue.popleft()
+            if "seq" in fields and self._session and self.phase is Phase.ATTACHED:
+                self._session.write(frame("answer", ref=self._ref, seq=fields["seq"]))
+            if fields["type"] == "ready":
+                return Change("ready")
+            key = fields.get("key", "")
+            self.unconfirmed.discard(key)
+            if not fields.get("deleted"):
+                return self._learn(key, fields, body)
+            if key in self._known:
+                return self._forget(key)
+        return None
+
+    def _learn(self, key: str, fields: Frame, body: bytes) -> Change:
+        self._known.add(key)
+        if "error" in fields:
+            return Change("unreadable", key, error=decode_error(fields["error"]))
+        try:
+            return Change("set", key, self._access.decode(key, body))
+        except Error as e:
+            return Change("unreadable", key, error=e)
+
+    def _forget(self, key: str) -> Change:
+        self._known.remove(key)
+        return Change("delete", key)
+
+    def _on_attached(self, fields: Frame) -> None:
+        if fields.get("sync") == "behind" and self._known and self._session and not self._is_call:
+            # The keys that this copy still lacks would look deleted.
+            self._session.cancel(self._ref)
+            self._pause()
+            return
+        self._queue.clear()  # the new pass replaces the rest of the old one
+        self.unconfirmed = set(self._known)
+
+    def _on_content(self, fields: Frame, body: bytes) -> None:
+        if fields["type"] in ("entry", "ready"):
+            self._queue.append((fields, body))
+            self._wake()
+
+    def _wake(self) -> None:
+        self._arrival.set()

@@ -1,0 +1,92 @@
+"""What all uses of one map share: its options, its lane, and its calls."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import math
+from typing import Any
+
+from ._connection import Connection
+from ._dialer import FIRST_PAUSE
+from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, failure
+from ._frames import duration, map_template, options
+from ._session import Frame, Lost, Result, Session
+from ._window import Lane
+
+_FIRST_VERSION = 4  # of the protocol with maps
+
+
+class MapAccess:
+    """The way to one map of the agent."""
+
+    def __init__(self, connection: Connection, name: str, timeout: float, wait: bool) -> None:
+        if not 0 < timeout < math.inf:
+            raise Error("usage", f"the timeout of a map is {timeout}, not a number of seconds above 0")
+        self.connection = connection
+        self.name = require_text("name", name)
+        self.timeout = timeout
+        self.sync: str | None = None
+        self._wait = bool(wait)
+
+    def describe(self, kind: str) -> str:
+        return f'{kind.removeprefix("map_")} in the map "{self.name}"'
+
+    def fields(self, timeout: float) -> Frame:
+        return options(map=self.name, timeout=duration(timeout), wait=self._wait)
+
+    def check_version(self, session: Session) -> Error | None:
+        if session.version >= _FIRST_VERSION:
+            return None
+        return Error("agent_too_old", f'the agent "{session.node}" is too old for maps; upgrade it', NOT_DELIVERED)
+
+    def note_sync(self, answer: Frame) -> None:
+        before = self.sync
+        self.sync = answer.get("sync")
+        if self.sync == "behind" and before != "behind":
+            self.connection.report(Error("lagged", f'keys of the map "{self.name}" may be missing or old: {answer.get("warning")}'))
+
+    def decode(self, key: str, body: bytes) -> Any:
+        try:
+            return json.loads(body.decode(errors="replace"))
+        except (ValueError, RecursionError) as e:  # Python limits the depth, and the digits of an integer
+            raise Error("too_large", f'Python cannot read the value of {key!r} in the map "{self.name}": {e}') from None
+
+    async def wait_for_room(self, kind: str, size: int, deadline: float) -> Lane:
+        """All frames of a map share a lane, so they leave in the order of their callers."""
+        return await self.connection.wait_for_room(self.describe(kind), ("map", self.name), size, deadline, quiet=False)
+
+    async def call(self, kind: str, key: str, body: bytes = b"", default: bool = False) -> Result:
+        """Make a call. A write that may have taken effect is not repeated, since it could overwrite a later one."""
+        fields = options(key=require_text("key", key), default=default)
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self.timeout
+        while True:
+            lane = await self.wait_for_room(kind, len(body), deadline)
+            session = lane.session
+            if too_old := self.check_version(session):
+                raise too_old
+            form = map_template(kind, {**self.fields(deadline - loop.time()), **fields}, has_body=bool(body))
+            ref, answer = session.call(lane, form, body, deadline)
+            try:
+                result = await answer
+            except asyncio.CancelledError:
+                session.cancel(ref)
+                raise
+            except Lost as lost:
+                if lost.written and kind != "map_get":
+                    raise failure(UNREACHABLE, self.describe(kind), UNKNOWN, f"the connection to the agent ended: {session.ended.result()}") from None
+            except Error as e:
+                e.outcome = e.outcome or NOT_DELIVERED  # a fault leaves the map unchanged
+                if e.code != UNREACHABLE or loop.time() + 2 * FIRST_PAUSE >= deadline:
+                    raise
+                await asyncio.wait([session.ended], timeout=FIRST_PAUSE)  # the agent is stopping
+            else:
+                self.note_sync(result[0])
+                return result
+
+
+def require_text(what: str, value: object) -> str:
+    if not isinstance(value, str):
+        raise TypeError(f"a map's {what} must be str, not {type(value).__name__}")
+    return value

@@ -1,0 +1,179 @@
+"""The frames of a map that last: lists, watches and holds. Each is sent again in every session."""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+from typing import Callable
+
+from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, decode_error
+from ._map_access import MapAccess
+from ._messages import Message
+from ._session import FROZEN_SECONDS, Frame, Session
+
+_RETRY_SECONDS = 0.25
+_PASSING = (UNREACHABLE, "busy", "timeout")  # the codes of faults that a later attempt may not meet
+
+
+class Phase(enum.Enum):
+    WAITING = enum.auto()  # for a session, or for the next attempt
+    ASKED = enum.auto()
+    ATTACHED = enum.auto()
+    CANCELLED = enum.auto()  # the agent has not confirmed that yet
+    ENDED = enum.auto()
+
+
+class Standing:
+    """One such frame, from begin until it is cancelled or refused for good."""
+
+    _is_bound_to_node = False
+
+    def __init__(self, access: MapAccess, kind: str, fields: Frame, body: bytes | None = None) -> None:
+        self._access = access
+        self._kind = kind
+        self._fields = fields
+        self._body = body
+        self._is_call = kind == "map_list"
+        self._loop = asyncio.get_running_loop()
+        self._session: Session | None = None
+        self._ref = 0
+        self._unrefused = 0  # attempts, each of which may have set a key for a while
+        self._retry: asyncio.TimerHandle | None = None
+        self._expiry: asyncio.TimerHandle | None = None
+        self._obstacle: Error | None = None  # of the latest attempt
+        self._began = asyncio.Event()  # also by the end
+        self.phase = Phase.WAITING
+        self.ended = asyncio.Event()
+        self.error: Error | None = None
+        self.on_end: Callable[[], None] = lambda: None
+
+    async def begin(self) -> None:
+        """Wait until the agent has accepted the frame, or raise Error."""
+        deadline = self._loop.time() + self._access.timeout
+        try:
+            lane = await self._access.wait_for_room(self._kind, len(self._body or b""), deadline)
+            if self.phase is Phase.WAITING:
+                self._access.connection.attachments.append(self)
+                self._expiry = self._loop.call_at(deadline, self._expire)
+                self.attach(lane.session)
+                await self._began.wait()
+        except BaseException:
+            self.cancel()
+            raise
+        if self.error:
+            self.error.outcome = UNKNOWN if self._unrefused else NOT_DELIVERED
+            raise self.error
+
+    def cancel(self) -> None:
+        if not self._session:
+            self._exhaust(None)
+        elif self.phase is not Phase.CANCELLED:
+            self.phase = Phase.CANCELLED
+            self._session.cancel(self._ref)
+
+    def _expire(self, is_overdue: bool = False) -> None:
+        if self.phase is Phase.ASKED and not is_overdue:  # the agent has the same timeout, and a better error
+            self._expiry = self._loop.call_later(FROZEN_SECONDS, self._expire, True)
+            return
+        if self._session:
+            self._session.cancel(self._ref)
+        self._exhaust(self._obstacle or Error("timeout", f"{self._access.describe(self._kind)}: the agent has not answered within the timeout"))
+
+    # What the connection and the session report.
+
+    def attach(self, session: Session) -> None:
+        if self.phase is not Phase.WAITING or session.ended.done():
+            return
+        if too_old := self._access.check_version(session):
+            self._exhaust(too_old)
+            return
+        self._ref = session.attach(self, self._kind, {**self._access.fields(self._access.timeout), **self._fields}, self._body)
+        self._session = session
+        self._unrefused += 1
+        self.phase = Phase.ASKED
+
+    def session_ended(self, session: Session) -> None:
+        if self.phase is Phase.CANCELLED:
+            self._exhaust(None)
+        elif session.refusal and not self._began.is_set():
+            self._exhaust(session.refusal)  # its own frame may be the cause, and would end the next session too
+        else:
+            self._obstacle = Error(UNREACHABLE, f"{self._access.describe(self._kind)}: the connection to the agent ended")
+            self._pause()
+
+    def on_message(self, message: Message) -> None:
+        raise ValueError("a message for a map")
+
+    def on_frame(self, fields: Frame, body: bytes) -> None:
+        kind = fields["type"]
+        if kind == "fault":
+            self._unrefused -= 1
+        if kind in ("end", "fault"):
+            self._on_last_frame(decode_error(fields["error"]) if "error" in fields else None)
+        elif self.phase is Phase.ATTACHED:
+            self._on_content(fields, body)
+        elif self.phase is Phase.ASKED and kind == "attached":
+            self.phase = Phase.ATTACHED
+            self._obstacle = None
+            if self._expiry:
+                self._expiry.cancel()
+            self._began.set()
+            self._on_attached(fields)
+            self._access.note_sync(fields)
+
+    def _on_last_frame(self, error: Error | None) -> None:
+        if self.phase is Phase.CANCELLED or error is None:
+            self._exhaust(None)
+        elif error.code not in _PASSING or error.code == "timeout" and not self._began.is_set():
+            self._exhaust(error)
+        else:
+            is_repeat = self._obstacle and self._obstacle.code == error.code
+            self._obstacle = error
+            self._pause()
+            if self._began.is_set() and error.code != UNREACHABLE and not is_repeat:
+                self._access.connection.report(error)
+
+    def _pause(self) -> None:
+        """Try again soon, or in the next session."""
+        if self._is_call and self.phase is Phase.ATTACHED:
+            self._expiry = self._loop.call_later(self._access.timeout, self._expire)
+        session = self._session
+        self._detach(Phase.WAITING)
+        if session and not session.ended.done():
+            self._retry = self._loop.call_later(_RETRY_SECONDS, self.attach, session)
+
+    def _detach(self, phase: Phase) -> None:
+        if self._retry:
+            self._retry.cancel()
+        if self._session:
+            self._session.detach(self._ref)
+        self._session = None
+        self.phase = phase
+
+    def connection_closed(self) -> None:
+        has_caller = self._is_call or not self._began.is_set()
+        self._exhaust(Error("canceled", f"{self._access.describe(self._kind)}: the client was closed") if has_caller else None)
+
+    def _exhaust(self, error: Error | None) -> None:
+        if self.phase is Phase.ENDED:
+            return
+        self._detach(Phase.ENDED)
+        if self._expiry:  # it has begun
+            self._expiry.cancel()
+            self._access.connection.attachments.remove(self)
+        self.error = error
+        self._began.set()
+        self.ended.set()
+        self._wake()
+        self.on_end()
+
+    # For lists and watches.
+
+    def _on_attached(self, fields: Frame) -> None:
+        """Prepare for a pass over the keys."""
+
+    def _on_content(self, fields: Frame, body: bytes) -> None:
+        """Take an entry, or the mark "ready"."""
+
+    def _wake(self) -> None:
+        """Let the consumer notice the end."""
