@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"sync"
 	"time"
 
@@ -33,7 +32,7 @@ type channel struct {
 	// Only the reader uses this block.
 	arriving   assembly
 	terms      *wire.Terms // the peer's latest; nil if it has sent none
-	askedAt    uint64      // the version of the state in this end's Ask
+	asking     *asking     // from this end's Ask on
 	hasRequest bool        // see parseRequest
 	answerSize int         // see reserveAnswer
 
@@ -80,11 +79,11 @@ func (c *channel) appendPieces(b []byte) (_ []byte, held bool) {
 			return b, true
 		}
 		if len(note.body) > pieceSize {
-			b = tether.AppendNote(b, wire.NotePiece, slices.Concat(note.head, note.body[:pieceSize]))
+			b = tether.AppendNote(b, wire.NotePiece, note.head, note.body[:pieceSize])
 			note.head, note.body = nil, note.body[pieceSize:]
 			continue
 		}
-		b = tether.AppendNote(b, note.kind, slices.Concat(note.head, note.body))
+		b = tether.AppendNote(b, note.kind, note.head, note.body)
 		*note = outgoing{}
 		c.out = c.out[1:]
 	}
@@ -96,6 +95,7 @@ func (c *channel) run(ctx context.Context, handle func(kind byte, body []byte) e
 	defer context.AfterFunc(ctx, c.Tether.Close)()
 	defer c.sharer.discard(&c.arriving)
 	defer c.releaseAnswer()
+	defer c.endAsking()
 	return c.Tether.Run(tether.Handler{
 		More: func(b []byte) []byte { return c.appendMore(ctx, b) },
 		Late: func() {},
@@ -104,6 +104,9 @@ func (c *channel) run(ctx context.Context, handle func(kind byte, body []byte) e
 				return c.sharer.keep(&c.arriving, body)
 			}
 			body = c.sharer.complete(&c.arriving, body)
+			if kind == wire.NoteSlice && c.asking != nil {
+				return c.takeSlice(ctx, body)
+			}
 			if kind != wire.NoteTerms {
 				return handle(kind, body)
 			}

@@ -82,7 +82,7 @@ func (s *Sharer) showAll(withQuiet bool) (sent bool) {
 	unshown := make(map[*Shared]bool)
 	for _, sh := range s.all() {
 		sh.refreshSize()
-		if withQuiet || !sh.isQuiet() {
+		if !sh.isFilling() && (withQuiet || !sh.isQuiet()) {
 			unshown[sh] = true
 		}
 	}
@@ -146,6 +146,9 @@ func (s *Sharer) reportsIn(d wire.Digests) map[*Shared]report {
 func (s *Sharer) compare(d wire.Digests) {
 	var replies, questions []report
 	for sh, theirs := range s.reportsIn(d) {
+		if sh.isFilling() {
+			continue
+		}
 		switch {
 		case theirs.tally != nil:
 			replies = append(replies, sh.compareTally(d.From, *theirs.tally))

@@ -1,6 +1,7 @@
 package share
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,10 +11,22 @@ import (
 
 // A fetch is an Ask and its Tell. It has a connection of its own, so that changes do not wait behind the answer.
 
-var (
-	errNotShared  = errors.New("it does not share the state")
-	errAskedTwice = errors.New("it asks twice over one connection")
-)
+var errNotShared = errors.New("it does not share the state")
+
+// asking is a fetch that waits for its Tell.
+type asking struct {
+	state     *Shared
+	version   uint64 // that the Ask describes
+	size      int    // of what has been merged
+	isSliced  bool
+	rejection error // the first error of a merge
+}
+
+// fetched is the result of a fetch.
+type fetched struct {
+	wire.Tell
+	size int // of Lacking, and of the slices before it
+}
 
 // Ask merges what a peer has beyond this node. It returns that, or reports that the peer has the same state.
 func (sh *Shared) Ask(ctx context.Context, peer Peer) (theirs []byte, same bool, err error) {
@@ -32,13 +45,13 @@ func (sh *Shared) Ask(ctx context.Context, peer Peer) (theirs []byte, same bool,
 }
 
 // ask is fetch for a state's own goroutine. Its error names the peer.
-func (sh *Shared) ask(peer Peer) (wire.Tell, error) {
+func (sh *Shared) ask(peer Peer) (fetched, error) {
 	if err := sh.conflictWith(peer); err != nil {
-		return wire.Tell{}, err
+		return fetched{}, err
 	}
 	end, err := sh.beginFetch(peer.Instance)
 	if err != nil {
-		return wire.Tell{}, err
+		return fetched{}, err
 	}
 	defer end()
 	tell, err := sh.fetch(sh.ctx, peer)
@@ -67,20 +80,20 @@ func (sh *Shared) beginFetch(instance uint64) (end func(), err error) {
 }
 
 // fetch merges what a peer has beyond this node. After a failed merge it returns the answer too.
-func (sh *Shared) fetch(ctx context.Context, peer Peer) (wire.Tell, error) {
+func (sh *Shared) fetch(ctx context.Context, peer Peer) (fetched, error) {
 	m, ok := sh.measure() // not during the turn, for which other states wait
 	if !ok {
-		return wire.Tell{}, ErrClosed
+		return fetched{}, ErrClosed
 	}
 	c, endTurn, err := sh.dial(ctx, &sh.sharer.fetchTurns, peer)
 	if err != nil {
-		return wire.Tell{}, err
+		return fetched{}, err
 	}
 	sh.sendAsk(c, peer.Instance, m)
 	answer, err := c.await(ctx, wire.NoteTell, nil)
 	endTurn()
 	if err != nil {
-		return wire.Tell{}, err
+		return fetched{}, err
 	}
 	return sh.takeTell(ctx, c, peer.Instance, answer)
 }
@@ -111,17 +124,51 @@ func (sh *Shared) sendTerms(c *channel, counts []wire.Count) {
 
 func (sh *Shared) sendAsk(c *channel, teller uint64, m measurement) {
 	ask := wire.Ask{State: sh.name, From: sh.sharer.self.ID, Others: sh.peers().writersBesides(teller), Digest: m.digest}
-	c.askedAt = m.version
+	c.asking = &asking{state: sh, version: m.version}
 	sh.sendTerms(c, nil)
 	c.send(sh.name, wire.NoteAsk, ask.Head(), m.summary)
 }
 
-// takeTell merges the answer to sendAsk.
-func (sh *Shared) takeTell(ctx context.Context, c *channel, teller uint64, body []byte) (wire.Tell, error) {
-	if err := c.checkWriter(ctx, sh.name); err != nil {
-		return wire.Tell{}, err
+// merge goes on after a rejection, as a map does within one slice.
+func (a *asking) merge(b []byte, peer string) {
+	if len(b) > 0 {
+		a.size += len(b)
+		a.rejection = cmp.Or(a.rejection, a.state.merge(b, peer))
 	}
-	tell, err := wire.ParseTell(body)
+}
+
+func (c *channel) takeSlice(ctx context.Context, slice []byte) error {
+	if c.asking.size > maxNote {
+		return fmt.Errorf("its answer has more than %d bytes", maxNote)
+	}
+	if err := c.checkWriter(ctx, c.asking.state.name); err != nil {
+		return err
+	}
+	if !c.asking.isSliced {
+		c.asking.isSliced = true
+		c.asking.state.slicedFetches.Add(1)
+	}
+	c.asking.merge(slice, c.Peer)
+	return nil
+}
+
+// endAsking follows the end of a channel.
+func (c *channel) endAsking() {
+	if c.asking != nil && c.asking.isSliced {
+		c.asking.state.slicedFetches.Add(-1)
+	}
+}
+
+// isFilling reports whether a new state is amid its first copy. It then shows nothing, or peers would fetch that part back.
+func (sh *Shared) isFilling() bool { return sh.slicedFetches.Load() > 0 && !sh.isSynced() }
+
+// takeTell merges the answer to sendAsk.
+func (sh *Shared) takeTell(ctx context.Context, c *channel, teller uint64, body []byte) (fetched, error) {
+	if err := c.checkWriter(ctx, sh.name); err != nil {
+		return fetched{}, err
+	}
+	parsed, err := wire.ParseTell(body)
+	tell := fetched{parsed, c.asking.size + len(parsed.Lacking)}
 	if err != nil {
 		return tell, err
 	}
@@ -135,81 +182,21 @@ func (sh *Shared) takeTell(ctx context.Context, c *channel, teller uint64, body 
 	case wire.TellNotShared:
 		return tell, errNotShared
 	case wire.TellBusy:
-		return tell, errors.New("it is busy with the answers to other nodes")
+		return tell, errors.New("it is busy with other transfers")
 	case wire.TellTooLarge:
 		return tell, fmt.Errorf("its state has more than %d bytes", MaxMerged)
 	}
-	if len(tell.Lacking) > 0 {
-		if err := sh.merge(tell.Lacking, c.Peer); err != nil {
-			return tell, err
-		}
+	c.asking.merge(tell.Lacking, c.Peer)
+	if err := c.asking.rejection; err != nil {
+		return tell, err
 	}
 	if c.terms != nil {
 		sh.ledger.adopt(c.terms.Counts)
 	}
-	sh.noteIncluded(tell.Digest, c.askedAt)
+	sh.noteIncluded(tell.Digest, c.asking.version)
 	sh.noteMet()
 	if m, ok := sh.measure(); ok && m.digest == tell.Digest {
 		sh.noteEqual(m, teller)
 	}
 	return tell, nil
-}
-
-// parseRequest decodes the one Ask or offer that a peer may send over a connection.
-func (c *channel) parseRequest(body []byte) (wire.Ask, error) {
-	if c.hasRequest {
-		return wire.Ask{}, errAskedTwice
-	}
-	c.hasRequest = true
-	ask, err := wire.ParseAsk(body)
-	if err == nil {
-		_, err = c.Writes(ask.State) // all may read, while their certificate is valid
-	}
-	return ask, err
-}
-
-// answer queues the answer to an Ask. sh is nil if this node does not share the state.
-func (c *channel) answer(sh *Shared, ask wire.Ask) {
-	tell := wire.Tell{Status: wire.TellNotShared}
-	if sh != nil {
-		sh.sendTerms(c, sh.ledger.all()) // first, so that the Tell includes what they claim
-		if sh.checkKind(c) == nil {
-			tell = sh.tellWithinMemory(c, ask)
-		}
-	}
-	c.send(ask.State, wire.NoteTell, tell.Head(), tell.Lacking)
-}
-
-func (sh *Shared) tellWithinMemory(c *channel, ask wire.Ask) wire.Tell {
-	sh.telling.Lock() // or a crowd of joiners would make a snapshot each before any is counted
-	defer sh.telling.Unlock()
-	tell := sh.tell(ask)
-	size := len(tell.Lacking)
-	if size > MaxMerged {
-		c.sharer.log.Warn("a shared state is too large to be sent; make it smaller", "state", sh.name, "size", size, "limit", MaxMerged)
-		return wire.Tell{Status: wire.TellTooLarge}
-	}
-	if size > pieceSize && !c.reserveAnswer(size) {
-		return wire.Tell{Status: wire.TellBusy}
-	}
-	return tell
-}
-
-// tell returns what an asker lacks. Status and digest are taken first, so that the bytes include what they claim.
-func (sh *Shared) tell(ask wire.Ask) wire.Tell {
-	tell := wire.Tell{Status: sh.statusFor(ask)}
-	m, ok := sh.measure()
-	if !ok || !sh.callers.Enter() {
-		return wire.Tell{Status: wire.TellNotShared}
-	}
-	defer sh.callers.Leave()
-	tell.Digest = m.digest
-	switch {
-	case ask.Digest == m.digest:
-	case sh.differ != nil && len(ask.Summary) > 0:
-		tell.Lacking = sh.differ.Diff(ask.Summary)
-	default:
-		tell.Lacking = sh.state.Snapshot()
-	}
-	return tell
 }

@@ -87,17 +87,17 @@ func (sh *Shared) repair(r rumour) time.Duration {
 	}
 	tell, err := sh.ask(r.peer)
 	s.count(&s.stats.Repairs, 1)
-	s.count(&s.stats.RepairBytes, len(tell.Lacking))
-	pause := repairTime * time.Duration(len(tell.Lacking)) >> 20
+	s.count(&s.stats.RepairBytes, tell.size)
+	pause := repairTime * time.Duration(tell.size) >> 20
 	if err != nil {
 		s.log.Debug("cannot repair a shared state", "state", sh.name, "err", err)
-		if len(tell.Lacking) > 0 && !errors.Is(err, ErrOtherOptions) { // the state has rejected it, and will do so again
+		if tell.size > 0 && !errors.Is(err, ErrOtherOptions) { // the state has rejected it, and will do so again
 			pause += futileRounds * s.interval
 		}
 		return pause
 	}
-	sh.noteAudit(len(tell.Lacking))
-	if len(tell.Lacking) == 0 {
+	sh.noteAudit(tell.size)
+	if tell.size == 0 {
 		return 0
 	}
 	if sh.isErratic() {

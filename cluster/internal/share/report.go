@@ -38,7 +38,7 @@ func (sh *Shared) isAtRest(peer uint64) bool {
 	sh.mu.Lock()
 	hasChanged := time.Since(sh.lastChange) < lateTime
 	sh.mu.Unlock()
-	if hasChanged || sh.inbox.isBehind() || len(sh.sharer.spreader.underWay(sh.name, peer)) > 0 {
+	if hasChanged || sh.slicedFetches.Load() > 0 || sh.inbox.isBehind() || len(sh.sharer.spreader.underWay(sh.name, peer)) > 0 {
 		return false
 	}
 	return sh.lastMeasurement().version == sh.currentVersion()

@@ -39,13 +39,14 @@ type Shared struct {
 	writers await.Crew // the calls of Write
 	callers await.Crew // all others that call state
 
-	source      chan rumour  // holds the peer to ask next
-	changed     await.Bell   // of synced and fetching
-	telling     await.Mutex  // held while an answer is made
-	isLeaving   atomic.Bool  // the state is no heir
-	isMeasuring atomic.Bool  // see lastMeasurement
-	isSizing    atomic.Bool  // see refreshSize
-	final       *measurement // of the copy of a closed state
+	source        chan rumour  // holds the peer to ask next
+	changed       await.Bell   // of synced and fetching
+	telling       await.Mutex  // held while an answer is made
+	isLeaving     atomic.Bool  // the state is no heir
+	isMeasuring   atomic.Bool  // see lastMeasurement
+	isSizing      atomic.Bool  // see refreshSize
+	slicedFetches atomic.Int32 // those that have merged a part of their answer
+	final         *measurement // of the copy of a closed state
 
 	gathering gathering
 	inbox     inbox

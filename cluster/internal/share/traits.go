@@ -17,6 +17,10 @@ type Traits struct {
 	// the others needless. It takes no lock, and reports false for all but a well-formed change of one key.
 	Identify func(change []byte) (key string, rank uint64, ok bool)
 
+	// Split cuts a long difference into slices, each of which can be merged alone behind the head. The asker then
+	// never holds the whole beside its state.
+	Split func(diff []byte, size int) (head []byte, slices [][]byte)
+
 	// Size returns the bytes that count towards MaxState, at little cost.
 	Size func() int
 

@@ -115,9 +115,15 @@ func (c *Conn) IsLate() bool {
 // echoTime is how long an echo may take. c.mu is held.
 func (c *Conn) echoTime() time.Duration { return c.beat/4 + 3*c.roundTrip }
 
-// AppendNote appends the encoding of a note.
-func AppendNote(b []byte, kind byte, body []byte) []byte {
-	return append(append(binary.BigEndian.AppendUint32(b, uint32(len(body))), kind), body...)
+// AppendNote appends the encoding of a note, whose body may be in several parts.
+func AppendNote(b []byte, kind byte, body ...[]byte) []byte {
+	start := len(b)
+	b = append(b, 0, 0, 0, 0, kind)
+	for _, part := range body {
+		b = append(b, part...)
+	}
+	binary.BigEndian.PutUint32(b[start:], uint32(len(b)-start-noteHeader))
+	return b
 }
 
 // Write writes a note at once. It must not be called after Run.
@@ -211,9 +217,10 @@ func (c *Conn) Run(h Handler) error {
 }
 
 func (c *Conn) write(more func([]byte) []byte, ended <-chan struct{}) {
+	var b []byte // reused until there is nothing to write
 	for {
 		c.mu.Lock()
-		b := c.queue
+		b = append(b[:0], c.queue...)
 		if c.echo {
 			b = AppendNote(b, wire.NoteEcho, nil)
 		}
@@ -232,6 +239,7 @@ func (c *Conn) write(more func([]byte) []byte, ended <-chan struct{}) {
 			}
 			continue
 		}
+		b = nil
 		select {
 		case <-c.wake:
 		case <-ended:

@@ -15,7 +15,7 @@ import (
 //	dialer                 acceptor
 //	                       NoteShare
 //	NotePart …             a NoteTaken for each, in order
-//	NoteTerms, NoteAsk     NoteTerms, NoteTell
+//	NoteTerms, NoteAsk     NoteTerms, NoteSlice …, NoteTell
 //	NoteTerms, NoteOffer   NoteVerdict; or first it asks, and the dialer tells
 //
 // An acceptor of an earlier release begins with a beat. It takes NoteChanges in place of NotePart, and ignores the
@@ -33,6 +33,7 @@ const (
 	NoteTerms   = 23 // Terms
 	NoteOffer   = 24 // an Ask without a Summary: its sender leaves, and wants the acceptor to have its state
 	NoteVerdict = 25 // one of the Verdict values (1), and for VerdictFailed the reason
+	NoteSlice   = 26 // a share of what the asker lacks, which it can merge alone; only for one that has sent Terms
 )
 
 // The answers to an offer.
@@ -139,7 +140,7 @@ const (
 	TellSynced    = 1 // the teller has caught up with the cluster
 	TellUnsynced  = 2 // it is still catching up, or has been alone
 	TellNotShared = 3
-	TellBusy      = 4 // its memory for answers is used up
+	TellBusy      = 4 // its memory for answers is used up, or it is amid its first copy
 	TellTooLarge  = 5
 	TellMoreToAsk = 6 // it is unsynced, and is still joining or knows more writers than the asker
 )

@@ -32,3 +32,27 @@ func TestNodeWithOtherOptionsIsRefusedAndStopsNoOther(t *testing.T) {
 		must(t, odd.Synced(w.timeout(10*time.Second)))
 	})
 }
+
+func TestJoinerMergesALargeMapAsItArrives(t *testing.T) {
+	for name, options := range map[string]parley.MapOptions{"plain": {}, "aged": {MaxAge: time.Hour}, "owned": ownedKeys} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				for _, writer := range []string{"a", "b"} {
+					n := w.openFlags(w.bare(writer), options)
+					for i := range 100 {
+						must(t, n.flags.Set(fmt.Sprint(writer, i), strings.Repeat("x", 1000)))
+					}
+				}
+				time.Sleep(10 * time.Second)
+				w.SetLinks(thinLink)
+				flags, err := parley.ShareMapWith[string](w.bare("joiner"), "flags", options)
+				must(t, err)
+				w.within(time.Minute, "it has a part", func() bool { return flags.Len() > 0 && flags.Len() < 200 })
+				must(t, flags.Synced(t.Context()))
+				if flags.Len() != 200 {
+					t.Errorf("it has %d keys", flags.Len())
+				}
+			})
+		})
+	}
+}
