@@ -84,7 +84,10 @@ func (n *Node) openMap(name string, options MapOptions) (*openMap, error) {
 		release()
 		return nil, fmt.Errorf("cluster: share %s: %w", name, err)
 	}
-	traits := share.Traits{Kind: kind, Transient: options.Owned, Identify: m.replica.Identify, Split: lww.Split, Size: m.replica.Size}
+	traits := share.Traits{
+		Kind: kind, Transient: options.Owned, Outlasts: true,
+		Identify: m.replica.Identify, Split: lww.Split, Size: m.replica.Size,
+	}
 	if m.file != nil {
 		traits.Save = m.file.Save
 	}

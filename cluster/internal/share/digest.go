@@ -29,7 +29,7 @@ const (
 // HandleDigests takes the payload of a frame. It does not wait.
 func (s *Sharer) HandleDigests(payload []byte) error {
 	d, err := wire.ParseDigests(payload)
-	if err == nil && len(s.reportsIn(d)) > 0 {
+	if err == nil && (d.Purpose > wire.Reply || len(s.reportsIn(d)) > 0) {
 		select {
 		case s.arrived <- d:
 		default:
@@ -46,7 +46,7 @@ func (s *Sharer) compareRegularly() {
 	for {
 		select {
 		case d := <-s.arrived:
-			s.compare(d)
+			s.takePacket(d)
 		case <-next.C:
 			withQuiet := rounds < eagerRounds || rounds%quietRounds == 0
 			sent := s.showAll(withQuiet)
@@ -57,6 +57,17 @@ func (s *Sharer) compareRegularly() {
 		case <-s.ctx.Done():
 			return
 		}
+	}
+}
+
+func (s *Sharer) takePacket(d wire.Digests) {
+	switch d.Purpose {
+	case wire.Regular, wire.Reply:
+		s.compare(d)
+	case wire.Farewell:
+		s.answerFarewell(d)
+	default:
+		s.farewells.takeAnswers(d)
 	}
 }
 
@@ -98,16 +109,16 @@ func (s *Sharer) showAll(withQuiet bool) (sent bool) {
 				delete(unshown, sh)
 			}
 		}
-		s.show(wire.Instance{Name: to.Name, ID: to.Instance}, reports, false)
+		s.show(to.address(), reports, wire.Regular)
 		sent = true
 	}
 	return sent
 }
 
 // show sends reports, in as many packets as they need.
-func (s *Sharer) show(to wire.Instance, reports []report, isReply bool) {
+func (s *Sharer) show(to wire.Instance, reports []report, purpose wire.Purpose) {
 	for len(reports) > 0 {
-		d := wire.Digests{From: s.self, IsReply: isReply}
+		d := wire.Digests{From: s.self, Purpose: purpose}
 		for len(reports) > 0 {
 			more := reports[0].addedTo(d)
 			if more.Pairs() > wire.MaxDigests { // never with the first
@@ -152,21 +163,21 @@ func (s *Sharer) compare(d wire.Digests) {
 		switch {
 		case theirs.tally != nil:
 			replies = append(replies, sh.compareTally(d.From, *theirs.tally))
-		case !d.IsReply && sh.counts() && !sh.isAtRest(d.From.ID):
+		case d.Purpose == wire.Regular && sh.counts() && !sh.isAtRest(d.From.ID):
 			// A peer that counts replies with its tally. Any other replies with its digest, which must then do.
 			questions = append(questions, report{digest: sh.digest(), tally: sh.tallyFor(d.From.ID)})
 		case sh.compareDigest(d.From, theirs.digest.Sum):
 			replies = append(replies, report{digest: sh.digest()})
 		}
 	}
-	if !d.IsReply {
-		s.show(d.From, replies, true)
-		s.show(d.From, questions, false)
+	if d.Purpose == wire.Regular {
+		s.show(d.From, replies, wire.Reply)
+		s.show(d.From, questions, wire.Regular)
 	}
 }
 
 func (sh *Shared) showTo(peer Peer) {
-	sh.sharer.show(wire.Instance{Name: peer.Name, ID: peer.Instance}, []report{sh.reportFor(peer.Instance)}, false)
+	sh.sharer.show(peer.address(), []report{sh.reportFor(peer.Instance)}, wire.Regular)
 }
 
 // nudge shows the state to a few writers at once.

@@ -60,7 +60,7 @@ func (p *spreader) add(sh *Shared, bytes []byte) {
 // takeGathered numbers and returns a state's batch. p.mu is held.
 func (p *spreader) takeGathered(sh *Shared) *batch {
 	g := &sh.gathering
-	g.paid = time.Now().Add(max(0, time.Until(g.paid)) + g.price())
+	g.paid = time.Now().Add(min(max(0, time.Until(g.paid))+g.price(), gatherCredit))
 	b := g.batch
 	g.batch = nil
 	delete(p.gathered, sh)

@@ -1,193 +1,309 @@
 package share
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
-	"sync/atomic"
 	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 const (
-	// A further writer gets an offer after each offerTime, up to maxOffers at once. One that has failed gets the next
-	// after that time too, until none has answered for giveUpTime.
+	// Each roundTime, farewells go to four times as many writers, up to maxFarewells.
+	roundTime    = 200 * time.Millisecond
+	maxFarewells = 256
+
+	// Once no writer is left to ask, they go to maxStrangers other members, for strangerTime.
+	maxStrangers = 8
+	strangerTime = time.Second
+
+	// Offers begin offerTime apart. Up to maxOffers run to writers that have answered, and as many to silent ones.
+	// A writer whose offers fail gets further ones for giveUpTime.
 	offerTime  = 500 * time.Millisecond
 	maxOffers  = 3
 	giveUpTime = 30 * time.Second
 
-	// witnessTime is how long a node that reaches no writer tries, if one has shown that it has the state.
-	witnessTime = 2 * time.Second
+	// silenceTime is how long no writer must have answered before this node takes itself for cut off.
+	silenceTime = 2 * time.Second
 )
 
-var errNoHeir = errors.New("no other node that may write it stays")
+// The results of a search that loses nothing which more time could have saved.
+var (
+	errNoHeir    = errors.New("no other node that may write it stays")
+	errWitnessed = errors.New("no writer answers, but one had all of it when it last did")
+)
 
-// search looks for an heir: a writer that has all of a state, and stays. Only findHeir's goroutine uses it.
+// search looks for an heir: a writer that has all of a state, and stays. Only findHeir's goroutine changes it.
 type search struct {
-	state      *Shared
-	witness    uint64 // see Shared.witnessOf
-	begun      time.Time
-	candidates map[uint64]*candidate
-	results    chan offerResult
+	state    *Shared
+	farewell report
+	witness  uint64 // see Shared.witnessOf
+	answers  chan answer
+	results  chan offerResult
+
+	begun, lastOffer time.Time
+	lastHope         time.Time    // of the last round that had a hopeful candidate
+	candidates       []*candidate // in the order of preference
+	byInstance       map[uint64]*candidate
 }
 
-// candidate is a writer that has got an offer.
+// candidate is a writer that has been listed during a search.
 type candidate struct {
 	Peer
-	stage       stage
-	hasAnswered atomic.Bool
+	stance  stance
+	isAlive bool
 
-	err         error     // of the last offer that has failed
-	first, last time.Time // when offers have failed
+	nextFarewell time.Time
+	pauses       await.Backoff // between farewells
+
+	cancel      context.CancelFunc // of its running offer; nil if it has none
+	err         error              // of the last offer that has failed
+	first, last time.Time          // when offers have failed
 }
 
-type stage int
+// stance is what is known of a candidate. It only ever rises.
+type stance int
 
 const (
-	offered stage = iota
-	declined
-	failed
+	silent   stance = iota // it is frozen, out of reach, or of an earlier release
+	lacking                // it answers
+	covering               // it has caught up, and has all counted changes that no other live writer has made
+	declined               // it leaves too, or does not share the state
 )
+
+var stanceOf = map[wire.Purpose]stance{wire.Lacks: lacking, wire.Covers: covering, wire.Declines: declined}
 
 type offerResult struct {
 	candidate *candidate
 	err       error
 }
 
-// findHeir offers the state until a writer has kept it. It fails with errNoHeir if there is none to be asked.
+// findHeir returns nil once a writer has kept the state. Errors: errNoHeir, errWitnessed, or why none has.
 func (sh *Shared) findHeir(ctx context.Context, m measurement) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	s := search{
-		state: sh, witness: sh.witnessOf(m), begun: time.Now(),
-		candidates: make(map[uint64]*candidate),
-		results:    make(chan offerResult, maxOffers),
+	s := &search{
+		state: sh, farewell: sh.farewell(m), witness: sh.witnessOf(m), begun: time.Now(), lastHope: time.Now(),
+		answers:    make(chan answer, maxFarewells),
+		results:    make(chan offerResult),
+		byInstance: make(map[uint64]*candidate),
 	}
-	for {
+	defer sh.sharer.farewells.listen(s)()
+	rounds := time.NewTicker(roundTime)
+	defer rounds.Stop()
+	width := 4
+	s.beginRound(width)
+	for !s.isOver() && ctx.Err() == nil {
 		s.offerToNext(ctx)
-		if s.isOver() {
-			return s.outcome(ctx)
-		}
 		select {
+		case a := <-s.answers:
+			if s.takeAnswer(a) {
+				return nil
+			}
 		case r := <-s.results:
 			if r.err == nil {
 				return nil
 			}
-			if ctx.Err() != nil {
-				return s.outcome(ctx)
+			if ctx.Err() == nil {
+				r.candidate.noteFailure(r.err)
 			}
-			r.candidate.note(r.err)
-		case <-time.After(offerTime):
+		case <-rounds.C:
+			width = min(4*width, maxFarewells)
+			s.beginRound(width)
 		case <-ctx.Done():
-			return s.outcome(ctx)
+		}
+	}
+	return s.outcome(ctx)
+}
+
+// takeAnswer reports whether a writer keeps the state.
+func (s *search) takeAnswer(a answer) bool {
+	peer, ok := s.state.sharer.cluster.Find(s.state.name, a.from)
+	if !ok || !peer.Writes {
+		return false
+	}
+	if a.purpose == wire.Declines && s.byInstance[peer.Instance] == nil { // a stranger, which may yet share the state
+		return false
+	}
+	s.candidateOf(peer).raise(stanceOf[a.purpose])
+	return a.purpose == wire.Keeps
+}
+
+func (s *search) candidateOf(peer Peer) *candidate {
+	if c := s.byInstance[peer.Instance]; c != nil {
+		return c
+	}
+	c := &candidate{Peer: peer, isAlive: true, pauses: await.Backoff{Min: offerTime, Max: 10 * time.Second}}
+	s.byInstance[peer.Instance] = c
+	if peer.Instance == s.witness {
+		s.candidates = slices.Insert(s.candidates, 0, c)
+	} else {
+		s.candidates = append(s.candidates, c)
+	}
+	return c
+}
+
+// followMembers adds the writers that have appeared, and gives up those that have left or closed the state.
+func (s *search) followMembers() {
+	cluster, peers := s.state.sharer.cluster, s.state.peers()
+	for _, peer := range peers.writers() {
+		s.candidateOf(peer).isAlive = true
+	}
+	for _, c := range s.candidates {
+		if peers.hasWriter(c.Instance) {
+			continue
+		}
+		_, c.isAlive = cluster.Find(s.state.name, c.address())
+		if cluster.HasLeft(c.Peer) || c.isAlive && c.stance == silent {
+			c.raise(declined)
 		}
 	}
 }
 
-func (c *candidate) note(err error) {
-	if errors.Is(err, errDeclined) {
-		c.stage = declined
+// strangers returns the members that are not known to share the state, the youngest first. One may be a successor
+// whose gossip has not arrived yet.
+func (s *search) strangers() []Peer {
+	strangers := slices.DeleteFunc(s.state.sharer.members(), func(p Peer) bool { return s.byInstance[p.Instance] != nil })
+	slices.SortFunc(strangers, func(a, b Peer) int { return cmp.Compare(b.Epoch, a.Epoch) })
+	return strangers
+}
+
+// beginRound sends up to width farewells.
+func (s *search) beginRound(width int) {
+	s.followMembers()
+	for _, c := range s.candidates {
+		if width > 0 && c.isHopeful() && !time.Now().Before(c.nextFarewell) {
+			width--
+			c.nextFarewell = time.Now().Add(c.pauses.Next())
+			s.state.sharer.sendFarewell(c.Peer, s.farewell)
+		}
+	}
+	if slices.ContainsFunc(s.candidates, (*candidate).isHopeful) {
+		s.lastHope = time.Now()
 		return
 	}
-	c.stage, c.err, c.last = failed, err, time.Now()
+	strangers := s.strangers()
+	for _, peer := range strangers[:min(len(strangers), maxStrangers)] {
+		s.state.sharer.sendFarewell(peer, s.farewell)
+	}
+}
+
+func (c *candidate) raise(to stance) {
+	c.stance = max(c.stance, to)
+	if c.stance == declined && c.cancel != nil {
+		c.cancel()
+	}
+}
+
+func (c *candidate) noteFailure(err error) {
+	c.cancel = nil
+	c.err, c.last = err, time.Now()
 	if c.first.IsZero() {
 		c.first = c.last
 	}
-}
-
-// isHopeless reports whether a candidate gets no further offer. A nil one has had none yet.
-func (c *candidate) isHopeless() bool {
-	return c != nil && (c.stage == declined || c.stage == failed && c.last.Sub(c.first) >= giveUpTime)
-}
-
-func (s *search) running() (count int) {
-	for _, c := range s.candidates {
-		if c.stage == offered {
-			count++
-		}
+	if errors.Is(err, errDeclined) {
+		c.raise(declined)
 	}
-	return count
 }
 
-// hopefuls returns the writers that may yet keep the state: the witness, then the others that have had no offer.
-func (s *search) hopefuls() []Peer {
-	writers := slices.DeleteFunc(s.state.peers().writers(), func(p Peer) bool { return s.candidates[p.Instance].isHopeless() })
-	rank := func(p Peer) int {
-		switch {
-		case s.candidates[p.Instance] != nil:
-			return 2
-		case p.Instance == s.witness && !p.Leaf:
-			return 0
-		}
-		return 1
+// isHopeful reports whether a candidate may yet keep the state.
+func (c *candidate) isHopeful() bool {
+	if c.stance == declined {
+		return false
 	}
-	slices.SortStableFunc(writers, func(a, b Peer) int { return rank(a) - rank(b) })
-	return writers
+	return c.cancel != nil || c.last.Sub(c.first) < giveUpTime && c.isAlive
 }
 
+// offerToNext begins an offer, if one is due. Silent writers first get the time to answer.
 func (s *search) offerToNext(ctx context.Context) {
-	if s.running() == maxOffers {
+	c, running := s.nextOf(func(c *candidate) bool { return c.stance != silent })
+	isDue := running == 0 || time.Since(s.lastOffer) >= offerTime
+	if c == nil {
+		c, running = s.nextOf(func(c *candidate) bool { return c.stance == silent })
+		isDue = min(time.Since(s.begun), time.Since(s.lastOffer)) >= offerTime
+	}
+	if c == nil || !isDue || running >= maxOffers {
 		return
 	}
-	for _, peer := range s.hopefuls() {
-		c := s.candidates[peer.Instance]
-		if c == nil {
-			c = &candidate{Peer: peer}
-			s.candidates[peer.Instance] = c
-		} else if c.stage == offered || time.Since(c.last) < offerTime {
+	offering, cancel := context.WithCancel(ctx)
+	c.cancel, s.lastOffer = cancel, time.Now()
+	s.state.sharer.crew.Start(func() { // it fails only when ctx ends too
+		defer cancel()
+		err := s.state.offer(offering, c.Peer, func() { sendWithin(ctx, s.answers, answer{c.address(), wire.Lacks}) })
+		sendWithin(ctx, s.results, offerResult{c, err})
+	})
+}
+
+func sendWithin[T any](ctx context.Context, to chan<- T, value T) {
+	select {
+	case to <- value:
+	case <-ctx.Done():
+	}
+}
+
+// nextOf returns the matching candidate that should get the next offer, or nil, and the number that have one.
+func (s *search) nextOf(matches func(*candidate) bool) (next *candidate, running int) {
+	for _, c := range s.candidates {
+		if !matches(c) || !c.isHopeful() {
 			continue
 		}
-		c.stage = offered
-		s.state.sharer.crew.Start(func() { // it fails only when ctx ends too
-			s.results <- offerResult{c, s.state.offer(ctx, peer, func() { c.hasAnswered.Store(true) })}
-		})
-		return
+		if c.cancel != nil {
+			running++
+		} else if time.Since(c.last) >= offerTime && (next == nil || c.last.Before(next.last)) {
+			next = c
+		}
 	}
+	return next, running
 }
 
 func (s *search) isOver() bool {
-	if time.Since(s.begun) >= witnessTime && s.canRelyOnWitness() {
+	if time.Since(s.begun) >= silenceTime && s.isCutOffFromWitness() {
 		return true
 	}
-	if s.running() > 0 || len(s.hopefuls()) > 0 {
+	if slices.ContainsFunc(s.candidates, (*candidate).isHopeful) {
 		return false
 	}
-	// A successor may just have begun to share the state, and gossip takes a moment to say so.
-	sharer := s.state.sharer
-	isUnasked := func(p Peer) bool { return s.candidates[p.Instance] == nil }
-	return time.Since(s.begun) >= sharer.interval || !slices.ContainsFunc(sharer.members(), isUnasked)
-}
-
-// canRelyOnWitness reports whether a live writer has shown that it has the state, and nothing better is in sight.
-func (s *search) canRelyOnWitness() bool {
-	if !s.state.peers().hasWriter(s.witness) || s.candidates[s.witness].isHopeless() {
+	if s.followMembers(); slices.ContainsFunc(s.candidates, (*candidate).isHopeful) {
 		return false
 	}
-	for _, c := range s.candidates {
-		if c.Instance != s.witness && c.stage != declined && c.hasAnswered.Load() {
-			return false
-		}
-	}
-	return true
+	return time.Since(s.lastHope) >= strangerTime || len(s.strangers()) == 0
 }
 
-// outcome is the result of a search in which no offer has succeeded.
+// isCutOffFromWitness reports whether a writer that had the state cannot be reached, and no other that stays answers.
+func (s *search) isCutOffFromWitness() bool {
+	witness := s.byInstance[s.witness]
+	if witness == nil || witness.stance != silent || witness.err == nil {
+		return false
+	}
+	return !slices.ContainsFunc(s.candidates, func(c *candidate) bool { return c.stance == lacking || c.stance == covering })
+}
+
+// outcome is the result of a search in which no writer has confirmed every byte. It names the most promising one.
 func (s *search) outcome(ctx context.Context) error {
-	if s.canRelyOnWitness() {
-		return nil
-	}
-	err := errNoHeir
+	s.followMembers()
+	var best *candidate
 	for _, c := range s.candidates {
-		switch {
-		case c.stage == declined || s.state.sharer.cluster.HasLeft(c.Peer):
-			continue
-		case c.stage == offered && c.err == nil && c.hasAnswered.Load():
-			return fmt.Errorf("%s was still fetching it; allow more time: %w", c.Name, context.Cause(ctx))
-		case c.err == nil:
-			err = fmt.Errorf("%s has not answered; check the way to it, or allow more time: %w", c.Name, context.Cause(ctx))
-		default:
-			err = fmt.Errorf("offer it to %s: %w", c.Name, c.err)
+		if c.stance != declined && (best == nil || c.stance > best.stance) {
+			best = c
 		}
 	}
-	return err
+	switch {
+	case best == nil:
+		return errNoHeir
+	case s.isCutOffFromWitness():
+		return errWitnessed
+	case best.err != nil:
+		return fmt.Errorf("offer it to %s: %w", best.Name, best.err)
+	case best.stance == covering:
+		return nil
+	case ctx.Err() == nil:
+		return fmt.Errorf("%s has failed meanwhile", best.Name)
+	case best.stance == lacking:
+		return fmt.Errorf("%s was still fetching it; allow more time: %w", best.Name, context.Cause(ctx))
+	}
+	return fmt.Errorf("%s has not answered; check the way to it, or allow more time: %w", best.Name, context.Cause(ctx))
 }

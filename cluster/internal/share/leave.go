@@ -27,6 +27,7 @@ func (sh *Shared) estate(ctx context.Context) (measurement, bool) {
 	sh.inbox.awaitMerged(ctx)
 	sh.noteChange(0) // its owner may have changed it without a word
 	m, ok := sh.measure()
+	sh.countBrought(m)
 	return m, ok && m.digest != 0
 }
 
@@ -40,13 +41,13 @@ func (sh *Shared) handOver(ctx context.Context) error {
 	if err == nil {
 		return nil
 	}
-	isLast := errors.Is(err, errNoHeir)
-	if isLast {
+	if err == errNoHeir {
 		sh.offerToReaders(ctx)
 	}
+	isLast := err == errNoHeir || err == errWitnessed
 	switch {
 	case sh.traits.Save == nil && isLast:
-		sh.sharer.log.Warn("a shared state ends with this node, since no other that may write it stays; a data directory would keep a map", "state", sh.name)
+		sh.sharer.log.Warn("a shared state may end with this node; a data directory would keep a map", "state", sh.name, "reason", err)
 		return nil
 	case sh.traits.Save == nil:
 		return fmt.Errorf("no other node has confirmed the shared state %s, so it may be lost: %w", sh.name, err)
@@ -79,53 +80,30 @@ func (sh *Shared) offerToReaders(ctx context.Context) {
 	}
 }
 
-// Close ends the sharing. Once it has returned, the state is not called again. Changes on their way go on, and so
-// does the hand-over.
-func (sh *Shared) Close() {
-	s := sh.sharer
-	if m, ok := sh.estate(sh.ctx); ok && len(s.members()) > 0 {
-		sh.handOverCopy(m)
-	}
-	s.mu.Lock()
-	if s.states[sh.id] == sh {
-		delete(s.states, sh.id)
-	}
-	s.mu.Unlock()
-	sh.cancel()
-	<-sh.ended
+// handing is a hand-over that runs.
+type handing struct {
+	state  string
+	cancel context.CancelCauseFunc
+	result chan error
 }
 
-// remains is the last snapshot of a closed state.
-type remains []byte
-
-func (r remains) Snapshot() []byte { return r }
-func (remains) Merge([]byte) error { return nil }
-
-// handOverCopy hands a snapshot over in the background.
-func (sh *Shared) handOverCopy(m measurement) {
-	if !sh.callers.Enter() {
-		return
-	}
-	defer sh.callers.Leave()
-	s := sh.sharer
-	closed := s.newShared(sh.name, remains(sh.state.Snapshot()), Traits{Kind: sh.traits.Kind})
-	closed.ctx, closed.final = s.ctx, &m
-	closed.witness = witness{sh.witnessOf(m), m.digest}
-	if sh.traits.Save != nil {
-		err := sh.traits.Save()
-		closed.traits.Save = func() error { return err }
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.closed[closed] = true
-	s.crew.Start(func() {
-		if err := closed.handOver(s.ctx); err != nil {
-			s.log.Warn("cannot hand over a shared state that this node has closed", "err", err)
-		}
+func (s *Sharer) beginHandOverLocked(sh *Shared) {
+	ctx, cancel := context.WithCancelCause(s.ctx)
+	h := &handing{state: sh.name, cancel: cancel, result: make(chan error, 1)}
+	isStarted := s.crew.Start(func() {
+		defer cancel(nil)
+		err := sh.handOver(ctx)
+		h.result <- err
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		delete(s.closed, closed)
+		if err != nil && s.handings[h] { // otherwise Drain reports it
+			s.log.Warn("cannot hand over a shared state that this node has closed", "err", err)
+		}
+		delete(s.handings, h)
 	})
+	if isStarted {
+		s.handings[h] = true
+	}
 }
 
 // Flush waits until the next nodes have taken the changes that are on their way, or cannot.
@@ -137,45 +115,43 @@ const reportTime = 10 * time.Millisecond
 
 // Drain ends all writing, and hands all states over at the same time. Its error names those that nobody has confirmed.
 func (s *Sharer) Drain(ctx context.Context) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(s.ctx, cancel)()
 	s.mu.Lock()
 	s.draining = true
-	states := slices.AppendSeq(slices.Collect(maps.Values(s.states)), maps.Keys(s.closed))
+	for _, sh := range s.states {
+		s.beginHandOverLocked(sh)
+	}
+	handings := slices.Collect(maps.Keys(s.handings))
+	clear(s.handings)
 	s.mu.Unlock()
 
-	results := make(map[*Shared]chan error)
-	for _, sh := range states {
-		if IsReserved(sh.name) {
-			sh.endWriting()
-			continue
-		}
-		result := make(chan error, 1)
-		if s.crew.Start(func() { result <- sh.handOver(ctx) }) {
-			results[sh] = result
-		}
-	}
 	overdue := make(chan struct{})
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(reportTime, func() { close(overdue) }) })()
+	defer context.AfterFunc(ctx, func() {
+		for _, h := range handings {
+			h.cancel(context.Cause(ctx))
+		}
+		time.AfterFunc(reportTime, func() { close(overdue) })
+	})()
 	var errs []error
-	for sh, result := range results {
-		errs = append(errs, sh.awaitHandOver(result, overdue))
+	for _, h := range handings {
+		errs = append(errs, s.awaitHandOver(h, overdue))
 	}
 	return errors.Join(errs...)
 }
 
-func (sh *Shared) awaitHandOver(result <-chan error, overdue <-chan struct{}) error {
+func (s *Sharer) awaitHandOver(h *handing, overdue <-chan struct{}) error {
 	select {
-	case err := <-result:
+	case err := <-h.result:
 		return err
 	case <-overdue:
 	}
-	if len(result) > 0 {
-		return <-result
+	if len(h.result) > 0 {
+		return <-h.result
 	}
-	err := fmt.Errorf("the shared state %s is not handed over, since its code or its disk is still busy", sh.name)
-	sh.sharer.log.Warn("the end of the node waits for a shared state", "err", err) // and so does the error
+	if IsReserved(h.state) { // it has only its writing to end
+		return nil
+	}
+	err := fmt.Errorf("the shared state %s is not handed over, since its code or its disk is still busy", h.state)
+	s.log.Warn("the end of the node waits for a shared state", "err", err) // and so does the error
 	return err
 }
 

@@ -2,7 +2,6 @@ package share
 
 import (
 	"cmp"
-	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -15,9 +14,13 @@ const (
 	// lateTime is what a change gets to reach the others, after it has reached this node. Until then it is not shown.
 	lateTime = time.Second
 
-	// The count of an origin that has gone is shown for shownTime after its last change. It is kept for twice as long,
-	// so that no peer shows it once it is forgotten.
-	shownTime = 10 * time.Minute
+	// A ledger keeps the counts of the maxGone origins that have gone last, since a partition may hide their changes
+	// for any time. It shows only the later half, so that no peer shows what another has forgotten.
+	maxGone = 256
+
+	// Such a count is shown like any other for freshTime after it has grown. Of the rest, a tally has goneShown.
+	freshTime = time.Minute
+	goneShown = 4
 
 	// maxHoles bounds progress.beyond. What is dropped there counts as lost.
 	maxHoles = 32
@@ -33,6 +36,7 @@ type ledger struct {
 type progress struct {
 	have   uint64         // all numbers up to this one
 	moved  time.Time      // when the last of them arrived, here or at the peer that it was fetched from
+	grown  time.Time      // when have last grew
 	flowed time.Time      // when have last grew without a fetch
 	beyond []wire.Numbers // those behind holes, in order
 
@@ -76,7 +80,11 @@ func (p *progress) advance(numbers wire.Numbers) bool {
 		p.beyond = p.beyond[1:]
 	}
 	p.beyond = p.beyond[max(0, len(p.beyond)-maxHoles):]
-	return p.have > before
+	if p.have == before {
+		return false
+	}
+	p.grown = time.Now()
+	return true
 }
 
 // insert adds numbers to p.beyond, and joins those that touch.
@@ -144,25 +152,74 @@ func (l *ledger) all() (counts []wire.Count) {
 // maxShown is the number of counts that fit a packet beside their head and a digest.
 const maxShown = wire.MaxDigests - 2
 
-// sample returns what all peers should have by now. Of many origins it returns the latest few, and some at random.
-// It also forgets the origins that are long gone.
+// sample returns some of what all peers should have by now.
 func (l *ledger) sample(isLive func(origin uint64) bool) (counts []wire.Count) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	maps.DeleteFunc(l.origins, func(origin uint64, p *progress) bool {
-		return time.Since(p.moved) > 2*shownTime && !isLive(origin)
-	})
-	for origin, p := range l.origins {
-		p.settle()
-		if age := time.Since(p.moved); p.settled > 0 && (age < shownTime || isLive(origin)) {
-			counts = append(counts, wire.Count{Origin: origin, Number: p.settled, Age: age})
+	fresh, gone := l.divideLocked(isLive)
+	var stale []uint64
+	for _, origin := range gone {
+		if time.Since(l.origins[origin].grown) < freshTime {
+			fresh = append(fresh, origin)
+		} else {
+			stale = append(stale, origin)
 		}
 	}
-	if len(counts) <= maxShown {
-		return counts
+	stale = l.pickLocked(stale, goneShown)
+	for _, origin := range append(l.pickLocked(fresh, maxShown-len(stale)), stale...) {
+		p := l.origins[origin]
+		if p.settle(); p.settled > 0 {
+			counts = append(counts, wire.Count{Origin: origin, Number: p.settled})
+		}
 	}
-	slices.SortFunc(counts, func(a, b wire.Count) int { return cmp.Compare(a.Age, b.Age) })
-	rest := counts[maxShown/3:]
+	return counts
+}
+
+// divideLocked returns the origins that may be shown, and forgets those beyond maxGone.
+func (l *ledger) divideLocked(isLive func(origin uint64) bool) (live, gone []uint64) {
+	for origin := range l.origins {
+		if isLive(origin) {
+			live = append(live, origin)
+		} else {
+			gone = append(gone, origin)
+		}
+	}
+	slices.SortFunc(gone, func(a, b uint64) int { return l.origins[b].moved.Compare(l.origins[a].moved) })
+	for _, origin := range gone[min(len(gone), maxGone):] {
+		delete(l.origins, origin)
+	}
+	return live, gone[:min(len(gone), maxGone/2)]
+}
+
+// pickLocked returns up to count origins: half are those that have grown last, and half random.
+func (l *ledger) pickLocked(origins []uint64, count int) []uint64 {
+	if len(origins) <= count {
+		return origins
+	}
+	slices.SortStableFunc(origins, func(a, b uint64) int { return l.origins[b].grown.Compare(l.origins[a].grown) })
+	rest := origins[count/2:]
 	rand.Shuffle(len(rest), func(i, j int) { rest[i], rest[j] = rest[j], rest[i] })
-	return counts[:maxShown]
+	return origins[:count]
+}
+
+// orphans returns the counts that no live origin answers for once self has left, as far as they fit a packet.
+func (l *ledger) orphans(self uint64, isLive func(origin uint64) bool) (counts []wire.Count) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_, gone := l.divideLocked(func(origin uint64) bool { return origin == self || isLive(origin) })
+	for _, origin := range append(l.pickLocked(gone, maxShown-1), self) {
+		if p := l.origins[origin]; p != nil && p.have > 0 {
+			counts = append(counts, wire.Count{Origin: origin, Number: p.have})
+		}
+	}
+	return counts
+}
+
+func (l *ledger) includes(counts []wire.Count) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return !slices.ContainsFunc(counts, func(c wire.Count) bool {
+		p := l.origins[c.Origin]
+		return p == nil || p.have < c.Number
+	})
 }

@@ -51,9 +51,13 @@ func TestLedgerTellsLateFromLostAndForgets(t *testing.T) {
 		if behind.hasLost(ahead.sample(gone)) {
 			t.Error("a fetch leaves the hole")
 		}
-		time.Sleep(2 * shownTime)
-		if len(behind.sample(gone))+len(behind.all()) > 0 {
-			t.Error("an origin that is long gone is still there")
+		for origin := range uint64(3 * maxGone) {
+			time.Sleep(time.Minute)
+			ahead.add(2+origin, wire.Numbers{To: 1})
+			behind.add(2+origin, wire.Numbers{To: 1})
+			if ahead.hasLost(behind.sample(gone)) || behind.hasLost(ahead.sample(gone)) || len(ahead.all()) > maxGone {
+				t.Fatalf("after %d origins, a forgotten one counts as lost, or %d are kept", origin, len(ahead.all()))
+			}
 		}
 	})
 }

@@ -11,7 +11,6 @@ import (
 type measurement struct {
 	digest  uint64
 	summary []byte // of a Differ
-	cost    int    // the bytes that the digest is made of
 	version uint64
 	until   time.Time // its owner may change the state without a word, as by expiry
 }
@@ -55,7 +54,7 @@ func (sh *Shared) measure() (measurement, bool) {
 	defer sh.callers.Leave()
 
 	b := sh.describe()
-	m = measurement{digest: wire.DigestOf(b), cost: len(b), version: version}
+	m = measurement{digest: wire.DigestOf(b), version: version}
 	if sh.differ != nil {
 		m.summary = b
 	}
@@ -109,7 +108,7 @@ func (sh *Shared) noteEqual(m measurement, writer uint64) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
 	sh.witness = witness{writer, m.digest}
-	sh.audit.last = time.Now()
+	sh.lastAudit = time.Now()
 }
 
 // witnessOf returns the instance of a writer that has shown that it has a measured state, or 0.

@@ -44,15 +44,20 @@ func (sh *Shared) suggest(from wire.Instance, holds func() bool) {
 }
 
 // keepEqual catches up, and then repairs the state until the sharing ends.
-func (sh *Shared) keepEqual(beganWithData bool) {
+func (sh *Shared) keepEqual() {
 	sh.catchUp()
 	if m, ok := sh.measure(); ok && m.digest != 0 && !IsReserved(sh.name) {
-		if beganWithData && sh.witnessOf(m) == 0 {
-			sh.sharer.spreader.countUnsent(sh)
-		}
+		sh.countBrought(m)
 		sh.nudge() // for what this node has brought along
 	}
 	sh.repairUntil(nil)
+}
+
+// countBrought gives the data that a state began with a number, once, unless a peer is known to have it.
+func (sh *Shared) countBrought(m measurement) {
+	if sh.hasBrought.Swap(false) && sh.witnessOf(m) == 0 {
+		sh.sharer.spreader.countUnsent(sh)
+	}
 }
 
 // repairUntil follows rumours until stop is closed or the sharing ends. A repair that is under way is finished.
@@ -96,7 +101,7 @@ func (sh *Shared) repair(r rumour) time.Duration {
 		}
 		return pause
 	}
-	sh.noteAudit(tell.size)
+	sh.stamp(&sh.lastAudit)
 	if tell.size == 0 {
 		return 0
 	}
@@ -128,29 +133,18 @@ func (sh *Shared) isErratic() bool {
 	return sh.currentVersion() == version
 }
 
-// audit is a fetch without a sign of loss. A state that never rests compares no digests, and counts do not show all:
-// not a change that was never sent, nor those of an origin that is long gone.
-type audit struct {
-	last time.Time // when the state was last known to include a peer's
-	cost int       // the bytes of the last repair
-}
-
-// An audit is due after minAuditTime and the time in which auditRate pays for it, or after maxAuditTime.
+// An audit is a fetch without a sign of loss. A state that never rests compares no digests, and counts do not show a
+// change that was never sent, or could not be merged. An audit is due after minAuditTime and the time in which
+// auditRate pays for the whole state, or after maxAuditTime.
 const (
-	minAuditTime = 30 * time.Second
+	minAuditTime = 2 * time.Minute
 	maxAuditTime = 15 * time.Minute
 	auditRate    = 100 // bytes a second
 )
 
 func (sh *Shared) isAuditDue() bool {
+	pause := min(minAuditTime+time.Duration(sh.knownSize())*time.Second/auditRate, maxAuditTime)
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
-	cost := max(sh.audit.cost, sh.measured.cost)
-	return time.Since(sh.audit.last) >= min(minAuditTime+time.Duration(cost)*time.Second/auditRate, maxAuditTime)
-}
-
-func (sh *Shared) noteAudit(cost int) {
-	sh.mu.Lock()
-	defer sh.mu.Unlock()
-	sh.audit = audit{last: time.Now(), cost: cost}
+	return time.Since(sh.lastAudit) >= pause
 }

@@ -43,6 +43,7 @@ type Shared struct {
 	changed       await.Bell   // of synced and fetching
 	telling       await.Mutex  // held while an answer is made
 	isLeaving     atomic.Bool  // the state is no heir
+	hasBrought    atomic.Bool  // see countBrought
 	isMeasuring   atomic.Bool  // see lastMeasurement
 	isSizing      atomic.Bool  // see refreshSize
 	slicedFetches atomic.Int32 // those that have merged a part of their answer
@@ -50,7 +51,7 @@ type Shared struct {
 
 	gathering gathering
 	inbox     inbox
-	ledger    ledger
+	ledger    *ledger
 
 	// Only keepEqual uses this block.
 	repairs pace.Limiter
@@ -70,7 +71,7 @@ type Shared struct {
 	fetching  map[uint64]bool     // see beginFetch
 	conflicts map[uint64]conflict // by instance
 	witness   witness
-	audit     audit
+	lastAudit time.Time // when the state was last known to include a peer's
 
 	snapshotSize  int       // of the last snapshot
 	sized         time.Time // when it was taken
@@ -84,6 +85,7 @@ func (s *Sharer) newShared(name string, state State, traits Traits) *Shared {
 		ended:     make(chan struct{}),
 		source:    make(chan rumour, 1),
 		conflicts: make(map[uint64]conflict),
+		ledger:    new(ledger),
 		fetching:  make(map[uint64]bool),
 		synced:    IsReserved(name), // it is nearly always empty, and a digest shows that in fewer bytes than a fetch
 	}
@@ -100,7 +102,8 @@ func (s *Sharer) Add(name string, state State, traits Traits) (*Shared, error) {
 		}
 	}
 	first, _ := sh.measure()
-	sh.audit.last = time.Now()
+	sh.hasBrought.Store(first.digest != 0)
+	sh.lastAudit = time.Now()
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -112,8 +115,7 @@ func (s *Sharer) Add(name string, state State, traits Traits) (*Shared, error) {
 	}
 	sh.ctx, sh.cancel = context.WithCancel(s.ctx)
 	sh.inbox.memory = s.budget.Account(maxQueued)
-	keepEqual := func() { sh.keepEqual(first.digest != 0) }
-	if !s.crew.Start(keepEqual) || !s.crew.Start(sh.mergeArrivals) || !s.crew.Start(sh.tend) {
+	if !s.crew.Start(sh.keepEqual) || !s.crew.Start(sh.mergeArrivals) || !s.crew.Start(sh.tend) {
 		return nil, ErrClosed
 	}
 	s.states[sh.id] = sh

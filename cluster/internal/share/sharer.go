@@ -8,7 +8,7 @@
 //	digest.go  a packet to a random peer finds what the tree has missed; report.go and ledger.go tell late from lost
 //	repair.go  the node then fetches what it lacks from that peer (fetch.go); sync.go does so for a new state
 //
-// leave.go sees to it that a node takes nothing with it: heirs.go chooses the peers for offer.go.
+// leave.go and close.go see to it that a node takes nothing with it: heirs.go asks peers by farewell.go and offer.go.
 // channel.go has what the ends of all connections have in common, and memory.go their bounds.
 //
 // A user's code runs only on goroutines and connections that belong to its state.
@@ -58,6 +58,8 @@ type Peer struct {
 	Leaf     bool
 	Writes   bool // this node's policy lets it write the state
 }
+
+func (p Peer) address() wire.Instance { return wire.Instance{Name: p.Name, ID: p.Instance} }
 
 // Conn is an authenticated tether behind its NoteShare.
 type Conn struct {
@@ -146,13 +148,14 @@ type Sharer struct {
 	arrived   chan wire.Digests // digests that wait for it
 
 	spreader   spreader
+	farewells  farewells
 	fetchTurns turns
 	offerTurns turns        // apart, since a peer answers an offer only after its own fetch
 	accepted   atomic.Int64 // connections
 
 	mu          sync.Mutex         // after spreader.mu
 	states      map[uint64]*Shared // by ID
-	closed      map[*Shared]bool   // the copies of closed states that are being handed over
+	handings    map[*handing]bool  // that Drain has not taken over
 	budget      *budget.Budget
 	pieces      budget.Account
 	overdrawing *assembly // see keep
@@ -168,7 +171,8 @@ func New(cluster Cluster, self wire.Instance, interval time.Duration, log *quiet
 		arrived:    make(chan wire.Digests, maxArrived),
 		fetchTurns: turns{queues: make(map[uint64]*queue)},
 		offerTurns: turns{queues: make(map[uint64]*queue)},
-		closed:     make(map[*Shared]bool),
+		handings:   make(map[*handing]bool),
+		farewells:  farewells{searches: make(map[*search]bool), unsent: make(map[wire.Instance][]report)},
 		states:     make(map[uint64]*Shared),
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())

@@ -13,6 +13,9 @@ type Traits struct {
 	// Transient says that every part of the state has an owner, and ends with it. So nothing is handed over.
 	Transient bool
 
+	// Outlasts says that the state may still be read after Close, so that its hand-over needs no copy.
+	Outlasts bool
+
 	// Identify returns what a change writes. Among the changes of one origin and key, that of the highest rank makes
 	// the others needless. It takes no lock, and reports false for all but a well-formed change of one key.
 	Identify func(change []byte) (key string, rank uint64, ok bool)
@@ -46,7 +49,7 @@ func (sh *Shared) Recheck() {
 	sh.NoteForgotten()
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
-	sh.audit.last = time.Time{}
+	sh.lastAudit = time.Time{}
 }
 
 // tend runs Traits.Run, and ends the calls of the state when the sharing ends.

@@ -198,15 +198,30 @@ func appendPair(b []byte, first, second uint64) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, first), second)
 }
 
-// Digests describe some states of an instance: its short name, its number (8), 1 for a reply or else 0 (1), and
+// Digests describe some states of an instance: its short name, its number (8), Purpose (1), and
 // pairs of numbers (8, 8). A Digest is one pair. A Tally is the pair of the number of its Counts and its ID, and then
 // a pair for each Count. Earlier releases take those for the digests of states that they do not share.
 type Digests struct {
 	From    Instance
-	IsReply bool
+	Purpose Purpose
 	States  []Digest
 	Tallies []Tally
 }
+
+// Purpose says why Digests are sent. Earlier releases take all but Regular for a Reply.
+type Purpose byte
+
+const (
+	Regular Purpose = iota
+	Reply
+	Farewell // the sender is about to leave these states
+
+	// The answers to a Farewell repeat its digests.
+	Keeps    // the sender stays, and includes the state
+	Covers   // it stays, has caught up, and has what the Tally counts
+	Lacks    // it stays
+	Declines // it leaves too, or does not share the state
+)
 
 // Tally describes a state whose digest would say nothing, since changes are on their way.
 type Tally struct {
@@ -244,7 +259,7 @@ func DigestOf(b []byte) uint64 {
 // Append appends the encoding of d.
 func (d Digests) Append(b []byte) []byte {
 	b = binary.BigEndian.AppendUint64(appendShort(b, d.From.Name), d.From.ID)
-	b = appendFlag(b, d.IsReply)
+	b = append(b, byte(d.Purpose))
 	for _, s := range d.States {
 		b = appendPair(b, s.ID, s.Sum)
 	}
@@ -260,7 +275,7 @@ func (d Digests) Append(b []byte) []byte {
 // ParseDigests decodes the payload of a FrameDigests.
 func ParseDigests(payload []byte) (Digests, error) {
 	r := &reader{b: payload}
-	d := Digests{From: Instance{Name: r.name(), ID: r.number(8)}, IsReply: r.number(1) != 0}
+	d := Digests{From: Instance{Name: r.name(), ID: r.number(8)}, Purpose: Purpose(r.number(1))}
 	r.b = r.b[:min(len(r.b), 16*MaxDigests)]
 	for len(r.b) > 0 {
 		first, second := r.number(8), r.number(8)

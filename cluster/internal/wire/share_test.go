@@ -15,7 +15,7 @@ var (
 	someChanges = Changes{State: "f", Origin: 1, Span: 2, List: AppendChange(AppendChange(nil, []byte("ab")), nil)}
 	someAsk     = Ask{State: "$r", From: 1, Others: 2, Digest: 3, Summary: []byte("s")}
 	someTell    = Tell{Status: TellSynced, Digest: 4, Lacking: []byte("l")}
-	someDigests = Digests{From: Instance{Name: "n", ID: 5}, IsReply: true, States: []Digest{{ID: 0x66, Sum: 7}}}
+	someDigests = Digests{From: Instance{Name: "n", ID: 5}, Purpose: Reply, States: []Digest{{ID: 0x66, Sum: 7}}}
 	someTallies = Digests{From: Instance{Name: "n", ID: 5}, Tallies: []Tally{{ID: 0x66, Counts: []Count{{Origin: 8, Number: 9}}}}}
 	someBatch   = Batch{State: "f", Origin: 1, Span: 2, Numbers: Numbers{From: 3, To: 7}, Changes: [][]byte{[]byte("ab"), {}}}
 	somePart    = Part{State: "f", More: true, Bytes: []byte("p")}

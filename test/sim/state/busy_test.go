@@ -187,8 +187,9 @@ func TestBusyStateSpreadsWhatWasNeverSent(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		w.shareWords(w.bare("c"), &c, "stored")
 		w.within(10*time.Second, "b has what c has brought along", b.is("busy stored"))
+		w.Stop("c")
 		must(t, b.Merge([]byte("unsent")))
-		w.within(10*time.Minute, "a has what b has merged by itself", a.is("busy stored unsent"))
+		w.within(3*time.Minute, "a has what b has merged by itself", a.is("busy stored unsent"))
 	})
 }
 
@@ -231,5 +232,47 @@ func TestOverwrittenValueIsNotSent(t *testing.T) {
 		if count, _ := repairs(nodes); count > 0 {
 			t.Errorf("%d repairs", count)
 		}
+	})
+}
+
+func TestBusyMapGetsTheKeyOfAWriterThatLeftDuringALongPartition(t *testing.T) {
+	testwait.Heavy(t)
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(4)
+		w.fill(nodes[0])
+		w.Cut("n2", "n3")
+		w.Converge()
+		must(t, nodes[3].flags.Set("k", "v"))
+		w.Stop("n3")
+		time.Sleep(25 * time.Minute)
+		w.keepBusy(func(i int) { _ = nodes[0].flags.Set("busy", fmt.Sprint(i)) })
+		w.Heal()
+		w.Converge()
+		w.within(5*time.Second, "all have the key", have(nodes[:3], "k", "v"))
+	})
+}
+
+func TestBusyMapSpreadsWhatAClosedOneHasHandedOver(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(4)
+		w.keepBusy(func(i int) { _ = nodes[0].flags.Set("busy", fmt.Sprint(i)) })
+		job := w.prepare("job")
+		must(t, job.flags.Set("k", "v"))
+		time.Sleep(time.Second)
+		must(t, job.Join(t.Context()))
+		must(t, job.flags.Close())
+		w.within(5*time.Second, "all have the key", have(nodes, "k", "v"))
+	})
+}
+
+func TestClosingOtherMapsDelaysNoChange(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(2)
+		for i, room := range w.shareMany(nodes[0], 50) {
+			must(t, nodes[0].flags.Set("rooms", fmt.Sprint(i)))
+			must(t, room.Close())
+		}
+		must(t, nodes[0].flags.Set("k", "v"))
+		w.within(500*time.Millisecond, "it arrives", have(nodes, "k", "v"))
 	})
 }

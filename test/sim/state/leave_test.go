@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -32,9 +34,14 @@ func (w *world) wantKeys(n node, want int) {
 	}
 }
 
-func (w *world) stopTogether(nodes ...node) {
+// defaultGrace is that of parley.Config.
+const defaultGrace = 8 * time.Second
+
+func (w *world) stopTogether(nodes ...node) { w.stopTogetherWithin(2*time.Minute, nodes...) }
+
+func (w *world) stopTogetherWithin(limit time.Duration, nodes ...node) {
 	var stops sync.WaitGroup
-	ctx := w.timeout(2 * time.Minute)
+	ctx := w.timeout(limit)
 	for _, n := range nodes {
 		stops.Go(func() {
 			if err := n.Shutdown(ctx); err != nil {
@@ -147,6 +154,7 @@ func TestNodeThatIsCutOffFailsOnlyWithNews(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		w.Cut("n0")
 		must(t, nodes[0].Shutdown(t.Context()))
+		w.within(0, "it warns", w.hasLogged("no writer answers, but one had all of it"))
 
 		w.Cut("n1")
 		must(t, nodes[1].flags.Set("k", "news"))
@@ -164,7 +172,7 @@ func TestStopOfAllNodesIsQuickAndWarns(t *testing.T) {
 		time.Sleep(time.Second)
 		begun := time.Now()
 		w.stopTogether(nodes...)
-		if took := time.Since(begun); took > 3*time.Second || !w.hasLogged("a shared state ends with this node")() {
+		if took := time.Since(begun); took > 3*time.Second || !w.hasLogged("a shared state may end with this node")() {
 			t.Errorf("it took %v, or gave no warning", took)
 		}
 	})
@@ -179,5 +187,88 @@ func TestClosedMapIsHandedOver(t *testing.T) {
 		must(t, old.flags.Close()) // as a deferred call does
 		w.stopTogether(old)
 		w.wantKeys(next, filled)
+	})
+}
+
+func TestCloseOfTheLastCopyWarns(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		n := w.start("alone")
+		must(t, n.flags.Set("k", "v"))
+		must(t, n.flags.Close())
+		w.within(time.Second, "it warns", w.hasLogged("may end with this node"))
+	})
+}
+
+func (w *world) shareMany(n node, count int) (all []*parley.Map[string]) {
+	for i := range count {
+		m, err := parley.ShareMap[string](n.Node, fmt.Sprint("m", i))
+		must(w.t, err)
+		all = append(all, m)
+	}
+	return all
+}
+
+// The offers wait for their turns, and gossip has not yet named all maps of the successor.
+func TestTwoNodesHandManyMapsOver(t *testing.T) {
+	testwait.Heavy(t)
+	simulate(t, func(t *testing.T, w *world) {
+		const count = 100
+		old := w.startAll(2)
+		w.shareMany(old[1], count)
+		for _, m := range w.shareMany(old[0], count) {
+			must(t, m.Set("k", strings.Repeat("x", 5000)))
+		}
+		time.Sleep(10 * time.Second)
+		w.SetLinks(thinLink)
+		copies := w.shareMany(w.start("next"), count)
+		w.stopTogether(old...)
+		if lost := slices.DeleteFunc(copies, func(m *parley.Map[string]) bool { return m.Len() == 1 }); len(lost) > 0 {
+			t.Errorf("%d maps are lost", len(lost))
+		}
+	})
+}
+
+func TestManyFarNodesFindTheOneThatStays(t *testing.T) {
+	testwait.Heavy(t)
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(20)
+		must(t, nodes[0].flags.Set("k", "v"))
+		w.SetLinks(parleytest.Link{RoundTrip: 120 * time.Millisecond})
+		time.Sleep(5 * time.Second)
+		w.stopTogetherWithin(4*time.Second, nodes[1:]...)
+	})
+}
+
+func TestFrozenPeersDoNotHideALiveOne(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(10)
+		w.Cut("n0", "n1")
+		must(t, nodes[0].flags.Set("k", "v"))
+		w.stopTogetherWithin(defaultGrace, nodes[0])
+		w.wantKeys(nodes[1], 1)
+	})
+}
+
+func TestNodeWithoutNewsStopsQuicklyBesideABusyMap(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(3)
+		w.fill(nodes[0])
+		time.Sleep(5 * time.Second)
+		w.SetLinks(thinLink)
+		w.keepBusy(func(i int) { _ = nodes[0].flags.Set("busy", fmt.Sprint(i)) })
+		time.Sleep(5 * time.Second)
+		w.stopTogetherWithin(2*time.Second, nodes[1])
+
+		sent := w.trafficOf(func() {
+			must(t, nodes[2].flags.Close())
+			w.stopTogether(nodes[2])
+		})
+		if sent > 1000*filled/4 {
+			t.Errorf("the hand-over of a closed map took %d bytes", sent)
+		}
+
+		joiner := w.start("joiner")
+		w.within(time.Minute, "a joiner has a part", func() bool { return joiner.flags.Len() > 1 })
+		w.stopTogetherWithin(4*time.Second, joiner)
 	})
 }
