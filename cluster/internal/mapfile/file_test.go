@@ -137,6 +137,19 @@ func TestTornTailIsNoDamage(t *testing.T) {
 	s.wantOnDisk()
 }
 
+func TestVanishedFileIsWrittenAgainWithoutAChange(t *testing.T) {
+	path, _, _ := twoSaves(t)
+	s := load(t, path)
+	must(t, os.RemoveAll(filepath.Dir(path)))
+	s.save()
+	s.wantOnDisk()
+
+	must(t, os.Remove(path))
+	stop := s.run()
+	stop()
+	s.wantOnDisk()
+}
+
 func TestDamageRestoresNothing(t *testing.T) {
 	path, first, second := twoSaves(t)
 	for i := range second {

@@ -38,10 +38,11 @@ func (f *File) saveLocked() (warnings []warning, err error) {
 	}
 
 	latest, rewrite := f.source.EndRound()
+	intact := f.isIntactLocked()
 	switch {
-	case latest == f.saved:
+	case latest == f.saved && (intact || f.size == 0): // a map that has never changed needs no file
 		return warnings, nil
-	case rewrite > f.saved || !f.isIntactLocked():
+	case rewrite > f.saved || !intact:
 		err = f.rewriteLocked()
 	default:
 		err = f.appendLocked()

@@ -66,7 +66,8 @@ func TestFileOfAMapIsNeverDestroyed(t *testing.T) {
 		if _, err := parley.ShareMap[string](n, "flags"); !errors.Is(err, cluster.ErrShared) {
 			t.Errorf("a second map of the name: %v", err)
 		}
-		must(t, plain.flags.Close())
+		must(t, plain.flags.Close()) // which mends its file
+		must(t, os.WriteFile(path, []byte("parley-map 2\n"), 0o600))
 		if _, err := parley.ShareMap[string](n, "flags"); err == nil || !strings.Contains(err.Error(), path+": a later release") {
 			t.Errorf("the file of a later release: %v", err)
 		}
