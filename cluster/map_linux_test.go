@@ -102,7 +102,7 @@ func fillWatched(t *testing.T, m *Map[string], keySize, valueSize int) {
 	}()
 	go m.Watch(t.Context())(func(Change[string]) bool { return true })
 	value := strings.Repeat("x", valueSize)
-	for i := range uint32(MaxState / (14 + keySize + valueSize + len(`""`))) {
+	for i := uint32(0); m.open.replica.Size()+keySize+valueSize+32 < MaxState; i++ {
 		must(t, m.Set(fmt.Sprintf("%0*x", keySize, i*2654435761%(1<<20)), value))
 	}
 	must(t, m.Close())

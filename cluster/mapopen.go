@@ -29,8 +29,12 @@ type MapOptions struct {
 	// MaxAge deletes each key that long after its last write. A deleted key takes room for as long. It is at least a
 	// millisecond. Default: keys do not expire.
 	//
-	// Each node applies its own MaxAge to all keys, so a rolling restart can change it. Clocks must agree to well within
-	// MaxAge. A node logs writes that arrive expired, and rejects those that are more than both MaxAge and a minute ahead.
+	// A write expires by the MaxAge of its node, but not before the value that it replaces. So a rolling restart can
+	// change MaxAge, which moves the end of no earlier write. Of two writes or deletions that have not seen each other,
+	// the one that expires later wins.
+	//
+	// Clocks must agree to well within MaxAge. A node logs writes that arrive expired, and rejects those that are more
+	// than both their MaxAge and a minute ahead.
 	MaxAge time.Duration
 }
 

@@ -10,14 +10,15 @@ import (
 // MinAge is the lowest maximum age, and the precision of expiry.
 const MinAge = time.Millisecond
 
-// Aged is a Replica whose values and tombstones expire at a maximum age. A tombstone is younger than the values that
-// it has beaten, so those have expired before it goes.
+// Aged is a Replica whose values and tombstones expire. The stamp of an entry is its end, which its writer fixes. So
+// no entry outlasts one that beats it, and replicas with different ages hold the same. Of two entries with the same
+// end, the later write wins.
 //
-// Each replica applies its own age and its own clock, and no peer can make it expire anything. An expired entry is
-// hidden at once, and dropped later with its generation; see generations.go. agedclock.go deals with clocks that step.
+// Each replica applies its own clock, and no peer can make it expire anything. An expired entry is hidden at once, and
+// dropped later with its generation; see generations.go. agedclock.go deals with clocks that step.
 type Aged struct {
 	savable
-	age uint64
+	age uint64 // of its own writes
 
 	clock       steadyClock
 	generations generations
@@ -30,7 +31,7 @@ type Aged struct {
 func NewAged(config Config, maxAge time.Duration) *Aged {
 	m := &Aged{age: micros(maxAge)}
 	m.init(config)
-	m.generations = newGenerations(shiftFor(m.age))
+	m.generations = newGenerations()
 	m.refresh = func() { m.expire() }
 	m.clock.set(config, config.stamp())
 	m.Tend()
@@ -47,7 +48,7 @@ func (m *Aged) expire() (now uint64) {
 func (m *Aged) expireLocked() (now uint64) {
 	now = m.clock.read(m.config)
 	step := micros(MinAge) // so that not each call of a busy map sweeps
-	m.raiseHorizonLocked((excess(now, m.age) + step - 1) / step * step)
+	m.raiseHorizonLocked((now + step - 1) / step * step)
 	return now
 }
 
@@ -58,7 +59,7 @@ func (m *Aged) raiseHorizonLocked(horizon uint64) {
 	if horizon >= m.due {
 		m.due = m.table.Sweep(m.horizon, horizon, func(e entry) {
 			m.accountLocked(e, entry{}, entry{})
-			m.touchLocked() // saves the horizon, for a restart with an earlier clock or a longer age
+			m.touchLocked() // saves the time, for a restart with an earlier clock
 		})
 	}
 	m.horizon = horizon
@@ -81,8 +82,9 @@ func (m *Aged) dropLocked() bool {
 	if m.horizon < m.generations.nextDrop() {
 		return false
 	}
+	mark := m.generations.mark()
 	if !m.generations.dropBefore(m.horizon) {
-		return m.held > 0
+		return m.generations.mark() != mark
 	}
 	for e := range m.table.All() {
 		if m.generations.hasDropped(e) {
@@ -115,10 +117,12 @@ func (m *Aged) write(e entry) (change []byte, err error) {
 	if e.Deleted { // as in Plain; a value would outlive its age by that much
 		earliest += old.Ahead
 	}
-	e.Stamp, err = stampAfter(old.Stamp, earliest)
-	if err != nil {
-		return nil, err
+	written := max(earliest, writtenAt(old)+1)
+	if written > maxStamp-m.age {
+		return nil, errEndOfTime
 	}
+	e.Stamp = max(written+m.age, old.Stamp)
+	e.Life = e.Stamp - written
 	if err := m.checkRoomLocked(old, e, m.config.MaxWritten); err != nil {
 		return nil, err
 	}
@@ -144,7 +148,7 @@ func (m *Aged) putLocked(old, e entry, now uint64) {
 	}
 	m.held += entrySize(e) - entrySize(old)
 	m.due = min(m.due, e.Stamp)
-	e.Ahead = excess(e.Stamp, now)
+	e.Ahead = excess(writtenAt(e), now)
 	m.replaceLocked(old, e, entry{})
 }
 
@@ -162,7 +166,7 @@ func parseAged(b []byte) (sent uint64, list []byte, err error) {
 	default:
 		sent, list = binary.BigEndian.Uint64(b[1:]), b[1+8:]
 	}
-	return sent, list, checkEntries(list, maxStamp)
+	return sent, list, checkEntries(list, isAged)
 }
 
 // Merge implements Replica. It also fails for entries that are too far in the future, and applies the others.
@@ -182,10 +186,10 @@ func (m *Aged) Merge(b []byte) error {
 		if !beats(e, old) {
 			return nil
 		}
-		if e.Stamp > m.latestStamp(now) {
-			return futureError{string(e.Key), e.Stamp - now}
+		if isTooFarAhead(e, now) {
+			return futureError{string(e.Key), writtenAt(e) - now}
 		}
-		if e.Stamp+m.age <= now && e.Stamp+m.age/2 > sent { // expired here, and young for its sender
+		if e.Stamp <= now && e.Stamp-e.Life/2 > sent { // expired here, and young for its sender
 			late = e
 		}
 		if m.generations.hasDropped(e) {
@@ -202,7 +206,7 @@ func (m *Aged) Merge(b []byte) error {
 	future.report(m.config)
 	if late.Stamp != 0 {
 		m.config.Warn("a write to a shared map has expired before it arrived; set the clock of its node or of this one, or raise the maximum age",
-			"key", string(late.Key), "age", duration(now-late.Stamp).Round(time.Millisecond), "max_age", duration(m.age))
+			"key", string(late.Key), "age", duration(now-writtenAt(late)).Round(time.Millisecond), "max_age", duration(late.Life))
 	}
 	return err
 }
@@ -227,7 +231,7 @@ func (m *Aged) Diff(summary []byte) []byte {
 		return nil
 	}
 	head := binary.BigEndian.AppendUint64([]byte{formatAgedCopy}, now)
-	return appendWanted(head, v, own.lackedBy(summary, v))
+	return appendWanted(head, v, own.lackedBy(summary))
 }
 
 // Identify implements Replica.
@@ -235,14 +239,13 @@ func (*Aged) Identify(change []byte) (key string, rank uint64, ok bool) {
 	return identify(formatAgedChange, change)
 }
 
-// agedChunkHead is the size of the time and the horizon, which precede the entries of a chunk.
-const agedChunkHead = 8 + 8
+// agedChunkHead is the size of the time, which precedes the entries of a chunk.
+const agedChunkHead = 8
 
 // Chunks implements mapfile.Source.
 func (m *Aged) Chunks(round uint64) iter.Seq[[]byte] {
 	return m.chunks(round, func(b []byte) []byte {
-		b = binary.BigEndian.AppendUint64(b, m.clock.last)
-		return binary.BigEndian.AppendUint64(b, m.horizon)
+		return binary.BigEndian.AppendUint64(b, m.clock.last)
 	})
 }
 
@@ -255,14 +258,10 @@ func (m *Aged) SavedSize() int {
 
 // Check implements mapfile.Source.
 func (*Aged) Check(chunk []byte) error {
-	if len(chunk) < agedChunkHead {
+	if len(chunk) < agedChunkHead || binary.BigEndian.Uint64(chunk) > maxStamp {
 		return errMalformed
 	}
-	saved, horizon := binary.BigEndian.Uint64(chunk), binary.BigEndian.Uint64(chunk[8:])
-	if saved > maxStamp || horizon >= saved {
-		return errMalformed
-	}
-	return checkEntries(chunk[agedChunkHead:], maxStamp)
+	return checkEntries(chunk[agedChunkHead:], isAged)
 }
 
 // Restore implements mapfile.Source.
@@ -272,7 +271,6 @@ func (m *Aged) Restore(chunk []byte) {
 	if saved := binary.BigEndian.Uint64(chunk); saved > m.clock.read(m.config) {
 		m.clock.set(m.config, saved)
 	}
-	m.raiseHorizonLocked(binary.BigEndian.Uint64(chunk[8:]))
 	now := m.expireLocked()
 	m.dropLocked()
 	for e := range entriesOf(chunk[agedChunkHead:]) {

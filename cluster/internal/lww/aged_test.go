@@ -133,17 +133,41 @@ func TestSteadyExpiryNeedsNoRepair(t *testing.T) {
 	}
 }
 
-func TestDifferentAgesRepairLittle(t *testing.T) {
+func TestDifferentAgesNeedNoRepair(t *testing.T) {
 	w, short, long := agedPair(t)
 	w.open(long, 4*worldAge)
 	for i := range 3000 {
 		w.pass(time.Second)
-		merge(long, must(set(short, fmt.Sprint(i), "v")))
+		merge(long, must(set(short, fmt.Sprint("short", i), "v")))
+		merge(short, must(set(long, fmt.Sprint("long", i), "v")))
 		w.tend(short)
 		w.tend(long)
 	}
-	toShort, toLong := long.Diff(short.Summary()), short.Diff(long.Summary())
-	if len(toShort) > 1+8 || len(toLong) > short.Size()/2 || short.Len() != 600 || long.Len() != 2400 {
-		t.Errorf("repairs of %d and %d bytes, for %d and %d keys", len(toShort), len(toLong), short.Len(), long.Len())
+	if !bytes.Equal(short.Summary(), long.Summary()) || short.Len() != 600+2400 || len(w.warnings) > 0 {
+		t.Errorf("%d and %d keys; warnings: %q", short.Len(), long.Len(), w.warnings)
 	}
+}
+
+func TestWriteLastsAsLongAsWhatItReplaces(t *testing.T) {
+	w, a, b := agedPair(t)
+	long := new(node)
+	w.open(long, year)
+	must(set(long, "deleted", "1"))
+	must(set(long, "replaced", "1"))
+	repair(a, long)
+	repair(b, long)
+	must(set(b, "deleted", "2"))
+	must(set(b, "deleted", "3"))
+	must(set(b, "replaced", "3"))
+	w.pass(time.Second)
+	must(a.Delete("deleted"))
+	must(set(a, "replaced", "2"))
+
+	w.pass(year - time.Minute)
+	w.tend(a)
+	repair(a, long)
+	repair(a, b)
+	wantValues(t, a, "replaced:2")
+	w.pass(time.Minute)
+	wantValues(t, a, "")
 }

@@ -60,7 +60,7 @@ func (m *Aged) rewindLocked(now, step uint64) {
 		w.suspendLocked()
 	}
 	m.view = view{}
-	m.generations = newGenerations(m.generations.shift)
+	m.generations = newGenerations()
 	m.size.Store(0)
 	m.live, m.held = 0, 0
 
@@ -68,8 +68,8 @@ func (m *Aged) rewindLocked(now, step uint64) {
 	m.expireLocked()
 	m.dropLocked()
 	for e := range old.table.All() {
-		if e.Stamp > m.latestStamp(now) {
-			e.Stamp = max(excess(e.Stamp, step), defaultStamp+1)
+		if isTooFarAhead(e, now) {
+			e.Stamp = max(excess(writtenAt(e), step), defaultStamp+1) + e.Life
 		}
 		if !m.generations.hasDropped(e) {
 			m.putLocked(entry{}, e, now)
@@ -79,11 +79,11 @@ func (m *Aged) rewindLocked(now, step uint64) {
 	m.rewound = true
 }
 
-// latestStamp returns the highest stamp that the map takes. Without a limit, a clock that is a year ahead would fill
-// all replicas for a year.
-func (m *Aged) latestStamp(now uint64) uint64 { return now + max(m.age, micros(farAhead)) }
+// isTooFarAhead reports whether replicas reject e for the time of its write. Without a limit, a clock that is a year
+// ahead would fill them all for a year.
+func isTooFarAhead(e entry, now uint64) bool { return writtenAt(e) > now+max(e.Life, micros(farAhead)) }
 
-// futureError rejects an entry above latestStamp.
+// futureError rejects an entry that is too far ahead.
 type futureError struct {
 	key   string
 	ahead uint64

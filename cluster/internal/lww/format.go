@@ -5,6 +5,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"iter"
+	"math"
+	"math/bits"
 )
 
 // Changes, snapshots and differences begin with a byte for their format. Numbers are big endian.
@@ -15,14 +17,20 @@ const (
 	formatOwned      = 4 // see ownedformat.go
 )
 
-// entryHead is the size of an entry without its key and value:
+// entryHead is the size of an entry without its life, key and value:
 //
-//	2  K, the length of the key
+//	2  K, the length of the key, plus hasLife in an aged map
+//	   only then: the life, as a uvarint
 //	K  the key
 //	8  the stamp
 //	4  V+1, where V is the length of the value; 0 for a deleted key
 //	V  the value
 const entryHead = 2 + 8 + 4
+
+const (
+	hasLife = 1 << 15
+	maxLife = math.MaxInt64 / 1000 // the longest Duration
+)
 
 var (
 	errFormat    = errors.New("it is not a map, or one with other options or of a later version")
@@ -34,13 +42,19 @@ func entrySize(e entry) int {
 	if e.Stamp == 0 {
 		return 0
 	}
-	return entryHead + len(e.Key) + len(e.Value)
+	lifeSize := (bits.Len64(e.Life) + 6) / 7
+	return entryHead + lifeSize + len(e.Key) + len(e.Value)
 }
 
 func appendEntry(b []byte, e entry) []byte { return append(appendUpToValue(b, e), e.Value...) }
 
 func appendUpToValue(b []byte, e entry) []byte {
-	b = binary.BigEndian.AppendUint16(b, uint16(len(e.Key)))
+	if e.Life == 0 {
+		b = binary.BigEndian.AppendUint16(b, uint16(len(e.Key)))
+	} else {
+		b = binary.BigEndian.AppendUint16(b, uint16(len(e.Key))+hasLife)
+		b = binary.AppendUvarint(b, e.Life)
+	}
 	b = append(b, e.Key...)
 	b = binary.BigEndian.AppendUint64(b, e.Stamp)
 	if e.Deleted {
@@ -66,27 +80,47 @@ func cutEntry(b []byte) (e entry, rest []byte, ok bool) {
 	if len(b) < entryHead {
 		return e, nil, false
 	}
-	keySize := int(binary.BigEndian.Uint16(b))
-	if keySize > MaxKey || len(b) < entryHead+keySize {
+	keySize, b := int(binary.BigEndian.Uint16(b)), b[2:]
+	if keySize >= hasLife {
+		keySize -= hasLife
+		e.Life, b = cutUvarint(b)
+		if e.Life == 0 || e.Life > maxLife {
+			return e, nil, false
+		}
+	}
+	if keySize > MaxKey || len(b) < keySize+8+4 {
 		return e, nil, false
 	}
-	e.Key, b = b[2:2+keySize], b[2+keySize:]
+	e.Key, b = b[:keySize], b[keySize:]
 	e.Stamp = binary.BigEndian.Uint64(b)
 	length := uint64(binary.BigEndian.Uint32(b[8:]))
 	e.Deleted, b = length == 0, b[12:]
 	valueSize := max(length, 1) - 1
-	if e.Stamp == 0 || e.Stamp > maxStamp || valueSize > uint64(len(b)) {
+	if e.Stamp <= e.Life || e.Stamp > maxStamp || valueSize > uint64(len(b)) {
 		return e, nil, false
 	}
 	e.Value = b[:valueSize]
 	return e, b[valueSize:], true
 }
 
-// checkEntries fails unless list is well-formed entries with stamps up to latest.
-func checkEntries(list []byte, latest uint64) error {
+// cutUvarint splits b behind its first number. It returns 0 and nil if that is malformed.
+func cutUvarint(b []byte) (number uint64, rest []byte) {
+	number, size := binary.Uvarint(b)
+	if size <= 0 {
+		return 0, nil
+	}
+	return number, b[size:]
+}
+
+func isAged(e entry) bool { return e.Life != 0 }
+
+func isAgeless(e entry) bool { return e.Life == 0 }
+
+// checkEntries fails unless list is well-formed entries that are all allowed.
+func checkEntries(list []byte, isAllowed func(entry) bool) error {
 	for len(list) > 0 {
 		e, rest, ok := cutEntry(list)
-		if !ok || e.Stamp > latest {
+		if !ok || !isAllowed(e) {
 			return errMalformed
 		}
 		list = rest
@@ -133,8 +167,8 @@ func identify(format byte, change []byte) (key string, rank uint64, ok bool) {
 		return "", 0, false
 	}
 	e, rest, ok := cutEntry(change[1:])
-	if !ok || len(rest) > 0 || e.Stamp == defaultStamp {
+	if !ok || len(rest) > 0 || isAged(e) != (format == formatAgedChange) || e.Stamp == defaultStamp {
 		return "", 0, false
 	}
-	return string(e.Key), e.Stamp, true
+	return string(e.Key), writtenAt(e), true
 }

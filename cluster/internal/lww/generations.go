@@ -13,69 +13,85 @@ import (
 //
 // A summary is empty, or:
 //
-//	1  shift
-//	8  first
+//	8  the mark
 //
 // and for each generation that has entries, in order:
 //
-//	8  its number
+//	8  the generation
 //	2  S
 //	S  the summary of its sums
 type generations struct {
-	shift byte            // an entry's generation is its stamp >> shift
-	first uint64          // earlier ones are dropped
-	sums  map[uint64]sums // of those that have entries
+	dropped uint64              // the generations that end by this time are dropped
+	sums    map[generation]sums // of those that have entries
 }
+
+// generation is a range of stamps, named by its middle. Its length is a power of two and divides its start, so the
+// lowest bit of the middle is half the length.
+type generation uint64
 
 const (
-	// minShift makes a generation last 34 s, which is long beside usual skew and latency.
-	minShift = 25
+	// minGeneration is 34 s, which is long beside usual skew and latency.
+	minGeneration = 1 << 25
 
-	// maxCompared bounds the generations that Diff compares. A replica has up to 17, and as many in the future.
-	maxCompared = 64
+	// maxCompared bounds the generations that Diff compares. Of each of the 26 lengths, a replica has up to 17, and as
+	// many in the future.
+	maxCompared = 1024
 )
 
-// shiftFor divides an age into 8 to 16 generations.
-func shiftFor(age uint64) byte { return byte(max(bits.Len64(age)-4, minShift)) }
-
-func newGenerations(shift byte) generations {
-	return generations{shift: shift, sums: make(map[uint64]sums)}
+// generationOf divides an entry's life into 8 to 16 generations, and returns the one in which it ends.
+func generationOf(e entry) generation {
+	length := max(uint64(1)<<bits.Len64(e.Life/16), minGeneration)
+	return generation(roundDown(e.Stamp, length) + length/2)
 }
 
-func (g *generations) of(e entry) uint64 { return e.Stamp >> g.shift }
+func (g generation) length() uint64 { return 2 << bits.TrailingZeros64(uint64(g)) }
 
-func (g *generations) hasDropped(e entry) bool { return g.of(e) < g.first }
+func (g generation) end() uint64 { return uint64(g) + g.length()/2 }
 
-// nextDrop returns the horizon at which the first generation goes.
-func (g *generations) nextDrop() uint64 { return (g.first + 1) << g.shift }
+func roundDown(stamp, powerOfTwo uint64) uint64 { return stamp &^ (powerOfTwo - 1) }
+
+func newGenerations() generations { return generations{sums: make(map[generation]sums)} }
+
+func (g *generations) hasDropped(e entry) bool { return generationOf(e).end() <= g.dropped }
+
+// nextDrop returns the next horizon at which a generation can end.
+func (g *generations) nextDrop() uint64 { return g.dropped + minGeneration }
+
+// mark tells peers what is dropped. It is rounded to the shortest generation, so that a summary seldom changes.
+func (g *generations) mark() (mark uint64) {
+	for gen := range g.sums {
+		mark = max(mark, roundDown(g.dropped, gen.length()))
+	}
+	return mark
+}
 
 func (g *generations) add(e entry) {
-	s := g.sums[g.of(e)]
+	s := g.sums[generationOf(e)]
 	s.add(bucketOf(e.Key), entryHash(e))
-	g.sums[g.of(e)] = s
+	g.sums[generationOf(e)] = s
 }
 
 func (g *generations) remove(e entry) {
-	s := g.sums[g.of(e)]
+	s := g.sums[generationOf(e)]
 	s.remove(bucketOf(e.Key), entryHash(e))
-	g.sums[g.of(e)] = s
+	g.sums[generationOf(e)] = s
 	if s.entries == 0 {
-		delete(g.sums, g.of(e))
+		delete(g.sums, generationOf(e))
 	}
 }
 
-// dropBefore drops the generations before that of a horizon, and reports whether they had entries.
+// dropBefore drops the generations that end by a horizon, and reports whether they had entries.
 func (g *generations) dropBefore(horizon uint64) bool {
-	g.first = horizon >> g.shift
+	g.dropped = roundDown(horizon, minGeneration)
 	count := len(g.sums)
-	maps.DeleteFunc(g.sums, func(number uint64, _ sums) bool { return number < g.first })
+	maps.DeleteFunc(g.sums, func(gen generation, _ sums) bool { return gen.end() <= g.dropped })
 	return len(g.sums) < count
 }
 
 func (g generations) clone() generations {
 	g.sums = maps.Clone(g.sums)
-	for number, s := range g.sums {
-		g.sums[number] = sums{slices.Clone(s.buckets), s.entries}
+	for gen, s := range g.sums {
+		g.sums[gen] = sums{slices.Clone(s.buckets), s.entries}
 	}
 	return g
 }
@@ -89,52 +105,40 @@ func (g *generations) summary() []byte {
 		return nil
 	}
 	perSum := max(keysPerSum, 2*entries/bucketCount) // up to about bucketCount numbers in all
-	b := binary.BigEndian.AppendUint64([]byte{g.shift}, g.first)
-	for _, number := range slices.Sorted(maps.Keys(g.sums)) {
-		s := g.sums[number]
+	b := binary.BigEndian.AppendUint64(nil, g.mark())
+	for _, gen := range slices.Sorted(maps.Keys(g.sums)) {
+		s := g.sums[gen]
 		summary := s.summary(perSum)
-		b = binary.BigEndian.AppendUint64(b, number)
+		b = binary.BigEndian.AppendUint64(b, uint64(gen))
 		b = binary.BigEndian.AppendUint16(b, uint16(len(summary)))
 		b = append(b, summary...)
 	}
 	return b
 }
 
-// parseGenerations returns the generations of a summary without their sums, and the summary of each. What is malformed
-// counts as absent.
-func parseGenerations(b []byte) (g generations, summaries map[uint64][]byte) {
-	if len(b) < 1+8 || b[0] < minShift || b[0] >= 64 {
-		return g, nil
+// parseGenerations returns the mark of a summary, and the summary of each generation. What is malformed counts as absent.
+func parseGenerations(b []byte) (mark uint64, summaries map[generation][]byte) {
+	if len(b) < 8 || binary.BigEndian.Uint64(b)%minGeneration != 0 {
+		return 0, nil
 	}
-	g = newGenerations(b[0])
-	g.first, b = binary.BigEndian.Uint64(b[1:]), b[1+8:]
-	summaries = make(map[uint64][]byte)
+	mark, b = binary.BigEndian.Uint64(b), b[8:]
+	summaries = make(map[generation][]byte)
 	for len(b) >= 8+2 && len(summaries) < maxCompared {
 		end := min(8+2+int(binary.BigEndian.Uint16(b[8:])), len(b))
-		summaries[binary.BigEndian.Uint64(b)] = b[8+2 : end]
+		summaries[generation(binary.BigEndian.Uint64(b))] = b[8+2 : end]
 		b = b[end:]
 	}
-	return g, summaries
+	return mark, summaries
 }
 
-// lackedBy returns a test for the entries that the replica with a summary may lack. g has the sums of v.
-func (g generations) lackedBy(summary []byte, v view) func(entry) bool {
-	theirs, summaries := parseGenerations(summary)
-	if len(summaries) > 0 && theirs.shift != g.shift { // it has another maximum age
-		g = newGenerations(theirs.shift)
-		for e := range v.table.From(nil) {
-			if summaries[g.of(e)] != nil {
-				g.add(e)
-			}
+// lackedBy returns a test for the entries that the replica with a summary may lack.
+func (g *generations) lackedBy(summary []byte) func(entry) bool {
+	mark, summaries := parseGenerations(summary)
+	differing := make(map[generation]bucketSet)
+	for gen, s := range g.sums {
+		if gen.end() > mark {
+			differing[gen] = s.differing(summaries[gen])
 		}
 	}
-	differing := make(map[uint64]bucketSet)
-	for number, summary := range summaries {
-		s := g.sums[number]
-		differing[number] = s.differing(summary)
-	}
-	return func(e entry) bool {
-		buckets, compared := differing[theirs.of(e)]
-		return !theirs.hasDropped(e) && (!compared || buckets.hasEntry(e))
-	}
+	return func(e entry) bool { return differing[generationOf(e)].hasEntry(e) }
 }

@@ -2,7 +2,7 @@
 // order they get the same changes, and however often. They differ in how they keep a deleted key from returning:
 //
 //	Plain  keeps a tombstone for good
-//	Aged   rejects all that is older than its oldest tombstone can be
+//	Aged   keeps a tombstone until all that it beats has expired
 //	Owned  rejects all that is older than the last state of its writer that it has had in full
 //
 // All three build on store, which has the entries, the readers and the watchers. The package has no goroutine, and
@@ -107,11 +107,16 @@ func stampAfter(last, now uint64) (uint64, error) {
 	return min(max(now, last+1), maxStamp), nil
 }
 
+// writtenAt returns the time of a write. Only in an Aged does that differ from its stamp.
+func writtenAt(e entry) uint64 { return e.Stamp - e.Life }
+
 // beats reports whether e wins over another write of the same key. The zero entry loses to all.
 func beats(e, other entry) bool {
 	switch {
 	case e.Stamp != other.Stamp:
 		return e.Stamp > other.Stamp
+	case e.Life != other.Life:
+		return writtenAt(e) > writtenAt(other)
 	case e.Deleted != other.Deleted:
 		return e.Deleted
 	}

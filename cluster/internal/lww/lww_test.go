@@ -231,6 +231,7 @@ func TestFormat(t *testing.T) {
 	m := NewPlain(newClock().config(0))
 	aged, owned := kinds["aged"](newClock().config(0), 0), kinds["owned"](newClock().config(0), 7)
 	const entry, hash = "0001" + "6b" + "0006651728988000" + "00000002" + "76", "8f94b91f625a2b82"
+	const agedEntry, agedHash = "8001" + "80c8ceb40d" + "6b" + "00066517ff2c2400" + "00000002" + "76", "1a08d0944b7dd4f6"
 	const claim = "0000000000000007" + "0000000000000001" + "0006651728988000" + hash
 	for _, c := range []struct {
 		got  []byte
@@ -239,9 +240,9 @@ func TestFormat(t *testing.T) {
 		{must(set(m, "k", "v")), "01" + "0001" + "6b" + "0006651728988000" + "00000002" + "76"},
 		{must(m.Delete("k")), "01" + "0001" + "6b" + "0006651728988001" + "00000000"},
 		{m.Summary(), "416d0a6b3e81721f"},
-		{must(set(aged, "k", "v")), "02" + entry},
-		{aged.Snapshot(), "03" + "0006651728988000" + entry},
-		{aged.Summary(), "1c" + "0000000000665165" + "0000000000665172" + "0008" + hash},
+		{must(set(aged, "k", "v")), "02" + agedEntry},
+		{aged.Snapshot(), "03" + "0006651728988000" + agedEntry},
+		{aged.Summary(), "0006651720000000" + "00066517f8000000" + "0008" + agedHash},
 		{must(set(owned, "k", "v")), "04" + "00" + claim + "00" + "02" + "00000010" + "6e37" + entry},
 		{owned.Snapshot(), "04" + "01ff" + claim + "01" + "02" + "00000010" + "6e37" + entry},
 		{owned.Summary(), "c43759100a5b7607"},

@@ -25,6 +25,9 @@ type claim struct {
 	sum   uint64
 }
 
+// covers reports whether the owner can have written e by the time of the claim.
+func (c claim) covers(e entry) bool { return isAgeless(e) && e.Stamp <= c.stamp }
+
 // part is some entries of one owner.
 type part struct {
 	claim
@@ -81,7 +84,7 @@ func parseOwned(b []byte) (iter.Seq[part], error) {
 	buckets, parts := bucketSet(b[2:2+int(b[1])]), b[2+int(b[1]):]
 	for unchecked := parts; len(unchecked) > 0; {
 		p, rest, ok := cutPart(unchecked, buckets)
-		if !ok || checkEntries(p.list, p.stamp) != nil {
+		if !ok || checkEntries(p.list, p.covers) != nil {
 			return nil, errMalformed
 		}
 		unchecked = rest

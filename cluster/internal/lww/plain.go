@@ -98,7 +98,7 @@ func (m *Plain) Merge(b []byte) error {
 	if b[0] != formatPlain {
 		return errFormat
 	}
-	if err := checkEntries(b[1:], maxStamp); err != nil {
+	if err := checkEntries(b[1:], isAgeless); err != nil {
 		return err
 	}
 	var future futureWrite
@@ -129,8 +129,8 @@ type futureWrite struct {
 }
 
 func (f *futureWrite) note(old, e entry, now uint64) {
-	if e.Stamp > now+old.Ahead+micros(farAhead) {
-		f.key, f.ahead = e.Key, e.Stamp-now
+	if writtenAt(e) > now+old.Ahead+micros(farAhead) {
+		f.key, f.ahead = e.Key, writtenAt(e)-now
 	}
 }
 
@@ -180,7 +180,7 @@ func (m *Plain) Chunks(round uint64) iter.Seq[[]byte] {
 func (m *Plain) SavedSize() int { return m.Size() }
 
 // Check implements mapfile.Source.
-func (*Plain) Check(chunk []byte) error { return checkEntries(chunk, maxStamp) }
+func (*Plain) Check(chunk []byte) error { return checkEntries(chunk, isAgeless) }
 
 // Restore implements mapfile.Source.
 func (m *Plain) Restore(chunk []byte) {

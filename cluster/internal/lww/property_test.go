@@ -15,7 +15,7 @@ import (
 )
 
 // Replicas with wrong clocks write, and get each other's changes and differences in any order, twice or never.
-// Clocks step, nodes restart from what they have saved, and owners come and go.
+// Transfers break off, clocks step, nodes restart from what they have saved and with other ages, and owners come and go.
 //
 // After each step, no node shows a value that it has seen end, and its watcher knows what it shows. In the end,
 // repairs make all equal to a replica that got every change once, in order.
@@ -82,9 +82,13 @@ func (w *world) anySkew() time.Duration {
 	return pick(w, 0, 0, time.Microsecond, -time.Hour, 365*24*time.Hour, -60*365*24*time.Hour)
 }
 
+func (w *world) anyAge() time.Duration {
+	return pick(w, worldAge/5, worldAge, worldAge, 5*worldAge, year)
+}
+
 func (w *world) newNode() *node {
 	n := &node{owner: owner(w.Uint64()), skew: w.anySkew()}
-	w.open(n, worldAge)
+	w.open(n, w.anyAge())
 	return n
 }
 
@@ -169,10 +173,10 @@ func (w *world) step(n *node) {
 	case step == 21:
 		n.save()
 	case step < 24:
-		w.merge(n, pick(w, w.nodes...).Diff(n.Summary()))
+		w.transfer(n, pick(w, w.nodes...).Diff(n.Summary()))
 	case step < 26:
 		w.late = append(w.late, pick(w, w.nodes...).Diff(n.Summary()))
-		w.merge(n, pick(w, w.late...))
+		w.transfer(n, pick(w, w.late...))
 	case len(w.changes) > 0:
 		w.merge(n, pick(w, w.changes[w.IntN(len(w.changes)):]...))
 	}
@@ -181,6 +185,23 @@ func (w *world) step(n *node) {
 func (w *world) merge(n *node, b []byte) {
 	if err := n.Merge(b); err != nil && !errors.As(err, new(futureError)) {
 		w.Fatal(err)
+	}
+}
+
+// transfer merges a difference in slices, and may break off.
+func (w *world) transfer(n *node, diff []byte) {
+	if len(diff) == 0 || w.IntN(4) == 0 {
+		w.merge(n, diff)
+		return
+	}
+	head, parts := Split(diff, 1+w.IntN(100))
+	if !bytes.Equal(slices.Concat(head, slices.Concat(parts...)), diff) {
+		w.Fatal("the slices do not add up to the difference")
+	}
+	arrived := min(len(parts), pick(w, 1, 3, len(parts), len(parts)))
+	for _, part := range parts[:arrived] {
+		w.merge(n, slices.Concat(head, part))
+		w.observe(n)
 	}
 }
 
@@ -196,7 +217,7 @@ func (w *world) restart(n *node) {
 	default:
 		n.owner, n.seen = owner(w.Uint64()), nil
 	}
-	w.open(n, pick(w, worldAge, worldAge, 5*worldAge))
+	w.open(n, w.anyAge())
 }
 
 // observe checks what a node shows after a step.
@@ -262,7 +283,7 @@ func (w *world) converge() {
 		n.skew, n.unlisted = 0, 0
 		if w.kind == "aged" {
 			n.save()
-			w.open(n, worldAge)
+			w.open(n, w.anyAge())
 		}
 		w.tend(n)
 	}
@@ -285,8 +306,20 @@ func (w *world) converge() {
 		if !bytes.Equal(n.Summary(), w.nodes[0].Summary()) {
 			w.Fatal("the summaries differ")
 		}
+		w.wantNothingEnded(n)
 		if size := len(n.Snapshot()); w.kind == "plain" && size != 0 && size != 1+n.Size() {
 			w.Fatalf("a snapshot has %d bytes, and the map counts %d", size, n.Size())
+		}
+	}
+}
+
+// wantNothingEnded fails if a node shows a value that any node has seen end.
+func (w *world) wantNothingEnded(n *node) {
+	for key, value := range values(n) {
+		for _, witness := range w.nodes {
+			if still, seen := witness.seen[value]; seen && !still {
+				w.Fatalf("the value %s of key %s has outlasted its end", value, key)
+			}
 		}
 	}
 }

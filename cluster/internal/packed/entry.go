@@ -10,27 +10,29 @@ import (
 type Entry struct {
 	Key, Value []byte
 	Stamp      uint64 // 0 only in the zero Entry, which stands for none
+	Life       uint64 // if not 0, Stamp is the end of the entry, this long after its write
 	Deleted    bool
 
 	// These are local to one node, and take a byte each while they are small.
 	Owner uint64 // tells the entries of one key apart
-	Ahead uint64 // how far Stamp was ahead of the clock when the entry arrived
+	Ahead uint64 // how far the write was ahead of the clock when the entry arrived
 	Round uint64 // see Table.Since
 }
 
 // A record is an entry in a page. All numbers but the stamp are uvarints:
 //
 //	the key's length, the body's length, the key
-//	the body: 2*Owner + Deleted, Ahead, Round, Stamp, Value
+//	the body: 2*Owner + Deleted, Ahead, Round, Life, Stamp, Value
 func appendRecord(b []byte, e Entry) []byte {
 	flagged := e.Owner << 1
 	if e.Deleted {
 		flagged |= 1
 	}
-	numbers := make([]byte, 0, 3*binary.MaxVarintLen64+8)
+	numbers := make([]byte, 0, 4*binary.MaxVarintLen64+8)
 	numbers = binary.AppendUvarint(numbers, flagged)
 	numbers = binary.AppendUvarint(numbers, e.Ahead)
 	numbers = binary.AppendUvarint(numbers, e.Round)
+	numbers = binary.AppendUvarint(numbers, e.Life)
 	numbers = binary.LittleEndian.AppendUint64(numbers, e.Stamp)
 
 	b = binary.AppendUvarint(b, uint64(len(e.Key)))
@@ -64,6 +66,7 @@ func cutRecord(b []byte) (e Entry, rest []byte) {
 	e.Owner, e.Deleted = flagged>>1, flagged&1 == 1
 	e.Ahead, fields = cutNumber(fields)
 	e.Round, fields = cutNumber(fields)
+	e.Life, fields = cutNumber(fields)
 	e.Stamp, e.Value = binary.LittleEndian.Uint64(fields), fields[8:]
 	return e, b[end:]
 }

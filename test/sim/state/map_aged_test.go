@@ -10,9 +10,12 @@ import (
 	"github.com/parley-mesh/parley/parleytest"
 )
 
-var aMinute = parley.MapOptions{MaxAge: time.Minute}
+var (
+	aMinute = parley.MapOptions{MaxAge: time.Minute}
+	anHour  = parley.MapOptions{MaxAge: time.Hour}
+)
 
-func TestKeysExpireAtEachNodesMaximumAge(t *testing.T) {
+func TestKeysExpireAtTheirWritersMaximumAge(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		a, b := w.openFlags(w.bare("a"), aMinute), w.openFlags(w.bare("b"), aMinute)
 		longer := w.openFlags(w.bare("longer"), parley.MapOptions{MaxAge: 2 * time.Minute})
@@ -25,10 +28,37 @@ func TestKeysExpireAtEachNodesMaximumAge(t *testing.T) {
 		watched("ready once=1 renewed=1")
 		time.Sleep(time.Second + 50*time.Millisecond)
 		watched("-once")
-		w.within(0, "the longer age keeps it", show("once:1 renewed:1", longer))
-		time.Sleep(2 * time.Minute)
+		w.within(0, "it has expired at all nodes", show("renewed:1", a, b, longer))
+		time.Sleep(time.Minute)
+		w.within(0, "the longer age keeps its write", show("renewed:1", a, b, longer))
+		time.Sleep(time.Minute)
 		watched("-renewed")
 		w.within(0, "all has expired", show("", a, b, longer))
+	})
+}
+
+func TestRaisedAgeBringsNoDeletedKeyBack(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a, b := w.openFlags(w.bareWithDisk("a"), aMinute), w.openFlags(w.bareWithDisk("b"), aMinute)
+		must(t, a.flags.Set("session", "ada"))
+		w.within(5*time.Second, "both have the key", show("session:ada", b))
+		w.Stop("b")
+		must(t, a.flags.Delete("session"))
+		time.Sleep(2 * time.Minute)
+		b = w.openFlags(w.bareWithDisk("b"), anHour)
+		must(t, b.flags.Synced(t.Context()))
+		w.within(0, "it stays deleted", show("", a, b))
+	})
+}
+
+func TestRaisedAgeBringsNoExpiredKeyBack(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a := w.openFlags(w.bare("a"), aMinute)
+		must(t, a.flags.Set("session", "ada"))
+		time.Sleep(61 * time.Second)
+		b := w.openFlags(w.bare("b"), anHour)
+		must(t, b.flags.Synced(t.Context()))
+		w.within(0, "it stays expired", show("", a, b))
 	})
 }
 
