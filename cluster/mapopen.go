@@ -119,8 +119,9 @@ func (m *openMap) makeReplica(options MapOptions) (kind string, err error) {
 	}
 	switch {
 	case options.Owned:
-		self := lww.Owner{Name: m.node.name, Instance: m.node.instance, Opening: mapOpenings.Add(1)}
-		m.replica = lww.NewOwned(config, self, m.isListed)
+		self := lww.Owner{Instance: m.node.instance, Opening: mapOpenings.Add(1)}
+		owners := &mapOwners{node: m.node, state: m.name}
+		m.replica = lww.NewOwned(config, self, owners.find)
 		m.warnOfOtherFiles("")
 		return "owned keys", nil
 	case options.MaxAge > 0:
@@ -137,12 +138,6 @@ func (m *openMap) makeReplica(options MapOptions) (kind string, err error) {
 // warn logs a line that peers can cause.
 func (m *openMap) warn(msg string, args ...any) {
 	m.node.quiet.Warn(msg, append([]any{"state", m.name}, args...)...)
-}
-
-// isListed reports whether an owner is a live member that shares the map.
-func (m *openMap) isListed(owner lww.Owner) bool {
-	r := m.node.current(owner.Name)
-	return r.Alive() && r.Instance == owner.Instance && !r.Observer && r.States != "" && r.States.MayHave(m.name)
 }
 
 func (m *openMap) load(source mapfile.Source, extension string) (err error) {

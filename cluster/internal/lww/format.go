@@ -11,10 +11,11 @@ import (
 
 // Changes, snapshots and differences begin with a byte for their format. Numbers are big endian.
 const (
-	formatPlain      = 1 // entries in any order
-	formatAgedChange = 2 // an entry
-	formatAgedCopy   = 3 // 8 bytes of the sender's clock, and entries in any order
-	formatOwned      = 4 // see ownedformat.go
+	formatPlain       = 1 // entries in any order
+	formatAgedChange  = 2 // an entry
+	formatAgedCopy    = 3 // 8 bytes of the sender's clock, and entries in any order
+	formatOwnedParts  = 4 // see ownedformat.go
+	formatOwnedChange = 5 // see ownedchange.go
 )
 
 // entryHead is the size of an entry without its life, key and value:

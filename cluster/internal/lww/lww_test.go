@@ -161,11 +161,11 @@ var kinds = map[string]func(Config, uint64) Replica{
 	"plain": func(c Config, _ uint64) Replica { return NewPlain(c) },
 	"aged":  func(c Config, _ uint64) Replica { return NewAged(c, time.Hour) },
 	"owned": func(c Config, instance uint64) Replica {
-		return NewOwned(c, owner(instance), func(Owner) bool { return true })
+		return NewOwned(c, owner(instance), func(uint64) (string, bool) { return "peer", true })
 	},
 }
 
-func owner(instance uint64) Owner { return Owner{fmt.Sprint("n", instance), instance, 1} }
+func owner(instance uint64) Owner { return Owner{instance, 1} }
 
 // forEachKind runs a test with two replicas.
 func forEachKind(t *testing.T, test func(t *testing.T, a, b Replica)) {
@@ -243,9 +243,9 @@ func TestFormat(t *testing.T) {
 		{must(set(aged, "k", "v")), "02" + agedEntry},
 		{aged.Snapshot(), "03" + "0006651728988000" + agedEntry},
 		{aged.Summary(), "0006651720000000" + "00066517f8000000" + "0008" + agedHash},
-		{must(set(owned, "k", "v")), "04" + "00" + claim + "00" + "02" + "00000010" + "6e37" + entry},
-		{owned.Snapshot(), "04" + "01ff" + claim + "01" + "02" + "00000010" + "6e37" + entry},
-		{owned.Summary(), "c43759100a5b7607"},
+		{must(set(owned, "k", "v")), "05" + "0000000000000007" + "0006651728988000" + hash + "01" + "02" + "6b" + "76"},
+		{owned.Snapshot(), "04" + "01ff" + claim + "01" + "00000010" + entry},
+		{owned.Summary(), "0b49391e235f28e9"},
 	} {
 		if got := hex.EncodeToString(c.got); got != c.want {
 			t.Errorf("got %s, want %s", got, c.want)

@@ -7,10 +7,12 @@ import (
 
 // Owner is one opening of a map by one instance. A higher opening replaces a lower one.
 type Owner struct {
-	Name     string
 	Instance uint64
 	Opening  uint64
 }
+
+// Roster returns the name of another instance, if that is alive and shares the map. It is called under the map's lock.
+type Roster func(instance uint64) (name string, listed bool)
 
 // Owned is a Replica in which each entry belongs to its writer. Readers see the latest entry of a key among the owners
 // that are listed.
@@ -20,7 +22,7 @@ type Owner struct {
 // rejects all that is older. owners.go follows the list of members, and ownedsync.go the other replicas.
 type Owned struct {
 	store
-	isListed func(Owner) bool
+	roster Roster
 
 	own      *section
 	sections map[uint64]*section // by instance, with own
@@ -31,10 +33,9 @@ type Owned struct {
 	resigned bool
 }
 
-// NewOwned returns an empty map, whose Tend must be called. isListed reports whether another owner is alive and shares
-// the map. It is called under the map's lock.
-func NewOwned(config Config, self Owner, isListed func(Owner) bool) *Owned {
-	m := &Owned{isListed: isListed, own: &section{claim: claim{Owner: self}, standing: present}}
+// NewOwned returns an empty map, whose Tend must be called.
+func NewOwned(config Config, self Owner, roster Roster) *Owned {
+	m := &Owned{roster: roster, own: &section{claim: claim{Owner: self}, standing: present}}
 	m.config = config
 	m.sections = map[uint64]*section{self.Instance: m.own}
 	return m
@@ -87,7 +88,7 @@ func (m *Owned) refuseDeletionLocked(e entry) error {
 		return nil
 	}
 	owner := m.sectionsByIDLocked()[e.Owner]
-	return fmt.Errorf("%q belongs to %s; delete it there, or stop that node", e.Key, owner.Name)
+	return fmt.Errorf("%q belongs to %s; delete it there, or stop that node", e.Key, owner.name)
 }
 
 func (m *Owned) sectionsByIDLocked() map[uint64]*section {

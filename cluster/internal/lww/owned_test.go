@@ -9,8 +9,8 @@ import (
 // ownedPair returns two replicas. The reader lists the writer while *listed is true.
 func ownedPair() (c *clock, writer, reader *Owned, listed *bool) {
 	c, listed = newClock(), new(true)
-	isListed := func(Owner) bool { return *listed }
-	return c, NewOwned(c.config(0), owner(1), isListed), NewOwned(c.config(0), owner(2), isListed), listed
+	roster := func(uint64) (string, bool) { return "peer", *listed }
+	return c, NewOwned(c.config(0), owner(1), roster), NewOwned(c.config(0), owner(2), roster), listed
 }
 
 func TestChangesWaitForTheirOwner(t *testing.T) {
@@ -119,4 +119,17 @@ func TestOverwrittenValueDoesNotReturnWithItsOwner(t *testing.T) {
 	*listed = true
 	merge(reader, old)
 	wantValues(t, reader, "")
+}
+
+func TestMalformedOwnedChangeIsRejected(t *testing.T) {
+	_, writer, reader, _ := ownedPair()
+	merge(reader, must(set(writer, "key", "v")), must(set(writer, "", "")))
+	deletion := must(writer.Delete("key"))
+	longer := append(deletion, 'v')
+	for size := 1; size <= len(longer); size++ {
+		if size != len(deletion) && reader.Merge(longer[:size]) != errMalformed {
+			t.Errorf("it takes %d bytes for a deletion of %d", size, len(deletion))
+		}
+	}
+	wantValues(t, reader, ": key:v")
 }

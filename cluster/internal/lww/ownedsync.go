@@ -53,7 +53,7 @@ func (m *Owned) admit(p part) (s *section, due []part) {
 	switch {
 	case s.standing == present:
 		return s, []part{p}
-	case m.isListed(s.Owner):
+	case m.lookForLocked(s):
 		return s, append(m.becomeLocked(s, present), p)
 	case s.standing == awaited:
 		m.holdBackLocked(s, p)
@@ -162,7 +162,7 @@ func (m *Owned) Diff(summary []byte) []byte {
 	}
 	size := 0
 	for _, d := range drafts {
-		size += partHead + len(d.Name) + d.size
+		size += partHead + d.size
 	}
 	diff := slices.Grow(appendOwnedHead(nil, buckets), size)
 	for _, d := range drafts {

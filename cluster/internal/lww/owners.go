@@ -32,7 +32,7 @@ func (m *Owned) sectionForLocked(owner Owner) *section {
 		}
 		return nil
 	case old == nil:
-		if len(m.sections) >= maxSections && !m.isListed(owner) {
+		if _, listed := m.roster(owner.Instance); !listed && len(m.sections) >= maxSections {
 			return nil
 		}
 	case owner.Opening < old.Opening:
@@ -46,6 +46,15 @@ func (m *Owned) sectionForLocked(owner Owner) *section {
 	s := &section{claim: claim{Owner: owner}, id: m.lastID, standing: awaited, since: m.config.Uptime()}
 	m.sections[owner.Instance] = s
 	return s
+}
+
+// lookForLocked reports whether a section's owner is listed, and notes its name.
+func (m *Owned) lookForLocked(s *section) bool {
+	name, listed := m.roster(s.Instance)
+	if listed {
+		s.name = name
+	}
+	return listed
 }
 
 // holdBackLocked keeps a part until its owner is listed, if there is room.
@@ -115,7 +124,7 @@ func (m *Owned) review() (waited []part) {
 	now := m.config.Uptime()
 	var gone, unlisted []*section
 	for _, s := range m.sections {
-		switch listed := s == m.own || m.isListed(s.Owner); {
+		switch listed := s == m.own || m.lookForLocked(s); {
 		case listed && s.standing != present:
 			waited = append(waited, m.becomeLocked(s, present)...)
 		case listed: // as before

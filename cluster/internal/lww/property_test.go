@@ -101,8 +101,8 @@ func (w *world) open(n *node, age time.Duration) {
 	case "aged":
 		n.Replica = NewAged(config, age)
 	case "owned":
-		n.Replica = NewOwned(config, n.owner, func(o Owner) bool {
-			return o.Instance != n.unlisted && slices.ContainsFunc(w.nodes, func(n *node) bool { return n.owner.Instance == o.Instance })
+		n.Replica = NewOwned(config, n.owner, func(instance uint64) (string, bool) {
+			return "peer", instance != n.unlisted && slices.ContainsFunc(w.nodes, func(n *node) bool { return n.owner.Instance == instance })
 		})
 	}
 	for _, chunk := range n.disk {

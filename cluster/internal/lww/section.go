@@ -15,6 +15,7 @@ const (
 type section struct {
 	claim           // the latest
 	id       uint64 // the Owner of its entries in the table
+	name     string // once it has been listed
 	standing standing
 	since    time.Duration // the uptime at which it got its standing
 

@@ -7,7 +7,7 @@ func Split(diff []byte, size int) (head []byte, slices [][]byte) {
 	switch diff[0] {
 	case formatAgedCopy:
 		headSize = 1 + 8
-	case formatOwned:
+	case formatOwnedParts:
 		headSize, skip = 2+int(diff[1]), skipPart
 	}
 	for list := diff[headSize:]; len(list) > 0; {

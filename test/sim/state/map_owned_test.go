@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
@@ -122,6 +123,24 @@ func TestObserverOnlyReadsOwnedKeys(t *testing.T) {
 		must(t, observer.flags.Synced(w.timeout(time.Minute)))
 		if err := observer.flags.Set("k", "v"); err == nil || !show("a:1", observer)() {
 			t.Errorf("got %v and %v", err, observer.all())
+		}
+	})
+}
+
+func TestBytesOfABusyOwnedMap(t *testing.T) {
+	testwait.Heavy(t)
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure("")
+		w.SetLinks(parleytest.Link{RoundTrip: 120 * time.Millisecond})
+		ratio := w.bytesPerByte(func(w *world, nodes []node) func(int) int {
+			for i, n := range nodes {
+				must(t, n.flags.Close())
+				nodes[i] = w.openFlags(n.Node, ownedKeys)
+			}
+			return mapWrites(w, nodes)
+		})
+		if ratio > 1.5 {
+			t.Error("that is more than 1.5")
 		}
 	})
 }
