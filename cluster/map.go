@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -56,15 +55,12 @@ func (m *Map[V]) Get(key string) (value V, ok bool) {
 
 // decode logs a text that is not a V.
 func (m *Map[V]) decode(key string, text []byte) (value V, ok bool) {
-	if err := unmarshalCopy(text, &value); err != nil {
+	if err := json.Unmarshal(text, &value); err != nil {
 		m.open.warn("a shared map has a value of another type, which this node skips", "key", key, "err", err)
 		return *new(V), false
 	}
 	return value, true
 }
-
-// unmarshalCopy keeps the map's own bytes from an UnmarshalJSON that retains or modifies them.
-func unmarshalCopy(text []byte, value any) error { return json.Unmarshal(bytes.Clone(text), value) }
 
 // All yields the keys and values that the map has when the loop begins, sorted by key. The loop may change the map.
 func (m *Map[V]) All() iter.Seq2[string, V] { return m.Prefix("") }
@@ -117,7 +113,7 @@ func (m *Map[V]) Update(key string, change func(old V, ok bool) (V, error)) erro
 	var old V
 	text, ok := m.open.replica.Get(key)
 	if ok {
-		if err := unmarshalCopy(text, &old); err != nil {
+		if err := json.Unmarshal(text, &old); err != nil {
 			return m.open.shared.explain("update a key of", fmt.Errorf("%q has a value of another type; set or delete the key: %w", key, err))
 		}
 	}

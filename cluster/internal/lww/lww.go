@@ -35,7 +35,7 @@ type Config struct {
 	Warn func(msg string, args ...any)
 }
 
-// Replica is one copy of a map. The values that it returns must not be modified.
+// Replica is one copy of a map. The values that it returns are copies.
 type Replica interface {
 	Get(key string) (value []byte, ok bool)
 	Len() int

@@ -190,6 +190,21 @@ func TestKindsDoNotMerge(t *testing.T) {
 	})
 }
 
+func TestWritesLeaveWhatWasReadAlone(t *testing.T) {
+	forEachKind(t, func(t *testing.T, a, _ Replica) {
+		watcher := a.Watch("")
+		defer watcher.Close()
+		watcher.next() // ready
+		must(set(a, "k", "1"))
+		value, _ := a.Get("k")
+		event, _ := watcher.next()
+		must(set(a, "k", "2"))
+		if string(value) != "1" || string(event.Value) != "1" {
+			t.Errorf("Get has returned %q, and the watcher %q", value, event.Value)
+		}
+	})
+}
+
 func TestIdentify(t *testing.T) {
 	forEachKind(t, func(t *testing.T, a, b Replica) {
 		key, first, ok := b.Identify(must(set(a, "k", "v")))

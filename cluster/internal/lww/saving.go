@@ -1,6 +1,9 @@
 package lww
 
-import "iter"
+import (
+	"bytes"
+	"iter"
+)
 
 // savable is a store that can tell what has changed since it was saved; see mapfile.Source. Each entry has the number
 // of the round in which it was put. So there is no queue, however slow the disk is. Restored entries are of round 0.
@@ -60,7 +63,7 @@ func (s *savable) chunks(round uint64, appendHead func([]byte) []byte) iter.Seq[
 func (s *savable) fillLocked(chunk, from []byte, round uint64) (filled, next []byte, more bool) {
 	for e := range s.table.Since(from, round) {
 		if len(chunk) >= chunkSize {
-			return chunk, e.Key, true
+			return chunk, bytes.Clone(e.Key), true
 		}
 		chunk = appendEntry(chunk, e)
 	}

@@ -87,7 +87,7 @@ func (s *store) Get(key string) (value []byte, ok bool) {
 	s.beginRead()
 	defer s.mu.RUnlock()
 	e := s.shown([]byte(key))
-	return e.Value, e.Stamp != 0
+	return bytes.Clone(e.Value), e.Stamp != 0
 }
 
 // Len returns the number of keys that have a value.
@@ -107,14 +107,15 @@ func (s *store) Prefix(prefix string) iter.Seq2[string, []byte] {
 		v := s.clone([]byte(prefix))
 		s.mu.RUnlock()
 		for e := v.pop(); e.Stamp != 0; e = v.pop() {
-			if !yield(string(e.Key), e.Value) {
+			if !yield(string(e.Key), bytes.Clone(e.Value)) {
 				return
 			}
 		}
 	}
 }
 
-// replaceLocked puts e in place of old. Either may be the zero entry. old and rival are the results of lookUp.
+// replaceLocked puts e in place of old. Either may be the zero entry. old and rival are the results of lookUp,
+// and their bytes are void afterwards.
 func (s *store) replaceLocked(old, e, rival entry) {
 	s.accountLocked(old, e, rival)
 	if e.Stamp == 0 {

@@ -162,7 +162,7 @@ func (w *Watcher) readLocked(key string) Event {
 	if w.base != nil {
 		w.base.show([]byte(key), e)
 	}
-	return Event{Key: key, Value: e.Value, Deleted: e.Stamp == 0}
+	return Event{Key: key, Value: bytes.Clone(e.Value), Deleted: e.Stamp == 0}
 }
 
 // show makes a clone show e's value for a key, or none for the zero entry.

@@ -6,7 +6,8 @@ import (
 	"encoding/binary"
 )
 
-// Entry is one write of a key. The slices of an entry from a Table stay valid, and must not be modified.
+// Entry is one write of a key. The slices of an entry from a Table must not be modified, and are valid until that
+// table's next Put or Remove.
 type Entry struct {
 	Key, Value []byte
 	Stamp      uint64 // 0 only in the zero Entry, which stands for none

@@ -54,10 +54,13 @@ func (p *page) sweep(after, upTo uint64, visit func(Entry)) {
 	}
 }
 
-// Clone returns a table of the entries whose keys begin with prefix. It copies 40 bytes for each of their pages.
+// Clone returns a table of the entries whose keys begin with prefix. It copies 48 bytes for each of their pages.
 func (t *Table) Clone(prefix []byte) Table {
 	if len(t.pages) == 0 {
 		return Table{}
+	}
+	if t.lease != nil {
+		t.lease.ended.Store(true)
 	}
 	first := t.find(prefix, 0)
 	last := place{page: len(t.pages) - 1, start: len(t.pages[len(t.pages)-1].records)}
@@ -68,10 +71,7 @@ func (t *Table) Clone(prefix []byte) Table {
 	end := &pages[len(pages)-1]
 	end.records = end.records[:last.start]
 	pages[0].records = pages[0].records[first.start:]
-	for i := range pages {
-		pages[i].records = slices.Clip(pages[i].records) // the room behind a page stays t's
-	}
-	return Table{slices.DeleteFunc(pages, func(p page) bool { return len(p.records) == 0 })}
+	return Table{pages: slices.DeleteFunc(pages, func(p page) bool { return len(p.records) == 0 })}
 }
 
 // keyBehind returns the lowest key above all that begin with prefix, or nil if there is none.

@@ -1,28 +1,42 @@
 // Package packed has Table, which keeps the entries of a shared map sorted, in about as much memory as they have bytes.
 // A Go map or a tree takes 100 bytes more for each entry.
 //
-// Entries lie end to end in pages. Bytes in a page never change: a write replaces the page. So a clone shares
-// the pages of its table, and needs no lock against it.
+// Entries lie end to end in pages. A clone shares the pages of its table, and needs no lock against it: the first
+// write to a shared page copies it. Further writes change that copy in place.
 package packed
 
 import (
 	"bytes"
 	"slices"
 	"sort"
+	"sync/atomic"
 )
 
-// pageSize limits a page of several entries. A write copies one page, and a split moves the list of pages.
+// pageSize limits a page of several entries. A write moves part of one page, and a split moves the list of pages.
 const pageSize = 2048
 
 // Table is a set of entries, sorted by key and owner. The zero value is empty. It has no lock.
 type Table struct {
 	pages []page
+	lease *lease // the latest
+}
+
+// lease marks the pages that a table has made since its last Clone. Several readers may clone at once.
+type lease struct{ ended atomic.Bool }
+
+// currentLease returns the lease of the pages that no clone has.
+func (t *Table) currentLease() *lease {
+	if t.lease == nil || t.lease.ended.Load() {
+		t.lease = new(lease)
+	}
+	return t.lease
 }
 
 type page struct {
 	records []byte // at least one
 	due     uint64 // no stamp that Sweep has yet to visit is lower
 	round   uint64 // no Round is higher
+	lease   *lease
 }
 
 // place is where an entry is in a table. If start equals end, it is where the entry would be.
@@ -70,24 +84,43 @@ func (t *Table) Put(e Entry) {
 	p := &t.pages[at.page]
 	p.due, p.round = min(p.due, e.Stamp), max(p.round, e.Round)
 
-	before, after := p.records[:at.start], p.records[at.end:]
-	switch {
-	case len(before)+len(record)+len(after) > pageSize:
+	if len(p.records)-(at.end-at.start)+len(record) > pageSize {
 		t.split(at, slices.Concat(record))
-	case at.page > 0 && at.page == len(t.pages)-1 && at.start == len(p.records):
-		p.extend(record)
-	default:
-		t.replace(at.page, slices.Concat(before, record, after))
+	} else {
+		t.splice(at, record)
 	}
 }
 
-// extend adds a record at the end, and leaves room for more of its size. A sorted snapshot thus makes no garbage.
-func (p *page) extend(record []byte) {
-	if len(p.records)+len(record) > cap(p.records) {
-		size := pageSize - (pageSize-len(p.records))%len(record)
-		p.records = append(make([]byte, 0, size), p.records...)
+// splice puts a record, or nothing, at a place whose page stays one page.
+func (t *Table) splice(at place, record []byte) {
+	p, lease := &t.pages[at.page], t.currentLease()
+	before, after := p.records[:at.start], p.records[at.end:]
+	size := len(before) + len(record) + len(after)
+	shrinks := size < len(p.records)
+	fits := size <= cap(p.records) && (!shrinks || size >= cap(p.records)*3/4)
+	if p.lease != lease || !fits {
+		p.records = append(slices.Grow([]byte(nil), size+t.spare(at, size, len(record))), before...)
+		p.lease = lease
 	}
-	p.records = append(p.records, record...)
+	p.records = p.records[:size]
+	copy(p.records[at.start+len(record):], after)
+	copy(p.records[at.start:], record)
+	if shrinks {
+		t.tidy(at.page, at.page+1)
+	}
+}
+
+// spare returns the room to leave in a page of that size, for more records like the one that it gets at a place.
+func (t *Table) spare(at place, size, recordSize int) int {
+	if at.start != at.end {
+		return 0
+	}
+	room := pageSize - size
+	isAtEnd := at.page > 0 && at.page == len(t.pages)-1 && at.start+recordSize == size
+	if !isAtEnd { // there a sorted snapshot fills the page, without garbage
+		room = min(room, size/8)
+	}
+	return room - room%recordSize
 }
 
 // split puts a record into a page that has no room for it.
@@ -110,20 +143,19 @@ func (t *Table) Remove(key []byte, owner uint64) {
 	if at.start == at.end {
 		return
 	}
-	records := t.pages[at.page].records
 	if at.start == 0 { // so that removing a run of entries copies nothing
-		t.replace(at.page, records[at.end:])
+		t.replace(at.page, t.pages[at.page].records[at.end:])
 		return
 	}
-	t.replace(at.page, slices.Concat(records[:at.start], records[at.end:]))
+	t.splice(at, nil)
 }
 
-// replace puts a page for each part that is not empty in place of page i.
+// replace puts a page for each part that is not empty in place of page i. They keep its lease, since one may have its bytes.
 func (t *Table) replace(i int, parts ...[]byte) {
 	pages := make([]page, 0, 3)
 	for _, records := range parts {
 		if len(records) > 0 {
-			pages = append(pages, page{records, t.pages[i].due, t.pages[i].round})
+			pages = append(pages, page{records, t.pages[i].due, t.pages[i].round, t.pages[i].lease})
 		}
 	}
 	if len(pages) == 1 {
@@ -131,8 +163,13 @@ func (t *Table) replace(i int, parts ...[]byte) {
 	} else {
 		t.pages = slices.Replace(t.pages, i, i+1, pages...)
 	}
-	t.joinIfSmall(i + len(pages))
-	t.joinIfSmall(i)
+	t.tidy(i, i+len(pages))
+}
+
+// tidy joins a range of pages to their neighbours where they are small, and lets the list of pages shrink.
+func (t *Table) tidy(first, end int) {
+	t.joinIfSmall(end)
+	t.joinIfSmall(first)
 	if len(t.pages) < cap(t.pages)/4 {
 		t.pages = slices.Concat(t.pages)
 	}
@@ -145,7 +182,7 @@ func (t *Table) joinIfSmall(i int) {
 	}
 	a, b := t.pages[i-1], t.pages[i]
 	if len(a.records)+len(b.records) <= pageSize*3/4 {
-		t.pages[i-1] = page{slices.Concat(a.records, b.records), min(a.due, b.due), max(a.round, b.round)}
+		t.pages[i-1] = page{slices.Concat(a.records, b.records), min(a.due, b.due), max(a.round, b.round), t.currentLease()}
 		t.pages = slices.Delete(t.pages, i, i+1)
 	}
 }

@@ -81,3 +81,19 @@ func TestCloneAndTableGrowApart(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyTheFirstWriteAfterACloneCopiesItsPage(t *testing.T) {
+	var table Table
+	put := func(value string) *byte {
+		table.Put(Entry{Value: []byte(value), Stamp: 1})
+		return &table.First().Value[0]
+	}
+	put("1")
+	clone := table.Clone(nil)
+	if put("2") != put("3") {
+		t.Error("the page was copied again")
+	}
+	if value := clone.First().Value; string(value) != "1" {
+		t.Errorf("the clone has %q", value)
+	}
+}
