@@ -5,9 +5,11 @@ import (
 	"encoding/json"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
@@ -17,12 +19,16 @@ const (
 
 	// holdOverhead is what a client's hold takes here and in its session, beside its key and value.
 	holdOverhead = 1 << 10
+
+	// rewriteTime is the pause between the attempts to write the entries of stale keys.
+	rewriteTime = time.Second
 )
 
 // holds share the node's one entry for each key of an owned map. The entry has the value of the key's latest hold.
 type holds struct {
 	mu    await.Mutex        // held during the write, so that the entry follows byKey
 	byKey map[string][]*hold // the oldest first; never empty
+	stale map[string]bool    // keys whose entry a release could not write; nil unless a timer will call rewriteStale
 }
 
 // hold is one reason for the node to have a key.
@@ -54,7 +60,7 @@ func (m *Map) Hold(key string, value []byte) (release func(), err error) {
 	return func() {
 		defer memory.Give(size)
 		if err := m.release(key, h); err != nil && !errors.Is(err, cluster.ErrClosed) {
-			m.set.log.Warn("a key keeps the value of a client that no longer holds it", "map", m.spec.Name, "key", key, "err", err)
+			m.set.log.Warn("a key keeps the value of a client that no longer holds it, until the agent can write it", "map", m.spec.Name, "key", key, "err", err)
 		}
 	}, nil
 }
@@ -73,13 +79,42 @@ func (m *Map) addHold(key string, h *hold) error {
 	return nil
 }
 
-// release ends a client's hold, also if the write fails.
+// release ends a client's hold, also if the write fails. The entry then follows later.
 func (m *Map) release(key string, h *hold) error {
 	m.holds.mu.Lock()
 	defer m.holds.mu.Unlock()
 	i := slices.Index(m.holds.byKey[key], h)
 	defer m.holds.removeLocked(key, i)
-	return m.writeWithoutLocked(key, i)
+	err := m.writeWithoutLocked(key, i)
+	m.noteWriteLocked(key, err)
+	return err
+}
+
+// noteWriteLocked plans another attempt at a key whose write has failed. The attempts end with the map.
+func (m *Map) noteWriteLocked(key string, err error) {
+	_, isFull := errors.AsType[*codec.LimitError](err)
+	if !isFull && !errors.Is(err, cluster.ErrMayNotWrite) {
+		return
+	}
+	if m.holds.stale == nil {
+		m.holds.stale = make(map[string]bool)
+		time.AfterFunc(rewriteTime, m.rewriteStale)
+	}
+	m.holds.stale[key] = true
+}
+
+func (m *Map) rewriteStale() {
+	m.holds.mu.Lock()
+	defer m.holds.mu.Unlock()
+	stale := m.holds.stale
+	m.holds.stale = nil
+	for key := range stale {
+		if all := m.holds.byKey[key]; len(all) > 0 {
+			m.noteWriteLocked(key, m.shared.Set(key, all[len(all)-1].value))
+		} else {
+			m.noteWriteLocked(key, m.shared.Delete(key))
+		}
+	}
 }
 
 func (m *Map) deleteOwned(key string) error {
