@@ -23,7 +23,7 @@ func ParseSpec(text string) (Spec, error) {
 	const maxOption = 32 // bytes; the error of a longer duration would copy it several times
 	name, option, hasOption := strings.Cut(text, ":")
 	if codec.ValidService(name) != nil {
-		return Spec{}, fmt.Errorf("%.80q cannot name a map: a name has 1 to 63 letters, digits and . _ - /, and its option follows a colon", name)
+		return Spec{}, fmt.Errorf("%.80q cannot name a map: a name has 1 to 63 letters, digits and . _ - /, and begins with a letter or digit; its option follows a colon", name)
 	}
 	s := Spec{Name: name}
 	s.Owned = option == optionOwned
