@@ -37,6 +37,7 @@ func TestMapValuesAndMistakes(t *testing.T) {
 	h.fails(1, []string{"no VALUE"}, "map", "set", "flags", "k")
 	h.fails(1, []string{"did you mean", "--map flgas"}, "map", "get", "flgas", "k")
 	h.fails(1, []string{"no live node"}, "map", "ls", "flgas", "--join", one.addr)
+	h.fails(3, []string{"with the same --join"}, "map", "get", "flags", "other", "--join", one.addr)
 	h.fails(1, []string{"only an agent"}, "map", "set", "flags", "k", "1", "--join", one.addr)
 	if r := h.do("map", "get", "flags", "other", "--json"); r.code != 3 || !strings.Contains(r.out, "no_such_key") || !strings.Contains(r.err, "no other copy") {
 		t.Errorf("a missing key gives %+v", r)
@@ -78,6 +79,8 @@ func TestMapAtAReaderWithoutAWriter(t *testing.T) {
 		{"ls flags --wait", 5, "has not caught up"},
 		{"get flags k", 5, "others may"},
 		{"set flags k 1", 8, `"node:reader write flags"`},
+		{"set flags k 1 --wait", 8, `cannot set "k"`},
+		{"delete flags k --wait", 8, `cannot delete "k"`},
 	} {
 		eventually(t, row.args+" says "+row.says, func() bool { // a busy machine may miss so short a time
 			r := h.do(strings.Fields("map " + row.args + " --timeout 100ms")...)

@@ -76,6 +76,8 @@ func (o *mapGetOptions) Run(ctx context.Context, c *command.Call) error {
 			return err
 		case value == nil && o.state.Sync == api.SyncBehind:
 			return api.NewFault(api.CodeTimeout, "", sprintf("the agent's copy of the map %s has no key %q, but others may; try again with --wait", name, key), nil)
+		case value == nil && len(o.Join) > 0:
+			return api.NewFault(api.CodeNoKey, "", sprintf(`the map %s has no key %q; "parley map ls %[1]s" with the same --join lists its keys`, name, key), nil)
 		case value == nil:
 			return api.NewFault(api.CodeNoKey, "", sprintf(`the map %s has no key %q; "parley map ls %[1]s" lists its keys`, name, key), nil)
 		case o.json:

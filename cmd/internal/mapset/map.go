@@ -2,6 +2,8 @@ package mapset
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"iter"
@@ -54,6 +56,19 @@ func (m *Map) AfterRemoval(f func(why error)) (stop func() bool) {
 func (m *Map) Get(key string) json.RawMessage {
 	value, _ := m.shared.Get(key)
 	return value
+}
+
+// CheckPolicy returns the fault of a write that the policy forbids, so that it need not wait for the copy to catch up.
+func (m *Map) CheckPolicy(verb, key string) error {
+	id := m.set.node.Identity()
+	if id == nil {
+		return nil
+	}
+	self, err := id.Peer(&tls.ConnectionState{PeerCertificates: []*x509.Certificate{id.Certificate()}})
+	if err != nil || id.Allows(self, "write", m.spec.Name) { // the write has the last word
+		return nil
+	}
+	return m.explain(verb, key, cluster.ErrMayNotWrite)
 }
 
 // Set gives a key a value. In an owned map the key then lasts as long as the agent.

@@ -51,6 +51,15 @@ func (s *session) checkMapUse(f *frame.Client) (*mapUse, error) {
 	}
 	var err error
 	u.Map, err = s.Maps.Find(u.name, s.mayReadMap)
+	if err != nil {
+		return nil, err
+	}
+	switch f.Type {
+	case frame.TypeMapSet, frame.TypeMapHold:
+		err = u.CheckPolicy("set", u.key)
+	case frame.TypeMapDelete:
+		err = u.CheckPolicy("delete", u.key)
+	}
 	return u, err
 }
 
