@@ -214,8 +214,8 @@ export interface MapOptions {
   wait?: boolean;
 }
 
-/** The state of an agent's copy: it has caught up with another node, has found no other, or may still lack keys. */
-export type Sync = "caught_up" | "alone" | "behind";
+/** The state of an agent's copy: it has caught up with another node, has found no other, may still lack keys, or has other options than another node's. */
+export type Sync = "caught_up" | "alone" | "behind" | "conflict";
 
 /**
  * A map that the agent shares with other nodes. A write resolves when the agent's copy has it.

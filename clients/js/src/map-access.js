@@ -46,7 +46,7 @@ export class MapAccess {
   noteSync({ sync, warning }) {
     const before = this.sync;
     this.sync = sync;
-    if (sync === "behind" && before !== "behind") {
+    if ((sync === "behind" || sync === "conflict") && sync !== before) {
       this.connection.report(new ParleyError("lagged", `keys of the map "${this.#name}" may be missing or old: ${warning}`));
     }
   }

@@ -122,6 +122,15 @@ test("a watch resumes when the copy has caught up, and a write is not repeated",
   assert.deepEqual(await resumed, [set("late", 2), { kind: "delete", key: "gone" }, READY]);
 });
 
+test("a conflict is reported once", { timeout }, async (t) => {
+  const { machine, agent } = await start(t);
+  const proxy = await startProxy(t, agent, (text) => text.replaceAll('"alone"', '"conflict"'));
+  const flags = proxy.client.map("flags", { timeout });
+  await flags.set("k", 1);
+  await flags.set("k", 2);
+  assert.deepEqual([flags.sync, machine.codes], ["conflict", ["lagged"]]);
+});
+
 test("a hold without an answer is UNKNOWN", { timeout }, async (t) => {
   const { agent, client, online } = await start(t);
   await agent.freeze();

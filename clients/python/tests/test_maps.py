@@ -70,6 +70,13 @@ class Maps(AsyncCase):
         self.assertEqual(await take((await flags.watch()).__aiter__(), 2), [("unreadable", "k", None), READY])
         await self.fails(flags.list(), "too_large", None)
 
+    async def test_conflict_is_reported_once(self) -> None:
+        await self.flags.set("k", 1)
+        self.agent.machine.agent("b", "--map", "flags:owned", "--join", self.agent.info()["addr"])
+        await until(lambda: "conflict" in self.agent.run("map", "--json"))
+        self.assertEqual([await self.flags.get("k"), await self.flags.get("k")], [1, 1])
+        self.assertEqual((self.flags.sync, [e.code for e in self.errors]), ("conflict", ["lagged"]))
+
     async def test_held_key(self) -> None:
         changes = (await self.online.watch()).__aiter__()
         self.assertEqual(await take(changes, 1), [READY])

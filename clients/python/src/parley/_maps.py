@@ -26,7 +26,7 @@ class Map:
 
     @property
     def sync(self) -> str | None:
-        """The state of the agent's copy at its latest answer: "caught_up", "alone" or "behind". None before the first."""
+        """The state of the agent's copy at its latest answer: "caught_up", "alone", "behind" or "conflict". None before the first."""
         return self._access.sync
 
     async def get(self, key: str, default: object = None) -> Any:
