@@ -60,10 +60,10 @@ func (s *Sharer) flushFarewells() {
 }
 
 // farewell describes what this node must not take with it.
-func (sh *Shared) farewell(m measurement) report {
+func (sh *Shared) farewell(m measurement, writers ring) report {
 	r := report{digest: &wire.Digest{ID: sh.id, Sum: m.digest}}
 	if sh.counts() {
-		r.tally = &wire.Tally{ID: sh.id, Counts: sh.ledger.orphans(sh.sharer.self.ID, sh.peers().hasWriter)}
+		r.tally = &wire.Tally{ID: sh.id, Counts: sh.ledger.orphans(sh.sharer.self.ID, writers.hasWriter)}
 	}
 	return r
 }

@@ -17,8 +17,8 @@ const (
 	roundTime    = 200 * time.Millisecond
 	maxFarewells = 256
 
-	// Once no writer is left to ask, they go to maxStrangers other members, for strangerTime.
-	maxStrangers = 8
+	// Once no writer is left to ask, they go to the next maxStrangers other members, for strangerTime.
+	maxStrangers = 64
 	strangerTime = time.Second
 
 	// Offers begin offerTime apart. Up to maxOffers run to writers that have answered, and as many to silent ones.
@@ -40,13 +40,15 @@ var (
 // search looks for an heir: a writer that has all of a state, and stays. Only findHeir's goroutine changes it.
 type search struct {
 	state    *Shared
+	writers  ring // when the farewell was made
 	farewell report
 	witness  uint64 // see Shared.witnessOf
 	answers  chan answer
 	results  chan offerResult
 
 	begun, lastOffer time.Time
-	lastHope         time.Time    // of the last round that had a hopeful candidate
+	lastHope         time.Time // of the last round that had a hopeful candidate
+	strangersAsked   int
 	candidates       []*candidate // in the order of preference
 	byInstance       map[uint64]*candidate
 }
@@ -86,8 +88,10 @@ type offerResult struct {
 func (sh *Shared) findHeir(ctx context.Context, m measurement) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	writers := sh.peers()
 	s := &search{
-		state: sh, farewell: sh.farewell(m), witness: sh.witnessOf(m), begun: time.Now(), lastHope: time.Now(),
+		state: sh, writers: writers, farewell: sh.farewell(m, writers),
+		witness: sh.witnessOf(m), begun: time.Now(), lastHope: time.Now(),
 		answers:    make(chan answer, maxFarewells),
 		results:    make(chan offerResult),
 		byInstance: make(map[uint64]*candidate),
@@ -187,8 +191,9 @@ func (s *search) beginRound(width int) {
 		return
 	}
 	strangers := s.strangers()
-	for _, peer := range strangers[:min(len(strangers), maxStrangers)] {
-		s.state.sharer.sendFarewell(peer, s.farewell)
+	for range min(len(strangers), maxStrangers) {
+		s.state.sharer.sendFarewell(strangers[s.strangersAsked%len(strangers)], s.farewell)
+		s.strangersAsked++
 	}
 }
 
@@ -279,7 +284,18 @@ func (s *search) isCutOffFromWitness() bool {
 	if witness == nil || witness.stance != silent || witness.err == nil {
 		return false
 	}
-	return !slices.ContainsFunc(s.candidates, func(c *candidate) bool { return c.stance == lacking || c.stance == covering })
+	return !slices.ContainsFunc(s.candidates, (*candidate).stays)
+}
+
+func (c *candidate) stays() bool { return c.stance == lacking || c.stance == covering }
+
+// doOriginsStay reports whether all writers whose changes the farewell leaves out have said that they stay.
+// To be listed is not enough: one may just have handed its state to this node, or have been killed.
+func (s *search) doOriginsStay() bool {
+	return !slices.ContainsFunc(s.state.ledger.all(), func(count wire.Count) bool {
+		c := s.byInstance[count.Origin]
+		return s.writers.hasWriter(count.Origin) && (c == nil || !c.stays())
+	})
 }
 
 // outcome is the result of a search in which no writer has confirmed every byte. It names the most promising one.
@@ -298,11 +314,11 @@ func (s *search) outcome(ctx context.Context) error {
 		return errWitnessed
 	case best.err != nil:
 		return fmt.Errorf("offer it to %s: %w", best.Name, best.err)
-	case best.stance == covering:
+	case best.stance == covering && s.doOriginsStay():
 		return nil
 	case ctx.Err() == nil:
 		return fmt.Errorf("%s has failed meanwhile", best.Name)
-	case best.stance == lacking:
+	case best.stance != silent:
 		return fmt.Errorf("%s was still fetching it; allow more time: %w", best.Name, context.Cause(ctx))
 	}
 	return fmt.Errorf("%s has not answered; check the way to it, or allow more time: %w", best.Name, context.Cause(ctx))

@@ -97,7 +97,8 @@ func (s *Sharer) beginHandOverLocked(sh *Shared) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if err != nil && s.handings[h] { // otherwise Drain reports it
-			s.log.Warn("cannot hand over a shared state that this node has closed", "err", err)
+			s.log.Warn("cannot hand over a shared state that this node has closed; it tries again when it leaves", "err", err)
+			s.unhanded[sh.name] = sh
 		}
 		delete(s.handings, h)
 	})
@@ -120,6 +121,10 @@ func (s *Sharer) Drain(ctx context.Context) error {
 	for _, sh := range s.states {
 		s.beginHandOverLocked(sh)
 	}
+	for _, sh := range s.unhanded {
+		s.beginHandOverLocked(sh)
+	}
+	clear(s.unhanded)
 	handings := slices.Collect(maps.Keys(s.handings))
 	clear(s.handings)
 	s.mu.Unlock()

@@ -272,3 +272,31 @@ func TestNodeWithoutNewsStopsQuicklyBesideABusyMap(t *testing.T) {
 		w.stopTogetherWithin(4*time.Second, joiner)
 	})
 }
+
+func TestWriterThatIsStillListedDoesNotAnswerForItsKeys(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(3)
+		w.SetLink("n0", "n2", thinLink)
+		w.SetLink("n1", "n2", thinLink)
+		w.fill(nodes[0])
+		time.Sleep(time.Second)
+		w.Kill("n0")
+		if err := nodes[1].Shutdown(w.timeout(3 * time.Second)); err == nil {
+			t.Errorf("no error, and %d of %d keys are left", nodes[2].flags.Len(), filled)
+		}
+	})
+}
+
+func TestShutdownHandsOverWhatCloseCouldNot(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(2)
+		w.Cut("n0")
+		w.fill(nodes[0])
+		must(t, nodes[0].flags.Close())
+		time.Sleep(time.Minute)
+		w.Heal()
+		w.Converge()
+		w.stopTogether(nodes[0])
+		w.wantKeys(nodes[1], filled)
+	})
+}
