@@ -3,11 +3,13 @@ package cluster
 import (
 	"bufio"
 	"fmt"
+	"log/slog"
 	"os"
 	"os/exec"
 	"runtime/debug"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -18,6 +20,9 @@ import (
 // mapDirEnv gives the process of againInProcess its data directory.
 const mapDirEnv = "PARLEY_TEST_MAP_DIR"
 
+// mapSeedEnv makes that process join another.
+const mapSeedEnv = "PARLEY_TEST_MAP_SEED"
+
 // againInProcess returns a command that runs only this test.
 func againInProcess(t *testing.T, dir string) *exec.Cmd {
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.timeout=5m", "-test.run=^"+strings.ReplaceAll(t.Name(), "/", "$/^")+"$")
@@ -26,9 +31,13 @@ func againInProcess(t *testing.T, dir string) *exec.Cmd {
 }
 
 func storedMap[V any](t *testing.T, dir string, options MapOptions) *Map[V] {
-	n, err := Start(Config{Name: "node1", Bind: "127.0.0.1:0", DataDir: dir})
+	n, err := Start(Config{Name: fmt.Sprint("node", os.Getpid()), Bind: "127.0.0.1:0", DataDir: dir, Logger: slog.New(slog.DiscardHandler)})
 	must(t, err)
 	t.Cleanup(func() { _ = n.Close() })
+	if seed := os.Getenv(mapSeedEnv); seed != "" {
+		_, err := n.Join(t.Context(), seed)
+		must(t, err)
+	}
 	m, err := ShareMapWith[V](n, "m", options)
 	must(t, err)
 	return m
@@ -66,7 +75,8 @@ func TestKillCostsAMapAtMostTheLastSecond(t *testing.T) {
 	}
 }
 
-// The figure is the peak of a whole process that fills a map in random order, with a disk and two watchers.
+// The figures are the peaks of whole processes with a disk. One fills a map in random order beside two watchers, and
+// four others then fetch it at once.
 func TestFullMapTakesAtMost80MiB(t *testing.T) {
 	testwait.LongOnly(t)
 	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
@@ -83,16 +93,40 @@ func TestFullMapTakesAtMost80MiB(t *testing.T) {
 		"owned":    {MapOptions{Owned: true}, 36, 15},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if dir := os.Getenv(mapDirEnv); dir != "" {
-				fillWatched(t, storedMap[string](t, dir, c.options), c.keySize, c.valueSize)
+			dir := os.Getenv(mapDirEnv)
+			if dir == "" {
+				runAndPrint(t, againInProcess(t, t.TempDir()))
 				return
 			}
-			out, err := againInProcess(t, t.TempDir()).CombinedOutput()
-			t.Logf("%s", out)
-			must(t, err)
+			m := storedMap[string](t, dir, c.options)
+			if os.Getenv(mapSeedEnv) != "" {
+				testwait.For(t, "the joiner has the map", func() bool { return isFull(m, c.keySize+c.valueSize) })
+				checkPeak(t, "a joiner")
+				return
+			}
+			fillWatched(t, m, c.keySize, c.valueSize)
+			var joiners sync.WaitGroup
+			for range 4 {
+				cmd := againInProcess(t, t.TempDir())
+				cmd.Env = append(cmd.Env, fmt.Sprint(mapSeedEnv, "=", m.open.node.Addr()))
+				joiners.Go(func() { runAndPrint(t, cmd) })
+			}
+			joiners.Wait()
+			must(t, m.Close())
+			checkPeak(t, "the writer")
 		})
 	}
 }
+
+func runAndPrint(t *testing.T, cmd *exec.Cmd) {
+	out, err := cmd.CombinedOutput()
+	fmt.Print(strings.TrimSuffix(string(out), "PASS\n"))
+	if err != nil {
+		t.Error(err)
+	}
+}
+
+func isFull(m *Map[string], next int) bool { return m.open.replica.Size()+next+32 >= MaxState }
 
 func fillWatched(t *testing.T, m *Map[string], keySize, valueSize int) {
 	go func() {
@@ -102,11 +136,12 @@ func fillWatched(t *testing.T, m *Map[string], keySize, valueSize int) {
 	}()
 	go m.Watch(t.Context())(func(Change[string]) bool { return true })
 	value := strings.Repeat("x", valueSize)
-	for i := uint32(0); m.open.replica.Size()+keySize+valueSize+32 < MaxState; i++ {
+	for i := uint32(0); !isFull(m, keySize+valueSize); i++ {
 		must(t, m.Set(fmt.Sprintf("%0*x", keySize, i*2654435761%(1<<20)), value))
 	}
-	must(t, m.Close())
+}
 
+func checkPeak(t *testing.T, who string) {
 	status, err := os.Open("/proc/self/status")
 	must(t, err)
 	defer status.Close()
@@ -114,7 +149,7 @@ func fillWatched(t *testing.T, m *Map[string], keySize, valueSize int) {
 	for lines := bufio.NewScanner(status); peakKiB == 0 && lines.Scan(); {
 		_, _ = fmt.Sscanf(lines.Text(), "VmHWM: %d", &peakKiB)
 	}
-	fmt.Printf("the peak is %d MiB\n", peakKiB>>10)
+	fmt.Printf("%s peaks at %d MiB\n", who, peakKiB>>10)
 	if peakKiB == 0 || peakKiB > 80<<10 {
 		t.Fail()
 	}

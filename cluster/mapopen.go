@@ -90,7 +90,7 @@ func (n *Node) openMap(name string, options MapOptions) (*openMap, error) {
 	}
 	traits := share.Traits{
 		Kind: kind, Transient: options.Owned, Outlasts: true,
-		Identify: m.replica.Identify, Split: lww.Split, Size: m.replica.Size,
+		Identify: m.replica.Identify, Slices: m.replica.Slices, Size: m.replica.Size,
 	}
 	if m.file != nil {
 		traits.Save = m.file.Save

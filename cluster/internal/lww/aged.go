@@ -221,17 +221,20 @@ func (m *Aged) Summary() []byte {
 	return m.generations.summary()
 }
 
-// Diff implements Replica. An asker that lacks nothing still gets the time, which compareClocks may wait for.
-func (m *Aged) Diff(summary []byte) []byte {
+// Diff implements Replica.
+func (m *Aged) Diff(summary []byte) []byte { return whole(m, summary) }
+
+// Slices implements Replica. An asker that lacks nothing still gets the time, which compareClocks may wait for.
+func (m *Aged) Slices(summary []byte, size int) (total int, next func() []byte) {
 	m.mu.Lock()
 	now := m.expireLocked()
 	own, v := m.generations.clone(), m.clone(nil)
 	m.mu.Unlock()
 	if len(summary) == 0 && len(own.sums) == 0 {
-		return nil
+		return noSlices()
 	}
 	head := binary.BigEndian.AppendUint64([]byte{formatAgedCopy}, now)
-	return appendWanted(head, v, own.lackedBy(summary))
+	return sliceWanted(head, v, own.lackedBy(summary), size)
 }
 
 // Identify implements Replica.

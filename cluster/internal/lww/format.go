@@ -139,24 +139,6 @@ func entriesOf(list []byte) iter.Seq[entry] {
 	}
 }
 
-// appendWanted appends the entries of v that are wanted. It counts first: a slice that grew would take several times
-// the map's memory.
-func appendWanted(head []byte, v view, wanted func(entry) bool) []byte {
-	size := len(head)
-	for e := range v.table.From(nil) {
-		if wanted(e) {
-			size += entrySize(e)
-		}
-	}
-	b := append(make([]byte, 0, size), head...)
-	for e := range v.table.From(nil) {
-		if wanted(e) {
-			b = appendEntry(b, e)
-		}
-	}
-	return b
-}
-
 // changeOf returns the change of a plain or aged map that has one entry.
 func changeOf(format byte, e entry) []byte {
 	return appendEntry(append(make([]byte, 0, 1+entrySize(e)), format), e)

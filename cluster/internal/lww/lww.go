@@ -61,6 +61,9 @@ type Replica interface {
 	// Diff returns the entries that the replica with that summary may lack. For a malformed summary these are all.
 	Diff(summary []byte) []byte
 
+	// Slices is share.Traits.Slices: Diff as it is now, without a copy of the map.
+	Slices(summary []byte, size int) (total int, next func() []byte)
+
 	// Identify is share.Traits.Identify.
 	Identify(change []byte) (key string, rank uint64, ok bool)
 }

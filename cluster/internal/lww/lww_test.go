@@ -333,3 +333,38 @@ func BenchmarkMap(b *testing.B) {
 		})
 	}
 }
+
+func TestSlicesHaveTheMapAsItWasWhenAsked(t *testing.T) {
+	c := newClock()
+	for kind, open := range map[string]func(instance uint64) Replica{
+		"plain": func(uint64) Replica { return NewPlain(c.config(0)) },
+		"aged":  func(uint64) Replica { return NewAged(c.config(0), time.Hour) },
+		"owned": func(instance uint64) Replica {
+			return NewOwned(c.config(0), owner(instance), func(uint64) (string, bool) { return "peer", true })
+		},
+	} {
+		teller, asker := open(1), open(2)
+		for i := range 1000 {
+			merge(asker, must(set(teller, fmt.Sprint("deleted", i), "old")))
+			must(set(teller, fmt.Sprint("kept", i), strings.Repeat("x", i%150)))
+			must(teller.Delete(fmt.Sprint("deleted", i)))
+		}
+		want, summary := values(teller), teller.Summary()
+		total, next := teller.Slices(asker.Summary(), 100)
+		if whole := teller.Diff(asker.Summary()); total != len(whole) {
+			t.Errorf("%s: the total is %d, and the whole has %d bytes", kind, total, len(whole))
+		}
+		for key := range want {
+			must(set(teller, key, "later"))
+		}
+		for slice := next(); slice != nil; slice = next() {
+			if len(slice) > total/8 {
+				t.Errorf("%s: a slice has %d of %d bytes", kind, len(slice), total)
+			}
+			merge(asker, slice)
+		}
+		if !maps.Equal(values(asker), want) || !bytes.Equal(asker.Summary(), summary) {
+			t.Errorf("%s: the copies differ, with %d and %d keys", kind, asker.Len(), len(want))
+		}
+	}
+}

@@ -19,7 +19,8 @@ type Roster func(instance uint64) (name string, listed bool)
 //
 // An owner's stamps rise with each write, and each change claims the sum of the hashes of the owner's entries after it.
 // A replica whose own sum matches the latest claim has exactly the owner's state. It then needs no tombstones: it
-// rejects all that is older. owners.go follows the list of members, and ownedsync.go the other replicas.
+// rejects all that is older. owners.go follows the list of members, ownedsync.go takes from other replicas, and
+// owneddiff.go gives to them.
 type Owned struct {
 	store
 	roster Roster

@@ -152,18 +152,22 @@ func (m *Plain) Summary() []byte {
 }
 
 // Diff implements Replica.
-func (m *Plain) Diff(summary []byte) []byte {
+func (m *Plain) Diff(summary []byte) []byte { return whole(m, summary) }
+
+// Slices implements Replica.
+func (m *Plain) Slices(summary []byte, size int) (total int, next func() []byte) {
 	m.mu.RLock()
 	buckets, v := m.sums.differing(summary), m.clone(nil)
 	m.mu.RUnlock()
 	if buckets == nil {
-		return nil
+		return noSlices()
 	}
-	diff := appendWanted([]byte{formatPlain}, v, buckets.hasEntry)
-	if len(diff) == 1 {
-		return nil
+	head := []byte{formatPlain}
+	total, next = sliceWanted(head, v, buckets.hasEntry, size)
+	if total == len(head) {
+		return noSlices()
 	}
-	return diff
+	return total, next
 }
 
 // Identify implements Replica.

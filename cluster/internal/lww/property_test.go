@@ -49,7 +49,7 @@ type world struct {
 	keys    int
 	nodes   []*node
 	changes [][]byte
-	late    [][]byte         // differences that are on their way
+	late    [][][]byte       // differences that are on their way
 	writes  map[string]write // by value; no two writes have the same
 }
 
@@ -173,9 +173,9 @@ func (w *world) step(n *node) {
 	case step == 21:
 		n.save()
 	case step < 24:
-		w.transfer(n, pick(w, w.nodes...).Diff(n.Summary()))
+		w.transfer(n, w.ask(n))
 	case step < 26:
-		w.late = append(w.late, pick(w, w.nodes...).Diff(n.Summary()))
+		w.late = append(w.late, w.ask(n))
 		w.transfer(n, pick(w, w.late...))
 	case len(w.changes) > 0:
 		w.merge(n, pick(w, w.changes[w.IntN(len(w.changes)):]...))
@@ -188,19 +188,20 @@ func (w *world) merge(n *node, b []byte) {
 	}
 }
 
-// transfer merges a difference in slices, and may break off.
-func (w *world) transfer(n *node, diff []byte) {
-	if len(diff) == 0 || w.IntN(4) == 0 {
-		w.merge(n, diff)
-		return
+// ask returns the slices of what any node has beyond n.
+func (w *world) ask(n *node) (diff [][]byte) {
+	_, next := pick(w, w.nodes...).Slices(n.Summary(), pick(w, 1, 5, 60, 1<<20))
+	for slice := next(); slice != nil; slice = next() {
+		diff = append(diff, bytes.Clone(slice))
 	}
-	head, parts := Split(diff, 1+w.IntN(100))
-	if !bytes.Equal(slices.Concat(head, slices.Concat(parts...)), diff) {
-		w.Fatal("the slices do not add up to the difference")
-	}
-	arrived := min(len(parts), pick(w, 1, 3, len(parts), len(parts)))
-	for _, part := range parts[:arrived] {
-		w.merge(n, slices.Concat(head, part))
+	return diff
+}
+
+// transfer merges a difference, and may break off.
+func (w *world) transfer(n *node, diff [][]byte) {
+	arrived := min(len(diff), pick(w, 1, 3, len(diff), len(diff)))
+	for _, slice := range diff[:arrived] {
+		w.merge(n, slice)
 		w.observe(n)
 	}
 }

@@ -93,3 +93,22 @@ func allBuckets() bucketSet { return bucketSet{0xff} }
 func (s bucketSet) has(bucket int) bool { return len(s) > 0 && s[bucket/8%len(s)]>>(bucket%8)&1 == 1 }
 
 func (s bucketSet) hasEntry(e entry) bool { return s.has(bucketOf(e.Key)) }
+
+// divide deals the buckets of s out to up to count sets.
+func (s bucketSet) divide(count int) (sets []bucketSet) {
+	if count == 1 {
+		return []bucketSet{s}
+	}
+	dealt := 0
+	for bucket := range bucketCount {
+		if !s.has(bucket) {
+			continue
+		}
+		if dealt < count {
+			sets = append(sets, make(bucketSet, bucketCount/8))
+		}
+		sets[dealt%count][bucket/8] |= 1 << (bucket % 8)
+		dealt++
+	}
+	return sets
+}

@@ -6,7 +6,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// sliceSize is what an asker merges at a time, if the state can be split.
+// sliceSize is what an asker merges at a time, if the state has Traits.Slices.
 const sliceSize = 64 << 10
 
 var errAskedTwice = errors.New("it asks twice over one connection")
@@ -24,58 +24,69 @@ func (c *channel) parseRequest(body []byte) (wire.Ask, error) {
 	return ask, err
 }
 
+// telling is a Tell, and the slices that precede it.
+type telling struct {
+	wire.Tell
+	size      int           // of Lacking, or of the slices
+	nextSlice func() []byte // nil if there are none
+}
+
+func refusal(status byte) telling { return telling{Tell: wire.Tell{Status: status}} }
+
 // answer queues the answer to an Ask. sh is nil if this node does not share the state.
 func (c *channel) answer(sh *Shared, ask wire.Ask) {
-	tell := wire.Tell{Status: wire.TellNotShared}
+	tell := refusal(wire.TellNotShared)
 	if sh != nil {
 		sh.sendTerms(c, sh.ledger.all()) // first, so that the Tell includes what they claim
 		if sh.checkKind(c) == nil {
 			tell = sh.tellWithinMemory(c, ask)
 		}
 	}
-	if len(tell.Lacking) > sliceSize && sh.traits.Split != nil && c.terms != nil {
-		head, slices := sh.traits.Split(tell.Lacking, sliceSize)
-		for _, slice := range slices {
-			c.send(ask.State, wire.NoteSlice, head, slice)
-		}
-		tell.Lacking = nil
+	if tell.nextSlice != nil {
+		c.queue(outgoing{state: ask.State, kind: wire.NoteSlice, body: tell.nextSlice(), next: tell.nextSlice})
 	}
 	c.send(ask.State, wire.NoteTell, tell.Head(), tell.Lacking)
 }
 
-func (sh *Shared) tellWithinMemory(c *channel, ask wire.Ask) wire.Tell {
+// tellWithinMemory counts slices in full, since they keep what is overwritten while they wait.
+func (sh *Shared) tellWithinMemory(c *channel, ask wire.Ask) telling {
 	if sh.isFilling() && !sh.isLeaving.Load() {
-		return wire.Tell{Status: wire.TellBusy}
+		return refusal(wire.TellBusy)
 	}
 	sh.telling.Lock() // or a crowd of joiners would make a snapshot each before any is counted
 	defer sh.telling.Unlock()
-	tell := sh.tell(ask)
-	size := len(tell.Lacking)
-	if size > MaxMerged {
-		c.sharer.log.Warn("a shared state is too large to be sent; make it smaller", "state", sh.name, "size", size, "limit", MaxMerged)
-		return wire.Tell{Status: wire.TellTooLarge}
+	tell := sh.tell(ask, c.terms != nil)
+	if tell.size > MaxMerged {
+		c.sharer.log.Warn("a shared state is too large to be sent; make it smaller", "state", sh.name, "size", tell.size, "limit", MaxMerged)
+		return refusal(wire.TellTooLarge)
 	}
-	if size > pieceSize && !c.reserveAnswer(size) {
-		return wire.Tell{Status: wire.TellBusy}
+	if tell.size > pieceSize && !c.reserveAnswer(tell.size) {
+		return refusal(wire.TellBusy)
 	}
 	return tell
 }
 
 // tell returns what an asker lacks. Status and digest are taken first, so that the bytes include what they claim.
-func (sh *Shared) tell(ask wire.Ask) wire.Tell {
+func (sh *Shared) tell(ask wire.Ask, takesSlices bool) telling {
 	tell := wire.Tell{Status: sh.statusFor(ask)}
 	m, ok := sh.measure()
 	if !ok || !sh.callers.Enter() {
-		return wire.Tell{Status: wire.TellNotShared}
+		return refusal(wire.TellNotShared)
 	}
 	defer sh.callers.Leave()
 	tell.Digest = m.digest
 	switch {
 	case ask.Digest == m.digest:
+	case takesSlices && sh.traits.Slices != nil:
+		total, next := sh.traits.Slices(ask.Summary, sliceSize)
+		if total > sliceSize {
+			return telling{Tell: tell, size: total, nextSlice: next}
+		}
+		tell.Lacking = next()
 	case sh.differ != nil && len(ask.Summary) > 0:
 		tell.Lacking = sh.differ.Diff(ask.Summary)
 	default:
 		tell.Lacking = sh.state.Snapshot()
 	}
-	return tell
+	return telling{Tell: tell, size: len(tell.Lacking)}
 }

@@ -45,13 +45,18 @@ type outgoing struct {
 	state      string
 	kind       byte
 	head, body []byte
+	next       func() []byte // if not nil, it makes the bodies of further such notes, and then returns nil
 }
 
 // send queues a note about a state, whose body is head and then body. It does not copy or change them.
 func (c *channel) send(state string, kind byte, head, body []byte) {
+	c.queue(outgoing{state: state, kind: kind, head: head, body: body})
+}
+
+func (c *channel) queue(note outgoing) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.out = append(c.out, outgoing{state, kind, head, body})
+	c.out = append(c.out, note)
 	c.Tether.Wake()
 }
 
@@ -84,6 +89,11 @@ func (c *channel) appendPieces(b []byte) (_ []byte, held bool) {
 			continue
 		}
 		b = tether.AppendNote(b, note.kind, note.head, note.body)
+		if note.next != nil {
+			if note.body = note.next(); note.body != nil {
+				continue
+			}
+		}
 		*note = outgoing{}
 		c.out = c.out[1:]
 	}

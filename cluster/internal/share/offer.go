@@ -68,7 +68,7 @@ func (sh *Shared) pushTo(ctx context.Context, peer Peer) error {
 	if err != nil && peer.Writes { // a reader's answer is never taken
 		return err
 	}
-	ours := sh.tell(wire.Ask{Digest: tell.Digest})
+	ours := sh.tell(wire.Ask{Digest: tell.Digest}, false)
 	if ours.Status == wire.TellNotShared {
 		return ErrClosed
 	}

@@ -20,9 +20,10 @@ type Traits struct {
 	// the others needless. It takes no lock, and reports false for all but a well-formed change of one key.
 	Identify func(change []byte) (key string, rank uint64, ok bool)
 
-	// Split cuts a long difference into slices, each of which can be merged alone behind the head. The asker then
-	// never holds the whole beside its state.
-	Split func(diff []byte, size int) (head []byte, slices [][]byte)
+	// Slices is Differ.Diff in slices of about size bytes, each of which can be merged alone. So neither end of a fetch
+	// holds the whole beside its state. next makes a slice in place of the last, or returns nil at the end. It may be
+	// called after Close. total is the length of the whole. If that is at most size, it is one slice.
+	Slices func(summary []byte, size int) (total int, next func() []byte)
 
 	// Size returns the bytes that count towards MaxState, at little cost.
 	Size func() int
