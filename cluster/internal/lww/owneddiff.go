@@ -27,11 +27,10 @@ func (m *Owned) allSumsLocked() *sums {
 // Diff implements Replica.
 func (m *Owned) Diff(summary []byte) []byte { return whole(m, summary) }
 
-// A slice of an Owned has whole buckets, since only those show what an owner has deleted. The table is sorted by key,
-// so each slice costs both replicas a pass over it. Slices are therefore larger than asked for, and few.
+// A slice of an Owned has whole buckets, since only those show what an owner has deleted. It may be larger than asked for.
 const (
-	ownedSliceFactor = 16
-	maxOwnedSlices   = 16
+	maxOwnedSlices = 16           // each costs both replicas a pass over the table, which is sorted by key
+	minPart        = 5 * partHead // each repeats the heads of all parts
 )
 
 // Slices implements Replica.
@@ -44,7 +43,8 @@ func (m *Owned) Slices(summary []byte, size int) (total int, next func() []byte)
 		return noSlices()
 	}
 	total = d.measure(buckets)
-	sets := buckets.divide(min(1+total/size/ownedSliceFactor, maxOwnedSlices))
+	size = max(size, minPart*len(d.drafts))
+	sets := buckets.divide(min(1+(total-1)/size, maxOwnedSlices))
 	var slice []byte
 	return total, func() []byte {
 		if len(sets) == 0 {
