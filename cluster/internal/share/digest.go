@@ -30,6 +30,7 @@ const (
 func (s *Sharer) HandleDigests(payload []byte) error {
 	d, err := wire.ParseDigests(payload)
 	if err == nil && (d.Purpose > wire.Reply || len(s.reportsIn(d)) > 0) {
+		s.beginComparing() // a node without states must answer farewells too
 		select {
 		case s.arrived <- d:
 		default:
@@ -37,6 +38,8 @@ func (s *Sharer) HandleDigests(payload []byte) error {
 	}
 	return err
 }
+
+func (s *Sharer) beginComparing() { s.comparing.Do(func() { s.crew.Start(s.compareRegularly) }) }
 
 // compareRegularly sends and takes digests until the Sharer closes.
 func (s *Sharer) compareRegularly() {

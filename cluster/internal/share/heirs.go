@@ -1,7 +1,6 @@
 package share
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,10 +15,6 @@ const (
 	// Each roundTime, farewells go to four times as many writers, up to maxFarewells.
 	roundTime    = 200 * time.Millisecond
 	maxFarewells = 256
-
-	// Once no writer is left to ask, they go to the next maxStrangers other members, for strangerTime.
-	maxStrangers = 64
-	strangerTime = time.Second
 
 	// Offers begin offerTime apart. Up to maxOffers run to writers that have answered, and as many to silent ones.
 	// A writer whose offers fail gets further ones for giveUpTime.
@@ -47,10 +42,12 @@ type search struct {
 	results  chan offerResult
 
 	begun, lastOffer time.Time
-	lastHope         time.Time // of the last round that had a hopeful candidate
-	strangersAsked   int
+	lastHope         time.Time    // of the last round that had a hopeful candidate
 	candidates       []*candidate // in the order of preference
 	byInstance       map[uint64]*candidate
+
+	strangersAsked int
+	strangersHeard map[uint64]bool // by instance
 }
 
 // candidate is a writer that has been listed during a search.
@@ -92,9 +89,10 @@ func (sh *Shared) findHeir(ctx context.Context, m measurement) error {
 	s := &search{
 		state: sh, writers: writers, farewell: sh.farewell(m, writers),
 		witness: sh.witnessOf(m), begun: time.Now(), lastHope: time.Now(),
-		answers:    make(chan answer, maxFarewells),
-		results:    make(chan offerResult),
-		byInstance: make(map[uint64]*candidate),
+		answers:        make(chan answer, maxFarewells),
+		results:        make(chan offerResult),
+		byInstance:     make(map[uint64]*candidate),
+		strangersHeard: make(map[uint64]bool),
 	}
 	defer sh.sharer.farewells.listen(s)()
 	rounds := time.NewTicker(roundTime)
@@ -131,6 +129,7 @@ func (s *search) takeAnswer(a answer) bool {
 		return false
 	}
 	if a.purpose == wire.Declines && s.byInstance[peer.Instance] == nil { // a stranger, which may yet share the state
+		s.strangersHeard[peer.Instance] = true
 		return false
 	}
 	s.candidateOf(peer).raise(stanceOf[a.purpose])
@@ -168,14 +167,6 @@ func (s *search) followMembers() {
 	}
 }
 
-// strangers returns the members that are not known to share the state, the youngest first. One may be a successor
-// whose gossip has not arrived yet.
-func (s *search) strangers() []Peer {
-	strangers := slices.DeleteFunc(s.state.sharer.members(), func(p Peer) bool { return s.byInstance[p.Instance] != nil })
-	slices.SortFunc(strangers, func(a, b Peer) int { return cmp.Compare(b.Epoch, a.Epoch) })
-	return strangers
-}
-
 // beginRound sends up to width farewells.
 func (s *search) beginRound(width int) {
 	s.followMembers()
@@ -190,11 +181,7 @@ func (s *search) beginRound(width int) {
 		s.lastHope = time.Now()
 		return
 	}
-	strangers := s.strangers()
-	for range min(len(strangers), maxStrangers) {
-		s.state.sharer.sendFarewell(strangers[s.strangersAsked%len(strangers)], s.farewell)
-		s.strangersAsked++
-	}
+	s.askStrangers()
 }
 
 func (c *candidate) raise(to stance) {
@@ -275,7 +262,7 @@ func (s *search) isOver() bool {
 	if s.followMembers(); slices.ContainsFunc(s.candidates, (*candidate).isHopeful) {
 		return false
 	}
-	return time.Since(s.lastHope) >= strangerTime || len(s.strangers()) == 0
+	return !s.awaitsStrangers()
 }
 
 // isCutOffFromWitness reports whether a writer that had the state cannot be reached, and no other that stays answers.
@@ -306,6 +293,9 @@ func (s *search) outcome(ctx context.Context) error {
 		if c.stance != declined && (best == nil || c.stance > best.stance) {
 			best = c
 		}
+	}
+	if stranger, ok := s.silentStranger(); ok && best == nil && ctx.Err() != nil {
+		best = &candidate{Peer: stranger}
 	}
 	switch {
 	case best == nil:

@@ -119,7 +119,7 @@ func (s *Sharer) Add(name string, state State, traits Traits) (*Shared, error) {
 		return nil, ErrClosed
 	}
 	s.states[sh.id] = sh
-	s.comparing.Do(func() { s.crew.Start(s.compareRegularly) })
+	s.beginComparing()
 	return sh, nil
 }
 

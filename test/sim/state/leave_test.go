@@ -300,3 +300,46 @@ func TestShutdownHandsOverWhatCloseCouldNot(t *testing.T) {
 		w.wantKeys(nodes[1], filled)
 	})
 }
+
+// Neither gossip nor an answer of the successor arrives in the first two seconds of the stop.
+func TestSuccessorThatIsNotKnownYetGetsTimeToAnswer(t *testing.T) {
+	for limit, suffices := range map[time.Duration]bool{2 * time.Second: false, defaultGrace: true} {
+		t.Run(limit.String(), func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				old, next := w.start("old"), w.bare("next")
+				must(t, old.flags.Set("k", "v"))
+				w.Cut("next")
+				defer time.AfterFunc(2*time.Second, w.Heal).Stop()
+				copied, err := parley.ShareMap[string](next, "flags")
+				must(t, err)
+				err = old.Shutdown(w.timeout(limit))
+				if suffices && (err != nil || copied.Len() != 1 || w.hasLogged("may end with this node")()) {
+					t.Errorf("the successor has %d keys, or was not waited for: %v", copied.Len(), err)
+				}
+				if !suffices && !strings.Contains(fmt.Sprint(err), "may be lost: next has not answered") {
+					t.Errorf("Shutdown: %v", err)
+				}
+			})
+		})
+	}
+}
+
+func TestLastWriterStopsBesideAFrozenNodeWithoutTheState(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		last := w.start("last")
+		w.bare("frozen")
+		must(t, last.flags.Set("k", "v"))
+		w.Cut("frozen")
+		w.stopTogetherWithin(defaultGrace, last)
+		w.within(0, "it warns", w.hasLogged("may end with this node"))
+	})
+}
+
+func TestLastWriterStopsQuicklyBesideANodeWithoutStates(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		last := w.start("last")
+		w.bare("other")
+		must(t, last.flags.Set("k", "v"))
+		w.stopTogetherWithin(2*time.Second, last)
+	})
+}
