@@ -55,10 +55,19 @@ type homes struct {
 	signer      []byte            // the certificate that the Stay is signed with
 	joining     int               // calls of lodgeAtSeed under way
 	round       int               // how often attempts have begun since homes are lacking
-	offline     bool              // no home answers, and an attempt at another member got no answer either
-	formersTurn time.Time         // until when only former homes are taken, after the network has come back
-	lodged      bool              // a home has taken this node since it became a leaf
+	network     networkState
+	formersTurn time.Time // until when only former homes are taken, after the network has come back
+	lodged      bool      // a home has taken this node since it became a leaf
 }
+
+// networkState is what a leaf's attempts say of its own network. Former homes get one turn for each outage.
+type networkState int
+
+const (
+	networkUp   networkState = iota
+	networkDown              // no home answers, and an attempt at another member got no answer either
+	networkBack              // an attempt has connected since, so further silence is that of single members
+)
 
 func newHomes(n *Node) *homes {
 	return &homes{node: n, wakeKeep: make(chan struct{}, 1), tried: make(map[string]*trial), places: make(map[string]place)}
@@ -216,6 +225,9 @@ func (h *homes) areLacking() bool {
 	if !n.publisher.saysLeaf() || !h.lodged {
 		return false
 	}
+	if h.network == networkBack && h.isOnline() {
+		h.network = networkUp
+	}
 	kept := slices.DeleteFunc(slices.Clone(h.lodgings), func(l *lodging) bool { return !h.isGood(l) || !l.listed })
 	if len(kept) < h.wanted() {
 		return true
@@ -271,6 +283,8 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 	missing, underWay := h.missing()
 	if online {
 		h.round = 0
+	} else { // silence earns no pause then, so the members take turns
+		slices.SortStableFunc(candidates, func(a, b *roster.Record) int { return h.unansweredAt(a).Compare(h.unansweredAt(b)) })
 	}
 
 	// Without any home, the network is the likely cause. But both homes may have gone, so others get some rounds.
@@ -324,6 +338,14 @@ func (h *homes) trialOf(r *roster.Record) *trial {
 	return t
 }
 
+// unansweredAt returns when the latest attempt at a member began, if that has had no answer. Node.mu is held.
+func (h *homes) unansweredAt(r *roster.Record) time.Time {
+	if t := h.tried[r.Name]; t != nil {
+		return t.begun
+	}
+	return time.Time{}
+}
+
 // compareBool sorts false before true.
 func compareBool(a, b bool) int {
 	switch {
@@ -346,8 +368,8 @@ func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, online 
 		mlnet.Prolong(dialing, n.timing.streamTimeout())
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		if h.offline {
-			h.offline = false
+		if h.network == networkDown {
+			h.network = networkBack
 			h.round = 0
 			h.formersTurn = time.Now().Add(2 * attemptGap)
 		}
@@ -379,8 +401,8 @@ func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, online 
 	online = online && isOnline // else the silence may have been that of the network
 	if answered {
 		t.begun = time.Time{}
-	} else if !isOnline && !isFormer && errors.Is(err, mlnet.ErrNoAnswer) {
-		h.offline = true
+	} else if h.network == networkUp && !isOnline && !isFormer && errors.Is(err, mlnet.ErrNoAnswer) {
+		h.network = networkDown
 	}
 	if answered || online {
 		pauses := await.Backoff{Min: attemptGap, Max: maxAttemptGap}

@@ -2,6 +2,7 @@ package leaves
 
 import (
 	"context"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -89,6 +90,28 @@ func TestBothHomesGo(t *testing.T) {
 					return len(now) == 2 && !slices.Contains(now, homes[0]) && !slices.Contains(now, homes[1])
 				})
 				must(t, w.named(leaf.Cluster.Reach().Homes[0]).Mail.Send(t.Context(), "a", "", nil))
+			})
+		})
+	}
+}
+
+// Members that stay silent must not make the leaf wait for its former homes again and again.
+func TestLeafFindsTheOneMemberThatAnswers(t *testing.T) {
+	for i := range 3 {
+		t.Run(fmt.Sprint(i), func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				members := w.members(5)
+				leaf := w.leaf("a")
+				w.settle()
+				var heals []func()
+				for _, member := range members {
+					if heal := w.cut(member); !slices.Contains(leaf.Cluster.Reach().Homes, member.Name()) {
+						heals = append(heals, heal)
+					}
+				}
+				time.Sleep(time.Minute)
+				heals[i]()
+				w.within(15*time.Second, "a home", func() bool { return len(leaf.Cluster.Reach().Homes) == 1 })
 			})
 		})
 	}
