@@ -133,3 +133,17 @@ func TestMalformedOwnedChangeIsRejected(t *testing.T) {
 	}
 	wantValues(t, reader, ": key:v")
 }
+
+func TestBrokenFetchIsCompletedByACopyThatLags(t *testing.T) {
+	_, writer, reader, _ := ownedPair()
+	for i := range 100 {
+		must(set(writer, fmt.Sprint(i), "v"))
+	}
+	lagging := writer.Snapshot()
+	must(set(writer, "0", "later"))
+	_, next := writer.Slices(nil, 1)
+	merge(reader, next(), lagging)
+	if reader.Len() != 100 {
+		t.Errorf("%d of 100 keys", reader.Len())
+	}
+}

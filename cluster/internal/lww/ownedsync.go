@@ -101,15 +101,22 @@ func (m *Owned) prune(parts map[*section]part) {
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	pruned := make(map[*section]bool)
 	m.removeLocked(func(s *section, e entry) bool {
 		if p := parts[s]; e.Stamp > p.stamp || !p.exact.hasEntry(e) {
 			return false
 		}
 		_, exists := slices.BinarySearch(stamps[s], e.Stamp)
+		if !exists {
+			pruned[s] = true
+		}
 		return !exists
 	})
 	for s, p := range parts {
-		s.raiseFloor(p.stamp)
+		// The part may be one slice of a fetch that breaks off. A needless floor would reject the rest from a peer that lags.
+		if pruned[s] || s.isCrowded() {
+			s.raiseFloor(p.stamp)
+		}
 		s.settle()
 	}
 }

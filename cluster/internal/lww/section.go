@@ -48,6 +48,9 @@ func (s *section) isComplete() bool { return s.held == s.sum }
 // have missed the last deletion.
 func (s *section) isShared() bool { return s.standing == present && s.stamp != 0 }
 
+// isCrowded reports whether it has so many tombstones that a fetch should replace them.
+func (s *section) isCrowded() bool { return s.buried >= maxBuried/4 }
+
 func (s *section) bucket() int { return int(s.Instance % bucketCount) }
 
 // hash stands for the section in a summary.
@@ -79,7 +82,7 @@ func (s *section) bury(e entry) {
 	if !known {
 		s.buried += tombstoneCost + len(e.Key)
 	}
-	if s.buried >= maxBuried/4 {
+	if s.isCrowded() {
 		s.fetchAt = 0
 	}
 }
