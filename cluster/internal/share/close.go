@@ -1,5 +1,12 @@
 package share
 
+import (
+	"context"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
+
 // Close ends the sharing. Once it has returned, a user's state is not called again. Changes on their way go on, and so
 // does the hand-over.
 func (sh *Shared) Close() {
@@ -52,4 +59,38 @@ func (sh *Shared) handOverRemains(m measurement) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.beginHandOverLocked(closed)
+}
+
+// keepHandingOver repeats the hand-over of a closed state while it fails. Drain reports the attempt that ends during it.
+func (sh *Shared) keepHandingOver(ctx context.Context) error {
+	pauses := await.Backoff{Min: 5 * time.Second, Max: 5 * time.Minute}
+	for {
+		err := sh.handOver(ctx)
+		if err == nil || isClosed(sh.sharer.draining) {
+			return err
+		}
+		sh.sharer.log.Warn("cannot hand over a shared state that this node has closed; it tries again for as long as it runs", "err", err)
+		sh.mu.Lock()
+		sh.synced = false // the others go on meanwhile, so this copy must not end a joiner's wait
+		sh.mu.Unlock()
+		if !sh.awaitNextAttempt(ctx, pauses.Next()) {
+			return err
+		}
+	}
+}
+
+// awaitNextAttempt pauses until a writer is listed, or Drain begins. It reports false if ctx ends first.
+func (sh *Shared) awaitNextAttempt(ctx context.Context, pause time.Duration) bool {
+	for {
+		select {
+		case <-time.After(pause):
+			if _, ok := sh.peers().anyWriter(); ok {
+				return true
+			}
+		case <-sh.sharer.draining:
+			return true
+		case <-ctx.Done():
+			return false
+		}
+	}
 }

@@ -295,7 +295,7 @@ func (s *search) outcome(ctx context.Context) error {
 		}
 	}
 	if stranger, ok := s.silentStranger(); ok && best == nil && ctx.Err() != nil {
-		best = &candidate{Peer: stranger}
+		return strangerError{unanswered(ctx, stranger)}
 	}
 	switch {
 	case best == nil:
@@ -311,5 +311,9 @@ func (s *search) outcome(ctx context.Context) error {
 	case best.stance != silent:
 		return fmt.Errorf("%s was still fetching it; allow more time: %w", best.Name, context.Cause(ctx))
 	}
-	return fmt.Errorf("%s has not answered; check the way to it, or allow more time: %w", best.Name, context.Cause(ctx))
+	return unanswered(ctx, best.Peer)
+}
+
+func unanswered(ctx context.Context, peer Peer) error {
+	return fmt.Errorf("%s has not answered; check the way to it, or allow more time: %w", peer.Name, context.Cause(ctx))
 }

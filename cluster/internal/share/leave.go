@@ -58,6 +58,10 @@ func (sh *Shared) handOver(ctx context.Context) error {
 	if isLast {
 		return nil
 	}
+	if errors.As(err, new(strangerError)) {
+		sh.sharer.log.Warn("no other node is known to have a shared state, so keep this node's data directory", "state", sh.name, "reason", err)
+		return nil
+	}
 	return fmt.Errorf("no other node has confirmed the shared state %s, so keep this node's data directory: %w", sh.name, err)
 }
 
@@ -92,14 +96,9 @@ func (s *Sharer) beginHandOverLocked(sh *Shared) {
 	h := &handing{state: sh.name, cancel: cancel, result: make(chan error, 1)}
 	isStarted := s.crew.Start(func() {
 		defer cancel(nil)
-		err := sh.handOver(ctx)
-		h.result <- err
+		h.result <- sh.keepHandingOver(ctx)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if err != nil && s.handings[h] { // otherwise Drain reports it
-			s.log.Warn("cannot hand over a shared state that this node has closed; it tries again when it leaves", "err", err)
-			s.unhanded[sh.name] = sh
-		}
 		delete(s.handings, h)
 	})
 	if isStarted {
@@ -117,14 +116,12 @@ const reportTime = 10 * time.Millisecond
 // Drain ends all writing, and hands all states over at the same time. Its error names those that nobody has confirmed.
 func (s *Sharer) Drain(ctx context.Context) error {
 	s.mu.Lock()
-	s.draining = true
+	if !isClosed(s.draining) {
+		close(s.draining)
+	}
 	for _, sh := range s.states {
 		s.beginHandOverLocked(sh)
 	}
-	for _, sh := range s.unhanded {
-		s.beginHandOverLocked(sh)
-	}
-	clear(s.unhanded)
 	handings := slices.Collect(maps.Keys(s.handings))
 	clear(s.handings)
 	s.mu.Unlock()

@@ -107,7 +107,7 @@ func (s *Sharer) Add(name string, state State, traits Traits) (*Shared, error) {
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.draining {
+	if isClosed(s.draining) {
 		return nil, ErrClosed
 	}
 	if s.states[sh.id] != nil {

@@ -156,12 +156,11 @@ type Sharer struct {
 	mu          sync.Mutex         // after spreader.mu
 	states      map[uint64]*Shared // by ID
 	handings    map[*handing]bool  // that Drain has not taken over
-	unhanded    map[string]*Shared // the remains of closed states whose hand-over has failed, by name
 	budget      *budget.Budget
 	pieces      budget.Account
 	overdrawing *assembly // see keep
 	answers     budget.Account
-	draining    bool
+	draining    chan struct{} // closed by Drain
 	stats       Figures
 }
 
@@ -172,7 +171,7 @@ func New(cluster Cluster, self wire.Instance, interval time.Duration, log *quiet
 		arrived:    make(chan wire.Digests, maxArrived),
 		fetchTurns: turns{queues: make(map[uint64]*queue)},
 		offerTurns: turns{queues: make(map[uint64]*queue)},
-		unhanded:   make(map[string]*Shared),
+		draining:   make(chan struct{}),
 		handings:   make(map[*handing]bool),
 		farewells:  farewells{searches: make(map[*search]bool), unsent: make(map[wire.Instance][]report)},
 		states:     make(map[uint64]*Shared),

@@ -17,6 +17,11 @@ const (
 	silentStrangerTime = 3 * time.Second
 )
 
+// strangerError ends a search whose time ran out while it waited only for a stranger.
+type strangerError struct{ error }
+
+func (e strangerError) Unwrap() error { return e.error }
+
 // strangers returns them, the youngest first.
 func (s *search) strangers() []Peer {
 	sharer := s.state.sharer

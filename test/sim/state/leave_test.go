@@ -343,3 +343,49 @@ func TestLastWriterStopsQuicklyBesideANodeWithoutStates(t *testing.T) {
 		w.stopTogetherWithin(2*time.Second, last)
 	})
 }
+
+func TestStoredMapDoesNotFailAShortStopBesideAFrozenNode(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.bare("frozen")
+		last := w.openFlags(w.bareWithDisk("last"), parley.MapOptions{})
+		must(t, last.flags.Set("k", "v"))
+		w.Cut("frozen")
+		w.stopTogetherWithin(4*time.Second, last)
+		w.within(0, "it warns", w.hasLogged("keep this node's data directory"))
+	})
+}
+
+func TestEachClosedCopyIsHandedOverWhenAWriterReturns(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(2)
+		w.Cut("n0")
+		must(t, nodes[0].flags.Set("first", "v"))
+		must(t, nodes[0].flags.Close())
+		again := w.openFlags(nodes[0].Node, parley.MapOptions{})
+		must(t, again.flags.Set("second", "v"))
+		must(t, again.flags.Close())
+		time.Sleep(time.Minute)
+		w.Heal()
+		w.within(time.Minute, "both keys arrive", func() bool { return nodes[1].flags.Len() == 2 })
+	})
+}
+
+func TestCopyThatWasClosedLongAgoSyncsNoJoiner(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.startAll(2)
+		w.Cut("n0")
+		must(t, nodes[0].flags.Set("k", "v"))
+		must(t, nodes[0].flags.Close())
+		w.fill(nodes[1])
+		time.Sleep(time.Minute)
+		w.Heal()
+		w.CutLink("n0", "n1")
+		bare := w.bare("joiner")
+		w.SetLink("n1", "joiner", thinLink)
+		joiner := w.openFlags(bare, parley.MapOptions{})
+		time.Sleep(2 * time.Second)
+		w.stopTogether(nodes[0])
+		must(t, joiner.flags.Synced(w.timeout(time.Minute)))
+		w.wantKeys(joiner, filled+1)
+	})
+}
