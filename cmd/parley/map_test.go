@@ -94,6 +94,34 @@ func TestMapAtAReaderWithoutAWriter(t *testing.T) {
 	h.must("map", "get", "flags", "k", "--join", reader.addr, "--identity", "alice")
 }
 
+func TestReloadNamesTheMapsThatComeAndGo(t *testing.T) {
+	h := newHost(t)
+	file := filepath.Join(h.dir, "agent.toml")
+	configure := func(maps string) {
+		if err := os.WriteFile(file, []byte("map = ["+maps+"]"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	configure(`"flags", "old"`)
+	h.agent("node1", "--config", file)
+	for _, row := range []struct{ maps, says string }{
+		{`"flags", "routes", "online:owned"`, "maps: added online:owned, routes; removed old\n"},
+		{`"flags"`, "maps: added none; removed online:owned, routes\n"},
+		{`"flags"`, ""},
+		{`"flags:1h"`, "these keys have changed and apply only after a restart: map\n"},
+	} {
+		configure(row.maps)
+		r := h.do("reload")
+		if _, rest, _ := strings.Cut(r.err, " unchanged\n"); r.code != 0 || rest != row.says {
+			t.Errorf("a reload with %s gives %+v, want %q", row.maps, r, row.says)
+		}
+	}
+	configure(`"new"`)
+	if out := h.must("reload", "--json"); !strings.Contains(out, `"maps":{"added":["new"],"removed":["flags"]}`) {
+		t.Errorf("with --json it prints %s", out)
+	}
+}
+
 func TestMapWithOtherOptions(t *testing.T) {
 	h := newHost(t)
 	one := h.agent("node1", "--map", "m")

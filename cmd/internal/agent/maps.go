@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/mapset"
@@ -22,6 +23,23 @@ func (a *Agent) reportedMaps() (all []status.Map) {
 		all = append(all, reported)
 	}
 	return all
+}
+
+// mapChange compares two sorted lists of maps. It returns nil if they are equal.
+func mapChange(before, after []mapset.Spec) *api.MapChange {
+	if slices.Equal(before, after) {
+		return nil
+	}
+	return &api.MapChange{Added: mapsExcept(after, before), Removed: mapsExcept(before, after)}
+}
+
+func mapsExcept(all, except []mapset.Spec) (names []string) {
+	for _, spec := range all {
+		if !slices.Contains(except, spec) {
+			names = append(names, spec.String())
+		}
+	}
+	return names
 }
 
 // FetchMap returns a copy of a map that has caught up within ctx, and follows the others until the node ends.

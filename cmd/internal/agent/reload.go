@@ -116,6 +116,7 @@ func (a *Agent) reloadFile(ctx context.Context, opts api.ReloadOptions) (api.Rel
 		}
 		return api.Reload{}, nil, nil
 	}
+	mapsBefore := a.maps.Specs()
 	s, err := a.cfg.Reread()
 	if err == nil {
 		err = a.applyFallible(s)
@@ -131,6 +132,7 @@ func (a *Agent) reloadFile(ctx context.Context, opts api.ReloadOptions) (api.Rel
 	a.cfg.LogLevel.Set(s.LogLevel)
 	result, started := a.handlers.apply(ctx, s.Handlers, opts.Workers)
 	result.NeedRestart = s.NeedRestart
+	result.Maps = mapChange(mapsBefore, a.maps.Specs())
 	log.Info("configuration read again: handler, port, map, log-level and tag apply now, other keys after a restart", "log-level", s.LogLevel.String())
 	if len(s.NeedRestart) > 0 {
 		log.Warn("changed keys wait for a restart", "keys", strings.Join(s.NeedRestart, ","))

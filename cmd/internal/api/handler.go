@@ -70,10 +70,17 @@ type Reload struct {
 	Unchanged int `json:"unchanged"`
 
 	Tokens *TokenChange `json:"tokens,omitempty"` // nil unless the gateway's token file was applied
+	Maps   *MapChange   `json:"maps,omitempty"`   // nil unless a map was added or removed
 
 	NeedRestart []string `json:"need_restart,omitempty"` // changed keys that apply only after a restart
 
 	Identity *Identity `json:"identity,omitempty"` // as it is in force afterwards; only in the answer to a reload
+}
+
+// MapChange names the maps that a reload has added and removed, with their options.
+type MapChange struct {
+	Added   []string `json:"added,omitempty"`
+	Removed []string `json:"removed,omitempty"`
 }
 
 // TokenChange counts what a reload has done to the tokens of the gateway.

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"strings"
 	"time"
@@ -67,6 +68,9 @@ func (o *reloadOptions) Run(ctx context.Context, c *command.Call) error {
 			c.Say("%s", t.Warning)
 		} else if t != nil {
 			c.Say("tokens: %d added, %d removed, %d narrowed, %d widened, %d unchanged", t.Added, t.Removed, t.Narrowed, t.Widened, t.Unchanged)
+		}
+		if m := result.Maps; m != nil {
+			c.Say("maps: added %s; removed %s", cmp.Or(strings.Join(m.Added, ", "), "none"), cmp.Or(strings.Join(m.Removed, ", "), "none"))
 		}
 		if len(result.NeedRestart) > 0 {
 			c.Say("these keys have changed and apply only after a restart: %s", strings.Join(result.NeedRestart, ", "))
