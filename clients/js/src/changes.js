@@ -107,19 +107,14 @@ export class Changes {
    */
   #onContent(frame, body) {
     if (frame.type === "attached") {
-      this.#beginPass(frame.sync);
+      this.#beginPass();
     } else if (frame.type === "entry" || frame.type === "ready") {
       this.#queue.push({ frame, body });
       this.#arrival.resolve();
     }
   }
 
-  /** @param {import("./api.js").Sync} sync */
-  #beginPass(sync) {
-    if (sync === "behind" && this.#known.size > 0 && !this.#standing.isCall) {
-      this.#standing.postpone(); // the keys that this copy still lacks would look deleted
-      return;
-    }
+  #beginPass() {
     this.#queue = new Queue(); // the new pass replaces the rest of the old one
     this.#unconfirmed = new Set(this.#known);
   }

@@ -87,12 +87,6 @@ export class Standing {
     }
   }
 
-  /** Drops what the agent has begun to send, and asks again soon. */
-  postpone() {
-    this.#writeCancel();
-    this.#pause();
-  }
-
   /** @param {number} seq */
   answer(seq) {
     if (this.phase === "attached") this.#session?.write({ type: "answer", ref: this.#ref, seq });
@@ -171,6 +165,8 @@ export class Standing {
     } else if (this.phase === "asked" && frame.type === "attached") {
       this.phase = "attached";
       this.#obstacle = undefined;
+      // Without this, the keys that a restarted agent has yet to fetch would look deleted.
+      if (this.#fields.type === "map_watch") this.#fields.again = true;
       this.#endBeginning();
       this.onContent(frame, body);
       this.#access.noteSync(frame);

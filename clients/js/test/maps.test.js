@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import fs from "node:fs";
 import net from "node:net";
 import path from "node:path";
 import { test } from "node:test";
@@ -41,6 +42,29 @@ async function startProxy(t, agent, forge = (text) => text) {
 function reader(watch) {
   const changes = watch[Symbol.asyncIterator]();
   return (count) => Promise.all(range(count).map(async () => (await changes.next()).value));
+}
+
+async function startPeer(agent) {
+  const peer = await agent.machine.agent("b", "--map", "flags", "--join", agent.info.addr);
+  await until(() => agent.run("map", "--json").includes("caught_up"));
+  return peer;
+}
+
+/** Returns the reader of a watch for which a restarted agent waits only a moment for other nodes. */
+async function watchImpatiently(client, name) {
+  let watch;
+  await until(async () => {
+    watch = await client.map(name, { timeout: 100 }).watch().catch(() => undefined); // a busy machine may miss so short a time
+    return watch;
+  });
+  return reader(watch);
+}
+
+async function restartEmpty(agent, ...flags) {
+  await agent.kill("SIGTERM");
+  fs.rmSync(path.join(agent.machine.dir, agent.name), { recursive: true });
+  agent.flags.push(...flags);
+  await agent.start();
 }
 
 test("values", { timeout }, async (t) => {
@@ -99,8 +123,9 @@ test("more holds than the window outlive the agent", { timeout }, async (t) => {
   assert.deepEqual([(await online.list()).size, machine.codes], [3000, ["agent_unreachable"]]);
 });
 
-test("a watch resumes when the copy has caught up, and a write is not repeated", { timeout }, async (t) => {
+test("a watch resumes, and a write is not repeated", { timeout }, async (t) => {
   const { machine, agent, flags: direct } = await start(t);
+  await startPeer(agent);
   const proxy = await startProxy(t, agent);
   const flags = proxy.client.map("flags", { timeout });
   await Promise.all([flags.set("gone", 1), flags.set("late", 1)]);
@@ -112,14 +137,36 @@ test("a watch resumes when the copy has caught up, and a write is not repeated",
   const writes = ["gone", "late"].map((key) => fails(flags.delete(key), "agent_unreachable", UNKNOWN));
   const reading = flags.get("gone");
   await until(async () => (await direct.list()).size === 0);
+  await direct.set("late", 2);
   proxy.cut();
-  proxy.forge = (text) => text.replaceAll('"alone"', '"behind"');
+  proxy.forge = (text) => text.replaceAll('"caught_up"', '"behind"');
   await Promise.all([...writes, reading]);
   assert.ok(machine.codes.includes("lagged"));
-
-  await direct.set("late", 2);
-  proxy.forge = (text) => text;
   assert.deepEqual(await resumed, [set("late", 2), { kind: "delete", key: "gone" }, READY]);
+});
+
+test("a restart without seeds in reach ends presence, and deletes no flag", { timeout }, async (t) => {
+  const { agent, client, flags, online } = await start(t);
+  await Promise.all([flags.set("far", 1), online.set("ada", 1)]);
+  const peer = await startPeer(agent);
+  const takeFlags = await watchImpatiently(client, "flags");
+  const takeOnline = await watchImpatiently(client, "online");
+  await Promise.all([takeFlags(2), takeOnline(2)]);
+  await restartEmpty(agent, "--retry-join", "exec:false");
+  assert.deepEqual(await takeOnline(2), [{ kind: "delete", key: "ada" }, READY]);
+  await flags.set("near", 2);
+  assert.deepEqual(await takeFlags(1), [set("near", 2)]);
+  agent.run("join", peer.info.addr);
+  assert.deepEqual(await takeFlags(2), [set("far", 1), READY]);
+});
+
+test("a restart of a sole agent deletes its keys", { timeout }, async (t) => {
+  const { agent, client, flags } = await start(t);
+  await flags.set("k", 1);
+  const take = await watchImpatiently(client, "flags");
+  await take(2);
+  await restartEmpty(agent);
+  assert.deepEqual(await take(2), [{ kind: "delete", key: "k" }, READY]);
 });
 
 test("a conflict is reported once", { timeout }, async (t) => {

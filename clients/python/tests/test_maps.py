@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
+import shutil
 from typing import Any, AsyncIterator
 
 import parley
 import parley.blocking
-from agents import LIMIT, TOKEN, AsyncCase, Machine, until
+from agents import LIMIT, TOKEN, Agent, AsyncCase, Machine, until
 from parley import NOT_DELIVERED, UNKNOWN
 from test_remote import Proxy
 
@@ -35,6 +37,24 @@ class Maps(AsyncCase):
         self.addCleanup(server.close)
         self.addCleanup(self.proxy.cut)
         return await self.connect(url=f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", token=TOKEN)
+
+    async def start_peer(self) -> Agent:
+        peer = self.agent.machine.agent("b", "--map", "flags", "--join", self.agent.info()["addr"])
+        await until(lambda: "caught_up" in self.agent.run("map", "--json"))
+        return peer
+
+    async def watch_impatiently(self, name: str) -> AsyncIterator[parley.Change]:
+        """Return a watch for which a restarted agent waits only a moment for other nodes."""
+        for _ in range(20):
+            with contextlib.suppress(parley.Error):  # a busy machine may miss so short a time
+                return (await self.client.map(name, timeout=0.1).watch()).__aiter__()
+        self.fail("the watch does not begin")
+
+    def restart_empty(self, *flags: str) -> None:
+        self.agent.stop()
+        shutil.rmtree(self.agent.machine.dir / "a")
+        self.agent.flags += flags
+        self.agent.start()
 
     async def test_values(self) -> None:
         values = {"": 0, "%d\n": "20", "a/1": None, "a/2": {"x": [False, 2 ** 70]}, "ü😀": "<\u2028>"}
@@ -98,6 +118,7 @@ class Maps(AsyncCase):
         self.assertEqual((len(await self.online.list()), self.codes()), (3000, ["agent_unreachable"]))
 
     async def test_watch_resumes_and_a_write_is_not_repeated(self) -> None:
+        await self.start_peer()
         flags = (await self.connect_by_proxy()).map("flags", timeout=LIMIT)
         await flags.set("gone", 1)
         await flags.set("kept", 1)
@@ -113,18 +134,30 @@ class Maps(AsyncCase):
         self.assertEqual(await reading, 1)
         self.assertEqual(await take(changes, 3), [("set", "kept", 1), ("delete", "gone", None), READY])
 
-    async def test_watch_takes_no_deletion_from_a_copy_that_is_behind(self) -> None:
-        await self.flags.set("late", 1)
-        changes = (await (await self.connect_by_proxy()).map("flags", timeout=LIMIT).watch()).__aiter__()
-        await take(changes, 2)
-        resumed = asyncio.create_task(take(changes, 2))
-        self.proxy.forgery = (b'"a","sync":"alone"', b'"","sync":"behind"')
-        self.proxy.cut()
-        self.agent.run("map", "delete", "flags", "late")
-        await until(lambda: "lagged" in self.codes())
-        await self.flags.set("late", 2)
-        self.proxy.forgery = (b"", b"")
-        self.assertEqual(await resumed, [("set", "late", 2), READY])
+    async def test_restart_without_seeds_in_reach_ends_presence_and_deletes_no_flag(self) -> None:
+        await self.flags.set("far", 1)
+        await self.online.set("ada", 1)
+        peer = await self.start_peer()
+        flags, online = await self.watch_impatiently("flags"), await self.watch_impatiently("online")
+        await asyncio.gather(take(flags, 2), take(online, 2))
+        self.restart_empty("--retry-join", "exec:false")
+        self.assertEqual(await take(online, 2), [("delete", "ada", None), READY])
+        await self.flags.set("near", 2)
+        self.assertEqual(await take(flags, 1), [("set", "near", 2)])
+        self.agent.run("join", peer.info()["addr"])
+        self.assertEqual(await take(flags, 2), [("set", "far", 1), READY])
+
+    async def test_restart_of_a_sole_agent_deletes_its_keys(self) -> None:
+        await self.flags.set("k", 1)
+        flags = await self.watch_impatiently("flags")
+        await take(flags, 2)
+        self.restart_empty()
+        self.assertEqual(await take(flags, 2), [("delete", "k", None), READY])
+
+    async def test_copy_that_is_behind_is_reported(self) -> None:
+        flags = (await self.connect_by_proxy((b'"a","sync":"alone"', b'"","sync":"behind"'))).map("flags", timeout=LIMIT)
+        await flags.watch()
+        self.assertEqual((flags.sync, self.codes()), ("behind", ["lagged"]))
 
     async def test_hold_without_an_answer_is_unknown(self) -> None:
         self.agent.freeze()

@@ -22,7 +22,7 @@ var lines = []string{
 	`{"type":"outbox","node":"@g","ttl":"1h","once":true,"force":true,"key":"k"}`,
 	`{"type":"broadcast","to":"@g","reliable":true,"body_base64":"/w=="}`,
 	`{"type":"listen","topics":["a.*"],"groups":[],"answer":true,"slots":3}`,
-	`{"type":"map_set","map":"m","key":"","default":true,"body":"1"}`, `{"type":"map_watch","ref":1,"map":"m","prefix":"a","wait":true}`,
+	`{"type":"map_set","map":"m","key":"","default":true,"body":"1"}`, `{"type":"map_watch","ref":1,"map":"m","prefix":"a","again":true,"wait":true}`,
 	`{"type":"subscribe","topic":"a.*","group":"@g","limit":3}`,
 	`{"type":"answer","seq":18446744073709551615,"error":"no","never":true}`,
 	`{"type":"report","report":{"slots":1,"command":"cat"}}`, `{"type":"hello","raw":true,"x":1}`,

@@ -81,7 +81,7 @@ var layouts = map[string]layout{
 	TypeMapSet:    {fields: mapFields(fieldMapKey, fieldDefault), hasBody: true},
 	TypeMapDelete: {fields: mapFields(fieldMapKey)},
 	TypeMapList:   {fields: mapFields(fieldPrefix)},
-	TypeMapWatch:  {fields: mapFields(fieldPrefix)},
+	TypeMapWatch:  {fields: mapFields(fieldPrefix, fieldAgain)},
 	TypeMapHold:   {fields: mapFields(fieldMapKey), hasBody: true},
 }
 

@@ -32,12 +32,14 @@ type MapFields struct {
 	Key     *string // nil if absent, since a key may be empty
 	Prefix  string
 	Default bool
+	Again   bool // the watch continues an earlier one
 }
 
 var (
 	fieldMapKey  = field{name: "key", in: func(f *Client) any { return &f.Map.Key }}
 	fieldPrefix  = field{name: "prefix", in: func(f *Client) any { return &f.Map.Prefix }}
 	fieldDefault = field{name: "default", in: func(f *Client) any { return &f.Map.Default }}
+	fieldAgain   = field{name: "again", in: func(f *Client) any { return &f.Map.Again }}
 )
 
 // mapFields returns the fields that each frame about one map has, and more.

@@ -60,9 +60,13 @@ func (m *Map) stateAfter(ctx context.Context) (api.MapState, error) {
 	return api.MapState{Sync: api.SyncBehind, Warning: "this node's copy of the map " + m.spec.Name + " has not caught up: " + missing}, nil
 }
 
-func (m *Map) describe() api.MapInfo {
+func (m *Map) stateNow() api.MapState {
 	noWait, expire := context.WithCancel(context.Background())
 	expire()
 	state, _ := m.stateAfter(noWait) // the state has the reason
-	return api.MapInfo{Name: m.spec.Name, Owned: m.spec.Owned, MaxAge: m.spec.age(), Keys: m.shared.Len(), MapState: state}
+	return state
+}
+
+func (m *Map) describe() api.MapInfo {
+	return api.MapInfo{Name: m.spec.Name, Owned: m.spec.Owned, MaxAge: m.spec.age(), Keys: m.shared.Len(), MapState: m.stateNow()}
 }

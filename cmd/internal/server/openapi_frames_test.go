@@ -109,7 +109,7 @@ func (w *witness) mapFrames(say, hear func(string)) {
 	say(`{"type":"maps","ref":1}`)
 	hear("result")
 	for _, fields := range []string{
-		`"map_get","key":"k"`, `"map_delete","key":"k"`, `"map_list","prefix":"k"`, `"map_watch","prefix":"k"`,
+		`"map_get","key":"k"`, `"map_delete","key":"k"`, `"map_list","prefix":"k"`, `"map_watch","prefix":"k","again":false`,
 		`"map_set","key":"k","body":"1","default":true`, `"map_set","key":"k","body_base64":"MQ=="`,
 		`"map_hold","key":"k","body":"1"`, `"map_hold","key":"k","body_base64":"MQ=="`,
 	} {

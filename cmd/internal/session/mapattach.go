@@ -3,7 +3,9 @@ package session
 import (
 	"cmp"
 	"context"
+	"iter"
 	"sync/atomic"
+	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/frame"
@@ -14,6 +16,9 @@ const (
 	entryStep  = 256 << 10
 	entrySteps = 4
 )
+
+// maxGrace bounds the wait of a resumed watch for nodes that may dial this one. It suffices with every profile.
+const maxGrace = 30 * time.Second
 
 // attachMap begins a list, watch or hold.
 func (s *session) attachMap(f *frame.Client) error {
@@ -77,11 +82,7 @@ func (a *attachment) hold(ctx context.Context, u *mapUse, state api.MapState, en
 
 // sendEntries runs a list or watch. It returns nil after the last key of a list.
 func (a *attachment) sendEntries(ctx context.Context, u *mapUse) error {
-	entries := u.List
-	if u.kind == frame.TypeMapWatch {
-		entries = u.Watch
-	}
-	for e, err := range entries(ctx, u.prefix) {
+	for e, err := range u.entries(ctx) {
 		if err == nil {
 			err = a.putEntry(ctx, u, e)
 		}
@@ -90,6 +91,16 @@ func (a *attachment) sendEntries(ctx context.Context, u *mapUse) error {
 		}
 	}
 	return nil
+}
+
+func (u *mapUse) entries(ctx context.Context) iter.Seq2[api.MapEntry, error] {
+	switch {
+	case u.kind == frame.TypeMapList:
+		return u.List(ctx, u.prefix)
+	case u.isAgain: // by default 15 s, since the nodes of a LAN take up to 10 s to dial one that they miss
+		return u.WatchAgain(ctx, u.prefix, 3*min(u.timeout, maxGrace/3))
+	}
+	return u.Watch(ctx, u.prefix)
 }
 
 // putEntry queues an entry, and waits until the window has room for the next.

@@ -23,6 +23,7 @@ type mapUse struct {
 	key, prefix string
 	value       []byte
 	isDefault   bool
+	isAgain     bool
 	mustSync    bool
 	timeout     time.Duration
 }
@@ -39,7 +40,7 @@ func (s *session) describeMaps(f *frame.Client) error {
 func (s *session) checkMapUse(f *frame.Client) (*mapUse, error) {
 	u := &mapUse{
 		kind: f.Type, name: f.Map.Name, prefix: f.Map.Prefix, value: bytes.Clone(f.Body),
-		isDefault: f.Map.Default, mustSync: f.Wait, timeout: cmp.Or(f.Timeout, s.Timeout),
+		isDefault: f.Map.Default, isAgain: f.Map.Again, mustSync: f.Wait, timeout: cmp.Or(f.Timeout, s.Timeout),
 	}
 	if f.Map.Key != nil {
 		u.key = *f.Map.Key

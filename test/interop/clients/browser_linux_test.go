@@ -80,8 +80,9 @@ func TestJavaScriptInChromium(t *testing.T) {
 
 	m := harness.NewMachine(t)
 	m.Env = append(m.Env, "PARLEY_HTTP_TOKEN="+token)
+	peer := m.Agent("peer", "--map", "online:owned") // at a sole agent, the second "ready" would wait for other nodes
 	startAgent := func() *harness.Agent {
-		return m.Agent("web", "--http", gateway, "--http-origin", site.URL, "--map", "online:owned")
+		return m.Agent("web", "--join", peer.Addr, "--http", gateway, "--http-origin", site.URL, "--map", "online:owned")
 	}
 	agent := startAgent()
 	b.Call("Page.navigate", browsertest.Object{"url": site.URL})

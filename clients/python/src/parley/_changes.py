@@ -92,12 +92,9 @@ class Changes(Standing):
         self._known.remove(key)
         return Change("delete", key)
 
-    def _on_attached(self, fields: Frame) -> None:
-        if fields.get("sync") == "behind" and self._known and self._session and not self._is_call:
-            # The keys that this copy still lacks would look deleted.
-            self._session.cancel(self._ref)
-            self._pause()
-            return
+    def _on_attached(self) -> None:
+        if not self._is_call:
+            self._fields["again"] = True  # else the keys that a restarted agent has yet to fetch would look deleted
         self._queue.clear()  # the new pass replaces the rest of the old one
         self.unconfirmed = set(self._known)
 

@@ -118,7 +118,7 @@ class Standing:
             if self._expiry:
                 self._expiry.cancel()
             self._began.set()
-            self._on_attached(fields)
+            self._on_attached()
             self._access.note_sync(fields)
 
     def _on_last_frame(self, error: Error | None) -> None:
@@ -169,7 +169,7 @@ class Standing:
 
     # For lists and watches.
 
-    def _on_attached(self, fields: Frame) -> None:
+    def _on_attached(self) -> None:
         """Prepare for a pass over the keys."""
 
     def _on_content(self, fields: Frame, body: bytes) -> None:
