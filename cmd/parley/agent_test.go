@@ -32,6 +32,7 @@ func gone(path string) bool {
 }
 
 func TestAgentLeaves(t *testing.T) {
+	t.Parallel()
 	for name, end := range map[string]func(*host, *node){
 		"interrupt": func(_ *host, n *node) { n.signal(syscall.SIGINT) },
 		"SIGTERM":   func(_ *host, n *node) { n.signal(syscall.SIGTERM) },
@@ -65,6 +66,7 @@ func TestAgentLeaves(t *testing.T) {
 }
 
 func TestSecondSignalEndsAtOnce(t *testing.T) {
+	t.Parallel()
 	for sig, code := range map[syscall.Signal]int{syscall.SIGINT: 130, syscall.SIGTERM: 143} {
 		t.Run(sig.String(), func(t *testing.T) {
 			h := newHost(t)

@@ -220,6 +220,7 @@ func TestOpenInputOutlastsTheAgent(t *testing.T) {
 }
 
 func TestLinesUnderWayAreUnknown(t *testing.T) {
+	t.Parallel()
 	for name, code := range map[string]int{"kill": 6, "interrupt": 130} {
 		t.Run(name, func(t *testing.T) {
 			h := linesHost(t)

@@ -61,6 +61,7 @@ func (h *host) addr(args ...string) string {
 // TestPlainRequests: what other programs ask, a listener answers.
 func TestPlainRequests(t *testing.T) {
 	testwait.Heavy(t)
+	t.Parallel()
 	eachCat(t, func(t *testing.T, c cat) {
 		h := newHost(t)
 		one := h.agent("node1")
@@ -108,6 +109,7 @@ func TestPlainRequests(t *testing.T) {
 
 // TestPlainPushes: what other programs push goes to the listeners, or is printed.
 func TestPlainPushes(t *testing.T) {
+	t.Parallel()
 	eachCat(t, func(t *testing.T, c cat) {
 		h := newHost(t)
 		one := h.agent("node1")

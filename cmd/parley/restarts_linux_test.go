@@ -28,6 +28,7 @@ const (
 // The short form has one order for each way of ending, the long form all six.
 func TestDayOfRestarts(t *testing.T) {
 	testwait.Heavy(t)
+	t.Parallel()
 	sequences := []string{
 		"shop plant workers", "plant workers shop", "workers shop plant",
 		"shop workers plant", "plant shop workers", "workers plant shop",

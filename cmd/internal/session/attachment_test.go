@@ -243,6 +243,7 @@ func TestStoppingAgentSaysThatPushesWereNotRead(t *testing.T) {
 }
 
 func TestStopDeliversWhatTheLastHandlerHasSent(t *testing.T) {
+	t.Parallel()
 	for kind, row := range map[string]struct{ attach, send string }{
 		"push":    {`{"type":"listen","ref":1,"topics":["next"]}`, `{"type":"push","node":"a","topic":"next"}`},
 		"publish": {`{"type":"subscribe","ref":1,"topics":["next"]}`, `{"type":"publish","topic":"next"}`},

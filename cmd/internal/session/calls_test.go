@@ -13,6 +13,7 @@ import (
 
 // The fast way, by name and by group, and the general way give the same outcomes.
 func TestOutcomes(t *testing.T) {
+	t.Parallel()
 	for _, way := range []struct{ name, to, fields string }{
 		{"name", "b", ""}, {"group", "@g", ""}, {"general", "b", `,"headers":{"a":"b"}`},
 	} {

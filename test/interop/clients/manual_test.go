@@ -55,6 +55,7 @@ func start(t *testing.T, m *harness.Machine, l Language, source string) *harness
 }
 
 func TestServiceOfTheManual(t *testing.T) {
+	t.Parallel()
 	for _, l := range []Language{Python, JavaScript} {
 		t.Run(string(l), func(t *testing.T) {
 			shown := examples(t, l)[service]
@@ -85,6 +86,7 @@ func TestServiceOfTheManual(t *testing.T) {
 }
 
 func TestScriptOfTheManual(t *testing.T) {
+	t.Parallel()
 	for _, l := range []Language{Python, JavaScript} {
 		t.Run(string(l), func(t *testing.T) {
 			shown := examples(t, l)[script]

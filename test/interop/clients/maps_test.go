@@ -17,6 +17,7 @@ func mapExamples(t *testing.T, l Language) (flags, presence example) {
 
 // A client of the other language watches at another agent, while the page's program and its agent are killed.
 func TestMapsOfTheManual(t *testing.T) {
+	t.Parallel()
 	for l, other := range map[Language]Language{Python: JavaScript, JavaScript: Python} {
 		t.Run(string(l), func(t *testing.T) {
 			flags, presence := mapExamples(t, l)
