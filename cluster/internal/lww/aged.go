@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"iter"
+	"sync/atomic"
 	"time"
 )
 
@@ -25,6 +26,9 @@ type Aged struct {
 	due         uint64 // no entry above the horizon has a lower stamp
 	held        int    // the size with the expired entries
 	rewound     bool   // since the last Tend
+
+	// The horizon is current until the time of day or the uptime reaches its bound, in microseconds.
+	staleAtStamp, staleAtUptime atomic.Uint64
 }
 
 // NewAged returns an empty map. Its Tend must be called.
@@ -32,10 +36,17 @@ func NewAged(config Config, maxAge time.Duration) *Aged {
 	m := &Aged{age: micros(maxAge)}
 	m.init(config)
 	m.generations = newGenerations()
-	m.refresh = func() { m.expire() }
+	m.refresh = m.expireIfStale
 	m.clock.set(config, config.stamp())
 	m.Tend()
 	return m
+}
+
+// expireIfStale spares most readers the lock for writing. With it a watcher would fall behind a busy writer.
+func (m *Aged) expireIfStale() {
+	if m.config.stamp() >= m.staleAtStamp.Load() || micros(m.config.Uptime()) >= m.staleAtUptime.Load() {
+		m.expire()
+	}
 }
 
 func (m *Aged) expire() (now uint64) {
@@ -46,9 +57,13 @@ func (m *Aged) expire() (now uint64) {
 
 // expireLocked hides what has expired, and returns the time.
 func (m *Aged) expireLocked() (now uint64) {
+	stamp, uptime := m.config.stamp(), micros(m.config.Uptime()) // first, so that the bounds err early
 	now = m.clock.read(m.config)
 	step := micros(MinAge) // so that not each call of a busy map sweeps
-	m.raiseHorizonLocked((now + step - 1) / step * step)
+	horizon := (now + step - 1) / step * step
+	m.raiseHorizonLocked(horizon)
+	m.staleAtStamp.Store(stamp + horizon - now)
+	m.staleAtUptime.Store(uptime + horizon - now)
 	return now
 }
 
