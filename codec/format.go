@@ -1,6 +1,8 @@
 package codec
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+)
 
 // Version is the version of the formats below, with these exceptions. An envelope has version 2
 // with [Extras], 3 with a [Job] and 4 with [Headers]. A reply has version 2 with [Reply].Room, and so has a
@@ -345,7 +347,7 @@ import "encoding/binary"
 //	offset  size  field
 //	     0     1  version, 1; 2 if it is streamed, for a receiver of Protocol 3
 //	     1     1  flags, 0
-//	     2     2  reserved, 0
+//	     2     2  the largest reply that the sender accepts, KiB, for a receiver of Protocol 5; 0: it reads no outputs
 //	     4    16  stream, not 0: random
 //	    20     8  acked: the sender knows what became of all items up to this one
 //	    28     8  number of the first item: acked and 1; in version 2 at least that
@@ -367,6 +369,11 @@ import "encoding/binary"
 //	 …     B  body
 //
 // A message with headers is preceded by the byte 3 and a header block that is not empty.
+// For a receiver of Protocol 5, this comes between those and the message:
+//
+//	0     1  4
+//	1     4  attempt, not 0
+//	5     4  the largest output that the sender wants, bytes; 0: none
 //
 // # Outbox job
 //
@@ -384,7 +391,7 @@ import "encoding/binary"
 //
 // The reply to both:
 //
-//	0     1  version, 1
+//	0     1  version, 1; 2 if an output comes before the text
 //	1     1  state, 0 to 4, in the order of the AttemptState constants
 //	2     4  the largest job that the member accepts, bytes; 0: it does not say
 //	6     …  text, as in a reply
@@ -403,7 +410,7 @@ import "encoding/binary"
 // # Outbox reply
 //
 //	offset  size  field
-//	     0     1  version, 1
+//	     0     1  version, 1; 2 if outputs follow the text
 //	     1     1  verdict, 0 to 5, in the order of the OutboxVerdict constants
 //	     2     2  T, length of text, at most 4,096
 //	     4    16  inbox: the random number of its file; zero: it remembers nothing of this stream
@@ -413,10 +420,19 @@ import "encoding/binary"
 //	    36     4  most: the largest batch that the receiver accepts, bytes; 0: it does not say
 //	    40     …  ranges of items that were skipped, first (8) and last (8) of each;
 //	              ascending, without overlap
-//	     …     T  text, as in a reply; the outbox reply ends with it
+//	     …     T  text, as in a reply
+//	     …     …  in version 2: outputs, ascending, to the end
+//
+// An output is the result of a handler:
+//
+//	 0     8  number of its message; 0 for a job
+//	 8     1  flags: 1 there is none, and the body is a text that says why
+//	 9     4  B, length of body
+//	13     B  body
 //
 // The text of an outbox reply, and of the reply to a job, may begin with an [OutboxNote]: "[never] ",
-// "[stopped] " or "[unheard] ". Any other text that begins so is sent with a blank before it.
+// "[stopped] " or "[unheard] "; or with a pause as Go prints durations, such as "[for 1m30s] ".
+// Any other text that begins so is sent with a blank before it.
 const Version = 1
 
 // Sizes of the formats, in bytes.

@@ -24,8 +24,10 @@ const (
 
 const (
 	streamedVersion = 2
+	outputVersion   = 2 // of a reply or a result with outputs
 
 	outboxMessageHeader = 19
+	outboxAttemptSize   = 9
 	outboxSkipSize      = 10
 	outboxRangeSize     = 16
 )
@@ -43,6 +45,10 @@ type OutboxBatch struct {
 	// Streamed says that further batches may be in flight. The receiver lets this one wait for those before it,
 	// and goes on with it over several commits. It is only for a receiver of Protocol 3.
 	Streamed bool
+
+	// ReplyKiB is the largest reply that the sender accepts. Without it the reply has no Outputs.
+	// It is only for a receiver of Protocol 5.
+	ReplyKiB uint16
 }
 
 // OutboxItem is a message, or says that some messages are not to be delivered.
@@ -57,6 +63,10 @@ type OutboxItem struct {
 	Body  []byte // nil when empty, after ParseOutboxBatch
 
 	Headers Headers // older releases reject a batch that has any
+
+	// These are only for a receiver of Protocol 5.
+	Attempt   uint32 // from 1; 0: not stated
+	MaxOutput uint32 // the sender wants the handler's output, up to so many bytes; only with Attempt
 }
 
 // SkipReason says why messages are skipped.
@@ -88,6 +98,8 @@ type OutboxReply struct {
 	Skipped []OutboxRange // the skipped items after Acked and up to Last, ascending
 	Text    string        // why the item after Last was not handled; cleaned and cut at Append as in Reply
 	Note    OutboxNote
+	Pause   time.Duration  // that the handler asks for with OutboxNotNow; not with a Note
+	Outputs []OutboxOutput // of the messages after Acked and up to Last that want one, ascending
 }
 
 // OutboxRange is a range of item numbers, both ends included.
@@ -136,6 +148,9 @@ func (it *OutboxItem) Size() int {
 	if !it.Headers.IsZero() {
 		size += 1 + it.Headers.Size()
 	}
+	if it.Attempt > 0 {
+		size += outboxAttemptSize
+	}
 	return size
 }
 
@@ -154,7 +169,7 @@ func (o *OutboxBatch) Append(dst []byte) ([]byte, error) {
 	if o.Streamed {
 		version = streamedVersion
 	}
-	b = append(b, version, 0, 0, 0)
+	b = binary.BigEndian.AppendUint16(append(b, version, 0), o.ReplyKiB)
 	b = append(b, o.Stream[:]...)
 	b = append64(b, o.Acked, o.First)
 	b = binary.BigEndian.AppendUint32(b, uint32(len(o.Items)))
@@ -170,6 +185,10 @@ func (it *OutboxItem) append(b []byte) []byte {
 	}
 	if !it.Headers.IsZero() {
 		b = it.Headers.Append(append(b, 3))
+	}
+	if it.Attempt > 0 {
+		b = binary.BigEndian.AppendUint32(append(b, 4), it.Attempt)
+		b = binary.BigEndian.AppendUint32(b, it.MaxOutput)
 	}
 	b = append(b, 1)
 	b = binary.BigEndian.AppendUint32(b, wireTimeout(it.TTL))
@@ -240,8 +259,8 @@ func ParseOutboxBatch(b []byte) (OutboxBatch, error) {
 	if version != streamedVersion {
 		r.version(version)
 	}
-	r.reserved(3)
-	o := OutboxBatch{Stream: r.id(), Acked: r.uint(8), First: r.uint(8), Streamed: version == streamedVersion}
+	r.reserved(1)
+	o := OutboxBatch{ReplyKiB: uint16(r.uint(2)), Stream: r.id(), Acked: r.uint(8), First: r.uint(8), Streamed: version == streamedVersion}
 	items := r.uint(4)
 	r.check(o.checkHead(int(min(items, MaxOutboxItems+1))))
 	if r.field = "items"; r.has(items, "items", outboxSkipSize) {
@@ -267,6 +286,12 @@ func (r *reader) outboxItem() (it OutboxItem) {
 			kind = r.uint(1)
 		}
 	}
+	if kind == 4 {
+		it.Attempt, it.MaxOutput = uint32(r.uint(4)), uint32(r.uint(4))
+		if it.Attempt > 0 {
+			kind = r.uint(1)
+		}
+	}
 	if kind != 1 {
 		r.check("", fmt.Errorf("%w %d", errItem, kind))
 	}
@@ -282,8 +307,8 @@ func (r *OutboxReply) Append(dst []byte) ([]byte, error) {
 	if field, err := r.check(); err != nil {
 		return dst, &FormatError{What: "outbox reply", Field: field, Err: err}
 	}
-	text := notedText(r.Note, r.Text)
-	b := append(dst, Version, byte(r.Verdict))
+	text := notedText(r.Note, r.Pause, r.Text)
+	b := append(dst, versionWithOutput(len(r.Outputs) > 0), byte(r.Verdict))
 	b = binary.BigEndian.AppendUint16(b, uint16(len(text)))
 	b = append(b, r.Inbox[:]...)
 	b = binary.BigEndian.AppendUint64(b, r.Last)
@@ -293,7 +318,11 @@ func (r *OutboxReply) Append(dst []byte) ([]byte, error) {
 	for _, s := range r.Skipped {
 		b = append64(b, s.From, s.To)
 	}
-	return append(b, text...), nil
+	b = append(b, text...)
+	for i := range r.Outputs {
+		b = r.Outputs[i].append(b)
+	}
+	return b, nil
 }
 
 func (r *OutboxReply) check() (field string, err error) {
@@ -310,13 +339,20 @@ func (r *OutboxReply) check() (field string, err error) {
 		}
 		last = s.To
 	}
+	last = 0
+	for _, out := range r.Outputs {
+		if out.Seq <= last || out.Seq > r.Last {
+			return "outputs", fmt.Errorf("%w: %d after %d, of %d", errSequence, out.Seq, last, r.Last)
+		}
+		last = out.Seq
+	}
 	return "", nil
 }
 
 // ParseOutboxReply decodes and validates untrusted input. Nothing of the result
 // aliases b. Errors: *VersionError, *FormatError.
 func ParseOutboxReply(b []byte) (o OutboxReply, _ error) {
-	r := newReader("outbox reply", b)
+	r, hasOutput := newOutputReader("outbox reply", b)
 	o.Verdict = OutboxVerdict(r.uint(1))
 	text := r.uint(2)
 	o.Inbox, o.Last, o.Check = r.id(), r.uint(8), uint32(r.uint(4))
@@ -327,7 +363,10 @@ func ParseOutboxReply(b []byte) (o OutboxReply, _ error) {
 	for i := range o.Skipped {
 		o.Skipped[i] = OutboxRange{r.uint(8), r.uint(8)}
 	}
+	o.Note, o.Pause, o.Text = cutNote(r.text(text))
+	for more := hasOutput; more && r.err == nil; more = len(r.b) > 0 {
+		o.Outputs = append(o.Outputs, r.outboxOutput())
+	}
 	r.check(o.check())
-	o.Note, o.Text = cutNote(r.text(text))
 	return parsed(&r, o)
 }

@@ -3,6 +3,7 @@ package codec
 import (
 	"encoding/binary"
 	"fmt"
+	"time"
 )
 
 // MaxOutboxAcks is the most acknowledgements in one OutboxJob.
@@ -69,6 +70,9 @@ type OutboxResult struct {
 	Most  uint32 // the largest job that the member accepts, in bytes; 0: not stated
 	Text  string // why the message was not handled; cleaned and cut at Append as in Reply
 	Note  OutboxNote
+
+	Pause  time.Duration // that the handler asks for with AttemptNotBegun; not with a Note
+	Output *OutboxOutput // with AttemptHandled, if the job wants one
 }
 
 // AttemptState says what became of an OutboxJob.
@@ -84,14 +88,22 @@ const (
 
 // Append appends the encoding to dst.
 func (r OutboxResult) Append(dst []byte) []byte {
-	return append(binary.BigEndian.AppendUint32(append(dst, Version, byte(r.State)), r.Most), notedText(r.Note, r.Text)...)
+	b := append(dst, versionWithOutput(r.Output != nil), byte(r.State))
+	b = binary.BigEndian.AppendUint32(b, r.Most)
+	if r.Output != nil {
+		b = r.Output.append(b)
+	}
+	return append(b, notedText(r.Note, r.Pause, r.Text)...)
 }
 
 // ParseOutboxResult decodes and validates untrusted input. Errors: *VersionError, *FormatError.
 func ParseOutboxResult(b []byte) (OutboxResult, error) {
-	r := newReader("outbox result", b)
+	r, hasOutput := newOutputReader("outbox result", b)
 	o := OutboxResult{State: AttemptState(r.uint(1)), Most: uint32(r.uint(4))}
-	o.Note, o.Text = cutNote(r.text(uint64(len(r.b))))
+	if hasOutput {
+		o.Output = new(r.outboxOutput())
+	}
+	o.Note, o.Pause, o.Text = cutNote(r.text(uint64(len(r.b))))
 	if o.State > AttemptLost {
 		r.check("", fmt.Errorf("%w %d", errVerdict, o.State))
 	}

@@ -1,6 +1,9 @@
 package codec
 
-import "strings"
+import (
+	"strings"
+	"time"
+)
 
 // OutboxNote qualifies the verdict of an OutboxReply or the state of an OutboxResult.
 //
@@ -16,22 +19,34 @@ const (
 
 var notePrefixes = [...]string{NoteNever: "[never] ", NoteStopped: "[stopped] ", NoteNoListener: "[unheard] "}
 
-// notedText returns the text on the wire. A handler's own text cannot pass for a note.
-func notedText(note OutboxNote, text string) string {
+// A pause travels like a note: "[for 1m30s] ".
+const pauseBegin, pauseEnd = "[for ", "] "
+
+// notedText returns the text on the wire. A handler's own text cannot pass for a note or a pause.
+func notedText(note OutboxNote, pause time.Duration, text string) string {
 	if note != NoteNone && int(note) < len(notePrefixes) {
 		return wireText(notePrefixes[note] + text)
 	}
-	if lookalike, _ := cutNote(text); lookalike != NoteNone {
+	if pause > 0 {
+		return wireText(pauseBegin + pause.String() + pauseEnd + text)
+	}
+	if _, _, rest := cutNote(text); rest != text {
 		text = " " + text
 	}
 	return wireText(text)
 }
 
-func cutNote(text string) (OutboxNote, string) {
+func cutNote(text string) (OutboxNote, time.Duration, string) {
 	for note := NoteNever; int(note) < len(notePrefixes); note++ {
 		if rest, found := strings.CutPrefix(text, notePrefixes[note]); found {
-			return note, rest
+			return note, 0, rest
 		}
 	}
-	return NoteNone, text
+	if rest, found := strings.CutPrefix(text, pauseBegin); found {
+		written, rest, closed := strings.Cut(rest, pauseEnd)
+		if pause, _ := time.ParseDuration(written); closed && pause > 0 && pause.String() == written {
+			return NoteNone, pause, rest
+		}
+	}
+	return NoteNone, 0, text
 }

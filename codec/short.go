@@ -1,8 +1,11 @@
 package codec
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+)
 
-// Levels of the mailbox protocol; see [Version]. This release speaks level 4, which adds series of pushes.
+// Levels of the mailbox protocol; see [Version]. Level 4 adds series of pushes. This release speaks level 5,
+// which adds the attempts and results of stored messages.
 const (
 	// Protocol adds headers, short frames and splices to the first level.
 	Protocol = 2

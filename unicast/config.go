@@ -15,7 +15,6 @@ import (
 	"github.com/parley-mesh/parley/internal/vigil"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
-	"github.com/parley-mesh/parley/unicast/internal/series"
 	"github.com/parley-mesh/parley/unicast/internal/slots"
 )
 
@@ -110,6 +109,9 @@ func init() {
 	underlay.Unicast = func(config any, network underlay.Network) { config.(*Config).network = network }
 }
 
+// ownProtocol is the level of this release; see codec.Protocol.
+const ownProtocol = 5
+
 // reservedOverhead is how much more than MaxMessage the body of a message to a
 // reserved topic may have, so that what frames a user's message of full size
 // (a broadcast, say) fits.
@@ -119,7 +121,7 @@ const reservedOverhead = 1<<10 + codec.HeadersOverhead
 func (c Config) withDefaults() (Config, error) {
 	c.fitWindow = c.InFlight == 0
 	c.fitStreamWindow = c.StreamWindow == 0
-	c.level = cmp.Or(c.level, series.Protocol)
+	c.level = cmp.Or(c.level, ownProtocol)
 	for _, f := range []struct {
 		name  string
 		value *int

@@ -109,7 +109,7 @@ func (c *Claim) Member() string { return c.attempt.Member() }
 func (c *Claim) Protocol(ctx context.Context) int {
 	m := c.feed.m
 	if m.groups.isSelf(c.Member()) {
-		return codec.LinksProtocol
+		return ownProtocol
 	}
 	level, _ := m.pool.Protocol(ctx, c.Member())
 	return level

@@ -78,7 +78,7 @@ const (
 // Deprecated:
 // It is for Parley's own packages. Use [Messenger.Stream], or concurrent calls of [Messenger.Request].
 func (m *Messenger) Pipeline(ctx context.Context, node, topic string) (*Pipeline, error) {
-	p := &Pipeline{m: m, node: node, topic: topic, class: peer.ClassOf(topic, false), instance: m.instance, protocol: codec.LinksProtocol}
+	p := &Pipeline{m: m, node: node, topic: topic, class: peer.ClassOf(topic, false), instance: m.instance, protocol: ownProtocol}
 	if err := checkReserved(topic); err != nil {
 		return nil, p.named(notDelivered("", err))
 	}

@@ -1,0 +1,47 @@
+package codec
+
+import (
+	"bytes"
+	"encoding/binary"
+)
+
+// OutboxOutput is what a handler has returned for a message whose sender wants that.
+type OutboxOutput struct {
+	Seq     uint64 // of the message in its stream; 0 for a job
+	Body    []byte
+	Missing bool // there is no output, and Body is a text that says why
+}
+
+const flagMissing = 1
+
+func (o *OutboxOutput) append(b []byte) []byte {
+	b = append(append64(b, o.Seq), flagIf(o.Missing, flagMissing))
+	b = binary.BigEndian.AppendUint32(b, uint32(len(o.Body)))
+	return append(b, o.Body...)
+}
+
+func (r *reader) outboxOutput() OutboxOutput {
+	o := OutboxOutput{Seq: r.uint(8), Missing: r.flags("output", r.uint(1), flagMissing) != 0}
+	if o.Missing {
+		o.Body = []byte(r.text(r.uint(4)))
+	} else {
+		o.Body = bytes.Clone(r.bytes(r.uint(4)))
+	}
+	return o
+}
+
+// versionWithOutput returns the version of an answer. One without an output is readable for every release.
+func versionWithOutput(hasOutput bool) byte {
+	if hasOutput {
+		return outputVersion
+	}
+	return Version
+}
+
+// newOutputReader is newReader for the answers of versionWithOutput.
+func newOutputReader(what string, b []byte) (r reader, hasOutput bool) {
+	if len(b) > 0 && b[0] == outputVersion {
+		return reader{b: b[1:], what: what}, true
+	}
+	return newReader(what, b), false
+}
