@@ -170,3 +170,6 @@ var (
 	ErrNotNow = outbox.ErrNotNow // try again later, and count no failure
 	ErrNever  = outbox.ErrNever  // make it a dead letter at once
 )
+
+// NotNowFor is [ErrNotNow] with the time until the next attempt: [outbox.NotNowFor].
+func NotNowFor(d time.Duration) error { return outbox.NotNowFor(d) }

@@ -72,3 +72,42 @@ func Put(ctx context.Context, n *Node, to, topic string, v any, opts PutOptions)
 	}
 	return n.Outbox.Put(ctx, to, topic, body, opts)
 }
+
+// ErrNoJobResult is the cause of [Result]'s error for a job that has ended without a result.
+var ErrNoJobResult = errors.New("it has ended without a result")
+
+// Result waits for the end of a job that was [Put] with PutOptions.Result, and decodes what its handler has returned;
+// see [Handle] for that end. An empty result is the zero T. The result stays for other callers.
+//
+// Errors:
+//   - [ErrNoJobResult]: the job has failed, was cancelled, or is done without a result; n.Outbox.Job tells which
+//   - [ErrNoOutbox], and those of n.Outbox.Wait. When ctx ends, the job goes on
+//   - the result is no T
+func Result[T any](ctx context.Context, n *Node, id outbox.ID) (T, error) {
+	var none T
+	if n.Outbox == nil {
+		return none, fmt.Errorf("parley: job %v: %w", id, ErrNoOutbox)
+	}
+	job, err := n.Outbox.Wait(ctx, id)
+	if err != nil {
+		return none, err
+	}
+	if job.Result == nil {
+		return none, fmt.Errorf("parley: job %v: %w: %s", id, ErrNoJobResult, whyNoResult(&job))
+	}
+	v, err := decode[T](codec.JSON{}, job.Result)
+	if err != nil {
+		return none, fmt.Errorf("parley: job %v: its result is not a %T: %w", id, v, err)
+	}
+	return v, nil
+}
+
+func whyNoResult(job *outbox.Job) string {
+	switch {
+	case job.State == outbox.JobCancelled:
+		return "it was cancelled"
+	case job.State == outbox.JobDone && !job.WantsResult:
+		return "it is done, but was put without PutOptions.Result"
+	}
+	return job.Text
+}

@@ -199,8 +199,11 @@ var topicRows = []statstable.Row{
 
 // outboxRows export outbox.Stats as parley_outbox_*.
 var outboxRows = []statstable.Row{
-	{"messages", "{state:Pending,Dead}", "Waiting messages and dead letters."},
-	{"size_bytes", "{state:PendingBytes=pending,DeadBytes=dead}", "Size of the waiting messages and dead letters."},
+	{"messages", "{state:Pending,Delayed,Dead}", "Waiting messages, delayed ones and dead letters."},
+	{"size_bytes", "{state:PendingBytes=pending,DeadBytes=dead}", "Size of the waiting and delayed messages, and of the dead letters."},
+	{"results", "Results", "Ended jobs that are kept."},
+	{"results_bytes", "ResultBytes", "Size of the ended jobs that are kept, with their results."},
+	{"results_dropped_total", "ResultsDropped", "Results dropped before their time, for newer ones."},
 	{"receivers", "Receivers", "Receivers with waiting messages."},
 	{"keys", "Keys", "Idempotency keys remembered."},
 	{"puts_total", "{outcome:Puts=ok,PutsFailed=failed}", "Calls of Put."},

@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -35,6 +36,8 @@ func (c *change) applyReply(q *queue, a *answer) error {
 	case c.diverged(q.node, st, reply):
 		c.newStream(q, st)
 		return nil
+	case reply.Last < st.acked && len(reply.Outputs) > 0:
+		return nil // it was cut to fit, and an earlier answer has said more
 	case reply.Last < st.acked:
 		return c.fellBehind(q, st, reply)
 	case reply.Verdict == codec.OutboxGap:
@@ -46,7 +49,8 @@ func (c *change) applyReply(q *queue, a *answer) error {
 	if reply.Verdict == codec.OutboxFailed && reply.Last+1 <= a.last {
 		if st.failed != reply.Last+1 {
 			st.failed, st.attempts = reply.Last+1, 0
-			c.log(o.quiet.Warn, "the receiver's handler failed", slog.String("peer", q.node), slog.Uint64("seq", st.failed), slog.String("err", reply.Text))
+			c.log(o.quiet.Warn, "the receiver's handler failed", slog.String("peer", q.node), slog.Uint64("seq", queued(c.tx, ID{q.node, st.failed}).handle().Seq),
+				slog.String("err", reply.Text))
 		}
 		st.attempts++
 		if reply.Note == codec.NoteNever {
@@ -77,8 +81,7 @@ func (c *change) dequeueUpTo(node string, st *state, reply *codec.OutboxReply) {
 		if slices.ContainsFunc(reply.Skipped, func(r codec.OutboxRange) bool { return r.From <= s.Seq && s.Seq <= r.To }) {
 			c.setAsideSkipped(s, st, int64(reply.Most))
 		} else {
-			c.dequeue(s)
-			c.count(&c.o.stats.Delivered, 1)
+			c.delivered(s, st.failuresOf(s.Seq)&^never, outputOf(reply, s.Seq))
 		}
 	}
 	st.acked = reply.Last
@@ -87,10 +90,19 @@ func (c *change) dequeueUpTo(node string, st *state, reply *codec.OutboxReply) {
 	}
 }
 
+// outputOf returns the output of message seq, or nil.
+func outputOf(reply *codec.OutboxReply, seq uint64) *codec.OutboxOutput {
+	i, found := slices.BinarySearchFunc(reply.Outputs, seq, func(out codec.OutboxOutput, seq uint64) int { return cmp.Compare(out.Seq, seq) })
+	if !found {
+		return nil
+	}
+	return &reply.Outputs[i]
+}
+
 // setAsideSkipped finds out why a message was skipped, and makes it a dead letter.
 func (c *change) setAsideSkipped(s stored, st *state, peerLimit int64) {
 	r, _ := s.decode()
-	switch it := r.item(0); {
+	switch it := r.itemWithAttempt(0, 0, 0); {
 	case tooLarge(&it, c.o.ownLimit.Load()):
 		c.setAside(s, Failed, fmt.Sprintf("its %d bytes are more than this node sends now", len(r.body)))
 	case peerLimit > 0 && tooLarge(&it, peerLimit):
@@ -99,7 +111,9 @@ func (c *change) setAsideSkipped(s stored, st *state, peerLimit int64) {
 		c.setAside(s, Expired, "its time to live ended before it could be handled")
 	case st.attempts&never != 0:
 		c.setAside(s, Failed, "its handler rejected it for good: "+st.text)
-	case int64(st.attempts) >= c.o.cfg.nodeAttempts:
+	case st.attempts == 1 && r.attempts == 1:
+		c.setAside(s, Failed, "its handler failed: "+st.text)
+	case int64(st.attempts) >= r.attemptLimit(c.o.cfg.nodeAttempts):
 		c.setAside(s, Failed, fmt.Sprintf("its handler failed %d times: %s", st.attempts, st.text))
 	default:
 		c.setAside(s, Expired, "its time to live ended; its handler had failed: "+st.text)

@@ -3,6 +3,7 @@ package outbox
 import (
 	"bytes"
 	"cmp"
+	"encoding/binary"
 	"fmt"
 	"iter"
 	"log/slog"
@@ -32,6 +33,43 @@ func (r Reason) String() string {
 	return [...]string{Expired: "expired", Failed: "failed", Damaged: "damaged", Unknown: "unknown"}[r]
 }
 
+// aside is a message that was set aside, on disk.
+type aside struct {
+	order  uint64 // grows with each
+	when   time.Time
+	reason Reason
+	text   string
+	value  []byte // of the record, as it was
+}
+
+const asideHeader = sealSize + 8 + 8 + 1 + 2
+
+func (a *aside) encode(id ID) []byte {
+	b := make([]byte, sealSize, asideHeader+len(a.text)+len(a.value))
+	b = append64(b, a.order, uint64(a.when.UnixMilli()))
+	b = append(b, byte(a.reason))
+	b = binary.BigEndian.AppendUint16(b, uint16(len(a.text)))
+	b = append(b, a.text...)
+	return seal("aside "+id.String(), append(b, a.value...))
+}
+
+// decodeAside returns something to show even of what is damaged.
+func decodeAside(id ID, value []byte) (aside, error) {
+	b, err := unseal(fmt.Sprintf("dead letter %v", id), "aside "+id.String(), value, asideHeader-sealSize)
+	if err != nil {
+		return aside{reason: Damaged, text: err.Error(), value: value}, err
+	}
+	n := int(binary.BigEndian.Uint16(b[17:]))
+	a := aside{
+		order:  binary.BigEndian.Uint64(b),
+		when:   time.UnixMilli(int64(binary.BigEndian.Uint64(b[8:]))),
+		reason: Reason(b[16]),
+	}
+	b = b[19:]
+	a.text, a.value = string(b[:min(n, len(b))]), b[min(n, len(b)):]
+	return a, nil
+}
+
 // setAside makes a dead letter of a waiting message.
 func (c *change) setAside(s stored, reason Reason, text string) {
 	c.dequeue(s)
@@ -42,6 +80,11 @@ func (c *change) setAside(s stored, reason Reason, text string) {
 	} else {
 		id = c.storeLetter(id, aside{when: time.Now(), reason: reason, text: text, value: s.value})
 	}
+	if reason == Damaged && locate(c.tx, handleOf(id, s.value)).shelf == nowhere { // the damage has hit its handle or its key
+		c.notePlace(id, s.value)
+	}
+	id = handleOf(id, s.value)
+	c.ended = append(c.ended, id)
 	if reason == Failed {
 		c.count(&o.stats.Failed, 1)
 	} else if reason != Damaged {
@@ -65,41 +108,38 @@ func (c *change) storeLetter(id ID, a aside) ID {
 	store.Must(order.Put(seqKey(number), idKey(id)))
 	c.deadSize += cost(len(v))
 	for k, v := order.Cursor().First(); k != nil && c.deadSize > o.cfg.MaxDeadBytes; k, v = order.Cursor().First() {
-		oldest, _ := parseIDKey(v)
-		c.dropAside(oldest, k)
+		place, _ := parseIDKey(v)
+		record := c.dropAside(place, k)
+		oldest := handleOf(place, record)
+		c.rekey(place, record, 0)
+		c.loseTrace(oldest)
 		c.count(&o.stats.Dropped, 1)
 		c.log(o.quiet.Error, "dead letter dropped for newer ones", slog.String("id", oldest.String()))
 	}
 	return id
 }
 
-// dropAside removes a dead letter, its place in the order, and its idempotency key: what
-// is put with that again is stored.
-func (c *change) dropAside(id ID, order []byte) {
+// dropAside removes a dead letter and its place in the order. It returns the letter's record, if there is one.
+func (c *change) dropAside(id ID, order []byte) (record []byte) {
 	store.Must(c.tx.Bucket(bucketOrder).Delete(order))
-	if l, left := leftoverOf(c.tx, id); left {
-		if l.reason != 0 {
-			c.dead--
-			c.rekey(id, recordInFile(c.tx, id).value, 0)
-			c.leave(id, 0, "")
-		}
-		return
-	}
-	dead := c.tx.Bucket(bucketAside)
-	v := dead.Get(idKey(id))
-	if v == nil {
-		return
+	a, _, err := findAside(c.tx, id)
+	if err != nil {
+		return nil
 	}
 	c.dead--
-	c.deadSize -= cost(len(v))
-	if a, err := decodeAside(id, v); err == nil {
-		c.rekey(id, a.value, 0)
+	c.dropPlace(id, a.value)
+	if _, left := leftoverOf(c.tx, id); left {
+		c.leave(id, 0, "")
+		return a.value
 	}
+	dead := c.tx.Bucket(bucketAside)
+	c.deadSize -= cost(len(dead.Get(idKey(id))))
 	if st := c.state(id.Node); c.inPlace && st != nil && id.Seq < st.next {
 		c.leave(id, 0, "")
 	} else {
 		store.Must(dead.Delete(idKey(id)))
 	}
+	return a.value
 }
 
 // dequeue takes a message out of its queue.

@@ -18,6 +18,7 @@ type batch struct {
 	probe   bool           // the first for that endpoint: at most firstBytes, even if that leaves no items
 	last    uint64         // number of its last item
 	headers bool           // a message had headers
+	results bool           // a message wants its result
 	ends    []messageEnd
 
 	sent           time.Time
@@ -55,6 +56,7 @@ type batchSpec struct {
 	streamed  bool
 	empty     bool // it only asks how far the receiver is
 	noHeaders bool
+	jobs      bool // the receiver has jobsProtocol
 }
 
 // errNoMemory says that too many bytes are in flight to other receivers.
@@ -96,6 +98,8 @@ type builder struct {
 	size  int    // of the encoding so far
 	limit int
 	most  int64 // the largest batch that both nodes take
+
+	maxResult int
 }
 
 // build reads the next batch for q.
@@ -157,6 +161,9 @@ func (o *Outbox) newBuilder(q *queue, spec batchSpec) (b *builder, isOnline bool
 	b.limit = min(b.limit, int(b.most))
 
 	b.wire = codec.OutboxBatch{Stream: st.stream, Acked: st.acked, Streamed: spec.streamed}
+	if spec.jobs {
+		b.wire.ReplyKiB, b.maxResult = uint16(o.maxReply()>>10), o.maxResult()
+	}
 	switch {
 	case spec.after != nil:
 		b.next = max(b.next, spec.after.last+1)
@@ -176,7 +183,7 @@ func (o *Outbox) newBuilder(q *queue, spec batchSpec) (b *builder, isOnline bool
 }
 
 // add adds the item for a record, and reports whether another may follow.
-func (b *builder) add(s stored, now instant, maxAttempts int64) bool {
+func (b *builder) add(s stored, now instant, configuredAttempts int64) bool {
 	skips := 2 * (&codec.OutboxItem{Skip: 1}).Size() // a record adds two at most, beside a message that fits
 	if s.Seq > b.state.offered || len(b.wire.Items) >= codec.MaxOutboxItems-2 || b.size+skips > b.limit {
 		return false
@@ -193,8 +200,11 @@ func (b *builder) add(s stored, now instant, maxAttempts int64) bool {
 	}
 	b.headers = b.headers || !r.headers.IsZero()
 
-	it := r.item(now)
-	hasFailed := s.Seq == b.state.failed && int64(b.state.attempts) >= maxAttempts
+	it, failures := r.item(now), b.state.failuresOf(s.Seq)
+	if b.spec.jobs {
+		it = r.itemWithAttempt(now, failures, b.maxResult)
+	}
+	hasFailed := int64(failures) >= r.attemptLimit(configuredAttempts)
 	mayExceed := len(b.wire.Items) == 0 && !b.probe // any message travels alone
 	switch {
 	case hasFailed || tooLarge(&it, b.most):
@@ -205,6 +215,7 @@ func (b *builder) add(s stored, now instant, maxAttempts int64) bool {
 		return false
 	default:
 		b.size += it.Size()
+		b.results = b.results || it.MaxOutput > 0
 		b.ends = append(b.ends, messageEnd{b.next, b.size})
 		b.wire.Items = append(b.wire.Items, it)
 		b.next++

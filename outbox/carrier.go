@@ -32,7 +32,7 @@ func messengerOf(s Sender) *unicast.Messenger {
 // openCarrier returns a carrier to the receiver of q.
 func (o *Outbox) openCarrier(q *queue) (carrier, error) {
 	if o.mail == nil {
-		return &plainCarrier{sender: o.sender, q: q}, nil
+		return &plainCarrier{sender: o.sender, q: q, protocol: o.cfg.plainProtocol}, nil
 	}
 	p, err := o.mail.Pipeline(o.delivering, q.node, reservedTopic)
 	if err != nil {
@@ -50,22 +50,35 @@ func (o *Outbox) timeFor(node string, d time.Duration) time.Duration {
 	return d + roundTrips*o.mail.RoundTrip(node)
 }
 
+// maxReply returns the largest answer that this node accepts, rounded down to KiB.
+func (o *Outbox) maxReply() int {
+	const kib = 1 << 10
+	if m, ok := o.sender.(interface{ MaxReserved() int }); ok {
+		return m.MaxReserved() / kib * kib
+	}
+	return (o.cfg.MaxMessage/kib + 2) * kib
+}
+
+// maxResult returns the largest result that this node accepts.
+func (o *Outbox) maxResult() int { return min(o.cfg.MaxMessage, o.maxReply()-answerOverhead) }
+
 // plainCarrier carries one batch at a time by any Sender.
 //
 // A Sender does not say whether a request is moving or stuck. So each request has a time limit,
 // which doubles whenever it ends one.
 type plainCarrier struct {
-	sender Sender
-	q      *queue
+	sender   Sender
+	q        *queue
+	protocol int
 
 	answer []byte
 	err    error
 }
 
-func (*plainCarrier) Protocol() int  { return 0 }
-func (*plainCarrier) HasRoom() bool  { return false }
-func (*plainCarrier) BatchSize() int { return batchBytes }
-func (*plainCarrier) Close()         {}
+func (c *plainCarrier) Protocol() int { return c.protocol }
+func (*plainCarrier) HasRoom() bool   { return false }
+func (*plainCarrier) BatchSize() int  { return batchBytes }
+func (*plainCarrier) Close()          {}
 
 // Send waits for the answer, and keeps it for Receive.
 func (c *plainCarrier) Send(ctx context.Context, body []byte) error {

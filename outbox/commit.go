@@ -19,6 +19,7 @@ import (
 type op struct {
 	result
 	size  int64                 // bytes of the quota that are reserved for it
+	room  int64                 // bytes that it adds beside those, or 1 if it may need some; on a full disk it holds up no other op
 	apply func(c *change) error // with an error it must have changed nothing
 }
 
@@ -61,16 +62,25 @@ type change struct {
 	states  map[string]*state // nil: that receiver is deleted
 	after   []func()          // see then
 	lines   []func()          // see log
+
+	ended       []ID // handles of the jobs that it ends
+	foundDamage bool
 }
 
 // totals describe the whole file. Only the committing goroutine changes them.
 type totals struct {
-	used     int64  // bytes of all queues
+	used     int64  // bytes of all queues and delayed jobs
 	pending  uint64 // messages of all queues
 	dead     uint64 // dead letters, damaged ones included
 	deadSize int64
 	keys     int     // that are remembered
 	expiry   instant // the earliest end of a time to live; 0: none
+
+	delayed      uint64
+	due          int64 // the earliest record.begin among them; 0: none
+	endings      uint64
+	endingsSize  int64
+	oldestEnding instant // 0: none
 
 	leftovers int   // see leftover
 	fileSize  int64 // bytes up to the last page that was ever used
@@ -92,7 +102,10 @@ func (c *change) log(to func(string, ...any), msg string, args ...any) {
 }
 
 // damaged reports damage after the commit.
-func (c *change) damaged(err error) { c.lines = append(c.lines, func() { c.o.damaged(err) }) }
+func (c *change) damaged(err error) {
+	c.foundDamage = true
+	c.lines = append(c.lines, func() { c.o.damaged(err) })
+}
 
 // state returns the state of node to change, or nil if there is none.
 func (c *change) state(node string) *state {
@@ -124,8 +137,9 @@ func (c *change) write() error {
 		store.Must(c.tx.DeleteBucket(bucketLeftovers))
 	}
 	c.fileSize = c.tx.Size()
-	first, _ := c.tx.Bucket(bucketExpiry).Cursor().First()
-	c.expiry, _, _ = parseTimeKey(first)
+	c.expiry = firstTime(c.tx, bucketExpiry)
+	c.due = int64(firstTime(c.tx, bucketDue))
+	c.oldestEnding = firstTime(c.tx, bucketEndTimes)
 	return c.tx.Bucket(bucketMeta).Put(keyClock, c.o.clock.save(time.Now()))
 }
 
@@ -145,7 +159,11 @@ func (c *change) apply() {
 	if c.expiry != o.expiry {
 		signal(o.swept)
 	}
+	if c.due != o.due {
+		signal(o.rescheduled)
+	}
 	o.totals = c.totals
+	c.wakeWatchers()
 	o.changed.Ring()
 	for _, f := range c.after {
 		f()
@@ -244,8 +262,8 @@ func (o *Outbox) takeOps() (ops []*op, closed bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	n, size := 0, int64(0)
-	for n < len(o.ops) && n < commitOps && (n == 0 || size+o.ops[n].size <= commitBytes) {
-		size += o.ops[n].size
+	for n < len(o.ops) && n < commitOps && (n == 0 || size+o.ops[n].size+o.ops[n].room <= commitBytes) {
+		size += o.ops[n].size + o.ops[n].room
 		n++
 	}
 	ops = o.ops[:n:n]
@@ -260,11 +278,15 @@ func (o *Outbox) commitTogether(ops []*op) {
 	err := o.commitOnce(ops, false)
 	if errors.Is(err, ErrDiskFull) {
 		// New messages are refused. The other changes deliver and remove, and need almost no room in place.
-		puts := slices.DeleteFunc(slices.Clone(ops), func(p *op) bool { return p.size == 0 })
-		ops = slices.DeleteFunc(ops, func(p *op) bool { return p.size > 0 })
-		if len(puts) > 0 {
-			o.finish(puts, err)
+		ops = o.refuse(ops, err, func(p *op) bool { return p.size > 0 })
+		if len(ops) == 0 {
+			return
 		}
+		err = o.commitOnce(ops, true)
+	}
+	needsRoom := func(p *op) bool { return p.room > 0 }
+	if errors.Is(err, ErrDiskFull) && slices.ContainsFunc(ops, needsRoom) {
+		ops = o.refuse(ops, err, needsRoom)
 		if len(ops) == 0 {
 			return
 		}
@@ -278,6 +300,15 @@ func (o *Outbox) commitTogether(ops []*op) {
 		return
 	}
 	o.finish(ops, err)
+}
+
+// refuse ends the chosen ops with err, and returns the others.
+func (o *Outbox) refuse(ops []*op, err error, chosen func(*op) bool) []*op {
+	refused := slices.DeleteFunc(slices.Clone(ops), func(p *op) bool { return !chosen(p) })
+	if len(refused) > 0 {
+		o.finish(refused, err)
+	}
+	return slices.DeleteFunc(ops, chosen)
 }
 
 func (o *Outbox) finish(ops []*op, err error) {

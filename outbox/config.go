@@ -18,12 +18,20 @@ type Config struct {
 	// Messenger. Default 1 MiB, at most 16 MiB less 1 KiB.
 	MaxMessage int
 
-	// MaxBytes limits all waiting messages together. Each counts its body, topic and key, and 79
-	// bytes of overhead. Default 256 MiB.
+	// MaxBytes limits all waiting and delayed messages together. Each counts its body, topic and key, and 79
+	// bytes of overhead; about 100 with Options.Result, At or Attempts. Default 256 MiB.
 	MaxBytes int64
 
 	// MaxDeadBytes limits the dead letters, apart from MaxBytes. Default 64 MiB.
 	MaxDeadBytes int64
+
+	// KeepResults is how long [Outbox.Job] knows a message and its result after it was handled or removed.
+	// Default 24 hours.
+	KeepResults time.Duration
+
+	// MaxResultBytes limits what is kept of such messages, apart from MaxBytes. Each counts its result and its topic,
+	// and about 150 bytes. Beyond the limit the oldest are dropped early. Default 256 MiB.
+	MaxResultBytes int64
 
 	// RetryFor is the least time over which the attempts of a failing message for a node are spread,
 	// before it becomes a dead letter. Later messages for that node wait meanwhile. The time in
@@ -55,6 +63,8 @@ type Config struct {
 	noSync   bool          // for tests
 	maxTasks int           // for tests; default maxTasks
 	grace    time.Duration // for tests: how long a receiver that went away may take to come back and answer
+
+	plainProtocol int // for tests: the level of the receivers of a Sender that is no Messenger
 }
 
 // InboxConfig configures an Inbox. The zero value selects the defaults.
@@ -80,8 +90,9 @@ type InboxConfig struct {
 	// Logger receives the log. Default slog.Default().
 	Logger *slog.Logger
 
-	noSync     bool // for tests
-	maxStreams int  // for tests; default maxStreams; also limits receipts
+	noSync         bool  // for tests
+	maxStreams     int   // for tests; default maxStreams; also limits receipts
+	maxOutputBytes int64 // for tests; default maxOutputBytes
 }
 
 // Fixed names and limits.
@@ -143,6 +154,8 @@ func (c Config) withDefaults() (Config, error) {
 		orDefault("MaxMessage", &c.MaxMessage, 1<<20),
 		orDefault("MaxBytes", &c.MaxBytes, 256<<20),
 		orDefault("MaxDeadBytes", &c.MaxDeadBytes, 64<<20),
+		orDefault("KeepResults", &c.KeepResults, 24*time.Hour),
+		orDefault("MaxResultBytes", &c.MaxResultBytes, 256<<20),
 		orDefault("MaxAttempts", &c.MaxAttempts, 0),
 		orDefault("RetryFor", &c.RetryFor, 10*time.Minute),
 		orDefault("GroupRetryFor", &c.GroupRetryFor, time.Hour),
@@ -167,6 +180,7 @@ func (c Config) withDefaults() (Config, error) {
 func (c InboxConfig) withDefaults() (InboxConfig, error) {
 	err := orDefault("MaxWaiting", &c.MaxWaiting, 16<<20)
 	c.HandleTimeout, c.GroupTimeout = cmp.Or(c.HandleTimeout, timeout.Default), cmp.Or(c.GroupTimeout, timeout.Default)
+	c.maxOutputBytes = cmp.Or(c.maxOutputBytes, maxOutputBytes)
 	c.maxStreams, c.Logger = cmp.Or(c.maxStreams, maxStreams), cmp.Or(c.Logger, slog.Default())
 	return c, err
 }

@@ -2,6 +2,9 @@ package outbox
 
 import (
 	"errors"
+	"time"
+
+	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/unicast"
@@ -33,9 +36,13 @@ func (o *Outbox) deliver(q *queue) {
 		switch {
 		case err != nil:
 			why = err.Error()
-		case reply.Verdict == codec.OutboxFailed && int64(st.attempts) < o.cfg.nodeAttempts:
+		case reply.Verdict == codec.OutboxFailed && int64(st.attempts) < o.peek(ID{q.node, st.failed}).attemptLimit(o.cfg.nodeAttempts):
 			silent.Reset()
 			pause = o.cfg.backoffAfter(st.attempts)
+		case reply.Verdict == codec.OutboxNotNow && reply.Pause > 0:
+			silent.Reset()
+			o.pauseHead(q, reply.Last+1, boundedPause(reply.Pause), why)
+			continue
 		case reply.Verdict == codec.OutboxNotNow, reply.Verdict == codec.OutboxDamaged:
 			silent.Reset()
 			pause = &notNow
@@ -51,6 +58,49 @@ func (o *Outbox) deliver(q *queue) {
 			notNow.Reset()
 		}
 	}
+}
+
+// peek returns the record at place without its body. It is empty if it is gone or cannot be read.
+func (o *Outbox) peek(place ID) *record {
+	var r record
+	_ = o.store.View(func(tx *bbolt.Tx) (err error) { // the next batch meets the error
+		r, err = queued(tx, place).decode()
+		return err
+	})
+	r.body = nil
+	return &r
+}
+
+// headPause is the wait that a handler has asked for with NotNowFor.
+type headPause struct {
+	seq   uint64 // 0: none
+	until time.Time
+}
+
+// pauseHead waits for d, or until the message at the head of q expires, is removed or is retried.
+func (o *Outbox) pauseHead(q *queue, seq uint64, d time.Duration, why string) {
+	head := ID{q.node, seq}
+	if expires := o.peek(head).expires; expires > 0 {
+		d = min(d, expires.sub(o.clock.now()))
+	}
+	until := time.Now().Add(d)
+	o.setPause(q, headPause{seq, until})
+	defer o.setPause(q, headPause{})
+	for o.isPaused(q) && !o.removed(head) && o.delivering.Err() == nil {
+		o.waitFor(q, time.Until(until), why, false)
+	}
+}
+
+func (o *Outbox) setPause(q *queue, p headPause) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	q.paused = p
+}
+
+func (o *Outbox) isPaused(q *queue) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return time.Now().Before(q.paused.until)
 }
 
 func (o *Outbox) stateOf(q *queue) state {

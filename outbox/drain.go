@@ -175,7 +175,7 @@ func (b *Inbox) recordStopped(ctx context.Context, stopped []*run) {
 	ctx, cancel := await.Share(ctx, 0.5)
 	defer cancel()
 	err := b.Update(ctx, func(tx *Tx) error {
-		top := tx.layers[len(tx.layers)-1]
+		top := tx.top()
 		for old := range tx.Range(stoppedBucket, nil) {
 			top.put(stoppedBucket, string(old), nil)
 		}

@@ -3,6 +3,7 @@ package outbox
 import (
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/parley-mesh/parley/internal/pattern"
 	"github.com/parley-mesh/parley/outbox/internal/store"
@@ -56,6 +57,22 @@ var (
 	ErrClosed = store.ErrClosed
 )
 
+// NotNowFor returns an [ErrNotNow] that asks for the next attempt after d, and after 100 ms at the earliest.
+// A message for a group is delayed meanwhile. One for a node keeps its place, and later ones wait behind it.
+//
+// A sender whose release predates NotNowFor treats it as ErrNotNow.
+func NotNowFor(d time.Duration) error { return notNowFor(d) }
+
+type notNowFor time.Duration
+
+func (notNowFor) Error() string { return ErrNotNow.Error() }
+func (notNowFor) Unwrap() error { return ErrNotNow }
+
+// boundedPause returns the pause that a sender makes for a NotNowFor.
+func boundedPause(asked time.Duration) time.Duration {
+	return min(max(asked, whileNotNow.Min), maxDelay)
+}
+
 // FullError reports the limit that a Put would exceed. Nothing was stored.
 type FullError struct {
 	What              string // "messages", in bytes, or "receivers"
@@ -70,12 +87,12 @@ func (e *FullError) Error() string {
 	return fmt.Sprintf("the outbox is full: %d bytes of %d are used, and the message takes %d", e.Used, e.Limit, e.Size)
 }
 
-// KeyError rejects a Put whose idempotency key belongs to a message with another topic, body or
-// Once. Nothing was stored. It matches [unicast.ErrKeyReused].
+// KeyError rejects a Put whose idempotency key belongs to a message with another topic, body,
+// Once or Result. Nothing was stored. It matches [unicast.ErrKeyReused].
 type KeyError struct {
 	Key     string // as given to Put
 	First   ID     // the message that has the key
-	Waiting bool   // First is in its queue
+	Waiting bool   // First is in its queue, or delayed
 	Reason  Reason // why First is a dead letter; 0 if it is waiting or was delivered
 }
 

@@ -10,19 +10,22 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// sweep sets aside what expires, until the Outbox is closed.
+// clockLook is how soon a change of the system clock is noticed, or a sleep of the machine.
+const clockLook = 10 * time.Second
+
+// sweep sets aside what expires and forgets old endings, until the Outbox is closed.
 func (o *Outbox) sweep() {
 	// The clock goes to disk with each change. When the machine's is set anew it must,
 	// lest the difference be taken for time that has passed.
-	const look = 10 * time.Second
+	forgotten := time.Now()
 	offset := time.Now().UnixMilli() - int64(o.clock.now())
 	for {
 		o.mu.Lock()
 		expiry := o.expiry
 		o.mu.Unlock()
-		wait := look
+		wait := clockLook
 		if expiry > 0 {
-			wait = min(max(expiry.sub(o.clock.now()), 0), look)
+			wait = min(max(expiry.sub(o.clock.now()), 0), clockLook)
 		}
 		select {
 		case <-o.ctx.Done():
@@ -36,6 +39,10 @@ func (o *Outbox) sweep() {
 			if o.do(o.ctx, func(*change) error { return nil }) == nil {
 				offset = now
 			}
+		}
+		if time.Since(forgotten) >= clockLook {
+			o.forgetOldEndings()
+			forgotten = time.Now()
 		}
 		if expiry > 0 && expiry <= o.clock.now() {
 			if err := o.do(o.ctx, (*change).expire); err != nil && o.ctx.Err() == nil {

@@ -14,6 +14,9 @@ const (
 	// streamingProtocol is the level from which a receiver reads streamed batches; see codec.OutboxBatch.
 	streamingProtocol = 3
 
+	// jobsProtocol is the level from which a receiver learns the attempt, and returns results.
+	jobsProtocol = 5
+
 	// maxFlightBytes is below the share that an Inbox of the default size has for one sender.
 	maxFlightBytes = 7 << 20
 
@@ -148,7 +151,7 @@ func (f *flight) firstBatch(collect bool) (*batch, error) {
 // spec describes the next batch.
 func (f *flight) spec() batchSpec {
 	q := f.q
-	spec := batchSpec{streamed: f.streamed, after: f.latest, limit: q.budget}
+	spec := batchSpec{streamed: f.streamed, after: f.latest, limit: q.budget, jobs: q.carrier.Protocol() >= jobsProtocol}
 	if f.streamed {
 		spec.limit = max(f.window()/2, firstBytes)
 	}
@@ -221,7 +224,8 @@ func isClosed(c <-chan struct{}) bool {
 
 // sendAhead sends one more streamed batch, if there are messages and room for it.
 func (f *flight) sendAhead() (sent bool, err error) {
-	if !f.streamed || !f.hasRoom() {
+	// Each answer repeats the results that its batch does not acknowledge, so a flight ends with such a batch.
+	if !f.streamed || f.latest.results || !f.hasRoom() {
 		return false, nil
 	}
 	b, err := f.nextBatch(f.q, f.spec())
@@ -300,7 +304,7 @@ func (f *flight) receive() (a answer, err error) {
 // roundTrip returns the round trip to the receiver. Asking takes system calls, so the answer lasts a while.
 func (f *flight) roundTrip() time.Duration {
 	q := f.q
-	if time.Since(q.roundTripRead) > 100*time.Millisecond {
+	if f.mail != nil && time.Since(q.roundTripRead) > 100*time.Millisecond {
 		q.roundTrip, q.roundTripRead = f.mail.RoundTrip(q.node), time.Now()
 	}
 	return q.roundTrip
@@ -326,7 +330,7 @@ func (f *flight) startRecording() error {
 		return nil
 	}
 	f.unrecorded = nil
-	p := &op{apply: func(c *change) error { return c.applyReply(f.q, a) }}
+	p := &op{room: roomFor(a.Outputs...), apply: func(c *change) error { return c.applyReply(f.q, a) }}
 	if err := f.submit(p); err != nil {
 		return err
 	}

@@ -78,7 +78,8 @@ func (c *change) deliverable(id ID, a assignment) *record {
 		c.damagedRecord(s, err)
 		return nil
 	case r.once && (a.doubtful || a.failures > 0):
-	case int64(a.failures) >= c.o.cfg.groupAttempts:
+	case r.attempts == 1 && a.failures > 0:
+	case int64(a.failures) >= r.attemptLimit(c.o.cfg.groupAttempts):
 		text = fmt.Sprintf("%d attempts failed, the last at %s", a.failures, a.text)
 	case r.expires > 0 && r.expires <= c.o.clock.now():
 		reason, text = Expired, fmt.Sprintf("its time to live of %v ended while it waited for a member", r.ttl)
@@ -120,8 +121,7 @@ func (c *change) endAttempt(id ID, member string, result codec.OutboxResult) (ag
 	a := readAssignment(c.tx, id)
 	switch result.State {
 	case codec.AttemptHandled:
-		c.count(&c.o.stats.Delivered, 1)
-		c.dequeue(s)
+		c.delivered(s, a.failures, result.Output)
 		return false
 	case codec.AttemptFailed:
 		c.count(&c.o.stats.Failures, 1)
@@ -138,11 +138,16 @@ func (c *change) endAttempt(id ID, member string, result codec.OutboxResult) (ag
 		c.giveUp(s, a, Failed, "its handler rejected it for good at "+a.text)
 		return false
 	}
-	again = c.deliverable(id, a) != nil
-	if again {
-		c.writeAssignment(id, a)
+	r := c.deliverable(id, a)
+	switch {
+	case r == nil:
+		return false
+	case result.State == codec.AttemptNotBegun && result.Pause > 0 && !c.inPlace: // a full disk has no room to move it
+		c.putOff(s, r, a, boundedPause(result.Pause))
+		return false
 	}
-	return again
+	c.writeAssignment(id, a)
+	return true
 }
 
 // expireUnassigned sets aside an expired message, unless only a member knows whether it was handled.

@@ -21,10 +21,11 @@ const (
 // hold up no new ones. Outbox.mu guards it.
 type pace struct {
 	paceKey
-	backlogs map[backlogKey]*backlog
-	retries  int // entries of pool.retries that belong to it
-	tasks    int
-	problem  string // why this node could not send a message
+	backlogs   map[backlogKey]*backlog
+	retries    int // entries of pool.retries that belong to it
+	tasks      int
+	unrecorded int    // of the tasks, whose results the disk does not take
+	problem    string // why this node could not send a message
 
 	putOffAt   time.Time   // when all members last rejected a message
 	rejections int         // in a row
@@ -108,7 +109,7 @@ func (p *pool) insert(b *backlog, at int, m dueMessage) {
 func (p *pool) offer(b *backlog) {
 	pc := b.pace
 	due := len(b.messages)
-	if pc.resting != nil || p.ended {
+	if pc.resting != nil || pc.unrecorded > 0 || p.ended {
 		due = 0
 	} else if pc.rejections > probes {
 		due = min(due, probes-pc.tasks)

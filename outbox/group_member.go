@@ -140,6 +140,9 @@ func (m *groupMember) acceptJob(ctx context.Context, from string, body []byte) (
 		}
 		return nil, &refusal{codec.StatusHandlerError, errors.New(result.Text)}
 	case codec.AttemptNotBegun: // the sender tries the other members, and then backs off
+		if result.Pause > 0 {
+			break // no other member would take it now
+		}
 		if busy {
 			return nil, &refusal{codec.StatusBusy, errNoFreeSlot}
 		}
@@ -168,7 +171,7 @@ func (m *groupMember) end(from string, j *codec.OutboxJob, result codec.OutboxRe
 	key := receiptKey(from, j.ID)
 	m.attempts.Lock()
 	defer m.attempts.Unlock()
-	if result.State == codec.AttemptFailed || result.State == codec.AttemptLost {
+	if result.State == codec.AttemptFailed || result.State == codec.AttemptLost || result.Pause > 0 {
 		m.remember(attemptKey{from, j.Attempt}, result)
 	}
 	active := m.running[key]
@@ -241,16 +244,21 @@ func (m *groupMember) handle(call context.Context, from string, j *codec.OutboxJ
 	msg := newMessage(from, j.ID, j.Seq, it)
 	msg.Group = unicast.GroupOf(call)
 	var handlerErr error
-	go func() { // counted in runs.handlers; a shutdown may give the run up before the handler returns
+	var out *codec.OutboxOutput // not a part of r, which may be kept for long
+	go func() {                 // counted in runs.handlers; a shutdown may give the run up before the handler returns
 		handlerErr = <-callWithTx(&tx.Tx, func(tx *Tx) error { return m.handler.Handle(r.ctx, tx, msg) })
-		m.finishRun(r, m.commitJob(r, tx, j, handlerErr))
+		out = m.outputFor(0, it.MaxOutput, tx.result)
+		m.finishRun(r, m.commitJob(r, tx, j, out, handlerErr))
 	}()
 	<-r.done
+	if r.result == resultHandled {
+		return codec.OutboxResult{State: codec.AttemptHandled, Output: out}, false
+	}
 	return r.result, r.result.State == codec.AttemptNotBegun && errors.Is(handlerErr, unicast.ErrBusy)
 }
 
 // commitJob ends the transaction of a handler that has returned err.
-func (m *groupMember) commitJob(r *run, tx *deferredTx, j *codec.OutboxJob, err error) codec.OutboxResult {
+func (m *groupMember) commitJob(r *run, tx *deferredTx, j *codec.OutboxJob, out *codec.OutboxOutput, err error) codec.OutboxResult {
 	defer tx.rollback()
 	if err != nil {
 		return m.judge(r, err)
@@ -260,6 +268,7 @@ func (m *groupMember) commitJob(r *run, tx *deferredTx, j *codec.OutboxJob, err 
 	}
 	err = tx.commit(func(tx *Tx) error {
 		m.writeReceipt(tx, r.from, j)
+		m.writeOutput(tx, r.key, out)
 		return nil
 	})
 	if err != nil {
@@ -293,9 +302,11 @@ func (m *groupMember) answerQuery(ctx context.Context, from string, body []byte)
 	}
 	key := receiptKey(from, j.ID)
 	var found, stopped bool
+	var output []byte
 	if result.Note != codec.NoteStopped { // then the handler may still hold the worker
 		err = m.Update(ctx, func(tx *Tx) error { // an update, so that what it reads is synced
 			found = tx.Get(receiptBucket, []byte(key)) != nil
+			output = tx.Get(outputBucket, []byte(outputKey(key, 0)))
 			stopped = tx.Get(stoppedBucket, []byte(stoppedKey(attemptKey{from, j.Attempt}))) != nil
 			return nil
 		})
@@ -307,6 +318,7 @@ func (m *groupMember) answerQuery(ctx context.Context, from string, body []byte)
 		return nil, err
 	case found:
 		result = resultHandled
+		result.Output = limitOutput(decodeOutput(0, output), m.maxAnswer()-answerOverhead)
 	case stopped:
 		result = resultStopped
 	}

@@ -27,11 +27,12 @@ func (m *groupMember) hasReceipt(from string, id [16]byte) (bool, error) {
 
 // writeReceipt adds the receipt for j, and deletes those that j acknowledges.
 func (m *groupMember) writeReceipt(tx *Tx, from string, j *codec.OutboxJob) {
-	top := tx.layers[len(tx.layers)-1]
+	top := tx.top()
 	count, _ := binary.Varint(tx.Get(receiptBucket, []byte(receiptCount)))
 	for _, id := range j.Acks {
 		if key := receiptKey(from, id); tx.Get(receiptBucket, []byte(key)) != nil {
 			top.put(receiptBucket, key, nil)
+			deleteOutput(tx, outputKey(key, 0))
 			count--
 		}
 	}
@@ -63,7 +64,7 @@ func (m *groupMember) evictReceipts(tx *Tx) int64 {
 	for _, key := range keys[keep:] {
 		sender, _, _ := strings.Cut(key, "\x00")
 		m.noteEviction(sender)
-		tx.layers[len(tx.layers)-1].put(receiptBucket, key, nil)
+		tx.top().put(receiptBucket, key, nil)
 		m.count(&m.stats.Forgotten, 1)
 	}
 	return int64(keep)

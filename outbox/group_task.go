@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"math/rand/v2"
 	"slices"
@@ -60,7 +59,7 @@ type attempt struct {
 func newAttempt(seq uint64, r *record, a assignment) *attempt {
 	return &attempt{
 		member: a.member, once: r.once, expires: r.expires,
-		query: codec.OutboxJob{ID: r.stream, Seq: seq, Attempt: a.attempt, Instance: a.instance},
+		query: codec.OutboxJob{ID: r.stream, Seq: cmp.Or(r.handle, seq), Attempt: a.attempt, Instance: a.instance},
 	}
 }
 
@@ -97,7 +96,13 @@ func (t *task) end() {
 // The call has no clock: it stays open while the job crosses a thin link and while its handler runs. If the
 // connection breaks, the job is not sent again; the member is asked.
 func (t *task) send(claim *unicast.Claim) (finish func()) {
-	body, err := t.prepare(claim.Member())
+	asking, cancel := context.WithTimeout(t.ctx, attemptTimeout)
+	protocol := claim.Protocol(asking)
+	cancel()
+	if protocol == 0 {
+		return func() { t.next = inItsPlace } // the member has gone since it reserved the slot
+	}
+	body, err := t.prepare(claim.Member(), protocol)
 	if err != nil {
 		return func() { t.notSent(err) }
 	}
@@ -188,7 +193,7 @@ func isPermanent(err error) bool {
 
 // prepare records that member gets the message, and returns the job. The record comes first, so that after a
 // crash the Outbox asks that member instead of giving the message to a second one.
-func (t *task) prepare(member string) ([]byte, error) {
+func (t *task) prepare(member string, protocol int) ([]byte, error) {
 	o := t.o
 	o.mu.Lock()
 	a := assignment{member: member, instance: o.online[member].Instance, attempt: rand.Uint64()}
@@ -196,6 +201,7 @@ func (t *task) prepare(member string) ([]byte, error) {
 	var r *record
 	err := o.do(context.Background(), func(c *change) error {
 		r = c.assign(t.id(), member, a.instance, a.attempt)
+		a.failures = readAssignment(c.tx, t.id()).failures
 		return nil
 	})
 	if err != nil {
@@ -208,63 +214,14 @@ func (t *task) prepare(member string) ([]byte, error) {
 	t.at = newAttempt(t.seq, r, a)
 	job := t.at.query
 	job.Item = new(r.item(o.clock.now()))
+	if protocol >= jobsProtocol {
+		*job.Item = r.itemWithAttempt(o.clock.now(), a.failures, o.maxResult())
+	}
 	job.Acks = o.takeAcks(member, codec.MaxOutboxAcks)
 	body, err := job.Append(nil)
 	t.at.acks, t.at.size = job.Acks, len(body)
 	o.count(&o.stats.Batches, 1)
 	return body, err
-}
-
-// awaitResult queries the member until it has a result or has been silent for Config.FailOver.
-// The result is still pending only if the pool has ended or the message was removed.
-func (t *task) awaitResult() codec.OutboxResult {
-	defer t.setProblem("")
-	silent := whileSilent
-	var since time.Time // of the first unanswered query, so that a pause of this process does not count
-	for t.ctx.Err() == nil && !t.o.removed(t.id()) {
-		if t.resumed {
-			t.askSince()
-		}
-		t.setProblem("") // a member that is back holds the query while its handler runs
-		result, err := t.o.queryResult(t.ctx, attemptTimeout, t.at)
-		switch {
-		case t.ctx.Err() != nil && err != nil:
-		case errors.Is(err, unicast.ErrBusy), t.isMerelySlow(err):
-			since = time.Time{}
-			t.sleep(silent.Next())
-		case err != nil:
-			t.o.count(&t.o.stats.Unanswered, 1)
-			since = cmp.Or(since, time.Now())
-			if time.Since(since) >= t.o.cfg.FailOver && t.canGiveUp() {
-				return codec.OutboxResult{State: codec.AttemptLost, Text: fmt.Sprintf("no answer for %v", time.Since(since).Round(time.Second))}
-			}
-			t.setProblem(fmt.Sprintf("%s has it and does not answer; it has %v to return", t.at.member, t.o.cfg.FailOver))
-			t.sleep(silent.Next())
-		case result.State == codec.AttemptPending:
-			since, silent = time.Time{}, whileSilent
-			t.sleep(whileSilent.Min)
-		case result.State == codec.AttemptNotBegun && result.Most > 0 && int64(t.at.size) > int64(result.Most):
-			return codec.OutboxResult{State: codec.AttemptFailed, Text: fmt.Sprintf("%d bytes are over its limit", t.at.size)}
-		default:
-			return result
-		}
-	}
-	return codec.OutboxResult{State: codec.AttemptPending}
-}
-
-// isMerelySlow reports whether a query has timed out behind other bytes on a thin link.
-func (t *task) isMerelySlow(err error) bool {
-	recently := time.Now().Add(-t.o.groups.answerTime(t.at.member))
-	return errors.Is(err, context.DeadlineExceeded) && t.o.groups.LastProgress(t.at.member).After(recently)
-}
-
-// askSince asks the member since when its handler runs, which a new Outbox does not know.
-func (t *task) askSince() {
-	answer, err := t.o.askRun(t.ctx, t.o.groups.answerTime(t.at.member), t.at.member, codec.OutboxRun{ID: t.at.query.ID})
-	t.resumed = err != nil && !errors.Is(err, unicast.ErrNoListener)
-	if err == nil && answer.Seq != 0 {
-		t.setSince(time.Now().Add(-answer.Elapsed))
-	}
 }
 
 func (t *task) setSince(since time.Time) {
@@ -284,27 +241,6 @@ const putOffTime = 2 * time.Second
 func (t *task) mayBePutOffAgain() bool {
 	r := t.retries[t.seq]
 	return r != nil && r.putOff && time.Since(t.since) < putOffTime
-}
-
-// queryResult asks the member for the result of an attempt. The member holds the query while its handler runs.
-// An attempt that has not begun there never will.
-func (o *Outbox) queryResult(ctx context.Context, limit time.Duration, at *attempt) (codec.OutboxResult, error) {
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	body, err := at.query.Append(nil)
-	if err == nil {
-		body, err = o.sender.RequestReserved(ctx, at.member, resultTopic, body)
-	}
-	if err != nil {
-		return codec.OutboxResult{}, err
-	}
-	return codec.ParseOutboxResult(body)
-}
-
-// canGiveUp reports whether anything is gained by giving up a silent member. If no other member
-// is in sight, this node may be the one that is cut off.
-func (t *task) canGiveUp() bool {
-	return t.at.once || t.at.expires > 0 && t.at.expires <= t.o.clock.now() || t.hasMemberBeside(t.at.member)
 }
 
 func (t *task) hasMemberBeside(names ...string) bool {
@@ -334,10 +270,8 @@ func (t *task) record(result codec.OutboxResult, next nextStep) {
 		return nil
 	}
 	t.next = noAttempt
-	for o.do(context.Background(), store) != nil { // the error is logged
-		if !await.Sleep(t.ctx, time.Second) {
-			return
-		}
+	if !t.commitResult(result, store) {
+		return
 	}
 	t.at = nil
 	if again {
@@ -348,7 +282,7 @@ func (t *task) record(result codec.OutboxResult, next nextStep) {
 	case codec.AttemptHandled:
 		at.acks = [][16]byte{at.query.ID}
 	case codec.AttemptFailed, codec.AttemptLost:
-		o.quiet.Warn("an attempt at a member of a group failed", slog.String("id", t.id().String()),
+		o.quiet.Warn("an attempt at a member of a group failed", slog.String("id", ID{t.q.node, at.query.Seq}.String()),
 			slog.String("peer", at.member), slog.String("err", result.Text))
 		t.avoidMember(at.member)
 		if result.Note != codec.NoteStopped {
@@ -356,6 +290,34 @@ func (t *task) record(result codec.OutboxResult, next nextStep) {
 		}
 	}
 	o.addAcks(at.member, at.acks...)
+}
+
+// commitResult repeats a commit until it succeeds, which it reports, or until the pool ends. While it fails the topic
+// sends no further message, since all their results would wait in memory.
+func (t *task) commitResult(result codec.OutboxResult, apply func(*change) error) bool {
+	var room int64
+	if result.Output != nil {
+		room = roomFor(*result.Output)
+	}
+	commit := func() error { return t.o.doOp(context.Background(), &op{room: room, apply: apply}) }
+	err := commit()
+	if err == nil {
+		return true
+	}
+	t.setProblem("it has ended at its member, and that cannot be recorded: " + err.Error())
+	t.addUnrecorded(1)
+	defer t.addUnrecorded(-1)
+	for err != nil && await.Sleep(t.ctx, time.Second) {
+		err = commit()
+	}
+	return err == nil
+}
+
+func (t *task) addUnrecorded(n int) {
+	t.o.mu.Lock()
+	defer t.o.mu.Unlock()
+	t.pace.unrecorded += n
+	t.review(t.pace)
 }
 
 // avoidMember makes the next attempt go to another member, if one can take it.
@@ -374,24 +336,5 @@ func (t *task) sleep(d time.Duration) {
 	case <-time.After(d):
 	case <-t.wake:
 	case <-t.ctx.Done():
-	}
-}
-
-// describeAttempt completes the entry of a message that waits for a group.
-func (o *Outbox) describeAttempt(e *Entry, a assignment) {
-	e.Member, e.Attempts = a.member, int(a.failures)
-	e.MaybeHandled = a.member != "" || a.doubtful
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	switch q, t := o.queues[e.ID.Node], o.taskOf(e.ID); {
-	case a.member != "" && t != nil:
-		e.Text = t.problem
-		if t.isRunning() {
-			e.Running = t.since
-		}
-	case a.text != "":
-		e.Text = a.text
-	case q != nil && q.pool != nil:
-		e.Text = q.pool.whyWaiting(e.Topic)
 	}
 }

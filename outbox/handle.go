@@ -14,7 +14,7 @@ import (
 // Otherwise j has the verdict, or the run that goes on without the worker.
 func (g *sharedCommit) handle(j *inboxOp, seq uint64, it *codec.OutboxItem) (handled bool) {
 	b := g.inbox
-	r := &run{key: markKey(j.from, j.batch.Stream), from: j.from, topic: it.Topic, seq: seq, expires: expiryOf(it, j.arrived)}
+	r := &run{key: markKey(j.from, j.batch.Stream), from: j.from, topic: it.Topic, seq: seq, expires: expiryOf(it, j.arrived), maxOutput: it.MaxOutput}
 	if _, last := b.runs.find(r.key); last != nil && last.seq == seq && last.result != resultHandled {
 		j.setVerdict(last.result) // the request that began it had ended
 		return false
@@ -67,6 +67,10 @@ func (g *sharedCommit) handle(j *inboxOp, seq uint64, it *codec.OutboxItem) (han
 				return false
 			}
 			g.layer.merge(tx.layers[1])
+			if out := b.outputFor(seq, r.maxOutput, tx.result); out != nil {
+				b.writeOutput(&Tx{base: g.base, layers: []*layer{g.layer}}, r.key, out)
+				j.addOutput(out)
+			}
 			b.finishRun(r, resultHandled)
 			return true
 		}
@@ -76,6 +80,7 @@ func (g *sharedCommit) handle(j *inboxOp, seq uint64, it *codec.OutboxItem) (han
 // setVerdict puts the result of a handler that has not succeeded into the reply.
 func (j *inboxOp) setVerdict(result codec.OutboxResult) {
 	j.reply.Verdict, j.reply.Note, j.reply.Text = codec.OutboxNotNow, result.Note, result.Text
+	j.reply.Pause = result.Pause
 	if result.State == codec.AttemptFailed {
 		j.reply.Verdict = codec.OutboxFailed
 	}
@@ -90,13 +95,15 @@ func (b *Inbox) commitAlone(r *run, tx *deferredTx, check uint32, err error) cod
 		return b.judge(r, err)
 	}
 	b.runs.claimCommit(r) // even one that was given up may commit: no other node gets this message
+	out := b.outputFor(r.seq, r.maxOutput, tx.result)
 	err = tx.commit(func(tx *Tx) error {
 		m, err := decodeMark(r.key, tx.Get(markBucket, []byte(r.key)))
 		if err != nil || m.last+1 != r.seq { // an earlier commit has failed, or the sender was forgotten
 			return errMarkMoved
 		}
 		m.last, m.at, m.check, m.used = r.seq, r.seq, check, time.Now()
-		tx.layers[len(tx.layers)-1].put(markBucket, r.key, m.encode(r.key))
+		tx.top().put(markBucket, r.key, m.encode(r.key))
+		b.writeOutput(tx, r.key, out)
 		return nil
 	})
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"os"
 	"slices"
 	"sync"
@@ -62,7 +63,7 @@ type Named interface{ Name() string }
 type Message struct {
 	ID    string    // unique among all nodes, and the same for each redelivery
 	From  string    // the sender; authenticated if the nodes have identities
-	Seq   uint64    // ID.Seq in the sender's outbox
+	Seq   uint64    // ID.Seq in the sender's outbox; for a node, that of a job with a large number is its place in the queue
 	Topic string    // as given to Put
 	Key   string    // the idempotency key, if any
 	Put   time.Time // time of the Put by the sender's clock, to the millisecond
@@ -70,12 +71,19 @@ type Message struct {
 
 	Group   string        // the group that it was put for, such as "@workers"; "": this node
 	Headers codec.Headers // of the context given to Put
+
+	// Attempt is one more than the failures that the sender has counted; see Options.Attempts. [ErrNotNow] is none.
+	// It is 0 if the sender does not say, as an earlier release does not.
+	Attempt int
+
+	WantsResult bool // it has Options.Result; see [Tx.SetResult]
 }
 
 func newMessage(from string, stream codec.OutboxStream, seq uint64, it *codec.OutboxItem) Message {
 	return Message{
 		ID:   fmt.Sprintf("%s/%x/%d", from, stream[:], seq),
 		From: from, Seq: seq, Topic: it.Topic, Key: it.Key, Put: it.Put, Headers: it.Headers,
+		Attempt: int(min(it.Attempt, math.MaxInt32)), WantsResult: it.MaxOutput > 0,
 		Body: append([]byte(nil), it.Body...), // a copy: a handler may keep it longer than the batch
 	}
 }
@@ -160,6 +168,9 @@ type inboxOp struct {
 	running    *run // set by the worker: the handler for this stream goes on without it
 
 	stranger bool // nothing is known of the stream, and its sender may send nothing
+
+	maxReply    int64 // in bytes; 0: the sender reads no outputs
+	outputBytes int64 // of the reply
 
 	ctx   context.Context // of its caller; once it has ended, the op is not begun
 	reply codec.OutboxReply
@@ -312,10 +323,11 @@ func (b *Inbox) accept(ctx context.Context, from string, body []byte) ([]byte, e
 			return nil, err
 		case active != nil: // the worker still has j
 		case j.running == nil:
+			reply, err := j.encodeReply()
 			b.runs.answered(ctx, key, &j.reply)
-			return j.reply.Append(nil)
+			return reply, err
 		case j.reply.Last >= batch.First: // the sender learns of the earlier messages now
-			return j.reply.Append(nil)
+			return j.encodeReply()
 		default:
 			active = j.running
 		}
@@ -451,7 +463,7 @@ func (b *Inbox) Forget(ctx context.Context, sender string) (streams int, err err
 	err = b.Update(ctx, func(tx *Tx) error {
 		streams = 0
 		for k := range tx.Range(markBucket, append([]byte(sender), 0)) {
-			tx.layers[len(tx.layers)-1].put(markBucket, string(k), nil)
+			tx.top().put(markBucket, string(k), nil)
 			streams++
 		}
 		return tx.err

@@ -11,10 +11,10 @@ import (
 // fingerprint tells a repeated message from another one with the same idempotency key.
 type fingerprint [16]byte
 
-// fingerprint covers what a retry must repeat: Once, the topic and the body.
+// fingerprint covers what a retry must repeat: Once, Result, the topic and the body.
 func (r *record) fingerprint() fingerprint {
 	h := sha256.New()
-	h.Write(append([]byte{bitIf(r.once, 1), byte(len(r.topic))}, r.topic...))
+	h.Write(append([]byte{r.flags(), byte(len(r.topic))}, r.topic...))
 	h.Write(r.body)
 	return fingerprint(h.Sum(nil))
 }
@@ -70,11 +70,9 @@ func (c *change) keyed(node, key string, sum fingerprint) (seq uint64, err error
 	case e.sum == sum:
 		return e.seq, nil
 	}
-	first := queued(c.tx, ID{node, e.seq})
-	reused := &KeyError{Key: key, First: first.ID, Waiting: first.value != nil}
-	if a, _, err := findAside(c.tx, first.ID); err == nil {
-		first.value, reused.Reason = a.value, a.reason
-	}
+	id := ID{node, e.seq}
+	first := locate(c.tx, id)
+	reused := &KeyError{Key: key, First: id, Waiting: first.shelf == inQueue || first.shelf == amongDelayed, Reason: first.letter.reason}
 	if e.sum == (fingerprint{}) {
 		// Only the message itself can tell. Without it the Put counts as a repeat, as it did in that release.
 		if r, err := first.decode(); err != nil || r.fingerprint() == sum {
@@ -105,10 +103,10 @@ func (c *change) remember(id ID, key string, sum fingerprint) {
 	c.writeKey(keyEntry{[]byte(id.Node + "\x00" + key), id.Seq, now.add(keyMemory), sum})
 }
 
-// rekey moves the key of a record to message seq, if it still stands for id. With 0 it is forgotten.
+// rekey moves the key of the record at id to message seq, if it still stands for that record. With 0 it is forgotten.
 func (c *change) rekey(id ID, record []byte, seq uint64) {
 	r, _ := decodeRecord(id, record)
-	if e, _ := c.readKey(id.Node, r.key); e.seq > 0 && e.seq == id.Seq {
+	if e, _ := c.readKey(id.Node, r.key); e.seq > 0 && e.seq == handleOf(id, record).Seq {
 		c.forgetKey(e.timeKey())
 		if seq > 0 {
 			e.seq = seq

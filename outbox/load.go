@@ -58,6 +58,7 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 			c.damaged(err)
 			c.restartExpiry()
 		}
+		c.loadJobs()
 		return c.write()
 	})
 	// Unless it mends damage, which it logs, the commit only saves the clock.
@@ -68,6 +69,21 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 		c.apply()
 	}
 	return err
+}
+
+// loadJobs verifies what lets IDs lead to their jobs.
+func (c *change) loadJobs() {
+	c.loadDelayed()
+	c.loadEndings()
+	c.verifyPlaces()
+	if !c.foundDamage && c.o.counted().Salvaged == 0 {
+		return
+	}
+	for node, st := range c.states {
+		if st != nil {
+			c.restartTraces(node)
+		}
+	}
 }
 
 // checkOwner writes or compares the name of the node whose file it is.
@@ -99,6 +115,9 @@ func (c *change) loadQueue(node string, covered uint64) {
 		}
 	}
 	c.states[node], c.pending, c.used = &st, c.pending+st.count, c.used+int64(st.bytes)
+	if st.tracedFrom == 0 {
+		c.restartTraces(node)
+	}
 	c.verifyQueue(node)
 }
 
@@ -127,6 +146,9 @@ func (c *change) verifyQueue(node string) {
 	for i, s := range bad {
 		c.damagedRecord(s, causes[i])
 	}
+	if st.count != had {
+		c.restartTraces(node)
+	}
 }
 
 // rebuildState makes the state of a receiver from its records, any of which may have been delivered.
@@ -145,6 +167,9 @@ func (c *change) rebuildState(node string, covered uint64) (st state) {
 			st.stream, st.acked = newStream(), covered
 		}
 		st.next, st.offered = covered+1, covered
+	}
+	if st.next > 0 {
+		st.next = max(st.next, lastNumber(c.tx, node)+1)
 	}
 	return st
 }

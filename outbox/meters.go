@@ -11,7 +11,7 @@ import (
 )
 
 // Oldest returns when the oldest message at the head of a queue was put, or the zero time if no
-// message waits. Messages whose handlers run do not count.
+// message waits. Messages whose handlers run do not count, and a delayed one counts from its time to begin.
 //
 // Errors: ErrClosed, *StoreError.
 func (o *Outbox) Oldest() (put time.Time, err error) {
@@ -22,8 +22,8 @@ func (o *Outbox) Oldest() (put time.Time, err error) {
 					continue
 				}
 				// Delivery sets a damaged record aside.
-				if r, err := s.decode(); err == nil && (put.IsZero() || r.put.Before(put)) {
-					put = r.put
+				if r, err := s.decode(); err == nil && (put.IsZero() || r.queuedAt().Before(put)) {
+					put = r.queuedAt()
 				}
 				break
 			}
@@ -36,7 +36,7 @@ func (o *Outbox) Oldest() (put time.Time, err error) {
 	return put, nil
 }
 
-// Usage returns the limits at which the Outbox rejects messages or drops dead letters.
+// Usage returns the limits at which the Outbox rejects messages or drops dead letters or results.
 //
 // Deprecated:
 // It is for Parley's own packages. Use Limits of a parley.Node.
@@ -45,6 +45,7 @@ func (o *Outbox) Usage() []meter.Limit {
 	return []meter.Limit{
 		meter.Bytes("outbox_bytes", int64(s.PendingBytes), o.cfg.MaxBytes, "Config.Outbox.MaxBytes"),
 		meter.Bytes("dead_letter_bytes", int64(s.DeadBytes), o.cfg.MaxDeadBytes, "Config.Outbox.MaxDeadBytes"),
+		meter.Bytes("result_bytes", int64(s.ResultBytes), o.cfg.MaxResultBytes, "Config.Outbox.MaxResultBytes"),
 		meter.Count("outbox_receivers", int(s.Receivers), maxReceivers, ""),
 	}
 }

@@ -41,7 +41,7 @@ type Directory interface {
 // ID identifies a message in an Outbox.
 type ID struct {
 	Node string // the receiver: a node or a group
-	Seq  uint64 // the number among that receiver's messages, from 1
+	Seq  uint64 // the number among that receiver's messages, from 1; or a large one, see the package documentation
 }
 
 // String returns the form "node2/17".
@@ -73,15 +73,16 @@ type Outbox struct {
 
 	ctx      context.Context // ends with Close, with cause ErrClosed
 	cancel   context.CancelCauseFunc
-	crew     sync.WaitGroup // commits, follow, sweep, and the deliveries
+	crew     sync.WaitGroup // commits, follow, sweep, schedule, and the deliveries
 	memory   batchMemory
 	ownLimit atomic.Int64 // bytes of a batch that sender takes, as far as it is known
 
 	delivering   context.Context // ends with StopDelivery or Close
 	stopDelivery context.CancelFunc
 
-	wake  chan struct{} // buffered: there are ops, or closed is set
-	swept chan struct{} // buffered: expiry has changed
+	wake        chan struct{} // buffered: there are ops, or closed is set
+	swept       chan struct{} // buffered: expiry has changed
+	rescheduled chan struct{} // buffered: due has changed
 
 	tidyRounds int // belongs to the committing goroutine
 
@@ -94,6 +95,9 @@ type Outbox struct {
 	totals
 	reserved int64      // bytes of Puts that are not yet in a queue
 	changed  await.Bell // rung after each commit
+
+	watched    map[ID]*watchers
+	lastHandle uint64
 
 	closing await.Once
 }
@@ -137,10 +141,12 @@ func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
 	}
 	o := &Outbox{
 		sender: s, mail: messengerOf(s), groups: groupsOf(s, d), name: d.Name(), cfg: cfg,
-		wake:   make(chan struct{}, 1),
-		swept:  make(chan struct{}, 1),
-		queues: make(map[string]*queue),
-		acks:   make(map[string][][16]byte),
+		wake:        make(chan struct{}, 1),
+		swept:       make(chan struct{}, 1),
+		rescheduled: make(chan struct{}, 1),
+		watched:     make(map[ID]*watchers),
+		queues:      make(map[string]*queue),
+		acks:        make(map[string][][16]byte),
 	}
 	o.openLog(cfg.Logger, o.name, "outbox")
 	o.ownLimit.Store(codec.MaxBody)
@@ -156,6 +162,7 @@ func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
 	o.crew.Go(o.commits)
 	o.crew.Go(func() { o.follow(d) })
 	o.crew.Go(o.sweep)
+	o.crew.Go(o.schedule)
 	return o, nil
 }
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"strings"
 	"time"
 
@@ -19,12 +18,12 @@ import (
 // Options modify one Put. All are optional.
 type Options struct {
 	// TTL is the time after which the message is no longer handled, rounded up to milliseconds.
-	// Zero means no limit.
+	// It counts from the Put, or from At if that is later. Zero means no limit.
 	TTL time.Duration
 
 	// Key makes a Put safe to repeat. For an hour, another Put with the same Key and node stores
 	// nothing and returns the first ID, unless that message was removed or dropped. With another
-	// topic, body or Once it fails with a [*KeyError]; TTL and headers may differ.
+	// topic, body, Once or Result it fails with a [*KeyError]; the other options and the headers may differ.
 	//
 	// The last 65,536 keys are remembered. A key has at most 64 bytes and the syntax of a topic.
 	Key string
@@ -32,6 +31,34 @@ type Options struct {
 	// Once gives a message for a group to at most one handler. If its member is lost, it becomes
 	// a dead letter as [Unknown]; if the handler fails, as [Failed].
 	Once bool
+
+	// Result keeps what the handler returns, for [Outbox.Job] and [Outbox.Wait]; see [Tx.SetResult].
+	// A receiver whose release predates results handles the message, which is then done without one.
+	Result bool
+
+	// At delays the message until that time of this node's system clock, at most ten years ahead. It then joins the
+	// end of its queue, and holds up no other message before. A time in the past means now.
+	At time.Time
+
+	// Attempts is the number of handler errors that makes this message a dead letter, up to a million.
+	// Zero means Config.MaxAttempts.
+	Attempts int
+}
+
+const maxAttempts = 1_000_000
+
+func (opts *Options) check() error {
+	switch {
+	case opts.TTL < 0:
+		return fmt.Errorf("the time to live is negative: %v", opts.TTL)
+	case opts.Attempts < 0 || opts.Attempts > maxAttempts:
+		return fmt.Errorf("the option Attempts is %d, allowed are 1 to %d", opts.Attempts, maxAttempts)
+	case opts.Once && opts.Attempts > 1:
+		return fmt.Errorf("the option Once allows one attempt, and Attempts is %d", opts.Attempts)
+	case !opts.At.IsZero() && time.Until(opts.At) > maxDelay:
+		return fmt.Errorf("the time to begin is %s, over ten years from this node's clock", opts.At.Format(time.RFC3339))
+	}
+	return nil
 }
 
 // Put stores a message for node, which need not exist yet. nil means that the message is synced
@@ -69,7 +96,7 @@ func (o *Outbox) putAndCount(ctx context.Context, node, topic string, body []byt
 }
 
 func (o *Outbox) put(ctx context.Context, node, topic string, body []byte, opts Options) (ID, error) {
-	switch invalid := cmp.Or(codec.ValidTarget(node), codec.ValidTopic(topic), codec.ValidKey(opts.Key)); {
+	switch invalid := cmp.Or(codec.ValidTarget(node), codec.ValidTopic(topic), codec.ValidKey(opts.Key), opts.check()); {
 	case len(opts.Key) > codec.MaxKey:
 		return ID{}, &codec.LimitError{What: "key", Size: len(opts.Key), Limit: codec.MaxKey}
 	case invalid != nil:
@@ -82,16 +109,16 @@ func (o *Outbox) put(ctx context.Context, node, topic string, body []byte, opts 
 		return ID{}, ErrReservedTopic
 	case len(body) > o.cfg.MaxMessage:
 		return ID{}, &codec.LimitError{What: "body", Size: len(body), Limit: o.cfg.MaxMessage}
-	case opts.TTL < 0:
-		return ID{}, fmt.Errorf("the time to live is negative: %v", opts.TTL)
+	case opts.Result && !codec.IsGroup(node) && o.mail == nil && o.cfg.plainProtocol < jobsProtocol:
+		return ID{}, errors.New("the option Result needs a *unicast.Messenger as the Sender")
 	case ctx.Err() != nil:
 		return ID{}, await.Cause(ctx)
 	}
-	r := record{put: time.Now(), topic: topic, key: opts.Key, body: body, once: opts.Once, headers: codec.HeadersFrom(ctx)}
-	r.live(opts.TTL, o.clock.now())
+	r := o.newRecord(node, &opts)
+	r.topic, r.body, r.headers = topic, body, codec.HeadersFrom(ctx)
 	// A copy: when ctx ends the commit may be using it still.
 	value := r.encode(ID{Node: node})
-	id, expires := ID{Node: node}, r.expires
+	id, expires, begin := ID{Node: node}, r.expires, r.begin
 	var sum fingerprint
 	var otherKey string
 	if opts.Key != "" {
@@ -103,11 +130,19 @@ func (o *Outbox) put(ctx context.Context, node, topic string, body []byte, opts 
 		if id.Seq > 0 || err != nil {
 			return err
 		}
-		id.Seq, err = c.enqueue(node, expires, value)
-		if err == nil && opts.Key != "" {
+		if err := c.admitReceiver(node); err != nil {
+			return err
+		}
+		if begin > 0 {
+			id = handleOf(id, value)
+			c.delay(id, begin, value)
+		} else {
+			id = handleOf(c.enqueue(node, expires, value), value)
+		}
+		if opts.Key != "" {
 			c.remember(id, opts.Key, sum)
 		}
-		return err
+		return nil
 	}}
 	err := o.submit(p)
 	if err == nil {
@@ -122,6 +157,22 @@ func (o *Outbox) put(ctx context.Context, node, topic string, body []byte, opts 
 	default:
 		return ID{}, err
 	}
+}
+
+// newRecord returns a record with the options of a Put.
+func (o *Outbox) newRecord(node string, opts *Options) record {
+	r := record{put: time.Now(), key: opts.Key, once: opts.Once, result: opts.Result, attempts: uint32(opts.Attempts)}
+	r.live(opts.TTL, o.clock.now())
+	if codec.IsGroup(node) {
+		r.stream = newStream() // a restored file uses numbers again, which members could not detect
+	}
+	if opts.Result || opts.Attempts > 0 || !opts.At.IsZero() {
+		r.handle = o.newHandle()
+	}
+	if opts.At.After(r.put) {
+		r.begin, r.expires = beginOf(opts.At), 0 // see change.begin
+	}
+	return r
 }
 
 // putWithoutRoom answers a Put that was refused with full. If its key is known it needed no room,
@@ -150,19 +201,16 @@ func (r *record) live(ttl time.Duration, now instant) {
 	}
 }
 
-// enqueue puts an encoded record at the end of the queue of node. After an error nothing has changed.
-func (c *change) enqueue(node string, expires instant, value []byte) (seq uint64, err error) {
-	if c.state(node) == nil && !c.addReceiver(node) {
-		return 0, &FullError{What: "receivers", Used: maxReceivers, Size: 1, Limit: maxReceivers}
-	}
+// enqueue puts an encoded record at the end of the queue of node, which has a state. It returns the place.
+func (c *change) enqueue(node string, expires instant, value []byte) ID {
 	st, queue := c.state(node), store.EnsureBucket(c.tx.Bucket(bucketQueues), []byte(node))
 	queue.FillPercent = 0.9 // it grows at its end
-	id, stream := ID{node, st.next}, st.stream
-	if codec.IsGroup(node) {
-		stream = newStream() // a restored file uses numbers again, which members could not detect
+	id := ID{node, st.next}
+	if !codec.IsGroup(node) {
+		copy(value[sealSize:], st.stream[:])
 	}
-	copy(value[sealSize:], stream[:])
-	store.Must(queue.Put(seqKey(id.Seq), seal(id.sealKey(value), value)))
+	store.Must(queue.Put(seqKey(id.Seq), sealRecord(id, value)))
+	c.notePlace(id, value)
 	if expires > 0 {
 		c.expireAt(expires, id)
 	}
@@ -173,45 +221,7 @@ func (c *change) enqueue(node string, expires instant, value []byte) (seq uint64
 	if _, online := c.o.online[node]; online {
 		st.offered = id.Seq // by the time that this is known to be on disk it may be on its way
 	}
-	return id.Seq, nil
-}
-
-// evictReceiver deletes an absent receiver without messages, if there is one. Its next message begins a new stream.
-func (c *change) evictReceiver() bool {
-	if c.leftovers > 0 {
-		return false // a queue without messages may hold dead letters
-	}
-	c.o.mu.Lock()
-	defer c.o.mu.Unlock()
-	for node, q := range c.o.queues {
-		_, changed := c.states[node]
-		if _, online := c.o.online[node]; q.state.count == 0 && !q.running && !online && !changed {
-			c.states[node] = nil
-			return true
-		}
-	}
-	return false
-}
-
-// addReceiver makes the state of a new receiver, unless there are too many.
-func (c *change) addReceiver(node string) bool {
-	if len(c.o.queues)+len(c.states) >= maxReceivers && !c.evictReceiver() {
-		return false
-	}
-	// Dead letters of an earlier stream keep their numbers.
-	first := uint64(1)
-	dead := c.tx.Bucket(bucketAside).Cursor()
-	k, _ := dead.Seek(idKey(ID{node, math.MaxUint64}))
-	if k == nil {
-		k, _ = dead.Last()
-	} else {
-		k, _ = dead.Prev()
-	}
-	if id, ok := parseIDKey(k); ok && id.Node == node {
-		first = id.Seq + 1
-	}
-	c.states[node] = &state{stream: newStream(), next: first, acked: first - 1, offered: first - 1}
-	return true
+	return id
 }
 
 // shown is a name that may not be one, for an error.

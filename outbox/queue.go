@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"log/slog"
 	"maps"
 	"time"
@@ -31,6 +32,7 @@ type queue struct {
 	flying        bool      // batches are in flight
 	landed        time.Time // when that last changed
 	handling      running
+	paused        headPause
 
 	linkState // not guarded
 }
@@ -135,6 +137,7 @@ func (o *Outbox) warnIfStalled(q *queue, s *stall, why string) {
 	}
 	if now.After(s.warnAt) {
 		s.warnAt = now.Add(time.Hour)
+		head.Seq = cmp.Or(o.peek(head).handle, head.Seq)
 		o.log.Warn("a message holds up its queue until it is handled, removed or expires", slog.String("id", head.String()),
 			slog.Uint64("waiting", waiting), slog.Duration("for", now.Sub(s.since).Round(time.Second)), slog.String("err", why))
 	}

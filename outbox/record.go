@@ -1,9 +1,10 @@
 package outbox
 
 import (
+	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
-	"hash/crc32"
 	"iter"
 	"time"
 
@@ -13,41 +14,13 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// Every value that this package writes begins with a format version and a CRC-32C of its
-// key and of what follows, so a value that is whole and in the wrong place is damaged too.
-const (
-	formatVersion = 1
-	sealSize      = 5
-)
-
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
-
-func checksum(key string, content []byte) uint32 {
-	return crc32.Update(crc32.Checksum([]byte(key), castagnoli), castagnoli, content)
-}
-
-// seal fills in the first sealSize bytes of value.
-func seal(key string, value []byte) []byte {
-	value[0] = formatVersion
-	binary.BigEndian.PutUint32(value[1:], checksum(key, value[sealSize:]))
-	return value
-}
-
-// unseal returns what follows the first sealSize bytes, if it is what was sealed, and has
-// at least so many bytes.
-func unseal(what, key string, value []byte, least int) ([]byte, error) {
-	switch {
-	case len(value) < sealSize+least:
-		return nil, &DamagedError{what, fmt.Sprintf("it has %d bytes", len(value))}
-	case value[0] != formatVersion:
-		return nil, &DamagedError{what, fmt.Sprintf("its format version is %d", value[0])}
-	case binary.BigEndian.Uint32(value[1:]) != checksum(key, value[sealSize:]):
-		return nil, &DamagedError{what, "its checksum is wrong"}
-	}
-	return value[sealSize:], nil
-}
-
 // record is a message on disk, under its number in the queue of its receiver.
+//
+// It is written in the lowest format that holds it, so that an earlier release reads what it can deliver:
+//
+//	format 1   seal:5 stream:16 put:8 ttl:8 expires:8 topic-length:1 key-length:1 topic key body
+//	format 2   has recordExtended, and flags:1 headers before the body
+//	format 3   has jobFormat in its seal too, and handle:8 begin:8 attempts:4 behind the flags
 type record struct {
 	stream  codec.OutboxStream // when it was put, to rebuild a damaged state; for a group, the message's own id
 	put     time.Time          // by the machine's clock, for people
@@ -58,26 +31,34 @@ type record struct {
 	body    []byte
 	once    bool
 	headers codec.Headers
+
+	handle   uint64 // the number in its ID, whatever its place in the queue; 0: they are the same, and the rest is not set
+	begin    int64  // its time to begin, in Unix milliseconds; 0: none
+	attempts uint32 // failures that make it a dead letter; 0: as configured
+	result   bool   // its sender wants the result
 }
 
-// recordExtended is a bit in a record's key length: once and the headers follow the key.
+// recordExtended is a bit in a record's key length: flags and headers follow the key.
 const recordExtended = 0x80
 
-func (r *record) extended() bool { return r.once || !r.headers.IsZero() }
+// The flags of a record. A reader rejects all others.
+const (
+	flagOnce   = 1
+	flagResult = 2 // from format 3 on
+)
 
-func append64(b []byte, numbers ...uint64) []byte {
-	for _, n := range numbers {
-		b = binary.BigEndian.AppendUint64(b, n)
-	}
-	return b
-}
+// jobFields is what format 3 adds, in bytes.
+const jobFields = 8 + 8 + 4
 
-func bitIf(set bool, bit byte) byte {
-	if set {
-		return bit
-	}
-	return 0
-}
+func (r *record) extended() bool { return r.once || !r.headers.IsZero() || r.handle != 0 }
+
+func (r *record) flags() byte { return bitIf(r.once, flagOnce) | bitIf(r.result, flagResult) }
+
+// queuedAt returns since when r waits for its receiver.
+func (r *record) queuedAt() time.Time { return time.UnixMilli(max(r.put.UnixMilli(), r.begin)) }
+
+// attemptLimit returns the failures that make r a dead letter.
+func (r *record) attemptLimit(configured int64) int64 { return cmp.Or(int64(r.attempts), configured) }
 
 const recordHeader = sealSize + 16 + 8 + 8 + 8 + 2
 
@@ -87,32 +68,59 @@ const recordOverhead = 32
 // cost is what a value of so many bytes counts for in the quota.
 func cost(size int) int64 { return int64(size) + recordOverhead }
 
-// sealKey is what the checksum of the record of a message covers beside its content. It differs
-// for an extended record, so that an older release sets that aside rather than misreading it.
-func (id ID) sealKey(value []byte) string {
-	if len(value) >= recordHeader && value[recordHeader-1]&recordExtended != 0 {
-		return "extended record " + id.String()
+// recordFormat returns the format that a record claims to have.
+func recordFormat(value []byte) int {
+	switch {
+	case len(value) < recordHeader || value[recordHeader-1]&recordExtended == 0:
+		return 1
+	case value[0] != jobFormat:
+		return 2
 	}
-	return "record " + id.String()
+	return jobFormat
+}
+
+// sealing returns the version of a record's seal, and what its checksum covers beside the content. That differs
+// for each format, so that an older release sets a record aside rather than misreading it.
+func (id ID) sealing(value []byte) (version byte, key string) {
+	switch recordFormat(value) {
+	case 1:
+		return formatVersion, "record " + id.String()
+	case 2:
+		return formatVersion, "extended record " + id.String()
+	}
+	return jobFormat, "job record " + id.String()
+}
+
+// sealRecord seals an encoded record for the key of id.
+func sealRecord(id ID, value []byte) []byte {
+	version, key := id.sealing(value)
+	seal(key, value)[0] = version
+	return value
 }
 
 func (r *record) encode(id ID) []byte {
-	b := make([]byte, sealSize, recordHeader+len(r.topic)+len(r.key)+1+r.headers.Size()+len(r.body))
+	b := make([]byte, sealSize, recordHeader+len(r.topic)+len(r.key)+1+jobFields+r.headers.Size()+len(r.body))
 	b = append(b, r.stream[:]...)
 	b = append64(b, uint64(r.put.UnixMilli()), uint64(r.ttl.Milliseconds()), uint64(r.expires))
 	b = append(b, byte(len(r.topic)), byte(len(r.key))|bitIf(r.extended(), recordExtended))
 	b = append(b, r.topic...)
 	b = append(b, r.key...)
 	if r.extended() {
-		b = r.headers.Append(append(b, bitIf(r.once, 1)))
+		b = append(b, r.flags())
+		if r.handle != 0 {
+			b[0] = jobFormat
+			b = binary.BigEndian.AppendUint32(append64(b, r.handle, uint64(r.begin)), r.attempts)
+		}
+		b = r.headers.Append(b)
 	}
-	return seal(id.sealKey(b), append(b, r.body...))
+	return sealRecord(id, append(b, r.body...))
 }
 
 // decodeRecord returns a record whose body aliases value. Errors: *DamagedError.
 func decodeRecord(id ID, value []byte) (record, error) {
 	what := fmt.Sprintf("record %d for %s", id.Seq, id.Node)
-	b, err := unseal(what, id.sealKey(value), value, recordHeader-sealSize)
+	version, covered := id.sealing(value)
+	b, err := unsealVersion(version, what, covered, value, recordHeader-sealSize)
 	if err != nil {
 		return record{}, err
 	}
@@ -130,22 +138,55 @@ func decodeRecord(id ID, value []byte) (record, error) {
 	text := string(b[:topic+key])
 	r.topic, r.key, r.body = text[:topic], text[topic:], b[topic+key:]
 	if extended {
-		r.once = r.body[0] != 0
-		r.headers, r.body, err = codec.CutHeaders(r.body[1:])
-		if err != nil {
+		if err := r.cutExtension(recordFormat(value)); err != nil {
 			return record{}, &DamagedError{what, err.Error()}
 		}
 	}
 	return r, nil
 }
 
+// cutExtension reads what formats 2 and 3 have before the body.
+func (r *record) cutExtension(format int) (err error) {
+	flags, known, b := r.body[0], byte(flagOnce), r.body[1:]
+	if format == jobFormat {
+		if len(b) < jobFields || binary.BigEndian.Uint64(b) == 0 {
+			return errors.New("it has no handle")
+		}
+		r.handle = binary.BigEndian.Uint64(b)
+		r.begin = int64(binary.BigEndian.Uint64(b[8:]))
+		r.attempts = binary.BigEndian.Uint32(b[16:])
+		known, b = known|flagResult, b[jobFields:]
+	}
+	if unknown := flags &^ known; unknown != 0 {
+		return fmt.Errorf("it has the flags %#x of a later release; upgrade, and retry it", unknown)
+	}
+	r.once, r.result = flags&flagOnce != 0, flags&flagResult != 0
+	r.headers, r.body, err = codec.CutHeaders(b)
+	return err
+}
+
+// handleOf returns the ID by which users know the record at place. It verifies nothing, so it is quick,
+// and a record with a damaged body keeps its ID.
+func handleOf(place ID, value []byte) ID {
+	if recordFormat(value) != jobFormat {
+		return place
+	}
+	at := recordHeader + int(value[recordHeader-2]) + int(value[recordHeader-1]&^recordExtended) + 1
+	if len(value) < at+jobFields {
+		return place
+	}
+	return ID{place.Node, cmp.Or(binary.BigEndian.Uint64(value[at:]), place.Seq)}
+}
+
 // stored is a record as its queue has it.
 type stored struct {
-	ID         // Seq is 0 if the key is damaged
+	ID         // its place; Seq is 0 if the key is damaged
 	key, value []byte
 }
 
 func (s stored) decode() (record, error) { return decodeRecord(s.ID, s.value) }
+
+func (s stored) handle() ID { return handleOf(s.ID, s.value) }
 
 // queueOf returns the queue of node, or nil.
 func queueOf(tx *bbolt.Tx, node string) *bbolt.Bucket {
@@ -203,111 +244,12 @@ func (r *record) item(now instant) codec.OutboxItem {
 	return it
 }
 
-// state is what an Outbox knows of a receiver, on disk.
-type state struct {
-	stream   codec.OutboxStream
-	inbox    [16]byte // of the receiver; zero: not met yet
-	next     uint64   // number of the next message; the first one has 1
-	acked    uint64   // it is known what became of all messages up to this one
-	offered  uint64   // the receiver has certainly never seen one above it
-	count    uint64   // messages in the queue
-	bytes    uint64   // what they count for in the quota
-	failed   uint64   // number of the message that its handler failed on; 0: none
-	attempts uint32   // how often
-	text     string   // what it said the last time, at most maxFailText bytes
-}
-
-const (
-	stateSize   = 16 + 16 + 7*8 + 4
-	maxFailText = 512
-)
-
-func (s *state) encode(node string) []byte {
-	b := make([]byte, sealSize, sealSize+stateSize+len(s.text))
-	b = append(b, s.stream[:]...)
-	b = append(b, s.inbox[:]...)
-	b = append64(b, s.next, s.acked, s.offered, s.count, s.bytes, s.failed, 0)
-	b = binary.BigEndian.AppendUint32(b, s.attempts)
-	return seal("receiver "+node, append(b, s.text...))
-}
-
-// decodeState: errors are *DamagedErrors.
-func decodeState(node string, value []byte) (state, error) {
-	b, err := unseal("state of receiver "+node, "receiver "+node, value, stateSize)
-	if err != nil {
-		return state{}, err
+// itemWithAttempt is item for a receiver of jobsProtocol.
+func (r *record) itemWithAttempt(now instant, failures uint32, maxResult int) codec.OutboxItem {
+	it := r.item(now)
+	it.Attempt = failures&^never + 1
+	if r.result {
+		it.MaxOutput = uint32(maxResult)
 	}
-	number := func(i int) uint64 { return binary.BigEndian.Uint64(b[32+8*i:]) }
-	return state{
-		stream: codec.OutboxStream(b), inbox: [16]byte(b[16:]),
-		next: number(0), acked: number(1), offered: number(2), count: number(3), bytes: number(4), failed: number(5),
-		attempts: binary.BigEndian.Uint32(b[32+7*8:]),
-		text:     string(b[stateSize:]),
-	}, nil
-}
-
-// aside is a message that was set aside, on disk.
-type aside struct {
-	order  uint64 // grows with each
-	when   time.Time
-	reason Reason
-	text   string
-	value  []byte // of the record, as it was
-}
-
-const asideHeader = sealSize + 8 + 8 + 1 + 2
-
-func (a *aside) encode(id ID) []byte {
-	b := make([]byte, sealSize, asideHeader+len(a.text)+len(a.value))
-	b = append64(b, a.order, uint64(a.when.UnixMilli()))
-	b = append(b, byte(a.reason))
-	b = binary.BigEndian.AppendUint16(b, uint16(len(a.text)))
-	b = append(b, a.text...)
-	return seal("aside "+id.String(), append(b, a.value...))
-}
-
-// decodeAside returns something to show even of what is damaged.
-func decodeAside(id ID, value []byte) (aside, error) {
-	b, err := unseal(fmt.Sprintf("dead letter %v", id), "aside "+id.String(), value, asideHeader-sealSize)
-	if err != nil {
-		return aside{reason: Damaged, text: err.Error(), value: value}, err
-	}
-	n := int(binary.BigEndian.Uint16(b[17:]))
-	a := aside{
-		order:  binary.BigEndian.Uint64(b),
-		when:   time.UnixMilli(int64(binary.BigEndian.Uint64(b[8:]))),
-		reason: Reason(b[16]),
-	}
-	b = b[19:]
-	a.text, a.value = string(b[:min(n, len(b))]), b[min(n, len(b)):]
-	return a, nil
-}
-
-// Keys.
-
-func seqKey(seq uint64) []byte { return binary.BigEndian.AppendUint64(nil, seq) }
-
-// idKey is the key of a message where those of all receivers are together.
-func idKey(id ID) []byte {
-	return binary.BigEndian.AppendUint64(append([]byte(id.Node), 0), id.Seq)
-}
-
-func parseIDKey(k []byte) (ID, bool) {
-	if len(k) < 10 || k[len(k)-9] != 0 {
-		return ID{}, false
-	}
-	return ID{Node: string(k[:len(k)-9]), Seq: binary.BigEndian.Uint64(k[len(k)-8:])}, true
-}
-
-// timeKey sorts by time, and names a message.
-func timeKey(at instant, id ID) []byte {
-	return append(binary.BigEndian.AppendUint64(nil, uint64(at)), idKey(id)...)
-}
-
-func parseTimeKey(k []byte) (at instant, id ID, ok bool) {
-	if len(k) < 8 {
-		return 0, ID{}, false
-	}
-	id, ok = parseIDKey(k[8:])
-	return instant(binary.BigEndian.Uint64(k)), id, ok
+	return it
 }

@@ -34,6 +34,7 @@ type run struct {
 	job   *attemptKey // nil: the message names this node
 
 	expires   time.Time     // the end of its time to live; zero: none
+	maxOutput uint32        // see codec.OutboxItem
 	hasLeft   atomic.Bool   // it goes on without the worker
 	roundTrip time.Duration // to its sender; 0: unknown
 
@@ -213,7 +214,9 @@ func (b *Inbox) judge(r *run, err error) codec.OutboxResult {
 	case errors.Is(err, ErrNotNow):
 		b.count(&b.stats.NotNow, 1)
 		result.State = codec.AttemptNotBegun
-		if errors.Is(err, unicast.ErrNoListener) {
+		if pause, _ := errors.AsType[notNowFor](err); pause > 0 {
+			result.Pause = time.Duration(pause)
+		} else if errors.Is(err, unicast.ErrNoListener) {
 			result.Note = codec.NoteNoListener
 		} else if !errors.Is(err, unicast.ErrBusy) {
 			b.failing().Failed(r.topic, result.Text, true)

@@ -9,7 +9,7 @@ import (
 
 // Stats is a snapshot of an Outbox. Counters start at Open.
 type Stats struct {
-	Pending, PendingBytes uint64 // waiting messages, and their share of Config.MaxBytes
+	Pending, PendingBytes uint64 // waiting messages; the share of Config.MaxBytes that they and the delayed ones have
 	Dead, DeadBytes       uint64 // dead letters, and their share of Config.MaxDeadBytes
 	Receivers             uint64 // nodes with waiting messages
 	Keys                  uint64 // idempotency keys that are remembered
@@ -28,6 +28,10 @@ type Stats struct {
 	Missed                 uint64 // messages that an inbox had acknowledged and has lost
 	Diverged               uint64 // streams restarted because this file is an older copy
 	Lost                   uint64 // attempts whose member of a group went away without a result
+
+	Delayed              uint64 // messages that wait for their time, apart from Pending
+	Results, ResultBytes uint64 // ended jobs that are kept, with a result or without, and their share of Config.MaxResultBytes
+	ResultsDropped       uint64 // results dropped for newer ones, before Config.KeepResults was over
 }
 
 // ledger has the counters and the logs of an Outbox or Inbox.
@@ -64,6 +68,7 @@ func (o *Outbox) Stats() Stats {
 	defer o.mu.Unlock()
 	s.Pending, s.PendingBytes = o.pending, uint64(o.used)
 	s.Dead, s.DeadBytes = o.dead, uint64(o.deadSize)
+	s.Delayed, s.Results, s.ResultBytes = o.delayed, o.endings, uint64(o.endingsSize)
 	s.Keys = uint64(o.keys)
 	for _, q := range o.queues {
 		if q.state.count > 0 {
@@ -85,7 +90,7 @@ type InboxStats struct {
 	Expired                uint64 // messages that expired before their turn
 	Skipped                uint64 // messages that their senders withdrew
 	Missed                 uint64 // part of Skipped: acknowledged earlier, then lost by this inbox
-	Forgotten              uint64 // streams, and receipts for messages of groups, evicted for newer ones
+	Forgotten              uint64 // streams, receipts for messages of groups, and results, evicted for newer ones
 	Busy, Malformed        uint64 // batches rejected
 	Commits, CommitsFailed uint64 // transactions
 	Damaged                uint64 // damaged items found on disk

@@ -16,7 +16,7 @@ const (
 	// shrinkGain is the least that shrinking the file must be expected to free.
 	shrinkGain = 256 << 10
 
-	// entryBytes is the most that a key with its index, or the state of a receiver, usually takes.
+	// entryBytes is the most that a key with its index, the index of a delayed job, or the state of a receiver, usually takes.
 	entryBytes = 256
 
 	// moveBytes bounds the dead letters that one commit moves, unless it is one letter. A commit
@@ -36,7 +36,7 @@ func (o *Outbox) untidy() bool { return o.leftovers > 0 || o.oversized() }
 
 // oversized reports whether most of the file is unused.
 func (o *Outbox) oversized() bool {
-	content := o.used + o.deadSize + int64(o.keys+len(o.queues))*entryBytes
+	content := o.used + o.deadSize + o.endingsSize + int64(o.keys+len(o.queues)+int(o.delayed))*entryBytes
 	return o.fileSize > 3*content+shrinkGain
 }
 
@@ -60,7 +60,7 @@ func (o *Outbox) tidy(interrupt func() bool) (progress bool) {
 	}
 	// Once its unused pages are given back, the file needs room for each commit. Another writer
 	// may take that room first, so this is risked only when no delivery depends on it.
-	size, err := o.store.Shrink(o.pending == 0)
+	size, err := o.store.Shrink(o.pending == 0 && o.delayed == 0)
 	if err != nil {
 		o.quiet.Warn("the file keeps its size for now", slog.Any("err", err))
 		return progress

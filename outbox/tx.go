@@ -23,7 +23,11 @@ type Tx struct {
 	over     bool
 	err      error        // of a read; the transaction fails with it
 	begin    func() error // if set, called at the first use
+	result   []byte       // see SetResult; nil: none
 }
+
+// top returns the layer that takes the writes of tx.
+func (tx *Tx) top() *layer { return tx.layers[len(tx.layers)-1] }
 
 // usable begins the transaction if necessary, and reports whether it can be read.
 func (tx *Tx) usable() bool {
@@ -127,7 +131,7 @@ func (tx *Tx) writes(bucket string, key []byte) (*layer, error) {
 	case !tx.usable():
 		return nil, tx.err
 	}
-	return tx.layers[len(tx.layers)-1], nil
+	return tx.top(), nil
 }
 
 // Range yields the pairs whose keys begin with prefix, in byte order. Writes during the

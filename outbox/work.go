@@ -229,7 +229,7 @@ func (g *sharedCommit) run(j *inboxOp) {
 		j.err = g.update(j.update)
 	default:
 		g.batch(j)
-		if j.batch.Streamed && !j.parked && j.reply.Verdict != codec.OutboxTaken {
+		if j.batch.Streamed && !j.parked && (j.reply.Verdict != codec.OutboxTaken || j.hasFullReply()) {
 			g.stopped = append(g.stopped, markKey(j.from, j.batch.Stream))
 		}
 	}
@@ -290,6 +290,9 @@ func (g *sharedCommit) batch(j *inboxOp) {
 	}
 	if !m.knows(batch) {
 		j.reply.Verdict = codec.OutboxDiverged
+		return
+	}
+	if j.err = g.gatherOutputs(j, key, m.last); j.err != nil {
 		return
 	}
 	saved := m.last
@@ -363,7 +366,7 @@ func (g *sharedCommit) item(j *inboxOp, m *mark, seq uint64, it *codec.OutboxIte
 		j.reply.Verdict, j.reply.Text = codec.OutboxFailed, errForbidden.Error()
 		return false
 	}
-	if !g.handle(j, seq, it) {
+	if j.hasFullReply() || !g.handle(j, seq, it) {
 		return false
 	}
 	g.tally[&in.stats.Handled]++

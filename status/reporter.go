@@ -199,7 +199,7 @@ func (r *Reporter) waiting() (all []Waiting) {
 	queues := r.parts.Outbox.Receivers()
 	slices.SortStableFunc(queues, func(a, b outbox.Receiver) int { return cmp.Compare(b.Messages, a.Messages) })
 	for _, q := range first(maxWaiting, queues) {
-		w := Waiting{Node: q.Node, Messages: q.Messages, Why: "being delivered", Stuck: !q.Present || q.Problem != "" && q.Running == 0}
+		w := Waiting{Node: q.Node, Messages: q.Messages, Oldest: q.Oldest, Why: "being delivered", Stuck: !q.Present || q.Problem != "" && q.Running == 0}
 		switch {
 		case !q.Present:
 			w.Why = "the receiver is away"
@@ -211,13 +211,6 @@ func (r *Reporter) waiting() (all []Waiting) {
 			w.Why = "the last attempt failed"
 		case q.Running > 0:
 			w.Why = fmt.Sprint(q.Running, " running")
-		}
-		for _, limit := range []int{1, 16} { // listing reads whole records, and dead letters may come first
-			entries, _ := r.parts.Outbox.List(q.Node, outbox.ID{}, limit)
-			if i := slices.IndexFunc(entries, func(e outbox.Entry) bool { return e.Reason == 0 }); i >= 0 {
-				w.Oldest = entries[i].Put
-				break
-			}
 		}
 		all = append(all, w)
 	}

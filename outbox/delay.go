@@ -1,0 +1,192 @@
+package outbox
+
+import (
+	"fmt"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox/internal/store"
+)
+
+// A delayed job is in no queue, and takes no memory. When it is due, it joins the end of its queue.
+var (
+	bucketDelayed = []byte("delayed") // idKey of its handle → record
+	bucketDue     = []byte("due")     // index of dueKeys
+)
+
+// maxDelay is far beyond what a job needs, and catches a time in the wrong unit.
+const maxDelay = 10 * 366 * 24 * time.Hour
+
+// dueKey is a timeKey by the system clock. That goes on while the machine sleeps, and the Outbox's own does not.
+func dueKey(begin int64, id ID) []byte { return timeKey(instant(begin), id) }
+
+// beginOf rounds t up, so that no job begins early.
+func beginOf(t time.Time) int64 { return t.Add(time.Millisecond - 1).UnixMilli() }
+
+// delayedRecord returns the record of a delayed job. Its value is nil if there is none.
+func delayedRecord(tx *bbolt.Tx, id ID) stored {
+	key := idKey(id)
+	return stored{id, key, store.Lookup(tx.Bucket(bucketDelayed), key)}
+}
+
+func hasDelayed(tx *bbolt.Tx, node string) bool {
+	return string(nodeOfKey(firstKey(tx.Bucket(bucketDelayed), idKey(ID{Node: node})))) == node
+}
+
+// delay keeps an encoded record until begin.
+func (c *change) delay(id ID, begin int64, value []byte) {
+	store.Must(growingBucket(c.tx, bucketDelayed).Put(idKey(id), sealRecord(id, value)))
+	store.Must(store.EnsureBucket(c.tx, bucketDue).Put(dueKey(begin, id), nil))
+	c.delayed++
+	c.used += cost(len(value))
+}
+
+// undelay undoes delay, and returns what is known of the job's earlier attempts.
+func (c *change) undelay(s stored, begin int64) assignment {
+	store.Must(c.tx.Bucket(bucketDelayed).Delete(s.key))
+	store.Must(store.EnsureBucket(c.tx, bucketDue).Delete(dueKey(begin, s.ID)))
+	c.delayed--
+	c.used -= cost(len(s.value))
+	a := readAssignment(c.tx, s.ID)
+	if a != (assignment{}) {
+		c.dropAssignment(s.ID)
+	}
+	return a
+}
+
+// putOff delays a message of a group for as long as its handler has asked, or until its time to live ends.
+func (c *change) putOff(s stored, r *record, a assignment, pause time.Duration) {
+	if r.expires > 0 {
+		pause = min(pause, r.expires.sub(c.o.clock.now()))
+	}
+	id := s.handle()
+	r.handle, r.begin = id.Seq, beginOf(time.Now().Add(pause))
+	c.dequeue(s)
+	c.dropPlace(s.ID, s.value)
+	c.delay(id, r.begin, r.encode(id))
+	c.writeAssignment(id, a)
+}
+
+// begin moves a delayed job to the end of its queue.
+func (c *change) begin(s stored) {
+	r, err := s.decode()
+	a := c.undelay(s, r.begin)
+	if err != nil {
+		c.damagedDelayed(s, err)
+		return
+	}
+	now := time.Now().UnixMilli()
+	r.begin = min(r.begin, now)
+	if r.ttl > 0 && r.expires == 0 { // it counts from the time to begin, also if this node was down then
+		late := time.Duration(now-r.begin) * time.Millisecond
+		r.expires = c.o.clock.now().add(max(r.ttl-late, 0))
+	}
+	if c.state(s.Node) == nil { // damage has taken it
+		c.addReceiver(s.Node)
+	}
+	place := c.enqueue(s.Node, r.expires, r.encode(s.ID))
+	if a != (assignment{}) {
+		c.writeAssignment(place, a)
+	}
+}
+
+// damagedDelayed makes a dead letter of a delayed job that undelay has removed.
+func (c *change) damagedDelayed(s stored, err error) {
+	c.damaged(err)
+	c.dead++
+	c.notePlace(c.storeLetter(s.ID, aside{when: time.Now(), reason: Damaged, text: err.Error(), value: s.value}), s.value)
+}
+
+// beginDue begins up to limit of the jobs that are due.
+func (c *change) beginDue(limit int) {
+	size := 0
+	for _, k := range keysUntil(c.tx, bucketDue, instant(time.Now().UnixMilli()), limit) {
+		if size > commitBytes {
+			break
+		}
+		_, id, _ := parseTimeKey(k)
+		store.Must(c.tx.Bucket(bucketDue).Delete(k))
+		if s := delayedRecord(c.tx, id); s.value != nil {
+			size += len(s.value)
+			c.begin(s)
+		}
+	}
+}
+
+// schedule begins the delayed jobs at their times, until the Outbox is closed.
+func (o *Outbox) schedule() {
+	const most = 1024 // jobs in one commit, for which Puts wait
+	limit, failures := most, tidyPauses
+	for o.awaitDue() {
+		step := limit
+		err := o.doOp(o.ctx, &op{room: 1, apply: func(c *change) error {
+			c.beginDue(step)
+			return nil
+		}})
+		switch {
+		case err == nil:
+			limit, failures = min(2*limit, most), tidyPauses
+		case limit > 1: // a full disk may have room for one
+			limit = 1
+		default: // the error is logged
+			failures.Sleep(o.ctx)
+		}
+	}
+}
+
+// awaitDue waits until a delayed job is due. It returns false when the Outbox is closed.
+func (o *Outbox) awaitDue() bool {
+	for o.ctx.Err() == nil {
+		o.mu.Lock()
+		due := o.due
+		o.mu.Unlock()
+		var look <-chan time.Time
+		if due > 0 {
+			left := time.Until(time.UnixMilli(due))
+			if left <= 0 {
+				return true
+			}
+			look = time.After(min(left, clockLook))
+		}
+		select {
+		case <-look:
+		case <-o.rescheduled:
+		case <-o.ctx.Done():
+		}
+	}
+	return false
+}
+
+// loadDelayed counts and verifies the delayed jobs.
+func (c *change) loadDelayed() {
+	for _, v := range store.Pairs(c.tx.Bucket(bucketDelayed), nil) {
+		c.delayed++
+		c.used += cost(len(v))
+	}
+	var damaged []stored
+	had := c.verifyIndex(bucketDue, func(add func(key []byte)) {
+		damaged = nil
+		for k, v := range store.Pairs(c.tx.Bucket(bucketDelayed), nil) {
+			id, _ := parseIDKey(k)
+			if r, err := decodeRecord(id, v); err == nil {
+				add(dueKey(r.begin, id))
+			} else {
+				damaged = append(damaged, stored{id, k, v})
+			}
+		}
+	})
+	if had > c.delayed {
+		c.count(&c.o.stats.Vanished, had-c.delayed)
+		c.damaged(&DamagedError{"list of delayed jobs", fmt.Sprintf("it has %d records, and had %d", c.delayed, had)})
+	}
+	for _, s := range damaged {
+		_, err := s.decode()
+		c.undelay(s, 0)
+		if codec.ValidTarget(s.Node) != nil || s.Seq == 0 { // its letter needs an ID that a user can type
+			s.ID = ID{"damaged", firstHandle}
+		}
+		c.damagedDelayed(s, err)
+	}
+}

@@ -1,0 +1,146 @@
+package outbox
+
+import (
+	"fmt"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// Entry describes a waiting message, a delayed one or a dead letter.
+type Entry struct {
+	ID     ID            // receiver and number
+	Topic  string        // as given to Put
+	Key    string        // the idempotency key, if any
+	Size   int           // bytes of the body
+	Put    time.Time     // time of the Put by the system clock
+	TTL    time.Duration // time to live; 0: unlimited
+	Left   time.Duration // rest of TTL; 0 if it is over or unlimited
+	Body   []byte        // set by Show only
+	Reason Reason        // why it is a dead letter; 0: it is waiting
+	When   time.Time     // when it became a dead letter, or when a Job ended
+	Text   string        // the last error, or "behind ID: " and the error of the message that holds it up
+
+	Attempts     int    // handler errors so far
+	MaybeHandled bool   // its receiver may have seen it
+	Member       string // the member of its group that it was given to, until that has answered
+
+	Running   time.Time // since when its handler runs; zero if it does not, or the receiver does not answer
+	Behind    ID        // the message that holds it up, if Text is about that one
+	Cancelled bool      // set by Remove: the receiver has ended the context of its running handler
+
+	At          time.Time // until when it is delayed; zero if it is not, or no longer
+	MaxAttempts int       // Options.Attempts
+	WantsResult bool      // Options.Result
+}
+
+// entryOf describes a message that locate has found.
+func (o *Outbox) entryOf(tx *bbolt.Tx, m *located) Entry {
+	switch m.shelf {
+	case amongDead:
+		return o.asideEntry(m.ID, &m.letter)
+	case amongDelayed:
+		return o.delayedEntry(tx, m.stored)
+	}
+	return o.entry(tx, m.stored)
+}
+
+func (o *Outbox) delayedEntry(tx *bbolt.Tx, s stored) Entry {
+	r, err := s.decode()
+	e, a := o.describe(s.ID, &r), readAssignment(tx, s.ID)
+	if err != nil {
+		e.Text = err.Error()
+		return e
+	}
+	e.At = time.UnixMilli(r.begin)
+	e.Attempts, e.MaybeHandled, e.Text = int(a.failures), a.doubtful, a.text
+	if r.ttl > 0 && r.expires == 0 {
+		e.Left = max(time.Until(e.At.Add(r.ttl)), 0)
+	}
+	return e
+}
+
+// entry describes a record in a queue.
+func (o *Outbox) entry(tx *bbolt.Tx, s stored) Entry {
+	r, err := s.decode()
+	id, e := s.ID, o.describe(s.handle(), &r)
+	if err != nil {
+		e.Text = err.Error()
+		return e
+	}
+	if codec.IsGroup(id.Node) {
+		o.describeAttempt(&e, id, readAssignment(tx, id))
+		return e
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	q := o.queues[id.Node]
+	if q == nil {
+		return e
+	}
+	e.MaybeHandled = id.Seq <= q.state.offered
+	head, problem := ID{id.Node, q.state.acked + 1}, q.problem
+	if q.handling.seq != 0 {
+		head.Seq, problem = q.handling.seq, "it is running"
+		if q.handling.since.IsZero() {
+			problem = "it waits for a free slot"
+		}
+	}
+	if id.Seq == q.handling.seq {
+		e.Running = q.handling.since
+	}
+	if id.Seq == q.paused.seq {
+		e.At = q.paused.until
+	}
+	switch {
+	case id.Seq == q.state.failed:
+		e.Attempts, e.Text = int(q.state.attempts&^never), q.state.text
+	case !e.Running.IsZero():
+	case id == head:
+		e.Text = problem
+	case problem == "" || id.Seq < head.Seq:
+	case q.handling.seq == 0 && queued(tx, head).value == nil: // it is gone, and the receiver has not answered since
+		e.Text = problem
+	default:
+		e.Behind = queued(tx, head).handle()
+		e.Text = fmt.Sprintf("behind %v: %s", e.Behind, problem)
+	}
+	return e
+}
+
+func (o *Outbox) asideEntry(id ID, a *aside) Entry {
+	r, err := decodeRecord(id, a.value)
+	e := o.describe(handleOf(id, a.value), &r)
+	e.Reason, e.When, e.Text = a.reason, a.when, a.text
+	e.MaybeHandled = err != nil || a.reason == Damaged || a.reason == Unknown
+	return e
+}
+
+func (o *Outbox) describe(id ID, r *record) Entry {
+	e := Entry{ID: id, Topic: r.topic, Key: r.key, Size: len(r.body), Put: r.put, TTL: r.ttl, MaxAttempts: int(r.attempts), WantsResult: r.result}
+	if r.expires > 0 {
+		e.Left = max(r.expires.sub(o.clock.now()), 0)
+	}
+	return e
+}
+
+// describeAttempt completes the entry of a message that waits for a group.
+func (o *Outbox) describeAttempt(e *Entry, place ID, a assignment) {
+	e.Member, e.Attempts = a.member, int(a.failures)
+	e.MaybeHandled = a.member != "" || a.doubtful
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	switch q, t := o.queues[e.ID.Node], o.taskOf(place); {
+	case a.member != "" && t != nil:
+		e.Text = t.problem
+		if t.isRunning() {
+			e.Running = t.since
+		}
+	case a.text != "":
+		e.Text = a.text
+	case q != nil && q.pool != nil:
+		e.Text = q.pool.whyWaiting(e.Topic)
+	}
+}

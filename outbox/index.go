@@ -1,0 +1,73 @@
+package outbox
+
+import (
+	"bytes"
+	"log/slog"
+	"slices"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/outbox/internal/store"
+)
+
+// An index is a bucket of keys without values, which follow from the records of other buckets.
+// The buckets of jobs and their indexes exist from their first use on, so readers must expect nil.
+
+// growingBucket returns a bucket for writing whose keys mostly come in ascending order.
+func growingBucket(tx *bbolt.Tx, name []byte) *bbolt.Bucket {
+	b := store.EnsureBucket(tx, name)
+	b.FillPercent = 0.9
+	return b
+}
+
+// firstKey returns the first key of b that is not below from, or nil.
+func firstKey(b *bbolt.Bucket, from []byte) []byte {
+	for k := range store.Pairs(b, from) {
+		return k
+	}
+	return nil
+}
+
+// firstTime returns the earliest time in an index of timeKeys, or 0.
+func firstTime(tx *bbolt.Tx, name []byte) instant {
+	at, _, _ := parseTimeKey(firstKey(tx.Bucket(name), nil))
+	return at
+}
+
+// keysUntil returns up to limit keys of an index of timeKeys whose time is not after last.
+func keysUntil(tx *bbolt.Tx, name []byte, last instant, limit int) (keys [][]byte) {
+	for k := range store.Pairs(tx.Bucket(name), nil) {
+		if at, _, _ := parseTimeKey(k); at > last || len(keys) == limit {
+			break
+		}
+		keys = append(keys, k)
+	}
+	return keys
+}
+
+// verifyIndex makes an index anew unless it has exactly the keys that wanted adds. Those may come in any order.
+// It returns how many keys the index had.
+func (c *change) verifyIndex(name []byte, wanted func(add func(key []byte))) (had uint64) {
+	var sum uint64
+	for k := range store.Pairs(c.tx.Bucket(name), nil) {
+		sum += uint64(checksum("", k))
+		had++
+	}
+	wanted(func(k []byte) { sum -= uint64(checksum("", k)) })
+	if sum == 0 {
+		return had
+	}
+
+	var keys [][]byte
+	wanted(func(k []byte) { keys = append(keys, k) })
+	slices.SortFunc(keys, bytes.Compare) // bbolt takes quadratic time for a large transaction in another order
+	if c.tx.Bucket(name) != nil {
+		store.Must(c.tx.DeleteBucket(name))
+	}
+	index := growingBucket(c.tx, name)
+	for _, k := range keys {
+		store.Must(index.Put(k, nil))
+	}
+	c.log(c.o.log.Warn, "an index did not match its records, and was made anew", slog.String("index", string(name)))
+	return had
+}

@@ -1,0 +1,184 @@
+package outbox
+
+import (
+	"cmp"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// An output is a handler's result at the receiver. It is committed with the mark or the receipt of its message, and
+// stays until the sender acknowledges that. So a handled message has its result whichever side crashes.
+const (
+	outputBucket = "\x00outputs" // outputKey → time:8 missing:1 body; no program's bucket can have this name
+	outputTotal  = "\x00"        // the key of the sum of their costs
+
+	outputHeader = 8 + 1
+
+	// maxOutputBytes bounds the outputs whose acknowledgements never come, as those of removed messages.
+	maxOutputBytes = 256 << 20
+
+	// answerOverhead is more than an answer adds to its only output, and outputOverhead is what each output adds.
+	answerOverhead = 128
+	outputOverhead = 13
+)
+
+// SetResult gives the result of the message that the Handler handles. If the Handler then returns nil and
+// Message.WantsResult is set, the sender keeps it. SetResult copies body, and does not begin the transaction.
+//
+// Without the call, or if body exceeds the largest message of either node, the job is done without a result,
+// and its sender learns why.
+func (tx *Tx) SetResult(body []byte) {
+	if !tx.over {
+		tx.result = append([]byte{}, body...)
+	}
+}
+
+// outputKey is the markKey of a stream and a number, or the receiptKey of a job and 0.
+func outputKey(key string, seq uint64) string { return key + string(seqKey(seq)) }
+
+// outputCost is at least a KiB, which bounds their number too.
+func outputCost(value []byte) int64 { return max(cost(len(value)), 1<<10) }
+
+func decodeOutput(seq uint64, value []byte) *codec.OutboxOutput {
+	if len(value) < outputHeader {
+		return nil
+	}
+	return &codec.OutboxOutput{Seq: seq, Missing: value[8] != 0, Body: value[outputHeader:]}
+}
+
+// outputFor returns what the sender gets of a handler's result, or nil if it wants none. wanted is OutboxItem.MaxOutput.
+func (b *Inbox) outputFor(seq uint64, wanted uint32, result []byte) *codec.OutboxOutput {
+	switch {
+	case wanted == 0:
+		return nil
+	case result == nil:
+		return &codec.OutboxOutput{Seq: seq, Missing: true, Body: []byte("its handler at " + b.name + " has given no result")}
+	}
+	return limitOutput(&codec.OutboxOutput{Seq: seq, Body: result}, min(int64(wanted), b.maxAnswer()-answerOverhead))
+}
+
+// limitOutput returns out, which may be nil, or the reason in its place if it exceeds limit.
+func limitOutput(out *codec.OutboxOutput, limit int64) *codec.OutboxOutput {
+	if out == nil || out.Missing || int64(len(out.Body)) <= limit {
+		return out
+	}
+	why := fmt.Appendf(nil, "its result had %d bytes, and the limit is %d; store large results elsewhere, and return where", len(out.Body), limit)
+	return &codec.OutboxOutput{Seq: out.Seq, Missing: true, Body: why}
+}
+
+// maxAnswer returns the largest answer that the mailbox sends.
+func (b *Inbox) maxAnswer() int64 { return int64(cmp.Or(b.most(), codec.MaxBody)) }
+
+// writeOutput keeps out, unless it is nil.
+func (b *Inbox) writeOutput(tx *Tx, key string, out *codec.OutboxOutput) {
+	if out == nil {
+		return
+	}
+	value := append(append64(nil, uint64(time.Now().UnixNano())), bitIf(out.Missing, 1))
+	value = append(value, out.Body...)
+	if total := addToOutputs(tx, outputCost(value)); total > b.cfg.maxOutputBytes {
+		b.evictOutputs(tx, total-b.cfg.maxOutputBytes*3/4)
+	}
+	deleteOutput(tx, outputKey(key, out.Seq)) // a message is handled again if its mark was forgotten
+	tx.top().put(outputBucket, outputKey(key, out.Seq), value)
+}
+
+func deleteOutput(tx *Tx, key string) {
+	if value := tx.Get(outputBucket, []byte(key)); value != nil {
+		tx.top().put(outputBucket, key, nil)
+		addToOutputs(tx, -outputCost(value))
+	}
+}
+
+func addToOutputs(tx *Tx, size int64) (total int64) {
+	total, _ = binary.Varint(tx.Get(outputBucket, []byte(outputTotal)))
+	tx.top().put(outputBucket, outputTotal, binary.AppendVarint(nil, total+size))
+	return total + size
+}
+
+// evictOutputs frees size bytes: the oldest outputs of the senders that have the most.
+func (b *Inbox) evictOutputs(tx *Tx, size int64) {
+	type candidate struct {
+		key   string
+		time  uint64
+		cost  int64
+		newer int64 // the cost of its sender's later outputs
+	}
+	var all []candidate
+	for k, v := range tx.Range(outputBucket, nil) {
+		if string(k) != outputTotal && len(v) >= outputHeader {
+			all = append(all, candidate{key: string(k), time: binary.BigEndian.Uint64(v), cost: outputCost(v)})
+		}
+	}
+	slices.SortFunc(all, func(x, y candidate) int { return cmp.Or(cmp.Compare(y.time, x.time), cmp.Compare(y.key, x.key)) })
+	held := make(map[string]int64)
+	for i, c := range all {
+		sender, _, _ := strings.Cut(c.key, "\x00")
+		all[i].newer = held[sender]
+		held[sender] += c.cost
+	}
+	slices.SortStableFunc(all, func(x, y candidate) int { return cmp.Compare(x.newer, y.newer) })
+	for _, c := range slices.Backward(all) {
+		if size <= 0 {
+			break
+		}
+		size -= c.cost
+		deleteOutput(tx, c.key)
+		b.count(&b.stats.Forgotten, 1)
+	}
+}
+
+// gatherOutputs deletes the outputs of a stream that its batch acknowledges, and puts the others into the reply.
+func (g *sharedCommit) gatherOutputs(j *inboxOp, key string, last uint64) error {
+	j.outputBytes = 0
+	if j.batch.ReplyKiB == 0 {
+		return nil
+	}
+	j.maxReply = min(int64(j.batch.ReplyKiB)<<10, g.inbox.maxAnswer())
+	tx := &Tx{base: g.base, layers: []*layer{g.layer}}
+	for k, value := range tx.Range(outputBucket, []byte(key)) {
+		seq := binary.BigEndian.Uint64(k[len(k)-8:])
+		if seq <= j.batch.Acked {
+			deleteOutput(tx, string(k))
+		} else if seq <= last {
+			j.addOutput(decodeOutput(seq, value))
+		}
+	}
+	return tx.err
+}
+
+// addOutput adds out to the reply, unless it is nil.
+func (j *inboxOp) addOutput(out *codec.OutboxOutput) {
+	if out != nil && j.maxReply > 0 {
+		out = limitOutput(out, j.maxReply-answerOverhead) // a node may have restarted with a lower limit
+		j.reply.Outputs = append(j.reply.Outputs, *out)
+		j.outputBytes += int64(len(out.Body)) + outputOverhead
+	}
+}
+
+// hasFullReply reports whether the sender must fetch the outputs before more messages are handled.
+func (j *inboxOp) hasFullReply() bool { return j.outputBytes > j.maxReply/2 }
+
+// encodeReply returns the reply of j. If its outputs make it too large, it tells only of the earlier messages.
+// The sender then repeats the others, which are duplicates, and gets their outputs.
+func (j *inboxOp) encodeReply() ([]byte, error) {
+	r := &j.reply
+	for {
+		body, err := r.Append(nil)
+		if err != nil || len(r.Outputs) == 0 || int64(len(body)) <= j.maxReply {
+			return body, err
+		}
+		last := r.Outputs[len(r.Outputs)-1].Seq
+		if last == r.Last && r.Verdict == codec.OutboxTaken {
+			last--
+			r.Outputs = r.Outputs[:len(r.Outputs)-1]
+		}
+		skipped := slices.DeleteFunc(slices.Clone(r.Skipped), func(s codec.OutboxRange) bool { return s.To > last })
+		*r = codec.OutboxReply{Inbox: r.Inbox, Most: r.Most, Last: last, Skipped: skipped, Outputs: r.Outputs}
+	}
+}
