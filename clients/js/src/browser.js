@@ -4,7 +4,7 @@ import { openClient } from "./client.js";
 import { ParleyError, UNREACHABLE, rejection, tooOld } from "./errors.js";
 import { MESSAGE_BYTES, UNSUPPORTED_DATA, ask, authorization, gatewayBases } from "./gateway.js";
 
-export { HANDLER_FAILED, NOT_DELIVERED, Never, NotNow, ParleyError, UNKNOWN } from "./errors.js";
+export * from "./public.js";
 
 /** @type {typeof import("./api.js").connect} */
 export async function connect(options = {}) {

@@ -1,11 +1,11 @@
-// The client. api.d.ts describes its methods.
+// The client. commonjs/index.d.ts describes its methods.
 
+import { NO_BYTES, Reply, encodeBody, isOpaque } from "./classes.js";
 import { Connection, DEFAULT_TIMEOUT } from "./connection.js";
 import { NOT_DELIVERED, ParleyError } from "./errors.js";
 import { duration, groupName } from "./frames.js";
 import { MapAccess } from "./map-access.js";
 import { SharedMap } from "./maps.js";
-import { NO_BYTES, Reply, encodeBody, isOpaque } from "./messages.js";
 import { Listener, Receiver, Subscription } from "./receivers.js";
 import { Deferred, waitAtMost } from "./waiting.js";
 

@@ -1,36 +1,12 @@
 // Errors, and the log that gets those without a caller.
 
+import { ParleyError } from "./classes.js";
+
+export { HANDLER_FAILED, NOT_DELIVERED, Never, NotNow, ParleyError, UNKNOWN } from "./classes.js";
+
 /** @typedef {import("./api.js").Outcome} Outcome */
 
-export const NOT_DELIVERED = "NOT DELIVERED";
-export const HANDLER_FAILED = "HANDLER FAILED";
-export const UNKNOWN = "UNKNOWN";
-
 export const UNREACHABLE = "agent_unreachable";
-
-export class ParleyError extends Error {
-  /** @override */
-  name = "ParleyError";
-  /** @type {string | undefined} */
-  node;
-  /** @type {Record<string, ParleyError>} */
-  failed = {};
-
-  /**
-   * @param {string} code
-   * @param {string} message
-   * @param {Outcome} [outcome]
-   */
-  constructor(code, message, outcome) {
-    super(message);
-    this.code = code;
-    this.outcome = outcome;
-  }
-}
-
-export class NotNow extends Error {}
-
-export class Never extends Error {}
 
 /**
  * Returns the error of a message, worded like those of the agent.

@@ -1,7 +1,7 @@
 // The stored jobs of a listener, which outlive its sessions.
 
 /** @typedef {import("./frames.js").Frame} Frame */
-/** @typedef {import("./messages.js").Delivery} Delivery */
+/** @typedef {import("./delivery.js").Delivery} Delivery */
 
 const ANSWERS = 4096;
 const HELD = 256; // the most that a listen frame may name

@@ -1,9 +1,9 @@
 // What all uses of one map share: its options, its values and its calls.
 
+import { NO_BYTES, isOpaque } from "./classes.js";
 import { FIRST_PAUSE } from "./dialer.js";
 import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, failure } from "./errors.js";
 import { describe, duration } from "./frames.js";
-import { NO_BYTES, isOpaque } from "./messages.js";
 import { Lost } from "./session.js";
 
 /** @typedef {import("./frames.js").Frame} Frame */

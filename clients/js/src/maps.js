@@ -1,4 +1,4 @@
-// Maps and their held keys. api.d.ts describes their methods.
+// Maps and their held keys. commonjs/index.d.ts describes their methods.
 
 import { Changes } from "./changes.js";
 import { NOT_DELIVERED, ParleyError } from "./errors.js";

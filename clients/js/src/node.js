@@ -11,7 +11,7 @@ import { findAgent, isDenied, permissionDenied } from "./find.js";
 import { ask, authorization, gatewayBases } from "./gateway.js";
 import { WebSocketLink, acceptFor } from "./websocket.js";
 
-export { HANDLER_FAILED, NOT_DELIVERED, Never, NotNow, ParleyError, UNKNOWN } from "./errors.js";
+export * from "./public.js";
 
 /** @typedef {import("./api.js").ConnectOptions} ConnectOptions */
 /** @typedef {import("./session.js").Dial} Dial */

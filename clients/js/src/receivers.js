@@ -1,9 +1,10 @@
 // Listeners and subscriptions: they attach to each session, queue their messages, and answer them.
 
+import { NO_BYTES, encodeBody } from "./classes.js";
 import { Cut } from "./cut.js";
+import { Delivery } from "./delivery.js";
 import { HANDLER_FAILED, Never, NotNow, ParleyError, UNREACHABLE, decodeError, textOf } from "./errors.js";
 import { StoredJobs } from "./jobs.js";
-import { Delivery, NO_BYTES, encodeBody } from "./messages.js";
 import { Deferred, Queue, waitAtMost } from "./waiting.js";
 
 /** @typedef {import("./frames.js").Frame} Frame */

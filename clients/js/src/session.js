@@ -1,8 +1,8 @@
 // One session of the protocol: its frames in both directions, and its calls.
 
+import { Delivery } from "./delivery.js";
 import { ParleyError, UNKNOWN, UNREACHABLE, decodeError, textOf } from "./errors.js";
 import { ByteBuffer, FrameReader, appendFrame } from "./frames.js";
-import { Delivery } from "./messages.js";
 import { Deferred } from "./waiting.js";
 import { SendWindow } from "./window.js";
 

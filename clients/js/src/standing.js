@@ -1,9 +1,9 @@
 // The frames of a map that last: lists, watches and holds. Each is sent again in every session.
 
+import { NO_BYTES } from "./classes.js";
 import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, decodeError } from "./errors.js";
 import { describe } from "./frames.js";
 import { checkVersion } from "./map-access.js";
-import { NO_BYTES } from "./messages.js";
 import { FROZEN_TIME } from "./session.js";
 import { Deferred, LONGEST_TIMER } from "./waiting.js";
 

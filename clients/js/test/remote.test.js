@@ -1,7 +1,5 @@
 // Gateways behind proxies that break, and agents that are replaced.
 
-/* global globalThis */
-
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import net from "node:net";

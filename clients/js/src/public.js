@@ -1,0 +1,6 @@
+// What the entry points export besides connect.
+
+export {
+  NOT_DELIVERED, HANDLER_FAILED, UNKNOWN, Message, NotNow, Never, ParleyError,
+  AgentError, CanceledError, HandlerError, NoReceiverError, NotFoundError, PartialError, RefusedError, TimeoutError, TooLargeError, UsageError,
+} from "./classes.js";
