@@ -16,6 +16,7 @@ export async function connect(options = {}) {
     }),
     randomBytes: (count) => crypto.getRandomValues(new Uint8Array(count)),
     defer,
+    captureContext: () => (task) => task(),
     onStopSignal: () => () => {},
     onExit: () => () => {},
   }, options);

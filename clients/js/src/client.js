@@ -1,41 +1,53 @@
 // The client. commonjs/index.d.ts describes its methods.
 
-import { NO_BYTES, Reply, encodeBody, isOpaque } from "./classes.js";
+import { NO_BYTES, Reply } from "./classes.js";
 import { Connection, DEFAULT_TIMEOUT } from "./connection.js";
-import { NOT_DELIVERED, ParleyError } from "./errors.js";
-import { duration, groupName } from "./frames.js";
+import { HANDLER, Listener, Subscription } from "./consumers.js";
+import { NOT_DELIVERED, ParleyError, atCaller } from "./errors.js";
 import { MapAccess } from "./map-access.js";
 import { SharedMap } from "./maps.js";
-import { Listener, Receiver, Subscription } from "./receivers.js";
+import { FUNCTION, TIME, TIMEOUT, check, graceOf, listenFields, optionsOf, outgoing, rejectUnknown, subscribeFields } from "./options.js";
+import { Receiver } from "./receivers.js";
 import { Deferred, waitAtMost } from "./waiting.js";
+import { SERVER, closeServer } from "./web-server.js";
 
 /** @typedef {import("./api.js").Client} PublicClient */
+/** @typedef {Omit<PublicClient, symbol>} NamedMembers */
 /** @typedef {import("./api.js").Handler} Handler */
 /** @typedef {import("./frames.js").Frame} Frame */
 /** @typedef {import("./session.js").Platform} Platform */
 
-const FOREVER = 100 * 365 * 86400000;
+// Where the language lacks the symbol, compilers use the registered one. tsc cannot follow that choice.
+const ASYNC_DISPOSE = Symbol.asyncDispose ?? Symbol.for("Symbol.asyncDispose");
 
 /**
  * @param {Platform} platform
  * @param {import("./api.js").ConnectOptions} options
  * @returns {Promise<PublicClient>}
  */
-export async function openClient(platform, { agent, socket, url, token, ticket, tls, wait = 0, onError, ...unknown }) {
+export async function openClient(platform, { agent, socket, url, token, ticket, tls, wait = 0, encode, onError, onStatus, ...unknown }) {
   rejectUnknown("connect", unknown);
-  if (typeof wait !== "number" || Number.isNaN(wait)) throw new ParleyError("usage", "the wait of connect is a number of milliseconds");
+  check("connect", "wait", wait, TIME);
+  for (const [name, callback] of Object.entries({ ticket, encode, onError, onStatus })) {
+    if (callback) check("connect", name, callback, FUNCTION);
+  }
   if (url && (agent || socket) || !url && (token || ticket || tls)) {
     throw new ParleyError("usage", "connect takes a url with its token or ticket, or else an agent or a socket");
   }
-  const connection = new Connection(platform, onError, Array.isArray(url));
-  await connection.open(wait);
-  return new Client(platform, connection, onError !== undefined);
+  const connection = new Connection(platform, { onError, onStatus, url });
+  try {
+    await connection.open(wait);
+  } catch (e) {
+    throw atCaller(e);
+  }
+  return /** @type {Client & PublicClient} */ (new Client(platform, connection, { encode, onError }));
 }
 
-/** @implements {PublicClient} */
+/** @implements {NamedMembers} */
 class Client {
   #platform;
   #connection;
+  #encode;
   #hasOnError;
   /** @type {Map<Receiver, Listener | Subscription>} */
   #receivers = new Map();
@@ -43,21 +55,25 @@ class Client {
   #standing = new Map(); // the watches and holds
   /** @type {ParleyError | undefined} */
   #receiverError;
+  #hasServer = false;
   #stops = 0;
   /** @type {Deferred<void> | undefined} */
   #stopped; // of serve
   /** @type {Deferred<void>} */
   #cancelled = new Deferred(); // by a second stop
+  /** @type {Deferred<void>} */
+  #closed = new Deferred();
 
   /**
    * @param {Platform} platform
    * @param {Connection} connection
-   * @param {boolean} hasOnError
+   * @param {import("./api.js").ConnectOptions} options
    */
-  constructor(platform, connection, hasOnError) {
+  constructor(platform, connection, { encode, onError }) {
     this.#platform = platform;
     this.#connection = connection;
-    this.#hasOnError = hasOnError;
+    this.#encode = encode || undefined;
+    this.#hasOnError = onError !== undefined;
   }
 
   get node() {
@@ -68,36 +84,38 @@ class Client {
     return this.#connection.session !== undefined;
   }
 
+  get closed() {
+    return this.#closed.promise;
+  }
+
   /** @type {PublicClient["send"]} */
   async send(node, topic, body, options) {
-    const result = await this.#connection.call(outgoing({ type: "send", node, topic }, body, options));
+    const result = await this.#connection.call(outgoing({ type: "send", node, topic }, body, options, this.#encode));
     return result.node ?? node;
   }
 
   /** @type {PublicClient["request"]} */
   async request(node, topic, body, options) {
-    const result = await this.#connection.call(outgoing({ type: "request", node, topic }, body, options));
+    const result = await this.#connection.call(outgoing({ type: "request", node, topic }, body, options, this.#encode));
     return new Reply(result.node ?? node, result.body);
   }
 
   /** @type {PublicClient["outbox"]} */
   async outbox(node, topic, body, options) {
-    const { stored } = await this.#connection.call(outgoing({ type: "outbox", node, topic }, body, options));
+    const { stored } = await this.#connection.call(outgoing({ type: "outbox", node, topic }, body, options, this.#encode));
     return stored;
   }
 
   /** @type {PublicClient["broadcast"]} */
   async broadcast(topic, body, options) {
-    const { to, ...others } = options ?? {};
-    const { receipt } = await this.#connection.call(outgoing({ type: "broadcast", topic, to: to && groupName(to) }, body, others));
+    const { receipt } = await this.#connection.call(outgoing({ type: "broadcast", topic }, body, options, this.#encode));
     return { members: receipt.members, handled: receipt.handled ?? [] };
   }
 
   /** @type {PublicClient["push"]} */
   async push(node, topic, body, options) {
-    const { confirm, ...others } = options ?? {};
-    const message = outgoing({ type: "push", node, topic }, body, others);
-    await (confirm ? this.#connection.call(message) : this.#connection.sendQuiet(message));
+    const message = outgoing({ type: "push", node, topic }, body, options, this.#encode);
+    await (options?.confirm ? this.#connection.call(message) : this.#connection.sendQuiet(message));
   }
 
   /**
@@ -107,9 +125,8 @@ class Client {
    * @returns {Promise<any>}
    */
   async publish(topic, body, options) {
-    const { confirm, ...others } = options ?? {};
-    const message = outgoing({ type: "publish", topic }, body, others);
-    if (!confirm && !others.acked && !others.require) return this.#connection.sendQuiet(message);
+    const message = outgoing({ type: "publish", topic }, body, options, this.#encode);
+    if (!options?.confirm && !options?.acked && !options?.require) return this.#connection.sendQuiet(message);
     const { published } = await this.#connection.call(message);
     return { nodes: published.nodes, groups: published.groups, handled: published.handled ?? [] };
   }
@@ -134,21 +151,10 @@ class Client {
    * @returns {Promise<Listener>}
    */
   async listen(topics, options, handler) {
-    if (typeof options === "function" && handler === undefined) return this.listen(topics, {}, options);
+    if (typeof options === "function" && handler === undefined) return await this.listen(topics, {}, options);
     if (typeof options === "function" || typeof handler !== "function") throw new ParleyError("usage", "the last argument of listen is its handler");
-    const { group = [], watch, answer = !watch, slots = answer ? 1 : undefined, limit, timeout, onLagged, ...unknown } = options;
-    rejectUnknown("listen", unknown);
-    rejectZero({ slots, limit });
-    if (topics?.length === 0) throw new ParleyError("usage", "the topics are empty; null stands for all topics");
-    if (timeout !== undefined && !(typeof timeout === "number" && timeout > 0)) {
-      throw new ParleyError("usage", `the timeout of listen is ${timeout}; it is a number of milliseconds above 0, or Infinity for no limit`);
-    }
-    const groups = [group].flat().map(groupName);
-    const fields = setFields({
-      type: "listen", topics: topics && [topics].flat(), groups: groups.length > 0 && groups, answer, slots, watch, limit,
-      timeout: timeout && duration(Math.min(timeout, FOREVER)),
-    });
-    return this.#begin(fields, onLagged, (receiver) => new Listener(receiver, handler, slots ?? 1));
+    const given = optionsOf("listen", options);
+    return /** @type {Listener} */ (await this.#begin(listenFields(topics, given), given.onLagged, handler));
   }
 
   /**
@@ -158,33 +164,35 @@ class Client {
    * @returns {Promise<any>}
    */
   async subscribe(topic, options = {}, handler = undefined) {
-    if (typeof options === "function" && handler === undefined) return this.subscribe(topic, {}, options);
+    if (typeof options === "function" && handler === undefined) return await this.subscribe(topic, {}, options);
     if (typeof options === "function") throw new ParleyError("usage", "the options of subscribe come before its handler");
-    const { group, slots = group ? 1 : undefined, limit, onLagged, ...unknown } = options;
-    rejectUnknown("subscribe", unknown);
-    rejectZero({ slots, limit });
-    const fields = setFields({ type: "subscribe", topic, group: group && groupName(group), slots, limit });
-    return this.#begin(fields, onLagged, (receiver) => handler ? new Listener(receiver, handler, slots ?? 1) : new Subscription(receiver));
+    const given = optionsOf("subscribe", options);
+    return await this.#begin(subscribeFields(topic, given), given.onLagged, handler);
   }
 
   /**
-   * @template {Listener | Subscription} T
    * @param {Frame} fields
    * @param {((lost: number | undefined) => void) | undefined} onLagged
-   * @param {(receiver: Receiver) => T} consume
+   * @param {Handler | undefined} handler
    */
-  async #begin(fields, onLagged, consume) {
+  async #begin(fields, onLagged, handler) {
+    if (handler) check(fields.type, "handler", handler, HANDLER);
     const connection = this.#connection;
     const receiver = new Receiver({
       connection, fields, onLagged, platform: this.#platform, onEnd: (ended, error) => this.#receiverEnded(ended, error),
     });
-    const consumer = consume(receiver);
+    const settings = { slots: fields.slots ?? 1, encode: this.#encode, inOwnContext: this.#platform.captureContext() };
+    const consumer = handler ? new Listener(receiver, handler, settings) : new Subscription(receiver);
     const attaching = { fields, body: NO_BYTES, timeout: DEFAULT_TIMEOUT };
-    await connection.withRoom(attaching, performance.now() + DEFAULT_TIMEOUT, true, (session) => {
-      const beginning = receiver.begin(session);
-      this.#receivers.set(receiver, consumer);
-      return beginning;
-    });
+    try {
+      await connection.withRoom(attaching, performance.now() + DEFAULT_TIMEOUT, true, (session) => {
+        const beginning = receiver.begin(session);
+        this.#receivers.set(receiver, consumer);
+        return beginning;
+      });
+    } catch (e) {
+      throw atCaller(e);
+    }
     return consumer;
   }
 
@@ -203,7 +211,7 @@ class Client {
    */
   map(name, { timeout = DEFAULT_TIMEOUT, wait = false, ...unknown } = {}) {
     rejectUnknown("map", unknown);
-    checkTimeout(timeout);
+    check("map", "timeout", timeout, TIMEOUT, NOT_DELIVERED);
     return new SharedMap(new MapAccess(this.#connection, this.#platform, { name, timeout, wait }), async (standing, watch) => {
       this.#standing.set(standing, watch);
       await standing.ended.promise;
@@ -213,7 +221,7 @@ class Client {
   }
 
   get #hasWork() {
-    return this.#receivers.size > 0 || this.#standing.size > 0;
+    return this.#receivers.size > 0 || this.#standing.size > 0 || this.#hasServer;
   }
 
   /** @param {ParleyError | undefined} error */
@@ -227,15 +235,20 @@ class Client {
 
   /** @type {PublicClient["serve"]} */
   async serve(options) {
+    const grace = graceOf("serve", options);
+    const server = options?.server && check("serve", "server", options.server, SERVER);
+    if (server) this.#hasServer = true;
     this.#stopped ??= new Deferred();
     const restoreSignals = this.#platform.onStopSignal(() => this.stop());
+    let deadline;
     try {
-      if (this.#hasWork && this.#stops === 0 && !this.#receiverError) await this.#stopped.promise;
-      await this.drain(options);
+      if (this.#hasWork && this.#stops === 0 && !this.#receiverError) await Promise.race([this.#stopped.promise, this.closed]);
+      deadline = performance.now() + grace;
+      await Promise.all([this.drain({ grace }), server && closeServer(server, grace, this.#cancelled.promise)]);
     } finally {
       restoreSignals();
     }
-    await this.close({ grace: 0 });
+    await this.#close(0, deadline);
     if (this.#receiverError) throw this.#receiverError;
   }
 
@@ -246,7 +259,8 @@ class Client {
   }
 
   /** @type {PublicClient["drain"]} */
-  async drain({ grace = Infinity } = {}) {
+  async drain(options) {
+    const grace = graceOf("drain", options);
     for (const watch of this.#standing.values()) watch?.cancel();
     const receivers = [...this.#receivers.keys()];
     const allEnded = Promise.all(receivers.map((receiver) => receiver.ended.promise));
@@ -258,6 +272,19 @@ class Client {
 
   /** @type {PublicClient["close"]} */
   async close(options) {
+    const grace = graceOf("close", options);
+    await this.#close(grace, performance.now() + grace);
+  }
+
+  [ASYNC_DISPOSE]() {
+    return this.close({});
+  }
+
+  /**
+   * @param {number} grace for the handlers
+   * @param {number} deadline after which the flush waits only for an agent that answers
+   */
+  async #close(grace, deadline) {
     for (const [receiver, consumer] of this.#receivers) {
       if (consumer instanceof Subscription) {
         receiver.inProgress.clear();
@@ -265,62 +292,14 @@ class Client {
       }
     }
     try {
-      await this.drain(options);
-      await this.#confirmAll();
+      await this.drain({ grace });
+      const confirmed = this.#confirmAll();
+      await waitAtMost(Promise.race([confirmed, this.#cancelled.promise]), Math.max(deadline - performance.now(), 0));
+      await this.#connection.waitWhileAnswering(confirmed);
     } finally {
       await this.#connection.close();
+      this.#closed.resolve();
     }
     if (!this.#hasOnError) this.#connection.throwQuietFailure();
-  }
-}
-
-/**
- * Returns a message to send. The agent checks the names of its options.
- * @param {Frame} fields
- * @param {unknown} body
- * @param {import("./api.js").SendOptions} [options]
- * @returns {import("./connection.js").Outgoing}
- */
-function outgoing(fields, body, options) {
-  const { timeout = DEFAULT_TIMEOUT, signal, ttl, ...others } = options ?? {};
-  checkTimeout(timeout);
-  if (signal && !signal.addEventListener) throw new ParleyError("usage", "the signal is no AbortSignal", NOT_DELIVERED);
-  if (others.headers && isOpaque(others.headers)) throw new ParleyError("usage", "the headers are no plain object", NOT_DELIVERED);
-  return { fields: Object.assign(fields, setFields({ ...others, ttl: ttl && duration(ttl) })), body: encodeBody(body), timeout, signal };
-}
-
-/** @param {number} timeout */
-function checkTimeout(timeout) {
-  if (!(Number.isFinite(timeout) && timeout > 0)) {
-    throw new ParleyError("usage", `the timeout is the ${typeof timeout} ${timeout}, not a number of milliseconds above 0`, NOT_DELIVERED);
-  }
-}
-
-/**
- * Returns the fields that are set.
- * @param {Frame} fields
- */
-function setFields(fields) {
-  /** @type {Frame} */
-  const set = {};
-  for (const name in fields) {
-    if (fields[name]) set[name] = fields[name];
-  }
-  return set;
-}
-
-/**
- * @param {string} method
- * @param {object} unknown options
- */
-function rejectUnknown(method, unknown) {
-  const [name] = Object.keys(unknown);
-  if (name) throw new ParleyError("usage", `${method} has no option "${name}"`);
-}
-
-/** @param {Record<string, number | undefined>} counts */
-function rejectZero(counts) {
-  for (const [name, count] of Object.entries(counts)) {
-    if (count !== undefined && !count) throw new ParleyError("usage", `${name} is ${count}; it must be at least 1`);
   }
 }

@@ -1,8 +1,9 @@
 // The succession of sessions: reconnecting, waiting for room, and repeating a call where that is safe.
 
+import { onAbort } from "./aborts.js";
 import { Dialer, FIRST_PAUSE, jittered } from "./dialer.js";
-import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, errorLog, failure } from "./errors.js";
-import { describe, duration } from "./frames.js";
+import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, atCaller, callBack, errorLog, failure } from "./errors.js";
+import { duration } from "./frames.js";
 import { UsedKeys } from "./keys.js";
 import { Lost } from "./session.js";
 import { Deferred, Queue, waitAtMost } from "./waiting.js";
@@ -34,6 +35,7 @@ import { laneKey } from "./window.js";
 export const DEFAULT_TIMEOUT = 5000;
 
 const REPLACED = "agent_replaced";
+const SILENCE_TIME = 2000; // after which a close whose grace is over no longer waits for the agent
 const REFUSAL_TIME = 30000; // after which a refusal is no passing state of a deployment
 const REFUSAL_GAP = 5000; // the most that counts between two refusals; more is an outage or a sleep
 
@@ -59,6 +61,7 @@ export class Connection {
 
   #platform;
   #onError;
+  #onStatus;
   #takesAnyNode;
   #outage = "";
   #keys = new UsedKeys();
@@ -77,13 +80,13 @@ export class Connection {
 
   /**
    * @param {import("./session.js").Platform} platform
-   * @param {((error: ParleyError) => void) | undefined} onError
-   * @param {boolean} takesAnyNode
+   * @param {import("./api.js").ConnectOptions} options
    */
-  constructor(platform, onError, takesAnyNode) {
+  constructor(platform, { onError, onStatus, url }) {
     this.#platform = platform;
     this.#onError = onError ?? errorLog();
-    this.#takesAnyNode = takesAnyNode;
+    this.#onStatus = onStatus;
+    this.#takesAnyNode = Array.isArray(url);
   }
 
   /** @param {number} wait how long to try again while there is no agent */
@@ -153,7 +156,9 @@ export class Connection {
     for (await this.#interrupted.promise; !this.isClosed; await this.#interrupted.promise) {
       this.#interrupted = new Deferred();
       this.report(new ParleyError(UNREACHABLE, `${this.#outage}; connecting again`));
+      this.#reportStatus("disconnected");
       if (!this.isClosed) await this.#redial();
+      if (!this.isClosed) this.#reportStatus("reconnected");
     }
   }
 
@@ -190,6 +195,21 @@ export class Connection {
     return waitAtMost(this.#interrupted.promise, milliseconds);
   }
 
+  /**
+   * Waits for a promise for as long as an agent gives signs of life.
+   * @param {Promise<void>} promise
+   */
+  async waitWhileAnswering(promise) {
+    while (true) {
+      const session = this.session;
+      const reads = session?.reads;
+      session?.probe();
+      if (await waitAtMost(promise, SILENCE_TIME)) return;
+      await new Promise((resolve) => this.#platform.defer(() => resolve(undefined))); // timers run before input
+      if (this.session === session && session?.reads === reads) return;
+    }
+  }
+
   // What a session reports.
 
   /**
@@ -211,11 +231,12 @@ export class Connection {
 
   /** @param {ParleyError} error */
   report(error) {
-    try {
-      this.#onError(error);
-    } catch (e) {
-      console.error("parley: onError threw an exception", e);
-    }
+    callBack(() => this.#onError(error), (e) => console.error("parley: onError threw an exception", e));
+  }
+
+  /** @param {import("./api.js").Status} status */
+  #reportStatus(status) {
+    callBack(() => this.#onStatus?.(status), (e) => console.error("parley: onStatus threw an exception", e));
   }
 
   /**
@@ -236,7 +257,7 @@ export class Connection {
     this.#quietFailures = undefined;
     const message = `up to ${count} pushes and publishes failed (${outcome}); the first error: ${first.message}`;
     this.thrownQuietFailure = count === 1 ? first : new ParleyError(first.code, message, outcome);
-    throw this.thrownQuietFailure;
+    throw atCaller(this.thrownQuietFailure);
   }
 
   // Sending.
@@ -268,7 +289,7 @@ export class Connection {
    */
   async #waitForRoom({ fields, body, signal }, deadline, quiet, write) {
     /** @type {(code: string, reason: string) => ParleyError} */
-    const refusal = (code, reason) => failure(code, describe(fields), NOT_DELIVERED, reason);
+    const refusal = (code, reason) => failure(code, fields, NOT_DELIVERED, reason);
     if (this.isClosed) throw refusal("usage", "the client is closed");
     const waiter = new Waiter();
     const wake = () => waiter.woken.resolve();
@@ -277,7 +298,7 @@ export class Connection {
     this.#lines.set(key, line);
     line.push(waiter);
     this.#waiters.add(waiter);
-    signal?.addEventListener("abort", wake);
+    const forgetSignal = signal && onAbort(signal, wake);
     try {
       while (true) {
         const session = this.session;
@@ -297,7 +318,7 @@ export class Connection {
         await waitAtMost(waiter.woken.promise, quiet && session ? Infinity : left);
       }
     } finally {
-      signal?.removeEventListener("abort", wake);
+      forgetSignal?.();
       waiter.hasLeft = true;
       this.#waiters.delete(waiter);
       while (line.first?.hasLeft) line.shift()?.passed?.resolve();
@@ -344,46 +365,34 @@ export class Connection {
           const other = key && this.#keys.usedElsewhere(key, session.node);
           if (other) {
             const reason = `its key was used at the agent "${other}", and "${session.node}" does not know it; a new key risks a second copy`;
-            throw failure(REPLACED, describe(fields), UNKNOWN, reason);
+            throw failure(REPLACED, fields, UNKNOWN, reason);
           }
           if (maybeHandledBy && !mayRepeat(fields, maybeHandledBy === instance)) {
-            throw failure(UNREACHABLE, describe(fields), UNKNOWN, "the agent has restarted, and no longer knows the key");
+            throw failure(UNREACHABLE, fields, UNKNOWN, "the agent has restarted, and no longer knows the key");
           }
           const left = hasWaited || isRepeat ? deadline - performance.now() : timeout;
-          const { ref, result } = session.call(withTimeout(fields, left), body, deadline);
+          const { result } = session.call(withTimeout(fields, left), body, deadline, signal);
           if (key) this.#keys.track(key, session.node, result);
-          return signal ? cancelOnAbort(session, ref, result, signal) : result;
+          return result;
         });
       } catch (e) {
         if (e instanceof Lost) {
-          if (e.written && !mayRepeat(fields, true)) throw failure(UNREACHABLE, describe(fields), UNKNOWN, this.#outage);
+          if (e.written && !mayRepeat(fields, true)) throw failure(UNREACHABLE, fields, UNKNOWN, this.#outage);
           if (e.written) maybeHandledBy = instance;
         } else if (!(e instanceof ParleyError) || e.outcome !== NOT_DELIVERED) {
-          throw e;
+          throw atCaller(e);
         } else if (e.code === UNREACHABLE && performance.now() + 2 * FIRST_PAUSE < deadline) {
           await this.pause(FIRST_PAUSE); // the agent is stopping, so the call waits for its successor
         } else if (maybeHandledBy) {
           const reason = `it had no answer when the connection to the agent ended, and could not be repeated (${e.code})`;
-          throw failure(e.code, describe(fields), UNKNOWN, reason);
+          throw failure(e.code, fields, UNKNOWN, reason);
         } else {
-          throw e;
+          throw atCaller(e);
         }
-        if (this.isClosed && !maybeHandledBy) throw failure("canceled", describe(fields), NOT_DELIVERED, "the client was closed");
+        if (this.isClosed && !maybeHandledBy) throw failure("canceled", fields, NOT_DELIVERED, "the client was closed");
       }
     }
   }
-}
-
-/**
- * @param {Session} session
- * @param {number} ref
- * @param {Promise<Frame>} result
- * @param {AbortSignal} signal
- */
-function cancelOnAbort(session, ref, result, signal) {
-  const cancel = () => session.write({ type: "cancel", ref });
-  signal.addEventListener("abort", cancel);
-  return result.finally(() => signal.removeEventListener("abort", cancel));
 }
 
 /**

@@ -5,14 +5,30 @@ import { ParleyError } from "./classes.js";
 export { HANDLER_FAILED, NOT_DELIVERED, Never, NotNow, ParleyError, UNKNOWN } from "./classes.js";
 
 /** @typedef {import("./api.js").Outcome} Outcome */
+/** @typedef {import("./frames.js").Frame} Frame */
 
 export const UNREACHABLE = "agent_unreachable";
 
 /**
- * Returns the error of a message, worded like those of the agent.
- * @type {(code: string, what: string, outcome: Outcome, reason: string) => ParleyError}
+ * Names a frame in an error.
+ * @param {Frame} fields
+ * @returns {string}
  */
-export const failure = (code, what, outcome, reason) => new ParleyError(code, `${what} failed (${outcome}): ${reason}`, outcome);
+export function describe({ type, node, topic, map }) {
+  if (map !== undefined) return `${type.replace("map_", "")} in the map "${map}"`;
+  return node ? `${type} to ${node}` : topic ? `${type} on ${topic}` : type;
+}
+
+/**
+ * Returns the error of a call, worded like those of the agent.
+ * @param {string} code
+ * @param {Frame} fields
+ * @param {Outcome} outcome
+ * @param {string} reason
+ */
+export function failure(code, fields, outcome, reason) {
+  return new ParleyError(code, `${describe(fields)} failed (${outcome}): ${reason}`, outcome);
+}
 
 export const tooOld = () => new ParleyError("agent_too_old", "the agent is too old for this client; upgrade it");
 
@@ -79,4 +95,26 @@ export function errorLog() {
  */
 function printable(text) {
   return text.replace(/\p{C}/gu, (c) => `\\u{${c.codePointAt(0)?.toString(16)}}`);
+}
+
+/**
+ * Gives the error of a call the stack of the functions that await the call. It was made where a frame was read.
+ * @param {unknown} error
+ */
+export function atCaller(error) {
+  if (error instanceof ParleyError) Error.captureStackTrace?.(error, atCaller);
+  return error;
+}
+
+/**
+ * Calls a function of the program, which may be async, and passes on its exception.
+ * @param {() => unknown} callback
+ * @param {(thrown: unknown) => void} onThrow
+ */
+export async function callBack(callback, onThrow) {
+  try {
+    await callback();
+  } catch (e) {
+    onThrow(e);
+  }
 }

@@ -17,16 +17,6 @@ export const duration = (milliseconds) => `${Math.max(1, Math.ceil(milliseconds)
 /** @type {(group: string) => string} */
 export const groupName = (group) => group.startsWith("@") ? group : `@${group}`;
 
-/**
- * Names a frame in an error.
- * @param {Frame} fields
- * @returns {string}
- */
-export function describe({ type, node, topic, map }) {
-  if (map !== undefined) return `${type.replace("map_", "")} in the map "${map}"`;
-  return node ? `${type} to ${node}` : topic ? `${type} on ${topic}` : type;
-}
-
 /** Bytes that grow at their end. */
 export class ByteBuffer {
   #bytes = new Uint8Array(0);

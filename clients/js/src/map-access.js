@@ -1,10 +1,9 @@
 // What all uses of one map share: its options, its values and its calls.
 
-import { NO_BYTES, isOpaque } from "./classes.js";
-import { FIRST_PAUSE } from "./dialer.js";
-import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, failure } from "./errors.js";
-import { describe, duration } from "./frames.js";
-import { Lost } from "./session.js";
+import { isOpaque } from "./classes.js";
+import { NOT_DELIVERED, ParleyError } from "./errors.js";
+import { duration } from "./frames.js";
+import { query } from "./queries.js";
 
 /** @typedef {import("./frames.js").Frame} Frame */
 
@@ -60,27 +59,10 @@ export class MapAccess {
   async call(type, more, body) {
     requireText("key", more.key);
     const fields = this.fields(type, more);
-    const deadline = performance.now() + this.timeout;
-    while (true) {
-      try {
-        const result = await this.connection.withRoom({ fields, body: body ?? NO_BYTES, timeout: this.timeout }, deadline, false, (session) => {
-          const tooOld = checkVersion(session);
-          if (tooOld) throw tooOld;
-          return session.call({ ...fields, timeout: duration(deadline - performance.now()) }, body, deadline).result;
-        });
-        this.noteSync(result);
-        return result;
-      } catch (e) {
-        if (e instanceof Lost) {
-          if (e.written && type !== "map_get") throw failure(UNREACHABLE, describe(fields), UNKNOWN, "the connection to the agent ended");
-          continue;
-        }
-        if (!(e instanceof ParleyError)) throw e;
-        e.outcome ??= NOT_DELIVERED; // a fault leaves the map unchanged
-        if (e.code !== UNREACHABLE || performance.now() + 2 * FIRST_PAUSE >= deadline) throw e;
-        await this.connection.pause(FIRST_PAUSE); // the agent is stopping
-      }
-    }
+    const isRepeatable = type === "map_get";
+    const result = await query(this.connection, { fields, body, timeout: this.timeout, isRepeatable, objection: checkVersion });
+    this.noteSync(result);
+    return result;
   }
 }
 

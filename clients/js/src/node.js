@@ -1,5 +1,6 @@
 // The entry point for Node, which reaches a local agent at its unix socket, or a gateway.
 
+import { AsyncResource } from "node:async_hooks";
 import { randomBytes } from "node:crypto";
 import http from "node:http";
 import https from "node:https";
@@ -9,6 +10,7 @@ import { openClient } from "./client.js";
 import { ParleyError, UNREACHABLE, rejection, textOf, tooOld } from "./errors.js";
 import { findAgent, isDenied, permissionDenied } from "./find.js";
 import { ask, authorization, gatewayBases } from "./gateway.js";
+import { optionsOf } from "./options.js";
 import { WebSocketLink, acceptFor } from "./websocket.js";
 
 export * from "./public.js";
@@ -24,9 +26,10 @@ const RESPONSE_CHARACTERS = 64 << 10;
 
 /** @type {typeof import("./api.js").connect} */
 export async function connect(options = {}) {
+  options = optionsOf("connect", options);
   if (options.tls) checkTLS(options.tls);
   const dials = options.url ? gatewayBases(options).map((base) => dialGateway(base, options)) : [dialLocal(options)];
-  return openClient({ dials, randomBytes, defer: setImmediate, onStopSignal, onExit }, options);
+  return await openClient({ dials, randomBytes, defer: setImmediate, captureContext, onStopSignal, onExit }, options);
 }
 
 /** @param {object} tls */
@@ -157,6 +160,13 @@ function linkTo(socket) {
     },
     close: () => socket.destroy(),
   };
+}
+
+/** @type {import("./session.js").Platform["captureContext"]} */
+function captureContext() {
+  const captured = new AsyncResource("ParleyListener");
+  // enterWith changes the current resource, so each task needs a new one.
+  return (task) => captured.runInAsyncScope(() => new AsyncResource("ParleyMessage").runInAsyncScope(task));
 }
 
 /** @param {() => void} stop */

@@ -2,5 +2,5 @@
 
 export {
   NOT_DELIVERED, HANDLER_FAILED, UNKNOWN, Message, NotNow, Never, ParleyError,
-  AgentError, CanceledError, HandlerError, NoReceiverError, NotFoundError, PartialError, RefusedError, TimeoutError, TooLargeError, UsageError,
+  AgentError, CancelledError, HandlerError, NoReceiverError, NotFoundError, PartialError, RefusedError, TimeoutError, TooLargeError, UsageError,
 } from "./classes.js";

@@ -1,16 +1,13 @@
 // Listeners and subscriptions: they attach to each session, queue their messages, and answer them.
 
-import { NO_BYTES, encodeBody } from "./classes.js";
 import { Cut } from "./cut.js";
 import { Delivery } from "./delivery.js";
-import { HANDLER_FAILED, Never, NotNow, ParleyError, UNREACHABLE, decodeError, textOf } from "./errors.js";
+import { HANDLER_FAILED, Never, NotNow, ParleyError, UNREACHABLE, callBack, decodeError, textOf } from "./errors.js";
 import { StoredJobs } from "./jobs.js";
 import { Deferred, Queue, waitAtMost } from "./waiting.js";
 
 /** @typedef {import("./frames.js").Frame} Frame */
 /** @typedef {import("./session.js").Session} Session */
-/** @typedef {import("./api.js").Listener} PublicListener */
-/** @typedef {import("./api.js").Subscription} PublicSubscription */
 
 /**
  * @typedef {object} Settings
@@ -29,7 +26,6 @@ const ORPHAN_TICKS = 90; // for a running stored job to come again; an outbox wa
 const SECRET_BYTES = 16;
 const ERROR_CHARACTERS = 2000;
 export const TURN_TIME = 2; // of work on messages, after which the event loop gets its turn
-const QUICK_REPLIES = 16; // in a row, after which a listener's replies may leave together
 
 /** The place of missed messages in a queue. */
 class Gap {
@@ -454,11 +450,7 @@ export class Receiver {
       connection.report(new ParleyError("lagged", `${this.#name} ${count}`));
       return;
     }
-    try {
-      onLagged(lost);
-    } catch (e) {
-      this.#reportException("onLagged", e);
-    }
+    callBack(() => onLagged(lost), (e) => this.#reportException("onLagged", e));
   }
 
   /**
@@ -469,126 +461,5 @@ export class Receiver {
     const error = new ParleyError("handler_failed", `${source} of ${this.#name} threw: ${textOf(thrown)}`, HANDLER_FAILED);
     error.cause = thrown;
     this.#settings.connection.report(error);
-  }
-}
-
-/** @implements {PublicListener} */
-export class Listener {
-  #receiver;
-  #handler;
-  #freeSlots;
-  #isStarting = false;
-  #quickReplies = 0; // since a handler last took longer than a turn
-
-  /**
-   * @param {Receiver} receiver
-   * @param {import("./api.js").Handler} handler
-   * @param {number} slots
-   */
-  constructor(receiver, handler, slots) {
-    this.#receiver = receiver;
-    this.#handler = handler;
-    this.#freeSlots = slots;
-    receiver.wake = () => this.#wake();
-  }
-
-  drain() {
-    this.#receiver.beginDrain();
-    return this.wait();
-  }
-
-  cancel() {
-    this.#receiver.cancel();
-  }
-
-  async wait() {
-    await this.#receiver.ended.promise;
-    if (this.#receiver.error) throw this.#receiver.error;
-  }
-
-  /** Handlers start after the frames at hand are read, so none runs inside the session's reader. */
-  #wake() {
-    if (this.#isStarting || this.#freeSlots === 0) return;
-    this.#isStarting = true;
-    queueMicrotask(() => this.#startHandlers());
-  }
-
-  async #startHandlers() {
-    const receiver = this.#receiver;
-    while (this.#freeSlots > 0) {
-      const delivery = receiver.take();
-      if (!delivery) break;
-      this.#handle(delivery);
-      await undefined; // a handler that has returned is answered before the next one begins
-      if (receiver.isTurnOver) await receiver.nextTurn();
-    }
-    this.#isStarting = false;
-  }
-
-  /** @param {Delivery} delivery */
-  async #handle(delivery) {
-    this.#freeSlots--;
-    try {
-      if (delivery.message.kind === "request") {
-        const began = performance.now();
-        const reply = encodeBody(await this.#handler(delivery.message));
-        // A write costs more than a quick handler. So after many quick replies, those of one turn share a write.
-        this.#quickReplies = performance.now() - began < TURN_TIME ? this.#quickReplies + 1 : 0;
-        this.#receiver.succeed(delivery, reply, this.#quickReplies > QUICK_REPLIES);
-      } else {
-        await this.#handler(delivery.message);
-        this.#receiver.succeed(delivery, NO_BYTES);
-      }
-    } catch (e) {
-      this.#receiver.fail(delivery, e);
-    }
-    this.#freeSlots++;
-    this.#wake();
-  }
-}
-
-/** @implements {PublicSubscription} */
-export class Subscription {
-  #receiver;
-  #hasLoop = false;
-
-  /** @param {Receiver} receiver */
-  constructor(receiver) {
-    this.#receiver = receiver;
-  }
-
-  drain() {
-    this.#receiver.beginDrain();
-  }
-
-  cancel() {
-    this.#receiver.cancel();
-  }
-
-  async *[Symbol.asyncIterator]() {
-    if (this.#hasLoop) throw new ParleyError("usage", "a subscription serves one loop");
-    this.#hasLoop = true;
-    const receiver = this.#receiver;
-    try {
-      while (true) {
-        const delivery = receiver.take();
-        if (delivery) {
-          yield delivery.message;
-          receiver.succeed(delivery, NO_BYTES);
-          if (receiver.isTurnOver) await receiver.nextTurn();
-        } else if (receiver.isExhausted) {
-          break;
-        } else {
-          await new Promise((resolve) => {
-            receiver.wake = () => resolve(undefined);
-          });
-        }
-      }
-    } finally {
-      // A break looks like an exception from here, so the last message gets no answer.
-      receiver.inProgress.clear();
-      receiver.cancel();
-    }
-    if (receiver.error) throw receiver.error;
   }
 }

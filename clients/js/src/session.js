@@ -1,7 +1,8 @@
 // One session of the protocol: its frames in both directions, and its calls.
 
+import { onAbort } from "./aborts.js";
 import { Delivery } from "./delivery.js";
-import { ParleyError, UNKNOWN, UNREACHABLE, decodeError, textOf } from "./errors.js";
+import { ParleyError, UNKNOWN, UNREACHABLE, decodeError, failure, textOf } from "./errors.js";
 import { ByteBuffer, FrameReader, appendFrame } from "./frames.js";
 import { Deferred } from "./waiting.js";
 import { SendWindow } from "./window.js";
@@ -30,6 +31,7 @@ import { SendWindow } from "./window.js";
  * @property {Dial[]} dials One for each address.
  * @property {(count: number) => Uint8Array} randomBytes
  * @property {(task: () => void) => void} defer Runs a task after the pending input and promises.
+ * @property {() => (task: () => void) => void} captureContext Its result runs a task in a copy of the present asynchronous context.
  * @property {(stop: () => void) => () => void} onStopSignal Returns the function that undoes it.
  * @property {(task: () => void) => () => void} onExit Returns the function that undoes it.
  */
@@ -49,13 +51,16 @@ import { SendWindow } from "./window.js";
  * @property {(frame: Frame, body: Uint8Array) => void} onFrame Takes any other frame with the receiver's ref.
  */
 
+/** @typedef {{fields: Frame, answer: Deferred<Frame>, lane: Lane, size: number, deadline: number}} Call */
+
 const BATCH_BYTES = 64 << 10; // after which a publisher lets the event loop run
-export const FROZEN_TIME = 4000; // and a tick after its timeout, a call no longer waits for the agent
+const LATE_TIME = 4000; // after its timeout, for which a call waits for the outcome from an agent that is not frozen
+const ABORT_TIME = 500; // for which an aborted call waits for the outcome
 const TICK = 1000;
 const TICKS_TO_PROBE = 15;
 const TICKS_TO_GIVE_UP = 60;
 const PROBE_BYTES = 128 << 10; // of output, after which the agent is asked for a sign of life
-const HELLO = { type: "hello", raw: true, pings: true, marks: true };
+const HELLO = { type: "hello", raw: true, pings: true, marks: true, language: "javascript" };
 const SIGN_OF_LIFE = Uint8Array.of(10); // an empty line
 
 /** The session ended before a call had its answer. */
@@ -74,6 +79,7 @@ export class Session {
   messageBytes = 0;
   window = new SendWindow((lane) => this.#writeFlush(lane), (error, count) => this.#owner.quietFailed(error, count));
   hasEnded = false;
+  reads = 0;
   /** @type {ParleyError | undefined} */
   refusal; // of a frame, for which the agent ends the session
 
@@ -86,7 +92,7 @@ export class Session {
   /** @type {ReturnType<typeof setInterval> | undefined} */
   #ticker;
   #ticks = 0;
-  #lastTick = -Infinity;
+  #hasProbed = false; // at the last tick
   #silentTicks = 0;
 
   #reader = new FrameReader();
@@ -94,7 +100,7 @@ export class Session {
   #unprobedBytes = 0;
   #lastRef = 0;
   #writtenRef = 0; // frames with a higher ref have not left
-  /** @type {Map<number, {answer: Deferred<Frame>, lane: Lane, size: number, deadline: number}>} */
+  /** @type {Map<number, Call>} */
   #calls = new Map();
   /** @type {Map<number, Receiver>} */
   #receivers = new Map();
@@ -144,19 +150,37 @@ export class Session {
 
   /** Notices an agent that is frozen or cut off. Silence is counted in ticks, so that a blocked program does not blame the agent. */
   #tick() {
-    const overdue = this.#lastTick - FROZEN_TIME; // timers run before input, so an answer may have waited since that tick
-    this.#lastTick = performance.now();
-    for (const call of this.#calls.values()) {
-      if (call.deadline < overdue && this.#silentTicks > 0) {
-        call.deadline = Infinity;
-        call.answer.reject(new ParleyError("timeout", `the agent has not answered a call within its timeout (${UNKNOWN})`, UNKNOWN));
-      }
-    }
+    this.#checkDeadlines();
     this.window.forgetIdleLanes();
     if (this.#receivers.size > 0 && this.#silentTicks === 0) this.#showLife(); // on a thin link, a ping may wait behind what is arriving
     this.#silentTicks++;
     if (++this.#ticks % TICKS_TO_PROBE === 0) this.write(HELLO); // also while a backlog arrives, behind which the ping of a gateway waits
     if (this.#silentTicks === TICKS_TO_GIVE_UP) this.end(`it was silent for ${TICKS_TO_GIVE_UP} s`);
+  }
+
+  /** Fails the overdue calls of a silent agent, and asks for a sign of life if a call will be overdue at the next tick. */
+  #checkDeadlines() {
+    const now = performance.now();
+    const overdue = this.#hasProbed ? now : now - LATE_TIME;
+    if (this.#silentTicks > 0) this.#platform.defer(() => this.#failOverdue(overdue)); // timers run before input
+    this.#hasProbed = [...this.#calls.values()].some(({ deadline }) => deadline < now + TICK && deadline > now - LATE_TIME);
+    if (this.#hasProbed) this.probe();
+  }
+
+  /** @param {number} time */
+  #failOverdue(time) {
+    if (this.#silentTicks === 0) return;
+    for (const call of this.#calls.values()) {
+      if (call.deadline >= time) continue;
+      call.deadline = Infinity; // it keeps its room in the window until the agent answers
+      call.answer.reject(failure("timeout", call.fields, UNKNOWN, "the agent has not answered within the timeout; check that it is not frozen"));
+    }
+  }
+
+  /** Asks for a sign of life, which the agent gives at once. */
+  probe() {
+    this.write(HELLO);
+    this.writeNow();
   }
 
   // Writing.
@@ -202,17 +226,38 @@ export class Session {
    * @param {Frame} fields
    * @param {Uint8Array | undefined} body
    * @param {number} deadline
+   * @param {AbortSignal} [signal]
    */
-  call(fields, body, deadline) {
+  call(fields, body, deadline, signal) {
     const ref = ++this.#lastRef;
     this.write({ ...fields, ref }, body);
     /** @type {Deferred<Frame>} */
     const answer = new Deferred();
     const lane = this.window.lane(fields);
     const size = body?.length ?? 0;
-    this.#calls.set(ref, { answer, lane, size, deadline });
+    this.#calls.set(ref, { fields, answer, lane, size, deadline });
     this.window.addCall(lane, size);
-    return { ref, result: answer.promise };
+    return { ref, result: signal ? this.#cancelOnAbort(ref, fields, answer, signal) : answer.promise };
+  }
+
+  /**
+   * @param {number} ref
+   * @param {Frame} fields
+   * @param {Deferred<Frame>} answer
+   * @param {AbortSignal} signal
+   */
+  #cancelOnAbort(ref, fields, answer, signal) {
+    /** @type {ReturnType<typeof setTimeout> | undefined} */
+    let timer;
+    const giveUp = () => answer.reject(failure("canceled", fields, UNKNOWN, "its signal has aborted, and the agent does not answer"));
+    const forget = onAbort(signal, () => {
+      this.write({ type: "cancel", ref });
+      timer = setTimeout(() => this.#platform.defer(giveUp), ABORT_TIME);
+    });
+    return answer.promise.finally(() => {
+      forget();
+      clearTimeout(timer);
+    });
   }
 
   /**
@@ -265,6 +310,7 @@ export class Session {
   #read(data) {
     if (this.hasEnded) return;
     this.#silentTicks = 0;
+    this.reads++;
     try {
       this.#reader.read(data, (frame, body) => this.#dispatch(frame, body));
     } catch (e) {

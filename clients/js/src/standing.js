@@ -1,10 +1,8 @@
 // The frames of a map that last: lists, watches and holds. Each is sent again in every session.
 
 import { NO_BYTES } from "./classes.js";
-import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, decodeError } from "./errors.js";
-import { describe } from "./frames.js";
+import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, atCaller, decodeError, describe } from "./errors.js";
 import { checkVersion } from "./map-access.js";
-import { FROZEN_TIME } from "./session.js";
 import { Deferred, LONGEST_TIMER } from "./waiting.js";
 
 /** @typedef {import("./frames.js").Frame} Frame */
@@ -15,6 +13,7 @@ import { Deferred, LONGEST_TIMER } from "./waiting.js";
  * @typedef {"waiting" | "asked" | "attached" | "cancelled" | "ended"} Phase
  */
 
+const FROZEN_TIME = 2000; // after its timeout, a frame no longer waits for the agent
 const RETRY_TIME = 250;
 const PASSING = [UNREACHABLE, "busy", "timeout"]; // the codes of faults that a later attempt may not meet
 
@@ -75,7 +74,7 @@ export class Standing {
       throw e;
     }
     await this.#beginning?.promise;
-    if (this.error) throw Object.assign(this.error, { outcome: this.#unrefused > 0 ? UNKNOWN : NOT_DELIVERED });
+    if (this.error) throw atCaller(Object.assign(this.error, { outcome: this.#unrefused > 0 ? UNKNOWN : NOT_DELIVERED }));
   }
 
   cancel() {

@@ -3,6 +3,8 @@
 /** The most that setTimeout takes. */
 export const LONGEST_TIMER = 2 ** 31 - 1;
 
+const ELAPSED = Symbol("elapsed");
+
 /**
  * A promise with its two functions.
  * @template T
@@ -20,16 +22,16 @@ export class Deferred {
 }
 
 /**
- * Waits until a promise is fulfilled, or for a time at most.
+ * Waits until a promise is fulfilled, or for a time at most. Returns whether the promise was first.
  * @param {Promise<unknown>} promise
  * @param {number} milliseconds
  */
 export async function waitAtMost(promise, milliseconds) {
-  /** @type {Deferred<void>} */
+  /** @type {Deferred<symbol>} */
   const elapsed = new Deferred();
-  const timer = milliseconds === Infinity ? undefined : setTimeout(elapsed.resolve, Math.min(milliseconds, LONGEST_TIMER));
+  const timer = milliseconds === Infinity ? undefined : setTimeout(elapsed.resolve, Math.min(milliseconds, LONGEST_TIMER), ELAPSED);
   try {
-    await Promise.race([promise, elapsed.promise]);
+    return await Promise.race([promise, elapsed.promise]) !== ELAPSED;
   } finally {
     clearTimeout(timer);
   }

@@ -148,13 +148,28 @@ test("a publisher waits for room, and hears of the loss", async (t) => {
   assert.match((await fails(client.flush(), "agent_unreachable", UNKNOWN)).message, /8 of/);
 });
 
-test("a call gives up a frozen agent", async (t) => {
-  const { agent, ask } = await agentAndClient(t);
+test("a timeout, a signal and a grace hold while the agent is frozen", async (t) => {
+  const { machine, agent, client, ask } = await agentAndClient(t);
+  const publisher = await machine.connect();
+  const controller = new AbortController();
   await agent.freeze();
-  const call = ask("tea", { timeout: 10 });
-  const now = performance.now.bind(performance);
-  t.mock.method(performance, "now", () => now() + 5000);
-  await fails(call, "timeout", UNKNOWN);
+  await publisher.publish("news");
+  const aborted = ask("tea", { signal: controller.signal });
+  controller.abort();
+  await Promise.all([fails(ask("tea", { timeout: 10 }), "timeout", UNKNOWN), fails(aborted, "canceled", UNKNOWN), publisher.close({ grace: 0 })]);
+  assert.match(machine.errors[0].message, /1 of the last .* the client was closed/);
+  assert.ok(client.connected);
+});
+
+test("a client tells of its connection", async (t) => {
+  const { machine, agent } = await agentAndClient(t);
+  const events = [];
+  const client = await machine.connect({ onStatus: (status) => events.push([status, client.connected]) });
+  await agent.kill();
+  await agent.start();
+  await until(() => events.length === 2);
+  await Promise.all([client.closed, client[Symbol.asyncDispose]()]);
+  assert.deepEqual(events, [["disconnected", false], ["reconnected", true]]);
 });
 
 /** Starts a program that imports the installed package. */

@@ -48,7 +48,7 @@ async function openSession(t) {
   t.mock.method(global, "setInterval", (tick) => {
     made.tick = tick;
   });
-  const session = new Session({ roomFreed() {} }, { defer() {} });
+  const session = new Session({ roomFreed() {} }, { defer: setImmediate });
   await session.open(dial, new AbortController().signal);
   const types = () => {
     session.writeNow();
@@ -76,13 +76,31 @@ test("a program that was blocked gets the answer that has waited", async (t) => 
   const { session, feed, tick } = await openSession(t);
   let now = 0;
   t.mock.method(performance, "now", () => now);
+  const { ref, result } = session.call({ type: "send" }, new Uint8Array(0), 500);
   tick();
-  const { ref, result } = session.call({ type: "send" }, new Uint8Array(0), 5000);
   now = 60000;
   tick();
   feed({ type: "result", ref, outcome: "handled" });
   assert.equal((await result).outcome, "handled");
 });
+
+for (const isFrozen of [true, false]) {
+  test(`after its timeout, a call ${isFrozen ? "gives up a silent" : "awaits the outcome from an answering"} agent`, async (t) => {
+    const { session, feed, tick, types } = await openSession(t);
+    let now = 0;
+    t.mock.method(performance, "now", () => now);
+    const { ref, result } = session.call({ type: "send" }, new Uint8Array(0), 500);
+    const outcome = result.catch((error) => error).then((answer) => answer.outcome);
+    tick();
+    assert.deepEqual(types(), ["send", "hello"]);
+    if (!isFrozen) feed({ type: "welcome" });
+    now = 1000;
+    tick();
+    await new Promise(setImmediate);
+    feed({ type: "fault", ref, error: { code: "timeout", outcome: "NOT DELIVERED" } });
+    assert.equal(await outcome, isFrozen ? "UNKNOWN" : "NOT DELIVERED");
+  });
+}
 
 test("a ping is answered", async (t) => {
   const { session, link, feed } = await openSession(t);

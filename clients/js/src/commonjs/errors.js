@@ -24,7 +24,7 @@ class ParleyError extends Error {
 }
 
 class AgentError extends ParleyError {}
-class CanceledError extends ParleyError {}
+class CancelledError extends ParleyError {}
 class HandlerError extends ParleyError {}
 class NoReceiverError extends ParleyError {}
 class NotFoundError extends ParleyError {}
@@ -37,7 +37,7 @@ class UsageError extends ParleyError {}
 /** @type {[typeof ParleyError, string[]][]} */
 const CODES = [
   [AgentError, ["agent_ambiguous", "agent_replaced", "agent_too_old", "agent_unreachable"]],
-  [CanceledError, ["canceled"]],
+  [CancelledError, ["canceled"]],
   [HandlerError, ["handler_failed"]],
   [NoReceiverError, ["empty_group", "no_listener", "no_service", "node_failed", "node_left", "unknown_node"]],
   [NotFoundError, ["no_such_key", "no_such_map", "no_such_message", "no_such_path"]],
@@ -59,7 +59,7 @@ const OUTCOMES = /** @type {const} */ ({ NOT_DELIVERED: "NOT DELIVERED", HANDLER
 
 const exported = {
   ...OUTCOMES, NotNow, Never, ParleyError,
-  AgentError, CanceledError, HandlerError, NoReceiverError, NotFoundError, PartialError, RefusedError, TimeoutError, TooLargeError, UsageError,
+  AgentError, CancelledError, HandlerError, NoReceiverError, NotFoundError, PartialError, RefusedError, TimeoutError, TooLargeError, UsageError,
 };
 if (this === undefined) Reflect.set(globalThis, Symbol.for("parley-mesh/errors"), exported);
 else module.exports = exported;

@@ -20,7 +20,13 @@ export interface ConnectOptions {
   wait?: number;
   /** Gets the errors that have no caller, such as a failed publish or the exception of a handler. By default they go to the console. */
   onError?: (error: ParleyError) => void;
+  /** Is told when the client has lost its connection, and when it has a new one. */
+  onStatus?: (status: Status) => void;
+  /** Replaces JSON.stringify for each body and reply that is not bytes, a string or undefined. The values of maps stay JSON. */
+  encode?: Encoder;
 }
+
+export type Status = "disconnected" | "reconnected";
 
 /** Options of Node's `tls.connect`. Certificates and keys are the contents of their files. */
 export interface TLSOptions {
@@ -39,7 +45,7 @@ export type Outcome = typeof NOT_DELIVERED | typeof HANDLER_FAILED | typeof UNKN
 
 /** The codes that a client meets. A later agent may have further ones. */
 export type ErrorCode =
-  | (AgentError | CanceledError | HandlerError | NoReceiverError | NotFoundError)["code"]
+  | (AgentError | CancelledError | HandlerError | NoReceiverError | NotFoundError)["code"]
   | (PartialError | RefusedError | TimeoutError | TooLargeError | UsageError)["code"]
   | "internal" | "lagged" | "no_outbox" | "storage";
 
@@ -62,7 +68,7 @@ export class AgentError extends ParleyError {
 }
 
 /** The call's signal has aborted, or the client was closed. */
-export class CanceledError extends ParleyError {
+export class CancelledError extends ParleyError {
   code: "canceled";
 }
 
@@ -197,6 +203,8 @@ export interface Client {
   readonly node: string;
   /** Whether the client has a connection at this moment. */
   readonly connected: boolean;
+  /** Resolves when the client has been closed. It never rejects. */
+  readonly closed: Promise<void>;
 
   /** Sends a message, and waits until it is handled. Returns the node that handled it. */
   send(node: string, topic: string, body?: Body, options?: SendOptions): Promise<string>;
@@ -231,7 +239,7 @@ export interface Client {
    * Two signals within half a second count as one.
    * It also ends when no listener, subscription, watch or held key is left. It rejects with the error of one that the agent has ended for good.
    */
-  serve(options?: StopOptions): Promise<void>;
+  serve(options?: ServeOptions): Promise<void>;
   /** Does to `serve` what SIGTERM does. A handler may call it, but must not await `drain` or `close`, which wait for the handler. */
   stop(): void;
   /** Drains all listeners and subscriptions, and waits for their end. Watches end, and held keys stay until `close`. */
@@ -241,10 +249,30 @@ export interface Client {
    * Without `onError`, it rejects where `flush` would.
    */
   close(options?: StopOptions): Promise<void>;
+  /** Closes the client at the end of "await using". */
+  [Symbol.asyncDispose](): Promise<void>;
+}
+
+declare global {
+  interface SymbolConstructor {
+    readonly asyncDispose: unique symbol; // for TypeScript before 5.2
+  }
+}
+
+export interface ServeOptions extends StopOptions {
+  /** A web server whose requests use the client. It closes beside the drain and before the client, and `serve` then needs no listener. */
+  server?: WebServer;
+}
+
+/** What `serve` uses of Node's http.Server. */
+export interface WebServer {
+  close(callback: (error?: Error) => void): unknown;
+  closeIdleConnections?(): void;
+  closeAllConnections?(): void;
 }
 
 export interface StopOptions {
-  /** Handlers that take longer are cancelled. By default there is no limit. */
+  /** Handlers that take longer are cancelled, and a frozen agent is no longer waited for. By default there is no limit. */
   grace?: number;
 }
 

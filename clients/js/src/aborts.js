@@ -1,0 +1,31 @@
+// Listening to the abort signals of calls.
+
+/** @type {WeakMap<AbortSignal, {tasks: Set<() => void>, listener: () => void}>} */
+const watched = new WeakMap();
+
+/**
+ * Runs a task when a signal aborts, and returns the function that undoes that.
+ * The calls of one signal share a listener, since Node warns of more than ten.
+ * @param {AbortSignal} signal
+ * @param {() => void} task
+ */
+export function onAbort(signal, task) {
+  const { tasks, listener } = watched.get(signal) ?? watch(signal);
+  tasks.add(task);
+  return () => {
+    tasks.delete(task);
+    if (tasks.size > 0) return;
+    watched.delete(signal);
+    signal.removeEventListener("abort", listener);
+  };
+}
+
+/** @param {AbortSignal} signal */
+function watch(signal) {
+  /** @type {Set<() => void>} */
+  const tasks = new Set();
+  const entry = { tasks, listener: () => tasks.forEach((task) => task()) };
+  watched.set(signal, entry);
+  signal.addEventListener("abort", entry.listener);
+  return entry;
+}

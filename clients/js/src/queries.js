@@ -1,0 +1,44 @@
+// Calls that the agent answers by itself, such as those of maps.
+
+import { NO_BYTES } from "./classes.js";
+import { FIRST_PAUSE } from "./dialer.js";
+import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, atCaller, failure } from "./errors.js";
+import { duration } from "./frames.js";
+import { Lost } from "./session.js";
+
+/**
+ * @typedef {object} Query
+ * @property {import("./frames.js").Frame} fields
+ * @property {Uint8Array} [body]
+ * @property {number} timeout
+ * @property {AbortSignal} [signal]
+ * @property {boolean} isRepeatable also if it may have taken effect
+ * @property {(session: import("./session.js").Session) => ParleyError | undefined} objection Says why a session cannot take it.
+ */
+
+/**
+ * Makes a call, in a later session if need be, and returns its result.
+ * @param {import("./connection.js").Connection} connection
+ * @param {Query} call
+ */
+export async function query(connection, { fields, body, timeout, signal, isRepeatable, objection }) {
+  const deadline = performance.now() + timeout;
+  while (true) {
+    try {
+      return await connection.withRoom({ fields, body: body ?? NO_BYTES, timeout, signal }, deadline, false, (session) => {
+        const error = objection(session);
+        if (error) throw error;
+        return session.call({ ...fields, timeout: duration(deadline - performance.now()) }, body, deadline, signal).result;
+      });
+    } catch (e) {
+      if (e instanceof Lost) {
+        if (e.written && !isRepeatable) throw failure(UNREACHABLE, fields, UNKNOWN, "the connection to the agent ended");
+        continue;
+      }
+      if (!(e instanceof ParleyError)) throw e;
+      if (fields.map !== undefined) e.outcome ??= NOT_DELIVERED; // a fault leaves the map unchanged
+      if (e.code !== UNREACHABLE || performance.now() + 2 * FIRST_PAUSE >= deadline) throw atCaller(e);
+      await connection.pause(FIRST_PAUSE); // the agent is stopping
+    }
+  }
+}
