@@ -11,7 +11,8 @@ const exportsOf = (namespace, name) => namespace.default ?? Reflect.get(globalTh
 
 export const {
   NOT_DELIVERED, HANDLER_FAILED, UNKNOWN, NotNow, Never, ParleyError,
-  AgentError, CancelledError, HandlerError, NoReceiverError, NotFoundError, PartialError, RefusedError, TimeoutError, TooLargeError, UsageError,
+  AgentError, CancelledError, HandlerError, NoReceiverError, NoResultError, NotFoundError,
+  PartialError, RefusedError, TimeoutError, TooLargeError, UsageError,
 } = exportsOf(errors, "errors");
 
 export const { Message, Reply, NO_BYTES, encodeBody, isOpaque } = exportsOf(message, "message");

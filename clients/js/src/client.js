@@ -1,12 +1,16 @@
 // The client. commonjs/index.d.ts describes its methods.
 
+import { FUNCTION, TEXT, TIME, TIMEOUT, check, optionsOf, rejectUnknown } from "./checks.js";
 import { NO_BYTES, Reply } from "./classes.js";
 import { Connection, DEFAULT_TIMEOUT } from "./connection.js";
 import { HANDLER, Listener, Subscription } from "./consumers.js";
 import { NOT_DELIVERED, ParleyError, atCaller } from "./errors.js";
+import { JOBS_VERSION } from "./frames.js";
+import { Job, withHandle } from "./job-handle.js";
 import { MapAccess } from "./map-access.js";
 import { SharedMap } from "./maps.js";
-import { FUNCTION, TIME, TIMEOUT, check, graceOf, listenFields, optionsOf, outgoing, rejectUnknown, subscribeFields } from "./options.js";
+import { graceOf, listenFields, outgoing, queryOptions, subscribeFields } from "./options.js";
+import { query } from "./queries.js";
 import { Receiver } from "./receivers.js";
 import { Deferred, waitAtMost } from "./waiting.js";
 import { SERVER, closeServer } from "./web-server.js";
@@ -103,7 +107,23 @@ class Client {
   /** @type {PublicClient["outbox"]} */
   async outbox(node, topic, body, options) {
     const { stored } = await this.#connection.call(outgoing({ type: "outbox", node, topic }, body, options, this.#encode));
-    return stored;
+    return withHandle(this.#connection, stored);
+  }
+
+  /** @type {PublicClient["job"]} */
+  job(id) {
+    return new Job(this.#connection, check("job", "id", id, TEXT));
+  }
+
+  /** @type {PublicClient["members"]} */
+  async members(options) {
+    const { members } = await query(this.#connection, {
+      fields: { type: "members" },
+      ...queryOptions("members", options),
+      isRepeatable: true,
+      objection: (session) => session.tooOldFor(JOBS_VERSION, "members()"),
+    });
+    return members.map(memberOf);
   }
 
   /** @type {PublicClient["broadcast"]} */
@@ -302,4 +322,9 @@ class Client {
     }
     if (!this.#hasOnError) this.#connection.throwQuietFailure();
   }
+}
+
+/** @type {(fields: Frame) => import("./api.js").Member} */
+function memberOf({ name, addr, status, tags, since, self = false, leaf = false }) {
+  return { name, addr, status, tags, since: new Date(since), self, leaf };
 }

@@ -3,7 +3,7 @@
 import { onAbort } from "./aborts.js";
 import { Dialer, FIRST_PAUSE, jittered } from "./dialer.js";
 import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, atCaller, callBack, errorLog, failure } from "./errors.js";
-import { duration } from "./frames.js";
+import { JOBS_VERSION, duration } from "./frames.js";
 import { UsedKeys } from "./keys.js";
 import { Lost } from "./session.js";
 import { Deferred, Queue, waitAtMost } from "./waiting.js";
@@ -361,6 +361,7 @@ export class Connection {
     for (let isRepeat = false; ; isRepeat = true) {
       try {
         return await this.withRoom(message, deadline, false, (session, hasWaited) => {
+          if (fields.type === "outbox") checkJobOptions(session, fields);
           instance = session.instance;
           const other = key && this.#keys.usedElsewhere(key, session.node);
           if (other) {
@@ -393,6 +394,17 @@ export class Connection {
       }
     }
   }
+}
+
+/**
+ * Throws if the agent does not know an option of a stored message.
+ * @param {Session} session
+ * @param {Frame} fields
+ */
+function checkJobOptions(session, fields) {
+  const option = ["result", "delay", "at", "attempts"].find((name) => name in fields);
+  const tooOld = option && session.tooOldFor(JOBS_VERSION, `the option "${option}"`, NOT_DELIVERED);
+  if (tooOld) throw tooOld;
 }
 
 /**

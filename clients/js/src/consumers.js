@@ -1,7 +1,7 @@
 // The two ways in which a program takes the messages of a receiver: with a handler, or in a loop.
 
 import { NO_BYTES, encodeBody } from "./classes.js";
-import { ParleyError } from "./errors.js";
+import { ParleyError, textOf } from "./errors.js";
 import { TURN_TIME } from "./receivers.js";
 
 /** @typedef {import("./delivery.js").Delivery} Delivery */
@@ -11,7 +11,7 @@ import { TURN_TIME } from "./receivers.js";
 
 const QUICK_REPLIES = 16; // in a row, after which a listener's replies may leave together
 
-/** @type {import("./options.js").Kind} */
+/** @type {import("./checks.js").Kind} */
 export const HANDLER = {
   expected: "a plain or async function without yield",
   accepts: (value) => typeof value === "function" && !value[Symbol.toStringTag]?.endsWith("GeneratorFunction"),
@@ -98,14 +98,28 @@ export class Listener {
         this.#quickReplies = performance.now() - began < TURN_TIME ? this.#quickReplies + 1 : 0;
         this.#receiver.succeed(delivery, reply, this.#quickReplies > QUICK_REPLIES);
       } else {
-        rejectGenerator(await this.#handler(delivery.message));
-        this.#receiver.succeed(delivery, NO_BYTES);
+        const result = await this.#handler(delivery.message);
+        rejectGenerator(result);
+        if (delivery.wantsResult) this.#answerJob(delivery, result);
+        else this.#receiver.succeed(delivery, NO_BYTES);
       }
     } catch (e) {
       this.#receiver.fail(delivery, e);
     }
     this.#freeSlots++;
     this.#wake();
+  }
+
+  /**
+   * @param {Delivery} delivery
+   * @param {unknown} result
+   */
+  #answerJob(delivery, result) {
+    try {
+      this.#receiver.succeed(delivery, encodeBody(result, this.#encode));
+    } catch (e) {
+      this.#receiver.succeedWithoutResult(delivery, `its result cannot be encoded: ${textOf(e)}`);
+    }
   }
 }
 

@@ -17,6 +17,7 @@ export class Delivery {
     this.seq = frame.seq;
     /** @type {object | undefined} */
     this.session = session;
+    this.wantsResult = frame.message.wants_result === true;
     this.message = new Message(body, frame.message, this);
   }
 

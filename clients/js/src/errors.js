@@ -14,7 +14,8 @@ export const UNREACHABLE = "agent_unreachable";
  * @param {Frame} fields
  * @returns {string}
  */
-export function describe({ type, node, topic, map }) {
+export function describe({ type, node, topic, map, id, action }) {
+  if (type === "job") return `${action ?? "status"} of the job ${id}`;
   if (map !== undefined) return `${type.replace("map_", "")} in the map "${map}"`;
   return node ? `${type} to ${node}` : topic ? `${type} on ${topic}` : type;
 }
@@ -27,6 +28,8 @@ export function describe({ type, node, topic, map }) {
  * @param {string} reason
  */
 export function failure(code, fields, outcome, reason) {
+  // An outcome would be taken for that of the job, which may still run.
+  if (fields.type === "job") return new ParleyError(code, `${describe(fields)} failed: ${reason}`);
   return new ParleyError(code, `${describe(fields)} failed (${outcome}): ${reason}`, outcome);
 }
 

@@ -4,6 +4,9 @@ import { NOT_DELIVERED, ParleyError } from "./errors.js";
 
 /** @typedef {Record<string, any>} Frame */
 
+/** The first version of the protocol with the handles and options of jobs, and with members. */
+export const JOBS_VERSION = 5;
+
 const NEWLINE = 10;
 const SMALLEST_BUFFER = 4096;
 const HEAD_CHARACTERS = 400000; // in UTF-8 more could be a line at which the agent closes the connection

@@ -3,7 +3,15 @@
 /** @typedef {import("./frames.js").Frame} Frame */
 /** @typedef {import("./delivery.js").Delivery} Delivery */
 
+/**
+ * @typedef {object} Finished
+ * @property {Frame} answer
+ * @property {number | undefined} attempt
+ * @property {number | undefined} sentAt the number of losses by then
+ */
+
 const ANSWERS = 4096;
+const RESULT_BYTES = 64 << 20;
 const HELD = 256; // the most that a listen frame may name
 
 /**
@@ -15,8 +23,11 @@ export class StoredJobs {
   #losses = 0; // of the listener's attachment
   /** @type {Map<string, Delivery>} */
   #running = new Map();
-  /** @type {Map<string, {answer: Frame, sentAt: number | undefined}>} */
-  #answers = new Map(); // the oldest first; sentAt is a value of #losses
+  /** @type {Map<string, Finished>} */
+  #answers = new Map(); // the oldest first
+  /** @type {Map<string, Uint8Array>} */
+  #results = new Map(); // of the latest answers, the oldest first
+  #resultBytes = 0;
 
   /** @param {Uint8Array} secret */
   constructor(secret) {
@@ -42,14 +53,37 @@ export class StoredJobs {
   /**
    * @param {Delivery} delivery
    * @param {Frame} answer
+   * @param {Uint8Array} [result]
    */
-  finish(delivery, answer) {
-    const { id, kind } = delivery.message;
+  finish(delivery, answer, result) {
+    const { id, kind, attempt } = delivery.message;
     if (kind !== "outbox" || this.#running.get(id) !== delivery) return;
     this.#running.delete(id);
     if (delivery.isCancelled) return; // its handler may have returned with half of the work done
-    this.#answers.set(id, { answer, sentAt: delivery.session ? this.#losses : undefined });
-    if (this.#answers.size > ANSWERS) this.#answers.delete(this.#answers.keys().next().value);
+    this.#answers.set(id, { answer, attempt, sentAt: delivery.session ? this.#losses : undefined });
+    if (delivery.wantsResult && result) this.#keepResult(id, result);
+    if (this.#answers.size > ANSWERS) {
+      const [oldest] = this.#answers.keys();
+      this.#answers.delete(oldest);
+      this.#dropResult(oldest);
+    }
+  }
+
+  /**
+   * @param {string} id
+   * @param {Uint8Array} result
+   */
+  #keepResult(id, result) {
+    this.#dropResult(id);
+    this.#results.set(id, result);
+    this.#resultBytes += result.length;
+    while (this.#resultBytes > RESULT_BYTES) this.#dropResult(this.#results.keys().next().value);
+  }
+
+  /** @param {string} id */
+  #dropResult(id) {
+    this.#resultBytes -= this.#results.get(id)?.length ?? 0;
+    this.#results.delete(id);
   }
 
   orphanAll() {
@@ -66,6 +100,7 @@ export class StoredJobs {
     if (!delivery || delivery.session || delivery.isCancelled) return false;
     delivery.session = repeat.session;
     delivery.seq = repeat.seq;
+    delivery.wantsResult = repeat.wantsResult;
     return true;
   }
 
@@ -73,12 +108,15 @@ export class StoredJobs {
    * Returns the answer to send for a finished job, or undefined if the job is to run.
    * @param {Delivery} repeat
    */
-  recall({ message: { id } }) {
+  recall({ message: { id, attempt }, wantsResult }) {
     const known = this.#answers.get(id);
     if (!known) return undefined;
     this.#answers.delete(id);
-    if (known.answer.error && known.sentAt === this.#losses) return undefined; // the failure has arrived, so this is the next attempt
-    this.#answers.set(id, { answer: known.answer, sentAt: this.#losses });
-    return known.answer;
+    const { answer } = known;
+    const hasArrived = known.sentAt === this.#losses || known.attempt !== attempt;
+    if (answer.error && hasArrived || answer.delay) return undefined; // this is the next attempt, or the delay may be over
+    this.#answers.set(id, { ...known, sentAt: this.#losses });
+    const result = this.#results.get(id);
+    return { answer: wantsResult && !result && !answer.error ? { no_result: true } : answer, result };
   }
 }

@@ -67,10 +67,7 @@ export class MapAccess {
 }
 
 /** @param {import("./session.js").Session} session */
-export function checkVersion({ version, node }) {
-  if (version >= FIRST_VERSION) return undefined;
-  return new ParleyError("agent_too_old", `the agent "${node}" is too old for maps; upgrade it`, NOT_DELIVERED);
-}
+export const checkVersion = (session) => session.tooOldFor(FIRST_VERSION, "maps", NOT_DELIVERED);
 
 /**
  * @param {string} what

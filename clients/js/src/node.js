@@ -6,11 +6,11 @@ import http from "node:http";
 import https from "node:https";
 import { createSecureContext } from "node:tls";
 import { certificateError, proxyRejection } from "./certificates.js";
+import { optionsOf } from "./checks.js";
 import { openClient } from "./client.js";
 import { ParleyError, UNREACHABLE, rejection, textOf, tooOld } from "./errors.js";
 import { findAgent, isDenied, permissionDenied } from "./find.js";
 import { ask, authorization, gatewayBases } from "./gateway.js";
-import { optionsOf } from "./options.js";
 import { WebSocketLink, acceptFor } from "./websocket.js";
 
 export * from "./public.js";

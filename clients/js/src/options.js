@@ -1,96 +1,22 @@
 // Checks the arguments of the client's methods, and turns them into the fields of frames.
 
-import { encodeBody, isOpaque } from "./classes.js";
+import {
+  COUNT, DATE, DELAY, FLAG, FUNCTION, GRACE, GROUP, LIMIT, RECORD, SIGNAL, TEXT, TIMEOUT, TOPICS, TTL, check, optionsOf, rejectUnknown,
+} from "./checks.js";
+import { encodeBody } from "./classes.js";
 import { DEFAULT_TIMEOUT } from "./connection.js";
-import { NOT_DELIVERED, ParleyError, textOf } from "./errors.js";
+import { NOT_DELIVERED, ParleyError } from "./errors.js";
 import { duration, groupName } from "./frames.js";
 
 /** @typedef {import("./frames.js").Frame} Frame */
 
-/**
- * @typedef {object} Kind
- * @property {string} expected
- * @property {(value: any) => boolean} accepts
- * @property {(value: any) => unknown} [toField]
- */
-
 const FOREVER = 100 * 365 * 86400000;
-
-/** @param {unknown} value */
-const isText = (value) => typeof value === "string";
-
-/** @type {(value: any) => boolean} */
-const isRecord = (value) => typeof value === "object" && value !== null && !Array.isArray(value) && !isOpaque(value);
-
-/** @type {Kind} */
-export const TEXT = { expected: "a string", accepts: isText };
-/** @type {Kind} */
-export const FUNCTION = { expected: "a function", accepts: (value) => typeof value === "function" };
-/** @type {Kind} */
-export const SIGNAL = { expected: "an AbortSignal", accepts: (value) => typeof value.addEventListener === "function" };
-/** @type {Kind} */
-export const TIMEOUT = { expected: "a number of milliseconds above 0", accepts: (value) => Number.isFinite(value) && value > 0 };
-/** @type {Kind} */
-export const TIME = { expected: "a number of milliseconds", accepts: (value) => typeof value === "number" && !Number.isNaN(value) };
-/** @type {Kind} */
-const LIMIT = { expected: `${TIMEOUT.expected}, or Infinity for no limit`, accepts: (value) => value === Infinity || TIMEOUT.accepts(value) };
-/** @type {Kind} */
-const TTL = { expected: TIMEOUT.expected, accepts: (value) => TIMEOUT.accepts(isText(value) ? Number(value) : value), toField: duration };
-/** @type {Kind} */
-const GRACE = { expected: TIME.expected, accepts: (value) => TIME.accepts(isText(value) ? Number(value) : value) };
-/** @type {Kind} */
-const FLAG = { expected: "true or false", accepts: (value) => value === true || !value };
-/** @type {Kind} */
-const COUNT = { expected: "a whole number of at least 1", accepts: (value) => Number.isInteger(value) && value > 0 };
-/** @type {Kind} */
-const RECORD = { expected: "a plain object", accepts: isRecord };
-/** @type {Kind} */
-const GROUP = { ...TEXT, toField: groupName };
-/** @type {Kind} */
-const TOPICS = {
-  expected: "one or more strings, or null for all topics",
-  accepts: (value) => value === null || value?.length > 0 && [value].flat().every(isText),
-};
 
 /** The options that travel with a message. The agent checks which kind of message takes which. */
 const MESSAGE_OPTIONS = new Map(Object.entries({
-  headers: RECORD, ttl: TTL, key: TEXT, owner: TEXT, to: GROUP,
+  headers: RECORD, ttl: TTL, key: TEXT, owner: TEXT, to: GROUP, result: FLAG, delay: DELAY, at: DATE, attempts: COUNT,
   wait: FLAG, idempotent: FLAG, once: FLAG, force: FLAG, reliable: FLAG, alive: FLAG, acked: FLAG, keep: FLAG, require: FLAG,
 }));
-
-/**
- * Returns a value if it is of a kind, and throws otherwise.
- * @template T
- * @param {string} method
- * @param {string} name
- * @param {T} value
- * @param {Kind} kind
- * @param {import("./api.js").Outcome} [outcome]
- */
-export function check(method, name, value, kind, outcome) {
-  if (kind.accepts(value)) return value;
-  const shown = isText(value) ? JSON.stringify(value) : Object(value) === value ? Object.prototype.toString.call(value) : textOf(value);
-  throw new ParleyError("usage", `${method}: ${name} must be ${kind.expected}, not ${shown.slice(0, 80)}`, outcome);
-}
-
-/**
- * Returns the options of a method, which may be left out.
- * @template {object} T
- * @param {string} method
- * @param {T | undefined} options
- * @param {import("./api.js").Outcome} [outcome]
- * @returns {Partial<T>}
- */
-export const optionsOf = (method, options, outcome) => options ? check(method, "options", options, RECORD, outcome) : {};
-
-/**
- * @param {string} method
- * @param {object} unknown options
- */
-export function rejectUnknown(method, unknown) {
-  const [name] = Object.keys(unknown);
-  if (name) throw new ParleyError("usage", `${method} has no option "${name}"`);
-}
 
 /**
  * Returns a message to send.
@@ -172,4 +98,16 @@ function receiverFields(fields, { limit, onLagged, ...unknown }) {
 export function graceOf(method, options) {
   const { grace = Infinity } = options ?? {};
   return Number(check(method, "grace", grace ?? 0, GRACE));
+}
+
+/**
+ * @param {string} method
+ * @param {import("./api.js").QueryOptions | undefined} options
+ * @param {number} [defaultTimeout]
+ * @param {import("./checks.js").Kind} [kind] of the timeout
+ */
+export function queryOptions(method, options = {}, defaultTimeout = DEFAULT_TIMEOUT, kind = TIMEOUT) {
+  const { timeout = defaultTimeout, signal, ...unknown } = check(method, "options", options, RECORD);
+  rejectUnknown(method, unknown);
+  return { timeout: check(method, "timeout", timeout, kind), signal: signal && check(method, "signal", signal, SIGNAL) };
 }

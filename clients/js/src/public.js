@@ -2,5 +2,6 @@
 
 export {
   NOT_DELIVERED, HANDLER_FAILED, UNKNOWN, Message, NotNow, Never, ParleyError,
-  AgentError, CancelledError, HandlerError, NoReceiverError, NotFoundError, PartialError, RefusedError, TimeoutError, TooLargeError, UsageError,
+  AgentError, CancelledError, HandlerError, NoReceiverError, NoResultError, NotFoundError,
+  PartialError, RefusedError, TimeoutError, TooLargeError, UsageError,
 } from "./classes.js";

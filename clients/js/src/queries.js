@@ -1,4 +1,4 @@
-// Calls that the agent answers by itself, such as those of maps.
+// Calls that the agent answers by itself: those of maps, jobs and members.
 
 import { NO_BYTES } from "./classes.js";
 import { FIRST_PAUSE } from "./dialer.js";

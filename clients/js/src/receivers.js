@@ -3,6 +3,7 @@
 import { Cut } from "./cut.js";
 import { Delivery } from "./delivery.js";
 import { HANDLER_FAILED, Never, NotNow, ParleyError, UNREACHABLE, callBack, decodeError, textOf } from "./errors.js";
+import { JOBS_VERSION, duration } from "./frames.js";
 import { StoredJobs } from "./jobs.js";
 import { Deferred, Queue, waitAtMost } from "./waiting.js";
 
@@ -80,6 +81,8 @@ export class Receiver {
   #queue = new Queue();
   #received = 0;
   #turnEnds = 0;
+  #messageBytes = 0; // of the latest session
+  #hasReportedDelay = false;
 
   /** @param {Settings} settings */
   constructor(settings) {
@@ -195,6 +198,7 @@ export class Receiver {
     if (this.#stored && session.version > 2) Object.assign(fields, this.#stored.listenFields(fields.slots));
     this.#ref = session.attach(this, fields);
     this.#session = session;
+    this.#messageBytes = session.messageBytes;
   }
 
   /** @param {ParleyError} error */
@@ -226,9 +230,9 @@ export class Receiver {
    */
   #takeRepeat(delivery) {
     if (!this.#stored || delivery.message.kind !== "outbox") return false;
-    const answer = this.#stored.recall(delivery);
-    if (!answer) return this.#stored.rejoin(delivery);
-    this.#answer(delivery, answer);
+    const known = this.#stored.recall(delivery);
+    if (!known) return this.#stored.rejoin(delivery);
+    this.#answer(delivery, known.answer, known.result);
     return true;
   }
 
@@ -393,14 +397,44 @@ export class Receiver {
    */
   succeed(delivery, reply, mayWait) {
     if (this.#cut && this.#isLostSilently(delivery)) this.#cut.lost--; // it has finished all the same
-    const limit = this.#session?.messageBytes ?? Infinity;
+    const limit = this.#messageBytes;
     if (reply.length <= limit) {
       this.#answer(delivery, {}, reply, mayWait && this.#queue.length > 0);
       return;
     }
     const problem = `the reply of ${reply.length} bytes is too large; the limit is ${limit}`;
+    if (delivery.wantsResult) {
+      this.succeedWithoutResult(delivery, problem);
+      return;
+    }
     this.#answer(delivery, { error: problem });
     this.#settings.connection.report(new ParleyError("too_large", `${this.#name}: ${problem}`, HANDLER_FAILED));
+  }
+
+  /**
+   * Answers a stored job whose work is done, so that it does not run again.
+   * @param {Delivery} delivery
+   * @param {string} problem
+   */
+  succeedWithoutResult(delivery, problem) {
+    this.#answer(delivery, { no_result: true });
+    this.#settings.connection.report(new ParleyError("no_result", `${this.#name}: a job is done without a result, since ${problem}`));
+  }
+
+  /**
+   * Returns the field for the delay of a NotNow, if the message can wait that long.
+   * @param {Delivery} delivery
+   * @param {number | undefined} delay
+   */
+  #delayField({ message }, delay) {
+    if (!delay || message.kind !== "outbox") return undefined;
+    if (message.attempt) return duration(delay);
+    if (!this.#hasReportedDelay) {
+      this.#hasReportedDelay = true;
+      const problem = `the agent or the sender "${message.sender}" is too old for the delay of NotNow, so jobs come again within 5 s; upgrade it`;
+      this.#settings.connection.report(new ParleyError("agent_too_old", `${this.#name}: ${problem}`));
+    }
+    return undefined;
   }
 
   /**
@@ -410,7 +444,7 @@ export class Receiver {
   fail(delivery, thrown) {
     const error = textOf(thrown).slice(0, ERROR_CHARACTERS) || "the handler failed";
     if (thrown instanceof NotNow) {
-      this.#answer(delivery, { error, not_now: true });
+      this.#answer(delivery, { error, not_now: true, delay: this.#delayField(delivery, thrown.delay) });
     } else if (thrown instanceof Never) {
       this.#answer(delivery, { error, never: true });
     } else {
@@ -427,9 +461,11 @@ export class Receiver {
    * @param {boolean} [mayWait] It leaves with later frames.
    */
   #answer(delivery, fields, body, mayWait) {
-    this.#stored?.finish(delivery, fields);
+    this.#stored?.finish(delivery, fields, body);
     if (delivery.seq !== undefined && this.#session && delivery.session === this.#session) {
-      this.#session.write({ type: "answer", ref: this.#ref, seq: delivery.seq, ...fields }, body);
+      // A stored job can outlive the rollback of its agent.
+      const known = this.#session.version < JOBS_VERSION ? { error: fields.error, not_now: fields.not_now, never: fields.never } : fields;
+      this.#session.write({ type: "answer", ref: this.#ref, seq: delivery.seq, ...known }, body);
       if (!mayWait) this.#session.writeNow();
     }
     this.inProgress.delete(delivery);

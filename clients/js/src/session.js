@@ -5,7 +5,7 @@ import { Delivery } from "./delivery.js";
 import { ParleyError, UNKNOWN, UNREACHABLE, decodeError, failure, textOf } from "./errors.js";
 import { ByteBuffer, FrameReader, appendFrame } from "./frames.js";
 import { Deferred } from "./waiting.js";
-import { SendWindow } from "./window.js";
+import { SendWindow, isOutsideWindow } from "./window.js";
 
 /** @typedef {import("./frames.js").Frame} Frame */
 /** @typedef {import("./window.js").Lane} Lane */
@@ -51,7 +51,7 @@ import { SendWindow } from "./window.js";
  * @property {(frame: Frame, body: Uint8Array) => void} onFrame Takes any other frame with the receiver's ref.
  */
 
-/** @typedef {{fields: Frame, answer: Deferred<Frame>, lane: Lane, size: number, deadline: number}} Call */
+/** @typedef {{fields: Frame, answer: Deferred<Frame>, lane: Lane | undefined, size: number, deadline: number}} Call */
 
 const BATCH_BYTES = 64 << 10; // after which a publisher lets the event loop run
 const LATE_TIME = 4000; // after its timeout, for which a call waits for the outcome from an agent that is not frozen
@@ -60,7 +60,7 @@ const TICK = 1000;
 const TICKS_TO_PROBE = 15;
 const TICKS_TO_GIVE_UP = 60;
 const PROBE_BYTES = 128 << 10; // of output, after which the agent is asked for a sign of life
-const HELLO = { type: "hello", raw: true, pings: true, marks: true, language: "javascript" };
+const HELLO = { type: "hello", raw: true, pings: true, marks: true, results: true, language: "javascript" };
 const SIGN_OF_LIFE = Uint8Array.of(10); // an empty line
 
 /** The session ended before a call had its answer. */
@@ -148,6 +148,17 @@ export class Session {
     this.window.end(`the connection to the agent ended: ${reason}`);
   }
 
+  /**
+   * Returns an error if the agent's protocol is older than a feature.
+   * @param {number} version
+   * @param {string} feature
+   * @param {import("./api.js").Outcome} [outcome]
+   */
+  tooOldFor(version, feature, outcome) {
+    if (this.version >= version) return undefined;
+    return new ParleyError("agent_too_old", `the agent "${this.node}" is too old for ${feature}; upgrade it`, outcome);
+  }
+
   /** Notices an agent that is frozen or cut off. Silence is counted in ticks, so that a blocked program does not blame the agent. */
   #tick() {
     this.#checkDeadlines();
@@ -191,6 +202,7 @@ export class Session {
    * @param {boolean} quiet
    */
   hasRoom(fields, size, quiet) {
+    if (isOutsideWindow(fields)) return true;
     return size <= this.messageBytes && this.window.hasRoom(this.window.lane(fields), size, quiet);
   }
 
@@ -233,10 +245,10 @@ export class Session {
     this.write({ ...fields, ref }, body);
     /** @type {Deferred<Frame>} */
     const answer = new Deferred();
-    const lane = this.window.lane(fields);
+    const lane = isOutsideWindow(fields) ? undefined : this.window.lane(fields);
     const size = body?.length ?? 0;
     this.#calls.set(ref, { fields, answer, lane, size, deadline });
-    this.window.addCall(lane, size);
+    if (lane) this.window.addCall(lane, size);
     return { ref, result: signal ? this.#cancelOnAbort(ref, fields, answer, signal) : answer.promise };
   }
 
@@ -346,7 +358,7 @@ export class Session {
     const call = this.#calls.get(frame.ref);
     if (call) {
       this.#calls.delete(frame.ref);
-      this.window.removeCall(call.lane, call.size);
+      if (call.lane) this.window.removeCall(call.lane, call.size);
       frame.body = body;
       if (frame.error) call.answer.reject(decodeError(frame.error, frame.node));
       else call.answer.resolve(frame);

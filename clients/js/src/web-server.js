@@ -4,7 +4,7 @@ import { waitAtMost } from "./waiting.js";
 
 const IDLE_PAUSE = 50;
 
-/** @type {import("./options.js").Kind} */
+/** @type {import("./checks.js").Kind} */
 export const SERVER = { expected: "an HTTP server, as app.listen() returns it", accepts: (value) => typeof value?.close === "function" };
 
 /**

@@ -14,6 +14,9 @@ const FLUSH_DELAY = 50; // after which a quiet message is confirmed
 /** @type {(fields: Frame) => string} */
 export const laneKey = ({ type, node, map }) => map === undefined ? `${type} ${node ?? ""}` : `map ${map}`; // a map's frames keep their order
 
+/** @type {(fields: Frame) => boolean} A wait for a job can take days, so the agent has a separate limit for those. */
+export const isOutsideWindow = ({ type, wait }) => type === "job" && wait;
+
 /** The messages of one kind for one node or group that are under way. */
 export class Lane {
   calls = 0;

@@ -27,6 +27,7 @@ class AgentError extends ParleyError {}
 class CancelledError extends ParleyError {}
 class HandlerError extends ParleyError {}
 class NoReceiverError extends ParleyError {}
+class NoResultError extends ParleyError {}
 class NotFoundError extends ParleyError {}
 class PartialError extends ParleyError {}
 class RefusedError extends ParleyError {}
@@ -37,9 +38,10 @@ class UsageError extends ParleyError {}
 /** @type {[typeof ParleyError, string[]][]} */
 const CODES = [
   [AgentError, ["agent_ambiguous", "agent_replaced", "agent_too_old", "agent_unreachable"]],
-  [CancelledError, ["canceled"]],
-  [HandlerError, ["handler_failed"]],
+  [CancelledError, ["canceled", "job_cancelled"]],
+  [HandlerError, ["handler_failed", "job_failed"]],
   [NoReceiverError, ["empty_group", "no_listener", "no_service", "node_failed", "node_left", "unknown_node"]],
+  [NoResultError, ["no_result"]],
   [NotFoundError, ["no_such_key", "no_such_map", "no_such_message", "no_such_path"]],
   [PartialError, ["partial"]],
   [RefusedError, ["bad_certificate", "busy", "disk_full", "forbidden", "key_reused", "refused", "unauthorized"]],
@@ -51,7 +53,21 @@ const CODES = [
 /** @param {string} code */
 const classOf = (code) => CODES.find(([, codes]) => codes.includes(code))?.[0] ?? ParleyError;
 
-class NotNow extends Error {}
+class NotNow extends Error {
+  /**
+   * @param {string} [message]
+   * @param {{delay?: number, cause?: unknown}} [options]
+   */
+  constructor(message, options) {
+    super(message, options);
+    const delay = options?.delay;
+    const isMisplaced = typeof options === "number" || Object(message).delay !== undefined;
+    if (isMisplaced || delay !== undefined && !(Number.isFinite(delay) && delay >= 0)) {
+      throw new TypeError('the delay of NotNow is a number of milliseconds, as in new NotNow("why", { delay: 30000 })');
+    }
+    this.delay = delay;
+  }
+}
 
 class Never extends Error {}
 
@@ -59,7 +75,8 @@ const OUTCOMES = /** @type {const} */ ({ NOT_DELIVERED: "NOT DELIVERED", HANDLER
 
 const exported = {
   ...OUTCOMES, NotNow, Never, ParleyError,
-  AgentError, CancelledError, HandlerError, NoReceiverError, NotFoundError, PartialError, RefusedError, TimeoutError, TooLargeError, UsageError,
+  AgentError, CancelledError, HandlerError, NoReceiverError, NoResultError, NotFoundError,
+  PartialError, RefusedError, TimeoutError, TooLargeError, UsageError,
 };
 if (this === undefined) Reflect.set(globalThis, Symbol.for("parley-mesh/errors"), exported);
 else module.exports = exported;

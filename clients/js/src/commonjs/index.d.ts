@@ -45,7 +45,7 @@ export type Outcome = typeof NOT_DELIVERED | typeof HANDLER_FAILED | typeof UNKN
 
 /** The codes that a client meets. A later agent may have further ones. */
 export type ErrorCode =
-  | (AgentError | CancelledError | HandlerError | NoReceiverError | NotFoundError)["code"]
+  | (AgentError | CancelledError | HandlerError | NoReceiverError | NoResultError | NotFoundError)["code"]
   | (PartialError | RefusedError | TimeoutError | TooLargeError | UsageError)["code"]
   | "internal" | "lagged" | "no_outbox" | "storage";
 
@@ -67,19 +67,24 @@ export class AgentError extends ParleyError {
   code: "agent_ambiguous" | "agent_replaced" | "agent_too_old" | "agent_unreachable";
 }
 
-/** The call's signal has aborted, or the client was closed. */
+/** The call's signal has aborted, the client was closed, or the job was cancelled. */
 export class CancelledError extends ParleyError {
-  code: "canceled";
+  code: "canceled" | "job_cancelled";
 }
 
-/** A handler ran and failed. The message quotes its error. */
+/** A handler ran and failed, or a job is a dead letter. The message says why. */
 export class HandlerError extends ParleyError {
-  code: "handler_failed";
+  code: "handler_failed" | "job_failed";
 }
 
 /** The node, a member of the group or a listener is missing. */
 export class NoReceiverError extends ParleyError {
   code: "empty_group" | "no_listener" | "no_service" | "node_failed" | "node_left" | "unknown_node";
+}
+
+/** A job is done, but has no result. The message says why. */
+export class NoResultError extends ParleyError {
+  code: "no_result";
 }
 
 /** The agent does not have what the call names. */
@@ -113,7 +118,11 @@ export class UsageError extends ParleyError {
 }
 
 /** Thrown by a handler: the message fails, and an outbox tries again without counting the attempt. */
-export class NotNow extends Error {}
+export class NotNow extends Error {
+  /** With `delay`, a stored job comes again after that time. */
+  constructor(message?: string, options?: { delay?: number; cause?: unknown });
+  readonly delay?: number;
+}
 
 /** Thrown by a handler: the message fails, and an outbox gives it up. */
 export class Never extends Error {}
@@ -145,6 +154,14 @@ export interface OutboxOptions extends CallOptions {
   key?: string;
   once?: boolean;
   force?: boolean;
+  /** Keep the handler's reply for `Job.result`. */
+  result?: boolean;
+  /** The job begins no sooner than after this time. */
+  delay?: number;
+  /** In place of `delay`: the time to begin, by the agent's clock. */
+  at?: Date;
+  /** After so many failures the job is a dead letter. */
+  attempts?: number;
 }
 
 export interface BroadcastOptions extends CallOptions {
@@ -194,7 +211,7 @@ export interface ListenOptions extends Omit<SubscribeOptions, "group" | "slots">
   timeout?: number;
 }
 
-/** Its result, or that of its promise, is the reply to a request. An exception fails the message. */
+/** Its result, or that of its promise, is the reply to a request or the result of a job. An exception fails the message. */
 export type Handler = (message: Message) => Body;
 
 /** A connection to an agent. A node may be a group, such as "@workers". A call that fails rejects with a ParleyError. */
@@ -211,7 +228,9 @@ export interface Client {
   /** Sends a message, and returns the reply of its handler. */
   request(node: string, topic: string, body?: Body, options?: SendOptions): Promise<Reply>;
   /** Stores a message on the agent's disk. The agent delivers it when the node is there, and retries. */
-  outbox(node: string, topic: string, body?: Body, options?: OutboxOptions): Promise<Stored>;
+  outbox(node: string, topic: string, body?: Body, options?: OutboxOptions): Promise<Stored & Job>;
+  /** Returns the handle of a job that any program has stored at the client's present agent. The agent is asked only by its methods. */
+  job(id: string): Job;
   /** Sends a message to all other nodes, or to the group `to`. With `reliable`, `to` or `headers`, waits until all have handled it. */
   broadcast(topic: string, body?: Body, options?: BroadcastOptions): Promise<Receipt>;
   /** Queues a one-way message. Without `confirm` it waits only for room, and a later failure goes to `onError` and to `flush`. */
@@ -231,6 +250,8 @@ export interface Client {
   subscribe(topic: string, options: SubscribeOptions, handler: Handler): Promise<Listener>;
   subscribe(topic: string, options?: SubscribeOptions): Promise<Subscription>;
 
+  /** Returns the nodes that the agent knows, its own too. */
+  members(options?: QueryOptions): Promise<Member[]>;
   /** Returns a map that the agent's configuration names. The agent is asked only by the map's methods. Values are not checked against V. */
   map<V = any>(name: string, options?: MapOptions): SharedMap<V>;
 
@@ -380,6 +401,8 @@ export interface Message extends Content {
   readonly headers: Record<string, string>;
   /** The same for each repeat of the message. A subscription has it only in a group. */
   readonly id: string | undefined;
+  /** Of a stored job: 1, and one more for each failure but NotNow. Undefined if the sender or the agent is too old. */
+  readonly attempt?: number | undefined;
   /** Aborts when the work should stop, because its sender or the connection is gone. */
   readonly signal: AbortSignal;
 }
@@ -390,6 +413,68 @@ export interface Stored {
   receiver: string;
   /** Why it may wait for long. */
   warning?: string;
+}
+
+export interface QueryOptions {
+  /** 5000 by default. */
+  timeout?: number;
+  signal?: AbortSignal;
+}
+
+export interface WaitOptions {
+  /** By default there is no limit. With 0 the call does not wait for the job. */
+  timeout?: number;
+  /** Ends the wait; the job goes on. */
+  signal?: AbortSignal;
+}
+
+/** The handle of a stored job. Each method rejects with a NotFoundError if the agent has never had the id, or has forgotten it. */
+export interface Job {
+  readonly id: string;
+  status(options?: QueryOptions): Promise<JobStatus>;
+  /** Returns the status when the job has ended, or at the timeout. It goes on across a restart of the agent. */
+  wait(options?: WaitOptions): Promise<JobStatus>;
+  /** Waits likewise, and returns the handler's reply. It rejects with the code "timeout", "job_failed", "job_cancelled" or "no_result". */
+  result(options?: WaitOptions): Promise<Reply>;
+  /** Returns the status afterwards. A job that is done stays done. */
+  cancel(options?: QueryOptions): Promise<JobStatus>;
+  /** Begins a failed or delayed job now, and returns the status afterwards. */
+  retry(options?: QueryOptions): Promise<JobStatus>;
+}
+
+export interface JobStatus {
+  id: string;
+  /** In the last three, the job has ended. */
+  state: "delayed" | "waiting" | "running" | "done" | "failed" | "cancelled";
+  /** Of a failed job. */
+  reason: "failed" | "expired" | "damaged" | "unknown" | undefined;
+  /** The latest error, or why a job that is done has no result. */
+  why: string | undefined;
+  topic: string | undefined;
+  /** The number of failed attempts. */
+  attempts: number;
+  /** When a delayed job begins. */
+  at: Date | undefined;
+  ended: Date | undefined;
+  /** The member of a group that has or had the job. */
+  member: string | undefined;
+  /** A handler may have run, although no answer says so. */
+  maybeHandled: boolean;
+  hasResult: boolean;
+}
+
+/** A node of the cluster. */
+export interface Member {
+  name: string;
+  addr: string;
+  status: "alive" | "left" | "failed";
+  tags: Record<string, string>;
+  /** When the status began, as the agent saw it. */
+  since: Date;
+  /** It is the agent's own node. */
+  self: boolean;
+  /** It cannot be dialed at `addr`. */
+  leaf: boolean;
 }
 
 /** The number of nodes that a broadcast was for and, if it was reliable, those that handled it. */

@@ -95,6 +95,7 @@ class Message extends Content {
     this.group = head.group;
     this.headers = head.headers ?? {};
     this.id = head.id;
+    this.attempt = head.attempt;
     this.#source = delivery ?? head;
   }
 
@@ -103,7 +104,7 @@ class Message extends Content {
   }
 }
 
-const FIELDS = ["kind", "sender", "proven", "topic", "group", "headers", "id", "signal"];
+const FIELDS = ["kind", "sender", "proven", "topic", "group", "headers", "id", "attempt", "signal"];
 
 /**
  * Returns the fields of a test's message as the agent would send them.

@@ -1,0 +1,155 @@
+// The handle of a stored job, at its sender's agent. commonjs/index.d.ts describes its methods.
+
+import { PATIENCE } from "./checks.js";
+import { Reply } from "./classes.js";
+import { DEFAULT_TIMEOUT } from "./connection.js";
+import { HANDLER_FAILED, ParleyError, UNKNOWN, UNREACHABLE } from "./errors.js";
+import { JOBS_VERSION } from "./frames.js";
+import { queryOptions } from "./options.js";
+import { query } from "./queries.js";
+
+/** @typedef {import("./api.js").Job} PublicJob */
+/** @typedef {import("./api.js").JobStatus} JobStatus */
+/** @typedef {import("./api.js").QueryOptions} QueryOptions */
+/** @typedef {import("./connection.js").Connection} Connection */
+/** @typedef {import("./frames.js").Frame} Frame */
+
+const LONGEST_WAIT = 3600000; // of one frame
+const ENDS = ["done", "failed", "cancelled"];
+const METHODS = /** @type {const} */ (["status", "wait", "result", "cancel", "retry"]);
+
+/** @implements {PublicJob} */
+export class Job {
+  #connection;
+  #node; // another agent may have another job of this id
+
+  /**
+   * @param {Connection} connection
+   * @param {string} id
+   */
+  constructor(connection, id) {
+    this.#connection = connection;
+    this.#node = connection.node;
+    this.id = id;
+  }
+
+  /** @type {PublicJob["status"]} */
+  status(options) {
+    return this.#act(undefined, options);
+  }
+
+  /** @type {PublicJob["cancel"]} */
+  cancel(options) {
+    return this.#act("cancel", options);
+  }
+
+  /** @type {PublicJob["retry"]} */
+  retry(options) {
+    return this.#act("retry", options);
+  }
+
+  /** @type {PublicJob["wait"]} */
+  async wait(options) {
+    const { job } = await this.#awaitEnd({}, queryOptions("wait", options, Infinity, PATIENCE));
+    return statusOf(job);
+  }
+
+  /** @type {PublicJob["result"]} */
+  async result(options) {
+    const { job, body } = await this.#awaitEnd({ result: true }, queryOptions("result", options, Infinity, PATIENCE));
+    if (!job.has_result) throw Object.assign(whyNoResult(statusOf(job)), { node: job.member });
+    return new Reply(job.member ?? job.id.slice(0, job.id.lastIndexOf("/")), body);
+  }
+
+  /**
+   * @param {"cancel" | "retry" | undefined} action
+   * @param {QueryOptions | undefined} options
+   */
+  async #act(action, options) {
+    const { timeout, signal } = queryOptions(action ?? "status", options);
+    const { job } = await this.#ask({ action }, timeout, signal);
+    return statusOf(job);
+  }
+
+  /**
+   * Returns the agent's answer when the job has ended or the time is over.
+   * @param {Frame} fields
+   * @param {{timeout: number, signal: AbortSignal | undefined}} options
+   */
+  async #awaitEnd(fields, { timeout, signal }) {
+    if (timeout === 0) return await this.#ask(fields, DEFAULT_TIMEOUT, signal);
+    const deadline = performance.now() + timeout;
+    const waiting = { ...fields, wait: true };
+    while (deadline - performance.now() > 2 * LONGEST_WAIT) {
+      try {
+        const answer = await this.#ask(waiting, LONGEST_WAIT, signal);
+        if (ENDS.includes(answer.job.state)) return answer;
+      } catch (e) {
+        const isAgentAway = e instanceof ParleyError && (e.code === UNREACHABLE || e.code === "timeout");
+        if (!isAgentAway) throw e;
+      }
+    }
+    return await this.#ask(waiting, deadline - performance.now(), signal);
+  }
+
+  /**
+   * @param {Frame} more
+   * @param {number} timeout
+   * @param {AbortSignal | undefined} signal
+   */
+  #ask(more, timeout, signal) {
+    return query(this.#connection, {
+      fields: { type: "job", id: this.id, ...more },
+      timeout,
+      signal,
+      isRepeatable: more.action !== "retry",
+      objection: (session) => this.#objection(session),
+    });
+  }
+
+  /** @param {import("./session.js").Session} session */
+  #objection(session) {
+    if (session.node === this.#node) return session.tooOldFor(JOBS_VERSION, "the handle of a job");
+    const problem = `the job ${this.id} is at the agent "${this.#node}", and the client is now at "${session.node}"`;
+    return new ParleyError("agent_replaced", `${problem}; connect to "${this.#node}", and call job(id) there`);
+  }
+}
+
+/**
+ * Adds the methods of a handle to the result of outbox. That stays a plain object for comparisons, logs and JSON.
+ * @param {Connection} connection
+ * @param {import("./api.js").Stored} stored
+ */
+export function withHandle(connection, stored) {
+  const job = new Job(connection, stored.id);
+  for (const name of METHODS) Object.defineProperty(stored, name, { value: job[name].bind(job), writable: true, configurable: true });
+  return /** @type {import("./api.js").Stored & PublicJob} */ (stored);
+}
+
+/**
+ * @param {Frame} job
+ * @returns {JobStatus}
+ */
+function statusOf({ id, state, reason, why, topic, attempts = 0, at, ended, member, maybe_handled = false, has_result = false }) {
+  return {
+    id, state, reason, why, topic, attempts, member,
+    at: at && new Date(at), ended: ended && new Date(ended), maybeHandled: maybe_handled, hasResult: has_result,
+  };
+}
+
+/** @param {JobStatus} status */
+function whyNoResult({ id, state, reason, why, maybeHandled }) {
+  const doubt = maybeHandled ? UNKNOWN : undefined;
+  switch (state) {
+    case "done":
+      return new ParleyError("no_result", `the job ${id} is done, but has no result: ${why ?? "it was stored without result: true"}`);
+    case "failed": {
+      const outcome = doubt ?? (reason === "failed" ? HANDLER_FAILED : undefined);
+      return new ParleyError("job_failed", `the job ${id} has failed: ${why ?? reason}; retry() runs it again`, outcome);
+    }
+    case "cancelled":
+      return new ParleyError("job_cancelled", `the job ${id} was cancelled`, doubt);
+    default:
+      return new ParleyError("timeout", `the job ${id} is still ${state}, and goes on; call result() again`);
+  }
+}
