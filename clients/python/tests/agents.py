@@ -12,11 +12,12 @@ import subprocess
 import tempfile
 import time
 import unittest
+from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Awaitable, Callable
 from unittest import mock
 
-import parley
+import parley.blocking
 
 LIMIT = 120.0  # after which a test counts as hanging, in seconds
 TOKEN = "a-token-for-the-tests"
@@ -122,6 +123,24 @@ class AsyncCase(unittest.IsolatedAsyncioTestCase):
         error = caught.exception
         self.assertEqual((error.code, error.outcome), (code or error.code, outcome), error)
         return error
+
+
+class BlockingCase(unittest.TestCase):
+    """A test with the agent "a" and a blocking client."""
+
+    def setUp(self) -> None:
+        self.machine = Machine(self.addCleanup)
+        self.agent = self.machine.agent("a")
+        self.threads = ThreadPoolExecutor(4)
+        self.addCleanup(self.threads.shutdown)
+        self.errors: list[parley.Error] = []
+        self.client = parley.blocking.connect(on_error=self.errors.append)
+        self.addCleanup(self.client.close, 0)
+
+    def outcome(self, call: Future[object]) -> str | None:
+        error = call.exception(LIMIT)
+        assert error is None or isinstance(error, parley.Error), error
+        return error.outcome if error else "handled"
 
 
 class Gate:

@@ -7,12 +7,11 @@ import subprocess
 import sys
 import threading
 import time
-import unittest
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 
 import parley
 import parley.blocking
-from agents import LIMIT, Machine, wait_for
+from agents import LIMIT, BlockingCase, wait_for
 
 ASYNC_WORKER = """
 import asyncio, os, parley, sys
@@ -116,23 +115,7 @@ asyncio.run(main())
 """
 
 
-class Case(unittest.TestCase):
-    def setUp(self) -> None:
-        self.machine = Machine(self.addCleanup)
-        self.agent = self.machine.agent("a")
-        self.threads = ThreadPoolExecutor(4)
-        self.addCleanup(self.threads.shutdown)
-        self.errors: list[parley.Error] = []
-        self.client = parley.blocking.connect(on_error=self.errors.append)
-        self.addCleanup(self.client.close, 0)
-
-    def outcome(self, call: Future[object]) -> str | None:
-        error = call.exception(LIMIT)
-        assert error is None or isinstance(error, parley.Error), error
-        return error.outcome if error else "handled"
-
-
-class Blocking(Case):
+class Blocking(BlockingCase):
     def test_handlers_run_at_once_and_use_the_client(self) -> None:
         both = threading.Barrier(2, timeout=LIMIT)
 
@@ -190,7 +173,7 @@ class Blocking(Case):
         self.assertRaises(parley.Error, self.client.flush)
 
 
-class Programs(Case):
+class Programs(BlockingCase):
     def begin_job(self, source: str, mode: str) -> tuple[subprocess.Popen[str], Future[object]]:
         """Start a worker, and give it a job that lasts until the file "done" exists."""
         done = self.machine.dir / "done"
@@ -268,11 +251,11 @@ class Programs(Case):
         self.assertIn("may be lost", ended.stderr)
         self.assertEqual(sorted(m.json() for m in news), [1, 2])
 
-    def test_forked_process_cannot_use_the_client(self) -> None:
+    def test_forked_process_can_use_only_the_blocking_client(self) -> None:
         self.client.listen("job", lambda m: None)
         command = [sys.executable, "-c", FORKING_CALLER, str(int(LIMIT))]
         ended = subprocess.run(command, check=True, capture_output=True, text=True)
-        self.assertEqual(ended.stdout, "usage NOT DELIVERED\n0\n" * 2)
+        self.assertEqual(ended.stdout, "usage NOT DELIVERED\n0\n0\n")
 
     def test_forked_process_has_neither_the_signals_nor_the_connection(self) -> None:
         worker = self.enter(subprocess.Popen([sys.executable, "-c", FORKING_WORKER, str(self.machine.dir)], text=True))

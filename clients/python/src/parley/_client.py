@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import os
 import signal
 import threading
@@ -64,6 +65,7 @@ class Client:
 
     def __init__(self, addresses: Sequence[Address], wait: float, on_error: Callable[[Error], object] | None, takes_any_node: bool = False) -> None:
         self._connection = Connection(addresses, on_error, takes_any_node)
+        self._unconnected_copy = functools.partial(Client, addresses, wait, on_error, takes_any_node)
         self._wait = wait
         self._has_on_error = on_error is not None
         self._receivers: set[Receiver] = set()
@@ -232,10 +234,7 @@ class Client:
         return receiver
 
     async def _begin(self, receiver: Receiver) -> None:
-        session = self._connection.session
-        if session is None:
-            lane = await self._connection.wait_for_room(receiver._name, ("listen", None), 0, _after(DEFAULT_TIMEOUT), quiet=True)
-            session = lane.session
+        session = await self._connection.wait_for_session(receiver._name)
         self._receivers.add(receiver)
         await receiver._begin(session)
 
@@ -261,6 +260,12 @@ class Client:
 
     def _has_work(self) -> bool:
         return bool(self._receivers or self._standing)
+
+    async def _wait_for_lasting_work(self) -> None:
+        """Wait for what goes on without a caller: listeners and held keys."""
+        await _wait_for_end({receiver for receiver in self._receivers if isinstance(receiver, Listener)}, None)
+        for hold in [standing for standing in self._standing if not isinstance(standing, Changes)]:
+            await hold.ended.wait()
 
     def _note_end(self, error: Error | None) -> None:
         if error:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import os
 import weakref
 from collections import deque
@@ -10,14 +11,13 @@ from typing import Any, Callable, Protocol, Sequence
 
 from ._dialer import FIRST_PAUSE, Dialer, jittered
 from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, ErrorLog, failure, log, require_plain
-from ._frames import plain_template, template
+from ._frames import DEFAULT_TIMEOUT, plain_template, template
 from ._keys import UsedKeys
 from ._link import Address
 from ._session import Lost, Result, Session
 from ._window import OVERHEAD, Lane, LaneKey
 
-FORKED = "the client belongs to the process that this one was forked from; connect after the fork"
-
+_FORKED = "the client belongs to the process that this one was forked from; connect after the fork"
 _REPLACED = "agent_replaced"
 _REFUSAL_SECONDS = 30.0  # after which a refusal is no passing state of a deployment
 _REFUSAL_GAP_SECONDS = 5.0  # the most that counts between two refusals; more is an outage or a sleep
@@ -50,7 +50,7 @@ class Connection:
         self._addresses = addresses
         self._takes_any_node = takes_any_node
         self._keys = UsedKeys()
-        self._on_error = on_error or ErrorLog()
+        self.on_error = on_error or ErrorLog()
         self._keeper: asyncio.Task[None] | None = None
         self._lines: dict[LaneKey, deque[asyncio.Event]] = {}  # the callers that wait for a session or for room; none is empty
         self._closed = False
@@ -79,6 +79,15 @@ class Connection:
             if self.session:  # it was adopted just before a cancellation
                 self.session.end("the client gave up")
             raise
+        self._start_keeper(session)
+
+    def open_in_background(self) -> None:
+        """Begin as after a lost session: calls wait for the agent within their timeout."""
+        self._loop = asyncio.get_running_loop()
+        self._outage = "the agent has not answered yet"
+        self._start_keeper(None)
+
+    def _start_keeper(self, session: Session | None) -> None:
         self._keeper = self._loop.create_task(self._keep(session), name="parley connection")
         _opened.add(self)
 
@@ -131,13 +140,15 @@ class Connection:
                 "give the agent a fixed --name, or pass a list as url to accept any gateway"
             ))
 
-    async def _keep(self, session: Session) -> None:
+    async def _keep(self, session: Session | None) -> None:
         try:
+            session = session or await self._redial()
             while True:
                 while not session.ended.done():
                     await asyncio.wait([session.ended], timeout=1)
                     session.tick()
                 self.report(Error(UNREACHABLE, f"{self._outage}; connecting again"))
+                await asyncio.sleep(jittered(FIRST_PAUSE))
                 session = await self._redial()
         finally:
             self._end()  # also when the event loop ends before close
@@ -159,7 +170,6 @@ class Connection:
                 self._give_up_attachments(error)
             return True
 
-        await asyncio.sleep(jittered(FIRST_PAUSE))
         return await Dialer(self, self._adopt, note_failure).run(self._addresses)
 
     def _give_up_attachments(self, refusal: Error) -> None:
@@ -187,7 +197,7 @@ class Connection:
 
     def report(self, error: Error) -> None:
         try:
-            self._on_error(error)
+            self.on_error(error)
         except Exception:
             log.exception("parley: on_error raised an exception")
 
@@ -209,7 +219,7 @@ class Connection:
         if count > 1:
             first = Error(first.code, f"up to {count} pushes and publishes failed ({outcome}); the first error: {first}", outcome)
         self._raised_quiet_error = first
-        raise first
+        raise copy.copy(first)  # a traceback that is kept here would keep the caller's client from being collected
 
     async def flush(self) -> None:
         """Wait for the quiet messages, and raise their failure, also if another flush has raised it meanwhile."""
@@ -218,7 +228,7 @@ class Connection:
             await self.session.window.flush()
         self.raise_quiet_failure()
         if self._raised_quiet_error and self._raised_quiet_error is not raised_before:
-            raise self._raised_quiet_error
+            raise copy.copy(self._raised_quiet_error)
 
     # Sending.
 
@@ -251,7 +261,7 @@ class Connection:
         timer = None
         try:
             if self.is_forked:
-                raise failure("usage", what, NOT_DELIVERED, FORKED)
+                raise failure("usage", what, NOT_DELIVERED, _FORKED)
             if not self.is_open:
                 raise failure("usage", what, NOT_DELIVERED, "the client is closed" if self._closed else self._outage)
             timer = self._loop.call_at(deadline + 0.001, woken.set)
@@ -280,6 +290,13 @@ class Connection:
                 line[0].set()
             else:
                 del self._lines[key]
+
+    async def wait_for_session(self, what: str) -> Session:
+        if self.session:
+            return self.session
+        deadline = asyncio.get_running_loop().time() + DEFAULT_TIMEOUT
+        lane = await self.wait_for_room(what, ("listen", None), 0, deadline, quiet=True)
+        return lane.session
 
     def _wake_all(self) -> None:
         for line in self._lines.values():

@@ -29,6 +29,7 @@ class Link(asyncio.BufferedProtocol):
     """A connection that is upgraded, and then passes on what it reads."""
 
     probe_bytes = 1 << 20  # of output, after which the session asks for a sign of life
+    is_stalled = False  # a caller has waited in vain for emptied
 
     _transport: asyncio.Transport
 
@@ -37,6 +38,8 @@ class Link(asyncio.BufferedProtocol):
         self._on_lost = on_lost
         self._buffer = memoryview(bytearray(_READ_BYTES))
         self._response: bytes | None = b""  # None after the upgrade
+        self.emptied = asyncio.Event()  # it is set while the system has all that was written
+        self.emptied.set()
 
     def write(self, data: bytes) -> bool:
         """Queue data. False means that none of it has left, or ever will."""
@@ -57,10 +60,19 @@ class Link(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        self._transport.set_write_buffer_limits(1 if transport.get_extra_info("sslcontext") else 0)  # TLS pauses at the limit, not above it
         self._transport.write(self._request().encode())
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self.emptied.set()
         self._on_lost(str(exc or "the agent closed it"))
+
+    def pause_writing(self) -> None:
+        self.emptied.clear()
+
+    def resume_writing(self) -> None:
+        self.is_stalled = False
+        self.emptied.set()
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._buffer

@@ -167,6 +167,19 @@ class Session:
             if self._link.write(data):
                 self._written_ref = self._last_ref
 
+    async def hand_over(self, timeout: float) -> None:
+        """Wait until the system has the queued frames, which then outlive this process. An agent that does not read is waited for once."""
+        self.write_now()
+        link = self._link
+        if link.emptied.is_set() or link.is_stalled:
+            return
+        try:
+            await asyncio.wait_for(link.emptied.wait(), timeout)
+        except asyncio.TimeoutError:
+            if not link.is_stalled and not link.emptied.is_set():
+                link.is_stalled = True
+                self._owner.report(Error("lagged", "the agent is slow to read, so pushes and publishes wait in this process; flush() before it ends"))
+
     def _output_with_probes(self) -> bytes:
         """Put a hello between the frames now and then. On a thin link, its answers show that a long backlog moves."""
         frames = []

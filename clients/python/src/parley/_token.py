@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import inspect
 import re
-import threading
-from concurrent.futures import Future
 from typing import Awaitable, Callable, Union
 
 from ._errors import UNREACHABLE, Error
+from ._threads import call_in_thread
 
 Token = Union[str, Callable[[], Union[str, Awaitable[str]]]]
 
@@ -20,7 +18,7 @@ class TokenSource:
 
     def __init__(self, token: Token | None) -> None:
         self._token: Token = token if callable(token) else _checked(token)
-        self._call: Future[object] | None = None  # the latest of a plain function
+        self._call: asyncio.Future[object] | None = None  # the latest of a plain function
         self.is_awaited = False
 
     async def current(self) -> str:
@@ -39,22 +37,11 @@ class TokenSource:
     async def _call_in_thread(self, function: Callable[[], object]) -> object:
         """Keep a function that blocks out of the event loop, where it would stop all timeouts.
 
-        A thread cannot be cancelled. So it is a daemon, and the next attempt waits for the same call.
+        A thread cannot be cancelled. So the next attempt waits for the same call, unless a fork has left that behind.
         """
-        if self._call is None or self._call.done():
-            call: Future[object] = Future()
-            call.set_running_or_notify_cancel()
-            threading.Thread(target=contextvars.copy_context().run, args=(_run, function, call), name="parley token", daemon=True).start()
-            self._call = call
-        return await asyncio.wrap_future(self._call)
-
-
-def _run(function: Callable[[], object], call: Future[object]) -> None:
-    try:
-        call.set_result(function())
-    except BaseException as e:
-        # A future cannot carry StopIteration, and SystemExit would end the event loop.
-        call.set_exception(e if isinstance(e, Exception) and not isinstance(e, StopIteration) else RuntimeError(repr(e)))
+        if self._call is None or self._call.done() or self._call.get_loop() is not asyncio.get_running_loop():
+            self._call = call_in_thread("parley token", function)
+        return await asyncio.shield(self._call)
 
 
 def _checked(token: object) -> str:

@@ -1,0 +1,81 @@
+"""What differs once gevent has turned threads into greenlets.
+
+asyncio knows one running loop for each real thread, so a loop in a greenlet would seem to run in all the others. The client's loop
+therefore keeps a real thread, while callers, handlers and callbacks stay greenlets of the program's hub.
+"""
+
+from __future__ import annotations
+
+import importlib
+import selectors
+import sys
+from typing import Any, Callable
+
+_KEEP_AWAKE_SECONDS = 3600
+
+
+def _gevent() -> Any:
+    return sys.modules["gevent"]
+
+
+def is_active() -> bool:
+    """Return whether the program is patched by now. gunicorn patches after --preload has imported the program."""
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and bool(monkey.is_module_patched("threading"))
+
+
+def original(module: str, name: str) -> Any:
+    """Return what an imported module had before any patch."""
+    return _gevent().monkey.get_original(module, name) if is_active() else getattr(sys.modules[module], name)
+
+
+def real_selector() -> selectors.BaseSelector:
+    """Return a selector that needs no hub."""
+    if sys.platform == "win32":
+        return selectors.DefaultSelector()
+
+    class Selector(selectors.PollSelector):
+        _selector_cls = original("select", "poll")
+
+    return Selector()
+
+
+def start_real_thread(function: Callable[[], None]) -> None:
+    def run() -> None:
+        try:
+            function()
+        finally:
+            _gevent().get_hub().destroy(destroy_loop=True)  # a patched socket makes a hub, which has descriptors
+
+    original("_thread", "start_new_thread")(run, ())
+
+
+def may_switch() -> bool:
+    """Return whether the caller can let other greenlets run. A signal handler may be called in the hub, which cannot."""
+    return is_active() and _gevent().getcurrent() is not _gevent().get_hub()
+
+
+class Hub:
+    """The hub of the thread that makes this."""
+
+    def __init__(self) -> None:
+        self._loop = _gevent().get_hub().loop
+
+    def spawn(self, function: Callable[..., object], *args: object) -> None:
+        """Start a greenlet there, from any thread."""
+        self._loop.run_callback_threadsafe(_gevent().spawn, function, *args)
+
+
+class GreenletWaiter:
+    """Lets one greenlet wait for a real thread."""
+
+    def __init__(self) -> None:
+        self._loop = _gevent().get_hub().loop
+        self._event = importlib.import_module("gevent.event").Event()
+
+    def wait(self) -> None:
+        while not self._event.wait(_KEEP_AWAKE_SECONDS):  # without a timer, an idle hub takes this for a deadlock
+            pass
+
+    def wake(self) -> None:
+        self._loop.run_callback_threadsafe(self._event.set)

@@ -1,0 +1,71 @@
+"""The threads in which the handlers of a blocking client run."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import functools
+import inspect
+import queue
+import threading
+from typing import Callable
+
+from ._errors import require_plain
+from ._loop_thread import LoopThread
+from ._messages import Message
+from ._receivers import Handler
+from ._threads import call_in_thread, fulfil
+
+calling: contextvars.ContextVar[HandlerThreads | None] = contextvars.ContextVar("parley handler", default=None)
+
+
+class HandlerThreads:
+    """Runs a blocking handler for the event loop, in at most one thread for each slot, or under gevent in greenlets.
+
+    The threads are daemons, since a handler cannot be interrupted and must not keep a program alive after Ctrl-C.
+    """
+
+    def __init__(self, loop: LoopThread, handler: Handler) -> None:
+        require_plain("a handler of parley.blocking", handler)
+        self.loop = loop
+        self._handler = handler
+        self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
+        self._threads = 0
+        self._running = 0
+
+    async def handle(self, message: Message) -> object:
+        self._running += 1
+        try:
+            result = self._begin(functools.partial(self._call, message))
+            try:
+                return await asyncio.shield(result)
+            except asyncio.CancelledError:
+                return await result  # the message keeps its slot until the handler returns
+        finally:
+            self._running -= 1
+
+    def _begin(self, call: Callable[[], object]) -> asyncio.Future[object]:
+        if self.loop.hub:
+            return call_in_thread("parley handler", call)
+        if self._running > self._threads:
+            threading.Thread(target=self._work, name="parley handler", daemon=True).start()
+            self._threads += 1
+        result = asyncio.get_running_loop().create_future()
+        self._jobs.put(functools.partial(fulfil, contextvars.copy_context(), call, result))
+        return result
+
+    def _work(self) -> None:
+        while job := self._jobs.get():
+            job()
+
+    def _call(self, message: Message) -> object:
+        calling.set(self)
+        value = self._handler(message)
+        if inspect.iscoroutine(value):
+            value.close()
+            raise TypeError("a handler of parley.blocking returned a coroutine, which nothing would run")
+        return value
+
+    def stop(self) -> None:
+        for _ in range(self._threads):
+            self._jobs.put(None)

@@ -1,0 +1,58 @@
+"""Running a function that blocks, on behalf of an event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import socket
+import threading
+from typing import Any, Callable
+
+from . import _gevent
+
+
+class PrivateLoop(asyncio.SelectorEventLoop):
+    """The event loop of a blocking client. Under gevent, what would be its threads are greenlets of hub."""
+
+    def __init__(self, hub: _gevent.Hub | None) -> None:
+        super().__init__(_gevent.real_selector() if hub else None)
+        self.hub = hub
+
+    async def getaddrinfo(self, *args: Any, **kwargs: Any) -> Any:
+        """Do without the default executor, which works neither under gevent nor while the program exits."""
+        return await call_in_thread("parley resolver", lambda: socket.getaddrinfo(*args, **kwargs))
+
+
+def call_in_thread(name: str, function: Callable[[], object]) -> asyncio.Future[object]:
+    """Call function in a thread of its own. That is a daemon, since it cannot be cancelled."""
+    loop = asyncio.get_running_loop()
+    result = loop.create_future()
+    args = (contextvars.copy_context(), function, result)
+    if isinstance(loop, PrivateLoop) and loop.hub:
+        loop.hub.spawn(fulfil, *args)
+    else:
+        threading.Thread(target=fulfil, args=args, name=name, daemon=True).start()
+    return result
+
+
+def fulfil(context: contextvars.Context, function: Callable[[], object], result: asyncio.Future[object]) -> None:
+    """Call function, and give its value or exception to a future of another thread."""
+    value = None
+    exception = None
+    try:
+        value = context.run(function)
+    except BaseException as e:
+        # A future cannot carry StopIteration, and SystemExit would end the event loop.
+        exception = e if isinstance(e, Exception) and not isinstance(e, StopIteration) else RuntimeError(repr(e))
+    with contextlib.suppress(RuntimeError):  # the loop has ended
+        result.get_loop().call_soon_threadsafe(_settle, result, value, exception)
+
+
+def _settle(result: asyncio.Future[object], value: object, exception: Exception | None) -> None:
+    if result.done():
+        return
+    if exception is None:
+        result.set_result(value)
+    else:
+        result.set_exception(exception)
