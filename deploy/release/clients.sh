@@ -13,7 +13,7 @@ git archive HEAD | tar -x -C "$work"
 cd "$work"
 
 # Python writes 0.3.0-rc.1 as 0.3.0rc1. Its build fails for a suffix that PEP 440 does not know.
-sed -i "s/^version = .*/version = \"$version\"/" clients/python/pyproject.toml
+sed -i "s/^__version__ = .*/__version__ = \"$version\"/" clients/python/src/parley/__init__.py
 (cd clients/js && npm pkg set "version=$version")
 python3 -m build --no-isolation --outdir packed clients/python
 npm pack --pack-destination packed ./clients/js

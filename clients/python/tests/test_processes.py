@@ -96,7 +96,7 @@ class Processes(BlockingCase):
         with parley.blocking.connect(agent="late", lazy=True) as lazy:
             flags = lazy.map("flags", timeout=LIMIT)
             self.assertFalse(lazy.connected)
-            self.assertEqual(self.outcome(self.threads.submit(lazy.publish, "news", timeout=0.01)), parley.NOT_DELIVERED)
+            self.assertRaisesRegex(parley.AgentError, "NOT DELIVERED", lazy.publish, "news", timeout=0.01)
             call = self.threads.submit(flags.get, "key", 7)
             self.machine.agent("late", "--map", "flags")
             self.assertEqual(call.result(LIMIT), 7)

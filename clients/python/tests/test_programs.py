@@ -207,13 +207,13 @@ class Programs(BlockingCase):
             worker, call = self.begin_job(source, "serve")
             worker.send_signal(signal.SIGINT)
             wait_for(self.has_left_the_group)
-            time.sleep(parley._client._ECHO_SECONDS)
+            time.sleep(parley._signals._ECHO_SECONDS)
             worker.send_signal(signal.SIGINT)
             self.assertEqual((self.outcome(call), worker.wait(LIMIT)), (parley.UNKNOWN, 0))
 
     def test_two_signals_within_a_moment_are_one(self) -> None:
         for source in [ASYNC_WORKER, BLOCKING_WORKER]:
-            worker, call = self.begin_job(f"\nimport parley; parley._client._ECHO_SECONDS = {LIMIT}" + source + ECHO, "serve")
+            worker, call = self.begin_job(f"\nimport parley; parley._signals._ECHO_SECONDS = {LIMIT}" + source + ECHO, "serve")
             worker.terminate()
             wait_for(self.has_left_the_group)
             worker.terminate()
@@ -221,7 +221,7 @@ class Programs(BlockingCase):
             self.assertEqual((self.outcome(call), worker.wait(LIMIT)), ("handled", 0))
 
     def test_signal_after_serve_has_its_former_effect(self) -> None:
-        source = "\nimport parley, time" + BLOCKING_WORKER + "time.sleep(parley._client._ECHO_SECONDS)" + ECHO
+        source = "\nimport parley, time" + BLOCKING_WORKER + "time.sleep(parley._signals._ECHO_SECONDS)" + ECHO
         worker, _ = self.begin_job(source, "serve")
         (self.machine.dir / "done").touch()
         worker.terminate()

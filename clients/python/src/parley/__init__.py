@@ -2,14 +2,29 @@
 
 from ._changes import Change
 from ._client import Client, connect
-from ._errors import HANDLER_FAILED, NOT_DELIVERED, UNKNOWN, Error, Never, NotNow
+from ._errors import (
+    HANDLER_FAILED, NOT_DELIVERED, UNKNOWN,
+    AgentError, Error, HandlerError, JobCancelledError, JobFailedError, NoReceiverError, NoResultError, NotFoundError, PartialError,
+    RefusedError, TooLargeError, UsageError,
+)
+from ._handling import Never, NotNow
+from ._jobs import Job, JobStatus, StoredJob
+from ._listener import Listener
 from ._maps import Hold, Map, Watch
+from ._members import Member
 from ._messages import Message, Published, Receipt, Reply, Stored
-from ._receivers import Listener, Subscription
+from ._subscription import Subscription
+from . import _errors, blocking  # last, since blocking uses the names above
+
+__version__ = "0.3.0"
+
+TimeoutError = _errors.TimeoutError  # not in __all__, where "import *" would hide the built-in class
 
 __all__ = [
     "HANDLER_FAILED", "NOT_DELIVERED", "UNKNOWN",
-    "Change", "Client", "Error", "Hold", "Listener", "Map", "Message", "Never", "NotNow", "Published", "Receipt", "Reply", "Stored",
-    "Subscription", "Watch",
-    "connect",
+    "AgentError", "Error", "HandlerError", "JobCancelledError", "JobFailedError", "NoReceiverError", "NoResultError", "NotFoundError",
+    "PartialError", "RefusedError", "TooLargeError", "UsageError",
+    "Change", "Client", "Hold", "Job", "JobStatus", "Listener", "Map", "Member", "Message", "Never", "NotNow", "Published", "Receipt", "Reply",
+    "Stored", "StoredJob", "Subscription", "Watch",
+    "blocking", "connect",
 ]

@@ -3,39 +3,40 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import functools
-import os
-import signal
-import threading
-import time
-from types import FrameType
-from typing import TYPE_CHECKING, Any, Callable, Generator, Iterable, Iterator, Mapping, Sequence, overload
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Callable, Generator, Iterable, Literal, Mapping, Sequence, overload
 
+from ._arguments import (
+    FOREVER_SECONDS, Key, Seconds, Timeout, call_timeout, duration, group_name, job_options, message_options, require_plain, seconds, text, texts,
+    time_limit,
+)
 from ._changes import Changes
 from ._connection import Connection
 from ._errors import Error
-from ._frames import DEFAULT_TIMEOUT, duration, encode_body, group_name, options, plain_template, publish_template, template
+from ._frames import DEFAULT_TIMEOUT, Encode, encode_body, options, plain_template, publish_template, template
 from ._gateway import Gateway
+from ._jobs import Job, StoredJob, stored_job
 from ._link import Address, LocalAgent
+from ._listener import Listener
 from ._map_access import MapAccess
 from ._maps import Map
-from ._messages import Published, Receipt, Reply, Stored
-from ._receivers import CLEANUP_SECONDS, Handler, Listener, OnLagged, Receiver, Subscription
+from ._members import Member, list_members
+from ._messages import Published, Receipt, Reply
+from ._receivers import CLEANUP_SECONDS, Handler, OnLagged, Receiver
 from ._session import Frame
+from ._signals import stop_on_signals
 from ._standing import Standing
+from ._subscription import Subscription
 from ._token import Token
 
 if TYPE_CHECKING:
     from ssl import SSLContext
 
-_FOREVER_SECONDS = 100 * 365 * 86400
-_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
-_ECHO_SECONDS = 0.5  # in which a further signal is the same stop: npm and timeout(1) deliver one twice
-
 
 def connect(*, agent: str | None = None, socket: str | None = None, url: str | Iterable[str] | None = None, token: Token | None = None,
-            ssl: SSLContext | None = None, wait: float = 0, on_error: Callable[[Error], object] | None = None) -> Client:
+            ssl: SSLContext | None = None, wait: Seconds = 0, on_error: Callable[[Error], object] | None = None,
+            encode: Encode | None = None) -> Client:
     """Return a client, which connects in "async with" or when it is awaited. From then on it reconnects by itself.
 
     It uses the gateway at url, or the given socket, or the local agent of that name, or else finds the agent as the commands do.
@@ -45,27 +46,34 @@ def connect(*, agent: str | None = None, socket: str | None = None, url: str | I
     called for each attempt to connect. ssl has a private CA or a client certificate.
 
     on_error gets the errors that have no caller, such as a failed publish or the exception of a handler. By default they are logged.
+
+    encode turns each body and reply that is not bytes, text or None into bytes or text. By default that is JSON.
     """
+    require_plain("encode", encode)
+    wait = float(wait) if isinstance(wait, bool) else seconds("wait", wait)
     if url is None or url == "":
         if ssl is not None:
             raise Error("usage", "ssl needs the url of a gateway")
-        return Client([LocalAgent(agent, socket)], wait, on_error)
-    gateways = [Gateway(one, token, ssl) for one in _as_list(url)]
+        return Client([LocalAgent(agent, socket)], wait, on_error, encode=encode)
+    gateways = [Gateway(one, token, ssl) for one in texts("url", url)]
     if not gateways:
         raise Error("usage", "the list of URLs is empty")
-    return Client(gateways, wait, on_error, takes_any_node=not isinstance(url, str))
+    return Client(gateways, wait, on_error, takes_any_node=not isinstance(url, str), encode=encode)
 
 
 class Client:
     """A connection to an agent, for the tasks of one event loop. See connect.
 
     A node may be a group, such as "@workers". A body is bytes, text, None, or any other value, which is sent as JSON.
-    Times are in seconds. Options work like the flags of the same name. A call that fails raises Error.
+    A time is in seconds, or a timedelta. A message's timeout of None or math.inf stands for a day.
+    Options work like the flags of the same name. A call that fails raises Error.
     """
 
-    def __init__(self, addresses: Sequence[Address], wait: float, on_error: Callable[[Error], object] | None, takes_any_node: bool = False) -> None:
+    def __init__(self, addresses: Sequence[Address], wait: float, on_error: Callable[[Error], object] | None, takes_any_node: bool = False,
+                 encode: Encode | None = None) -> None:
         self._connection = Connection(addresses, on_error, takes_any_node)
-        self._unconnected_copy = functools.partial(Client, addresses, wait, on_error, takes_any_node)
+        self._unconnected_copy = functools.partial(Client, addresses, wait, on_error, takes_any_node, encode)
+        self._encode = encode
         self._wait = wait
         self._has_on_error = on_error is not None
         self._receivers: set[Receiver] = set()
@@ -98,58 +106,89 @@ class Client:
         """Whether the client has a connection at this moment."""
         return self._connection.session is not None
 
-    async def send(self, node: str, topic: str, body: object = None, *, timeout: float = DEFAULT_TIMEOUT,
-                   headers: Mapping[str, str] | None = None, wait: bool = False, ttl: float | None = None,
-                   key: str | None = None, owner: str | None = None, idempotent: bool = False) -> str:
+    async def send(self, node: str, topic: str, body: object = None, *, timeout: Timeout = DEFAULT_TIMEOUT,
+                   headers: Mapping[str, str] | None = None, wait: bool = False, ttl: Seconds | None = None,
+                   key: Key | None = None, owner: Key | None = None, idempotent: bool = False) -> str:
         """Send a message, and wait until it is handled. Return the node that handled it."""
         more = None
-        if headers or wait or ttl or key or owner or idempotent:
-            more = _options(headers, ttl, wait=wait, key=key, owner=owner, idempotent=idempotent)
-        result, _ = await self._connection.call("send", node, topic, encode_body(body), timeout, more)
+        if headers or wait or idempotent or ttl is not None or key is not None or owner is not None:
+            more = message_options(headers, ttl, key, owner, wait=wait, idempotent=idempotent)
+        result, _ = await self._connection.call("send", node, topic, encode_body(body, self._encode), timeout, more)
         return str(result.get("node", node))
 
-    async def request(self, node: str, topic: str, body: object = None, *, timeout: float = DEFAULT_TIMEOUT,
-                      headers: Mapping[str, str] | None = None, wait: bool = False, ttl: float | None = None,
-                      key: str | None = None, owner: str | None = None, idempotent: bool = False) -> Reply:
+    async def request(self, node: str, topic: str, body: object = None, *, timeout: Timeout = DEFAULT_TIMEOUT,
+                      headers: Mapping[str, str] | None = None, wait: bool = False, ttl: Seconds | None = None,
+                      key: Key | None = None, owner: Key | None = None, idempotent: bool = False) -> Reply:
         """Send a message, and return the reply of its handler."""
         more = None
-        if headers or wait or ttl or key or owner or idempotent:
-            more = _options(headers, ttl, wait=wait, key=key, owner=owner, idempotent=idempotent)
-        result, reply = await self._connection.call("request", node, topic, encode_body(body), timeout, more)
+        if headers or wait or idempotent or ttl is not None or key is not None or owner is not None:
+            more = message_options(headers, ttl, key, owner, wait=wait, idempotent=idempotent)
+        result, reply = await self._connection.call("request", node, topic, encode_body(body, self._encode), timeout, more)
         return Reply(result.get("node", node), reply)
 
-    async def outbox(self, node: str, topic: str, body: object = None, *, timeout: float = DEFAULT_TIMEOUT,
-                     headers: Mapping[str, str] | None = None, ttl: float | None = None, key: str | None = None,
-                     once: bool = False, force: bool = False) -> Stored:
-        """Store a message on the agent's disk. The agent delivers it when the node is there, and retries."""
-        more = _options(headers, ttl, key=key, once=once, force=force)
-        result, _ = await self._connection.call("outbox", node, topic, encode_body(body), timeout, more)
-        stored = result["stored"]
-        return Stored(stored["id"], stored["receiver"], stored.get("warning"))
+    async def outbox(self, node: str, topic: str, body: object = None, *, timeout: Timeout = DEFAULT_TIMEOUT,
+                     headers: Mapping[str, str] | None = None, ttl: Seconds | None = None, key: Key | None = None,
+                     once: bool = False, force: bool = False, result: bool = False, delay: Seconds | None = None,
+                     at: datetime | None = None, attempts: int | None = None) -> StoredJob:
+        """Store a message on the agent's disk, and return its handle. The agent delivers it when the node is there, and retries.
 
-    async def broadcast(self, topic: str, body: object = None, *, timeout: float = DEFAULT_TIMEOUT,
+        With result, the agent keeps the handler's reply. The job begins after delay or at a time, and is given up after attempts failures.
+        """
+        more = message_options(headers, ttl, key, once=once, force=force, result=result) | job_options(delay, at, attempts)
+        answer, _ = await self._connection.call("outbox", node, topic, encode_body(body, self._encode), timeout, more)
+        return stored_job(self._connection, answer)
+
+    def job(self, id: str) -> Job:
+        """Return the handle of a job that any program has stored at this agent. Only its methods ask the agent."""
+        return Job(self._connection, id)
+
+    async def members(self, *, timeout: Timeout = DEFAULT_TIMEOUT) -> list[Member]:
+        """Return the nodes that the agent knows, with its own."""
+        return await list_members(self._connection, call_timeout(timeout))
+
+    async def broadcast(self, topic: str, body: object = None, *, timeout: Timeout = DEFAULT_TIMEOUT,
                         headers: Mapping[str, str] | None = None, to: str | None = None, reliable: bool = False,
                         alive: bool = False) -> Receipt:
         """Send a message to all other nodes, or to the group to. With reliable, to or headers, wait until all have handled it."""
-        more = _options(headers, None, to=to and group_name(to), reliable=reliable, alive=alive)
-        result, _ = await self._connection.call("broadcast", None, topic, encode_body(body), timeout, more)
+        more = message_options(headers, reliable=reliable, alive=alive) | options(to=group_name(to) if to else None)
+        result, _ = await self._connection.call("broadcast", None, topic, encode_body(body, self._encode), timeout, more)
         receipt = result["receipt"]
         return Receipt(receipt["members"], receipt.get("handled", []))
 
-    async def push(self, node: str, topic: str, body: object = None, *, timeout: float = DEFAULT_TIMEOUT,
-                   headers: Mapping[str, str] | None = None, wait: bool = False, owner: str | None = None,
+    async def push(self, node: str, topic: str, body: object = None, *, timeout: Timeout = DEFAULT_TIMEOUT,
+                   headers: Mapping[str, str] | None = None, wait: bool = False, owner: Key | None = None,
                    confirm: bool = False) -> None:
         """Queue a one-way message. It waits only for room; a later failure goes to on_error and to flush.
 
         With confirm, it waits until the agent has queued the message for the node, and raises that failure itself.
         """
-        more = _options(headers, None, wait=wait, owner=owner) if headers or wait or owner else None
+        more = message_options(headers, wait=wait, owner=owner) if headers or wait or owner is not None else None
         if confirm:
-            await self._connection.call("push", node, topic, encode_body(body), timeout, more)
+            await self._connection.call("push", node, topic, encode_body(body, self._encode), timeout, more)
         else:
-            await self._send_quiet("push", node, topic, encode_body(body), timeout, more)
+            await self._send_quiet("push", node, topic, encode_body(body, self._encode), timeout, more)
 
-    async def publish(self, topic: str, body: object = None, *, timeout: float = DEFAULT_TIMEOUT,
+    @overload
+    async def publish(self, topic: str, body: object = ..., *, timeout: Timeout = ..., headers: Mapping[str, str] | None = ...,
+                      keep: bool = ..., acked: Literal[True], require: bool = ..., confirm: bool = ...) -> Published:
+        ...
+
+    @overload
+    async def publish(self, topic: str, body: object = ..., *, timeout: Timeout = ..., headers: Mapping[str, str] | None = ...,
+                      keep: bool = ..., acked: bool = ..., require: Literal[True], confirm: bool = ...) -> Published:
+        ...
+
+    @overload
+    async def publish(self, topic: str, body: object = ..., *, timeout: Timeout = ..., headers: Mapping[str, str] | None = ...,
+                      keep: bool = ..., acked: bool = ..., require: bool = ..., confirm: Literal[True]) -> Published:
+        ...
+
+    @overload
+    async def publish(self, topic: str, body: object = ..., *, timeout: Timeout = ..., headers: Mapping[str, str] | None = ...,
+                      keep: bool = ..., acked: bool = ..., require: bool = ..., confirm: bool = ...) -> Published | None:
+        ...
+
+    async def publish(self, topic: str, body: object = None, *, timeout: Timeout = DEFAULT_TIMEOUT,
                       headers: Mapping[str, str] | None = None, keep: bool = False, acked: bool = False,
                       require: bool = False, confirm: bool = False) -> Published | None:
         """Queue a message for the subscribers of a topic. It waits only for room; a later failure goes to on_error and to flush.
@@ -157,21 +196,22 @@ class Client:
         With confirm or require, it waits until the agent has queued the message. With acked, it waits until all have handled it.
         Then it raises a failure itself, and returns a receipt.
         """
-        data = body if type(body) is bytes else encode_body(body)
+        data = body if type(body) is bytes else encode_body(body, self._encode)
         if acked or require or confirm:
-            more = _options(headers, None, keep=keep, acked=acked, require=require)
+            more = message_options(headers, keep=keep, acked=acked, require=require)
             result, _ = await self._connection.call("publish", None, topic, data, timeout, more)
             published = result["published"]
             return Published(published["nodes"], published["groups"], published.get("handled", []))
         if headers or keep:
-            await self._send_quiet("publish", None, topic, data, timeout, _options(headers, None, keep=keep))
+            await self._send_quiet("publish", None, topic, data, timeout, message_options(headers, keep=keep))
         elif timeout != DEFAULT_TIMEOUT or not (lane := self._connection.publishes_with_room(len(data))):
             await self._send_quiet("publish", None, topic, data, timeout, None)
         elif lane.session.send_quiet(lane, publish_template(topic), data):
             await asyncio.sleep(0)
         return None
 
-    async def _send_quiet(self, kind: str, node: str | None, topic: str, body: bytes, timeout: float, more: Frame | None) -> None:
+    async def _send_quiet(self, kind: str, node: str | None, topic: str, body: bytes, limit: Timeout, more: Frame | None) -> None:
+        timeout = DEFAULT_TIMEOUT if limit is DEFAULT_TIMEOUT else call_timeout(limit)
         form = template(kind, node, topic, timeout, True, more) if more else plain_template(kind, node, topic, timeout, True)
         lane = self._connection.lane_with_room((kind, node), len(body))
         if lane is None:
@@ -179,31 +219,32 @@ class Client:
         if lane.session.send_quiet(lane, form, body):
             await asyncio.sleep(0)
 
-    async def flush(self) -> None:
+    async def flush(self, timeout: Timeout = None) -> None:
         """Wait until the agent has queued the earlier pushes and publishes. Raise Error if any failed since the last flush."""
-        await self._connection.flush()
+        await self._connection.flush(time_limit("timeout", timeout))
 
     async def listen(self, topics: str | Iterable[str] | None, handler: Handler, *, group: str | Iterable[str] = (), slots: int = 1,
-                     answer: bool = True, watch: bool = False, limit: int | None = None, timeout: float | None = None,
+                     answer: bool = True, watch: bool = False, limit: int | None = None, timeout: Seconds | None = None,
                      on_lagged: OnLagged | None = None) -> Listener:
         """Call handler with the messages for this node on some topics or patterns, or on all with None.
 
-        The handler is a function or a coroutine function, and up to slots of them run at once. Its result is the reply to a request.
+        The handler is a function or a coroutine function, and up to slots of them run at once. Its result is the reply, or the result of a job.
+        Each message has its own copy of the caller's context variables.
         An exception fails the message; see also NotNow and Never. The handler is cancelled when its sender gives up,
         and after timeout seconds: an hour by default, and never with math.inf.
 
         The node is a member of each group while the listener lasts. It ends after limit messages.
         With answer=False it gets copies of all but requests. With watch it gets copies of all, which never count as handled.
         """
-        if timeout is not None and not timeout > 0:
+        if timeout is not None and seconds("timeout", timeout) <= 0:
             raise Error("usage", f"the timeout of listen is {timeout}; it must be above 0, or math.inf for no limit")
         answer = answer and not watch
         fields = options(
-            topics=None if topics is None else _as_list(topics), groups=[group_name(g) for g in _as_list(group)] or None,
+            topics=None if topics is None else texts("topics", topics), groups=[group_name(g) for g in texts("group", group)] or None,
             answer=answer, slots=slots if answer else None, watch=watch, limit=limit,
-            timeout=timeout and duration(min(timeout, _FOREVER_SECONDS)),
+            timeout=timeout and duration(time_limit("timeout", timeout)),
         )
-        listener = Listener(self._connection, "listen", fields, on_lagged, self._receiver_ended, handler)
+        listener = Listener(self._connection, "listen", fields, on_lagged, self._receiver_ended, handler, self._encode)
         await self._begin(listener)
         return listener
 
@@ -224,12 +265,12 @@ class Client:
         Messages come one at a time, in each publisher's order. In a group, each goes to one subscriber, with up to slots at once.
         on_lagged gets the number of missed messages, or None if that is unknown. Without it, on_error is told.
         """
-        fields = options(topic=topic, group=group and group_name(group), slots=slots if group or slots != 1 else None, limit=limit)
+        fields = options(topic=text("topic", topic), group=group and group_name(group), slots=slots if group or slots != 1 else None, limit=limit)
         receiver: Subscription | Listener
         if handler is None:
             receiver = Subscription(self._connection, "subscribe", fields, on_lagged, self._receiver_ended)
         else:
-            receiver = Listener(self._connection, "subscribe", fields, on_lagged, self._receiver_ended, handler)
+            receiver = Listener(self._connection, "subscribe", fields, on_lagged, self._receiver_ended, handler, self._encode)
         await self._begin(receiver)
         return receiver
 
@@ -242,12 +283,12 @@ class Client:
         self._receivers.discard(receiver)
         self._note_end(error)
 
-    def map(self, name: str, *, timeout: float = DEFAULT_TIMEOUT, wait: bool = False) -> Map:
+    def map(self, name: str, *, timeout: Seconds = DEFAULT_TIMEOUT, wait: bool = False) -> Map:
         """Return a map that the agent's configuration names. The agent is asked only by the map's methods, each within timeout.
 
         With wait, they fail rather than use a copy that has not caught up with the other nodes.
         """
-        return Map(MapAccess(self._connection, name, timeout, wait), self._serve_standing)
+        return Map(MapAccess(self._connection, name, seconds("timeout", timeout), wait), self._serve_standing)
 
     def _serve_standing(self, standing: Standing) -> None:
         def ended() -> None:
@@ -274,14 +315,15 @@ class Client:
         if self._stopped and (error or not self._has_work()):
             self._stopped.set()
 
-    async def serve(self, grace: float | None = None) -> None:
+    async def serve(self, grace: Timeout = None) -> None:
         """Serve until SIGTERM, Ctrl-C or stop, and then drain. A second of those cancels the handlers, as does the end of grace.
 
         Two signals within half a second count as one.
 
         It also returns when no listener, subscription, watch or held key is left. It raises the error of one that cannot go on.
         """
-        self._forbid_in_handler("serve")
+        self._check_caller("serve")
+        grace = time_limit("grace", grace)
         self._stopped = asyncio.Event()
         loop = asyncio.get_running_loop()
         try:
@@ -305,12 +347,13 @@ class Client:
             for receiver in list(self._receivers):
                 receiver._cut_off()
 
-    async def drain(self, grace: float | None = None) -> None:
+    async def drain(self, grace: Timeout = None) -> None:
         """Drain all listeners and subscriptions, and wait for their end. Watches end, and held keys stay until close.
 
         Those that take longer than grace are cancelled, and on_error gets the number of their messages that were not handled.
         """
-        self._forbid_in_handler("drain")
+        self._check_caller("drain")
+        grace = time_limit("grace", grace)
         for watch in [standing for standing in self._standing if isinstance(standing, Changes)]:
             watch.cancel()
         receivers = set(self._receivers)
@@ -321,18 +364,20 @@ class Client:
             receiver._cut_off()
         await _wait_for_end(receivers, None)
 
-    async def close(self, grace: float | None = None) -> None:
+    async def close(self, grace: Timeout = None) -> None:
         """Drain the handlers, flush, and disconnect. Subscriptions without a handler are cancelled, and so are calls under way.
 
-        Without on_error, it raises what flush would.
+        After grace, the flush goes on only while the agent shows signs of life. Without on_error, it raises what flush would.
         """
         if self._connection.is_forked:
             return
-        self._forbid_in_handler("close")
+        self._check_caller("close")
+        grace = time_limit("grace", grace)
+        deadline = _after(grace)
         try:
             self._cancel(r for r in self._receivers if isinstance(r, Subscription))
             await self.drain(grace)
-            await self._confirm_all()
+            await self._confirm_all(deadline - _after(0))
         finally:
             self._cancel(self._receivers)
             await self._connection.close()
@@ -346,63 +391,23 @@ class Client:
         try:
             self._cancel(self._receivers)
             await _wait_for_end(self._receivers, None)
-            with contextlib.suppress(asyncio.TimeoutError):
-                await asyncio.wait_for(self._confirm_all(), CLEANUP_SECONDS if is_failure else None)
+            if session := self._connection.session:
+                await session.window.flush(CLEANUP_SECONDS if is_failure else None)
         finally:
             await self._connection.close()
 
-    async def _confirm_all(self) -> None:
+    async def _confirm_all(self, patience: float = FOREVER_SECONDS) -> None:
         if session := self._connection.session:
-            await session.window.flush()
+            await session.confirm_all(patience)
 
     def _cancel(self, receivers: Iterable[Receiver]) -> None:
         for receiver in list(receivers):
             receiver.cancel()
 
-    def _forbid_in_handler(self, method: str) -> None:
+    def _check_caller(self, method: str) -> None:
+        self._connection.require_own_loop()
         if any(isinstance(r, Listener) and r._is_calling() for r in self._receivers):
             raise Error("usage", f"{method} would wait for the handler that calls it; call stop instead")
-
-
-@contextlib.contextmanager
-def stop_on_signals(stop: Callable[[], object]) -> Iterator[None]:
-    """Call stop at SIGINT and SIGTERM, if this is the main thread. A forked process reacts to them as it would without this."""
-    pid = os.getpid()
-    previous: dict[int, Any] = {}
-    is_serving = True
-    echoes_end = 0.0
-
-    def restore() -> None:
-        for number, handler in previous.items():
-            if signal.getsignal(number) is handle:
-                signal.signal(number, handler)
-
-    def handle(number: int, frame: FrameType | None) -> None:
-        nonlocal echoes_end
-        is_ours = os.getpid() == pid
-        if is_ours and time.monotonic() < echoes_end:
-            return
-        if is_ours and is_serving:
-            echoes_end = time.monotonic() + _ECHO_SECONDS
-            stop()
-            return
-        restore()
-        if callable(previous[number]):
-            previous[number](number, frame)
-        else:
-            signal.signal(number, previous[number])
-            signal.raise_signal(number)
-
-    try:
-        if threading.current_thread() is threading.main_thread():
-            for number in _STOP_SIGNALS:
-                previous[number] = signal.signal(number, handle)
-        yield
-    finally:
-        is_serving = False
-        # A quick drain is over before the echo, which must not end the program while it closes. The next signal then restores.
-        if time.monotonic() >= echoes_end:
-            restore()
 
 
 async def _wait_for_end(receivers: set[Receiver], timeout: float | None) -> None:
@@ -412,12 +417,3 @@ async def _wait_for_end(receivers: set[Receiver], timeout: float | None) -> None
 
 def _after(seconds: float) -> float:
     return asyncio.get_running_loop().time() + seconds
-
-
-def _as_list(names: str | Iterable[str]) -> list[str]:
-    return [names] if isinstance(names, str) else list(names)
-
-
-def _options(headers: Mapping[str, str] | None, ttl: float | None, **fields: Any) -> Frame:
-    set_fields = {name: value for name, value in fields.items() if value}
-    return {**options(headers=dict(headers) if headers else None, ttl=duration(ttl) if ttl else None), **set_fields}

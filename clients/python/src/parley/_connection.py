@@ -9,15 +9,17 @@ import weakref
 from collections import deque
 from typing import Any, Callable, Protocol, Sequence
 
+from ._arguments import Timeout, call_timeout, require_plain
 from ._dialer import FIRST_PAUSE, Dialer, jittered
-from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, ErrorLog, failure, log, require_plain
+from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, ErrorLog, failure, log
 from ._frames import DEFAULT_TIMEOUT, plain_template, template
 from ._keys import UsedKeys
 from ._link import Address
-from ._session import Lost, Result, Session
+from ._session import JOBS_VERSION, Lost, Result, Session, require_loop
 from ._window import OVERHEAD, Lane, LaneKey
 
 _FORKED = "the client belongs to the process that this one was forked from; connect after the fork"
+_JOB_OPTIONS = {"result", "delay", "at", "attempts"}
 _REPLACED = "agent_replaced"
 _REFUSAL_SECONDS = 30.0  # after which a refusal is no passing state of a deployment
 _REFUSAL_GAP_SECONDS = 5.0  # the most that counts between two refusals; more is an outage or a sleep
@@ -54,7 +56,7 @@ class Connection:
         self._keeper: asyncio.Task[None] | None = None
         self._lines: dict[LaneKey, deque[asyncio.Event]] = {}  # the callers that wait for a session or for room; none is empty
         self._closed = False
-        self._outage = "the client is not connected yet"
+        self._outage = 'the client is not connected yet; await it, or use it in "async with"'
         self._first_quiet_error: Error | None = None
         self._quiet_outcome = NOT_DELIVERED
         self._quiet_failures = 0
@@ -67,6 +69,10 @@ class Connection:
     @property
     def is_open(self) -> bool:
         return self._keeper is not None and not self._closed
+
+    def require_own_loop(self) -> None:
+        if self.is_open:
+            require_loop(self._loop)
 
     async def open(self, wait: float) -> None:
         """Connect, and try again for wait seconds while there is no agent."""
@@ -88,12 +94,13 @@ class Connection:
         self._start_keeper(None)
 
     def _start_keeper(self, session: Session | None) -> None:
+        self._closed = self.is_forked  # a closed client may connect again, as for each run of an application in its tests
         self._keeper = self._loop.create_task(self._keep(session), name="parley connection")
         _opened.add(self)
 
     async def close(self) -> None:
         self._end()
-        if self._keeper:
+        if self._keeper and not self._keeper.done():
             self._keeper.cancel()
             await asyncio.wait([self._keeper])
 
@@ -221,11 +228,12 @@ class Connection:
         self._raised_quiet_error = first
         raise copy.copy(first)  # a traceback that is kept here would keep the caller's client from being collected
 
-    async def flush(self) -> None:
+    async def flush(self, timeout: float) -> None:
         """Wait for the quiet messages, and raise their failure, also if another flush has raised it meanwhile."""
         raised_before = self._raised_quiet_error
-        if self.session:
-            await self.session.window.flush()
+        self.require_own_loop()
+        if self.session and not await self.session.window.flush(timeout):
+            raise failure("timeout", "flush", UNKNOWN, "the agent has not confirmed all pushes and publishes yet; they stay queued, so flush again")
         self.raise_quiet_failure()
         if self._raised_quiet_error and self._raised_quiet_error is not raised_before:
             raise copy.copy(self._raised_quiet_error)
@@ -255,6 +263,7 @@ class Connection:
 
     async def wait_for_room(self, what: str, key: LaneKey, size: int, deadline: float, quiet: bool) -> Lane:
         """Wait in the line of a lane until it has room. A quiet message has a deadline only while there is no session."""
+        self.require_own_loop()
         woken = asyncio.Event()
         line = self._lines.setdefault(key, deque())
         line.append(woken)
@@ -292,6 +301,7 @@ class Connection:
                 del self._lines[key]
 
     async def wait_for_session(self, what: str) -> Session:
+        self.require_own_loop()
         if self.session:
             return self.session
         deadline = asyncio.get_running_loop().time() + DEFAULT_TIMEOUT
@@ -303,10 +313,14 @@ class Connection:
             for woken in line:
                 woken.set()
 
-    async def call(self, kind: str, node: str | None, topic: str, body: bytes, timeout: float, more: dict[str, Any] | None) -> Result:
+    async def call(self, kind: str, node: str | None, topic: str, body: bytes, limit: Timeout, more: dict[str, Any] | None) -> Result:
         """Make a call, by the rules for a connection that ends, and return its result."""
-        deadline = asyncio.get_running_loop().time() + timeout
+        timeout = DEFAULT_TIMEOUT if limit is DEFAULT_TIMEOUT else call_timeout(limit)
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + timeout
         lane = self.lane_with_room((kind, node), len(body))
+        if lane and loop is not self._loop:
+            self.require_own_loop()
         maybe_handled_by = None  # the instance of the agent that got the call and gave no answer
         key = f"{node} {more['key']}" if more and "key" in more and "idempotent" not in more else None
         while True:
@@ -321,6 +335,8 @@ class Connection:
                     raise failure(_REPLACED, _describe(kind, node, topic), UNKNOWN, reason)
                 if maybe_handled_by and not _may_repeat(kind, more, maybe_handled_by == session.instance):
                     raise Error(UNREACHABLE, "the agent has restarted, and no longer knows the key", NOT_DELIVERED)
+                if more and kind == "outbox" and (recent := more.keys() & _JOB_OPTIONS):
+                    session.require_version(JOBS_VERSION, f"the option {min(recent)}")
                 if more is None:
                     ref, answer = session.call(lane, plain_template(kind, node, topic, timeout, False), body, deadline)
                 else:

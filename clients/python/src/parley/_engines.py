@@ -97,7 +97,7 @@ class Engines:
     def has_only_inherited_work(self) -> bool:
         return not self.current().client._has_work() and any(e.client._has_work() for e in self._by_process.values() if e.loop.is_forked)
 
-    def close(self, grace: float | None) -> None:
+    def close(self, grace: float) -> None:
         self._end(lambda client: client.close(grace))
 
     def abort(self, is_failure: bool) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import inspect
+import builtins
 import logging
 import time
 from typing import Any
@@ -17,7 +17,7 @@ log = logging.getLogger("parley")
 
 
 class Error(Exception):
-    """A failure that the agent or the client reports."""
+    """A failure that the agent or the client reports. Its code selects the subclass, as the number of an OSError does."""
 
     code: str
     """Stable, such as "timeout" or "no_listener"."""
@@ -28,8 +28,13 @@ class Error(Exception):
     failed: dict[str, Error]
     """With the code "partial": the failure at each node."""
 
+    def __new__(cls, *args: Any, **kwargs: Any) -> Error:
+        chosen = _CLASSES.get(args[0] if args else kwargs.get("code", ""), cls) if cls is Error else cls
+        error: Error = super(Error, chosen).__new__(chosen)
+        return error
+
     def __init__(self, code: str, message: str, outcome: str | None = None) -> None:
-        super().__init__(code, message, outcome)
+        self.args = (code, message, outcome)  # OSError.__init__ would take them for a number and a file
         self.code = code
         self.message = message
         self.outcome = outcome
@@ -40,23 +45,77 @@ class Error(Exception):
         return self.message
 
 
-class NotNow(Exception):
-    """Raised by a handler: the message fails, and an outbox tries again without counting the attempt."""
+class UsageError(Error):
+    """An argument is wrong, or the client cannot be used in this way."""
 
 
-class Never(Exception):
-    """Raised by a handler: the message fails, and an outbox gives it up."""
+class AgentError(Error):
+    """The client's own agent cannot be reached, or is not the one that it needs."""
+
+
+class NoReceiverError(Error):
+    """The node, a member of the group, or a listener is missing."""
+
+
+class TimeoutError(Error, builtins.TimeoutError):
+    """No answer came in time. The outcome says whether a handler may have run."""
+
+
+class HandlerError(Error):
+    """A handler ran and failed."""
+
+
+class RefusedError(Error):
+    """A permission or a limit stands against the call."""
+
+
+class TooLargeError(Error):
+    """A body, a key or a value is over its limit."""
+
+
+class PartialError(Error):
+    """The message failed at the nodes in failed."""
+
+
+class NotFoundError(Error):
+    """The agent has no such job or map."""
+
+
+class JobFailedError(Error):
+    """The job is a dead letter."""
+
+
+class JobCancelledError(Error):
+    """The job was cancelled."""
+
+
+class NoResultError(Error):
+    """The job is done, but no result was kept."""
+
+
+_CODES: dict[type[Error], list[str]] = {
+    UsageError: ["usage"],
+    AgentError: [UNREACHABLE, "agent_ambiguous", "agent_replaced", "agent_too_old"],
+    NoReceiverError: ["unknown_node", "empty_group", "node_failed", "node_left", "no_listener", "no_service"],
+    TimeoutError: ["timeout", "no_reply"],
+    HandlerError: ["handler_failed"],
+    RefusedError: ["busy", "disk_full", "forbidden", "key_reused", "refused", "unauthorized", "bad_certificate"],
+    TooLargeError: ["too_large"],
+    PartialError: ["partial"],
+    NotFoundError: ["no_such_key", "no_such_map", "no_such_message", "no_such_path"],
+    JobFailedError: ["job_failed"],
+    JobCancelledError: ["job_cancelled"],
+    NoResultError: ["no_result"],
+}
+_CLASSES = {code: cls for cls, codes in _CODES.items() for code in codes}
+
+for _class in (Error, *_CODES):
+    _class.__module__ = "parley"  # a traceback then shows the name to write after except
 
 
 def failure(code: str, what: str, outcome: str, reason: object) -> Error:
     """Return the error of a message, worded like those of the agent."""
     return Error(code, f"{what} failed ({outcome}): {reason}", outcome)
-
-
-def require_plain(name: str, function: object) -> None:
-    """Refuse a coroutine function where nothing would await it."""
-    if inspect.iscoroutinefunction(function):
-        raise Error("usage", f"{name} must be a plain function, not a coroutine function")
 
 
 def decode_error(fields: dict[str, Any], node: str | None = None) -> Error:

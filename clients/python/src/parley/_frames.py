@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import functools
 import json
-import math
-from typing import Any
+import re
+from datetime import datetime
+from typing import Any, Callable, Union
 
+from ._arguments import duration, text
 from ._errors import NOT_DELIVERED, Error
+
+Encode = Callable[[Any], Union[bytes, str]]
 
 DEFAULT_TIMEOUT = 5.0
 
@@ -16,8 +20,8 @@ _HEAD_BYTES = 1 << 20  # at a line that is much longer, the agent closes the con
 _to_json = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode
 
 
-def encode_body(body: object) -> bytes:
-    """Return bytes as they are, text as UTF-8, None as no bytes, and any other value as JSON."""
+def encode_body(body: object, encode: Encode | None = None) -> bytes:
+    """Return bytes as they are, text as UTF-8, None as no bytes, and any other value by encode or else as JSON."""
     if isinstance(body, bytes):
         return body
     if isinstance(body, str):
@@ -26,19 +30,24 @@ def encode_body(body: object) -> bytes:
         return bytes(body)
     if body is None:
         return b""
-    return encode_json(body)
+    if encode is None:
+        try:
+            return encode_json(body)
+        except TypeError as e:
+            raise TypeError(f"{e}; convert it, or pass encode= to connect()") from None
+    encoded = encode(body)
+    if not isinstance(encoded, (bytes, str, bytearray, memoryview)):
+        raise TypeError(f"encode must return bytes or str, not {type(encoded).__name__}")
+    return encode_body(encoded)
 
 
 def encode_json(value: object) -> bytes:
     return _to_json(value).encode()
 
 
-def duration(seconds: float) -> str:
-    return f"{max(1, math.ceil(seconds * 1000))}ms"
-
-
-def group_name(group: str) -> str:
-    return group if group.startswith("@") else "@" + group
+def parse_time(time: str) -> datetime:
+    """Read a time in RFC 3339. Before Python 3.11, fromisoformat needs three or six decimals, and knows no Z."""
+    return datetime.fromisoformat(re.sub(r"\.\d+", lambda fraction: fraction[0].ljust(7, "0")[:7], time).replace("Z", "+00:00"))
 
 
 def options(**fields: Any) -> dict[str, Any]:
@@ -60,7 +69,9 @@ def frame(kind: str, /, **fields: Any) -> bytes:
 
 def template(kind: str, node: str | None, topic: str, timeout: float, quiet: bool, more: dict[str, Any] | None = None) -> bytes:
     """Return the frame of a message as a format for (ref, size, body), or for (size, body) if it is quiet."""
-    fields = options(type=kind, node=node, topic=topic)
+    if kind not in ("publish", "broadcast"):
+        text("node", node)
+    fields = options(type=kind, node=node, topic=text("topic", topic))
     if timeout != DEFAULT_TIMEOUT:
         fields["timeout"] = duration(timeout)
     fields.update(more or ())
@@ -68,8 +79,8 @@ def template(kind: str, node: str | None, topic: str, timeout: float, quiet: boo
     return head + (b"" if quiet else b',"ref":%d') + b',"size":%d}\n%b\n'
 
 
-def map_template(kind: str, fields: dict[str, Any], has_body: bool) -> bytes:
-    """Return a call about a map as a format for (ref, size, body). The precision 0 leaves out the last two."""
+def call_template(kind: str, fields: dict[str, Any], has_body: bool = False) -> bytes:
+    """Return a call that is no message as a format for (ref, size, body). The precision 0 leaves out the last two."""
     head = _encode_head({"type": kind, **fields})[:-1].replace(b"%", b"%%")
     return head + (b',"ref":%d,"size":%d}\n%b\n' if has_body else b',"ref":%d}\n%.0a%.0b')
 

@@ -10,7 +10,9 @@ import queue
 import threading
 from typing import Callable
 
-from ._errors import require_plain
+from ._arguments import require_function, require_plain
+from ._frames import Encode
+from ._handling import reply_of
 from ._loop_thread import LoopThread
 from ._messages import Message
 from ._receivers import Handler
@@ -25,10 +27,12 @@ class HandlerThreads:
     The threads are daemons, since a handler cannot be interrupted and must not keep a program alive after Ctrl-C.
     """
 
-    def __init__(self, loop: LoopThread, handler: Handler) -> None:
+    def __init__(self, loop: LoopThread, handler: Handler, encode: Encode | None) -> None:
+        require_function("the handler", handler)
         require_plain("a handler of parley.blocking", handler)
         self.loop = loop
         self._handler = handler
+        self._encode = encode
         self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._threads = 0
         self._running = 0
@@ -61,10 +65,11 @@ class HandlerThreads:
     def _call(self, message: Message) -> object:
         calling.set(self)
         value = self._handler(message)
-        if inspect.iscoroutine(value):
-            value.close()
-            raise TypeError("a handler of parley.blocking returned a coroutine, which nothing would run")
-        return value
+        if value is None or type(value) is bytes:
+            return value
+        if inspect.isawaitable(value) and not inspect.iscoroutine(value) and not asyncio.isfuture(value):
+            raise TypeError("a handler of parley.blocking returned an awaitable, which nothing would await")
+        return reply_of(message._head, value, self._encode)
 
     def stop(self) -> None:
         for _ in range(self._threads):

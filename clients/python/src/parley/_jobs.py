@@ -1,73 +1,169 @@
-"""The stored jobs of a listener, which outlive its sessions."""
+"""The handle of a stored job."""
 
 from __future__ import annotations
 
-import secrets
-from collections import OrderedDict
-from itertools import islice
+import asyncio
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Literal
 
-from ._messages import Head
-from ._session import Frame
+from ._arguments import LONGEST_CALL_SECONDS, Timeout, call_timeout, duration, text, time_limit
+from ._asking import ask
+from ._connection import Connection
+from ._errors import HANDLER_FAILED, Error
+from ._frames import DEFAULT_TIMEOUT, call_template, options, parse_time
+from ._messages import Reply, Stored
+from ._session import JOBS_VERSION, Frame, Result
+from ._window import Lane
 
-_ANSWERS = 4096
-_HELD = 256  # the most that a listen frame may name
+_ENDED = ("done", "failed", "cancelled")
+_CONNECT_SECONDS = 1.0  # that even a shorter wait has for reaching the agent
 
 
-class StoredJobs:
-    """Remembers running jobs and the latest answers by id, so that a job that comes again need not run again.
+@dataclass(frozen=True)
+class JobStatus:
+    """What the sender's agent knows of a job."""
 
-    A running job whose head has no session is an orphan: no agent waits for its answer until the job comes again.
-    """
+    id: str
+    state: Literal["delayed", "waiting", "running", "done", "failed", "cancelled"]
+    topic: str | None = None
+    attempts: int = 0
+    """How many have failed."""
+    reason: str | None = None
+    """Of a failed job: "failed", "expired", "damaged" or "unknown"."""
+    why: str | None = None
+    """The latest error, or why a job that is done has no result."""
+    at: datetime | None = None
+    """When a delayed job is due."""
+    ended: datetime | None = None
+    member: str | None = None
+    """The member of a group that has or had the job."""
+    maybe_handled: bool = False
+    """Whether a handler may have done the work although the job is not done."""
+    has_result: bool = False
 
-    def __init__(self) -> None:
-        self._secret = secrets.token_hex(16)
-        self._losses = 0  # of the listener's attachment
-        self._running: dict[str, Head] = {}
-        self._answers: OrderedDict[str, tuple[Frame, int | None]] = OrderedDict()  # each with _losses when it was sent, if it was
 
-    def listen_fields(self, slots: int) -> Frame:
-        """Return the fields that make the agent bring this listener's jobs back to it."""
-        if not self._losses:
-            return {"resume": self._secret}
-        running = [job for job, head in self._running.items() if not head.cancelled]
-        return {"resume": self._secret, "held": [*running, *islice(reversed(self._answers), slots)][:_HELD]}
+class Job:
+    """A stored job, for any client of the agent that has stored it. An id that is unknown there raises NotFoundError."""
 
-    def begin(self, head: Head) -> None:
-        if head.fields["kind"] == "outbox":
-            self._running[head.fields["id"]] = head
+    __slots__ = ("_connection", "_node", "__dict__")  # so that vars() of a StoredJob has only the fields of Stored
 
-    def finish(self, head: Head, answer: Frame) -> None:
-        job = head.fields.get("id", "")
-        if self._running.get(job) is not head:
-            return
-        del self._running[job]
-        if head.cancelled:
-            return  # its handler may have returned with half of the work done
-        self._answers[job] = (answer, self._losses if head.session else None)
-        if len(self._answers) > _ANSWERS:
-            self._answers.popitem(last=False)
+    def __init__(self, connection: Connection, id: str, node: str | None = None) -> None:
+        self.id = text("the job's id", id)
+        self._connection = connection
+        self._node = node  # of the agent that has the job, if that is known
 
-    def orphan_all(self) -> None:
-        self._losses += 1
-        for head in self._running.values():
-            head.session = None
+    def __repr__(self) -> str:
+        return f"<Job {self.id}>"
 
-    def rejoin(self, repeat: Head) -> bool:
-        """Let a running job answer its repeat. Return whether there is such a job."""
-        head = self._running.get(repeat.fields.get("id", ""))
-        if head is None or head.session or head.cancelled:
-            return False
-        head.session = repeat.session
-        head.seq = repeat.seq
-        return True
+    async def status(self, timeout: Timeout = DEFAULT_TIMEOUT) -> JobStatus:
+        """Return the present status."""
+        return _status(await self._ask("status", call_timeout(timeout), {}))
 
-    def recall(self, repeat: Head) -> Frame | None:
-        """Return the answer to send for a finished job, or None if the job is to run."""
-        job = repeat.fields.get("id", "")
-        if job not in self._answers:
-            return None
-        answer, sent_at = self._answers.pop(job)
-        if "error" in answer and sent_at == self._losses:
-            return None  # the failure has arrived, so this is the next attempt
-        self._answers[job] = (answer, self._losses)
-        return answer
+    async def wait(self, timeout: Timeout = None) -> JobStatus:
+        """Wait until the job has ended or timeout is over, and return its status. The wait outlasts restarts of the agent."""
+        return _status(await self._wait("wait", timeout, {}))
+
+    async def result(self, timeout: Timeout = None) -> Reply:
+        """Wait as wait does, and return the reply of the job's handler. It can be read again.
+
+        It raises TimeoutError if the job goes on, or else JobFailedError, JobCancelledError or NoResultError.
+        """
+        answer = await self._wait("result", timeout, {"result": True})
+        status = _status(answer)
+        if not status.has_result:
+            error = _lack_of_result(status)
+            error.node = status.member
+            raise error
+        return Reply(status.member or status.id.rpartition("/")[0], answer[1])
+
+    async def cancel(self, timeout: Timeout = DEFAULT_TIMEOUT) -> JobStatus:
+        """Cancel the job and its handler, and return the status afterwards. A job that is done stays done."""
+        return _status(await self._ask("cancel", call_timeout(timeout), {"action": "cancel"}))
+
+    async def retry(self, timeout: Timeout = DEFAULT_TIMEOUT) -> JobStatus:
+        """Begin a failed or delayed job now, and return the status afterwards. One that is done or cancelled raises RefusedError."""
+        return _status(await self._ask("retry", call_timeout(timeout), {"action": "retry"}))
+
+    async def _wait(self, method: str, timeout: Timeout, fields: Frame) -> Result:
+        left = time_limit("timeout", timeout)
+        if not left:
+            return await self._ask(method, DEFAULT_TIMEOUT, fields)
+        loop = asyncio.get_running_loop()
+        end = loop.time() + left
+        while True:  # one frame waits for a day at most
+            answer = await self._ask(method, left, fields, waits=True)
+            left = end - loop.time()
+            if left <= 0 or answer[0]["job"]["state"] in _ENDED:
+                return answer
+
+    async def _ask(self, method: str, timeout: float, fields: Frame, waits: bool = False) -> Result:
+        loop = asyncio.get_running_loop()
+        end = loop.time() + timeout
+        deadline = max(end, loop.time() + _CONNECT_SECONDS) if waits else end
+
+        def begin(lane: Lane) -> tuple[int, asyncio.Future[Result]]:
+            session = lane.session
+            session.require_version(JOBS_VERSION, "the handle of a job")
+            if self._node not in (None, session.node):
+                raise Error("agent_replaced", f'the job {self.id} is at the agent "{self._node}", not at "{session.node}"; connect to that one')
+            left = duration(min(end - loop.time(), LONGEST_CALL_SECONDS))
+            form = call_template("job", options(id=self.id, timeout=left, wait=waits, **fields))
+            return session.call_outside_window(form, deadline) if waits else session.call(lane, form, b"", deadline)
+
+        try:
+            return await ask(self._connection, f"{method}() of the job {self.id}", ("job", None), 0, deadline, begin, may_repeat=method != "retry")
+        except Error as e:
+            if "action" not in fields:
+                e.outcome = None  # NOT_DELIVERED would invite the caller to store the job again
+            raise
+
+
+class StoredValue(Stored):
+    """A Stored that is a handle too. It is compared, copied and pickled as a plain Stored."""
+
+    def _plain(self) -> Stored:
+        return Stored(self.id, self.receiver, self.warning)
+
+    def __eq__(self, other: object) -> bool:
+        return self._plain() == other
+
+    def __hash__(self) -> int:
+        return hash(self._plain())
+
+    def __repr__(self) -> str:
+        return repr(self._plain())
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Stored, (self.id, self.receiver, self.warning)
+
+
+class StoredJob(StoredValue, Job):
+    """What Client.outbox returns: the fields of Stored, and the methods of Job."""
+
+
+def stored_job(connection: Connection, result: Frame) -> StoredJob:
+    stored = result["stored"]
+    job = StoredJob(stored["id"], stored["receiver"], stored.get("warning"))
+    job._connection = connection
+    job._node = connection.node
+    return job
+
+
+def _status(answer: Result) -> JobStatus:
+    known = {name: value for name, value in answer[0]["job"].items() if name in JobStatus.__annotations__}
+    for name in known.keys() & {"at", "ended"}:
+        known[name] = parse_time(known[name])
+    return JobStatus(**known)
+
+
+def _lack_of_result(status: JobStatus) -> Error:
+    job = f"the job {status.id}"
+    if status.state == "done":
+        return Error("no_result", f"{job} is done, but has no result: {status.why or 'it was stored without result=True'}")
+    if status.state == "failed":
+        outcome = HANDLER_FAILED if status.reason == "failed" else None
+        return Error("job_failed", f"{job} has failed: {status.why or status.reason}; retry() begins it again", outcome)
+    if status.state == "cancelled":
+        return Error("job_cancelled", f"{job} was cancelled")
+    return Error("timeout", f"{job} is still {status.state}, and goes on; call result() again, or with a longer timeout")

@@ -7,11 +7,12 @@ import json
 import math
 from typing import Any
 
+from ._arguments import duration
+from ._asking import ask
 from ._connection import Connection
-from ._dialer import FIRST_PAUSE
-from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, failure
-from ._frames import duration, map_template, options
-from ._session import Frame, Lost, Result, Session
+from ._errors import Error
+from ._frames import call_template, options
+from ._session import Frame, Result, Session
 from ._window import Lane
 
 _FIRST_VERSION = 4  # of the protocol with maps
@@ -35,10 +36,8 @@ class MapAccess:
     def fields(self, timeout: float) -> Frame:
         return options(map=self.name, timeout=duration(timeout), wait=self._wait)
 
-    def check_version(self, session: Session) -> Error | None:
-        if session.version >= _FIRST_VERSION:
-            return None
-        return Error("agent_too_old", f'the agent "{session.node}" is too old for maps; upgrade it', NOT_DELIVERED)
+    def require_version(self, session: Session) -> None:
+        session.require_version(_FIRST_VERSION, "maps")
 
     def note_sync(self, answer: Frame) -> None:
         before = self.sync
@@ -61,29 +60,15 @@ class MapAccess:
         fields = options(key=require_text("key", key), default=default)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self.timeout
-        while True:
-            lane = await self.wait_for_room(kind, len(body), deadline)
-            session = lane.session
-            if too_old := self.check_version(session):
-                raise too_old
-            form = map_template(kind, {**self.fields(deadline - loop.time()), **fields}, has_body=bool(body))
-            ref, answer = session.call(lane, form, body, deadline)
-            try:
-                result = await answer
-            except asyncio.CancelledError:
-                session.cancel(ref)
-                raise
-            except Lost as lost:
-                if lost.written and kind != "map_get":
-                    raise failure(UNREACHABLE, self.describe(kind), UNKNOWN, f"the connection to the agent ended: {session.ended.result()}") from None
-            except Error as e:
-                e.outcome = e.outcome or NOT_DELIVERED  # a fault leaves the map unchanged
-                if e.code != UNREACHABLE or loop.time() + 2 * FIRST_PAUSE >= deadline:
-                    raise
-                await asyncio.wait([session.ended], timeout=FIRST_PAUSE)  # the agent is stopping
-            else:
-                self.note_sync(result[0])
-                return result
+
+        def begin(lane: Lane) -> tuple[int, asyncio.Future[Result]]:
+            self.require_version(lane.session)
+            form = call_template(kind, {**self.fields(deadline - loop.time()), **fields}, has_body=bool(body))
+            return lane.session.call(lane, form, body, deadline)
+
+        result = await ask(self.connection, self.describe(kind), ("map", self.name), len(body), deadline, begin, may_repeat=kind == "map_get")
+        self.note_sync(result[0])
+        return result
 
 
 def require_text(what: str, value: object) -> str:

@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Mapping
+
+from ._arguments import checked_headers, group_name
+from ._frames import encode_body, options
+
+_allocate = object.__new__
 
 
 class _Body:
@@ -19,7 +24,10 @@ class _Body:
 
     def json(self) -> Any:
         """Return the body, parsed as JSON."""
-        return json.loads(self.body)
+        try:
+            return json.loads(self.body)
+        except json.JSONDecodeError as e:
+            raise json.JSONDecodeError(f"the body is not JSON (a str is sent as it is, so read it with .text): {e.msg}", e.doc, e.pos) from None
 
 
 class Reply(_Body):
@@ -30,6 +38,10 @@ class Reply(_Body):
     def __init__(self, node: str, body: bytes) -> None:
         self.node = node
         self.body = body
+
+    def json(self) -> Any:
+        """Return the body, parsed as JSON. An empty one gives None, which is what its handler returned."""
+        return _Body.json(self) if self.body else None
 
     def __repr__(self) -> str:
         return f"<Reply from {self.node}: {self.body[:60]!r}>"
@@ -48,6 +60,10 @@ class Head:
         self.session = session
         self.cancelled = False
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Leave out the session, so that a message can go to another process."""
+        return Head, (self._fields, None, self.is_request, None), (None, {"cancelled": self.cancelled})
+
     @property
     def fields(self) -> dict[str, Any]:
         fields = self._fields
@@ -56,15 +72,25 @@ class Head:
             self._fields = fields
         return fields
 
+    @property
+    def wants_result(self) -> bool:
+        return bool(self.fields.get("wants_result"))
+
 
 class Message(_Body):
-    """A message for a listener or a subscription."""
+    """A message for a listener or a subscription. A test builds one with a body as for send, and calls its handler."""
 
     __slots__ = ("_head",)
 
-    def __init__(self, head: Head, body: bytes) -> None:
-        self._head = head
-        self.body = body
+    def __init__(self, body: object = None, *, topic: str = "default", sender: str = "", kind: str = "request", group: str | None = None,
+                 headers: Mapping[str, str] | None = None, id: str | None = None, attempt: int | None = None, proven: bool = False,
+                 cancelled: bool = False) -> None:
+        fields = options(kind=kind, topic=topic, group=group and group_name(group), id=id, attempt=attempt, proven=proven)
+        fields["from"] = sender
+        fields["headers"] = {name.lower(): value for name, value in checked_headers(headers or {}).items()}
+        self._head = Head(fields, None, kind == "request", None)
+        self._head.cancelled = cancelled
+        self.body = encode_body(body)
 
     @property
     def kind(self) -> str:
@@ -102,12 +128,25 @@ class Message(_Body):
         return self._head.fields.get("id")
 
     @property
+    def attempt(self) -> int | None:
+        """Of a stored job: 1, and one more after each failure other than NotNow. None for other messages, or if an agent is too old to tell."""
+        return self._head.fields.get("attempt")
+
+    @property
     def cancelled(self) -> bool:
         """Whether the work should stop, because its sender or the connection is gone."""
         return self._head.cancelled
 
     def __repr__(self) -> str:
         return f"<Message {self.kind} on {self.topic} from {self.sender}: {self.body[:60]!r}>"
+
+
+def received(head: Head, body: bytes) -> Message:
+    """Return the message of a frame."""
+    message = _allocate(Message)
+    message._head = head
+    message.body = body
+    return message
 
 
 @dataclass(frozen=True)

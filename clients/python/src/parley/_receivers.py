@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 from collections import deque
-from time import monotonic
-from typing import Any, AsyncIterator, Callable, Optional, Union
+from typing import Callable, Optional, Union
 
+from ._arguments import require_plain
 from ._connection import Connection
 from ._cut import Cut
-from ._errors import HANDLER_FAILED, UNREACHABLE, Error, Never, NotNow, decode_error, require_plain
-from ._frames import encode_body, frame
-from ._jobs import StoredJobs
+from ._errors import HANDLER_FAILED, UNREACHABLE, Error, decode_error
+from ._frames import frame
 from ._messages import Head, Message
-from ._session import Frame, Session
+from ._resuming import StoredJobs
+from ._session import JOBS_VERSION, Frame, Session
 
 Handler = Callable[[Message], object]
 OnLagged = Callable[[Optional[int]], object]
@@ -27,7 +26,6 @@ _TICK_SECONDS = 1.0
 _ORPHAN_TICKS = 90  # for a running stored job to come again; an outbox waits a minute for a silent member
 _ERROR_CHARACTERS = 2000
 TURN_SECONDS = 0.002  # of work on messages, after which the event loop gets its turn
-_QUICK_REPLIES = 16  # in a row, after which a listener's replies may leave together
 
 
 class Gap:
@@ -74,6 +72,8 @@ class Receiver:
 
         self._session: Session | None = None
         self._ref = 0
+        self._reply_bytes = 0  # the limit of the latest session
+        self._has_reported_delay = False
         self._is_attached = False
         self._retry: asyncio.TimerHandle | None = None
         self._orphans_tick: asyncio.TimerHandle | None = None
@@ -92,6 +92,7 @@ class Receiver:
 
     async def wait(self) -> None:
         """Wait until it has ended. Raise the error if the agent ended it for good."""
+        self._connection.require_own_loop()
         await asyncio.shield(self._ended)
         if self._error:
             raise self._error
@@ -183,6 +184,7 @@ class Receiver:
             fields = {**fields, **self._stored.listen_fields(fields["slots"])}
         self._ref = session.attach(self, self._kind, fields)
         self._session = session
+        self._reply_bytes = session.message_bytes
 
     def session_ended(self, session: Session) -> None:
         # What arrived stays valid, unless it is a job. What is left from an earlier session goes, so that one window bounds the queue.
@@ -214,7 +216,7 @@ class Receiver:
         answer = stored.recall(head)
         if answer is None:
             return stored.rejoin(head)
-        self._write_answer(head, answer)
+        self._write_answer(head, *answer)
         return True
 
     def _await_orphans(self, ticks: int) -> None:
@@ -383,202 +385,28 @@ class Receiver:
         self._answer_error(head, problem)
         self._connection.report(Error("too_large", f"{self._name}: {problem}", HANDLER_FAILED))
 
-    def _answer_error(self, head: Head, text: str, **flags: bool) -> None:
-        answer: Frame = {"error": text[:_ERROR_CHARACTERS].encode(errors="replace").decode(), **flags}
+    def _answer_error(self, head: Head, text: str, **flags: object) -> None:
+        self._finish(head, {"error": text[:_ERROR_CHARACTERS].encode(errors="replace").decode(), **flags})
+
+    def _finish(self, head: Head, answer: Frame, result: bytes = b"") -> None:
         if self._stored:
-            self._stored.finish(head, answer)
-        self._write_answer(head, answer)
+            self._stored.finish(head, answer, result)
+        self._write_answer(head, answer, result)
 
-    def _write_answer(self, head: Head, answer: Frame) -> None:
-        if head.seq is not None and self._session and head.session is self._session:
-            self._session.write(frame("answer", ref=self._ref, seq=head.seq, **answer))
-            self._session.write_now()
+    def _write_answer(self, head: Head, answer: Frame, result: bytes) -> None:
+        session = self._session
+        if not answer:
+            self._answer(head, result)
+        elif head.seq is not None and session and head.session is session:
+            if "delay" in answer and (session.version < JOBS_VERSION or "attempt" not in head.fields):
+                self._report_ignored_delay()
+            if session.version < JOBS_VERSION:
+                answer = {name: value for name, value in answer.items() if name not in ("delay", "no_result")}
+            session.write(frame("answer", ref=self._ref, seq=head.seq, **answer))
+            session.write_now()
 
-
-class Listener(Receiver):
-    """A listener or subscription that calls a handler."""
-
-    def __init__(self, connection: Connection, kind: str, fields: Frame, on_lagged: OnLagged | None,
-                 on_end: Callable[[Receiver, Error | None], None], handler: Handler) -> None:
-        super().__init__(connection, kind, fields, on_lagged, on_end)
-        self._handler = handler
-        self._slots: int = fields.get("slots", 1)
-        self._workers: dict[asyncio.Task[None], Message | None] = {}  # with the message that each one handles
-        self._starting: asyncio.Task[None] | None = None  # a worker that has not run yet
-        self._quick_replies = 0  # since a handler last ran beyond its turn
-
-    async def drain(self) -> None:
-        """Leave the groups, handle the messages that the agent has accepted, and end. Nothing is lost.
-
-        In one of its own handlers, it returns without waiting for the end.
-        """
-        self.begin_drain()
-        if not self._is_calling():
-            await self.wait()
-
-    def _is_calling(self) -> bool:
-        return asyncio.current_task() in self._workers
-
-    def _wake(self) -> None:
-        if not self._queue:
-            self._is_idle = True
-            if self._exhausted and not self._workers:
-                self._end()
-            return
-        self._is_idle = False
-        if self._starting is None and len(self._workers) < self._slots:
-            self._starting = self._loop.create_task(self._work(), name=f"parley {self._name}")
-            self._workers[self._starting] = None
-
-    async def _work(self) -> None:
-        """Handle messages until the queue is empty or the turn is over.
-
-        One further worker is always about to start while messages wait, in case this handler suspends.
-        So handlers that never suspend need two tasks for a whole batch.
-
-        A write costs more than a quick handler. So after many quick replies, those of one turn share a write.
-        """
-        worker, queue, workers = self._starting, self._queue, self._workers
-        assert worker
-        self._starting = None
-        turn_ends = monotonic() + TURN_SECONDS
-        try:
-            while queue:
-                message = queue.popleft()
-                if not isinstance(message, Message):
-                    self._reach(message)
-                    continue
-                if not queue:
-                    self._is_idle = True
-                elif self._starting is None and len(workers) < self._slots:
-                    self._wake()
-                workers[worker] = message
-                head = message._head
-                if self._stored and not head.is_request:
-                    self._stored.begin(head)
-                try:
-                    result = self._handler(message)
-                    if result is not None and type(result) is not bytes and inspect.isawaitable(result):
-                        result = await result
-                    if self._cut:  # it has finished all the same
-                        self._cut.lost -= self._is_lost_silently(message)
-                    if head.is_request:
-                        self._quick_replies += 1
-                        self._answer(head, encode_body(result), may_wait=self._quick_replies > _QUICK_REPLIES)
-                    elif head.seq is not None:
-                        if self._stored:
-                            self._stored.finish(head, {})
-                        self._answer(head, b"")
-                except asyncio.CancelledError:
-                    self._answer_error(head, "the handler was cancelled")
-                    raise
-                except Exception as e:
-                    self._fail(head, e)
-                if monotonic() > turn_ends:
-                    self._quick_replies = 0
-                    return  # the event loop reads cancellations, and another worker goes on
-                if head.cancelled:
-                    return  # the cancellation of this task must not reach another message
-        finally:
-            del workers[worker]
-            self._wake()
-            if self._session:
-                self._session.write_now()
-
-    def _running(self) -> list[Message]:
-        return [message for message in self._workers.values() if message]
-
-    def _fail(self, head: Head, exception: Exception) -> None:
-        if isinstance(exception, NotNow):
-            self._answer_error(head, str(exception) or "not now", not_now=True)
-        elif isinstance(exception, Never):
-            self._answer_error(head, str(exception) or "never", never=True)
-        else:
-            self._answer_error(head, f"{type(exception).__name__}: {exception}")
-            self._report_exception("the handler", exception)
-
-    def _interrupt(self, matches: Callable[[Head], bool]) -> None:
-        for worker, message in self._workers.items():
-            if message and matches(message._head) and not message._head.cancelled:
-                message._head.cancelled = True
-                worker.cancel()
-
-
-class Subscription(Receiver):
-    """A subscription to iterate over, from one task.
-
-    A message counts as handled when the loop asks for the next one, or when "async with" ends without an exception.
-    """
-
-    _held: Head | None = None  # of the message that the program has, if it needs an answer
-    _arrival: asyncio.Future[None] | None = None
-    _turn_ends = 0.0
-
-    def drain(self) -> None:
-        """Take no new messages. The loop ends after those that the agent has accepted, so nothing is lost."""
-        self.begin_drain()
-
-    async def __aenter__(self) -> Subscription:
-        return self
-
-    async def __aexit__(self, exception_type: object, *_: Any) -> None:
-        if exception_type is None:
-            self._release()
-        self.cancel()
-
-    def __aiter__(self) -> AsyncIterator[Message]:
-        return self
-
-    async def __anext__(self) -> Message:
-        if self._held:
-            self._release()
-        if self._queue and monotonic() > self._turn_ends:
-            await asyncio.sleep(0)  # a loop that never suspends would keep the client from the agent for a whole backlog
-            self._turn_ends = monotonic() + TURN_SECONDS
-        while True:
-            if not self._queue:
-                await self._wait_for_queue()
-            message = self._queue.popleft()
-            if isinstance(message, Message):
-                if message._head.seq is not None:
-                    self._held = message._head
-                return message
-            self._reach(message)
-
-    def _take_unanswered(self) -> list[Message]:
-        """Take the queued messages up to the first that needs an answer, unless the program holds such a one."""
-        taken = []
-        while not self._held and self._queue and isinstance(message := self._queue[0], Message) and message._head.seq is None:
-            taken.append(message)
-            self._queue.popleft()
-        return taken
-
-    async def _wait_for_queue(self) -> None:
-        while not self._queue:
-            if self._exhausted:
-                self._end()
-                raise self._error or StopAsyncIteration
-            if self._arrival:
-                raise RuntimeError("another task already waits for this subscription")
-            self._is_idle = True
-            self._arrival = self._loop.create_future()
-            try:
-                await self._arrival
-            finally:
-                self._arrival = None
-
-    def _release(self) -> None:
-        if self._held:
-            self._answer(self._held, b"")
-            self._held = None
-
-    def _wake(self) -> None:
-        self._is_idle = False
-        if self._arrival and not self._arrival.done():
-            self._arrival.set_result(None)
-        if self._exhausted and not self._queue:
-            self._end()
-
-    def _interrupt(self, matches: Callable[[Head], bool]) -> None:
-        if self._held and matches(self._held):
-            self._held.cancelled = True
+    def _report_ignored_delay(self) -> None:
+        if not self._has_reported_delay:
+            self._has_reported_delay = True
+            problem = "this agent or the sender's is too old for the delay of NotNow, so such jobs come again within 5 s; upgrade it"
+            self._connection.report(Error("agent_too_old", f"{self._name}: {problem}"))

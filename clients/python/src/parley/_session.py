@@ -7,18 +7,21 @@ import json
 import re
 from typing import Any, Callable, Protocol
 
-from ._errors import UNKNOWN, UNREACHABLE, Error, decode_error
+from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, decode_error
 from ._frames import frame, options
 from ._link import Address, Link
-from ._messages import Head, Message
+from ._messages import Head, Message, received
 from ._window import OVERHEAD, Lane, LaneKey, Window
+
+JOBS_VERSION = 5  # the first of the protocol with results, delays, handles and members
+PROBE_SECONDS = 1.0  # after which an agent that leaves a probe unanswered counts as frozen
 
 _BATCH_FRAMES = 32  # after which calls and answers leave, so that the agents work while the program makes more
 _CACHED_HEADS = 1024
-FROZEN_SECONDS = 5  # after its timeout, a call no longer waits for the agent
+FROZEN_SECONDS = 5  # after its timeout, a call no longer waits even for an agent that answers probes
 _TICKS_TO_PROBE = 15
 _TICKS_TO_GIVE_UP = 60
-_HELLO = frame("hello", raw=True, pings=True, marks=True)
+_HELLO = frame("hello", raw=True, pings=True, marks=True, results=True, language="python")
 _SIGN_OF_LIFE = b"\n"
 
 _parse = json.JSONDecoder().raw_decode
@@ -36,6 +39,11 @@ class Lost(Exception):
 
     def __init__(self, written: bool) -> None:
         self.written = written
+
+
+def require_loop(loop: asyncio.AbstractEventLoop) -> None:
+    if asyncio.get_running_loop() is not loop:
+        raise Error("usage", "the client belongs to another event loop; connect in this one, or use parley.blocking", NOT_DELIVERED)
 
 
 class Owner(Protocol):
@@ -85,7 +93,7 @@ class Session:
         self._unprobed_bytes = 0
         self._last_ref = 0
         self._written_ref = 0  # frames with a higher ref have not left
-        self._calls: dict[int, tuple[asyncio.Future[Result], Lane, int, float]] = {}  # by ref: the answer, the lane, the cost, the deadline
+        self._calls: dict[int, tuple[asyncio.Future[Result], Lane | None, int, float]] = {}  # by ref: the answer, lane, cost and deadline
         self._receivers: dict[int, Receiver] = {}
 
         self._partial = bytearray()  # the beginning of a frame
@@ -93,6 +101,7 @@ class Session:
         self._heads: dict[bytes, tuple[Callable[[Message], None], Head, int]] = {}
         self._ticks = 0
         self._silent_ticks = 0
+        self._probed_at: float | None = None  # if nothing has arrived since
 
     async def open(self, address: Address) -> None:
         """Connect, and wait for the welcome."""
@@ -131,10 +140,7 @@ class Session:
 
         Silence is counted in ticks, so that a program that blocks its own event loop does not blame the agent.
         """
-        overdue = self._loop.time() - FROZEN_SECONDS
-        for answer, _, _, deadline in self._calls.values():
-            if deadline < overdue and not answer.done():
-                answer.set_exception(Error("timeout", f"the agent has not answered a call within its timeout ({UNKNOWN})", UNKNOWN))
+        self._expire_calls()
         self.window.forget_idle_lanes()
         if self._receivers and not self._silent_ticks:
             self.write(_SIGN_OF_LIFE)  # on a thin link, a ping may wait behind what is arriving
@@ -144,6 +150,41 @@ class Session:
             self.write(_HELLO)  # also while a backlog arrives, behind which the ping of a gateway waits
         if self._silent_ticks >= _TICKS_TO_GIVE_UP:
             self.end(f"it was silent for {_TICKS_TO_GIVE_UP} s")
+
+    def _expire_calls(self) -> None:
+        """Fail the overdue calls. An agent that runs gets more time, since its own error has the exact outcome."""
+        now = self._loop.time()
+        overdue = now if self.is_frozen else now - FROZEN_SECONDS
+        for answer, _, _, deadline in self._calls.values():
+            if answer.done():
+                continue
+            if deadline < overdue:
+                problem = f'the agent "{self.node}" has not answered a call within its timeout ({UNKNOWN}); see whether it is suspended or overloaded'
+                answer.set_exception(Error("timeout", problem, UNKNOWN))
+            elif deadline < now + PROBE_SECONDS:
+                self.probe()
+
+    def probe(self) -> None:
+        """Ask for a sign of life, so that is_frozen is known after PROBE_SECONDS."""
+        if self._probed_at is None:
+            self._probed_at = self._loop.time()
+            self.write(_HELLO)
+            self.write_now()
+
+    @property
+    def is_frozen(self) -> bool:
+        return self._probed_at is not None and self._loop.time() - self._probed_at > 0.9 * PROBE_SECONDS  # a timer may be early
+
+    async def confirm_all(self, patience: float) -> None:
+        """Wait until the quiet messages are confirmed. After patience seconds, wait only while the agent shows signs of life."""
+        left = patience
+        while not await self.window.flush(left) and not self.is_frozen:
+            self.probe()
+            left = PROBE_SECONDS
+
+    def require_version(self, version: int, feature: str) -> None:
+        if self.version < version:
+            raise Error("agent_too_old", f'the agent "{self.node}" is too old for {feature}; upgrade it', NOT_DELIVERED)
 
     # Writing.
 
@@ -206,6 +247,14 @@ class Session:
         self._calls[ref] = (answer, lane, cost, deadline)
         return ref, answer
 
+    def call_outside_window(self, template: bytes, deadline: float) -> tuple[int, asyncio.Future[Result]]:
+        """Begin the wait for a job. The agent has a limit of its own for those."""
+        self._last_ref += 1
+        answer: asyncio.Future[Result] = self._loop.create_future()
+        self.write(template % (self._last_ref, 0, b""))
+        self._calls[self._last_ref] = (answer, None, 0, deadline)
+        return self._last_ref, answer
+
     def cancel(self, ref: int) -> None:
         self.write(frame("cancel", ref=ref))
 
@@ -230,6 +279,7 @@ class Session:
         """Queue a quiet message that fits the window. True asks the caller to let the event loop run."""
         size = len(body)
         if not self._output:
+            require_loop(self._loop)
             self._loop.call_soon(self.write_now)
         self._output.append(template % (size, body))
         cost = size + OVERHEAD
@@ -251,6 +301,7 @@ class Session:
 
     def _read(self, data: bytes) -> None:
         self._silent_ticks = 0
+        self._probed_at = None
         if self._partial:
             self._partial += data
             if len(self._partial) < self._needed:
@@ -281,7 +332,7 @@ class Session:
                 on_message, head, size = known
                 if (end := body_start + size) >= total:
                     break
-                on_message(Message(head, data[body_start:end]))
+                on_message(received(head, data[body_start:end]))
             elif reply := _match_reply(line):
                 ref, node, digits = reply.groups()
                 if (end := body_start + int(digits)) >= total:
@@ -293,7 +344,7 @@ class Session:
                 if (end := body_start + int(digits)) >= total:
                     break
                 if receiver := self._receivers.get(int(ref)):
-                    receiver.on_message(Message(Head(line, int(seq), True, self), data[body_start:end]))
+                    receiver.on_message(received(Head(line, int(seq), True, self), data[body_start:end]))
             else:
                 fields = _parse(line.decode())[0] if line else {"type": None}
                 if (end := body_start + fields.get("size", -1)) >= total:
@@ -317,7 +368,7 @@ class Session:
                 if len(self._heads) >= _CACHED_HEADS:
                     self._heads.clear()
                 self._heads[line] = (receiver.on_message, head, len(body))
-            receiver.on_message(Message(head, body))
+            receiver.on_message(received(head, body))
         elif kind == "result" or kind == "fault":
             self._answered(fields, body)
         elif kind == "ping":
@@ -346,10 +397,11 @@ class Session:
         if call is None:
             return None
         answer, lane, cost, _ = call
-        self.window.free_calls += 1
-        self.window.free_bytes += cost
-        lane.calls -= 1
-        lane.bytes -= cost
+        if lane is not None:
+            self.window.free_calls += 1
+            self.window.free_bytes += cost
+            lane.calls -= 1
+            lane.bytes -= cost
         return None if answer.done() else answer
 
     def _welcome(self, fields: Frame) -> None:

@@ -9,7 +9,7 @@ from typing import Callable
 from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, decode_error
 from ._map_access import MapAccess
 from ._messages import Message
-from ._session import FROZEN_SECONDS, Frame, Session
+from ._session import FROZEN_SECONDS, PROBE_SECONDS, Frame, Session
 
 _RETRY_SECONDS = 0.25
 _PASSING = (UNREACHABLE, "busy", "timeout")  # the codes of faults that a later attempt may not meet
@@ -71,9 +71,11 @@ class Standing:
             self.phase = Phase.CANCELLED
             self._session.cancel(self._ref)
 
-    def _expire(self, is_overdue: bool = False) -> None:
-        if self.phase is Phase.ASKED and not is_overdue:  # the agent has the same timeout, and a better error
-            self._expiry = self._loop.call_later(FROZEN_SECONDS, self._expire, True)
+    def _expire(self, overdue: float = 0) -> None:
+        # An agent that runs has the same timeout, and a better error.
+        if self.phase is Phase.ASKED and overdue < FROZEN_SECONDS and self._session and not self._session.is_frozen:
+            self._session.probe()
+            self._expiry = self._loop.call_later(PROBE_SECONDS, self._expire, overdue + PROBE_SECONDS)
             return
         if self._session:
             self._session.cancel(self._ref)
@@ -84,7 +86,9 @@ class Standing:
     def attach(self, session: Session) -> None:
         if self.phase is not Phase.WAITING or session.ended.done():
             return
-        if too_old := self._access.check_version(session):
+        try:
+            self._access.require_version(session)
+        except Error as too_old:
             self._exhaust(too_old)
             return
         self._ref = session.attach(self, self._kind, {**self._access.fields(self._access.timeout), **self._fields}, self._body)

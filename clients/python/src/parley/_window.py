@@ -84,8 +84,8 @@ class Window:
             self._timer = self._loop.call_later(_FLUSH_DELAY, self._flush_all)
         return batch_is_full
 
-    async def flush(self) -> None:
-        """Wait until the quiet messages so far are confirmed, or reported as doubtful."""
+    async def flush(self, timeout: float | None = None) -> bool:
+        """Wait until the quiet messages so far are confirmed, or reported as doubtful. Return False if timeout was over first."""
         confirmations = []
         for lane in self.lanes.values():
             if lane.confirmed < lane.sent:
@@ -93,7 +93,8 @@ class Window:
                 lane.waiters.append((lane.sent, confirmations[-1]))
         if confirmations:
             self._flush_all()
-            await asyncio.wait(confirmations)
+            await asyncio.wait(confirmations, timeout=timeout)
+        return all(confirmation.done() for confirmation in confirmations)
 
     def _flush_all(self) -> None:
         if self._timer:

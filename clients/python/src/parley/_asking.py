@@ -1,0 +1,35 @@
+"""Calls that the agent answers by itself: those about maps, jobs and members."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Callable
+
+from ._connection import Connection
+from ._dialer import FIRST_PAUSE
+from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, failure
+from ._session import Lost, Result
+from ._window import Lane, LaneKey
+
+
+async def ask(connection: Connection, what: str, key: LaneKey, size: int, deadline: float,
+              begin: Callable[[Lane], tuple[int, asyncio.Future[Result]]], may_repeat: bool) -> Result:
+    """Make the call that begin writes, if need be in later sessions. One that may have taken effect is written again only with may_repeat."""
+    loop = asyncio.get_running_loop()
+    while True:
+        lane = await connection.wait_for_room(what, key, size, deadline, quiet=False)
+        session = lane.session
+        ref, answer = begin(lane)
+        try:
+            return await answer
+        except asyncio.CancelledError:
+            session.cancel(ref)
+            raise
+        except Lost as lost:
+            if lost.written and not may_repeat:
+                raise failure(UNREACHABLE, what, UNKNOWN, f"the connection to the agent ended: {session.ended.result()}") from None
+        except Error as e:
+            e.outcome = e.outcome or NOT_DELIVERED  # a fault changes nothing
+            if e.code != UNREACHABLE or loop.time() + 2 * FIRST_PAUSE >= deadline:
+                raise
+            await asyncio.wait([session.ended], timeout=FIRST_PAUSE)  # the agent is stopping

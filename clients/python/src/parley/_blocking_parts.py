@@ -1,0 +1,242 @@
+"""What a blocking client returns. Each class passes its calls to the asyncio class of the same name."""
+
+from __future__ import annotations
+
+import itertools
+from collections import deque
+from typing import TYPE_CHECKING, Any, Callable, Coroutine, Iterator, TypeVar
+
+import parley
+from ._arguments import Timeout, text
+from ._changes import Change, Changes
+from ._frames import DEFAULT_TIMEOUT
+from ._handler_threads import HandlerThreads, calling
+from ._jobs import JobStatus, StoredValue
+from ._messages import Message, Reply
+
+if TYPE_CHECKING:
+    from .blocking import Client
+
+_T = TypeVar("_T")
+
+_BATCH_CHANGES = 256  # that a watch takes with one change of threads
+
+
+class _Part:
+    """What a client has begun in one process. It keeps that client from being collected."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._loop = client._engines.current().loop
+
+
+class Listener(_Part):
+    """A listener or subscription that calls a handler; see parley.Listener."""
+
+    def __init__(self, client: Client, threads: HandlerThreads, listener: parley.Listener) -> None:
+        super().__init__(client)
+        self._threads = threads
+        self._listener = listener
+
+    def wait(self) -> None:
+        """Wait until it has ended. Raise the error if the agent ended it for good."""
+        self._loop.run(self._listener.wait())
+
+    def drain(self) -> None:
+        """Handle the messages that the agent has accepted, and end. In one of its own handlers, it does not wait."""
+        self._loop.soon(self._listener.begin_drain)
+        if calling.get() is not self._threads:
+            self.wait()
+
+    def cancel(self) -> None:
+        """End at once. The senders of unanswered messages get UNKNOWN."""
+        self._loop.soon(self._listener.cancel)
+
+
+class Subscription(_Part):
+    """A subscription to iterate over, from one thread; see parley.Subscription."""
+
+    def __init__(self, client: Client, subscription: parley.Subscription) -> None:
+        super().__init__(client)
+        self._subscription = subscription
+        self._batch: deque[Message] = deque()  # saves a change of threads for each message
+
+    def drain(self) -> None:
+        """Take no new messages. The loop ends after those that the agent has accepted."""
+        self._loop.soon(self._subscription.drain)
+
+    def cancel(self) -> None:
+        """End at once. The senders of unanswered messages get UNKNOWN."""
+        self._batch = deque()
+        self._loop.soon(self._subscription.cancel)
+
+    def __enter__(self) -> Subscription:
+        return self
+
+    def __exit__(self, exception_type: object, *_: object) -> None:
+        if exception_type is None:
+            self._loop.soon(self._subscription._release)
+        self.cancel()
+
+    def __iter__(self) -> Iterator[Message]:
+        return self
+
+    def __next__(self) -> Message:
+        batch = self._batch
+        message = batch.popleft() if batch else self.next()
+        if message is None:
+            raise StopIteration
+        return message
+
+    def next(self, timeout: Timeout = None) -> Message | None:
+        """Return the next message, or None at the end. After timeout it raises TimeoutError, and the subscription goes on."""
+        batch = self._batch
+        if not batch:
+            batch.extend(self._loop.run(self._next_batch(timeout), if_stopped=list))
+        return batch.popleft() if batch else None
+
+    async def _next_batch(self, timeout: Timeout) -> list[Message]:
+        message = await self._subscription.next(timeout)
+        return [message, *self._subscription._take_unanswered()] if message else []
+
+
+class Job:
+    """A stored job; see parley.Job."""
+
+    __slots__ = ("_client", "_node", "__dict__")  # so that vars() of a StoredJob has only the fields of Stored
+
+    def __init__(self, client: Client, id: str) -> None:
+        self.id = text("the job's id", id)
+        self._client = client
+        self._node: str | None = None
+
+    def __repr__(self) -> str:
+        return f"<Job {self.id}>"
+
+    def _run(self, method: Callable[[parley.Job, Timeout], Coroutine[Any, Any, _T]], timeout: Timeout) -> _T:
+        engine = self._client._engines.current()
+        return engine.loop.run(method(parley.Job(engine.connection, self.id, self._node), timeout))
+
+    def status(self, timeout: Timeout = DEFAULT_TIMEOUT) -> JobStatus:
+        """See parley.Job.status."""
+        return self._run(parley.Job.status, timeout)
+
+    def wait(self, timeout: Timeout = None) -> JobStatus:
+        """See parley.Job.wait."""
+        return self._run(parley.Job.wait, timeout)
+
+    def result(self, timeout: Timeout = None) -> Reply:
+        """See parley.Job.result."""
+        return self._run(parley.Job.result, timeout)
+
+    def cancel(self, timeout: Timeout = DEFAULT_TIMEOUT) -> JobStatus:
+        """See parley.Job.cancel."""
+        return self._run(parley.Job.cancel, timeout)
+
+    def retry(self, timeout: Timeout = DEFAULT_TIMEOUT) -> JobStatus:
+        """See parley.Job.retry."""
+        return self._run(parley.Job.retry, timeout)
+
+
+class StoredJob(StoredValue, Job):
+    """What Client.outbox returns: the fields of parley.Stored, and the methods of Job."""
+
+
+class Map:
+    """A map that the agent shares with other nodes; see parley.Map."""
+
+    def __init__(self, client: Client, open_map: Callable[[parley.Client], parley.Map]) -> None:
+        self._client = client
+        self._open_map = open_map
+        self._map = open_map(client._engines.model)  # which checks the arguments
+
+    def _run(self, call: Callable[[parley.Map], Coroutine[Any, Any, _T]]) -> _T:
+        engine = self._client._engines.current()
+        if self._map._access.connection is not engine.connection:  # at the first use in this process
+            self._map = self._open_map(engine.client)
+        return engine.loop.run(call(self._map))
+
+    @property
+    def sync(self) -> str | None:
+        """See parley.Map.sync."""
+        return self._map.sync
+
+    def get(self, key: str, default: object = None) -> Any:
+        """Return the value of key, or default if the map has no such key."""
+        return self._run(lambda shared: shared.get(key, default))
+
+    def set(self, key: str, value: object) -> None:
+        """See parley.Map.set."""
+        self._run(lambda shared: shared.set(key, value))
+
+    def set_default(self, key: str, value: object) -> None:
+        """See parley.Map.set_default."""
+        self._run(lambda shared: shared.set_default(key, value))
+
+    def delete(self, key: str) -> None:
+        """See parley.Map.delete."""
+        self._run(lambda shared: shared.delete(key))
+
+    def list(self, prefix: str = "") -> dict[str, Any]:
+        """See parley.Map.list."""
+        return self._run(lambda shared: shared.list(prefix))
+
+    def watch(self, prefix: str = "") -> Watch:
+        """See parley.Map.watch."""
+        return Watch(self._client, self._run(lambda shared: shared.watch(prefix)))
+
+    def hold(self, key: str, value: object) -> Hold:
+        """See parley.Map.hold."""
+        return Hold(self._client, self._run(lambda shared: shared.hold(key, value)))
+
+
+class Watch(_Part):
+    """The changes of a map, for one loop; see parley.Watch."""
+
+    def __init__(self, client: Client, watch: parley.Watch) -> None:
+        super().__init__(client)
+        self._watch = watch
+        self._is_cancelled = False
+
+    def cancel(self) -> None:
+        """End the watch and its loop, from any thread."""
+        self._is_cancelled = True
+        self._loop.soon(self._watch.cancel)
+
+    def __iter__(self) -> Iterator[Change]:
+        changes = self._watch._claim()
+        try:
+            while batch := self._loop.run(self._next_batch(changes), if_stopped=list):
+                for change in batch:
+                    if self._is_cancelled:
+                        return
+                    yield change
+        finally:
+            self.cancel()
+
+    async def _next_batch(self, changes: Changes) -> list[Change]:
+        first = await changes.next()
+        return [first, *itertools.islice(iter(changes.take, None), _BATCH_CHANGES)] if first else []
+
+
+class Hold(_Part):
+    """A held key; see parley.Hold."""
+
+    def __init__(self, client: Client, hold: parley.Hold) -> None:
+        super().__init__(client)
+        self._hold = hold
+
+    def __enter__(self) -> Hold:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    def set(self, value: object) -> None:
+        """See parley.Hold.set."""
+        self._loop.run(self._hold.set(value))
+
+    def release(self) -> None:
+        """See parley.Hold.release."""
+        if not self._loop.is_forked:
+            self._loop.run(self._hold.release(), if_stopped=lambda: None)

@@ -1,0 +1,60 @@
+"""The work that handlers leave behind in executors.
+
+Cancelling asyncio.to_thread or run_in_executor ends only the wait for the thread. asyncio offers no way to learn when the thread
+itself ends, so the client wraps run_in_executor of its event loop. Calls from outside a handler pass through unchanged.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+from concurrent.futures import Executor, Future
+from typing import Any, Callable
+
+# For the tasks of one worker: each unfinished call in an executor, with the future that awaits it.
+Calls = dict["Future[Any]", "asyncio.Future[Any]"]
+
+calls_of_worker: contextvars.ContextVar[Calls | None] = contextvars.ContextVar("parley executor calls", default=None)
+
+
+def track_executors(loop: asyncio.AbstractEventLoop) -> None:
+    if not isinstance(loop.run_in_executor, _RunInExecutor):
+        with contextlib.suppress(AttributeError):  # a loop that is written in C may take no attributes
+            setattr(loop, "run_in_executor", _RunInExecutor(loop))
+
+
+async def wait_for_abandoned(calls: Calls) -> None:
+    """Wait for the calls that go on although their caller was cancelled."""
+    if abandoned := [asyncio.wrap_future(call) for call, waiting in calls.copy().items() if waiting.cancelled()]:
+        await asyncio.gather(*abandoned, return_exceptions=True)
+
+
+class _RunInExecutor:
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._original = loop.run_in_executor
+
+    def __call__(self, executor: Executor | None, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
+        calls = calls_of_worker.get()
+        if calls is None:
+            return self._original(executor, func, *args)
+        if executor is not None:
+            call = executor.submit(func, *args)
+            waiting = asyncio.wrap_future(call, loop=self._loop)
+        else:
+            call = Future()  # it mirrors that of the default executor, which is private
+            waiting = self._original(None, _run_mirrored, call, func, args)
+            waiting.add_done_callback(lambda _: call.cancel())  # only a call that has not begun can be cancelled
+        calls[call] = waiting
+        call.add_done_callback(calls.pop)
+        return waiting
+
+
+def _run_mirrored(call: Future[Any], function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
+    if not call.set_running_or_notify_cancel():
+        return None
+    try:
+        return function(*args)
+    finally:
+        call.set_result(None)

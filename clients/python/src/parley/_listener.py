@@ -1,0 +1,167 @@
+"""The listener or subscription that calls a handler, in as many tasks as it has slots."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+from time import monotonic
+from typing import Any, Callable
+
+from ._arguments import duration, require_function
+from ._connection import Connection
+from ._errors import Error
+from ._executors import Calls, calls_of_worker, track_executors, wait_for_abandoned
+from ._frames import Encode
+from ._handling import Never, NotNow, Outcome, Unencodable, finish_run, make_runner
+from ._messages import Head, Message
+from ._receivers import TURN_SECONDS, Handler, OnLagged, Receiver
+from ._session import Frame
+
+_QUICK_REPLIES = 16  # in a row, after which a listener's replies may leave together
+
+
+class Listener(Receiver):
+    """A listener or subscription that calls a handler."""
+
+    def __init__(self, connection: Connection, kind: str, fields: Frame, on_lagged: OnLagged | None,
+                 on_end: Callable[[Receiver, Error | None], None], handler: Handler, encode: Encode | None) -> None:
+        require_function("the handler", handler)
+        super().__init__(connection, kind, fields, on_lagged, on_end)
+        self._handler = handler
+        self._encode = encode
+        self._context = contextvars.copy_context()  # each message gets a copy
+        self._slots: int = fields.get("slots", 1)
+        self._workers: dict[asyncio.Task[None], Message | None] = {}  # with the message that each one handles
+        self._starting: asyncio.Task[None] | None = None  # a worker that has not run yet
+        self._quick_replies = 0  # since a handler last ran beyond its turn
+        if self._has_jobs:
+            track_executors(self._loop)
+
+    async def drain(self) -> None:
+        """Leave the groups, handle the messages that the agent has accepted, and end. Nothing is lost.
+
+        In one of its own handlers, it returns without waiting for the end.
+        """
+        self.begin_drain()
+        if not self._is_calling():
+            await self.wait()
+
+    def _is_calling(self) -> bool:
+        return asyncio.current_task() in self._workers
+
+    def _wake(self) -> None:
+        if not self._queue:
+            self._is_idle = True
+            if self._exhausted and not self._workers:
+                self._end()
+            return
+        self._is_idle = False
+        if self._starting is None and len(self._workers) < self._slots:
+            self._starting = self._loop.create_task(self._work(), name=f"parley {self._name}")
+            self._workers[self._starting] = None
+
+    async def _work(self) -> None:
+        """Handle messages until the queue is empty or the turn is over.
+
+        One further worker is always about to start while messages wait, in case this handler suspends.
+        So handlers that never suspend need two tasks for a whole batch.
+
+        A write costs more than a quick handler. So after many quick replies, those of one turn share a write.
+        """
+        worker, queue, workers = self._starting, self._queue, self._workers
+        assert worker
+        self._starting = None
+        in_executors: Calls = {}
+        base = self._context.copy()
+        base.run(calls_of_worker.set, in_executors)
+        runner: Any = make_runner(self._handler, self._encode)
+        run = runner.send
+        run(None)
+        turn_ends = monotonic() + TURN_SECONDS
+        try:
+            while queue:
+                message = queue.popleft()
+                if not isinstance(message, Message):
+                    self._reach(message)
+                    continue
+                if not queue:
+                    self._is_idle = True
+                elif self._starting is None and len(workers) < self._slots:
+                    self._wake()
+                workers[worker] = message
+                head = message._head
+                if self._stored and not head.is_request:
+                    self._stored.begin(head)
+                context = base.copy()
+                outcome = context.run(run, message)
+                if type(outcome) is not bytes:
+                    try:
+                        outcome = await finish_run(runner, context, outcome)
+                    finally:
+                        if head.cancelled:  # the message keeps its slot until the threads that its handler awaited have ended
+                            await wait_for_abandoned(in_executors)
+                if head.seq is not None or self._cut or type(outcome) is not bytes:
+                    self._conclude(message, outcome)
+                if monotonic() > turn_ends:
+                    self._quick_replies = 0
+                    return  # the event loop reads cancellations, and another worker goes on
+                if head.cancelled:
+                    return  # the cancellation of this task must not reach another message
+        except asyncio.CancelledError:
+            self._answer_error(head, "the handler was cancelled")
+            raise
+        finally:
+            del workers[worker]
+            self._wake()
+            if self._session:
+                self._session.write_now()
+
+    def _running(self) -> list[Message]:
+        return [message for message in self._workers.values() if message]
+
+    def _conclude(self, message: Message, outcome: Outcome) -> None:
+        head = message._head
+        if not isinstance(outcome, bytes):
+            self._fail(head, outcome)
+            return
+        if self._cut:  # it has finished all the same
+            self._cut.lost -= self._is_lost_silently(message)
+        if head.is_request:
+            self._quick_replies += 1
+            self._answer(head, outcome, self._quick_replies > _QUICK_REPLIES)
+        elif not outcome or not head.wants_result:
+            self._finish(head, {})
+        elif len(outcome) <= self._reply_bytes:
+            self._finish(head, {}, outcome)
+        else:
+            self._finish_without_result(head, f"{len(outcome)} bytes are too large; the limit is {self._reply_bytes}", None)
+
+    def _finish_without_result(self, head: Head, problem: str, cause: BaseException | None) -> None:
+        """End a stored job as done. As a failure, its work would be done again to the same effect."""
+        self._finish(head, {"no_result": True})
+        error = Error("no_result", f"{self._name}: a job is done without its result: {problem}")
+        error.__cause__ = cause
+        self._connection.report(error)
+
+    def _fail(self, head: Head, exception: Exception) -> None:
+        if isinstance(exception, Unencodable):
+            self._finish_without_result(head, str(exception), exception.__cause__)
+        elif isinstance(exception, NotNow):
+            self._answer_error(head, str(exception) or "not now", not_now=True, **_delay_field(head, exception.delay))
+        elif isinstance(exception, Never):
+            self._answer_error(head, str(exception) or "never", never=True)
+        else:
+            self._answer_error(head, f"{type(exception).__name__}: {exception}")
+            self._report_exception("the handler", exception)
+
+    def _interrupt(self, matches: Callable[[Head], bool]) -> None:
+        for worker, message in self._workers.items():
+            if message and matches(message._head) and not message._head.cancelled:
+                message._head.cancelled = True
+                worker.cancel()
+
+
+def _delay_field(head: Head, delay: object) -> Frame:
+    if isinstance(delay, (int, float)) and delay > 0 and head.fields["kind"] == "outbox":
+        return {"delay": duration(delay)}
+    return {}

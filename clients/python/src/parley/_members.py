@@ -1,0 +1,35 @@
+"""The nodes that the agent knows."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from datetime import datetime
+
+from ._asking import ask
+from ._connection import Connection
+from ._frames import call_template, parse_time
+from ._session import JOBS_VERSION, Result
+from ._window import Lane
+
+
+@dataclass(frozen=True)
+class Member:
+    """A node of the cluster. It has had its status, "alive", "left" or "failed", from the time since."""
+
+    name: str
+    addr: str
+    status: str
+    since: datetime
+    tags: dict[str, str]
+
+
+async def list_members(connection: Connection, timeout: float) -> list[Member]:
+    deadline = asyncio.get_running_loop().time() + timeout
+
+    def begin(lane: Lane) -> tuple[int, asyncio.Future[Result]]:
+        lane.session.require_version(JOBS_VERSION, "members()")
+        return lane.session.call(lane, call_template("members", {}), b"", deadline)
+
+    result, _ = await ask(connection, "members()", ("members", None), 0, deadline, begin, may_repeat=True)
+    return [Member(m["name"], m["addr"], m["status"], parse_time(m["since"]), m["tags"]) for m in result.get("members", ())]

@@ -1,0 +1,97 @@
+"""The stored jobs of a listener, which outlive its sessions."""
+
+from __future__ import annotations
+
+import secrets
+from collections import OrderedDict
+from itertools import islice
+from typing import NamedTuple
+
+from ._messages import Head
+from ._session import Frame
+
+_ANSWERS = 4096
+_RESULT_BYTES = 32 << 20  # in all answers; a job whose answer is forgotten runs again if it comes again
+_HELD = 256  # the most that a listen frame may name
+
+
+class _Answer(NamedTuple):
+    fields: Frame
+    result: bytes
+    attempt: int | None
+    sent_at: int | None  # the number of losses by then, if it was sent
+
+
+class StoredJobs:
+    """Remembers running jobs and the latest answers by id, so that a job that comes again need not run again.
+
+    A running job whose head has no session is an orphan: no agent waits for its answer until the job comes again.
+    """
+
+    def __init__(self) -> None:
+        self._secret = secrets.token_hex(16)
+        self._losses = 0  # of the listener's attachment
+        self._running: dict[str, Head] = {}
+        self._answers: OrderedDict[str, _Answer] = OrderedDict()
+        self._result_bytes = 0
+
+    def listen_fields(self, slots: int) -> Frame:
+        """Return the fields that make the agent bring this listener's jobs back to it."""
+        if not self._losses:
+            return {"resume": self._secret}
+        running = [job for job, head in self._running.items() if not head.cancelled]
+        return {"resume": self._secret, "held": [*running, *islice(reversed(self._answers), slots)][:_HELD]}
+
+    def begin(self, head: Head) -> None:
+        if head.fields["kind"] == "outbox":
+            self._running[head.fields["id"]] = head
+
+    def finish(self, head: Head, answer: Frame, result: bytes = b"") -> None:
+        job = head.fields.get("id", "")
+        if self._running.get(job) is not head:
+            return
+        del self._running[job]
+        if head.cancelled:
+            return  # its handler may have returned with half of the work done
+        self._remember(job, _Answer(answer, result, head.fields.get("attempt"), self._losses if head.session else None))
+
+    def _remember(self, job: str, answer: _Answer) -> None:
+        self._forget(job)
+        self._answers[job] = answer
+        self._result_bytes += len(answer.result)
+        while len(self._answers) > _ANSWERS or self._result_bytes > _RESULT_BYTES:
+            self._forget(next(iter(self._answers)))
+
+    def _forget(self, job: str) -> None:
+        if job in self._answers:
+            self._result_bytes -= len(self._answers.pop(job).result)
+
+    def orphan_all(self) -> None:
+        self._losses += 1
+        for head in self._running.values():
+            head.session = None
+
+    def rejoin(self, repeat: Head) -> bool:
+        """Let a running job answer its repeat. Return whether there is such a job."""
+        head = self._running.get(repeat.fields.get("id", ""))
+        if head is None or head.session or head.cancelled:
+            return False
+        head.session = repeat.session
+        head.seq = repeat.seq
+        return True
+
+    def recall(self, repeat: Head) -> tuple[Frame, bytes] | None:
+        """Return the answer and the result to send for a finished job, or None if the job is to run."""
+        job = repeat.fields.get("id", "")
+        if job not in self._answers:
+            return None
+        answer = self._answers[job]
+        if "error" in answer.fields and self._is_next_attempt(answer, repeat):
+            self._forget(job)
+            return None
+        self._remember(job, answer._replace(sent_at=self._losses))
+        return answer.fields, answer.result
+
+    def _is_next_attempt(self, failure: _Answer, repeat: Head) -> bool:
+        """Return whether the failure has reached the outbox. "Not now" leaves no trace in the attempt, but its job is safe to run again."""
+        return failure.sent_at == self._losses or failure.attempt != repeat.fields.get("attempt") or "not_now" in failure.fields
