@@ -232,7 +232,7 @@ func TestOutboxVerbs(t *testing.T) {
 	if r.code != 6 || r.out != "" || !strings.Contains(r.err, "removed node8/2\nremoved node7/1\nparley: removed 2 of 3: node7/2") {
 		t.Errorf("rm of three, one of which is not there: %+v", r)
 	}
-	h.fails(1, []string{"node7/1", "no such message", "outbox ls"}, "outbox", "rm", "node7/1")
+	h.fails(1, []string{"node7/1", "no such message", "cancelled"}, "outbox", "rm", "node7/1")
 	h.fails(1, []string{"no such message"}, "outbox", "show", "node7/1")
 	h.fails(1, []string{"no such message"}, "outbox", "retry", "node7/1")
 	h.fails(1, []string{`"17"`, "NODE/NUMBER"}, "outbox", "rm", "17")

@@ -109,7 +109,7 @@ func explain(ctx context.Context, own sender, op string, to api.Target, err erro
 	case errors.Is(err, unicast.ErrKeyReused):
 		return api.CodeKeyReused, causeOf(err).Error(), api.Advise("give each message its own %s, and repeat a message unchanged", api.OptionKey)
 	case errors.Is(err, unicast.ErrNoResult):
-		return api.CodeNoReply, causeOf(err).Error(), api.Advise("the log of %s may tell more", display.Word(to.Node))
+		return api.CodeNoReply, causeOf(err).Error(), api.Advise("%s may tell more", api.HandlerLog(display.Word(to.Node)))
 	case errors.Is(err, unicast.ErrNoListener) && peerCouldNotStart(err):
 		return api.CodeNoListener, noListenerReason(to.Topic, err), api.Advise("correct the command or its limits on that node, and send it again")
 	case errors.Is(err, unicast.ErrNoListener):
@@ -122,7 +122,7 @@ func explain(ctx context.Context, own sender, op string, to api.Target, err erro
 		}
 		return api.CodeNoListener, why, api.Advise("%s%s", next, api.MixUp{})
 	case errors.As(err, &remote) && !errors.Is(err, context.DeadlineExceeded):
-		return api.CodeHandlerFailed, reason(remote), api.Advise("what it did before it failed is in the log of %s", display.Word(to.Node))
+		return api.CodeHandlerFailed, reason(remote), api.Advise("what it did before it failed is in %s", api.HandlerLog(display.Word(to.Node)))
 	case errors.Is(err, unicast.ErrExpired):
 		return api.CodeTimeout, "its time to live of " + display.Duration(to.TTL) + " was over", api.Advise("send it again if it is still wanted, or with a longer %s", api.OptionTTL)
 	case errors.Is(err, unicast.ErrForgotten):
@@ -134,7 +134,7 @@ func explain(ctx context.Context, own sender, op string, to api.Target, err erro
 	case errors.Is(err, unicast.ErrWrongNode):
 		return api.CodeRefused, "another node answered at its address", api.Advise("wait until the cluster knows where it is now, and try again")
 	case errors.Is(err, unicast.ErrBusy) && peerHadNoFreeListener(err):
-		return api.CodeTimeout, "its listeners were busy until the time was over", api.Advise("give it a longer %s, or the listener a higher --parallel", api.OptionTimeout)
+		return api.CodeTimeout, "its listeners were busy until the time was over", api.Advise("give it a longer %s, or the listener a higher %s", api.OptionTimeout, api.OptionSlots)
 	case errors.Is(err, cluster.ErrGossipBusy):
 		return api.CodeBusy, "the cluster's gossip has no room for it now", api.Advise("try again in a moment, or use %s, which does not go by gossip", api.OptionReliable)
 	case errors.Is(err, unicast.ErrBusy):

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"log/slog"
 	"path/filepath"
 	"time"
@@ -33,9 +32,9 @@ func (a *Agent) Logger() *slog.Logger { return a.log }
 
 // logBacklog logs how many messages remain in the outbox.
 func (a *Agent) logBacklog() {
-	if box := a.outboxInfo(); box != nil && box.Waiting > 0 {
+	if box := a.outboxInfo(); box != nil && box.Waiting+box.Delayed > 0 {
 		a.log.Info("messages wait in the outbox for the next agent with this data directory",
-			"messages", box.Waiting, "receivers", box.Receivers)
+			"messages", box.Waiting, "receivers", box.Receivers, "delayed", box.Delayed)
 	}
 }
 
@@ -53,7 +52,10 @@ func (a *Agent) outboxInfo() *api.OutboxInfo {
 		return nil
 	}
 	s := a.parts.Outbox.Stats()
-	return &api.OutboxInfo{Waiting: s.Pending, Receivers: s.Receivers, Bytes: s.PendingBytes, Limit: preset.OutboxBytes, SetAside: s.Dead}
+	return &api.OutboxInfo{
+		Waiting: s.Pending, Receivers: s.Receivers, Bytes: s.PendingBytes, Limit: preset.OutboxBytes, SetAside: s.Dead,
+		Delayed: s.Delayed, Results: s.Results, ResultBytes: s.ResultBytes,
+	}
 }
 
 // OutboxPut stores a message. A topic without a listener is stored with a warning, since its
@@ -69,21 +71,26 @@ func (a *Agent) OutboxPut(ctx context.Context, to api.Target, body []byte) (api.
 		next := api.Advise("correct %s, or store it all the same with %s", api.OptionTopic, api.OptionForce)
 		return api.Stored{}, api.Explain(api.CodeNoListener, api.NotDelivered, reason, next, missing)
 	}
-	id, err := a.parts.Outbox.Put(ctx, to.Node, to.Topic, body, outbox.Options{TTL: to.TTL, Key: to.Key, Once: to.Once})
+	options := outbox.Options{TTL: to.TTL, Key: to.Key, Once: to.Once, Result: to.KeepResult, At: to.Start(), Attempts: to.Attempts}
+	id, err := a.parts.Outbox.Put(ctx, to.Node, to.Topic, body, options)
 	if err != nil {
 		return api.Stored{}, putFault(ctx, to, err)
 	}
 	s := api.Stored{ID: id.String()}
 	absence := a.findReceiver(to.Node)
+	s.Receiver, s.Similar = receiverStatus(absence)
 	switch why, next := explainIsolation(absence); {
 	case why != "":
 		s.Warning = why + "; " + next.In(api.CommandLine)
+	case s.MissesGroup(to.Node):
+		s.Warning = fmt.Sprintf("no node called %s is known here, so this message waits until one joins; did you mean the group @%[1]s?", to.Node)
 	case missing != nil && codec.IsGroup(to.Node):
 		s.Warning = fmt.Sprintf("%v: this message waits until a member of %s has one", missing, display.Word(to.Node))
+	case missing != nil && time.Until(options.At) > 0:
+		s.Warning = fmt.Sprintf("%v: once it is due, this message and later ones for %s wait until there is one", missing, display.Word(to.Node))
 	case missing != nil:
 		s.Warning = fmt.Sprintf("%v: this message and later ones for %s wait until there is one", missing, display.Word(to.Node))
 	}
-	s.Receiver, s.Similar = receiverStatus(absence)
 	return s, nil
 }
 
@@ -133,35 +140,6 @@ func receiverStatus(err error) (status string, similar []string) {
 	return string(cluster.Alive), nil
 }
 
-// OutboxList yields the messages for node, or for all nodes; with dead, only those set aside.
-func (a *Agent) OutboxList(ctx context.Context, node string, dead bool) iter.Seq2[api.OutboxEntry, error] {
-	const page = 256
-	return func(yield func(api.OutboxEntry, error) bool) {
-		if a.parts.Outbox == nil {
-			yield(api.OutboxEntry{}, a.noOutbox(""))
-			return
-		}
-		absent := make(map[string]string)
-		for after, more := (outbox.ID{}), true; more && ctx.Err() == nil; {
-			entries, err := a.parts.Outbox.List(node, after, page)
-			if err != nil {
-				yield(api.OutboxEntry{}, boxFault(ctx, "the outbox cannot be listed", "", err))
-				return
-			}
-			for _, e := range entries {
-				after = e.ID
-				if dead && e.Reason == 0 {
-					continue
-				}
-				if !yield(a.entry(&e, absent), nil) {
-					return
-				}
-			}
-			more = len(entries) == page
-		}
-	}
-}
-
 // OutboxShow returns a message with its body.
 func (a *Agent) OutboxShow(ctx context.Context, id string) (api.OutboxEntry, error) {
 	at, err := a.outboxID(id)
@@ -170,7 +148,7 @@ func (a *Agent) OutboxShow(ctx context.Context, id string) (api.OutboxEntry, err
 	}
 	e, err := a.parts.Outbox.Show(at)
 	if err != nil {
-		return api.OutboxEntry{}, boxFault(ctx, id+" cannot be shown", id, err)
+		return api.OutboxEntry{}, a.messageFault(ctx, "cannot be shown", at, err)
 	}
 	out := a.entry(&e, map[string]string{})
 	out.Content = e.Body
@@ -185,7 +163,7 @@ func (a *Agent) OutboxRemove(ctx context.Context, id string) (api.OutboxEntry, e
 	}
 	e, err := a.parts.Outbox.Remove(ctx, at)
 	if err != nil {
-		return api.OutboxEntry{}, boxFault(ctx, id+" is not removed", id, err)
+		return api.OutboxEntry{}, a.messageFault(ctx, "is not removed", at, err)
 	}
 	return a.entry(&e, map[string]string{}), nil
 }
@@ -198,7 +176,7 @@ func (a *Agent) OutboxRetry(ctx context.Context, id string) (string, error) {
 	}
 	now, err := a.parts.Outbox.Retry(ctx, at)
 	if err != nil {
-		return "", boxFault(ctx, id+" is not tried again", id, err)
+		return "", a.messageFault(ctx, "is not tried again", at, err)
 	}
 	return now.String(), nil
 }
@@ -213,62 +191,4 @@ func (a *Agent) outboxID(id string) (outbox.ID, error) {
 		return at, api.NewFault(api.CodeUsage, "", display.Word(id)+" does not name a message; it is written NODE/NUMBER, as in node2/17", err)
 	}
 	return at, nil
-}
-
-// entry describes e. absent caches the results of absence.
-func (a *Agent) entry(e *outbox.Entry, absent map[string]string) api.OutboxEntry {
-	out := api.OutboxEntry{
-		ID: e.ID.String(), Node: e.ID.Node, Member: e.Member, State: api.StateWaiting, Topic: e.Topic, Key: e.Key, Size: e.Size,
-		Put: e.Put, TTL: e.TTL.Milliseconds(), Attempts: e.Attempts, MaybeHandled: e.MaybeHandled, Why: e.Text, Cancelled: e.Cancelled,
-	}
-	if e.Behind != (outbox.ID{}) {
-		out.Behind = e.Behind.String()
-	}
-	if !e.Running.IsZero() {
-		out.RunningSince = &e.Running
-	}
-	switch {
-	case e.Reason != 0:
-		out.State, out.SetAside = e.Reason.String(), &e.When
-		return out
-	case e.TTL > 0:
-		at := time.Now().Add(e.Left)
-		out.Expires = &at
-	}
-	if out.Why == "" && e.Member != "" {
-		out.Why = e.Member + " has it"
-	}
-	if out.Why == "" && out.RunningSince == nil {
-		why, asked := absent[e.ID.Node]
-		if !asked {
-			why = a.absence(e.ID.Node)
-			absent[e.ID.Node] = why
-		}
-		out.Why = why
-	}
-	return out
-}
-
-// absence returns why node cannot receive messages, or "" if it can.
-func (a *Agent) absence(node string) string {
-	err := a.findReceiver(node)
-	switch obstacle, _ := explainIsolation(err); {
-	case obstacle != "" && errors.Is(err, cluster.ErrUnknownNode): // the name may be misspelt all the same
-		return whyUnknown + "; " + obstacle
-	case obstacle != "":
-		return obstacle
-	case errors.Is(err, cluster.ErrEmptyGroup):
-		return cluster.ErrEmptyGroup.Error()
-	case errors.Is(err, cluster.ErrUnknownNode):
-		return whyUnknown
-	case errors.Is(err, cluster.ErrLeft):
-		return "it left the cluster" + ago(err)
-	case errors.Is(err, cluster.ErrFailed):
-		return "it has failed" + ago(err)
-	case errors.Is(err, cluster.ErrUnproven):
-		return unproven(err)
-	case errors.Is(err, cluster.ErrNoService):
-		return "it is alive but accepts no messages"
-	}
-	return ""
 }

@@ -41,6 +41,22 @@ func boxFault(ctx context.Context, what, id string, err error) *api.Fault {
 	return api.Explain(code, "", what+": "+why, next, err)
 }
 
+// messageFault is boxFault for one message. It says what has become of one that is gone.
+func (a *Agent) messageFault(ctx context.Context, what string, id outbox.ID, err error) *api.Fault {
+	what = id.String() + " " + what
+	if errors.Is(err, outbox.ErrNotFound) {
+		switch job, unknown := a.parts.Outbox.Job(id); {
+		case unknown != nil:
+		case job.State == outbox.JobDone, job.State == outbox.JobCancelled:
+			reason := fmt.Sprintf("%s: there is no such message any more, since it is %s", what, job.State)
+			return api.Explain(api.CodeNoMessage, "", reason, api.Advise("%s shows how it ended", api.Command("outbox result")), err)
+		case job.ID != id:
+			return api.Explain(api.CodeNoMessage, "", what+": there is no such message any more", api.Advise("it is now %s", job.ID), err)
+		}
+	}
+	return boxFault(ctx, what, id.String(), err)
+}
+
 func explainBox(ctx context.Context, id string, err error) (code api.Code, why string, next api.Advice) {
 	var (
 		name    *codec.NameError

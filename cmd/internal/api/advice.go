@@ -12,8 +12,8 @@ type Advice struct {
 	args   []any
 }
 
-// Advise returns advice in the manner of fmt.Sprintf. Arguments of the types Option, Command, SeeReceipt
-// and MixUp are worded later, by a Wording. An argument may be an Advice itself. All other
+// Advise returns advice in the manner of fmt.Sprintf. Arguments of the types Option, Command, SeeReceipt,
+// HandlerLog and MixUp are worded later, by a Wording. An argument may be an Advice itself. All other
 // arguments stay as they are, so text of other programs belongs there.
 func Advise(format string, args ...any) Advice { return Advice{format, args} }
 
@@ -22,6 +22,9 @@ type Command string
 
 // SeeReceipt refers the caller to the receipt that comes with a Fault.
 type SeeReceipt struct{}
+
+// HandlerLog is the log of a handler at the node with this name.
+type HandlerLog string
 
 // MixUp ends the advice for a message without a receiver, whose sender may have taken a subscriber for a listener,
 // or the reverse. A command looks whether that is so. A program's call does not wait for that, and is told the rule.
@@ -32,6 +35,7 @@ type Wording struct {
 	Option     func(Option) string
 	Command    func(Command) string
 	SeeReceipt string
+	HandlerLog string // comes before the name of the node
 	MixUp      string
 }
 
@@ -41,6 +45,7 @@ var CommandLine = Wording{
 	Option:     func(o Option) string { return "--" + o.longName() },
 	Command:    func(c Command) string { return `"parley ` + string(c) + `"` },
 	SeeReceipt: "the lines above say why",
+	HandlerLog: "the log of ",
 }
 
 // In returns the advice in the words of w.
@@ -54,6 +59,8 @@ func (a Advice) In(w Wording) string {
 			args[i] = w.Command(arg)
 		case SeeReceipt:
 			args[i] = w.SeeReceipt
+		case HandlerLog:
+			args[i] = w.HandlerLog + string(arg)
 		case MixUp:
 			args[i] = w.MixUp
 		case Advice:

@@ -1,12 +1,19 @@
 package api
 
-import "iter"
+import (
+	"iter"
+	"time"
+)
 
 // Answer is a listener's result for a message.
 type Answer struct {
 	Verdict Verdict
-	Reply   []byte // to a request
+	Reply   []byte // to a request, or the result of a stored job
 	Err     string // why the message was not handled; every Verdict but Finished, Skipped and Deferred has one
+
+	Delay    time.Duration // with NotNow: the time until the next attempt; 0: the sender chooses
+	NoResult bool          // Reply is not the job's result: the handler's reply was unusable, or its client sends none
+	Oversize bool          // Err says only that the reply was over the limit. It never crosses the socket
 }
 
 // Verdict says what a listener has done with a message. If an answer on the wire names several, the highest counts.

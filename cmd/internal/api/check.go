@@ -41,6 +41,8 @@ func (t Target) findConflict(kind string) (why string, next Advice) {
 		return "the message is not stored", Advise("%s needs %s", OptionForce, optionOutbox)
 	case t.Once && !isStored:
 		return "the message is not stored", Advise("%s needs %s and a group such as @workers", optionOnce, optionOutbox)
+	case t.IsJob() && !isStored:
+		return "the message is not stored", Advise("%s, %s, %s and %s need %s", OptionResult, optionDelay, optionAt, OptionAttempts, optionOutbox)
 	}
 	for _, o := range options {
 		if !o.fits(kind) && !reflect.ValueOf(o.field(&t)).Elem().IsZero() {
@@ -57,7 +59,7 @@ func (t Target) findConflict(kind string) (why string, next Advice) {
 	case t.Key != "" && toGroup && t.Owner == "" && !isStored:
 		return "each member remembers only its own idempotency keys", Advise("add %s with the same key, or name a node", OptionOwner)
 	}
-	return "", Advice{}
+	return t.findJobConflict()
 }
 
 // fits reports whether a kind of message may have o at any entry point.

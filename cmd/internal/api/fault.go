@@ -36,6 +36,9 @@ const (
 	CodeTooLarge      Code = "too_large"         // over a size limit
 	CodeNoOutbox      Code = "no_outbox"         // the agent has no data directory
 	CodeNoMessage     Code = "no_such_message"   // in the outbox
+	CodeJobFailed     Code = "job_failed"        // the stored job is a dead letter
+	CodeJobCancelled  Code = "job_cancelled"     // the stored job was removed
+	CodeNoResult      Code = "no_result"         // the stored job is done, and has kept no reply
 	CodeNoMap         Code = "no_such_map"       // the agent does not hold it
 	CodeNoKey         Code = "no_such_key"       // in a map
 	CodeDiskFull      Code = "disk_full"         // no space for the message
@@ -72,6 +75,9 @@ var table = map[Code]struct{ exit, http int }{
 	CodeNameConflict:  {10, http.StatusConflict},
 	CodeNoOutbox:      {1, http.StatusBadRequest},
 	CodeNoMessage:     {1, http.StatusNotFound},
+	CodeJobFailed:     {7, statusNoRetry},
+	CodeJobCancelled:  {4, http.StatusGone},
+	CodeNoResult:      {6, statusNoRetry},
 	CodeNoMap:         {1, http.StatusNotFound},
 	CodeNoKey:         {3, http.StatusNotFound},
 	CodeDiskFull:      {8, http.StatusInsufficientStorage},

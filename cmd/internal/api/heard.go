@@ -26,6 +26,9 @@ type Heard struct {
 
 	Headers codec.Headers `json:"headers,omitzero"`
 
+	Attempt     int  `json:"attempt,omitempty"`
+	WantsResult bool `json:"wants_result,omitempty"`
+
 	Body   *string `json:"body,omitempty"`
 	Base64 *string `json:"body_base64,omitempty"`
 }
@@ -39,7 +42,10 @@ func (m Message) Heard() Heard {
 
 // head is m for JSON without its body.
 func (m Message) head() Heard {
-	return Heard{Time: m.Time, Kind: m.Kind, ID: m.ID, From: m.From, Proven: m.Proven, Plain: m.Plain, Remote: m.Remote, Group: m.Group, Topic: m.Topic, Size: len(m.Body), Headers: m.Headers}
+	return Heard{
+		Time: m.Time, Kind: m.Kind, ID: m.ID, From: m.From, Proven: m.Proven, Plain: m.Plain, Remote: m.Remote, Group: m.Group,
+		Topic: m.Topic, Size: len(m.Body), Headers: m.Headers, Attempt: m.Attempt, WantsResult: m.WantsResult,
+	}
 }
 
 // piece is how much of a body WriteJSON encodes at a time, in bytes; a multiple of three,

@@ -85,6 +85,10 @@ type Message struct {
 	Remote string `json:"remote,omitempty"` // the sender's address; empty for local messages and broadcasts
 
 	Headers codec.Headers `json:"headers,omitzero"` // as sent
+
+	// Only a stored message has these.
+	Attempt     int  `json:"attempt,omitempty"`      // from 1; 0 if its sender is of an earlier release
+	WantsResult bool `json:"wants_result,omitempty"` // its sender keeps the reply
 }
 
 // ListenerReport is what a listener that runs commands tells its agent after each change.

@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"iter"
+	"slices"
 	"time"
 )
 
@@ -24,6 +25,16 @@ type Outbox interface {
 	OutboxRetry(ctx context.Context, id string) (string, error)
 }
 
+// OutboxCount counts the messages for one receiver.
+type OutboxCount struct {
+	Node    string `json:"node"`    // or group
+	Waiting uint64 `json:"waiting"` // includes Running
+	Running uint64 `json:"running"`
+	Delayed uint64 `json:"delayed"`
+	Dead    uint64 `json:"dead"`
+	Why     string `json:"why,omitempty"` // what holds up the waiting ones
+}
+
 // OutboxInfo summarizes an agent's outbox.
 type OutboxInfo struct {
 	Waiting   uint64 `json:"waiting"`     // messages
@@ -31,6 +42,10 @@ type OutboxInfo struct {
 	Bytes     uint64 `json:"bytes"`       // in use
 	Limit     uint64 `json:"limit_bytes"` // for Bytes
 	SetAside  uint64 `json:"set_aside"`   // messages
+
+	Delayed     uint64 `json:"delayed,omitempty"`      // jobs; Waiting does not count them, and Bytes does
+	Results     uint64 `json:"results,omitempty"`      // ended jobs that are kept
+	ResultBytes uint64 `json:"result_bytes,omitempty"` // of those
 }
 
 // Stored is the result of a Delivery of KindOutbox.
@@ -40,6 +55,9 @@ type Stored struct {
 	Similar  []string `json:"similar,omitempty"` // unknown: names that were perhaps meant
 	Warning  string   `json:"warning,omitempty"` // why the message may wait for long
 }
+
+// MissesGroup reports whether the message was stored for an unknown node that has the name of a group.
+func (s Stored) MissesGroup(node string) bool { return slices.Contains(s.Similar, "@"+node) }
 
 // States of a receiver that are not those of a Member.
 const (
@@ -52,7 +70,7 @@ type OutboxEntry struct {
 	ID           string     `json:"id"`                      // such as "node2/17"
 	Node         string     `json:"node"`                    // the receiver: a node or a group
 	Member       string     `json:"member,omitempty"`        // of that group, while it has the message
-	State        string     `json:"state"`                   // waiting, or why it was set aside: expired, failed, damaged, unknown
+	State        string     `json:"state"`                   // waiting, delayed, or why it was set aside: expired, failed, damaged, unknown
 	Topic        string     `json:"topic"`                   // as sent
 	Key          string     `json:"key,omitempty"`           // idempotency key
 	Size         int        `json:"size"`                    // of the body, in bytes
@@ -67,7 +85,8 @@ type OutboxEntry struct {
 	Behind       string     `json:"behind,omitempty"`        // the ID of the message that holds it up
 	Cancelled    bool       `json:"cancelled,omitempty"`     // OutboxRemove only: its running handler was told to end
 	Content      []byte     `json:"content,omitempty"`       // the body; OutboxShow only
-}
 
-// StateWaiting is the State of an OutboxEntry that was not set aside.
-const StateWaiting = "waiting"
+	At          time.Time `json:"at,omitzero"`            // when a delayed job begins
+	MaxAttempts int       `json:"max_attempts,omitempty"` // if the job has its own
+	WantsResult bool      `json:"wants_result,omitempty"`
+}

@@ -24,6 +24,7 @@ type Target struct {
 
 	Force bool // outbox: store the message even if the agent would advise against it
 	Once  bool // outbox: give a message for a group to at most one handler
+	JobOptions
 
 	Reliable bool // broadcast: send to each member, and wait for its acknowledgement
 	Alive    bool // broadcast: members that are down do not count as missed
@@ -41,7 +42,7 @@ type Option struct {
 	long   string            // its name on the command line, if that differs
 	public []string          // kinds of messages for which the gateway and sessions accept it
 	local  []string          // further kinds for which the commands have it
-	field  func(*Target) any // returns a *bool, *string or *time.Duration
+	field  func(*Target) any // returns a *bool, *string, *int or *time.Duration
 }
 
 // Kinds of messages that have options in common.
@@ -56,6 +57,7 @@ var (
 var (
 	OptionTopic   = Option{Name: ParamTopic}
 	OptionTimeout = Option{Name: ParamTimeout}
+	OptionSlots   = Option{Name: ParamSlots, long: "parallel"}
 
 	OptionWait     = Option{Name: "wait", public: direct, local: allKinds, field: func(t *Target) any { return &t.Wait }}
 	OptionTTL      = Option{Name: "ttl", public: remembered, field: func(t *Target) any { return &t.TTL }}
@@ -65,6 +67,11 @@ var (
 	OptionForce    = Option{Name: "force", public: []string{KindOutbox}, field: func(t *Target) any { return &t.Force }}
 	OptionAcked    = Option{Name: "acked", public: []string{KindPublish}, field: func(t *Target) any { return &t.Acked }}
 	OptionAlive    = Option{Name: "alive", public: []string{KindBroadcast}, field: func(t *Target) any { return &t.Alive }}
+
+	OptionResult   = Option{Name: "result", public: []string{KindOutbox}, field: func(t *Target) any { return &t.KeepResult }}
+	OptionAttempts = Option{Name: "attempts", public: []string{KindOutbox}, field: func(t *Target) any { return &t.Attempts }}
+	optionDelay    = Option{Name: "delay", public: []string{KindOutbox}, field: func(t *Target) any { return &t.Delay }}
+	optionAt       = Option{Name: "at", public: []string{KindOutbox}, field: func(t *Target) any { return &t.At }}
 
 	optionOutbox     = Option{Name: "outbox"}
 	optionOnce       = Option{Name: "once", public: []string{KindOutbox}, field: func(t *Target) any { return &t.Once }}
@@ -76,6 +83,7 @@ var (
 // it does not know; those up to release 0.3 ignore it at their control socket.
 var options = []Option{
 	OptionWait, OptionTTL, OptionKey, OptionOwner, OptionReliable, OptionAlive, OptionForce, OptionAcked, optionIdempotent, optionOnce,
+	OptionResult, optionDelay, optionAt, OptionAttempts,
 	{Name: "keep", public: []string{KindPublish}, field: func(t *Target) any { return &t.Keep }},
 	{Name: "require", public: []string{KindPublish}, field: func(t *Target) any { return &t.Require }},
 }
@@ -94,7 +102,7 @@ func (o Option) IsSwitch() bool {
 	return isBool
 }
 
-// In returns the option's field of t: a *bool, *string or *time.Duration.
+// In returns the option's field of t: a *bool, *string, *int or *time.Duration.
 func (o Option) In(t *Target) any { return o.field(t) }
 
 func (o Option) longName() string { return cmp.Or(o.long, o.Name) }
@@ -119,6 +127,10 @@ func (t Target) Query() url.Values {
 		case *string:
 			if *v != "" {
 				q.Set(o.Name, *v)
+			}
+		case *int:
+			if *v != 0 {
+				q.Set(o.Name, strconv.Itoa(*v))
 			}
 		case *time.Duration:
 			if *v != 0 {
@@ -146,7 +158,7 @@ func ParseTarget(q url.Values) (Target, error) {
 			return t, err
 		}
 	}
-	return t, nil
+	return t, t.checkGiven(q)
 }
 
 // ParseParam stores a parameter in into, a *string, *bool, *int or *time.Duration. An absent or

@@ -11,15 +11,16 @@ import (
 
 // Every field of a Target is declared as an option, and survives the query.
 func TestEveryOptionTravels(t *testing.T) {
-	for i := range reflect.TypeFor[Target]().NumField() {
+	for _, declared := range reflect.VisibleFields(reflect.TypeFor[Target]()) {
 		var want Target
-		switch field := reflect.ValueOf(&want).Elem().Field(i); field.Kind() {
+		switch field := reflect.ValueOf(&want).Elem().FieldByIndex(declared.Index); field.Kind() {
+		case reflect.Struct: // its fields follow
 		case reflect.Bool:
 			field.SetBool(true)
 		case reflect.String:
 			field.SetString("a &=?")
 		default:
-			field.SetInt(int64(time.Minute))
+			field.SetInt(int64(time.Second))
 		}
 		if got, err := ParseTarget(want.Query()); err != nil || got != want {
 			t.Errorf("%+v arrives as %+v, %v", want, got, err)
@@ -30,6 +31,7 @@ func TestEveryOptionTravels(t *testing.T) {
 func FuzzTarget(f *testing.F) {
 	fuzzing.Add(f, "node=n&topic=t&wait=1&ttl=1m&key=k&owner=o")
 	fuzzing.Add(f, "ttl=-1s&alive=maybe")
+	fuzzing.Add(f, "result=1&delay=1h&at=2031-03-01T09:30:00Z&attempts=3")
 	f.Fuzz(func(t *testing.T, query string) {
 		q, _ := url.ParseQuery(query)
 		to, err := ParseTarget(q)

@@ -44,6 +44,12 @@ const (
 	// PathBroadcastTo is a path of its own, because an older agent would ignore ParamTo and send to all nodes.
 	PathBroadcastTo = PathBroadcast + "/group"
 
+	// PathJobs stores a message with JobOptions, which an older agent would ignore at PathOutbox.
+	// With an ID behind it, it is the path of that job.
+	PathJobs = "/v1/jobs"
+
+	PathOutboxCounts = PathOutbox + "/counts"
+
 	// A trace with an owner has paths of its own, because an older agent would ignore the owner.
 	PathTraceOwner  = PathTrace + "/owner"
 	PathDryRunOwner = PathDryRun + "/owner"

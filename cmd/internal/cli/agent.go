@@ -111,9 +111,11 @@ type agentOptions struct {
 	socketGroup                       string
 	logLevel, logFormat               string
 	retryFor, groupRetryFor           time.Duration
+	keepResults                       time.Duration
 	grace                             time.Duration
 	graceFrom                         command.Source
 	retryForFrom, groupRetryForFrom   command.Source
+	keepResultsFrom                   command.Source
 	check, setup                      bool
 }
 
@@ -148,6 +150,8 @@ func (o *agentOptions) Flags(f *command.Flags) {
 		Source(&o.retryForFrom)
 	f.Duration(&o.groupRetryFor, "group-retry-for", "the `TIME` of --retry-for for a message to a group; other messages do not wait for it (default: 1h)").
 		Source(&o.groupRetryForFrom)
+	f.Duration(&o.keepResults, "keep-results", "keep the state and the result of an ended job for this `TIME`; beyond 256 MiB in all, the oldest go sooner (default: 24h)").
+		Source(&o.keepResultsFrom)
 	f.Int(&o.repPort, "rep-port", "TCP `PORT` for the sends and requests of nodes that run Parley 0.2 or older; 0: any free one").Heading("Network")
 	f.Int(&o.pullPort, "pull-port", "TCP `PORT` for the pushes of nodes that run Parley 0.2 or older; 0: any free one").Heading("Network")
 	f.String(&o.plain, "plain", "accept unauthenticated messages of programs that speak SP: `on|off` (default: on, and off with an --identity or a key)").

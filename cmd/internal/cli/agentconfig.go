@@ -107,7 +107,10 @@ func (o *agentOptions) configOf(c *command.Call, member membership, log *slog.Lo
 	if o.retryForFrom.Given() && o.retryFor <= 0 || o.groupRetryForFrom.Given() && o.groupRetryFor <= 0 {
 		return cfg, usage("--retry-for and --group-retry-for must be positive; with 1ms a failing message gets two attempts")
 	}
-	cfg.Outbox = outbox.Config{RetryFor: o.retryFor, GroupRetryFor: o.groupRetryFor}
+	if o.keepResultsFrom.Given() && o.keepResults <= 0 {
+		return cfg, usage("--keep-results is %v; it must be positive", o.keepResults)
+	}
+	cfg.Outbox = outbox.Config{RetryFor: o.retryFor, GroupRetryFor: o.groupRetryFor, KeepResults: o.keepResults}
 	if c.ConfigPath != "" {
 		cfg.Reread = func() (agent.Settings, error) { return rereadConfig(c) }
 	}

@@ -152,7 +152,7 @@ func (m *mesh) answer(node string, records iter.Seq2[api.Record, error]) {
 			case "fails":
 				_ = m.agents[node].Answer(m.ctx, session, r.Seq, api.Answer{Err: handlerError})
 			default:
-				_ = m.agents[node].Answer(m.ctx, session, r.Seq, api.Answer{})
+				_ = m.agents[node].Answer(m.ctx, session, r.Seq, api.Answer{Reply: []byte("by " + node)})
 			}
 		}
 	})

@@ -104,6 +104,7 @@ type report struct {
 	exit    int
 	outcome string
 	message string
+	body    string // the ID of a job, or its result
 }
 
 // entryPoint is one way into the program.
@@ -116,6 +117,7 @@ type entryPoint struct {
 	onlyKilled bool
 	immortal   bool // its caller cannot be killed
 	deliver    deliverFunc
+	result     resultFunc // nil if it stores no jobs
 }
 
 // deliverFunc sends a message. The end of ctx kills the caller.
@@ -129,11 +131,11 @@ func TestEntryPointsAgree(t *testing.T) {
 	m := startMesh(t)
 	all := allKinds
 	checkCases(t, m, []entryPoint{
-		{name: "command", kinds: all, deliver: m.command("", "--socket", m.info.Socket)},
-		{name: "lines", kinds: all[:2], onlyKilled: true, deliver: m.secondLine},
+		{name: "command", kinds: all, deliver: m.command("", "--socket", m.info.Socket), result: m.commandResult},
+		{name: "lines", kinds: all[:2], onlyKilled: true, deliver: m.secondLine, result: m.commandResult},
 		{name: "join", kinds: all[:5], noKeys: true, deliver: m.command("", "--join", m.info.Addr)},
-		{name: "gateway", kinds: all, program: true, deliver: m.gateway},
-		{name: "websocket", kinds: all, program: true, deliver: m.websocket},
+		{name: "gateway", kinds: all, program: true, deliver: m.gateway, result: m.gatewayResult},
+		{name: "websocket", kinds: all, program: true, deliver: m.websocket, result: m.websocketResult},
 		{name: "trace", kinds: all[:1], noKeys: true, deliver: m.command("trace", "--socket", m.info.Socket)},
 		{name: "trace-join", kinds: all[:1], noKeys: true, deliver: m.command("trace", "--join", m.info.Addr)},
 		{name: "dry-run", kinds: all[:1], dryRun: true, noKeys: true, deliver: m.command("trace", "--dry-run", "--socket", m.info.Socket)},
@@ -161,16 +163,25 @@ func checkCases(t *testing.T, m *mesh, entries []entryPoint) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	slots := make(chan struct{}, 32)
+	run := func(name string, e entryPoint, check func(*testing.T, *mesh, entryPoint)) {
+		slots <- struct{}{}
+		calls.Go(func() {
+			defer func() { <-slots }()
+			t.Run(name+"/"+e.name, func(t *testing.T) { check(t, m, e) })
+		})
+	}
 	for _, c := range deliveryCases(m) {
 		for _, e := range entries {
-			if !e.takes(c) {
-				continue
+			if e.takes(c) {
+				run(c.name, e, c.check)
 			}
-			slots <- struct{}{}
-			calls.Go(func() {
-				defer func() { <-slots }()
-				t.Run(c.name+"/"+e.name, func(t *testing.T) { c.check(t, m, e) })
-			})
+		}
+	}
+	for _, c := range jobCases() {
+		for _, e := range entries {
+			if e.result != nil {
+				run(c.name, e, c.check)
+			}
 		}
 	}
 }
@@ -271,10 +282,16 @@ func (m *mesh) command(name string, flags ...string) deliverFunc {
 		default:
 			args = append(args, "--topic", d.Topic, d.Node)
 		}
-		var stderr strings.Builder
-		exit := cli.Run(ctx, args, cli.Streams{Stdin: bytes.NewReader(d.Body), Stdout: io.Discard, Stderr: &stderr})
-		return report{exit, outcomeInText.FindString(stderr.String()), stderr.String()}
+		return reportOfCommand(ctx, d.Body, args...)
 	}
+}
+
+// reportOfCommand runs the program. The body of the report is the last line of its output.
+func reportOfCommand(ctx context.Context, input []byte, args ...string) report {
+	var stdout, stderr strings.Builder
+	exit := cli.Run(ctx, args, cli.Streams{Stdin: bytes.NewReader(input), Stdout: &stdout, Stderr: &stderr})
+	lines := strings.Split(strings.TrimSpace(stdout.String()), "\n")
+	return report{exit, outcomeInText.FindString(stderr.String()), stderr.String(), lines[len(lines)-1]}
 }
 
 // secondLine sends d with --lines. The first line goes by a route, and later ones by a session.
@@ -288,7 +305,7 @@ func reportOf(f *api.Fault) report {
 	if f == nil {
 		return report{}
 	}
-	return report{api.ExitCode(f.Code), f.Outcome, f.Message}
+	return report{api.ExitCode(f.Code), f.Outcome, f.Message, ""}
 }
 
 func brokenTest(err error) report { return report{exit: -1, message: err.Error()} }
@@ -317,13 +334,25 @@ func (m *mesh) gateway(ctx context.Context, d api.Delivery, timeout time.Duratio
 		req.Header.Set(api.OptionKey.Header, d.Key)
 	}
 	req.Header.Set("Expect", "100-continue") // so that the rejection of a large body is not lost in a reset
+	got := m.reportOfRequest(req)
+	var stored api.Stored
+	_ = json.Unmarshal([]byte(got.body), &stored) // other kinds have no ID
+	got.body = stored.ID
+	return got
+}
+
+func (m *mesh) reportOfRequest(req *http.Request) report {
 	resp, err := m.http.Do(req)
 	if err != nil {
 		return brokenTest(err)
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode/100 == 2 {
-		return report{}
+		body, err := io.ReadAll(resp.Body)
+		if err != nil {
+			return brokenTest(err)
+		}
+		return report{body: string(body)}
 	}
 	var f api.Fault
 	if err := json.NewDecoder(resp.Body).Decode(&f); err != nil {
@@ -340,6 +369,9 @@ func fields(d api.Delivery) (node string, set map[string]any) {
 		if value[0] == "true" {
 			set[name] = true
 		}
+	}
+	if d.Attempts != 0 {
+		set["attempts"] = d.Attempts
 	}
 	if d.Kind == api.KindBroadcast {
 		set["to"] = d.Node
@@ -369,11 +401,16 @@ func (m *mesh) websocket(ctx context.Context, d api.Delivery, timeout time.Durat
 	if node != "" {
 		frame["node"] = node
 	}
-	var answer struct{ Error *api.Fault }
+	var answer struct {
+		Error  *api.Fault
+		Stored api.Stored
+	}
 	if err := m.exchangeFrame(ctx, frame, &answer); err != nil {
 		return brokenTest(err)
 	}
-	return reportOf(answer.Error)
+	got := reportOf(answer.Error)
+	got.body = answer.Stored.ID
+	return got
 }
 
 func (m *mesh) exchangeFrame(ctx context.Context, frame, answer any) error {

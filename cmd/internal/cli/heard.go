@@ -48,6 +48,12 @@ func appendPlainJSON(b []byte, m *api.Message) (_ []byte, ok bool) {
 	}
 	b = appendQuoted(append(b, `,"topic":`...), m.Topic)
 	b = strconv.AppendInt(append(b, `,"size":`...), int64(len(m.Body)), 10)
+	if m.Attempt != 0 {
+		b = strconv.AppendInt(append(b, `,"attempt":`...), int64(m.Attempt), 10)
+	}
+	if m.WantsResult {
+		b = append(b, `,"wants_result":true`...)
+	}
 	b = appendQuoted(append(b, `,"body":`...), m.Body)
 	return append(b, "}\n"...), true
 }

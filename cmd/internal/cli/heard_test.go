@@ -12,7 +12,7 @@ import (
 )
 
 func TestPlainJSONKnowsEachField(t *testing.T) {
-	if n := reflect.TypeFor[api.Heard]().NumField(); n != 13 {
+	if n := reflect.TypeFor[api.Heard]().NumField(); n != 15 {
 		t.Errorf("api.Heard has %d fields; teach appendPlainJSON the new ones", n)
 	}
 }
@@ -25,7 +25,7 @@ func FuzzPlainJSON(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		p := strings.SplitN(string(b)+"||||||", "|", 7)
 		m := api.Message{
-			Time: time.Unix(1e9, int64(len(b)%3)*1000), Proven: len(b)%2 == 0, Plain: len(b)%7 == 0,
+			Time: time.Unix(1e9, int64(len(b)%3)*1000), Proven: len(b)%2 == 0, Plain: len(b)%7 == 0, Attempt: len(b) % 5, WantsResult: len(b)%3 == 0,
 			Kind: p[0], ID: p[1], From: p[2], Remote: p[3], Group: p[4], Topic: p[5], Body: []byte(strings.TrimRight(p[6], "|")),
 		}
 		var got, want strings.Builder

@@ -62,7 +62,9 @@ func (r *linesReport) line(l lines.Result) error {
 	case r.json:
 		return r.output(r.call.PrintJSON(r.record(l)))
 	case r.message.Kind == api.KindRequest:
-		return r.output(r.printReply(l))
+		return r.output(r.printReply(l, l.Reply))
+	case r.message.IsJob():
+		return r.output(r.printReply(l, []byte(l.Stored.ID)))
 	}
 	return nil
 }
@@ -80,13 +82,12 @@ func (r *linesReport) record(l lines.Result) any {
 	return sentLine{l.Line, s}
 }
 
-// printReply prints one line for each request, so that the output lines up with the input.
-func (r *linesReport) printReply(l lines.Result) error {
+// printReply prints one line for each request or job, so that the output lines up with the input.
+func (r *linesReport) printReply(l lines.Result, reply []byte) error {
 	if l.Err != nil && !r.keepGoing {
 		r.blanks++ // they are needed only before a later reply
 		return nil
 	}
-	reply := l.Reply
 	if line, ends := bytes.CutSuffix(reply, []byte("\n")); ends {
 		reply = bytes.TrimSuffix(line, []byte("\r"))
 	}
@@ -114,10 +115,7 @@ func (r *linesReport) noteSuccess(l lines.Result) {
 	switch p := l.Published; {
 	case r.json:
 	case r.message.Kind == api.KindOutbox:
-		r.call.Say("line %d is stored as %s%s", l.Line, l.Stored.ID, display.Line(receiverText(r.message.Node, l.Stored)))
-		if l.Stored.Warning != "" {
-			r.call.Say("%s", l.Stored.Warning)
-		}
+		sayStored(r.call, sprintf("line %d is stored", l.Line), r.message.Node, l.Stored)
 		if waitsForMiss(r.message.Node, l.Stored) {
 			r.sayAdvice(true)
 		}

@@ -31,6 +31,7 @@ error. All of that is logged.
    PARLEY_TOPIC   the topic
    PARLEY_KIND    push, send, request, broadcast or outbox
    PARLEY_ID      the same for each repeat of a message
+   PARLEY_ATTEMPT  of a stored message: 1, and one more after each failure
    PARLEY_HEADER_NAME  each header: PARLEY_HEADER_TRACEPARENT
 
 With --worker, COMMAND keeps running. It reads one message at a time, a line as --json
@@ -59,6 +60,9 @@ the command fails, or if the listener or the agent dies before acknowledging it.
 keeps failing, its sender sets it aside ("parley outbox ls"). Exit code 75 means "not now":
 the message comes again, and no failure is counted. Exit code 65 means "never": it is set
 aside at once. A worker says the same with "exit":75 or "exit":65.
+
+To say for how long, end the output with a line such as delay=30s before exit code 75; a worker
+adds "delay":"30s". The reply to a job of "parley send --outbox --result" is its result.
 
 Plain messages of nanomsg and NNG programs ("parley help addr") have the empty topic and are shown
 as from plain@ADDRESS. Only a command answers their requests. Their protocol has no error reply, so

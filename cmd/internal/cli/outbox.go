@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/outbox"
 )
 
@@ -18,7 +16,7 @@ func outboxCommand() *command.Command {
 	ids := "\n" + `IDs are those that "parley send --outbox" and "parley outbox ls" print.`
 	return &command.Command{
 		Name: "outbox", Category: "Messages",
-		Summary: "list, remove or retry messages stored by send --outbox",
+		Summary: "list, await, remove or retry messages stored by send --outbox",
 		Description: `A message of "parley send --outbox" waits in the outbox until its receiver has handled
 it. Each receiver gets its messages in order, so a message without a listener holds up the
 later ones. Start a listener for its topic, or remove it. Messages for a group have no
@@ -29,21 +27,24 @@ disk. The queue then moves on, and the dead letter is listed until it is removed
 A failing message is tried for ten minutes, or for an hour in a group; see the agent's
 --retry-for and --group-retry-for.
 A dead letter in the state "unknown" was sent to a node that never answered, so it may have
-been handled.`,
+been handled.
+
+Without a subcommand or flag, an outbox of more than 100 messages is shown as a count for each receiver.`,
 		Examples: `
 $ parley outbox
 $ parley outbox ls --node node2 --json
 $ parley outbox show node2/17 > body
 $ parley outbox rm node2/17
 $ parley outbox retry $(parley outbox ls --dead --json | jq -r 'select(.maybe_handled|not).id')`,
-		Options: command.New[outboxListOptions],
+		Options: command.New[outboxOptions],
 		Subcommands: []*command.Command{
 			{
 				Name: "ls", Summary: "list waiting messages and dead letters", ArgumentFlag: "node",
 				Description: `The list is sorted by receiver and number. ATTEMPTS counts the handler's failures. WHY
 gives the last error, the member of a group that has it, or the message that this one waits behind.
 The STATE is running while a handler has the message, and WHY says where and for how long.
-With --json such a message has running_since, and its state is waiting.`,
+With --json such a message has running_since, and its state is waiting. A job whose time
+has not come is delayed. --timeout limits each wait for the agent, not the whole list.`,
 				Examples: `
 $ parley outbox ls
 $ parley outbox ls --node node2
@@ -59,6 +60,7 @@ $ parley outbox show node2/17 > body
 $ parley outbox show node2/17 --json`,
 				Options: command.New[outboxShowOptions],
 			},
+			outboxResultCommand(),
 			{
 				Name: "rm", Summary: "remove messages", Args: "ID...", MinArgs: 1, MaxArgs: command.Many,
 				Description: `A removed message is not delivered, unless it is already in flight. If its handler is
@@ -70,9 +72,9 @@ $ parley outbox rm node2/17 node2/18`,
 			},
 			{
 				Name: "retry", Summary: "try messages again", Args: "ID...", MinArgs: 1, MaxArgs: command.Many,
-				Description: `A dead letter goes to the end of its queue, with a new ID and its full time to live. A
-waiting message is tried at once. An unknown or damaged message may already have been handled:
-check with its receiver first.` + ids,
+				Description: `A dead letter goes to the end of its queue, with its full time to live. It gets a new ID
+unless it has --result, --delay, --at or --attempts. A waiting or delayed message is tried at once.
+An unknown or damaged message may already have been handled: check with its receiver first.` + ids,
 				Examples: `
 $ parley outbox retry node2/17
 $ parley outbox retry $(parley outbox ls --dead --json | jq -r 'select(.maybe_handled|not).id')`,
@@ -80,122 +82,6 @@ $ parley outbox retry $(parley outbox ls --dead --json | jq -r 'select(.maybe_ha
 			},
 		},
 	}
-}
-
-// outboxRows is the number of rows that are aligned together. The whole list may not fit into memory.
-const outboxRows = 1000
-
-type outboxListOptions struct {
-	localOptions
-	node       string
-	dead, json bool
-}
-
-func (o *outboxListOptions) Flags(f *command.Flags) {
-	f.String(&o.node, "node", "only messages for the node or group `NAME`").Alias("n").Complete(o.completeNodes)
-	f.Bool(&o.dead, "dead", "only dead letters").Alias("d")
-	f.JSON(&o.json)
-	o.localOptions.Flags(f)
-}
-
-func (o *outboxListOptions) Run(ctx context.Context, c *command.Call) error {
-	if o.node != "" {
-		if err := codec.ValidTarget(o.node); err != nil {
-			return usage("--node: %v", err)
-		}
-	}
-	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
-		var rows [][]cell
-		n := 0
-		for e, err := range a.OutboxList(ctx, o.node, o.dead) {
-			if err != nil {
-				printTable(c, rows)
-				return err
-			}
-			n++
-			if o.json {
-				if err := c.PrintJSON(e); err != nil {
-					return err
-				}
-				continue
-			}
-			if n == 1 {
-				rows = append(rows, outboxHead())
-			}
-			rows = append(rows, outboxRow(&e))
-			if len(rows) == outboxRows {
-				printTable(c, rows)
-				rows = rows[:0]
-			}
-		}
-		printTable(c, rows)
-		if n == 0 && !o.json {
-			c.Say("%s", o.emptyText())
-		}
-		return nil
-	})
-}
-
-func (o *outboxListOptions) emptyText() string {
-	what := "messages"
-	if o.dead {
-		what = "dead letters"
-	}
-	switch {
-	case o.node != "":
-		return sprintf("the outbox has no %s for %s", what, o.node)
-	case o.dead:
-		return "the outbox has no " + what
-	}
-	return "the outbox is empty"
-}
-
-func outboxHead() (row []cell) {
-	for _, name := range []string{"ID", "STATE", "TOPIC", "BYTES", "AGE", "EXPIRES", "ATTEMPTS", "WHY"} {
-		row = append(row, cell{name, faint})
-	}
-	return row
-}
-
-func outboxRow(e *api.OutboxEntry) []cell {
-	state, colour, expires, why := e.State, plain, "-", "-"
-	if e.State != api.StateWaiting {
-		colour = red
-	}
-	if e.Expires != nil {
-		expires = "in " + max(time.Until(*e.Expires), 0).Round(time.Second).String()
-	}
-	if e.Why != "" {
-		why = e.Why
-	}
-	if e.RunningSince != nil {
-		state, colour, why = "running", green, runningText(e)
-	}
-	topic := "-" // of a record that is damaged
-	if e.Topic != "" {
-		topic = e.Topic
-	}
-	attempts := sprintf("%d", e.Attempts)
-	if e.Attempts == 0 && e.State != api.StateWaiting { // the count is not kept with a dead letter
-		attempts = "-"
-	}
-	return []cell{
-		{e.ID, bold}, {state, colour}, {topic, plain}, {sprintf("%d", e.Size), plain},
-		{entryAge(e), plain}, {expires, plain}, {attempts, plain}, {why, plain},
-	}
-}
-
-// runningText says where and for how long the handler of e has run.
-func runningText(e *api.OutboxEntry) string {
-	return sprintf("%s has run it for %s", cmp.Or(e.Member, e.Node), age(*e.RunningSince))
-}
-
-// entryAge returns the age of a message, or "-" if its record is damaged.
-func entryAge(e *api.OutboxEntry) string {
-	if e.Put.Unix() <= 0 {
-		return "-"
-	}
-	return age(e.Put)
 }
 
 // outboxIDOptions are the flags of the subcommands whose arguments are IDs of messages.
@@ -234,6 +120,9 @@ func (o *outboxShowOptions) Run(ctx context.Context, c *command.Call) error {
 		if e.RunningSince != nil {
 			c.Say("%s is running: %s", e.ID, runningText(&e))
 		}
+		if e.State == api.StateDelayed {
+			c.Say("%s is delayed: it %s", e.ID, display.Line(delayedText(&e)))
+		}
 		return c.PrintBody(e.Content)
 	})
 }
@@ -255,7 +144,7 @@ func removedText(id string, e *api.OutboxEntry) string {
 		return text + " and cancelled its handler at " + node + ", which may have done a part of it"
 	case e.RunningSince != nil:
 		return text + "; its handler could not be cancelled, so " + node + " may still handle it"
-	case e.State == api.StateWaiting && e.MaybeHandled:
+	case (e.State == api.StateWaiting || e.State == api.StateDelayed) && e.MaybeHandled:
 		return text + "; " + e.Node + " may have handled it"
 	}
 	return text
@@ -323,12 +212,23 @@ func checkMessageIDs(ids []string) error {
 }
 
 func outboxText(o api.OutboxInfo) string {
+	waiting := sprintf("%s for %s", counted(int(o.Waiting), "message"), counted(int(o.Receivers), "node"))
+	delayed := counted(int(o.Delayed), "delayed job")
+	size := sprintf(", %d bytes of %d", o.Bytes, o.Limit)
 	text := "empty"
-	if o.Waiting > 0 {
-		text = sprintf("%s for %s, %d bytes of %d", counted(int(o.Waiting), "message"), counted(int(o.Receivers), "node"), o.Bytes, o.Limit)
+	switch {
+	case o.Waiting > 0 && o.Delayed > 0:
+		text = waiting + " and " + delayed + size
+	case o.Waiting > 0:
+		text = waiting + size
+	case o.Delayed > 0:
+		text = delayed + size
 	}
 	if o.SetAside > 0 {
 		text += sprintf("; %d set aside", o.SetAside)
+	}
+	if o.Results > 0 {
+		text += sprintf("; %s kept in %d bytes", counted(int(o.Results), "ended job"), o.ResultBytes)
 	}
 	return text
 }

@@ -33,6 +33,11 @@ delivered in order, even if both agents are killed meanwhile, until --ttl ends.
 "parley outbox" lists them. Those for a group have no order, and go to another member
 if the first fails or is dead for a minute, unless --once forbids that.
 
+With --result, --delay, --at or --attempts a stored message is a job, and standard output
+gets its ID; --json has the ID of any stored message. "parley outbox result ID" waits for the
+job and prints its handler's reply. A delayed job holds up no other: it joins the end of its
+queue when it is due, and --ttl counts from then.
+
 --idempotency-key makes it safe to send again after UNKNOWN: the node acknowledges a
 repeat without handling it. The outbox ignores repeats for an hour. The same key with
 another topic or body is refused with exit code 8.
@@ -49,6 +54,8 @@ $ parley send --idempotency-key invoice-9 node2 --file invoice.json
 $ parley send --outbox --ttl 24h node3 "for when you are back"
 $ parley send --outbox --idempotency-key order-17 node3 --file order.json
 $ parley send --outbox @workers "for a free worker"
+$ parley send --outbox --result --attempts 3 @workers --file photo.jpg
+$ parley send --outbox --delay 2h @workers "remind Ada"
 $ seq 100 | parley send --lines node2
 $ parley send --lines --outbox --idempotency-key monday node3 --file jobs.txt
 $ parley send --join 10.0.0.5:7946 --identity alice node2 "without an agent"`,
@@ -60,6 +67,7 @@ type sendOptions struct {
 	messageOptions
 	outbox    bool
 	forceFrom command.Source
+	job       jobFlags
 }
 
 func (o *sendOptions) Flags(f *command.Flags) {
@@ -70,6 +78,7 @@ func (o *sendOptions) Flags(f *command.Flags) {
 	f.Bool(&o.outbox, "outbox", "store the message on the local agent's disk until the node has handled it").Alias("o")
 	f.Bool(&o.to.Force, "force", "with --outbox: store the message even if its topic looks misspelt").Source(&o.forceFrom)
 	f.Bool(&o.to.Once, "once", "with --outbox and a group: set the message aside rather than run it a second time")
+	o.job.declare(f, &o.to.JobOptions)
 	o.ownerFlag(f)
 	o.idempotentFlag(f)
 	o.headerFlag(f)
@@ -86,6 +95,9 @@ func (o *sendOptions) Run(ctx context.Context, c *command.Call) error {
 		kind = api.KindOutbox
 	} else if o.forceFrom != command.FromFlag { // a variable is a setting for the sends that store
 		o.to.Force = false
+	}
+	if err := o.job.complete(&o.to.JobOptions); err != nil {
+		return err
 	}
 	to, err := o.target(c, kind)
 	if err != nil {

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"time"
 
@@ -11,6 +12,30 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/codec"
 )
+
+// jobFlags says which of the flags for api.JobOptions were given.
+type jobFlags struct{ delay, at, attempts command.Source }
+
+func (j *jobFlags) declare(f *command.Flags, o *api.JobOptions) {
+	const heading = "Jobs, with --outbox"
+	f.Bool(&o.KeepResult, "result", `keep the handler's reply for "parley outbox result"`).Heading(heading).CommandLineOnly()
+	f.Duration(&o.Delay, "delay", "begin after this `TIME`").Heading(heading).CommandLineOnly().Source(&j.delay)
+	f.String(&o.At, "at", "begin at this `DATE` in RFC 3339, such as 2031-03-01T09:30:00Z").Heading(heading).CommandLineOnly().Source(&j.at)
+	f.Int(&o.Attempts, "attempts", "set the job aside after `N` failures (default: by the agent's --retry-for)").Heading(heading).CommandLineOnly().Source(&j.attempts)
+}
+
+// complete deals with the values that o would take for absent flags.
+func (j *jobFlags) complete(o *api.JobOptions) error {
+	switch {
+	case j.attempts.Given() && o.Attempts == 0:
+		return usage("--%v", api.ErrAttempts)
+	case j.at.Given() && o.At == "":
+		return usage("--at is empty; give a time, or leave it out to begin now")
+	case j.delay.Given() && o.Delay == 0: // a script that computes its delay still gets an ID
+		o.Delay = time.Nanosecond
+	}
+	return nil
+}
 
 // store puts a message into the agent's outbox.
 func (o *sendOptions) store(ctx context.Context, c *command.Call, d api.Delivery) error {
@@ -29,9 +54,13 @@ func (o *sendOptions) store(ctx context.Context, c *command.Call, d api.Delivery
 		if o.json {
 			return c.PrintJSON(sentOf(d, api.Result{Stored: s}, took))
 		}
-		c.Say("stored as %s%s", s.ID, display.Line(receiverText(d.Node, s)))
-		if s.Warning != "" {
-			c.Say("%s", s.Warning)
+		if !d.IsJob() || s.Warning != "" || receiverText(d.Node, s) != "" {
+			sayStored(c, "stored", d.Node, s)
+		}
+		if d.IsJob() {
+			if err := c.PrintBodyLine([]byte(s.ID)); err != nil {
+				return fmt.Errorf("the job is stored as %s, but its ID could not be printed: %w", s.ID, err)
+			}
 		}
 		if !waitsForMiss(d.Node, r.Stored) {
 			return nil
@@ -41,6 +70,14 @@ func (o *sendOptions) store(ctx context.Context, c *command.Call, d api.Delivery
 		}
 		return nil
 	})
+}
+
+// sayStored names the ID of a message for node, and says why it may wait. what begins the sentence.
+func sayStored(c *command.Call, what, node string, s api.Stored) {
+	c.Say("%s as %s%s", what, s.ID, display.Line(receiverText(node, s)))
+	if s.Warning != "" && !s.MissesGroup(node) { // receiverText has suggested that group
+		c.Say("%s", s.Warning)
+	}
 }
 
 // receiverText describes a receiver that is absent, and is empty for others.

@@ -42,6 +42,9 @@ func (c *Client) deliver(ctx context.Context, d api.Delivery) (r api.Result, err
 		path = api.PathPush
 	case api.KindOutbox:
 		path, out = api.PathOutbox, &r.Stored
+		if d.IsJob() {
+			path = api.PathJobs
+		}
 	case api.KindPublish:
 		path, out = api.PathPublish, &r.Published
 	case api.KindBroadcast:
@@ -60,6 +63,9 @@ func (c *Client) deliver(ctx context.Context, d api.Delivery) (r api.Result, err
 		outcome, body = api.NotDelivered, nil
 	}
 	if err := c.call(ctx, outcome, http.MethodPost, path, q, body, withMember{out, &r.Member}); err != nil {
+		if path == api.PathJobs {
+			err = c.explainOldAgent(err, api.NotDelivered, "--result, --delay, --at and --attempts")
+		}
 		return r, err
 	}
 	r.Steps = trace.Steps

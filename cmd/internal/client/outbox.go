@@ -28,6 +28,12 @@ func (c *Client) OutboxList(ctx context.Context, node string, dead bool) iter.Se
 	}
 }
 
+// OutboxCounts counts the messages of each receiver. The fault of an agent that cannot matches ErrOldAgent.
+func (c *Client) OutboxCounts(ctx context.Context) (counts []api.OutboxCount, err error) {
+	err = c.call(ctx, "", http.MethodGet, api.PathOutboxCounts, nil, nil, &counts)
+	return counts, c.explainOldAgent(err, "", "counts")
+}
+
 // messagePath returns the path of a message. The tag of a group may have any character.
 func messagePath(id string) string {
 	slash := max(strings.LastIndexByte(id, '/'), 0)

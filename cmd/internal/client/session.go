@@ -77,7 +77,7 @@ func (c *Client) greet(ctx context.Context, s *session) error {
 		return c.fault(resp, "")
 	}
 
-	hello := frame.Client{Type: frame.TypeHello, Raw: true, Pings: true, Wording: frame.WordingCommand}
+	hello := frame.Client{Type: frame.TypeHello, Raw: true, Pings: true, Results: true, Wording: frame.WordingCommand}
 	if _, err := s.conn.Write(hello.Append(nil)); err != nil {
 		return c.unreachable(ctx, err, "")
 	}

@@ -103,11 +103,13 @@ func fullLimits(e *evidence) (found []Finding) {
 			do, show := "Lower the load", "info"
 			switch {
 			case strings.HasPrefix(l.Name, "outbox"):
-				do, show = "Bring the receivers back or remove messages", "outbox ls"
+				do, show = "Bring the receivers back or remove messages; delayed jobs take room too", "outbox"
 			case l.Name == "state_bytes":
 				do = "Delete or shorten values of its largest map or state. Deleted keys keep some room, so if keys come and go, " +
 					"replace the map by one with a maximum age, as in --map NEW:24h"
 				show = "map"
+			case l.Name == "result_bytes":
+				do = "At the limit the oldest results go early. Return smaller ones, or shorten the agent's --keep-results"
 			case l.Name == "leaves":
 				do = "Add members, or raise --max-leaves"
 			case strings.HasPrefix(l.Name, "dead_letter"):
@@ -117,7 +119,7 @@ func fullLimits(e *evidence) (found []Finding) {
 				do += "; a Go program can raise " + name(l.Setting)
 			}
 			f.Do, f.Command = do+". To see the use, on "+name(n.Name)+":", command("parley "+show+" --agent %s", n.Name)
-			if l.Used >= l.Max {
+			if l.Used >= l.Max && l.Name != "result_bytes" { // results make room for each other
 				f.Result = Fail
 			}
 			found = append(found, f)

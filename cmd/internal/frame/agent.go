@@ -25,6 +25,8 @@ type Agent struct {
 	Stored    *api.Stored    `json:"stored,omitempty"`    // result of outbox
 	Receipt   *api.Receipt   `json:"receipt,omitempty"`   // result of broadcast
 	Published *api.Published `json:"published,omitempty"` // result of publish
+	Job       *api.Job       `json:"job,omitempty"`       // result of job
+	Members   []api.Member   `json:"members,omitempty"`   // result of members
 
 	Maps    []api.MapInfo `json:"maps,omitempty"`    // result of maps
 	Sync    api.Sync      `json:"sync,omitempty"`    // result and attached, for one map
@@ -41,7 +43,7 @@ type Agent struct {
 	Lost    int    `json:"lost,omitempty"`    // lagged
 
 	// Only reading sets these. [AppendReply], [AppendMessage] and [Agent.AppendValue] write the frames that have them.
-	Reply   []byte      `json:"-"` // result of request, or the value of a key
+	Reply   []byte      `json:"-"` // result of request or job, or the value of a key
 	Message api.Message `json:"-"` // message
 }
 
@@ -104,6 +106,10 @@ func beginMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byt
 	b = appendString(append(b, `,"topic":`...), m.Topic)
 	if !m.Headers.IsZero() {
 		b = appendJSON(append(b, `,"headers":`...), m.Headers)
+	}
+	b = appendNumber(b, `,"attempt":`, uint64(m.Attempt))
+	if m.WantsResult {
+		b = append(b, `,"wants_result":true`...)
 	}
 	if raw {
 		return append(b, '}')
@@ -170,6 +176,7 @@ func parseAgent(line []byte, f *Agent) (size int64, err error) {
 	f.Message = api.Message{
 		Time: h.Time, Kind: h.Kind, ID: h.ID, From: h.From, Topic: h.Topic,
 		Group: h.Group, Proven: h.Proven, Plain: h.Plain, Remote: h.Remote, Headers: h.Headers,
+		Attempt: h.Attempt, WantsResult: h.WantsResult,
 	}
 	f.Message.Body, err = decodeBody(h.Body, h.Base64)
 	return whole.Size, err

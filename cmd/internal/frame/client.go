@@ -20,8 +20,10 @@ type Client struct {
 	Headers codec.Headers
 	Timeout time.Duration // 0: the default
 
-	Listener api.ListenOptions // of listen and subscribe
-	Map      MapFields
+	Listener   api.ListenOptions // of listen and subscribe
+	Map        MapFields
+	Job        api.JobCall // of job, which may also have Timeout
+	WithResult bool        // of job: the result is wanted as the body
 
 	Seq    uint64     // of an answer
 	Answer api.Answer // without Reply, which is Body
@@ -29,6 +31,9 @@ type Client struct {
 	Raw   bool // of hello
 	Pings bool // of hello: the client writes something after each ping
 	Marks bool // of hello: the client answers frames of TypeMark
+
+	Results  bool   // of hello: an answer without a body is an empty result
+	Language string // of hello: advice is worded for the client of this language
 
 	Kind string // of flush: it covers only the publishes, or only the pushes to Node
 

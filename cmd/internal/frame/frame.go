@@ -11,11 +11,13 @@ import (
 )
 
 // Version is that of the protocol. It grows with each addition that a client may want to check for.
-const Version = 4
+const Version = 5
 
 // Types of a [Client], beside the kinds of messages: api.KindSend and so on.
 const (
 	TypeHello     = "hello"
+	TypeJob       = "job"
+	TypeMembers   = "members"
 	TypeFlush     = "flush"
 	TypeListen    = "listen"
 	TypeSubscribe = "subscribe"

@@ -27,6 +27,7 @@ const (
 )
 
 var (
+	fieldTimeout = field{name: api.ParamTimeout, in: func(f *Client) any { return &f.Timeout }}
 	fieldAnswers = field{name: "answer", in: func(f *Client) any { return &f.Listener.Answer }}
 	fieldSlots   = field{name: "slots", in: func(f *Client) any { return &f.Listener.Slots }}
 	fieldLimit   = field{name: "limit", in: func(f *Client) any { return &f.Listener.Limit }}
@@ -46,6 +47,8 @@ var layouts = map[string]layout{
 		{name: "raw", in: func(f *Client) any { return &f.Raw }},
 		{name: "pings", in: func(f *Client) any { return &f.Pings }},
 		{name: "marks", in: func(f *Client) any { return &f.Marks }},
+		{name: "results", in: func(f *Client) any { return &f.Results }},
+		{name: "language", in: func(f *Client) any { return &f.Language }},
 		{name: "wording", forCommands: true, in: func(f *Client) any { return &f.Wording }},
 	}},
 	TypeListen: {fields: []field{
@@ -74,7 +77,15 @@ var layouts = map[string]layout{
 	TypeDrain: {fields: []field{
 		{name: api.Declined.Flag(), in: func(f *Client) any { return verdictFlag{&f.Answer.Verdict, api.Declined} }},
 	}},
-	TypeCancel: {},
+	TypeCancel:  {},
+	TypeMembers: {fields: []field{fieldTimeout}},
+	TypeJob: {fields: []field{
+		{name: "id", in: func(f *Client) any { return &f.Job.ID }},
+		{name: "action", in: func(f *Client) any { return &f.Job.Action }},
+		{name: "wait", in: func(f *Client) any { return &f.Job.Wait }},
+		{name: "result", in: func(f *Client) any { return &f.WithResult }},
+		fieldTimeout,
+	}},
 
 	TypeMaps:      {},
 	TypeMapGet:    {fields: mapFields(fieldMapKey)},
@@ -93,7 +104,7 @@ func messageLayout(kind, receiver string) layout {
 	}
 	fields = append(fields,
 		field{name: api.ParamTopic, in: func(f *Client) any { return &f.Topic }},
-		field{name: api.ParamTimeout, in: func(f *Client) any { return &f.Timeout }},
+		fieldTimeout,
 		field{name: "headers", in: func(f *Client) any { return &f.Headers }},
 	)
 	for _, o := range api.PublicOptions(kind) {
@@ -106,6 +117,8 @@ func answerLayout() layout {
 	fields := []field{
 		{name: "seq", in: func(f *Client) any { return &f.Seq }},
 		{name: "error", in: func(f *Client) any { return &f.Answer.Err }},
+		{name: "delay", in: func(f *Client) any { return &f.Answer.Delay }},
+		{name: "no_result", in: func(f *Client) any { return &f.Answer.NoResult }},
 	}
 	for v := range api.FlaggedVerdicts() {
 		fields = append(fields, field{name: v.Flag(), forCommands: !v.HasRun(), in: func(f *Client) any { return verdictFlag{&f.Answer.Verdict, v} }})

@@ -1,10 +1,6 @@
 package frame
 
-import (
-	"bytes"
-
-	"github.com/parley-mesh/parley/cmd/internal/api"
-)
+import "bytes"
 
 // VersionMaps is the first Version that has the frames of maps.
 const VersionMaps = 4
@@ -46,12 +42,12 @@ var (
 func mapFields(more ...field) []field {
 	return append([]field{
 		{name: "map", in: func(f *Client) any { return &f.Map.Name }},
-		{name: api.ParamTimeout, in: func(f *Client) any { return &f.Timeout }},
+		fieldTimeout,
 		{name: "wait", in: func(f *Client) any { return &f.Wait }},
 	}, more...)
 }
 
-// AppendValue appends f with a map's value as its body. With a nil value it has none.
+// AppendValue appends f with a map's value or a job's result as its body. With a nil value it has none.
 func (f *Agent) AppendValue(b, value []byte, raw bool) []byte {
 	switch {
 	case value == nil:

@@ -89,6 +89,7 @@ func splitFields(line []byte) (given map[string]json.RawMessage, err error) {
 func (f *Client) takeFields(layout layout, given map[string]json.RawMessage) (err error) {
 	f.setDefaults()
 	namesGroup := isGiven(given, api.ParamTo)
+	namesAttempts := isGiven(given, api.OptionAttempts.Name)
 	for _, field := range layout.fields {
 		err = cmp.Or(err, take(given, field.name, field.in(f)))
 	}
@@ -102,6 +103,9 @@ func (f *Client) takeFields(layout layout, given map[string]json.RawMessage) (er
 		name := slices.Min(slices.Collect(maps.Keys(given)))
 		known := Fields(f.Type)
 		return usage("a frame of type %s has no field %.40q%s", f.Type, name, nearest.Hint(name, known, "it takes "+strings.Join(known, ", ")))
+	}
+	if namesAttempts && f.Type == api.KindOutbox && f.Attempts == 0 {
+		return usage("%v", api.ErrAttempts)
 	}
 	if namesGroup && f.Type == api.KindBroadcast { // an empty one must not mean all nodes
 		if err := codec.ValidGroup(f.Node); err != nil {

@@ -12,7 +12,7 @@ import (
 const maxMember = 1 << 10
 
 // skimmedFields are what a fault for a frame needs, and what tells where the next frame begins.
-var skimmedFields = []string{"type", "ref", "seq", "acked", fieldSize}
+var skimmedFields = []string{"type", "ref", "seq", "acked", "error", fieldSize}
 
 // skimmer finds the skimmedFields of a line that is beyond a limit of the parser. It takes the line in pieces and
 // keeps nothing else of it. It follows brackets and strings, and checks no other syntax.
@@ -105,5 +105,8 @@ func (s *skimmer) reject(f *Client, why *api.Fault) (size int64, err error) {
 	_ = take(s.given, "type", &f.Type)
 	_ = take(s.given, "seq", &f.Seq)
 	_ = take(s.given, "acked", &f.Acked)
+	if f.Type == TypeAnswer && take(s.given, "error", &f.Answer.Err) != nil { // it must not pass for a success
+		f.Answer.Err = "its error is too long"
+	}
 	return size, why
 }

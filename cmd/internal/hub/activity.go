@@ -87,6 +87,8 @@ func (a *activity) count(m *api.Message, answer api.Answer) {
 	switch {
 	case answer.Verdict >= api.Returned:
 		return
+	case answer.Delay > 0 && jobID(m) != "": // the handler has scheduled the job, which holds up nothing
+		return
 	case answer.Err == "":
 		c.Handled++
 		c.FailedInARow, c.NotNowInARow, c.FailingSince = 0, 0, time.Time{}

@@ -75,9 +75,10 @@ func (h *Hub) TakeBroadcast(ctx context.Context, b broadcast.Message, done hando
 //
 // Only the failure of an answering listener counts as an attempt, unless it says "not now".
 // Every other error matches outbox.ErrNotNow, and the message waits in the sender's outbox.
-func (h *Hub) HandleOutbox(ctx context.Context, _ *outbox.Tx, om outbox.Message) error {
+func (h *Hub) HandleOutbox(ctx context.Context, tx *outbox.Tx, om outbox.Message) error {
 	m := newMessage(ctx, api.Message{
 		Time: time.Now(), Kind: api.KindOutbox, ID: om.ID, From: om.From, Proven: h.proven, Topic: om.Topic, Body: om.Body, Headers: om.Headers, Group: om.Group,
+		Attempt: om.Attempt, WantsResult: om.WantsResult,
 	})
 	if pause := h.timeToGather(m); pause > 0 {
 		timeout.SetRemote(ctx, true) // its holder may be on the way
@@ -90,6 +91,9 @@ func (h *Hub) HandleOutbox(ctx context.Context, _ *outbox.Tx, om outbox.Message)
 	switch {
 	case r.err == nil:
 		h.forgetShown(m)
+		if om.WantsResult && r.isResult {
+			tx.SetResult(r.reply)
+		}
 	case errors.Is(r.err, outbox.ErrNotNow):
 	case !r.attempted || errors.Is(r.err, ErrStopping) && m.Group == "": // the sender to a group must know that it ran
 		return fmt.Errorf("%w: %w", outbox.ErrNotNow, r.err)

@@ -70,6 +70,7 @@ const (
 // result is what became of a message.
 type result struct {
 	reply     []byte
+	isResult  bool // reply is that of a handler, even if it is empty
 	err       error
 	attempted bool // an answering listener had the message
 }

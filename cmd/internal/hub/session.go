@@ -135,6 +135,9 @@ func errorOf(a api.Answer, topic string) error {
 	case api.Never:
 		return verdictError{a.Err, outbox.ErrNever}
 	case api.NotNow:
+		if a.Delay > 0 {
+			return verdictError{a.Err, outbox.NotNowFor(a.Delay)}
+		}
 		return verdictError{a.Err, outbox.ErrNotNow}
 	case api.NotStarted:
 		return &NoListenerError{Topic: topic, detail: " (" + NotStartedText + a.Err + ")"}
@@ -176,7 +179,10 @@ func (h *Hub) AnswerNow(session string, seq uint64, a api.Answer, b *flush.Batch
 	if d == nil {
 		return
 	}
-	r := result{reply: a.Reply, err: errorOf(a, d.msg.Topic), attempted: a.Verdict.HasRun()}
+	if a.Oversize && d.msg.WantsResult { // the work is done, and another attempt would only repeat it
+		a = api.Answer{NoResult: true}
+	}
+	r := result{reply: a.Reply, isResult: !a.NoResult, err: errorOf(a, d.msg.Topic), attempted: a.Verdict.HasRun()}
 	if d.msg.pending == nil {
 		r.reply = bytes.Clone(r.reply)
 	}

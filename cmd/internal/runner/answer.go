@@ -17,7 +17,7 @@ import (
 // answer is a worker's result for a message.
 type answer struct {
 	err      error  // the message has failed
-	reply    []byte // to a request
+	reply    []byte // to a request, or the result of a stored job
 	badReply error  // why the reply cannot be sent
 }
 
@@ -32,6 +32,7 @@ type answerKeys struct {
 	Base64 json.RawMessage `json:"body_base64"`
 	Error  json.RawMessage `json:"error"`
 	Exit   json.RawMessage `json:"exit"`
+	Delay  json.RawMessage `json:"delay"`
 
 	// Logging libraries write one of these.
 	Level     json.RawMessage `json:"level"`
@@ -85,7 +86,7 @@ func (k *answerKeys) answer() answer {
 	text, failed := errorText(k.Error)
 	if failed || code != 0 {
 		text = strings.TrimSpace(fmt.Sprintf("%.*s", shell.TailBytes, strings.ToValidUTF8(text, "\uFFFD")))
-		return answer{err: &exitError{cmp.Or(text, "failed without a reason"), code}}
+		return answer{err: &exitError{text: cmp.Or(text, "failed without a reason"), code: code, delay: k.delay()}}
 	}
 	reply, err := k.reply()
 	if err == nil && len(reply) > api.MaxMessage {
@@ -95,6 +96,14 @@ func (k *answerKeys) answer() answer {
 		return answer{badReply: err}
 	}
 	return answer{reply: reply}
+}
+
+// delay returns the value of "delay" as text.
+func (k *answerKeys) delay() (text string) {
+	if json.Unmarshal(k.Delay, &text) != nil {
+		return string(k.Delay)
+	}
+	return text
 }
 
 // errorText reads the value of "error". The empty value of each type means that there is none.

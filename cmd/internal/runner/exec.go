@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -56,14 +57,20 @@ func (s *spawner) run(ctx context.Context, m job) (reply []byte, err error) {
 		Line: s.line, Env: slices.Concat(variables(m.Message), s.env), Stdin: bytes.NewReader(m.Body),
 		Stdout: &stdout, Stderr: stderr, LateStderr: newLogWriter(s.log),
 	}
-	if m.Kind == api.KindRequest {
+	switch {
+	case m.Kind == api.KindRequest:
 		reply, err = command.Output(ctx, api.MaxMessage)
-	} else {
+	case m.WantsResult:
+		reply, err = command.OutputIfSmall(ctx, api.MaxMessage)
+	default:
 		err = command.Explain(ctx)
 	}
 	stderr.flush()
 	if err == nil {
 		return reply, nil
+	}
+	if errors.Is(err, shell.ErrOutputDropped) {
+		return nil, noResultError{err}
 	}
 
 	// Many programs explain a failure on standard output.
@@ -77,6 +84,8 @@ func (s *spawner) run(ctx context.Context, m job) (reply []byte, err error) {
 		return nil, errUnseen
 	case !unstarted && shell.CannotExecute(err):
 		s.stop(stoppedOver{err, m.storedID()}) // the message still fails: earlier lines of a script may have run
+	case shell.ExitCode(err) == exitNotNow:
+		return nil, &exitError{text: err.Error(), code: exitNotNow, delay: delayIn(stdout.String())}
 	}
 	return nil, err
 }
@@ -89,9 +98,13 @@ func variables(m api.Message) []string {
 	if m.Proven {
 		proven = "yes"
 	}
+	attempt := ""
+	if m.Attempt > 0 {
+		attempt = strconv.Itoa(m.Attempt)
+	}
 	env := []string{
 		"PARLEY_FROM=" + m.From, "PARLEY_PROVEN=" + proven, "PARLEY_REMOTE=" + m.Remote, "PARLEY_TO=" + m.Group,
-		"PARLEY_TOPIC=" + m.Topic, "PARLEY_ID=" + m.ID, "PARLEY_KIND=" + m.Kind,
+		"PARLEY_TOPIC=" + m.Topic, "PARLEY_ID=" + m.ID, "PARLEY_KIND=" + m.Kind, "PARLEY_ATTEMPT=" + attempt,
 	}
 	for name, value := range m.Headers.All() {
 		env = append(env, "PARLEY_HEADER_"+variableName.Replace(strings.ToUpper(name))+"="+value)

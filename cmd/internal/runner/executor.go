@@ -52,13 +52,17 @@ var (
 	errNobodyWaits = errors.New("nobody waits for the answer any more")
 )
 
-// exitError is the failure of a message for which a worker has named an exit code.
+// exitError is the failure of a message for which a command has named an exit code.
 type exitError struct {
-	text string
-	code int
+	text  string
+	code  int
+	delay string // with exitNotNow: the time until the next attempt, as the command wrote it
 }
 
 func (e *exitError) Error() string { return e.text }
+
+// noResultError says that a stored job is done, and that its reply cannot be its result.
+type noResultError struct{ error }
 
 // exitCode returns the exit code of a message's failure, or -1.
 func exitCode(err error) int {

@@ -218,7 +218,7 @@ func (p *pool) run(ctx context.Context, s slot, j job) ([]byte, error) {
 	reply, err := s.executor.run(ctx, j)
 	p.change(func() {
 		s.unit.running--
-		if err == nil {
+		if _, isDone := err.(noResultError); err == nil || isDone {
 			p.recordSuccess(s.unit)
 		}
 	})

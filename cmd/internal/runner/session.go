@@ -280,6 +280,9 @@ func (s *session) answerFor(m api.Message, reply []byte, err error) api.Answer {
 	switch {
 	case err == nil:
 		return api.Answer{Reply: reply}
+	case errors.As(err, new(noResultError)):
+		s.warn("%s from %s on %q is done without a result: %s", m.Kind, m.Sender(), m.Topic, display.Line(err.Error()))
+		return api.Answer{NoResult: true}
 	case errors.Is(err, errUnseen) && s.reports:
 		return api.Answer{Err: err.Error(), Verdict: api.Returned}
 	}
@@ -290,7 +293,8 @@ func (s *session) answerFor(m api.Message, reply []byte, err error) api.Answer {
 		a.Verdict, what = api.NotStarted, "was rejected, since the command could not start"
 	case m.Kind != api.KindOutbox, !s.reports: // an older agent counts both exit codes as failures
 	case exitCode(err) == exitNotNow:
-		a.Verdict, what = api.NotNow, "was put off"
+		a.Verdict = api.NotNow
+		a.Delay, what = putOff(m, err)
 	case exitCode(err) == exitNever:
 		a.Verdict, what = api.Never, "failed for good"
 	}

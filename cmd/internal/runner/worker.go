@@ -157,7 +157,10 @@ func (w *worker) run(ctx context.Context, m job) ([]byte, error) {
 		return nil, w.exit
 	}
 	w.answered = true
-	if m.Kind != api.KindRequest {
+	switch {
+	case m.WantsResult && a.badReply != nil:
+		return nil, noResultError{a.badReply}
+	case !m.WantsResult && m.Kind != api.KindRequest:
 		return nil, a.err
 	}
 	return a.reply, errors.Join(a.err, a.badReply)

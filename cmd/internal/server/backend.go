@@ -29,6 +29,10 @@ type Backend interface {
 	Subscriptions(ctx context.Context, topic string) ([]api.Subscription, error)
 	// Nearby looks for the receivers that a message without one may have been meant for.
 	Nearby(ctx context.Context, miss api.Miss) (api.Nearby, error)
+	// Job returns the state of a stored message. A wait fails as soon as the agent begins to stop.
+	Job(ctx context.Context, call api.JobCall) (api.Job, error)
+	// OutboxCounts counts the stored messages of each receiver without reading them, sorted by name.
+	OutboxCounts(ctx context.Context) ([]api.OutboxCount, error)
 
 	// AwaitJoin waits until the agent has tried its seeds. If ctx ends first, or the agent stops,
 	// the fault says so.

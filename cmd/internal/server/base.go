@@ -23,11 +23,12 @@ type base struct {
 
 	sessions  sync.WaitGroup // at the control socket
 	abandoned budget         // for messages with a key whose callers have gone
+	waits     budget         // for the calls that wait for a job
 }
 
 func newBase(h http.Handler, a Backend, log *slog.Logger, lim limits, headerBytes int) *base {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &base{agent: a, log: log, limits: lim, ctx: ctx, stop: cancel, closing: make(chan struct{}), abandoned: budget{left: lim.abandoned}, http: &http.Server{
+	server := &http.Server{
 		Handler:                      h,
 		DisableGeneralOptionsHandler: true,
 		ReadHeaderTimeout:            lim.header, // streams have no end, so each call sets the other deadlines
@@ -35,7 +36,11 @@ func newBase(h http.Handler, a Backend, log *slog.Logger, lim limits, headerByte
 		MaxHeaderBytes:               headerBytes,
 		BaseContext:                  func(net.Listener) context.Context { return ctx },
 		ErrorLog:                     slog.NewLogLogger(log.Handler(), slog.LevelDebug),
-	}}
+	}
+	return &base{
+		agent: a, log: log, limits: lim, http: server, ctx: ctx, stop: cancel, closing: make(chan struct{}),
+		abandoned: budget{left: lim.abandoned}, waits: budget{left: lim.waits},
+	}
 }
 
 // accept serves l until l or the server is closed.

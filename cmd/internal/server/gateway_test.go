@@ -41,6 +41,7 @@ type puppet struct {
 	err     error
 	reply   []byte
 	receipt api.Receipt
+	job     api.Job
 	block   chan struct{} // calls wait for it, within their contexts
 
 	events  chan api.Event

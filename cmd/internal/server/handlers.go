@@ -1,6 +1,7 @@
 package server
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	_ "embed"
@@ -89,16 +90,30 @@ func (c *call) offer(ctx context.Context) (any, error) {
 	return streamLines(c, c.agent.Offer(ctx, o))
 }
 
+// outboxList is streamLines that writes many lines at once, since a list may have millions and never pauses.
 func (c *call) outboxList(ctx context.Context) (any, error) {
-	return streamLines(c, func(yield func(api.OutboxEntry, error) bool) {
-		for e, err := range c.agent.OutboxList(ctx, c.to.Node, c.dead) {
-			if !yield(e, err) {
-				return
-			}
+	c.w.Header().Set("Content-Type", typeStream)
+	out := bufio.NewWriterSize(c.w, 64<<10)
+	enc := json.NewEncoder(out)
+	var last any = api.OutboxEntry{} // marks the list as complete
+	for e, err := range c.agent.OutboxList(ctx, c.to.Node, c.dead) {
+		if err != nil {
+			last = api.StreamEnd{Fault: asFault(err, false)}
+			break
 		}
-		yield(api.OutboxEntry{}, nil) // marks the list as complete
-	})
+		if enc.Encode(e) != nil {
+			return nil, nil // the client is gone
+		}
+	}
+	if ctx.Err() != nil {
+		last = api.StreamEnd{Fault: api.Stopping("", nil)}
+	}
+	_ = enc.Encode(last) // these fail only when the client is gone
+	_ = out.Flush()
+	return nil, nil
 }
+
+func (c *call) outboxCounts(ctx context.Context) (any, error) { return c.agent.OutboxCounts(ctx) }
 
 //go:embed openapi.json
 var openAPI []byte

@@ -27,7 +27,7 @@ func (c *call) answer(ctx context.Context) (any, error) {
 	if err := c.readBody(c.r.Body); err != nil {
 		return nil, err
 	}
-	a := api.Answer{Reply: c.body}
+	a := api.Answer{Reply: c.body, NoResult: len(c.body) == 0} // the commands that answer here know no results
 	if c.failed {
 		a = api.Answer{Err: cmp.Or(string(c.body[:min(len(c.body), api.MaxReason)]), "failed without a reason")}
 		for v := range api.FlaggedVerdicts() {

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"errors"
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -27,6 +28,38 @@ func (b *base) deliverFor(ctx context.Context, caller rights.Rights, d api.Deliv
 		r.Receipt.Failed[node] = failure
 	}
 	return r, err
+}
+
+// errJobHidden is what a caller with scopes learns of a job that it may not see, and of one that does not exist.
+var errJobHidden = api.Explain(api.CodeNoMessage, "", "this token or ticket can see no such job", api.Advise(
+	`it needs the scope "outbox" for the job's topic, and sees only jobs that were stored with a time, %s or %s`, api.OptionAttempts, api.OptionResult), nil)
+
+// jobFor makes a call on a job within the caller's rights. Scopes do not reach a message without api.JobOptions:
+// its number counts from 1, and a token that was issued only to store such messages must not cancel those of others.
+func (b *base) jobFor(ctx context.Context, caller rights.Rights, call api.JobCall) (api.Job, error) {
+	if !caller.IsNarrowed() {
+		return b.agent.Job(ctx, call)
+	}
+	job, err := b.agent.Job(ctx, api.JobCall{ID: call.ID})
+	if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeNoMessage {
+		return api.Job{}, errJobHidden
+	}
+	if err != nil {
+		return api.Job{}, err
+	}
+	if !job.HasOptions || caller.Check(api.KindOutbox, job.Topic) != nil {
+		return api.Job{}, errJobHidden
+	}
+	if call.Wait || call.Action != "" {
+		job, err = b.agent.Job(ctx, call)
+	}
+	switch {
+	case job.IsBehind: // that message may have another topic
+		job.Why = "behind an earlier message"
+	case job.Attempts == 0 && job.Reason != api.StateFailed: // the text is not its handler's
+		job.Why = withoutSuggestion(job.Why)
+	}
+	return job, err
 }
 
 // callerFault is publicFault with no more than the caller may learn.

@@ -27,6 +27,9 @@ func isProgram(c *call) error { return c.rights.CheckProgram(c.name()) }
 // anyCaller is for a route that grants nothing by itself.
 func anyCaller(*call) error { return nil }
 
+// byJob is for a route whose rights depend on the job. jobFor checks them.
+func byJob(*call) error { return nil }
+
 func mayDeliver(c *call) error { return c.rights.Check(c.route.kind, c.to.Topic) }
 
 func mayListen(c *call) error { return c.rights.CheckListener(c.listener) }

@@ -10,18 +10,20 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/rights"
 )
 
 func TestGroupAgainstEveryRoute(t *testing.T) {
 	allowed := map[string]string{
-		"GET": "members events info session recipients listen subscribe watch enter providers lookup",
+		"GET": "members events info session recipients listen subscribe watch enter providers lookup jobs/{job} jobs/{job}/result",
 		"POST": "send request push outbox broadcast broadcast/group publish groups ping rtt subscriptions nearby " +
-			"trace trace/owner dry-run dry-run/owner listen/s listen/s/1 pipe connect expose expose/{id}",
+			"trace trace/owner dry-run dry-run/owner listen/s listen/s/1 pipe connect expose expose/{id} jobs jobs/{job}/retry",
+		"DELETE": "jobs/{job}",
 	}
 	refused := map[string]string{
-		"GET":    "identity/feed outbox outbox/n/1",
+		"GET":    "identity/feed outbox outbox/counts outbox/n/1",
 		"POST":   "join forget tags keys charter revocations leave reload examine offer dial accept outbox/n/1",
 		"DELETE": "outbox/n/1",
 	}
@@ -83,6 +85,10 @@ func TestScopesAgainstEveryRoute(t *testing.T) {
 		"GET /v1/messages?topic=a.b&watch=true": {"listen a.*", "listen *", "watch a.*"},
 		"GET /v1/messages?topic=a.b&topic=c":    {"listen *"},
 		"GET /v1/messages?":                     {"listen *"},
+		"GET /v1/jobs/n/1?":                     {"outbox a.*", "* a.*"},
+		"GET /v1/jobs/n/1/result?":              {"outbox a.*", "* a.*"},
+		"DELETE /v1/jobs/n/1?":                  {"outbox a.*", "* a.*"},
+		"POST /v1/jobs/n/1/retry?":              {"outbox a.*", "* a.*"},
 		"GET /v1/members?":                      {"members *"},
 		"GET /v1/events?":                       {"members *"},
 		"POST /v1/tickets?scope=subscribe+a.b":  {"subscribe a.*", "* a.*"},
@@ -92,6 +98,7 @@ func TestScopesAgainstEveryRoute(t *testing.T) {
 		"GET /v1/openapi.json?":                 scopes,
 	}
 	r := newRig(t, func(_ *HTTPConfig, l *limits) { *l = l.withClients(DefaultClients) })
+	r.agent.setJob(api.Job{State: api.StateDone, Topic: "a.b", HasOptions: true, HasResult: true})
 	const narrow = "Authorization: Bearer a-token-with-one-scope"
 	untested := publicRoutes()
 	for request, allowing := range allowedBy {
@@ -111,6 +118,9 @@ func TestScopesAgainstEveryRoute(t *testing.T) {
 				got["token's ticket"] = r.status(method, path+"&ticket="+r.ticketFor("", "Authorization", narrow), "Authorization")
 			}
 			want := http.StatusForbidden
+			if strings.HasPrefix(path, api.PathJobs) {
+				want = http.StatusNotFound
+			}
 			if slices.Contains(allowing, scope) {
 				want = unscoped
 			}

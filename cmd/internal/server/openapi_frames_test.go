@@ -37,7 +37,7 @@ func (w *witness) frames() {
 			t.Errorf("%s, want %s", data, kind)
 		}
 	}
-	say(`{"type":"hello","ref":0,"raw":false,"pings":false,"marks":true}`)
+	say(`{"type":"hello","ref":0,"raw":false,"pings":false,"marks":true,"results":true,"language":"python"}`)
 	hear("welcome")
 	ping := frame.Agent{Type: frame.TypePing} // a real one takes seconds
 	w.valid("ServerFrame", ping.Append(nil))
@@ -46,7 +46,7 @@ func (w *witness) frames() {
 	for kind, options := range map[string]string{
 		"send": acknowledged, "request": acknowledged,
 		"push":      `"node":"@g","owner":"o","wait":true`,
-		"outbox":    `"node":"@g","key":"k","ttl":"1m","once":true,"force":true`,
+		"outbox":    `"node":"@g","key":"k","ttl":"1m","once":true,"force":true,"result":true,"delay":"1s","attempts":1`,
 		"broadcast": `"reliable":true,"alive":true,"to":"@web"`,
 		"publish":   `"acked":true,"keep":true,"require":true`,
 	} {
@@ -70,6 +70,7 @@ func (w *witness) frames() {
 	a.say(nil)
 
 	w.mapFrames(say, hear)
+	w.jobFrames(say, hear)
 
 	// The stream beside it takes records too, so the listeners get their own.
 	records := make(chan api.Record)
@@ -95,7 +96,7 @@ func (w *witness) frames() {
 	hear("message")
 	say(`{"type":"answer","ref":4,"seq":1,"body":"x"}`)
 	say(`{"type":"answer","ref":4,"seq":1,"body_base64":"/w=="}`)
-	say(`{"type":"answer","ref":4,"seq":1,"error":"no","not_now":true,"never":false}`)
+	say(`{"type":"answer","ref":4,"seq":1,"error":"no","not_now":true,"never":false,"delay":"1s","no_result":false}`)
 	records <- api.Record{Type: api.RecordCancel, Seq: 1, Reason: "why"}
 	hear("cancel")
 	records <- api.Record{Type: api.RecordLagged, Lost: 1}

@@ -111,7 +111,6 @@ var foreign = map[api.Code]string{
 	api.CodeAmbiguous:    "the command line chooses among agents",
 	api.CodeNameConflict: "it ends the agent",
 	api.CodeTaken:        "the gateway offers nothing",
-	api.CodeNoMessage:    "the gateway does not show the outbox",
 	api.CodeNoKey:        "only the command takes a missing key for an error",
 }
 
@@ -233,6 +232,8 @@ func TestOpenAPIResponses(t *testing.T) {
 	w.call("POST /v1/tickets", 201, "", "")
 	w.call("POST /v1/tickets", 429, "", "")
 
+	w.jobs()
+
 	// What the gateway refuses.
 	for op := range w.ops {
 		w.call(op, 400, "?no=1", "")
@@ -298,6 +299,7 @@ func TestOpenAPIResponses(t *testing.T) {
 	binary := message(2, "\xff")
 	binary.Message.Proven, binary.Message.Group = true, "@workers"
 	binary.Message.Headers, _ = api.ParseHeaders([]string{"a=b"})
+	binary.Message.Attempt, binary.Message.WantsResult = 2, true
 	a.records <- binary
 	w.event(s, "message")
 	plain := message(3, "from another program")
@@ -313,7 +315,7 @@ func TestOpenAPIResponses(t *testing.T) {
 	if !r.g.streams.take(r.g.limits.streams) {
 		t.Fatal("their places are not given back")
 	}
-	for _, op := range []string{"GET /v1/events", "GET /v1/messages", "GET /v1/ws", "GET " + pathTopic} {
+	for _, op := range []string{"GET /v1/events", "GET /v1/messages", "GET /v1/ws", "GET " + pathTopic, "GET " + pathJobResult} {
 		w.call(op, 429, "", "")
 	}
 

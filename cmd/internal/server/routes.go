@@ -85,6 +85,10 @@ var routes = []route{
 		query: messageQuery(api.KindPublish, api.ParamTimeout)},
 	{method: "GET", local: api.PathMembers, public: api.PathMembers, needs: maySeeMembers, handle: (*call).members},
 	{method: "GET", local: api.PathEvents, public: api.PathEvents, query: streamQuery, stream: true, needs: maySeeMembers, handle: (*call).events},
+	{method: "GET", local: pathJobResult, public: pathJobResult, query: []string{api.ParamTimeout}, needs: byJob, handle: (*call).jobResult},
+	{method: "POST", local: pathJobRetry, public: pathJobRetry, query: []string{api.ParamTimeout}, needs: byJob, handle: withJobAction(api.JobRetry)},
+	{method: "DELETE", local: pathJob, public: pathJob, query: []string{api.ParamTimeout}, needs: byJob, handle: withJobAction(api.JobCancel)},
+	{method: "GET", local: pathJob, public: pathJob, query: jobQuery, localQuery: jobQuery, needs: byJob, handle: (*call).jobState},
 
 	// The gateway only.
 	{method: "GET", public: "/v1/messages", query: []string{api.ParamTopic, api.ParamWatch, paramTicket, paramLastEventID}, stream: true, needs: mayListen, handle: (*call).messages},
@@ -132,6 +136,8 @@ var routes = []route{
 	{method: "POST", local: api.PathExpose, stream: true, localQuery: exposeQuery, needs: isProgram, handle: withPorts((*call).expose)},
 	{method: "POST", local: api.PathExpose + "/{id}", stream: true, localQuery: []string{api.ParamReason}, needs: isProgram, handle: withPorts((*call).answerPortCall)},
 	{method: "POST", local: api.PathPipe, stream: true, joined: true, localQuery: targetQuery, needs: isProgram, handle: (*call).pipe},
+	{method: "POST", local: api.PathJobs, kind: api.KindOutbox, localQuery: deliveryQuery, needs: mayDeliver, handle: (*call).deliverBody},
+	{method: "GET", local: api.PathOutboxCounts, handle: (*call).outboxCounts},
 	{method: "GET", local: api.PathOutbox, stream: true, localQuery: []string{api.ParamNode, api.ParamDead}, handle: (*call).outboxList},
 	{method: "GET", local: api.PathOutbox + "/{node}/{seq}", handle: withID(api.Agent.OutboxShow)},
 	{method: "DELETE", local: api.PathOutbox + "/{node}/{seq}", handle: withID(api.Agent.OutboxRemove)},
@@ -167,11 +173,14 @@ func (c *call) findRoute() (allowed []string) {
 
 // matchPath compares segments as they were written and unescapes only parameters. Unlike
 // with http.ServeMux, no escape, dot or doubled slash leads to a route or a redirect.
-// A topic at the end of a path may contain slashes, since proxies decode %2F.
+// A topic at the end of a path may contain slashes, since proxies decode %2F. So may the ID of a job.
 func matchPath(pattern string, segments []string) (url.Values, bool) {
 	last := strings.Count(pattern, "/")
 	if strings.HasSuffix(pattern, "/{"+api.ParamTopic+"}") && len(segments) > last {
 		segments = append(segments[:last:last], strings.Join(segments[last:], "/"))
+	}
+	if strings.HasPrefix(pattern, pathJob) {
+		segments = joinJobID(segments)
 	}
 	if pattern == "" || last+1 != len(segments) {
 		return nil, false

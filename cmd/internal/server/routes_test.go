@@ -22,8 +22,9 @@ var fillPath = strings.NewReplacer("{node}", "n", "{session}", "s", "{seq}", "1"
 func TestPublicRoutes(t *testing.T) {
 	want := []string{
 		"POST /v1/nodes/{node}/send", "POST /v1/nodes/{node}/request", "POST /v1/nodes/{node}/push", "POST /v1/nodes/{node}/outbox",
-		"POST /v1/broadcast", "POST /v1/topics/{topic}", "GET /v1/members",
-		"GET /v1/events", "GET /v1/messages", "GET /v1/topics/{topic}", "GET /v1/ws", "POST /v1/tickets", "GET /v1/openapi.json",
+		"POST /v1/broadcast", "POST /v1/topics/{topic}", "GET /v1/members", "GET /v1/events",
+		"GET /v1/jobs/{job}/result", "POST /v1/jobs/{job}/retry", "DELETE /v1/jobs/{job}", "GET /v1/jobs/{job}",
+		"GET /v1/messages", "GET /v1/topics/{topic}", "GET /v1/ws", "POST /v1/tickets", "GET /v1/openapi.json",
 	}
 	r := newRig(t, nil)
 	local := &Server{base: &base{}}
@@ -86,8 +87,8 @@ func TestSocketRejectsUnknownOptions(t *testing.T) {
 		if rt.local == "" {
 			continue
 		}
-		w := askSocket(t, rt.method, fillPath(rt.local)+"?delay=1h")
-		if w.Code != 400 || !strings.Contains(w.Body.String(), "delay") || rt.isMessage() != strings.Contains(w.Body.String(), api.NotDelivered) {
+		w := askSocket(t, rt.method, fillPath(rt.local)+"?priority=1")
+		if w.Code != 400 || !strings.Contains(w.Body.String(), "priority") || rt.isMessage() != strings.Contains(w.Body.String(), api.NotDelivered) {
 			t.Errorf("%s %s: %d %s", rt.method, rt.local, w.Code, w.Body)
 		}
 	}

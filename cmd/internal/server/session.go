@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/frame"
 	"github.com/parley-mesh/parley/cmd/internal/mapset"
 	"github.com/parley-mesh/parley/cmd/internal/rights"
 	"github.com/parley-mesh/parley/cmd/internal/runner"
@@ -37,11 +38,11 @@ func (c *call) session(ctx context.Context) (any, error) {
 	cfg := c.sessionConfig(c.rights)
 	cfg.IsLocal = true
 	cfg.Check = checkMessage
-	cfg.Fault = func(err error, isMessage, forCommand bool) *api.Fault {
-		if forCommand {
+	cfg.Fault = func(err error, isMessage bool, wording string) *api.Fault {
+		if wording == frame.WordingCommand {
 			return asFault(err, isMessage)
 		}
-		return programFault(err, isMessage, frameWording)
+		return programFault(err, isMessage, sessionWording(wording))
 	}
 	cfg.Lost = func(int) {}
 	// Not ctx: it ends as soon as a client that has written its frames closes the connection.
@@ -61,7 +62,7 @@ func (b *base) sessionConfig(caller rights.Rights) session.Config {
 	return session.Config{
 		Agent: joinedAgent{b.agent, b, caller}, Direct: direct, Memory: memory, Maps: maps, Log: b.log, Rights: caller,
 		Calls: b.limits.inFlight, Window: b.limits.window, Timeout: callTime, HandlerTimeout: runner.DefaultTimeout,
-		Detached: b.ctx, Closing: b.closing,
+		Waits: waitBudget{b}, Detached: b.ctx, Closing: b.closing,
 	}
 }
 
@@ -74,6 +75,10 @@ type joinedAgent struct {
 
 func (a joinedAgent) Deliver(ctx context.Context, d api.Delivery) (api.Result, error) {
 	return a.base.deliverFor(ctx, a.caller, d)
+}
+
+func (a joinedAgent) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
+	return a.base.jobFor(ctx, a.caller, call)
 }
 
 func (a joinedAgent) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {

@@ -43,7 +43,9 @@ func (c *call) websocket(ctx context.Context) (any, error) {
 	cfg := g.sessionConfig(c.rights)
 	cfg.Bodies = bodyBudget{g}
 	cfg.Check = checkPublicMessage
-	cfg.Fault = func(err error, isMessage, _ bool) *api.Fault { return c.callerFault(err, isMessage, frameWording) }
+	cfg.Fault = func(err error, isMessage bool, wording string) *api.Fault {
+		return c.callerFault(err, isMessage, sessionWording(wording))
+	}
 	cfg.Lost = func(n int) { g.stats.streamsLost.Add(uint64(n)) }
 	session.Serve(ctx, conn, cfg)
 	return nil, nil
@@ -51,10 +53,17 @@ func (c *call) websocket(ctx context.Context) (any, error) {
 
 // checkPublicMessage is checkMessage with the gateway's limit on time.
 func checkPublicMessage(d *api.Delivery, timeout time.Duration) error {
+	if err := checkTimeout(timeout); err != nil {
+		return err
+	}
+	return checkMessage(d, timeout)
+}
+
+func checkTimeout(timeout time.Duration) error {
 	if timeout == 0 || timeout > maxTimeout {
 		return usage("timeout is %v; write a duration such as 500ms or 5s, up to %v", timeout, maxTimeout)
 	}
-	return checkMessage(d, timeout)
+	return nil
 }
 
 // upgrade suppresses the library's error response, so that a Fault can be written instead.

@@ -2,12 +2,13 @@ package server
 
 import (
 	"strconv"
+	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 )
 
 // queryWording words advice for an HTTP request to the gateway.
-var queryWording = publicWording(func(o api.Option) string {
+var queryWording = publicWording(routeOrCommand, func(o api.Option) string {
 	switch {
 	case o.Header != "":
 		return o.Header
@@ -18,26 +19,65 @@ var queryWording = publicWording(func(o api.Option) string {
 })
 
 // frameWording words advice for a frame of a session.
-var frameWording = publicWording(func(o api.Option) string {
+var frameWording = publicWording(api.CommandLine.Command, func(o api.Option) string {
 	if o.IsSwitch() {
 		return strconv.Quote(o.Name) + ":true"
 	}
 	return strconv.Quote(o.Name)
 })
 
-func publicWording(option func(api.Option) string) api.Wording {
+// sessionWording returns the words of the client for a language, or else those of frames.
+func sessionWording(language string) api.Wording {
+	switch language {
+	case "python":
+		return clientWording("=True")
+	case "javascript":
+		return clientWording(": true")
+	}
+	return frameWording
+}
+
+// clientWording words advice for a client in which on follows the name of an option to switch it on.
+func clientWording(on string) api.Wording {
+	return publicWording(methodOrCommand, func(o api.Option) string {
+		if o.IsSwitch() {
+			return o.Name + on
+		}
+		return strconv.Quote(o.Name)
+	})
+}
+
+func publicWording(command func(api.Command) string, option func(api.Option) string) api.Wording {
 	return api.Wording{
 		Option:     option,
-		Command:    routeOrCommand,
+		Command:    command,
 		SeeReceipt: "the receipt has the reasons",
+		HandlerLog: "the handler's own log at ",
 		MixUp:      " (a listener gets only what is sent, and a subscriber only what is published)",
 	}
 }
 
 // routeOrCommand names the gateway's route for a command, if it has one.
 func routeOrCommand(c api.Command) string {
-	if c == "members" {
+	switch c {
+	case "members":
 		return "GET " + api.PathMembers
+	case "outbox retry":
+		return "POST " + pathJobRetry
+	}
+	return api.CommandLine.Command(c)
+}
+
+// methodOrCommand names the clients' method for a command, if they have one.
+func methodOrCommand(c api.Command) string {
+	name, flags, _ := strings.Cut(string(c), " ")
+	switch {
+	case c == "members", c == "send", name == "listen", name == "subscribe":
+		return name + "()"
+	case flags == "--help":
+		return "the documentation of " + name + "()"
+	case name == api.KindSend, name == api.KindRequest:
+		return name + "(node, topic, body)"
 	}
 	return api.CommandLine.Command(c)
 }

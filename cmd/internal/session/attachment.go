@@ -322,6 +322,8 @@ func (s *session) answer(f *frame.Client) error {
 		return usage("an answer needs the seq of its message")
 	case f.Answer.Err == "" && (f.Answer.Verdict == api.NotNow || f.Answer.Verdict == api.Never):
 		return usage("not_now and never need an error that says why")
+	case f.Answer.Delay > 0 && f.Answer.Verdict != api.NotNow, f.Answer.Delay > api.MaxDelay:
+		return usage("delay needs not_now, and is 10 years at most")
 	case a == nil:
 		if watch := s.find(f.Ref); watch != nil && watch.entries != nil {
 			watch.entries.noteAnswer()
@@ -330,6 +332,9 @@ func (s *session) answer(f *frame.Client) error {
 	}
 	answer := f.Answer
 	answer.Reply, answer.Err = f.Body, answer.Err[:min(len(answer.Err), api.MaxReason)]
+	if !s.givesResults && len(f.Body) == 0 { // an older client drops its handler's reply to a stored message
+		answer.NoResult = true
+	}
 	if s.Direct != nil {
 		end := s.Direct.ProlongHandler()
 		if end != nil { // the node stops, and the answer overtakes what its handler has pushed or published
@@ -346,11 +351,12 @@ func (s *session) answer(f *frame.Client) error {
 // A client without hello may.
 func (s *session) failAnswer(f *frame.Client, why error) {
 	if a, name := s.findAttached(f.Ref); a != nil && s.greeted && f.Seq != 0 {
-		reason := "its answer was rejected: " + why.Error()
+		failure := api.Answer{Err: "its answer was rejected: " + why.Error()}
 		if fault, ok := errors.AsType[*api.Fault](why); ok && fault.Code == api.CodeTooLarge {
-			reason = "its reply is over the limit of a message" // the fault's own outcome would mislead the sender
+			failure.Err = "its reply is over the limit of a message" // the fault's own outcome would mislead the sender
+			failure.Oversize = f.Answer.Err == ""
 		}
-		_ = s.Agent.Answer(s.ctx, name, f.Seq, api.Answer{Err: reason}) // the sender may have given up
+		_ = s.Agent.Answer(s.ctx, name, f.Seq, failure) // the sender may have given up
 	}
 }
 

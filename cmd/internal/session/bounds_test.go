@@ -54,7 +54,7 @@ func serveFakeWith(t *testing.T, hello string, deliver deliverFunc, change func(
 			Rights: rights.Program, Calls: 100, Window: fakeWindow, Timeout: time.Hour, Detached: context.Background(),
 			Lost:  func(int) {},
 			Check: func(*api.Delivery, time.Duration) error { return nil },
-			Fault: func(err error, _, _ bool) *api.Fault {
+			Fault: func(err error, _ bool, _ string) *api.Fault {
 				if f, ok := errors.AsType[*api.Fault](err); ok {
 					return f
 				}

@@ -31,11 +31,13 @@ type Config struct {
 	Rights  rights.Rights // of the client
 	IsLocal bool          // the client may use what only the commands do
 	Bodies  Budget        // that the bodies of calls share with other sessions; may be nil
+	Waits   Budget        // that the waits for jobs share with other sessions, at 1 each
 
 	// Check completes a message, or rejects it.
 	Check func(d *api.Delivery, timeout time.Duration) error
 	// Fault words an error for the client. isMessage says that the fault needs an outcome.
-	Fault func(err error, isMessage, forCommand bool) *api.Fault
+	// wording is frame.WordingCommand, or else the language that the client has named.
+	Fault func(err error, isMessage bool, wording string) *api.Fault
 	// Lost counts messages that a listener has missed.
 	Lost func(n int)
 
@@ -50,7 +52,10 @@ type Agent interface {
 	Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error]
 	Answer(ctx context.Context, session string, seq uint64, a api.Answer) error
 	Report(ctx context.Context, session string, r api.ListenerReport) error
+	Members(ctx context.Context) ([]api.Member, error)
 
+	// Job also checks the client's rights, which depend on the job's topic.
+	Job(ctx context.Context, call api.JobCall) (api.Job, error)
 	// Self returns the node's name, and its instance in hexadecimal.
 	Self() (name, instance string)
 	// LinkIsFull reports whether bytes for node wait for a link that carries them.
@@ -86,7 +91,7 @@ type Direct interface {
 	Maps() *mapset.Set
 }
 
-// Budget bounds the memory of bodies.
+// Budget bounds what sessions hold together.
 type Budget interface {
 	Take(size int) error
 	Give(size int)

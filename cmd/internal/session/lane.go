@@ -221,7 +221,7 @@ func (ls *lanes) afterFlush(flush *frame.Client, then func()) {
 	left.Add(1)
 	ls.mu.Lock()
 	for _, l := range ls.coveredLocked(flush) {
-		if l.state != laneIdle && l.key.kind != api.KindOutbox && l.key.kind != mapLane {
+		if l.state != laneIdle && (l.key.kind == api.KindPush || l.key.kind == api.KindPublish) {
 			left.Add(1)
 			l.add(item{job: arrive})
 		}

@@ -17,6 +17,10 @@ func (s *session) authorize(f *frame.Client) error {
 		return s.Rights.CheckReadMap(f.Map.Name)
 	case frame.TypeMapSet, frame.TypeMapDelete, frame.TypeMapHold:
 		return s.Rights.CheckWriteMap(f.Map.Name)
+	case frame.TypeMembers:
+		return s.Rights.CheckMembers()
+	case frame.TypeJob:
+		return nil // Agent.Job checks them
 	case frame.TypeMaps:
 		return nil // its result has only the maps that the client may read
 	case frame.TypeHello, frame.TypeFlush, frame.TypeAnswer, frame.TypeReport, frame.TypeDrain, frame.TypeCancel:

@@ -98,6 +98,8 @@ func TestScopesAgainstEveryFrame(t *testing.T) {
 		{"map_set", `"ref":25,"map":"t","key":"k","body":"1"`, []string{"write t*"}},
 		{"map_hold", `"ref":26,"map":"t","key":"k","body":"1"`, []string{"write t*"}},
 		{"map_delete", `"ref":27,"map":"t","key":"k"`, []string{"write t*"}},
+		{"members", `"ref":28`, []string{"members *"}},
+		{"job", `"ref":29,"id":"c/1"`, scopes}, // see TestScopesReachOnlyJobsOfTheirTopics
 		{"hello", `"ref":19`, scopes},
 		{"flush", `"ref":20`, scopes},
 		{"answer", `"ref":12,"seq":1`, scopes},

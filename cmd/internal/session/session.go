@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,6 +27,8 @@ type session struct {
 	greeted      bool // it was hello
 	raw          bool
 	forCommand   bool
+	wording      string // see Config.Fault
+	givesResults bool
 	answersPings bool
 	answersMarks bool
 
@@ -37,6 +40,7 @@ type session struct {
 
 	calls       calls
 	lanes       lanes
+	jobs        jobs
 	attachments attachments
 
 	abandoning sync.Once
@@ -68,6 +72,7 @@ func Serve(ctx context.Context, conn Conn, cfg Config) {
 	s.holder = newHolder(&s.pulse)
 	s.pulse.wanted = make(chan struct{}, 1)
 	s.lanes.init(s)
+	s.jobs = jobs{waits: make(map[frame.Ref]context.CancelFunc), largeTurn: make(chan struct{}, 1)}
 
 	var helpers sync.WaitGroup
 	defer helpers.Wait()
@@ -179,12 +184,17 @@ func (s *session) dispatch(f *frame.Client) error {
 		return s.callMap(f)
 	case frame.TypeMapList, frame.TypeMapWatch, frame.TypeMapHold:
 		return s.attachMap(f)
+	case frame.TypeJob:
+		return s.callJob(f)
+	case frame.TypeMembers:
+		return s.listMembers(f)
 	case frame.TypeReport:
 		return s.report(f)
 	case frame.TypeDrain:
 		return s.drain(f.Ref, f.Answer)
 	case frame.TypeCancel:
 		s.calls.cancel(f.Ref)
+		s.jobs.cancelWait(f.Ref)
 		s.cancelAttachment(f.Ref)
 	}
 	return nil
@@ -195,6 +205,8 @@ func (s *session) hello(f *frame.Client) error {
 	if !s.begun {
 		s.greeted, s.raw, s.forCommand = true, f.Raw && s.conn.CarriesRaw(), f.Wording == frame.WordingCommand
 		s.answersPings, s.answersMarks = f.Pings, f.Marks
+		s.givesResults = f.Results
+		s.wording = cmp.Or(f.Wording, f.Language)
 		if !s.IsLocal {
 			s.wantPulse()
 		}
@@ -229,7 +241,7 @@ func (s *session) reject(f *frame.Client, err error) {
 }
 
 func (s *session) fault(err error, isMessage bool) *api.Fault {
-	return s.Fault(err, isMessage, s.forCommand)
+	return s.Fault(err, isMessage, s.wording)
 }
 
 // queue adds a frame without a body to the output.

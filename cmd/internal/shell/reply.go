@@ -33,6 +33,23 @@ func (c Command) Output(ctx context.Context, limit int) ([]byte, error) {
 	return out.bytes, nil
 }
 
+// ErrOutputDropped says that a command has succeeded, and has written too much.
+var ErrOutputDropped = errors.New("it was dropped")
+
+// OutputIfSmall is Output that lets a command finish when it writes over limit bytes. If it then succeeds, the error
+// matches ErrOutputDropped.
+func (c Command) OutputIfSmall(ctx context.Context, limit int) ([]byte, error) {
+	out := &limitedBuffer{bytes: []byte{}, limit: limit, stop: func(error) {}}
+	c.Stdout = tee(out, c.Stdout)
+	if err := c.Explain(ctx); err != nil {
+		return nil, err
+	}
+	if out.err != nil {
+		return nil, fmt.Errorf("%v, so %w", out.err, ErrOutputDropped)
+	}
+	return out.bytes, nil
+}
+
 // Explain is Run with the end of standard error in the error of a command that fails.
 func (c Command) Explain(ctx context.Context) error {
 	var stderr Tail

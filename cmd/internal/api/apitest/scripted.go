@@ -211,6 +211,14 @@ func (s *Scripted) OutboxRetry(ctx context.Context, id string) (string, error) {
 	return "n2/9", s.note(ctx, "outbox retry %s", id)
 }
 
+func (s *Scripted) OutboxCounts(ctx context.Context) ([]api.OutboxCount, error) {
+	return nil, s.note(ctx, "outbox counts")
+}
+
+func (s *Scripted) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
+	return api.Job{ID: call.ID, State: api.StateDone, HasResult: true, Result: []byte("9")}, s.note(ctx, "job %+v", call)
+}
+
 func (s *Scripted) Examine(ctx context.Context, _ doctor.Query) (doctor.View, error) {
 	return doctor.View{}, s.note(ctx, "examine")
 }

@@ -1,0 +1,74 @@
+package api
+
+import (
+	"fmt"
+	"net/url"
+	"time"
+)
+
+// JobOptions are the options that make a stored message a job with an ID of its own.
+type JobOptions struct {
+	KeepResult bool          // keep the handler's reply
+	Delay      time.Duration // begin after this time
+	At         string        // or begin at this time, in RFC 3339
+	Attempts   int           // the most failures before it is a dead letter; 0: as the agent says
+}
+
+// Limits of JobOptions. MaxDelay also holds for the Delay of an Answer.
+const (
+	MaxDelay    = 10 * 365 * 24 * time.Hour
+	MaxAttempts = 1_000_000
+)
+
+// ErrAttempts rejects a number of attempts that is out of range. Each entry point checks for a 0 itself,
+// since JobOptions takes that for an absent option.
+var ErrAttempts = fmt.Errorf("attempts must be from 1 to %d", MaxAttempts)
+
+// IsJob reports whether any of the options is set.
+func (o JobOptions) IsJob() bool { return o != JobOptions{} }
+
+// Start returns when a job that is stored now begins, or zero without Delay and At. The options must have been checked.
+func (o JobOptions) Start() time.Time {
+	if o.Delay > 0 {
+		return time.Now().Add(o.Delay)
+	}
+	at, _ := time.Parse(time.RFC3339, o.At)
+	return at
+}
+
+// checkGiven rejects the parameters that q has, and that would count as absent. An unset variable of a script
+// must not make a job begin at once.
+func (o JobOptions) checkGiven(q url.Values) error {
+	for _, option := range []Option{OptionResult, optionDelay, optionAt} {
+		if q.Has(option.Name) && q.Get(option.Name) == "" {
+			return fmt.Errorf("%s is empty; give it a value, or leave it out", option.Name)
+		}
+	}
+	if q.Has(OptionAttempts.Name) && o.Attempts == 0 {
+		return ErrAttempts
+	}
+	return nil
+}
+
+// findJobConflict is findConflict for the JobOptions of t.
+func (t Target) findJobConflict() (why string, next Advice) {
+	if !t.IsJob() {
+		return "", Advice{}
+	}
+	at, err := time.Parse(time.RFC3339, t.At)
+	switch {
+	case t.At != "" && t.Delay != 0:
+		return "it has two times to begin", Advise("leave out %s or %s", optionDelay, optionAt)
+	case t.At != "" && err != nil:
+		return fmt.Sprintf("%.40q is not a time with a zone", t.At), Advise("write %s as in 2031-03-01T09:30:00Z or 2031-03-01T10:30:00+01:00 (in a URL, + is %%2B)", optionAt)
+	case t.Delay < 0:
+		return "its delay is negative", Advise("leave out %s to begin now", optionDelay)
+	case t.Delay > MaxDelay, time.Until(at) > MaxDelay:
+		return "it would begin in more than 10 years", Advise("check %s or %s", optionDelay, optionAt)
+	case t.Attempts < 0, t.Attempts > MaxAttempts:
+		return ErrAttempts.Error(), Advise("correct %s", OptionAttempts)
+	case t.Attempts > 1 && t.Once:
+		return "one option forbids a second run, and another allows it", Advise("leave out %s or %s", optionOnce, OptionAttempts)
+	}
+	return "", Advice{}
+}

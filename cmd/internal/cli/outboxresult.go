@@ -1,0 +1,121 @@
+package cli
+
+import (
+	"context"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+)
+
+func outboxResultCommand() *command.Command {
+	return &command.Command{
+		Name: "result", Summary: "wait for a job and print its result", Args: "ID", MinArgs: 1, MaxArgs: 1,
+		Description: `Standard output gets the handler's reply to a job of "parley send --outbox --result".
+Any process at the sender's node can ask, as often as it likes, for the time of the agent's
+--keep-results. The wait goes on across a restart of the agent. The exit code is the job's end:
+
+   0  done, with a result
+   6  done, without a result
+   7  failed: it is a dead letter
+   4  cancelled by "parley outbox rm" or a client
+   5  not ended yet; the job goes on
+   1  the agent does not know the ID, or has forgotten it
+
+--json prints the job's state in each case but the last, with the result as body or body_base64.`,
+		Examples: `
+$ parley outbox result $(parley send --outbox --result @workers "a job")
+$ parley outbox result --timeout 1m @workers/1885979862345671234
+$ parley outbox result --no-wait --json node2/17 | jq -r .state`,
+		Options: command.New[outboxResultOptions],
+	}
+}
+
+// jobRound is the time of one call for a job. A longer wait takes several, so that it notices a frozen agent.
+const jobRound = 15 * time.Second
+
+type outboxResultOptions struct {
+	outboxIDOptions
+	noWait      bool
+	timeoutFrom command.Source
+}
+
+func (o *outboxResultOptions) Flags(f *command.Flags) {
+	f.Bool(&o.noWait, "no-wait", "report the present state").CommandLineOnly()
+	f.Duration(&o.timeout, "timeout", "stop waiting after this `TIME` (default: no limit)").Alias("T").CommandLineOnly().Source(&o.timeoutFrom)
+	f.JSON(&o.json)
+	o.AgentOptions.Flags(f)
+	f.CompleteArgs(o.completeIDs)
+}
+
+func (o *outboxResultOptions) Run(ctx context.Context, c *command.Call) error {
+	if err := checkMessageIDs(c.Args); err != nil {
+		return err
+	}
+	run := func(ctx context.Context) error {
+		a, err := o.agent(ctx, c)
+		if err != nil {
+			return err
+		}
+		defer a.Close()
+		job, err := askForJob(ctx, a, c.Arg(0), false)
+		if err == nil && !job.HasEnded() && !o.noWait {
+			job, err = awaitJob(ctx, c, a, job.ID)
+		}
+		if err != nil {
+			return err
+		}
+		return o.print(c, job)
+	}
+	if o.timeoutFrom.Given() {
+		return command.Timed(ctx, o.timeout, run)
+	}
+	return command.Interruptible(ctx, run)
+}
+
+func askForJob(ctx context.Context, a *client.Client, id string, wait bool) (api.Job, error) {
+	ctx, cancel := context.WithTimeout(ctx, jobRound)
+	defer cancel()
+	return a.Job(ctx, id, wait)
+}
+
+// awaitJob returns the state of a job when that or ctx has ended. It waits for an agent that is away.
+func awaitJob(ctx context.Context, c *command.Call, a *client.Client, id string) (job api.Job, err error) {
+	wasAway := false
+	err = client.Reconnect(ctx, func(connected func()) (again bool, err error) {
+		job, err = askForJob(ctx, a, id, true)
+		isAway := err != nil && faultOf(err).Code == api.CodeUnreachable
+		if isAway && !wasAway {
+			c.Say("the agent has stopped or does not answer; waiting for it")
+		}
+		wasAway = isAway
+		if err != nil {
+			return isAway, err
+		}
+		connected()
+		return !job.HasEnded(), nil
+	})
+	return job, err
+}
+
+// print writes the result or the state. The error says why there is no result.
+func (o *outboxResultOptions) print(c *command.Call, job api.Job) (err error) {
+	if o.json {
+		shown := struct {
+			api.Job
+			Body   *string `json:"body,omitempty"`
+			Base64 *string `json:"body_base64,omitempty"`
+		}{Job: job}
+		if job.HasResult {
+			shown.Body, shown.Base64 = api.BodyText(job.Result)
+		}
+		err = c.PrintJSON(shown)
+	} else {
+		err = c.PrintBody(job.Result)
+	}
+	if err != nil {
+		return err
+	}
+	return job.CheckResult()
+}

@@ -1,0 +1,55 @@
+package cli_test
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"net"
+	"net/http"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
+	"github.com/parley-mesh/parley/cmd/internal/cli"
+)
+
+// runAgainst runs a command against a socket at which agent answers, and returns the exit code.
+func runAgainst(t *testing.T, agent http.HandlerFunc, stdout io.Writer, args ...string) int {
+	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	l, err := net.Listen("unix", path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := &http.Server{Handler: agent, ReadHeaderTimeout: time.Minute}
+	go server.Serve(l)
+	defer server.Close()
+	args = append(append([]string{"parley"}, args...), "--socket", path)
+	return cli.Run(context.Background(), args, cli.Streams{Stdin: strings.NewReader(""), Stdout: stdout, Stderr: t.Output()})
+}
+
+func TestWaitForAJobOutlastsItsAgent(t *testing.T) {
+	const waiting, killed = `{"id":"n/1","state":"waiting"}`, ""
+	responses := []string{waiting, killed, killed, waiting, `{"id":"n/1","state":"done","has_result":true}`, "9"}
+	var calls atomic.Int32
+	var out bytes.Buffer
+	exit := runAgainst(t, func(w http.ResponseWriter, _ *http.Request) {
+		response := responses[calls.Add(1)-1]
+		if response == killed {
+			panic(http.ErrAbortHandler)
+		}
+		io.WriteString(w, response)
+	}, &out, "outbox", "result", "n/1")
+	if exit != 0 || out.String() != "9" {
+		t.Errorf("exit %d, %q", exit, &out)
+	}
+}
+
+func TestListGivesUpOnASilentAgent(t *testing.T) {
+	silent := func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }
+	if exit := runAgainst(t, silent, io.Discard, "outbox", "ls", "--timeout", "10ms"); exit != 5 {
+		t.Errorf("exit %d", exit)
+	}
+}

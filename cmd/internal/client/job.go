@@ -1,0 +1,42 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// ErrOldAgent is the cause of a fault for a call that the agent's release does not have.
+var ErrOldAgent = errors.New("the agent is of an earlier release")
+
+// explainOldAgent rewords the fault with which an agent rejects an unknown path, and returns any other err as it is.
+// The released agents have no code for that.
+func (c *Client) explainOldAgent(err error, outcome, lacks string) error {
+	f, ok := errors.AsType[*api.Fault](err)
+	if !ok || f.Code != api.CodeUsage || !strings.HasPrefix(f.Message, "the agent has no ") {
+		return err
+	}
+	message := fmt.Sprintf("the agent at %s is of an earlier release, without %s%s; upgrade and restart it", c.path, lacks, inParens(outcome))
+	return api.NewFault(api.CodeUsage, outcome, message, ErrOldAgent)
+}
+
+func jobPath(id string) string { return api.PathJobs + "/" + url.PathEscape(id) }
+
+// Job returns the state of a stored message, with its result. With wait it does so when the job has ended,
+// or at the deadline of ctx.
+func (c *Client) Job(ctx context.Context, id string, wait bool) (job api.Job, err error) {
+	q := url.Values{}
+	if wait {
+		q.Set(api.OptionWait.Name, "true")
+	}
+	err = c.call(ctx, "", http.MethodGet, jobPath(id), q, nil, &job)
+	if err == nil && job.HasResult {
+		err = c.call(ctx, "", http.MethodGet, jobPath(id)+"/result", nil, nil, &job.Result)
+	}
+	return job, c.explainOldAgent(err, "", "the states and results of jobs")
+}

@@ -1,0 +1,47 @@
+package runner
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+)
+
+// This file reads for how long a command puts off a stored job.
+
+// delayIn returns TIME if the last line of a command's output is "delay=TIME", and otherwise "".
+func delayIn(output string) string {
+	last := output[strings.LastIndexByte(output, '\n')+1:]
+	if text, found := strings.CutPrefix(last, "delay="); found {
+		return strings.TrimSpace(text)
+	}
+	return ""
+}
+
+// parseDelay reads a duration, or a number of seconds as in Retry-After.
+func parseDelay(text string) (delay time.Duration, ok bool) {
+	if strings.Trim(text, "0123456789.") == "" {
+		text += "s"
+	}
+	delay, err := time.ParseDuration(text)
+	return delay, err == nil && delay >= 0 && delay <= api.MaxDelay
+}
+
+// putOff returns the delay that the failure of m asks for, or 0, and the words for the log.
+func putOff(m api.Message, failure error) (delay time.Duration, what string) {
+	exit, ok := errors.AsType[*exitError](failure)
+	if !ok || exit.delay == "" {
+		return 0, "was put off"
+	}
+	delay, ok = parseDelay(exit.delay)
+	switch {
+	case !ok:
+		return 0, fmt.Sprintf("was put off only briefly, since its delay %.40q is not a time such as 30s, up to 10 years", exit.delay)
+	case m.Attempt == 0: // a release that knows delays also counts attempts
+		return 0, "was put off only briefly, since its sender or this agent is too old for a delay"
+	}
+	return delay, "was put off for " + display.Duration(delay)
+}

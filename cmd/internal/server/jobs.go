@@ -1,0 +1,103 @@
+package server
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// The paths of one job.
+const (
+	paramJob = "job"
+
+	pathJob       = api.PathJobs + "/{" + paramJob + "}"
+	pathJobResult = pathJob + "/result"
+	pathJobRetry  = pathJob + "/retry"
+)
+
+var jobQuery = []string{api.OptionWait.Name, api.ParamTimeout}
+
+// joinJobID makes one segment of the ID in a path below api.PathJobs, so its slashes need no escape.
+// An ID ends with a number, which no word behind it can be taken for.
+func joinJobID(segments []string) []string {
+	first, end := strings.Count(pathJob, "/"), len(segments)
+	if last := pathJob + "/" + segments[end-1]; last == pathJobResult || last == pathJobRetry {
+		end--
+	}
+	if end <= first {
+		return segments
+	}
+	return slices.Concat(segments[:first], []string{strings.Join(segments[first:end], "/")}, segments[end:])
+}
+
+func (c *call) jobState(ctx context.Context) (any, error) {
+	return c.job(ctx, api.JobCall{Wait: c.to.Wait})
+}
+
+func withJobAction(action string) func(*call, context.Context) (any, error) {
+	return func(c *call, ctx context.Context) (any, error) { return c.job(ctx, api.JobCall{Action: action}) }
+}
+
+// jobResult waits for the job, and responds with its result or with the reason why there is none.
+func (c *call) jobResult(ctx context.Context) (any, error) {
+	job, err := c.job(ctx, api.JobCall{Wait: true})
+	if err != nil {
+		return nil, err
+	}
+	if err := job.CheckResult(); err != nil {
+		return nil, err
+	}
+	if c.gateway != nil { // a client that reads slowly holds the result meanwhile
+		memory := bodyBudget{c.gateway}
+		if err := memory.Take(len(job.Result)); err != nil {
+			return nil, err
+		}
+		defer memory.Give(len(job.Result))
+	}
+	return nil, c.respond(c.status, job.Result)
+}
+
+// job makes a call on the job of the request's path.
+func (c *call) job(ctx context.Context, asked api.JobCall) (api.Job, error) {
+	if c.gateway != nil {
+		if err := checkTimeout(c.timeout); err != nil {
+			return api.Job{}, err
+		}
+	}
+	if asked.Wait {
+		leave, err := c.enterWait()
+		if err != nil {
+			return api.Job{}, err
+		}
+		defer leave()
+	}
+	asked.ID = c.params.Get(paramJob)
+	return c.jobFor(ctx, c.rights, asked)
+}
+
+// enterWait reserves a place for a request that waits for a job. At the gateway it counts as a stream,
+// so that waits leave connections for other calls.
+func (c *call) enterWait() (leave func(), err error) {
+	if c.gateway != nil {
+		return c.gateway.enterStream()
+	}
+	waits := waitBudget{c.base}
+	if err := waits.Take(1); err != nil {
+		return nil, err
+	}
+	return func() { waits.Give(1) }, nil
+}
+
+// waitBudget bounds the waits for jobs at one server.
+type waitBudget struct{ b *base }
+
+func (w waitBudget) Take(n int) error {
+	if !w.b.waits.take(n) {
+		return reject(api.CodeBusy, "%d calls wait for jobs at this agent, which is the limit; ask for the state without waiting, or try again later", w.b.limits.waits)
+	}
+	return nil
+}
+
+func (w waitBudget) Give(n int) { w.b.waits.give(n) }

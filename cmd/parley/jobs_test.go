@@ -1,0 +1,79 @@
+//go:build unix
+
+package main
+
+import (
+	"strings"
+	"testing"
+)
+
+// storesJob returns the ID that "parley send --outbox" prints for a job.
+func (h *host) storesJob(args ...string) string {
+	h.t.Helper()
+	return strings.TrimSpace(h.must(append([]string{"send", "--outbox"}, args...)...))
+}
+
+// outputHas waits until the output of a command has text.
+func (h *host) outputHas(text string, args ...string) {
+	h.t.Helper()
+	eventually(h.t, strings.Join(args, " ")+" shows "+text, func() bool { return strings.Contains(h.do(args...).out, text) })
+}
+
+func TestEndsOfAJob(t *testing.T) {
+	h := newHost(t)
+	h.agent("node1", "--data-dir", h.dataDir("node1"))
+	h.listen("node1", "--group", "g", "--exec", "sh")
+	job := func(script string) string { return h.storesJob("--result", "--attempts", "2", "@g", script) }
+
+	done := job(`echo "attempt $PARLEY_ATTEMPT"; [ "$PARLEY_ATTEMPT" = 2 ]`)
+	if out := h.must("outbox", "result", done); out != "attempt 2\n" {
+		t.Errorf("the result is %q", out)
+	}
+	h.fails(1, []string{"it is done"}, "outbox", "rm", done)
+	h.outputHas(`"body":""`, "outbox", "result", "--json", job("true"))
+	h.fails(6, []string{"no result"}, "outbox", "result", job("head -c 1100000 /dev/zero"))
+	h.fails(7, []string{"broken"}, "outbox", "result", job("echo broken >&2; exit 1"))
+	h.fails(1, []string{"knows no job"}, "outbox", "result", "@g/99")
+
+	later := job("echo delay=2h; exit 75")
+	h.outputHas("begins in", "outbox")
+	h.outputHas("1 delayed job", "info")
+	h.fails(5, []string{"delayed until"}, "outbox", "result", "--no-wait", later)
+	h.must("outbox", "rm", later)
+	h.fails(4, []string{"cancelled"}, "outbox", "result", later)
+}
+
+func TestJobsOfAWorker(t *testing.T) {
+	h := newHost(t)
+	h.agent("node1", "--data-dir", h.dataDir("node1"))
+	h.listen("node1", "--group", "g", "--worker", `while read -r m; do
+		case $m in
+		*'"later"'*) more='"exit":75,"delay":7200' ;;
+		*'"wrong"'*) more='"body":null,"body_base64":"?"' ;;
+		*'"attempt":1'*) more='"body":"first"' ;;
+		esac
+		echo "${m%?},$more}"
+	done`)
+	ids := strings.Fields(h.feed("later\nwrong\nright\n", "send", "--outbox", "--result", "--lines", "@g").out)
+	if len(ids) != 3 {
+		t.Fatalf("the IDs are %q", ids)
+	}
+	h.outputHas(`"state":"delayed"`, "outbox", "result", "--json", "--no-wait", ids[0])
+	h.fails(6, []string{"no result"}, "outbox", "result", ids[1])
+	h.outputHas("first", "outbox", "result", ids[2])
+}
+
+func TestLargeOutboxIsCounted(t *testing.T) {
+	h := newHost(t)
+	h.agent("node1", "--data-dir", h.dataDir("node1"))
+	h.feed(strings.Repeat("x\n", 300), "send", "--outbox", "--lines", "away")
+	h.storesJob("--delay", "1h", "away", "x")
+	if out := h.must("outbox"); !strings.Contains(strings.Join(strings.Fields(out), " "), "WHY away 300 0 1 0 no node") {
+		t.Errorf("the counts are:\n%.500s", out)
+	}
+	for arg, want := range map[string]int{"ls": 302, "--json": 301, "--dead": 0} {
+		if got := strings.Count(h.must("outbox", arg), "\n"); got != want {
+			t.Errorf("outbox %s has %d lines, want %d", arg, got, want)
+		}
+	}
+}

@@ -1,0 +1,67 @@
+package released
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+// A released agent ignores unknown options at its control socket, and would run a delayed job at once.
+func TestReleasedAgentStoresNoJob(t *testing.T) {
+	needHistory(t)
+	t.Parallel()
+	eachRelease(t, func(t *testing.T, r release) {
+		m := harness.NewMachine(t)
+		m.Program = r.build(t)
+		m.Agent("old", "--data-dir", "data")
+		m.Program = ""
+		for _, option := range []string{"--result", "--delay=1h", "--at=2020-01-01T00:00:00Z", "--attempts=3"} {
+			for _, input := range [][]string{{"-"}, {"--lines", "--keep-going"}} {
+				send := m.Parley(append([]string{"send", "--outbox", option, "away"}, input...)...)
+				send.Type("one\ntwo\nthree\n")
+				send.EndOfInput()
+				send.End(1)
+				contains(t, send.Err(), "earlier release", "NOT DELIVERED")
+			}
+		}
+		m.Parley("send", "--outbox", "away", "plain").End(0)
+		if list := m.Parley("outbox").End(0); strings.Count(list, "\naway/") != 1 {
+			t.Errorf("only the plain message should be stored:\n%s", list)
+		}
+		result := m.Parley("outbox", "result", "away/1")
+		result.End(1)
+		contains(t, result.Err(), "earlier release")
+	})
+}
+
+// A released listener drops the output of a stored job, which must not pass for an empty result.
+func TestReleasedListenerGivesNoResult(t *testing.T) {
+	needHistory(t)
+	t.Parallel()
+	eachRelease(t, func(t *testing.T, r release) {
+		m := harness.NewMachine(t)
+		m.Agent("new", "--data-dir", "data")
+		m.Start(r.build(t), "listen", "--topic", "t", "--exec", "cat")
+		id := m.Parley("send", "--outbox", "--result", "--topic", "t", "new", "x").End(0)
+		result := m.Parley("outbox", "result", strings.TrimSpace(id))
+		result.End(6)
+		contains(t, result.Err(), "is done, and has no result")
+	})
+}
+
+// A released agent would reject an answer with a delay, and count a failure.
+func TestDelayOfAListenerAtAReleasedAgent(t *testing.T) {
+	needHistory(t)
+	t.Parallel()
+	eachReleaseSince(t, v03, func(t *testing.T, r release) {
+		m := harness.NewMachine(t)
+		m.Program = r.build(t)
+		m.Agent("old", "--data-dir", "data")
+		m.Program = ""
+		listener := m.Parley("listen", "--topic", "t", "--exec", "echo delay=1h; exit 75")
+		m.Parley("send", "--outbox", "--topic", "t", "old", "x").End(0)
+		listener.Until("the job has come again", func() bool { return strings.Count(listener.Err(), "too old for a delay") > 1 })
+		contains(t, m.Parley("outbox", "--json").End(0), `"attempts":0`)
+	})
+}
