@@ -249,6 +249,7 @@ var securityClaims = map[string][]string{
 	"With a narrowed token or ticket": {
 		"cmd/internal/server.TestScopesAgainstEveryRoute", "cmd/internal/session.TestScopesAgainstEveryFrame",
 		"cmd/internal/server.TestNewTokensEndWhatLostARight", "cmd/parley.TestReloadAppliesTokens",
+		"cmd/internal/session.TestScopesReachOnlyJobsOfTheirTopics",
 	},
 	"At the monitor": {"cmd/parley.TestMonitor"},
 	"In discovery": {
@@ -293,6 +294,7 @@ var securityClaims = map[string][]string{
 	},
 	"Programs behind ports": {noPromise},
 	"Gateway traffic":       {noPromise},
+	"Jobs on one topic":     {noPromise},
 	"Files": {
 		"unicast.TestPolicy", "cmd/parley.TestFilesOutOfReach",
 	},
