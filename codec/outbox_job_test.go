@@ -55,6 +55,7 @@ func FuzzParseOutboxResult(f *testing.F) {
 	for _, seed := range []string{"", "\x01", "\x01\x02\x00\x00\x01\x00text", "\x01\x05\x00\x00\x00\x00", "\x01\x02\x00\x00\x00\x00[never] x", "\x01\x04\x00\x00\x00\x00[stopped] [never] ", "\x01\x02\x00\x00\x00\x00\x1b"} {
 		fuzzing.Add(f, []byte(seed))
 	}
+	fuzzing.Add(f, OutboxResult{Pause: time.Minute, Output: &OutboxOutput{Body: []byte("9")}}.Append(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if r, err := ParseOutboxResult(b); err != nil {
 			wantTyped(t, err)

@@ -72,12 +72,16 @@ func decodeAside(id ID, value []byte) (aside, error) {
 
 // setAside makes a dead letter of a waiting message.
 func (c *change) setAside(s stored, reason Reason, text string) {
+	failures := c.failuresOf(s.ID)
 	c.dequeue(s)
 	o, id := c.o, ID{s.Node, cmp.Or(s.Seq, 1<<62)}
 	c.dead++
 	if _, left := leftoverOf(c.tx, s.ID); left {
 		c.leave(id, reason, text)
 	} else {
+		if failures > 0 && s.handle() != s.ID { // the released format of a letter has no room for them
+			c.writeAssignment(id, assignment{failures: failures})
+		}
 		id = c.storeLetter(id, aside{when: time.Now(), reason: reason, text: text, value: s.value})
 	}
 	if reason == Damaged && locate(c.tx, handleOf(id, s.value)).shelf == nowhere { // the damage has hit its handle or its key
@@ -91,6 +95,14 @@ func (c *change) setAside(s stored, reason Reason, text string) {
 		c.count(&o.stats.Expired, 1)
 	}
 	c.log(o.quiet.Warn, "message set aside", slog.String("id", id.String()), slog.String("reason", reason.String()), slog.String("err", text))
+}
+
+// failuresOf returns how often the handler of a waiting message has failed.
+func (c *change) failuresOf(place ID) uint32 {
+	if st := c.state(place.Node); st != nil && !codec.IsGroup(place.Node) {
+		return st.failuresOf(place.Seq) &^ never
+	}
+	return readAssignment(c.tx, place).failures
 }
 
 // storeLetter writes a dead letter, and drops the oldest ones beyond their bound. It returns the
@@ -128,6 +140,7 @@ func (c *change) dropAside(id ID, order []byte) (record []byte) {
 	}
 	c.dead--
 	c.dropPlace(id, a.value)
+	c.takeAssignment(id)
 	if _, left := leftoverOf(c.tx, id); left {
 		c.leave(id, 0, "")
 		return a.value

@@ -254,7 +254,7 @@ func TestAnyByteDamaged(t *testing.T) {
 	want := map[string]bool{"0": true}
 	for i := range 30 {
 		body := fmt.Sprintf("message-%d %s", i, strings.Repeat("y", 300))
-		put(t, o, "node2", body)
+		put(t, o, "node2", body, []Options{{}, {Attempts: 5}, {At: time.Now().Add(time.Hour)}}[i%3])
 		want[body] = true
 	}
 	o.Close()
@@ -302,7 +302,7 @@ func TestAnyByteDamaged(t *testing.T) {
 			}
 			seen[e] = true
 		}
-		if uint64(len(seen))+s.Dead+s.Vanished < 30 {
+		if uint64(len(seen))+s.Delayed+s.Dead+s.Vanished < 30 {
 			t.Errorf("%s: %d delivered: %+v", where, len(seen), s)
 		}
 		if s.Salvaged > 0 {

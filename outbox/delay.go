@@ -49,11 +49,7 @@ func (c *change) undelay(s stored, begin int64) assignment {
 	store.Must(store.EnsureBucket(c.tx, bucketDue).Delete(dueKey(begin, s.ID)))
 	c.delayed--
 	c.used -= cost(len(s.value))
-	a := readAssignment(c.tx, s.ID)
-	if a != (assignment{}) {
-		c.dropAssignment(s.ID)
-	}
-	return a
+	return c.takeAssignment(s.ID)
 }
 
 // putOff delays a message of a group for as long as its handler has asked, or until its time to live ends.

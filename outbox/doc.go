@@ -26,6 +26,21 @@
 //   - A message that cannot be delivered is set aside as a dead letter, with a [Reason].
 //     It can be listed and retried.
 //
+// # Jobs
+//
+// [Outbox.Job] and [Outbox.Wait] tell what has become of a message, [Outbox.Remove] cancels it, and [Outbox.Retry]
+// repeats it. [Options] can give it a time to begin and its own number of attempts, and can ask for its result:
+//
+//	id, err := out.Put(ctx, "@math", "square", []byte("3"), outbox.Options{Result: true, Attempts: 3})
+//	…
+//	job, err := out.Wait(ctx, id) // job.Result is what the Handler gave to tx.SetResult
+//
+// A result is committed with the mark that its message was handled, and then with the removal of the message from
+// its queue. So it survives a crash of either side, and is that of a run which took effect.
+//
+// A message with Result, At or Attempts has a large number in its ID, made of the time and of chance. It keeps
+// that ID through delays and retries. The ID is no secret.
+//
 // # Limits of the guarantees
 //
 //   - Effects outside the Tx may happen twice. Message.ID identifies a redelivery.
@@ -46,7 +61,7 @@
 // 100 ms, with the pause doubling up to Config.MaxBackoff. When the attempts have spread over
 // Config.RetryFor, it becomes a dead letter, and the queue moves on. [ErrNever] does that at once.
 // A rejection by the receiver's policy (see package identity) counts as a handler error.
-//
+
 // [ErrNotNow] does not count. The message holds up its queue, whatever the topics behind it,
 // until it is handled, removed or expires. [Outbox.List] names it in the entries behind it,
 // and the log warns after 30 seconds.
@@ -97,6 +112,7 @@
 //
 //	waiting messages     Config.MaxBytes       Put returns *FullError
 //	receivers            16,384                Put returns *FullError
+//	ended jobs           Config.MaxResultBytes the oldest are dropped; results are counted and logged
 //	dead letters         Config.MaxDeadBytes   the oldest are dropped, counted and logged
 //	in flight to a node  7 MiB or one message  less on a thin link, or while the handler is slow
 //	in flight in all     the mailbox's memory  other receivers wait
@@ -104,7 +120,8 @@
 //	streams of an Inbox  65,536                those idle for an hour go, or new senders wait
 //	attempts of a group  1,024 at once         further messages wait
 //	slow handlers        256 senders at once   further senders wait
-//	results of a member  4,096                 the oldest of the sender with the most go
+//	results of an Inbox  256 MiB               the oldest of the sender with the most go
+//	failures of a member 4,096                 the oldest of the sender with the most go
 //	receipts of a member 65,536                the oldest of the sender with the most go
 //
 // An Outbox uses one stream for each receiver, so a node should have at most 16 Outboxes for
@@ -116,6 +133,8 @@
 // removes, since it records that in free pages of its file. Where overwriting a block needs a
 // new one, as on btrfs, ZFS and APFS, it opens but waits for room to deliver. Many dead letters
 // between delivered messages need about 250 bytes of room each.
+//
+// A result needs room too, and waits for it at its receiver. So may a delayed job, to begin or to be removed.
 //
 // When two thirds of the file have been unused for about two seconds, the Outbox replaces it by a
 // compact copy. A crash leaves the old or the new file. On Linux an Outbox without waiting

@@ -23,7 +23,7 @@ type Entry struct {
 	When   time.Time     // when it became a dead letter, or when a Job ended
 	Text   string        // the last error, or "behind ID: " and the error of the message that holds it up
 
-	Attempts     int    // handler errors so far
+	Attempts     int    // handler errors so far; a plain message has them only while it waits
 	MaybeHandled bool   // its receiver may have seen it
 	Member       string // the member of its group that it was given to, until that has answered
 
@@ -40,7 +40,7 @@ type Entry struct {
 func (o *Outbox) entryOf(tx *bbolt.Tx, m *located) Entry {
 	switch m.shelf {
 	case amongDead:
-		return o.asideEntry(m.ID, &m.letter)
+		return o.asideEntry(tx, m.ID, &m.letter)
 	case amongDelayed:
 		return o.delayedEntry(tx, m.stored)
 	}
@@ -110,10 +110,11 @@ func (o *Outbox) entry(tx *bbolt.Tx, s stored) Entry {
 	return e
 }
 
-func (o *Outbox) asideEntry(id ID, a *aside) Entry {
+func (o *Outbox) asideEntry(tx *bbolt.Tx, id ID, a *aside) Entry {
 	r, err := decodeRecord(id, a.value)
 	e := o.describe(handleOf(id, a.value), &r)
 	e.Reason, e.When, e.Text = a.reason, a.when, a.text
+	e.Attempts = int(readAssignment(tx, id).failures)
 	e.MaybeHandled = err != nil || a.reason == Damaged || a.reason == Unknown
 	return e
 }

@@ -1,5 +1,9 @@
 package outbox
 
+import (
+	"slices"
+)
+
 // WithoutSync spares the disk where a test kills only processes.
 func WithoutSync(out *Config, in *InboxConfig) { out.noSync, in.noSync = true, true }
 
@@ -21,3 +25,12 @@ func Receipts(b *Inbox) (n int) {
 
 // SmallDisk and Fill are smallDisk and fill.
 var SmallDisk, Fill = smallDisk, fill
+
+// Outputs returns the keys of the results that b keeps for their senders.
+func Outputs(b *Inbox) (keys []string) {
+	_ = b.View(func(tx *Tx) error {
+		keys = slices.Collect(keysOf(tx.Range(outputBucket, nil)))
+		return nil
+	})
+	return slices.DeleteFunc(keys, func(k string) bool { return k == outputTotal })
+}

@@ -12,6 +12,7 @@ import (
 )
 
 // bucketAssignments maps idKey to assignment. It is created with the first message for a group.
+// A job keeps its count of failures there while it is delayed or a dead letter.
 var bucketAssignments = []byte("assignments")
 
 // assignment is the delivery state of a message for a group, on disk. The member is recorded
@@ -64,6 +65,15 @@ func (c *change) dropAssignment(id ID) {
 	store.Must(store.EnsureBucket(c.tx, bucketAssignments).Delete(idKey(id)))
 }
 
+// takeAssignment deletes and returns what a delayed job or a dead letter has kept of its attempts.
+func (c *change) takeAssignment(id ID) assignment {
+	a := readAssignment(c.tx, id)
+	if a != (assignment{}) {
+		c.dropAssignment(id)
+	}
+	return a
+}
+
 // deliverable returns a copy of a message that no member has, if it is due another attempt.
 // Otherwise it sets the message aside, if that is still in its queue, and returns nil.
 func (c *change) deliverable(id ID, a assignment) *record {
@@ -98,6 +108,7 @@ func (c *change) giveUp(s stored, a assignment, reason Reason, text string) {
 	if a.doubtful {
 		reason, text = Unknown, text+"; it may have been handled"
 	}
+	c.writeAssignment(s.ID, a) // with its last failure
 	c.setAside(s, reason, text)
 }
 

@@ -50,7 +50,11 @@ func runHistory(f *farm, random *rand.Rand, steps int) {
 		for range 10 {
 			once := random.IntN(3) == 0
 			body := fmt.Sprintf("%d %dms once=%v", len(ids), random.IntN(1500), once)
-			ids[body] = f.put("@workers", fmt.Sprint("job.", len(ids)%2), body, outbox.Options{Once: once})
+			opts := outbox.Options{Once: once, Result: len(ids)%3 > 0}
+			if len(ids)%3 == 2 {
+				opts.At = time.Now().Add(time.Duration(len(ids)%7) * time.Second)
+			}
+			ids[body] = f.put("@workers", fmt.Sprint("job.", len(ids)%2), body, opts)
 		}
 		time.Sleep(time.Duration(random.IntN(1000)) * time.Millisecond)
 		victim, from := fmt.Sprint("w", random.IntN(len(workers))), time.Now()
@@ -87,7 +91,10 @@ func runHistory(f *farm, random *rand.Rand, steps int) {
 		}
 		faults = append(faults, fault{victim, from, time.Now()})
 	}
-	f.flush(5 * time.Minute)
+	for _, id := range ids {
+		f.wait(id)
+	}
+	checkResults(f, workers, ids)
 	checkHistory(f, workers, ids, faults)
 }
 
@@ -131,4 +138,22 @@ func checkHistory(f *farm, workers map[string]*parley.Node, ids map[string]outbo
 		}
 	}
 	t.Logf("%d messages: %d ran again, %d took effect at a second member, %d unknown", len(ids), repeated, twice, unknown)
+}
+
+// checkResults demands of each job that is done and wants a result that of a worker at which it took effect.
+func checkResults(f *farm, workers map[string]*parley.Node, ids map[string]outbox.ID) {
+	checked := 0
+	for body, id := range ids {
+		j := f.wait(id)
+		if j.State != outbox.JobDone || !j.WantsResult {
+			continue
+		}
+		checked++
+		if worker, of, _ := strings.Cut(string(j.Result), ": "); of != body || f.effectsAt(workers[worker])[body] == 0 {
+			f.t.Errorf("%q has the result %q; %s", body, j.Result, j.Text)
+		}
+	}
+	if checked < len(ids)/3 {
+		f.t.Errorf("only %d of %d jobs have a result", checked, len(ids))
+	}
 }

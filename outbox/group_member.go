@@ -318,7 +318,7 @@ func (m *groupMember) answerQuery(ctx context.Context, from string, body []byte)
 		return nil, err
 	case found:
 		result = resultHandled
-		result.Output = limitOutput(decodeOutput(0, output), m.maxAnswer()-answerOverhead)
+		result.Output = limitOutput(m.decodeOutput(key, 0, output), m.maxAnswer()-answerOverhead)
 	case stopped:
 		result = resultStopped
 	}

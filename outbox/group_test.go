@@ -67,6 +67,7 @@ func (f *farm) config(name string) parley.Config {
 func (f *farm) startFront() { f.front = f.Start(f.config("front")).Outbox }
 
 // worker starts a member of @workers. After w, its handler appends a byte to the key of the message's body.
+// Its result is its name and that key.
 func (f *farm) worker(name string, slots int, w work) *parley.Node {
 	cfg := f.config(name)
 	cfg.Handler = unicast.Limit(slots, unicast.HandlerFunc(func(ctx context.Context, m unicast.Message) ([]byte, error) {
@@ -77,7 +78,7 @@ func (f *farm) worker(name string, slots int, w work) *parley.Node {
 			return nil, err
 		}
 		tx, key := parley.Durable(ctx), m.Body[:min(len(m.Body), 100)]
-		return nil, tx.Put("effects", key, append(tx.Get("effects", key), 1))
+		return fmt.Appendf(nil, "%s: %s", name, key), tx.Put("effects", key, append(tx.Get("effects", key), 1))
 	}))
 	return f.enter(cfg)
 }

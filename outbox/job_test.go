@@ -1,367 +1,339 @@
 package outbox_test
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
-	"sync/atomic"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// toBoth runs a test for a message to the node w1, and for one to its group.
-func toBoth(t *testing.T, test func(t *testing.T, f *farm, to string)) {
+// toNodeAndGroup runs test for both ways of delivery to w1.
+func toNodeAndGroup(t *testing.T, test func(t *testing.T, f *farm, to string)) {
 	for _, to := range []string{"w1", "@workers"} {
-		t.Run(to, func(t *testing.T) {
-			t.Parallel()
-			onFarm(t, func(t *testing.T, f *farm) { test(t, f, to) })
-		})
+		t.Run(to, func(t *testing.T) { onFarm(t, func(t *testing.T, f *farm) { test(t, f, to) }) })
 	}
 }
 
-func TestNeverMakesADeadLetterAtOnce(t *testing.T) {
-	toBoth(t, func(t *testing.T, f *farm, to string) {
-		f.worker("w1", 1, func(_ context.Context, m unicast.Message) error {
-			switch body := string(m.Body); {
-			case body == "bad":
-				return fmt.Errorf("no such order: %w", outbox.ErrNever)
-			case len(f.ran(body)) == 1:
-				return errors.New("[never] is only what this text says")
-			}
-			return nil
-		})
-		bad := f.put(to, "job", "bad", outbox.Options{})
-		f.put(to, "job", "good", outbox.Options{})
-		f.flush(time.Second)
-		if e := f.show(bad); e.Reason != outbox.Failed || len(f.ran("bad")) != 1 || !strings.Contains(e.Text, "no such order") {
-			t.Errorf("after %d runs: %+v", len(f.ran("bad")), e)
-		}
-		if s := f.front.Stats(); s.Delivered != 1 {
-			t.Errorf("%+v", s)
-		}
-	})
+func (f *farm) wait(id outbox.ID) outbox.Job {
+	f.t.Helper()
+	ctx, cancel := context.WithTimeout(f.t.Context(), 5*time.Minute)
+	defer cancel()
+	j, err := f.front.Wait(ctx, id)
+	if err = cmp.Or(err, ctx.Err()); err != nil {
+		f.t.Fatalf("%v: %+v", err, j.Entry)
+	}
+	return j
 }
 
-func TestNoMessageWaitsBehindARemovedOne(t *testing.T) {
-	onFarm(t, func(t *testing.T, f *farm) {
-		f.worker("w1", 1, func(context.Context, unicast.Message) error { return outbox.ErrNotNow })
-		var ids []outbox.ID
-		for range 4 {
-			ids = append(ids, f.put("w1", "job", "x", outbox.Options{}))
-		}
-		remove := func(id outbox.ID) {
-			t.Helper()
-			if _, err := f.front.Remove(t.Context(), id); err != nil {
-				t.Fatal(err)
-			}
-		}
-		time.Sleep(10 * time.Second)
-		remove(ids[0])
-		time.Sleep(10 * time.Second)
-		if e := f.show(ids[2]); e.Behind != ids[1] {
-			t.Errorf("while the receiver answers: %+v", e)
-		}
-
-		f.Cut("w1") // so that it cannot confirm the gap
-		remove(ids[1])
-		hadReason := false
-		for range 1200 { // until it is listed as failed, which ends the attempts
-			time.Sleep(100 * time.Millisecond)
-			e := f.show(ids[3])
-			if e.Behind == ids[1] {
-				t.Fatalf("while the receiver is silent: %+v", e)
-			}
-			hadReason = hadReason || e.Text != ""
-		}
-		if !hadReason {
-			t.Error("the failed attempts were never shown")
-		}
-	})
+func (f *farm) wantState(id outbox.ID, want outbox.JobState) outbox.Job {
+	f.t.Helper()
+	j, err := f.front.Job(id)
+	if err != nil || j.State != want || j.ID != id {
+		f.t.Fatalf("%v is not %s: %+v, %v", id, want, j, err)
+	}
+	return j
 }
 
-func TestLongJobRunsOnceAndIsShown(t *testing.T) {
-	toBoth(t, func(t *testing.T, f *farm, to string) {
-		w1 := f.worker("w1", 2, func(ctx context.Context, m unicast.Message) error {
-			if string(m.Body) == "long" {
-				return takes(3*time.Minute)(ctx, m)
-			}
-			return nil
-		})
-		f.put(to, "job", "before", outbox.Options{})
-		long, begun := f.put(to, "job", "long", outbox.Options{}), time.Now()
-		after := f.put("w1", "job", "after", outbox.Options{})
-		wantRunning := func() {
-			t.Helper()
-			time.Sleep(4 * time.Second)
-			if e := f.show(long); e.Running.Sub(begun).Abs() > time.Second || e.Attempts != 0 || e.Text != "" {
-				t.Errorf("%+v", e)
-			}
-			if r := f.front.Receivers()[0]; r.Running != 1 || r.Problem != "" {
-				t.Errorf("%+v", r)
-			}
-		}
-		wantRunning()
-		if to == "w1" && f.show(after).Behind != long {
-			t.Errorf("%+v", f.show(after))
-		}
-		other := f.Start(f.config("other")).Outbox
-		if _, err := other.Put(t.Context(), "w1", "job", []byte("other"), outbox.Options{}); err != nil {
-			t.Fatal(err)
-		}
-		time.Sleep(time.Second)
-		if other.Stats().Delivered != 1 {
-			t.Error("the long job holds up another sender")
-		}
-		f.Stop("front")
-		f.startFront()
-		wantRunning()
-		f.flush(3 * time.Minute)
-		if n, s := f.effectsAt(w1)["long"], f.front.Stats(); n != 1 || len(f.ran("")) != 4 || s.Failures+s.Lost > 0 {
-			t.Errorf("%d effects of %v; %+v", n, f.ran(""), s)
-		}
-	})
+func (f *farm) wantResult(id outbox.ID, want string) {
+	f.t.Helper()
+	if j := f.wait(id); j.State != outbox.JobDone || j.Result == nil || string(j.Result) != want {
+		f.t.Fatalf("%v is %s with %.40q (%s), want %.40q", id, j.State, j.Result, j.Text, want)
+	}
 }
 
-// workerWith starts w1 with an InboxHandler. One that is not concurrent holds the inbox's worker.
-func (f *farm) workerWith(cfg outbox.InboxConfig, w work) *parley.Node {
-	node := f.config("w1")
-	node.Inbox = cfg
-	outbox.WithoutSync(&node.Outbox, &node.Inbox)
-	node.InboxHandler = outbox.HandlerFunc(func(ctx context.Context, _ *outbox.Tx, m outbox.Message) error {
+func (f *farm) retry(id outbox.ID) {
+	f.t.Helper()
+	if now, err := f.front.Retry(f.t.Context(), id); err != nil || now != id {
+		f.t.Fatalf("the retry of %v is %v, %v", id, now, err)
+	}
+}
+
+// repeater starts w1, whose result for "3 a" is "aaa".
+func (f *farm) repeater(d time.Duration) {
+	cfg := f.config("w1")
+	cfg.Handler = unicast.HandlerFunc(func(ctx context.Context, m unicast.Message) ([]byte, error) {
 		f.mu.Lock()
-		f.runs = append(f.runs, run{worker: "w1", body: string(m.Body), begun: time.Now()})
+		f.runs = append(f.runs, run{"w1", string(m.Body), m.ID, time.Now()})
 		f.mu.Unlock()
-		return w(ctx, unicast.Message{Body: m.Body})
+		count, text, _ := strings.Cut(string(m.Body), " ")
+		n, _ := strconv.Atoi(count)
+		return bytes.Repeat([]byte(text), n), takes(d)(ctx, m)
 	})
-	return f.enter(node)
+	f.enter(cfg)
 }
 
-func TestLongFailuresCount(t *testing.T) {
-	for _, concurrent := range []bool{false, true} {
-		toBoth(t, func(t *testing.T, f *farm, to string) {
-			f.restartFront(outbox.Config{MaxAttempts: 2})
-			f.workerWith(outbox.InboxConfig{Concurrent: concurrent, HandleTimeout: 35 * time.Second, GroupTimeout: 35 * time.Second}, takes(time.Hour))
-			id := f.put(to, "job", "", outbox.Options{})
-			f.flush(75 * time.Second)
-			if e := f.show(id); len(f.ran("")) != 2 || !strings.Contains(e.Text, "time limit of 35s (InboxConfig.") {
-				t.Errorf("after %d runs: %+v", len(f.ran("")), e)
+var withResult = outbox.Options{Result: true}
+
+func TestJobGoesThroughItsStates(t *testing.T) {
+	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
+		at := time.Now().Add(time.Second)
+		id := f.put(to, "job", "a", outbox.Options{Result: true, At: at})
+		if j := f.wantState(id, outbox.JobDelayed); j.At.Sub(at).Abs() > time.Millisecond {
+			t.Errorf("it is delayed until %v, want %v", j.At, at)
+		}
+		time.Sleep(2 * time.Second)
+		f.wantState(id, outbox.JobWaiting)
+		f.worker("w1", 1, takes(10*time.Second))
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		defer cancel()
+		if j, err := f.front.Wait(ctx, id); !errors.Is(err, context.DeadlineExceeded) || j.State != outbox.JobRunning {
+			t.Errorf("%+v, %v", j, err)
+		}
+		f.wantResult(id, "w1: a")
+		if _, err := f.front.Remove(t.Context(), id); !errors.Is(err, outbox.ErrNotFound) {
+			t.Errorf("the removal of a job that is done: %v", err)
+		}
+		f.Kill("front")
+		f.startFront()
+		f.wantResult(id, "w1: a")
+	})
+}
+
+func TestResultOutlivesBothNodesBeforeItIsReported(t *testing.T) {
+	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
+		f.repeater(2 * time.Second)
+		id := f.put(to, "job", "3 a", withResult)
+		time.Sleep(time.Second)
+		f.Kill("front")
+		time.Sleep(2 * time.Second)
+		f.Kill("w1")
+		f.startFront()
+		f.repeater(0)
+		f.wantResult(id, "aaa")
+		if runs := f.ran(""); len(runs) != 1 {
+			t.Errorf("the runs are %v", runs)
+		}
+	})
+}
+
+func TestResultsOfAllSizes(t *testing.T) {
+	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
+		sizes := []int{0, 400_000, 1 << 20, 1 << 20, 1, 1<<20 + 1, 7}
+		var ids []outbox.ID
+		for i, size := range sizes {
+			ids = append(ids, f.put(to, "job", fmt.Sprint(size, i), withResult))
+			f.put(to, "job", "plain", outbox.Options{})
+		}
+		f.repeater(0)
+		for i, size := range sizes {
+			if size <= 1<<20 {
+				f.wantResult(ids[i], strings.Repeat(fmt.Sprint(i), size))
+			} else if j := f.wait(ids[i]); j.State != outbox.JobDone || j.Result != nil || !strings.Contains(j.Text, "had 1048577 bytes") {
+				t.Errorf("%s: %+v", j.State, j.Entry)
 			}
-		})
-	}
-}
-
-func (f *farm) restartFront(box outbox.Config) {
-	f.Stop("front")
-	cfg := f.config("front")
-	cfg.Outbox = box
-	outbox.WithoutSync(&cfg.Outbox, &cfg.Inbox)
-	f.front = f.Start(cfg).Outbox
-}
-
-func TestWaitForASlotDoesNotCount(t *testing.T) {
-	onFarm(t, func(t *testing.T, f *farm) {
-		cfg := f.config("w1")
-		cfg.Inbox.HandleTimeout = 10 * time.Second
-		cfg.Handler = unicast.Limit(1, unicast.HandlerFunc(func(ctx context.Context, m unicast.Message) ([]byte, error) {
-			d, _ := time.ParseDuration(string(m.Body))
-			return nil, takes(d)(ctx, m)
-		}))
-		f.enter(cfg)
-		f.put("@workers", "job", "20s", outbox.Options{})
-		time.Sleep(time.Second)
-		id := f.put("w1", "job", "9s", outbox.Options{})
-		time.Sleep(10 * time.Second)
-		if e := f.show(id); !e.Running.IsZero() || e.Text != "it waits for a free slot" {
-			t.Errorf("%+v", e)
-		}
-		time.Sleep(12 * time.Second)
-		if e := f.show(id); time.Since(e.Running).Round(time.Second) != 3*time.Second {
-			t.Errorf("%+v", e)
-		}
-		f.flush(10 * time.Second)
-		if s := f.front.Stats(); s.Delivered != 2 || s.Failures != 0 {
-			t.Errorf("%+v", s)
-		}
-	})
-}
-
-func TestTTLEndsTheWaitForASlot(t *testing.T) {
-	onFarm(t, func(t *testing.T, f *farm) {
-		f.worker("w1", 1, takes(20*time.Second))
-		f.put("@workers", "job", "begun in time", outbox.Options{TTL: 5 * time.Second})
-		time.Sleep(time.Second)
-		late := f.put("w1", "job", "late", outbox.Options{TTL: 5 * time.Second})
-		time.Sleep(7 * time.Second)
-		if e := f.show(late); e.Reason != outbox.Expired {
-			t.Errorf("%+v", e)
 		}
 		f.flush(time.Minute)
-		if s := f.front.Stats(); s.Delivered != 1 || s.Failures != 0 || len(f.ran("")) != 1 {
-			t.Errorf("%v, %+v", f.ran(""), s)
+		if s := f.front.Stats(); len(f.ran("")) != 2*len(sizes) || s.Missed+s.Unanswered != 0 {
+			t.Errorf("%d runs; %+v", len(f.ran("")), s)
+		}
+		f.wait(f.put(to, "job", "it acknowledges the others", outbox.Options{}))
+		if left := outbox.Outputs(f.Node("w1").Inbox); len(left) > 0 {
+			t.Errorf("the receiver keeps %d results", len(left))
 		}
 	})
 }
 
-func TestRemoveCancelsTheHandler(t *testing.T) {
-	for _, concurrent := range []bool{false, true} {
-		for _, after := range []time.Duration{100 * time.Millisecond, 40 * time.Second} {
-			toBoth(t, func(t *testing.T, f *farm, to string) {
-				causes := make(chan error, 1)
-				w1 := f.workerWith(outbox.InboxConfig{Concurrent: concurrent}, func(ctx context.Context, m unicast.Message) error {
-					if string(m.Body) == "long" {
-						<-ctx.Done()
-						causes <- context.Cause(ctx)
-					}
-					return ctx.Err()
-				})
-				id := f.put(to, "job", "long", outbox.Options{})
-				time.Sleep(after)
-				f.put(to, "job", "next", outbox.Options{})
-				if e, err := f.front.Remove(t.Context(), id); err != nil || !e.Cancelled {
-					t.Fatalf("%+v, %v", e, err)
-				}
-				f.flush(time.Second)
-				if cause, s := <-causes, w1.Inbox.Stats(); cause != outbox.ErrRemoved || s.Handled != 1 || s.Failures != 0 {
-					t.Errorf("%v, %+v", cause, s)
-				}
-			})
-		}
-	}
-}
-
-func TestAttemptsSpread(t *testing.T) {
-	toBoth(t, func(t *testing.T, f *farm, to string) {
-		f.restartFront(outbox.Config{RetryFor: 20 * time.Second, GroupRetryFor: 20 * time.Second, MaxBackoff: 4 * time.Second})
-		f.worker("w1", 1, func(context.Context, unicast.Message) error { return errors.New("no database") })
-		id := f.put(to, "job", "", outbox.Options{})
-		f.flush(35 * time.Second)
-		runs := f.ran("")
-		first, all := runs[1].begun.Sub(runs[0].begun), runs[len(runs)-1].begun.Sub(runs[0].begun)
-		if e := f.show(id); e.Reason != outbox.Failed || first > 200*time.Millisecond || all < 20*time.Second {
-			t.Errorf("the first retry came after %v, the last after %v: %+v", first, all, e)
-		}
+func TestLargestJobHasRoomForItsOptions(t *testing.T) {
+	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
+		f.repeater(0)
+		text := strings.Repeat("x", 1<<20-2)
+		f.wantResult(f.put(to, strings.Repeat("t", codec.MaxTopic), "1 "+text, outbox.Options{Result: true, Key: strings.Repeat("k", codec.MaxKey)}), text)
 	})
 }
 
-func TestStuckJobsLeaveRoomInTheirTopic(t *testing.T) {
-	for _, stuck := range []error{outbox.ErrNotNow, errors.New("no good")} {
-		onFarm(t, func(t *testing.T, f *farm) {
-			var cfg outbox.Config
-			outbox.LimitTasks(&cfg, 40)
-			f.restartFront(cfg)
-			var repaired atomic.Bool
-			f.worker("w1", 1, func(_ context.Context, m unicast.Message) error {
-				if string(m.Body) == "stuck" && !repaired.Load() {
-					return stuck
-				}
-				return nil
-			})
-			for range 50 {
-				f.put("@workers", "job", "stuck", outbox.Options{})
-			}
-			f.putJobs(5)
-			time.Sleep(15 * time.Second)
-			if s := f.front.Stats(); s.Delivered != 5 || len(f.ran("stuck")) > 500 {
-				t.Errorf("%v: after %d attempts: %+v", stuck, len(f.ran("stuck")), s)
-			}
-			repaired.Store(true)
-			f.flush(15 * time.Second)
-		})
-	}
-}
-
-func shutdown(t *testing.T, n *parley.Node, within time.Duration) error {
-	ctx, cancel := context.WithTimeout(t.Context(), within)
-	defer cancel()
-	return n.Shutdown(ctx)
-}
-
-func TestStoppingNodeReportsItsJob(t *testing.T) {
-	toBoth(t, func(t *testing.T, f *farm, to string) {
-		var w1 *parley.Node
-		w1 = f.worker("w1", 1, func(ctx context.Context, m unicast.Message) error {
-			time.Sleep(55 * time.Second)
-			_, err := w1.Mail.Ping(ctx, "front") // a handler can still call
-			return err
-		})
-		f.put(to, "job", "job", outbox.Options{})
-		time.Sleep(28 * time.Second)
-		begun := time.Now()
-		if err := shutdown(t, w1, time.Minute); err != nil || time.Since(begun) > 29*time.Second {
-			t.Errorf("after %v: %v", time.Since(begun), err)
-		}
-		if s := f.front.Stats(); s.Delivered != 1 || len(f.ran("")) != 1 {
-			t.Errorf("%v, %+v", f.ran(""), s)
-		}
-	})
-}
-
-func TestStoppingNodeTakesNoPushesWhileItsJobRuns(t *testing.T) {
-	onFarm(t, func(t *testing.T, f *farm) {
-		pusher := f.Start(f.config("pusher"))
-		w1 := f.worker("w1", 2, takes(20*time.Second))
-		f.put("w1", "job", "job", outbox.Options{})
+// The link needs longer for the result than a query may take at first.
+func TestLargeResultIsFetchedOverAThinLink(t *testing.T) {
+	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
+		f.repeater(2 * time.Second)
+		id := f.put(to, "job", "1048576 a", withResult)
 		time.Sleep(time.Second)
-		stopped := make(chan error)
-		go func() { stopped <- shutdown(t, w1, 30*time.Second) }()
-		time.Sleep(10 * time.Second)
-		if err := pusher.Mail.Push(t.Context(), "w1", "job", []byte("too late")); !errors.Is(err, cluster.ErrNoService) {
-			t.Errorf("push: %v", err)
-		}
-		if err := <-stopped; err != nil || f.front.Stats().Delivered != 1 {
-			t.Errorf("%v, %+v", err, f.front.Stats())
-		}
+		f.Kill("front")
+		f.SetLinks(thinLink)
+		f.startFront()
+		f.wantResult(id, strings.Repeat("a", 1<<20))
 	})
 }
 
-func TestJobThatIsCutOffMovesOnAndUsesNoAttempt(t *testing.T) {
-	deaf := func(context.Context, unicast.Message) error {
-		time.Sleep(45 * time.Second)
-		return nil
-	}
-	for _, w := range []work{takes(time.Hour), deaf} {
-		for _, after := range []time.Duration{time.Second, 31 * time.Second} {
-			onFarm(t, func(t *testing.T, f *farm) {
-				f.restartFront(outbox.Config{MaxAttempts: 1})
-				w1 := f.worker("w1", 2, w)
-				f.put("@workers", "job", "again", outbox.Options{})
-				once := f.put("@workers", "job", "once", outbox.Options{Once: true})
-				time.Sleep(after)
-				f.worker("w2", 1, takes(0))
-				err := shutdown(t, w1, 8*time.Second)
-				if cut, ok := errors.AsType[*parley.ShutdownError](err); !ok || cut.Handlers != 2 || !errors.Is(err, context.DeadlineExceeded) {
-					t.Error(err)
-				}
-				f.flush(time.Second)
-				if e := f.show(once); e.Reason != outbox.Unknown || len(f.ran("w2")) != 1 || f.front.Stats().Delivered != 1 {
-					t.Errorf("%v, %+v", f.ran(""), e)
-				}
-			})
-		}
-	}
-}
-
-func TestNextInstanceReportsAJobThatWasCutOff(t *testing.T) {
-	onFarm(t, func(t *testing.T, f *farm) {
-		w1 := f.worker("w1", 1, takes(time.Hour))
-		f.putJobs(1)
-		time.Sleep(time.Second)
-		f.Stop("front")
-		_ = shutdown(t, w1, time.Second)
-		f.Kill("w1")
+func TestDelayedJobHoldsUpNoOther(t *testing.T) {
+	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
 		f.worker("w1", 1, takes(0))
-		cfg := f.config("front")
-		cfg.Outbox.MaxAttempts = 1
-		f.front = f.Start(cfg).Outbox
-		f.flush(5 * time.Second)
-		if s := f.front.Stats(); s.Delivered != 1 {
-			t.Errorf("%+v", s)
+		now := time.Now()
+		late := f.put(to, "job", "late", outbox.Options{At: now.Add(25 * time.Second), TTL: time.Second})
+		f.put(to, "job", "soon", outbox.Options{At: now.Add(time.Second)})
+		f.put(to, "job", "now", outbox.Options{})
+		time.Sleep(2 * time.Second)
+		f.Kill("front")
+		f.startFront()
+		f.wait(late)
+		for body, delay := range map[string]time.Duration{"now": 0, "soon": time.Second, "late": 25 * time.Second} {
+			runs := f.ran(body)
+			if len(runs) != 1 || runs[0].begun.Sub(now) < delay || runs[0].begun.Sub(now) > delay+100*time.Millisecond {
+				t.Errorf("%q was put at %v, and ran %v", body, now, runs)
+			}
 		}
 	})
+}
+
+func TestJobHasItsOwnAttempts(t *testing.T) {
+	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
+		var seen []int
+		f.worker("w1", 1, func(ctx context.Context, _ unicast.Message) error {
+			seen = append(seen, parley.Attempt(ctx))
+			switch len(seen) {
+			case 2:
+				return outbox.ErrNotNow
+			case 3:
+				return outbox.NotNowFor(time.Second)
+			case 7:
+				return nil
+			}
+			return errors.New("a plain bug")
+		})
+		opts := outbox.Options{Result: true, Attempts: 3, Key: "k"}
+		id := f.put(to, "job", "a", opts)
+		_, err := parley.Result[int](t.Context(), f.Node("front"), id)
+		if !errors.Is(err, parley.ErrNoJobResult) || !strings.Contains(err.Error(), "a plain bug") {
+			t.Errorf("the result of a failed job: %v", err)
+		}
+		if j := f.wantState(id, outbox.JobFailed); j.Attempts != 3 {
+			t.Errorf("%+v", j)
+		}
+		f.retry(id)
+		f.wantResult(id, "w1: a")
+		if !slices.Equal(seen, []int{1, 2, 2, 2, 3, 1, 2}) || f.wait(id).Attempts != 1 || f.put(to, "job", "a", opts) != id {
+			t.Errorf("the attempts were %v; %+v", seen, f.wait(id))
+		}
+	})
+}
+
+func TestNotNowForATime(t *testing.T) {
+	const pause = 20 * time.Second
+	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
+		f.worker("w1", 1, func(_ context.Context, m unicast.Message) error {
+			if body := string(m.Body); body != "next" && len(f.ran(body)) == 1 {
+				return fmt.Errorf("the quota is used up: %w", parley.NotNowFor(pause))
+			}
+			return nil
+		})
+		id, next := f.put(to, "job", "a", outbox.Options{}), f.put(to, "job", "next", outbox.Options{})
+		time.Sleep(time.Second)
+		if j := f.wantState(id, outbox.JobDelayed); !strings.Contains(j.Text, "quota") {
+			t.Errorf("%+v", j)
+		}
+		if codec.IsGroup(to) {
+			f.wantState(next, outbox.JobDone)
+			f.Kill("front")
+			f.startFront()
+		} else {
+			f.wantState(next, outbox.JobWaiting)
+		}
+		f.wait(id)
+		if runs := f.ran("a"); len(runs) != 2 || runs[0].id != runs[1].id || runs[1].begun.Sub(runs[0].begun).Truncate(time.Second) != pause {
+			t.Errorf("the runs are %v", runs)
+		}
+
+		// Each of these ends the pause.
+		begun := time.Now()
+		if j := f.wait(f.put(to, "job", "expires", outbox.Options{TTL: time.Second})); j.Reason != outbox.Expired {
+			t.Errorf("%+v", j)
+		}
+		id = f.put(to, "job", "removed", outbox.Options{})
+		time.Sleep(time.Second)
+		if _, err := f.front.Remove(t.Context(), id); err != nil {
+			t.Fatal(err)
+		}
+		f.wantState(id, outbox.JobCancelled)
+		id = f.put(to, "job", "retried", withResult)
+		time.Sleep(time.Second)
+		f.retry(id)
+		f.wantResult(id, "w1: retried")
+		if took := time.Since(begun); took > pause/2 {
+			t.Errorf("that took %v", took)
+		}
+	})
+}
+
+func TestRunningJobIsCancelledByItsHandle(t *testing.T) {
+	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
+		f.worker("w1", 1, takes(time.Hour))
+		id := f.put(to, "job", "a", withResult)
+		var remover sync.WaitGroup
+		defer remover.Wait()
+		remover.Go(func() {
+			time.Sleep(3 * time.Second)
+			if e, err := f.front.Remove(t.Context(), id); err != nil || !e.Cancelled {
+				t.Errorf("%+v, %v", e, err)
+			}
+		})
+		if j := f.wait(id); j.State != outbox.JobCancelled || !j.MaybeHandled {
+			t.Errorf("%+v", j)
+		}
+	})
+}
+
+func TestNodeGetsResultsFromItself(t *testing.T) {
+	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
+		f.repeater(0)
+		f.front = f.Node("w1").Outbox
+		f.wantResult(f.put(to, "job", "2 a", withResult), "aa")
+	})
+}
+
+func TestResultComesThroughARelay(t *testing.T) {
+	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
+		relay := f.config("relay")
+		relay.Handler = unicast.NewMux()
+		f.Start(relay)
+		f.repeater(0)
+		f.CutLink("front", "w1")
+		f.wantResult(f.put(to, "job", "2 a", withResult), "aa")
+	})
+}
+
+func TestResultsWaitForRoomOnAFullDisk(t *testing.T) {
+	for _, to := range []string{"w1", "@workers"} {
+		disk := outbox.SmallDisk(t, "32m")
+		synctest.Test(t, func(t *testing.T) {
+			f := &farm{Cluster: parleytest.New(t), t: t, dir: t.TempDir()}
+			cfg := f.config("front")
+			cfg.DataDir = filepath.Join(disk, "front")
+			f.front = f.Start(cfg).Outbox
+			first := f.put(to, "job", "500000 a", withResult)
+			delayed := f.put(to, "job", "1 "+strings.Repeat("b", 500_000), outbox.Options{Result: true, At: time.Now().Add(time.Second)})
+			other := f.put("away", "job", "", outbox.Options{})
+			outbox.Fill(t, disk)
+			f.repeater(0)
+			time.Sleep(3 * time.Second)
+			if j := f.wantState(first, outbox.JobWaiting); !strings.Contains(j.Text, outbox.ErrDiskFull.Error()) {
+				t.Errorf("%+v", j)
+			}
+			if _, err := f.front.Remove(t.Context(), other); err != nil {
+				t.Error(err)
+			}
+			if err := os.Remove(filepath.Join(disk, "filler")); err != nil {
+				t.Fatal(err)
+			}
+			f.wantResult(first, strings.Repeat("a", 500_000))
+			f.wantResult(delayed, strings.Repeat("b", 500_000))
+			if runs := len(f.ran("")); runs != 2 {
+				t.Errorf("%d runs", runs)
+			}
+		})
+	}
 }

@@ -38,7 +38,8 @@ const (
 )
 
 // TestKill kills sender and receiver, -9, at random instants: what was acknowledged has its
-// effect, once, in order; what was not has it once or not at all. PARLEY_TEST_OUTBOX_KILLS says how often;
+// effect, once, in order; what was not has it once or not at all. Half of the writers want results, and lose none.
+// PARLEY_TEST_OUTBOX_KILLS says how often;
 // without it that is a few times.
 func TestKill(t *testing.T) {
 	if testing.Short() {
@@ -196,6 +197,22 @@ func (h *house) verify(killed map[string]int) {
 		killed, len(tried), len(acked), total, h.lines("handled"), lost)
 }
 
+// checkResults compares the result of each acknowledged job with its body.
+func (h *house) checkResults(out *outbox.Outbox) error {
+	jobs, err := os.ReadFile(filepath.Join(h.dir, "jobs"))
+	if err != nil {
+		return err
+	}
+	for line := range strings.SplitSeq(strings.TrimSpace(string(jobs)), "\n") {
+		name, body, _ := strings.Cut(line, " ")
+		id, _ := outbox.ParseID(name)
+		if j, err := out.Job(id); err != nil || string(j.Result) != body {
+			return fmt.Errorf("the job %q has the result %q: %v %s", line, j.Result, err, j.Text)
+		}
+	}
+	return nil
+}
+
 type nowhere struct{}
 
 func (nowhere) Reserve(string, func(context.Context, string, []byte) ([]byte, error)) error {
@@ -243,6 +260,7 @@ func play(role string) error {
 		handled := log("handled")
 		if _, err := outbox.OpenInbox(dir, mail, node, outbox.HandlerFunc(func(_ context.Context, tx *outbox.Tx, m outbox.Message) error {
 			handled(string(m.Body))
+			tx.SetResult(m.Body)
 			n := uint64(0)
 			if v := tx.Get("count", []byte("n")); v != nil {
 				n = binary.BigEndian.Uint64(v)
@@ -269,19 +287,27 @@ func play(role string) error {
 		if s := out.Stats(); s.Dead+s.Damaged+s.Vanished+s.Missed+s.Diverged > 0 {
 			return fmt.Errorf("%+v", s)
 		}
+		if err := h.checkResults(out); err != nil {
+			return err
+		}
 		log("drained")("all")
 		return nil
 	}
-	try, ok := log("try"), log("ok")
+	try, ok, job := log("try"), log("ok"), log("jobs")
 	var lives sync.WaitGroup
 	for w := range writers {
 		lives.Go(func() {
 			for n := time.Now().UnixNano(); ; n++ { // each life goes on above the last one
 				body := fmt.Sprintf("w%d %d", w, n)
 				try(body)
-				if _, err := out.Put(ctx, "receiver", "topic", []byte(body), outbox.Options{}); err != nil {
+				opts := outbox.Options{Result: w%2 == 0}
+				id, err := out.Put(ctx, "receiver", "topic", []byte(body), opts)
+				if err != nil {
 					fmt.Fprintln(os.Stderr, err)
 					return
+				}
+				if opts.Result {
+					job(id.String() + " " + body)
 				}
 				ok(body)
 				time.Sleep(200 * time.Microsecond)

@@ -64,7 +64,7 @@ func (o *Outbox) DeadLetters(node string) iter.Seq2[Entry, error] {
 				for _, k := range keys {
 					from = k.key.successor()
 					if a, _, err := findAside(tx, k.key); err == nil {
-						page = append(page, o.asideEntry(k.key, &a))
+						page = append(page, o.asideEntry(tx, k.key, &a))
 					}
 				}
 				return nil

@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"flag"
@@ -37,7 +38,7 @@ func longTime(t *testing.T) time.Duration {
 // TestMachine compares an Outbox and an Inbox with a list: whatever is lost, repeated, comes
 // late, fails, expires or crashes, the effects are the messages that were put, in their order, each once.
 // Those with a time to live may be missing, and then they were set aside; if that says that they were not
-// handled, it is true.
+// handled, it is true. Each job that wants a result has that of the run which took effect.
 // PARLEY_TEST_CHAOS=10m does it for so long.
 func TestMachine(t *testing.T) {
 	if flag.Lookup("rapid.checks").Value.String() == "100" { // the default
@@ -71,6 +72,8 @@ type machine struct {
 	mu      sync.Mutex
 	copies  [][]byte // of what was sent
 	want    []string
+	ids     []ID // of want
+	runs    atomic.Int64
 	lastDir int
 }
 
@@ -142,6 +145,7 @@ func runMachine(t *testing.T, rt *rapid.T) {
 	m.late(rt)
 	m.check()
 	m.checkMissing()
+	m.checkJobs()
 	if s := m.out.Stats(); s.Damaged+s.Vanished+s.Missed+s.Diverged != 0 || m.in.Stats().Missed != 0 {
 		rt.Fatalf("%+v", s)
 	}
@@ -212,7 +216,8 @@ func (m *machine) openOut() {
 	node := m.network.node("node1")
 	var err error
 	m.out, err = Open(m.outDir, mortal{node, m.outAlive}, node,
-		Config{MaxAttempts: 1000, MaxBackoff: time.Millisecond, Logger: silent, noSync: true})
+		Config{MaxMessage: 1 << 10, KeepResults: 1000 * time.Hour, plainProtocol: jobsProtocol,
+			MaxAttempts: 1000, MaxBackoff: time.Millisecond, Logger: silent, noSync: true})
 	if err != nil {
 		m.rt.Fatal(err)
 	}
@@ -224,7 +229,9 @@ func (m *machine) openIn() {
 	m.inAlive.Store(true)
 	var err error
 	m.in, err = OpenInbox(m.inDir, mortal{node, m.inAlive}, node, HandlerFunc(func(ctx context.Context, tx *Tx, msg Message) error {
-		err := journal(ctx, tx, msg)
+		result := fmt.Appendf(nil, "%900d", m.runs.Add(1)) // a reply holds few of them
+		tx.SetResult(result)
+		err := errors.Join(journal(ctx, tx, msg), tx.Put("results", msg.Body, result))
 		if m.fail.Add(-1) >= 0 {
 			return errors.New("so it shall be")
 		}
@@ -241,14 +248,15 @@ func (m *machine) openIn() {
 
 func (m *machine) put(rt *rapid.T) {
 	for range rapid.IntRange(1, 5).Draw(rt, "messages") {
-		body, opts := fmt.Sprint("m", len(m.want)), Options{}
+		body, opts := fmt.Sprint("m", len(m.want)), Options{Result: rapid.Bool().Draw(rt, "result")}
 		if rapid.Bool().Draw(rt, "mortal") {
 			body, opts.TTL = "mortal "+body, time.Hour
 		}
-		if _, err := m.out.Put(context.Background(), "node2", "topic", []byte(body), opts); err != nil {
+		id, err := m.out.Put(context.Background(), "node2", "topic", []byte(body), opts)
+		if err != nil {
 			rt.Fatal(err)
 		}
-		m.want = append(m.want, body)
+		m.want, m.ids = append(m.want, body), append(m.ids, id)
 	}
 }
 
@@ -303,6 +311,23 @@ func (m *machine) checkMissing() {
 		reason, dead := aside[body]
 		if handled := slices.Contains(got, body); !handled && !dead || handled && dead && reason != Unknown {
 			m.rt.Fatalf("%s: handled %v, set aside %v as %v", body, handled, dead, reason)
+		}
+	}
+}
+
+// checkJobs: in the end, each message is a dead letter or done, and a result is the one that was committed.
+func (m *machine) checkJobs() {
+	for i, id := range m.ids {
+		j, err := m.out.Job(id)
+		if j.State == JobFailed {
+			continue
+		}
+		var want []byte
+		if id.Seq >= firstHandle {
+			want, _ = readCommitted(m.in.store, "results", []byte(m.want[i]))
+		}
+		if err != nil || j.State != JobDone || !bytes.Equal(j.Result, want) {
+			m.rt.Fatalf("%s is %s with %q, want %q: %v %s", m.want[i], j.State, bytes.TrimSpace(j.Result), bytes.TrimSpace(want), err, j.Text)
 		}
 	}
 }

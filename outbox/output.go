@@ -14,10 +14,10 @@ import (
 // An output is a handler's result at the receiver. It is committed with the mark or the receipt of its message, and
 // stays until the sender acknowledges that. So a handled message has its result whichever side crashes.
 const (
-	outputBucket = "\x00outputs" // outputKey → time:8 missing:1 body; no program's bucket can have this name
+	outputBucket = "\x00outputs" // outputKey → seal:5 time:8 missing:1 body; no program's bucket can have this name
 	outputTotal  = "\x00"        // the key of the sum of their costs
 
-	outputHeader = 8 + 1
+	outputHeader = sealSize + 8 + 1
 
 	// maxOutputBytes bounds the outputs whose acknowledgements never come, as those of removed messages.
 	maxOutputBytes = 256 << 20
@@ -44,11 +44,17 @@ func outputKey(key string, seq uint64) string { return key + string(seqKey(seq))
 // outputCost is at least a KiB, which bounds their number too.
 func outputCost(value []byte) int64 { return max(cost(len(value)), 1<<10) }
 
-func decodeOutput(seq uint64, value []byte) *codec.OutboxOutput {
-	if len(value) < outputHeader {
+// decodeOutput returns nil for a nil value, and a missing output for a damaged one.
+func (b *Inbox) decodeOutput(key string, seq uint64, value []byte) *codec.OutboxOutput {
+	if value == nil {
 		return nil
 	}
-	return &codec.OutboxOutput{Seq: seq, Missing: value[8] != 0, Body: value[outputHeader:]}
+	content, err := unseal("its result at "+b.name, "output "+outputKey(key, seq), value, outputHeader-sealSize)
+	if err != nil {
+		b.damaged(err)
+		return &codec.OutboxOutput{Seq: seq, Missing: true, Body: []byte(err.Error())}
+	}
+	return &codec.OutboxOutput{Seq: seq, Missing: content[8] != 0, Body: value[outputHeader:]}
 }
 
 // outputFor returns what the sender gets of a handler's result, or nil if it wants none. wanted is OutboxItem.MaxOutput.
@@ -79,8 +85,8 @@ func (b *Inbox) writeOutput(tx *Tx, key string, out *codec.OutboxOutput) {
 	if out == nil {
 		return
 	}
-	value := append(append64(nil, uint64(time.Now().UnixNano())), bitIf(out.Missing, 1))
-	value = append(value, out.Body...)
+	value := append(append64(make([]byte, sealSize), uint64(time.Now().UnixNano())), bitIf(out.Missing, 1))
+	value = seal("output "+outputKey(key, out.Seq), append(value, out.Body...))
 	if total := addToOutputs(tx, outputCost(value)); total > b.cfg.maxOutputBytes {
 		b.evictOutputs(tx, total-b.cfg.maxOutputBytes*3/4)
 	}
@@ -112,7 +118,7 @@ func (b *Inbox) evictOutputs(tx *Tx, size int64) {
 	var all []candidate
 	for k, v := range tx.Range(outputBucket, nil) {
 		if string(k) != outputTotal && len(v) >= outputHeader {
-			all = append(all, candidate{key: string(k), time: binary.BigEndian.Uint64(v), cost: outputCost(v)})
+			all = append(all, candidate{key: string(k), time: binary.BigEndian.Uint64(v[sealSize:]), cost: outputCost(v)})
 		}
 	}
 	slices.SortFunc(all, func(x, y candidate) int { return cmp.Or(cmp.Compare(y.time, x.time), cmp.Compare(y.key, x.key)) })
@@ -146,7 +152,7 @@ func (g *sharedCommit) gatherOutputs(j *inboxOp, key string, last uint64) error 
 		if seq <= j.batch.Acked {
 			deleteOutput(tx, string(k))
 		} else if seq <= last {
-			j.addOutput(decodeOutput(seq, value))
+			j.addOutput(g.inbox.decodeOutput(key, seq, value))
 		}
 	}
 	return tx.err

@@ -1,0 +1,199 @@
+package outbox
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+var forJobs = Config{noSync: true, plainProtocol: jobsProtocol}
+
+// echo returns the body as the result, and rejects the body "bad".
+func echo(_ context.Context, tx *Tx, m Message) error {
+	if string(m.Body) == "bad" {
+		return ErrNever
+	}
+	tx.SetResult(m.Body)
+	return nil
+}
+
+const forgotten JobState = ""
+
+func wantJob(t *testing.T, o *Outbox, id ID, want JobState) Job {
+	t.Helper()
+	j, err := o.Job(id)
+	if j.State != want || errors.Is(err, ErrNotFound) != (want == forgotten) {
+		t.Fatalf("%v is %q, want %q: %+v, %v", id, j.State, want, j.Entry, err)
+	}
+	return j
+}
+
+func TestOnlyADeliveredMessageIsDone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, cfg := newNetwork(), forJobs
+		cfg.KeepResults = time.Minute
+		o := w.node("node1").open(t, t.TempDir(), cfg)
+		slow, removed := put(t, o, "node2", "a"), put(t, o, "node2", "b")
+		expired := put(t, o, "node2", "c", Options{TTL: time.Second})
+		remove(t, o, removed)
+		wantJob(t, o, removed, JobCancelled)
+		time.Sleep(2 * time.Minute)
+		wantJob(t, o, removed, forgotten)
+		wantJob(t, o, expired, JobFailed)
+
+		again, err := o.Retry(t.Context(), expired)
+		if j := wantJob(t, o, expired, JobWaiting); err != nil || again == expired || j.ID != again {
+			t.Errorf("%v became %v, and leads to %v: %v", expired, again, j.ID, err)
+		}
+		var waiter sync.WaitGroup
+		waiter.Go(func() {
+			if j, err := o.Wait(t.Context(), expired); j.State != JobDone {
+				t.Errorf("%+v, %v", j, err)
+			}
+		})
+		synctest.Wait()
+		w.node("node2").inbox(t, "", echo)
+		waiter.Wait()
+		wantJob(t, o, slow, JobDone)
+		wantJob(t, o, again.successor(), forgotten)
+		wantJob(t, o, ID{"node3", 1}, forgotten)
+
+		before := o.Stats().Results
+		usual := put(t, o, "node2", "d")
+		flush(t, o)
+		wantJob(t, o, usual, JobDone)
+		if o.Stats().Results != before || len(o.watched) != 0 {
+			t.Errorf("a plain message or a wait has left something: %+v, %v", o.Stats(), o.watched)
+		}
+	})
+}
+
+func TestDroppedLetterIsNotDone(t *testing.T) {
+	w, cfg := newNetwork(), forJobs
+	cfg.MaxDeadBytes = 300
+	o := w.node("node1").open(t, t.TempDir(), cfg)
+	first, second := put(t, o, "node2", "bad"), put(t, o, "node2", "bad")
+	w.node("node2").inbox(t, "", echo)
+	flush(t, o)
+	wantJob(t, o, first, forgotten)
+	wantJob(t, o, second, JobFailed)
+}
+
+func TestMessageThatAnEarlierReleaseRemovedIsNotDone(t *testing.T) {
+	w, dir := newNetwork(), t.TempDir()
+	o := w.node("node1").open(t, dir, forJobs)
+	first, removed, last := put(t, o, "node2", "a"), put(t, o, "node2", "b"), put(t, o, "node2", "c")
+	remove(t, o, removed)
+	o.Close()
+	edit(t, dir, func(tx *bbolt.Tx) error {
+		st := o.queues["node2"].state
+		st.tracedFrom = 0
+		return errors.Join(tx.DeleteBucket(bucketEndings), tx.DeleteBucket(bucketEndTimes), tx.Bucket(bucketReceivers).Put([]byte("node2"), st.encode("node2")))
+	})
+	o = w.node("node1").open(t, dir, forJobs)
+	w.node("node2").inbox(t, "", echo)
+	flush(t, o)
+	wantJob(t, o, first, JobDone)
+	wantJob(t, o, removed, forgotten)
+	wantJob(t, o, last, JobDone)
+}
+
+func TestResultsAreKeptForADayWithinTheirBound(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, dir, cfg := newNetwork(), t.TempDir(), forJobs
+		cfg.MaxResultBytes = 2500
+		o := w.node("node1").open(t, dir, cfg)
+		w.node("node2").inbox(t, "", echo)
+		var ids []ID
+		for range 3 {
+			ids = append(ids, put(t, o, "node2", strings.Repeat("x", 1000), Options{Result: true}))
+		}
+		flush(t, o)
+		wantJob(t, o, ids[0], forgotten)
+		if s := o.Stats(); s.Results != 2 || s.ResultsDropped != 1 {
+			t.Errorf("%+v", s)
+		}
+		o.Close()
+		time.Sleep(24*time.Hour - time.Minute)
+		o = w.node("node1").open(t, dir, cfg)
+		time.Sleep(time.Minute - time.Second)
+		wantJob(t, o, ids[1], JobDone)
+		time.Sleep(2 * clockLook)
+		wantJob(t, o, ids[2], forgotten)
+		if s := o.Stats(); s.Results+s.ResultBytes+s.ResultsDropped != 0 {
+			t.Errorf("%+v", s)
+		}
+	})
+}
+
+func TestIDFindsNoResultInAnotherOutbox(t *testing.T) {
+	w := newNetwork()
+	one, other := w.node("node1").open(t, t.TempDir(), forJobs), w.node("node3").open(t, t.TempDir(), forJobs)
+	put(t, other, "node2", "b", Options{Result: true})
+	wantJob(t, other, put(t, one, "node2", "a", Options{Result: true}), forgotten)
+}
+
+func TestMissingResultIsNotAnEmptyOne(t *testing.T) {
+	w := newNetwork()
+	o := w.node("node1").open(t, t.TempDir(), forJobs)
+	w.node("node2").inbox(t, "", journal)
+	j, err := o.Wait(t.Context(), put(t, o, "node2", "a", Options{Result: true}))
+	if err != nil || j.State != JobDone || j.Result != nil || !strings.Contains(j.Text, "has given no result") {
+		t.Errorf("%+v, %v", j, err)
+	}
+}
+
+func TestResultThatIsDamagedAtItsReceiverIsMissing(t *testing.T) {
+	w, dir := newNetwork(), t.TempDir()
+	w.fault = func(int) (lose, loseAnswer bool) { return false, true }
+	o, b := w.node("node1").open(t, t.TempDir(), forJobs), w.node("node2").inbox(t, dir, echo)
+	id := put(t, o, "node2", "spoilt", Options{Result: true})
+	testwait.For(t, "it is handled", func() bool { return b.Stats().Handled == 1 })
+	b.Close()
+	spoil(t, filepath.Join(dir, inboxFileName), "spoilt", true)
+	w.change(func() { w.fault = nil })
+	w.node("node2").inbox(t, dir, echo)
+	if j, err := o.Wait(t.Context(), id); j.State != JobDone || j.Result != nil || !strings.Contains(j.Text, "at node2 is damaged") {
+		t.Errorf("%+v, %v", j, err)
+	}
+}
+
+func TestInboxEvictsTheResultsOfTheSenderWithTheMost(t *testing.T) {
+	b := newNetwork().node("node2").inbox(t, "", echo)
+	b.cfg.maxOutputBytes = 8 << 10
+	for seq := range uint64(20) {
+		key := markKey([]string{"modest", "greedy"}[min(seq, 1)], codec.OutboxStream{})
+		err := b.Update(t.Context(), func(tx *Tx) error {
+			b.writeOutput(tx, key, &codec.OutboxOutput{Seq: seq})
+			return nil
+		})
+		keys := Outputs(b)
+		if err != nil || len(keys) > 8 || !slices.Contains(keys, outputKey(key, seq)) || !strings.HasPrefix(keys[len(keys)-1], "modest") {
+			t.Fatalf("%q, %v", keys, err)
+		}
+	}
+}
+
+func FuzzEnding(f *testing.F) {
+	id, sample := ID{"node2", 1}, ending{at: 5, topic: "t", hasResult: true, body: []byte("9")}
+	fuzzing.Add(f, sample.encode(id)[sealSize:])
+	f.Fuzz(func(t *testing.T, content []byte) {
+		value := seal("ending "+id.String(), append(make([]byte, sealSize), content...))
+		if e, err := decodeEnding(id, value); err == nil && !bytes.Equal(e.encode(id), value) {
+			t.Errorf("%x is read as %+v", value, e)
+		}
+	})
+}

@@ -1,0 +1,61 @@
+package outbox
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/fuzzing"
+)
+
+var sampleRecords = []record{
+	{topic: "t", key: "k", body: []byte("x")},
+	{topic: "t", key: "k", body: []byte("x"), once: true},
+	{topic: "t", key: "k", body: []byte("x"), once: true, result: true, handle: 7, begin: 8, attempts: 9},
+}
+
+func TestRecordHasTheLowestFormat(t *testing.T) {
+	id := ID{"node2", 1}
+	for i, tail := range []string{"0101746b78", "0181746b01000078", "0181746b03" + "0000000000000007" + "0000000000000008" + "00000009" + "000078"} {
+		value := sampleRecords[i].encode(id)
+		if recordFormat(value) != i+1 || fmt.Sprintf("%x", value[recordHeader-2:]) != tail {
+			t.Errorf("format %d is %x", i+1, value)
+		}
+	}
+}
+
+func TestRecordWithUnknownFlagsIsRejected(t *testing.T) {
+	id := ID{"node2", 1}
+	for _, r := range sampleRecords[1:] {
+		for bit := range 8 {
+			value := r.encode(id)
+			value[recordHeader+2] |= 1 << bit
+			_, err := decodeRecord(id, sealRecord(id, value))
+			if known := r.flags()&(1<<bit) != 0; known != (err == nil) {
+				t.Errorf("format %d with bit %d: %v", recordFormat(value), bit, err)
+			}
+		}
+	}
+}
+
+func FuzzRecord(f *testing.F) {
+	id := ID{"node2", 1}
+	for _, r := range sampleRecords {
+		fuzzing.Add(f, r.encode(id))
+	}
+	f.Fuzz(func(t *testing.T, value []byte) {
+		handle := handleOf(id, value)
+		if len(value) < sealSize {
+			return
+		}
+		r, err := decodeRecord(id, sealRecord(id, bytes.Clone(value)))
+		if err != nil {
+			return
+		}
+		again, err := decodeRecord(id, r.encode(id))
+		if err != nil || again.fingerprint() != r.fingerprint() || again.begin != r.begin || handle.Seq != cmp.Or(r.handle, id.Seq) {
+			t.Errorf("%x has the handle %v, and is read as %+v and %+v: %v", value, handle, r, again, err)
+		}
+	})
+}
