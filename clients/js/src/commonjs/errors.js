@@ -78,5 +78,5 @@ const exported = {
   AgentError, CancelledError, HandlerError, NoReceiverError, NoResultError, NotFoundError,
   PartialError, RefusedError, TimeoutError, TooLargeError, UsageError,
 };
-if (this === undefined) Reflect.set(globalThis, Symbol.for("parley-mesh/errors"), exported);
-else module.exports = exported;
+if (typeof module === "object" && typeof exports === "object") module.exports = exported;
+else Reflect.set(globalThis, Symbol.for("parley-mesh/errors"), exported);

@@ -119,5 +119,5 @@ function headOf(fields = {}) {
 }
 
 const exported = { Message, Reply, NO_BYTES, encodeBody, isOpaque };
-if (this === undefined) Reflect.set(globalThis, Symbol.for("parley-mesh/message"), exported);
-else module.exports = exported;
+if (typeof module === "object" && typeof exports === "object") module.exports = exported;
+else Reflect.set(globalThis, Symbol.for("parley-mesh/message"), exported);
