@@ -11,7 +11,7 @@ const exportsOf = (namespace, name) => namespace.default ?? Reflect.get(globalTh
 
 export const {
   NOT_DELIVERED, HANDLER_FAILED, UNKNOWN, NotNow, Never, ParleyError,
-  AgentError, CancelledError, HandlerError, NoReceiverError, NoResultError, NotFoundError,
+  AgentError, HandlerError, JobCancelledError, JobFailedError, NoReceiverError, NoResultError, NotFoundError,
   PartialError, RefusedError, TimeoutError, TooLargeError, UsageError,
 } = exportsOf(errors, "errors");
 

@@ -3,7 +3,7 @@
 import { PATIENCE } from "./checks.js";
 import { Reply } from "./classes.js";
 import { DEFAULT_TIMEOUT } from "./connection.js";
-import { HANDLER_FAILED, ParleyError, UNKNOWN, UNREACHABLE } from "./errors.js";
+import { HANDLER_FAILED, ParleyError, UNREACHABLE } from "./errors.js";
 import { JOBS_VERSION } from "./frames.js";
 import { queryOptions } from "./options.js";
 import { query } from "./queries.js";
@@ -138,17 +138,16 @@ function statusOf({ id, state, reason, why, topic, attempts = 0, at, ended, memb
 }
 
 /** @param {JobStatus} status */
-function whyNoResult({ id, state, reason, why, maybeHandled }) {
-  const doubt = maybeHandled ? UNKNOWN : undefined;
+function whyNoResult({ id, state, reason, why }) {
   switch (state) {
     case "done":
       return new ParleyError("no_result", `the job ${id} is done, but has no result: ${why ?? "it was stored without result: true"}`);
     case "failed": {
-      const outcome = doubt ?? (reason === "failed" ? HANDLER_FAILED : undefined);
+      const outcome = reason === "failed" ? HANDLER_FAILED : undefined;
       return new ParleyError("job_failed", `the job ${id} has failed: ${why ?? reason}; retry() runs it again`, outcome);
     }
     case "cancelled":
-      return new ParleyError("job_cancelled", `the job ${id} was cancelled`, doubt);
+      return new ParleyError("job_cancelled", `the job ${id} was cancelled`);
     default:
       return new ParleyError("timeout", `the job ${id} is still ${state}, and goes on; call result() again`);
   }

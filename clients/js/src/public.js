@@ -2,6 +2,6 @@
 
 export {
   NOT_DELIVERED, HANDLER_FAILED, UNKNOWN, Message, NotNow, Never, ParleyError,
-  AgentError, CancelledError, HandlerError, NoReceiverError, NoResultError, NotFoundError,
+  AgentError, HandlerError, JobCancelledError, JobFailedError, NoReceiverError, NoResultError, NotFoundError,
   PartialError, RefusedError, TimeoutError, TooLargeError, UsageError,
 } from "./classes.js";

@@ -24,8 +24,9 @@ class ParleyError extends Error {
 }
 
 class AgentError extends ParleyError {}
-class CancelledError extends ParleyError {}
 class HandlerError extends ParleyError {}
+class JobCancelledError extends ParleyError {}
+class JobFailedError extends ParleyError {}
 class NoReceiverError extends ParleyError {}
 class NoResultError extends ParleyError {}
 class NotFoundError extends ParleyError {}
@@ -38,8 +39,9 @@ class UsageError extends ParleyError {}
 /** @type {[typeof ParleyError, string[]][]} */
 const CODES = [
   [AgentError, ["agent_ambiguous", "agent_replaced", "agent_too_old", "agent_unreachable"]],
-  [CancelledError, ["canceled", "job_cancelled"]],
-  [HandlerError, ["handler_failed", "job_failed"]],
+  [HandlerError, ["handler_failed"]],
+  [JobCancelledError, ["job_cancelled"]],
+  [JobFailedError, ["job_failed"]],
   [NoReceiverError, ["empty_group", "no_listener", "no_service", "node_failed", "node_left", "unknown_node"]],
   [NoResultError, ["no_result"]],
   [NotFoundError, ["no_such_key", "no_such_map", "no_such_message", "no_such_path"]],
@@ -75,7 +77,7 @@ const OUTCOMES = /** @type {const} */ ({ NOT_DELIVERED: "NOT DELIVERED", HANDLER
 
 const exported = {
   ...OUTCOMES, NotNow, Never, ParleyError,
-  AgentError, CancelledError, HandlerError, NoReceiverError, NoResultError, NotFoundError,
+  AgentError, HandlerError, JobCancelledError, JobFailedError, NoReceiverError, NoResultError, NotFoundError,
   PartialError, RefusedError, TimeoutError, TooLargeError, UsageError,
 };
 if (typeof module === "object" && typeof exports === "object") module.exports = exported;

@@ -45,9 +45,9 @@ export type Outcome = typeof NOT_DELIVERED | typeof HANDLER_FAILED | typeof UNKN
 
 /** The codes that a client meets. A later agent may have further ones. */
 export type ErrorCode =
-  | (AgentError | CancelledError | HandlerError | NoReceiverError | NoResultError | NotFoundError)["code"]
+  | (AgentError | HandlerError | JobCancelledError | JobFailedError | NoReceiverError | NoResultError | NotFoundError)["code"]
   | (PartialError | RefusedError | TimeoutError | TooLargeError | UsageError)["code"]
-  | "internal" | "lagged" | "no_outbox" | "storage";
+  | "canceled" | "internal" | "lagged" | "no_outbox" | "storage";
 
 /** A failure that the agent or the client reports. Its code chooses its subclass, also in this constructor. */
 export class ParleyError extends Error {
@@ -67,14 +67,19 @@ export class AgentError extends ParleyError {
   code: "agent_ambiguous" | "agent_replaced" | "agent_too_old" | "agent_unreachable";
 }
 
-/** The call's signal has aborted, the client was closed, or the job was cancelled. */
-export class CancelledError extends ParleyError {
-  code: "canceled" | "job_cancelled";
+/** A handler ran and failed. The message quotes its error. */
+export class HandlerError extends ParleyError {
+  code: "handler_failed";
 }
 
-/** A handler ran and failed, or a job is a dead letter. The message says why. */
-export class HandlerError extends ParleyError {
-  code: "handler_failed" | "job_failed";
+/** The job was cancelled. */
+export class JobCancelledError extends ParleyError {
+  code: "job_cancelled";
+}
+
+/** The job is a dead letter. The message says why. */
+export class JobFailedError extends ParleyError {
+  code: "job_failed";
 }
 
 /** The node, a member of the group or a listener is missing. */
@@ -381,7 +386,7 @@ export interface Content {
 }
 
 export interface Reply extends Content {
-  /** The node that replied. */
+  /** The node that replied. For the result of a job, the node or group that the job was for. */
   readonly node: string;
 }
 
@@ -456,7 +461,7 @@ export interface JobStatus {
   /** When a delayed job begins. */
   at: Date | undefined;
   ended: Date | undefined;
-  /** The member of a group that has or had the job. */
+  /** The member of a group that has the job and has not answered. */
   member: string | undefined;
   /** A handler may have run, although no answer says so. */
   maybeHandled: boolean;
