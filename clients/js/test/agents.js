@@ -5,6 +5,7 @@ import { execFile, execFileSync, spawn } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import fs from "node:fs";
+import net from "node:net";
 import os from "node:os";
 import path from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -112,6 +113,25 @@ class Agent {
     this.process.kill("SIGSTOP");
     await until(() => execFileSync("ps", ["-o", "state=", "-p", String(this.process.pid)], { encoding: "utf8" }).startsWith("T"));
   }
+}
+
+/** Returns a proxy of the agent's socket with its client. Its forge may change what the agent sends. */
+export async function startProxy(t, agent, forge = (text) => text) {
+  const proxy = { forge, received: 0 };
+  const socket = path.join(agent.machine.dir, "proxy");
+  const server = net.createServer((near) => {
+    const far = net.connect(agent.socket).on("error", () => near.destroy());
+    near.on("error", () => {}).on("close", () => far.destroy()).pipe(far);
+    proxy.cut = () => near.destroy();
+    far.on("data", (data) => {
+      proxy.received += data.length;
+      near.write(proxy.forge(data.toString("latin1")), "latin1");
+    });
+  }).listen(socket);
+  t.after(() => server.close());
+  await once(server, "listening");
+  proxy.client = await agent.machine.connect({ socket });
+  return proxy;
 }
 
 export async function until(condition) {

@@ -1,13 +1,11 @@
 // Maps: values, watches and held keys, also across broken connections.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
 import fs from "node:fs";
-import net from "node:net";
 import path from "node:path";
 import { test } from "node:test";
 import { NOT_DELIVERED, UNKNOWN } from "parley-mesh";
-import { LIMIT as timeout, MIB, Machine, collect, fails, range, until } from "./agents.js";
+import { LIMIT as timeout, MIB, Machine, collect, fails, range, startProxy, until } from "./agents.js";
 
 const READY = { kind: "ready" };
 const set = (key, value) => ({ kind: "set", key, value });
@@ -17,25 +15,6 @@ async function start(t) {
   const agent = await machine.agent("a", "--map", "flags", "--map", "online:owned");
   const client = await machine.connect();
   return { machine, agent, client, flags: client.map("flags", { timeout }), online: client.map("online", { timeout }) };
-}
-
-/** Returns a proxy of the agent's socket with its client. Its forge may change what the agent sends. */
-async function startProxy(t, agent, forge = (text) => text) {
-  const proxy = { forge, received: 0 };
-  const socket = path.join(agent.machine.dir, "proxy");
-  const server = net.createServer((near) => {
-    const far = net.connect(agent.socket).on("error", () => near.destroy());
-    near.on("error", () => {}).on("close", () => far.destroy()).pipe(far);
-    proxy.cut = () => near.destroy();
-    far.on("data", (data) => {
-      proxy.received += data.length;
-      near.write(proxy.forge(data.toString("latin1")), "latin1");
-    });
-  }).listen(socket);
-  t.after(() => server.close());
-  await once(server, "listening");
-  proxy.client = await agent.machine.connect({ socket });
-  return proxy;
 }
 
 /** Returns a function that takes the next changes of a watch. */

@@ -69,6 +69,12 @@ describe("a client", { timeout }, () => {
     for (const call of calls) await assert.rejects(checkout(call), { stack: /at async checkout/ });
   });
 
+  it("is advised in its own words", async () => {
+    await assert.rejects(p.send("nobody", topic, "", { timeout }), ({ message }) => /members\(\)/.test(message) && /wait: true/.test(message));
+    const [{ name, status, self, since }] = await p.members({ timeout });
+    assert.deepEqual([name, status, self, since <= new Date()], ["a", "alive", true, true]);
+  });
+
   it("encodes bodies and replies with its hook", async () => {
     p = await machine.connect({ encode: (value) => value instanceof Set ? JSON.stringify([...value]) : undefined });
     await p.listen(topic, (m) => new Set([m.text]));

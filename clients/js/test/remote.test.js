@@ -55,14 +55,13 @@ class Deployment {
   async beginJob(options) {
     const gate = new Gate();
     await this.client.listen("job", { group: "workers" }, gate.handler);
-    await this.client.outbox("@workers", "job", "", { timeout, ...options });
+    this.job = await this.client.outbox("@workers", "job", "tea", { result: true, timeout, ...options });
     await until(() => gate.began.length > 0);
     return gate;
   }
 
   async assertRanOnce(gate) {
-    await until(async () => !(await this.agent.listOutbox()).includes("@workers/"));
-    assert.doesNotMatch(await this.agent.listOutbox("--dead"), /@workers\//);
+    assert.equal((await this.job.result()).text, "tea");
     assert.deepEqual([gate.began.length, gate.cancelled.length], [1, 0]);
   }
 
@@ -103,14 +102,15 @@ test("a job outlives its agent", { timeout }, async (t) => {
   await d.assertRanOnce(gate);
 });
 
-test("a worker moves without its keys", { timeout }, async (t) => {
+test("a worker moves without its keys and handles", { timeout }, async (t) => {
   const d = await new Deployment().start(t);
   await d.client.listen("job", { group: "workers" }, () => {});
-  await d.client.outbox("away", "job", "", { key: "k", timeout });
+  const job = await d.client.outbox("away", "job", "", { key: "k", timeout });
   d.switchTo(await d.machine.agent("b"));
   await until(() => d.client.node === "b");
   assert.equal(await d.client.send("@workers", "job", "", { wait: true, timeout }), "b");
   await fails(d.client.outbox("away", "job", "", { key: "k" }), "agent_replaced", UNKNOWN);
+  await fails(job.cancel(), "agent_replaced", undefined);
 });
 
 test("a new job does not wait behind one from before the reconnect", { timeout }, async (t) => {

@@ -15,3 +15,8 @@ const limits = p.map<number>("limits");
 for await (const change of await limits.watch()) if (change.kind === "set") console.log(change.key.length, change.value.toFixed());
 // @ts-expect-error: the key may be missing.
 (await limits.get("uploads")).toFixed();
+
+const job = await p.outbox("@math", "square", 3, { result: true, at: new Date(), attempts: 3 });
+console.log(job.receiver, (await p.job(job.id).result({ timeout: 0 })).text, (await job.wait()).ended?.getTime());
+// @ts-expect-error: the time is an option.
+await job.result(5000);

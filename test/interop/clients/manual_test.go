@@ -17,11 +17,12 @@ var codeBlock = regexp.MustCompile("(?s)```([a-z-]+)\n(.*?)```")
 // An example is a program of a language's page, and the output that the page shows for it.
 type example struct{ source, output string }
 
-// The examples, in the order of the pages. Only JavaScript has the last. test/manual runs Python's further ones.
+// The examples, in the order of the pages. Only JavaScript has the last two. test/manual runs Python's further ones.
 // Both pages end with the two of mapExamples.
 const (
 	script = iota
 	service
+	job
 	webPage
 )
 
@@ -41,7 +42,7 @@ func examples(t *testing.T, l Language) (all []example) {
 			all[len(all)-1].output = output
 		}
 	}
-	if want := map[Language]int{Python: 6, JavaScript: 5}[l]; len(all) != want {
+	if want := map[Language]int{Python: 6, JavaScript: 6}[l]; len(all) != want {
 		t.Fatalf("the page of %s has %d examples, and the tests run %d", l, len(all), want)
 	}
 	return all
@@ -73,6 +74,12 @@ func TestServiceOfTheManual(t *testing.T) {
 			billing.Listen().Await(`outbox from shop invoice .*7\.2`)
 			if reply := billing.Parley("request", "--wait", "--topic", "price", "@pricing", "cake").End(0); !strings.Contains(reply, `"item":"cake"`) {
 				t.Errorf("the reply is %q", reply)
+			}
+			if l == JavaScript {
+				sender := examples(t, l)[job]
+				if got := start(t, m, l, sender.source).End(0); got != sender.output {
+					t.Errorf("the job's sender printed %q, and the page shows %q", got, sender.output)
+				}
 			}
 			service.Signal(syscall.SIGTERM)
 			if got := service.End(0); got != shown.output {
