@@ -20,6 +20,7 @@ const firstCluster = "README.md#a-first-cluster"
 var ownTests = map[string]string{
 	"docs/tutorial.md": "test/manual.TestTutorial",
 	"docs/install.md":  "test/manual/packages.TestDeb",
+	"docs/web.md":      "test/interop/clients.TestWebJobsOutliveADeploy",
 }
 
 // runElsewhere matches the commands that the tests in the folders beside this file, and .ci/run, execute.
