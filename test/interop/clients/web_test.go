@@ -71,11 +71,13 @@ func TestWebJobsOutliveADeploy(t *testing.T) {
 			v.agent("shop")
 			v.checkResults()
 
-			if status, _ := v.request(http.MethodGet, "/jobs/@math/1885979862345671234"); status != http.StatusNotFound {
-				t.Errorf("an unknown job has the status %d", status)
+			v.checkStatus("@math/1885979862345671234", http.StatusNotFound)
+			stop(worker)
+			if testwait.Long() { // the apps wait 10 s for a result
+				v.store()
+				v.checkStatus(v.jobs[len(v.jobs)-1], http.StatusAccepted)
 			}
 			stop(server)
-			stop(worker)
 		})
 	}
 }
@@ -136,6 +138,13 @@ func (v *visitor) checkResults() {
 		if want := fmt.Sprintf(`{"square":%d}`, n*n); body != want {
 			v.t.Fatalf("job %s gave %d %q, want %s", id, status, body, want)
 		}
+	}
+}
+
+func (v *visitor) checkStatus(id string, want int) {
+	v.t.Helper()
+	if status, body := v.request(http.MethodGet, "/jobs/"+id); status != want {
+		v.t.Errorf("job %s gave %d %q, want %d", id, status, body, want)
 	}
 }
 
