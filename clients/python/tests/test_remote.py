@@ -104,7 +104,7 @@ class Remote(AsyncCase):
 
     async def test_worker_moves_without_its_keys_and_jobs(self) -> None:
         gate = await self.begin_job()
-        await self.client.outbox("away", "job", key="k", timeout=LIMIT)
+        job = await self.client.outbox("away", "job", key="k", timeout=LIMIT)
         other = self.machine.agent("b")
         self.proxy.switch(other)
         await until(lambda: self.client.node == "b")
@@ -115,6 +115,7 @@ class Remote(AsyncCase):
         gate.opened.set()
         self.assertEqual(await self.client.send("@workers", "job", wait=True, timeout=LIMIT), "b")
         await self.fails(self.client.outbox("away", "job", key="k"), "agent_replaced", UNKNOWN)
+        await self.fails(job.status(), "agent_replaced", None)
 
     async def test_sender_moves_only_with_a_list_of_urls(self) -> None:
         mover = await self.connect(url=[self.url], token=TOKEN)

@@ -37,7 +37,7 @@ class JobStatus:
     """When a delayed job is due."""
     ended: datetime | None = None
     member: str | None = None
-    """The member of a group that has or had the job."""
+    """The member of a group that has the job, or had a failed one."""
     maybe_handled: bool = False
     """Whether a handler may have done the work although the job is not done."""
     has_result: bool = False
@@ -65,7 +65,7 @@ class Job:
         return _status(await self._wait("wait", timeout, {}))
 
     async def result(self, timeout: Timeout = None) -> Reply:
-        """Wait as wait does, and return the reply of the job's handler. It can be read again.
+        """Wait as wait does, and return the reply of the job's handler. Its node is the job's receiver, which may be a group.
 
         It raises TimeoutError if the job goes on, or else JobFailedError, JobCancelledError or NoResultError.
         """
@@ -75,7 +75,7 @@ class Job:
             error = _lack_of_result(status)
             error.node = status.member
             raise error
-        return Reply(status.member or status.id.rpartition("/")[0], answer[1])
+        return Reply(status.id.rpartition("/")[0], answer[1])
 
     async def cancel(self, timeout: Timeout = DEFAULT_TIMEOUT) -> JobStatus:
         """Cancel the job and its handler, and return the status afterwards. A job that is done stays done."""

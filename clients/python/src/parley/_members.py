@@ -22,6 +22,10 @@ class Member:
     status: str
     since: datetime
     tags: dict[str, str]
+    self: bool
+    """Whether it is the agent's own node."""
+    leaf: bool
+    """Whether it cannot be dialed at addr."""
 
 
 async def list_members(connection: Connection, timeout: float) -> list[Member]:
@@ -32,4 +36,7 @@ async def list_members(connection: Connection, timeout: float) -> list[Member]:
         return lane.session.call(lane, call_template("members", {}), b"", deadline)
 
     result, _ = await ask(connection, "members()", ("members", None), 0, deadline, begin, may_repeat=True)
-    return [Member(m["name"], m["addr"], m["status"], parse_time(m["since"]), m["tags"]) for m in result.get("members", ())]
+    return [
+        Member(m["name"], m["addr"], m["status"], parse_time(m["since"]), m["tags"], m.get("self", False), m.get("leaf", False))
+        for m in result.get("members", ())
+    ]

@@ -1,0 +1,110 @@
+"""Stored jobs with their options and handles."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import pickle
+from datetime import datetime, timedelta, timezone
+from unittest import mock
+
+import parley
+from agents import LIMIT, AsyncCase, Gate, Machine, until
+from parley import HANDLER_FAILED, NOT_DELIVERED
+
+
+class Jobs(AsyncCase):
+    async def asyncSetUp(self) -> None:
+        await super().asyncSetUp()
+        self.agent = Machine(self.addCleanup).agent("a", "--grace", "200ms")
+        self.client = await self.connect()
+
+    async def store(self, body: object = None) -> parley.StoredJob:
+        return await self.client.outbox("@workers", "job", body, result=True, attempts=1, timeout=LIMIT)
+
+    async def restart_agent(self) -> None:
+        self.agent.kill()
+        await until(lambda: not self.client.connected)
+        self.agent.start()
+
+    def pretend_older_agent(self) -> None:
+        assert self.client._connection.session
+        self.client._connection.session.version = 4
+
+    async def test_any_client_gets_the_result(self) -> None:
+        with parley.blocking.connect() as blocking:
+            blocking.listen("job", lambda m: [m.json(), m.attempt] if m.body else None, group="workers")
+            job = blocking.outbox("@workers", "job", 3, result=True, timeout=LIMIT)
+            for reply in (job.result(LIMIT), blocking.job(job.id).result(0), await self.client.job(job.id).result()):
+                self.assertEqual((reply.node, reply.json()), ("@workers", [3, 1]))
+            self.assertIsNone((await (await self.store()).result(LIMIT)).json())
+            self.assertEqual(job.cancel(LIMIT).state, "done")
+            self.assertRaises(parley.RefusedError, job.retry, LIMIT)
+            self.assertRaises(parley.NotFoundError, blocking.job("@workers/77").status, LIMIT)
+
+    async def test_handle_is_still_a_stored(self) -> None:
+        job = await self.store()
+        plain = parley.Stored(job.id, job.receiver, job.warning)
+        self.assertEqual({job, pickle.loads(pickle.dumps(job)), dataclasses.replace(job)}, {plain})
+        self.assertEqual((vars(job), dataclasses.asdict(job), repr(job)), (vars(plain), vars(plain), repr(plain)))
+
+    async def test_delayed_job_is_cancelled(self) -> None:
+        tomorrow = datetime.now(timezone(timedelta(hours=2))).replace(microsecond=0) + timedelta(days=1)
+        job = await self.client.outbox("@workers", "job", at=tomorrow, timeout=LIMIT)
+        status = await job.status(LIMIT)
+        self.assertEqual((status.state, status.at), ("delayed", tomorrow))
+        job = await self.client.outbox("@workers", "job", delay=timedelta(days=1), timeout=LIMIT)
+        self.assertEqual((await job.wait(0.001)).state, "delayed")
+        await self.fails(job.result(0), "timeout", None)
+
+        waits = asyncio.gather(*(job.wait() for _ in range(1100)))  # more than the window has calls
+        await asyncio.sleep(0)
+        await job.cancel(LIMIT)
+        self.assertEqual({status.state for status in await waits}, {"cancelled"})
+        await self.fails(job.result(), "job_cancelled", None)
+
+    async def test_failed_job_is_retried_after_a_restart(self) -> None:
+        await self.client.listen("job", mock.Mock(side_effect=[ValueError("a bug"), "mended"]), group="workers")
+        job = await self.store()
+        self.assertIn("a bug", (await self.fails(job.result(), "job_failed", HANDLER_FAILED)).message)
+        await self.restart_agent()
+        await job.retry(LIMIT)
+        self.assertEqual((await job.result(LIMIT)).text, "mended")
+
+    async def test_not_now_for_a_time(self) -> None:
+        later = parley.NotNow("later", delay=timedelta(days=1))
+        await self.client.listen("job", mock.Mock(side_effect=[later, later, "now"]), group="workers")
+        job = (await self.connect()).job((await self.store()).id)
+        while (status := await job.wait(0.005)).state != "delayed":
+            self.assertIn(status.state, ("waiting", "running"))
+        self.pretend_older_agent()
+        await job.retry(LIMIT)
+        self.assertEqual(((await job.result(LIMIT)).text, self.codes()), ("now", ["agent_too_old"]))
+
+    async def test_result_that_cannot_be_sent(self) -> None:
+        await self.client.listen("job", lambda m: bytes(2 << 20) if m.body else object(), group="workers")
+        for body in ("large", None):
+            await self.fails((await self.store(body)).result(), "no_result", None)
+            unasked = await self.client.outbox("@workers", "job", body, timeout=LIMIT)
+            await self.fails(unasked.result(), "no_result", None)
+        self.assertEqual(self.codes(), ["no_result"] * 2)
+
+    async def test_wait_and_result_outlive_the_agent(self) -> None:
+        gate = Gate()
+        await self.client.listen("job", gate, group="workers")
+        job = await self.client.outbox("@workers", "job", "tea", result=True, timeout=LIMIT)
+        result = asyncio.create_task(job.result(LIMIT))
+        await until(lambda: gate.began)
+        await self.restart_agent()
+        gate.opened.set()
+        self.assertEqual(((await result).text, len(gate.began)), ("tea", 1))
+
+    async def test_older_agent_is_refused(self) -> None:
+        self.pretend_older_agent()
+        for call in (self.store(), self.client.job("a/1").cancel(), self.client.members()):
+            await self.fails(call, "agent_too_old", NOT_DELIVERED)
+
+    async def test_members_and_advice(self) -> None:
+        self.assertEqual([(m.name, m.status, m.self) for m in await self.client.members(timeout=LIMIT)], [("a", "alive", True)])
+        error = await self.fails(self.client.send("nobody", "job", timeout=LIMIT), "unknown_node", NOT_DELIVERED)
+        self.assertIn("members()", error.message)
