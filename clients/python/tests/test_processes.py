@@ -23,7 +23,7 @@ p = parley.blocking.connect(on_error=lambda e: print(e.code, flush=True))
 p.listen("parent", lambda m: None)
 
 def vanish():
-    for size in (900_000, 1, 900_000, 1):
+    for size in (1, 900_000, 900_000, 900_000):
         p.publish("news", bytes(size), timeout=120)
     os._exit(0)
 
