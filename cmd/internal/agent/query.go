@@ -185,7 +185,13 @@ func (n *Node) untilListened(ctx context.Context, kind string, to api.Target, ca
 	for {
 		err := call(to)
 		missing := errors.Is(err, unicast.ErrNoListener) || errors.Is(err, cluster.ErrEmptyGroup) || errors.Is(err, cluster.ErrNotFetched)
-		if !missing && !isStopping(err) || outcomeOf(err) != api.NotDelivered || !n.awaitListener(ctx, kind, to) {
+		if !missing && !isStopping(err) || outcomeOf(err) != api.NotDelivered {
+			return err
+		}
+		if !n.awaitListener(ctx, kind, to) {
+			if ctx.Err() == context.Canceled { // the caller gave up, and its time was not over
+				return ctx.Err()
+			}
 			return err
 		}
 		if ttl > 0 {

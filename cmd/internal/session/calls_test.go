@@ -234,3 +234,17 @@ func beginStop(b *agent, caller *peer) {
 		return caller.hear(frame.TypeFault).Error.Code != api.CodeNoListener
 	})
 }
+
+func TestCancelledWaitForAListener(t *testing.T) {
+	t.Parallel()
+	a := startAgent(t, "a")
+	watcher, p := a.connect(), a.connect()
+	watcher.say(`{"type":"listen","ref":1,"watch":true}`)
+	watcher.hear(frame.TypeAttached)
+	p.say(`{"type":"request","ref":1,"node":"a","topic":"t","wait":true,"timeout":"1h"}`)
+	watcher.hear(frame.TypeMessage)
+	p.say(`{"type":"cancel","ref":1}`)
+	if f := p.hear(frame.TypeFault); f.Error.Code != api.CodeCanceled {
+		t.Errorf("%+v", f.Error)
+	}
+}
