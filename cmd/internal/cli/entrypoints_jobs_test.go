@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/test/interop/clients"
 )
 
 // jobCase is a job, and what every entry point must report when it is asked for the result.
@@ -79,6 +80,12 @@ func (c jobCase) check(t *testing.T, m *mesh, e entryPoint) {
 
 func (m *mesh) commandResult(id string, timeout time.Duration) report {
 	return reportOfCommand(m.ctx, nil, "parley", "outbox", "result", "--socket", m.info.Socket, "--timeout", timeout.String(), id)
+}
+
+func clientResult(c *clients.Caller) resultFunc {
+	return func(id string, timeout time.Duration) report {
+		return reportOfClient(c, clients.Call{Method: "result", Body: []byte(id), Timeout: timeout})
+	}
 }
 
 func (m *mesh) gatewayResult(id string, timeout time.Duration) report {

@@ -151,8 +151,8 @@ func TestClientsAgreeWithEntryPoints(t *testing.T) {
 			local := clients.StartCaller(t, language, clients.Address{Socket: m.info.Socket})
 			remote := clients.StartCaller(t, language, clients.Address{URL: m.info.HTTP.URL, Token: m.token})
 			checkCases(t, m, []entryPoint{
-				{name: "socket", kinds: allKinds, program: true, immortal: true, deliver: throughClient(local)},
-				{name: "gateway", kinds: allKinds, program: true, immortal: true, deliver: throughClient(remote)},
+				{name: "socket", kinds: allKinds, program: true, immortal: true, deliver: throughClient(local), result: clientResult(local)},
+				{name: "gateway", kinds: allKinds, program: true, immortal: true, deliver: throughClient(remote), result: clientResult(remote)},
 			})
 		})
 	}
@@ -384,15 +384,22 @@ func throughClient(c *clients.Caller) deliverFunc {
 	return func(_ context.Context, d api.Delivery, timeout time.Duration) report {
 		call := clients.Call{Method: d.Kind, Topic: d.Topic, Body: d.Body, Timeout: timeout}
 		call.Node, call.Options = fields(d)
-		result, err := c.Do(call)
-		switch {
-		case err != nil:
-			return brokenTest(err)
-		case result.Code == "":
-			return report{}
+		if d.Delay != 0 {
+			call.Options["delay"] = d.Delay
 		}
-		return reportOf(&api.Fault{Code: api.Code(result.Code), Outcome: result.Outcome, Message: result.Message})
+		return reportOfClient(c, call)
 	}
+}
+
+func reportOfClient(c *clients.Caller, call clients.Call) report {
+	result, err := c.Do(call)
+	switch {
+	case err != nil:
+		return brokenTest(err)
+	case result.Code == "":
+		return report{body: string(result.Body)}
+	}
+	return reportOf(&api.Fault{Code: api.Code(result.Code), Outcome: result.Outcome, Message: result.Message})
 }
 
 func (m *mesh) websocket(ctx context.Context, d api.Delivery, timeout time.Duration) report {

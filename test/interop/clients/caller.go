@@ -28,6 +28,8 @@ type Address struct {
 }
 
 // Call is a call of a client's method. A flush follows a push or a publish.
+//
+// The method "result" is that of the job whose ID is the Body. The option "delay" is in nanoseconds, and "at" in RFC 3339.
 type Call struct {
 	Method  string         `json:"method"`
 	Node    string         `json:"node,omitempty"`
@@ -37,7 +39,7 @@ type Call struct {
 	Options map[string]any `json:"options,omitempty"`
 }
 
-// Result is the reply of a Call, or the fields of its error.
+// Result is the reply of a Call, or the fields of its error. The Body of a stored message is its ID.
 type Result struct {
 	Node                   string
 	Body                   []byte

@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import datetime
 import json
 import sys
 
@@ -11,9 +12,16 @@ ADDRESS = json.loads(sys.argv[1])
 
 
 async def make(client, call):
+    if call["method"] == "result":
+        return await client.job(base64.b64decode(call["body"]).decode()).result(call["timeout"] / 1e9)
+    options = call.get("options", {})
+    if "delay" in options:
+        options["delay"] /= 1e9
+    if "at" in options:
+        options["at"] = datetime.datetime.fromisoformat(options["at"].replace("Z", "+00:00"))
     target = [call["node"], call["topic"]] if "node" in call else [call["topic"]]
     method = getattr(client, call["method"])
-    return await method(*target, base64.b64decode(call["body"]), timeout=call["timeout"] / 1e9, **call.get("options", {}))
+    return await method(*target, base64.b64decode(call["body"]), timeout=call["timeout"] / 1e9, **options)
 
 
 async def answer(client, call):
@@ -26,6 +34,8 @@ async def answer(client, call):
                 await own.flush()
         elif isinstance(reply := await make(client, call), parley.Reply):
             result = {"node": reply.node, "body": base64.b64encode(reply.body).decode()}
+        elif call["method"] == "outbox":
+            result = {"body": base64.b64encode(reply.id.encode()).decode()}
     except parley.Error as e:
         result = {"code": e.code, "outcome": e.outcome, "message": e.message}
     except Exception as e:
