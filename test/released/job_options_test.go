@@ -39,7 +39,7 @@ func TestReleasedAgentStoresNoJob(t *testing.T) {
 func TestReleasedListenerGivesNoResult(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachRelease(t, func(t *testing.T, r release) {
+	eachReleaseSince(t, v02, func(t *testing.T, r release) { // the first release passes the output on
 		m := harness.NewMachine(t)
 		m.Agent("new", "--data-dir", "data")
 		m.Start(r.build(t), "listen", "--topic", "t", "--exec", "cat")

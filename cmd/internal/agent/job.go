@@ -12,7 +12,7 @@ import (
 
 // Job returns the state of a stored message, after the action or the wait of call.
 func (a *Agent) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
-	id, err := a.outboxID(call.ID)
+	id, err := a.jobID(call.ID)
 	if err != nil {
 		return api.Job{}, err
 	}
@@ -34,6 +34,18 @@ func (a *Agent) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
 		return api.Job{}, a.jobFault(ctx, call.ID, what, err)
 	}
 	return a.describeJob(&job), nil
+}
+
+// jobID is outboxID for which a malformed ID is an unknown one. Programs take IDs from their users, and cannot check them.
+func (a *Agent) jobID(text string) (outbox.ID, error) {
+	if a.parts.Outbox == nil {
+		return outbox.ID{}, a.noOutbox("")
+	}
+	id, err := outbox.ParseID(text)
+	if err != nil {
+		return id, api.NewFault(api.CodeNoMessage, "", fmt.Sprintf("there is no job %.100q; an ID is written RECEIVER/NUMBER, as in node2/17", text), err)
+	}
+	return id, nil
 }
 
 func (a *Agent) cancelJob(ctx context.Context, id outbox.ID) (outbox.Job, error) {

@@ -168,6 +168,8 @@ func outboxRow(e *api.OutboxEntry) []cell {
 	}
 	if e.Why != "" {
 		why = e.Why
+	} else if codec.IsGroup(e.Node) && e.State == api.StateWaiting {
+		why = "it waits for a free member"
 	}
 	if e.RunningSince != nil {
 		state, colour, why = "running", green, runningText(e)

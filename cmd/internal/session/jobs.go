@@ -53,7 +53,9 @@ func (s *session) callJob(f *frame.Client) error {
 func checkJobCall(f *frame.Client) error {
 	const maxJobID = 1 << 10 // bytes; beyond any valid one
 	switch action := f.Job.Action; {
-	case f.Job.ID == "", len(f.Job.ID) > maxJobID:
+	case len(f.Job.ID) > maxJobID:
+		return api.NewFault(api.CodeNoMessage, "", "no job has so long an id", nil)
+	case f.Job.ID == "":
 		return usage("a frame of type job needs the id of a stored message")
 	case action != "" && action != api.JobCancel && action != api.JobRetry:
 		return usage("there is no action %.40q; a job has %s and %s", action, api.JobCancel, api.JobRetry)

@@ -198,9 +198,13 @@ func TestScopesReachOnlyJobsOfTheirTopics(t *testing.T) {
 
 func TestWrongJobFrames(t *testing.T) {
 	p := startWithOutbox(t).connect()
-	for _, fields := range []string{`,"id":""`, `,"id":"17"`, `,"action":"stop"`, `,"action":"retry","wait":true`, `,"wait":true,"ref":null`, `,"timeout":"25h"`} {
+	for _, fields := range []string{`,"id":""`, `,"action":"stop"`, `,"action":"retry","wait":true`, `,"wait":true,"ref":null`, `,"timeout":"25h"`} {
 		p.askJob("a/1", fields)
 		p.hearFault(api.CodeUsage, "")
+	}
+	for _, id := range []string{"17", "@g/x", strings.Repeat("x", 2000)} {
+		p.askJob(id, "")
+		p.hearFault(api.CodeNoMessage, "")
 	}
 	p.say(`{"type":"outbox","node":"a","attempts":0}`)
 	p.hearFault(api.CodeUsage, api.NotDelivered)
