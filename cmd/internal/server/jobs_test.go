@@ -94,3 +94,23 @@ func TestEmptyJobOptionIsRejected(t *testing.T) {
 		}
 	}
 }
+
+func TestWaitsAreBounded(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, func(_ *HTTPConfig, l *limits) { l.waits = 1 })
+	c := r.dial("/v1/ws")
+	defer c.CloseNow()
+	expect := func(wait, text string) {
+		t.Helper()
+		c.say(`{"type":"job","ref":1,"id":"n/1","wait":` + wait + `}`)
+		if _, got, err := c.Read(t.Context()); !strings.Contains(string(got), text) {
+			t.Errorf("got %s, %v; want %s", got, err, text)
+		}
+	}
+	expect("true", `"result"`)
+	if !r.g.waits.take(1) {
+		t.Fatal("a wait that has ended keeps its place")
+	}
+	expect("true", `"busy"`)
+	expect("false", `"result"`)
+}

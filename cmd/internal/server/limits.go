@@ -28,7 +28,7 @@ type limits struct {
 	inFlight  int // calls of one session
 	window    int // bytes of their bodies
 	abandoned int // bytes of the messages with a key that go on without their callers
-	waits     int // for jobs, of all callers
+	waits     int // for jobs, of all callers; each has a goroutine, and takes about 18 KiB
 
 	drain      time.Duration // for calls in progress when a server closes
 	closeGrace time.Duration // for canceled calls to write their error
@@ -41,7 +41,7 @@ func defaultLimits() limits {
 		header: 5 * time.Second, body: 20 * time.Second, write: 10 * time.Second,
 		idle:  90 * time.Second, // proxies reuse a connection for 60 s, and must be the side that closes it
 		alive: 15 * time.Second, ticket: 30 * time.Second, resume: 30 * time.Second, history: 2 << 20, histories: 128 << 20,
-		inFlight: 1024, window: 16 << 20, abandoned: 64 << 20, waits: 16 << 10,
+		inFlight: 1024, window: 16 << 20, abandoned: 64 << 20, waits: 8 << 10,
 		drain: 500 * time.Millisecond, closeGrace: 500 * time.Millisecond, restore: time.Second,
 	}
 }
