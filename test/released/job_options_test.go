@@ -35,16 +35,20 @@ func TestReleasedAgentStoresNoJob(t *testing.T) {
 	})
 }
 
-// A released listener drops the output of a stored job, which must not pass for an empty result.
-func TestReleasedListenerGivesNoResult(t *testing.T) {
+// The listener of 0.3 drops the output of a stored job, which must not pass for an empty result.
+func TestResultOfAReleasedListener(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseSince(t, v02, func(t *testing.T, r release) { // the first release passes the output on
+	eachRelease(t, func(t *testing.T, r release) {
 		m := harness.NewMachine(t)
 		m.Agent("new", "--data-dir", "data")
 		m.Start(r.build(t), "listen", "--topic", "t", "--exec", "cat")
 		id := m.Parley("send", "--outbox", "--result", "--topic", "t", "new", "x").End(0)
 		result := m.Parley("outbox", "result", strings.TrimSpace(id))
+		if r.version < v03 { // these pass the output on
+			contains(t, result.End(0), "x")
+			return
+		}
 		result.End(6)
 		contains(t, result.Err(), "is done, and has no result")
 	})
