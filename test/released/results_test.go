@@ -1,0 +1,93 @@
+package released
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+// storeJob returns the id of a job on the topic t that wants its result.
+func storeJob(a *harness.Agent, args ...string) string {
+	return strings.TrimSpace(a.Parley(append([]string{"send", "--outbox", "--result", "--topic", "t"}, args...)...).End(0))
+}
+
+// releasedAgent starts an agent of program. Its commands are today's.
+func releasedAgent(m *harness.Machine, program, name string, flags ...string) *harness.Agent {
+	m.Program = program
+	defer func() { m.Program = "" }()
+	return m.Agent(name, flags...)
+}
+
+func TestJobsBesideAReleasedNode(t *testing.T) {
+	needHistory(t)
+	t.Parallel()
+	eachRelease(t, func(t *testing.T, r release) {
+		m, program := harness.NewMachine(t), r.build(t)
+		today := m.Agent("today", "--data-dir", "today", "--tag", "is=today")
+		old := releasedAgent(m, program, "old", "--data-dir", "old", "--tag", "is=old", "--join", today.Addr)
+		m.Start(program, "listen", "--agent", "old", "--topic", "t", "--exec", "grep good").Await("listening")
+		today.Parley("listen", "--topic", "t", "--exec", `echo "attempt:$PARLEY_ATTEMPT." >>"$(cat)"; echo delay=1h; exit 75`).Await("listening")
+		prefixes := []string{""}
+		if r.version >= v02 {
+			prefixes = append(prefixes, "@is=")
+		}
+		for _, prefix := range prefixes {
+			done := today.Parley("outbox", "result", storeJob(today, "--delay", "1ms", prefix+"old", "good"))
+			done.End(6)
+			contains(t, done.Err(), "predates results")
+			failed := storeJob(today, "--attempts", "2", prefix+"old", "bad")
+			contains(t, today.Parley("outbox", "result", "--json", failed).End(7), `"attempts":2`)
+
+			file := prefix + "runs"
+			check(t, os.WriteFile(filepath.Join(m.Dir, file), nil, 0o600))
+			old.Parley("send", "--outbox", "--topic", "t", prefix+"today", file).End(0)
+			old.Until("it takes the delay for a plain 'not now'", func() bool { return strings.Count(string(readFile(t, m.Dir, file)), "attempt:.") > 1 })
+		}
+		if list := old.Parley("outbox", "ls", "--json").End(0); strings.Count(list, `"attempts":0`) != len(prefixes) {
+			t.Errorf("a delay has used an attempt:\n%s", list)
+		}
+	})
+}
+
+// A released agent delivers no job of format 3, and loses none. docs/upgrades.md describes this.
+func TestJobsThroughARollback(t *testing.T) {
+	needHistory(t)
+	t.Parallel()
+	eachRelease(t, func(t *testing.T, r release) {
+		m := harness.NewMachine(t)
+		leave := func(a *harness.Agent) {
+			a.Parley("leave").End(0)
+			a.End(0)
+		}
+		shop := m.Agent("shop", "--data-dir", "data")
+		listener := shop.Parley("listen", "--count", "1", "--topic", "t", "--exec", "cat")
+		jobs := map[string]string{"done": storeJob(shop, "shop", "done")}
+		shop.Parley("outbox", "result", jobs["done"]).End(0)
+		listener.End(0)
+		jobs["waiting"] = storeJob(shop, "shop", "waiting")
+		jobs["delayed"] = storeJob(shop, "--delay", "1h", "shop", "delayed")
+		shop.Parley("send", "--outbox", "--topic", "t", "shop", "plain").End(0)
+		leave(shop)
+
+		program := r.build(t)
+		shop = releasedAgent(m, program, "shop", "--data-dir", "data")
+		listener = m.Start(program, "listen", "--topic", "t", "--exec", "cat")
+		shop.Until("the plain message is delivered", harness.Paced(func() bool {
+			return strings.Contains(shop.Parley("info", "--json").End(0), `"delivered":1`)
+		}))
+		listener.Kill()
+		contains(t, shop.Parley("outbox", "ls", "--dead").End(0), "its format version is 3")
+		leave(shop)
+
+		shop = m.Agent("shop", "--data-dir", "data")
+		shop.Parley("listen", "--topic", "t", "--exec", "cat").Await("listening")
+		shop.Parley("outbox", "retry", jobs["waiting"]).End(0)
+		shop.Parley("outbox", "retry", jobs["delayed"]).End(0)
+		for body, id := range jobs {
+			contains(t, shop.Parley("outbox", "result", id).End(0), body)
+		}
+	})
+}
