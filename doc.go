@@ -28,6 +28,7 @@
 //
 //   - [Ask] and [Handle]: a request and its reply.
 //   - [Send], [Push], [Broadcast] and, through the outbox, [Put]: messages for [Receive].
+//   - [Result]: the reply to a job that was put with PutOptions.Result.
 //   - [Publish] and [Subscribe]: topics.
 //
 // [Config.Intercept] sees all outgoing calls, for traces and metrics.

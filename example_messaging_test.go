@@ -199,6 +199,33 @@ func ExamplePut() {
 	// depot ships order 17 for shop
 }
 
+// The sender keeps the result of a stored job, for whoever has its id.
+func ExampleResult() {
+	ctx := context.Background()
+	dir, err := os.MkdirTemp("", "shop")
+	check(err)
+	defer os.RemoveAll(dir)
+	shop := join(parley.Config{Name: "shop", DataDir: dir})
+	defer shop.Close()
+
+	mux := parley.NewMux()
+	parley.Handle(mux, "square", func(ctx context.Context, _ parley.Message, n int) (int, error) {
+		fmt.Println("attempt", parley.Attempt(ctx))
+		return n * n, nil
+	})
+	mill := join(parley.Config{Name: "mill", Seeds: []string{shop.Addr()}, Handler: mux})
+	defer mill.Close()
+
+	id, err := parley.Put(ctx, shop, "mill", "square", 3, parley.PutOptions{Result: true, Attempts: 3})
+	check(err)
+	square, err := parley.Result[int](ctx, shop, id)
+	check(err)
+	fmt.Println(square)
+	// Output:
+	// attempt 1
+	// 9
+}
+
 // A stream carries a body of any size.
 func ExampleStream() {
 	ctx := context.Background()
