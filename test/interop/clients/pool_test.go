@@ -56,6 +56,7 @@ func TestPythonPool(t *testing.T) {
 		stop(w.Process)
 		w.jobs.Wait()
 	}
+	p.fetchResults()
 	floor := history.Floor{OK: 20, Checked: map[history.Promise]int{history.Refusal: 1, history.Durable: 1}}
 	if report := p.history.Verify(t, floor); t.Failed() {
 		t.Log(strings.Join(report.Errors[history.Request], "\n"))
@@ -75,6 +76,7 @@ type pool struct {
 	stopping atomic.Bool
 	senders  sync.WaitGroup
 	answered sync.Map // names of members that have answered for the group
+	stored   sync.Map // the *history.Message of each job that wants a result, by its ID
 }
 
 type worker struct {
@@ -99,6 +101,8 @@ func startPool(t *testing.T) *pool {
 	p.startSender("idempotent", poolGroup, history.Request, map[string]any{"wait": true, "idempotent": true})
 	p.startSender("by name", "w1", history.Request, nil)
 	p.startSender("stored", poolGroup, history.Outbox, map[string]any{"force": true})
+	p.startSender("with a result", poolGroup, history.Outbox, map[string]any{"force": true, "result": true})
+	p.startSender("delayed, by name", "w1", history.Outbox, map[string]any{"force": true, "result": true, "delay": 100 * time.Millisecond})
 	return p
 }
 
@@ -183,7 +187,7 @@ func (p *pool) send(s *history.Sender, options map[string]any) {
 	success := history.OK
 	if cfg.Kind == history.Outbox {
 		call.Topic, success = "stored", history.Accepted
-		options["key"] = fmt.Sprint(m.Seq)
+		options["key"] = fmt.Sprint(cfg.Name, m.Seq)
 		defer time.Sleep(50 * time.Millisecond)
 	}
 	result, err := p.caller.Load().Do(call)
@@ -192,6 +196,9 @@ func (p *pool) send(s *history.Sender, options map[string]any) {
 	case errors.Is(err, ErrEnded):
 	case err == nil && result.Code == "":
 		ret = history.Return{Outcome: success, Reply: result.Body, By: result.Node}
+		if options["result"] == true {
+			p.stored.Store(string(result.Body), m)
+		}
 		if cfg.To == poolGroup {
 			p.answered.Store(result.Node, true)
 		}
@@ -205,6 +212,23 @@ func (p *pool) send(s *history.Sender, options map[string]any) {
 		p.history.Wrong("a call of %s has no outcome: %+v, %v", cfg.Name, result, err)
 	}
 	s.Return(m, ret)
+}
+
+// fetchResults records the result of each job that wants one. Another process than the present caller has stored some of them.
+func (p *pool) fetchResults() {
+	fetched := 0
+	for id, message := range p.stored.Range {
+		result, err := p.caller.Load().Do(Call{Method: "result", Body: []byte(id.(string)), Timeout: testwait.Limit})
+		if err == nil && result.Code != "" {
+			err = errors.New(result.Message)
+		}
+		m := message.(*history.Message)
+		p.history.Of(m).Result(m, result.Body, err)
+		fetched++
+	}
+	if fetched == 0 {
+		p.t.Error("no job with a result was stored")
+	}
 }
 
 // awaitAnswers waits until each member handles another job of the group.

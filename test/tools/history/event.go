@@ -24,6 +24,7 @@ const (
 	evShutdown What = "shutdown" // a shutdown has returned
 	evEnter    What = "enter"    // an instance is a member of a group from now on
 	evExit     What = "exit"     // it is none any more
+	evResult   What = "result"   // the result of a stored message was asked for
 	evWrong    What = "wrong"    // the run itself found something wrong
 )
 

@@ -228,6 +228,11 @@ func (h *History) apply(e Event) {
 	case evShutdown:
 		i := h.instance(&e)
 		i.ends = append(i.ends, shutdown{e.Begun, e.At, e.Text})
+	case evResult:
+		h.count(e.Promise)
+		if e.Text != "" {
+			h.wrong(e.Promise, "%s: %s", h.storyOf(&e), e.Text)
+		}
 	case evWrong:
 		h.wrong(e.Promise, "%s", e.Text)
 	default:

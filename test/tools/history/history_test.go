@@ -517,6 +517,20 @@ func TestPromises(t *testing.T) {
 			w.node2.Handled(b)
 			w.ask.Return(m, history.Return{Outcome: history.OK, Reply: m.Reply("node3", 50).Append(nil)})
 		}, history.Reply, "not made by node2"},
+		{"another job's result", func(w *world) {
+			m, b := next(w.outbox)
+			w.outbox.Returned(1, history.Accepted)
+			w.node2.Handled(b)
+			other := *m
+			other.Seq++
+			w.outbox.Result(m, other.Reply("node2", 50).Append(nil), nil)
+		}, history.Reply, "its result is that of number 2"},
+		{"lost result", func(w *world) {
+			m, b := next(w.outbox)
+			w.outbox.Returned(1, history.Accepted)
+			w.node2.Handled(b)
+			w.outbox.Result(m, nil, errors.New("no_result"))
+		}, history.Durable, "its result is lost"},
 		{"altered reply", func(w *world) {
 			m, b := next(w.ask)
 			w.node2.Handled(b)

@@ -154,6 +154,21 @@ func (s *Sender) Return(m *Message, ret Return) {
 	s.r.record(e)
 }
 
+// Result says what an Outbox has given as the result of m, which it had accepted: a reply made by Message.Reply,
+// or the error that it has none.
+func (s *Sender) Result(m *Message, result []byte, err error) {
+	e := Event{What: evResult, Sender: s.id, Seq: m.Seq, Promise: Reply}
+	switch reply, invalid := Parse(result); {
+	case err != nil:
+		e.Promise, e.Text = Durable, fmt.Sprintf("its result is lost: %v", err)
+	case invalid != nil:
+		e.Text = fmt.Sprintf("its result is %v", invalid)
+	case !reply.Answers(m):
+		e.Text = fmt.Sprintf("its result is that of number %d of sender %d", reply.Seq, reply.Sender)
+	}
+	s.r.record(e)
+}
+
 // Returned is Return for a call of which nothing but the outcome is known.
 func (s *Sender) Returned(seq uint64, o Outcome) {
 	s.r.record(Event{What: evReturn, Sender: s.id, Seq: seq, Outcome: o})
