@@ -86,7 +86,7 @@ func (o *Outbox) pauseHead(q *queue, seq uint64, d time.Duration, why string) {
 	until := time.Now().Add(d)
 	o.setPause(q, headPause{seq, until})
 	defer o.setPause(q, headPause{})
-	for o.isPaused(q) && !o.removed(head) && o.delivering.Err() == nil {
+	for o.isPaused(head) && !o.removed(head) && o.delivering.Err() == nil {
 		o.waitFor(q, time.Until(until), why, false)
 	}
 }
@@ -97,10 +97,11 @@ func (o *Outbox) setPause(q *queue, p headPause) {
 	q.paused = p
 }
 
-func (o *Outbox) isPaused(q *queue) bool {
+func (o *Outbox) isPaused(place ID) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return time.Now().Before(q.paused.until)
+	q := o.queues[place.Node]
+	return q != nil && q.paused.seq == place.Seq && time.Now().Before(q.paused.until)
 }
 
 func (o *Outbox) stateOf(q *queue) state {

@@ -16,14 +16,11 @@ var (
 )
 
 // ending is what stays of a message that has left the outbox, for Config.KeepResults.
-//
-// The usual message is plain and gets delivered. It leaves no ending, and so costs nothing: it is known by the
-// lack of any trace. That holds from state.tracedFrom on, which moves past each trace that is lost.
 type ending struct {
 	at        instant
 	when, put time.Time
 	fate      fate
-	successor uint64 // of fateRetried: the new number
+	other     uint64 // of fateRetried, the new number; of fateUnused, the first of its run
 	failures  uint32
 	topic     string
 
@@ -38,6 +35,7 @@ const (
 	fateDelivered fate = iota
 	fateRemoved
 	fateRetried // a plain dead letter, which has a new ID since
+	fateUnused  // the last of a run of places that were no IDs; see tracePlace
 )
 
 // The flags of an ending.
@@ -53,7 +51,7 @@ const endingSize = 4*8 + 4 + 3
 func (e *ending) encode(id ID) []byte {
 	flags := bitIf(e.maybeHandled, endMaybeHandled) | bitIf(e.wantsResult, endWantsResult) | bitIf(e.hasResult, endHasResult)
 	b := make([]byte, sealSize, sealSize+endingSize+len(e.topic)+len(e.body))
-	b = append64(b, uint64(e.at), uint64(e.when.UnixMilli()), uint64(e.put.UnixMilli()), e.successor)
+	b = append64(b, uint64(e.at), uint64(e.when.UnixMilli()), uint64(e.put.UnixMilli()), e.other)
 	b = binary.BigEndian.AppendUint32(b, e.failures)
 	b = append(b, byte(e.fate), flags, byte(len(e.topic)))
 	b = append(b, e.topic...)
@@ -69,12 +67,12 @@ func decodeEnding(id ID, value []byte) (ending, error) {
 	}
 	number := func(i int) uint64 { return binary.BigEndian.Uint64(b[8*i:]) }
 	how, flags, topic, rest := fate(b[36]), b[37], int(b[38]), b[endingSize:]
-	if how > fateRetried || flags&^endFlags != 0 || topic > len(rest) {
+	if how > fateUnused || flags&^endFlags != 0 || topic > len(rest) {
 		return ending{}, &DamagedError{what, "its format is unknown"}
 	}
 	return ending{
 		at: instant(number(0)), when: time.UnixMilli(int64(number(1))), put: time.UnixMilli(int64(number(2))),
-		fate: how, successor: number(3), failures: binary.BigEndian.Uint32(b[32:]),
+		fate: how, other: number(3), failures: binary.BigEndian.Uint32(b[32:]),
 		maybeHandled: flags&endMaybeHandled != 0, wantsResult: flags&endWantsResult != 0, hasResult: flags&endHasResult != 0,
 		topic: string(rest[:topic]), body: rest[topic:],
 	}, nil
@@ -164,30 +162,6 @@ func (c *change) deleteEnding(key []byte) {
 		c.endingsSize -= endingCost(key, value)
 		store.Must(c.tx.Bucket(bucketEndings).Delete(key))
 	}
-}
-
-// loseTrace keeps a message of which nothing stays from being taken for delivered.
-func (c *change) loseTrace(id ID) {
-	c.ended = append(c.ended, id)
-	if st := c.state(id.Node); st != nil && id.Seq < st.next {
-		st.tracedFrom = max(st.tracedFrom, id.Seq+1)
-	}
-}
-
-// restartTraces is for a queue that messages may have left unrecorded: by damage, or under an earlier release.
-func (c *change) restartTraces(node string) {
-	st := c.state(node)
-	var first, next uint64 // of the last run of messages without a gap
-	for s := range records(c.tx, node, nil) {
-		if s.Seq != next {
-			first = s.Seq
-		}
-		next = s.Seq + 1
-	}
-	if next != st.next {
-		first = st.next
-	}
-	st.tracedFrom = max(st.tracedFrom, first)
 }
 
 // forgetOldEndings deletes the endings whose time is over. After an error, which is logged, the next call goes on.

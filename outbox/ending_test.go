@@ -81,6 +81,20 @@ func TestOnlyADeliveredMessageIsDone(t *testing.T) {
 	})
 }
 
+func TestPlaceOfAJobIsNoID(t *testing.T) {
+	w := newNetwork()
+	o := w.node("node1").open(t, t.TempDir(), forJobs)
+	places := []JobState{forgotten, JobDone, JobDone, forgotten, forgotten, JobDone, forgotten}
+	for _, want := range places {
+		put(t, o, "node2", "a", Options{Result: want == forgotten})
+	}
+	w.node("node2").inbox(t, "", echo)
+	flush(t, o)
+	for i, want := range places {
+		wantJob(t, o, ID{"node2", uint64(i + 1)}, want)
+	}
+}
+
 func TestDroppedLetterIsNotDone(t *testing.T) {
 	w, cfg := newNetwork(), forJobs
 	cfg.MaxDeadBytes = 300

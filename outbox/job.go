@@ -76,12 +76,14 @@ func (o *Outbox) job(tx *bbolt.Tx, id ID) (Job, error) {
 		switch {
 		case err != nil:
 			return Job{}, err
+		case e.fate == fateUnused:
+			return Job{}, ErrNotFound
 		case e.fate != fateRetried:
 			return e.job(id), nil
-		case e.successor <= id.Seq: // damage has made the numbers begin anew
+		case e.other <= id.Seq: // damage has made the numbers begin anew
 			return Job{}, ErrNotFound
 		}
-		id.Seq = e.successor
+		id.Seq = e.other
 	}
 }
 
@@ -110,17 +112,6 @@ func (e *ending) job(id ID) Job {
 		j.Text = string(e.body)
 	}
 	return j
-}
-
-// tracelessJob is job for an ID of which the file has nothing.
-func tracelessJob(tx *bbolt.Tx, id ID) (Job, error) {
-	st, _ := decodeState(id.Node, tx.Bucket(bucketReceivers).Get([]byte(id.Node)))
-	_, _, noLetter := findAside(tx, id)
-	isPlaceOfOther := noLetter == nil || queued(tx, id).value != nil
-	if st.tracedFrom == 0 || id.Seq < st.tracedFrom || id.Seq >= st.next || isPlaceOfOther {
-		return Job{}, ErrNotFound
-	}
-	return Job{Entry: Entry{ID: id, MaybeHandled: true}, State: JobDone}, nil
 }
 
 // Wait is [Outbox.Job] once the message is done, has failed or was cancelled. A failure of the job is no error.

@@ -20,6 +20,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/status"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -261,6 +262,11 @@ func TestNotNowForATime(t *testing.T) {
 		f.wantState(id, outbox.JobCancelled)
 		id = f.put(to, "job", "retried", withResult)
 		time.Sleep(time.Second)
+		oldest, _ := f.front.Oldest()
+		report, _ := f.Node("front").Status.Report(t.Context(), status.Query{})
+		if queues := report.Waiting; !oldest.IsZero() || len(queues) > 0 && queues[0].Stuck {
+			t.Errorf("a pause that holds up nothing counts as a fault since %v: %+v", oldest, queues)
+		}
 		f.retry(id)
 		f.wantResult(id, "w1: retried")
 		if took := time.Since(begun); took > pause/2 {

@@ -11,14 +11,15 @@ import (
 )
 
 // Oldest returns when the oldest message at the head of a queue was put, or the zero time if no
-// message waits. Messages whose handlers run do not count, and a delayed one counts from its time to begin.
+// message waits. Messages whose handlers run or have asked for a pause do not count.
+// A delayed one counts from its time to begin.
 //
 // Errors: ErrClosed, *StoreError.
 func (o *Outbox) Oldest() (put time.Time, err error) {
 	err = o.store.View(func(tx *bbolt.Tx) error {
 		for node := range store.Pairs(tx.Bucket(bucketQueues), nil) {
 			for s := range records(tx, string(node), nil) {
-				if o.isRunning(s.ID) {
+				if o.isRunning(s.ID) || o.isPaused(s.ID) {
 					continue
 				}
 				// Delivery sets a damaged record aside.

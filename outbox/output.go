@@ -63,7 +63,8 @@ func (b *Inbox) outputFor(seq uint64, wanted uint32, result []byte) *codec.Outbo
 	case wanted == 0:
 		return nil
 	case result == nil:
-		return &codec.OutboxOutput{Seq: seq, Missing: true, Body: []byte("its handler at " + b.name + " has given no result")}
+		why := "its handler at " + b.name + " has given no result: it may only print, be of an earlier release, or have logged why it dropped the reply"
+		return &codec.OutboxOutput{Seq: seq, Missing: true, Body: []byte(why)}
 	}
 	return limitOutput(&codec.OutboxOutput{Seq: seq, Body: result}, min(int64(wanted), b.maxAnswer()-answerOverhead))
 }

@@ -211,6 +211,7 @@ func (c *change) enqueue(node string, expires instant, value []byte) ID {
 	}
 	store.Must(queue.Put(seqKey(id.Seq), sealRecord(id, value)))
 	c.notePlace(id, value)
+	c.tracePlace(queue, id, handleOf(id, value) == id)
 	if expires > 0 {
 		c.expireAt(expires, id)
 	}

@@ -25,6 +25,7 @@ type Receiver struct {
 	RetryAt  time.Time // time of the next attempt; zero unless delivery is backing off
 	Running  int       // messages whose handlers run (see Entry.Running); one that was put off before counts after two seconds
 	Unheard  bool      // Problem is that the topic has no listener; an earlier release does not say so
+	Paused   bool      // its first message waits until RetryAt because its handler has asked for that; see [NotNowFor]
 	Oldest   time.Time // since when its first message waits, not counting a delay; zero if that cannot be read
 }
 
@@ -70,7 +71,7 @@ func (o *Outbox) queueStates() []Receiver {
 			problem = "no member takes the messages of a topic"
 		}
 		all = append(all, Receiver{Node: q.node, Messages: q.state.count, Bytes: q.state.bytes, Present: present,
-			Problem: problem, RetryAt: q.retryAt, Running: q.countRunning(), Unheard: q.unheard && q.problem != ""})
+			Problem: problem, RetryAt: q.retryAt, Running: q.countRunning(), Unheard: q.unheard && q.problem != "", Paused: q.paused.seq != 0})
 	}
 	return all
 }

@@ -21,7 +21,7 @@ type state struct {
 	attempts uint32   // how often
 	text     string   // what it said the last time, at most maxFailText bytes
 
-	// From this number on, a message that has left no trace was delivered; see ending. Earlier releases write 0.
+	// From this number on, a message that has left no trace was delivered; see trace.go. Earlier releases write 0.
 	tracedFrom uint64
 }
 

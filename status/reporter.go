@@ -203,6 +203,8 @@ func (r *Reporter) waiting() (all []Waiting) {
 		switch {
 		case !q.Present:
 			w.Why = "the receiver is away"
+		case q.Paused:
+			w.Why, w.Stuck = "its handler has put off the first message", q.Messages > 1
 		case q.Unheard:
 			w.Why = "the topic has no listener"
 		case w.Stuck && strings.HasPrefix(q.Node, "@"):
