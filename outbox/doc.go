@@ -38,7 +38,7 @@
 // A result is committed with the mark that its message was handled, and then with the removal of the message from
 // its queue. So it survives a crash of either side, and is that of a run which took effect.
 //
-// A message with Result, At or Attempts has a large number in its ID, made of the time and of chance. It keeps
+// A message with Result, At or Attempts has a number of 19 digits in its ID, made of the time and of chance. It keeps
 // that ID through delays and retries. The ID is no secret.
 //
 // # Limits of the guarantees
