@@ -20,6 +20,9 @@ const (
 	MaxAttempts = 1_000_000
 )
 
+// NoDelay stands for a Delay that was given as 0. A program that computes its delay gets a job in that case too.
+const NoDelay = time.Nanosecond
+
 // ErrAttempts rejects a number of attempts that is out of range. Each entry point checks for a 0 itself,
 // since JobOptions takes that for an absent option.
 var ErrAttempts = fmt.Errorf("attempts must be from 1 to %d", MaxAttempts)
@@ -29,11 +32,13 @@ func (o JobOptions) IsJob() bool { return o != JobOptions{} }
 
 // Start returns when a job that is stored now begins, or zero without Delay and At. The options must have been checked.
 func (o JobOptions) Start() time.Time {
-	if o.Delay > 0 {
-		return time.Now().Add(o.Delay)
+	if o.Delay == 0 && o.At == "" {
+		return time.Time{}
 	}
-	at, _ := time.Parse(time.RFC3339, o.At)
-	return at
+	if at, _ := time.Parse(time.RFC3339, o.At); at.After(time.Now()) {
+		return at
+	}
+	return time.Now().Add(o.Delay)
 }
 
 // checkGiven rejects the parameters that q has, and that would count as absent. An unset variable of a script

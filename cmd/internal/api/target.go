@@ -158,6 +158,9 @@ func ParseTarget(q url.Values) (Target, error) {
 			return t, err
 		}
 	}
+	if q.Has(optionDelay.Name) {
+		t.Delay = max(t.Delay, NoDelay)
+	}
 	return t, t.checkGiven(q)
 }
 

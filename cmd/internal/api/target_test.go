@@ -43,3 +43,11 @@ func FuzzTarget(f *testing.F) {
 		}
 	})
 }
+
+func TestTimeThatMeansNowMakesAJob(t *testing.T) {
+	for name, value := range map[string]string{"delay": "0s", "at": "0001-01-01T00:00:00Z"} {
+		if to, err := ParseTarget(map[string][]string{name: {value}}); err != nil || to.Start().IsZero() {
+			t.Errorf("%s=%s: %+v, %v", name, value, to.JobOptions, err)
+		}
+	}
+}

@@ -31,8 +31,8 @@ func (j *jobFlags) complete(o *api.JobOptions) error {
 		return usage("--%v", api.ErrAttempts)
 	case j.at.Given() && o.At == "":
 		return usage("--at is empty; give a time, or leave it out to begin now")
-	case j.delay.Given() && o.Delay == 0: // a script that computes its delay still gets an ID
-		o.Delay = time.Nanosecond
+	case j.delay.Given() && o.Delay == 0:
+		o.Delay = api.NoDelay
 	}
 	return nil
 }
