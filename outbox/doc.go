@@ -135,6 +135,8 @@
 // between delivered messages need about 250 bytes of room each.
 //
 // A result needs room too, and waits for it at its receiver. So may a delayed job, to begin or to be removed.
+// An Inbox without room holds up to 32 MiB of results in memory. If it ends before their senders have them, those jobs
+// are done without a result.
 //
 // When two thirds of the file have been unused for about two seconds, the Outbox replaces it by a
 // compact copy. A crash leaves the old or the new file. On Linux an Outbox without waiting

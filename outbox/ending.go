@@ -90,7 +90,7 @@ func roomFor(outputs ...codec.OutboxOutput) (size int64) {
 }
 
 // whyNoOutput is for a receiver that has said nothing of a wanted result.
-const whyNoOutput = "its receiver has sent no result: its release predates results, or it has dropped this one for newer ones"
+const whyNoOutput = "its receiver has sent no result: its release predates results, it had no room to keep this one, or this outbox was restored from a backup"
 
 // delivered takes a message that was handled out of its queue. output may be nil.
 func (c *change) delivered(s stored, failures uint32, output *codec.OutboxOutput) {

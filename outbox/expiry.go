@@ -17,9 +17,13 @@ const clockLook = 10 * time.Second
 func (o *Outbox) sweep() {
 	// The clock goes to disk with each change. When the machine's is set anew it must,
 	// lest the difference be taken for time that has passed.
-	forgotten := time.Now()
+	var forgotten time.Time
 	offset := time.Now().UnixMilli() - int64(o.clock.now())
 	for {
+		if time.Since(forgotten) >= clockLook {
+			o.forgetOldEndings()
+			forgotten = time.Now()
+		}
 		o.mu.Lock()
 		expiry := o.expiry
 		o.mu.Unlock()
@@ -39,10 +43,6 @@ func (o *Outbox) sweep() {
 			if o.do(o.ctx, func(*change) error { return nil }) == nil {
 				offset = now
 			}
-		}
-		if time.Since(forgotten) >= clockLook {
-			o.forgetOldEndings()
-			forgotten = time.Now()
 		}
 		if expiry > 0 && expiry <= o.clock.now() {
 			if err := o.do(o.ctx, (*change).expire); err != nil && o.ctx.Err() == nil {

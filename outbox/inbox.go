@@ -143,6 +143,8 @@ type Inbox struct {
 	swept   time.Time      // when streams were last forgotten; only the worker uses it
 	calls   sync.WaitGroup // running calls of accept, acceptJob, Update and View
 
+	unstored map[string][]byte // writes to outputBucket that wait for room; only the worker uses it
+
 	committing sync.Mutex // held during a commit, and to add to views
 	views      sync.Map   // set of the open *view
 

@@ -343,3 +343,23 @@ func TestResultsWaitForRoomOnAFullDisk(t *testing.T) {
 		})
 	}
 }
+
+func TestJobRunsOnceAtAReceiverWithAFullDisk(t *testing.T) {
+	for _, to := range []string{"w1", "@workers"} {
+		disk := outbox.SmallDisk(t, "8m")
+		onFarm(t, func(t *testing.T, f *farm) {
+			f.dir = disk
+			f.repeater(time.Second)
+			for range 3 { // the file has free pages from then on
+				f.wait(f.put(to, "job", "plain", outbox.Options{}))
+			}
+			outbox.Fill(t, disk)
+			for _, letter := range []string{"a", "b", "c"} {
+				f.wantResult(f.put(to, "job", "900000 "+letter, withResult), strings.Repeat(letter, 900_000))
+			}
+			if runs := len(f.ran("")); runs != 6 {
+				t.Errorf("%d runs", runs)
+			}
+		})
+	}
+}

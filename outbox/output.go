@@ -3,7 +3,10 @@ package outbox
 import (
 	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
+	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -21,6 +24,9 @@ const (
 
 	// maxOutputBytes bounds the outputs whose acknowledgements never come, as those of removed messages.
 	maxOutputBytes = 256 << 20
+
+	// maxUnstoredBytes bounds the outputs that wait in memory on a full disk.
+	maxUnstoredBytes = 32 << 20
 
 	// answerOverhead is more than an answer adds to its only output, and outputOverhead is what each output adds.
 	answerOverhead = 128
@@ -63,7 +69,7 @@ func (b *Inbox) outputFor(seq uint64, wanted uint32, result []byte) *codec.Outbo
 	case wanted == 0:
 		return nil
 	case result == nil:
-		why := "its handler at " + b.name + " has given no result: it may only print, be of an earlier release, or have logged why it dropped the reply"
+		why := "its handler at " + b.name + " has given no result: the reply was too large or malformed (see its log), or it only prints, or is of an earlier release"
 		return &codec.OutboxOutput{Seq: seq, Missing: true, Body: []byte(why)}
 	}
 	return limitOutput(&codec.OutboxOutput{Seq: seq, Body: result}, min(int64(wanted), b.maxAnswer()-answerOverhead))
@@ -140,52 +146,36 @@ func (b *Inbox) evictOutputs(tx *Tx, size int64) {
 	}
 }
 
-// gatherOutputs deletes the outputs of a stream that its batch acknowledges, and puts the others into the reply.
-func (g *sharedCommit) gatherOutputs(j *inboxOp, key string, last uint64) error {
-	j.outputBytes = 0
-	if j.batch.ReplyKiB == 0 {
-		return nil
+// layerWithUnstored returns the layer for a new commit, which sees the outputs in memory and tries them again.
+func (b *Inbox) layerWithUnstored() *layer {
+	l := newLayer()
+	if len(b.unstored) > 0 {
+		l.buckets[outputBucket] = maps.Clone(b.unstored)
 	}
-	j.maxReply = min(int64(j.batch.ReplyKiB)<<10, g.inbox.maxAnswer())
-	tx := &Tx{base: g.base, layers: []*layer{g.layer}}
-	for k, value := range tx.Range(outputBucket, []byte(key)) {
-		seq := binary.BigEndian.Uint64(k[len(k)-8:])
-		if seq <= j.batch.Acked {
-			deleteOutput(tx, string(k))
-		} else if seq <= last {
-			j.addOutput(g.inbox.decodeOutput(key, seq, value))
-		}
-	}
-	return tx.err
+	return l
 }
 
-// addOutput adds out to the reply, unless it is nil.
-func (j *inboxOp) addOutput(out *codec.OutboxOutput) {
-	if out != nil && j.maxReply > 0 {
-		out = limitOutput(out, j.maxReply-answerOverhead) // a node may have restarted with a lower limit
-		j.reply.Outputs = append(j.reply.Outputs, *out)
-		j.outputBytes += int64(len(out.Body)) + outputOverhead
+// commitOrHold commits l. On a full disk it holds the outputs in memory and commits the rest: marks and receipts
+// need next to no room, and without them the handlers would run again and again.
+func (b *Inbox) commitOrHold(l *layer) error {
+	var held map[string][]byte
+	err := b.commit(l)
+	if errors.Is(err, ErrDiskFull) && len(l.buckets[outputBucket]) > 0 {
+		held = l.buckets[outputBucket]
+		delete(l.buckets, outputBucket)
+		err = b.commit(l)
 	}
-}
-
-// hasFullReply reports whether the sender must fetch the outputs before more messages are handled.
-func (j *inboxOp) hasFullReply() bool { return j.outputBytes > j.maxReply/2 }
-
-// encodeReply returns the reply of j. If its outputs make it too large, it tells only of the earlier messages.
-// The sender then repeats the others, which are duplicates, and gets their outputs.
-func (j *inboxOp) encodeReply() ([]byte, error) {
-	r := &j.reply
-	for {
-		body, err := r.Append(nil)
-		if err != nil || len(r.Outputs) == 0 || int64(len(body)) <= j.maxReply {
-			return body, err
-		}
-		last := r.Outputs[len(r.Outputs)-1].Seq
-		if last == r.Last && r.Verdict == codec.OutboxTaken {
-			last--
-			r.Outputs = r.Outputs[:len(r.Outputs)-1]
-		}
-		skipped := slices.DeleteFunc(slices.Clone(r.Skipped), func(s codec.OutboxRange) bool { return s.To > last })
-		*r = codec.OutboxReply{Inbox: r.Inbox, Most: r.Most, Last: last, Skipped: skipped, Outputs: r.Outputs}
+	if err != nil && !errors.Is(err, ErrUncertain) {
+		return err
 	}
+	var size int64
+	for key, value := range held {
+		size += cost(len(key) + len(value))
+	}
+	if size > maxUnstoredBytes { // the answers that are under way have their own copies
+		b.quiet.Error("results that wait for their senders are dropped, since the disk is full; make room", slog.Int64("bytes", size))
+		held = nil
+	}
+	b.unstored = held
+	return err
 }

@@ -120,7 +120,7 @@ func (b *Inbox) line(ops []*inboxOp) {
 // commitSome runs as many of ops as may share a commit, commits, and puts the rest back.
 func (b *Inbox) commitSome(ops []*inboxOp) {
 	g := &sharedCommit{
-		inbox: b, layer: newLayer(), base: &view{store: b.store, undo: newLayer()},
+		inbox: b, layer: b.layerWithUnstored(), base: &view{store: b.store, undo: newLayer()},
 		tally: make(map[*uint64]uint64), end: time.Now().Add(shareTime),
 	}
 	b.line(ops)
@@ -149,7 +149,7 @@ func (b *Inbox) commitSome(ops []*inboxOp) {
 	}
 	b.putBack(slices.Concat(parked, ops))
 
-	err := b.commit(g.layer)
+	err := b.commitOrHold(g.layer)
 	if err == nil || errors.Is(err, ErrUncertain) { // readers see it either way
 		for field, n := range g.tally {
 			b.count(field, n)

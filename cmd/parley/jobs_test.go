@@ -43,6 +43,18 @@ func TestEndsOfAJob(t *testing.T) {
 	h.fails(4, []string{"cancelled"}, "outbox", "result", later)
 }
 
+func TestShorterKeepResultsHoldsFromTheStart(t *testing.T) {
+	h := newHost(t)
+	dir := h.dataDir("node1")
+	first := h.agent("node1", "--data-dir", dir)
+	id := h.storesJob("--result", "away", "x")
+	h.must("outbox", "rm", id)
+	h.fails(4, []string{"cancelled"}, "outbox", "result", id)
+	first.Kill()
+	h.agent("node1", "--data-dir", dir, "--keep-results", "1ms")
+	eventually(t, "the job is forgotten", func() bool { return h.do("outbox", "result", id).code == 1 })
+}
+
 func TestJobsOfAWorker(t *testing.T) {
 	h := newHost(t)
 	h.agent("node1", "--data-dir", h.dataDir("node1"))
