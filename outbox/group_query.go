@@ -5,9 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -17,23 +19,20 @@ import (
 // The result is still pending only if the pool has ended or the message was removed.
 func (t *task) awaitResult() codec.OutboxResult {
 	defer t.setProblem("")
-	silent, limit := whileSilent, attemptTimeout
+	silent := whileSilent
 	var since time.Time // of the first unanswered query, so that a pause of this process does not count
 	for t.ctx.Err() == nil && !t.o.removed(t.id()) {
 		if t.resumed {
 			t.askSince()
 		}
 		t.setProblem("") // a member that is back holds the query while its handler runs
-		result, err := t.o.queryResult(t.ctx, limit, t.at)
+		result, err := t.query()
 		switch {
 		case t.ctx.Err() != nil && err != nil:
-		case t.isMerelySlow(err):
-			since, limit = time.Time{}, min(2*limit, time.Hour) // a large result may need longer
 		case errors.Is(err, unicast.ErrBusy):
 			since = time.Time{}
 			t.sleep(silent.Next())
 		case err != nil:
-			limit = attemptTimeout
 			t.o.count(&t.o.stats.Unanswered, 1)
 			since = cmp.Or(since, time.Now())
 			if time.Since(since) >= t.o.cfg.FailOver && t.canGiveUp() {
@@ -53,10 +52,23 @@ func (t *task) awaitResult() codec.OutboxResult {
 	return codec.OutboxResult{State: codec.AttemptPending}
 }
 
-// isMerelySlow reports whether a query has timed out behind other bytes on a thin link.
-func (t *task) isMerelySlow(err error) bool {
-	recently := time.Now().Add(-t.o.groups.answerTime(t.at.member))
-	return errors.Is(err, context.DeadlineExceeded) && t.o.groups.LastProgress(t.at.member).After(recently)
+// query is queryResult for as long as the link to the member moves. On a thin link the answer may be large,
+// or wait behind others, and one that is given up would cross all the same.
+func (t *task) query() (codec.OutboxResult, error) {
+	const longest = 24 * time.Hour // without a deadline the mailbox would set its own
+	ctx, cancel := context.WithCancel(t.ctx)
+	var watchdog sync.WaitGroup
+	defer watchdog.Wait()
+	defer cancel()
+	watchdog.Go(func() {
+		defer cancel()
+		for await.Sleep(ctx, attemptTimeout) {
+			if time.Since(t.o.groups.LastProgress(t.at.member)) > t.o.groups.answerTime(t.at.member) {
+				return
+			}
+		}
+	})
+	return t.o.queryResult(ctx, longest, t.at)
 }
 
 // askSince asks the member since when its handler runs, which a new Outbox does not know.

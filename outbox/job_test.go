@@ -158,8 +158,8 @@ func TestLargestJobHasRoomForItsOptions(t *testing.T) {
 	})
 }
 
-// The link needs longer for the result than a query may take at first.
-func TestLargeResultIsFetchedOverAThinLink(t *testing.T) {
+// The link needs longer for the result than a silent member gets for an answer.
+func TestLargeResultCrossesAThinLinkOnce(t *testing.T) {
 	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
 		f.repeater(2 * time.Second)
 		id := f.put(to, "job", "1048576 a", withResult)
@@ -168,6 +168,9 @@ func TestLargeResultIsFetchedOverAThinLink(t *testing.T) {
 		f.SetLinks(thinLink)
 		f.startFront()
 		f.wantResult(id, strings.Repeat("a", 1<<20))
+		if sent := f.Traffic(); sent > 3<<19 {
+			t.Errorf("%d bytes were sent", sent)
+		}
 	})
 }
 
