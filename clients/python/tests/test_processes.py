@@ -124,6 +124,16 @@ class Processes(BlockingCase):
         self.assertEqual([error.code for error in self.errors], ["lagged"])
         self.agent.thaw()
 
+    def test_publish_waits_until_a_gateway_has_read_it(self) -> None:
+        with parley.blocking.connect(url=self.agent.info()["http"]["url"], token=TOKEN, on_error=self.errors.append) as remote:
+            for _ in range(2):
+                remote.publish("news", timeout=LIMIT)
+                self.agent.freeze()
+                remote.publish("news", timeout=0.01)
+                self.agent.thaw()
+                remote.members(timeout=LIMIT)
+        self.assertEqual([error.code for error in self.errors], ["lagged", "lagged"])
+
     def test_signal_handler_interrupts_a_call(self) -> None:
         self.output(SIGNALS)
 

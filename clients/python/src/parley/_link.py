@@ -29,7 +29,7 @@ class Link(asyncio.BufferedProtocol):
     """A connection that is upgraded, and then passes on what it reads."""
 
     probe_bytes = 1 << 20  # of output, after which the session asks for a sign of life
-    is_stalled = False  # a caller has waited in vain for emptied
+    outlives_process = True  # what the system has taken reaches the agent after an exit
 
     _transport: asyncio.Transport
 
@@ -38,8 +38,7 @@ class Link(asyncio.BufferedProtocol):
         self._on_lost = on_lost
         self._buffer = memoryview(bytearray(_READ_BYTES))
         self._response: bytes | None = b""  # None after the upgrade
-        self.emptied = asyncio.Event()  # it is set while the system has all that was written
-        self.emptied.set()
+        self.has_backlog = False  # the system has not taken all that was written
 
     def write(self, data: bytes) -> bool:
         """Queue data. False means that none of it has left, or ever will."""
@@ -60,19 +59,18 @@ class Link(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        self._transport.set_write_buffer_limits(1 if transport.get_extra_info("sslcontext") else 0)  # TLS pauses at the limit, not above it
+        if self.outlives_process:
+            self._transport.set_write_buffer_limits(0)
         self._transport.write(self._request().encode())
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.emptied.set()
         self._on_lost(str(exc or "the agent closed it"))
 
     def pause_writing(self) -> None:
-        self.emptied.clear()
+        self.has_backlog = True
 
     def resume_writing(self) -> None:
-        self.is_stalled = False
-        self.emptied.set()
+        self.has_backlog = False
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._buffer

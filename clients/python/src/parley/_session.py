@@ -95,6 +95,8 @@ class Session:
         self._written_ref = 0  # frames with a higher ref have not left
         self._calls: dict[int, tuple[asyncio.Future[Result], Lane | None, int, float]] = {}  # by ref: the answer, lane, cost and deadline
         self._receivers: dict[int, Receiver] = {}
+        self._receipts: dict[int, asyncio.Future[None]] = {}  # by the ref of a hello, whose answer shows that earlier frames are read
+        self._is_stalled = False  # a caller has waited in vain for one of them
 
         self._partial = bytearray()  # the beginning of a frame
         self._needed = 0  # the size of that frame, if its head is complete
@@ -209,17 +211,21 @@ class Session:
                 self._written_ref = self._last_ref
 
     async def hand_over(self, timeout: float) -> None:
-        """Wait until the system has the queued frames, which then outlive this process. An agent that does not read is waited for once."""
-        self.write_now()
-        link = self._link
-        if link.emptied.is_set() or link.is_stalled:
+        """Wait until the queued frames would outlive this process. An agent that does not read is waited for once, until it reads again."""
+        if self._link.outlives_process:
+            self.write_now()
+            if not self._link.has_backlog:
+                return
+        if self._is_stalled:
             return
-        try:
-            await asyncio.wait_for(link.emptied.wait(), timeout)
-        except asyncio.TimeoutError:
-            if not link.is_stalled and not link.emptied.is_set():
-                link.is_stalled = True
-                self._owner.report(Error("lagged", "the agent is slow to read, so pushes and publishes wait in this process; flush() before it ends"))
+        self._last_ref += 1
+        receipt = self._loop.create_future()
+        self._receipts[self._last_ref] = receipt
+        self.write(frame("hello", ref=self._last_ref))
+        done, _ = await asyncio.wait([receipt, self.ended], timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+        if not done and not self._is_stalled:
+            self._is_stalled = True
+            self._owner.report(Error("lagged", "the agent is slow to read, so pushes and publishes wait in this process; flush() before it ends"))
 
     def _output_with_probes(self) -> bytes:
         """Put a hello between the frames now and then. On a thin link, its answers show that a long backlog moves."""
@@ -375,6 +381,9 @@ class Session:
             self.write(_SIGN_OF_LIFE)
         elif kind == "welcome" and not self._greeted.is_set():
             self._welcome(fields)
+        elif kind == "welcome" and ref in self._receipts:
+            self._receipts.pop(ref).set_result(None)
+            self._is_stalled = False
 
     def _answered(self, fields: Frame, body: bytes) -> None:
         ref = fields.get("ref")

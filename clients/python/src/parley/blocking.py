@@ -80,9 +80,10 @@ def _with_handle(outbox: Callable[Concatenate[Client, _P], parley.StoredJob]) ->
 
 
 async def _hand_over(engine: Engine, method: Callable[..., Coroutine[Any, Any, _T]], args: Iterable[Any], options: dict[str, Any]) -> _T:
-    """Push or publish, and wait until the message has left the process, which may end without any hook."""
+    """Push or publish, and wait until the message would outlive the process, which may end without any hook."""
     result = await method(engine.client, *args, **options)
-    if session := engine.connection.session:
+    is_confirmed = result is not None or options.get("confirm")
+    if not is_confirmed and (session := engine.connection.session):
         await session.hand_over(call_timeout(options.get("timeout", DEFAULT_TIMEOUT)))
     return result
 
@@ -153,7 +154,7 @@ class Client:
 
     def publish(self, topic: str, body: object = None, *, timeout: Timeout = DEFAULT_TIMEOUT, headers: Mapping[str, str] | None = None,
                 keep: bool = False, acked: bool = False, require: bool = False, confirm: bool = False) -> Published | None:
-        """See parley.Client.publish. It also waits until the operating system has the message."""
+        """See parley.Client.publish. It also waits until an exit cannot lose the message, which at a gateway takes a round trip."""
         return self._publish(topic, body, timeout=timeout, headers=headers, keep=keep, acked=acked, require=require, confirm=confirm)
 
     def job(self, id: str) -> Job:
