@@ -8,8 +8,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Callable, Generator, Iterable, Literal, Mapping, Sequence, overload
 
 from ._arguments import (
-    FOREVER_SECONDS, Key, Seconds, Timeout, call_timeout, duration, group_name, job_options, message_options, require_plain, seconds, text, texts,
-    time_limit,
+    Key, Seconds, Timeout, call_timeout, duration, group_name, job_options, message_options, require_plain, seconds, text, texts, time_limit,
 )
 from ._changes import Changes
 from ._connection import Connection
@@ -215,7 +214,9 @@ class Client:
         form = template(kind, node, topic, timeout, True, more) if more else plain_template(kind, node, topic, timeout, True)
         lane = self._connection.lane_with_room((kind, node), len(body))
         if lane is None:
-            lane = await self._connection.wait_for_room(f"{kind} on {topic}", (kind, node), len(body), _after(timeout), quiet=True)
+            lane = await self._connection.wait_for_room(
+                f"{kind} on {topic}", (kind, node), len(body), _after(timeout), quiet=True, has_own_timeout=limit is not DEFAULT_TIMEOUT,
+            )
         if lane.session.send_quiet(lane, form, body):
             await asyncio.sleep(0)
 
@@ -377,7 +378,8 @@ class Client:
         try:
             self._cancel(r for r in self._receivers if isinstance(r, Subscription))
             await self.drain(grace)
-            await self._confirm_all(deadline - _after(0))
+            if session := self._connection.session:
+                await session.confirm_all(deadline - _after(0))
         finally:
             self._cancel(self._receivers)
             await self._connection.close()
@@ -392,13 +394,9 @@ class Client:
             self._cancel(self._receivers)
             await _wait_for_end(self._receivers, None)
             if session := self._connection.session:
-                await session.window.flush(CLEANUP_SECONDS if is_failure else None)
+                await (session.window.flush(CLEANUP_SECONDS) if is_failure else session.confirm_before_exit())
         finally:
             await self._connection.close()
-
-    async def _confirm_all(self, patience: float = FOREVER_SECONDS) -> None:
-        if session := self._connection.session:
-            await session.confirm_all(patience)
 
     def _cancel(self, receivers: Iterable[Receiver]) -> None:
         for receiver in list(receivers):

@@ -15,7 +15,7 @@ from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, ErrorLog, failu
 from ._frames import DEFAULT_TIMEOUT, plain_template, template
 from ._keys import UsedKeys
 from ._link import Address
-from ._session import JOBS_VERSION, Lost, Result, Session, require_loop
+from ._session import JOBS_VERSION, PROBE_SECONDS, SILENT, Lost, Result, Session, require_loop
 from ._window import OVERHEAD, Lane, LaneKey
 
 _FORKED = "the client belongs to the process that this one was forked from; connect after the fork"
@@ -261,13 +261,17 @@ class Connection:
         lane = window.publishes
         return lane if lane.bytes + size + OVERHEAD <= window.free_bytes else None
 
-    async def wait_for_room(self, what: str, key: LaneKey, size: int, deadline: float, quiet: bool) -> Lane:
-        """Wait in the line of a lane until it has room. A quiet message has a deadline only while there is no session."""
+    async def wait_for_room(self, what: str, key: LaneKey, size: int, deadline: float, quiet: bool, has_own_timeout: bool = False) -> Lane:
+        """Wait in the line of a lane until it has room.
+
+        A quiet message has a deadline only while there is no session, or if it has its own timeout and the agent is frozen.
+        """
         self.require_own_loop()
         woken = asyncio.Event()
         line = self._lines.setdefault(key, deque())
         line.append(woken)
         timer = None
+        next_probe = deadline
         try:
             if self.is_forked:
                 raise failure("usage", what, NOT_DELIVERED, _FORKED)
@@ -283,6 +287,14 @@ class Connection:
                         raise failure(UNREACHABLE, what, NOT_DELIVERED, self._outage)
                     if not quiet:
                         raise failure("timeout", what, NOT_DELIVERED, "earlier calls filled the window until its timeout")
+                    if has_own_timeout:
+                        if session.is_frozen:
+                            raise failure("timeout", what, NOT_DELIVERED, f"the window is full, and {SILENT}")
+                        if self._loop.time() >= next_probe:
+                            session.probe()
+                            next_probe = self._loop.time() + PROBE_SECONDS
+                            timer.cancel()
+                            timer = self._loop.call_at(next_probe + 0.001, woken.set)
                 if session and line[0] is woken:
                     lane = self.lane_with_room(key, size, is_first=True)
                     if lane and (quiet or session.window.has_call_for(lane)):

@@ -29,7 +29,8 @@ class Engine:
             self._exit_flush = sys.modules["multiprocessing.util"].Finalize(None, self._flush, exitpriority=0)
 
     def _flush(self) -> None:
-        self.loop.run(self.client._confirm_all(), if_stopped=lambda: None)
+        if session := self.connection.session:
+            self.loop.run(session.confirm_before_exit(), if_stopped=lambda: None)
 
     def end(self, closing: Coroutine[Any, Any, None]) -> None:
         try:

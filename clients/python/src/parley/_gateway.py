@@ -79,6 +79,7 @@ class WebSocket(Link):
     """A Link that carries the stream in the binary messages of RFC 6455."""
 
     probe_bytes = 128 << 10
+    longest_transit = 55.0
     outlives_process = False  # input for a closed TCP socket resets the connection, which discards its output
 
     _CONTINUATION, _TEXT, _BINARY, _CLOSE, _PING, _PONG = 0, 1, 2, 8, 9, 10

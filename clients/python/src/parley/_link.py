@@ -29,6 +29,7 @@ class Link(asyncio.BufferedProtocol):
     """A connection that is upgraded, and then passes on what it reads."""
 
     probe_bytes = 1 << 20  # of output, after which the session asks for a sign of life
+    longest_transit = 0.0  # of the largest message, in seconds
     outlives_process = True  # what the system has taken reaches the agent after an exit
 
     _transport: asyncio.Transport

@@ -15,6 +15,7 @@ from ._window import OVERHEAD, Lane, LaneKey, Window
 
 JOBS_VERSION = 5  # the first of the protocol with results, delays, handles and members
 PROBE_SECONDS = 1.0  # after which an agent that leaves a probe unanswered counts as frozen
+SILENT = "the agent does not answer; see whether it is suspended or overloaded"
 
 _BATCH_FRAMES = 32  # after which calls and answers leave, so that the agents work while the program makes more
 _CACHED_HEADS = 1024
@@ -183,6 +184,30 @@ class Session:
         while not await self.window.flush(left) and not self.is_frozen:
             self.probe()
             left = PROBE_SECONDS
+
+    async def wait_while_alive(self, answer: asyncio.Future[Any]) -> bool:
+        """Wait for an answer that has no deadline, or for the end of the session. Return False if the agent stays silent instead.
+
+        A probe waits behind the message before it. So on a link that may be thin, the bytes under way extend the time.
+        """
+        while True:
+            done, _ = await asyncio.wait([answer, self.ended], timeout=PROBE_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+            if done:
+                return True
+            under_way = sum(lane.bytes for lane in self.window.lanes.values())
+            transit = self._link.longest_transit * min(under_way / self.message_bytes, 1)
+            if self._probed_at is not None and self._loop.time() - self._probed_at > FROZEN_SECONDS + transit:
+                return False
+            self.probe()
+
+    async def confirm_before_exit(self) -> None:
+        """Wait until the quiet messages are confirmed. At a silent agent, end the session, which reports them."""
+        flush = self._loop.create_task(self.window.flush())
+        try:
+            if not await self.wait_while_alive(flush):
+                self.end("it is silent, and the program exits")
+        finally:
+            flush.cancel()
 
     def require_version(self, version: int, feature: str) -> None:
         if self.version < version:
