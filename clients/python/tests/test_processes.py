@@ -61,6 +61,16 @@ while calls < 200:
 
 PATCH = "import gevent.monkey; gevent.monkey.patch_all()"
 
+LATE_PATCH = """
+import gevent.monkey, parley.blocking
+
+with parley.blocking.connect() as p:
+    p.listen("echo", lambda m: m.body)
+    print(p.request("a", "echo", "before", timeout=120).text)
+    gevent.monkey.patch_all(ssl=False)
+    print(p.request("a", "echo", "after", timeout=120).text)
+"""
+
 GREENLETS = """
 import asyncio, gevent.queue, parley.blocking, sys
 
@@ -139,6 +149,9 @@ class Processes(BlockingCase):
 
     def test_signal_handler_under_gevent(self) -> None:
         self.output(PATCH + SIGNALS)
+
+    def test_gevent_patches_after_connecting(self) -> None:
+        self.assertEqual(self.output(LATE_PATCH), ["before", "after"])
 
     def test_code_of_the_program_stays_in_the_hub_of_gevent(self) -> None:
         url = self.agent.info()["http"]["url"].replace("127.0.0.1", "localhost")

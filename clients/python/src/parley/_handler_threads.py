@@ -7,7 +7,6 @@ import contextvars
 import functools
 import inspect
 import queue
-import threading
 from typing import Callable
 
 from ._arguments import require_function, require_plain
@@ -16,7 +15,7 @@ from ._handling import reply_of
 from ._loop_thread import LoopThread
 from ._messages import Message
 from ._receivers import Handler
-from ._threads import call_in_thread, fulfil
+from ._threads import call_in_thread, fulfil, start_daemon
 
 calling: contextvars.ContextVar[HandlerThreads | None] = contextvars.ContextVar("parley handler", default=None)
 
@@ -52,7 +51,7 @@ class HandlerThreads:
         if self.loop.hub:
             return call_in_thread("parley handler", call)
         if self._running > self._threads:
-            threading.Thread(target=self._work, name="parley handler", daemon=True).start()
+            start_daemon("parley handler", self._work)
             self._threads += 1
         result = asyncio.get_running_loop().create_future()
         self._jobs.put(functools.partial(fulfil, contextvars.copy_context(), call, result))

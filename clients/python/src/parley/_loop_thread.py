@@ -13,7 +13,7 @@ from typing import Any, Callable, Coroutine, Generic, TypeVar
 
 from . import _gevent
 from ._errors import NOT_DELIVERED, UNKNOWN, Error
-from ._threads import PrivateLoop
+from ._threads import PrivateLoop, start_daemon
 
 _T = TypeVar("_T")
 
@@ -85,8 +85,7 @@ class LoopThread:
         if self._loop.hub:
             _gevent.start_real_thread(self._serve)
         else:
-            self._thread = threading.Thread(target=self._serve, name="parley", daemon=True)
-            self._thread.start()
+            self._thread = start_daemon("parley", self._serve)
 
     @property
     def is_forked(self) -> bool:

@@ -32,8 +32,21 @@ def call_in_thread(name: str, function: Callable[[], object]) -> asyncio.Future[
     if isinstance(loop, PrivateLoop) and loop.hub:
         loop.hub.spawn(fulfil, *args)
     else:
-        threading.Thread(target=fulfil, args=args, name=name, daemon=True).start()
+        start_daemon(name, lambda: fulfil(*args))
     return result
+
+
+def start_daemon(name: str, function: Callable[[], None]) -> threading.Thread:
+    def run() -> None:
+        try:
+            function()
+        finally:
+            # If gevent has patched the program meanwhile, the thread has a new id. This registers it, or its end raises KeyError.
+            threading.current_thread()
+
+    thread = threading.Thread(target=run, name=name, daemon=True)
+    thread.start()
+    return thread
 
 
 def fulfil(context: contextvars.Context, function: Callable[[], object], result: asyncio.Future[object]) -> None:
