@@ -153,6 +153,14 @@ class Interface(AsyncCase):
             await self.abandon_thread(lambda work: asyncio.wait_for(asyncio.to_thread(work), LIMIT))
             await self.abandon_thread(lambda work: asyncio.get_running_loop().run_in_executor(pool, work))
 
+    async def test_last_listener_restores_the_event_loop(self) -> None:
+        loop = asyncio.get_running_loop()
+        original = loop.run_in_executor
+        for listener in [await self.client.listen(self.topic + suffix, print) for suffix in "ab"]:
+            self.assertNotEqual(loop.run_in_executor, original)
+            await listener.drain()
+        self.assertEqual(loop.run_in_executor, original)
+
     async def abandon_thread(self, in_thread: Callable[[Callable[[], None]], Awaitable[None]]) -> None:
         events = []
         may_end = threading.Event()

@@ -7,7 +7,6 @@ itself ends, so the client wraps run_in_executor of its event loop. Calls from o
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import contextvars
 from concurrent.futures import Executor, Future
 from typing import Any, Callable
@@ -18,10 +17,16 @@ Calls = dict["Future[Any]", "asyncio.Future[Any]"]
 calls_of_worker: contextvars.ContextVar[Calls | None] = contextvars.ContextVar("parley executor calls", default=None)
 
 
-def track_executors(loop: asyncio.AbstractEventLoop) -> None:
-    if not isinstance(loop.run_in_executor, _RunInExecutor):
-        with contextlib.suppress(AttributeError):  # a loop that is written in C may take no attributes
-            setattr(loop, "run_in_executor", _RunInExecutor(loop))
+def track_executors(loop: asyncio.AbstractEventLoop, until: asyncio.Future[None]) -> None:
+    """Wrap run_in_executor. The listeners of a loop share one wrapper, and the end of the last removes it."""
+    if not hasattr(loop, "__dict__"):  # a loop that is written in C may take no attributes
+        return
+    wrapper = vars(loop).get("run_in_executor")
+    if not isinstance(wrapper, _RunInExecutor):
+        wrapper = _RunInExecutor(loop)
+        vars(loop)["run_in_executor"] = wrapper
+    wrapper.users += 1
+    until.add_done_callback(wrapper.release)
 
 
 async def wait_for_abandoned(calls: Calls) -> None:
@@ -34,6 +39,18 @@ class _RunInExecutor:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._original = loop.run_in_executor
+        self._was_wrapped = "run_in_executor" in vars(loop)  # by another library
+        self.users = 0
+
+    def release(self, _: object) -> None:
+        self.users -= 1
+        attributes = vars(self._loop)
+        if self.users or attributes.get("run_in_executor") is not self:
+            return
+        if self._was_wrapped:
+            attributes["run_in_executor"] = self._original
+        else:
+            del attributes["run_in_executor"]
 
     def __call__(self, executor: Executor | None, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
         calls = calls_of_worker.get()

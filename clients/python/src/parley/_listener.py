@@ -15,7 +15,7 @@ from ._frames import Encode
 from ._handling import Never, NotNow, Outcome, Unencodable, finish_run, make_runner
 from ._messages import Head, Message
 from ._receivers import TURN_SECONDS, Handler, OnLagged, Receiver
-from ._session import Frame
+from ._session import Frame, Session
 
 _QUICK_REPLIES = 16  # in a row, after which a listener's replies may leave together
 
@@ -34,8 +34,11 @@ class Listener(Receiver):
         self._workers: dict[asyncio.Task[None], Message | None] = {}  # with the message that each one handles
         self._starting: asyncio.Task[None] | None = None  # a worker that has not run yet
         self._quick_replies = 0  # since a handler last ran beyond its turn
+
+    async def _begin(self, session: Session) -> None:
         if self._has_jobs:
-            track_executors(self._loop)
+            track_executors(self._loop, until=self._ended)
+        await super()._begin(session)
 
     async def drain(self) -> None:
         """Leave the groups, handle the messages that the agent has accepted, and end. Nothing is lost.
