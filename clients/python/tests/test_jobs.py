@@ -63,6 +63,10 @@ class Jobs(AsyncCase):
         self.assertEqual({status.state for status in await waits}, {"cancelled"})
         await self.fails(job.result(), "job_cancelled", None)
 
+    async def test_delay_that_is_over_gives_the_id_of_a_job(self) -> None:
+        for delay in (0, -1):
+            self.assertRegex((await self.client.outbox("@workers", "job", delay=delay, timeout=LIMIT)).id, r"/\d{19}$")
+
     async def test_failed_job_is_retried_after_a_restart(self) -> None:
         await self.client.listen("job", mock.Mock(side_effect=[ValueError("a bug"), "mended"]), group="workers")
         job = await self.store()

@@ -125,8 +125,9 @@ def job_options(delay: Seconds | None, at: datetime | None, attempts: int | None
     fields: dict[str, Any] = {}
     if delay is not None and at is not None:
         raise Error("usage", "delay and at both say when the job begins; give only one", NOT_DELIVERED)
-    if delay is not None and seconds("delay", delay) > 0:
-        fields["delay"] = duration(time_limit("delay", delay))
+    if delay is not None:
+        wait = time_limit("delay", delay)
+        fields["delay"] = duration(wait) if wait else "1ns"  # without the field, the id would be that of a plain message
     if at is not None:
         if not isinstance(at, datetime) or at.utcoffset() is None:
             raise wrong("at", at, "a datetime with a time zone, such as datetime.now(timezone.utc)")
