@@ -121,29 +121,30 @@ func (c *change) storeLetter(id ID, a aside) ID {
 	c.deadSize += cost(len(v))
 	for k, v := order.Cursor().First(); k != nil && c.deadSize > o.cfg.MaxDeadBytes; k, v = order.Cursor().First() {
 		place, _ := parseIDKey(v)
-		record := c.dropAside(place, k)
-		oldest := handleOf(place, record)
-		c.rekey(place, record, 0)
-		c.loseTrace(oldest)
+		letter, _, _ := findAside(c.tx, place)
+		oldest := o.asideEntry(c.tx, place, &letter)
+		c.rekey(place, letter.value, 0)
+		c.dropAside(place, k)
+		c.dropped(place, &oldest)
 		c.count(&o.stats.Dropped, 1)
-		c.log(o.quiet.Error, "dead letter dropped for newer ones", slog.String("id", oldest.String()))
+		c.log(o.quiet.Error, "dead letter dropped for newer ones", slog.String("id", oldest.ID.String()))
 	}
 	return id
 }
 
-// dropAside removes a dead letter and its place in the order. It returns the letter's record, if there is one.
-func (c *change) dropAside(id ID, order []byte) (record []byte) {
+// dropAside removes a dead letter and its place in the order.
+func (c *change) dropAside(id ID, order []byte) {
 	store.Must(c.tx.Bucket(bucketOrder).Delete(order))
 	a, _, err := findAside(c.tx, id)
 	if err != nil {
-		return nil
+		return
 	}
 	c.dead--
 	c.dropPlace(id, a.value)
 	c.takeAssignment(id)
 	if _, left := leftoverOf(c.tx, id); left {
 		c.leave(id, 0, "")
-		return a.value
+		return
 	}
 	dead := c.tx.Bucket(bucketAside)
 	c.deadSize -= cost(len(dead.Get(idKey(id))))
@@ -152,7 +153,6 @@ func (c *change) dropAside(id ID, order []byte) (record []byte) {
 	} else {
 		store.Must(dead.Delete(idKey(id)))
 	}
-	return a.value
 }
 
 // dequeue takes a message out of its queue.

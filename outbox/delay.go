@@ -121,6 +121,9 @@ func (o *Outbox) schedule() {
 			c.beginDue(step)
 			return nil
 		}})
+		o.mu.Lock()
+		o.beginErr = err
+		o.mu.Unlock()
 		switch {
 		case err == nil:
 			limit, failures = min(2*limit, most), tidyPauses

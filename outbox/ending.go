@@ -20,7 +20,7 @@ type ending struct {
 	at        instant
 	when, put time.Time
 	fate      fate
-	other     uint64 // of fateRetried, the new number; of fateUnused, the first of its run
+	other     uint64 // of fateRetried, the new number; of fateUnused, the first of its run; of fateDropped, the Reason
 	failures  uint32
 	topic     string
 
@@ -36,6 +36,7 @@ const (
 	fateRemoved
 	fateRetried // a plain dead letter, which has a new ID since
 	fateUnused  // the last of a run of places that were no IDs; see tracePlace
+	fateDropped // a dead letter that has made room for newer ones
 )
 
 // The flags of an ending.
@@ -67,7 +68,7 @@ func decodeEnding(id ID, value []byte) (ending, error) {
 	}
 	number := func(i int) uint64 { return binary.BigEndian.Uint64(b[8*i:]) }
 	how, flags, topic, rest := fate(b[36]), b[37], int(b[38]), b[endingSize:]
-	if how > fateUnused || flags&^endFlags != 0 || topic > len(rest) {
+	if how > fateDropped || flags&^endFlags != 0 || topic > len(rest) {
 		return ending{}, &DamagedError{what, "its format is unknown"}
 	}
 	return ending{
@@ -112,6 +113,21 @@ func (c *change) delivered(s stored, failures uint32, output *codec.OutboxOutput
 		e.body, e.hasResult = output.Body, !output.Missing
 	}
 	c.end(id, e)
+}
+
+// dropped is for a dead letter that has made room for newer ones. A job with a handle keeps its error.
+func (c *change) dropped(place ID, e *Entry) {
+	if e.ID == place {
+		c.loseTrace(place)
+		return
+	}
+	end := endingOf(e, fateDropped)
+	end.other, end.body = uint64(e.Reason), []byte(e.Text+"; its body was dropped for newer dead letters")
+	c.end(e.ID, end)
+}
+
+func endingOf(e *Entry, how fate) ending {
+	return ending{fate: how, put: e.Put, topic: e.Topic, failures: uint32(e.Attempts), maybeHandled: e.MaybeHandled, wantsResult: e.WantsResult}
 }
 
 // end keeps the ending of a message. On a full disk only a result is worth waiting for room.

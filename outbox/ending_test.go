@@ -99,11 +99,28 @@ func TestDroppedLetterIsNotDone(t *testing.T) {
 	w, cfg := newNetwork(), forJobs
 	cfg.MaxDeadBytes = 300
 	o := w.node("node1").open(t, t.TempDir(), cfg)
+	job := put(t, o, "node2", "bad", Options{Result: true})
 	first, second := put(t, o, "node2", "bad"), put(t, o, "node2", "bad")
 	w.node("node2").inbox(t, "", echo)
 	flush(t, o)
 	wantJob(t, o, first, forgotten)
 	wantJob(t, o, second, JobFailed)
+	if j := wantJob(t, o, job, JobFailed); j.Reason != Failed || !strings.Contains(j.Text, ErrNever.Error()+"; its body was dropped") {
+		t.Errorf("%+v", j)
+	}
+}
+
+func TestResultNeedsTheRightToRequest(t *testing.T) {
+	w := newNetwork()
+	w.policy = func(kind, _ string) bool { return kind == "outbox" }
+	o, b := w.node("node1").open(t, t.TempDir(), forJobs), w.node("node2").inbox(t, "", journal)
+	id := put(t, o, "node2", "with", Options{Result: true, Attempts: 1})
+	put(t, o, "node2", "without", Options{Attempts: 1})
+	flush(t, o)
+	wantEffects(t, b, "without")
+	if j := wantJob(t, o, id, JobFailed); !strings.Contains(j.Text, "allow request") {
+		t.Errorf("%+v", j)
+	}
 }
 
 func TestMessageThatAnEarlierReleaseRemovedIsNotDone(t *testing.T) {

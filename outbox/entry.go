@@ -59,6 +59,11 @@ func (o *Outbox) delayedEntry(tx *bbolt.Tx, s stored) Entry {
 	if r.ttl > 0 && r.expires == 0 {
 		e.Left = max(time.Until(e.At.Add(r.ttl)), 0)
 	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.beginErr != nil && e.At.Before(time.Now()) {
+		e.Text = "it is due, and cannot be queued: " + o.beginErr.Error()
+	}
 	return e
 }
 

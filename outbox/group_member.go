@@ -113,9 +113,8 @@ func (m *groupMember) acceptJob(ctx context.Context, from string, body []byte) (
 		m.count(&m.stats.Malformed, 1)
 		return nil, &refusal{codec.StatusMalformed, err}
 	}
-	if !m.allows(ctx, j.Item.Topic) {
-		m.countForbidden(from, j.Item.Topic)
-		return nil, &refusal{codec.StatusForbidden, errForbidden}
+	if err := m.checkPolicy(ctx, from, j.Item); err != nil {
+		return nil, &refusal{codec.StatusForbidden, err}
 	}
 	if !m.beginCall() {
 		return nil, &refusal{codec.StatusClosing, ErrClosed}

@@ -31,23 +31,6 @@ type Mailbox interface {
 	Reserve(topic string, fn func(ctx context.Context, from string, body []byte) ([]byte, error)) error
 }
 
-// allows reports whether this node's policy lets a sender use topic. ctx is that of the function
-// given to Reserve. A Mailbox without the methods of *unicast.Messenger for that has no policy.
-func (b *Inbox) allows(ctx context.Context, topic string) bool {
-	p, ok := b.mailbox.(interface {
-		Allows(ctx context.Context, kind, topic string) bool
-	})
-	return !ok || p.Allows(ctx, "outbox", topic)
-}
-
-// allowsSome reports whether there is any topic that the sender may use.
-func (b *Inbox) allowsSome(ctx context.Context) bool {
-	p, ok := b.mailbox.(interface {
-		AllowsSome(ctx context.Context, kind string) bool
-	})
-	return !ok || p.AllowsSome(ctx, "outbox")
-}
-
 // most returns the largest batch that the mailbox accepts, in bytes, or 0 if it does not say.
 func (b *Inbox) most() uint32 {
 	if m, ok := b.mailbox.(interface{ MaxReserved() int }); ok {

@@ -42,9 +42,7 @@ func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 		case amongDead:
 			c.dropAside(m.ID, m.order)
 		}
-		c.end(id, ending{
-			fate: fateRemoved, put: e.Put, topic: e.Topic, failures: uint32(e.Attempts), maybeHandled: e.MaybeHandled, wantsResult: e.WantsResult,
-		})
+		c.end(id, endingOf(&e, fateRemoved))
 		return nil
 	})
 	if err != nil {

@@ -103,8 +103,11 @@ func (e *ending) job(id ID) Job {
 	j := Job{State: JobDone, Entry: Entry{
 		ID: id, Topic: e.topic, Put: e.put, When: e.when, Attempts: int(e.failures), MaybeHandled: e.maybeHandled, WantsResult: e.wantsResult,
 	}}
-	if e.fate == fateRemoved {
+	switch e.fate {
+	case fateRemoved:
 		j.State = JobCancelled
+	case fateDropped:
+		j.State, j.Reason = JobFailed, Reason(e.other)
 	}
 	if e.hasResult {
 		j.Result = append([]byte{}, e.body...)

@@ -332,6 +332,9 @@ func TestResultsWaitForRoomOnAFullDisk(t *testing.T) {
 			if j := f.wantState(first, outbox.JobWaiting); !strings.Contains(j.Text, outbox.ErrDiskFull.Error()) {
 				t.Errorf("%+v", j)
 			}
+			if j := f.wantState(delayed, outbox.JobDelayed); !strings.Contains(j.Text, outbox.ErrDiskFull.Error()) {
+				t.Errorf("%+v", j)
+			}
 			if _, err := f.front.Remove(t.Context(), other); err != nil {
 				t.Error(err)
 			}

@@ -34,6 +34,9 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 		c = o.newChange(tx)
 		c.inPlace = inPlace
 		store.Must(checkOwner(tx.Bucket(bucketMeta), o.name, c.damaged))
+		var clockErr error
+		o.clock, clockErr = startClock(tx.Bucket(bucketMeta).Get(keyClock), time.Now())
+		c.loadEndings() // before damaged records can add to them
 		covered := c.loadLeftovers()
 		for _, v := range storedLetters(tx, nil) {
 			c.dead++
@@ -53,9 +56,8 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 		for node := range c.states {
 			c.loadQueue(node, covered[node])
 		}
-		o.clock, err = startClock(tx.Bucket(bucketMeta).Get(keyClock), time.Now())
-		if err != nil {
-			c.damaged(err)
+		if clockErr != nil {
+			c.damaged(clockErr)
 			c.restartExpiry()
 		}
 		c.loadJobs()
@@ -74,7 +76,6 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 // loadJobs verifies what lets IDs lead to their jobs.
 func (c *change) loadJobs() {
 	c.loadDelayed()
-	c.loadEndings()
 	c.verifyPlaces()
 	if !c.foundDamage && c.o.counted().Salvaged == 0 {
 		return

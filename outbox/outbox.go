@@ -97,6 +97,7 @@ type Outbox struct {
 	changed  await.Bell // rung after each commit
 
 	watched    map[ID]*watchers
+	beginErr   error // why the jobs that are due have not begun
 	lastHandle uint64
 
 	closing await.Once

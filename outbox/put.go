@@ -34,6 +34,7 @@ type Options struct {
 
 	// Result keeps what the handler returns, for [Outbox.Job] and [Outbox.Wait]; see [Tx.SetResult].
 	// A receiver whose release predates results handles the message, which is then done without one.
+	// The receiver's policy must allow requests on the topic too.
 	Result bool
 
 	// At delays the message until that time of this node's system clock, at most ten years ahead. It then joins the

@@ -258,15 +258,6 @@ func (b *Inbox) failing() *failing.Table {
 	return nil
 }
 
-// countForbidden counts and logs a message that the policy rejects.
-func (b *Inbox) countForbidden(from, topic string) {
-	b.count(&b.stats.Forbidden, 1)
-	if m, ok := b.mailbox.(observedMailbox); ok {
-		m.NoteForbidden(from, "outbox", topic)
-	}
-	b.quiet.Warn("message rejected by the policy", slog.String("peer", from), slog.String("topic", topic))
-}
-
 // awaitRun holds a batch until the handler for its stream has ended, or rejects it as busy. The first
 // rejection comes soon, and makes the sender ask at runTopic. A sender whose release cannot do that
 // repeats its batch, and is held longer each time.

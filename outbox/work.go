@@ -360,10 +360,9 @@ func (g *sharedCommit) item(j *inboxOp, m *mark, seq uint64, it *codec.OutboxIte
 		m.skip(seq)
 		return true
 	}
-	if j.stranger || !in.allows(j.ctx, it.Topic) {
+	if err := in.checkPolicy(j.ctx, j.from, it); err != nil || j.stranger {
 		// It counts as a failure, so that it is set aside in the end and holds up no other.
-		in.countForbidden(j.from, it.Topic)
-		j.reply.Verdict, j.reply.Text = codec.OutboxFailed, errForbidden.Error()
+		j.reply.Verdict, j.reply.Text = codec.OutboxFailed, cmp.Or(err, errForbidden).Error()
 		return false
 	}
 	if j.hasFullReply() || !g.handle(j, seq, it) {

@@ -53,7 +53,7 @@ func TestJobsBesideAReleasedNode(t *testing.T) {
 }
 
 // A released agent delivers no job of format 3, and loses none. docs/upgrades.md describes this.
-func TestJobsThroughARollback(t *testing.T) {
+func TestJobsThroughARollbackToAReleasedAgent(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	eachRelease(t, func(t *testing.T, r release) {

@@ -71,10 +71,10 @@ func (a *Agent) retryJob(ctx context.Context, id outbox.ID) (outbox.Job, error) 
 		return outbox.Job{}, err
 	}
 	job, err := a.parts.Outbox.Job(id)
-	if err != nil || job.State != outbox.JobDone && job.State != outbox.JobCancelled { // another caller's retry was first
+	if err != nil || !(api.Job{State: string(job.State)}).HasEnded() { // another caller's retry was first
 		return job, err
 	}
-	reason := fmt.Sprintf("the job %s is not tried again: it is %s, and its body is gone", display.Word(id.String()), job.State)
+	reason := fmt.Sprintf("the job %s is not tried again: its state is %s, and its body is gone", display.Word(id.String()), job.State)
 	return job, api.Explain(api.CodeRefused, "", reason, api.Advise("store it anew"), nil)
 }
 
@@ -100,7 +100,7 @@ func (a *Agent) jobFault(ctx context.Context, id, what string, err error) *api.F
 	}
 	if errors.Is(err, outbox.ErrNotFound) {
 		reason := fmt.Sprintf("the agent %s knows no job %s", display.Word(a.Cluster.Name()), display.Word(id))
-		return api.Explain(api.CodeNoMessage, "", reason, api.Advise("ask the agent that has stored it, which keeps an ended job for the time of its --keep-results"), err)
+		return api.Explain(api.CodeNoMessage, "", reason, api.Advise("ask the agent that has stored it, which keeps an ended job for its --keep-results, unless 256 MiB of newer ones follow"), err)
 	}
 	return boxFault(ctx, what+" the job "+display.Word(id)+" failed", id, err)
 }

@@ -1,0 +1,51 @@
+package outbox
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+var errResultForbidden = fmt.Errorf("%w; for a job with a result it must allow request on the topic too", errForbidden)
+
+// checkPolicy returns why this node's policy rejects a message, and counts that. A sender that may not
+// request gets no reply by way of a result either.
+func (b *Inbox) checkPolicy(ctx context.Context, from string, it *codec.OutboxItem) error {
+	switch {
+	case !b.allows(ctx, "outbox", it.Topic):
+		b.countForbidden(from, "outbox", it.Topic)
+		return errForbidden
+	case it.MaxOutput > 0 && !b.allows(ctx, "request", it.Topic):
+		b.countForbidden(from, "request", it.Topic)
+		return errResultForbidden
+	}
+	return nil
+}
+
+// allows reports whether this node's policy lets a sender use topic for a kind of message. ctx is that of the function
+// given to Reserve. A Mailbox without the methods of *unicast.Messenger for that has no policy.
+func (b *Inbox) allows(ctx context.Context, kind, topic string) bool {
+	p, ok := b.mailbox.(interface {
+		Allows(ctx context.Context, kind, topic string) bool
+	})
+	return !ok || p.Allows(ctx, kind, topic)
+}
+
+// allowsSome reports whether there is any topic that the sender may use.
+func (b *Inbox) allowsSome(ctx context.Context) bool {
+	p, ok := b.mailbox.(interface {
+		AllowsSome(ctx context.Context, kind string) bool
+	})
+	return !ok || p.AllowsSome(ctx, "outbox")
+}
+
+// countForbidden counts and logs a message that the policy rejects.
+func (b *Inbox) countForbidden(from, kind, topic string) {
+	b.count(&b.stats.Forbidden, 1)
+	if m, ok := b.mailbox.(observedMailbox); ok {
+		m.NoteForbidden(from, kind, topic)
+	}
+	b.quiet.Warn("message rejected by the policy", slog.String("peer", from), slog.String("topic", topic))
+}
