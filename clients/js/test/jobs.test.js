@@ -61,8 +61,8 @@ describe("a job", { timeout }, () => {
 
   it("has its own number of attempts", async () => {
     await work((m) => Promise.reject(new Error(`bug ${m.attempt}`)));
-    const { state, why } = await (await store("", { attempts: 2 })).wait();
-    assert.deepEqual([state, why.includes("bug 2")], ["failed", true]);
+    const { state, attempts, why } = await (await store("", { attempts: 2 })).wait();
+    assert.deepEqual([state, attempts, why.includes("bug 2")], ["failed", 2, true]);
   });
 
   it("runs again at a retry, also after a reconnect of its worker", async (t) => {

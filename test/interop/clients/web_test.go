@@ -71,7 +71,8 @@ func TestWebJobsOutliveADeploy(t *testing.T) {
 			v.agent("shop")
 			v.checkResults()
 
-			v.checkStatus("@math/1885979862345671234", http.StatusNotFound)
+			v.checkStatus("@math/7", http.StatusNotFound)
+			v.checkStatus("no/id", http.StatusNotFound)
 			stop(worker)
 			if testwait.Long() { // the apps wait 10 s for a result
 				v.store()
