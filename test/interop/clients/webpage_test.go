@@ -96,11 +96,11 @@ func (s *site) run(prefix string) *harness.Process {
 	}
 	cmd := exec.Command(words[0], words[1:]...)
 	cmd.Dir, cmd.Env = s.Dir, s.Env
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	p := harness.Launch(s.t, cmd)
 	s.t.Cleanup(func() {
-		if !p.Ended() {
-			_ = syscall.Kill(-p.PID(), syscall.SIGKILL) // with the workers of gunicorn
+		if prefix == "gunicorn " && !p.Ended() { // a kill would leave its workers
+			p.Signal(syscall.SIGINT)
+			p.Wait()
 		}
 	})
 	return p
