@@ -34,7 +34,7 @@ export const TTL = { expected: TIMEOUT.expected, accepts: (value) => TIMEOUT.acc
 /** @type {Kind} */
 export const PATIENCE = { expected: "a number of milliseconds, at least 0", accepts: (value) => typeof value === "number" && value >= 0 };
 /** @type {Kind} */
-export const DELAY = { expected: PATIENCE.expected, accepts: (value) => Number.isFinite(value) && value >= 0, toField: duration };
+export const DELAY = { expected: TIME.expected, accepts: Number.isFinite, toField: (value) => value > 0 ? duration(value) : "1ns" };
 /** @type {Kind} */
 export const DATE = { expected: "a valid Date", accepts: (value) => Number.isFinite(value.getTime?.()), toField: (value) => value.toISOString() };
 /** @type {Kind} */

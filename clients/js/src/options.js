@@ -49,7 +49,7 @@ function addOption(fields, name, value) {
   const kind = MESSAGE_OPTIONS.get(name);
   if (!kind) throw new ParleyError("usage", `${type} has no option "${name}"`, NOT_DELIVERED);
   check(type, name, value, kind, NOT_DELIVERED);
-  if (value) fields[name] = kind.toField ? kind.toField(value) : value;
+  if (value || kind !== FLAG) fields[name] = kind.toField ? kind.toField(value) : value;
 }
 
 /**

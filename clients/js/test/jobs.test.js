@@ -59,6 +59,10 @@ describe("a job", { timeout }, () => {
     await fails(job.result(), "job_cancelled", undefined);
   });
 
+  it("has the id of a job also if its delay is over", async () => {
+    for (const delay of [0, -1]) assert.match((await store("", { result: false, delay })).id, /\/\d{19}$/);
+  });
+
   it("has its own number of attempts", async () => {
     await work((m) => Promise.reject(new Error(`bug ${m.attempt}`)));
     const { state, attempts, why } = await (await store("", { attempts: 2 })).wait();
@@ -93,7 +97,7 @@ describe("a job", { timeout }, () => {
   });
 
   it("rejects wrong options", async () => {
-    for (const options of [{ attempts: 0 }, { delay: -1 }, { delay: new Date() }, { at: 5000 }, { at: new Date(NaN) }]) {
+    for (const options of [{ attempts: 0 }, { delay: NaN }, { delay: new Date() }, { at: 5000 }, { at: new Date(NaN) }]) {
       await fails(store("", options), "usage", NOT_DELIVERED);
     }
     for (const options of [0, 5000, { timeOut: 1 }]) await fails(sender.job("b/1").result(options), "usage");
