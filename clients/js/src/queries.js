@@ -33,6 +33,7 @@ export async function query(connection, { fields, body, timeout, signal, isRepea
     } catch (e) {
       if (e instanceof Lost) {
         if (e.written && !isRepeatable) throw failure(UNREACHABLE, fields, UNKNOWN, "the connection to the agent ended");
+        if (connection.isClosed && fields.type === "job") throw failure("canceled", fields, UNKNOWN, "the client was closed");
         continue;
       }
       if (!(e instanceof ParleyError)) throw e;

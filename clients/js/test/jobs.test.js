@@ -63,6 +63,10 @@ describe("a job", { timeout }, () => {
     for (const delay of [0, -1]) assert.match((await store("", { result: false, delay })).id, /\/\d{19}$/);
   });
 
+  it("is no longer waited for by a client that closes", async () => {
+    await Promise.all([fails((await store()).result(), "canceled", undefined), sender.close()]);
+  });
+
   it("has its own number of attempts", async () => {
     await work((m) => Promise.reject(new Error(`bug ${m.attempt}`)));
     const { state, attempts, why } = await (await store("", { attempts: 2 })).wait();

@@ -67,6 +67,13 @@ class Jobs(AsyncCase):
         for delay in (0, -1):
             self.assertRegex((await self.client.outbox("@workers", "job", delay=delay, timeout=LIMIT)).id, r"/\d{19}$")
 
+    async def test_close_cancels_a_wait(self) -> None:
+        job = await self.store()
+        result = asyncio.create_task(job.result())
+        await job.status(LIMIT)
+        await self.client.close()
+        await self.fails(result, "canceled", None)
+
     async def test_failed_job_is_retried_after_a_restart(self) -> None:
         await self.client.listen("job", mock.Mock(side_effect=[ValueError("a bug"), "mended"]), group="workers")
         job = await self.store()
