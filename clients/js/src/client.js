@@ -1,10 +1,10 @@
 // The client. commonjs/index.d.ts describes its methods.
 
-import { FUNCTION, TEXT, TIME, TIMEOUT, check, optionsOf, rejectUnknown } from "./checks.js";
+import { FUNCTION, LIMIT, TEXT, TIME, TIMEOUT, check, optionsOf, rejectUnknown } from "./checks.js";
 import { NO_BYTES, Reply } from "./classes.js";
 import { Connection, DEFAULT_TIMEOUT } from "./connection.js";
 import { HANDLER, Listener, Subscription } from "./consumers.js";
-import { NOT_DELIVERED, ParleyError, atCaller } from "./errors.js";
+import { NOT_DELIVERED, ParleyError, UNKNOWN, atCaller } from "./errors.js";
 import { JOBS_VERSION } from "./frames.js";
 import { Job, withHandle } from "./job-handle.js";
 import { MapAccess } from "./map-access.js";
@@ -151,10 +151,15 @@ class Client {
     return { nodes: published.nodes, groups: published.groups, handled: published.handled ?? [] };
   }
 
-  async flush() {
+  /** @param {{timeout?: number}} [options] */
+  async flush(options) {
+    const timeout = check("flush", "timeout", options?.timeout ?? Infinity, LIMIT);
     const connection = this.#connection;
     const thrownBefore = connection.thrownQuietFailure;
-    await this.#confirmAll();
+    if (!await waitAtMost(this.#confirmAll(), timeout)) {
+      const problem = "the agent has not confirmed all pushes and publishes yet; they stay queued, so flush again";
+      throw new ParleyError("timeout", `flush failed (${UNKNOWN}): ${problem}`, UNKNOWN);
+    }
     connection.throwQuietFailure();
     if (connection.thrownQuietFailure !== thrownBefore) throw connection.thrownQuietFailure; // by a concurrent flush
   }

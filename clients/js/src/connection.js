@@ -29,11 +29,15 @@ import { laneKey } from "./window.js";
  * @property {Frame} fields
  * @property {Uint8Array} body
  * @property {number} timeout
+ * @property {boolean} [hasOwnTimeout] The caller has given it.
  * @property {AbortSignal} [signal]
  */
 
 export const DEFAULT_TIMEOUT = 5000;
+export const SILENT = "the agent does not answer; see whether it is suspended or overloaded";
 
+const PROBE_TIME = 1000; // after which an agent that leaves a probe unanswered counts as frozen
+const LONGEST_TRANSIT = 55000; // of the largest message to a gateway
 const REPLACED = "agent_replaced";
 const SILENCE_TIME = 2000; // after which a close whose grace is over no longer waits for the agent
 const REFUSAL_TIME = 30000; // after which a refusal is no passing state of a deployment
@@ -63,6 +67,7 @@ export class Connection {
   #onError;
   #onStatus;
   #takesAnyNode;
+  #longestTransit;
   #outage = "";
   #keys = new UsedKeys();
   /** @type {Dialer | undefined} */
@@ -87,6 +92,7 @@ export class Connection {
     this.#onError = onError ?? errorLog();
     this.#onStatus = onStatus;
     this.#takesAnyNode = Array.isArray(url);
+    this.#longestTransit = url ? LONGEST_TRANSIT : 0;
   }
 
   /** @param {number} wait how long to try again while there is no agent */
@@ -210,6 +216,21 @@ export class Connection {
     }
   }
 
+  /**
+   * Waits for an answer that has no deadline. Returns false if the agent stays silent instead.
+   * A probe waits behind the message before it. So on a link that may be thin, the bytes under way extend the time.
+   * @param {Promise<void>} answer
+   */
+  async awaitAnswer(answer) {
+    while (!await waitAtMost(answer, PROBE_TIME)) {
+      const session = this.session;
+      if (!session) continue;
+      const transit = this.#longestTransit * Math.min(session.window.bytesUnderWay / session.messageBytes, 1);
+      if (await session.silence() > DEFAULT_TIMEOUT + transit) return false;
+    }
+    return true;
+  }
+
   // What a session reports.
 
   /**
@@ -264,7 +285,7 @@ export class Connection {
 
   /**
    * Calls write with a session that has room for a message, in the order of its lane's callers, and returns its result.
-   * A quiet message has a deadline only while there is no session.
+   * A quiet message has a deadline only while there is no session, or if it has its own timeout and the agent is frozen.
    * @template T
    * @param {Outgoing} message
    * @param {number} deadline
@@ -287,7 +308,7 @@ export class Connection {
    * @param {boolean} quiet
    * @param {(session: Session, hasWaited: boolean) => T} write
    */
-  async #waitForRoom({ fields, body, signal }, deadline, quiet, write) {
+  async #waitForRoom({ fields, body, signal, hasOwnTimeout }, deadline, quiet, write) {
     /** @type {(code: string, reason: string) => ParleyError} */
     const refusal = (code, reason) => failure(code, fields, NOT_DELIVERED, reason);
     if (this.isClosed) throw refusal("usage", "the client is closed");
@@ -315,7 +336,12 @@ export class Connection {
           session.window.flushLane(session.window.lane(fields)); // beside slow lanes, its share is full before a flush is due
         }
         waiter.woken = new Deferred();
-        await waitAtMost(waiter.woken.promise, quiet && session ? Infinity : left);
+        if (session && hasOwnTimeout && left <= 0) {
+          if (await session.silence() > PROBE_TIME) throw refusal("timeout", `the window is full, and ${SILENT}`);
+          await waitAtMost(waiter.woken.promise, PROBE_TIME / 2);
+        } else {
+          await waitAtMost(waiter.woken.promise, quiet && session && !hasOwnTimeout ? Infinity : left);
+        }
       }
     } finally {
       forgetSignal?.();

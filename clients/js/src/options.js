@@ -34,7 +34,7 @@ export function outgoing(fields, body, options, encode) {
   check(type, "timeout", timeout, TIMEOUT, NOT_DELIVERED);
   if (signal) check(type, "signal", signal, SIGNAL, NOT_DELIVERED);
   for (const name in others) addOption(fields, name, others[name]);
-  return { fields, body: encodeBody(body, encode), timeout, signal };
+  return { fields, body: encodeBody(body, encode), timeout, hasOwnTimeout: options?.timeout !== undefined, signal };
 }
 
 /**

@@ -94,6 +94,8 @@ export class Session {
   #ticks = 0;
   #hasProbed = false; // at the last tick
   #silentTicks = 0;
+  /** @type {number | undefined} */
+  #probedAt; // if nothing has arrived since
 
   #reader = new FrameReader();
   #output = new ByteBuffer();
@@ -190,8 +192,18 @@ export class Session {
 
   /** Asks for a sign of life, which the agent gives at once. */
   probe() {
+    if (this.#probedAt !== undefined) return;
+    this.#probedAt = performance.now();
     this.write(HELLO);
     this.writeNow();
+  }
+
+  /** Asks for a sign of life, and returns for how long the agent has owed one. */
+  async silence() {
+    this.probe();
+    const now = performance.now();
+    await new Promise((resolve) => this.#platform.defer(() => resolve(undefined))); // timers run before input
+    return now - (this.#probedAt ?? now);
   }
 
   // Writing.
@@ -322,6 +334,7 @@ export class Session {
   #read(data) {
     if (this.hasEnded) return;
     this.#silentTicks = 0;
+    this.#probedAt = undefined;
     this.reads++;
     try {
       this.#reader.read(data, (frame, body) => this.#dispatch(frame, body));

@@ -161,6 +161,23 @@ test("a timeout, a signal and a grace hold while the agent is frozen", async (t)
   assert.ok(client.connected);
 });
 
+test("a frozen agent holds up no listener, publisher or flush", { timeout: LIMIT }, async (t) => {
+  const { agent, client } = await agentAndClient(t);
+  const fillWindow = async () => {
+    for (let i = 0; i < 20; i++) await client.publish("news", new Uint8Array(MIB), { timeout: 1 });
+  };
+  await agent.freeze();
+  const now = performance.now.bind(performance);
+  const later = setTimeout;
+  t.mock.method(performance, "now", () => 1000 * now());
+  t.mock.method(globalThis, "setTimeout", (task, delay, value) => later(task, delay / 1000, value));
+  await fails(fillWindow(), "timeout", NOT_DELIVERED);
+  await fails(client.subscribe("news"), "timeout", undefined);
+  await fails(client.flush({ timeout: 1 }), "timeout", UNKNOWN);
+  await client.close({ grace: 0 });
+  t.mock.restoreAll();
+});
+
 test("a client tells of its connection", async (t) => {
   const { machine, agent } = await agentAndClient(t);
   const events = [];

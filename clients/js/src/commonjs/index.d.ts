@@ -245,6 +245,8 @@ export interface Client {
   /** Queues a message for the subscribers of a topic. It waits only for room, and a later failure goes to `onError` and to `flush`. */
   publish(topic: string, body?: Body, options?: PublishOptions): Promise<Published | undefined>;
   /** Waits until the agent has queued the earlier pushes and publishes. Rejects if any failed since the last flush. */
+  flush(options: { timeout?: number }): Promise<void>;
+  /** Flushes without a time limit. */
   flush(): Promise<void>;
 
   /** Calls the handler with the messages for this node on some topics or patterns, or on all with null. */
