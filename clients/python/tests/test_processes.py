@@ -12,6 +12,7 @@ import subprocess
 import sys
 import threading
 from pathlib import Path
+from unittest import mock
 
 import parley.blocking
 from agents import LIMIT, TOKEN, BlockingCase, wait_for
@@ -146,6 +147,12 @@ class Processes(BlockingCase):
 
     def test_signal_handler_interrupts_a_call(self) -> None:
         self.output(SIGNALS)
+
+    def test_call_that_is_interrupted_before_it_begins_is_forgotten(self) -> None:
+        loop = self.client._engines.current().loop
+        with mock.patch.object(loop, "soon", wraps=loop.soon, side_effect=[KeyboardInterrupt, mock.DEFAULT]):
+            self.assertRaises(KeyboardInterrupt, loop.run, mock.Mock())
+        wait_for(lambda: not loop._calls)
 
     def test_signal_handler_under_gevent(self) -> None:
         self.output(PATCH + SIGNALS)

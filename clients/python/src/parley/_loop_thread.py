@@ -65,10 +65,6 @@ class _Call(Generic[_T]):
         self.waiter: _gevent.GreenletWaiter | _ThreadWaiter = _gevent.GreenletWaiter() if _gevent.may_switch() else _ThreadWaiter()
         self.task: asyncio.Task[_T] | None = None
 
-    def cancel(self) -> None:
-        if self.task:
-            self.task.cancel()
-
 
 class LoopThread:
     """An event loop in a real thread of its own, until stop."""
@@ -138,14 +134,20 @@ class LoopThread:
     def _wait(self, call: _Call[_T], begin: Callable[[], None]) -> None:
         if self._loop.hub is None and _gevent.is_active():  # the program was patched after it had connected
             self._loop.hub = _gevent.Hub()
-        self._calls.add(call)
         try:
+            self._calls.add(call)
             self.soon(begin)
             if self in _running:  # so the end of the thread will find the call
                 call.waiter.wait()
         except BaseException:
-            self.soon(call.cancel)
+            self.soon(lambda: self._cancel(call))
             raise
+
+    def _cancel(self, call: _Call[_T]) -> None:
+        if call.task:
+            call.task.cancel()
+        else:
+            self._calls.discard(call)
 
     def _begin(self, call: _Call[_T], work: Coroutine[Any, Any, _T]) -> None:
         def finish(task: asyncio.Task[_T]) -> None:
