@@ -34,10 +34,9 @@ import { laneKey } from "./window.js";
  */
 
 export const DEFAULT_TIMEOUT = 5000;
-export const SILENT = "the agent does not answer; see whether it is suspended or overloaded";
+const SILENT = "the agent does not answer; see whether it is suspended or overloaded";
 
 const PROBE_TIME = 1000; // after which an agent that leaves a probe unanswered counts as frozen
-const LONGEST_TRANSIT = 55000; // of the largest message to a gateway
 const REPLACED = "agent_replaced";
 const SILENCE_TIME = 2000; // after which a close whose grace is over no longer waits for the agent
 const REFUSAL_TIME = 30000; // after which a refusal is no passing state of a deployment
@@ -67,7 +66,6 @@ export class Connection {
   #onError;
   #onStatus;
   #takesAnyNode;
-  #longestTransit;
   #outage = "";
   #keys = new UsedKeys();
   /** @type {Dialer | undefined} */
@@ -92,7 +90,6 @@ export class Connection {
     this.#onError = onError ?? errorLog();
     this.#onStatus = onStatus;
     this.#takesAnyNode = Array.isArray(url);
-    this.#longestTransit = url ? LONGEST_TRANSIT : 0;
   }
 
   /** @param {number} wait how long to try again while there is no agent */
@@ -214,21 +211,6 @@ export class Connection {
       await new Promise((resolve) => this.#platform.defer(() => resolve(undefined))); // timers run before input
       if (this.session === session && session?.reads === reads) return;
     }
-  }
-
-  /**
-   * Waits for an answer that has no deadline. Returns false if the agent stays silent instead.
-   * A probe waits behind the message before it. So on a link that may be thin, the bytes under way extend the time.
-   * @param {Promise<void>} answer
-   */
-  async awaitAnswer(answer) {
-    while (!await waitAtMost(answer, PROBE_TIME)) {
-      const session = this.session;
-      if (!session) continue;
-      const transit = this.#longestTransit * Math.min(session.window.bytesUnderWay / session.messageBytes, 1);
-      if (await session.silence() > DEFAULT_TIMEOUT + transit) return false;
-    }
-    return true;
   }
 
   // What a session reports.

@@ -1,6 +1,5 @@
 // Listeners and subscriptions: they attach to each session, queue their messages, and answer them.
 
-import { SILENT } from "./connection.js";
 import { Cut } from "./cut.js";
 import { Delivery } from "./delivery.js";
 import { HANDLER_FAILED, Never, NotNow, ParleyError, UNREACHABLE, callBack, decodeError, textOf } from "./errors.js";
@@ -100,14 +99,7 @@ export class Receiver {
     this.attach(session);
     this.#beginning = new Deferred();
     this.#settings.connection.attachments.add(this);
-    return this.#awaitBeginning(this.#beginning.promise);
-  }
-
-  /** @param {Promise<void>} beginning */
-  async #awaitBeginning(beginning) {
-    if (await this.#settings.connection.awaitAnswer(beginning)) return;
-    this.cancel();
-    throw new ParleyError("timeout", `${this.#name} has not begun: ${SILENT}`);
+    return this.#beginning.promise;
   }
 
   cancel() {

@@ -95,10 +95,6 @@ export class SendWindow {
     return this.#latest;
   }
 
-  get bytesUnderWay() {
-    return [...this.#lanes.values()].reduce((sum, lane) => sum + lane.bytes, 0);
-  }
-
   forgetIdleLanes() {
     this.#latest = undefined;
     for (const [key, lane] of this.#lanes) {

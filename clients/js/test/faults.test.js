@@ -161,7 +161,7 @@ test("a timeout, a signal and a grace hold while the agent is frozen", async (t)
   assert.ok(client.connected);
 });
 
-test("a frozen agent holds up no listener, publisher or flush", { timeout: LIMIT }, async (t) => {
+test("a frozen agent holds up no publisher or flush", { timeout: LIMIT }, async (t) => {
   const { agent, client } = await agentAndClient(t);
   const fillWindow = async () => {
     for (let i = 0; i < 20; i++) await client.publish("news", new Uint8Array(MIB), { timeout: 1 });
@@ -172,7 +172,6 @@ test("a frozen agent holds up no listener, publisher or flush", { timeout: LIMIT
   t.mock.method(performance, "now", () => 1000 * now());
   t.mock.method(globalThis, "setTimeout", (task, delay, value) => later(task, delay / 1000, value));
   await fails(fillWindow(), "timeout", NOT_DELIVERED);
-  await fails(client.subscribe("news"), "timeout", undefined);
   await fails(client.flush({ timeout: 1 }), "timeout", UNKNOWN);
   await client.close({ grace: 0 });
   t.mock.restoreAll();

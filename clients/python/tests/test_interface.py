@@ -220,7 +220,7 @@ class Interface(AsyncCase):
             await asyncio.wait_for(self.client.close(0.001), LIMIT)
         self.assertIn("may be lost", self.errors[0].message)
 
-    async def test_frozen_agent_holds_up_no_listener_publisher_or_exit(self) -> None:
+    async def test_frozen_agent_holds_up_no_publisher_or_exit(self) -> None:
         async def fill_window() -> None:
             for _ in range(20):
                 await self.client.publish(self.topic, bytes(1 << 20), timeout=0.001)
@@ -228,8 +228,6 @@ class Interface(AsyncCase):
         self.agent.freeze()
         self.addCleanup(self.agent.thaw)
         with mock.patch.multiple("parley._session", PROBE_SECONDS=0.001, FROZEN_SECONDS=0, _TICKS_TO_GIVE_UP=math.inf):
-            await self.fails(self.client.listen(self.topic, print), "timeout", None)
-            await self.fails(self.client.subscribe(self.topic), "timeout", None)
             await self.fails(fill_window(), "timeout", parley.NOT_DELIVERED)
             await asyncio.wait_for(self.client.__aexit__(SystemExit), LIMIT)
         self.assertIn("may be lost", self.errors[0].message)

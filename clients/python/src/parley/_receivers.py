@@ -13,7 +13,7 @@ from ._errors import HANDLER_FAILED, UNREACHABLE, Error, decode_error
 from ._frames import frame
 from ._messages import Head, Message
 from ._resuming import StoredJobs
-from ._session import JOBS_VERSION, SILENT, Frame, Session
+from ._session import JOBS_VERSION, Frame, Session
 
 Handler = Callable[[Message], object]
 OnLagged = Callable[[Optional[int]], object]
@@ -166,17 +166,11 @@ class Receiver:
         self._connection.attachments.append(self)
         try:
             self.attach(session)
-            silence = self._loop.create_task(self._fail_at_silence(session))
-            self._began.add_done_callback(lambda _: silence.cancel())
             await self._began
         except BaseException:
             self._began.cancel()
             self.cancel()
             raise
-
-    async def _fail_at_silence(self, session: Session) -> None:
-        if not await session.wait_while_alive(self._began):
-            self._began.set_exception(Error("timeout", f"{self._name} has not begun: {SILENT}"))
 
     # What the connection and the session report.
 

@@ -185,7 +185,7 @@ class Session:
             self.probe()
             left = PROBE_SECONDS
 
-    async def wait_while_alive(self, answer: asyncio.Future[Any]) -> bool:
+    async def _wait_while_alive(self, answer: asyncio.Future[Any]) -> bool:
         """Wait for an answer that has no deadline, or for the end of the session. Return False if the agent stays silent instead.
 
         A probe waits behind the message before it. So on a link that may be thin, the bytes under way extend the time.
@@ -204,7 +204,7 @@ class Session:
         """Wait until the quiet messages are confirmed. At a silent agent, end the session, which reports them."""
         flush = self._loop.create_task(self.window.flush())
         try:
-            if not await self.wait_while_alive(flush):
+            if not await self._wait_while_alive(flush):
                 self.end("it is silent, and the program exits")
         finally:
             flush.cancel()
