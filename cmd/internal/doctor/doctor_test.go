@@ -258,7 +258,7 @@ var faults = []struct {
 		_ = s.nodes[2].Mail.Send(s.Context(), "node4", "oders", nil)
 		s.check(s.nodes[2].Mail.Push(s.Context(), "node4", "oders", nil))
 	}, `FAIL no_listener The topic oders has no listener on node4 . 2 .* from node2.* --topic oders`},
-	{"limit", 0, func(s *site) { fillOutbox(s, 2) }, `WARN limit node3 is at 8\d % of its limit outbox_bytes .* parley outbox ls`},
+	{"limit", 0, func(s *site) { fillOutbox(s, 2) }, `WARN limit node3 is at 8\d % of its limit outbox_bytes .* parley outbox --agent`},
 	{"outbox", 0, func(s *site) { fillOutbox(s, 1); time.Sleep(stuckTime) }, `WARN outbox_stuck .* node3 cannot deliver to archive`},
 	{"outbox, for a group", 0, func(s *site) {
 		s.up(3, stores(s, 1), on(3, func(c *parley.Config) { c.Handler = unicast.NewMux() }))

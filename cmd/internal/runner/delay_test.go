@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
 func TestPutOff(t *testing.T) {
@@ -30,8 +31,8 @@ func TestPutOff(t *testing.T) {
 }
 
 func FuzzPutOff(f *testing.F) {
-	f.Add("delay=30s")
-	f.Add("x\ndelay=999999999")
+	fuzzing.Add(f, "delay=30s")
+	fuzzing.Add(f, "x\ndelay=999999999")
 	f.Fuzz(func(t *testing.T, output string) {
 		if delay, _ := putOff(api.Message{Attempt: 1}, &exitError{delay: delayIn(output)}); delay < 0 || delay > api.MaxDelay {
 			t.Errorf("the agent would reject %v", delay)
