@@ -56,6 +56,7 @@ async def main():
     async with parley.connect() as p:
         listener = await p.listen("job", lambda m: sys.stdin.readline(), slots=3, limit=3)
         listener._is_idle = False
+        print("ready", flush=True)
         while len(listener._queue) < 3:
             await asyncio.sleep(0.005)
         listener._wake()
@@ -229,9 +230,11 @@ class Programs(BlockingCase):
 
     def test_answer_leaves_before_the_next_handler_blocks(self) -> None:
         for call in [self.client.send, self.client.request]:
-            worker = self.enter(subprocess.Popen([sys.executable, "-c", BUSY_WORKER], stdin=subprocess.PIPE, bufsize=1, text=True))
+            command = [sys.executable, "-c", BUSY_WORKER]
+            worker = self.enter(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=1, text=True))
+            assert worker.stdin and worker.stdout
+            worker.stdout.readline()  # an earlier message would begin at once, and three would never wait
             calls: list[Future[object]] = [self.threads.submit(call, "a", "job", wait=True, timeout=LIMIT) for _ in range(3)]
-            assert worker.stdin
             for finished in range(1, 4):
                 worker.stdin.write("\n")
                 wait_for(lambda: sum(c.done() for c in calls) == finished)
