@@ -86,9 +86,7 @@ func (l *listener) accept(conn net.Conn) {
 		return
 	}
 	l.handshakes.Go(func() {
-		stop := context.AfterFunc(l.ctx, func() { _ = conn.Close() })
 		p, err := l.handshake(conn)
-		stop()
 		l.endHandshake(conn, err)
 		if err != nil {
 			_ = conn.Close()
@@ -110,7 +108,11 @@ func (l *listener) beginHandshake(conn net.Conn) bool {
 
 // handshake runs the listener's handshake and takes a slot for the connection.
 // It returns no pipe for a tunnel, which it passes to Overlay.OnTunnel.
+//
+// A peer sends as soon as it has the listener's header, so close cuts the handshake off only before that is written.
 func (l *listener) handshake(conn net.Conn) (_ *pipe, err error) {
+	spare := context.AfterFunc(l.ctx, func() { _ = conn.Close() })
+	defer spare()
 	secured, peer, err := l.set.handshake(l.ctx, conn, "", false, roundTripOf(conn, 0))
 	defer func() {
 		if err != nil && secured != nil {
@@ -128,6 +130,10 @@ func (l *listener) handshake(conn net.Conn) (_ *pipe, err error) {
 		return nil, errRejected
 	}
 	free := func() { l.slots.Release(remote, peer.name) }
+	if !spare() {
+		free()
+		return nil, ErrClosed
+	}
 	info := l.set.info
 	if peer.tunnel {
 		info = wire.Tunnel
@@ -207,7 +213,8 @@ func (l *listener) stopAccepting() {
 	l.accepting.Wait()
 }
 
-// close ends the accept loop and the handshakes, and waits for them. Delivered connections go on.
+// close ends the accept loop and the handshakes, and waits for them. A connection whose peer may send already
+// is delivered, and goes on like the others.
 func (l *listener) close() {
 	l.cancel(ErrClosed)
 	l.stopAccepting()

@@ -100,9 +100,11 @@ func (h *hookSocket) attach(p *hookPipe) {
 		p.at.attaching.Unlock()
 		h.reportEnd(p)
 	}()
+	ctx, cancel := h.s.lingerAfter(p.at.l.ctx)
+	defer cancel()
 	select {
 	case <-asked:
-	case <-p.at.l.ctx.Done():
+	case <-ctx.Done():
 		_ = p.Close()
 	}
 	p.mu.Lock()

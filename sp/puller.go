@@ -22,7 +22,7 @@ type Puller struct{ *Socket }
 // handled.
 func NewPuller(handle func(ctx context.Context, in Inbound), cfg Config) (*Puller, error) {
 	s, err := newSocket(role{
-		info: wire.Pull, serves: true, ordered: true,
+		info: wire.Pull, serves: true, ordered: true, finishesDials: true,
 		read: func(l *link, g *reading) bool { return l.readPushes(g, handle) },
 		beforeRetire: func(ctx context.Context, l *link) { // the Pusher ends it
 			if l.isReplaced() && l.successor.Load() == nil || l.from.isUndone() { // on a half close; it keeps its unwritten messages

@@ -110,11 +110,37 @@ func (d *dialing) awaitSlot() bool {
 }
 
 func (d *dialing) connect(ctx context.Context, set *settings) (*link, error) {
-	p, err := set.connect(ctx, d.addr)
+	conn, roundTrip, err := set.dialConn(ctx, d.addr)
 	if err != nil {
 		return nil, err
 	}
-	return d.s.add(p, d)
+	if d.s.role.finishesDials {
+		d.s.countFinishing(1) // before the look at ctx, so that a Shutdown cannot miss it
+		defer d.s.countFinishing(-1)
+		if ctx.Err() != nil {
+			_ = conn.Close()
+			return nil, await.Cause(ctx)
+		}
+		var cancel context.CancelFunc
+		ctx, cancel = d.s.lingerAfter(ctx)
+		defer cancel()
+	}
+	p, err := set.dialedPipe(ctx, conn, d.addr.rest, roundTrip)
+	if err != nil {
+		return nil, err
+	}
+	l, err := d.s.add(p, d)
+	if err == nil && d.s.role.finishesDials && d.ctx.Err() != nil && !d.s.isDraining() { // drop may have come too early for it
+		l.retire()
+	}
+	return l, err
+}
+
+func (s *Socket) countFinishing(change int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.finishing += change
+	s.changed.Ring()
 }
 
 // keepRenewed renews the connection next and its successors, until one ends or is retired without a

@@ -1,0 +1,162 @@
+package sp_test
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.nanomsg.org/mangos/v3"
+
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/sp"
+)
+
+// These tests stop a Puller whose peer has its header and sends, while it does not count the connection yet.
+
+// hesitation is how long that state lasts in them.
+const hesitation = 100 * time.Millisecond
+
+// hesitantNetwork accepts connections whose writes return late, as on a busy machine.
+type hesitantNetwork struct{ underlay.Network }
+
+func (n hesitantNetwork) Listen(address string) (net.Listener, error) {
+	ln, err := n.Network.Listen(address)
+	return hesitantListener{ln}, err
+}
+
+type hesitantListener struct{ net.Listener }
+
+func (l hesitantListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	return hesitantConn{conn}, err
+}
+
+type hesitantConn struct{ net.Conn }
+
+func (c hesitantConn) Write(b []byte) (int, error) {
+	defer time.Sleep(hesitation)
+	return c.Conn.Write(b)
+}
+
+func (c hesitantConn) CloseWrite() error { return underlay.CloseWrite(c.Conn) }
+
+func countingPuller(t *testing.T, cfg sp.Config) (*sp.Puller, *atomic.Int32) {
+	t.Helper()
+	handled := new(atomic.Int32)
+	p, err := sp.NewPuller(func(context.Context, sp.Inbound) { handled.Add(1) }, cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = p.Close() })
+	return p, handled
+}
+
+func TestListenerThatStopsKeepsGreetedPeers(t *testing.T) {
+	pullers := map[string]func(*testing.T) (*sp.Puller, *atomic.Int32){
+		"late write": func(t *testing.T) (*sp.Puller, *atomic.Int32) {
+			cfg := quiet(sp.Config{})
+			underlay.SP(&cfg, hesitantNetwork{simulation.Load().Process})
+			return countingPuller(t, cfg)
+		},
+		"slow hook": func(t *testing.T) (*sp.Puller, *atomic.Int32) {
+			p, handled := countingPuller(t, quiet(sp.Config{}))
+			p.Mangos().SetPipeEventHook(func(e mangos.PipeEvent, _ mangos.Pipe) {
+				if e == mangos.PipeEventAttaching {
+					time.Sleep(hesitation)
+				}
+			})
+			return p, handled
+		},
+	}
+	stops := map[string]func(*sp.Puller) error{
+		"Shutdown": func(p *sp.Puller) error { return p.Shutdown(context.Background()) },
+		"Unlisten": func(p *sp.Puller) error { return p.Unlisten(p.URL()) },
+	}
+	for cause, start := range pullers {
+		for name, stop := range stops {
+			t.Run(cause+"/"+name, simulated(func(t *testing.T) {
+				p, handled := start(t)
+				url, err := p.Listen("tcp://127.0.0.1:0")
+				if err != nil {
+					t.Fatal(err)
+				}
+				dialRaw(t, url, mangos.ProtoPush).send(frame([]byte("job")))
+				err = stop(p)
+				time.Sleep(2 * hesitation)
+				if err != nil || handled.Load() != 1 {
+					t.Errorf("%v, and %d of 1 messages handled", err, handled.Load())
+				}
+			}))
+		}
+	}
+}
+
+// unansweredDial returns the peer's end of a connection on which p has sent its header.
+func unansweredDial(t *testing.T, p *sp.Puller) (url string, peer *rawConn) {
+	t.Helper()
+	ln := listenRaw(t)
+	if err := p.Dial(ln.url()); err != nil {
+		t.Fatal(err)
+	}
+	conn, err := ln.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	if _, err := io.ReadFull(conn, make([]byte, 8)); err != nil {
+		t.Fatal(err)
+	}
+	return ln.url(), &rawConn{conn, t}
+}
+
+func TestPullerThatStopsFinishesItsDial(t *testing.T) {
+	for name, stop := range map[string]func(p *sp.Puller, url string) error{
+		"Shutdown": func(p *sp.Puller, _ string) error { return p.Shutdown(context.Background()) },
+		"Hangup":   (*sp.Puller).Hangup,
+	} {
+		t.Run(name, simulated(func(t *testing.T) {
+			p, handled := countingPuller(t, quiet(sp.Config{}))
+			url, peer := unansweredDial(t, p)
+			stopped := make(chan error, 1)
+			go func() { stopped <- stop(p, url) }()
+			time.Sleep(hesitation)
+			peer.send(append(greeting(mangos.ProtoPush), frame([]byte("job"))...))
+			if err := peer.ended(); err != nil {
+				t.Errorf("the peer was not told to stop: %v", err)
+			}
+			_ = peer.Close()
+			err := <-stopped
+			synctest.Wait()
+			if err != nil || handled.Load() != 1 {
+				t.Errorf("%v, and %d of 1 messages handled", err, handled.Load())
+			}
+		}))
+	}
+}
+
+func TestPullerGivesUpOnAnUnansweredDial(t *testing.T) {
+	for name, c := range map[string]struct {
+		stop  func(*testing.T, *sp.Puller) error
+		takes time.Duration
+		want  error
+	}{
+		"Close":    {func(_ *testing.T, p *sp.Puller) error { return p.Close() }, 0, nil},
+		"Shutdown": {func(t *testing.T, p *sp.Puller) error { return p.Shutdown(t.Context()) }, time.Second, nil},
+		"deadline": {func(t *testing.T, p *sp.Puller) error { return p.Shutdown(within(t, hesitation)) }, hesitation, context.DeadlineExceeded},
+	} {
+		t.Run(name, simulated(func(t *testing.T) {
+			p, _ := countingPuller(t, quiet(sp.Config{}))
+			unansweredDial(t, p)
+			begun := time.Now()
+			err := c.stop(t, p)
+			if took := time.Since(begun); !errors.Is(err, c.want) || took != c.takes {
+				t.Errorf("%v after %v; want %v after %v", err, took, c.want, c.takes)
+			}
+		}))
+	}
+}
