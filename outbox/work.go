@@ -292,7 +292,8 @@ func (g *sharedCommit) batch(j *inboxOp) {
 		j.reply.Verdict = codec.OutboxDiverged
 		return
 	}
-	if j.err = g.gatherOutputs(j, key, m.last); j.err != nil {
+	j.err = g.gatherOutputs(j, key, m.last)
+	if j.err != nil {
 		return
 	}
 	saved := m.last
