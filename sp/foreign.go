@@ -174,10 +174,11 @@ func (e *abandonedDial) Unwrap() error { return e.error }
 // the transport has it.
 type foreignConn struct {
 	net.Conn
-	pp            mangos.ProtocolPipe
-	local, remote net.Addr
-	tls           *tls.ConnectionState
-	finished      atomic.Bool // by CloseWrite
+	pp              mangos.ProtocolPipe
+	local, remote   net.Addr
+	tls             *tls.ConnectionState
+	finished        atomic.Bool   // by CloseWrite
+	arrived, passed atomic.Uint64 // messages that the transport has brought, and those that Read has taken whole
 
 	partial []byte // of the frame being written
 	writeBy time.Time
@@ -196,8 +197,10 @@ func newForeignConn(pp mangos.ProtocolPipe) *foreignConn {
 	go func() { // ends with pp
 		defer there.Close()
 		for m := pp.RecvMsg(); m != nil; m = pp.RecvMsg() {
+			c.arrived.Add(1)
 			length := binary.BigEndian.AppendUint64(nil, uint64(len(m.Header)+len(m.Body)))
 			_, _ = there.Write(slices.Concat(length, m.Header, m.Body))
+			c.passed.Add(1)
 			m.Pipe = nil
 			m.Free()
 		}
@@ -255,6 +258,19 @@ func (c *foreignConn) Close() error {
 	err := c.Conn.Close()
 	go func() { _ = c.pp.Close() }()
 	return err
+}
+
+// awaitPause waits until all is read and the peer pauses, or ctx ends. It returns false if limit passes first.
+// The pause that it asks for shrinks with the time left, so that one is found between the messages of a steady sender.
+func (c *foreignConn) awaitPause(ctx context.Context, limit time.Duration) bool {
+	for end := time.Now().Add(limit); time.Now().Before(end); {
+		passed := c.passed.Load()
+		pause := time.Millisecond + min(time.Until(end), lingerTime)/10
+		if !await.Sleep(ctx, pause) || c.arrived.Load() == passed {
+			return true
+		}
+	}
+	return false
 }
 
 // CloseWrite closes the pipe, which has no half close. The reader takes that for the peer's end.

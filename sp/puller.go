@@ -2,6 +2,7 @@ package sp
 
 import (
 	"context"
+	"time"
 
 	"github.com/parley-mesh/parley/sp/internal/queue"
 	"github.com/parley-mesh/parley/sp/internal/stream"
@@ -26,7 +27,7 @@ func NewPuller(handle func(ctx context.Context, in Inbound), cfg Config) (*Pulle
 		read: func(l *link, g *reading) bool { return l.readPushes(g, handle) },
 		beforeRetire: func(ctx context.Context, l *link) { // the Pusher ends it
 			if l.isReplaced() && l.successor.Load() == nil || l.from.isUndone() { // on a half close; it keeps its unwritten messages
-				l.pipe.closeWrite()
+				l.stopPusher(retireTime)
 			}
 			<-ctx.Done()
 		},
@@ -93,13 +94,25 @@ func (l *link) readPushes(g *reading, handle func(context.Context, Inbound)) boo
 func (l *link) linger() {
 	if l.s.backlog.isAwaited.Load() {
 		l.awaitPeersQueue()
-		l.pipe.closeWrite()
+		l.stopPusher(maxBacklogWait)
 		l.awaitSilence()
 	} else {
-		l.pipe.closeWrite()
+		l.stopPusher(lingerTime)
 		l.awaitIdle()
 	}
 	_ = l.pipe.conn.Close() // an interrupt does not reach a reader that waits inside crypto/tls
+}
+
+// stopPusher half-closes the connection. A foreign transport can only close, which discards what is unread, so
+// the reader first gets up to limit for that.
+func (l *link) stopPusher(limit time.Duration) {
+	if c, ok := l.pipe.conn.(*foreignConn); ok && !c.awaitPause(l.ctx, limit) {
+		l.s.log.Warn("sp: messages lost, the peer had written more than was handled in time; stop it first, or use tcp", "peer", l.remote, "after", limit)
+		if l.s.isDraining() {
+			l.s.cutOff.Add(1)
+		}
+	}
+	l.pipe.closeWrite()
 }
 
 // awaitIdle gives the peer lingerTime. It then waits until the reader is idle, so that the reader can
@@ -117,6 +130,9 @@ func (l *link) awaitIdle() {
 // the peers to stop, handles their messages for at most one more second, and closes. A
 // [PushConn] stops at once and keeps its unwritten messages in Unsent. If written messages are
 // still unread after that second, they are lost and the error matches ErrConnectionLost.
+//
+// Over inproc, ipc, ws and wss a peer cannot be told to stop. Its connection is closed when it
+// pauses within that second, and a message that is under way at that moment is lost unnoticed.
 //
 // When ctx ends first, Shutdown closes without waiting for the handlers, and the error counts
 // them. A handler must not call it.

@@ -20,6 +20,11 @@ type address struct {
 	name   string
 }
 
+// isTCP reports whether the address is a name, or has one of the schemes of plain TCP and TLS.
+func (a address) isTCP() bool {
+	return a.url == "" || strings.HasPrefix(strings.TrimPrefix(strings.ToLower(a.url), "tls+"), "tcp")
+}
+
 // parseAddress parses a URL, a NAME, parley://NAME or parley://NODE/NAME.
 func parseAddress(word string, listen bool) (address, error) {
 	a := address{listen: listen, name: word}

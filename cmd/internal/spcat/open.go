@@ -3,6 +3,7 @@ package spcat
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/identity"
@@ -146,6 +147,9 @@ func openPull(s *session) error {
 	}
 	s.sock = p.Socket
 	s.shutdown = func(ctx context.Context) error {
+		if !slices.ContainsFunc(s.addresses, address.isTCP) { // Shutdown would take messages until the peers pause
+			return closeWithin(ctx, p.Socket)
+		}
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		done := make(chan struct{})
@@ -160,6 +164,18 @@ func openPull(s *session) error {
 		return p.Shutdown(ctx)
 	}
 	return nil
+}
+
+// closeWithin closes the socket, and waits for its handlers until ctx ends.
+func closeWithin(ctx context.Context, sock *sp.Socket) error {
+	closed := make(chan error, 1)
+	go func() { closed <- sock.Close() }() // ends with the handlers
+	select {
+	case err := <-closed:
+		return err
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
 }
 
 func openRep(s *session) error {
