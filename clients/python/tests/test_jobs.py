@@ -110,6 +110,17 @@ class Jobs(AsyncCase):
         gate.opened.set()
         self.assertEqual(((await result).text, len(gate.began)), ("tea", 1))
 
+    async def test_job_whose_result_is_forgotten_does_not_run_again(self) -> None:
+        gate = Gate()
+        await self.client.listen("job", gate, group="workers")
+        job = await self.client.outbox("@workers", "job", "tea", result=True, timeout=LIMIT)
+        await until(lambda: gate.began)
+        with mock.patch("parley._resuming._RESULT_BYTES", 2):
+            await self.restart_agent()
+            gate.opened.set()
+            await self.fails(job.result(), "no_result", None)
+        self.assertEqual(len(gate.began), 1)
+
     async def test_older_agent_is_refused(self) -> None:
         self.pretend_older_agent()
         for call in (self.store(), self.client.job("a/1").cancel(), self.client.members()):

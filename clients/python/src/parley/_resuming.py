@@ -11,13 +11,12 @@ from ._messages import Head
 from ._session import Frame
 
 _ANSWERS = 4096
-_RESULT_BYTES = 32 << 20  # in all answers; a job whose answer is forgotten runs again if it comes again
+_RESULT_BYTES = 64 << 20  # in all; a job whose result is forgotten is done without one if it comes again
 _HELD = 256  # the most that a listen frame may name
 
 
 class _Answer(NamedTuple):
     fields: Frame
-    result: bytes
     attempt: int | None
     sent_at: int | None  # the number of losses by then, if it was sent
 
@@ -33,6 +32,7 @@ class StoredJobs:
         self._losses = 0  # of the listener's attachment
         self._running: dict[str, Head] = {}
         self._answers: OrderedDict[str, _Answer] = OrderedDict()
+        self._results: OrderedDict[str, bytes] = OrderedDict()  # of the latest answers
         self._result_bytes = 0
 
     def listen_fields(self, slots: int) -> Frame:
@@ -53,18 +53,25 @@ class StoredJobs:
         del self._running[job]
         if head.cancelled:
             return  # its handler may have returned with half of the work done
-        self._remember(job, _Answer(answer, result, head.fields.get("attempt"), self._losses if head.session else None))
-
-    def _remember(self, job: str, answer: _Answer) -> None:
         self._forget(job)
-        self._answers[job] = answer
-        self._result_bytes += len(answer.result)
-        while len(self._answers) > _ANSWERS or self._result_bytes > _RESULT_BYTES:
+        self._answers[job] = _Answer(answer, head.fields.get("attempt"), self._losses if head.session else None)
+        if len(self._answers) > _ANSWERS:
             self._forget(next(iter(self._answers)))
+        if head.wants_result:
+            self._keep_result(job, result)
+
+    def _keep_result(self, job: str, result: bytes) -> None:
+        self._results[job] = result
+        self._result_bytes += len(result)
+        while self._result_bytes > _RESULT_BYTES:
+            self._drop_result(next(iter(self._results)))
+
+    def _drop_result(self, job: str) -> None:
+        self._result_bytes -= len(self._results.pop(job, b""))
 
     def _forget(self, job: str) -> None:
-        if job in self._answers:
-            self._result_bytes -= len(self._answers.pop(job).result)
+        self._answers.pop(job, None)
+        self._drop_result(job)
 
     def orphan_all(self) -> None:
         self._losses += 1
@@ -78,6 +85,7 @@ class StoredJobs:
             return False
         head.session = repeat.session
         head.seq = repeat.seq
+        head.fields["wants_result"] = repeat.wants_result  # the agent may have been upgraded
         return True
 
     def recall(self, repeat: Head) -> tuple[Frame, bytes] | None:
@@ -89,8 +97,11 @@ class StoredJobs:
         if "error" in answer.fields and self._is_next_attempt(answer, repeat):
             self._forget(job)
             return None
-        self._remember(job, answer._replace(sent_at=self._losses))
-        return answer.fields, answer.result
+        self._answers[job] = answer._replace(sent_at=self._losses)
+        self._answers.move_to_end(job)
+        if repeat.wants_result and job not in self._results and "error" not in answer.fields:
+            return {"no_result": True}, b""
+        return answer.fields, self._results.get(job, b"")
 
     def _is_next_attempt(self, failure: _Answer, repeat: Head) -> bool:
         """Return whether the failure has reached the outbox. "Not now" leaves no trace in the attempt, but its job is safe to run again."""
