@@ -33,13 +33,13 @@ export async function query(connection, { fields, body, timeout, signal, isRepea
     } catch (e) {
       if (e instanceof Lost) {
         if (e.written && !isRepeatable) throw failure(UNREACHABLE, fields, UNKNOWN, "the connection to the agent ended");
-        if (connection.isClosed && fields.type === "job") throw failure("canceled", fields, UNKNOWN, "the client was closed");
-        continue;
+      } else {
+        if (!(e instanceof ParleyError)) throw e;
+        if (fields.map !== undefined) e.outcome ??= NOT_DELIVERED; // a fault leaves the map unchanged
+        if (e.code !== UNREACHABLE || performance.now() + 2 * FIRST_PAUSE >= deadline) throw atCaller(e);
+        await connection.pause(FIRST_PAUSE); // the agent is stopping
       }
-      if (!(e instanceof ParleyError)) throw e;
-      if (fields.map !== undefined) e.outcome ??= NOT_DELIVERED; // a fault leaves the map unchanged
-      if (e.code !== UNREACHABLE || performance.now() + 2 * FIRST_PAUSE >= deadline) throw atCaller(e);
-      await connection.pause(FIRST_PAUSE); // the agent is stopping
     }
+    if (connection.isClosed && fields.type === "job") throw failure("canceled", fields, UNKNOWN, "the client was closed");
   }
 }

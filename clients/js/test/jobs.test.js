@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, afterEach, before, beforeEach, describe, it, test } from "node:test";
-import { HANDLER_FAILED, NOT_DELIVERED, NotNow } from "parley-mesh";
+import { HANDLER_FAILED, NOT_DELIVERED, NotNow, ParleyError } from "parley-mesh";
 import { Gate, LIMIT as timeout, MIB, Machine, fails, randomName, range, startProxy, until } from "./agents.js";
 
 const { StoredJobs } = await import(new URL("./node_modules/parley-mesh/src/jobs.js", import.meta.url));
@@ -65,6 +65,14 @@ describe("a job", { timeout }, () => {
 
   it("is no longer waited for by a client that closes", async () => {
     await Promise.all([fails((await store()).result(), "canceled", undefined), sender.close()]);
+  });
+
+  it("is no longer waited for by a client that closes while its agent stops", async (t) => {
+    const { id } = await store();
+    const { Session } = await import(new URL("./node_modules/parley-mesh/src/session.js", import.meta.url));
+    const refuse = () => ({ result: Promise.reject(new ParleyError("agent_unreachable", "the agent is stopping")) });
+    t.mock.method(Session.prototype, "call", refuse, { times: 1 });
+    await Promise.all([fails(sender.job(id).result(), "canceled", undefined), sender.close()]);
   });
 
   it("has its own number of attempts", async () => {

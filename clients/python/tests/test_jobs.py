@@ -74,6 +74,16 @@ class Jobs(AsyncCase):
         await self.client.close()
         await self.fails(result, "canceled", None)
 
+    async def test_close_cancels_a_wait_at_an_agent_that_stops(self) -> None:
+        job = await self.store()
+        refusal = asyncio.get_running_loop().create_future()
+        refusal.set_exception(parley.Error("agent_unreachable", "the agent is stopping"))
+        with mock.patch("parley._session.Session.call_outside_window", return_value=(0, refusal)) as call:
+            result = asyncio.create_task(job.result())
+            await until(lambda: call.called)
+            await self.client.close()
+        await self.fails(result, "canceled", None)
+
     async def test_failed_job_is_retried_after_a_restart(self) -> None:
         await self.client.listen("job", mock.Mock(side_effect=[ValueError("a bug"), "mended"]), group="workers")
         job = await self.store()

@@ -28,10 +28,10 @@ async def ask(connection: Connection, what: str, key: LaneKey, size: int, deadli
         except Lost as lost:
             if lost.written and not may_repeat:
                 raise failure(UNREACHABLE, what, UNKNOWN, f"the connection to the agent ended: {session.ended.result()}") from None
-            if not connection.is_open and key[0] == "job":
-                raise Error("canceled", f"{what} failed: the client was closed", UNKNOWN) from None
         except Error as e:
             e.outcome = e.outcome or NOT_DELIVERED  # a fault changes nothing
             if e.code != UNREACHABLE or loop.time() + 2 * FIRST_PAUSE >= deadline:
                 raise
             await asyncio.wait([session.ended], timeout=FIRST_PAUSE)  # the agent is stopping
+        if not connection.is_open and key[0] == "job":
+            raise Error("canceled", f"{what} failed: the client was closed", UNKNOWN)
