@@ -168,14 +168,35 @@ func (b *Inbox) commitOrHold(l *layer) error {
 	if err != nil && !errors.Is(err, ErrUncertain) {
 		return err
 	}
+	b.unstored = b.trimUnstored(held)
+	return err
+}
+
+// trimUnstored drops the largest of the outputs until the rest is within maxUnstoredBytes.
+// The answers that are under way have their own copies.
+func (b *Inbox) trimUnstored(held map[string][]byte) map[string][]byte {
 	var size int64
 	for key, value := range held {
 		size += cost(len(key) + len(value))
 	}
-	if size > maxUnstoredBytes { // the answers that are under way have their own copies
-		b.quiet.Error("results that wait for their senders are dropped, since the disk is full; make room", slog.Int64("bytes", size))
-		held = nil
+	if size <= maxUnstoredBytes {
+		return held
 	}
-	b.unstored = held
-	return err
+	b.quiet.Error("results that wait for their senders are dropped, since the disk is full; make room", slog.Int64("bytes", size-maxUnstoredBytes))
+	total, _ := binary.Varint(held[outputTotal])
+	largestFirst := func(x, y string) int { return cmp.Compare(len(held[y]), len(held[x])) }
+	for _, key := range slices.SortedFunc(maps.Keys(held), largestFirst) {
+		value := held[key]
+		if key == outputTotal || value == nil {
+			continue
+		}
+		held[key] = nil
+		total -= outputCost(value)
+		size -= cost(len(key)+len(value)) - cost(len(key))
+		if size <= maxUnstoredBytes {
+			held[outputTotal] = binary.AppendVarint(nil, total)
+			return held
+		}
+	}
+	return nil // the deletions alone are too many
 }
