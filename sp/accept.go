@@ -111,7 +111,10 @@ func (l *listener) beginHandshake(conn net.Conn) bool {
 //
 // A peer sends as soon as it has the listener's header, so close cuts the handshake off only before that is written.
 func (l *listener) handshake(conn net.Conn) (_ *pipe, err error) {
-	spare := context.AfterFunc(l.ctx, func() { _ = conn.Close() })
+	spare := func() bool { return true }
+	if !l.foreign { // else its transport has written the header
+		spare = context.AfterFunc(l.ctx, func() { _ = conn.Close() })
+	}
 	defer spare()
 	secured, peer, err := l.set.handshake(l.ctx, conn, "", false, roundTripOf(conn, 0))
 	defer func() {

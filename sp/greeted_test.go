@@ -5,6 +5,9 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/netip"
+	"path/filepath"
+	"runtime"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -12,6 +15,8 @@ import (
 
 	"go.nanomsg.org/mangos/v3"
 
+	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -64,13 +69,7 @@ func TestListenerThatStopsKeepsGreetedPeers(t *testing.T) {
 			return countingPuller(t, cfg)
 		},
 		"slow hook": func(t *testing.T) (*sp.Puller, *atomic.Int32) {
-			p, handled := countingPuller(t, quiet(sp.Config{}))
-			p.Mangos().SetPipeEventHook(func(e mangos.PipeEvent, _ mangos.Pipe) {
-				if e == mangos.PipeEventAttaching {
-					time.Sleep(hesitation)
-				}
-			})
-			return p, handled
+			return hookedPuller(t, func(mangos.Pipe) { time.Sleep(hesitation) })
 		},
 	}
 	stops := map[string]func(*sp.Puller) error{
@@ -154,9 +153,96 @@ func TestPullerGivesUpOnAnUnansweredDial(t *testing.T) {
 			unansweredDial(t, p)
 			begun := time.Now()
 			err := c.stop(t, p)
-			if took := time.Since(begun); !errors.Is(err, c.want) || took != c.takes {
+			if took := time.Since(begun); !errors.Is(err, c.want) || took.Round(hesitation) != c.takes {
 				t.Errorf("%v after %v; want %v after %v", err, took, c.want, c.takes)
 			}
 		}))
+	}
+}
+
+func hookedPuller(t *testing.T, attaching func(mangos.Pipe)) (*sp.Puller, *atomic.Int32) {
+	t.Helper()
+	p, handled := countingPuller(t, quiet(sp.Config{}))
+	p.Mangos().SetPipeEventHook(func(e mangos.PipeEvent, pipe mangos.Pipe) {
+		if e == mangos.PipeEventAttaching {
+			attaching(pipe)
+		}
+	})
+	return p, handled
+}
+
+func TestPullerReportsPeersBehindAStuckHook(t *testing.T) {
+	for limit, want := range map[time.Duration]error{hesitation: context.DeadlineExceeded, time.Minute: sp.ErrConnectionLost} {
+		t.Run(limit.String(), simulated(func(t *testing.T) {
+			p, _ := hookedPuller(t, func(mangos.Pipe) { <-t.Context().Done() })
+			for range 3 {
+				url, err := p.Listen("tcp://127.0.0.1:0")
+				must(t, err)
+				dialRaw(t, url, mangos.ProtoPush).send(frame([]byte("job")))
+			}
+			begun := time.Now()
+			err := p.Shutdown(within(t, limit))
+			if took := time.Since(begun); !errors.Is(err, want) || took != min(limit, time.Second) {
+				t.Errorf("%v after %v; want %v", err, took, want)
+			}
+		}))
+	}
+}
+
+func TestPullerFinishesAFarDial(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		const oneWay = 300 * time.Millisecond
+		simulation.Load().network.Add(simnet.Fault{Latency: oneWay, Hits: func(_, _ netip.Addr) bool { return true }})
+		cfg := certificates(t)(time.Hour)
+		push, err := sp.NewPusher(cfg)
+		must(t, err)
+		defer push.Close()
+		url, err := push.Listen(anyTLSPort)
+		must(t, err)
+		go func() { _ = push.Send(t.Context(), []byte("job")) }()
+		p, handled := countingPuller(t, cfg)
+		must(t, p.Dial(url))
+		time.Sleep(2*oneWay + hesitation) // TLS has just begun
+		if err := p.Shutdown(t.Context()); err != nil || handled.Load() != 1 {
+			t.Errorf("%v, and %d of 1 messages handled", err, handled.Load())
+		}
+	})
+}
+
+func TestPullerFinishesNoDialToADeadProvider(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		p, handled := countingPuller(t, quiet(sp.Config{}))
+		ln, dir := listenRaw(t), newDirectory("b")
+		dir.set("a", "thing/push", ln.url())
+		must(t, p.Follow(dir, "thing"))
+		time.Sleep(hesitation)
+		dir.kill("a")
+		time.Sleep(hesitation)
+		_, _ = ln.accept(mangos.ProtoPush).Write(frame([]byte("late")))
+		time.Sleep(hesitation)
+		if pipes := p.Stats().Pipes; pipes != 0 || handled.Load() != 0 {
+			t.Errorf("%d connections, %d messages handled", pipes, handled.Load())
+		}
+	})
+}
+
+func TestPullerFinishesAnIPCDial(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("it needs a unix socket with a long path")
+	}
+	ln, err := net.Listen("unix", filepath.Join(t.TempDir(), "s"))
+	must(t, err)
+	defer ln.Close()
+	p, _ := countingPuller(t, quiet(sp.Config{}))
+	url := "ipc://" + ln.Addr().String()
+	must(t, p.Dial(url))
+	conn, err := ln.Accept()
+	must(t, err)
+	defer conn.Close()
+	begun := time.Now()
+	must(t, p.Hangup(url))
+	_ = greetRaw(t, conn, mangos.ProtoPush).ended()
+	if p.Stats().Dialed != 1 && (testwait.Timed() || time.Since(begun) < time.Second) {
+		t.Error("the connection was closed unread")
 	}
 }

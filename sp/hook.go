@@ -1,6 +1,7 @@
 package sp
 
 import (
+	"context"
 	"math"
 	"sync"
 	"sync/atomic"
@@ -100,8 +101,25 @@ func (h *hookSocket) attach(p *hookPipe) {
 		p.at.attaching.Unlock()
 		h.reportEnd(p)
 	}()
-	ctx, cancel := h.s.lingerAfter(p.at.l.ctx)
-	defer cancel()
+	if !h.s.role.finishesHandshakes {
+		added <- h.addWhenAsked(p.at.l.ctx, p, asked)
+		return
+	}
+	h.s.countFinishing(1)
+	h.s.wg.Go(func() {
+		defer h.s.countFinishing(-1)
+		ctx, cancel := h.s.lingerAfter(p.at.l.ctx, lingerTime)
+		defer cancel()
+		isAdded := h.addWhenAsked(ctx, p, asked)
+		if !isAdded && ctx.Err() != nil {
+			h.s.reportCutOff(p.remote, "the pipe event hook did not return in time")
+		}
+		added <- isAdded
+	})
+}
+
+// addWhenAsked adds p once the hook has seen it, and reports whether it did. It closes p if ctx ends first.
+func (h *hookSocket) addWhenAsked(ctx context.Context, p *hookPipe, asked <-chan struct{}) bool {
 	select {
 	case <-asked:
 	case <-ctx.Done():
@@ -113,7 +131,7 @@ func (h *hookSocket) attach(p *hookPipe) {
 	if !closed(p.closed) {
 		_, err = h.s.add(p.pipe, nil)
 	}
-	added <- err == nil
+	return err == nil
 }
 
 // hookPipes numbers the pipes. mangos' IDs have 31 bits and are not 0.

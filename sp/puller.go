@@ -2,6 +2,7 @@ package sp
 
 import (
 	"context"
+	"net"
 	"time"
 
 	"github.com/parley-mesh/parley/sp/internal/queue"
@@ -23,7 +24,7 @@ type Puller struct{ *Socket }
 // handled.
 func NewPuller(handle func(ctx context.Context, in Inbound), cfg Config) (*Puller, error) {
 	s, err := newSocket(role{
-		info: wire.Pull, serves: true, ordered: true, finishesDials: true,
+		info: wire.Pull, serves: true, ordered: true, finishesHandshakes: true,
 		read: func(l *link, g *reading) bool { return l.readPushes(g, handle) },
 		beforeRetire: func(ctx context.Context, l *link) { // the Pusher ends it
 			if l.isReplaced() && l.successor.Load() == nil || l.from.isUndone() { // on a half close; it keeps its unwritten messages
@@ -107,12 +108,17 @@ func (l *link) linger() {
 // the reader first gets up to limit for that.
 func (l *link) stopPusher(limit time.Duration) {
 	if c, ok := l.pipe.conn.(*foreignConn); ok && !c.awaitPause(l.ctx, limit) {
-		l.s.log.Warn("sp: messages lost, the peer had written more than was handled in time; stop it first, or use tcp", "peer", l.remote, "after", limit)
-		if l.s.isDraining() {
-			l.s.cutOff.Add(1)
-		}
+		l.s.reportCutOff(l.remote, "the peer did not pause; stop it first, or use tcp")
 	}
 	l.pipe.closeWrite()
+}
+
+// reportCutOff logs a connection that is closed before it was read to its end. A running Shutdown fails for it.
+func (s *Socket) reportCutOff(peer net.Addr, reason string) {
+	s.log.Warn("sp: connection closed, its unread messages are lost", "peer", peer, "reason", reason)
+	if s.isDraining() {
+		s.cutOff.Add(1)
+	}
 }
 
 // awaitIdle gives the peer lingerTime. It then waits until the reader is idle, so that the reader can
@@ -132,7 +138,8 @@ func (l *link) awaitIdle() {
 // still unread after that second, they are lost and the error matches ErrConnectionLost.
 //
 // Over inproc, ipc, ws and wss a peer cannot be told to stop. Its connection is closed when it
-// pauses within that second, and a message that is under way at that moment is lost unnoticed.
+// pauses within that second. Messages that are under way at that moment, or on a connection
+// that the transport is still accepting, are lost unnoticed.
 //
 // When ctx ends first, Shutdown closes without waiting for the handlers, and the error counts
 // them. A handler must not call it.

@@ -110,37 +110,14 @@ func (d *dialing) awaitSlot() bool {
 }
 
 func (d *dialing) connect(ctx context.Context, set *settings) (*link, error) {
-	conn, roundTrip, err := set.dialConn(ctx, d.addr)
+	if d.s.role.finishesHandshakes {
+		return d.connectToTheEnd(ctx, set)
+	}
+	p, err := set.connect(ctx, d.addr)
 	if err != nil {
 		return nil, err
 	}
-	if d.s.role.finishesDials {
-		d.s.countFinishing(1) // before the look at ctx, so that a Shutdown cannot miss it
-		defer d.s.countFinishing(-1)
-		if ctx.Err() != nil {
-			_ = conn.Close()
-			return nil, await.Cause(ctx)
-		}
-		var cancel context.CancelFunc
-		ctx, cancel = d.s.lingerAfter(ctx)
-		defer cancel()
-	}
-	p, err := set.dialedPipe(ctx, conn, d.addr.rest, roundTrip)
-	if err != nil {
-		return nil, err
-	}
-	l, err := d.s.add(p, d)
-	if err == nil && d.s.role.finishesDials && d.ctx.Err() != nil && !d.s.isDraining() { // drop may have come too early for it
-		l.retire()
-	}
-	return l, err
-}
-
-func (s *Socket) countFinishing(change int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.finishing += change
-	s.changed.Ring()
+	return d.s.add(p, d)
 }
 
 // keepRenewed renews the connection next and its successors, until one ends or is retired without a
@@ -180,10 +157,22 @@ func (d *dialing) setUnconnected(err error) {
 	d.s.changed.Ring()
 }
 
+var errPeerDead = errors.New("the peer is dead")
+
+// takesLink reports whether a connection whose handshake has just ended is still of use.
+func (d *dialing) takesLink() bool {
+	cause := context.Cause(d.ctx)
+	return cause == nil || d.s.role.finishesHandshakes && cause != errPeerDead
+}
+
 // drop ends the dialing. It closes the connection at once if the peer is dead, and retires it
 // otherwise.
 func (d *dialing) drop(dead bool) {
-	d.end(nil)
+	if dead {
+		d.end(errPeerDead)
+	} else {
+		d.end(nil)
+	}
 	d.s.mu.Lock()
 	delete(d.s.dialings, d)
 	l := d.link

@@ -32,9 +32,9 @@ func (s *Socket) shutdownLinks(ctx context.Context) error {
 		s.LetGo(ctx) // until the followers have heard of it
 	}
 	s.stopReceiving()
-	if !s.awaitDials(ctx) && !s.isClosing() {
+	if !s.awaitHandshakes(ctx) && !s.isClosing() {
 		s.abort()
-		return fmt.Errorf("sp: shutdown of %s: not all peers have answered its handshake: %w", s.label(), await.Cause(ctx))
+		return fmt.Errorf("sp: shutdown of %s: connections were still being made: %w", s.label(), await.Cause(ctx))
 	}
 	for _, l := range s.snapshot() {
 		select {
@@ -55,27 +55,6 @@ func (s *Socket) shutdownLinks(ctx context.Context) error {
 		return &callError{"shutdown of", s.label(), fmt.Errorf("%w: %d peers had written more than was handled within %v; the rest is lost", ErrConnectionLost, n, lingerTime)}
 	}
 	return nil
-}
-
-// awaitDials waits for the handshakes of role.finishesDials. It returns false if ctx ends or the socket closes first.
-func (s *Socket) awaitDials(ctx context.Context) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.changed.Await(&s.mu, ctx.Done(), s.closing, func() bool { return s.finishing == 0 })
-}
-
-// lingerAfter returns a context for making a link of a connection whose peer may be sending already.
-// It ends lingerTime after ctx, or without that delay if the socket closes.
-func (s *Socket) lingerAfter(ctx context.Context) (context.Context, context.CancelFunc) {
-	longer, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
-	stop := context.AfterFunc(ctx, func() {
-		queue.Wait(longer, s.closing, lingerTime)
-		cancel(context.Cause(ctx))
-	})
-	return longer, func() {
-		stop()
-		cancel(nil)
-	}
 }
 
 // stopReceiving stops dialing and accepting, and tells the readers.

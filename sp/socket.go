@@ -50,7 +50,7 @@ type Socket struct {
 	links      atomic.Pointer[[]*link] // see snapshot
 	dialings   map[*dialing]struct{}
 	followings []*following
-	finishing  int        // handshakes under way; see role.finishesDials
+	finishing  int        // handshakes under way; see role.finishesHandshakes
 	changed    await.Bell // rung when links, dialings, followings or finishing change, or a full link has room
 
 	hooked atomic.Pointer[hookSocket] // nil until Mangos is called
@@ -68,9 +68,9 @@ type role struct {
 	full         func(*Socket) error // nil, or says why the role takes no further connection now
 	maxPipes     int                 // of a listener; 0: Config.MaxPipes
 
-	// finishesDials lets a handshake outlast its dialing, and its connection then ends in good order. The listener
-	// sends as soon as it has the dialer's header, and would not learn that those messages were lost.
-	finishesDials bool
+	// finishesHandshakes lets a handshake outlast its dialing, and a wait for the hook its listener. The peer
+	// sends as soon as it has this side's header, and would not learn that those messages were lost.
+	finishesHandshakes bool
 
 	// shutdown, if not nil, is the role's own Shutdown.
 	shutdown func(context.Context) error
@@ -221,12 +221,11 @@ func (s *Socket) add(tp *pipe, from *dialing) (*link, error) {
 }
 
 // register adds l and counts its reading goroutine, unless the socket is closing or full, or l's
-// address was dropped and the role has no use for it.
+// dialing no longer takes it.
 func (s *Socket) register(l *link) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	isDropped := l.from != nil && l.from.ctx.Err() != nil
-	if s.isClosing() || isDropped && !s.role.finishesDials {
+	if s.isClosing() || l.from != nil && !l.from.takesLink() {
 		return ErrClosed
 	}
 	if err := l.pipe.set.full(); err != nil {
