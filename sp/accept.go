@@ -111,11 +111,11 @@ func (l *listener) beginHandshake(conn net.Conn) bool {
 //
 // A peer sends as soon as it has the listener's header, so close cuts the handshake off only before that is written.
 func (l *listener) handshake(conn net.Conn) (_ *pipe, err error) {
-	spare := func() bool { return true }
+	keepOpen := func() bool { return true }
 	if !l.foreign { // else its transport has written the header
-		spare = context.AfterFunc(l.ctx, func() { _ = conn.Close() })
+		keepOpen = context.AfterFunc(l.ctx, func() { _ = conn.Close() })
 	}
-	defer spare()
+	defer keepOpen()
 	secured, peer, err := l.set.handshake(l.ctx, conn, "", false, roundTripOf(conn, 0))
 	defer func() {
 		if err != nil && secured != nil {
@@ -133,7 +133,7 @@ func (l *listener) handshake(conn net.Conn) (_ *pipe, err error) {
 		return nil, errRejected
 	}
 	free := func() { l.slots.Release(remote, peer.name) }
-	if !spare() {
+	if !keepOpen() {
 		free()
 		return nil, ErrClosed
 	}

@@ -10,8 +10,8 @@ import (
 
 // This file lets a socket that stops finish the connections whose peers may have its header, and so may be sending.
 
-// connectToTheEnd is connect for role.finishesHandshakes.
-func (d *dialing) connectToTheEnd(ctx context.Context, set *settings) (*link, error) {
+// connectLingering is like connect, but a handshake that has begun goes on for a while after ctx ends.
+func (d *dialing) connectLingering(ctx context.Context, set *settings) (*link, error) {
 	d.s.countFinishing(1) // before the look at ctx, so that a Shutdown cannot miss it
 	defer d.s.countFinishing(-1)
 	if ctx.Err() != nil {
@@ -55,7 +55,7 @@ func (s *Socket) awaitHandshakes(ctx context.Context) bool {
 }
 
 // lingerAfter returns a context for making a link of a connection whose peer may be sending already.
-// It ends delay after ctx, or with ctx if the socket closes.
+// Once ctx has ended, it lasts until the delay is over or the socket closes.
 func (s *Socket) lingerAfter(ctx context.Context, delay time.Duration) (context.Context, context.CancelFunc) {
 	longer, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {

@@ -111,7 +111,7 @@ func (d *dialing) awaitSlot() bool {
 
 func (d *dialing) connect(ctx context.Context, set *settings) (*link, error) {
 	if d.s.role.finishesHandshakes {
-		return d.connectToTheEnd(ctx, set)
+		return d.connectLingering(ctx, set)
 	}
 	p, err := set.connect(ctx, d.addr)
 	if err != nil {

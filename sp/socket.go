@@ -68,7 +68,7 @@ type role struct {
 	full         func(*Socket) error // nil, or says why the role takes no further connection now
 	maxPipes     int                 // of a listener; 0: Config.MaxPipes
 
-	// finishesHandshakes lets a handshake outlast its dialing, and a wait for the hook its listener. The peer
+	// finishesHandshakes makes an orderly stop wait for dials and hooks that are under way. The peer
 	// sends as soon as it has this side's header, and would not learn that those messages were lost.
 	finishesHandshakes bool
 

@@ -22,7 +22,8 @@ type address struct {
 
 // isTCP reports whether the address is a name, or has one of the schemes of plain TCP and TLS.
 func (a address) isTCP() bool {
-	return a.url == "" || strings.HasPrefix(strings.TrimPrefix(strings.ToLower(a.url), "tls+"), "tcp")
+	url := strings.ToLower(a.url)
+	return url == "" || strings.HasPrefix(url, "tcp") || strings.HasPrefix(url, "tls+tcp")
 }
 
 // parseAddress parses a URL, a NAME, parley://NAME or parley://NODE/NAME.
