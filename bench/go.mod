@@ -40,3 +40,5 @@ require (
 )
 
 replace github.com/parley-mesh/parley => ..
+
+tool github.com/nats-io/nats-server/v2

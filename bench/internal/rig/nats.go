@@ -1,0 +1,25 @@
+package rig
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync"
+)
+
+// natsServer returns the path of the program, in the version that go.mod names.
+var natsServer = sync.OnceValue(func() string { return goOutput("tool", "-n", "nats-server") })
+
+// StartNATS starts a NATS server for clients at addr, and returns when it is ready. settings are lines of its configuration file.
+func (r *Rig) StartNATS(addr, settings string, wrapper Wrapper) *Process {
+	config := filepath.Join(r.NewDir(), "nats.conf")
+	Check(os.WriteFile(config, fmt.Appendf(nil, "listen: %q\n%s\n", addr, settings), 0o600))
+	p := r.Start(wrapper.Wrap(r.Command(natsServer(), "--config", config)))
+	p.AwaitOutput("Server is ready")
+	return p
+}
+
+// NATSCluster returns the settings of a server that accepts routes at addr and joins seed. The first server is its own seed.
+func NATSCluster(addr, seed string) string {
+	return fmt.Sprintf("cluster { name: bench, listen: %q, routes: [%q] }\n", addr, "nats://"+seed)
+}
