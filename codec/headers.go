@@ -43,37 +43,50 @@ func NewHeaders(pairs ...string) (Headers, error) {
 	if n := len(pairs) / 2; n > MaxHeaders {
 		return Headers{}, fmt.Errorf("%d headers, at most %d are allowed", n, MaxHeaders)
 	}
-	values, size := make(map[string]string), 0
-	for pair := range slices.Chunk(pairs, 2) {
-		if err := validHeader(pair[0], pair[1]); err != nil {
+	sorted, size := make([]header, 0, MaxHeaders), 0
+	for i := 0; i < len(pairs); i += 2 {
+		if err := validHeader(pairs[i], pairs[i+1]); err != nil {
 			return Headers{}, err
 		}
-		name := strings.ToLower(pair[0])
-		if _, repeated := values[name]; repeated {
-			return Headers{}, fmt.Errorf("header %q is given twice", name)
+		h := header{strings.ToLower(pairs[i]), pairs[i+1]}
+		place, repeated := slices.BinarySearchFunc(sorted, h, header.compare)
+		if repeated {
+			return Headers{}, fmt.Errorf("header %q is given twice", h.name)
 		}
-		values[name] = pair[1]
-		size += len(name) + len(pair[1])
+		sorted = slices.Insert(sorted, place, h)
+		size += len(h.name) + len(h.value)
 	}
 	if size > MaxHeaderBytes {
 		return Headers{}, &LimitError{What: "headers", Size: size, Limit: MaxHeaderBytes}
 	}
-	var b []byte
-	for _, name := range slices.Sorted(maps.Keys(values)) {
-		b = binary.BigEndian.AppendUint16(append(b, byte(len(name))), uint16(len(values[name])))
-		b = append(append(b, name...), values[name]...)
+	b := make([]byte, 0, HeadersOverhead)
+	for _, h := range sorted {
+		b = binary.BigEndian.AppendUint16(append(b, byte(len(h.name))), uint16(len(h.value)))
+		b = append(append(b, h.name...), h.value...)
 	}
 	return Headers{string(b)}, nil
 }
 
+type header struct{ name, value string }
+
+func (h header) compare(other header) int { return strings.Compare(h.name, other.name) }
+
 func validHeader(name, value string) error {
-	if name == "" || len(name) > MaxHeaderName || strings.ContainsFunc(name, func(c rune) bool {
-		return c > unicode.MaxASCII || !unicode.IsLetter(c) && !unicode.IsDigit(c) && !strings.ContainsRune("-_.", c)
-	}) {
+	if !isHeaderName(name) {
 		return &NameError{What: "header name", Value: name, Reason: "is not valid", Allowed: "1 to 63 ASCII letters, digits, '-', '_' and '.'"}
 	}
 	return validText("header value", value, MaxHeaderBytes, func(c rune) bool { return !unicode.IsControl(c) },
 		"UTF-8 without control characters, 1024 bytes for all headers")
+}
+
+func isHeaderName(name string) bool {
+	for _, c := range []byte(name) {
+		isAllowed := 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '_' || c == '.'
+		if !isAllowed {
+			return false
+		}
+	}
+	return name != "" && len(name) <= MaxHeaderName
 }
 
 // cutEntry splits off the first entry of s.
