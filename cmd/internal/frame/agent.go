@@ -74,6 +74,18 @@ func AppendReply(b []byte, ref Ref, member string, reply []byte, raw bool) []byt
 	return end(appendBody(b, reply))
 }
 
+// AppendStored appends the result of a message for the outbox.
+func AppendStored(b []byte, ref Ref, s api.Stored) []byte {
+	b = append(begin(b, TypeResult, ref), `,"outcome":"`+api.OutcomeStored+`"`...)
+	b = appendString(append(b, `,"stored":{"id":`...), s.ID)
+	b = appendString(append(b, `,"receiver":`...), s.Receiver)
+	if len(s.Similar) > 0 {
+		b = appendJSON(append(b, `,"similar":`...), s.Similar)
+	}
+	b = appendText(b, `,"warning":`, s.Warning)
+	return end(append(b, '}'))
+}
+
 // AppendMessage appends a frame of TypeMessage, whose object has the fields of api.Heard. It leaves out
 // a seq of 0, and the time and ID of a message that has none.
 func AppendMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byte {
@@ -105,7 +117,7 @@ func beginMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byt
 	b = appendText(b, `,"group":`, m.Group)
 	b = appendString(append(b, `,"topic":`...), m.Topic)
 	if !m.Headers.IsZero() {
-		b = appendJSON(append(b, `,"headers":`...), m.Headers)
+		b = appendHeaders(append(b, `,"headers":`...), m.Headers)
 	}
 	b = appendNumber(b, `,"attempt":`, uint64(m.Attempt))
 	if m.WantsResult {

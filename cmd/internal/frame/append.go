@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"strconv"
 	"unicode/utf8"
+
+	"github.com/parley-mesh/parley/codec"
 )
 
 // These functions append the parts of a frame. A name comes with its punctuation, as in `,"topic":`.
@@ -60,14 +62,33 @@ func appendNumber(b []byte, name string, n uint64) []byte {
 }
 
 func appendString(b []byte, s string) []byte {
-	for i := range len(s) {
-		if !isPlain[s[i]] {
-			return appendJSON(b, s)
-		}
+	if !isPlainText(s) {
+		return appendJSON(b, s)
 	}
 	b = append(b, '"')
 	b = append(b, s...)
 	return append(b, '"')
+}
+
+// appendHeaders appends h as an object.
+func appendHeaders(b []byte, h codec.Headers) []byte {
+	b = append(b, '{')
+	comma := ""
+	for name, value := range h.All() {
+		b = appendString(append(b, comma...), name)
+		b = appendString(append(b, ':'), value)
+		comma = ","
+	}
+	return append(b, '}')
+}
+
+func isPlainText[T string | []byte](text T) bool {
+	for i := range len(text) {
+		if !isPlain[text[i]] {
+			return false
+		}
+	}
+	return true
 }
 
 // isPlain marks the ASCII characters that stand for themselves in a string of JSON.

@@ -109,11 +109,13 @@ func appendField(b []byte, name string, value any) []byte {
 		return appendString(b, *v)
 	case *time.Duration:
 		return appendString(b, v.String())
+	case *codec.Headers:
+		return appendHeaders(b, *v)
 	case single:
 		return appendString(b, (*v.list)[0])
 	case several:
 		return appendJSON(b, v.list)
-	case verdictFlag:
+	case *bool, verdictFlag:
 		return append(b, "true"...)
 	}
 	return appendJSON(b, value)

@@ -2,15 +2,29 @@ package frame
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"reflect"
 	"slices"
 	"strings"
 	"testing"
 	"testing/iotest"
 
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/fuzzing"
 )
+
+// scannedLines are frames as the clients write them.
+var scannedLines = []string{
+	`{"type":"request","node":"n","topic":"t","headers":{"traceparent":"00-0a-01","B":"{,:}","a":""},"ref":1,"size":3}`,
+	`{"type":"send","node":"@g","ttl":"5000ms","key":"k","owner":"o","wait":true,"idempotent":false,"ref":1}`,
+	`{"type":"publish","topic":"t","headers":{"a":"b"},"keep":true,"size":0}`,
+	`{"type":"push","node":"n","headers":{"a":"b"},"headers":{"c":"d"},"wait":true,"wait":false}`,
+	`{"type":"outbox","node":"@g","topic":"t","timeout":"1s","force":true,"result":true,"delay":"1ns","attempts":3,"ref":1,"size":3}`,
+	`{"type":"answer","ref":1,"seq":2,"no_result":true}`,
+}
 
 var lines = []string{
 	`{"type":"request","ref":17,"node":"@g","topic":"t","timeout":"1.5s","size":3}`,
@@ -32,18 +46,79 @@ var lines = []string{
 
 // FuzzScan holds the scanner to the general parser.
 func FuzzScan(f *testing.F) {
-	for _, line := range lines {
+	for _, line := range slices.Concat(lines, scannedLines) {
 		fuzzing.Add(f, []byte(line))
 	}
-	f.Fuzz(func(t *testing.T, line []byte) {
-		var scanned, parsed Client
-		size, ok := new(scanner).scan(line, &scanned)
-		if !ok {
+	f.Fuzz(func(t *testing.T, line []byte) { compareScan(t, line) })
+}
+
+func compareScan(t *testing.T, line []byte) (isScanned bool) {
+	var scanned, parsed Client
+	size, ok := new(scanner).scan(line, &scanned)
+	if !ok {
+		return false
+	}
+	if want, err := parse(line, &parsed); err != nil || size != want || !reflect.DeepEqual(scanned, parsed) {
+		t.Errorf("%s is scanned as %+v with %d bytes, and parsed as %+v with %d (%v)", line, scanned, size, parsed, want, err)
+	}
+	return true
+}
+
+func TestOptionsAreScanned(t *testing.T) {
+	for _, line := range scannedLines {
+		if !compareScan(t, []byte(line)) {
+			t.Errorf("%s is not scanned", line)
+		}
+	}
+}
+
+// Each type gets the fields of all types, which a fuzzer would take long to spell.
+func TestScanOfEveryField(t *testing.T) {
+	values := []string{
+		``, `true`, `false`, `null`, `0`, `1`, `1.5`, `4294967296`, `""`, `"1s"`, `"0s"`, `"a\n"`, `"é"`, `{}`, `}`, `{"a":"b"}`, `{"a":"b",}`,
+		`{"a":"b","a":"c"}`, `{"a":"b","A":"c"}`, `{"a b":""}`, `{"a":"\u0062"}`, `{"a":1}`, `{"a":"` + strings.Repeat("x", codec.MaxHeaderBytes) + `"}`,
+	}
+	many := `{"a":""`
+	for i := range codec.MaxHeaders {
+		many += fmt.Sprintf(`,"a%d":""`, i)
+		values = append(values, many+"}")
+	}
+	names := make(map[string]bool)
+	for _, layout := range layouts {
+		for _, field := range layout.fields {
+			names[field.name] = true
+		}
+	}
+	for kind := range layouts {
+		for name := range names {
+			for _, value := range values {
+				compareScan(t, fmt.Appendf(nil, `{"type":%q,%q:%s}`, kind, name, value))
+			}
+		}
+	}
+}
+
+// FuzzAppend holds the encoders to package json.
+func FuzzAppend(f *testing.F) {
+	fuzzing.Add(f, []byte("traceparent|00-0a-01|B|"))
+	fuzzing.Add(f, []byte("a|<\"é\u2028\\>|b|&"))
+	fuzzing.Add(f, []byte("@g/1|alive|\xff"))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		compare := func(got, want []byte) {
+			var gotValue, wantValue any
+			if err := errors.Join(json.Unmarshal(got, &gotValue), json.Unmarshal(want, &wantValue)); err != nil || !reflect.DeepEqual(gotValue, wantValue) {
+				t.Errorf("got %s, want %s (%v)", got, want, err)
+			}
+		}
+		texts := strings.Split(string(data), "|")
+		h, _ := codec.NewHeaders(texts...)
+		compare(appendHeaders(nil, h), appendJSON(nil, h))
+		if len(texts) < 3 {
 			return
 		}
-		if want, err := parse(line, &parsed); err != nil || size != want || !reflect.DeepEqual(scanned, parsed) {
-			t.Errorf("%s is scanned as %+v with %d bytes, and parsed as %+v with %d (%v)", line, scanned, size, parsed, want, err)
-		}
+		stored := api.Stored{ID: texts[0], Receiver: texts[1], Warning: texts[2], Similar: texts[3:]}
+		result := Agent{Type: TypeResult, Ref: TextRef(texts[0]), Outcome: api.OutcomeStored, Stored: &stored}
+		compare(AppendStored(nil, result.Ref, stored), result.Append(nil))
 	})
 }
 

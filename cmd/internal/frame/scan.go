@@ -2,11 +2,15 @@ package frame
 
 import (
 	"bytes"
+	"math"
+	"strings"
+	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/codec"
 )
 
-// scanner reads the lines of the most frequent frames, many times faster than parse: messages without options, and
+// scanner reads the lines of the most frequent frames, many times faster than parse: messages other than broadcasts, and
 // answers, with a raw body or none. It knows only JSON without blanks and escapes that begins with the type.
 // It gives up on all else, so parse alone decides what is wrong. FuzzScan holds the two together.
 type scanner struct {
@@ -46,12 +50,15 @@ func (s *scanner) scanType(f *Client) bool {
 		f.Type = api.KindSend
 	case api.KindPush:
 		f.Type = api.KindPush
+	case api.KindOutbox:
+		f.Type = api.KindOutbox
 	case TypeAnswer:
 		f.Type = TypeAnswer
 	}
 	return f.Type != ""
 }
 
+// scanValue reads the value of a field. Those that nearly all frames have need no search in the layout.
 func (s *scanner) scanValue(name []byte, f *Client, size *int64) (ok bool) {
 	isAnswer := f.Type == TypeAnswer
 	switch string(name) {
@@ -73,11 +80,71 @@ func (s *scanner) scanValue(name []byte, f *Client, size *int64) (ok bool) {
 		f.Node, ok = s.text()
 		return ok && !isAnswer && f.Type != api.KindPublish
 	case api.ParamTimeout:
-		text, _ := s.text()
-		f.Timeout, ok = parseDuration(text)
+		f.Timeout, ok = s.duration()
 		return ok && !isAnswer
 	}
+	for _, field := range layouts[f.Type].fields {
+		if field.name == string(name) {
+			return s.scanInto(field.in(f))
+		}
+	}
 	return false
+}
+
+// scanInto is decode for the values that it knows.
+func (s *scanner) scanInto(into any) (ok bool) {
+	switch v := into.(type) {
+	case *bool:
+		*v = s.skip("true")
+		return *v || s.skip("false")
+	case *int:
+		n, ok := s.number()
+		*v = int(n)
+		return ok && n > 0 && n <= math.MaxInt32 // a 0 may be an error
+	case *string: // such as a key, which would only displace the texts that repeat
+		text, ok := s.quoted()
+		*v = string(text)
+		return ok && isPlainText(text)
+	case *time.Duration:
+		*v, ok = s.duration()
+	case *codec.Headers:
+		*v, ok = s.headers()
+	}
+	return ok
+}
+
+func (s *scanner) duration() (d time.Duration, ok bool) {
+	text, _ := s.text()
+	return parseDuration(text)
+}
+
+// headers cuts off an object with valid headers.
+func (s *scanner) headers() (h codec.Headers, ok bool) {
+	object, count := s.rest, 0
+	for before := "{"; count < codec.MaxHeaders && s.skip(before); before = "," {
+		if !s.skipPlain() || !s.skip(":") || !s.skipPlain() {
+			return h, false
+		}
+		count++
+	}
+	if count == 0 || !s.skip("}") {
+		return h, false
+	}
+
+	// All names and values are parts of one string, in which quotes stand only around them.
+	rest := string(object[:len(object)-len(s.rest)])
+	pairs := make([]string, 2*count, 2*codec.MaxHeaders)
+	for i := range pairs {
+		pairs[i], rest, _ = strings.Cut(rest[len(`,"`):], `"`)
+	}
+	h, err := codec.NewHeaders(pairs...)
+	return h, err == nil
+}
+
+// skipPlain skips a string of plain characters.
+func (s *scanner) skipPlain() bool {
+	text, ok := s.quoted()
+	return ok && isPlainText(text)
 }
 
 func (s *scanner) skip(prefix string) bool {
@@ -113,10 +180,8 @@ func (s *scanner) text() (text string, ok bool) {
 			return known, true
 		}
 	}
-	for _, c := range b {
-		if !isPlain[c] {
-			return "", false
-		}
+	if !isPlainText(b) {
+		return "", false
 	}
 	text = string(b)
 	s.texts[s.next], s.next = text, (s.next+1)%len(s.texts)
