@@ -67,7 +67,15 @@ func (m *Messenger) callHandler(ctx context.Context, h Handler, env *codec.Envel
 	if m.exceedsLimit(env.Timeout) {
 		limit = m.cfg.HandleTimeout
 	}
-	if env.Kind == codec.KindPush || env.Extras.Accept || limit == timeout.None && msg.Expires.IsZero() {
+	if env.Kind == codec.KindPush || env.Extras.Accept {
+		return h.Handle(ctx, msg)
+	}
+	return handleWithin(ctx, h, limit, msg)
+}
+
+// handleWithin calls h within limit, which may be timeout.None. Its wait for a slot ends when msg expires.
+func handleWithin(ctx context.Context, h Handler, limit time.Duration, msg Message) ([]byte, error) {
+	if limit == timeout.None && msg.Expires.IsZero() {
 		return h.Handle(ctx, msg)
 	}
 	limited := timeout.Start(ctx, "unicast.Config.HandleTimeout", limit)

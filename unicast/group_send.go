@@ -135,13 +135,18 @@ func (g *groups) dispatch(c *call, env *codec.Envelope) ([]byte, *Error) {
 		q.SetMembers(spec.Members, spec.Revision)
 	}
 	j := jobs.Job{OwnerKey: o.owner, Owned: o.owned, Size: len(env.Body), Costly: spec.Prepare != nil, Grace: o.restartWait, Avoid: spec.Avoid}
+	return g.tryMembers(c, env, spec, q, &j, o.narrowToMember(), nil)
+}
+
+// narrowToMember makes o the options of an attempt, which concerns one instance of one member. Only tryMembers
+// goes on to another, as the result tells it.
+func (o *callOptions) narrowToMember() afterLoss {
 	loss := askUntilAnswered
 	if o.idempotent {
 		loss = askOnce
 	}
-	// An attempt concerns one instance of one member. Only tryMembers goes on to another.
 	o.idempotent, o.restartWait = false, 0
-	return g.tryMembers(c, env, spec, q, &j, loss, nil)
+	return loss
 }
 
 // tryMembers is the loop of dispatch. made, if not nil, is what came of j.Attempt.

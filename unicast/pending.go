@@ -8,6 +8,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/internal/meter"
+	"github.com/parley-mesh/parley/internal/timeout"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 )
@@ -25,7 +26,8 @@ type Pending struct {
 	span     meter.Span
 	answered atomic.Bool // a Start that panics may have passed p on
 
-	turn *session // of a message that names this node
+	turn  *session    // of a message that names this node
+	keyed *once.Keyed // nil: it has no key
 
 	// Of a job.
 	job   runningJob
@@ -76,7 +78,7 @@ func (p *Pending) start(msg *Message, b *flush.Batch) {
 func (p *Pending) handle(msg Message) {
 	returned := false
 	defer p.survive(&returned)
-	reply, err := p.route.handler.Handle(&p.ctx, msg)
+	reply, err := handleWithin(&p.ctx, p.route.handler, timeout.None, msg)
 	returned = true
 	p.Finish(reply, err, nil)
 }
@@ -105,6 +107,9 @@ func (p *Pending) answer(a once.Answer, b *flush.Batch) {
 	} else {
 		p.release(p.count.note(a.Status, time.Since(m.started)-p.begun))
 		r.Room = uint16(1 + p.job.slots.Room(p.job.roundTrip))
+	}
+	if p.keyed != nil {
+		m.keys.Finish(p.keyed, once.Answer{Status: a.Status, Text: a.Text, Body: copied(a.Body)})
 	}
 	m.seen.Finish(&p.ctx.run, a, true)
 	m.handlers.Leave()

@@ -2,10 +2,12 @@ package unicast
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/internal/meter"
 	"github.com/parley-mesh/parley/sp"
@@ -41,6 +43,8 @@ type startedCall struct {
 	ctx      context.Context
 	env      codec.Envelope // To is the member, once a job has one
 	deadline time.Duration  // after Messenger.started
+	expires  time.Duration  // the end of options.TTL, likewise
+	options  callhook.Options
 	then     Completion
 	span     meter.Span
 
@@ -75,19 +79,25 @@ const (
 // Start begins a Send or Request that no goroutine waits for. It never blocks, and never calls then itself.
 // False means that nothing was done, and that the caller must use Send or Request.
 //
-// ctx has no deadline. Its headers go with the message, and its end cancels the call within 25 ms.
+// ctx has no deadline. Its headers and options go with the message, and its end cancels the call within 25 ms.
 // body must not change until Complete. The message leaves when b is flushed, or when it has its member and slot.
 // The results are those of Send or Request with that timeout.
 //
 // Deprecated:
 // It is for Parley's own packages. Use [Messenger.Request].
 func (m *Messenger) Start(ctx context.Context, c *Call, kind codec.Kind, node, topic string, body []byte, timeout time.Duration, then Completion, b *flush.Batch) bool {
-	if _, limited := ctx.Deadline(); limited || ctx.Err() != nil || timeout <= 0 || !m.mayStart(kind, topic, body) || !m.calls.Enter() {
+	if _, limited := ctx.Deadline(); limited || ctx.Err() != nil || timeout <= 0 {
+		return false
+	}
+	options := callhook.OptionsFrom(ctx)
+	if !m.mayStart(kind, topic, body) || !mayStartWith(options, node) || !m.calls.Enter() {
 		return false
 	}
 	u, now := &m.unattended, time.Since(m.started)
 	c.m, c.ctx, c.then, c.deadline = m, ctx, then, now+min(timeout, maxStartTimeout)
 	c.env = codec.Envelope{Kind: kind, From: m.name, To: node, Topic: topic, Body: body, Headers: codec.HeadersFrom(ctx)}
+	c.options, c.expires = options, now+options.TTL
+	c.env.Extras.Key = options.Key
 
 	u.mu.Lock()
 	var conn *sp.RequestConn
@@ -118,6 +128,15 @@ func (m *Messenger) mayStart(kind codec.Kind, topic string, body []byte) bool {
 		return false
 	}
 	return (kind == codec.KindSend || kind == codec.KindRequest) && len(body) <= m.cfg.MaxMessage && userTopic(topic) == nil
+}
+
+// mayStartWith reports whether the options of a call to node need no error. A TTL below the millisecond that an
+// envelope can state may be over before the message is queued.
+func mayStartWith(o callhook.Options, node string) bool {
+	if o.Key != "" && (codec.IsGroup(node) || codec.ValidKey(o.Key) != nil) {
+		return false
+	}
+	return o.TTL == 0 || time.Millisecond <= o.TTL && o.TTL <= maxStartTimeout
 }
 
 // findWay enters the link to the node of c, or the queue of its group. False means that nothing was done.
@@ -156,7 +175,7 @@ func (c *Call) enterLink() bool {
 
 // advance takes a call that is new, or whose wait has ended, to its next wait. It returns the connection to flush, or nil.
 func (c *Call) advance(now time.Duration) *sp.RequestConn {
-	if c.stage == awaitsReply || c.link == nil && !c.addressMember() {
+	if c.stage == awaitsReply || c.link == nil && !c.addressMember(now) {
 		c.handOver(nil)
 		return nil
 	}
@@ -173,9 +192,9 @@ func (c *Call) advance(now time.Duration) *sp.RequestConn {
 }
 
 // addressMember addresses a job to the member that its queue has chosen, and enters the link.
-func (c *Call) addressMember() bool {
+func (c *Call) addressMember(now time.Duration) bool {
 	a := &c.job.Attempt
-	if c.job.Err() != nil || a.Legacy {
+	if c.job.Err() != nil || a.Legacy || c.hasExpired(now) {
 		return false
 	}
 	c.env.To, c.route = a.Member(), a.Route
@@ -207,6 +226,9 @@ func (c *Call) send(now time.Duration) bool {
 	}
 	env.ID, env.ToInstance = codec.NewID(c.m.instance, l.NextNumber()), l.Endpoint.Instance
 	env.Timeout = max(c.deadline-now, time.Millisecond)
+	if c.options.TTL > 0 {
+		env.Extras.TTL = c.expires - now
+	}
 	c.carrier, c.sent, e.Head = l, now, e.Head[:0]
 	if l.Spliced {
 		l.EnterRelay(len(env.Body)) // for the time of other calls; this one has a deadline
@@ -291,17 +313,37 @@ func (c *Call) Cancel() {
 	}
 }
 
-// cause returns why the context of Send or Request would have ended by now, or nil.
+// cause returns why the present wait of Send or Request would have ended by now, or nil.
 func (c *Call) cause(now time.Duration) error {
 	switch {
 	case c.canceled:
 		return context.Canceled
 	case c.ctx.Err() != nil:
 		return await.Cause(c.ctx)
+	case c.hasExpired(now):
+		return errExpiredInLine
 	case now >= c.deadline:
 		return context.DeadlineExceeded
 	}
 	return nil
+}
+
+// errExpiredInLine is await.Cause for the context of call.waiting.
+var errExpiredInLine = fmt.Errorf("%w: %w", context.DeadlineExceeded, ErrExpired)
+
+// mayExpire reports whether the TTL limits the present wait. It does not limit the wait for a reply.
+func (c *Call) mayExpire() bool {
+	return c.options.TTL > 0 && c.expires < c.deadline && c.stage != awaitsReply
+}
+
+func (c *Call) hasExpired(now time.Duration) bool { return c.mayExpire() && now >= c.expires }
+
+// due returns when the present wait ends at the latest, after Messenger.started.
+func (c *Call) due() time.Duration {
+	if c.mayExpire() {
+		return c.expires
+	}
+	return c.deadline
 }
 
 // interrupt ends the present wait, unless it has just ended. Its listener is told in either case.

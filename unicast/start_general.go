@@ -31,7 +31,7 @@ func (c *Call) resume(ctx context.Context, frame []byte) (reply []byte, member s
 	m, env := c.m, c.env
 	general := m.begin(ctx)
 	defer m.end(general)
-	general.options.restartWait, general.used = m.cfg.RestartWait, true
+	general.options, general.used = c.generalOptions(), true
 	c.waiter.Release()
 	if c.queue == nil {
 		reply, failure, class := c.attempt(general, &env, frame)
@@ -40,10 +40,22 @@ func (c *Call) resume(ctx context.Context, frame []byte) (reply []byte, member s
 		}
 		return reply, "", failure
 	}
-	general.options.node, general.options.restartWait = &member, 0 // as in dispatch
+	general.options.node = &member
 	reply, failure = c.resumeJob(general, &env, frame)
 	reply, failure = m.groups.report(general, c.group, &env, reply, failure)
 	return reply, member, failure
+}
+
+// generalOptions returns the options that Send or Request would have had.
+func (c *Call) generalOptions() callOptions {
+	return callOptions{
+		restartWait: c.m.cfg.RestartWait,
+		idempotent:  c.options.Idempotent,
+		extras:      codec.Extras{Key: c.options.Key},
+		ttl:         c.options.TTL,
+		hasTTL:      c.options.TTL > 0,
+		expires:     c.m.started.Add(c.expires),
+	}
 }
 
 // attempt returns the result of the message that c has queued, or else sends it. It releases the links.
@@ -67,7 +79,8 @@ func (c *Call) resumeJob(general *call, env *codec.Envelope, frame []byte) ([]by
 	if err := c.queue.Refusal(&c.job); err != nil {
 		return nil, waitFailure(err)
 	}
-	first := memberCall{afterLoss: askUntilAnswered}
+	loss := general.options.narrowToMember()
+	first := memberCall{afterLoss: loss}
 	if c.link == nil {
 		g.attempt(general, env, spec, &c.job.Attempt, &first)
 	} else {
@@ -78,5 +91,5 @@ func (c *Call) resumeJob(general *call, env *codec.Envelope, frame []byte) ([]by
 		g.followUp(general, env, &first, class)
 		first.blame(env.To)
 	}
-	return g.tryMembers(general, env, spec, c.queue, &c.job, askUntilAnswered, &first)
+	return g.tryMembers(general, env, spec, c.queue, &c.job, loss, &first)
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -131,13 +132,26 @@ func byRequest(_ testing.TB, ctx context.Context, m *unicast.Messenger, to, body
 	go func() {
 		defer cancel()
 		var member string
-		reply, err := m.Request(ctx, to, "t", []byte(body), unicast.ReportNode(&member))
+		reply, err := m.Request(ctx, to, "t", []byte(body), append(optionsOf(ctx), unicast.ReportNode(&member))...)
 		if !codec.IsGroup(to) {
 			member = ""
 		}
 		result.Complete(reply, member, err, nil)
 	}()
 	return result, cancel
+}
+
+// optionsOf returns the options that Start takes from ctx.
+func optionsOf(ctx context.Context) []unicast.CallOption {
+	o := callhook.OptionsFrom(ctx)
+	options := []unicast.CallOption{unicast.Key(o.Key)}
+	if o.TTL > 0 {
+		options = append(options, unicast.TTL(o.TTL))
+	}
+	if o.Idempotent {
+		options = append(options, unicast.Idempotent)
+	}
+	return options
 }
 
 func byStart(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration) (completions, func()) {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/unicast"
@@ -42,7 +43,7 @@ func (s *scene) Handle(ctx context.Context, m unicast.Message) (reply []byte, er
 	defer func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.log = append(s.log, fmt.Sprint(m.From, m.Group, m.Topic, m.Headers, string(m.Body), ": ", err))
+		s.log = append(s.log, fmt.Sprint(m.From, m.Group, m.Topic, m.Headers, m.Expires.IsZero(), string(m.Body), ": ", err))
 	}()
 	switch string(m.Body) {
 	case "fail":
@@ -166,7 +167,8 @@ var stories = []struct {
 	{"receiver dies", "unknown", func(s *scene) completions {
 		result, _ := s.hold()
 		s.proxy.pause()
-		s.there.Close()
+		go s.there.Close() // it waits for the next poll of a Starter, which must not give the sender time for a retry
+		synctest.Wait()
 		s.w.change("w1", func(p *place) { p.err = errFailed })
 		synctest.Wait()
 		s.proxy.resume()
@@ -250,15 +252,18 @@ func tell(t *testing.T, to string, way way, starts bool, play func(*scene) compl
 func TestStartEndsAlike(t *testing.T) {
 	for _, to := range []string{"w1", "@workers"} {
 		for _, story := range stories {
-			t.Run(to+" "+story.name, func(t *testing.T) {
-				var general, fast string
-				simulated(t, func(t *testing.T) { general = tell(t, to, byRequest, false, story.play) })
-				simulated(t, func(t *testing.T) { fast = tell(t, to, byStart, true, story.play) })
-				if result, _, _ := strings.Cut(fast, "\n"); fast != general || !strings.Contains(strings.ToLower(result), story.want) {
-					t.Errorf("want %q\nfast    %s\ngeneral %s", story.want, fast, general)
-				}
-			})
+			t.Run(to+" "+story.name, func(t *testing.T) { compareWays(t, to, story.want, story.play) })
 		}
+	}
+}
+
+func compareWays(t *testing.T, to, want string, play func(*scene) completions) {
+	t.Helper()
+	var general, fast string
+	simulated(t, func(t *testing.T) { general = tell(t, to, byRequest, false, play) })
+	simulated(t, func(t *testing.T) { fast = tell(t, to, byStart, true, play) })
+	if result, _, _ := strings.Cut(fast, "\n"); fast != general || !strings.Contains(strings.ToLower(result), want) {
+		t.Errorf("want %q\nfast    %s\ngeneral %s", want, fast, general)
 	}
 }
 
@@ -303,6 +308,8 @@ func TestStartDeclines(t *testing.T) {
 		declines("to a reserved topic", ctx, "node2", "$t", 0)
 		declines("over the limit", ctx, "node2", "t", 9)
 		declines("with a deadline", within(t), "node2", "t", 0)
+		declines("with an invalid key", callhook.WithOptions(ctx, callhook.Options{Key: "\n"}), "node2", "t", 0)
+		declines("that expires at once", callhook.WithOptions(ctx, callhook.Options{TTL: 1}), "node2", "t", 0)
 		m.Close()
 		declines("after Close", ctx, "node2", "t", 0)
 	})
@@ -459,7 +466,8 @@ func TestStarterFollowsTheRules(t *testing.T) {
 		ctx := t.Context()
 		mux.Route("t", h)
 		expect(ctx, nil, 2, 1)
-		expect(ctx, nil, 0, 1, unicast.Key("k"))
+		expect(ctx, nil, 1, 0, unicast.Key("k"))
+		expect(ctx, nil, 3, 0, unicast.TTL(time.Minute))
 		expect(within(t), nil, 0, 3) // HandleTimeout comes first
 		mux.Unroute("t")
 		expect(ctx, unicast.ErrNoListener, 0, 0)

@@ -7,13 +7,14 @@ import (
 	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
+	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
 // Starter is a [Handler] that can answer later, without a goroutine that waits. Its Handle may wait for long,
 // so it never runs on the goroutine that reads a connection.
 //
-// Handle gets the Messenger's first message, and all that have options, need to wait, or come from this node or
+// Handle gets the Messenger's first message, and all that are [Accepted], need to wait, or come from this node or
 // through a relay. A Starter behind middleware or another wrapper is a plain Handler.
 //
 // Deprecated:
@@ -83,10 +84,15 @@ func (m *Messenger) onIntake(in *sp.Inbound, b *flush.Batch) bool {
 	return true
 }
 
-// isStartable reports whether env is the first copy of a user's call to this instance, without options.
+// isStartable reports whether env is the first copy of a user's call to this instance, whose sender waits for the handler.
 func (m *Messenger) isStartable(env *codec.Envelope) bool {
-	return (env.Kind == codec.KindSend || env.Kind == codec.KindRequest) && !reservedTopic(env.Topic) &&
-		env.Extras == codec.Extras{Job: env.Extras.Job} && m.isReceiver(env) && !m.exceedsLimit(env.Timeout)
+	switch x := &env.Extras; {
+	case env.Kind != codec.KindSend && env.Kind != codec.KindRequest, x.Resent, x.Accept:
+		return false
+	case x.Key != "" && isJob(env): // a repeat must not take a slot
+		return false
+	}
+	return !reservedTopic(env.Topic) && m.isReceiver(env) && !m.exceedsLimit(env.Timeout)
 }
 
 // startRouteFor returns the route of env. A new one replaces the oldest.
@@ -124,7 +130,7 @@ func (p *Pending) admit(s *session, env *codec.Envelope, in *sp.Inbound) (ok boo
 	} else if ok = s.tryTurn(m.cfg.InFlight); ok {
 		p.turn = s
 	}
-	if ok && m.seen.BeginNew(&p.ctx.run, env, env.ID.Seq(), len(env.Body)) {
+	if ok && p.beginNew(env) {
 		return true
 	}
 	if ok {
@@ -133,6 +139,19 @@ func (p *Pending) admit(s *session, env *codec.Envelope, in *sp.Inbound) (ok boo
 	m.handlers.Leave()
 	p.later.Drop()
 	return false
+}
+
+// beginNew records the number and the key of env if both are new, and otherwise neither.
+func (p *Pending) beginNew(env *codec.Envelope) bool {
+	beginNumber := func() bool { return p.m.seen.BeginNew(&p.ctx.run, env, env.ID.Seq(), len(env.Body)) }
+	if env.Extras.Key == "" {
+		return beginNumber()
+	}
+	first, isFirst := p.m.keys.BeginIf(env.From, env.Extras.Key, once.ContentOf(env), beginNumber)
+	if isFirst {
+		p.keyed = first
+	}
+	return isFirst
 }
 
 // takeSlot admits a job if this node is a member and has a free slot.

@@ -49,7 +49,7 @@ func (u *unattended) add(c *Call, now time.Duration) uint64 {
 	if c.next != nil {
 		c.next.prev = c
 	}
-	u.sweepBy(c.deadline, now)
+	u.sweepBy(c.due(), now)
 	u.count++
 	return u.count
 }
@@ -158,7 +158,7 @@ func (u *unattended) sweep() {
 		case c.stage == awaitsMember && closed, c.stage == awaitsSlot && c.link.IsRetired():
 			c.interrupt(nil)
 		default:
-			next = min(next, c.deadline)
+			next = min(next, c.due())
 		}
 	}
 	u.due = 0

@@ -59,6 +59,12 @@ type Keyed struct {
 // Begin returns the record of the first message with a key, which may still be running.
 // mine says that the caller's message, with content c, is the first; Finish must then follow.
 func (x *Keys) Begin(from, key string, c Content) (one *Keyed, mine bool) {
+	return x.BeginIf(from, key, c, func() bool { return true })
+}
+
+// BeginIf is Begin, but records a new key only if admit returns true. It calls admit under the lock of x, so no
+// repeat waits for a message that is not admitted.
+func (x *Keys) BeginIf(from, key string, c Content, admit func() bool) (one *Keyed, mine bool) {
 	k, bound := senderKey{from, key}, senderKey{from, topickey.Bind(c.Kind.String(), c.Topic, key)}
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -66,6 +72,9 @@ func (x *Keys) Begin(from, key string, c Content) (one *Keyed, mine bool) {
 	if first := cmp.Or(x.running[bound], x.known[bound], x.running[k], x.known[k], x.byBound[k]); first != nil {
 		first.used = time.Now()
 		return first, false
+	}
+	if !admit() {
+		return nil, false
 	}
 	one = &Keyed{senderKey: k, bound: bound, Content: c, Done: make(chan struct{}), bytes: keyBytes}
 	if x.running == nil {
