@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
@@ -42,16 +43,20 @@ func (n *Node) deliverToOne(ctx context.Context, d api.Delivery) (r api.Result, 
 	if d.DryRun {
 		op = opDryRun
 	}
-	if err := n.await(ctx, op, d.Target, service); err != nil {
+	begun, err := n.awaitReceiver(ctx, op, &d, service)
+	if err != nil {
 		return r, err
 	}
 	var trace *tracer // nil records nothing
 	if d.Trace {
 		trace = n.startTrace(d.Target)
 	}
-	err = n.untilListened(ctx, d.Kind, d.Target, func(to api.Target) (err error) {
+	err = n.untilListened(ctx, d.Kind, d.Target, begun, func(to api.Target) (err error) {
 		options := append(callOptions(to, &r.Member), trace.options()...)
 		switch {
+		case d.First != nil:
+			r, err = d.First.Await(ctx)
+			d.First = nil
 		case d.DryRun:
 			r.Member, err = n.dryRun(ctx, to, trace)
 		case d.Kind == api.KindSend:
@@ -70,6 +75,15 @@ func (n *Node) deliverToOne(ctx context.Context, d api.Delivery) (r api.Result, 
 	}
 	r.Steps = trace.succeeded(d.DryRun, r.Member)
 	return r, nil
+}
+
+// awaitReceiver is await for a message. It returns the time of the first attempt.
+func (n *Node) awaitReceiver(ctx context.Context, op string, d *api.Delivery, service string) (time.Time, error) {
+	if d.First != nil {
+		return d.First.Begun(), nil
+	}
+	err := n.await(ctx, op, d.Target, service)
+	return time.Now(), err
 }
 
 // callOptions returns the library's options for to. A call to a group stores the chosen member in member.

@@ -8,6 +8,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/session"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/internal/stopping"
 	"github.com/parley-mesh/parley/pubsub"
@@ -24,24 +25,46 @@ var _ session.Direct = served{}
 
 // StartCall implements session.Direct.
 func (a *Agent) StartCall(ctx context.Context, c *unicast.Call, d *api.Delivery, timeout time.Duration, then unicast.Completion, b *flush.Batch) bool {
+	if !a.hasJoined() || d.Owner != "" {
+		return false
+	}
 	kind := codec.KindSend
 	if d.Kind == api.KindRequest {
 		kind = codec.KindRequest
 	}
-	return a.hasJoined() && a.Mail.Start(ctx, c, kind, d.Node, d.Topic, d.Body, timeout, then, b)
+	// d.Wait matters only after a failure, which Deliver takes over.
+	if o := (callhook.Options{TTL: d.TTL, Key: d.Key, Idempotent: d.Idempotent}); o != (callhook.Options{}) {
+		ctx = callhook.WithOptions(ctx, o)
+	}
+	return a.Mail.Start(withHeaders(ctx, d.Headers), c, kind, d.Node, d.Topic, d.Body, timeout, then, b)
 }
 
-// ExplainCall implements session.Direct.
-func (a *Agent) ExplainCall(kind string, to api.Target, err error) error {
-	return fault(context.Background(), senderOf(a.Cluster), kind, to, err)
+// withHeaders is codec.WithHeaders for a context that has none. It spares a message without headers the allocation.
+func withHeaders(ctx context.Context, h codec.Headers) context.Context {
+	if h.IsZero() {
+		return ctx
+	}
+	return codec.WithHeaders(ctx, h)
 }
 
-// PublishPlain implements session.Direct. It leaves to Deliver a message that was not published at all.
-func (a *Agent) PublishPlain(ctx context.Context, topic string, body []byte) (done bool, err error) {
+// PushQuiet implements session.Direct.
+func (a *Agent) PushQuiet(ctx context.Context, node, topic string, h codec.Headers, body []byte) (done bool, err error) {
+	if a.CheckJoined() != nil {
+		return false, nil
+	}
+	to := api.Target{Node: node, Topic: topic}
+	if err := a.push(withHeaders(ctx, h), to, body); err != nil {
+		return true, fault(ctx, senderOf(a.Cluster), api.KindPush, to, err)
+	}
+	return true, nil
+}
+
+// PublishQuiet implements session.Direct. It leaves to Deliver a message that was not published at all.
+func (a *Agent) PublishQuiet(ctx context.Context, topic string, h codec.Headers, body []byte) (done bool, err error) {
 	if !a.hasJoined() {
 		return false, nil
 	}
-	r, err := a.parts.Topics.Publish(ctx, topic, body)
+	r, err := a.parts.Topics.Publish(withHeaders(ctx, h), topic, body)
 	if err == nil || !errors.Is(err, pubsub.ErrIncomplete) {
 		return err == nil, nil
 	}

@@ -170,17 +170,17 @@ func (n *Node) queryListener(ctx context.Context, kind string, to api.Target) *h
 
 // untilListened makes a call. With to.Wait it repeats a call that found no listener or member, or a node
 // that is stopping, once there may be one.
-// It waits for three quarters of the time of ctx or of the time to live, and then returns the rejection.
-func (n *Node) untilListened(ctx context.Context, kind string, to api.Target, call func(api.Target) error) error {
+// It waits for three quarters of the time of ctx or of the time to live, counted from begun, and then returns the rejection.
+func (n *Node) untilListened(ctx context.Context, kind string, to api.Target, begun time.Time, call func(api.Target) error) error {
 	if !to.Wait {
 		return call(to)
 	}
-	begun, ttl := time.Now(), to.TTL
+	ttl := to.TTL
 	limit := cmp.Or(ttl, math.MaxInt64)
 	if end, ok := ctx.Deadline(); ok {
 		limit = min(limit, end.Sub(begun))
 	}
-	ctx, cancel := context.WithTimeout(ctx, limit-limit/4)
+	ctx, cancel := context.WithDeadline(ctx, begun.Add(limit-limit/4))
 	defer cancel()
 	for {
 		err := call(to)

@@ -87,7 +87,7 @@ func TestWaitOutlastsAStoppingNode(t *testing.T) {
 	a := startAgent(t)
 	a.Listen(t.Context(), api.ListenOptions{Topics: []string{"t"}})
 	steps := []error{unicast.ErrClosing, cluster.ErrNoService, cluster.ErrLeft}
-	err := a.untilListened(t.Context(), api.KindSend, api.Target{Node: "agent", Topic: "t", Wait: true}, func(api.Target) error {
+	err := a.untilListened(t.Context(), api.KindSend, api.Target{Node: "agent", Topic: "t", Wait: true}, time.Now(), func(api.Target) error {
 		if len(steps) == 0 {
 			return nil
 		}

@@ -13,7 +13,7 @@ import (
 //
 // op is the kind of a message, or another call to one receiver, such as "ping", which has the options of a send.
 func (t Target) CheckOptions(op string) error {
-	if t == (Target{Node: t.Node, Topic: t.Topic}) { // as most messages are
+	if !t.HasOptions() {
 		return nil
 	}
 	why, next := t.findConflict(op)

@@ -22,6 +22,8 @@ type Delivery struct {
 
 	Trace  bool // KindSend: time the steps
 	DryRun bool // with Trace: ping the receiver and ask for its listener, but deliver nothing
+
+	First Attempt // of a send or request that a session has begun; nil: Deliver makes the first attempt
 }
 
 // IsGossip reports whether d is a broadcast that travels by gossip. Gossip reaches no group and carries no headers.

@@ -2,9 +2,18 @@ package api
 
 import (
 	"context"
+	"time"
 
 	"github.com/parley-mesh/parley/internal/flush"
 )
+
+// Attempt is a send or request that the agent's mailbox has already been given.
+type Attempt interface {
+	// Begun returns when that was.
+	Begun() time.Time
+	// Await is called once. It returns the reply, the member and the mailbox's error, as if the call had been made with ctx.
+	Await(ctx context.Context) (Result, error)
+}
 
 // Sink is the connection of a listener or subscriber in the agent's process. The agent writes to it without the
 // detour of a sequence of records. It keeps nothing of a message.

@@ -107,6 +107,9 @@ func (o Option) In(t *Target) any { return o.field(t) }
 
 func (o Option) longName() string { return cmp.Or(o.long, o.Name) }
 
+// HasOptions reports whether any option is set.
+func (t *Target) HasOptions() bool { return *t != Target{Node: t.Node, Topic: t.Topic} }
+
 // Group returns Node if it is a group, and "" otherwise.
 func (t Target) Group() string {
 	if codec.IsGroup(t.Node) {

@@ -66,11 +66,6 @@ func (f *Client) IsQuiet() bool {
 	return f.Ref.IsZero() && (f.Type == api.KindPush || f.Type == api.KindPublish && !f.Acked)
 }
 
-// IsPlain reports whether the message f has neither options nor headers.
-func (f *Client) IsPlain() bool {
-	return f.Target == api.Target{Node: f.Node, Topic: f.Topic} && f.Headers.IsZero()
-}
-
 // IsForCommands reports whether f uses what only the commands of the program may.
 func (f *Client) IsForCommands() bool {
 	return f.Type == TypeReport || f.Wording != "" || f.Listener.Paused || f.Type == TypeAnswer && !f.Answer.Verdict.HasRun() ||

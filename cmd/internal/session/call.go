@@ -6,13 +6,11 @@ import (
 	"context"
 	"fmt"
 	"sync"
-	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/frame"
 	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/internal/flush"
-	"github.com/parley-mesh/parley/unicast"
 )
 
 // call is a frame that awaits its result.
@@ -26,15 +24,8 @@ type call struct {
 	// How it is given up. Only the reading goroutine uses these.
 	cancel    context.CancelFunc
 	isStarted bool
-
-	// On the fast way.
-	fast     unicast.Call
-	delivery api.Delivery
-	body     *[]byte // from bodies
+	attempt   *attempt // that of this call if isStarted, and otherwise only memory
 }
-
-// bodies has the memory for the bodies of calls on the fast way.
-var bodies = sync.Pool{New: func() any { return new([]byte) }}
 
 // deliver passes on a message. The error says that it was rejected.
 func (s *session) deliver(f *frame.Client) error {
@@ -46,7 +37,7 @@ func (s *session) deliver(f *frame.Client) error {
 		return err
 	}
 	timeout := cmp.Or(f.Timeout, s.Timeout)
-	if c.start(f, timeout) {
+	if s.mayStart(f, timeout) && c.start(f, timeout) {
 		return nil
 	}
 	d := f.Delivery()
@@ -69,38 +60,6 @@ func (s *session) deliver(f *frame.Client) error {
 		go c.run(ctx, cancel, d) // ends with ctx
 	}
 	return nil
-}
-
-// start begins the call on the fast way, if that takes it.
-func (c *call) start(f *frame.Client, timeout time.Duration) bool {
-	isAwaited := f.Type == api.KindRequest || f.Type == api.KindSend
-	if c.Direct == nil || !isAwaited || !f.IsPlain() || timeout > time.Hour { // Check limits a long timeout
-		return false
-	}
-	c.body = bodies.Get().(*[]byte)
-	*c.body = append((*c.body)[:0], f.Body...)
-	c.delivery = f.Delivery()
-	c.delivery.Body = *c.body
-	c.isStarted = c.Direct.StartCall(c.ctx, &c.fast, &c.delivery, timeout, c, &c.batch)
-	if !c.isStarted {
-		bodies.Put(c.takeBody())
-	}
-	return c.isStarted
-}
-
-func (c *call) takeBody() (body *[]byte) {
-	body, c.body, c.delivery.Body = c.body, nil, nil
-	return body
-}
-
-// Complete ends a call on the fast way.
-func (c *call) Complete(reply []byte, member string, err error, b *flush.Batch) {
-	bodies.Put(c.takeBody())
-	if err != nil {
-		c.fail(member, c.Direct.ExplainCall(c.kind, c.delivery.Target, err))
-		return
-	}
-	c.handled(member, reply, b)
 }
 
 // awaitTurn runs the call when the earlier messages of its lane have left.
@@ -158,7 +117,8 @@ func (c *call) run(ctx context.Context, cancel context.CancelFunc, d api.Deliver
 		c.handled(r.Member, r.Reply, nil)
 		return
 	case api.KindOutbox:
-		result.Stored = &r.Stored
+		c.stored(r.Stored)
+		return
 	case api.KindBroadcast:
 		result.Receipt = &r.Receipt
 	case api.KindPublish:
@@ -195,6 +155,21 @@ func (c *call) handled(member string, reply []byte, b *flush.Batch) {
 	}
 	s.out.unlock()
 	b.Add(s.out)
+}
+
+// stored ends a call whose message is in the outbox.
+func (c *call) stored(stored api.Stored) {
+	s, ref := c.session, c.ref
+	defer s.work.done()
+	isLast := s.calls.remove(c)
+	s.out.lock()
+	s.out.buf = frame.AppendStored(s.out.buf, ref, stored)
+	if !isLast { // the calls that have shared a write to disk end together, so their results can share a write too
+		s.out.unlockAndFlushSoon()
+		return
+	}
+	s.out.unlock()
+	s.out.Flush()
 }
 
 func (c *call) fail(member string, err error) {

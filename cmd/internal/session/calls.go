@@ -62,7 +62,7 @@ func (w *calls) add(s *session, ref frame.Ref, size int) (c *call, err error) {
 }
 
 // remove frees the place of c, which must not be used afterwards.
-func (w *calls) remove(c *call) {
+func (w *calls) remove(c *call) (isLast bool) {
 	if c.Bodies != nil {
 		c.Bodies.Give(c.size)
 	}
@@ -74,17 +74,18 @@ func (w *calls) remove(c *call) {
 	w.bytes -= c.size
 	w.memory.set(w.bytes)
 	w.idle = append(w.idle, c)
+	return len(w.open) == 0
 }
 
-// cancel gives up the calls of ref. Only the reading goroutine calls it, so none of them is used again meanwhile.
-func (w *calls) cancel(ref frame.Ref) {
+// cancel gives up the calls that match. Only the reading goroutine calls it, so none of them is used again meanwhile.
+func (w *calls) cancel(match func(*call) bool) {
 	w.mu.Lock()
-	found := slices.DeleteFunc(slices.Clone(w.open), func(c *call) bool { return c.ref != ref })
+	found := slices.DeleteFunc(slices.Clone(w.open), func(c *call) bool { return !match(c) })
 	w.mu.Unlock()
 	for _, c := range found {
 		switch {
 		case c.isStarted:
-			c.fast.Cancel()
+			c.attempt.giveUp()
 		case c.cancel != nil:
 			c.cancel()
 		}

@@ -15,7 +15,8 @@ import (
 func TestOutcomes(t *testing.T) {
 	t.Parallel()
 	for _, way := range []struct{ name, to, fields string }{
-		{"name", "b", ""}, {"group", "@g", ""}, {"general", "b", `,"headers":{"a":"b"}`},
+		{"name", "b", ""}, {"group", "@g", ""}, {"general", "@g", `,"owner":"o"`},
+		{"options", "b", `,"headers":{"a":"b"},"wait":true,"ttl":"1h","idempotent":true`},
 	} {
 		t.Run(way.name, func(t *testing.T) {
 			a, b := startPair(t)

@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/frame"
 	"github.com/parley-mesh/parley/cmd/internal/mapset"
 	"github.com/parley-mesh/parley/cmd/internal/rights"
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -62,16 +63,15 @@ type Agent interface {
 	LinkIsFull(node string) bool
 }
 
-// Direct is the fast way, for messages without options and headers.
+// Direct is the fast way.
 type Direct interface {
 	// StartCall begins a send or request as unicast.Messenger.Start does. False means that it has done nothing.
 	StartCall(ctx context.Context, c *unicast.Call, d *api.Delivery, timeout time.Duration, then unicast.Completion, b *flush.Batch) bool
-	// ExplainCall returns the fault that Deliver has for the error of such a call.
-	ExplainCall(kind string, to api.Target, err error) error
 
-	// PublishPlain is Deliver for a publish whose receipt nobody reads. It does not keep body.
-	// False means that it has done nothing.
-	PublishPlain(ctx context.Context, topic string, body []byte) (done bool, err error)
+	// PublishQuiet and PushQuiet are Deliver for a message without options, whose result nobody reads.
+	// They do not keep body. False means that nothing was done.
+	PublishQuiet(ctx context.Context, topic string, h codec.Headers, body []byte) (done bool, err error)
+	PushQuiet(ctx context.Context, node, topic string, h codec.Headers, body []byte) (done bool, err error)
 
 	// AnswerNow is Answer that does not keep a.Reply. The reply leaves when b is flushed.
 	AnswerNow(session string, seq uint64, a api.Answer, b *flush.Batch)

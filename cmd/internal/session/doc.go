@@ -4,13 +4,13 @@
 // It passes each frame on:
 //
 //   - a send, request or broadcast to a call, which runs beside the others (call.go)
-//   - a publish, push or message for the outbox to a lane, which keeps their order (lane.go)
+//   - a publish, push or message for the outbox to a lane, which keeps their order (lane.go, quiet.go)
 //   - the frames of listeners and subscriptions to their attachments (attachment.go)
 //   - the frames for a map to its lane (maps.go), where lists, watches and holds become attachments (mapattach.go)
 //
 // All frames for the client go through one buffer (output.go). All sessions share one [Memory].
 // A client that stops working gets no further messages (pulse.go).
 //
-// The fast way needs no goroutine for a message: see [Direct]. It serves only plain success.
+// The fast way needs no goroutine for a message: see [Direct] and attempt.go. It serves only success.
 // Everything else takes the general way, Agent.Deliver and the records of a listener, like an HTTP request.
 package session

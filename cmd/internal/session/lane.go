@@ -1,10 +1,6 @@
 package session
 
 import (
-	"bytes"
-	"cmp"
-	"context"
-	"errors"
 	"maps"
 	"slices"
 	"sync"
@@ -13,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/codec"
 )
 
 // lanes keep the order of a session's messages where that is promised. A lane has the publishes, or the pushes to
@@ -52,6 +49,8 @@ type lane struct {
 	// stuckSince is when the turn of a quiet push began that has used up its time, if no later one has got through.
 	// Only the lane's goroutine uses it.
 	stuckSince time.Time
+
+	limit sharedLimit // likewise
 }
 
 type laneState int
@@ -65,21 +64,22 @@ const (
 // turns are the items that a lane takes on at once.
 type turns struct {
 	items  []item
-	bodies []byte // of the plain publishes, one after the other
+	bodies []byte // of the items without a job, one after the other
 }
 
 // capacity returns the size of t's buffers, in bytes.
 func (t turns) capacity() int {
-	const itemBytes = 40
+	const itemBytes = 56
 	return cap(t.items)*itemBytes + cap(t.bodies)
 }
 
-// item is a job, or else a quiet publish without options and headers.
+// item is a job, or else a quiet publish without options.
 type item struct {
-	job    func(*lane)
-	topic  string
-	size   int
-	number uint64
+	job     func(*lane)
+	topic   string
+	headers codec.Headers
+	size    int
+	number  uint64
 }
 
 func (ls *lanes) init(s *session) {
@@ -89,112 +89,6 @@ func (ls *lanes) init(s *session) {
 	ls.publishes = &lane{lanes: ls, key: laneOf(api.KindPublish, "")}
 	ls.kept = trimmer{mu: &ls.mu, trim: ls.publishes.trimLocked}
 	ls.all = map[laneKey]*lane{ls.publishes.key: ls.publishes}
-}
-
-// deliverQuiet queues a message that gets no result.
-func (s *session) deliverQuiet(f *frame.Client) error {
-	if f.Type == api.KindPublish && f.Timeout == 0 && f.IsPlain() {
-		return s.lanes.addPublish(f.Topic, f.Body, s.quiet)
-	}
-	d, timeout, number := f.Delivery(), cmp.Or(f.Timeout, s.Timeout), s.quiet
-	if err := s.Check(&d, timeout); err != nil {
-		return err
-	}
-	if err := s.work.begin(); err != nil {
-		return err
-	}
-	defer s.work.done() // the lane is counted by then
-	d.Body = bytes.Clone(d.Body)
-	read := time.Now()
-	s.lanes.addJob(laneOf(d.Kind, d.Node), len(d.Body), func(l *lane) {
-		if d.Kind == api.KindPush {
-			l.push(d, read, timeout, number)
-		} else {
-			s.sendQuiet(d, timeout, number)
-		}
-	})
-	return nil
-}
-
-// push sends a quiet push. Its time counts from its turn, but also while it waits in a lane that is stuck.
-// Otherwise a window of pushes for a node that takes none would fail one by one, for hours.
-func (l *lane) push(d api.Delivery, read time.Time, timeout time.Duration, number uint64) {
-	turn := time.Now()
-	if !l.stuckSince.IsZero() {
-		timeout -= min(turn.Sub(read), turn.Sub(l.stuckSince))
-	}
-	if timeout <= 0 {
-		l.s.failQuiet(number, notBegun(context.DeadlineExceeded, d.Kind))
-		return
-	}
-	if timedOut := l.s.sendQuiet(d, timeout, number); !timedOut {
-		l.stuckSince = time.Time{}
-	} else if l.stuckSince.IsZero() {
-		l.stuckSince = turn
-	}
-}
-
-// sendQuiet sends a quiet message on the general way.
-func (s *session) sendQuiet(d api.Delivery, timeout time.Duration, number uint64) (timedOut bool) {
-	for {
-		deadline := time.Now().Add(timeout)
-		ctx, cancel := context.WithDeadline(s.Detached, deadline)
-		_, err := s.deliverNow(ctx, d)
-		cancel()
-		if err == nil {
-			return false
-		}
-		timedOut = time.Until(deadline) <= 0
-		if !timedOut || !s.waitsForLink(d, err) {
-			s.failQuiet(number, err)
-			return timedOut
-		}
-	}
-}
-
-// waitsForLink reports whether a push has found no room only because its link is thin. Room comes in large
-// steps, between which such a link can need more than any timeout.
-func (s *session) waitsForLink(d api.Delivery, err error) bool {
-	f, ok := errors.AsType[*api.Fault](err)
-	return ok && d.Kind == api.KindPush && f.Code == api.CodeBusy && f.Outcome == api.NotDelivered && s.Agent.LinkIsFull(d.Node)
-}
-
-// publish sends a quiet publish without options and headers. body is only lent.
-func (s *session) publish(topic string, body []byte, number uint64) {
-	done, err := false, error(nil)
-	if s.Direct != nil {
-		done, err = s.Direct.PublishPlain(s.Detached, topic, body)
-	}
-	if !done {
-		d := api.Delivery{Kind: api.KindPublish, Target: api.Target{Topic: topic}, Body: bytes.Clone(body)}
-		if err = s.Check(&d, s.Timeout); err == nil {
-			s.sendQuiet(d, s.Timeout, number)
-		}
-	}
-	if err != nil {
-		s.failQuiet(number, err)
-	}
-}
-
-// failQuiet reports the failure of a quiet message to the client, or else for the log.
-func (s *session) failQuiet(number uint64, err error) {
-	fault := frame.Agent{Type: frame.TypeFault, Number: number, Error: s.fault(err, true)}
-	if s.out.lockWhenRoom(s.ctx, readBacklog) == nil {
-		s.out.buf = fault.Append(s.out.buf)
-		s.out.unlockAndFlushSoon()
-		return
-	}
-	s.lanes.mu.Lock()
-	defer s.lanes.mu.Unlock()
-	s.lanes.lost++
-	s.lanes.firstLoss = cmp.Or(s.lanes.firstLoss, err)
-}
-
-// logLosses is called when all lanes have ended.
-func (ls *lanes) logLosses() {
-	if ls.lost > 0 {
-		ls.s.Log.Warn("messages failed after their client had disconnected without a flush", "messages", ls.lost, "err", ls.firstLoss)
-	}
 }
 
 // flush gets its result when each lane that it covers has reached its present end.
@@ -260,8 +154,8 @@ func (ls *lanes) addJob(key laneKey, size int, job func(*lane)) {
 	l.add(item{job: job, size: size})
 }
 
-// addPublish queues a plain publish.
-func (ls *lanes) addPublish(topic string, body []byte, number uint64) error {
+// addPublish queues a quiet publish without options.
+func (ls *lanes) addPublish(f *frame.Client, number uint64) error {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	for !ls.hasRoom() {
@@ -274,8 +168,8 @@ func (ls *lanes) addPublish(topic string, body []byte, number uint64) error {
 		}
 		l.setDue()
 	}
-	l.waiting.bodies = append(l.waiting.bodies, body...)
-	l.add(item{topic: topic, size: len(body), number: number})
+	l.waiting.bodies = append(l.waiting.bodies, f.Body...)
+	l.add(item{topic: f.Topic, headers: f.Headers, size: len(f.Body), number: number})
 	return nil
 }
 
@@ -332,7 +226,7 @@ func (l *lane) run() {
 		for i, it := range t.items {
 			finished += it.size + frame.Overhead
 			if it.job == nil {
-				l.s.publish(it.topic, bodies[:it.size], it.number)
+				l.publish(&it, bodies[:it.size])
 				bodies = bodies[it.size:]
 				continue
 			}
@@ -342,6 +236,7 @@ func (l *lane) run() {
 			it.job(l)
 		}
 		l.free(finished)
+		l.limit.stop()
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/frame"
 	"github.com/parley-mesh/parley/cmd/internal/session"
+	"github.com/parley-mesh/parley/codec"
 )
 
 const helloWithPings = `{"type":"hello","pings":true}`
@@ -32,6 +33,10 @@ func (h *fakeHub) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[
 			<-ctx.Done()
 		}
 	}
+}
+
+func (*fakeHub) PushQuiet(context.Context, string, string, codec.Headers, []byte) (bool, error) {
+	return false, nil
 }
 
 func (h *fakeHub) SetFrozen(_ string, frozen bool) {

@@ -1,0 +1,142 @@
+package session
+
+import (
+	"bytes"
+	"context"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// attempt is a send or request on the fast way, which decides only about success. When it fails or the client
+// gives up, the general way takes it over as its own first attempt. So the rules for waiting, for keys and for
+// the wording of faults exist once.
+type attempt struct {
+	call     *call
+	fast     unicast.Call
+	delivery api.Delivery
+	body     *[]byte // from bodies
+	begun    time.Time
+	timeout  time.Duration
+
+	mu      sync.Mutex
+	state   attemptState
+	cancel  context.CancelFunc // of the general way
+	outcome chan outcome       // for the general way; it has room for the only one
+}
+
+type attemptState int
+
+const (
+	attemptIdle attemptState = iota // it has not begun, or has succeeded
+	attemptRunning
+	attemptHandedOver // it may outlive its call, so it is not used again
+)
+
+type outcome struct {
+	result api.Result
+	err    error
+}
+
+// bodies has the memory for the bodies of attempts.
+var bodies = sync.Pool{New: func() any { return new([]byte) }}
+
+// mayStart reports whether f is a send or request that the server would pass to the agent as it is.
+func (s *session) mayStart(f *frame.Client, timeout time.Duration) bool {
+	switch {
+	case s.Direct == nil, f.Type != api.KindRequest && f.Type != api.KindSend:
+		return false
+	case f.Key != "" && s.Rights.IsNarrowed(): // the server binds such a key to its topic
+		return false
+	}
+	return timeout <= time.Hour // Check limits a long one
+}
+
+// start begins the call on the fast way, if the agent takes it there.
+func (c *call) start(f *frame.Client, timeout time.Duration) bool {
+	if c.attempt == nil || c.attempt.state == attemptHandedOver {
+		c.attempt = &attempt{call: c}
+	}
+	a := c.attempt
+	a.body = bodies.Get().(*[]byte)
+	*a.body = append((*a.body)[:0], f.Body...)
+	a.delivery = f.Delivery()
+	a.delivery.Body = *a.body
+	a.begun, a.timeout = time.Now(), timeout
+	a.state = attemptRunning
+
+	ctx := c.ctx
+	if f.Key != "" { // it goes on without its client, so that a repeat gets its result
+		ctx = c.Detached
+	}
+	c.isStarted = c.Direct.StartCall(ctx, &a.fast, &a.delivery, timeout, a, &c.batch)
+	if !c.isStarted {
+		a.state = attemptIdle
+		bodies.Put(a.takeBody())
+	}
+	return c.isStarted
+}
+
+func (a *attempt) takeBody() (body *[]byte) {
+	body, a.body, a.delivery.Body = a.body, nil, nil
+	return body
+}
+
+// Complete implements unicast.Completion.
+func (a *attempt) Complete(reply []byte, member string, err error, b *flush.Batch) {
+	a.mu.Lock()
+	if err != nil || a.state == attemptHandedOver {
+		a.handOverLocked()
+		a.mu.Unlock()
+		a.outcome <- outcome{api.Result{Member: member, Reply: bytes.Clone(reply)}, err}
+		return
+	}
+	a.state = attemptIdle
+	a.mu.Unlock()
+	bodies.Put(a.takeBody())
+	a.call.handled(member, reply, b)
+}
+
+// giveUp cancels the call, unless it has succeeded.
+func (a *attempt) giveUp() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.state != attemptIdle {
+		a.handOverLocked()
+		a.cancel()
+	}
+}
+
+// handOverLocked continues the call on the general way, unless it is there already.
+func (a *attempt) handOverLocked() {
+	if a.state == attemptHandedOver {
+		return
+	}
+	ctx, cancel := context.WithDeadline(a.call.ctx, a.begun.Add(a.timeout))
+	a.state = attemptHandedOver
+	a.cancel = cancel
+	a.outcome = make(chan outcome, 1)
+
+	d := a.delivery
+	d.First = a
+	a.takeBody()                  // d keeps it
+	go a.call.run(ctx, cancel, d) // ends with ctx
+}
+
+// Begun implements api.Attempt.
+func (a *attempt) Begun() time.Time { return a.begun }
+
+// Await implements api.Attempt.
+func (a *attempt) Await(ctx context.Context) (api.Result, error) {
+	defer context.AfterFunc(ctx, func() {
+		if ctx.Err() == context.Canceled { // the mailbox watches the deadline itself
+			a.fast.Cancel()
+		}
+	})()
+	o := <-a.outcome
+	return o.result, o.err
+}

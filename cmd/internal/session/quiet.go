@@ -1,0 +1,154 @@
+package session
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/frame"
+)
+
+// deliverQuiet queues a message that gets no result.
+func (s *session) deliverQuiet(f *frame.Client) error {
+	if f.Type == api.KindPublish && f.Timeout == 0 && !f.HasOptions() {
+		return s.lanes.addPublish(f, s.quiet)
+	}
+	d, timeout, number := f.Delivery(), cmp.Or(f.Timeout, s.Timeout), s.quiet
+	if err := s.Check(&d, timeout); err != nil {
+		return err
+	}
+	if err := s.work.begin(); err != nil {
+		return err
+	}
+	defer s.work.done() // the lane is counted by then
+	d.Body = bytes.Clone(d.Body)
+	read := time.Now()
+	s.lanes.addJob(laneOf(d.Kind, d.Node), len(d.Body), func(l *lane) {
+		if d.Kind == api.KindPush {
+			l.push(&d, read, timeout, number)
+		} else {
+			l.sendQuiet(&d, time.Now(), timeout, number)
+		}
+	})
+	return nil
+}
+
+// push sends a quiet push. Its time counts from its turn, but also while it waits in a lane that is stuck.
+// Otherwise a window of pushes for a node that takes none would fail one by one, for hours.
+func (l *lane) push(d *api.Delivery, read time.Time, timeout time.Duration, number uint64) {
+	turn := time.Now()
+	if !l.stuckSince.IsZero() {
+		timeout -= min(turn.Sub(read), turn.Sub(l.stuckSince))
+	}
+	if timeout <= 0 {
+		l.s.failQuiet(number, notBegun(context.DeadlineExceeded, d.Kind))
+		return
+	}
+	if timedOut := l.sendQuiet(d, turn, timeout, number); !timedOut {
+		l.stuckSince = time.Time{}
+	} else if l.stuckSince.IsZero() {
+		l.stuckSince = turn
+	}
+}
+
+// sendQuiet sends a quiet message whose turn has begun now.
+func (l *lane) sendQuiet(d *api.Delivery, now time.Time, timeout time.Duration, number uint64) (timedOut bool) {
+	s := l.s
+	for {
+		err := s.tryQuiet(l.limit.context(s.Detached, now, timeout), d)
+		if err == nil {
+			return false
+		}
+		now = time.Now()
+		timedOut = !now.Before(l.limit.deadline)
+		if !timedOut || !s.waitsForLink(d, err) {
+			s.failQuiet(number, err)
+			return timedOut
+		}
+	}
+}
+
+// tryQuiet gives a quiet message to the agent once.
+func (s *session) tryQuiet(ctx context.Context, d *api.Delivery) (err error) {
+	defer s.recoverPanic(&err)
+	if s.Direct != nil && d.Kind == api.KindPush && !d.HasOptions() {
+		if done, err := s.Direct.PushQuiet(ctx, d.Node, d.Topic, d.Headers, d.Body); done {
+			return err
+		}
+	}
+	_, err = s.deliverNow(ctx, *d)
+	return err
+}
+
+// sharedLimit lets the messages that follow each other closely share a context, whose timer costs more than a push.
+type sharedLimit struct {
+	ctx      context.Context // nil: there is none
+	cancel   context.CancelFunc
+	deadline time.Time
+}
+
+// context returns a context that ends after timeout, or up to a thousandth of it sooner. It is valid until the next call, or stop.
+func (l *sharedLimit) context(parent context.Context, now time.Time, timeout time.Duration) context.Context {
+	if early := timeout - l.deadline.Sub(now); l.ctx == nil || early < 0 || early > timeout/1000 {
+		l.stop()
+		l.deadline = now.Add(timeout)
+		l.ctx, l.cancel = context.WithDeadline(parent, l.deadline)
+	}
+	return l.ctx
+}
+
+func (l *sharedLimit) stop() {
+	if l.ctx != nil {
+		l.cancel()
+		l.ctx = nil
+	}
+}
+
+// waitsForLink reports whether a push has found no room only because its link is thin. Room comes in large
+// steps, between which such a link can need more than any timeout.
+func (s *session) waitsForLink(d *api.Delivery, err error) bool {
+	f, ok := errors.AsType[*api.Fault](err)
+	return ok && d.Kind == api.KindPush && f.Code == api.CodeBusy && f.Outcome == api.NotDelivered && s.Agent.LinkIsFull(d.Node)
+}
+
+// publish sends a quiet publish without options. body is only lent.
+func (l *lane) publish(it *item, body []byte) {
+	s := l.s
+	done, err := false, error(nil)
+	if s.Direct != nil {
+		done, err = s.Direct.PublishQuiet(s.Detached, it.topic, it.headers, body)
+	}
+	if !done {
+		d := api.Delivery{Kind: api.KindPublish, Target: api.Target{Topic: it.topic}, Headers: it.headers, Body: bytes.Clone(body)}
+		if err = s.Check(&d, s.Timeout); err == nil {
+			l.sendQuiet(&d, time.Now(), s.Timeout, it.number)
+		}
+	}
+	if err != nil {
+		s.failQuiet(it.number, err)
+	}
+}
+
+// failQuiet reports the failure of a quiet message to the client, or else for the log.
+func (s *session) failQuiet(number uint64, err error) {
+	fault := frame.Agent{Type: frame.TypeFault, Number: number, Error: s.fault(err, true)}
+	if s.out.lockWhenRoom(s.ctx, readBacklog) == nil {
+		s.out.buf = fault.Append(s.out.buf)
+		s.out.unlockAndFlushSoon()
+		return
+	}
+	s.lanes.mu.Lock()
+	defer s.lanes.mu.Unlock()
+	s.lanes.lost++
+	s.lanes.firstLoss = cmp.Or(s.lanes.firstLoss, err)
+}
+
+// logLosses is called when all lanes have ended.
+func (ls *lanes) logLosses() {
+	if ls.lost > 0 {
+		ls.s.Log.Warn("messages failed after their client had disconnected without a flush", "messages", ls.lost, "err", ls.firstLoss)
+	}
+}
