@@ -124,6 +124,11 @@ type Config struct {
 	// becomes a leaf until it can be dialed, and the join of any other fails with a [*DialBackError].
 	Leaf LeafMode
 
+	// SavePower makes a leaf send its heartbeats every 24 s, whatever the Profile. Messages reach it as promptly as
+	// without. If it vanishes, it is listed as failed after up to 63 s instead of 8 s (WAN: 75 s instead of 40 s).
+	// It needs Security, and has no effect while the node is no leaf.
+	SavePower bool
+
 	// Proxy is an HTTP proxy through which the node dials, by CONNECT: "host:port" or "http://user:password@host:port".
 	// Loopback and the host's own networks are dialed directly. The proxy resolves the seeds that this host cannot.
 	//
@@ -249,6 +254,9 @@ func (c Config) check() (*settings, error) {
 	}
 	if err := s.applyProxy(); err != nil {
 		return fault("Proxy", err)
+	}
+	if err := s.checkSavePower(); err != nil {
+		return fault("SavePower", err)
 	}
 	if c.LeafRate < 0 {
 		return fault("LeafRate", fmt.Errorf("is %d; give bytes a second, or 0 for no limit", c.LeafRate))

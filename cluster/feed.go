@@ -4,6 +4,7 @@ import (
 	"hash/crc32"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/tether"
@@ -25,10 +26,11 @@ const (
 	holdBeats = 8
 )
 
-// follower is a leaf or a watcher at a home. Node.mu guards its fields, but for the first three.
+// follower is a leaf or a watcher at a home. Node.mu guards its fields, but for the first four.
 type follower struct {
 	conn   *tether.Conn
 	record *roster.Record // of its hello
+	beat   time.Duration  // of its hello
 	merged bool           // its consumer's state was merged
 
 	latest  *roster.Record // of a leaf, if it has sent another

@@ -79,6 +79,14 @@ func (g *guests) tetherOf(key string) *tether.Conn {
 	return nil
 }
 
+// beatOf returns the time between the beats of a guest, or 0. Node.mu is held.
+func (g *guests) beatOf(key string) time.Duration {
+	if guest := g.byKey[key]; guest != nil {
+		return guest.beat
+	}
+	return 0
+}
+
 // anyComesFrom reports whether match holds for a guest, given the source of its tether and the address in its record.
 func (g *guests) anyComesFrom(match func(source, own netip.Addr) bool) bool {
 	g.node.mu.RLock()
@@ -137,14 +145,14 @@ func (g *guests) serveHello(conn *tether.Conn, stream *mlnet.Tether, body []byte
 	if r.Leaf && n.isLeaf() {
 		n.reach.noteSought(dial.AddrOf(conn.RemoteAddr()).Addr())
 	}
-	f := &follower{conn: conn, record: r}
+	f := &follower{conn: conn, record: r, beat: min(max(hello.Beat, minBeat), maxBeat)}
 	if refusal := g.admitFollower(f); refusal != nil {
 		return g.refuseHello(conn, r, refusal)
 	}
 	defer g.dropFollower(f)
 	release()
 	n.verifier.guardTether(conn, stream, func() error { return cmp.Or(checkPeer(), g.checkOwnRole()) })
-	conn.SetBeat(min(max(hello.Beat, minBeat), maxBeat))
+	conn.SetBeat(f.beat)
 	welcome := wire.Welcome{SeenAs: dial.AddrOf(conn.RemoteAddr()), Time: time.Now(), KeyID: n.Keys().IDs()[0]}
 	if err := conn.Write(wire.NoteWelcome, welcome.Append(nil)); err != nil {
 		return err

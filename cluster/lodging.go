@@ -149,6 +149,7 @@ func (h *homes) dropLodging(l *lodging) {
 	}
 	h.node.vouching.dropSource(l.source)
 	h.node.vouching.noteChange()
+	h.checkLocked() // the cause may have hit the others too
 	h.wake()
 }
 
@@ -207,6 +208,7 @@ func (h *homes) sendRecord() {
 func (h *homes) sendRecordTo(l *lodging) {
 	if raw := h.node.table.Get(h.node.key).Raw; !bytes.Equal(raw, l.record) {
 		l.record = raw
+		l.conn.Check()
 		if !l.conn.Send(wire.NoteRecord, raw) {
 			l.conn.Close() // the next tether begins with the record
 		}
@@ -238,6 +240,7 @@ func (h *homes) gossip(frame []byte) {
 	n := h.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
+	h.checkLocked()
 	for _, l := range h.lodgings {
 		if home := n.table.Current(l.name); home != nil {
 			l.conn.Send(wire.NoteFrame, wire.Addressed(home.Key, frame))

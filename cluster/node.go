@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/quiet"
 	"github.com/parley-mesh/parley/internal/trust"
@@ -201,6 +202,7 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 		_ = n.transport.Shutdown()
 		return fmt.Errorf("cluster: start: %w", err)
 	}
+	n.timing.rhythm = await.NewRhythm()
 	return nil
 }
 

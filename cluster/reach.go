@@ -19,6 +19,7 @@ import (
 //	addresses.go the addresses that this node signs
 //	leafjoin.go  the join of a leaf
 //	homes.go     a leaf chooses and keeps its homes; lodging.go is one of them
+//	power.go     a leaf that saves power
 //	guests.go    a home admits and serves its leaves
 //	feed.go      a home tells its leaves the member list, and the members its leaves
 //	vouching.go  what a node makes of that; watching.go connects a member to the homes

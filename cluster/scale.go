@@ -19,6 +19,7 @@ type timing struct {
 	config     *memberlist.Config // the one that memberlist reads; only tune changes it
 	untuned    memberlist.Config  // config as the profile has it; read-only
 	overloaded atomic.Bool        // see watchLoad
+	rhythm     await.Rhythm       // that of memberlist's probes, for all periodic work; set by Start
 
 	mu    sync.Mutex
 	trips map[string]tripSamples // by instance; guarded by mu
@@ -84,6 +85,7 @@ func (t *timing) watchLoad() {
 			n.quiet.Warn("this process is short of CPU; it gossips less and detects failures later", "lag", lag.Round(time.Millisecond))
 		}
 		if lag > p.asleep {
+			n.homes.check()
 			n.count(&n.stats.Sleeps)
 			n.log.Warn("this process was stopped for a while, or the clock jumped", "for", lag.Round(time.Millisecond))
 		}

@@ -154,6 +154,7 @@ func (v *verifier) certificateError(r *roster.Record) (err error) {
 func (v *verifier) checkCertificates() {
 	n := v.node
 	n.view.noteChange() // the policy may have changed
+	n.sharing.Review()  // and so may the revocation lists
 	v.checkGuards()
 	for _, r := range n.collect(n.table.All) {
 		err := v.certificateError(r) // slow after a change

@@ -118,6 +118,14 @@ func (s *sharing) drainShare(ctx context.Context) float64 {
 	return max(float64(spare)/float64(left), least)
 }
 
+// Rest puts the digests of a leaf that saves power beside its beats, when its radio is on anyway.
+func (s *sharing) Rest(least time.Duration) time.Duration {
+	if !s.node.savesPower() {
+		return least
+	}
+	return time.Until(s.node.timing.rhythm.After(time.Now().Add(least), restBeat))
+}
+
 func (s *sharing) Changed() <-chan struct{} { return s.node.view.nextChange() }
 
 // IsJoining reads Hidden first, since a join is counted before it ends that.
@@ -160,7 +168,7 @@ func (s *sharing) HasLeft(peer share.Peer) bool {
 
 // peerOf may verify a certificate, so n.mu is not held.
 func (s *sharing) peerOf(r *roster.Record, state string) share.Peer {
-	peer := share.Peer{Name: r.Name, Instance: r.Instance, Epoch: r.Epoch, Leaf: r.Leaf, Writes: true}
+	peer := share.Peer{Name: r.Name, Instance: r.Instance, Epoch: r.Epoch, Leaf: r.Leaf, Rests: s.node.isResting(r), Writes: true}
 	if id := s.node.identity; id != nil && !share.IsReserved(state) {
 		certified, err := id.Sealer(r.Seal)
 		peer.Writes = err == nil && id.Allows(certified, writeKind, state)

@@ -99,6 +99,9 @@ func (w *ways) sendByHome(to *roster.Record, frame []byte) error {
 	if len(tethers) == 0 {
 		return fmt.Errorf("no home of the leaf %s is connected", to.Name)
 	}
+	if frame[1] != wire.FrameDigests { // these are routine, and nothing waits for them
+		n.homes.checkLocked()
+	}
 	tethers[0].Send(wire.NoteFrame, wire.Addressed(to.Key, frame))
 	return nil
 }

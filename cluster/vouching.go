@@ -187,6 +187,9 @@ func (v *vouching) takeEntryAsLeaf(s *source, r *roster.Record, entry wire.Entry
 		s.vouches[r.Key] = true
 		v.vouch(r.WithStay(stay))
 	case v.hasVoucher(r.Key):
+		if r.Home { // the other word may be that of the failed home itself
+			n.homes.checkLocked()
+		}
 		return
 	case known == nil && !n.isStale(r) && n.table.MayList(r.Name):
 		n.store(r.With(roster.Failed))
@@ -357,6 +360,7 @@ func (v *vouching) homesOf(leaf *roster.Record) (homes []dial.Home) {
 	n := v.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
+	n.homes.checkLocked()
 	for _, s := range v.sources {
 		if n.publisher.saysLeaf() || s.vouches[leaf.Key] {
 			homes = append(homes, dial.Home{Name: s.name, RoundTrip: s.conn.RoundTrip(), Late: s.conn.IsLate()})
@@ -389,7 +393,8 @@ func (v *vouching) sayHello(ctx context.Context, addr netip.AddrPort, connected 
 		return nil, wire.Welcome{}, err
 	}
 	stop := context.AfterFunc(ctx, conn.Close)
-	hello := wire.Hello{Beat: n.timing.beat(), Record: n.record(n.key).Raw}
+	beats := n.timing.tetherPace()
+	hello := wire.Hello{Beat: max(n.timing.beat(), beats.Rest), Record: n.record(n.key).Raw}
 	var welcome wire.Welcome
 	var home *identity.Peer
 	body, err := n.ways.greet(ctx, conn, addr, wire.NoteHello, hello.Append(nil), wire.NoteWelcome)
@@ -406,6 +411,7 @@ func (v *vouching) sayHello(ctx context.Context, addr netip.AddrPort, connected 
 		conn.Close()
 		return nil, welcome, err
 	}
+	conn.SetPace(beats)
 	n.verifier.guardTether(conn, stream, func() error {
 		_, err := n.verifier.checkHome(stream)
 		return err

@@ -141,6 +141,7 @@ func (t *Transport) dispatch(s *stream, release func()) (taken bool) {
 // and only well-formed entries of a state exchange.
 type stream struct {
 	net.Conn
+	raw    net.Conn // under its TLS
 	t      *Transport
 	ctx    context.Context // its end closes the connection and releases the slots
 	cancel context.CancelFunc
@@ -159,7 +160,7 @@ type stream struct {
 
 // newStream returns a stream that ends with ctx or Shutdown. raw is the connection under conn's TLS.
 func (t *Transport) newStream(ctx context.Context, conn, raw net.Conn) *stream {
-	s := &stream{Conn: conn, t: t}
+	s := &stream{Conn: conn, raw: raw, t: t}
 	s.ctx, s.cancel = context.WithCancel(ctx)
 	stop := context.AfterFunc(t.ctx, s.cancel)
 	context.AfterFunc(s.ctx, func() {

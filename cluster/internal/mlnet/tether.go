@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/tcp"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
@@ -39,6 +40,7 @@ func (t *Tether) Read(b []byte) (int, error) {
 }
 
 func newTether(s *stream) *Tether {
+	tcp.SetKeepAlive(s.raw, net.KeepAliveConfig{}) // beats do that work, and its probes would wake a leaf between them
 	t := &Tether{Conn: s.Conn, Context: s.ctx, End: s.cancel, in: s.in}
 	if c, ok := s.Conn.(*tls.Conn); ok {
 		t.TLS = new(c.ConnectionState())

@@ -2,6 +2,7 @@ package share
 
 import (
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
@@ -43,25 +44,58 @@ func (s *Sharer) beginComparing() { s.comparing.Do(func() { s.crew.Start(s.compa
 
 // compareRegularly sends and takes digests until the Sharer closes.
 func (s *Sharer) compareRegularly() {
-	next := time.NewTimer(rand.N(s.interval))
-	defer next.Stop()
-	rounds := 0 // without those that have found no peer
+	next := time.After(rand.N(s.interval))
+	var company <-chan struct{} // ends the wait of a node that is alone
+	var louder <-chan struct{}  // ends the long pause of quiet states
+	var quietDue time.Time
+	shown := 0 // rounds that have found a peer
 	for {
 		select {
 		case d := <-s.arrived:
 			s.takePacket(d)
-		case <-next.C:
-			withQuiet := rounds < eagerRounds || rounds%quietRounds == 0
-			sent := s.showAll(withQuiet)
-			if sent || !withQuiet {
-				rounds++
-			}
-			next.Reset(s.pause())
+			continue
+		case <-company:
+		case <-louder:
+		case <-next:
 		case <-s.ctx.Done():
 			return
 		}
+		company = s.cluster.Changed()
+		louder = s.louder.Next()
+		withQuiet := shown < eagerRounds || !time.Now().Before(quietDue)
+		if withQuiet {
+			quietDue = time.Now().Add(s.cluster.Rest(quietRounds * s.pause()))
+		}
+		if s.showAll(withQuiet) {
+			shown++
+		}
+		pause := s.pause()
+		if shown >= eagerRounds {
+			pause = s.cluster.Rest(pause)
+		}
+		switch {
+		case slices.ContainsFunc(s.all(), (*Shared).needsRounds):
+			company, louder = nil, nil
+		case !slices.ContainsFunc(s.all(), (*Shared).hasPeers):
+			next = nil
+			continue
+		case shown < eagerRounds:
+			company, louder = nil, nil
+		default:
+			company = nil
+			pause = time.Until(quietDue)
+		}
+		next = time.After(pause)
 	}
 }
+
+// Review says that a reserved state may have changed without a write or merge.
+func (s *Sharer) Review() { s.louder.Ring() }
+
+// needsRounds holds for a user's state even without peers, since its owner may change its size without a word.
+func (sh *Shared) needsRounds() bool { return !IsReserved(sh.name) || !sh.isQuiet() && sh.hasPeers() }
+
+func (sh *Shared) hasPeers() bool { return len(sh.peers()) > 0 }
 
 func (s *Sharer) takePacket(d wire.Digests) {
 	switch d.Purpose {
@@ -91,8 +125,8 @@ func (sh *Shared) isQuiet() bool {
 // CharterState is the name of that state.
 const CharterState = wire.ReservedState + "charter"
 
-// showAll shows each state to one of its writers, in as few packets as it easily can. It reports whether it has sent any.
-func (s *Sharer) showAll(withQuiet bool) (sent bool) {
+// showAll shows each state to one of its writers, in as few packets as it easily can. It reports whether it has found any.
+func (s *Sharer) showAll(withQuiet bool) (found bool) {
 	unshown := make(map[*Shared]bool)
 	for _, sh := range s.all() {
 		sh.refreshSize()
@@ -112,10 +146,12 @@ func (s *Sharer) showAll(withQuiet bool) (sent bool) {
 				delete(unshown, sh)
 			}
 		}
-		s.show(to.address(), reports, wire.Regular)
-		sent = true
+		if !to.Rests { // such a peer shows its own digests, which finds the same differences
+			s.show(to.address(), reports, wire.Regular)
+		}
+		found = true
 	}
-	return sent
+	return found
 }
 
 // show sends reports, in as many packets as they need.

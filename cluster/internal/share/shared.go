@@ -120,6 +120,7 @@ func (s *Sharer) Add(name string, state State, traits Traits) (*Shared, error) {
 	}
 	s.states[sh.id] = sh
 	s.beginComparing()
+	s.louder.Ring()
 	return sh, nil
 }
 
@@ -189,6 +190,7 @@ func (sh *Shared) noteChange(size int) {
 	defer sh.mu.Unlock()
 	sh.version++
 	sh.size = min(sh.size+size, MaxMerged)
+	sh.sharer.louder.Ring()
 }
 
 // peers returns the other nodes that share the state.

@@ -56,6 +56,7 @@ type Peer struct {
 	Instance uint64
 	Epoch    uint64
 	Leaf     bool
+	Rests    bool // it is known to be a leaf that saves power
 	Writes   bool // this node's policy lets it write the state
 }
 
@@ -109,6 +110,9 @@ type Cluster interface {
 	// IsJoining reports whether the node has yet to learn who the members are.
 	IsJoining() bool
 
+	// Rest lengthens a pause if this node saves power.
+	Rest(least time.Duration) time.Duration
+
 	// Dial connects to a peer. It has a time limit of its own.
 	Dial(ctx context.Context, to Peer) (Conn, error)
 
@@ -146,6 +150,7 @@ type Sharer struct {
 
 	comparing sync.Once         // starts compareRegularly
 	arrived   chan wire.Digests // digests that wait for it
+	louder    await.Bell        // a state was added or has changed
 
 	spreader   spreader
 	farewells  farewells

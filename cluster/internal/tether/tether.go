@@ -4,7 +4,6 @@ package tether
 
 import (
 	"bufio"
-	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -16,6 +15,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 const (
@@ -44,10 +44,15 @@ type Conn struct {
 	close func() // does not wait
 	wake  chan struct{}
 
+	checks chan struct{} // buffered: see Check
+	echoed await.Bell
+
 	closed atomic.Bool // close may take a moment, in which a revoked peer must get no further note
 
 	mu        sync.Mutex
 	beat      time.Duration
+	pace      Pace
+	silence   time.Duration // the limit of the present read
 	roundTrip time.Duration
 	asked     time.Time // when the beat was sent that has no echo yet
 	heard     time.Time // when bytes last arrived
@@ -58,6 +63,8 @@ type Conn struct {
 // New returns the end of a tether on conn. Closing calls close, which must make conn's reads and writes fail.
 func New(conn net.Conn, close func(), beat, roundTrip time.Duration) *Conn {
 	c := &Conn{conn: conn, close: close, wake: make(chan struct{}, 1), beat: beat, roundTrip: min(roundTrip, maxRoundTrip)}
+	c.checks = make(chan struct{}, 1)
+	c.pace.Rhythm = await.NewRhythm()
 	c.in = bufio.NewReaderSize(patientReader{c}, 512)
 	return c
 }
@@ -68,15 +75,14 @@ type patientReader struct{ c *Conn }
 func (r patientReader) Read(b []byte) (int, error) {
 	c := r.c
 	c.mu.Lock()
-	silence := 5*c.beat/2 + 4*c.roundTrip
+	c.limitSilenceLocked()
 	c.mu.Unlock()
-	_ = c.conn.SetReadDeadline(time.Now().Add(silence))
 	n, err := c.conn.Read(b)
-	if errors.Is(err, os.ErrDeadlineExceeded) {
-		return n, fmt.Errorf("%w for %v", ErrSilent, silence.Round(100*time.Millisecond))
-	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return n, fmt.Errorf("%w for %v", ErrSilent, c.silence.Round(100*time.Millisecond))
+	}
 	c.heard = time.Now()
 	return n, err
 }
@@ -104,16 +110,6 @@ func (c *Conn) RoundTrip() time.Duration {
 	defer c.mu.Unlock()
 	return c.roundTrip
 }
-
-// IsLate reports whether the echo of this end's beat is overdue. The way may be full, or gone.
-func (c *Conn) IsLate() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return !c.asked.IsZero() && min(time.Since(c.asked), time.Since(c.heard)) >= c.echoTime()
-}
-
-// echoTime is how long an echo may take. c.mu is held.
-func (c *Conn) echoTime() time.Duration { return c.beat/4 + 3*c.roundTrip }
 
 // AppendNote appends the encoding of a note, whose body may be in several parts.
 func AppendNote(b []byte, kind byte, body ...[]byte) []byte {
@@ -168,9 +164,11 @@ func (c *Conn) Send(kind byte, body []byte) bool {
 }
 
 // Wake makes Run call Handler.More.
-func (c *Conn) Wake() {
+func (c *Conn) Wake() { signal(c.wake) }
+
+func signal(c chan<- struct{}) {
 	select {
-	case c.wake <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
 }
@@ -245,51 +243,5 @@ func (c *Conn) write(more func([]byte) []byte, ended <-chan struct{}) {
 		case <-ended:
 			return
 		}
-	}
-}
-
-// sendBeats sends a beat at once, which tells the peer the round trip, and then regularly.
-func (c *Conn) sendBeats(late func(), ended <-chan struct{}) {
-	sleep := func(d time.Duration) bool {
-		select {
-		case <-time.After(d):
-			return true
-		case <-ended:
-			return false
-		}
-	}
-	for {
-		c.mu.Lock()
-		c.asked = cmp.Or(c.asked, time.Now())
-		c.queue = AppendNote(c.queue, wire.NoteBeat, wire.Beat(c.roundTrip))
-		beat, echoTime := c.beat, min(c.echoTime(), c.beat)
-		c.mu.Unlock()
-		c.Wake()
-		if !sleep(echoTime) {
-			return
-		}
-		if c.IsLate() {
-			late()
-		}
-		if !sleep(beat - echoTime) {
-			return
-		}
-	}
-}
-
-func (c *Conn) noteBeat(roundTrip time.Duration) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.roundTrip, c.echo = min(roundTrip, maxRoundTrip), true
-	c.Wake()
-}
-
-// noteEcho takes a longer round trip at once, and a shorter one slowly: a full link empties now and then.
-func (c *Conn) noteEcho() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if !c.asked.IsZero() {
-		c.roundTrip = min(max(time.Since(c.asked), c.roundTrip*3/4), maxRoundTrip)
-		c.asked = time.Time{}
 	}
 }

@@ -103,6 +103,7 @@ type agentOptions struct {
 	tagFrom                    command.Source
 	leaf, leafRate             string
 	mtu, maxLeaves             int
+	savePower                  bool
 
 	repPort, pullPort, plainRepPort, plainPullPort int
 	plain, relay, print                            string
@@ -127,6 +128,8 @@ func (o *agentOptions) Flags(f *command.Flags) {
 		Heading("Network")
 	f.String(&o.leaf, "leaf", "be reached through other members, and need no open port: `auto|on|off`; auto does so if the seed cannot dial this node, and a bare --leaf means on").
 		Default("auto").OnOff().Choices("auto", "on", "off").Heading("Network")
+	f.Bool(&o.savePower, "save-power", "as a leaf, send heartbeats only every 24s; if this node vanishes, it is listed as failed about a minute later").
+		Heading("Network")
 	f.Int(&o.maxLeaves, "max-leaves", "let at most `N` leaves be reached through this node; 0: none").Default(cluster.DefaultMaxLeaves).Heading("Network")
 	f.String(&o.leafRate, "leaf-rate", "as a home or relay, forward at most this `SIZE` a second, such as 2MiB, for one caller (default: no limit)").
 		Heading("Network")

@@ -55,6 +55,10 @@ func (o *agentOptions) readLeaves(cfg *cluster.Config) (err error) {
 		return usage(`--leaf needs an --identity, or an invitation of "parley ca invite NAME" as --join`)
 	case cfg.Leaf == cluster.LeafNever && o.Proxy != "":
 		return usage("--proxy makes this node a leaf, and --leaf is off; omit one of them")
+	case o.savePower && cfg.Leaf == cluster.LeafNever:
+		return usage("--save-power is for a leaf, and --leaf is off; omit one of them")
+	case o.savePower && cfg.Security == nil && !o.makesIdentity():
+		return usage(`--save-power is for a leaf, which needs an --identity, or an invitation of "parley ca invite NAME" as --join`)
 	case o.maxLeaves < 0:
 		return usage("--max-leaves is %d; it must be at least 0, which makes this node no home", o.maxLeaves)
 	case o.maxLeaves == 0:
@@ -67,6 +71,7 @@ func (o *agentOptions) readLeaves(cfg *cluster.Config) (err error) {
 		return usage("--leaf-rate is %s; write bytes a second, such as 500000, 500kB or 2MiB, or 0 for no limit", quote(o.leafRate))
 	}
 	cfg.LeafRate = rate
+	cfg.SavePower = o.savePower
 	cfg.NoLeafDirect = o.NoLeafDirect()
 	return nil
 }

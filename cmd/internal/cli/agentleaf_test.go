@@ -43,19 +43,22 @@ func TestLeafFlags(t *testing.T) {
 	}{
 		{agentOptions{leaf: "auto", maxLeaves: 5}, cluster.Config{MaxLeaves: 5}},
 		{agentOptions{leaf: "on", leafRate: "1KiB"}, cluster.Config{Leaf: cluster.LeafAlways, MaxLeaves: -1, LeafRate: 1024}},
+		{agentOptions{leaf: "auto", savePower: true}, cluster.Config{MaxLeaves: -1, SavePower: true}},
 		{agentOptions{leaf: "off", maxLeaves: 1}, cluster.Config{Leaf: cluster.LeafNever, MaxLeaves: 1}},
 	} {
 		got := cluster.Config{Security: secured}
 		err := c.options.readLeaves(&got)
-		if err != nil || got.Leaf != c.want.Leaf || got.MaxLeaves != c.want.MaxLeaves || got.LeafRate != c.want.LeafRate {
+		if err != nil || got.Leaf != c.want.Leaf || got.MaxLeaves != c.want.MaxLeaves || got.LeafRate != c.want.LeafRate || got.SavePower != c.want.SavePower {
 			t.Errorf("--leaf %s: %+v, %v", c.options.leaf, got, err)
 		}
 	}
 	for want, options := range map[string]agentOptions{
-		"--identity":   {leaf: "on"},
-		"auto, on or":  {leaf: "maybe"},
-		"--max-leaves": {leaf: "auto", maxLeaves: -1},
-		"--leaf-rate":  {leaf: "auto", leafRate: "fast"},
+		"--identity":    {leaf: "on"},
+		"auto, on or":   {leaf: "maybe"},
+		"--max-leaves":  {leaf: "auto", maxLeaves: -1},
+		"--leaf is off": {leaf: "off", savePower: true},
+		"--save-power":  {leaf: "auto", savePower: true},
+		"--leaf-rate":   {leaf: "auto", leafRate: "fast"},
 	} {
 		if err := options.readLeaves(new(cluster.Config)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want an error with %q", err, want)

@@ -1,0 +1,124 @@
+package tether
+
+import (
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// Pace says when the end that beats does so.
+type Pace struct {
+	Rhythm await.Rhythm
+
+	// Rest, if not 0, is the time between beats for as long as each gets its echo. The peer must have been told it.
+	// An echo has no more time than without it.
+	Rest time.Duration
+}
+
+// SetPace precedes Run.
+func (c *Conn) SetPace(pace Pace) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.pace = pace
+}
+
+// Check makes an end that rests beat now, or one beat after its last. Any other end beats that often anyway.
+func (c *Conn) Check() { signal(c.checks) }
+
+// IsLate reports whether the echo of this end's beat is overdue. The way may be full, or gone.
+func (c *Conn) IsLate() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return !c.asked.IsZero() && min(time.Since(c.asked), time.Since(c.heard)) >= c.echoTime()
+}
+
+// echoTime is how long an echo may take. c.mu is held.
+func (c *Conn) echoTime() time.Duration { return c.beat/4 + 3*c.roundTrip }
+
+// intervalLocked returns the time between beats.
+func (c *Conn) intervalLocked() time.Duration {
+	if c.asked.IsZero() {
+		return max(c.beat, c.pace.Rest)
+	}
+	return c.beat
+}
+
+// limitSilenceLocked sets the time within which the next byte must arrive.
+func (c *Conn) limitSilenceLocked() {
+	c.silence = 5*c.intervalLocked()/2 + 4*c.roundTrip
+	_ = c.conn.SetReadDeadline(time.Now().Add(c.silence))
+}
+
+// sendBeats sends a beat at once, which tells the peer the round trip, and then regularly.
+func (c *Conn) sendBeats(late func(), ended <-chan struct{}) {
+	for {
+		sent := time.Now()
+		echoed := c.echoed.Next()
+		select {
+		case <-time.After(c.sendBeat()):
+			if c.IsLate() {
+				late()
+			}
+		case <-echoed:
+		case <-ended:
+			return
+		}
+		if !c.awaitBeat(sent, ended) {
+			return
+		}
+	}
+}
+
+// sendBeat queues a beat, and returns how long to wait for its echo.
+func (c *Conn) sendBeat() time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.asked.IsZero() {
+		c.asked = time.Now()
+		if c.pace.Rest > 0 { // the reader has begun to wait with the limit of a rest
+			c.limitSilenceLocked()
+		}
+	}
+	c.queue = AppendNote(c.queue, wire.NoteBeat, wire.Beat(c.roundTrip))
+	c.Wake()
+	return min(c.echoTime(), c.beat)
+}
+
+// awaitBeat waits until the beat after the one at sent is due. It returns false if the connection ends first.
+func (c *Conn) awaitBeat(sent time.Time, ended <-chan struct{}) bool {
+	c.mu.Lock()
+	beat, interval, rhythm := c.beat, c.intervalLocked(), c.pace.Rhythm
+	c.mu.Unlock()
+	due := time.NewTimer(time.Until(rhythm.After(sent, interval)))
+	defer due.Stop()
+	for checks := c.checks; ; {
+		select {
+		case <-due.C:
+			return true
+		case <-checks:
+			checks = nil
+			due.Reset(time.Until(rhythm.After(sent, beat)))
+		case <-ended:
+			return false
+		}
+	}
+}
+
+func (c *Conn) noteBeat(roundTrip time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.roundTrip, c.echo = min(roundTrip, maxRoundTrip), true
+	c.Wake()
+}
+
+// noteEcho takes a longer round trip at once, and a shorter one slowly: a full link empties now and then.
+func (c *Conn) noteEcho() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.asked.IsZero() {
+		c.roundTrip = min(max(time.Since(c.asked), c.roundTrip*3/4), maxRoundTrip)
+		c.asked = time.Time{}
+		c.echoed.Ring()
+	}
+}

@@ -1,0 +1,65 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/tether"
+)
+
+// A leaf with Config.SavePower rests between its beats. Its hello tells each home for how long. Whenever it needs its
+// homes or has a reason to doubt them, it beats at once, and then judges them as fast as any leaf does.
+
+// restBeat is the time between the beats of such a leaf. It is within the maxBeat of every release, and within the
+// 30 s after which strict routers and proxies forget a connection.
+const restBeat = 24 * time.Second
+
+// checkSavePower rejects the setting for a node that can never be a leaf.
+func (s *settings) checkSavePower() error {
+	switch {
+	case !s.SavePower:
+		return nil
+	case s.Leaf == LeafNever:
+		return errors.New("is for a leaf, and this node is configured never to be one; leave one of the two out")
+	case s.identity == nil:
+		return fmt.Errorf("is for a leaf, and %w; %s", ErrLeafNeedsIdentity, adviceIdentity)
+	}
+	return nil
+}
+
+// savesPower reports whether this node is such a leaf now.
+func (n *Node) savesPower() bool { return n.settings.SavePower && n.isLeaf() }
+
+// isResting reports whether r is a guest of this node that saves power. Node.mu is not held.
+func (n *Node) isResting(r *roster.Record) bool {
+	if !r.Leaf {
+		return false
+	}
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	return n.guests.beatOf(r.Key) >= restBeat
+}
+
+// tetherPace returns the pace of a new tether to a home.
+func (t *timing) tetherPace() tether.Pace {
+	pace := tether.Pace{Rhythm: t.rhythm}
+	if t.node.savesPower() {
+		pace.Rest = restBeat
+	}
+	return pace
+}
+
+// check has a leaf that saves power find out now whether its homes still answer.
+func (h *homes) check() {
+	h.node.mu.RLock()
+	defer h.node.mu.RUnlock()
+	h.checkLocked()
+}
+
+func (h *homes) checkLocked() {
+	for _, l := range h.lodgings {
+		l.conn.Check()
+	}
+}
