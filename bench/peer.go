@@ -17,7 +17,6 @@ const (
 
 	named kind = "named" // requests, to several processes that offer a name, where there are names
 
-	acked    kind = "acked"    // a call for each message returns when it is acknowledged
 	streamed kind = "streamed" // messages in order, all of which are acknowledged in the end
 
 	// One process publishes, and another one holds all subscribers.
@@ -114,7 +113,6 @@ func ours(id *identity.Identity) map[string]peer {
 		"unicast-own":   unicastPeer{own: true},
 		"unicast-20to1": crowdPeer{senders: crowd, receivers: 1},
 		"unicast-1to20": crowdPeer{senders: 1, receivers: crowd},
-		"outbox":        outboxPeer{},
 	}
 }
 

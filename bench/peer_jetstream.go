@@ -54,12 +54,7 @@ type jetstreamSender struct {
 	js jetstream.JetStream
 }
 
-func (s jetstreamSender) caller() (roundTrip, error) {
-	return func(body []byte) ([]byte, error) {
-		_, err := s.js.Publish(context.Background(), natsSubject, body)
-		return body, err
-	}, nil
-}
+func (jetstreamSender) caller() (roundTrip, error) { return nil, errors.ErrUnsupported }
 
 func (s jetstreamSender) push(body []byte) error {
 	_, err := s.js.PublishAsync(natsSubject, body, jetstream.WithStallWait(patience)) // when 4,000 are not acknowledged

@@ -139,11 +139,6 @@ type unicastSender struct {
 }
 
 func (s *unicastSender) caller() (roundTrip, error) {
-	if s.kind == acked {
-		return func(body []byte) ([]byte, error) {
-			return body, s.mail.Send(context.Background(), s.to, s.topic, body)
-		}, nil
-	}
 	var reply []byte
 	return func(body []byte) (_ []byte, err error) {
 		reply, err = s.mail.RequestInto(context.Background(), s.to, s.topic, body, reply[:0])

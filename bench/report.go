@@ -16,7 +16,7 @@ import (
 
 // titles are the peers' names in the tables.
 var titles = map[string]string{
-	"raw": "raw TCP", "raw-own": "raw TCP, bodies owned", "raw-tls": "raw crypto/tls", "raw-1": "raw TCP, one goroutine", "zmq": "libzmq", "nats": "NATS core", "nats-tls": "NATS core, mutual TLS", "jetstream": "NATS JetStream, synced", "outbox": "**outbox**", "grpc": "gRPC",
+	"raw": "raw TCP", "raw-own": "raw TCP, bodies owned", "raw-tls": "raw crypto/tls", "raw-1": "raw TCP, one goroutine", "zmq": "libzmq", "nats": "NATS core", "nats-tls": "NATS core, mutual TLS", "jetstream": "NATS JetStream, synced", "grpc": "gRPC",
 	"nng": "NNG", "mangos": "mangos, stock", "mangos-tls": "mangos, stock, mutual TLS", "mangos-sp": "mangos on sp's transport", "memberlist": "memberlist SendReliable", "sp": "**sp**", "sp-tls": "**sp**, Identity", "sp-poll": "**sp**, Poll 50 µs", "sp-roles": "**sp**, Requester and Pusher", "sp-before": "**sp**, before", "sp-tls-before": "**sp**, Identity, before", "sp-name": "**sp** by name", "sp-least": "**sp** by name, LeastInFlight", "sp-near": "**sp** by name, Nearest", "sp-moves": "**sp** by name, providers move", "unicast-before": "**unicast**, before", "unicast-tls-before": "**unicast**, Identity, before", "unicast": "**unicast**", "unicast-tls": "**unicast**, Identity", "unicast-20to1": "**unicast**, twenty to one", "unicast-1to20": "**unicast**, one to twenty", "unicast-own": "**unicast**, bodies owned",
 }
 
@@ -209,12 +209,9 @@ func (b *bench) wides(w io.Writer, t test) {
 			return k
 		}, rate), b.ratioTo("× stock", stock, rate))
 		columns = append(columns, b.medianOf("CPU s/M", cpu))
-	case "acked", "streamed":
-		columns = []column{b.spreadOf("acknowledged/s", rate), b.spreadOf("p50 µs", p50), b.medianOf("p99 µs", p99),
+	case "streamed":
+		columns = []column{b.spreadOf("acknowledged/s", rate), b.megabytes(), b.medianOf("peak MiB", peak),
 			b.ratioTo("× JetStream", sameOf("jetstream"), rate), b.medianOf("CPU s/M", cpu)}
-		if t.kind == streamed {
-			columns[1], columns[2] = b.megabytes(), b.medianOf("peak MiB", peak)
-		}
 	case "moves-idle":
 		columns = []column{b.spreadOf("follower's CPU ms/s", share), b.spreadOf("connections/s", dialed)}
 	default:
@@ -236,9 +233,6 @@ func (b *bench) wides(w io.Writer, t test) {
 		title := bytesOf(keys[0].size)
 		if t.kind.isFanout() {
 			title += fmt.Sprintf(", subscribers: %d", keys[0].nodes)
-		}
-		if t.kind == acked {
-			title += fmt.Sprintf(", calls at once: %d", keys[0].nodes)
 		}
 		fmt.Fprintf(w, "\n### %s\n", title)
 		b.table(w, "peer", func(k key) string {

@@ -33,7 +33,6 @@ var tests = []test{
 	{"moves-idle", "Following 4 providers, no requests", named, 0, free},
 	{"moves-one", "Following 4 providers, one request outstanding", named, 1, free},
 	{"moves-many", fmt.Sprintf("Following 4 providers, %d requests outstanding", callers), named, callers, free},
-	{"acked", "Messages that are acknowledged, by calls that each wait for it", acked, 1, free},
 	{"streamed", "Messages in order, until the last is acknowledged", streamed, 1, free},
 	{"cluster", "unicast between two nodes of a larger cluster", requests, 1, free},
 }
@@ -57,17 +56,15 @@ var only = map[string][]string{
 	"moves-idle":  {"sp-name", "sp-moves"},
 	"moves-one":   {"sp-name", "sp-moves"},
 	"moves-many":  {"sp-name", "sp-moves"},
-	"acked":       {"jetstream", "unicast", "outbox"},
 	"streamed":    {"jetstream", "unicast"},
 }
 
-// widths are to how many subscribers or providers a test goes, or how many calls at once it
-// makes, and widest is the size of its largest messages.
+// widths are to how many subscribers or providers a test goes,
+// and widest is the size of its largest messages.
 var (
 	widths = map[string][]int{"fanout": {1, 8, 64}, "fanout-free": {8}, "fanout-lone": {8},
-		"providers": {1, 4}, "moves-idle": {4}, "moves-one": {4}, "moves-many": {4},
-		"acked": {1, 16, 64, 256}, "streamed": {2}}
-	widest = map[string]int{"fanout": 1 << 10, "fanout-free": 1 << 10, "acked": 1 << 10, "streamed": 64 << 10}
+		"providers": {1, 4}, "moves-idle": {4}, "moves-one": {4}, "moves-many": {4}, "streamed": {2}}
+	widest = map[string]int{"fanout": 1 << 10, "fanout-free": 1 << 10, "streamed": 64 << 10}
 )
 
 // clusterTests are what is measured in a cluster of each size.
@@ -203,7 +200,7 @@ func worth(peer string, t test, size int) bool {
 		return many && size <= rawLarge
 	case "raw-own", "mangos-sp", "unicast-own": // as raw, as mangos, as unicast
 		return many || t.kind == oneWay
-	case "sp-name", "sp-least", "sp-near", "sp-moves", "jetstream", "outbox":
+	case "sp-name", "sp-least", "sp-near", "sp-moves", "jetstream":
 		return false
 	case "unicast-20to1", "unicast-1to20":
 		return (many || t.kind == oneWay) && size == 64
@@ -251,9 +248,6 @@ func (b *bench) measure(k key) sample {
 	name := strings.TrimPrefix(k.test, "cluster-")
 	i := slices.IndexFunc(tests, func(t test) bool { return t.name == name })
 	t, nodes := tests[i], k.nodes
-	if t.kind == acked {
-		t.outstanding, nodes = k.nodes, 2
-	}
 	if _, ok := ours(nil)[k.peer].(crowdPeer); ok {
 		t.outstanding *= crowd
 	}
