@@ -9,6 +9,8 @@ import (
 	"os"
 	"strconv"
 	"time"
+
+	"github.com/parley-mesh/parley/bench/internal/rig"
 )
 
 // client is the least that a program needs of either protocol. It serves one goroutine.
@@ -45,7 +47,7 @@ type wire struct {
 }
 
 func newWire(network, addr string) *wire {
-	w := &wire{conn: must(net.Dial(network, addr))}
+	w := &wire{conn: rig.Must(net.Dial(network, addr))}
 	w.in = bufio.NewReaderSize(w, 256<<10)
 	return w
 }
@@ -57,7 +59,7 @@ func (w *wire) Read(b []byte) (int, error) {
 
 func (w *wire) flush() {
 	if len(w.out) > 0 {
-		must(w.conn.Write(w.out))
+		rig.Must(w.conn.Write(w.out))
 		w.out = w.out[:0]
 	}
 }
@@ -80,13 +82,13 @@ func (w *wire) putBody(rest string, body []byte, end string) {
 	}
 }
 
-func (w *wire) line() []byte { return must(w.in.ReadSlice('\n')) }
+func (w *wire) line() []byte { return rig.Must(w.in.ReadSlice('\n')) }
 
 // body reads so many bytes as size says, and the end of their line.
 func (w *wire) body(size []byte, end int) []byte {
-	n := must(strconv.Atoi(string(size)))
-	body := must(w.in.Peek(n + end))[:n]
-	must(w.in.Discard(n + end))
+	n := rig.Must(strconv.Atoi(string(size)))
+	body := rig.Must(w.in.Peek(n + end))[:n]
+	rig.Must(w.in.Discard(n + end))
 	return body
 }
 

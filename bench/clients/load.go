@@ -7,6 +7,9 @@ import (
 	"slices"
 	"strconv"
 	"time"
+
+	"github.com/parley-mesh/parley/bench/internal/figures"
+	"github.com/parley-mesh/parley/bench/internal/rig"
 )
 
 // The roles of the Go client program. load.py has the same ones, with the same arguments.
@@ -24,20 +27,20 @@ func runService(args []string) {
 // runCaller keeps requests outstanding. Arguments: protocol, address, receiver, size, seconds, outstanding.
 func runCaller(args []string) {
 	c, to, body, span := dial(args[0], args[1]), args[2], bodyOf(args[3]), secondsOf(args[4])
-	outstanding := must(strconv.Atoi(args[5]))
+	outstanding := rig.Must(strconv.Atoi(args[5]))
 	c.awaitService(to)
 	warm, _ := call(c, to, body, outstanding, span)
 	begun := time.Now()
 	count, times := call(c, to, body, outstanding, span)
 	figure := float64(count) / time.Since(begun).Seconds()
 	if outstanding == 1 {
-		figure = median(times)
+		figure = times.Median()
 	}
 	fmt.Println(warm+count, figure)
 }
 
 // call returns the number of requests, and the microseconds of each if they were lone.
-func call(c client, to string, body []byte, outstanding int, span time.Duration) (sent int, times []float64) {
+func call(c client, to string, body []byte, outstanding int, span time.Duration) (sent int, times figures.Series) {
 	last := time.Now()
 	end := last.Add(span)
 	for ; sent < outstanding; sent++ {
@@ -99,7 +102,7 @@ func flood(publisher, subscriber client, body []byte, span time.Duration) (count
 
 func bodyOf(size string) []byte {
 	const piece = `{"item":"green tea","count":12},`
-	return slices.Repeat([]byte(piece), must(strconv.Atoi(size))/len(piece))
+	return slices.Repeat([]byte(piece), rig.Must(strconv.Atoi(size))/len(piece))
 }
 
-func secondsOf(text string) time.Duration { return must(time.ParseDuration(text + "s")) }
+func secondsOf(text string) time.Duration { return rig.Must(time.ParseDuration(text + "s")) }

@@ -58,7 +58,7 @@ class Parley(Queue):
         await self.client.outbox("@" + GROUP, TOPIC, body, force=True, timeout=TIMEOUT)
 
     async def is_empty(self) -> bool:
-        return not subprocess.check_output([self.program, "outbox", "ls", "--json", "--socket", self.socket], env={})
+        return not subprocess.check_output([self.program, "outbox", "ls", "--json", "--socket", self.socket])
 
     async def take(self, count: int, slots: int, handler: Handler) -> None:
         async def handle(message: parley.Message) -> None:

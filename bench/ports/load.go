@@ -5,10 +5,11 @@ import (
 	"io"
 	"log"
 	"net"
-	"os"
-	"strings"
 	"sync"
 	"time"
+
+	"github.com/parley-mesh/parley/bench/internal/figures"
+	"github.com/parley-mesh/parley/bench/internal/rig"
 )
 
 // The first byte of a connection tells the server what to do with the others.
@@ -17,9 +18,16 @@ const (
 	count = 'c' // it answers the end with their number
 )
 
+// startServer returns the address of a server that runs as long as this program.
+func startServer() string {
+	l := rig.Must(net.Listen("tcp", "127.0.0.1:0"))
+	go serve(l)
+	return l.Addr().String()
+}
+
 func serve(l net.Listener) {
 	for {
-		go answer(must(l.Accept()))
+		go answer(rig.Must(l.Accept()))
 	}
 }
 
@@ -36,28 +44,41 @@ func answer(conn net.Conn) {
 	fmt.Fprintln(conn, n)
 }
 
+// answers reports whether a byte comes from addr.
+func answers(addr string) bool {
+	conn, err := net.Dial("tcp", addr)
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+	_ = conn.SetDeadline(time.Now().Add(5 * time.Second))
+	_, _ = conn.Write([]byte{echo, 0})
+	_, err = io.ReadFull(conn, make([]byte, 1))
+	return err == nil
+}
+
 func dial(addr string, mode byte) *net.TCPConn {
-	conn := must(net.Dial("tcp", addr)).(*net.TCPConn)
-	check(conn.SetDeadline(time.Now().Add(5 * time.Minute)))
-	must(conn.Write([]byte{mode}))
+	conn := rig.Must(net.Dial("tcp", addr)).(*net.TCPConn)
+	rig.Check(conn.SetDeadline(time.Now().Add(5 * time.Minute)))
+	rig.Must(conn.Write([]byte{mode}))
 	return conn
 }
 
 func exchange(conn net.Conn) {
 	var b [64]byte
-	must(conn.Write(b[:]))
-	must(io.ReadFull(conn, b[:]))
+	rig.Must(conn.Write(b[:]))
+	rig.Must(io.ReadFull(conn, b[:]))
 }
 
 // medianTime repeats do for d, and returns microseconds.
 func medianTime(d time.Duration, do func()) float64 {
-	var times []float64
+	var times figures.Series
 	for end := time.Now().Add(d); len(times) == 0 || time.Now().Before(end); {
 		begun := time.Now()
 		do()
 		times = append(times, time.Since(begun).Seconds()*1e6)
 	}
-	return median(times)
+	return times.Median()
 }
 
 func roundTrip(addr string, d time.Duration) float64 {
@@ -83,10 +104,10 @@ func throughput(addr string, d time.Duration) float64 {
 	var sent, arrived int
 	begun := time.Now()
 	for time.Since(begun) < d {
-		sent += must(conn.Write(block))
+		sent += rig.Must(conn.Write(block))
 	}
-	check(conn.CloseWrite())
-	must(fmt.Fscanln(conn, &arrived))
+	rig.Check(conn.CloseWrite())
+	rig.Must(fmt.Fscanln(conn, &arrived))
 	if arrived != sent {
 		log.Panicf("%d of %d bytes have arrived through %s", arrived, sent, addr)
 	}
@@ -103,7 +124,7 @@ func memory(s *system, n int) (idle, busy [2]int) {
 		}
 		all.Wait()
 		for i, agent := range s.agents {
-			growth[i] = peakMemory(agent.pid) - agent.atStart
+			growth[i] = agent.PeakMemory() - agent.atStart
 		}
 		return growth
 	}
@@ -114,18 +135,10 @@ func memory(s *system, n int) (idle, busy [2]int) {
 	block := make([]byte, 1<<20)
 	busy = growthAfter(func(i int) {
 		go conns[i].Write(block)
-		must(io.CopyN(io.Discard, conns[i], int64(len(block))))
+		rig.Must(io.CopyN(io.Discard, conns[i], int64(len(block))))
 	})
 	for _, conn := range conns {
-		check(conn.Close())
+		rig.Check(conn.Close())
 	}
 	return idle, busy
-}
-
-// peakMemory returns MiB.
-func peakMemory(pid int) int {
-	_, rest, _ := strings.Cut(string(must(os.ReadFile(fmt.Sprintf("/proc/%d/status", pid)))), "VmHWM:")
-	var kib int
-	must(fmt.Sscan(rest, &kib))
-	return kib >> 10
 }

@@ -21,6 +21,9 @@ import (
 	"log"
 	"slices"
 	"time"
+
+	"github.com/parley-mesh/parley/bench/internal/figures"
+	"github.com/parley-mesh/parley/bench/internal/rig"
 )
 
 // test is one kind of measurement at a local address.
@@ -39,8 +42,9 @@ func main() {
 	program := flag.String("parley", "", "the program to measure (default: build it)")
 	flag.Parse()
 
-	m := newMachine(*program)
-	defer m.close()
+	r := rig.New(*program)
+	defer r.Close()
+	m := &machine{Rig: r, server: startServer()}
 	ours := []*system{m.agents("agents, `[[port]]`", byConfiguration), m.agents("agents, commands", byCommands)}
 	if *rounds > 0 {
 		compare(slices.Concat(ours, m.ssh(), m.socat()), *rounds, *duration)
@@ -56,7 +60,7 @@ func main() {
 // compare prints the figures of all systems, and the ratios of the first to each.
 func compare(systems []*system, rounds int, d time.Duration) {
 	type cell struct{ system, test int }
-	samples := make(map[cell][]float64)
+	samples := make(map[cell]figures.Series)
 	for round := range rounds {
 		for t, test := range tests {
 			for i := range systems {
@@ -73,26 +77,9 @@ func compare(systems []*system, rounds int, d time.Duration) {
 	for i, s := range systems {
 		fmt.Printf("| %s |", s.title)
 		for t := range tests {
-			var ratios []float64
-			for round, theirs := range samples[cell{i, t}] {
-				ratios = append(ratios, samples[cell{0, t}][round]/theirs)
-			}
-			fmt.Printf(" %.0f | %.2f |", median(samples[cell{i, t}]), median(ratios))
+			ours, theirs := samples[cell{0, t}], samples[cell{i, t}]
+			fmt.Printf(" %.0f | %s |", theirs.Median(), ours.Over(theirs).Ratio())
 		}
 		fmt.Println()
-	}
-}
-
-func median(all []float64) float64 { return slices.Sorted(slices.Values(all))[len(all)/2] }
-
-// must ends the run for an error. Its children end with it.
-func must[T any](v T, err error) T {
-	check(err)
-	return v
-}
-
-func check(err error) {
-	if err != nil {
-		log.Panic(err)
 	}
 }

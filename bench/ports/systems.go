@@ -2,9 +2,20 @@ package main
 
 import (
 	"fmt"
-	"os"
 	"os/exec"
+
+	"github.com/parley-mesh/parley/bench/internal/rig"
 )
+
+// machine starts the systems.
+type machine struct {
+	*rig.Rig
+	server string // its address
+}
+
+func (m *machine) run(name string, args ...string) { rig.Run(m.Command(name, args...)) }
+
+func (m *machine) start(name string, args ...string) { m.Start(m.Command(name, args...)) }
 
 // system leads from addr to the server.
 type system struct {
@@ -12,10 +23,13 @@ type system struct {
 	agents      []agent // the calling one first
 }
 
-type agent struct{ pid, atStart int }
+type agent struct {
+	*rig.Process
+	atStart int // its peak memory then, in MiB
+}
 
 func ready(title, addr string, agents ...agent) *system {
-	await(title, func() bool { return answers(addr) })
+	rig.Await(title, func() bool { return answers(addr) })
 	return &system{title, addr, agents}
 }
 
@@ -26,44 +40,38 @@ const (
 )
 
 func (m *machine) agents(title, by string) *system {
-	addr, _ := freeAddr()
-	seed, _ := freeAddr()
+	addr, _ := rig.FreeAddr()
 	near, far := "near-"+by, "far-"+by
 	var offer, listen string
 	if by == byConfiguration {
 		offer = fmt.Sprintf("[[port]]\nname = 'load'\nto = %q\n", m.server)
 		listen = fmt.Sprintf("[[port]]\nname = 'load'\nnode = %q\nlisten = %q\n", far, addr)
 	}
-	offering := m.agent(far, offer, "--bind", seed)
-	calling := m.agent(near, listen, "--bind", "127.0.0.1:0", "--join", seed)
+	cluster := m.NewCluster(rig.Secured)
+	offering := m.agent(cluster, far, offer)
+	calling := m.agent(cluster, near, listen)
 	if by == byCommands {
-		m.start(m.parley, "expose", "--agent", far, "load", m.server)
-		m.start(m.parley, "connect", "--agent", near, far, "load", "--listen", addr)
+		m.Start(cluster.Command("expose", "--agent", far, "load", m.server))
+		m.Start(cluster.Command("connect", "--agent", near, far, "load", "--listen", addr))
 	}
 	return ready(title, addr, calling, offering)
 }
 
-func (m *machine) agent(name, config string, flags ...string) agent {
-	m.run(m.parley, "ca", "issue", "--ca", "ca", name)
-	readyFile := m.path(name + ".ready")
-	pid := m.start(m.parley, append([]string{"agent", "--identity", name, "--config", m.save(name+".toml", config), "--ready-file", readyFile}, flags...)...)
-	await(name, func() bool {
-		_, err := os.Stat(readyFile)
-		return err == nil
-	})
-	return agent{pid, peakMemory(pid)}
+func (m *machine) agent(cluster *rig.Cluster, name, config string) agent {
+	a := cluster.StartAgent(rig.AgentConfig{Name: name, Flags: []string{"--config", m.Save(name+".toml", config)}})
+	return agent{a.Process, a.PeakMemory()}
 }
 
 func (m *machine) ssh() []*system {
-	sshd := must(exec.LookPath("sshd"))
+	sshd := rig.Must(exec.LookPath("sshd"))
 	m.run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "key")
-	far, port := freeAddr()
-	config := m.save("sshd_config", fmt.Sprintf("ListenAddress %s\nHostKey %s\nAuthorizedKeysFile %[2]s.pub\nStrictModes no\nPidFile none\nAuthenticationMethods publickey\n", far, m.path("key")))
+	far, port := rig.FreeAddr()
+	config := m.Save("sshd_config", fmt.Sprintf("ListenAddress %s\nHostKey %s\nAuthorizedKeysFile %[2]s.pub\nStrictModes no\nPidFile none\nAuthenticationMethods publickey\n", far, m.Path("key")))
 	m.run(sshd, "-t", "-f", config)
 	m.start(sshd, "-D", "-f", config)
-	await("sshd", func() bool { return answers(far) })
+	rig.Await("sshd", func() bool { return answers(far) })
 	client := func(title string, flags ...string) *system {
-		addr, _ := freeAddr()
+		addr, _ := rig.FreeAddr()
 		m.start("ssh", append(flags, "-F", "none", "-i", "key", "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=known_hosts",
 			"-N", "-L", addr+":"+m.server, "-p", port, "127.0.0.1")...)
 		return ready(title, addr)
@@ -78,8 +86,8 @@ func (m *machine) socat() []*system {
 		tls       = ",cert=tls.crt,key=tls.key,cafile=tls.crt,commonname=bench"
 	)
 	pair := func(title, buffer string) *system {
-		far, farPort := freeAddr()
-		addr, port := freeAddr()
+		far, farPort := rig.FreeAddr()
+		addr, port := rig.FreeAddr()
 		m.start("socat", "-t5", "-b"+buffer, "OPENSSL-LISTEN:"+farPort+listening+tls, "TCP:"+m.server+",nodelay")
 		m.start("socat", "-t5", "-b"+buffer, "TCP-LISTEN:"+port+listening, "OPENSSL:"+far+",nodelay"+tls)
 		return ready(title, addr)

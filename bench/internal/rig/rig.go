@@ -28,9 +28,7 @@ type Rig struct {
 
 // New returns a rig for a parley program. If none is named, it builds the one of this repository.
 func New(parley string) *Rig {
-	r := &Rig{
-		root: goOutput("list", "-m", "-f", "{{.Dir}}", "github.com/parley-mesh/parley"),
-	}
+	r := &Rig{root: goOutput("list", "-m", "-f", "{{.Dir}}", "github.com/parley-mesh/parley")}
 	if parley != "" {
 		r.parley = Must(filepath.Abs(Must(exec.LookPath(parley))))
 	}
