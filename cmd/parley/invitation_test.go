@@ -134,7 +134,7 @@ func TestInvitationIsShownNowhere(t *testing.T) {
 		}
 		conceals(r.out + r.err)
 	}
-	h.must("agent", "--check", "--leaf", "--data-dir", "checked", "--join", secret[:41]+"\r\n "+secret[41:])
+	h.must("agent", "--check", "--leaf", "--save-power", "--data-dir", "checked", "--join", secret[:41]+"\r\n "+secret[41:])
 	if _, err := os.Stat(filepath.Join(h.dir, "checked")); err == nil {
 		t.Error("--check has made an identity")
 	}

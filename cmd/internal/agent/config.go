@@ -101,6 +101,7 @@ func (cfg Config) checkNode() error {
 	if cfg.Cluster.Security == nil && cfg.Invited { // the identity that a leaf needs is still to be made
 		cfg.Cluster.Leaf = cluster.LeafAuto
 		cfg.Cluster.Proxy = ""
+		cfg.Cluster.SavePower = false
 	} else if cfg.Cluster.Security == nil && !cfg.Insecure {
 		if err := checkClosed(cfg.Cluster); err != nil {
 			return err
