@@ -28,8 +28,11 @@ const firstHandle = 1 << 60
 // node, or to a restored file, must not find another job's result there.
 func (o *Outbox) newHandle() uint64 {
 	const randomBits, maxStep = 20, 1 << 10
-	millis := max(time.Now().UnixMilli(), firstHandle>>randomBits)
+	millis := time.Now().UnixMilli()
 	fresh := uint64(millis)<<randomBits + rand.Uint64N(1<<randomBits)
+	if millis < firstHandle>>randomBits { // before 2004, so the clock is not set and tells no start from another
+		fresh = firstHandle + rand.Uint64N(firstHandle/4)
+	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.lastHandle = max(fresh, o.lastHandle+1+rand.Uint64N(maxStep))
