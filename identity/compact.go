@@ -72,14 +72,24 @@ func (s *state) pack() ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-// unpack decompresses and verifies a certificate. The caches are keyed by the DER, not by the compact form:
+// unpack decompresses and verifies a certificate. What is verified is kept by the DER, not by the compact form:
 // a carrier can compress a certificate in thousands of ways, and no signature covers the choice.
 func (id *Identity) unpack(s *state, compact []byte) (checked, error) {
+	sum := sha256.Sum256(compact)
+	if f, ok := s.unpacked.get(sum); ok {
+		if der, ok := id.certificates.get(f); ok {
+			return id.verifyDER(s, der)
+		}
+	}
 	der, err := id.decompress(s, compact)
 	if err != nil {
 		return checked{}, &PeerError{Err: err}
 	}
-	return id.verifyDER(s, der)
+	c, err := id.verifyDER(s, der)
+	if err == nil {
+		s.unpacked.put(sum, sha256.Sum256(der))
+	}
+	return c, err
 }
 
 // verifyDER verifies a certificate and remembers a valid one. It keeps der.

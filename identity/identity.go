@@ -56,8 +56,9 @@ type state struct {
 	revoked       revoked // by the file or by a published list
 	revokedDigest string  // see Revocations
 
-	peers  recent[string, *Peer]              // by their String
-	leaves recent[[sha256.Size]byte, checked] // by their hash
+	peers    recent[string, *Peer]                  // by their String
+	leaves   recent[[sha256.Size]byte, checked]     // by their hash
+	unpacked recent[[sha256.Size]byte, Fingerprint] // of valid leaves, by the hash of a compact form
 }
 
 // Load reads an identity directory, as Authority.Issue writes it. An error names the file and
