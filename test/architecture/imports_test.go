@@ -33,7 +33,7 @@ var importers = map[string][]string{
 	"go.opentelemetry.io/otel":            {"examples/embed"},
 	"golang.org/x/term":                   {"cmd"},
 	"golang.org/x/sys/windows":            {"cmd"},
-	"golang.org/x/sys/unix":               {"cmd"},
+	"golang.org/x/sys/unix":               {"cmd", "outbox"},
 }
 
 // flagUsers are the only packages that know about flags.

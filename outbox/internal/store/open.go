@@ -84,6 +84,7 @@ func verifyFile(path string) error {
 		return err
 	}
 	defer file.Close()
+	cacheHeadByPage(file)
 	// The shared lock keeps writers out meanwhile. bbolt unlocks only the files that it writes, and
 	// closes its descriptor after a failure, so the lock must be one of file too.
 	defer unlock(file)
