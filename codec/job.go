@@ -19,7 +19,7 @@ import (
 //	56     1  G, length of group, not 0
 //	57     1  J, length of the job's topic
 //	58     1  flags: 1 unlisted
-//	59     1  reserved, 0
+//	59     1  place (Protocol 6); 0: none
 //	60     F  from; to, topic and key follow
 //	 …     G  group
 //	 …     J  the job's topic
@@ -32,6 +32,10 @@ type Job struct {
 	RTT      time.Duration // the sender's estimate of the round trip, whole microseconds on the wire
 	Ticket   uint32        // of the Line request that reserved a slot for the job; 0: none
 	Unlisted bool          // Group is only a label: the receiver need not have entered it
+
+	// Place says which of its ticket's jobs a stored job is, from 1. The receiver begins them in that order, and
+	// frees the slot of such a job before its receipt is on disk. It is only for a receiver of Protocol 6.
+	Place uint8
 }
 
 const (
@@ -63,7 +67,7 @@ func (j *Job) check() error {
 func (j *Job) appendHeader(b []byte) []byte {
 	b = binary.BigEndian.AppendUint32(b, j.Ticket)
 	b = binary.BigEndian.AppendUint32(b, uint32(min(max(j.RTT.Microseconds(), 0), math.MaxUint32)))
-	return append(b, byte(len(j.Group)), byte(len(j.Topic)), flagIf(j.Unlisted, flagUnlisted), 0)
+	return append(b, byte(len(j.Group)), byte(len(j.Topic)), flagIf(j.Unlisted, flagUnlisted), j.Place)
 }
 
 // parseHeader reads what appendHeader wrote, and returns the lengths of the two texts.
@@ -73,7 +77,7 @@ func (j *Job) parseHeader(r *reader) (group, topic uint64) {
 		r.check("job", fmt.Errorf("%w: no group", ErrFlags))
 	}
 	j.Unlisted = r.flags("job", r.uint(1), flagUnlisted) != 0
-	r.reserved(1)
+	j.Place = uint8(r.uint(1))
 	return group, topic
 }
 

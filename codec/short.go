@@ -4,8 +4,8 @@ import (
 	"encoding/binary"
 )
 
-// Levels of the mailbox protocol; see [Version]. Level 4 adds series of pushes. This release speaks level 5,
-// which adds the attempts and results of stored messages.
+// Levels of the mailbox protocol; see [Version]. Level 4 adds series of pushes. Level 5 adds the attempts and results
+// of stored messages. This release speaks level 6, which adds [Job.Place].
 const (
 	// Protocol adds headers, short frames and splices to the first level.
 	Protocol = 2

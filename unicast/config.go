@@ -110,7 +110,7 @@ func init() {
 }
 
 // ownProtocol is the level of this release; see codec.Protocol.
-const ownProtocol = 5
+const ownProtocol = 6
 
 // reservedOverhead is how much more than MaxMessage the body of a message to a
 // reserved topic may have, so that what frames a user's message of full size

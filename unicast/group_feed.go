@@ -13,6 +13,9 @@ import (
 // noDeadline is the time of a claimed job whose context has no deadline. The envelope must state one.
 const noDeadline = 40 * 24 * time.Hour
 
+// placesProtocol is the level at which a member reads codec.Job.Place.
+const placesProtocol = 6
+
 // FeedConfig describes the jobs of a [Feed].
 //
 // Deprecated:
@@ -64,7 +67,7 @@ type Feed struct {
 func (m *Messenger) Feed(cfg FeedConfig) *Feed {
 	spec := Job{Group: cfg.Group, Topic: cfg.Topic, Reserved: cfg.Reserved, Members: cfg.Members}
 	key := spec.key()
-	key.Class, key.NotAhead = cfg.Class, cfg.NotAhead
+	key.Class, key.Stored, key.NotAhead = cfg.Class, cfg.Stored, cfg.NotAhead
 	q := m.groups.sender.Queue(key)
 	if key.Unlisted {
 		q.SetMembers(cfg.Members, 0)
@@ -97,13 +100,25 @@ func (f *Feed) pull(a jobs.Attempt) {
 type Claim struct {
 	feed     *Feed
 	attempt  jobs.Attempt
+	bound    bool  // attempt is final
+	place    uint8 // see codec.Job
 	spec     Job
 	finished bool
 	final    bool
 }
 
-// Member returns the name of the member.
-func (c *Claim) Member() string { return c.attempt.Member() }
+// Member returns the name of the member. There, stored jobs begin in the order of their first calls of it.
+func (c *Claim) Member() string {
+	c.bind()
+	return c.attempt.Member()
+}
+
+func (c *Claim) bind() {
+	if !c.bound {
+		c.bound = true
+		c.feed.feed.Bind(&c.attempt)
+	}
+}
 
 // Protocol returns the member's protocol level, or 0 if that cannot be found out within ctx.
 func (c *Claim) Protocol(ctx context.Context) int {
@@ -121,6 +136,10 @@ func (c *Claim) Protocol(ctx context.Context) int {
 // member's handler. The time that the job may wait there for its slot is added.
 func (c *Claim) Send(ctx context.Context, topic string, body []byte, handlerTime time.Duration) ([]byte, *Error) {
 	m, cfg := c.feed.m, &c.feed.cfg
+	c.bind()
+	if cfg.Stored && !cfg.NotAhead && c.Protocol(ctx) >= placesProtocol {
+		c.place = c.attempt.Place()
+	}
 	if handlerTime > 0 {
 		handlerTime += jobs.Patience(cmp.Or(c.attempt.RTT, m.RoundTrip(c.Member())))
 	}
@@ -139,12 +158,17 @@ func (c *Claim) send(call *call, env *codec.Envelope) ([]byte, *Error) {
 	if call.limit != nil { // Send's context has no deadline
 		call.limit.Until = call.limit.Until.Add(noDeadline)
 	}
-	var r memberCall
+	r := memberCall{place: c.place}
 	if c.feed.cfg.Stored {
 		r.afterLoss = askNever
 	}
+	var recording time.Duration
+	if c.place > 0 {
+		recording = c.attempt.Age()
+	}
 	c.feed.m.groups.attempt(call, env, &c.spec, &c.attempt, &r)
 	result := r.result(&c.attempt)
+	result.Recording = recording
 	c.finish(&result)
 	if r.failure != nil && r.failure.Outcome == NotDelivered && r.Legacy == c.attempt.Legacy {
 		c.final = isFinal(r.failure, env.To)
@@ -155,6 +179,7 @@ func (c *Claim) send(call *call, env *codec.Envelope) ([]byte, *Error) {
 func (c *Claim) finish(r *jobs.Result) {
 	if !c.finished {
 		c.finished = true
+		c.bind()
 		c.feed.feed.Finish(&c.attempt, r)
 	}
 }

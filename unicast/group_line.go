@@ -56,6 +56,7 @@ func (g groupHost) CallLine(member string, route jobs.Route, job codec.Job, line
 	r := memberCall{Route: route, notAhead: notAhead}
 	if g.isSelf(member) {
 		var reply codec.Reply
+		env.Extras.Job.RTT = r.statedRTT()
 		env.Body = line.Append(nil)
 		reply.Status, reply.Text, reply.Body = g.serveLine(g.m.ctx, &env, nil)
 		r.body, r.failure = outcome(&env, &reply)

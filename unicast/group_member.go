@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/jobslot"
 	"github.com/parley-mesh/parley/internal/stopping"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
@@ -146,25 +147,29 @@ func (g *groups) handle(e *execution, env *codec.Envelope, in *sp.Inbound) (s co
 			job.slots = g.background.unwrap()
 		}
 	}
-	var begun time.Time
+	slot := &heldSlot{slots: job.slots, count: count}
 	if job.slots != nil {
+		slot.arrived = time.Now()
 		if s, text := g.takeSlot(e, job.slots, env, in); s != codec.StatusOK {
 			count.rejected.Add(1)
 			return m.countResult(env, s), text, nil
 		}
-		begun = time.Now()
+		slot.begun = time.Now()
 	}
 	if background {
-		return g.runInBackground(job, begun, count, newPending(env, in, m.enterHandler(in))), "", nil
+		return g.runInBackground(job, slot, newPending(env, in, m.enterHandler(in))), "", nil
 	}
 	e.job = job
-	return g.run(e, job, begun, count, env, in)
+	if j.Place > 0 && reservedTopic(env.Topic) {
+		return g.run(jobslot.With(e, slot), slot, env, in)
+	}
+	return g.run(e, slot, env, in)
 }
 
 // takeSlot takes one of slots for a job, or returns why the job is rejected.
 func (g *groups) takeSlot(e *execution, slots *jobs.Slots, env *codec.Envelope, in *sp.Inbound) (codec.Status, string) {
 	j := &env.Extras.Job
-	a, admitted := slots.Admit(jobs.TicketID{From: env.From, Number: j.Ticket}, j.RTT)
+	a, admitted := slots.Admit(jobs.TicketID{From: env.From, Number: j.Ticket}, j.Place, j.RTT)
 	if !admitted {
 		return codec.StatusBusy, ""
 	}
@@ -221,6 +226,9 @@ func waitLimit(env *codec.Envelope, a jobs.Admission, left time.Duration) time.D
 	if a.Late && len(env.Body) > jobs.LargeJob {
 		return limit // it would be just as late the next time
 	}
+	if env.Extras.Job.Place > 0 {
+		return min(limit, max(jobs.Patience(rtt), jobs.StoredPatience))
+	}
 	return min(limit, jobs.Patience(rtt))
 }
 
@@ -242,22 +250,16 @@ func (g *groups) slotsReplaced(slots *jobs.Slots, env *codec.Envelope) bool {
 }
 
 // run calls the handler, counts the result and frees the slot.
-func (g *groups) run(ctx context.Context, job *runningJob, begun time.Time, count *groupCounters, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
+func (g *groups) run(ctx context.Context, slot *heldSlot, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
 	s = codec.StatusHandlerPanic // if the handler ends its goroutine
-	count.running.Add(1)
-	defer func() {
-		count.running.Add(-1)
-		took := count.note(s, time.Since(begun))
-		if job.slots != nil {
-			job.slots.Finish(took)
-		}
-	}()
+	slot.count.running.Add(1)
+	defer func() { slot.end(slot.count.note(s, time.Since(slot.begun))) }()
 	return g.m.handle(ctx, env, in)
 }
 
 // runInBackground is run for a message whose sender does not wait for the handler.
-func (g *groups) runInBackground(job *runningJob, begun time.Time, count *groupCounters, p pending) codec.Status {
-	m := g.m
+func (g *groups) runInBackground(job *runningJob, slot *heldSlot, p pending) codec.Status {
+	m, count := g.m, slot.count
 	if p.gate != nil {
 		count.active.Add(1)
 		leave := func() {
@@ -266,7 +268,7 @@ func (g *groups) runInBackground(job *runningJob, begun time.Time, count *groupC
 		}
 		if m.crew.Start(func() {
 			defer leave()
-			s, text, _ := g.run(context.WithValue(m.ctx, jobKey{}, job), job, begun, count, &p.env, p.in)
+			s, text, _ := g.run(context.WithValue(m.ctx, jobKey{}, job), slot, &p.env, p.in)
 			m.reportPending(&p.env, s, text)
 		}) {
 			return codec.StatusOK

@@ -35,7 +35,8 @@ const (
 type memberCall struct {
 	jobs.Route
 	afterLoss afterLoss
-	notAhead  bool // it is a ticket that states no round trip
+	notAhead  bool  // it is a ticket that states no round trip
+	place     uint8 // see codec.Job
 
 	body        []byte
 	failure     *Error
@@ -198,7 +199,7 @@ func (g *groups) attempt(c *call, env *codec.Envelope, spec *Job, a *jobs.Attemp
 	r.Route, r.room = a.Route, -1
 	env.To, env.Extras = a.Member(), c.options.extras
 	if !a.Legacy {
-		env.Extras.Job = codec.Job{Group: spec.Group, Topic: spec.Topic, RTT: a.RTT, Ticket: a.Ticket(), Unlisted: len(spec.Members) > 0}
+		env.Extras.Job = codec.Job{Group: spec.Group, Topic: spec.Topic, RTT: a.RTT + a.Lead, Ticket: a.Ticket(), Place: r.place, Unlisted: len(spec.Members) > 0}
 	}
 	if err := g.prepare(c, env, spec); err != nil {
 		r.failure, r.unsent = notDelivered("", err), true
@@ -320,15 +321,21 @@ func (g *groups) exchangeOn(c *call, l *peer.Link, env *codec.Envelope, r *membe
 	if r.RTT == 0 {
 		r.RTT = roundTripOf(l)
 	}
-	if r.notAhead {
-		env.Extras.Job.RTT = 0
-	} else if isJob(env) {
-		env.Extras.Job.RTT = r.RTT
+	if isJob(env) {
+		env.Extras.Job.RTT = r.statedRTT()
 	}
 	c.note = replyNote{}
 	r.body, r.failure, class = g.m.exchangeOn(c, l, env)
 	r.learn(c.note, class)
 	return class
+}
+
+// statedRTT returns the round trip by which the member is to admit jobs ahead.
+func (r *memberCall) statedRTT() time.Duration {
+	if r.notAhead {
+		return 0
+	}
+	return jobs.BoundRTT(r.RTT + r.Lead)
 }
 
 // learn completes r after an exchange.

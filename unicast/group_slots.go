@@ -2,6 +2,8 @@ package unicast
 
 import (
 	"context"
+	"sync/atomic"
+	"time"
 
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
@@ -75,4 +77,27 @@ func (s *Slots) unwrap() *jobs.Slots {
 		return nil
 	}
 	return &s.state
+}
+
+// heldSlot is the slot of a job whose handler runs. It implements jobslot.Slot.
+type heldSlot struct {
+	slots          *jobs.Slots // nil: there is no limit
+	count          *groupCounters
+	arrived, begun time.Time
+	ended          atomic.Bool
+}
+
+func (h *heldSlot) Waited() time.Duration { return h.begun.Sub(h.arrived) }
+
+func (h *heldSlot) Free() { h.end(max(time.Since(h.begun), time.Microsecond)) }
+
+// end frees the slot, unless that is done. took is as for jobs.Slots.Finish.
+func (h *heldSlot) end(took time.Duration) {
+	if h.ended.Swap(true) {
+		return
+	}
+	h.count.running.Add(-1)
+	if h.slots != nil {
+		h.slots.Finish(took)
+	}
 }

@@ -40,6 +40,7 @@ const (
 // Route is how a member is reached.
 type Route struct {
 	RTT    time.Duration // 0: not measured yet
+	Lead   time.Duration // that a ticket and its jobs add to RTT; see Result.Recording
 	Legacy bool          // its release predates groups, so it gets plain envelopes
 }
 
@@ -63,6 +64,10 @@ type Result struct {
 	Err        error // the cause, for Full, Rejected and Unreachable
 	Room       int   // as the member reported it; -1: not reported
 	SlotUnused bool  // a slot that was reserved for the attempt may still be
+
+	// Recording is how long the owner took to record a job that may go ahead, or 0. The slot was idle for
+	// that time as for the round trip.
+	Recording time.Duration
 }
 
 // memberView is what a Queue knows about one instance of a member. s.mu guards all but Name and Instance.
@@ -77,6 +82,8 @@ type memberView struct {
 	turn     uint64    // Queue.turns at its last job
 	room     int       // as last reported, less the jobs sent since
 	heard    time.Time // when that was
+
+	recording time.Duration // mean of Result.Recording
 
 	pinned int // waiting jobs that it owns
 	barred int // waiting jobs without an owner that it must not get
@@ -187,6 +194,7 @@ func (q *Queue) paused(w *memberView, now time.Time) bool {
 func (q *Queue) learn(a *Attempt, r *Result, now time.Time) {
 	w := a.to
 	w.Route = r.Route
+	w.recording = movingMean(w.recording, min(r.Recording, maxLead))
 	w.room, w.heard = max(r.Room, 0), now
 	switch r.Verdict {
 	case Answered, Failed:

@@ -20,6 +20,9 @@
 // away it is a credit of rate × round trip. A job that waits at the member goes back to its sender if it has not
 // begun in time. For jobs that a crash of the member must not take along, tickets state no round trip.
 //
+// A stored job is recorded between the answer to its ticket and its departure. Its sender measures that time, and
+// states it as a part of the round trip. Such jobs carry their places in their ticket, and begin in that order.
+//
 // # Feeds
 //
 // A caller waits in the Queue with its one [Job]. The owner of a backlog keeps its jobs, and only tells a [Feed]

@@ -28,6 +28,7 @@ type Feed struct {
 	pulled  int
 	quick   int // answers in a row
 	closed  bool
+	unbound []Attempt // of stored jobs, oldest first; see Bind
 
 	finishing *worker // that is in Finish, and takes the first job that is pulled meanwhile
 }
@@ -58,6 +59,20 @@ func (f *Feed) Offer(n, size int) int {
 	f.job.Size = size
 	f.update(time.Now())
 	return n
+}
+
+// Bind must be called once for each attempt that pull gets, before any other use. The goroutines of pull pass each
+// other, so for stored jobs it replaces a by the oldest attempt that has no job yet.
+func (f *Feed) Bind(a *Attempt) {
+	if !f.q.key.Stored {
+		return
+	}
+	f.q.s.mu.Lock()
+	defer f.q.s.mu.Unlock()
+	oldest := f.unbound[0]
+	f.unbound = f.unbound[1:]
+	oldest.worker = a.worker
+	*a = oldest
 }
 
 // Finish records the result of a pulled job's attempt.
@@ -169,6 +184,9 @@ func (f *Feed) serveWaiting(a Attempt, now time.Time) {
 func (f *Feed) handOver(a Attempt) {
 	f.offered--
 	f.pulled++
+	if f.q.key.Stored {
+		f.unbound = append(f.unbound, a)
+	}
 	if f.finishing != nil {
 		f.finishing.next = a
 		f.finishing = nil

@@ -59,6 +59,17 @@ func (a *Attempt) Member() string { return a.to.Name }
 // Ticket returns the number under which the member has reserved a slot, or 0.
 func (a *Attempt) Ticket() uint32 { return a.ticket.number }
 
+// Place returns which of its ticket's jobs this is, from 1, or 0 if it has no ticket.
+func (a *Attempt) Place() uint8 {
+	if a.ticket.number == 0 {
+		return 0
+	}
+	return a.ticket.dealt
+}
+
+// Age returns the time since the member was chosen.
+func (a *Attempt) Age() time.Duration { return time.Since(a.begun) }
+
 // Exclude keeps j from a member that would reject it again. When no member is left, Next returns rejection.
 func (j *Job) Exclude(member string, rejection error) {
 	j.excluded = append(j.excluded, member)

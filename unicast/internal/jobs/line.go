@@ -28,8 +28,10 @@ type line struct {
 
 // ticket is a request for slots, as its sender knows it.
 type ticket struct {
-	number uint32 // 0: there is none
-	key    *Key   // whose topic it named, by which the member finds the Slots again
+	number uint32        // 0: there is none
+	key    *Key          // whose topic it named, by which the member finds the Slots again
+	lead   time.Duration // that it stated
+	dealt  uint8         // of its slots; in an Attempt, that is the job's place
 }
 
 // quota counts the tickets at one member.
@@ -98,7 +100,7 @@ func (s *Sender) sendTicket(l *line, now time.Time) {
 	s.lastTicket = max(s.lastTicket+1, 1)
 	delete(s.lines, l.previous)
 	l.previous = l.ticket.number
-	l.ticket = ticket{s.lastTicket, &w.queue.key}
+	l.ticket = ticket{number: s.lastTicket, key: &w.queue.key, lead: w.recording}
 	l.ending = false
 	s.lines[l.ticket.number] = l
 
@@ -111,6 +113,7 @@ func (s *Sender) sendTicket(l *line, now time.Time) {
 
 func (s *Sender) callLine(member string, route Route, t ticket, request codec.Line) (codec.LineAnswer, Result) {
 	request.Kind, request.Reserved = t.key.Kind, t.key.Reserved
+	route.Lead = t.lead
 	job := codec.Job{Group: t.key.Group, Topic: t.key.Topic, RTT: route.RTT, Ticket: t.number, Unlisted: t.key.Unlisted}
 	return s.cfg.Host.CallLine(member, route, job, request, t.key.NotAhead)
 }
@@ -176,7 +179,7 @@ func (s *Sender) ticketFailed(l *line, asker *memberView, r *Result, now time.Ti
 
 // merge moves the queues of l to the line whose ticket waits for the same slots.
 func (s *Sender) merge(l, into *line, now time.Time) {
-	if into == nil || into == l || into.views[0].Name != l.views[0].Name || into.ticket.key.NotAhead != l.ticket.key.NotAhead {
+	if into == nil || into == l || into.views[0].Name != l.views[0].Name || !into.ticket.key.hasTermsOf(l.ticket.key) {
 		// That ticket has ended meanwhile, belongs to another mailbox with this node's name, or asks on other terms.
 		for _, w := range l.views {
 			w.alone = true
@@ -202,7 +205,8 @@ func (s *Sender) merge(l, into *line, now time.Time) {
 // deal assigns jobs to the slots that the member has reserved, and releases the rest. The queues take turns.
 // A ticket that was released is answered too, so slots that crossed the release are not lost.
 func (s *Sender) deal(l *line, asker *memberView, slots int, now time.Time) {
-	for slots > 0 {
+	for granted := slots; slots > 0; {
+		l.ticket.dealt = uint8(granted - slots)
 		w := l.nextInTurn(now)
 		if w == nil {
 			asker.room = slots

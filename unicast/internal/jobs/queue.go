@@ -263,7 +263,9 @@ func (q *Queue) begin(w *memberView, t ticket, now time.Time) Attempt {
 	w.turn = q.turns
 	w.inFlight++
 	w.room--
-	return Attempt{Route: w.Route, to: w, ticket: t, begun: now}
+	a := Attempt{Route: w.Route, to: w, ticket: t, begun: now}
+	a.Lead = t.lead
+	return a
 }
 
 // assignWaiting assigns up to n waiting jobs to w, and returns how many. With onCredit it stops at a job that needs a ticket.
@@ -281,6 +283,7 @@ func (q *Queue) assignWaiting(w *memberView, n int, t ticket, onCredit bool, now
 			break // later jobs must not overtake it for ever
 		}
 		assigned++
+		t.dealt++
 		if j.feed != nil {
 			j.feed.serveWaiting(q.begin(w, t, now), now)
 		} else {

@@ -86,10 +86,16 @@ type Key struct {
 	Reserved string // the reserved topic that the jobs go to; empty for a user's messages
 	Kind     codec.Kind
 	Unlisted bool // the members are named by the jobs, not by the Directory
+	Stored   bool // the owner records each attempt, so tickets ask further ahead
 	NotAhead bool // tickets ask only for slots that are free
 
 	// Class, if set, stands for several topics that use the same slots at each member. Topic is any one of them.
 	Class string
+}
+
+// hasTermsOf reports whether the tickets of both keys ask equally far ahead.
+func (k *Key) hasTermsOf(other *Key) bool {
+	return k.Stored == other.Stored && k.NotAhead == other.NotAhead
 }
 
 // Queue returns the queue for key. Its Release must follow.

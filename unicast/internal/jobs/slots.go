@@ -23,7 +23,9 @@ type Slots struct {
 	running  int
 	reserved int // sum of the holds that have not lapsed
 	holds    map[TicketID]*hold
-	ahead    []chan struct{} // jobs that were admitted before a slot is free; closed to begin
+	ahead    []waiter    // by rank
+	ranks    uint64      // that were given out
+	alarm    *time.Timer // see defers
 	line     []*Ticket
 
 	mean      time.Duration // of the jobs' handlers; 0: unknown
@@ -112,11 +114,11 @@ type Admission struct {
 }
 
 // Admit gives a job a slot or the right to one, or reports that the member is busy.
-// Finish must follow, unless GiveUp succeeds.
-func (s *Slots) Admit(id TicketID, rtt time.Duration) (a Admission, ok bool) {
+// place is codec.Job.Place. Finish must follow, unless GiveUp succeeds.
+func (s *Slots) Admit(id TicketID, place uint8, rtt time.Duration) (a Admission, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.admit(id, rtt)
+	return s.admit(id, place, rtt)
 }
 
 // AdmitNow is Admit for a job that does not wait for its turn. False means that nothing was done.
@@ -124,27 +126,32 @@ func (s *Slots) AdmitNow(id TicketID, rtt time.Duration) (ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.running < s.size {
-		_, ok = s.admit(id, rtt)
+		_, ok = s.admit(id, 0, rtt)
 	}
 	return ok
 }
 
 // admit is Admit with s.mu held.
-func (s *Slots) admit(id TicketID, rtt time.Duration) (a Admission, ok bool) {
-	if h := s.holds[id]; h != nil {
-		a.Late = h.lapsed
+func (s *Slots) admit(id TicketID, place uint8, rtt time.Duration) (a Admission, ok bool) {
+	h := s.holds[id]
+	if h != nil {
+		a.Late = h.stage == lapsed
+		h.note(place)
 		s.unreserve(id, 1)
 	} else if len(s.line) > 0 || s.admits(horizon(rtt)) == 0 {
 		return a, false
 	}
-	if s.running < s.size {
+	w := s.newWaiter(id.From, h, place, rtt)
+	defer s.beginAdmitted() // others may have waited for this job
+	if s.running < s.size && (place == 0 || len(s.ahead) == 0 && !s.defers(&w)) {
 		a.Quick = s.quickerThan(minRTT)
 		s.running++
 		s.lastBegun = time.Now()
 		return a, true
 	}
 	a.Turn = make(chan struct{})
-	s.ahead = append(s.ahead, a.Turn)
+	w.turn = a.Turn
+	s.lineUp(w)
 	return a, true
 }
 
@@ -152,7 +159,7 @@ func (s *Slots) admit(id TicketID, rtt time.Duration) (a Admission, ok bool) {
 func (s *Slots) GiveUp(a Admission) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	i := slices.Index(s.ahead, a.Turn)
+	i := slices.IndexFunc(s.ahead, func(w waiter) bool { return w.turn == a.Turn })
 	if i < 0 {
 		return false
 	}
@@ -165,11 +172,7 @@ func (s *Slots) GiveUp(a Admission) bool {
 func (s *Slots) Finish(took time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mean == 0 {
-		s.mean = took
-	} else if took > 0 {
-		s.mean += (min(took, 16*s.mean) - s.mean) / 8 // one stall must not make short jobs look long
-	}
+	s.mean = movingMean(s.mean, took)
 	s.running--
 	s.contended = len(s.line) > 0
 	s.advance()
@@ -177,12 +180,7 @@ func (s *Slots) Finish(took time.Duration) {
 
 // advance gives free slots to admitted jobs, and then to the line. s.mu is held.
 func (s *Slots) advance() {
-	for len(s.ahead) > 0 && s.running < s.size {
-		close(s.ahead[0])
-		s.ahead = s.ahead[1:]
-		s.running++
-		s.lastBegun = time.Now()
-	}
+	s.beginAdmitted()
 	for len(s.line) > 0 {
 		t := s.line[0]
 		n := s.offer(t)
@@ -202,17 +200,16 @@ func (s *Slots) advance() {
 
 // offer returns how many slots the first ticket in line gets now. s.mu is held.
 func (s *Slots) offer(t *Ticket) int {
-	if t.local { // its handler begins at once, so it needs a slot that is really free
-		return min(max(s.size-s.taken(), 0), 1)
-	}
 	n := s.admits(horizon(t.RTT))
-	if n == 0 && s.contended && s.quickerThan(Patience(t.RTT)) {
+	if t.RTT == 0 {
+		n = min(n, s.size-s.taken())
+	} else if n == 0 && s.contended && s.quickerThan(Patience(t.RTT)) {
 		// Jobs that are a little too long for a credit are called one for each slot, or the slot would be idle for a
 		// round trip after each. That needs a line that has lasted, since otherwise another member is probably free.
 		n = s.size - (s.taken() - s.size)
 	}
-	if n <= 0 {
-		return 0
+	if waiting := s.taken() - s.size; n <= 0 || n < min(t.Want, waiting/2) {
+		return 0 // while much waits here, slots are granted in batches, which saves tickets
 	}
 	return max(1, min(t.Want, n/len(s.line)))
 }

@@ -18,7 +18,7 @@ type Ticket struct {
 	TicketID
 	Group  string
 	Want   int
-	RTT    time.Duration
+	RTT    time.Duration   // 0: it gets only slots that are free
 	Sender context.Context // ends when the sender is known to be gone
 
 	// MayShare says that the sender can use another ticket of its own instead.
@@ -34,10 +34,20 @@ func (t *Ticket) Granted() <-chan int { return t.granted }
 // hold is the slots that are reserved for a ticket.
 type hold struct {
 	slots   int
-	lapsed  bool // others may use the slots; the jobs still get the next ones
+	stage   holdStage
 	timer   *time.Timer
 	unwatch func() bool
+	places
 }
+
+// holdStage says how late the jobs of a hold are.
+type holdStage uint8
+
+const (
+	awaited   holdStage = iota // later jobs of their sender wait for them
+	overtaken                  // those begin without them
+	lapsed                     // others may use the slots; the jobs still get the next ones
+)
 
 // Enqueue puts t in line. If its sender stands there already for the same group and t may share,
 // Enqueue returns the number of that ticket instead.
@@ -104,7 +114,8 @@ func (s *Slots) reserve(t *Ticket, n int) {
 	if s.holds == nil {
 		s.holds = make(map[TicketID]*hold)
 	}
-	h := &hold{slots: n}
+	h := &hold{slots: n, places: places{before: s.ranks}}
+	s.ranks += uint64(n)
 	h.timer = time.AfterFunc(holdTime(t.RTT), func() { s.lapse(t.TicketID, h) })
 	h.unwatch = context.AfterFunc(t.Sender, func() { s.Release(t.TicketID, n) })
 	s.holds[t.TicketID] = h
@@ -118,10 +129,10 @@ func (s *Slots) lapse(id TicketID, h *hold) {
 	defer s.mu.Unlock()
 	switch {
 	case s.holds[id] != h:
-	case h.lapsed || len(s.holds) > maxRoom:
+	case h.stage == lapsed || len(s.holds) > maxRoom:
 		s.unreserve(id, h.slots)
 	default:
-		h.lapsed = true
+		h.stage = lapsed
 		s.reserved -= h.slots
 		h.timer.Reset(LineTime)
 	}
@@ -136,7 +147,7 @@ func (s *Slots) unreserve(id TicketID, n int) {
 	}
 	n = min(n, h.slots)
 	h.slots -= n
-	if !h.lapsed {
+	if h.stage != lapsed {
 		s.reserved -= n
 	}
 	if h.slots == 0 {

@@ -23,6 +23,24 @@ func horizon(rtt time.Duration) time.Duration {
 // Patience returns how long a job that was admitted ahead of a free slot waits at the member.
 func Patience(rtt time.Duration) time.Duration { return 4 * horizon(rtt) }
 
+// StoredPatience is the least Patience of a stored job. Its return costs two commits, and its place in the order.
+const StoredPatience = 250 * time.Millisecond
+
+// reorderTime returns how long a slot stays free for a job that a later one has passed.
+func reorderTime(rtt time.Duration) time.Duration { return BoundRTT(rtt) + 20*time.Millisecond }
+
+// maxLead bounds the time for its sender's commit that a stored job adds to its round trip. A disk that is
+// slower still would put seconds of work at the mercy of one member.
+const maxLead = 50 * time.Millisecond
+
+// movingMean adds a sample to a mean. Each is 0 if it is unknown.
+func movingMean(mean, sample time.Duration) time.Duration {
+	if mean == 0 || sample == 0 {
+		return max(mean, sample)
+	}
+	return mean + (min(sample, 16*mean)-mean)/8 // one stall must not make all look long
+}
+
 // holdTime returns how long a reserved slot stays unused before others get it. The answer and the job need one
 // round trip, and the sender may write to its disk in between.
 func holdTime(rtt time.Duration) time.Duration { return time.Second + 2*BoundRTT(rtt) }

@@ -1,0 +1,98 @@
+package jobs
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"time"
+)
+
+// This file has the order in which admitted jobs begin. The jobs of one ticket travel as separate calls, which pass
+// each other. Those that state their place in the ticket are put back in order.
+
+// waiter is a job that is admitted, and has no slot yet.
+type waiter struct {
+	turn chan struct{} // closed to begin
+	rank uint64        // the lowest begins first
+
+	// Of a job with a place.
+	from     string
+	defersTo time.Time // until when it leaves a free slot to earlier jobs that have not arrived
+}
+
+// places records which jobs of a ticket have arrived.
+type places struct {
+	before   uint64 // the rank of a job is this plus its place
+	complete int    // all places up to this one have arrived
+	arrived  [math.MaxUint8 + 1]bool
+}
+
+// note records an arrival. A job without a place takes the first that is open.
+func (p *places) note(place uint8) {
+	p.arrived[cmp.Or(place, uint8(p.complete+1))] = true
+	for p.complete < math.MaxUint8 && p.arrived[p.complete+1] {
+		p.complete++
+	}
+}
+
+// firstMissing returns the rank of the first job that is still expected.
+func (p *places) firstMissing() uint64 { return p.before + uint64(p.complete) + 1 }
+
+// newWaiter ranks a job. h is its ticket's hold, or nil. s.mu is held.
+func (s *Slots) newWaiter(from string, h *hold, place uint8, rtt time.Duration) waiter {
+	if h == nil || place == 0 {
+		s.ranks++
+		return waiter{rank: s.ranks}
+	}
+	return waiter{rank: h.before + uint64(place), from: from, defersTo: time.Now().Add(reorderTime(rtt))}
+}
+
+// lineUp adds w to the admitted jobs. s.mu is held.
+func (s *Slots) lineUp(w waiter) {
+	at, _ := slices.BinarySearchFunc(s.ahead, w.rank, func(other waiter, rank uint64) int { return cmp.Compare(other.rank, rank) })
+	s.ahead = slices.Insert(s.ahead, at, w)
+}
+
+// beginAdmitted gives the free slots to the admitted jobs. s.mu is held.
+func (s *Slots) beginAdmitted() {
+	for len(s.ahead) > 0 && s.running < s.size && !s.defers(&s.ahead[0]) {
+		close(s.ahead[0].turn)
+		s.ahead = s.ahead[1:]
+		s.running++
+		s.lastBegun = time.Now()
+	}
+}
+
+// defers reports whether the free slots are needed for jobs that w has passed on its way. It then sets the alarm for
+// the end of that wait. A ticket whose jobs have outlasted one such wait causes no other. s.mu is held.
+func (s *Slots) defers(w *waiter) bool {
+	free := s.size - s.running
+	if w.defersTo.IsZero() || s.reserved < free {
+		return false
+	}
+	left, passed := time.Until(w.defersTo), 0
+	for id, h := range s.holds {
+		switch {
+		case id.From != w.from || h.stage != awaited || h.firstMissing() >= w.rank:
+		case left <= 0:
+			h.stage = overtaken
+		default:
+			passed += int(min(uint64(h.slots), w.rank-h.firstMissing()))
+		}
+	}
+	if passed < free {
+		return false
+	}
+	if s.alarm == nil {
+		s.alarm = time.AfterFunc(left, s.onAlarm)
+	} else {
+		s.alarm.Reset(left)
+	}
+	return true
+}
+
+func (s *Slots) onAlarm() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.advance()
+}

@@ -1,0 +1,88 @@
+package jobs
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+const testRTT = 5 * time.Millisecond
+
+// quickSlots returns one slot whose jobs are known to be quick.
+func quickSlots() *Slots { return &Slots{size: 1, mean: 10 * time.Microsecond} }
+
+func grant(t *testing.T, s *Slots, id TicketID, want int, rtt time.Duration) int {
+	ticket := &Ticket{TicketID: id, Want: want, RTT: rtt, Sender: t.Context()}
+	s.Enqueue(ticket)
+	return s.Withdraw(ticket)
+}
+
+// arrive admits a job, and returns a function that reports whether it has its slot.
+func arrive(s *Slots, id TicketID, place uint8) (hasSlot func() bool) {
+	a, admitted := s.Admit(id, place, testRTT)
+	return func() bool {
+		synctest.Wait()
+		select {
+		case <-a.Turn:
+			return true
+		default:
+			return admitted && a.Turn == nil
+		}
+	}
+}
+
+func TestJobsBeginByTicketAndPlace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, early, late := quickSlots(), TicketID{"a", 1}, TicketID{"a", 2}
+		grant(t, s, early, 2, testRTT)
+		grant(t, s, late, 1, testRTT)
+		third, second, first := arrive(s, late, 1), arrive(s, early, 2), arrive(s, early, 1)
+		jobs := []func() bool{first, second, third}
+		for turn := range jobs {
+			for i, hasSlot := range jobs {
+				if hasSlot() != (i <= turn) {
+					t.Fatalf("in turn %d, job %d has had its slot: %v", turn, i, hasSlot())
+				}
+			}
+			s.Finish(0)
+		}
+	})
+}
+
+func TestAMissingJobIsAwaitedBrieflyAndOnce(t *testing.T) {
+	for name, giveUp := range map[string]func(*Slots, TicketID){
+		"late":     func(*Slots, TicketID) { time.Sleep(reorderTime(testRTT)) },
+		"released": func(s *Slots, id TicketID) { s.Release(id, 1) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s, missing, next, other := quickSlots(), TicketID{"a", 1}, TicketID{"a", 2}, TicketID{"b", 1}
+				grant(t, s, missing, 1, testRTT)
+				grant(t, s, next, 2, testRTT)
+				grant(t, s, other, 1, testRTT)
+				if !arrive(s, other, 1)() {
+					t.Fatal("a job waits for one of another sender")
+				}
+				s.Finish(0)
+				hasSlot := arrive(s, next, 1)
+				if hasSlot() {
+					t.Fatal("a job has passed an earlier one")
+				}
+				giveUp(s, missing)
+				if !hasSlot() {
+					t.Fatal("the job still waits")
+				}
+				s.Finish(0)
+				if !arrive(s, next, 2)() {
+					t.Fatal("the missing job is awaited again")
+				}
+			})
+		})
+	}
+}
+
+func TestATicketWithoutARoundTripGetsOnlyFreeSlots(t *testing.T) {
+	if n := grant(t, quickSlots(), TicketID{"a", 1}, 10, 0); n != 1 {
+		t.Errorf("it got %d slots of 1", n)
+	}
+}
