@@ -21,6 +21,8 @@ type op struct {
 	size  int64                 // bytes of the quota that are reserved for it
 	room  int64                 // bytes that it adds beside those, or 1 if it may need some; on a full disk it holds up no other op
 	apply func(c *change) error // with an error it must have changed nothing
+
+	patient bool // it may wait for company; see spacing
 }
 
 // result is what a caller waits for, while its work is in line for a commit.
@@ -74,6 +76,7 @@ type totals struct {
 	dead     uint64 // dead letters, damaged ones included
 	deadSize int64
 	keys     int     // that are remembered
+	keysEnd  instant // by when all of them have expired
 	expiry   instant // the earliest end of a time to live; 0: none
 
 	delayed      uint64
@@ -156,7 +159,7 @@ func (c *change) apply() {
 			o.queues[node] = newQueue(node, *st)
 		}
 	}
-	if c.expiry != o.expiry {
+	if now := o.clock.now(); c.expiry != o.expiry || c.ages(now) && !o.ages(now) {
 		signal(o.swept)
 	}
 	if c.due != o.due {
@@ -202,7 +205,9 @@ func (o *Outbox) submit(p *op) error {
 	}
 	o.reserved += p.size
 	o.ops = append(o.ops, p)
-	signal(o.wake)
+	if !p.patient || len(o.ops) == 1 {
+		signal(o.wake)
+	}
 	return nil
 }
 
@@ -224,6 +229,7 @@ func (o *Outbox) awaitOp(ctx context.Context, p *op) error {
 // one transaction, and drains them when the Outbox closes. In between it tidies the file.
 func (o *Outbox) commits() {
 	var tidyAt time.Time // zero: the file is tidy
+	var spaced spacing
 	pauses := tidyPauses
 	for {
 		switch {
@@ -236,11 +242,19 @@ func (o *Outbox) commits() {
 				tidyAt = time.Now().Add(pauses.Next())
 			}
 		}
+		if !spaced.isOver() && o.onlyPatientOps() {
+			spaced.await(o.wake)
+			continue
+		}
 		ops, closed := o.takeOps()
 		switch {
 		case len(ops) > 0:
 			waited := o.pending > 0
+			begun, patient := time.Now(), slices.ContainsFunc(ops, func(p *op) bool { return p.patient })
 			o.commitTogether(ops)
+			if patient {
+				spaced.committed(begun)
+			}
 			if waited && o.pending == 0 && pauses.Pause() > 2*tidyPauses.Min { // what failed may succeed now
 				tidyAt, pauses = time.Time{}, tidyPauses
 			}
@@ -255,6 +269,13 @@ func (o *Outbox) commits() {
 			}
 		}
 	}
+}
+
+// onlyPatientOps reports whether there are ops, and all of them may wait.
+func (o *Outbox) onlyPatientOps() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return len(o.ops) > 0 && !slices.ContainsFunc(o.ops, func(p *op) bool { return !p.patient })
 }
 
 // takeOps takes the oldest ops, as many as may share a transaction.

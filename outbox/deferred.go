@@ -43,16 +43,28 @@ func (d *deferredTx) borrowWorker() error {
 	}
 }
 
-// commit adds the writes of last, and waits for the disk.
-func (d *deferredTx) commit(last func(*Tx) error) error {
-	if d.op == nil {
-		if err := d.borrowWorker(); err != nil {
-			return err
-		}
+// submit adds the writes of last, and returns the op that ends with their commit. With patient, that commit
+// may wait for company if it has not begun.
+func (d *deferredTx) submit(patient bool, last func(*Tx) error) (*inboxOp, error) {
+	if j := d.op; j != nil {
+		d.op = nil
+		d.end <- last(d.lent)
+		return j, nil
 	}
-	j := d.op
-	d.op = nil
-	d.end <- last(d.lent)
+	j := &inboxOp{ctx: context.Background(), ofHandler: true, own: true, patient: patient, update: last}
+	if d.inbox.enqueue(j) != nil {
+		return nil, ErrClosed
+	}
+	d.inbox.calls.Done() // the owner of d is counted itself
+	return j, nil
+}
+
+// commit is submit that waits for the disk.
+func (d *deferredTx) commit(last func(*Tx) error) error {
+	j, err := d.submit(false, last)
+	if err != nil {
+		return err
+	}
 	<-j.done
 	return j.err
 }

@@ -101,6 +101,10 @@
 // So a message takes effect at most once at each member, and at least once in the group. Such a
 // lost attempt counts as a failure, unless a shutdown cut it off. [Options.Once] allows no second attempt.
 //
+// A slot waits for no disk: messages are sent ahead, and the next one begins while the last is committed. A crash
+// of the member therefore also takes the messages that wait there, and repeats up to 256 that have just ended.
+// That does not apply with Options.Once, to a last attempt, or after a lost one.
+//
 // # Concurrency
 //
 // All methods are safe for concurrent use. Concurrent Puts share one sync. An Inbox handles

@@ -13,6 +13,11 @@ import (
 // clockLook is how soon a change of the system clock is noticed, or a sleep of the machine.
 const clockLook = 10 * time.Second
 
+// ages reports whether the file has anything whose end depends on the Outbox's clock.
+func (t *totals) ages(now instant) bool {
+	return t.expiry > 0 || t.delayed > 0 || t.endings > 0 || t.keysEnd > now
+}
+
 // sweep sets aside what expires and forgets old endings, until the Outbox is closed.
 func (o *Outbox) sweep() {
 	// The clock goes to disk with each change. When the machine's is set anew it must,
@@ -25,17 +30,19 @@ func (o *Outbox) sweep() {
 			forgotten = time.Now()
 		}
 		o.mu.Lock()
-		expiry := o.expiry
+		expiry, ages := o.expiry, o.ages(o.clock.now())
 		o.mu.Unlock()
-		wait := clockLook
+		var look <-chan time.Time
 		if expiry > 0 {
-			wait = min(max(expiry.sub(o.clock.now()), 0), clockLook)
+			look = time.After(min(expiry.sub(o.clock.now()), clockLook))
+		} else if ages {
+			look = time.After(clockLook)
 		}
 		select {
 		case <-o.ctx.Done():
 			return
 		case <-o.swept:
-		case <-time.After(wait):
+		case <-look:
 		}
 		now := time.Now().UnixMilli() - int64(o.clock.now())
 		if moved := now - offset; moved > 1000 || moved < -1000 {

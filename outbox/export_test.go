@@ -2,6 +2,8 @@ package outbox
 
 import (
 	"slices"
+
+	"go.etcd.io/bbolt"
 )
 
 // WithoutSync spares the disk where a test kills only processes.
@@ -33,4 +35,19 @@ func Outputs(b *Inbox) (keys []string) {
 		return nil
 	})
 	return slices.DeleteFunc(keys, func(k string) bool { return k == outputTotal })
+}
+
+// BeforeCommit calls disk before each commit, which fails with its error.
+func BeforeCommit(o *Outbox, disk func() error) { o.store.SetCommit(commitAfter(disk)) }
+
+// BeforeInboxCommit is BeforeCommit for an Inbox.
+func BeforeInboxCommit(b *Inbox, disk func() error) { b.store.SetCommit(commitAfter(disk)) }
+
+func commitAfter(disk func() error) func(*bbolt.Tx) error {
+	return func(tx *bbolt.Tx) error {
+		if err := disk(); err != nil {
+			return err
+		}
+		return tx.Commit()
+	}
 }

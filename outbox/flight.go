@@ -17,6 +17,9 @@ const (
 	// jobsProtocol is the level from which a receiver learns the attempt, and returns results.
 	jobsProtocol = 5
 
+	// aheadProtocol is the level at which a member gets jobs ahead for the time of their commits.
+	aheadProtocol = 6
+
 	// maxFlightBytes is below the share that an Inbox of the default size has for one sender.
 	maxFlightBytes = 7 << 20
 

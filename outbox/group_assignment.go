@@ -103,6 +103,14 @@ func (c *change) deliverable(id ID, a assignment) *record {
 	return nil
 }
 
+// isFragile reports whether a message is sent only for a free slot, and keeps that until its receipt is on disk.
+// So a member's crash makes no dead letter of a job that merely waited there. And a job that kills its members
+// takes the jobs behind it along only once.
+func (o *Outbox) isFragile(r *record, a assignment) bool {
+	isLastAttempt := int64(a.failures)+1 >= r.attemptLimit(o.cfg.groupAttempts)
+	return r.once || a.doubtful || isLastAttempt
+}
+
 // giveUp makes a message a dead letter. Its reason is Unknown if an attempt was lost.
 func (c *change) giveUp(s stored, a assignment, reason Reason, text string) {
 	if a.doubtful {

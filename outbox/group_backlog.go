@@ -40,8 +40,8 @@ type paceKey struct {
 
 // backlogKey is what the messages of one backlog have in common.
 type backlogKey struct {
-	avoid string // the members that they avoid, sorted
-	once  bool   // they must not wait at a member, whose crash would make them dead letters
+	avoid   string // the members that they avoid, sorted
+	fragile bool   // see isFragile
 }
 
 // backlog is the messages of one pace that are due and are sent alike. The mailbox pulls them one by one.
@@ -57,9 +57,10 @@ type backlog struct {
 }
 
 type dueMessage struct {
-	seq  uint64
-	size int
-	once bool
+	seq     uint64
+	size    int
+	fragile bool
+	result  bool // a caller may wait for it
 }
 
 // supply is an open feed of a backlog.
@@ -78,7 +79,7 @@ func (p *pool) paceOf(key paceKey) *pace {
 
 // backlogOf returns the backlog of pc for m, which avoids those members. It adds it if need be.
 func (pc *pace) backlogOf(m dueMessage, avoid []string) *backlog {
-	key := backlogKey{strings.Join(slices.Sorted(slices.Values(avoid)), " "), m.once}
+	key := backlogKey{strings.Join(slices.Sorted(slices.Values(avoid)), " "), m.fragile}
 	if pc.backlogs[key] == nil {
 		pc.backlogs[key] = &backlog{key: key, pace: pc, avoid: slices.Clone(avoid)}
 	}
@@ -139,7 +140,7 @@ func (p *pool) openFeed(b *backlog) {
 	}
 	s := new(supply)
 	s.feed = p.o.groups.Feed(unicast.FeedConfig{
-		Group: p.q.node, Topic: b.pace.topic, Reserved: jobTopic, Avoid: b.avoid, Stored: true, NotAhead: b.key.once,
+		Group: p.q.node, Topic: b.pace.topic, Reserved: jobTopic, Avoid: b.avoid, Stored: true, NotAhead: b.key.fragile,
 		Pull: func(claim *unicast.Claim) { p.pull(b, s, claim) },
 	})
 	b.supply = s
@@ -191,6 +192,9 @@ func (p *pool) pull(b *backlog, s *supply, claim *unicast.Claim) {
 		s.offered--
 		if p.tasks < o.cfg.maxTasks {
 			t = p.bindOldest(tx, b)
+		}
+		if t != nil {
+			claim.Member() // under the lock, so that the member gets the order of the backlog
 		}
 		p.review(b.pace)
 		return nil

@@ -29,12 +29,18 @@ func TestGroupHistory(t *testing.T) {
 	}
 	for seed := range uint64(seeds) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			onFarm(t, func(t *testing.T, f *farm) { runHistory(f, rand.New(rand.NewPCG(seed, 0)), steps) })
+			onFarm(t, func(t *testing.T, f *farm) { runHistory(f, rand.New(rand.NewPCG(seed, 0)), steps, 1500) })
+		})
+		t.Run(fmt.Sprint("jobs ahead, seed ", seed), func(t *testing.T) {
+			onFarm(t, func(t *testing.T, f *farm) {
+				f.slowFront()
+				runHistory(f, rand.New(rand.NewPCG(seed, 1)), steps, 45)
+			})
 		})
 	}
 }
 
-func runHistory(f *farm, random *rand.Rand, steps int) {
+func runHistory(f *farm, random *rand.Rand, steps, longestMillis int) {
 	workers := make(map[string]*parley.Node)
 	start := func(name string) {
 		workers[name] = f.worker(name, 2, func(ctx context.Context, m unicast.Message) error {
@@ -49,14 +55,14 @@ func runHistory(f *farm, random *rand.Rand, steps int) {
 	for step := range steps {
 		for range 10 {
 			once := random.IntN(3) == 0
-			body := fmt.Sprintf("%d %dms once=%v", len(ids), random.IntN(1500), once)
+			body := fmt.Sprintf("%d %dms once=%v", len(ids), random.IntN(longestMillis), once)
 			opts := outbox.Options{Once: once, Result: len(ids)%3 > 0}
 			if len(ids)%3 == 2 {
 				opts.At = time.Now().Add(time.Duration(len(ids)%7) * time.Second)
 			}
 			ids[body] = f.put("@workers", fmt.Sprint("job.", len(ids)%2), body, opts)
 		}
-		time.Sleep(time.Duration(random.IntN(1000)) * time.Millisecond)
+		time.Sleep(time.Duration(random.IntN(longestMillis*2/3)) * time.Millisecond)
 		victim, from := fmt.Sprint("w", random.IntN(len(workers))), time.Now()
 		away := []time.Duration{0, time.Second, 10 * time.Second, 90 * time.Second}[random.IntN(4)]
 		switch step % 6 {

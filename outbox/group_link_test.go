@@ -211,7 +211,6 @@ func TestRemoveStopsAJobThatIsOnItsWay(t *testing.T) {
 
 func TestGroupJobsThatWaitAtAStoppingMemberMoveOn(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
-		f.restartFront(outbox.Config{MaxAttempts: 1})
 		f.worker("w1", 2, takes(20*time.Millisecond))
 		f.worker("w2", 2, takes(20*time.Millisecond))
 		f.SetLinks(parleytest.Link{RoundTrip: 120 * time.Millisecond})
@@ -219,7 +218,7 @@ func TestGroupJobsThatWaitAtAStoppingMemberMoveOn(t *testing.T) {
 		time.Sleep(1500 * time.Millisecond)
 		f.Stop("w1")
 		f.flush(5 * time.Second)
-		if s := f.front.Stats(); s.Delivered != 400 || len(f.ran("")) != 400 || s.Batches == 400 {
+		if s := f.front.Stats(); s.Delivered != 400 || len(f.ran("")) != 400 || s.Batches == 400 || s.Failures+s.Lost > 0 {
 			t.Errorf("%d runs: %+v", len(f.ran("")), s)
 		}
 	})

@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/jobslot"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -39,6 +41,9 @@ type groupMember struct {
 	instance uint64
 	slots    *unicast.Slots // where the handler has none
 	reopened bool           // an earlier Inbox of this instance may have begun jobs
+
+	unsynced  atomic.Int64 // bytes of the jobs whose receipts wait for the disk
+	diskFails atomic.Bool  // the last receipt could not be stored
 
 	attempts sync.Mutex
 	running  map[string]*activeJob // by receiptKey
@@ -217,6 +222,9 @@ func (m *groupMember) noteEviction(sender string) {
 // handler had no slot for the message after all.
 func (m *groupMember) handle(call context.Context, from string, j *codec.OutboxJob) (result codec.OutboxResult, busy bool) {
 	arrived, it := time.Now(), j.Item
+	if slot := jobslot.Of(call); slot != nil {
+		arrived = arrived.Add(-slot.Waited())
+	}
 	switch found, err := m.hasReceipt(from, j.ID); {
 	case err != nil:
 		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: err.Error()}, false
@@ -265,12 +273,7 @@ func (m *groupMember) commitJob(r *run, tx *deferredTx, j *codec.OutboxJob, out 
 	if !m.runs.claimCommit(r) {
 		return resultStopped
 	}
-	err = tx.commit(func(tx *Tx) error {
-		m.writeReceipt(tx, r.from, j)
-		m.writeOutput(tx, r.key, out)
-		return nil
-	})
-	if err != nil {
+	if err := m.commitReceipt(r, tx, j, out); err != nil {
 		return notStored(err)
 	}
 	m.count(&m.stats.Handled, 1)

@@ -159,7 +159,8 @@ func (p *pool) scan() error {
 			}
 			n++
 			r, _ := s.decode() // its task sets a damaged one aside
-			p.add(dueMessage{id.Seq, len(s.value), r.once}, &r, readAssignment(tx, id))
+			a := readAssignment(tx, id)
+			p.add(dueMessage{seq: id.Seq, size: len(s.value), fragile: o.isFragile(&r, a), result: r.result}, &r, a)
 			p.scanned = id.Seq
 		}
 		p.scanned = last

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/jobslot"
 )
 
 // A receipt records that this member has handled a message of a group. It stays until the sender
@@ -17,6 +18,36 @@ const (
 	receiptBucket = "\x00receipts" // receiptKey → time; no program's bucket can have this name
 	receiptCount  = "\x00"         // the key of their number
 )
+
+// The bounds of the jobs that have left their slots before their receipts are on disk. A crash repeats them.
+const (
+	maxUnsyncedJobs  = 256
+	maxUnsyncedBytes = 16 << 20
+)
+
+// commitReceipt commits tx with the receipt and the output of j. Meanwhile the next job gets the slot, if
+// the sender allows that and the disk keeps up.
+func (m *groupMember) commitReceipt(r *run, tx *deferredTx, j *codec.OutboxJob, out *codec.OutboxOutput) error {
+	weight := int64(max(len(j.Item.Body)+len(tx.result), maxUnsyncedBytes/maxUnsyncedJobs))
+	unsynced := m.unsynced.Add(weight)
+	defer m.unsynced.Add(-weight)
+	slot := jobslot.Of(r.ctx)
+	leaves := slot != nil && unsynced <= maxUnsyncedBytes && !m.diskFails.Load()
+	receipt, err := tx.submit(leaves && out == nil, func(tx *Tx) error {
+		m.writeReceipt(tx, r.from, j)
+		m.writeOutput(tx, r.key, out)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if leaves {
+		slot.Free() // only now, or the transaction of the next job could hold up this receipt
+	}
+	<-receipt.done
+	m.diskFails.Store(receipt.err != nil)
+	return receipt.err
+}
 
 func receiptKey(from string, id [16]byte) string { return markKey(from, id) }
 

@@ -50,7 +50,7 @@ func (r *retry) stop() {
 // postpone arranges the next attempt for the message of t, which has ended. o.mu is held.
 func (p *pool) postpone(t *task) {
 	r := p.retryOf(t.dueMessage, t.pace.topic)
-	r.avoid, r.putOff = t.avoid, t.next == afterPutOff
+	r.message, r.avoid, r.putOff = t.dueMessage, t.avoid, t.next == afterPutOff
 	pause := t.pause
 	switch {
 	case len(t.wake) > 0: // Retry was called during the attempt

@@ -30,6 +30,7 @@ type task struct {
 	at      *attempt // nil: no member has the message
 	avoid   []string // members at which it has not succeeded
 	resumed bool     // the member got it before Open, and has not said when
+	patient bool     // neither a slot nor a caller waits for its commits
 
 	// What the task leaves to its pool.
 	next  nextStep
@@ -102,6 +103,7 @@ func (t *task) send(claim *unicast.Claim) (finish func()) {
 	if protocol == 0 {
 		return func() { t.next = inItsPlace } // the member has gone since it reserved the slot
 	}
+	t.patient = protocol >= aheadProtocol && !t.fragile && !t.result
 	body, err := t.prepare(claim.Member(), protocol)
 	if err != nil {
 		return func() { t.notSent(err) }
@@ -199,11 +201,11 @@ func (t *task) prepare(member string, protocol int) ([]byte, error) {
 	a := assignment{member: member, instance: o.online[member].Instance, attempt: rand.Uint64()}
 	o.mu.Unlock()
 	var r *record
-	err := o.do(context.Background(), func(c *change) error {
+	err := o.doOp(context.Background(), &op{patient: t.patient, apply: func(c *change) error {
 		r = c.assign(t.id(), member, a.instance, a.attempt)
 		a.failures = readAssignment(c.tx, t.id()).failures
 		return nil
-	})
+	}})
 	if err != nil {
 		return nil, err
 	}
@@ -260,9 +262,14 @@ func (t *task) record(result codec.OutboxResult, next nextStep) {
 	var failures uint32
 	store := func(c *change) error {
 		again = c.endAttempt(t.id(), at.member, result)
-		failures = readAssignment(c.tx, t.id()).failures
+		fragile := false
+		if again {
+			r, _ := queued(c.tx, t.id()).decode()
+			a := readAssignment(c.tx, t.id())
+			failures, fragile = a.failures, o.isFragile(&r, a)
+		}
 		c.then(func() {
-			t.since = time.Time{}
+			t.since, t.fragile = time.Time{}, fragile
 			if result.State != codec.AttemptNotBegun {
 				t.progressed(t.pace.topic)
 			}
@@ -299,7 +306,7 @@ func (t *task) commitResult(result codec.OutboxResult, apply func(*change) error
 	if result.Output != nil {
 		room = roomFor(*result.Output)
 	}
-	commit := func() error { return t.o.doOp(context.Background(), &op{room: room, apply: apply}) }
+	commit := func() error { return t.o.doOp(context.Background(), &op{room: room, patient: t.patient, apply: apply}) }
 	err := commit()
 	if err == nil {
 		return true

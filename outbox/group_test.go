@@ -26,6 +26,7 @@ type farm struct {
 	t     *testing.T
 	dir   string
 	front *outbox.Outbox
+	slow  bool // its disk; see slowFront
 
 	mu   sync.Mutex
 	runs []run
@@ -64,16 +65,19 @@ func (f *farm) config(name string) parley.Config {
 	return cfg
 }
 
-func (f *farm) startFront() { f.front = f.Start(f.config("front")).Outbox }
+func (f *farm) startFront() {
+	f.front = f.Start(f.config("front")).Outbox
+	if f.slow {
+		f.slowFront()
+	}
+}
 
 // worker starts a member of @workers. After w, its handler appends a byte to the key of the message's body.
 // Its result is its name and that key.
 func (f *farm) worker(name string, slots int, w work) *parley.Node {
 	cfg := f.config(name)
 	cfg.Handler = unicast.Limit(slots, unicast.HandlerFunc(func(ctx context.Context, m unicast.Message) ([]byte, error) {
-		f.mu.Lock()
-		f.runs = append(f.runs, run{name, string(m.Body), m.ID, time.Now()})
-		f.mu.Unlock()
+		f.noteRun(name, m)
 		if err := w(ctx, m); err != nil {
 			return nil, err
 		}
@@ -81,6 +85,12 @@ func (f *farm) worker(name string, slots int, w work) *parley.Node {
 		return fmt.Appendf(nil, "%s: %s", name, key), tx.Put("effects", key, append(tx.Get("effects", key), 1))
 	}))
 	return f.enter(cfg)
+}
+
+func (f *farm) noteRun(worker string, m unicast.Message) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.runs = append(f.runs, run{worker, string(m.Body), m.ID, time.Now()})
 }
 
 func (f *farm) enter(cfg parley.Config) *parley.Node {

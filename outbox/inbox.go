@@ -149,6 +149,8 @@ type inboxOp struct {
 	parked     bool // it waits for the batch before it, or for running
 
 	ofHandler  bool // the update is the transaction of a running handler
+	own        bool // the update runs none of the program's code, so it is quick
+	patient    bool // it may wait for company; see spacing
 	collecting bool // the batch only gets the result of an earlier one, and begins no handler
 	running    *run // set by the worker: the handler for this stream goes on without it
 
@@ -382,7 +384,9 @@ func (b *Inbox) enqueue(j *inboxOp) error {
 	b.waits(j, j.size)
 	b.ops = append(b.ops, j)
 	b.calls.Add(1)
-	signal(b.wake)
+	if follows := len(b.ops) > 1 && b.ops[len(b.ops)-2].patient; !j.patient || !follows {
+		signal(b.wake)
+	}
 	return nil
 }
 

@@ -100,7 +100,8 @@ func (c *change) remember(id ID, key string, sum fingerprint) {
 	for k, _ := times.First(); k != nil && (instant(binary.BigEndian.Uint64(k)) <= now || c.keys >= maxKeys); k, _ = times.First() {
 		c.forgetKey(k)
 	}
-	c.writeKey(keyEntry{[]byte(id.Node + "\x00" + key), id.Seq, now.add(keyMemory), sum})
+	c.keysEnd = now.add(keyMemory)
+	c.writeKey(keyEntry{[]byte(id.Node + "\x00" + key), id.Seq, c.keysEnd, sum})
 }
 
 // rekey moves the key of the record at id to message seq, if it still stands for that record. With 0 it is forgotten.

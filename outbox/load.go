@@ -45,6 +45,9 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 		for range store.Pairs(tx.Bucket(bucketKeyTimes), nil) {
 			c.keys++
 		}
+		if c.keys > 0 {
+			c.keysEnd = o.clock.now().add(keyMemory)
+		}
 		for _, bucket := range [][]byte{bucketReceivers, bucketQueues} {
 			for node := range store.Pairs(tx.Bucket(bucket), nil) {
 				c.states[string(node)] = nil

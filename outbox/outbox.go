@@ -81,7 +81,7 @@ type Outbox struct {
 	stopDelivery context.CancelFunc
 
 	wake        chan struct{} // buffered: there are ops, or closed is set
-	swept       chan struct{} // buffered: expiry has changed
+	swept       chan struct{} // buffered: expiry has changed, or something has begun to age
 	rescheduled chan struct{} // buffered: due has changed
 
 	tidyRounds int // belongs to the committing goroutine

@@ -24,6 +24,7 @@ const (
 
 // work runs the ops until the Inbox is closed. Ops that wait at the same time share a commit.
 func (b *Inbox) work() {
+	var spaced spacing
 	for {
 		b.mu.Lock()
 		ops, closed, ended := b.ops, b.closed, b.ended
@@ -38,8 +39,15 @@ func (b *Inbox) work() {
 		case !slices.ContainsFunc(ops, (*inboxOp).isDue):
 			b.putBack(ops)
 			<-b.wake
-		default:
+		case slices.ContainsFunc(ops, func(j *inboxOp) bool { return !j.patient }):
 			b.commitSome(ops)
+		case !spaced.isOver():
+			b.putBack(ops)
+			spaced.await(b.wake)
+		default:
+			begun := time.Now()
+			b.commitSome(ops)
+			spaced.committed(begun)
 		}
 	}
 }
@@ -125,14 +133,15 @@ func (b *Inbox) commitSome(ops []*inboxOp) {
 	}
 	b.line(ops)
 	var ran, parked []*inboxOp
-	awaited := false
+	var awaited, hasReceipt bool
 	for len(ops) > 0 && (len(ran) == 0 || !g.over()) {
 		j := ops[0]
-		if j.update == nil && awaited {
-			break // a handler keeps its slot until the commit, and this batch may take long
+		if j.update == nil && awaited || j.ofHandler && !j.own && hasReceipt {
+			break // a finished job waits for the commit, and this handler may take long
 		}
 		ops = ops[1:]
 		awaited = awaited || j.ofHandler
+		hasReceipt = hasReceipt || j.own
 		g.run(j)
 		if j.parked && !j.unfinished { // it has done nothing that needs this commit
 			parked = append(parked, j)
@@ -226,7 +235,7 @@ func (g *sharedCommit) run(j *inboxOp) {
 	case j.ctx.Err() != nil:
 		j.err = await.Cause(j.ctx) // its caller has gone
 	case j.update != nil:
-		j.err = g.update(j.update)
+		j.err = g.update(j)
 	default:
 		g.batch(j)
 		if j.batch.Streamed && !j.parked && (j.reply.Verdict != codec.OutboxTaken || j.hasFullReply()) {
@@ -235,10 +244,15 @@ func (g *sharedCommit) run(j *inboxOp) {
 	}
 }
 
-// update runs fn with a Tx, and takes over its writes if it succeeds.
-func (g *sharedCommit) update(fn func(*Tx) error) error {
+// update runs the function of j with a Tx, and takes over its writes if it succeeds.
+func (g *sharedCommit) update(j *inboxOp) (err error) {
 	tx := &Tx{base: g.base, layers: []*layer{g.layer, newLayer()}}
-	err := <-callWithTx(tx, fn)
+	if j.own {
+		err = j.update(tx)
+		err = cmp.Or(err, tx.err)
+	} else {
+		err = <-callWithTx(tx, j.update)
+	}
 	if err == nil {
 		g.layer.merge(tx.layers[1])
 	}

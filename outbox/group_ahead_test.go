@@ -1,0 +1,228 @@
+package outbox_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+const commitTime = 4 * time.Millisecond
+
+// slowDisk takes commitTime for each commit, which is lost if the disk has failed by then.
+type slowDisk struct{ stalled, failed atomic.Bool }
+
+func (d *slowDisk) commit() error {
+	time.Sleep(commitTime)
+	for d.stalled.Load() {
+		time.Sleep(commitTime)
+	}
+	if d.failed.Load() {
+		return errors.New("the disk has failed")
+	}
+	return nil
+}
+
+// slowFront makes the disk of the front end slow, also after a restart.
+func (f *farm) slowFront() {
+	f.slow = true
+	outbox.BeforeCommit(f.front, new(slowDisk).commit)
+}
+
+// slowWorker starts a member whose handler uses no transaction, and makes its disk and that of the front end slow.
+func (f *farm) slowWorker(name string, slots int, w work) (*parley.Node, *slowDisk) {
+	cfg := f.config(name)
+	cfg.Handler = unicast.Limit(slots, unicast.HandlerFunc(func(ctx context.Context, m unicast.Message) ([]byte, error) {
+		f.noteRun(name, m)
+		return nil, w(ctx, m)
+	}))
+	n, disk := f.Start(cfg), new(slowDisk)
+	outbox.BeforeInboxCommit(n.Inbox, disk.commit)
+	if !f.slow {
+		f.slowFront()
+	}
+	if err := n.Enter("workers"); err != nil {
+		f.t.Fatal(err)
+	}
+	return n, disk
+}
+
+func (f *farm) awaitRuns(key string, n int) {
+	f.t.Helper()
+	for end := time.Now().Add(time.Minute); len(f.ran(key)) < n; time.Sleep(time.Millisecond) {
+		if time.Now().After(end) {
+			f.t.Fatalf("%d runs of %q, want %d", len(f.ran(key)), key, n)
+		}
+	}
+}
+
+// cutPower kills a worker, whose receipts are lost unless they are on its disk.
+func (f *farm) cutPower(name string, disk *slowDisk) {
+	f.Cut(name)
+	disk.failed.Store(true)
+	f.Kill(name)
+	f.Heal()
+}
+
+func TestWorkersWaitForNoDisk(t *testing.T) {
+	for _, c := range []struct {
+		slots int
+		job   time.Duration
+	}{{1, time.Millisecond}, {4, 10 * time.Millisecond}, {1, 60 * time.Millisecond}} {
+		t.Run(fmt.Sprint(c.slots, " slots, ", c.job), func(t *testing.T) {
+			onFarm(t, func(t *testing.T, f *farm) {
+				const warm, jobs = 20, 100
+				f.putJobs(warm + jobs + 1)
+				f.slowWorker("w1", c.slots, takes(c.job))
+				f.flush(time.Minute)
+				runs := f.ran("")
+				took, least := runs[warm+jobs].begun.Sub(runs[warm].begun), jobs*c.job/time.Duration(c.slots)
+				if took > least*21/20 {
+					t.Errorf("the jobs took %v of simulated time, and the slots allow %v", took, least)
+				}
+				if c.slots == 1 && !slices.IsSortedFunc(runs, func(a, b run) int { return strings.Compare(a.body, b.body) }) {
+					t.Errorf("the jobs began out of order: %v", runs)
+				}
+			})
+		})
+	}
+}
+
+func TestAStreamOfJobsSharesTheCommitsOfItsPuts(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		const jobs = 100
+		w, _ := f.slowWorker("w1", 1, takes(100*time.Microsecond))
+		time.Sleep(2 * time.Second)
+		for range jobs {
+			f.putJobs(1)
+			time.Sleep(time.Millisecond)
+		}
+		f.flush(time.Minute)
+		if out, in := f.front.Stats().Commits, w.Inbox.Stats().Commits; out > jobs*12/10 || in > jobs*9/10 {
+			t.Errorf("%d jobs took %d commits at their sender and %d at their member", jobs, out, in)
+		}
+	})
+}
+
+func TestPowerCutAtAMemberWithJobsAhead(t *testing.T) {
+	for name, opts := range map[string]outbox.Options{"once": {Once: true}, "one attempt": {Attempts: 1}, "plain": {}} {
+		t.Run(name, func(t *testing.T) {
+			onFarm(t, func(t *testing.T, f *farm) {
+				const jobs = 100
+				for i := range jobs {
+					f.put("@workers", "job", fmt.Sprint(i), opts)
+				}
+				_, disk := f.slowWorker("w1", 1, takes(time.Millisecond))
+				f.awaitRuns("", jobs/2)
+				f.cutPower("w1", disk)
+				f.slowWorker("w1", 1, takes(time.Millisecond))
+				f.flush(time.Minute)
+				s, runs := f.front.Stats(), len(f.ran(""))
+				if name == "plain" && (s.Delivered != jobs || s.Lost < 2 || runs == jobs) {
+					t.Errorf("all must be delivered, some by a second run; %d runs: %+v", runs, s)
+				}
+				if name != "plain" && (s.Delivered < jobs-1 || runs > jobs) {
+					t.Errorf("one slot may cost one job; %d runs: %+v", runs, s)
+				}
+			})
+		})
+	}
+}
+
+func TestAJobThatKillsItsMemberTakesOthersAlongOnce(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		const attempts, jobs, poison = 4, 60, "030"
+		f.restartFront(outbox.Config{MaxAttempts: attempts})
+		f.putJobs(jobs)
+		for crash := 1; crash <= attempts; crash++ {
+			_, disk := f.slowWorker("w1", 1, func(ctx context.Context, m unicast.Message) error {
+				if string(m.Body) == poison {
+					return takes(time.Hour)(ctx, m)
+				}
+				return takes(time.Millisecond)(ctx, m)
+			})
+			f.awaitRuns(poison, crash)
+			time.Sleep(50 * time.Millisecond)
+			waiting, _ := f.front.List("", outbox.ID{}, jobs)
+			hitAgain := slices.DeleteFunc(waiting, func(e outbox.Entry) bool { return e.Member == "" || e.Attempts == 0 })
+			if len(hitAgain) > 1 {
+				t.Errorf("crash %d hits %d jobs that an earlier one has hit", crash, len(hitAgain))
+			}
+			f.cutPower("w1", disk)
+		}
+		f.slowWorker("w1", 1, takes(time.Millisecond))
+		f.flush(time.Minute)
+		if s := f.front.Stats(); s.Delivered != jobs-1 || s.Dead != 1 || s.Lost <= attempts {
+			t.Errorf("%+v", s)
+		}
+	})
+}
+
+func TestJobsWithoutAReceiptAreBounded(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		const jobs = 300
+		f.putJobs(jobs)
+		_, disk := f.slowWorker("w1", 1, takes(time.Millisecond))
+		disk.stalled.Store(true)
+		time.Sleep(5 * time.Second)
+		if runs, s := len(f.ran("")), f.front.Stats(); runs != 256+1 || s.Delivered > 0 {
+			t.Errorf("%d runs while the disk stalls: %+v", runs, s)
+		}
+		disk.stalled.Store(false)
+		f.flush(time.Minute)
+		if runs := len(f.ran("")); runs != jobs {
+			t.Errorf("%d runs of %d jobs", runs, jobs)
+		}
+	})
+}
+
+func TestAJobExpiresWhileItWaitsAtItsMember(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		f.putJobs(20)
+		f.slowWorker("w1", 1, func(ctx context.Context, m unicast.Message) error {
+			if string(m.Body) == "long" {
+				return takes(200*time.Millisecond)(ctx, m)
+			}
+			return takes(time.Millisecond)(ctx, m)
+		})
+		f.flush(time.Minute)
+		f.put("@workers", "job", "long", outbox.Options{})
+		id := f.put("@workers", "job", "brief", outbox.Options{TTL: 100 * time.Millisecond})
+		time.Sleep(50 * time.Millisecond)
+		if e := f.show(id); e.Member != "w1" {
+			t.Errorf("it has not gone ahead: %+v", e)
+		}
+		f.flush(time.Minute)
+		if e := f.show(id); e.Reason != outbox.Expired || len(f.ran("brief")) > 0 {
+			t.Errorf("%+v after %v", e, f.ran("brief"))
+		}
+	})
+}
+
+func TestTheNextTransactionHoldsUpNoReceipt(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		const jobs = 50
+		f.putJobs(jobs)
+		f.put("@workers", "job", "long", outbox.Options{})
+		f.slowWorker("w1", 1, func(ctx context.Context, m unicast.Message) error {
+			if string(m.Body) != "long" {
+				return takes(time.Millisecond)(ctx, m)
+			}
+			parley.Durable(ctx).Get("effects", m.Body)
+			return takes(time.Minute)(ctx, m)
+		})
+		f.awaitRuns("long", 1)
+		time.Sleep(time.Second)
+		if s := f.front.Stats(); s.Delivered != jobs {
+			t.Errorf("%+v", s)
+		}
+	})
+}
