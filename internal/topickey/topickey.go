@@ -8,12 +8,17 @@ package topickey
 import (
 	"context"
 	"crypto/sha256"
-	"fmt"
+	"encoding/hex"
+	"strconv"
 )
 
 // Bind returns the bound form of key. It is part of the wire format, and of stored files.
 func Bind(kind, topic, key string) string {
-	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%q %q %q", kind, topic, key)))
+	text := strconv.AppendQuote(make([]byte, 0, 256), kind)
+	text = strconv.AppendQuote(append(text, ' '), topic)
+	text = strconv.AppendQuote(append(text, ' '), key)
+	sum := sha256.Sum256(text)
+	return hex.EncodeToString(sum[:])
 }
 
 type plainKey struct{}
