@@ -56,9 +56,13 @@ def options(**fields: Any) -> dict[str, Any]:
 
 
 def _encode_head(fields: dict[str, Any]) -> bytes:
-    head = _to_json(fields).encode()
+    return _checked_head(fields["type"], _to_json(fields))
+
+
+def _checked_head(kind: str, line: str) -> bytes:
+    head = line.encode()
     if len(head) > _HEAD_BYTES:
-        raise Error("usage", f"the names and options of this {fields['type']} are far too long", NOT_DELIVERED)
+        raise Error("usage", f"the names and options of this {kind} are far too long", NOT_DELIVERED)
     return head
 
 
@@ -69,14 +73,29 @@ def frame(kind: str, /, **fields: Any) -> bytes:
 
 def template(kind: str, node: str | None, topic: str, timeout: float, quiet: bool, more: dict[str, Any] | None = None) -> bytes:
     """Return the frame of a message as a format for (ref, size, body), or for (size, body) if it is quiet."""
+    line = f'{{"type":"{kind}"'
     if kind not in ("publish", "broadcast"):
-        text("node", node)
-    fields = options(type=kind, node=node, topic=text("topic", topic))
+        line += ',"node":' + _to_json(text("node", node))
+    line += ',"topic":' + _to_json(text("topic", topic))
     if timeout != DEFAULT_TIMEOUT:
-        fields["timeout"] = duration(timeout)
-    fields.update(more or ())
-    head = _encode_head(fields)[:-1].replace(b"%", b"%%")
-    return head + (b"" if quiet else b',"ref":%d') + b',"size":%d}\n%b\n'
+        line += f',"timeout":"{duration(timeout)}"'
+    if more:
+        line += _members(more)
+    return _checked_head(kind, line).replace(b"%", b"%%") + (b',"size":%d}\n%b\n' if quiet else b',"ref":%d,"size":%d}\n%b\n')
+
+
+def _members(fields: dict[str, Any]) -> str:
+    """Return fields as JSON, each after a comma. For any value but a str, _to_json first sets up an encoder, which takes longer than this."""
+    line = ""
+    for name, value in fields.items():
+        if value is True:
+            encoded = "true"
+        elif type(value) is dict:
+            encoded = f"{{{_members(value)[1:]}}}"
+        else:
+            encoded = _to_json(value)
+        line += f",{_to_json(name)}:{encoded}"
+    return line
 
 
 def call_template(kind: str, fields: dict[str, Any], has_body: bool = False) -> bytes:
