@@ -86,10 +86,10 @@ func (c *call) awaitTurn(ctx context.Context, cancel context.CancelFunc, d api.D
 func (c *call) store(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
 	placed := make(chan struct{})
 	place := sync.OnceFunc(func() { close(placed) })
-	go func() { // ends with ctx
+	c.crew.run(func() { // ends with ctx
 		defer place()
 		c.run(callhook.OnQueued(ctx, place), cancel, d)
-	}()
+	})
 	<-placed
 }
 

@@ -49,6 +49,7 @@ type session struct {
 	pulse  pulse
 	holder *holder
 	work   work
+	crew   crew
 }
 
 // Serve speaks the protocol on conn until the client leaves or the server closes, and closes conn.
@@ -71,6 +72,7 @@ func Serve(ctx context.Context, conn Conn, cfg Config) {
 	}
 	s.holder = newHolder(&s.pulse)
 	s.pulse.wanted = make(chan struct{}, 1)
+	s.crew.tasks = make(chan func())
 	s.lanes.init(s)
 	s.jobs = jobs{waits: make(map[frame.Ref]context.CancelFunc), largeTurn: make(chan struct{}, 1)}
 
@@ -105,6 +107,7 @@ func Serve(ctx context.Context, conn Conn, cfg Config) {
 	s.endUpload()
 	s.work.close()
 	s.work.await()
+	s.crew.close()
 	s.lanes.logLosses()
 }
 
