@@ -18,7 +18,8 @@ type Attempt interface {
 // Sink is the connection of a listener or subscriber in the agent's process. The agent writes to it without the
 // detour of a sequence of records. It keeps nothing of a message.
 type Sink interface {
-	// Offer queues a message if there is room now, to leave when b is flushed. It never waits.
+	// Offer queues a message if there is room now, to leave when b is flushed, or soon if b is nil.
+	// It never waits or writes.
 	Offer(seq uint64, m *Message, b *flush.Batch) bool
 	// Put queues a record as soon as there is room. It returns false if ctx or the connection ends first.
 	Put(ctx context.Context, rec Record) bool

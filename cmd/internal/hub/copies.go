@@ -117,7 +117,7 @@ func (h *Hub) addCopy(l *listener, m *message, decides bool) {
 	if decides {
 		m.unconfirmed++
 	}
-	l.push(&delivery{to: l, msg: m, decides: decides})
+	h.send(&delivery{to: l, msg: m, decides: decides})
 	h.touch(l)
 }
 

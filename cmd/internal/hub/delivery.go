@@ -45,6 +45,23 @@ func (d *delivery) record() api.Record {
 	return api.Record{Type: api.RecordMessage, Seq: d.seq, Message: new(d.msg.Message)}
 }
 
+// maxOffered is the size of the largest body that send lets a Sink encode under the Hub's mutex, in bytes.
+const maxOffered = 4 << 10
+
+// send passes d to the client of its listener: straight to the connection if no record is ahead of it, and
+// otherwise by the goroutine of Listen.
+func (h *Hub) send(d *delivery) {
+	l, m := d.to, &d.msg.Message
+	l.enter(d)
+	isNext := !l.isYielding && len(l.notes) == 0 && l.lost == 0
+	if isNext && l.takesDirectly() && len(m.Body) <= maxOffered && l.opts.Sink.Offer(d.seq, m, h.batch) {
+		l.given[d.seq] = d
+		return
+	}
+	l.unsent = append(l.unsent, d)
+	l.signal()
+}
+
 // finish frees the slot of d, and passes r on to its message. With errUnseen the message goes elsewhere.
 func (h *Hub) finish(d *delivery, r result) {
 	l, m := d.to, d.msg

@@ -53,7 +53,8 @@ type Hub struct {
 	shown      map[string]*shown // by retryKey
 
 	// Of the fast way.
-	offered api.Message // here so that it is not allocated each time
+	offered api.Message  // here so that it is not allocated each time
+	batch   *flush.Batch // that of unlock, while it moves messages on
 	remote  addrText
 	swept   []*listener // that may have such messages; a sweep is due while there are any
 
@@ -119,9 +120,11 @@ func (h *Hub) touch(l *listener) {
 // unlock moves the messages of the touched listeners on, releases h.mu, and tells the senders of the settled
 // messages. Replies on the fast way leave when b is flushed, or at once if it is nil.
 func (h *Hub) unlock(b *flush.Batch) {
+	h.batch = b
 	for i := 0; i < len(h.touched); i++ { // follow may touch further ones
 		h.follow(h.touched[i])
 	}
+	h.batch = nil
 	clear(h.touched)
 	h.touched = h.touched[:0]
 	m := h.settled

@@ -55,16 +55,17 @@ type listener struct {
 	turn    uint64 // Hub.turns at its latest message
 	pools   []*pool
 
-	seq       uint64
-	unsent    []*delivery          // that its client has not been sent yet
-	given     map[uint64]*delivery // sent, not answered
-	bytes     int                  // of unsent and given
-	answered  uint64               // deliveries, ever
-	isStalled bool                 // a push has waited for it in vain, and it has confirmed nothing since
-	overdue   overdueTimer
-	notes     []api.Record  // about given messages: cancels, and the jobs that were handed over
-	lost      int           // messages missed since the last RecordLagged
-	wake      chan struct{} // has an element when there may be a new record
+	seq        uint64
+	unsent     []*delivery          // that its client has not been sent yet
+	given      map[uint64]*delivery // sent, not answered
+	bytes      int                  // of unsent and given
+	answered   uint64               // deliveries, ever
+	isStalled  bool                 // a push has waited for it in vain, and it has confirmed nothing since
+	isYielding bool                 // Listen has taken a record that may not be at the Sink yet
+	overdue    overdueTimer
+	notes      []api.Record  // about given messages: cancels, and the jobs that were handed over
+	lost       int           // messages missed since the last RecordLagged
+	wake       chan struct{} // has an element when there may be a new record
 
 	isTouched, hasMoved bool // see Hub.touch
 	isSwept             bool // it is in Hub.swept
@@ -125,13 +126,6 @@ func (l *listener) isFinished() bool {
 	}
 	last, takes := l.takesUpTo()
 	return !takes || l.waiting.next(last) == nil
-}
-
-// push queues d for the listener's client.
-func (l *listener) push(d *delivery) {
-	l.enter(d)
-	l.unsent = append(l.unsent, d)
-	l.signal()
 }
 
 // enter makes d the listener's next message.

@@ -137,7 +137,7 @@ func (h *Hub) assign(m *message, l *listener) {
 	if d.isRemoteJob() {
 		timeout.SetRemote(m.ctx, true)
 	}
-	l.push(d)
+	h.send(d)
 	h.occupy(d, time.Now())
 }
 

@@ -101,7 +101,9 @@ func (h *Hub) Listen(ctx context.Context, agent string, opts api.ListenOptions) 
 func (h *Hub) next(l *listener) (api.Record, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if rec, ok := l.pop(); ok {
+	rec, ok := l.pop()
+	l.isYielding = ok
+	if ok {
 		return rec, true
 	}
 	if l.isFinished() || !l.presence.isAttached() && h.state != closed {

@@ -34,6 +34,7 @@ type attachment struct {
 	*session
 	ref    frame.Ref
 	cancel context.CancelCauseFunc
+	life   context.Context // ends with cancel; only of a listener or subscription
 
 	confirmsItself bool                   // the client does not answer: a message is handled once it is queued
 	name           atomic.Pointer[string] // at the agent; set once it is attached
@@ -60,7 +61,7 @@ func (s *session) attach(f *frame.Client) error {
 		return usage("a frame of type %s needs a ref, which its messages will have", f.Type)
 	}
 	ctx, cancel := context.WithCancelCause(s.ctx)
-	a := &attachment{session: s, ref: f.Ref, cancel: cancel, confirmsItself: !s.greeted && !isSubscription && !opts.Answer}
+	a := &attachment{session: s, ref: f.Ref, cancel: cancel, life: ctx, confirmsItself: !s.greeted && !isSubscription && !opts.Answer}
 	if err := s.attachments.add(a); err != nil {
 		cancel(nil)
 		return err
@@ -230,8 +231,15 @@ func (a *attachment) finish(err error) {
 
 // Offer implements api.Sink.
 func (a *attachment) Offer(seq uint64, m *api.Message, b *flush.Batch) bool {
+	if a.confirmsItself || a.life.Err() != nil { // the agent learns of a cancel only a moment later
+		return false
+	}
 	if a.needsPlace(m.Body) || !a.out.lockIfRoom(messageBacklog) || !a.queueLocked(seq, m) {
 		return false
+	}
+	if b == nil {
+		a.out.unlockAndFlushSoon()
+		return true
 	}
 	a.out.unlock()
 	b.Add(a.out)

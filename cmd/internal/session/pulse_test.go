@@ -24,6 +24,7 @@ type fakeHub struct {
 	timeout  time.Duration
 	isFrozen atomic.Bool
 	freezes  atomic.Int32
+	onCancel func(api.Sink) // may be nil
 }
 
 func (h *fakeHub) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
@@ -31,6 +32,9 @@ func (h *fakeHub) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[
 	return func(yield func(api.Record, error) bool) {
 		if yield(api.Record{Type: api.RecordAttached, Session: "listener"}, nil) {
 			<-ctx.Done()
+		}
+		if h.onCancel != nil {
+			h.onCancel(opts.Sink)
 		}
 	}
 }

@@ -1,0 +1,112 @@
+package session_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/cmd/internal/session"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// fakeDirect takes all messages, and leaves the completion of calls to the test.
+type fakeDirect struct {
+	session.Direct
+	calls chan unicast.Completion
+	quiet chan context.Context
+}
+
+func (d fakeDirect) StartCall(_ context.Context, _ *unicast.Call, _ *api.Delivery, _ time.Duration, then unicast.Completion, _ *flush.Batch) bool {
+	d.calls <- then
+	return true
+}
+
+func (d fakeDirect) PublishQuiet(ctx context.Context, _ string, _ codec.Headers, _ []byte) (bool, error) {
+	d.quiet <- ctx
+	return true, nil
+}
+
+func (d fakeDirect) PushQuiet(ctx context.Context, _, _ string, _ codec.Headers, _ []byte) (bool, error) {
+	d.quiet <- ctx
+	return true, nil
+}
+
+// serveDirect is serveFake with a fakeDirect.
+func serveDirect(t *testing.T, deliver deliverFunc) (p *peer, d fakeDirect, end func() string) {
+	d = fakeDirect{calls: make(chan unicast.Completion), quiet: make(chan context.Context)}
+	p, end = serveFakeWith(t, hello, deliver, func(c *session.Config) { c.Direct = d })
+	return p, d, end
+}
+
+func TestHeadersAndOptionsTakeTheFastWay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, direct, _ := serveDirect(t, func(_ context.Context, d api.Delivery) (api.Result, error) {
+			t.Errorf("%+v has taken the general way", d)
+			return api.Result{}, nil
+		})
+		p.say(`{"type":"request","ref":1,"node":"b","headers":{"a":"b"},"wait":true,"ttl":"1s","key":"k","idempotent":true}`)
+		(<-direct.calls).Complete(nil, "", nil, nil)
+		p.hear(frame.TypeResult)
+		p.say(`{"type":"publish","topic":"t","headers":{"a":"b"}}`)
+		<-direct.quiet
+		p.say(`{"type":"push","node":"b","headers":{"a":"b"}}`)
+		<-direct.quiet
+	})
+}
+
+func TestPushesShareOnlyAnEqualLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, direct, _ := serveDirect(t, nil)
+		const push = `{"type":"push","node":"b","timeout":%q}` + "\n"
+		p.say(push+push+push+push, "2s", "2s", "1s", "3s")
+		if first, second := <-direct.quiet, <-direct.quiet; first != second {
+			t.Error("each push has its own context")
+		}
+		for _, want := range []time.Duration{time.Second, 3 * time.Second} {
+			if deadline, _ := (<-direct.quiet).Deadline(); time.Until(deadline) != want {
+				t.Errorf("a push has %v, want %v", time.Until(deadline), want)
+			}
+		}
+	})
+}
+
+// The server, which has a budget for them, takes over the keyed messages of a client that has gone.
+func TestSessionEndsBeforeItsKeyedAttempt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var isTakenOver atomic.Bool
+		p, direct, end := serveDirect(t, func(ctx context.Context, d api.Delivery) (api.Result, error) {
+			isTakenOver.Store(d.First != nil)
+			return api.Result{}, ctx.Err()
+		})
+		p.say(`{"type":"send","ref":1,"node":"b","key":"k"}`)
+		attempt := <-direct.calls
+		end()
+		if !isTakenOver.Load() {
+			t.Error("Deliver has not got the attempt")
+		}
+		attempt.Complete(nil, "", nil, nil)
+	})
+}
+
+// An answer can free the slot before the hub has learnt of the cancel.
+func TestCancelledListenerGetsNoFurtherPush(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := new(fakeHub)
+		p, _ := serveFakeWith(t, hello, nil, func(c *session.Config) { c.Agent = h })
+		h.onCancel = func(sink api.Sink) {
+			if sink.Offer(1, &api.Message{Kind: api.KindPush}, nil) {
+				t.Error("it has taken a push, which is lost with it")
+			}
+		}
+		p.say(`{"type":"listen","ref":1,"answer":true}`)
+		p.hear(frame.TypeAttached)
+		p.say(`{"type":"cancel","ref":1}`)
+		p.hear(frame.TypeEnd)
+	})
+}
