@@ -219,6 +219,14 @@ func (b *Broadcaster) state() []byte {
 	return b.recent.encode(time.Now())
 }
 
+// digest is equal at the nodes whose states have the same messages.
+func (b *Broadcaster) digest() uint64 {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.recent.prune(time.Now())
+	return b.recent.digest
+}
+
 // merge takes the other node's state. What is new is treated like gossip seen for
 // the first time: it is delivered, and relayed too, since after a partition whole
 // regions may not have it (the gossip queue bounds the relays). What was said

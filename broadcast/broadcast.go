@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/internal/handoff"
 	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // Gossip is a Broadcaster's view of the cluster; *cluster.Node implements it and documents the
@@ -209,6 +210,7 @@ func Open(g Gossip, s Sender, h Handler, cfg Config) (*Broadcaster, error) {
 		_ = b.Close()
 		return nil, fmt.Errorf("broadcast: open on %s: %w", b.self, err)
 	}
+	underlay.SetGossipDigest(g, b.digest)
 	if err := b.reserveTopics(); err != nil {
 		_ = b.Close()
 		return nil, fmt.Errorf("broadcast: open on %s: %w", b.self, err)

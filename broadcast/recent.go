@@ -1,6 +1,7 @@
 package broadcast
 
 import (
+	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
 	"slices"
@@ -43,8 +44,9 @@ type remembered struct {
 // recent holds what push/pull offers, oldest first. It is not safe for
 // concurrent use.
 type recent struct {
-	msgs  []remembered
-	bytes int // of their records
+	msgs   []remembered
+	bytes  int    // of their records
+	digest uint64 // the sum of their hashes, so their order does not matter
 }
 
 // add keeps a message, and drops the oldest ones for it when there are too many.
@@ -55,6 +57,7 @@ func (r *recent) add(born time.Time, payload []byte) {
 	}
 	r.msgs = slices.Insert(r.msgs, i, remembered{born, payload})
 	r.bytes += recordHeader + len(payload)
+	r.digest += hashOf(payload)
 	n := 0
 	for bytes := r.bytes; len(r.msgs)-n > maxRecent || bytes > maxRecentBytes-stateHeader; n++ {
 		bytes -= recordHeader + len(r.msgs[n].payload)
@@ -74,8 +77,14 @@ func (r *recent) prune(now time.Time) {
 func (r *recent) drop(n int) {
 	for _, m := range r.msgs[:n] {
 		r.bytes -= recordHeader + len(m.payload)
+		r.digest -= hashOf(m.payload)
 	}
 	r.msgs = slices.Delete(r.msgs, 0, n)
+}
+
+func hashOf(payload []byte) uint64 {
+	sum := sha256.Sum256(payload)
+	return binary.BigEndian.Uint64(sum[:])
 }
 
 // encode returns the state, nil when there is nothing to offer.

@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // Limits of the consumer's queue. An empty queue accepts a payload of any size.
@@ -35,7 +36,15 @@ const (
 // Deprecated:
 // It is for Parley's own packages. Use package broadcast, or [Node.Share] for state.
 func (n *Node) AttachGossip(receive func(payload []byte), state func() []byte, merge func(state []byte, fresh bool)) (detach func(), err error) {
-	return n.inbox.attach(receive, &consumer{state: state, merge: merge})
+	return n.inbox.attach(receive, &consumer{state: state, merge: merge, hasState: state != nil})
+}
+
+func init() {
+	underlay.SetGossipDigest = func(node any, digest func() uint64) {
+		if n, ok := node.(*Node); ok {
+			n.inbox.setDigest(digest)
+		}
+	}
 }
 
 // inbox hands payloads and states of peers to the gossip consumer. The consumer has the locks.
@@ -87,7 +96,9 @@ func (in *inbox) detach() {
 
 // consumer holds the callbacks of AttachGossip and the payloads that wait for them.
 type consumer struct {
-	detach func()
+	detach   func()
+	hasState bool
+	digest   atomic.Pointer[func() uint64] // of the state; nil if the consumer gives none
 
 	calling sync.RWMutex // held while merge runs, and for reading while state does
 	state   func() []byte
@@ -156,6 +167,24 @@ func (in *inbox) state() (state []byte) {
 		return nil
 	}
 	return state
+}
+
+func (in *inbox) setDigest(digest func() uint64) {
+	if c := in.consumer.Load(); c != nil {
+		c.digest.Store(&digest)
+	}
+}
+
+// digest returns that of the consumer's state, if it is known. It does not wait for a merge.
+func (in *inbox) digest() (_ uint64, known bool) {
+	c := in.consumer.Load()
+	if c == nil || !c.hasState {
+		return 0, true
+	}
+	if digest := c.digest.Load(); digest != nil {
+		return (*digest)(), true
+	}
+	return 0, false
 }
 
 // sendState sends the consumer's part over a tether, which has only one exchange. Node.mu is not held.

@@ -14,10 +14,12 @@ import (
 // neighbours so far. Its own exchanges refute every suspicion, so it would stay listed as alive, and deaf. This file
 // has the two reasons for doubt, and the hearing of witnesses that follows both.
 
-// quietExchanges is for how many intervals of state exchanges no stream may arrive before a member doubts that it
-// can be dialed. On average one arrives in each. Beyond 32 members memberlist exchanges less often, and healthy ones
-// doubt now and then.
-const quietExchanges = 12
+// Packets say nothing here, since a firewall lets in those that look like answers. So a member at which no stream has
+// arrived asks for a dial back. These times are in intervals of state exchanges.
+const (
+	quietExchanges = 10 // without a stream, before it asks
+	doubtExchanges = 4  // between a failed dial back and the hearing, so that a passing fault makes no leaf
+)
 
 // deafChecks is how many dial backs must fail before a member becomes a leaf, which sends its own leaves away.
 const deafChecks = 3
@@ -34,21 +36,35 @@ var errLeavesDepend = errors.New("it stays a member, since leaves depend on it a
 // watchInbound has members dial back when no node has dialed this one for a while.
 func (re *reach) watchInbound() {
 	n := re.node
-	quiet := quietExchanges * n.settings.profile.memberlist.PushPullInterval
+	interval := n.settings.profile.memberlist.PushPullInterval
+	quiet := quietExchanges * interval
 	pauses := await.Backoff{Min: quiet, Max: max(quiet, recheckMax)}
 	for {
 		before := n.transport.Admitted.Load()
 		if !await.Sleep(n.ctx, n.timing.scaled(pauses.Next())) {
 			return
 		}
-		if n.transport.Admitted.Load() != before || n.isLeaf() || len(re.witnesses()) == 0 {
+		if n.transport.Admitted.Load() != before || n.isLeaf() || !re.missesDialBack() {
 			pauses.Reset()
 			continue
+		}
+		if !await.Sleep(n.ctx, doubtExchanges*interval) {
+			return
 		}
 		if err := re.checkInbound(before); err != nil && !n.stopping() {
 			n.log.Warn("this node receives nothing any more; retrying", "err", err)
 		}
 	}
+}
+
+// missesDialBack asks one witness, if there is any, and reports whether its dial has failed to arrive.
+func (re *reach) missesDialBack() bool {
+	witnesses := re.witnesses()
+	if len(witnesses) == 0 {
+		return false
+	}
+	t, err := re.ask(re.node.ctx, witnesses[0].Record)
+	return err != nil || !t.reached()
 }
 
 // checkInbound makes a leaf of this member if no dial back arrives, and the count of inbound streams stays at admitted.

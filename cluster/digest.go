@@ -16,10 +16,13 @@ import (
 // each ack of a probe carries a digest of the live members. A node whose digest keeps differing exchanges states
 // with a peer.
 //
-// The digest on the wire is a byte for the version, 1, and 8 bytes. With certificates, the node's record follows.
+// An ack has a byte for its form, and the digest in 8 bytes. What follows depends on the form.
 const (
-	digestVersion = 1
-	digestSize    = 1 + 8
+	ackChanging = 1 // with certificates, the node's record. Earlier releases send only this form, and ignore others
+	ackSettled  = 2 // the digest of the consumer's state, in 8 bytes; see agreement
+
+	digestSize  = 1 + 8
+	settledSize = digestSize + 8
 
 	digestIntervals = 10 // gossip intervals without an agreement before a difference counts
 	digestMisses    = 2  // differences in a row
@@ -37,9 +40,14 @@ type comparison struct {
 // ackPayload returns what this node adds to the ack of a probe.
 func (j *joiner) ackPayload() []byte {
 	n := j.node
+	recent, known := n.inbox.digest()
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	b := binary.BigEndian.AppendUint64([]byte{digestVersion}, n.table.Digest)
+	if known && n.agreement.isSettled() {
+		b := binary.BigEndian.AppendUint64([]byte{ackSettled}, n.table.Digest)
+		return binary.BigEndian.AppendUint64(b, recent)
+	}
+	b := binary.BigEndian.AppendUint64([]byte{ackChanging}, n.table.Digest)
 	if n.identity != nil {
 		b = append(b, n.table.Get(n.key).Raw...)
 	}
@@ -50,15 +58,25 @@ func (j *joiner) ackPayload() []byte {
 func (j *joiner) handleAck(other *memberlist.Node, took time.Duration, payload []byte) {
 	n := j.node
 	n.timing.noteRoundTrip(other.Name, took)
-	if len(payload) < digestSize || payload[0] != digestVersion || (len(payload) > digestSize) != (n.identity != nil) {
-		return // not a Parley node, or an unknown version
+	isSettled := len(payload) >= settledSize && payload[0] == ackSettled
+	isChanging := len(payload) >= digestSize && payload[0] == ackChanging && (len(payload) > digestSize) == (n.identity != nil)
+	if recent, known := n.inbox.digest(); isSettled && known && recent == binary.BigEndian.Uint64(payload[digestSize:]) {
+		n.agreement.noteAgreed()
+	} else {
+		n.agreement.noteDoubt()
 	}
-	if n.identity != nil {
+	if !isSettled && !isChanging {
+		return // not a Parley node, or an unknown form
+	}
+	if isChanging && n.identity != nil {
 		n.mergeRecord(payload[digestSize:])
 	}
 	n.mu.RLock()
 	same := n.table.Digest == binary.BigEndian.Uint64(payload[1:digestSize])
 	n.mu.RUnlock()
+	if !same {
+		n.agreement.noteChange()
+	}
 	if j.comparison.repairDue(same, time.Now(), j.repairDelay(), n.settings.profile.recheck) {
 		if r := n.record(other.Name); r != nil {
 			j.requestExchange(n.ways.Addr(r))

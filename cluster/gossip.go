@@ -15,7 +15,8 @@ import (
 // What memberlist adds, in bytes. A message that does not fit a packet would stay in its queue for ever.
 const (
 	packetHeader  = 2
-	messageHeader = 3
+	lengthSize    = 2
+	messageHeader = lengthSize + 1 // and the kind
 )
 
 const (
@@ -141,6 +142,7 @@ func (n *Node) Gossip(payload []byte, relay bool) error {
 	if busy != nil {
 		return n.counted(&n.stats.GossipBusy, busy)
 	}
+	n.rounds.wake()
 	frame := wire.Frame(wire.FrameGossip, payload)
 	n.whenOpen(len(frame), func() { n.gossipOverTethers(frame, relay) })
 	if dropped {

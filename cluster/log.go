@@ -49,6 +49,8 @@ type logAdapter struct {
 	quiet *quiet.Log  // of warnings
 	muted atomic.Bool // memberlist's goroutines outlive it by seconds
 
+	onSuspicion func() // if not nil, is called when a probe has failed, which only the log tells
+
 	lateAck atomic.Pointer[time.Time] // when the ack of a probe last came too late for memberlist
 }
 
@@ -104,6 +106,12 @@ func (a *logAdapter) Write(p []byte) (int, error) {
 		level, text = slog.LevelWarn, line
 	}
 	text = instanceSuffix.ReplaceAllString(strings.TrimPrefix(text, "memberlist: "), "")
+	if a.onSuspicion != nil && strings.HasPrefix(text, "Suspect ") {
+		a.onSuspicion()
+	}
+	if strings.HasSuffix(text, mlnet.ErrAgreed.Error()) {
+		return len(p), nil
+	}
 	if late := a.lateAck.Load(); late != nil && time.Since(*late) < logInterval && strings.Contains(text, blamesNetwork) {
 		return len(p), nil // UDP works, and is only slow
 	}

@@ -39,6 +39,7 @@ type delegate struct {
 // NotifyAlive parses and admits an alive message. After an error memberlist neither applies nor gossips it.
 func (d *delegate) NotifyAlive(peer *memberlist.Node) (err error) {
 	n := d.n
+	defer n.rounds.wake()
 	if peer.Name == n.key {
 		return nil // memberlist itself refutes what peers say about this node
 	}
@@ -156,6 +157,7 @@ func (n *Node) tellRejected(r *roster.Record, err error) {
 func (d *delegate) NotifyJoin(peer *memberlist.Node) {
 	d.NotifyUpdate(peer)
 	if peer.Name != d.n.key {
+		d.n.rounds.add(peer)
 		d.n.publisher.sendCertificate(d.admitted)
 	}
 }
@@ -261,6 +263,9 @@ func (n *Node) store(r *roster.Record) {
 	n.guests.tell(previous, r)
 	n.vouching.updateWatch(r)
 	n.ways.noteRecord(previous, r)
+	if !r.Leaf {
+		n.agreement.noteChange()
+	}
 	if n.publisher.saysLeaf() && !r.Leaf {
 		n.homes.wake() // a home may have left, or a member have come that can be one
 	}
@@ -308,6 +313,8 @@ func (d *delegate) NotifyLeave(peer *memberlist.Node) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	delete(n.table.InMemberlist, peer.Name)
+	n.rounds.retire(peer.Name, n.table.HasLeft(peer.Name))
+	n.rounds.wake()
 	n.liveness.checkOrFail(peer.Name)
 	n.timing.tune()
 }
@@ -320,6 +327,12 @@ func (n *Node) markFailed(key string) {
 	}
 }
 
+// noteNews follows a packet with gossip about a member, in either direction.
+func (n *Node) noteNews() {
+	n.rounds.wake()
+	n.agreement.noteChange()
+}
+
 // NodeMeta returns this node's record, for memberlist.Create and UpdateNode.
 func (d *delegate) NodeMeta(int) []byte { return d.n.record(d.n.key).Raw }
 
@@ -328,15 +341,18 @@ func (d *delegate) NotifyMsg(frame []byte) { d.n.handleFrame(frame) }
 
 // GetBroadcasts fills a packet with frames of Node.Gossip.
 func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
-	if !d.n.gate.IsOpen() {
+	if !d.n.gate.IsOpen() || d.n.rounds.isDrawing() {
 		return nil
 	}
 	return d.n.gossip.next(overhead, limit)
 }
 
 // LocalState and MergeRemoteState carry a wire.State. memberlist merges its own list of nodes first.
-func (d *delegate) LocalState(bool) []byte            { return d.n.joiner.localState() }
-func (d *delegate) MergeRemoteState(b []byte, _ bool) { d.n.joiner.mergeState(b) }
+func (d *delegate) LocalState(bool) []byte { return d.n.joiner.localState() }
+func (d *delegate) MergeRemoteState(b []byte, _ bool) {
+	d.n.rounds.wake()
+	d.n.joiner.mergeState(b)
+}
 
 // AckPayload and NotifyPingComplete carry the digest of the member list in the acks of probes.
 func (d *delegate) AckPayload() []byte { return d.n.joiner.ackPayload() }

@@ -58,6 +58,8 @@ type Node struct {
 	liveness  *liveness  // checks of memberlist's verdicts
 	conflicts *conflicts // other instances of this node's name
 	catalog   *catalog   // the services outside the metadata
+	rounds    *rounds    // gossip, while there is news
+	agreement *agreement // whether routine state exchanges are needed
 	gossip    *gossip    // the consumer's messages on their way out
 	inbox     *inbox     // and on their way in
 	ways      *ways      // connections from and to other nodes
@@ -111,6 +113,7 @@ func Start(cfg Config) (*Node, error) {
 		n.startTrust()
 	}
 	n.transport.Start() // not earlier: the callbacks use n.ml
+	n.transport.Go(n.rounds.run)
 	n.spawn(n.conflicts.watch)
 	n.spawn(n.joiner.rejoin)
 	n.spawn(n.timing.watchLoad)
@@ -140,7 +143,10 @@ func newNode(s *settings, queue *quiet.Queue) *Node {
 	n.view = newView(n)
 	config := n.memberlistConfig()
 	n.timing = newTiming(n, config)
-	n.gossip = newGossip(new(*config), n.view.gossiping) // a copy, which timing does not tune
+	n.gossip = newGossip(&n.timing.untuned, n.view.gossiping)
+	n.rounds = newRounds(n)
+	n.adapter.onSuspicion = n.rounds.wake
+	n.agreement = &agreement{node: n}
 	n.publisher = newPublisher(n)
 	n.verifier = newVerifier(n)
 	n.joiner = newJoiner(n)
@@ -186,6 +192,10 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 		OnPreamble: n.ways.HandlePreamble,
 		OnGreeting: n.serveGreeting,
 		OnTether:   n.guests.serveTether,
+
+		OnNews:        n.noteNews,
+		OnMissedAck:   n.agreement.noteDoubt,
+		NeedsExchange: n.agreement.needsExchange,
 	})
 	if err != nil {
 		return err

@@ -37,7 +37,8 @@ type profile struct {
 //   - No compression. Metadata is small and binary, and LZW takes most of the CPU of a large join.
 //   - A deeper handoff queue. The default of 1,024 overflows when hundreds of nodes join at once.
 //   - SuspicionMaxTimeoutMult 3. The default doubles the time to detect several failures in a small cluster.
-//   - Frequent state exchanges, which deliver the refutations and broadcasts that gossip missed.
+//   - Frequent state exchanges, which deliver the refutations and broadcasts that gossip missed. agreement.go
+//     leaves out the needless ones.
 //
 // scale.go adapts them to the size of the cluster.
 func profiles(name Profile) (p profile, ok bool) {

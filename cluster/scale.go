@@ -26,7 +26,9 @@ type timing struct {
 }
 
 func newTiming(n *Node, config *memberlist.Config) *timing {
-	return &timing{node: n, config: config, untuned: *config, trips: make(map[string]tripSamples)}
+	t := &timing{node: n, config: config, untuned: *config, trips: make(map[string]tripSamples)}
+	config.GossipInterval = 0 // see rounds
+	return t
 }
 
 const (
@@ -41,6 +43,20 @@ func (t *timing) tuned() *memberlist.Config { return t.config }
 func (t *timing) gossipInterval() time.Duration { return t.untuned.GossipInterval }
 func (t *timing) probeInterval() time.Duration  { return t.untuned.ProbeInterval }
 func (t *timing) streamTimeout() time.Duration  { return t.untuned.TCPTimeout }
+
+// exchangeInterval returns the time between routine state exchanges. memberlist adds the profile's interval for each
+// doubling of smallCluster.
+func (t *timing) exchangeInterval() time.Duration {
+	doublings := max(0, math.Ceil(math.Log2(float64(t.node.view.gossiping())/smallCluster)))
+	return time.Duration(1+doublings) * t.node.settings.profile.memberlist.PushPullInterval
+}
+
+// fanout returns how many members get gossip in one round.
+func (t *timing) fanout() int {
+	t.node.mu.RLock()
+	defer t.node.mu.RUnlock()
+	return t.config.GossipNodes
+}
 
 // packetSize returns the bytes that memberlist puts into a packet at most.
 func (t *timing) packetSize() int { return t.untuned.UDPBufferSize }

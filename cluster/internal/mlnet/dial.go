@@ -3,6 +3,7 @@ package mlnet
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -43,6 +44,9 @@ type callConn struct{ *stream }
 
 func (callConn) Close() error { return nil }
 
+// ErrAgreed is why a routine state exchange is left out that would bring nothing.
+var ErrAgreed = errors.New("left out, because the digests agree")
+
 // DialTimeout is DialAddressTimeout without a node name.
 func (t *Transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	return t.open(t.ctx, addr, timeout)
@@ -59,11 +63,17 @@ func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 		ctx = t.Route(ctx, a.Name, a.Addr)
 	}
 	if !ok && timeout != t.StreamTimeout { // a probe, with the rest of its interval
+		if t.OnMissedAck != nil {
+			t.OnMissedAck()
+		}
 		if conn := t.awaitLateAck(a.Name); conn != nil {
 			return conn, nil
 		}
 		s, err := t.openProbe(ctx, a.Addr, a.Name, timeout)
 		return probeConn{s}, err
+	}
+	if !ok && t.NeedsExchange != nil && !t.NeedsExchange() {
+		return nil, ErrAgreed
 	}
 	if !ok && !t.distances.allowExchange(a.Name) {
 		return nil, ErrLinkFull

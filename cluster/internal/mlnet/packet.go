@@ -69,6 +69,7 @@ func (t *Transport) Inject(message []byte) { t.deliver(wire.Labeled(t.Label, mes
 func (t *Transport) deliver(packet []byte, from netip.AddrPort) {
 	select {
 	case t.packets <- &memberlist.Packet{Buf: packet, From: net.UDPAddrFromAddrPort(from), Timestamp: time.Now()}:
+		t.noteNews(packet)
 	case <-t.ctx.Done():
 	}
 }
@@ -80,6 +81,9 @@ func (t *Transport) WriteTo(packet []byte, addr string) (time.Time, error) {
 
 // WriteToAddress encrypts and sends a packet.
 func (t *Transport) WriteToAddress(packet []byte, a memberlist.Address) (time.Time, error) {
+	if a.Addr == (drawAddr{}).String() {
+		return time.Now(), drawn(packet)
+	}
 	if t.Leaf.Load() {
 		return time.Now(), ErrLeaf
 	}
@@ -95,6 +99,7 @@ func (t *Transport) WriteToAddress(packet []byte, a memberlist.Address) (time.Ti
 	if packet == nil {
 		return time.Now(), nil
 	}
+	t.noteNews(packet)
 	t.echoes.note(packet, time.Now())
 	t.distances.noteSent(packet, a.Name, to)
 	_, err = t.udp.WriteToUDPAddrPort(t.Keys().Encrypt(packet), to)

@@ -48,6 +48,15 @@ type Config struct {
 	// OnLateAck, if not nil, is told of each ack that took longer than AckTimeout.
 	OnLateAck func(key string, took time.Duration)
 
+	// OnNews, if not nil, is told of each packet that brings or takes gossip about a member.
+	OnNews func()
+
+	// OnMissedAck, if not nil, is told of each probe whose ack has not come in time.
+	OnMissedAck func()
+
+	// NeedsExchange, if not nil, is asked before each routine state exchange.
+	NeedsExchange func() bool
+
 	// OnReject is told of each packet or stream that is dropped. It must not block.
 	// A failed handshake is a *HandshakeError.
 	OnReject func(peer net.Addr, err error)

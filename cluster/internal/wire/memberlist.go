@@ -132,11 +132,26 @@ func Without(packet []byte, drop func(message []byte) bool) []byte {
 	case len(kept) == 0:
 		return nil
 	}
-	head := append(slices.Clone(label), KindCompound, byte(len(kept)))
-	for _, m := range kept {
+	return compound(label, kept)
+}
+
+// Packet returns up to 255 messages as memberlist gossips them, with a checksum.
+func Packet(label string, messages [][]byte) []byte {
+	body := messages[0]
+	if len(messages) > 1 {
+		body = compound(nil, messages)
+	}
+	head := binary.BigEndian.AppendUint32([]byte{KindChecksum}, crc32.ChecksumIEEE(body))
+	return append(Labeled(label, head), body...)
+}
+
+// compound returns a copy of prefix, followed by the messages as one.
+func compound(prefix []byte, messages [][]byte) []byte {
+	head := append(slices.Clone(prefix), KindCompound, byte(len(messages)))
+	for _, m := range messages {
 		head = binary.BigEndian.AppendUint16(head, uint16(len(m)))
 	}
-	return slices.Concat(slices.Insert(kept, 0, head)...)
+	return slices.Concat(append([][]byte{head}, messages...)...)
 }
 
 // skip takes the next byte if it is kind.

@@ -1,0 +1,154 @@
+package cluster
+
+import (
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// rounds sends gossip as memberlist would: in each interval a packet to each of a few random members. memberlist's own
+// ticker for that is turned off, since it runs five times a second also without news or members.
+//
+// memberlist does not tell when it queues news, so each cause calls wake:
+//
+//	an alive message, also this node's own   NotifyAlive
+//	a verdict, or this node's leaving        NotifyLeave
+//	a peer's suspicion, or its refutation    the packet or the state exchange that brings it
+//	this node's suspicion                    memberlist's log line
+//
+// News of any other cause would leave with the next probe, which wakes the rounds as well.
+type rounds struct {
+	node    *Node
+	news    chan struct{} // buffered: wakes run
+	drawing atomic.Bool   // see nextPacket
+
+	mu      sync.Mutex
+	targets []*target // in no order
+	byKey   map[string]*target
+}
+
+// target is an instance that gets gossip.
+type target struct {
+	memberlist.Address
+	until time.Time // zero while memberlist holds it alive
+}
+
+func newRounds(n *Node) *rounds {
+	return &rounds{node: n, news: make(chan struct{}, 1), byKey: make(map[string]*target)}
+}
+
+// wake says that there may be news, now or in a moment. Any lock may be held.
+func (ro *rounds) wake() { trySend(ro.news, struct{}{}) }
+
+// add makes a target of a peer that memberlist holds alive.
+func (ro *rounds) add(peer *memberlist.Node) {
+	ro.mu.Lock()
+	defer ro.mu.Unlock()
+	t := ro.byKey[peer.Name]
+	if t == nil {
+		t = new(target)
+		ro.byKey[peer.Name] = t
+		ro.targets = append(ro.targets, t)
+	}
+	*t = target{Address: peer.FullAddress()}
+}
+
+// retire follows memberlist's verdict. An instance that has not left gets gossip for a while, so that it can refute.
+func (ro *rounds) retire(key string, hasLeft bool) {
+	until := time.Now()
+	if !hasLeft {
+		until = until.Add(ro.node.timing.untuned.GossipToTheDeadTime)
+	}
+	ro.mu.Lock()
+	defer ro.mu.Unlock()
+	if t := ro.byKey[key]; t != nil {
+		t.until = until
+	}
+}
+
+// pick returns up to count random targets, and forgets the expired ones that it meets.
+func (ro *rounds) pick(count int) (picked []memberlist.Address) {
+	ro.mu.Lock()
+	defer ro.mu.Unlock()
+	for len(picked) < min(count, len(ro.targets)) {
+		rest := ro.targets[len(picked):]
+		i := rand.N(len(rest))
+		t := rest[i]
+		if t.until.IsZero() || time.Now().Before(t.until) {
+			rest[0], rest[i] = t, rest[0]
+			picked = append(picked, t.Address)
+			continue
+		}
+		rest[i] = rest[len(rest)-1]
+		ro.targets = ro.targets[:len(ro.targets)-1]
+		delete(ro.byKey, t.Name)
+	}
+	return picked
+}
+
+// run lasts as long as the transport, since a goodbye is gossip too.
+func (ro *rounds) run() {
+	const lastEmpty = 2 // the first round may come between wake and the news
+	t := ro.node.timing
+	ctx := ro.node.transport.Context()
+	for {
+		select {
+		case <-ro.news:
+		case <-ctx.Done():
+			return
+		}
+		for empty := 0; empty < lastEmpty && await.Sleep(ctx, t.rhythm.Until(t.gossipInterval())); {
+			empty++
+			if ro.send() {
+				empty = 0
+			}
+		}
+	}
+}
+
+// send makes one round, and reports whether there was work.
+func (ro *rounds) send() (busy bool) {
+	n := ro.node
+	for _, to := range ro.pick(n.timing.fanout()) {
+		packet := ro.nextPacket()
+		if packet == nil {
+			return busy || n.gossip.queued() > 0 // those wait for the gate
+		}
+		busy = true
+		if _, err := n.transport.WriteToAddress(packet, to); err != nil && !n.isLeaf() && !n.stopping() {
+			n.quiet.Info("cannot send gossip", "addr", to.Addr, "err", err)
+		}
+	}
+	return busy
+}
+
+// nextPacket returns memberlist's news and then the consumer's, or nil. The consumer's are left out of the draw,
+// which has no room for the largest.
+func (ro *rounds) nextPacket() []byte {
+	n := ro.node
+	ro.drawing.Store(true)
+	messages := n.transport.DrawNews(n.ml)
+	ro.drawing.Store(false)
+	room := n.gossip.packet
+	for _, m := range messages {
+		room -= lengthSize + len(m)
+	}
+	if n.gate.IsOpen() {
+		for _, frame := range n.gossip.next(messageHeader, room) {
+			messages = append(messages, append([]byte{wire.KindUser}, frame...))
+		}
+	}
+	if len(messages) == 0 {
+		return nil
+	}
+	return wire.Packet(n.settings.Cluster, messages)
+}
+
+// isDrawing reports whether the packet that memberlist fills may be that of a draw.
+func (ro *rounds) isDrawing() bool { return ro.drawing.Load() }
