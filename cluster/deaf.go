@@ -84,7 +84,9 @@ func (re *reach) watchOutside() {
 	var retry time.Time // of an open question
 	var asked []witness
 	checked := time.Now()
-	for re.awaitPoll() {
+	var news <-chan struct{} // nil while a question is open
+	for re.awaitPoll(news, checked) {
+		news = n.view.nextVersion()
 		n.mu.RLock()
 		standing, proven, mapped := re.standing, re.proven, re.own.mapped
 		n.mu.RUnlock()
@@ -105,6 +107,9 @@ func (re *reach) watchOutside() {
 		}
 		asked = far
 		hasNearer := len(far) < len(all)
+		if isOpen {
+			news = nil
+		}
 		var err error
 		switch mayRetry := time.Now().After(retry); {
 		case mayRetry && isUnconfirmed:
@@ -117,6 +122,7 @@ func (re *reach) watchOutside() {
 		default:
 			continue
 		}
+		news = nil // the result may open one
 		if time.Now().After(retry) {
 			retry = time.Now().Add(pauses.Next())
 		}
@@ -136,10 +142,19 @@ func mayDiffer(before, now []witness) bool {
 
 // awaitPoll returns when watchOutside should look again, or false when the node stops. The first other member ends the
 // wait at once: its packets get lost until this node has signed its mapped address.
-func (re *reach) awaitPoll() bool {
+//
+// With news it first waits for that, or for the next routine check.
+func (re *reach) awaitPoll(news <-chan struct{}, checked time.Time) bool {
 	n := re.node
 	if members := n.view.gossiping(); members > 1 {
-		return await.Sleep(n.ctx, witnessPoll*time.Duration(1+members/smallCluster))
+		if news != nil {
+			select {
+			case <-news:
+			case <-time.After(mappingRecheck - time.Since(checked)%mappingRecheck):
+			case <-n.ctx.Done():
+			}
+		}
+		return await.Sleep(n.ctx, n.timing.rhythm.Until(witnessPoll*time.Duration(1+members/smallCluster)))
 	}
 	for {
 		changed := n.view.nextChange()

@@ -44,9 +44,10 @@ var attemptRate = pace.Rate{Every: 250 * time.Millisecond, Burst: 8}
 // homes is a leaf's side of its tethers. It chooses the homes (this file), lodges at them (lodging.go), and joins
 // through them (leafjoin.go). Node.mu guards its fields, but for the first block.
 type homes struct {
-	node       *Node
-	wakeKeep   chan struct{} // buffered: wakes keep
-	latestTrip atomic.Int64  // the round trip to the latest home
+	node        *Node
+	wakeKeep    chan struct{} // buffered: wakes keep
+	networkNews chan struct{} // buffered: ends a rest; see outage.go
+	latestTrip  atomic.Int64  // the round trip to the latest home
 
 	lodgings    []*lodging
 	tried       map[string]*trial // by the member's name
@@ -70,7 +71,13 @@ const (
 )
 
 func newHomes(n *Node) *homes {
-	return &homes{node: n, wakeKeep: make(chan struct{}, 1), tried: make(map[string]*trial), places: make(map[string]place)}
+	return &homes{
+		node:        n,
+		wakeKeep:    make(chan struct{}, 1),
+		networkNews: make(chan struct{}, 1),
+		tried:       make(map[string]*trial),
+		places:      make(map[string]place),
+	}
 }
 
 // wake has keep look at the homes again.
@@ -198,15 +205,17 @@ func (h *homes) seek() {
 	var candidates []*roster.Record
 	var listed time.Time
 	var generation uint64
+	restDue := time.Now().Add(eagerTime)
 	for h.areLacking() && !n.stopping() {
+		restDue = h.rest(restDue)
 		if now := n.view.version(); now != generation || time.Since(listed) > reloadInterval {
 			candidates = h.candidates()
 			listed = time.Now()
 			generation = now
 		}
-		pause := n.timing.beat()
-		if urgent := h.startAttempts(attempts, slices.Clone(candidates)); urgent {
-			pause = attemptRate.Every
+		pause := attemptRate.Every
+		if urgent := h.startAttempts(attempts, slices.Clone(candidates)); !urgent {
+			pause = h.untilNextTrial()
 		}
 		select {
 		case <-time.After(pause):
@@ -214,6 +223,23 @@ func (h *homes) seek() {
 		case <-n.ctx.Done():
 		}
 	}
+}
+
+// untilNextTrial returns how long seek may wait while a home answers and no member is worth an attempt.
+func (h *homes) untilNextTrial() time.Duration {
+	n := h.node
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	if slices.ContainsFunc(h.lodgings, func(l *lodging) bool { return l.conn.IsLate() }) {
+		return n.timing.beat() // nothing tells of its echo
+	}
+	pause := n.timing.rhythm.Until(reloadInterval) // the policy may allow other homes by then
+	for _, t := range h.tried {
+		if wait := time.Until(t.next); wait > 0 {
+			pause = min(pause, wait)
+		}
+	}
+	return pause
 }
 
 // areLacking reports whether this node is a leaf with too few good homes, or a late one. With enough, it leaves the

@@ -200,7 +200,9 @@ func (j *joiner) prepare(seeds []string) ([]seed, error) {
 		return nil, fmt.Errorf("cluster: join: %w", err)
 	}
 	n.publisher.flush() // peers see the node together with its services
-	n.transport.Hidden.Store(false)
+	if n.transport.Hidden.Swap(false) {
+		j.wakeRejoin()
+	}
 	j.node.view.noteChange() // for shared states, which wait for that
 	return parsed, nil
 }

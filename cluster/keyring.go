@@ -13,6 +13,8 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // maxKeys is how many keys a Keyring can have.
@@ -34,11 +36,21 @@ type Keyring struct {
 	changing sync.Mutex               // held during a change, which may wait for the disk
 	path     string                   // empty: the ring is kept in memory only
 	state    atomic.Pointer[keyState] // read for every packet
+	news     await.Bell               // see underlay.KeyNews
 
 	// See keyfile.go.
 	origin   string       // the ID of the first key in the file at path
 	fallback *keyFallback // nil unless a node uses the ring
 	unstored atomic.Pointer[identity.Warning]
+}
+
+func init() {
+	underlay.KeyNews = func(ring any) <-chan struct{} {
+		if k, ok := ring.(*Keyring); ok {
+			return k.news.Next()
+		}
+		return nil
+	}
 }
 
 // keyState is replaced, never changed.
@@ -224,6 +236,7 @@ func (k *Keyring) change(f func(*keyState) error) error {
 		}
 	}
 	k.state.Store(s)
+	k.news.Ring()
 	return nil
 }
 

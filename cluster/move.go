@@ -19,6 +19,8 @@ import (
 // How often the addresses are looked at.
 const (
 	addressPoll = 500 * time.Millisecond // usually takes one lookup of a route
+	savingPoll  = 2 * time.Second        // in its place, for a leaf that saves power
+	watchedPoll = time.Minute            // while the system reports no change; it repeats a move that has failed
 	familyPoll  = 5 * time.Second        // lists the interfaces
 	namePoll    = 30 * time.Second       // asks the name server
 )
@@ -34,9 +36,9 @@ const (
 func (n *Node) address() netip.AddrPort { return n.record(n.key).Addr }
 
 // watchAddress moves the node to the address that next returns for the present one, until the node stops.
-func (re *reach) watchAddress(poll time.Duration, next func(present netip.Addr) netip.Addr) {
+func (re *reach) watchAddress(awaitPoll func() bool, next func(present netip.Addr) netip.Addr) {
 	stopCheck := func() {}
-	for await.Sleep(re.node.ctx, poll) {
+	for awaitPoll() {
 		present := re.addresses().local
 		if ip := next(present); ip != present && re.moveTo(ip) {
 			stopCheck()
@@ -46,10 +48,15 @@ func (re *reach) watchAddress(poll time.Duration, next func(present netip.Addr) 
 	stopCheck()
 }
 
+// watchName follows the name in Config.Advertise.
+func (re *reach) watchName() {
+	re.watchAddress(func() bool { return await.Sleep(re.node.ctx, namePoll) }, re.resolveAgain)
+}
+
 // watchHost follows the addresses of the host. firstGuess says how the first one was chosen.
 func (re *reach) watchHost(firstGuess string) {
 	listed := time.Now()
-	re.watchAddress(addressPoll, func(present netip.Addr) netip.Addr {
+	re.watchAddress(re.node.host.polls(), func(present netip.Addr) netip.Addr {
 		if time.Since(listed) >= familyPoll {
 			re.updateOtherFamily()
 			listed = time.Now()
@@ -126,6 +133,7 @@ func (re *reach) moveTo(ip netip.Addr) bool {
 		n.quiet.Warn("this node's address is gone, and it cannot announce the new one; restart it", "addr", from.String(), "new", ip.String(), "err", err)
 		return false
 	}
+	n.homes.noteNetworkChange()
 	if !n.isLeaf() {
 		n.log.Info("this node has another address", "advertise", n.Addr(), "before", from.String())
 		n.publisher.announceRecord()

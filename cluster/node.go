@@ -37,6 +37,7 @@ type Node struct {
 	trust     *trust.Keeper      // nil without certificates
 	transport *mlnet.Transport
 	ml        *memberlist.Memberlist
+	host      *hostNetwork
 
 	// What all parts use.
 	lifetime
@@ -105,6 +106,7 @@ func Start(cfg Config) (*Node, error) {
 	n.logStart(guess)
 	n.publisher.spreadCertificate()
 	n.transport.Hidden.Store(s.Hidden)
+	n.host = startHostNetwork(n, guess != "" || n.identity != nil)
 	n.reach.start(guess)
 	if n.identity != nil {
 		s.keys.useFallback(s.DataDir, n.log)
@@ -120,7 +122,7 @@ func Start(cfg Config) (*Node, error) {
 	if n.identity != nil {
 		n.spawn(n.verifier.watchIdentity)
 		n.spawn(n.homes.keep)
-		n.spawn(func() { n.gate.Watch(n.ctx) })
+		n.spawn(func() { n.gate.Watch(n.ctx, n.timing.rhythm) })
 	}
 	return n, nil
 }

@@ -51,13 +51,7 @@ func (t *timing) tetherPace() tether.Pace {
 	return pace
 }
 
-// check has a leaf that saves power find out now whether its homes still answer.
-func (h *homes) check() {
-	h.node.mu.RLock()
-	defer h.node.mu.RUnlock()
-	h.checkLocked()
-}
-
+// checkLocked has a leaf that saves power find out now whether its homes still answer.
 func (h *homes) checkLocked() {
 	for _, l := range h.lodgings {
 		l.conn.Check()

@@ -19,6 +19,7 @@ import (
 //	addresses.go the addresses that this node signs
 //	leafjoin.go  the join of a leaf
 //	homes.go     a leaf chooses and keeps its homes; lodging.go is one of them
+//	outage.go    a leaf without a network
 //	power.go     a leaf that saves power
 //	guests.go    a home admits and serves its leaves
 //	feed.go      a home tells its leaves the member list, and the members its leaves
@@ -113,7 +114,7 @@ func (re *reach) start(guess string) {
 		re.updateOtherFamily()
 		n.spawn(func() { re.watchHost(guess) })
 	case n.settings.advertise.IsName():
-		n.spawn(func() { re.watchAddress(namePoll, re.resolveAgain) })
+		n.spawn(re.watchName)
 	}
 	if !n.settings.Observer {
 		n.spawn(re.watchInbound)

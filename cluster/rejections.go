@@ -104,6 +104,9 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 		r.Cause = CauseOtherKey
 	}
 	n.count(counter)
+	if err == mlnet.ErrForeignPacket {
+		n.Keys().news.Ring()
+	}
 	if err == mlnet.ErrNoMember || mlnet.HungUp(err) { // as a port scanner or a health check does
 		n.quiet.Debug("dropped a "+what+" at the gossip port", "peer", peer.String(), "err", err)
 		return
@@ -235,10 +238,15 @@ func (v *verifier) noteRefusal(addr netip.AddrPort, certificate []byte, err *Cer
 		}
 	}
 	v.lastRefusal.Store(r)
+	v.node.view.noteChange()
 }
 
 // noteAccepted records that a peer has accepted this node's certificate.
-func (v *verifier) noteAccepted() { v.lastRefusal.Store(nil) }
+func (v *verifier) noteAccepted() {
+	if v.lastRefusal.Swap(nil) != nil {
+		v.node.view.noteChange()
+	}
+}
 
 // refusal returns the latest Refusal, unless the certificate has since been accepted or renewed.
 func (v *verifier) refusal() Refusal {

@@ -29,7 +29,7 @@ const (
 
 // rejoin dials missing seeds and failed members until the node stops. memberlist never dials a dead node, so the
 // halves of a partition would stay apart. The pause between rounds doubles from rejoinMin to rejoinMax while
-// something is missing.
+// something is missing. Otherwise the next round waits for a change of the member list; see restTime.
 //
 // The same goroutine serves requestExchange and expires departed members.
 func (j *joiner) rejoin() {
@@ -38,12 +38,18 @@ func (j *joiner) rejoin() {
 	var others int // live peers in the latest round
 	pauses := await.Backoff{Min: p.rejoinMin, Max: p.rejoinMax}
 	next := time.Now().Add(pauses.Next())
+	wake := next
+	changed := n.view.nextVersion()
 	for {
 		select {
-		case <-time.After(p.rejoinMin):
+		case <-time.After(time.Until(wake)):
+		case <-changed:
+			changed = nil
+			wake = time.Now().Add(min(time.Until(wake), p.rejoinMin)) // changes come in bursts
+			continue
 		case <-j.rejoinNow:
 			pauses = await.Backoff{Min: n.timing.scaled(p.rejoinMin), Max: p.rejoinMax}
-			if soon := time.Now().Add(pauses.Next()); soon.Before(next) {
+			if soon := time.Now().Add(pauses.Next()); soon.Before(next) || next.Before(time.Now()) {
 				next = soon
 			}
 		case addr := <-j.exchangeNow:
@@ -51,9 +57,15 @@ func (j *joiner) rejoin() {
 		case <-n.ctx.Done():
 			return
 		}
+		changed = n.view.nextVersion()
 		j.remember()
 		n.homes.seekSecondOpinion()
-		if time.Now().Before(next) || n.transport.Hidden.Load() {
+		if n.transport.Hidden.Load() {
+			wake = time.Now().Add(p.recheck) // its end rings rejoinNow
+			continue
+		}
+		if time.Now().Before(next) {
+			wake = next
 			continue
 		}
 		n.expire()
@@ -72,7 +84,29 @@ func (j *joiner) rejoin() {
 			pauses.Reset()
 		}
 		next = time.Now().Add(pauses.Next())
+		wake = next
+		if !missing || n.homes.isResting() {
+			wake = time.Now().Add(j.restTime())
+		}
 	}
+}
+
+// restTime returns how long rejoin has nothing to do if the member list stays as it is: until a seed is to be resolved
+// again, a leaf asks for a second opinion, or a departed member may have expired.
+func (j *joiner) restTime() time.Duration {
+	n := j.node
+	rest := j.seeds.UntilDue(n.settings.profile.recheck)
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	if n.homes.count() == 1 {
+		rest = min(rest, opinionsOfLoneHome.Every)
+	}
+	for r := range n.table.Listed() {
+		if isRevoked(r) {
+			rest = min(rest, revokedRetention-time.Since(r.Since))
+		}
+	}
+	return rest
 }
 
 func (j *joiner) wakeRejoin() { trySend(j.rejoinNow, struct{}{}) }

@@ -87,8 +87,12 @@ func (t *timing) watchLoad() {
 	p := n.settings.profile
 	var recent time.Duration
 	for {
-		due := time.Now().Add(t.untuned.ProbeInterval)
-		if !await.Sleep(n.ctx, t.untuned.ProbeInterval) {
+		period := t.probeInterval()
+		if n.view.gossiping() <= smallCluster { // only sleeps matter
+			period = t.beat()
+		}
+		due := t.rhythm.After(time.Now(), period)
+		if !await.Sleep(n.ctx, time.Until(due)) {
 			return
 		}
 		runtime.Gosched()                                     // a timer skips the run queue
@@ -101,7 +105,7 @@ func (t *timing) watchLoad() {
 			n.quiet.Warn("this process is short of CPU; it gossips less and detects failures later", "lag", lag.Round(time.Millisecond))
 		}
 		if lag > p.asleep {
-			n.homes.check()
+			n.homes.noteNetworkChange()
 			n.count(&n.stats.Sleeps)
 			n.log.Warn("this process was stopped for a while, or the clock jumped", "for", lag.Round(time.Millisecond))
 		}

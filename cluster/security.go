@@ -63,14 +63,12 @@ const reloadInterval = 10 * time.Second
 // watchIdentity reloads the identity, signs this node's record with a renewed certificate, and checks the members.
 func (v *verifier) watchIdentity() {
 	n := v.node
-	ticker := time.NewTicker(reloadInterval)
-	defer ticker.Stop()
 	for {
 		reloaded := n.identity.Changed()
 		v.applyIdentity()
 		select {
 		case <-reloaded: // reloaded by another caller
-		case <-ticker.C:
+		case <-time.After(n.timing.rhythm.Until(reloadInterval)):
 			if _, err := n.identity.Reload(); err != nil {
 				n.quiet.Warn("the identity was not read again, and the old one stays", "identity", n.identity.Dir(), "err", err)
 			}
@@ -79,6 +77,8 @@ func (v *verifier) watchIdentity() {
 			return
 		}
 		if n.identity.Changed() != reloaded {
+			n.joiner.wakeRejoin() // a failed member may have been revoked
+			n.homes.wake()        // and the policy may allow other homes
 			cert := n.identity.Certificate()
 			text := "the identity was read again"
 			if n.settings.hasCharter() {

@@ -123,8 +123,9 @@ func (t *trustee) LastHeard() time.Time {
 	return time.Unix(t.n.transport.Heard.Load(), 0)
 }
 
-func (t *trustee) ForeignPackets() uint64 { return t.n.counts().Strangers.ForeignPackets }
-func (t *trustee) Go(f func()) bool       { return t.n.spawn(f) }
+func (t *trustee) ForeignPackets() uint64   { return t.n.counts().Strangers.ForeignPackets }
+func (t *trustee) KeyNews() <-chan struct{} { return t.n.Keys().news.Next() }
+func (t *trustee) Go(f func()) bool         { return t.n.spawn(f) }
 
 // greetAndJoin greets the node at addr, and then calls join. Most failures of the greeting are left for that to explain.
 func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join func() error) error {

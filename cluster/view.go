@@ -13,6 +13,7 @@ type view struct {
 	members    atomic.Int64  // live instances that gossip
 	alive      atomic.Int64  // those and the leaves
 	generation atomic.Uint64 // see Node.Generation
+	advanced   await.Bell    // generation has grown
 	changed    await.Bell    // see Node.GroupsChanged
 
 	subscribers map[*subscription]struct{} // guarded by Node.mu
@@ -45,10 +46,16 @@ func (v *view) version() uint64 { return v.generation.Load() }
 func (v *view) counter() *atomic.Uint64 { return &v.generation }
 
 // advance makes version grow.
-func (v *view) advance() { v.generation.Add(1) }
+func (v *view) advance() {
+	v.generation.Add(1)
+	v.advanced.Ring()
+}
+
+// nextVersion returns a channel that is closed when version grows.
+func (v *view) nextVersion() <-chan struct{} { return v.advanced.Next() }
 
 // nextChange returns a channel that the next call of noteChange closes.
 func (v *view) nextChange() <-chan struct{} { return v.changed.Next() }
 
-// noteChange wakes the readers that wait for a change of a member or of the policy.
+// noteChange wakes the readers that wait for a change of a member, of the policy or of the Refusal.
 func (v *view) noteChange() { v.changed.Ring() }

@@ -4,10 +4,11 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 const (
-	// keepEvery is how often a node looks whether it may have missed a key.
+	// keepEvery is how often a node looks whether it may have missed a key, while there is a reason to.
 	keepEvery = 2 * time.Second
 
 	// keepSoon is how often it does while it is alone: one that comes back with an old key should not have the others
@@ -36,16 +37,22 @@ func (k *Keys) keep() {
 			return
 		}
 		every := keepEvery
+		looked := time.Now()
+		awaitNews := k.nextNews()
 		switch now := k.dir.ForeignPackets(); {
 		case k.hasCharter():
 			every = keepRest
+			awaitNews()
 		case len(k.dir.Recipients(service)) == 0:
 			alone, every = true, keepSoon
+			awaitNews()
 		case alone: // the others have just begun to send
 			alone, every = false, keepSoon
 			rested = time.Time{}
 			pauses.Reset()
-		case time.Now().Before(rested) || now == unread && !k.isBetween():
+		case now == unread && !k.isBetween():
+			awaitNews()
+		case time.Now().Before(rested):
 		default:
 			changes, err := k.catchUp()
 			switch {
@@ -64,7 +71,25 @@ func (k *Keys) keep() {
 				}
 			}
 		}
-		look.Reset(every)
+		look.Reset(every - time.Since(looked)%every)
+	}
+}
+
+// nextNews returns a function that waits until the members or the keys have changed since this call, an unreadable
+// packet has come, or Close is called. It does not wait if the Directory or the Ring cannot tell that.
+func (k *Keys) nextNews() (wait func()) {
+	keys := underlay.KeyNews(k.ring)
+	dir, ok := k.dir.(interface{ GroupsChanged() <-chan struct{} })
+	if !ok || keys == nil {
+		return func() {}
+	}
+	members := dir.GroupsChanged()
+	return func() {
+		select {
+		case <-keys:
+		case <-members:
+		case <-k.ctx.Done():
+		}
 	}
 }
 

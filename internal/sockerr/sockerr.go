@@ -21,6 +21,9 @@ func Denied(err error) bool { return is(err, syscall.EACCES) }
 // Refused reports whether nothing listens at the dialed address.
 func Refused(err error) bool { return is(err, syscall.ECONNREFUSED) }
 
+// NoRoute reports whether no route leads to the network of the dialed address.
+func NoRoute(err error) bool { return is(err, syscall.ENETUNREACH) }
+
 // Reset reports whether the peer has reset the connection.
 func Reset(err error) bool { return is(err, syscall.ECONNRESET) }
 

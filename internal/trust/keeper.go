@@ -75,6 +75,9 @@ type Node interface {
 	// ForeignPackets counts the packets that no gossip key has opened.
 	ForeignPackets() uint64
 
+	// KeyNews returns a channel that is closed at the next such packet, or change of the gossip keys.
+	KeyNews() <-chan struct{}
+
 	// LastHeard returns when a member last showed that this node has a network.
 	LastHeard() time.Time
 

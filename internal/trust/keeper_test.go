@@ -100,6 +100,7 @@ func (s *stub) MergeLists([]byte)                       {}
 func (s *stub) Spread(change []byte)                    { s.spread = append(s.spread, change) }
 func (s *stub) SetGossipKeys(key GossipKey, _ [][]byte) { s.key = key }
 func (s *stub) ForeignPackets() uint64                  { return 0 }
+func (s *stub) KeyNews() <-chan struct{}                { return nil }
 func (s *stub) LastHeard() time.Time                    { return time.Now() }
 func (s *stub) Go(func()) bool                          { return false }
 

@@ -60,6 +60,13 @@ func (r *ring) follow() {
 	r.install(primary)
 }
 
+// isChanging reports whether a later step will be due.
+func (r *ring) isChanging() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.keeper.holder.State().Exists() && (!r.useAt.IsZero() || len(r.accepted) > 0)
+}
+
 // add accepts a key for a while. r.mu is held.
 func (r *ring) add(secret []byte) {
 	if isKey(secret) {
@@ -136,17 +143,35 @@ func mostUsed(own GossipKey, answers []attempt) GossipKey {
 func (k *Keeper) keepFollowing() {
 	for {
 		changed := k.holder.Changed()
+		news := k.node.KeyNews()
 		k.spread(k.holder.TakeCarried())
 		k.ring.follow()
 		var next <-chan time.Time
-		if k.holder.State().Exists() {
+		if k.ring.isChanging() {
 			next = time.After(k.cfg.Patience)
 		}
-		select {
-		case <-changed:
-		case <-next:
-		case <-k.ctx.Done():
+		if !k.awaitKeys(changed, news, next) {
 			return
+		}
+	}
+}
+
+// awaitKeys waits for changed or next, and returns false when the node stops. Without next, news ends the wait after a
+// pause, since any host can cause it.
+func (k *Keeper) awaitKeys(changed, news <-chan struct{}, next <-chan time.Time) bool {
+	for {
+		if next != nil {
+			news = nil
+		}
+		select {
+		case <-news:
+			next = time.After(k.cfg.Patience / 2)
+		case <-changed:
+			return true
+		case <-next:
+			return true
+		case <-k.ctx.Done():
+			return false
 		}
 	}
 }
@@ -160,6 +185,7 @@ func (k *Keeper) keepUp() {
 	var rested time.Time
 	for {
 		changed := k.holder.Changed()
+		news := k.node.KeyNews()
 		next := time.After(k.cfg.Patience)
 		switch known := k.holder.State(); {
 		case !known.Exists():
@@ -175,11 +201,9 @@ func (k *Keeper) keepUp() {
 		default:
 			fetches.Reset()
 			doubts.Reset()
+			next = nil
 		}
-		select {
-		case <-changed:
-		case <-next:
-		case <-k.ctx.Done():
+		if !k.awaitKeys(changed, news, next) {
 			return
 		}
 	}

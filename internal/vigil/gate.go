@@ -59,9 +59,9 @@ func (g *Gate) Opening() (retry <-chan struct{}, err error) {
 }
 
 // Await returns nil when the gate is open. An error is ErrEnded, or wraps ErrShut and the cause of ctx.
-func (g *Gate) Await(ctx context.Context) error { return await(ctx, g.Opening) }
+func (g *Gate) Await(ctx context.Context) error { return awaitPassage(ctx, g.Opening) }
 
-func await(ctx context.Context, try func() (retry <-chan struct{}, err error)) error {
+func awaitPassage(ctx context.Context, try func() (retry <-chan struct{}, err error)) error {
 	for {
 		retry, err := try()
 		if retry == nil {

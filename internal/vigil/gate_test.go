@@ -7,13 +7,15 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // watched returns a gate whose clocks the test can make jump once.
 func watched(t *testing.T) (*Gate, *atomic.Pointer[reading]) {
 	g, jump, begun := New(), new(atomic.Pointer[reading]), time.Now()
 	jump.Store(new(reading))
-	go g.watch(t.Context(), func() reading {
+	go g.watch(t.Context(), await.NewRhythm(), func() reading {
 		passed, ahead := time.Since(begun), jump.Load()
 		return reading{passed + ahead.wall, passed + ahead.monotonic}
 	})
@@ -94,7 +96,7 @@ func TestWaitsEnd(t *testing.T) {
 
 func BenchmarkPass(b *testing.B) {
 	g := New()
-	go g.Watch(b.Context())
+	go g.Watch(b.Context(), await.NewRhythm())
 	pass := g.Pass(func() error { return nil })
 	for b.Loop() {
 		pass.IsValid()

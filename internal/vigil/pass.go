@@ -43,4 +43,4 @@ func (p *Pass) Renew() (retry <-chan struct{}, err error) {
 }
 
 // Await returns nil when the Pass is valid. An error is that of Renew, or wraps ErrShut and the cause of ctx.
-func (p *Pass) Await(ctx context.Context) error { return await(ctx, p.Renew) }
+func (p *Pass) Await(ctx context.Context) error { return awaitPassage(ctx, p.Renew) }

@@ -3,6 +3,8 @@ package vigil
 import (
 	"context"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // A process cannot see that it sleeps, only that a clock has jumped since it last looked. A suspend moves the wall
@@ -29,26 +31,19 @@ func (l *look) isStale(now reading) bool {
 }
 
 // Watch makes the gate shut itself after each sleep of the process, until ctx ends.
-func (g *Gate) Watch(ctx context.Context) {
+func (g *Gate) Watch(ctx context.Context, rhythm await.Rhythm) {
 	begun := time.Now()
-	g.watch(ctx, func() reading {
+	g.watch(ctx, rhythm, func() reading {
 		now := time.Now()
 		return reading{wall: time.Duration(now.UnixNano()), monotonic: now.Sub(begun)}
 	})
 }
 
-func (g *Gate) watch(ctx context.Context, clock func() reading) {
+func (g *Gate) watch(ctx context.Context, rhythm await.Rhythm, clock func() reading) {
 	g.setLook(&look{clock(), clock})
 	defer g.setLook(nil)
-	ticker := time.NewTicker(lookEvery)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ticker.C:
-			g.lookAgain()
-		case <-ctx.Done():
-			return
-		}
+	for await.Sleep(ctx, rhythm.Until(lookEvery)) {
+		g.lookAgain()
 	}
 }
 

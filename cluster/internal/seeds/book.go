@@ -112,12 +112,22 @@ func (b *Book) Due(urgent bool, now time.Time, pause time.Duration) []Seed {
 	defer b.mu.Unlock()
 	var out []Seed
 	for _, k := range b.seeds {
-		if urgent || now.After(k.due) {
+		if urgent || !now.Before(k.due) {
 			out = append(out, k.Seed)
 			k.schedule(now.Add(pause))
 		}
 	}
 	return out
+}
+
+// UntilDue returns the time until the first seed is due, or most if that is less.
+func (b *Book) UntilDue(most time.Duration) time.Duration {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, k := range b.seeds {
+		most = min(most, max(0, time.Until(k.due)))
+	}
+	return most
 }
 
 // Waiting reports whether there are seeds other than this node, and none has answered yet.

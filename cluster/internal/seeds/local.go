@@ -56,6 +56,12 @@ func AdvertiseAddr(network underlay.Network, bind netip.Addr) (ip netip.Addr, gu
 	return netip.AddrFrom4([4]byte{127, 0, 0, 1}), "no address but loopback was found"
 }
 
+// HasDefaultRoute reports whether the system has one, in either family.
+func HasDefaultRoute() bool {
+	_, guess := AdvertiseAddr(nil, netip.IPv4Unspecified())
+	return guess == DefaultRoute
+}
+
 // firstAddress prefers private to public and IPv4 to IPv6. It skips loopback and link-local addresses.
 func firstAddress(addrs []netip.Addr) (best netip.Addr) {
 	for _, ip := range addrs {

@@ -15,7 +15,7 @@ import (
 // until a member accepts it.
 
 const (
-	shutOutInterval = time.Second // between the checks for the log
+	shutOutInterval = time.Second // at least, between the checks for the log
 	hearsayInterval = time.Hour   // between the warnings while members still answer
 )
 
@@ -45,7 +45,11 @@ func (a *Agent) whyShutOut() string {
 func (a *Agent) watchShutOut() {
 	wasShutOut := false
 	var warned time.Time
-	for await.Sleep(a.ctx, shutOutInterval) {
+	var checked time.Time
+	for changed := a.Cluster.GroupsChanged(); a.awaitShutOutNews(changed, checked); {
+		changed = a.Cluster.GroupsChanged()
+		checked = time.Now()
+
 		// Nodes that were revoked together still answer each other.
 		if s := a.Cluster.Stats(); isCalledRevoked(s) && !isShutOut(s) && time.Since(warned) > hearsayInterval {
 			a.log.Warn(`a peer calls this node revoked; "parley ca list" shows whether it is`, "peer", s.Refusal.Node)
@@ -63,4 +67,16 @@ func (a *Agent) watchShutOut() {
 		a.systemd.send(statusLine(why))
 		wasShutOut = !wasShutOut
 	}
+}
+
+// awaitShutOutNews waits until a check is due after the one at checked. It returns false when a.ctx ends.
+// The cluster closes changed for a refusal too.
+func (a *Agent) awaitShutOutNews(changed <-chan struct{}, checked time.Time) bool {
+	if !checked.IsZero() {
+		select {
+		case <-changed:
+		case <-a.ctx.Done():
+		}
+	}
+	return await.Sleep(a.ctx, shutOutInterval-time.Since(checked))
 }

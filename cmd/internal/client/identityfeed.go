@@ -70,7 +70,7 @@ func (d *Directory) applyFeed(feed api.IdentityFeed) {
 func (d *Directory) keepIdentity() {
 	gate := vigil.New()
 	vigil.Attach(d.identity, gate)
-	d.running.Go(func() { gate.Watch(d.ctx) })
+	d.running.Go(func() { gate.Watch(d.ctx, await.NewRhythm()) })
 	d.running.Go(func() {
 		defer gate.End()
 		_ = Reconnect(d.ctx, func(connected func()) (bool, error) { // offers and followers report an outage

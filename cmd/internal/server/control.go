@@ -6,11 +6,13 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"path/filepath"
 	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/rights"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/internal/notice"
 )
 
 // Server serves an Agent on its control socket.
@@ -54,14 +56,10 @@ func withCallerRights(ctx context.Context, conn net.Conn) context.Context {
 
 // keepSocket restores the socket until Close. A logout or a cleaner of /tmp may remove it.
 func (s *Server) keepSocket() {
-	tick := time.NewTicker(s.limits.restore)
-	defer tick.Stop()
-	for failing := false; ; {
-		select {
-		case <-tick.C:
-		case <-s.closing:
-			return
-		}
+	failing := false
+	for s.pause(s.limits.restore, nil) { // whoever removes a tree gets the time to finish
+		// The watch precedes the look. It is made anew each time, since the directory may have been replaced.
+		watch := notice.Directory(filepath.Dir(s.socket.Path))
 		l, err := s.socket.Restore()
 		if l != nil {
 			s.log.Warn("the control socket was removed; created it again", "socket", l.Addr().String())
@@ -71,7 +69,25 @@ func (s *Server) keepSocket() {
 			s.log.Error("the control socket or its token file is missing and cannot be restored; retrying", "socket", s.socket.Path, "err", err)
 		}
 		failing = err != nil
+		if watch.IsLive() && !failing && s.socket.Current() == s.socket.Path {
+			s.pause(watchedRestores*s.limits.restore, watch.Changes())
+		}
+		watch.Close()
 	}
+}
+
+// watchedRestores is how many times rarer the checks of a watched socket are. They find what a watch misses, such as a mount.
+const watchedRestores = 60
+
+// pause waits for d or for wake. It returns false at Close.
+func (s *Server) pause(d time.Duration, wake <-chan struct{}) bool {
+	select {
+	case <-time.After(d):
+	case <-wake:
+	case <-s.closing:
+		return false
+	}
+	return true
 }
 
 // ServeHTTP answers one request of a caller that the listener has authenticated.

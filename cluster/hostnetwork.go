@@ -1,0 +1,70 @@
+package cluster
+
+import (
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/notice"
+)
+
+// hostNetwork tells a node's parts that the links, addresses or routes of its host have changed.
+type hostNetwork struct {
+	node    *Node
+	watch   *notice.Watch
+	changed await.Bell
+}
+
+// startHostNetwork watches only if needed, and only the system's network.
+func startHostNetwork(n *Node, needed bool) *hostNetwork {
+	h := &hostNetwork{node: n, watch: new(notice.Watch)}
+	if needed && n.settings.hooks.network == nil {
+		h.watch = notice.Network()
+		n.spawn(h.run)
+	}
+	return h
+}
+
+func (h *hostNetwork) run() {
+	n := h.node
+	defer h.watch.Close()
+	for {
+		select {
+		case <-h.watch.Changes():
+			h.changed.Ring()
+			n.homes.noteNetworkChange()
+		case <-n.ctx.Done():
+			return
+		}
+	}
+}
+
+// isWatched reports whether the system tells of changes. If not, they have to be polled for.
+func (h *hostNetwork) isWatched() bool { return h.watch.IsLive() }
+
+// polls returns a function that waits until the host's addresses are worth another look, and returns false when the
+// node stops. In a watched network that is only for some seconds after each change.
+func (h *hostNetwork) polls() func() bool {
+	n := h.node
+	const settleTime = familyPoll + 2*time.Second // the list of interfaces is cached for a second
+	changed := h.changed.Next()
+	latest := time.Now()
+	return func() bool {
+		if h.isWatched() && time.Since(latest) > settleTime {
+			select {
+			case <-changed:
+			case <-time.After(n.timing.rhythm.Until(watchedPoll)):
+				return true
+			case <-n.ctx.Done():
+			}
+		}
+		if next := h.changed.Next(); next != changed {
+			changed = next
+			latest = time.Now()
+		}
+		period := addressPoll
+		if n.savesPower() && !h.isWatched() {
+			period = savingPoll
+		}
+		return await.Sleep(n.ctx, n.timing.rhythm.Until(period))
+	}
+}
