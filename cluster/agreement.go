@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"bytes"
 	"sync"
 	"time"
 )
@@ -11,7 +12,7 @@ const settleExchanges = 3
 // agreement decides whether memberlist's routine state exchanges take place. Each costs a TLS handshake, so they are
 // left out while the acks of probes show that they would bring nothing. They go on in these cases:
 //   - A digest differs: that of the member list, or that of the consumer's recent messages.
-//   - An ack is missing or late, as where UDP is blocked, so nothing is known.
+//   - An ack is missing, as where UDP is blocked, so nothing is known.
 //   - The list of this node or of a peer has just changed. No digest covers suspicions, refutations and goodbyes.
 //   - A peer is of an earlier release, whose ack does not cover the recent messages.
 //   - A peer has rejected this node's certificate. Only a handshake shows the end of that.
@@ -47,9 +48,17 @@ func (a *agreement) isSettled() bool {
 	return time.Since(a.changed) > settleExchanges*t.exchangeInterval()
 }
 
-// noteAgreed and noteDoubt record the result of one probe.
-func (a *agreement) noteAgreed() { a.note(allAgree) }
-func (a *agreement) noteDoubt()  { a.note(inDoubt) }
+// noteAck compares a peer's ack with the one that this node would send.
+func (a *agreement) noteAck(payload []byte) {
+	if isSettledAck(payload) && bytes.Equal(payload[:settledSize], a.node.joiner.ackPayload()) {
+		a.note(allAgree)
+	} else {
+		a.note(inDoubt)
+	}
+}
+
+// noteDoubt follows a probe without an ack.
+func (a *agreement) noteDoubt() { a.note(inDoubt) }
 
 func (a *agreement) note(e evidence) {
 	a.mu.Lock()

@@ -58,14 +58,9 @@ func (j *joiner) ackPayload() []byte {
 func (j *joiner) handleAck(other *memberlist.Node, took time.Duration, payload []byte) {
 	n := j.node
 	n.timing.noteRoundTrip(other.Name, took)
-	isSettled := len(payload) >= settledSize && payload[0] == ackSettled
+	n.agreement.noteAck(payload)
 	isChanging := len(payload) >= digestSize && payload[0] == ackChanging && (len(payload) > digestSize) == (n.identity != nil)
-	if recent, known := n.inbox.digest(); isSettled && known && recent == binary.BigEndian.Uint64(payload[digestSize:]) {
-		n.agreement.noteAgreed()
-	} else {
-		n.agreement.noteDoubt()
-	}
-	if !isSettled && !isChanging {
+	if !isSettledAck(payload) && !isChanging {
 		return // not a Parley node, or an unknown form
 	}
 	if isChanging && n.identity != nil {
@@ -82,6 +77,16 @@ func (j *joiner) handleAck(other *memberlist.Node, took time.Duration, payload [
 			j.requestExchange(n.ways.Addr(r))
 		}
 	}
+}
+
+// handleLateAck takes an ack that memberlist has ceased to wait for.
+func (j *joiner) handleLateAck(key string, took time.Duration, payload []byte) {
+	j.node.timing.noteLateAck(key, took)
+	j.node.agreement.noteAck(payload)
+}
+
+func isSettledAck(payload []byte) bool {
+	return len(payload) >= settledSize && payload[0] == ackSettled
 }
 
 // repairDelay is the time that gossip gets before a difference counts.

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -47,6 +48,7 @@ type homes struct {
 	node        *Node
 	wakeKeep    chan struct{} // buffered: wakes keep
 	networkNews chan struct{} // buffered: ends a rest; see outage.go
+	turns       sync.Map      // by the address of a seed; see awaitTurnAt
 	latestTrip  atomic.Int64  // the round trip to the latest home
 
 	lodgings    []*lodging

@@ -16,6 +16,11 @@ import (
 // lodgeAtSeed is a leaf's state exchange. It returns when the leaf has the member list.
 func (h *homes) lodgeAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	n := h.node
+	release, err := h.awaitTurnAt(ctx, seed)
+	if err != nil {
+		return err
+	}
+	defer release()
 	n.mu.RLock()
 	lodged := h.lodged
 	n.mu.RUnlock()
@@ -27,7 +32,7 @@ func (h *homes) lodgeAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	n.mu.Unlock()
 	defer h.endLodgeAtSeed()
 	var l *lodging
-	err := n.joiner.tryWithOthers(ctx, seed, func(addr netip.AddrPort) (err error) {
+	err = n.joiner.tryWithOthers(ctx, seed, func(addr netip.AddrPort) (err error) {
 		mlnet.Prolong(ctx, attemptTime)
 		l, err = h.lodge(ctx, addr, func() {})
 		return err
@@ -42,6 +47,28 @@ func (h *homes) lodgeAtSeed(ctx context.Context, seed netip.AddrPort) error {
 		h.spreadFromSeed(l)
 	}
 	return err
+}
+
+// awaitTurnAt keeps a join and a round of rejoin from lodging at one seed together. A home takes a second tether of an
+// instance in place of the first, so on a far link each would end the other's.
+func (h *homes) awaitTurnAt(ctx context.Context, seed netip.AddrPort) (release func(), err error) {
+	done := make(chan struct{})
+	for {
+		other, isTaken := h.turns.LoadOrStore(seed, done)
+		if !isTaken {
+			return func() {
+				h.turns.Delete(seed)
+				close(done)
+			}, nil
+		}
+		mlnet.Prolong(ctx, 2*attemptGap) // the other attempt has a limit of its own
+		select {
+		case <-other.(chan struct{}):
+		case <-time.After(attemptGap):
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
 }
 
 func (h *homes) candidatesAt(addr netip.AddrPort) []*roster.Record {

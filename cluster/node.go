@@ -189,7 +189,7 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 		Locate:     n.ways.locate,
 		Route:      n.ways.route,
 		OnMet:      n.ways.Met,
-		OnLateAck:  n.timing.noteLateAck,
+		OnLateAck:  n.joiner.handleLateAck,
 		OnReject:   n.verifier.noteRejection,
 		OnPreamble: n.ways.HandlePreamble,
 		OnGreeting: n.serveGreeting,

@@ -63,11 +63,11 @@ func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 		ctx = t.Route(ctx, a.Name, a.Addr)
 	}
 	if !ok && timeout != t.StreamTimeout { // a probe, with the rest of its interval
-		if t.OnMissedAck != nil {
-			t.OnMissedAck()
-		}
 		if conn := t.awaitLateAck(a.Name); conn != nil {
 			return conn, nil
+		}
+		if t.OnMissedAck != nil {
+			t.OnMissedAck()
 		}
 		s, err := t.openProbe(ctx, a.Addr, a.Name, timeout)
 		return probeConn{s}, err

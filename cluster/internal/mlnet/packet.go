@@ -51,7 +51,7 @@ func (t *Transport) readPackets() {
 		}
 		t.Heard.Store(time.Now().Unix())
 		if p := t.distances.noteReceived(packet, from); p != nil && t.OnLateAck != nil && time.Since(p.sent) > t.AckTimeout {
-			t.OnLateAck(p.key, time.Since(p.sent))
+			t.OnLateAck(p.key, time.Since(p.sent), wire.AckPayload(packet))
 		}
 		t.padded.noteReceived(packet, from)
 		packet = t.echoes.strip(packet, time.Now())

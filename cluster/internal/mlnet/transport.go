@@ -46,12 +46,12 @@ type Config struct {
 	Patience func() time.Duration
 
 	// OnLateAck, if not nil, is told of each ack that took longer than AckTimeout.
-	OnLateAck func(key string, took time.Duration)
+	OnLateAck func(key string, took time.Duration, payload []byte)
 
 	// OnNews, if not nil, is told of each packet that brings or takes gossip about a member.
 	OnNews func()
 
-	// OnMissedAck, if not nil, is told of each probe whose ack has not come in time.
+	// OnMissedAck, if not nil, is told of each probe that has to be repeated over a stream.
 	OnMissedAck func()
 
 	// NeedsExchange, if not nil, is asked before each routine state exchange.

@@ -96,21 +96,33 @@ func Messages(packet []byte) iter.Seq[[]byte] {
 
 // ProbeNumber returns the sequence number of the ping or ack that a packet begins with, if it is of that kind.
 func ProbeNumber(packet []byte, kind byte) (number uint32, ok bool) {
+	_, value, ok := firstField(packet, kind, "SeqNo")
+	return uint32(value), ok
+}
+
+// AckPayload returns the payload of the ack that a packet begins with, or nil.
+func AckPayload(packet []byte) []byte {
+	payload, _, _ := firstField(packet, KindAck, "Payload")
+	return payload
+}
+
+// firstField returns a field of the message that a packet begins with, if that is of the kind.
+func firstField(packet []byte, kind byte, name string) (text []byte, number uint64, ok bool) {
 	var r reader
 	Messages(packet)(func(first []byte) bool {
 		r.b = first
 		return false
 	})
 	if !r.skip(kind) {
-		return 0, false
+		return nil, 0, false
 	}
 	for range (r.number(1) ^ 0x80) & 15 {
 		field, _ := r.value()
-		if _, value := r.value(); string(field) == "SeqNo" {
-			return uint32(value), !r.truncated && !r.malformed
+		if text, number := r.value(); string(field) == name {
+			return text, number, !r.truncated && !r.malformed
 		}
 	}
-	return 0, false
+	return nil, 0, false
 }
 
 // Without returns a packet without the messages that drop selects, or nil if none is left. A packet with a wrong

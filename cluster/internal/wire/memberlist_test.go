@@ -72,6 +72,7 @@ func FuzzHeaders(f *testing.F) {
 			_, _, _ = StreamSize(b)
 			_ = CheckPacket(b)
 			_, _ = ProbeNumber(b, KindPing)
+			_ = AckPayload(b)
 		})
 	})
 }

@@ -39,6 +39,12 @@ func TestLeafThatSavesPowerIsQuietAndReached(t *testing.T) {
 				time.Sleep(90 * time.Second) // its connection closes
 				heal := w.cut(leaf)
 				w.within(failedAfter, "listed as failed", func() bool { return list(homes, []*node{leaf}, cluster.Failed) })
+				time.Sleep(time.Minute)
+				before := leaf.Cluster.Stats().RejoinAttempts
+				time.Sleep(time.Minute)
+				if attempts := leaf.Cluster.Stats().RejoinAttempts - before; attempts > 4 {
+					t.Errorf("%d attempts to join in a minute without a network", attempts)
+				}
 				heal()
 				w.within(30*time.Second, "back", func() bool { return list(homes, []*node{leaf}, cluster.Alive) })
 			})

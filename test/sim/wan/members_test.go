@@ -38,14 +38,15 @@ func TestProbesOfAFarNodeNeedNoConnections(t *testing.T) {
 			w.node("a", nil)
 			w.node("b", nil)
 			w.SetLinks(parleytest.Link{RoundTrip: roundTrip})
-			time.Sleep(10 * time.Second)
+			time.Sleep(40 * time.Second) // the state exchanges after the join end
 			bytes = -w.Traffic()
 			time.Sleep(time.Minute)
 			bytes += w.Traffic()
 		})
 		return bytes
 	}
-	if near, far := idleTraffic(0), idleTraffic(1500*time.Millisecond); far > near*12/10 {
+	const dialBacks = 20_000 // bytes of those that may fall into one minute and not into the other
+	if near, far := idleTraffic(0), idleTraffic(1500*time.Millisecond); far > near+dialBacks {
 		t.Errorf("idle nodes send %d bytes a minute if they are far apart, and %d if they are near", far, near)
 	}
 }

@@ -1,0 +1,52 @@
+package cluster
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+func TestDrawsEmptyTheQueueOfMemberlist(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		n := newWall().start(t, "alone", 0)
+		time.Sleep(time.Minute)
+		for range n.timing.untuned.RetransmitMult {
+			if news := n.transport.DrawNews(n.ml); len(news) != 1 || news[0][0] != wire.KindAlive {
+				t.Fatalf("drew %x, want the node's own alive message", news)
+			}
+		}
+		if packet := n.rounds.nextPacket(); packet != nil {
+			t.Errorf("drew %x after the last transmission", packet)
+		}
+	})
+}
+
+func TestGossipGoesToTheDeadForAWhile(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		n := newWall().start(t, "self", 0)
+		ro := newRounds(n)
+		want := func(want ...string) {
+			t.Helper()
+			var got []string
+			for _, to := range ro.pick(10) {
+				got = append(got, to.Name)
+			}
+			slices.Sort(got)
+			if !slices.Equal(got, want) || len(ro.byKey) != len(want) {
+				t.Errorf("picked %v of %d, want %v", got, len(ro.byKey), want)
+			}
+		}
+		for _, key := range []string{"back", "dead", "left"} {
+			ro.add(&memberlist.Node{Name: key})
+			ro.retire(key, key == "left")
+		}
+		ro.add(&memberlist.Node{Name: "back"})
+		want("back", "dead")
+		time.Sleep(n.timing.untuned.GossipToTheDeadTime)
+		want("back")
+	})
+}
