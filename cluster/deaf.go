@@ -147,10 +147,14 @@ func mayDiffer(before, now []witness) bool {
 func (re *reach) awaitPoll(news <-chan struct{}, checked time.Time) bool {
 	n := re.node
 	if members := n.view.gossiping(); members > 1 {
+		var routine <-chan time.Time
+		if !n.isLeaf() {
+			routine = time.After(mappingRecheck - time.Since(checked)%mappingRecheck)
+		}
 		if news != nil {
 			select {
 			case <-news:
-			case <-time.After(mappingRecheck - time.Since(checked)%mappingRecheck):
+			case <-routine:
 			case <-n.ctx.Done():
 			}
 		}

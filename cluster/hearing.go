@@ -72,9 +72,13 @@ func (v *vouching) listenFor(ctx context.Context, r *roster.Record, cutOff bool)
 	isNeighbour := func() bool { return r.Leaf && n.isLeaf() && n.ways.IsNeighbour(ctx, r) }
 	alive := n.ways.hasHeard(r, v.grace()) || cutOff && isNeighbour()
 	for {
-		pause := v.applySigns(ctx, r.Key, alive, n.ways.hasHeard(r, returnTime))
+		heardLately := n.ways.hasHeard(r, returnTime)
+		pause := v.applySigns(ctx, r.Key, alive, heardLately)
 		if !await.Sleep(ctx, pause) {
 			return
+		}
+		if !alive && !heardLately && n.homes.isResting() {
+			n.homes.awaitNetwork(ctx)
 		}
 		alive = n.ways.hasHeard(r, silentBeats*n.timing.beat()) || isNeighbour()
 	}

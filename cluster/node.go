@@ -169,7 +169,7 @@ func newNode(s *settings, queue *quiet.Queue) *Node {
 // listen opens the ports, stores the node's first record and creates memberlist.
 func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 	s := n.settings
-	config := n.timing.tuned()
+	config := n.timing.forMemberlist()
 	n.transport, err = mlnet.Listen(bind, mlnet.Config{
 		Name:      n.key,
 		Label:     s.Cluster,
@@ -180,7 +180,7 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 		Log:       n.log,
 
 		StreamTimeout: config.TCPTimeout,
-		ProbeTimeout:  config.ProbeInterval - config.ProbeTimeout,
+		ProbeTimeout:  n.timing.probeInterval() - config.ProbeTimeout,
 		AckTimeout:    config.ProbeTimeout,
 		Patience:      n.timing.patience,
 

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
@@ -40,6 +41,15 @@ func (h *homes) rest(due time.Time) (next time.Time) {
 	case <-n.ctx.Done():
 	}
 	return time.Now().Add(eagerTime)
+}
+
+// awaitNetwork lets other attempts rest with those of seek.
+func (h *homes) awaitNetwork(ctx context.Context) {
+	select {
+	case <-time.After(h.node.timing.rhythm.Until(restBeat)):
+	case <-h.node.host.nextChange():
+	case <-ctx.Done():
+	}
 }
 
 // isResting reports whether this node is a leaf in one of the two cases.

@@ -84,8 +84,12 @@ func (j *joiner) rejoin() {
 			pauses.Reset()
 		}
 		next = time.Now().Add(pauses.Next())
-		wake = next
-		if !missing || n.homes.isResting() {
+		switch {
+		case n.homes.isResting():
+			wake = time.Now().Add(p.recheck)
+		case missing:
+			wake = next
+		default:
 			wake = time.Now().Add(j.restTime())
 		}
 	}

@@ -10,13 +10,14 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // timing fits a node's intervals to the number of members, to its own load and to the round trips of its probes.
 // A profile describes only the network.
 type timing struct {
 	node       *Node
-	config     *memberlist.Config // the one that memberlist reads; only tune changes it
+	config     *memberlist.Config // the one that memberlist reads; only tune changes it then
 	untuned    memberlist.Config  // config as the profile has it; read-only
 	overloaded atomic.Bool        // see watchLoad
 	rhythm     await.Rhythm       // that of memberlist's probes, for all periodic work; set by Start
@@ -25,10 +26,12 @@ type timing struct {
 	trips map[string]tripSamples // by instance; guarded by mu
 }
 
+func init() {
+	underlay.RhythmOf = func(node any) await.Rhythm { return node.(*Node).timing.rhythm }
+}
+
 func newTiming(n *Node, config *memberlist.Config) *timing {
-	t := &timing{node: n, config: config, untuned: *config, trips: make(map[string]tripSamples)}
-	config.GossipInterval = 0 // see rounds
-	return t
+	return &timing{node: n, config: config, untuned: *config, trips: make(map[string]tripSamples)}
 }
 
 const (
@@ -36,8 +39,15 @@ const (
 	largeCluster = 100 // members from which intervals grow
 )
 
-// tuned returns the configuration to create memberlist with.
-func (t *timing) tuned() *memberlist.Config { return t.config }
+// forMemberlist returns the configuration to create memberlist with, which starts no ticker for an interval of 0.
+func (t *timing) forMemberlist() *memberlist.Config {
+	t.config.GossipInterval = 0             // see rounds
+	if t.node.settings.Leaf == LeafAlways { // its memberlist never has a peer
+		t.config.ProbeInterval = 0
+		t.config.PushPullInterval = 0
+	}
+	return t.config
+}
 
 // These intervals are the profile's, whatever the size and the load.
 func (t *timing) gossipInterval() time.Duration { return t.untuned.GossipInterval }
@@ -76,7 +86,7 @@ func (t *timing) scaled(d time.Duration) time.Duration {
 // patience returns how long a probe waits for a process that exists and does not answer. On a LAN that is nothing
 // up to 10 members, 4 s at 100 and 8 s at 1,000: the more members, the more a false suspicion costs.
 func (t *timing) patience() time.Duration {
-	return time.Duration(float64(4*t.config.ProbeInterval) * max(0, math.Log10(float64(t.node.view.gossiping()))-1))
+	return time.Duration(float64(4*t.probeInterval()) * max(0, math.Log10(float64(t.node.view.gossiping()))-1))
 }
 
 // watchLoad measures how late this process runs, until the node stops. An overloaded node of a larger cluster doubts

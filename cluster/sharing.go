@@ -118,12 +118,12 @@ func (s *sharing) drainShare(ctx context.Context) float64 {
 	return max(float64(spare)/float64(left), least)
 }
 
-// Rest puts the digests of a leaf that saves power beside its beats, when its radio is on anyway.
+// Rest halves the digests of a leaf that saves power, and puts them beside its beats, when its radio is on anyway.
 func (s *sharing) Rest(least time.Duration) time.Duration {
 	if !s.node.savesPower() {
 		return least
 	}
-	return time.Until(s.node.timing.rhythm.After(time.Now().Add(least), restBeat))
+	return time.Until(s.node.timing.rhythm.After(time.Now().Add(2*least), restBeat))
 }
 
 func (s *sharing) Changed() <-chan struct{} { return s.node.view.nextChange() }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -84,11 +85,10 @@ func (r *Reporter) sample() sample {
 
 // recordTraffic takes samples until Close.
 func (r *Reporter) recordTraffic() {
-	tick := time.NewTicker(Step / samplesPerStep)
-	defer tick.Stop()
+	rhythm := underlay.RhythmOf(r.parts.Cluster)
 	for n := 1; ; n++ {
 		select {
-		case <-tick.C:
+		case <-time.After(rhythm.Until(Step / samplesPerStep)):
 		case <-r.ctx.Done():
 			return
 		}

@@ -1,5 +1,10 @@
 package underlay
 
+import "github.com/parley-mesh/parley/internal/await"
+
+// RhythmOf returns the rhythm of a *cluster.Node, for the periodic work of its other parts. Package cluster sets it.
+var RhythmOf func(node any) await.Rhythm
+
 // Package cluster replaces these functions. For a value that is not its own they do what they do here.
 var (
 	// SetGossipDigest gives a *cluster.Node a digest of the state of its gossip consumer, which is attached. Nodes

@@ -52,26 +52,33 @@ func (c *Conn) limitSilenceLocked() {
 
 // sendBeats sends a beat at once, which tells the peer the round trip, and then regularly.
 func (c *Conn) sendBeats(late func(), ended <-chan struct{}) {
+	c.mu.Lock()
+	beat, pace := c.beat, c.pace
+	c.mu.Unlock()
+	sent := time.Now()
+	overdue := c.sendBeat()
+	interval := max(beat, pace.Rest)
 	for {
-		sent := time.Now()
-		echoed := c.echoed.Next()
 		select {
-		case <-time.After(c.sendBeat()):
-			if c.IsLate() {
-				late()
-			}
-		case <-echoed:
+		case <-time.After(time.Until(pace.Rhythm.After(sent, interval))):
+			sent = time.Now()
+			overdue = c.sendBeat()
+			interval = max(beat, pace.Rest)
+		case <-overdue:
+			interval = beat
+		case <-c.checks:
+			interval = beat
 		case <-ended:
 			return
 		}
-		if !c.awaitBeat(sent, ended) {
-			return
+		if c.IsLate() {
+			late()
 		}
 	}
 }
 
-// sendBeat queues a beat, and returns how long to wait for its echo.
-func (c *Conn) sendBeat() time.Duration {
+// sendBeat queues a beat, and returns a channel that has a value if its echo is overdue.
+func (c *Conn) sendBeat() <-chan time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.asked.IsZero() {
@@ -82,27 +89,8 @@ func (c *Conn) sendBeat() time.Duration {
 	}
 	c.queue = AppendNote(c.queue, wire.NoteBeat, wire.Beat(c.roundTrip))
 	c.Wake()
-	return min(c.echoTime(), c.beat)
-}
-
-// awaitBeat waits until the beat after the one at sent is due. It returns false if the connection ends first.
-func (c *Conn) awaitBeat(sent time.Time, ended <-chan struct{}) bool {
-	c.mu.Lock()
-	beat, interval, rhythm := c.beat, c.intervalLocked(), c.pace.Rhythm
-	c.mu.Unlock()
-	due := time.NewTimer(time.Until(rhythm.After(sent, interval)))
-	defer due.Stop()
-	for checks := c.checks; ; {
-		select {
-		case <-due.C:
-			return true
-		case <-checks:
-			checks = nil
-			due.Reset(time.Until(rhythm.After(sent, beat)))
-		case <-ended:
-			return false
-		}
-	}
+	c.overdue = time.NewTimer(min(c.echoTime(), c.beat))
+	return c.overdue.C
 }
 
 func (c *Conn) noteBeat(roundTrip time.Duration) {
@@ -119,6 +107,6 @@ func (c *Conn) noteEcho() {
 	if !c.asked.IsZero() {
 		c.roundTrip = min(max(time.Since(c.asked), c.roundTrip*3/4), maxRoundTrip)
 		c.asked = time.Time{}
-		c.echoed.Ring()
+		c.overdue.Stop()
 	}
 }

@@ -45,7 +45,6 @@ type Conn struct {
 	wake  chan struct{}
 
 	checks chan struct{} // buffered: see Check
-	echoed await.Bell
 
 	closed atomic.Bool // close may take a moment, in which a revoked peer must get no further note
 
@@ -54,8 +53,9 @@ type Conn struct {
 	pace      Pace
 	silence   time.Duration // the limit of the present read
 	roundTrip time.Duration
-	asked     time.Time // when the beat was sent that has no echo yet
-	heard     time.Time // when bytes last arrived
+	asked     time.Time   // when the beat was sent that has no echo yet
+	overdue   *time.Timer // for that echo
+	heard     time.Time   // when bytes last arrived
 	queue     []byte
 	echo      bool // one is due
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/expiry"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -43,8 +44,7 @@ const findIssuer = `check the clock, and start an issuer or appoint one with "pa
 
 // watchExpiry logs a warning at each stage of an ending, until a.ctx ends.
 func (a *Agent) watchExpiry() {
-	tick := time.NewTicker(expiryInterval)
-	defer tick.Stop()
+	rhythm := underlay.RhythmOf(a.Cluster)
 	var logged ending
 	for {
 		id, t := a.Cluster.Identity(), a.parts.Status.Trust()
@@ -55,7 +55,7 @@ func (a *Agent) watchExpiry() {
 			logged = e
 		}
 		select {
-		case <-tick.C:
+		case <-time.After(rhythm.Until(expiryInterval)):
 		case <-a.ctx.Done():
 			return
 		}
