@@ -137,30 +137,24 @@ func TestPowerCutAtAMemberWithJobsAhead(t *testing.T) {
 	}
 }
 
-func TestAJobThatKillsItsMemberTakesOthersAlongOnce(t *testing.T) {
+// One of them may be what has killed the member, and would use up the attempts of all.
+func TestJobsThatACrashHasHitDoNotGoAheadAgain(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
-		const attempts, jobs, poison = 4, 60, "030"
-		f.restartFront(outbox.Config{MaxAttempts: attempts})
+		const jobs = 100
 		f.putJobs(jobs)
-		for crash := 1; crash <= attempts; crash++ {
-			_, disk := f.slowWorker("w1", 1, func(ctx context.Context, m unicast.Message) error {
-				if string(m.Body) == poison {
-					return takes(time.Hour)(ctx, m)
-				}
-				return takes(time.Millisecond)(ctx, m)
-			})
-			f.awaitRuns(poison, crash)
-			time.Sleep(50 * time.Millisecond)
+		_, disk := f.slowWorker("w1", 1, takes(time.Millisecond))
+		f.awaitRuns("", jobs/2)
+		f.cutPower("w1", disk)
+		f.slowWorker("w1", 1, func(ctx context.Context, m unicast.Message) error {
 			waiting, _ := f.front.List("", outbox.ID{}, jobs)
-			hitAgain := slices.DeleteFunc(waiting, func(e outbox.Entry) bool { return e.Member == "" || e.Attempts == 0 })
-			if len(hitAgain) > 1 {
-				t.Errorf("crash %d hits %d jobs that an earlier one has hit", crash, len(hitAgain))
+			exposed := slices.DeleteFunc(waiting, func(e outbox.Entry) bool { return e.Member == "" || e.Attempts == 0 })
+			if len(exposed) > 2 { // the end of the job before may not be recorded yet
+				t.Errorf("%d such jobs are at the member", len(exposed))
 			}
-			f.cutPower("w1", disk)
-		}
-		f.slowWorker("w1", 1, takes(time.Millisecond))
+			return takes(time.Millisecond)(ctx, m)
+		})
 		f.flush(time.Minute)
-		if s := f.front.Stats(); s.Delivered != jobs-1 || s.Dead != 1 || s.Lost <= attempts {
+		if s := f.front.Stats(); s.Delivered != jobs || s.Lost < 10 {
 			t.Errorf("%+v", s)
 		}
 	})

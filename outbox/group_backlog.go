@@ -6,8 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -177,37 +175,21 @@ func (p *pool) review(pc *pace) {
 func (p *pool) pull(b *backlog, s *supply, claim *unicast.Claim) {
 	o := p.o
 	o.mu.Lock()
-	if p.ended {
+	var t *task
+	s.offered--
+	if !p.ended && p.tasks < o.cfg.maxTasks {
+		t = p.bindOldest(b)
+	}
+	p.review(b.pace)
+	if t == nil {
 		o.mu.Unlock()
 		return
 	}
-	o.crew.Add(1) // the pool's own goroutine still counts, so Close has not finished waiting
+	claim.Member() // under the lock, so that the member gets the order of the backlog
+	o.crew.Add(1)  // the pool's own goroutine still counts, so Close has not finished waiting
 	o.mu.Unlock()
 	defer o.crew.Done()
 
-	var t *task
-	err := o.store.View(func(tx *bbolt.Tx) error {
-		o.mu.Lock()
-		defer o.mu.Unlock()
-		s.offered--
-		if p.tasks < o.cfg.maxTasks {
-			t = p.bindOldest(tx, b)
-		}
-		if t != nil {
-			claim.Member() // under the lock, so that the member gets the order of the backlog
-		}
-		p.review(b.pace)
-		return nil
-	})
-	if err != nil && t == nil {
-		o.mu.Lock()
-		defer o.mu.Unlock()
-		b.pace.problem = err.Error()
-		p.rest(b.pace) // that closes the feed, whose count is wrong now
-	}
-	if t == nil {
-		return
-	}
 	finish := t.send(claim)
 	o.crew.Go(func() { // not in the mailbox's goroutine, since the mailbox may close first
 		finish()
@@ -216,17 +198,16 @@ func (p *pool) pull(b *backlog, s *supply, claim *unicast.Claim) {
 }
 
 // bindOldest returns a task for the first message of b that is still in its queue, or nil. o.mu is held.
-func (p *pool) bindOldest(tx *bbolt.Tx, b *backlog) *task {
+func (p *pool) bindOldest(b *backlog) *task {
 	for len(b.messages) > 0 {
 		m := b.messages[0]
-		id := ID{p.q.node, m.seq}
-		gone := queued(tx, id).value == nil && storedBefore(tx, id) // a message that is newer than tx is not in it
 		b.messages = b.messages[1:]
 		b.bytes -= m.size
 		p.due--
 		switch {
 		case p.bound[m.seq] != nil:
-		case gone:
+		case p.gone[m.seq]:
+			delete(p.gone, m.seq)
 			p.forgetRetry(m.seq)
 		default:
 			t := p.newTask(m, b.pace)
@@ -240,10 +221,18 @@ func (p *pool) bindOldest(tx *bbolt.Tx, b *backlog) *task {
 	return nil
 }
 
-// storedBefore reports whether the message was put before tx began.
-func storedBefore(tx *bbolt.Tx, id ID) bool {
-	st, _ := decodeState(id.Node, tx.Bucket(bucketReceivers).Get([]byte(id.Node)))
-	return id.Seq < st.next
+// noteGone spares a message that has left the queue of its group a slot and a commit. If the note is
+// missing, its task finds that out. o.mu is held.
+func (o *Outbox) noteGone(id ID) {
+	q := o.queues[id.Node]
+	if q == nil || q.pool == nil || q.pool.bound[id.Seq] != nil {
+		return
+	}
+	p := q.pool
+	if p.gone == nil || len(p.gone) > 2*p.due { // most were in no backlog
+		p.gone = make(map[uint64]bool)
+	}
+	p.gone[id.Seq] = true
 }
 
 // whyWaiting returns what keeps the new messages of topic from being sent, or "" if members are merely busy

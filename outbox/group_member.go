@@ -252,11 +252,12 @@ func (m *groupMember) handle(call context.Context, from string, j *codec.OutboxJ
 	msg.Group = unicast.GroupOf(call)
 	var handlerErr error
 	var out *codec.OutboxOutput // not a part of r, which may be kept for long
-	go func() {                 // counted in runs.handlers; a shutdown may give the run up before the handler returns
-		handlerErr = <-callWithTx(&tx.Tx, func(tx *Tx) error { return m.handler.Handle(r.ctx, tx, msg) })
+	handle := func(tx *Tx) error { return m.handler.Handle(r.ctx, tx, msg) }
+	goWithTx(&tx.Tx, handle, func(err error) { // counted in runs.handlers; a shutdown may give the run up before the handler returns
+		handlerErr = err
 		out = m.outputFor(0, it.MaxOutput, tx.result)
 		m.finishRun(r, m.commitJob(r, tx, j, out, handlerErr))
-	}()
+	})
 	<-r.done
 	if r.result == resultHandled {
 		return codec.OutboxResult{State: codec.AttemptHandled, Output: out}, false

@@ -78,6 +78,7 @@ type pool struct {
 	tasks      int
 	bound      map[uint64]*task  // by the number of their message
 	retries    map[uint64]*retry // likewise
+	gone       map[uint64]bool   // see noteGone
 }
 
 // deliverToGroup runs a pool until q is empty or delivery stops.
@@ -175,7 +176,7 @@ func (p *pool) startOver() {
 			b.messages, b.bytes = nil, 0
 		}
 	}
-	p.scanned, p.due = 0, 0
+	p.scanned, p.due, p.gone = 0, 0, nil
 	for _, pc := range p.paces {
 		p.review(pc)
 	}

@@ -84,6 +84,7 @@ func (t *task) end() {
 	t.pace.tasks--
 	switch {
 	case t.next == noAttempt || t.ctx.Err() != nil:
+		t.forgetRetry(t.seq)
 	case t.next == inItsPlace:
 		t.putBack(t.pace.backlogOf(t.dueMessage, t.avoid), t.dueMessage)
 	default:

@@ -113,10 +113,16 @@ func (b *Inbox) commitAlone(r *run, tx *deferredTx, check uint32, err error) cod
 	return resultHandled
 }
 
-// callWithTx runs fn in a goroutine of its own, which fn may end (runtime.Goexit), and then ends tx.
-// The caller waits for the result.
+// callWithTx is goWithTx for a caller that waits for the result.
 func callWithTx(tx *Tx, fn func(*Tx) error) <-chan error {
 	done := make(chan error, 1)
+	goWithTx(tx, fn, func(err error) { done <- err })
+	return done
+}
+
+// goWithTx runs fn in a goroutine of its own, which fn may end (runtime.Goexit). That goroutine then ends tx,
+// and passes the result to then.
+func goWithTx(tx *Tx, fn func(*Tx) error, then func(error)) {
 	go func() {
 		err := errors.New("the handler ended its goroutine")
 		defer func() {
@@ -127,11 +133,10 @@ func callWithTx(tx *Tx, fn func(*Tx) error) <-chan error {
 			if err == nil {
 				err = tx.err
 			}
-			done <- err
+			then(err)
 		}()
 		err = fn(tx)
 	}()
-	return done
 }
 
 type panicError struct{ text, stack string }

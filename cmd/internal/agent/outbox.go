@@ -99,8 +99,12 @@ func (a *Agent) queryReceivers(ctx context.Context, to api.Target) (missing *hub
 	const maxQueries = 16
 	nodes := []string{to.Node}
 	if codec.IsGroup(to.Node) {
-		a.fetchServices(ctx, to.Node)
-		nodes, _ = a.Cluster.GroupMembers(to.Node)
+		var err error
+		nodes, err = a.Cluster.GroupMembers(to.Node)
+		if errors.Is(err, cluster.ErrNotFetched) {
+			a.fetchServices(ctx, to.Node)
+			nodes, _ = a.Cluster.GroupMembers(to.Node)
+		}
 	}
 	if len(nodes) > maxQueries {
 		return nil
