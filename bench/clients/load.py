@@ -54,18 +54,20 @@ class Parley:
         return partial(self.client.request, receiver, TOPIC)
 
     def sender(self, role: str) -> Send:
-        if role == "push":
-            return partial(self.client.push, NODE, NEWS)
-        return partial(self.client.publish, NEWS)
+        if role == "publish":
+            return partial(self.client.publish, NEWS)
+        return partial(self.client.push, NODE, NEWS)
 
     async def receive(self, role: str, on_body: Callable[[bytes], None]) -> None:
         def handle(message: parley.Message) -> None:
             on_body(message.body)
 
-        if role == "push":
-            await self.client.listen(NEWS, handle, slots=SLOTS)
-        else:
+        if role == "publish":
             await self.client.subscribe(NEWS, handle)
+        elif role == "push-copy":
+            await self.client.listen(NEWS, handle, answer=False)
+        else:
+            await self.client.listen(NEWS, handle, slots=SLOTS)
 
 
 class NATS:

@@ -28,7 +28,7 @@ var (
 
 // test is what a client program does.
 type test struct {
-	role        string // "request", "publish", or in Python "push"
+	role        string // "request", "publish", or in Python "push" and "push-copy"
 	to          string // the receiver of requests
 	outstanding int
 	option      string // of each message, as load.py names it; empty for none
@@ -40,6 +40,7 @@ var (
 	groupRequests = test{role: "request", to: serviceGroup, outstanding: 64}
 	publishes     = test{role: "publish"}
 	pushes        = test{role: "push"}
+	copiedPushes  = test{role: "push-copy"}
 )
 
 func (t test) with(option string) test {
@@ -48,7 +49,7 @@ func (t test) with(option string) test {
 }
 
 func (t test) existsInNATS() bool {
-	return t.role != "push" && (t.option == "" || t.option == "header")
+	return (t.role == "request" || t.role == "publish") && (t.option == "" || t.option == "header")
 }
 
 // row has the results of one load and test.
@@ -119,8 +120,8 @@ func optionsTable() table {
 		{name: "key", title: "request with a key", test: requests.with("key"), base: request},
 		publish,
 		{name: "publish-header", title: "publish with `traceparent`", test: publishes.with("header"), base: publish},
-		{name: "push", title: "plain push", test: pushes, base: publish},
-		{name: "push-header", title: "push with `traceparent`", test: pushes.with("header"), base: publish},
+		{name: "push-copy", title: "push to a listener with `answer=False`", test: copiedPushes, base: publish},
+		{name: "push", title: "push to a listener that answers", test: pushes, base: publish},
 	}
 	for _, r := range rows {
 		r.load = python

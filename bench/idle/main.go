@@ -49,8 +49,8 @@ var rows = []row{
 
 func main() {
 	log.SetFlags(0)
-	settle := flag.Duration("settle", 45*time.Second, "from the last start until the counting begins")
-	duration := flag.Duration("duration", time.Minute, "of the counting")
+	settle := flag.Duration("settle", time.Minute, "from the last start until the counting begins")
+	duration := flag.Duration("duration", 48*time.Second, "of the counting; best a multiple of the 24 s between the heartbeats of a leaf that saves power")
 	rowNames := flag.String("rows", rig.Names(rows), "to measure")
 	program := flag.String("parley", "", "the program to measure (default: build it)")
 	flag.Parse()
