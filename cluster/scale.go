@@ -27,7 +27,12 @@ type timing struct {
 }
 
 func init() {
-	underlay.RhythmOf = func(node any) await.Rhythm { return node.(*Node).timing.rhythm }
+	underlay.RhythmOf = func(node any) await.Rhythm {
+		if n, ok := node.(*Node); ok {
+			return n.timing.rhythm
+		}
+		return await.NewRhythm()
+	}
 }
 
 func newTiming(n *Node, config *memberlist.Config) *timing {

@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -135,16 +136,18 @@ func (x *publisher) addFailedSubscribers() {
 
 // watchMembers follows the members between calls of Publish. It locks x.mu.
 func (x *publisher) watchMembers() {
-	for await.Sleep(x.ctx, minGap) {
+	rhythm := underlay.RhythmOf(x.node)
+	for looked := time.Now(); await.Sleep(x.ctx, minGap-time.Since(looked)); {
 		x.mu.Lock()
 		x.reconcile()
 		news := x.members
 		x.mu.Unlock()
+		looked = time.Now()
 		select {
 		case <-x.node.Done():
 			return
 		default:
-			wait(x.ctx, news, lookEvery)
+			wait(x.ctx, news, rhythm.Until(lookEvery))
 		}
 	}
 }

@@ -52,32 +52,40 @@ func (c *Conn) limitSilenceLocked() {
 
 // sendBeats sends a beat at once, which tells the peer the round trip, and then regularly.
 func (c *Conn) sendBeats(late func(), ended <-chan struct{}) {
-	c.mu.Lock()
-	beat, pace := c.beat, c.pace
-	c.mu.Unlock()
-	sent := time.Now()
-	overdue := c.sendBeat()
-	interval := max(beat, pace.Rest)
 	for {
+		sent := time.Now()
 		select {
-		case <-time.After(time.Until(pace.Rhythm.After(sent, interval))):
-			sent = time.Now()
-			overdue = c.sendBeat()
-			interval = max(beat, pace.Rest)
-		case <-overdue:
-			interval = beat
-		case <-c.checks:
-			interval = beat
+		case <-c.sendBeat():
 		case <-ended:
 			return
 		}
 		if c.IsLate() {
 			late()
 		}
+		if !c.awaitBeat(sent, ended) {
+			return
+		}
 	}
 }
 
-// sendBeat queues a beat, and returns a channel that has a value if its echo is overdue.
+// awaitBeat waits until the beat after the one at sent is due. It returns false if the connection ends first.
+func (c *Conn) awaitBeat(sent time.Time, ended <-chan struct{}) bool {
+	c.mu.Lock()
+	beat, interval, rhythm := c.beat, c.intervalLocked(), c.pace.Rhythm
+	c.mu.Unlock()
+	for {
+		select {
+		case <-time.After(time.Until(rhythm.After(sent, interval))):
+			return true
+		case <-c.checks:
+			interval = beat
+		case <-ended:
+			return false
+		}
+	}
+}
+
+// sendBeat queues a beat, and returns a channel that has a value when its echo has come or is overdue.
 func (c *Conn) sendBeat() <-chan time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -89,8 +97,8 @@ func (c *Conn) sendBeat() <-chan time.Time {
 	}
 	c.queue = AppendNote(c.queue, wire.NoteBeat, wire.Beat(c.roundTrip))
 	c.Wake()
-	c.overdue = time.NewTimer(min(c.echoTime(), c.beat))
-	return c.overdue.C
+	c.echoWait = time.NewTimer(min(c.echoTime(), c.beat))
+	return c.echoWait.C
 }
 
 func (c *Conn) noteBeat(roundTrip time.Duration) {
@@ -107,6 +115,6 @@ func (c *Conn) noteEcho() {
 	if !c.asked.IsZero() {
 		c.roundTrip = min(max(time.Since(c.asked), c.roundTrip*3/4), maxRoundTrip)
 		c.asked = time.Time{}
-		c.overdue.Stop()
+		c.echoWait.Reset(0) // a stopped timer stays with the runtime, which still wakes the process at its time
 	}
 }

@@ -54,7 +54,7 @@ type Conn struct {
 	silence   time.Duration // the limit of the present read
 	roundTrip time.Duration
 	asked     time.Time   // when the beat was sent that has no echo yet
-	overdue   *time.Timer // for that echo
+	echoWait  *time.Timer // for that echo
 	heard     time.Time   // when bytes last arrived
 	queue     []byte
 	echo      bool // one is due
