@@ -106,9 +106,10 @@ func TestStartedKeyIsHandledOnce(t *testing.T) {
 func TestReplyUnderAKeyIsCopied(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
-		w.listen(t, "node2", &starter{slotted: slotted{echo, nil}, start: func(p *unicast.Pending, m *unicast.Message, b *flush.Batch) bool {
-			p.Finish(m.Body, nil, b)
-			clear(m.Body)
+		w.listen(t, "node2", &starter{slotted: slotted{echo, nil}, start: func(p *unicast.Pending, _ *unicast.Message, b *flush.Batch) bool {
+			reply := []byte("ok")
+			p.Finish(reply, nil, b)
+			clear(reply)
 			return true
 		}}, unicast.Config{})
 		m := w.listen(t, "node1", nil, unicast.Config{})

@@ -129,6 +129,10 @@ func TestNarrowedClientCannotUseUpOthersKeys(t *testing.T) {
 	service := b.connect()
 	service.say(`{"type":"listen","ref":1,"answer":true}`)
 	service.hear(frame.TypeAttached)
+	first := a.connect() // its message opens the fast way
+	first.say(`{"type":"send","ref":1,"node":"b","wait":true,"timeout":%q}`, testwait.Limit)
+	service.answer(service.hear(frame.TypeMessage), nil)
+	first.hear(frame.TypeResult)
 	const send = `{"type":"send","ref":1,"node":"b","topic":%q,"key":"order-17","wait":true,"timeout":%q}`
 	for topic, p := range map[string]*peer{"chat": a.connectNarrowed("send chat"), "orders": a.connect()} {
 		p.say(send, topic, testwait.Limit)
