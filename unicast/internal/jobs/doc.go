@@ -22,6 +22,7 @@
 //
 // A stored job is recorded between the answer to its ticket and its departure. Its sender measures that time, and
 // states it as a part of the round trip. Such jobs carry their places in their ticket, and begin in that order.
+// Tickets that ask far less ahead take turns with them.
 //
 // # Feeds
 //

@@ -17,6 +17,7 @@ type waiter struct {
 
 	// Of a job with a place.
 	from     string
+	rtt      time.Duration
 	defersTo time.Time // until when it leaves a free slot to earlier jobs that have not arrived
 }
 
@@ -40,11 +41,14 @@ func (p *places) firstMissing() uint64 { return p.before + uint64(p.complete) + 
 
 // newWaiter ranks a job. h is its ticket's hold, or nil. s.mu is held.
 func (s *Slots) newWaiter(from string, h *hold, place uint8, rtt time.Duration) waiter {
-	if h == nil || place == 0 {
+	switch {
+	case h == nil:
 		s.ranks++
 		return waiter{rank: s.ranks}
+	case place == 0:
+		return waiter{rank: h.before + uint64(h.complete)}
 	}
-	return waiter{rank: h.before + uint64(place), from: from, defersTo: time.Now().Add(reorderTime(rtt))}
+	return waiter{rank: h.before + uint64(place), from: from, rtt: BoundRTT(rtt), defersTo: time.Now().Add(reorderTime(rtt))}
 }
 
 // lineUp adds w to the admitted jobs. s.mu is held.
@@ -55,7 +59,10 @@ func (s *Slots) lineUp(w waiter) {
 
 // beginAdmitted gives the free slots to the admitted jobs. s.mu is held.
 func (s *Slots) beginAdmitted() {
-	for len(s.ahead) > 0 && s.running < s.size && !s.defers(&s.ahead[0]) {
+	for len(s.ahead) > 0 && s.free() > 0 && !s.defers(&s.ahead[0]) {
+		if s.letPass(&s.ahead[0]) {
+			continue
+		}
 		close(s.ahead[0].turn)
 		s.ahead = s.ahead[1:]
 		s.running++
@@ -66,7 +73,7 @@ func (s *Slots) beginAdmitted() {
 // defers reports whether the free slots are needed for jobs that w has passed on its way. It then sets the alarm for
 // the end of that wait. A ticket whose jobs have outlasted one such wait causes no other. s.mu is held.
 func (s *Slots) defers(w *waiter) bool {
-	free := s.size - s.running
+	free := s.free()
 	if w.defersTo.IsZero() || s.reserved < free {
 		return false
 	}

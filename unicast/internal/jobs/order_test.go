@@ -86,3 +86,33 @@ func TestATicketWithoutARoundTripGetsOnlyFreeSlots(t *testing.T) {
 		t.Errorf("it got %d slots of 1", n)
 	}
 }
+
+func TestAFreeSlotIsKeptUntilItsHoldEnds(t *testing.T) {
+	fragile, other := TicketID{"a", 1}, TicketID{"b", 1}
+	for name, end := range map[string]func(*testing.T, *Slots){
+		"lapsed":   func(*testing.T, *Slots) { time.Sleep(holdTime(0)) },
+		"released": func(_ *testing.T, s *Slots) { s.Release(fragile, 1) },
+		"used": func(t *testing.T, s *Slots) {
+			if !s.AdmitNow(fragile, testRTT) {
+				t.Fatal("the job must wait for its own slot")
+			}
+			s.Finish(0)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := quickSlots()
+				grant(t, s, fragile, 1, 0)
+				grant(t, s, other, 1, testRTT)
+				hasSlot := arrive(s, other, 1)
+				if hasSlot() {
+					t.Fatal("another job has taken the slot")
+				}
+				end(t, s)
+				if !hasSlot() {
+					t.Fatal("the slot is still kept")
+				}
+			})
+		})
+	}
+}

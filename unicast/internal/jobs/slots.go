@@ -22,11 +22,13 @@ type Slots struct {
 	size     int
 	running  int
 	reserved int // sum of the holds that have not lapsed
+	kept     int // of these, those in the stage kept
 	holds    map[TicketID]*hold
 	ahead    []waiter    // by rank
 	ranks    uint64      // that were given out
 	alarm    *time.Timer // see defers
 	line     []*Ticket
+	passing  passing
 
 	mean      time.Duration // of the jobs' handlers; 0: unknown
 	lastBegun time.Time     // of a job
@@ -74,6 +76,9 @@ func (s *Slots) Acquire(ctx context.Context) error {
 
 // taken counts the jobs that run or are about to. s.mu is held.
 func (s *Slots) taken() int { return s.running + s.reserved + len(s.ahead) }
+
+// free returns the slots that any job may take now. s.mu is held.
+func (s *Slots) free() int { return s.size - s.running - s.kept }
 
 // admits returns how many more jobs would begin within the horizon of a sender. That is the free slots for
 // long jobs, and more for short ones. s.mu is held.
@@ -125,7 +130,7 @@ func (s *Slots) Admit(id TicketID, place uint8, rtt time.Duration) (a Admission,
 func (s *Slots) AdmitNow(id TicketID, rtt time.Duration) (ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.running < s.size {
+	if h := s.holds[id]; s.free() > 0 || s.free() == 0 && h != nil && h.stage == kept {
 		_, ok = s.admit(id, 0, rtt)
 	}
 	return ok
@@ -143,7 +148,7 @@ func (s *Slots) admit(id TicketID, place uint8, rtt time.Duration) (a Admission,
 	}
 	w := s.newWaiter(id.From, h, place, rtt)
 	defer s.beginAdmitted() // others may have waited for this job
-	if s.running < s.size && (place == 0 || len(s.ahead) == 0 && !s.defers(&w)) {
+	if s.free() > 0 && (place == 0 || len(s.ahead) == 0 && !s.defers(&w)) {
 		a.Quick = s.quickerThan(minRTT)
 		s.running++
 		s.lastBegun = time.Now()
@@ -182,20 +187,29 @@ func (s *Slots) Finish(took time.Duration) {
 func (s *Slots) advance() {
 	s.beginAdmitted()
 	for len(s.line) > 0 {
-		t := s.line[0]
-		n := s.offer(t)
+		n := s.offer(s.line[0])
 		if n == 0 {
 			return
 		}
-		s.line = slices.Delete(s.line, 0, 1)
-		if t.local {
-			s.running++
+		if s.line[0].RTT == 0 {
+			s.grant(0, n, kept)
 		} else {
-			s.reserve(t, n)
+			s.grant(0, n, awaited)
 		}
-		s.moveBack(t.From)
-		t.granted <- n
 	}
+}
+
+// grant gives n slots to the ticket at i in the line. s.mu is held.
+func (s *Slots) grant(i, n int, stage holdStage) {
+	t := s.line[i]
+	s.line = slices.Delete(s.line, i, i+1)
+	if t.local {
+		s.running++
+	} else {
+		s.reserve(t, n, stage)
+	}
+	s.moveBack(t.From)
+	t.granted <- n
 }
 
 // offer returns how many slots the first ticket in line gets now. s.mu is held.

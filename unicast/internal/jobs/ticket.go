@@ -37,14 +37,16 @@ type hold struct {
 	stage   holdStage
 	timer   *time.Timer
 	unwatch func() bool
+	since   time.Time
 	places
 }
 
-// holdStage says how late the jobs of a hold are.
+// holdStage says what the jobs of a hold can count on.
 type holdStage uint8
 
 const (
-	awaited   holdStage = iota // later jobs of their sender wait for them
+	kept      holdStage = iota // the slots are free, and no other job takes them
+	awaited                    // later jobs of their sender wait for them
 	overtaken                  // those begin without them
 	lapsed                     // others may use the slots; the jobs still get the next ones
 )
@@ -109,17 +111,28 @@ func (s *Slots) moveBack(from string) {
 }
 
 // reserve keeps n slots for the jobs of t. s.mu is held.
-func (s *Slots) reserve(t *Ticket, n int) {
+func (s *Slots) reserve(t *Ticket, n int, stage holdStage) {
 	s.unreserve(t.TicketID, math.MaxInt) // in case the sender repeats a number
 	if s.holds == nil {
 		s.holds = make(map[TicketID]*hold)
 	}
-	h := &hold{slots: n, places: places{before: s.ranks}}
+	h := &hold{slots: n, stage: stage, since: time.Now(), places: places{before: s.ranks}}
 	s.ranks += uint64(n)
 	h.timer = time.AfterFunc(holdTime(t.RTT), func() { s.lapse(t.TicketID, h) })
 	h.unwatch = context.AfterFunc(t.Sender, func() { s.Release(t.TicketID, n) })
 	s.holds[t.TicketID] = h
-	s.reserved += n
+	s.count(h, n)
+}
+
+// count adds n slots of h, which may be negative, to the sums. s.mu is held.
+func (s *Slots) count(h *hold, n int) {
+	if h.stage != lapsed {
+		s.reserved += n
+	}
+	if h.stage == kept {
+		s.kept += n
+		s.passing.noteIdle(h.since)
+	}
 }
 
 // lapse lets others use the slots of a hold, so that a thin link or a vanished sender leaves none idle.
@@ -132,8 +145,8 @@ func (s *Slots) lapse(id TicketID, h *hold) {
 	case h.stage == lapsed || len(s.holds) > maxRoom:
 		s.unreserve(id, h.slots)
 	default:
+		s.count(h, -h.slots)
 		h.stage = lapsed
-		s.reserved -= h.slots
 		h.timer.Reset(LineTime)
 	}
 	s.advance()
@@ -147,9 +160,7 @@ func (s *Slots) unreserve(id TicketID, n int) {
 	}
 	n = min(n, h.slots)
 	h.slots -= n
-	if h.stage != lapsed {
-		s.reserved -= n
-	}
+	s.count(h, -n)
 	if h.slots == 0 {
 		h.timer.Stop()
 		h.unwatch()
