@@ -103,7 +103,8 @@
 //
 // A slot waits for no disk: messages are sent ahead, and the next one begins while the last is committed. A crash
 // of the member therefore also takes the messages that wait there, and repeats up to 256 that have just ended.
-// That does not apply with Options.Once, to a last attempt, or after a lost one.
+// That does not apply with Options.Once, to a last attempt, after a lost one, or with a time to live of up to twice
+// Config.FailOver. A transaction still waits for the commit before it, as does a handler that is not concurrent.
 //
 // # Concurrency
 //

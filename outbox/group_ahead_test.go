@@ -113,7 +113,7 @@ func TestAStreamOfJobsSharesTheCommitsOfItsPuts(t *testing.T) {
 }
 
 func TestPowerCutAtAMemberWithJobsAhead(t *testing.T) {
-	for name, opts := range map[string]outbox.Options{"once": {Once: true}, "one attempt": {Attempts: 1}, "plain": {}} {
+	for name, opts := range map[string]outbox.Options{"once": {Once: true}, "one attempt": {Attempts: 1}, "short life": {TTL: time.Minute}, "plain": {}} {
 		t.Run(name, func(t *testing.T) {
 			onFarm(t, func(t *testing.T, f *farm) {
 				const jobs = 100
@@ -129,7 +129,7 @@ func TestPowerCutAtAMemberWithJobsAhead(t *testing.T) {
 				if name == "plain" && (s.Delivered != jobs || s.Lost < 2 || runs == jobs) {
 					t.Errorf("all must be delivered, some by a second run; %d runs: %+v", runs, s)
 				}
-				if name != "plain" && (s.Delivered < jobs-1 || runs > jobs) {
+				if name != "plain" && (s.Lost > 1 || s.Delivered < jobs-1 || opts.TTL == 0 && runs > jobs) {
 					t.Errorf("one slot may cost one job; %d runs: %+v", runs, s)
 				}
 			})
@@ -178,8 +178,9 @@ func TestJobsWithoutAReceiptAreBounded(t *testing.T) {
 	})
 }
 
-func TestAJobExpiresWhileItWaitsAtItsMember(t *testing.T) {
+func TestAJobExpiresOrIsRemovedWhileItWaitsAtItsMember(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
+		f.restartFront(outbox.Config{FailOver: 10 * time.Millisecond})
 		f.putJobs(20)
 		f.slowWorker("w1", 1, func(ctx context.Context, m unicast.Message) error {
 			if string(m.Body) == "long" {
@@ -190,7 +191,11 @@ func TestAJobExpiresWhileItWaitsAtItsMember(t *testing.T) {
 		f.flush(time.Minute)
 		f.put("@workers", "job", "long", outbox.Options{})
 		id := f.put("@workers", "job", "brief", outbox.Options{TTL: 100 * time.Millisecond})
+		removed := f.put("@workers", "job", "brief", outbox.Options{})
 		time.Sleep(50 * time.Millisecond)
+		if e, err := f.front.Remove(t.Context(), removed); err != nil || e.Member != "w1" || e.MaybeHandled || !e.Running.IsZero() {
+			t.Errorf("%+v, %v", e, err)
+		}
 		if e := f.show(id); e.Member != "w1" {
 			t.Errorf("it has not gone ahead: %+v", e)
 		}
@@ -217,6 +222,36 @@ func TestTheNextTransactionHoldsUpNoReceipt(t *testing.T) {
 		time.Sleep(time.Second)
 		if s := f.front.Stats(); s.Delivered != jobs {
 			t.Errorf("%+v", s)
+		}
+	})
+}
+
+func TestOtherMessagesTakeTurnsWithJobsThatWentAhead(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		const jobs = 200
+		caller := f.Start(f.config("caller"))
+		f.putJobs(jobs)
+		f.slowWorker("w1", 1, takes(2*time.Millisecond))
+		f.awaitRuns("", 20)
+		for i := range 8 {
+			before := len(f.ran(""))
+			if err := caller.Mail.Send(t.Context(), "w1", "job", nil); err != nil {
+				t.Fatal(err)
+			}
+			if passed := len(f.ran("")) - before; passed > 5 && i > 0 { // the first needs a connection
+				t.Errorf("%d jobs began during one call", passed)
+			}
+		}
+		for range 10 {
+			f.put("@workers", "job", "once", outbox.Options{Once: true})
+		}
+		f.awaitRuns("once", 10)
+		if runs := len(f.ran("")); runs > jobs {
+			t.Errorf("the jobs with Once have waited for %d others", runs)
+		}
+		f.flush(time.Minute)
+		if s := f.front.Stats(); s.Batches != s.Delivered {
+			t.Errorf("jobs came back from their member: %+v", s)
 		}
 	})
 }

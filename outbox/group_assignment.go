@@ -108,7 +108,8 @@ func (c *change) deliverable(id ID, a assignment) *record {
 // takes the jobs behind it along only once.
 func (o *Outbox) isFragile(r *record, a assignment) bool {
 	isLastAttempt := int64(a.failures)+1 >= r.attemptLimit(o.cfg.groupAttempts)
-	return r.once || a.doubtful || isLastAttempt
+	mayMissFailOver := r.expires > 0 && r.expires.sub(o.clock.now())/2 <= o.cfg.FailOver
+	return r.once || a.doubtful || isLastAttempt || mayMissFailOver
 }
 
 // giveUp makes a message a dead letter. Its reason is Unknown if an attempt was lost.

@@ -25,10 +25,19 @@ func attemptAt(tx *bbolt.Tx, s stored) *attempt {
 	return newAttempt(s.Seq, &r, a)
 }
 
-// cancelJob ends the handler of a removed message, or keeps it from beginning. It reports whether the member
-// has ended a running handler. If that takes too long, the cancellation goes on in the background.
-func (o *Outbox) cancelJob(ctx context.Context, at *attempt) bool {
-	cancelled := make(chan bool, 1)
+// cancelOutcome is what a member has made of a cancellation.
+type cancelOutcome uint8
+
+const (
+	notCancelled cancelOutcome = iota // as far as is known
+	handlerEnded
+	neverBegins
+)
+
+// cancelJob ends the handler of a removed message, or keeps it from beginning.
+// If that takes too long, the cancellation goes on in the background.
+func (o *Outbox) cancelJob(ctx context.Context, at *attempt) cancelOutcome {
+	cancelled := make(chan cancelOutcome, 1)
 	o.mu.Lock()
 	inBackground := !o.closed && o.groups != nil && o.delivering.Err() == nil
 	if inBackground {
@@ -36,15 +45,18 @@ func (o *Outbox) cancelJob(ctx context.Context, at *attempt) bool {
 	}
 	o.mu.Unlock()
 	if !inBackground {
-		return o.cancelRun(ctx, at.member, at.cancellation())
+		if o.cancelRun(ctx, at.member, at.cancellation()) {
+			return handlerEnded
+		}
+		return notCancelled
 	}
 	select {
-	case ended := <-cancelled:
-		return ended
+	case outcome := <-cancelled:
+		return outcome
 	case <-time.After(2 * o.groups.answerTime(at.member)):
 	case <-ctx.Done():
 	}
-	return false
+	return notCancelled
 }
 
 func (at *attempt) cancellation() codec.OutboxRun {
@@ -53,28 +65,31 @@ func (at *attempt) cancellation() codec.OutboxRun {
 
 // repeatCancel asks the member until it is certain that no handler runs for the attempt or will begin.
 // It gives up when delivery stops, when the member has restarted, and when a handler would have timed out.
-func (o *Outbox) repeatCancel(at *attempt) (endedHandler bool) {
+func (o *Outbox) repeatCancel(at *attempt) cancelOutcome {
 	ctx, cancel := context.WithTimeout(o.delivering, timeout.Default)
 	defer cancel()
 	pause := whileSilent
 	for !o.hasRestarted(at) {
 		answer, err := o.askRun(ctx, attemptTimeout, at.member, at.cancellation())
 		if err == nil && answer.Seq == at.query.Seq {
-			return true
+			return handlerEnded
 		}
 		cannotCancel := errors.Is(err, unicast.ErrNoListener) // its release predates cancelling
 		if err == nil || cannotCancel {
 			// The job may still be on its way, or wait for a slot. A query closes an attempt that has not begun.
 			result, err := o.queryResult(ctx, o.groups.answerTime(at.member), at)
+			if err == nil && result.State == codec.AttemptNotBegun {
+				return neverBegins
+			}
 			if cannotCancel || err == nil && result.State != codec.AttemptPending {
-				return false
+				return notCancelled
 			}
 		}
 		if isPermanent(err) || !pause.Sleep(ctx) {
-			return false
+			return notCancelled
 		}
 	}
-	return false
+	return notCancelled
 }
 
 // hasRestarted reports whether another instance has taken the place of the one that got the attempt.

@@ -3,6 +3,7 @@ package outbox
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/parley-mesh/parley/codec"
 )
@@ -25,6 +26,7 @@ func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 	var runsAt string
 	var cancel codec.OutboxRun
 	var job *attempt
+	var wasLost bool
 	err := o.do(ctx, func(c *change) error {
 		m := locate(c.tx, id)
 		if m.shelf == nowhere {
@@ -35,7 +37,7 @@ func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 		switch m.shelf {
 		case inQueue:
 			runsAt, cancel = o.whereRunning(c.tx, m.stored)
-			job = attemptAt(c.tx, m.stored)
+			job, wasLost = attemptAt(c.tx, m.stored), readAssignment(c.tx, m.ID).doubtful
 			c.withdraw(m.stored)
 		case amongDelayed:
 			c.undelay(m.stored, e.At.UnixMilli())
@@ -50,7 +52,12 @@ func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 	}
 	o.count(&o.stats.Removed, 1)
 	if job != nil {
-		e.Cancelled = o.cancelJob(ctx, job)
+		switch o.cancelJob(ctx, job) {
+		case handlerEnded:
+			e.Cancelled = true
+		case neverBegins:
+			e.Running, e.MaybeHandled = time.Time{}, wasLost
+		}
 	} else if runsAt != "" {
 		e.Cancelled = o.cancelRun(ctx, runsAt, cancel)
 	}
