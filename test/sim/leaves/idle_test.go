@@ -16,6 +16,11 @@ func (w *world) idleMembers() []*node {
 	return members
 }
 
+// awaitProbes returns just after the next probes of idleMembers, which would carry news too.
+func awaitProbes() {
+	time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(1100 * time.Millisecond)))
+}
+
 func TestIdleMembersExchangeNoStates(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		members := w.idleMembers()
@@ -36,12 +41,14 @@ func TestIdleMembersSpreadNewsAndNoticeFailures(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		const round = 250 * time.Millisecond // with a step of until
 		members := w.idleMembers()
+		awaitProbes()
 		must(t, members[0].Cluster.SetTags(map[string]string{"new": "yes"}))
 		w.within(round, "the tag is known", func() bool {
 			m, _ := members[1].Cluster.Member("hub0")
 			return m.Tags["new"] == "yes"
 		})
-		time.Sleep(5 * time.Second)
+		time.Sleep(30 * time.Second)
+		awaitProbes()
 		must(t, members[0].Broadcast.BestEffort("news", nil))
 		w.within(round, "the broadcast arrives", func() bool { return members[1].has("news ") && members[2].has("news ") })
 		time.Sleep(30 * time.Second)
@@ -56,7 +63,7 @@ func TestIdleMemberGetsTheBroadcastThatItMissed(t *testing.T) {
 		missed := members[2]
 
 		// All transmissions fall between two probes, so only the digest of the broadcasts shows the loss.
-		time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(1100 * time.Millisecond)))
+		awaitProbes()
 		heal := w.net.Add(simnet.Fault{Hits: func(_, to netip.Addr) bool { return to == missed.first }, Cut: true})
 		must(t, members[0].Broadcast.BestEffort("news", nil))
 		time.Sleep(800 * time.Millisecond)
