@@ -51,6 +51,14 @@ func (s *Slots) newWaiter(from string, h *hold, place uint8, rtt time.Duration) 
 	return waiter{rank: h.before + uint64(place), from: from, rtt: BoundRTT(rtt), defersTo: time.Now().Add(reorderTime(rtt))}
 }
 
+// isNext reports whether a job with a place may begin as it arrives. In a slot that was kept for it, it passes
+// the jobs of other senders. h is its ticket's hold, or nil. s.mu is held.
+func (s *Slots) isNext(w *waiter, h *hold) bool {
+	passes := h != nil && h.stage == kept
+	goesFirst := func(other waiter) bool { return !passes || other.from == w.from }
+	return !slices.ContainsFunc(s.ahead, goesFirst) && !s.defers(w)
+}
+
 // lineUp adds w to the admitted jobs. s.mu is held.
 func (s *Slots) lineUp(w waiter) {
 	at, _ := slices.BinarySearchFunc(s.ahead, w.rank, func(other waiter, rank uint64) int { return cmp.Compare(other.rank, rank) })

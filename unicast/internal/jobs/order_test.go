@@ -116,3 +116,19 @@ func TestAFreeSlotIsKeptUntilItsHoldEnds(t *testing.T) {
 		})
 	}
 }
+
+func TestAStoredJobPassesOnlyThoseOfOtherSenders(t *testing.T) {
+	for from, passes := range map[string]bool{"a": false, "b": true} {
+		synctest.Test(t, func(t *testing.T) {
+			s, far, near := &Slots{size: 1, mean: time.Millisecond}, TicketID{"a", 1}, TicketID{from, 2}
+			for place := range uint8(grant(t, s, far, 20, testRTT)) {
+				arrive(s, far, place+1)
+			}
+			s.Enqueue(&Ticket{TicketID: near, Want: 1, RTT: minRTT, Sender: t.Context()})
+			s.Finish(0)
+			if began := arrive(s, near, 1)(); began != passes {
+				t.Errorf("the job of %s has begun: %v", from, began)
+			}
+		})
+	}
+}

@@ -148,7 +148,7 @@ func (s *Slots) admit(id TicketID, place uint8, rtt time.Duration) (a Admission,
 	}
 	w := s.newWaiter(id.From, h, place, rtt)
 	defer s.beginAdmitted() // others may have waited for this job
-	if s.free() > 0 && (place == 0 || len(s.ahead) == 0 && !s.defers(&w)) {
+	if s.free() > 0 && (place == 0 || s.isNext(&w, h)) {
 		a.Quick = s.quickerThan(minRTT)
 		s.running++
 		s.lastBegun = time.Now()
