@@ -139,6 +139,15 @@ func (s *Sharer) showAll(withQuiet bool) (found bool) {
 		if !ok {
 			continue
 		}
+		found = true
+		if to.Rests {
+			// So do all other writers. They show their digests to a member that writes, which finds the same
+			// differences. A reader has to ask, and does so seldom.
+			if withQuiet && !s.cluster.Self(first.name).Writes {
+				first.showTo(to)
+			}
+			continue
+		}
 		var reports []report
 		for sh := range unshown {
 			if sh.peers().hasWriter(to.Instance) {
@@ -146,10 +155,7 @@ func (s *Sharer) showAll(withQuiet bool) (found bool) {
 				delete(unshown, sh)
 			}
 		}
-		if !to.Rests { // such a peer shows its own digests, which finds the same differences
-			s.show(to.address(), reports, wire.Regular)
-		}
-		found = true
+		s.show(to.address(), reports, wire.Regular)
 	}
 	return found
 }

@@ -68,19 +68,22 @@ func split(a arc, peers []Peer, forwards func(Peer) bool) (hops []hop) {
 	return hops
 }
 
-// writers returns the peers that may write, in random order. Leaves come last, since their links may be thin.
+// writers returns the peers that may write, in random order. Leaves follow the members, since their links may be
+// thin, and those that rest come last.
 func (r ring) writers() []Peer {
-	var members, leaves []Peer
+	var members, leaves, resting []Peer
 	for _, i := range rand.Perm(len(r)) {
 		switch p := r[i]; {
 		case !p.Writes:
+		case p.Rests:
+			resting = append(resting, p)
 		case p.Leaf:
 			leaves = append(leaves, p)
 		default:
 			members = append(members, p)
 		}
 	}
-	return append(members, leaves...)
+	return slices.Concat(members, leaves, resting)
 }
 
 // anyWriter returns what writers would return first. It seldom has to look at the whole ring.

@@ -70,3 +70,12 @@ func TestTreeEndsAndDoublesNothingWhenViewsDiffer(t *testing.T) {
 		t.Errorf("only %d of %d got the change", len(got), len(all))
 	}
 }
+
+func TestRestingWriterIsDrawnLast(t *testing.T) {
+	r := ring{{Name: "resting", Writes: true, Leaf: true, Rests: true}, {Name: "awake", Writes: true, Leaf: true}}
+	for range 50 {
+		if p, _ := r.anyWriter(); p.Name != "awake" {
+			t.Fatalf("drew %q", p.Name)
+		}
+	}
+}
