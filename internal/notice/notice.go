@@ -3,6 +3,7 @@
 package notice
 
 import (
+	"context"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -12,6 +13,7 @@ import (
 type Watch struct {
 	file    *os.File
 	changes chan struct{}
+	stop    context.CancelFunc
 	live    atomic.Bool
 	reading sync.WaitGroup
 }
@@ -26,6 +28,7 @@ func (w *Watch) IsLive() bool { return w.live.Load() }
 func (w *Watch) Close() {
 	if w.file != nil {
 		_ = w.file.Close()
+		w.stop()
 		w.reading.Wait()
 	}
 }

@@ -1,9 +1,18 @@
 package notice
 
 import (
+	"context"
 	"errors"
 	"os"
 	"syscall"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+const (
+	gap      = 250 * time.Millisecond // between two values of Changes, at least
+	maxReads = 64                     // for one value
 )
 
 // Network watches the host's links, addresses and routes.
@@ -20,6 +29,9 @@ func Network() *Watch {
 	if err != nil {
 		return new(Watch)
 	}
+
+	// Each message that the socket takes wakes Go's poller, even if nobody reads. The smallest buffer takes few.
+	_ = syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_RCVBUF, 0)
 	if err := syscall.Bind(fd, &syscall.SockaddrNetlink{Family: syscall.AF_NETLINK, Groups: groups}); err != nil {
 		_ = syscall.Close(fd)
 		return new(Watch)
@@ -43,23 +55,41 @@ func Directory(path string) *Watch {
 }
 
 func start(file *os.File) *Watch {
-	w := &Watch{file: file, changes: make(chan struct{}, 1)}
+	ctx, stop := context.WithCancel(context.Background())
+	w := &Watch{file: file, stop: stop, changes: make(chan struct{}, 1)}
 	w.live.Store(true)
-	w.reading.Go(w.read)
+	w.reading.Go(func() { w.read(ctx) })
 	return w
 }
 
 // read discards the kernel's messages until the file fails or is closed.
-func (w *Watch) read() {
+func (w *Watch) read(ctx context.Context) {
 	buf := make([]byte, 4<<10)
 	for w.IsLive() {
 		_, err := w.file.Read(buf)
 		if err != nil && !errors.Is(err, syscall.ENOBUFS) { // that one says that there were too many changes
 			w.live.Store(false)
 		}
+		w.discardQueued(buf)
 		select {
 		case w.changes <- struct{}{}:
 		default:
 		}
+		await.Sleep(ctx, gap) // after Close the next read fails
 	}
+}
+
+// discardQueued reads without waiting. It leaves errors to the next read.
+func (w *Watch) discardQueued(buf []byte) {
+	raw, err := w.file.SyscallConn()
+	if err != nil {
+		return
+	}
+	_ = raw.Control(func(fd uintptr) {
+		for range maxReads {
+			if _, err := syscall.Read(int(fd), buf); err != nil {
+				return
+			}
+		}
+	})
 }

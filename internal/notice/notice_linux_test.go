@@ -39,3 +39,24 @@ func TestWatchThatCannotTellIsNotLive(t *testing.T) {
 		t.Errorf("live without its directory: %v; after Close: %v", missing.IsLive(), closed.IsLive())
 	}
 }
+
+func TestFloodIsToldInFewChanges(t *testing.T) {
+	dir := t.TempDir()
+	begun := time.Now()
+	w := Directory(dir)
+	defer w.Close()
+	told := 0
+	for range 20 {
+		if err := os.Chmod(dir, 0o700); err != nil {
+			t.Fatal(err)
+		}
+		select {
+		case <-w.Changes():
+			told++
+		case <-time.After(time.Millisecond):
+		}
+	}
+	if took := time.Since(begun); told > 1+int(4*took.Seconds()) {
+		t.Errorf("%d changes were told in %v", told, took)
+	}
+}
