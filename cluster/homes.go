@@ -45,11 +45,11 @@ var attemptRate = pace.Rate{Every: 250 * time.Millisecond, Burst: 8}
 // homes is a leaf's side of its tethers. It chooses the homes (this file), lodges at them (lodging.go), and joins
 // through them (leafjoin.go). Node.mu guards its fields, but for the first block.
 type homes struct {
-	node        *Node
-	wakeKeep    chan struct{} // buffered: wakes keep
-	networkNews chan struct{} // buffered: ends a rest; see outage.go
-	turns       sync.Map      // by the address of a seed; see awaitTurnAt
-	latestTrip  atomic.Int64  // the round trip to the latest home
+	node       *Node
+	wakeKeep   chan struct{} // buffered: wakes keep
+	wakeRest   chan struct{} // buffered: ends a rest; see outage.go
+	turns      sync.Map      // by the address of a seed; see awaitTurnAt
+	latestTrip atomic.Int64  // the round trip to the latest home
 
 	lodgings    []*lodging
 	tried       map[string]*trial // by the member's name
@@ -74,11 +74,11 @@ const (
 
 func newHomes(n *Node) *homes {
 	return &homes{
-		node:        n,
-		wakeKeep:    make(chan struct{}, 1),
-		networkNews: make(chan struct{}, 1),
-		tried:       make(map[string]*trial),
-		places:      make(map[string]place),
+		node:     n,
+		wakeKeep: make(chan struct{}, 1),
+		wakeRest: make(chan struct{}, 1),
+		tried:    make(map[string]*trial),
+		places:   make(map[string]place),
 	}
 }
 

@@ -1,8 +1,11 @@
 package cluster
 
 import (
+	"net/netip"
+	"slices"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/notice"
 )
@@ -12,6 +15,7 @@ type hostNetwork struct {
 	node    *Node
 	watch   *notice.Watch
 	changed await.Bell
+	known   []string // the latest result of describe; only run uses it
 }
 
 // startHostNetwork watches only if needed, and only the system's network.
@@ -30,12 +34,37 @@ func (h *hostNetwork) run() {
 	for {
 		select {
 		case <-h.watch.Changes():
-			h.changed.Ring()
-			n.homes.noteNetworkChange()
+			h.noteReport(h.describe())
 		case <-n.ctx.Done():
 			return
 		}
 	}
+}
+
+// describe returns what a leaf depends on in its host's network. It returns nil if every report counts: for a member,
+// which sends nothing because of one, and at the end of the watch.
+func (h *hostNetwork) describe() []string {
+	n := h.node
+	if !n.isLeaf() || !h.isWatched() {
+		return nil
+	}
+	candidates := n.homes.candidates()
+	var peers []netip.AddrPort
+	for _, r := range candidates[:min(len(candidates), homePool)] {
+		peers = append(peers, n.ways.Addr(r))
+	}
+	return seeds.DescribeNetwork(peers)
+}
+
+// noteReport passes a report of the system on, unless the description has stayed the same. The system also reports
+// renewed leases, and routes to other places.
+func (h *hostNetwork) noteReport(description []string) {
+	if description != nil && slices.Equal(description, h.known) {
+		return
+	}
+	h.known = description
+	h.changed.Ring()
+	h.node.homes.noteNetworkChange()
 }
 
 // nextChange returns a channel that the next reported change closes.

@@ -35,13 +35,16 @@ func (h *homes) rest(due time.Time) (next time.Time) {
 	select {
 	case <-time.After(n.timing.rhythm.Until(restBeat)):
 		return time.Now().Add(wakeTime)
-	case <-h.networkNews:
+	case <-h.wakeRest:
 		n.joiner.wakeRejoin()
 	case <-listed:
 	case <-n.ctx.Done():
 	}
 	return time.Now().Add(eagerTime)
 }
+
+// endRest ends the present rest, or else the next one, since an attempt may now succeed.
+func (h *homes) endRest() { trySend(h.wakeRest, struct{}{}) }
 
 // awaitNetwork lets other attempts rest with those of seek.
 func (h *homes) awaitNetwork(ctx context.Context) {
@@ -72,7 +75,7 @@ func (h *homes) isResting() bool {
 
 // noteNetworkChange follows a change of the host's network, or a sleep, after which it may be another one.
 func (h *homes) noteNetworkChange() {
-	trySend(h.networkNews, struct{}{})
+	h.endRest()
 	h.node.mu.RLock()
 	defer h.node.mu.RUnlock()
 	h.checkLocked()

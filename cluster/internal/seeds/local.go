@@ -37,16 +37,8 @@ func AdvertiseAddr(network underlay.Network, bind netip.Addr) (ip netip.Addr, gu
 	if host, simulated := network.(underlay.Host); simulated {
 		return host.Addr(), DefaultRoute
 	}
-	// The route to a documentation address (RFC 5737, RFC 3849) is the default
-	// route. Connecting a UDP socket chooses the source address and sends nothing.
-	for _, probe := range []string{"192.0.2.1:9", "[2001:db8::1]:9"} {
-		conn, err := net.Dial("udp", probe)
-		if err != nil {
-			continue
-		}
-		local := conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap().WithZone("")
-		_ = conn.Close()
-		if local.IsGlobalUnicast() {
+	for _, probe := range defaultProbes {
+		if local := sourceFor(probe); local.IsGlobalUnicast() {
 			return local, DefaultRoute
 		}
 	}
