@@ -229,7 +229,7 @@ func (o *Outbox) awaitOp(ctx context.Context, p *op) error {
 // one transaction, and drains them when the Outbox closes. In between it tidies the file.
 func (o *Outbox) commits() {
 	var tidyAt time.Time // zero: the file is tidy
-	var spaced spacing
+	spaced := spacing{most: outboxSpacing}
 	pauses := tidyPauses
 	for {
 		switch {

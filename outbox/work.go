@@ -24,7 +24,7 @@ const (
 
 // work runs the ops until the Inbox is closed. Ops that wait at the same time share a commit.
 func (b *Inbox) work() {
-	var spaced spacing
+	spaced := spacing{most: inboxSpacing}
 	for {
 		b.mu.Lock()
 		ops, closed, ended := b.ops, b.closed, b.ended
