@@ -89,8 +89,15 @@ func (s *Sharer) compareRegularly() {
 	}
 }
 
-// Review says that a reserved state may have changed without a write or merge.
-func (s *Sharer) Review() { s.louder.Ring() }
+// Review says that a reserved state may have changed without a write or merge. That outdates its cached digest,
+// by which the next round would still take it for quiet.
+func (s *Sharer) Review() {
+	for _, sh := range s.all() {
+		if IsReserved(sh.name) {
+			sh.noteChange(0)
+		}
+	}
+}
 
 // needsRounds holds for a user's state even without peers, since its owner may change its size without a word.
 func (sh *Shared) needsRounds() bool { return !IsReserved(sh.name) || !sh.isQuiet() && sh.hasPeers() }

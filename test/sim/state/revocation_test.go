@@ -167,6 +167,21 @@ func TestCopiedSignedListSpreads(t *testing.T) {
 	})
 }
 
+// The first reload leaves a digest of no list in the cache, where the second one must not find it.
+func TestCopiedSignedListSpreadsRightAfterAReload(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.secure("")
+		a, b := w.bare("a"), w.bare("b")
+		time.Sleep(35 * time.Second) // the nodes are idle, and halfway between two periodic reloads
+		must(t, a.Cluster.ReloadIdentity())
+		time.Sleep(time.Millisecond)
+
+		must(t, os.WriteFile(filepath.Join(a.Cluster.Identity().Dir(), identity.FilePublished), w.sign("node:thief"), 0o644))
+		must(t, a.Cluster.ReloadIdentity())
+		w.within(2*time.Second, "both have the list", revoke(1, a, b))
+	})
+}
+
 // Whoever signs the next list must know the present one, or would lift its entries.
 func TestObserverLearnsTheListOrFails(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
