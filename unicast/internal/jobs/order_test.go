@@ -132,3 +132,23 @@ func TestAStoredJobPassesOnlyThoseOfOtherSenders(t *testing.T) {
 		})
 	}
 }
+
+// A frozen process runs no timer, so its kept slot can be much older than a hold.
+func TestAFreezeDoesNotSuspendPassing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, fragile, far, near := &Slots{size: 1, mean: time.Millisecond}, TicketID{"a", 1}, TicketID{"b", 1}, TicketID{"c", 1}
+		grant(t, s, fragile, 1, 0)
+		s.holds[fragile].since = time.Now().Add(-time.Hour)
+		s.Release(fragile, 1)
+		time.Sleep(holdTime(0))
+
+		for place := range uint8(grant(t, s, far, 20, testRTT)) {
+			arrive(s, far, place+1)
+		}
+		s.Enqueue(&Ticket{TicketID: near, Want: 1, Sender: t.Context()})
+		s.Finish(0)
+		if !s.AdmitNow(near, testRTT) {
+			t.Error("the free slot went to a waiting job")
+		}
+	})
+}

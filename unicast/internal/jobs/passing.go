@@ -28,5 +28,8 @@ func (s *Slots) letPass(w *waiter) bool {
 	return p.wasLast
 }
 
-// noteIdle records that a slot was kept from the waiting jobs since then.
-func (p *passing) noteIdle(since time.Time) { p.notBefore = time.Now().Add(time.Since(since)) }
+// noteIdle records that h has kept a slot from the waiting jobs.
+func (p *passing) noteIdle(h *hold) {
+	idle := min(time.Since(h.since), h.limit) // beyond that the process was frozen, and no job has lost its turn
+	p.notBefore = time.Now().Add(idle)
+}

@@ -38,6 +38,7 @@ type hold struct {
 	timer   *time.Timer
 	unwatch func() bool
 	since   time.Time
+	limit   time.Duration // after which it lapses
 	places
 }
 
@@ -116,9 +117,9 @@ func (s *Slots) reserve(t *Ticket, n int, stage holdStage) {
 	if s.holds == nil {
 		s.holds = make(map[TicketID]*hold)
 	}
-	h := &hold{slots: n, stage: stage, since: time.Now(), places: places{before: s.ranks}}
+	h := &hold{slots: n, stage: stage, since: time.Now(), limit: holdTime(t.RTT), places: places{before: s.ranks}}
 	s.ranks += uint64(n)
-	h.timer = time.AfterFunc(holdTime(t.RTT), func() { s.lapse(t.TicketID, h) })
+	h.timer = time.AfterFunc(h.limit, func() { s.lapse(t.TicketID, h) })
 	h.unwatch = context.AfterFunc(t.Sender, func() { s.Release(t.TicketID, n) })
 	s.holds[t.TicketID] = h
 	s.count(h, n)
@@ -131,7 +132,7 @@ func (s *Slots) count(h *hold, n int) {
 	}
 	if h.stage == kept {
 		s.kept += n
-		s.passing.noteIdle(h.since)
+		s.passing.noteIdle(h)
 	}
 }
 
