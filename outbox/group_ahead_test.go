@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -252,6 +253,28 @@ func TestOtherMessagesTakeTurnsWithJobsThatWentAhead(t *testing.T) {
 		f.flush(time.Minute)
 		if s := f.front.Stats(); s.Batches != s.Delivered {
 			t.Errorf("jobs came back from their member: %+v", s)
+		}
+	})
+}
+
+// The next job acknowledges the receipt, so the member has forgotten the removed one when it is asked.
+func TestRemoveDoesNotDenyAJobThatHasJustEnded(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		const oneWay = 50 * time.Millisecond
+		f.worker("w1", 4, func(ctx context.Context, m unicast.Message) error {
+			if string(m.Body) == "removed" {
+				return takes(time.Second)(ctx, m)
+			}
+			return nil
+		})
+		f.SetLinks(parleytest.Link{RoundTrip: 2 * oneWay})
+		id := f.put("@workers", "job", "removed", outbox.Options{})
+		f.awaitRuns("removed", 1)
+		time.Sleep(time.Second - oneWay*4/5)
+		f.put("@workers", "job", "next", outbox.Options{}) // its slot takes a round trip
+		time.Sleep(oneWay * 8 / 5)                         // the result is about to arrive
+		if e, err := f.front.Remove(t.Context(), id); err != nil || !e.MaybeHandled {
+			t.Errorf("%+v, %v", e, err)
 		}
 	})
 }

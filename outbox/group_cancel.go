@@ -25,6 +25,19 @@ func attemptAt(tx *bbolt.Tx, s stored) *attempt {
 	return newAttempt(s.Seq, &r, a)
 }
 
+// watchReceipt returns a function that reports whether the member that has a message now may since have been told to
+// forget its receipt. It then answers as if the job had never begun.
+func (o *Outbox) watchReceipt(id ID) (mayBeForgotten func() bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	t := o.taskOf(id)
+	return func() bool {
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		return t == nil || t.handled // a scan may be about to resume it
+	}
+}
+
 // cancelOutcome is what a member has made of a cancellation.
 type cancelOutcome uint8
 

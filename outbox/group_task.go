@@ -26,6 +26,7 @@ type task struct {
 	// Written with Outbox.mu held.
 	since   time.Time // when a member got it; zero: none has it
 	problem string    // why the member's result is not known
+	handled bool      // the member has said so, and may be told to forget its receipt
 
 	at      *attempt // nil: no member has the message
 	avoid   []string // members at which it has not succeeded
@@ -271,6 +272,7 @@ func (t *task) record(result codec.OutboxResult, next nextStep) {
 		}
 		c.then(func() {
 			t.since, t.fragile = time.Time{}, fragile
+			t.handled = result.State == codec.AttemptHandled
 			if result.State != codec.AttemptNotBegun {
 				t.progressed(t.pace.topic)
 			}

@@ -27,6 +27,7 @@ func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 	var cancel codec.OutboxRun
 	var job *attempt
 	var wasLost bool
+	var mayBeForgotten func() bool
 	err := o.do(ctx, func(c *change) error {
 		m := locate(c.tx, id)
 		if m.shelf == nowhere {
@@ -38,6 +39,7 @@ func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 		case inQueue:
 			runsAt, cancel = o.whereRunning(c.tx, m.stored)
 			job, wasLost = attemptAt(c.tx, m.stored), readAssignment(c.tx, m.ID).doubtful
+			mayBeForgotten = o.watchReceipt(m.ID)
 			c.withdraw(m.stored)
 		case amongDelayed:
 			c.undelay(m.stored, e.At.UnixMilli())
@@ -56,7 +58,9 @@ func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 		case handlerEnded:
 			e.Cancelled = true
 		case neverBegins:
-			e.Running, e.MaybeHandled = time.Time{}, wasLost
+			if !mayBeForgotten() {
+				e.Running, e.MaybeHandled = time.Time{}, wasLost
+			}
 		}
 	} else if runsAt != "" {
 		e.Cancelled = o.cancelRun(ctx, runsAt, cancel)
