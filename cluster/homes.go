@@ -207,10 +207,12 @@ func (h *homes) seek() {
 	var candidates []*roster.Record
 	var listed time.Time
 	var generation uint64
+	var policy <-chan struct{} // stands for the identity by which they were listed
 	restDue := time.Now().Add(eagerTime)
 	for h.areLacking() && !n.stopping() {
 		restDue = h.rest(restDue)
-		if now := n.view.version(); now != generation || time.Since(listed) > reloadInterval {
+		if now := n.view.version(); now != generation || policy != n.identity.Changed() || time.Since(listed) > reloadInterval {
+			policy = n.identity.Changed()
 			candidates = h.candidates()
 			listed = time.Now()
 			generation = now

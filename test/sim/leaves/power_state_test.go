@@ -66,3 +66,18 @@ func TestNewPolicyEndsTheRestOfALeaf(t *testing.T) {
 		w.within(5*time.Second, "back", func() bool { return list([]*node{home}, []*node{leaf}, cluster.Alive) })
 	})
 }
+
+func TestLeafTakesAHomeThatANewPolicyAllows(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.members(2)
+		leaf := w.prepare("leaf", true, func(cfg *parley.Config) { cfg.Cluster.Leaf = cluster.LeafAlways })
+		w.setPolicy(leaf, "node:hub0 home *\n")
+		must(t, leaf.Join(t.Context()))
+		time.Sleep(3 * time.Second)
+		if homes := leaf.Cluster.Reach().Homes; len(homes) != 1 {
+			t.Fatalf("homes: %v", homes)
+		}
+		w.setPolicy(leaf, "node:* home *\n")
+		w.within(time.Second, "a second home", func() bool { return len(leaf.Cluster.Reach().Homes) == 2 })
+	})
+}
