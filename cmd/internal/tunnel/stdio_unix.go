@@ -23,6 +23,15 @@ func closingAlone(out io.Writer, in io.Reader) io.Writer {
 type sharedSocket struct{ *os.File }
 
 func (s sharedSocket) Close() error {
-	_ = syscall.Shutdown(int(s.Fd()), syscall.SHUT_WR) // it fails for a reader that has closed already
+	raw, err := s.SyscallConn() // unlike Fd, it holds the descriptor should the file's owner close it meanwhile
+	if err != nil {
+		return err
+	}
+	err = raw.Control(func(fd uintptr) {
+		_ = syscall.Shutdown(int(fd), syscall.SHUT_WR) // it fails for a reader that has closed already
+	})
+	if err != nil {
+		return err
+	}
 	return s.File.Close()
 }
