@@ -77,8 +77,8 @@ func (v *vouching) listenFor(ctx context.Context, r *roster.Record, cutOff bool)
 		if !await.Sleep(ctx, pause) {
 			return
 		}
-		if !alive && !heardLately && n.homes.isResting() {
-			n.homes.awaitNetwork(ctx)
+		if !alive && !heardLately {
+			n.homes.rest(ctx)
 		}
 		alive = n.ways.hasHeard(r, silentBeats*n.timing.beat()) || isNeighbour()
 	}

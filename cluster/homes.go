@@ -47,7 +47,7 @@ var attemptRate = pace.Rate{Every: 250 * time.Millisecond, Burst: 8}
 type homes struct {
 	node       *Node
 	wakeKeep   chan struct{} // buffered: wakes keep
-	wakeRest   chan struct{} // buffered: ends a rest; see outage.go
+	restEnded  await.Bell    // see outage.go
 	turns      sync.Map      // by the address of a seed; see awaitTurnAt
 	latestTrip atomic.Int64  // the round trip to the latest home
 
@@ -60,6 +60,7 @@ type homes struct {
 	round       int               // how often attempts have begun since homes are lacking
 	network     networkState
 	formersTurn time.Time // until when only former homes are taken, after the network has come back
+	eagerUntil  time.Time // no rest begins before
 	lodged      bool      // a home has taken this node since it became a leaf
 }
 
@@ -76,7 +77,6 @@ func newHomes(n *Node) *homes {
 	return &homes{
 		node:     n,
 		wakeKeep: make(chan struct{}, 1),
-		wakeRest: make(chan struct{}, 1),
 		tried:    make(map[string]*trial),
 		places:   make(map[string]place),
 	}
@@ -116,6 +116,7 @@ func (h *homes) noteListed() {
 		h.lodged = true
 		h.node.reach.noteLodged()
 	}
+	h.restEnded.Ring() // rejoin may have found this home at a seed
 	h.wake()
 }
 
@@ -208,9 +209,11 @@ func (h *homes) seek() {
 	var listed time.Time
 	var generation uint64
 	var policy <-chan struct{} // stands for the identity by which they were listed
-	restDue := time.Now().Add(eagerTime)
+	var woke time.Time         // from the latest rest
 	for h.areLacking() && !n.stopping() {
-		restDue = h.rest(restDue)
+		if time.Since(woke) >= wakeTime && h.rest(n.ctx) {
+			woke = time.Now()
+		}
 		if now := n.view.version(); now != generation || policy != n.identity.Changed() || time.Since(listed) > reloadInterval {
 			policy = n.identity.Changed()
 			candidates = h.candidates()
@@ -439,7 +442,7 @@ func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, online 
 		if online {
 			pauses.Max = maxSpareGap
 		}
-		t.next = time.Now().Add(pauses.After(t.failures))
+		t.next = h.beforeRestLocked(time.Now().Add(pauses.After(t.failures)))
 		t.failures++
 	}
 	if connected {

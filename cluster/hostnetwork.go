@@ -67,9 +67,6 @@ func (h *hostNetwork) noteReport(description []string) {
 	h.node.homes.noteNetworkChange()
 }
 
-// nextChange returns a channel that the next reported change closes.
-func (h *hostNetwork) nextChange() <-chan struct{} { return h.changed.Next() }
-
 // isWatched reports whether the system tells of changes. If not, they have to be polled for.
 func (h *hostNetwork) isWatched() bool { return h.watch.IsLive() }
 

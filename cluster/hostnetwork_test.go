@@ -16,7 +16,7 @@ func TestHostNetworkPassesOnOnlyChanges(t *testing.T) {
 	} {
 		h.node.homes = newHomes(h.node)
 		h.noteReport(step.description)
-		if endsRest := len(h.node.homes.wakeRest) > 0; endsRest != step.isChange {
+		if endsRest := !h.node.homes.eagerUntil.IsZero(); endsRest != step.isChange {
 			t.Errorf("step %d ends a rest: %v", i, endsRest)
 		}
 	}

@@ -147,6 +147,7 @@ func (h *homes) dropLodging(l *lodging) {
 	h.lodgings = slices.DeleteFunc(h.lodgings, func(other *lodging) bool { return other == l })
 	if l.listed {
 		h.lastWord = l.vouches
+		h.beEagerLocked()
 	}
 	h.node.vouching.dropSource(l.source)
 	h.node.vouching.noteChange()

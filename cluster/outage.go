@@ -12,60 +12,61 @@ import (
 // attempts in two cases: its host has no route and will report a new one, or it saves power.
 
 const (
-	eagerTime = 10 * time.Second // of attempts before the first rest, and after each change of the network
+	eagerTime = 10 * time.Second // of attempts after the loss of a home, and after a change of the network or the identity
 	wakeTime  = 2 * attemptGap   // of attempts between two rests, at least
 )
 
-// rest waits if a rest is due, and returns when the next one is.
-func (h *homes) rest(due time.Time) (next time.Time) {
-	n := h.node
-	if time.Now().Before(due) {
-		return due
-	}
-	n.mu.RLock()
-	online := h.isOnline()
-	listed := n.vouching.nextChange() // rejoin may find a home at a seed
-	n.mu.RUnlock()
-	if online {
-		return time.Now().Add(eagerTime)
-	}
+// rest waits for the next restBeat if this leaf is resting, and reports whether it was.
+func (h *homes) rest(ctx context.Context) bool {
+	ended := h.restEnded.Next()
 	if !h.isResting() {
-		return due
+		return false
 	}
-	select {
-	case <-time.After(n.timing.rhythm.Until(restBeat)):
-		return time.Now().Add(wakeTime)
-	case <-h.wakeRest:
-		n.joiner.wakeRejoin()
-	case <-listed:
-	case <-n.ctx.Done():
-	}
-	return time.Now().Add(eagerTime)
-}
-
-// endRest ends the present rest, or else the next one, since an attempt may now succeed.
-func (h *homes) endRest() { trySend(h.wakeRest, struct{}{}) }
-
-// awaitNetwork lets other attempts rest with those of seek.
-func (h *homes) awaitNetwork(ctx context.Context) {
 	select {
 	case <-time.After(h.node.timing.rhythm.Until(restBeat)):
-	case <-h.node.host.nextChange():
+	case <-ended:
 	case <-ctx.Done():
+	}
+	return true
+}
+
+// beEager ends a rest and puts off the next one, since an attempt may now succeed.
+func (h *homes) beEager() {
+	h.node.mu.Lock()
+	defer h.node.mu.Unlock()
+	h.beEagerLocked()
+}
+
+func (h *homes) beEagerLocked() {
+	h.eagerUntil = time.Now().Add(eagerTime)
+	h.restEnded.Ring()
+	if h.hasLostAllLocked() {
+		h.node.joiner.wakeRejoin()
 	}
 }
 
-// isResting reports whether this node is a leaf in one of the two cases.
+// beforeRestLocked returns the time for a further attempt: next, or the last moment before a rest that would delay it.
+func (h *homes) beforeRestLocked(next time.Time) time.Time {
+	last := h.eagerUntil.Add(-attemptGap)
+	if h.node.settings.SavePower && h.hasLostAllLocked() && time.Now().Before(last) && next.After(last) {
+		return last
+	}
+	return next
+}
+
+func (h *homes) hasLostAllLocked() bool { return h.lodged && h.isHomeless() }
+
+// isResting reports whether this node is a leaf in one of the two cases, and no longer eager.
 func (h *homes) isResting() bool {
 	n := h.node
 	n.mu.RLock()
-	hasLostAll := h.lodged && h.isHomeless()
+	mayRest := h.hasLostAllLocked() && time.Now().After(h.eagerUntil)
 	noRoute := len(h.tried) > 0
 	for _, t := range h.tried {
 		noRoute = noRoute && sockerr.NoRoute(t.err)
 	}
 	n.mu.RUnlock()
-	if !hasLostAll {
+	if !mayRest {
 		return false
 	}
 
@@ -75,8 +76,8 @@ func (h *homes) isResting() bool {
 
 // noteNetworkChange follows a change of the host's network, or a sleep, after which it may be another one.
 func (h *homes) noteNetworkChange() {
-	h.endRest()
-	h.node.mu.RLock()
-	defer h.node.mu.RUnlock()
+	h.node.mu.Lock()
+	defer h.node.mu.Unlock()
+	h.beEagerLocked()
 	h.checkLocked()
 }

@@ -86,7 +86,7 @@ func (j *joiner) rejoin() {
 		next = time.Now().Add(pauses.Next())
 		switch {
 		case n.homes.isResting():
-			wake = time.Now().Add(p.recheck)
+			wake = n.timing.rhythm.After(time.Now(), restBeat)
 		case missing:
 			wake = next
 		default:

@@ -79,7 +79,7 @@ func (v *verifier) watchIdentity() {
 		if n.identity.Changed() != reloaded {
 			n.joiner.wakeRejoin() // a failed member may have been revoked
 			n.homes.wake()        // and the policy may allow other homes
-			n.homes.endRest()
+			n.homes.beEager()
 			cert := n.identity.Certificate()
 			text := "the identity was read again"
 			if n.settings.hasCharter() {
