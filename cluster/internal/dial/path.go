@@ -16,6 +16,7 @@ import (
 // path is what this node has found out about the ways to one instance. Dialer.mu guards it.
 type path struct {
 	winner   netip.AddrPort // the address that has last proved the instance
+	former   netip.AddrPort // the same, but a failed search for a leaf does not clear it
 	doubted  bool           // a connection has failed its user, and no address has proved the instance since
 	search   *search        // the latest
 	searches retries

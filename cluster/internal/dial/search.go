@@ -121,6 +121,7 @@ func (d *Dialer) startSearch(r *roster.Record, p *path, candidates []netip.AddrP
 				d.Log.Info("found another address of a node", "peer", r.Name, "addr", s.winner.String(), "advertised", r.Addr.String())
 			}
 			p.winner = s.winner
+			p.former = s.winner
 			p.doubted = false
 			p.searches = retries{due: time.Now().Add(memberSearchPauses.Min)}
 		case r.Leaf: // it has other ways, which should not wait for this one
@@ -194,6 +195,28 @@ func (d *Dialer) IsNeighbour(ctx context.Context, r *roster.Record) bool {
 	if winner := d.known(r).winner; winner.IsValid() && d.proveAt(ctx, r, winner) == nil {
 		return true
 	}
-	_, err := d.awaitSearch(ctx, r)
-	return err == nil
+	s := d.searchForNeighbour(r)
+	if s == nil {
+		_, err := d.awaitSearch(ctx, r)
+		return err == nil
+	}
+	select {
+	case <-s.done:
+		return s.err == nil
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// searchForNeighbour tries, between two searches, the address at which a lost leaf has proved itself. Their pauses
+// grow to minutes, and without a home nothing else tells of its return. It returns nil if it has started nothing.
+func (d *Dialer) searchForNeighbour(r *roster.Record) *search {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	p := d.pathOf(r)
+	isLost := !p.winner.IsValid() && slices.Contains(d.candidates(r), p.former)
+	if !isLost || p.searches.isDue() || p.search.isRunning() {
+		return nil
+	}
+	return d.startSearch(r, p, []netip.AddrPort{p.former})
 }
