@@ -70,6 +70,7 @@ func (v *vouching) stopListening(key string) {
 func (v *vouching) listenFor(ctx context.Context, r *roster.Record, cutOff bool) {
 	n := v.node
 	isNeighbour := func() bool { return r.Leaf && n.isLeaf() && n.ways.IsNeighbour(ctx, r) }
+	isHeard := func() bool { return n.ways.hasHeard(r, silentBeats*n.timing.beat()) }
 	alive := n.ways.hasHeard(r, v.grace()) || cutOff && isNeighbour()
 	for {
 		heardLately := n.ways.hasHeard(r, returnTime)
@@ -78,9 +79,9 @@ func (v *vouching) listenFor(ctx context.Context, r *roster.Record, cutOff bool)
 			return
 		}
 		if !alive && !heardLately {
-			n.homes.rest(ctx)
+			n.homes.restUnless(ctx, isHeard)
 		}
-		alive = n.ways.hasHeard(r, silentBeats*n.timing.beat()) || isNeighbour()
+		alive = isHeard() || isNeighbour()
 	}
 }
 

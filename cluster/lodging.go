@@ -131,10 +131,7 @@ func (h *homes) runLodging(l *lodging) {
 		n.ways.closeConns(func(way conns.Way) bool { return way.Home == l.name })
 	}
 	if len(h.lodgings) == 0 {
-		for _, t := range h.tried {
-			t.next = time.Now().Add(min(time.Until(t.next), attemptGap))
-			t.failures = 0
-		}
+		h.hastenTrialsLocked()
 		n.memberLog.Line("homes", slog.LevelWarn, "this leaf has lost its last home; retrying", "peer", l.name, "err", err)
 	} else {
 		n.log.Debug("a home is lost", "peer", l.name, "err", err)

@@ -18,12 +18,27 @@ const (
 
 // rest waits for the next restBeat if this leaf is resting, and reports whether it was.
 func (h *homes) rest(ctx context.Context) bool {
+	return h.restFor(ctx, h.node.timing.rhythm.Until(restBeat))
+}
+
+// restUnless is a rest that also ends when isOver, which is asked at each beat. watchLoad wakes the process then anyway.
+func (h *homes) restUnless(ctx context.Context, isOver func() bool) {
+	t := h.node.timing
+	end := t.rhythm.After(time.Now(), restBeat)
+	for time.Now().Before(end) && ctx.Err() == nil && !isOver() {
+		if !h.restFor(ctx, min(time.Until(end), t.rhythm.Until(t.beat()))) {
+			return
+		}
+	}
+}
+
+func (h *homes) restFor(ctx context.Context, span time.Duration) bool {
 	ended := h.restEnded.Next()
 	if !h.isResting() {
 		return false
 	}
 	select {
-	case <-time.After(h.node.timing.rhythm.Until(restBeat)):
+	case <-time.After(span):
 	case <-ended:
 	case <-ctx.Done():
 	}
@@ -41,7 +56,16 @@ func (h *homes) beEagerLocked() {
 	h.eagerUntil = time.Now().Add(eagerTime)
 	h.restEnded.Ring()
 	if h.hasLostAllLocked() {
+		h.hastenTrialsLocked()
 		h.node.joiner.wakeRejoin()
+	}
+}
+
+// hastenTrialsLocked ends the pauses that refusals have earned, which may be longer than eagerTime.
+func (h *homes) hastenTrialsLocked() {
+	for _, t := range h.tried {
+		t.next = time.Now().Add(min(time.Until(t.next), attemptGap))
+		t.failures = 0
 	}
 }
 

@@ -51,6 +51,7 @@ type world struct {
 	meter       *atomic.Int64 // not nil: counts the bytes of the far nodes
 
 	redirect func(address string) string // not nil: changes what far nodes dial
+	office   *simnet.Site                // not nil: far nodes share its network, and dial each other
 }
 
 type node struct {
@@ -126,8 +127,14 @@ func (w *world) security(name string) *cluster.Security {
 // prepare starts a node with the agent's settings, which has not joined yet. A far one is behind a firewall.
 func (w *world) prepare(name string, far bool, changes ...func(*parley.Config)) *node {
 	ip := w.newAddress(far)
-	n := &node{process: w.net.Start(ip), first: ip, log: new(harness.Buffer)}
-	if far {
+	n := &node{first: ip, log: new(harness.Buffer)}
+	switch {
+	case !far:
+		n.process = w.net.Start(ip)
+	case w.office != nil:
+		n.process = w.office.AddHost(netip.PrefixFrom(ip, 16)).Start()
+	default:
+		n.process = w.net.Start(ip)
 		n.open = w.net.Firewall(ip, nil)
 	}
 	var logTo io.Writer = n.log
