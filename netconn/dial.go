@@ -72,6 +72,9 @@ func (n *Network) dial(ctx context.Context, r route, listener string) (c *Conn, 
 	if errors.Is(err, errUnneeded) {
 		return nil, err // nobody sees it, so it is not counted
 	}
+	if err != nil && n.dialing.Err() != nil {
+		err = ErrClosed // AfterFunc has a goroutine of its own, so the end of a lower layer may have come first
+	}
 	if err != nil && r.alone {
 		err = fmt.Errorf("%s: %w", r.member, err)
 	}

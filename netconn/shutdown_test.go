@@ -152,6 +152,22 @@ func TestCloseEndsEverythingAtOnce(t *testing.T) {
 	})
 }
 
+func TestDialNamesTheCloseWhenTheClusterEndsItFirst(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, _ := start(c, "a"), start(c, "silent")
+		a.Net.WithholdStopFromDials()
+		c.Cut("silent")
+		result := make(chan error, 1)
+		go func() {
+			_, err := a.Dial(t.Context(), "silent", "http")
+			result <- err
+		}()
+		time.Sleep(time.Second)
+		must(t, a.Close())
+		wantError(t, <-result, netconn.ErrClosed)
+	})
+}
+
 func TestShutdownDeliversOnEachWay(t *testing.T) {
 	eachWay(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) {
 		near, far := connect(t, a, b)
