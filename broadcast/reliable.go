@@ -215,7 +215,7 @@ func (b *Broadcaster) sendTo(ctx context.Context, h hop, m *encoded) error {
 			err = b.gossip.SendReliable(wctx, h.node, payload)
 		}
 	}
-	if err != nil && context.Cause(ctx) == ErrClosed && !errors.Is(err, ErrClosed) {
+	if err != nil && b.ctx.Err() != nil && !errors.Is(err, ErrClosed) {
 		return fmt.Errorf("%w: %w", ErrClosed, err) // not the caller's cancellation: ours
 	}
 	return err

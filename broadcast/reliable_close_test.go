@@ -1,0 +1,29 @@
+package broadcast
+
+import (
+	"context"
+	"errors"
+	"io"
+	"testing"
+)
+
+// closingSender closes its Broadcaster, and fails before the context of the call has learned of that.
+type closingSender struct {
+	Sender
+	closeBroadcaster func()
+}
+
+func (s closingSender) SendReserved(context.Context, string, string, []byte) error {
+	s.closeBroadcaster()
+	return io.ErrClosedPipe
+}
+
+func TestSendNamesTheCloseWhenTheSenderEndsFirst(t *testing.T) {
+	open, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	b := &Broadcaster{ctx: open, sender: closingSender{closeBroadcaster: cancel}}
+	err := b.sendTo(t.Context(), hop{node: "peer", mailbox: true}, new(encoded))
+	if !errors.Is(err, ErrClosed) || !errors.Is(err, io.ErrClosedPipe) {
+		t.Errorf("the error is %v, want both the close and the sender's error", err)
+	}
+}
