@@ -86,7 +86,7 @@ func (c *call) awaitTurn(ctx context.Context, cancel context.CancelFunc, d api.D
 func (c *call) store(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
 	placed := make(chan struct{})
 	place := sync.OnceFunc(func() { close(placed) })
-	c.crew.run(func() { // ends with ctx
+	c.goroutinePool.run(func() { // ends with ctx
 		defer place()
 		c.run(callhook.OnQueued(ctx, place), cancel, d)
 	})

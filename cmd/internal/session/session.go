@@ -46,10 +46,10 @@ type session struct {
 	abandoning sync.Once
 	unwritten  map[frame.Ref]int // see Abandon
 
-	pulse  pulse
-	holder *holder
-	work   work
-	crew   crew
+	pulse         pulse
+	holder        *holder
+	work          work
+	goroutinePool goroutinePool
 }
 
 // Serve speaks the protocol on conn until the client leaves or the server closes, and closes conn.
@@ -72,7 +72,7 @@ func Serve(ctx context.Context, conn Conn, cfg Config) {
 	}
 	s.holder = newHolder(&s.pulse)
 	s.pulse.wanted = make(chan struct{}, 1)
-	s.crew.tasks = make(chan func())
+	s.goroutinePool.tasks = make(chan func())
 	s.lanes.init(s)
 	s.jobs = jobs{waits: make(map[frame.Ref]context.CancelFunc), largeTurn: make(chan struct{}, 1)}
 
@@ -107,7 +107,7 @@ func Serve(ctx context.Context, conn Conn, cfg Config) {
 	s.endUpload()
 	s.work.close()
 	s.work.await()
-	s.crew.close()
+	s.goroutinePool.close()
 	s.lanes.logLosses()
 }
 

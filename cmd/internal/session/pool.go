@@ -1,0 +1,48 @@
+package session
+
+import (
+	"sync"
+	"time"
+)
+
+// poolIdleTime is how long a goroutine of a pool waits for another task.
+const poolIdleTime = time.Second
+
+// goroutinePool runs tasks side by side on goroutines that it uses again. Storing a message needs a deep stack, which a new
+// goroutine would have to grow each time. The session's window of calls bounds the tasks.
+type goroutinePool struct {
+	tasks   chan func() // unbuffered, so only an idle goroutine takes one
+	members sync.WaitGroup
+}
+
+// run begins task at once.
+func (p *goroutinePool) run(task func()) {
+	select {
+	case p.tasks <- task:
+	default:
+		p.members.Add(1)
+		go p.serve(task)
+	}
+}
+
+// serve runs task and further ones, until none has come for poolIdleTime or the pool is closed.
+func (p *goroutinePool) serve(task func()) {
+	defer p.members.Done()
+	idle := time.NewTimer(poolIdleTime)
+	defer idle.Stop()
+	for task != nil {
+		task()
+		idle.Reset(poolIdleTime)
+		select {
+		case task = <-p.tasks:
+		case <-idle.C:
+			return
+		}
+	}
+}
+
+// close waits for the goroutines. No run may follow.
+func (p *goroutinePool) close() {
+	close(p.tasks)
+	p.members.Wait()
+}
