@@ -436,7 +436,7 @@ func isolated(t testing.TB) *Node {
 	n, err := Start(Config{Name: "node1", Logger: slog.New(slog.DiscardHandler), hooks: hooks{network: simnet.New(1).Start(loopback)}})
 	must(t, err)
 	n.stop(ErrClosed)
-	n.crew.Wait()
+	n.tasks.Wait()
 	t.Cleanup(n.tearDown)
 	return n
 }

@@ -86,7 +86,7 @@ func (n *Node) stop(cause error) bool {
 	first := !n.stopping()
 	n.gate.End() // first, so that a greeting that is cut short does not open it
 	n.cancel(cause)
-	n.crew.Dismiss()
+	n.tasks.Close()
 	return first
 }
 
@@ -99,7 +99,7 @@ func (n *Node) tearDown() {
 	n.view.noteChange()
 	n.inbox.detach()
 	n.sharing.Close()
-	n.crew.Wait()
+	n.tasks.Wait()
 	n.joiner.remember()
 	n.logQueue.Close()
 	close(n.done)

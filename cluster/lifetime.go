@@ -15,7 +15,7 @@ type lifetime struct {
 	cancel     context.CancelCauseFunc
 	goodbye    context.Context // ends when the goodbye is cut short
 	cutGoodbye context.CancelFunc
-	crew       await.Crew
+	tasks      await.TaskGroup
 	ended      atomic.Bool   // the goodbye is over, and lookups fail
 	done       chan struct{} // closed when the goroutines have ended too
 }
@@ -30,7 +30,7 @@ func (l *lifetime) begin() {
 func (l *lifetime) stopping() bool { return l.ctx.Err() != nil }
 
 // spawn runs f on a goroutine that the node waits for, unless it is stopping. Node.mu may be held.
-func (l *lifetime) spawn(f func()) bool { return l.crew.Start(f) }
+func (l *lifetime) spawn(f func()) bool { return l.tasks.Start(f) }
 
 // closedError is what methods return when the node has stopped or is about to.
 func (l *lifetime) closedError(op string) error {

@@ -46,7 +46,7 @@ func (n *Network) startHandshake(socket net.Conn) bool {
 		n.log.Warn("refused a connection: too many handshakes are under way", "addr", socket.RemoteAddr().String(), "limit", maxHandshakes)
 		return false
 	}
-	return n.crew.Start(func() {
+	return n.tasks.Start(func() {
 		n.serveHandshake(socket)
 		n.mu.Lock()
 		defer n.mu.Unlock()

@@ -24,7 +24,7 @@ func (c *Conn) closeFor(reason error) bool {
 	case !first:
 	case !intact:
 		c.reset(reason)
-	case !c.network.crew.Start(func() { c.linger(reason == net.ErrClosed) }):
+	case !c.network.tasks.Start(func() { c.linger(reason == net.ErrClosed) }):
 		c.abort(reason)
 	}
 	return first

@@ -35,7 +35,7 @@ type Network struct {
 
 	ctx    context.Context // ends with Close
 	cancel context.CancelCauseFunc
-	crew   await.Crew // all goroutines; Close ends them and waits
+	tasks  await.TaskGroup // all goroutines; Close ends them and waits
 
 	dialing     context.Context // ends with Shutdown or Close
 	stopDialing context.CancelFunc
@@ -89,7 +89,7 @@ func Open(node *cluster.Node, mail *unicast.Messenger, cfg Config) (*Network, er
 	n.dialing, n.stopDialing = context.WithCancel(n.ctx)
 	context.AfterFunc(n.ctx, n.paths.AddHearing(n.lastHeard))
 	context.AfterFunc(n.ctx, n.paths.AddIdle(n.closeIdle))
-	n.crew.Start(n.acceptLoop)
+	n.tasks.Start(n.acceptLoop)
 	return n, nil
 }
 
@@ -101,7 +101,7 @@ func (n *Network) addLocked(c *Conn) {
 		n.incoming.byNode[c.remote.Node]++
 	}
 	if !n.watching {
-		n.watching = n.crew.Start(n.watch)
+		n.watching = n.tasks.Start(n.watch)
 	}
 }
 

@@ -67,8 +67,8 @@ func (n *Network) Close() error {
 	for _, c := range n.allConns() {
 		c.abort(ErrClosed)
 	}
-	n.crew.Dismiss()
-	n.crew.Wait()
+	n.tasks.Close()
+	n.tasks.Wait()
 	return nil
 }
 

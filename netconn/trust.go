@@ -103,7 +103,7 @@ func (t *trust) check() {
 		}
 		if node := c.remote.Node; left < renewalTime && t.asked[node].IsZero() {
 			t.asked[node] = now
-			n.crew.Start(func() { n.askForRenewal(node) })
+			n.tasks.Start(func() { n.askForRenewal(node) })
 		}
 	}
 }

@@ -128,7 +128,7 @@ func (c *Conn) writeTimeLeft() (time.Duration, error) {
 // releaseWriting undoes takeWriting. If the deadline has cut a record in two, a goroutine first writes the
 // remainder: those bytes were counted, and the program may never write again. It ends with the Conn at the latest.
 func (c *Conn) releaseWriting() {
-	if c.records.holding.Load() && c.network.crew.Start(c.flushAndRelease) {
+	if c.records.holding.Load() && c.network.tasks.Start(c.flushAndRelease) {
 		return
 	}
 	c.writing.release()

@@ -186,12 +186,12 @@ func (p *pool) pull(b *backlog, s *supply, claim *unicast.Claim) {
 		return
 	}
 	claim.Member() // under the lock, so that the member gets the order of the backlog
-	o.crew.Add(1)  // the pool's own goroutine still counts, so Close has not finished waiting
+	o.tasks.Add(1) // the pool's own goroutine still counts, so Close has not finished waiting
 	o.mu.Unlock()
-	defer o.crew.Done()
+	defer o.tasks.Done()
 
 	finish := t.send(claim)
-	o.crew.Go(func() { // not in the mailbox's goroutine, since the mailbox may close first
+	o.tasks.Go(func() { // not in the mailbox's goroutine, since the mailbox may close first
 		finish()
 		t.end()
 	})

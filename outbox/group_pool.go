@@ -190,7 +190,7 @@ func (p *pool) add(m dueMessage, r *record, a assignment) {
 	case a.member != "": // only that member knows what became of it
 		t := p.newTask(m, p.paceOf(paceKey{r.topic, false}))
 		t.at, t.since, t.resumed = newAttempt(m.seq, r, a), time.Now(), true
-		p.o.crew.Go(func() {
+		p.o.tasks.Go(func() {
 			t.conclude(codec.OutboxResult{State: codec.AttemptPending})
 			t.end()
 		})

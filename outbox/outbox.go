@@ -73,7 +73,7 @@ type Outbox struct {
 
 	ctx      context.Context // ends with Close, with cause ErrClosed
 	cancel   context.CancelCauseFunc
-	crew     sync.WaitGroup // commits, follow, sweep, schedule, and the deliveries
+	tasks    sync.WaitGroup // commits, follow, sweep, schedule, and the deliveries
 	memory   batchMemory
 	ownLimit atomic.Int64 // bytes of a batch that sender takes, as far as it is known
 
@@ -160,10 +160,10 @@ func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
 	}
 	o.ctx, o.cancel = context.WithCancelCause(context.Background())
 	o.delivering, o.stopDelivery = context.WithCancel(o.ctx)
-	o.crew.Go(o.commits)
-	o.crew.Go(func() { o.follow(d) })
-	o.crew.Go(o.sweep)
-	o.crew.Go(o.schedule)
+	o.tasks.Go(o.commits)
+	o.tasks.Go(func() { o.follow(d) })
+	o.tasks.Go(o.sweep)
+	o.tasks.Go(o.schedule)
 	return o, nil
 }
 
@@ -181,7 +181,7 @@ func (o *Outbox) Close() (err error) {
 		o.mu.Unlock()
 		o.cancel(ErrClosed)
 		signal(o.wake)
-		o.crew.Wait()
+		o.tasks.Wait()
 		// The commit saves the clock. Without it the next Open goes on from the previous commit.
 		err = o.commitOnce(nil, false)
 		if errors.Is(err, ErrDiskFull) {

@@ -66,7 +66,7 @@ func (o *Outbox) kick(node string) {
 		deliver = o.deliverToGroup
 	}
 	q.running = true
-	o.crew.Go(func() { deliver(q) }) // ended by an empty queue, an absent receiver, or Close, which waits
+	o.tasks.Go(func() { deliver(q) }) // ended by an empty queue, an absent receiver, or Close, which waits
 }
 
 // goesOn reports whether there is something to deliver. If not, it records the end of the delivery.

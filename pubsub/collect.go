@@ -121,7 +121,7 @@ func (x *publisher) startCollecting(p *peer) {
 	ctx, cancel := context.WithCancel(p.ctx)
 	p.stopCollecting = cancel
 	confirmed := p.confirmed
-	x.crew.Start(func() { x.collect(ctx, p, confirmed) })
+	x.tasks.Start(func() { x.collect(ctx, p, confirmed) })
 }
 
 // collect asks p for results until ctx ends. Each call confirms the results of the one before, so a lost

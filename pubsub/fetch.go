@@ -64,7 +64,7 @@ func (x *publisher) lack(p *peer) {
 
 func (x *publisher) startFetching(p *peer) {
 	if !p.fetching && p.presence == alive {
-		p.fetching = x.crew.Start(func() { x.fetch(p) })
+		p.fetching = x.tasks.Start(func() { x.fetch(p) })
 	}
 }
 

@@ -306,7 +306,7 @@ func (x *publisher) updateGroups() {
 
 // closeGroups drops the waiting jobs, and waits for those at members. x.ctx has ended. It locks x.mu.
 func (x *publisher) closeGroups() {
-	x.pulls.Dismiss()
+	x.pulls.Close()
 	x.mu.Lock()
 	for _, q := range x.groups {
 		x.sortJobs(q)

@@ -124,7 +124,7 @@ func (x *interest) retire(w *watcher) {
 	}
 	if x.lapsed == nil {
 		x.lapsed = make(map[string]contact)
-		x.crew.Start(x.awaitLapsed)
+		x.tasks.Start(x.awaitLapsed)
 	}
 	if len(x.lapsed) >= maxLapsed {
 		oldest := slices.MinFunc(slices.Collect(maps.Values(x.lapsed)), func(a, b contact) int { return a.heard.Compare(b.heard) })
@@ -178,7 +178,7 @@ func (x *interest) reviveLapsed() {
 // startNotifying needs x.mu.
 func (x *interest) startNotifying(w *watcher) {
 	if !w.notifying {
-		w.notifying = x.crew.Start(func() { x.notify(w) })
+		w.notifying = x.tasks.Start(func() { x.notify(w) })
 	}
 }
 

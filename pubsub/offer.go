@@ -26,7 +26,7 @@ func (x *interest) whileOffered(add func() error) error {
 		if err := x.advertise(); err != nil {
 			return fmt.Errorf("cannot tell the cluster that %s subscribes: %w", x.node.Name(), err)
 		}
-		x.offered = x.crew.Start(x.keepOffer)
+		x.offered = x.tasks.Start(x.keepOffer)
 	}
 	return add()
 }

@@ -32,7 +32,7 @@ type publisher struct {
 	*Topics
 	maxCall  int
 	draining atomic.Bool
-	pulls    await.Crew // the jobs of groups that are at members
+	pulls    await.TaskGroup // the jobs of groups that are at members
 
 	mu       sync.Mutex
 	closed   bool
@@ -113,7 +113,7 @@ func (x *publisher) followMembers() {
 	if x.members == nil {
 		x.addFailedSubscribers()
 		x.reconcile()
-		x.crew.Start(x.watchMembers)
+		x.tasks.Start(x.watchMembers)
 	}
 	select {
 	case <-x.members:

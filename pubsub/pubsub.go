@@ -116,7 +116,7 @@ type Topics struct {
 
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
-	crew   await.Crew // all goroutines; Close waits for them
+	tasks  await.TaskGroup // all goroutines; Close waits for them
 	count  counters
 }
 
@@ -151,13 +151,13 @@ func Open(node Directory, mail *unicast.Messenger, cfg Config) (*Topics, error) 
 // Close drops what is queued, cancels the contexts of handlers and waits for them.
 // It may be called more than once, but not by a handler. It returns nil.
 func (t *Topics) Close() error {
-	t.crew.Dismiss()
+	t.tasks.Close()
 	t.cancel()
 	t.pub.close()
 	for _, s := range t.sub.shut() {
 		t.sub.withdraw(s)
 	}
-	t.crew.Wait()
+	t.tasks.Wait()
 	t.sub.close()
 	t.lines.Close()
 	return nil

@@ -31,7 +31,7 @@ func (x *publisher) startSending(p *peer) {
 	}
 	if p.wakeUp == nil {
 		p.wakeUp = make(chan struct{}, 1)
-		x.crew.Start((&sender{publisher: x, peer: p}).run)
+		x.tasks.Start((&sender{publisher: x, peer: p}).run)
 	}
 	p.wake()
 }

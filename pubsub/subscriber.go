@@ -75,7 +75,7 @@ func (x *subscriber) add(s *Subscription) error {
 	if err := x.interest.checkQuota(selectors...); err != nil {
 		return err
 	}
-	if x.ended || !x.crew.Start(s.work) {
+	if x.ended || !x.tasks.Start(s.work) {
 		return ErrClosed
 	}
 	x.working[s] = true

@@ -69,7 +69,7 @@ func (x *backlogs) add(p pending) error {
 	}
 	if b == nil {
 		b = new(backlog)
-		if !x.m.crew.Start(func() { x.work(from) }) {
+		if !x.m.tasks.Start(func() { x.work(from) }) {
 			return ErrClosed
 		}
 		x.senders[from] = b
@@ -103,7 +103,7 @@ func (x *backlogs) work(from string) {
 			return
 		}
 		p.gate.Leave()
-		if !x.m.crew.Start(func() { x.work(from) }) {
+		if !x.m.tasks.Start(func() { x.work(from) }) {
 			x.work(from) // after Close it runs no handler
 		}
 	}()

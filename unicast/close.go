@@ -254,7 +254,7 @@ func (m *Messenger) startClose() {
 		m.lingering.Shut()
 		m.own.pushing.Shut()
 		m.cancel(ErrClosed)
-		m.crew.Dismiss()
+		m.tasks.Close()
 		go func() {
 			defer close(m.done)
 			for _, leave := range m.leavePaths {
@@ -267,7 +267,7 @@ func (m *Messenger) startClose() {
 				wg.Go(func() { e.Close() })
 			}
 			wg.Wait()
-			m.crew.Wait()
+			m.tasks.Wait()
 			m.handedOff.byTopic.Wait()
 			m.pool.FlushLog()
 		}()

@@ -51,7 +51,7 @@ func (g *groups) init(m *Messenger) {
 	// Tickets are open calls. They leave most of Config.InFlight and Config.MaxConnections to messages.
 	g.tickets.each = m.cfg.InFlight / 4
 	g.sender = jobs.NewSender(jobs.Config{
-		Host: groupHost{g}, Done: m.ctx.Done(), Go: m.crew.Start, Warn: m.pool.Warn,
+		Host: groupHost{g}, Done: m.ctx.Done(), Go: m.tasks.Start, Warn: m.pool.Warn,
 		Tickets: g.tickets.each, TicketPeers: m.cfg.MaxConnections / 2,
 	})
 	g.serving, g.stopServing = context.WithCancel(m.ctx)

@@ -266,7 +266,7 @@ func (g *groups) runInBackground(job *runningJob, slot *heldSlot, p pending) cod
 			count.active.Add(-1)
 			p.gate.Leave()
 		}
-		if m.crew.Start(func() {
+		if m.tasks.Start(func() {
 			defer leave()
 			s, text, _ := g.run(context.WithValue(m.ctx, jobKey{}, job), slot, &p.env, p.in)
 			m.reportPending(&p.env, s, text)

@@ -88,7 +88,7 @@ type Messenger struct {
 	otherParts   atomic.Pointer[stopping.Plan] // while they drain
 	hasPulled    atomic.Bool                   // Shutdown has read the last push of its peers
 	lateHandlers wait.Gate                     // messages of this node to itself that are handled during Shutdown
-	crew         await.Crew                    // the Messenger's goroutines; the pool has a crew of its own
+	tasks        await.TaskGroup               // the Messenger's goroutines; the pool has a task group of its own
 	closing      sync.Once
 	withdrawn    await.Once
 	leavePaths   []func()      // undo joinPaths
@@ -159,11 +159,11 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 			m.Close()
 			return nil, err
 		}
-		m.crew.Start(m.cancelOrphans)
+		m.tasks.Start(m.cancelOrphans)
 	}
 	m.joinPaths()
 	for _, kind := range []peer.Kind{peer.Calls, peer.Pushes} {
-		m.crew.Start(func() { m.pool.Follow(m.ctx, kind) })
+		m.tasks.Start(func() { m.pool.Follow(m.ctx, kind) })
 	}
 	return m, nil
 }

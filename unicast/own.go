@@ -50,7 +50,7 @@ func (o *own) exchange(c *call, m *Messenger, env codec.Envelope) ([]byte, *Erro
 	env.Body = copied(env.Body)
 	replies := make(chan codec.Reply, 1)
 	e := m.newExecution()
-	started := m.crew.Start(func() {
+	started := m.tasks.Start(func() {
 		reply := codec.Reply{Status: codec.StatusHandlerPanic, Text: endedGoroutine}
 		defer func() {
 			slot.Release()

@@ -213,7 +213,7 @@ func (p *Pipeline) start(ctx context.Context, call *pipelined, write writeFunc) 
 func (p *Pipeline) startOwn(call *pipelined) *Error {
 	m, done := p.m, make(chan struct{})
 	ctx, cancel := context.WithTimeout(context.Background(), unbounded)
-	started := m.crew.Start(func() {
+	started := m.tasks.Start(func() {
 		defer close(done)
 		c := m.begin(ctx)
 		defer m.end(c)

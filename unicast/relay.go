@@ -63,7 +63,7 @@ const tunnelTime = 10 * time.Second
 
 // refuseTunnel answers the request to relay that a tunnel begins with, and closes it.
 func (m *Messenger) refuseTunnel(t *sp.Tunnel) {
-	started := m.crew.Start(func() {
+	started := m.tasks.Start(func() {
 		ctx, cancel := context.WithTimeout(m.ctx, tunnelTime)
 		defer cancel()
 		defer t.Close()

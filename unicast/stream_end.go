@@ -26,7 +26,7 @@ func (s *Stream) hold(f func()) bool {
 	if s.ctx.Err() != nil {
 		return false
 	}
-	started := s.set.m.crew.Start(func() {
+	started := s.set.m.tasks.Start(func() {
 		defer func() {
 			s.mu.Lock()
 			defer s.mu.Unlock()

@@ -144,7 +144,7 @@ func (x *streams) followPeers() {
 		}
 		last := p.endpoint
 		if isGone(err) && last.URL != "" && !p.probing {
-			p.probing = x.m.crew.Start(func() { x.probe(node, p, last) })
+			p.probing = x.m.tasks.Start(func() { x.probe(node, p, last) })
 		}
 		x.mu.Unlock()
 	}

@@ -118,7 +118,7 @@ func (x *streams) add(s *Stream, own bool) error {
 	x.live[s.streamKey] = s
 	x.granted += 2 * window
 	if !x.watching {
-		x.watching = m.crew.Start(x.watch)
+		x.watching = m.tasks.Start(x.watch)
 	}
 	return nil
 }

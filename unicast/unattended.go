@@ -37,7 +37,7 @@ func (u *unattended) init(m *Messenger) { u.m, u.news = m, make(chan struct{}, 1
 
 // isServing reports whether run will see to a further call. u.mu is held.
 func (u *unattended) isServing() bool {
-	if u.alarm == nil && u.m.crew.Start(u.run) {
+	if u.alarm == nil && u.m.tasks.Start(u.run) {
 		u.alarm = time.NewTimer(sweepPeriod)
 	}
 	return u.alarm != nil && u.m.ctx.Err() == nil

@@ -44,9 +44,9 @@ func (t *Transport) Accept(conn net.Conn) {
 	switch {
 	case t.Hidden.Load():
 	case t.Handshakes.Acquire(ctx, conn.RemoteAddr(), 1):
-		admitting = t.crew.Start(func() { t.admit(ctx, release, conn) })
+		admitting = t.tasks.Start(func() { t.admit(ctx, release, conn) })
 	case t.surplus.Acquire(ctx, conn.RemoteAddr(), 1):
-		admitting = t.crew.Start(func() { t.admitSurplus(ctx, release, conn) })
+		admitting = t.tasks.Start(func() { t.admitSurplus(ctx, release, conn) })
 	default:
 		t.OnReject(conn.RemoteAddr(), ErrHandshakes)
 	}

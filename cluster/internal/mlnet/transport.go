@@ -118,7 +118,7 @@ type Transport struct {
 
 	ctx    context.Context // ends with Shutdown
 	cancel context.CancelFunc
-	crew   await.Crew
+	tasks  await.TaskGroup
 }
 
 var _ memberlist.NodeAwareTransport = (*Transport)(nil)
@@ -161,8 +161,8 @@ func Listen(bind netip.AddrPort, cfg Config) (*Transport, error) {
 
 // Start begins to deliver packets and streams.
 func (t *Transport) Start() {
-	t.crew.Start(t.acceptStreams)
-	t.crew.Start(t.readPackets)
+	t.tasks.Start(t.acceptStreams)
+	t.tasks.Start(t.readPackets)
 }
 
 // Shutdown closes the ports, ends all streams and waits for the goroutines. It may be called twice.
@@ -170,8 +170,8 @@ func (t *Transport) Shutdown() error {
 	t.cancel()
 	_ = t.tcp.Close()
 	_ = t.udp.Close()
-	t.crew.Dismiss()
-	t.crew.Wait()
+	t.tasks.Close()
+	t.tasks.Wait()
 	return nil
 }
 
@@ -179,7 +179,7 @@ func (t *Transport) Shutdown() error {
 func (t *Transport) Context() context.Context { return t.ctx }
 
 // Go runs f on a goroutine that Shutdown waits for, and reports false after Shutdown.
-func (t *Transport) Go(f func()) bool { return t.crew.Start(f) }
+func (t *Transport) Go(f func()) bool { return t.tasks.Start(f) }
 
 // FinalAdvertiseAddr ignores the addresses in memberlist's configuration.
 func (t *Transport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {

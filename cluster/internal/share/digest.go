@@ -40,7 +40,7 @@ func (s *Sharer) HandleDigests(payload []byte) error {
 	return err
 }
 
-func (s *Sharer) beginComparing() { s.comparing.Do(func() { s.crew.Start(s.compareRegularly) }) }
+func (s *Sharer) beginComparing() { s.comparing.Do(func() { s.tasks.Start(s.compareRegularly) }) }
 
 // compareRegularly sends and takes digests until the Sharer closes.
 func (s *Sharer) compareRegularly() {

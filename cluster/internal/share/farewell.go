@@ -42,7 +42,7 @@ func (s *Sharer) sendFarewell(to Peer, r report) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.unsent) == 0 {
-		s.crew.Start(s.flushFarewells)
+		s.tasks.Start(s.flushFarewells)
 	}
 	f.unsent[to.address()] = append(f.unsent[to.address()], r)
 }

@@ -49,7 +49,7 @@ func (p *spreader) add(sh *Shared, bytes []byte) {
 	if g.batch.isFull() {
 		full = p.takeGathered(sh)
 	} else if !p.gathering {
-		p.gathering = p.sharer.crew.Start(p.sendRegularly)
+		p.gathering = p.sharer.tasks.Start(p.sendRegularly)
 	}
 	p.mu.Unlock()
 	if full != nil {

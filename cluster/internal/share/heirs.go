@@ -223,7 +223,7 @@ func (s *search) offerToNext(ctx context.Context) {
 	}
 	offering, cancel := context.WithCancel(ctx)
 	c.cancel, s.lastOffer = cancel, time.Now()
-	s.state.sharer.crew.Start(func() { // it fails only when ctx ends too
+	s.state.sharer.tasks.Start(func() { // it fails only when ctx ends too
 		defer cancel()
 		err := s.state.offer(offering, c.Peer, func() { sendWithin(ctx, s.answers, answer{c.address(), wire.Lacks}) })
 		sendWithin(ctx, s.results, offerResult{c, err})

@@ -12,7 +12,7 @@ import (
 
 // endWriting waits for the writes under way, and makes later ones fail.
 func (sh *Shared) endWriting() {
-	sh.writers.Dismiss()
+	sh.writers.Close()
 	sh.writers.Wait()
 }
 
@@ -94,7 +94,7 @@ type handing struct {
 func (s *Sharer) beginHandOverLocked(sh *Shared) {
 	ctx, cancel := context.WithCancelCause(s.ctx)
 	h := &handing{state: sh.name, cancel: cancel, result: make(chan error, 1)}
-	isStarted := s.crew.Start(func() {
+	isStarted := s.tasks.Start(func() {
 		defer cancel(nil)
 		h.result <- sh.keepHandingOver(ctx)
 		s.mu.Lock()
@@ -160,6 +160,6 @@ func (s *Sharer) awaitHandOver(h *handing, overdue <-chan struct{}) error {
 // Close ends all states and connections, and waits for the goroutines.
 func (s *Sharer) Close() {
 	s.cancel()
-	s.crew.Dismiss()
-	s.crew.Wait()
+	s.tasks.Close()
+	s.tasks.Wait()
 }

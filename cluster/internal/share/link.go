@@ -118,7 +118,7 @@ func (l *link) sendNext(n *lane) (size int, completed *batch) {
 func (p *spreader) startLink(to Peer) *link {
 	ctx, cancel := context.WithCancel(p.sharer.ctx)
 	l := &link{peer: to, cancel: cancel, lanes: make(map[string]*lane)}
-	if ctx.Err() != nil || !p.sharer.crew.Start(func() { p.runLink(ctx, l) }) {
+	if ctx.Err() != nil || !p.sharer.tasks.Start(func() { p.runLink(ctx, l) }) {
 		cancel()
 		return nil
 	}

@@ -32,7 +32,7 @@ func (sh *Shared) offer(ctx context.Context, peer Peer, answered func()) error {
 	// The channel beats while the last changes arrive, which the peer would otherwise fetch as well.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	sh.sharer.crew.Start(func() {
+	sh.sharer.tasks.Start(func() {
 		sh.sharer.spreader.awaitDelivery(ctx, sh.name, peer.Instance)
 		m, ok := sh.measure()
 		if !ok {

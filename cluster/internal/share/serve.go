@@ -24,10 +24,10 @@ type unfinished struct {
 
 // Serve serves a connection that a peer has dialed, until it ends.
 func (s *Sharer) Serve(conn Conn) error {
-	if !s.crew.Enter() {
+	if !s.tasks.Enter() {
 		return nil
 	}
-	defer s.crew.Leave()
+	defer s.tasks.Leave()
 	defer s.accepted.Add(-1)
 	if s.accepted.Add(1) > maxAccepted {
 		return fmt.Errorf("%d connections for shared states are open", maxAccepted)

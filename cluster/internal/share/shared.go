@@ -36,8 +36,8 @@ type Shared struct {
 
 	ctx     context.Context // ends with Close, or with the Sharer
 	cancel  context.CancelFunc
-	writers await.Crew // the calls of Write
-	callers await.Crew // all others that call state
+	writers await.TaskGroup // the calls of Write
+	callers await.TaskGroup // all others that call state
 
 	source        chan rumour  // holds the peer to ask next
 	changed       await.Bell   // of synced and fetching
@@ -115,7 +115,7 @@ func (s *Sharer) Add(name string, state State, traits Traits) (*Shared, error) {
 	}
 	sh.ctx, sh.cancel = context.WithCancel(s.ctx)
 	sh.inbox.memory = s.budget.Account(maxQueued)
-	if !s.crew.Start(sh.keepEqual) || !s.crew.Start(sh.mergeArrivals) || !s.crew.Start(sh.tend) {
+	if !s.tasks.Start(sh.keepEqual) || !s.tasks.Start(sh.mergeArrivals) || !s.tasks.Start(sh.tend) {
 		return nil, ErrClosed
 	}
 	s.states[sh.id] = sh

@@ -146,7 +146,7 @@ type Sharer struct {
 
 	ctx    context.Context
 	cancel context.CancelFunc
-	crew   await.Crew
+	tasks  await.TaskGroup
 
 	comparing sync.Once         // starts compareRegularly
 	arrived   chan wire.Digests // digests that wait for it

@@ -60,7 +60,7 @@ func (sh *Shared) tend() {
 	context.AfterFunc(sh.ctx, func() {
 		defer cancel()
 		sh.endWriting()
-		sh.callers.Dismiss()
+		sh.callers.Close()
 		sh.callers.Wait()
 	})
 	if sh.traits.Run != nil {

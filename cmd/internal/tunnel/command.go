@@ -102,7 +102,7 @@ func (s *Set) Connect(ctx context.Context, to api.PortTarget, borrow func() (End
 		remote.finish(ctx, err)
 		return nil // the command has gone
 	}
-	if !s.crew.Start(func() { _ = s.join(local, remote) }) { // the command is told of a failure
+	if !s.tasks.Start(func() { _ = s.join(local, remote) }) { // the command is told of a failure
 		remote.finish(ctx, errStopping)
 		local.finish(ctx, errStopping)
 	}

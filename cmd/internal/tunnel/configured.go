@@ -93,7 +93,7 @@ func (s *Set) applyForward(spec Spec) error {
 	}
 	f := &forward{set: s, listener: listener}
 	f.to.Store(&spec.PortTarget)
-	if !s.crew.Start(func() { listener.Serve(s.ctx, f.connect, f.report) }) {
+	if !s.tasks.Start(func() { listener.Serve(s.ctx, f.connect, f.report) }) {
 		listener.Close()
 		return errStopping
 	}

@@ -50,7 +50,7 @@ func (s *Set) expose(name string, groups []string, behind program) (*port, error
 	}
 	p := &port{set: s, name: name, listener: listener, closed: make(chan struct{}), checking: make(chan struct{}, 1), exit: func() {}}
 	err = p.change(groups, behind)
-	if err == nil && !s.crew.Start(p.serve) {
+	if err == nil && !s.tasks.Start(p.serve) {
 		err = errStopping
 	}
 	if err != nil {

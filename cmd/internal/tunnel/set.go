@@ -30,7 +30,7 @@ type Set struct {
 	log    *quiet.Log
 	ctx    context.Context // of all connections
 	cancel context.CancelCauseFunc
-	crew   await.Crew // all goroutines; Shutdown waits for them
+	tasks  await.TaskGroup // all goroutines; Shutdown waits for them
 	cutOff atomic.Int32
 
 	ports     sync.Map // *port by name, those of commands too
@@ -65,11 +65,11 @@ func (s *Set) join(local, remote End) error {
 // Shutdown takes no further connections, and waits for the open ones. It resets those that outlast ctx,
 // and returns their number. It may be called again.
 func (s *Set) Shutdown(ctx context.Context) (cutOff int) {
-	s.crew.Dismiss()
+	s.tasks.Close()
 	s.node.Net.StopListening()
 	_ = s.Apply(nil) // it only closes
 	defer context.AfterFunc(ctx, func() { s.cancel(errStopping) })()
-	s.crew.Wait()
+	s.tasks.Wait()
 	return int(s.cutOff.Swap(0))
 }
 

@@ -103,7 +103,7 @@ func (l *Link) KnownProtocol() int {
 func (l *Link) protocolSoon() int {
 	p, level := l.pool, l.KnownProtocol()
 	if level == 0 && !l.probing.Swap(true) {
-		p.crew.Start(func() {
+		p.tasks.Start(func() {
 			defer l.probing.Store(false)
 			if p.hasSlotForCalls(l.peer) {
 				ctx, cancel := context.WithTimeout(l.ctx, p.TimeFor(l.peer.name, 5, DialTimeout))
@@ -159,7 +159,7 @@ func (p *Pool) Cancel(node string, id codec.ID) {
 		return
 	}
 	n.cancels = binary.BigEndian.AppendUint64(n.cancels, id.Seq())
-	n.cancelling = n.cancelling || p.crew.Start(func() {
+	n.cancelling = n.cancelling || p.tasks.Start(func() {
 		for batch := p.takeCancels(n); batch != nil; batch = p.takeCancels(n) {
 			if !p.sendCancels(node, batch) {
 				p.Counters.CancelsUnsent.Add(uint64(len(batch) / 8))

@@ -56,7 +56,7 @@ func (l *Link) startKeeping() {
 		due: make(chan struct{}, 1),
 	}
 	id := l.numbering.id
-	p.crew.Start(func() { l.collectConfirmations(id) })
+	p.tasks.Start(func() { l.collectConfirmations(id) })
 }
 
 // offer is sp.PushConn.Offer, and keeps a copy.

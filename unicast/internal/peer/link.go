@@ -150,18 +150,18 @@ func (l *Link) admitUsers() {
 	close(l.opened)
 	p.startMonitor(n)
 	if l.Way.Via != "" {
-		p.crew.Start(l.awaitDirectPath)
+		p.tasks.Start(l.awaitDirectPath)
 	}
 	if l.Via == "" {
 		n.silent = time.Time{}
 		return
 	}
 	if l.kind == Pushes {
-		p.crew.Start(l.watchRelay)
+		p.tasks.Start(l.watchRelay)
 	}
 	// Liveness checks now take the relay, and would not notice that a direct link is cut.
 	if pushes := n.current[Pushes]; pushes != nil && pushes.isOpen() && pushes.Via == "" {
-		p.crew.Start(func() { pushes.replace(p.Heartbeat) })
+		p.tasks.Start(func() { pushes.replace(p.Heartbeat) })
 	}
 }
 

@@ -45,7 +45,7 @@ func (p *Pool) startMonitor(n *peer) {
 	if n.stopMonitor == nil {
 		m := &monitor{Pool: p, peer: n, since: time.Now()}
 		m.ctx, n.stopMonitor = context.WithCancel(p.ctx)
-		p.crew.Start(m.run)
+		p.tasks.Start(m.run)
 	}
 }
 
@@ -271,7 +271,7 @@ func (m *monitor) replaceSilentLink(l *Link) {
 	// What has made one connection silent has probably hit the others, which no ping travels on.
 	for _, bulk := range m.peer.links {
 		if bulk.IsBulk() && bulk.isOpen() {
-			m.crew.Start(func() { bulk.replace(m.Heartbeat / 4) })
+			m.tasks.Start(func() { bulk.replace(m.Heartbeat / 4) })
 		}
 	}
 }
@@ -290,7 +290,7 @@ func (l *Link) Suspect(silence time.Duration) {
 	if silence >= suspectTime && !l.Spliced {
 		l.Retire(nil)
 	} else if !l.probing.Swap(true) {
-		l.pool.crew.Start(func() {
+		l.pool.tasks.Start(func() {
 			defer l.probing.Store(false)
 			if l.ping(l.ctx, max(suspectTime, min(silence, DialTimeout))) != nil {
 				l.Retire(nil)

@@ -58,7 +58,7 @@ type Pool struct {
 	draining atomic.Bool     // a Shutdown bounds how long links drain
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
-	crew     await.Crew
+	tasks    await.TaskGroup
 	log      *quiet.Log
 	logSlots chan struct{} // a token for each line being written
 	logging  sync.WaitGroup
@@ -197,7 +197,7 @@ func (p *Pool) startLink(n *peer, kind Kind, ep codec.Endpoint) error {
 		}
 	}
 	l := newLink(p, n, kind, ep)
-	if !p.crew.Start(func() { l.run(after) }) {
+	if !p.tasks.Start(func() { l.run(after) }) {
 		return ErrClosed
 	}
 	p.used++
@@ -275,13 +275,13 @@ func (p *Pool) Drain(ctx context.Context) {
 // Close ends all links and waits for them.
 func (p *Pool) Close() {
 	p.cancel()
-	p.crew.Dismiss()
+	p.tasks.Close()
 	p.mu.Lock()
 	for l := range p.links {
 		l.retireLocked(ErrClosed)
 	}
 	p.mu.Unlock()
-	p.crew.Wait()
+	p.tasks.Wait()
 }
 
 // Closing returns a channel that is closed when Close begins.
