@@ -64,7 +64,7 @@ type queue struct {
 
 	admitted, finished int // jobs
 	flushes            []*flush
-	progress           await.Bell // rung when a job is finished, or the queue is closed
+	progress           await.Notifier // notified when a job is finished, or the queue is closed
 }
 
 // flush waits for the jobs up to a number, which may finish in any order.
@@ -212,7 +212,7 @@ func (q *queue) finish(j *job) {
 			f.left--
 		}
 	}
-	q.progress.Ring()
+	q.progress.Notify()
 }
 
 // flush waits until the jobs that are admitted by now are finished, and returns how many are not.
@@ -238,7 +238,7 @@ func (q *queue) close() []*job {
 	}
 	q.waiting = nil
 	q.some.Broadcast()
-	q.progress.Ring()
+	q.progress.Notify()
 	return left
 }
 

@@ -19,7 +19,7 @@ import (
 // node whose crash has not been detected yet. Gossip cannot tell the two apart, so a liveness check does.
 type conflicts struct {
 	node    *Node
-	seen    await.Bell     // rings when such an instance appears
+	seen    await.Notifier // notified when such an instance appears
 	highest *roster.Record // of the signed records, goodbyes included, that outranked this node; guarded by Node.mu
 
 	resolving chan struct{}     // a lock for the fields below, held during checks
@@ -49,7 +49,7 @@ func (c *conflicts) watch() {
 }
 
 // wake tells watch that an instance of this node's name has appeared.
-func (c *conflicts) wake() { c.seen.Ring() }
+func (c *conflicts) wake() { c.seen.Notify() }
 
 // resolveAll checks each new instance of this node's name. It returns the cause if the node has stopped.
 func (c *conflicts) resolveAll(ctx context.Context) error {
@@ -155,7 +155,7 @@ func (c *conflicts) noteOwnName(r *roster.Record) bool {
 	ownName := r.Name == n.name && !r.Observer && !n.settings.Observer
 	if ownName && r.Outranks(cmp.Or(c.highest, n.table.Get(n.key))) {
 		c.highest = r
-		c.seen.Ring()
+		c.seen.Notify()
 	}
 	return ownName
 }

@@ -105,7 +105,7 @@ type consumer struct {
 	merge   func([]byte, bool)
 
 	mu     sync.Mutex
-	queued await.Bell
+	queued await.Notifier
 	queue  [][]byte
 	bytes  int
 }
@@ -127,7 +127,7 @@ func (in *inbox) deliver(payload []byte) {
 	}
 	c.queue = append(c.queue, bytes.Clone(payload))
 	c.bytes += len(payload)
-	c.queued.Ring()
+	c.queued.Notify()
 }
 
 // next waits for the oldest payload. It returns nil once ctx has ended.

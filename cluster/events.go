@@ -70,7 +70,7 @@ func (n *Node) Events(ctx context.Context) iter.Seq[Event] {
 // subscription is the queue of one reader.
 type subscription struct {
 	mu     sync.Mutex
-	queued await.Bell
+	queued await.Notifier
 	queue  []change
 	lost   int
 }
@@ -112,7 +112,7 @@ func (v *view) emit(kind EventType, r *roster.Record) {
 			n.count(&n.stats.EventsDropped)
 		}
 		s.mu.Unlock()
-		s.queued.Ring()
+		s.queued.Notify()
 	}
 }
 

@@ -46,10 +46,10 @@ var attemptRate = pace.Rate{Every: 250 * time.Millisecond, Burst: 8}
 // through them (leafjoin.go). Node.mu guards its fields, but for the first block.
 type homes struct {
 	node       *Node
-	wakeKeep   chan struct{} // buffered: wakes keep
-	restEnded  await.Bell    // see outage.go
-	turns      sync.Map      // by the address of a seed; see awaitTurnAt
-	latestTrip atomic.Int64  // the round trip to the latest home
+	wakeKeep   chan struct{}  // buffered: wakes keep
+	restEnded  await.Notifier // see outage.go
+	turns      sync.Map       // by the address of a seed; see awaitTurnAt
+	latestTrip atomic.Int64   // the round trip to the latest home
 
 	lodgings    []*lodging
 	tried       map[string]*trial // by the member's name
@@ -116,7 +116,7 @@ func (h *homes) noteListed() {
 		h.lodged = true
 		h.node.reach.noteLodged()
 	}
-	h.restEnded.Ring() // rejoin may have found this home at a seed
+	h.restEnded.Notify() // rejoin may have found this home at a seed
 	h.wake()
 }
 

@@ -14,7 +14,7 @@ import (
 type hostNetwork struct {
 	node    *Node
 	watch   *notice.Watch
-	changed await.Bell
+	changed await.Notifier
 	known   []string // the latest result of describe; only run uses it
 }
 
@@ -63,7 +63,7 @@ func (h *hostNetwork) noteReport(description []string) {
 		return
 	}
 	h.known = description
-	h.changed.Ring()
+	h.changed.Notify()
 	h.node.homes.noteNetworkChange()
 }
 

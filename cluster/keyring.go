@@ -36,7 +36,7 @@ type Keyring struct {
 	changing sync.Mutex               // held during a change, which may wait for the disk
 	path     string                   // empty: the ring is kept in memory only
 	state    atomic.Pointer[keyState] // read for every packet
-	news     await.Bell               // see underlay.KeyNews
+	news     await.Notifier           // see underlay.KeyNews
 
 	// See keyfile.go.
 	origin   string       // the ID of the first key in the file at path
@@ -236,7 +236,7 @@ func (k *Keyring) change(f func(*keyState) error) error {
 		}
 	}
 	k.state.Store(s)
-	k.news.Ring()
+	k.news.Notify()
 	return nil
 }
 

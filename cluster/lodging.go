@@ -74,7 +74,7 @@ func (h *homes) noteKey(id string) {
 	n := h.node
 	if !slices.Contains(n.Keys().IDs(), id) {
 		n.count(&n.stats.Strangers.ForeignPackets)
-		n.Keys().news.Ring()
+		n.Keys().news.Notify()
 	}
 }
 

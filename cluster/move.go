@@ -122,7 +122,7 @@ func (re *reach) moveTo(ip netip.Addr) bool {
 		n.homes.forgetTrials()
 		if re.standing.isLeaf() { // it notes the move when a home has confirmed it
 			n.ways.ForgetAll()
-			re.moved.Ring()
+			re.moved.Notify()
 			return nil
 		}
 		re.standing = moved
@@ -190,6 +190,6 @@ func (re *reach) isReachable() bool {
 func (re *reach) noteMove() {
 	re.moves++
 	re.node.ways.ForgetAll()
-	re.moved.Ring()
+	re.moved.Notify()
 	re.node.ways.closeConns(conns.Way.LeavesSite)
 }

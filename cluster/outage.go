@@ -54,7 +54,7 @@ func (h *homes) beEager() {
 
 func (h *homes) beEagerLocked() {
 	h.eagerUntil = time.Now().Add(eagerTime)
-	h.restEnded.Ring()
+	h.restEnded.Notify()
 	if h.hasLostAllLocked() {
 		h.hastenTrialsLocked()
 		h.node.joiner.wakeRejoin()

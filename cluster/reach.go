@@ -88,7 +88,7 @@ type reach struct {
 	reason   string // why the node is a leaf
 	judge    string // the member that could not dial back
 	moves    int
-	moved    await.Bell
+	moved    await.Notifier
 }
 
 func newReach(n *Node) *reach {

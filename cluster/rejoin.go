@@ -61,7 +61,7 @@ func (j *joiner) rejoin() {
 		j.remember()
 		n.homes.seekSecondOpinion()
 		if n.transport.Hidden.Load() {
-			wake = time.Now().Add(p.recheck) // its end rings rejoinNow
+			wake = time.Now().Add(p.recheck) // its end signals rejoinNow
 			continue
 		}
 		if time.Now().Before(next) {
@@ -80,7 +80,7 @@ func (j *joiner) rejoin() {
 			missing = true
 		}
 		endRetry()
-		if !missing && others <= smallCluster { // a large census is costly, and a failure rings rejoinNow
+		if !missing && others <= smallCluster { // a large census is costly, and a failure signals rejoinNow
 			pauses.Reset()
 		}
 		next = time.Now().Add(pauses.Next())

@@ -10,11 +10,11 @@ import (
 // the events of events.go. Node.store keeps it up to date.
 type view struct {
 	node       *Node
-	members    atomic.Int64  // live instances that gossip
-	alive      atomic.Int64  // those and the leaves
-	generation atomic.Uint64 // see Node.Generation
-	advanced   await.Bell    // generation has grown
-	changed    await.Bell    // see Node.GroupsChanged
+	members    atomic.Int64   // live instances that gossip
+	alive      atomic.Int64   // those and the leaves
+	generation atomic.Uint64  // see Node.Generation
+	advanced   await.Notifier // generation has grown
+	changed    await.Notifier // see Node.GroupsChanged
 
 	subscribers map[*subscription]struct{} // guarded by Node.mu
 }
@@ -48,7 +48,7 @@ func (v *view) counter() *atomic.Uint64 { return &v.generation }
 // advance makes version grow.
 func (v *view) advance() {
 	v.generation.Add(1)
-	v.advanced.Ring()
+	v.advanced.Notify()
 }
 
 // nextVersion returns a channel that is closed when version grows.
@@ -58,4 +58,4 @@ func (v *view) nextVersion() <-chan struct{} { return v.advanced.Next() }
 func (v *view) nextChange() <-chan struct{} { return v.changed.Next() }
 
 // noteChange wakes the readers that wait for a change of a member, of the policy or of the Refusal.
-func (v *view) noteChange() { v.changed.Ring() }
+func (v *view) noteChange() { v.changed.Notify() }

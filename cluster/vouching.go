@@ -31,7 +31,7 @@ type vouching struct {
 	unvouched map[string]int                // the instances in their grace time, and how many steps of it have passed
 	listening map[string]context.CancelFunc // the instances that are judged by their own signs of life
 	failing   bool                          // failUnvouched runs
-	changed   await.Bell                    // a source has sent its list, or has ended
+	changed   await.Notifier                // a source has sent its list, or has ended
 }
 
 func newVouching(n *Node) *vouching {
@@ -47,7 +47,7 @@ func newVouching(n *Node) *vouching {
 func (v *vouching) nextChange() <-chan struct{} { return v.changed.Next() }
 
 // noteChange closes that channel.
-func (v *vouching) noteChange() { v.changed.Ring() }
+func (v *vouching) noteChange() { v.changed.Notify() }
 
 // source is a tether to a home, of a leaf or of a watching member. Node.mu guards its fields, but for the first block.
 type source struct {
@@ -220,7 +220,7 @@ func (v *vouching) takeListed(s *source, equal uint64) {
 	s.claimed = nil
 	s.listed = true
 	n.homes.noteListed()
-	v.changed.Ring()
+	v.changed.Notify()
 }
 
 // vouch applies the record of an instance that a home has vouched for, or whose goodbye it has passed on.
@@ -352,7 +352,7 @@ func (v *vouching) dropSources() {
 	for _, s := range slices.Clone(v.sources) {
 		v.dropSource(s)
 	}
-	v.changed.Ring()
+	v.changed.Notify()
 }
 
 // homesOf returns the homes that can connect this node to a leaf.

@@ -87,14 +87,14 @@ type watcher struct {
 	service   string
 	providers map[string]Endpoint  // guarded by Node.mu
 	due       map[string]time.Time // of the fetches that it waits for; guarded by Node.mu
-	await.Bell
+	await.Notifier
 }
 
 // updateWatchers wakes the watchers for which it matters that name now stands for r. Node.mu is held.
 func (c *catalog) updateWatchers(name string, r *roster.Record) {
 	for w := range c.watchers {
 		if c.updateWatcher(w, name, r) {
-			w.Ring()
+			w.Notify()
 		}
 	}
 }

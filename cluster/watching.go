@@ -46,7 +46,7 @@ func (v *vouching) watchHome(ctx context.Context, key string, w *homeWatch) {
 		err := v.runWatch(ctx, key, w)
 		n.mu.Lock()
 		w.failed = true
-		v.changed.Ring()
+		v.changed.Notify()
 		n.mu.Unlock()
 		n.log.Debug("the watch of a home has ended", "peer", key, "err", err)
 		if time.Since(begun) > 4*n.timing.beat() {

@@ -34,7 +34,7 @@ func (c *Conn) closeFor(reason error) bool {
 func (c *Conn) endLocked(e *ending) {
 	c.ended.Store(e)
 	_ = c.socket.SetDeadline(interrupt)
-	c.changed.Ring()
+	c.changed.Notify()
 }
 
 // lose ends a connection whose peer is gone.

@@ -49,7 +49,7 @@ type Conn struct {
 	received atomic.Uint64          // bytes that Read has returned
 	ended    atomic.Pointer[ending] // set under mu
 	timed    atomic.Bool            // writeDeadline is not zero; set under mu
-	changed  await.Bell             // rings when ended or a deadline changes
+	changed  await.Notifier         // notified when ended or a deadline changes
 
 	mu                          sync.Mutex
 	readDeadline, writeDeadline time.Time
@@ -200,7 +200,7 @@ func (c *Conn) SetReadDeadline(t time.Time) error {
 	if c.ended.Load() == nil {
 		_ = c.socket.SetReadDeadline(t) // a broken socket shows at the next Read
 	}
-	c.changed.Ring()
+	c.changed.Notify()
 	return nil
 }
 
@@ -216,6 +216,6 @@ func (c *Conn) SetWriteDeadline(t time.Time) error {
 	if c.ended.Load() == nil && !c.flushing {
 		_ = c.socket.SetWriteDeadline(t) // a broken socket shows at the next Write
 	}
-	c.changed.Ring()
+	c.changed.Notify()
 	return nil
 }

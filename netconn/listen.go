@@ -45,7 +45,7 @@ type listener struct {
 	backlog  []*Conn // while it is full, dials are refused
 	promised int     // places in the backlog for connections whose answer is being written
 	closed   error
-	changed  await.Bell
+	changed  await.Notifier
 }
 
 func (l *listener) Addr() net.Addr { return &l.addr }
@@ -77,7 +77,7 @@ func (l *listener) closeFor(reason error) {
 	if l.closed == nil {
 		l.closed, l.backlog = reason, nil
 		delete(n.listeners, l.addr.Listener)
-		l.changed.Ring()
+		l.changed.Notify()
 	}
 	n.mu.Unlock()
 	for _, c := range backlog {
@@ -96,7 +96,7 @@ func (l *listener) settle(c *Conn, isIntact bool) {
 		if l.answerer == byNetwork {
 			n.stats.Accepted++
 		}
-		l.changed.Ring()
+		l.changed.Notify()
 	}
 	n.mu.Unlock()
 	if !queued {

@@ -43,7 +43,7 @@ type Network struct {
 	mu         sync.Mutex
 	listeners  map[string]*listener
 	conns      map[*Conn]struct{} // from the handshake until the socket is closed
-	removed    await.Bell         // rings when conns shrinks
+	removed    await.Notifier     // notified when conns shrinks
 	incoming   quota
 	handshakes places.Places // incoming
 	transports map[string]*transport
@@ -113,7 +113,7 @@ func (n *Network) remove(c *Conn) {
 		return
 	}
 	delete(n.conns, c)
-	n.removed.Ring()
+	n.removed.Notify()
 	if c.dialed {
 		return
 	}

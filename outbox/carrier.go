@@ -109,7 +109,7 @@ func (c *plainCarrier) Receive() ([]byte, error) { return c.answer, c.err }
 // batchMemory is the memory of all batches in flight.
 type batchMemory struct {
 	account *budget.Shared
-	freed   await.Bell
+	freed   await.Notifier
 }
 
 // open makes the batches a part of the node's budget. Without a Messenger they have a fixed limit.
@@ -133,5 +133,5 @@ func (m *batchMemory) take(bytes int) bool {
 
 func (m *batchMemory) give(bytes int) {
 	m.account.Give(bytes)
-	m.freed.Ring()
+	m.freed.Notify()
 }

@@ -167,7 +167,7 @@ func (c *change) apply() {
 	}
 	o.totals = c.totals
 	c.wakeWatchers()
-	o.changed.Ring()
+	o.changed.Notify()
 	for _, f := range c.after {
 		f()
 	}

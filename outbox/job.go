@@ -134,7 +134,7 @@ func (o *Outbox) Wait(ctx context.Context, id ID) (Job, error) {
 func (o *Outbox) awaitNews(ctx context.Context, id ID) (j Job, again bool, err error) {
 	w := o.watch(id)
 	defer o.unwatch(id, w)
-	news := w.bell.Next()
+	news := w.notifier.Next()
 	j, err = o.Job(id)
 	switch {
 	case err != nil || j.State.hasEnded():
@@ -156,8 +156,8 @@ func (o *Outbox) awaitNews(ctx context.Context, id ID) (j Job, again bool, err e
 
 // watchers are the calls that wait for one job. Only its own end wakes them.
 type watchers struct {
-	count int // guarded by Outbox.mu
-	bell  await.Bell
+	count    int // guarded by Outbox.mu
+	notifier await.Notifier
 }
 
 func (o *Outbox) watch(id ID) *watchers {
@@ -187,7 +187,7 @@ func (c *change) wakeWatchers() {
 	}
 	for id := range ended {
 		if w := c.o.watched[id]; w != nil {
-			w.bell.Ring()
+			w.notifier.Notify()
 		}
 	}
 }

@@ -93,8 +93,8 @@ type Outbox struct {
 	online map[string]codec.Endpoint // nodes with a mailbox
 	acks   map[string][][16]byte     // by member, see addAcks
 	totals
-	reserved int64      // bytes of Puts that are not yet in a queue
-	changed  await.Bell // rung after each commit
+	reserved int64          // bytes of Puts that are not yet in a queue
+	changed  await.Notifier // notified after each commit
 
 	watched    map[ID]*watchers
 	beginErr   error // why the jobs that are due have not begun

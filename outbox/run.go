@@ -56,7 +56,7 @@ type runs struct {
 	active     map[string]*run
 	named      int             // of the active ones
 	unreported map[string]*run // ended, and no answer has said so yet
-	changed    await.Bell
+	changed    await.Notifier
 
 	handlers sync.WaitGroup // until the handler has returned, which may be after its run was given up
 }
@@ -129,7 +129,7 @@ func (x *runs) end(r *run, result codec.OutboxResult) {
 		x.unreported[r.key] = r
 	}
 	close(r.done)
-	x.changed.Ring()
+	x.changed.Notify()
 }
 
 // find returns the active run with that key and the unreported one. Each may be nil.
@@ -145,7 +145,7 @@ func (x *runs) reported(call context.Context, key string) {
 	defer x.mu.Unlock()
 	if call.Err() == nil {
 		delete(x.unreported, key)
-		x.changed.Ring()
+		x.changed.Notify()
 	}
 }
 
@@ -161,7 +161,7 @@ func (x *runs) answered(call context.Context, key string, reply *codec.OutboxRep
 	endsBefore := reply.Verdict == codec.OutboxGap || reply.Verdict == codec.OutboxTaken && reply.Last < r.seq
 	if !endsBefore {
 		delete(x.unreported, key)
-		x.changed.Ring()
+		x.changed.Notify()
 	}
 }
 

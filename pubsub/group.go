@@ -272,7 +272,7 @@ func (x *publisher) finishJob(j *groupJob) {
 	}
 	x.queueNotice(q)
 	if wasOldest { // Flush waits for nothing else
-		x.progress.Ring()
+		x.progress.Notify()
 	}
 }
 

@@ -48,9 +48,9 @@ type interest struct {
 	lapsed      map[string]contact // see retire
 	newcomers   map[instance]*contact
 	swept       time.Time
-	leasedUntil time.Time  // by this node itself
-	leases      []lease    // of this node and of its witnesses
-	progress    await.Bell // of a watcher
+	leasedUntil time.Time      // by this node itself
+	leases      []lease        // of this node and of its witnesses
+	progress    await.Notifier // of a watcher
 }
 
 // removal is the end of the last subscription to a selector.

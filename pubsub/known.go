@@ -221,6 +221,6 @@ func (x *interest) confirm(w *watcher, revision uint64) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	w.confirmed = revision
-	x.progress.Ring()
+	x.progress.Notify()
 	return true
 }

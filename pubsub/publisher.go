@@ -44,8 +44,8 @@ type publisher struct {
 	latest   *route // of routes, or nil
 	groups   map[string]*groupQueue
 	kept     keptMessages
-	number   uint64     // of the latest batch, job, ack or waiter
-	progress await.Bell // of a fetch or a queue
+	number   uint64         // of the latest batch, job, ack or waiter
+	progress await.Notifier // of a fetch or a queue
 	stats    Stats
 
 	flushes       map[*uint64]bool         // for each waiting Flush, the number up to which it waits
@@ -92,7 +92,7 @@ func (x *publisher) close() {
 	for _, p := range x.peers {
 		x.remove(p)
 	}
-	x.progress.Ring()
+	x.progress.Notify()
 }
 
 func (x *publisher) nextNumber() uint64 {

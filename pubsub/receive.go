@@ -51,7 +51,7 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *call) (fo
 		return nil, nil // it is repeated because its answer was lost
 	}
 	f.latest = c.Number
-	x.advanced.Ring()
+	x.advanced.Notify()
 	if hasNamesakes() && x.senderOf(from, source).IsOvertaken() {
 		x.dropOvertaken(from, c)
 	}

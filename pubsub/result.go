@@ -126,7 +126,7 @@ type resultQueue struct {
 
 	calls   uint64    // counts them; only the latest waits
 	active  time.Time // when the publisher last sent an Acked message or got a reply
-	changed await.Bell
+	changed await.Notifier
 
 	// A publisher with further results to wait for calls again as soon as it has a reply.
 	replied    time.Time     // zero unless such a call is due
@@ -154,7 +154,7 @@ func (q *resultQueue) add(r codec.TopicResult) {
 		q.forgetBelow(q.first + 1)
 	}
 	q.ready = append(q.ready, r)
-	q.changed.Ring()
+	q.changed.Notify()
 }
 
 // forgetBelow removes the results below a number. q.mu is held.
@@ -181,7 +181,7 @@ func (q *resultQueue) close() {
 	defer q.mu.Unlock()
 	q.closed = true
 	q.forgetBelow(math.MaxUint64)
-	q.changed.Ring()
+	q.changed.Notify()
 }
 
 // serveResults waits until results for a publisher are ready, and returns them.
@@ -201,7 +201,7 @@ func (x *subscriber) serveResults(ctx context.Context, from instance, confirmed 
 	}
 	q.calls++
 	call := q.calls
-	q.changed.Ring()
+	q.changed.Notify()
 	isReplaced := func() bool { return q.calls != call || q.closed }
 
 	if len(q.ready) == 0 || x.finishing.Err() != nil {
@@ -238,7 +238,7 @@ func (q *resultQueue) reply(limit int) []byte {
 	if q.pending > 0 {
 		q.replied = q.active
 	}
-	q.changed.Ring()
+	q.changed.Notify()
 	return all.Append(nil)
 }
 

@@ -65,7 +65,7 @@ func (x *publisher) awaitPlan(ctx context.Context, to *plan, h *codec.TopicHead,
 		}
 		if err != nil {
 			w.leave()
-			x.progress.Ring() // the room that was left for it is free
+			x.progress.Notify() // the room that was left for it is free
 			return err
 		}
 		x.followMembers()

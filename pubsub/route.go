@@ -26,7 +26,7 @@ func (x *publisher) routesChanged() {
 	clear(x.routes)
 	x.latest = nil
 	x.updateGroups()
-	x.progress.Ring()
+	x.progress.Notify()
 }
 
 // mayReceive reports whether this node's policy lets p subscribe to topic, in group unless that is empty.

@@ -33,7 +33,7 @@ type roster struct {
 	mu        sync.Mutex
 	members   []cluster.Member
 	forgotten string
-	changed   await.Bell // only by forget
+	changed   await.Notifier // only by forget
 }
 
 func (r *roster) Name() string                   { return r.name }
@@ -94,7 +94,7 @@ func (r *roster) forget(name string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.forgotten = name
-	r.changed.Ring()
+	r.changed.Notify()
 }
 
 type rosterNode struct {

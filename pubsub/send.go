@@ -212,7 +212,7 @@ func (s *sender) launch() outgoing {
 		p.merge(s.batchLimit(p))
 		p.sent++
 		p.unsentBytes -= len(b.buf)
-		s.progress.Ring()
+		s.progress.Notify()
 	}
 	var previous uint64
 	if s.flying > 0 {
@@ -280,5 +280,5 @@ func (s *sender) removeAnswered(n int) {
 
 	p.moved = time.Now()
 	p.failingUntil = time.Time{}
-	s.progress.Ring()
+	s.progress.Notify()
 }

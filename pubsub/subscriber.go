@@ -29,10 +29,10 @@ type subscriber struct {
 	index   pattern.Index[*entry]
 
 	sources     map[string]*source
-	batches     uint64     // counts the uses of sources
-	advanced    await.Bell // a batch has been queued
-	collectable int        // the sum of len(source.order)
-	swept       time.Time  // see sweepResults
+	batches     uint64         // counts the uses of sources
+	advanced    await.Notifier // a batch has been queued
+	collectable int            // the sum of len(source.order)
+	swept       time.Time      // see sweepResults
 }
 
 // entry is the subscriptions with one selector.

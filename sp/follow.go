@@ -103,7 +103,7 @@ func (f *following) markListed() {
 	f.s.mu.Lock()
 	defer f.s.mu.Unlock()
 	f.listed = true
-	f.s.changed.Ring()
+	f.s.changed.Notify()
 }
 
 // selectProviders returns the providers to dial: the node only, or all if that is "". self is this

@@ -44,7 +44,7 @@ func (s *Socket) countFinishing(change int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.finishing += change
-	s.changed.Ring()
+	s.changed.Notify()
 }
 
 // awaitHandshakes waits for the handshakes of role.finishesHandshakes. It returns false if ctx ends or the socket closes first.

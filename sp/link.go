@@ -138,7 +138,7 @@ func (l *link) end() {
 		l.freeSlot()
 	}
 	close(l.done)
-	l.s.changed.Ring()
+	l.s.changed.Notify()
 }
 
 // retireTime bounds the remaining work of a retired connection, except for a Requester's outstanding

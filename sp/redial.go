@@ -61,7 +61,7 @@ func (s *Socket) startDialing(ctx context.Context, d *dialing) {
 		return
 	}
 	s.dialings[d] = struct{}{}
-	s.changed.Ring()
+	s.changed.Notify()
 	if d.err == nil { // else its address is no good
 		s.wg.Go(d.run)
 	}
@@ -154,7 +154,7 @@ func (d *dialing) setUnconnected(err error) {
 	if d.err = err; d.link != nil {
 		d.link, d.since = nil, time.Now()
 	}
-	d.s.changed.Ring()
+	d.s.changed.Notify()
 }
 
 var errPeerDead = errors.New("the peer is dead")
@@ -176,7 +176,7 @@ func (d *dialing) drop(dead bool) {
 	d.s.mu.Lock()
 	delete(d.s.dialings, d)
 	l := d.link
-	d.s.changed.Ring()
+	d.s.changed.Notify()
 	d.s.mu.Unlock()
 	switch {
 	case dead:

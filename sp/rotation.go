@@ -50,8 +50,8 @@ type rotation struct {
 	holds    uint64              // such connections, ever
 	requeued [][]byte            // see requeue
 	total    int                 // a Requester's load, including that of removed members
-	quiet    await.Bell          // rung when held, requeued or a load becomes 0
-	closing  await.Bell
+	quiet    await.Notifier      // notified when held, requeued or a load becomes 0
+	closing  await.Notifier
 }
 
 // member is one connection of a rotation.
@@ -179,7 +179,7 @@ func (t *rotation) grant() {
 		}
 		t.s.stats.resent.Add(1)
 		t.requeued[0], t.requeued = nil, t.requeued[1:]
-		t.quiet.Ring()
+		t.quiet.Notify()
 	}
 	for len(t.turns) > 0 && t.held == 0 && !t.isClosed {
 		w := &t.turns[0].Value
@@ -197,12 +197,12 @@ func (t *rotation) unload(m *member, cost int) {
 	t.total -= cost
 	t.grant()
 	if m.load == 0 || t.total == 0 {
-		t.quiet.Ring()
+		t.quiet.Notify()
 	}
 	t.mu.Unlock()
 }
 
-// await calls ok under mu, whenever quiet rings, until it returns true. The error is ctx's.
+// await calls ok under mu, whenever quiet is notified, until it returns true. The error is ctx's.
 func (t *rotation) await(ctx context.Context, ok func() bool) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -247,7 +247,7 @@ func (t *rotation) requeue(unsent [][]byte) {
 	defer t.mu.Unlock()
 	t.requeued = append(unsent, t.requeued...) // they may be the older ones
 	t.held--
-	t.quiet.Ring()
+	t.quiet.Notify()
 	t.grant()
 }
 
@@ -258,7 +258,7 @@ func (t *rotation) close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.isClosed = true
-	t.closing.Ring()
+	t.closing.Notify()
 }
 
 // count is how many connections there are.

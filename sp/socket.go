@@ -50,8 +50,8 @@ type Socket struct {
 	links      atomic.Pointer[[]*link] // see snapshot
 	dialings   map[*dialing]struct{}
 	followings []*following
-	finishing  int        // handshakes under way; see role.finishesHandshakes
-	changed    await.Bell // rung when links, dialings, followings or finishing change, or a full link has room
+	finishing  int            // handshakes under way; see role.finishesHandshakes
+	changed    await.Notifier // notified when links, dialings, followings or finishing change, or a full link has room
 
 	hooked atomic.Pointer[hookSocket] // nil until Mangos is called
 }
@@ -194,7 +194,7 @@ func (s *Socket) add(tp *pipe, from *dialing) (*link, error) {
 	}
 	l.read = make(chan struct{})
 	l.ctx, l.cancel = context.WithCancelCause(s.ctx)
-	l.out.OnRoom = s.changed.Ring
+	l.out.OnRoom = s.changed.Notify
 	tp.onClose = func() {
 		l.cancel(fmt.Errorf("%w: %w", ErrConnectionLost, tp.endedBy()))
 		if s.role.onDisconnect != nil {
@@ -250,7 +250,7 @@ func (s *Socket) register(l *link) error {
 		s.stats.dialed.Add(1) // under mu, so that WaitConnected's caller sees it
 		l.from.link, l.from.err, l.from.since = l, nil, l.since
 	}
-	s.changed.Ring()
+	s.changed.Notify()
 	return nil
 }
 

@@ -30,7 +30,7 @@ type Survey struct {
 	answers []Answer // not yet taken
 	bytes   int      // of them
 	missing []Missing
-	changed await.Bell
+	changed await.Notifier
 }
 
 // asked is an expected respondent.
@@ -88,7 +88,7 @@ func (sv *Survey) take() (a Answer, ok bool) {
 	a, sv.answers[0] = sv.answers[0], Answer{}
 	sv.answers = sv.answers[1:]
 	sv.bytes -= len(a.Body) + messageCost
-	sv.changed.Ring()
+	sv.changed.Notify()
 	return a, true
 }
 
@@ -202,7 +202,7 @@ func (sv *Survey) expect(rest []*asked) {
 		sv.cancel(ErrClosed)
 		sv.v.surveys.Delete(sv.id)
 	}
-	sv.changed.Ring()
+	sv.changed.Notify()
 }
 
 // end ends the survey, because of ctx or cause, whichever came first.

@@ -35,7 +35,7 @@ func (s *Socket) Unfollow(name string) error {
 		}
 		return f.cfg.followed == name
 	})
-	s.changed.Ring()
+	s.changed.Notify()
 	s.mu.Unlock()
 	s.dropDialings((*dialing).isUndone)
 	return s.undoError("unfollow", name, found)

@@ -23,7 +23,7 @@ type backlogs struct {
 	mu              sync.Mutex
 	senders         map[string]*backlog
 	messages, bytes int
-	shrunk          await.Bell
+	shrunk          await.Notifier
 }
 
 // backlog is that of one sender.
@@ -91,7 +91,7 @@ func (x *backlogs) next(from string) (p pending, ok bool) {
 	p, b.waiting[0] = b.waiting[0], pending{}
 	b.waiting, b.bytes = b.waiting[1:], b.bytes-p.size()
 	x.messages, x.bytes = x.messages-1, x.bytes-p.size()
-	x.shrunk.Ring()
+	x.shrunk.Notify()
 	return p, true
 }
 

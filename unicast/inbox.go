@@ -23,7 +23,7 @@ type Inbox struct {
 	messages []Message
 	bytes    int
 	closed   bool
-	changed  await.Bell
+	changed  await.Notifier
 }
 
 // NewInbox returns an Inbox that holds at most maxMessages messages whose bodies
@@ -46,7 +46,7 @@ func (b *Inbox) Handle(_ context.Context, m Message) ([]byte, error) {
 		return nil, ErrBusy
 	}
 	b.messages, b.bytes = append(b.messages, m), size
-	b.changed.Ring()
+	b.changed.Notify()
 	return nil, nil
 }
 
@@ -85,6 +85,6 @@ func (b *Inbox) Close() error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.closed = true
-	b.changed.Ring()
+	b.changed.Notify()
 	return nil
 }

@@ -60,8 +60,8 @@ type Stream struct {
 	in       flow.In
 	windows  streamWindows
 	claim    *flow.Claim     // to memory for the message being received; nil: it needs none
-	progress await.Bell      // rings when out changes
-	arrived  await.Bell      // rings when in changes
+	progress await.Notifier  // notified when out changes
+	arrived  await.Notifier  // notified when in changes
 	reset    codec.StreamAck // why this side aborted it; zero: it did not
 	handling bool            // its handler runs
 	holders  int             // goroutines that keep its place, see hold
@@ -135,14 +135,14 @@ func (s *Stream) Send(ctx context.Context, msg []byte) error {
 	})
 }
 
-// await calls try under mu, whenever bell rings, until try is done or fails. try must do one of
+// await calls try under mu, whenever notifier fires, until try is done or fails. try must do one of
 // the two once the Stream has ended.
-func (s *Stream) await(ctx context.Context, op string, bell *await.Bell, try func() (done bool, err error)) error {
-	reads := bell == &s.arrived
+func (s *Stream) await(ctx context.Context, op string, notifier *await.Notifier, try func() (done bool, err error)) error {
+	reads := notifier == &s.arrived
 	s.mu.Lock()
 	done, err := try()
 	for !done && err == nil {
-		changed := bell.Next()
+		changed := notifier.Next()
 		var granted <-chan struct{}
 		if reads {
 			s.readers++
@@ -274,7 +274,7 @@ func (s *Stream) finish() {
 func (s *Stream) stopReading() {
 	s.in.Stop()
 	s.claimRoom(false)
-	s.arrived.Ring()
+	s.arrived.Notify()
 }
 
 // Acked returns how many messages and body bytes the peer is known to have read.

@@ -79,7 +79,7 @@ type pickup struct {
 	fetches uint64        // the number of the latest fetch
 	first   chan struct{} // closed at the first fetch
 	ended   bool          // the peer has a connection of its own
-	changed await.Bell
+	changed await.Notifier
 
 	frame     []byte // that is offered or fetched, and not acknowledged
 	fetchedBy uint64 // the fetch that has taken it, or 0
@@ -116,7 +116,7 @@ func (p *pickup) end() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.ended = true
-	p.changed.Ring()
+	p.changed.Notify()
 }
 
 // endIfUnfetched is end, unless the opener has fetched the frame in flight.
@@ -127,7 +127,7 @@ func (p *pickup) endIfUnfetched() bool {
 		return false
 	}
 	p.ended = true
-	p.changed.Ring()
+	p.changed.Notify()
 	return true
 }
 
@@ -136,7 +136,7 @@ func (p *pickup) Send(_ context.Context, frame []byte) error {
 	defer p.mu.Unlock()
 	p.frame, p.fetchedBy = copied(frame), 0 // the reply to a fetch may outlive the pump's buffer
 	p.answered = make(chan struct{})
-	p.changed.Ring()
+	p.changed.Notify()
 	return nil
 }
 

@@ -33,7 +33,7 @@ func (s *Stream) receive(f *codec.StreamFrame, owned bool) codec.StreamAck {
 		return s.finalAck()
 	case s.in.Fresh:
 		s.noteData(inward)
-		s.arrived.Ring()
+		s.arrived.Notify()
 	case state == codec.StreamTaken && f.Data != nil && !s.in.Stopped:
 		s.set.count(func(n *StreamStats) { n.FramesAgain++ })
 	}
@@ -55,7 +55,7 @@ func (s *Stream) applyAck(ack codec.StreamAck) bool {
 			s.damaged(err)
 		}
 	}
-	s.progress.Ring()
+	s.progress.Notify()
 	return s.ctx.Err() == nil
 }
 

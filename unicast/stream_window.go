@@ -98,7 +98,7 @@ func (s *Stream) fitWindows(c carrier) uint8 {
 	peerWindow := int(min(s.out.Credit.Limit-s.out.Credit.Consumed, maxStreamWindow))
 	if grown := s.grow(s.out.Window, min(1<<exponent, peerWindow+w.first)); grown > s.out.Window {
 		s.out.Window = grown
-		s.progress.Ring()
+		s.progress.Notify()
 	}
 	if c.Protocol() < codec.LinksProtocol || peerWindow >= 1<<exponent {
 		return 0
@@ -132,7 +132,7 @@ func (s *Stream) resizeReceiveWindow(f *codec.StreamFrame) {
 	case len(f.Data) == 0:
 		s.in.Shrink(s.windows.firstIn, f.Offset)
 		s.returnMemory()
-		s.arrived.Ring() // a message that had room in the window may now have to claim some
+		s.arrived.Notify() // a message that had room in the window may now have to claim some
 	case s.in.KeepsUp():
 		s.in.Window = s.grow(s.in.Window, 1<<f.Window)
 	}

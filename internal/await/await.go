@@ -11,39 +11,39 @@ import (
 	"time"
 )
 
-// Bell wakes all goroutines that wait for a change. The zero value is ready to use.
-type Bell struct{ next atomic.Pointer[chan struct{}] }
+// Notifier wakes all goroutines that wait for a change. The zero value is ready to use.
+type Notifier struct{ next atomic.Pointer[chan struct{}] }
 
-// Next returns a channel that the next Ring closes.
-func (b *Bell) Next() <-chan struct{} {
+// Next returns a channel that the next Notify closes.
+func (n *Notifier) Next() <-chan struct{} {
 	for {
-		if next := b.next.Load(); next != nil {
+		if next := n.next.Load(); next != nil {
 			return *next
 		}
-		b.next.CompareAndSwap(nil, new(make(chan struct{})))
+		n.next.CompareAndSwap(nil, new(make(chan struct{})))
 	}
 }
 
-// Ring announces a change. Without waiters it costs one atomic load.
-func (b *Bell) Ring() {
-	if next := b.next.Load(); next != nil && b.next.CompareAndSwap(next, nil) {
+// Notify announces a change. Without waiters it costs one atomic load.
+func (n *Notifier) Notify() {
+	if next := n.next.Load(); next != nil && n.next.CompareAndSwap(next, nil) {
 		close(*next)
 	}
 }
 
 // Await waits until ok returns true. It returns false if a stop channel is closed first.
 // The caller holds mu, which guards the condition and is unlocked during the wait.
-func (b *Bell) Await(mu *sync.Mutex, stop1, stop2 <-chan struct{}, ok func() bool) bool {
-	for rung := true; !ok(); {
-		if !rung {
+func (n *Notifier) Await(mu *sync.Mutex, stop1, stop2 <-chan struct{}, ok func() bool) bool {
+	for notified := true; !ok(); {
+		if !notified {
 			return false
 		}
-		next := b.Next()
+		next := n.Next()
 		mu.Unlock()
-		rung = false
+		notified = false
 		select {
 		case <-next:
-			rung = true
+			notified = true
 		case <-stop1:
 		case <-stop2:
 		}

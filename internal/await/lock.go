@@ -9,14 +9,14 @@ import "sync/atomic"
 // It is not fair, and not for hot paths.
 type Mutex struct {
 	held     atomic.Bool
-	released Bell
+	released Notifier
 }
 
 // Lock waits until the caller holds m.
 func (m *Mutex) Lock() {
 	for !m.held.CompareAndSwap(false, true) {
 		released := m.released.Next()
-		if m.held.Load() { // an Unlock before Next has rung for nobody
+		if m.held.Load() { // an Unlock before Next has notified nobody
 			<-released
 		}
 	}
@@ -25,7 +25,7 @@ func (m *Mutex) Lock() {
 // Unlock releases m.
 func (m *Mutex) Unlock() {
 	m.held.Store(false)
-	m.released.Ring()
+	m.released.Notify()
 }
 
 // Once is a sync.Once whose function may wait as the holder of a [Mutex] may.

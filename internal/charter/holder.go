@@ -20,7 +20,7 @@ type Holder struct {
 
 	state   atomic.Pointer[State]
 	own     atomic.Pointer[Pass]
-	changed await.Bell
+	changed await.Notifier
 
 	mu    sync.Mutex // of those who change anything. Owner is not called under it
 	self  Self
@@ -72,7 +72,7 @@ func (h *Holder) change(f func()) {
 	h.mu.Unlock()
 	h.Follow()
 	if changed {
-		h.changed.Ring()
+		h.changed.Notify()
 	}
 }
 

@@ -24,7 +24,7 @@ var (
 // Count counts the messages that are taken and not done. All methods may be called concurrently.
 type Count struct {
 	open    atomic.Int64
-	emptied await.Bell
+	emptied await.Notifier
 }
 
 // Add counts a message. Remove must follow.
@@ -33,7 +33,7 @@ func (c *Count) Add() { c.open.Add(1) }
 // Remove undoes Add.
 func (c *Count) Remove() {
 	if c.open.Add(-1) == 0 {
-		c.emptied.Ring()
+		c.emptied.Notify()
 	}
 }
 

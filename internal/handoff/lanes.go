@@ -22,7 +22,7 @@ type Lanes[K comparable] struct {
 	mu     sync.Mutex
 	memory budget.Account // of all lanes
 	lanes  map[K]*lane    // each has a goroutine, which ends when the lane is empty
-	room   await.Bell
+	room   await.Notifier
 }
 
 type lane struct {
@@ -100,7 +100,7 @@ func (x *Lanes[K]) run(t task, takeOver func()) {
 func (x *Lanes[K]) next(key K, l *lane) (t task, ok bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	defer x.room.Ring()
+	defer x.room.Notify()
 	if len(l.waiting) == 0 {
 		delete(x.lanes, key)
 		x.memory.Give(laneBytes)

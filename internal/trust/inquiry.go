@@ -28,7 +28,7 @@ const (
 // inquiries runs one inquiry after each shutting of the gate.
 type inquiries struct {
 	keeper  *Keeper
-	changed await.Bell
+	changed await.Notifier
 
 	mu       sync.Mutex // the node may hold its own lock, so it is not called under this one
 	current  *inquiry   // nil while the gate is open
@@ -73,7 +73,7 @@ func (q *inquiries) change(f func()) {
 	f()
 	q.version++
 	q.mu.Unlock()
-	q.changed.Ring()
+	q.changed.Notify()
 }
 
 // present returns the inquiry for the latest shutting of the gate, or nil. q.mu is held.

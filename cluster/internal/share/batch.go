@@ -82,7 +82,7 @@ func (p *spreader) release(b *batch) {
 	if p.open[b.serial] == 0 {
 		delete(p.open, b.serial)
 	}
-	p.settled.Ring()
+	p.settled.Notify()
 }
 
 func (p *spreader) put(b *batch, c *change) {

@@ -75,7 +75,7 @@ func (sh *Shared) beginFetch(instance uint64) (end func(), err error) {
 		sh.mu.Lock()
 		defer sh.mu.Unlock()
 		delete(sh.fetching, instance)
-		sh.changed.Ring()
+		sh.changed.Notify()
 	}, nil
 }
 

@@ -14,7 +14,7 @@ import (
 // inbox has the changes that wait for a state's Merge. Connections serve all states, so they never wait for it.
 type inbox struct {
 	mu       sync.Mutex
-	changed  await.Bell
+	changed  await.Notifier
 	waiting  []arrival // the first is being merged
 	memory   budget.Account
 	arriving int // batches of which some parts have come
@@ -50,7 +50,7 @@ func (in *inbox) push(a arrival) (hasRoom bool) {
 		return false
 	}
 	in.waiting = append(in.waiting, a)
-	in.changed.Ring()
+	in.changed.Notify()
 	return true
 }
 
@@ -67,7 +67,7 @@ func (sh *Shared) mergeArrivals() {
 		in.waiting[0] = arrival{}
 		in.waiting = in.waiting[1:]
 		in.memory.Give(a.cost)
-		in.changed.Ring()
+		in.changed.Notify()
 	}
 	in.waiting, in.isClosed = nil, true
 	in.memory.Give(in.memory.Held())

@@ -39,15 +39,15 @@ type Shared struct {
 	writers await.TaskGroup // the calls of Write
 	callers await.TaskGroup // all others that call state
 
-	source        chan rumour  // holds the peer to ask next
-	changed       await.Bell   // of synced and fetching
-	telling       await.Mutex  // held while an answer is made
-	isLeaving     atomic.Bool  // the state is no heir
-	hasBrought    atomic.Bool  // see countBrought
-	isMeasuring   atomic.Bool  // see lastMeasurement
-	isSizing      atomic.Bool  // see refreshSize
-	slicedFetches atomic.Int32 // those that have merged a part of their answer
-	final         *measurement // of the copy of a closed state
+	source        chan rumour    // holds the peer to ask next
+	changed       await.Notifier // of synced and fetching
+	telling       await.Mutex    // held while an answer is made
+	isLeaving     atomic.Bool    // the state is no heir
+	hasBrought    atomic.Bool    // see countBrought
+	isMeasuring   atomic.Bool    // see lastMeasurement
+	isSizing      atomic.Bool    // see refreshSize
+	slicedFetches atomic.Int32   // those that have merged a part of their answer
+	final         *measurement   // of the copy of a closed state
 
 	gathering gathering
 	inbox     inbox
@@ -120,7 +120,7 @@ func (s *Sharer) Add(name string, state State, traits Traits) (*Shared, error) {
 	}
 	s.states[sh.id] = sh
 	s.beginComparing()
-	s.louder.Ring()
+	s.louder.Notify()
 	return sh, nil
 }
 
@@ -190,7 +190,7 @@ func (sh *Shared) noteChange(size int) {
 	defer sh.mu.Unlock()
 	sh.version++
 	sh.size = min(sh.size+size, MaxMerged)
-	sh.sharer.louder.Ring()
+	sh.sharer.louder.Notify()
 }
 
 // peers returns the other nodes that share the state.

@@ -150,7 +150,7 @@ type Sharer struct {
 
 	comparing sync.Once         // starts compareRegularly
 	arrived   chan wire.Digests // digests that wait for it
-	louder    await.Bell        // a state was added or has changed
+	louder    await.Notifier    // a state was added or has changed
 
 	spreader   spreader
 	farewells  farewells

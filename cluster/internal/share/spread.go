@@ -35,7 +35,7 @@ type spreader struct {
 	serial    uint64           // of the latest batch
 	open      map[uint64]int   // the number of batches, by serial
 	memory    budget.Account   // that they take
-	settled   await.Bell       // one was released
+	settled   await.Notifier   // one was released
 	links     map[uint64]*link // by instance
 	failed    map[uint64]time.Time
 }

@@ -206,5 +206,5 @@ func (sh *Shared) noteSync(synced bool, err error) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
 	sh.synced, sh.syncErr = sh.synced || synced, err
-	sh.changed.Ring()
+	sh.changed.Notify()
 }

@@ -41,13 +41,13 @@ type Hub struct {
 	held     []string // groups of Hold, once for each holder
 	patterns []string // that listeners have had, the latest last
 
-	arrivals uint64      // numbers the messages
-	turns    uint64      // numbers the assignments
-	waiting  list.List   // of *message, the oldest first: those that a change of listeners may move
-	touched  []*listener // changed since mu was locked
-	settled  *message    // those whose senders are still to be told, linked by nextSettled
-	room     await.Bell  // rung when a push that waits for room may have got it
-	lost     int         // acknowledged messages that were dropped since Drain
+	arrivals uint64         // numbers the messages
+	turns    uint64         // numbers the assignments
+	waiting  list.List      // of *message, the oldest first: those that a change of listeners may move
+	touched  []*listener    // changed since mu was locked
+	settled  *message       // those whose senders are still to be told, linked by nextSettled
+	room     await.Notifier // notified when a push that waits for room may have got it
+	lost     int            // acknowledged messages that were dropped since Drain
 
 	copyMemory budget.Account    // of unconfirmed copies
 	shown      map[string]*shown // by retryKey
@@ -141,7 +141,7 @@ func (h *Hub) unlock(b *flush.Batch) {
 func (h *Hub) follow(l *listener) {
 	l.isTouched = false
 	if l.hasMoved || l.blocked > 0 {
-		h.room.Ring()
+		h.room.Notify()
 	}
 	if l.hasMoved {
 		l.hasMoved = false

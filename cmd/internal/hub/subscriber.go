@@ -32,9 +32,9 @@ type subscriber struct {
 	proven    bool
 	opts      api.ListenOptions
 	records   chan api.Record
-	announced chan struct{} // closed when the client has the first record
-	dismissed chan struct{} // closed when the client's time to drain is over
-	changed   await.Bell    // rung after a report, after retire, and when a mark is answered
+	announced chan struct{}  // closed when the client has the first record
+	dismissed chan struct{}  // closed when the client's time to drain is over
+	changed   await.Notifier // notified after a report, after retire, and when a mark is answered
 	stream    stream
 	messages  atomic.Uint64 // numbers their IDs
 
@@ -367,7 +367,7 @@ func (s *subscriber) answer(seq uint64, a api.Answer) {
 		s.retire(retired)
 	}
 	if s.stream.release(seq) {
-		s.changed.Ring()
+		s.changed.Notify()
 	}
 	answered := s.pending[seq]
 	if answered == nil {
@@ -388,7 +388,7 @@ func (s *subscriber) change(do func()) {
 	defer s.mu.Unlock()
 	do()
 	s.resize()
-	s.changed.Ring()
+	s.changed.Notify()
 }
 
 // resize offers the client's slots to its group, until it has all messages of its limit. s.mu is held.
@@ -404,7 +404,7 @@ func (s *subscriber) resize() {
 func (s *subscriber) retire(to ending) {
 	s.ending = max(s.ending, to)
 	s.sub.Unsubscribe()
-	s.changed.Ring()
+	s.changed.Notify()
 }
 
 // end returns who has ended the subscription, and how many queued messages its client did not get.

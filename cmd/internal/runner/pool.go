@@ -21,7 +21,7 @@ type pool struct {
 	cfg     Config
 	start   startFunc
 	output  *lineLimiter
-	changed await.Bell // rung after each change
+	changed await.Notifier // notified after each change
 
 	ctx   context.Context // ends with close
 	stop  context.CancelFunc
@@ -61,7 +61,7 @@ func (p *pool) change(do func()) {
 	do()
 	p.retireOutdated()
 	p.startMissing()
-	p.changed.Ring()
+	p.changed.Notify()
 }
 
 func (p *pool) wanted() Command {

@@ -127,7 +127,7 @@ func (l *Link) noteFailure(err error, final bool) {
 	}
 	if final {
 		l.hasFailed = true
-		l.failed.Ring()
+		l.failed.Notify()
 	}
 	if c := n.carried; c != nil && l.kind == Pushes {
 		c.url, c.err = l.Endpoint.URL, err

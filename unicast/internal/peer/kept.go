@@ -37,10 +37,10 @@ type kept struct {
 	frames  [][]byte // in the order of the wire
 	block   []byte   // has the latest small frames
 	memory  budget.Account
-	enough  int        // bytes that are worth a question at once
-	sending bool       // a push waits for room, and all others wait behind it
-	starved bool       // that push waits for a confirmation
-	changed await.Bell // sending has ended, or there is more room
+	enough  int            // bytes that are worth a question at once
+	sending bool           // a push waits for room, and all others wait behind it
+	starved bool           // that push waits for a confirmation
+	changed await.Notifier // sending has ended, or there is more room
 	due     chan struct{}
 }
 
@@ -80,7 +80,7 @@ func (k *kept) send(ctx context.Context, head, body []byte) error {
 	k.sending = true
 	defer func() {
 		k.sending, k.starved = false, false
-		k.changed.Ring()
+		k.changed.Notify()
 	}()
 	fits := func() bool { return k.memory.Fits(len(head) + len(body) + keptOverhead) }
 	if !fits() {
@@ -169,7 +169,7 @@ func (k *kept) confirmLocked(number uint64) bool {
 	if len(k.frames) == 0 {
 		k.frames, k.block = nil, nil
 	}
-	k.changed.Ring()
+	k.changed.Notify()
 	return count > 0
 }
 

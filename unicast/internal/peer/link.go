@@ -60,11 +60,11 @@ type Link struct {
 
 	// pool.mu guards these.
 	isRetired bool
-	evicted   bool       // another link has its slot
-	dialErr   error      // of the last attempt
-	hasFailed bool       // an attempt has failed, and so have the relays
-	failed    await.Bell // that has happened again
-	stall     stall      // of the carried pushes that it took over
+	evicted   bool           // another link has its slot
+	dialErr   error          // of the last attempt
+	hasFailed bool           // an attempt has failed, and so have the relays
+	failed    await.Notifier // that has happened again
+	stall     stall          // of the carried pushes that it took over
 	openedAt  time.Time
 }
 

@@ -131,7 +131,7 @@ func (p *Pool) updatePresence(set map[string]codec.Endpoint) {
 		}
 	}
 	p.listed = set
-	p.changed.Ring()
+	p.changed.Notify()
 }
 
 // noteGone records that the Directory does not list a node that was called. p.mu is held.

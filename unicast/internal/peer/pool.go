@@ -67,7 +67,7 @@ type Pool struct {
 	peers   map[string]*peer
 	used    int                       // slots of MaxConnections
 	listed  map[string]codec.Endpoint // the nodes that accept calls
-	changed await.Bell                // of listed
+	changed await.Notifier            // of listed
 	closed  Usage                     // the pushes of closed links
 
 	numberings recent.Map[string, *numbering] // by node
