@@ -150,7 +150,7 @@ var securityClaims = map[string][]string{
 		"unicast.TestClaimedName", "unicast.TestNumbersOfOthers", "unicast.TestStreamIDsOfOthers",
 		"broadcast.TestForgedGossip", "sp.TestNamesAreProven",
 	},
-	"Groups": {".TestGroupPolicy"},
+	"Groups": {"test/scenarios.TestGroupPolicy"},
 	"Fair shares": {
 		"cluster.TestShortLivedInstances", "cluster.TestChecksOfOneNameAreLimited",
 		"cluster.TestInstancesShareLimits", "cluster.TestMemberThatComesAndGoes", "unicast/internal/once.TestKeysOfOthers",
