@@ -58,7 +58,7 @@ func (o *addrOptions) Flags(f *command.Flags) {
 }
 
 // complete completes the node, and then the name of one of its endpoints.
-func (o *addrOptions) complete(ctx context.Context, c *command.Call) []string {
+func (o *addrOptions) complete(ctx context.Context, c *command.Invocation) []string {
 	if len(c.Args) != 1 {
 		return o.completeNodes(ctx, c)
 	}
@@ -72,7 +72,7 @@ func (o *addrOptions) complete(ctx context.Context, c *command.Call) []string {
 	})
 }
 
-func (o *addrOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *addrOptions) Run(ctx context.Context, c *command.Invocation) error {
 	node, name := c.Arg(0), c.Arg(1)
 	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
 		node, err := oneNode(ctx, c, m, node)
@@ -110,7 +110,7 @@ func (o *addrOptions) Run(ctx context.Context, c *command.Call) error {
 	})
 }
 
-func (o *addrOptions) printEndpoints(c *command.Call, member api.Member) error {
+func (o *addrOptions) printEndpoints(c *command.Invocation, member api.Member) error {
 	var rows [][]cell
 	for _, e := range endpoints(member) {
 		if e.Role == "" && !o.all {

@@ -181,14 +181,14 @@ func (o *agentOptions) Flags(f *command.Flags) {
 }
 
 // Run runs a node until it is told to stop.
-func (o *agentOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *agentOptions) Run(ctx context.Context, c *command.Invocation) error {
 	report := agent.FailureReporter()
 	err := o.run(ctx, c)
 	report(err)
 	return err
 }
 
-func (o *agentOptions) run(ctx context.Context, c *command.Call) error {
+func (o *agentOptions) run(ctx context.Context, c *command.Invocation) error {
 	stderr := c.Stderr // agentConfig may replace it
 	defer o.release()
 	cfg, err := o.agentConfig(ctx, c)
@@ -217,7 +217,7 @@ func (o *agentOptions) run(ctx context.Context, c *command.Call) error {
 
 // checkAgent makes the checks of a start, and checks the tables of other commands and the commands
 // of handlers too. It binds and writes nothing, so it works beside the running agent.
-func checkAgent(ctx context.Context, c *command.Call, cfg agent.Config) error {
+func checkAgent(ctx context.Context, c *command.Invocation, cfg agent.Config) error {
 	if err := c.CheckConfig(); err != nil {
 		return err
 	}

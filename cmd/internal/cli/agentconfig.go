@@ -25,7 +25,7 @@ import (
 
 // agentConfig checks the flags and the handlers of the configuration file, and gives the node its credentials.
 // An identity is made only after all else has passed.
-func (o *agentOptions) agentConfig(ctx context.Context, c *command.Call) (cfg agent.Config, err error) {
+func (o *agentOptions) agentConfig(ctx context.Context, c *command.Invocation) (cfg agent.Config, err error) {
 	level := new(slog.LevelVar)
 	log, err := o.agentLog(c, level)
 	if err != nil {
@@ -62,7 +62,7 @@ func (o *agentOptions) agentConfig(ctx context.Context, c *command.Call) (cfg ag
 	return cfg, err
 }
 
-func (o *agentOptions) configOf(c *command.Call, member membership, log *slog.Logger, level *slog.LevelVar) (cfg agent.Config, err error) {
+func (o *agentOptions) configOf(c *command.Invocation, member membership, log *slog.Logger, level *slog.LevelVar) (cfg agent.Config, err error) {
 	cfg = agent.Config{
 		Join: o.join, Version: version().String(), Socket: o.socket, ReadyFile: o.readyFile, Files: o.files,
 		Output: messagePrinter(c, o.logsJSON()), Grace: o.grace, Say: c.Say, LogLevel: level,
@@ -224,7 +224,7 @@ func cleanName(host string) string {
 }
 
 // rereadConfig reads the configuration file of the agent that c has started. Flags and variables win as before.
-func rereadConfig(c *command.Call) (s agent.Settings, err error) {
+func rereadConfig(c *command.Invocation) (s agent.Settings, err error) {
 	var fresh agentOptions
 	again, err := c.Reload(&fresh)
 	if err != nil {

@@ -46,7 +46,7 @@ func (o *origin) release() {
 }
 
 // takeInvitation removes the invitation from the seeds, which are shown. The others then need not answer at a restart.
-func (o *agentOptions) takeInvitation(c *command.Call) (err error) {
+func (o *agentOptions) takeInvitation(c *command.Invocation) (err error) {
 	o.waits = len(o.retryJoin) > 0 && len(o.join) == 0 || slices.ContainsFunc(o.retryJoin, command.IsInvitation)
 	values := slices.Concat(o.join, o.retryJoin)
 	if !slices.ContainsFunc(values, command.IsInvitation) {
@@ -148,7 +148,7 @@ func (o *agentOptions) planMembership() (m membership, err error) {
 }
 
 // openMembership loads the node's credentials, after it has made them if that is needed.
-func (o *agentOptions) openMembership(ctx context.Context, c *command.Call, log *slog.Logger) (m membership, err error) {
+func (o *agentOptions) openMembership(ctx context.Context, c *command.Invocation, log *slog.Logger) (m membership, err error) {
 	seeds := slices.Concat(o.join, o.retryJoin)
 	node := cluster.Config{DataDir: o.dataDir, RetryJoin: seeds, SeedCommand: seedCommands(seeds), Logger: log}
 	if node.Name, err = o.newName(); err != nil {
@@ -212,7 +212,7 @@ func isInvited(dir string) bool {
 }
 
 // finishSetup says how the node is started.
-func (o *agentOptions) finishSetup(ctx context.Context, c *command.Call, cfg agent.Config) error {
+func (o *agentOptions) finishSetup(ctx context.Context, c *command.Invocation, cfg agent.Config) error {
 	if o.founder != nil {
 		addr, err := cfg.ExpectedAddr()
 		if err != nil {

@@ -45,7 +45,7 @@ func TestRetryJoinWaitsForTheClock(t *testing.T) {
 		var log strings.Builder
 		open := func(o agentOptions) error {
 			o.Identity = "issued"
-			c := &command.Call{Console: new(command.Console)}
+			c := &command.Invocation{Console: new(command.Console)}
 			if err := o.takeInvitation(c); err != nil {
 				t.Fatal(err)
 			}

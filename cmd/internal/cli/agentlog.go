@@ -23,7 +23,7 @@ func (o *agentOptions) logsJSON() bool { return o.logFormat == "json" }
 
 // agentLog returns the agent's logger. With --log-format json, all further
 // lines on standard error become log records, whatever the log level.
-func (o *agentOptions) agentLog(c *command.Call, level *slog.LevelVar) (log *slog.Logger, err error) {
+func (o *agentOptions) agentLog(c *command.Invocation, level *slog.LevelVar) (log *slog.Logger, err error) {
 	opts := &slog.HandlerOptions{Level: level}
 	switch format := o.logFormat; format {
 	case "text":
@@ -59,7 +59,7 @@ func (w recordWriter) Write(p []byte) (int, error) {
 }
 
 // banner shows the node's name and addresses, and if that is known by now, how another node joins it.
-func (o *agentOptions) banner(c *command.Call, info api.Info, log *slog.Logger) {
+func (o *agentOptions) banner(c *command.Invocation, info api.Info, log *slog.Logger) {
 	if o.logsJSON() {
 		info.Stats = nil
 		log.Info("agent started", "node", info.Name, "agent", info)
@@ -113,14 +113,14 @@ func (o *agentOptions) mayBecomeLeaf(info api.Info) bool {
 }
 
 // bannerAfterJoin adds what banner could not know yet.
-func (o *agentOptions) bannerAfterJoin(c *command.Call, info api.Info) {
+func (o *agentOptions) bannerAfterJoin(c *command.Invocation, info api.Info) {
 	if !o.logsJSON() && o.mayBecomeLeaf(info) {
 		fmt.Fprint(c.Stderr, o.howToJoin(c, info))
 	}
 }
 
 // howToJoin says how another node joins the agent.
-func (o *agentOptions) howToJoin(c *command.Call, info api.Info) string {
+func (o *agentOptions) howToJoin(c *command.Invocation, info api.Info) string {
 	if o.founder != nil && len(c.Args) > 1 {
 		return "" // their lines follow
 	}

@@ -22,7 +22,7 @@ type signals struct {
 
 // catchSignals handles the agent's signals. SIGHUP ends it if hangupEnds is set, and reloads otherwise.
 // An agent that reloads at a terminal still ends if that terminal closes after a SIGHUP.
-func catchSignals(ctx context.Context, c *command.Call, hangupEnds bool, stderr io.Writer) signals {
+func catchSignals(ctx context.Context, c *command.Invocation, hangupEnds bool, stderr io.Writer) signals {
 	ctx, cancel := context.WithCancel(ctx)
 	ends, reloads := make(chan os.Signal, 2), make(chan os.Signal, 1)
 	signal.Notify(ends, os.Interrupt, syscall.SIGTERM)

@@ -56,7 +56,7 @@ func (o *broadcastOptions) Flags(f *command.Flags) {
 	o.clusterOptions.Flags(f)
 }
 
-func (o *broadcastOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *broadcastOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if err := checkTopicFlag(o.to.Topic); err != nil {
 		return err
 	}
@@ -121,7 +121,7 @@ func awaitOtherNode(ctx context.Context, m client.Cluster) error {
 }
 
 // report prints the receipt of a reliable broadcast, node by node, and returns its fault.
-func (o *broadcastOptions) report(c *command.Call, d api.Delivery, result api.Result, took time.Duration) error {
+func (o *broadcastOptions) report(c *command.Invocation, d api.Delivery, result api.Result, took time.Duration) error {
 	r := result.Receipt
 	var lines []receiptLine
 	for _, n := range r.Handled {

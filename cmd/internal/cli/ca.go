@@ -66,7 +66,7 @@ type caOptions struct{}
 
 func (*caOptions) Flags(f *command.Flags) { f.Config() }
 
-func (*caOptions) Run(context.Context, *command.Call) error {
+func (*caOptions) Run(context.Context, *command.Invocation) error {
 	return usage("what of the authority? \"parley help ca\" lists what there is")
 }
 
@@ -77,7 +77,7 @@ const defaultAuthority = "ca"
 const defaultCluster = "parley"
 
 // findAuthority returns dir, unless that is only the default and has no authority, while "parley init" has made one.
-func findAuthority(c *command.Call, dir string) string {
+func findAuthority(c *command.Invocation, dir string) string {
 	if dir != defaultAuthority || c.Settings()["ca"].From.Given() || hasFile(dir, identity.FileAuthority) {
 		return dir
 	}
@@ -132,7 +132,7 @@ func (o *caInitOptions) Flags(f *command.Flags) {
 	f.Int(&o.days, "days", "how many `DAYS` the authority's certificate lasts").Default(int(identity.AuthorityLifetime / day))
 }
 
-func (o *caInitOptions) Run(_ context.Context, c *command.Call) error {
+func (o *caInitOptions) Run(_ context.Context, c *command.Invocation) error {
 	kind, lifetime, err := o.read()
 	if err != nil {
 		return err

@@ -37,7 +37,7 @@ func (o *caAdoptOptions) Flags(f *command.Flags) {
 	o.officeOptions.Flags(f)
 }
 
-func (o *caAdoptOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *caAdoptOptions) Run(ctx context.Context, c *command.Invocation) error {
 	issuers := strings.Fields(strings.ReplaceAll(strings.Join(o.issuers, " "), ",", " "))
 	if len(issuers) == 0 && len(o.issuers) > 0 {
 		return usage("--issuer names no node")

@@ -15,7 +15,7 @@ import (
 
 // copyClusterFiles copies gossip keys, revocations and policy from the authority to a
 // node's directory. It keeps what the node has: rotated keys, its own policy, its revocations.
-func copyClusterFiles(c *command.Call, ca, dir string) error {
+func copyClusterFiles(c *command.Invocation, ca, dir string) error {
 	for _, f := range []struct {
 		name string
 		mode fs.FileMode

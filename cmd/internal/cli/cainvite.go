@@ -55,7 +55,7 @@ type invited struct {
 	Seeds      []string  `json:"seeds"`
 }
 
-func (o *caInviteOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *caInviteOptions) Run(ctx context.Context, c *command.Invocation) error {
 	tags, err := parseTags(o.tags)
 	if err != nil {
 		return err
@@ -78,7 +78,7 @@ func (o *caInviteOptions) Run(ctx context.Context, c *command.Call) error {
 	})
 }
 
-func (o *caInviteOptions) print(c *command.Call, i invited) error {
+func (o *caInviteOptions) print(c *command.Invocation, i invited) error {
 	if o.json {
 		return c.PrintJSON(i)
 	}

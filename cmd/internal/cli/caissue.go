@@ -60,7 +60,7 @@ func (o *caIssueOptions) Flags(f *command.Flags) {
 	f.Bool(&o.init, "init", "make the authority first, if there is none")
 }
 
-func (o *caIssueOptions) Run(_ context.Context, c *command.Call) error {
+func (o *caIssueOptions) Run(_ context.Context, c *command.Invocation) error {
 	kind, lifetime, err := o.read()
 	if err != nil {
 		return err
@@ -107,7 +107,7 @@ const noTags = "none"
 // issuing is one run of "ca issue".
 type issuing struct {
 	*caIssueOptions
-	call      *command.Call
+	call      *command.Invocation
 	authority *identity.Authority
 	record    *issued.Record
 	charter   *charter.State // nil if the authority has none
@@ -226,7 +226,7 @@ func (r *issuing) renewal(last issued.Certificate, leaf identity.Leaf) identity.
 }
 
 // checkIdentity loads an identity as its node will, and prints its warnings.
-func checkIdentity(c *command.Call, dir string) error {
+func checkIdentity(c *command.Invocation, dir string) error {
 	id, err := identity.Load(dir)
 	if err != nil {
 		return err

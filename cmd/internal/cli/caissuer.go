@@ -29,7 +29,7 @@ func (o *caIssuerOptions) Flags(f *command.Flags) {
 	o.officeOptions.Flags(f)
 }
 
-func (o *caIssuerOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *caIssuerOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
 		outcome, err := office.SetIssuers(ctx, c.Args, !o.dismiss)
 		if err != nil {

@@ -24,7 +24,7 @@ $ parley ca list --json | jq -r 'select(.issuer).name'`,
 
 type caListOptions struct{ officeOptions }
 
-func (o *caListOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *caListOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return o.withOffice(ctx, c, func(_ context.Context, office *authority.Office) error {
 		if err := o.checkRead(c, office); err != nil {
 			return err
@@ -42,7 +42,7 @@ func (o *caListOptions) Run(ctx context.Context, c *command.Call) error {
 }
 
 // checkRead fails if a way to the cluster was named, and has failed. Without one, the directory is enough for reading.
-func (o *officeOptions) checkRead(c *command.Call, office *authority.Office) error {
+func (o *officeOptions) checkRead(c *command.Invocation, office *authority.Office) error {
 	err := office.Offline()
 	if err == nil || o.way().Given() {
 		return err

@@ -37,7 +37,7 @@ func (o *officeOptions) Flags(f *command.Flags) {
 func (o *officeOptions) way() command.Source { return max(o.AgentFrom, o.SocketFrom, o.JoinFrom) }
 
 // withOffice runs do with the authority, which knows what the cluster knows unless it is offline.
-func (o *officeOptions) withOffice(ctx context.Context, c *command.Call, do func(context.Context, *authority.Office) error) error {
+func (o *officeOptions) withOffice(ctx context.Context, c *command.Invocation, do func(context.Context, *authority.Office) error) error {
 	o.ca = findAuthority(c, o.ca)
 	return command.Timed(ctx, o.timeout, func(ctx context.Context) error {
 		office, err := openOffice(ctx, c, o.ca, o.Cluster)
@@ -64,7 +64,7 @@ func (o *officeOptions) withOffice(ctx context.Context, c *command.Call, do func
 	})
 }
 
-func openOffice(ctx context.Context, c *command.Call, dir, cluster string) (*authority.Office, error) {
+func openOffice(ctx context.Context, c *command.Invocation, dir, cluster string) (*authority.Office, error) {
 	signer, err := openAuthority(dir, cluster)
 	if err != nil {
 		return nil, err
@@ -73,7 +73,7 @@ func openOffice(ctx context.Context, c *command.Call, dir, cluster string) (*aut
 }
 
 // newOffice makes an authority in dir, unless an earlier attempt has.
-func newOffice(ctx context.Context, c *command.Call, dir, cluster string, cfg identity.AuthorityConfig) (*authority.Office, error) {
+func newOffice(ctx context.Context, c *command.Invocation, dir, cluster string, cfg identity.AuthorityConfig) (*authority.Office, error) {
 	if _, err := makeAuthority(dir, cluster, cfg); err != nil && !errors.Is(err, fs.ErrExist) {
 		return nil, err
 	}
@@ -81,7 +81,7 @@ func newOffice(ctx context.Context, c *command.Call, dir, cluster string, cfg id
 }
 
 // links returns the way to the cluster that the flags name, or else all local agents.
-func (o *officeOptions) links(ctx context.Context, c *command.Call) (links []authority.Link, disconnect func(), err error) {
+func (o *officeOptions) links(ctx context.Context, c *command.Invocation) (links []authority.Link, disconnect func(), err error) {
 	if len(o.Join) > 0 {
 		node, err := o.dial(ctx, c)
 		return []authority.Link{node}, func() { leaveQuietly(ctx, node) }, err
@@ -111,7 +111,7 @@ func (o *officeOptions) links(ctx context.Context, c *command.Call) (links []aut
 }
 
 // confirm reports at how many nodes something is so, and fails unless that is all members.
-func (o *officeOptions) confirm(c *command.Call, r authority.Outcome, what, also string) error {
+func (o *officeOptions) confirm(c *command.Invocation, r authority.Outcome, what, also string) error {
 	if r.Unpublished != nil {
 		return r.Unpublished
 	}

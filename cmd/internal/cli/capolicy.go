@@ -25,7 +25,7 @@ $ parley ca policy`,
 
 type caPolicyOptions struct{ officeOptions }
 
-func (o *caPolicyOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *caPolicyOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if len(c.Args) == 0 {
 		return o.withOffice(ctx, c, func(_ context.Context, office *authority.Office) error { return o.print(c, office) })
 	}
@@ -46,7 +46,7 @@ func (o *caPolicyOptions) Run(ctx context.Context, c *command.Call) error {
 	})
 }
 
-func (o *caPolicyOptions) print(c *command.Call, office *authority.Office) error {
+func (o *caPolicyOptions) print(c *command.Invocation, office *authority.Office) error {
 	if err := o.checkRead(c, office); err != nil {
 		return err
 	}

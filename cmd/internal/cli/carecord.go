@@ -16,7 +16,7 @@ import (
 
 // revocationLines returns the lines of the file "revoked" for the arguments of "ca revoke". With a complete record a
 // name must be known, and the serials of its certificates follow it: they stay when a new machine gets the name.
-func revocationLines(c *command.Call, ca string, record *issued.Record) (lines []string, err error) {
+func revocationLines(c *command.Invocation, ca string, record *issued.Record) (lines []string, err error) {
 	listed, err := readRevoked(ca)
 	if err != nil {
 		return nil, usage("nothing was revoked: %v", err)

@@ -27,7 +27,7 @@ $ parley ca list --ca new-ca`,
 
 type caReplaceOptions struct{ officeOptions }
 
-func (o *caReplaceOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *caReplaceOptions) Run(ctx context.Context, c *command.Invocation) error {
 	dir := c.Arg(0)
 	if dir == "" || sameFile(dir, findAuthority(c, o.ca)) {
 		return usage("the new authority needs a directory of its own")
@@ -42,7 +42,7 @@ func (o *caReplaceOptions) Run(ctx context.Context, c *command.Call) error {
 	return o.confirm(c, outcome, "the authority is replaced", "")
 }
 
-func (o *caReplaceOptions) replace(ctx context.Context, c *command.Call, dir string) (outcome authority.Outcome, err error) {
+func (o *caReplaceOptions) replace(ctx context.Context, c *command.Invocation, dir string) (outcome authority.Outcome, err error) {
 	err = o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
 		outcome, err = office.Replace(ctx, func(cluster string, cfg identity.AuthorityConfig) (*authority.Office, error) {
 			return newOffice(ctx, c, dir, cluster, cfg)
@@ -53,7 +53,7 @@ func (o *caReplaceOptions) replace(ctx context.Context, c *command.Call, dir str
 }
 
 // finish follows an attempt that has ended after the handover.
-func (o *caReplaceOptions) finish(ctx context.Context, c *command.Call, dir string) (outcome authority.Outcome, err error) {
+func (o *caReplaceOptions) finish(ctx context.Context, c *command.Invocation, dir string) (outcome authority.Outcome, err error) {
 	old, err := openAuthority(o.ca, o.Cluster)
 	if err != nil {
 		return outcome, err

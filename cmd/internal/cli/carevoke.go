@@ -35,7 +35,7 @@ type caRevokeOptions struct {
 	record *issued.Record // read by revokeByList
 }
 
-func (o *caRevokeOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *caRevokeOptions) Run(ctx context.Context, c *command.Invocation) error {
 	o.ca = findAuthority(c, o.ca)
 	if !authority.HasCharter(o.ca) {
 		return o.revokeByList(ctx, c)
@@ -43,7 +43,7 @@ func (o *caRevokeOptions) Run(ctx context.Context, c *command.Call) error {
 	return o.revokeByCharter(ctx, c)
 }
 
-func (o *caRevokeOptions) revokeByCharter(ctx context.Context, c *command.Call) error {
+func (o *caRevokeOptions) revokeByCharter(ctx context.Context, c *command.Invocation) error {
 	return o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
 		outcome, err := office.Revoke(ctx, c.Args)
 		if err != nil {

@@ -23,7 +23,7 @@ import (
 func (o *caRevokeOptions) file(name string) string { return filepath.Join(o.ca, name) }
 
 // revokeByList is "ca revoke" in a cluster without a charter.
-func (o *caRevokeOptions) revokeByList(ctx context.Context, c *command.Call) error {
+func (o *caRevokeOptions) revokeByList(ctx context.Context, c *command.Invocation) error {
 	if len(c.Args) == 0 && !o.way().Given() {
 		return usage("revoke whom? Give a NAME or serial:SERIAL, or --agent or --join to publish the list as it is")
 	}
@@ -77,7 +77,7 @@ func (o *caRevokeOptions) addToList(lines []string) ([]byte, error) {
 
 // lostEntries returns those of the last signed list if the file "revoked" is missing or empty. A new file with only
 // the present names would lift them all.
-func (o *caRevokeOptions) lostEntries(c *command.Call) []string {
+func (o *caRevokeOptions) lostEntries(c *command.Invocation) []string {
 	path := o.file(identity.FileRevoked)
 	if text, err := readIdentityFile(path); len(text) > 0 || err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -94,7 +94,7 @@ func (o *caRevokeOptions) lostEntries(c *command.Call) []string {
 }
 
 // sayLifted names the entries of an earlier list that the signed one lacks. An old copy of the file lifts them too.
-func (o *caRevokeOptions) sayLifted(c *command.Call, signer *identity.Authority, earlier, signed []byte) {
+func (o *caRevokeOptions) sayLifted(c *command.Invocation, signer *identity.Authority, earlier, signed []byte) {
 	kept := signer.Revoked(signed)
 	lifted := slices.DeleteFunc(signer.Revoked(earlier), func(line string) bool {
 		_, found := slices.BinarySearch(kept, line)
@@ -125,7 +125,7 @@ func (o *caRevokeOptions) sign(signer *identity.Authority, more []string, ofClus
 }
 
 // signForCopying signs the list if the authority's key is here, and says how the list gets to the nodes.
-func (o *caRevokeOptions) signForCopying(c *command.Call) {
+func (o *caRevokeOptions) signForCopying(c *command.Invocation) {
 	c.Say("no node has the list yet; to publish it, repeat the command with --agent NAME, or with --join HOST:PORT --identity DIRECTORY")
 	o.sayHowToCopy(c)
 	signer, err := identity.OpenAuthority(o.ca, o.Cluster)
@@ -144,7 +144,7 @@ func (o *caRevokeOptions) signForCopying(c *command.Call) {
 	c.Say("or copy %s likewise to one node, which passes it on", o.file(identity.FilePublished))
 }
 
-func (o *caRevokeOptions) sayHowToCopy(c *command.Call) {
+func (o *caRevokeOptions) sayHowToCopy(c *command.Invocation) {
 	c.Say("or copy %s to every node's identity directory under another name, then rename it to %s; agents reload it within ten seconds",
 		o.file(identity.FileRevoked), identity.FileRevoked)
 }
@@ -152,7 +152,7 @@ func (o *caRevokeOptions) sayHowToCopy(c *command.Call) {
 var errAdopted = errors.New("another copy of the authority has given the cluster a charter")
 
 // publish signs the list, hands it to the cluster, and reports on each node.
-func (o *caRevokeOptions) publish(ctx context.Context, c *command.Call) error {
+func (o *caRevokeOptions) publish(ctx context.Context, c *command.Invocation) error {
 	signer, err := openAuthority(o.ca, o.Cluster)
 	if err != nil {
 		return err
@@ -189,7 +189,7 @@ func (o *caRevokeOptions) publish(ctx context.Context, c *command.Call) error {
 
 // publishedElsewhere returns the entries of the cluster's list that this directory has never had. Another copy of the
 // authority has published them, and they must not be lifted unseen.
-func (o *caRevokeOptions) publishedElsewhere(c *command.Call, signer *identity.Authority, ofCluster []byte) []string {
+func (o *caRevokeOptions) publishedElsewhere(c *command.Invocation, signer *identity.Authority, ofCluster []byte) []string {
 	text, _ := readIdentityFile(o.file(identity.FileRevoked)) // sign reports a failure
 	known := revokedIn(text)
 	for _, line := range signer.Revoked(o.lastSigned()) {
@@ -211,7 +211,7 @@ func membersIn(r api.PublicationReport) []string {
 	return names
 }
 
-func (o *caRevokeOptions) report(c *command.Call, r api.PublicationReport, entries []string) error {
+func (o *caRevokeOptions) report(c *command.Invocation, r api.PublicationReport, entries []string) error {
 	rows := [][]cell{{{"NODE", faint}, {"STATUS", faint}, {"LACKS THE LIST BECAUSE", faint}}}
 	var lacking []string
 	// A temporary node hears of failed members by hearsay, which includes the revoked ones.

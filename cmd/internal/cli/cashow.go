@@ -38,7 +38,7 @@ func (o *caShowOptions) Flags(f *command.Flags) {
 	f.JSON(&o.json)
 }
 
-func (o *caShowOptions) Run(_ context.Context, c *command.Call) error {
+func (o *caShowOptions) Run(_ context.Context, c *command.Invocation) error {
 	paths := c.Args
 	if len(paths) == 0 {
 		paths = []string{findAuthority(c, defaultAuthority)}
@@ -103,7 +103,7 @@ func renewedIn(dir string) *x509.Certificate {
 }
 
 // certificatesAt is readCertificates, with the certificate in use if path is an identity's directory.
-func certificatesAt(c *command.Call, path string) ([]certificate, error) {
+func certificatesAt(c *command.Invocation, path string) ([]certificate, error) {
 	all, err := readCertificates(path)
 	if err != nil || all[0].Kind != "node" {
 		return all, err

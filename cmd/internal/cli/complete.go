@@ -9,7 +9,7 @@ import (
 )
 
 // completeNodes is a Completer for a first argument that names a node or a group.
-func (o *clusterOptions) completeNodes(ctx context.Context, c *command.Call) []string {
+func (o *clusterOptions) completeNodes(ctx context.Context, c *command.Invocation) []string {
 	if len(c.Args) > 0 {
 		return nil
 	}
@@ -17,12 +17,12 @@ func (o *clusterOptions) completeNodes(ctx context.Context, c *command.Call) []s
 }
 
 // completeNodes is the same for a command that has no --join.
-func (o *localOptions) completeNodes(ctx context.Context, c *command.Call) []string {
+func (o *localOptions) completeNodes(ctx context.Context, c *command.Invocation) []string {
 	return (&clusterOptions{localOptions: *o}).completeNodes(ctx, c)
 }
 
 // completeGroups is a Completer for a group.
-func (o *clusterOptions) completeGroups(ctx context.Context, c *command.Call) []string {
+func (o *clusterOptions) completeGroups(ctx context.Context, c *command.Invocation) []string {
 	return o.fromMembers(ctx, c, groupsOf)
 }
 
@@ -30,7 +30,7 @@ func (o *clusterOptions) completeGroups(ctx context.Context, c *command.Call) []
 func targetsOf(m api.Member) []string { return append(groupsOf(m), m.Name) }
 
 // fromMembers returns the candidates that pick finds in the members of the cluster.
-func (o *clusterOptions) fromMembers(ctx context.Context, c *command.Call, pick func(api.Member) []string) (all []string) {
+func (o *clusterOptions) fromMembers(ctx context.Context, c *command.Invocation, pick func(api.Member) []string) (all []string) {
 	for _, m := range o.membersToComplete(ctx, c) {
 		all = append(all, pick(m)...)
 	}
@@ -38,7 +38,7 @@ func (o *clusterOptions) fromMembers(ctx context.Context, c *command.Call, pick 
 }
 
 // membersToComplete returns the members of the cluster, or none if that fails.
-func (o *clusterOptions) membersToComplete(ctx context.Context, c *command.Call) (members []api.Member) {
+func (o *clusterOptions) membersToComplete(ctx context.Context, c *command.Invocation) (members []api.Member) {
 	if ctx.Err() != nil {
 		return nil
 	}
@@ -50,12 +50,12 @@ func (o *clusterOptions) membersToComplete(ctx context.Context, c *command.Call)
 }
 
 // fromMembers is the same for a command that has no --join.
-func (o *localOptions) fromMembers(ctx context.Context, c *command.Call, pick func(api.Member) []string) []string {
+func (o *localOptions) fromMembers(ctx context.Context, c *command.Invocation, pick func(api.Member) []string) []string {
 	return (&clusterOptions{localOptions: *o}).fromMembers(ctx, c, pick)
 }
 
 // fromAgent returns the candidates that ask gets from the local agent.
-func (o *localOptions) fromAgent(ctx context.Context, c *command.Call, ask func(*client.Client) []string) []string {
+func (o *localOptions) fromAgent(ctx context.Context, c *command.Invocation, ask func(*client.Client) []string) []string {
 	if ctx.Err() != nil {
 		return nil
 	}

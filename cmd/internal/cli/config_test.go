@@ -13,7 +13,7 @@ import (
 )
 
 // setting parses a command line with an environment, and passes the call to check.
-func setting(t *testing.T, env map[string]string, check func(*command.Call), args ...string) error {
+func setting(t *testing.T, env map[string]string, check func(*command.Invocation), args ...string) error {
 	t.Helper()
 	c, _, err := newProgram().Parse(testConsole(env), append([]string{"parley"}, args...))
 	if err == nil {
@@ -23,7 +23,7 @@ func setting(t *testing.T, env map[string]string, check func(*command.Call), arg
 }
 
 // gossipOptions returns the credentials among the flags of any command.
-func gossipOptions(c *command.Call) command.GossipOptions {
+func gossipOptions(c *command.Invocation) command.GossipOptions {
 	return command.GossipOptions{
 		Identity: valueOf(c, "identity"), IdentityFrom: c.Settings()["identity"].From,
 		KeyFile: valueOf(c, "key-file"), KeyFileFrom: c.Settings()["key-file"].From,
@@ -57,7 +57,7 @@ func TestPrecedence(t *testing.T) {
 		{"flag", map[string]string{"PARLEY_TIMEOUT": "3s"}, []string{"--config", file, "--timeout", "2s"}, 2 * time.Second, command.FromFlag},
 		{"flag by its letter", map[string]string{"PARLEY_TIMEOUT": "3s"}, []string{"--config", file, "-T", "2s"}, 2 * time.Second, command.FromFlag},
 	} {
-		err := setting(t, c.env, func(got *command.Call) {
+		err := setting(t, c.env, func(got *command.Invocation) {
 			if valueOf(got, "timeout") != c.want.String() || got.Settings()["timeout"].From != c.from {
 				t.Errorf("%s: %v from %v, want %v from %v", c.name, valueOf(got, "timeout"), got.Settings()["timeout"].From, c.want, c.from)
 			}
@@ -81,7 +81,7 @@ func TestLists(t *testing.T) {
 		{"environment", map[string]string{"PARLEY_JOIN": "c:3, d:4,"}, []string{"--config", file}, []string{"c:3", "d:4"}},
 		{"flags", map[string]string{"PARLEY_JOIN": "c:3"}, []string{"--config", file, "--join", "e:5", "--join", "f:6"}, []string{"e:5", "f:6"}},
 	} {
-		err := setting(t, c.env, func(got *command.Call) {
+		err := setting(t, c.env, func(got *command.Invocation) {
 			if !slices.Equal(got.Settings()["join"].Values, c.want) {
 				t.Errorf("%s: %q, want %q", c.name, got.Settings()["join"].Values, c.want)
 			}
@@ -101,11 +101,11 @@ func TestAgentsSettingsAreItsOwn(t *testing.T) {
 	}
 	file := write(t, "name = \"node1\"\njoin = [\"seed\"]\ntag = [\"role=db\"]\n[members]\njson = true\n[ping]\ncount = 5\ninterval = \"1m\"\n")
 	// A shared flag is no command's own.
-	if err := setting(t, nil, func(*command.Call) {}, "members", "--config", file); err == nil || !strings.Contains(err.Error(), `"members.json"`) {
+	if err := setting(t, nil, func(*command.Invocation) {}, "members", "--config", file); err == nil || !strings.Contains(err.Error(), `"members.json"`) {
 		t.Errorf("a shared flag in a verb's table: %v", err)
 	}
 	file = write(t, "name = \"node1\"\njoin = [\"seed\"]\ntag = [\"role=db\"]\njson = true\n[ping]\ncount = 5\ninterval = \"1m\"\n")
-	if err := setting(t, env, func(c *command.Call) {
+	if err := setting(t, env, func(c *command.Invocation) {
 		if valueOf(c, "name") != "" || len(c.Settings()["tag"].Values) > 0 || len(c.Settings()["join"].Values) > 0 {
 			t.Error("members filters by what the agent is called")
 		}
@@ -115,21 +115,21 @@ func TestAgentsSettingsAreItsOwn(t *testing.T) {
 	}, "members", "--config", file); err != nil {
 		t.Error(err)
 	}
-	if err := setting(t, env, func(c *command.Call) {
+	if err := setting(t, env, func(c *command.Invocation) {
 		if valueOf(c, "topic") != "orders" || len(c.Settings()["join"].Values) > 0 {
 			t.Errorf("topic %q, join %q", valueOf(c, "topic"), c.Settings()["join"].Values)
 		}
 	}, "send", "n", "x"); err != nil {
 		t.Error(err)
 	}
-	if err := setting(t, env, func(c *command.Call) {
+	if err := setting(t, env, func(c *command.Invocation) {
 		if valueOf(c, "count") != "5" || valueOf(c, "interval") != "1m0s" {
 			t.Errorf("count %s, interval %v", valueOf(c, "count"), valueOf(c, "interval"))
 		}
 	}, "ping", "n", "--config", file); err != nil {
 		t.Error(err)
 	}
-	if err := setting(t, env, func(c *command.Call) {
+	if err := setting(t, env, func(c *command.Invocation) {
 		if valueOf(c, "name") != "node1" || !slices.Equal(c.Settings()["tag"].Values, []string{"role=web"}) {
 			t.Errorf("name %q, tag %q", valueOf(c, "name"), c.Settings()["tag"].Values)
 		}
@@ -155,14 +155,14 @@ func TestBadConfiguration(t *testing.T) {
 		{"config in the file", `config = "x"`, nil, []string{`"config"`}},
 		{"bad environment", "", map[string]string{"PARLEY_TIMEOUT": "soon"}, []string{"PARLEY_TIMEOUT", `"soon"`}},
 	} {
-		err := setting(t, c.env, func(*command.Call) { t.Errorf("%s: taken", c.name) }, "send", "n", "x", "--config", write(t, c.file))
+		err := setting(t, c.env, func(*command.Invocation) { t.Errorf("%s: taken", c.name) }, "send", "n", "x", "--config", write(t, c.file))
 		for _, want := range c.want {
 			if err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("%s: %v, want %s in it", c.name, err, want)
 			}
 		}
 	}
-	if err := setting(t, nil, func(*command.Call) {}, "send", "n", "x", "--config", "/does/not/exist"); err == nil {
+	if err := setting(t, nil, func(*command.Invocation) {}, "send", "n", "x", "--config", "/does/not/exist"); err == nil {
 		t.Error("a file that is not there was read")
 	}
 }
@@ -197,7 +197,7 @@ func TestKey(t *testing.T) {
 		{"empty file", nil, []string{"--key-file", file("\n")}, 0, "empty"},
 		{"no file", nil, []string{"--key-file", "/does/not/exist"}, 0, "keygen"},
 	} {
-		err := setting(t, c.env, func(got *command.Call) {
+		err := setting(t, c.env, func(got *command.Invocation) {
 			key, err := gossipKey(got, gossipOptions(got))
 			switch {
 			case c.err == "" && (err != nil || len(key) != c.size):

@@ -45,7 +45,7 @@ func (o *clusterOptions) Flags(f *command.Flags) {
 }
 
 // withAgent runs do with the local agent, within --timeout or until an interrupt.
-func (o *localOptions) withAgent(ctx context.Context, c *command.Call, do func(context.Context, *client.Client) error) error {
+func (o *localOptions) withAgent(ctx context.Context, c *command.Invocation, do func(context.Context, *client.Client) error) error {
 	return command.Timed(ctx, o.timeout, func(ctx context.Context) error {
 		a, err := o.agent(ctx, c)
 		if err != nil {
@@ -57,12 +57,12 @@ func (o *localOptions) withAgent(ctx context.Context, c *command.Call, do func(c
 }
 
 // withCluster is connect within --timeout or until an interrupt.
-func (o *clusterOptions) withCluster(ctx context.Context, c *command.Call, do func(context.Context, client.Cluster) error) error {
+func (o *clusterOptions) withCluster(ctx context.Context, c *command.Invocation, do func(context.Context, client.Cluster) error) error {
 	return command.Timed(ctx, o.timeout, func(ctx context.Context) error { return o.connect(ctx, c, do) })
 }
 
 // agent returns a client of the local agent. With --wait it waits for the agent, up to --timeout.
-func (o *localOptions) agent(ctx context.Context, c *command.Call) (*client.Client, error) {
+func (o *localOptions) agent(ctx context.Context, c *command.Invocation) (*client.Client, error) {
 	if len(c.Selected.Join) > 0 {
 		return nil, usage("this call needs a local agent, and the context %s has only seeds; use --agent NAME instead", c.Selected.Name)
 	}
@@ -89,7 +89,7 @@ func (o *localOptions) agent(ctx context.Context, c *command.Call) (*client.Clie
 }
 
 // connect runs do with the local agent or, with --join, a temporary node.
-func (o *clusterOptions) connect(ctx context.Context, c *command.Call, do func(context.Context, client.Cluster) error) error {
+func (o *clusterOptions) connect(ctx context.Context, c *command.Invocation, do func(context.Context, client.Cluster) error) error {
 	if len(o.Join) == 0 {
 		a, err := o.agent(ctx, c)
 		if err != nil {
@@ -118,7 +118,7 @@ func leaveFault(err error) error {
 }
 
 // dial starts a temporary node and joins the seeds of --join.
-func (o *clusterOptions) dial(ctx context.Context, c *command.Call) (*agent.Temporary, error) {
+func (o *clusterOptions) dial(ctx context.Context, c *command.Invocation) (*agent.Temporary, error) {
 	if err := checkProxy(c, o.GossipOptions); err != nil {
 		return nil, err
 	}
@@ -136,7 +136,7 @@ func (o *clusterOptions) dial(ctx context.Context, c *command.Call) (*agent.Temp
 // directory runs do with the service directory of the local agent or, with --join,
 // of a temporary node. The agent offers what do advertises until do returns.
 // Connecting may take agent.JoinTime; do runs until ctx ends.
-func (o *clusterOptions) directory(ctx context.Context, c *command.Call, do func(context.Context, sp.Node) error) error {
+func (o *clusterOptions) directory(ctx context.Context, c *command.Invocation, do func(context.Context, sp.Node) error) error {
 	first, cancel := context.WithTimeout(ctx, agent.JoinTime)
 	defer cancel()
 	if len(o.Join) > 0 {
@@ -176,7 +176,7 @@ func remaining(ctx context.Context) time.Duration {
 }
 
 // verboseLog is for what runs in this program for one call: it speaks with --verbose only.
-func verboseLog(c *command.Call, verbose bool) *slog.Logger {
+func verboseLog(c *command.Invocation, verbose bool) *slog.Logger {
 	if verbose {
 		return slog.New(slog.NewTextHandler(c.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	}

@@ -51,7 +51,7 @@ func (o *connectOptions) Flags(f *command.Flags) {
 	f.CompleteArgs(o.completeNodes)
 }
 
-func (o *connectOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *connectOptions) Run(ctx context.Context, c *command.Invocation) error {
 	to := api.PortTarget{Node: c.Arg(0), Name: c.Arg(1), Timeout: o.timeout, Wait: o.wait}
 	if err := checkPortTarget(to); err != nil {
 		return usage("%v", err)
@@ -70,7 +70,7 @@ func (o *connectOptions) Run(ctx context.Context, c *command.Call) error {
 	return err
 }
 
-func (o *connectOptions) serveListener(ctx context.Context, c *command.Call, to api.PortTarget) error {
+func (o *connectOptions) serveListener(ctx context.Context, c *command.Invocation, to api.PortTarget) error {
 	address, err := parseLocalAddress(o.listen)
 	if err != nil {
 		return usage("--listen: %v", err)
@@ -89,7 +89,7 @@ func (o *connectOptions) serveListener(ctx context.Context, c *command.Call, to 
 }
 
 // withConnector runs do with the local agent or, with --join, a temporary node.
-func (o *connectOptions) withConnector(ctx context.Context, c *command.Call, to api.PortTarget, do func(tunnel.Connect) error) error {
+func (o *connectOptions) withConnector(ctx context.Context, c *command.Invocation, to api.PortTarget, do func(tunnel.Connect) error) error {
 	if len(o.Join) == 0 {
 		a, err := o.agent(ctx, c)
 		if err != nil {
@@ -108,7 +108,7 @@ func (o *connectOptions) withConnector(ctx context.Context, c *command.Call, to 
 	return cmp.Or(do(node.Connector(to)), node.FlushConnections(ctx))
 }
 
-func stdioOf(c *command.Call) tunnel.End {
+func stdioOf(c *command.Invocation) tunnel.End {
 	out := c.Stdout
 	if display.IsTerminal(out) {
 		out = escapingWriter{out}

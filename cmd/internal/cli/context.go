@@ -70,7 +70,7 @@ func (o *contextAddOptions) Flags(f *command.Flags) {
 	f.Bool(&o.force, "force", "replace an existing context of that name").CommandLineOnly()
 }
 
-func (o *contextAddOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *contextAddOptions) Run(ctx context.Context, c *command.Invocation) error {
 	name := c.Arg(0)
 	path, err := c.ContextPath(name)
 	if err != nil {
@@ -106,10 +106,10 @@ func (o *contextAddOptions) Run(ctx context.Context, c *command.Call) error {
 }
 
 // currentContext returns the value of PARLEY_CONTEXT.
-func currentContext(c *command.Call) string { return command.Unquote(c.Getenv("PARLEY_CONTEXT")) }
+func currentContext(c *command.Invocation) string { return command.Unquote(c.Getenv("PARLEY_CONTEXT")) }
 
 // completeContext is a Completer for a first argument that names a context.
-func completeContext(ctx context.Context, c *command.Call) []string {
+func completeContext(ctx context.Context, c *command.Invocation) []string {
 	if len(c.Args) > 0 {
 		return nil
 	}
@@ -123,7 +123,7 @@ func (o *contextListOptions) Flags(f *command.Flags) {
 	f.JSON(&o.json)
 }
 
-func (o *contextListOptions) Run(_ context.Context, c *command.Call) error {
+func (o *contextListOptions) Run(_ context.Context, c *command.Invocation) error {
 	all, err := c.ContextNames()
 	if err != nil {
 		return err
@@ -172,7 +172,7 @@ func (o *contextShowOptions) Flags(f *command.Flags) {
 	f.CompleteArgs(completeContext)
 }
 
-func (o *contextShowOptions) Run(_ context.Context, c *command.Call) error {
+func (o *contextShowOptions) Run(_ context.Context, c *command.Invocation) error {
 	name := cmp.Or(c.Arg(0), currentContext(c))
 	if name == "" {
 		return usage(`context show needs a NAME, or PARLEY_CONTEXT; "parley context ls" lists them`)
@@ -198,7 +198,7 @@ type contextRemoveOptions struct{}
 
 func (*contextRemoveOptions) Flags(f *command.Flags) { f.CompleteArgs(completeContext) }
 
-func (*contextRemoveOptions) Run(_ context.Context, c *command.Call) error {
+func (*contextRemoveOptions) Run(_ context.Context, c *command.Invocation) error {
 	path, err := c.RemoveContext(c.Arg(0))
 	if err != nil {
 		return err

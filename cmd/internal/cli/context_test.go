@@ -43,7 +43,7 @@ func TestContextPrecedence(t *testing.T) {
 		{args: "agent", env: "PARLEY_CONTEXT=prod", want: "join=;cluster="},
 		{args: "sp --context prod", want: "cluster=1.10;insecure=false"}, // TLS stays checked
 	} {
-		err := setting(t, environment(c.env), func(got *command.Call) {
+		err := setting(t, environment(c.env), func(got *command.Invocation) {
 			for flag, want := range environment(c.want) {
 				if v := valueOf(got, flag); v != want {
 					t.Errorf("%+v: --%s is %q", c, flag, v)

@@ -14,7 +14,7 @@ import (
 )
 
 // takeInvitation replaces the invitation among the flags by its seeds, and by a place for the identity.
-func (o *contextAddOptions) takeInvitation(c *command.Call) (i *charter.Invitation, err error) {
+func (o *contextAddOptions) takeInvitation(c *command.Invocation) (i *charter.Invitation, err error) {
 	s := &o.saved
 	if value := command.Unquote(c.Getenv("PARLEY_JOIN")); len(s.Join) == 0 && s.Agent+s.Socket == "" && command.IsInvitation(value) {
 		s.Join = []string{value}
@@ -42,7 +42,7 @@ func (o *contextAddOptions) takeInvitation(c *command.Call) (i *charter.Invitati
 }
 
 // open checks the credentials, or makes them. An invited identity joins once, so that it remembers members.
-func (o *contextAddOptions) open(ctx context.Context, c *command.Call, credentials command.GossipOptions, i *charter.Invitation) error {
+func (o *contextAddOptions) open(ctx context.Context, c *command.Invocation, credentials command.GossipOptions, i *charter.Invitation) error {
 	node := cluster.Config{RetryJoin: o.saved.Join, SeedCommand: seedCommands(o.saved.Join), Logger: warningLog(c)}
 	if i != nil {
 		node.Name = randomName(i.Name)
@@ -63,6 +63,6 @@ func (o *contextAddOptions) open(ctx context.Context, c *command.Call, credentia
 	return nil
 }
 
-func warningLog(c *command.Call) *slog.Logger {
+func warningLog(c *command.Invocation) *slog.Logger {
 	return slog.New(slog.NewTextHandler(c.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
 }

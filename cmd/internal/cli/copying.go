@@ -18,7 +18,7 @@ import (
 // copying is one run of cp.
 type copying struct {
 	*cpOptions
-	call    *command.Call
+	call    *command.Invocation
 	node    string // or group
 	several bool   // files
 

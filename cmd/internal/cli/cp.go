@@ -64,7 +64,7 @@ func (o *cpOptions) Flags(f *command.Flags) {
 }
 
 // completeDestination completes a node after the first file. The shell completes files.
-func (o *cpOptions) completeDestination(ctx context.Context, c *command.Call) (all []string) {
+func (o *cpOptions) completeDestination(ctx context.Context, c *command.Invocation) (all []string) {
 	if len(c.Args) == 0 {
 		return nil
 	}
@@ -90,7 +90,7 @@ type copied struct {
 
 const outcomeCopied = "copied"
 
-func (o *cpOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *cpOptions) Run(ctx context.Context, c *command.Invocation) error {
 	paths, destination := c.Args[:len(c.Args)-1], c.Args[len(c.Args)-1]
 	node, name, ok := strings.Cut(destination, ":")
 	if !ok {

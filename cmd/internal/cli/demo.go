@@ -27,7 +27,7 @@ func (o *demoOptions) Flags(f *command.Flags) {
 	f.Bool(&o.verbose, "verbose", "show the nodes' logs too")
 }
 
-func (o *demoOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *demoOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return command.Interruptible(ctx, func(ctx context.Context) error {
 		err := demo.Run(ctx, demo.Options{Out: c.Stdout, Color: colours(c), Logger: verboseLog(c, o.verbose)})
 		switch {

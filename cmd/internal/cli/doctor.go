@@ -49,7 +49,7 @@ func (o *doctorOptions) Flags(f *command.Flags) {
 	f.CompleteArgs(o.completeNodes)
 }
 
-func (o *doctorOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *doctorOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
 		report := bugReport{Program: version()}
 		path := o.gather
@@ -92,7 +92,7 @@ func (o *doctorOptions) Run(ctx context.Context, c *command.Call) error {
 var resultColours = map[doctor.Result]string{doctor.Fail: red, doctor.Warn: yellow, doctor.Note: plain, doctor.Pass: green, doctor.Skip: faint}
 
 // printDiagnosis puts the findings last, where a terminal keeps them in sight.
-func (o *doctorOptions) printDiagnosis(c *command.Call, view doctor.View) error {
+func (o *doctorOptions) printDiagnosis(c *command.Invocation, view doctor.View) error {
 	if o.json {
 		for _, f := range slices.Concat(view.Findings, view.Notes, view.Passed) {
 			f.Title, f.Why, f.Do = doctor.Plain(f.Title), doctor.Plain(f.Why), doctor.Plain(f.Do)

@@ -38,7 +38,7 @@ func (o *eventsOptions) Flags(f *command.Flags) {
 	f.JSON(&o.json)
 }
 
-func (o *eventsOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *eventsOptions) Run(ctx context.Context, c *command.Invocation) error {
 	a, err := o.agent(ctx, c)
 	if err != nil {
 		return err
@@ -68,7 +68,7 @@ func (o *eventsOptions) Run(ctx context.Context, c *command.Call) error {
 	})
 }
 
-func (o *eventsOptions) print(c *command.Call, e api.Event) error {
+func (o *eventsOptions) print(c *command.Invocation, e api.Event) error {
 	if o.json {
 		return c.PrintJSON(e)
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 // ExposePort runs "parley expose NAME ADDRESS".
-func (spHost) ExposePort(ctx context.Context, c *command.Call, agent command.AgentOptions, groups []string) error {
+func (spHost) ExposePort(ctx context.Context, c *command.Invocation, agent command.AgentOptions, groups []string) error {
 	spec, err := offeredPort(c.Arg(0), c.Arg(1), groups)
 	if err != nil {
 		return usage("%v", err)

@@ -42,7 +42,7 @@ func (o *followOptions) Flags(f *command.Flags) {
 }
 
 // printer returns a function that writes a message to standard output. Of --raw and --json the stronger source wins.
-func (o *followOptions) printer(c *command.Call) (func(api.Message) error, error) {
+func (o *followOptions) printer(c *command.Invocation) (func(api.Message) error, error) {
 	switch {
 	case o.raw && o.json && o.rawFrom == o.jsonFrom:
 		return nil, usage("--raw and --json are two formats; give one of them")
@@ -53,7 +53,7 @@ func (o *followOptions) printer(c *command.Call) (func(api.Message) error, error
 }
 
 // follow runs spec at each instance of the local agent, until a signal or the end of --count.
-func (o *followOptions) follow(ctx context.Context, c *command.Call, spec runner.Spec, announce func(agent string)) error {
+func (o *followOptions) follow(ctx context.Context, c *command.Invocation, spec runner.Spec, announce func(agent string)) error {
 	if o.count < 0 {
 		return usage("--count must be at least 0")
 	}
@@ -99,7 +99,7 @@ func (o *followOptions) follow(ctx context.Context, c *command.Call, spec runner
 
 // agentVariables makes a Parley command within a handler use the listener's agent, unless the
 // environment selects one.
-func (o *followOptions) agentVariables(c *command.Call) []string {
+func (o *followOptions) agentVariables(c *command.Invocation) []string {
 	switch {
 	case c.Getenv("PARLEY_AGENT") != "", c.Getenv("PARLEY_SOCKET") != "", c.Getenv("PARLEY_CONTEXT") != "":
 		return nil
@@ -155,7 +155,7 @@ func exitAtSecondSignal(ctx context.Context) (stop func()) {
 // follower attaches a runner to each instance of the local agent.
 type follower struct {
 	*followOptions
-	call     *command.Call
+	call     *command.Invocation
 	path     string // of the agent's socket at the latest attempt
 	name     string // of the agent, once attached
 	attached bool   // in the latest attempt

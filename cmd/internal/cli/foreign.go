@@ -65,7 +65,7 @@ func foreignFlagAdvice(name, flag string) string {
 var serverAddress = regexp.MustCompile(`://|^[^/\\]*:[0-9]+$`)
 
 // rejectServer rejects the "-s SERVER" of NATS, which would be taken for --socket.
-func rejectServer(c *command.Call, socket string) error {
+func rejectServer(c *command.Invocation, socket string) error {
 	if !serverAddress.MatchString(socket) {
 		return nil
 	}

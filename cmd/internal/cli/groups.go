@@ -47,7 +47,7 @@ func (o *groupsOptions) Flags(f *command.Flags) {
 	f.CompleteArgs(o.completeGroups)
 }
 
-func (o *groupsOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *groupsOptions) Run(ctx context.Context, c *command.Invocation) error {
 	group := ""
 	if len(c.Args) > 0 {
 		group = "@" + strings.TrimPrefix(c.Arg(0), "@")
@@ -124,7 +124,7 @@ func serviceText(service, url string) (label, value string) {
 
 // oneNode returns target if it is a node, and a member that answers if it is a group.
 // It serves the commands that look at a single node.
-func oneNode(ctx context.Context, c *command.Call, m client.Cluster, target string) (string, error) {
+func oneNode(ctx context.Context, c *command.Invocation, m client.Cluster, target string) (string, error) {
 	if !codec.IsGroup(target) {
 		return target, nil
 	}

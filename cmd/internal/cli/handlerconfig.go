@@ -130,7 +130,7 @@ var handlerTables = command.Table{
 func handlerTable(i int) string { return command.TableLabel(handlerTables.Name, i) }
 
 // configuredHandlers returns the handlers of --config.
-func configuredHandlers(c *command.Call) ([]runner.Spec, error) {
+func configuredHandlers(c *command.Invocation) ([]runner.Spec, error) {
 	tables, err := command.Tables[handlerKeys](c, handlerTables.Name)
 	if err != nil {
 		return nil, err

@@ -9,7 +9,7 @@ import (
 )
 
 // messagePrinter returns a function that writes a message to standard output.
-func messagePrinter(c *command.Call, asJSON bool) func(api.Message) error {
+func messagePrinter(c *command.Invocation, asJSON bool) func(api.Message) error {
 	if !asJSON {
 		return func(m api.Message) error { return c.Print(m.Line() + "\n") }
 	}

@@ -29,7 +29,7 @@ func FuzzPlainJSON(f *testing.F) {
 			Kind: p[0], ID: p[1], From: p[2], Remote: p[3], Group: p[4], Topic: p[5], Body: []byte(strings.TrimRight(p[6], "|")),
 		}
 		var got, want strings.Builder
-		_ = messagePrinter(&command.Call{Console: &command.Console{Stdout: &got}}, true)(m)
+		_ = messagePrinter(&command.Invocation{Console: &command.Console{Stdout: &got}}, true)(m)
 		_ = (&command.Console{Stdout: &want}).PrintJSON(m.Heard())
 		if got.String() != want.String() {
 			t.Errorf("got  %swant %s", &got, &want)

@@ -43,7 +43,7 @@ func (o *httpOptions) Flags(f *command.Flags) {
 }
 
 // readHTTP sets the gateway and the monitor. A file or a variable may have their settings while they are off.
-func (o *httpOptions) readHTTP(c *command.Call, cfg *agent.Config) error {
+func (o *httpOptions) readHTTP(c *command.Invocation, cfg *agent.Config) error {
 	const noGateway = "--%s is for the HTTP gateway, and there is none; --http 127.0.0.1:8080 switches it on"
 	switch {
 	case o.http != "":
@@ -73,7 +73,7 @@ func (o *httpOptions) readHTTP(c *command.Call, cfg *agent.Config) error {
 }
 
 // readTokens sets the gateway's tokens if the flags or the environment name any.
-func (o *httpOptions) readTokens(c *command.Call, cfg *agent.Config) (err error) {
+func (o *httpOptions) readTokens(c *command.Invocation, cfg *agent.Config) (err error) {
 	file, inline := o.tokenFile, c.Getenv(agent.EnvToken)
 	if file != "" && inline != "" {
 		switch o.tokenFileFrom {
@@ -95,7 +95,7 @@ func (o *httpOptions) readTokens(c *command.Call, cfg *agent.Config) (err error)
 	return err
 }
 
-func rereadTokenFile(c *command.Call, file string) (server.Tokens, error) {
+func rereadTokenFile(c *command.Invocation, file string) (server.Tokens, error) {
 	info, err := os.Stat(file)
 	isDescriptor := file == "/dev/stdin" || strings.HasPrefix(file, "/dev/fd/") // on some systems it stays at its end
 	if isDescriptor || errors.Is(err, fs.ErrNotExist) || err == nil && !info.Mode().IsRegular() {
@@ -104,7 +104,7 @@ func rereadTokenFile(c *command.Call, file string) (server.Tokens, error) {
 	return readTokenFile(c, file)
 }
 
-func readTokenFile(c *command.Call, file string) (server.Tokens, error) {
+func readTokenFile(c *command.Invocation, file string) (server.Tokens, error) {
 	b, err := boundedfile.Read(file, maxTokenFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, usage("the HTTP token could not be read: %v; \"parley keygen --out %s\" makes one", err, file)

@@ -34,7 +34,7 @@ type membership struct {
 
 // openMembership reads the cluster and the credentials that the flags name, for a node as cluster.OpenSecurity takes it.
 // The invitation may be nil.
-func openMembership(ctx context.Context, c *command.Call, o command.GossipOptions, i *charter.Invitation, node cluster.Config) (membership, error) {
+func openMembership(ctx context.Context, c *command.Invocation, o command.GossipOptions, i *charter.Invitation, node cluster.Config) (membership, error) {
 	m := membership{cluster: o.Cluster, insecure: o.Insecure || c.Selected.Insecure}
 	dir := o.Identity
 	if dir == "" {
@@ -186,7 +186,7 @@ func baseOf(dir string) string {
 
 // gossipKey returns the key of --key-file or --key, whichever has the stronger
 // source, or nil if there is neither.
-func gossipKey(c *command.Call, o command.GossipOptions) ([]byte, error) {
+func gossipKey(c *command.Invocation, o command.GossipOptions) ([]byte, error) {
 	switch {
 	case o.KeyFile != "" && (o.Key == "" || o.KeyFileFrom > o.KeyFrom):
 		return readKeyFile(o.KeyFile)

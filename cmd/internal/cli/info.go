@@ -48,7 +48,7 @@ func (o *infoOptions) Flags(f *command.Flags) {
 	f.CompleteArgs(o.completeNodes)
 }
 
-func (o *infoOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *infoOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if len(c.Args) > 0 {
 		return o.showNode(ctx, c, c.Arg(0))
 	}
@@ -72,7 +72,7 @@ func (o *infoOptions) Run(ctx context.Context, c *command.Call) error {
 }
 
 // checkReady fails only with exit code 1, since Docker reserves 2 in a health check.
-func (o *infoOptions) checkReady(ctx context.Context, c *command.Call) error {
+func (o *infoOptions) checkReady(ctx context.Context, c *command.Invocation) error {
 	err := o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
 		info, err := a.Info(ctx)
 		switch {

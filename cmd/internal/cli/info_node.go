@@ -28,7 +28,7 @@ type nodeInfo struct {
 }
 
 // showNode prints the status report of a node, or of one member of a group.
-func (o *infoOptions) showNode(ctx context.Context, c *command.Call, target string) error {
+func (o *infoOptions) showNode(ctx context.Context, c *command.Invocation, target string) error {
 	if o.ready {
 		return usage("--ready checks the local agent and takes no NODE; choose among local agents with --agent")
 	}

@@ -65,7 +65,7 @@ func (o *initOptions) Flags(f *command.Flags) {
 	o.agentOptions.Flags(f)
 }
 
-func (o *initOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *initOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if err := o.checkArgs(c); err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func (o *initOptions) Run(ctx context.Context, c *command.Call) error {
 	return o.agentOptions.Run(ctx, c)
 }
 
-func (o *initOptions) checkArgs(c *command.Call) error {
+func (o *initOptions) checkArgs(c *command.Invocation) error {
 	for i, name := range c.Args {
 		if err := codec.ValidName(name); err != nil {
 			return usage(`init takes the names of single machines: %v`, err)
@@ -94,7 +94,7 @@ func (o *initOptions) checkArgs(c *command.Call) error {
 }
 
 // authorityDir returns where the other commands will look for the authority.
-func (o *initOptions) authorityDir(c *command.Call) (string, error) {
+func (o *initOptions) authorityDir(c *command.Invocation) (string, error) {
 	if dir := cmp.Or(o.ca, command.Unquote(c.Getenv("PARLEY_CA_CA"))); dir != "" {
 		dir, err := command.ExpandHome(dir)
 		if err != nil {
@@ -113,7 +113,7 @@ func (o *initOptions) authorityDir(c *command.Call) (string, error) {
 }
 
 // found makes the authority and the node's identity.
-func (o *initOptions) found(ctx context.Context, c *command.Call) error {
+func (o *initOptions) found(ctx context.Context, c *command.Invocation) error {
 	dir, err := o.authorityDir(c)
 	if err != nil {
 		return err
@@ -136,7 +136,7 @@ func (o *initOptions) found(ctx context.Context, c *command.Call) error {
 }
 
 // inviteAtStart has the agent invite once it knows its address, and what its cluster knows. It runs on after a failure.
-func (o *initOptions) inviteAtStart(ctx context.Context, c *command.Call, cfg *agent.Config) {
+func (o *initOptions) inviteAtStart(ctx context.Context, c *command.Invocation, cfg *agent.Config) {
 	id, banner := cfg.Cluster.Security.Identity, cfg.Joined
 	cfg.Joined = func(info api.Info) {
 		banner(info)
@@ -150,7 +150,7 @@ func (o *initOptions) inviteAtStart(ctx context.Context, c *command.Call, cfg *a
 }
 
 // invite prints a line for each further name that the cluster has never had. addr is this node's.
-func (o *initOptions) invite(ctx context.Context, c *command.Call, id *identity.Identity, addr string) error {
+func (o *initOptions) invite(ctx context.Context, c *command.Invocation, id *identity.Identity, addr string) error {
 	known := charter.Of(id).State()
 	if !known.Exists() {
 		return usage(`%s is an identity of a cluster that is run by files; "parley ca adopt" takes that over`, id.Dir())
@@ -191,7 +191,7 @@ func (o *initOptions) invite(ctx context.Context, c *command.Call, id *identity.
 }
 
 // save hands the invitations over where no shell can redirect them, as between the volumes of containers.
-func (o *initOptions) save(c *command.Call, invitations []charter.Invitation) error {
+func (o *initOptions) save(c *command.Invocation, invitations []charter.Invitation) error {
 	for _, i := range invitations {
 		path := filepath.Join(o.out, i.Name, "invitation")
 		err := os.MkdirAll(filepath.Dir(path), 0o700)
@@ -207,7 +207,7 @@ func (o *initOptions) save(c *command.Call, invitations []charter.Invitation) er
 }
 
 // uninvited returns the further names that the charter lacks. A restart must not void the lines that are under way.
-func uninvited(c *command.Call, known *charter.State) (names []string) {
+func uninvited(c *command.Invocation, known *charter.State) (names []string) {
 	conditions := make(map[string]charter.Condition)
 	for _, e := range known.List(time.Now()) {
 		conditions[e.Name] = e.Condition
@@ -236,7 +236,7 @@ func (o *initOptions) joinCommand() string {
 }
 
 // isLog reports whether standard output is the journal or, for a running agent, its log or that of its container.
-func isLog(c *command.Call, runsAgent bool) bool {
+func isLog(c *command.Invocation, runsAgent bool) bool {
 	out, log := infoOf(c.Stdout), infoOf(c.Stderr)
 	switch {
 	case out == nil, display.IsTerminal(c.Stdout):

@@ -31,7 +31,7 @@ func (o *joinOptions) Flags(f *command.Flags) {
 	f.JSON(&o.json)
 }
 
-func (o *joinOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *joinOptions) Run(ctx context.Context, c *command.Invocation) error {
 	seeds, err := command.ParseSeeds(strings.Join(c.Args, ","))
 	if err != nil {
 		return usage("join: %v", err)

@@ -32,7 +32,7 @@ func (o *keygenOptions) Flags(f *command.Flags) {
 	f.String(&o.out, "out", "write the key to a new `FILE` that only you can read").Alias("o")
 }
 
-func (o *keygenOptions) Run(_ context.Context, c *command.Call) error {
+func (o *keygenOptions) Run(_ context.Context, c *command.Invocation) error {
 	if o.out == "" {
 		_, err := c.Stdout.Write(newKey())
 		return err

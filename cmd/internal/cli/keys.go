@@ -64,7 +64,7 @@ func (o *keysOptions) Flags(f *command.Flags) {
 	}
 }
 
-func (o *keysOptions) completeKeys(ctx context.Context, c *command.Call) []string {
+func (o *keysOptions) completeKeys(ctx context.Context, c *command.Invocation) []string {
 	if len(c.Args) > 0 {
 		return nil
 	}
@@ -77,7 +77,7 @@ func (o *keysOptions) completeKeys(ctx context.Context, c *command.Call) []strin
 	})
 }
 
-func (o *keysOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *keysOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
 		r, err := a.Keys(ctx, api.KeyChange{Do: o.action, ID: c.Arg(0)})
 		if err != nil {
@@ -87,7 +87,7 @@ func (o *keysOptions) Run(ctx context.Context, c *command.Call) error {
 	})
 }
 
-func (o *keysOptions) report(c *command.Call, r api.KeyReport) error {
+func (o *keysOptions) report(c *command.Invocation, r api.KeyReport) error {
 	rows := [][]cell{{{"NODE", faint}, {"STATUS", faint}, {"KEYS", faint}}}
 	var failed, away []string
 	for _, n := range r.Nodes {

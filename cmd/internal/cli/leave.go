@@ -29,7 +29,7 @@ func (o *leaveOptions) Flags(f *command.Flags) {
 	f.Timeout(&o.timeout).Default(10 * time.Second)
 }
 
-func (o *leaveOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *leaveOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
 		if err := a.Leave(ctx); err != nil {
 			return err

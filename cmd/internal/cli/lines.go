@@ -66,7 +66,7 @@ func (o *linesOptions) check() error {
 }
 
 // sendLines sends a message for each line of the input. A BODY would be the argument at position bodyAt.
-func (o *messageOptions) sendLines(ctx context.Context, c *command.Call, kind string, to api.Target, bodyAt int) error {
+func (o *messageOptions) sendLines(ctx context.Context, c *command.Invocation, kind string, to api.Target, bodyAt int) error {
 	d, err := o.emptyMessage(kind, to)
 	switch {
 	case err != nil:
@@ -109,7 +109,7 @@ func (o *messageOptions) sendLines(ctx context.Context, c *command.Call, kind st
 }
 
 // sendLinesAsNode sends the lines from a temporary node. Joining and leaving each have the time of --timeout.
-func (o *messageOptions) sendLinesAsNode(ctx context.Context, c *command.Call, in io.Reader, cfg lines.Config, report *linesReport) error {
+func (o *messageOptions) sendLinesAsNode(ctx context.Context, c *command.Invocation, in io.Reader, cfg lines.Config, report *linesReport) error {
 	joining, cancel := context.WithTimeout(ctx, o.timeout)
 	defer cancel()
 	node, err := o.dial(joining, c)
@@ -128,7 +128,7 @@ func (o *messageOptions) sendLinesAsNode(ctx context.Context, c *command.Call, i
 }
 
 // openLines returns --file or standard input. bodies are the arguments in the place of a BODY.
-func (o *messageOptions) openLines(c *command.Call, bodies []string) (io.ReadCloser, error) {
+func (o *messageOptions) openLines(c *command.Invocation, bodies []string) (io.ReadCloser, error) {
 	switch {
 	case len(bodies) > 1, len(bodies) == 1 && (bodies[0] != "-" || o.file != ""):
 		return nil, usage("--lines reads standard input or --file, and takes no BODY; for a file write --file %s", quote(bodies[0]))

@@ -14,7 +14,7 @@ import (
 
 // linesReport prints the results of --lines.
 type linesReport struct {
-	call      *command.Call
+	call      *command.Invocation
 	message   api.Delivery
 	json      bool
 	keepGoing bool

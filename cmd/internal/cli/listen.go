@@ -102,7 +102,7 @@ func (o *listenOptions) Flags(f *command.Flags) {
 }
 
 // enteredGroups completes the name of a group that a node can enter.
-func (o *listenOptions) enteredGroups(ctx context.Context, c *command.Call) []string {
+func (o *listenOptions) enteredGroups(ctx context.Context, c *command.Invocation) []string {
 	cluster := clusterOptions{localOptions: localOptions{AgentOptions: o.AgentOptions}}
 	return cluster.fromMembers(ctx, c, func(m api.Member) (all []string) {
 		m.Tags = nil // they cannot be entered
@@ -113,7 +113,7 @@ func (o *listenOptions) enteredGroups(ctx context.Context, c *command.Call) []st
 	})
 }
 
-func (o *listenOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *listenOptions) Run(ctx context.Context, c *command.Invocation) error {
 	spec, err := o.spec()
 	if err != nil {
 		return usage("--%v", err)

@@ -103,7 +103,7 @@ func (o *mapOptions) localFlags(f *command.Flags) {
 }
 
 // completeMaps offers the agent's maps for the first argument.
-func (o *mapOptions) completeMaps(ctx context.Context, c *command.Call) (names []string) {
+func (o *mapOptions) completeMaps(ctx context.Context, c *command.Invocation) (names []string) {
 	if len(c.Args) > 0 || c.Command.MaxArgs == 0 {
 		return nil
 	}
@@ -114,7 +114,7 @@ func (o *mapOptions) completeMaps(ctx context.Context, c *command.Call) (names [
 	return names
 }
 
-func (o *mapOptions) heldMaps(ctx context.Context, c *command.Call) (maps []api.MapInfo, err error) {
+func (o *mapOptions) heldMaps(ctx context.Context, c *command.Invocation) (maps []api.MapInfo, err error) {
 	err = o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
 		maps, err = a.Maps(ctx, o.timeout)
 		return err
@@ -122,7 +122,7 @@ func (o *mapOptions) heldMaps(ctx context.Context, c *command.Call) (maps []api.
 	return maps, err
 }
 
-func (o *mapOptions) check(c *command.Call) error {
+func (o *mapOptions) check(c *command.Invocation) error {
 	if !utf8.ValidString(c.Arg(1)) {
 		return usage("a key is text in UTF-8, and %s is not", quote(c.Arg(1)))
 	}
@@ -133,7 +133,7 @@ func (o *mapOptions) check(c *command.Call) error {
 }
 
 // withAgentsMap runs do with the local agent's map that the first argument names, until an interrupt.
-func (o *mapOptions) withAgentsMap(ctx context.Context, c *command.Call, do func(context.Context, client.Map) error) error {
+func (o *mapOptions) withAgentsMap(ctx context.Context, c *command.Invocation, do func(context.Context, client.Map) error) error {
 	if err := o.check(c); err != nil {
 		return err
 	}
@@ -148,7 +148,7 @@ func (o *mapOptions) withAgentsMap(ctx context.Context, c *command.Call, do func
 	})
 }
 
-func (o *mapOptions) noteState(c *command.Call, state api.MapState) {
+func (o *mapOptions) noteState(c *command.Invocation, state api.MapState) {
 	o.state = state
 	if state.Warning != "" {
 		c.Say("warning: %s", display.Line(state.Warning))

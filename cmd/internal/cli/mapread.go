@@ -29,7 +29,7 @@ func (m fetchedMap) Get(_ context.Context, key string) (json.RawMessage, error) 
 }
 
 // read runs do with the map that the first argument names, until an interrupt.
-func (o *mapOptions) read(ctx context.Context, c *command.Call, do func(context.Context, mapReader) error) error {
+func (o *mapOptions) read(ctx context.Context, c *command.Invocation, do func(context.Context, mapReader) error) error {
 	if len(o.Join) == 0 {
 		c.BufferOutput()
 		err := o.withAgentsMap(ctx, c, func(ctx context.Context, m client.Map) error { return do(ctx, m) })
@@ -66,7 +66,7 @@ func (o *mapGetOptions) Flags(f *command.Flags) {
 	o.mapOptions.Flags(f)
 }
 
-func (o *mapGetOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *mapGetOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return o.read(ctx, c, func(ctx context.Context, m mapReader) error {
 		name, key := c.Arg(0), c.Arg(1)
 		value, err := m.Get(ctx, key)
@@ -91,7 +91,7 @@ func (o *mapGetOptions) Run(ctx context.Context, c *command.Call) error {
 
 type mapListOptions struct{ mapOptions }
 
-func (o *mapListOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *mapListOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if len(c.Args) == 0 {
 		return o.listMaps(ctx, c)
 	}
@@ -115,7 +115,7 @@ func (o *mapListOptions) Run(ctx context.Context, c *command.Call) error {
 	})
 }
 
-func (o *mapListOptions) listMaps(ctx context.Context, c *command.Call) error {
+func (o *mapListOptions) listMaps(ctx context.Context, c *command.Invocation) error {
 	if len(o.Join) > 0 {
 		return usage(`only a local agent lists its maps; with --join, name one: "parley map ls MAP"`)
 	}
@@ -157,7 +157,7 @@ func mapSpelling(m api.MapInfo) string {
 
 type mapWatchOptions struct{ mapOptions }
 
-func (o *mapWatchOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *mapWatchOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return o.read(ctx, c, func(ctx context.Context, m mapReader) error {
 		for e, err := range m.Watch(ctx, c.Arg(1)) {
 			if ctx.Err() != nil {
@@ -194,7 +194,7 @@ type mapRecord struct {
 }
 
 // printEntry prints one line. kind is empty in a list.
-func (o *mapOptions) printEntry(c *command.Call, kind string, e api.MapEntry) error {
+func (o *mapOptions) printEntry(c *command.Invocation, kind string, e api.MapEntry) error {
 	value := readable(e.Value)
 	switch {
 	case e.Ready && o.json:

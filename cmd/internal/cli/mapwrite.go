@@ -23,7 +23,7 @@ func (o *mapSetOptions) Flags(f *command.Flags) {
 	o.localFlags(f)
 }
 
-func (o *mapSetOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *mapSetOptions) Run(ctx context.Context, c *command.Invocation) error {
 	value, err := o.value(c)
 	if err != nil {
 		return err
@@ -32,7 +32,7 @@ func (o *mapSetOptions) Run(ctx context.Context, c *command.Call) error {
 }
 
 // value returns the JSON to set. It never guesses: 1.10 or true would otherwise change the type of a key that has text.
-func (o *mapSetOptions) value(c *command.Call) ([]byte, error) {
+func (o *mapSetOptions) value(c *command.Invocation) ([]byte, error) {
 	value, err := givenValue(c)
 	if err != nil {
 		return nil, err
@@ -54,7 +54,7 @@ func (o *mapSetOptions) value(c *command.Call) ([]byte, error) {
 }
 
 // givenValue returns the third argument, or standard input.
-func givenValue(c *command.Call) (value []byte, err error) {
+func givenValue(c *command.Invocation) (value []byte, err error) {
 	isGiven := len(c.Args) > 2
 	if isGiven && c.Arg(2) != "-" {
 		return []byte(c.Arg(2)), nil
@@ -75,12 +75,12 @@ type mapDeleteOptions struct{ mapOptions }
 
 func (o *mapDeleteOptions) Flags(f *command.Flags) { o.localFlags(f) }
 
-func (o *mapDeleteOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *mapDeleteOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return o.write(ctx, c, func(ctx context.Context, m client.Map) error { return m.Delete(ctx, c.Arg(1)) })
 }
 
 // write makes a change, and with --json prints its record.
-func (o *mapOptions) write(ctx context.Context, c *command.Call, change func(context.Context, client.Map) error) error {
+func (o *mapOptions) write(ctx context.Context, c *command.Invocation, change func(context.Context, client.Map) error) error {
 	err := o.withAgentsMap(ctx, c, change)
 	if err != nil || !o.json {
 		return err

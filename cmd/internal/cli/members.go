@@ -61,11 +61,11 @@ func (o *membersOptions) Flags(f *command.Flags) {
 
 var memberStatuses = []string{"alive", "left", "failed"}
 
-func (o *membersOptions) completeNames(ctx context.Context, c *command.Call) []string {
+func (o *membersOptions) completeNames(ctx context.Context, c *command.Invocation) []string {
 	return o.fromMembers(ctx, c, func(m api.Member) []string { return []string{m.Name} })
 }
 
-func (o *membersOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *membersOptions) Run(ctx context.Context, c *command.Invocation) error {
 	keep, err := memberFilter(o.name, o.status, o.tags)
 	if err != nil {
 		return err
@@ -88,7 +88,7 @@ func (o *membersOptions) Run(ctx context.Context, c *command.Call) error {
 }
 
 // forgetMembers makes the agent forget the matching members that are not alive.
-func (o *membersOptions) forgetMembers(ctx context.Context, c *command.Call, match func(api.Member) bool) error {
+func (o *membersOptions) forgetMembers(ctx context.Context, c *command.Invocation, match func(api.Member) bool) error {
 	if len(o.Join) > 0 {
 		return usage("--forget and --join do not go together: each agent has its own list, so run it beside the agent")
 	}
@@ -114,7 +114,7 @@ func (o *membersOptions) forgetMembers(ctx context.Context, c *command.Call, mat
 	})
 }
 
-func (o *membersOptions) print(c *command.Call, members []api.Member) error {
+func (o *membersOptions) print(c *command.Invocation, members []api.Member) error {
 	if o.json {
 		return printEach(c, members)
 	}

@@ -59,7 +59,7 @@ func (o *messageOptions) waitFlag(f *command.Flags) {
 }
 
 // target returns the node or group of the first argument, with the checked options. op is as for api.Target.CheckOptions.
-func (o *messageOptions) target(c *command.Call, op string) (api.Target, error) {
+func (o *messageOptions) target(c *command.Invocation, op string) (api.Target, error) {
 	to := o.to
 	to.Node, to.Wait = c.Arg(0), o.wait
 	if err := cmp.Or(checkReceiver(to.Node), checkTopicFlag(to.Topic), o.lines.check()); err != nil {
@@ -96,7 +96,7 @@ func checkTopicFlag(topic string) error {
 }
 
 // message returns a message with the headers of --header. Its body is the argument at position bodyAt; see messageBody.
-func (o *messageOptions) message(c *command.Call, kind string, to api.Target, bodyAt int) (api.Delivery, error) {
+func (o *messageOptions) message(c *command.Invocation, kind string, to api.Target, bodyAt int) (api.Delivery, error) {
 	d, err := o.emptyMessage(kind, to)
 	if err != nil {
 		return d, err
@@ -121,7 +121,7 @@ func (o *messageOptions) emptyMessage(kind string, to api.Target) (api.Delivery,
 
 // messageBody returns the message's body: the argument at position at, --file, or standard
 // input, which "-" names too.
-func messageBody(c *command.Call, at int, file string) ([]byte, error) {
+func messageBody(c *command.Invocation, at int, file string) ([]byte, error) {
 	arg, given := c.Arg(at), len(c.Args) > at
 	if file != "" {
 		if given {

@@ -28,7 +28,7 @@ func nearby(ctx context.Context, m client.Cluster, miss api.Miss) api.Nearby {
 }
 
 // withReceiver is withCluster for a command that sends d to listeners. If d finds none, the error says where it may belong.
-func (o *clusterOptions) withReceiver(ctx context.Context, c *command.Call, d api.Delivery, do func(context.Context, client.Cluster) error) error {
+func (o *clusterOptions) withReceiver(ctx context.Context, c *command.Invocation, d api.Delivery, do func(context.Context, client.Cluster) error) error {
 	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
 		return explainMiss(ctx, m, api.Miss{Kind: d.Kind, Node: d.Node, Topic: d.Topic}, do(ctx, m))
 	})

@@ -98,7 +98,7 @@ func (o *outboxIDOptions) Flags(f *command.Flags) {
 
 type outboxShowOptions struct{ outboxIDOptions }
 
-func (o *outboxShowOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *outboxShowOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if err := checkMessageIDs(c.Args); err != nil {
 		return err
 	}
@@ -129,7 +129,7 @@ func (o *outboxShowOptions) Run(ctx context.Context, c *command.Call) error {
 
 type outboxRemoveOptions struct{ outboxIDOptions }
 
-func (o *outboxRemoveOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *outboxRemoveOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return o.eachMessage(ctx, c, "removed", func(ctx context.Context, a *client.Client, id string) (any, string, error) {
 		e, err := a.OutboxRemove(ctx, id)
 		return e, removedText(id, &e), err
@@ -152,7 +152,7 @@ func removedText(id string, e *api.OutboxEntry) string {
 
 type outboxRetryOptions struct{ outboxIDOptions }
 
-func (o *outboxRetryOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *outboxRetryOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return o.eachMessage(ctx, c, "tried again", func(ctx context.Context, a *client.Client, id string) (any, string, error) {
 		now, err := a.OutboxRetry(ctx, id)
 		text := "trying " + id + " again"
@@ -168,7 +168,7 @@ func (o *outboxRetryOptions) Run(ctx context.Context, c *command.Call) error {
 
 // eachMessage calls do for each ID among the arguments, and goes on after a failure.
 // do returns a JSON record and a note; done names the action in a summary.
-func (o *outboxIDOptions) eachMessage(ctx context.Context, c *command.Call, done string, do func(context.Context, *client.Client, string) (any, string, error)) error {
+func (o *outboxIDOptions) eachMessage(ctx context.Context, c *command.Invocation, done string, do func(context.Context, *client.Client, string) (any, string, error)) error {
 	if err := checkMessageIDs(c.Args); err != nil {
 		return err
 	}
@@ -236,7 +236,7 @@ func outboxText(o api.OutboxInfo) string {
 // maxCompleted is how many messages are offered for completion.
 const maxCompleted = 200
 
-func (o *outboxIDOptions) completeIDs(ctx context.Context, c *command.Call) []string {
+func (o *outboxIDOptions) completeIDs(ctx context.Context, c *command.Invocation) []string {
 	return o.fromAgent(ctx, c, func(a *client.Client) (ids []string) {
 		for e, err := range a.OutboxList(ctx, "", false) {
 			if err != nil || len(ids) == maxCompleted {

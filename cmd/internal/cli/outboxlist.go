@@ -22,7 +22,7 @@ const smallOutbox = 100
 // outboxOptions are those of "parley outbox" without a subcommand.
 type outboxOptions struct{ outboxListOptions }
 
-func (o *outboxOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *outboxOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if o.json || o.dead || o.node != "" {
 		return o.outboxListOptions.Run(ctx, c)
 	}
@@ -68,7 +68,7 @@ func (o *outboxListOptions) Flags(f *command.Flags) {
 	o.localOptions.Flags(f)
 }
 
-func (o *outboxListOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *outboxListOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if o.node != "" {
 		if err := codec.ValidTarget(o.node); err != nil {
 			return usage("--node: %v", err)
@@ -106,7 +106,7 @@ func (o *outboxListOptions) entries(ctx context.Context, a *client.Client) iter.
 	}
 }
 
-func (o *outboxListOptions) print(c *command.Call, entries iter.Seq2[api.OutboxEntry, error]) error {
+func (o *outboxListOptions) print(c *command.Invocation, entries iter.Seq2[api.OutboxEntry, error]) error {
 	var rows [][]cell
 	defer func() { printTable(c, rows) }()
 	n := 0

@@ -49,7 +49,7 @@ func (o *outboxResultOptions) Flags(f *command.Flags) {
 	f.CompleteArgs(o.completeIDs)
 }
 
-func (o *outboxResultOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *outboxResultOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if err := checkMessageIDs(c.Args); err != nil {
 		return err
 	}
@@ -81,7 +81,7 @@ func askForJob(ctx context.Context, a *client.Client, id string, wait bool) (api
 }
 
 // awaitJob returns the state of a job when that or ctx has ended. It waits for an agent that is away.
-func awaitJob(ctx context.Context, c *command.Call, a *client.Client, id string) (job api.Job, err error) {
+func awaitJob(ctx context.Context, c *command.Invocation, a *client.Client, id string) (job api.Job, err error) {
 	wasAway := false
 	err = client.Reconnect(ctx, func(connected func()) (again bool, err error) {
 		job, err = askForJob(ctx, a, id, true)
@@ -100,7 +100,7 @@ func awaitJob(ctx context.Context, c *command.Call, a *client.Client, id string)
 }
 
 // print writes the result or the state. The error says why there is no result.
-func (o *outboxResultOptions) print(c *command.Call, job api.Job) (err error) {
+func (o *outboxResultOptions) print(c *command.Invocation, job api.Job) (err error) {
 	if o.json {
 		shown := struct {
 			api.Job

@@ -25,7 +25,7 @@ const (
 )
 
 // colours reports whether standard output is coloured.
-func colours(c *command.Call) bool {
+func colours(c *command.Invocation) bool {
 	return c.Getenv("NO_COLOR") == "" && c.Getenv("TERM") != "dumb" && display.ShowsEscapes(c.Stdout)
 }
 
@@ -33,10 +33,10 @@ func colours(c *command.Call) bool {
 type cell struct{ text, colour string }
 
 // printTable writes rows in columns.
-func printTable(c *command.Call, rows [][]cell) { _ = c.Print(tableText(c, rows)) }
+func printTable(c *command.Invocation, rows [][]cell) { _ = c.Print(tableText(c, rows)) }
 
 // tableText lays rows out in columns. It escapes every cell.
-func tableText(c *command.Call, rows [][]cell) string {
+func tableText(c *command.Invocation, rows [][]cell) string {
 	var width []int
 	for _, row := range rows {
 		for i, c := range row {
@@ -99,7 +99,7 @@ func tagText(tags map[string]string) string {
 }
 
 // printEach writes each record as one line of JSON.
-func printEach[T any](c *command.Call, records []T) error {
+func printEach[T any](c *command.Invocation, records []T) error {
 	for _, r := range records {
 		if err := c.PrintJSON(r); err != nil {
 			return err

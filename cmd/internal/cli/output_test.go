@@ -11,7 +11,7 @@ import (
 )
 
 func TestTable(t *testing.T) {
-	p := &command.Call{Console: testConsole(nil)}
+	p := &command.Invocation{Console: testConsole(nil)}
 	printTable(p, [][]cell{
 		{{"NAME", faint}, {"STATUS", faint}, {"WHY", plain}},
 		{{"node1", bold}, {"alive", green}, {"", plain}},
@@ -36,7 +36,7 @@ func TestReport(t *testing.T) {
 		{api.NewFault(api.CodeTooLarge, "", "too \"large\"", nil), 9, "parley: too \"large\"\n"},
 		{api.NewFault(api.CodeHandlerFailed, "", "said \x1b[2J\nroot: \u009b", nil), 7, `parley: said \x1b[2J\nroot: \u009b` + "\n"},
 	} {
-		p := &command.Call{Console: testConsole(nil)}
+		p := &command.Invocation{Console: testConsole(nil)}
 		if got := report(p.Console, c.err); got != c.exit {
 			t.Errorf("%v: exit code %d, want %d", c.err, got, c.exit)
 		}

@@ -65,7 +65,7 @@ type pong struct {
 	Error  string    `json:"error,omitempty"`
 }
 
-func (o *pingOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *pingOptions) Run(ctx context.Context, c *command.Invocation) error {
 	to, err := o.target(c, "ping")
 	if err != nil {
 		return err
@@ -81,11 +81,11 @@ func (o *pingOptions) Run(ctx context.Context, c *command.Call) error {
 	})
 }
 
-func (o *pingOptions) completeFrom(ctx context.Context, c *command.Call) []string {
+func (o *pingOptions) completeFrom(ctx context.Context, c *command.Invocation) []string {
 	return o.fromMembers(ctx, c, targetsOf)
 }
 
-func (o *pingOptions) showProbes(ctx context.Context, c *command.Call, to api.Target) error {
+func (o *pingOptions) showProbes(ctx context.Context, c *command.Invocation, to api.Target) error {
 	if max(o.countFrom, o.intervalFrom, o.ownerFrom) == command.FromFlag {
 		return usage("--probes and --from show one measurement and send no ping; leave out --count, --interval and --owner")
 	}
@@ -94,7 +94,7 @@ func (o *pingOptions) showProbes(ctx context.Context, c *command.Call, to api.Ta
 }
 
 // pingAll pings until --count or an interrupt, and prints the statistics.
-func (o *pingOptions) pingAll(ctx context.Context, c *command.Call, m client.Cluster, to api.Target) error {
+func (o *pingOptions) pingAll(ctx context.Context, c *command.Invocation, m client.Cluster, to api.Target) error {
 	if !o.json {
 		c.Say("PING %s", to.Node)
 	}
@@ -127,7 +127,7 @@ func (o *pingOptions) pingAll(ctx context.Context, c *command.Call, m client.Clu
 }
 
 // pingOnce sends one ping. It returns only errors that end the run.
-func (o *pingOptions) pingOnce(ctx context.Context, c *command.Call, m client.Cluster, to api.Target, stats *pings) error {
+func (o *pingOptions) pingOnce(ctx context.Context, c *command.Invocation, m client.Cluster, to api.Target, stats *pings) error {
 	seq := stats.sent + 1
 	one, cancel := context.WithTimeout(ctx, o.timeout)
 	defer cancel()

@@ -37,7 +37,7 @@ func (o *pipeOptions) Flags(f *command.Flags) {
 	f.CompleteArgs(o.completeNodes)
 }
 
-func (o *pipeOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *pipeOptions) Run(ctx context.Context, c *command.Invocation) error {
 	to := o.to
 	to.Node, to.Wait = c.Arg(0), o.wait
 	if err := checkReceiver(to.Node); err != nil && to.Node != "" {

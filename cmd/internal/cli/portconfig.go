@@ -48,7 +48,7 @@ func dialFlags(f *command.Flags, wait *bool, timeout *time.Duration) command.Fla
 var portTables = command.Table{Name: "port", Keys: func() command.FlagSet { return new(portKeys) }}
 
 // configuredPorts returns the ports of --config.
-func configuredPorts(c *command.Call) (specs []tunnel.Spec, _ error) {
+func configuredPorts(c *command.Invocation) (specs []tunnel.Spec, _ error) {
 	tables, err := command.Tables[portKeys](c, portTables.Name)
 	if err != nil {
 		return nil, err

@@ -6,7 +6,7 @@ import (
 )
 
 // checkProxy rejects a --proxy that cannot be used, and warns of a password that other users can read.
-func checkProxy(c *command.Call, o command.GossipOptions) error {
+func checkProxy(c *command.Invocation, o command.GossipOptions) error {
 	if o.Proxy == "" {
 		return nil
 	}

@@ -11,7 +11,7 @@ func TestProxyComesOnlyFromItsOwnSettings(t *testing.T) {
 	for variable, want := range map[string]string{"PARLEY_PROXY": "proxy:3128", "HTTPS_PROXY": ""} {
 		for _, verb := range []string{"agent", "members"} {
 			var got string
-			read := func(c *command.Call) { got = c.Settings()["proxy"].Values[0] }
+			read := func(c *command.Invocation) { got = c.Settings()["proxy"].Values[0] }
 			if err := setting(t, map[string]string{variable: "proxy:3128"}, read, verb); err != nil || got != want {
 				t.Errorf("%s with %s: %q, %v; want %q", verb, variable, got, err, want)
 			}
@@ -20,7 +20,7 @@ func TestProxyComesOnlyFromItsOwnSettings(t *testing.T) {
 }
 
 func TestProxyPasswordIsNotPrinted(t *testing.T) {
-	err := setting(t, nil, func(*command.Call) {}, "agent", "--proxy", "socks5://ann:s3cret@proxy:1080")
+	err := setting(t, nil, func(*command.Invocation) {}, "agent", "--proxy", "socks5://ann:s3cret@proxy:1080")
 	if err == nil || strings.Contains(err.Error(), "s3cret") {
 		t.Errorf("a proxy of another kind: %v", err)
 	}

@@ -56,7 +56,7 @@ func (o *publishOptions) Flags(f *command.Flags) {
 	o.clusterOptions.Flags(f)
 }
 
-func (o *publishOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *publishOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if err := rejectServer(c, o.Socket); err != nil {
 		return err
 	}
@@ -102,7 +102,7 @@ func (o *publishOptions) Run(ctx context.Context, c *command.Call) error {
 }
 
 // report prints a receipt and returns its fault.
-func (o *publishOptions) report(c *command.Call, d api.Delivery, r api.Result) error {
+func (o *publishOptions) report(c *command.Invocation, d api.Delivery, r api.Result) error {
 	p, fault := r.Published, d.Check(r)
 	if o.json {
 		if err := c.PrintJSON(p); err != nil {

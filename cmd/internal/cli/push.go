@@ -40,7 +40,7 @@ func (o *pushOptions) Flags(f *command.Flags) {
 	f.CompleteArgs(o.completeNodes)
 }
 
-func (o *pushOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *pushOptions) Run(ctx context.Context, c *command.Invocation) error {
 	to, err := o.target(c, api.KindPush)
 	if err != nil {
 		return err

@@ -29,7 +29,7 @@ func failureLines(missed map[string]api.Failure) (lines []receiptLine) {
 }
 
 // printReceipt prints lines sorted by node, as a table or as JSON.
-func printReceipt(c *command.Call, lines []receiptLine, asJSON bool) error {
+func printReceipt(c *command.Invocation, lines []receiptLine, asJSON bool) error {
 	slices.SortStableFunc(lines, func(a, b receiptLine) int { return strings.Compare(a.Node, b.Node) })
 	if asJSON {
 		return printEach(c, lines)

@@ -46,7 +46,7 @@ func (o *reloadOptions) Flags(f *command.Flags) {
 	o.AgentOptions.Flags(f)
 }
 
-func (o *reloadOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *reloadOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return command.Interruptible(ctx, func(ctx context.Context) error {
 		a, err := o.agent(ctx, c)
 		if err != nil {
@@ -80,7 +80,7 @@ func (o *reloadOptions) Run(ctx context.Context, c *command.Call) error {
 }
 
 // reload calls the agent, within --timeout. A long wait gets a note.
-func (o *reloadOptions) reload(ctx context.Context, c *command.Call, a *client.Client) (api.Reload, error) {
+func (o *reloadOptions) reload(ctx context.Context, c *command.Invocation, a *client.Client) (api.Reload, error) {
 	waiting := ctx
 	if o.timeout > 0 {
 		var cancel context.CancelFunc

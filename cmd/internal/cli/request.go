@@ -56,7 +56,7 @@ func (o *requestOptions) Flags(f *command.Flags) {
 	f.CompleteArgs(o.completeNodes)
 }
 
-func (o *requestOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *requestOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if err := rejectServer(c, o.Socket); err != nil {
 		return err
 	}

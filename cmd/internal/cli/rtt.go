@@ -46,7 +46,7 @@ func (o *rttOptions) Flags(f *command.Flags) {
 	f.CompleteArgs(o.completeNodes)
 }
 
-func (o *rttOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *rttOptions) Run(ctx context.Context, c *command.Invocation) error {
 	between := api.Pair{To: c.Arg(len(c.Args) - 1)}
 	if len(c.Args) == 2 {
 		between.From = c.Arg(0)
@@ -54,7 +54,7 @@ func (o *rttOptions) Run(ctx context.Context, c *command.Call) error {
 	return o.show(ctx, c, between)
 }
 
-func (o *rttOptions) show(ctx context.Context, c *command.Call, between api.Pair) error {
+func (o *rttOptions) show(ctx context.Context, c *command.Invocation, between api.Pair) error {
 	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) (err error) {
 		for _, end := range []*string{&between.From, &between.To} {
 			*end, err = oneNode(ctx, c, m, *end)

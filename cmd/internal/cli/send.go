@@ -89,7 +89,7 @@ func (o *sendOptions) Flags(f *command.Flags) {
 	f.CompleteArgs(o.completeNodes)
 }
 
-func (o *sendOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *sendOptions) Run(ctx context.Context, c *command.Invocation) error {
 	kind := api.KindSend
 	if o.outbox {
 		kind = api.KindOutbox

@@ -24,18 +24,18 @@ type spHost struct{}
 
 func (spHost) Version() string { return "parley " + version().String() }
 
-func (spHost) WithNode(ctx context.Context, c *command.Call, cluster spcat.Cluster, do func(context.Context, sp.Node) error) error {
+func (spHost) WithNode(ctx context.Context, c *command.Invocation, cluster spcat.Cluster, do func(context.Context, sp.Node) error) error {
 	return clusterOf(cluster).directory(ctx, c, do)
 }
 
-func (spHost) Offers(ctx context.Context, c *command.Call, cluster spcat.Cluster, role string) (offers []spcat.Offer) {
+func (spHost) Offers(ctx context.Context, c *command.Invocation, cluster spcat.Cluster, role string) (offers []spcat.Offer) {
 	for _, m := range clusterOf(cluster).membersToComplete(ctx, c) {
 		offers = append(offers, offersOf(m, role)...)
 	}
 	return offers
 }
 
-func (spHost) Body(c *command.Call, at int, file string) ([]byte, error) {
+func (spHost) Body(c *command.Invocation, at int, file string) ([]byte, error) {
 	return messageBody(c, at, file)
 }
 

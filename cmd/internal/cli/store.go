@@ -38,7 +38,7 @@ func (j *jobFlags) complete(o *api.JobOptions) error {
 }
 
 // store puts a message into the agent's outbox.
-func (o *sendOptions) store(ctx context.Context, c *command.Call, d api.Delivery) error {
+func (o *sendOptions) store(ctx context.Context, c *command.Invocation, d api.Delivery) error {
 	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
 		start := time.Now()
 		r, err := a.Deliver(ctx, d)
@@ -73,7 +73,7 @@ func (o *sendOptions) store(ctx context.Context, c *command.Call, d api.Delivery
 }
 
 // sayStored names the ID of a message for node, and says why it may wait. what begins the sentence.
-func sayStored(c *command.Call, what, node string, s api.Stored) {
+func sayStored(c *command.Invocation, what, node string, s api.Stored) {
 	c.Say("%s as %s%s", what, s.ID, display.Line(receiverText(node, s)))
 	if s.Warning != "" && !s.MissesGroup(node) { // receiverText has suggested that group
 		c.Say("%s", s.Warning)

@@ -63,7 +63,7 @@ func (o *subscribeOptions) Flags(f *command.Flags) {
 	o.followOptions.Flags(f)
 }
 
-func (o *subscribeOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *subscribeOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if err := rejectServer(c, o.Socket); err != nil {
 		return err
 	}

@@ -39,7 +39,7 @@ func (o *subscriptionsOptions) Flags(f *command.Flags) {
 	o.clusterOptions.Flags(f)
 }
 
-func (o *subscriptionsOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *subscriptionsOptions) Run(ctx context.Context, c *command.Invocation) error {
 	topic := c.Arg(0)
 	if err := pubsub.CheckTopic(topic); len(c.Args) > 0 && err != nil {
 		return usage("the %v", err)

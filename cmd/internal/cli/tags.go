@@ -82,7 +82,7 @@ func (o *tagsOptions) Flags(f *command.Flags) {
 	f.JSON(&o.json)
 }
 
-func (o *tagsOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *tagsOptions) Run(ctx context.Context, c *command.Invocation) error {
 	change, err := o.change(c.Args)
 	if err != nil {
 		return err

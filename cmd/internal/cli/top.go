@@ -44,7 +44,7 @@ func (o *topOptions) Flags(f *command.Flags) {
 	o.clusterOptions.Flags(f)
 }
 
-func (o *topOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *topOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if o.count < 0 || o.interval <= 0 {
 		return usage("--count must be at least 0, and --interval greater than 0")
 	}
@@ -62,7 +62,7 @@ func (o *topOptions) Run(ctx context.Context, c *command.Call) error {
 	})
 }
 
-func topText(c *command.Call, view doctor.View) string {
+func topText(c *command.Invocation, view doctor.View) string {
 	const maxFindings = 5
 	head := [][]cell{{{view.Now.Local().Format(time.TimeOnly), faint}, {"seen from " + view.Node + ": " + view.Summary, plain}}}
 	var findings [][]cell

@@ -44,7 +44,7 @@ func (o *traceOptions) Flags(f *command.Flags) {
 	f.CompleteArgs(o.completeNodes)
 }
 
-func (o *traceOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *traceOptions) Run(ctx context.Context, c *command.Invocation) error {
 	to, err := o.target(c, api.KindSend)
 	if err != nil {
 		return err
@@ -78,7 +78,7 @@ type tracedStep struct {
 	Error  string  `json:"error,omitempty"`
 }
 
-func (o *traceOptions) printSteps(c *command.Call, steps []api.Step) error {
+func (o *traceOptions) printSteps(c *command.Invocation, steps []api.Step) error {
 	rows := [][]cell{{{"STEP", faint}, {"TOOK", faint}, {"TOTAL", faint}, {"DETAIL", faint}}}
 	var begun time.Duration
 	for _, s := range steps {

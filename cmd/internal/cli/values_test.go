@@ -23,7 +23,7 @@ func environment(pairs string) map[string]string {
 }
 
 // valueOf formats the value of a flag of any type.
-func valueOf(c *command.Call, flag string) string {
+func valueOf(c *command.Invocation, flag string) string {
 	return strings.Join(c.Settings()[flag].Values, "|")
 }
 
@@ -58,7 +58,7 @@ func TestValuesAsPeopleTypeThem(t *testing.T) {
 		{args: "sp", file: "[sp]\ninterval = 0.50", flag: "interval", want: "0.5"},
 	} {
 		var got string
-		err := setting(t, environment(c.env), func(call *command.Call) { got = valueOf(call, c.flag) }, append(strings.Fields(c.args), "--config", write(t, c.file))...)
+		err := setting(t, environment(c.env), func(call *command.Invocation) { got = valueOf(call, c.flag) }, append(strings.Fields(c.args), "--config", write(t, c.file))...)
 		if err != nil || got != c.want {
 			t.Errorf("%+v: got %q, %v", c, got, err)
 		}
@@ -95,7 +95,7 @@ func TestRejectedValuesNameTheCure(t *testing.T) {
 		{args: "ca init --out x", want: `"parley ca issue" has it`},
 		{args: "reply orders", want: "parley listen"},
 	} {
-		err := setting(t, environment(c.env), func(*command.Call) {}, append(strings.Fields(c.args), "--config", write(t, c.file))...)
+		err := setting(t, environment(c.env), func(*command.Invocation) {}, append(strings.Fields(c.args), "--config", write(t, c.file))...)
 		if err == nil || !strings.Contains(err.Error(), c.want) || strings.Contains(err.Error(), "secret") {
 			t.Errorf("%+v: %v", c, err)
 		}
@@ -110,7 +110,7 @@ func TestRejectedValuesNameTheCure(t *testing.T) {
 func TestKubernetesServiceLinksAreIgnored(t *testing.T) {
 	for _, flag := range []string{"rep-port", "pull-port", "plain-rep-port", "plain-pull-port"} {
 		variable := "PARLEY_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
-		err := setting(t, environment(variable+"=tcp://127.0.0.1:5555"), func(c *command.Call) {
+		err := setting(t, environment(variable+"=tcp://127.0.0.1:5555"), func(c *command.Invocation) {
 			if said := fmt.Sprint(c.Stderr); valueOf(c, flag) != "7000" || !strings.Contains(said, variable) || !json.Valid([]byte(said)) {
 				t.Errorf("--%s is %s, and the log has %q", flag, valueOf(c, flag), said)
 			}
@@ -153,7 +153,7 @@ func TestFailureAsJSON(t *testing.T) {
 }
 
 func TestOutputEscapesEverything(t *testing.T) {
-	p := &command.Call{Console: testConsole(nil)}
+	p := &command.Invocation{Console: testConsole(nil)}
 	printTable(p, [][]cell{{{"\x1b[2J", bold}, {"a\nb", plain}, {"c", plain}}, {{"d", bold}, {"", plain}, {"e", plain}}})
 	p.Say("from %s", "\x1b[2J")
 	want := `\x1b[2J  a\nb  c

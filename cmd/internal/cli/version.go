@@ -31,7 +31,7 @@ func (o *versionOptions) Flags(f *command.Flags) {
 	f.JSON(&o.json)
 }
 
-func (o *versionOptions) Run(_ context.Context, c *command.Call) error {
+func (o *versionOptions) Run(_ context.Context, c *command.Invocation) error {
 	if o.json {
 		return c.PrintJSON(version())
 	}

@@ -14,7 +14,7 @@ import (
 )
 
 // repeat calls update count times, or with 0 until an interrupt. Each call has --timeout.
-func (o *clusterOptions) repeat(ctx context.Context, c *command.Call, count int, interval time.Duration, update func(context.Context, client.Cluster) error) error {
+func (o *clusterOptions) repeat(ctx context.Context, c *command.Invocation, count int, interval time.Duration, update func(context.Context, client.Cluster) error) error {
 	if o.timeout <= 0 {
 		return usage("--timeout is %v; it must be greater than 0", o.timeout)
 	}
@@ -40,12 +40,12 @@ func (o *clusterOptions) repeat(ctx context.Context, c *command.Call, count int,
 }
 
 // onScreen reports whether standard output is a terminal that can be redrawn.
-func onScreen(c *command.Call) bool {
+func onScreen(c *command.Invocation) bool {
 	return c.Getenv("TERM") != "dumb" && display.ShowsEscapes(c.Stdout)
 }
 
 // redraw replaces the screen's content by text. Other outputs get text and an empty line.
-func redraw(c *command.Call, text string) error {
+func redraw(c *command.Invocation, text string) error {
 	if onScreen(c) {
 		text = screenFrame(text, display.Rows(c.Stdout))
 	}
@@ -68,7 +68,7 @@ func screenFrame(text string, height int) string {
 
 // watchMembers redraws the table on a terminal. Elsewhere it repeats the table after
 // each change, and with --json the members that changed.
-func (o *membersOptions) watchMembers(ctx context.Context, c *command.Call, keep func(api.Member) bool) error {
+func (o *membersOptions) watchMembers(ctx context.Context, c *command.Invocation, keep func(api.Member) bool) error {
 	var shown map[string]api.Member
 	return o.repeat(ctx, c, 0, 500*time.Millisecond, func(ctx context.Context, m client.Cluster) error {
 		all, err := m.Members(ctx)

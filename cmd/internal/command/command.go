@@ -57,7 +57,7 @@ const Many = -1
 type Options interface {
 	FlagSet
 	// Run runs the command. The end of ctx acts like an interrupt.
-	Run(ctx context.Context, c *Call) error
+	Run(ctx context.Context, c *Invocation) error
 }
 
 // New returns a new T. New[T] is a value for [Command.Options].

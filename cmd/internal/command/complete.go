@@ -51,7 +51,7 @@ func (p *Program) complete(ctx context.Context, console *Console, before []strin
 		before, prefix, current = append(slices.Clone(before), name), name+"=", value
 	}
 	silent := &Console{Stdin: console.Stdin, Stdout: io.Discard, Stderr: io.Discard, LookupEnv: console.LookupEnv}
-	candidates := p.candidates(ctx, &Call{Console: silent, Word: current, program: p, typed: make(assignments)}, before)
+	candidates := p.candidates(ctx, &Invocation{Console: silent, Word: current, program: p, typed: make(assignments)}, before)
 	for _, candidate := range slices.Compact(slices.Sorted(slices.Values(candidates))) {
 		if strings.HasPrefix(candidate, current) && shellSafe.MatchString(candidate) {
 			fmt.Fprintln(console.Stdout, prefix+candidate)
@@ -60,7 +60,7 @@ func (p *Program) complete(ctx context.Context, console *Console, before []strin
 }
 
 // candidates returns what may follow the words before the cursor.
-func (p *Program) candidates(ctx context.Context, c *Call, before []string) []string {
+func (p *Program) candidates(ctx context.Context, c *Invocation, before []string) []string {
 	ctx, cancel := context.WithTimeout(ctx, completionTime)
 	defer cancel()
 	before = p.unfold(before)
@@ -107,7 +107,7 @@ func (p *Program) candidates(ctx context.Context, c *Call, before []string) []st
 }
 
 // readUnfinished stores the arguments and the valid flags of an unfinished command line.
-func (c *Call) readUnfinished(args []string, known map[string]*flag) {
+func (c *Invocation) readUnfinished(args []string, known map[string]*flag) {
 	words, flags, _ := scan(args, known)
 	c.Args = words[min(len(c.Command.words()), len(words)):]
 	for _, f := range flags {
@@ -127,7 +127,7 @@ func (c *Call) readUnfinished(args []string, known map[string]*flag) {
 }
 
 // completeCommands is a Completer for the path of a command.
-func completeCommands(_ context.Context, c *Call) []string {
+func completeCommands(_ context.Context, c *Invocation) []string {
 	if len(c.Args) == 0 {
 		return names(c.program.Commands)
 	}

@@ -28,7 +28,7 @@ $ parley completion fish > parley.fish  # for ~/.config/fish/completions`,
 type completionOptions struct{}
 
 func (*completionOptions) Flags(f *Flags) {
-	f.CompleteArgs(func(_ context.Context, c *Call) []string {
+	f.CompleteArgs(func(_ context.Context, c *Invocation) []string {
 		if len(c.Args) > 0 {
 			return nil
 		}
@@ -36,7 +36,7 @@ func (*completionOptions) Flags(f *Flags) {
 	})
 }
 
-func (*completionOptions) Run(_ context.Context, c *Call) error {
+func (*completionOptions) Run(_ context.Context, c *Invocation) error {
 	script, ok := completionScripts[c.Arg(0)]
 	if !ok {
 		return Usage("there is no completion for %q; choose bash, zsh, fish or powershell", c.Arg(0))

@@ -37,7 +37,7 @@ func TableLabel(name string, i int) string { return fmt.Sprintf("%s[%d]", name, 
 func Tables[T any, P interface {
 	*T
 	FlagSet
-}](c *Call, name string) ([]*T, error) {
+}](c *Invocation, name string) ([]*T, error) {
 	var all []*T
 	for i, table := range c.file.tables[name] {
 		one := new(T)
@@ -56,7 +56,7 @@ func Tables[T any, P interface {
 }
 
 // CheckConfig checks the values that the configuration file has for other commands.
-func (c *Call) CheckConfig() error {
+func (c *Invocation) CheckConfig() error {
 	for _, command := range withSubcommands(c.program.Commands...) {
 		for _, f := range flagsOf(command.Options()).all {
 			key := f.key(command.table())

@@ -218,14 +218,14 @@ func (c *Console) ContextNames() (all []string, err error) {
 }
 
 // CompleteContexts is a Completer for the name of a context.
-func CompleteContexts(_ context.Context, c *Call) []string {
+func CompleteContexts(_ context.Context, c *Invocation) []string {
 	all, _ := c.ContextNames()
 	return all
 }
 
 // applyContext adds the assignments of the selected context to all. It drops what
 // weaker sources say about the cluster, so that two clusters' settings never mix.
-func (c *Call) applyContext(all assignments) error {
+func (c *Invocation) applyContext(all assignments) error {
 	c.Selected = Context{}
 	name, selection := all.value(contextFlag), all[contextFlag]
 	if name == "" || max(all["agent"].from, all["socket"].from, all["join"].from) > selection.from {

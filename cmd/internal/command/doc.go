@@ -29,7 +29,7 @@
 //		f.CompleteArgs(o.nodes)
 //	}
 //
-//	func (o *pingOptions) Run(ctx context.Context, c *command.Call) error {
+//	func (o *pingOptions) Run(ctx context.Context, c *command.Invocation) error {
 //		c.Say("pinging %s %d times", c.Arg(0), o.count)
 //		return nil
 //	}
@@ -45,5 +45,5 @@
 // The flag --count of "ping" has the key ping.count and the variable PARLEY_PING_COUNT.
 // Only a flag that is declared [Flag.Global] has a key without its command's name.
 //
-// [Tables] binds each [[table]] of the file to a struct, and [Call.Reload] reads the file again.
+// [Tables] binds each [[table]] of the file to a struct, and [Invocation.Reload] reads the file again.
 package command

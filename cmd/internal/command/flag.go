@@ -23,7 +23,7 @@ type Flags struct {
 // A Completer returns candidates for the word under the cursor, which is c.Word.
 // c.Args are the arguments before it, and the options are filled as for a run.
 // If the settings are invalid, ctx has ended, and the completer must not call a cluster.
-type Completer func(ctx context.Context, c *Call) []string
+type Completer func(ctx context.Context, c *Invocation) []string
 
 // CompleteArgs declares how the command's arguments are completed.
 func (f *Flags) CompleteArgs(complete Completer) { f.completeArgs = complete }
@@ -125,7 +125,7 @@ func (f Flag[T]) CommandLineOnly() Flag[T] {
 
 // Choices names the values to complete. The command rejects others, in its own words.
 func (f Flag[T]) Choices(values ...string) Flag[T] {
-	return f.Complete(func(context.Context, *Call) []string { return values })
+	return f.Complete(func(context.Context, *Invocation) []string { return values })
 }
 
 // Complete declares how the flag's value is completed.

@@ -25,7 +25,7 @@ the exit codes, and "config" the configuration file and the environment.`,
 type helpOptions struct{}
 
 func (*helpOptions) Flags(f *Flags) {
-	f.CompleteArgs(func(ctx context.Context, c *Call) []string {
+	f.CompleteArgs(func(ctx context.Context, c *Invocation) []string {
 		words := completeCommands(ctx, c)
 		if len(c.Args) == 0 {
 			for _, t := range c.program.topics() {
@@ -36,7 +36,7 @@ func (*helpOptions) Flags(f *Flags) {
 	})
 }
 
-func (*helpOptions) Run(_ context.Context, c *Call) error {
+func (*helpOptions) Run(_ context.Context, c *Invocation) error {
 	title, page := "parley - "+c.program.Summary, c.program.overview()
 	if topic := c.program.topic(c.Arg(0)); topic != nil {
 		title, page = "parley help "+topic.Name+" - "+topic.Summary, topic.Sections

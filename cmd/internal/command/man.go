@@ -30,7 +30,7 @@ type manOptions struct{ version, date string }
 
 func (*manOptions) Flags(f *Flags) { f.CompleteArgs(completeCommands) }
 
-func (o *manOptions) Run(ctx context.Context, c *Call) error {
+func (o *manOptions) Run(ctx context.Context, c *Invocation) error {
 	name, summary, page, commands := "parley", c.program.Summary, c.program.page(), c.program.Commands
 	if len(c.Args) > 0 {
 		command, err := c.program.lookup(c.Args)
@@ -59,7 +59,7 @@ func (o *manOptions) Run(ctx context.Context, c *Call) error {
 }
 
 // openManual runs man(1) on a temporary file, since not every man reads standard input.
-func (c *Call) openManual(ctx context.Context, name string, page []byte) error {
+func (c *Invocation) openManual(ctx context.Context, name string, page []byte) error {
 	dir, err := os.MkdirTemp("", "man")
 	if err != nil {
 		return err

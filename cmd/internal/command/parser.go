@@ -9,8 +9,8 @@ import (
 
 // parse parses a command line that arrange has sorted. The call that it returns
 // knows its command, its arguments and the flags that were typed.
-func (p *Program) parse(console *Console, args []string) (*Call, error) {
-	c := &Call{Console: console, program: p, typed: make(assignments)}
+func (p *Program) parse(console *Console, args []string) (*Invocation, error) {
+	c := &Invocation{Console: console, program: p, typed: make(assignments)}
 	app := &cli.App{
 		Name:                      "parley",
 		HideHelp:                  true,
@@ -29,7 +29,7 @@ func (p *Program) parse(console *Console, args []string) (*Call, error) {
 }
 
 // parserCommands returns commands in the form of urfave/cli. Their action stores the parsed line in c.
-func (c *Call) parserCommands(commands []*Command) (all []*cli.Command) {
+func (c *Invocation) parserCommands(commands []*Command) (all []*cli.Command) {
 	for _, command := range commands {
 		one := &cli.Command{
 			Name:            command.Name,
@@ -65,7 +65,7 @@ func (f *flag) parserFlag() cli.Flag {
 	return &cli.StringFlag{Name: f.name}
 }
 
-func (c *Call) store(command *Command, parsed *cli.Context) {
+func (c *Invocation) store(command *Command, parsed *cli.Context) {
 	c.Command, c.Args = command, parsed.Args().Slice()
 	for _, f := range command.flags {
 		if !parsed.IsSet(f.name) {

@@ -58,7 +58,7 @@ func (p *Program) Run(ctx context.Context, console *Console, args []string) erro
 
 // Parse finds the command that args name, and fills its options from all sources.
 // It does not check the number of arguments.
-func (p *Program) Parse(console *Console, args []string) (*Call, Options, error) {
+func (p *Program) Parse(console *Console, args []string) (*Invocation, Options, error) {
 	p.prepare()
 	console.json = asksForJSON(args)
 	args, err := p.arrange(args)
@@ -165,7 +165,7 @@ func (p *Program) foreignFlag(command, flag string) string {
 }
 
 // checkArgs checks the number of arguments.
-func (c *Call) checkArgs() error {
+func (c *Invocation) checkArgs() error {
 	command := c.Command
 	name, wanted := command.Path(), cmp.Or(command.Args, "no arguments")
 	hint := fmt.Sprintf("\"parley help %s\" has examples", name)

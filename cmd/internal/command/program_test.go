@@ -36,7 +36,7 @@ func (o *sendOptions) Flags(f *Flags) {
 	f.Timeout(&o.timeout).Source(&o.timeoutFrom)
 	o.AgentOptions.Flags(f)
 	o.JoinOptions.Flags(f)
-	f.CompleteArgs(func(ctx context.Context, c *Call) []string {
+	f.CompleteArgs(func(ctx context.Context, c *Invocation) []string {
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -44,7 +44,7 @@ func (o *sendOptions) Flags(f *Flags) {
 	})
 }
 
-func (*sendOptions) Run(context.Context, *Call) error { return nil }
+func (*sendOptions) Run(context.Context, *Invocation) error { return nil }
 
 // listenOptions have a --timeout of their own. They are also the keys of a [[handler]].
 type listenOptions struct {
@@ -63,7 +63,7 @@ func (o *listenOptions) Flags(f *Flags) {
 	f.Duration(&o.timeout, "timeout", "`TIME` for a handler").Default(time.Hour).Source(&o.timeoutFrom)
 }
 
-func (*listenOptions) Run(context.Context, *Call) error { return nil }
+func (*listenOptions) Run(context.Context, *Invocation) error { return nil }
 
 func testProgram() *Program {
 	return &Program{
@@ -97,7 +97,7 @@ func writeConfig(t *testing.T, path, text string) {
 }
 
 // parseWith parses a command line with a configuration file and variables.
-func parseWith(t *testing.T, line, config string, env ...string) (*Call, Options, error) {
+func parseWith(t *testing.T, line, config string, env ...string) (*Invocation, Options, error) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "parley.toml")
 	writeConfig(t, path, config)

@@ -39,7 +39,7 @@ func (a assignments) value(flag string) string { return strings.Join(a[flag].val
 // Reload reads the configuration file again and fills fresh, which must be new options of the
 // same command. Flags and variables win as before. The call that it returns has the new
 // file, for [Tables]; c does not change.
-func (c *Call) Reload(fresh FlagSet) (*Call, error) {
+func (c *Invocation) Reload(fresh FlagSet) (*Invocation, error) {
 	if c.ConfigIsPipe() { // it would be empty by now, or block
 		return nil, Usage("configuration file %s: a pipe can be read only once; give --config a regular file", c.ConfigPath)
 	}
@@ -51,14 +51,14 @@ func (c *Call) Reload(fresh FlagSet) (*Call, error) {
 }
 
 // ConfigIsPipe reports whether --config names a pipe.
-func (c *Call) ConfigIsPipe() bool {
+func (c *Invocation) ConfigIsPipe() bool {
 	info, err := os.Stat(c.ConfigPath)
 	return err == nil && info.Mode()&fs.ModeNamedPipe != 0
 }
 
 // fill sets flags from the command line, the context, the environment and the
 // configuration file. It returns the variables that are not meant for Parley.
-func (c *Call) fill(flags []*flag) (ignored []string, err error) {
+func (c *Invocation) fill(flags []*flag) (ignored []string, err error) {
 	all, ignored := c.readVariables(flags)
 	if err := c.checkSocketDir(); err != nil && !c.Command.IgnoresBadConfig {
 		return nil, err
@@ -86,7 +86,7 @@ func (c *Call) fill(flags []*flag) (ignored []string, err error) {
 
 // readVariables returns the assignments of the command line and the environment,
 // and the variables that are not meant for Parley. An empty variable counts as unset.
-func (c *Call) readVariables(flags []*flag) (all assignments, ignored []string) {
+func (c *Invocation) readVariables(flags []*flag) (all assignments, ignored []string) {
 	all = make(assignments)
 	for _, f := range flags {
 		variable := f.variable(c.Command.table())
@@ -112,7 +112,7 @@ func (c *Call) readVariables(flags []*flag) (all assignments, ignored []string) 
 }
 
 // readFile adds the configuration file's assignments for flags that have none.
-func (c *Call) readFile(flags []*flag, all assignments) (err error) {
+func (c *Invocation) readFile(flags []*flag, all assignments) (err error) {
 	if c.ConfigPath == "" {
 		return nil
 	}
@@ -130,7 +130,7 @@ func (c *Call) readFile(flags []*flag, all assignments) (err error) {
 }
 
 // warnOfServiceLinks reports ignored variables, as log records if the command logs JSON.
-func (c *Call) warnOfServiceLinks(ignored []string) {
+func (c *Invocation) warnOfServiceLinks(ignored []string) {
 	const why = "its value is the URL that Kubernetes sets for a Service, not a port"
 	for _, variable := range ignored {
 		if slices.Contains(c.settings["log-format"].Values, "json") {

@@ -23,7 +23,7 @@ const (
 	contextFlag = "context"
 )
 
-// Config declares --config. Its value is [Call.ConfigPath].
+// Config declares --config. Its value is [Invocation.ConfigPath].
 func (f *Flags) Config() Flag[string] {
 	return f.String(new(string), configFlag, "TOML `FILE` with values for flags").Global()
 }
@@ -96,7 +96,7 @@ func (f *Flags) socket(field *string) Flag[string] {
 	return f.String(field, "socket", "`PATH` of the local agent's control socket").Alias("s").Global().Heading(AgentHeading)
 }
 
-func completeAgents(context.Context, *Call) (names []string) {
+func completeAgents(context.Context, *Invocation) (names []string) {
 	agents, _ := socket.Agents()
 	for _, a := range agents {
 		names = append(names, a.Name)

@@ -53,7 +53,7 @@ func (o *bridgeOptions) Flags(f *command.Flags) {
 	o.cluster.Flags(f)
 }
 
-func (o *bridgeOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *bridgeOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if o.pattern == "" || len(o.listen) == 0 || len(o.to) == 0 {
 		return command.Usage("bridge needs --pattern, --listen and --to, as in \"parley bridge --pattern rep --listen tcp://127.0.0.1:7000 --to NAME\"")
 	}
@@ -115,7 +115,7 @@ func parseAddresses(words []string, listen bool) (all []address, err error) {
 }
 
 // runBridge forwards until ctx ends. It attaches the back first, so that clients find the bridge ready.
-func runBridge(ctx context.Context, c *command.Call, dir sp.Directory, b *sp.Bridge, front, back []address) error {
+func runBridge(ctx context.Context, c *command.Invocation, dir sp.Directory, b *sp.Bridge, front, back []address) error {
 	for _, a := range back {
 		if _, err := a.attach(b.Back, dir); err != nil {
 			return bridgeFault(a, err)
@@ -136,7 +136,7 @@ func runBridge(ctx context.Context, c *command.Call, dir sp.Directory, b *sp.Bri
 }
 
 // endBridge shuts b down and reports its counters.
-func endBridge(c *command.Call, b *sp.Bridge) {
+func endBridge(c *command.Invocation, b *sp.Bridge) {
 	defer b.Close()
 	end, cancel := context.WithTimeout(context.Background(), bridgeTime)
 	defer cancel()
@@ -149,7 +149,7 @@ func endBridge(c *command.Call, b *sp.Bridge) {
 }
 
 // warningLog writes warnings to standard error, and everything with --verbose.
-func warningLog(c *command.Call, verbose bool) *slog.Logger {
+func warningLog(c *command.Invocation, verbose bool) *slog.Logger {
 	level := slog.LevelWarn
 	if verbose {
 		level = slog.LevelDebug

@@ -49,7 +49,7 @@ $ parley sp req --dial answers -D ping`,
 
 // exposed is an SP program whose name is offered while it passes its probes.
 type exposed struct {
-	*command.Call
+	*command.Invocation
 	verbose       bool
 	dir           sp.Directory
 	service, role string
@@ -83,7 +83,7 @@ func (o *exposeOptions) Flags(f *command.Flags) {
 	o.AgentOptions.Flags(f)
 }
 
-func (o *exposeOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *exposeOptions) Run(ctx context.Context, c *command.Invocation) error {
 	switch {
 	case c.Arg(1) != "" && (o.patternFrom == command.FromFlag || o.listenFrom == command.FromFlag):
 		return command.Usage("an ADDRESS is for any TCP program, and --pattern and --listen are for an SP program; give one of them")
@@ -101,7 +101,7 @@ func (o *exposeOptions) Run(ctx context.Context, c *command.Call) error {
 	}
 	return command.Interruptible(ctx, func(ctx context.Context) error {
 		return o.host.WithNode(ctx, c, Cluster{AgentOptions: o.AgentOptions}, func(ctx context.Context, dir sp.Node) error {
-			x := &exposed{Call: c, verbose: o.verbose, dir: dir, service: service, role: o.pattern}
+			x := &exposed{Invocation: c, verbose: o.verbose, dir: dir, service: service, role: o.pattern}
 			host := dir.BindHost()
 			if x.secured() {
 				host = "127.0.0.1" // only the bridge connects to the program
@@ -165,7 +165,7 @@ func (x *exposed) offer() error {
 	if !x.secured() {
 		return x.dir.Advertise(x.service, x.endpoint)
 	}
-	b, err := sp.NewBridge(x.role, sp.Config{MaxMessage: sp.HardMaxMessage, Logger: warningLog(x.Call, x.verbose)})
+	b, err := sp.NewBridge(x.role, sp.Config{MaxMessage: sp.HardMaxMessage, Logger: warningLog(x.Invocation, x.verbose)})
 	if err != nil {
 		return err
 	}
@@ -192,7 +192,7 @@ func (x *exposed) withdraw() error {
 // closeBridge ends the bridge, if there is one, which withdraws the name.
 func (x *exposed) closeBridge() {
 	if x.bridge != nil {
-		endBridge(x.Call, x.bridge)
+		endBridge(x.Invocation, x.bridge)
 		x.bridge = nil
 	}
 }

@@ -37,7 +37,7 @@ func (o *nngcatOptions) Flags(f *command.Flags) {
 	f.HideAll()
 }
 
-func (o *nngcatOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *nngcatOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if o.version {
 		return c.Print(o.host.Version() + "\n")
 	}

@@ -58,7 +58,7 @@ $ parley sp req --dial shout -D hello`,
 
 // session is one run of "parley sp".
 type session struct {
-	*command.Call
+	*command.Invocation
 	opts      *socketOptions
 	role      *role
 	addresses []address
@@ -80,8 +80,8 @@ type session struct {
 	missing  int // missing answers of all surveys
 }
 
-func (o *socketOptions) Run(ctx context.Context, c *command.Call) error {
-	s := &session{Call: c, opts: o, role: o.role}
+func (o *socketOptions) Run(ctx context.Context, c *command.Invocation) error {
+	s := &session{Invocation: c, opts: o, role: o.role}
 	if err := s.read(); err != nil {
 		return err
 	}

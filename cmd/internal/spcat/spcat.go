@@ -21,17 +21,17 @@ type Host interface {
 
 	// WithNode runs do with the service directory of the local agent or, with --join, of
 	// a temporary node. What do advertises is offered until do returns.
-	WithNode(ctx context.Context, c *command.Call, cluster Cluster, do func(context.Context, sp.Node) error) error
+	WithNode(ctx context.Context, c *command.Invocation, cluster Cluster, do func(context.Context, sp.Node) error) error
 
 	// Offers returns the names that live members offer in role, or in any role if that is
 	// empty. It is for completion, and returns nothing if it fails.
-	Offers(ctx context.Context, c *command.Call, cluster Cluster, role string) []Offer
+	Offers(ctx context.Context, c *command.Invocation, cluster Cluster, role string) []Offer
 
 	// ExposePort runs "expose" for a program that does not speak SP.
-	ExposePort(ctx context.Context, c *command.Call, agent command.AgentOptions, groups []string) error
+	ExposePort(ctx context.Context, c *command.Invocation, agent command.AgentOptions, groups []string) error
 
 	// Body returns a message's body: the argument at index at, the file, or standard input.
-	Body(c *command.Call, at int, file string) ([]byte, error)
+	Body(c *command.Invocation, at int, file string) ([]byte, error)
 }
 
 // Cluster holds the flags that lead to a cluster.
@@ -51,7 +51,7 @@ type Offer struct{ Node, Name string }
 
 // completeNames returns a Completer for an address that is a name in the cluster.
 func completeNames(host Host, cluster *Cluster) command.Completer {
-	return func(ctx context.Context, c *command.Call) (names []string) {
+	return func(ctx context.Context, c *command.Invocation) (names []string) {
 		for _, offer := range host.Offers(ctx, c, *cluster, "") {
 			name := offer.Name
 			if strings.HasPrefix(c.Word, "parley:") {

@@ -60,7 +60,7 @@ func (o *surveyOptions) Flags(f *command.Flags) {
 	f.CompleteArgs(o.completeName)
 }
 
-func (o *surveyOptions) completeName(ctx context.Context, c *command.Call) (names []string) {
+func (o *surveyOptions) completeName(ctx context.Context, c *command.Invocation) (names []string) {
 	if len(c.Args) > 0 {
 		return nil
 	}
@@ -70,7 +70,7 @@ func (o *surveyOptions) completeName(ctx context.Context, c *command.Call) (name
 	return names
 }
 
-func (o *surveyOptions) Run(ctx context.Context, c *command.Call) error {
+func (o *surveyOptions) Run(ctx context.Context, c *command.Invocation) error {
 	name := c.Arg(0)
 	if _, err := sp.ServiceName(name, "respondent"); err != nil {
 		return command.Usage("%s cannot be offered as a name: %v", strconv.Quote(name), err)
@@ -99,7 +99,7 @@ func (o *surveyOptions) Run(ctx context.Context, c *command.Call) error {
 }
 
 // logger logs only with --verbose.
-func (o *surveyOptions) logger(c *command.Call) *slog.Logger {
+func (o *surveyOptions) logger(c *command.Invocation) *slog.Logger {
 	if !o.cluster.Verbose {
 		return slog.New(slog.DiscardHandler)
 	}
@@ -107,7 +107,7 @@ func (o *surveyOptions) logger(c *command.Call) *slog.Logger {
 }
 
 // print prints the answers as they arrive, and then the missing respondents.
-func (o *surveyOptions) print(c *command.Call, name string, sv *sp.Survey) error {
+func (o *surveyOptions) print(c *command.Invocation, name string, sv *sp.Survey) error {
 	answers := 0
 	for a := range sv.Answers() {
 		answers++

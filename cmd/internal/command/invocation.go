@@ -1,7 +1,7 @@
 package command
 
-// Call is one use of a command.
-type Call struct {
+// Invocation is one use of a command.
+type Invocation struct {
 	*Console
 	Command *Command
 	Args    []string
@@ -22,7 +22,7 @@ type Call struct {
 }
 
 // Arg returns the argument at index i, or "" if there is none.
-func (c *Call) Arg(i int) string {
+func (c *Invocation) Arg(i int) string {
 	if i < len(c.Args) {
 		return c.Args[i]
 	}
@@ -37,4 +37,4 @@ type Setting struct {
 
 // Settings returns all flags of the command by name. It is for code that treats
 // them all alike; a single flag is read from its field.
-func (c *Call) Settings() map[string]Setting { return c.settings }
+func (c *Invocation) Settings() map[string]Setting { return c.settings }
