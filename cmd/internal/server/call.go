@@ -21,8 +21,8 @@ const (
 	typeStream = "application/x-ndjson"
 )
 
-// call is one request at the control socket or the gateway.
-type call struct {
+// apiCall is one request at the control socket or the gateway.
+type apiCall struct {
 	*base
 	gateway *HTTPServer // nil at the control socket
 	w       http.ResponseWriter
@@ -41,7 +41,7 @@ type call struct {
 
 // run parses an authenticated request, calls its handler and writes the response.
 // The caller writes the error.
-func (c *call) run() (err error) {
+func (c *apiCall) run() (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			c.stats.panics.Add(1)
@@ -95,7 +95,7 @@ func (c *call) run() (err error) {
 }
 
 // readBody reads up to MaxMessage bytes into c.body.
-func (c *call) readBody(body io.ReadCloser) (err error) {
+func (c *apiCall) readBody(body io.ReadCloser) (err error) {
 	if size := c.r.ContentLength; size > api.MaxMessage {
 		c.stats.tooLarge.Add(1)
 		return api.TooLarge("the body", strconv.FormatInt(size, 10)+" bytes")
@@ -119,7 +119,7 @@ func (c *call) readBody(body io.ReadCloser) (err error) {
 
 // respond writes a []byte as it is and any other value as JSON. It flushes, because a
 // closing gateway drops its connections as soon as the last handler returns.
-func (c *call) respond(status int, v any) error {
+func (c *apiCall) respond(status int, v any) error {
 	var body []byte
 	kind := typeJSON
 	switch v := v.(type) {
@@ -143,18 +143,18 @@ func (c *call) respond(status int, v any) error {
 	return nil
 }
 
-func (c *call) flush() error { return http.NewResponseController(c.w).Flush() }
+func (c *apiCall) flush() error { return http.NewResponseController(c.w).Flush() }
 
 // extendWriteDeadline gives a client of the gateway its time to read what follows. The
 // control socket has no such limit: a command may be suspended at its terminal.
-func (c *call) extendWriteDeadline() {
+func (c *apiCall) extendWriteDeadline() {
 	if c.gateway != nil {
 		_ = http.NewResponseController(c.w).SetWriteDeadline(time.Now().Add(c.limits.write))
 	}
 }
 
 // streamLines writes each value of seq as a line of JSON, until seq ends or the client is gone.
-func streamLines[T any](c *call, seq iter.Seq2[T, error]) (any, error) {
+func streamLines[T any](c *apiCall, seq iter.Seq2[T, error]) (any, error) {
 	c.w.Header().Set("Content-Type", typeStream)
 	_ = c.flush() // the first line reports a client that is gone
 	enc := json.NewEncoder(c.w)

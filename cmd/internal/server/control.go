@@ -92,7 +92,7 @@ func (s *Server) pause(d time.Duration, wake <-chan struct{}) bool {
 
 // ServeHTTP answers one request of a caller that the listener has authenticated.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	c := &call{base: s.base, w: w, r: r}
+	c := &apiCall{base: s.base, w: w, r: r}
 	c.rights, _ = r.Context().Value(rightsKey{}).(rights.Rights)
 	var err error
 	if c.findRoute(); c.route.handle != nil {

@@ -37,7 +37,7 @@ func (b *base) deliverWhenJoined(ctx context.Context, d api.Delivery) (api.Resul
 }
 
 // message returns the message of a request.
-func (c *call) message(kind string) api.Delivery {
+func (c *apiCall) message(kind string) api.Delivery {
 	d := c.delivery(kind, c.body)
 	if !d.IsGossip() {
 		d.Headers = withTraceContext(d.Headers, c.r)
@@ -46,7 +46,7 @@ func (c *call) message(kind string) api.Delivery {
 }
 
 // deliverBody sends the request's body as a message of the route's kind.
-func (c *call) deliverBody(ctx context.Context) (any, error) {
+func (c *apiCall) deliverBody(ctx context.Context) (any, error) {
 	d := c.message(c.route.kind)
 	start := time.Now()
 	r, err := c.deliverFor(ctx, c.rights, d)
@@ -86,11 +86,11 @@ func responseTo(d api.Delivery, r api.Result, took time.Duration) any {
 	return struct{}{}
 }
 
-func (c *call) trace(ctx context.Context) (any, error)  { return c.traceSend(ctx, false) }
-func (c *call) dryRun(ctx context.Context) (any, error) { return c.traceSend(ctx, true) }
+func (c *apiCall) trace(ctx context.Context) (any, error)  { return c.traceSend(ctx, false) }
+func (c *apiCall) dryRun(ctx context.Context) (any, error) { return c.traceSend(ctx, true) }
 
 // traceSend responds with the steps of a send. Its fault is a part of that response.
-func (c *call) traceSend(ctx context.Context, dryRun bool) (any, error) {
+func (c *apiCall) traceSend(ctx context.Context, dryRun bool) (any, error) {
 	d := c.message(api.KindSend)
 	d.Trace, d.DryRun = true, dryRun
 	r, err := c.deliverFor(ctx, c.rights, d)
@@ -101,14 +101,14 @@ func (c *call) traceSend(ctx context.Context, dryRun bool) (any, error) {
 	return api.Trace{Steps: r.Steps}, err
 }
 
-func (c *call) ping(ctx context.Context) (any, error) {
+func (c *apiCall) ping(ctx context.Context) (any, error) {
 	pong, err := c.agent.Ping(ctx, c.to)
 	c.nameMember(pong.Member)
 	return pong, err
 }
 
 // nameMember tells the client which member of a group was chosen, if one was.
-func (c *call) nameMember(member string) {
+func (c *apiCall) nameMember(member string) {
 	if member != "" {
 		c.w.Header().Set(api.HeaderNode, member)
 	}

@@ -56,7 +56,7 @@ type feeds struct {
 }
 
 // follow streams the messages of a pattern. It responds once all publishers know of the subscription.
-func (c *call) follow(ctx context.Context) (any, error) {
+func (c *apiCall) follow(ctx context.Context) (any, error) {
 	if err := pubsub.CheckPattern(c.to.Topic); err != nil {
 		return nil, usage("the %v", err)
 	}
@@ -76,7 +76,7 @@ func (c *call) follow(ctx context.Context) (any, error) {
 	if f.id != id {
 		last = 0
 	}
-	client := feedClient{&sse{call: c, stream: c.eventPrefix(f.id), n: last}, ctx, lastID != "" && f.id != id, make(chan struct{})}
+	client := feedClient{&sse{apiCall: c, stream: c.eventPrefix(f.id), n: last}, ctx, lastID != "" && f.id != id, make(chan struct{})}
 	select {
 	case f.clients <- client:
 		<-client.released

@@ -160,7 +160,7 @@ func serveGateway(l *HTTPListener, a Backend, log *slog.Logger, lim limits) *HTT
 
 // ServeHTTP answers one request.
 func (g *HTTPServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	c := &call{base: g.base, gateway: g, w: w, r: r}
+	c := &apiCall{base: g.base, gateway: g, w: w, r: r}
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	c.extendWriteDeadline()
@@ -178,7 +178,7 @@ func (g *HTTPServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func (g *HTTPServer) writeFault(c *call, err error) {
+func (g *HTTPServer) writeFault(c *apiCall, err error) {
 	f := c.callerFault(err, c.route.isMessage(), queryWording)
 	h, status := c.w.Header(), httpStatus(err, f)
 	if status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable {

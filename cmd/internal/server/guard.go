@@ -15,7 +15,7 @@ import (
 )
 
 // guard checks host name, origin and token, in that order, and then runs the call.
-func (g *HTTPServer) guard(c *call) error {
+func (g *HTTPServer) guard(c *apiCall) error {
 	if err := g.checkHost(c.r); err != nil {
 		return err
 	}
@@ -145,7 +145,7 @@ func preflight(w http.ResponseWriter, r *http.Request) bool {
 }
 
 // authenticate sets c.grant. It requires a token, which no browser adds by itself, or a ticket for a stream.
-func (g *HTTPServer) authenticate(c *call) error {
+func (g *HTTPServer) authenticate(c *apiCall) error {
 	w, r := c.w, c.r
 	switch values := r.Header["Authorization"]; {
 	case len(values) == 1:

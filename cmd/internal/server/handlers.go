@@ -14,13 +14,13 @@ import (
 )
 
 // withJSON makes a handler of a method whose argument is the request's JSON body.
-func withJSON[In, Out any](method func(Backend, context.Context, In) (Out, error)) func(*call, context.Context) (any, error) {
+func withJSON[In, Out any](method func(Backend, context.Context, In) (Out, error)) func(*apiCall, context.Context) (any, error) {
 	return withJSONUpTo(api.MaxJSON, method)
 }
 
 // withJSONUpTo is withJSON for a body of up to limit bytes.
-func withJSONUpTo[In, Out any](limit int64, method func(Backend, context.Context, In) (Out, error)) func(*call, context.Context) (any, error) {
-	return func(c *call, ctx context.Context) (any, error) {
+func withJSONUpTo[In, Out any](limit int64, method func(Backend, context.Context, In) (Out, error)) func(*apiCall, context.Context) (any, error) {
+	return func(c *apiCall, ctx context.Context) (any, error) {
 		var in In
 		if err := decodeStrictly(http.MaxBytesReader(c.w, c.r.Body, limit), &in); err != nil {
 			return nil, usage("the call's JSON could not be read: %v", err)
@@ -44,13 +44,13 @@ func decodeStrictly(r io.Reader, v any) error {
 }
 
 // withID makes a handler of a method whose argument is the ID of an outbox message.
-func withID[Out any](method func(api.Agent, context.Context, string) (Out, error)) func(*call, context.Context) (any, error) {
-	return func(c *call, ctx context.Context) (any, error) {
+func withID[Out any](method func(api.Agent, context.Context, string) (Out, error)) func(*apiCall, context.Context) (any, error) {
+	return func(c *apiCall, ctx context.Context) (any, error) {
 		return method(c.agent, ctx, c.to.Node+"/"+c.params.Get(api.ParamSeq))
 	}
 }
 
-func (c *call) info(ctx context.Context) (any, error) {
+func (c *apiCall) info(ctx context.Context) (any, error) {
 	info, err := c.agent.Info(ctx)
 	if !c.rights.IsOwner() {
 		info = restrictedInfo(info)
@@ -58,9 +58,9 @@ func (c *call) info(ctx context.Context) (any, error) {
 	return info, err
 }
 
-func (c *call) leave(ctx context.Context) (any, error) { return struct{}{}, c.agent.Leave(ctx) }
+func (c *apiCall) leave(ctx context.Context) (any, error) { return struct{}{}, c.agent.Leave(ctx) }
 
-func (c *call) members(ctx context.Context) (any, error) {
+func (c *apiCall) members(ctx context.Context) (any, error) {
 	members, err := c.agent.Members(ctx)
 	if c.gateway != nil {
 		return map[string]any{"members": members}, err
@@ -68,30 +68,30 @@ func (c *call) members(ctx context.Context) (any, error) {
 	return members, err
 }
 
-func (c *call) events(ctx context.Context) (any, error) {
+func (c *apiCall) events(ctx context.Context) (any, error) {
 	if c.gateway != nil {
 		return nil, streamEvents(ctx, c, c.agent.Events, (*sse).clusterEvent)
 	}
 	return streamLines(c, c.agent.Events(ctx))
 }
 
-func (c *call) providers(ctx context.Context) (any, error) {
+func (c *apiCall) providers(ctx context.Context) (any, error) {
 	return streamLines(c, c.agent.Providers(ctx, c.params.Get(api.ParamService)))
 }
 
-func (c *call) lookup(ctx context.Context) (any, error) {
+func (c *apiCall) lookup(ctx context.Context) (any, error) {
 	return c.agent.Lookup(ctx, c.to.Node, c.params.Get(api.ParamService))
 }
 
 // offer ties the offer to the connection, so it is withdrawn even when the client is killed.
-func (c *call) offer(ctx context.Context) (any, error) {
+func (c *apiCall) offer(ctx context.Context) (any, error) {
 	o := api.Offer{Session: c.params.Get(api.ParamSession), Service: c.params.Get(api.ParamService), Endpoint: c.params.Get(api.ParamEndpoint)}
 	o.Shared = c.params.Has(api.ParamShared)
 	return streamLines(c, c.agent.Offer(ctx, o))
 }
 
 // outboxList is streamLines that writes many lines at once, since a list may have millions and never pauses.
-func (c *call) outboxList(ctx context.Context) (any, error) {
+func (c *apiCall) outboxList(ctx context.Context) (any, error) {
 	c.w.Header().Set("Content-Type", typeStream)
 	out := bufio.NewWriterSize(c.w, 64<<10)
 	enc := json.NewEncoder(out)
@@ -113,15 +113,15 @@ func (c *call) outboxList(ctx context.Context) (any, error) {
 	return nil, nil
 }
 
-func (c *call) outboxCounts(ctx context.Context) (any, error) { return c.agent.OutboxCounts(ctx) }
+func (c *apiCall) outboxCounts(ctx context.Context) (any, error) { return c.agent.OutboxCounts(ctx) }
 
 //go:embed openapi.json
 var openAPI []byte
 
-func (c *call) openapi(context.Context) (any, error) { return json.RawMessage(openAPI), nil }
+func (c *apiCall) openapi(context.Context) (any, error) { return json.RawMessage(openAPI), nil }
 
-func (c *call) subscribe(ctx context.Context) (any, error) {
+func (c *apiCall) subscribe(ctx context.Context) (any, error) {
 	return streamLines(c, c.agent.Subscribe(ctx, c.listener))
 }
 
-func (c *call) recipients(ctx context.Context) (any, error) { return c.agent.Recipients(ctx, c.to) }
+func (c *apiCall) recipients(ctx context.Context) (any, error) { return c.agent.Recipients(ctx, c.to) }

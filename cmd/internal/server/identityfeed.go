@@ -12,7 +12,7 @@ type identityFeeder interface {
 	IdentityFeed(ctx context.Context) iter.Seq2[api.IdentityFeed, error]
 }
 
-func (c *call) identityFeed(ctx context.Context) (any, error) {
+func (c *apiCall) identityFeed(ctx context.Context) (any, error) {
 	feeder, ok := c.agent.(identityFeeder)
 	if !ok {
 		return nil, usage("the agent has no identity")

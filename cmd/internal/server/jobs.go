@@ -32,16 +32,16 @@ func joinJobID(segments []string) []string {
 	return slices.Concat(segments[:first], []string{strings.Join(segments[first:end], "/")}, segments[end:])
 }
 
-func (c *call) jobState(ctx context.Context) (any, error) {
+func (c *apiCall) jobState(ctx context.Context) (any, error) {
 	return c.job(ctx, api.JobCall{Wait: c.to.Wait})
 }
 
-func withJobAction(action string) func(*call, context.Context) (any, error) {
-	return func(c *call, ctx context.Context) (any, error) { return c.job(ctx, api.JobCall{Action: action}) }
+func withJobAction(action string) func(*apiCall, context.Context) (any, error) {
+	return func(c *apiCall, ctx context.Context) (any, error) { return c.job(ctx, api.JobCall{Action: action}) }
 }
 
 // jobResult waits for the job, and responds with its result or with the reason why there is none.
-func (c *call) jobResult(ctx context.Context) (any, error) {
+func (c *apiCall) jobResult(ctx context.Context) (any, error) {
 	job, err := c.job(ctx, api.JobCall{Wait: true})
 	if err != nil {
 		return nil, err
@@ -60,7 +60,7 @@ func (c *call) jobResult(ctx context.Context) (any, error) {
 }
 
 // job makes a call on the job of the request's path.
-func (c *call) job(ctx context.Context, asked api.JobCall) (api.Job, error) {
+func (c *apiCall) job(ctx context.Context, asked api.JobCall) (api.Job, error) {
 	if c.gateway != nil {
 		if err := checkTimeout(c.timeout); err != nil {
 			return api.Job{}, err
@@ -79,7 +79,7 @@ func (c *call) job(ctx context.Context, asked api.JobCall) (api.Job, error) {
 
 // enterWait reserves a place for a request that waits for a job. At the gateway it counts as a stream,
 // so that waits leave connections for other calls.
-func (c *call) enterWait() (leave func(), err error) {
+func (c *apiCall) enterWait() (leave func(), err error) {
 	if c.gateway != nil {
 		return c.gateway.enterStream()
 	}

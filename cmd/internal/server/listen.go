@@ -12,14 +12,14 @@ import (
 	"github.com/parley-mesh/parley/internal/jsonlimit"
 )
 
-func (c *call) listen(ctx context.Context) (any, error) {
+func (c *apiCall) listen(ctx context.Context) (any, error) {
 	if c.listener.Slots > api.MaxSlots {
 		return nil, usage("a listener answers at most %d messages at a time", api.MaxSlots)
 	}
 	return streamLines(c, c.agent.Listen(ctx, c.listener))
 }
 
-func (c *call) answer(ctx context.Context) (any, error) {
+func (c *apiCall) answer(ctx context.Context) (any, error) {
 	seq, err := strconv.ParseUint(c.params.Get(api.ParamSeq), 10, 64)
 	if err != nil {
 		return nil, usage("%.40q is not the number of a message", c.params.Get(api.ParamSeq))
@@ -40,7 +40,7 @@ func (c *call) answer(ctx context.Context) (any, error) {
 }
 
 // report ignores unknown fields, since a listener may be newer than its agent.
-func (c *call) report(ctx context.Context) (any, error) {
+func (c *apiCall) report(ctx context.Context) (any, error) {
 	data, err := io.ReadAll(http.MaxBytesReader(c.w, c.r.Body, api.MaxJSON))
 	var r api.ListenerReport
 	if err == nil {

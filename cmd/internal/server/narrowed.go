@@ -63,7 +63,7 @@ func (b *base) jobFor(ctx context.Context, caller rights.Rights, call api.JobCal
 }
 
 // callerFault is publicFault with no more than the caller may learn.
-func (c *call) callerFault(err error, isMessage bool, w api.Wording) *api.Fault {
+func (c *apiCall) callerFault(err error, isMessage bool, w api.Wording) *api.Fault {
 	f := c.gateway.publicFault(err, isMessage, w)
 	if c.rights.IsNarrowed() && (deniesReceiver(f) || f.Code == api.CodeNoListener) {
 		f.Message = withoutSuggestion(f.Message)

@@ -3,10 +3,10 @@ package server
 import "github.com/parley-mesh/parley/cmd/internal/api"
 
 // need checks the caller's rights for a route, once the parameters are parsed.
-type need func(*call) error
+type need func(*apiCall) error
 
 // authorize applies the route's need. A route without one is only for the agent's owner.
-func (c *call) authorize() error {
+func (c *apiCall) authorize() error {
 	check := c.route.needs
 	if check == nil {
 		check = isOwner
@@ -17,26 +17,26 @@ func (c *call) authorize() error {
 	return nil
 }
 
-func (c *call) name() string { return c.r.Method + " " + c.r.URL.EscapedPath() }
+func (c *apiCall) name() string { return c.r.Method + " " + c.r.URL.EscapedPath() }
 
-func isOwner(c *call) error { return c.rights.CheckOwner(c.name()) }
+func isOwner(c *apiCall) error { return c.rights.CheckOwner(c.name()) }
 
 // isProgram admits the members of the socket's group.
-func isProgram(c *call) error { return c.rights.CheckProgram(c.name()) }
+func isProgram(c *apiCall) error { return c.rights.CheckProgram(c.name()) }
 
 // anyCaller is for a route that grants nothing by itself.
-func anyCaller(*call) error { return nil }
+func anyCaller(*apiCall) error { return nil }
 
 // byJob is for a route whose rights depend on the job. jobFor checks them.
-func byJob(*call) error { return nil }
+func byJob(*apiCall) error { return nil }
 
-func mayDeliver(c *call) error { return c.rights.Check(c.route.kind, c.to.Topic) }
+func mayDeliver(c *apiCall) error { return c.rights.Check(c.route.kind, c.to.Topic) }
 
-func mayListen(c *call) error { return c.rights.CheckListener(c.listener) }
+func mayListen(c *apiCall) error { return c.rights.CheckListener(c.listener) }
 
-func maySubscribe(c *call) error { return c.rights.CheckSubscription(c.listener) }
+func maySubscribe(c *apiCall) error { return c.rights.CheckSubscription(c.listener) }
 
-func maySeeMembers(c *call) error { return c.rights.CheckMembers() }
+func maySeeMembers(c *apiCall) error { return c.rights.CheckMembers() }
 
 // hiddenText replaces a text that only the agent's owner may read.
 const hiddenText = "(shown to the agent's user and root)"

@@ -103,7 +103,7 @@ func TestScopesAgainstEveryRoute(t *testing.T) {
 	untested := publicRoutes()
 	for request, allowing := range allowedBy {
 		method, path, _ := strings.Cut(request, " ")
-		c := call{gateway: r.g, r: r.request(method, path, "")}
+		c := apiCall{gateway: r.g, r: r.request(method, path, "")}
 		c.findRoute()
 		untested = slices.DeleteFunc(untested, func(rt route) bool { return rt.method == method && rt.public == c.route.public })
 		unscoped := r.status(method, path)

@@ -104,7 +104,7 @@ func checkMessage(d *api.Delivery, _ time.Duration) error {
 }
 
 // parse completes c.params from the query and the headers, and sets c.args.
-func (c *call) parse() error {
+func (c *apiCall) parse() error {
 	query, err := url.ParseQuery(c.r.URL.RawQuery)
 	if err != nil {
 		return usage("the query cannot be read: %v", err)
@@ -137,7 +137,7 @@ func (c *call) parse() error {
 }
 
 // addHeaders adds the parameters that a message carries in headers to query.
-func (c *call) addHeaders(query url.Values) error {
+func (c *apiCall) addHeaders(query url.Values) error {
 	for _, topic := range c.r.Header.Values(headerTopic) {
 		query.Add(api.ParamTopic, topic)
 		if topic != query.Get(api.ParamTopic) {
@@ -154,7 +154,7 @@ func (c *call) addHeaders(query url.Values) error {
 	return nil
 }
 
-func (c *call) checkQuery(query url.Values) error {
+func (c *apiCall) checkQuery(query url.Values) error {
 	if c.gateway != nil {
 		return c.route.checkPublicQuery(query)
 	}

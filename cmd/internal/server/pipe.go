@@ -13,7 +13,7 @@ import (
 
 // pipe connects the bodies of request and response to a stream, in full duplex.
 // A failure after the stream has opened is reported in the trailer.
-func (c *call) pipe(ctx context.Context) (any, error) {
+func (c *apiCall) pipe(ctx context.Context) (any, error) {
 	w := c.w
 	rc := http.NewResponseController(w)
 	if err := rc.EnableFullDuplex(); err != nil {

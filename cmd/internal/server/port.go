@@ -15,8 +15,8 @@ import (
 // These calls serve "parley connect" and "parley expose". api.PathConnect has the protocol.
 
 // withPorts makes a handler of a call that needs the agent's ports.
-func withPorts(handle func(*call, context.Context, *tunnel.Set) (any, error)) func(*call, context.Context) (any, error) {
-	return func(c *call, ctx context.Context) (any, error) {
+func withPorts(handle func(*apiCall, context.Context, *tunnel.Set) (any, error)) func(*apiCall, context.Context) (any, error) {
+	return func(c *apiCall, ctx context.Context) (any, error) {
 		agent, ok := c.agent.(interface{ Ports() *tunnel.Set })
 		if !ok {
 			return nil, usage("this agent has no ports")
@@ -25,17 +25,17 @@ func withPorts(handle func(*call, context.Context, *tunnel.Set) (any, error)) fu
 	}
 }
 
-func (c *call) connect(ctx context.Context, ports *tunnel.Set) (any, error) {
+func (c *apiCall) connect(ctx context.Context, ports *tunnel.Set) (any, error) {
 	to := api.PortTarget{Node: c.to.Node, Name: c.params.Get(api.ParamPort), Timeout: c.timeout, Wait: c.to.Wait}
 	return nil, ports.Connect(ctx, to, func() (tunnel.End, error) { return c.borrow(ctx) })
 }
 
-func (c *call) expose(ctx context.Context, ports *tunnel.Set) (any, error) {
+func (c *apiCall) expose(ctx context.Context, ports *tunnel.Set) (any, error) {
 	label := fmt.Sprintf("%.300s", c.params.Get(api.ParamEndpoint)) // it is only shown
 	return streamLines(c, ports.Expose(ctx, api.Port{Name: c.params.Get(api.ParamPort), Groups: c.params[api.ParamGroup], To: label}))
 }
 
-func (c *call) answerPortCall(ctx context.Context, ports *tunnel.Set) (any, error) {
+func (c *apiCall) answerPortCall(ctx context.Context, ports *tunnel.Set) (any, error) {
 	id := c.params.Get("id")
 	if reason := c.params.Get(api.ParamReason); reason != "" {
 		ports.Answer(id, nil, tunnel.Reason(fmt.Sprintf("%.200s", reason)))
@@ -53,7 +53,7 @@ func (c *call) answerPortCall(ctx context.Context, ports *tunnel.Set) (any, erro
 }
 
 // borrow leaves HTTP, and returns the caller's end of a connection. That outlasts the call.
-func (c *call) borrow(ctx context.Context) (tunnel.End, error) {
+func (c *apiCall) borrow(ctx context.Context) (tunnel.End, error) {
 	c.serving.Add(1) // package http does not wait for a hijacked connection
 	defer c.serving.Done()
 	control, err := c.leaveHTTP(ctx, http.Header{"Upgrade": {api.UpgradePort}})

@@ -25,7 +25,7 @@ func TestSocketRoutesOfReleases(t *testing.T) {
 		}
 		for line := range strings.Lines(string(list)) {
 			method, path, _ := strings.Cut(strings.TrimSpace(line), " ")
-			c := &call{r: httptest.NewRequest(method, fill.Replace(path), nil)}
+			c := &apiCall{r: httptest.NewRequest(method, fill.Replace(path), nil)}
 			c.findRoute()
 			if c.route.handle == nil {
 				t.Errorf("the control socket has lost %s %s, which %s had", method, path, filepath.Base(release))

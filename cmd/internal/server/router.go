@@ -26,7 +26,7 @@ const passTime = 10 * time.Second
 const maxInTransit = 1024
 
 // dial connects the caller to a service of another node.
-func (c *call) dial(ctx context.Context) (any, error) {
+func (c *apiCall) dial(ctx context.Context) (any, error) {
 	router := underlay.RouterOf(c.agent)
 	if router == nil {
 		return struct{}{}, nil
@@ -52,7 +52,7 @@ func (c *call) dial(ctx context.Context) (any, error) {
 }
 
 // passDialed passes conn, and returns when the caller hangs up or the node has lost the way of conn.
-func (c *call) passDialed(router underlay.Router, control, conn net.Conn) {
+func (c *apiCall) passDialed(router underlay.Router, control, conn net.Conn) {
 	if socket.Pass(control, conn) != nil { // the caller sees a failure
 		return
 	}
@@ -66,7 +66,7 @@ func (c *call) passDialed(router underlay.Router, control, conn net.Conn) {
 	_, _ = io.Copy(io.Discard, control)
 }
 
-func (c *call) sendsReceipts() bool { return c.r.Header.Get(socket.HeaderReceipts) != "" }
+func (c *apiCall) sendsReceipts() bool { return c.r.Header.Get(socket.HeaderReceipts) != "" }
 
 // passedConn stands for a connection of another process, which is at the other end of the embedded one.
 type passedConn struct{ *net.UnixConn }
@@ -78,7 +78,7 @@ func (p *passedConn) Close() error {
 }
 
 // acceptFor passes the caller the connections that come to the gossip port for a port of the caller's, until it hangs up.
-func (c *call) acceptFor(ctx context.Context) (any, error) {
+func (c *apiCall) acceptFor(ctx context.Context) (any, error) {
 	router := underlay.RouterOf(c.agent)
 	if router == nil || !socket.PassesDescriptors {
 		return struct{}{}, nil
@@ -116,7 +116,7 @@ func closeReceived(control net.Conn, inTransit <-chan net.Conn) {
 }
 
 // passAll runs until shared is closed.
-func (c *call) passAll(control net.Conn, shared net.Listener, inTransit chan<- net.Conn) {
+func (c *apiCall) passAll(control net.Conn, shared net.Listener, inTransit chan<- net.Conn) {
 	for failing := false; ; {
 		conn, err := shared.Accept()
 		if err != nil {
@@ -142,7 +142,7 @@ func (c *call) passAll(control net.Conn, shared net.Listener, inTransit chan<- n
 
 // upgrade leaves HTTP, and calls use once the caller has read the response. It closes the connection when use
 // returns or ctx ends.
-func (c *call) upgrade(ctx context.Context, header http.Header, use func(control net.Conn)) error {
+func (c *apiCall) upgrade(ctx context.Context, header http.Header, use func(control net.Conn)) error {
 	c.serving.Add(1) // package http does not wait for a hijacked connection
 	defer c.serving.Done()
 	control, err := c.leaveHTTP(ctx, header)
@@ -161,7 +161,7 @@ func (c *call) upgrade(ctx context.Context, header http.Header, use func(control
 var errCallerGone = errors.New("the caller has hung up")
 
 // leaveHTTP answers 101, and returns the connection once the caller has read that.
-func (c *call) leaveHTTP(ctx context.Context, header http.Header) (net.Conn, error) {
+func (c *apiCall) leaveHTTP(ctx context.Context, header http.Header) (net.Conn, error) {
 	control, buffered, err := http.NewResponseController(c.w).Hijack()
 	if err != nil {
 		return nil, fmt.Errorf("the connection cannot leave HTTP: %w", err)

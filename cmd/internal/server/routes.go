@@ -26,7 +26,7 @@ type route struct {
 
 	// handle returns the response: a []byte as it is, nil if it has written the
 	// response itself, and any other value as JSON.
-	handle func(*call, context.Context) (any, error)
+	handle func(*apiCall, context.Context) (any, error)
 }
 
 func (rt route) isMessage() bool { return rt.kind != "" }
@@ -71,34 +71,34 @@ func answerQuery() []string {
 // The {session} of a listener is a secret that only its own caller is told.
 var routes = []route{
 	// The control socket and the gateway.
-	{method: "POST", local: api.PathSend, public: "/v1/nodes/{node}/send", kind: api.KindSend, localQuery: deliveryQuery, needs: mayDeliver, handle: (*call).deliverBody,
+	{method: "POST", local: api.PathSend, public: "/v1/nodes/{node}/send", kind: api.KindSend, localQuery: deliveryQuery, needs: mayDeliver, handle: (*apiCall).deliverBody,
 		query: messageQuery(api.KindSend, api.ParamTopic, api.ParamTimeout)},
-	{method: "POST", local: api.PathRequest, public: "/v1/nodes/{node}/request", kind: api.KindRequest, localQuery: deliveryQuery, needs: mayDeliver, handle: (*call).deliverBody,
+	{method: "POST", local: api.PathRequest, public: "/v1/nodes/{node}/request", kind: api.KindRequest, localQuery: deliveryQuery, needs: mayDeliver, handle: (*apiCall).deliverBody,
 		query: messageQuery(api.KindRequest, api.ParamTopic, api.ParamTimeout)},
-	{method: "POST", local: api.PathPush, public: "/v1/nodes/{node}/push", kind: api.KindPush, localQuery: deliveryQuery, needs: mayDeliver, handle: (*call).deliverBody,
+	{method: "POST", local: api.PathPush, public: "/v1/nodes/{node}/push", kind: api.KindPush, localQuery: deliveryQuery, needs: mayDeliver, handle: (*apiCall).deliverBody,
 		query: messageQuery(api.KindPush, api.ParamTopic, api.ParamTimeout)},
-	{method: "POST", local: api.PathOutbox, public: "/v1/nodes/{node}/outbox", kind: api.KindOutbox, localQuery: deliveryQuery, needs: mayDeliver, handle: (*call).deliverBody,
+	{method: "POST", local: api.PathOutbox, public: "/v1/nodes/{node}/outbox", kind: api.KindOutbox, localQuery: deliveryQuery, needs: mayDeliver, handle: (*apiCall).deliverBody,
 		query: messageQuery(api.KindOutbox, api.ParamTopic, api.ParamTimeout)},
-	{method: "POST", local: api.PathBroadcast, public: api.PathBroadcast, kind: api.KindBroadcast, localQuery: deliveryQuery, needs: mayDeliver, handle: (*call).deliverBody,
+	{method: "POST", local: api.PathBroadcast, public: api.PathBroadcast, kind: api.KindBroadcast, localQuery: deliveryQuery, needs: mayDeliver, handle: (*apiCall).deliverBody,
 		query: messageQuery(api.KindBroadcast, api.ParamTopic, api.ParamTimeout)},
-	{method: "POST", local: api.PathPublish, public: pathTopic, kind: api.KindPublish, localQuery: deliveryQuery, needs: mayDeliver, handle: (*call).deliverBody,
+	{method: "POST", local: api.PathPublish, public: pathTopic, kind: api.KindPublish, localQuery: deliveryQuery, needs: mayDeliver, handle: (*apiCall).deliverBody,
 		query: messageQuery(api.KindPublish, api.ParamTimeout)},
-	{method: "GET", local: api.PathMembers, public: api.PathMembers, needs: maySeeMembers, handle: (*call).members},
-	{method: "GET", local: api.PathEvents, public: api.PathEvents, query: streamQuery, stream: true, needs: maySeeMembers, handle: (*call).events},
-	{method: "GET", local: pathJobResult, public: pathJobResult, query: []string{api.ParamTimeout}, needs: byJob, handle: (*call).jobResult},
+	{method: "GET", local: api.PathMembers, public: api.PathMembers, needs: maySeeMembers, handle: (*apiCall).members},
+	{method: "GET", local: api.PathEvents, public: api.PathEvents, query: streamQuery, stream: true, needs: maySeeMembers, handle: (*apiCall).events},
+	{method: "GET", local: pathJobResult, public: pathJobResult, query: []string{api.ParamTimeout}, needs: byJob, handle: (*apiCall).jobResult},
 	{method: "POST", local: pathJobRetry, public: pathJobRetry, query: []string{api.ParamTimeout}, needs: byJob, handle: withJobAction(api.JobRetry)},
 	{method: "DELETE", local: pathJob, public: pathJob, query: []string{api.ParamTimeout}, needs: byJob, handle: withJobAction(api.JobCancel)},
-	{method: "GET", local: pathJob, public: pathJob, query: jobQuery, localQuery: jobQuery, needs: byJob, handle: (*call).jobState},
+	{method: "GET", local: pathJob, public: pathJob, query: jobQuery, localQuery: jobQuery, needs: byJob, handle: (*apiCall).jobState},
 
 	// The gateway only.
-	{method: "GET", public: "/v1/messages", query: []string{api.ParamTopic, api.ParamWatch, paramTicket, paramLastEventID}, stream: true, needs: mayListen, handle: (*call).messages},
-	{method: "GET", public: pathTopic, query: streamQuery, stream: true, joined: true, needs: maySubscribe, handle: (*call).follow},
-	{method: "GET", public: "/v1/ws", query: []string{paramTicket}, stream: true, needs: anyCaller, handle: (*call).websocket},
-	{method: "POST", public: "/v1/tickets", query: []string{paramScope}, needs: anyCaller, handle: (*call).ticket},
-	{method: "GET", public: "/v1/openapi.json", needs: anyCaller, handle: (*call).openapi},
+	{method: "GET", public: "/v1/messages", query: []string{api.ParamTopic, api.ParamWatch, paramTicket, paramLastEventID}, stream: true, needs: mayListen, handle: (*apiCall).messages},
+	{method: "GET", public: pathTopic, query: streamQuery, stream: true, joined: true, needs: maySubscribe, handle: (*apiCall).follow},
+	{method: "GET", public: "/v1/ws", query: []string{paramTicket}, stream: true, needs: anyCaller, handle: (*apiCall).websocket},
+	{method: "POST", public: "/v1/tickets", query: []string{paramScope}, needs: anyCaller, handle: (*apiCall).ticket},
+	{method: "GET", public: "/v1/openapi.json", needs: anyCaller, handle: (*apiCall).openapi},
 
 	// The control socket only.
-	{method: "GET", local: api.PathInfo, needs: isProgram, handle: (*call).info},
+	{method: "GET", local: api.PathInfo, needs: isProgram, handle: (*apiCall).info},
 	{method: "POST", local: api.PathJoin, handle: withJSON(Backend.Join)},
 	{method: "POST", local: api.PathForget, handle: withJSON(Backend.Forget)},
 	{method: "POST", local: api.PathGroups, joined: true, needs: isProgram, handle: withJSON(Backend.Groups)},
@@ -106,39 +106,39 @@ var routes = []route{
 	{method: "POST", local: api.PathKeys, joined: true, handle: withJSON(Backend.Keys)},
 	{method: "POST", local: api.PathCharter, handle: withJSONUpTo(api.MaxCharterCall, Backend.Charter)},
 	{method: "POST", local: api.PathRevocations, joined: true, handle: withJSONUpTo(api.MaxPublication, Backend.Revocations)},
-	{method: "POST", local: api.PathLeave, handle: (*call).leave},
+	{method: "POST", local: api.PathLeave, handle: (*apiCall).leave},
 	{method: "POST", local: api.PathReload, stream: true, handle: withJSON(Backend.Reload)},
-	{method: "GET", local: api.PathSession, stream: true, needs: anyCaller, handle: (*call).session},
-	{method: "POST", local: api.PathBroadcastTo, kind: api.KindBroadcast, localQuery: deliveryQuery, needs: mayDeliver, handle: (*call).deliverBody},
-	{method: "GET", local: api.PathRecipients, joined: true, localQuery: targetQuery, needs: isProgram, handle: (*call).recipients},
-	{method: "POST", local: api.PathPing, joined: true, localQuery: targetQuery, needs: isProgram, handle: (*call).ping},
+	{method: "GET", local: api.PathSession, stream: true, needs: anyCaller, handle: (*apiCall).session},
+	{method: "POST", local: api.PathBroadcastTo, kind: api.KindBroadcast, localQuery: deliveryQuery, needs: mayDeliver, handle: (*apiCall).deliverBody},
+	{method: "GET", local: api.PathRecipients, joined: true, localQuery: targetQuery, needs: isProgram, handle: (*apiCall).recipients},
+	{method: "POST", local: api.PathPing, joined: true, localQuery: targetQuery, needs: isProgram, handle: (*apiCall).ping},
 	{method: "POST", local: api.PathExamine, handle: withJSON(Backend.Examine)},
 	{method: "POST", local: api.PathRoundTrip, joined: true, needs: isProgram, handle: withJSON(Backend.RoundTrip)},
 	{method: "POST", local: api.PathSubscriptions, joined: true, needs: isProgram, handle: withJSON(Backend.Subscriptions)},
 	{method: "POST", local: api.PathNearby, needs: isProgram, handle: withJSON(Backend.Nearby)},
-	{method: "POST", local: api.PathTrace, kind: api.KindSend, localQuery: deliveryQuery, needs: mayDeliver, handle: (*call).trace},
-	{method: "POST", local: api.PathTraceOwner, kind: api.KindSend, localQuery: deliveryQuery, needs: mayDeliver, handle: (*call).trace},
-	{method: "POST", local: api.PathDryRun, localQuery: deliveryQuery, needs: isProgram, handle: (*call).dryRun},
-	{method: "POST", local: api.PathDryRunOwner, localQuery: deliveryQuery, needs: isProgram, handle: (*call).dryRun},
-	{method: "GET", local: api.PathListen, stream: true, localQuery: listenQuery, needs: mayListen, handle: (*call).listen},
-	{method: "GET", local: api.PathSubscribe, stream: true, joined: true, localQuery: listenQuery, needs: maySubscribe, handle: (*call).subscribe},
-	{method: "GET", local: api.PathWatch, stream: true, localQuery: listenQuery, needs: mayListen, handle: (*call).listen},
-	{method: "GET", local: api.PathEnter, stream: true, localQuery: listenQuery, needs: mayListen, handle: (*call).listen},
-	{method: "POST", local: api.PathListen + "/{session}/{seq}", localQuery: answerQuery(), needs: isProgram, handle: (*call).answer},
-	{method: "POST", local: api.PathListen + "/{session}", needs: isProgram, handle: (*call).report},
-	{method: "GET", local: api.PathProviders, stream: true, joined: true, localQuery: []string{api.ParamService}, needs: isProgram, handle: (*call).providers},
-	{method: "GET", local: api.PathIdentityFeed, stream: true, handle: (*call).identityFeed},
-	{method: "GET", local: api.PathLookup, joined: true, localQuery: []string{api.ParamNode, api.ParamService}, needs: isProgram, handle: (*call).lookup},
-	{method: "POST", local: api.PathOffer, stream: true, localQuery: offerQuery, handle: (*call).offer},
-	{method: "POST", local: api.PathDial, stream: true, joined: true, localQuery: dialQuery, handle: (*call).dial},
-	{method: "POST", local: api.PathAccept, stream: true, localQuery: []string{api.ParamPort}, handle: (*call).acceptFor},
-	{method: "POST", local: api.PathConnect, stream: true, localQuery: connectQuery, needs: isProgram, handle: withPorts((*call).connect)},
-	{method: "POST", local: api.PathExpose, stream: true, localQuery: exposeQuery, needs: isProgram, handle: withPorts((*call).expose)},
-	{method: "POST", local: api.PathExpose + "/{id}", stream: true, localQuery: []string{api.ParamReason}, needs: isProgram, handle: withPorts((*call).answerPortCall)},
-	{method: "POST", local: api.PathPipe, stream: true, joined: true, localQuery: targetQuery, needs: isProgram, handle: (*call).pipe},
-	{method: "POST", local: api.PathJobs, kind: api.KindOutbox, localQuery: deliveryQuery, needs: mayDeliver, handle: (*call).deliverBody},
-	{method: "GET", local: api.PathOutboxCounts, handle: (*call).outboxCounts},
-	{method: "GET", local: api.PathOutbox, stream: true, localQuery: []string{api.ParamNode, api.ParamDead}, handle: (*call).outboxList},
+	{method: "POST", local: api.PathTrace, kind: api.KindSend, localQuery: deliveryQuery, needs: mayDeliver, handle: (*apiCall).trace},
+	{method: "POST", local: api.PathTraceOwner, kind: api.KindSend, localQuery: deliveryQuery, needs: mayDeliver, handle: (*apiCall).trace},
+	{method: "POST", local: api.PathDryRun, localQuery: deliveryQuery, needs: isProgram, handle: (*apiCall).dryRun},
+	{method: "POST", local: api.PathDryRunOwner, localQuery: deliveryQuery, needs: isProgram, handle: (*apiCall).dryRun},
+	{method: "GET", local: api.PathListen, stream: true, localQuery: listenQuery, needs: mayListen, handle: (*apiCall).listen},
+	{method: "GET", local: api.PathSubscribe, stream: true, joined: true, localQuery: listenQuery, needs: maySubscribe, handle: (*apiCall).subscribe},
+	{method: "GET", local: api.PathWatch, stream: true, localQuery: listenQuery, needs: mayListen, handle: (*apiCall).listen},
+	{method: "GET", local: api.PathEnter, stream: true, localQuery: listenQuery, needs: mayListen, handle: (*apiCall).listen},
+	{method: "POST", local: api.PathListen + "/{session}/{seq}", localQuery: answerQuery(), needs: isProgram, handle: (*apiCall).answer},
+	{method: "POST", local: api.PathListen + "/{session}", needs: isProgram, handle: (*apiCall).report},
+	{method: "GET", local: api.PathProviders, stream: true, joined: true, localQuery: []string{api.ParamService}, needs: isProgram, handle: (*apiCall).providers},
+	{method: "GET", local: api.PathIdentityFeed, stream: true, handle: (*apiCall).identityFeed},
+	{method: "GET", local: api.PathLookup, joined: true, localQuery: []string{api.ParamNode, api.ParamService}, needs: isProgram, handle: (*apiCall).lookup},
+	{method: "POST", local: api.PathOffer, stream: true, localQuery: offerQuery, handle: (*apiCall).offer},
+	{method: "POST", local: api.PathDial, stream: true, joined: true, localQuery: dialQuery, handle: (*apiCall).dial},
+	{method: "POST", local: api.PathAccept, stream: true, localQuery: []string{api.ParamPort}, handle: (*apiCall).acceptFor},
+	{method: "POST", local: api.PathConnect, stream: true, localQuery: connectQuery, needs: isProgram, handle: withPorts((*apiCall).connect)},
+	{method: "POST", local: api.PathExpose, stream: true, localQuery: exposeQuery, needs: isProgram, handle: withPorts((*apiCall).expose)},
+	{method: "POST", local: api.PathExpose + "/{id}", stream: true, localQuery: []string{api.ParamReason}, needs: isProgram, handle: withPorts((*apiCall).answerPortCall)},
+	{method: "POST", local: api.PathPipe, stream: true, joined: true, localQuery: targetQuery, needs: isProgram, handle: (*apiCall).pipe},
+	{method: "POST", local: api.PathJobs, kind: api.KindOutbox, localQuery: deliveryQuery, needs: mayDeliver, handle: (*apiCall).deliverBody},
+	{method: "GET", local: api.PathOutboxCounts, handle: (*apiCall).outboxCounts},
+	{method: "GET", local: api.PathOutbox, stream: true, localQuery: []string{api.ParamNode, api.ParamDead}, handle: (*apiCall).outboxList},
 	{method: "GET", local: api.PathOutbox + "/{node}/{seq}", handle: withID(api.Agent.OutboxShow)},
 	{method: "DELETE", local: api.PathOutbox + "/{node}/{seq}", handle: withID(api.Agent.OutboxRemove)},
 	{method: "POST", local: api.PathOutbox + "/{node}/{seq}", handle: withID(api.Agent.OutboxRetry)},
@@ -149,7 +149,7 @@ const maxPath = 1 << 10
 
 // findRoute sets c.route and c.params from the method and the path. Without a match it
 // returns the methods that the path has at this server.
-func (c *call) findRoute() (allowed []string) {
+func (c *apiCall) findRoute() (allowed []string) {
 	if len(c.r.URL.Path) > maxPath {
 		return nil
 	}

@@ -19,7 +19,7 @@ import (
 const sessionResponse = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: " + api.UpgradeSession + "\r\n\r\n"
 
 // session serves the client protocol on a connection to the control socket.
-func (c *call) session(ctx context.Context) (any, error) {
+func (c *apiCall) session(ctx context.Context) (any, error) {
 	if !strings.EqualFold(c.r.Header.Get("Upgrade"), api.UpgradeSession) {
 		return nil, usage(`a session needs the header "Upgrade: %s"`, api.UpgradeSession).withStatus(http.StatusUpgradeRequired)
 	}

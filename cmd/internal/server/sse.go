@@ -38,7 +38,7 @@ func (s *sse) clusterEvent(e api.Event) error {
 
 // messages streams the messages that arrive at the node. A message counts as handled
 // once it is written to the stream.
-func (c *call) messages(ctx context.Context) (any, error) {
+func (c *apiCall) messages(ctx context.Context) (any, error) {
 	if err := api.CheckTopics(c.listener.Topics); err != nil {
 		return nil, err
 	}
@@ -62,7 +62,7 @@ func (c *call) messages(ctx context.Context) (any, error) {
 
 // streamEvents writes server-sent events until the source ends or the client leaves or stops
 // reading. It subscribes before it responds, so the client misses nothing after the response.
-func streamEvents[T any](ctx context.Context, c *call, subscribe func(context.Context) iter.Seq2[T, error], write func(*sse, T) error) error {
+func streamEvents[T any](ctx context.Context, c *apiCall, subscribe func(context.Context) iter.Seq2[T, error], write func(*sse, T) error) error {
 	leave, err := c.gateway.enterStream()
 	if err != nil {
 		return err
@@ -73,7 +73,7 @@ func streamEvents[T any](ctx context.Context, c *call, subscribe func(context.Co
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	source := subscribe(ctx)
-	s := &sse{call: c, stream: c.eventPrefix(rand.Text()[:8])}
+	s := &sse{apiCall: c, stream: c.eventPrefix(rand.Text()[:8])}
 	if s.begin(c.lastPosition() != "") != nil {
 		cancel() // the loop below releases the subscription
 	}
@@ -103,7 +103,7 @@ func streamEvents[T any](ctx context.Context, c *call, subscribe func(context.Co
 
 // sse writes one stream of server-sent events.
 type sse struct {
-	*call
+	*apiCall
 	stream string // prefix of the event IDs
 	n      int    // number of the last event
 

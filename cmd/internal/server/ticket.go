@@ -155,7 +155,7 @@ func cutPass(eventID string) (pass, position string) {
 }
 
 // ticket issues a ticket, which ends with the term of the caller's token.
-func (c *call) ticket(context.Context) (any, error) {
+func (c *apiCall) ticket(context.Context) (any, error) {
 	granted, err := c.ticketRights()
 	if err != nil {
 		return nil, err
@@ -169,7 +169,7 @@ func (c *call) ticket(context.Context) (any, error) {
 }
 
 // ticketRights returns the rights of the scopes in the query, or without any those of the caller.
-func (c *call) ticketRights() (none rights.Rights, err error) {
+func (c *apiCall) ticketRights() (none rights.Rights, err error) {
 	// A body has no meaning here. To ignore one with scopes would grant more than was asked for.
 	body, _ := io.ReadAll(io.LimitReader(c.r.Body, maxScopeBytes))
 	if bytes.Contains(body, []byte(paramScope)) {
@@ -193,7 +193,7 @@ func (c *call) ticketRights() (none rights.Rights, err error) {
 }
 
 // redeemTicket authenticates c by the ticket in its URL.
-func (c *call) redeemTicket() bool {
+func (c *apiCall) redeemTicket() bool {
 	pass, _ := cutPass(c.r.Header.Get(headerLastEventID))
 	ctx, cancel := context.WithCancel(c.r.Context())
 	c.ticketUse = c.gateway.tickets.redeem(c.r.URL.Query().Get(paramTicket), c.r.URL.RequestURI(), pass, time.Now(), cancel)
@@ -206,7 +206,7 @@ func (c *call) redeemTicket() bool {
 	return true
 }
 
-func (c *call) releaseTicket() {
+func (c *apiCall) releaseTicket() {
 	if c.ticketUse != nil {
 		c.gateway.tickets.release(c.ticketUse, c.resumable, time.Now())
 		c.ticketUse.cancel()
@@ -215,7 +215,7 @@ func (c *call) releaseTicket() {
 
 // lastPosition returns where the client left its stream, or "". A page that opens a new EventSource
 // cannot set the header, and names the event in the query. Its reconnects then have both.
-func (c *call) lastPosition() string {
+func (c *apiCall) lastPosition() string {
 	pass, position := cutPass(c.params.Get(paramLastEventID))
 	if pass != "" {
 		c.gateway.tickets.revoke(pass)
@@ -227,7 +227,7 @@ func (c *call) lastPosition() string {
 }
 
 // eventPrefix returns what the event ids of a stream begin with.
-func (c *call) eventPrefix(stream string) string {
+func (c *apiCall) eventPrefix(stream string) string {
 	if c.ticketUse == nil {
 		return stream
 	}

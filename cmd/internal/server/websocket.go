@@ -15,7 +15,7 @@ import (
 )
 
 // websocket serves the client protocol at the gateway.
-func (c *call) websocket(ctx context.Context) (any, error) {
+func (c *apiCall) websocket(ctx context.Context) (any, error) {
 	g := c.gateway
 	leave, err := g.enterStream()
 	if err != nil {
