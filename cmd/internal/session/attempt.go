@@ -16,7 +16,7 @@ import (
 // gives up, the general way takes it over as its own first attempt. So the rules for waiting, for keys and for
 // the wording of faults exist once.
 type attempt struct {
-	call     *call
+	call     *clientCall
 	fast     unicast.Call
 	delivery api.Delivery
 	body     *[]byte // from bodies
@@ -57,7 +57,7 @@ func (s *session) mayStart(f *frame.Client, timeout time.Duration) bool {
 }
 
 // start begins the call on the fast way, if the agent takes it there.
-func (c *call) start(f *frame.Client, timeout time.Duration) bool {
+func (c *clientCall) start(f *frame.Client, timeout time.Duration) bool {
 	if c.attempt == nil || c.attempt.state == attemptHandedOver {
 		c.attempt = &attempt{call: c}
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/internal/flush"
 )
 
-// call is a frame that awaits its result.
-type call struct {
+// clientCall is a frame that awaits its result.
+type clientCall struct {
 	*session
 	ref   frame.Ref
 	kind  string
@@ -63,7 +63,7 @@ func (s *session) deliver(f *frame.Client) error {
 }
 
 // awaitTurn runs the call when the earlier messages of its lane have left.
-func (c *call) awaitTurn(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
+func (c *clientCall) awaitTurn(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
 	waiting := &d
 	claim := context.AfterFunc(ctx, func() {
 		waiting.Body = nil // the lane holds the rest until its turn
@@ -83,7 +83,7 @@ func (c *call) awaitTurn(ctx context.Context, cancel context.CancelFunc, d api.D
 }
 
 // store runs the call, and returns as soon as its message has its place in the outbox. So many share one write to disk.
-func (c *call) store(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
+func (c *clientCall) store(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
 	placed := make(chan struct{})
 	place := sync.OnceFunc(func() { close(placed) })
 	c.goroutinePool.run(func() { // ends with ctx
@@ -104,7 +104,7 @@ func notBegun(err error, kind string) error {
 }
 
 // run makes the call on the general way.
-func (c *call) run(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
+func (c *clientCall) run(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
 	defer cancel()
 	r, err := c.deliverNow(ctx, d)
 	if err != nil {
@@ -138,7 +138,7 @@ func (s *session) deliverNow(ctx context.Context, d api.Delivery) (r api.Result,
 }
 
 // handled ends a send or request that has succeeded.
-func (c *call) handled(member string, reply []byte, b *flush.Batch) {
+func (c *clientCall) handled(member string, reply []byte, b *flush.Batch) {
 	s, ref, isRequest := c.session, c.ref, c.kind == api.KindRequest
 	defer s.work.done()
 	s.calls.remove(c) // before the client can see the result, and use its place
@@ -158,7 +158,7 @@ func (c *call) handled(member string, reply []byte, b *flush.Batch) {
 }
 
 // stored ends a call whose message is in the outbox.
-func (c *call) stored(stored api.Stored) {
+func (c *clientCall) stored(stored api.Stored) {
 	s, ref := c.session, c.ref
 	defer s.work.done()
 	isLast := s.calls.remove(c)
@@ -172,12 +172,12 @@ func (c *call) stored(stored api.Stored) {
 	s.out.Flush()
 }
 
-func (c *call) fail(member string, err error) {
+func (c *clientCall) fail(member string, err error) {
 	c.finish(frame.Agent{Type: frame.TypeFault, Node: member, Error: c.fault(err, true)})
 }
 
 // finish ends the call with a frame that has no body.
-func (c *call) finish(f frame.Agent) {
+func (c *clientCall) finish(f frame.Agent) {
 	s := c.session
 	defer s.work.done()
 	f.Ref = c.ref

@@ -10,14 +10,14 @@ import (
 // calls is the window of a session: the calls that have no result yet.
 type calls struct {
 	mu     sync.Mutex
-	open   []*call // in no order; each knows its index
+	open   []*clientCall // in no order; each knows its index
 	bytes  int
-	memory share   // for bytes
-	idle   []*call // to be used again; only the reading goroutine takes one
+	memory share         // for bytes
+	idle   []*clientCall // to be used again; only the reading goroutine takes one
 }
 
 // openCall returns a call with a body of that size, if the window has room for it. The call must be closed.
-func (s *session) openCall(ref frame.Ref, kind string, size int) (*call, error) {
+func (s *session) openCall(ref frame.Ref, kind string, size int) (*clientCall, error) {
 	if kind == frame.TypeFlush { // also while the session stops, since it reports on accepted messages
 		s.work.extend()
 	} else if err := s.work.begin(); err != nil {
@@ -32,7 +32,7 @@ func (s *session) openCall(ref frame.Ref, kind string, size int) (*call, error) 
 	return c, nil
 }
 
-func (w *calls) add(s *session, ref frame.Ref, size int) (c *call, err error) {
+func (w *calls) add(s *session, ref frame.Ref, size int) (c *clientCall, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	switch {
@@ -51,7 +51,7 @@ func (w *calls) add(s *session, ref frame.Ref, size int) (c *call, err error) {
 	if last := len(w.idle) - 1; last >= 0 {
 		c, w.idle = w.idle[last], w.idle[:last]
 	} else {
-		c = &call{session: s}
+		c = &clientCall{session: s}
 	}
 	c.ref, c.size, c.index = ref, size, len(w.open)
 	c.cancel, c.isStarted = nil, false
@@ -62,7 +62,7 @@ func (w *calls) add(s *session, ref frame.Ref, size int) (c *call, err error) {
 }
 
 // remove frees the place of c, which must not be used afterwards.
-func (w *calls) remove(c *call) (isLast bool) {
+func (w *calls) remove(c *clientCall) (isLast bool) {
 	if c.Bodies != nil {
 		c.Bodies.Give(c.size)
 	}
@@ -78,9 +78,9 @@ func (w *calls) remove(c *call) (isLast bool) {
 }
 
 // cancel gives up the calls that match. Only the reading goroutine calls it, so none of them is used again meanwhile.
-func (w *calls) cancel(match func(*call) bool) {
+func (w *calls) cancel(match func(*clientCall) bool) {
 	w.mu.Lock()
-	found := slices.DeleteFunc(slices.Clone(w.open), func(c *call) bool { return !match(c) })
+	found := slices.DeleteFunc(slices.Clone(w.open), func(c *clientCall) bool { return !match(c) })
 	w.mu.Unlock()
 	for _, c := range found {
 		switch {

@@ -135,7 +135,7 @@ func (u *mapUse) write() error {
 }
 
 // finishGet ends the call with the key's value. It keeps no value while it waits for the client to read.
-func (c *call) finishGet(u *mapUse, result frame.Agent) {
+func (c *clientCall) finishGet(u *mapUse, result frame.Agent) {
 	s := c.session
 	defer s.work.done()
 	s.calls.remove(c)

@@ -96,7 +96,7 @@ func Serve(ctx context.Context, conn Conn, cfg Config) {
 	broken := s.read()
 	s.batch.Flush()
 	cancel()
-	s.calls.cancel(func(c *call) bool { return c.isStarted }) // an attempt with a key does not watch ctx
+	s.calls.cancel(func(c *clientCall) bool { return c.isStarted }) // an attempt with a key does not watch ctx
 	if broken != nil {
 		s.send(frame.Agent{Type: frame.TypeFault, Error: s.fault(broken, false)})
 		s.end(false)
@@ -197,7 +197,7 @@ func (s *session) dispatch(f *frame.Client) error {
 	case frame.TypeDrain:
 		return s.drain(f.Ref, f.Answer)
 	case frame.TypeCancel:
-		s.calls.cancel(func(c *call) bool { return c.ref == f.Ref })
+		s.calls.cancel(func(c *clientCall) bool { return c.ref == f.Ref })
 		s.jobs.cancelWait(f.Ref)
 		s.cancelAttachment(f.Ref)
 	}
