@@ -564,7 +564,7 @@ func (a *deafAgent) Answer(context.Context, string, uint64, api.Answer) error {
 func TestAnswerIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		agent := new(deafAgent)
-		newSession(Start(Spec{}, Config{Warn: func(string) {}}), agent).answer(t.Context(), 1, api.Answer{})
+		newListener(Start(Spec{}, Config{Warn: func(string) {}}), agent).answer(t.Context(), 1, api.Answer{})
 		if agent.answers != 3 {
 			t.Errorf("%d attempts", agent.answers)
 		}

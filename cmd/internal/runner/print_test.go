@@ -75,12 +75,12 @@ func TestRejectedReportIsSentAgain(t *testing.T) {
 		r := &Runner{cfg: Config{Attached: func(string) {}, Warn: func(string) { warnings.Add(1) }}}
 		r.pool = newPool(r.cfg, nil)
 		defer r.Close()
-		s := newSession(r, source)
+		l := newListener(r, source)
 		ctx, cancel := context.WithCancel(t.Context())
-		defer s.tasks.Wait()
+		defer l.tasks.Wait()
 		defer cancel()
 		for i, rec := range []api.Record{{Type: api.RecordAttached, Reports: true}, rejection, rejection} {
-			_ = s.handleRecord(ctx, rec)
+			_ = l.handleRecord(ctx, rec)
 			time.Sleep(time.Minute)
 			if got := source.reports.Load(); int(got) != i+1 {
 				t.Errorf("%d reports after record %d", got, i)

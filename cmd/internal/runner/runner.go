@@ -75,9 +75,9 @@ func (r *Runner) Serve(ctx context.Context, source Source) error {
 		opts.Answer, opts.Paused, opts.Slots = true, true, r.State().Parallel
 	}
 	defer r.session.Store(nil)
-	s := newSession(r, source)
-	err := s.serve(ctx, opts)
-	if err != nil && !isClosed(s.attached) {
+	l := newListener(r, source)
+	err := l.serve(ctx, opts)
+	if err != nil && !isClosed(l.attached) {
 		r.rejected.Store(&err)
 	}
 	return err
