@@ -11,7 +11,7 @@ import (
 
 // answering returns the handler that replies with a fixed body or with a command's output.
 // It also applies --parallel to the socket's configuration.
-func (s *session) answering(kind string) (func(context.Context, sp.Inbound) []byte, error) {
+func (s *socketRun) answering(kind string) (func(context.Context, sp.Inbound) []byte, error) {
 	line := s.opts.exec
 	if line != "" && s.hasBody {
 		return nil, errors.New("--exec cannot be combined with --data or --file")

@@ -12,7 +12,7 @@ import (
 )
 
 // attachFault returns the fault for an address that cannot be used.
-func (s *session) attachFault(a address, err error) error {
+func (s *socketRun) attachFault(a address, err error) error {
 	if f, ok := errors.AsType[*api.Fault](err); ok {
 		return f
 	}
@@ -27,7 +27,7 @@ func (s *session) attachFault(a address, err error) error {
 }
 
 // explain turns an error into a fault, which has an exit code and advice.
-func (s *session) explain(ctx context.Context, err error) error {
+func (s *socketRun) explain(ctx context.Context, err error) error {
 	var (
 		fault   *api.Fault
 		timeout *TimeoutError

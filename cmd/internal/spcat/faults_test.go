@@ -15,7 +15,7 @@ func TestTimeoutNamesItsFlag(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer p.Close()
-	s := &session{sock: p.Socket}
+	s := &socketRun{sock: p.Socket}
 	blocked := func(ctx context.Context, _ []byte) error {
 		<-ctx.Done()
 		return ctx.Err()

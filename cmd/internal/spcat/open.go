@@ -23,7 +23,7 @@ func receiver(recv func(context.Context) (sp.Message, error)) Receiver {
 	}
 }
 
-func openPush(s *session) error {
+func openPush(s *socketRun) error {
 	p, err := sp.NewPusher(s.cfg)
 	if err != nil {
 		return err
@@ -33,7 +33,7 @@ func openPush(s *session) error {
 	return nil
 }
 
-func openReq(s *session) error {
+func openReq(s *socketRun) error {
 	r, err := sp.NewRequester(s.cfg)
 	if err != nil {
 		return err
@@ -49,7 +49,7 @@ func openReq(s *session) error {
 	return nil
 }
 
-func openPub(s *session) error {
+func openPub(s *socketRun) error {
 	p, err := sp.NewPublisher(s.cfg)
 	if err != nil {
 		return err
@@ -58,7 +58,7 @@ func openPub(s *session) error {
 	return nil
 }
 
-func openSub(s *session) error {
+func openSub(s *socketRun) error {
 	b, err := sp.NewSubscriber(s.cfg)
 	if err != nil {
 		return err
@@ -74,7 +74,7 @@ func openSub(s *session) error {
 	return nil
 }
 
-func openPair(s *session) error {
+func openPair(s *socketRun) error {
 	p, err := sp.NewPair(s.cfg)
 	if err != nil {
 		return err
@@ -84,7 +84,7 @@ func openPair(s *session) error {
 	return nil
 }
 
-func openBus(s *session) error {
+func openBus(s *socketRun) error {
 	b, err := sp.NewBus(s.cfg)
 	if err != nil {
 		return err
@@ -93,7 +93,7 @@ func openBus(s *session) error {
 	return nil
 }
 
-func openStar(s *session) error {
+func openStar(s *socketRun) error {
 	t, err := sp.NewStar(s.cfg)
 	if err != nil {
 		return err
@@ -102,7 +102,7 @@ func openStar(s *session) error {
 	return nil
 }
 
-func openPeer(s *session) error {
+func openPeer(s *socketRun) error {
 	p, err := sp.NewPeer(s.cfg)
 	if err != nil {
 		return err
@@ -128,7 +128,7 @@ func messageOf(in sp.Inbound) Message {
 	return Message{Body: in.Body, From: from, Node: in.Node, Peer: authenticatedName(in.Peer), Time: time.Now()}
 }
 
-func openPull(s *session) error {
+func openPull(s *socketRun) error {
 	surplus := make(chan struct{}, 1)
 	p, err := sp.NewPuller(func(ctx context.Context, in sp.Inbound) {
 		if s.intake.Take(messageOf(in)) {
@@ -178,7 +178,7 @@ func closeWithin(ctx context.Context, sock *sp.Socket) error {
 	}
 }
 
-func openRep(s *session) error {
+func openRep(s *socketRun) error {
 	handle, err := s.answering("request")
 	if err != nil {
 		return err
@@ -191,7 +191,7 @@ func openRep(s *session) error {
 	return nil
 }
 
-func openRespondent(s *session) error {
+func openRespondent(s *socketRun) error {
 	handle, err := s.answering("survey")
 	if err != nil {
 		return err
@@ -204,7 +204,7 @@ func openRespondent(s *session) error {
 	return nil
 }
 
-func openSurveyor(s *session) error {
+func openSurveyor(s *socketRun) error {
 	v, err := sp.NewSurveyor(s.cfg)
 	if err != nil {
 		return err

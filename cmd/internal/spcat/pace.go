@@ -14,7 +14,7 @@ const (
 )
 
 // paced returns a Sender that waits for slow peers, but not for stalled ones.
-func (s *session) paced(send func(parts ...[]byte) error) Sender {
+func (s *socketRun) paced(send func(parts ...[]byte) error) Sender {
 	unchecked := 0
 	return func(ctx context.Context, body []byte) error {
 		unchecked += len(body) + 512
@@ -28,7 +28,7 @@ func (s *session) paced(send func(parts ...[]byte) error) Sender {
 	}
 }
 
-func (s *session) awaitSlow(ctx context.Context) error {
+func (s *socketRun) awaitSlow(ctx context.Context) error {
 	tick := time.NewTicker(pacePoll)
 	defer tick.Stop()
 	for longest, since := 0, time.Now(); ; {

@@ -24,7 +24,7 @@ type role struct {
 	count       string        // the usage of --count
 	recvTimeout time.Duration // the default of --recv-timeout
 
-	open func(*session) error
+	open func(*socketRun) error
 }
 
 const (

@@ -19,7 +19,7 @@ const (
 )
 
 // run opens the socket, runs the role's loop, and shuts the socket down.
-func (s *session) run(ctx context.Context, node sp.Node) error {
+func (s *socketRun) run(ctx context.Context, node sp.Node) error {
 	if err := s.role.open(s); err != nil {
 		return command.Usage("%v", err)
 	}
@@ -54,16 +54,16 @@ func (s *session) run(ctx context.Context, node sp.Node) error {
 }
 
 // attach makes the socket listen on a or connect to it. For a listener it returns the bound URL.
-func (s *session) attach(a address, node sp.Node) (bound string, err error) {
+func (s *socketRun) attach(a address, node sp.Node) (bound string, err error) {
 	if a.listen && s.formsMesh(a.name) {
 		return s.joinMesh(node, a.name)
 	}
 	return a.attach(s.sock, node)
 }
 
-// formsMesh reports whether the session both offers and follows name, in a role that can
+// formsMesh reports whether the run both offers and follows name, in a role that can
 // do so without connecting to itself.
-func (s *session) formsMesh(name string) bool {
+func (s *socketRun) formsMesh(name string) bool {
 	if s.joinMesh == nil || name == "" {
 		return false
 	}
@@ -77,7 +77,7 @@ func (s *session) formsMesh(name string) bool {
 }
 
 // awaitPeers waits until --peers peers are connected, and then for --delay.
-func (s *session) awaitPeers(ctx context.Context) error {
+func (s *socketRun) awaitPeers(ctx context.Context) error {
 	n := s.opts.peers
 	limited, cancel := withOptionalTimeout(ctx, s.times.Send)
 	defer cancel()
@@ -120,7 +120,7 @@ func peerName(p sp.PeerInfo) string {
 
 // connectionState explains why fewer than n peers are connected. The result is empty,
 // or a remark in parentheses to append to a sentence.
-func (s *session) connectionState(n int) string {
+func (s *socketRun) connectionState(n int) string {
 	var parts []string
 	connected := 0
 	for _, p := range s.sock.Peers() {
@@ -152,7 +152,7 @@ func (s *session) connectionState(n int) string {
 	return " (" + display.Line(strings.Join(parts, "; ")) + ")"
 }
 
-func (s *session) runSend(ctx context.Context) error {
+func (s *socketRun) runSend(ctx context.Context) error {
 	in := s.input(ctx)
 	if in == nil {
 		return command.Usage("%v", errNoInput)
@@ -166,7 +166,7 @@ func (s *session) runSend(ctx context.Context) error {
 
 // finish shuts down a socket that has sent, and reports the result. It drains the queued
 // messages even if err says that a later one failed.
-func (s *session) finish(ctx context.Context, in Input, sent Sent, err error) error {
+func (s *socketRun) finish(ctx context.Context, in Input, sent Sent, err error) error {
 	interrupted := ctx.Err() != nil
 	var (
 		ending context.Context
@@ -201,7 +201,7 @@ func (s *session) finish(ctx context.Context, in Input, sent Sent, err error) er
 
 // deliverySummary says how far the sent messages are known to have come. before and after
 // are the socket's counters around its shutdown.
-func (s *session) deliverySummary(before, after sp.Stats) string {
+func (s *socketRun) deliverySummary(before, after sp.Stats) string {
 	var parts []string
 	connections := int(before.Dialed + before.Accepted)
 	switch {
@@ -223,7 +223,7 @@ func (s *session) deliverySummary(before, after sp.Stats) string {
 }
 
 // undelivered returns the fault for a shutdown that could not drain the queues.
-func (s *session) undelivered(what string, drainErr, err error) error {
+func (s *socketRun) undelivered(what string, drainErr, err error) error {
 	code, outcome := api.CodeNoReply, api.Unknown
 	if errors.Is(drainErr, context.DeadlineExceeded) {
 		code = api.CodeTimeout
@@ -235,7 +235,7 @@ func (s *session) undelivered(what string, drainErr, err error) error {
 	return api.NewFault(code, outcome, text, drainErr)
 }
 
-func (s *session) runReceive(ctx context.Context) error {
+func (s *socketRun) runReceive(ctx context.Context) error {
 	var err error
 	if s.receive != nil {
 		err = s.intake.Receive(ctx, s.receive)
@@ -252,7 +252,7 @@ func (s *session) runReceive(ctx context.Context) error {
 	return err
 }
 
-func (s *session) runAsk(ctx context.Context) error {
+func (s *socketRun) runAsk(ctx context.Context) error {
 	in := s.input(ctx)
 	if in == nil {
 		return command.Usage("%v", errNoInput)
@@ -282,7 +282,7 @@ func (s *session) runAsk(ctx context.Context) error {
 }
 
 // noteMissing names respondents that did not answer a survey.
-func (s *session) noteMissing(missing []sp.Missing) {
+func (s *socketRun) noteMissing(missing []sp.Missing) {
 	s.missing += len(missing)
 	for _, m := range missing {
 		respondent := m.URL
@@ -301,7 +301,7 @@ func countedAre(n int) string {
 	return fmt.Sprintf("%d are", n)
 }
 
-func (s *session) runTalk(ctx context.Context) error {
+func (s *socketRun) runTalk(ctx context.Context) error {
 	in := s.input(ctx)
 	var linger time.Duration
 	if !s.hasBody {

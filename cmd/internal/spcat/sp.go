@@ -56,8 +56,8 @@ $ parley sp req --dial shout -D hello`,
 	return cmd
 }
 
-// session is one run of "parley sp".
-type session struct {
+// socketRun is one run of "parley sp".
+type socketRun struct {
 	*command.Invocation
 	opts      *socketOptions
 	role      *role
@@ -81,7 +81,7 @@ type session struct {
 }
 
 func (o *socketOptions) Run(ctx context.Context, c *command.Invocation) error {
-	s := &session{Invocation: c, opts: o, role: o.role}
+	s := &socketRun{Invocation: c, opts: o, role: o.role}
 	if err := s.read(); err != nil {
 		return err
 	}
@@ -97,8 +97,8 @@ func (o *socketOptions) Run(ctx context.Context, c *command.Invocation) error {
 	})
 }
 
-// read checks the options and derives the session's settings.
-func (s *session) read() (err error) {
+// read checks the options and derives the run's settings.
+func (s *socketRun) read() (err error) {
 	o := s.opts
 	s.addresses, err = o.addresses()
 	if err != nil {
@@ -136,7 +136,7 @@ func (s *session) read() (err error) {
 	return s.readBody()
 }
 
-func (s *session) readTimes() (err error) {
+func (s *socketRun) readTimes() (err error) {
 	for _, t := range []struct {
 		flag, value string
 		field       *time.Duration
@@ -158,7 +158,7 @@ func (s *session) readTimes() (err error) {
 }
 
 // readBody reads --data or --file.
-func (s *session) readBody() (err error) {
+func (s *socketRun) readBody() (err error) {
 	data, file := s.opts.dataFrom.Given(), s.opts.file
 	switch {
 	case s.opts.lines && (data || file != ""):
@@ -200,7 +200,7 @@ func tooLarge(err *TooLongError) error {
 
 // input returns the bodies to send: --data, --file or the lines of standard input.
 // It returns nil if there are none.
-func (s *session) input(ctx context.Context) Input {
+func (s *socketRun) input(ctx context.Context) Input {
 	switch {
 	case s.hasBody:
 		return Repeat(s.body, s.opts.count, s.interval)
@@ -215,7 +215,7 @@ func (s *session) input(ctx context.Context) Input {
 }
 
 // note writes to standard error, unless --silent is set.
-func (s *session) note(format string, args ...any) {
+func (s *socketRun) note(format string, args ...any) {
 	if !s.opts.silent {
 		s.Say(format, args...)
 	}
@@ -223,7 +223,7 @@ func (s *session) note(format string, args ...any) {
 
 // logger returns the socket's logger. Without --verbose it omits failed dials,
 // which awaitPeers reports.
-func (s *session) logger() *slog.Logger {
+func (s *socketRun) logger() *slog.Logger {
 	level := slog.LevelWarn
 	switch {
 	case s.opts.silent:

@@ -1,7 +1,7 @@
 // Package spcat has the commands that work with plain SP sockets: "parley sp", which
 // is compatible with nngcat and nanocat, and "survey", "expose" and "bridge".
 //
-// A run of "parley sp" is a session: a role (roles.go) opens the socket, and a loop
+// In a run of "parley sp", a role (roles.go) opens the socket, and a loop
 // (loops.go) sends an [Input] and prints what arrives through an [Intake]. An address
 // may be a name in the cluster, which a [Host] resolves.
 package spcat
