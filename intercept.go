@@ -45,7 +45,7 @@ func (c *Config) installInterceptor() {
 }
 
 // around calls f, and passes on the headers that it sets.
-func (f Interceptor) around(ctx context.Context, c callhook.Call, next func(context.Context) error) error {
+func (f Interceptor) around(ctx context.Context, c callhook.Info, next func(context.Context) error) error {
 	given := codec.HeadersFrom(ctx)
 	call := &Call{Op: c.Op, To: c.To, Topic: c.Topic, Size: c.Size, Headers: given}
 	return f(ctx, call, func(ctx context.Context) error {

@@ -30,7 +30,7 @@ func (b *Broadcaster) BestEffort(topic string, body []byte) error {
 	if b.cfg.hook == nil {
 		return b.gossipAndCount(topic, body)
 	}
-	_, err := b.intercept(context.Background(), callhook.Call{Op: "gossip", Topic: topic, Size: len(body)}, func(context.Context) (Receipt, error) {
+	_, err := b.intercept(context.Background(), callhook.Info{Op: "gossip", Topic: topic, Size: len(body)}, func(context.Context) (Receipt, error) {
 		return Receipt{}, b.gossipAndCount(topic, body)
 	})
 	return err

@@ -28,7 +28,7 @@ func (b *Broadcaster) To(ctx context.Context, group, topic string, body []byte) 
 	if b.cfg.hook == nil {
 		return b.toGroup(ctx, group, topic, body)
 	}
-	return b.intercept(ctx, callhook.Call{Op: "broadcast", To: group, Topic: topic, Size: len(body)}, func(ctx context.Context) (Receipt, error) {
+	return b.intercept(ctx, callhook.Info{Op: "broadcast", To: group, Topic: topic, Size: len(body)}, func(ctx context.Context) (Receipt, error) {
 		return b.toGroup(ctx, group, topic, body)
 	})
 }

@@ -12,7 +12,7 @@ func init() {
 }
 
 // intercept passes a call through the hook.
-func (b *Broadcaster) intercept(ctx context.Context, call callhook.Call, send func(context.Context) (Receipt, error)) (Receipt, error) {
+func (b *Broadcaster) intercept(ctx context.Context, call callhook.Info, send func(context.Context) (Receipt, error)) (Receipt, error) {
 	return callhook.Do(ctx, b.cfg.hook, call, send, func(reason error) error {
 		return fmt.Errorf("broadcast: topic %q: %w", call.Topic, reason)
 	})

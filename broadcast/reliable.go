@@ -75,7 +75,7 @@ func (b *Broadcaster) Reliable(ctx context.Context, topic string, body []byte) (
 	if b.cfg.hook == nil {
 		return b.toAll(ctx, topic, body)
 	}
-	return b.intercept(ctx, callhook.Call{Op: "broadcast", Topic: topic, Size: len(body)}, func(ctx context.Context) (Receipt, error) {
+	return b.intercept(ctx, callhook.Info{Op: "broadcast", Topic: topic, Size: len(body)}, func(ctx context.Context) (Receipt, error) {
 		return b.toAll(ctx, topic, body)
 	})
 }

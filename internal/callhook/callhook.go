@@ -10,15 +10,15 @@ import (
 	"sync/atomic"
 )
 
-// Call describes a call; parley.Call documents the fields.
-type Call struct {
+// Info describes a call; parley.Call documents the fields.
+type Info struct {
 	Op, To, Topic string
 	Size          int
 }
 
 // Hook surrounds calls. It is a struct because a Config with a function could not be compared.
 type Hook struct {
-	Intercept func(ctx context.Context, call Call, next func(context.Context) error) error
+	Intercept func(ctx context.Context, call Info, next func(context.Context) error) error
 }
 
 // Each of these sets the hook of config, a pointer to the Config of its package.
@@ -37,7 +37,7 @@ var (
 
 // Do lets hook make the call by send, and returns the results of send. If the hook does not make it, the error is
 // what reject makes of the reason. So no hook can falsify an outcome.
-func Do[T any](ctx context.Context, hook *Hook, call Call, send func(context.Context) (T, error), reject func(error) error) (result T, err error) {
+func Do[T any](ctx context.Context, hook *Hook, call Info, send func(context.Context) (T, error), reject func(error) error) (result T, err error) {
 	var spent atomic.Bool
 	sent := make(chan struct{})
 	reason := hook.Intercept(ctx, call, func(ctx context.Context) error {
