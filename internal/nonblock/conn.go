@@ -17,15 +17,15 @@ type Conn struct {
 
 	noWait      bool // during a call of a Poller
 	raw         syscall.RawConn
-	read, write call
+	read, write ioArgs
 
 	// The system reports a reset to one call only. If that is a write, reads see what looks like an orderly end.
 	writing sync.Mutex // held during the system calls of a write, which do not wait
 	broken  error      // what a write was told
 }
 
-// call has the arguments and results of a callback, so that none is allocated.
-type call struct {
+// ioArgs has the arguments and results of a callback, so that none is allocated.
+type ioArgs struct {
 	try func(fd uintptr) (done bool)
 	b   []byte
 	n   int
@@ -116,7 +116,7 @@ func (c *Conn) tryWrite(fd uintptr) (done bool) {
 }
 
 // result ends a call. waitErr is that of a deadline, or of a closed socket.
-func (c *call) result(op string, waitErr error) (int, error) {
+func (c *ioArgs) result(op string, waitErr error) (int, error) {
 	n, err := c.n, c.err
 	c.b, c.n, c.err = nil, 0, nil
 	switch {
