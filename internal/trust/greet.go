@@ -24,18 +24,18 @@ type DialError struct{ Err error }
 func (e *DialError) Error() string { return e.Err.Error() }
 func (e *DialError) Unwrap() error { return e.Err }
 
-// call is the caller's side of a greeting.
-type call struct {
+// greetingClient is the caller's side of a greeting.
+type greetingClient struct {
 	channel
 	peer *x509.Certificate // the other side has proven its key. Nothing else is checked
-	ctx  context.Context   // ends with the call
+	ctx  context.Context   // ends with the greeting
 	end  func()
 }
 
 type dialer func(context.Context, Contact) (net.Conn, error)
 
-// open connects and shakes hands. The call ends with ctx, or after maxGreeting.
-func open(ctx context.Context, dial dialer, to Contact, own *tls.Config) (*call, error) {
+// open connects and shakes hands. The greeting ends with ctx, or after maxGreeting.
+func open(ctx context.Context, dial dialer, to Contact, own *tls.Config) (*greetingClient, error) {
 	opening, cancel := context.WithTimeout(ctx, pieceTime)
 	defer cancel()
 	raw, err := dial(opening, to)
@@ -58,10 +58,10 @@ func open(ctx context.Context, dial dialer, to Contact, own *tls.Config) (*call,
 		hangUp()
 		_ = raw.Close()
 	}
-	return &call{channel: channel{conn: conn}, peer: conn.ConnectionState().PeerCertificates[0], ctx: ctx, end: end}, nil
+	return &greetingClient{channel: channel{conn: conn}, peer: conn.ConnectionState().PeerCertificates[0], ctx: ctx, end: end}, nil
 }
 
-func (c *call) ask(message any) (a answer, err error) {
+func (c *greetingClient) ask(message any) (a answer, err error) {
 	if !IsGreeting(c.conn) {
 		return a, ErrEarlierRelease
 	}
@@ -75,7 +75,7 @@ func (c *call) ask(message any) (a answer, err error) {
 }
 
 // takeLeave sends a request of another protocol, and waits for the start of its answer.
-func (c *call) takeLeave(request []byte, patience time.Duration) {
+func (c *greetingClient) takeLeave(request []byte, patience time.Duration) {
 	_ = c.conn.SetDeadline(time.Now().Add(patience))
 	if _, err := c.conn.Write(request); err == nil {
 		_, _ = c.conn.Read(make([]byte, 1))
@@ -154,7 +154,7 @@ func (k *Keeper) greet(ctx context.Context, to Contact, h hello, note func(progr
 }
 
 // bringUpToDate sends a member what it lacks, apart from entries of the register, which can wait.
-func (k *Keeper) bringUpToDate(c *call, known *charter.State, o *outcome) error {
+func (k *Keeper) bringUpToDate(c *greetingClient, known *charter.State, o *outcome) error {
 	u := k.updateFor(known, *o.Knows, false)
 	if len(u.Editions)+len(u.Secrets)+len(u.Lists) == 0 {
 		return nil
