@@ -44,14 +44,14 @@ func (r *run) lost() int {
 	return r.Count
 }
 
-// call is a request of a peer, with its runs decoded.
-type call struct {
+// peerCall is a request of a peer, with its runs decoded.
+type peerCall struct {
 	codec.TopicCall
 	runs []*run
 }
 
 // parseCall checks a whole call. The bodies alias b.
-func parseCall(b []byte) (c call, err error) {
+func parseCall(b []byte) (c peerCall, err error) {
 	c.TopicCall, err = codec.ParseTopicCall(b)
 	if err != nil {
 		return c, err
@@ -73,7 +73,7 @@ func parseCall(b []byte) (c call, err error) {
 	return c, nil
 }
 
-func (c *call) isValidJob() bool {
+func (c *peerCall) isValidJob() bool {
 	if len(c.runs) != 1 || c.Number > codec.MaxTopicCount {
 		return false
 	}

@@ -68,7 +68,7 @@ func (x *subscriber) limitHandler(ctx context.Context, asked time.Duration) *tim
 }
 
 // serveJob runs a handler of the group in the slot that the mailbox holds for the job.
-func (x *subscriber) serveJob(ctx context.Context, from string, c *call) ([]byte, error) {
+func (x *subscriber) serveJob(ctx context.Context, from string, c *peerCall) ([]byte, error) {
 	r := c.runs[0]
 	r.from = from
 	if !x.allows(ctx, r) {

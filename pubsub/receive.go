@@ -35,7 +35,7 @@ type feed struct {
 }
 
 // serveBatch queues the runs of a batch. It never waits for a handler.
-func (x *subscriber) serveBatch(ctx context.Context, from instance, c *call) (forbidden []byte, err error) {
+func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall) (forbidden []byte, err error) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	f := x.feedOf(from)
@@ -91,7 +91,7 @@ func (s *source) hasDelivered(instance uint64) bool {
 }
 
 // dropOvertaken turns the messages of a batch into gaps.
-func (x *subscriber) dropOvertaken(from instance, c *call) {
+func (x *subscriber) dropOvertaken(from instance, c *peerCall) {
 	c.runs = slices.DeleteFunc(c.runs, (*run).isStampOnly)
 	dropped := 0
 	for _, r := range c.runs {
