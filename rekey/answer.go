@@ -21,8 +21,8 @@ const (
 	opRemove = "remove"
 )
 
-// call is the body of a request.
-type call struct {
+// keyCall is the body of a request.
+type keyCall struct {
 	Op  string `json:"op"`
 	ID  string `json:"id,omitempty"`  // of use and remove
 	Key []byte `json:"key,omitempty"` // of add
@@ -72,7 +72,7 @@ func (k *Keys) answer(ctx context.Context, from string, body []byte) ([]byte, er
 	// All nodes are asked for their keys before there is a new one, so who was revoked a moment ago will not get it
 	// from here. If the files are at fault, the node goes on with what it knew, and says so itself.
 	_ = k.dir.ReloadIdentity()
-	var c call
+	var c keyCall
 	if err := read(body, &c); err != nil {
 		return nil, fmt.Errorf("invalid key request: %w", err)
 	}
@@ -106,7 +106,7 @@ func (forbidden) Error() string { return "a change of keys is a request on " + T
 func (forbidden) ReplyStatus() codec.Status { return codec.StatusForbidden }
 
 // do does it with the ring of this node.
-func (k *Keys) do(c call) (a answer, err error) {
+func (k *Keys) do(c keyCall) (a answer, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	secrets := k.ring.Secrets() // first: the ring gets the key of a charter only after the node has that

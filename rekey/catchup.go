@@ -67,7 +67,7 @@ func (k *Keys) witness(ctx context.Context, nodes []string) (answers []answer, e
 	silent := make(map[string]error)
 	for _, name := range nodes {
 		wg.Go(func() {
-			a, failed := k.ask(ctx, name, call{Op: opFetch})
+			a, failed := k.ask(ctx, name, keyCall{Op: opFetch})
 			mu.Lock()
 			defer mu.Unlock()
 			if failed != nil {
@@ -93,11 +93,11 @@ func (k *Keys) witness(ctx context.Context, nodes []string) (answers []answer, e
 // confirm asks others whether a call makes sense that would have this node seal with another key, or forget one. A node
 // that does harm could else have it seal with a key that nobody knows, or forget the one that all the others
 // use, and so shut it out.
-func (k *Keys) confirm(ctx context.Context, from string, c call) error {
+func (k *Keys) confirm(ctx context.Context, from string, c keyCall) error {
 	if c.Op != opUse && c.Op != opRemove {
 		return nil
 	}
-	own, err := k.do(call{Op: opFetch})
+	own, err := k.do(keyCall{Op: opFetch})
 	at := slices.Index(own.IDs, c.ID)
 	if err != nil || at < 0 {
 		return err // nil: the ring will say that there is none
@@ -136,7 +136,7 @@ func (k *Keys) CatchUp(ctx context.Context) (changed bool, err error) {
 	if k.hasCharter() {
 		return false, nil
 	}
-	own, err := k.do(call{Op: opFetch})
+	own, err := k.do(keyCall{Op: opFetch})
 	if err != nil {
 		return false, err
 	}

@@ -147,7 +147,7 @@ type LockoutError struct {
 func (e *LockoutError) Error() string { return strings.Join(e.Nodes, ", ") + " " + e.Why }
 
 // List returns the key IDs of all live nodes.
-func (k *Keys) List(ctx context.Context) Report { return k.everywhere(ctx, call{Op: opList}) }
+func (k *Keys) List(ctx context.Context) Report { return k.everywhere(ctx, keyCall{Op: opList}) }
 
 // Add installs key on all live nodes and returns its ID. A nil key is generated. The report
 // names the nodes that failed. No node gets the key if this node cannot read its revocation
@@ -169,7 +169,7 @@ func (k *Keys) Add(ctx context.Context, key []byte) (id string, r Report, err er
 	if err != nil {
 		return "", nil, err
 	}
-	return id, k.everywhere(ctx, call{Op: opAdd, Key: key}), nil
+	return id, k.everywhere(ctx, keyCall{Op: opAdd, Key: key}), nil
 }
 
 // Use makes all live nodes seal with a key.
@@ -194,7 +194,7 @@ func (k *Keys) Use(ctx context.Context, id string) (Report, error) {
 	for _, n := range now {
 		since = max(since, plausible(n.since)+1)
 	}
-	return k.everywhere(ctx, call{Op: opUse, ID: id, Since: since}), nil
+	return k.everywhere(ctx, keyCall{Op: opUse, ID: id, Since: since}), nil
 }
 
 // Remove deletes a key from all live nodes.
@@ -211,7 +211,7 @@ func (k *Keys) Remove(ctx context.Context, id string) (Report, error) {
 	if users := now.which(func(n Node) bool { return len(n.IDs) > 0 && n.IDs[0] == id }); len(users) > 0 {
 		return now, &LockoutError{users, "would be locked out: key " + id + " is in use there"}
 	}
-	return k.everywhere(ctx, call{Op: opRemove, ID: id}), nil
+	return k.everywhere(ctx, keyCall{Op: opRemove, ID: id}), nil
 }
 
 // Rotate replaces all keys by a new one and returns its ID. If a ring is full, its unused keys
@@ -303,7 +303,7 @@ func (k *Keys) withdraw(ctx context.Context, id string) {
 	} else {
 		k.running.Go(func() {
 			defer done()
-			if kept := k.everywhere(own, call{Op: opRemove, ID: id}).Failed(); len(kept) > 0 {
+			if kept := k.everywhere(own, keyCall{Op: opRemove, ID: id}).Failed(); len(kept) > 0 {
 				k.log.Warn("nodes may keep the unused key of a failed rotation; the next rotation removes it", "key", id, "nodes", kept)
 			}
 		})
@@ -317,7 +317,7 @@ func (k *Keys) withdraw(ctx context.Context, id string) {
 
 // everywhere has all live nodes do something, this one included. Whoever was revoked a moment ago is not asked, so
 // nobody is when that cannot be known.
-func (k *Keys) everywhere(ctx context.Context, c call) Report {
+func (k *Keys) everywhere(ctx context.Context, c keyCall) Report {
 	if err := k.dir.ReloadIdentity(); err != nil {
 		return Report{k.dir.Name(): {IDs: k.ring.IDs(), Err: err}}
 	}
@@ -355,7 +355,7 @@ func (k *Keys) everywhere(ctx context.Context, c call) Report {
 	return r
 }
 
-func (k *Keys) ask(ctx context.Context, node string, c call) (a answer, err error) {
+func (k *Keys) ask(ctx context.Context, node string, c keyCall) (a answer, err error) {
 	body, err := json.Marshal(c)
 	if err != nil {
 		return a, err
