@@ -26,7 +26,7 @@ type Recipient interface {
 // It is for Parley's own packages. Use [RequestConn.Do].
 type Begun struct {
 	conn *RequestConn
-	call call
+	call pendingCall
 	to   Recipient
 	size int  // of the body
 	lent bool // the connection uses the memory of the body

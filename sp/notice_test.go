@@ -16,8 +16,8 @@ func FuzzNotice(f *testing.F) {
 		fuzzing.Add(f, []byte{kind}, true)
 	}
 	f.Fuzz(func(t *testing.T, frame []byte, announced bool) {
-		c := &call{id: 1 << 31, done: make(chan struct{}, 1)}
-		r := &RequestConn{c: &client{cfg: Config{InFlight: 4}, stats: new(counters)}, calls: []*call{c}, inFlight: 1}
+		c := &pendingCall{id: 1 << 31, done: make(chan struct{}, 1)}
+		r := &RequestConn{c: &client{cfg: Config{InFlight: 4}, stats: new(counters)}, calls: []*pendingCall{c}, inFlight: 1}
 		if announced {
 			r.onCapacity = func(n int) {
 				if n < 0 || n > 4 {

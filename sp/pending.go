@@ -12,7 +12,7 @@ import (
 // It is for Parley's own packages. Use [RequestConn.Do], from several goroutines if requests shall overlap.
 type Pending struct {
 	conn *RequestConn
-	call call
+	call pendingCall
 	lent bool // the connection uses the memory of the request's body
 }
 
@@ -50,7 +50,7 @@ func (r *RequestConn) start(ctx context.Context, x *Exchange) (p *Pending, alone
 	if err := r.check(ctx, x); err != nil {
 		return nil, false, err
 	}
-	p = &Pending{conn: r, call: call{due: math.MaxInt64, done: make(chan struct{}), unattended: true}}
+	p = &Pending{conn: r, call: pendingCall{due: math.MaxInt64, done: make(chan struct{}), unattended: true}}
 	alone, err = r.open(ctx, &p.call)
 	if err != nil {
 		return nil, false, err

@@ -63,7 +63,7 @@ func (p *pipe) progressAndEnd() (_ Progress, end uint64) {
 var ErrInTransit = errors.New("still on its way")
 
 // withTransit adds ErrInTransit to the error of a request of size bytes that was given up, if that applies.
-func (r *RequestConn) withTransit(err error, c *call, size int) error {
+func (r *RequestConn) withTransit(err error, c *pendingCall, size int) error {
 	if size <= stream.InPlace || !errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}

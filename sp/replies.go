@@ -28,7 +28,7 @@ type contextWatch struct {
 
 // readAsCaller reads until c is finished or ctx ends, and leaves the result in c.err. It returns false
 // if another goroutine reads.
-func (r *RequestConn) readAsCaller(c *call, ctx context.Context) bool {
+func (r *RequestConn) readAsCaller(c *pendingCall, ctx context.Context) bool {
 	r.mu.Lock()
 	if r.reading || r.ended.Load() {
 		r.mu.Unlock()

@@ -33,7 +33,7 @@ type RequestConn struct {
 	mu       sync.Mutex
 	ended    atomic.Bool // set under mu
 	lastID   uint32
-	calls    []*call // outstanding, each at its id modulo len(calls), a power of two
+	calls    []*pendingCall // outstanding, each at its id modulo len(calls), a power of two
 	inFlight int
 	turns    queue.Line[struct{}] // callers beyond Config.InFlight
 	reading  bool                 // a goroutine holds the read token
@@ -63,11 +63,11 @@ type RequestConn struct {
 	announcing   sync.WaitGroup // until the first request is queued
 	awaitsNotice bool           // under mu: a noticeFree is due, so reading goes on
 
-	idleCalls sync.Pool // of *call; not of all connections, since a channel belongs to one simulation
+	idleCalls sync.Pool // of *pendingCall; not of all connections, since a channel belongs to one simulation
 }
 
-// call is one outstanding request.
-type call struct {
+// pendingCall is one outstanding request.
+type pendingCall struct {
 	id         uint32
 	declinable bool
 	announces  bool          // the connection's first request
@@ -80,7 +80,7 @@ type call struct {
 	reply      []byte
 	err        error
 	done       chan struct{} // holds one when reply and err are set
-	next       *call         // see wakeChain
+	next       *pendingCall  // see wakeChain
 	begun      *Begun        // nil: it has done
 }
 
@@ -101,10 +101,10 @@ func DialRequestConn(ctx context.Context, url string, cfg Config) (*RequestConn,
 // newRequestConn wraps a connection. The owner must run read in a goroutine.
 func newRequestConn(c *client) *RequestConn {
 	r := &RequestConn{
-		c: c, lastID: rand.Uint32(), calls: make([]*call, 8), due: math.MaxInt64, began: time.Now(),
+		c: c, lastID: rand.Uint32(), calls: make([]*pendingCall, 8), due: math.MaxInt64, began: time.Now(),
 		reading: true, readToken: make(chan struct{}, 1),
 	}
-	r.idleCalls.New = func() any { return &call{done: make(chan struct{}, 1)} }
+	r.idleCalls.New = func() any { return &pendingCall{done: make(chan struct{}, 1)} }
 	r.chain.enabled = runtime.GOMAXPROCS(0) <= chainCPUs
 	r.idle = time.AfterFunc(time.Hour, r.checkIdle)
 	r.idle.Stop()
@@ -169,7 +169,7 @@ func (r *RequestConn) do(ctx context.Context, x *Exchange, declinable bool) erro
 	if err := r.check(ctx, x); err != nil {
 		return err
 	}
-	c := r.idleCalls.Get().(*call)
+	c := r.idleCalls.Get().(*pendingCall)
 	defer r.putBack(c)
 	c.reply, c.deadline, c.due = x.Reply, x.Deadline, math.MaxInt64
 	c.declinable = declinable
@@ -214,7 +214,7 @@ func (r *RequestConn) check(ctx context.Context, x *Exchange) error {
 }
 
 // open waits for a slot and gives c an id. alone reports that no other call is outstanding.
-func (r *RequestConn) open(ctx context.Context, c *call) (alone bool, err error) {
+func (r *RequestConn) open(ctx context.Context, c *pendingCall) (alone bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	// r.due is the next expiry of the connection. A later deadline has not passed, which saves reading the clock.
@@ -242,7 +242,7 @@ func (r *RequestConn) open(ctx context.Context, c *call) (alone bool, err error)
 }
 
 // register gives c, which has a slot, an id. The caller holds mu.
-func (r *RequestConn) register(c *call) {
+func (r *RequestConn) register(c *pendingCall) {
 	if 2*r.inFlight > len(r.calls) {
 		r.grow()
 	}
@@ -265,7 +265,7 @@ func (r *RequestConn) register(c *call) {
 }
 
 // write hands the request to the connection. A large body is lent, not copied.
-func (r *RequestConn) write(ctx context.Context, c *call, x *Exchange, alone bool) (lent bool, err error) {
+func (r *RequestConn) write(ctx context.Context, c *pendingCall, x *Exchange, alone bool) (lent bool, err error) {
 	var id [wire.WordSize]byte
 	binary.BigEndian.PutUint32(id[:], c.id)
 	u := stream.Together
@@ -298,7 +298,7 @@ func (r *RequestConn) write(ctx context.Context, c *call, x *Exchange, alone boo
 
 // await waits until c is finished or abandoned. A lone caller reads its own reply, which saves a
 // wake-up.
-func (r *RequestConn) await(ctx context.Context, c *call, alone bool) error {
+func (r *RequestConn) await(ctx context.Context, c *pendingCall, alone bool) error {
 	if alone && r.readAsCaller(c, ctx) {
 		return c.err
 	}
@@ -320,7 +320,7 @@ func (r *RequestConn) await(ctx context.Context, c *call, alone bool) error {
 }
 
 // putBack wakes the next caller of a chain, and keeps c for another request.
-func (r *RequestConn) putBack(c *call) {
+func (r *RequestConn) putBack(c *pendingCall) {
 	if c.next != nil {
 		c.next.done <- struct{}{}
 	}
@@ -329,14 +329,14 @@ func (r *RequestConn) putBack(c *call) {
 }
 
 // forget abandons c. It returns false if c is being finished.
-func (r *RequestConn) forget(c *call) bool {
+func (r *RequestConn) forget(c *pendingCall) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.remove(c)
 }
 
 // remove takes c out, if it is still outstanding. The caller holds mu.
-func (r *RequestConn) remove(c *call) bool {
+func (r *RequestConn) remove(c *pendingCall) bool {
 	slot := &r.calls[c.id&uint32(len(r.calls)-1)]
 	if *slot != c {
 		return false
@@ -358,7 +358,7 @@ func (r *RequestConn) releaseSlot() {
 // grow doubles the table of calls.
 func (r *RequestConn) grow() {
 	old := r.calls
-	r.calls = make([]*call, 2*len(old))
+	r.calls = make([]*pendingCall, 2*len(old))
 	for _, c := range old {
 		if c != nil {
 			r.calls[c.id&uint32(len(r.calls)-1)] = c
@@ -428,7 +428,7 @@ func (r *RequestConn) failOutstanding() {
 }
 
 // lossError is the error of a request whose connection has ended.
-func (r *RequestConn) lossError(c *call) error {
+func (r *RequestConn) lossError(c *pendingCall) error {
 	cause := r.c.pipe.endedBy()
 	if r.rejected.Load() || !r.c.pipe.out.IsWritten(c.endOffset.Load()) {
 		return notSent(cause)
@@ -437,7 +437,7 @@ func (r *RequestConn) lossError(c *call) error {
 }
 
 // finish wakes the caller of a removed call.
-func (r *RequestConn) finish(c *call, err error) {
+func (r *RequestConn) finish(c *pendingCall, err error) {
 	c.err = err
 	switch {
 	case c.begun != nil:

@@ -16,12 +16,12 @@ const (
 // wakeChain links answered calls. Only the goroutine that reads replies uses it.
 type wakeChain struct {
 	enabled     bool
-	first, last *call
-	end         *call // stands for the reading goroutine
+	first, last *pendingCall
+	end         *pendingCall // stands for the reading goroutine
 	timer       *time.Timer
 }
 
-func (w *wakeChain) add(c *call) {
+func (w *wakeChain) add(c *pendingCall) {
 	if w.first == nil {
 		w.first = c
 	} else {
@@ -37,7 +37,7 @@ func (w *wakeChain) run() {
 		return
 	}
 	if w.end == nil {
-		w.end, w.timer = &call{done: make(chan struct{}, 1)}, time.NewTimer(chainTime)
+		w.end, w.timer = &pendingCall{done: make(chan struct{}, 1)}, time.NewTimer(chainTime)
 	}
 	w.timer.Reset(chainTime)
 	w.add(w.end)
