@@ -84,7 +84,7 @@ func (m *mesh) commandResult(id string, timeout time.Duration) report {
 
 func clientResult(c *clients.Caller) resultFunc {
 	return func(id string, timeout time.Duration) report {
-		return reportOfClient(c, clients.Call{Method: "result", Body: []byte(id), Timeout: timeout})
+		return reportOfClient(c, clients.MethodCall{Method: "result", Body: []byte(id), Timeout: timeout})
 	}
 }
 

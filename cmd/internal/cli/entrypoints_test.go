@@ -382,7 +382,7 @@ func fields(d api.Delivery) (node string, set map[string]any) {
 
 func throughClient(c *clients.Caller) deliverFunc {
 	return func(_ context.Context, d api.Delivery, timeout time.Duration) report {
-		call := clients.Call{Method: d.Kind, Topic: d.Topic, Body: d.Body, Timeout: timeout}
+		call := clients.MethodCall{Method: d.Kind, Topic: d.Topic, Body: d.Body, Timeout: timeout}
 		call.Node, call.Options = fields(d)
 		if d.Delay != 0 {
 			call.Options["delay"] = d.Delay
@@ -391,7 +391,7 @@ func throughClient(c *clients.Caller) deliverFunc {
 	}
 }
 
-func reportOfClient(c *clients.Caller, call clients.Call) report {
+func reportOfClient(c *clients.Caller, call clients.MethodCall) report {
 	result, err := c.Do(call)
 	switch {
 	case err != nil:

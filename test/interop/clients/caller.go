@@ -27,10 +27,10 @@ type Address struct {
 	Token  string `json:"token,omitempty"`
 }
 
-// Call is a call of a client's method. A flush follows a push or a publish.
+// MethodCall is a call of a client's method. A flush follows a push or a publish.
 //
 // The method "result" is that of the job whose ID is the Body. The option "delay" is in nanoseconds, and "at" in RFC 3339.
-type Call struct {
+type MethodCall struct {
 	Method  string         `json:"method"`
 	Node    string         `json:"node,omitempty"`
 	Topic   string         `json:"topic"`
@@ -39,7 +39,7 @@ type Call struct {
 	Options map[string]any `json:"options,omitempty"`
 }
 
-// Result is the reply of a Call, or the fields of its error. The Body of a stored message is its ID.
+// Result is the reply of a MethodCall, or the fields of its error. The Body of a stored message is its ID.
 type Result struct {
 	Node                   string
 	Body                   []byte
@@ -92,7 +92,7 @@ func (l Language) callerCommand(t testing.TB, address Address) *exec.Cmd {
 }
 
 // Do makes a call. It is safe for concurrent use.
-func (c *Caller) Do(call Call) (Result, error) {
+func (c *Caller) Do(call MethodCall) (Result, error) {
 	result := make(chan Result, 1)
 	c.mu.Lock()
 	c.lastID++
@@ -101,7 +101,7 @@ func (c *Caller) Do(call Call) (Result, error) {
 	c.mu.Unlock()
 	line, err := json.Marshal(struct {
 		ID int `json:"id"`
-		Call
+		MethodCall
 	}{id, call})
 	if err != nil {
 		return Result{}, err

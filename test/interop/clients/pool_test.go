@@ -183,7 +183,7 @@ func (p *pool) startSender(name, to string, kind history.Kind, options map[strin
 
 func (p *pool) send(s *history.Sender, options map[string]any) {
 	cfg, m := s.Config(), s.Next(0, 0)
-	call := Call{Method: string(cfg.Kind), Node: cfg.To, Topic: "job", Body: m.Append(nil), Timeout: testwait.Limit, Options: options}
+	call := MethodCall{Method: string(cfg.Kind), Node: cfg.To, Topic: "job", Body: m.Append(nil), Timeout: testwait.Limit, Options: options}
 	success := history.OK
 	if cfg.Kind == history.Outbox {
 		call.Topic, success = "stored", history.Accepted
@@ -218,7 +218,7 @@ func (p *pool) send(s *history.Sender, options map[string]any) {
 func (p *pool) fetchResults() {
 	fetched := 0
 	for id, message := range p.stored.Range {
-		result, err := p.caller.Load().Do(Call{Method: "result", Body: []byte(id.(string)), Timeout: testwait.Limit})
+		result, err := p.caller.Load().Do(MethodCall{Method: "result", Body: []byte(id.(string)), Timeout: testwait.Limit})
 		if err == nil && result.Code != "" {
 			err = errors.New(result.Message)
 		}

@@ -43,7 +43,7 @@ func TestGatewayBehindTLS(t *testing.T) {
 	t.Setenv("SSL_CERT_FILE", trusted)
 	t.Setenv("NODE_EXTRA_CA_CERTS", trusted)
 	for _, l := range []Language{Python, JavaScript} {
-		call := Call{Method: "request", Node: "web", Topic: "echo", Body: []byte("tea"), Timeout: testwait.Limit, Options: map[string]any{"wait": true}}
+		call := MethodCall{Method: "request", Node: "web", Topic: "echo", Body: []byte("tea"), Timeout: testwait.Limit, Options: map[string]any{"wait": true}}
 		if result, err := StartCaller(t, l, address).Do(call); err != nil || string(result.Body) != "tea" {
 			t.Errorf("%s got %+v, %v", l, result, err)
 		}
