@@ -114,7 +114,7 @@ func (m *Messenger) callUnchecked(ctx context.Context, kind codec.Kind, node, to
 }
 
 // exchange sends env over the network, until it is answered or no retry can help.
-func (m *Messenger) exchange(c *call, env *codec.Envelope) ([]byte, *Error) {
+func (m *Messenger) exchange(c *callState, env *codec.Envelope) ([]byte, *Error) {
 	reply, failure, class := m.attempt(c, env)
 	if failure == nil {
 		return reply, nil
@@ -123,7 +123,7 @@ func (m *Messenger) exchange(c *call, env *codec.Envelope) ([]byte, *Error) {
 }
 
 // attempt tries once to send env to its node.
-func (m *Messenger) attempt(c *call, env *codec.Envelope) (reply []byte, failure *Error, class retryClass) {
+func (m *Messenger) attempt(c *callState, env *codec.Envelope) (reply []byte, failure *Error, class retryClass) {
 	c.via = ""
 	l, failure := m.linkFor(c, env)
 	if failure != nil {
@@ -137,7 +137,7 @@ func (m *Messenger) attempt(c *call, env *codec.Envelope) (reply []byte, failure
 }
 
 // linkFor returns an open link to the node of env. Its Release must follow.
-func (m *Messenger) linkFor(c *call, env *codec.Envelope) (*peer.Link, *Error) {
+func (m *Messenger) linkFor(c *callState, env *codec.Envelope) (*peer.Link, *Error) {
 	if l := m.pool.Enter(peer.Calls, env.To); l != nil {
 		return l, nil
 	}
@@ -155,7 +155,7 @@ func (m *Messenger) linkFor(c *call, env *codec.Envelope) (*peer.Link, *Error) {
 }
 
 // exchangeOn writes env to l, or to the bulk connection beside it, and waits for the reply.
-func (m *Messenger) exchangeOn(c *call, l *peer.Link, env *codec.Envelope) ([]byte, *Error, retryClass) {
+func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) ([]byte, *Error, retryClass) {
 	url := l.Endpoint.URL
 	if env.Kind != codec.KindPing { // a ping reports on the node, however busy its handler is
 		class := peer.ClassOf(env.Topic, isJob(env))
@@ -219,7 +219,7 @@ func (m *Messenger) exchangeOn(c *call, l *peer.Link, env *codec.Envelope) ([]by
 }
 
 // encodeHead gives env its id and remaining time, and encodes its head for a peer of that protocol level.
-func (m *Messenger) encodeHead(c *call, l *peer.Link, env *codec.Envelope, level int, now time.Time) error {
+func (m *Messenger) encodeHead(c *callState, l *peer.Link, env *codec.Envelope, level int, now time.Time) error {
 	if err := m.address(c, env, l, now); err != nil {
 		return err
 	}
@@ -231,7 +231,7 @@ func (m *Messenger) encodeHead(c *call, l *peer.Link, env *codec.Envelope, level
 }
 
 // decodeReply checks that frame, which came over l, answers env.
-func (m *Messenger) decodeReply(c *call, l *peer.Link, env *codec.Envelope, frame []byte) ([]byte, *Error, retryClass) {
+func (m *Messenger) decodeReply(c *callState, l *peer.Link, env *codec.Envelope, frame []byte) ([]byte, *Error, retryClass) {
 	url := l.Endpoint.URL
 	reply, err := codec.ParseReply(frame, m.cfg.maxReply(env.Topic))
 	if err == nil && reply.ID != env.ID && !(reply.Status == codec.StatusMalformed && reply.ID == codec.ID{}) {
@@ -255,7 +255,7 @@ func (m *Messenger) decodeReply(c *call, l *peer.Link, env *codec.Envelope, fram
 }
 
 // readReply interprets the reply to env, which came from url.
-func (m *Messenger) readReply(c *call, env *codec.Envelope, reply *codec.Reply, url string) ([]byte, *Error, retryClass) {
+func (m *Messenger) readReply(c *callState, env *codec.Envelope, reply *codec.Reply, url string) ([]byte, *Error, retryClass) {
 	c.note = replyNote{reply.Room, reply.Status == codec.StatusMalformed && reply.ID == codec.ID{}}
 	f := final
 	switch reply.Status {

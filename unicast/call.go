@@ -9,8 +9,8 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
-// call is the reusable state of one call.
-type call struct {
+// callState is the reusable state of one call.
+type callState struct {
 	ctx      context.Context // the caller's, or limit
 	limit    *wait.Lazy      // Config.Timeout around the caller's context; nil if that has a deadline
 	lazy     wait.Lazy       // the memory of the first limit
@@ -27,8 +27,8 @@ type call struct {
 	used    bool // options or retry need a reset
 }
 
-func (m *Messenger) begin(ctx context.Context) *call {
-	c := m.idleCalls.Get().(*call)
+func (m *Messenger) begin(ctx context.Context) *callState {
+	c := m.idleCalls.Get().(*callState)
 	c.ctx = ctx
 	if _, ok := ctx.Deadline(); !ok {
 		c.lazy.Parent, c.lazy.Until = ctx, m.now().Add(m.cfg.Timeout)
@@ -42,7 +42,7 @@ const maxRenewals = 3
 
 // renewTimeout starts Config.Timeout anew, after a slow link has used up the time of an attempt that failed
 // with err. A retry would find none left.
-func (m *Messenger) renewTimeout(c *call, err error) {
+func (m *Messenger) renewTimeout(c *callState, err error) {
 	if c.limit == nil || c.renewals == maxRenewals || errors.Is(err, context.DeadlineExceeded) {
 		return
 	}
@@ -57,13 +57,13 @@ func (m *Messenger) renewTimeout(c *call, err error) {
 // now costs half as much as time.Now.
 func (m *Messenger) now() time.Time { return m.started.Add(time.Since(m.started)) }
 
-func (c *call) deadline() time.Time {
+func (c *callState) deadline() time.Time {
 	deadline, _ := c.ctx.Deadline()
 	return deadline
 }
 
 // timeout returns the time that the receiver's handler gets.
-func (c *call) timeout(now time.Time) time.Duration {
+func (c *callState) timeout(now time.Time) time.Duration {
 	left := c.deadline().Sub(now)
 	if j := c.options.job; j != nil && j.Timeout > 0 {
 		left = min(left, j.Timeout)
@@ -72,7 +72,7 @@ func (c *call) timeout(now time.Time) time.Duration {
 }
 
 // end recycles c, unless another goroutine may hold its context.
-func (m *Messenger) end(c *call) {
+func (m *Messenger) end(c *callState) {
 	if c.limit != nil {
 		if c.lazy.IsReal() { // as after a renewal, which has stopped it
 			c.limit.Stop()

@@ -154,7 +154,7 @@ func (c *Claim) Send(ctx context.Context, topic string, body []byte, handlerTime
 func (c *Claim) Final() bool { return c.final }
 
 // send is the part of Send that follows the checks of every call.
-func (c *Claim) send(call *call, env *codec.Envelope) ([]byte, *Error) {
+func (c *Claim) send(call *callState, env *codec.Envelope) ([]byte, *Error) {
 	if call.limit != nil { // Send's context has no deadline
 		call.limit.Until = call.limit.Until.Add(noDeadline)
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // pingMember pings one member. Unless it is patient, it waits only briefly for a connection.
-func (g *groups) pingMember(c *call, env *codec.Envelope, patient bool) (r memberCall) {
+func (g *groups) pingMember(c *callState, env *codec.Envelope, patient bool) (r memberCall) {
 	if !patient || g.isSelf(env.To) {
 		g.send(c, env, &r)
 		return r
@@ -26,7 +26,7 @@ func (g *groups) pingMember(c *call, env *codec.Envelope, patient bool) (r membe
 
 // ping pings members in random order until one answers, and leaves it in env.To.
 // A second round waits for slow connections and uses relays.
-func (g *groups) ping(c *call, env *codec.Envelope) (failure *Error) {
+func (g *groups) ping(c *callState, env *codec.Envelope) (failure *Error) {
 	members, err := g.awaitList(c.ctx, env.To)
 	if err != nil {
 		return notDelivered("", err)

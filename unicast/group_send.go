@@ -87,7 +87,7 @@ type replyNote struct {
 func (g *groups) isSelf(node string) bool { return node == g.m.name && g.m.handler != nil }
 
 // call sends env to a member of the group env.To.
-func (g *groups) call(c *call, env codec.Envelope) (reply []byte, failure *Error) {
+func (g *groups) call(c *callState, env codec.Envelope) (reply []byte, failure *Error) {
 	c.used = true
 	group := env.To
 	switch {
@@ -102,7 +102,7 @@ func (g *groups) call(c *call, env codec.Envelope) (reply []byte, failure *Error
 }
 
 // report completes the results of a call to group, whose last member is env.To.
-func (g *groups) report(c *call, group string, env *codec.Envelope, reply []byte, failure *Error) ([]byte, *Error) {
+func (g *groups) report(c *callState, group string, env *codec.Envelope, reply []byte, failure *Error) ([]byte, *Error) {
 	if failure != nil {
 		failure.Group = group
 		if failure.Outcome != NotDelivered {
@@ -118,7 +118,7 @@ func (g *groups) report(c *call, group string, env *codec.Envelope, reply []byte
 }
 
 // dispatch tries members until one has handled env, or may have. It leaves the last one in env.To.
-func (g *groups) dispatch(c *call, env *codec.Envelope) ([]byte, *Error) {
+func (g *groups) dispatch(c *callState, env *codec.Envelope) ([]byte, *Error) {
 	o := &c.options
 	if o.extras.Key != "" && !o.owned {
 		return nil, notDelivered("", errKeyNeedsNode)
@@ -151,7 +151,7 @@ func (o *callOptions) narrowToMember() afterLoss {
 }
 
 // tryMembers is the loop of dispatch. made, if not nil, is what came of j.Attempt.
-func (g *groups) tryMembers(c *call, env *codec.Envelope, spec *Job, q *jobs.Queue, j *jobs.Job, loss afterLoss, made *memberCall) ([]byte, *Error) {
+func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *jobs.Queue, j *jobs.Job, loss afterLoss, made *memberCall) ([]byte, *Error) {
 	var unknown []*Error
 	for a := &j.Attempt; ; made = nil {
 		r := memberCall{afterLoss: loss}
@@ -195,7 +195,7 @@ func (g *groups) tryMembers(c *call, env *codec.Envelope, spec *Job, q *jobs.Que
 }
 
 // attempt sends env to the member of a, and fills r.
-func (g *groups) attempt(c *call, env *codec.Envelope, spec *Job, a *jobs.Attempt, r *memberCall) {
+func (g *groups) attempt(c *callState, env *codec.Envelope, spec *Job, a *jobs.Attempt, r *memberCall) {
 	r.Route, r.room = a.Route, -1
 	env.To, env.Extras = a.Member(), c.options.extras
 	if !a.Legacy {
@@ -241,7 +241,7 @@ func afterUnknown(earlier []*Error, last *Error) *Error {
 }
 
 // prepare completes env for its member. An error ends the call.
-func (g *groups) prepare(c *call, env *codec.Envelope, spec *Job) (err error) {
+func (g *groups) prepare(c *callState, env *codec.Envelope, spec *Job) (err error) {
 	switch {
 	case g.m.ctx.Err() != nil:
 		return ErrClosed
@@ -260,7 +260,7 @@ func (g *groups) prepare(c *call, env *codec.Envelope, spec *Job) (err error) {
 }
 
 // send delivers env to one member.
-func (g *groups) send(c *call, env *codec.Envelope, r *memberCall) {
+func (g *groups) send(c *callState, env *codec.Envelope, r *memberCall) {
 	m := g.m
 	c.retry, c.via = retry{}, ""
 	switch {
@@ -277,7 +277,7 @@ func (g *groups) send(c *call, env *codec.Envelope, r *memberCall) {
 }
 
 // followUp asks again for a job whose first exchange was lost, and tells the member of a cancelled one.
-func (g *groups) followUp(c *call, env *codec.Envelope, r *memberCall, class retryClass) {
+func (g *groups) followUp(c *callState, env *codec.Envelope, r *memberCall, class retryClass) {
 	if class == lost && env.Kind != codec.KindPing && r.afterLoss != askNever {
 		g.askAgain(c, env, r)
 	}
@@ -287,7 +287,7 @@ func (g *groups) followUp(c *call, env *codec.Envelope, r *memberCall, class ret
 }
 
 // askAgain sends copies of a job whose connection has broken. Only the same instance knows what became of it.
-func (g *groups) askAgain(c *call, env *codec.Envelope, r *memberCall) {
+func (g *groups) askAgain(c *callState, env *codec.Envelope, r *memberCall) {
 	r.failure = g.m.awaitRetry(c, env, lost, r.failure)
 	if r.failure != nil {
 		return
@@ -305,7 +305,7 @@ func (g *groups) askAgain(c *call, env *codec.Envelope, r *memberCall) {
 }
 
 // sendOnce is one exchange with a member. A job waits only briefly for a connection.
-func (g *groups) sendOnce(c *call, env *codec.Envelope, r *memberCall) retryClass {
+func (g *groups) sendOnce(c *callState, env *codec.Envelope, r *memberCall) retryClass {
 	l, failure := g.connect(c.ctx, env.To)
 	if failure != nil {
 		class := classOf(failure, env.To)
@@ -317,7 +317,7 @@ func (g *groups) sendOnce(c *call, env *codec.Envelope, r *memberCall) retryClas
 }
 
 // exchangeOn is sendOnce over l.
-func (g *groups) exchangeOn(c *call, l *peer.Link, env *codec.Envelope, r *memberCall) (class retryClass) {
+func (g *groups) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope, r *memberCall) (class retryClass) {
 	if r.RTT == 0 {
 		r.RTT = roundTripOf(l)
 	}

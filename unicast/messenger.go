@@ -68,7 +68,7 @@ type Messenger struct {
 	plainRequests chan struct{} // a token for each that is at the Handler
 	plainPushes   chan struct{}
 
-	idleCalls  sync.Pool // of *call
+	idleCalls  sync.Pool // of *callState
 	unattended unattended
 
 	failing      failing.Table
@@ -128,7 +128,7 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 	}
 	cfg.Logger = cfg.Logger.With(slog.String("node", m.name))
 	m.cfg = cfg
-	m.idleCalls.New = func() any { return new(call) }
+	m.idleCalls.New = func() any { return new(callState) }
 	m.shared = stateOf(instanceKey{m.name, m.instance})
 	m.log = cfg.Logger
 	m.quiet = quiet.New(cfg.Logger)

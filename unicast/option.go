@@ -138,7 +138,7 @@ func (o *callOptions) markExpired(failure *Error) {
 
 // waiting is the context for what a call waits for before its message is written: that of
 // the call, and until its time to live is over. stop must follow.
-func (c *call) waiting() (ctx context.Context, stop context.CancelFunc) {
+func (c *callState) waiting() (ctx context.Context, stop context.CancelFunc) {
 	if !c.options.hasTTL {
 		return c.ctx, func() {}
 	}

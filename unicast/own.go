@@ -27,7 +27,7 @@ func (*own) FarRoundTrip() time.Duration { return 0 }
 func (*own) HasSpare() bool { return true }
 
 // exchange is a Send, Request or Ping to this node.
-func (o *own) exchange(c *call, m *Messenger, env codec.Envelope) ([]byte, *Error) {
+func (o *own) exchange(c *callState, m *Messenger, env codec.Envelope) ([]byte, *Error) {
 	ctx := c.ctx
 	var slot slots.Slot
 	if env.Kind != codec.KindPing {

@@ -42,7 +42,7 @@ func (m *Messenger) queuePush(ctx context.Context, node, topic string, body []by
 const pushAttempts = 3
 
 // push queues env on the connection to its node.
-func (m *Messenger) push(c *call, env *codec.Envelope) (failure *Error) {
+func (m *Messenger) push(c *callState, env *codec.Envelope) (failure *Error) {
 	for range pushAttempts {
 		if !env.Headers.IsZero() {
 			if _, f := m.pool.Protocol(c.ctx, env.To); f != nil {
@@ -63,7 +63,7 @@ func (m *Messenger) push(c *call, env *codec.Envelope) (failure *Error) {
 	return failure
 }
 
-func (m *Messenger) pushOn(c *call, l *peer.Link, env *codec.Envelope) (*Error, retryClass) {
+func (m *Messenger) pushOn(c *callState, l *peer.Link, env *codec.Envelope) (*Error, retryClass) {
 	if !env.Headers.IsZero() {
 		switch l.KnownProtocol() {
 		case 0: // another instance was asked

@@ -50,7 +50,7 @@ type retry struct {
 // since an old one may have left the receiver's window.
 //
 // After an error env must not be sent: it has expired, or an earlier instance may have handled it.
-func (m *Messenger) address(c *call, env *codec.Envelope, l *peer.Link, now time.Time) error {
+func (m *Messenger) address(c *callState, env *codec.Envelope, l *peer.Link, now time.Time) error {
 	r, o, instance := &c.retry, &c.options, l.Endpoint.Instance
 	env.ToInstance, env.Timeout = instance, c.timeout(now)
 	if o.expired(now, env) {
@@ -80,7 +80,7 @@ func (m *Messenger) address(c *call, env *codec.Envelope, l *peer.Link, now time
 }
 
 // retryAfter makes further attempts after one has failed.
-func (m *Messenger) retryAfter(c *call, env *codec.Envelope, class retryClass, failure *Error) (reply []byte, _ *Error) {
+func (m *Messenger) retryAfter(c *callState, env *codec.Envelope, class retryClass, failure *Error) (reply []byte, _ *Error) {
 	for failure != nil {
 		if last := m.awaitRetry(c, env, class, failure); last != nil {
 			if last.Outcome == Unknown && errors.Is(c.ctx.Err(), context.Canceled) {
@@ -95,7 +95,7 @@ func (m *Messenger) retryAfter(c *call, env *codec.Envelope, class retryClass, f
 }
 
 // awaitRetry waits until a failed call is due for its next attempt. Otherwise it returns the final error.
-func (m *Messenger) awaitRetry(c *call, env *codec.Envelope, f retryClass, failure *Error) *Error {
+func (m *Messenger) awaitRetry(c *callState, env *codec.Envelope, f retryClass, failure *Error) *Error {
 	r := &c.retry
 	r.attempts++
 	c.used = true
@@ -135,7 +135,7 @@ func (m *Messenger) awaitRetry(c *call, env *codec.Envelope, f retryClass, failu
 }
 
 // retryUntil reports whether a call may be retried, and until when. Zero leaves that to its context.
-func (m *Messenger) retryUntil(c *call, env *codec.Envelope, f retryClass, failure *Error) (until time.Time, ok bool) {
+func (m *Messenger) retryUntil(c *callState, env *codec.Envelope, f retryClass, failure *Error) (until time.Time, ok bool) {
 	r := &c.retry
 	switch f {
 	case absent:
@@ -195,7 +195,7 @@ func (m *Messenger) handlerRuns() bool {
 
 // pause waits before the next attempt, or until the Directory's entry for node changes. An error ends
 // the call.
-func (m *Messenger) pause(c *call, node string, f retryClass, until time.Time) error {
+func (m *Messenger) pause(c *callState, node string, f retryClass, until time.Time) error {
 	r := &c.retry
 	before, beforeErr := m.dir.Lookup(node, ServiceRep)
 	var delay time.Duration

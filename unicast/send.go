@@ -92,7 +92,7 @@ func (m *Messenger) call(ctx context.Context, kind codec.Kind, node, topic strin
 	if t == nil {
 		return m.callChecked(ctx, kind, node, topic, body, into, options)
 	}
-	c := m.idleCalls.Get().(*call) // for its memory
+	c := m.idleCalls.Get().(*callState) // for its memory
 	var x sp.Exchange
 	x.Body, x.Reply = body, into
 	if kind == codec.KindSend {

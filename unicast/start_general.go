@@ -59,7 +59,7 @@ func (c *Call) generalOptions() callOptions {
 }
 
 // attempt returns the result of the message that c has queued, or else sends it. It releases the links.
-func (c *Call) attempt(general *call, env *codec.Envelope, frame []byte) ([]byte, *Error, retryClass) {
+func (c *Call) attempt(general *callState, env *codec.Envelope, frame []byte) ([]byte, *Error, retryClass) {
 	m, l := c.m, c.carrier
 	defer c.link.Release()
 	if l == nil {
@@ -74,7 +74,7 @@ func (c *Call) attempt(general *call, env *codec.Envelope, frame []byte) ([]byte
 }
 
 // resumeJob is the rest of dispatch.
-func (c *Call) resumeJob(general *call, env *codec.Envelope, frame []byte) ([]byte, *Error) {
+func (c *Call) resumeJob(general *callState, env *codec.Envelope, frame []byte) ([]byte, *Error) {
 	g, spec := &c.m.groups, &Job{Group: c.group}
 	if err := c.queue.Refusal(&c.job); err != nil {
 		return nil, waitFailure(err)

@@ -26,7 +26,7 @@ type Trace func(step, detail string, err error)
 func (t Trace) setIn(o *callOptions) { o.trace = t }
 
 // step reports to the call's Trace, if it has one.
-func (c *call) step(name, detail string, failure *Error) {
+func (c *callState) step(name, detail string, failure *Error) {
 	switch trace := c.options.trace; {
 	case trace == nil:
 	case failure == nil:
@@ -37,7 +37,7 @@ func (c *call) step(name, detail string, failure *Error) {
 }
 
 // traceWay reports the connection that the call has got.
-func (c *call) traceWay(l *peer.Link) {
+func (c *callState) traceWay(l *peer.Link) {
 	way := l.Way
 	if way.Via != "" {
 		c.step("relay", way.Via, nil)
