@@ -33,7 +33,7 @@ func (o *own) exchange(c *callState, m *Messenger, env codec.Envelope) ([]byte, 
 	if env.Kind != codec.KindPing {
 		waiting, stop := c.waiting()
 		defer stop()
-		slot = o.slots.Take(waiting, slots.Call{Path: o, Topic: env.Topic, Size: len(env.Body)}, m.ctx.Done())
+		slot = o.slots.Take(waiting, slots.Need{Path: o, Topic: env.Topic, Size: len(env.Body)}, m.ctx.Done())
 		if !slot.IsHeld() && m.ctx.Err() != nil {
 			return nil, notDelivered("", ErrClosed)
 		}

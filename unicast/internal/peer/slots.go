@@ -38,11 +38,11 @@ func (l *Link) HasSpare() bool {
 }
 
 // slotCall describes a call to its slots. Only the user's calls wait for handlers by topic.
-func (l *Link) slotCall(class Class, topic string, size int) slots.Call {
+func (l *Link) slotCall(class Class, topic string, size int) slots.Need {
 	if class != User {
-		return slots.Call{Path: l, Size: size}
+		return slots.Need{Path: l, Size: size}
 	}
-	return slots.Call{Path: l, Topic: topic, Size: size, Bulk: l.WantsBulk(class, topic, size)}
+	return slots.Need{Path: l, Topic: topic, Size: size, Bulk: l.WantsBulk(class, topic, size)}
 }
 
 // NeedsSlot reports whether a job that its member limits must take a slot too. Such jobs may run for hours, and

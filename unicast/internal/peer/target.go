@@ -40,7 +40,7 @@ func (p *Pool) TryCall(node, topic string, size int) (_ *Target, slot slots.Slot
 	if topic == anyTopic || !t.Link.users.Enter() {
 		return nil, slot
 	}
-	slot = t.Link.slots[User].TryTake(slots.Call{Path: t.Link, Topic: topic, Size: size, Bulk: t.Link.IsBulk()})
+	slot = t.Link.slots[User].TryTake(slots.Need{Path: t.Link, Topic: topic, Size: size, Bulk: t.Link.IsBulk()})
 	if !slot.IsHeld() {
 		t.Link.Release()
 		return nil, slot

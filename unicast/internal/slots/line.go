@@ -9,26 +9,26 @@ import (
 type Waiter struct {
 	Slot
 
-	call  Call
+	need  Need
 	place *list.Element // nil: it is not in line
 	ready interface{ Ready() }
 }
 
 // Request gives w a slot, or else puts it in line and returns false. Then ready is called once, when w leaves
 // the line. It runs under the lock of p and must not block.
-func (p *Pool) Request(w *Waiter, c Call, ready interface{ Ready() }) bool {
+func (p *Pool) Request(w *Waiter, need Need, ready interface{ Ready() }) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	t := p.topics.get(c.Topic)
+	t := p.topics.get(need.Topic)
 	p.serveLocked(t) // the window may have grown
 	if t.line.Len() == 0 {
-		if k := p.kindForLocked(t, &c); k != none {
-			w.Slot = p.takeLocked(t, c.Size, k)
+		if k := p.kindForLocked(t, &need); k != none {
+			w.Slot = p.takeLocked(t, need.Size, k)
 			return true
 		}
 		t.turn = p.waiting.PushBack(t)
 	}
-	*w = Waiter{Slot: Slot{pool: p, topic: t}, call: c, ready: ready}
+	*w = Waiter{Slot: Slot{pool: p, topic: t}, need: need, ready: ready}
 	w.place = t.line.PushBack(w)
 	return false
 }
@@ -46,12 +46,12 @@ func (w *Waiter) Withdraw() {
 }
 
 // Take waits for a slot. It returns none if ctx ends or stop is closed first.
-func (p *Pool) Take(ctx context.Context, c Call, stop <-chan struct{}) Slot {
-	if s := p.TryTake(c); s.IsHeld() {
+func (p *Pool) Take(ctx context.Context, need Need, stop <-chan struct{}) Slot {
+	if s := p.TryTake(need); s.IsHeld() {
 		return s
 	}
 	w, left := new(Waiter), make(signal)
-	if p.Request(w, c, left) {
+	if p.Request(w, need, left) {
 		return w.Slot
 	}
 	select {
@@ -74,7 +74,7 @@ func (p *Pool) grantLocked(freed *Slot) {
 	for turn := p.waiting.Front(); turn != nil; {
 		t := turn.Value.(*topic)
 		turn = turn.Next()
-		if freed.kind == common && !p.hasCommonLocked(&t.first().call) {
+		if freed.kind == common && !p.hasCommonLocked(&t.first().need) {
 			break
 		}
 		// The search ends with one call for a spare slot, or each release would look at all topics.
@@ -97,11 +97,11 @@ func (p *Pool) serveLocked(t *topic) {
 // admitFirstLocked gives a slot to the first call in the line of t, if it can have one.
 func (p *Pool) admitFirstLocked(t *topic) bool {
 	w := t.first()
-	k := p.kindForLocked(t, &w.call)
+	k := p.kindForLocked(t, &w.need)
 	if k == none {
 		return false
 	}
-	w.kind, w.size = k, w.call.Size // Withdraw reads w.pool without the lock
+	w.kind, w.size = k, w.need.Size // Withdraw reads w.pool without the lock
 	p.countLocked(&w.Slot, 1)
 	p.waiting.MoveToBack(t.turn)
 	p.leaveLocked(w)

@@ -30,8 +30,8 @@ type Path interface {
 	HasSpare() bool
 }
 
-// Call describes a call that needs a slot.
-type Call struct {
+// Need describes a call that needs a slot.
+type Need struct {
 	Path  Path
 	Topic string
 	Size  int
@@ -108,46 +108,46 @@ func (s *Slot) Release() {
 func (p *Pool) Taken() int { return int(p.taken.Load()) }
 
 // TryTake returns a common slot if that needs no waiting, and otherwise none.
-func (p *Pool) TryTake(c Call) Slot {
+func (p *Pool) TryTake(need Need) Slot {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	t := p.topics.get(c.Topic)
-	if p.waiting.Len() > 0 || p.kindForLocked(t, &c) != common {
+	t := p.topics.get(need.Topic)
+	if p.waiting.Len() > 0 || p.kindForLocked(t, &need) != common {
 		return Slot{}
 	}
-	return p.takeLocked(t, c.Size, common)
+	return p.takeLocked(t, need.Size, common)
 }
 
 // kindForLocked returns the kind of slot that c, a call of t, can have now.
-func (p *Pool) kindForLocked(t *topic, c *Call) kind {
+func (p *Pool) kindForLocked(t *topic, need *Need) kind {
 	switch {
-	case p.hasCommonLocked(c) && !p.isCloggedLocked(t, c):
+	case p.hasCommonLocked(need) && !p.isCloggedLocked(t, need):
 		return common
-	case p.hasSpareLocked(t, c):
+	case p.hasSpareLocked(t, need):
 		return spare
 	}
 	return none
 }
 
-func (p *Pool) hasCommonLocked(c *Call) bool {
-	return p.common.calls < p.Calls || p.Elastic && p.common.calls < p.window.slots(c, p.Bytes)
+func (p *Pool) hasCommonLocked(need *Need) bool {
+	return p.common.calls < p.Calls || p.Elastic && p.common.calls < p.window.slots(need, p.Bytes)
 }
 
 // isCloggedLocked reports whether the calls of other topics may fill the receiver's memory for the connection,
 // so that it would not read c. Its buffers can be twice as large as their calls.
-func (p *Pool) isCloggedLocked(t *topic, c *Call) bool {
+func (p *Pool) isCloggedLocked(t *topic, need *Need) bool {
 	others := p.common.bytes - t.common.bytes
-	return p.Elastic && c.Bulk && others > 0 && others+c.Size > p.Bytes/2 && c.Path.HasSpare()
+	return p.Elastic && need.Bulk && others > 0 && others+need.Size > p.Bytes/2 && need.Path.HasSpare()
 }
 
 // hasSpareLocked reports whether c is within the shares of its topic and its family. A topic's common slots count
 // too, so the topic that has used those up gets no spare ones.
-func (p *Pool) hasSpareLocked(t *topic, c *Call) bool {
+func (p *Pool) hasSpareLocked(t *topic, need *Need) bool {
 	return p.Elastic &&
-		t.all.admits(c.Size, p.Calls/8, p.Bytes/4) &&
-		t.family.admits(c.Size, p.Calls/2, p.Bytes/2) &&
-		p.spare.admits(c.Size, p.Calls, p.Bytes) &&
-		c.Path.HasSpare()
+		t.all.admits(need.Size, p.Calls/8, p.Bytes/4) &&
+		t.family.admits(need.Size, p.Calls/2, p.Bytes/2) &&
+		p.spare.admits(need.Size, p.Calls, p.Bytes) &&
+		need.Path.HasSpare()
 }
 
 func (p *Pool) takeLocked(t *topic, size int, k kind) Slot {

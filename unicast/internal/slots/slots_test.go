@@ -17,7 +17,7 @@ func (n near) HasSpare() bool            { return !n.isOld }
 func request(p *Pool, path Path, topic string, count int) (waiters []*Waiter) {
 	for range count {
 		w := new(Waiter)
-		p.Request(w, Call{Path: path, Topic: topic}, make(signal))
+		p.Request(w, Need{Path: path, Topic: topic}, make(signal))
 		waiters = append(waiters, w)
 	}
 	return waiters
@@ -70,7 +70,7 @@ func TestRandomCalls(t *testing.T) {
 		for range 400 {
 			size, w := random.IntN(1<<random.IntN(11)), new(Waiter)
 			topic := fmt.Sprint(random.IntN(3), ".", random.IntN(topics))
-			p.Request(w, Call{Path: near{}, Topic: topic, Size: size, Bulk: size > 50}, make(signal))
+			p.Request(w, Need{Path: near{}, Topic: topic, Size: size, Bulk: size > 50}, make(signal))
 			open = append(open, w)
 			if i := random.IntN(60); i < len(open) {
 				open[i].Withdraw()

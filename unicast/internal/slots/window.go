@@ -21,19 +21,19 @@ type window struct {
 
 // slots returns the size for calls like c, which it computes once in a round trip.
 // memory is what the receiver has for their connection.
-func (w *window) slots(c *Call, memory int) int {
+func (w *window) slots(need *Need, memory int) int {
 	now := time.Now()
 	if now.Before(w.nextFit) {
 		return w.size
 	}
-	roundTrip, elapsed := c.Path.FarRoundTrip(), now.Sub(w.fitted)
+	roundTrip, elapsed := need.Path.FarRoundTrip(), now.Sub(w.fitted)
 	size := int(float64(w.answered) * windowTrips * roundTrip.Seconds() / elapsed.Seconds())
 	if elapsed < 4*roundTrip {
 		// Answers come in bursts, so one measurement may have missed one.
 		size = max(size, w.size*3/4)
 	}
 	// Should the handlers stop, all these calls must fit that memory.
-	size = min(size, MaxWindow, memory/2/max(c.Size, 1))
+	size = min(size, MaxWindow, memory/2/max(need.Size, 1))
 	*w = window{size: size, fitted: now, nextFit: now.Add(max(roundTrip, 10*time.Millisecond))}
 	return size
 }
