@@ -163,7 +163,7 @@ type Config struct {
 // Simulations and the mailbox are outside of this package.
 func init() {
 	underlay.SP = func(config any, network underlay.Network) { config.(*Config).network = network }
-	underlay.Sessions = func(socket any) iter.Seq2[any, time.Time] { return socket.(*Socket).sessions }
+	underlay.ConnStates = func(socket any) iter.Seq2[any, time.Time] { return socket.(*Socket).connStates }
 }
 
 // normalized checks cfg and fills in the defaults.

@@ -41,8 +41,8 @@ func (in *Inbound) Session() *atomic.Value {
 	return &in.run.link.session
 }
 
-// sessions is underlay.Sessions.
-func (s *Socket) sessions(yield func(any, time.Time) bool) {
+// connStates is underlay.ConnStates.
+func (s *Socket) connStates(yield func(any, time.Time) bool) {
 	for _, l := range s.snapshot() {
 		if !l.pipe.hasEnded() && !yield(l.session.Load(), l.in.LastRead()) {
 			return

@@ -39,15 +39,15 @@ const (
 )
 
 // own returns body as the handler's own.
-func (s *session) own(in *sp.Inbound, body []byte) []byte {
+func (conn *inboundConn) own(in *sp.Inbound, body []byte) []byte {
 	n := len(body)
 	if n == 0 || n > smallBody {
 		return taken(in, body)
 	}
-	if len(s.block) < n {
-		s.block = make([]byte, bodyBlock)
+	if len(conn.block) < n {
+		conn.block = make([]byte, bodyBlock)
 	}
-	owned := s.block[:n:n]
-	s.block = s.block[copy(owned, body):]
+	owned := conn.block[:n:n]
+	conn.block = conn.block[copy(owned, body):]
 	return owned
 }

@@ -72,19 +72,19 @@ func (o *order) confirmation(env *codec.Envelope) []byte {
 
 // beginTurn waits until the push env may be handled; s.endPush must follow.
 // False means that it is a repeat or comes too late, and has been accounted for.
-func (m *Messenger) beginTurn(ctx context.Context, s *session, env *codec.Envelope, in *sp.Inbound) bool {
-	if !s.lane.carries(env) {
-		s.lane = m.admitLane(ctx, newLane(env, in, s.start))
+func (m *Messenger) beginTurn(ctx context.Context, conn *inboundConn, env *codec.Envelope, in *sp.Inbound) bool {
+	if !conn.lane.carries(env) {
+		conn.lane = m.admitLane(ctx, newLane(env, in, conn.start))
 	}
 	switch {
-	case s.lane == nil:
+	case conn.lane == nil:
 		m.overtaken(env, "overtaken by pushes of its sender's next instance")
-	case !s.lane.begin():
-		if !s.lane.covered.Load() {
+	case !conn.lane.begin():
+		if !conn.lane.covered.Load() {
 			m.overtaken(env, "overtaken by pushes on a newer connection")
 		}
-	case s.pushFrames() <= s.lane.skip:
-		s.endPush()
+	case conn.pushFrames() <= conn.lane.skip:
+		conn.endPush()
 	default:
 		return true
 	}

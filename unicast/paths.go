@@ -30,8 +30,8 @@ func (m *Messenger) lastHeard(node string, instance uint64) time.Time {
 	if rep == nil {
 		return last
 	}
-	for state, read := range underlay.Sessions(rep) {
-		if s, ok := state.(*session); ok && s.isOf(instanceKey{node, instance}) && read.After(last) {
+	for state, read := range underlay.ConnStates(rep) {
+		if conn, ok := state.(*inboundConn); ok && conn.isOf(instanceKey{node, instance}) && read.After(last) {
 			last = read
 		}
 	}
@@ -39,13 +39,13 @@ func (m *Messenger) lastHeard(node string, instance uint64) time.Time {
 }
 
 // noteSender records whose connection it is. env is authenticated.
-func (s *session) noteSender(env *codec.Envelope) {
-	if s.sender.Load() == nil {
-		s.sender.Store(&instanceKey{env.From, env.ID.Instance()})
+func (conn *inboundConn) noteSender(env *codec.Envelope) {
+	if conn.sender.Load() == nil {
+		conn.sender.Store(&instanceKey{env.From, env.ID.Instance()})
 	}
 }
 
-func (s *session) isOf(key instanceKey) bool {
-	sender := s.sender.Load()
+func (conn *inboundConn) isOf(key instanceKey) bool {
+	sender := conn.sender.Load()
 	return sender != nil && *sender == key
 }

@@ -26,8 +26,8 @@ type Pending struct {
 	span     meter.Span
 	answered atomic.Bool // a Start that panics may have passed p on
 
-	turn  *session    // of a message that names this node
-	keyed *once.Keyed // nil: it has no key
+	turn  *inboundConn // of a message that names this node
+	keyed *once.Keyed  // nil: it has no key
 
 	// Of a job.
 	job   runningJob

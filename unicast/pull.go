@@ -16,85 +16,85 @@ import (
 
 // onPush handles a message at the endpoint for pushes. Package sp calls it one at a time for each connection.
 func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
-	s := sessionOf(&in)
-	r, rules := s.pushRoute(in.Body), m.rules()
-	if r != nil && r.rules == rules && ctx.Err() == nil && s.lane.carries(&r.env) && s.lane.begin() { // the fast way
-		defer s.endPush()
-		m.handleRun(ctx, s, r, &in)
+	conn := inboundConnOf(&in)
+	r, rules := conn.pushRoute(in.Body), m.rules()
+	if r != nil && r.rules == rules && ctx.Err() == nil && conn.lane.carries(&r.env) && conn.lane.begin() { // the fast way
+		defer conn.endPush()
+		m.handleRun(ctx, conn, r, &in)
 		return
 	}
-	if start, ok := series.ParseStart(in.Body); ok && s.pushFrames() == 0 && m.cfg.level >= series.Protocol {
-		s.start = start
+	if start, ok := series.ParseStart(in.Body); ok && conn.pushFrames() == 0 && m.cfg.level >= series.Protocol {
+		conn.start = start
 		return
 	}
 	var env codec.Envelope
-	err := m.readPush(s, r, &env, &in)
+	err := m.readPush(conn, r, &env, &in)
 	if err == nil && m.isControl(&env) && env.Topic == peer.HelloTopic {
-		s.hello(&env, &in)
+		conn.hello(&env, &in)
 		return
 	}
 	if r == nil {
-		s.wholes++
+		conn.wholes++
 	}
 	if err == nil && (env.Kind != codec.KindPush || isJob(&env)) {
 		err = fmt.Errorf("a %v is not accepted at this endpoint", env.Kind)
 	}
 	if err != nil {
 		m.countUnread(in.Remote, err)
-		s.passPush()
+		conn.passPush()
 		return
 	}
 
 	// The lane of an authenticated sender also has the pushes that the policy rejects, or they would count as missing.
 	isAuthentic := m.isAuthentic(&env, &in)
 	if isAuthentic {
-		if !m.beginTurn(ctx, s, &env, &in) {
+		if !m.beginTurn(ctx, conn, &env, &in) {
 			return
 		}
-		defer s.endPush()
+		defer conn.endPush()
 	}
 	if status, text := m.prove(&env, &in); status != codec.StatusOK || !isAuthentic {
 		m.notHandled(&env, cmp.Or(status, codec.StatusUnproven), text)
 		return
 	}
-	m.noteRelay(s, &in)
+	m.noteRelay(conn, &in)
 	if r != nil {
-		env.ID = codec.NewID(env.ID.Instance(), s.base+s.shorts)
+		env.ID = codec.NewID(env.ID.Instance(), conn.base+conn.shorts)
 	}
 	if r != nil && m.isReceiver(&env) && ctx.Err() == nil {
 		m.resolve(r, &in, rules)
-		m.handleRun(ctx, s, r, &in)
+		m.handleRun(ctx, conn, r, &in)
 	} else if status, text, _ := m.receive(ctx, &env, &in); status != codec.StatusOK && status != noReply {
 		m.notHandled(&env, status, text)
 	}
 }
 
 // pushFrames returns how many pushes the connection has brought, including those that were not understood.
-func (s *session) pushFrames() uint64 { return s.wholes + s.shorts }
+func (conn *inboundConn) pushFrames() uint64 { return conn.wholes + conn.shorts }
 
 // endPush ends the turn of the connection's lane.
-func (s *session) endPush() { s.lane.end(s.pushFrames()) }
+func (conn *inboundConn) endPush() { conn.lane.end(conn.pushFrames()) }
 
 // passPush moves the connection's lane past a push that has no turn.
-func (s *session) passPush() {
-	if s.lane != nil && s.lane.begin() {
-		s.endPush()
+func (conn *inboundConn) passPush() {
+	if conn.lane != nil && conn.lane.begin() {
+		conn.endPush()
 	}
 }
 
 // pushRoute counts a short frame and returns its route. It returns nil for any other frame.
-func (s *session) pushRoute(frame []byte) *knownRoute {
+func (conn *inboundConn) pushRoute(frame []byte) *knownRoute {
 	index, _, ok := codec.ParseShort(frame)
-	if !ok || int(index) >= len(s.pushes) || s.pushes[index] == nil {
+	if !ok || int(index) >= len(conn.pushes) || conn.pushes[index] == nil {
 		return nil
 	}
-	s.shorts++
-	return s.pushes[index]
+	conn.shorts++
+	return conn.pushes[index]
 }
 
 // readPush decodes an envelope, a definition or a short frame of r. A short frame gets the id of its
 // definition, by which the sender's connections are ordered.
-func (m *Messenger) readPush(s *session, r *knownRoute, env *codec.Envelope, in *sp.Inbound) error {
+func (m *Messenger) readPush(conn *inboundConn, r *knownRoute, env *codec.Envelope, in *sp.Inbound) error {
 	if r != nil {
 		*env = r.env
 		_, env.Body, _ = codec.ParseShort(in.Body)
@@ -110,11 +110,11 @@ func (m *Messenger) readPush(s *session, r *knownRoute, env *codec.Envelope, in 
 	if reservedTopic(env.Topic) || !env.Headers.IsZero() {
 		return errors.New("a definition has headers or a reserved topic")
 	}
-	for len(s.pushes) <= int(d.Index) {
-		s.pushes = append(s.pushes, nil)
+	for len(conn.pushes) <= int(d.Index) {
+		conn.pushes = append(conn.pushes, nil)
 	}
-	s.base, s.pushes[d.Index] = d.Base, &knownRoute{env: *env}
-	s.pushes[d.Index].env.Body = nil
+	conn.base, conn.pushes[d.Index] = d.Base, &knownRoute{env: *env}
+	conn.pushes[d.Index].env.Body = nil
 	return m.checkSize(env.Body) // the index stays defined for smaller pushes
 }
 
@@ -130,7 +130,7 @@ const maxPushRun = 64
 
 // handleRun handles a short frame of r, and those of its topic that have arrived right behind it.
 // Short frames are numbered by their position and never resent, so they need no check for copies.
-func (m *Messenger) handleRun(ctx context.Context, s *session, r *knownRoute, in *sp.Inbound) {
+func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRoute, in *sp.Inbound) {
 	var received, size, handled uint64
 	returned := false
 	m.noteHandler()
@@ -146,8 +146,8 @@ func (m *Messenger) handleRun(ctx context.Context, s *session, r *knownRoute, in
 		}
 	}()
 	head, timing := [2]byte(in.Body), &m.timings.handlers[codec.KindPush]
-	msg, id := r.msg, codec.NewID(r.env.ID.Instance(), s.base+s.shorts)
-	for ; ; s.shorts++ {
+	msg, id := r.msg, codec.NewID(r.env.ID.Instance(), conn.base+conn.shorts)
+	for ; ; conn.shorts++ {
 		_, body, _ := codec.ParseShort(in.Body)
 		if len(body) > m.cfg.MaxMessage {
 			m.countUnread(in.Remote, m.checkSize(body))
@@ -155,11 +155,11 @@ func (m *Messenger) handleRun(ctx context.Context, s *session, r *knownRoute, in
 		}
 		received, size = received+1, size+uint64(len(body))
 		if !r.borrows {
-			body = s.own(in, body)
+			body = conn.own(in, body)
 		}
 		msg.ID, msg.Body = id, body
-		binary.BigEndian.PutUint64(id[8:], s.base+s.shorts+1) // early: copying it right after this store would stall
-		span := timing.Start(s.shorts)
+		binary.BigEndian.PutUint64(id[8:], conn.base+conn.shorts+1) // early: copying it right after this store would stall
+		span := timing.Start(conn.shorts)
 		_, err := r.handle(ctx, msg)
 		switch err {
 		case nil:

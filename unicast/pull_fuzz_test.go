@@ -8,8 +8,8 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// FuzzSession feeds two frames to one connection. A short frame needs an earlier definition.
-func FuzzSession(f *testing.F) {
+// FuzzInboundConn feeds two frames to one connection. A short frame needs an earlier definition.
+func FuzzInboundConn(f *testing.F) {
 	push := codec.Envelope{Kind: codec.KindPush, From: "a", To: "b", Topic: "t"}
 	b, _ := push.Append(nil)
 	for _, second := range []string{"S\x03body", "S\x02", "S\x03a body that is too large"} {
@@ -17,10 +17,10 @@ func FuzzSession(f *testing.F) {
 	}
 	m := &Messenger{parser: codec.NewParser(), cfg: Config{MaxMessage: 8}}
 	f.Fuzz(func(t *testing.T, first, second []byte) {
-		var s session
+		var conn inboundConn
 		var env codec.Envelope
-		m.readPush(&s, nil, &env, &sp.Inbound{Body: first})
-		if r := s.pushRoute(second); m.readPush(&s, r, &env, &sp.Inbound{Body: second}) == nil && r != nil {
+		m.readPush(&conn, nil, &env, &sp.Inbound{Body: first})
+		if r := conn.pushRoute(second); m.readPush(&conn, r, &env, &sp.Inbound{Body: second}) == nil && r != nil {
 			d, _ := codec.ParseDefinition(first)
 			want, err := codec.ParseEnvelope(d.Envelope, codec.MaxBody)
 			if err != nil || d.Index != second[1] || env.From != want.From || env.Topic != want.Topic || reservedTopic(env.Topic) || len(env.Body) > 8 {

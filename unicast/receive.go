@@ -15,7 +15,7 @@ import (
 )
 
 // receiveCall is the general way for a message at the endpoint for calls. It returns the reply, or nil for none.
-func (m *Messenger) receiveCall(ctx context.Context, s *session, in *sp.Inbound) []byte {
+func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.Inbound) []byte {
 	var env codec.Envelope
 	err := m.read(&env, in)
 	if err == nil && env.Kind != codec.KindSend && env.Kind != codec.KindRequest && env.Kind != codec.KindPing && !isJob(&env) {
@@ -31,29 +31,29 @@ func (m *Messenger) receiveCall(ctx context.Context, s *session, in *sp.Inbound)
 	r, rules := codec.Reply{ID: env.ID}, m.rules()
 	r.Status, r.Text = m.prove(&env, in)
 	if r.Status == codec.StatusOK {
-		s.noteSender(&env)
+		conn.noteSender(&env)
 	}
 	switch {
 	case r.Status != codec.StatusOK:
 	case m.isControl(&env):
-		r.Status, r.Text, r.Body = m.onControl(s, &env, in)
+		r.Status, r.Text, r.Body = m.onControl(conn, &env, in)
 	default:
-		m.noteRelay(s, in)
+		m.noteRelay(conn, in)
 		if m.hasStarter.Load() {
 			makeWay(&env, in)
 		}
 		if env.Kind != codec.KindPing && peer.ClassOf(env.Topic, isJob(&env)) == peer.User {
-			if !m.awaitTurn(ctx, s, &env, in) {
+			if !m.awaitTurn(ctx, conn, &env, in) {
 				return nil // not "busy": this may be the copy of a call that was handled
 			}
-			defer s.endTurn()
+			defer conn.endTurn()
 		}
 		r.Status, r.Text, r.Body = m.receive(ctx, &env, in)
 		if r.Status == noReply {
 			return nil
 		}
 		if r.Status == codec.StatusOK && in.IsInline() {
-			m.addCallRoute(s, &env, in, rules)
+			m.addCallRoute(conn, &env, in, rules)
 		}
 	}
 	r.Room = m.groups.room(&env)
@@ -198,10 +198,10 @@ func (m *Messenger) isControl(env *codec.Envelope) bool {
 }
 
 // onControl answers a hello, a question about pushes, or a request to relay.
-func (m *Messenger) onControl(s *session, env *codec.Envelope, in *sp.Inbound) (_ codec.Status, text string, body []byte) {
+func (m *Messenger) onControl(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) (_ codec.Status, text string, body []byte) {
 	switch env.Topic {
 	case peer.HelloTopic:
-		s.hello(env, in)
+		conn.hello(env, in)
 		return codec.StatusOK, "", []byte{byte(m.cfg.level)}
 	case series.Topic:
 		return codec.StatusOK, "", m.order.confirmation(env)

@@ -102,15 +102,15 @@ type passedOn struct {
 }
 
 // hello records the relay that env names.
-func (s *session) hello(env *codec.Envelope, in *sp.Inbound) {
+func (conn *inboundConn) hello(env *codec.Envelope, in *sp.Inbound) {
 	if via := string(env.Body); codec.ValidName(via) == nil {
-		s.relayed.Store(new(net.Addr(passedOn{in.Remote, via})))
+		conn.relayed.Store(new(net.Addr(passedOn{in.Remote, via})))
 	}
 }
 
 // noteRelay marks and counts a message that came through a relay.
-func (m *Messenger) noteRelay(s *session, in *sp.Inbound) {
-	if from := s.relayed.Load(); from != nil {
+func (m *Messenger) noteRelay(conn *inboundConn, in *sp.Inbound) {
+	if from := conn.relayed.Load(); from != nil {
 		in.Remote = *from
 		m.counters.relayArrived.Add(1)
 	}

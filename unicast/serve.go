@@ -12,38 +12,38 @@ import (
 
 // onRequest answers a message at the endpoint for calls; nil is no reply. Package sp calls it concurrently.
 //
-// The fast way is for a call that matches a known route of its session, on the goroutine that reads the
+// The fast way is for a call that matches a known route of its connection, on the goroutine that reads the
 // connection. All else takes the general way.
 func (m *Messenger) onRequest(ctx context.Context, in sp.Inbound) []byte {
-	s := sessionOf(&in)
+	conn := inboundConnOf(&in)
 	if !in.IsInline() {
-		return m.receiveCall(ctx, s, &in)
+		return m.receiveCall(ctx, conn, &in)
 	}
-	for _, r := range s.calls {
+	for _, r := range conn.calls {
 		seq, timeout, body, ok := r.template.Match(in.Body, m.cfg.MaxMessage)
 		if !ok || r.rules != m.rules() || m.exceedsLimit(timeout) {
 			continue
 		}
 		id, deadline := codec.NewID(r.env.ID.Instance(), seq), in.ReadAt().Add(m.handlingTime(timeout))
-		if m.beginCall(s, r, seq, len(body), deadline) {
-			return m.serve(s, r, &in, &id, body)
+		if m.beginCall(conn, r, seq, len(body), deadline) {
+			return m.serve(conn, r, &in, &id, body)
 		}
 	}
-	return m.receiveCall(ctx, s, &in)
+	return m.receiveCall(ctx, conn, &in)
 }
 
 // beginCall admits call number seq, and gives s.run the context for its handler. False means that the
 // Messenger is closing or has seen that number, and that nothing was recorded.
-func (m *Messenger) beginCall(s *session, r *knownRoute, seq uint64, size int, deadline time.Time) bool {
+func (m *Messenger) beginCall(conn *inboundConn, r *knownRoute, seq uint64, size int, deadline time.Time) bool {
 	if !m.handlers.Enter() {
 		return false
 	}
-	if len(s.contexts) == 0 {
-		s.contexts = make([]wait.Lazy, 10) // none is reused, because a handler may keep its context
+	if len(conn.contexts) == 0 {
+		conn.contexts = make([]wait.Lazy, 10) // none is reused, because a handler may keep its context
 	}
-	s.run.Context, s.contexts = &s.contexts[0], s.contexts[1:]
-	s.run.Context.Parent, s.run.Context.Until = m.ctx, deadline // not the connection's: a retry may collect the answer
-	if !m.seen.BeginNew(&s.run, &r.env, seq, size) {
+	conn.run.Context, conn.contexts = &conn.contexts[0], conn.contexts[1:]
+	conn.run.Context.Parent, conn.run.Context.Until = m.ctx, deadline // not the connection's: a retry may collect the answer
+	if !m.seen.BeginNew(&conn.run, &r.env, seq, size) {
 		m.handlers.Leave()
 		return false
 	}
@@ -51,19 +51,19 @@ func (m *Messenger) beginCall(s *session, r *knownRoute, seq uint64, size int, d
 }
 
 // serve runs the handler of an admitted call, and returns the reply.
-func (m *Messenger) serve(s *session, r *knownRoute, in *sp.Inbound, id *codec.ID, body []byte) (frame []byte) {
+func (m *Messenger) serve(conn *inboundConn, r *knownRoute, in *sp.Inbound, id *codec.ID, body []byte) (frame []byte) {
 	msg := r.msg
 	msg.ID, msg.Body = *id, body
 	if !r.borrows {
 		msg.Body = taken(in, body) // out of the connection's buffer
 	}
-	ctx, timing := s.run.Context, &m.timings.handlers[r.env.Kind]
+	ctx, timing := conn.run.Context, &m.timings.handlers[r.env.Kind]
 	m.watchSenders() // cancels ctx if the sender dies
 
 	returned := false
 	defer func() {
 		if !returned {
-			frame = m.finishCall(s, r, in, id, codec.StatusHandlerPanic, m.reportPanic(&r.env, in, recover()), nil)
+			frame = m.finishCall(conn, r, in, id, codec.StatusHandlerPanic, m.reportPanic(&r.env, in, recover()), nil)
 		}
 	}()
 	span := timing.Start(id.Seq())
@@ -71,7 +71,7 @@ func (m *Messenger) serve(s *session, r *knownRoute, in *sp.Inbound, id *codec.I
 	timing.Stop(span)
 	status, text, reply := m.answerFor(ctx, &r.env, in, reply, err)
 	returned = true
-	return m.finishCall(s, r, in, id, status, text, reply)
+	return m.finishCall(conn, r, in, id, status, text, reply)
 }
 
 // answerFor turns the results of a handler into those for the sender.
@@ -93,9 +93,9 @@ func (m *Messenger) answerFor(ctx context.Context, env *codec.Envelope, in *sp.I
 }
 
 // finishCall keeps the answer for copies of the call, and encodes it.
-func (m *Messenger) finishCall(s *session, r *knownRoute, in *sp.Inbound, id *codec.ID, status codec.Status, text string, body []byte) []byte {
-	s.run.Context.Stop()
-	m.seen.Finish(&s.run, once.Answer{Status: status, Text: text, Body: body}, r.borrows)
+func (m *Messenger) finishCall(conn *inboundConn, r *knownRoute, in *sp.Inbound, id *codec.ID, status codec.Status, text string, body []byte) []byte {
+	conn.run.Context.Stop()
+	m.seen.Finish(&conn.run, once.Answer{Status: status, Text: text, Body: body}, r.borrows)
 	m.handlers.Leave()
 	if status == codec.StatusOK {
 		in.Attach(body) // sp writes it behind the head

@@ -33,7 +33,7 @@ type startRoute struct {
 	starter Starter // nil: the messages take the general way
 }
 
-// intake is the state of a session for a Starter. Only the goroutine that reads the connection uses it.
+// intake is the state of an inbound connection for a Starter. Only the goroutine that reads the connection uses it.
 type intake struct {
 	routes [maxCallRoutes]*startRoute
 	added  int // routes, ever
@@ -61,24 +61,24 @@ func (m *Messenger) onIntake(in *sp.Inbound, b *flush.Batch) bool {
 	if !m.hasStarter.Load() {
 		return false
 	}
-	s := sessionOf(in)
-	if s.intake == nil {
-		s.intake = new(intake)
+	conn := inboundConnOf(in)
+	if conn.intake == nil {
+		conn.intake = new(intake)
 	}
-	env, msg := &s.intake.env, &s.intake.msg
+	env, msg := &conn.intake.env, &conn.intake.msg
 	defer func() { env.Body, *msg = nil, Message{} }()
-	if m.read(env, in) != nil || !m.isStartable(env) || s.relayed.Load() != nil {
+	if m.read(env, in) != nil || !m.isStartable(env) || conn.relayed.Load() != nil {
 		return false
 	}
-	r := m.startRouteFor(s.intake, env, in)
+	r := m.startRouteFor(conn.intake, env, in)
 	if r.starter == nil {
 		return false
 	}
 	p := &Pending{m: m, route: r, id: env.ID}
-	if !p.admit(s, env, in) {
+	if !p.admit(conn, env, in) {
 		return false
 	}
-	s.noteSender(env)
+	conn.noteSender(env)
 	msg.fill(env, in)
 	p.start(msg, b)
 	return true
@@ -114,7 +114,7 @@ func (m *Messenger) startRouteFor(t *intake, env *codec.Envelope, in *sp.Inbound
 }
 
 // admit takes all that the general way takes for a handler, or nothing.
-func (p *Pending) admit(s *session, env *codec.Envelope, in *sp.Inbound) (ok bool) {
+func (p *Pending) admit(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) (ok bool) {
 	m := p.m
 	p.later, ok = in.Later()
 	if !ok {
@@ -127,8 +127,8 @@ func (p *Pending) admit(s *session, env *codec.Envelope, in *sp.Inbound) (ok boo
 	p.ctx.Parent, p.ctx.Until, p.ctx.run.Context = m.ctx, in.ReadAt().Add(m.handlingTime(env.Timeout)), &p.ctx.Lazy
 	if isJob(env) {
 		ok = p.takeSlot(env)
-	} else if ok = s.tryTurn(m.cfg.InFlight); ok {
-		p.turn = s
+	} else if ok = conn.tryTurn(m.cfg.InFlight); ok {
+		p.turn = conn
 	}
 	if ok && p.beginNew(env) {
 		return true

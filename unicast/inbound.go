@@ -15,8 +15,8 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
-// session is the state of one inbound connection.
-type session struct {
+// inboundConn is the state of one inbound connection.
+type inboundConn struct {
 	relayed atomic.Pointer[net.Addr]    // a passedOn, if a relay splices the connection
 	sender  atomic.Pointer[instanceKey] // of its first authenticated call
 
@@ -39,23 +39,23 @@ type session struct {
 	intake *intake // nil: not needed yet
 }
 
-func sessionOf(in *sp.Inbound) *session {
+func inboundConnOf(in *sp.Inbound) *inboundConn {
 	v := in.Session()
 	if v == nil {
-		return new(session)
+		return new(inboundConn)
 	}
-	if s, ok := v.Load().(*session); ok {
-		return s
+	if conn, ok := v.Load().(*inboundConn); ok {
+		return conn
 	}
-	v.CompareAndSwap(nil, new(session))
-	return v.Load().(*session)
+	v.CompareAndSwap(nil, new(inboundConn))
+	return v.Load().(*inboundConn)
 }
 
 // awaitTurn waits until fewer than Config.InFlight calls of the connection are at the user's handler.
 // Only the call waits, so the connection is read on and other classes of traffic pass it. The wait counts
 // against the time of env. After true, endTurn must follow.
-func (m *Messenger) awaitTurn(ctx context.Context, s *session, env *codec.Envelope, in *sp.Inbound) bool {
-	if s.tryTurn(m.cfg.InFlight) {
+func (m *Messenger) awaitTurn(ctx context.Context, conn *inboundConn, env *codec.Envelope, in *sp.Inbound) bool {
+	if conn.tryTurn(m.cfg.InFlight) {
 		return true
 	}
 	in.Detach()
@@ -63,7 +63,7 @@ func (m *Messenger) awaitTurn(ctx context.Context, s *session, env *codec.Envelo
 	expiry := time.NewTimer(time.Until(due))
 	defer expiry.Stop()
 	select {
-	case s.handlers <- struct{}{}:
+	case conn.handlers <- struct{}{}:
 		env.Timeout = max(time.Until(due), time.Millisecond)
 		return true
 	case <-expiry.C:
@@ -73,17 +73,17 @@ func (m *Messenger) awaitTurn(ctx context.Context, s *session, env *codec.Envelo
 }
 
 // tryTurn is awaitTurn without waiting.
-func (s *session) tryTurn(inFlight int) bool {
-	s.makeHandlers.Do(func() { s.handlers = make(chan struct{}, inFlight) })
+func (conn *inboundConn) tryTurn(inFlight int) bool {
+	conn.makeHandlers.Do(func() { conn.handlers = make(chan struct{}, inFlight) })
 	select {
-	case s.handlers <- struct{}{}:
+	case conn.handlers <- struct{}{}:
 		return true
 	default:
 		return false
 	}
 }
 
-func (s *session) endTurn() { <-s.handlers }
+func (conn *inboundConn) endTurn() { <-conn.handlers }
 
 // knownRoute is what a connection's messages of one kind and topic have in common. While its rules are
 // in force, they need no check of certificate, policy or receiver, and no search for their handler.
@@ -115,8 +115,8 @@ const maxCallRoutes = 16
 
 // addCallRoute opens the fast way for calls like env. The general way has checked its sender's
 // certificate, the policy and the receiver, and has handled it.
-func (m *Messenger) addCallRoute(s *session, env *codec.Envelope, in *sp.Inbound, checked rules) {
-	if env.Kind == codec.KindPing || reservedTopic(env.Topic) || env.Extras != (codec.Extras{}) || !env.Headers.IsZero() || s.relayed.Load() != nil {
+func (m *Messenger) addCallRoute(conn *inboundConn, env *codec.Envelope, in *sp.Inbound, checked rules) {
+	if env.Kind == codec.KindPing || reservedTopic(env.Topic) || env.Extras != (codec.Extras{}) || !env.Headers.IsZero() || conn.relayed.Load() != nil {
 		return
 	}
 	if m.hasStarter.Load() {
@@ -124,14 +124,14 @@ func (m *Messenger) addCallRoute(s *session, env *codec.Envelope, in *sp.Inbound
 			return
 		}
 	}
-	s.calls = slices.DeleteFunc(s.calls, func(r *knownRoute) bool {
+	conn.calls = slices.DeleteFunc(conn.calls, func(r *knownRoute) bool {
 		return r.rules != checked || r.env.Kind == env.Kind && r.env.Topic == env.Topic
 	})
-	if len(s.calls) < maxCallRoutes {
+	if len(conn.calls) < maxCallRoutes {
 		r := &knownRoute{env: *env}
 		r.template, _ = codec.NewTemplate(*env) // it has been decoded
 		m.resolve(r, in, checked)
-		s.calls = append(s.calls, r)
+		conn.calls = append(conn.calls, r)
 	}
 }
 
