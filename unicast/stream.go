@@ -43,7 +43,7 @@ type Stream struct {
 	headers  codec.Headers
 	owner    netip.Prefix // the address of an unauthenticated opener, or trusted
 	late     bool         // it was opened during Shutdown
-	pickup   *pickup      // nil at the opener
+	poll     *pollCarrier // nil at the opener
 	peer     *streamPeer  // nil once it no longer counts there; set.mu guards it
 
 	// predecessor is the opener's earlier instance, while the Directory still lists that one; else 0.

@@ -137,7 +137,7 @@ func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Head
 	}
 	s := &Stream{
 		streamKey: key, instance: f.ID.Instance(), topic: f.Text, headers: headers,
-		owner: trusted, pickup: newPickup(f.Fetch), handling: true,
+		owner: trusted, poll: newPollCarrier(f.Fetch), handling: true,
 	}
 	authenticated := in != nil && in.Peer != ""
 	if authenticated {

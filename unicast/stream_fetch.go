@@ -70,8 +70,8 @@ func (s *Stream) fetchFrames(required bool) {
 	}
 }
 
-// pickup is the carrier whose frames the opener fetches. Each accepted stream has one.
-type pickup struct {
+// pollCarrier is the carrier whose frames the opener fetches. Each accepted stream has one.
+type pollCarrier struct {
 	oneAtATime      // the pump writes it, under mu
 	required   bool // the opener has said that it cannot be dialed
 
@@ -86,10 +86,12 @@ type pickup struct {
 	ack       []byte
 }
 
-func newPickup(required bool) *pickup { return &pickup{required: required, first: make(chan struct{})} }
+func newPollCarrier(required bool) *pollCarrier {
+	return &pollCarrier{required: required, first: make(chan struct{})}
+}
 
 // wanted returns a channel that is closed while the opener fetches. p may be nil.
-func (p *pickup) wanted() <-chan struct{} {
+func (p *pollCarrier) wanted() <-chan struct{} {
 	if p == nil {
 		return nil
 	}
@@ -102,7 +104,7 @@ func (p *pickup) wanted() <-chan struct{} {
 }
 
 // inUse reports whether the opener fetches, and so may be alive although it refuses connections. p may be nil.
-func (p *pickup) inUse() bool {
+func (p *pollCarrier) inUse() bool {
 	if p == nil {
 		return false
 	}
@@ -112,7 +114,7 @@ func (p *pickup) inUse() bool {
 }
 
 // end ends the fetching.
-func (p *pickup) end() {
+func (p *pollCarrier) end() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.ended = true
@@ -120,7 +122,7 @@ func (p *pickup) end() {
 }
 
 // endIfUnfetched is end, unless the opener has fetched the frame in flight.
-func (p *pickup) endIfUnfetched() bool {
+func (p *pollCarrier) endIfUnfetched() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.answered != nil && p.fetchedBy != 0 {
@@ -131,7 +133,7 @@ func (p *pickup) endIfUnfetched() bool {
 	return true
 }
 
-func (p *pickup) Send(_ context.Context, frame []byte) error {
+func (p *pollCarrier) Send(_ context.Context, frame []byte) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.frame, p.fetchedBy = copied(frame), 0 // the reply to a fetch may outlive the pump's buffer
@@ -140,21 +142,21 @@ func (p *pickup) Send(_ context.Context, frame []byte) error {
 	return nil
 }
 
-func (p *pickup) Receive() ([]byte, error) {
+func (p *pollCarrier) Receive() ([]byte, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.answered = nil
 	return p.ack, nil
 }
 
-func (p *pickup) Close() {
+func (p *pollCarrier) Close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.frame, p.answered = nil, nil
 }
 
 // noteFetch passes on the acknowledgement in a fetch. connected says that this node has a connection to the opener.
-func (p *pickup) noteFetch(f *codec.StreamFrame, connected bool) {
+func (p *pollCarrier) noteFetch(f *codec.StreamFrame, connected bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
@@ -177,7 +179,7 @@ func (p *pickup) noteFetch(f *codec.StreamFrame, connected bool) {
 
 // take returns the frame for a fetch. Without one it returns a channel that is closed when there may be one,
 // or nil if the fetching has ended.
-func (p *pickup) take(fetch uint64) (frame []byte, changed <-chan struct{}) {
+func (p *pollCarrier) take(fetch uint64) (frame []byte, changed <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
@@ -192,7 +194,7 @@ func (p *pickup) take(fetch uint64) (frame []byte, changed <-chan struct{}) {
 
 // serveFetch answers a fetch with the next frame. s may be nil.
 func (s *Stream) serveFetch(f *codec.StreamFrame, in *sp.Inbound) (codec.Status, string, []byte) {
-	if s == nil || s.pickup == nil || in == nil {
+	if s == nil || s.poll == nil || in == nil {
 		return codec.StatusNoHandler, "", nil
 	}
 	m := s.set.m
@@ -201,11 +203,11 @@ func (s *Stream) serveFetch(f *codec.StreamFrame, in *sp.Inbound) (codec.Status,
 	if l != nil {
 		l.Release()
 	}
-	s.pickup.noteFetch(f, connected)
+	s.poll.noteFetch(f, connected)
 
 	var timeout <-chan time.Time
 	for {
-		frame, changed := s.pickup.take(f.Offset)
+		frame, changed := s.poll.take(f.Offset)
 		switch {
 		case frame != nil:
 			return codec.StatusOK, "", frame

@@ -76,7 +76,7 @@ func (p *pump) step() error {
 		if len(p.frames) == 0 {
 			select { // a stream that only receives may never need a connection of its own
 			case <-s.wake:
-			case <-s.pickup.wanted():
+			case <-s.poll.wanted():
 			case <-s.ctx.Done():
 				return nil
 			}

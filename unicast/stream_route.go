@@ -38,14 +38,14 @@ func exchangeFrame(ctx context.Context, c carrier, frame []byte) ([]byte, error)
 }
 
 // route chooses the carrier for a pump: a Pipeline if the peer can be dialed. Until such a dial succeeds,
-// an opener that fetches gets its frames from the pickup.
+// an opener that fetches gets its frames from the pollCarrier.
 type route struct {
 	s       *Stream
 	carrier carrier // nil: none is open
 
 	dialing  chan dialResult // nil: no dial runs
 	stopDial context.CancelFunc
-	dialed   *Pipeline // open, and waiting to replace the pickup
+	dialed   *Pipeline // open, and waiting to replace the pollCarrier
 }
 
 type dialResult struct {
@@ -64,15 +64,15 @@ func (r *route) open(ctx context.Context) error {
 	switch {
 	case s.node == s.set.m.name:
 		r.carrier = &ownCarrier{set: s.set}
-	case s.pickup == nil:
+	case s.poll == nil:
 		return r.use(s.dial(ctx))
-	case s.pickup.required:
-		r.carrier = s.pickup
+	case s.poll.required:
+		r.carrier = s.poll
 	case r.dialed != nil:
-		s.pickup.end()
+		s.poll.end()
 		r.carrier, r.dialed = r.dialed, nil
 	default:
-		return r.dialOrPickup(ctx)
+		return r.dialOrPoll(ctx)
 	}
 	return nil
 }
@@ -84,9 +84,9 @@ func (r *route) use(result dialResult) error {
 	return result.err
 }
 
-// dialOrPickup takes whichever comes first: a connection to the opener, or a fetch from it.
-func (r *route) dialOrPickup(ctx context.Context) error {
-	pickup := r.s.pickup
+// dialOrPoll takes whichever comes first: a connection to the opener, or a fetch from it.
+func (r *route) dialOrPoll(ctx context.Context) error {
+	poll := r.s.poll
 	if r.dialing == nil {
 		r.startDial(0)
 	}
@@ -94,18 +94,18 @@ func (r *route) dialOrPickup(ctx context.Context) error {
 	case result := <-r.dialing:
 		r.dialing = nil
 		if result.err == nil {
-			pickup.end()
+			poll.end()
 		}
 		return r.use(result)
-	case <-pickup.wanted():
-		r.carrier = pickup
+	case <-poll.wanted():
+		r.carrier = poll
 		return nil
 	case <-ctx.Done():
 		return await.Cause(ctx)
 	}
 }
 
-// startDial dials in a goroutine, whose result dialOrPickup, the pump or close takes.
+// startDial dials in a goroutine, whose result dialOrPoll, the pump or close takes.
 func (r *route) startDial(delay time.Duration) {
 	if r.stopDial != nil {
 		r.stopDial()
@@ -119,7 +119,7 @@ func (r *route) startDial(delay time.Duration) {
 	}()
 }
 
-// dialEnded takes the result of a dial that has run beside the pickup.
+// dialEnded takes the result of a dial that has run beside the pollCarrier.
 func (r *route) dialEnded(result dialResult) {
 	r.dialing, r.dialed = nil, result.pipeline
 	if result.err != nil {
@@ -127,9 +127,9 @@ func (r *route) dialEnded(result dialResult) {
 	}
 }
 
-// upgrade replaces the pickup by a Pipeline, unless the opener has a frame whose acknowledgement is due.
+// upgrade replaces the pollCarrier by a Pipeline, unless the opener has a frame whose acknowledgement is due.
 func (r *route) upgrade() bool {
-	if r.dialed == nil || !r.s.pickup.endIfUnfetched() {
+	if r.dialed == nil || !r.s.poll.endIfUnfetched() {
 		return false
 	}
 	r.carrier.Close()

@@ -74,7 +74,7 @@ func (s *Stream) check() {
 // Only a connection that has stood since the peer was last heard counts. The kernel of a stopped process
 // accepts the bytes of each new one.
 func (s *Stream) framesMove(within time.Duration) bool {
-	if !s.awaitsAck || s.carrierFailed || s.pickup.inUse() {
+	if !s.awaitsAck || s.carrierFailed || s.poll.inUse() {
 		return false
 	}
 	return time.Since(s.set.m.LastProgressOf(s.node, streamTopic)) < within
@@ -167,7 +167,7 @@ func (x *streams) probe(node string, p *streamPeer, ep codec.Endpoint) {
 	ctx, cancel := context.WithTimeout(m.ctx, m.pool.TimeFor(node, 2, m.cfg.Heartbeat))
 	defer cancel()
 	if sockerr.Refused(m.pool.ProbeDirectly(ctx, node, ep)) {
-		x.loseAll(node, func(s *Stream) bool { return s.instance == ep.Instance && !s.pickup.inUse() })
+		x.loseAll(node, func(s *Stream) bool { return s.instance == ep.Instance && !s.poll.inUse() })
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
