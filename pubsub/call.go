@@ -23,7 +23,7 @@ type run struct {
 	result *result // if Acked
 
 	// See memory.go.
-	loan    *loan // nil: the bodies are left to the garbage collector
+	buffer  *pooledBuffer // nil: the bodies are left to the garbage collector
 	memory  *budget.Shared
 	holders atomic.Int32 // the subscriptions that have not finished it
 }

@@ -6,37 +6,37 @@ import (
 	"sync"
 )
 
-// loan is reusable memory: for a batch, or for the bodies of a run. A subscription without Borrow copies
+// pooledBuffer is reusable memory: for a batch, or for the bodies of a run. A subscription without Borrow copies
 // each body out of it.
-type loan struct{ buf []byte }
+type pooledBuffer struct{ buf []byte }
 
-// minLoan is the size below which an allocation is as cheap as a loan.
-const minLoan = 512
+// minPooled is the size below which an allocation is as cheap as a pooled buffer.
+const minPooled = 512
 
-// loans has the idle ones by class.
-var loans [4 * 32]sync.Pool
+// bufferPools has the idle buffers by size class.
+var bufferPools [4 * 32]sync.Pool
 
-// loanClass rounds n up by at most a quarter, since the unused part counts against the queues.
-func loanClass(n int) (class, size int) {
+// bufferClass rounds n up by at most a quarter, since the unused part counts against the queues.
+func bufferClass(n int) (class, size int) {
 	shift := bits.Len(uint(n-1)) - 3
 	quarters := (n-1)>>shift + 1 // 5 to 8
 	return 4*shift + quarters - 5, quarters << shift
 }
 
-// newLoan returns an empty loan with room for n bytes.
-func newLoan(n int) *loan {
-	class, size := loanClass(max(n, minLoan))
-	if l, ok := loans[class].Get().(*loan); ok {
-		return l
+// getBuffer returns an empty pooled buffer with room for n bytes.
+func getBuffer(n int) *pooledBuffer {
+	class, size := bufferClass(max(n, minPooled))
+	if b, ok := bufferPools[class].Get().(*pooledBuffer); ok {
+		return b
 	}
-	return &loan{buf: make([]byte, 0, size)}
+	return &pooledBuffer{buf: make([]byte, 0, size)}
 }
 
-// release ends the use of l.
-func (l *loan) release() {
-	class, _ := loanClass(cap(l.buf))
-	l.buf = l.buf[:0]
-	loans[class].Put(l)
+// release returns b to its pool.
+func (b *pooledBuffer) release() {
+	class, _ := bufferClass(cap(b.buf))
+	b.buf = b.buf[:0]
+	bufferPools[class].Put(b)
 }
 
 // cost is the memory of a queued run.
@@ -93,32 +93,32 @@ func (r *run) copyFor(subs []*Subscription) {
 	switch {
 	case len(r.Bodies) == 0:
 		r.Bodies = nil
-	case r.suitsLoan(subs):
-		r.loan = newLoan(len(r.Bodies))
-		r.Bodies = append(r.loan.buf, r.Bodies...)
+	case r.suitsPool(subs):
+		r.buffer = getBuffer(len(r.Bodies))
+		r.Bodies = append(r.buffer.buf, r.Bodies...)
 	default:
 		r.Bodies = bytes.Clone(r.Bodies)
 	}
 }
 
-// suitsLoan reports whether a loan is cheaper than one copy that all of subs may keep. That includes a single
+// suitsPool reports whether a pooled buffer is cheaper than one copy that all of subs may keep. That includes a single
 // owner of several large bodies, which then allocates while the connection reads the next batch.
-func (r *run) suitsLoan(subs []*Subscription) bool {
+func (r *run) suitsPool(subs []*Subscription) bool {
 	owners := 0
 	for _, s := range subs {
 		if !s.borrows {
 			owners++
 		}
 	}
-	return owners == 0 && len(r.Bodies) >= minLoan || owners == 1 && r.Count > 1 && len(r.Bodies)/r.Count >= minLoan
+	return owners == 0 && len(r.Bodies) >= minPooled || owners == 1 && r.Count > 1 && len(r.Bodies)/r.Count >= minPooled
 }
 
 // finish ends one subscription's use of r, and records its result.
 func (r *run) finish(err error) {
 	if r.holders.Add(-1) == 0 {
 		r.memory.Give(r.cost())
-		if r.loan != nil {
-			r.loan.release()
+		if r.buffer != nil {
+			r.buffer.release()
 		}
 	}
 	if r.result != nil {

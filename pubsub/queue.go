@@ -38,13 +38,13 @@ type sendQueue struct {
 }
 
 type batch struct {
-	*loan    // the encoded call
-	number   uint64
-	begun    time.Time
-	messages int
-	hasGaps  bool
-	hasAcks  bool
-	kept     []*keptMessage // whose copies or stamps it has
+	*pooledBuffer // the encoded call
+	number        uint64
+	begun         time.Time
+	messages      int
+	hasGaps       bool
+	hasAcks       bool
+	kept          []*keptMessage // whose copies or stamps it has
 
 	runsAt  int             // where its runs begin
 	last    codec.TopicHead // of the last run
@@ -168,7 +168,7 @@ func (x *publisher) tail(p *peer, size int) *batch {
 // roomFor returns the memory for a batch that has need bytes and may grow to limit. There are few such sizes,
 // so that batches are seldom copied, and find an idle loan that is still in the processor's cache.
 func roomFor(need, limit int) int {
-	size := minLoan
+	size := minPooled
 	for size < 2*need {
 		size *= 4
 	}
@@ -179,7 +179,7 @@ func roomFor(need, limit int) int {
 const maxBatchHead = codec.TopicCallSize + 8
 
 func (x *publisher) newBatch(p *peer, size int) *batch {
-	b := &batch{loan: newLoan(maxBatchHead + size), number: x.nextNumber(), begun: time.Now()}
+	b := &batch{pooledBuffer: getBuffer(maxBatchHead + size), number: x.nextNumber(), begun: time.Now()}
 	p.memory.Force(cap(b.buf))
 	p.extend(b, x.batchCall(p, b, 0).Append(b.buf))
 	b.runsAt = len(b.buf)
@@ -202,9 +202,9 @@ func (x *publisher) batchCall(p *peer, b *batch, previous uint64) codec.TopicCal
 }
 
 // move copies b into new memory of at least size bytes, and returns the old one.
-func (q *sendQueue) move(b *batch, size int) *loan {
-	old := b.loan
-	b.loan = newLoan(size)
+func (q *sendQueue) move(b *batch, size int) *pooledBuffer {
+	old := b.pooledBuffer
+	b.pooledBuffer = getBuffer(size)
 	b.buf = append(b.buf, old.buf...)
 	q.memory.Give(cap(old.buf))
 	q.memory.Force(cap(b.buf))

@@ -379,7 +379,7 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *curso
 		}
 		m.Body, rest.bodies = codec.CutTopicBody(rest.bodies)
 		rest.count--
-		if r.loan != nil && !s.borrows {
+		if r.buffer != nil && !s.borrows {
 			m.Body = bytes.Clone(m.Body)
 		}
 		switch err := handler(ctx, m); {
