@@ -164,9 +164,9 @@ func (l *link) handleAsync(handle handler, frame []byte, header int, own bool) {
 		slots.decline(l, frame)
 		return
 	}
-	var loan stream.Loan
+	var buffer stream.PooledBuffer
 	if own {
-		loan = l.in.Lend()
+		buffer = l.in.TakeBuffer()
 	} else {
 		frame = slices.Clone(frame)
 	}
@@ -192,7 +192,7 @@ func (l *link) handleAsync(handle handler, frame []byte, header int, own bool) {
 			l.reply(stream.Together, frame[:header], reply, nil)
 		}
 		if !g.taken {
-			loan.Return()
+			buffer.Release()
 		}
 	})
 }

@@ -157,19 +157,19 @@ func (r *Reader) Capacity() int { return cap(r.large.b) }
 // be the message's own.
 func (r *Reader) Keep() { r.large = nil }
 
-// Lend is Keep for a caller that may return the memory.
-func (r *Reader) Lend() (l Loan) {
-	l.large, r.large = r.large, nil
-	return l
+// TakeBuffer is Keep for a caller that may return the memory.
+func (r *Reader) TakeBuffer() (b PooledBuffer) {
+	b.large, r.large = r.large, nil
+	return b
 }
 
-// Loan is the memory of a large message. The zero value has none.
-type Loan struct{ large *body }
+// PooledBuffer is the memory of a large message. The zero value has none.
+type PooledBuffer struct{ large *body }
 
-// Return gives the memory back for other messages. Call it at most once.
-func (l Loan) Return() {
-	if l.large != nil {
-		putBody(l.large)
+// Release gives the memory back for other messages. Call it at most once.
+func (b PooledBuffer) Release() {
+	if b.large != nil {
+		putBody(b.large)
 	}
 }
 
