@@ -22,7 +22,7 @@ type op struct {
 	room  int64                 // bytes that it adds beside those, or 1 if it may need some; on a full disk it holds up no other op
 	apply func(c *change) error // with an error it must have changed nothing
 
-	patient bool // it may wait for company; see spacing
+	canWait bool // it may wait to share a commit; see spacing
 }
 
 // result is what a caller waits for, while its work is in line for a commit.
@@ -205,7 +205,7 @@ func (o *Outbox) submit(p *op) error {
 	}
 	o.reserved += p.size
 	o.ops = append(o.ops, p)
-	if !p.patient || len(o.ops) == 1 {
+	if !p.canWait || len(o.ops) == 1 {
 		signal(o.wake)
 	}
 	return nil
@@ -242,7 +242,7 @@ func (o *Outbox) commits() {
 				tidyAt = time.Now().Add(pauses.Next())
 			}
 		}
-		if !spaced.isOver() && o.onlyPatientOps() {
+		if !spaced.isOver() && o.allOpsCanWait() {
 			spaced.await(o.wake)
 			continue
 		}
@@ -250,9 +250,9 @@ func (o *Outbox) commits() {
 		switch {
 		case len(ops) > 0:
 			waited := o.pending > 0
-			begun, patient := time.Now(), slices.ContainsFunc(ops, func(p *op) bool { return p.patient })
+			begun, canWait := time.Now(), slices.ContainsFunc(ops, func(p *op) bool { return p.canWait })
 			o.commitTogether(ops)
-			if patient {
+			if canWait {
 				spaced.committed(begun)
 			}
 			if waited && o.pending == 0 && pauses.Pause() > 2*tidyPauses.Min { // what failed may succeed now
@@ -271,11 +271,11 @@ func (o *Outbox) commits() {
 	}
 }
 
-// onlyPatientOps reports whether there are ops, and all of them may wait.
-func (o *Outbox) onlyPatientOps() bool {
+// allOpsCanWait reports whether there are ops, and all of them may wait.
+func (o *Outbox) allOpsCanWait() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return len(o.ops) > 0 && !slices.ContainsFunc(o.ops, func(p *op) bool { return !p.patient })
+	return len(o.ops) > 0 && !slices.ContainsFunc(o.ops, func(p *op) bool { return !p.canWait })
 }
 
 // takeOps takes the oldest ops, as many as may share a transaction.

@@ -43,15 +43,15 @@ func (d *deferredTx) borrowWorker() error {
 	}
 }
 
-// submit adds the writes of last, and returns the op that ends with their commit. With patient, that commit
+// submit adds the writes of last, and returns the op that ends with their commit. With canWait, that commit
 // may wait for company if it has not begun.
-func (d *deferredTx) submit(patient bool, last func(*Tx) error) (*inboxOp, error) {
+func (d *deferredTx) submit(canWait bool, last func(*Tx) error) (*inboxOp, error) {
 	if j := d.op; j != nil {
 		d.op = nil
 		d.end <- last(d.lent)
 		return j, nil
 	}
-	j := &inboxOp{ctx: context.Background(), ofHandler: true, own: true, patient: patient, update: last}
+	j := &inboxOp{ctx: context.Background(), ofHandler: true, own: true, canWait: canWait, update: last}
 	if d.inbox.enqueue(j) != nil {
 		return nil, ErrClosed
 	}

@@ -31,7 +31,7 @@ type task struct {
 	at      *attempt // nil: no member has the message
 	avoid   []string // members at which it has not succeeded
 	resumed bool     // the member got it before Open, and has not said when
-	patient bool     // neither a slot nor a caller waits for its commits
+	canWait bool     // neither a slot nor a caller waits for its commits
 
 	// What the task leaves to its pool.
 	next  nextStep
@@ -105,7 +105,7 @@ func (t *task) send(claim *unicast.Claim) (finish func()) {
 	if protocol == 0 {
 		return func() { t.next = inItsPlace } // the member has gone since it reserved the slot
 	}
-	t.patient = protocol >= aheadProtocol && !t.fragile && !t.result
+	t.canWait = protocol >= aheadProtocol && !t.fragile && !t.result
 	body, err := t.prepare(claim.Member(), protocol)
 	if err != nil {
 		return func() { t.notSent(err) }
@@ -203,7 +203,7 @@ func (t *task) prepare(member string, protocol int) ([]byte, error) {
 	a := assignment{member: member, instance: o.online[member].Instance, attempt: rand.Uint64()}
 	o.mu.Unlock()
 	var r *record
-	err := o.doOp(context.Background(), &op{patient: t.patient, apply: func(c *change) error {
+	err := o.doOp(context.Background(), &op{canWait: t.canWait, apply: func(c *change) error {
 		r = c.assign(t.id(), member, a.instance, a.attempt)
 		a.failures = readAssignment(c.tx, t.id()).failures
 		return nil
@@ -309,7 +309,7 @@ func (t *task) commitResult(result codec.OutboxResult, apply func(*change) error
 	if result.Output != nil {
 		room = roomFor(*result.Output)
 	}
-	commit := func() error { return t.o.doOp(context.Background(), &op{room: room, patient: t.patient, apply: apply}) }
+	commit := func() error { return t.o.doOp(context.Background(), &op{room: room, canWait: t.canWait, apply: apply}) }
 	err := commit()
 	if err == nil {
 		return true

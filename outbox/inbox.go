@@ -150,7 +150,7 @@ type inboxOp struct {
 
 	ofHandler  bool // the update is the transaction of a running handler
 	own        bool // the update runs none of the program's code, so it is quick
-	patient    bool // it may wait for company; see spacing
+	canWait    bool // it may wait to share a commit; see spacing
 	collecting bool // the batch only gets the result of an earlier one, and begins no handler
 	running    *run // set by the worker: the handler for this stream goes on without it
 
@@ -384,7 +384,7 @@ func (b *Inbox) enqueue(j *inboxOp) error {
 	b.waits(j, j.size)
 	b.ops = append(b.ops, j)
 	b.calls.Add(1)
-	if follows := len(b.ops) > 1 && b.ops[len(b.ops)-2].patient; !j.patient || !follows {
+	if follows := len(b.ops) > 1 && b.ops[len(b.ops)-2].canWait; !j.canWait || !follows {
 		signal(b.wake)
 	}
 	return nil

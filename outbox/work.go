@@ -39,7 +39,7 @@ func (b *Inbox) work() {
 		case !slices.ContainsFunc(ops, (*inboxOp).isDue):
 			b.putBack(ops)
 			<-b.wake
-		case slices.ContainsFunc(ops, func(j *inboxOp) bool { return !j.patient }):
+		case slices.ContainsFunc(ops, func(j *inboxOp) bool { return !j.canWait }):
 			b.commitSome(ops)
 		case !spaced.isOver():
 			b.putBack(ops)
