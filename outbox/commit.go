@@ -22,7 +22,7 @@ type op struct {
 	room  int64                 // bytes that it adds beside those, or 1 if it may need some; on a full disk it holds up no other op
 	apply func(c *change) error // with an error it must have changed nothing
 
-	canWait bool // it may wait to share a commit; see spacing
+	canWait bool // it may wait to share a commit; see commitDelay
 }
 
 // result is what a caller waits for, while its work is in line for a commit.
@@ -229,7 +229,7 @@ func (o *Outbox) awaitOp(ctx context.Context, p *op) error {
 // one transaction, and drains them when the Outbox closes. In between it tidies the file.
 func (o *Outbox) commits() {
 	var tidyAt time.Time // zero: the file is tidy
-	spaced := spacing{most: outboxSpacing}
+	delay := commitDelay{most: outboxCommitDelay}
 	pauses := tidyPauses
 	for {
 		switch {
@@ -242,8 +242,8 @@ func (o *Outbox) commits() {
 				tidyAt = time.Now().Add(pauses.Next())
 			}
 		}
-		if !spaced.isOver() && o.allOpsCanWait() {
-			spaced.await(o.wake)
+		if !delay.isOver() && o.allOpsCanWait() {
+			delay.await(o.wake)
 			continue
 		}
 		ops, closed := o.takeOps()
@@ -253,7 +253,7 @@ func (o *Outbox) commits() {
 			begun, canWait := time.Now(), slices.ContainsFunc(ops, func(p *op) bool { return p.canWait })
 			o.commitTogether(ops)
 			if canWait {
-				spaced.committed(begun)
+				delay.committed(begun)
 			}
 			if waited && o.pending == 0 && pauses.Pause() > 2*tidyPauses.Min { // what failed may succeed now
 				tidyAt, pauses = time.Time{}, tidyPauses

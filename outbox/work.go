@@ -24,7 +24,7 @@ const (
 
 // work runs the ops until the Inbox is closed. Ops that wait at the same time share a commit.
 func (b *Inbox) work() {
-	spaced := spacing{most: inboxSpacing}
+	delay := commitDelay{most: inboxCommitDelay}
 	for {
 		b.mu.Lock()
 		ops, closed, ended := b.ops, b.closed, b.ended
@@ -41,13 +41,13 @@ func (b *Inbox) work() {
 			<-b.wake
 		case slices.ContainsFunc(ops, func(j *inboxOp) bool { return !j.canWait }):
 			b.commitSome(ops)
-		case !spaced.isOver():
+		case !delay.isOver():
 			b.putBack(ops)
-			spaced.await(b.wake)
+			delay.await(b.wake)
 		default:
 			begun := time.Now()
 			b.commitSome(ops)
-			spaced.committed(begun)
+			delay.committed(begun)
 		}
 	}
 }
