@@ -103,10 +103,10 @@ func (c *change) deliverable(id ID, a assignment) *record {
 	return nil
 }
 
-// isFragile reports whether a message is sent only for a free slot, and keeps that until its receipt is on disk.
+// isCrashSensitive reports whether a message is sent only for a free slot, and keeps that until its receipt is on disk.
 // So a member's crash makes no dead letter of a job that merely waited there, unless a long time to live
 // was nearly over. And a job that kills its members takes the jobs behind it along only once.
-func (o *Outbox) isFragile(r *record, a assignment) bool {
+func (o *Outbox) isCrashSensitive(r *record, a assignment) bool {
 	isLastAttempt := int64(a.failures)+1 >= r.attemptLimit(o.cfg.groupAttempts)
 	mayMissFailOver := r.expires > 0 && r.expires.sub(o.clock.now())/2 <= o.cfg.FailOver
 	return r.once || a.doubtful || isLastAttempt || mayMissFailOver

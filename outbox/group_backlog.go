@@ -38,8 +38,8 @@ type paceKey struct {
 
 // backlogKey is what the messages of one backlog have in common.
 type backlogKey struct {
-	avoid   string // the members that they avoid, sorted
-	fragile bool   // see isFragile
+	avoid          string // the members that they avoid, sorted
+	crashSensitive bool   // see isCrashSensitive
 }
 
 // backlog is the messages of one pace that are due and are sent alike. The mailbox pulls them one by one.
@@ -55,10 +55,10 @@ type backlog struct {
 }
 
 type dueMessage struct {
-	seq     uint64
-	size    int
-	fragile bool
-	result  bool // a caller may wait for it
+	seq            uint64
+	size           int
+	crashSensitive bool
+	result         bool // a caller may wait for it
 }
 
 // supply is an open feed of a backlog.
@@ -77,7 +77,7 @@ func (p *pool) paceOf(key paceKey) *pace {
 
 // backlogOf returns the backlog of pc for m, which avoids those members. It adds it if need be.
 func (pc *pace) backlogOf(m dueMessage, avoid []string) *backlog {
-	key := backlogKey{strings.Join(slices.Sorted(slices.Values(avoid)), " "), m.fragile}
+	key := backlogKey{strings.Join(slices.Sorted(slices.Values(avoid)), " "), m.crashSensitive}
 	if pc.backlogs[key] == nil {
 		pc.backlogs[key] = &backlog{key: key, pace: pc, avoid: slices.Clone(avoid)}
 	}
@@ -138,7 +138,7 @@ func (p *pool) openFeed(b *backlog) {
 	}
 	s := new(supply)
 	s.feed = p.o.groups.Feed(unicast.FeedConfig{
-		Group: p.q.node, Topic: b.pace.topic, Reserved: jobTopic, Avoid: b.avoid, Stored: true, NotAhead: b.key.fragile,
+		Group: p.q.node, Topic: b.pace.topic, Reserved: jobTopic, Avoid: b.avoid, Stored: true, NotAhead: b.key.crashSensitive,
 		Pull: func(claim *unicast.Claim) { p.pull(b, s, claim) },
 	})
 	b.supply = s

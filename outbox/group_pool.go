@@ -161,7 +161,7 @@ func (p *pool) scan() error {
 			n++
 			r, _ := s.decode() // its task sets a damaged one aside
 			a := readAssignment(tx, id)
-			p.add(dueMessage{seq: id.Seq, size: len(s.value), fragile: o.isFragile(&r, a), result: r.result}, &r, a)
+			p.add(dueMessage{seq: id.Seq, size: len(s.value), crashSensitive: o.isCrashSensitive(&r, a), result: r.result}, &r, a)
 			p.scanned = id.Seq
 		}
 		p.scanned = last

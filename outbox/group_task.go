@@ -105,7 +105,7 @@ func (t *task) send(claim *unicast.Claim) (finish func()) {
 	if protocol == 0 {
 		return func() { t.next = inItsPlace } // the member has gone since it reserved the slot
 	}
-	t.canWait = protocol >= aheadProtocol && !t.fragile && !t.result
+	t.canWait = protocol >= aheadProtocol && !t.crashSensitive && !t.result
 	body, err := t.prepare(claim.Member(), protocol)
 	if err != nil {
 		return func() { t.notSent(err) }
@@ -264,14 +264,14 @@ func (t *task) record(result codec.OutboxResult, next nextStep) {
 	var failures uint32
 	store := func(c *change) error {
 		again = c.endAttempt(t.id(), at.member, result)
-		fragile := false
+		crashSensitive := false
 		if again {
 			r, _ := queued(c.tx, t.id()).decode()
 			a := readAssignment(c.tx, t.id())
-			failures, fragile = a.failures, o.isFragile(&r, a)
+			failures, crashSensitive = a.failures, o.isCrashSensitive(&r, a)
 		}
 		c.then(func() {
-			t.since, t.fragile = time.Time{}, fragile
+			t.since, t.crashSensitive = time.Time{}, crashSensitive
 			t.handled = result.State == codec.AttemptHandled
 			if result.State != codec.AttemptNotBegun {
 				t.progressed(t.pace.topic)
