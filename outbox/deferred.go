@@ -51,7 +51,7 @@ func (d *deferredTx) submit(canWait bool, last func(*Tx) error) (*inboxOp, error
 		d.end <- last(d.lent)
 		return j, nil
 	}
-	j := &inboxOp{ctx: context.Background(), ofHandler: true, own: true, canWait: canWait, update: last}
+	j := &inboxOp{ctx: context.Background(), ofHandler: true, noUserCode: true, canWait: canWait, update: last}
 	if d.inbox.enqueue(j) != nil {
 		return nil, ErrClosed
 	}

@@ -149,7 +149,7 @@ type inboxOp struct {
 	parked     bool // it waits for the batch before it, or for running
 
 	ofHandler  bool // the update is the transaction of a running handler
-	own        bool // the update runs none of the program's code, so it is quick
+	noUserCode bool // the update runs none of the program's code, so it is quick
 	canWait    bool // it may wait to share a commit; see commitDelay
 	collecting bool // the batch only gets the result of an earlier one, and begins no handler
 	running    *run // set by the worker: the handler for this stream goes on without it

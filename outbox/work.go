@@ -136,12 +136,12 @@ func (b *Inbox) commitSome(ops []*inboxOp) {
 	var awaited, hasReceipt bool
 	for len(ops) > 0 && (len(ran) == 0 || !g.over()) {
 		j := ops[0]
-		if j.update == nil && awaited || j.ofHandler && !j.own && hasReceipt {
+		if j.update == nil && awaited || j.ofHandler && !j.noUserCode && hasReceipt {
 			break // a finished job waits for the commit, and this handler may take long
 		}
 		ops = ops[1:]
 		awaited = awaited || j.ofHandler
-		hasReceipt = hasReceipt || j.own
+		hasReceipt = hasReceipt || j.noUserCode
 		g.run(j)
 		if j.parked && !j.unfinished { // it has done nothing that needs this commit
 			parked = append(parked, j)
@@ -247,7 +247,7 @@ func (g *sharedCommit) run(j *inboxOp) {
 // update runs the function of j with a Tx, and takes over its writes if it succeeds.
 func (g *sharedCommit) update(j *inboxOp) (err error) {
 	tx := &Tx{base: g.base, layers: []*layer{g.layer, newLayer()}}
-	if j.own {
+	if j.noUserCode {
 		err = j.update(tx)
 		err = cmp.Or(err, tx.err)
 	} else {
