@@ -70,10 +70,10 @@ stress:
 	.ci/stress $(RUNS)
 
 mixed:
-	PARLEY_TEST_LONG=1 PARLEY_TEST_RELEASED=1 go test -count=1 -v -timeout 1h -run TestMixedFaults ./test/released
+	PARLEY_TEST_LONG=1 PARLEY_TEST_EXTERNAL=1 go test -count=1 -v -timeout 1h -run TestMixedFaults ./test/released
 
 sim:
-	PARLEY_TEST_SIM=$(SEEDS) go test -count=1 -v -timeout 8h -run TestSeeds ./test/sim/seeds -nodes $(NODES) -rounds $(ROUNDS)
+	PARLEY_TEST_COUNT=$(SEEDS) go test -count=1 -v -timeout 8h -run TestSeeds ./test/sim/seeds -nodes $(NODES) -rounds $(ROUNDS)
 
 scale:
 	go test -count=1 -v -timeout 8h -run TestScale ./test/sim/scale -columns $(CLUSTERS) -idle $(IDLE)
@@ -86,19 +86,19 @@ timed:
 	$(TIMED) ./...
 
 chaos:
-	PARLEY_TEST_CHAOS=$(CHAOS) $(TIMED) ./test/faults/chaos ./test/tools/chaos
+	PARLEY_TEST_DURATION=$(CHAOS) $(TIMED) ./test/faults/chaos ./test/tools/chaos
 
 faults:
-	PARLEY_TEST_CYCLES=$(CYCLES) $(TIMED) -run 'RollingRestart|Kill|Suspend|Partition|Descriptors' ./test/faults/processes
+	PARLEY_TEST_COUNT=$(CYCLES) $(TIMED) -run 'RollingRestart|Kill|Suspend|Partition|Descriptors' ./test/faults/processes
 
 resets:
-	PARLEY_TEST_CHAOS=$(RESETS) $(TIMED) -run 'Resets|Loss|Slow' ./test/faults/processes
+	PARLEY_TEST_DURATION=$(RESETS) $(TIMED) -run 'Resets|Loss|Slow' ./test/faults/processes
 
 soak:
-	PARLEY_TEST_SOAK=$(SOAK) $(TIMED) -run Soak ./test/faults/processes
+	PARLEY_TEST_DURATION=$(SOAK) $(TIMED) -run Soak ./test/faults/processes
 
 kills:
-	PARLEY_TEST_OUTBOX_KILLS=$(KILLS) $(TIMED) -run Kill ./outbox
+	PARLEY_TEST_COUNT=$(KILLS) $(TIMED) -run Kill ./outbox
 
 links:
-	PARLEY_TEST_LINKS=$(LINKS) $(TIMED) -run LinkCycles ./test/faults/netns
+	PARLEY_TEST_COUNT=$(LINKS) $(TIMED) -run LinkCycles ./test/faults/netns

@@ -144,7 +144,7 @@ func testLog(t testing.TB) *slog.Logger {
 	w := &testWriter{t: t}
 	t.Cleanup(func() { w.ended.Store(true) })
 	level := slog.LevelInfo
-	if os.Getenv("CLUSTER_TEST_DEBUG") != "" {
+	if *debugLogs {
 		level = slog.LevelDebug
 	}
 	return slog.New(slog.NewTextHandler(w, &slog.HandlerOptions{Level: level}))
@@ -365,7 +365,7 @@ func heap() int64 {
 }
 
 // childEnv makes the test binary run one node: "NAME CLUSTER SEED".
-const childEnv = "CLUSTER_TEST_CHILD"
+const childEnv = "PARLEY_CHILD_NODE"
 
 func runChild() {
 	var name, cluster, seed string

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"flag"
 	"fmt"
 	"os"
 	"testing"
@@ -35,3 +36,5 @@ func TestMain(m *testing.M) {
 	}
 	os.Exit(code)
 }
+
+var debugLogs = flag.Bool("debug", false, "show the debug lines of the nodes' logs")

@@ -18,10 +18,10 @@ import (
 )
 
 // mapDirEnv gives the process of againInProcess its data directory.
-const mapDirEnv = "PARLEY_TEST_MAP_DIR"
+const mapDirEnv = "PARLEY_CHILD_MAP_DIR"
 
 // mapSeedEnv makes that process join another.
-const mapSeedEnv = "PARLEY_TEST_MAP_SEED"
+const mapSeedEnv = "PARLEY_CHILD_MAP_SEED"
 
 // againInProcess returns a command that runs only this test.
 func againInProcess(t *testing.T, dir string) *exec.Cmd {

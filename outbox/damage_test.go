@@ -241,7 +241,7 @@ func TestFileWithoutPages(t *testing.T) {
 
 // Whatever byte of a file is changed: Open and deliveries end, each message is delivered,
 // set aside or counted, none twice, and nothing that is delivered is not what was put.
-// PARLEY_TEST_CHAOS=10m does it for about so long; PARLEY_TEST_SEED chooses other bytes.
+// PARLEY_TEST_DURATION=10m does it for about so long; PARLEY_TEST_SEED chooses other bytes.
 func TestAnyByteDamaged(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -263,7 +263,7 @@ func TestAnyByteDamaged(t *testing.T) {
 		t.Fatal(err)
 	}
 	rounds := 60
-	if long := longTime(t); long > 0 {
+	if long := testwait.Duration(0); long > 0 {
 		rounds = int(long / (10 * time.Millisecond)) // about
 	}
 	seed := testwait.Seed()

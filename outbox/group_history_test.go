@@ -4,13 +4,13 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -24,7 +24,7 @@ type fault struct {
 // TestGroupHistory kills, stops and cuts off workers and kills the front end, all under load.
 func TestGroupHistory(t *testing.T) {
 	seeds, steps := 1, 8
-	if os.Getenv("PARLEY_TEST_LONG") == "1" {
+	if testwait.Long() {
 		seeds, steps = 8, 24
 	}
 	for seed := range uint64(seeds) {

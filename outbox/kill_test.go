@@ -28,18 +28,17 @@ import (
 
 // The test binary is also the sender and the receiver, each a process of its own.
 const (
-	envRole    = "PARLEY_TEST_OUTBOX_ROLE" // sender, receiver, or drain: a sender that puts nothing
-	envDir     = "PARLEY_TEST_OUTBOX_DIR"
-	envSeed    = "PARLEY_TEST_OUTBOX_SEED" // gossip address of a node that stays
-	envCluster = "PARLEY_TEST_OUTBOX_CLUSTER"
-	envKills   = "PARLEY_TEST_OUTBOX_KILLS" // the long form: how many kills, such as 500
+	envRole    = "PARLEY_CHILD_OUTBOX_ROLE" // sender, receiver, or drain: a sender that puts nothing
+	envDir     = "PARLEY_CHILD_OUTBOX_DIR"
+	envSeed    = "PARLEY_CHILD_OUTBOX_SEED" // gossip address of a node that stays
+	envCluster = "PARLEY_CHILD_OUTBOX_CLUSTER"
 
 	writers = 4
 )
 
 // TestKill kills sender and receiver, -9, at random instants: what was acknowledged has its
 // effect, once, in order; what was not has it once or not at all. Half of the writers want results, and lose none.
-// PARLEY_TEST_OUTBOX_KILLS says how often;
+// PARLEY_TEST_COUNT says how often;
 // without it that is a few times.
 func TestKill(t *testing.T) {
 	if testing.Short() {
@@ -48,13 +47,7 @@ func TestKill(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("no kill -9 on Windows")
 	}
-	kills := 5
-	if text := os.Getenv(envKills); text != "" {
-		var err error
-		if kills, err = strconv.Atoi(text); err != nil {
-			t.Fatal(err)
-		}
-	}
+	kills := testwait.Count(5)
 	random := testwait.Rand(t.Name())
 	h := &house{t: t, dir: t.TempDir(), cluster: "kill-" + rand.Text()[:8]}
 	seed, err := cluster.Start(h.config("seed"))

@@ -22,30 +22,17 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// longTime is how long the long form of a test runs, or 0.
-func longTime(t *testing.T) time.Duration {
-	text := os.Getenv("PARLEY_TEST_CHAOS")
-	if text == "" {
-		return 0
-	}
-	d, err := time.ParseDuration(text)
-	if err != nil {
-		t.Fatalf("PARLEY_TEST_CHAOS: %v", err)
-	}
-	return d
-}
-
 // TestMachine compares an Outbox and an Inbox with a list: whatever is lost, repeated, comes
 // late, fails, expires or crashes, the effects are the messages that were put, in their order, each once.
 // Those with a time to live may be missing, and then they were set aside; if that says that they were not
 // handled, it is true. Each job that wants a result has that of the run which took effect.
-// PARLEY_TEST_CHAOS=10m does it for so long.
+// PARLEY_TEST_DURATION=10m does it for so long.
 func TestMachine(t *testing.T) {
 	if flag.Lookup("rapid.checks").Value.String() == "100" { // the default
 		flag.Set("rapid.checks", "25")
 		defer flag.Set("rapid.checks", "100")
 	}
-	for end := time.Now().Add(longTime(t)); ; {
+	for end := time.Now().Add(testwait.Duration(0)); ; {
 		rapid.Check(t, func(rt *rapid.T) { runMachine(t, rt) })
 		if t.Failed() || time.Now().After(end) {
 			return

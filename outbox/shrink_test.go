@@ -18,7 +18,7 @@ import (
 )
 
 // envShrinkDir makes the test binary a process that fills and shrinks the outbox there.
-const envShrinkDir = "PARLEY_TEST_OUTBOX_SHRINK_DIR"
+const envShrinkDir = "PARLEY_CHILD_OUTBOX_SHRINK_DIR"
 
 // alone is a node without peers.
 type alone struct{ named }

@@ -22,7 +22,7 @@ type simulatedHost struct {
 // simulate runs test in simulated time. Meanwhile quiet, listenRaw and dialTCP use a simulated
 // network, so the test must not be parallel.
 func simulate(t *testing.T, test func(*testing.T)) {
-	t.Setenv("SP_TEST_SIMULATED", "1") // panics in a parallel test
+	t.Setenv("NOT_PARALLEL", "1") // panics in a parallel test
 	defer simulation.Store(nil)
 	synctest.Test(t, func(t *testing.T) {
 		network := simnet.New(1)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"flag"
-	"os"
 	"strconv"
 	"sync"
 	"testing"
@@ -12,19 +11,17 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/tools/chaos"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 // TestLinks does to the links between two nodes, in any order, what can happen to
 // them, and knows what must hold nevertheless. The long form: as many runs as
-// PARLEY_TEST_LINKS says. A run that failed can be repeated with -rapid.seed or
+// PARLEY_TEST_COUNT says. A run that failed can be repeated with -rapid.seed or
 // -rapid.failfile, as it says.
 func TestLinks(t *testing.T) {
-	checks := "4"
-	if n := os.Getenv("PARLEY_TEST_LINKS"); n != "" {
-		checks = n
-	}
+	checks := strconv.Itoa(testwait.Count(4))
 	for name, value := range map[string]string{"rapid.checks": checks, "rapid.steps": "25", "rapid.shrinktime": "20s"} {
 		f := flag.Lookup(name)
 		before := f.Value.String()

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -536,12 +535,10 @@ func TestPlainIsOnPurpose(t *testing.T) {
 }
 
 // TestReloads: certificates change under load, and nothing that was acknowledged is lost.
+// PARLEY_TEST_COUNT says how often.
 func TestReloads(t *testing.T) {
 	simulated(t, func(t *testing.T) {
-		reloads := 10
-		if n, err := strconv.Atoi(os.Getenv("PARLEY_TEST_RELOADS")); err == nil {
-			reloads = n
-		}
+		reloads := testwait.Count(10)
 		const senders = 10
 		w := newSecured(t)
 		var mu sync.Mutex

@@ -23,7 +23,7 @@ import (
 )
 
 // playWorker makes the test binary the long-lived worker of the node that it names.
-const playWorker = "PARLEY_TEST_PLAY_WORKER"
+const playWorker = "PARLEY_CHILD_PLAY_WORKER"
 
 // recordingWorker answers the messages on standard input, and records them in a file of its own.
 func recordingWorker(node string) (exitCode int) {

@@ -27,7 +27,7 @@ import (
 const patience = testwait.Limit
 
 // playMain makes the test binary behave as parley.
-const playMain = "PARLEY_TEST_PLAY_MAIN"
+const playMain = "PARLEY_CHILD_PLAY_MAIN"
 
 // The processes of these tests are this binary itself, so they have the race
 // detector when the tests have it.

@@ -10,7 +10,7 @@ import (
 // fill the directory, has made it.
 func Dir(f *testing.F) (dir string, made bool) {
 	f.Helper()
-	const variable = "PARLEY_TEST_FUZZ"
+	const variable = "PARLEY_CHILD_FUZZ"
 	if dir := os.Getenv(variable); dir != "" {
 		return dir, false
 	}

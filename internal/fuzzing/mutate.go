@@ -4,17 +4,12 @@ import (
 	"bytes"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
-	"strconv"
 	"sync"
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/testwait"
 )
-
-// mutantsVariable names the environment variable with the number of mutants for each seed input.
-const mutantsVariable = "PARLEY_TEST_MUTANTS"
 
 // mutantBytes bounds the mutants of one seed input together, so a large input has fewer.
 const mutantBytes = 4 << 20
@@ -22,7 +17,7 @@ const mutantBytes = 4 << 20
 // generators has the *rand.Rand of each *testing.F.
 var generators sync.Map
 
-// Add adds a seed input to the corpus of f, like f.Add. With PARLEY_TEST_MUTANTS=N it also adds
+// Add adds a seed input to the corpus of f, like f.Add. With PARLEY_TEST_COUNT=N it also adds
 // N mutants of the input, which depend only on the input, its place in the target and [testwait.Seed].
 //
 // That makes a repeatable fuzz run, which Go's engine does not offer. It is blind: coverage
@@ -47,17 +42,7 @@ func add(f *testing.F, count int, input []any) {
 	}
 }
 
-func mutants() int {
-	v := os.Getenv(mutantsVariable)
-	if v == "" {
-		return 0
-	}
-	n, err := strconv.Atoi(v)
-	if err != nil {
-		panic(fmt.Sprintf("%s=%s is not a number", mutantsVariable, v))
-	}
-	return n
-}
+func mutants() int { return testwait.Count(0) }
 
 func size(input []any) (n int) {
 	for _, value := range input {

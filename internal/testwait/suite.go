@@ -2,10 +2,12 @@ package testwait
 
 import (
 	"flag"
+	"fmt"
 	"os"
 	"runtime"
 	"strconv"
 	"testing"
+	"time"
 )
 
 // Overlap lets n parallel tests run at once, also on fewer processors. It suits
@@ -55,6 +57,39 @@ func Size[T any](short, long T) T {
 // Only then may a test fail because something took too much real time.
 // The nightly run and the Makefile's long runs set it; the gate does not.
 func Timed() bool { return enabled("PARLEY_TEST_TIMED") }
+
+// External skips the test unless PARLEY_TEST_EXTERNAL is set. It marks a test that builds more than
+// this module, such as earlier releases or container images. The skip's message begins with reason.
+func External(t testing.TB, reason string) {
+	t.Helper()
+	if !enabled("PARLEY_TEST_EXTERNAL") {
+		t.Skipf("%s: set PARLEY_TEST_EXTERNAL=1", reason)
+	}
+}
+
+// Count returns the size of a test that can have any: PARLEY_TEST_COUNT, or usual without it.
+// The test's comment says what is counted.
+func Count(usual int) int {
+	return positive("PARLEY_TEST_COUNT", usual, strconv.Atoi)
+}
+
+// Duration returns the time of a test that can run for any: PARLEY_TEST_DURATION, or usual without it.
+func Duration(usual time.Duration) time.Duration {
+	return positive("PARLEY_TEST_DURATION", usual, time.ParseDuration)
+}
+
+// positive parses a variable. It panics at a typo, since a short run would pass for the long one.
+func positive[T int | time.Duration](variable string, usual T, parse func(string) (T, error)) T {
+	text := os.Getenv(variable)
+	if text == "" {
+		return usual
+	}
+	value, err := parse(text)
+	if err != nil || value <= 0 {
+		panic(fmt.Sprintf("%s=%s is not a positive %T", variable, text, value))
+	}
+	return value
+}
 
 func enabled(variable string) bool {
 	v := os.Getenv(variable)

@@ -3,6 +3,7 @@ package testwait
 import (
 	"flag"
 	"testing"
+	"time"
 )
 
 // skipRecorder notes a skip, and lets the test go on.
@@ -37,4 +38,19 @@ func TestHeavyTestsRunOnRequest(t *testing.T) {
 			t.Errorf("%+v: skipped is %v", c, test.skipped)
 		}
 	}
+}
+
+func TestSizeOfARun(t *testing.T) {
+	t.Setenv("PARLEY_TEST_COUNT", "")
+	t.Setenv("PARLEY_TEST_DURATION", "2m")
+	if count, d := Count(5), Duration(time.Second); count != 5 || d != 2*time.Minute {
+		t.Errorf("got %d and %v", count, d)
+	}
+	t.Setenv("PARLEY_TEST_COUNT", "1,000")
+	defer func() {
+		if recover() == nil {
+			t.Error("a typo gives the usual count")
+		}
+	}()
+	Count(5)
 }

@@ -15,7 +15,7 @@
 // testdata/api.txt is different: it lists today's exported API, and -update rewrites it.
 //
 // Tests that build the releases need the git history and the module proxy. They run only with
-// PARLEY_TEST_RELEASED=1.
+// PARLEY_TEST_EXTERNAL=1.
 package released
 
 import (
@@ -33,6 +33,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
@@ -131,9 +132,7 @@ func tool(t *testing.T, dir, name string, args ...string) []byte {
 
 // needHistory skips the test unless it may build the releases.
 func needHistory(t *testing.T) {
-	if os.Getenv("PARLEY_TEST_RELEASED") != "1" {
-		t.Skip("builds the releases; set PARLEY_TEST_RELEASED=1")
-	}
+	testwait.External(t, "builds the releases")
 }
 
 // source returns a directory with the source of the release. The directory stays in the user's

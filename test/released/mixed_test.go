@@ -127,7 +127,7 @@ func TestMixedFaults(t *testing.T) {
 				faults = "./test/faults"
 			}
 			tool(t, r.source(t), "go", "test", "-c", "-buildvcs=false", "-o", worker, faults)
-			t.Setenv("PARLEY_TEST_RELEASED_WORKER", worker)
+			t.Setenv("PARLEY_CHILD_RELEASED_WORKER", worker)
 			out := tool(t, root, "go", "test", "-count=1", "-v", "-run", "^Test(RollingRestart|Kill|Suspend|Partition|Loss|Resets)$", "./test/faults/processes")
 			contains(t, string(out), "runs the release")
 			t.Logf("%s", out)

@@ -15,7 +15,7 @@ func TestMixedNetworks(t *testing.T) {
 	needHistory(t)
 	testwait.LongOnly(t)
 	eachReleaseSince(t, v03, func(t *testing.T, r release) {
-		out := string(tool(t, root, "env", "PARLEY_TEST_RELEASED_PROGRAM="+r.build(t),
+		out := string(tool(t, root, "env", "PARLEY_CHILD_RELEASED_PROGRAM="+r.build(t),
 			"go", "test", "-count=1", "-v", "-run", "^TestUpgradeAcrossSites$", "./test/faults/netns"))
 		if strings.Contains(out, "--- SKIP") {
 			t.Skip(out)

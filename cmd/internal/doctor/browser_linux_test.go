@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"flag"
 	"os"
 	"path/filepath"
 
@@ -17,7 +18,9 @@ func (b *browser) press(key string, code int, text string) {
 	b.Call("Input.dispatchKeyEvent", object{"type": "keyUp", "key": key, "windowsVirtualKeyCode": code})
 }
 
-// look checks the page on a dark phone and a light desktop. PARLEY_TEST_PICTURES names a directory for screenshots.
+var pictures = flag.String("pictures", "", "a directory for screenshots of the live page")
+
+// look checks the page on a dark phone and a light desktop.
 func (b *browser) look(state string) {
 	b.Helper()
 	for _, screen := range []struct {
@@ -32,7 +35,7 @@ func (b *browser) look(state string) {
 		if got := b.Eval("getComputedStyle(document.body).backgroundColor"); got != screen.background {
 			b.Errorf("the %s background is %v", screen.scheme, got)
 		}
-		if dir := os.Getenv("PARLEY_TEST_PICTURES"); dir != "" {
+		if dir := *pictures; dir != "" {
 			b.Check(os.WriteFile(filepath.Join(dir, state+"-"+screen.scheme+".png"), b.Call("Page.captureScreenshot", object{}).Data, 0o644))
 		}
 	}

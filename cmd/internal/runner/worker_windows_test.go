@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testwait"
 )
 
-const playWorker = "PARLEY_TEST_PLAY_WORKER"
+const playWorker = "PARLEY_CHILD_PLAY_WORKER"
 
 // With playWorker set, the test binary is a worker that echoes one message and ends.
 func init() {

@@ -19,7 +19,7 @@ import (
 
 // TestStrangerCalls is the process of another user in TestOtherUsersAreRefused.
 func TestStrangerCalls(t *testing.T) {
-	path := os.Getenv("PARLEY_TEST_CALL")
+	path := os.Getenv("PARLEY_CHILD_CALL")
 	if path == "" {
 		t.Skip("is a part of TestOtherUsersAreRefused")
 	}
@@ -64,7 +64,7 @@ func TestOtherUsersAreRefused(t *testing.T) {
 	}
 	answer := func(user uint32) string {
 		cmd := exec.Command(program, "-test.run=^TestStrangerCalls$", "-test.v")
-		cmd.Env, cmd.Dir = append(os.Environ(), "PARLEY_TEST_CALL="+s.Path), dir
+		cmd.Env, cmd.Dir = append(os.Environ(), "PARLEY_CHILD_CALL="+s.Path), dir
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: user}}
 		out, err := cmd.CombinedOutput()
 		if err != nil {

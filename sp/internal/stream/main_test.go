@@ -1,8 +1,6 @@
 package stream
 
 import (
-	"os"
-	"strconv"
 	"testing"
 
 	"go.uber.org/goleak"
@@ -16,9 +14,9 @@ func TestMain(m *testing.M) {
 }
 
 // Rounds scales the number of rounds of a stress test: a fifth of n, n in the long form, or n
-// times SP_TEST_ROUNDS.
+// times PARLEY_TEST_COUNT.
 func Rounds(n int) int {
-	if k, err := strconv.Atoi(os.Getenv("SP_TEST_ROUNDS")); err == nil && k > 0 {
+	if k := testwait.Count(0); k > 0 {
 		return n * k
 	}
 	return testwait.Size((n+4)/5, n)

@@ -91,7 +91,7 @@ func (tr trial) lost(t *testing.T) int {
 // A broken connection loses no more than the sockets held, however fast the sender is.
 func TestLossPerCut(t *testing.T) {
 	t.Parallel()
-	rounds := max(1, int(chaos.Time(t, short)/(2*time.Second)))
+	rounds := max(1, int(testwait.Duration(short)/(2*time.Second)))
 	for _, tr := range []trial{{size: 64}, {size: 64, reset: true}, {size: 64, pressed: true}, {size: 1024}, {size: 1024, reset: true}, {size: 1024, pressed: true}} {
 		worst := 0
 		for range rounds {

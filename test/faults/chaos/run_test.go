@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/test/tools/chaos"
 	"github.com/parley-mesh/parley/test/tools/history"
@@ -101,7 +102,7 @@ func (r *run) reached(f floor) bool {
 // watch ends the run when its time is over and the floor is reached, or when
 // something is wrong already.
 func (r *run) watch(f floor) {
-	end := r.began.Add(chaos.Time(r.t, short))
+	end := r.began.Add(testwait.Duration(short))
 	for !r.over() {
 		now := time.Now()
 		reached := r.reached(f)

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/tools/chaos"
 	"github.com/parley-mesh/parley/test/tools/harness"
 	"github.com/parley-mesh/parley/test/tools/history"
@@ -199,7 +200,7 @@ func TestStreamBodies(t *testing.T) {
 		return s.Send(ctx, fmt.Appendf(nil, "%d %08x", n, sum.Sum32()))
 	}
 	a, _ := streamPair(r, "sum", sum, unicast.Config{StreamTimeout: patience})
-	end := time.Now().Add(chaos.Time(t, short/2))
+	end := time.Now().Add(testwait.Duration(short / 2))
 	bodies := 0
 	for ; bodies == 0 || time.Now().Before(end) || r.counts().Broken() < 5; bodies++ {
 		ctx := within(t, 3*patience)

@@ -4,7 +4,6 @@ package netns
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,12 +16,12 @@ import (
 
 // Links are cut, or the other node is stopped, again and again, for times that gossip
 // notices or does not, while messages are sent all the time. The long form: as many
-// cycles as PARLEY_TEST_LINKS says. It prints how long after each the first message
+// cycles as PARLEY_TEST_COUNT says. It prints how long after each the first message
 // was answered that had been begun before.
 func TestLinkCycles(t *testing.T) {
-	cycles, _ := strconv.Atoi(os.Getenv("PARLEY_TEST_LINKS"))
-	if cycles <= 0 {
-		t.Skip("PARLEY_TEST_LINKS is not the number of cycles to run, of some ten seconds each")
+	cycles := testwait.Count(0)
+	if cycles == 0 {
+		t.Skip("set PARLEY_TEST_COUNT to the number of cycles, of some ten seconds each")
 	}
 	agents := cluster(t, newNetwork(t, 2), "0.0.0.0:7946")
 	one, two := agents[0], agents[1]

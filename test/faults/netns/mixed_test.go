@@ -11,7 +11,7 @@ import (
 // A server, a cloud machine and three laptops are in the middle of an upgrade. TestMixedNetworks of
 // test/released runs this with the program of each release.
 func TestUpgradeAcrossSites(t *testing.T) {
-	released := os.Getenv("PARLEY_TEST_RELEASED_PROGRAM")
+	released := os.Getenv("PARLEY_CHILD_RELEASED_PROGRAM")
 	if released == "" {
 		t.Skip("needs the program of a release; run .ci/run mixed")
 	}

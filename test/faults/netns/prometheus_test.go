@@ -5,6 +5,7 @@ package netns
 import (
 	"bufio"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"io"
 	"net/http"
@@ -51,8 +52,10 @@ func browser(t *testing.T, host *harness.Host) func(url string) string {
 	}
 }
 
+var alertMinutes = flag.Bool("alert-minutes", false, "let the alerts wait as long as their rules say")
+
 // Prometheus scrapes five agents, of which one is killed and one cut off. The minutes of the rules
-// become seconds, unless PARLEY_TEST_ALERT_MINUTES is set.
+// become seconds, unless -alert-minutes is given.
 func TestPrometheusAlerts(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
@@ -67,7 +70,7 @@ func TestPrometheusAlerts(t *testing.T) {
 		targets = append(targets, h.IP+":7949")
 	}
 	rules, pending := readFile(t, "../../../deploy/prometheus/alerts.yml"), 2*time.Minute
-	if os.Getenv("PARLEY_TEST_ALERT_MINUTES") == "" {
+	if !*alertMinutes {
 		rules, pending = regexp.MustCompile(`(\d)m\b`).ReplaceAllString(rules, "${1}s"), 0
 	}
 	writeFile(t, m.Dir+"/alerts.yml", rules)

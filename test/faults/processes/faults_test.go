@@ -18,7 +18,7 @@ import (
 func TestRollingRestart(t *testing.T) {
 	testwait.Heavy(t)
 	t.Parallel()
-	n, _ := cycles(t, 1)
+	n, _ := cycles(1)
 	nodes := testwait.Size(3, 5)
 	w := newScenario(t, nodes, patient)
 	for range n {
@@ -38,7 +38,7 @@ func TestRollingRestart(t *testing.T) {
 // One node after the other is killed, and comes back at another address.
 func TestKill(t *testing.T) {
 	t.Parallel()
-	n, _ := cycles(t, 2)
+	n, _ := cycles(2)
 	w := newScenario(t, 3)
 	for cycle := range n {
 		i := cycle % len(w.all)
@@ -58,7 +58,7 @@ func TestKill(t *testing.T) {
 // wakes up.
 func TestSuspend(t *testing.T) {
 	t.Parallel()
-	n, long := cycles(t, 2)
+	n, long := cycles(2)
 	w := newScenario(t, 3)
 	for cycle := range n {
 		m := w.all[cycle%len(w.all)]
@@ -102,7 +102,7 @@ func (w *scenario) hold(cycle int, long bool) time.Duration {
 // one direction only.
 func TestPartition(t *testing.T) {
 	t.Parallel()
-	n, long := cycles(t, 3)
+	n, long := cycles(3)
 	hosts := harness.Hosts(t, 3, "iptables")
 	w := newScenario(t, 3, func(w *scenario) { w.hosts = hosts })
 	for cycle := range n {
@@ -138,7 +138,7 @@ func TestPartition(t *testing.T) {
 // says, and when it has descriptors again all goes on.
 func TestDescriptors(t *testing.T) {
 	t.Parallel()
-	n, _ := cycles(t, 1)
+	n, _ := cycles(1)
 	plan := chaos.Plan{}
 	// After the resets it may relay for the others. Each such connection has two sockets and two pipes.
 	w := newScenario(t, 3, func(w *scenario) { w.plan, w.files = &plan, 256 })
@@ -169,7 +169,7 @@ func TestDescriptors(t *testing.T) {
 func TestLoss(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
-	d := chaos.Time(t, 2*time.Second)
+	d := testwait.Duration(2 * time.Second)
 	hosts := harness.Hosts(t, 3, "iptables")
 	w := newScenario(t, 3, func(w *scenario) { w.hosts = hosts })
 	each := func(do func(from, to string)) { // gossip may take a node for dead as long as it lasts
@@ -213,7 +213,7 @@ func TestLoss(t *testing.T) {
 func TestResets(t *testing.T) {
 	t.Parallel()
 	plan := chaos.Slow()
-	d := chaos.Time(t, time.Second)
+	d := testwait.Duration(time.Second)
 	w := newScenario(t, 3, patient, func(w *scenario) { w.plan, w.pace = &plan, pace()/2 })
 	broken := 0
 	for end := time.Now().Add(d); time.Now().Before(end) || broken < 10; time.Sleep(100 * time.Millisecond) {

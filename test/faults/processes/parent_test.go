@@ -23,25 +23,13 @@ import (
 	"github.com/parley-mesh/parley/test/tools/history"
 )
 
-// envCycles is how many cycles the scenarios have that have any.
-const envCycles = "PARLEY_TEST_CYCLES"
-
 // envReleased names this package's test binary of a release. Every second worker
 // then runs that, and each restart changes a worker's version.
-const envReleased = "PARLEY_TEST_RELEASED_WORKER"
+const envReleased = "PARLEY_CHILD_RELEASED_WORKER"
 
 // cycles is what the environment says, or short, and whether it says so.
-func cycles(t *testing.T, short int) (n int, long bool) {
-	t.Helper()
-	v := os.Getenv(envCycles)
-	if v == "" {
-		return short, false
-	}
-	n, err := strconv.Atoi(v)
-	if err != nil || n <= 0 {
-		t.Fatalf("%s=%s is not a number of cycles", envCycles, v)
-	}
-	return n, true
+func cycles(short int) (n int, long bool) {
+	return testwait.Count(short), testwait.Count(0) > 0
 }
 
 // pace is the time between two calls of a sender. It is long where scenarios share the machine.

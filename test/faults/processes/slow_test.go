@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/testwait"
-	"github.com/parley-mesh/parley/test/tools/chaos"
 	"github.com/parley-mesh/parley/test/tools/history"
 )
 
@@ -15,7 +14,7 @@ import (
 // and no more, calls wait or say why not, and the third node does not feel it.
 func TestSlowReceiver(t *testing.T) {
 	t.Parallel()
-	d := chaos.Time(t, time.Second)
+	d := testwait.Duration(time.Second)
 	w := newScenario(t, 3, func(w *scenario) {
 		w.change = func(cfg *workerConfig) {
 			switch cfg.Name {

@@ -3,7 +3,6 @@
 package processes
 
 import (
-	"os"
 	"testing"
 	"time"
 
@@ -11,22 +10,15 @@ import (
 	"github.com/parley-mesh/parley/test/tools/history"
 )
 
-// envSoak is how long TestSoak takes, such as 10m.
-const envSoak = "PARLEY_TEST_SOAK"
-
 // Three nodes send acknowledged messages of 1 KiB to each other, 10,000 a second in a
 // long run: none is lost, no node's memory grows by 20 MiB, and of a hundred calls 99
-// take less than 20 ms.
+// take less than 20 ms. PARLEY_TEST_DURATION asks for a long run.
 func TestSoak(t *testing.T) {
 	testwait.LongOnly(t)
 	const nodes = 3
 	d, rate, long := time.Second, 1000, false
-	if v := os.Getenv(envSoak); v != "" {
-		var err error
-		if d, err = time.ParseDuration(v); err != nil || d <= 0 {
-			t.Fatalf("%s=%s is not a duration", envSoak, v)
-		}
-		rate, long = 10_000, true
+	if asked := testwait.Duration(0); asked > 0 {
+		d, rate, long = asked, 10_000, true
 	} else {
 		t.Parallel() // a long one has the machine for itself
 	}

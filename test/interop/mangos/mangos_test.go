@@ -20,6 +20,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 const module = "go.nanomsg.org/mangos/v3"
@@ -53,9 +55,7 @@ var known = map[string]string{
 }
 
 func TestMangos(t *testing.T) {
-	if os.Getenv("PARLEY_TEST_MANGOS") == "" {
-		t.Skip("takes most of a minute and ten thousand connections: set PARLEY_TEST_MANGOS=1 to run it")
-	}
+	testwait.External(t, "takes most of a minute and ten thousand connections")
 	dir := prepare(t)
 	passed, failed := run(t, dir, append([]string{"-timeout", "2m", "-p", "1"}, packages...)...)
 	if passed < 400 {

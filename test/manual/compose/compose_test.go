@@ -3,17 +3,16 @@ package compose_test
 
 import (
 	"bufio"
-	"os"
 	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 // TestCompose runs run.sh, which says what it checks.
 func TestCompose(t *testing.T) {
-	if os.Getenv("PARLEY_TEST_COMPOSE") == "" {
-		t.Skip("builds an image and takes minutes: set PARLEY_TEST_COMPOSE=1 to run it")
-	}
+	testwait.External(t, "builds an image and takes minutes")
 	bash, err := exec.LookPath("bash")
 	if err != nil {
 		t.Skip("no bash here: ", err)

@@ -1,14 +1,15 @@
 // Package packages_test proves what "make release" builds: the files themselves, and docs/install.md
-// on machines with systemd and without Go. The tests take minutes, so they need PARLEY_TEST_PACKAGES=1.
+// on machines with systemd and without Go. The tests take minutes, so they need PARLEY_TEST_EXTERNAL=1.
 package packages_test
 
 import (
-	"os"
 	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 const root = "../../.."
@@ -16,9 +17,7 @@ const root = "../../.."
 // need skips the test unless it is asked for and this machine has the tools.
 func need(t *testing.T, tools ...string) {
 	t.Helper()
-	if os.Getenv("PARLEY_TEST_PACKAGES") == "" {
-		t.Skip("builds a release and takes minutes: set PARLEY_TEST_PACKAGES=1 to run it")
-	}
+	testwait.External(t, "builds a release and takes minutes")
 	if runtime.GOOS != "linux" || runtime.GOARCH != "amd64" {
 		t.Skip("the page shows the files for linux/amd64")
 	}

@@ -4,9 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"os"
 	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -145,12 +143,12 @@ func measureCrowd(t *testing.T, memberCount, leafCount int) (f crowdFigures) {
 	return f
 }
 
-// PARLEY_TEST_LEAVES sets the size of the large crowd. A thousand take about 15 GB and twenty minutes, since
+// PARLEY_TEST_COUNT sets the size of the large crowd. A thousand take about 15 GB and twenty minutes, since
 // each of them verifies every other's certificate.
 func TestCrowdVanishesAndReturns(t *testing.T) {
 	testwait.Heavy(t)
 	members, few, many := testwait.Size(4, 10), testwait.Size(20, 30), testwait.Size(40, 150)
-	if size, err := strconv.Atoi(os.Getenv("PARLEY_TEST_LEAVES")); err == nil {
+	if size := testwait.Count(0); size > 0 {
 		members, few, many = 10, size/10, size
 	}
 	none, small, large := measureCrowd(t, members, 0), measureCrowd(t, members, few), measureCrowd(t, members, many)

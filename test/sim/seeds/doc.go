@@ -22,11 +22,11 @@
 // A test run does some seeds, counting from PARLEY_TEST_SEED, for one round. The long form does
 // a thousand seeds of ten minutes, and prints a table:
 //
-//	PARLEY_TEST_SIM=1000 go test ./test/sim/seeds -run TestSeeds -timeout 3h -v
+//	PARLEY_TEST_COUNT=1000 go test ./test/sim/seeds -run TestSeeds -timeout 3h -v
 //
 // and one seed is played again, with its plan and what the nodes logged, by
 //
-//	PARLEY_TEST_SIM_SEED=17 go test ./test/sim/seeds -run TestSeeds -v
+//	go test ./test/sim/seeds -run TestSeeds -v -replay 17
 //
 // The flags -nodes and -rounds change the size of the cluster and the length of those runs.
 //

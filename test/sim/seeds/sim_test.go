@@ -5,7 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"log/slog"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -26,13 +25,12 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 const (
 	shortRounds = 1
 	longRounds  = 6 // of 100 s
-
-	// How many seeds to do for ten minutes each, or which one.
-	envSeeds = "PARLEY_TEST_SIM"
-	envSeed  = "PARLEY_TEST_SIM_SEED"
 )
 
-var seedRounds = flag.Int("rounds", longRounds, "rounds of 100 s for each seed, with "+envSeeds+" or "+envSeed)
+var (
+	replay     = flag.Uint64("replay", 0, "run only this seed, and show the logs of its nodes")
+	seedRounds = flag.Int("rounds", longRounds, "rounds of 100 s for each seed, with PARLEY_TEST_COUNT or -replay")
+)
 
 // outcome is what came of a seed.
 type outcome struct {
@@ -101,25 +99,17 @@ func (w *world) settle() {
 
 func TestSeeds(t *testing.T) {
 	testwait.Heavy(t)
-	if s := os.Getenv(envSeed); s != "" {
-		seed, err := strconv.ParseUint(s, 10, 64)
-		if err != nil {
-			t.Fatalf("%s: %v", envSeed, err)
-		}
-		out := simulate(t, seed, *seedRounds, slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug})))
+	if *replay != 0 {
+		out := simulate(t, *replay, *seedRounds, slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug})))
 		out.judge(t)
 		t.Logf("%v\n%s", out.report, table([]outcome{out}))
 		return
 	}
 	seeds, rounds := testwait.Size(6, 40), shortRounds
-	if s := os.Getenv(envSeeds); s != "" {
-		n, err := strconv.Atoi(s)
-		if err != nil {
-			t.Fatalf("%s: %v", envSeeds, err)
-		}
+	if n := testwait.Count(0); n > 0 {
 		seeds, rounds = n, *seedRounds
 	} else {
-		t.Logf("%d seeds of %d round; %s=1000 does a thousand of ten minutes each", seeds, rounds, envSeeds)
+		t.Logf("%d seeds of %d round; PARLEY_TEST_COUNT=1000 does a thousand of ten minutes each", seeds, rounds)
 	}
 	var mu sync.Mutex
 	var all []outcome
@@ -160,7 +150,7 @@ func (o *outcome) judge(t *testing.T) {
 		t.Errorf("the run proves nothing: %d reads of the shared map", o.reads)
 	}
 	if t.Failed() {
-		t.Logf("to see it again: %s=%d", envSeed, o.seed)
+		t.Logf("to see it again: go test ./test/sim/seeds -run TestSeeds -v -replay %d", o.seed)
 	}
 }
 

@@ -3,7 +3,6 @@ package chaos
 import (
 	"hash/fnv"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"sync"
 	"testing"
@@ -11,23 +10,6 @@ import (
 
 	"github.com/parley-mesh/parley/internal/testwait"
 )
-
-// EnvTime names the environment variable that says how long each run takes, such as 60s.
-const EnvTime = "PARLEY_TEST_CHAOS"
-
-// Time is how long a run takes: what the environment says, or short.
-func Time(t testing.TB, short time.Duration) time.Duration {
-	t.Helper()
-	v := os.Getenv(EnvTime)
-	if v == "" {
-		return short
-	}
-	d, err := time.ParseDuration(v)
-	if err != nil || d <= 0 {
-		t.Fatalf("%s=%s is not a duration", EnvTime, v)
-	}
-	return d
-}
 
 // Seed returns [testwait.Seed], and writes it to the test's log, which is shown when the test fails.
 func Seed(t testing.TB) uint64 {
