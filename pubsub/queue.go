@@ -166,7 +166,7 @@ func (x *publisher) tail(p *peer, size int) *batch {
 }
 
 // roomFor returns the memory for a batch that has need bytes and may grow to limit. There are few such sizes,
-// so that batches are seldom copied, and find an idle loan that is still in the processor's cache.
+// so that batches are seldom copied, and find an idle buffer that is still in the processor's cache.
 func roomFor(need, limit int) int {
 	size := minPooled
 	for size < 2*need {
