@@ -37,8 +37,8 @@ func (l *Link) HasSpare() bool {
 	return level == 0 || level >= codec.LinksProtocol
 }
 
-// slotCall describes a call to its slots. Only the user's calls wait for handlers by topic.
-func (l *Link) slotCall(class Class, topic string, size int) slots.Need {
+// slotNeed describes a call to its slots. Only the user's calls wait for handlers by topic.
+func (l *Link) slotNeed(class Class, topic string, size int) slots.Need {
 	if class != User {
 		return slots.Need{Path: l, Size: size}
 	}
@@ -59,7 +59,7 @@ func (l *Link) NeedsSlot(ctx context.Context) bool {
 // TakeSlot waits until one more call may be in flight to the peer. The slot's Release must follow.
 // It fails with sp.ErrConnectionLost if l was retired meanwhile, and with ErrBusy when ctx ends.
 func (l *Link) TakeSlot(ctx context.Context, class Class, topic string, size int) (slots.Slot, error) {
-	slot := l.slots[class].Take(ctx, l.slotCall(class, topic, size), l.retired)
+	slot := l.slots[class].Take(ctx, l.slotNeed(class, topic, size), l.retired)
 	switch {
 	case !slot.IsHeld() && ctx.Err() != nil:
 		return slot, Busy(ctx, l.slots[class].Taken(), "requests in flight")
@@ -72,5 +72,5 @@ func (l *Link) TakeSlot(ctx context.Context, class Class, topic string, size int
 
 // RequestSlot is TakeSlot for a call without a goroutine; see slots.Pool.Request.
 func (l *Link) RequestSlot(w *slots.Waiter, class Class, topic string, size int, ready interface{ Ready() }) bool {
-	return l.slots[class].Request(w, l.slotCall(class, topic, size), ready)
+	return l.slots[class].Request(w, l.slotNeed(class, topic, size), ready)
 }

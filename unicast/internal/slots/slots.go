@@ -118,7 +118,7 @@ func (p *Pool) TryTake(need Need) Slot {
 	return p.takeLocked(t, need.Size, common)
 }
 
-// kindForLocked returns the kind of slot that c, a call of t, can have now.
+// kindForLocked returns the kind of slot that a call of t can have now.
 func (p *Pool) kindForLocked(t *topic, need *Need) kind {
 	switch {
 	case p.hasCommonLocked(need) && !p.isCloggedLocked(t, need):
@@ -134,13 +134,13 @@ func (p *Pool) hasCommonLocked(need *Need) bool {
 }
 
 // isCloggedLocked reports whether the calls of other topics may fill the receiver's memory for the connection,
-// so that it would not read c. Its buffers can be twice as large as their calls.
+// so that it would not read this call. Its buffers can be twice as large as their calls.
 func (p *Pool) isCloggedLocked(t *topic, need *Need) bool {
 	others := p.common.bytes - t.common.bytes
 	return p.Elastic && need.Bulk && others > 0 && others+need.Size > p.Bytes/2 && need.Path.HasSpare()
 }
 
-// hasSpareLocked reports whether c is within the shares of its topic and its family. A topic's common slots count
+// hasSpareLocked reports whether a call is within the shares of its topic and its family. A topic's common slots count
 // too, so the topic that has used those up gets no spare ones.
 func (p *Pool) hasSpareLocked(t *topic, need *Need) bool {
 	return p.Elastic &&

@@ -19,7 +19,7 @@ type window struct {
 	nextFit  time.Time
 }
 
-// slots returns the size for calls like c, which it computes once in a round trip.
+// slots returns the size for calls with this need, which it computes once in a round trip.
 // memory is what the receiver has for their connection.
 func (w *window) slots(need *Need, memory int) int {
 	now := time.Now()
