@@ -89,8 +89,8 @@ func (q *queue) offer(j *job) error {
 	if q.closed {
 		return errQueueClosed
 	}
-	if w := q.join(j); !w.admitted {
-		q.leave(w)
+	if w := q.joinLocked(j); !w.admitted {
+		q.leaveLocked(w)
 		return errFull
 	}
 	return nil
@@ -103,8 +103,8 @@ func (q *queue) put(ctx context.Context, j *job) error {
 	if q.closed {
 		return errQueueClosed
 	}
-	w := q.join(j)
-	if !w.admitted && !q.crowded(j.msg.From) {
+	w := q.joinLocked(j)
+	if !w.admitted && !q.crowdedLocked(j.msg.From) {
 		q.mu.Unlock()
 		select {
 		case <-w.ready:
@@ -118,20 +118,20 @@ func (q *queue) put(ctx context.Context, j *job) error {
 	case q.closed:
 		return errQueueClosed
 	}
-	q.leave(w)
+	q.leaveLocked(w)
 	return errFull
 }
 
-// join puts j behind those who wait, and lets in whose turn it is.
-func (q *queue) join(j *job) *waiter {
+// joinLocked puts j behind those who wait, and lets in whose turn it is.
+func (q *queue) joinLocked(j *job) *waiter {
 	w := &waiter{job: j, ready: make(chan struct{})}
 	q.waiting = append(q.waiting, w)
-	q.admit()
+	q.admitLocked()
 	return w
 }
 
-// crowded reports whether more wait than may, of all or of a sender that has its share.
-func (q *queue) crowded(sender string) bool {
+// crowdedLocked reports whether more wait than may, of all or of a sender that has its share.
+func (q *queue) crowdedLocked(sender string) bool {
 	n := 0
 	for _, w := range q.waiting {
 		if w.job.msg.From == sender {
@@ -142,16 +142,16 @@ func (q *queue) crowded(sender string) bool {
 	return len(q.waiting) > q.maxWaiting || n > own && len(q.waiting) > q.maxWaiting-own
 }
 
-// leave is for who gives up.
-func (q *queue) leave(w *waiter) {
+// leaveLocked is for who gives up.
+func (q *queue) leaveLocked(w *waiter) {
 	i := slices.Index(q.waiting, w)
 	q.waiting = slices.Delete(q.waiting, i, i+1)
-	q.admit() // those behind it may be smaller
+	q.admitLocked() // those behind it may be smaller
 }
 
-// admit lets in those who wait and fit now, first come, first served. Who has to leave
+// admitLocked lets in those who wait and fit now, first come, first served. Who has to leave
 // room to other senders holds up its own only.
-func (q *queue) admit() {
+func (q *queue) admitLocked() {
 	items, bytes := share(q.maxItems), share(q.maxBytes)
 	held := make(map[string]bool)
 	for i := 0; i < len(q.waiting); {
@@ -198,7 +198,7 @@ func (q *queue) take() (*job, bool) {
 	if q.from[j.msg.From] = own; own.items == 0 {
 		delete(q.from, j.msg.From)
 	}
-	q.admit()
+	q.admitLocked()
 	return j, true
 }
 
