@@ -54,9 +54,9 @@ func (a *Agent) reload(ctx context.Context, opts api.ReloadOptions) (result api.
 	defer a.reloading.Unlock()
 	a.systemd.reloading(func() error {
 		identity := a.reloadIdentity()
-		change, tokens := a.reloadTokens()
+		change, tokens := a.reloadTokensLocked()
 		var file error
-		result, started, file = a.reloadFile(ctx, opts)
+		result, started, file = a.reloadFileLocked(ctx, opts)
 		result.Tokens = change
 		err := errors.Join(identity, tokens, file)
 		if err != nil {
@@ -87,8 +87,8 @@ func (a *Agent) reloadIdentity() error {
 // ErrTokenFileGone is an error of Config.RereadTokens that fails no reload, since a secret may be there only for the start.
 var ErrTokenFileGone = errors.New("the token file is gone, or could be read only once")
 
-// reloadTokens applies the gateway's token file. A file that is wrong anywhere changes nothing.
-func (a *Agent) reloadTokens() (*api.TokenChange, error) {
+// reloadTokensLocked applies the gateway's token file. A file that is wrong anywhere changes nothing.
+func (a *Agent) reloadTokensLocked() (*api.TokenChange, error) {
 	if a.cfg.RereadTokens == nil {
 		return nil, nil
 	}
@@ -107,8 +107,8 @@ func (a *Agent) reloadTokens() (*api.TokenChange, error) {
 	return &change, nil
 }
 
-// reloadFile applies the configuration file. A file that is wrong anywhere changes nothing.
-func (a *Agent) reloadFile(ctx context.Context, opts api.ReloadOptions) (api.Reload, []*handler, error) {
+// reloadFileLocked applies the configuration file. A file that is wrong anywhere changes nothing.
+func (a *Agent) reloadFileLocked(ctx context.Context, opts api.ReloadOptions) (api.Reload, []*handler, error) {
 	log := a.cfg.Cluster.Logger
 	if a.cfg.Reread == nil {
 		if !a.HasIdentity() && a.cfg.RereadTokens == nil {
@@ -119,7 +119,7 @@ func (a *Agent) reloadFile(ctx context.Context, opts api.ReloadOptions) (api.Rel
 	mapsBefore := a.maps.Specs()
 	s, err := a.cfg.Reread()
 	if err == nil {
-		err = a.applyFallible(s)
+		err = a.applyFallibleLocked(s)
 	}
 	if err != nil {
 		log.Error("configuration not read again, the old one stays", "err", err)
@@ -140,12 +140,12 @@ func (a *Agent) reloadFile(ctx context.Context, opts api.ReloadOptions) (api.Rel
 	return result, started, nil
 }
 
-// applyFallible applies all settings that can fail, or none. It removes no map, since that could not be undone.
-func (a *Agent) applyFallible(s Settings) error {
+// applyFallibleLocked applies all settings that can fail, or none. It removes no map, since that could not be undone.
+func (a *Agent) applyFallibleLocked(s Settings) error {
 	before := a.maps.Specs()
 	err := a.maps.Add(s.Maps)
 	if err == nil {
-		err = a.applyTagsAndPorts(s)
+		err = a.applyTagsAndPortsLocked(s)
 	}
 	if err != nil {
 		a.maps.Retain(before)
@@ -153,8 +153,8 @@ func (a *Agent) applyFallible(s Settings) error {
 	return err
 }
 
-// applyTagsAndPorts applies both settings, or neither.
-func (a *Agent) applyTagsAndPorts(s Settings) error {
+// applyTagsAndPortsLocked applies both settings, or neither.
+func (a *Agent) applyTagsAndPortsLocked(s Settings) error {
 	if s.Tags == nil {
 		return a.tunnels.Apply(s.Ports)
 	}
