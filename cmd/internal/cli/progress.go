@@ -62,10 +62,10 @@ func (l *progressLine) update(p files.Progress) {
 		l.samples = l.samples[1:]
 	}
 	l.samples = append(l.samples, progressSample{now, l.copied})
-	l.draw(l.text(p))
+	l.drawLocked(l.textLocked(p))
 }
 
-func (l *progressLine) text(p files.Progress) string {
+func (l *progressLine) textLocked(p files.Progress) string {
 	const barWidth = 12
 	var done int64
 	for _, bytes := range l.has {
@@ -75,11 +75,11 @@ func (l *progressLine) text(p files.Progress) string {
 	share := float64(done) / float64(max(total, 1))
 	full := int(share * barWidth)
 	return fmt.Sprintf("%s [%s%s] %3d%% of %s  %s", l.name, strings.Repeat("#", full), strings.Repeat(".", barWidth-full),
-		int(100*share), amount(total), l.outlook(p, total-done))
+		int(100*share), amount(total), l.outlookLocked(p, total-done))
 }
 
-// outlook says how long the missing bytes will take, or why that is not known.
-func (l *progressLine) outlook(p files.Progress, missing int64) string {
+// outlookLocked says how long the missing bytes will take, or why that is not known.
+func (l *progressLine) outlookLocked(p files.Progress, missing int64) string {
 	if l.nodes == 1 {
 		switch {
 		case p.Step == files.StepWaiting, missing == 0:
@@ -99,8 +99,8 @@ func (l *progressLine) outlook(p files.Progress, missing int64) string {
 	return fmt.Sprintf("%s/s  %v left", amount(int64(rate)), left)
 }
 
-// draw replaces the line without escape codes. l.mu is held.
-func (l *progressLine) draw(text string) {
+// drawLocked replaces the line without escape codes. l.mu is held.
+func (l *progressLine) drawLocked(text string) {
 	line := []rune(text)
 	if columns := display.Columns(l.terminal); columns > 1 && len(line) >= columns {
 		line = line[len(line)-columns+1:] // a line that wraps cannot be replaced; the name is what goes
@@ -115,7 +115,7 @@ func (l *progressLine) without(print func()) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		if l.width > 0 {
-			l.draw("")
+			l.drawLocked("")
 			fmt.Fprint(l.terminal, "\r")
 		}
 	}
