@@ -197,7 +197,7 @@ func (x *Examiner) renew(q Query) (waits []chan struct{}) {
 		x.entries[m.Name] = e
 	}
 	manyLeaves := countLeaves(members) > maxDialBacks
-	members = x.skipSurplusLeaves(members, q.Node)
+	members = x.skipSurplusLeavesLocked(members, q.Node)
 	slices.SortStableFunc(members, func(a, b cluster.Member) int { return x.entries[a.Name].ended.Compare(x.entries[b.Name].ended) })
 	for _, m := range members {
 		e := x.entries[m.Name]
@@ -235,8 +235,8 @@ func countLeaves(members []cluster.Member) (n int) {
 	return n
 }
 
-// skipSurplusLeaves returns the members that are to be asked, and marks the others as skipped. x.mu is held.
-func (x *Examiner) skipSurplusLeaves(members []cluster.Member, focus string) (asked []cluster.Member) {
+// skipSurplusLeavesLocked returns the members that are to be asked, and marks the others as skipped. x.mu is held.
+func (x *Examiner) skipSurplusLeavesLocked(members []cluster.Member, focus string) (asked []cluster.Member) {
 	selfIsLeaf, spliced := x.node.Cluster.Reach().Leaf, 0
 	for _, m := range members {
 		needsSplice := selfIsLeaf && m.Leaf && m.Name != x.node.Name() && m.Name != focus
