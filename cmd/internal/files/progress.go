@@ -45,7 +45,7 @@ type tracker struct {
 	advanced time.Time // when that last grew; an attempt that only repeats work does not count
 	began    time.Time // when the attempt began, and again when its stream was opened
 	open     bool      // the attempt has a stream
-	used     time.Time // see skipSleep
+	used     time.Time // see skipSleepLocked
 }
 
 func newTracker(node string, nodes int) *tracker {
@@ -53,8 +53,8 @@ func newTracker(node string, nodes int) *tracker {
 	return &tracker{now: Progress{Node: node, Nodes: nodes}, moved: now, advanced: now, began: now, used: now}
 }
 
-// skipSleep advances the times by a suspension of this process, and returns the present. The caller holds mu.
-func (t *tracker) skipSleep() time.Time {
+// skipSleepLocked advances the times by a suspension of this process, and returns the present. The caller holds mu.
+func (t *tracker) skipSleepLocked() time.Time {
 	now := time.Now()
 	if gap := now.Sub(t.used); gap > sleepGap {
 		t.moved = t.moved.Add(gap)
@@ -71,7 +71,7 @@ func (t *tracker) begin() {
 	defer t.mu.Unlock()
 	t.now.Report = Report{Step: StepWaiting}
 	t.now.Unconfirmed = false
-	t.began = t.skipSleep()
+	t.began = t.skipSleepLocked()
 	t.open = false
 }
 
@@ -79,7 +79,7 @@ func (t *tracker) begin() {
 func (t *tracker) opened() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.began = t.skipSleep()
+	t.began = t.skipSleepLocked()
 	t.open = true
 }
 
@@ -87,7 +87,7 @@ func (t *tracker) opened() {
 func (t *tracker) phase() (open bool, age time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now := t.skipSleep()
+	now := t.skipSleepLocked()
 	return t.open, now.Sub(t.began)
 }
 
@@ -96,7 +96,7 @@ func (t *tracker) note(r Report) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.now.Report = r
-	t.moved = t.skipSleep()
+	t.moved = t.skipSleepLocked()
 	if r.Step == StepCopying && r.Bytes > t.furthest {
 		t.furthest, t.advanced = r.Bytes, t.moved
 	}
@@ -113,7 +113,7 @@ func (t *tracker) setUnconfirmed() {
 func (t *tracker) end() (advanced bool, stuck time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now := t.skipSleep()
+	now := t.skipSleepLocked()
 	if t.now.Unconfirmed && !t.advanced.Before(t.began) {
 		t.advanced, t.moved = now, now
 	}
@@ -124,7 +124,7 @@ func (t *tracker) progress() Progress {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p := t.now
-	now := t.skipSleep()
+	now := t.skipSleepLocked()
 	p.Idle = now.Sub(t.moved)
 	return p
 }
