@@ -26,19 +26,19 @@ func retryKey(m *message) string {
 	return m.From + " " + m.ID
 }
 
-// show gives the new message m to the listeners that only watch it.
-func (h *Hub) show(m *message) {
-	a := h.audienceOf(m.Group, m.Topic)
-	printersDecide := h.decide(a, m.Kind, m.claim) == byPrinters
+// showLocked gives the new message m to the listeners that only watch it.
+func (h *Hub) showLocked(m *message) {
+	a := h.audienceOfLocked(m.Group, m.Topic)
+	printersDecide := h.decideLocked(a, m.Kind, m.claim) == byPrinters
 	for _, l := range a.listeners {
-		if l.getsCopies() && !(l.role == prints && printersDecide) && h.isNewTo(l, m) {
-			h.copyTo(l, m, false)
+		if l.getsCopies() && !(l.role == prints && printersDecide) && h.isNewToLocked(l, m) {
+			h.copyToLocked(l, m, false)
 		}
 	}
 }
 
-// isNewTo reports whether l has not been shown an earlier attempt of m, and records that it is shown this one.
-func (h *Hub) isNewTo(l *listener, m *message) bool {
+// isNewToLocked reports whether l has not been shown an earlier attempt of m, and records that it is shown this one.
+func (h *Hub) isNewToLocked(l *listener, m *message) bool {
 	if m.Kind != api.KindOutbox {
 		return true
 	}
@@ -63,9 +63,9 @@ func (h *Hub) forgetShown(m *message) {
 	delete(h.shown, retryKey(m))
 }
 
-// offerToPrinters gives m to those of its printing listeners that do not have it yet. Their confirmations count for
+// offerToPrintersLocked gives m to those of its printing listeners that do not have it yet. Their confirmations count for
 // this attempt alone.
-func (h *Hub) offerToPrinters(m *message, a *audience) {
+func (h *Hub) offerToPrintersLocked(m *message, a *audience) {
 	wasQueued := m.stage == queued
 	for _, l := range a.listeners {
 		if l.role != prints || l.presence != serving || slices.Contains(m.printers, l) {
@@ -73,28 +73,28 @@ func (h *Hub) offerToPrinters(m *message, a *audience) {
 		}
 		m.printers = append(m.printers, l)
 		if wasQueued { // its memory is counted already, and it must not be dropped for having waited
-			h.addCopy(l, m, true)
-		} else if !h.copyTo(l, m, true) {
+			h.addCopyLocked(l, m, true)
+		} else if !h.copyToLocked(l, m, true) {
 			m.failure = errLagging
 		}
 	}
 	if m.unconfirmed == 0 {
 		m.claim = pastPrinters
-		h.route(m)
+		h.routeLocked(m)
 		return
 	}
-	h.leaveQueues(m)
+	h.leaveQueuesLocked(m)
 	m.stage = atPrinters
 	if m.Kind == api.KindOutbox { // it has no deadline, so a listener that comes later must be able to take it
-		h.list(m)
+		h.listLocked(m)
 	} else {
-		h.unlist(m)
+		h.unlistLocked(m)
 	}
 }
 
-// copyTo queues a copy of m unless l is too far behind. When the copies of all listeners fill their memory,
+// copyToLocked queues a copy of m unless l is too far behind. When the copies of all listeners fill their memory,
 // one unconfirmed copy is too far.
-func (h *Hub) copyTo(l *listener, m *message, decides bool) bool {
+func (h *Hub) copyToLocked(l *listener, m *message, decides bool) bool {
 	needed := messageBytes
 	if m.copies == 0 {
 		needed += len(m.Body)
@@ -104,11 +104,11 @@ func (h *Hub) copyTo(l *listener, m *message, decides bool) bool {
 		l.signal()
 		return false
 	}
-	h.addCopy(l, m, decides)
+	h.addCopyLocked(l, m, decides)
 	return true
 }
 
-func (h *Hub) addCopy(l *listener, m *message, decides bool) {
+func (h *Hub) addCopyLocked(l *listener, m *message, decides bool) {
 	if m.copies == 0 {
 		h.copyMemory.Force(len(m.Body))
 	}
@@ -117,12 +117,12 @@ func (h *Hub) addCopy(l *listener, m *message, decides bool) {
 	if decides {
 		m.unconfirmed++
 	}
-	h.send(&delivery{to: l, msg: m, decides: decides})
-	h.touch(l)
+	h.sendLocked(&delivery{to: l, msg: m, decides: decides})
+	h.touchLocked(l)
 }
 
-// finishCopy records what a listener has made of its copy.
-func (h *Hub) finishCopy(d *delivery, err error) {
+// finishCopyLocked records what a listener has made of its copy.
+func (h *Hub) finishCopyLocked(d *delivery, err error) {
 	m := d.msg
 	m.copies--
 	h.copyMemory.Give(messageBytes)
@@ -133,7 +133,7 @@ func (h *Hub) finishCopy(d *delivery, err error) {
 		return
 	}
 	if err == nil {
-		h.settle(m, result{})
+		h.settleLocked(m, result{})
 		return
 	}
 	if err != errUnseen {
@@ -146,5 +146,5 @@ func (h *Hub) finishCopy(d *delivery, err error) {
 	if m.failure != nil { // it may have been printed, so no successor gets it
 		m.claim = pastPrinters
 	}
-	h.route(m)
+	h.routeLocked(m)
 }

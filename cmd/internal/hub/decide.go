@@ -18,12 +18,12 @@ const (
 	byAgent                      // the agent prints the message itself
 )
 
-// decide says who decides a message of that kind for a. All other listeners that print or watch get copies
+// decideLocked says who decides a message of that kind for a. All other listeners that print or watch get copies
 // that do not count. c is unclaimed for a new message.
 //
 // A handler owns its topics also while it is down, drains, or is configured and not attached. Otherwise an operator
 // who looks at what arrives would consume its jobs, just when something is wrong.
-func (h *Hub) decide(a *audience, kind string, c claim) decider {
+func (h *Hub) decideLocked(a *audience, kind string, c claim) decider {
 	isOwned, hasPrinter := a.isConfigured, false
 	for _, l := range a.listeners {
 		switch {
@@ -63,7 +63,7 @@ func (h *Hub) Reserve(scopes []Scope) {
 	h.mu.Lock()
 	defer h.unlock(nil)
 	h.roster.reserve(scopes)
-	h.reroute(func(*message) bool { return true })
+	h.rerouteLocked(func(*message) bool { return true })
 }
 
 // reaches reports whether a message to group, which may be empty, is for a listener that has entered those groups.

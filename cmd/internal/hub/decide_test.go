@@ -52,7 +52,7 @@ func TestWhoDecides(t *testing.T) {
 			add(h)
 		}
 		h.mu.Lock()
-		got := h.decide(h.audienceOf(c.group, "t"), api.KindSend, unclaimed)
+		got := h.decideLocked(h.audienceOfLocked(c.group, "t"), api.KindSend, unclaimed)
 		h.mu.Unlock()
 		if got != c.want || (h.Check(api.KindSend, c.group, "t") == nil) != c.want.delivers() {
 			t.Errorf("with %s the decider is %d, want %d; a query says %v", name, got, c.want, h.Check(api.KindSend, c.group, "t"))

@@ -48,9 +48,9 @@ func (d *delivery) record() api.Record {
 // maxOffered is the size of the largest body that send lets a Sink encode under the Hub's mutex, in bytes.
 const maxOffered = 4 << 10
 
-// send passes d to the client of its listener: straight to the connection if no record is ahead of it, and
+// sendLocked passes d to the client of its listener: straight to the connection if no record is ahead of it, and
 // otherwise by the goroutine of Listen.
-func (h *Hub) send(d *delivery) {
+func (h *Hub) sendLocked(d *delivery) {
 	l, m := d.to, &d.msg.Message
 	l.enter(d)
 	isNext := !l.isYielding && len(l.notes) == 0 && l.lost == 0
@@ -62,8 +62,8 @@ func (h *Hub) send(d *delivery) {
 	l.signal()
 }
 
-// finish frees the slot of d, and passes r on to its message. With errUnseen the message goes elsewhere.
-func (h *Hub) finish(d *delivery, r result) {
+// finishLocked frees the slot of d, and passes r on to its message. With errUnseen the message goes elsewhere.
+func (h *Hub) finishLocked(d *delivery, r result) {
 	l, m := d.to, d.msg
 	delete(l.given, d.seq)
 	l.bytes -= d.size()
@@ -73,55 +73,55 @@ func (h *Hub) finish(d *delivery, r result) {
 		l.taken--
 	}
 	d.leavePool()
-	h.touch(l)
+	h.touchLocked(l)
 	if d.isRemoteJob() {
-		h.endRemoteJob(d, r.err)
+		h.endRemoteJobLocked(d, r.err)
 	}
 
 	switch {
 	case l.role != answers:
-		h.finishCopy(d, r.err)
+		h.finishCopyLocked(d, r.err)
 	case m.at != d: // its sender has given up
 	case d.stopped != nil && r.err != nil:
-		h.settle(m, result{err: d.stopped.answered, attempted: r.attempted})
+		h.settleLocked(m, result{err: d.stopped.answered, attempted: r.attempted})
 	case r.err != errUnseen:
-		h.settle(m, r)
+		h.settleLocked(m, r)
 		m.isReusable = m.pending != nil
 	case m.pending != nil: // the fast way has not kept its body
-		h.settle(m, result{err: errGivenBack})
+		h.settleLocked(m, result{err: errGivenBack})
 	default:
 		m.at = nil
 		l.waiting.release(m.lane)
-		h.route(m)
+		h.routeLocked(m)
 	}
 }
 
-// cancel withdraws d, whose sender has given up.
-func (h *Hub) cancel(d *delivery, cause error) {
+// cancelLocked withdraws d, whose sender has given up.
+func (h *Hub) cancelLocked(d *delivery, cause error) {
 	l, m := d.to, d.msg
 	d.leavePool()
-	h.touch(l)
+	h.touchLocked(l)
 	switch i := slices.Index(l.unsent, d); {
 	case i >= 0:
 		l.unsent = slices.Delete(l.unsent, i, i+1)
-		h.settle(m, result{err: m.notBegun(cause)})
-		h.finish(d, result{err: errUnseen})
+		h.settleLocked(m, result{err: m.notBegun(cause)})
+		h.finishLocked(d, result{err: errUnseen})
 	case d.stopped != nil: // its result is due soon
 	case d.isResumable() && errors.Is(cause, outbox.ErrClosed): // the agent stops, and the client goes on for the next one
-		h.settle(m, result{err: cause, attempted: true})
+		h.settleLocked(m, result{err: cause, attempted: true})
 	case m.Kind == api.KindOutbox:
-		h.stopWork(d, stop{answered: cause, silent: cause})
+		h.stopWorkLocked(d, stop{answered: cause, silent: cause})
 	default:
 		l.sendCancel(d, "")
-		h.settle(m, result{err: cause, attempted: true})
+		h.settleLocked(m, result{err: cause, attempted: true})
 	}
 }
 
-// stopWork tells the listener to stop the work on d at once.
-func (h *Hub) stopWork(d *delivery, s stop) {
+// stopWorkLocked tells the listener to stop the work on d at once.
+func (h *Hub) stopWorkLocked(d *delivery, s stop) {
 	d.stopped = &s
 	d.to.sendCancel(d, s.answered.Error())
-	h.expectAnswer(d, time.Now().Add(stopTime))
+	h.expectAnswerLocked(d, time.Now().Add(stopTime))
 }
 
 func (l *listener) sendCancel(d *delivery, reason string) {
@@ -129,31 +129,31 @@ func (l *listener) sendCancel(d *delivery, reason string) {
 	l.signal()
 }
 
-// end detaches l. The messages that it has been sent fail with err, unless they are held, and the others go elsewhere.
-func (h *Hub) end(l *listener, err error) {
+// endLocked detaches l. The messages that it has been sent fail with err, unless they are held, and the others go elsewhere.
+func (h *Hub) endLocked(l *listener, err error) {
 	if !l.endedAt.IsZero() {
 		return
 	}
 	l.endedAt = time.Now()
-	h.touch(l)
-	h.failGiven(l, err)
+	h.touchLocked(l)
+	h.failGivenLocked(l, err)
 	if l.release == nil {
-		h.releaseJobs(l, err)
+		h.releaseJobsLocked(l, err)
 	}
 	unsent := l.unsent
 	l.unsent, l.notes = nil, nil
 	for _, d := range unsent {
-		h.finish(d, result{err: errUnseen})
+		h.finishLocked(d, result{err: errUnseen})
 	}
 	l.overdue.stop()
 	l.signal()
 }
 
-// failGiven fails the messages that l has been sent, except those that are held for its successor.
-func (h *Hub) failGiven(l *listener, err error) {
+// failGivenLocked fails the messages that l has been sent, except those that are held for its successor.
+func (h *Hub) failGivenLocked(l *listener, err error) {
 	for _, seq := range slices.Sorted(maps.Keys(l.given)) {
 		if d := l.given[seq]; l.release == nil || !d.isResumable() {
-			h.finish(d, result{err: err, attempted: true})
+			h.finishLocked(d, result{err: err, attempted: true})
 		}
 	}
 }
@@ -171,14 +171,14 @@ func (t *overdueTimer) stop() {
 	t.due = time.Time{}
 }
 
-// limitAnswer sets the time for the answer to a message that a listener gets now.
-func (h *Hub) limitAnswer(d *delivery, now time.Time) {
+// limitAnswerLocked sets the time for the answer to a message that a listener gets now.
+func (h *Hub) limitAnswerLocked(d *delivery, now time.Time) {
 	if limit := d.to.answerLimit(); limit > 0 {
-		h.expectAnswer(d, now.Add(limit))
+		h.expectAnswerLocked(d, now.Add(limit))
 	}
 }
 
-func (h *Hub) expectAnswer(d *delivery, due time.Time) {
+func (h *Hub) expectAnswerLocked(d *delivery, due time.Time) {
 	d.due = due
 	l := d.to
 	t := &l.overdue
@@ -198,16 +198,16 @@ func (h *Hub) endOverdue(l *listener) {
 		switch {
 		case d.due.IsZero():
 		case time.Now().Before(d.due):
-			h.expectAnswer(d, d.due)
+			h.expectAnswerLocked(d, d.due)
 		case d.stopped == nil && l.given[d.seq] == nil: // its client does not even read
-			h.cancel(d, errListenerSilent)
+			h.cancelLocked(d, errListenerSilent)
 		case d.stopped == nil:
-			h.stopWork(d, stop{answered: l.timeoutError(), silent: errListenerStuck})
+			h.stopWorkLocked(d, stop{answered: l.timeoutError(), silent: errListenerStuck})
 		default:
 			d.due, d.stuckAt = time.Time{}, d.due
 			d.leavePool()
 			if d.msg.at == d {
-				h.settle(d.msg, result{err: d.stopped.silent, attempted: true})
+				h.settleLocked(d.msg, result{err: d.stopped.silent, attempted: true})
 			}
 		}
 	}

@@ -32,7 +32,7 @@ func (h *Hub) Start(p *unicast.Pending, um *unicast.Message, b *flush.Batch) boo
 	defer h.unlock(b)
 	h.arrivals++
 	m.number = h.arrivals
-	a := h.audienceOf(m.Group, m.Topic)
+	a := h.audienceOfLocked(m.Group, m.Topic)
 	l := nextFree(a.listeners, m)
 	if l == nil || !l.takesDirectly() || a.find((*listener).getsCopies) != nil {
 		return false
@@ -49,8 +49,8 @@ func (h *Hub) Start(p *unicast.Pending, um *unicast.Message, b *flush.Batch) boo
 	d := &delivery{to: l, msg: m}
 	l.enter(d)
 	l.given[d.seq] = d
-	h.occupy(d, now)
-	h.sweepSoon(l)
+	h.occupyLocked(d, now)
+	h.sweepSoonLocked(l)
 	return true
 }
 
@@ -60,8 +60,8 @@ func (l *listener) takesDirectly() bool {
 	return l.opts.Sink != nil && !l.opts.Paused && len(l.unsent) == 0
 }
 
-// sweepSoon makes sure that a sweep of l is due.
-func (h *Hub) sweepSoon(l *listener) {
+// sweepSoonLocked makes sure that a sweep of l is due.
+func (h *Hub) sweepSoonLocked(l *listener) {
 	if l.isSwept {
 		return
 	}
@@ -87,9 +87,9 @@ func (h *Hub) sweep() {
 				continue
 			}
 			if err := d.msg.pending.Err(); err != nil {
-				h.cancel(d, err)
+				h.cancelLocked(d, err)
 			} else {
-				h.sweepSoon(l)
+				h.sweepSoonLocked(l)
 			}
 		}
 	}

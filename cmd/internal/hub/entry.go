@@ -35,11 +35,11 @@ func (h *Hub) Take(ctx context.Context, um unicast.Message, done handoff.Done) {
 	m.done = func(r result) { done(r.err) }
 	h.mu.Lock()
 	defer h.unlock(nil)
-	if err := h.awaitRoom(ctx, m); err != nil {
-		h.settle(m, result{err: err})
+	if err := h.awaitRoomLocked(ctx, m); err != nil {
+		h.settleLocked(m, result{err: err})
 		return
 	}
-	h.accept(m)
+	h.acceptLocked(m)
 }
 
 // HandleBroadcast delivers a broadcast, and waits for the result.
@@ -63,10 +63,10 @@ func (h *Hub) TakeBroadcast(ctx context.Context, b broadcast.Message, done hando
 		unwatch()
 		done(r.err)
 	}
-	if len(h.fullQueues(m)) > 0 {
-		h.settle(m, result{err: errLagging})
+	if len(h.fullQueuesLocked(m)) > 0 {
+		h.settleLocked(m, result{err: errLagging})
 	} else {
-		h.accept(m)
+		h.acceptLocked(m)
 	}
 }
 
@@ -106,7 +106,7 @@ func (h *Hub) deliver(m *message) result {
 	done := make(chan result, 1)
 	m.done = func(r result) { done <- r }
 	h.mu.Lock()
-	h.accept(m)
+	h.acceptLocked(m)
 	h.unlock(nil)
 	select {
 	case r := <-done:

@@ -39,16 +39,16 @@ func (p *pool) resize() {
 func (h *Hub) Slots(group, topic string) *unicast.Slots {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if p := h.poolFor(group, topic); p != nil {
+	if p := h.poolForLocked(group, topic); p != nil {
 		return p.slots
 	}
 	return nil
 }
 
-// poolFor returns the pool of a group's messages on topic, or nil if no listener answers them.
-func (h *Hub) poolFor(group, topic string) *pool {
+// poolForLocked returns the pool of a group's messages on topic, or nil if no listener answers them.
+func (h *Hub) poolForLocked(group, topic string) *pool {
 	set := make([]*listener, 0, 8) // seldom leaves the stack
-	for _, l := range h.audienceOf(group, topic).listeners {
+	for _, l := range h.audienceOfLocked(group, topic).listeners {
 		if l.role == answers && l.presence == serving {
 			set = append(set, l)
 		}
@@ -69,12 +69,12 @@ func (h *Hub) poolFor(group, topic string) *pool {
 	return p
 }
 
-// takePoolSlot records that the mailbox counts d, if its message names a group.
-func (h *Hub) takePoolSlot(d *delivery) {
+// takePoolSlotLocked records that the mailbox counts d, if its message names a group.
+func (h *Hub) takePoolSlotLocked(d *delivery) {
 	if d.msg.Group == "" {
 		return
 	}
-	d.pool = h.poolFor(d.msg.Group, d.msg.Topic)
+	d.pool = h.poolForLocked(d.msg.Group, d.msg.Topic)
 	if d.pool != nil {
 		d.pool.jobs++
 	}
@@ -122,15 +122,15 @@ func (h *Hub) GroupLoad(group string) (slots, running int, lines []*unicast.Slot
 	return slots, running, lines
 }
 
-// enter enters all the groups, or none.
-func (h *Hub) enter(groups []string) error {
+// enterLocked enters all the groups, or none.
+func (h *Hub) enterLocked(groups []string) error {
 	for i, group := range groups {
 		err := codec.ValidGroup(group)
 		if err == nil {
 			err = h.member.Enter(group)
 		}
 		if err != nil {
-			h.exitUnserved(groups[:i])
+			h.exitUnservedLocked(groups[:i])
 			return enterFault(group, err)
 		}
 	}
@@ -141,7 +141,7 @@ func (h *Hub) enter(groups []string) error {
 func (h *Hub) Hold(groups []string) (exit func(), _ error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if err := h.enter(groups); err != nil {
+	if err := h.enterLocked(groups); err != nil {
 		return nil, err
 	}
 	h.held = append(h.held, groups...)
@@ -152,23 +152,23 @@ func (h *Hub) Hold(groups []string) (exit func(), _ error) {
 			i := slices.Index(h.held, group)
 			h.held = slices.Delete(h.held, i, i+1)
 		}
-		h.exitUnserved(groups)
+		h.exitUnservedLocked(groups)
 	}, nil
 }
 
-// exitUnserved exits those of the groups that no listener needs any more. A stopping agent
+// exitUnservedLocked exits those of the groups that no listener needs any more. A stopping agent
 // keeps its groups, so that a broadcast to them names it as missing.
-func (h *Hub) exitUnserved(groups []string) {
+func (h *Hub) exitUnservedLocked(groups []string) {
 	for _, group := range groups {
-		if h.state == running && !h.meansNode(group) && !h.isServed(group) && !slices.Contains(h.held, group) {
+		if h.state == running && !h.meansNode(group) && !h.isServedLocked(group) && !slices.Contains(h.held, group) {
 			_ = h.member.Exit(group) // fails only when the node has ended
 		}
 	}
 }
 
-// isServed reports whether a listener keeps the node in group. One that has had its limit does until it ends,
+// isServedLocked reports whether a listener keeps the node in group. One that has had its limit does until it ends,
 // since it may give a message back.
-func (h *Hub) isServed(group string) bool {
+func (h *Hub) isServedLocked(group string) bool {
 	for l := range h.roster.all() {
 		if (l.presence == serving || l.presence == spent && l.drain == nil) && slices.Contains(l.opts.Groups, group) {
 			return true

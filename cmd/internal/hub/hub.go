@@ -103,11 +103,11 @@ func (h *Hub) Bind(member Membership, topics *pubsub.Topics, memory *budget.Budg
 	defer h.mu.Unlock()
 	h.member, h.pubsub, h.memory = member, topics, memory
 	h.copyMemory = memory.Account(0)
-	return h.enter(h.groups)
+	return h.enterLocked(h.groups)
 }
 
-// touch notes a change of l. Its presence is up to date at once, and unlock draws the consequences.
-func (h *Hub) touch(l *listener) {
+// touchLocked notes a change of l. Its presence is up to date at once, and unlock draws the consequences.
+func (h *Hub) touchLocked(l *listener) {
 	if now := l.judge(h.state); now != l.presence {
 		l.presence, l.hasMoved = now, true
 	}
@@ -122,7 +122,7 @@ func (h *Hub) touch(l *listener) {
 func (h *Hub) unlock(b *flush.Batch) {
 	h.batch = b
 	for i := 0; i < len(h.touched); i++ { // follow may touch further ones
-		h.follow(h.touched[i])
+		h.followLocked(h.touched[i])
 	}
 	h.batch = nil
 	clear(h.touched)
@@ -137,28 +137,28 @@ func (h *Hub) unlock(b *flush.Batch) {
 	}
 }
 
-// follow draws the consequences of a change of l.
-func (h *Hub) follow(l *listener) {
+// followLocked draws the consequences of a change of l.
+func (h *Hub) followLocked(l *listener) {
 	l.isTouched = false
 	if l.hasMoved || l.blocked > 0 {
 		h.room.Notify()
 	}
 	if l.hasMoved {
 		l.hasMoved = false
-		h.followPresence(l)
+		h.followPresenceLocked(l)
 	}
-	h.dispatch(l)
+	h.dispatchLocked(l)
 	l.resizePools()
 	switch {
 	case l == h.output.listener:
-		h.startOutput()
+		h.startOutputLocked()
 	case l.isFinished():
 		l.signal()
 	}
 }
 
-// followPresence draws the consequences of a new presence of l.
-func (h *Hub) followPresence(l *listener) {
+// followPresenceLocked draws the consequences of a new presence of l.
+func (h *Hub) followPresenceLocked(l *listener) {
 	if l.presence != serving {
 		l.discardPools()
 	}
@@ -166,7 +166,7 @@ func (h *Hub) followPresence(l *listener) {
 		h.roster.remove(l)
 	}
 	h.watchAbsence(l)
-	h.reroute(l.matches)
+	h.rerouteLocked(l.matches)
 }
 
 // Drain rejects further messages of outboxes. Their senders keep them, so they need not delay the end of the agent.
@@ -177,9 +177,9 @@ func (h *Hub) Drain() {
 	defer h.unlock(nil)
 	h.state = max(h.state, stopping)
 	for l := range h.roster.all() {
-		h.touch(l)
+		h.touchLocked(l)
 	}
-	h.reroute(func(m *message) bool { return m.Kind == api.KindOutbox })
+	h.rerouteLocked(func(m *message) bool { return m.Kind == api.KindOutbox })
 }
 
 // Lost returns how many acknowledged messages were dropped since Drain, because their listeners were away or went
@@ -196,12 +196,12 @@ func (h *Hub) Close() {
 	defer h.unlock(nil)
 	h.state = closed
 	for l := range h.roster.all() {
-		h.end(l, ErrStopping)
-		h.touch(l) // also one that had ended before
+		h.endLocked(l, ErrStopping)
+		h.touchLocked(l) // also one that had ended before
 	}
 	for _, l := range h.bySecret {
-		h.releaseJobs(l, ErrStopping)
+		h.releaseJobsLocked(l, ErrStopping)
 	}
-	h.end(h.output.listener, ErrStopping)
-	h.reroute(func(*message) bool { return true })
+	h.endLocked(h.output.listener, ErrStopping)
+	h.rerouteLocked(func(*message) bool { return true })
 }

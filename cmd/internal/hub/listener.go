@@ -67,7 +67,7 @@ type listener struct {
 	lost       int           // messages missed since the last RecordLagged
 	wake       chan struct{} // has an element when there may be a new record
 
-	isTouched, hasMoved bool // see Hub.touch
+	isTouched, hasMoved bool // see Hub.touchLocked
 	isSwept             bool // it is in Hub.swept
 }
 

@@ -110,16 +110,16 @@ func (m *message) tooLate() error {
 // canGoElsewhere reports whether the sender of m would give it to another member of its group.
 func (m *message) canGoElsewhere() bool { return m.Group != "" && !m.acknowledged }
 
-// settle gives m its result. Its sender is told when h.mu is released.
-func (h *Hub) settle(m *message, r result) {
+// settleLocked gives m its result. Its sender is told when h.mu is released.
+func (h *Hub) settleLocked(m *message, r result) {
 	if h.state == stopping && m.isLostBy(r) {
 		h.lost++
 	}
-	h.leaveQueues(m)
-	h.unlist(m)
+	h.leaveQueuesLocked(m)
+	h.unlistLocked(m)
 	if m.at != nil {
 		m.at.to.waiting.release(m.lane)
-		h.touch(m.at.to)
+		h.touchLocked(m.at.to)
 	}
 	m.stage, m.at, m.result = settled, nil, r
 	m.nextSettled, h.settled = h.settled, m

@@ -9,17 +9,17 @@ type output struct {
 	isAtWork bool // a goroutine prints
 }
 
-func (h *Hub) offerToOutput(m *message) {
+func (h *Hub) offerToOutputLocked(m *message) {
 	only := []*listener{h.output.listener}
 	if l := nextFree(only, m); l != nil {
-		h.assign(m, l)
-	} else if !h.enqueue(m, only) { // a later message of its lane is printed already
-		h.settle(m, result{err: h.noListener(h.audienceOf(m.Group, m.Topic), m.Kind)})
+		h.assignLocked(m, l)
+	} else if !h.enqueueLocked(m, only) { // a later message of its lane is printed already
+		h.settleLocked(m, result{err: h.noListenerLocked(h.audienceOfLocked(m.Group, m.Topic), m.Kind)})
 	}
 }
 
-// startOutput makes sure that the assigned messages are printed.
-func (h *Hub) startOutput() {
+// startOutputLocked makes sure that the assigned messages are printed.
+func (h *Hub) startOutputLocked() {
 	if o := &h.output; !o.isAtWork && len(o.listener.unsent) > 0 {
 		o.isAtWork = true
 		go h.printAssigned() // ends when none is left; Config.Print returns once the agent has stopped
@@ -43,7 +43,7 @@ func (h *Hub) printAssigned() {
 		err := h.print(d.msg.ctx, *rec.Message)
 		h.mu.Lock()
 		if l.given[d.seq] == d {
-			h.finish(d, result{err: err})
+			h.finishLocked(d, result{err: err})
 		}
 		h.unlock(nil)
 	}

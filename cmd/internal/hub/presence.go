@@ -73,12 +73,12 @@ func (h *Hub) watchAbsence(l *listener) {
 	l.absence = time.AfterFunc(recoveryTime-time.Since(since), func() {
 		h.mu.Lock()
 		defer h.unlock(nil)
-		h.touch(l)
+		h.touchLocked(l)
 	})
 }
 
-// rememberEnded keeps l for its successor. Listeners that come and go quickly displace those for which nothing waits.
-func (h *Hub) rememberEnded(l *listener) {
+// rememberEndedLocked keeps l for its successor. Listeners that come and go quickly displace those for which nothing waits.
+func (h *Hub) rememberEndedLocked(l *listener) {
 	r := &h.roster
 	r.ended = append(r.ended, l)
 	if len(r.ended) <= maxEnded {
@@ -87,6 +87,6 @@ func (h *Hub) rememberEnded(l *listener) {
 	if i := slices.IndexFunc(r.ended, func(old *listener) bool { return old != l && old.waiting.len == 0 }); i >= 0 {
 		old := r.ended[i]
 		old.presence, old.hasMoved = forgotten, true
-		h.touch(old)
+		h.touchLocked(old)
 	}
 }

@@ -40,7 +40,7 @@ func (h *Hub) lose(l *listener) {
 		l.release = time.AfterFunc(l.opts.ReturnTime, func() {
 			h.mu.Lock()
 			defer h.unlock(nil)
-			h.releaseJobs(l, errListenerGone)
+			h.releaseJobsLocked(l, errListenerGone)
 		})
 	}
 	h.detachLocked(l)
@@ -57,8 +57,8 @@ func (d *delivery) isRemoteJob() bool {
 	return d.to.opts.Resume != "" && d.to.opts.ReturnTime > 0 && d.to.role == answers && d.msg.Kind == api.KindOutbox
 }
 
-// endRemoteJob notes whether a job may go on after d has ended with err.
-func (h *Hub) endRemoteJob(d *delivery, err error) {
+// endRemoteJobLocked notes whether a job may go on after d has ended with err.
+func (h *Hub) endRemoteJobLocked(d *delivery, err error) {
 	id, secret := d.msg.ID, d.to.opts.Resume
 	switch holder := h.strays[id]; {
 	case err == errUnseen:
@@ -83,8 +83,8 @@ func (h *Hub) isStray(id string) bool {
 	return h.strays[id] != ""
 }
 
-// releaseJobs fails the jobs that are held for the ended listener l, and forgets its secret.
-func (h *Hub) releaseJobs(l *listener, err error) {
+// releaseJobsLocked fails the jobs that are held for the ended listener l, and forgets its secret.
+func (h *Hub) releaseJobsLocked(l *listener, err error) {
 	if l.release != nil {
 		l.release.Stop()
 		l.release = nil
@@ -92,12 +92,12 @@ func (h *Hub) releaseJobs(l *listener, err error) {
 	if h.bySecret[l.opts.Resume] == l {
 		delete(h.bySecret, l.opts.Resume)
 	}
-	h.failGiven(l, err)
+	h.failGivenLocked(l, err)
 	l.overdue.stop()
 }
 
-// resume gives the new listener l the jobs of its predecessor, and notes those that it expects.
-func (h *Hub) resume(l *listener) {
+// resumeLocked gives the new listener l the jobs of its predecessor, and notes those that it expects.
+func (h *Hub) resumeLocked(l *listener) {
 	if l.opts.Resume == "" {
 		return
 	}
@@ -111,20 +111,20 @@ func (h *Hub) resume(l *listener) {
 			latest[d.msg.ID] = max(latest[d.msg.ID], seq)
 		}
 		for _, seq := range slices.Sorted(maps.Values(latest)) {
-			h.handOver(old.given[seq], l)
+			h.handOverLocked(old.given[seq], l)
 		}
 		h.detachLocked(old) // a client may know of a broken connection before the agent does
-		h.releaseJobs(old, errListenerGone)
+		h.releaseJobsLocked(old, errListenerGone)
 	} else if l.opts.Held != nil {
 		l.gatherEnds = time.Now().Add(gatherTime)
 	}
 	h.bySecret[l.opts.Resume] = l
 }
 
-// handOver moves d to l, if l could have got it anyway. The job keeps its time limit. It counts as sent
+// handOverLocked moves d to l, if l could have got it anyway. The job keeps its time limit. It counts as sent
 // from the start, since the client may have run it. A job that was told to stop moves only to a client that
 // still holds it, and so has missed that.
-func (h *Hub) handOver(d *delivery, l *listener) {
+func (h *Hub) handOverLocked(d *delivery, l *listener) {
 	old, m := d.to, d.msg
 	if !d.isResumable() || !l.matches(m) || !h.reaches(m.Group, l.opts.Groups) {
 		return
@@ -145,7 +145,7 @@ func (h *Hub) handOver(d *delivery, l *listener) {
 	}
 	delete(l.expected, m.ID)
 	if !d.due.IsZero() {
-		h.expectAnswer(d, d.due)
+		h.expectAnswerLocked(d, d.due)
 	}
 }
 
@@ -162,7 +162,7 @@ func holderOf(a *audience, m *message) *listener {
 func (h *Hub) timeToGather(m *message) time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	a := h.audienceOf(m.Group, m.Topic)
+	a := h.audienceOfLocked(m.Group, m.Topic)
 	oldest := a.find(func(l *listener) bool { return l.role == answers && l.presence == serving })
 	if oldest == nil || holderOf(a, m) != nil {
 		return 0

@@ -44,12 +44,12 @@ func (q *queue) hasRoom(m *message, queues int) bool {
 	return q.memory.Fits(m.cost(queues)) || q.lanes[m.lane] == nil && q.memory.Held() < 2*queueBytes
 }
 
-// fullQueues returns the listeners for which the new message m would wait, if none of them has room for it.
-func (h *Hub) fullQueues(m *message) (full []*listener) {
+// fullQueuesLocked returns the listeners for which the new message m would wait, if none of them has room for it.
+func (h *Hub) fullQueuesLocked(m *message) (full []*listener) {
 	m.number = h.arrivals + 1 // it stands behind all that wait
-	a := h.audienceOf(m.Group, m.Topic)
+	a := h.audienceOfLocked(m.Group, m.Topic)
 	listeners := a.listeners
-	switch h.decide(a, m.Kind, m.claim) {
+	switch h.decideLocked(a, m.Kind, m.claim) {
 	case byPrinters:
 		return nil
 	case byAgent:
@@ -70,10 +70,10 @@ func (h *Hub) fullQueues(m *message) (full []*listener) {
 	return full
 }
 
-// fullPrinter returns a printing listener that would decide the new message m, is full, and works off its copies.
-func (h *Hub) fullPrinter(m *message) *listener {
-	a := h.audienceOf(m.Group, m.Topic)
-	if h.decide(a, m.Kind, m.claim) != byPrinters {
+// fullPrinterLocked returns a printing listener that would decide the new message m, is full, and works off its copies.
+func (h *Hub) fullPrinterLocked(m *message) *listener {
+	a := h.audienceOfLocked(m.Group, m.Topic)
+	if h.decideLocked(a, m.Kind, m.claim) != byPrinters {
 		return nil
 	}
 	return a.find(func(l *listener) bool {
@@ -81,16 +81,16 @@ func (h *Hub) fullPrinter(m *message) *listener {
 	})
 }
 
-// awaitRoom releases h.mu until there is room for the new message m. Its error rejects m.
-func (h *Hub) awaitRoom(ctx context.Context, m *message) error {
+// awaitRoomLocked releases h.mu until there is room for the new message m. Its error rejects m.
+func (h *Hub) awaitRoomLocked(ctx context.Context, m *message) error {
 	for h.state != closed {
-		if full := h.fullQueues(m); len(full) > 0 {
+		if full := h.fullQueuesLocked(m); len(full) > 0 {
 			if !slices.ContainsFunc(full, (*listener).holdsUpSenders) {
-				return h.noListener(h.audienceOf(m.Group, m.Topic), m.Kind)
+				return h.noListenerLocked(h.audienceOfLocked(m.Group, m.Topic), m.Kind)
 			}
-			h.awaitChangeOf(ctx, full...)
-		} else if l := h.fullPrinter(m); l != nil {
-			h.awaitProgress(ctx, l)
+			h.awaitChangeOfLocked(ctx, full...)
+		} else if l := h.fullPrinterLocked(m); l != nil {
+			h.awaitProgressLocked(ctx, l)
 		} else {
 			break
 		}
@@ -105,9 +105,9 @@ func (h *Hub) awaitRoom(ctx context.Context, m *message) error {
 // probably somebody's look and gets no successor, so it must not stop their pushes for other listeners.
 func (l *listener) holdsUpSenders() bool { return l.role == answers || l.presence.isAttached() }
 
-// awaitProgress releases h.mu until the printing listener l has confirmed a copy or no longer serves. One that does
+// awaitProgressLocked releases h.mu until the printing listener l has confirmed a copy or no longer serves. One that does
 // neither is passed over until it confirms again, since it may be a terminal that somebody has suspended.
-func (h *Hub) awaitProgress(ctx context.Context, l *listener) {
+func (h *Hub) awaitProgressLocked(ctx context.Context, l *listener) {
 	ctx, cancel := context.WithTimeoutCause(ctx, stallTime, errLagging)
 	defer cancel()
 	for before := l.answered; l.answered == before && l.presence == serving; {
@@ -115,12 +115,12 @@ func (h *Hub) awaitProgress(ctx context.Context, l *listener) {
 			l.isStalled = errors.Is(context.Cause(ctx), errLagging)
 			return
 		}
-		h.awaitChangeOf(ctx, l)
+		h.awaitChangeOfLocked(ctx, l)
 	}
 }
 
-// awaitChangeOf releases h.mu until one of the listeners changes, any listener comes or goes, or ctx ends.
-func (h *Hub) awaitChangeOf(ctx context.Context, listeners ...*listener) {
+// awaitChangeOfLocked releases h.mu until one of the listeners changes, any listener comes or goes, or ctx ends.
+func (h *Hub) awaitChangeOfLocked(ctx context.Context, listeners ...*listener) {
 	for _, l := range listeners {
 		l.blocked++
 	}

@@ -85,8 +85,8 @@ func (r *roster) forgetAudiences() {
 	r.cached = 0
 }
 
-// audienceOf returns the audience of messages to group on topic. The caller must not change it.
-func (h *Hub) audienceOf(group, topic string) *audience {
+// audienceOfLocked returns the audience of messages to group on topic. The caller must not change it.
+func (h *Hub) audienceOfLocked(group, topic string) *audience {
 	r, to := &h.roster, address{group, topic}
 	if a := r.audiences[to]; a != nil {
 		return a

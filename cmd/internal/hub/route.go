@@ -10,66 +10,66 @@ import (
 	"github.com/parley-mesh/parley/internal/timeout"
 )
 
-// accept begins the way of a new message.
-func (h *Hub) accept(m *message) {
+// acceptLocked begins the way of a new message.
+func (h *Hub) acceptLocked(m *message) {
 	h.arrivals++
 	m.number = h.arrivals
-	if !h.isRefused(m) {
-		h.show(m)
+	if !h.isRefusedLocked(m) {
+		h.showLocked(m)
 	}
-	h.route(m)
+	h.routeLocked(m)
 }
 
-// isRefused reports whether m may wait no longer, because the agent stops.
-func (h *Hub) isRefused(m *message) bool {
+// isRefusedLocked reports whether m may wait no longer, because the agent stops.
+func (h *Hub) isRefusedLocked(m *message) bool {
 	return h.state == closed || h.state == stopping && m.Kind == api.KindOutbox
 }
 
-// route puts m where it belongs now, or settles it. It is called again whenever that may have changed.
-func (h *Hub) route(m *message) {
-	if h.isRefused(m) {
-		h.settle(m, result{err: ErrStopping})
+// routeLocked puts m where it belongs now, or settles it. It is called again whenever that may have changed.
+func (h *Hub) routeLocked(m *message) {
+	if h.isRefusedLocked(m) {
+		h.settleLocked(m, result{err: ErrStopping})
 		return
 	}
-	a := h.audienceOf(m.Group, m.Topic)
-	decider := h.decide(a, m.Kind, m.claim)
+	a := h.audienceOfLocked(m.Group, m.Topic)
+	decider := h.decideLocked(a, m.Kind, m.claim)
 	if decider == byHandlers || decider == byAwayHandler {
 		m.claim = forHandlers
 	}
 	if l := holderOf(a, m); l != nil {
 		delete(l.expected, m.ID)
-		h.assign(m, l)
+		h.assignLocked(m, l)
 		return
 	}
 	if l := nextFree(a.listeners, m); l != nil {
-		h.assign(m, l)
+		h.assignLocked(m, l)
 		return
 	}
 	switch {
 	case decider == byHandlers && m.canGoElsewhere():
-		h.settle(m, result{err: errNoSlot})
-	case m.claim == forHandlers && h.enqueue(m, a.listeners):
+		h.settleLocked(m, result{err: errNoSlot})
+	case m.claim == forHandlers && h.enqueueLocked(m, a.listeners):
 		// It waits for a slot, or for its handler to return.
 	case decider == byPrinters, m.claim == unclaimed && m.unconfirmed > 0:
-		h.offerToPrinters(m, a)
+		h.offerToPrintersLocked(m, a)
 	case decider == byAgent:
-		h.offerToOutput(m)
-	case m.claim == unclaimed && h.enqueue(m, a.listeners):
+		h.offerToOutputLocked(m)
+	case m.claim == unclaimed && h.enqueueLocked(m, a.listeners):
 		// It waits for the successor of a listener.
 	case m.failure != nil:
-		h.settle(m, result{err: m.failure})
+		h.settleLocked(m, result{err: m.failure})
 	default:
-		h.settle(m, result{err: h.noListener(a, m.Kind)})
+		h.settleLocked(m, result{err: h.noListenerLocked(a, m.Kind)})
 	}
 }
 
-// reroute routes the waiting messages that match again, the oldest first.
-func (h *Hub) reroute(match func(*message) bool) {
+// rerouteLocked routes the waiting messages that match again, the oldest first.
+func (h *Hub) rerouteLocked(match func(*message) bool) {
 	for e := h.waiting.Front(); e != nil; {
 		m := e.Value.(*message)
 		e = e.Next() // route changes the entry of m alone
 		if match(m) {
-			h.route(m)
+			h.routeLocked(m)
 		}
 	}
 }
@@ -84,8 +84,8 @@ func nextFree(listeners []*listener, m *message) (next *listener) {
 	return next
 }
 
-// dispatch fills the free slots of l from its queue.
-func (h *Hub) dispatch(l *listener) {
+// dispatchLocked fills the free slots of l from its queue.
+func (h *Hub) dispatchLocked(l *listener) {
 	for l.waiting.len > 0 {
 		last, takes := l.takesUpTo()
 		if !takes {
@@ -96,9 +96,9 @@ func (h *Hub) dispatch(l *listener) {
 		case m == nil:
 			return
 		case l.presence == draining && m.hasSuccessor():
-			h.leaveQueuesIf(m, func(at *listener) bool { return at == l })
+			h.leaveQueuesIfLocked(m, func(at *listener) bool { return at == l })
 		case l.hasSlot():
-			h.assign(m, l)
+			h.assignLocked(m, l)
 		default:
 			return
 		}
@@ -125,32 +125,32 @@ func (m *message) hasSuccessor() bool {
 	})
 }
 
-// assign gives m to l, which has a free slot.
-func (h *Hub) assign(m *message, l *listener) {
+// assignLocked gives m to l, which has a free slot.
+func (h *Hub) assignLocked(m *message, l *listener) {
 	if err := m.tooLate(); err != nil {
-		h.settle(m, result{err: err})
+		h.settleLocked(m, result{err: err})
 		return
 	}
-	h.leaveQueues(m)
-	h.unlist(m)
+	h.leaveQueuesLocked(m)
+	h.unlistLocked(m)
 	d := &delivery{to: l, msg: m}
 	if d.isRemoteJob() {
 		timeout.SetRemote(m.ctx, true)
 	}
-	h.send(d)
-	h.occupy(d, time.Now())
+	h.sendLocked(d)
+	h.occupyLocked(d, time.Now())
 }
 
-// occupy records that d holds a slot of its listener, whose turn is then the last.
-func (h *Hub) occupy(d *delivery, now time.Time) {
+// occupyLocked records that d holds a slot of its listener, whose turn is then the last.
+func (h *Hub) occupyLocked(d *delivery, now time.Time) {
 	l, m := d.to, d.msg
 	m.stage, m.at = assigned, d
 	l.waiting.begin(m)
 	h.turns++
 	l.turn = h.turns
-	h.takePoolSlot(d)
-	h.limitAnswer(d, now)
-	h.touch(l)
+	h.takePoolSlotLocked(d)
+	h.limitAnswerLocked(d, now)
+	h.touchLocked(l)
 }
 
 // holds reports whether m may wait in the queue of l.
@@ -164,8 +164,8 @@ func (l *listener) holds(m *message) bool {
 	return m.acknowledged && l.presence.isAwaited()
 }
 
-// enqueue lets m wait in the queues of those listeners that hold it, and in no others. It reports whether there are any.
-func (h *Hub) enqueue(m *message, listeners []*listener) bool {
+// enqueueLocked lets m wait in the queues of those listeners that hold it, and in no others. It reports whether there are any.
+func (h *Hub) enqueueLocked(m *message, listeners []*listener) bool {
 	if slices.ContainsFunc(listeners, func(l *listener) bool { return l.role == answers && l != h.output.listener && l.holds(m) }) {
 		m.claim = forHandlers
 	}
@@ -180,7 +180,7 @@ func (h *Hub) enqueue(m *message, listeners []*listener) bool {
 			continue
 		}
 		for len(old) > 0 && old[0].at.number < l.number {
-			h.leave(m, old[0])
+			h.leaveLocked(m, old[0])
 			old = old[1:]
 		}
 		if len(old) > 0 && old[0].at == l {
@@ -188,54 +188,54 @@ func (h *Hub) enqueue(m *message, listeners []*listener) bool {
 			continue
 		}
 		m.places = append(m.places, place{l, l.waiting.add(m)})
-		h.touch(l)
+		h.touchLocked(l)
 	}
 	for _, p := range old {
-		h.leave(m, p)
+		h.leaveLocked(m, p)
 	}
 	if m.stage != queued {
 		m.stage = queued
 		m.resume = timeout.Pause(m.ctx) // it counts as waiting, not as running
 		m.charge()
-		h.list(m)
+		h.listLocked(m)
 	}
 	return true
 }
 
-// leaveQueues ends the wait of m, if it is queued.
-func (h *Hub) leaveQueues(m *message) {
+// leaveQueuesLocked ends the wait of m, if it is queued.
+func (h *Hub) leaveQueuesLocked(m *message) {
 	if m.resume == nil {
 		return
 	}
-	h.leaveQueuesIf(m, func(*listener) bool { return true })
+	h.leaveQueuesIfLocked(m, func(*listener) bool { return true })
 	m.resume()
 	m.resume = nil
 	m.refund()
 }
 
-func (h *Hub) leaveQueuesIf(m *message, match func(*listener) bool) {
+func (h *Hub) leaveQueuesIfLocked(m *message, match func(*listener) bool) {
 	m.places = slices.DeleteFunc(m.places, func(p place) bool {
 		leaves := match(p.at)
 		if leaves {
-			h.leave(m, p)
+			h.leaveLocked(m, p)
 		}
 		return leaves
 	})
 }
 
-func (h *Hub) leave(m *message, p place) {
+func (h *Hub) leaveLocked(m *message, p place) {
 	p.at.waiting.remove(m.lane, p.element)
-	h.touch(p.at)
+	h.touchLocked(p.at)
 }
 
-// list adds m to the messages that reroute looks at.
-func (h *Hub) list(m *message) {
+// listLocked adds m to the messages that reroute looks at.
+func (h *Hub) listLocked(m *message) {
 	if m.entry == nil {
 		m.entry = insertInOrder(&h.waiting, m)
 	}
 }
 
-func (h *Hub) unlist(m *message) {
+func (h *Hub) unlistLocked(m *message) {
 	if m.entry != nil {
 		h.waiting.Remove(m.entry)
 		m.entry = nil
@@ -249,10 +249,10 @@ func (h *Hub) giveUp(m *message) {
 	cause := context.Cause(m.ctx)
 	switch m.stage {
 	case queued:
-		h.settle(m, result{err: m.notBegun(cause)})
+		h.settleLocked(m, result{err: m.notBegun(cause)})
 	case atPrinters:
-		h.settle(m, result{err: cause})
+		h.settleLocked(m, result{err: cause})
 	case assigned:
-		h.cancel(m.at, cause)
+		h.cancelLocked(m.at, cause)
 	}
 }

@@ -19,15 +19,15 @@ func (h *Hub) attach(opts api.ListenOptions) (*listener, error) {
 	if h.state == closed {
 		return nil, api.Stopping("", ErrStopping)
 	}
-	if err := h.enter(opts.Groups); err != nil {
+	if err := h.enterLocked(opts.Groups); err != nil {
 		return nil, err
 	}
 	l := newListener(opts, h.memory)
 	l.hasMoved = true
 	h.roster.add(l)
-	h.rememberPatterns(l)
-	h.resume(l)
-	h.touch(l)
+	h.rememberPatternsLocked(l)
+	h.resumeLocked(l)
+	h.touchLocked(l)
 	return l, nil
 }
 
@@ -51,10 +51,10 @@ func (h *Hub) detachLocked(l *listener) {
 	if !l.presence.isAttached() {
 		return
 	}
-	h.end(l, errListenerGone)
-	h.exitUnserved(l.opts.Groups)
+	h.endLocked(l, errListenerGone)
+	h.exitUnservedLocked(l.opts.Groups)
 	if l.presence == ended {
-		h.rememberEnded(l)
+		h.rememberEndedLocked(l)
 	}
 }
 
@@ -165,17 +165,17 @@ func (h *Hub) AnswerNow(session string, seq uint64, a api.Answer, b *flush.Batch
 	}
 	h.mu.Lock()
 	defer h.unlock(b)
-	l := h.find(session)
+	l := h.findLocked(session)
 	if l == nil {
 		return
 	}
 	switch declines := a.Verdict == api.Declined; {
 	case seq == api.SeqDrain && declines:
-		h.dismiss(l)
+		h.dismissLocked(l)
 	case seq == api.SeqDrain:
-		h.beginDrain(l, h.arrivals)
+		h.beginDrainLocked(l, h.arrivals)
 	case declines:
-		h.beginDrain(l, 0)
+		h.beginDrainLocked(l, 0)
 	}
 	d := l.given[seq]
 	if d == nil {
@@ -189,20 +189,20 @@ func (h *Hub) AnswerNow(session string, seq uint64, a api.Answer, b *flush.Batch
 		r.reply = bytes.Clone(r.reply)
 	}
 	l.count(&d.msg.Message, a)
-	h.finish(d, r)
+	h.finishLocked(d, r)
 }
 
-// beginDrain lets l get no further messages, except the acknowledged ones up to the number last.
-func (h *Hub) beginDrain(l *listener, last uint64) {
+// beginDrainLocked lets l get no further messages, except the acknowledged ones up to the number last.
+func (h *Hub) beginDrainLocked(l *listener, last uint64) {
 	if l.drain == nil || last < l.drain.last {
 		l.drain = &drain{last}
 	}
-	h.touch(l)
-	h.exitUnserved(l.opts.Groups)
+	h.touchLocked(l)
+	h.exitUnservedLocked(l.opts.Groups)
 }
 
-// dismiss ends a listener whose time to drain is over. It is told how many messages it leaves without a successor.
-func (h *Hub) dismiss(l *listener) {
+// dismissLocked ends a listener whose time to drain is over. It is told how many messages it leaves without a successor.
+func (h *Hub) dismissLocked(l *listener) {
 	h.detachLocked(l)
 	l.lost += l.waiting.count(func(m *message) bool { return m.acknowledged && !m.hasSuccessor() })
 }
@@ -216,19 +216,19 @@ func (h *Hub) Report(session string, r api.ListenerReport) error {
 	}
 	h.mu.Lock()
 	defer h.unlock(nil)
-	l := h.find(session)
+	l := h.findLocked(session)
 	if l == nil {
 		return nil
 	}
 	if l.command.Down && !r.Down && l.drain == nil {
-		if err := h.enter(l.opts.Groups); err != nil {
+		if err := h.enterLocked(l.opts.Groups); err != nil {
 			return err
 		}
 	}
 	l.apply(r)
-	h.touch(l)
+	h.touchLocked(l)
 	if r.Down {
-		h.exitUnserved(l.opts.Groups)
+		h.exitUnservedLocked(l.opts.Groups)
 	}
 	return nil
 }
@@ -241,14 +241,14 @@ func (h *Hub) SetFrozen(session string, frozen bool) {
 	}
 	h.mu.Lock()
 	defer h.unlock(nil)
-	if l := h.find(session); l != nil {
+	if l := h.findLocked(session); l != nil {
 		l.setFrozen(frozen)
-		h.touch(l)
+		h.touchLocked(l)
 	}
 }
 
-// find returns the attached listener of a session, or nil.
-func (h *Hub) find(session string) *listener {
+// findLocked returns the attached listener of a session, or nil.
+func (h *Hub) findLocked(session string) *listener {
 	if l := h.roster.bySession[session]; l != nil && l.presence.isAttached() {
 		return l
 	}

@@ -35,8 +35,8 @@ type mark struct {
 	bytes int
 }
 
-// release records the answer to seq, and reports whether that was a mark.
-func (s *stream) release(seq uint64) bool {
+// releaseLocked records the answer to seq, and reports whether that was a mark.
+func (s *stream) releaseLocked(seq uint64) bool {
 	i := slices.IndexFunc(s.marks, func(m mark) bool { return m.seq == seq })
 	if i < 0 {
 		return false

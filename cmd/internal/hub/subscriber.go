@@ -341,7 +341,7 @@ func (s *subscriber) begin() (seq uint64, limit time.Duration, answered chan api
 	s.taken++
 	s.pending[s.seq] = make(chan api.Answer, 1)
 	if s.taken == s.opts.Limit {
-		s.resize()
+		s.resizeLocked()
 	}
 	return s.seq, s.answerLimit(), s.pending[s.seq]
 }
@@ -352,7 +352,7 @@ func (s *subscriber) forget(seq uint64) {
 	defer s.mu.Unlock()
 	delete(s.pending, seq)
 	if s.opts.Limit > 0 && s.taken == s.opts.Limit && len(s.pending) == 0 {
-		s.retire(retired)
+		s.retireLocked(retired)
 	}
 }
 
@@ -362,11 +362,11 @@ func (s *subscriber) answer(seq uint64, a api.Answer) {
 	switch declines := a.Verdict == api.Declined; {
 	case seq == api.SeqDrain && declines && s.ending != dismissed:
 		close(s.dismissed)
-		s.retire(dismissed)
+		s.retireLocked(dismissed)
 	case seq == api.SeqDrain, declines:
-		s.retire(retired)
+		s.retireLocked(retired)
 	}
-	if s.stream.release(seq) {
+	if s.stream.releaseLocked(seq) {
 		s.changed.Notify()
 	}
 	answered := s.pending[seq]
@@ -376,7 +376,7 @@ func (s *subscriber) answer(seq uint64, a api.Answer) {
 	delete(s.pending, seq)
 	if a.Verdict == api.Returned {
 		s.taken--
-		s.resize()
+		s.resizeLocked()
 	}
 	s.count(&api.Message{Kind: api.KindPublish}, a)
 	answered <- a
@@ -387,12 +387,12 @@ func (s *subscriber) change(do func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	do()
-	s.resize()
+	s.resizeLocked()
 	s.changed.Notify()
 }
 
-// resize offers the client's slots to its group, until it has all messages of its limit. s.mu is held.
-func (s *subscriber) resize() {
+// resizeLocked offers the client's slots to its group, until it has all messages of its limit. s.mu is held.
+func (s *subscriber) resizeLocked() {
 	if s.opts.Limit > 0 && s.taken == s.opts.Limit {
 		s.sub.Resize(0)
 	} else {
@@ -400,8 +400,8 @@ func (s *subscriber) resize() {
 	}
 }
 
-// retire stops new messages. s.mu is held.
-func (s *subscriber) retire(to ending) {
+// retireLocked stops new messages. s.mu is held.
+func (s *subscriber) retireLocked(to ending) {
 	s.ending = max(s.ending, to)
 	s.sub.Unsubscribe()
 	s.changed.Notify()

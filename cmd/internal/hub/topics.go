@@ -48,8 +48,8 @@ const maxPatterns = 256
 // MaxNear bounds the topics that one error suggests.
 const MaxNear = 3
 
-// rememberPatterns records the topics of l, so that a worker that restarts is not taken for a typo.
-func (h *Hub) rememberPatterns(l *listener) {
+// rememberPatternsLocked records the topics of l, so that a worker that restarts is not taken for a typo.
+func (h *Hub) rememberPatternsLocked(l *listener) {
 	if l.role == watches {
 		return
 	}
@@ -116,19 +116,19 @@ func (h *Hub) CheckGroupTopic(group, topic string) error {
 func (h *Hub) Check(kind, group, topic string) *NoListenerError {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	a := h.audienceOf(group, topic)
-	if h.decide(a, kind, unclaimed).delivers() {
+	a := h.audienceOfLocked(group, topic)
+	if h.decideLocked(a, kind, unclaimed).delivers() {
 		return nil
 	}
-	return h.noListener(a, kind)
+	return h.noListenerLocked(a, kind)
 }
 
-// noListener explains why nobody takes a message of that kind for a.
-func (h *Hub) noListener(a *audience, kind string) *NoListenerError {
+// noListenerLocked explains why nobody takes a message of that kind for a.
+func (h *Hub) noListenerLocked(a *audience, kind string) *NoListenerError {
 	e := &NoListenerError{Topic: a.topic}
 	broken := a.find(func(l *listener) bool { return l.presence == recovering || l.presence == down })
-	ofNode := h.audienceOf("", a.topic)
-	nodeDecider := h.decide(ofNode, kind, unclaimed)
+	ofNode := h.audienceOfLocked("", a.topic)
+	nodeDecider := h.decideLocked(ofNode, kind, unclaimed)
 	switch {
 	case broken != nil && !broken.command.AtStart: // a traceback may quote the message of another sender
 		e.detail = h.cannotRun()
@@ -136,7 +136,7 @@ func (h *Hub) noListener(a *audience, kind string) *NoListenerError {
 		e.detail = " (its handler cannot run: " + broken.command.Error + ")"
 	case a.isConfigured:
 		e.detail = h.cannotRun()
-	case kind == api.KindRequest && h.decide(a, api.KindSend, unclaimed) == byPrinters:
+	case kind == api.KindRequest && h.decideLocked(a, api.KindSend, unclaimed) == byPrinters:
 		e.detail = " (its listeners only print)"
 	case !h.meansNode(a.group) && (nodeDecider == byHandlers || nodeDecider == byPrinters):
 		e.detail = " (its listeners have not entered the group)"
