@@ -36,7 +36,7 @@ func (l *lineLimiter) admit(line string) (texts []string) {
 	defer l.mu.Unlock()
 	now := time.Now()
 	if !now.Before(l.periodEnd) {
-		texts = l.takeDropped()
+		texts = l.takeDroppedLocked()
 		l.periodEnd, l.passed = now.Add(linePeriod), 0
 	}
 	if l.passed < linesPerPeriod {
@@ -54,14 +54,14 @@ func (l *lineLimiter) admit(line string) (texts []string) {
 // reportDropped logs how many lines were dropped since the last such note.
 func (l *lineLimiter) reportDropped() {
 	l.mu.Lock()
-	notes := l.takeDropped()
+	notes := l.takeDroppedLocked()
 	l.mu.Unlock()
 	for _, note := range notes {
 		l.emit(note)
 	}
 }
 
-func (l *lineLimiter) takeDropped() (notes []string) {
+func (l *lineLimiter) takeDroppedLocked() (notes []string) {
 	if l.dropped > 0 {
 		notes = append(notes, fmt.Sprintf("dropped %s of the command", display.Count(l.dropped, "line")))
 		l.dropped = 0

@@ -59,8 +59,8 @@ func (p *pool) change(do func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	do()
-	p.retireOutdated()
-	p.startMissing()
+	p.retireOutdatedLocked()
+	p.startMissingLocked()
 	p.changed.Notify()
 }
 
@@ -80,7 +80,7 @@ func (p *pool) update(c Command, fresh bool) (replaces bool) {
 		}
 		p.failure = nil
 		for _, u := range p.units {
-			if p.isCurrent(u) {
+			if p.isCurrentLocked(u) {
 				u.on(updated)
 			}
 			if u.state.isPaused() {
@@ -94,18 +94,18 @@ func (p *pool) update(c Command, fresh bool) (replaces bool) {
 	return replaces
 }
 
-func (p *pool) isCurrent(u *unit) bool { return u.generation == p.generation }
+func (p *pool) isCurrentLocked(u *unit) bool { return u.generation == p.generation }
 
-// unitsWanted returns the number of units in a generation.
-func (p *pool) unitsWanted() int {
+// unitsWantedLocked returns the number of units in a generation.
+func (p *pool) unitsWantedLocked() int {
 	if p.command.Worker {
 		return p.command.Parallel
 	}
 	return 1
 }
 
-// capacityOf adds up the capacity of the units that match.
-func (p *pool) capacityOf(match func(*unit) bool) (n int) {
+// capacityOfLocked adds up the capacity of the units that match.
+func (p *pool) capacityOfLocked(match func(*unit) bool) (n int) {
 	for _, u := range p.units {
 		if match(u) {
 			n += u.capacity()
@@ -114,18 +114,18 @@ func (p *pool) capacityOf(match func(*unit) bool) (n int) {
 	return n
 }
 
-// retireOutdated retires the units of older generations that can be spared. A busy worker stays
+// retireOutdatedLocked retires the units of older generations that can be spared. A busy worker stays
 // until the new generation is complete, so that its long job does not hold up the replacement of others.
-func (p *pool) retireOutdated() {
-	replaced := p.capacityOf(func(u *unit) bool { return p.isCurrent(u) && u.ready() && u.state == serving })
-	spare := p.capacityOf(func(u *unit) bool { return u.ready() && u.state == serving }) - p.command.Parallel
+func (p *pool) retireOutdatedLocked() {
+	replaced := p.capacityOfLocked(func(u *unit) bool { return p.isCurrentLocked(u) && u.ready() && u.state == serving })
+	spare := p.capacityOfLocked(func(u *unit) bool { return u.ready() && u.state == serving }) - p.command.Parallel
 	for _, u := range p.units {
 		switch {
-		case p.isCurrent(u), u.state == retired:
+		case p.isCurrentLocked(u), u.state == retired:
 		case replaced >= p.command.Parallel:
 			u.on(spared)
 		case !u.ready():
-			if replaced > 0 || !p.isFallback(u) {
+			if replaced > 0 || !p.isFallbackLocked(u) {
 				u.on(spared)
 			}
 		case u.running == 0 && u.capacity() <= spare:
@@ -141,25 +141,25 @@ func (p *pool) retireOutdated() {
 	}
 }
 
-// isFallback reports whether the outdated unit u is worth a restart while no new unit has come up.
+// isFallbackLocked reports whether the outdated unit u is worth a restart while no new unit has come up.
 // It must leave room for a new worker to start.
-func (p *pool) isFallback(u *unit) bool {
+func (p *pool) isFallbackLocked(u *unit) bool {
 	differs := u.command.Line != p.command.Line || u.command.Worker != p.command.Worker
-	outdated := p.capacityOf(func(u *unit) bool { return u.command.Worker && u.state != retired && !p.isCurrent(u) })
+	outdated := p.capacityOfLocked(func(u *unit) bool { return u.command.Worker && u.state != retired && !p.isCurrentLocked(u) })
 	return differs && u.state.hasComeUp() && outdated <= p.command.Parallel
 }
 
-// startMissing starts the units that the current generation lacks. Workers can be large, so there
+// startMissingLocked starts the units that the current generation lacks. Workers can be large, so there
 // is at most one more than configured.
-func (p *pool) startMissing() {
+func (p *pool) startMissingLocked() {
 	current := 0
 	for _, u := range p.units {
-		if p.isCurrent(u) {
+		if p.isCurrentLocked(u) {
 			current++
 		}
 	}
-	for ; current < p.unitsWanted() && p.ctx.Err() == nil; current++ {
-		if p.command.Worker && p.capacityOf(func(u *unit) bool { return u.command.Worker }) > p.command.Parallel {
+	for ; current < p.unitsWantedLocked() && p.ctx.Err() == nil; current++ {
+		if p.command.Worker && p.capacityOfLocked(func(u *unit) bool { return u.command.Worker }) > p.command.Parallel {
 			return
 		}
 		ctx, end := context.WithCancel(p.ctx)
@@ -248,7 +248,7 @@ func (p *pool) report() api.ListenerReport {
 	defer p.mu.Unlock()
 	c := p.command
 	r := api.ListenerReport{CommandState: p.withCommandLocked(p.state)}
-	r.Down = slices.ContainsFunc(p.units, p.isCurrent)
+	r.Down = slices.ContainsFunc(p.units, p.isCurrentLocked)
 	for _, u := range p.units {
 		if u.ready() {
 			r.Slots += u.capacity()
@@ -259,7 +259,7 @@ func (p *pool) report() api.ListenerReport {
 		switch {
 		case u.state == retired:
 			continue
-		case u.ready() && !p.isCurrent(u):
+		case u.ready() && !p.isCurrentLocked(u):
 			r.Outdated += u.capacity()
 		case u.state.isStarting():
 			r.Starting++
@@ -285,12 +285,12 @@ func (p *pool) awaitSettled(ctx context.Context) (err error) {
 	defer p.mu.Unlock()
 	settled := p.changed.Await(&p.mu, ctx.Done(), p.ctx.Done(), func() bool {
 		err = p.failure
-		return err != nil || p.capacityOf(func(u *unit) bool { return p.isCurrent(u) && u.state.hasComeUp() }) >= p.command.Parallel
+		return err != nil || p.capacityOfLocked(func(u *unit) bool { return p.isCurrentLocked(u) && u.state.hasComeUp() }) >= p.command.Parallel
 	})
 	switch {
 	case !settled:
 		return errors.Join(context.Cause(ctx), p.ctx.Err())
-	case err != nil && slices.ContainsFunc(p.units, func(u *unit) bool { return u.state != retired && !p.isCurrent(u) }):
+	case err != nil && slices.ContainsFunc(p.units, func(u *unit) bool { return u.state != retired && !p.isCurrentLocked(u) }):
 		return fmt.Errorf("%w; the previous command serves until this one can", err)
 	}
 	return err

@@ -58,7 +58,7 @@ func (p *pool) supervise(ctx context.Context, u *unit) {
 			u.executor, isRetired = nil, u.state == retired
 			excused := diedOfProbe && u.failures == 0
 			if o.err != nil && !isRetired && !excused {
-				pause = p.recordFailure(u, o)
+				pause = p.recordFailureLocked(u, o)
 			} else {
 				u.on(ended)
 			}
@@ -160,11 +160,11 @@ func (p *pool) recordSuccess(u *unit) {
 	p.recordUp(u)
 }
 
-// recordFailure takes u out of service and returns the pause before its next start.
+// recordFailureLocked takes u out of service and returns the pause before its next start.
 //
 // A stored job that ends a command counts only once. Otherwise the retries of one bad job would
 // take a sound command away from all other messages.
-func (p *pool) recordFailure(u *unit, o outcome) time.Duration {
+func (p *pool) recordFailureLocked(u *unit, o outcome) time.Duration {
 	switch {
 	case o.job == "":
 		u.failures++
@@ -177,7 +177,7 @@ func (p *pool) recordFailure(u *unit, o outcome) time.Duration {
 	} else {
 		u.on(broke)
 	}
-	if u.state == down && p.isCurrent(u) {
+	if u.state == down && p.isCurrentLocked(u) {
 		p.failure = o.err
 	}
 	pause := min(firstPause<<min(max(u.failures-1, 0), 16), longestPause)
