@@ -117,7 +117,7 @@ func (ls *lanes) afterFlush(flush *frame.Client, then func()) {
 	for _, l := range ls.coveredLocked(flush) {
 		if l.state != laneIdle && (l.key.kind == api.KindPush || l.key.kind == api.KindPublish) {
 			left.Add(1)
-			l.add(item{job: arrive})
+			l.addLocked(item{job: arrive})
 		}
 	}
 	ls.mu.Unlock()
@@ -139,8 +139,8 @@ func (ls *lanes) coveredLocked(flush *frame.Client) []*lane {
 func (ls *lanes) addJob(key laneKey, size int, job func(*lane)) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
-	for !ls.hasRoom() || ls.all[key] == nil && len(ls.all) > ls.s.Calls {
-		ls.await()
+	for !ls.hasRoomLocked() || ls.all[key] == nil && len(ls.all) > ls.s.Calls {
+		ls.awaitLocked()
 	}
 	l := ls.all[key]
 	if l == nil {
@@ -149,31 +149,31 @@ func (ls *lanes) addJob(key laneKey, size int, job func(*lane)) {
 	}
 	if l.state == laneIdle {
 		ls.s.work.extend()
-		l.setDue()
+		l.setDueLocked()
 	}
-	l.add(item{job: job, size: size})
+	l.addLocked(item{job: job, size: size})
 }
 
 // addPublish queues a quiet publish without options.
 func (ls *lanes) addPublish(f *frame.Client, number uint64) error {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
-	for !ls.hasRoom() {
-		ls.await()
+	for !ls.hasRoomLocked() {
+		ls.awaitLocked()
 	}
 	l := ls.publishes
 	if l.state == laneIdle {
 		if err := ls.s.work.begin(); err != nil {
 			return err
 		}
-		l.setDue()
+		l.setDueLocked()
 	}
 	l.waiting.bodies = append(l.waiting.bodies, f.Body...)
-	l.add(item{topic: f.Topic, headers: f.Headers, size: len(f.Body), number: number})
+	l.addLocked(item{topic: f.Topic, headers: f.Headers, size: len(f.Body), number: number})
 	return nil
 }
 
-func (ls *lanes) hasRoom() bool {
+func (ls *lanes) hasRoomLocked() bool {
 	return ls.bytes < ls.s.Window && ls.memory.allows(ls.bytes+assuredBytes)
 }
 
@@ -182,12 +182,12 @@ func (ls *lanes) awaitBudget() {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	for all := ls.s.Memory.bodies; all.Used() > all.Limit() && ls.bytes > assuredBytes; {
-		ls.await()
+		ls.awaitLocked()
 	}
 }
 
-// await releases ls.mu until a lane has made room.
-func (ls *lanes) await() {
+// awaitLocked releases ls.mu until a lane has made room.
+func (ls *lanes) awaitLocked() {
 	bytes, count := ls.bytes, len(ls.all)
 	ls.mu.Unlock()
 	ls.s.batch.Flush()
@@ -199,13 +199,13 @@ func (ls *lanes) await() {
 	}
 }
 
-// setDue makes an idle lane begin when the reader's input has run dry, so it takes on all that has come together.
-func (l *lane) setDue() {
+// setDueLocked makes an idle lane begin when the reader's input has run dry, so it takes on all that has come together.
+func (l *lane) setDueLocked() {
 	l.state = laneDue
 	l.s.batch.Add(l)
 }
 
-func (l *lane) add(it item) {
+func (l *lane) addLocked(it item) {
 	l.waiting.items = append(l.waiting.items, it)
 	l.bytes += it.size + frame.Overhead
 	l.memory.set(l.bytes)

@@ -54,13 +54,13 @@ func newOutput(conn Conn, m *Memory) *output {
 	return o
 }
 
-func (o *output) buffered() int { return len(o.buf) + len(o.rest) + o.beforeLarge }
+func (o *output) bufferedLocked() int { return len(o.buf) + len(o.rest) + o.beforeLarge }
 
-func (o *output) unread() int { return o.buffered() + o.parkedBytes + o.largeBytes }
+func (o *output) unreadLocked() int { return o.bufferedLocked() + o.parkedBytes + o.largeBytes }
 
-// hasRoom reports whether fewer than limit bytes are unread, and the Memory allows more.
-func (o *output) hasRoom(limit int) bool {
-	return o.unread() < limit && o.memory.allows(o.buffered()+assuredBytes)
+// hasRoomLocked reports whether fewer than limit bytes are unread, and the Memory allows more.
+func (o *output) hasRoomLocked(limit int) bool {
+	return o.unreadLocked() < limit && o.memory.allows(o.bufferedLocked()+assuredBytes)
 }
 
 func (o *output) writtenBytes() uint64 {
@@ -81,14 +81,14 @@ func (o *output) unlock() {
 
 func (o *output) chargeLocked() {
 	if !o.closed {
-		o.memory.set(o.buffered())
+		o.memory.set(o.bufferedLocked())
 	}
 }
 
 // lockIfRoom locks o if fewer than limit bytes are unread.
 func (o *output) lockIfRoom(limit int) bool {
 	o.mu.Lock()
-	if o.closed || !o.hasRoom(limit) {
+	if o.closed || !o.hasRoomLocked(limit) {
 		o.mu.Unlock()
 		return false
 	}
@@ -103,7 +103,7 @@ func (o *output) lockWhenRoom(ctx context.Context, limit int) error {
 	defer context.AfterFunc(ctx, o.ring)()
 	o.flushSoon()
 	o.mu.Lock()
-	for !o.closed && !o.hasRoom(limit) && ctx.Err() == nil {
+	for !o.closed && !o.hasRoomLocked(limit) && ctx.Err() == nil {
 		o.room.Wait()
 	}
 	err := ctx.Err()
@@ -137,7 +137,7 @@ func (o *output) awaitWritten(ctx context.Context) bool {
 			return false
 		}
 	}
-	end := o.written + uint64(o.buffered())
+	end := o.written + uint64(o.bufferedLocked())
 	return o.awaitLocked(ctx, func() bool { return o.written >= end })
 }
 
@@ -160,17 +160,17 @@ func (o *output) ring() {
 func (o *output) Flush() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.writing || o.closed || o.unread() == 0 {
+	if o.writing || o.closed || o.unreadLocked() == 0 {
 		return
 	}
 	o.writing = true
-	o.take()
+	o.takeLocked()
 	o.inWrite = true
 	o.mu.Unlock()
 	n := o.conn.TryWrite(o.rest)
 	o.mu.Lock()
-	o.advance(n)
-	if o.unread() == 0 {
+	o.advanceLocked(n)
+	if o.unreadLocked() == 0 {
 		o.writing = false
 		return
 	}
@@ -184,7 +184,7 @@ func (o *output) flushSoon() {
 }
 
 func (o *output) unlockAndFlushSoon() {
-	if !o.writing && o.unread() > 0 {
+	if !o.writing && o.unreadLocked() > 0 {
 		o.writing = true
 		o.handOver()
 	}
@@ -193,8 +193,8 @@ func (o *output) unlockAndFlushSoon() {
 
 func (o *output) handOver() { notify(o.wake) }
 
-// take begins the writing of the next bytes.
-func (o *output) take() {
+// takeLocked begins the writing of the next bytes.
+func (o *output) takeLocked() {
 	o.unparkLocked()
 	if len(o.large) > 0 {
 		o.taken = o.takeLargeLocked()
@@ -205,8 +205,8 @@ func (o *output) take() {
 	o.chargeLocked()
 }
 
-// advance records that a write has ended after n bytes.
-func (o *output) advance(n int) {
+// advanceLocked records that a write has ended after n bytes.
+func (o *output) advanceLocked(n int) {
 	o.inWrite = false
 	o.rest = o.rest[n:]
 	o.written += uint64(n)
@@ -244,15 +244,15 @@ func (o *output) run() {
 func (o *output) writeAll() (ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for !o.closed && o.unread() > 0 {
+	for !o.closed && o.unreadLocked() > 0 {
 		if len(o.rest) == 0 {
-			o.take()
+			o.takeLocked()
 		}
 		o.inWrite = true
 		o.mu.Unlock()
 		n, err := o.conn.Write(o.rest)
 		o.mu.Lock()
-		o.advance(n)
+		o.advanceLocked(n)
 		if err != nil {
 			return false
 		}

@@ -54,7 +54,7 @@ func (o *output) park(r parkedReply) {
 func (o *output) tryPark(r parkedReply) (loser *output) {
 	o.lock()
 	defer o.unlockAndFlushSoon()
-	if o.closed || o.unread() >= replyBacklog {
+	if o.closed || o.unreadLocked() >= replyBacklog {
 		return o
 	}
 	if loser := o.parking.take(o, len(r.body)); loser != nil {
