@@ -34,23 +34,23 @@ func (s *Set) Apply(specs []Spec) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old := s.specs
-	if err := s.apply(specs); err != nil {
-		return errors.Join(err, s.apply(old))
+	if err := s.applyLocked(specs); err != nil {
+		return errors.Join(err, s.applyLocked(old))
 	}
 	return nil
 }
 
-// apply closes first, since a new address may overlap an old one.
-func (s *Set) apply(specs []Spec) (failures error) {
+// applyLocked closes first, since a new address may overlap an old one.
+func (s *Set) applyLocked(specs []Spec) (failures error) {
 	for _, old := range s.specs {
 		if !slices.ContainsFunc(specs, old.Replaces) {
-			s.remove(old)
+			s.removeLocked(old)
 		}
 	}
 	for _, spec := range specs {
-		open := s.applyPort
+		open := s.applyPortLocked
 		if spec.listens() {
-			open = s.applyForward
+			open = s.applyForwardLocked
 		}
 		if err := open(spec); err != nil {
 			failures = errors.Join(failures, fmt.Errorf("the port %s: %w", spec.Name, err))
@@ -60,7 +60,7 @@ func (s *Set) apply(specs []Spec) (failures error) {
 	return failures
 }
 
-func (s *Set) remove(spec Spec) {
+func (s *Set) removeLocked(spec Spec) {
 	if f := s.forwards[spec.Address]; f != nil && spec.listens() {
 		f.listener.Close()
 		delete(s.forwards, spec.Address)
@@ -71,7 +71,7 @@ func (s *Set) remove(spec Spec) {
 	}
 }
 
-func (s *Set) applyPort(spec Spec) error {
+func (s *Set) applyPortLocked(spec Spec) error {
 	if p := s.configured[spec.Name]; p != nil {
 		return p.change(spec.Groups, spec.Address)
 	}
@@ -82,7 +82,7 @@ func (s *Set) applyPort(spec Spec) error {
 	return err
 }
 
-func (s *Set) applyForward(spec Spec) error {
+func (s *Set) applyForwardLocked(spec Spec) error {
 	if f := s.forwards[spec.Address]; f != nil {
 		f.to.Store(&spec.PortTarget)
 		return nil
