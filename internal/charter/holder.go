@@ -41,7 +41,7 @@ func NewHolder(owner Owner, dir string, self Self) *Holder {
 	h := &Holder{Owner: owner, self: self}
 	h.store.begin(dir)
 	h.state.Store(NewState(self.Cluster, self.Anchors))
-	h.readFiles()
+	h.readFilesLocked()
 	return h
 }
 
@@ -68,7 +68,7 @@ func (h *Holder) change(f func()) {
 	state, own := h.State(), h.Pass()
 	f()
 	changed := state != h.State() || own != h.Pass()
-	h.writeIfDue()
+	h.writeIfDueLocked()
 	h.mu.Unlock()
 	h.Follow()
 	if changed {
@@ -130,7 +130,7 @@ func (h *Holder) Reload(self Self) {
 			h.state.Store(fresh)
 			clear(h.store.seen)
 		}
-		h.readFiles()
+		h.readFilesLocked()
 	})
 }
 

@@ -77,7 +77,7 @@ func (h *Holder) UseDataDir(dir string) {
 	h.change(func() {
 		if path := filepath.Join(dir, FileTrust); dir != "" && !slices.Contains(h.store.paths, path) {
 			h.store.paths = append(h.store.paths, path)
-			h.readFiles()
+			h.readFilesLocked()
 		}
 	})
 }
@@ -100,7 +100,7 @@ func (h *Holder) Problems() (unusable []error, unstored error) {
 	return unusable, h.store.unstored
 }
 
-func (h *Holder) readFiles() {
+func (h *Holder) readFilesLocked() {
 	for _, path := range h.store.paths {
 		if !h.store.hasChanged(path) {
 			continue
@@ -166,11 +166,11 @@ func (h *Holder) take(text []byte, from provenance) (complete bool, err error) {
 	return hasOwn && hasEditions && len(f.Secrets) == len(s.secrets) && len(f.Passes) >= len(s.register.passes), err
 }
 
-func (h *Holder) writeIfDue() {
+func (h *Holder) writeIfDueLocked() {
 	if h.store.fed || !h.State().Exists() || h.store.stored == h.milestone() {
 		return
 	}
-	h.readFiles() // another process may know more
+	h.readFilesLocked() // another process may know more
 	text := EncodeFile(h.State().Beyond(nil), h.Pass(), h.seeds)
 	for _, path := range h.store.paths {
 		h.store.unstored = durable.WriteFileForOwner(path, 0o600, text)

@@ -25,14 +25,14 @@ func (s *successors) NoteValid(name string, cert *x509.Certificate) {
 	s.lock.Lock()
 	defer s.lock.Unlock()
 	holder := holderOf(name, cert)
-	latest := s.later(holder, cert)
+	latest := s.laterLocked(holder, cert)
 	if s.young == nil || len(s.young) >= maxSuccessors {
 		s.young, s.old = make(map[string]*x509.Certificate), s.young
 	}
 	s.young[holder] = latest
 }
 
-func (s *successors) later(holder string, cert *x509.Certificate) *x509.Certificate {
+func (s *successors) laterLocked(holder string, cert *x509.Certificate) *x509.Certificate {
 	for _, known := range []*x509.Certificate{s.young[holder], s.old[holder]} {
 		if known != nil && known.NotAfter.After(cert.NotAfter) {
 			cert = known
@@ -48,7 +48,7 @@ func (h *Holder) Latest(cert *x509.Certificate) *x509.Certificate {
 		return cert
 	}
 	h.successors.lock.Lock()
-	latest := h.later(holderOf(name, cert), cert)
+	latest := h.laterLocked(holderOf(name, cert), cert)
 	h.successors.lock.Unlock()
 	latest = h.State().laterRegistered(name, latest)
 	if _, _, latestTags, _ := Describe(latest); !maps.Equal(tags, latestTags) {
