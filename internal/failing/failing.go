@@ -81,7 +81,7 @@ func (t *Table) FailedJob(topic, id, text string, notNow bool) {
 	now := time.Now()
 	s := t.load()[topic]
 	if s == nil || now.Sub(s.Last) > Memory {
-		s = t.add(strings.Clone(topic), now)
+		s = t.addLocked(strings.Clone(topic), now)
 	}
 	s.Last, s.Error = now, fmt.Sprintf("%.*s", maxText, text)
 	if notNow {
@@ -92,8 +92,8 @@ func (t *Table) FailedJob(topic, id, text string, notNow bool) {
 	}
 }
 
-// add begins a streak. In a full table it replaces the one that has rested longest. t.mu is held.
-func (t *Table) add(topic string, now time.Time) *Streak {
+// addLocked begins a streak. In a full table it replaces the one that has rested longest. t.mu is held.
+func (t *Table) addLocked(topic string, now time.Time) *Streak {
 	all := t.clone()
 	if len(all) == maxTopics && all[topic] == nil {
 		oldest := slices.MinFunc(slices.Collect(maps.Values(all)), func(a, b *Streak) int { return a.Last.Compare(b.Last) })
