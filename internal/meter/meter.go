@@ -89,9 +89,9 @@ func (h *Histogram) stop(s Span) {
 	now := time.Since(origin)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.add(now-s.began, s.weight)
+	h.addLocked(now-s.began, s.weight)
 	if h.exact++; now-h.second >= time.Second {
-		h.timeAll(now)
+		h.timeAllLocked(now)
 	} else if h.exact == exactPerSecond {
 		h.share.Store(1)
 	}
@@ -101,24 +101,24 @@ func (h *Histogram) stop(s Span) {
 func (h *Histogram) Observe(d time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.add(max(d, 0), 1)
+	h.addLocked(max(d, 0), 1)
 }
 
 // Read returns the counts so far.
 func (h *Histogram) Read() Reading {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.timeAll(time.Since(origin)) // after a burst the next sample may be far away
+	h.timeAllLocked(time.Since(origin)) // after a burst the next sample may be far away
 	return h.reading
 }
 
-func (h *Histogram) add(d time.Duration, weight uint64) {
+func (h *Histogram) addLocked(d time.Duration, weight uint64) {
 	i, _ := slices.BinarySearch(Bounds[:], d.Seconds())
 	h.reading.Buckets[i] += weight
 	h.reading.Seconds += d.Seconds() * float64(weight)
 }
 
-func (h *Histogram) timeAll(now time.Duration) {
+func (h *Histogram) timeAllLocked(now time.Duration) {
 	h.second, h.exact = now, 0
 	h.share.Store(stride)
 }
