@@ -18,16 +18,16 @@ type ack struct {
 	roundTrip time.Duration
 }
 
-// expectAck sends the acknowledgement of a segment that has just arrived.
-func (s *stream) expectAck(g segment, now time.Time) {
-	s.countAcks(now)
+// expectAckLocked sends the acknowledgement of a segment that has just arrived.
+func (s *stream) expectAckLocked(g segment, now time.Time) {
+	s.countAcksLocked(now)
 	back := s.peer.way
 	due := now.Add(latency + back.now.Latency + back.backlog())
 	s.returning = append(s.returning, ack{due, len(g.data), due.Sub(g.sent)})
 }
 
-// countAcks takes in the acknowledgements that have arrived by now.
-func (s *stream) countAcks(now time.Time) {
+// countAcksLocked takes in the acknowledgements that have arrived by now.
+func (s *stream) countAcksLocked(now time.Time) {
 	if s.peer.way.now.Cut {
 		return
 	}
@@ -35,12 +35,12 @@ func (s *stream) countAcks(now time.Time) {
 		a := s.returning[0]
 		s.returning = s.returning[1:]
 		s.progress.Acknowledged += uint64(a.bytes)
-		s.measure(a.roundTrip)
+		s.measureLocked(a.roundTrip)
 	}
 }
 
-// measure adds a sample to the round trips, with the weight that TCP gives it (RFC 6298).
-func (s *stream) measure(roundTrip time.Duration) {
+// measureLocked adds a sample to the round trips, with the weight that TCP gives it (RFC 6298).
+func (s *stream) measureLocked(roundTrip time.Duration) {
 	p := &s.progress
 	if p.RoundTrip == 0 {
 		p.RoundTrip, p.MinRoundTrip = roundTrip, roundTrip
@@ -53,7 +53,7 @@ func (s *stream) measure(roundTrip time.Duration) {
 func (s *stream) Progress() (_ underlay.Progress, known bool) {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()
-	s.countAcks(time.Now())
+	s.countAcksLocked(time.Now())
 	p := s.progress
 	p.Pending = int(s.written - p.Acknowledged)
 	return p, true

@@ -26,13 +26,13 @@ func (n *Network) Balance(at netip.AddrPort, port uint16, backends ...*Host) (en
 	}
 }
 
-// next returns the backend whose turn it is.
-func (b *balancer) next() (_ endpoint, ok bool) {
+// nextLocked returns the backend whose turn it is.
+func (b *balancer) nextLocked() (_ endpoint, ok bool) {
 	for range b.backends {
 		h := b.backends[b.turn]
 		b.turn = (b.turn + 1) % len(b.backends)
 		for _, c := range h.nics {
-			if !h.off && h.listenerAt(c.prefix.Addr(), b.port) != nil {
+			if !h.off && h.listenerAtLocked(c.prefix.Addr(), b.port) != nil {
 				return endpoint{place: c.place()}, true
 			}
 		}

@@ -78,25 +78,25 @@ func (d *dial) bind(local netip.AddrPort) error {
 	if !local.IsValid() {
 		local = netip.AddrPortFrom(netip.IPv4Unspecified(), local.Port())
 	}
-	if err := d.p.may(local, h.listens[local.Port()] != nil); err != nil {
+	if err := d.p.mayLocked(local, h.listens[local.Port()] != nil); err != nil {
 		return err
 	}
-	if err := d.route(local.Addr()); err != nil {
+	if err := d.routeLocked(local.Addr()); err != nil {
 		return err
 	}
 	port := local.Port()
 	if port == 0 {
-		port = h.freePort()
-	} else if err := d.mayShare(port); err != nil {
+		port = h.freePortLocked()
+	} else if err := d.mayShareLocked(port); err != nil {
 		return err
 	}
-	d.takePort(port)
+	d.takePortLocked(port)
 	n.opening = append(n.opening, d)
 	return nil
 }
 
-// mayShare says why d cannot use a port beside the other sockets of its host.
-func (d *dial) mayShare(port uint16) error {
+// mayShareLocked says why d cannot use a port beside the other sockets of its host.
+func (d *dial) mayShareLocked(port uint16) error {
 	duplicate := slices.ContainsFunc(d.p.n.opening, func(other *dial) bool {
 		return other.from == d.from && other.port == port && other.to == d.to
 	})
@@ -117,8 +117,8 @@ func (d *dial) mayShare(port uint16) error {
 	return nil
 }
 
-func (d *dial) route(bound netip.Addr) error {
-	from, ok := d.p.host.source(bound, d.to.Addr())
+func (d *dial) routeLocked(bound netip.Addr) error {
+	from, ok := d.p.host.sourceLocked(bound, d.to.Addr())
 	if !ok {
 		return errNoRoute
 	}
@@ -126,22 +126,22 @@ func (d *dial) route(bound netip.Addr) error {
 	return nil
 }
 
-// reroute lets a dial that is not bound follow its host.
-func (d *dial) reroute() error {
+// rerouteLocked lets a dial that is not bound follow its host.
+func (d *dial) rerouteLocked() error {
 	switch {
 	case d.p.killed:
 		return net.ErrClosed
 	case d.reusable:
 		return nil
 	}
-	return d.route(netip.IPv4Unspecified())
+	return d.routeLocked(netip.IPv4Unspecified())
 }
 
-func (d *dial) takePort(port uint16) {
+func (d *dial) takePortLocked(port uint16) {
 	d.port = port
 	d.seenAs = netip.AddrPortFrom(d.from.ip, port)
 	if d.from.public.IsValid() {
-		d.seenAs = d.from.site.streamOut(d.seenAs, d.to)
+		d.seenAs = d.from.site.streamOutLocked(d.seenAs, d.to)
 	}
 }
 
@@ -149,17 +149,17 @@ func (d *dial) run(ctx context.Context) (net.Conn, error) {
 	err := d.handshake(ctx)
 	d.p.n.mu.Lock()
 	defer d.p.n.mu.Unlock()
-	d.stopOpening()
+	d.stopOpeningLocked()
 	if err == nil {
 		return d.stream, nil
 	}
 	if d.stream != nil {
-		d.stream.shut()
+		d.stream.shutLocked()
 	}
 	return nil, dialError(d.to, err)
 }
 
-func (d *dial) stopOpening() {
+func (d *dial) stopOpeningLocked() {
 	d.p.n.opening = slices.DeleteFunc(d.p.n.opening, func(other *dial) bool { return other == d })
 }
 
@@ -193,21 +193,21 @@ func (d *dial) send() (s syn, err error) {
 	n := d.p.n
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if err := d.reroute(); err != nil {
+	if err := d.rerouteLocked(); err != nil {
 		return s, err
 	}
 	n.counts.Dials++
-	s.to, s.port = n.destination(d.from, d.to, (*Site).inside)
+	s.to, s.port = n.destinationLocked(d.from, d.to, (*Site).insideLocked)
 	if b := n.balancers[d.to]; b != nil && d.from.scope() == nil {
-		if backend, ok := b.next(); ok {
+		if backend, ok := b.nextLocked(); ok {
 			s = syn{to: backend, port: b.port, balanced: true}
 		}
 	}
-	out, in := n.path(pair{d.from, s.to}), n.path(pair{s.to, d.from})
+	out, in := n.pathLocked(pair{d.from, s.to}), n.pathLocked(pair{s.to, d.from})
 	var lostOut, lostIn bool
 	s.there, lostOut = out.delay(&out.segments)
 	s.back, lostIn = in.delay(&in.segments)
-	admitted := s.to.router || n.host(s.to.place).admits(d.from.place, s.port, false)
+	admitted := s.to.router || n.hostLocked(s.to.place).admitsLocked(d.from.place, s.port, false)
 	s.arrives = admitted && !lostOut && !lostIn && !out.now.Cut && !in.now.Cut
 	return s, nil
 }
@@ -235,17 +235,17 @@ func (d *dial) arrive(s syn) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	scope := d.from.scope()
-	if err := d.reroute(); err != nil {
+	if err := d.rerouteLocked(); err != nil {
 		return err
 	}
 	if d.stream != nil {
 		return nil // the two SYNs have crossed, and the other was faster
 	}
-	if i := slices.IndexFunc(n.opening, d.mirrors); i >= 0 {
-		return d.cross(n.opening[i], s)
+	if i := slices.IndexFunc(n.opening, d.mirrorsLocked); i >= 0 {
+		return d.crossLocked(n.opening[i], s)
 	}
-	h := n.host(s.to.place)
-	l := h.listenerAt(s.to.ip, s.port)
+	h := n.hostLocked(s.to.place)
+	l := h.listenerAtLocked(s.to.ip, s.port)
 	switch {
 	case s.to.router && s.to.site.nat != NATRejects:
 		return errDropped
@@ -253,51 +253,51 @@ func (d *dial) arrive(s syn) error {
 		return errMovedAway
 	case s.to.router, l == nil, len(l.queue) >= backlog:
 		n.counts.Refused++
-		d.stopOpening()
+		d.stopOpeningLocked()
 		return errRefused
 	}
 	if !d.reusable {
-		d.takePort(d.p.host.freePort())
+		d.takePortLocked(d.p.host.freePortLocked())
 	}
 	if s.balanced {
-		d.seenAs = netip.AddrPortFrom(d.to.Addr(), n.host(place{ip: d.to.Addr()}).freePort())
+		d.seenAs = netip.AddrPortFrom(d.to.Addr(), n.hostLocked(place{ip: d.to.Addr()}).freePortLocked())
 	}
-	l.queue = append(l.queue, d.connect(l.p, s))
+	l.queue = append(l.queue, d.connectLocked(l.p, s))
 	l.came.Signal()
 	return nil
 }
 
-// mirrors reports whether each of two dials goes to the source of the other.
-func (d *dial) mirrors(other *dial) bool {
+// mirrorsLocked reports whether each of two dials goes to the source of the other.
+func (d *dial) mirrorsLocked(other *dial) bool {
 	return other != d && other.seenAs == d.to && other.to == d.seenAs && other.from.scope() == d.from.scope()
 }
 
-// cross completes a simultaneous open.
-func (d *dial) cross(other *dial, s syn) error {
-	admitted := other.p.host.admits(d.from.place, other.port, false) && d.p.host.admits(other.from.place, d.port, false)
-	if !admitted || other.p.killed || !d.p.n.path(pair{d.from, other.from}).broken.IsZero() {
+// crossLocked completes a simultaneous open.
+func (d *dial) crossLocked(other *dial, s syn) error {
+	admitted := other.p.host.admitsLocked(d.from.place, other.port, false) && d.p.host.admitsLocked(other.from.place, d.port, false)
+	if !admitted || other.p.killed || !d.p.n.pathLocked(pair{d.from, other.from}).broken.IsZero() {
 		return errDropped
 	}
 	s.to, s.port = other.from, other.port
-	other.stream = d.connect(other.p, s)
+	other.stream = d.connectLocked(other.p, s)
 	other.stream.reusable = true
-	other.stopOpening()
+	other.stopOpeningLocked()
 	close(other.crossed)
 	return nil
 }
 
-// connect makes the stream of d, and returns the end that belongs to peer.
-func (d *dial) connect(peer *Process, s syn) *stream {
+// connectLocked makes the stream of d, and returns the end that belongs to peer.
+func (d *dial) connectLocked(peer *Process, s syn) *stream {
 	ends := pair{d.from, s.to}
 	near, far := newStream(d.p, ends, d.port, d.to), newStream(peer, ends.reverse(), s.port, d.seenAs)
 	near.peer, far.peer = far, near
 	near.dialed = true
 	near.reusable = d.reusable
-	near.measure(s.there + s.back)
-	far.measure(s.there + s.back)
+	near.measureLocked(s.there + s.back)
+	far.measureLocked(s.there + s.back)
 	d.p.n.streams = append(d.p.n.streams, near)
 	d.stream = near
-	d.stopOpening()
+	d.stopOpeningLocked()
 	return far
 }
 

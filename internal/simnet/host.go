@@ -47,15 +47,15 @@ type firewall struct {
 	admits func(port uint16, udp bool) bool
 }
 
-func (n *Network) newHost() *Host {
+func (n *Network) newHostLocked() *Host {
 	return &Host{n: n, port: firstFreePort, listens: make(map[uint16]*listener), packets: make(map[uint16]*packetConn)}
 }
 
-// host returns the host at a place. An unused address refuses dials on the internet, and is silent at a site.
-func (n *Network) host(at place) *Host {
+// hostLocked returns the host at a place. An unused address refuses dials on the internet, and is silent at a site.
+func (n *Network) hostLocked(at place) *Host {
 	h := n.hosts[at]
 	if h == nil {
-		h = n.newHost()
+		h = n.newHostLocked()
 		h.nics = []nic{{at.site, alone(at.ip)}}
 		h.vacant = at.site != nil
 		n.hosts[at] = h
@@ -70,10 +70,10 @@ func (n *Network) AddHost(addrs ...netip.Prefix) *Host { return n.addHost(nil, a
 func (n *Network) addHost(site *Site, addrs []netip.Prefix) *Host {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	h := n.newHost()
+	h := n.newHostLocked()
 	h.started = true
 	h.port = randomPort(&n.ports) // or else the hosts of a site would always compete for their router's ports
-	h.attach(site, addrs)
+	h.attachLocked(site, addrs)
 	return h
 }
 
@@ -85,8 +85,8 @@ func (h *Host) AddBridge(addr netip.Prefix) {
 	defer h.n.mu.Unlock()
 	bridge := nic{&Site{n: h.n}, addr}
 	h.bridges = append(h.bridges, bridge)
-	h.n.takeAddress(h, bridge.place())
-	h.n.recompute()
+	h.n.takeAddressLocked(h, bridge.place())
+	h.n.recomputeLocked()
 }
 
 // MoveTo replaces the addresses of the host, but for its bridges, as [Process.Move] describes. A nil site is the
@@ -94,82 +94,82 @@ func (h *Host) AddBridge(addr netip.Prefix) {
 func (h *Host) MoveTo(site *Site, addrs ...netip.Prefix) {
 	h.n.mu.Lock()
 	defer h.n.mu.Unlock()
-	h.attach(site, addrs)
+	h.attachLocked(site, addrs)
 }
 
-func (h *Host) attach(site *Site, addrs []netip.Prefix) {
+func (h *Host) attachLocked(site *Site, addrs []netip.Prefix) {
 	n := h.n
 	var nics []nic
 	for _, addr := range addrs {
 		c := nic{site, addr}
-		if other := n.host(c.place()); other.started && other != h {
+		if other := n.hostLocked(c.place()); other.started && other != h {
 			panic("simnet: move to " + addr.Addr().String() + ", which another host has")
 		}
 		nics = append(nics, c)
 	}
 	for _, c := range h.nics {
 		delete(n.hosts, c.place())
-		n.host(c.place()).vacant = true
+		n.hostLocked(c.place()).vacant = true
 	}
 	h.nics = nics
 	for _, c := range nics {
-		n.takeAddress(h, c.place())
+		n.takeAddressLocked(h, c.place())
 		if site != nil && !c.prefix.Addr().IsPrivate() {
 			n.routers[c.prefix.Addr()] = site
 		}
 	}
-	n.recompute()
+	n.recomputeLocked()
 }
 
-// takeAddress makes h answer at a place. It resets the streams that another host had there. The caller recomputes.
-func (n *Network) takeAddress(h *Host, at place) {
+// takeAddressLocked makes h answer at a place. It resets the streams that another host had there. The caller recomputes.
+func (n *Network) takeAddressLocked(h *Host, at place) {
 	n.hosts[at] = h
 	h.vacant = false
 	if at.site == nil {
 		delete(n.routers, at.ip)
 	} else {
-		n.silence(at.ip)
+		n.silenceLocked(at.ip)
 	}
 	for _, s := range slices.Clone(n.streams) {
 		for _, end := range []*stream{s, s.peer} {
 			if end.ends.from.place == at && end.p.host != h {
-				end.fail(errTimedOut)
-				end.peer.fail(errReset)
+				end.failLocked(errTimedOut)
+				end.peer.failLocked(errReset)
 			}
 		}
 	}
 }
 
-// silence keeps an address on the internet from refusing dials, unless a host has it.
-func (n *Network) silence(ip netip.Addr) {
-	if h := n.host(place{ip: ip}); !h.started {
+// silenceLocked keeps an address on the internet from refusing dials, unless a host has it.
+func (n *Network) silenceLocked(ip netip.Addr) {
+	if h := n.hostLocked(place{ip: ip}); !h.started {
 		h.vacant = true
 	}
 }
 
-func (h *Host) silent() bool { return h.off || h.vacant }
+func (h *Host) silentLocked() bool { return h.off || h.vacant }
 
-// allNICs returns the bridges last. The caller must not change the result.
-func (h *Host) allNICs() []nic { return append(slices.Clip(h.nics), h.bridges...) }
+// allNICsLocked returns the bridges last. The caller must not change the result.
+func (h *Host) allNICsLocked() []nic { return append(slices.Clip(h.nics), h.bridges...) }
 
-// canBind reports whether ip is the wildcard or an address of the host.
-func (h *Host) canBind(ip netip.Addr) bool {
-	return ip.IsUnspecified() || slices.ContainsFunc(h.allNICs(), func(c nic) bool { return c.prefix.Addr() == ip })
+// canBindLocked reports whether ip is the wildcard or an address of the host.
+func (h *Host) canBindLocked(ip netip.Addr) bool {
+	return ip.IsUnspecified() || slices.ContainsFunc(h.allNICsLocked(), func(c nic) bool { return c.prefix.Addr() == ip })
 }
 
 // covers reports whether a socket that is bound to an address uses ip.
 func covers(bound, ip netip.Addr) bool { return bound.IsUnspecified() || bound == ip }
 
-// listenerAt returns the listener that takes dials to an address of the host, or nil.
-func (h *Host) listenerAt(ip netip.Addr, port uint16) *listener {
+// listenerAtLocked returns the listener that takes dials to an address of the host, or nil.
+func (h *Host) listenerAtLocked(ip netip.Addr, port uint16) *listener {
 	if l := h.listens[port]; l != nil && covers(l.at.Addr(), ip) {
 		return l
 	}
 	return nil
 }
 
-// freePort returns a port that was not used lately.
-func (h *Host) freePort() uint16 {
+// freePortLocked returns a port that was not used lately.
+func (h *Host) freePortLocked() uint16 {
 	for {
 		h.port = max(h.port+1, firstFreePort)
 		if h.listens[h.port] == nil && h.packets[h.port] == nil {
@@ -184,7 +184,7 @@ func (h *Host) Power(on bool) {
 	h.n.mu.Lock()
 	defer h.n.mu.Unlock()
 	h.off = !on
-	h.n.recompute()
+	h.n.recomputeLocked()
 }
 
 // Power is [Host.Power] for the host at ip on the internet.
@@ -198,7 +198,7 @@ func (n *Network) Firewall(ip netip.Addr, admits func(port uint16, udp bool) boo
 func (n *Network) publicHost(ip netip.Addr) *Host {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.host(place{ip: ip})
+	return n.hostLocked(place{ip: ip})
 }
 
 // Firewall filters what other hosts send to this one, until end is called. A dial that is not admitted gets
@@ -219,7 +219,7 @@ func (h *Host) Firewall(admits func(port uint16, udp bool) bool) (end func()) {
 	}
 }
 
-func (h *Host) admits(from place, port uint16, udp bool) bool {
+func (h *Host) admitsLocked(from place, port uint16, udp bool) bool {
 	if h.n.hosts[from] == h {
 		return true
 	}
@@ -238,7 +238,7 @@ func (p *Process) Host() *Host { return p.host }
 func (p *Process) Addr() netip.Addr {
 	p.n.mu.Lock()
 	defer p.n.mu.Unlock()
-	if nics := p.host.allNICs(); len(nics) > 0 {
+	if nics := p.host.allNICsLocked(); len(nics) > 0 {
 		return nics[0].prefix.Addr()
 	}
 	return netip.Addr{}
@@ -249,7 +249,7 @@ func (p *Process) Networks() []netip.Prefix {
 	p.n.mu.Lock()
 	defer p.n.mu.Unlock()
 	var networks []netip.Prefix
-	for _, c := range p.host.allNICs() {
+	for _, c := range p.host.allNICsLocked() {
 		if c.prefix.Addr().IsGlobalUnicast() {
 			networks = append(networks, c.prefix)
 		}

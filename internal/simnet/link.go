@@ -50,17 +50,17 @@ func (b *bottleneck) segmentSize() int {
 	return int(min(max(b.rate/8/500, packetMax), segmentMax))
 }
 
-// offer gives s turns on its path while it has unsent bytes.
-func (n *Network) offer(s *stream) {
+// offerLocked gives s turns on its path while it has unsent bytes.
+func (n *Network) offerLocked(s *stream) {
 	b := s.way.bottleneck
 	if len(s.unsent) > 0 && !slices.Contains(b.senders, s) {
 		b.senders = append(b.senders, s)
-		n.fill(b)
+		n.fillLocked(b)
 	}
 }
 
-// fill moves unsent bytes into the buffer of b until that is full. The caller holds mu.
-func (n *Network) fill(b *bottleneck) {
+// fillLocked moves unsent bytes into the buffer of b until that is full. The caller holds mu.
+func (n *Network) fillLocked(b *bottleneck) {
 	for len(b.senders) > 0 {
 		if excess := b.backlog() - b.buffer; excess > 0 {
 			n.fillAfter(b, excess)
@@ -69,13 +69,13 @@ func (n *Network) fill(b *bottleneck) {
 		s := b.senders[0]
 		b.senders = b.senders[1:]
 		if s.way.bottleneck != b {
-			n.offer(s) // another link has become the narrowest of its path
+			n.offerLocked(s) // another link has become the narrowest of its path
 			continue
 		}
 		if len(s.unsent) == 0 || s.queued >= flyingMax {
 			continue // an arrival offers it again
 		}
-		s.transmit(s.takeUnsent(b.segmentSize()))
+		s.transmitLocked(s.takeUnsentLocked(b.segmentSize()))
 		if len(s.unsent) > 0 {
 			b.senders = append(b.senders, s)
 		}
@@ -90,12 +90,12 @@ func (n *Network) fillAfter(b *bottleneck, d time.Duration) {
 	b.timer = time.AfterFunc(d, func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		n.fill(b)
+		n.fillLocked(b)
 	})
 }
 
-// takeUnsent removes the next segment of at most size bytes. Small writes are joined.
-func (s *stream) takeUnsent(size int) (g segment) {
+// takeUnsentLocked removes the next segment of at most size bytes. Small writes are joined.
+func (s *stream) takeUnsentLocked(size int) (g segment) {
 	for len(s.unsent) > 0 && len(g.data) < size {
 		first := &s.unsent[0]
 		take := min(size-len(g.data), len(first.data))

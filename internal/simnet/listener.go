@@ -46,14 +46,14 @@ func (l *listener) Close() error {
 	if l.closed {
 		return net.ErrClosed
 	}
-	l.shut()
+	l.shutLocked()
 	return nil
 }
 
 func (l *listener) wake() { l.came.Broadcast() }
 
-// shut implements socket. What was not accepted is reset.
-func (l *listener) shut() {
+// shutLocked implements socket. What was not accepted is reset.
+func (l *listener) shutLocked() {
 	if l.closed {
 		return
 	}

@@ -25,8 +25,8 @@ type flow struct {
 	used                    time.Time
 }
 
-// outside returns the address at which the internet sees a host, and whether other hosts share it.
-func (s *Site) outside(ip netip.Addr) (public netip.Addr, shared bool) {
+// outsideLocked returns the address at which the internet sees a host, and whether other hosts share it.
+func (s *Site) outsideLocked(ip netip.Addr) (public netip.Addr, shared bool) {
 	for _, r := range s.rules {
 		if r.private == netip.AddrPortFrom(ip, 0) {
 			return r.public.Addr(), false
@@ -38,8 +38,8 @@ func (s *Site) outside(ip netip.Addr) (public netip.Addr, shared bool) {
 	return s.public, true
 }
 
-// inside returns where a rule leads a public address.
-func (s *Site) inside(public netip.AddrPort) (private netip.AddrPort, ok bool) {
+// insideLocked returns where a rule leads a public address.
+func (s *Site) insideLocked(public netip.AddrPort) (private netip.AddrPort, ok bool) {
 	for _, r := range s.rules {
 		switch {
 		case r.public.Addr() == public.Addr():
@@ -51,9 +51,9 @@ func (s *Site) inside(public netip.AddrPort) (private netip.AddrPort, ok bool) {
 	return netip.AddrPort{}, false
 }
 
-// translate returns the public source of a new stream or flow.
-func (s *Site) translate(private netip.AddrPort, taken func(public netip.AddrPort) bool) netip.AddrPort {
-	ip, shared := s.outside(private.Addr())
+// translateLocked returns the public source of a new stream or flow.
+func (s *Site) translateLocked(private netip.AddrPort, taken func(public netip.AddrPort) bool) netip.AddrPort {
+	ip, shared := s.outsideLocked(private.Addr())
 	public := netip.AddrPortFrom(ip, private.Port())
 	if !shared || s.nat != NATRandom && !taken(public) {
 		return public
@@ -66,9 +66,9 @@ func (s *Site) translate(private netip.AddrPort, taken func(public netip.AddrPor
 	}
 }
 
-// streamOut returns the public source of a dial.
-func (s *Site) streamOut(private, remote netip.AddrPort) netip.AddrPort {
-	public := s.translate(private, func(public netip.AddrPort) bool {
+// streamOutLocked returns the public source of a dial.
+func (s *Site) streamOutLocked(private, remote netip.AddrPort) netip.AddrPort {
+	public := s.translateLocked(private, func(public netip.AddrPort) bool {
 		stands := func(c *stream) bool { return c.peer.remote == public && c.remote == remote && !c.closed }
 		waits := func(d *dial) bool { return d.seenAs == public && d.to == remote }
 		return slices.ContainsFunc(s.n.streams, stands) || slices.ContainsFunc(s.n.opening, waits)
@@ -77,12 +77,12 @@ func (s *Site) streamOut(private, remote netip.AddrPort) netip.AddrPort {
 	return public
 }
 
-// datagramOut returns the public source of a datagram.
-func (s *Site) datagramOut(private, remote netip.AddrPort) netip.AddrPort {
-	ip, _ := s.outside(private.Addr())
-	f := s.findFlow(func(f *flow) bool { return f.private == private && f.remote == remote && f.public.Addr() == ip })
+// datagramOutLocked returns the public source of a datagram.
+func (s *Site) datagramOutLocked(private, remote netip.AddrPort) netip.AddrPort {
+	ip, _ := s.outsideLocked(private.Addr())
+	f := s.findFlowLocked(func(f *flow) bool { return f.private == private && f.remote == remote && f.public.Addr() == ip })
 	if f == nil {
-		public := s.translate(private, func(public netip.AddrPort) bool { return s.flowAt(public, remote) != nil })
+		public := s.translateLocked(private, func(public netip.AddrPort) bool { return s.flowAtLocked(public, remote) != nil })
 		f = &flow{private: private, public: public, remote: remote}
 		s.flows = append(s.flows, f)
 	}
@@ -90,11 +90,11 @@ func (s *Site) datagramOut(private, remote netip.AddrPort) netip.AddrPort {
 	return f.public
 }
 
-// datagramIn returns where the router passes a datagram.
-func (s *Site) datagramIn(public, remote netip.AddrPort) (private netip.AddrPort, ok bool) {
-	f := s.flowAt(public, remote)
+// datagramInLocked returns where the router passes a datagram.
+func (s *Site) datagramInLocked(public, remote netip.AddrPort) (private netip.AddrPort, ok bool) {
+	f := s.flowAtLocked(public, remote)
 	if f == nil {
-		private, ok = s.inside(public)
+		private, ok = s.insideLocked(public)
 		if !ok {
 			return private, false
 		}
@@ -105,12 +105,12 @@ func (s *Site) datagramIn(public, remote netip.AddrPort) (private netip.AddrPort
 	return f.private, true
 }
 
-func (s *Site) flowAt(public, remote netip.AddrPort) *flow {
-	return s.findFlow(func(f *flow) bool { return f.public == public && f.remote == remote })
+func (s *Site) flowAtLocked(public, remote netip.AddrPort) *flow {
+	return s.findFlowLocked(func(f *flow) bool { return f.public == public && f.remote == remote })
 }
 
-// findFlow also forgets the idle flows.
-func (s *Site) findFlow(match func(*flow) bool) *flow {
+// findFlowLocked also forgets the idle flows.
+func (s *Site) findFlowLocked(match func(*flow) bool) *flow {
 	oldest := time.Now().Add(-flowIdle)
 	s.flows = slices.DeleteFunc(s.flows, func(f *flow) bool { return f.used.Before(oldest) })
 	if i := slices.IndexFunc(s.flows, match); i >= 0 {

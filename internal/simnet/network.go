@@ -59,7 +59,7 @@ type Network struct {
 
 	mu        sync.Mutex
 	hosts     map[place]*Host
-	routers   map[netip.Addr]*Site // the last to have each public address; see routerOf
+	routers   map[netip.Addr]*Site // the last to have each public address; see routerOfLocked
 	balancers map[netip.AddrPort]*balancer
 	opening   []*dial // those of DialFrom that wait for an answer
 	ports     rand.PCG
@@ -111,25 +111,25 @@ func (n *Network) Counts() Counts {
 func (n *Network) Add(f Fault) (end func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.countAcks()
+	n.countAcksLocked()
 	p := &f
 	n.faults = append(n.faults, p)
-	n.recompute()
+	n.recomputeLocked()
 	return func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		if i := slices.Index(n.faults, p); i >= 0 {
 			n.faults = slices.Delete(n.faults, i, i+1)
-			n.recompute()
+			n.recomputeLocked()
 		}
 	}
 }
 
-// countAcks precedes a cut, which must not hold back the acknowledgements that have arrived before it.
-func (n *Network) countAcks() {
+// countAcksLocked precedes a cut, which must not hold back the acknowledgements that have arrived before it.
+func (n *Network) countAcksLocked() {
 	for _, s := range n.streams {
-		s.countAcks(time.Now())
-		s.peer.countAcks(time.Now())
+		s.countAcksLocked(time.Now())
+		s.peer.countAcksLocked(time.Now())
 	}
 }
 
@@ -145,50 +145,50 @@ func (n *Network) Reset(rnd *rand.Rand) bool {
 	}
 	s := n.streams[chosen]
 	for _, e := range []*stream{s, s.peer} {
-		e.deliverPart(part)
+		e.deliverPartLocked(part)
 	}
-	s.fail(errReset)
-	s.peer.fail(errReset)
+	s.failLocked(errReset)
+	s.peer.failLocked(errReset)
 	n.counts.Resets++
 	return true
 }
 
-// path is made when it is first used.
-func (n *Network) path(key pair) *path {
+// pathLocked is made when it is first used.
+func (n *Network) pathLocked(key pair) *path {
 	p := n.paths[key]
 	if p == nil {
-		p = &path{packets: n.chance("packets", key), segments: n.chance("segments", key)}
+		p = &path{packets: n.chanceLocked("packets", key), segments: n.chanceLocked("segments", key)}
 		n.paths[key] = p
-		n.refresh(key, p, time.Now())
+		n.refreshLocked(key, p, time.Now())
 	}
 	return p
 }
 
-func (n *Network) chance(what string, key pair) rand.PCG {
+func (n *Network) chanceLocked(what string, key pair) rand.PCG {
 	var buf [96]byte
 	h := fnv.New64a()
 	h.Write(key.to.ip.AppendTo(append(key.from.ip.AppendTo(append(buf[:0], what...)), ' ')))
 	return *rand.NewPCG(n.seed, h.Sum64())
 }
 
-// recompute has all paths know of a change. The caller holds mu.
-func (n *Network) recompute() {
+// recomputeLocked has all paths know of a change. The caller holds mu.
+func (n *Network) recomputeLocked() {
 	now := time.Now()
 	for key, p := range n.paths {
-		n.refresh(key, p, now)
+		n.refreshLocked(key, p, now)
 	}
 	for _, p := range n.paths {
-		n.fill(p.bottleneck) // its rate may have changed
+		n.fillLocked(p.bottleneck) // its rate may have changed
 	}
 	for _, s := range n.streams {
-		n.offer(s) // its narrowest link may be another one
-		n.offer(s.peer)
+		n.offerLocked(s) // its narrowest link may be another one
+		n.offerLocked(s.peer)
 	}
 	time.AfterFunc(giveUp, func() { n.giveUp(now) })
 }
 
-func (n *Network) refresh(key pair, p *path, now time.Time) {
-	p.now = n.sum(key)
+func (n *Network) refreshLocked(key pair, p *path, now time.Time) {
+	p.now = n.sumLocked(key)
 	p.own.limit(p.now)
 	switch left, entered := key.uplinks(); {
 	case p.now.Rate > 0 && left != nil && left.up.rate == p.now.Rate:
@@ -198,17 +198,17 @@ func (n *Network) refresh(key pair, p *path, now time.Time) {
 	default:
 		p.bottleneck = &p.own
 	}
-	if !p.now.Cut && !n.sum(key.reverse()).Cut {
+	if !p.now.Cut && !n.sumLocked(key.reverse()).Cut {
 		p.broken = time.Time{}
 	} else if p.broken.IsZero() {
 		p.broken = now
 	}
 }
 
-func (n *Network) sum(key pair) Fault {
-	s := Fault{Cut: !n.passable(key)}
+func (n *Network) sumLocked(key pair) Fault {
+	s := Fault{Cut: !n.passableLocked(key)}
 	for _, f := range n.faults {
-		if n.hits(f, key) {
+		if n.hitsLocked(f, key) {
 			s.add(f)
 		}
 	}
@@ -222,9 +222,9 @@ func (n *Network) sum(key pair) Fault {
 	return s
 }
 
-func (n *Network) hits(f *Fault, key pair) bool {
+func (n *Network) hitsLocked(f *Fault, key pair) bool {
 	if f.HitsHosts != nil {
-		return f.HitsHosts(n.host(key.from.place), n.host(key.to.place))
+		return f.HitsHosts(n.hostLocked(key.from.place), n.hostLocked(key.to.place))
 	}
 	return f.Hits(key.from.ip, key.to.ip)
 }
@@ -246,8 +246,8 @@ func (n *Network) giveUp(since time.Time) {
 	for _, s := range slices.Clone(n.streams) {
 		if s.way.broken.Equal(since) {
 			n.counts.GivenUp++
-			s.fail(errTimedOut)
-			s.peer.fail(errTimedOut)
+			s.failLocked(errTimedOut)
+			s.peer.failLocked(errTimedOut)
 		}
 	}
 }

@@ -58,21 +58,21 @@ func (c *packetConn) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error
 	if c.closed {
 		return 0, net.ErrClosed
 	}
-	source, ok := c.p.host.source(c.at.Addr(), to.Addr())
+	source, ok := c.p.host.sourceLocked(c.at.Addr(), to.Addr())
 	if !ok {
 		return 0, os.NewSyscallError("sendto", syscall.ENETUNREACH)
 	}
 	from := netip.AddrPortFrom(source.ip, c.at.Port())
 	if source.public.IsValid() {
-		from = source.site.datagramOut(from, to)
+		from = source.site.datagramOutLocked(from, to)
 	}
-	target, port := n.destination(source, to, func(s *Site, public netip.AddrPort) (netip.AddrPort, bool) {
-		return s.datagramIn(public, from)
+	target, port := n.destinationLocked(source, to, func(s *Site, public netip.AddrPort) (netip.AddrPort, bool) {
+		return s.datagramInLocked(public, from)
 	})
 	ends := pair{source, target}
 	n.counts.Packets++
-	c.p.host.countSent(ends, len(b))
-	way := n.path(ends)
+	c.p.host.countSentLocked(ends, len(b))
+	way := n.pathLocked(ends)
 	way.occupy(len(b))
 	d, lost := way.delay(&way.packets)
 	if lost || way.now.Cut || target.router {
@@ -88,14 +88,14 @@ func (c *packetConn) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error
 func (n *Network) arrive(ends pair, port uint16, p packet) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	h := n.host(ends.to.place)
+	h := n.hostLocked(ends.to.place)
 	c := h.packets[port]
 	listening := c != nil && covers(c.at.Addr(), ends.to.ip)
-	if h.off || !listening || !h.admits(ends.from.place, port, true) || len(c.queue) >= packetQueue {
+	if h.off || !listening || !h.admitsLocked(ends.from.place, port, true) || len(c.queue) >= packetQueue {
 		n.counts.PacketsLost++
 		return
 	}
-	h.countReceived(ends, len(p.data))
+	h.countReceivedLocked(ends, len(p.data))
 	c.queue = append(c.queue, p)
 	c.came.Signal()
 }
@@ -107,14 +107,14 @@ func (c *packetConn) Close() error {
 	if c.closed {
 		return net.ErrClosed
 	}
-	c.shut()
+	c.shutLocked()
 	return nil
 }
 
 func (c *packetConn) wake() { c.came.Broadcast() }
 
-// shut implements socket.
-func (c *packetConn) shut() {
+// shutLocked implements socket.
+func (c *packetConn) shutLocked() {
 	if c.closed {
 		return
 	}

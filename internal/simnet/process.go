@@ -28,7 +28,7 @@ var (
 
 // socket is what the kernel closes when a process dies. The caller holds the network's mu.
 type socket interface {
-	shut()
+	shutLocked()
 	wake() // its readers, after a stall
 }
 
@@ -36,11 +36,11 @@ type socket interface {
 func (n *Network) Start(ip netip.Addr) *Process {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	h := n.host(place{ip: ip})
+	h := n.hostLocked(place{ip: ip})
 	h.started = true
 	if h.vacant {
-		n.takeAddress(h, place{ip: ip})
-		n.recompute()
+		n.takeAddressLocked(h, place{ip: ip})
+		n.recomputeLocked()
 	}
 	return h.Start()
 }
@@ -57,7 +57,7 @@ func (p *Process) Kill() {
 	defer p.n.mu.Unlock()
 	p.killed = true
 	for s := range p.sockets {
-		s.shut()
+		s.shutLocked()
 	}
 }
 
@@ -91,11 +91,11 @@ func (p *Process) Listen(address string) (net.Listener, error) {
 	}
 	p.n.mu.Lock()
 	defer p.n.mu.Unlock()
-	if err := p.may(at, p.host.listens[at.Port()] != nil); err != nil {
+	if err := p.mayLocked(at, p.host.listens[at.Port()] != nil); err != nil {
 		return nil, &net.OpError{Op: "listen", Net: "tcp", Addr: tcpAddr(at), Err: err}
 	}
 	if at.Port() == 0 {
-		at = netip.AddrPortFrom(at.Addr(), p.host.freePort())
+		at = netip.AddrPortFrom(at.Addr(), p.host.freePortLocked())
 	}
 	l := newListener(p, at)
 	p.host.listens[at.Port()] = l
@@ -107,7 +107,7 @@ func (p *Process) Listen(address string) (net.Listener, error) {
 func (p *Process) ListenPacket(at netip.AddrPort) (underlay.PacketConn, error) {
 	p.n.mu.Lock()
 	defer p.n.mu.Unlock()
-	if err := p.may(at, p.host.packets[at.Port()] != nil); err != nil {
+	if err := p.mayLocked(at, p.host.packets[at.Port()] != nil); err != nil {
 		return nil, &net.OpError{Op: "listen", Net: "udp", Addr: net.UDPAddrFromAddrPort(at), Err: err}
 	}
 	c := newPacketConn(p, at)
@@ -116,12 +116,12 @@ func (p *Process) ListenPacket(at netip.AddrPort) (underlay.PacketConn, error) {
 	return c, nil
 }
 
-// may says why an address cannot be listened on. The caller holds mu.
-func (p *Process) may(at netip.AddrPort, taken bool) error {
+// mayLocked says why an address cannot be listened on. The caller holds mu.
+func (p *Process) mayLocked(at netip.AddrPort, taken bool) error {
 	switch {
 	case p.killed:
 		return net.ErrClosed
-	case !p.host.canBind(at.Addr()):
+	case !p.host.canBindLocked(at.Addr()):
 		return os.NewSyscallError("bind", syscall.EADDRNOTAVAIL)
 	case taken:
 		return os.NewSyscallError("bind", syscall.EADDRINUSE)

@@ -22,9 +22,9 @@ func (k pair) uplinks() (left, entered *Site) {
 	return k.from.site, k.to.site
 }
 
-// source returns where the packets of a socket that is bound to an address set out for another, if there is a route.
-func (h *Host) source(bound, to netip.Addr) (_ endpoint, ok bool) {
-	for _, c := range h.allNICs() {
+// sourceLocked returns where the packets of a socket that is bound to an address set out for another, if there is a route.
+func (h *Host) sourceLocked(bound, to netip.Addr) (_ endpoint, ok bool) {
+	for _, c := range h.allNICsLocked() {
 		if covers(bound, c.prefix.Addr()) && c.prefix.Contains(to) {
 			return endpoint{place: c.place()}, true
 		}
@@ -33,10 +33,10 @@ func (h *Host) source(bound, to netip.Addr) (_ endpoint, ok bool) {
 		if !covers(bound, c.prefix.Addr()) || !sameFamily(c.prefix.Addr(), to) {
 			continue
 		}
-		if c.site == nil || h.n.host(place{c.site, to}).started {
+		if c.site == nil || h.n.hostLocked(place{c.site, to}).started {
 			return endpoint{place: c.place()}, true
 		}
-		if public, _ := c.site.outside(c.prefix.Addr()); sameFamily(public, to) {
+		if public, _ := c.site.outsideLocked(c.prefix.Addr()); sameFamily(public, to) {
 			return endpoint{place: c.place(), public: public}, true
 		}
 	}
@@ -53,9 +53,9 @@ func (e endpoint) scope() *Site {
 	return e.site
 }
 
-// destination returns the endpoint and port at which a packet arrives. inside translates it at a router.
-func (n *Network) destination(from endpoint, to netip.AddrPort, inside func(*Site, netip.AddrPort) (netip.AddrPort, bool)) (endpoint, uint16) {
-	site := n.routerOf(to.Addr())
+// destinationLocked returns the endpoint and port at which a packet arrives. inside translates it at a router.
+func (n *Network) destinationLocked(from endpoint, to netip.AddrPort, inside func(*Site, netip.AddrPort) (netip.AddrPort, bool)) (endpoint, uint16) {
+	site := n.routerOfLocked(to.Addr())
 	if site == nil || from.scope() != nil {
 		return endpoint{place: place{from.scope(), to.Addr()}}, to.Port()
 	}
@@ -70,13 +70,13 @@ func (n *Network) destination(from endpoint, to netip.AddrPort, inside func(*Sit
 	return endpoint{place: place{site, meant}, public: to.Addr(), router: true}, to.Port()
 }
 
-// passable reports whether the hosts and routers of a path are there, and let it through.
-func (n *Network) passable(k pair) bool {
+// passableLocked reports whether the hosts and routers of a path are there, and let it through.
+func (n *Network) passableLocked(k pair) bool {
 	for _, e := range []endpoint{k.from, k.to} {
-		if e.public.IsValid() && n.routerOf(e.public) != e.site {
+		if e.public.IsValid() && n.routerOfLocked(e.public) != e.site {
 			return false
 		}
-		if !e.router && n.host(e.place).silent() {
+		if !e.router && n.hostLocked(e.place).silentLocked() {
 			return false
 		}
 	}

@@ -323,7 +323,7 @@ func TestSeed(t *testing.T) {
 	fates := func(seed uint64, others bool) (lost []bool) {
 		n := New(seed)
 		n.Add(Fault{Hits: everywhere, Loss: 0.5})
-		p, q := n.path(between(left, right)), n.path(between(right, left))
+		p, q := n.pathLocked(between(left, right)), n.pathLocked(between(right, left))
 		for range 64 {
 			_, l := p.delay(&p.packets)
 			lost = append(lost, l)

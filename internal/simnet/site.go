@@ -35,29 +35,29 @@ func (n *Network) AddSite(public netip.Addr, nat NAT) *Site {
 	defer n.mu.Unlock()
 	s := &Site{n: n, nat: nat, public: public, dialers: make(map[uint16]netip.Addr)}
 	s.ports.Seed(n.seed, n.ports.Uint64())
-	s.claim(public)
+	s.claimLocked(public)
 	return s
 }
 
-// claim routes a public address to the site.
-func (s *Site) claim(public netip.Addr) {
+// claimLocked routes a public address to the site.
+func (s *Site) claimLocked(public netip.Addr) {
 	n := s.n
-	if other := n.routerOf(public); other != nil && other != s || n.host(place{ip: public}).started {
+	if other := n.routerOfLocked(public); other != nil && other != s || n.hostLocked(place{ip: public}).started {
 		panic("simnet: " + public.String() + " is in use")
 	}
 	n.routers[public] = s
-	n.silence(public) // for the time after the site has given it up
-	n.recompute()
+	n.silenceLocked(public) // for the time after the site has given it up
+	n.recomputeLocked()
 }
 
-// routerOf returns the site that has a public address now, or nil.
-func (n *Network) routerOf(public netip.Addr) *Site {
+// routerOfLocked returns the site that has a public address now, or nil.
+func (n *Network) routerOfLocked(public netip.Addr) *Site {
 	s := n.routers[public]
 	if s == nil {
 		return nil
 	}
 	mapped := slices.ContainsFunc(s.rules, func(r *rule) bool { return r.public.Addr() == public })
-	if public == s.public || mapped || n.host(place{s, public}).started {
+	if public == s.public || mapped || n.hostLocked(place{s, public}).started {
 		return s
 	}
 	return nil
@@ -73,7 +73,7 @@ func (s *Site) Map(public, private netip.Addr) (end func()) {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()
 	end = s.add(&rule{netip.AddrPortFrom(public, 0), netip.AddrPortFrom(private, 0)})
-	s.claim(public)
+	s.claimLocked(public)
 	return end
 }
 
@@ -90,7 +90,7 @@ func (s *Site) add(added *rule) (end func()) {
 		s.n.mu.Lock()
 		defer s.n.mu.Unlock()
 		s.rules = slices.DeleteFunc(s.rules, func(r *rule) bool { return r == added })
-		s.n.recompute()
+		s.n.recomputeLocked()
 	}
 }
 
@@ -99,7 +99,7 @@ func (s *Site) SetHairpin(on bool) {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()
 	s.hairpin = on
-	s.n.recompute()
+	s.n.recomputeLocked()
 }
 
 // SetUplink applies f, without its selectors, to each direction between the site and all else. The hosts share
@@ -107,11 +107,11 @@ func (s *Site) SetHairpin(on bool) {
 func (s *Site) SetUplink(f Fault) {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()
-	s.n.countAcks()
+	s.n.countAcksLocked()
 	s.uplink = f
 	s.up.limit(f)
 	s.down.limit(f)
-	s.n.recompute()
+	s.n.recomputeLocked()
 }
 
 // Renumber gives the router another public address. The old one is silent, and so are its streams, until they
@@ -121,7 +121,7 @@ func (s *Site) Renumber(public netip.Addr) {
 	defer s.n.mu.Unlock()
 	s.public = public
 	s.flows = nil
-	s.claim(public)
+	s.claimLocked(public)
 }
 
 // Public returns the present address of the router.

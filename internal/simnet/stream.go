@@ -68,7 +68,7 @@ type segment struct {
 }
 
 func newStream(p *Process, ends pair, port uint16, remote netip.AddrPort) *stream {
-	s := &stream{p: p, n: p.n, ends: ends, way: p.n.path(ends), local: netip.AddrPortFrom(ends.from.ip, port), remote: remote}
+	s := &stream{p: p, n: p.n, ends: ends, way: p.n.pathLocked(ends), local: netip.AddrPortFrom(ends.from.ip, port), remote: remote}
 	s.readable.L, s.writable.L = &s.n.mu, &s.n.mu
 	s.reading.changed, s.writing.changed = &s.readable, &s.writable
 	p.sockets[s] = struct{}{}
@@ -92,7 +92,7 @@ func (s *stream) Read(b []byte) (int, error) {
 			}
 			if s.peer.stalled {
 				s.peer.stalled = false
-				s.peer.send(0)
+				s.peer.sendLocked(0)
 			}
 			return n, nil
 		case s.eof:
@@ -119,9 +119,9 @@ func (s *stream) Write(b []byte) (written int, err error) {
 			return written, s.opError("write", s.err)
 		case s.finished:
 			return written, s.opError("write", errPipe)
-		case s.room() > 0:
-			size := min(len(b), s.room(), segmentMax)
-			s.push(segment{data: slices.Clone(b[:size])})
+		case s.roomLocked() > 0:
+			size := min(len(b), s.roomLocked(), segmentMax)
+			s.pushLocked(segment{data: slices.Clone(b[:size])})
 			b = b[size:]
 			written += size
 			continue
@@ -131,30 +131,30 @@ func (s *stream) Write(b []byte) (written int, err error) {
 	return written, nil
 }
 
-// room returns how many bytes s accepts now.
-func (s *stream) room() int {
+// roomLocked returns how many bytes s accepts now.
+func (s *stream) roomLocked() int {
 	if s.way.now.Rate > 0 {
 		return unsentMax - s.unsentBytes
 	}
 	return window - s.queued - s.unsentBytes
 }
 
-// push accepts a segment. Those before it arrive before it.
-func (s *stream) push(g segment) {
+// pushLocked accepts a segment. Those before it arrive before it.
+func (s *stream) pushLocked(g segment) {
 	s.written += uint64(len(g.data))
 	if s.way.now.Rate == 0 && len(s.unsent) == 0 {
-		s.transmit(g)
+		s.transmitLocked(g)
 		return
 	}
 	s.unsent = append(s.unsent, g)
 	s.unsentBytes += len(g.data)
-	s.n.offer(s)
+	s.n.offerLocked(s)
 }
 
-// transmit puts a segment on its way.
-func (s *stream) transmit(g segment) {
+// transmitLocked puts a segment on its way.
+func (s *stream) transmitLocked(g segment) {
 	s.n.counts.Segments++
-	s.p.host.countSent(s.ends, len(g.data))
+	s.p.host.countSentLocked(s.ends, len(g.data))
 	way := s.way
 	way.occupy(len(g.data))
 	took, lost := way.delay(&way.segments)
@@ -174,12 +174,12 @@ func (s *stream) transmit(g segment) {
 	s.queue = append(s.queue, g)
 	s.queued += len(g.data)
 	if len(s.queue) == 1 {
-		s.send(took)
+		s.sendLocked(took)
 	}
 }
 
-// send looks after d whether the first segment arrives.
-func (s *stream) send(d time.Duration) {
+// sendLocked looks after d whether the first segment arrives.
+func (s *stream) sendLocked(d time.Duration) {
 	if s.timer == nil {
 		s.timer = time.AfterFunc(d, s.deliver)
 	} else {
@@ -191,24 +191,24 @@ func (s *stream) send(d time.Duration) {
 func (s *stream) deliver() {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()
-	defer s.n.offer(s)
+	defer s.n.offerLocked(s)
 	now := time.Now()
 	for len(s.queue) > 0 && s.err == nil {
 		g := s.queue[0]
 		answered := s.peer.closed && !g.fin // nobody is there, which the host says
 		switch {
 		case g.due.After(now):
-			s.send(g.due.Sub(now))
+			s.sendLocked(g.due.Sub(now))
 			return
 		case s.way.now.Cut, answered && s.peer.way.now.Cut:
 			s.n.counts.Repeated++
-			s.send(min(max(repeatMin, now.Sub(g.due)), repeatMax)) // each wait is as long as all before it
+			s.sendLocked(min(max(repeatMin, now.Sub(g.due)), repeatMax)) // each wait is as long as all before it
 			return
 		case g.again > 0:
-			s.resend(&s.queue[0], now)
+			s.resendLocked(&s.queue[0], now)
 			return
 		case answered:
-			s.fail(errReset)
+			s.failLocked(errReset)
 			return
 		case len(s.peer.buf) >= window:
 			s.stalled = true
@@ -216,8 +216,8 @@ func (s *stream) deliver() {
 		}
 		s.queue = s.queue[1:]
 		s.queued -= len(g.data)
-		s.expectAck(g, now)
-		s.peer.p.host.countReceived(s.ends, len(g.data))
+		s.expectAckLocked(g, now)
+		s.peer.p.host.countReceivedLocked(s.ends, len(g.data))
 		if !s.peer.closed {
 			s.peer.buf = append(s.peer.buf, g.data...)
 			s.peer.eof = s.peer.eof || g.fin
@@ -227,11 +227,11 @@ func (s *stream) deliver() {
 			s.writable.Broadcast()
 		}
 	}
-	s.n.tidy(s)
+	s.n.tidyLocked(s)
 }
 
-// resend sends the first segment again, which was lost, by the way as it is now.
-func (s *stream) resend(g *segment, now time.Time) {
+// resendLocked sends the first segment again, which was lost, by the way as it is now.
+func (s *stream) resendLocked(g *segment, now time.Time) {
 	s.n.counts.Repeated++
 	way := s.way
 	took, lost := way.delay(&way.segments)
@@ -241,19 +241,19 @@ func (s *stream) resend(g *segment, now time.Time) {
 		g.again = 0
 	}
 	g.due = now.Add(took)
-	s.send(took)
+	s.sendLocked(took)
 }
 
-// deliverPart hands over some of the first segment, for what comes then.
-func (s *stream) deliverPart(part float64) {
+// deliverPartLocked hands over some of the first segment, for what comes then.
+func (s *stream) deliverPartLocked(part float64) {
 	if len(s.queue) > 0 && !s.peer.closed && len(s.peer.buf) < window {
 		data := s.queue[0].data
 		s.peer.buf = append(s.peer.buf, data[:int(part*float64(len(data)))]...)
 	}
 }
 
-// fail ends the stream, here, because of what came from there or did not.
-func (s *stream) fail(err error) {
+// failLocked ends the stream, here, because of what came from there or did not.
+func (s *stream) failLocked(err error) {
 	if s.err != nil {
 		return
 	}
@@ -265,11 +265,11 @@ func (s *stream) fail(err error) {
 	}
 	s.readable.Broadcast()
 	s.writable.Broadcast()
-	s.n.tidy(s)
+	s.n.tidyLocked(s)
 }
 
-// tidy forgets a stream that is over at both ends.
-func (n *Network) tidy(s *stream) {
+// tidyLocked forgets a stream that is over at both ends.
+func (n *Network) tidyLocked(s *stream) {
 	over := func(s *stream) bool { return s.err != nil || s.closed && len(s.queue)+len(s.unsent) == 0 }
 	if !over(s) || !over(s.peer) {
 		return
@@ -290,7 +290,7 @@ func (s *stream) Close() error {
 	if s.closed {
 		return s.opError("close", net.ErrClosed)
 	}
-	s.shut()
+	s.shutLocked()
 	return nil
 }
 
@@ -303,22 +303,22 @@ func (s *stream) IsClosed() bool {
 
 func (s *stream) wake() { s.readable.Broadcast() }
 
-// shut implements socket.
-func (s *stream) shut() {
+// shutLocked implements socket.
+func (s *stream) shutLocked() {
 	if s.closed {
 		return
 	}
 	if s.p.host.off { // it cannot say anything
-		s.fail(errReset)
+		s.failLocked(errReset)
 	}
 	if len(s.buf) > 0 {
 		s.abort()
 		return
 	}
 	if !s.finished && s.err == nil {
-		s.push(segment{fin: true})
+		s.pushLocked(segment{fin: true})
 	}
-	s.end()
+	s.endLocked()
 }
 
 // abort ends the stream with a reset, which may get lost.
@@ -329,21 +329,21 @@ func (s *stream) abort() {
 		time.AfterFunc(took, func() {
 			s.n.mu.Lock()
 			defer s.n.mu.Unlock()
-			s.peer.fail(errReset)
+			s.peer.failLocked(errReset)
 		})
 	}
-	s.fail(errReset)
-	s.end()
+	s.failLocked(errReset)
+	s.endLocked()
 }
 
-func (s *stream) end() {
+func (s *stream) endLocked() {
 	s.finished, s.closed, s.buf = true, true, nil
 	delete(s.p.sockets, s)
 	s.reading.stop()
 	s.writing.stop()
 	s.readable.Broadcast()
 	s.writable.Broadcast()
-	s.n.tidy(s)
+	s.n.tidyLocked(s)
 }
 
 // CloseWrite ends the stream in one direction.
@@ -357,7 +357,7 @@ func (s *stream) CloseWrite() error {
 		return s.opError("close", s.err)
 	case !s.finished:
 		s.finished = true
-		s.push(segment{fin: true})
+		s.pushLocked(segment{fin: true})
 	}
 	return nil
 }

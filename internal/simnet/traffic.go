@@ -19,7 +19,7 @@ func (s *Site) Traffic() Traffic {
 	return s.traffic
 }
 
-func (h *Host) countSent(k pair, bytes int) {
+func (h *Host) countSentLocked(k pair, bytes int) {
 	h.n.counts.Bytes += bytes
 	h.traffic.Sent += bytes
 	if left, _ := k.uplinks(); left != nil {
@@ -27,7 +27,7 @@ func (h *Host) countSent(k pair, bytes int) {
 	}
 }
 
-func (h *Host) countReceived(k pair, bytes int) {
+func (h *Host) countReceivedLocked(k pair, bytes int) {
 	h.traffic.Received += bytes
 	if _, entered := k.uplinks(); entered != nil {
 		entered.traffic.Received += bytes
