@@ -76,8 +76,8 @@ func (q *inquiries) change(f func()) {
 	q.changed.Notify()
 }
 
-// present returns the inquiry for the latest shutting of the gate, or nil. q.mu is held.
-func (q *inquiries) present() *inquiry {
+// presentLocked returns the inquiry for the latest shutting of the gate, or nil. q.mu is held.
+func (q *inquiries) presentLocked() *inquiry {
 	gate := q.keeper.cfg.Gate
 	if gate.IsOpen() {
 		q.current = nil
@@ -87,21 +87,21 @@ func (q *inquiries) present() *inquiry {
 	return q.current
 }
 
-// begin shuts the gate, unless an inquiry is under way. q.mu is held.
-func (q *inquiries) begin() {
-	if q.present() == nil {
+// beginLocked shuts the gate, unless an inquiry is under way. q.mu is held.
+func (q *inquiries) beginLocked() {
+	if q.presentLocked() == nil {
 		q.keeper.cfg.Gate.Shut()
-		if in := q.present(); in != nil && time.Since(q.visit.at).Abs() < briefGreeting {
+		if in := q.presentLocked(); in != nil && time.Since(q.visit.at).Abs() < briefGreeting {
 			in.visitor = q.visit.name
 		}
 		q.visit = visit{}
 	}
 }
 
-// add returns a new attempt, which counts for the inquiry if there is one. q.mu is held.
-func (q *inquiries) add(addr netip.AddrPort) *attempt {
+// addLocked returns a new attempt, which counts for the inquiry if there is one. q.mu is held.
+func (q *inquiries) addLocked(addr netip.AddrPort) *attempt {
 	a := &attempt{addr: addr, began: time.Now(), done: make(chan struct{})}
-	if in := q.present(); in != nil {
+	if in := q.presentLocked(); in != nil {
 		in.attempts = append(in.attempts, a)
 	}
 	return a
@@ -117,7 +117,7 @@ func (q *inquiries) finish(a *attempt, o outcome, err error) {
 func (q *inquiries) ask(addr netip.AddrPort) (a *attempt) {
 	k, isNew := q.keeper, false
 	q.change(func() {
-		if in := q.present(); in != nil {
+		if in := q.presentLocked(); in != nil {
 			for _, known := range in.attempts {
 				if known.addr == addr && known.err == nil && time.Since(known.began) < k.cfg.Grace {
 					a = known
@@ -125,7 +125,7 @@ func (q *inquiries) ask(addr netip.AddrPort) (a *attempt) {
 				}
 			}
 		}
-		a, isNew = q.add(addr), true
+		a, isNew = q.addLocked(addr), true
 	})
 	note := func(p progress) { q.change(func() { a.progress = p }) }
 	greet := func() {
@@ -164,7 +164,7 @@ func (q *inquiries) run() {
 func (q *inquiries) advance(members *recognitions) bool {
 	k := q.keeper
 	q.mu.Lock()
-	in, version := q.present(), q.version
+	in, version := q.presentLocked(), q.version
 	if in == nil {
 		q.mu.Unlock()
 		return false
@@ -229,15 +229,15 @@ func (r *recognitions) of(k *Keeper) func(*x509.Certificate) string {
 
 // Doubt begins an inquiry, or makes the one that is under way look at the member list again. It does not wait, and
 // does not call the node.
-func (k *Keeper) Doubt() { k.inquiries.change(k.inquiries.begin) }
+func (k *Keeper) Doubt() { k.inquiries.change(k.inquiries.beginLocked) }
 
 // BeginJoin is Doubt for a node that is about to Greet its seeds. The inquiry waits for end as it does for an answer.
 func (k *Keeper) BeginJoin() (end func()) {
 	q := &k.inquiries
 	var a *attempt
 	q.change(func() {
-		q.begin()
-		a = q.add(netip.AddrPort{})
+		q.beginLocked()
+		a = q.addLocked(netip.AddrPort{})
 	})
 	return func() { q.finish(a, outcome{}, nil) }
 }

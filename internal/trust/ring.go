@@ -45,7 +45,7 @@ func (r *ring) follow() {
 		return
 	}
 	if key := known.GossipKey(); key != nil && !bytes.Equal(key, r.next) {
-		r.add(r.next) // others may have begun to use it
+		r.addLocked(r.next) // others may have begun to use it
 		r.next, r.useAt = key, time.Now()
 		if k.cfg.Gate.IsOpen() && !k.isAlone() { // otherwise it is this node that is late
 			r.useAt = r.useAt.Add(k.settleTime())
@@ -53,11 +53,11 @@ func (r *ring) follow() {
 	}
 	primary := k.node.GossipKey()
 	if !r.useAt.IsZero() && !time.Now().Before(r.useAt) {
-		r.add(primary.Secret)
+		r.addLocked(primary.Secret)
 		r.useAt = time.Time{}
 		primary = GossipKey{r.next, known.Charter().GossipKey.Stamp.Time()}
 	}
-	r.install(primary)
+	r.installLocked(primary)
 }
 
 // isChanging reports whether a later step will be due.
@@ -67,8 +67,8 @@ func (r *ring) isChanging() bool {
 	return r.keeper.holder.State().Exists() && (!r.useAt.IsZero() || len(r.accepted) > 0)
 }
 
-// add accepts a key for a while. r.mu is held.
-func (r *ring) add(secret []byte) {
+// addLocked accepts a key for a while. r.mu is held.
+func (r *ring) addLocked(secret []byte) {
 	if isKey(secret) {
 		r.accepted = slices.DeleteFunc(r.accepted, func(a acceptedKey) bool { return bytes.Equal(a.secret, secret) })
 		r.accepted = append(r.accepted, acceptedKey{secret, time.Now().Add(4 * r.keeper.settleTime())})
@@ -78,8 +78,8 @@ func (r *ring) add(secret []byte) {
 
 func isKey(secret []byte) bool { return slices.Contains([]int{16, 24, 32}, len(secret)) }
 
-// install hands the keys to the node. r.mu is held.
-func (r *ring) install(primary GossipKey) {
+// installLocked hands the keys to the node. r.mu is held.
+func (r *ring) installLocked(primary GossipKey) {
 	r.accepted = slices.DeleteFunc(r.accepted, func(a acceptedKey) bool { return time.Now().After(a.until) })
 	var others [][]byte
 	for _, a := range r.accepted {
@@ -96,8 +96,8 @@ func (r *ring) accept(secret []byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.keeper.holder.State().Exists() {
-		r.add(secret)
-		r.install(r.keeper.node.GossipKey())
+		r.addLocked(secret)
+		r.installLocked(r.keeper.node.GossipKey())
 	}
 }
 
@@ -113,8 +113,8 @@ func (r *ring) borrow(answers []attempt) {
 	}
 	own := k.node.GossipKey()
 	if theirs := mostUsed(own, answers); theirs.Since.After(own.Since) {
-		r.add(own.Secret)
-		r.install(theirs)
+		r.addLocked(own.Secret)
+		r.installLocked(theirs)
 	}
 }
 
