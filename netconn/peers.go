@@ -37,8 +37,8 @@ type peer struct {
 	avoided map[string]time.Time // until when, by listener
 }
 
-// use returns the entry of node, and forgets those that are not used any more. p.mu is held.
-func (p *peers) use(node string) *peer {
+// useLocked returns the entry of node, and forgets those that are not used any more. p.mu is held.
+func (p *peers) useLocked(node string) *peer {
 	now := time.Now()
 	if now.Sub(p.pruned) > rememberTime {
 		p.pruned = now
@@ -63,7 +63,7 @@ var errUnneeded = errors.New("the request needs no connection any more")
 // It gives up with errUnneeded when unneeded, which may be nil, is closed.
 func (p *peers) awaitTurn(ctx context.Context, node string, unneeded <-chan struct{}) (done func(), _ error) {
 	p.mu.Lock()
-	e := p.use(node)
+	e := p.useLocked(node)
 	e.dialers++
 	p.mu.Unlock()
 	leave := func() {
@@ -90,7 +90,7 @@ func (p *peers) awaitTurn(ctx context.Context, node string, unneeded <-chan stru
 func (p *peers) noteConnected(node string, relayed bool, took, handshake time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	e := p.use(node)
+	e := p.useLocked(node)
 	e.took = took
 	if relayed {
 		e.took = 3 * handshake // without the wait for the direct way
@@ -111,7 +111,7 @@ func (p *peers) patience(node string) time.Duration {
 func (p *peers) avoid(node, listener string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	e := p.use(node)
+	e := p.useLocked(node)
 	maps.DeleteFunc(e.avoided, func(_ string, until time.Time) bool { return e.used.After(until) })
 	e.avoided[listener] = e.used.Add(avoidTime)
 }
