@@ -164,7 +164,7 @@ func (c *change) dequeue(s stored) {
 	c.resize(st, -1, -cost(len(s.value)))
 	if codec.IsGroup(s.Node) {
 		c.dropAssignment(s.ID)
-		c.then(func() { c.o.noteGone(s.ID) })
+		c.then(func() { c.o.noteGoneLocked(s.ID) })
 	}
 	if c.inPlace && s.Seq > 0 && s.Seq < st.next { // a damaged key must not cover a later message
 		c.leave(s.ID, 0, "")

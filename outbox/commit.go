@@ -166,13 +166,13 @@ func (c *change) apply() {
 		signal(o.rescheduled)
 	}
 	o.totals = c.totals
-	c.wakeWatchers()
+	c.wakeWatchersLocked()
 	o.changed.Notify()
 	for _, f := range c.after {
 		f()
 	}
 	for node := range c.states {
-		o.kick(node)
+		o.kickLocked(node)
 	}
 	o.mu.Unlock()
 	for _, f := range c.lines {

@@ -116,7 +116,7 @@ func (x *runs) giveUp(cancelled []*run) (stopped []*run) {
 	defer x.mu.Unlock()
 	for _, r := range cancelled {
 		if !r.committing {
-			x.end(r, resultStopped)
+			x.endLocked(r, resultStopped)
 		}
 		if r.result == resultStopped {
 			stopped = append(stopped, r)

@@ -138,15 +138,15 @@ func (o *Outbox) describeAttempt(e *Entry, place ID, a assignment) {
 	e.MaybeHandled = a.member != "" || a.doubtful
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	switch q, t := o.queues[e.ID.Node], o.taskOf(place); {
+	switch q, t := o.queues[e.ID.Node], o.taskOfLocked(place); {
 	case a.member != "" && t != nil:
 		e.Text = t.problem
-		if t.isRunning() {
+		if t.isRunningLocked() {
 			e.Running = t.since
 		}
 	case a.text != "":
 		e.Text = a.text
 	case q != nil && q.pool != nil:
-		e.Text = q.pool.whyWaiting(e.Topic)
+		e.Text = q.pool.whyWaitingLocked(e.Topic)
 	}
 }

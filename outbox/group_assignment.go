@@ -61,7 +61,7 @@ func (c *change) writeAssignment(id ID, a assignment) {
 
 // dropAssignment is for a message that leaves the queue of a group.
 func (c *change) dropAssignment(id ID) {
-	c.then(func() { c.o.forgetMessage(id) })
+	c.then(func() { c.o.forgetMessageLocked(id) })
 	store.Must(store.EnsureBucket(c.tx, bucketAssignments).Delete(idKey(id)))
 }
 
@@ -181,6 +181,6 @@ func (c *change) expireUnassigned(id ID) {
 func (c *change) resetFailures(id ID) {
 	a := readAssignment(c.tx, id)
 	a.failures = 0
-	c.then(func() { c.o.wakeMessage(id) })
+	c.then(func() { c.o.wakeMessageLocked(id) })
 	c.writeAssignment(id, a)
 }

@@ -67,8 +67,8 @@ type supply struct {
 	offered int // messages that the feed was told of and has not pulled
 }
 
-// paceOf returns the pace for key, which it adds if need be. o.mu is held.
-func (p *pool) paceOf(key paceKey) *pace {
+// paceOfLocked returns the pace for key, which it adds if need be. o.mu is held.
+func (p *pool) paceOfLocked(key paceKey) *pace {
 	if p.paces[key] == nil {
 		p.paces[key] = &pace{paceKey: key, backlogs: make(map[backlogKey]*backlog), pause: whileNotNow}
 	}
@@ -84,28 +84,28 @@ func (pc *pace) backlogOf(m dueMessage, avoid []string) *backlog {
 	return pc.backlogs[key]
 }
 
-// push adds a message to the end of b. o.mu is held.
-func (p *pool) push(b *backlog, m dueMessage) { p.insert(b, len(b.messages), m) }
+// pushLocked adds a message to the end of b. o.mu is held.
+func (p *pool) pushLocked(b *backlog, m dueMessage) { p.insertLocked(b, len(b.messages), m) }
 
-// putBack returns a message that a busy member has rejected to its place. o.mu is held.
-func (p *pool) putBack(b *backlog, m dueMessage) {
+// putBackLocked returns a message that a busy member has rejected to its place. o.mu is held.
+func (p *pool) putBackLocked(b *backlog, m dueMessage) {
 	at := 0
 	for at < len(b.messages) && b.messages[at].seq < m.seq {
 		at++
 	}
-	p.insert(b, at, m)
+	p.insertLocked(b, at, m)
 }
 
-func (p *pool) insert(b *backlog, at int, m dueMessage) {
+func (p *pool) insertLocked(b *backlog, at int, m dueMessage) {
 	b.messages = slices.Insert(b.messages, at, m)
 	b.bytes += m.size
 	p.due++
-	p.offer(b)
+	p.offerLocked(b)
 }
 
-// offer tells the feed of b how many of its messages may be sent now. It opens and closes that feed, and forgets
+// offerLocked tells the feed of b how many of its messages may be sent now. It opens and closes that feed, and forgets
 // a backlog that is empty. o.mu is held.
-func (p *pool) offer(b *backlog) {
+func (p *pool) offerLocked(b *backlog) {
 	pc := b.pace
 	due := len(b.messages)
 	if pc.resting != nil || pc.unrecorded > 0 || p.ended {
@@ -118,11 +118,11 @@ func (p *pool) offer(b *backlog) {
 		allowed = 0
 	}
 	if allowed > 0 {
-		p.openFeed(b)
+		p.openFeedLocked(b)
 		b.supply.offered += b.supply.feed.Offer(allowed-b.supply.offered, b.bytes/len(b.messages))
 		return
 	}
-	p.closeFeed(b)
+	p.closeFeedLocked(b)
 	if due > 0 && !b.blocked {
 		b.blocked = true
 		p.blocked = append(p.blocked, b)
@@ -132,7 +132,7 @@ func (p *pool) offer(b *backlog) {
 	}
 }
 
-func (p *pool) openFeed(b *backlog) {
+func (p *pool) openFeedLocked(b *backlog) {
 	if b.supply != nil {
 		return
 	}
@@ -145,7 +145,7 @@ func (p *pool) openFeed(b *backlog) {
 	p.feeds++
 }
 
-func (p *pool) closeFeed(b *backlog) {
+func (p *pool) closeFeedLocked(b *backlog) {
 	if b.supply != nil {
 		b.supply.feed.Close()
 		b.supply = nil
@@ -153,11 +153,11 @@ func (p *pool) closeFeed(b *backlog) {
 	}
 }
 
-// review offers the messages of pc anew after a change, and forgets a pace that has none. Then it gives the
+// reviewLocked offers the messages of pc anew after a change, and forgets a pace that has none. Then it gives the
 // tasks and feeds that are free to the blocked backlogs. o.mu is held.
-func (p *pool) review(pc *pace) {
+func (p *pool) reviewLocked(pc *pace) {
 	for _, b := range pc.backlogs {
-		p.offer(b)
+		p.offerLocked(b)
 	}
 	if len(pc.backlogs)+pc.tasks+pc.retries == 0 && pc.resting == nil && p.paces[pc.paceKey] == pc {
 		delete(p.paces, pc.paceKey)
@@ -166,7 +166,7 @@ func (p *pool) review(pc *pace) {
 		b := p.blocked[0]
 		p.blocked = p.blocked[1:]
 		b.blocked = false
-		p.offer(b)
+		p.offerLocked(b)
 	}
 }
 
@@ -178,9 +178,9 @@ func (p *pool) pull(b *backlog, s *supply, claim *unicast.Claim) {
 	var t *task
 	s.offered--
 	if !p.ended && p.tasks < o.cfg.maxTasks {
-		t = p.bindOldest(b)
+		t = p.bindOldestLocked(b)
 	}
-	p.review(b.pace)
+	p.reviewLocked(b.pace)
 	if t == nil {
 		o.mu.Unlock()
 		return
@@ -197,8 +197,8 @@ func (p *pool) pull(b *backlog, s *supply, claim *unicast.Claim) {
 	})
 }
 
-// bindOldest returns a task for the first message of b that is still in its queue, or nil. o.mu is held.
-func (p *pool) bindOldest(b *backlog) *task {
+// bindOldestLocked returns a task for the first message of b that is still in its queue, or nil. o.mu is held.
+func (p *pool) bindOldestLocked(b *backlog) *task {
 	for len(b.messages) > 0 {
 		m := b.messages[0]
 		b.messages = b.messages[1:]
@@ -208,9 +208,9 @@ func (p *pool) bindOldest(b *backlog) *task {
 		case p.bound[m.seq] != nil:
 		case p.gone[m.seq]:
 			delete(p.gone, m.seq)
-			p.forgetRetry(m.seq)
+			p.forgetRetryLocked(m.seq)
 		default:
-			t := p.newTask(m, b.pace)
+			t := p.newTaskLocked(m, b.pace)
 			if r := p.retries[m.seq]; r != nil {
 				r.stop()
 				t.avoid = r.avoid
@@ -221,9 +221,9 @@ func (p *pool) bindOldest(b *backlog) *task {
 	return nil
 }
 
-// noteGone spares a message that has left the queue of its group a slot and a commit. If the note is
+// noteGoneLocked spares a message that has left the queue of its group a slot and a commit. If the note is
 // missing, its task finds that out. o.mu is held.
-func (o *Outbox) noteGone(id ID) {
+func (o *Outbox) noteGoneLocked(id ID) {
 	q := o.queues[id.Node]
 	if q == nil || q.pool == nil || q.pool.bound[id.Seq] != nil {
 		return
@@ -235,9 +235,9 @@ func (o *Outbox) noteGone(id ID) {
 	p.gone[id.Seq] = true
 }
 
-// whyWaiting returns what keeps the new messages of topic from being sent, or "" if members are merely busy
+// whyWaitingLocked returns what keeps the new messages of topic from being sent, or "" if members are merely busy
 // or there are none. o.mu is held.
-func (p *pool) whyWaiting(topic string) string {
+func (p *pool) whyWaitingLocked(topic string) string {
 	pc := p.paces[paceKey{topic: topic}]
 	if pc == nil {
 		return ""

@@ -30,7 +30,7 @@ func attemptAt(tx *bbolt.Tx, s stored) *attempt {
 func (o *Outbox) watchReceipt(id ID) (mayBeForgotten func() bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	t := o.taskOf(id)
+	t := o.taskOfLocked(id)
 	return func() bool {
 		o.mu.Lock()
 		defer o.mu.Unlock()

@@ -176,7 +176,7 @@ func (m *groupMember) end(from string, j *codec.OutboxJob, result codec.OutboxRe
 	m.attempts.Lock()
 	defer m.attempts.Unlock()
 	if result.State == codec.AttemptFailed || result.State == codec.AttemptLost || result.Pause > 0 {
-		m.remember(attemptKey{from, j.Attempt}, result)
+		m.rememberLocked(attemptKey{from, j.Attempt}, result)
 	}
 	active := m.running[key]
 	delete(m.running, key)
@@ -184,18 +184,18 @@ func (m *groupMember) end(from string, j *codec.OutboxJob, result codec.OutboxRe
 	return active.queried
 }
 
-// remember keeps the result of an attempt. m.attempts is held.
-func (m *groupMember) remember(attempt attemptKey, result codec.OutboxResult) {
+// rememberLocked keeps the result of an attempt. m.attempts is held.
+func (m *groupMember) rememberLocked(attempt attemptKey, result codec.OutboxResult) {
 	if len(m.results) == maxResults {
-		m.evictResult()
+		m.evictResultLocked()
 	}
 	result.Text = fmt.Sprintf("%.*s", maxFailText, result.Text)
 	m.results[attempt] = result
 	m.order[attempt.from] = append(m.order[attempt.from], attempt)
 }
 
-// evictResult deletes the oldest result of the sender that has the most. m.attempts is held.
-func (m *groupMember) evictResult() {
+// evictResultLocked deletes the oldest result of the sender that has the most. m.attempts is held.
+func (m *groupMember) evictResultLocked() {
 	var most []attemptKey
 	for _, keys := range m.order {
 		if len(keys) > len(most) {
@@ -208,11 +208,11 @@ func (m *groupMember) evictResult() {
 	if len(most) == 1 {
 		delete(m.order, oldest.from)
 	}
-	m.noteEviction(oldest.from)
+	m.noteEvictionLocked(oldest.from)
 }
 
-// noteEviction records that sender has lost a result or receipt. m.attempts is held.
-func (m *groupMember) noteEviction(sender string) {
+// noteEvictionLocked records that sender has lost a result or receipt. m.attempts is held.
+func (m *groupMember) noteEvictionLocked(sender string) {
 	if len(m.evicted) < maxEvicted {
 		m.evicted[sender] = true
 	}
@@ -350,6 +350,6 @@ func (m *groupMember) closeAttempt(from string, j *codec.OutboxJob) (codec.Outbo
 	default:
 		result = codec.OutboxResult{State: codec.AttemptNotBegun, Text: "it did not accept the message"}
 	}
-	m.remember(attempt, result)
+	m.rememberLocked(attempt, result)
 	return result, nil
 }

@@ -78,7 +78,7 @@ type pool struct {
 	tasks      int
 	bound      map[uint64]*task  // by the number of their message
 	retries    map[uint64]*retry // likewise
-	gone       map[uint64]bool   // see noteGone
+	gone       map[uint64]bool   // see noteGoneLocked
 }
 
 // deliverToGroup runs a pool until q is empty or delivery stops.
@@ -118,8 +118,8 @@ func (p *pool) end() {
 		r.stop()
 	}
 	for _, pc := range p.paces {
-		p.endRest(pc)
-		p.review(pc)
+		p.endRestLocked(pc)
+		p.reviewLocked(pc)
 	}
 }
 
@@ -130,7 +130,7 @@ func (p *pool) followMembers(known []string) []string {
 	defer p.o.mu.Unlock()
 	p.hasMembers = len(members) > 0
 	if slices.ContainsFunc(members, func(name string) bool { return !slices.Contains(known, name) }) {
-		p.resume(nil)
+		p.resumeLocked(nil)
 	}
 	return members
 }
@@ -140,7 +140,7 @@ func (p *pool) scan() error {
 	o := p.o
 	o.mu.Lock()
 	if uint64(p.due) > 2*p.q.state.count+scanPage { // most were removed or have expired
-		p.startOver()
+		p.startOverLocked()
 	}
 	last := p.q.state.next - 1 // later records may be readable before they are synced
 	o.mu.Unlock()
@@ -169,8 +169,8 @@ func (p *pool) scan() error {
 	})
 }
 
-// startOver empties all backlogs, so that the next scans fill them with the messages that are left. o.mu is held.
-func (p *pool) startOver() {
+// startOverLocked empties all backlogs, so that the next scans fill them with the messages that are left. o.mu is held.
+func (p *pool) startOverLocked() {
 	for _, pc := range p.paces {
 		for _, b := range pc.backlogs {
 			b.messages, b.bytes = nil, 0
@@ -178,7 +178,7 @@ func (p *pool) startOver() {
 	}
 	p.scanned, p.due, p.gone = 0, 0, nil
 	for _, pc := range p.paces {
-		p.review(pc)
+		p.reviewLocked(pc)
 	}
 }
 
@@ -188,22 +188,22 @@ func (p *pool) add(m dueMessage, r *record, a assignment) {
 	switch known := p.retries[m.seq]; {
 	case p.bound[m.seq] != nil, known != nil && known.timer != nil: // the scan has started over
 	case a.member != "": // only that member knows what became of it
-		t := p.newTask(m, p.paceOf(paceKey{r.topic, false}))
+		t := p.newTaskLocked(m, p.paceOfLocked(paceKey{r.topic, false}))
 		t.at, t.since, t.resumed = newAttempt(m.seq, r, a), time.Now(), true
 		p.o.tasks.Go(func() {
 			t.conclude(codec.OutboxResult{State: codec.AttemptPending})
 			t.end()
 		})
 	case a.text != "": // an attempt has ended
-		retry := p.retryOf(m, r.topic)
-		p.push(retry.pace.backlogOf(m, retry.avoid), m)
+		retry := p.retryOfLocked(m, r.topic)
+		p.pushLocked(retry.pace.backlogOf(m, retry.avoid), m)
 	default:
-		p.push(p.paceOf(paceKey{r.topic, false}).backlogOf(m, nil), m)
+		p.pushLocked(p.paceOfLocked(paceKey{r.topic, false}).backlogOf(m, nil), m)
 	}
 }
 
-// taskOf returns the task that delivers a message, or nil. o.mu is held.
-func (o *Outbox) taskOf(id ID) *task {
+// taskOfLocked returns the task that delivers a message, or nil. o.mu is held.
+func (o *Outbox) taskOfLocked(id ID) *task {
 	if q := o.queues[id.Node]; q != nil && q.pool != nil {
 		return q.pool.bound[id.Seq]
 	}

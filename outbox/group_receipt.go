@@ -94,7 +94,7 @@ func (m *groupMember) evictReceipts(tx *Tx) int64 {
 	defer m.attempts.Unlock()
 	for _, key := range keys[keep:] {
 		sender, _, _ := strings.Cut(key, "\x00")
-		m.noteEviction(sender)
+		m.noteEvictionLocked(sender)
 		tx.top().put(receiptBucket, key, nil)
 		m.count(&m.stats.Forgotten, 1)
 	}

@@ -19,24 +19,24 @@ type retry struct {
 	avoid   []string // members at which it has not succeeded
 }
 
-// retryOf returns the retry of a message, which it adds if need be. o.mu is held.
-func (p *pool) retryOf(m dueMessage, topic string) *retry {
+// retryOfLocked returns the retry of a message, which it adds if need be. o.mu is held.
+func (p *pool) retryOfLocked(m dueMessage, topic string) *retry {
 	r := p.retries[m.seq]
 	if r == nil {
-		r = &retry{message: m, pace: p.paceOf(paceKey{topic, true}), notNow: whileNotNow}
+		r = &retry{message: m, pace: p.paceOfLocked(paceKey{topic, true}), notNow: whileNotNow}
 		r.pace.retries++
 		p.retries[m.seq] = r
 	}
 	return r
 }
 
-// forgetRetry is for a message that has left its queue. o.mu is held.
-func (p *pool) forgetRetry(seq uint64) {
+// forgetRetryLocked is for a message that has left its queue. o.mu is held.
+func (p *pool) forgetRetryLocked(seq uint64) {
 	if r := p.retries[seq]; r != nil {
 		r.stop()
 		delete(p.retries, seq)
 		r.pace.retries--
-		p.review(r.pace)
+		p.reviewLocked(r.pace)
 	}
 }
 
@@ -47,9 +47,9 @@ func (r *retry) stop() {
 	}
 }
 
-// postpone arranges the next attempt for the message of t, which has ended. o.mu is held.
-func (p *pool) postpone(t *task) {
-	r := p.retryOf(t.dueMessage, t.pace.topic)
+// postponeLocked arranges the next attempt for the message of t, which has ended. o.mu is held.
+func (p *pool) postponeLocked(t *task) {
+	r := p.retryOfLocked(t.dueMessage, t.pace.topic)
 	r.message, r.avoid, r.putOff = t.dueMessage, t.avoid, t.next == afterPutOff
 	pause := t.pause
 	switch {
@@ -61,7 +61,7 @@ func (p *pool) postpone(t *task) {
 		r.pace.rejections++
 		r.pace.putOffAt = time.Now()
 		if r.pace.rejections > probes {
-			p.rest(r.pace)
+			p.restLocked(r.pace)
 		}
 	}
 	var timer *time.Timer
@@ -69,22 +69,22 @@ func (p *pool) postpone(t *task) {
 		p.o.mu.Lock()
 		defer p.o.mu.Unlock()
 		if r.timer == timer {
-			p.makeDue(r)
+			p.makeDueLocked(r)
 		}
 	})
 	r.timer = timer
 }
 
-// makeDue ends the pause of a message. o.mu is held.
-func (p *pool) makeDue(r *retry) {
+// makeDueLocked ends the pause of a message. o.mu is held.
+func (p *pool) makeDueLocked(r *retry) {
 	if r.timer != nil {
 		r.stop()
-		p.push(r.pace.backlogOf(r.message, r.avoid), r.message)
+		p.pushLocked(r.pace.backlogOf(r.message, r.avoid), r.message)
 	}
 }
 
-// rest keeps the messages of pc from being sent for a while. o.mu is held.
-func (p *pool) rest(pc *pace) {
+// restLocked keeps the messages of pc from being sent for a while. o.mu is held.
+func (p *pool) restLocked(pc *pace) {
 	if pc.resting != nil || p.ended {
 		return
 	}
@@ -93,45 +93,45 @@ func (p *pool) rest(pc *pace) {
 		p.o.mu.Lock()
 		defer p.o.mu.Unlock()
 		if pc.resting == timer {
-			p.endRest(pc)
+			p.endRestLocked(pc)
 		}
 	})
 	pc.resting = timer
-	p.review(pc)
+	p.reviewLocked(pc)
 }
 
-// endRest lets the messages of pc be sent again. o.mu is held.
-func (p *pool) endRest(pc *pace) {
+// endRestLocked lets the messages of pc be sent again. o.mu is held.
+func (p *pool) endRestLocked(pc *pace) {
 	if pc.resting != nil {
 		pc.resting.Stop()
 		pc.resting = nil
-		p.review(pc)
+		p.reviewLocked(pc)
 	}
 }
 
-// progressed notes that a member has accepted a message of topic. o.mu is held.
-func (p *pool) progressed(topic string) {
+// progressedLocked notes that a member has accepted a message of topic. o.mu is held.
+func (p *pool) progressedLocked(topic string) {
 	for _, isRetry := range []bool{false, true} {
 		pc := p.paces[paceKey{topic, isRetry}]
 		if pc == nil {
 			continue
 		}
 		if pc.pause.Pause() == pc.pause.Max { // an outage has ended
-			p.resume(pc)
+			p.resumeLocked(pc)
 		}
 		pc.problem = ""
 		pc.rejections, pc.putOffAt = 0, time.Time{}
 		pc.pause.Reset()
-		p.endRest(pc)
+		p.endRestLocked(pc)
 	}
 }
 
-// resume retries the messages that were put off at once, oldest first. A nil pc stands for all paces.
+// resumeLocked retries the messages that were put off at once, oldest first. A nil pc stands for all paces.
 // o.mu is held.
-func (p *pool) resume(pc *pace) {
+func (p *pool) resumeLocked(pc *pace) {
 	for _, r := range p.retries {
 		if r.putOff && (pc == nil || r.pace == pc) {
-			p.makeDue(r)
+			p.makeDueLocked(r)
 		}
 	}
 	for _, other := range p.paces {
@@ -141,12 +141,12 @@ func (p *pool) resume(pc *pace) {
 		for _, b := range other.backlogs {
 			slices.SortFunc(b.messages, func(x, y dueMessage) int { return cmp.Compare(x.seq, y.seq) })
 		}
-		p.endRest(other)
+		p.endRestLocked(other)
 	}
 }
 
-// isPutOff reports whether no member takes the messages of some topic. o.mu is held.
-func (p *pool) isPutOff() bool {
+// isPutOffLocked reports whether no member takes the messages of some topic. o.mu is held.
+func (p *pool) isPutOffLocked() bool {
 	for _, pc := range p.paces {
 		if pc.retries > 0 && time.Since(pc.putOffAt) < attemptTimeout {
 			return true
@@ -155,8 +155,8 @@ func (p *pool) isPutOff() bool {
 	return false
 }
 
-// wakeMessage ends the back-off of a message for a group. o.mu is held.
-func (o *Outbox) wakeMessage(id ID) {
+// wakeMessageLocked ends the back-off of a message for a group. o.mu is held.
+func (o *Outbox) wakeMessageLocked(id ID) {
 	q := o.queues[id.Node]
 	if q == nil || q.pool == nil {
 		return
@@ -164,15 +164,15 @@ func (o *Outbox) wakeMessage(id ID) {
 	if t := q.pool.bound[id.Seq]; t != nil {
 		signal(t.wake)
 	} else if r := q.pool.retries[id.Seq]; r != nil {
-		q.pool.makeDue(r)
-		q.pool.endRest(r.pace)
+		q.pool.makeDueLocked(r)
+		q.pool.endRestLocked(r.pace)
 	}
 }
 
-// forgetMessage is for a message that has left the queue of its group. o.mu is held.
-func (o *Outbox) forgetMessage(id ID) {
+// forgetMessageLocked is for a message that has left the queue of its group. o.mu is held.
+func (o *Outbox) forgetMessageLocked(id ID) {
 	if q := o.queues[id.Node]; q != nil && q.pool != nil {
-		q.pool.forgetRetry(id.Seq)
+		q.pool.forgetRetryLocked(id.Seq)
 	}
-	o.wakeMessage(id)
+	o.wakeMessageLocked(id)
 }

@@ -67,8 +67,8 @@ func newAttempt(seq uint64, r *record, a assignment) *attempt {
 
 func (t *task) id() ID { return ID{t.q.node, t.seq} }
 
-// newTask counts a task for a message. Its end must follow. o.mu is held.
-func (p *pool) newTask(m dueMessage, pc *pace) *task {
+// newTaskLocked counts a task for a message. Its end must follow. o.mu is held.
+func (p *pool) newTaskLocked(m dueMessage, pc *pace) *task {
 	t := &task{pool: p, dueMessage: m, pace: pc, wake: make(chan struct{}, 1)}
 	p.bound[m.seq] = t
 	p.tasks++
@@ -85,13 +85,13 @@ func (t *task) end() {
 	t.pace.tasks--
 	switch {
 	case t.next == noAttempt || t.ctx.Err() != nil:
-		t.forgetRetry(t.seq)
+		t.forgetRetryLocked(t.seq)
 	case t.next == inItsPlace:
-		t.putBack(t.pace.backlogOf(t.dueMessage, t.avoid), t.dueMessage)
+		t.putBackLocked(t.pace.backlogOf(t.dueMessage, t.avoid), t.dueMessage)
 	default:
-		t.postpone(t)
+		t.postponeLocked(t)
 	}
-	t.review(t.pace)
+	t.reviewLocked(t.pace)
 }
 
 // send makes the attempt at the member of claim, and returns the function that waits for its result and records it.
@@ -149,7 +149,7 @@ func (t *task) notSent(cause error) {
 	t.o.mu.Lock()
 	defer t.o.mu.Unlock()
 	t.pace.problem = cause.Error()
-	t.rest(t.pace)
+	t.restLocked(t.pace)
 }
 
 // rejected ends an attempt at a member that would reject the message again. The other members get it in turn.
@@ -234,15 +234,15 @@ func (t *task) setSince(since time.Time) {
 	t.since = since
 }
 
-// isRunning reports whether a member has the message and answers. o.mu is held.
-func (t *task) isRunning() bool { return !t.since.IsZero() && t.problem == "" }
+// isRunningLocked reports whether a member has the message and answers. o.mu is held.
+func (t *task) isRunningLocked() bool { return !t.since.IsZero() && t.problem == "" }
 
 // putOffTime is how long a member usually takes to put a message off, with the round trip of a far link.
 const putOffTime = 2 * time.Second
 
-// mayBePutOffAgain reports whether the message was put off last time, and its new attempt is too young to mean
+// mayBePutOffAgainLocked reports whether the message was put off last time, and its new attempt is too young to mean
 // more. A queue that no member serves would otherwise look busy during each attempt. o.mu is held.
-func (t *task) mayBePutOffAgain() bool {
+func (t *task) mayBePutOffAgainLocked() bool {
 	r := t.retries[t.seq]
 	return r != nil && r.putOff && time.Since(t.since) < putOffTime
 }
@@ -274,7 +274,7 @@ func (t *task) record(result codec.OutboxResult, next nextStep) {
 			t.since, t.crashSensitive = time.Time{}, crashSensitive
 			t.handled = result.State == codec.AttemptHandled
 			if result.State != codec.AttemptNotBegun {
-				t.progressed(t.pace.topic)
+				t.progressedLocked(t.pace.topic)
 			}
 		})
 		return nil
@@ -327,7 +327,7 @@ func (t *task) addUnrecorded(n int) {
 	t.o.mu.Lock()
 	defer t.o.mu.Unlock()
 	t.pace.unrecorded += n
-	t.review(t.pace)
+	t.reviewLocked(t.pace)
 }
 
 // avoidMember makes the next attempt go to another member, if one can take it.

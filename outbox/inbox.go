@@ -381,7 +381,7 @@ func (b *Inbox) enqueue(j *inboxOp) error {
 		return &refusal{codec.StatusBusy, fmt.Errorf("%d bytes wait for the handler, %d of them are of this node", b.waiting, share)}
 	}
 	j.done = make(chan struct{})
-	b.waits(j, j.size)
+	b.waitsLocked(j, j.size)
 	b.ops = append(b.ops, j)
 	b.calls.Add(1)
 	if follows := len(b.ops) > 1 && b.ops[len(b.ops)-2].canWait; !j.canWait || !follows {
@@ -400,8 +400,8 @@ func (b *Inbox) beginCall() bool {
 	return !b.closed
 }
 
-// waits adds bytes, which may be negative, to those that wait for the sender of j. b.mu is held.
-func (b *Inbox) waits(j *inboxOp, bytes int) {
+// waitsLocked adds bytes, which may be negative, to those that wait for the sender of j. b.mu is held.
+func (b *Inbox) waitsLocked(j *inboxOp, bytes int) {
 	b.waiting += bytes
 	b.shares[j.from] += bytes
 	if b.shares[j.from] == 0 {
@@ -440,7 +440,7 @@ func (b *Inbox) withdraw(j *inboxOp) bool {
 	i := slices.Index(b.ops, j)
 	if i >= 0 {
 		b.ops = slices.Delete(b.ops, i, i+1)
-		b.waits(j, -j.size)
+		b.waitsLocked(j, -j.size)
 	}
 	return i >= 0
 }

@@ -179,8 +179,8 @@ func (o *Outbox) unwatch(id ID, w *watchers) {
 	}
 }
 
-// wakeWatchers tells of the jobs that a commit has ended. After damage that may be any. o.mu is held.
-func (c *change) wakeWatchers() {
+// wakeWatchersLocked tells of the jobs that a commit has ended. After damage that may be any. o.mu is held.
+func (c *change) wakeWatchersLocked() {
 	ended := slices.Values(c.ended)
 	if c.foundDamage {
 		ended = maps.Keys(c.o.watched)

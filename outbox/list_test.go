@@ -14,11 +14,11 @@ func TestRepeatOfAPutOffJobRunsOnlyOnceItLasts(t *testing.T) {
 			p.bound[seq] = &task{pool: p, dueMessage: dueMessage{seq: seq}, since: time.Now()}
 		}
 		q := &queue{pool: p}
-		if got := q.countRunning(); got != 2 {
+		if got := q.countRunningLocked(); got != 2 {
 			t.Errorf("%d run at first; want the new job and the one that had failed", got)
 		}
 		time.Sleep(putOffTime)
-		if got := q.countRunning(); got != 3 {
+		if got := q.countRunningLocked(); got != 3 {
 			t.Errorf("%d run later; want all", got)
 		}
 	})

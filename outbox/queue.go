@@ -41,16 +41,16 @@ func newQueue(node string, st state) *queue {
 	return &queue{node: node, state: st, wake: make(chan struct{}, 1), grown: make(chan struct{}, 1)}
 }
 
-// reachable reports whether a delivery to node can run. A delivery to a group waits for members by itself.
+// reachableLocked reports whether a delivery to node can run. A delivery to a group waits for members by itself.
 // o.mu is held.
-func (o *Outbox) reachable(node string) bool {
+func (o *Outbox) reachableLocked(node string) bool {
 	_, online := o.online[node]
 	following := o.online != nil // Open has finished
 	return (online || following && codec.IsGroup(node) && o.groups != nil) && o.delivering.Err() == nil
 }
 
-// kick starts the delivery to node if there is something to do. o.mu is held.
-func (o *Outbox) kick(node string) {
+// kickLocked starts the delivery to node if there is something to do. o.mu is held.
+func (o *Outbox) kickLocked(node string) {
 	q := o.queues[node]
 	if q != nil && q.pool != nil {
 		signal(q.wake)
@@ -58,7 +58,7 @@ func (o *Outbox) kick(node string) {
 	if q != nil && q.flying {
 		signal(q.grown)
 	}
-	if q == nil || q.running || o.closed || q.state.count == 0 || !o.reachable(node) {
+	if q == nil || q.running || o.closed || q.state.count == 0 || !o.reachableLocked(node) {
 		return
 	}
 	deliver := o.deliver
@@ -73,7 +73,7 @@ func (o *Outbox) kick(node string) {
 func (o *Outbox) goesOn(q *queue) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if !o.reachable(q.node) || q.state.count == 0 || o.queues[q.node] != q {
+	if !o.reachableLocked(q.node) || q.state.count == 0 || o.queues[q.node] != q {
 		q.running, q.pool, q.ended = false, nil, time.Now()
 		q.problem, q.retryAt = "", time.Time{}
 		return false
@@ -91,7 +91,7 @@ func (o *Outbox) follow(d Directory) {
 			if at, online := set[node]; before[node] != at && (online || q.running) {
 				signal(q.wake)
 			}
-			o.kick(node)
+			o.kickLocked(node)
 		}
 		for member := range o.acks {
 			if _, online := set[member]; !online {

@@ -67,23 +67,23 @@ func (o *Outbox) queueStates() []Receiver {
 		}
 		_, present := o.online[q.node]
 		problem := cmp.Or(q.problem, q.state.text)
-		if q.pool != nil && q.pool.isPutOff() {
+		if q.pool != nil && q.pool.isPutOffLocked() {
 			problem = "no member takes the messages of a topic"
 		}
 		all = append(all, Receiver{Node: q.node, Messages: q.state.count, Bytes: q.state.bytes, Present: present,
-			Problem: problem, RetryAt: q.retryAt, Running: q.countRunning(), Unheard: q.unheard && q.problem != "", Paused: q.paused.seq != 0})
+			Problem: problem, RetryAt: q.retryAt, Running: q.countRunningLocked(), Unheard: q.unheard && q.problem != "", Paused: q.paused.seq != 0})
 	}
 	return all
 }
 
-// countRunning returns how many handlers run for the messages of q. o.mu is held.
-func (q *queue) countRunning() (n int) {
+// countRunningLocked returns how many handlers run for the messages of q. o.mu is held.
+func (q *queue) countRunningLocked() (n int) {
 	if !q.handling.since.IsZero() {
 		return 1
 	}
 	if q.pool != nil {
 		for _, t := range q.pool.bound {
-			if t.isRunning() && !t.mayBePutOffAgain() {
+			if t.isRunningLocked() && !t.mayBePutOffAgainLocked() {
 				n++
 			}
 		}

@@ -107,13 +107,13 @@ func (b *Inbox) finishRun(r *run, result codec.OutboxResult) {
 		b.failing().Handled(r.topic)
 	}
 	b.runs.mu.Lock()
-	b.runs.end(r, result)
+	b.runs.endLocked(r, result)
 	b.runs.mu.Unlock()
 	b.runs.handlers.Done()
 }
 
-// end sets the result of r, unless it has one. x.mu is held.
-func (x *runs) end(r *run, result codec.OutboxResult) {
+// endLocked sets the result of r, unless it has one. x.mu is held.
+func (x *runs) endLocked(r *run, result codec.OutboxResult) {
 	if !r.ended.IsZero() {
 		return
 	}

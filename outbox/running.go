@@ -113,8 +113,8 @@ func (o *Outbox) cancelRun(ctx context.Context, node string, cancel codec.Outbox
 func (o *Outbox) isRunning(id ID) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if t := o.taskOf(id); t != nil {
-		return t.isRunning()
+	if t := o.taskOfLocked(id); t != nil {
+		return t.isRunningLocked()
 	}
 	q := o.queues[id.Node]
 	return q != nil && q.handling.seq == id.Seq && !q.handling.since.IsZero()

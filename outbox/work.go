@@ -88,7 +88,7 @@ func (b *Inbox) finish(ops []*inboxOp, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, j := range ops {
-		b.waits(j, -j.size)
+		b.waitsLocked(j, -j.size)
 		j.finish(err)
 	}
 }
