@@ -29,8 +29,8 @@ type awaitedResult struct {
 	err    error // why there is no result
 }
 
-// outcomeAt returns the outcome of the message h in b: that it has arrived or, with an ack, that it was handled.
-func (x *publisher) outcomeAt(p *peer, b *batch, h *codec.TopicHead, isKept bool) outcome {
+// outcomeAtLocked returns the outcome of the message h in b: that it has arrived or, with an ack, that it was handled.
+func (x *publisher) outcomeAtLocked(p *peer, b *batch, h *codec.TopicHead, isKept bool) outcome {
 	arrival, ack, topic := b.arrival(), h.Ack, h.Topic
 	var a *awaitedResult
 	switch {
@@ -72,7 +72,6 @@ func (r *awaitedResults) expect(ack uint64) *awaitedResult {
 	return a
 }
 
-// stopExpecting locks x.mu.
 func (x *publisher) stopExpecting(p *peer, ack uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -114,7 +113,7 @@ func (a *awaitedResult) await(ctx context.Context, node, topic string) (handledB
 	return interpret(node, a.result.Outcome)
 }
 
-func (x *publisher) startCollecting(p *peer) {
+func (x *publisher) startCollectingLocked(p *peer) {
 	if p.stopCollecting != nil || len(p.awaited) == 0 {
 		return
 	}
@@ -125,7 +124,7 @@ func (x *publisher) startCollecting(p *peer) {
 }
 
 // collect asks p for results until ctx ends. Each call confirms the results of the one before, so a lost
-// reply loses none. It locks x.mu.
+// reply loses none.
 func (x *publisher) collect(ctx context.Context, p *peer, confirmed uint64) {
 	retry := newBackoff()
 	for ctx.Err() == nil {
@@ -149,7 +148,6 @@ func (x *publisher) collect(ctx context.Context, p *peer, confirmed uint64) {
 	}
 }
 
-// requestResults does not need x.mu.
 func (x *publisher) requestResults(ctx context.Context, p *peer, confirmed uint64) (codec.TopicResults, error) {
 	// The peer answers within resultWait. The deadline only replaces the mailbox's, which may be shorter.
 	ctx, cancel := context.WithTimeout(ctx, time.Hour)
@@ -174,7 +172,7 @@ func (r *awaitedResults) deliver(results codec.TopicResults) {
 	r.stopIfIdle()
 }
 
-// collectOne asks a released node for the result of a delivered message. It does not need x.mu.
+// collectOne asks a released node for the result of a delivered message.
 func (x *publisher) collectOne(ctx context.Context, p *peer, ack uint64) (handledBy string, err error) {
 	if !p.collects.acquire(ctx) {
 		return "", failure(p.name, unicast.Unknown, ctx.Err())

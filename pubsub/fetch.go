@@ -24,7 +24,7 @@ type peerInterest struct {
 	fetching bool
 	expired  bool // changes may have been missed, and the fetch for that has not begun yet
 
-	// Signs of subscriptions, for a peer that does not answer; see excuse.
+	// Signs of subscriptions, for a peer that does not answer; see excuseLocked.
 	offers  bool // its metadata has Service; of a peer that is down, the last known
 	named   bool // a witness has named it, or it has notified this node
 	excused bool
@@ -48,29 +48,29 @@ func (p *peer) subscribesTo(topic string, revision uint64) bool {
 	return false
 }
 
-// expire has the interest of p fetched whatever its revision, and makes Publish wait for it.
-func (x *publisher) expire(p *peer) {
+// expireLocked has the interest of p fetched whatever its revision, and makes Publish wait for it.
+func (x *publisher) expireLocked(p *peer) {
 	p.expired = true
-	x.lack(p)
-	x.startFetching(p)
+	x.lackLocked(p)
+	x.startFetchingLocked(p)
 }
 
-// lack makes Publish wait for the interest of p.
-func (x *publisher) lack(p *peer) {
+// lackLocked makes Publish wait for the interest of p.
+func (x *publisher) lackLocked(p *peer) {
 	if _, lacks := x.lacking[p]; !lacks && p.presence != down && !p.excused {
 		x.lacking[p] = time.Now()
 	}
 }
 
-func (x *publisher) startFetching(p *peer) {
+func (x *publisher) startFetchingLocked(p *peer) {
 	if !p.fetching && p.presence == alive {
 		p.fetching = x.tasks.Start(func() { x.fetch(p) })
 	}
 }
 
-// renewLeases fetches the interest that an observer may not use much longer. It does so early enough that
+// renewLeasesLocked fetches the interest that an observer may not use much longer. It does so early enough that
 // a steady publisher never waits.
-func (x *publisher) renewLeases() {
+func (x *publisher) renewLeasesLocked() {
 	now := time.Now()
 	for _, p := range x.peers {
 		renewalRuns := now.Before(p.nextLeaseEnd)
@@ -78,18 +78,18 @@ func (x *publisher) renewLeases() {
 		case now.Before(p.renewAt):
 		case now.Before(p.leaseEnd):
 			p.renewing = !renewalRuns
-			x.startFetching(p)
+			x.startFetchingLocked(p)
 		case renewalRuns:
-			x.lack(p)
+			x.lackLocked(p)
 		default:
-			x.expire(p)
+			x.expireLocked(p)
 		}
 	}
 }
 
-// interestPause returns how much longer a Publish that began then waits for lacking interest.
+// interestPauseLocked returns how much longer a Publish that began then waits for lacking interest.
 // The time of a peer runs only once, so a silent one does not delay each message anew.
-func (x *publisher) interestPause(began time.Time) (pause time.Duration) {
+func (x *publisher) interestPauseLocked(began time.Time) (pause time.Duration) {
 	for p, since := range x.lacking {
 		waited := max(time.Since(since), time.Since(began))
 		if waited < x.cfg.InterestWait {
@@ -100,9 +100,9 @@ func (x *publisher) interestPause(began time.Time) (pause time.Duration) {
 	return pause
 }
 
-// excuse stops counting silent peers as lacking if they cannot be hiding a subscriber. Otherwise one member
+// excuseLocked stops counting silent peers as lacking if they cannot be hiding a subscriber. Otherwise one member
 // that cannot be reached would make every receipt incomplete. The fetches go on.
-func (x *publisher) excuse() {
+func (x *publisher) excuseLocked() {
 	// A subscriber has met two witnesses before Known returns. If one peer alone is silent, the other has named it.
 	isAlone := len(x.lacking) == 1 && len(x.peers) > 1
 	for p, since := range x.lacking {
@@ -117,52 +117,52 @@ func (x *publisher) excuse() {
 	}
 }
 
-// noteOffer records whether a live peer offers Service.
-func (x *publisher) noteOffer(p *peer, offers bool) {
+// noteOfferLocked records whether a live peer offers Service.
+func (x *publisher) noteOfferLocked(p *peer, offers bool) {
 	p.offers = offers
 	if offers {
-		x.endExcuse(p)
+		x.endExcuseLocked(p)
 	}
 }
 
-// noteNamed records that p subscribes, ahead of gossip.
-func (x *publisher) noteNamed(p *peer) {
+// noteNamedLocked records that p subscribes, ahead of gossip.
+func (x *publisher) noteNamedLocked(p *peer) {
 	if !p.named {
 		p.named = true
-		x.endExcuse(p)
+		x.endExcuseLocked(p)
 	}
 }
 
-func (x *publisher) endExcuse(p *peer) {
+func (x *publisher) endExcuseLocked(p *peer) {
 	if p.excused {
 		p.excused = false
-		x.lack(p)
+		x.lackLocked(p)
 	}
 }
 
-// announce notes that i has a revision. It returns nil if this node does not publish to i. It locks x.mu.
+// announce notes that i has a revision. It returns nil if this node does not publish to i.
 func (x *publisher) announce(i instance, revision uint64) *peer {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.members == nil {
 		return nil
 	}
-	p := x.peer(i)
+	p := x.peerLocked(i)
 	if p == nil || revision <= p.have {
 		return p
 	}
 	p.want = max(p.want, revision)
-	x.noteNamed(p)
+	x.noteNamedLocked(p)
 	// Another node's Known waits for the fetch, so Publish need not. A subscription of this node
 	// gets what the node publishes as soon as Subscribe has returned.
 	if i == x.self() {
-		x.lack(p)
+		x.lackLocked(p)
 	}
-	x.startFetching(p)
+	x.startFetchingLocked(p)
 	return p
 }
 
-// serveNotify returns nil once messages follow that revision of a peer. It locks x.mu.
+// serveNotify returns nil once messages follow that revision of a peer.
 func (x *publisher) serveNotify(ctx context.Context, from instance, revision uint64) error {
 	p := x.announce(from, revision)
 	x.mu.Lock()
@@ -174,19 +174,19 @@ func (x *publisher) serveNotify(ctx context.Context, from instance, revision uin
 		if p.presence == alive && p.have >= revision {
 			return nil
 		}
-		x.await(ctx, 100*time.Millisecond) // nothing announces draining
+		x.awaitLocked(ctx, 100*time.Millisecond) // nothing announces draining
 	}
 	return unicast.ErrBusy
 }
 
-// fetch runs until the interest of p is up to date, or p is not alive. It locks x.mu.
+// fetch runs until the interest of p is up to date, or p is not alive.
 func (x *publisher) fetch(p *peer) {
 	retry := newBackoff()
 	failures := 0
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for p.presence == alive && p.ctx.Err() == nil && p.needsFetch() {
-		err := x.fetchOnce(p)
+		err := x.fetchOnceLocked(p)
 		if err == nil {
 			retry.Reset()
 			failures = 0
@@ -203,9 +203,9 @@ func (x *publisher) fetch(p *peer) {
 	p.fetching = false
 }
 
-// fetchOnce fetches and installs the interest of p. It releases x.mu during the call.
-func (x *publisher) fetchOnce(p *peer) error {
-	c, lease := x.fetchCall(p)
+// fetchOnceLocked fetches and installs the interest of p. It releases x.mu during the call.
+func (x *publisher) fetchOnceLocked(p *peer) error {
+	c, lease := x.fetchCallLocked(p)
 	wasExpired, wanted := p.expired, p.want
 	// The reply will be newer than all notifications so far.
 	p.expired, p.renewing, p.want = false, false, 0
@@ -222,7 +222,7 @@ func (x *publisher) fetchOnce(p *peer) error {
 		err = errPeerGone
 	}
 	if err == nil {
-		err = x.install(p, in)
+		err = x.installLocked(p, in)
 	}
 	if err != nil {
 		p.expired = p.expired || wasExpired || lease > 0
@@ -235,12 +235,12 @@ func (x *publisher) fetchOnce(p *peer) error {
 	if !p.expired && !awaitsOwnChange {
 		delete(x.lacking, p)
 	}
-	x.routesChanged()
+	x.routesChangedLocked()
 	return nil
 }
 
-// fetchCall returns the call for the next fetch from p, and for an observer how long its reply is valid.
-func (x *publisher) fetchCall(p *peer) (c codec.TopicCall, lease time.Duration) {
+// fetchCallLocked returns the call for the next fetch from p, and for an observer how long its reply is valid.
+func (x *publisher) fetchCallLocked(p *peer) (c codec.TopicCall, lease time.Duration) {
 	c.Op = codec.TopicFetch
 	if x.node.IsObserver() {
 		c.Op = codec.TopicLease
@@ -251,7 +251,7 @@ func (x *publisher) fetchCall(p *peer) (c codec.TopicCall, lease time.Duration) 
 	switch {
 	case p.extended:
 		if lease > 0 {
-			lease = min(max(4*x.roundTripTo(p), minLease), maxLease)
+			lease = min(max(4*x.roundTripToLocked(p), minLease), maxLease)
 		}
 		c = codec.TopicCall{Op: codec.TopicFetchChanges, Number: p.have, Newcomers: withNewcomers, Lease: lease}
 	case withNewcomers:
@@ -260,7 +260,7 @@ func (x *publisher) fetchCall(p *peer) (c codec.TopicCall, lease time.Duration) 
 	return c, lease
 }
 
-// requestInterest returns the zero interest for a peer without topics. It does not need x.mu.
+// requestInterest returns the zero interest for a peer without topics.
 func (x *publisher) requestInterest(p *peer, c codec.TopicCall) (codec.TopicInterest, error) {
 	reply, err := x.call(p.ctx, p.instance, c)
 	if errors.Is(err, unicast.ErrNoListener) {
@@ -272,8 +272,8 @@ func (x *publisher) requestInterest(p *peer, c codec.TopicCall) (codec.TopicInte
 	return parseInterest(reply)
 }
 
-// install updates the interest of p, and sends it what its new subscriptions need.
-func (x *publisher) install(p *peer, in codec.TopicInterest) error {
+// installLocked updates the interest of p, and sends it what its new subscriptions need.
+func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 	had := p.have
 	if err := p.apply(in); err != nil {
 		return err
@@ -284,21 +284,21 @@ func (x *publisher) install(p *peer, in codec.TopicInterest) error {
 	}
 
 	for _, i := range in.Newcomers.Named {
-		if newcomer := x.peer(instance{i.Name, i.ID}); newcomer != nil {
-			x.noteNamed(newcomer)
+		if newcomer := x.peerLocked(instance{i.Name, i.ID}); newcomer != nil {
+			x.noteNamedLocked(newcomer)
 		}
 	}
 	if in.Newcomers.Cut {
-		x.addPeers(unicast.ServiceRep)
+		x.addPeersLocked(unicast.ServiceRep)
 	} else if in.Newcomers.Unsteady && had == 0 {
 		x.relied = slices.DeleteFunc(x.relied, func(w *peer) bool { return w == p })
 	}
 
 	if had == 0 {
-		x.releaseHeld(p)
-		x.queueGaps(p)
+		x.releaseHeldLocked(p)
+		x.queueGapsLocked(p)
 	}
-	x.replayKept(p, had)
+	x.replayKeptLocked(p, had)
 	return nil
 }
 

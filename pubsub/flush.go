@@ -21,11 +21,11 @@ func (t *Topics) Flush(ctx context.Context) error {
 	last := x.number
 	x.flushes[&last] = true
 	defer delete(x.flushes, &last)
-	for x.holds(last) {
+	for x.holdsLocked(last) {
 		if ctx.Err() != nil {
-			return fmt.Errorf("pubsub: flush: %v are still queued%s: %w", x.queued(last), x.describeUnderWay(last), context.Cause(ctx))
+			return fmt.Errorf("pubsub: flush: %v are still queued%s: %w", x.queuedLocked(last), x.describeUnderWayLocked(last), context.Cause(ctx))
 		}
-		x.await(ctx, time.Minute)
+		x.awaitLocked(ctx, time.Minute)
 		if x.closed && len(x.queuedAtClose) > 0 {
 			return fmt.Errorf("pubsub: flush: %v were dropped: %w", x.queuedAtClose, ErrClosed)
 		}
@@ -33,8 +33,8 @@ func (t *Topics) Flush(ctx context.Context) error {
 	return nil
 }
 
-// extendFlushes makes each Flush that waits for the number from wait for all that is queued now.
-func (x *publisher) extendFlushes(from uint64) {
+// extendFlushesLocked makes each Flush that waits for the number from wait for all that is queued now.
+func (x *publisher) extendFlushesLocked(from uint64) {
 	for last := range x.flushes {
 		if *last >= from {
 			*last = x.number
@@ -42,8 +42,8 @@ func (x *publisher) extendFlushes(from uint64) {
 	}
 }
 
-// holds reports whether Flush has to wait for something up to the number last.
-func (x *publisher) holds(last uint64) bool {
+// holdsLocked reports whether Flush has to wait for something up to the number last.
+func (x *publisher) holdsLocked(last uint64) bool {
 	for _, p := range x.peers {
 		if p.delaysFlush(last) {
 			return true
@@ -61,8 +61,8 @@ func (p *peer) delaysFlush(last uint64) bool {
 	return p.presence == alive && (p.holds(last) || p.maySubscribe() && p.held.holds(last))
 }
 
-// queued counts the messages for which holds is true.
-func (x *publisher) queued(last uint64) tally {
+// queuedLocked counts the messages for which holds is true.
+func (x *publisher) queuedLocked(last uint64) tally {
 	queued := make(tally)
 	for _, p := range x.peers {
 		if p.delaysFlush(last) {
@@ -100,8 +100,8 @@ func (q *groupQueue) countMessages(last uint64) (n int) {
 	return n
 }
 
-// describeUnderWay says how many of the queued messages have left and have no answer yet, if any.
-func (x *publisher) describeUnderWay(last uint64) string {
+// describeUnderWayLocked says how many of the queued messages have left and have no answer yet, if any.
+func (x *publisher) describeUnderWayLocked(last uint64) string {
 	n := 0
 	for _, p := range x.peers {
 		for _, b := range p.batches[:p.sent] {
@@ -140,11 +140,11 @@ func (x *publisher) flushToSelf(ctx context.Context) {
 	defer x.mu.Unlock()
 	self, last := x.peers[x.self()], x.number
 	for self != nil && self.holds(last) && !x.closed && ctx.Err() == nil {
-		x.await(ctx, time.Minute)
+		x.awaitLocked(ctx, time.Minute)
 	}
 }
 
-// hasJobsForSelf reports whether group has unfinished messages that only this node may get. It locks x.mu.
+// hasJobsForSelf reports whether group has unfinished messages that only this node may get.
 func (x *publisher) hasJobsForSelf(group string) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -161,14 +161,14 @@ func (x *publisher) hasJobsForSelf(group string) bool {
 }
 
 // beginStop starts to count the messages that are given up. A running publisher tells their subscribers later,
-// and a stopping one cannot. It locks x.mu.
+// and a stopping one cannot.
 func (x *publisher) beginStop() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.givenUp = make(tally)
 }
 
-func (x *publisher) noteGivenUp(target string, messages int) {
+func (x *publisher) noteGivenUpLocked(target string, messages int) {
 	if x.givenUp != nil && messages > 0 && !x.closed {
 		x.givenUp[target] += messages
 	}
@@ -180,7 +180,7 @@ func (x *publisher) hasFailed(p *peer) bool {
 	return ok && m.Instance == p.id && m.Status == cluster.Failed
 }
 
-// lostInStop returns an error if messages were given up since beginStop. It locks x.mu.
+// lostInStop returns an error if messages were given up since beginStop.
 func (x *publisher) lostInStop() error {
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -62,7 +62,7 @@ func newJob(h *codec.TopicHead, body []byte) *groupJob {
 	return &groupJob{topic: h.Topic, call: call, size: len(body), large: isLarge(h, len(body))}
 }
 
-func (x *publisher) groupQueue(group string) *groupQueue {
+func (x *publisher) groupQueueLocked(group string) *groupQueue {
 	if x.groups[group] == nil {
 		x.groups[group] = &groupQueue{name: group, backlogs: make(map[backlogKey]*groupBacklog)}
 	}
@@ -81,30 +81,30 @@ func (q *groupQueue) holds(number uint64) bool {
 	return oldest != nil && oldest.Value.(*groupJob).number <= number
 }
 
-// queueJob queues j for a group, or drops it and returns why.
-func (x *publisher) queueJob(g *groupRoute, j *groupJob, isFull bool) error {
-	q := x.groupQueue(g.name)
+// queueJobLocked queues j for a group, or drops it and returns why.
+func (x *publisher) queueJobLocked(g *groupRoute, j *groupJob, isFull bool) error {
+	q := x.groupQueueLocked(g.name)
 	key, members, err := g.backlogFor(j)
 	if err == nil && isFull {
 		err = ErrLagged
 	}
 	if err != nil {
 		q.miss(j.topic)
-		x.dropped(q.name, 1, err)
-		x.queueNotice(q)
+		x.droppedLocked(q.name, 1, err)
+		x.queueNoticeLocked(q)
 		return err
 	}
-	x.register(q, j)
-	x.enqueue(j, key, members)
+	x.registerLocked(q, j)
+	x.enqueueLocked(j, key, members)
 	return nil
 }
 
-// register makes j the newest unfinished job of q.
-func (x *publisher) register(q *groupQueue, j *groupJob) {
+// registerLocked makes j the newest unfinished job of q.
+func (x *publisher) registerLocked(q *groupQueue, j *groupJob) {
 	if q.unfinished.Len() == 0 {
 		q.interest = 0 // changes were not followed while it was empty
 	}
-	j.queue, j.number = q, x.nextNumber()
+	j.queue, j.number = q, x.nextNumberLocked()
 	j.entry = q.unfinished.PushBack(j)
 }
 
@@ -116,8 +116,8 @@ func (x *publisher) awaitJob(group string, j *groupJob) outcome {
 		defer context.AfterFunc(x.ctx, cancel)()
 		j.ctx, j.done = ctx, make(chan struct{})
 		x.mu.Lock()
-		x.register(x.groupQueue(group), j)
-		x.place(j)
+		x.registerLocked(x.groupQueueLocked(group), j)
+		x.placeLocked(j)
 		x.mu.Unlock()
 
 		select {
@@ -133,20 +133,20 @@ func (x *publisher) awaitJob(group string, j *groupJob) outcome {
 	}}
 }
 
-// withdrawJob fails a job that still waits when its context has ended. It locks x.mu.
+// withdrawJob fails a job that still waits when its context has ended.
 func (x *publisher) withdrawJob(j *groupJob) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	switch {
 	case j.waiting == nil:
 	case x.ctx.Err() != nil:
-		x.abandon(j, ErrClosed)
+		x.abandonLocked(j, ErrClosed)
 	default:
-		x.abandon(j, fmt.Errorf("%w: %w", j.backlog.feed.Why(), await.Cause(j.ctx)))
+		x.abandonLocked(j, fmt.Errorf("%w: %w", j.backlog.feed.Why(), await.Cause(j.ctx)))
 	}
 }
 
-// pull sends the oldest job of b to a member that is free. It locks x.mu.
+// pull sends the oldest job of b to a member that is free.
 func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 	if !x.pulls.Enter() {
 		return
@@ -154,7 +154,7 @@ func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 	defer x.pulls.Leave()
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	j := x.takeOldest(b)
+	j := x.takeOldestLocked(b)
 	if j == nil {
 		return
 	}
@@ -176,16 +176,16 @@ func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 	switch {
 	case len(reply) > 0: // the member was told of the gap, and has skipped the message
 		j.failure = &unicast.Error{Op: "publish", Node: j.member, Group: q.name, Outcome: unicast.NotDelivered, Err: unicast.ErrBusy}
-		x.place(j)
+		x.placeLocked(j)
 	case handled:
 		if !j.notice {
 			x.stats.Sent++
 		}
-		x.finishJob(j)
+		x.finishJobLocked(j)
 	case failure.Outcome == unicast.Unknown:
-		x.dropJob(j)
+		x.dropJobLocked(j)
 	default:
-		x.rejected(j, claim)
+		x.rejectedLocked(j, claim)
 	}
 }
 
@@ -217,16 +217,16 @@ func (x *publisher) memberTimeout() time.Duration {
 	return x.cfg.GroupTimeout + x.cfg.GroupTimeout/100
 }
 
-// rejected decides what becomes of a job that was not delivered.
-func (x *publisher) rejected(j *groupJob, claim *unicast.Claim) {
+// rejectedLocked decides what becomes of a job that was not delivered.
+func (x *publisher) rejectedLocked(j *groupJob, claim *unicast.Claim) {
 	switch {
 	case errors.Is(j.failure, unicast.ErrClosed), errors.As(j.failure, new(*codec.LimitError)):
-		x.dropJob(j)
+		x.dropJobLocked(j)
 		return
 	case errors.Is(j.failure, unicast.ErrNoListener) && j.done == nil:
 		// The subscription has ended, and the news is on its way. The member may subscribe again before it arrives.
-		if x.isOverdue(j) {
-			x.dropJob(j)
+		if x.isOverdueLocked(j) {
+			x.dropJobLocked(j)
 			return
 		}
 	case claim.Final():
@@ -234,82 +234,82 @@ func (x *publisher) rejected(j *groupJob, claim *unicast.Claim) {
 	default:
 		j.away = time.Time{}
 	}
-	x.place(j)
+	x.placeLocked(j)
 }
 
-// isOverdue notes that j has found no subscriber, and reports whether that has lasted for Config.GroupWait.
-func (x *publisher) isOverdue(j *groupJob) bool {
+// isOverdueLocked notes that j has found no subscriber, and reports whether that has lasted for Config.GroupWait.
+func (x *publisher) isOverdueLocked(j *groupJob) bool {
 	if j.away.IsZero() {
 		j.away = time.Now()
 	}
 	return time.Since(j.away) >= x.cfg.GroupWait
 }
 
-// abandon drops a job that no member has.
-func (x *publisher) abandon(j *groupJob, why error) {
+// abandonLocked drops a job that no member has.
+func (x *publisher) abandonLocked(j *groupJob, why error) {
 	group := j.queue.name
 	j.failure = &unicast.Error{Op: "publish", Node: group, Group: group, Outcome: unicast.NotDelivered, Err: why}
-	x.dropJob(j)
+	x.dropJobLocked(j)
 }
 
-// dropJob ends a job that has failed. Unless Publish reports that, it counts as missed.
-func (x *publisher) dropJob(j *groupJob) {
+// dropJobLocked ends a job that has failed. Unless Publish reports that, it counts as missed.
+func (x *publisher) dropJobLocked(j *groupJob) {
 	if j.done == nil && !j.notice {
 		j.queue.miss(j.topic)
-		x.noteGivenUp(j.queue.name, 1)
-		x.dropped(j.queue.name, 1, j.failure)
+		x.noteGivenUpLocked(j.queue.name, 1)
+		x.droppedLocked(j.queue.name, 1, j.failure)
 	}
-	x.finishJob(j)
+	x.finishJobLocked(j)
 }
 
-func (x *publisher) finishJob(j *groupJob) {
+func (x *publisher) finishJobLocked(j *groupJob) {
 	q := j.queue
-	x.leaveBacklog(j)
+	x.leaveBacklogLocked(j)
 	wasOldest := q.unfinished.Front() == j.entry
 	q.unfinished.Remove(j.entry)
 	if j.done != nil {
 		close(j.done)
 	}
-	x.queueNotice(q)
+	x.queueNoticeLocked(q)
 	if wasOldest { // Flush waits for nothing else
 		x.progress.Notify()
 	}
 }
 
-// queueNotice tells a member of the dropped messages, if no other message is there to do that.
-func (x *publisher) queueNotice(q *groupQueue) {
+// queueNoticeLocked tells a member of the dropped messages, if no other message is there to do that.
+func (x *publisher) queueNoticeLocked(q *groupQueue) {
 	if q.untold == 0 || q.untoldTopic == "" || q.unfinished.Len() > 0 || x.closed {
 		return
 	}
 	h := codec.TopicHead{Kind: codec.TopicGap, Topic: q.untoldTopic}
-	if x.route(h.Topic).group(q.name) == nil {
+	if x.routeLocked(h.Topic).group(q.name) == nil {
 		return
 	}
 	q.untoldTopic = ""
 	j := &groupJob{topic: h.Topic, call: h.Append(make([]byte, codec.TopicCallSize), 1), notice: true}
-	x.register(q, j)
-	x.place(j)
+	x.registerLocked(q, j)
+	x.placeLocked(j)
 }
 
-// updateGroups follows a change of the routes, and forgets idle groups.
-func (x *publisher) updateGroups() {
+// updateGroupsLocked follows a change of the routes, and forgets idle groups.
+func (x *publisher) updateGroupsLocked() {
 	for name, q := range x.groups {
-		if q.unfinished.Len() > 0 && x.needsSorting(q) {
-			x.sortJobs(q)
+		if q.unfinished.Len() > 0 && x.needsSortingLocked(q) {
+			x.sortJobsLocked(q)
 		}
-		x.queueNotice(q)
+		x.queueNoticeLocked(q)
 		if q.unfinished.Len() == 0 && (q.untold == 0 || len(x.groups) > MaxPatterns) {
 			delete(x.groups, name)
 		}
 	}
 }
 
-// closeGroups drops the waiting jobs, and waits for those at members. x.ctx has ended. It locks x.mu.
+// closeGroups drops the waiting jobs, and waits for those at members. x.ctx has ended.
 func (x *publisher) closeGroups() {
 	x.pulls.Close()
 	x.mu.Lock()
 	for _, q := range x.groups {
-		x.sortJobs(q)
+		x.sortJobsLocked(q)
 	}
 	x.mu.Unlock()
 	x.pulls.Wait()

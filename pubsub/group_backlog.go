@@ -115,19 +115,19 @@ type groupBacklog struct {
 	line   line           // see room.go
 }
 
-// place makes j wait for the members that may get it now, or drops it.
-func (x *publisher) place(j *groupJob) {
+// placeLocked makes j wait for the members that may get it now, or drops it.
+func (x *publisher) placeLocked(j *groupJob) {
 	if x.closed {
-		x.abandon(j, ErrClosed)
+		x.abandonLocked(j, ErrClosed)
 		return
 	}
 	if j.done != nil && j.ctx.Err() != nil && j.failure != nil {
-		x.dropJob(j) // nobody would withdraw it any more
+		x.dropJobLocked(j) // nobody would withdraw it any more
 		return
 	}
-	g := x.route(j.topic).group(j.queue.name)
+	g := x.routeLocked(j.topic).group(j.queue.name)
 	if g == nil {
-		x.awaitSubscriber(j)
+		x.awaitSubscriberLocked(j)
 		return
 	}
 	if j.backlog != nil && j.backlog.feed == nil {
@@ -135,21 +135,21 @@ func (x *publisher) place(j *groupJob) {
 	}
 	switch key, members, err := g.backlogFor(j); {
 	case err == nil:
-		x.enqueue(j, key, members)
+		x.enqueueLocked(j, key, members)
 	case err == error(j.failure):
-		x.dropJob(j)
+		x.dropJobLocked(j)
 	default:
-		x.abandon(j, err)
+		x.abandonLocked(j, err)
 	}
 }
 
-// awaitSubscriber keeps a job for Config.GroupWait after the last member for its topic has gone.
-func (x *publisher) awaitSubscriber(j *groupJob) {
-	if j.done != nil || j.notice || x.isOverdue(j) {
-		x.abandon(j, ErrNoSubscribers)
+// awaitSubscriberLocked keeps a job for Config.GroupWait after the last member for its topic has gone.
+func (x *publisher) awaitSubscriberLocked(j *groupJob) {
+	if j.done != nil || j.notice || x.isOverdueLocked(j) {
+		x.abandonLocked(j, ErrNoSubscribers)
 		return
 	}
-	x.enqueue(j, backlogKey{}, nil)
+	x.enqueueLocked(j, backlogKey{}, nil)
 	q, at := j.queue, j.away.Add(x.cfg.GroupWait)
 	if q.expiry != nil && !at.Before(q.expiryAt) {
 		return
@@ -159,7 +159,7 @@ func (x *publisher) awaitSubscriber(j *groupJob) {
 	q.expiry = time.AfterFunc(time.Until(at), func() {
 		x.mu.Lock()
 		defer x.mu.Unlock()
-		x.sortJobs(q)
+		x.sortJobsLocked(q)
 	})
 }
 
@@ -170,11 +170,11 @@ func (q *groupQueue) stopExpiry() {
 	}
 }
 
-// enqueue makes j wait in the backlog with that key.
-func (x *publisher) enqueue(j *groupJob, key backlogKey, members []*peer) {
+// enqueueLocked makes j wait in the backlog with that key.
+func (x *publisher) enqueueLocked(j *groupJob, key backlogKey, members []*peer) {
 	if j.backlog == nil || j.backlog.key != key {
-		x.leaveBacklog(j)
-		j.backlog = x.backlog(j, key, members)
+		x.leaveBacklogLocked(j)
+		j.backlog = x.backlogLocked(j, key, members)
 		j.backlog.jobs++
 		if !key.awaited {
 			j.backlog.memory.Force(j.cost())
@@ -197,8 +197,8 @@ func (x *publisher) enqueue(j *groupJob, key backlogKey, members []*peer) {
 	b.offer()
 }
 
-// backlog returns the backlog with that key, which it adds for j if need be.
-func (x *publisher) backlog(j *groupJob, key backlogKey, members []*peer) *groupBacklog {
+// backlogLocked returns the backlog with that key, which it adds for j if need be.
+func (x *publisher) backlogLocked(j *groupJob, key backlogKey, members []*peer) *groupBacklog {
 	q := j.queue
 	if b := q.backlogs[key]; b != nil {
 		return b
@@ -228,14 +228,14 @@ func (b *groupBacklog) offer() {
 	}
 }
 
-// takeOldest returns the job for a slot that the feed of b has found, or nil if its jobs have gone elsewhere.
-func (x *publisher) takeOldest(b *groupBacklog) *groupJob {
+// takeOldestLocked returns the job for a slot that the feed of b has found, or nil if its jobs have gone elsewhere.
+func (x *publisher) takeOldestLocked(b *groupBacklog) *groupJob {
 	b.offered--
 	defer b.offer()
 	for b.waiting.Len() > 0 {
 		j := b.waiting.Front().Value.(*groupJob)
 		if x.node.Identity() != nil {
-			x.place(j) // a new policy may treat its topic differently from the others of its class
+			x.placeLocked(j) // a new policy may treat its topic differently from the others of its class
 		}
 		if j.backlog == b {
 			b.remove(j)
@@ -251,8 +251,8 @@ func (b *groupBacklog) remove(j *groupJob) {
 	b.bytes -= len(j.call)
 }
 
-// leaveBacklog takes j out of its backlog, if it has one, and ends a backlog that is empty then.
-func (x *publisher) leaveBacklog(j *groupJob) {
+// leaveBacklogLocked takes j out of its backlog, if it has one, and ends a backlog that is empty then.
+func (x *publisher) leaveBacklogLocked(j *groupJob) {
 	b := j.backlog
 	if b == nil {
 		return
@@ -277,9 +277,9 @@ func (x *publisher) leaveBacklog(j *groupJob) {
 	}
 }
 
-// needsSorting reports whether a change of the routes may concern the jobs of q. Most changes concern other
+// needsSortingLocked reports whether a change of the routes may concern the jobs of q. Most changes concern other
 // subscriptions, and sorting a long backlog for each would hold up Publish.
-func (x *publisher) needsSorting(q *groupQueue) bool {
+func (x *publisher) needsSortingLocked(q *groupQueue) bool {
 	before := q.interest
 	q.interest = 1 // so it differs from the 0 of jobs that were never sorted
 	for _, p := range x.peers {
@@ -298,7 +298,7 @@ func (x *publisher) needsSorting(q *groupQueue) bool {
 		}
 		j := b.waiting.Front().Value.(*groupJob)
 		var now backlogKey
-		if g := x.route(j.topic).group(q.name); g != nil {
+		if g := x.routeLocked(j.topic).group(q.name); g != nil {
 			now, _, _ = g.backlogFor(j)
 		}
 		if now != key {
@@ -308,14 +308,14 @@ func (x *publisher) needsSorting(q *groupQueue) bool {
 	return false
 }
 
-// sortJobs moves each waiting job of q to its present backlog, and drops those that have none.
-func (x *publisher) sortJobs(q *groupQueue) {
+// sortJobsLocked moves each waiting job of q to its present backlog, and drops those that have none.
+func (x *publisher) sortJobsLocked(q *groupQueue) {
 	q.stopExpiry()
 	for e := q.unfinished.Front(); e != nil; {
 		j := e.Value.(*groupJob)
 		e = e.Next()
 		if j.waiting != nil {
-			x.place(j)
+			x.placeLocked(j)
 		}
 	}
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// groupEntry returns the most specific entry of group for topic, or nil. x.mu is held.
-func (x *subscriber) groupEntry(group, topic string) (best *entry) {
+// groupEntryLocked returns the most specific entry of group for topic, or nil. x.mu is held.
+func (x *subscriber) groupEntryLocked(group, topic string) (best *entry) {
 	for e := range x.index.Matching(topic) {
 		if group != "" && e.group == group && (best == nil || pattern.Compare(e.pattern, best.pattern) < 0) {
 			best = e
@@ -28,7 +28,7 @@ func (x *subscriber) groupEntry(group, topic string) (best *entry) {
 func (x *subscriber) Slots(group, topic string) *unicast.Slots {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if e := x.groupEntry(group, topic); e != nil {
+	if e := x.groupEntryLocked(group, topic); e != nil {
 		return e.slots
 	}
 	return nil
@@ -38,7 +38,7 @@ func (x *subscriber) Slots(group, topic string) *unicast.Slots {
 func (x *subscriber) occupy(from, group, topic string) (*Subscription, error) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	e := x.groupEntry(group, topic)
+	e := x.groupEntryLocked(group, topic)
 	if e == nil || x.ended && from != x.node.Name() {
 		return nil, unicast.ErrNoListener
 	}

@@ -100,9 +100,9 @@ func (h *heldMessages) giveUp() {
 // maySubscribe reports whether a peer has shown a sign of subscriptions.
 func (p *peer) maySubscribe() bool { return p.offers || p.named || len(p.selectors) > 0 }
 
-// hold holds a message that was published on route for the lacking peers that have never answered.
-func (x *publisher) hold(route *route, h *codec.TopicHead, body []byte, kept *keptMessage) {
-	m := &heldMessage{number: x.nextNumber(), head: *h, kept: kept, groups: route.groupNames}
+// holdLocked holds a message that was published on route for the lacking peers that have never answered.
+func (x *publisher) holdLocked(route *route, h *codec.TopicHead, body []byte, kept *keptMessage) {
+	m := &heldMessage{number: x.nextNumberLocked(), head: *h, kept: kept, groups: route.groupNames}
 	isCopied := false
 	for p := range x.lacking {
 		switch {
@@ -119,67 +119,67 @@ func (x *publisher) hold(route *route, h *codec.TopicHead, body []byte, kept *ke
 	}
 }
 
-// expireHeld gives up the messages that have waited too long for the interest of p.
-func (x *publisher) expireHeld(p *peer) {
+// expireHeldLocked gives up the messages that have waited too long for the interest of p.
+func (x *publisher) expireHeldLocked(p *peer) {
 	if len(p.held.messages) == 0 || time.Since(p.held.since) < holdTime {
 		return
 	}
 	if p.maySubscribe() {
-		x.noteGivenUp(p.name, len(p.held.messages))
+		x.noteGivenUpLocked(p.name, len(p.held.messages))
 	}
 	p.held.giveUp()
 }
 
-// releaseHeld queues what p has turned out to subscribe to: the held messages, and then the counts of the missed ones.
-func (x *publisher) releaseHeld(p *peer) {
+// releaseHeldLocked queues what p has turned out to subscribe to: the held messages, and then the counts of the missed ones.
+func (x *publisher) releaseHeldLocked(p *peer) {
 	messages, missed := p.held.take(), p.held.missed
 	p.held.missed = nil
 	if len(messages)+len(missed) == 0 {
 		return
 	}
-	x.routesChanged()
+	x.routesChangedLocked()
 	for _, m := range messages {
-		route := x.route(m.head.Topic)
+		route := x.routeLocked(m.head.Topic)
 		if slices.Contains(route.peers, p) {
-			x.releaseToNode(p, m)
+			x.releaseToNodeLocked(p, m)
 		}
 		for _, g := range route.groups {
 			if slices.Contains(g.members, p) && !slices.Contains(m.groups, g.name) {
-				x.releaseToGroup(g, m)
+				x.releaseToGroupLocked(g, m)
 			}
 		}
 	}
 	for topic, m := range missed {
-		x.reportMissed(p, topic, m)
+		x.reportMissedLocked(p, topic, m)
 	}
-	x.queueGaps(p)
-	x.updateGroups()       // which queues their notices
+	x.queueGapsLocked(p)
+	x.updateGroupsLocked() // which queues their notices
 	if len(messages) > 0 { // their batches and jobs have new numbers
-		x.extendFlushes(messages[0].number)
+		x.extendFlushesLocked(messages[0].number)
 	}
 }
 
-func (x *publisher) releaseToNode(p *peer, m *heldMessage) {
+func (x *publisher) releaseToNodeLocked(p *peer, m *heldMessage) {
 	switch {
 	case m.head.Ack != 0: // its Publish has failed, and may have been repeated
 		p.noteGap(m.head.Topic, 1)
 	case m.kept != nil && len(m.kept.body) > 0 && !p.extended: // without stamps it would not recognize the replay as a copy
 	default:
-		_, _ = x.queue(p, &m.head, m.body, m.kept, false) // a failure is a gap
+		_, _ = x.queueLocked(p, &m.head, m.body, m.kept, false) // a failure is a gap
 	}
 }
 
-func (x *publisher) releaseToGroup(g *groupRoute, m *heldMessage) {
+func (x *publisher) releaseToGroupLocked(g *groupRoute, m *heldMessage) {
 	m.groups = append(slices.Clip(m.groups), g.name)
 	if m.head.Ack != 0 {
-		x.groupQueue(g.name).miss(m.head.Topic)
+		x.groupQueueLocked(g.name).miss(m.head.Topic)
 		return
 	}
-	_ = x.queueJob(g, newJob(&m.head, m.body), false) // a failure is a gap
+	_ = x.queueJobLocked(g, newJob(&m.head, m.body), false) // a failure is a gap
 }
 
-// reportMissed turns the count of a topic into gaps for p and for its groups.
-func (x *publisher) reportMissed(p *peer, topic string, m *missedMessages) {
+// reportMissedLocked turns the count of a topic into gaps for p and for its groups.
+func (x *publisher) reportMissedLocked(p *peer, topic string, m *missedMessages) {
 	if topic == "" {
 		p.noteGap(topic, m.count)
 		return
@@ -187,12 +187,12 @@ func (x *publisher) reportMissed(p *peer, topic string, m *missedMessages) {
 	if p.subscribesTo(topic, 0) {
 		p.noteGap(topic, m.count)
 	}
-	for _, g := range x.route(topic).groups {
+	for _, g := range x.routeLocked(topic).groups {
 		count := m.count - m.atGroups[g.name]
 		if count <= 0 || !slices.Contains(g.members, p) {
 			continue
 		}
-		q := x.groupQueue(g.name)
+		q := x.groupQueueLocked(g.name)
 		q.untold += count
 		q.untoldTopic = topic
 		for _, other := range x.peers { // another member may be silent too, and the group is told once

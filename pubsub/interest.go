@@ -45,7 +45,7 @@ type interest struct {
 	isHidden  bool                // other nodes see no selectors
 
 	watchers    map[instance]*watcher
-	lapsed      map[string]contact // see retire
+	lapsed      map[string]contact // see retireLocked
 	newcomers   map[instance]*contact
 	swept       time.Time
 	leasedUntil time.Time      // by this node itself
@@ -111,7 +111,7 @@ func (x *interest) add(s selector) uint64 {
 	if x.selectors[s] == 0 {
 		x.bytes += s.size()
 	}
-	x.beginRevision()
+	x.beginRevisionLocked()
 	x.selectors[s] = x.revision
 	return x.revision
 }
@@ -120,7 +120,7 @@ func (x *interest) add(s selector) uint64 {
 func (x *interest) remove(s selector) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.beginRevision()
+	x.beginRevisionLocked()
 	delete(x.selectors, s)
 	x.bytes -= s.size()
 	if len(x.removals) == maxRemovals {
@@ -136,16 +136,16 @@ func (x *interest) hide() {
 	defer x.mu.Unlock()
 	x.isHidden = true
 	if len(x.selectors) > 0 {
-		x.beginRevision()
+		x.beginRevisionLocked()
 	}
 }
 
-// beginRevision tells all publishers of a change, which they fetch once x.mu is released.
-func (x *interest) beginRevision() {
+// beginRevisionLocked tells all publishers of a change, which they fetch once x.mu is released.
+func (x *interest) beginRevisionLocked() {
 	x.revision++
 	x.pub.announce(x.self(), x.revision)
 	for _, w := range x.watchers {
-		x.startNotifying(w)
+		x.startNotifyingLocked(w)
 	}
 }
 
@@ -156,54 +156,54 @@ func (x *interest) serveFetch(from instance, c codec.TopicCall) ([]byte, error) 
 	in := codec.TopicInterest{Revision: x.revision, MaxCall: x.mail.MaxReserved()}
 	if c.Op == codec.TopicFetchChanges {
 		in.Extended = true
-		in.Since, in.Selectors = x.changesSince(c.Number)
+		in.Since, in.Selectors = x.changesSinceLocked(c.Number)
 	} else {
 		in.Extended = c.Number == codec.TopicFetchExtended
-		in.Selectors = x.addedSince(0)
+		in.Selectors = x.addedSinceLocked(0)
 		c.Newcomers = c.Number != codec.TopicFetchPlain
 	}
 	if x.isHidden && from != x.self() {
 		in.Since, in.Selectors = 0, nil
 	}
 	if c.Newcomers {
-		x.sweep()
-		in.Newcomers = x.testify(slices.Collect(maps.Values(x.newcomers)))
+		x.sweepLocked()
+		in.Newcomers = x.testifyLocked(slices.Collect(maps.Values(x.newcomers)))
 	}
 
 	isObserver := c.Op == codec.TopicLease || c.Lease > 0
 	if isObserver {
-		until := x.addLease(x.revision, min(max(c.Lease, minLease), maxLease))
+		until := x.addLeaseLocked(x.revision, min(max(c.Lease, minLease), maxLease))
 		x.leasedUntil = later(x.leasedUntil, until)
-	} else if !x.watch(from) {
+	} else if !x.watchLocked(from) {
 		return nil, notListed(from)
 	}
 	return in.Append(nil), nil
 }
 
-// changesSince returns the changes after a revision, removals first. It returns 0 and all selectors if
+// changesSinceLocked returns the changes after a revision, removals first. It returns 0 and all selectors if
 // the changes are no longer known, or would exceed the quotas of a reply. x.mu is held.
-func (x *interest) changesSince(revision uint64) (since uint64, changes []codec.TopicSelector) {
+func (x *interest) changesSinceLocked(revision uint64) (since uint64, changes []codec.TopicSelector) {
 	if revision == 0 || revision < x.horizon || revision > x.revision {
-		return 0, x.addedSince(0)
+		return 0, x.addedSinceLocked(0)
 	}
 	for _, r := range x.removals {
 		if r.revision > revision {
 			changes = append(changes, codec.TopicSelector{Pattern: r.pattern, Group: r.group})
 		}
 	}
-	changes = append(changes, x.addedSince(revision)...)
+	changes = append(changes, x.addedSinceLocked(revision)...)
 	bytes := 0
 	for _, s := range changes {
 		bytes += s.Size()
 	}
 	if len(changes) > MaxPatterns || bytes > x.maxBytes() {
-		return 0, x.addedSince(0)
+		return 0, x.addedSinceLocked(0)
 	}
 	return revision, changes
 }
 
-// addedSince returns the selectors that got a subscription after a revision. x.mu is held.
-func (x *interest) addedSince(revision uint64) (added []codec.TopicSelector) {
+// addedSinceLocked returns the selectors that got a subscription after a revision. x.mu is held.
+func (x *interest) addedSinceLocked(revision uint64) (added []codec.TopicSelector) {
 	for s, latest := range x.selectors {
 		if latest > revision {
 			added = append(added, codec.TopicSelector{Pattern: s.pattern, Group: s.group, Revision: latest})
@@ -212,8 +212,8 @@ func (x *interest) addedSince(revision uint64) (added []codec.TopicSelector) {
 	return added
 }
 
-// addLease notes that an observer may use revision for d, and returns the end of that. x.mu is held.
-func (x *interest) addLease(revision uint64, d time.Duration) time.Time {
+// addLeaseLocked notes that an observer may use revision for d, and returns the end of that. x.mu is held.
+func (x *interest) addLeaseLocked(revision uint64, d time.Duration) time.Time {
 	now := time.Now()
 	until := now.Add(d)
 	x.leases = slices.DeleteFunc(x.leases, func(l lease) bool { return now.After(l.until) })

@@ -105,8 +105,8 @@ func (m *keptMessage) headFor(p *peer, h codec.TopicHead) *codec.TopicHead {
 	return &h
 }
 
-// keep keeps a message that is about to be published on route.
-func (x *publisher) keep(h codec.TopicHead, body []byte, route *route) (*keptMessage, error) {
+// keepLocked keeps a message that is about to be published on route.
+func (x *publisher) keepLocked(h codec.TopicHead, body []byte, route *route) (*keptMessage, error) {
 	m, isNew, err := x.kept.replace(h, body)
 	if err != nil {
 		return nil, err
@@ -121,7 +121,7 @@ func (x *publisher) keep(h codec.TopicHead, body []byte, route *route) (*keptMes
 		switch {
 		case p.have == 0 || p.subscribesTo(h.Topic, 0): // it gets the stamp after its first fetch, or with the message
 		case p.presence == alive:
-			x.queueStamp(p, m, 0)
+			x.queueStampLocked(p, m, 0)
 		default:
 			m.owe(p)
 		}
@@ -129,7 +129,7 @@ func (x *publisher) keep(h codec.TopicHead, body []byte, route *route) (*keptMes
 	return m, nil
 }
 
-// outdate drops the kept message of a topic if another node has kept a later one. It locks x.mu.
+// outdate drops the kept message of a topic if another node has kept a later one.
 func (x *publisher) outdate(topic string, stamp uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -141,9 +141,9 @@ func (x *publisher) outdate(topic string, stamp uint64) {
 	}
 }
 
-// replayKept sends the kept messages to the subscriptions of p that are newer than the revision had.
+// replayKeptLocked sends the kept messages to the subscriptions of p that are newer than the revision had.
 // After its first fetch, p also gets the stamps of the others.
-func (x *publisher) replayKept(p *peer, had uint64) {
+func (x *publisher) replayKeptLocked(p *peer, had uint64) {
 	for _, m := range x.kept.all {
 		isWanted := p.subscribesTo(m.head.Topic, had)
 		switch {
@@ -151,16 +151,16 @@ func (x *publisher) replayKept(p *peer, had uint64) {
 			if x.mayReceive(p, "", m.head.Topic) {
 				h := m.head
 				h.After = had
-				_, _ = x.queue(p, &h, m.body, m, !x.hasRoom(p, 0)) // a failure is a gap
+				_, _ = x.queueLocked(p, &h, m.body, m, !x.hasRoomLocked(p, 0)) // a failure is a gap
 			}
 		case isWanted || had == 0:
-			x.queueStamp(p, m, had)
+			x.queueStampLocked(p, m, had)
 		}
 	}
 }
 
-// replayOwed sends p the kept messages that it has missed. They may exceed its queue, by MaxKeptBytes at most.
-func (x *publisher) replayOwed(p *peer) {
+// replayOwedLocked sends p the kept messages that it has missed. They may exceed its queue, by MaxKeptBytes at most.
+func (x *publisher) replayOwedLocked(p *peer) {
 	for _, m := range x.kept.all {
 		if !m.owed[p] {
 			continue
@@ -169,31 +169,31 @@ func (x *publisher) replayOwed(p *peer) {
 		switch {
 		case !x.mayReceive(p, "", m.head.Topic):
 		case len(m.body) == 0 || !p.subscribesTo(m.head.Topic, 0):
-			x.appendStamp(p, m, 0)
+			x.appendStampLocked(p, m, 0)
 		case checkSize(m.body, p.maxCall) == nil:
-			x.appendMessage(p, m.headFor(p, m.head), m.body, m).messages++
+			x.appendMessageLocked(p, m.headFor(p, m.head), m.body, m).messages++
 		}
 	}
 }
 
-// queueStamp is appendStamp within the policy and the room of the queue.
-func (x *publisher) queueStamp(p *peer, m *keptMessage, after uint64) {
+// queueStampLocked is appendStampLocked within the policy and the room of the queue.
+func (x *publisher) queueStampLocked(p *peer, m *keptMessage, after uint64) {
 	switch {
 	case !x.mayReceive(p, "", m.head.Topic):
-	case x.hasRoom(p, 0):
-		x.appendStamp(p, m, after)
+	case x.hasRoomLocked(p, 0):
+		x.appendStampLocked(p, m, after)
 	default:
 		m.owe(p)
 	}
 }
 
-// appendStamp sends p the stamp of m without a body. Matching subscriptions after that revision take it
+// appendStampLocked sends p the stamp of m without a body. Matching subscriptions after that revision take it
 // for a release, so m must be one unless p has none.
-func (x *publisher) appendStamp(p *peer, m *keptMessage, after uint64) {
+func (x *publisher) appendStampLocked(p *peer, m *keptMessage, after uint64) {
 	if p.extended && p.have != 0 {
 		h := m.head
 		h.After = after
-		x.appendMessage(p, m.headFor(p, h), nil, m)
+		x.appendMessageLocked(p, m.headFor(p, h), nil, m)
 	}
 }
 

@@ -65,7 +65,7 @@ func (s *Subscription) Known(ctx context.Context) error {
 func (x *interest) unconfirmed(revision uint64) (names []string, news <-chan struct{}) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.reviveLapsed()
+	x.reviveLapsedLocked()
 	for _, w := range x.watchers {
 		if w.confirmed < revision && x.locate(&w.contact).mayBeAlive() {
 			names = append(names, w.name)
@@ -77,8 +77,8 @@ func (x *interest) unconfirmed(revision uint64) (names []string, news <-chan str
 	return names, x.progress.Next()
 }
 
-// watch registers a publisher, if there is room. x.mu is held.
-func (x *interest) watch(publisher instance) bool {
+// watchLocked registers a publisher, if there is room. x.mu is held.
+func (x *interest) watchLocked(publisher instance) bool {
 	if x.watchers[publisher] != nil {
 		return true
 	}
@@ -88,21 +88,21 @@ func (x *interest) watch(publisher instance) bool {
 	w := &watcher{contact: x.hearOf(publisher)}
 	x.watchers[publisher] = w
 	if len(x.selectors) > 0 {
-		x.startNotifying(w)
+		x.startNotifyingLocked(w)
 	}
 	return true
 }
 
-// sweep retires the publishers that are gone, and forgets newcomers that are gone or that gossip has spread.
+// sweepLocked retires the publishers that are gone, and forgets newcomers that are gone or that gossip has spread.
 // x.mu is held.
-func (x *interest) sweep() {
+func (x *interest) sweepLocked() {
 	if time.Since(x.swept) < time.Second {
 		return
 	}
 	x.swept = time.Now()
 	for _, w := range x.watchers {
 		if x.locate(&w.contact) == left {
-			x.retire(w)
+			x.retireLocked(w)
 		}
 	}
 	maps.DeleteFunc(x.newcomers, func(_ instance, n *contact) bool {
@@ -110,11 +110,11 @@ func (x *interest) sweep() {
 	})
 }
 
-// retire stops notifying a publisher that counts as left. x.mu is held.
+// retireLocked stops notifying a publisher that counts as left. x.mu is held.
 //
 // One that this node has only forgotten, or never listed, may still run, as a laptop does after a long sleep.
 // It has seen no fault and relies on being notified. So it becomes lapsed: it is watched again once it is listed.
-func (x *interest) retire(w *watcher) {
+func (x *interest) retireLocked(w *watcher) {
 	if x.watchers[w.instance] != w {
 		return
 	}
@@ -148,7 +148,7 @@ func (x *interest) awaitLapsed() {
 	for await.Sleep(x.notifying, 10*minGap) {
 		news := x.node.GroupsChanged()
 		x.mu.Lock()
-		x.reviveLapsed()
+		x.reviveLapsedLocked()
 		if len(x.lapsed) == 0 {
 			x.lapsed = nil
 			x.mu.Unlock()
@@ -162,12 +162,12 @@ func (x *interest) awaitLapsed() {
 	}
 }
 
-// reviveLapsed watches the lapsed publishers that are listed as alive. x.mu is held.
-func (x *interest) reviveLapsed() {
+// reviveLapsedLocked watches the lapsed publishers that are listed as alive. x.mu is held.
+func (x *interest) reviveLapsedLocked() {
 	for name, c := range x.lapsed {
 		if x.presenceOf(c.instance) == alive {
-			x.watch(c.instance)
-			x.startNotifying(x.watchers[c.instance]) // also of the end of the last subscription
+			x.watchLocked(c.instance)
+			x.startNotifyingLocked(x.watchers[c.instance]) // also of the end of the last subscription
 			delete(x.lapsed, name)
 		} else if x.hasEnded(c) {
 			delete(x.lapsed, name)
@@ -175,8 +175,7 @@ func (x *interest) reviveLapsed() {
 	}
 }
 
-// startNotifying needs x.mu.
-func (x *interest) startNotifying(w *watcher) {
+func (x *interest) startNotifyingLocked(w *watcher) {
 	if !w.notifying {
 		w.notifying = x.tasks.Start(func() { x.notify(w) })
 	}
@@ -191,7 +190,7 @@ func (x *interest) notify(w *watcher) {
 		presence := x.locate(&w.contact)
 		pause := minGap + time.Duration(len(x.watchers))*gapPerPublisher
 		if presence == left {
-			x.retire(w)
+			x.retireLocked(w)
 		}
 		w.notifying = presence != left && w.confirmed < revision
 		done := !w.notifying

@@ -42,8 +42,8 @@ func (b *pooledBuffer) release() {
 // cost is the memory of a queued run.
 func (r *run) cost() int { return 128 + r.Size() + cap(r.Bodies) }
 
-// share queues r for subs, each of which calls finish. x.mu is held.
-func (x *subscriber) share(r *run, subs []*Subscription) {
+// shareLocked queues r for subs, each of which calls finish. x.mu is held.
+func (x *subscriber) shareLocked(r *run, subs []*Subscription) {
 	if len(subs) == 0 {
 		return
 	}
@@ -51,7 +51,7 @@ func (x *subscriber) share(r *run, subs []*Subscription) {
 	r.memory = x.memory
 	r.holders.Store(int32(len(subs)))
 	for !x.memory.Take(r.cost()) {
-		if !x.shrinkFullest() { // with all queues empty, only running handlers hold memory
+		if !x.shrinkFullestLocked() { // with all queues empty, only running handlers hold memory
 			x.memory.Force(r.cost())
 			break
 		}
@@ -61,21 +61,21 @@ func (x *subscriber) share(r *run, subs []*Subscription) {
 	}
 }
 
-// shrinkFullest drops an eighth of the longest queue, so that the slowest subscription pays for the lack
+// shrinkFullestLocked drops an eighth of the longest queue, so that the slowest subscription pays for the lack
 // of memory. It reports whether any queue had a run. x.mu is held.
-func (x *subscriber) shrinkFullest() bool {
-	s, bytes := x.fullest()
+func (x *subscriber) shrinkFullestLocked() bool {
+	s, bytes := x.fullestLocked()
 	if s == nil {
 		return false
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.shrink(bytes * 7 / 8)
+	s.shrinkLocked(bytes * 7 / 8)
 	return true
 }
 
-// fullest returns the subscription with the longest queue, or nil if all are empty. x.mu is held.
-func (x *subscriber) fullest() (fullest *Subscription, bytes int) {
+// fullestLocked returns the subscription with the longest queue, or nil if all are empty. x.mu is held.
+func (x *subscriber) fullestLocked() (fullest *Subscription, bytes int) {
 	for _, e := range x.entries {
 		for _, s := range e.subs {
 			s.mu.Lock()

@@ -51,15 +51,15 @@ func (x *interest) keepOffer() {
 		seen = x.revision
 		x.mu.Unlock()
 		if over {
-			x.withdrawOffer()
+			x.withdrawOfferLocked()
 		}
 		x.offering.release()
 	}
 }
 
-// withdrawOffer needs x.offering. Later publishers will not hear of this node, so the next subscription
+// withdrawOfferLocked needs x.offering. Later publishers will not hear of this node, so the next subscription
 // has to meet the witnesses again.
-func (x *interest) withdrawOffer() {
+func (x *interest) withdrawOfferLocked() {
 	x.introducing <- struct{}{} // a Known that holds it ends with its subscription
 	x.introduction = introduction{}
 	x.introducing.release()

@@ -176,7 +176,7 @@ type outcome struct {
 // mailboxOverhead is what unicast.Messenger.MaxReserved adds to the message limit. It holds any head.
 const mailboxOverhead = 1<<10 + codec.HeadersOverhead
 
-// publish queues a message for all its receivers. It locks x.mu.
+// publish queues a message for all its receivers.
 func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte, o PublishOption, r *Receipt) (rest pending, err error) {
 	if err := checkSize(body, x.maxCall); err != nil {
 		return rest, err
@@ -184,7 +184,7 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	var to plan
-	if err := x.awaitPlan(ctx, &to, h, len(body), o&Acked != 0); err != nil {
+	if err := x.awaitPlanLocked(ctx, &to, h, len(body), o&Acked != 0); err != nil {
 		return rest, err
 	}
 	if to.ended != nil && len(to.peers)+len(to.groups) == 0 {
@@ -201,7 +201,7 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 	}
 	var kept *keptMessage
 	if o&Keep != 0 {
-		kept, err = x.keep(*h, body, to.route)
+		kept, err = x.keepLocked(*h, body, to.route)
 		if err != nil {
 			return rest, err
 		}
@@ -222,26 +222,26 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 		j := newJob(h, body)
 		if awaited {
 			rest.outcomes = append(rest.outcomes, x.awaitJob(g.name, j))
-		} else if err := x.queueJob(g, j, slices.Contains(to.fullGroups, g)); err != nil {
+		} else if err := x.queueJobLocked(g, j, slices.Contains(to.fullGroups, g)); err != nil {
 			r.fail(g.name, failure(g.name, unicast.NotDelivered, err))
 		}
 	}
 	if o&Acked != 0 {
-		h.Ack = x.nextNumber()
+		h.Ack = x.nextNumberLocked()
 	}
 	isPlain := kept == nil && !awaited && to.fullPeers == nil
 	for _, p := range to.peers {
-		if isPlain && x.joinRun(p, h, body) {
+		if isPlain && x.joinRunLocked(p, h, body) {
 			continue
 		}
-		b, err := x.queue(p, h, body, kept, slices.Contains(to.fullPeers, p))
+		b, err := x.queueLocked(p, h, body, kept, slices.Contains(to.fullPeers, p))
 		switch {
 		case err == ErrLagged && kept != nil: // it follows when there is room, unless it is replaced by then
 			r.fail(p.name, failure(p.name, unicast.Unknown, err))
 		case err != nil:
 			r.fail(p.name, failure(p.name, unicast.NotDelivered, err))
 		case awaited:
-			rest.outcomes = append(rest.outcomes, x.outcomeAt(p, b, h, kept != nil))
+			rest.outcomes = append(rest.outcomes, x.outcomeAtLocked(p, b, h, kept != nil))
 		}
 	}
 	if o&(RequireSubscribers|Keep) == RequireSubscribers && r.Nodes+r.Groups == 0 {
@@ -255,10 +255,10 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 		}
 	}
 	if len(x.lacking) > 0 {
-		x.hold(to.route, h, body, kept)
+		x.holdLocked(to.route, h, body, kept)
 	}
 	for _, name := range to.downGroups {
-		x.groupQueue(name).miss(h.Topic)
+		x.groupQueueLocked(name).miss(h.Topic)
 	}
 	return rest, nil
 }

@@ -26,8 +26,7 @@ const (
 	sleepTime = 3 * lookEvery
 )
 
-// publisher is the sending half of a node. Unless they lock mu themselves, its methods need it held.
-// It is never held across a call to a peer.
+// publisher is the sending half of a node. Its lock is never held across a call to a peer.
 type publisher struct {
 	*Topics
 	maxCall  int
@@ -86,60 +85,60 @@ func (x *publisher) close() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if !x.closed {
-		x.queuedAtClose = x.queued(x.number)
+		x.queuedAtClose = x.queuedLocked(x.number)
 	}
 	x.closed = true
 	for _, p := range x.peers {
-		x.remove(p)
+		x.removeLocked(p)
 	}
 	x.progress.Notify()
 }
 
-func (x *publisher) nextNumber() uint64 {
+func (x *publisher) nextNumberLocked() uint64 {
 	x.number++
 	return x.number
 }
 
-// await releases x.mu until there is progress, for at most d.
-func (x *publisher) await(ctx context.Context, d time.Duration) {
+// awaitLocked releases x.mu until there is progress, for at most d.
+func (x *publisher) awaitLocked(ctx context.Context, d time.Duration) {
 	news := x.progress.Next()
 	x.mu.Unlock()
 	wait(ctx, news, d)
 	x.mu.Lock()
 }
 
-// followMembers brings the peers up to date if the members have changed.
-func (x *publisher) followMembers() {
+// followMembersLocked brings the peers up to date if the members have changed.
+func (x *publisher) followMembersLocked() {
 	if x.members == nil {
-		x.addFailedSubscribers()
-		x.reconcile()
+		x.addFailedSubscribersLocked()
+		x.reconcileLocked()
 		x.tasks.Start(x.watchMembers)
 	}
 	select {
 	case <-x.members:
-		x.reconcile()
+		x.reconcileLocked()
 	default:
 	}
 }
 
-// addFailedSubscribers adds the members that offered Service when they failed, so that they learn what they miss.
-func (x *publisher) addFailedSubscribers() {
+// addFailedSubscribersLocked adds the members that offered Service when they failed, so that they learn what they miss.
+func (x *publisher) addFailedSubscribersLocked() {
 	for _, m := range x.node.Members() {
 		if _, offers := m.Services[Service]; !offers || m.Status != cluster.Failed {
 			continue
 		}
-		if p := x.peer(instance{m.Name, m.Instance}); p != nil {
+		if p := x.peerLocked(instance{m.Name, m.Instance}); p != nil {
 			p.offers = true
 		}
 	}
 }
 
-// watchMembers follows the members between calls of Publish. It locks x.mu.
+// watchMembers follows the members between calls of Publish.
 func (x *publisher) watchMembers() {
 	rhythm := underlay.RhythmOf(x.node)
 	for looked := time.Now(); await.Sleep(x.ctx, minGap-time.Since(looked)); {
 		x.mu.Lock()
-		x.reconcile()
+		x.reconcileLocked()
 		news := x.members
 		x.mu.Unlock()
 		looked = time.Now()
@@ -152,11 +151,11 @@ func (x *publisher) watchMembers() {
 	}
 }
 
-// reconcile compares the peers with the member list.
-func (x *publisher) reconcile() {
+// reconcileLocked compares the peers with the member list.
+func (x *publisher) reconcileLocked() {
 	x.members = x.node.GroupsChanged()
 	if !x.node.IsObserver() {
-		x.peer(x.self())
+		x.peerLocked(x.self())
 	}
 	// Members may have forgotten this node while it slept, and then they have notified it of nothing.
 	now := time.Now().Round(0)
@@ -169,28 +168,28 @@ func (x *publisher) reconcile() {
 		p.presence = x.locate(&p.contact)
 		switch {
 		case p.presence == left:
-			x.remove(p)
+			x.removeLocked(p)
 		case p.presence == down && was != down:
 			delete(x.lacking, p)
-			x.giveUp(p)
+			x.giveUpLocked(p)
 		case p.presence == alive && (was != alive || slept):
-			x.expire(p)
-			x.startSending(p)
+			x.expireLocked(p)
+			x.startSendingLocked(p)
 		}
 	}
 	offers := x.node.Recipients(Service)
-	x.findPeers(offers, len(x.peers) < before)
+	x.findPeersLocked(offers, len(x.peers) < before)
 	for _, p := range x.peers {
 		if p.presence == alive {
-			x.noteOffer(p, offers[p.name])
-			x.expireHeld(p)
+			x.noteOfferLocked(p, offers[p.name])
+			x.expireHeldLocked(p)
 		}
 	}
-	x.routesChanged()
+	x.routesChangedLocked()
 }
 
-// findPeers adds the members that subscribe, and the witnesses. live has the other live members.
-func (x *publisher) findPeers(live map[string]bool, departures bool) {
+// findPeersLocked adds the members that subscribe, and the witnesses. live has the other live members.
+func (x *publisher) findPeersLocked(live map[string]bool, departures bool) {
 	var digest uint64
 	hasLeaves := false
 	for name := range live {
@@ -201,24 +200,24 @@ func (x *publisher) findPeers(live map[string]bool, departures bool) {
 		}
 	}
 	if len(live) < smallCluster && !hasLeaves { // a leaf without subscriptions is left alone
-		x.addPeers(unicast.ServiceRep)
+		x.addPeersLocked(unicast.ServiceRep)
 		return
 	}
-	x.addPeers(Service)
+	x.addPeersLocked(Service)
 	if x.started && !departures && digest == x.digest {
 		return // the witnesses are the same, and choosing them copies the member list
 	}
 	x.digest = digest
 	var steady []*peer
 	for i, isSteady := range x.witnesses() {
-		if p := x.peer(i); p != nil && isSteady {
+		if p := x.peerLocked(i); p != nil && isSteady {
 			steady = append(steady, p)
 		}
 	}
 	// Only the first choice matters: later subscribers find this node registered with the witnesses.
 	if !x.started {
 		x.started = true
-		x.relyOn(steady)
+		x.relyOnLocked(steady)
 	}
 }
 
@@ -228,25 +227,25 @@ func (t *Topics) isLeaf(name string) bool {
 	return ok && node.IsLeaf(name)
 }
 
-// addPeers adds the live members that offer service.
-func (x *publisher) addPeers(service string) {
+// addPeersLocked adds the live members that offer service.
+func (x *publisher) addPeersLocked(service string) {
 	for _, i := range x.mailboxes(service) {
-		x.peer(i)
+		x.peerLocked(i)
 	}
 }
 
-// relyOn keeps the witnesses that have named their new subscribers, or may still do so. Without a quorum of
+// relyOnLocked keeps the witnesses that have named their new subscribers, or may still do so. Without a quorum of
 // those it fetches from all members.
-func (x *publisher) relyOn(witnesses []*peer) {
+func (x *publisher) relyOnLocked(witnesses []*peer) {
 	x.relied = slices.DeleteFunc(witnesses, func(p *peer) bool { return p.have == 0 && (p.presence != alive || p.noTopics) })
 	if len(x.relied) < quorum {
 		x.relied = nil
-		x.addPeers(unicast.ServiceRep)
+		x.addPeersLocked(unicast.ServiceRep)
 	}
 }
 
-// peer returns the peer i, which it adds if need be. It returns nil if i has left or there is no room.
-func (x *publisher) peer(i instance) *peer {
+// peerLocked returns the peer i, which it adds if need be. It returns nil if i has left or there is no room.
+func (x *publisher) peerLocked(i instance) *peer {
 	if p := x.peers[i]; p != nil || x.closed {
 		return p
 	}
@@ -258,30 +257,30 @@ func (x *publisher) peer(i instance) *peer {
 	p.memory = x.mail.Budget().Account(0)
 	p.held.memory = x.mail.Budget().Account(x.cfg.QueueBytes)
 	x.peers[i] = p
-	x.expire(p)
+	x.expireLocked(p)
 	return p
 }
 
-func (x *publisher) remove(p *peer) {
+func (x *publisher) removeLocked(p *peer) {
 	p.presence = left
 	p.cancel()
-	x.giveUp(p)
+	x.giveUpLocked(p)
 	x.kept.forget(p)
 	delete(x.peers, p.instance)
 	delete(x.lacking, p)
 }
 
-// giveUp ends the waiting for a peer that is down or has left.
-func (x *publisher) giveUp(p *peer) {
+// giveUpLocked ends the waiting for a peer that is down or has left.
+func (x *publisher) giveUpLocked(p *peer) {
 	why := errPeerGone
 	if x.closed {
 		why = ErrClosed
 	}
 	if x.givenUp != nil && p.maySubscribe() && x.hasFailed(p) {
-		x.noteGivenUp(p.name, p.countMessages(x.number))
+		x.noteGivenUpLocked(p.name, p.countMessages(x.number))
 	}
 	p.held.giveUp()
-	x.dropQueue(p, why)
+	x.dropQueueLocked(p, why)
 	p.failResults(why)
 	p.wake()
 }

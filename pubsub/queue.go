@@ -72,9 +72,9 @@ func (q *sendQueue) holds(number uint64) bool {
 	return slices.ContainsFunc(q.batches, func(b *batch) bool { return b.number <= number && (b.messages > 0 || b.hasGaps) })
 }
 
-// queue adds a message to the queue of p and returns its batch. With an error, the message is a gap.
+// queueLocked adds a message to the queue of p and returns its batch. With an error, the message is a gap.
 // kept is nil unless the message is kept.
-func (x *publisher) queue(p *peer, h *codec.TopicHead, body []byte, kept *keptMessage, isFull bool) (*batch, error) {
+func (x *publisher) queueLocked(p *peer, h *codec.TopicHead, body []byte, kept *keptMessage, isFull bool) (*batch, error) {
 	err := checkSize(body, p.maxCall)
 	if err == nil && isFull {
 		err = ErrLagged
@@ -82,29 +82,29 @@ func (x *publisher) queue(p *peer, h *codec.TopicHead, body []byte, kept *keptMe
 	}
 	if err != nil {
 		p.noteGap(h.Topic, 1)
-		x.dropped(p.name, 1, err)
-		x.startSending(p)
+		x.droppedLocked(p.name, 1, err)
+		x.startSendingLocked(p)
 		return nil, err
 	}
 	// Subscribers learn of a gap before they get a later message.
-	x.queueGaps(p)
+	x.queueGapsLocked(p)
 	if kept != nil {
 		h = kept.headFor(p, *h)
 	}
-	b := x.appendMessage(p, h, body, kept)
+	b := x.appendMessageLocked(p, h, body, kept)
 	b.messages++
 	return b, nil
 }
 
-// joinRun is the quick way of queue, for most messages of a flood. It adds a message to the last run of p
+// joinRunLocked is the quick way of queue, for most messages of a flood. It adds a message to the last run of p
 // if that has the same head and needs no more memory, and reports whether it did.
-func (x *publisher) joinRun(p *peer, h *codec.TopicHead, body []byte) bool {
+func (x *publisher) joinRunLocked(p *peer, h *codec.TopicHead, body []byte) bool {
 	if len(p.batches) == p.sent || p.gaps != nil || checkSize(body, p.maxCall) != nil {
 		return false
 	}
 	b := p.batches[len(p.batches)-1]
 	need := len(b.buf) + binary.MaxVarintLen32 + len(body)
-	if need > cap(b.buf) || need > x.batchLimit(p) || b.last != *h {
+	if need > cap(b.buf) || need > x.batchLimitLocked(p) || b.last != *h {
 		return false
 	}
 	p.addBody(b, body)
@@ -112,9 +112,9 @@ func (x *publisher) joinRun(p *peer, h *codec.TopicHead, body []byte) bool {
 	return true
 }
 
-// appendMessage adds a message to the last batch, or to a new one.
-func (x *publisher) appendMessage(p *peer, h *codec.TopicHead, body []byte, kept *keptMessage) *batch {
-	b := x.tail(p, h.Size()+len(body))
+// appendMessageLocked adds a message to the last batch, or to a new one.
+func (x *publisher) appendMessageLocked(p *peer, h *codec.TopicHead, body []byte, kept *keptMessage) *batch {
+	b := x.tailLocked(p, h.Size()+len(body))
 	if b.last != *h || h.Stamp != 0 {
 		p.extend(b, h.Append(b.buf, 0))
 		b.last = *h
@@ -143,21 +143,21 @@ func (q *sendQueue) extend(b *batch, buf []byte) {
 	b.buf = buf
 }
 
-// batchLimit returns the size up to which a batch for p is filled.
-func (x *publisher) batchLimit(p *peer) int {
+// batchLimitLocked returns the size up to which a batch for p is filled.
+func (x *publisher) batchLimitLocked(p *peer) int {
 	return min(max(p.batchSize, window.MinBatch), p.maxCall, x.cfg.QueueBytes/4)
 }
 
-// tail returns a batch at the end of the queue whose memory has room for size more bytes.
-func (x *publisher) tail(p *peer, size int) *batch {
-	limit := x.batchLimit(p)
+// tailLocked returns a batch at the end of the queue whose memory has room for size more bytes.
+func (x *publisher) tailLocked(p *peer, size int) *batch {
+	limit := x.batchLimitLocked(p)
 	if len(p.batches) == 0 {
-		return x.newBatch(p, size)
+		return x.newBatchLocked(p, size)
 	}
 	b := p.batches[len(p.batches)-1]
 	need := len(b.buf) + size
 	if len(p.batches) == p.sent || need > limit {
-		return x.newBatch(p, max(size, roomFor(need, limit)-maxBatchHead)) // it is likely to grow as far as the last
+		return x.newBatchLocked(p, max(size, roomFor(need, limit)-maxBatchHead)) // it is likely to grow as far as the last
 	}
 	if need > cap(b.buf) {
 		p.move(b, roomFor(need, limit)).release()
@@ -178,21 +178,21 @@ func roomFor(need, limit int) int {
 // maxBatchHead is the size of a batch without runs.
 const maxBatchHead = codec.TopicCallSize + 8
 
-func (x *publisher) newBatch(p *peer, size int) *batch {
-	b := &batch{pooledBuffer: getBuffer(maxBatchHead + size), number: x.nextNumber(), begun: time.Now()}
+func (x *publisher) newBatchLocked(p *peer, size int) *batch {
+	b := &batch{pooledBuffer: getBuffer(maxBatchHead + size), number: x.nextNumberLocked(), begun: time.Now()}
 	p.memory.Force(cap(b.buf))
-	p.extend(b, x.batchCall(p, b, 0).Append(b.buf))
+	p.extend(b, x.batchCallLocked(p, b, 0).Append(b.buf))
 	b.runsAt = len(b.buf)
 	if len(p.batches) == 0 {
 		p.moved = b.begun
 	}
 	p.batches = append(p.batches, b)
-	x.startSending(p)
+	x.startSendingLocked(p)
 	return b
 }
 
-// batchCall returns the head of b.
-func (x *publisher) batchCall(p *peer, b *batch, previous uint64) codec.TopicCall {
+// batchCallLocked returns the head of b.
+func (x *publisher) batchCallLocked(p *peer, b *batch, previous uint64) codec.TopicCall {
 	c := codec.TopicCall{Op: codec.TopicBatch, From: x.node.Instance(), To: p.id, Number: b.number}
 	if p.extended {
 		c.Op = codec.TopicChainedBatch
@@ -248,8 +248,8 @@ func (q *sendQueue) noteGap(topic string, count int) {
 	q.gaps[topic] += min(count, codec.MaxTopicCount-q.gaps[topic])
 }
 
-// queueGaps queues what p has to learn about dropped messages: their counts, and then the kept ones among them.
-func (x *publisher) queueGaps(p *peer) {
+// queueGapsLocked queues what p has to learn about dropped messages: their counts, and then the kept ones among them.
+func (x *publisher) queueGapsLocked(p *peer) {
 	if p.gaps == nil || p.have == 0 { // without a fetch, its formats and its limit are unknown
 		return
 	}
@@ -260,22 +260,22 @@ func (x *publisher) queueGaps(p *peer) {
 			continue
 		}
 		h := codec.TopicHead{Kind: codec.TopicGap, Topic: topic}
-		b := x.tail(p, h.Size())
+		b := x.tailLocked(p, h.Size())
 		b.last = h
 		b.hasGaps = true
 		p.extend(b, h.Append(b.buf, count))
 	}
-	x.replayOwed(p)
+	x.replayOwedLocked(p)
 }
 
-func (x *publisher) dropped(target string, count int, why error) {
+func (x *publisher) droppedLocked(target string, count int, why error) {
 	x.stats.Dropped += uint64(count)
 	x.log.Warn("published messages dropped", "peer", target, "messages", count, "err", why)
 }
 
-// dropQueue turns the batches of p into gaps. A peer that may return keeps those that were sent:
+// dropQueueLocked turns the batches of p into gaps. A peer that may return keeps those that were sent:
 // only repeating them tells whether they have arrived.
-func (x *publisher) dropQueue(p *peer, why error) {
+func (x *publisher) dropQueueLocked(p *peer, why error) {
 	for i, b := range p.batches {
 		outcome := unicast.NotDelivered
 		if i < p.sent {
@@ -301,7 +301,7 @@ func (x *publisher) dropQueue(p *peer, why error) {
 	p.batches = slices.Delete(p.batches, p.sent, len(p.batches))
 	p.unsentBytes = 0
 	if count > 0 {
-		x.dropped(p.name, count, why)
+		x.droppedLocked(p.name, count, why)
 	}
 }
 

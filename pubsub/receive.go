@@ -38,13 +38,13 @@ type feed struct {
 func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall) (forbidden []byte, err error) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	f := x.feedOf(from)
+	f := x.feedOfLocked(from)
 	source := x.sources[from.name]
 	hasNamesakes := func() bool { return len(source.feeds) > 1 }
 	if f.latest == 0 && hasNamesakes() {
 		x.senderOf(from, source).AwaitListed(ctx, &x.mu)
 	}
-	if !x.awaitPrevious(ctx, f, c.Previous) {
+	if !x.awaitPreviousLocked(ctx, f, c.Previous) {
 		return nil, fmt.Errorf("%w: the batch before this one has not arrived", unicast.ErrBusy)
 	}
 	if c.Number <= f.latest {
@@ -64,7 +64,7 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 		switch {
 		case allowed && x.ended && from != x.self(): // its publisher has not heard of the stop yet
 		case allowed:
-			subs = x.appendMatching(subs, r)
+			subs = x.appendMatchingLocked(subs, r)
 		case !r.isStampOnly():
 			forbidden = []byte(r.Topic)
 		}
@@ -73,11 +73,11 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 			x.pub.outdate(r.Topic, r.Stamp)
 		}
 		if r.Ack != 0 {
-			r.result = x.newResult(from, f, c.Op, r.Ack, !allowed, len(subs))
+			r.result = x.newResultLocked(from, f, c.Op, r.Ack, !allowed, len(subs))
 		}
-		x.share(r, subs)
+		x.shareLocked(r, subs)
 	}
-	x.sweepResults()
+	x.sweepResultsLocked()
 	return forbidden, nil
 }
 
@@ -102,9 +102,9 @@ func (x *subscriber) dropOvertaken(from instance, c *peerCall) {
 	x.log.Warn("published messages dropped: overtaken by those of their publisher's next instance", "peer", from.name, "messages", dropped)
 }
 
-// awaitPrevious reports whether the batch with that number has been queued. The mailbox may serve the
+// awaitPreviousLocked reports whether the batch with that number has been queued. The mailbox may serve the
 // batches of a publisher concurrently, and this restores their order. It releases x.mu while it waits.
-func (x *subscriber) awaitPrevious(ctx context.Context, f *feed, previous uint64) bool {
+func (x *subscriber) awaitPreviousLocked(ctx context.Context, f *feed, previous uint64) bool {
 	if f.latest >= previous {
 		return true
 	}
@@ -125,11 +125,11 @@ func (x *subscriber) countArrival(r *run, allowed bool, subscriptions int) {
 	}
 }
 
-// feedOf returns the feed of a publisher, which it adds if need be. x.mu is held.
-func (x *subscriber) feedOf(from instance) *feed {
+// feedOfLocked returns the feed of a publisher, which it adds if need be. x.mu is held.
+func (x *subscriber) feedOfLocked(from instance) *feed {
 	s := x.sources[from.name]
 	if s == nil {
-		x.forgetSources()
+		x.forgetSourcesLocked()
 		s = new(source)
 		x.sources[from.name] = s
 	}
@@ -152,19 +152,19 @@ func (x *subscriber) feedOf(from instance) *feed {
 	return f
 }
 
-// forgetSources removes what short-lived publishers have left behind, once that is much. x.mu is held.
-func (x *subscriber) forgetSources() {
+// forgetSourcesLocked removes what short-lived publishers have left behind, once that is much. x.mu is held.
+func (x *subscriber) forgetSourcesLocked() {
 	if len(x.sources) < 3*maxPeers {
 		return
 	}
 	for name, s := range x.sources {
 		if _, member := x.node.Member(name); !member && x.batches-s.used > maxPeers {
-			x.forgetSource(name, s)
+			x.forgetSourceLocked(name, s)
 		}
 	}
 }
 
-func (x *subscriber) forgetSource(name string, s *source) {
+func (x *subscriber) forgetSourceLocked(name string, s *source) {
 	for _, f := range s.feeds {
 		f.results.close()
 	}
@@ -187,8 +187,8 @@ func (x *subscriber) allows(ctx context.Context, r *run) bool {
 	return false
 }
 
-// appendMatching appends the subscriptions outside of groups that r is for. x.mu is held.
-func (x *subscriber) appendMatching(subs []*Subscription, r *run) []*Subscription {
+// appendMatchingLocked appends the subscriptions outside of groups that r is for. x.mu is held.
+func (x *subscriber) appendMatchingLocked(subs []*Subscription, r *run) []*Subscription {
 	add := func(e *entry) {
 		if e.group != "" {
 			return

@@ -44,15 +44,15 @@ type result struct {
 // errLaggedHere differs from ErrLagged, which a handler could return.
 var errLaggedHere = errors.New("lagged")
 
-// newResult begins the result of a message that came by op and goes to that many subscriptions. x.mu is held.
-func (x *subscriber) newResult(from instance, f *feed, op codec.TopicOp, ack uint64, forbidden bool, subscriptions int) *result {
+// newResultLocked begins the result of a message that came by op and goes to that many subscriptions. x.mu is held.
+func (x *subscriber) newResultLocked(from instance, f *feed, op codec.TopicOp, ack uint64, forbidden bool, subscriptions int) *result {
 	r := &result{ack: ack, forbidden: forbidden, pending: subscriptions}
 	if op == codec.TopicChainedBatch {
 		r.queue = &f.results
 		r.queue.expect()
 	} else {
 		r.done = make(chan struct{})
-		x.keepCollectable(ackID{from, ack}, r)
+		x.keepCollectableLocked(ackID{from, ack}, r)
 	}
 	if subscriptions == 0 {
 		r.complete()
@@ -151,14 +151,14 @@ func (q *resultQueue) add(r codec.TopicResult) {
 	}
 	// The callers of the oldest results are the most likely to have given up.
 	for !q.memory.Take(resultCost(r)) {
-		q.forgetBelow(q.first + 1)
+		q.forgetBelowLocked(q.first + 1)
 	}
 	q.ready = append(q.ready, r)
 	q.changed.Notify()
 }
 
-// forgetBelow removes the results below a number. q.mu is held.
-func (q *resultQueue) forgetBelow(number uint64) {
+// forgetBelowLocked removes the results below a number. q.mu is held.
+func (q *resultQueue) forgetBelowLocked(number uint64) {
 	for q.first < number && len(q.ready) > 0 {
 		q.memory.Give(resultCost(q.ready[0]))
 		q.ready[0] = codec.TopicResult{}
@@ -172,7 +172,7 @@ func (q *resultQueue) expire() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if time.Since(q.active) > resultTime {
-		q.forgetBelow(math.MaxUint64)
+		q.forgetBelowLocked(math.MaxUint64)
 	}
 }
 
@@ -180,20 +180,20 @@ func (q *resultQueue) close() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.closed = true
-	q.forgetBelow(math.MaxUint64)
+	q.forgetBelowLocked(math.MaxUint64)
 	q.changed.Notify()
 }
 
 // serveResults waits until results for a publisher are ready, and returns them.
 func (x *subscriber) serveResults(ctx context.Context, from instance, confirmed uint64) ([]byte, error) {
 	x.mu.Lock()
-	q := &x.feedOf(from).results
+	q := &x.feedOfLocked(from).results
 	x.mu.Unlock()
 
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if confirmed <= q.handed { // a higher number belongs to a feed that this node has forgotten
-		q.forgetBelow(confirmed)
+		q.forgetBelowLocked(confirmed)
 	}
 	if !q.replied.IsZero() {
 		q.turnaround = min(time.Since(q.replied), resultWait)
@@ -216,11 +216,11 @@ func (x *subscriber) serveResults(ctx context.Context, from instance, confirmed 
 			}
 		}
 	}
-	return q.reply(x.mail.MaxReserved()), nil
+	return q.replyLocked(x.mail.MaxReserved()), nil
 }
 
-// reply returns as many ready results as fit limit bytes. q.mu is held.
-func (q *resultQueue) reply(limit int) []byte {
+// replyLocked returns as many ready results as fit limit bytes. q.mu is held.
+func (q *resultQueue) replyLocked(limit int) []byte {
 	all := codec.TopicResults{First: q.first}
 	room := limit - binary.MaxVarintLen64
 	for _, r := range q.ready[:min(len(q.ready), codec.MaxTopicResults)] {
@@ -268,8 +268,8 @@ func (q *resultQueue) awaitTaken(ctx context.Context, roundTrip time.Duration) {
 	q.changed.Await(&q.mu, ctx.Done(), nil, func() bool { return len(q.ready) == 0 || q.handed >= q.first+uint64(len(q.ready)) })
 }
 
-// sweepResults forgets the results that nobody has asked for. x.mu is held.
-func (x *subscriber) sweepResults() {
+// sweepResultsLocked forgets the results that nobody has asked for. x.mu is held.
+func (x *subscriber) sweepResultsLocked() {
 	if time.Since(x.swept) < resultTime {
 		return
 	}
@@ -279,7 +279,7 @@ func (x *subscriber) sweepResults() {
 			f.results.expire()
 		}
 		for len(s.order) > 0 && time.Since(s.order[0].arrived) > resultTime {
-			x.forgetOldest(&s.collectable)
+			x.forgetOldestLocked(&s.collectable)
 		}
 	}
 }
@@ -300,13 +300,13 @@ type collectableID struct {
 	arrived time.Time
 }
 
-// keepCollectable keeps a result until it is asked for. It replaces the oldest if there is no room, since
+// keepCollectableLocked keeps a result until it is asked for. It replaces the oldest if there is no room, since
 // results that nobody asks for must not keep out new ones. x.mu is held.
-func (x *subscriber) keepCollectable(id ackID, r *result) {
+func (x *subscriber) keepCollectableLocked(id ackID, r *result) {
 	c := &x.sources[id.name].collectable
 	isFull := len(c.order) >= maxCollectable/16 || x.collectable >= maxCollectable
 	if isFull && len(c.order) > 0 {
-		x.forgetOldest(c)
+		x.forgetOldestLocked(c)
 	}
 	if c.results == nil {
 		c.results = make(map[ackID]*result)
@@ -316,7 +316,7 @@ func (x *subscriber) keepCollectable(id ackID, r *result) {
 	x.collectable++
 }
 
-func (x *subscriber) forgetOldest(c *collectable) {
+func (x *subscriber) forgetOldestLocked(c *collectable) {
 	delete(c.results, c.order[0].id)
 	c.order = c.order[1:]
 	x.collectable--
@@ -333,7 +333,7 @@ func (x *subscriber) takeCollectable(id ackID) *result {
 	r := s.results[id]
 	delete(s.results, id)
 	for len(s.order) > 0 && s.results[s.order[0].id] == nil {
-		x.forgetOldest(&s.collectable)
+		x.forgetOldestLocked(&s.collectable)
 	}
 	return r
 }

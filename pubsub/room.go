@@ -45,16 +45,16 @@ type plan struct {
 	fullGroups []*groupRoute
 }
 
-// awaitPlan fills the plan for a message with size bytes of body when there is nothing more to wait for:
+// awaitPlanLocked fills the plan for a message with size bytes of body when there is nothing more to wait for:
 // neither interest, nor room. It releases x.mu while it waits. To return the plan would cost a tenth of a Publish.
-func (x *publisher) awaitPlan(ctx context.Context, to *plan, h *codec.TopicHead, size int, isAcked bool) error {
-	if x.knownRoute(h.Topic) == nil {
+func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.TopicHead, size int, isAcked bool) error {
+	if x.knownRouteLocked(h.Topic) == nil {
 		if err := CheckTopic(h.Topic); err != nil {
 			return err
 		}
 	}
 	if x.node.IsObserver() {
-		x.renewLeases()
+		x.renewLeasesLocked()
 	}
 	var began time.Time
 	var w *waiter
@@ -68,43 +68,43 @@ func (x *publisher) awaitPlan(ctx context.Context, to *plan, h *codec.TopicHead,
 			x.progress.Notify() // the room that was left for it is free
 			return err
 		}
-		x.followMembers()
+		x.followMembersLocked()
 
 		if len(x.lacking) > 0 {
 			if began.IsZero() {
 				began = time.Now()
 			}
-			if pause := x.interestPause(began); pause > 0 {
-				x.await(ctx, pause)
+			if pause := x.interestPauseLocked(began); pause > 0 {
+				x.awaitLocked(ctx, pause)
 				continue
 			}
-			x.excuse()
+			x.excuseLocked()
 		}
 
-		to.route, to.fullPeers, to.fullGroups = x.route(h.Topic), nil, nil
+		to.route, to.fullPeers, to.fullGroups = x.routeLocked(h.Topic), nil, nil
 		var pause time.Duration
 		for _, p := range to.peers {
-			if x.hasRoom(p, x.bytesAhead(p, w)) {
+			if x.hasRoomLocked(p, x.bytesAheadLocked(p, w)) {
 				continue
 			}
-			patience := x.patience(p, to.route)
+			patience := x.patienceLocked(p, to.route)
 			if patience <= 0 {
-				if !x.hasRoom(p, 0) {
+				if !x.hasRoomLocked(p, 0) {
 					to.fullPeers = append(to.fullPeers, p)
 				}
 				continue
 			}
-			w = x.standIn(&p.line, w, h.Size()+size)
+			w = x.standInLocked(&p.line, w, h.Size()+size)
 			pause = max(pause, patience)
 		}
 		for _, g := range to.groups {
 			switch b := x.groups[g.name].backlogOf(g, h, size); {
 			case b == nil || isAcked: // Acked messages have a backlog of their own, without a limit
-			case x.backlogHasRoom(b, b.line.bytesBefore(w, x.cfg.QueueBytes-b.memory.Held())):
-			case x.linksAreFull(to.route):
-				w = x.standIn(&b.line, w, h.Size()+size)
+			case x.backlogHasRoomLocked(b, b.line.bytesBefore(w, x.cfg.QueueBytes-b.memory.Held())):
+			case x.linksAreFullLocked(to.route):
+				w = x.standInLocked(&b.line, w, h.Size()+size)
 				pause = measureEvery // a group's jobs end in any order, and announce no room
-			case !x.backlogHasRoom(b, 0):
+			case !x.backlogHasRoomLocked(b, 0):
 				to.fullGroups = append(to.fullGroups, g)
 			}
 		}
@@ -112,18 +112,18 @@ func (x *publisher) awaitPlan(ctx context.Context, to *plan, h *codec.TopicHead,
 			w.leave()
 			return nil
 		}
-		x.await(ctx, pause)
+		x.awaitLocked(ctx, pause)
 	}
 }
 
-// hasRoom reports whether the queue of p takes a message of any size, beside the bytes of earlier waiters.
-func (x *publisher) hasRoom(p *peer, ahead int) bool {
+// hasRoomLocked reports whether the queue of p takes a message of any size, beside the bytes of earlier waiters.
+func (x *publisher) hasRoomLocked(p *peer, ahead int) bool {
 	return p.unsentBytes+ahead < x.cfg.QueueBytes && p.memory.Fits(ahead+spareBytes)
 }
 
-// bytesAhead returns the size of the messages that wait at p before w, or before a new one if w is nil.
+// bytesAheadLocked returns the size of the messages that wait at p before w, or before a new one if w is nil.
 // It may stop counting at the size of a queue.
-func (x *publisher) bytesAhead(p *peer, w *waiter) (bytes int) {
+func (x *publisher) bytesAheadLocked(p *peer, w *waiter) (bytes int) {
 	isIdle := p.unsentBytes == 0
 	if w == nil && !isIdle {
 		return p.line.bytes
@@ -140,8 +140,8 @@ func (x *publisher) bytesAhead(p *peer, w *waiter) (bytes int) {
 	return bytes
 }
 
-// backlogHasRoom is hasRoom for a backlog of a group.
-func (x *publisher) backlogHasRoom(b *groupBacklog, ahead int) bool {
+// backlogHasRoomLocked is hasRoom for a backlog of a group.
+func (x *publisher) backlogHasRoomLocked(b *groupBacklog, ahead int) bool {
 	return b.memory.Held()+ahead < x.cfg.QueueBytes && b.memory.Fits(ahead+spareBytes)
 }
 
@@ -166,10 +166,10 @@ func (l *line) bytesBefore(w *waiter, enough int) (bytes int) {
 	return bytes
 }
 
-// standIn puts w into l unless it stands there, and returns it. If w is nil, it makes one for size bytes.
-func (x *publisher) standIn(l *line, w *waiter, size int) *waiter {
+// standInLocked puts w into l unless it stands there, and returns it. If w is nil, it makes one for size bytes.
+func (x *publisher) standInLocked(l *line, w *waiter, size int) *waiter {
 	if w == nil {
-		w = &waiter{number: x.nextNumber(), size: size}
+		w = &waiter{number: x.nextNumberLocked(), size: size}
 	}
 	if i, found := l.place(w); !found {
 		l.waiters = slices.Insert(l.waiters, i, w)
@@ -191,9 +191,9 @@ func (w *waiter) leave() {
 	}
 }
 
-// patience returns how much longer a message on route waits for room at p, if nothing changes.
-func (x *publisher) patience(p *peer, route *route) time.Duration {
-	roundTrip := x.roundTripTo(p)
+// patienceLocked returns how much longer a message on route waits for room at p, if nothing changes.
+func (x *publisher) patienceLocked(p *peer, route *route) time.Duration {
+	roundTrip := x.roundTripToLocked(p)
 	stall := stallTime + 3*roundTrip
 
 	// On a thin link one batch can take many seconds, so moving bytes count as much as an answer.
@@ -209,14 +209,14 @@ func (x *publisher) patience(p *peer, route *route) time.Duration {
 
 	// Waiting sets the pace for all receivers of the message. That is right if the publisher's own link is
 	// the limit, and wrong if one subscriber's is.
-	if x.cfg.MaxLag > 0 && x.anotherKeepsUp(p, route) {
+	if x.cfg.MaxLag > 0 && x.anotherKeepsUpLocked(p, route) {
 		patience = min(patience, x.cfg.MaxLag+4*roundTrip-p.lag())
 	}
 	return patience
 }
 
-// roundTripTo returns the recent round trip to p, or 0.
-func (x *publisher) roundTripTo(p *peer) time.Duration {
+// roundTripToLocked returns the recent round trip to p, or 0.
+func (x *publisher) roundTripToLocked(p *peer) time.Duration {
 	if p.roundTrip == 0 || time.Since(p.roundTripRead) >= measureEvery {
 		p.roundTripRead = time.Now()
 		p.roundTrip = x.mail.RoundTrip(p.name)
@@ -224,12 +224,12 @@ func (x *publisher) roundTripTo(p *peer) time.Duration {
 	return p.roundTrip
 }
 
-// anotherKeepsUp reports whether waiting for slow would hold up another node or a group of route.
+// anotherKeepsUpLocked reports whether waiting for slow would hold up another node or a group of route.
 // This node's own subscriptions do not count, or a thin link would never slow its publisher.
-func (x *publisher) anotherKeepsUp(slow *peer, route *route) bool {
+func (x *publisher) anotherKeepsUpLocked(slow *peer, route *route) bool {
 	isRemote := func(p *peer) bool { return p != slow && p.instance != x.self() }
 	for _, p := range route.peers {
-		if isRemote(p) && p.lag() < x.cfg.MaxLag/2 && x.hasRoom(p, 0) {
+		if isRemote(p) && p.lag() < x.cfg.MaxLag/2 && x.hasRoomLocked(p, 0) {
 			return true
 		}
 	}
@@ -242,25 +242,25 @@ func (x *publisher) anotherKeepsUp(slow *peer, route *route) bool {
 	return false
 }
 
-// linksAreFull reports whether the links to all remote receivers of route are full, so that a message waits for
+// linksAreFullLocked reports whether the links to all remote receivers of route are full, so that a message waits for
 // a group's full backlog. A group whose members are slow drops at once, as a slow subscription does. So does one
 // whose wait would hold up a receiver with a free link.
-func (x *publisher) linksAreFull(route *route) bool {
+func (x *publisher) linksAreFullLocked(route *route) bool {
 	receivers := slices.Clone(route.peers)
 	for _, g := range route.groups {
 		receivers = append(receivers, g.members...)
 	}
 	receivers = slices.DeleteFunc(receivers, func(p *peer) bool { return p.instance == x.self() })
-	return len(receivers) > 0 && !slices.ContainsFunc(receivers, func(p *peer) bool { return !x.linkIsFull(p) })
+	return len(receivers) > 0 && !slices.ContainsFunc(receivers, func(p *peer) bool { return !x.linkIsFullLocked(p) })
 }
 
-// linkIsFull reports whether the link to p was full lately. TCP empties it now and then.
-func (x *publisher) linkIsFull(p *peer) bool {
+// linkIsFullLocked reports whether the link to p was full lately. TCP empties it now and then.
+func (x *publisher) linkIsFullLocked(p *peer) bool {
 	if time.Since(p.fullRead) >= measureEvery {
 		p.fullRead = time.Now()
 		if x.mail.LinkIsFull(p.name) {
 			p.full = p.fullRead
 		}
 	}
-	return time.Since(p.full) < stallTime+3*x.roundTripTo(p)
+	return time.Since(p.full) < stallTime+3*x.roundTripToLocked(p)
 }

@@ -18,14 +18,14 @@ type route struct {
 	ended             []string // the groups whose last member the stop of this node has ended; "" is the node itself
 }
 
-// routesChanged follows a change of members, interest or policy.
-func (x *publisher) routesChanged() {
+// routesChangedLocked follows a change of members, interest or policy.
+func (x *publisher) routesChangedLocked() {
 	if x.relied != nil {
-		x.relyOn(x.relied)
+		x.relyOnLocked(x.relied)
 	}
 	clear(x.routes)
 	x.latest = nil
-	x.updateGroups()
+	x.updateGroupsLocked()
 	x.progress.Notify()
 }
 
@@ -37,20 +37,20 @@ func (x *publisher) mayReceive(p *peer, group, topic string) bool {
 	return x.node.AllowsMember(p.name, "subscribe", topic) && (group == "" || x.node.MayEnter(p.name, group))
 }
 
-// knownRoute returns the cached route of topic, or nil. Most messages have the topic of the one before.
-func (x *publisher) knownRoute(topic string) *route {
+// knownRouteLocked returns the cached route of topic, or nil. Most messages have the topic of the one before.
+func (x *publisher) knownRouteLocked(topic string) *route {
 	if x.latest == nil || x.latest.topic != topic {
 		x.latest = x.routes[topic]
 	}
 	return x.latest
 }
 
-// route returns the route of a valid topic.
-func (x *publisher) route(topic string) *route {
-	if r := x.knownRoute(topic); r != nil {
+// routeLocked returns the route of a valid topic.
+func (x *publisher) routeLocked(topic string) *route {
+	if r := x.knownRouteLocked(topic); r != nil {
 		return r
 	}
-	r := x.newRoute(topic)
+	r := x.newRouteLocked(topic)
 	if r.denied != nil {
 		x.log.Warn("subscribers excluded by the policy", "peers", nameSome(r.denied), "kind", "subscribe", "topic", topic)
 	}
@@ -61,7 +61,7 @@ func (x *publisher) route(topic string) *route {
 	return r
 }
 
-func (x *publisher) newRoute(topic string) *route {
+func (x *publisher) newRouteLocked(topic string) *route {
 	r := &route{topic: topic}
 	groups := make(map[string]*groupRoute)
 	for _, p := range x.peers {
@@ -94,7 +94,7 @@ func (x *publisher) newRoute(topic string) *route {
 		r.groups = append(r.groups, groups[name])
 	}
 	if x.ended != nil {
-		x.excludeEnded(r)
+		x.excludeEndedLocked(r)
 	}
 	slices.Sort(r.downGroups)
 	r.downGroups = slices.DeleteFunc(slices.Compact(r.downGroups), func(name string) bool { return groups[name] != nil })

@@ -21,11 +21,11 @@ type sender struct {
 	lastSent time.Time // on pipe
 	repeats  int       // the first batches that were sent before, on a pipeline that failed
 
-	wasNearby bool // see isNearby
+	wasNearby bool // see isNearbyLocked
 }
 
-// startSending wakes the sender of p, if there is something to send.
-func (x *publisher) startSending(p *peer) {
+// startSendingLocked wakes the sender of p, if there is something to send.
+func (x *publisher) startSendingLocked(p *peer) {
 	if len(p.batches)+len(p.gaps) == 0 {
 		return
 	}
@@ -60,7 +60,7 @@ func (s *sender) run() {
 		failures++
 		if failures > 2 { // fewer are a broken connection, after which bytes move again
 			s.mu.Lock()
-			p.failingUntil = time.Now().Add(2*retry.Max + 3*s.roundTripTo(p))
+			p.failingUntil = time.Now().Add(2*retry.Max + 3*s.roundTripToLocked(p))
 			s.mu.Unlock()
 		}
 		if retry.Sleep(p.ctx) && failures%attemptsPerWarning == 0 {
@@ -75,7 +75,7 @@ func (s *sender) awaitWork() bool {
 	for p.ctx.Err() == nil {
 		s.mu.Lock()
 		if p.presence == alive && len(p.batches) == 0 {
-			s.queueGaps(p)
+			s.queueGapsLocked(p)
 		}
 		hasWork := p.presence == alive && len(p.batches) > 0
 		s.mu.Unlock()
@@ -110,12 +110,12 @@ func (s *sender) usePipeline() (answered bool, err error) {
 
 		// Publish holds the lock nearly all the time during a flood, so each turn of it costs a wake-up.
 		s.mu.Lock()
-		s.removeAnswered(answers)
+		s.removeAnsweredLocked(answers)
 		if err != nil {
 			s.mu.Unlock()
 			return answered, err
 		}
-		b, pause, isAlive := s.next()
+		b, pause, isAlive := s.nextLocked()
 		s.mu.Unlock()
 
 		switch {
@@ -154,36 +154,36 @@ type outgoing struct {
 	alone   bool // no other follows before its answer
 }
 
-// next returns the batch to send now. Without one, pause is when one may be due without further news. s.mu is held.
-func (s *sender) next() (_ outgoing, pause time.Duration, isAlive bool) {
+// nextLocked returns the batch to send now. Without one, pause is when one may be due without further news. s.mu is held.
+func (s *sender) nextLocked() (_ outgoing, pause time.Duration, isAlive bool) {
 	p := s.peer
 	if p.presence != alive || p.ctx.Err() != nil {
 		return outgoing{}, 0, false
 	}
-	oneAtATime := !p.extended || s.isNearby()
+	oneAtATime := !p.extended || s.isNearbyLocked()
 	p.batchSize = s.pipe.BatchSize()
 	if oneAtATime {
 		p.batchSize = window.MaxBatch
 	}
 	hasRoom := s.flying == 0 || !oneAtATime && s.pipe.HasRoom()
 	if hasRoom && s.flying == len(p.batches) {
-		s.queueGaps(p)
+		s.queueGapsLocked(p)
 	}
 	if !hasRoom || s.flying == len(p.batches) {
 		return outgoing{}, 0, true
 	}
-	if pause := s.fillPause(); pause > 0 {
+	if pause := s.fillPauseLocked(); pause > 0 {
 		return outgoing{}, pause, true
 	}
-	b := s.launch()
+	b := s.launchLocked()
 	b.alone = oneAtATime
 	return b, 0, true
 }
 
-// isNearby reports whether the peer is so close that one batch at a time is best. On one machine, more in
+// isNearbyLocked reports whether the peer is so close that one batch at a time is best. On one machine, more in
 // flight took 40 % more processor time, all of it in the kernel.
-func (s *sender) isNearby() bool {
-	roundTrip := s.roundTripTo(s.peer)
+func (s *sender) isNearbyLocked() bool {
+	roundTrip := s.roundTripToLocked(s.peer)
 	if roundTrip > 0 && roundTrip < 250*time.Microsecond {
 		s.wasNearby = true
 	}
@@ -191,25 +191,25 @@ func (s *sender) isNearby() bool {
 	return s.wasNearby && roundTrip < 10*time.Millisecond
 }
 
-// fillPause returns how long the next batch may still wait for more messages. A batch that is not full leaves
+// fillPauseLocked returns how long the next batch may still wait for more messages. A batch that is not full leaves
 // at once on an idle pipeline, and otherwise a few times in a round trip.
-func (s *sender) fillPause() time.Duration {
+func (s *sender) fillPauseLocked() time.Duration {
 	p := s.peer
 	isLast := s.flying == len(p.batches)-1 && s.flying == p.sent
-	if s.flying == 0 || !isLast || len(p.batches[s.flying].buf) >= s.batchLimit(p) {
+	if s.flying == 0 || !isLast || len(p.batches[s.flying].buf) >= s.batchLimitLocked(p) {
 		return 0
 	}
-	return max(s.roundTripTo(p)/16, time.Millisecond) - time.Since(s.lastSent)
+	return max(s.roundTripToLocked(p)/16, time.Millisecond) - time.Since(s.lastSent)
 }
 
-// launch counts the next batch as in flight, and returns it.
-func (s *sender) launch() outgoing {
+// launchLocked counts the next batch as in flight, and returns it.
+func (s *sender) launchLocked() outgoing {
 	p := s.peer
 	b := p.batches[s.flying]
 	if s.flying < s.repeats {
 		p.move(b, len(b.buf)) // the connection of the failed pipeline may still read the old memory
 	} else {
-		p.merge(s.batchLimit(p))
+		p.merge(s.batchLimitLocked(p))
 		p.sent++
 		p.unsentBytes -= len(b.buf)
 		s.progress.Notify()
@@ -218,7 +218,7 @@ func (s *sender) launch() outgoing {
 	if s.flying > 0 {
 		previous = p.batches[s.flying-1].number
 	}
-	s.batchCall(p, b, previous).Append(b.buf[:0])
+	s.batchCallLocked(p, b, previous).Append(b.buf[:0])
 	s.flying++
 	s.lastSent = time.Now()
 	return outgoing{body: b.buf, hasAcks: b.hasAcks}
@@ -235,7 +235,7 @@ func (s *sender) send(b outgoing) error {
 		// The call for the results follows the batch instead of its answer, which saves a round trip.
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.startCollecting(s.peer)
+		s.startCollectingLocked(s.peer)
 	}
 	return nil
 }
@@ -260,8 +260,8 @@ func (s *sender) receive() (answers int, err error) {
 	}
 }
 
-// removeAnswered removes the n oldest batches from the queue. s.mu is held.
-func (s *sender) removeAnswered(n int) {
+// removeAnsweredLocked removes the n oldest batches from the queue. s.mu is held.
+func (s *sender) removeAnsweredLocked(n int) {
 	p := s.peer
 	if n == 0 || p.presence == left { // the queue of such a peer is gone
 		return

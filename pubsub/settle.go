@@ -107,14 +107,13 @@ func (s *Subscription) hasFinished(runs uint64) bool {
 	return s.running == 0 && s.pushed-uint64(unfinished) >= runs
 }
 
-// countPublished locks x.mu.
 func (x *publisher) countPublished() uint64 {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.stats.Published
 }
 
-// hasOtherMember reports whether another live node is known to have s. It locks x.mu.
+// hasOtherMember reports whether another live node is known to have s.
 func (x *publisher) hasOtherMember(s selector) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -126,7 +125,7 @@ func (x *publisher) hasOtherMember(s selector) bool {
 	return false
 }
 
-// closeToSelf makes further messages fail for subs, which the stop is about to end. It locks x.mu.
+// closeToSelf makes further messages fail for subs, which the stop is about to end.
 func (x *publisher) closeToSelf(subs []*Subscription) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -141,11 +140,11 @@ func (x *publisher) closeToSelf(subs []*Subscription) {
 			x.ended.Add(sel.pattern, sel)
 		}
 	}
-	x.routesChanged()
+	x.routesChangedLocked()
 }
 
-// excludeEnded moves the receivers that the stop has ended into r.ended.
-func (x *publisher) excludeEnded(r *route) {
+// excludeEndedLocked moves the receivers that the stop has ended into r.ended.
+func (x *publisher) excludeEndedLocked(r *route) {
 	r.peers = slices.DeleteFunc(r.peers, func(p *peer) bool { return p.instance == x.self() })
 	for s := range x.ended.Matching(r.topic) {
 		hasMember := slices.ContainsFunc(r.groups, func(g *groupRoute) bool { return g.name == s.group })

@@ -60,7 +60,7 @@ func (t *Topics) Usage() []meter.Limit {
 	defer t.sub.mu.Unlock()
 	t.pub.mu.Lock()
 	defer t.pub.mu.Unlock()
-	_, fullest := t.sub.fullest()
+	_, fullest := t.sub.fullestLocked()
 	for _, p := range t.pub.peers {
 		fullest = max(fullest, p.unsentBytes)
 	}

@@ -32,7 +32,7 @@ type subscriber struct {
 	batches     uint64         // counts the uses of sources
 	advanced    await.Notifier // a batch has been queued
 	collectable int            // the sum of len(source.order)
-	swept       time.Time      // see sweepResults
+	swept       time.Time      // see sweepResultsLocked
 }
 
 // entry is the subscriptions with one selector.
@@ -164,6 +164,6 @@ func (x *subscriber) close() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for name, s := range x.sources {
-		x.forgetSource(name, s)
+		x.forgetSourceLocked(name, s)
 	}
 }

@@ -205,7 +205,7 @@ func (s *Subscription) wake() {
 // push queues r, and drops the oldest runs to make room for it.
 func (s *Subscription) push(r *run) {
 	s.mu.Lock()
-	s.shrink(s.t.cfg.QueueBytes - r.cost())
+	s.shrinkLocked(s.t.cfg.QueueBytes - r.cost())
 	s.queue = append(s.queue, r)
 	s.pushed++
 	s.bytes += r.cost()
@@ -213,17 +213,17 @@ func (s *Subscription) push(r *run) {
 	s.wake()
 }
 
-// shrink drops the oldest runs until the queue has at most that many bytes. s.mu is held.
-func (s *Subscription) shrink(bytes int) {
+// shrinkLocked drops the oldest runs until the queue has at most that many bytes. s.mu is held.
+func (s *Subscription) shrinkLocked(bytes int) {
 	for len(s.queue) > 0 && s.bytes > bytes {
-		old := s.pop()
+		old := s.popLocked()
 		s.untold += old.lost()
 		old.finish(errLaggedHere)
 	}
 }
 
-// pop returns the oldest run, or nil. s.mu is held.
-func (s *Subscription) pop() *run {
+// popLocked returns the oldest run, or nil. s.mu is held.
+func (s *Subscription) popLocked() *run {
 	if len(s.queue) == 0 {
 		return nil
 	}
@@ -246,7 +246,7 @@ func (s *Subscription) work() {
 	dropped := 0 // in the last turn, because the subscription is closed
 	for {
 		s.mu.Lock()
-		r = s.pop()
+		r = s.popLocked()
 		missed := s.untold
 		over := s.withdrawn.Load() && s.running == 0
 		s.untold = 0
@@ -278,7 +278,7 @@ func (s *Subscription) end(current *run) {
 	}
 	s.mu.Lock()
 	for len(s.queue) > 0 {
-		s.pop().finish(errUnsubscribed)
+		s.popLocked().finish(errUnsubscribed)
 	}
 	s.mu.Unlock()
 	if unhandled, _ := s.countUnhandled(); unhandled > 0 && s.group == "" { // a group is told by the publisher

@@ -228,10 +228,10 @@ func (x *interest) learnPublishers(ctx context.Context, witness instance) (sure 
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for _, p := range answer.Publishers.Named {
-		x.watch(instance{p.Name, p.ID})
+		x.watchLocked(instance{p.Name, p.ID})
 	}
 	if answer.Leased > 0 {
-		x.addLease(0, min(answer.Leased, maxLease)) // an observer has none of this node's revisions
+		x.addLeaseLocked(0, min(answer.Leased, maxLease)) // an observer has none of this node's revisions
 	}
 	return !answer.Publishers.Cut && !answer.Publishers.Unsteady, nil
 }
@@ -240,7 +240,7 @@ func (x *interest) learnPublishers(ctx context.Context, witness instance) (sure 
 func (x *interest) serveIntroduce(from instance) ([]byte, error) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.sweep()
+	x.sweepLocked()
 	if x.newcomers[from] == nil && !admits(x.Topics, x.newcomers, from) {
 		return nil, notListed(from)
 	}
@@ -249,13 +249,13 @@ func (x *interest) serveIntroduce(from instance) ([]byte, error) {
 	for _, w := range x.watchers {
 		publishers = append(publishers, &w.contact)
 	}
-	answer := codec.TopicPublishers{Leased: time.Until(x.leasedUntil), Publishers: x.testify(publishers)}
+	answer := codec.TopicPublishers{Leased: time.Until(x.leasedUntil), Publishers: x.testifyLocked(publishers)}
 	return answer.Append(nil, x.mail.MaxReserved()), nil
 }
 
-// testify names the contacts that may be alive. The latest come first: a node that gets a cut list calls
+// testifyLocked names the contacts that may be alive. The latest come first: a node that gets a cut list calls
 // all members, and may not list those yet. x.mu is held.
-func (x *interest) testify(contacts []*contact) (t codec.TopicInstances) {
+func (x *interest) testifyLocked(contacts []*contact) (t codec.TopicInstances) {
 	t.Unsteady = !x.witnesses()[x.self()]
 	slices.SortFunc(contacts, func(a, b *contact) int { return b.heard.Compare(a.heard) })
 	for _, c := range contacts {
