@@ -157,7 +157,7 @@ func (k *Keys) CatchUp(ctx context.Context) (changed bool, err error) {
 	for _, c := range k.candidates(own, votes) {
 		switch {
 		case bytes.Equal(c.Key, own.Keys[0]):
-			return false, k.forgetOld(own, votes)
+			return false, k.forgetOldLocked(own, votes)
 		case 2*c.followers >= len(votes)-1 && (len(votes) > 1 || err == nil): // all but one may have been too slow
 			if err := k.ring.Replace(moment(c.Since), ringOf(c.Key, votes)...); err != nil {
 				return false, fmt.Errorf("rekey: catch up: %w", err)
@@ -170,9 +170,9 @@ func (k *Keys) CatchUp(ctx context.Context) (changed bool, err error) {
 	return false, nil
 }
 
-// forgetOld forgets keys that no other node has, as after a change whose end this node missed. One that was
+// forgetOldLocked forgets keys that no other node has, as after a change whose end this node missed. One that was
 // added a moment ago may not have reached the others, so they have to be without it twice in a row. k.mu is held.
-func (k *Keys) forgetOld(own answer, votes []answer) (err error) {
+func (k *Keys) forgetOldLocked(own answer, votes []answer) (err error) {
 	var alone []string
 	for i, key := range own.Keys {
 		if i == 0 || slices.ContainsFunc(votes, func(a answer) bool { return has(a.Keys, key) }) {
