@@ -50,13 +50,13 @@ func (r *RequestConn) Begin(q *Begun, head, body []byte, to Recipient) bool {
 	q.conn, q.to, q.size = r, to, len(body)
 	c.begun, c.due, c.err = q, math.MaxInt64, nil
 	r.inFlight++
-	r.register(c)
+	r.registerLocked(c)
 
 	var id [wire.WordSize]byte
 	binary.BigEndian.PutUint32(id[:], c.id)
 	end, lent := r.c.pipe.out.TryLend(id[:], head, body)
 	if end == 0 {
-		r.remove(c)
+		r.removeLocked(c)
 		return false
 	}
 	c.endOffset.Store(end)
@@ -79,7 +79,7 @@ func (q *Begun) Abandon(cause error) {
 	r := q.conn
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.remove(&q.call) {
+	if r.removeLocked(&q.call) {
 		r.finish(&q.call, cause)
 	}
 }

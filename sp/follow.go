@@ -196,7 +196,7 @@ func (s *Socket) Offer(dir Directory, name string) (bound string, err error) {
 	}
 	s.endpoints.Lock()
 	defer s.endpoints.Unlock()
-	l, err := s.listen(addr, cfg)
+	l, err := s.listenLocked(addr, cfg)
 	if err != nil {
 		return "", &callError{"offer " + service + " at", url, err}
 	}

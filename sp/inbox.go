@@ -88,7 +88,7 @@ func (in *inbox) Recv(ctx context.Context) (Message, error) {
 	in.mu.Lock()
 	for ctx.Err() == nil && !in.s.isDraining() {
 		if len(in.turns) > 0 {
-			m := in.take()
+			m := in.takeLocked()
 			in.unlock()
 			return m, nil
 		}
@@ -117,8 +117,8 @@ func (in *inbox) unlock() {
 	}
 }
 
-// take removes the first message of the lane whose turn it is. The caller holds mu.
-func (in *inbox) take() Message {
+// takeLocked removes the first message of the lane whose turn it is. The caller holds mu.
+func (in *inbox) takeLocked() Message {
 	if in.next >= len(in.turns) {
 		in.next = 0
 	}
@@ -128,7 +128,7 @@ func (in *inbox) take() Message {
 	ln.head++
 	empty := ln.head == len(ln.messages)
 	if r.from.freed += weigh(r.body); empty || ln.messages[ln.head].from != r.from || r.from.freed >= in.batchLimit() {
-		in.release(r.from, 0)
+		in.releaseLocked(r.from, 0)
 	}
 	if !empty {
 		in.next++
@@ -143,8 +143,8 @@ func (in *inbox) take() Message {
 // batchLimit is how many bytes a reader gathers before it hands them over, and Recv releases at once.
 func (in *inbox) batchLimit() int { return min(stream.ChunkSize, in.s.cfg.QueueBytes/4) }
 
-// release returns n bytes, and those freed before, to both budgets. The caller holds mu.
-func (in *inbox) release(from *sender, n int) {
+// releaseLocked returns n bytes, and those freed before, to both budgets. The caller holds mu.
+func (in *inbox) releaseLocked(from *sender, n int) {
 	in.s.total.Release(n + from.freed)
 	from.credit.Release(n + from.freed)
 	from.freed = 0
@@ -190,7 +190,7 @@ func (in *inbox) add(from *sender, bodies [][]byte) bool {
 	for _, b := range bodies {
 		if in.wanted != nil && !in.wanted(b) {
 			in.s.stats.filtered.Add(1)
-			in.release(from, weigh(b))
+			in.releaseLocked(from, weigh(b))
 		} else if ln.messages = append(ln.messages, received{b, from}); len(ln.messages) == 1 {
 			in.turns, in.next = slices.Insert(in.turns, in.next, ln), in.next+1 // its turn is last
 		}
@@ -265,7 +265,7 @@ func (in *inbox) ended(l *link) { l.sender.Source.from.end(l) }
 // close drops the waiting messages and all later ones.
 func (in *inbox) close() {
 	in.mu.Lock()
-	n := in.drop(func([]byte) bool { return true })
+	n := in.dropLocked(func([]byte) bool { return true })
 	in.mu.Unlock()
 	if n > 0 {
 		in.s.stats.dropped.Add(uint64(n))
@@ -273,15 +273,15 @@ func (in *inbox) close() {
 	}
 }
 
-// drop drops what is not wanted, and returns how many messages. The caller holds mu.
-func (in *inbox) drop(unwanted func(body []byte) bool) (n int) {
+// dropLocked drops what is not wanted, and returns how many messages. The caller holds mu.
+func (in *inbox) dropLocked(unwanted func(body []byte) bool) (n int) {
 	in.next, in.turns = 0, slices.DeleteFunc(in.turns, func(ln *lane) bool {
 		*ln = lane{messages: slices.DeleteFunc(ln.messages[ln.head:], func(r received) bool {
 			if !unwanted(r.body) {
 				return false
 			}
 			n++
-			in.release(r.from, weigh(r.body))
+			in.releaseLocked(r.from, weigh(r.body))
 			return true
 		})}
 		return len(ln.messages) == 0

@@ -115,7 +115,7 @@ func TestInboxDrop(t *testing.T) {
 	}
 	in.put(in.bringing("other", nil), numbered("o-%d", 0, 3))
 	in.mu.Lock()
-	n := in.drop(func(b []byte) bool { return b[1] == '-' })
+	n := in.dropLocked(func(b []byte) bool { return b[1] == '-' })
 	in.mu.Unlock()
 	if n != 5 {
 		t.Error(n)

@@ -27,13 +27,13 @@ func (l *namesListener) Listen() error {
 	if l.over {
 		return mangos.ErrClosed
 	}
-	if err := l.begin(); err != nil {
+	if err := l.beginLocked(); err != nil {
 		return &callError{"listen on", l.url, err}
 	}
 	return nil
 }
 
-func (l *namesListener) begin() error {
+func (l *namesListener) beginLocked() error {
 	dir, secure, err := l.useDirectory(l.name)
 	if err != nil {
 		return err
@@ -46,7 +46,7 @@ func (l *namesListener) begin() error {
 	if _, taken := l.names.offers.LoadOrStore(o, l.sock); taken {
 		return fmt.Errorf("%w: this node offers %s already", mangos.ErrAddrInUse, service)
 	}
-	if err := l.advertise(o, secure); err != nil {
+	if err := l.advertiseLocked(o, secure); err != nil {
 		l.names.offers.Delete(o)
 		return err
 	}
@@ -57,8 +57,8 @@ func (l *namesListener) begin() error {
 // errWildcardTLS: a bare port stands for tcp, so an endpoint with TLS has to name its host.
 var errWildcardTLS = errors.New("an endpoint with TLS is advertised by its address, and the node is bound to all of them; bind it to one")
 
-// advertise listens and publishes the address.
-func (l *namesListener) advertise(o offer, secure bool) error {
+// advertiseLocked listens and publishes the address.
+func (l *namesListener) advertiseLocked(o offer, secure bool) error {
 	host := o.dir.BindHost()
 	ip := net.ParseIP(host)
 	if _, known := o.dir.(interface{ Addr() string }); secure && !known && (host == "" || ip != nil && ip.IsUnspecified()) {

@@ -78,7 +78,7 @@ func (r *RequestConn) failCall(id uint32, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if c := r.calls[id&uint32(len(r.calls)-1)]; c != nil && c.id == id {
-		r.remove(c)
+		r.removeLocked(c)
 		r.finish(c, err)
 	}
 }

@@ -42,8 +42,8 @@ type options struct {
 	log       *quiet.Log
 }
 
-// directory returns the Directory of a name. The caller holds mu.
-func (o *options) directory() (Directory, error) {
+// directoryLocked returns the Directory of a name. The caller holds mu.
+func (o *options) directoryLocked() (Directory, error) {
 	if dir := cmp.Or(o.dir, *cmp.Or(o.names.dir.Load(), &o.dir)); dir != nil {
 		return dir, nil
 	}
@@ -54,7 +54,7 @@ func (o *options) directory() (Directory, error) {
 func (o *options) useDirectory(offered string) (dir Directory, secure bool, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	dir, err = o.directory()
+	dir, err = o.directoryLocked()
 	o.cfg = o.cfg.withNodeOf(dir)
 	o.cfg.offered = offered
 	return dir, o.cfg.TLS != nil || o.cfg.Identity != nil, err
@@ -149,7 +149,7 @@ func (o *options) GetOption(name string) (any, error) {
 		return st, nil
 	case OptionDirectory:
 		if o.names != nil {
-			return o.directory()
+			return o.directoryLocked()
 		}
 	case mangos.OptionLocalAddr:
 		if active != nil {

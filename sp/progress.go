@@ -106,8 +106,8 @@ type sample struct {
 	read         time.Time
 }
 
-// startSampling starts the sampler, unless it runs. The caller holds mu.
-func (r *RequestConn) startSampling() {
+// startSamplingLocked starts the sampler, unless it runs. The caller holds mu.
+func (r *RequestConn) startSamplingLocked() {
 	s := &r.sampler
 	switch {
 	case s.running:
@@ -144,7 +144,7 @@ func (r *RequestConn) extendDeadlines() {
 		}
 		c.sampled = true
 		if !r.ended.Load() {
-			r.startSampling()
+			r.startSamplingLocked()
 		}
 	}
 }

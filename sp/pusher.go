@@ -131,7 +131,7 @@ func (p *Pusher) drained(ctx context.Context) error {
 	defer context.AfterFunc(p.ctx, func() { cancel(ErrClosed) })()
 	for {
 		var holds uint64
-		if err := p.rotation.await(ctx, func() bool { holds = p.rotation.holds; return !p.rotation.isRequeuing() }); err != nil {
+		if err := p.rotation.await(ctx, func() bool { holds = p.rotation.holds; return !p.rotation.isRequeuingLocked() }); err != nil {
 			return p.unconnected(err)
 		}
 		for _, l := range p.snapshot() {

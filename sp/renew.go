@@ -111,8 +111,8 @@ func (set *settings) namePredecessor(conn net.Conn, protocol string, dialed bool
 	return id, wire.HandshakeError(err)
 }
 
-// predecessorOf returns the connection that l replaces, or nil. The caller holds mu.
-func (s *Socket) predecessorOf(l *link) *link {
+// predecessorOfLocked returns the connection that l replaces, or nil. The caller holds mu.
+func (s *Socket) predecessorOfLocked(l *link) *link {
 	if l.from != nil {
 		return l.from.link
 	}

@@ -35,7 +35,7 @@ func (r *RequestConn) readAsCaller(c *pendingCall, ctx context.Context) bool {
 		return false
 	}
 	r.reading = true
-	r.watchContext(ctx)
+	r.watchContextLocked(ctx)
 	r.mu.Unlock()
 	if !r.callerRead.Load() {
 		r.callerRead.Store(true)
@@ -66,19 +66,19 @@ func (r *RequestConn) readAsCaller(c *pendingCall, ctx context.Context) bool {
 	}
 }
 
-// watchContext makes the end of ctx interrupt the reader. The caller holds mu.
-func (r *RequestConn) watchContext(ctx context.Context) {
+// watchContextLocked makes the end of ctx interrupt the reader. The caller holds mu.
+func (r *RequestConn) watchContextLocked(ctx context.Context) {
 	done := ctx.Done()
 	again := done == r.watched.done
 	if done == nil || again && r.watched.stop != nil {
 		return
 	}
-	r.unwatchContext()
+	r.unwatchContextLocked()
 	r.watched = contextWatch{done, context.AfterFunc(ctx, r.c.pipe.in.Interrupt), again}
 }
 
-// unwatchContext ends what watchContext began. The caller holds mu.
-func (r *RequestConn) unwatchContext() {
+// unwatchContextLocked ends what watchContextLocked began. The caller holds mu.
+func (r *RequestConn) unwatchContextLocked() {
 	if r.watched.stop != nil {
 		r.watched.stop()
 		r.watched.stop = nil
@@ -89,7 +89,7 @@ func (r *RequestConn) unwatchContext() {
 func (r *RequestConn) passToken() {
 	r.mu.Lock()
 	if !r.watched.keepRegistered {
-		r.unwatchContext()
+		r.unwatchContextLocked()
 	}
 	r.reading = r.inFlight > 0 || r.awaitsNotice || r.c.pipe.hasEnded()
 	more := r.reading
@@ -223,7 +223,7 @@ func (r *RequestConn) complete(id uint32, reply []byte, own, chained bool) (kept
 		r.c.stats.lateReplies.Add(1)
 		return false
 	}
-	r.remove(c)
+	r.removeLocked(c)
 	r.mu.Unlock()
 	// No other goroutine can finish c now.
 	if c.begun != nil {

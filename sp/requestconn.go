@@ -227,24 +227,24 @@ func (r *RequestConn) open(ctx context.Context, c *pendingCall) (alone bool, err
 		return false, r.c.unsent(ctx)
 	}
 	if r.ended.Load() {
-		r.releaseSlot()
+		r.releaseSlotLocked()
 		return false, r.c.unsent(ctx)
 	}
-	r.register(c)
+	r.registerLocked(c)
 	if c.due < r.due {
-		r.expireAt(c.due)
+		r.expireAtLocked(c.due)
 	}
 	if c.patience > 0 {
-		r.startSampling()
+		r.startSamplingLocked()
 	}
 	r.staysReading = false
 	return r.inFlight == 1, nil
 }
 
-// register gives c, which has a slot, an id. The caller holds mu.
-func (r *RequestConn) register(c *pendingCall) {
+// registerLocked gives c, which has a slot, an id. The caller holds mu.
+func (r *RequestConn) registerLocked(c *pendingCall) {
 	if 2*r.inFlight > len(r.calls) {
-		r.grow()
+		r.growLocked()
 	}
 	mask := uint32(len(r.calls) - 1)
 	for {
@@ -332,22 +332,22 @@ func (r *RequestConn) putBack(c *pendingCall) {
 func (r *RequestConn) forget(c *pendingCall) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.remove(c)
+	return r.removeLocked(c)
 }
 
-// remove takes c out, if it is still outstanding. The caller holds mu.
-func (r *RequestConn) remove(c *pendingCall) bool {
+// removeLocked takes c out, if it is still outstanding. The caller holds mu.
+func (r *RequestConn) removeLocked(c *pendingCall) bool {
 	slot := &r.calls[c.id&uint32(len(r.calls)-1)]
 	if *slot != c {
 		return false
 	}
 	*slot = nil
-	r.releaseSlot()
+	r.releaseSlotLocked()
 	return true
 }
 
-// releaseSlot passes a call's slot to the next waiter, or frees it. The caller holds mu.
-func (r *RequestConn) releaseSlot() {
+// releaseSlotLocked passes a call's slot to the next waiter, or frees it. The caller holds mu.
+func (r *RequestConn) releaseSlotLocked() {
 	if len(r.turns) > 0 {
 		r.turns.Grant()
 		return
@@ -355,8 +355,8 @@ func (r *RequestConn) releaseSlot() {
 	r.inFlight--
 }
 
-// grow doubles the table of calls.
-func (r *RequestConn) grow() {
+// growLocked doubles the table of calls.
+func (r *RequestConn) growLocked() {
 	old := r.calls
 	r.calls = make([]*pendingCall, 2*len(old))
 	for _, c := range old {
@@ -366,8 +366,8 @@ func (r *RequestConn) grow() {
 	}
 }
 
-// expireAt has expire run at a deadline that is the earliest. The caller holds mu.
-func (r *RequestConn) expireAt(due int64) {
+// expireAtLocked has expire run at a deadline that is the earliest. The caller holds mu.
+func (r *RequestConn) expireAtLocked(due int64) {
 	r.due = due
 	after := time.Duration(due) - time.Since(r.began)
 	if r.expiry == nil {
@@ -391,7 +391,7 @@ func (r *RequestConn) expire() {
 		switch {
 		case c == nil:
 		case c.due <= now:
-			r.remove(c)
+			r.removeLocked(c)
 			r.finish(c, context.DeadlineExceeded)
 			r.c.pipe.in.Interrupt() // it may be its caller that reads
 		default:
@@ -400,7 +400,7 @@ func (r *RequestConn) expire() {
 	}
 	r.due = math.MaxInt64
 	if next != math.MaxInt64 {
-		r.expireAt(next)
+		r.expireAtLocked(next)
 	}
 }
 
@@ -416,13 +416,13 @@ func (r *RequestConn) failOutstanding() {
 	if r.sampler.timer != nil {
 		r.sampler.timer.Stop()
 	}
-	r.unwatchContext()
+	r.unwatchContextLocked()
 	r.idle.Stop()
 	for _, c := range r.calls {
 		if c == nil || c.endOffset.Load() == 0 { // not yet queued: its caller gets the error from write
 			continue
 		}
-		r.remove(c)
+		r.removeLocked(c)
 		r.finish(c, r.lossError(c))
 	}
 }

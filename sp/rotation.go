@@ -86,8 +86,8 @@ func (t *rotation) take(ctx context.Context, deadline time.Time, cost int, ticke
 	if t.isClosed {
 		return nil, ErrClosed
 	}
-	if len(t.turns) == 0 && !t.isRequeuing() {
-		if m := t.pick(cost); m != nil {
+	if len(t.turns) == 0 && !t.isRequeuingLocked() {
+		if m := t.pickLocked(cost); m != nil {
 			return m, nil
 		}
 	}
@@ -95,26 +95,26 @@ func (t *rotation) take(ctx context.Context, deadline time.Time, cost int, ticke
 	if t.turns.Await(w, &t.mu, deadline, ctx.Done(), t.closing.Next()) {
 		return w.Value.granted, nil
 	}
-	t.grant()
+	t.grantLocked()
 	if t.isClosed {
 		return nil, ErrClosed
 	}
 	return nil, await.Cause(ctx)
 }
 
-// pick loads cost on the connection that is to have it; nil when none has room. The
+// pickLocked loads cost on the connection that is to have it; nil when none has room. The
 // caller holds mu.
-func (t *rotation) pick(cost int) *member {
+func (t *rotation) pickLocked(cost int) *member {
 	near := time.Duration(math.MaxInt64)
 	if t.by == Nearest && len(t.members) > 1 {
-		near = t.near(cost)
+		near = t.nearLocked(cost)
 	}
 	var best *member
 	at := 0
 	for i := range t.members {
 		k := (t.next + i) % len(t.members)
 		m := t.members[k]
-		if !t.hasRoom(m, cost) || m.distance() > near || best != nil && best.load <= m.load {
+		if !t.hasRoomLocked(m, cost) || m.distance() > near || best != nil && best.load <= m.load {
 			continue
 		}
 		best, at = m, k
@@ -131,20 +131,20 @@ func (t *rotation) pick(cost int) *member {
 	return best
 }
 
-func (t *rotation) hasRoom(m *member, cost int) bool {
+func (t *rotation) hasRoomLocked(m *member, cost int) bool {
 	return (m.load+cost <= m.limit || m.load == 0 && m.limit > 0) && !m.l.retired.Load()
 }
 
-// near is the round trip up to which a connection counts as one of the nearest that
+// nearLocked is the round trip up to which a connection counts as one of the nearest that
 // have room.
-func (t *rotation) near(cost int) time.Duration {
+func (t *rotation) nearLocked(cost int) time.Duration {
 	now := time.Now()
 	nearest := time.Duration(math.MaxInt64)
 	for _, m := range t.members {
 		if now.Sub(m.measured) > rttAge {
 			m.rtt, m.measured = m.l.pipe.rtt(), now
 		}
-		if t.hasRoom(m, cost) {
+		if t.hasRoomLocked(m, cost) {
 			nearest = min(nearest, m.distance())
 		}
 	}
@@ -162,11 +162,11 @@ func (m *member) distance() time.Duration {
 	return m.rtt
 }
 
-// grant serves the requeued messages and then the line, while there is room. The caller holds mu.
-func (t *rotation) grant() {
+// grantLocked serves the requeued messages and then the line, while there is room. The caller holds mu.
+func (t *rotation) grantLocked() {
 	for t.held == 0 && len(t.requeued) > 0 {
 		cost := wire.LengthSize + len(t.requeued[0])
-		m := t.pick(cost)
+		m := t.pickLocked(cost)
 		if m == nil {
 			return
 		}
@@ -183,7 +183,7 @@ func (t *rotation) grant() {
 	}
 	for len(t.turns) > 0 && t.held == 0 && !t.isClosed {
 		w := &t.turns[0].Value
-		if w.granted = t.pick(w.cost); w.granted == nil {
+		if w.granted = t.pickLocked(w.cost); w.granted == nil {
 			return
 		}
 		t.turns.Grant()
@@ -195,7 +195,7 @@ func (t *rotation) unload(m *member, cost int) {
 	t.mu.Lock()
 	m.load -= cost
 	t.total -= cost
-	t.grant()
+	t.grantLocked()
 	if m.load == 0 || t.total == 0 {
 		t.quiet.Notify()
 	}
@@ -218,7 +218,7 @@ func (t *rotation) add(m *member) {
 	defer t.mu.Unlock()
 	m.limit = t.limit
 	t.members = append(t.members, m)
-	t.grant()
+	t.grantLocked()
 }
 
 // remove takes a connection out of the rotation, if it is in it.
@@ -248,10 +248,10 @@ func (t *rotation) requeue(unsent [][]byte) {
 	t.requeued = append(unsent, t.requeued...) // they may be the older ones
 	t.held--
 	t.quiet.Notify()
-	t.grant()
+	t.grantLocked()
 }
 
-func (t *rotation) isRequeuing() bool { return t.held > 0 || len(t.requeued) > 0 }
+func (t *rotation) isRequeuingLocked() bool { return t.held > 0 || len(t.requeued) > 0 }
 
 // close rejects the present and future callers.
 func (t *rotation) close() {
@@ -273,7 +273,7 @@ func (t *rotation) setLimit(m *member, limit int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m.limit = limit
-	t.grant()
+	t.grantLocked()
 }
 
 // isLimited reports whether a peer takes less load than the rotation would give it.

@@ -135,15 +135,15 @@ func (s *Socket) Listen(url string) (bound string, err error) {
 	}
 	s.endpoints.Lock()
 	defer s.endpoints.Unlock()
-	l, err := s.listen(addr, s.cfg)
+	l, err := s.listenLocked(addr, s.cfg)
 	if err != nil {
 		return "", &callError{"listen on", url, err}
 	}
 	return l.url, nil
 }
 
-// listen adds a listener. The caller holds endpoints.
-func (s *Socket) listen(addr address, cfg Config) (_ *listener, err error) {
+// listenLocked adds a listener. The caller holds endpoints.
+func (s *Socket) listenLocked(addr address, cfg Config) (_ *listener, err error) {
 	var ln net.Listener
 	set := s.settings(cfg)
 	if s.role.onSuccessor != nil && cfg.Identity != nil && !addr.foreign {
@@ -231,7 +231,7 @@ func (s *Socket) register(l *link) error {
 	if err := l.pipe.set.full(); err != nil {
 		return err
 	}
-	if old := s.predecessorOf(l); old != nil {
+	if old := s.predecessorOfLocked(l); old != nil {
 		old.retired.Store(true)
 		if s.role.ordered {
 			l.predecessor = old.done

@@ -158,15 +158,15 @@ func (s *Socket) obstacle() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, f := range s.followings {
-		if !f.hasProviders() {
+		if !f.hasProvidersLocked() {
 			return " (" + f.errUnoffered().Error() + ")"
 		}
 	}
 	return ""
 }
 
-// hasProviders reports whether the name has a provider. The caller holds the socket's mu.
-func (f *following) hasProviders() bool {
+// hasProvidersLocked reports whether the name has a provider. The caller holds the socket's mu.
+func (f *following) hasProvidersLocked() bool {
 	for d := range f.s.dialings {
 		if d.of == f {
 			return true

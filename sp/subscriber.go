@@ -53,7 +53,7 @@ func (b *Subscriber) Unsubscribe(prefix string) {
 	b.topics.Store(b.topics.Load().with(prefix, false))
 	b.inbox.mu.Lock()
 	b.wanted = b.matches // a reader may have looked at the topics before this
-	n := b.drop(func(body []byte) bool { return !b.matches(body) })
+	n := b.dropLocked(func(body []byte) bool { return !b.matches(body) })
 	b.inbox.mu.Unlock()
 	b.stats.filtered.Add(uint64(n))
 }

@@ -124,13 +124,13 @@ func (sv *Survey) follow(changed <-chan struct{}) {
 // It returns a channel that is closed when that is due again.
 func (sv *Survey) review() (changed <-chan struct{}) {
 	changed = sv.v.changed.Next()
-	sv.giveUp(sv.ask)
+	sv.giveUp(sv.askLocked)
 	return changed
 }
 
-// ask queues the question for a, unless a connection has it or none accepts it now. An error means
+// askLocked queues the question for a, unless a connection has it or none accepts it now. An error means
 // that a will not answer. The caller holds mu.
-func (sv *Survey) ask(a *asked) error {
+func (sv *Survey) askLocked(a *asked) error {
 	if a.l != nil && !closed(a.l.done) || sv.ctx.Err() != nil {
 		return nil
 	}
@@ -168,18 +168,18 @@ func (sv *Survey) answer(l *link, body []byte) bool {
 	}) && sv.ctx.Err() != nil {
 		return false
 	}
-	i := sv.askedOver(l)
+	i := sv.askedOverLocked(l)
 	if i >= 0 {
 		a.Node, a.URL = sv.asked[i].node, sv.asked[i].url
 		sv.answers = append(sv.answers, a)
 		sv.bytes += len(body) + messageCost
-		sv.expect(slices.Delete(sv.asked, i, i+1))
+		sv.expectLocked(slices.Delete(sv.asked, i, i+1))
 	}
 	return i >= 0
 }
 
-// askedOver returns the index of the respondent whose answer is due over l, or -1. The caller holds mu.
-func (sv *Survey) askedOver(l *link) int {
+// askedOverLocked returns the index of the respondent whose answer is due over l, or -1. The caller holds mu.
+func (sv *Survey) askedOverLocked(l *link) int {
 	return slices.IndexFunc(sv.asked, func(a *asked) bool { return a.l == l })
 }
 
@@ -187,7 +187,7 @@ func (sv *Survey) askedOver(l *link) int {
 func (sv *Survey) giveUp(why func(*asked) error) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	sv.expect(slices.DeleteFunc(sv.asked, func(a *asked) bool {
+	sv.expectLocked(slices.DeleteFunc(sv.asked, func(a *asked) bool {
 		err := why(a)
 		if err != nil {
 			sv.missing = append(sv.missing, Missing{Node: a.node, URL: a.url, Err: err})
@@ -196,8 +196,8 @@ func (sv *Survey) giveUp(why func(*asked) error) {
 	}))
 }
 
-// expect sets the remaining respondents, and ends the survey when there are none. The caller holds mu.
-func (sv *Survey) expect(rest []*asked) {
+// expectLocked sets the remaining respondents, and ends the survey when there are none. The caller holds mu.
+func (sv *Survey) expectLocked(rest []*asked) {
 	if sv.asked = rest; len(rest) == 0 {
 		sv.cancel(ErrClosed)
 		sv.v.surveys.Delete(sv.id)

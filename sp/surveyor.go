@@ -125,6 +125,6 @@ func (v *Surveyor) awaitAnswers(ctx context.Context, l *link) {
 	v.each(func(sv *Survey) {
 		sv.mu.Lock()
 		defer sv.mu.Unlock()
-		sv.changed.Await(&sv.mu, ctx.Done(), nil, func() bool { return sv.askedOver(l) < 0 })
+		sv.changed.Await(&sv.mu, ctx.Done(), nil, func() bool { return sv.askedOverLocked(l) < 0 })
 	})
 }
