@@ -67,10 +67,10 @@ func NewBudget(limit int) *Budget { return &Budget{limit: limit} }
 func (b *Budget) Acquire(n int, stop1, stop2 <-chan struct{}) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if len(b.waiting) == 0 && b.take(n) {
+	if len(b.waiting) == 0 && b.takeLocked(n) {
 		return true
 	}
-	defer b.grant()
+	defer b.grantLocked()
 	return b.waiting.Await(b.waiting.Join(0, n), &b.mu, time.Time{}, stop1, stop2)
 }
 
@@ -78,7 +78,7 @@ func (b *Budget) Acquire(n int, stop1, stop2 <-chan struct{}) bool {
 func (b *Budget) TryAcquire(n int) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return len(b.waiting) == 0 && b.take(n)
+	return len(b.waiting) == 0 && b.takeLocked(n)
 }
 
 // Take takes n bytes at once, even over the limit.
@@ -89,10 +89,10 @@ func (b *Budget) Release(n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.used -= n
-	b.grant()
+	b.grantLocked()
 }
 
-func (b *Budget) take(n int) bool {
+func (b *Budget) takeLocked(n int) bool {
 	if b.used > 0 && b.used+n > b.limit {
 		return false
 	}
@@ -100,8 +100,8 @@ func (b *Budget) take(n int) bool {
 	return true
 }
 
-func (b *Budget) grant() {
-	for len(b.waiting) > 0 && b.take(b.waiting[0].Value) {
+func (b *Budget) grantLocked() {
+	for len(b.waiting) > 0 && b.takeLocked(b.waiting[0].Value) {
 		b.waiting.Grant()
 	}
 }
