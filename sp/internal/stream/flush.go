@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/internal/nonblock"
 )
 
-// spawn starts the writer's goroutine, which ends when the queue is empty or the connection fails.
-func (w *Writer) spawn() {
+// spawnLocked starts the writer's goroutine, which ends when the queue is empty or the connection fails.
+func (w *Writer) spawnLocked() {
 	w.wg.Add(1)
 	go w.goFlush()
 }
@@ -24,9 +24,9 @@ func (w *Writer) flusher() {
 		err = w.writeQueue()
 	}
 	w.mu.Lock()
-	w.fail(err)
+	w.failLocked(err)
 	if w.err != nil {
-		w.becomeIdle()
+		w.becomeIdleLocked()
 	}
 	w.mu.Unlock()
 }
@@ -52,15 +52,15 @@ func (w *Writer) writeAll(fd uintptr) bool {
 			w.mu.Unlock()
 			return true
 		case len(w.segments) == 0:
-			w.becomeIdle()
+			w.becomeIdleLocked()
 			w.mu.Unlock()
 			return true
 		case full:
-			w.watchStall()
+			w.watchStallLocked()
 			w.mu.Unlock()
 			return false
 		}
-		little := w.streams && w.queued() < InPlace
+		little := w.streams && w.queuedLocked() < InPlace
 		w.mu.Unlock()
 		if little {
 			w.gather(writes)
@@ -75,7 +75,7 @@ func (w *Writer) write(fd uintptr) (full bool) {
 		w.mu.Unlock()
 		return false
 	}
-	v, total := w.next(math.MaxInt)
+	v, total := w.nextLocked(math.MaxInt)
 	w.inCall = true
 	w.mu.Unlock()
 	n, err := nonblock.WriteVector(int(fd), v)
@@ -85,7 +85,7 @@ func (w *Writer) write(fd uintptr) (full bool) {
 	clear(v)
 	full = err == nil && n < total || nonblock.WouldBlock(err)
 	if n > 0 {
-		w.advance(n)
+		w.advanceLocked(n)
 	}
 	if err != nil && !full {
 		w.callErr = os.NewSyscallError("write", err)
@@ -95,8 +95,8 @@ func (w *Writer) write(fd uintptr) (full bool) {
 	return full
 }
 
-// next returns the next unwritten bytes, at most limit. The caller holds mu.
-func (w *Writer) next(limit int) (v [][]byte, total int) {
+// nextLocked returns the next unwritten bytes, at most limit. The caller holds mu.
+func (w *Writer) nextLocked(limit int) (v [][]byte, total int) {
 	v = w.vector[:0]
 	skip := w.partial
 	for i := range w.segments {
@@ -122,9 +122,9 @@ func (w *Writer) next(limit int) (v [][]byte, total int) {
 func (w *Writer) writeSealed(all bool) error {
 	for wait := w.raw == nil; ; wait = w.raw == nil || !w.sealer.isIdle() {
 		w.mu.Lock()
-		if w.err != nil || !w.hasMore() {
+		if w.err != nil || !w.hasMoreLocked() {
 			if w.err == nil && all {
-				w.becomeIdle()
+				w.becomeIdleLocked()
 			}
 			w.mu.Unlock()
 			return nil
@@ -141,10 +141,10 @@ func (w *Writer) writeSealed(all bool) error {
 		}
 		var err error
 		if wait {
-			w.watchStall()
+			w.watchStallLocked()
 		}
 		if w.sealer.isIdle() {
-			v, _ := w.next(maxSealed)
+			v, _ := w.nextLocked(maxSealed)
 			w.inCall = true
 			w.mu.Unlock()
 			err = w.sealer.seal(v)
@@ -162,7 +162,7 @@ func (w *Writer) writeSealed(all bool) error {
 		w.mu.Lock()
 		w.inCall = false
 		w.returned.Broadcast()
-		w.advance(n)
+		w.advanceLocked(n)
 		if wait && err == nil && w.stalling { // the next call may not wait, and would fail all the same
 			_ = w.conn.SetWriteDeadline(time.Time{})
 		}
@@ -183,18 +183,18 @@ func (w *Writer) writePlain() error {
 			return nil
 		}
 		if len(w.segments) == 0 {
-			w.becomeIdle()
+			w.becomeIdleLocked()
 			w.mu.Unlock()
 			return nil
 		}
-		v, _ := w.next(StallStep)
+		v, _ := w.nextLocked(StallStep)
 		b := v[0]
 		clear(v)
-		w.watchStall()
+		w.watchStallLocked()
 		w.mu.Unlock()
 		n, err := w.conn.Write(b)
 		w.mu.Lock()
-		w.advance(n)
+		w.advanceLocked(n)
 		w.mu.Unlock()
 		w.OnWritten(n)
 		if err != nil {

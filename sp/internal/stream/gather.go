@@ -31,7 +31,7 @@ func (w *Writer) gather(writes int) {
 	time.Sleep(gatherTime)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.queued() < InPlace {
+	if w.queuedLocked() < InPlace {
 		w.noPauseUntil = time.Now().Add(gatherBackoff)
 	}
 }

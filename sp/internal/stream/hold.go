@@ -60,6 +60,6 @@ func (w *Writer) release() error {
 	err := w.sealer.conn.awaitPass(nil)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.endStall() // the wait is no stall of the peer
+	w.endStallLocked() // the wait is no stall of the peer
 	return err
 }

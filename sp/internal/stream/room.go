@@ -18,14 +18,14 @@ func (w *Writer) Share(b *budget.Budget) {
 	w.account, w.allowed = b.Account(0), min(w.limit, roomStep)
 }
 
-// fits reports whether size more bytes may be queued. An empty queue admits any message. The caller holds mu.
-func (w *Writer) fits(size int) bool {
-	queued := w.queued() + w.reserved
-	return queued == 0 || queued+size <= w.allowed || w.grow(queued+size)
+// fitsLocked reports whether size more bytes may be queued. An empty queue admits any message. The caller holds mu.
+func (w *Writer) fitsLocked(size int) bool {
+	queued := w.queuedLocked() + w.reserved
+	return queued == 0 || queued+size <= w.allowed || w.growLocked(queued+size)
 }
 
-// grow takes memory for a queue of total bytes, if limit and budget allow that.
-func (w *Writer) grow(total int) bool {
+// growLocked takes memory for a queue of total bytes, if limit and budget allow that.
+func (w *Writer) growLocked(total int) bool {
 	if total > w.limit || w.err != nil {
 		return false
 	}
@@ -37,10 +37,10 @@ func (w *Writer) grow(total int) bool {
 	return true
 }
 
-// shrink returns the memory that the queue no longer needs. The caller holds mu.
-func (w *Writer) shrink() {
+// shrinkLocked returns the memory that the queue no longer needs. The caller holds mu.
+func (w *Writer) shrinkLocked() {
 	spare := w.account.Held()
-	if queued := w.queued() + w.reserved; queued > 0 && w.err == nil {
+	if queued := w.queuedLocked() + w.reserved; queued > 0 && w.err == nil {
 		spare = min(spare, w.allowed-queued-2*roomStep)
 	}
 	if spare > 0 {

@@ -16,30 +16,30 @@ type segment struct {
 	lent   bool   // the memory belongs to a waiting caller
 }
 
-// add appends a message to segments. Large parts are not copied; lent reports that the caller must
+// addLocked appends a message to segments. Large parts are not copied; lent reports that the caller must
 // wait for them, which constant parts do not require. The caller holds mu.
-func (w *Writer) add(size int, head []byte, parts [][]byte, constant bool) (lent bool) {
+func (w *Writer) addLocked(size int, head []byte, parts [][]byte, constant bool) (lent bool) {
 	w.frames++
 	w.accepted += uint64(size)
 	if size <= InPlace {
-		b := w.space(size)
+		b := w.spaceLocked(size)
 		b = binary.BigEndian.AppendUint64(b, uint64(size-wire.LengthSize))
 		b = append(b, head...)
 		for _, p := range parts {
 			b = append(b, p...)
 		}
-		w.extend(b, 1)
+		w.extendLocked(b, 1)
 		return false
 	}
 	small := wire.LengthSize + len(head)
-	b := binary.BigEndian.AppendUint64(w.space(small), uint64(size-wire.LengthSize))
-	w.extend(append(b, head...), 0)
+	b := binary.BigEndian.AppendUint64(w.spaceLocked(small), uint64(size-wire.LengthSize))
+	w.extendLocked(append(b, head...), 0)
 	first := len(w.segments) - 1
 	for _, p := range parts {
 		switch {
 		case len(p) == 0:
 		case len(p) <= InPlace:
-			w.extend(append(w.space(len(p)), p...), 0)
+			w.extendLocked(append(w.spaceLocked(len(p)), p...), 0)
 		case constant:
 			w.segments = append(w.segments, segment{buf: p})
 		case w.raw == nil:
@@ -56,31 +56,31 @@ func (w *Writer) add(size int, head []byte, parts [][]byte, constant bool) (lent
 	return lent
 }
 
-// space is room for n bytes at the end of the tail chunk.
-func (w *Writer) space(n int) []byte {
+// spaceLocked is room for n bytes at the end of the tail chunk.
+func (w *Writer) spaceLocked(n int) []byte {
 	if w.tail != nil && w.tailUsed+n > ChunkSize {
-		w.dropTail()
+		w.dropTailLocked()
 	}
 	if w.tail == nil {
 		w.tail, w.tailUsed, w.tailWarm, w.tailLast = GetChunk(), 0, 0, -1
 	}
 	if w.tailUsed+n > w.tailWarm {
-		w.warmTail(n)
+		w.warmTailLocked(n)
 	}
 	return w.tail[w.tailUsed : w.tailUsed : w.tailUsed+n]
 }
 
-// warmTail clears the tail's next n bytes, and up to 4 KiB more in a stream of messages.
+// warmTailLocked clears the tail's next n bytes, and up to 4 KiB more in a stream of messages.
 // The chunk is usually in another CPU's cache. Fetching it line by line stalls every unlock,
 // which was a third of the cost of a small message.
-func (w *Writer) warmTail(n int) {
+func (w *Writer) warmTailLocked(n int) {
 	end := min(ChunkSize, w.tailUsed+n+min(w.tailUsed, 4<<10))
 	clear(w.tail[w.tailWarm:end])
 	w.tailWarm = end
 }
 
-// extend takes b, which space gave, into the queue, with the messages that end in it.
-func (w *Writer) extend(b []byte, frames int) {
+// extendLocked takes b, which space gave, into the queue, with the messages that end in it.
+func (w *Writer) extendLocked(b []byte, frames int) {
 	n := len(w.segments)
 	last := w.popped + int64(n) - 1
 	if n > 0 && w.tailLast == last && !w.segments[n-1].more { // see advance
@@ -95,8 +95,8 @@ func (w *Writer) extend(b []byte, frames int) {
 	w.tailUsed += len(b)
 }
 
-// dropTail gives the tail chunk to the segment that uses it last.
-func (w *Writer) dropTail() {
+// dropTailLocked gives the tail chunk to the segment that uses it last.
+func (w *Writer) dropTailLocked() {
 	if i := w.tailLast - w.popped; i >= 0 && w.tailLast >= 0 {
 		w.segments[i].chunk = w.tail
 	} else {
@@ -105,9 +105,9 @@ func (w *Writer) dropTail() {
 	w.tail = nil
 }
 
-// advance records n written bytes, removes the wholly written segments and wakes the waiters. The
+// advanceLocked records n written bytes, removes the wholly written segments and wakes the waiters. The
 // caller holds mu.
-func (w *Writer) advance(n int) {
+func (w *Writer) advanceLocked(n int) {
 	w.written += uint64(n)
 	w.partial += n
 	done, frames, bytes := 0, 0, 0
@@ -140,7 +140,7 @@ func (w *Writer) advance(n int) {
 		w.stats.MessagesOut.Add(uint64(frames))
 		w.stats.BytesOut.Add(uint64(bytes - frames*wire.LengthSize))
 	}
-	w.wake()
+	w.wakeLocked()
 }
 
 // Pending returns the number and size of the messages that are not wholly written.
@@ -155,7 +155,7 @@ func (w *Writer) Pending() (messages, bytes int) {
 	for messages = w.frames; ; messages-- {
 		end := done + wire.LengthSize + int(binary.BigEndian.Uint64(first[done:]))
 		if end > w.partial {
-			return messages, w.queued() + w.partial - done - messages*wire.LengthSize
+			return messages, w.queuedLocked() + w.partial - done - messages*wire.LengthSize
 		}
 		done = end
 	}
@@ -166,8 +166,8 @@ func (w *Writer) Pending() (messages, bytes int) {
 func (w *Writer) Unsent() (messages [][]byte) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.awaitCall()
-	all := make([]byte, 0, w.queued()+w.partial)
+	w.awaitCallLocked()
+	all := make([]byte, 0, w.queuedLocked()+w.partial)
 	for _, s := range w.segments {
 		all = append(all, s.buf...)
 	}

@@ -31,18 +31,18 @@ func (w *Writer) AllowSlowPeer() { w.step = SlowStep }
 // AllowSlowPeer asks no more of the peer than to send a SlowStep in each timeout. Call it before Next.
 func (r *Reader) AllowSlowPeer() { r.step = SlowStep }
 
-// watchStall sets the write deadline: the earlier of that for the next step and that for the
+// watchStallLocked sets the write deadline: the earlier of that for the next step and that for the
 // whole queue. The caller holds mu.
-func (w *Writer) watchStall() {
+func (w *Writer) watchStallLocked() {
 	if w.stall == 0 {
 		return
 	}
 	if w.step != SlowStep && (!w.stalling || w.written >= w.wholeAt) {
 		w.wholeAt = w.accepted
-		w.wholeDue = time.Now().Add(w.stall * time.Duration(2+w.queued()/WholeStep))
+		w.wholeDue = time.Now().Add(w.stall * time.Duration(2+w.queuedLocked()/WholeStep))
 	}
 	if !w.stalling || w.written-w.stallAt >= w.step {
-		w.beginStep()
+		w.beginStepLocked()
 	}
 	w.stalling = true
 	due := w.stallDue
@@ -52,15 +52,15 @@ func (w *Writer) watchStall() {
 	_ = w.conn.SetWriteDeadline(due)
 }
 
-// endStall undoes watchStall. The caller holds mu.
-func (w *Writer) endStall() {
+// endStallLocked undoes watchStallLocked. The caller holds mu.
+func (w *Writer) endStallLocked() {
 	if w.stalling {
 		w.stalling = false
 		_ = w.conn.SetWriteDeadline(time.Time{})
 	}
 }
 
-func (w *Writer) beginStep() {
+func (w *Writer) beginStepLocked() {
 	w.stallAt, w.stallDue = w.written, time.Now().Add(w.stall)
 	if w.Acknowledged != nil {
 		w.stallAcks = w.Acknowledged()
@@ -76,7 +76,7 @@ func (w *Writer) kernelSawAStep() bool {
 	if !w.stalling || overdue || w.Acknowledged == nil || w.Acknowledged() < w.stallAcks+w.step {
 		return false
 	}
-	w.beginStep()
-	w.watchStall()
+	w.beginStepLocked()
+	w.watchStallLocked()
 	return true
 }

@@ -24,11 +24,11 @@ func TestStallDeadlineOfWhatComesAfter(t *testing.T) {
 		const stall = 10 * time.Second
 		c := &dueConn{}
 		w := NewWriter(c, nil, 8<<20, stall, &Counters{}, func(error) {})
-		queue := func(n int) { w.add(n, nil, [][]byte{make([]byte, n-wire.LengthSize)}, false) }
+		queue := func(n int) { w.addLocked(n, nil, [][]byte{make([]byte, n-wire.LengthSize)}, false) }
 		begun := time.Now()
 		check := func(want time.Duration) {
 			t.Helper()
-			w.watchStall()
+			w.watchStallLocked()
 			if got := c.due.Sub(begun); got != want {
 				t.Errorf("after %v: %v, want %v", time.Since(begun), got, want)
 			}
@@ -37,16 +37,16 @@ func TestStallDeadlineOfWhatComesAfter(t *testing.T) {
 		check(stall)
 		queue(StallStep) // is not in the whole
 		time.Sleep(9 * time.Second)
-		w.advance(StallStep)
+		w.advanceLocked(StallStep)
 		check(9*time.Second + stall)
 		time.Sleep(9 * time.Second)
-		w.advance(StallStep)
+		w.advanceLocked(StallStep)
 		check(2 * stall) // the whole
 		time.Sleep(time.Second)
-		w.advance(100)
+		w.advanceLocked(100)
 		check(18*time.Second + stall) // the step that began with the last bytes
 		time.Sleep(8 * time.Second)
-		w.advance(StallStep - 100)
+		w.advanceLocked(StallStep - 100)
 		check(27*time.Second + stall)
 	})
 }

@@ -10,36 +10,36 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-func (w *Writer) wake() {
-	w.shrink()
+func (w *Writer) wakeLocked() {
+	w.shrinkLocked()
 	for len(w.waits) > 0 && (w.waits[0].Value <= w.written || w.err != nil) {
 		w.waits.Grant()
 	}
-	for len(w.claims) > 0 && (w.err != nil || w.fits(w.claims[0].Value)) {
+	for len(w.claims) > 0 && (w.err != nil || w.fitsLocked(w.claims[0].Value)) {
 		w.reserved += w.claims[0].Value
 		w.claims.Grant()
 	}
-	if w.rejectedSize > 0 && w.OnRoom != nil && w.fits(w.rejectedSize) {
+	if w.rejectedSize > 0 && w.OnRoom != nil && w.fitsLocked(w.rejectedSize) {
 		w.rejectedSize = 0
 		w.OnRoom()
 	}
 }
 
-// waitForRoom waits until size bytes fit. The caller holds mu, before and after.
-func (w *Writer) waitForRoom(ctx context.Context, deadline time.Time, size int) error {
+// waitForRoomLocked waits until size bytes fit. The caller holds mu, before and after.
+func (w *Writer) waitForRoomLocked(ctx context.Context, deadline time.Time, size int) error {
 	claim := w.claims.Join(0, size)
-	w.beginIfIdle(Streaming) // deferred messages may occupy the room
-	w.wake()
+	w.beginIfIdleLocked(Streaming) // deferred messages may occupy the room
+	w.wakeLocked()
 	if !w.claims.Await(claim, &w.mu, deadline, ctx.Done(), nil) {
-		w.wake()
+		w.wakeLocked()
 		return await.Cause(ctx)
 	}
 	w.reserved -= size
 	return nil
 }
 
-// awaitWritten waits until the stream is written up to at, or the writer ends. The caller holds mu.
-func (w *Writer) awaitWritten(at uint64, deadline time.Time, stop <-chan struct{}) {
+// awaitWrittenLocked waits until the stream is written up to at, or the writer ends. The caller holds mu.
+func (w *Writer) awaitWrittenLocked(at uint64, deadline time.Time, stop <-chan struct{}) {
 	if w.written < at && w.err == nil {
 		w.waits.Await(w.waits.Join(at, at), &w.mu, deadline, stop, nil)
 	}
@@ -54,8 +54,8 @@ func (w *Writer) Reclaim(at uint64, patience time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.written < at && patience > 0 {
-		w.beginIfIdle(AtOnce)
-		w.awaitWritten(at, time.Now().Add(patience), nil)
+		w.beginIfIdleLocked(AtOnce)
+		w.awaitWrittenLocked(at, time.Now().Add(patience), nil)
 	}
 	for w.written < at && w.inCall {
 		w.returned.Wait()
@@ -71,9 +71,9 @@ func (w *Writer) Reclaim(at uint64, patience time.Duration) {
 	}
 }
 
-// awaitCall waits until no system call uses memory of segments. None waits for the
+// awaitCallLocked waits until no system call uses memory of segments. None waits for the
 // socket. The caller holds mu.
-func (w *Writer) awaitCall() {
+func (w *Writer) awaitCallLocked() {
 	for w.inCall {
 		w.returned.Wait()
 	}
@@ -85,8 +85,8 @@ func (w *Writer) Drain(ctx context.Context) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	at := w.accepted
-	w.beginIfIdle(Streaming)
-	w.awaitWritten(at, time.Time{}, ctx.Done())
+	w.beginIfIdleLocked(Streaming)
+	w.awaitWrittenLocked(at, time.Time{}, ctx.Done())
 	switch {
 	case w.written >= at:
 		return nil
@@ -101,7 +101,7 @@ func (w *Writer) Drain(ctx context.Context) error {
 func (w *Writer) IsWritten(at uint64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.awaitCall()
+	w.awaitCallLocked()
 	return w.written >= at
 }
 
@@ -127,9 +127,9 @@ func (w *Writer) SendOverLimit(message []byte) {
 	if w.err != nil || w.isShut {
 		return
 	}
-	w.add(wire.LengthSize+len(message), message, nil, true)
+	w.addLocked(wire.LengthSize+len(message), message, nil, true)
 	if !w.busy {
-		w.begin(AtOnce)
+		w.beginLocked(AtOnce)
 	}
 }
 
@@ -140,12 +140,12 @@ func (w *Writer) OfferSmall(head [2]byte, body []byte, counted bool) bool {
 		return false
 	}
 	w.mu.Lock()
-	if len(w.claims) > 0 || !w.fits(size) || w.err != nil || w.isShut {
+	if len(w.claims) > 0 || !w.fitsLocked(size) || w.err != nil || w.isShut {
 		w.mu.Unlock()
 		return false
 	}
-	b := binary.BigEndian.AppendUint64(w.space(size), uint64(size-wire.LengthSize))
-	w.extend(append(append(b, head[0], head[1]), body...), 1)
+	b := binary.BigEndian.AppendUint64(w.spaceLocked(size), uint64(size-wire.LengthSize))
+	w.extendLocked(append(append(b, head[0], head[1]), body...), 1)
 	w.frames++
 	w.accepted += uint64(size)
 	if counted {
@@ -153,7 +153,7 @@ func (w *Writer) OfferSmall(head [2]byte, body []byte, counted bool) bool {
 		w.offeredBytes += uint64(len(body))
 	}
 	if !w.busy {
-		w.begin(Streaming)
+		w.beginLocked(Streaming)
 	}
 	w.mu.Unlock()
 	return true

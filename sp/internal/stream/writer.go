@@ -79,7 +79,7 @@ type Writer struct {
 	returned     sync.Cond
 	tail         *Chunk // being filled
 	tailUsed     int
-	tailWarm     int   // see warmTail
+	tailWarm     int   // see warmTailLocked
 	tailLast     int64 // segment that uses the tail last, counted as popped is; -1: none
 	popped       int64 // segments, ever
 	callErr      error // of a system call
@@ -129,25 +129,25 @@ func (w *Writer) Send(ctx context.Context, deadline time.Time, u Urgency, head [
 func (w *Writer) Lend(ctx context.Context, deadline time.Time, u Urgency, head []byte, parts ...[]byte) (at uint64, lent bool, err error) {
 	size := wire.LengthSize + len(head) + SizeOf(parts)
 	w.mu.Lock()
-	if len(w.claims) > 0 || !w.fits(size) {
-		if err := w.waitForRoom(ctx, deadline, size); err != nil {
+	if len(w.claims) > 0 || !w.fitsLocked(size) {
+		if err := w.waitForRoomLocked(ctx, deadline, size); err != nil {
 			w.mu.Unlock()
 			return 0, false, err
 		}
 	}
 	if w.err != nil || w.isShut {
 		err := cmp.Or(w.err, ErrShut)
-		w.wake() // room that was granted to it
+		w.wakeLocked() // room that was granted to it
 		w.mu.Unlock()
 		return 0, false, err
 	}
-	lent = w.add(size, head, parts, false)
+	lent = w.addLocked(size, head, parts, false)
 	at = w.accepted
 	if lent && u > Together {
 		u = AtOnce // the caller waits for it
 	}
 	if !w.busy && (u > Together || !w.Collecting.Load()) {
-		w.begin(u)
+		w.beginLocked(u)
 	}
 	w.mu.Unlock()
 	return at, lent, nil
@@ -168,16 +168,16 @@ func (w *Writer) OfferAt(u Urgency, head []byte, parts ...[]byte) (at uint64, er
 	switch {
 	case w.err != nil || w.isShut:
 		return 0, cmp.Or(w.err, ErrShut)
-	case len(w.claims) > 0 || !w.fits(size):
+	case len(w.claims) > 0 || !w.fitsLocked(size):
 		if w.rejectedSize == 0 || size < w.rejectedSize {
 			w.rejectedSize = size
 		}
 		return 0, nil
 	}
-	w.add(size, head, parts, true)
+	w.addLocked(size, head, parts, true)
 	at = w.accepted
 	if !w.busy {
-		w.begin(u)
+		w.beginLocked(u)
 	}
 	return at, nil
 }
@@ -187,10 +187,10 @@ func (w *Writer) TryLend(id, head, body []byte) (at uint64, lent bool) {
 	size := wire.LengthSize + len(id) + len(head) + len(body)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.err != nil || w.isShut || len(w.claims) > 0 || !w.fits(size) {
+	if w.err != nil || w.isShut || len(w.claims) > 0 || !w.fitsLocked(size) {
 		return 0, false
 	}
-	lent = w.addCall(size, id, head, body, false)
+	lent = w.addCallLocked(size, id, head, body, false)
 	return w.accepted, lent
 }
 
@@ -202,19 +202,19 @@ func (w *Writer) OfferCopy(id, head, body []byte) (ok bool, err error) {
 	switch {
 	case w.err != nil || w.isShut:
 		return false, cmp.Or(w.err, ErrShut)
-	case len(w.claims) > 0 || !w.fits(size):
+	case len(w.claims) > 0 || !w.fitsLocked(size):
 		return false, nil
 	case len(body) > InPlace:
 		body = slices.Clone(body)
 	}
-	w.addCall(size, id, head, body, true)
+	w.addCallLocked(size, id, head, body, true)
 	return true, nil
 }
 
-// addCall is add for a request or reply. Its head is always copied, so it may be on the caller's stack.
-func (w *Writer) addCall(size int, id, head, body []byte, constant bool) (lent bool) {
+// addCallLocked is add for a request or reply. Its head is always copied, so it may be on the caller's stack.
+func (w *Writer) addCallLocked(size int, id, head, body []byte, constant bool) (lent bool) {
 	var memory [256]byte
-	return w.add(size, append(append(memory[:0], id...), head...), [][]byte{body}, constant)
+	return w.addLocked(size, append(append(memory[:0], id...), head...), [][]byte{body}, constant)
 }
 
 // Restore queues another Writer's unsent messages as Deferred. They exceed the limit by one message at
@@ -223,11 +223,11 @@ func (w *Writer) Restore(messages [][]byte) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, m := range messages {
-		w.add(wire.LengthSize+len(m), nil, [][]byte{m}, true)
+		w.addLocked(wire.LengthSize+len(m), nil, [][]byte{m}, true)
 	}
 }
 
-func (w *Writer) queued() int { return int(w.accepted - w.written) }
+func (w *Writer) queuedLocked() int { return int(w.accepted - w.written) }
 
 // Offsets returns how far the stream is written, and where it ends.
 func (w *Writer) Offsets() (written, end uint64) {
@@ -236,8 +236,8 @@ func (w *Writer) Offsets() (written, end uint64) {
 	return w.written, w.accepted
 }
 
-// begin starts writing on an idle Writer. The caller holds mu.
-func (w *Writer) begin(u Urgency) {
+// beginLocked starts writing on an idle Writer. The caller holds mu.
+func (w *Writer) beginLocked(u Urgency) {
 	if u == Deferred {
 		return
 	}
@@ -246,14 +246,14 @@ func (w *Writer) begin(u Urgency) {
 	// A Flush has its batch complete, and another goroutine would only delay it.
 	several := w.sealer != nil && (u == Together || u != AtOnce && w.frames > 1)
 	if w.raw == nil || u == Background || several {
-		w.spawn()
+		w.spawnLocked()
 		return
 	}
 	switch u {
 	case Streaming:
 		w.streams = true
 		if now := time.Since(epoch); now-w.idleSince < pause || now-time.Duration(lastLone.Load()) < pause/10 {
-			w.spawn()
+			w.spawnLocked()
 			return
 		}
 		defer func() { lastLone.Store(int64(w.idleSince)) }()
@@ -262,12 +262,12 @@ func (w *Writer) begin(u Urgency) {
 		runtime.Gosched()
 		w.mu.Lock()
 	}
-	w.writeSome()
+	w.writeSomeLocked()
 }
 
-// writeSome writes without blocking and spawns a goroutine for the remainder. The caller holds mu and
+// writeSomeLocked writes without blocking and spawns a goroutine for the remainder. The caller holds mu and
 // has set busy.
-func (w *Writer) writeSome() {
+func (w *Writer) writeSomeLocked() {
 	w.mu.Unlock()
 	var err error
 	if w.sealer != nil {
@@ -276,39 +276,39 @@ func (w *Writer) writeSome() {
 		err = w.raw.Write(w.sink)
 	}
 	w.mu.Lock()
-	w.fail(err)
-	if w.err == nil && w.hasMore() {
-		w.spawn()
+	w.failLocked(err)
+	if w.err == nil && w.hasMoreLocked() {
+		w.spawnLocked()
 		return
 	}
-	w.becomeIdle()
+	w.becomeIdleLocked()
 }
 
-// hasMore reports whether there is anything to write. The caller holds mu.
-func (w *Writer) hasMore() bool {
+// hasMoreLocked reports whether there is anything to write. The caller holds mu.
+func (w *Writer) hasMoreLocked() bool {
 	return len(w.segments) > 0 || w.sealer != nil && !w.sealer.isIdle()
 }
 
 // Flush writes the deferred messages.
 func (w *Writer) Flush() {
 	w.mu.Lock()
-	w.beginIfIdle(AtOnce)
+	w.beginIfIdleLocked(AtOnce)
 	w.mu.Unlock()
 }
 
-func (w *Writer) beginIfIdle(u Urgency) {
+func (w *Writer) beginIfIdleLocked(u Urgency) {
 	if !w.busy && len(w.segments) > 0 && w.err == nil {
-		w.begin(u)
+		w.beginLocked(u)
 	}
 }
 
-// becomeIdle ends the writing. The caller holds mu.
-func (w *Writer) becomeIdle() {
+// becomeIdleLocked ends the writing. The caller holds mu.
+func (w *Writer) becomeIdleLocked() {
 	w.busy = false
 	if w.streams { // the clock costs as much as all of this
 		w.idleSince = time.Since(epoch)
 	}
-	w.endStall()
+	w.endStallLocked()
 	if len(w.segments) == 0 && w.tail != nil {
 		PutChunk(w.tail)
 		w.tail = nil
@@ -318,9 +318,9 @@ func (w *Writer) becomeIdle() {
 	}
 }
 
-// fail ends the Writer if there is an error, calling onError before it wakes the waiters. It must not
+// failLocked ends the Writer if there is an error, calling onError before it wakes the waiters. It must not
 // run inside a RawConn callback, which closing waits for. The caller holds mu and has set busy.
-func (w *Writer) fail(err error) {
+func (w *Writer) failLocked(err error) {
 	if err = cmp.Or(err, w.callErr); err == nil || w.err != nil {
 		return
 	}
@@ -329,7 +329,7 @@ func (w *Writer) fail(err error) {
 	w.onError(err)
 	w.mu.Lock()
 	w.err = cmp.Or(w.err, err)
-	w.wake()
+	w.wakeLocked()
 }
 
 // Close ends the Writer without writing the queue. The caller then closes the connection and calls
@@ -338,7 +338,7 @@ func (w *Writer) Close(err error) {
 	w.mu.Lock()
 	if w.err == nil {
 		w.err = err
-		w.wake()
+		w.wakeLocked()
 	}
 	w.mu.Unlock()
 }

@@ -327,8 +327,8 @@ func writerModel(t *testing.T, way way, seed uint64) {
 	if err := w.Drain(t.Context()); err != nil {
 		t.Error(err)
 	}
-	if n, b := w.Pending(); n != 0 || b != 0 || w.queued() != 0 || w.reserved != 0 || len(w.claims) != 0 {
-		t.Errorf("left: %d messages, %d bytes, %d queued, %d reserved, %d claims", n, b, w.queued(), w.reserved, len(w.claims))
+	if n, b := w.Pending(); n != 0 || b != 0 || w.queuedLocked() != 0 || w.reserved != 0 || len(w.claims) != 0 {
+		t.Errorf("left: %d messages, %d bytes, %d queued, %d reserved, %d claims", n, b, w.queuedLocked(), w.reserved, len(w.claims))
 	}
 	if n := w.stats.MessagesOut.Load(); n != uint64(senders*each) {
 		t.Errorf("%d counted", n)
@@ -495,8 +495,8 @@ func TestWriterRoom(t *testing.T) {
 		mu.Unlock()
 		check(0, 1, 2, 3, 4, 5, 6, 7)
 		read(18)
-		if w.reserved != 0 || len(w.claims) != 0 || w.queued() != 0 {
-			t.Errorf("left: %d reserved, %d claims, %d queued", w.reserved, len(w.claims), w.queued())
+		if w.reserved != 0 || len(w.claims) != 0 || w.queuedLocked() != 0 {
+			t.Errorf("left: %d reserved, %d claims, %d queued", w.reserved, len(w.claims), w.queuedLocked())
 		}
 		mu.Lock()
 		order = nil
@@ -608,8 +608,8 @@ func TestWriterRoomAddsUp(t *testing.T) {
 					}
 					cancel()
 					w.mu.Lock()
-					if q := w.queued() + w.reserved; q > limit || q < 0 || w.reserved < 0 {
-						t.Errorf("%d queued, %d reserved", w.queued(), w.reserved)
+					if q := w.queuedLocked() + w.reserved; q > limit || q < 0 || w.reserved < 0 {
+						t.Errorf("%d queued, %d reserved", w.queuedLocked(), w.reserved)
 					}
 					w.mu.Unlock()
 				}
@@ -916,9 +916,9 @@ func TestWriterForgetsWhatIsWritten(t *testing.T) {
 		const queued, messages = 4, 500
 		most := 0
 		for i := range messages {
-			w.add(size, nil, parts, false)
+			w.addLocked(size, nil, parts, false)
 			if i >= queued {
-				w.advance(size)
+				w.advanceLocked(size)
 			}
 			most = max(most, len(w.segments))
 		}
@@ -935,7 +935,7 @@ func TestWriterForgetsWhatIsWritten(t *testing.T) {
 func TestPendingReadsOneSegment(t *testing.T) {
 	w := NewWriter(nil, nil, 8<<20, 0, new(Counters), nil)
 	w.Restore(slices.Repeat([][]byte{make([]byte, 64)}, 10000))
-	w.advance(3*(wire.LengthSize+64) + 5)
+	w.advanceLocked(3*(wire.LengthSize+64) + 5)
 	for _, s := range w.segments[1:] {
 		clear(s.buf)
 	}
