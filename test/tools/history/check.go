@@ -61,8 +61,8 @@ func validators() []validator {
 	}
 }
 
-// checkFlow checks one sender.
-func (h *History) checkFlow(rows *[promises]Row, f *flow) {
+// checkFlowLocked checks one sender.
+func (h *History) checkFlowLocked(rows *[promises]Row, f *flow) {
 	for _, v := range validators() {
 		if v.flow != nil {
 			v.flow(h, &rows[v.promise], f)
@@ -83,7 +83,7 @@ func (h *History) Check() Report {
 	var sum Tally
 	kinds := make(map[Kind]Tally)
 	for _, f := range h.ordered {
-		h.checkFlow(&rows, f)
+		h.checkFlowLocked(&rows, f)
 		lost, bytes := f.lost()
 		tally := f.tally.Add(Tally{Lost: lost, LostBytes: bytes})
 		sum, kinds[f.cfg.Kind] = sum.Add(tally), kinds[f.cfg.Kind].Add(tally)
@@ -96,7 +96,7 @@ func (h *History) Check() Report {
 	failed := make(map[Kind][]string)
 	for kind, all := range h.errors {
 		for _, e := range all {
-			failed[kind] = append(failed[kind], fmt.Sprintf("%s: %s", h.story(e.f, e.seq), e.text))
+			failed[kind] = append(failed[kind], fmt.Sprintf("%s: %s", h.storyLocked(e.f, e.seq), e.text))
 		}
 	}
 	return Report{Rows: rows[:], Tally: sum, Kinds: kinds, Errors: failed, Took: time.Duration(h.ended - h.began)}
@@ -210,51 +210,53 @@ func (h *History) Verify(t testing.TB, f Floor) Report {
 	return r
 }
 
-// count says that a promise was put to the test. The caller of this and the next
+// countLocked says that a promise was put to the test. The caller of this and the next
 // holds mu.
-func (h *History) count(p Promise) { h.found[p].Checked++ }
+func (h *History) countLocked(p Promise) { h.found[p].Checked++ }
 
-func (h *History) wrong(p Promise, format string, args ...any) { h.found[p].wrong(format, args...) }
+func (h *History) wrongLocked(p Promise, format string, args ...any) {
+	h.found[p].wrong(format, args...)
+}
 
-// when is a time since the beginning.
-func (h *History) when(at int64) string {
+// whenLocked is a time since the beginning.
+func (h *History) whenLocked(at int64) string {
 	return time.Duration(at - h.began).Round(time.Microsecond).String()
 }
 
-// storyOf is story for the message of an event.
-func (h *History) storyOf(e *Event) string {
+// storyOfLocked is story for the message of an event.
+func (h *History) storyOfLocked(e *Event) string {
 	if f := h.flows[e.Sender]; f != nil {
-		return h.story(f, e.Seq)
+		return h.storyLocked(f, e.Seq)
 	}
 	return fmt.Sprintf("number %d of sender %d, who is not known,", e.Seq, e.Sender)
 }
 
-// story is all that is known of a message.
-func (h *History) story(f *flow, seq uint64) string {
+// storyLocked is all that is known of a message.
+func (h *History) storyLocked(f *flow, seq uint64) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "number %d of %s", seq, f.cfg.Name)
 	m := f.at(seq)
 	if m == nil {
 		return b.String()
 	}
-	fmt.Fprintf(&b, " (%s from %s to %s, path %d, %d bytes, sent at %s, ", f.cfg.Kind, f.cfg.From, f.cfg.To, m.path, m.size, h.when(m.begun))
+	fmt.Fprintf(&b, " (%s from %s to %s, path %d, %d bytes, sent at %s, ", f.cfg.Kind, f.cfg.From, f.cfg.To, m.path, m.size, h.whenLocked(m.begun))
 	if m.returned == 0 {
 		b.WriteString("its call has not returned")
 	} else {
-		fmt.Fprintf(&b, "its call said %q at %s", m.state, h.when(m.returned))
+		fmt.Fprintf(&b, "its call said %q at %s", m.state, h.whenLocked(m.returned))
 	}
 	if f.killed {
 		b.WriteString(", its process was killed")
 	}
 	for run := range f.runs(seq) {
-		fmt.Fprintf(&b, ", %v handled it from %s", h.instances[run.by], h.when(run.begun))
+		fmt.Fprintf(&b, ", %v handled it from %s", h.instances[run.by], h.whenLocked(run.begun))
 		switch {
 		case run.done == 0:
 			b.WriteString(" and is not done")
 		case run.failed:
-			fmt.Fprintf(&b, " to %s and failed", h.when(run.done))
+			fmt.Fprintf(&b, " to %s and failed", h.whenLocked(run.done))
 		default:
-			fmt.Fprintf(&b, " to %s", h.when(run.done))
+			fmt.Fprintf(&b, " to %s", h.whenLocked(run.done))
 		}
 	}
 	if m.first.begun == 0 {

@@ -66,7 +66,7 @@ type History struct {
 // New returns an empty History.
 func New(b Bounds) *History {
 	h := &History{bounds: b.withDefaults(), flows: make(map[uint64]*flow), errors: make(map[Kind][]callError), byName: make(map[instanceName]int32)}
-	h.Recorder = newRecorder("", h.apply)
+	h.Recorder = newRecorder("", h.applyLocked)
 	return h
 }
 
@@ -160,34 +160,34 @@ type cut struct {
 	begun, ended int64 // 0: not yet
 }
 
-// apply takes the next event. The caller holds mu.
-func (h *History) apply(e Event) {
+// applyLocked takes the next event. The caller holds mu.
+func (h *History) applyLocked(e Event) {
 	if h.began == 0 {
 		h.began = e.At
 	}
 	h.ended = max(h.ended, e.At)
 	switch e.What {
 	case evSender:
-		h.addSender(&e)
+		h.addSenderLocked(&e)
 	case evBegin:
-		h.begin(&e)
+		h.beginLocked(&e)
 	case evReturn:
-		h.callReturned(&e)
+		h.callReturnedLocked(&e)
 	case evHandle:
-		h.handle(&e)
+		h.handleLocked(&e)
 	case evDone:
-		h.done(&e)
+		h.doneLocked(&e)
 	case evGarbage:
-		h.count(Invention)
-		h.wrong(Invention, "%s was given %s", h.instance(&e), e.Text)
+		h.countLocked(Invention)
+		h.wrongLocked(Invention, "%s was given %s", h.instanceLocked(&e), e.Text)
 	case evUp:
-		i := h.instance(&e)
+		i := h.instanceLocked(&e)
 		if i.identity != "" {
-			h.wrong(Recording, "%v came up twice", i)
+			h.wrongLocked(Recording, "%v came up twice", i)
 		}
 		i.identity, i.process, i.up = e.Identity, e.Process, e.At
 	case evDown:
-		h.instance(&e).down = e.At
+		h.instanceLocked(&e).down = e.At
 	case evKilled:
 		for _, i := range h.instances {
 			if i.process == e.Text && i.down == 0 {
@@ -206,9 +206,9 @@ func (h *History) apply(e Event) {
 			}
 		}
 	case evEnter, evExit:
-		h.instance(&e).changeGroups(&e)
+		h.instanceLocked(&e).changeGroups(&e)
 	case evSees:
-		i := h.instance(&e)
+		i := h.instanceLocked(&e)
 		i.views = append(i.views, view{e.At, e.Names})
 	case evCut:
 		h.cuts = append(h.cuts, &cut{from: e.From, to: e.To, begun: e.At})
@@ -220,30 +220,30 @@ func (h *History) apply(e Event) {
 		}
 	case evQueue:
 		if 2*e.Bytes > e.Limit {
-			h.count(Bounded) // an empty queue proves nothing
+			h.countLocked(Bounded) // an empty queue proves nothing
 		}
 		if e.Bytes > e.Limit {
-			h.wrong(Bounded, "%v: %s holds %d bytes, and may hold %d, at %s", h.instance(&e), e.Text, e.Bytes, e.Limit, h.when(e.At))
+			h.wrongLocked(Bounded, "%v: %s holds %d bytes, and may hold %d, at %s", h.instanceLocked(&e), e.Text, e.Bytes, e.Limit, h.whenLocked(e.At))
 		}
 	case evShutdown:
-		i := h.instance(&e)
+		i := h.instanceLocked(&e)
 		i.ends = append(i.ends, shutdown{e.Begun, e.At, e.Text})
 	case evResult:
-		h.count(e.Promise)
+		h.countLocked(e.Promise)
 		if e.Text != "" {
-			h.wrong(e.Promise, "%s: %s", h.storyOf(&e), e.Text)
+			h.wrongLocked(e.Promise, "%s: %s", h.storyOfLocked(&e), e.Text)
 		}
 	case evWrong:
-		h.wrong(e.Promise, "%s", e.Text)
+		h.wrongLocked(e.Promise, "%s", e.Text)
 	default:
-		h.wrong(Recording, "an event %q of process %q", e.What, e.Process)
+		h.wrongLocked(Recording, "an event %q of process %q", e.What, e.Process)
 	}
 }
 
-// instance is the one that an event is of.
-func (h *History) instance(e *Event) *instance { return h.instances[h.index(e)] }
+// instanceLocked is the one that an event is of.
+func (h *History) instanceLocked(e *Event) *instance { return h.instances[h.indexLocked(e)] }
 
-func (h *History) index(e *Event) int32 {
+func (h *History) indexLocked(e *Event) int32 {
 	name := instanceName{e.Node, e.Instance}
 	i, ok := h.byName[name]
 	if !ok {
@@ -254,9 +254,9 @@ func (h *History) index(e *Event) int32 {
 	return i
 }
 
-func (h *History) addSender(e *Event) {
+func (h *History) addSenderLocked(e *Event) {
 	if f := h.flows[e.Sender]; f != nil {
-		h.wrong(Recording, "%s and %s have one number; give one of them another name", f.cfg.Name, e.Config.Name)
+		h.wrongLocked(Recording, "%s and %s have one number; give one of them another name", f.cfg.Name, e.Config.Name)
 		return
 	}
 	f := &flow{id: e.Sender, cfg: *e.Config, process: e.Process, last: make(map[uint32]uint64)}
@@ -275,10 +275,10 @@ func (f *flow) at(seq uint64) *message {
 	return &f.open[seq-f.settled-1]
 }
 
-func (h *History) begin(e *Event) {
+func (h *History) beginLocked(e *Event) {
 	f := h.flows[e.Sender]
 	if f == nil {
-		h.wrong(Recording, "a call of sender %d, who is not known", e.Sender)
+		h.wrongLocked(Recording, "a call of sender %d, who is not known", e.Sender)
 		return
 	}
 	if e.Seq == f.settled+uint64(len(f.open))+1 {
@@ -288,11 +288,11 @@ func (h *History) begin(e *Event) {
 	}
 	m := f.at(e.Seq)
 	if m == nil || m.state != Refused && m.state != Unsent {
-		h.wrong(Recording, "%s is sent again, and was not refused", h.story(f, e.Seq))
+		h.wrongLocked(Recording, "%s is sent again, and was not refused", h.storyLocked(f, e.Seq))
 		return
 	}
 	if m.first.begun != 0 {
-		h.wrong(Refusal, "%s", h.story(f, e.Seq))
+		h.wrongLocked(Refusal, "%s", h.storyLocked(f, e.Seq))
 	}
 	m.begun, m.returned, m.state, m.path = e.At, 0, Sending, e.Path
 	if !e.Resent {
@@ -300,7 +300,7 @@ func (h *History) begin(e *Event) {
 	}
 }
 
-func (h *History) callReturned(e *Event) {
+func (h *History) callReturnedLocked(e *Event) {
 	f := h.flows[e.Sender]
 	var m *message
 	if f != nil {
@@ -315,12 +315,12 @@ func (h *History) callReturned(e *Event) {
 		f.tally.Accepted--
 	}
 	if m == nil || m.state != from {
-		h.wrong(Recording, "%s became %q", h.storyOf(e), e.Outcome)
+		h.wrongLocked(Recording, "%s became %q", h.storyOfLocked(e), e.Outcome)
 		return
 	}
 	m.state = e.Outcome
 	if e.Outcome == Refused || e.Outcome == Unsent {
-		h.count(Refusal)
+		h.countLocked(Refusal)
 	}
 	switch e.Outcome {
 	case Accepted:
@@ -341,36 +341,36 @@ func (h *History) callReturned(e *Event) {
 	if all := h.errors[f.cfg.Kind]; len(all) < maxErrors && (e.Outcome == Unknown || e.Outcome == Refused) {
 		h.errors[f.cfg.Kind] = append(all, callError{f, e.Seq, e.Text})
 	}
-	h.count(Late)
+	h.countLocked(Late)
 	if time.Duration(e.Late) > h.bounds.Late {
-		h.late = append(h.late, lateCall{f.process, e.At - e.Late, e.At, fmt.Sprintf("%s (%s)", h.story(f, e.Seq), e.Text)})
+		h.late = append(h.late, lateCall{f.process, e.At - e.Late, e.At, fmt.Sprintf("%s (%s)", h.storyLocked(f, e.Seq), e.Text)})
 	} else {
 		h.found[Late].Slowest = max(h.found[Late].Slowest, time.Duration(e.Late))
 	}
 	if e.Replied {
-		h.count(Reply)
+		h.countLocked(Reply)
 		if e.Text != "" {
-			h.wrong(Reply, "%s: %s", h.story(f, e.Seq), e.Text)
+			h.wrongLocked(Reply, "%s: %s", h.storyLocked(f, e.Seq), e.Text)
 		}
 	}
 }
 
-func (h *History) handle(e *Event) {
-	h.count(Invention)
+func (h *History) handleLocked(e *Event) {
+	h.countLocked(Invention)
 	f := h.flows[e.Sender]
 	if f == nil {
-		h.wrong(Invention, "%v was given number %d of sender %d, who is not known", h.instance(e), e.Seq, e.Sender)
+		h.wrongLocked(Invention, "%v was given number %d of sender %d, who is not known", h.instanceLocked(e), e.Seq, e.Sender)
 		return
 	}
 	if f.cfg.Sequence != AnyOrder {
-		h.count(Order)
+		h.countLocked(Order)
 		line := uint32(0)
 		if f.cfg.Kind == Stream {
 			line = e.Path // each stream by itself
 		}
 		if last := f.last[line]; e.Seq <= last && e.Seq > f.settled { // what is settled was handled twice
 			if m := f.at(e.Seq); m == nil || m.first.begun == 0 {
-				h.wrong(Order, "%s was handled at %s, after number %d of the same sender", h.story(f, e.Seq), h.when(e.At), last)
+				h.wrongLocked(Order, "%s was handled at %s, after number %d of the same sender", h.storyLocked(f, e.Seq), h.whenLocked(e.At), last)
 			}
 		}
 		f.last[line] = max(f.last[line], e.Seq)
@@ -378,18 +378,18 @@ func (h *History) handle(e *Event) {
 	m := f.at(e.Seq)
 	switch {
 	case m == nil && e.Seq <= f.settled:
-		h.wrong(Once, "number %d of %s was handled by %v at %s, when it was over for long", e.Seq, f.cfg.Name, h.instance(e), h.when(e.At))
+		h.wrongLocked(Once, "number %d of %s was handled by %v at %s, when it was over for long", e.Seq, f.cfg.Name, h.instanceLocked(e), h.whenLocked(e.At))
 		return
 	case m == nil:
-		h.wrong(Invention, "number %d of %s was handled by %v at %s, and never sent", e.Seq, f.cfg.Name, h.instance(e), h.when(e.At))
+		h.wrongLocked(Invention, "number %d of %s was handled by %v at %s, and never sent", e.Seq, f.cfg.Name, h.instanceLocked(e), h.whenLocked(e.At))
 		return
 	}
 	if m.made != e.Path {
-		h.wrong(Refusal, "%s was handled as it was sent on path %d, and was sent again on %d since that call said that it was not delivered", h.story(f, e.Seq), e.Path, m.made)
+		h.wrongLocked(Refusal, "%s was handled as it was sent on path %d, and was sent again on %d since that call said that it was not delivered", h.storyLocked(f, e.Seq), e.Path, m.made)
 	} else if m.size != uint32(e.Size) {
-		h.wrong(Invention, "%s was handled with %d bytes", h.story(f, e.Seq), e.Size)
+		h.wrongLocked(Invention, "%s was handled with %d bytes", h.storyLocked(f, e.Seq), e.Size)
 	}
-	run := handling{begun: e.At, by: h.index(e)}
+	run := handling{begun: e.At, by: h.indexLocked(e)}
 	if m.first.begun == 0 {
 		m.first = run
 		f.tally.Handled++
@@ -402,7 +402,7 @@ func (h *History) handle(e *Event) {
 	f.tally.Repeated++
 }
 
-func (h *History) done(e *Event) {
+func (h *History) doneLocked(e *Event) {
 	f := h.flows[e.Sender]
 	if f == nil {
 		return // it was told when it began
@@ -411,7 +411,7 @@ func (h *History) done(e *Event) {
 	if m == nil {
 		return // settled since
 	}
-	by := h.index(e)
+	by := h.indexLocked(e)
 	end := func(r *handling) bool {
 		if r.begun == 0 || r.done != 0 || r.by != by {
 			return false
@@ -428,7 +428,7 @@ func (h *History) done(e *Event) {
 			return
 		}
 	}
-	h.wrong(Recording, "%s: a handler of %v is done that had not begun", h.story(f, e.Seq), h.instances[by])
+	h.wrongLocked(Recording, "%s: a handler of %v is done that had not begun", h.storyLocked(f, e.Seq), h.instances[by])
 }
 
 // runs yields the handlings of number seq, in the order in which they began.
@@ -454,26 +454,26 @@ func (f *flow) runs(seq uint64) func(yield func(*handling) bool) {
 func (h *History) Settle(senders ...*Sender) (lost, bytes int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, f := range h.of(senders) {
+	for _, f := range h.ofLocked(senders) {
 		n := len(f.open)
 		for n > 0 && (f.open[n-1].state == Refused || f.open[n-1].state == Unsent) {
 			n--
 		}
-		l, b := h.settle(f, n)
+		l, b := h.settleLocked(f, n)
 		lost, bytes = lost+l, bytes+b
 	}
 	return lost, bytes
 }
 
-// trim settles the beginning of what each sender has sent, as far as it was answered.
+// trimLocked settles the beginning of what each sender has sent, as far as it was answered.
 // The caller holds mu.
-func (h *History) trim() {
+func (h *History) trimLocked() {
 	for _, f := range h.ordered {
 		n := 0
 		for n < len(f.open) && f.over(&f.open[n], f.settled+uint64(n)+1) {
 			n++
 		}
-		h.settle(f, n)
+		h.settleLocked(f, n)
 	}
 }
 
@@ -490,11 +490,11 @@ func (f *flow) over(m *message, seq uint64) bool {
 	return m.first.begun != 0 // else its record may be still to come
 }
 
-// settle checks the first n messages that a sender has open, and forgets them.
-func (h *History) settle(f *flow, n int) (lost, bytes int) {
+// settleLocked checks the first n messages that a sender has open, and forgets them.
+func (h *History) settleLocked(f *flow, n int) (lost, bytes int) {
 	rest := f.open[n:]
 	f.open = f.open[:n]
-	h.checkFlow(&h.found, f)
+	h.checkFlowLocked(&h.found, f)
 	lost, bytes = f.lost()
 	f.tally.Lost += lost
 	f.tally.LostBytes += bytes
@@ -506,8 +506,8 @@ func (h *History) settle(f *flow, n int) (lost, bytes int) {
 	return lost, bytes
 }
 
-// of is the flows of these senders, or all.
-func (h *History) of(senders []*Sender) []*flow {
+// ofLocked is the flows of these senders, or all.
+func (h *History) ofLocked(senders []*Sender) []*flow {
 	if len(senders) == 0 {
 		return h.ordered
 	}

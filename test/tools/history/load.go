@@ -78,7 +78,7 @@ func merge(b Bounds, sources []*source, trim bool) (*History, error) {
 			return nil, fmt.Errorf("history: %w", err)
 		}
 		if trim && order%trimEvery == 0 {
-			h.trim()
+			h.trimLocked()
 		}
 	}
 	wait.apply(h, math.MaxInt64)
@@ -120,7 +120,7 @@ func (w *waiting) Pop() any {
 // apply applies those that come before a time.
 func (w *waiting) apply(h *History, before int64) {
 	for len(*w) > 0 && (*w)[0].place < before {
-		h.apply(heap.Pop(w).(waiter).e)
+		h.applyLocked(heap.Pop(w).(waiter).e)
 	}
 }
 

@@ -32,12 +32,12 @@ func OpenLog(path, process string) (*Log, error) {
 // Close closes it.
 func NewLog(file io.WriteCloser, process string) *Log {
 	l := &Log{file: file}
-	l.Recorder = newRecorder(process, l.write)
+	l.Recorder = newRecorder(process, l.writeLocked)
 	return l
 }
 
-// write is called with mu held.
-func (l *Log) write(e Event) {
+// writeLocked is called with mu held.
+func (l *Log) writeLocked(e Event) {
 	if l.err != nil {
 		return
 	}

@@ -13,8 +13,8 @@ import (
 // pair is the traffic from one node to another.
 type pair struct{ from, to string }
 
-// traffic is the messages of each pair that are not settled.
-func (h *History) traffic() map[pair][]sent {
+// trafficLocked is the messages of each pair that are not settled.
+func (h *History) trafficLocked() map[pair][]sent {
 	all := make(map[pair][]sent)
 	for _, f := range h.ordered {
 		p := pair{f.cfg.From, f.cfg.To}
@@ -68,10 +68,10 @@ func flowed(all []sent, since int64, by int32) (first int64) {
 	return first
 }
 
-// disturbed reports whether between these times the way from one to the other was cut
+// disturbedLocked reports whether between these times the way from one to the other was cut
 // again, or one of them came or went. What ends at the moment at which one goes, in simulated
 // time, ends because of that.
-func (h *History) disturbed(p pair, from, to int64) bool {
+func (h *History) disturbedLocked(p pair, from, to int64) bool {
 	for _, c := range h.cuts {
 		same := pair{c.from, c.to} == p || pair{c.to, c.from} == p
 		if same && c.begun < to && (c.ended == 0 || c.ended > from) {
@@ -86,18 +86,18 @@ func (h *History) disturbed(p pair, from, to int64) bool {
 	return false
 }
 
-// there reports whether one life of the node lasted from one time to the other, and no
+// thereLocked reports whether one life of the node lasted from one time to the other, and no
 // shutdown began.
-func (h *History) there(node string, from, to int64) bool {
+func (h *History) thereLocked(node string, from, to int64) bool {
 	return slices.ContainsFunc(h.instances, func(i *instance) bool {
 		return i.node == node && i.up <= from && (i.down == 0 || i.down > to) &&
 			!slices.ContainsFunc(i.ends, func(e shutdown) bool { return e.begun <= to })
 	})
 }
 
-// sees is when the node lists other as alive, from then on at the earliest; false:
+// seesLocked is when the node lists other as alive, from then on at the earliest; false:
 // never again. A node whose view is not known sees all.
-func (h *History) sees(node, other string, since int64) (int64, bool) {
+func (h *History) seesLocked(node, other string, since int64) (int64, bool) {
 	var views []view
 	for _, i := range h.instances {
 		if i.node == node && (i.down == 0 || i.down > since) {
@@ -128,30 +128,30 @@ func flowsAfterCuts(h *History, r *Row) {
 	if len(h.cuts) == 0 {
 		return
 	}
-	traffic := h.traffic()
+	traffic := h.trafficLocked()
 	for _, c := range h.cuts {
 		if c.ended == 0 {
 			continue
 		}
 		p := pair{c.from, c.to}
-		since, ok := h.sees(c.from, c.to, c.ended)
+		since, ok := h.seesLocked(c.from, c.to, c.ended)
 		until := since + int64(h.bounds.Heal)
 		first := flowed(traffic[p], c.ended, -1)
 		if first != 0 && first <= until {
 			r.took(max(0, first-since))
-		} else if ok && wanted(traffic[p], since, until) && h.there(c.to, c.begun, until) && !h.disturbed(p, c.ended+1, until) {
+		} else if ok && wanted(traffic[p], since, until) && h.thereLocked(c.to, c.begun, until) && !h.disturbedLocked(p, c.ended+1, until) {
 			r.Checked++
 			r.wrong("from %s to %s: cut at %s, healed at %s, listed as alive at %s, and %s", c.from, c.to,
-				h.when(c.begun), h.when(c.ended), h.when(since), h.flowedAt(first, since))
+				h.whenLocked(c.begun), h.whenLocked(c.ended), h.whenLocked(since), h.flowedAtLocked(first, since))
 		}
 	}
 }
 
-func (h *History) flowedAt(first, since int64) string {
+func (h *History) flowedAtLocked(first, since int64) string {
 	if first == 0 {
 		return "nothing was handled any more"
 	}
-	return "nothing was handled until " + h.when(first) + ", which is " + time.Duration(first-since).Round(time.Millisecond).String() + " later"
+	return "nothing was handled until " + h.whenLocked(first) + ", which is " + time.Duration(first-since).Round(time.Millisecond).String() + " later"
 }
 
 // reachedAfterRestarts is P10: whoever keeps sending to a node reaches its next
@@ -163,7 +163,7 @@ func reachedAfterRestarts(h *History, r *Row) {
 			continue
 		}
 		if traffic == nil {
-			traffic = h.traffic()
+			traffic = h.trafficLocked()
 		}
 		for p, all := range traffic {
 			until := next.up + int64(h.bounds.Restart)
@@ -173,9 +173,9 @@ func reachedAfterRestarts(h *History, r *Row) {
 			first := flowed(all, next.up, int32(i))
 			if first != 0 && first <= until {
 				r.took(first - next.up)
-			} else if !h.disturbed(p, next.up, until) && wanted(all, next.up, until) {
+			} else if !h.disturbedLocked(p, next.up, until) && wanted(all, next.up, until) {
 				r.Checked++
-				r.wrong("from %s to %v, which came up at %s: %s", p.from, next, h.when(next.up), h.flowedAt(first, next.up))
+				r.wrong("from %s to %v, which came up at %s: %s", p.from, next, h.whenLocked(next.up), h.flowedAtLocked(first, next.up))
 			}
 			if first == 0 {
 				continue
@@ -183,7 +183,7 @@ func reachedAfterRestarts(h *History, r *Row) {
 			for _, s := range all {
 				for run := range s.f.runs(s.seq) {
 					if by := h.instances[run.by]; by.node == p.to && by.up < next.up && s.f.at(s.seq).begun > first {
-						r.wrong("%s went to %v, and %s had reached %v at %s", h.story(s.f, s.seq), by, p.from, next, h.when(first))
+						r.wrong("%s went to %v, and %s had reached %v at %s", h.storyLocked(s.f, s.seq), by, p.from, next, h.whenLocked(first))
 					}
 				}
 			}
@@ -201,18 +201,18 @@ func nothingLeft(h *History, r *Row) {
 			r.Checked++
 			for _, f := range h.ordered {
 				if f.cfg.To == i.node {
-					h.acknowledged(r, f, int32(index), end)
+					h.acknowledgedLocked(r, f, int32(index), end)
 				}
 				if f.cfg.From == i.node {
-					h.sentOut(r, f, i, end)
+					h.sentOutLocked(r, f, i, end)
 				}
 			}
 		}
 	}
 }
 
-// acknowledged checks what an instance has handled before it shut down.
-func (h *History) acknowledged(r *Row, f *flow, by int32, end shutdown) {
+// acknowledgedLocked checks what an instance has handled before it shut down.
+func (h *History) acknowledgedLocked(r *Row, f *flow, by int32, end shutdown) {
 	i := h.instances[by]
 	for k := range f.open {
 		m, seq := &f.open[k], f.settled+uint64(k)+1
@@ -224,16 +224,16 @@ func (h *History) acknowledged(r *Row, f *flow, by int32, end shutdown) {
 				continue
 			}
 			if run.begun > end.done+h.skew || run.done == 0 || run.done > end.done+h.skew {
-				r.wrong("%v had shut down well at %s, and %s", i, h.when(end.done), h.story(f, seq))
-			} else if m.state == Unknown && !m.over && f.cfg.Kind != Push && run.done > end.begun && !h.disturbed(pair{f.cfg.From, f.cfg.To}, run.begun, m.returned) {
-				r.wrong("%v has shut down well from %s to %s, and its sender does not know what became of %s", i, h.when(end.begun), h.when(end.done), h.story(f, seq))
+				r.wrong("%v had shut down well at %s, and %s", i, h.whenLocked(end.done), h.storyLocked(f, seq))
+			} else if m.state == Unknown && !m.over && f.cfg.Kind != Push && run.done > end.begun && !h.disturbedLocked(pair{f.cfg.From, f.cfg.To}, run.begun, m.returned) {
+				r.wrong("%v has shut down well from %s to %s, and its sender does not know what became of %s", i, h.whenLocked(end.begun), h.whenLocked(end.done), h.storyLocked(f, seq))
 			}
 		}
 	}
 }
 
-// sentOut checks what an instance has sent before it shut down.
-func (h *History) sentOut(r *Row, f *flow, i *instance, end shutdown) {
+// sentOutLocked checks what an instance has sent before it shut down.
+func (h *History) sentOutLocked(r *Row, f *flow, i *instance, end shutdown) {
 	if f.process != i.process {
 		return // another life's
 	}
@@ -243,18 +243,18 @@ func (h *History) sentOut(r *Row, f *flow, i *instance, end shutdown) {
 			continue
 		}
 		if m.returned == 0 || m.returned > end.done+h.skew {
-			r.wrong("%v had shut down well at %s, and %s", i, h.when(end.done), h.story(f, seq))
+			r.wrong("%v had shut down well at %s, and %s", i, h.whenLocked(end.done), h.storyLocked(f, seq))
 		}
 		if f.cfg.Kind == Push && m.state == Accepted && m.first.begun == 0 &&
-			h.there(f.cfg.To, m.begun, m.begun) && !h.closed(f.cfg.To, m.begun) && !h.disturbed(pair{f.cfg.From, f.cfg.To}, m.begun, end.done) {
-			r.wrong("%v had shut down well at %s, and lost %s", i, h.when(end.done), h.story(f, seq))
+			h.thereLocked(f.cfg.To, m.begun, m.begun) && !h.closedLocked(f.cfg.To, m.begun) && !h.disturbedLocked(pair{f.cfg.From, f.cfg.To}, m.begun, end.done) {
+			r.wrong("%v had shut down well at %s, and lost %s", i, h.whenLocked(end.done), h.storyLocked(f, seq))
 		}
 	}
 }
 
-// closed reports whether an instance of the node shut down or was no more after that
+// closedLocked reports whether an instance of the node shut down or was no more after that
 // time.
-func (h *History) closed(node string, since int64) bool {
+func (h *History) closedLocked(node string, since int64) bool {
 	return slices.ContainsFunc(h.instances, func(i *instance) bool {
 		return i.node == node && (i.down > since || slices.ContainsFunc(i.ends, func(e shutdown) bool { return e.done > since }))
 	})
@@ -284,7 +284,7 @@ func exactlyTheLive(h *History, r *Row) {
 	if !slices.ContainsFunc(h.instances, func(i *instance) bool { return len(i.views) > 0 }) {
 		return
 	}
-	faults := h.faults()
+	faults := h.faultsLocked()
 	for k, f := range faults {
 		until, last := int64(math.MaxInt64), k == len(faults)-1
 		if !last {
@@ -308,17 +308,17 @@ func exactlyTheLive(h *History, r *Row) {
 				r.took(right - f.ended)
 			case last || until > f.ended+late:
 				r.Checked++
-				r.wrong("the fault that began at %s ended at %s, the live ones are %v, and %v %s", h.when(f.begun), h.when(f.ended), live, i, h.lists(right, f.ended, end))
+				r.wrong("the fault that began at %s ended at %s, the live ones are %v, and %v %s", h.whenLocked(f.begun), h.whenLocked(f.ended), live, i, h.listsLocked(right, f.ended, end))
 			}
 		}
 	}
 }
 
-func (h *History) lists(right, since int64, end view) string {
+func (h *History) listsLocked(right, since int64, end view) string {
 	if right == 0 {
-		return fmt.Sprintf("lists %v since %s", end.names, h.when(end.at))
+		return fmt.Sprintf("lists %v since %s", end.names, h.whenLocked(end.at))
 	}
-	return fmt.Sprintf("lists them only since %s, which is %v later", h.when(right), time.Duration(right-since).Round(time.Millisecond))
+	return fmt.Sprintf("lists them only since %s, which is %v later", h.whenLocked(right), time.Duration(right-since).Round(time.Millisecond))
 }
 
 // agrees is since when the instance lists exactly these, between two times: since itself
@@ -341,10 +341,10 @@ func (i *instance) agrees(live []string, since, until int64) (right int64, end v
 // fault is a time in which something went wrong.
 type fault struct{ begun, ended int64 }
 
-// faults is the times of cuts, suspensions, shutdowns and changes of who is there, those that
+// faultsLocked is the times of cuts, suspensions, shutdowns and changes of who is there, those that
 // overlap as one, in their order; those that never ended are left out with all that
 // follow.
-func (h *History) faults() (all []fault) {
+func (h *History) faultsLocked() (all []fault) {
 	var each []fault
 	for _, c := range h.cuts {
 		each = append(each, fault{c.begun, c.ended})
