@@ -54,9 +54,9 @@ func (p *pending) size() int {
 	return len(p.env.Body) + headerBytes(p.env.Headers) + codec.EnvelopeOverhead
 }
 
-// add queues p, or fails with ErrClosed or ErrBusy. An empty backlog admits a message of any size.
+// addLocked queues p, or fails with ErrClosed or ErrBusy. An empty backlog admits a message of any size.
 // The caller holds mu.
-func (x *backlogs) add(p pending) error {
+func (x *backlogs) addLocked(p pending) error {
 	from, size, limit := p.env.From, p.size(), x.m.cfg.QueueBytes
 	b := x.senders[from]
 	if x.m.ctx.Err() != nil {
@@ -148,7 +148,7 @@ func (m *Messenger) accept(env *codec.Envelope, in *sp.Inbound) (s codec.Status,
 	}
 	m.accepted.mu.Lock()
 	defer m.accepted.mu.Unlock()
-	switch m.accepted.add(p) {
+	switch m.accepted.addLocked(p) {
 	case nil:
 		return codec.StatusOK, "", true
 	case ErrBusy:

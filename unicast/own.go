@@ -91,9 +91,9 @@ func (o *own) push(ctx context.Context, m *Messenger, env *codec.Envelope) *Erro
 	p.env.ID, p.env.Body = m.nextPushID(), copied(env.Body)
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	err := x.add(p)
+	err := x.addLocked(p)
 	if err == ErrBusy {
-		x.shrunk.Await(&x.mu, ctx.Done(), m.ctx.Done(), func() bool { err = x.add(p); return err != ErrBusy })
+		x.shrunk.Await(&x.mu, ctx.Done(), m.ctx.Done(), func() bool { err = x.addLocked(p); return err != ErrBusy })
 	}
 	if err == nil {
 		return nil

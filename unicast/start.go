@@ -101,9 +101,9 @@ func (m *Messenger) Start(ctx context.Context, c *Call, kind codec.Kind, node, t
 
 	u.mu.Lock()
 	var conn *sp.RequestConn
-	accepted := u.isServing() && c.findWay()
+	accepted := u.isServingLocked() && c.findWay()
 	if accepted {
-		c.span = m.timings.calls[kind].Start(u.add(c, now))
+		c.span = m.timings.calls[kind].Start(u.addLocked(c, now))
 		if c.stage == idle {
 			conn = c.advance(now)
 		}
@@ -176,7 +176,7 @@ func (c *Call) enterLink() bool {
 // advance takes a call that is new, or whose wait has ended, to its next wait. It returns the connection to flush, or nil.
 func (c *Call) advance(now time.Duration) *sp.RequestConn {
 	if c.stage == awaitsReply || c.link == nil && !c.addressMember(now) {
-		c.handOver(nil)
+		c.handOverLocked(nil)
 		return nil
 	}
 	if c.stage != awaitsSlot && !c.link.RequestSlot(&c.waiter, c.class(), c.env.Topic, len(c.env.Body), (*listener)(c)) {
@@ -184,7 +184,7 @@ func (c *Call) advance(now time.Duration) *sp.RequestConn {
 		return nil
 	}
 	if !c.waiter.IsHeld() || c.cause(now) != nil || c.link.IsRetired() || !c.send(now) {
-		c.handOver(nil)
+		c.handOverLocked(nil)
 		return nil
 	}
 	c.stage = awaitsReply
@@ -264,11 +264,11 @@ func (l *listener) Replied(frame []byte, b *flush.Batch) {
 	m.unattended.mu.Lock()
 	c.carrier.NoteReply(c.env.Topic, len(frame))
 	if err != nil || reply.Status != codec.StatusOK || reply.ID != c.env.ID {
-		c.handOver(append([]byte{}, frame...))
+		c.handOverLocked(append([]byte{}, frame...))
 		m.unattended.mu.Unlock()
 		return
 	}
-	m.unattended.remove(c)
+	m.unattended.removeLocked(c)
 	m.unattended.mu.Unlock()
 
 	c.waiter.Release()

@@ -7,8 +7,8 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// handOver continues c on the general way, in a goroutine. frame is its reply, or nil. unattended.mu is held.
-func (c *Call) handOver(frame []byte) {
+// handOverLocked continues c on the general way, in a goroutine. frame is its reply, or nil. unattended.mu is held.
+func (c *Call) handOverLocked(frame []byte) {
 	m, u := c.m, &c.m.unattended
 	ctx, stop := context.WithDeadline(c.ctx, m.started.Add(c.deadline))
 	if c.canceled {
@@ -20,7 +20,7 @@ func (c *Call) handOver(frame []byte) {
 		reply, member, failure := c.resume(ctx, frame)
 		stop()
 		u.mu.Lock()
-		u.remove(c)
+		u.removeLocked(c)
 		u.mu.Unlock()
 		c.complete(reply, member, failure, nil)
 	})

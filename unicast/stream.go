@@ -64,7 +64,7 @@ type Stream struct {
 	arrived  await.Notifier  // notified when in changes
 	reset    codec.StreamAck // why this side aborted it; zero: it did not
 	handling bool            // its handler runs
-	holders  int             // goroutines that keep its place, see hold
+	holders  int             // goroutines that keep its place, see holdLocked
 	caller   string          // of an accepted one: the name of its opener's latest connection
 	group    string          // that it was opened at, or ""
 
@@ -128,7 +128,7 @@ func (s *Stream) Send(ctx context.Context, msg []byte) error {
 			return false, nil // await returns the error of ctx
 		}
 		s.out.Write(msg)
-		s.advance()
+		s.advanceLocked()
 		s.set.messagesSent.Add(1)
 		s.set.bytesSent.Add(uint64(len(msg)))
 		return true, nil
@@ -200,16 +200,16 @@ func (s *Stream) read(ctx context.Context, whole bool, from func() (bool, error)
 		s.in.Room = s.claim.IsGranted()
 		ok, err := from()
 		if err != nil && err != io.EOF {
-			return false, s.damaged(err)
+			return false, s.damagedLocked(err)
 		}
-		s.claimRoom(whole)
-		s.advance()
+		s.claimRoomLocked(whole)
+		s.advanceLocked()
 		return ok, err
 	})
 }
 
-// claimRoom claims or releases the memory for the message being received. The caller holds mu.
-func (s *Stream) claimRoom(whole bool) {
+// claimRoomLocked claims or releases the memory for the message being received. The caller holds mu.
+func (s *Stream) claimRoomLocked(whole bool) {
 	lacks := s.in.Lacks()
 	switch {
 	case whole && s.claim == nil && lacks > 0:
@@ -227,7 +227,7 @@ func (s *Stream) claimRoom(whole bool) {
 func (s *Stream) CloseWrite(ctx context.Context) error {
 	return s.await(ctx, "close", &s.progress, func() (bool, error) {
 		s.out.End()
-		s.advance()
+		s.advanceLocked()
 		switch {
 		case s.out.Consumed():
 			return true, nil
@@ -246,9 +246,9 @@ func (s *Stream) Close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.out.Fin || s.out.Credit.Stopped {
-		s.finish()
+		s.finishLocked()
 	} else {
-		s.abort(ErrStreamClosed, codec.StreamResetProgram, "closed before its end")
+		s.abortLocked(ErrStreamClosed, codec.StreamResetProgram, "closed before its end")
 	}
 	return nil
 }
@@ -258,22 +258,22 @@ func (s *Stream) Close() error {
 func (s *Stream) Reset(reason string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.abort(ErrStreamClosed, codec.StreamResetProgram, reason)
+	s.abortLocked(ErrStreamClosed, codec.StreamResetProgram, reason)
 }
 
-// finish ends both directions in good order. The caller holds mu.
-func (s *Stream) finish() {
+// finishLocked ends both directions in good order. The caller holds mu.
+func (s *Stream) finishLocked() {
 	s.out.End()
 	if !s.in.AllRead() {
-		s.stopReading()
+		s.stopReadingLocked()
 	}
-	s.advance()
+	s.advanceLocked()
 }
 
-// stopReading drops the unread data. The caller holds mu.
-func (s *Stream) stopReading() {
+// stopReadingLocked drops the unread data. The caller holds mu.
+func (s *Stream) stopReadingLocked() {
 	s.in.Stop()
-	s.claimRoom(false)
+	s.claimRoomLocked(false)
 	s.arrived.Notify()
 }
 

@@ -159,7 +159,7 @@ func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Head
 	case err != nil:
 		return nil, codec.StatusBusy, err
 	}
-	if !s.begin(codec.StreamAck{Credit: f.Credit}) || !s.hold(func() { s.handle(h) }) {
+	if !s.beginLocked(codec.StreamAck{Credit: f.Credit}) || !s.holdLocked(func() { s.handle(h) }) {
 		return nil, codec.StatusOK, nil // the Stream's final acknowledgement says why
 	}
 	x.count(func(n *StreamStats) { n.Accepted++ })
@@ -182,9 +182,9 @@ func (s *Stream) handle(h StreamHandler) {
 		defer s.mu.Unlock()
 		s.handling = false
 		if reset == codec.StreamResetNone {
-			s.finish()
+			s.finishLocked()
 		} else {
-			s.abort(ErrStreamClosed, reset, text)
+			s.abortLocked(ErrStreamClosed, reset, text)
 		}
 	}()
 	if err := h.HandleStream(s.ctx, s); err != nil {

@@ -6,23 +6,23 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// end ends the Stream with cause, unless it has ended. A failure drops its data. The caller holds mu.
-func (s *Stream) end(cause error) {
+// endLocked ends the Stream with cause, unless it has ended. A failure drops its data. The caller holds mu.
+func (s *Stream) endLocked(cause error) {
 	if s.ctx.Err() != nil {
 		return
 	}
 	s.cancel(cause)
 	if cause != errStreamOver {
-		s.stopReading()
+		s.stopReadingLocked()
 		s.out.Chunks = nil
 	}
 	s.set.count(func(n *StreamStats) { *n.endedBy(cause)++ })
-	s.release()
+	s.releaseLocked()
 }
 
-// hold runs f in a goroutine, until whose end the Stream keeps its place. It returns false if the Stream
+// holdLocked runs f in a goroutine, until whose end the Stream keeps its place. It returns false if the Stream
 // or the Messenger has ended. The caller holds mu.
-func (s *Stream) hold(f func()) bool {
+func (s *Stream) holdLocked(f func()) bool {
 	if s.ctx.Err() != nil {
 		return false
 	}
@@ -31,7 +31,7 @@ func (s *Stream) hold(f func()) bool {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			s.holders--
-			s.release()
+			s.releaseLocked()
 		}()
 		f()
 	})
@@ -41,29 +41,29 @@ func (s *Stream) hold(f func()) bool {
 	return started
 }
 
-// release frees the place of an ended Stream that has no holder. The caller holds mu.
-func (s *Stream) release() {
+// releaseLocked frees the place of an ended Stream that has no holder. The caller holds mu.
+func (s *Stream) releaseLocked() {
 	if s.ctx.Err() != nil && s.holders == 0 {
-		s.set.remove(s)
+		s.set.removeLocked(s)
 	}
 }
 
-// abort is end, and has the pump send the peer a reset. The caller holds mu.
-func (s *Stream) abort(cause error, reset codec.StreamReset, text string) {
+// abortLocked is end, and has the pump send the peer a reset. The caller holds mu.
+func (s *Stream) abortLocked(cause error, reset codec.StreamReset, text string) {
 	if s.ctx.Err() != nil {
 		return
 	}
 	s.reset = codec.StreamAck{State: codec.StreamEnded, Reset: reset, Text: text}
 	// An opening that failed has no pump yet. While a stream is being accepted, the acknowledgement carries the reset.
 	if s.opener {
-		s.startPump()
+		s.startPumpLocked()
 	}
-	s.end(cause)
+	s.endLocked(cause)
 }
 
-// damaged aborts the Stream because the peer has violated the protocol. The caller holds mu.
-func (s *Stream) damaged(err error) error {
+// damagedLocked aborts the Stream because the peer has violated the protocol. The caller holds mu.
+func (s *Stream) damagedLocked(err error) error {
 	err = fmt.Errorf("%w: %w", ErrStreamDamaged, err)
-	s.abort(err, codec.StreamResetProtocol, err.Error())
+	s.abortLocked(err, codec.StreamResetProtocol, err.Error())
 	return err
 }

@@ -20,47 +20,47 @@ func (s *Stream) encode(dst []byte, f codec.StreamFrame) []byte {
 func (s *Stream) receive(f *codec.StreamFrame, owned bool) codec.StreamAck {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.applyAck(codec.StreamAck{Credit: f.Credit, Reset: f.Reset, Text: f.Text}) {
-		return s.finalAck()
+	if !s.applyAckLocked(codec.StreamAck{Credit: f.Credit, Reset: f.Reset, Text: f.Text}) {
+		return s.finalAckLocked()
 	}
 	if f.Window != 0 {
-		s.resizeReceiveWindow(f)
+		s.resizeReceiveWindowLocked(f)
 	}
 	state, err := s.in.Accept(f, owned)
 	switch {
 	case err != nil:
-		s.damaged(err)
-		return s.finalAck()
+		s.damagedLocked(err)
+		return s.finalAckLocked()
 	case s.in.Fresh:
-		s.noteData(inward)
+		s.noteDataLocked(inward)
 		s.arrived.Notify()
 	case state == codec.StreamTaken && f.Data != nil && !s.in.Stopped:
 		s.set.count(func(n *StreamStats) { n.FramesAgain++ })
 	}
 	ack := codec.StreamAck{State: state, Credit: s.in.AckCredit()}
-	s.advance() // after AckCredit, which may have made a window update needless
+	s.advanceLocked() // after AckCredit, which may have made a window update needless
 	return ack
 }
 
-// applyAck applies the peer's state, and reports whether the Stream goes on. The caller holds mu.
-func (s *Stream) applyAck(ack codec.StreamAck) bool {
+// applyAckLocked applies the peer's state, and reports whether the Stream goes on. The caller holds mu.
+func (s *Stream) applyAckLocked(ack codec.StreamAck) bool {
 	s.heard, s.carrierFailed = time.Now(), false
 	switch {
 	case ack.State == codec.StreamUnknown:
-		s.end(ErrStreamLost)
+		s.endLocked(ErrStreamLost)
 	case ack.Reset != codec.StreamResetNone:
-		s.end(resetError(s.node, s.topic, ack.Reset, ack.Text))
+		s.endLocked(resetError(s.node, s.topic, ack.Reset, ack.Text))
 	default:
 		if err := s.out.Learn(ack.Credit); err != nil {
-			s.damaged(err)
+			s.damagedLocked(err)
 		}
 	}
 	s.progress.Notify()
 	return s.ctx.Err() == nil
 }
 
-// finalAck answers the frames that arrive after the end. The caller holds mu.
-func (s *Stream) finalAck() codec.StreamAck {
+// finalAckLocked answers the frames that arrive after the end. The caller holds mu.
+func (s *Stream) finalAckLocked() codec.StreamAck {
 	switch {
 	case s.failure() == nil:
 		return codec.StreamAck{Credit: s.in.Credit()}

@@ -127,16 +127,16 @@ func (x *streams) openAtInstance(ctx context.Context, node, topic string) (s *St
 	defer s.mu.Unlock()
 	switch {
 	case failure != nil && (restarted || failure.Outcome == NotDelivered):
-		s.end(failure.Err)
+		s.endLocked(failure.Err)
 	case failure != nil: // the peer may have started its handler
-		s.abort(failure.Err, codec.StreamResetProgram, "cancelled while opening")
+		s.abortLocked(failure.Err, codec.StreamResetProgram, "cancelled while opening")
 	case ack.State == codec.StreamUnknown && s.ctx.Err() == nil: // another instance has answered
-		s.end(ErrStreamLost)
+		s.endLocked(ErrStreamLost)
 		return s, notDelivered("", ErrWrongNode), true
-	case !s.begin(ack):
+	case !s.beginLocked(ack):
 		failure = &Error{Outcome: Unknown, Err: s.failure()}
 	case remote:
-		s.hold(func() { s.fetchFrames(mustFetch) })
+		s.holdLocked(func() { s.fetchFrames(mustFetch) })
 	}
 	return s, failure, restarted
 }
@@ -201,15 +201,15 @@ func (s *Stream) attemptOpen(ctx context.Context, frame []byte) (codec.StreamAck
 	return ack, nil
 }
 
-// begin applies the peer's first credit and starts the pump. It reports whether the Stream is open.
+// beginLocked applies the peer's first credit and starts the pump. It reports whether the Stream is open.
 // It rejects a window so small that frames would be mostly overhead. The caller holds mu.
-func (s *Stream) begin(first codec.StreamAck) bool {
+func (s *Stream) beginLocked(first codec.StreamAck) bool {
 	s.windows.peerFirst = int(min(first.Credit.Limit-first.Credit.Consumed, 1<<30))
 	most := min(s.out.Window/4, flow.MaxFrame, s.set.m.cfg.MaxMessage)
 	s.out.Frame = max(1, min(s.windows.peerFirst/4, most))
-	if s.applyAck(first) && s.out.Frame < min(most, minStreamFrame) {
-		s.damaged(errSmallWindow)
+	if s.applyAckLocked(first) && s.out.Frame < min(most, minStreamFrame) {
+		s.damagedLocked(errSmallWindow)
 	}
-	s.startPump()
+	s.startPumpLocked()
 	return s.ctx.Err() == nil && s.pumping
 }

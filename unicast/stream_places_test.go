@@ -167,7 +167,7 @@ func TestStreamThatFailsAtOnceWasOpened(t *testing.T) {
 	if err := mux.RouteStream("lost", StreamHandlerFunc(func(_ context.Context, s *Stream) error {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.end(ErrStreamLost) // as when its first frame cannot reach the opener
+		s.endLocked(ErrStreamLost) // as when its first frame cannot reach the opener
 		return nil
 	})); err != nil {
 		t.Fatal(err)

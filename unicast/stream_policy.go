@@ -57,7 +57,7 @@ func (s *Stream) noteGroup(group string) {
 func (s *Stream) forbid(cause error) {
 	s.mu.Lock()
 	open := s.ctx.Err() == nil
-	s.abort(cause, codec.StreamResetProgram, cause.Error())
+	s.abortLocked(cause, codec.StreamResetProgram, cause.Error())
 	s.mu.Unlock()
 	if open {
 		s.set.m.quiet.Warn("aborted a stream that is no longer allowed", "peer", s.node, "topic", s.topic, "err", cause)

@@ -32,30 +32,30 @@ type sentFrame struct {
 
 var errFrameRejected = errors.New("the peer has no room for a frame")
 
-// startPump starts the pump of s, unless it runs. The caller holds mu.
-func (s *Stream) startPump() {
+// startPumpLocked starts the pump of s, unless it runs. The caller holds mu.
+func (s *Stream) startPumpLocked() {
 	if !s.pumping {
 		p := &pump{s: s, route: route{s: s}, pause: streamBackoff}
-		s.pumping = s.hold(p.run)
+		s.pumping = s.holdLocked(p.run)
 	}
 }
 
-// advance follows each change of the Stream's state. It wakes the pump if a frame is due, and ends
+// advanceLocked follows each change of the Stream's state. It wakes the pump if a frame is due, and ends
 // a Stream whose directions are both over. The caller holds mu.
-func (s *Stream) advance() {
+func (s *Stream) advanceLocked() {
 	switch {
-	case s.updateIsDue() || !s.congested && s.out.Due():
+	case s.updateIsDueLocked() || !s.congested && s.out.Due():
 		select {
 		case s.wake <- struct{}{}:
 		default:
 		}
 	case !s.handling && s.update == nil && len(s.out.Flying) == 0 && s.out.Over() && s.in.Over():
-		s.end(errStreamOver)
+		s.endLocked(errStreamOver)
 	}
 }
 
-// updateIsDue reports whether a frame without data should be sent. The caller holds mu.
-func (s *Stream) updateIsDue() bool {
+// updateIsDueLocked reports whether a frame without data should be sent. The caller holds mu.
+func (s *Stream) updateIsDueLocked() bool {
 	return s.update == nil && (s.checkDue || s.in.NeedsWindowUpdate())
 }
 
@@ -120,7 +120,7 @@ func (p *pump) next(c carrier) []byte {
 			return nil
 		}
 		s.set.framesResent.Add(1)
-	case !p.addFrame(c):
+	case !p.addFrameLocked(c):
 		return nil
 	}
 	frame := &p.frames[p.carried]
@@ -137,8 +137,8 @@ func (p *pump) next(c carrier) []byte {
 	return chunk.Buf
 }
 
-// addFrame appends a new frame to p.frames, if one is due. The caller holds s.mu.
-func (p *pump) addFrame(c carrier) bool {
+// addFrameLocked appends a new frame to p.frames, if one is due. The caller holds s.mu.
+func (p *pump) addFrameLocked(c carrier) bool {
 	s := p.s
 	s.out.Batch = c.BatchSize()
 	s.out.MaxFlying = flow.MaxFlyingBefore3
@@ -150,15 +150,15 @@ func (p *pump) addFrame(c carrier) bool {
 	case !s.congested && s.out.Due():
 		frame.chunk = s.out.Next()
 		if frame.chunk.Size() > 0 {
-			s.noteData(outward)
-			frame.window = s.fitWindows(c)
+			s.noteDataLocked(outward)
+			frame.window = s.fitWindowsLocked(c)
 		}
-	case s.updateIsDue() && (!s.congested || c.InFlight() > 1):
+	case s.updateIsDueLocked() && (!s.congested || c.InFlight() > 1):
 		// An update does not wait for room, since the peer's direction may wait for the update.
 		// Only a carrier with room for a single frame cannot take it.
 		s.update = flow.NewEmptyChunk()
 		frame.chunk = s.update
-		frame.window, frame.chunk.Offset = s.releaseWindows(c)
+		frame.window, frame.chunk.Offset = s.releaseWindowsLocked(c)
 	default:
 		return false
 	}
@@ -180,7 +180,7 @@ func (p *pump) receive(c carrier) error {
 	s, frame := p.s, p.frames[0]
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.applyAck(ack) {
+	if !s.applyAckLocked(ack) {
 		return nil
 	}
 	if ack.State != codec.StreamTaken {
@@ -197,7 +197,7 @@ func (p *pump) receive(c carrier) error {
 		s.out.Arrived(frame.chunk)
 	}
 	s.congested = true // until next has asked the carrier; the pump is awake anyway
-	s.advance()
+	s.advanceLocked()
 	return nil
 }
 
@@ -211,10 +211,10 @@ func (p *pump) recover(err error) {
 	s.mu.Lock()
 	s.awaitsAck, s.carrierFailed = false, true
 	if fatal != nil {
-		s.end(fatal)
+		s.endLocked(fatal)
 	}
 	s.congested = false
-	s.advance() // the frame for which the pump woke is still due
+	s.advanceLocked() // the frame for which the pump woke is still due
 	s.mu.Unlock()
 	p.pause.Sleep(s.ctx)
 }

@@ -24,8 +24,8 @@ const (
 	outward
 )
 
-// noteData records that data moves. The caller holds mu.
-func (s *Stream) noteData(d direction) { s.dataAt, s.dataWent = time.Now(), d }
+// noteDataLocked records that data moves. The caller holds mu.
+func (s *Stream) noteDataLocked(d direction) { s.dataAt, s.dataWent = time.Now(), d }
 
 // drain gives the late Streams, or the others, nearly all of ctx's time to end. It ends the idle ones meanwhile.
 // Then it aborts the rest and returns their number.
@@ -50,7 +50,7 @@ func (x *streams) drain(ctx context.Context, late bool) (aborted int) {
 		s.mu.Lock()
 		if s.ctx.Err() == nil {
 			aborted++
-			s.abort(ErrClosed, codec.StreamResetClosing, "")
+			s.abortLocked(ErrClosed, codec.StreamResetClosing, "")
 		}
 		s.mu.Unlock()
 	}
@@ -87,9 +87,9 @@ func (s *Stream) endIfIdle() bool {
 	case !s.out.CaughtUp():
 		// A reset would drop what the peer has not read. Its answer to a check says how far it is.
 		s.checkDue = true
-		s.advance()
+		s.advanceLocked()
 		return false
 	}
-	s.abort(ErrClosed, codec.StreamResetClosing, "")
+	s.abortLocked(ErrClosed, codec.StreamResetClosing, "")
 	return true
 }

@@ -54,26 +54,26 @@ func (s *Stream) check() {
 	if !s.pumping || s.ctx.Err() != nil {
 		return // an opening has its own limits
 	}
-	s.returnMemory()
+	s.returnMemoryLocked()
 	switch quiet := time.Since(s.heard); {
 	case restarted:
-		s.lose()
-	case quiet > timeout && !s.framesMove(timeout):
-		s.end(fmt.Errorf("%w for %v", ErrStreamTimeout, timeout))
+		s.loseLocked()
+	case quiet > timeout && !s.framesMoveLocked(timeout):
+		s.endLocked(fmt.Errorf("%w for %v", ErrStreamTimeout, timeout))
 	case s.set.room.Overdue(s.claim, len(s.in.Part), timeout):
-		s.abort(errNoRoom, codec.StreamResetProgram, errNoRoom.Error())
-	case quiet > timeout/3 && !s.awaitsAck, s.hasEbbed():
+		s.abortLocked(errNoRoom, codec.StreamResetProgram, errNoRoom.Error())
+	case quiet > timeout/3 && !s.awaitsAck, s.hasEbbedLocked():
 		s.checkDue = true
-		s.advance()
+		s.advanceLocked()
 	}
 }
 
-// framesMove reports whether the Stream's frames are on a connection that has moved bytes within the given time.
+// framesMoveLocked reports whether the Stream's frames are on a connection that has moved bytes within the given time.
 // A thin link can need longer than StreamTimeout for the queue before them. The caller holds mu.
 //
 // Only a connection that has stood since the peer was last heard counts. The kernel of a stopped process
 // accepts the bytes of each new one.
-func (s *Stream) framesMove(within time.Duration) bool {
+func (s *Stream) framesMoveLocked(within time.Duration) bool {
 	if !s.awaitsAck || s.carrierFailed || s.poll.inUse() {
 		return false
 	}
@@ -93,12 +93,12 @@ func (s *Stream) peerRestarted() bool {
 	return listed != 0 && listed != s.predecessor.Load()
 }
 
-// lose ends a Stream whose peer's instance is gone. The node's next instance gets its place at once,
+// loseLocked ends a Stream whose peer's instance is gone. The node's next instance gets its place at once,
 // although its handler may still run. The caller holds mu.
-func (s *Stream) lose() {
+func (s *Stream) loseLocked() {
 	if s.ctx.Err() == nil {
 		s.set.leavePeer(s)
-		s.end(ErrStreamLost)
+		s.endLocked(ErrStreamLost)
 	}
 }
 
@@ -110,7 +110,7 @@ func (x *streams) loseAll(node string, match func(*Stream) bool) {
 		}
 		s.mu.Lock()
 		if s.pumping {
-			s.lose()
+			s.loseLocked()
 		}
 		s.mu.Unlock()
 	}

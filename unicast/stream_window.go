@@ -51,18 +51,18 @@ func (w *streamWindows) noteAnswer(took time.Duration) {
 	}
 }
 
-// windowMemory returns the free bytes for windows, and how many of those are not needed to give each
+// windowMemoryLocked returns the free bytes for windows, and how many of those are not needed to give each
 // further stream the smallest windows. x.mu is held.
-func (x *streams) windowMemory() (free, spare int) {
+func (x *streams) windowMemoryLocked() (free, spare int) {
 	cfg := &x.m.cfg
 	free = cfg.StreamBytes - x.room.Max - x.granted
 	return free, free - 2*minStreamWindow*(cfg.MaxStreams-len(x.live))
 }
 
-// firstWindow returns the size of each window of a new stream, and whether there is memory for them.
+// firstWindowLocked returns the size of each window of a new stream, and whether there is memory for them.
 // A window takes a sixteenth of the spare memory at most, so windows get smaller as that runs out. x.mu is held.
-func (x *streams) firstWindow() (window int, fits bool) {
-	free, spare := x.windowMemory()
+func (x *streams) firstWindowLocked() (window int, fits bool) {
+	free, spare := x.windowMemoryLocked()
 	window = min(x.m.cfg.StreamWindow, max(spare/16, minStreamWindow))
 	return window, 2*window <= free
 }
@@ -77,9 +77,9 @@ func (s *Stream) setFirstWindows(window int) {
 	s.in.TakeWindowUpdate() // the open frame or its acknowledgement carries it
 }
 
-// fitWindows grows the send window if c can carry more, before a frame with data is sent.
+// fitWindowsLocked grows the send window if c can carry more, before a frame with data is sent.
 // It returns the frame's request for the peer's window, or 0. The caller holds mu.
-func (s *Stream) fitWindows(c carrier) uint8 {
+func (s *Stream) fitWindowsLocked(c carrier) uint8 {
 	w := &s.windows
 	if s.out.Sent()-w.busyOffset >= uint64(w.first) {
 		w.busyAt, w.busyOffset = s.dataAt, s.out.Sent()
@@ -96,7 +96,7 @@ func (s *Stream) fitWindows(c carrier) uint8 {
 
 	// Memory beyond the peer's window only has to keep the next frames ready.
 	peerWindow := int(min(s.out.Credit.Limit-s.out.Credit.Consumed, maxStreamWindow))
-	if grown := s.grow(s.out.Window, min(1<<exponent, peerWindow+w.first)); grown > s.out.Window {
+	if grown := s.growLocked(s.out.Window, min(1<<exponent, peerWindow+w.first)); grown > s.out.Window {
 		s.out.Window = grown
 		s.progress.Notify()
 	}
@@ -106,40 +106,40 @@ func (s *Stream) fitWindows(c carrier) uint8 {
 	return uint8(exponent)
 }
 
-// hasEbbed reports whether the sending direction should return to its first windows. The caller holds mu.
-func (s *Stream) hasEbbed() bool {
+// hasEbbedLocked reports whether the sending direction should return to its first windows. The caller holds mu.
+func (s *Stream) hasEbbedLocked() bool {
 	return s.windows.asked && len(s.out.Flying) == 0 && time.Since(s.windows.busyAt) >= ebbTime
 }
 
-// releaseWindows returns the sending direction to its first windows if it has ebbed, before a frame without data
+// releaseWindowsLocked returns the sending direction to its first windows if it has ebbed, before a frame without data
 // is sent. It returns the window and offset of that frame. The caller holds mu.
-func (s *Stream) releaseWindows(c carrier) (window uint8, offset uint64) {
-	if !s.hasEbbed() {
+func (s *Stream) releaseWindowsLocked(c carrier) (window uint8, offset uint64) {
+	if !s.hasEbbedLocked() {
 		return 0, 0
 	}
 	s.windows.asked = false
 	s.out.Window = s.windows.first
-	s.returnMemory()
+	s.returnMemoryLocked()
 	if c.Protocol() < codec.LinksProtocol {
 		return 0, 0
 	}
 	return 1, s.out.GiveUpCredit(s.windows.peerFirst)
 }
 
-// resizeReceiveWindow applies the field Window of a frame. The caller holds mu.
-func (s *Stream) resizeReceiveWindow(f *codec.StreamFrame) {
+// resizeReceiveWindowLocked applies the field Window of a frame. The caller holds mu.
+func (s *Stream) resizeReceiveWindowLocked(f *codec.StreamFrame) {
 	switch {
 	case len(f.Data) == 0:
 		s.in.Shrink(s.windows.firstIn, f.Offset)
-		s.returnMemory()
+		s.returnMemoryLocked()
 		s.arrived.Notify() // a message that had room in the window may now have to claim some
 	case s.in.KeepsUp():
-		s.in.Window = s.grow(s.in.Window, 1<<f.Window)
+		s.in.Window = s.growLocked(s.in.Window, 1<<f.Window)
 	}
 }
 
-// grow returns the size that a window gets when it should grow to want. The caller holds mu.
-func (s *Stream) grow(window, want int) int {
+// growLocked returns the size that a window gets when it should grow to want. The caller holds mu.
+func (s *Stream) growLocked(window, want int) int {
 	x := s.set
 	if !x.m.cfg.fitStreamWindow {
 		want = min(want, x.m.cfg.StreamWindow)
@@ -150,7 +150,7 @@ func (s *Stream) grow(window, want int) int {
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	_, spare := x.windowMemory()
+	_, spare := x.windowMemoryLocked()
 	node := x.m.Budget()
 	for more := want - window; more >= minStreamWindow; more /= 2 {
 		// All growth together takes at most half of the spare memory, so that new streams get full windows.
@@ -164,20 +164,20 @@ func (s *Stream) grow(window, want int) int {
 	return window
 }
 
-// returnMemory gives back the memory that the windows no longer need. A window that has shrunk needs it
+// returnMemoryLocked gives back the memory that the windows no longer need. A window that has shrunk needs it
 // until its data is gone. The caller holds mu.
-func (s *Stream) returnMemory() {
+func (s *Stream) returnMemoryLocked() {
 	w := &s.windows
 	needed := max(s.out.Window, s.out.Kept) - w.first + s.in.Extent() - w.firstIn
 	if unused := w.extra.Held() - needed; unused > 0 {
 		s.set.mu.Lock()
 		defer s.set.mu.Unlock()
-		s.set.giveBack(w, unused)
+		s.set.giveBackLocked(w, unused)
 	}
 }
 
-// giveBack returns some of a stream's extra memory. x.mu and the stream's lock are held.
-func (x *streams) giveBack(w *streamWindows, bytes int) {
+// giveBackLocked returns some of a stream's extra memory. x.mu and the stream's lock are held.
+func (x *streams) giveBackLocked(w *streamWindows, bytes int) {
 	w.extra.Give(bytes)
 	x.granted -= bytes
 	x.grown -= bytes

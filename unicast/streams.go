@@ -89,7 +89,7 @@ func (x *streams) add(s *Stream, own bool) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	peer := cmp.Or(x.peers[s.node], new(streamPeer))
-	window, fits := x.firstWindow()
+	window, fits := x.firstWindowLocked()
 	s.late = m.handlers.IsShut()
 	switch {
 	case s.late && !own:
@@ -123,16 +123,16 @@ func (x *streams) add(s *Stream, own bool) error {
 	return nil
 }
 
-// remove frees the place and the memory of s, whose lock the caller holds.
-func (x *streams) remove(s *Stream) {
+// removeLocked frees the place and the memory of s, whose lock the caller holds.
+func (x *streams) removeLocked(s *Stream) {
 	x.leavePeer(s)
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	delete(x.live, s.streamKey)
-	x.giveBack(&s.windows, s.windows.extra.Held())
+	x.giveBackLocked(&s.windows, s.windows.extra.Held())
 	x.granted -= 2 * s.windows.first
 	x.owners.Give(s.owner, 1)
-	x.ended.Put(s.streamKey, new(s.finalAck()), maxEnded)
+	x.ended.Put(s.streamKey, new(s.finalAckLocked()), maxEnded)
 	close(s.removed)
 }
 

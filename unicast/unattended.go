@@ -35,27 +35,27 @@ type unattended struct {
 
 func (u *unattended) init(m *Messenger) { u.m, u.news = m, make(chan struct{}, 1) }
 
-// isServing reports whether run will see to a further call. u.mu is held.
-func (u *unattended) isServing() bool {
+// isServingLocked reports whether run will see to a further call. u.mu is held.
+func (u *unattended) isServingLocked() bool {
 	if u.alarm == nil && u.m.tasks.Start(u.run) {
 		u.alarm = time.NewTimer(sweepPeriod)
 	}
 	return u.alarm != nil && u.m.ctx.Err() == nil
 }
 
-// add lists c, and returns how many calls there have been. u.mu is held.
-func (u *unattended) add(c *Call, now time.Duration) uint64 {
+// addLocked lists c, and returns how many calls there have been. u.mu is held.
+func (u *unattended) addLocked(c *Call, now time.Duration) uint64 {
 	c.next, u.first = u.first, c
 	if c.next != nil {
 		c.next.prev = c
 	}
-	u.sweepBy(c.due(), now)
+	u.sweepByLocked(c.due(), now)
 	u.count++
 	return u.count
 }
 
-// remove takes c off the list. From then on only the caller uses it. u.mu is held.
-func (u *unattended) remove(c *Call) {
+// removeLocked takes c off the list. From then on only the caller uses it. u.mu is held.
+func (u *unattended) removeLocked(c *Call) {
 	if c.prev == nil {
 		u.first = c.next
 	} else {
@@ -70,8 +70,8 @@ func (u *unattended) remove(c *Call) {
 	}
 }
 
-// sweepBy sets the alarm for a deadline or the next period, unless it is set for sooner. u.mu is held.
-func (u *unattended) sweepBy(deadline, now time.Duration) {
+// sweepByLocked sets the alarm for a deadline or the next period, unless it is set for sooner. u.mu is held.
+func (u *unattended) sweepByLocked(deadline, now time.Duration) {
 	if due := min(deadline, now+sweepPeriod); u.due == 0 || due < u.due {
 		u.due = due
 		u.alarm.Reset(due - now)
@@ -163,6 +163,6 @@ func (u *unattended) sweep() {
 	}
 	u.due = 0
 	if u.first != nil {
-		u.sweepBy(max(next, now+time.Millisecond), now)
+		u.sweepByLocked(max(next, now+time.Millisecond), now)
 	}
 }
