@@ -45,7 +45,7 @@ func (r *Room) Claim(size int) *Claim {
 	defer r.mu.Unlock()
 	c := &Claim{size: size, Granted: make(chan struct{})}
 	r.queue = append(r.queue, c)
-	r.grant()
+	r.grantLocked()
 	return c
 }
 
@@ -58,11 +58,11 @@ func (r *Room) Leave(c *Claim) {
 	} else {
 		r.taken -= c.size
 	}
-	r.grant()
+	r.grantLocked()
 }
 
-// grant grants the oldest claims, as far as they fit. mu is held.
-func (r *Room) grant() {
+// grantLocked grants the oldest claims, as far as they fit. mu is held.
+func (r *Room) grantLocked() {
 	for len(r.queue) > 0 && (r.taken == 0 || r.taken+r.queue[0].size <= r.Max) {
 		c := r.queue[0]
 		r.queue = slices.Delete(r.queue, 0, 1)
