@@ -124,8 +124,8 @@ func (w *memberView) resting(now time.Time) bool {
 	return !w.restUntil.IsZero() && now.Before(w.restUntil)
 }
 
-// usable reports whether w can be sent to now. It has an unreachable member probed.
-func (q *Queue) usable(w *memberView, now time.Time) bool {
+// usableLocked reports whether w can be sent to now. It has an unreachable member probed.
+func (q *Queue) usableLocked(w *memberView, now time.Time) bool {
 	if w.resting(now) {
 		return false
 	}
@@ -135,7 +135,7 @@ func (q *Queue) usable(w *memberView, now time.Time) bool {
 	return !w.down
 }
 
-// probe pings an unreachable member, so that no job has to wait for that dial. It locks s.mu.
+// probe pings an unreachable member, so that no job has to wait for that dial.
 func (q *Queue) probe(w *memberView) {
 	r := q.s.cfg.Host.Probe(w.Name)
 	q.s.mu.Lock()
@@ -149,13 +149,13 @@ func (q *Queue) probe(w *memberView) {
 	} else {
 		w.backOff(&r, now)
 	}
-	q.schedule(now)
+	q.scheduleLocked(now)
 }
 
-// compare ranks members, the best first. Room is no criterion: all senders would run to the same member.
-func (q *Queue) compare(a, b *memberView) int {
-	switch slow := q.isSlow(a); {
-	case slow == q.isSlow(b):
+// compareLocked ranks members, the best first. Room is no criterion: all senders would run to the same member.
+func (q *Queue) compareLocked(a, b *memberView) int {
+	switch slow := q.isSlowLocked(a); {
+	case slow == q.isSlowLocked(b):
 		return cmp.Or(a.inFlight-b.inFlight, cmp.Compare(a.turn, b.turn))
 	case slow:
 		return 1
@@ -163,8 +163,8 @@ func (q *Queue) compare(a, b *memberView) int {
 	return -1
 }
 
-// continuesRun reports whether the member of the last job should get the next one, too.
-func (q *Queue) continuesRun(now time.Time) bool {
+// continuesRunLocked reports whether the member of the last job should get the next one, too.
+func (q *Queue) continuesRunLocked(now time.Time) bool {
 	w := q.latest
 	switch {
 	case w == nil || q.run >= min(maxRun, q.turns/uint64(runShare*len(q.members))):
@@ -178,20 +178,20 @@ func (q *Queue) continuesRun(now time.Time) bool {
 	return w.inFlight == 0 || w.room >= maxRun && w.room <= maxRoom
 }
 
-func (q *Queue) isSlow(w *memberView) bool {
+func (q *Queue) isSlowLocked(w *memberView) bool {
 	return w.slow >= slowAfter && q.turns-w.turn < uint64(slowRounds*len(q.members))
 }
 
-// paused reports whether w gets no jobs because its handler keeps failing. That needs another
+// pausedLocked reports whether w gets no jobs because its handler keeps failing. That needs another
 // member which does well, or bad messages could close the whole group.
-func (q *Queue) paused(w *memberView, now time.Time) bool {
+func (q *Queue) pausedLocked(w *memberView, now time.Time) bool {
 	return w.pause > 0 && now.Before(w.pauseUntil) && slices.ContainsFunc(q.members, func(other *memberView) bool {
 		return bits.OnesCount8(other.failures) <= 1 && (other.trouble == nil || other.trouble == peer.ErrBusy)
 	})
 }
 
-// learn updates the view of a member from the result of an attempt.
-func (q *Queue) learn(a *Attempt, r *Result, now time.Time) {
+// learnLocked updates the view of a member from the result of an attempt.
+func (q *Queue) learnLocked(a *Attempt, r *Result, now time.Time) {
 	w := a.to
 	w.Route = r.Route
 	w.recording = movingMean(w.recording, min(r.Recording, maxLead))
@@ -206,9 +206,9 @@ func (q *Queue) learn(a *Attempt, r *Result, now time.Time) {
 		}
 		w.failures <<= 1
 		if r.Verdict == Failed {
-			q.learnFailure(w, now)
+			q.learnFailureLocked(w, now)
 		} else {
-			q.learnSpeed(w, now.Sub(a.begun), now)
+			q.learnSpeedLocked(w, now.Sub(a.begun), now)
 		}
 	case Full:
 		// Its line will tell when it is free. That is no help if it rejects jobs although it reports room or has
@@ -241,8 +241,8 @@ func (w *memberView) rest(now time.Time) {
 	w.restUntil = now.Add(w.rests.Next())
 }
 
-// learnFailure pauses w once its handler has failed pauseAfter times in a row.
-func (q *Queue) learnFailure(w *memberView, now time.Time) {
+// learnFailureLocked pauses w once its handler has failed pauseAfter times in a row.
+func (q *Queue) learnFailureLocked(w *memberView, now time.Time) {
 	w.failures |= 1
 	inRow := bits.TrailingZeros8(^w.failures)
 	if inRow < pauseAfter || w.pause > 0 && now.Before(w.pauseUntil) {
@@ -250,13 +250,13 @@ func (q *Queue) learnFailure(w *memberView, now time.Time) {
 	}
 	w.pause = min(max(2*w.pause, minPause), maxPause)
 	w.pauseUntil = now.Add(w.pause)
-	if q.paused(w, now) {
+	if q.pausedLocked(w, now) {
 		q.warnPaused(w)
 	}
 }
 
-// learnSpeed records how long a successful answer of w took.
-func (q *Queue) learnSpeed(w *memberView, took time.Duration, now time.Time) {
+// learnSpeedLocked records how long a successful answer of w took.
+func (q *Queue) learnSpeedLocked(w *memberView, took time.Duration, now time.Time) {
 	w.pause = 0
 	q.answeredAt = now
 	switch {

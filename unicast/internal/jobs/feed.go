@@ -57,7 +57,7 @@ func (f *Feed) Offer(n, size int) int {
 	}
 	f.offered += n
 	f.job.Size = size
-	f.update(time.Now())
+	f.updateLocked(time.Now())
 	return n
 }
 
@@ -87,8 +87,8 @@ func (f *Feed) Finish(a *Attempt, r *Result) {
 		f.quick++
 	}
 	f.finishing = a.worker
-	f.q.finish(a, r, now)
-	f.update(now)
+	f.q.finishLocked(a, r, now)
+	f.updateLocked(now)
 	f.finishing = nil
 }
 
@@ -96,7 +96,7 @@ func (f *Feed) Finish(a *Attempt, r *Result) {
 func (f *Feed) Why() error {
 	f.q.s.mu.Lock()
 	defer f.q.s.mu.Unlock()
-	return f.q.whyWaiting(&f.job, time.Now())
+	return f.q.whyWaitingLocked(&f.job, time.Now())
 }
 
 // Close takes back all jobs. It does not wait for the calls of pull, of which some may be about to begin.
@@ -108,13 +108,13 @@ func (f *Feed) Close() {
 	}
 	f.closed = true
 	f.offered = 0
-	f.update(time.Now())
+	f.updateLocked(time.Now())
 	close(f.idle)
 	f.q.Release()
 }
 
-// due returns how many jobs may be pulled now.
-func (f *Feed) due() int {
+// dueLocked returns how many jobs may be pulled now.
+func (f *Feed) dueLocked() int {
 	most := maxPulled
 	if f.quick >= maxQuick {
 		most = maxQuick
@@ -122,66 +122,66 @@ func (f *Feed) due() int {
 	return min(f.offered, max(most-f.pulled, 0))
 }
 
-// update makes the Feed's entry in the queue stand for the jobs that are due.
-func (f *Feed) update(now time.Time) {
+// updateLocked makes the Feed's entry in the queue stand for the jobs that are due.
+func (f *Feed) updateLocked(now time.Time) {
 	q, j := f.q, &f.job
 	if j.entry == nil {
-		f.start(now)
+		f.startLocked(now)
 		return
 	}
 	before := j.copies
-	if f.due() == 0 {
-		q.remove(j)
-		q.schedule(now)
+	if f.dueLocked() == 0 {
+		q.removeLocked(j)
+		q.scheduleLocked(now)
 		return
 	}
-	j.copies = f.due()
-	q.count(j, j.copies-before)
+	j.copies = f.dueLocked()
+	q.countLocked(j, j.copies-before)
 	if j.copies > before && before < len(q.members) { // with more, it stands in every line already
-		q.schedule(now)
+		q.scheduleLocked(now)
 	}
 }
 
-// start sends jobs to the members that are believed free, and makes the others wait.
-func (f *Feed) start(now time.Time) {
+// startLocked sends jobs to the members that are believed free, and makes the others wait.
+func (f *Feed) startLocked(now time.Time) {
 	q, j := f.q, &f.job
-	if f.due() == 0 {
+	if f.dueLocked() == 0 {
 		return
 	}
-	q.refresh(now)
+	q.refreshLocked(now)
 	j.impatient = false
-	_ = q.constrain(j, now) // a Feed excludes no member, so this cannot fail
-	for f.due() > 0 {
-		w := q.findFree(j, now)
+	_ = q.constrainLocked(j, now) // a Feed excludes no member, so this cannot fail
+	for f.dueLocked() > 0 {
+		w := q.findFreeLocked(j, now)
 		if w == nil {
-			j.number, j.copies, j.since = q.s.tick(), f.due(), now
-			q.insert(j, now)
-			q.schedule(now)
+			j.number, j.copies, j.since = q.s.tickLocked(), f.dueLocked(), now
+			q.insertLocked(j, now)
+			q.scheduleLocked(now)
 			return
 		}
-		f.handOver(q.begin(w, ticket{}, now))
+		f.handOverLocked(q.beginLocked(w, ticket{}, now))
 	}
 }
 
-// serveWaiting pulls a job of a Feed that waits, and moves the Feed behind the other waiting jobs.
-func (f *Feed) serveWaiting(a Attempt, now time.Time) {
+// serveWaitingLocked pulls a job of a Feed that waits, and moves the Feed behind the other waiting jobs.
+func (f *Feed) serveWaitingLocked(a Attempt, now time.Time) {
 	q, j := f.q, &f.job
-	f.handOver(a)
+	f.handOverLocked(a)
 	j.copies--
-	q.count(j, -1)
+	q.countLocked(j, -1)
 	if j.copies == 0 {
-		q.remove(j)
+		q.removeLocked(j)
 		return
 	}
-	j.number, j.since = q.s.tick(), now
+	j.number, j.since = q.s.tickLocked(), now
 	q.waiting.MoveToBack(j.entry)
 	if len(j.Avoid) > 0 {
-		q.reconsider(j, now) // a member that was down may be back
+		q.reconsiderLocked(j, now) // a member that was down may be back
 	}
 }
 
-// handOver has pull called. It prefers the goroutine that is running anyway, and then one whose stack has grown already.
-func (f *Feed) handOver(a Attempt) {
+// handOverLocked has pull called. It prefers the goroutine that is running anyway, and then one whose stack has grown already.
+func (f *Feed) handOverLocked(a Attempt) {
 	f.offered--
 	f.pulled++
 	if f.q.key.Stored {

@@ -105,17 +105,17 @@ func (q *Queue) Next(j *Job, wait WaitFunc) error {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()
 	now := time.Now()
-	q.refresh(now)
+	q.refreshLocked(now)
 	first := j.number == 0
 	if first {
-		j.number, j.copies = q.s.tick(), 1
+		j.number, j.copies = q.s.tickLocked(), 1
 	}
 	if first && q.partial {
-		q.fetchMembers(wait)
+		q.fetchMembersLocked(wait)
 		now = time.Now()
 	}
 	if j.Owned && len(q.overdue) > 0 {
-		if err := q.awaitOwner(j.OwnerKey, wait); err != nil {
+		if err := q.awaitOwnerLocked(j.OwnerKey, wait); err != nil {
 			return err
 		}
 		now = time.Now()
@@ -123,36 +123,36 @@ func (q *Queue) Next(j *Job, wait WaitFunc) error {
 	if first && q.empty != nil {
 		return q.empty // only a job that has seen members waits for their return
 	}
-	if err := q.constrain(j, now); err != nil {
+	if err := q.constrainLocked(j, now); err != nil {
 		return err
 	}
-	if w := q.findFree(j, now); w != nil {
-		j.assign(q.begin(w, ticket{}, now))
+	if w := q.findFreeLocked(j, now); w != nil {
+		j.assign(q.beginLocked(w, ticket{}, now))
 		return nil
 	}
 	waiter := *j // so that j needs no allocation unless it waits
-	q.await(&waiter, wait, now)
+	q.awaitLocked(&waiter, wait, now)
 	*j = waiter
 	return j.err
 }
 
-// fetchMembers waits for the members that the Directory is fetching. It releases s.mu meanwhile.
-func (q *Queue) fetchMembers(wait WaitFunc) {
+// fetchMembersLocked waits for the members that the Directory is fetching. It releases s.mu meanwhile.
+func (q *Queue) fetchMembersLocked(wait WaitFunc) {
 	q.s.mu.Unlock()
 	ctx, stop := wait()
 	q.s.cfg.Host.FetchMembers(ctx, q.key.Group)
 	stop()
 	q.s.mu.Lock()
 	q.news = nil
-	q.refresh(time.Now())
+	q.refreshLocked(time.Now())
 }
 
-// awaitOwner waits until no overdue node could own key. It releases s.mu meanwhile.
-func (q *Queue) awaitOwner(key string, wait WaitFunc) error {
+// awaitOwnerLocked waits until no overdue node could own key. It releases s.mu meanwhile.
+func (q *Queue) awaitOwnerLocked(key string, wait WaitFunc) error {
 	ctx, stop := wait()
 	defer stop()
 	for len(q.members) > 0 {
-		doubt := OwnerInDoubt(q.ownerOf(key).Name, q.overdue, key)
+		doubt := OwnerInDoubt(q.ownerOfLocked(key).Name, q.overdue, key)
 		switch {
 		case doubt == nil:
 			return nil
@@ -161,32 +161,32 @@ func (q *Queue) awaitOwner(key string, wait WaitFunc) error {
 		case ctx.Err() != nil:
 			return fmt.Errorf("%w: %w", doubt, await.Cause(ctx))
 		}
-		q.sleep(ctx, q.news)
-		q.refresh(time.Now())
+		q.sleepLocked(ctx, q.news)
+		q.refreshLocked(time.Now())
 	}
 	return nil
 }
 
-// await makes j wait until it is assigned or has failed. It releases s.mu meanwhile.
-func (q *Queue) await(j *Job, wait WaitFunc, now time.Time) {
+// awaitLocked makes j wait until it is assigned or has failed. It releases s.mu meanwhile.
+func (q *Queue) awaitLocked(j *Job, wait WaitFunc, now time.Time) {
 	ctx, stop := wait()
 	defer stop()
 	j.ready = make(chan struct{})
-	q.insert(j, now)
-	q.schedule(now)
-	q.sleep(ctx, j.ready)
+	q.insertLocked(j, now)
+	q.scheduleLocked(now)
+	q.sleepLocked(ctx, j.ready)
 	if j.entry == nil {
 		return
 	}
 	if ctx.Err() == nil {
-		q.giveUp(j, nil)
+		q.giveUpLocked(j, nil)
 	} else {
-		q.giveUp(j, await.Cause(ctx))
+		q.giveUpLocked(j, await.Cause(ctx))
 	}
 }
 
-// sleep releases s.mu until event is closed, ctx ends or the mailbox closes.
-func (q *Queue) sleep(ctx context.Context, event <-chan struct{}) {
+// sleepLocked releases s.mu until event is closed, ctx ends or the mailbox closes.
+func (q *Queue) sleepLocked(ctx context.Context, event <-chan struct{}) {
 	q.s.mu.Unlock()
 	defer q.s.mu.Lock()
 	select {

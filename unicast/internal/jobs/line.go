@@ -48,17 +48,17 @@ type quota struct {
 // promptly returns the time within which a member answers a ticket that does not wait.
 func promptly(rtt time.Duration) time.Duration { return maxRest + 4*BoundRTT(rtt) }
 
-// joinLine stands in line at w, or waits to do so. Where that is impossible, it tries waiting jobs themselves
+// joinLineLocked stands in line at w, or waits to do so. Where that is impossible, it tries waiting jobs themselves
 // and returns false.
-func (q *Queue) joinLine(w *memberView, now time.Time) bool {
+func (q *Queue) joinLineLocked(w *memberView, now time.Time) bool {
 	s := q.s
 	if w.Legacy { // it has no line, and queues what it gets
-		q.assignWaiting(w, assumedRoom-w.inFlight, ticket{}, false, now)
+		q.assignWaitingLocked(w, assumedRoom-w.inFlight, ticket{}, false, now)
 		return false
 	}
-	if !w.poll && s.hasQuota(w.Name) {
+	if !w.poll && s.hasQuotaLocked(w.Name) {
 		w.line = &line{views: []*memberView{w}}
-		s.sendTicket(w.line, now)
+		s.sendTicketLocked(w.line, now)
 		return true
 	}
 	if at := s.quotas[w.Name]; !w.poll && at != nil && now.Before(at.flowsUntil) {
@@ -66,24 +66,24 @@ func (q *Queue) joinLine(w *memberView, now time.Time) bool {
 			w.awaitsQuota = true
 			at.waiting = append(at.waiting, w)
 		}
-		q.setAlarm(at.flowsUntil, now)
+		q.setAlarmLocked(at.flowsUntil, now)
 		return true
 	}
 	w.poll = false
-	q.assignWaiting(w, 1, ticket{}, false, now)
+	q.assignWaitingLocked(w, 1, ticket{}, false, now)
 	w.rest(now)
 	return false
 }
 
-func (s *Sender) hasQuota(member string) bool {
+func (s *Sender) hasQuotaLocked(member string) bool {
 	if at := s.quotas[member]; at != nil {
 		return at.used < s.cfg.Tickets
 	}
 	return s.cfg.Tickets > 0 && len(s.quotas) < s.cfg.TicketPeers
 }
 
-// sendTicket asks the member for slots on behalf of all queues of l.
-func (s *Sender) sendTicket(l *line, now time.Time) {
+// sendTicketLocked asks the member for slots on behalf of all queues of l.
+func (s *Sender) sendTicketLocked(l *line, now time.Time) {
 	w := l.views[0]
 	at := s.quotas[w.Name]
 	if at == nil {
@@ -122,11 +122,11 @@ func (s *Sender) callLine(member string, route Route, t ticket, request codec.Li
 func (l *line) want(now time.Time) uint8 {
 	want, bytes := 0, 0
 	for _, w := range l.views {
-		share := w.queue.share(w, now)
+		share := w.queue.shareLocked(w, now)
 		if share == 0 {
 			continue
 		}
-		size := max(w.queue.oldest().Size, 1)
+		size := max(w.queue.oldestLocked().Size, 1)
 		share = min(share, (ticketBytes-bytes)/size)
 		want += share
 		bytes += share * size
@@ -137,7 +137,7 @@ func (l *line) want(now time.Time) uint8 {
 	return uint8(max(want, 1))
 }
 
-// answered acts on the answer to the ticket of l, which was sent for the view asker. It locks s.mu.
+// answered acts on the answer to the ticket of l, which was sent for the view asker.
 func (s *Sender) answered(l *line, asker *memberView, answer codec.LineAnswer, r *Result, sent time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -152,18 +152,18 @@ func (s *Sender) answered(l *line, asker *memberView, answer codec.LineAnswer, r
 
 	switch {
 	case r.Verdict != Answered:
-		s.ticketFailed(l, asker, r, now)
+		s.ticketFailedLocked(l, asker, r, now)
 	case answer.Shared != 0:
-		s.merge(l, s.lines[answer.Shared], now)
+		s.mergeLocked(l, s.lines[answer.Shared], now)
 	case answer.Slots > 0:
-		s.deal(l, asker, int(answer.Slots), now)
+		s.dealLocked(l, asker, int(answer.Slots), now)
 	default: // the ticket was released, or the member's slots were replaced
-		s.dissolve(l, now)
+		s.dissolveLocked(l, now)
 	}
-	s.passQuotaOn(asker.Name, now)
+	s.passQuotaOnLocked(asker.Name, now)
 }
 
-func (s *Sender) ticketFailed(l *line, asker *memberView, r *Result, now time.Time) {
+func (s *Sender) ticketFailedLocked(l *line, asker *memberView, r *Result, now time.Time) {
 	for _, w := range l.views {
 		w.Route = r.Route
 		if !r.Legacy {
@@ -172,23 +172,23 @@ func (s *Sender) ticketFailed(l *line, asker *memberView, r *Result, now time.Ti
 		}
 	}
 	if r.SlotUnused {
-		s.release(asker, l.ticket, math.MaxUint8)
+		s.releaseLocked(asker, l.ticket, math.MaxUint8)
 	}
-	s.dissolve(l, now)
+	s.dissolveLocked(l, now)
 }
 
-// merge moves the queues of l to the line whose ticket waits for the same slots.
-func (s *Sender) merge(l, into *line, now time.Time) {
+// mergeLocked moves the queues of l to the line whose ticket waits for the same slots.
+func (s *Sender) mergeLocked(l, into *line, now time.Time) {
 	if into == nil || into == l || into.views[0].Name != l.views[0].Name || !into.ticket.key.hasTermsOf(l.ticket.key) {
 		// That ticket has ended meanwhile, belongs to another mailbox with this node's name, or asks on other terms.
 		for _, w := range l.views {
 			w.alone = true
 		}
-		s.dissolve(l, now)
+		s.dissolveLocked(l, now)
 		return
 	}
 	views := l.views
-	s.forget(l)
+	s.forgetLocked(l)
 	for _, w := range views {
 		w.line = into
 		w.sharesUntil = time.Time{}
@@ -198,58 +198,58 @@ func (s *Sender) merge(l, into *line, now time.Time) {
 	}
 	into.views = append(into.views, views...)
 	for _, w := range views {
-		w.queue.schedule(now)
+		w.queue.scheduleLocked(now)
 	}
 }
 
-// deal assigns jobs to the slots that the member has reserved, and releases the rest. The queues take turns.
+// dealLocked assigns jobs to the slots that the member has reserved, and releases the rest. The queues take turns.
 // A ticket that was released is answered too, so slots that crossed the release are not lost.
-func (s *Sender) deal(l *line, asker *memberView, slots int, now time.Time) {
+func (s *Sender) dealLocked(l *line, asker *memberView, slots int, now time.Time) {
 	for granted := slots; slots > 0; {
 		l.ticket.dealt = uint8(granted - slots)
 		w := l.nextInTurn(now)
 		if w == nil {
 			asker.room = slots
-			s.release(asker, l.ticket, slots)
+			s.releaseLocked(asker, l.ticket, slots)
 			break
 		}
 		q := w.queue
-		q.refresh(now)
+		q.refreshLocked(now)
 		if len(l.views) == 1 {
-			slots -= q.assignWaiting(w, slots, l.ticket, false, now)
+			slots -= q.assignWaitingLocked(w, slots, l.ticket, false, now)
 		} else {
-			slots -= q.assignWaiting(w, 1, l.ticket, false, now)
-			q.schedule(now)
+			slots -= q.assignWaitingLocked(w, 1, l.ticket, false, now)
+			q.scheduleLocked(now)
 		}
 	}
-	if len(l.views) > 1 && s.hasQuota(asker.Name) {
-		s.sendTicket(l, now) // so the queues need not find out again that they share
+	if len(l.views) > 1 && s.hasQuotaLocked(asker.Name) {
+		s.sendTicketLocked(l, now) // so the queues need not find out again that they share
 	} else {
-		s.dissolve(l, now)
+		s.dissolveLocked(l, now)
 	}
 }
 
 // nextInTurn returns the view of the queue that has waited longest for a slot, or nil.
 func (l *line) nextInTurn(now time.Time) (next *memberView) {
 	for _, w := range l.views {
-		if (next == nil || w.queue.rank < next.queue.rank) && w.queue.demand(w, now) > 0 {
+		if (next == nil || w.queue.rank < next.queue.rank) && w.queue.demandLocked(w, now) > 0 {
 			next = w
 		}
 	}
 	return next
 }
 
-// dissolve ends a line that has no ticket out. Each of its queues decides anew where to stand.
-func (s *Sender) dissolve(l *line, now time.Time) {
+// dissolveLocked ends a line that has no ticket out. Each of its queues decides anew where to stand.
+func (s *Sender) dissolveLocked(l *line, now time.Time) {
 	views := l.views
-	s.forget(l)
+	s.forgetLocked(l)
 	for _, w := range views {
-		w.queue.refresh(now)
-		w.queue.schedule(now)
+		w.queue.refreshLocked(now)
+		w.queue.scheduleLocked(now)
 	}
 }
 
-func (s *Sender) forget(l *line) {
+func (s *Sender) forgetLocked(l *line) {
 	delete(s.lines, l.previous)
 	delete(s.lines, l.ticket.number)
 	for _, w := range l.views {
@@ -258,39 +258,39 @@ func (s *Sender) forget(l *line) {
 	l.views = nil
 }
 
-// passQuotaOn gives the free tickets of a member to the queues that wait for one.
-func (s *Sender) passQuotaOn(member string, now time.Time) {
+// passQuotaOnLocked gives the free tickets of a member to the queues that wait for one.
+func (s *Sender) passQuotaOnLocked(member string, now time.Time) {
 	at := s.quotas[member]
 	for len(at.waiting) > 0 && at.used < s.cfg.Tickets {
 		w := at.waiting[0]
 		at.waiting = at.waiting[1:]
 		w.awaitsQuota = false
-		w.queue.schedule(now)
+		w.queue.scheduleLocked(now)
 	}
 	if at.used == 0 {
 		delete(s.quotas, member)
 	}
 }
 
-// reviewSharing takes w out of a shared line when it must rest, or should ask the member again. A topic can get
+// reviewSharingLocked takes w out of a shared line when it must rest, or should ask the member again. A topic can get
 // slots of its own at any time, as when a listener starts. The longer its jobs wait, the less often it asks.
-func (q *Queue) reviewSharing(w *memberView, now time.Time) {
+func (q *Queue) reviewSharingLocked(w *memberView, now time.Time) {
 	if w.line == nil || len(w.line.views) == 1 {
 		return
 	}
 	if w.sharesUntil.IsZero() {
-		w.sharesUntil = now.Add(max(minSharing+widenTrips*w.RTT, 4*now.Sub(q.oldest().since)))
+		w.sharesUntil = now.Add(max(minSharing+widenTrips*w.RTT, 4*now.Sub(q.oldestLocked().since)))
 	}
 	if w.resting(now) || !now.Before(w.sharesUntil) {
-		q.s.leaveLine(w)
+		q.s.leaveLineLocked(w)
 	} else {
-		q.setAlarm(w.sharesUntil, now)
+		q.setAlarmLocked(w.sharesUntil, now)
 	}
 }
 
-// leaveLine takes w out of its line, if it stands in one. The last to leave releases the ticket. That view stays
+// leaveLineLocked takes w out of its line, if it stands in one. The last to leave releases the ticket. That view stays
 // until the answer comes, so that it sends no further ticket meanwhile.
-func (s *Sender) leaveLine(w *memberView) {
+func (s *Sender) leaveLineLocked(w *memberView) {
 	switch l := w.line; {
 	case l == nil:
 	case len(l.views) > 1:
@@ -298,13 +298,13 @@ func (s *Sender) leaveLine(w *memberView) {
 		w.line = nil
 	case !l.ending:
 		l.ending = true
-		s.release(w, l.ticket, 0)
+		s.releaseLocked(w, l.ticket, 0)
 	}
 }
 
-// release takes a ticket, if there is one, out of w's line and frees n of its slots.
+// releaseLocked takes a ticket, if there is one, out of w's line and frees n of its slots.
 // If the request is lost, the slots lapse after holdTime.
-func (s *Sender) release(w *memberView, t ticket, n int) {
+func (s *Sender) releaseLocked(w *memberView, t ticket, n int) {
 	if t.number == 0 {
 		return
 	}

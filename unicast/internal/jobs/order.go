@@ -39,8 +39,8 @@ func (p *places) note(place uint8) {
 // firstMissing returns the rank of the first job that is still expected.
 func (p *places) firstMissing() uint64 { return p.before + uint64(p.complete) + 1 }
 
-// newWaiter ranks a job. h is its ticket's hold, or nil. s.mu is held.
-func (s *Slots) newWaiter(from string, h *hold, place uint8, rtt time.Duration) waiter {
+// newWaiterLocked ranks a job. h is its ticket's hold, or nil. s.mu is held.
+func (s *Slots) newWaiterLocked(from string, h *hold, place uint8, rtt time.Duration) waiter {
 	switch {
 	case h == nil:
 		s.ranks++
@@ -51,24 +51,24 @@ func (s *Slots) newWaiter(from string, h *hold, place uint8, rtt time.Duration) 
 	return waiter{rank: h.before + uint64(place), from: from, rtt: BoundRTT(rtt), defersTo: time.Now().Add(reorderTime(rtt))}
 }
 
-// isNext reports whether a job with a place may begin as it arrives. In a slot that was kept for it, it passes
+// isNextLocked reports whether a job with a place may begin as it arrives. In a slot that was kept for it, it passes
 // the jobs of other senders. h is its ticket's hold, or nil. s.mu is held.
-func (s *Slots) isNext(w *waiter, h *hold) bool {
+func (s *Slots) isNextLocked(w *waiter, h *hold) bool {
 	passes := h != nil && h.stage == kept
 	goesFirst := func(other waiter) bool { return !passes || other.from == w.from }
-	return !slices.ContainsFunc(s.ahead, goesFirst) && !s.defers(w)
+	return !slices.ContainsFunc(s.ahead, goesFirst) && !s.defersLocked(w)
 }
 
-// lineUp adds w to the admitted jobs. s.mu is held.
-func (s *Slots) lineUp(w waiter) {
+// lineUpLocked adds w to the admitted jobs. s.mu is held.
+func (s *Slots) lineUpLocked(w waiter) {
 	at, _ := slices.BinarySearchFunc(s.ahead, w.rank, func(other waiter, rank uint64) int { return cmp.Compare(other.rank, rank) })
 	s.ahead = slices.Insert(s.ahead, at, w)
 }
 
-// beginAdmitted gives the free slots to the admitted jobs. s.mu is held.
-func (s *Slots) beginAdmitted() {
-	for len(s.ahead) > 0 && s.free() > 0 && !s.defers(&s.ahead[0]) {
-		if s.letPass(&s.ahead[0]) {
+// beginAdmittedLocked gives the free slots to the admitted jobs. s.mu is held.
+func (s *Slots) beginAdmittedLocked() {
+	for len(s.ahead) > 0 && s.freeLocked() > 0 && !s.defersLocked(&s.ahead[0]) {
+		if s.letPassLocked(&s.ahead[0]) {
 			continue
 		}
 		close(s.ahead[0].turn)
@@ -78,10 +78,10 @@ func (s *Slots) beginAdmitted() {
 	}
 }
 
-// defers reports whether the free slots are needed for jobs that w has passed on its way. It then sets the alarm for
+// defersLocked reports whether the free slots are needed for jobs that w has passed on its way. It then sets the alarm for
 // the end of that wait. A ticket whose jobs have outlasted one such wait causes no other. s.mu is held.
-func (s *Slots) defers(w *waiter) bool {
-	free := s.free()
+func (s *Slots) defersLocked(w *waiter) bool {
+	free := s.freeLocked()
 	if w.defersTo.IsZero() || s.reserved < free {
 		return false
 	}
@@ -109,5 +109,5 @@ func (s *Slots) defers(w *waiter) bool {
 func (s *Slots) onAlarm() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.advance()
+	s.advanceLocked()
 }

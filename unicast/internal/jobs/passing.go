@@ -17,13 +17,13 @@ type passing struct {
 	notBefore time.Time // the waiting jobs get as much time as a kept slot was idle
 }
 
-// letPass gives a free slot to a ticket in place of w, if it is the turn of one. s.mu is held.
-func (s *Slots) letPass(w *waiter) bool {
+// letPassLocked gives a free slot to a ticket in place of w, if it is the turn of one. s.mu is held.
+func (s *Slots) letPassLocked(w *waiter) bool {
 	p := &s.passing
 	i := slices.IndexFunc(s.line, func(t *Ticket) bool { return t.RTT < w.rtt/passFactor })
 	p.wasLast = i >= 0 && !p.wasLast && !time.Now().Before(p.notBefore)
 	if p.wasLast {
-		s.grant(i, 1, kept)
+		s.grantLocked(i, 1, kept)
 	}
 	return p.wasLast
 }

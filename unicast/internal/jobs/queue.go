@@ -16,7 +16,7 @@ import (
 const directTries = 2
 
 // Queue is a sender's state for one Key: its view of the members, and the jobs that wait.
-// While jobs wait, the goroutine watch follows time and membership. Unexported methods need s.mu held.
+// While jobs wait, the goroutine watch follows time and membership. s.mu guards the Queue.
 type Queue struct {
 	key   Key
 	s     *Sender
@@ -62,12 +62,12 @@ func (q *Queue) SetMembers(names []string, revision uint64) {
 	q.names = slices.Clone(names)
 	q.news = nil
 	now := time.Now()
-	q.refresh(now)
-	q.schedule(now)
+	q.refreshLocked(now)
+	q.scheduleLocked(now)
 }
 
-// refresh brings the members up to date.
-func (q *Queue) refresh(now time.Time) {
+// refreshLocked brings the members up to date.
+func (q *Queue) refreshLocked(now time.Time) {
 	select {
 	case <-q.news:
 	default:
@@ -102,32 +102,32 @@ func (q *Queue) refresh(now time.Time) {
 	}
 	for _, w := range gone {
 		w.gone = true
-		q.s.leaveLine(w)
+		q.s.leaveLineLocked(w)
 	}
 	if changed || len(gone) > 0 {
 		q.latest = nil
-		q.recount(now)
+		q.recountLocked(now)
 	}
 }
 
-// recount decides anew where the waiting jobs may go.
-func (q *Queue) recount(now time.Time) {
+// recountLocked decides anew where the waiting jobs may go.
+func (q *Queue) recountLocked(now time.Time) {
 	q.total, q.shared = 0, 0
 	for _, w := range q.members {
 		w.pinned, w.barred = 0, 0
 	}
-	for j := range q.each {
-		err := q.constrain(j, now)
-		q.count(j, j.copies)
+	for j := range q.eachLocked {
+		err := q.constrainLocked(j, now)
+		q.countLocked(j, j.copies)
 		if err != nil {
-			q.fail(j, err)
+			q.failLocked(j, err)
 		}
 	}
-	q.setAlarm(now, now)
+	q.setAlarmLocked(now, now)
 }
 
-// each yields the waiting jobs, oldest first. The yielded job may be removed.
-func (q *Queue) each(yield func(*Job) bool) {
+// eachLocked yields the waiting jobs, oldest first. The yielded job may be removed.
+func (q *Queue) eachLocked(yield func(*Job) bool) {
 	for e := q.waiting.Front(); e != nil; {
 		j := e.Value.(*Job)
 		e = e.Next()
@@ -137,18 +137,18 @@ func (q *Queue) each(yield func(*Job) bool) {
 	}
 }
 
-// oldest returns the first waiting job. There must be one.
-func (q *Queue) oldest() *Job { return q.waiting.Front().Value.(*Job) }
+// oldestLocked returns the first waiting job. There must be one.
+func (q *Queue) oldestLocked() *Job { return q.waiting.Front().Value.(*Job) }
 
-// constrain finds j's owner, and gives up its wish to avoid members if it must.
+// constrainLocked finds j's owner, and gives up its wish to avoid members if it must.
 // It returns the job's last rejection if there are members and none may get it.
-func (q *Queue) constrain(j *Job, now time.Time) error {
+func (q *Queue) constrainLocked(j *Job, now time.Time) error {
 	if j.Owned {
-		j.owner = q.ownerOf(j.OwnerKey)
+		j.owner = q.ownerOfLocked(j.OwnerKey)
 	}
 	j.avoiding = len(j.Avoid) > 0 && !j.impatient
 	if j.avoiding {
-		j.avoiding = slices.ContainsFunc(q.members, func(w *memberView) bool { return j.fits(w) && !w.down && !q.paused(w, now) })
+		j.avoiding = slices.ContainsFunc(q.members, func(w *memberView) bool { return j.fits(w) && !w.down && !q.pausedLocked(w, now) })
 	}
 	if j.rejection == nil || len(q.members) == 0 || slices.ContainsFunc(q.members, j.fits) {
 		return nil
@@ -156,44 +156,44 @@ func (q *Queue) constrain(j *Job, now time.Time) error {
 	return j.rejection
 }
 
-func (q *Queue) ownerOf(key string) *memberView {
+func (q *Queue) ownerOfLocked(key string) *memberView {
 	if len(q.members) == 0 {
 		return nil
 	}
 	return q.members[Owner(q.members, key)]
 }
 
-// reconsider is constrain for a job that waits, while the members are the same.
-func (q *Queue) reconsider(j *Job, now time.Time) {
-	q.count(j, -j.copies)
-	_ = q.constrain(j, now) // only other members could make it fail
-	q.count(j, j.copies)
+// reconsiderLocked is constrain for a job that waits, while the members are the same.
+func (q *Queue) reconsiderLocked(j *Job, now time.Time) {
+	q.countLocked(j, -j.copies)
+	_ = q.constrainLocked(j, now) // only other members could make it fail
+	q.countLocked(j, j.copies)
 }
 
-// reviewAvoided lets waiting jobs go to the members that they avoid, once all others are down or paused,
+// reviewAvoidedLocked lets waiting jobs go to the members that they avoid, once all others are down or paused,
 // or have been busy for avoidTime.
-func (q *Queue) reviewAvoided(now time.Time) {
+func (q *Queue) reviewAvoidedLocked(now time.Time) {
 	if !slices.ContainsFunc(q.members, func(w *memberView) bool { return w.barred > 0 }) {
 		return
 	}
-	troubled := slices.ContainsFunc(q.members, func(w *memberView) bool { return w.down || q.paused(w, now) })
-	for j := range q.each {
+	troubled := slices.ContainsFunc(q.members, func(w *memberView) bool { return w.down || q.pausedLocked(w, now) })
+	for j := range q.eachLocked {
 		if !j.avoiding {
 			continue
 		}
 		if j.feed != nil {
 			until := j.since.Add(avoidTime)
 			j.impatient = !now.Before(until)
-			q.setAlarm(until, now)
+			q.setAlarmLocked(until, now)
 		}
 		if troubled || j.impatient {
-			q.reconsider(j, now)
+			q.reconsiderLocked(j, now)
 		}
 	}
 }
 
-// count adds n waiting jobs like j to the members' demand. n may be negative.
-func (q *Queue) count(j *Job, n int) {
+// countLocked adds n waiting jobs like j to the members' demand. n may be negative.
+func (q *Queue) countLocked(j *Job, n int) {
 	q.total += n
 	if j.Owned {
 		if j.owner != nil {
@@ -212,49 +212,49 @@ func (q *Queue) count(j *Job, n int) {
 	}
 }
 
-// demand returns how many of the waiting jobs w may get.
-func (q *Queue) demand(w *memberView, now time.Time) int {
+// demandLocked returns how many of the waiting jobs w may get.
+func (q *Queue) demandLocked(w *memberView, now time.Time) int {
 	switch {
 	case w.gone:
 		return 0
-	case q.paused(w, now):
+	case q.pausedLocked(w, now):
 		return w.pinned
 	}
 	return w.pinned + q.shared - w.barred
 }
 
-// share returns how many of the waiting jobs w should get at once.
+// shareLocked returns how many of the waiting jobs w should get at once.
 // With more, the first member to answer would get all of them.
-func (q *Queue) share(w *memberView, now time.Time) int {
-	demand := q.demand(w, now)
+func (q *Queue) shareLocked(w *memberView, now time.Time) int {
+	demand := q.demandLocked(w, now)
 	if demand == 0 {
 		return 0
 	}
 	return w.pinned + (demand-w.pinned+len(q.members)-1)/len(q.members)
 }
 
-// findFree returns the best member for j that is believed free and has no older job waiting for it, or nil.
-func (q *Queue) findFree(j *Job, now time.Time) *memberView {
+// findFreeLocked returns the best member for j that is believed free and has no older job waiting for it, or nil.
+func (q *Queue) findFreeLocked(j *Job, now time.Time) *memberView {
 	if j.needsTicket() || j.tries >= directTries {
 		return nil
 	}
 	free := func(w *memberView) bool {
-		return w.believedFree(now) && j.fits(w) && (j.Owned || !q.paused(w, now)) && q.demand(w, now) == 0
+		return w.believedFree(now) && j.fits(w) && (j.Owned || !q.pausedLocked(w, now)) && q.demandLocked(w, now) == 0
 	}
-	if q.continuesRun(now) && q.usable(q.latest, now) && free(q.latest) {
+	if q.continuesRunLocked(now) && q.usableLocked(q.latest, now) && free(q.latest) {
 		return q.latest
 	}
 	var best *memberView
 	for _, w := range q.members {
-		if q.usable(w, now) && (best == nil || q.compare(w, best) < 0) && free(w) {
+		if q.usableLocked(w, now) && (best == nil || q.compareLocked(w, best) < 0) && free(w) {
 			best = w
 		}
 	}
 	return best
 }
 
-// begin counts one more job as sent to w.
-func (q *Queue) begin(w *memberView, t ticket, now time.Time) Attempt {
+// beginLocked counts one more job as sent to w.
+func (q *Queue) beginLocked(w *memberView, t ticket, now time.Time) Attempt {
 	if q.latest != w {
 		q.latest, q.run = w, 0
 	}
@@ -268,10 +268,10 @@ func (q *Queue) begin(w *memberView, t ticket, now time.Time) Attempt {
 	return a
 }
 
-// assignWaiting assigns up to n waiting jobs to w, and returns how many. With onCredit it stops at a job that needs a ticket.
-func (q *Queue) assignWaiting(w *memberView, n int, t ticket, onCredit bool, now time.Time) (assigned int) {
-	n = min(n, q.demand(w, now))
-	paused := q.paused(w, now)
+// assignWaitingLocked assigns up to n waiting jobs to w, and returns how many. With onCredit it stops at a job that needs a ticket.
+func (q *Queue) assignWaitingLocked(w *memberView, n int, t ticket, onCredit bool, now time.Time) (assigned int) {
+	n = min(n, q.demandLocked(w, now))
+	paused := q.pausedLocked(w, now)
 	for e := q.waiting.Front(); e != nil && assigned < n; {
 		j := e.Value.(*Job)
 		next := e.Next()
@@ -285,28 +285,28 @@ func (q *Queue) assignWaiting(w *memberView, n int, t ticket, onCredit bool, now
 		assigned++
 		t.dealt++
 		if j.feed != nil {
-			j.feed.serveWaiting(q.begin(w, t, now), now)
+			j.feed.serveWaitingLocked(q.beginLocked(w, t, now), now)
 		} else {
-			j.assign(q.begin(w, t, now))
-			q.remove(j)
+			j.assign(q.beginLocked(w, t, now))
+			q.removeLocked(j)
 		}
 		if next != nil || j.feed == nil || j.entry == nil { // a Feed that is last gets the next slot too
 			e = next
 		}
 	}
 	if assigned > 0 {
-		q.rank = q.s.tick()
+		q.rank = q.s.tickLocked()
 	}
 	return assigned
 }
 
-// insert makes j wait. A job that comes back keeps its rank.
-func (q *Queue) insert(j *Job, now time.Time) {
+// insertLocked makes j wait. A job that comes back keeps its rank.
+func (q *Queue) insertLocked(j *Job, now time.Time) {
 	if j.since.IsZero() {
 		j.since = now
 	}
 	if q.waiting.Len() == 0 {
-		q.rank = q.s.tick()
+		q.rank = q.s.tickLocked()
 	}
 	before := q.waiting.Back()
 	for before != nil && before.Value.(*Job).number > j.number {
@@ -317,16 +317,16 @@ func (q *Queue) insert(j *Job, now time.Time) {
 	} else {
 		j.entry = q.waiting.InsertAfter(j, before)
 	}
-	q.count(j, j.copies)
+	q.countLocked(j, j.copies)
 	if q.alarm == nil {
 		q.alarm = time.NewTimer(LineTime)
 		q.s.cfg.Go(q.watch)
 	}
 }
 
-// remove ends j's wait.
-func (q *Queue) remove(j *Job) {
-	q.count(j, -j.copies)
+// removeLocked ends j's wait.
+func (q *Queue) removeLocked(j *Job) {
+	q.countLocked(j, -j.copies)
 	q.waiting.Remove(j.entry)
 	j.entry = nil
 	if j.listener != nil {
@@ -336,18 +336,18 @@ func (q *Queue) remove(j *Job) {
 	}
 }
 
-func (q *Queue) fail(j *Job, err error) {
+func (q *Queue) failLocked(j *Job, err error) {
 	j.err = err
-	q.remove(j)
+	q.removeLocked(j)
 }
 
-// whyWaiting returns the reason that no member has got j.
-func (q *Queue) whyWaiting(j *Job, now time.Time) error {
+// whyWaitingLocked returns the reason that no member has got j.
+func (q *Queue) whyWaitingLocked(j *Job, now time.Time) error {
 	full, why := 0, q.empty
 	for _, w := range q.members {
 		switch {
 		case !j.fits(w):
-		case q.paused(w, now) && !j.Owned:
+		case q.pausedLocked(w, now) && !j.Owned:
 			why = fmt.Errorf("%s is paused because its handler keeps failing", w.Name)
 		case w.trouble == nil || w.trouble == peer.ErrBusy:
 			full++
@@ -366,30 +366,30 @@ func (q *Queue) whyWaiting(j *Job, now time.Time) error {
 	return why
 }
 
-// Finish records the result of an attempt. It locks s.mu.
+// Finish records the result of an attempt.
 func (q *Queue) Finish(a *Attempt, r *Result) {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()
-	q.finish(a, r, time.Now())
+	q.finishLocked(a, r, time.Now())
 }
 
-func (q *Queue) finish(a *Attempt, r *Result, now time.Time) {
+func (q *Queue) finishLocked(a *Attempt, r *Result, now time.Time) {
 	w := a.to
 	w.inFlight--
 	if r.Verdict != Unsent {
-		q.learn(a, r, now)
+		q.learnLocked(a, r, now)
 	}
 	if r.SlotUnused {
-		q.s.release(w, a.ticket, 1)
+		q.s.releaseLocked(w, a.ticket, 1)
 	}
 	if q.waiting.Len() == 0 {
 		return
 	}
-	if (r.Verdict == Answered || r.Verdict == Failed) && q.usable(w, now) {
+	if (r.Verdict == Answered || r.Verdict == Failed) && q.usableLocked(w, now) {
 		// The room is a credit for the waiting jobs, which saves them the round trip of a ticket. The member
 		// had not seen the jobs that are on their way. Since nobody knows which those are, all in flight count.
-		credit := min(w.room-w.inFlight, q.share(w, now))
-		q.assignWaiting(w, credit, ticket{}, true, now)
+		credit := min(w.room-w.inFlight, q.shareLocked(w, now))
+		q.assignWaitingLocked(w, credit, ticket{}, true, now)
 	}
-	q.schedule(now)
+	q.scheduleLocked(now)
 }

@@ -11,7 +11,7 @@ const (
 	maxWidening = time.Second
 )
 
-// watch reschedules at the alarm and when the members change, until no job waits. It locks s.mu.
+// watch reschedules at the alarm and when the members change, until no job waits.
 func (q *Queue) watch() {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()
@@ -26,90 +26,90 @@ func (q *Queue) watch() {
 		q.s.mu.Lock()
 		now := time.Now()
 		q.alarmAt = time.Time{}
-		q.refresh(now)
-		q.schedule(now)
+		q.refreshLocked(now)
+		q.scheduleLocked(now)
 	}
 	q.alarm.Stop()
 	q.alarm, q.alarmAt = nil, time.Time{}
 }
 
-// setAlarm has watch run no later than at, unless that is past.
-func (q *Queue) setAlarm(at, now time.Time) {
+// setAlarmLocked has watch run no later than at, unless that is past.
+func (q *Queue) setAlarmLocked(at, now time.Time) {
 	if q.alarm != nil && !at.Before(now) && (q.alarmAt.IsZero() || at.Before(q.alarmAt)) {
 		q.alarmAt = at
 		q.alarm.Reset(at.Sub(now))
 	}
 }
 
-// schedule joins the lines that the waiting jobs need and leaves the others.
-func (q *Queue) schedule(now time.Time) {
+// scheduleLocked joins the lines that the waiting jobs need and leaves the others.
+func (q *Queue) scheduleLocked(now time.Time) {
 	if q.empty != nil {
-		q.expire(now)
+		q.expireLocked(now)
 	}
-	q.reviewAvoided(now)
-	q.joinLines(now)
+	q.reviewAvoidedLocked(now)
+	q.joinLinesLocked(now)
 	for _, w := range q.members {
-		if q.demand(w, now) == 0 {
-			q.s.leaveLine(w)
+		if q.demandLocked(w, now) == 0 {
+			q.s.leaveLineLocked(w)
 		}
 		if w.resting(now) {
-			q.setAlarm(w.restUntil, now)
+			q.setAlarmLocked(w.restUntil, now)
 		}
 		if w.pause > 0 && w.pauseUntil.After(now) {
-			q.setAlarm(w.pauseUntil, now)
+			q.setAlarmLocked(w.pauseUntil, now)
 		}
 	}
 	if q.waiting.Len() == 0 {
-		q.setAlarm(now, now) // watch ends
+		q.setAlarmLocked(now, now) // watch ends
 	}
 }
 
-// joinLines stands in line at the best members, and at each that owns a waiting job.
-func (q *Queue) joinLines(now time.Time) {
+// joinLinesLocked stands in line at the best members, and at each that owns a waiting job.
+func (q *Queue) joinLinesLocked(now time.Time) {
 	var candidates []*memberView
 	standing := 0
 	for _, w := range q.members {
-		if q.demand(w, now) == 0 {
+		if q.demandLocked(w, now) == 0 {
 			continue
 		}
-		q.reviewSharing(w, now)
+		q.reviewSharingLocked(w, now)
 		if w.line != nil {
 			standing++
-		} else if q.usable(w, now) {
+		} else if q.usableLocked(w, now) {
 			candidates = append(candidates, w)
 		}
 	}
 	if len(candidates) == 0 {
 		return
 	}
-	slices.SortFunc(candidates, q.compare)
-	missing := q.width(BoundRTT(candidates[0].RTT), now) - standing
+	slices.SortFunc(candidates, q.compareLocked)
+	missing := q.widthLocked(BoundRTT(candidates[0].RTT), now) - standing
 	for _, w := range candidates {
-		if (missing <= 0 && w.pinned == 0) || q.demand(w, now) == 0 {
+		if (missing <= 0 && w.pinned == 0) || q.demandLocked(w, now) == 0 {
 			continue
 		}
-		if q.joinLine(w, now) {
+		if q.joinLineLocked(w, now) {
 			missing--
 		}
 	}
 }
 
-// expire fails the calls that have waited long enough for an empty group to get a member again.
-func (q *Queue) expire(now time.Time) {
-	for j := range q.each {
+// expireLocked fails the calls that have waited long enough for an empty group to get a member again.
+func (q *Queue) expireLocked(now time.Time) {
+	for j := range q.eachLocked {
 		switch until := q.emptied.Add(j.Grace); {
 		case j.feed != nil:
 		case until.After(now):
-			q.setAlarm(until, now)
+			q.setAlarmLocked(until, now)
 		default:
-			q.fail(j, q.empty)
+			q.failLocked(j, q.empty)
 		}
 	}
 }
 
-// width returns at how many members to stand in line, and sets the alarm for when that grows.
-func (q *Queue) width(rtt time.Duration, now time.Time) int {
-	oldest := q.oldest()
+// widthLocked returns at how many members to stand in line, and sets the alarm for when that grows.
+func (q *Queue) widthLocked(rtt time.Duration, now time.Time) int {
+	oldest := q.oldestLocked()
 	n := q.total
 	if !oldest.needsTicket() { // then it was rejected, so the members are probably busy
 		n *= linesPerJob
@@ -118,7 +118,7 @@ func (q *Queue) width(rtt time.Duration, now time.Time) int {
 	step := min(widenTrips*rtt, max(maxWidening, 2*rtt))
 	for at := oldest.since.Add(step); n < len(q.members); at = at.Add(step) {
 		if at.After(now) {
-			q.setAlarm(at, now)
+			q.setAlarmLocked(at, now)
 			break
 		}
 		n *= 2

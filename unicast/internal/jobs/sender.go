@@ -108,7 +108,7 @@ func (s *Sender) Queue(key Key) *Queue {
 	defer s.mu.Unlock()
 	q := s.queues[id]
 	if q == nil {
-		s.sweep()
+		s.sweepLocked()
 		q = &Queue{key: key, s: s}
 		s.queues[id] = q
 	}
@@ -116,16 +116,16 @@ func (s *Sender) Queue(key Key) *Queue {
 	return q
 }
 
-// sweep drops the unused queues once there are many. s.mu is held.
-func (s *Sender) sweep() {
+// sweepLocked drops the unused queues once there are many. s.mu is held.
+func (s *Sender) sweepLocked() {
 	if len(s.queues) >= s.sweepAt {
 		maps.DeleteFunc(s.queues, func(_ Key, q *Queue) bool { return q.users.Load() == 0 })
 		s.sweepAt = max(keptQueues, 2*len(s.queues))
 	}
 }
 
-// tick returns a number that is higher than all before. s.mu is held.
-func (s *Sender) tick() uint64 {
+// tickLocked returns a number that is higher than all before. s.mu is held.
+func (s *Sender) tickLocked() uint64 {
 	s.clock++
 	return s.clock
 }

@@ -26,7 +26,7 @@ type Slots struct {
 	holds    map[TicketID]*hold
 	ahead    []waiter    // by rank
 	ranks    uint64      // that were given out
-	alarm    *time.Timer // see defers
+	alarm    *time.Timer // see defersLocked
 	line     []*Ticket
 	passing  passing
 
@@ -40,7 +40,7 @@ func (s *Slots) Resize(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.size = max(n, 0)
-	s.advance()
+	s.advanceLocked()
 }
 
 // Load returns the number of slots, and of the tickets in line.
@@ -53,7 +53,7 @@ func (s *Slots) Load() (size, waiting int) {
 // Acquire waits for a slot, in turn with the senders in line. Finish must follow, unless ctx has ended first.
 func (s *Slots) Acquire(ctx context.Context) error {
 	s.mu.Lock()
-	if len(s.line) == 0 && s.taken() < s.size {
+	if len(s.line) == 0 && s.takenLocked() < s.size {
 		s.running++
 		s.mu.Unlock()
 		return nil
@@ -74,25 +74,25 @@ func (s *Slots) Acquire(ctx context.Context) error {
 	return nil
 }
 
-// taken counts the jobs that run or are about to. s.mu is held.
-func (s *Slots) taken() int { return s.running + s.reserved + len(s.ahead) }
+// takenLocked counts the jobs that run or are about to. s.mu is held.
+func (s *Slots) takenLocked() int { return s.running + s.reserved + len(s.ahead) }
 
-// free returns the slots that any job may take now. s.mu is held.
-func (s *Slots) free() int { return s.size - s.running - s.kept }
+// freeLocked returns the slots that any job may take now. s.mu is held.
+func (s *Slots) freeLocked() int { return s.size - s.running - s.kept }
 
-// admits returns how many more jobs would begin within the horizon of a sender. That is the free slots for
+// admitsLocked returns how many more jobs would begin within the horizon of a sender. That is the free slots for
 // long jobs, and more for short ones. s.mu is held.
-func (s *Slots) admits(within time.Duration) int {
-	most := min(s.size, s.taken()+maxRoom)
-	if s.quickerThan(within) {
+func (s *Slots) admitsLocked(within time.Duration) int {
+	most := min(s.size, s.takenLocked()+maxRoom)
+	if s.quickerThanLocked(within) {
 		ahead := float64(s.size) * float64(within) / float64(s.mean)
 		most = max(most, int(min(float64(s.size)+ahead, maxRoom)))
 	}
-	return max(0, most-s.taken())
+	return max(0, most-s.takenLocked())
 }
 
-// quickerThan reports whether jobs take less than d, and the running ones are no exception. s.mu is held.
-func (s *Slots) quickerThan(d time.Duration) bool {
+// quickerThanLocked reports whether jobs take less than d, and the running ones are no exception. s.mu is held.
+func (s *Slots) quickerThanLocked(d time.Duration) bool {
 	return s.mean > 0 && s.mean < d && (s.running < s.size || time.Since(s.lastBegun) < d)
 }
 
@@ -106,7 +106,7 @@ func (s *Slots) Room(rtt time.Duration) int {
 	if len(s.line) > 0 {
 		return 0 // or a sender that never pauses would starve those in line
 	}
-	return s.admits(horizon(rtt))
+	return s.admitsLocked(horizon(rtt))
 }
 
 // Admission is a job's right to a slot.
@@ -123,40 +123,40 @@ type Admission struct {
 func (s *Slots) Admit(id TicketID, place uint8, rtt time.Duration) (a Admission, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.admit(id, place, rtt)
+	return s.admitLocked(id, place, rtt)
 }
 
 // AdmitNow is Admit for a job that does not wait for its turn. False means that nothing was done.
 func (s *Slots) AdmitNow(id TicketID, rtt time.Duration) (ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if h := s.holds[id]; s.free() > 0 || s.free() == 0 && h != nil && h.stage == kept {
-		_, ok = s.admit(id, 0, rtt)
+	if h := s.holds[id]; s.freeLocked() > 0 || s.freeLocked() == 0 && h != nil && h.stage == kept {
+		_, ok = s.admitLocked(id, 0, rtt)
 	}
 	return ok
 }
 
-// admit is Admit with s.mu held.
-func (s *Slots) admit(id TicketID, place uint8, rtt time.Duration) (a Admission, ok bool) {
+// admitLocked is Admit with s.mu held.
+func (s *Slots) admitLocked(id TicketID, place uint8, rtt time.Duration) (a Admission, ok bool) {
 	h := s.holds[id]
 	if h != nil {
 		a.Late = h.stage == lapsed
 		h.note(place)
-		s.unreserve(id, 1)
-	} else if len(s.line) > 0 || s.admits(horizon(rtt)) == 0 {
+		s.unreserveLocked(id, 1)
+	} else if len(s.line) > 0 || s.admitsLocked(horizon(rtt)) == 0 {
 		return a, false
 	}
-	w := s.newWaiter(id.From, h, place, rtt)
-	defer s.beginAdmitted() // others may have waited for this job
-	if s.free() > 0 && (place == 0 || s.isNext(&w, h)) {
-		a.Quick = s.quickerThan(minRTT)
+	w := s.newWaiterLocked(id.From, h, place, rtt)
+	defer s.beginAdmittedLocked() // others may have waited for this job
+	if s.freeLocked() > 0 && (place == 0 || s.isNextLocked(&w, h)) {
+		a.Quick = s.quickerThanLocked(minRTT)
 		s.running++
 		s.lastBegun = time.Now()
 		return a, true
 	}
 	a.Turn = make(chan struct{})
 	w.turn = a.Turn
-	s.lineUp(w)
+	s.lineUpLocked(w)
 	return a, true
 }
 
@@ -169,7 +169,7 @@ func (s *Slots) GiveUp(a Admission) bool {
 		return false
 	}
 	s.ahead = slices.Delete(s.ahead, i, i+1)
-	s.advance()
+	s.advanceLocked()
 	return true
 }
 
@@ -180,49 +180,49 @@ func (s *Slots) Finish(took time.Duration) {
 	s.mean = movingMean(s.mean, took)
 	s.running--
 	s.contended = len(s.line) > 0
-	s.advance()
+	s.advanceLocked()
 }
 
-// advance gives free slots to admitted jobs, and then to the line. s.mu is held.
-func (s *Slots) advance() {
-	s.beginAdmitted()
+// advanceLocked gives free slots to admitted jobs, and then to the line. s.mu is held.
+func (s *Slots) advanceLocked() {
+	s.beginAdmittedLocked()
 	for len(s.line) > 0 {
-		n := s.offer(s.line[0])
+		n := s.offerLocked(s.line[0])
 		if n == 0 {
 			return
 		}
 		if s.line[0].RTT == 0 {
-			s.grant(0, n, kept)
+			s.grantLocked(0, n, kept)
 		} else {
-			s.grant(0, n, awaited)
+			s.grantLocked(0, n, awaited)
 		}
 	}
 }
 
-// grant gives n slots to the ticket at i in the line. s.mu is held.
-func (s *Slots) grant(i, n int, stage holdStage) {
+// grantLocked gives n slots to the ticket at i in the line. s.mu is held.
+func (s *Slots) grantLocked(i, n int, stage holdStage) {
 	t := s.line[i]
 	s.line = slices.Delete(s.line, i, i+1)
 	if t.local {
 		s.running++
 	} else {
-		s.reserve(t, n, stage)
+		s.reserveLocked(t, n, stage)
 	}
-	s.moveBack(t.From)
+	s.moveBackLocked(t.From)
 	t.granted <- n
 }
 
-// offer returns how many slots the first ticket in line gets now. s.mu is held.
-func (s *Slots) offer(t *Ticket) int {
-	n := s.admits(horizon(t.RTT))
+// offerLocked returns how many slots the first ticket in line gets now. s.mu is held.
+func (s *Slots) offerLocked(t *Ticket) int {
+	n := s.admitsLocked(horizon(t.RTT))
 	if t.RTT == 0 {
-		n = min(n, s.size-s.taken())
-	} else if n == 0 && s.contended && s.quickerThan(Patience(t.RTT)) {
+		n = min(n, s.size-s.takenLocked())
+	} else if n == 0 && s.contended && s.quickerThanLocked(Patience(t.RTT)) {
 		// Jobs that are a little too long for a credit are called one for each slot, or the slot would be idle for a
 		// round trip after each. That needs a line that has lasted, since otherwise another member is probably free.
-		n = s.size - (s.taken() - s.size)
+		n = s.size - (s.takenLocked() - s.size)
 	}
-	if waiting := s.taken() - s.size; n <= 0 || n < min(t.Want, waiting/2) {
+	if waiting := s.takenLocked() - s.size; n <= 0 || n < min(t.Want, waiting/2) {
 		return 0 // while much waits here, slots are granted in batches, which saves tickets
 	}
 	return max(1, min(t.Want, n/len(s.line)))

@@ -16,18 +16,18 @@ func (q *Queue) Submit(j *Job, ready interface{ Ready() }) (waits, ok bool) {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()
 	now := time.Now()
-	q.refresh(now)
+	q.refreshLocked(now)
 	if q.partial || q.empty != nil {
 		return false, false
 	}
-	j.number, j.copies = q.s.tick(), 1
-	if w := q.findFree(j, now); w != nil {
-		j.assign(q.begin(w, ticket{}, now))
+	j.number, j.copies = q.s.tickLocked(), 1
+	if w := q.findFreeLocked(j, now); w != nil {
+		j.assign(q.beginLocked(w, ticket{}, now))
 		return false, true
 	}
 	j.listener = ready
-	q.insert(j, now)
-	q.schedule(now)
+	q.insertLocked(j, now)
+	q.scheduleLocked(now)
 	return true, true
 }
 
@@ -36,19 +36,19 @@ func (q *Queue) Withdraw(j *Job, cause error) {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()
 	if j.entry != nil {
-		q.giveUp(j, cause)
+		q.giveUpLocked(j, cause)
 	}
 }
 
-// giveUp fails a job that waits. cause is as for Withdraw.
-func (q *Queue) giveUp(j *Job, cause error) {
+// giveUpLocked fails a job that waits. cause is as for Withdraw.
+func (q *Queue) giveUpLocked(j *Job, cause error) {
 	now := time.Now()
 	if cause == nil {
-		q.fail(j, peer.ErrClosed)
+		q.failLocked(j, peer.ErrClosed)
 	} else {
-		q.fail(j, fmt.Errorf("%w: %w", q.whyWaiting(j, now), cause))
+		q.failLocked(j, fmt.Errorf("%w: %w", q.whyWaitingLocked(j, now), cause))
 	}
-	q.schedule(now)
+	q.scheduleLocked(now)
 }
 
 // Err returns why a submitted job, which waits no longer, has no member, or nil.

@@ -66,7 +66,7 @@ func (s *Slots) Enqueue(t *Ticket) (shared uint32) {
 	}
 	t.granted = make(chan int, 1)
 	s.line = append(s.line, t)
-	s.advance()
+	s.advanceLocked()
 	return 0
 }
 
@@ -74,8 +74,8 @@ func (s *Slots) Enqueue(t *Ticket) (shared uint32) {
 func (s *Slots) Withdraw(t *Ticket) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.dismiss(func(other *Ticket) bool { return other == t })
-	s.advance()
+	s.dismissLocked(func(other *Ticket) bool { return other == t })
+	s.advanceLocked()
 	return <-t.granted
 }
 
@@ -83,13 +83,13 @@ func (s *Slots) Withdraw(t *Ticket) int {
 func (s *Slots) Release(id TicketID, n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.dismiss(func(t *Ticket) bool { return t.TicketID == id })
-	s.unreserve(id, n)
-	s.advance()
+	s.dismissLocked(func(t *Ticket) bool { return t.TicketID == id })
+	s.unreserveLocked(id, n)
+	s.advanceLocked()
 }
 
-// dismiss answers the chosen tickets with no slots. s.mu is held.
-func (s *Slots) dismiss(chosen func(*Ticket) bool) {
+// dismissLocked answers the chosen tickets with no slots. s.mu is held.
+func (s *Slots) dismissLocked(chosen func(*Ticket) bool) {
 	s.line = slices.DeleteFunc(s.line, func(t *Ticket) bool {
 		if !chosen(t) {
 			return false
@@ -99,8 +99,8 @@ func (s *Slots) dismiss(chosen func(*Ticket) bool) {
 	})
 }
 
-// moveBack puts a sender's tickets at the end of the line, so that more tickets give it no more turns. s.mu is held.
-func (s *Slots) moveBack(from string) {
+// moveBackLocked puts a sender's tickets at the end of the line, so that more tickets give it no more turns. s.mu is held.
+func (s *Slots) moveBackLocked(from string) {
 	var own []*Ticket
 	others := slices.DeleteFunc(s.line, func(t *Ticket) bool {
 		if t.From == from {
@@ -111,9 +111,9 @@ func (s *Slots) moveBack(from string) {
 	s.line = append(others, own...)
 }
 
-// reserve keeps n slots for the jobs of t. s.mu is held.
-func (s *Slots) reserve(t *Ticket, n int, stage holdStage) {
-	s.unreserve(t.TicketID, math.MaxInt) // in case the sender repeats a number
+// reserveLocked keeps n slots for the jobs of t. s.mu is held.
+func (s *Slots) reserveLocked(t *Ticket, n int, stage holdStage) {
+	s.unreserveLocked(t.TicketID, math.MaxInt) // in case the sender repeats a number
 	if s.holds == nil {
 		s.holds = make(map[TicketID]*hold)
 	}
@@ -122,11 +122,11 @@ func (s *Slots) reserve(t *Ticket, n int, stage holdStage) {
 	h.timer = time.AfterFunc(h.limit, func() { s.lapse(t.TicketID, h) })
 	h.unwatch = context.AfterFunc(t.Sender, func() { s.Release(t.TicketID, n) })
 	s.holds[t.TicketID] = h
-	s.count(h, n)
+	s.countLocked(h, n)
 }
 
-// count adds n slots of h, which may be negative, to the sums. s.mu is held.
-func (s *Slots) count(h *hold, n int) {
+// countLocked adds n slots of h, which may be negative, to the sums. s.mu is held.
+func (s *Slots) countLocked(h *hold, n int) {
 	if h.stage != lapsed {
 		s.reserved += n
 	}
@@ -144,24 +144,24 @@ func (s *Slots) lapse(id TicketID, h *hold) {
 	switch {
 	case s.holds[id] != h:
 	case h.stage == lapsed || len(s.holds) > maxRoom:
-		s.unreserve(id, h.slots)
+		s.unreserveLocked(id, h.slots)
 	default:
-		s.count(h, -h.slots)
+		s.countLocked(h, -h.slots)
 		h.stage = lapsed
 		h.timer.Reset(LineTime)
 	}
-	s.advance()
+	s.advanceLocked()
 }
 
-// unreserve removes up to n slots from a ticket's hold. s.mu is held.
-func (s *Slots) unreserve(id TicketID, n int) {
+// unreserveLocked removes up to n slots from a ticket's hold. s.mu is held.
+func (s *Slots) unreserveLocked(id TicketID, n int) {
 	h := s.holds[id]
 	if h == nil {
 		return
 	}
 	n = min(n, h.slots)
 	h.slots -= n
-	s.count(h, -n)
+	s.countLocked(h, -n)
 	if h.slots == 0 {
 		h.timer.Stop()
 		h.unwatch()
