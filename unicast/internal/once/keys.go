@@ -96,13 +96,13 @@ func (x *Keys) Finish(one *Keyed, a Answer) {
 		delete(x.byBound, one.bound)
 	default:
 		one.bytes += len(a.Text) + cap(a.Body)
-		x.keep(one)
+		x.keepLocked(one)
 	}
 }
 
-// keep stores the record of a finished message. At the limit it evicts an eighth of the records at once,
+// keepLocked stores the record of a finished message. At the limit it evicts an eighth of the records at once,
 // because choosing them takes a sort.
-func (x *Keys) keep(one *Keyed) {
+func (x *Keys) keepLocked(one *Keyed) {
 	if x.known == nil {
 		x.known = make(map[senderKey]*Keyed)
 	}

@@ -118,9 +118,9 @@ const (
 func (s *Seen) BeginNew(e *Run, like *codec.Envelope, seq uint64, size int) bool {
 	w := s.of(windowKey{like.From, like.ID.Instance(), callSpace(seq)})
 	w.mu.Lock()
-	first, _ := w.mark(seq)
+	first, _ := w.markLocked(seq)
 	if first {
-		w.begin(e, seq)
+		w.beginLocked(e, seq)
 		t := &w.tally[like.Kind]
 		e.tallied, t.Received, t.Bytes, t.Running = like.Kind, t.Received+1, t.Bytes+uint64(size), t.Running+1
 	}
@@ -134,12 +134,12 @@ func (s *Seen) Begin(e *Run, env *codec.Envelope) (Progress, *Waiters, Answer) {
 	covered := !env.Extras.Resent || s.covers(env.From, env.Extras.Age)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	first, late := w.mark(seq)
+	first, late := w.markLocked(seq)
 	if first && covered {
-		w.begin(e, seq)
+		w.beginLocked(e, seq)
 		return IsNew, nil, Answer{}
 	}
-	if running := w.find(seq); running != nil {
+	if running := w.findLocked(seq); running != nil {
 		if running.waiters == nil {
 			running.waiters = &Waiters{Done: make(chan struct{})}
 		}
@@ -191,9 +191,9 @@ func (s *Seen) Cancel(from string, id codec.ID) (running bool) {
 	w := s.of(keyOf(from, id))
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	e := w.find(id.Seq())
+	e := w.findLocked(id.Seq())
 	if e == nil {
-		w.mark(id.Seq())
+		w.markLocked(id.Seq())
 	} else {
 		e.Context.Stop()
 	}
@@ -292,7 +292,7 @@ func (s *Seen) of(key windowKey) *window {
 	w := s.senders[key]
 	if w == nil {
 		if len(s.senders) >= seenSenders {
-			s.evict()
+			s.evictLocked()
 		}
 		if s.senders == nil {
 			s.senders = make(map[windowKey]*window)
@@ -309,8 +309,8 @@ func (s *Seen) of(key windowKey) *window {
 	return w
 }
 
-// evict forgets an eighth of the windows. mu is held.
-func (s *Seen) evict() {
+// evictLocked forgets an eighth of the windows. mu is held.
+func (s *Seen) evictLocked() {
 	for i := range s.shards {
 		if w := s.shards[i].latest.Swap(nil); w != nil {
 			w.used = time.Now()
@@ -326,13 +326,13 @@ func (s *Seen) evict() {
 		return share{w.key.from, w.used, 1}
 	}) {
 		delete(s.senders, w.key)
-		s.gone[w.key.from] = later(s.forgotten(w.key.from), w.used)
+		s.gone[w.key.from] = later(s.forgottenLocked(w.key.from), w.used)
 		w.forget()
 	}
 }
 
-// forgotten returns the latest arrival among the evicted messages of a sender, or the zero time. mu is held.
-func (s *Seen) forgotten(from string) time.Time {
+// forgottenLocked returns the latest arrival among the evicted messages of a sender, or the zero time. mu is held.
+func (s *Seen) forgottenLocked(from string) time.Time {
 	if used, ok := s.gone[from]; ok {
 		return used
 	}
@@ -355,7 +355,7 @@ func (s *Seen) covers(from string, age time.Duration) bool {
 		return false
 	}
 	return age <= time.Since(s.opened)+time.Millisecond && // to which it is rounded up
-		age+MaxTransit <= time.Since(s.forgotten(from))
+		age+MaxTransit <= time.Since(s.forgottenLocked(from))
 }
 
 // first reports whether seq was not seen, and remembers it; or that seq is late:
@@ -363,11 +363,11 @@ func (s *Seen) covers(from string, age time.Duration) bool {
 func (w *window) first(seq uint64) (first, late bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.mark(seq)
+	return w.markLocked(seq)
 }
 
-// mark is first with mu held.
-func (w *window) mark(seq uint64) (first, late bool) {
+// markLocked is first with mu held.
+func (w *window) markLocked(seq uint64) (first, late bool) {
 	word, bit := seq/64, uint64(1)<<(seq%64)
 	switch top := w.top / 64; {
 	case word > top:
@@ -384,14 +384,14 @@ func (w *window) mark(seq uint64) (first, late bool) {
 	return first, false
 }
 
-// begin adds e to the running messages. mu is held.
-func (w *window) begin(e *Run, seq uint64) {
+// beginLocked adds e to the running messages. mu is held.
+func (w *window) beginLocked(e *Run, seq uint64) {
 	slot := &w.running[seq%runningLists]
 	e.seq, e.w, e.next, *slot = seq, w, *slot, e
 }
 
-// find returns the message that is being handled, or nil. mu is held.
-func (w *window) find(seq uint64) *Run {
+// findLocked returns the message that is being handled, or nil. mu is held.
+func (w *window) findLocked(seq uint64) *Run {
 	for e := w.running[seq%runningLists]; e != nil; e = e.next {
 		if e.seq == seq {
 			return e
