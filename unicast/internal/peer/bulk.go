@@ -125,9 +125,9 @@ func (l *Link) MayGetBulk(class Class) bool {
 	p, n := l.pool, l.peer
 	p.mu.RLock()
 	defer p.mu.RUnlock()
-	return n.current[bulkKind(class)] != nil || p.hasSpareConnection() && time.Now().After(n.noBulkUntil)
+	return n.current[bulkKind(class)] != nil || p.hasSpareConnectionLocked() && time.Now().After(n.noBulkUntil)
 }
 
-// hasSpareConnection reports whether a further connection would leave the last quarter to peers that have none.
+// hasSpareConnectionLocked reports whether a further connection would leave the last quarter to peers that have none.
 // p.mu is held.
-func (p *Pool) hasSpareConnection() bool { return 4*(p.used+1) <= 3*p.MaxConnections }
+func (p *Pool) hasSpareConnectionLocked() bool { return 4*(p.used+1) <= 3*p.MaxConnections }

@@ -128,7 +128,7 @@ func (l *Link) sendCarried() error {
 	l.greetings = l.out.Stats().MessagesOut
 	p.mu.Lock()
 	if n.carried != nil && n.carried.numbering.instance != l.Endpoint.Instance {
-		p.loseCarried(n, ErrReplaced)
+		p.loseCarriedLocked(n, ErrReplaced)
 	}
 	c := n.carried
 	if c != nil {
@@ -176,20 +176,20 @@ func (p *Pool) redialForCarried(n *peer) {
 		switch {
 		case !ownerless():
 		case p.IsClosing():
-			p.loseCarried(n, ErrClosed)
+			p.loseCarriedLocked(n, ErrClosed)
 		case NodeFailed(err) && c.spliced && !p.draining.Load() && time.Since(c.since) <= p.IdleTimeout:
 			// A leaf lists all others as failed while its only home restarts.
 			p.mu.Unlock()
 			await.Sleep(p.ctx, redialMin)
 			p.mu.Lock()
 		case err != nil:
-			p.loseCarried(n, goneError{err})
+			p.loseCarriedLocked(n, goneError{err})
 		case ep.Instance != c.numbering.instance:
-			p.loseCarried(n, ErrReplaced)
+			p.loseCarriedLocked(n, ErrReplaced)
 		case time.Since(c.since) > p.IdleTimeout:
-			p.loseCarried(n, c.err)
+			p.loseCarriedLocked(n, c.err)
 		default:
-			if err := p.startLink(n, Pushes, ep); err != nil {
+			if err := p.startLinkLocked(n, Pushes, ep); err != nil {
 				c.tries, c.err = c.tries+1, err
 				pause := redial.After(c.tries)
 				p.mu.Unlock()
@@ -210,8 +210,8 @@ func IsGone(cause error) bool {
 	return errors.Is(cause, ErrReplaced) || errors.As(cause, new(goneError))
 }
 
-// loseCarried counts and logs the carried pushes of n as lost. p.mu is held.
-func (p *Pool) loseCarried(n *peer, cause error) {
+// loseCarriedLocked counts and logs the carried pushes of n as lost. p.mu is held.
+func (p *Pool) loseCarriedLocked(n *peer, cause error) {
 	c := n.carried
 	unconfirmed := c.dropRepeats() // they are not known to be lost
 	// A receiver that stops in order reads them and counts what it leaves, so they do not fail this node's stop.
@@ -228,10 +228,10 @@ func (p *Pool) loseCarried(n *peer, cause error) {
 		p.Warn("queued pushes were lost", slog.String("peer", n.name), slog.String("url", c.url),
 			slog.Int("messages", len(c.pushes)), slog.Int("bytes", c.bytes), slog.Any("err", cause))
 	}
-	n.endCarried()
+	n.endCarriedLocked()
 }
 
-func (n *peer) endCarried() {
+func (n *peer) endCarriedLocked() {
 	close(n.carried.over)
 	n.carried = nil
 }

@@ -71,12 +71,12 @@ func (c control) hello(ctx context.Context, via string) (level int, err error) {
 func (c control) noteProtocol(level int) {
 	c.pool.mu.Lock()
 	defer c.pool.mu.Unlock()
-	n := c.pool.peer(c.node)
+	n := c.pool.peerLocked(c.node)
 	n.protocol, n.protocolOf = level, c.instance
 }
 
-// protocolFor returns the protocol of an instance of n, or 0 if it is unknown. n may be nil.
-func (n *peer) protocolFor(instance uint64) int {
+// protocolForLocked returns the protocol of an instance of n, or 0 if it is unknown. n may be nil.
+func (n *peer) protocolForLocked(instance uint64) int {
 	if n == nil || n.protocolOf != instance {
 		return 0
 	}
@@ -86,7 +86,7 @@ func (n *peer) protocolFor(instance uint64) int {
 func (p *Pool) knownProtocol(node string, instance uint64) int {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
-	return p.peers[node].protocolFor(instance)
+	return p.peers[node].protocolForLocked(instance)
 }
 
 // KnownProtocol returns the protocol of the peer, or 0 if it has not been asked.
@@ -153,7 +153,7 @@ const (
 func (p *Pool) Cancel(node string, id codec.ID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	n := p.peer(node)
+	n := p.peerLocked(node)
 	if len(n.cancels) >= 8*maxCancels {
 		p.Counters.CancelsUnsent.Add(1)
 		return

@@ -132,20 +132,20 @@ func (l *Link) noteFailure(err error, final bool) {
 	if c := n.carried; c != nil && l.kind == Pushes {
 		c.url, c.err = l.Endpoint.URL, err
 		if time.Since(c.since) > p.IdleTimeout {
-			p.loseCarried(n, err)
+			p.loseCarriedLocked(n, err)
 		}
 	}
-	l.abandonIfUnwanted()
+	l.abandonIfUnwantedLocked()
 }
 
-// abandonIfUnwanted ends a dial for which nothing waits. pool.mu is held.
+// abandonIfUnwantedLocked ends a dial for which nothing waits. pool.mu is held.
 //
 // A dial to a far peer or through a relay can take longer than any call waits, and each further call would begin
 // anew. So while connections are spare, such a dial goes on until the direct path and the relays have failed once.
-func (l *Link) abandonIfUnwanted() {
+func (l *Link) abandonIfUnwantedLocked() {
 	wanted := l.users.Count() > 0 || l.kind == Pushes && l.peer.carried != nil
 	far, triesRelays := dialTrips*l.peer.lastTrip > DialTimeout, l.dialErr != nil
-	mayFinish := (far || triesRelays) && !l.hasFailed && l.pool.hasSpareConnection()
+	mayFinish := (far || triesRelays) && !l.hasFailed && l.pool.hasSpareConnectionLocked()
 	if !l.isOpen() && !wanted && !mayFinish {
 		l.retireLocked(context.Canceled)
 	}

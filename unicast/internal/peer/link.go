@@ -68,8 +68,8 @@ type Link struct {
 	openedAt  time.Time
 }
 
-// newLink returns a link that is not yet dialed. p.mu is held.
-func newLink(p *Pool, n *peer, kind Kind, ep codec.Endpoint) *Link {
+// newLinkLocked returns a link that is not yet dialed. p.mu is held.
+func newLinkLocked(p *Pool, n *peer, kind Kind, ep codec.Endpoint) *Link {
 	l := &Link{
 		Endpoint: ep, pool: p, peer: n, kind: kind,
 		opened: make(chan struct{}), retired: make(chan struct{}), closed: make(chan struct{}),
@@ -141,14 +141,14 @@ func (l *Link) admitUsers() {
 	defer p.mu.Unlock()
 	if l.kind == Pushes && n.carried != nil {
 		l.stall = n.carried.stall
-		n.endCarried()
+		n.endCarriedLocked()
 	}
 	l.Spliced = l.Progress().Spliced
 	l.used.Store(p.epoch.Add(1))
 	l.openedAt = time.Now()
 	l.open.Store(true)
 	close(l.opened)
-	p.startMonitor(n)
+	p.startMonitorLocked(n)
 	if l.Way.Via != "" {
 		p.tasks.Start(l.awaitDirectPath)
 	}

@@ -40,8 +40,8 @@ const (
 	suspectTime  = 250 * time.Millisecond // how long a link may stay silent when calls on it time out
 )
 
-// startMonitor starts the monitor of n, unless it runs. p.mu is held.
-func (p *Pool) startMonitor(n *peer) {
+// startMonitorLocked starts the monitor of n, unless it runs. p.mu is held.
+func (p *Pool) startMonitorLocked(n *peer) {
 	if n.stopMonitor == nil {
 		m := &monitor{Pool: p, peer: n, since: time.Now()}
 		m.ctx, n.stopMonitor = context.WithCancel(p.ctx)
@@ -68,7 +68,7 @@ func (m *monitor) replaceLostLinks() {
 	}
 	m.unanswered = make(map[*Link]time.Time)
 	m.mu.RLock()
-	heard, crawled := m.peer.lastRead(), m.peer.crawled
+	heard, crawled := m.peer.lastReadLocked(), m.peer.crawled
 	m.mu.RUnlock()
 	for _, l := range links {
 		progress := l.Progress()
@@ -94,7 +94,7 @@ func (m *monitor) replaceLostLinks() {
 func (m *monitor) lastHeard() time.Time {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return slices.MaxFunc([]time.Time{m.since, m.peer.lastRead(), m.peer.crawled}, time.Time.Compare)
+	return slices.MaxFunc([]time.Time{m.since, m.peer.lastReadLocked(), m.peer.crawled}, time.Time.Compare)
 }
 
 // errNoCheck means that a peer cannot be checked, for reasons that say nothing about it.

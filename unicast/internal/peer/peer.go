@@ -76,8 +76,8 @@ type peer struct {
 	cancelling bool   // a goroutine reports them
 }
 
-// peer returns the state about node, which it creates if necessary. p.mu is held.
-func (p *Pool) peer(node string) *peer {
+// peerLocked returns the state about node, which it creates if necessary. p.mu is held.
+func (p *Pool) peerLocked(node string) *peer {
 	n := p.peers[node]
 	if n == nil {
 		n = &peer{name: node}
@@ -86,8 +86,8 @@ func (p *Pool) peer(node string) *peer {
 	return n
 }
 
-// lastRead returns when an open connection for calls last brought data, or was made.
-func (n *peer) lastRead() (last time.Time) {
+// lastReadLocked returns when an open connection for calls last brought data, or was made.
+func (n *peer) lastReadLocked() (last time.Time) {
 	for _, l := range n.links {
 		if l.isOpen() && l.Conn != nil && l.Conn.LastRead().After(last) {
 			last = l.Conn.LastRead()
@@ -116,7 +116,7 @@ func (p *Pool) updatePresence(set map[string]codec.Endpoint) {
 	defer p.mu.Unlock()
 	for node := range p.listed {
 		if _, listed := set[node]; !listed {
-			p.peer(node).gone = time.Now()
+			p.peerLocked(node).gone = time.Now()
 		}
 	}
 	for node, n := range p.peers {
@@ -124,7 +124,7 @@ func (p *Pool) updatePresence(set map[string]codec.Endpoint) {
 			n.gone = time.Time{}
 			continue
 		}
-		n.noteGone()
+		n.noteGoneLocked()
 		n.silent, n.replaced = time.Time{}, time.Time{}
 		if len(n.links) == 0 && n.carried == nil && !n.cancelling && time.Since(n.gone) >= p.RestartWait {
 			delete(p.peers, node)
@@ -134,8 +134,8 @@ func (p *Pool) updatePresence(set map[string]codec.Endpoint) {
 	p.changed.Notify()
 }
 
-// noteGone records that the Directory does not list a node that was called. p.mu is held.
-func (n *peer) noteGone() {
+// noteGoneLocked records that the Directory does not list a node that was called. p.mu is held.
+func (n *peer) noteGoneLocked() {
 	if n.called && n.gone.IsZero() {
 		n.gone = time.Now()
 	}
@@ -166,7 +166,7 @@ func (p *Pool) GoneSince(node string, err error) (time.Time, bool) {
 	if n == nil {
 		return time.Time{}, false
 	}
-	n.noteGone()
+	n.noteGoneLocked()
 	return n.gone, !n.gone.IsZero()
 }
 

@@ -146,7 +146,7 @@ func (p *Pool) Connect(ctx context.Context, kind Kind, node string, patience Pat
 func (p *Pool) join(kind Kind, node string, ep codec.Endpoint, sure bool) (_ *Link, failed <-chan struct{}, _ error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	n := p.peer(node)
+	n := p.peerLocked(node)
 	if kind == Calls {
 		n.called, n.gone = true, time.Time{}
 	}
@@ -157,7 +157,7 @@ func (p *Pool) join(kind Kind, node string, ep codec.Endpoint, sure bool) (_ *Li
 		l.retireLocked(restarted(l.Endpoint, ep))
 	}
 	if n.current[kind] == nil {
-		if err := p.startLink(n, kind, ep); err != nil {
+		if err := p.startLinkLocked(n, kind, ep); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -166,13 +166,13 @@ func (p *Pool) join(kind Kind, node string, ep codec.Endpoint, sure bool) (_ *Li
 	return l, l.failed.Next(), nil
 }
 
-// startLink makes a new current link, in a free slot or that of an idle link. p.mu is held.
-func (p *Pool) startLink(n *peer, kind Kind, ep codec.Endpoint) error {
+// startLinkLocked makes a new current link, in a free slot or that of an idle link. p.mu is held.
+func (p *Pool) startLinkLocked(n *peer, kind Kind, ep codec.Endpoint) error {
 	var after []*Link
 	if p.used >= p.MaxConnections {
-		victim := p.leastRecentlyUsed()
+		victim := p.leastRecentlyUsedLocked()
 		for victim != nil && !victim.isRetired && !victim.users.ShutIfEmpty() { // a call was quicker
-			victim = p.leastRecentlyUsed()
+			victim = p.leastRecentlyUsedLocked()
 		}
 		if victim == nil {
 			return fmt.Errorf("%w: %d connections in use", ErrBusy, p.MaxConnections)
@@ -196,7 +196,7 @@ func (p *Pool) startLink(n *peer, kind Kind, ep codec.Endpoint) error {
 			after = append(after, l) // earlier pushes go first
 		}
 	}
-	l := newLink(p, n, kind, ep)
+	l := newLinkLocked(p, n, kind, ep)
 	if !p.tasks.Start(func() { l.run(after) }) {
 		return ErrClosed
 	}
@@ -205,8 +205,8 @@ func (p *Pool) startLink(n *peer, kind Kind, ep codec.Endpoint) error {
 	return nil
 }
 
-// links yields all links. p.mu is held.
-func (p *Pool) links(yield func(*Link) bool) {
+// linksLocked yields all links. p.mu is held.
+func (p *Pool) linksLocked(yield func(*Link) bool) {
 	for _, n := range p.peers {
 		for _, l := range n.links {
 			if !yield(l) {
@@ -216,8 +216,8 @@ func (p *Pool) links(yield func(*Link) bool) {
 	}
 }
 
-func (p *Pool) leastRecentlyUsed() (victim *Link) {
-	for l := range p.links {
+func (p *Pool) leastRecentlyUsedLocked() (victim *Link) {
+	for l := range p.linksLocked {
 		if !l.evicted && l.idle() && (victim == nil || l.used.Load() < victim.used.Load()) {
 			victim = l
 		}
@@ -229,7 +229,7 @@ func (p *Pool) leastRecentlyUsed() (victim *Link) {
 func (p *Pool) currentLinks(kind Kind) []*Link {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
-	return slices.DeleteFunc(slices.Collect(p.links), func(l *Link) bool { return l.kind.endpoint() != kind || l != l.peer.current[l.kind] })
+	return slices.DeleteFunc(slices.Collect(p.linksLocked), func(l *Link) bool { return l.kind.endpoint() != kind || l != l.peer.current[l.kind] })
 }
 
 // RetireAll closes the current links to the endpoint of one kind as soon as their users have finished.
@@ -248,7 +248,7 @@ func (p *Pool) Drain(ctx context.Context) {
 	for drained := false; !drained; {
 		var ends []<-chan struct{}
 		p.mu.RLock()
-		pushing := slices.DeleteFunc(slices.Collect(p.links), func(l *Link) bool { return !l.isOpen() || l.kind != Pushes })
+		pushing := slices.DeleteFunc(slices.Collect(p.linksLocked), func(l *Link) bool { return !l.isOpen() || l.kind != Pushes })
 		for _, n := range p.peers {
 			if n.carried != nil {
 				ends = append(ends, n.carried.over)
@@ -277,7 +277,7 @@ func (p *Pool) Close() {
 	p.cancel()
 	p.tasks.Close()
 	p.mu.Lock()
-	for l := range p.links {
+	for l := range p.linksLocked {
 		l.retireLocked(ErrClosed)
 	}
 	p.mu.Unlock()

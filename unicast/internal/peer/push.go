@@ -111,5 +111,5 @@ func (l *Link) shortTarget(env *codec.Envelope) *Target {
 		s.base = (p.NextPushID().Seq() + p.closed.Pushed) | shortNumbers
 		p.mu.RUnlock()
 	}
-	return l.targetFor(env)
+	return l.targetForLocked(env)
 }

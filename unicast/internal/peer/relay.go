@@ -97,7 +97,7 @@ func (l *Link) watchRelay() {
 func (p *Pool) CloseIdle(via string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for l := range p.links {
+	for l := range p.linksLocked {
 		if !l.isRetired && l.idle() && l.Way.Via == via && l.users.ShutIfEmpty() {
 			p.Counters.Evictions.Add(1)
 			l.retireLocked(nil)

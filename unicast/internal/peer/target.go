@@ -92,7 +92,7 @@ func (l *Link) Release() {
 	if l.users.Leave() && !l.isOpen() {
 		l.pool.mu.Lock()
 		defer l.pool.mu.Unlock()
-		l.abandonIfUnwanted()
+		l.abandonIfUnwantedLocked()
 	}
 }
 
@@ -111,15 +111,15 @@ func (l *Link) Prepare(env *codec.Envelope) {
 		return
 	}
 	s.mu.Lock()
-	t := l.targetFor(env)
+	t := l.targetForLocked(env)
 	s.mu.Unlock()
 	if t != nil {
 		p.validate(t)
 	}
 }
 
-// targetFor returns the target for the topic of env, or nil if l has 256 others. l.topics.mu is held.
-func (l *Link) targetFor(env *codec.Envelope) *Target {
+// targetForLocked returns the target for the topic of env, or nil if l has 256 others. l.topics.mu is held.
+func (l *Link) targetForLocked(env *codec.Envelope) *Target {
 	s := &l.topics
 	t := s.byTopic[env.Topic]
 	if t != nil || len(s.byIndex) > math.MaxUint8 {
