@@ -135,7 +135,7 @@ func (r *routes[H]) add(pattern string, h H, given bool) error {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	table := r.table(pattern)
+	table := r.tableLocked(pattern)
 	if _, taken := table[pattern]; taken {
 		return fmt.Errorf("unicast: route %q: registered already", pattern)
 	}
@@ -147,7 +147,7 @@ func (r *routes[H]) add(pattern string, h H, given bool) error {
 func (r *routes[H]) remove(pattern string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	table := r.table(pattern)
+	table := r.tableLocked(pattern)
 	_, found := table[pattern]
 	delete(table, pattern)
 	routeChanges.Add(1)
@@ -171,7 +171,7 @@ func (r *routes[H]) find(topic string) H {
 	return best
 }
 
-func (r *routes[H]) table(pattern string) map[string]H {
+func (r *routes[H]) tableLocked(pattern string) map[string]H {
 	if strings.Contains(pattern, "*") {
 		return r.starred
 	}

@@ -101,11 +101,11 @@ func (m *Messenger) Start(ctx context.Context, c *Call, kind codec.Kind, node, t
 
 	u.mu.Lock()
 	var conn *sp.RequestConn
-	accepted := u.isServingLocked() && c.findWay()
+	accepted := u.isServingLocked() && c.findWayLocked()
 	if accepted {
 		c.span = m.timings.calls[kind].Start(u.addLocked(c, now))
 		if c.stage == idle {
-			conn = c.advance(now)
+			conn = c.advanceLocked(now)
 		}
 	}
 	u.mu.Unlock()
@@ -139,11 +139,11 @@ func mayStartWith(o callhook.Options, node string) bool {
 	return o.TTL == 0 || time.Millisecond <= o.TTL && o.TTL <= maxStartTimeout
 }
 
-// findWay enters the link to the node of c, or the queue of its group. False means that nothing was done.
-func (c *Call) findWay() bool {
+// findWayLocked enters the link to the node of c, or the queue of its group. False means that nothing was done.
+func (c *Call) findWayLocked() bool {
 	m, env := c.m, &c.env
 	if !codec.IsGroup(env.To) {
-		return c.enterLink()
+		return c.enterLinkLocked()
 	}
 	c.group, c.queue = env.To, m.groups.sender.Queue(jobs.Key{Group: env.To, Topic: env.Topic, Kind: env.Kind})
 	c.job.Size, c.job.Grace = len(env.Body), m.cfg.RestartWait
@@ -156,8 +156,8 @@ func (c *Call) findWay() bool {
 	return ok
 }
 
-// enterLink enters the link to env.To, if that is open and direct and the peer is known to read the message.
-func (c *Call) enterLink() bool {
+// enterLinkLocked enters the link to env.To, if that is open and direct and the peer is known to read the message.
+func (c *Call) enterLinkLocked() bool {
 	if c.m.groups.isSelf(c.env.To) {
 		return false
 	}
@@ -173,9 +173,9 @@ func (c *Call) enterLink() bool {
 	return true
 }
 
-// advance takes a call that is new, or whose wait has ended, to its next wait. It returns the connection to flush, or nil.
-func (c *Call) advance(now time.Duration) *sp.RequestConn {
-	if c.stage == awaitsReply || c.link == nil && !c.addressMember(now) {
+// advanceLocked takes a call that is new, or whose wait has ended, to its next wait. It returns the connection to flush, or nil.
+func (c *Call) advanceLocked(now time.Duration) *sp.RequestConn {
+	if c.stage == awaitsReply || c.link == nil && !c.addressMemberLocked(now) {
 		c.handOverLocked(nil)
 		return nil
 	}
@@ -183,7 +183,7 @@ func (c *Call) advance(now time.Duration) *sp.RequestConn {
 		c.stage = awaitsSlot
 		return nil
 	}
-	if !c.waiter.IsHeld() || c.cause(now) != nil || c.link.IsRetired() || !c.send(now) {
+	if !c.waiter.IsHeld() || c.causeLocked(now) != nil || c.link.IsRetired() || !c.sendLocked(now) {
 		c.handOverLocked(nil)
 		return nil
 	}
@@ -191,14 +191,14 @@ func (c *Call) advance(now time.Duration) *sp.RequestConn {
 	return c.carrier.Conn
 }
 
-// addressMember addresses a job to the member that its queue has chosen, and enters the link.
-func (c *Call) addressMember(now time.Duration) bool {
+// addressMemberLocked addresses a job to the member that its queue has chosen, and enters the link.
+func (c *Call) addressMemberLocked(now time.Duration) bool {
 	a := &c.job.Attempt
 	if c.job.Err() != nil || a.Legacy || c.hasExpired(now) {
 		return false
 	}
 	c.env.To, c.route = a.Member(), a.Route
-	if !c.enterLink() {
+	if !c.enterLinkLocked() {
 		return false
 	}
 	if c.route.RTT == 0 {
@@ -215,8 +215,8 @@ func (c *Call) class() peer.Class {
 	return peer.User
 }
 
-// send queues the message of a call that has its slot, if that needs no dial and no waiting.
-func (c *Call) send(now time.Duration) bool {
+// sendLocked queues the message of a call that has its slot, if that needs no dial and no waiting.
+func (c *Call) sendLocked(now time.Duration) bool {
 	l, env, e := c.link, &c.env, &c.m.unattended.encoder
 	if class, ok := l.BulkFor(&c.waiter.Slot, c.class(), env.Topic, len(env.Body)); ok {
 		l = l.OpenBulk(class)
@@ -309,12 +309,12 @@ func (c *Call) Cancel() {
 	defer c.m.unattended.mu.Unlock()
 	if c.stage != idle {
 		c.canceled = true
-		c.interrupt(context.Canceled)
+		c.interruptLocked(context.Canceled)
 	}
 }
 
-// cause returns why the present wait of Send or Request would have ended by now, or nil.
-func (c *Call) cause(now time.Duration) error {
+// causeLocked returns why the present wait of Send or Request would have ended by now, or nil.
+func (c *Call) causeLocked(now time.Duration) error {
 	switch {
 	case c.canceled:
 		return context.Canceled
@@ -346,8 +346,8 @@ func (c *Call) due() time.Duration {
 	return c.deadline
 }
 
-// interrupt ends the present wait, unless it has just ended. Its listener is told in either case.
-func (c *Call) interrupt(cause error) {
+// interruptLocked ends the present wait, unless it has just ended. Its listener is told in either case.
+func (c *Call) interruptLocked(cause error) {
 	switch c.stage {
 	case awaitsMember:
 		c.queue.Withdraw(&c.job, cause)

@@ -136,7 +136,7 @@ func (u *unattended) advanceReady(spare []*Call, b *flush.Batch) []*Call {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for _, c := range ready {
-		if conn := c.advance(now); conn != nil {
+		if conn := c.advanceLocked(now); conn != nil {
 			b.Add(conn)
 		}
 	}
@@ -151,12 +151,12 @@ func (u *unattended) sweep() {
 	now, closed := time.Since(u.m.started), u.m.ctx.Err() != nil
 	next := now + sweepPeriod
 	for c := u.first; c != nil; c = c.next {
-		switch cause := c.cause(now); {
+		switch cause := c.causeLocked(now); {
 		case c.stage == handedOver:
 		case cause != nil:
-			c.interrupt(cause)
+			c.interruptLocked(cause)
 		case c.stage == awaitsMember && closed, c.stage == awaitsSlot && c.link.IsRetired():
-			c.interrupt(nil)
+			c.interruptLocked(nil)
 		default:
 			next = min(next, c.due())
 		}

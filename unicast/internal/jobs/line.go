@@ -93,7 +93,7 @@ func (s *Sender) sendTicketLocked(l *line, now time.Time) {
 	if at.used < max(s.cfg.Tickets/2, 1) {
 		at.flowsUntil = now.Add(promptly(w.RTT))
 	}
-	request := codec.Line{Slots: l.want(now), MayShare: at.used > 0 && !w.alone}
+	request := codec.Line{Slots: l.wantLocked(now), MayShare: at.used > 0 && !w.alone}
 	w.alone = false
 	at.used++
 
@@ -118,8 +118,8 @@ func (s *Sender) callLine(member string, route Route, t ticket, request codec.Li
 	return s.cfg.Host.CallLine(member, route, job, request, t.key.NotAhead)
 }
 
-// want returns how many slots to ask for.
-func (l *line) want(now time.Time) uint8 {
+// wantLocked returns how many slots to ask for.
+func (l *line) wantLocked(now time.Time) uint8 {
 	want, bytes := 0, 0
 	for _, w := range l.views {
 		share := w.queue.shareLocked(w, now)
@@ -207,7 +207,7 @@ func (s *Sender) mergeLocked(l, into *line, now time.Time) {
 func (s *Sender) dealLocked(l *line, asker *memberView, slots int, now time.Time) {
 	for granted := slots; slots > 0; {
 		l.ticket.dealt = uint8(granted - slots)
-		w := l.nextInTurn(now)
+		w := l.nextInTurnLocked(now)
 		if w == nil {
 			asker.room = slots
 			s.releaseLocked(asker, l.ticket, slots)
@@ -229,8 +229,8 @@ func (s *Sender) dealLocked(l *line, asker *memberView, slots int, now time.Time
 	}
 }
 
-// nextInTurn returns the view of the queue that has waited longest for a slot, or nil.
-func (l *line) nextInTurn(now time.Time) (next *memberView) {
+// nextInTurnLocked returns the view of the queue that has waited longest for a slot, or nil.
+func (l *line) nextInTurnLocked(now time.Time) (next *memberView) {
 	for _, w := range l.views {
 		if (next == nil || w.queue.rank < next.queue.rank) && w.queue.demandLocked(w, now) > 0 {
 			next = w
