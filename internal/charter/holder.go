@@ -148,7 +148,7 @@ func (h *Holder) Import(exported []byte) (err error) {
 	if len(exported) > 0 {
 		h.change(func() {
 			h.store.fed = true
-			_, err = h.take(exported, fromOwnFile)
+			_, err = h.takeLocked(exported, fromOwnFile)
 		})
 	}
 	return err

@@ -67,7 +67,7 @@ func (s *store) begin(dir string) {
 	s.unusable = make(map[string]error)
 }
 
-func (h *Holder) milestone() milestone {
+func (h *Holder) milestoneLocked() milestone {
 	s := h.State()
 	return milestone{s.rulings, len(s.secrets), len(s.register.passes), h.Pass()}
 }
@@ -106,12 +106,12 @@ func (h *Holder) readFilesLocked() {
 			continue
 		}
 		h.store.stored = milestone{}
-		if complete := h.read(path, fromOwnFile); complete {
-			h.store.stored, h.store.unstored = h.milestone(), nil
+		if complete := h.readLocked(path, fromOwnFile); complete {
+			h.store.stored, h.store.unstored = h.milestoneLocked(), nil
 		}
 	}
 	if h.store.hasChanged(h.store.signed) {
-		h.read(h.store.signed, fromAnybody)
+		h.readLocked(h.store.signed, fromAnybody)
 	}
 }
 
@@ -126,15 +126,15 @@ func (s *store) hasChanged(path string) bool {
 	return !os.SameFile(before, now) || !before.ModTime().Equal(now.ModTime()) || before.Size() != now.Size()
 }
 
-// read merges a file, and reports whether it has all that is worth a write.
-func (h *Holder) read(path string, from provenance) (complete bool) {
+// readLocked merges a file, and reports whether it has all that is worth a write.
+func (h *Holder) readLocked(path string, from provenance) (complete bool) {
 	delete(h.store.unusable, path)
 	text, err := boundedfile.ReadRegular(path, MaxBundle)
 	if errors.Is(err, fs.ErrPermission) {
 		delete(h.store.seen, path) // a new owner does not show as a change
 	}
 	if err == nil {
-		complete, err = h.take(text, from)
+		complete, err = h.takeLocked(text, from)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		h.store.unusable[path] = err
@@ -142,7 +142,7 @@ func (h *Holder) read(path string, from provenance) (complete bool) {
 	return complete
 }
 
-func (h *Holder) take(text []byte, from provenance) (complete bool, err error) {
+func (h *Holder) takeLocked(text []byte, from provenance) (complete bool, err error) {
 	var f file
 	if err := Decode(text, &f); err != nil {
 		return false, err
@@ -167,7 +167,7 @@ func (h *Holder) take(text []byte, from provenance) (complete bool, err error) {
 }
 
 func (h *Holder) writeIfDueLocked() {
-	if h.store.fed || !h.State().Exists() || h.store.stored == h.milestone() {
+	if h.store.fed || !h.State().Exists() || h.store.stored == h.milestoneLocked() {
 		return
 	}
 	h.readFilesLocked() // another process may know more
@@ -175,7 +175,7 @@ func (h *Holder) writeIfDueLocked() {
 	for _, path := range h.store.paths {
 		h.store.unstored = durable.WriteFileForOwner(path, 0o600, text)
 		if h.store.unstored == nil {
-			h.store.stored = h.milestone()
+			h.store.stored = h.milestoneLocked()
 			h.store.hasChanged(path)
 			delete(h.store.unusable, path)
 			return
