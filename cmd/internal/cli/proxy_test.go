@@ -30,3 +30,18 @@ func TestProxyPasswordIsNotPrinted(t *testing.T) {
 		t.Errorf("a setup prints%s", flags)
 	}
 }
+
+func TestMisplacedProxyIsQuotedWithoutItsPassword(t *testing.T) {
+	for _, proxy := range []string{"http://ann:s3cret@proxy", "ann:s3cret@proxy:3128", "http://ann:a@b/s3cret@[::1]:3128"} {
+		for _, before := range []string{"agent --proxy=", "members --json --timeout"} {
+			stdout, stderr, _ := runMain(t, append(strings.Fields(before), proxy)...)
+			if out := stdout + stderr; strings.Contains(out, "s3cret") || !strings.Contains(out, "ann:PASSWORD@") {
+				t.Errorf("%s %s: %s", before, proxy, out)
+			}
+		}
+	}
+	const harmless = "send:@workers, node2:logo@2x.png, direct@10.0.0.1:7946, http://localhost:8080/v1/send/@workers"
+	if got := command.Conceal(harmless); got != harmless {
+		t.Errorf("a text without a password becomes %q", got)
+	}
+}

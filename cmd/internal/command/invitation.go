@@ -115,9 +115,6 @@ func mayBeInvitation(seed string) bool {
 	return !isCommandSeed(seed) && !strings.Contains(seed, "://") && longWord.MatchString(seed)
 }
 
-// Conceal returns text without the invitations in it.
-func Conceal(text string) string { return invitationText.ReplaceAllString(text, "(an invitation)") }
-
 // concealUsage replaces the error about a command line, if it may quote a part of an invitation.
 func concealUsage(args []string, err error) error {
 	for _, arg := range args {

@@ -1,0 +1,16 @@
+package command
+
+import "regexp"
+
+// These match a password with the text on either side. A proxy that is given in the wrong place has one.
+var (
+	passwordInURL         = regexp.MustCompile(`(://[^\s:/]*:)[^\s/]+(@)`)
+	passwordBeforeAddress = regexp.MustCompile(`(\w:)[^\s/]\S*(@[\w.:\[\]-]+:\d)`)
+)
+
+// Conceal returns the text of an error without the invitations in it, and without the passwords of addresses.
+func Conceal(text string) string {
+	text = invitationText.ReplaceAllString(text, "(an invitation)")
+	text = passwordInURL.ReplaceAllString(text, "${1}PASSWORD${2}")
+	return passwordBeforeAddress.ReplaceAllString(text, "${1}PASSWORD${2}")
+}
