@@ -238,7 +238,7 @@ func (o *agentOptions) finishSetup(ctx context.Context, c *command.Invocation, c
 	return nil
 }
 
-// flagsToRepeat returns those of a setup without which the node and its cluster may not find each other.
+// flagsToRepeat returns the flags of a setup that say how the node and its cluster reach each other.
 func (o *agentOptions) flagsToRepeat() (flags string) {
 	add := func(name, value string) {
 		if value != "" {
@@ -248,6 +248,12 @@ func (o *agentOptions) flagsToRepeat() (flags string) {
 	add("bind", o.bind)
 	add("advertise", o.advertise)
 	add("proxy", proxyToRepeat(o.Proxy))
+	if o.leaf != "auto" {
+		add("leaf", o.leaf)
+	}
+	if o.savePower {
+		flags += " --save-power"
+	}
 	if o.NoLeafDirect() {
 		add("leaf-direct", "off")
 	}

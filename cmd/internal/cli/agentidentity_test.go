@@ -61,3 +61,15 @@ func TestRetryJoinWaitsForTheClock(t *testing.T) {
 		}
 	})
 }
+
+func TestSetupRepeatsTheFlagsOfALeaf(t *testing.T) {
+	t.Chdir(t.TempDir())
+	t.Setenv("PARLEY_SOCKET_DIR", "sockets")
+	makeIdentities(t)
+	for given, want := range map[string]string{"": "", "--leaf --save-power": " --leaf on --save-power", "--leaf off": " --leaf off"} {
+		_, stderr, code := runMain(t, strings.Fields("init host1 --setup --ca first --data-dir founded --bind 127.0.0.1:0 "+given)...)
+		if code != 0 || !strings.HasSuffix(stderr, "--bind 127.0.0.1:0"+want+"\n") {
+			t.Errorf("with %q: exit code %d: %s", given, code, stderr)
+		}
+	}
+}
