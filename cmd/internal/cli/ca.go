@@ -210,6 +210,8 @@ func isAbsent(dir, name string) bool {
 func openAuthority(dir, cluster string) (*identity.Authority, error) {
 	a, err := identity.OpenAuthority(dir, cluster)
 	switch {
+	case errors.Is(err, fs.ErrNotExist) && hasFile(dir, identity.FileAuthority):
+		return nil, usage("%s lacks the authority's key, %s; restore that from a backup, or name the directory that has it with --ca", dir, identity.FileAuthorityKey)
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, usage("there is no authority in %s: %v; \"parley init\" or \"parley ca init --dir %s\" makes one, and --ca says where another one is", dir, err, dir)
 	case errors.Is(err, fs.ErrPermission):
