@@ -72,8 +72,7 @@ func revocationWarnings(lists rekey.Revocations, nodes []api.NodeKeys) (warnings
 		warnings = append(warnings, "the revocation list of "+strings.Join(lists.Unreported, ", ")+" is unknown, since earlier releases do not report it"+risk)
 	}
 	if slices.ContainsFunc(nodes, func(n api.NodeKeys) bool { return n.Status != string(cluster.Alive) }) {
-		warnings = append(warnings, "the revocation lists of the nodes that are not alive were not compared; "+
-			"that matters only if one of them returns, is not revoked itself, and lacks an entry")
+		warnings = append(warnings, `nodes that are down have not reported their revocation lists; run "parley doctor" when they are back`)
 	}
 	return warnings
 }

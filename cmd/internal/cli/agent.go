@@ -86,7 +86,7 @@ $ parley agent --name node2 --join 127.0.0.1:7946 &
 $ parley agent --name web --http 127.0.0.1:8080 &
 $ parley agent --name worker --data-dir data --print off --ready-file worker.ready &
 $ parley agent --bind 0.0.0.0:7946 --identity node3 --retry-join 10.0.0.5:7946 # until Ctrl-C`,
-		Headings: []string{"Cluster", "Network", "Security", "Plain SP", "HTTP", "Process"},
+		Headings: []string{"Cluster", "Network", "Security", "Plain SP", "HTTP", "Process", "Older releases"},
 		Rewrite:  bareLeaf,
 		Options:  command.New[agentOptions],
 	}
@@ -141,7 +141,7 @@ func (o *agentOptions) Flags(f *command.Flags) {
 	f.SeedsOrInvitation(&o.retryJoin, "retry-join", "join the cluster at `HOST:PORT` or by an invitation, and keep trying; repeatable").Heading("Cluster")
 	f.List(&o.endpoints, "endpoints", "let other nodes offer services at hosts in `NETWORK`, not only at their own address; such as 10.1.0.0/16 or example.com; repeatable").
 		Heading("Network")
-	f.List(&o.tag, "tag", "a `KEY=VALUE` that all nodes know about this one; repeatable").Source(&o.tagFrom)
+	f.List(&o.tag, "tag", "a gossip tag: a `KEY=VALUE` that this node claims, for the member list and @KEY=VALUE; repeatable").Source(&o.tagFrom)
 	f.List(&o.group, "group", "be a member of this `GROUP` while the agent runs, with all its listeners; repeatable")
 	f.List(&o.maps, "map", "hold a copy of the shared map `NAME`, for \"parley map\" and clients; in NAME:owned a key goes with its node, and in NAME:24h at that age; repeatable")
 	f.Duration(&o.grace, "grace", "`TIME` to stop in; accepted messages get all of it but the last seconds (default: 5s, and 40s with a [[handler]])").
@@ -155,8 +155,8 @@ func (o *agentOptions) Flags(f *command.Flags) {
 		Source(&o.groupRetryForFrom)
 	f.Duration(&o.keepResults, "keep-results", "keep the state and the result of an ended job for this `TIME`; beyond 256 MiB in all, the oldest go sooner (default: 24h)").
 		Source(&o.keepResultsFrom)
-	f.Int(&o.repPort, "rep-port", "TCP `PORT` for the sends and requests of nodes that run Parley 0.2 or older; 0: any free one").Heading("Network")
-	f.Int(&o.pullPort, "pull-port", "TCP `PORT` for the pushes of nodes that run Parley 0.2 or older; 0: any free one").Heading("Network")
+	f.Int(&o.repPort, "rep-port", "TCP `PORT` for the sends and requests of nodes that run Parley 0.2 or older; 0: any free one").Heading("Older releases")
+	f.Int(&o.pullPort, "pull-port", "TCP `PORT` for the pushes of nodes that run Parley 0.2 or older; 0: any free one").Heading("Older releases")
 	f.String(&o.plain, "plain", "accept unauthenticated messages of programs that speak SP: `on|off` (default: on, and off with an --identity or a key)").
 		OnOff().Choices("on", "off").Heading("Plain SP")
 	f.Int(&o.plainRepPort, "plain-rep-port", "TCP `PORT` for plain requests; 0: any free one").Heading("Plain SP")

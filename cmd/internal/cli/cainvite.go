@@ -36,7 +36,7 @@ type caInviteOptions struct {
 }
 
 func (o *caInviteOptions) Flags(f *command.Flags) {
-	f.List(&o.tags, "tag", "a `KEY=VALUE` that the certificate proves, for policies; repeatable")
+	f.List(&o.tags, "tag", "a certificate tag: a `KEY=VALUE` that the certificate proves, for policies; repeatable")
 	f.Duration(&o.lasts, "for", "the invitation works for this `TIME`, such as 10m or 365d").Default(invitationTime)
 	f.Bool(&o.issuer, "issuer", "the node also renews the certificates of others").CommandLineOnly()
 	seedFlag(f, &o.seeds)

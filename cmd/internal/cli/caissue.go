@@ -54,7 +54,7 @@ func (o *caIssueOptions) Flags(f *command.Flags) {
 	authorityFlag(f, &o.ca)
 	f.Cluster(&o.cluster, "`NAME` of the cluster, if ca.crt comes from your own PKI and names none")
 	f.String(&o.out, "out", "`DIRECTORY` in which to make the nodes' directories").Alias("o").Default(".")
-	f.List(&o.tags, "tag", "a `KEY=VALUE` that the certificate proves, for policies; repeatable").Source(&o.tagsFrom)
+	f.List(&o.tags, "tag", "a certificate tag: a `KEY=VALUE` that the certificate proves, for policies; repeatable").Source(&o.tagsFrom)
 	f.Int(&o.days, "days", "how many `DAYS` the certificate lasts").Default(int(identity.LeafLifetime / day)).Source(&o.daysFrom)
 	o.keyTypeFlag(f)
 	f.Bool(&o.init, "init", "make the authority first, if there is none")

@@ -13,7 +13,7 @@ func caListCommand() *command.Command {
 	return &command.Command{
 		Name: "list", Aliases: []string{"ls"}, Summary: "list who exists, until when, and who is revoked",
 		Description: `ENDS is the end of a node's certificate, or of an open invitation. The nodes of a pattern
-are listed while they are members. Without a way to the cluster, the list has what the
+are listed while they are members. If no node can be reached, the list has what the
 authority knew at its last change.`,
 		Examples: `
 $ parley ca list

@@ -19,7 +19,7 @@ import (
 func doctorCommand() *command.Command {
 	return &command.Command{
 		Name: "doctor", Category: "Cluster", Args: "[NODE]", MaxArgs: 1,
-		Summary: "find what is wrong in the cluster, and how to mend it",
+		Summary: "find what is wrong in the cluster, and how to fix it",
 		Description: `Every node reports on itself and checks the ports of its peers. Each row has a result (FAIL,
 WARN, PASS or SKIP) and a stable code. A FAIL or WARN is a finding, and comes with its evidence and a command to try. With NODE,
 only findings that involve that node count. The exit code is 6 with findings.

@@ -52,7 +52,7 @@ func (o *membersOptions) Flags(f *command.Flags) {
 	f.String(&o.name, "name", "only names that match the glob `PATTERN`, or between slashes the regular expression").
 		Alias("n").Complete(o.completeNames)
 	f.List(&o.status, "status", "only with this `STATUS`: alive, left or failed; repeatable").Choices(memberStatuses...)
-	f.List(&o.tags, "tag", "only with this tag, `KEY` or KEY=VALUE (a glob); repeatable")
+	f.List(&o.tags, "tag", "only with this gossip tag, `KEY` or KEY=VALUE (a glob); repeatable")
 	f.Bool(&o.watch, "watch", "keep the list up to date until an interrupt; with --json, write each member again when it changes")
 	f.Bool(&o.forget, "forget", "remove the matching nodes that have left or failed from the local agent's list")
 	f.JSON(&o.json)

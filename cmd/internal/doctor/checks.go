@@ -142,7 +142,7 @@ func bounded(found []Finding) []Finding {
 	for _, f := range others {
 		rest.Nodes = append(rest.Nodes, f.Nodes...)
 	}
-	rest.Why, rest.Do, rest.Command = "They concern "+names(rest.Nodes)+".", "Mend those above, or examine one node:", command("parley doctor %s", rest.Nodes[0])
+	rest.Why, rest.Do, rest.Command = "They concern "+names(rest.Nodes)+".", "Fix those above, or examine one node:", command("parley doctor %s", rest.Nodes[0])
 	return append(found, rest)
 }
 

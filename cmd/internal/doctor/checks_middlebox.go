@@ -29,7 +29,7 @@ var (
 		middlebox.ErrProxyProtocol.Error(), "Turn the PROXY protocol off for the gossip port at the load balancer. Then check again:", "parley doctor",
 	}
 	unwillingProxy = interference{
-		"the proxy ", "Mend what the error says of the proxy. If its address or password is wrong, restart the node with:", "parley agent --proxy USER:PASSWORD@HOST:PORT",
+		"the proxy ", "Fix what the error says of the proxy. If its address or password is wrong, restart the node with:", "parley agent --proxy USER:PASSWORD@HOST:PORT",
 	}
 )
 

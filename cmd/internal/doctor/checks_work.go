@@ -125,7 +125,7 @@ func crashingHandlers(e *evidence) (found []Finding) {
 		}
 		t.Why = fmt.Sprintf("On %s it has failed %s, and has %d of %s in service.", name(t.first), display.Count(t.Crashes, "time"), t.Ready, display.Count(t.Slots, "slot")) +
 			quote("The last error", t.LastCrash)
-		t.showNode("Mend the command or what it needs; it is started again by itself. The node's log has its standard error.")
+		t.showNode("Fix the command or what it needs; it is started again by itself. The node's log has its standard error.")
 		found = append(found, t.Finding)
 	}
 	return found
@@ -145,7 +145,7 @@ func failingHandlers(e *evidence) (found []Finding) {
 		if quiet := e.now.Sub(t.lastFailure); quiet > 10*time.Second && !t.lastFailure.IsZero() {
 			t.Why += " That was " + display.Duration(quiet.Round(time.Second)) + " ago; the next message will show whether it has recovered."
 		}
-		t.showNode("Mend the handler or the service behind it. Stored messages are retried for a while, and then become dead letters.")
+		t.showNode("Fix the handler or the service behind it. Stored messages are retried for a while, and then become dead letters.")
 		found = append(found, t.Finding)
 	}
 	return found
@@ -166,7 +166,7 @@ func failingJobs(e *evidence) (found []Finding) {
 		t.Result, t.Title = Warn, t.subject()+" keeps failing a stored job"
 		t.Why = display.Count(t.messages, "attempt") + " in a row did not succeed, of one or two jobs. Either they or the handler may be at fault." +
 			quote("The last error", t.LastFailure)
-		t.Do = "Mend the cause, or remove the job with `parley outbox rm`; otherwise it becomes a dead letter. To find it, on its sender:"
+		t.Do = "Fix the cause, or remove the job with `parley outbox rm`; otherwise it becomes a dead letter. To find it, on its sender:"
 		t.Command = "parley outbox ls"
 		found = append(found, t.Finding)
 	}
