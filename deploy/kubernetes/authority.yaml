@@ -1,16 +1,5 @@
-# The cluster's authority and its first node. Build the image from the Dockerfile, set its name in
-# these files, then:
-#
-#   kubectl apply -f authority.yaml
-#   kubectl rollout status statefulset/parley-first
-#   kubectl exec parley-first-0 -c authority -- parley ca list
-#
-# To put a policy in force at all nodes, also at those that join later:
-#
-#   kubectl exec -i parley-first-0 -c authority -- parley ca policy /dev/stdin <policy.txt
-#
-# parley.yaml and workers.yaml add nodes. The agent's container does not mount the authority.
-# Back up the volume "ca", and restrict who may exec into this pod or mount that volume.
+# The cluster's CA and its first node. The agent's container does not mount the CA.
+# docs/install.md, "Run on Kubernetes", has the steps.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,13 +1,6 @@
-# Three agents that keep their names and their stored messages. Apply authority.yaml first, then in bash:
-#
-#   invite() { kubectl exec parley-first-0 -c authority -- parley ca invite --issuer "$1"; }
-#   kubectl create secret generic parley-invitations --from-file=parley-0=<(invite parley-0) \
-#     --from-file=parley-1=<(invite parley-1) --from-file=parley-2=<(invite parley-2)
-#   kubectl apply -f parley.yaml
-#   kubectl exec parley-0 -- parley doctor
-#
-# A pod sees only its own invitation, which works once, within an hour. Its identity stays on its volume.
-# If that volume is lost, revoke the pod's name, and put a new invitation into the Secret.
+# Three agents that keep their names and their stored messages.
+# A pod sees only its own invitation, and keeps its identity on its volume.
+# docs/install.md, "Run on Kubernetes", has the steps.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,11 +1,5 @@
-# Any number of agents that share one invitation. Apply authority.yaml first, then:
-#
-#   kubectl exec parley-first-0 -c authority -- parley ca invite --tag role=worker --for 365d 'worker-*' |
-#     kubectl create secret generic parley-workers --from-file=invitation=/dev/stdin
-#   kubectl apply -f workers.yaml
-#
-# Each pod makes its own key, and joins under the pod's name. Add your handlers to the image, with --config.
-# Replace the Secret within the year: after that, running pods stay and new ones cannot join.
+# Any number of agents that share one invitation. Each makes its own key, and joins under its pod's name.
+# docs/install.md, "Run on Kubernetes", has the steps.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

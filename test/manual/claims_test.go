@@ -126,7 +126,7 @@ var securityClaims = map[string][]string{
 		"test/attack.TestCertificates", "unicast.TestPolicy", "broadcast.TestBroadcastPolicy",
 		"outbox.TestPolicy", "sp.TestPolicyOfNames",
 	},
-	"Other doors": {
+	"Other entry points": {
 		"cmd/parley.TestSecuredOffersNothingElse",
 	},
 	"One port": {"test/attack.TestOnlySharedPortsAreOpen"},
@@ -222,15 +222,15 @@ var securityClaims = map[string][]string{
 		"internal/charter.TestHiddenUseOfAnInvitationShutsOutItsNode",
 		"internal/trust.TestIssuerHidesNoNodeFromTheAuthority",
 	},
-	"The authority's clock": {
+	"The CA's clock": {
 		"internal/charter.TestAuthorityWhoseClockIsAhead",
 		"internal/charter.TestRevocationGoesByNoClock",
 	},
-	"Copies of the authority": {
+	"Copies of the CA": {
 		"internal/charter.TestForksNeedBothSecrets",
 		"internal/charter.TestAnyOrderLosesNoRevocationAndAdmitsNoStranger",
 	},
-	"A stolen authority": {
+	"A stolen CA": {
 		"internal/charter.TestFirstHandoverStays",
 		"internal/charter.TestSuccessorInheritsAThiefsDecisions",
 		"test/sim/trust.TestNewAuthority",
@@ -242,7 +242,7 @@ var securityClaims = map[string][]string{
 	"On the same machine": {
 		"cmd/internal/socket.TestSocketModes", "cmd/internal/server.TestOtherUsersAreRefused", "cmd/parley.TestBadIdentities",
 	},
-	"In the socket's group": {
+	"In the socket's Unix group": {
 		"cmd/internal/server.TestGroupAgainstEveryRoute", "cmd/internal/socket.TestGroupCountsOnlyWhileTheModeHolds",
 		"cmd/parley.TestProgramUnderItsOwnUser",
 	},
@@ -302,7 +302,7 @@ var securityClaims = map[string][]string{
 		"cmd/parley.TestDataDirectories",
 	},
 	"Handlers":          {"cmd/parley.TestHandlersCanReadTheKey"},
-	"The authority":     {noPromise},
+	"The CA":            {noPromise},
 	"A copied identity": {noPromise},
 	"A process that reaches only revoked nodes": {noPromise},
 	"The network": {noPromise},

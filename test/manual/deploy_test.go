@@ -2,6 +2,7 @@ package manual
 
 import (
 	"encoding/json"
+	"encoding/xml"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -115,9 +116,9 @@ func (p pod) run(container string) *harness.Process {
 	return p.exec(container, append([]string{"parley"}, args...)...)
 }
 
-// inviteCommand returns the one in the comment at the top of the manifest.
-func (p pod) inviteCommand() string {
-	return captures(p.t, `-c authority -- (parley ca invite [^|;]+)`, p.manifest)[0]
+// caCommand returns the "parley ca" command with that beginning which the manual gives to kubectl.
+func caCommand(t *testing.T, beginning string) string {
+	return captures(t, `-c authority -- (parley ca `+beginning+`[^|;<\n]*)`, readPage(t, "docs/install.md"))[0]
 }
 
 // join mounts the pod's Secret, and starts its agent.
@@ -140,26 +141,41 @@ func TestKubernetesCommands(t *testing.T) {
 	first.follow(step{command: "parley info --ready", comment: repeatMark})
 
 	issuer := newPod(t, "parley.yaml", "parley-0", "127.0.0.1:0", service)
-	issuer.join(first.exec("authority", "sh", "-c", issuer.inviteCommand(), "invite", "parley-0").End(0))
-	publish := captures(t, `-c authority -- (parley ca policy \S+)`, first.manifest)[0]
+	issuer.join(first.exec("authority", "sh", "-c", caCommand(t, "invite --issuer"), "invite", "parley-0").End(0))
+	publish := caCommand(t, "policy")
 	first.exec("authority", "sh", "-c", "echo 'tag:role=worker send default' | "+publish).End(0)
 	var secret string
 	for i := range 2 {
 		worker := newPod(t, "workers.yaml", fmt.Sprint("worker-5d8f-", i), "127.0.0.1:0", service)
 		if secret == "" {
-			secret = first.exec("authority", "sh", "-c", worker.inviteCommand()).End(0)
+			secret = first.exec("authority", "sh", "-c", caCommand(t, "invite --tag")).End(0)
 		}
 		worker.join(secret)
 		worker.follow(step{command: "parley send parley-0 hello", comment: repeatMark})
 		first.exec("authority", "sh", "-c", fmt.Sprintf("parley send --wait worker-5d8f-%d hello 2>&1 | grep policy", i)).End(0)
 	}
 
-	list := first.exec("authority", "parley", "ca", "list").End(0)
+	list := first.exec("authority", "sh", "-c", caCommand(t, "list")).End(0)
 	want := []string{"parley-0 ... alive, issuer", "...", "worker-5d8f-0 role=worker ...", "worker-5d8f-1 role=worker ..."}
 	if !shows(want, list, part) {
 		t.Errorf("the authority lists:\n%s", list)
 	}
 	if authority.Ended() {
 		t.Errorf("the authority's container has ended: %s", authority.Err())
+	}
+}
+
+// The folder packages runs the laptop's unit under systemd. No test has launchd.
+func TestLaunchdRunsTheCommandOfTheUserUnit(t *testing.T) {
+	page := readPage(t, "docs/install.md")
+	var plist struct {
+		Arguments []string `xml:"dict>array>string"`
+	}
+	if err := xml.Unmarshal([]byte(captures(t, `(?s)(<plist.*</plist>)`, page)[0]), &plist); err != nil {
+		t.Fatal(err)
+	}
+	want := strings.Fields("/usr/local/bin/" + captures(t, `ExecStart=(.*)`, page)[0])
+	if !slices.Equal(plist.Arguments, want) {
+		t.Errorf("launchd runs %q, want %q", plist.Arguments, want)
 	}
 }

@@ -64,6 +64,7 @@ type machines map[string]*shell
 func (m machines) add(t *testing.T, prompt string) *shell {
 	s := newShell(t)
 	s.Env = slices.DeleteFunc(s.Env, func(variable string) bool { return strings.HasPrefix(variable, "PARLEY_CLUSTER=") })
+	s.localize = strings.NewReplacer("~/.local/state", filepath.Join(s.Dir, ".state")).Replace
 	for _, other := range m {
 		s.agents = other.agents
 		s.clipboard = other.clipboard
@@ -185,8 +186,10 @@ func (s *shell) introduce(next step, p *harness.Process, readyFile string) {
 	content, err := os.ReadFile(readyFile)
 	s.must(err)
 	name, _, _ := strings.Cut(strings.TrimPrefix(string(content), "name="), "\n")
+	// An earlier agent of this name may still run, if the page has revoked it.
+	*s.agents = slices.DeleteFunc(*s.agents, func(other agent) bool { return other.name == name })
 	for _, other := range *s.agents {
-		if other.process.Ended() || other.name == name {
+		if other.process.Ended() {
 			continue // the page has stopped it
 		}
 		s.must(other.shell.finish(step{

@@ -17,7 +17,7 @@ COMP_LINE='parley mem' COMP_POINT=10; _parley_complete; echo "${COMPREPLY[@]}"`
 
 func TestDeb(t *testing.T) {
 	need(t, "docker", "debootstrap")
-	machines := startMachines(t, "host1", "host2", "worker-7")
+	machines := startMachines(t, "host1", "host2", "worker-7", "laptop")
 	host1, host2 := machines["host1"], machines["host2"]
 	dist, next := release(t, "0.3.0", "linux/amd64"), release(t, "0.3.1", "linux/amd64")
 
@@ -38,7 +38,7 @@ func TestDeb(t *testing.T) {
 	t.Log("without an identity the service fails, and says what to do")
 
 	follow(t, machines, stepsOf(t, "Run it as a service"))
-	follow(t, machines, stepsOf(t, "Let a program use the agent"))
+	follow(t, machines, stepsOf(t, "Run an application under its own user"))
 	host1.must("ps -o user= -p "+host1.agentPID(), "parley")
 	host1.must("! parley members")
 	host1.must("sudo parley agent --check --config /etc/parley/agent.toml", "is valid")
@@ -48,9 +48,15 @@ func TestDeb(t *testing.T) {
 	t.Log("two services exchange messages, and a reload starts the sample handler")
 
 	host1.must("sudo ls /etc/parley/ca/ca.key && ! sudo -u parley cat /etc/parley/ca/ca.key")
-	followCloudInit(machines["worker-7"], clipboard.Invitation.FindString(host1.must("sudo parley ca invite 'worker-*'")))
+	autoscale := stepsOf(t, "Autoscale with cloud-init")
+	invitations := follow(t, machines, autoscale[:1])
+	followCloudInit(machines["worker-7"], invitations)
+	follow(t, machines, autoscale[1:])
 	host1.eventually("sudo parley send worker-7 hello", "handled by worker-7")
 	t.Log("the commands for cloud-init join a machine under its host's name")
+
+	followLaptop(machines["laptop"], clipboard.Invitation.FindString(host1.must("sudo parley ca invite laptop")))
+	t.Log("a laptop's agent starts with its user's systemd")
 
 	host1.must("echo '# mine' | sudo tee -a /etc/parley/agent.toml")
 	host1.must("sudo parley send --outbox node2 --topic nobody-listens kept")

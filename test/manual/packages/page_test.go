@@ -12,7 +12,7 @@ import (
 // step is a command of the page, with the machine that its prompt names and the output below it.
 type step struct{ host, command, output string }
 
-var prompt = regexp.MustCompile(`^(host\d)\$ (.*)\n`)
+var prompt = regexp.MustCompile(`^(host\d|laptop)\$ (.*)\n`)
 
 // sectionOf returns the text under a heading of docs/install.md, with its subsections.
 func sectionOf(t *testing.T, heading string) string {
@@ -68,8 +68,8 @@ func (s step) shownBy(out string) bool {
 	return regexp.MustCompile(`^` + pattern + `$`).MatchString(blur(out))
 }
 
-// follow types the steps. It repeats only the commands that the page marks.
-func follow(t *testing.T, machines map[string]*machine, steps []step) {
+// follow types the steps. It repeats only the commands that the page marks. It returns the invitations that they have printed.
+func follow(t *testing.T, machines map[string]*machine, steps []step) clipboard.Clipboard {
 	t.Helper()
 	invitations := clipboard.Clipboard{}
 	for _, s := range steps {
@@ -85,15 +85,39 @@ func follow(t *testing.T, machines map[string]*machine, steps []step) {
 		}
 		invitations.Copy(s.output, out)
 	}
+	return invitations
 }
 
 // followCloudInit does what cloud-init would do with the page's user data.
-func followCloudInit(m *machine, invitation string) {
+func followCloudInit(m *machine, invitations clipboard.Clipboard) {
 	m.t.Helper()
-	files, commands, _ := strings.Cut(sectionOf(m.t, "With cloud-init"), "runcmd:")
-	file := regexp.MustCompile(`path: (\S+)\s+permissions: (\S+)`).FindStringSubmatch(files)
-	m.must("echo " + invitation + " | sudo install -m " + file[2] + " /dev/stdin " + file[1])
+	files, commands, _ := strings.Cut(sectionOf(m.t, "Autoscale with cloud-init"), "runcmd:")
+	file := regexp.MustCompile(`path: (\S+)\s+permissions: (\S+)\s+content: (\S+)`).FindStringSubmatch(files)
+	m.must("echo " + invitations.Paste(file[3]) + " | sudo install -m " + file[2] + " /dev/stdin " + file[1])
 	for _, command := range regexp.MustCompile(`(?m)^  - (.*)`).FindAllStringSubmatch(commands, -1) {
 		m.must("sudo env -u HOME " + command[1])
 	}
+}
+
+// followLaptop follows the recipe for a laptop, and then logs in again.
+func followLaptop(m *machine, invitation string) {
+	m.t.Helper()
+	const heading = "Start at login on a laptop"
+	unit := regexp.MustCompile("as `(.+)`:\n\n```ini\n([^`]+)").FindStringSubmatch(sectionOf(m.t, heading))
+	m.must("echo '" + unit[2] + "' | install -D -m 644 /dev/stdin " + unit[1])
+
+	// The image has no pam_systemd, which would set this variable and start the user's systemd.
+	const (
+		runtimeDir = "XDG_RUNTIME_DIR=/run/user/$UID "
+		logIn      = "sudo systemctl set-environment " + runtimeDir + "&& sudo systemctl restart user@$UID"
+	)
+	steps := stepsOf(m.t, heading)
+	for i, s := range steps {
+		steps[i].command = runtimeDir + clipboard.Invitation.ReplaceAllLiteralString(s.command, invitation)
+	}
+	machines := map[string]*machine{"laptop": m}
+	m.must(logIn)
+	follow(m.t, machines, steps)
+	m.must(logIn)
+	follow(m.t, machines, steps[len(steps)-1:])
 }
