@@ -130,7 +130,11 @@ func TestPageInChromium(t *testing.T) {
 	}
 	becomes("leaf", "All 3 nodes are well")
 	b.Shows("#list", "leaf at node")
-	b.Shows("#todo", "node3 is a leaf")
+	if b.Eval("document.querySelector('#todo li') === null") != true {
+		t.Error("a well cluster shows something to do")
+	}
+	b.Eval("document.querySelector('#note-count').click()")
+	b.Shows("#notes", "node3 is a leaf")
 	b.Shows("#list", "call-back")
 	becomes("away", "All 2 nodes are well")
 	b.Shows("#keys", "1 away")

@@ -23,6 +23,7 @@ function draw() {
   drawFlows();
   drawOutbox();
   drawLimits();
+  drawNotes();
   const passed = view.passed.filter(c => c.result === 'PASS');
   put('checks', `${count(passed.length, 'check')} passed${view.pending ? ' so far' : ''}`);
   put('passed', passed.map(c => html('li', {}, mark('well'), ' ', c.title)));
@@ -33,7 +34,7 @@ function draw() {
 function drawVerdict() {
   const level = lost ? 'lost' : view.findings[0]?.result ?? (view.pending ? 'pending' : 'well');
   $('top').className = level;
-  put('where', html('b', {}, 'Parley'), view.cluster && [' ', name(view.cluster)], ', seen from ', name(view.node));
+  put('where', html('b', {}, 'Parley'), view.cluster && [' · cluster ', name(view.cluster)], ', seen from ', name(view.node));
   put('when', lost ? `Last heard ${clock(view.now)}, trying again` : `Live, ${clock(view.now)}`);
   put('head', mark(kinds[level] ? level : 'lost', ''), html('span', {}, lost ? [name(view.node), ' does not answer'] : sentence(view.verdict)));
   put('sub', lost ? 'This is its last view. The other nodes may be well: open the page of another one.' : sentence(view.summary));
@@ -45,12 +46,27 @@ function drawVerdict() {
   } else if (!rows.length && view.members.length === 1) {
     rows = [{why: 'It has met no other node yet.', do: 'Start a second one:', command: `parley agent --name NAME --join '${view.members[0].addr}'`}];
   }
-  if (!lost) rows = [...rows, ...view.notes];
-  put('todo', rows.map((f, i) => html('li', {},
-    html('div', {}, (i > 0 || f.result === 'NOTE') && html('h3', {}, mark(kinds[f.result] ? f.result : 'lost'), ' ', sentence(f.title)), html('p', {}, sentence(f.why)),
-      dim(f.code && html('code', {}, f.code), f.code && f.since && ' · ', f.since && `since ${clock(f.since)}, ${ago(f.since)} ago`)),
-    html('div', {}, html('p', {}, sentence(f.do)),
-      f.command && html('div', {class: 'cmd'}, html('code', {}, f.command.split(' ').map((word, i) => [i > 0 && ' ', html('span', {}, word)])), html('button', {onclick: copy}, 'Copy'))))));
+  put('todo', rows.map((f, i) => findingRow(f, i > 0))); // the first title is the headline
+}
+
+// Notes call for no action, so they stay folded.
+function drawNotes() {
+  $('noted').hidden = !view.notes.length;
+  put('note-count', count(view.notes.length, 'note'));
+  put('notes', view.notes.map(note => findingRow(note, true)));
+}
+
+function findingRow(f, withTitle) {
+  const title = withTitle && html('h3', {}, mark(kinds[f.result] ? f.result : 'lost'), ' ', sentence(f.title));
+  const origin = dim(f.code && html('code', {}, f.code), f.code && f.since && ' · ', f.since && `since ${clock(f.since)}, ${ago(f.since)} ago`);
+  return html('li', {},
+    html('div', {}, title, html('p', {}, sentence(f.why)), origin),
+    html('div', {}, html('p', {}, sentence(f.do)), f.command && commandBox(f.command)));
+}
+
+function commandBox(command) {
+  const unbroken = command.split(' ').map((word, i) => [i > 0 && ' ', html('span', {}, word)]);
+  return html('div', {class: 'cmd'}, html('code', {}, unbroken), html('button', {onclick: copy}, 'Copy'));
 }
 
 // copy selects the command, too: plain HTTP to another host has no clipboard.
@@ -93,11 +109,11 @@ const tagsOf = m => clean(Object.entries(m.tags ?? {}).map(tag => tag.join('='))
 function nodeRow(m) {
   const kind = kindOf(m), version = clean(m.version ?? '–');
   const state = kind === m.result ? words(m.finding) :
-    kind === 'slow' ? `last ${millis(m.rtt_ms)}` : isLeaf(m) ? ['leaf at ', homesOf(m)] : `${m.away ? 'away' : m.status} ${ago(m.since)}`;
+    kind === 'slow' ? `slow: answered in ${millis(m.rtt_ms)}` : isLeaf(m) ? ['leaf at ', homesOf(m)] : `${m.away ? 'away' : m.status} ${ago(m.since)}`;
   return html('tr', {},
     html('td', {}, mark(kind), ' ', name(m.name)),
     html('td', {class: 'r'}, m.self ? 'this node' : m.rtt_median_ms ? millis(m.rtt_median_ms) : '–'),
-    html('td', {}, state),
+    html('td', {class: 'state'}, state),
     html('td', {class: 'wide way'}, wayOf(m)),
     html('td', {class: 'wide', title: version}, version.replace(/^v.*\d{14}-(\w{7})\w{5}/, '$1')), // of an untagged build, the commit
     html('td', {class: 'wide dim', title: tagsOf(m)}, tagsOf(m)));
@@ -112,7 +128,7 @@ function drawReach() {
   $('reach').hidden = !view.reach;
   if (!view.reach) return;
   const {groups, cells} = view.reach;
-  const label = (group, scope) => html('th', {scope, title: clean(group.slice(0, 50).join(' '))}, name(group[0]), group.length > 1 && ` +${group.length - 1}`);
+  const label = (group, scope) => html('th', {scope, title: clean(group.slice(0, 50).join(' '))}, name(group[0]), group.length > 1 && ` and ${group.length - 1} more`);
   const cell = ([kind, text]) => html('td', {class: kind === 'well' || kind === 'lost' ? 'dim' : 'broken'}, mark(kind), ' ', text);
   put('reach', heading('Who reaches whom', 'rows connect to columns'), html('div', {class: 'scroll'}, html('table', {},
     html('tr', {}, html('td', {class: 'blank'}), groups.map(group => label(group, 'col'))),

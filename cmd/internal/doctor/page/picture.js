@@ -88,7 +88,7 @@ function placeFlags(small, tally, width) {
     const kind = kindOf(dot.member), shared = !small && !dot.rare;
     if (small ? dot.apart : shared && named.has(kind)) continue;
     if (shared) named.add(kind);
-    const text = clip(dot.member.name, 16) + (shared ? ` +${tally[kind] - 1}` : ''), length = text.length * letterWidth;
+    const text = clip(dot.member.name, 16) + (shared ? ` and ${tally[kind] - 1} more` : ''), length = text.length * letterWidth;
     const lane = Math.max(0, ...flags.filter(f => f.textX < dot.x + length + 18).map(f => f.lane + 1));
     flags.push({x: dot.x, textX: Math.min(dot.x + 4, width - length), text, lane, self: dot.member.self});
   }
