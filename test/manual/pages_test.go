@@ -40,6 +40,9 @@ func TestPages(t *testing.T) {
 		}
 		text := readPage(t, page)
 		steps := slices.DeleteFunc(stepsOf(page, text), func(next step) bool { return runElsewhere.MatchString(next.command) })
+		if page == "README.md" { // TestTutorialOfTheREADME has the machines for these
+			steps = slices.DeleteFunc(steps, func(next step) bool { return next.host != "" })
+		}
 		if !slices.ContainsFunc(steps, func(next step) bool { return next.command != "" }) {
 			continue
 		}

@@ -2,17 +2,43 @@ package manual
 
 import (
 	"fmt"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// TestTutorial follows the tutorial on four machines, which are network namespaces.
-// The servers accept nothing but port 7946, and the laptop is behind a router that accepts nothing.
 func TestTutorial(t *testing.T) {
-	hosts := harness.Hosts(t, 5, "iptables", "sysctl")
+	shells := serversAndLaptop(t)
 	t.Parallel()
+	const page = "docs/tutorial.md"
+	for _, next := range stepsOf(page, readPage(t, page)) {
+		s := shells[next.host]
+		if s == nil {
+			t.Fatalf("%s: the step names no machine of the tutorial", next.where)
+		}
+		s.follow(next)
+	}
+}
+
+// TestTutorialOfTheREADME follows the README's steps that name a machine. TestPages follows the others.
+func TestTutorialOfTheREADME(t *testing.T) {
+	shells := serversAndLaptop(t, "ssh", "sshd", "ssh-keygen")
+	t.Parallel()
+	allowSSH(shells["host3"], shells["laptop"])
+	for _, next := range stepsOf("README.md", readPage(t, "README.md")) {
+		if next.host != "" {
+			shells[next.host].follow(next)
+		}
+	}
+}
+
+// serversAndLaptop returns four machines, which are network namespaces.
+// The servers accept nothing but port 7946, and the laptop is behind a router that accepts nothing.
+func serversAndLaptop(t *testing.T, tools ...string) machines {
+	hosts := harness.Hosts(t, 5, append(tools, "iptables", "sysctl")...)
 	servers, router, laptop := hosts[:3], hosts[3], hosts[4]
 
 	shells := machines{}
@@ -22,15 +48,35 @@ func TestTutorial(t *testing.T) {
 	}
 	connectBehindNAT(t, laptop, router)
 	shells.add(t, "laptop").Host = laptop
+	return shells
+}
 
-	const page = "docs/tutorial.md"
-	for _, next := range stepsOf(page, readPage(t, page)) {
-		s := shells[next.host]
-		if s == nil {
-			t.Fatalf("%s: the step names no machine of the tutorial", next.where)
-		}
-		s.follow(next)
-	}
+// allowSSH starts an sshd on the server, and gives the client an ssh that has a key for it.
+func allowSSH(client, server *shell) {
+	key := filepath.Join(server.Dir, "key")
+	server.Start("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key).End(0)
+	server.save("sshd_config", fmt.Sprintf(`ListenAddress 127.0.0.1
+HostKey %s
+AuthorizedKeysFile %[1]s.pub
+AuthenticationMethods publickey
+StrictModes no
+PidFile none
+SetEnv HOME=%s
+`, key, server.Dir))
+	sshd, err := exec.LookPath("sshd")
+	server.must(err)
+	server.Start(sshd, "-D", "-e", "-f", filepath.Join(server.Dir, "sshd_config")).Await("Server listening")
+
+	client.save("ssh_config", fmt.Sprintf(`IdentityFile %s
+IdentitiesOnly yes
+BatchMode yes
+UserKnownHostsFile known_hosts
+StrictHostKeyChecking no
+LogLevel error
+`, key))
+	ssh, err := exec.LookPath("ssh")
+	client.must(err)
+	client.save(".bin/ssh", "#!/bin/sh\nexec "+ssh+` -F ssh_config "$@"`)
 }
 
 func connectServer(t *testing.T, host *harness.Host, addr string) {
