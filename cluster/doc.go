@@ -9,7 +9,7 @@
 //	if err := node.Advertise("invoices", ":41234"); err != nil {
 //		return err
 //	}
-//	if err := node.JoinWait(ctx, "10.0.0.5:7946"); err != nil {
+//	if _, err := node.Bootstrap(ctx, "10.0.0.5:7946"); err != nil {
 //		return err
 //	}
 //	where, err := node.Lookup("billing-2", "invoices") // tcp://10.0.0.5:41234
@@ -21,10 +21,19 @@
 //
 // # Joining
 //
-//   - [Node.Join] tries the seeds once.
-//   - [Node.JoinWait] tries until a seed answers.
-//   - [Node.RetryJoin] tries in the background.
-//   - [Node.Bootstrap] tries once, founds the cluster if no seed runs, and continues in the background.
+//   - [Node.Bootstrap] suits a service. It tries the seeds, founds the cluster if none runs, and retries in the background.
+//   - [Node.JoinWait] suits a node that must not begin alone. It tries until a seed answers.
+//   - [Node.Join] suits a short-lived tool. It tries once, and fails if no seed answers.
+//   - [Node.RetryJoin] adds seeds, and does not wait.
+//
+// # Sending
+//
+// Package [github.com/parley-mesh/parley/unicast] sends to the members of a Node by name. Open it before the join,
+// and shut it down before Leave:
+//
+//	mail, err := unicast.Listen(node, handler, unicast.Config{})
+//	…
+//	reply, err := mail.Request(ctx, "billing-2", "invoices.get", body)
 //
 // # Names, instances and epochs
 //
