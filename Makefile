@@ -22,11 +22,12 @@ CLUSTERS = parley/sim/100,memberlist/sim/100,parley/sim/400,memberlist/sim/400,p
 # These runs also check the promised times on the real clock.
 TIMED = PARLEY_TEST_LONG=1 PARLEY_TEST_TIMED=1 go test -count=1 -v -p 1 -parallel 1 -timeout 8h
 
-.PHONY: help build release test ci nightly long stress mixed sim scale fuzz timed chaos faults resets soak kills links
+.PHONY: help build release check test ci nightly long stress mixed sim scale fuzz timed chaos faults resets soak kills links
 
 help:
 	@echo 'make build    build bin/parley'
 	@echo 'make release  archives, deb and rpm packages and checksums in dist/; VERSION=0.3.0 PLATFORMS=linux/amd64'
+	@echo 'make check    the quick checks: format, vet, imports, links, generated lists, and the root package'
 	@echo 'make test     go test ./...'
 	@echo 'make ci       the gate: what must pass before a change lands, with a fixed seed'
 	@echo 'make nightly  the gate and the long runs, with a random seed; PARLEY_TEST_SEED=N repeats one'
@@ -53,6 +54,11 @@ build:
 
 release:
 	@go run ./deploy/release -version '$(VERSION)' -platforms '$(PLATFORMS)' -out '$(DIST)'
+
+check:
+	.ci/run format seeds vet
+	go test -vet=off . ./test/architecture
+	go test -vet=off -run '^Test(Help|Reference|APIList|Links|README|GoCode|.*HaveTests)' ./cmd/internal/cli ./test/released ./test/manual
 
 test:
 	go test ./...
