@@ -59,6 +59,7 @@ func parseCall(b []byte) (c peerCall, err error) {
 	for rest := c.Runs; len(rest) > 0; {
 		r := new(run)
 		r.TopicRun, rest, err = codec.CutTopicRun(rest)
+		// A gap may have no topic: it then counts the dropped messages of any.
 		if err == nil && r.Topic != "" {
 			err = CheckTopic(r.Topic)
 		}

@@ -53,7 +53,9 @@ func (t *Topics) possibleSubscribers() (nodes []string) {
 		_, offers := m.Services[Service]
 		switch {
 		case m.Status == cluster.Left:
+			// Its subscriptions ended with its goodbye.
 		case offers, m.Stale && m.Status == cluster.Failed:
+			// A member that failed while this node's copy of its services was outdated may have offered it.
 			nodes = append(nodes, m.Name)
 		case m.Status == cluster.Alive:
 			others[m.Name] = true

@@ -35,9 +35,11 @@ func (x *publisher) outcomeAtLocked(p *peer, b *batch, h *codec.TopicHead, isKep
 	var a *awaitedResult
 	switch {
 	case ack == 0:
+		// The node is stopping, so Publish waits for the arrival of a message that has no result.
 	case p.extended:
 		a = p.expect(ack)
 	case p.collects == nil:
+		// The first Acked message for an earlier release, which is asked for each result separately.
 		p.collects = make(semaphore, maxCollects)
 	}
 	return outcome{p.name, func(ctx context.Context) (string, error) {
@@ -47,6 +49,7 @@ func (x *publisher) outcomeAtLocked(p *peer, b *batch, h *codec.TopicHead, isKep
 		select {
 		case <-arrival.done:
 		case <-ctx.Done():
+			// The batch stays queued, and may still arrive.
 			return "", failure(p.name, unicast.Unknown, ctx.Err())
 		}
 		switch {
@@ -57,6 +60,7 @@ func (x *publisher) outcomeAtLocked(p *peer, b *batch, h *codec.TopicHead, isKep
 		case ack == 0:
 			return p.name, nil
 		case a == nil:
+			// The peer runs an earlier release.
 			return x.collectOne(ctx, p, ack)
 		}
 		return a.await(ctx, p.name, topic)
@@ -115,6 +119,7 @@ func (a *awaitedResult) await(ctx context.Context, node, topic string) (handledB
 
 func (x *publisher) startCollectingLocked(p *peer) {
 	if p.stopCollecting != nil || len(p.awaited) == 0 {
+		// The call that waits at the peer also brings the new results, or all callers have given up.
 		return
 	}
 	ctx, cancel := context.WithCancel(p.ctx)
@@ -130,6 +135,7 @@ func (x *publisher) collect(ctx context.Context, p *peer, confirmed uint64) {
 	for ctx.Err() == nil {
 		results, err := x.requestResults(ctx, p, confirmed)
 		if err != nil && !errors.Is(err, unicast.ErrNoListener) {
+			// The peer keeps its results until they are confirmed, so the next call gets them.
 			retry.Sleep(ctx)
 			continue
 		}
@@ -187,6 +193,7 @@ func (x *publisher) collectOne(ctx context.Context, p *peer, ack uint64) (handle
 		return "", failure(p.name, max(e.Outcome, unicast.Unknown), e.Err)
 	}
 	if len(reply) != 1 {
+		// The peer has evicted the result, and says so by an empty reply.
 		return "", failure(p.name, unicast.Unknown, unicast.ErrForgotten)
 	}
 	return interpret(p.name, codec.TopicOutcome(reply[0]))
@@ -198,6 +205,7 @@ func interpret(node string, outcome codec.TopicOutcome) (handledBy string, err e
 	case codec.TopicHandled:
 		return node, nil
 	case codec.TopicUnmatched:
+		// The subscriptions ended before the message arrived, or all of them skipped it.
 		return "", nil
 	case codec.TopicDeferred:
 		return "", ErrDeferred

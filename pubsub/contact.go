@@ -49,6 +49,7 @@ func (t *Topics) presenceOf(i instance) presence {
 	}
 	switch m, ok := t.node.Member(i.name); {
 	case !ok || m.Instance != i.id:
+		// Gossip has not brought this instance yet, or another one has the name.
 		return unlisted
 	case m.Status == cluster.Left:
 		return left

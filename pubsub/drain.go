@@ -54,6 +54,7 @@ func (x *subscriber) drain(ctx context.Context, othersAreIdle func() bool) error
 
 	patience := returnTime
 	if end, ok := ctx.Deadline(); ok && ctx.Err() == nil {
+		// Cancelled handlers get half of the reserved time to return. The other half is for their results.
 		patience = max(patience, min(time.Until(end), lastMessagesTime)/2)
 	}
 	err := cutOff(context.Cause(handling), patience, all...)
@@ -119,6 +120,7 @@ func cutOff(cause error, patience time.Duration, subs ...*Subscription) error {
 	for i, s := range subs {
 		messages, isBound := s.countUnhandled()
 		if handlers[i]+messages == 0 {
+			// This subscription had finished its work.
 			continue
 		}
 		e.Pattern = cmp.Or(e.Pattern, s.pattern)
@@ -179,6 +181,7 @@ func (s *Subscription) countUnhandled() (messages int, isBound bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.rest.isCutOff {
+		// It has ended by itself, or its user has closed it.
 		return 0, false
 	}
 	messages = s.rest.dropped + s.rest.current + s.untold
@@ -207,6 +210,7 @@ func (e *DrainError) Error() string {
 	left := fmt.Sprintf("%d published messages not handled", e.messages)
 	switch {
 	case e.messages == 0:
+		// A handler was running at the cut-off, and has completed its message since.
 		left = "its handler has not finished"
 	case e.isBound:
 		left = "up to " + left

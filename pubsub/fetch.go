@@ -63,6 +63,7 @@ func (x *publisher) lackLocked(p *peer) {
 }
 
 func (x *publisher) startFetchingLocked(p *peer) {
+	// A fetch that runs looks for further changes before it ends. A peer that comes alive gets one from reconcileLocked.
 	if !p.fetching && p.presence == alive {
 		p.fetching = x.tasks.Start(func() { x.fetch(p) })
 	}
@@ -76,12 +77,16 @@ func (x *publisher) renewLeasesLocked() {
 		renewalRuns := now.Before(p.nextLeaseEnd)
 		switch {
 		case now.Before(p.renewAt):
+			// The lease is in its first half.
 		case now.Before(p.leaseEnd):
+			// The lease is in its second half. Publish goes on using it during the renewal.
 			p.renewing = !renewalRuns
 			x.startFetchingLocked(p)
 		case renewalRuns:
+			// The lease has run out before the reply to its renewal came.
 			x.lackLocked(p)
 		default:
+			// There has been no lease yet, or it ran out while nothing was published.
 			x.expireLocked(p)
 		}
 	}
@@ -93,6 +98,7 @@ func (x *publisher) interestPauseLocked(began time.Time) (pause time.Duration) {
 	for p, since := range x.lacking {
 		waited := max(time.Since(since), time.Since(began))
 		if waited < x.cfg.InterestWait {
+			// The round trip is looked up only when this time is over, since that takes system calls.
 			return x.cfg.InterestWait - waited
 		}
 		pause = max(pause, x.cfg.InterestWait+x.firstCallTime(p.name)-waited)
@@ -107,6 +113,7 @@ func (x *publisher) excuseLocked() {
 	isAlone := len(x.lacking) == 1 && len(x.peers) > 1
 	for p, since := range x.lacking {
 		if p.offers || len(p.selectors) > 0 || p.presence != alive || p.instance == x.self() {
+			// The peer is known to subscribe, its metadata has not arrived, or it is this node.
 			continue
 		}
 		// Later, gossip has brought the offer of any subscriber.
@@ -145,10 +152,12 @@ func (x *publisher) announce(i instance, revision uint64) *peer {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.members == nil {
+		// This node has never published, so it has no copy to update.
 		return nil
 	}
 	p := x.peerLocked(i)
 	if p == nil || revision <= p.have {
+		// The peer has left or found no room, or a fetch has overtaken this notification.
 		return p
 	}
 	p.want = max(p.want, revision)
@@ -219,12 +228,14 @@ func (x *publisher) fetchOnceLocked(p *peer) error {
 	leaseEnd := p.nextLeaseEnd
 	p.nextLeaseEnd = time.Time{}
 	if err == nil && p.presence != alive {
+		// The peer failed or left during the call. If it returns, it is fetched anew.
 		err = errPeerGone
 	}
 	if err == nil {
 		err = x.installLocked(p, in)
 	}
 	if err != nil {
+		// Restore the reasons for this fetch, so that it is retried.
 		p.expired = p.expired || wasExpired || lease > 0
 		p.want = max(p.want, wanted)
 		return err
@@ -232,6 +243,7 @@ func (x *publisher) fetchOnceLocked(p *peer) error {
 	p.leaseEnd, p.renewAt = leaseEnd, leaseEnd.Add(-lease/2)
 	p.excused = false
 	awaitsOwnChange := p.instance == x.self() && p.want > p.have
+	// If the copy became outdated during the call, Publish waits for the next fetch too.
 	if !p.expired && !awaitsOwnChange {
 		delete(x.lacking, p)
 	}
@@ -251,10 +263,12 @@ func (x *publisher) fetchCallLocked(p *peer) (c codec.TopicCall, lease time.Dura
 	switch {
 	case p.extended:
 		if lease > 0 {
+			// A far observer needs a longer lease, or each would run out during its own renewal.
 			lease = min(max(4*x.roundTripToLocked(p), minLease), maxLease)
 		}
 		c = codec.TopicCall{Op: codec.TopicFetchChanges, Number: p.have, Newcomers: withNewcomers, Lease: lease}
 	case withNewcomers:
+		// The peer may run an earlier release. Its reply shows whether it reads the extended formats.
 		c.Number = codec.TopicFetchExtended
 	}
 	return c, lease
@@ -289,12 +303,15 @@ func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 		}
 	}
 	if in.Newcomers.Cut {
+		// The witness knows more new subscribers than its reply holds, so any member may be one.
 		x.addPeersLocked(unicast.ServiceRep)
 	} else if in.Newcomers.Unsteady && had == 0 {
+		// The peer doubts that others take it for a witness, so subscribers may not have called it.
 		x.relied = slices.DeleteFunc(x.relied, func(w *peer) bool { return w == p })
 	}
 
 	if had == 0 {
+		// Only now is it known which of the earlier messages the peer wants.
 		x.releaseHeldLocked(p)
 		x.queueGapsLocked(p)
 	}
@@ -306,6 +323,7 @@ func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 func (p *peerInterest) apply(in codec.TopicInterest) error {
 	follows := in.Since == 0 || in.Since == p.have
 	if in.Since == 0 || !follows {
+		// The reply is a whole set, or has changes to a revision that this node lacks.
 		p.clearSelectors()
 	}
 	for _, change := range in.Selectors {
@@ -315,6 +333,7 @@ func (p *peerInterest) apply(in codec.TopicInterest) error {
 			p.index.Remove(s.pattern, s)
 			p.selectorBytes -= s.size()
 		}
+		// A change without a revision is a removal.
 		if change.Revision != 0 {
 			p.selectors[s] = change.Revision
 			p.index.Add(s.pattern, s)

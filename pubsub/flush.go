@@ -27,6 +27,7 @@ func (t *Topics) Flush(ctx context.Context) error {
 		}
 		x.awaitLocked(ctx, time.Minute)
 		if x.closed && len(x.queuedAtClose) > 0 {
+			// The queues are empty because Close has dropped them.
 			return fmt.Errorf("pubsub: flush: %v were dropped: %w", x.queuedAtClose, ErrClosed)
 		}
 	}

@@ -139,6 +139,7 @@ func (x *publisher) withdrawJob(j *groupJob) {
 	defer x.mu.Unlock()
 	switch {
 	case j.waiting == nil:
+		// The job has finished, or it is at a member and its call ends with the same context.
 	case x.ctx.Err() != nil:
 		x.abandonLocked(j, ErrClosed)
 	default:
@@ -149,6 +150,7 @@ func (x *publisher) withdrawJob(j *groupJob) {
 // pull sends the oldest job of b to a member that is free.
 func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 	if !x.pulls.Enter() {
+		// Close has begun, and drops the waiting jobs.
 		return
 	}
 	defer x.pulls.Leave()
@@ -183,6 +185,7 @@ func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 		}
 		x.finishJobLocked(j)
 	case failure.Outcome == unicast.Unknown:
+		// The member may have handled the job, so no other member may get it.
 		x.dropJobLocked(j)
 	default:
 		x.rejectedLocked(j, claim)
@@ -193,6 +196,7 @@ func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 func (x *publisher) sendJob(claim *unicast.Claim, j *groupJob, missed int) ([]byte, *unicast.Error) {
 	ctx, limit := j.ctx, time.Duration(0)
 	if ctx == nil {
+		// No Publish waits for this job, so it has no deadline of its own.
 		ctx, limit = x.ctx, x.memberTimeout()
 	}
 	call := codec.TopicCall{Op: codec.TopicJob, From: x.node.Instance(), Number: uint64(missed)}
@@ -221,6 +225,7 @@ func (x *publisher) memberTimeout() time.Duration {
 func (x *publisher) rejectedLocked(j *groupJob, claim *unicast.Claim) {
 	switch {
 	case errors.Is(j.failure, unicast.ErrClosed), errors.As(j.failure, new(*codec.LimitError)):
+		// The mailbox is closed, or the job is too large for it. No other member would do better.
 		x.dropJobLocked(j)
 		return
 	case errors.Is(j.failure, unicast.ErrNoListener) && j.done == nil:
@@ -230,8 +235,10 @@ func (x *publisher) rejectedLocked(j *groupJob, claim *unicast.Claim) {
 			return
 		}
 	case claim.Final():
+		// This member would reject the job again, as when its policy forbids the topic.
 		j.excluded = append(j.excluded, claim.Member())
 	default:
+		// The member is busy or out of reach. It still subscribes, so Config.GroupWait does not run.
 		j.away = time.Time{}
 	}
 	x.placeLocked(j)
@@ -283,6 +290,7 @@ func (x *publisher) queueNoticeLocked(q *groupQueue) {
 	}
 	h := codec.TopicHead{Kind: codec.TopicGap, Topic: q.untoldTopic}
 	if x.routeLocked(h.Topic).group(q.name) == nil {
+		// No member can be told now. updateGroupsLocked tries again when the routes change.
 		return
 	}
 	q.untoldTopic = ""
@@ -298,6 +306,7 @@ func (x *publisher) updateGroupsLocked() {
 			x.sortJobsLocked(q)
 		}
 		x.queueNoticeLocked(q)
+		// An empty queue stays while it has drops to report, unless there are too many queues.
 		if q.unfinished.Len() == 0 && (q.untold == 0 || len(x.groups) > MaxPatterns) {
 			delete(x.groups, name)
 		}

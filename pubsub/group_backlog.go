@@ -96,6 +96,7 @@ func (g *groupRoute) backlogFor(j *groupJob) (key backlogKey, members []*peer, e
 		limit = max(limit, p.maxBody())
 	}
 	if j.size > limit || j.failure == nil {
+		// The body is too large for each member that has not rejected it.
 		return key, nil, &codec.LimitError{What: "body", Size: j.size, Limit: limit}
 	}
 	return key, nil, j.failure
@@ -131,12 +132,14 @@ func (x *publisher) placeLocked(j *groupJob) {
 		return
 	}
 	if j.backlog != nil && j.backlog.feed == nil {
+		// The job has waited without a subscriber, and now has one again.
 		j.away = time.Time{}
 	}
 	switch key, members, err := g.backlogFor(j); {
 	case err == nil:
 		x.enqueueLocked(j, key, members)
 	case err == error(j.failure):
+		// Each member that could take the job has rejected it. The last rejection is its result.
 		x.dropJobLocked(j)
 	default:
 		x.abandonLocked(j, err)
@@ -146,12 +149,14 @@ func (x *publisher) placeLocked(j *groupJob) {
 // awaitSubscriberLocked keeps a job for Config.GroupWait after the last member for its topic has gone.
 func (x *publisher) awaitSubscriberLocked(j *groupJob) {
 	if j.done != nil || j.notice || x.isOverdueLocked(j) {
+		// A waiting Publish learns it at once, and a notice is not worth the wait.
 		x.abandonLocked(j, ErrNoSubscribers)
 		return
 	}
 	x.enqueueLocked(j, backlogKey{}, nil)
 	q, at := j.queue, j.away.Add(x.cfg.GroupWait)
 	if q.expiry != nil && !at.Before(q.expiryAt) {
+		// The timer is set for an earlier job, and sorts this one too.
 		return
 	}
 	q.stopExpiry()
@@ -173,6 +178,7 @@ func (q *groupQueue) stopExpiry() {
 // enqueueLocked makes j wait in the backlog with that key.
 func (x *publisher) enqueueLocked(j *groupJob, key backlogKey, members []*peer) {
 	if j.backlog == nil || j.backlog.key != key {
+		// The job is new, or the members that may get it have changed.
 		x.leaveBacklogLocked(j)
 		j.backlog = x.backlogLocked(j, key, members)
 		j.backlog.jobs++
@@ -181,6 +187,7 @@ func (x *publisher) enqueueLocked(j *groupJob, key backlogKey, members []*peer) 
 		}
 	}
 	if j.waiting != nil {
+		// The job was sorted again, and keeps its position.
 		return
 	}
 	b := j.backlog
@@ -206,6 +213,7 @@ func (x *publisher) backlogLocked(j *groupJob, key backlogKey, members []*peer) 
 	b := &groupBacklog{key: key, memory: x.mail.Budget().Account(0)}
 	q.backlogs[key] = b
 	if members == nil {
+		// These jobs have no subscriber, so nothing pulls them.
 		return b
 	}
 	var names []string
@@ -273,6 +281,7 @@ func (x *publisher) leaveBacklogLocked(j *groupJob) {
 	if b.feed != nil {
 		b.feed.Close()
 	} else {
+		// That was the last job without a subscriber.
 		j.queue.stopExpiry()
 	}
 }
@@ -294,6 +303,7 @@ func (x *publisher) needsSortingLocked(q *groupQueue) bool {
 	}
 	for key, b := range q.backlogs { // the policy may have changed
 		if b.waiting.Len() == 0 {
+			// All its jobs are at members, and are placed anew if they come back.
 			continue
 		}
 		j := b.waiting.Front().Value.(*groupJob)

@@ -40,6 +40,7 @@ func (x *subscriber) occupy(from, group, topic string) (*Subscription, error) {
 	defer x.mu.Unlock()
 	e := x.groupEntryLocked(group, topic)
 	if e == nil || x.ended && from != x.node.Name() {
+		// The publisher has not heard yet that the subscription has ended, or that this node is stopping.
 		return nil, unicast.ErrNoListener
 	}
 	for range e.subs {
@@ -95,16 +96,19 @@ func (x *subscriber) serveJob(ctx context.Context, from string, c *peerCall) ([]
 	}
 	s.lagged(int(c.Number))
 	if r.Kind == codec.TopicGap {
+		// The job is a notice, which only brings the count of dropped messages.
 		return nil, nil
 	}
 	_, err = s.handle(limited, r)
 	skipped := errors.Is(err, ErrSkip) || errors.Is(err, ErrUnseen)
 	switch { // another member gets a skipped message
 	case skipped && c.To == codec.TopicJobReportsSkip:
+		// A reply, unlike a rejection, tells the publisher that its count of dropped messages has arrived.
 		return []byte{codec.TopicJobSkipped}, nil
 	case err == errUnsubscribed || errors.Is(err, ErrSkip):
 		return nil, unicast.ErrBusy
 	case skipped:
+		// The handler has returned ErrUnseen, and its text may say why.
 		return nil, fmt.Errorf("%w: %v", unicast.ErrBusy, err)
 	}
 	x.count.received.Add(1)

@@ -108,8 +108,10 @@ func (x *publisher) holdLocked(route *route, h *codec.TopicHead, body []byte, ke
 		switch {
 		case p.have != 0 || p.noTopics: // route follows its last known interest
 		case p.held.missed != nil:
+			// Missed messages are reported after the held ones, so none is held once one was missed.
 			p.held.miss(h.Topic, m.groups)
 		default:
+			// An Acked message is only ever reported as missed, and needs no body.
 			if !isCopied && h.Ack == 0 {
 				m.body = bytes.Clone(body)
 				isCopied = true
@@ -144,6 +146,7 @@ func (x *publisher) releaseHeldLocked(p *peer) {
 			x.releaseToNodeLocked(p, m)
 		}
 		for _, g := range route.groups {
+			// A group gets one copy, which another of its members may have had already.
 			if slices.Contains(g.members, p) && !slices.Contains(m.groups, g.name) {
 				x.releaseToGroupLocked(g, m)
 			}
@@ -172,6 +175,7 @@ func (x *publisher) releaseToNodeLocked(p *peer, m *heldMessage) {
 func (x *publisher) releaseToGroupLocked(g *groupRoute, m *heldMessage) {
 	m.groups = append(slices.Clip(m.groups), g.name)
 	if m.head.Ack != 0 {
+		// Its Publish has failed, and may have been repeated.
 		x.groupQueueLocked(g.name).miss(m.head.Topic)
 		return
 	}
@@ -181,6 +185,7 @@ func (x *publisher) releaseToGroupLocked(g *groupRoute, m *heldMessage) {
 // reportMissedLocked turns the count of a topic into gaps for p and for its groups.
 func (x *publisher) reportMissedLocked(p *peer, topic string, m *missedMessages) {
 	if topic == "" {
+		// These messages were of too many topics to count apart, so no pattern can be compared.
 		p.noteGap(topic, m.count)
 		return
 	}

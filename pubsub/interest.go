@@ -96,6 +96,7 @@ func (x *interest) checkQuota(selectors ...selector) error {
 			bytes += s.size()
 		}
 	}
+	// A further subscription to known selectors takes no quota.
 	if added == 0 || len(x.selectors)+added <= MaxPatterns && x.bytes+bytes <= x.maxBytes() {
 		return nil
 	}
@@ -158,11 +159,13 @@ func (x *interest) serveFetch(from instance, c codec.TopicCall) ([]byte, error) 
 		in.Extended = true
 		in.Since, in.Selectors = x.changesSinceLocked(c.Number)
 	} else {
+		// A first fetch, a census, or any fetch of an earlier release. Its Number is no revision, but says what it wants.
 		in.Extended = c.Number == codec.TopicFetchExtended
 		in.Selectors = x.addedSinceLocked(0)
 		c.Newcomers = c.Number != codec.TopicFetchPlain
 	}
 	if x.isHidden && from != x.self() {
+		// This node is stopping. Only its own handlers may still publish for its subscriptions.
 		in.Since, in.Selectors = 0, nil
 	}
 	if c.Newcomers {
@@ -184,6 +187,7 @@ func (x *interest) serveFetch(from instance, c codec.TopicCall) ([]byte, error) 
 // the changes are no longer known, or would exceed the quotas of a reply. x.mu is held.
 func (x *interest) changesSinceLocked(revision uint64) (since uint64, changes []codec.TopicSelector) {
 	if revision == 0 || revision < x.horizon || revision > x.revision {
+		// The publisher has no copy, one from before the oldest remembered removal, or one that this node never issued.
 		return 0, x.addedSinceLocked(0)
 	}
 	for _, r := range x.removals {

@@ -63,6 +63,7 @@ func (k *keptMessages) replace(h codec.TopicHead, body []byte) (m *keptMessage, 
 		k.count++
 		k.bytes += len(body)
 	} else if len(k.all)-k.count == MaxKept {
+		// One release too many is remembered, so the oldest goes.
 		k.remove(slices.IndexFunc(k.all, func(m *keptMessage) bool { return len(m.body) == 0 }))
 	}
 
@@ -115,12 +116,14 @@ func (x *publisher) keepLocked(h codec.TopicHead, body []byte, route *route) (*k
 		m.owe(p)
 	}
 	if !isNew {
+		// The peers got a stamp when this node began to keep the topic, and have dropped their older messages.
 		return m, nil
 	}
 	for _, p := range x.peers {
 		switch {
 		case p.have == 0 || p.subscribesTo(h.Topic, 0): // it gets the stamp after its first fetch, or with the message
 		case p.presence == alive:
+			// It does not subscribe, but may keep an older message of the topic.
 			x.queueStampLocked(p, m, 0)
 		default:
 			m.owe(p)
@@ -154,6 +157,7 @@ func (x *publisher) replayKeptLocked(p *peer, had uint64) {
 				_, _ = x.queueLocked(p, &h, m.body, m, !x.hasRoomLocked(p, 0)) // a failure is a gap
 			}
 		case isWanted || had == 0:
+			// A new subscription learns of a release, or a new peer learns which of its own kept messages are outdated.
 			x.queueStampLocked(p, m, had)
 		}
 	}
@@ -168,6 +172,7 @@ func (x *publisher) replayOwedLocked(p *peer) {
 		delete(m.owed, p)
 		switch {
 		case !x.mayReceive(p, "", m.head.Topic):
+			// The policy keeps the peer from this topic, so nothing is owed.
 		case len(m.body) == 0 || !p.subscribesTo(m.head.Topic, 0):
 			x.appendStampLocked(p, m, 0)
 		case checkSize(m.body, p.maxCall) == nil:
@@ -180,6 +185,7 @@ func (x *publisher) replayOwedLocked(p *peer) {
 func (x *publisher) queueStampLocked(p *peer, m *keptMessage, after uint64) {
 	switch {
 	case !x.mayReceive(p, "", m.head.Topic):
+		// Even a stamp would show the peer a topic that the policy keeps from it.
 	case x.hasRoomLocked(p, 0):
 		x.appendStampLocked(p, m, after)
 	default:
@@ -190,6 +196,7 @@ func (x *publisher) queueStampLocked(p *peer, m *keptMessage, after uint64) {
 // appendStampLocked sends p the stamp of m without a body. Matching subscriptions after that revision take it
 // for a release, so m must be one unless p has none.
 func (x *publisher) appendStampLocked(p *peer, m *keptMessage, after uint64) {
+	// An earlier release cannot read stamps, and a peer that was never fetched gets them afterwards.
 	if p.extended && p.have != 0 {
 		h := m.head
 		h.After = after
@@ -221,6 +228,7 @@ func (v *latestValues) admit(r *run) bool {
 	isSuccessor := r.from == last.from && r.since > last.since
 	isOvertaken := r.Stamp < last.stamp && !isSuccessor
 	if isOvertaken || r.Stamp == last.stamp && r.Kind == codec.TopicReplay {
+		// The subscription has had a later value, or this is a replay of the one that it has.
 		return false
 	}
 	if !known && len(*v) == maxValues {

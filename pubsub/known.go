@@ -49,6 +49,7 @@ func (s *Subscription) Known(ctx context.Context) error {
 		var news <-chan struct{}
 		missing := x.introduce(ctx)
 		if missing == nil {
+			// The publishers are known now, and each must confirm the revision.
 			missing, news = x.unconfirmed(s.revision)
 		}
 		if missing == nil {
@@ -88,6 +89,7 @@ func (x *interest) watchLocked(publisher instance) bool {
 	w := &watcher{contact: x.hearOf(publisher)}
 	x.watchers[publisher] = w
 	if len(x.selectors) > 0 {
+		// Known needs a confirmation from this publisher too.
 		x.startNotifyingLocked(w)
 	}
 	return true
@@ -116,6 +118,7 @@ func (x *interest) sweepLocked() {
 // It has seen no fault and relies on being notified. So it becomes lapsed: it is watched again once it is listed.
 func (x *interest) retireLocked(w *watcher) {
 	if x.watchers[w.instance] != w {
+		// The sweep and the notifying goroutine both retire, and the other one was first.
 		return
 	}
 	delete(x.watchers, w.instance)
@@ -202,6 +205,7 @@ func (x *interest) notify(w *watcher) {
 		if presence == alive && x.confirm(w, revision) {
 			retry.Reset()
 		} else {
+			// The publisher is down, not listed yet, or has not confirmed.
 			pause = retry.Next()
 		}
 		if !await.Sleep(x.notifying, pause) {

@@ -23,6 +23,7 @@ func (x *interest) whileOffered(add func() error) error {
 	}
 	defer x.offering.release()
 	if !x.offered {
+		// This is the first subscription, or the first since the offer was withdrawn.
 		if err := x.advertise(); err != nil {
 			return fmt.Errorf("cannot tell the cluster that %s subscribes: %w", x.node.Name(), err)
 		}

@@ -145,9 +145,11 @@ func (t *Topics) publishAndWait(ctx context.Context, topic string, body []byte, 
 	case o&Acked != 0:
 		r = gatherHandled(ctx, pending.outcomes, o&RequireSubscribers != 0, r)
 	case awaited:
+		// The node is stopping, and a message that was only queued could be lost with it.
 		r = gatherDelivered(ctx, pending.outcomes, r)
 	}
 	switch {
+	// Unless Publish waits, a full queue shows only in the receipt. A receiver that the stop has ended is always an error.
 	case len(r.Failed) > 0 && (awaited || r.hasEnded()):
 		names := slices.Sorted(maps.Keys(r.Failed))
 		err = fmt.Errorf("%w: failed at %s: %v", ErrIncomplete, nameSome(names), r.Failed[names[0]])
@@ -188,6 +190,7 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 		return rest, err
 	}
 	if to.ended != nil && len(to.peers)+len(to.groups) == 0 {
+		// The stop of this node has ended the message's only receivers.
 		return rest, ErrClosed
 	}
 	// Drain sets draining before it flushes under x.mu, so either it waits for this message or Publish does.
@@ -195,6 +198,7 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 	if awaited {
 		release, held := x.mail.Hold()
 		if !held {
+			// The mailbox has shut down so far that the message could not leave.
 			return rest, ErrClosed
 		}
 		rest.release = release
@@ -247,6 +251,7 @@ func (x *publisher) publish(ctx context.Context, h *codec.TopicHead, body []byte
 	if o&(RequireSubscribers|Keep) == RequireSubscribers && r.Nodes+r.Groups == 0 {
 		return rest, nil // the caller is told that it failed, so no subscriber has missed it
 	}
+	// Subscribers that are listed as failed get a count, for when they return.
 	for _, p := range to.down {
 		if p.have == 0 { // its patterns are unknown
 			p.held.miss(h.Topic, to.groupNames)
@@ -291,6 +296,7 @@ func gatherHandled(ctx context.Context, outcomes []outcome, required bool, r Rec
 	}
 	r, deferred := gather(ctx, outcomes, r)
 	if required && len(deferred) == r.Nodes+r.Groups {
+		// All subscribers are away and have stored the message. ErrNoSubscribers would invite a repeat, which they would get too.
 		for _, name := range deferred {
 			r.fail(name, failure(name, unicast.Unknown, ErrDeferred))
 		}
@@ -316,6 +322,7 @@ func gather(ctx context.Context, outcomes []outcome, r Receipt) (_ Receipt, defe
 			case err != nil:
 				r.fail(o.target, err)
 			case by == "":
+				// The node's subscriptions have ended or have skipped the message, so it is no receiver.
 				r.Nodes--
 			default:
 				r.Handled = append(r.Handled, by)

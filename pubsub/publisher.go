@@ -110,6 +110,7 @@ func (x *publisher) awaitLocked(ctx context.Context, d time.Duration) {
 // followMembersLocked brings the peers up to date if the members have changed.
 func (x *publisher) followMembersLocked() {
 	if x.members == nil {
+		// This is the first Publish. Until now the node has followed no member.
 		x.addFailedSubscribersLocked()
 		x.reconcileLocked()
 		x.tasks.Start(x.watchMembers)
@@ -170,9 +171,11 @@ func (x *publisher) reconcileLocked() {
 		case p.presence == left:
 			x.removeLocked(p)
 		case p.presence == down && was != down:
+			// The peer has just failed. Publish stops waiting for it, and its unsent messages become gaps.
 			delete(x.lacking, p)
 			x.giveUpLocked(p)
 		case p.presence == alive && (was != alive || slept):
+			// The peer is newly listed or back, or this node has slept. Notifications may have been missed.
 			x.expireLocked(p)
 			x.startSendingLocked(p)
 		}
@@ -277,6 +280,7 @@ func (x *publisher) giveUpLocked(p *peer) {
 		why = ErrClosed
 	}
 	if x.givenUp != nil && p.maySubscribe() && x.hasFailed(p) {
+		// This node is stopping, and will not be there to report the gaps when the peer returns.
 		x.noteGivenUpLocked(p.name, p.countMessages(x.number))
 	}
 	p.held.giveUp()

@@ -170,6 +170,7 @@ func (t *Topics) serve(ctx context.Context, from string, body []byte) ([]byte, e
 	case err != nil:
 		return nil, err
 	case t.ctx.Err() != nil:
+		// After Close the node answers like one without topics, so that its peers do not retry.
 		return nil, unicast.ErrNoListener
 	case c.Op != codec.TopicJob && c.To != t.node.Instance():
 		// Revisions and numbers belong to one instance. Only a job suits whichever has the name.

@@ -100,6 +100,7 @@ func (x *publisher) queueLocked(p *peer, h *codec.TopicHead, body []byte, kept *
 // if that has the same head and needs no more memory, and reports whether it did.
 func (x *publisher) joinRunLocked(p *peer, h *codec.TopicHead, body []byte) bool {
 	if len(p.batches) == p.sent || p.gaps != nil || checkSize(body, p.maxCall) != nil {
+		// No batch can grow, a gap must go first, or the message is too large for this peer.
 		return false
 	}
 	b := p.batches[len(p.batches)-1]
@@ -116,6 +117,7 @@ func (x *publisher) joinRunLocked(p *peer, h *codec.TopicHead, body []byte) bool
 func (x *publisher) appendMessageLocked(p *peer, h *codec.TopicHead, body []byte, kept *keptMessage) *batch {
 	b := x.tailLocked(p, h.Size()+len(body))
 	if b.last != *h || h.Stamp != 0 {
+		// The message begins a new run. A stamp belongs to one message, so it always does.
 		p.extend(b, h.Append(b.buf, 0))
 		b.last = *h
 		b.countAt = len(b.buf) - 4
@@ -184,6 +186,7 @@ func (x *publisher) newBatchLocked(p *peer, size int) *batch {
 	p.extend(b, x.batchCallLocked(p, b, 0).Append(b.buf))
 	b.runsAt = len(b.buf)
 	if len(p.batches) == 0 {
+		// The time in which the queue was empty is no stall.
 		p.moved = b.begun
 	}
 	p.batches = append(p.batches, b)
@@ -243,6 +246,7 @@ func (q *sendQueue) noteGap(topic string, count int) {
 		q.gaps = make(map[string]int)
 	}
 	if q.gaps[topic] == 0 && len(q.gaps) >= maxGapTopics {
+		// Further topics share one count, which all subscriptions of the peer outside of groups are told.
 		topic = ""
 	}
 	q.gaps[topic] += min(count, codec.MaxTopicCount-q.gaps[topic])
@@ -257,6 +261,7 @@ func (x *publisher) queueGapsLocked(p *peer) {
 	p.gaps = nil
 	for topic, count := range gaps {
 		if count == 0 || topic != "" && !x.mayReceive(p, "", topic) {
+			// The entry only stands for a kept message that is owed, or the policy keeps the peer from its topic.
 			continue
 		}
 		h := codec.TopicHead{Kind: codec.TopicGap, Topic: topic}
@@ -284,6 +289,7 @@ func (x *publisher) dropQueueLocked(p *peer, why error) {
 		b.finish(failure(p.name, outcome, why))
 	}
 	if p.presence == left {
+		// No answer will come, so the batches in flight are dropped too.
 		p.sent = 0
 	}
 	count := 0

@@ -42,6 +42,7 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 	source := x.sources[from.name]
 	hasNamesakes := func() bool { return len(source.feeds) > 1 }
 	if f.latest == 0 && hasNamesakes() {
+		// The publisher may have restarted ahead of gossip. The member list must say which instance is the later one.
 		x.senderOf(from, source).AwaitListed(ctx, &x.mu)
 	}
 	if !x.awaitPreviousLocked(ctx, f, c.Previous) {
@@ -53,6 +54,7 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 	f.latest = c.Number
 	x.advanced.Notify()
 	if hasNamesakes() && x.senderOf(from, source).IsOvertaken() {
+		// This is a late batch of an instance whose successor has delivered already.
 		x.dropOvertaken(from, c)
 	}
 
@@ -66,6 +68,7 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 		case allowed:
 			subs = x.appendMatchingLocked(subs, r)
 		case !r.isStampOnly():
+			// The reply names the topic, so that the publisher can log the rejection.
 			forbidden = []byte(r.Topic)
 		}
 		x.countArrival(r, allowed, len(subs))
@@ -116,6 +119,7 @@ func (x *subscriber) awaitPreviousLocked(ctx context.Context, f *feed, previous 
 func (x *subscriber) countArrival(r *run, allowed bool, subscriptions int) {
 	switch count := uint64(r.Count); {
 	case !r.hasMessages():
+		// Gaps and bare stamps are no messages.
 	case !allowed:
 		x.count.forbidden.Add(count)
 	case subscriptions == 0:
@@ -145,6 +149,7 @@ func (x *subscriber) feedOfLocked(from instance) *feed {
 		f.results.memory = x.mail.Budget().Account(maxResultBytes)
 	}
 	if len(s.feeds) == maxFeeds {
+		// Many restarts or observers have used this name. The feed that has been idle longest goes.
 		s.feeds[0].results.close()
 		s.feeds = slices.Delete(s.feeds, 0, 1)
 	}
@@ -196,12 +201,15 @@ func (x *subscriber) appendMatchingLocked(subs []*Subscription, r *run) []*Subsc
 		for _, s := range e.subs {
 			isMeant := r.Through == 0 || r.After < e.since[s] && e.since[s] <= r.Through
 			hasIt := len(s.further) > 0 && slices.Contains(subs, s)
+			// A kept message names the revisions that it is for, so that no subscription gets it both live and replayed.
+			// And several patterns of one subscription may match.
 			if isMeant && !hasIt {
 				subs = append(subs, s)
 			}
 		}
 	}
 	if r.Topic == "" {
+		// The publisher has dropped messages of too many topics to name them.
 		for _, e := range x.entries {
 			add(e)
 		}

@@ -51,10 +51,12 @@ func (x *subscriber) newResultLocked(from instance, f *feed, op codec.TopicOp, a
 		r.queue = &f.results
 		r.queue.expect()
 	} else {
+		// An earlier release asks for each result by a call of its own.
 		r.done = make(chan struct{})
 		x.keepCollectableLocked(ackID{from, ack}, r)
 	}
 	if subscriptions == 0 {
+		// The policy has rejected the message, or no subscription is left for it.
 		r.complete()
 	}
 	return r
@@ -69,6 +71,7 @@ func (r *result) finish(err error) {
 	case errors.Is(err, ErrUnseen):
 		r.unseen = true
 	case r.err == nil && !errors.Is(err, ErrSkip):
+		// The first failure is the node's result, and a later success does not replace it.
 		r.err = err
 		r.touched = true
 	}
@@ -98,12 +101,15 @@ func (r *result) outcome() codec.TopicOutcome {
 	case r.forbidden:
 		return codec.TopicForbidden
 	case r.unseen && !r.touched && !r.deferred:
+		// No handler has had the message, so the publisher may report NOT DELIVERED.
 		return codec.TopicUnseen
 	case r.unseen && r.err == nil:
+		// One subscription has handled or stored the message, and another never saw it.
 		return codec.TopicPartlyUnseen
 	case !r.touched && r.deferred:
 		return codec.TopicDeferred
 	case !r.touched:
+		// There was no subscription, or each has skipped the message.
 		return codec.TopicUnmatched
 	case r.err == errLaggedHere:
 		return codec.TopicLagged
@@ -147,6 +153,7 @@ func (q *resultQueue) add(r codec.TopicResult) {
 	defer q.mu.Unlock()
 	q.pending--
 	if q.closed {
+		// The feed was forgotten while the handlers ran.
 		return
 	}
 	// The callers of the oldest results are the most likely to have given up.
@@ -212,6 +219,7 @@ func (x *subscriber) serveResults(ctx context.Context, from instance, confirmed 
 			// The mailbox is about to reject calls, so this one waits for all that is left.
 			q.changed.Await(&q.mu, ctx.Done(), nil, func() bool { return q.pending == 0 || isReplaced() })
 			if len(q.ready) == 0 {
+				// After an error the publisher pauses. After an empty reply it would call again at once.
 				return nil, fmt.Errorf("%w: its subscriptions have ended", unicast.ErrBusy)
 			}
 		}
@@ -225,6 +233,7 @@ func (q *resultQueue) replyLocked(limit int) []byte {
 	room := limit - binary.MaxVarintLen64
 	for _, r := range q.ready[:min(len(q.ready), codec.MaxTopicResults)] {
 		if r.Size() > room && len(all.Results) > 0 {
+			// The next call gets the rest.
 			break
 		}
 		if r.Size() > room {

@@ -48,6 +48,7 @@ type plan struct {
 // awaitPlanLocked fills the plan for a message with size bytes of body when there is nothing more to wait for:
 // neither interest, nor room. It releases x.mu while it waits. To return the plan would cost a tenth of a Publish.
 func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.TopicHead, size int, isAcked bool) error {
+	// A topic with a cached route has been checked before.
 	if x.knownRouteLocked(h.Topic) == nil {
 		if err := CheckTopic(h.Topic); err != nil {
 			return err
@@ -89,6 +90,8 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 			}
 			patience := x.patienceLocked(p, to.route)
 			if patience <= 0 {
+				// The peer has stalled or lags too far. The message waits no longer, and takes any room that is left, even
+				// that of earlier waiters.
 				if !x.hasRoomLocked(p, 0) {
 					to.fullPeers = append(to.fullPeers, p)
 				}
@@ -101,10 +104,13 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 			switch b := x.groups[g.name].backlogOf(g, h, size); {
 			case b == nil || isAcked: // Acked messages have a backlog of their own, without a limit
 			case x.backlogHasRoomLocked(b, b.line.bytesBefore(w, x.cfg.QueueBytes-b.memory.Held())):
+				// The backlog has room for this message, and for those that wait before it.
 			case x.linksAreFullLocked(to.route):
+				// The network is the limit, so waiting slows the publisher to its pace.
 				w = x.standInLocked(&b.line, w, h.Size()+size)
 				pause = measureEvery // a group's jobs end in any order, and announce no room
 			case !x.backlogHasRoomLocked(b, 0):
+				// The members are the limit, or waiting would hold up another receiver.
 				to.fullGroups = append(to.fullGroups, g)
 			}
 		}

@@ -76,6 +76,7 @@ func (x *publisher) newRouteLocked(topic string) *route {
 				r.downNames = appendOnce(r.downNames, p.name)
 				r.down = appendOnce(r.down, p)
 			case p.presence != alive:
+				// The group misses the message only if it has no live member, which is decided below.
 				r.downNames = appendOnce(r.downNames, p.name)
 				r.downGroups = append(r.downGroups, s.group)
 			case !x.mayReceive(p, s.group, topic):

@@ -30,6 +30,7 @@ func (x *publisher) startSendingLocked(p *peer) {
 		return
 	}
 	if p.wakeUp == nil {
+		// A peer gets its goroutine with its first message. Many never get one.
 		p.wakeUp = make(chan struct{}, 1)
 		x.tasks.Start((&sender{publisher: x, peer: p}).run)
 	}
@@ -55,6 +56,7 @@ func (s *sender) run() {
 			failures = 0
 		}
 		if err == nil {
+			// The peer is no longer listed as alive, which is no failure of the pipeline.
 			continue
 		}
 		failures++
@@ -75,6 +77,7 @@ func (s *sender) awaitWork() bool {
 	for p.ctx.Err() == nil {
 		s.mu.Lock()
 		if p.presence == alive && len(p.batches) == 0 {
+			// Gaps usually leave with the next message, but none may follow.
 			s.queueGapsLocked(p)
 		}
 		hasWork := p.presence == alive && len(p.batches) > 0
@@ -122,6 +125,7 @@ func (s *sender) usePipeline() (answered bool, err error) {
 		case !isAlive:
 			return answered, nil
 		case b.body == nil:
+			// The queue is empty, the window is full, or the last batch waits for more messages.
 			s.rest(pause)
 		default:
 			if err := s.send(b); err != nil {
@@ -167,6 +171,7 @@ func (s *sender) nextLocked() (_ outgoing, pause time.Duration, isAlive bool) {
 	}
 	hasRoom := s.flying == 0 || !oneAtATime && s.pipe.HasRoom()
 	if hasRoom && s.flying == len(p.batches) {
+		// All batches are in flight, so no later message is there to take the gaps along.
 		s.queueGapsLocked(p)
 	}
 	if !hasRoom || s.flying == len(p.batches) {
@@ -215,6 +220,7 @@ func (s *sender) launchLocked() outgoing {
 		s.progress.Notify()
 	}
 	var previous uint64
+	// The first batch in flight needs no predecessor, since all earlier ones are answered.
 	if s.flying > 0 {
 		previous = p.batches[s.flying-1].number
 	}
@@ -225,6 +231,7 @@ func (s *sender) launchLocked() outgoing {
 }
 
 func (s *sender) send(b outgoing) error {
+	// SendAlone may wait for the answer, which would delay the call for the results.
 	if b.alone && !b.hasAcks {
 		return s.pipe.SendAlone(s.peer.ctx, b.body)
 	}

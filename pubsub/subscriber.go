@@ -150,6 +150,7 @@ func (x *subscriber) shut() (all []*Subscription) {
 	defer x.mu.Unlock()
 	x.ended = true
 	for s := range x.working {
+		// A subscription that is both cancelled and withdrawn was closed by its user, and has nothing to drain.
 		if s.ctx.Err() == nil || !s.withdrawn.Load() {
 			s.isEnding.Store(true)
 			all = append(all, s)

@@ -260,6 +260,7 @@ func (s *Subscription) work() {
 			dropped, err = s.take(r, missed)
 			r.finish(err)
 		case missed > 0:
+			// The queue was dropped whole, and no later message has come.
 			dropped = s.lagged(missed)
 		case over:
 			return
@@ -293,6 +294,7 @@ func (s *Subscription) take(r *run, missed int) (dropped int, err error) {
 		return s.lagged(missed + r.Count), nil
 	}
 	if r.Stamp != 0 && !s.values.admit(r) {
+		// The kept message is outdated, a copy, or a bare stamp. Only one that was sent live counts as missed.
 		if r.Kind == codec.TopicLive {
 			missed++
 		}
@@ -375,18 +377,23 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *curso
 			return errUnsubscribed
 		}
 		if s.isEnding.Load() && s.group == "" {
+			// A drain that runs out of time must know how many messages of this run are left.
 			s.noteProgress(rest.count)
 		}
 		m.Body, rest.bodies = codec.CutTopicBody(rest.bodies)
 		rest.count--
 		if r.buffer != nil && !s.borrows {
+			// The handler may keep the body, and the buffer goes back to its pool.
 			m.Body = bytes.Clone(m.Body)
 		}
 		switch err := handler(ctx, m); {
 		case err == nil:
+			// On to the next message of the run.
 		case s.ctx.Err() != nil && errors.Is(err, context.Canceled):
+			// The handler was cut off, and may have done a part of its work.
 			return fmt.Errorf("%w: the subscription was closed while its handler ran", unicast.ErrNoResult)
 		case isFromReceipt(err):
+			// Only the text is kept, or the error would say that this handler has not seen its message.
 			return errors.New(err.Error())
 		default:
 			return err

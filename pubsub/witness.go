@@ -70,6 +70,7 @@ func (t *Topics) witnesses() (steady map[instance]bool) {
 			recent := time.Since(m.Since) < steadyTime
 			if m.Status != cluster.Alive {
 				if recent {
+					// Other nodes may still list it as alive, and count it as a witness.
 					departed++
 				}
 				continue
@@ -125,6 +126,7 @@ func (in *introduction) tally(witnesses []instance) (reliable, open int) {
 // introduce learns the publishers, once for each offer of Service. It returns members that must still answer.
 func (x *interest) introduce(ctx context.Context) (missing []string) {
 	if !x.introducing.acquire(ctx) {
+		// ctx has ended while another Known was calling the witnesses.
 		return []string{"the witnesses"}
 	}
 	defer x.introducing.release()
@@ -138,6 +140,7 @@ func (x *interest) introduce(ctx context.Context) (missing []string) {
 	var witnesses, steady []instance
 	for i, isSteady := range x.witnesses() {
 		if x.presenceOf(i) != alive {
+			// It has no mailbox to call.
 			continue
 		}
 		witnesses = append(witnesses, i)
@@ -156,6 +159,7 @@ func (x *interest) introduce(ctx context.Context) (missing []string) {
 	reliable, open := in.tally(steady)
 	switch {
 	case enough():
+		// A quorum has named the publishers, so silent witnesses do not matter.
 		missing = nil
 	case reliable+open < quorum:
 		// Publishers may have registered with other witnesses, so each member is asked itself.
@@ -190,6 +194,7 @@ func (x *interest) introduceTo(ctx context.Context, members []instance, enough f
 			sure, err := x.learnPublishers(ctx, m)
 			mu.Lock()
 			defer mu.Unlock()
+			// A member without topics has answered too, but does not count for the quorum.
 			if err != nil && !errors.Is(err, unicast.ErrNoListener) {
 				missing = append(missing, m.name)
 				return
