@@ -22,6 +22,7 @@ func (m *Messenger) resume(ctx context.Context, t *peer.Target, kind codec.Kind,
 	c.lazy.Until, c.options.restartWait, c.used = x.Deadline, m.cfg.RestartWait, true
 	var class retryClass
 	if x.Extended {
+		// A slow link has kept the attempt going beyond Config.Timeout.
 		m.renewTimeout(c, err)
 	}
 	if err != nil {
@@ -71,6 +72,7 @@ func (m *Messenger) callUnchecked(ctx context.Context, kind codec.Kind, node, to
 		c.used = true
 	}
 	env := codec.Envelope{Kind: kind, From: m.name, To: node, Topic: topic, Body: body}
+	// Parley's own packages put the user's headers into their bodies.
 	if kind != codec.KindPing && !reservedTopic(topic) {
 		env.Headers = codec.HeadersFrom(ctx)
 	}
@@ -83,6 +85,7 @@ func (m *Messenger) callUnchecked(ctx context.Context, kind codec.Kind, node, to
 	toSelf := node == m.name && m.handler != nil
 	var held error
 	if !toSelf && !m.cfg.vigil.IsOpen() {
+		// This node may have missed a revocation, as after a sleep.
 		waiting, stop := c.waiting()
 		held = m.awaitVigil(waiting)
 		stop()
@@ -108,6 +111,7 @@ func (m *Messenger) callUnchecked(ctx context.Context, kind codec.Kind, node, to
 		}
 	}
 	if topic == statusTopic {
+		// Watching a node must not show as traffic.
 		kind = codec.KindPing
 	}
 	return m.account(kind, node, body, reply, failure)
@@ -148,6 +152,7 @@ func (m *Messenger) linkFor(c *callState, env *codec.Envelope) (*peer.Link, *Err
 	waiting, stop := c.waiting()
 	defer stop()
 	l, failure := m.connect(waiting, peer.Calls, env.To, patience)
+	// Without a URL the Directory had no endpoint, and nothing was dialed.
 	if failure != nil && failure.URL != "" {
 		c.step("connect", failure.URL, failure)
 	}
@@ -166,14 +171,17 @@ func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) 
 			var err error
 			slot, err = l.TakeSlot(waiting, class, env.Topic, len(env.Body))
 			if err == sp.ErrConnectionLost {
+				// The link was retired during the wait.
 				return nil, notDelivered(url, err), notSent
 			} else if err != nil {
+				// The call's time or its TTL has run out.
 				return nil, notDelivered(url, err), final
 			}
 			defer slot.Release()
 		}
 		c.step("slot", "", nil)
 		if class, ok := l.BulkFor(&slot, class, env.Topic, len(env.Body)); ok {
+			// Without a bulk connection the call stays on the one for calls.
 			if bulk := l.Bulk(waiting, class); bulk != nil {
 				defer bulk.Release()
 				l = bulk
@@ -181,6 +189,7 @@ func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) 
 		}
 	}
 	level := codec.LinksProtocol
+	// Only headers depend on the peer's release, so other calls need not ask for it.
 	if !env.Headers.IsZero() {
 		var err error
 		level, err = l.Protocol(c.ctx)
@@ -199,10 +208,12 @@ func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) 
 	}
 	var unseen time.Duration
 	if l.Spliced {
+		// The third node acknowledges bytes before the peer has them, so their progress cannot be seen.
 		unseen = l.EnterRelay(len(env.Body))
 		defer l.LeaveRelay(len(env.Body))
 	}
 	if c.limit != nil {
+		// The caller has set no deadline. The connection keeps the time, and extends it while bytes move.
 		ctx, x.Deadline, x.Patience = c.limit.Parent, c.limit.Until.Add(unseen), m.cfg.Timeout+unseen
 	}
 	if err := l.Conn.Do(ctx, &x); err != nil {
@@ -213,6 +224,7 @@ func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) 
 	}
 	l.NoteReply(env.Topic, len(x.Reply))
 	if !c.used && env.Kind != codec.KindPing && !reservedTopic(env.Topic) {
+		// The next call like this one can take the fast way.
 		l.Prepare(env)
 	}
 	return m.decodeReply(c, l, env, x.Reply)
@@ -234,6 +246,7 @@ func (m *Messenger) encodeHead(c *callState, l *peer.Link, env *codec.Envelope, 
 func (m *Messenger) decodeReply(c *callState, l *peer.Link, env *codec.Envelope, frame []byte) ([]byte, *Error, retryClass) {
 	url := l.Endpoint.URL
 	reply, err := codec.ParseReply(frame, m.cfg.maxReply(env.Topic))
+	// A peer that could not read the envelope cannot repeat its id.
 	if err == nil && reply.ID != env.ID && !(reply.Status == codec.StatusMalformed && reply.ID == codec.ID{}) {
 		err = peer.ErrWrongReply
 	}
@@ -245,6 +258,7 @@ func (m *Messenger) decodeReply(c *callState, l *peer.Link, env *codec.Envelope,
 	}
 	c.step("reply", "", nil)
 	if reply.Status == codec.StatusWrongNode || reply.Status == codec.StatusClosing {
+		// A retry must look the node up and dial again.
 		l.Retire(nil)
 	}
 	if l.Via != "" {
@@ -260,8 +274,10 @@ func (m *Messenger) readReply(c *callState, env *codec.Envelope, reply *codec.Re
 	f := final
 	switch reply.Status {
 	case codec.StatusWrongNode:
+		// Whoever answered knows nothing of earlier copies, so those may still have been handled.
 		f = rejected
 	case codec.StatusClosing:
+		// The instance looks for an earlier copy before it rejects one, so it has handled none.
 		c.retry.mayBeHandled = false
 		f = rejected
 	case codec.StatusForgotten:

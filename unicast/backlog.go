@@ -68,6 +68,7 @@ func (x *backlogs) addLocked(p pending) error {
 		return ErrBusy
 	}
 	if b == nil {
+		// The sender has no goroutine at present.
 		b = new(backlog)
 		if !x.m.tasks.Start(func() { x.work(from) }) {
 			return ErrClosed
@@ -100,6 +101,7 @@ func (x *backlogs) work(from string) {
 	p, more := x.next(from)
 	defer func() {
 		if !more {
+			// The backlog is empty, and no handler has ended the goroutine.
 			return
 		}
 		p.gate.Leave()
@@ -112,13 +114,16 @@ func (x *backlogs) work(from string) {
 		if x.m.ctx.Err() == nil {
 			x.m.handlePending(&p)
 		} else {
+			// Close has begun, so the rest is only counted.
 			lost, size = lost+1, size+p.size()
 		}
 		p.gate.Leave()
 	}
 	switch m := x.m; {
 	case lost == 0:
+		// All messages have had their turn.
 	case kind == codec.KindPush:
+		// These are this node's pushes to itself, so it counts them as their sender.
 		m.counters.losses.lost(from, ErrClosed, lost, size)
 		m.log.Warn("queued pushes were lost", slog.String("peer", from), slog.Int("messages", lost), slog.Int("bytes", size), slog.Any("err", ErrClosed))
 	default:
@@ -185,6 +190,7 @@ func (m *Messenger) handlePending(p *pending) {
 func (m *Messenger) reportPending(env *codec.Envelope, s codec.Status, text string) {
 	switch {
 	case s == codec.StatusOK:
+		// A success is only counted.
 	case env.Kind == codec.KindPush:
 		m.notHandled(env, s, text)
 	default:

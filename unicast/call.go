@@ -44,6 +44,7 @@ const maxRenewals = 3
 // with err. A retry would find none left.
 func (m *Messenger) renewTimeout(c *callState, err error) {
 	if c.limit == nil || c.renewals == maxRenewals || errors.Is(err, context.DeadlineExceeded) {
+		// The deadline is the caller's own, the renewals are used up, or the attempt has timed out by itself.
 		return
 	}
 	if until := m.now().Add(m.cfg.Timeout); until.After(c.limit.Until) {

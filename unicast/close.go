@@ -59,6 +59,7 @@ func (m *Messenger) shutdown(ctx context.Context, plan stopping.Plan) error {
 	before := m.counters.losses.sum()
 	unconfirmedBefore := m.pool.Counters.Unconfirmed.Load()
 	if plan.Drained != nil {
+		// The mailbox stops as a part of a node, whose other parts still need it.
 		m.otherParts.Store(&plan)
 	}
 	m.pool.BeginShutdown()
@@ -96,6 +97,7 @@ func (m *Messenger) shutdown(ctx context.Context, plan stopping.Plan) error {
 	// Only the work that handlers have made remains.
 	m.own.pushing.Shut()
 	if n := m.own.pushing.Wait(ctx); n > 0 {
+		// ctx has ended before this node's pushes to itself were handled.
 		left.pushes, left.bytes = m.own.pushes.queued()
 		left.handlers += min(max(n-left.pushes, 0), 1) // one at a time
 	}
@@ -123,6 +125,7 @@ func (m *Messenger) shutdown(ctx context.Context, plan stopping.Plan) error {
 	select {
 	case <-m.done:
 	case <-ctx.Done():
+		// A handler ignores its context, or the time was used up before. The closing goes on in the background.
 	}
 	return left.err(ctx)
 }
@@ -165,6 +168,7 @@ func (m *Messenger) isIdle() bool {
 // prolong is stopping.Prolong.
 func (m *Messenger) prolong() (end func()) {
 	if !m.calls.IsShut() || !m.handlerRuns() {
+		// No Shutdown has begun, or it admits no calls any more.
 		return nil
 	}
 	m.handedOff.prolonged.Add()

@@ -23,6 +23,7 @@ func (m *Messenger) handle(ctx context.Context, env *codec.Envelope, in *sp.Inbo
 	returned := false
 	defer func() {
 		if !returned {
+			// The handler has panicked, or has ended its goroutine.
 			s, text = codec.StatusHandlerPanic, m.reportPanic(env, in, recover())
 		}
 		m.countResult(env, s)
@@ -44,6 +45,7 @@ func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.In
 		return nil, noListener(env.Topic)
 	}
 	if isStarter(h) {
+		// From now on onIntake looks at each call. This one may wait for long, so the connection is read on.
 		m.hasStarter.Store(true)
 		detach(in)
 	}
@@ -52,6 +54,7 @@ func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.In
 	if !borrows {
 		msg.Body = taken(in, env.Body)
 	} else if e, ok := ctx.(*execution); ok {
+		// The reply may alias the connection's buffer, and must be copied before it is kept for retries.
 		e.lent = in != nil
 	}
 	t := &m.timings.handlers[env.Kind]
@@ -76,6 +79,7 @@ func (m *Messenger) callHandler(ctx context.Context, h Handler, env *codec.Envel
 // handleWithin calls h within limit, which may be timeout.None. Its wait for a slot ends when msg expires.
 func handleWithin(ctx context.Context, h Handler, limit time.Duration, msg Message) ([]byte, error) {
 	if limit == timeout.None && msg.Expires.IsZero() {
+		// The caller's deadline, which ctx has, is the only limit.
 		return h.Handle(ctx, msg)
 	}
 	limited := timeout.Start(ctx, "unicast.Config.HandleTimeout", limit)
@@ -83,6 +87,7 @@ func handleWithin(ctx context.Context, h Handler, limit time.Duration, msg Messa
 	limited.LimitWait(msg.Expires, ErrExpired)
 	reply, err := h.Handle(limited, msg)
 	if cause, ok := context.Cause(limited).(*timeout.Error); ok && errors.Is(err, context.DeadlineExceeded) {
+		// The caller learns which limit has ended the handler.
 		return nil, cause
 	}
 	return reply, limited.Explain(err)
@@ -137,9 +142,11 @@ func statusOf(ctx context.Context, env *codec.Envelope, err error) codec.Status 
 	case IsRejection(err):
 		return codec.StatusBusy
 	case errors.As(err, new(*Failure)):
+		// A Failure is the handler's answer, even if the error also wraps that of a context.
 	case errors.Is(err, context.DeadlineExceeded) && errors.Is(ctx.Err(), context.DeadlineExceeded), errors.As(err, new(*timeout.Error)):
 		return codec.StatusTimeout
 	case errors.Is(err, context.Canceled) && errors.Is(ctx.Err(), context.Canceled):
+		// The handler was cancelled, and may have done a part of its work. This status means UNKNOWN.
 		return codec.StatusForgotten
 	case errors.Is(err, ErrNoResult) && !isPassedOn(err):
 		return codec.StatusForgotten

@@ -26,9 +26,11 @@ func (m *Messenger) handleOnce(ctx context.Context, env *codec.Envelope, in *sp.
 	case once.IsNew:
 		a.Status, a.Text, a.Body = m.perform(e, env, in)
 	case once.IsForgotten:
+		// An earlier copy may have been handled, or the caller has cancelled. The handler must not run.
 		c.forgotten.Add(1)
 		return codec.StatusForgotten, "", nil
 	case once.IsRunning:
+		// The sender has retried, as after a broken connection, while the first copy is at the handler.
 		a = m.awaitAnswer(ctx, env, waiters)
 		fallthrough
 	case once.IsAnswered:
@@ -81,6 +83,7 @@ func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (
 	}
 	g := m.enterHandler(in)
 	if g == nil {
+		// Shutdown has begun, and serves only a few reserved topics.
 		g = m.enterLingering(env.Topic)
 	}
 	if g == nil {

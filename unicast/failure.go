@@ -73,6 +73,7 @@ func errorText(err error) string {
 		detail = " detail=" + base64.RawURLEncoding.EncodeToString(f.Detail)
 	}
 	trailer := note + failureMark + url.QueryEscape(code)
+	// The text travels separately only if the receiver cannot cut it out of the message.
 	if message+note != code+": "+text {
 		trailer += " text=" + base64.RawURLEncoding.EncodeToString([]byte(text))
 	}

@@ -97,6 +97,7 @@ func (g *groups) list(group string, names []string) (members []jobs.Member, err 
 	for _, name := range names {
 		var ep codec.Endpoint
 		ep, err = g.m.dir.Lookup(name, ServiceRep)
+		// A member without a mailbox is left out. Its error is reported only if no member remains.
 		if err == nil {
 			members = append(members, jobs.Member{Name: name, Instance: ep.Instance})
 		}

@@ -138,6 +138,7 @@ func (c *Claim) Send(ctx context.Context, topic string, body []byte, handlerTime
 	m, cfg := c.feed.m, &c.feed.cfg
 	c.bind()
 	if cfg.Stored && !cfg.NotAhead && c.Protocol(ctx) >= placesProtocol {
+		// Such jobs go ahead of free slots and pass each other, so the member needs their order.
 		c.place = c.attempt.Place()
 	}
 	if handlerTime > 0 {
@@ -170,6 +171,7 @@ func (c *Claim) send(call *callState, env *codec.Envelope) ([]byte, *Error) {
 	result := r.result(&c.attempt)
 	result.Recording = recording
 	c.finish(&result)
+	// A member that has just turned out to run an earlier release may take the job in a plain envelope.
 	if r.failure != nil && r.failure.Outcome == NotDelivered && r.Legacy == c.attempt.Legacy {
 		c.final = isFinal(r.failure, env.To)
 	}

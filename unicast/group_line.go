@@ -27,6 +27,7 @@ func (g groupHost) Members(group string, names []string) (listed jobs.Membership
 		listed.Changed = g.dir.GroupsChanged() // before the list, or a change in between would be missed
 	}
 	listed.Members, listed.Err = g.list(group, names)
+	// Members that the jobs name themselves leave no doubt about other nodes.
 	if len(names) == 0 {
 		listed.Overdue = await.Overdue(g.dir, group)
 	}
@@ -55,6 +56,7 @@ func (g groupHost) CallLine(member string, route jobs.Route, job codec.Job, line
 	env := codec.Envelope{Kind: codec.KindRequest, From: g.m.name, To: member, Topic: lineTopic, Extras: codec.Extras{Job: job}}
 	r := memberCall{Route: route, notAhead: notAhead}
 	if g.isSelf(member) {
+		// This node stands in its own line, in turn with the other senders.
 		var reply codec.Reply
 		env.Extras.Job.RTT = r.statedRTT()
 		env.Body = line.Append(nil)
@@ -98,6 +100,7 @@ func (g *groups) sendLine(env *codec.Envelope, line codec.Line, r *memberCall) {
 		r.RTT = 0 // each ticket measures it anew
 	}
 	if line.MayShare {
+		// An earlier release does not know shared tickets.
 		level, _ := l.Protocol(ctx) // after an error the request fails too
 		line.MayShare = level >= 3
 	}
@@ -123,6 +126,7 @@ func (g *groups) serveLine(ctx context.Context, env *codec.Envelope, in *sp.Inbo
 	slots, serving := g.slotsFor(j, topic), g.servingFor(env.From, topic)
 	switch {
 	case line.Release:
+		// A node that is stopping, or has left the group, still frees its slots.
 		if slots != nil {
 			slots.Release(id, int(line.Slots))
 		}
@@ -143,6 +147,7 @@ func (g *groups) serveLine(ctx context.Context, env *codec.Envelope, in *sp.Inbo
 	answer := codec.LineAnswer{Shared: slots.Enqueue(t)}
 	if answer.Shared == 0 {
 		if len(t.Granted()) == 0 {
+			// The ticket must wait, and the jobs that would free a slot may be behind it on the connection.
 			detach(in)
 		}
 		answer.Slots = uint8(g.awaitGrant(ctx, slots, t, j, topic))
@@ -160,11 +165,14 @@ func (g *groups) awaitGrant(ctx context.Context, slots *jobs.Slots, t *jobs.Tick
 		case n := <-t.Granted():
 			return n
 		case <-recheck.C:
+			// If the Limiter has replaced the slots, the sender must ask again for the new ones.
 			if g.slotsFor(j, topic) == slots {
 				continue
 			}
 		case <-ctx.Done():
+			// The sender's connection has ended.
 		case <-serving.Done():
+			// This node is stopping.
 		}
 		return slots.Withdraw(t)
 	}

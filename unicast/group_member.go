@@ -120,6 +120,7 @@ func notAMember(group string) string { return "it is not a member of " + group }
 func (g *groups) room(env *codec.Envelope) uint16 {
 	j := &env.Extras.Job
 	if j.Group == "" || env.Topic == lineTopic {
+		// 0 means that no room is reported, so a reported room is one higher.
 		return 0
 	}
 	return uint16(1 + g.slotsFor(j, env.Topic).Room(j.RTT))
@@ -132,18 +133,22 @@ func (g *groups) handle(e *execution, env *codec.Envelope, in *sp.Inbound) (s co
 	count.active.Add(1) // before the membership is checked, or DrainGroup could miss the job
 	defer count.active.Add(-1)
 	if !g.serves(j, env.Topic) {
+		// The sender's member list is out of date. It tries another member.
 		return m.countResult(env, codec.StatusBusy), notAMember(j.Group), nil
 	}
 	job := &runningJob{j.Group, jobs.BoundRTT(j.RTT), g.slotsFor(j, env.Topic)}
 	background := env.Kind == codec.KindPush || env.Extras.Accept
 	if background {
+		// The sender gets its answer before the handler's result, so a missing listener must be found now.
 		h, s, text := m.checkTopic(env, in)
 		if s != codec.StatusOK {
 			return m.countResult(env, s), text, nil
 		}
 		if _, queues := h.(*Inbox); queues {
+			// An Inbox answers at once, and needs no goroutine.
 			background = false
 		} else if job.slots == nil {
+			// No caller waits for these handlers, so nothing else would bound their number.
 			job.slots = g.background.unwrap()
 		}
 	}
@@ -161,6 +166,7 @@ func (g *groups) handle(e *execution, env *codec.Envelope, in *sp.Inbound) (s co
 	}
 	e.job = job
 	if j.Place > 0 && reservedTopic(env.Topic) {
+		// The handler of a stored job may free its slot before its receipt is on disk.
 		return g.run(jobslot.With(e, slot), slot, env, in)
 	}
 	return g.run(e, slot, env, in)
@@ -177,6 +183,7 @@ func (g *groups) takeSlot(e *execution, slots *jobs.Slots, env *codec.Envelope, 
 		detach(in)
 	}
 	if a.Turn == nil {
+		// The job has a free slot, and need not wait for its turn.
 		return codec.StatusOK, ""
 	}
 	return g.awaitTurn(e, slots, a, env)
@@ -199,6 +206,7 @@ func (g *groups) awaitTurn(e *execution, slots *jobs.Slots, a jobs.Admission, en
 		select {
 		case <-a.Turn:
 			if s != codec.StatusOK {
+				// The slot has come too late, and goes to the next job.
 				slots.Finish(0)
 			} else if env.Extras.TTL > 0 {
 				env.Extras.TTL = max(env.Extras.TTL-time.Since(arrived), 1)
@@ -207,8 +215,10 @@ func (g *groups) awaitTurn(e *execution, slots *jobs.Slots, a jobs.Admission, en
 		default:
 		}
 		if s == codec.StatusOK && (time.Until(until) <= 0 || g.slotsReplaced(slots, env)) {
+			// Another member may begin the job sooner.
 			s = codec.StatusBusy
 		}
+		// If the job has just got its slot, GiveUp fails, and the next round takes the slot.
 		if s != codec.StatusOK && slots.GiveUp(a) {
 			return s, text
 		}
@@ -227,6 +237,7 @@ func waitLimit(env *codec.Envelope, a jobs.Admission, left time.Duration) time.D
 		return limit // it would be just as late the next time
 	}
 	if env.Extras.Job.Place > 0 {
+		// A stored job costs its sender commits to take back, so it waits longer.
 		return min(limit, max(jobs.Patience(rtt), jobs.StoredPatience))
 	}
 	return min(limit, jobs.Patience(rtt))
@@ -260,6 +271,7 @@ func (g *groups) run(ctx context.Context, slot *heldSlot, env *codec.Envelope, i
 // runInBackground is run for a message whose sender does not wait for the handler.
 func (g *groups) runInBackground(job *runningJob, slot *heldSlot, p pending) codec.Status {
 	m, count := g.m, slot.count
+	// Without a gate, Shutdown has begun since the job was admitted.
 	if p.gate != nil {
 		count.active.Add(1)
 		leave := func() {

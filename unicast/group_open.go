@@ -71,6 +71,7 @@ func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream
 			// Opening retries a lost frame and is then Unknown, so a ping finds out dead members first.
 			r := g.pingMember(c, &codec.Envelope{Kind: codec.KindPing, From: m.name, To: w.Name}, patient)
 			if r.failure != nil {
+				// Whatever became of the ping, no stream was opened.
 				failure = notDelivered(r.failure.URL, r.failure.Err)
 			} else {
 				s, failure = m.streams.open(c.ctx, w.Name, topic, 0)
@@ -81,11 +82,13 @@ func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream
 			}
 			failure.Node = w.Name
 			if failure.Outcome != NotDelivered || ctx.Err() != nil || errors.Is(failure, ErrClosed) {
+				// The member may have started its handler, or this node cannot go on.
 				return nil, failure
 			}
 			hopeless = hopeless && !r.unreachable && !errors.Is(failure, ErrBusy)
 		}
 		if hopeless {
+			// Each member has rejected the stream for a reason that a retry would not change.
 			return nil, failure
 		}
 		if !pause.Sleep(c.ctx) {

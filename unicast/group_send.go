@@ -57,10 +57,12 @@ func (r *memberCall) verdict(before jobs.Route) jobs.Verdict {
 	case failure.Outcome == Handled, errors.Is(failure, ErrNoResult):
 		return jobs.Failed
 	case r.Legacy != before.Legacy, errors.Is(failure, ErrKeyReused):
+		// The message was at fault: its format is too new for this member, or its key was used.
 		return jobs.Blameless
 	case r.unreachable:
 		return jobs.Unreachable
 	case failure.Err == ErrBusy:
+		// A bare ErrBusy comes from the member's slots. One with a text has another reason.
 		return jobs.Full
 	case failure.Outcome == NotDelivered:
 		return jobs.Rejected
@@ -94,6 +96,7 @@ func (g *groups) call(c *callState, env codec.Envelope) (reply []byte, failure *
 	case env.Kind == codec.KindPing:
 		failure = g.ping(c, &env)
 	case c.options.claim != nil:
+		// A Feed has chosen the member already.
 		reply, failure = c.options.claim.send(c, &env)
 	default:
 		reply, failure = g.dispatch(c, &env)
@@ -105,6 +108,7 @@ func (g *groups) call(c *callState, env codec.Envelope) (reply []byte, failure *
 func (g *groups) report(c *callState, group string, env *codec.Envelope, reply []byte, failure *Error) ([]byte, *Error) {
 	if failure != nil {
 		failure.Group = group
+		// A member is named only if it may have handled the message.
 		if failure.Outcome != NotDelivered {
 			c.options.reportNode(failure.Node)
 		}
@@ -126,6 +130,7 @@ func (g *groups) dispatch(c *callState, env *codec.Envelope) ([]byte, *Error) {
 	key := jobs.Key{Group: env.To, Topic: env.Topic, Kind: env.Kind}
 	spec := o.job
 	if spec == nil {
+		// This is a user's message, and no job of Dispatch.
 		spec = &Job{Group: env.To}
 	} else {
 		key = spec.key()
@@ -156,6 +161,7 @@ func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *job
 	for a := &j.Attempt; ; made = nil {
 		r := memberCall{afterLoss: loss}
 		if made != nil {
+			// The first attempt was begun by Messenger.Start.
 			r = *made
 		} else if err := q.Next(j, c.waiting); err != nil {
 			return nil, afterUnknown(unknown, waitFailure(err))
@@ -173,8 +179,10 @@ func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *job
 		case failure.Outcome == Handled:
 			return nil, failure
 		case errors.Is(failure, ErrKeyReused), r.unsent:
+			// The fault is the caller's, and no other member would do better.
 			return nil, afterUnknown(unknown, failure)
 		case failure.Outcome == Unknown:
+			// Only an Idempotent job goes on, and only if its member has vanished.
 			if loss != askOnce || !r.unreachable || c.ctx.Err() != nil {
 				return nil, failure
 			}
@@ -186,6 +194,7 @@ func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *job
 		case r.Legacy != a.Legacy:
 			j.Discount() // the member could not read it, and gets it again in a plain envelope
 		case isFinal(failure, env.To):
+			// The member lacks a listener, forbids or cannot read the job, or fails to authenticate. Another may take it.
 			j.Exclude(env.To, failure)
 		}
 		if spec.Rejected != nil && failure.Outcome == NotDelivered {
@@ -198,6 +207,7 @@ func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *job
 func (g *groups) attempt(c *callState, env *codec.Envelope, spec *Job, a *jobs.Attempt, r *memberCall) {
 	r.Route, r.room = a.Route, -1
 	env.To, env.Extras = a.Member(), c.options.extras
+	// An earlier release gets the job as if it named that node.
 	if !a.Legacy {
 		env.Extras.Job = codec.Job{Group: spec.Group, Topic: spec.Topic, RTT: a.RTT + a.Lead, Ticket: a.Ticket(), Place: r.place, Unlisted: len(spec.Members) > 0}
 	}
@@ -269,6 +279,7 @@ func (g *groups) send(c *callState, env *codec.Envelope, r *memberCall) {
 		r.room = int(g.room(env)) - 1
 		return
 	case r.Legacy && env.Kind == codec.KindPush:
+		// An earlier release accepts pushes only at its endpoint for them.
 		r.failure = m.push(c, env)
 		r.unreachable = r.failure != nil
 		return
@@ -282,6 +293,7 @@ func (g *groups) followUp(c *callState, env *codec.Envelope, r *memberCall, clas
 		g.askAgain(c, env, r)
 	}
 	if r.failure != nil && r.failure.Outcome == Unknown && errors.Is(c.ctx.Err(), context.Canceled) {
+		// The caller has given up, and the handler may still run.
 		g.m.pool.Cancel(env.To, env.ID)
 	}
 }
@@ -290,6 +302,7 @@ func (g *groups) followUp(c *callState, env *codec.Envelope, r *memberCall, clas
 func (g *groups) askAgain(c *callState, env *codec.Envelope, r *memberCall) {
 	r.failure = g.m.awaitRetry(c, env, lost, r.failure)
 	if r.failure != nil {
+		// No retry is possible, as when the call's time is over.
 		return
 	}
 	if r.afterLoss == askUntilAnswered {
@@ -363,6 +376,7 @@ func (g *groups) connect(ctx context.Context, node string) (*peer.Link, *Error) 
 	defer cancel()
 	l, failure := g.m.connect(brief, peer.Calls, node, peer.FirstDial)
 	if failure != nil && brief.Err() != nil {
+		// The job's own deadline need not have passed, so the error must not match that of a context.
 		failure.Err = errSlowConnect
 	}
 	return l, failure

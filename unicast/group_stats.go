@@ -51,7 +51,9 @@ func (g *groups) countersOf(j *codec.Job) *groupCounters {
 	c, ok := g.counters.Load(j.Group)
 	switch {
 	case ok && !j.Unlisted:
+		// This node is in the group, or has been.
 	case j.Unlisted || g.dir == nil || !g.dir.InGroup(j.Group):
+		// The job is counted nowhere.
 		return new(groupCounters)
 	default:
 		c, _ = g.counters.LoadOrStore(j.Group, new(groupCounters))
@@ -86,6 +88,7 @@ func (m *Messenger) GroupStats() map[string]GroupStats {
 func (st *GroupStats) addLimits(h Handler, group string, counted map[*Slots]bool) {
 	addLine := func(s *Slots) (size int) {
 		if counted[s] {
+			// Several routes share these slots.
 			return 0
 		}
 		counted[s] = true

@@ -30,6 +30,7 @@ func (m *Messenger) Watch(ctx context.Context, group string) iter.Seq[Group] {
 	group = withAt(group)
 	return func(yield func(Group) bool) {
 		if g.dir == nil || codec.ValidGroup(group) != nil {
+			// The Group has an error that no change can end.
 			yield(g.snapshot(group))
 			return
 		}
@@ -43,6 +44,7 @@ func (m *Messenger) Watch(ctx context.Context, group string) iter.Seq[Group] {
 			if ctx.Err() != nil || m.ctx.Err() != nil || errors.Is(err, net.ErrClosed) {
 				return
 			}
+			// Most changes of the cluster concern other groups.
 			if (first || !present.isLike(last)) && !yield(present) {
 				return
 			}

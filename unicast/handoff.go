@@ -61,6 +61,7 @@ func (m *Messenger) takerFor(h Handler) taker {
 // handOff gives a push or an Accepted message to its taker, and reports whether it has one.
 func (m *Messenger) handOff(ctx context.Context, env *codec.Envelope, in *sp.Inbound) bool {
 	if reservedTopic(env.Topic) {
+		// Reserved topics do not go to the Handler.
 		return false
 	}
 	h, _ := find(m.handler, env.Topic)
@@ -100,7 +101,9 @@ func (m *Messenger) countHandedOff(env *codec.Envelope, err error) {
 	panicked, isPanic := err.(panicError)
 	switch {
 	case err == nil:
+		// The message was handled.
 	case err == ErrExpired:
+		// Its TTL ended in the taker's queue. No status stands for that.
 		m.counters.of(env).expired.Add(1)
 		m.quiet.Warn("accepted message was not handled in time", slog.String("peer", env.From), slog.String("topic", env.Topic))
 		return

@@ -42,6 +42,7 @@ type inboundConn struct {
 func inboundConnOf(in *sp.Inbound) *inboundConn {
 	v := in.Session()
 	if v == nil {
+		// The message has no connection to remember anything on.
 		return new(inboundConn)
 	}
 	if conn, ok := v.Load().(*inboundConn); ok {
@@ -67,6 +68,7 @@ func (m *Messenger) awaitTurn(ctx context.Context, conn *inboundConn, env *codec
 		env.Timeout = max(time.Until(due), time.Millisecond)
 		return true
 	case <-expiry.C:
+		// The caller has given up by now.
 	case <-ctx.Done():
 	}
 	return false
@@ -117,6 +119,7 @@ const maxCallRoutes = 16
 // certificate, the policy and the receiver, and has handled it.
 func (m *Messenger) addCallRoute(conn *inboundConn, env *codec.Envelope, in *sp.Inbound, checked rules) {
 	if env.Kind == codec.KindPing || reservedTopic(env.Topic) || env.Extras != (codec.Extras{}) || !env.Headers.IsZero() || conn.relayed.Load() != nil {
+		// The fast way knows only a user's direct calls, without options or headers.
 		return
 	}
 	if m.hasStarter.Load() {

@@ -92,6 +92,7 @@ func (m *Messenger) releaseEndpoints() {
 		return
 	}
 	if len(m.advertised) > 0 {
+		// For a while, the next Messenger may get copies of messages that this one has handled.
 		dir, mark := m.dir, new(byte)
 		process.withdrawn.Store(dir, mark)
 		time.AfterFunc(once.MaxTransit, func() { process.withdrawn.CompareAndDelete(dir, mark) })

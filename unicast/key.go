@@ -22,6 +22,7 @@ func (m *Messenger) handleKeyed(e *execution, env *codec.Envelope, in *sp.Inboun
 		defer func() {
 			a := once.Answer{Status: s, Text: text, Body: body}
 			if e.lent {
+				// The reply may alias the connection's buffer.
 				a.Body = copied(body)
 			}
 			m.keys.Finish(first, a)
@@ -29,10 +30,12 @@ func (m *Messenger) handleKeyed(e *execution, env *codec.Envelope, in *sp.Inboun
 		return m.handleOrAccept(e, env, in)
 	}
 	if first.Content != content {
+		// The key was reused for another message, which must not get the first one's answer.
 		m.counters.of(env).keyReused.Add(1)
 		return codec.StatusMalformed, keyReusedText(first, content), nil
 	}
 	m.counters.of(env).duplicates.Add(1)
+	// This is a repeat, and the first message may still be at its handler.
 	select {
 	case <-first.Done:
 		return first.Answer.Status, first.Answer.Text, first.Answer.Body

@@ -62,6 +62,7 @@ func (l *lane) isOf(id uint64) bool {
 func (l *lane) passed() uint64 {
 	count := l.state.Load() &^ laneClosed / lanePush
 	if count == 0 {
+		// Before open, start.First is only the sender's claim, and the lane before may still bring earlier pushes.
 		return l.floor.Load()
 	}
 	return max(l.floor.Load(), l.start.First+count)
@@ -73,7 +74,9 @@ func (l *lane) open(previous *lane, complete bool) (missing uint64) {
 	var passed uint64
 	switch {
 	case !l.continuesSeries():
+		// A new series has no earlier pushes to miss or repeat.
 	case previous.isOf(l.start.ID):
+		// The usual reconnect: the series goes on where the last connection got to.
 		passed = previous.passed()
 	case previous == nil && !complete: // any repeat may have been handled
 		passed = l.start.First + l.start.Repeats
@@ -126,6 +129,7 @@ func (l *lane) handOver(ctx context.Context, next *lane) {
 	last, since := l.state.Load(), time.Now()
 	for ctx.Err() == nil {
 		if state := l.state.Load(); state != last || state&laneBusy != 0 {
+			// The old connection still delivers, so its time of silence begins anew.
 			last, since = state, time.Now()
 		}
 		isRepeated := l.isContinuedBy(next) && next.start.First <= l.passed()
@@ -133,6 +137,7 @@ func (l *lane) handOver(ctx context.Context, next *lane) {
 			l.closeFor(next)
 		}
 		if l.state.Load()&(laneClosed|laneBusy) == laneClosed || l.hasEnded() {
+			// No push of l is at the handler, and none will begin.
 			break
 		}
 		select {

@@ -45,6 +45,7 @@ func (o *order) follow(next *lane) (previous *lane, complete, ok bool) {
 	defer o.mu.Unlock()
 	previous, _ = o.lanes.Get(next.instanceKey, orderedSenders)
 	if previous != nil && (previous.conn == next.conn || next.firstSeq < previous.firstSeq) {
+		// The connection has a lane already, or the first push of an older connection has come late.
 		return previous, false, false
 	}
 	complete = o.isCompleteLocked()
@@ -74,16 +75,19 @@ func (o *order) confirmation(env *codec.Envelope) []byte {
 // False means that it is a repeat or comes too late, and has been accounted for.
 func (m *Messenger) beginTurn(ctx context.Context, conn *inboundConn, env *codec.Envelope, in *sp.Inbound) bool {
 	if !conn.lane.carries(env) {
+		// This is the sender's first push on the connection.
 		conn.lane = m.admitLane(ctx, newLane(env, in, conn.start))
 	}
 	switch {
 	case conn.lane == nil:
 		m.overtaken(env, "overtaken by pushes of its sender's next instance")
 	case !conn.lane.begin():
+		// The lane is closed. The push counts here only if the next lane neither repeats it nor counts it as missing.
 		if !conn.lane.covered.Load() {
 			m.overtaken(env, "overtaken by pushes on a newer connection")
 		}
 	case conn.pushFrames() <= conn.lane.skip:
+		// The sender has repeated a push that the last connection had brought.
 		conn.endPush()
 	default:
 		return true
@@ -101,8 +105,10 @@ func (m *Messenger) admitLane(ctx context.Context, next *lane) *lane {
 	previous, complete, ok := m.order.follow(next)
 	switch {
 	case !ok && previous.conn == next.conn:
+		// The connection returns to a sender that it has had before.
 		return previous
 	case !ok:
+		// A newer connection has begun first, so all pushes of this one are late.
 		next.closeFor(previous)
 		return next
 	}
@@ -111,6 +117,7 @@ func (m *Messenger) admitLane(ctx context.Context, next *lane) *lane {
 		previous.handOver(ctx, next)
 	}
 	if lineage.Current == next.instance {
+		// After a restart, the pushes that have arrived from earlier instances go first.
 		for _, former := range lineage.Former {
 			if l := m.order.lane(instanceKey{next.name, former}); l != nil {
 				l.handOver(ctx, next)

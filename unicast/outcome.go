@@ -25,6 +25,7 @@ func (m *Messenger) notAnswered(ctx context.Context, l *peer.Link, begun time.Ti
 		l.Retire(nil) // it may not have been noticed yet
 		f = lost
 	case errors.Is(err, sp.ErrTooLarge):
+		// No connection would take this message.
 		return nil, notDelivered(l.Endpoint.URL, text), final
 	case errors.Is(err, sp.ErrNotSent):
 		// The connection has a timer of its own for the call's deadline, which may fire before that of ctx.
@@ -34,6 +35,7 @@ func (m *Messenger) notAnswered(ctx context.Context, l *peer.Link, begun time.Ti
 		}
 		return nil, notDelivered(l.Endpoint.URL, text), f
 	case errors.Is(ctx.Err(), context.DeadlineExceeded) && !l.Conn.LastRead().After(begun):
+		// Nothing has come from the peer for the whole time of the call.
 		l.Suspect(time.Since(begun))
 	}
 	return nil, &Error{URL: l.Endpoint.URL, Outcome: Unknown, Err: text}, f
@@ -49,6 +51,7 @@ func outcome(env *codec.Envelope, reply *codec.Reply) ([]byte, *Error) {
 	}
 	if refused := rejections[reply.Status]; refused != nil {
 		if strings.Contains(reply.Text, refused.Error()) {
+			// The peer's text has the sentinel's words already.
 			return nil, notDelivered("", &refusal{reply.Text, refused})
 		}
 		return nil, notDelivered("", withText(refused, reply.Text))
@@ -59,12 +62,14 @@ func outcome(env *codec.Envelope, reply *codec.Reply) ([]byte, *Error) {
 		return nil, &Error{Outcome: Unknown, Err: errKeyRunning}
 	case codec.StatusForgotten:
 		if reply.Text != "" {
+			// A handler ran, and could not tell its result. Without a text, the record of the message is gone.
 			return nil, &Error{Outcome: Unknown, Err: &refusal{reply.Text, ErrNoResult}}
 		}
 		return nil, &Error{Outcome: Unknown, Err: ErrForgotten}
 	case codec.StatusHandlerError:
 		remote = handlerError(env.To, env.Topic, reply.Text)
 	case codec.StatusTimeout:
+		// Work that the handler began may still complete.
 		remote.cause = context.DeadlineExceeded
 		return nil, &Error{Outcome: Unknown, Err: remote}
 	}

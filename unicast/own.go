@@ -93,6 +93,7 @@ func (o *own) push(ctx context.Context, m *Messenger, env *codec.Envelope) *Erro
 	defer x.mu.Unlock()
 	err := x.addLocked(p)
 	if err == ErrBusy {
+		// Like a push to another node, it waits for room.
 		x.shrunk.Await(&x.mu, ctx.Done(), m.ctx.Done(), func() bool { err = x.addLocked(p); return err != ErrBusy })
 	}
 	if err == nil {

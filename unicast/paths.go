@@ -28,6 +28,7 @@ func (m *Messenger) lastHeard(node string, instance uint64) time.Time {
 	last := m.pool.LastHeard(node, instance)
 	rep := m.listeners[ServiceRep]
 	if rep == nil {
+		// This Messenger only sends, and has no inbound connections.
 		return last
 	}
 	for state, read := range underlay.ConnStates(rep) {

@@ -40,6 +40,7 @@ type Pending struct {
 // The answer leaves when b is flushed.
 func (p *Pending) Finish(reply []byte, err error, b *flush.Batch) {
 	if p.answered.Swap(true) {
+		// Start has panicked after it passed p on, and survive has answered.
 		return
 	}
 	env := &p.route.env
@@ -68,6 +69,7 @@ func (p *Pending) start(msg *Message, b *flush.Batch) {
 	returned := false
 	defer p.survive(&returned)
 	if !p.route.starter.Start(p, msg, b) {
+		// The message needs a wait. Its memory belongs to the connection, which reads on.
 		own := *msg
 		own.Body = copied(msg.Body)
 		go p.handle(own) // the connection waits for it, by p.later
@@ -105,6 +107,7 @@ func (p *Pending) answer(a once.Answer, b *flush.Batch) {
 	if p.count == nil {
 		p.release(0)
 	} else {
+		// The answer to a job reports the room that is left.
 		p.release(p.count.note(a.Status, time.Since(m.started)-p.begun))
 		r.Room = uint16(1 + p.job.slots.Room(p.job.roundTrip))
 	}

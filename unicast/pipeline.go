@@ -163,6 +163,7 @@ func (p *Pipeline) send(ctx context.Context, body []byte, write writeFunc) error
 		p.broken = p.start(ctx, call, write)
 	}
 	if p.broken != nil {
+		// Whatever became of the request that broke the Pipeline, this one has not left.
 		_, err := p.finish(call, nil, notDelivered(p.broken.URL, p.broken.Err))
 		return err
 	}
@@ -231,6 +232,7 @@ func (p *Pipeline) startOwn(call *pipelined) *Error {
 func (p *Pipeline) linkFor(ctx context.Context, size int) (*peer.Link, *Error) {
 	bulk := p.protocol >= codec.LinksProtocol && (size > window.MinBatch || p.window.InFlight()+size > sharedBytes)
 	if len(p.flying) > 0 && (!bulk || p.link.IsBulk() || !p.link.MayGetBulk(p.class)) && p.link.Join() {
+		// The requests in flight have a connection that suits this one too.
 		return p.link, nil
 	}
 	// Only one connection keeps the order, so the next begins when this one has nothing in flight.
@@ -241,6 +243,7 @@ func (p *Pipeline) linkFor(ctx context.Context, size int) (*peer.Link, *Error) {
 			return nil, notDelivered("", await.Cause(ctx))
 		}
 		if earlier.pending.Failed() {
+			// This request must not arrive without its predecessor.
 			return nil, notDelivered(earlier.link.Endpoint.URL, sp.ErrConnectionLost)
 		}
 	}
@@ -282,6 +285,7 @@ func (p *Pipeline) takeOldest() ([]byte, error) {
 	p.flying[0] = nil
 	p.flying = p.flying[1:]
 	if call.link == nil {
+		// The call went to this node itself.
 		call.cancel()
 		<-call.done
 		p.window.Lost(call.mark)
@@ -292,6 +296,7 @@ func (p *Pipeline) takeOldest() ([]byte, error) {
 	if err != nil {
 		p.window.Lost(call.mark)
 		if errors.Is(err, context.Canceled) && p.class != peer.Streams {
+			// Close has abandoned the call, and its handler may still run.
 			m.pool.Cancel(p.node, call.env.ID)
 		}
 		_, p.broken, _ = m.notAnswered(context.Background(), l, time.Now(), peer.Cause(err))
@@ -316,6 +321,7 @@ func (p *Pipeline) finish(call *pipelined, reply []byte, failure *Error) ([]byte
 	if call.gate != nil {
 		call.gate.Leave()
 	}
+	// Frames of streams have counters of their own.
 	switch {
 	case p.class != peer.Streams:
 		return p.m.account(codec.KindRequest, p.node, call.env.Body, reply, failure)

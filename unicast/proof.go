@@ -28,10 +28,12 @@ func identityOf(dir Directory) *identity.Identity {
 func (m *Messenger) prove(env *codec.Envelope, in *sp.Inbound) (codec.Status, string) {
 	id := m.cfg.identity
 	if id == nil {
+		// Without certificates a name is only a claim, and there is no policy.
 		return codec.StatusOK, ""
 	}
 	p, err := id.Known(in.Peer)
 	if err == nil && p.Name != env.From {
+		// The rejection is counted for the node that sent it, and not for the one that it names.
 		err = fmt.Errorf("it is from %s, and says that it is from %s", p.Name, env.From)
 		env.From = p.Name
 	}
@@ -40,6 +42,7 @@ func (m *Messenger) prove(env *codec.Envelope, in *sp.Inbound) (codec.Status, st
 		m.quiet.Warn("message rejected: sender not authenticated", slog.String("peer", env.From), slog.Any("err", err))
 		return m.countResult(env, codec.StatusUnproven), err.Error()
 	}
+	// The package behind a reserved topic applies the policy itself, to the user's topic inside.
 	if env.Kind == codec.KindPing || reservedTopic(env.Topic) || id.Allows(p, env.Kind.String(), env.Topic) {
 		return codec.StatusOK, ""
 	}
@@ -111,6 +114,7 @@ func isDistrust(err error, node string) bool {
 		return false
 	}
 	if _, noTLS := errors.AsType[tls.RecordHeaderError](err); noTLS {
+		// Whatever has the address now does not speak TLS.
 		return false
 	}
 	peer, refused := errors.AsType[*identity.PeerError](err)

@@ -24,15 +24,18 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 		return
 	}
 	if start, ok := series.ParseStart(in.Body); ok && conn.pushFrames() == 0 && m.cfg.level >= series.Protocol {
+		// The connection continues the numbering of an earlier one.
 		conn.start = start
 		return
 	}
 	var env codec.Envelope
 	err := m.readPush(conn, r, &env, &in)
 	if err == nil && m.isControl(&env) && env.Topic == peer.HelloTopic {
+		// A relayed connection begins by naming its relay. That is no push, and has no number.
 		conn.hello(&env, &in)
 		return
 	}
+	// pushRoute has counted a short frame.
 	if r == nil {
 		conn.wholes++
 	}
@@ -40,6 +43,7 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 		err = fmt.Errorf("a %v is not accepted at this endpoint", env.Kind)
 	}
 	if err != nil {
+		// The sender has numbered this push too, and it must not count as missing later.
 		m.countUnread(in.Remote, err)
 		conn.passPush()
 		return
@@ -59,9 +63,11 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 	}
 	m.noteRelay(conn, &in)
 	if r != nil {
+		// Its position on the connection gives a short frame its id.
 		env.ID = codec.NewID(env.ID.Instance(), conn.base+conn.shorts)
 	}
 	if r != nil && m.isReceiver(&env) && ctx.Err() == nil {
+		// The route is new or its rules have changed, and it has passed all checks. Further frames can take the fast way.
 		m.resolve(r, &in, rules)
 		m.handleRun(ctx, conn, r, &in)
 	} else if status, text, _ := m.receive(ctx, &env, &in); status != codec.StatusOK && status != noReply {
@@ -108,6 +114,7 @@ func (m *Messenger) readPush(conn *inboundConn, r *knownRoute, env *codec.Envelo
 		return err
 	}
 	if reservedTopic(env.Topic) || !env.Headers.IsZero() {
+		// Short frames would inherit them, and the fast way handles neither.
 		return errors.New("a definition has headers or a reserved topic")
 	}
 	for len(conn.pushes) <= int(d.Index) {
@@ -142,6 +149,7 @@ func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRo
 		c.became[codec.StatusOK].Add(handled)
 		m.handling.Add(-1)
 		if !returned {
+			// The handler has panicked, or has ended its goroutine.
 			m.notHandled(&r.env, m.countResult(&r.env, codec.StatusHandlerPanic), m.reportPanic(&r.env, in, recover()))
 		}
 	}()
@@ -171,6 +179,7 @@ func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRo
 			m.notHandled(&r.env, m.countResult(&r.env, statusOf(ctx, &r.env, err)), errorText(err))
 		}
 		if received == maxPushRun || r.rules != m.rules() || !in.Next(head) {
+			// The counters are due, the routes or the policy have changed, or no further frame of this topic is there.
 			break
 		}
 	}

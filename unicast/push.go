@@ -32,6 +32,7 @@ func (m *Messenger) Push(ctx context.Context, node, topic string, body []byte) e
 
 func (m *Messenger) queuePush(ctx context.Context, node, topic string, body []byte) error {
 	if len(body) <= m.cfg.MaxMessage && !m.calls.IsShut() && ctx.Err() == nil && codec.HeadersFrom(ctx).IsZero() && m.pool.TryPush(node, topic, body) {
+		// The fast way: an earlier push has prepared the connection and the topic.
 		return nil
 	}
 	_, err := m.callChecked(ctx, codec.KindPush, node, topic, body, nil, nil)
@@ -45,6 +46,7 @@ const pushAttempts = 3
 func (m *Messenger) push(c *callState, env *codec.Envelope) (failure *Error) {
 	for range pushAttempts {
 		if !env.Headers.IsZero() {
+			// A connection for pushes has no replies, so the one for calls asks whether the peer reads headers.
 			if _, f := m.pool.Protocol(c.ctx, env.To); f != nil {
 				return notDelivered(f.URL, f.Err)
 			}
@@ -69,6 +71,7 @@ func (m *Messenger) pushOn(c *callState, l *peer.Link, env *codec.Envelope) (*Er
 		case 0: // another instance was asked
 			return notDelivered(l.Endpoint.URL, peer.ErrReplaced), notSent
 		case 1:
+			// The first release has no headers.
 			env = m.withoutHeaders(env)
 		}
 	}
@@ -80,8 +83,10 @@ func (m *Messenger) pushOn(c *callState, l *peer.Link, env *codec.Envelope) (*Er
 		}
 		return nil, final
 	case c.ctx.Err() != nil:
+		// The queue was full for the whole time of the call.
 		err = peer.Busy(c.ctx, m.cfg.QueueBytes, "bytes of pushes queued")
 	case errors.Is(err, sp.ErrNotSent) && !errors.Is(err, sp.ErrTooLarge):
+		// The connection ended before the push was queued, so a new one can take it.
 		l.Retire(sp.ErrConnectionLost)
 		return notDelivered(l.Endpoint.URL, err), notSent
 	}

@@ -18,6 +18,7 @@ import (
 func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.Inbound) []byte {
 	var env codec.Envelope
 	err := m.read(&env, in)
+	// A push to a group is acknowledged, and so comes here too.
 	if err == nil && env.Kind != codec.KindSend && env.Kind != codec.KindRequest && env.Kind != codec.KindPing && !isJob(&env) {
 		err = fmt.Errorf("a %v is not accepted at this endpoint", env.Kind)
 	}
@@ -35,6 +36,7 @@ func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.I
 	}
 	switch {
 	case r.Status != codec.StatusOK:
+		// The sender is not authenticated, or the policy forbids the message. The reply says which.
 	case m.isControl(&env):
 		r.Status, r.Text, r.Body = m.onControl(conn, &env, in)
 	default:
@@ -42,6 +44,7 @@ func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.I
 		if m.hasStarter.Load() {
 			makeWay(&env, in)
 		}
+		// Only the user's calls take turns. Jobs are bounded by their slots, and pings and Parley's own calls pass.
 		if env.Kind != codec.KindPing && peer.ClassOf(env.Topic, isJob(&env)) == peer.User {
 			if !m.awaitTurn(ctx, conn, &env, in) {
 				return nil // not "busy": this may be the copy of a call that was handled
@@ -52,6 +55,7 @@ func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.I
 		if r.Status == noReply {
 			return nil
 		}
+		// Only the goroutine that reads the connection may change its routes.
 		if r.Status == codec.StatusOK && in.IsInline() {
 			m.addCallRoute(conn, &env, in, rules)
 		}
@@ -87,6 +91,7 @@ const noReply codec.Status = 255
 // receive handles or rejects an authenticated message, and returns the answer.
 func (m *Messenger) receive(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
 	if env.Topic == streamTopic {
+		// Frames have their own counters, and their offsets identify copies.
 		return m.streams.receive(env, in)
 	}
 	if isJob(env) && env.Topic == lineTopic {
@@ -97,6 +102,7 @@ func (m *Messenger) receive(ctx context.Context, env *codec.Envelope, in *sp.Inb
 		m.countArrival(env)
 	}
 	if !m.isReceiver(env) {
+		// The sender's member list is out of date: this address was that of another node or instance.
 		m.quiet.Warn("message for another node rejected", slog.String("peer", env.From),
 			slog.String("to", env.To), slog.Uint64("to_instance", env.ToInstance))
 		text := "it is " + m.name
@@ -110,6 +116,7 @@ func (m *Messenger) receive(ctx context.Context, env *codec.Envelope, in *sp.Inb
 		m.onCancel(env)
 		return codec.StatusOK, "", nil
 	case env.Kind == codec.KindSend || env.Kind == codec.KindRequest || isJob(env):
+		// Their senders retry, so this may be a copy.
 		return m.handleOnce(ctx, env, in)
 	case env.Kind == codec.KindPush && !m.seen.First(env.From, env.ID):
 		m.counters.kinds[env.Kind].duplicates.Add(1)
@@ -125,6 +132,7 @@ func (m *Messenger) receive(ctx context.Context, env *codec.Envelope, in *sp.Inb
 // senders could not be told. in is nil for a message of this node itself.
 func (m *Messenger) admit(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
 	if ctx.Err() != nil {
+		// The connection has ended, or a plain message has waited too long for a slot.
 		return m.countResult(env, codec.StatusBusy), "not begun in time", nil
 	}
 	if env.Kind == codec.KindPush {

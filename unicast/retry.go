@@ -57,7 +57,9 @@ func (m *Messenger) address(c *callState, env *codec.Envelope, l *peer.Link, now
 		return ErrExpired
 	}
 	if !r.addressed || r.instance != instance {
+		// This is the first attempt, or the first at a new instance, or an Idempotent message starts over.
 		if r.mayBeHandled && !o.idempotent {
+			// The new instance would not recognize a copy.
 			return peer.ErrReplaced
 		}
 		r.addressed, r.instance = true, instance
@@ -72,6 +74,7 @@ func (m *Messenger) address(c *callState, env *codec.Envelope, l *peer.Link, now
 	if r.attempts > 0 {
 		env.Extras.Resent, env.Extras.Age = r.mayBeHandled, 0
 		if r.mayBeHandled {
+			// The age tells the receiver whether it would still remember the first copy.
 			m.counters.kinds[env.Kind].resent.Add(1)
 			env.Extras.Age = now.Sub(r.first)
 		}
@@ -84,6 +87,7 @@ func (m *Messenger) retryAfter(c *callState, env *codec.Envelope, class retryCla
 	for failure != nil {
 		if last := m.awaitRetry(c, env, class, failure); last != nil {
 			if last.Outcome == Unknown && errors.Is(c.ctx.Err(), context.Canceled) {
+				// The caller has given up, and the handler may still run.
 				m.pool.Cancel(env.To, env.ID)
 			}
 			return nil, last
@@ -103,6 +107,7 @@ func (m *Messenger) awaitRetry(c *callState, env *codec.Envelope, f retryClass, 
 		r.mayBeHandled, r.lostBecause = true, failure
 	}
 	if env.Kind == codec.KindPing {
+		// A ping reports the present state, so it is retried only if it never left.
 		if f == notSent && r.attempts < pingAttempts && c.ctx.Err() == nil {
 			return nil
 		}
@@ -145,8 +150,10 @@ func (m *Messenger) retryUntil(c *callState, env *codec.Envelope, f retryClass, 
 		until = m.expectedUntil(env.To, failure.Err, c.options.restartWait)
 		return until, time.Now().Before(until)
 	case noLink:
+		// The node is listed, so a later dial may work, unless the cause is in this node.
 		return until, !peer.IsLocal(failure)
 	case rejected:
+		// The node is probably restarting, and its next instance gets Config.RestartWait to appear.
 		if r.rejectedSince.IsZero() {
 			r.rejectedSince = time.Now()
 		}
@@ -160,6 +167,7 @@ func (m *Messenger) retryUntil(c *callState, env *codec.Envelope, f retryClass, 
 // That is a node that was there lately, or a new one that gossip is about to announce.
 func (m *Messenger) expectedUntil(node string, err error, delay time.Duration) (until time.Time) {
 	if delay == 0 {
+		// The call waits for no node, as those of Parley's own packages.
 		return until
 	}
 	if since, gone := m.pool.GoneSince(node, err); gone {
@@ -170,6 +178,7 @@ func (m *Messenger) expectedUntil(node string, err error, delay time.Duration) (
 		listed = about.NodeInstance()
 	}
 	if first, ok := m.seen.FirstContact(node); ok && first.Instance != listed {
+		// An instance that gossip has not announced yet has sent this node a message.
 		until = slices.MaxFunc([]time.Time{until, first.At.Add(delay)}, time.Time.Compare)
 	}
 	// A seed can learn of this node, and call it, before this node has merged the seed's members.
@@ -201,6 +210,7 @@ func (m *Messenger) pause(c *callState, node string, f retryClass, until time.Ti
 	var delay time.Duration
 	switch {
 	case f == absent:
+		// Only a change of the Directory can help, so there is nothing to try before one.
 		if beforeErr == nil {
 			return nil // it has come back meanwhile
 		}
@@ -221,12 +231,14 @@ func (m *Messenger) pause(c *callState, node string, f retryClass, until time.Ti
 	for {
 		news := m.pool.Changed()
 		if at, err := m.dir.Lookup(node, ServiceRep); at != before || (err == nil) != (beforeErr == nil) || peer.NodeFailed(err) != peer.NodeFailed(beforeErr) {
+			// The node has moved, restarted, failed or returned.
 			return nil
 		}
 		select {
 		case <-timer.C:
 			return nil
 		case <-news:
+			// The change may concern another node.
 		case <-c.ctx.Done():
 			return c.ctx.Err()
 		case <-m.pool.Closing():
@@ -238,6 +250,7 @@ func (m *Messenger) pause(c *callState, node string, f retryClass, until time.Ti
 // finalError gives the last failure the outcome of all attempts.
 func (r *retry) finalError(ctx context.Context, failure *Error) *Error {
 	if (r.mayBeHandled || r.mayBeHandledEarlier) && failure.Outcome == NotDelivered {
+		// The last attempt was not delivered, but an earlier one may have been.
 		failure.Outcome = Unknown
 		if r.lostBecause != nil {
 			failure.URL, failure.Err = r.lostBecause.URL, fmt.Errorf("%w; then: %w", r.lostBecause.Err, failure.Err)
@@ -260,6 +273,7 @@ func classOf(failure *Error, node string) retryClass {
 	case failure.URL == "": // the Directory knows none
 		return absent
 	case errors.Is(failure, ErrIdentity):
+		// Unless the node itself has failed to authenticate, another one has its old address.
 		if isDistrust(failure, node) {
 			return final
 		}

@@ -86,6 +86,7 @@ func (m *Messenger) call(ctx context.Context, kind codec.Kind, node, topic strin
 	if plain && ctx.Err() == nil && m.cfg.vigil.IsOpen() && m.calls.Enter() {
 		t, slot = m.pool.TryCall(node, topic, len(body))
 		if t == nil {
+			// No earlier call has prepared this target, or no slot is free.
 			m.calls.Leave()
 		}
 	}
@@ -102,6 +103,7 @@ func (m *Messenger) call(ctx context.Context, kind codec.Kind, node, topic strin
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = max(deadline.Sub(m.started)-begun, time.Millisecond)
 	} else {
+		// The connection keeps the time, and extends it while a slow link carries the call.
 		x.Deadline, x.Patience = m.started.Add(begun+timeout), timeout
 	}
 	seq := t.Link.NextNumber()

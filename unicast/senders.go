@@ -31,6 +31,7 @@ func (m *Messenger) cancelOrphans() {
 			m.quiet.Info("cancelling handlers whose sender is gone", slog.String("peer", from))
 		}
 		if busy {
+			// Handlers still run, so another check follows even if no new one begins.
 			m.watchSenders()
 		}
 		await.Sleep(m.ctx, time.Second)

@@ -17,11 +17,13 @@ import (
 func (m *Messenger) onRequest(ctx context.Context, in sp.Inbound) []byte {
 	conn := inboundConnOf(&in)
 	if !in.IsInline() {
+		// Only the goroutine that reads the connection may use its routes.
 		return m.receiveCall(ctx, conn, &in)
 	}
 	for _, r := range conn.calls {
 		seq, timeout, body, ok := r.template.Match(in.Body, m.cfg.MaxMessage)
 		if !ok || r.rules != m.rules() || m.exceedsLimit(timeout) {
+			// The call is of another route, the route is outdated, or the handler needs Config.HandleTimeout.
 			continue
 		}
 		id, deadline := codec.NewID(r.env.ID.Instance(), seq), in.ReadAt().Add(m.handlingTime(timeout))
@@ -63,6 +65,7 @@ func (m *Messenger) serve(conn *inboundConn, r *knownRoute, in *sp.Inbound, id *
 	returned := false
 	defer func() {
 		if !returned {
+			// The handler has panicked, or has ended its goroutine.
 			frame = m.finishCall(conn, r, in, id, codec.StatusHandlerPanic, m.reportPanic(&r.env, in, recover()), nil)
 		}
 	}()
@@ -83,6 +86,7 @@ func (m *Messenger) answerFor(ctx context.Context, env *codec.Envelope, in *sp.I
 			text += m.topicHint(err, env.Kind.String(), in)
 		}
 	case env.Kind != codec.KindRequest:
+		// Only a Request has a reply.
 	case len(reply) > limit:
 		s, text = codec.StatusReplyTooLarge, (&codec.LimitError{What: "reply", Size: len(reply), Limit: limit}).Error()
 	default:

@@ -104,6 +104,7 @@ func (m *Messenger) Start(ctx context.Context, c *Call, kind codec.Kind, node, t
 	accepted := u.isServingLocked() && c.findWayLocked()
 	if accepted {
 		c.span = m.timings.calls[kind].Start(u.addLocked(c, now))
+		// A job that waits for a member goes on when its queue wakes it.
 		if c.stage == idle {
 			conn = c.advanceLocked(now)
 		}
@@ -176,6 +177,7 @@ func (c *Call) enterLinkLocked() bool {
 // advanceLocked takes a call that is new, or whose wait has ended, to its next wait. It returns the connection to flush, or nil.
 func (c *Call) advanceLocked(now time.Duration) *sp.RequestConn {
 	if c.stage == awaitsReply || c.link == nil && !c.addressMemberLocked(now) {
+		// The request has failed or was abandoned, or the job has no member with an open link.
 		c.handOverLocked(nil)
 		return nil
 	}
@@ -184,6 +186,7 @@ func (c *Call) advanceLocked(now time.Duration) *sp.RequestConn {
 		return nil
 	}
 	if !c.waiter.IsHeld() || c.causeLocked(now) != nil || c.link.IsRetired() || !c.sendLocked(now) {
+		// The wait was interrupted, the link was retired, or the message needs a dial or a wait.
 		c.handOverLocked(nil)
 		return nil
 	}
@@ -195,6 +198,7 @@ func (c *Call) advanceLocked(now time.Duration) *sp.RequestConn {
 func (c *Call) addressMemberLocked(now time.Duration) bool {
 	a := &c.job.Attempt
 	if c.job.Err() != nil || a.Legacy || c.hasExpired(now) {
+		// The general way reports the error, or makes the plain envelope for an earlier release.
 		return false
 	}
 	c.env.To, c.route = a.Member(), a.Route
@@ -221,6 +225,7 @@ func (c *Call) sendLocked(now time.Duration) bool {
 	if class, ok := l.BulkFor(&c.waiter.Slot, c.class(), env.Topic, len(env.Body)); ok {
 		l = l.OpenBulk(class)
 		if l == nil {
+			// The general way dials the bulk connection.
 			return false
 		}
 	}
@@ -264,6 +269,7 @@ func (l *listener) Replied(frame []byte, b *flush.Batch) {
 	m.unattended.mu.Lock()
 	c.carrier.NoteReply(c.env.Topic, len(frame))
 	if err != nil || reply.Status != codec.StatusOK || reply.ID != c.env.ID {
+		// The frame belongs to the connection. Its copy is never nil, which would mean no reply.
 		c.handOverLocked(append([]byte{}, frame...))
 		m.unattended.mu.Unlock()
 		return
@@ -303,6 +309,7 @@ func (c *Call) complete(reply []byte, member string, failure *Error, b *flush.Ba
 // It may race with the completion, but not with the next Start of c.
 func (c *Call) Cancel() {
 	if c.m == nil {
+		// The Call was never started.
 		return
 	}
 	c.m.unattended.mu.Lock()

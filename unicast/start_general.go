@@ -34,6 +34,7 @@ func (c *Call) resume(ctx context.Context, frame []byte) (reply []byte, member s
 	general.options, general.used = c.generalOptions(), true
 	c.waiter.Release()
 	if c.queue == nil {
+		// The call names a node, and no group.
 		reply, failure, class := c.attempt(general, &env, frame)
 		if failure != nil {
 			reply, failure = m.retryAfter(general, &env, class, failure)
@@ -63,11 +64,13 @@ func (c *Call) attempt(general *callState, env *codec.Envelope, frame []byte) ([
 	m, l := c.m, c.carrier
 	defer c.link.Release()
 	if l == nil {
+		// The message was never queued.
 		return m.exchangeOn(general, c.link, env)
 	}
 	defer c.leaveCarrier()
 	general.retry = retry{addressed: true, instance: l.Endpoint.Instance, first: m.started.Add(c.sent)}
 	if frame == nil {
+		// The connection has broken, or the wait for the reply was interrupted.
 		return m.notAnswered(general.ctx, l, general.retry.first, peer.Cause(c.request.Err()))
 	}
 	return m.decodeReply(general, l, env, frame)
@@ -82,6 +85,7 @@ func (c *Call) resumeJob(general *callState, env *codec.Envelope, frame []byte) 
 	loss := general.options.narrowToMember()
 	first := memberCall{afterLoss: loss}
 	if c.link == nil {
+		// The job has its member, but no link to it.
 		g.attempt(general, env, spec, &c.job.Attempt, &first)
 	} else {
 		var class retryClass

@@ -59,6 +59,7 @@ func isStarter(h Handler) bool {
 // that reads the connection. After false nothing has been counted or recorded, and onRequest gets the message.
 func (m *Messenger) onIntake(in *sp.Inbound, b *flush.Batch) bool {
 	if !m.hasStarter.Load() {
+		// A node without a Starter does not pay for parsing its calls twice.
 		return false
 	}
 	conn := inboundConnOf(in)
@@ -72,6 +73,7 @@ func (m *Messenger) onIntake(in *sp.Inbound, b *flush.Batch) bool {
 	}
 	r := m.startRouteFor(conn.intake, env, in)
 	if r.starter == nil {
+		// The topic has a plain Handler or none, or the sender may not use it.
 		return false
 	}
 	p := &Pending{m: m, route: r, id: env.ID}
@@ -134,6 +136,7 @@ func (p *Pending) admit(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) 
 		return true
 	}
 	if ok {
+		// The number or the key was seen before. The general way answers repeats.
 		p.release(0)
 	}
 	m.handlers.Leave()

@@ -147,6 +147,7 @@ func (s *Stream) await(ctx context.Context, op string, notifier *await.Notifier,
 		if reads {
 			s.readers++
 			if s.claim != nil && !s.in.Room {
+				// A large message waits for its memory, and no further data may come before it has that.
 				granted = s.claim.Granted
 			}
 		}
@@ -213,8 +214,10 @@ func (s *Stream) claimRoomLocked(whole bool) {
 	lacks := s.in.Lacks()
 	switch {
 	case whole && s.claim == nil && lacks > 0:
+		// The message is too large to wait in the window until all of it has arrived.
 		s.claim = s.set.room.Claim(lacks)
 	case s.claim != nil && lacks == 0 && !s.in.Room:
+		// The message was read or dropped, or has fitted the window after all.
 		s.set.room.Leave(s.claim)
 		s.claim = nil
 	}
@@ -232,6 +235,7 @@ func (s *Stream) CloseWrite(ctx context.Context) error {
 		case s.out.Consumed():
 			return true, nil
 		case s.out.Over():
+			// The peer stopped reading before the end.
 			return false, cmp.Or(s.failure(), errNotRead)
 		}
 		return false, s.failure()
@@ -246,6 +250,7 @@ func (s *Stream) Close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.out.Fin || s.out.Credit.Stopped {
+		// All data that the peer still wants has been written, so nothing is cut short.
 		s.finishLocked()
 	} else {
 		s.abortLocked(ErrStreamClosed, codec.StreamResetProgram, "closed before its end")

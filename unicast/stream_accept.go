@@ -41,6 +41,7 @@ func findStream(h any, topic string) (StreamHandler, error) {
 		}
 		next, err := findStream(next, topic)
 		if err == nil && x.streams.middleware.Load() != nil {
+			// The stream must enter through the Mux, to pass its middleware.
 			next = x
 		}
 		return next, err
@@ -90,9 +91,11 @@ func (x *streams) receive(env *codec.Envelope, in *sp.Inbound) (status codec.Sta
 	case f.Fetch && !f.Open:
 		return s.serveFetch(&f, in)
 	case f.ToInstance != m.instance || s == nil && final == nil:
+		// The stream belongs to an earlier instance, was never opened, or ended too long ago.
 		x.count(func(n *StreamStats) { n.FramesUnknown++ })
 		return acknowledge(&codec.StreamAck{State: codec.StreamUnknown})
 	case s == nil:
+		// The stream has ended here, and the peer has not learnt how.
 		return acknowledge(final)
 	}
 	// A large frame came in a buffer of its own, which the Stream can keep.
@@ -127,6 +130,7 @@ func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Head
 	defer x.accepting.Unlock()
 	switch s, final := x.find(key); {
 	case s != nil || final != nil:
+		// The opener has retried, and the handler must not start twice.
 		return nil, codec.StatusOK, nil
 	case err != nil || reservedTopic(f.Text):
 		return nil, codec.StatusNoHandler, cmp.Or(err, noListener(f.Text))

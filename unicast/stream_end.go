@@ -12,6 +12,7 @@ func (s *Stream) endLocked(cause error) {
 		return
 	}
 	s.cancel(cause)
+	// After an orderly end, reads must still return io.EOF.
 	if cause != errStreamOver {
 		s.stopReadingLocked()
 		s.out.Chunks = nil

@@ -42,6 +42,7 @@ func (s *Stream) fetchFrames(required bool) {
 			pipeline = s.dial(ctx).pipeline
 		}
 		if pipeline == nil {
+			// The dial has failed. The stream's own timeout ends the retries.
 			pause.Sleep(ctx)
 			continue
 		}
@@ -65,6 +66,7 @@ func (s *Stream) fetchFrames(required bool) {
 		if f, err := codec.ParseStreamFrame(reply); err == nil {
 			ack, _ = new(s.receive(&f, true)).Append(nil) // this node's own state is valid
 		} else {
+			// The peer had no frame within its wait.
 			pause.Sleep(ctx)
 		}
 	}
@@ -165,13 +167,16 @@ func (p *pollCarrier) noteFetch(f *codec.StreamFrame, connected bool) {
 	case p.fetches > 0:
 		// From here on only the pump ends the fetching.
 	case connected && !p.required:
+		// This node can send by itself, so the first fetch is the last.
 		p.ended = true
 		return
 	default:
+		// The first fetch tells the pump that this carrier works.
 		close(p.first)
 	}
 	p.fetches = f.Offset
 	if p.frame != nil && p.fetchedBy != 0 && p.fetchedBy+1 == f.Offset && f.Data != nil {
+		// The fetch after the one that took a frame brings its acknowledgement.
 		p.frame, p.ack = nil, copied(f.Data)
 		close(p.answered)
 	}
@@ -186,6 +191,7 @@ func (p *pollCarrier) take(fetch uint64) (frame []byte, changed <-chan struct{})
 	case p.ended:
 		return nil, nil
 	case p.frame == nil || fetch != p.fetches:
+		// Nothing is to be sent, or a later fetch has replaced this one.
 		return nil, p.changed.Next()
 	}
 	p.fetchedBy = fetch
@@ -195,6 +201,7 @@ func (p *pollCarrier) take(fetch uint64) (frame []byte, changed <-chan struct{})
 // serveFetch answers a fetch with the next frame. s may be nil.
 func (s *Stream) serveFetch(f *codec.StreamFrame, in *sp.Inbound) (codec.Status, string, []byte) {
 	if s == nil || s.poll == nil || in == nil {
+		// The stream is unknown or over, or has nothing to fetch. This status ends the fetching.
 		return codec.StatusNoHandler, "", nil
 	}
 	m := s.set.m
@@ -212,8 +219,10 @@ func (s *Stream) serveFetch(f *codec.StreamFrame, in *sp.Inbound) (codec.Status,
 		case frame != nil:
 			return codec.StatusOK, "", frame
 		case changed == nil:
+			// This node has a connection of its own by now.
 			return codec.StatusNoHandler, "", nil
 		case timeout == nil:
+			// The fetch must wait, and the opener's frames may be behind it on the connection.
 			in.Detach()
 			timeout = time.After(min(fetchWait, m.cfg.StreamTimeout/20))
 		}
@@ -221,6 +230,7 @@ func (s *Stream) serveFetch(f *codec.StreamFrame, in *sp.Inbound) (codec.Status,
 		case <-changed:
 			continue
 		case <-timeout:
+			// The reply is empty, and the opener fetches again.
 		case <-s.removed:
 		case <-m.ctx.Done():
 		}

@@ -21,6 +21,7 @@ func (s *Stream) receive(f *codec.StreamFrame, owned bool) codec.StreamAck {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.applyAckLocked(codec.StreamAck{Credit: f.Credit, Reset: f.Reset, Text: f.Text}) {
+		// The frame is a reset or has false credit, or the Stream had ended before.
 		return s.finalAckLocked()
 	}
 	if f.Window != 0 {
@@ -35,6 +36,7 @@ func (s *Stream) receive(f *codec.StreamFrame, owned bool) codec.StreamAck {
 		s.noteDataLocked(inward)
 		s.arrived.Notify()
 	case state == codec.StreamTaken && f.Data != nil && !s.in.Stopped:
+		// The peer has repeated a frame whose acknowledgement it did not get.
 		s.set.count(func(n *StreamStats) { n.FramesAgain++ })
 	}
 	ack := codec.StreamAck{State: state, Credit: s.in.AckCredit()}
@@ -47,6 +49,7 @@ func (s *Stream) applyAckLocked(ack codec.StreamAck) bool {
 	s.heard, s.carrierFailed = time.Now(), false
 	switch {
 	case ack.State == codec.StreamUnknown:
+		// The peer has restarted, or has given the stream up.
 		s.endLocked(ErrStreamLost)
 	case ack.Reset != codec.StreamResetNone:
 		s.endLocked(resetError(s.node, s.topic, ack.Reset, ack.Text))
@@ -63,8 +66,10 @@ func (s *Stream) applyAckLocked(ack codec.StreamAck) bool {
 func (s *Stream) finalAckLocked() codec.StreamAck {
 	switch {
 	case s.failure() == nil:
+		// The stream has ended in order, and the peer may still need the last credit.
 		return codec.StreamAck{Credit: s.in.Credit()}
 	case s.reset.Reset != codec.StreamResetNone:
+		// This side has aborted it, and its reset may not have arrived.
 		return s.reset
 	}
 	return codec.StreamAck{State: codec.StreamUnknown}

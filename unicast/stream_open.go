@@ -90,8 +90,10 @@ func (x *streams) openAtNode(ctx context.Context, node, topic string, restartWai
 		}
 		var until time.Time // when the node's return is no longer expected
 		if _, err := x.instanceOf(node); err != nil {
+			// The node is not listed with a mailbox now, and may be restarting.
 			until = m.expectedUntil(node, err, restartWait)
 		} else if errors.Is(failure, ErrClosing) || s == nil {
+			// The node is stopping, or has appeared since the attempt.
 			until = begun.Add(restartWait)
 		}
 		again := restarted || failure.Outcome == NotDelivered && time.Now().Before(until)
@@ -127,6 +129,7 @@ func (x *streams) openAtInstance(ctx context.Context, node, topic string) (s *St
 	defer s.mu.Unlock()
 	switch {
 	case failure != nil && (restarted || failure.Outcome == NotDelivered):
+		// No handler runs at the peer, so it needs no reset.
 		s.endLocked(failure.Err)
 	case failure != nil: // the peer may have started its handler
 		s.abortLocked(failure.Err, codec.StreamResetProgram, "cancelled while opening")
@@ -134,8 +137,10 @@ func (x *streams) openAtInstance(ctx context.Context, node, topic string) (s *St
 		s.endLocked(ErrStreamLost)
 		return s, notDelivered("", ErrWrongNode), true
 	case !s.beginLocked(ack):
+		// The stream has failed at once, but its handler may have run.
 		failure = &Error{Outcome: Unknown, Err: s.failure()}
 	case remote:
+		// The peer may be unable to dial this node.
 		s.holdLocked(func() { s.fetchFrames(mustFetch) })
 	}
 	return s, failure, restarted

@@ -19,6 +19,7 @@ func (m *Messenger) policyChanged() <-chan struct{} {
 func (s *Stream) checkCaller(caller string) {
 	id := s.set.m.cfg.identity
 	if id == nil || s.opener || caller == "" {
+		// There is no policy, or this node has opened the stream.
 		return
 	}
 	p, err := id.Known(caller)

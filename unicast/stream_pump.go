@@ -50,6 +50,7 @@ func (s *Stream) advanceLocked() {
 		default:
 		}
 	case !s.handling && s.update == nil && len(s.out.Flying) == 0 && s.out.Over() && s.in.Over():
+		// The handler has returned, both directions have ended, and all frames are acknowledged.
 		s.endLocked(errStreamOver)
 	}
 }
@@ -73,6 +74,7 @@ func (p *pump) run() {
 func (p *pump) step() error {
 	s := p.s
 	if p.route.carrier == nil {
+		// This is the first step, or the last carrier has failed.
 		if len(p.frames) == 0 {
 			select { // a stream that only receives may never need a connection of its own
 			case <-s.wake:
@@ -86,6 +88,7 @@ func (p *pump) step() error {
 		}
 	}
 	if p.route.upgrade() {
+		// The Pipeline has none of the unacknowledged frames yet.
 		p.carried = 0
 	}
 	carrier := p.route.carrier
@@ -100,6 +103,7 @@ func (p *pump) step() error {
 	case result := <-p.route.dialing:
 		p.route.dialEnded(result)
 	case <-s.wake:
+		// A frame has become due, which the next step sends.
 	case <-s.ctx.Done():
 	}
 	return nil
@@ -116,6 +120,7 @@ func (p *pump) next(c carrier) []byte {
 	case s.ctx.Err() != nil:
 		return nil
 	case p.carried < len(p.frames):
+		// The frames of an earlier carrier go before any new one.
 		if s.congested {
 			return nil
 		}
@@ -181,6 +186,7 @@ func (p *pump) receive(c carrier) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.applyAckLocked(ack) {
+		// The Stream has ended, and run stops.
 		return nil
 	}
 	if ack.State != codec.StreamTaken {
@@ -226,6 +232,7 @@ func (p *pump) sendReset() {
 	reset := s.reset
 	s.mu.Unlock()
 	if reset.Reset == codec.StreamResetNone {
+		// The stream has ended in order, was reset by the peer, or has lost its peer.
 		return
 	}
 	frame := s.encode(nil, codec.StreamFrame{Reset: reset.Reset, Text: reset.Text})

@@ -65,10 +65,12 @@ func (r *route) open(ctx context.Context) error {
 	case s.node == s.set.m.name:
 		r.carrier = &ownCarrier{set: s.set}
 	case s.poll == nil:
+		// This is the opener, which has dialed the peer before.
 		return r.use(s.dial(ctx))
 	case s.poll.required:
 		r.carrier = s.poll
 	case r.dialed != nil:
+		// A dial has succeeded while the opener was fetching.
 		s.poll.end()
 		r.carrier, r.dialed = r.dialed, nil
 	default:
@@ -98,6 +100,7 @@ func (r *route) dialOrPoll(ctx context.Context) error {
 		}
 		return r.use(result)
 	case <-poll.wanted():
+		// The dial goes on, and upgrade takes its connection later.
 		r.carrier = poll
 		return nil
 	case <-ctx.Done():
@@ -171,6 +174,7 @@ func (r *route) close() {
 		r.stopDial()
 	}
 	if r.dialing != nil {
+		// The dial may have succeeded just before it was cancelled.
 		r.dialed = (<-r.dialing).pipeline
 	}
 	if r.dialed != nil {

@@ -56,6 +56,7 @@ func (x *streams) drain(ctx context.Context, late bool) (aborted int) {
 	}
 	resets, cancel := context.WithTimeout(ctx, resetTime)
 	defer cancel()
+	// A stream is removed when its reset is delivered or given up, and its handler has returned.
 	for _, s := range open {
 		select {
 		case <-s.removed:
@@ -79,10 +80,12 @@ func (s *Stream) endIfIdle() bool {
 	}
 	switch {
 	case !s.pumping || s.ctx.Err() != nil || time.Since(s.dataAt) < quietFor:
+		// The stream is still opening, has ended, or was in use just now.
 		return false
 	case !s.opener && s.readers == 0:
 		return false // the handler is at work
 	case s.out.Fin || s.out.Kept > 0 || !s.in.BetweenMessages():
+		// A direction is closing, or has data on its way.
 		return false
 	case !s.out.CaughtUp():
 		// A reset would drop what the peer has not read. Its answer to a check says how far it is.

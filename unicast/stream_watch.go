@@ -63,6 +63,7 @@ func (s *Stream) check() {
 	case s.set.room.Overdue(s.claim, len(s.in.Part), timeout):
 		s.abortLocked(errNoRoom, codec.StreamResetProgram, errNoRoom.Error())
 	case quiet > timeout/3 && !s.awaitsAck, s.hasEbbedLocked():
+		// A frame without data gets a sign of life from a quiet peer, or returns the credit of a flow that has ebbed.
 		s.checkDue = true
 		s.advanceLocked()
 	}
@@ -87,6 +88,7 @@ func (s *Stream) peerRestarted() bool {
 	}
 	listed, _ := s.set.m.listedInstance(s.node)
 	if listed == s.instance {
+		// Gossip has caught up, so any other instance is from now on a later one.
 		s.predecessor.Store(0)
 		return false
 	}
@@ -109,6 +111,7 @@ func (x *streams) loseAll(node string, match func(*Stream) bool) {
 			continue
 		}
 		s.mu.Lock()
+		// A stream that is still opening finds out by itself.
 		if s.pumping {
 			s.loseLocked()
 		}

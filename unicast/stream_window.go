@@ -101,6 +101,7 @@ func (s *Stream) fitWindowsLocked(c carrier) uint8 {
 		s.progress.Notify()
 	}
 	if c.Protocol() < codec.LinksProtocol || peerWindow >= 1<<exponent {
+		// The peer's release cannot grow its window, or that is large enough.
 		return 0
 	}
 	return uint8(exponent)
@@ -121,6 +122,7 @@ func (s *Stream) releaseWindowsLocked(c carrier) (window uint8, offset uint64) {
 	s.out.Window = s.windows.first
 	s.returnMemoryLocked()
 	if c.Protocol() < codec.LinksProtocol {
+		// The peer was never asked to grow.
 		return 0, 0
 	}
 	return 1, s.out.GiveUpCredit(s.windows.peerFirst)
@@ -130,10 +132,12 @@ func (s *Stream) releaseWindowsLocked(c carrier) (window uint8, offset uint64) {
 func (s *Stream) resizeReceiveWindowLocked(f *codec.StreamFrame) {
 	switch {
 	case len(f.Data) == 0:
+		// The sender's flow has ebbed, and it gives up its credit beyond Offset.
 		s.in.Shrink(s.windows.firstIn, f.Offset)
 		s.returnMemoryLocked()
 		s.arrived.Notify() // a message that had room in the window may now have to claim some
 	case s.in.KeepsUp():
+		// The sender asks for more. A slow reader would only fill a larger window too.
 		s.in.Window = s.growLocked(s.in.Window, 1<<f.Window)
 	}
 }

@@ -141,6 +141,7 @@ func (x *streams) leavePeer(s *Stream) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if s.peer == nil {
+		// The stream was lost, and gave up its place then.
 		return
 	}
 	s.peer.streams--

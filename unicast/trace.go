@@ -29,6 +29,7 @@ func (t Trace) setIn(o *callOptions) { o.trace = t }
 func (c *callState) step(name, detail string, failure *Error) {
 	switch trace := c.options.trace; {
 	case trace == nil:
+		// The call is not traced.
 	case failure == nil:
 		trace(name, detail, nil)
 	default:
@@ -106,6 +107,7 @@ func (m *Messenger) NoteHandled(topic string, err error) {
 func (m *Messenger) noteResult(topic string, s codec.Status, err error) {
 	switch {
 	case reservedTopic(topic):
+		// Parley's own packages record their results under the user's topic.
 	case s == codec.StatusOK || errors.As(err, new(*Failure)):
 		m.failing.Handled(topic)
 	case s == codec.StatusHandlerError, s == codec.StatusTimeout:

@@ -38,6 +38,7 @@ func (u *unattended) init(m *Messenger) { u.m, u.news = m, make(chan struct{}, 1
 // isServingLocked reports whether run will see to a further call. u.mu is held.
 func (u *unattended) isServingLocked() bool {
 	if u.alarm == nil && u.m.tasks.Start(u.run) {
+		// The first started call starts the goroutine.
 		u.alarm = time.NewTimer(sweepPeriod)
 	}
 	return u.alarm != nil && u.m.ctx.Err() == nil
@@ -66,6 +67,7 @@ func (u *unattended) removeLocked(c *Call) {
 	}
 	c.stage = idle
 	if u.first == nil && u.m.ctx.Err() != nil {
+		// After Close, run waits only for the last call.
 		u.ring()
 	}
 }
@@ -84,6 +86,7 @@ func (u *unattended) wake(c *Call) {
 	u.ready = append(u.ready, c)
 	first := len(u.ready) == 1
 	u.readyMu.Unlock()
+	// Otherwise run has been woken for an earlier call, and takes this one too.
 	if first {
 		u.ring()
 	}
@@ -113,6 +116,7 @@ func (u *unattended) run() {
 		case <-alarm.C:
 			u.sweep()
 		case <-closed:
+			// The loop goes on until the calls that Close interrupts are complete.
 			closed = nil
 			u.sweep()
 		}
@@ -153,9 +157,11 @@ func (u *unattended) sweep() {
 	for c := u.first; c != nil; c = c.next {
 		switch cause := c.causeLocked(now); {
 		case c.stage == handedOver:
+			// The call has a goroutine and a context of its own.
 		case cause != nil:
 			c.interruptLocked(cause)
 		case c.stage == awaitsMember && closed, c.stage == awaitsSlot && c.link.IsRetired():
+			// No member or slot will come. The general way reports the close, or retries on a new link.
 			c.interruptLocked(nil)
 		default:
 			next = min(next, c.due())

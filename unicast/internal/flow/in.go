@@ -80,6 +80,7 @@ func (in *In) Accept(f *codec.StreamFrame, owned bool) (codec.StreamState, error
 		return codec.StreamTaken, nil
 	}
 	if end > in.limit() {
+		// The frame exceeds the credit. The peer keeps it, and sends it again.
 		return codec.StreamFull, nil
 	}
 	if f.Fin && !in.endKnown {
@@ -93,6 +94,7 @@ func (in *In) Accept(f *codec.StreamFrame, owned bool) (codec.StreamState, error
 	case end <= in.next && (len(f.Data) > 0 || f.Offset != in.next):
 		return codec.StreamTaken, nil // a copy, sent after its acknowledgement was lost
 	case f.Offset <= in.next:
+		// The frame is the next in order. If it begins too early, append reports the overlap.
 		return codec.StreamTaken, in.advance(f, owned)
 	case len(f.Data) == 0:
 		return codec.StreamTaken, nil // an early end, which is recorded above
@@ -128,6 +130,7 @@ func (in *In) keep(f *codec.StreamFrame, owned bool) (codec.StreamState, error) 
 	e := early{f.Offset, f.Sum, f.Data}
 	i, found := slices.BinarySearchFunc(in.early, e, func(a, b early) int { return cmp.Compare(a.offset, b.offset) })
 	if found && in.early[i].end() == e.end() {
+		// A copy of a frame that waits already.
 		return codec.StreamTaken, nil
 	}
 	if i > 0 && in.early[i-1].end() > e.offset || i < len(in.early) && e.end() > in.early[i].offset {
@@ -178,6 +181,7 @@ func (in *In) Recv() ([]byte, error) {
 	case in.endKnown && in.consumed+uint64(in.left) > in.end:
 		return nil, errCutShort
 	case in.incomplete() && !in.Room:
+		// The message stays in the window until all of it has arrived, or until it has memory of its own.
 		return nil, nil
 	}
 	// Allocate for the data that has arrived, not for the announced length.
@@ -185,10 +189,12 @@ func (in *In) Recv() ([]byte, error) {
 	in.Part = slices.Grow(in.Part, n)[:have+n]
 	in.readBody(in.Part[have:])
 	if in.left > 0 {
+		// The beginning of a large message has moved to Part, which frees the window for the rest.
 		return nil, nil
 	}
 	msg := in.Part
 	if msg == nil {
+		// An empty message must differ from none.
 		msg = []byte{}
 	}
 	in.bytes += uint64(len(msg))
@@ -237,6 +243,7 @@ func (in *In) Read(p []byte) (n int, err error) {
 		n += moved
 		in.bytes += uint64(moved)
 		if in.left > 0 || len(in.Part) > 0 {
+			// p is full, or the rest of the message has not arrived.
 			break
 		}
 		in.done()
@@ -251,8 +258,10 @@ func (in *In) begin() error {
 		if len(in.pieces) == 0 {
 			switch {
 			case !in.endKnown || in.consumed < in.end:
+				// More data is to come.
 				return nil
 			case in.shift > 0:
+				// The direction ends within the length of a message.
 				return errCutShort
 			}
 			return io.EOF
@@ -265,6 +274,7 @@ func (in *In) begin() error {
 			return &codec.LimitError{What: "message", Size: int(in.length), Limit: in.MaxMessage}
 		}
 		if b&0x80 != 0 {
+			// The length is a varint, and has a further byte.
 			continue
 		}
 		if b == 0 && in.shift > 7 {

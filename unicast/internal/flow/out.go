@@ -117,14 +117,17 @@ func (o *Out) fullSize() int {
 func (o *Out) Due() bool {
 	switch {
 	case o.finCut:
+		// The last frame of the direction has been made.
 		return false
 	case len(o.Flying) > 0 && o.frames-o.Flying[0].number >= uint64(o.MaxFlying):
+		// The peer could not keep one more frame that overtakes the oldest.
 		return false
 	case o.Credit.Stopped || len(o.Chunks) == 0:
 		return o.Fin // only the end is left to send
 	}
 	size := min(o.Chunks[0].Size(), o.fullSize())
 	if o.cut+uint64(size) > o.Credit.Limit {
+		// The peer's reader must make room first.
 		return false
 	}
 	// A frame that can still grow waits for an acknowledgement, unless few are in flight.
@@ -138,6 +141,7 @@ func (o *Out) Next() *Chunk {
 		return nil
 	}
 	if o.Credit.Stopped {
+		// The peer has stopped reading, so it gets only the end.
 		o.drop()
 	}
 	c := o.take()
@@ -154,6 +158,7 @@ func (o *Out) Next() *Chunk {
 // take removes the data of one frame from Chunks.
 func (o *Out) take() *Chunk {
 	if len(o.Chunks) == 0 {
+		// The end of the direction has no data to travel with.
 		return &Chunk{Buf: make([]byte, codec.StreamOverhead), Offset: o.cut, Sum: o.cutSum}
 	}
 	first, size := o.Chunks[0], o.fullSize()

@@ -54,6 +54,7 @@ func (r *Room) Leave(c *Claim) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if i := slices.Index(r.queue, c); i >= 0 {
+		// The claim was never granted.
 		r.queue = slices.Delete(r.queue, i, i+1)
 	} else {
 		r.taken -= c.size

@@ -115,6 +115,7 @@ func (w *memberView) name() string { return w.Name }
 
 func (w *memberView) believedFree(now time.Time) bool {
 	if w.Legacy {
+		// An earlier release reports no room.
 		return w.inFlight < assumedRoom
 	}
 	return w.room > 0 || w.inFlight == 0 && now.Sub(w.heard) > staleTrips*BoundRTT(w.RTT)
@@ -143,6 +144,7 @@ func (q *Queue) probe(w *memberView) {
 	now := time.Now()
 	w.probing = false
 	if r.Verdict == Answered {
+		// The member is back. One job finds out how much room it has.
 		w.down = false
 		w.trouble = nil
 		w.room = 1
@@ -168,10 +170,13 @@ func (q *Queue) continuesRunLocked(now time.Time) bool {
 	w := q.latest
 	switch {
 	case w == nil || q.run >= min(maxRun, q.turns/uint64(runShare*len(q.members))):
+		// The members have changed, or this one has had its share.
 		return false
 	case q.typical >= rapid || now.Sub(q.answeredAt) >= rapid:
+		// The jobs are too slow or too far apart to share system calls.
 		return false
 	case w.failures != 0 || w.slow != 0:
+		// The member has lately failed or been slow.
 		return false
 	}
 	// A member without a limit reports more than maxRoom, which says nothing about its speed.
@@ -245,6 +250,7 @@ func (w *memberView) rest(now time.Time) {
 func (q *Queue) learnFailureLocked(w *memberView, now time.Time) {
 	w.failures |= 1
 	inRow := bits.TrailingZeros8(^w.failures)
+	// Failures during a pause, as of jobs that were in flight already, do not lengthen it.
 	if inRow < pauseAfter || w.pause > 0 && now.Before(w.pauseUntil) {
 		return
 	}
@@ -259,6 +265,7 @@ func (q *Queue) learnFailureLocked(w *memberView, now time.Time) {
 func (q *Queue) learnSpeedLocked(w *memberView, took time.Duration, now time.Time) {
 	w.pause = 0
 	q.answeredAt = now
+	// Steps of a fixed ratio toward each sample approximate the median, which no outlier moves far.
 	switch {
 	case q.typical == 0:
 		q.typical = took

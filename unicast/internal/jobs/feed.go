@@ -126,11 +126,13 @@ func (f *Feed) dueLocked() int {
 func (f *Feed) updateLocked(now time.Time) {
 	q, j := f.q, &f.job
 	if j.entry == nil {
+		// No job of the Feed waits, so the new ones may find a free member.
 		f.startLocked(now)
 		return
 	}
 	before := j.copies
 	if f.dueLocked() == 0 {
+		// The jobs were taken back, or as many are at members as may be.
 		q.removeLocked(j)
 		q.scheduleLocked(now)
 		return
@@ -154,6 +156,7 @@ func (f *Feed) startLocked(now time.Time) {
 	for f.dueLocked() > 0 {
 		w := q.findFreeLocked(j, now)
 		if w == nil {
+			// One entry in the queue stands for all remaining jobs.
 			j.number, j.copies, j.since = q.s.tickLocked(), f.dueLocked(), now
 			q.insertLocked(j, now)
 			q.scheduleLocked(now)
@@ -206,6 +209,7 @@ func (f *Feed) work(a Attempt) {
 		a.worker, w.next = w, Attempt{}
 		f.pull(a)
 		if w.next.to != nil {
+			// Finish has given this goroutine the next job.
 			a = w.next
 			continue
 		}

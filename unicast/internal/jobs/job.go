@@ -111,10 +111,12 @@ func (q *Queue) Next(j *Job, wait WaitFunc) error {
 		j.number, j.copies = q.s.tickLocked(), 1
 	}
 	if first && q.partial {
+		// The Directory fetches on demand, and does not know all members yet.
 		q.fetchMembersLocked(wait)
 		now = time.Now()
 	}
 	if j.Owned && len(q.overdue) > 0 {
+		// A node that has not said whether it is a member could own the key.
 		if err := q.awaitOwnerLocked(j.OwnerKey, wait); err != nil {
 			return err
 		}
@@ -176,9 +178,11 @@ func (q *Queue) awaitLocked(j *Job, wait WaitFunc, now time.Time) {
 	q.scheduleLocked(now)
 	q.sleepLocked(ctx, j.ready)
 	if j.entry == nil {
+		// The job has got a member or an error, even if ctx ended at the same moment.
 		return
 	}
 	if ctx.Err() == nil {
+		// The mailbox has closed.
 		q.giveUpLocked(j, nil)
 	} else {
 		q.giveUpLocked(j, await.Cause(ctx))

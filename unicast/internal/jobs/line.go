@@ -62,6 +62,7 @@ func (q *Queue) joinLineLocked(w *memberView, now time.Time) bool {
 		return true
 	}
 	if at := s.quotas[w.Name]; !w.poll && at != nil && now.Before(at.flowsUntil) {
+		// All tickets for this member are out, but one should return soon.
 		if !w.awaitsQuota {
 			w.awaitsQuota = true
 			at.waiting = append(at.waiting, w)
@@ -154,6 +155,7 @@ func (s *Sender) answered(l *line, asker *memberView, answer codec.LineAnswer, r
 	case r.Verdict != Answered:
 		s.ticketFailedLocked(l, asker, r, now)
 	case answer.Shared != 0:
+		// Another ticket of this node waits for the same slots.
 		s.mergeLocked(l, s.lines[answer.Shared], now)
 	case answer.Slots > 0:
 		s.dealLocked(l, asker, int(answer.Slots), now)
@@ -166,12 +168,14 @@ func (s *Sender) answered(l *line, asker *memberView, answer codec.LineAnswer, r
 func (s *Sender) ticketFailedLocked(l *line, asker *memberView, r *Result, now time.Time) {
 	for _, w := range l.views {
 		w.Route = r.Route
+		// An earlier release cannot read a ticket, which is no reason to let it rest.
 		if !r.Legacy {
 			w.backOff(r, now)
 			w.poll = r.Verdict != Unreachable // a job gets a better reason than a ticket, and reports it
 		}
 	}
 	if r.SlotUnused {
+		// The answer was lost, and the member may have reserved slots.
 		s.releaseLocked(asker, l.ticket, math.MaxUint8)
 	}
 	s.dissolveLocked(l, now)
@@ -194,6 +198,7 @@ func (s *Sender) mergeLocked(l, into *line, now time.Time) {
 		w.sharesUntil = time.Time{}
 	}
 	if len(into.views) == 1 {
+		// That line becomes shared now, so its first queue needs a new time for its review too.
 		into.views[0].sharesUntil = time.Time{}
 	}
 	into.views = append(into.views, views...)
@@ -209,6 +214,7 @@ func (s *Sender) dealLocked(l *line, asker *memberView, slots int, now time.Time
 		l.ticket.dealt = uint8(granted - slots)
 		w := l.nextInTurnLocked(now)
 		if w == nil {
+			// The jobs have gone to other members, or were given up, while the ticket waited.
 			asker.room = slots
 			s.releaseLocked(asker, l.ticket, slots)
 			break
@@ -218,6 +224,7 @@ func (s *Sender) dealLocked(l *line, asker *memberView, slots int, now time.Time
 		if len(l.views) == 1 {
 			slots -= q.assignWaitingLocked(w, slots, l.ticket, false, now)
 		} else {
+			// Queues that share a line get one slot at a time.
 			slots -= q.assignWaitingLocked(w, 1, l.ticket, false, now)
 			q.scheduleLocked(now)
 		}
@@ -293,7 +300,9 @@ func (q *Queue) reviewSharingLocked(w *memberView, now time.Time) {
 func (s *Sender) leaveLineLocked(w *memberView) {
 	switch l := w.line; {
 	case l == nil:
+		// The queue does not wait at this member.
 	case len(l.views) > 1:
+		// Other queues still need the ticket.
 		l.views = slices.DeleteFunc(l.views, func(other *memberView) bool { return other == w })
 		w.line = nil
 	case !l.ending:

@@ -43,9 +43,11 @@ func (p *places) firstMissing() uint64 { return p.before + uint64(p.complete) + 
 func (s *Slots) newWaiterLocked(from string, h *hold, place uint8, rtt time.Duration) waiter {
 	switch {
 	case h == nil:
+		// The job came without a reservation, and goes behind all others.
 		s.ranks++
 		return waiter{rank: s.ranks}
 	case place == 0:
+		// The job states no place, so its arrival gives it one.
 		return waiter{rank: h.before + uint64(h.complete)}
 	}
 	return waiter{rank: h.before + uint64(place), from: from, rtt: BoundRTT(rtt), defersTo: time.Now().Add(reorderTime(rtt))}
@@ -83,13 +85,16 @@ func (s *Slots) beginAdmittedLocked() {
 func (s *Slots) defersLocked(w *waiter) bool {
 	free := s.freeLocked()
 	if w.defersTo.IsZero() || s.reserved < free {
+		// The job has no place, or a slot is left for it even if all reserved jobs arrive.
 		return false
 	}
 	left, passed := time.Until(w.defersTo), 0
 	for id, h := range s.holds {
 		switch {
 		case id.From != w.from || h.stage != awaited || h.firstMissing() >= w.rank:
+			// No job of this ticket must begin before w.
 		case left <= 0:
+			// The earlier jobs have not come in time.
 			h.stage = overtaken
 		default:
 			passed += int(min(uint64(h.slots), w.rank-h.firstMissing()))

@@ -71,6 +71,7 @@ func (q *Queue) refreshLocked(now time.Time) {
 	select {
 	case <-q.news:
 	default:
+		// Without a channel, the members were never read or may change unannounced.
 		if q.news != nil {
 			return
 		}
@@ -95,6 +96,7 @@ func (q *Queue) refreshLocked(now time.Time) {
 		if w != nil && w.Instance == m.Instance {
 			delete(gone, m.Name)
 		} else {
+			// The member is new, or has restarted. What was learnt of its last instance does not hold.
 			w = newMemberView(q, m)
 			changed = true
 		}
@@ -120,6 +122,7 @@ func (q *Queue) recountLocked(now time.Time) {
 		err := q.constrainLocked(j, now)
 		q.countLocked(j, j.copies)
 		if err != nil {
+			// Each remaining member has rejected this job for good.
 			q.failLocked(j, err)
 		}
 	}
@@ -174,6 +177,7 @@ func (q *Queue) reconsiderLocked(j *Job, now time.Time) {
 // or have been busy for avoidTime.
 func (q *Queue) reviewAvoidedLocked(now time.Time) {
 	if !slices.ContainsFunc(q.members, func(w *memberView) bool { return w.barred > 0 }) {
+		// No waiting job avoids a member.
 		return
 	}
 	troubled := slices.ContainsFunc(q.members, func(w *memberView) bool { return w.down || q.pausedLocked(w, now) })
@@ -181,6 +185,7 @@ func (q *Queue) reviewAvoidedLocked(now time.Time) {
 		if !j.avoiding {
 			continue
 		}
+		// A call ends with its context, but a Feed could wait for ever.
 		if j.feed != nil {
 			until := j.since.Add(avoidTime)
 			j.impatient = !now.Before(until)
@@ -196,6 +201,7 @@ func (q *Queue) reviewAvoidedLocked(now time.Time) {
 func (q *Queue) countLocked(j *Job, n int) {
 	q.total += n
 	if j.Owned {
+		// While the group is empty, a key has no owner.
 		if j.owner != nil {
 			j.owner.pinned += n
 		}
@@ -218,6 +224,7 @@ func (q *Queue) demandLocked(w *memberView, now time.Time) int {
 	case w.gone:
 		return 0
 	case q.pausedLocked(w, now):
+		// Jobs with an owner can go nowhere else.
 		return w.pinned
 	}
 	return w.pinned + q.shared - w.barred
@@ -236,6 +243,7 @@ func (q *Queue) shareLocked(w *memberView, now time.Time) int {
 // findFreeLocked returns the best member for j that is believed free and has no older job waiting for it, or nil.
 func (q *Queue) findFreeLocked(j *Job, now time.Time) *memberView {
 	if j.needsTicket() || j.tries >= directTries {
+		// A rejection would cost too much, or the job has had its direct tries. It waits in line.
 		return nil
 	}
 	free := func(w *memberView) bool {
@@ -319,6 +327,7 @@ func (q *Queue) insertLocked(j *Job, now time.Time) {
 	}
 	q.countLocked(j, j.copies)
 	if q.alarm == nil {
+		// The goroutine runs only while jobs wait.
 		q.alarm = time.NewTimer(LineTime)
 		q.s.cfg.Go(q.watch)
 	}
@@ -347,6 +356,7 @@ func (q *Queue) whyWaitingLocked(j *Job, now time.Time) error {
 	for _, w := range q.members {
 		switch {
 		case !j.fits(w):
+			// The job cannot go there, so the state of this member explains nothing.
 		case q.pausedLocked(w, now) && !j.Owned:
 			why = fmt.Errorf("%s is paused because its handler keeps failing", w.Name)
 		case w.trouble == nil || w.trouble == peer.ErrBusy:
@@ -380,6 +390,7 @@ func (q *Queue) finishLocked(a *Attempt, r *Result, now time.Time) {
 		q.learnLocked(a, r, now)
 	}
 	if r.SlotUnused {
+		// Other senders get the reserved slot now, and not only when it lapses.
 		q.s.releaseLocked(w, a.ticket, 1)
 	}
 	if q.waiting.Len() == 0 {

@@ -86,6 +86,7 @@ func (q *Queue) joinLinesLocked(now time.Time) {
 	missing := q.widthLocked(BoundRTT(candidates[0].RTT), now) - standing
 	for _, w := range candidates {
 		if (missing <= 0 && w.pinned == 0) || q.demandLocked(w, now) == 0 {
+			// The queue stands in enough lines, or an earlier candidate has just been given the jobs.
 			continue
 		}
 		if q.joinLineLocked(w, now) {
@@ -99,6 +100,7 @@ func (q *Queue) expireLocked(now time.Time) {
 	for j := range q.eachLocked {
 		switch until := q.emptied.Add(j.Grace); {
 		case j.feed != nil:
+			// A Feed waits for members as long as it takes.
 		case until.After(now):
 			q.setAlarmLocked(until, now)
 		default:

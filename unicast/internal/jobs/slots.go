@@ -67,6 +67,7 @@ func (s *Slots) Acquire(ctx context.Context) error {
 	select {
 	case <-t.granted:
 	case <-ctx.Done():
+		// A slot that was granted as ctx ended is used.
 		if s.Withdraw(t) == 0 {
 			return peer.Busy(ctx, size, "slots taken")
 		}
@@ -130,6 +131,7 @@ func (s *Slots) Admit(id TicketID, place uint8, rtt time.Duration) (a Admission,
 func (s *Slots) AdmitNow(id TicketID, rtt time.Duration) (ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	// A slot that is set aside for this ticket does not count as free.
 	if h := s.holds[id]; s.freeLocked() > 0 || s.freeLocked() == 0 && h != nil && h.stage == kept {
 		_, ok = s.admitLocked(id, 0, rtt)
 	}
@@ -140,10 +142,12 @@ func (s *Slots) AdmitNow(id TicketID, rtt time.Duration) (ok bool) {
 func (s *Slots) admitLocked(id TicketID, place uint8, rtt time.Duration) (a Admission, ok bool) {
 	h := s.holds[id]
 	if h != nil {
+		// A job with a reservation is always admitted.
 		a.Late = h.stage == lapsed
 		h.note(place)
 		s.unreserveLocked(id, 1)
 	} else if len(s.line) > 0 || s.admitsLocked(horizon(rtt)) == 0 {
+		// A job without a reservation must not pass the senders in line, nor wait here for long.
 		return a, false
 	}
 	w := s.newWaiterLocked(id.From, h, place, rtt)
@@ -189,9 +193,11 @@ func (s *Slots) advanceLocked() {
 	for len(s.line) > 0 {
 		n := s.offerLocked(s.line[0])
 		if n == 0 {
+			// Later tickets do not pass the first.
 			return
 		}
 		if s.line[0].RTT == 0 {
+			// The sender asks only for free slots, so no other job may take these.
 			s.grantLocked(0, n, kept)
 		} else {
 			s.grantLocked(0, n, awaited)
@@ -204,6 +210,7 @@ func (s *Slots) grantLocked(i, n int, stage holdStage) {
 	t := s.line[i]
 	s.line = slices.Delete(s.line, i, i+1)
 	if t.local {
+		// A call of Acquire is here already, and needs no reservation.
 		s.running++
 	} else {
 		s.reserveLocked(t, n, stage)

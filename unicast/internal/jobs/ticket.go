@@ -143,7 +143,9 @@ func (s *Slots) lapse(id TicketID, h *hold) {
 	defer s.mu.Unlock()
 	switch {
 	case s.holds[id] != h:
+		// The hold was used up, released or replaced while the timer fired.
 	case h.stage == lapsed || len(s.holds) > maxRoom:
+		// The jobs have not come within LineTime either, or too many holds are remembered.
 		s.unreserveLocked(id, h.slots)
 	default:
 		s.countLocked(h, -h.slots)

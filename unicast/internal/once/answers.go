@@ -66,6 +66,7 @@ func (r *answers) add(seq uint64, a *Answer, lent bool) {
 	if b == nil || kept != nil || b.body != nil || size > cap(b.records)-len(b.records) {
 		b = r.extend(log, limit, size, kept)
 		if b == nil {
+			// A copy of this message will be answered as forgotten.
 			return
 		}
 	}
@@ -94,6 +95,7 @@ func (l *answerLog) last() *block {
 // It returns nil if the record cannot be kept.
 func (r *answers) extend(l *answerLog, limit, size int, body []byte) *block {
 	if r.inAll == nil {
+		// The sender was evicted while the handler ran.
 		return nil
 	}
 	if r.inAll.Load() > keptInAll {
@@ -118,6 +120,7 @@ func (r *answers) extend(l *answerLog, limit, size int, body []byte) *block {
 		*old, l.blocks = block{}, l.blocks[1:]
 	}
 	if need == 0 {
+		// The answer alone exceeds the limit.
 		return nil
 	}
 	if b.records == nil {

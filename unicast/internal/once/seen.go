@@ -135,11 +135,13 @@ func (s *Seen) Begin(e *Run, env *codec.Envelope) (Progress, *Waiters, Answer) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	first, late := w.markLocked(seq)
+	// A resent message with an unseen number is new only if its first copy would still be remembered.
 	if first && covered {
 		w.beginLocked(e, seq)
 		return IsNew, nil, Answer{}
 	}
 	if running := w.findLocked(seq); running != nil {
+		// The sender has retried while the handler of the first copy runs.
 		if running.waiters == nil {
 			running.waiters = &Waiters{Done: make(chan struct{})}
 		}
@@ -172,6 +174,7 @@ func (s *Seen) Finish(e *Run, a Answer, lent bool) {
 		}
 	}
 	if inWindow := w.top/64-seq/64 < windowWords; inWindow && a.Status == codec.StatusOK && a.Body == nil {
+		// Success without a reply is the usual answer, and takes one bit.
 		w.ok[seq/64%windowWords] |= 1 << (seq % 64)
 	} else {
 		w.answers.add(seq, &a, lent)
@@ -193,6 +196,7 @@ func (s *Seen) Cancel(from string, id codec.ID) (running bool) {
 	defer w.mu.Unlock()
 	e := w.findLocked(id.Seq())
 	if e == nil {
+		// The call has finished, or the cancellation has overtaken it. In that case it will find its number used.
 		w.markLocked(id.Seq())
 	} else {
 		e.Context.Stop()
@@ -317,6 +321,7 @@ func (s *Seen) evictLocked() {
 		}
 	}
 	if s.gone == nil || len(s.gone) >= seenSenders {
+		// The names are forgotten too. One time, the latest, then stands for all of them.
 		for _, used := range s.gone {
 			s.others = later(s.others, used)
 		}
@@ -352,6 +357,7 @@ func (s *Seen) covers(from string, age time.Duration) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.Reopened && age+MaxTransit > time.Since(s.opened) {
+		// The first copy may have gone to the Messenger before this one.
 		return false
 	}
 	return age <= time.Since(s.opened)+time.Millisecond && // to which it is rounded up
@@ -371,6 +377,7 @@ func (w *window) markLocked(seq uint64) (first, late bool) {
 	word, bit := seq/64, uint64(1)<<(seq%64)
 	switch top := w.top / 64; {
 	case word > top:
+		// The window slides forward, and reuses the words that it leaves behind.
 		for n := top + 1; n <= word && n <= top+windowWords; n++ {
 			w.bits[n%windowWords], w.ok[n%windowWords] = 0, 0
 		}

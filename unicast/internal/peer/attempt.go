@@ -60,11 +60,13 @@ func (a *attempt) run() {
 				return
 			}
 			giveWay()
+			// A cancelled attempt says nothing about the peer.
 			if ctx.Err() == nil && !isJudged {
 				a.judgeFailure(d.err)
 			}
 			return
 		case <-a.changed:
+			// The direct way or the third nodes have failed, and the dialer goes on with the other.
 			if !isJudged {
 				isJudged = a.judgeDial(isOverdue)
 			}
@@ -78,6 +80,7 @@ func (a *attempt) run() {
 			}
 			isOverdue = true
 			if a.lingering.CompareAndSwap(nil, a) {
+				// No other overdue attempt runs, so this one may go on beside the next.
 				continue
 			}
 			cancel()
@@ -100,6 +103,7 @@ func (a *attempt) connect(ctx context.Context) dialed {
 		ThirdsFailed: a.onThirdsFailed,
 	}
 	if p.Paths == nil || options.DirectOnly {
+		// No third node will be asked, so the users need not wait for one.
 		a.onThirdsFailed(nil)
 	}
 	d := p.handshake(ctx, handshake{kind: l.kind, node: n.name, ep: l.Endpoint, options: options, early: early, connected: a.onConnected})
@@ -110,6 +114,7 @@ func (a *attempt) connect(ctx context.Context) dialed {
 		}
 	}
 	if d.err == nil && !early {
+		// The peer has admitted this connection, so the next may send its first call early again.
 		p.mu.Lock()
 		n.cautious = false
 		p.mu.Unlock()
@@ -157,10 +162,12 @@ func (a *attempt) judgeDial(isOverdue bool) (final bool) {
 	stage, err, thirdsErr := a.stage, a.directErr, a.thirdsErr
 	a.mu.Unlock()
 	if stage == connected || err == nil && !isOverdue {
+		// The handshake decides now, or the direct way still has time.
 		return false
 	}
 	l := a.link
 	if err == nil && l.pool.isLeaf(l.peer.name) {
+		// A leaf is not dialed, so what is overdue is its call back.
 		err = errNoCallBack
 	}
 	err = withThirds(cmp.Or(err, errNoConnection), thirdsErr)

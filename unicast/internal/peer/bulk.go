@@ -60,6 +60,7 @@ func (l *Link) NoteReply(topic string, size int) {
 	if size > largeCall {
 		l.peer.largeReplies.Or(topicBit(topic))
 	} else if l.IsBulk() {
+		// The replies have become small, so the topic may return to the connection for calls.
 		l.peer.largeReplies.And(^topicBit(topic))
 	}
 }
@@ -75,6 +76,7 @@ func (l *Link) Bulk(ctx context.Context, class Class) *Link {
 	bulk := p.Enter(kind, n.name)
 	if bulk == nil {
 		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < bulkTrips*l.Progress().RoundTrip {
+			// The dial would use up the call's time.
 			return nil
 		}
 		if level, _ := l.Protocol(ctx); level < codec.LinksProtocol || !l.MayGetBulk(class) {
@@ -84,6 +86,7 @@ func (l *Link) Bulk(ctx context.Context, class Class) *Link {
 	}
 	switch {
 	case bulk == nil && ctx.Err() == nil:
+		// The dial has failed. Further calls do not each wait for another one.
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		n.noBulkUntil = time.Now().Add(noBulkTime)
@@ -98,6 +101,7 @@ func (l *Link) Bulk(ctx context.Context, class Class) *Link {
 func (l *Link) OpenBulk(class Class) *Link {
 	bulk := l.pool.Enter(bulkKind(class), l.peer.name)
 	if bulk != nil && bulk.Endpoint != l.Endpoint {
+		// One of the two links leads to an endpoint that the node has given up.
 		bulk.Release()
 		return nil
 	}

@@ -73,6 +73,7 @@ func (l *Link) carryUnwritten(err error) {
 	next, spliced := written, false
 	if l.kept != nil {
 		if copies, first, ok := l.kept.take(); ok {
+			// The copies include the unwritten pushes, and also those that the third node may have lost.
 			frames, next, spliced = copies, first, true
 		}
 	}
@@ -84,6 +85,7 @@ func (l *Link) carryUnwritten(err error) {
 	progressed := next > s.next || spliced && l.isOpen() && time.Since(l.openedAt) > confirmAfter
 	s.next, s.written, s.broke = next, max(s.written, written), err != errMoved
 	c := l.peer.carried
+	// If the link broke while it queued carried pushes, the rest of them is still there, and goes behind these.
 	if c == nil {
 		if len(pushes) == 0 {
 			return
@@ -110,10 +112,12 @@ func (l *Link) toCarried(frames [][]byte) (pushes []carriedPush, size int) {
 	for _, frame := range frames {
 		push := carriedPush{frame: frame}
 		if index, _, ok := codec.ParseShort(frame); ok {
+			// The index of a short frame means nothing on another connection.
 			push.topic = targets[index].Topic
 		} else if d, ok := codec.ParseDefinition(frame); ok {
 			push.frame = d.Envelope
 		} else if _, ok := series.ParseStart(frame); ok {
+			// The next link makes a Start of its own.
 			continue
 		}
 		pushes, size = append(pushes, push), size+len(push.frame)
@@ -128,6 +132,7 @@ func (l *Link) sendCarried() error {
 	l.greetings = l.out.Stats().MessagesOut
 	p.mu.Lock()
 	if n.carried != nil && n.carried.numbering.instance != l.Endpoint.Instance {
+		// The pushes were accepted for an instance that has ended.
 		p.loseCarriedLocked(n, ErrReplaced)
 	}
 	c := n.carried
@@ -164,6 +169,7 @@ func (p *Pool) redialForCarried(n *peer) {
 	defer p.mu.Unlock()
 	c := n.carried
 	if c == nil || c.guarded {
+		// Nothing is carried, or the goroutine of another ended link sees to it.
 		return
 	}
 	c.guarded = true
@@ -175,6 +181,7 @@ func (p *Pool) redialForCarried(n *peer) {
 		p.mu.Lock()
 		switch {
 		case !ownerless():
+			// During the lookup a new link has taken the pushes over, or they were given up.
 		case p.IsClosing():
 			p.loseCarriedLocked(n, ErrClosed)
 		case NodeFailed(err) && c.spliced && !p.draining.Load() && time.Since(c.since) <= p.IdleTimeout:
@@ -190,6 +197,7 @@ func (p *Pool) redialForCarried(n *peer) {
 			p.loseCarriedLocked(n, c.err)
 		default:
 			if err := p.startLinkLocked(n, Pushes, ep); err != nil {
+				// All connections are in use, or the pool is closing.
 				c.tries, c.err = c.tries+1, err
 				pause := redial.After(c.tries)
 				p.mu.Unlock()

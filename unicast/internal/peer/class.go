@@ -23,6 +23,7 @@ const (
 func ClassOf(topic string, job bool) Class {
 	family, _, _ := strings.Cut(topic, ".")
 	switch {
+	// A request to a line names a group too, so it must be told apart before the jobs.
 	case family == "$line":
 		return Lines
 	case job:

@@ -127,6 +127,7 @@ func (l *Link) Protocol(ctx context.Context) (int, error) {
 
 // Protocol returns the protocol of node, and connects if it has to ask.
 func (p *Pool) Protocol(ctx context.Context, node string) (int, *Failure) {
+	// The protocol is remembered beyond the life of a link.
 	if ep, err := p.Directory.Lookup(node, ServiceCalls); err == nil {
 		if level := p.knownProtocol(node, ep.Instance); level != 0 {
 			return level, nil

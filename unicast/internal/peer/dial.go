@@ -75,6 +75,7 @@ func (l *Link) dial(after []*Link) (connection, error) {
 		}
 	}
 	if stalls := l.stalls(); stalls > 0 {
+		// The last links connected and then got no push through. Without a pause they would spin.
 		await.Sleep(l.ctx, redial.After(stalls-1))
 	}
 	ctx, cancel := context.WithCancel(l.ctx)
@@ -120,6 +121,7 @@ func (l *Link) noteFailure(err error, final bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if l.isRetired {
+		// Its users are looking for another link already.
 		return
 	}
 	if final || !l.hasFailed { // a final error also has what the third nodes said
@@ -161,6 +163,7 @@ func (l *Link) awaitOpen(ctx context.Context, patience Patience, failed <-chan s
 		case <-failed:
 			woken = true
 		case <-l.retired:
+			// The link was given up during the dial.
 		case <-ctx.Done():
 		}
 		l.pool.mu.Lock()
@@ -168,6 +171,7 @@ func (l *Link) awaitOpen(ctx context.Context, patience Patience, failed <-chan s
 		failed = l.failed.Next()
 		l.pool.mu.Unlock()
 		switch {
+		// Even a caller that waits through failed dials ends at a failed authentication.
 		case woken && (patience != UntilOpen || errors.Is(last, sp.ErrIdentity)):
 			return last
 		case ctx.Err() != nil && last != nil:

@@ -50,6 +50,7 @@ func (s *steering) pathOf(conn net.Conn, node string) path {
 	spliced, _ := conn.(*underlay.Spliced)
 	if spliced != nil && spliced.Via != "" {
 		p := path{Way: underlay.Way{Kind: underlay.WayRelayed, Via: spliced.Via}}
+		// The home of a leaf is its usual way, and is not reported as a relay.
 		if !spliced.Home {
 			p.Via = spliced.Via
 		}
@@ -137,6 +138,7 @@ func (p *Pool) ProbeDirectly(ctx context.Context, node string, ep codec.Endpoint
 func (l *Link) greet(ctx context.Context, conn connection, relay string) error {
 	c := control{pool: l.pool, node: l.peer.name, instance: l.Endpoint.Instance}
 	out, pushes := conn.(*sp.PushConn)
+	// Only a connection for calls can answer. On one for pushes, the greeting is merely written.
 	if !pushes {
 		c.conn = conn.(*sp.RequestConn)
 		ctx, cancel := context.WithTimeout(ctx, greetingTime+dialTrips*c.conn.Progress().RoundTrip)

@@ -47,6 +47,7 @@ type kept struct {
 // startKeeping makes l keep its pushes, if a third node splices it. No push has been queued yet.
 func (l *Link) startKeeping() {
 	p, level := l.pool, l.KnownProtocol()
+	// A peer whose protocol is not known yet may confirm, so its pushes are copied until it has answered.
 	if !l.Progress().Spliced || level != 0 && level < series.Protocol {
 		return
 	}
@@ -84,6 +85,7 @@ func (k *kept) send(ctx context.Context, head, body []byte) error {
 	}()
 	fits := func() bool { return k.memory.Fits(len(head) + len(body) + keptOverhead) }
 	if !fits() {
+		// Only a confirmation makes room, so the peer is asked at once.
 		k.starved = true
 		k.wake()
 	}
@@ -127,6 +129,7 @@ func (k *kept) addLocked(head, body []byte) {
 	before := k.memory.Held()
 	k.memory.Force(size + keptOverhead)
 	if before == 0 || before < k.enough && k.memory.Held() >= k.enough {
+		// The first copy starts the timer for a question, and many copies make it due.
 		k.wake()
 	}
 }
@@ -229,6 +232,7 @@ func (l *Link) collectConfirmations(id uint64) {
 		number, err := l.askConfirmed(id)
 		switch {
 		case err == errNoCheck:
+			// No confirmation will come, and the copies would fill up and block all pushes.
 			l.kept.stop()
 			return
 		case err == nil && l.kept.confirm(number):
@@ -242,6 +246,7 @@ func (l *Link) collectConfirmations(id uint64) {
 func (l *Link) askConfirmed(id uint64) (uint64, error) {
 	p, node := l.pool, l.peer.name
 	if !p.hasSlotForCalls(l.peer) {
+		// The question is not worth evicting another connection.
 		return 0, errNoCheck
 	}
 	ctx, cancel := context.WithTimeout(l.ctx, p.TimeFor(node, 3*dialTrips, 3*p.Heartbeat))

@@ -77,6 +77,7 @@ func newLinkLocked(p *Pool, n *peer, kind Kind, ep codec.Endpoint) *Link {
 	l.target = Target{Node: n.name, Topic: anyTopic, kind: kind, Link: l}
 	if kind != Pushes {
 		if n.slots == nil || n.slotsAt != ep {
+			// This is the first link to the endpoint. Later ones share its slots, since calls on a retired link still count.
 			n.slots, n.slotsAt = p.newSlots(), ep
 		}
 		l.numbers, l.slots = p.CallNumbers(n.name), n.slots
@@ -140,6 +141,7 @@ func (l *Link) admitUsers() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if l.kind == Pushes && n.carried != nil {
+		// sendCarried has queued all of them.
 		l.stall = n.carried.stall
 		n.endCarriedLocked()
 	}
@@ -179,11 +181,14 @@ func (l *Link) serve(conn connection) error {
 		case <-conn.Done():
 			l.Retire(sp.ErrConnectionLost)
 		case <-l.retired:
+			// The loop ends, and the users drain below.
 		case <-renew:
+			// A certificate is about to expire. The next user dials anew.
 			l.Retire(nil)
 		case <-idle.C:
 			checks++
 			if l.used.Load() >= epoch || !l.idle() || l.isReserve() {
+				// The link was used since the last check, or is still needed.
 				checks = 0
 			}
 			epoch = p.epoch.Add(1)
@@ -214,6 +219,7 @@ func (l *Link) drain(conn connection) (broke bool) {
 		}
 	}
 	if isDone(conn) || l.out == nil || l.ctx.Err() != nil {
+		// The connection has broken, carries no pushes, or was cut off. Nothing is left to wait for.
 		return isDone(conn)
 	}
 	ctx, cancel := context.WithCancel(l.ctx)
@@ -221,6 +227,7 @@ func (l *Link) drain(conn connection) (broke bool) {
 	moving, stop := l.whileMoving(ctx, drainTimeout)
 	defer stop()
 	defer context.AfterFunc(moving, func() {
+		// During a Shutdown, its context limits the wait instead.
 		if !l.pool.draining.Load() {
 			cancel()
 		}
@@ -244,6 +251,7 @@ func (l *Link) finish() {
 	if l.out != nil {
 		p.closed.addPushed(l)
 	}
+	// An evicted link has passed its slot on already.
 	if !l.evicted {
 		p.used--
 	}
@@ -258,12 +266,14 @@ func (l *Link) Retire(cause error) {
 }
 
 func (l *Link) retireLocked(cause error) {
+	// A dial has no calls to finish, so it ends even without a cause.
 	if cause != nil || !l.isOpen() {
 		l.cancel(cmp.Or(cause, errMoved))
 	}
 	if !l.isRetired {
 		l.isRetired, l.peer.current[l.kind] = true, nil
 		if l.isOpen() && l.Conn != nil && isDone(l.Conn) && !l.Conn.Admitted() {
+			// The peer may have rejected the connection after a call was sent early.
 			l.peer.cautious = true
 		}
 		l.users.Shut()
@@ -279,6 +289,7 @@ func (l *Link) replace(grace time.Duration) {
 	defer stop()
 	<-moving.Done()
 	if l.ctx.Err() == nil {
+		// The grace is over, and the link has not closed by itself.
 		l.Retire(sp.ErrConnectionLost)
 	}
 }

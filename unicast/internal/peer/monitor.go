@@ -64,6 +64,7 @@ func (m *monitor) replaceLostLinks() {
 	links, before := m.openLinks(m.peer.name), m.unanswered
 	m.unanswered = nil
 	if len(links) < 2 {
+		// There is no other link to compare with. The liveness check covers a single one.
 		return
 	}
 	m.unanswered = make(map[*Link]time.Time)
@@ -112,14 +113,17 @@ func (m *monitor) check() {
 	l, err := m.pingOverLink(ctx)
 	switch {
 	case err == nil:
+		// The link works, so a later silence is a new fault, and need not wait for replacePause.
 		m.since = time.Now()
 		m.mu.Lock()
 		m.peer.replaced = time.Time{}
 		m.mu.Unlock()
 		return
 	case isMoot():
+		// The peer was heard meanwhile, a transfer is crawling, or the monitor has ended.
 		return
 	case err == errNoCheck || l != nil && isDone(l.Conn):
+		// No ping was possible, or its connection has broken. Neither is silence.
 		m.since = began
 		return
 	}
@@ -127,6 +131,7 @@ func (m *monitor) check() {
 	switch {
 	case isMoot(): // the first ping may have been answered late
 	case answers:
+		// The peer lives, and only the old connection is silent.
 		m.since = time.Now()
 		if l != nil {
 			m.replaceSilentLink(l)
@@ -174,6 +179,7 @@ func (m *monitor) pingOverLink(ctx context.Context) (*Link, error) {
 		l, failure = m.Connect(dialing, Calls, m.peer.name, UntilOpen)
 		if failure != nil {
 			if dialing.Err() == nil {
+				// The attempt failed before its time was up, as when the node is not listed. That is no silence.
 				return nil, errNoCheck
 			}
 			return nil, failure.Err
@@ -218,6 +224,7 @@ func (m *monitor) answersOnNewConnection(ctx context.Context, silent *Link) bool
 	defer cancel()
 	d := m.handshake(ctx, handshake{kind: Calls, node: node, ep: ep, options: taken.again()})
 	if err := d.err; err != nil {
+		// Through a relay, a rejection may be the relay's, and says nothing about the peer.
 		isRejected := sockerr.Refused(err) || sockerr.Reset(err) || errors.Is(err, sp.ErrHandshake)
 		return ctx.Err() == nil && isRejected && taken.Via == ""
 	}

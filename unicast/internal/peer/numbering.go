@@ -31,6 +31,7 @@ func (l *Link) continueSeries(c *carried) error {
 	s, _ := p.numberings.Get(node, numberedPeers)
 	p.mu.Unlock()
 	if c != nil {
+		// Carried pushes keep their numbering, even if the pool has evicted it.
 		s = c.numbering
 	}
 

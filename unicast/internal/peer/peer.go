@@ -103,6 +103,7 @@ func (p *Pool) Follow(ctx context.Context, kind Kind) {
 			p.updatePresence(set)
 		}
 		for _, l := range p.currentLinks(kind) {
+			// A relayed link also depends on its relay, which may be what has changed.
 			if set[l.peer.name] != l.Endpoint || l.isOpen() && l.Via != "" {
 				l.reconcile()
 			}
@@ -127,6 +128,7 @@ func (p *Pool) updatePresence(set map[string]codec.Endpoint) {
 		n.noteGoneLocked()
 		n.silent, n.replaced = time.Time{}, time.Time{}
 		if len(n.links) == 0 && n.carried == nil && !n.cancelling && time.Since(n.gone) >= p.RestartWait {
+			// No call waits for this node's return any more.
 			delete(p.peers, node)
 		}
 	}
@@ -164,6 +166,7 @@ func (p *Pool) GoneSince(node string, err error) (time.Time, bool) {
 	}
 	n := p.peers[node]
 	if n == nil {
+		// The node was never there, or has been gone for long.
 		return time.Time{}, false
 	}
 	n.noteGoneLocked()
@@ -179,6 +182,7 @@ func (l *Link) reconcile() {
 	case err != nil:
 		l.Retire(nil) // a node that shuts down may be about to answer
 	case ep != l.Endpoint:
+		// A restart cuts the calls off. After a mere change of address they may finish.
 		l.Retire(restarted(l.Endpoint, ep))
 	case l.isOpen() && l.Via != "":
 		if _, err := l.pool.Directory.Lookup(l.Via, ServiceCalls); NodeFailed(err) {

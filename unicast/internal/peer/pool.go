@@ -100,6 +100,7 @@ func (p *Pool) Warn(msg string, args ...any) {
 			p.log.Warn(msg, args...)
 		})
 	default:
+		// The log is blocked, so the line is dropped.
 	}
 }
 
@@ -135,6 +136,7 @@ func (p *Pool) Connect(ctx context.Context, kind Kind, node string, patience Pat
 			}
 			l.Release()
 		}
+		// If the link was retired during its dial, or the lookup may be outdated, the loop looks the node up again.
 		if err != nil && err != errMoved {
 			return nil, &Failure{ep.URL, err}
 		}
@@ -190,6 +192,7 @@ func (p *Pool) startLinkLocked(n *peer, kind Kind, ep codec.Endpoint) error {
 			continue
 		}
 		if cause := restarted(l.Endpoint, ep); cause != nil {
+			// A retired link to the node's last instance still has users, whose answers will not come.
 			l.retireLocked(cause)
 		}
 		if kind == Pushes {

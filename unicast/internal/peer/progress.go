@@ -108,6 +108,7 @@ func (p *Pool) LastHeard(node string, instance uint64) (last time.Time) {
 			continue
 		}
 		signs := []time.Time{last, l.Conn.LastRead()}
+		// On a spliced link it is the third node that acknowledges bytes.
 		if !l.Spliced {
 			p.mu.RLock()
 			signs = append(signs, l.peer.crawled)
@@ -145,6 +146,7 @@ func (p *Pool) RoundTrip(node string) time.Duration {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
 	if n := p.peers[node]; n != nil {
+		// No open link has a measurement, so that of the last dial must do.
 		return n.lastTrip
 	}
 	return 0

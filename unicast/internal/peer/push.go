@@ -50,9 +50,11 @@ func (l *Link) Push(ctx context.Context, env *codec.Envelope, e *Encoder) error 
 	e.Head = e.Head[:0]
 	switch {
 	case t != nil && t.defined.Load():
+		// The peer knows the topic's index, so two bytes replace the envelope.
 		head := codec.ShortHead(t.index)
 		e.Head = append(e.Head, head[:]...)
 	case t != nil:
+		// The topic's first push on this link defines the index, and has its whole envelope.
 		e.Head = codec.Definition{Index: t.index, Base: l.topics.base}.Append(e.Head)
 		fallthrough
 	default:
@@ -96,10 +98,12 @@ func (l *Link) shortTarget(env *codec.Envelope) *Target {
 	level := l.KnownProtocol()
 	if level == 0 {
 		if n := s.whole.Add(1); n >= shortAfter && n&(n-1) == 0 {
+			// The question is repeated at each power of two, in case it got no answer.
 			l.protocolSoon()
 		}
 	}
 	if level < 2 || !env.Headers.IsZero() || strings.HasPrefix(env.Topic, "$") {
+		// The peer is not known to read short frames, or a short frame cannot stand for this envelope.
 		return nil
 	}
 	s.mu.Lock()

@@ -64,6 +64,7 @@ func (l *Link) TakeSlot(ctx context.Context, class Class, topic string, size int
 	case !slot.IsHeld() && ctx.Err() != nil:
 		return slot, Busy(ctx, l.slots[class].Taken(), "requests in flight")
 	case !slot.IsHeld() || l.users.IsShut():
+		// The link was retired during the wait. The call retries on the next one.
 		slot.Release()
 		return slot, sp.ErrConnectionLost
 	}

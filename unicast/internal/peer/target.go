@@ -32,11 +32,13 @@ const anyTopic = "\x00"
 func (p *Pool) TryCall(node, topic string, size int) (_ *Target, slot slots.Slot) {
 	t := p.cached(Calls, node, topic)
 	if t == nil || t.Link.WantsBulk(User, topic, size) {
+		// The call may be bulk, which has a target of its own.
 		t = p.cached(bulkKind(User), node, topic)
 		if t == nil || !t.Link.WantsBulk(User, topic, size) {
 			return nil, slot
 		}
 	}
+	// The topic is not validated yet, and must not select the link's own target.
 	if topic == anyTopic || !t.Link.users.Enter() {
 		return nil, slot
 	}
@@ -52,12 +54,14 @@ func (p *Pool) TryCall(node, topic string, size int) (_ *Target, slot slots.Slot
 func (p *Pool) cached(kind Kind, node, topic string) *Target {
 	t := p.quickCell(kind, node, topic).Load()
 	if !t.is(kind, node, topic) {
+		// Another target may have taken that cell.
 		t = p.hashedCell(kind, node, topic).Load()
 		if !t.is(kind, node, topic) {
 			return nil
 		}
 	}
 	if t.generation.Load() != p.generation.Load() || t.Link.users.IsShut() {
+		// The cluster has changed since t was validated, or the link is retired.
 		return nil
 	}
 	return t
@@ -108,6 +112,7 @@ func (l *Link) touch() {
 func (l *Link) Prepare(env *codec.Envelope) {
 	p, s := l.pool, &l.topics
 	if p.generation == nil || l.Via != "" || p.cached(l.kind, env.To, env.Topic) != nil {
+		// The Directory announces no changes, the general way must count relayed calls, or the target is ready.
 		return
 	}
 	s.mu.Lock()
@@ -150,6 +155,7 @@ func (p *Pool) Enter(kind Kind, node string) *Link {
 		}
 	}
 	if !t.Link.users.Enter() {
+		// The link was retired just now.
 		return nil
 	}
 	return t.Link

@@ -21,6 +21,7 @@ func (p *Pool) Request(w *Waiter, need Need, ready interface{ Ready() }) bool {
 	defer p.mu.Unlock()
 	t := p.topics.get(need.Topic)
 	p.serveLocked(t) // the window may have grown
+	// A call does not pass the earlier ones of its topic.
 	if t.line.Len() == 0 {
 		if k := p.kindForLocked(t, &need); k != none {
 			w.Slot = p.takeLocked(t, need.Size, k)
@@ -75,6 +76,7 @@ func (p *Pool) grantLocked(freed *Slot) {
 		t := turn.Value.(*topic)
 		turn = turn.Next()
 		if freed.kind == common && !p.hasCommonLocked(&t.first().need) {
+			// The freed slot is taken again, or the window has shrunk.
 			break
 		}
 		// The search ends with one call for a spare slot, or each release would look at all topics.

@@ -95,6 +95,7 @@ func (s *Slot) Release() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.countLocked(s, -1)
+	// While few slots are taken, the rate of answers is that of the callers, and not of the link.
 	if s.kind == common && 2*p.common.calls >= p.Calls {
 		p.window.answered++
 	}
@@ -112,6 +113,7 @@ func (p *Pool) TryTake(need Need) Slot {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	t := p.topics.get(need.Topic)
+	// Calls that wait go first.
 	if p.waiting.Len() > 0 || p.kindForLocked(t, &need) != common {
 		return Slot{}
 	}

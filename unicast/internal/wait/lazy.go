@@ -61,9 +61,11 @@ func (c *Lazy) context() *realContext {
 		r := new(realContext)
 		r.Context, r.cancel = context.WithDeadline(c.Parent, c.Until)
 		if old == stopped {
+			// Stop came first, so the context begins cancelled.
 			r.cancel()
 		}
 		if !c.real.CompareAndSwap(old, r) {
+			// Stop or another caller was quicker. The loop takes their result.
 			r.cancel()
 		}
 	}
