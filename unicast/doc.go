@@ -22,7 +22,8 @@
 //
 // A handler sees a message at most once. Send and Request are retried over new connections
 // within their context, and the receiving instance (one run of a node) recognizes copies by their
-// id. A push is sent again only if it was never wholly written. The options of a call are
+// id. A push is sent again only if it was never wholly written, or if it went through a home or relay
+// and the receiver has not confirmed it. The receiver skips such copies. The options of a call are
 // [Idempotent], [Accepted], [Key], [TTL] and [ReportVia].
 //
 // [WithHeaders] adds headers, such as a W3C traceparent, to messages of every kind.

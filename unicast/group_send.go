@@ -80,7 +80,7 @@ func (r *memberCall) result(a *jobs.Attempt) jobs.Result {
 	return result
 }
 
-// replyNote is what judge keeps of a reply for the sender of a job.
+// replyNote is what readReply keeps of a reply for the sender of a job.
 type replyNote struct {
 	room           uint16
 	unknownVersion bool // the peer could not even read the id

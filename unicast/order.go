@@ -71,7 +71,7 @@ func (o *order) confirmation(env *codec.Envelope) []byte {
 	return nil
 }
 
-// beginTurn waits until the push env may be handled; s.endPush must follow.
+// beginTurn waits until the push env may be handled; conn.endPush must follow.
 // False means that it is a repeat or comes too late, and has been accounted for.
 func (m *Messenger) beginTurn(ctx context.Context, conn *inboundConn, env *codec.Envelope, in *sp.Inbound) bool {
 	if !conn.lane.carries(env) {

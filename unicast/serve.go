@@ -34,7 +34,7 @@ func (m *Messenger) onRequest(ctx context.Context, in sp.Inbound) []byte {
 	return m.receiveCall(ctx, conn, &in)
 }
 
-// beginCall admits call number seq, and gives s.run the context for its handler. False means that the
+// beginCall admits call number seq, and gives conn.run the context for its handler. False means that the
 // Messenger is closing or has seen that number, and that nothing was recorded.
 func (m *Messenger) beginCall(conn *inboundConn, r *knownRoute, seq uint64, size int, deadline time.Time) bool {
 	if !m.handlers.Enter() {

@@ -335,7 +335,7 @@ func (c *Call) causeLocked(now time.Duration) error {
 	return nil
 }
 
-// errExpiredInLine is await.Cause for the context of call.waiting.
+// errExpiredInLine is await.Cause for the context of callState.waiting.
 var errExpiredInLine = fmt.Errorf("%w: %w", context.DeadlineExceeded, ErrExpired)
 
 // mayExpire reports whether the TTL limits the present wait. It does not limit the wait for a reply.

@@ -54,7 +54,7 @@ type Link struct {
 	open     atomic.Bool   // written under pool.mu
 	users    wait.Gate     // calls that use it or wait for it; shut when it is retired
 	used     atomic.Uint64 // see touch
-	probing  atomic.Bool   // a goroutine of Suspect or learnProtocol runs
+	probing  atomic.Bool   // a goroutine of Suspect or protocolSoon runs
 	protocol atomic.Int32  // see KnownProtocol
 	relaying atomic.Int64  // bytes; see EnterRelay
 
