@@ -13,7 +13,7 @@ import (
 )
 
 // carried are the pushes that a link had accepted and not written when it ended. Before them come
-// the repeats: those that a spliced link had written and kept; see kept. They go first on the next link
+// the repeats: those that a spliced link had written and holds in its resendBuffer. They go first on the next link
 // to the same instance, and are lost when none could be written for IdleTimeout.
 //
 // Exactly one goroutine owns them: that of the link which dials or sends for them, or else that
@@ -71,8 +71,8 @@ func (l *Link) carryUnwritten(err error) {
 	frames := l.out.Unsent()
 	written := s.next + max(l.out.Stats().MessagesOut, l.greetings) - l.greetings
 	next, spliced := written, false
-	if l.kept != nil {
-		if copies, first, ok := l.kept.take(); ok {
+	if l.resend != nil {
+		if copies, first, ok := l.resend.take(); ok {
 			// The copies include the unwritten pushes, and also those that the third node may have lost.
 			frames, next, spliced = copies, first, true
 		}
@@ -143,7 +143,7 @@ func (l *Link) sendCarried() error {
 	if err := l.continueSeries(c); err != nil {
 		return err
 	}
-	l.startKeeping()
+	l.startResendBuffer()
 	var e Encoder
 	for c != nil && len(c.pushes) > 0 {
 		push := c.pushes[0]

@@ -34,7 +34,7 @@ type Link struct {
 	out       *sp.PushConn    // for Pushes
 	greetings uint64          // messages on out that were no pushes
 	numbering *numbering      // of the pushes
-	kept      *kept           // nil: written pushes are forgotten
+	resend    *resendBuffer   // nil: written pushes are forgotten
 
 	pool    *Pool
 	peer    *peer
@@ -309,7 +309,7 @@ func (l *Link) retireIfIdle() {
 	}
 }
 
-// idle reports whether l is open, and has neither users nor queued or kept pushes.
+// idle reports whether l is open, and has neither users nor queued or unconfirmed pushes.
 func (l *Link) idle() bool {
 	if !l.isOpen() || l.users.Count() > 0 {
 		return false
@@ -318,6 +318,6 @@ func (l *Link) idle() bool {
 		return true
 	}
 	messages, _ := l.out.Queued()
-	unconfirmed, _ := l.kept.state()
+	unconfirmed, _ := l.resend.state()
 	return messages == 0 && !unconfirmed
 }

@@ -260,7 +260,7 @@ func (p *Pool) Drain(ctx context.Context) {
 		p.mu.RUnlock()
 		for _, l := range pushing {
 			l.out.Shut()
-			if l.out.Drain(ctx) != nil || !l.kept.awaitConfirmed(ctx) || isDone(l.out) { // its other pushes will be carried
+			if l.out.Drain(ctx) != nil || !l.resend.awaitConfirmed(ctx) || isDone(l.out) { // its other pushes will be carried
 				ends = append(ends, l.closed)
 			}
 		}

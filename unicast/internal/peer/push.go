@@ -36,8 +36,8 @@ func (p *Pool) TryPush(node, topic string, body []byte) bool {
 		return false
 	}
 	t.Link.touch()
-	if k := t.Link.kept; k != nil {
-		return k.offer(codec.ShortHead(t.index), body)
+	if b := t.Link.resend; b != nil {
+		return b.offer(codec.ShortHead(t.index), body)
 	}
 	return t.out.Offer(codec.ShortHead(t.index), body)
 }
@@ -74,8 +74,8 @@ func (l *Link) Push(ctx context.Context, env *codec.Envelope, e *Encoder) error 
 }
 
 func (l *Link) queue(ctx context.Context, head, body []byte) error {
-	if l.kept != nil {
-		return l.kept.send(ctx, head, body)
+	if l.resend != nil {
+		return l.resend.send(ctx, head, body)
 	}
 	return l.out.Send(ctx, head, body)
 }

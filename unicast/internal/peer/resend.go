@@ -20,15 +20,15 @@ import (
 // the sender has closed it, and its kernel would then drop the unsent bytes.
 
 const (
-	minKeptBytes = 4 << 20 // for a smaller Config.QueueBytes: the copies are also the window of the link
-	keptOverhead = 32      // bytes for each copy
-	keptBlock    = 16 << 10
+	minResendBytes = 4 << 20 // for a smaller Config.QueueBytes: the copies are also the window of the link
+	copyOverhead   = 32      // bytes for each copy
+	copyBlock      = 16 << 10
 
 	confirmAfter = time.Second // or when a quarter of the memory is used
 )
 
-// kept are the copies of the pushes that a link has accepted, and its peer has not confirmed.
-type kept struct {
+// resendBuffer holds copies of the pushes that a link has accepted, and its peer has not confirmed.
+type resendBuffer struct {
 	out *sp.PushConn
 
 	mu      sync.Mutex
@@ -44,15 +44,15 @@ type kept struct {
 	due     chan struct{}
 }
 
-// startKeeping makes l keep its pushes, if a third node splices it. No push has been queued yet.
-func (l *Link) startKeeping() {
+// startResendBuffer makes l keep its pushes, if a third node splices it. No push has been queued yet.
+func (l *Link) startResendBuffer() {
 	p, level := l.pool, l.KnownProtocol()
 	// A peer whose protocol is not known yet may confirm, so its pushes are copied until it has answered.
 	if !l.Progress().Spliced || level != 0 && level < series.Protocol {
 		return
 	}
-	limit := max(p.SP.QueueBytes, minKeptBytes)
-	l.kept = &kept{
+	limit := max(p.SP.QueueBytes, minResendBytes)
+	l.resend = &resendBuffer{
 		out: l.out, first: l.numbering.next, memory: p.Overlay.Budget.Account(limit), enough: limit / 4,
 		due: make(chan struct{}, 1),
 	}
@@ -61,43 +61,43 @@ func (l *Link) startKeeping() {
 }
 
 // offer is sp.PushConn.Offer, and keeps a copy.
-func (k *kept) offer(head [2]byte, body []byte) bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.sending || !k.memory.Fits(len(head)+len(body)+keptOverhead) || !k.out.Offer(head, body) {
+func (b *resendBuffer) offer(head [2]byte, body []byte) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.sending || !b.memory.Fits(len(head)+len(body)+copyOverhead) || !b.out.Offer(head, body) {
 		return false
 	}
-	k.addLocked(head[:], body)
+	b.addLocked(head[:], body)
 	return true
 }
 
 // send is sp.PushConn.Send, and keeps a copy. It also waits for room among the copies.
-func (k *kept) send(ctx context.Context, head, body []byte) error {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if !k.changed.Await(&k.mu, ctx.Done(), k.out.Done(), func() bool { return !k.sending }) {
+func (b *resendBuffer) send(ctx context.Context, head, body []byte) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !b.changed.Await(&b.mu, ctx.Done(), b.out.Done(), func() bool { return !b.sending }) {
 		return notQueued(ctx)
 	}
-	k.sending = true
+	b.sending = true
 	defer func() {
-		k.sending, k.starved = false, false
-		k.changed.Notify()
+		b.sending, b.starved = false, false
+		b.changed.Notify()
 	}()
-	fits := func() bool { return k.memory.Fits(len(head) + len(body) + keptOverhead) }
+	fits := func() bool { return b.memory.Fits(len(head) + len(body) + copyOverhead) }
 	if !fits() {
 		// Only a confirmation makes room, so the peer is asked at once.
-		k.starved = true
-		k.wake()
+		b.starved = true
+		b.wake()
 	}
-	if !k.changed.Await(&k.mu, ctx.Done(), k.out.Done(), fits) {
+	if !b.changed.Await(&b.mu, ctx.Done(), b.out.Done(), fits) {
 		return notQueued(ctx)
 	}
 
-	k.mu.Unlock()
-	err := k.out.Send(ctx, head, body)
-	k.mu.Lock()
+	b.mu.Unlock()
+	err := b.out.Send(ctx, head, body)
+	b.mu.Lock()
 	if err == nil {
-		k.addLocked(head, body)
+		b.addLocked(head, body)
 	}
 	return err
 }
@@ -110,105 +110,105 @@ func notQueued(ctx context.Context) error {
 	return fmt.Errorf("%w: %w", sp.ErrNotSent, sp.ErrConnectionLost)
 }
 
-func (k *kept) addLocked(head, body []byte) {
-	if k.off {
+func (b *resendBuffer) addLocked(head, body []byte) {
+	if b.off {
 		return
 	}
 	size := len(head) + len(body)
 	var frame []byte
-	if size > keptBlock/8 {
+	if size > copyBlock/8 {
 		frame = make([]byte, 0, size)
 	} else {
-		if len(k.block) < size {
-			k.block = make([]byte, keptBlock)
+		if len(b.block) < size {
+			b.block = make([]byte, copyBlock)
 		}
-		frame, k.block = k.block[:0:size], k.block[size:]
+		frame, b.block = b.block[:0:size], b.block[size:]
 	}
-	k.frames = append(k.frames, append(append(frame, head...), body...))
+	b.frames = append(b.frames, append(append(frame, head...), body...))
 
-	before := k.memory.Held()
-	k.memory.Force(size + keptOverhead)
-	if before == 0 || before < k.enough && k.memory.Held() >= k.enough {
+	before := b.memory.Held()
+	b.memory.Force(size + copyOverhead)
+	if before == 0 || before < b.enough && b.memory.Held() >= b.enough {
 		// The first copy starts the timer for a question, and many copies make it due.
-		k.wake()
+		b.wake()
 	}
 }
 
-// awaitConfirmed waits until k, which may be nil, has no copies. It returns false if ctx or the connection ends first.
-func (k *kept) awaitConfirmed(ctx context.Context) bool {
-	if k == nil {
+// awaitConfirmed waits until b, which may be nil, has no copies. It returns false if ctx or the connection ends first.
+func (b *resendBuffer) awaitConfirmed(ctx context.Context) bool {
+	if b == nil {
 		return true
 	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.enough = 1 // no further push follows, so any copy is worth a question
-	k.wake()
-	return k.changed.Await(&k.mu, ctx.Done(), k.out.Done(), func() bool { return len(k.frames) == 0 })
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.enough = 1 // no further push follows, so any copy is worth a question
+	b.wake()
+	return b.changed.Await(&b.mu, ctx.Done(), b.out.Done(), func() bool { return len(b.frames) == 0 })
 }
 
-// wake has collectConfirmations look at k again.
-func (k *kept) wake() {
+// wake has collectConfirmations look at b again.
+func (b *resendBuffer) wake() {
 	select {
-	case k.due <- struct{}{}:
+	case b.due <- struct{}{}:
 	default:
 	}
 }
 
 // confirm drops the copies below a number, and reports whether there were any.
-func (k *kept) confirm(number uint64) bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.confirmLocked(number)
+func (b *resendBuffer) confirm(number uint64) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.confirmLocked(number)
 }
 
-func (k *kept) confirmLocked(number uint64) bool {
-	count := min(max(number, k.first)-k.first, uint64(len(k.frames)))
-	for _, frame := range k.frames[:count] {
-		k.memory.Give(len(frame) + keptOverhead)
+func (b *resendBuffer) confirmLocked(number uint64) bool {
+	count := min(max(number, b.first)-b.first, uint64(len(b.frames)))
+	for _, frame := range b.frames[:count] {
+		b.memory.Give(len(frame) + copyOverhead)
 	}
-	clear(k.frames[:count])
-	k.frames = k.frames[count:]
-	k.first += count
-	if len(k.frames) == 0 {
-		k.frames, k.block = nil, nil
+	clear(b.frames[:count])
+	b.frames = b.frames[count:]
+	b.first += count
+	if len(b.frames) == 0 {
+		b.frames, b.block = nil, nil
 	}
-	k.changed.Notify()
+	b.changed.Notify()
 	return count > 0
 }
 
 // stop drops all copies, and makes no further ones.
-func (k *kept) stop() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.off = true
-	k.confirmLocked(math.MaxUint64)
+func (b *resendBuffer) stop() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.off = true
+	b.confirmLocked(math.MaxUint64)
 }
 
 // take returns the copies of a connection that has ended, and the number of the first. ok is false after stop.
-func (k *kept) take() (frames [][]byte, first uint64, ok bool) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.changed.Await(&k.mu, nil, nil, func() bool { return !k.sending }) // the end of the connection has woken that push
-	frames, k.frames = k.frames, nil
-	k.memory.Give(k.memory.Held())
-	return frames, k.first, !k.off
+func (b *resendBuffer) take() (frames [][]byte, first uint64, ok bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.changed.Await(&b.mu, nil, nil, func() bool { return !b.sending }) // the end of the connection has woken that push
+	frames, b.frames = b.frames, nil
+	b.memory.Give(b.memory.Held())
+	return frames, b.first, !b.off
 }
 
-// state reports whether k, which may be nil, has copies, and whether they are many.
-func (k *kept) state() (some, urgent bool) {
-	if k == nil {
+// state reports whether b, which may be nil, has copies, and whether they are many.
+func (b *resendBuffer) state() (some, urgent bool) {
+	if b == nil {
 		return false, false
 	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return len(k.frames) > 0, k.starved || k.memory.Held() >= k.enough
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return len(b.frames) > 0, b.starved || b.memory.Held() >= b.enough
 }
 
 // awaitDue waits until it is time to ask the peer. It returns false when ctx ends.
-func (k *kept) awaitDue(ctx context.Context) bool {
+func (b *resendBuffer) awaitDue(ctx context.Context) bool {
 	var aged <-chan time.Time
 	for ctx.Err() == nil {
-		some, urgent := k.state()
+		some, urgent := b.state()
 		if urgent {
 			return true
 		}
@@ -218,7 +218,7 @@ func (k *kept) awaitDue(ctx context.Context) bool {
 		select {
 		case <-aged:
 			return true
-		case <-k.due:
+		case <-b.due:
 		case <-ctx.Done():
 		}
 	}
@@ -228,14 +228,14 @@ func (k *kept) awaitDue(ctx context.Context) bool {
 // collectConfirmations frees the copies of l until it is closed. id is that of its series.
 func (l *Link) collectConfirmations(id uint64) {
 	pauses := await.Backoff{Min: time.Millisecond, Max: confirmAfter / 2}
-	for l.kept.awaitDue(l.ctx) {
+	for l.resend.awaitDue(l.ctx) {
 		number, err := l.askConfirmed(id)
 		switch {
 		case err == errNoCheck:
 			// No confirmation will come, and the copies would fill up and block all pushes.
-			l.kept.stop()
+			l.resend.stop()
 			return
-		case err == nil && l.kept.confirm(number):
+		case err == nil && l.resend.confirm(number):
 			pauses.Reset()
 		}
 		pauses.Sleep(l.ctx)
