@@ -53,10 +53,10 @@ func (s *Slots) newWaiterLocked(from string, h *hold, place uint8, rtt time.Dura
 	return waiter{rank: h.before + uint64(place), from: from, rtt: BoundRTT(rtt), defersTo: time.Now().Add(reorderTime(rtt))}
 }
 
-// isNextLocked reports whether a job with a place may begin as it arrives. In a slot that was kept for it, it passes
+// isNextLocked reports whether a job with a place may begin as it arrives. In an exclusive slot, it passes
 // the jobs of other senders. h is its ticket's hold, or nil. s.mu is held.
 func (s *Slots) isNextLocked(w *waiter, h *hold) bool {
-	passes := h != nil && h.stage == kept
+	passes := h != nil && h.stage == exclusive
 	goesFirst := func(other waiter) bool { return !passes || other.from == w.from }
 	return !slices.ContainsFunc(s.ahead, goesFirst) && !s.defersLocked(w)
 }

@@ -88,12 +88,12 @@ func TestATicketWithoutARoundTripGetsOnlyFreeSlots(t *testing.T) {
 }
 
 func TestAFreeSlotIsKeptUntilItsHoldEnds(t *testing.T) {
-	fragile, other := TicketID{"a", 1}, TicketID{"b", 1}
+	notAhead, other := TicketID{"a", 1}, TicketID{"b", 1}
 	for name, end := range map[string]func(*testing.T, *Slots){
 		"lapsed":   func(*testing.T, *Slots) { time.Sleep(holdTime(0)) },
-		"released": func(_ *testing.T, s *Slots) { s.Release(fragile, 1) },
+		"released": func(_ *testing.T, s *Slots) { s.Release(notAhead, 1) },
 		"used": func(t *testing.T, s *Slots) {
-			if !s.AdmitNow(fragile, testRTT) {
+			if !s.AdmitNow(notAhead, testRTT) {
 				t.Fatal("the job must wait for its own slot")
 			}
 			s.Finish(0)
@@ -102,7 +102,7 @@ func TestAFreeSlotIsKeptUntilItsHoldEnds(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := quickSlots()
-				grant(t, s, fragile, 1, 0)
+				grant(t, s, notAhead, 1, 0)
 				grant(t, s, other, 1, testRTT)
 				hasSlot := arrive(s, other, 1)
 				if hasSlot() {
@@ -133,13 +133,13 @@ func TestAStoredJobPassesOnlyThoseOfOtherSenders(t *testing.T) {
 	}
 }
 
-// A frozen process runs no timer, so its kept slot can be much older than a hold.
+// A frozen process runs no timer, so its exclusive slot can be much older than a hold.
 func TestAFreezeDoesNotSuspendPassing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, fragile, far, near := &Slots{size: 1, mean: time.Millisecond}, TicketID{"a", 1}, TicketID{"b", 1}, TicketID{"c", 1}
-		grant(t, s, fragile, 1, 0)
-		s.holds[fragile].since = time.Now().Add(-time.Hour)
-		s.Release(fragile, 1)
+		s, notAhead, far, near := &Slots{size: 1, mean: time.Millisecond}, TicketID{"a", 1}, TicketID{"b", 1}, TicketID{"c", 1}
+		grant(t, s, notAhead, 1, 0)
+		s.holds[notAhead].since = time.Now().Add(-time.Hour)
+		s.Release(notAhead, 1)
 		time.Sleep(holdTime(0))
 
 		for place := range uint8(grant(t, s, far, 20, testRTT)) {

@@ -14,7 +14,7 @@ const passFactor = 4
 // passing is the state of those turns.
 type passing struct {
 	wasLast   bool      // the last free slot went to such a ticket
-	notBefore time.Time // the waiting jobs get as much time as a kept slot was idle
+	notBefore time.Time // the waiting jobs get as much time as an exclusive slot was idle
 }
 
 // letPassLocked gives a free slot to a ticket in place of w, if it is the turn of one. s.mu is held.
@@ -23,7 +23,7 @@ func (s *Slots) letPassLocked(w *waiter) bool {
 	i := slices.IndexFunc(s.line, func(t *Ticket) bool { return t.RTT < w.rtt/passFactor })
 	p.wasLast = i >= 0 && !p.wasLast && !time.Now().Before(p.notBefore)
 	if p.wasLast {
-		s.grantLocked(i, 1, kept)
+		s.grantLocked(i, 1, exclusive)
 	}
 	return p.wasLast
 }

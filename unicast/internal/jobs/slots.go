@@ -18,17 +18,17 @@ const (
 // Slots bounds how many handlers a member runs at once, and decides whose turn is next.
 // The zero value has no slots. Methods may be called concurrently.
 type Slots struct {
-	mu       sync.Mutex
-	size     int
-	running  int
-	reserved int // sum of the holds that have not lapsed
-	kept     int // of these, those in the stage kept
-	holds    map[TicketID]*hold
-	ahead    []waiter    // by rank
-	ranks    uint64      // that were given out
-	alarm    *time.Timer // see defersLocked
-	line     []*Ticket
-	passing  passing
+	mu        sync.Mutex
+	size      int
+	running   int
+	reserved  int // sum of the holds that have not lapsed
+	exclusive int // of these, those in the stage exclusive
+	holds     map[TicketID]*hold
+	ahead     []waiter    // by rank
+	ranks     uint64      // that were given out
+	alarm     *time.Timer // see defersLocked
+	line      []*Ticket
+	passing   passing
 
 	mean      time.Duration // of the jobs' handlers; 0: unknown
 	lastBegun time.Time     // of a job
@@ -79,7 +79,7 @@ func (s *Slots) Acquire(ctx context.Context) error {
 func (s *Slots) takenLocked() int { return s.running + s.reserved + len(s.ahead) }
 
 // freeLocked returns the slots that any job may take now. s.mu is held.
-func (s *Slots) freeLocked() int { return s.size - s.running - s.kept }
+func (s *Slots) freeLocked() int { return s.size - s.running - s.exclusive }
 
 // admitsLocked returns how many more jobs would begin within the horizon of a sender. That is the free slots for
 // long jobs, and more for short ones. s.mu is held.
@@ -132,7 +132,7 @@ func (s *Slots) AdmitNow(id TicketID, rtt time.Duration) (ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	// A slot that is set aside for this ticket does not count as free.
-	if h := s.holds[id]; s.freeLocked() > 0 || s.freeLocked() == 0 && h != nil && h.stage == kept {
+	if h := s.holds[id]; s.freeLocked() > 0 || s.freeLocked() == 0 && h != nil && h.stage == exclusive {
 		_, ok = s.admitLocked(id, 0, rtt)
 	}
 	return ok
@@ -198,7 +198,7 @@ func (s *Slots) advanceLocked() {
 		}
 		if s.line[0].RTT == 0 {
 			// The sender asks only for free slots, so no other job may take these.
-			s.grantLocked(0, n, kept)
+			s.grantLocked(0, n, exclusive)
 		} else {
 			s.grantLocked(0, n, awaited)
 		}

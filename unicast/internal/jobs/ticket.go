@@ -46,7 +46,7 @@ type hold struct {
 type holdStage uint8
 
 const (
-	kept      holdStage = iota // the slots are free, and no other job takes them
+	exclusive holdStage = iota // the slots are free, and no other job takes them
 	awaited                    // later jobs of their sender wait for them
 	overtaken                  // those begin without them
 	lapsed                     // others may use the slots; the jobs still get the next ones
@@ -130,8 +130,8 @@ func (s *Slots) countLocked(h *hold, n int) {
 	if h.stage != lapsed {
 		s.reserved += n
 	}
-	if h.stage == kept {
-		s.kept += n
+	if h.stage == exclusive {
+		s.exclusive += n
 		s.passing.noteIdle(h)
 	}
 }
