@@ -11,9 +11,9 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
 
-// pingMember pings one member. Unless it is patient, it waits only briefly for a connection.
-func (g *groups) pingMember(c *callState, env *codec.Envelope, patient bool) (r memberCall) {
-	if !patient || g.isSelf(env.To) {
+// pingMember pings one member. Without awaitDial it waits only briefly for a connection.
+func (g *groups) pingMember(c *callState, env *codec.Envelope, awaitDial bool) (r memberCall) {
+	if !awaitDial || g.isSelf(env.To) {
 		g.send(c, env, &r)
 		return r
 	}
@@ -60,7 +60,7 @@ func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream
 	c := m.begin(ctx)
 	defer m.end(c)
 	c.used = true
-	for pause, patient := streamBackoff, false; ; patient = true {
+	for pause, awaitDial := streamBackoff, false; ; awaitDial = true {
 		members, err := g.awaitList(c.ctx, group)
 		if err != nil {
 			return nil, notDelivered("", err)
@@ -69,7 +69,7 @@ func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream
 		hopeless := true
 		for _, w := range members {
 			// Opening retries a lost frame and is then Unknown, so a ping finds out dead members first.
-			r := g.pingMember(c, &codec.Envelope{Kind: codec.KindPing, From: m.name, To: w.Name}, patient)
+			r := g.pingMember(c, &codec.Envelope{Kind: codec.KindPing, From: m.name, To: w.Name}, awaitDial)
 			if r.failure != nil {
 				// Whatever became of the ping, no stream was opened.
 				failure = notDelivered(r.failure.URL, r.failure.Err)

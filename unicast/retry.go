@@ -125,8 +125,8 @@ func (m *Messenger) awaitRetry(c *callState, env *codec.Envelope, f retryClass, 
 		failure.Err = fmt.Errorf("%w: %w", failure.Err, ErrExpired)
 		return r.finalError(c.ctx, failure)
 	}
-	until, patient := m.retryUntil(c, env, f, failure)
-	if !patient {
+	until, mayRetry := m.retryUntil(c, env, f, failure)
+	if !mayRetry {
 		return r.finalError(c.ctx, failure)
 	}
 	m.counters.kinds[env.Kind].retried.Add(1)

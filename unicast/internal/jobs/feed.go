@@ -151,7 +151,7 @@ func (f *Feed) startLocked(now time.Time) {
 		return
 	}
 	q.refreshLocked(now)
-	j.impatient = false
+	j.avoidExpired = false
 	_ = q.constrainLocked(j, now) // a Feed excludes no member, so this cannot fail
 	for f.dueLocked() > 0 {
 		w := q.findFreeLocked(j, now)

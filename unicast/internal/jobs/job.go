@@ -26,14 +26,14 @@ type Job struct {
 	// Attempt is set by Next.
 	Attempt Attempt
 
-	number    uint64 // its rank among the waiting jobs
-	copies    int    // the jobs that it stands for: one, or those of its feed
-	feed      *Feed
-	tries     int
-	avoiding  bool     // Avoid is in force
-	impatient bool     // it has waited too long for the other members
-	excluded  []string // members that must not get it again
-	rejection error    // why the last of them was excluded
+	number       uint64 // its rank among the waiting jobs
+	copies       int    // the jobs that it stands for: one, or those of its feed
+	feed         *Feed
+	tries        int
+	avoiding     bool     // Avoid is in force
+	avoidExpired bool     // it has waited too long for the other members
+	excluded     []string // members that must not get it again
+	rejection    error    // why the last of them was excluded
 
 	entry *list.Element // nil: it does not wait
 	owner *memberView

@@ -149,7 +149,7 @@ func (q *Queue) constrainLocked(j *Job, now time.Time) error {
 	if j.Owned {
 		j.owner = q.ownerOfLocked(j.OwnerKey)
 	}
-	j.avoiding = len(j.Avoid) > 0 && !j.impatient
+	j.avoiding = len(j.Avoid) > 0 && !j.avoidExpired
 	if j.avoiding {
 		j.avoiding = slices.ContainsFunc(q.members, func(w *memberView) bool { return j.fits(w) && !w.down && !q.pausedLocked(w, now) })
 	}
@@ -188,10 +188,10 @@ func (q *Queue) reviewAvoidedLocked(now time.Time) {
 		// A call ends with its context, but a Feed could wait for ever.
 		if j.feed != nil {
 			until := j.since.Add(avoidTime)
-			j.impatient = !now.Before(until)
+			j.avoidExpired = !now.Before(until)
 			q.setAlarmLocked(until, now)
 		}
-		if troubled || j.impatient {
+		if troubled || j.avoidExpired {
 			q.reconsiderLocked(j, now)
 		}
 	}
