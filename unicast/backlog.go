@@ -28,36 +28,36 @@ type backlogs struct {
 
 // backlog is that of one sender.
 type backlog struct {
-	waiting []pending
+	waiting []backlogItem
 	bytes   int
 }
 
-// pending is a message whose caller does not wait for the handler.
-type pending struct {
+// backlogItem is a message whose caller does not wait for the handler.
+type backlogItem struct {
 	env     codec.Envelope
 	in      *sp.Inbound // without the body; nil: from this node itself
 	gate    *wait.Gate  // which it has entered, so that Shutdown waits for it
 	arrived time.Time
 }
 
-// newPending returns env with a body of its own, so that it outlasts the call that brought it.
-func newPending(env *codec.Envelope, in *sp.Inbound, gate *wait.Gate) pending {
-	p := pending{env: *env, gate: gate, arrived: time.Now()}
-	p.env.Body = taken(in, env.Body)
+// newBacklogItem returns env with a body of its own, so that it outlasts the call that brought it.
+func newBacklogItem(env *codec.Envelope, in *sp.Inbound, gate *wait.Gate) backlogItem {
+	item := backlogItem{env: *env, gate: gate, arrived: time.Now()}
+	item.env.Body = taken(in, env.Body)
 	if in != nil {
-		p.in = &sp.Inbound{Remote: in.Remote, Peer: in.Peer}
+		item.in = &sp.Inbound{Remote: in.Remote, Peer: in.Peer}
 	}
-	return p
+	return item
 }
 
-func (p *pending) size() int {
-	return len(p.env.Body) + headerBytes(p.env.Headers) + codec.EnvelopeOverhead
+func (item *backlogItem) size() int {
+	return len(item.env.Body) + headerBytes(item.env.Headers) + codec.EnvelopeOverhead
 }
 
-// addLocked queues p, or fails with ErrClosed or ErrBusy. An empty backlog admits a message of any size.
+// addLocked queues item, or fails with ErrClosed or ErrBusy. An empty backlog admits a message of any size.
 // The caller holds mu.
-func (x *backlogs) addLocked(p pending) error {
-	from, size, limit := p.env.From, p.size(), x.m.cfg.QueueBytes
+func (x *backlogs) addLocked(item backlogItem) error {
+	from, size, limit := item.env.From, item.size(), x.m.cfg.QueueBytes
 	b := x.senders[from]
 	if x.m.ctx.Err() != nil {
 		return ErrClosed
@@ -75,49 +75,49 @@ func (x *backlogs) addLocked(p pending) error {
 		}
 		x.senders[from] = b
 	}
-	b.waiting, b.bytes = append(b.waiting, p), b.bytes+size
+	b.waiting, b.bytes = append(b.waiting, item), b.bytes+size
 	x.messages, x.bytes = x.messages+1, x.bytes+size
 	return nil
 }
 
 // next removes the oldest message of a sender. False ends its backlog.
-func (x *backlogs) next(from string) (p pending, ok bool) {
+func (x *backlogs) next(from string) (item backlogItem, ok bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	b := x.senders[from]
 	if len(b.waiting) == 0 {
 		delete(x.senders, from)
-		return p, false
+		return item, false
 	}
-	p, b.waiting[0] = b.waiting[0], pending{}
-	b.waiting, b.bytes = b.waiting[1:], b.bytes-p.size()
-	x.messages, x.bytes = x.messages-1, x.bytes-p.size()
+	item, b.waiting[0] = b.waiting[0], backlogItem{}
+	b.waiting, b.bytes = b.waiting[1:], b.bytes-item.size()
+	x.messages, x.bytes = x.messages-1, x.bytes-item.size()
 	x.shrunk.Notify()
-	return p, true
+	return item, true
 }
 
 // work empties the backlog of a sender. If a handler ends the goroutine, another one takes over.
 func (x *backlogs) work(from string) {
-	p, more := x.next(from)
+	item, more := x.next(from)
 	defer func() {
 		if !more {
 			// The backlog is empty, and no handler has ended the goroutine.
 			return
 		}
-		p.gate.Leave()
+		item.gate.Leave()
 		if !x.m.tasks.Start(func() { x.work(from) }) {
 			x.work(from) // after Close it runs no handler
 		}
 	}()
-	kind, lost, size := p.env.Kind, 0, 0
-	for ; more; p, more = x.next(from) {
+	kind, lost, size := item.env.Kind, 0, 0
+	for ; more; item, more = x.next(from) {
 		if x.m.ctx.Err() == nil {
-			x.m.handlePending(&p)
+			x.m.handlePending(&item)
 		} else {
 			// Close has begun, so the rest is only counted.
-			lost, size = lost+1, size+p.size()
+			lost, size = lost+1, size+item.size()
 		}
-		p.gate.Leave()
+		item.gate.Leave()
 	}
 	switch m := x.m; {
 	case lost == 0:
@@ -147,13 +147,13 @@ func (m *Messenger) accept(env *codec.Envelope, in *sp.Inbound) (s codec.Status,
 	if _, queues := h.(*Inbox); queues {
 		return 0, "", false
 	}
-	p := newPending(env, in, m.enterHandler(in))
-	if p.gate == nil {
+	item := newBacklogItem(env, in, m.enterHandler(in))
+	if item.gate == nil {
 		return m.countResult(env, codec.StatusClosing), "", true
 	}
 	m.accepted.mu.Lock()
 	defer m.accepted.mu.Unlock()
-	switch m.accepted.addLocked(p) {
+	switch m.accepted.addLocked(item) {
 	case nil:
 		return codec.StatusOK, "", true
 	case ErrBusy:
@@ -161,28 +161,28 @@ func (m *Messenger) accept(env *codec.Envelope, in *sp.Inbound) (s codec.Status,
 	default:
 		s = codec.StatusClosing
 	}
-	p.gate.Leave()
+	item.gate.Leave()
 	return m.countResult(env, s), text, true
 }
 
 // handlePending handles a message whose turn has come, unless it has expired.
-func (m *Messenger) handlePending(p *pending) {
-	env := &p.env
+func (m *Messenger) handlePending(item *backlogItem) {
+	env := &item.env
 	if env.Kind == codec.KindPush { // of this node itself, so no connection has counted it
 		m.countArrival(env)
 	}
 	if env.Extras.TTL > 0 {
-		env.Extras.TTL -= time.Since(p.arrived)
+		env.Extras.TTL -= time.Since(item.arrived)
 		if env.Extras.TTL <= 0 {
 			m.counters.of(env).expired.Add(1)
 			m.quiet.Warn("accepted message was not handled in time", slog.String("peer", env.From), slog.String("topic", env.Topic))
 			return
 		}
 	}
-	if m.handOff(m.ctx, env, p.in) {
+	if m.handOff(m.ctx, env, item.in) {
 		return
 	}
-	s, text, _ := m.handle(m.ctx, env, p.in)
+	s, text, _ := m.handle(m.ctx, env, item.in)
 	m.reportPending(env, s, text)
 }
 

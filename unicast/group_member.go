@@ -162,7 +162,7 @@ func (g *groups) handle(e *execution, env *codec.Envelope, in *sp.Inbound) (s co
 		slot.begun = time.Now()
 	}
 	if background {
-		return g.runInBackground(job, slot, newPending(env, in, m.enterHandler(in))), "", nil
+		return g.runInBackground(job, slot, newBacklogItem(env, in, m.enterHandler(in))), "", nil
 	}
 	e.job = job
 	if j.Place > 0 && reservedTopic(env.Topic) {
@@ -269,26 +269,26 @@ func (g *groups) run(ctx context.Context, slot *heldSlot, env *codec.Envelope, i
 }
 
 // runInBackground is run for a message whose sender does not wait for the handler.
-func (g *groups) runInBackground(job *runningJob, slot *heldSlot, p pending) codec.Status {
+func (g *groups) runInBackground(job *runningJob, slot *heldSlot, item backlogItem) codec.Status {
 	m, count := g.m, slot.count
 	// Without a gate, Shutdown has begun since the job was admitted.
-	if p.gate != nil {
+	if item.gate != nil {
 		count.active.Add(1)
 		leave := func() {
 			count.active.Add(-1)
-			p.gate.Leave()
+			item.gate.Leave()
 		}
 		if m.tasks.Start(func() {
 			defer leave()
-			s, text, _ := g.run(context.WithValue(m.ctx, jobKey{}, job), slot, &p.env, p.in)
-			m.reportPending(&p.env, s, text)
+			s, text, _ := g.run(context.WithValue(m.ctx, jobKey{}, job), slot, &item.env, item.in)
+			m.reportPending(&item.env, s, text)
 		}) {
 			return codec.StatusOK
 		}
 		leave()
 	}
 	job.slots.Finish(0)
-	return m.countResult(&p.env, codec.StatusClosing)
+	return m.countResult(&item.env, codec.StatusClosing)
 }
 
 // detach lets the connection be read on while the present request takes its time.

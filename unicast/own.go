@@ -87,14 +87,14 @@ func (o *own) push(ctx context.Context, m *Messenger, env *codec.Envelope) *Erro
 	if !o.pushing.Enter() {
 		return notDelivered("", ErrClosed)
 	}
-	x, p := &o.pushes, pending{env: *env, gate: &o.pushing}
-	p.env.ID, p.env.Body = m.nextPushID(), copied(env.Body)
+	x, item := &o.pushes, backlogItem{env: *env, gate: &o.pushing}
+	item.env.ID, item.env.Body = m.nextPushID(), copied(env.Body)
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	err := x.addLocked(p)
+	err := x.addLocked(item)
 	if err == ErrBusy {
 		// Like a push to another node, it waits for room.
-		x.shrunk.Await(&x.mu, ctx.Done(), m.ctx.Done(), func() bool { err = x.addLocked(p); return err != ErrBusy })
+		x.shrunk.Await(&x.mu, ctx.Done(), m.ctx.Done(), func() bool { err = x.addLocked(item); return err != ErrBusy })
 	}
 	if err == nil {
 		return nil
