@@ -84,10 +84,10 @@ func (m *Messenger) callUnchecked(ctx context.Context, kind codec.Kind, node, to
 	}
 	toSelf := node == m.name && m.handler != nil
 	var held error
-	if !toSelf && !m.cfg.vigil.IsOpen() {
+	if !toSelf && !m.cfg.trustGate.IsOpen() {
 		// This node may have missed a revocation, as after a sleep.
 		waiting, stop := c.waiting()
-		held = m.awaitVigil(waiting)
+		held = m.awaitTrustGate(waiting)
 		stop()
 	}
 	var reply []byte

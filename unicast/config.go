@@ -95,7 +95,7 @@ type Config struct {
 	Logger *slog.Logger // nil: slog.Default()
 
 	identity        *identity.Identity // the Directory's; nil: names are claims
-	vigil           *vigil.Gate        // of that identity
+	trustGate       *vigil.Gate        // of that identity
 	network         underlay.Network   // nil: the system's
 	hook            *callhook.Hook     // nil: calls are not intercepted
 	fitWindow       bool               // InFlight was not set

@@ -110,7 +110,7 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 		return nil, err
 	}
 	cfg.identity = identityOf(dir)
-	cfg.vigil = vigil.Of(cfg.identity)
+	cfg.trustGate = vigil.Of(cfg.identity)
 	m := &Messenger{
 		dir:       dir,
 		name:      dir.Name(),

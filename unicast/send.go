@@ -83,7 +83,7 @@ func (m *Messenger) call(ctx context.Context, kind codec.Kind, node, topic strin
 	var t *peer.Target
 	var slot slots.Slot
 	plain := len(options) == 0 && len(body) <= m.cfg.MaxMessage && codec.HeadersFrom(ctx).IsZero()
-	if plain && ctx.Err() == nil && m.cfg.vigil.IsOpen() && m.calls.Enter() {
+	if plain && ctx.Err() == nil && m.cfg.trustGate.IsOpen() && m.calls.Enter() {
 		t, slot = m.pool.TryCall(node, topic, len(body))
 		if t == nil {
 			// No earlier call has prepared this target, or no slot is free.

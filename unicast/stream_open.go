@@ -67,7 +67,7 @@ func (x *streams) open(ctx context.Context, node, topic string, restartWait time
 		defer cancel()
 	}
 	if node != m.name {
-		if err := m.awaitVigil(ctx); err != nil {
+		if err := m.awaitTrustGate(ctx); err != nil {
 			return nil, notDelivered("", err)
 		}
 	}

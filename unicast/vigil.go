@@ -8,11 +8,11 @@ import (
 	"github.com/parley-mesh/parley/internal/vigil"
 )
 
-// awaitVigil holds up a call while this node may have missed a revocation. Package sp would hold its bytes anyway.
+// awaitTrustGate holds up a call while this node may have missed a revocation. Package sp would hold its bytes anyway.
 // But here no receiver is chosen yet, and a call whose time runs out is known not to be delivered.
-func (m *Messenger) awaitVigil(ctx context.Context) error {
+func (m *Messenger) awaitTrustGate(ctx context.Context) error {
 	for {
-		retry, err := m.cfg.vigil.Opening()
+		retry, err := m.cfg.trustGate.Opening()
 		if retry == nil {
 			return err
 		}
