@@ -15,8 +15,8 @@ import (
 
 // resume continues a call on the general way, after the fast way got x.Reply or err. It releases the link.
 func (m *Messenger) resume(ctx context.Context, t *peer.Target, kind codec.Kind, id codec.ID, x *sp.Exchange, begun time.Time, err error) (reply []byte, failure *Error) {
-	c, l := m.begin(ctx), t.Link
-	defer m.end(c)
+	c, l := m.newCallState(ctx), t.Link
+	defer m.releaseCallState(c)
 	env := &codec.Envelope{Kind: kind, ID: id, From: m.name, To: t.Node, Topic: t.Topic, Body: x.Body}
 	c.retry = retry{addressed: true, instance: l.Endpoint.Instance, first: begun}
 	c.lazy.Until, c.options.restartWait, c.used = x.Deadline, m.cfg.RestartWait, true
@@ -44,7 +44,7 @@ func (m *Messenger) callChecked(ctx context.Context, kind codec.Kind, node, topi
 		defer t.Stop(t.Start(rand.Uint64()))
 	}
 	if err := userTopic(topic); err != nil {
-		return m.account(kind, node, body, nil, notDelivered("", err))
+		return m.countCall(kind, node, body, nil, notDelivered("", err))
 	}
 	return m.callUnchecked(ctx, kind, node, topic, body, into, m.cfg.MaxMessage, m.cfg.RestartWait, options)
 }
@@ -54,18 +54,18 @@ func (m *Messenger) callChecked(ctx context.Context, kind codec.Kind, node, topi
 func (m *Messenger) callUnchecked(ctx context.Context, kind codec.Kind, node, topic string, body, into []byte, maxBody int, restartWait time.Duration, options []CallOption) ([]byte, error) {
 	g := m.enterCall()
 	if g == nil {
-		return m.account(kind, node, body, nil, notDelivered("", ErrClosed))
+		return m.countCall(kind, node, body, nil, notDelivered("", ErrClosed))
 	}
 	defer g.Leave()
 	if len(body) > maxBody {
-		return m.account(kind, node, body, nil,
+		return m.countCall(kind, node, body, nil,
 			notDelivered("", &codec.LimitError{What: "body", Size: len(body), Limit: maxBody}))
 	}
 	if ctx.Err() != nil {
-		return m.account(kind, node, body, nil, notDelivered("", await.Cause(ctx)))
+		return m.countCall(kind, node, body, nil, notDelivered("", await.Cause(ctx)))
 	}
-	c := m.begin(ctx)
-	defer m.end(c)
+	c := m.newCallState(ctx)
+	defer m.releaseCallState(c)
 	c.into, c.options.restartWait = into, restartWait
 	for _, o := range options {
 		o.setIn(&c.options)
@@ -78,7 +78,7 @@ func (m *Messenger) callUnchecked(ctx context.Context, kind codec.Kind, node, to
 	}
 	if c.used {
 		if err := c.options.begin(kind, node); err != nil {
-			return m.account(kind, node, body, nil, notDelivered("", err))
+			return m.countCall(kind, node, body, nil, notDelivered("", err))
 		}
 		env.Extras = c.options.extras
 	}
@@ -114,7 +114,7 @@ func (m *Messenger) callUnchecked(ctx context.Context, kind codec.Kind, node, to
 		// Watching a node must not show as traffic.
 		kind = codec.KindPing
 	}
-	return m.account(kind, node, body, reply, failure)
+	return m.countCall(kind, node, body, reply, failure)
 }
 
 // exchange sends env over the network, until it is answered or no retry can help.

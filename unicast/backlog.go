@@ -183,16 +183,16 @@ func (m *Messenger) handlePending(item *backlogItem) {
 		return
 	}
 	s, text, _ := m.handle(m.ctx, env, item.in)
-	m.reportPending(env, s, text)
+	m.reportUnawaited(env, s, text)
 }
 
-// reportPending logs a result that no caller waits for, unless it is a success.
-func (m *Messenger) reportPending(env *codec.Envelope, s codec.Status, text string) {
+// reportUnawaited logs a result that no caller waits for, unless it is a success.
+func (m *Messenger) reportUnawaited(env *codec.Envelope, s codec.Status, text string) {
 	switch {
 	case s == codec.StatusOK:
 		// A success is only counted.
 	case env.Kind == codec.KindPush:
-		m.notHandled(env, s, text)
+		m.reportUnhandledPush(env, s, text)
 	default:
 		m.quiet.Warn("accepted message was not handled", slog.String("peer", env.From),
 			slog.String("topic", env.Topic), slog.String("status", s.String()), slog.String("err", text))

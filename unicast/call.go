@@ -27,7 +27,8 @@ type callState struct {
 	used    bool // options or retry need a reset
 }
 
-func (m *Messenger) begin(ctx context.Context) *callState {
+// newCallState returns the state for a call within ctx, or within Config.Timeout. releaseCallState must follow.
+func (m *Messenger) newCallState(ctx context.Context) *callState {
 	c := m.idleCalls.Get().(*callState)
 	c.ctx = ctx
 	if _, ok := ctx.Deadline(); !ok {
@@ -72,8 +73,8 @@ func (c *callState) timeout(now time.Time) time.Duration {
 	return max(left, time.Millisecond)
 }
 
-// end recycles c, unless another goroutine may hold its context.
-func (m *Messenger) end(c *callState) {
+// releaseCallState recycles c, unless another goroutine may hold its context.
+func (m *Messenger) releaseCallState(c *callState) {
 	if c.limit != nil {
 		if c.lazy.IsReal() { // as after a renewal, which has stopped it
 			c.limit.Stop()

@@ -43,8 +43,8 @@ func (g groupHost) Probe(member string) jobs.Result {
 	m := g.m
 	ctx, cancel := context.WithTimeout(m.ctx, jobs.LineTime)
 	defer cancel()
-	c := m.begin(ctx)
-	defer m.end(c)
+	c := m.newCallState(ctx)
+	defer m.releaseCallState(c)
 	_, failure := m.exchange(c, &codec.Envelope{Kind: codec.KindPing, From: m.name, To: member})
 	if failure == nil || isFinal(failure, member) { // a job will get the same answer, and report it
 		return jobs.Result{Verdict: jobs.Answered}
@@ -86,8 +86,8 @@ func (g *groups) sendLine(env *codec.Envelope, line codec.Line, r *memberCall) {
 	m := g.m
 	ctx, cancel := context.WithTimeout(m.ctx, jobs.LineTime)
 	defer cancel()
-	c := m.begin(ctx)
-	defer m.end(c)
+	c := m.newCallState(ctx)
+	defer m.releaseCallState(c)
 	l, failure := g.connect(ctx, env.To)
 	if failure != nil {
 		r.failure, r.unreachable = failure, classOf(failure, env.To) != final

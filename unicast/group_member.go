@@ -281,7 +281,7 @@ func (g *groups) runInBackground(job *runningJob, slot *heldSlot, item backlogIt
 		if m.tasks.Start(func() {
 			defer leave()
 			s, text, _ := g.run(context.WithValue(m.ctx, jobKey{}, job), slot, &item.env, item.in)
-			m.reportPending(&item.env, s, text)
+			m.reportUnawaited(&item.env, s, text)
 		}) {
 			return codec.StatusOK
 		}

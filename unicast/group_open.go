@@ -57,8 +57,8 @@ func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream
 			failure.Group = group
 		}
 	}()
-	c := m.begin(ctx)
-	defer m.end(c)
+	c := m.newCallState(ctx)
+	defer m.releaseCallState(c)
 	c.used = true
 	for pause, awaitDial := streamBackoff, false; ; awaitDial = true {
 		members, err := g.awaitList(c.ctx, group)

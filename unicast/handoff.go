@@ -113,7 +113,7 @@ func (m *Messenger) countHandedOff(env *codec.Envelope, err error) {
 		s, text = statusOf(m.ctx, env, err), errorText(err)
 	}
 	m.noteResult(env.Topic, s, err)
-	m.reportPending(env, m.countResult(env, s), text)
+	m.reportUnawaited(env, m.countResult(env, s), text)
 }
 
 // topicOrder is the taker of a Go handler that has asked for order by topic.

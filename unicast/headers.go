@@ -30,8 +30,8 @@ func (m *Messenger) ReadsHeaders(ctx context.Context, node string) (bool, error)
 	if node == m.name {
 		return true, nil
 	}
-	c := m.begin(ctx)
-	defer m.end(c)
+	c := m.newCallState(ctx)
+	defer m.releaseCallState(c)
 	level, failure := m.pool.Protocol(c.ctx, node)
 	if failure != nil {
 		return false, &Error{Op: "ping", Node: node, URL: failure.URL, Outcome: NotDelivered, Err: failure.Err}

@@ -133,13 +133,13 @@ func (m *Messenger) addCallRoute(conn *inboundConn, env *codec.Envelope, in *sp.
 	if len(conn.calls) < maxCallRoutes {
 		r := &knownRoute{env: *env}
 		r.template, _ = codec.NewTemplate(*env) // it has been decoded
-		m.resolve(r, in, checked)
+		m.resolveRoute(r, in, checked)
 		conn.calls = append(conn.calls, r)
 	}
 }
 
-// resolve completes r, whose message has passed all checks since checked was read.
-func (m *Messenger) resolve(r *knownRoute, in *sp.Inbound, checked rules) {
+// resolveRoute completes r, whose message has passed all checks since checked was read.
+func (m *Messenger) resolveRoute(r *knownRoute, in *sp.Inbound, checked rules) {
 	r.env.Body = nil
 	r.msg.fill(&r.env, in)
 	if r.msg.Via == "" { // the general way counts relayed messages

@@ -85,8 +85,8 @@ func (m *Messenger) Pipeline(ctx context.Context, node, topic string) (*Pipeline
 	if p.isOwn() {
 		return p, nil
 	}
-	c := m.begin(ctx)
-	defer m.end(c)
+	c := m.newCallState(ctx)
+	defer m.releaseCallState(c)
 	l, failure := m.connect(c.ctx, peer.Calls, node, peer.NextDial)
 	if failure != nil {
 		return nil, p.named(failure)
@@ -216,8 +216,8 @@ func (p *Pipeline) startOwn(call *pipelined) *Error {
 	ctx, cancel := context.WithTimeout(context.Background(), unbounded)
 	started := m.tasks.Start(func() {
 		defer close(done)
-		c := m.begin(ctx)
-		defer m.end(c)
+		c := m.newCallState(ctx)
+		defer m.releaseCallState(c)
 		call.reply, call.failure = m.own.exchange(c, m, call.env)
 	})
 	if !started {
@@ -307,8 +307,8 @@ func (p *Pipeline) takeOldest() ([]byte, error) {
 		p.window.SetRoundTrip(l.Progress().RoundTrip)
 	}
 	p.window.Answered(call.mark)
-	c := m.begin(context.Background())
-	defer m.end(c)
+	c := m.newCallState(context.Background())
+	defer m.releaseCallState(c)
 	reply, failure, _ := m.decodeReply(c, l, &call.env, frame)
 	return p.finish(call, reply, failure)
 }
@@ -324,7 +324,7 @@ func (p *Pipeline) finish(call *pipelined, reply []byte, failure *Error) ([]byte
 	// Frames of streams have counters of their own.
 	switch {
 	case p.class != peer.Streams:
-		return p.m.account(codec.KindRequest, p.node, call.env.Body, reply, failure)
+		return p.m.countCall(codec.KindRequest, p.node, call.env.Body, reply, failure)
 	case failure != nil:
 		return nil, p.named(failure)
 	}

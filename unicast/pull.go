@@ -58,7 +58,7 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 		defer conn.endPush()
 	}
 	if status, text := m.prove(&env, &in); status != codec.StatusOK || !isAuthentic {
-		m.notHandled(&env, cmp.Or(status, codec.StatusUnproven), text)
+		m.reportUnhandledPush(&env, cmp.Or(status, codec.StatusUnproven), text)
 		return
 	}
 	m.noteRelay(conn, &in)
@@ -68,10 +68,10 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 	}
 	if r != nil && m.isReceiver(&env) && ctx.Err() == nil {
 		// The route is new or its rules have changed, and it has passed all checks. Further frames can take the fast way.
-		m.resolve(r, &in, rules)
+		m.resolveRoute(r, &in, rules)
 		m.handleRun(ctx, conn, r, &in)
 	} else if status, text, _ := m.receive(ctx, &env, &in); status != codec.StatusOK && status != noReply {
-		m.notHandled(&env, status, text)
+		m.reportUnhandledPush(&env, status, text)
 	}
 }
 
@@ -108,7 +108,7 @@ func (m *Messenger) readPush(conn *inboundConn, r *knownRoute, env *codec.Envelo
 	}
 	d, defines := codec.ParseDefinition(in.Body)
 	if !defines {
-		return m.read(env, in)
+		return m.readEnvelope(env, in)
 	}
 	if err := m.parser.Envelope(env, d.Envelope, codec.MaxBody); err != nil {
 		return err
@@ -150,7 +150,7 @@ func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRo
 		m.handling.Add(-1)
 		if !returned {
 			// The handler has panicked, or has ended its goroutine.
-			m.notHandled(&r.env, m.countResult(&r.env, codec.StatusHandlerPanic), m.reportPanic(&r.env, in, recover()))
+			m.reportUnhandledPush(&r.env, m.countResult(&r.env, codec.StatusHandlerPanic), m.reportPanic(&r.env, in, recover()))
 		}
 	}()
 	head, timing := [2]byte(in.Body), &m.timings.handlers[codec.KindPush]
@@ -176,7 +176,7 @@ func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRo
 		case errHandedOff: // give counts and times it
 		default:
 			timing.Stop(span)
-			m.notHandled(&r.env, m.countResult(&r.env, statusOf(ctx, &r.env, err)), errorText(err))
+			m.reportUnhandledPush(&r.env, m.countResult(&r.env, statusOf(ctx, &r.env, err)), errorText(err))
 		}
 		if received == maxPushRun || r.rules != m.rules() || !in.Next(head) {
 			// The counters are due, the routes or the policy have changed, or no further frame of this topic is there.
@@ -186,8 +186,8 @@ func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRo
 	returned = true
 }
 
-// notHandled counts and logs a push that failed or was rejected. Its sender is not told.
-func (m *Messenger) notHandled(env *codec.Envelope, s codec.Status, text string) {
+// reportUnhandledPush counts and logs a push that failed or was rejected. Its sender is not told.
+func (m *Messenger) reportUnhandledPush(env *codec.Envelope, s codec.Status, text string) {
 	m.counters.losses.dropped(env.From, func(d *DroppedPushes) { d.became(s) })
 	m.quiet.Warn("push was not handled", slog.String("peer", env.From),
 		slog.String("topic", env.Topic), slog.String("status", s.String()), slog.String("err", text))

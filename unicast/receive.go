@@ -17,7 +17,7 @@ import (
 // receiveCall is the general way for a message at the endpoint for calls. It returns the reply, or nil for none.
 func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.Inbound) []byte {
 	var env codec.Envelope
-	err := m.read(&env, in)
+	err := m.readEnvelope(&env, in)
 	// A push to a group is acknowledged, and so comes here too.
 	if err == nil && env.Kind != codec.KindSend && env.Kind != codec.KindRequest && env.Kind != codec.KindPing && !isJob(&env) {
 		err = fmt.Errorf("a %v is not accepted at this endpoint", env.Kind)
@@ -64,8 +64,8 @@ func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.I
 	return encode(in, &r)
 }
 
-// read decodes an envelope. Its size limits are those of a sender with the same Config.
-func (m *Messenger) read(env *codec.Envelope, in *sp.Inbound) error {
+// readEnvelope decodes an envelope. Its size limits are those of a sender with the same Config.
+func (m *Messenger) readEnvelope(env *codec.Envelope, in *sp.Inbound) error {
 	err := m.parser.Envelope(env, in.Body, m.cfg.maxReserved())
 	if err == nil && len(env.Body) > m.cfg.MaxMessage && !reservedTopic(env.Topic) {
 		err = &codec.LimitError{What: "body", Size: len(env.Body), Limit: m.cfg.MaxMessage}
@@ -73,7 +73,7 @@ func (m *Messenger) read(env *codec.Envelope, in *sp.Inbound) error {
 	return err
 }
 
-// countUnread counts a frame that read rejected. A foreign one is no envelope, and gets no reply.
+// countUnread counts a frame that readEnvelope rejected. A foreign one is no envelope, and gets no reply.
 func (m *Messenger) countUnread(from net.Addr, err error) (foreign bool) {
 	if errors.Is(err, codec.ErrNotEnvelope) {
 		m.counters.foreign.Add(1)

@@ -130,7 +130,7 @@ func (m *Messenger) awaitRetry(c *callState, env *codec.Envelope, f retryClass, 
 		return r.finalError(c.ctx, failure)
 	}
 	m.counters.kinds[env.Kind].retried.Add(1)
-	if err := m.pause(c, env.To, f, until); err != nil {
+	if err := m.pauseBeforeRetry(c, env.To, f, until); err != nil {
 		if err == ErrClosed {
 			failure.Err = fmt.Errorf("%w: %w", err, failure.Err)
 		}
@@ -202,9 +202,9 @@ func (m *Messenger) handlerRuns() bool {
 	return m.handlers.Count() > 0 || m.handling.Load()+m.streams.handling.Load() > 0 || m.handedOff.open() > 0 || m.lingererRuns()
 }
 
-// pause waits before the next attempt, or until the Directory's entry for node changes. An error ends
+// pauseBeforeRetry waits before the next attempt, or until the Directory's entry for node changes. An error ends
 // the call.
-func (m *Messenger) pause(c *callState, node string, f retryClass, until time.Time) error {
+func (m *Messenger) pauseBeforeRetry(c *callState, node string, f retryClass, until time.Time) error {
 	r := &c.retry
 	before, beforeErr := m.dir.Lookup(node, ServiceRep)
 	var delay time.Duration

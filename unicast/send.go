@@ -126,11 +126,11 @@ func (m *Messenger) call(ctx context.Context, kind codec.Kind, node, topic strin
 	m.idleCalls.Put(c)
 	m.calls.Leave() // Shutdown waits for this
 	m.timings.calls[kind].Stop(span)
-	return m.account(kind, node, body, reply, failure)
+	return m.countCall(kind, node, body, reply, failure)
 }
 
-// account counts a call, and completes its error.
-func (m *Messenger) account(kind codec.Kind, node string, body, reply []byte, failure *Error) ([]byte, error) {
+// countCall counts a call, and completes its error.
+func (m *Messenger) countCall(kind codec.Kind, node string, body, reply []byte, failure *Error) ([]byte, error) {
 	c := &m.counters.kinds[kind]
 	if failure == nil || failure.Outcome != NotDelivered {
 		c.bytesSent.Add(uint64(len(body)))

@@ -29,8 +29,8 @@ func (c *Call) handOverLocked(frame []byte) {
 // resume is the rest of Send or Request, from where c has got to.
 func (c *Call) resume(ctx context.Context, frame []byte) (reply []byte, member string, failure *Error) {
 	m, env := c.m, c.env
-	general := m.begin(ctx)
-	defer m.end(general)
+	general := m.newCallState(ctx)
+	defer m.releaseCallState(general)
 	general.options, general.used = c.generalOptions(), true
 	c.waiter.Release()
 	if c.queue == nil {

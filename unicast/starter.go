@@ -68,7 +68,7 @@ func (m *Messenger) onIntake(in *sp.Inbound, b *flush.Batch) bool {
 	}
 	env, msg := &conn.intake.env, &conn.intake.msg
 	defer func() { env.Body, *msg = nil, Message{} }()
-	if m.read(env, in) != nil || !m.isStartable(env) || conn.relayed.Load() != nil {
+	if m.readEnvelope(env, in) != nil || !m.isStartable(env) || conn.relayed.Load() != nil {
 		return false
 	}
 	r := m.startRouteFor(conn.intake, env, in)

@@ -190,8 +190,8 @@ func (s *Stream) attemptOpen(ctx context.Context, frame []byte) (codec.StreamAck
 	if s.node == m.name {
 		reply, failure = x.receiveOwn(frame, s.headers)
 	} else {
-		c := m.begin(ctx)
-		defer m.end(c)
+		c := m.newCallState(ctx)
+		defer m.releaseCallState(c)
 		c.retry = retry{addressed: true, instance: s.instance}
 		env := codec.Envelope{Kind: codec.KindRequest, ID: m.nextID(), From: m.name, To: s.node, Topic: streamTopic, Body: frame, Headers: s.headers}
 		reply, failure, _ = m.attempt(c, &env)
