@@ -20,7 +20,7 @@ type ending struct {
 	at        instant
 	when, put time.Time
 	fate      fate
-	other     uint64 // of fateRetried, the new number; of fateUnused, the first of its run; of fateDropped, the Reason
+	detail    uint64 // depends on fate: see retriedAs, firstUnused and dropReason
 	failures  uint32
 	topic     string
 
@@ -28,6 +28,15 @@ type ending struct {
 
 	body []byte // the result, or why there is none
 }
+
+// retriedAs returns the new number of a message with fateRetried.
+func (e *ending) retriedAs() uint64 { return e.detail }
+
+// firstUnused returns the first place of the run that an ending with fateUnused closes.
+func (e *ending) firstUnused() uint64 { return e.detail }
+
+// dropReason returns why a message with fateDropped had become a dead letter.
+func (e *ending) dropReason() Reason { return Reason(e.detail) }
 
 type fate uint8
 
@@ -52,7 +61,7 @@ const endingSize = 4*8 + 4 + 3
 func (e *ending) encode(id ID) []byte {
 	flags := bitIf(e.maybeHandled, endMaybeHandled) | bitIf(e.wantsResult, endWantsResult) | bitIf(e.hasResult, endHasResult)
 	b := make([]byte, sealSize, sealSize+endingSize+len(e.topic)+len(e.body))
-	b = append64(b, uint64(e.at), uint64(e.when.UnixMilli()), uint64(e.put.UnixMilli()), e.other)
+	b = append64(b, uint64(e.at), uint64(e.when.UnixMilli()), uint64(e.put.UnixMilli()), e.detail)
 	b = binary.BigEndian.AppendUint32(b, e.failures)
 	b = append(b, byte(e.fate), flags, byte(len(e.topic)))
 	b = append(b, e.topic...)
@@ -73,7 +82,7 @@ func decodeEnding(id ID, value []byte) (ending, error) {
 	}
 	return ending{
 		at: instant(number(0)), when: time.UnixMilli(int64(number(1))), put: time.UnixMilli(int64(number(2))),
-		fate: how, other: number(3), failures: binary.BigEndian.Uint32(b[32:]),
+		fate: how, detail: number(3), failures: binary.BigEndian.Uint32(b[32:]),
 		maybeHandled: flags&endMaybeHandled != 0, wantsResult: flags&endWantsResult != 0, hasResult: flags&endHasResult != 0,
 		topic: string(rest[:topic]), body: rest[topic:],
 	}, nil
@@ -122,7 +131,7 @@ func (c *change) dropped(place ID, e *Entry) {
 		return
 	}
 	end := endingOf(e, fateDropped)
-	end.other, end.body = uint64(e.Reason), []byte(e.Text+"; its body was dropped for newer dead letters")
+	end.detail, end.body = uint64(e.Reason), []byte(e.Text+"; its body was dropped for newer dead letters")
 	c.end(e.ID, end)
 }
 

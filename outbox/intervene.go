@@ -153,7 +153,7 @@ func (c *change) revive(m *located) (ID, error) {
 	c.dropAside(m.ID, m.order)
 	if id != m.handle() {
 		c.rekey(m.ID, m.value, id.Seq)
-		c.end(m.ID, ending{fate: fateRetried, other: id.Seq})
+		c.end(m.ID, ending{fate: fateRetried, detail: id.Seq})
 	}
 	return id, nil
 }

@@ -80,10 +80,10 @@ func (o *Outbox) job(tx *bbolt.Tx, id ID) (Job, error) {
 			return Job{}, ErrNotFound
 		case e.fate != fateRetried:
 			return e.job(id), nil
-		case e.other <= id.Seq: // damage has made the numbers begin anew
+		case e.retriedAs() <= id.Seq: // damage has made the numbers begin anew
 			return Job{}, ErrNotFound
 		}
-		id.Seq = e.other
+		id.Seq = e.retriedAs()
 	}
 }
 
@@ -107,7 +107,7 @@ func (e *ending) job(id ID) Job {
 	case fateRemoved:
 		j.State = JobCancelled
 	case fateDropped:
-		j.State, j.Reason = JobFailed, Reason(e.other)
+		j.State, j.Reason = JobFailed, e.dropReason()
 	}
 	if e.hasResult {
 		j.Result = append([]byte{}, e.body...)

@@ -26,7 +26,7 @@ func (c *change) tracePlace(queue *bbolt.Bucket, place ID, isID bool) {
 		store.Must(queue.SetSequence(place.Seq))
 	case first != 0 && isID:
 		store.Must(queue.SetSequence(0))
-		c.end(ID{place.Node, place.Seq - 1}, ending{fate: fateUnused, other: first})
+		c.end(ID{place.Node, place.Seq - 1}, ending{fate: fateUnused, detail: first})
 	}
 }
 
@@ -38,7 +38,7 @@ func isUnused(tx *bbolt.Tx, place ID) bool {
 	for k, v := range store.Pairs(tx.Bucket(bucketEndings), idKey(place)) {
 		last, _ := parseIDKey(k)
 		e, _ := decodeEnding(last, v)
-		return last.Node == place.Node && e.fate == fateUnused && e.other <= place.Seq
+		return last.Node == place.Node && e.fate == fateUnused && e.firstUnused() <= place.Seq
 	}
 	return false
 }
