@@ -78,11 +78,11 @@ func (h *Holder) change(f func()) {
 
 // Merge is State.Merge.
 func (h *Holder) Merge(b Bundle) (news Bundle, err error) {
-	h.change(func() { news, err = h.merge(b, fromAnybody) })
+	h.change(func() { news, err = h.mergeLocked(b, fromAnybody) })
 	return news, err
 }
 
-func (h *Holder) merge(b Bundle, from provenance) (Bundle, error) {
+func (h *Holder) mergeLocked(b Bundle, from provenance) (Bundle, error) {
 	next, news, err := h.State().merge(b, from)
 	h.state.Store(next)
 	return news, err
@@ -92,7 +92,7 @@ func (h *Holder) merge(b Bundle, from provenance) (Bundle, error) {
 func (h *Holder) Issue(shown *Pass) (p *Pass, news Bundle, err error) {
 	h.change(func() {
 		if p, err = h.State().Issue(shown, h.self.Key, time.Now()); err == nil {
-			news, err = h.merge(Bundle{Passes: [][]byte{p.Bytes()}}, fromAnybody)
+			news, err = h.mergeLocked(Bundle{Passes: [][]byte{p.Bytes()}}, fromAnybody)
 		}
 	})
 	return p, news, err

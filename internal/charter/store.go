@@ -147,7 +147,7 @@ func (h *Holder) takeLocked(text []byte, from provenance) (complete bool, err er
 	if err := Decode(text, &f); err != nil {
 		return false, err
 	}
-	news, err := h.merge(f.Bundle, from)
+	news, err := h.mergeLocked(f.Bundle, from)
 	if from == fromAnybody {
 		h.store.carried = news
 		return false, err
