@@ -44,7 +44,7 @@ func (m *Messenger) callChecked(ctx context.Context, kind codec.Kind, node, topi
 		defer t.Stop(t.Start(rand.Uint64()))
 	}
 	if err := userTopic(topic); err != nil {
-		return m.countCall(kind, node, body, nil, notDelivered("", err))
+		return m.counters.addCall(kind, node, body, nil, notDelivered("", err))
 	}
 	return m.callUnchecked(ctx, kind, node, topic, body, into, m.cfg.MaxMessage, m.cfg.RestartWait, options)
 }
@@ -54,15 +54,15 @@ func (m *Messenger) callChecked(ctx context.Context, kind codec.Kind, node, topi
 func (m *Messenger) callUnchecked(ctx context.Context, kind codec.Kind, node, topic string, body, into []byte, maxBody int, restartWait time.Duration, options []CallOption) ([]byte, error) {
 	g := m.enterCall()
 	if g == nil {
-		return m.countCall(kind, node, body, nil, notDelivered("", ErrClosed))
+		return m.counters.addCall(kind, node, body, nil, notDelivered("", ErrClosed))
 	}
 	defer g.Leave()
 	if len(body) > maxBody {
-		return m.countCall(kind, node, body, nil,
+		return m.counters.addCall(kind, node, body, nil,
 			notDelivered("", &codec.LimitError{What: "body", Size: len(body), Limit: maxBody}))
 	}
 	if ctx.Err() != nil {
-		return m.countCall(kind, node, body, nil, notDelivered("", await.Cause(ctx)))
+		return m.counters.addCall(kind, node, body, nil, notDelivered("", await.Cause(ctx)))
 	}
 	c := m.newCallState(ctx)
 	defer m.releaseCallState(c)
@@ -78,7 +78,7 @@ func (m *Messenger) callUnchecked(ctx context.Context, kind codec.Kind, node, to
 	}
 	if c.used {
 		if err := c.options.begin(kind, node); err != nil {
-			return m.countCall(kind, node, body, nil, notDelivered("", err))
+			return m.counters.addCall(kind, node, body, nil, notDelivered("", err))
 		}
 		env.Extras = c.options.extras
 	}
@@ -114,7 +114,7 @@ func (m *Messenger) callUnchecked(ctx context.Context, kind codec.Kind, node, to
 		// Watching a node must not show as traffic.
 		kind = codec.KindPing
 	}
-	return m.countCall(kind, node, body, reply, failure)
+	return m.counters.addCall(kind, node, body, reply, failure)
 }
 
 // exchange sends env over the network, until it is answered or no retry can help.

@@ -112,7 +112,7 @@ func (x *backlogs) work(from string) {
 	kind, lost, size := item.env.Kind, 0, 0
 	for ; more; item, more = x.next(from) {
 		if x.m.ctx.Err() == nil {
-			x.m.handlePending(&item)
+			x.handle(&item)
 		} else {
 			// Close has begun, so the rest is only counted.
 			lost, size = lost+1, size+item.size()
@@ -139,7 +139,8 @@ func (x *backlogs) queued() (messages, bytes int) {
 }
 
 // accept queues an Accepted message. done is false if it belongs into an Inbox, which is a queue itself.
-func (m *Messenger) accept(env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, done bool) {
+func (x *backlogs) accept(env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, done bool) {
+	m := x.m
 	h, s, text := m.checkTopic(env, in)
 	if s != codec.StatusOK {
 		return m.countResult(env, s), text, true
@@ -151,9 +152,9 @@ func (m *Messenger) accept(env *codec.Envelope, in *sp.Inbound) (s codec.Status,
 	if item.gate == nil {
 		return m.countResult(env, codec.StatusClosing), "", true
 	}
-	m.accepted.mu.Lock()
-	defer m.accepted.mu.Unlock()
-	switch m.accepted.addLocked(item) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	switch x.addLocked(item) {
 	case nil:
 		return codec.StatusOK, "", true
 	case ErrBusy:
@@ -165,11 +166,12 @@ func (m *Messenger) accept(env *codec.Envelope, in *sp.Inbound) (s codec.Status,
 	return m.countResult(env, s), text, true
 }
 
-// handlePending handles a message whose turn has come, unless it has expired.
-func (m *Messenger) handlePending(item *backlogItem) {
+// handle handles a message whose turn has come, unless it has expired.
+func (x *backlogs) handle(item *backlogItem) {
+	m := x.m
 	env := &item.env
 	if env.Kind == codec.KindPush { // of this node itself, so no connection has counted it
-		m.countArrival(env)
+		m.counters.addArrival(env)
 	}
 	if env.Extras.TTL > 0 {
 		env.Extras.TTL -= time.Since(item.arrived)
@@ -179,7 +181,7 @@ func (m *Messenger) handlePending(item *backlogItem) {
 			return
 		}
 	}
-	if m.handOff(m.ctx, env, item.in) {
+	if m.handedOff.offer(m.ctx, env, item.in) {
 		return
 	}
 	s, text, _ := m.handle(m.ctx, env, item.in)

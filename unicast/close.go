@@ -60,7 +60,7 @@ func (m *Messenger) shutdown(ctx context.Context, plan stopping.Plan) error {
 	unconfirmedBefore := m.pool.Counters.Unconfirmed.Load()
 	if plan.Drained != nil {
 		// The mailbox stops as a part of a node, whose other parts still need it.
-		m.otherParts.Store(&plan)
+		m.lingering.otherParts.Store(&plan)
 	}
 	m.pool.BeginShutdown()
 	m.calls.Shut()
@@ -78,7 +78,7 @@ func (m *Messenger) shutdown(ctx context.Context, plan stopping.Plan) error {
 
 	// Peers must find this node for these two.
 	var lingering sync.WaitGroup
-	lingering.Go(func() { left.stopped = m.drainLingering(ctx) })
+	lingering.Go(func() { left.stopped = m.lingering.drain(ctx, m.ctx.Done()) })
 	left.streams = m.streams.drain(ctx, false)
 	lingering.Wait()
 	m.withdraw()
@@ -158,7 +158,7 @@ func (m *Messenger) Hold() (release func(), ok bool) {
 
 // isIdle is stopping.MailboxIsIdle. It looks at the places in the order in which a message passes them.
 func (m *Messenger) isIdle() bool {
-	if l := m.lingerer.Load(); l != nil && (*l).Running() {
+	if l := m.lingering.lingerer.Load(); l != nil && (*l).Running() {
 		return false
 	}
 	return m.hasPulled.Load() && m.streams.handling.Load() == 0 &&
@@ -255,7 +255,7 @@ func (m *Messenger) startClose() {
 		m.holds.Shut()
 		m.lateCalls.Shut()
 		m.lateHandlers.Shut()
-		m.lingering.Shut()
+		m.lingering.calls.Shut()
 		m.own.pushing.Shut()
 		m.cancel(ErrClosed)
 		m.tasks.Close()

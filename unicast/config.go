@@ -185,6 +185,26 @@ func (c *Config) maxReply(topic string) int {
 	return c.MaxMessage
 }
 
+func (c *Config) checkSize(body []byte) error {
+	if len(body) > c.MaxMessage {
+		return &codec.LimitError{What: "body", Size: len(body), Limit: c.MaxMessage}
+	}
+	return nil
+}
+
+// handlingTime returns how long a sender waits that has stated timeout.
+func (c *Config) handlingTime(timeout time.Duration) time.Duration {
+	if timeout <= 0 { // our own senders always say one
+		timeout = c.Timeout
+	}
+	return timeout
+}
+
+// exceedsLimit reports whether Config.HandleTimeout ends a handler before its caller's timeout does.
+func (c *Config) exceedsLimit(timeout time.Duration) bool {
+	return c.HandleTimeout > 0 && c.handlingTime(timeout) > c.HandleTimeout
+}
+
 // sp is the configuration of every socket.
 func (c *Config) sp() sp.Config {
 	cfg := sp.Config{

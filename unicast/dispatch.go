@@ -67,7 +67,7 @@ func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.In
 // callHandler calls h within Config.HandleTimeout and the message's TTL, if a caller waits for it.
 func (m *Messenger) callHandler(ctx context.Context, h Handler, env *codec.Envelope, msg Message) ([]byte, error) {
 	limit := timeout.None
-	if m.exceedsLimit(env.Timeout) {
+	if m.cfg.exceedsLimit(env.Timeout) {
 		limit = m.cfg.HandleTimeout
 	}
 	if env.Kind == codec.KindPush || env.Extras.Accept {

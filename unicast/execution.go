@@ -50,7 +50,7 @@ func (m *Messenger) wasCutOff(s codec.Status) bool {
 
 // awaitAnswer waits for the answer to an earlier copy of env, within its time and its connection.
 func (m *Messenger) awaitAnswer(ctx context.Context, env *codec.Envelope, h *once.Waiters) once.Answer {
-	patience := time.NewTimer(m.handlingTime(env.Timeout))
+	patience := time.NewTimer(m.cfg.handlingTime(env.Timeout))
 	defer patience.Stop()
 	select {
 	case <-h.Done:
@@ -62,19 +62,6 @@ func (m *Messenger) awaitAnswer(ctx context.Context, env *codec.Envelope, h *onc
 	return once.Answer{Status: noReply}
 }
 
-// handlingTime returns how long a sender waits that has stated timeout.
-func (m *Messenger) handlingTime(timeout time.Duration) time.Duration {
-	if timeout <= 0 { // our own senders always say one
-		timeout = m.cfg.Timeout
-	}
-	return timeout
-}
-
-// exceedsLimit reports whether Config.HandleTimeout ends a handler before its caller's timeout does.
-func (m *Messenger) exceedsLimit(timeout time.Duration) bool {
-	return m.cfg.HandleTimeout > 0 && m.handlingTime(timeout) > m.cfg.HandleTimeout
-}
-
 // perform handles the message of e, unless the Messenger is closing, and records the answer.
 func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
 	s, text = codec.StatusHandlerPanic, endedGoroutine // stays if the handler never returns
@@ -84,7 +71,7 @@ func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (
 	g := m.enterHandler(in)
 	if g == nil {
 		// Shutdown has begun, and serves only a few reserved topics.
-		g = m.enterLingering(env.Topic)
+		g = m.lingering.enter(env.Topic)
 	}
 	if g == nil {
 		return m.countResult(env, codec.StatusClosing), "", nil
@@ -94,7 +81,7 @@ func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (
 		return m.countResult(env, codec.StatusBusy), "not begun in time", nil
 	}
 	m.watchSenders()
-	e.Until = time.Now().Add(m.handlingTime(env.Timeout))
+	e.Until = time.Now().Add(m.cfg.handlingTime(env.Timeout))
 	defer e.Stop()
 	if env.Extras.Key != "" && !reservedTopic(env.Topic) { // no policy limits reserved topics, so they get no keys
 		return m.handleKeyed(e, env, in)
@@ -110,7 +97,7 @@ func (m *Messenger) handleOrAccept(e *execution, env *codec.Envelope, in *sp.Inb
 		return m.groups.handle(e, env, in)
 	}
 	if env.Extras.Accept {
-		if s, text, done := m.accept(env, in); done {
+		if s, text, done := m.accepted.accept(env, in); done {
 			return s, text, nil
 		}
 	}

@@ -56,7 +56,7 @@ func (g *groups) init(m *Messenger) {
 	})
 	g.serving, g.stopServing = context.WithCancel(m.ctx)
 	g.background = NewSlots(m.cfg.InFlight)
-	m.reserved.Store(groupStatsTopic, reservation{fn: m.serveGroupStats})
+	m.reserved.Store(groupStatsTopic, reservation{fn: g.serveStats})
 }
 
 // ReportNode stores in to the node that a Send, Request or Ping went to. For a group that is the member

@@ -131,6 +131,6 @@ func (m *Messenger) GroupStatsOf(ctx context.Context, node string) (map[string]G
 	return all, nil
 }
 
-func (m *Messenger) serveGroupStats(context.Context, string, []byte) ([]byte, error) {
-	return json.Marshal(m.GroupStats())
+func (g *groups) serveStats(context.Context, string, []byte) ([]byte, error) {
+	return json.Marshal(g.m.GroupStats())
 }

@@ -26,8 +26,9 @@ type taker interface {
 	Take(ctx context.Context, m Message, done handoff.Done)
 }
 
-// handedOff counts the messages that takers have.
+// handedOff gives messages to takers, and counts those that they have.
 type handedOff struct {
+	m                *Messenger
 	pushes, accepted handoff.Count
 	prolonged        handoff.Count               // handled ones whose handlers have messages on their way to the mailbox
 	byTopic          *handoff.Lanes[senderTopic] // nil without parley.Config.OrderByTopic
@@ -35,68 +36,76 @@ type handedOff struct {
 
 type senderTopic struct{ from, topic string }
 
-func (h *handedOff) open() int { return h.pushes.Open() + h.accepted.Open() + h.prolonged.Open() }
+func (x *handedOff) init(m *Messenger) {
+	x.m = m
+	if m.cfg.byTopic {
+		x.byTopic = handoff.NewLanes[senderTopic](m.budget, m.cfg.QueueBytes)
+	}
+}
+
+func (x *handedOff) open() int { return x.pushes.Open() + x.accepted.Open() + x.prolonged.Open() }
 
 // wait waits until all messages have their results or ctx ends.
-func (h *handedOff) wait(ctx context.Context) {
-	h.pushes.Wait(ctx)
-	h.accepted.Wait(ctx)
-	h.prolonged.Wait(ctx)
+func (x *handedOff) wait(ctx context.Context) {
+	x.pushes.Wait(ctx)
+	x.accepted.Wait(ctx)
+	x.prolonged.Wait(ctx)
 }
 
 // errHandedOff is what the handler of a knownRoute returns for a push that a taker has.
 var errHandedOff = errors.New("the result follows")
 
 // takerFor returns the taker of the messages that h handles, or nil.
-func (m *Messenger) takerFor(h Handler) taker {
+func (x *handedOff) takerFor(h Handler) taker {
 	if t, ok := h.(taker); ok {
 		return t
 	}
-	if h != nil && m.handedOff.byTopic != nil {
-		return topicOrder{m, h}
+	if h != nil && x.byTopic != nil {
+		return topicOrder{x.m, h}
 	}
 	return nil
 }
 
-// handOff gives a push or an Accepted message to its taker, and reports whether it has one.
-func (m *Messenger) handOff(ctx context.Context, env *codec.Envelope, in *sp.Inbound) bool {
+// offer gives a push or an Accepted message to its taker, and reports whether it has one.
+func (x *handedOff) offer(ctx context.Context, env *codec.Envelope, in *sp.Inbound) bool {
 	if reservedTopic(env.Topic) {
 		// Reserved topics do not go to the Handler.
 		return false
 	}
-	h, _ := find(m.handler, env.Topic)
-	t := m.takerFor(h)
+	h, _ := find(x.m.handler, env.Topic)
+	t := x.takerFor(h)
 	if t == nil {
 		return false
 	}
 	if in != nil {
-		m.noteHandler()
+		x.m.noteHandler()
 	}
 	var msg Message
 	msg.fill(env, in)
 	msg.Body = taken(in, env.Body)
-	m.give(ctx, t, msg)
+	x.give(ctx, t, msg)
 	return true
 }
 
 // give passes msg to t, and counts its result when that comes.
-func (m *Messenger) give(ctx context.Context, t taker, msg Message) {
-	count := &m.handedOff.pushes
+func (x *handedOff) give(ctx context.Context, t taker, msg Message) {
+	count := &x.pushes
 	if msg.Kind != codec.KindPush {
-		count = &m.handedOff.accepted
+		count = &x.accepted
 	}
 	count.Add()
 	kind, from, topic := msg.Kind, msg.From, msg.Topic
-	timing := &m.timings.handlers[kind]
+	timing := &x.m.timings.handlers[kind]
 	span := timing.Start(msg.ID.Seq())
 	t.Take(ctx, msg, func(err error) {
 		defer count.Remove()
 		timing.Stop(span)
-		m.countHandedOff(&codec.Envelope{Kind: kind, From: from, Topic: topic}, err)
+		x.countResult(&codec.Envelope{Kind: kind, From: from, Topic: topic}, err)
 	})
 }
 
-func (m *Messenger) countHandedOff(env *codec.Envelope, err error) {
+func (x *handedOff) countResult(env *codec.Envelope, err error) {
+	m := x.m
 	s, text := codec.StatusOK, ""
 	panicked, isPanic := err.(panicError)
 	switch {

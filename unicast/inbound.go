@@ -60,7 +60,7 @@ func (m *Messenger) awaitTurn(ctx context.Context, conn *inboundConn, env *codec
 		return true
 	}
 	in.Detach()
-	due := time.Now().Add(m.handlingTime(env.Timeout))
+	due := time.Now().Add(m.cfg.handlingTime(env.Timeout))
 	expiry := time.NewTimer(time.Until(due))
 	defer expiry.Stop()
 	select {
@@ -151,10 +151,10 @@ func (m *Messenger) resolveRoute(r *knownRoute, in *sp.Inbound, checked rules) {
 		f = h.Handle
 	}
 	r.handle, r.borrows = f, borrows
-	if t := m.takerFor(h); t != nil && r.env.Kind == codec.KindPush {
+	if t := m.handedOff.takerFor(h); t != nil && r.env.Kind == codec.KindPush {
 		r.borrows = false
 		r.handle = func(ctx context.Context, msg Message) ([]byte, error) {
-			m.give(ctx, t, msg)
+			m.handedOff.give(ctx, t, msg)
 			return nil, errHandedOff
 		}
 	}

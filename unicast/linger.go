@@ -3,7 +3,9 @@ package unicast
 import (
 	"context"
 	"slices"
+	"sync/atomic"
 
+	"github.com/parley-mesh/parley/internal/stopping"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
@@ -30,47 +32,54 @@ type Lingerer interface {
 // It is for Parley's own packages. Use a [Handler]; [Messenger.Shutdown] waits for those that run.
 func (m *Messenger) Linger(l Lingerer) {
 	if l == nil {
-		m.lingerer.Store(nil)
+		m.lingering.lingerer.Store(nil)
 	} else {
-		m.lingerer.Store(&l)
+		m.lingering.lingerer.Store(&l)
 	}
 }
 
-// enterLingering admits a call that a closing mailbox still serves, and returns the gate to leave, or nil.
-func (m *Messenger) enterLingering(topic string) *wait.Gate {
-	if m.lingersFor(topic) && m.lingering.Enter() {
-		return &m.lingering
+// lingering is what a closing mailbox still serves: the Lingerer, and the node's other parts.
+type lingering struct {
+	lingerer   atomic.Pointer[Lingerer]
+	otherParts atomic.Pointer[stopping.Plan] // while they drain
+	calls      wait.Gate                     // to their topics
+}
+
+// enter admits a call that a closing mailbox still serves, and returns the gate to leave, or nil.
+func (x *lingering) enter(topic string) *wait.Gate {
+	if x.serves(topic) && x.calls.Enter() {
+		return &x.calls
 	}
 	return nil
 }
 
-func (m *Messenger) lingersFor(topic string) bool {
-	if plan := m.otherParts.Load(); plan != nil && plan.Topic == topic {
+func (x *lingering) serves(topic string) bool {
+	if plan := x.otherParts.Load(); plan != nil && plan.Topic == topic {
 		return true
 	}
-	l := m.lingerer.Load()
+	l := x.lingerer.Load()
 	return l != nil && slices.Contains((*l).Topics(), topic)
 }
 
-// lingererRuns reports whether a handler of the Lingerer runs, or the node's other parts still drain.
-func (m *Messenger) lingererRuns() bool {
-	l := m.lingerer.Load()
-	return l != nil && (*l).Running() || m.otherParts.Load() != nil
+// isRunning reports whether a handler of the Lingerer runs, or the node's other parts still drain.
+func (x *lingering) isRunning() bool {
+	l := x.lingerer.Load()
+	return l != nil && (*l).Running() || x.otherParts.Load() != nil
 }
 
-// drainLingering drains the Lingerer, and waits for the node's other parts.
-func (m *Messenger) drainLingering(ctx context.Context) (cutOff int) {
-	if l := m.lingerer.Load(); l != nil {
+// drain drains the Lingerer, and waits for the node's other parts.
+func (x *lingering) drain(ctx context.Context, closed <-chan struct{}) (cutOff int) {
+	if l := x.lingerer.Load(); l != nil {
 		cutOff = (*l).Drain(ctx)
 	}
-	if plan := m.otherParts.Load(); plan != nil {
+	if plan := x.otherParts.Load(); plan != nil {
 		select {
 		case <-plan.Drained: // they end with ctx
-		case <-m.ctx.Done():
+		case <-closed:
 		}
-		m.otherParts.Store(nil)
+		x.otherParts.Store(nil)
 	}
-	m.lingering.Shut()
-	m.lingering.Wait(ctx)
+	x.calls.Shut()
+	x.calls.Wait(ctx)
 	return cutOff
 }

@@ -15,9 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/failing"
-	"github.com/parley-mesh/parley/internal/handoff"
 	"github.com/parley-mesh/parley/internal/quiet"
-	"github.com/parley-mesh/parley/internal/stopping"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/internal/vigil"
 	"github.com/parley-mesh/parley/sp"
@@ -59,14 +57,12 @@ type Messenger struct {
 	accepted  backlogs
 	handedOff handedOff
 	order     order
+	plain     plainEndpoints
 	groups    groups
 	watch     chan struct{} // buffered: a check by cancelOrphans is due
 
 	firstHandled atomic.Pointer[time.Time] // see noteHandler
 	hasStarter   atomic.Bool               // a message has gone to one
-
-	plainRequests chan struct{} // a token for each that is at the Handler
-	plainPushes   chan struct{}
 
 	idleCalls  sync.Pool // of *callState
 	unattended unattended
@@ -83,12 +79,10 @@ type Messenger struct {
 	handlers     wait.Gate // messages that arrived and are being handled
 	holds        wait.Gate // see Hold
 	lateCalls    wait.Gate // calls that began during Shutdown
-	lingering    wait.Gate // calls that a closing mailbox still serves
-	lingerer     atomic.Pointer[Lingerer]
-	otherParts   atomic.Pointer[stopping.Plan] // while they drain
-	hasPulled    atomic.Bool                   // Shutdown has read the last push of its peers
-	lateHandlers wait.Gate                     // messages of this node to itself that are handled during Shutdown
-	tasks        await.TaskGroup               // the Messenger's goroutines; the pool has a task group of its own
+	lingering    lingering
+	hasPulled    atomic.Bool     // Shutdown has read the last push of its peers
+	lateHandlers wait.Gate       // messages of this node to itself that are handled during Shutdown
+	tasks        await.TaskGroup // the Messenger's goroutines; the pool has a task group of its own
 	closing      sync.Once
 	withdrawn    await.Once
 	leavePaths   []func()      // undo joinPaths
@@ -122,9 +116,6 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 		listeners: make(map[string]*sp.Socket),
 		done:      make(chan struct{}),
 		watch:     make(chan struct{}, 1),
-
-		plainRequests: make(chan struct{}, cfg.InFlight),
-		plainPushes:   make(chan struct{}, cfg.InFlight),
 	}
 	cfg.Logger = cfg.Logger.With(slog.String("node", m.name))
 	m.cfg = cfg
@@ -147,9 +138,9 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 	m.own.slots.Config = slots.Config{Calls: cfg.InFlight, Bytes: cfg.QueueBytes, Elastic: cfg.fitWindow}
 	m.own.pushes = backlogs{m: m, senders: make(map[string]*backlog)}
 	m.accepted = backlogs{m: m, senders: make(map[string]*backlog)}
-	if cfg.byTopic {
-		m.handedOff.byTopic = handoff.NewLanes[senderTopic](m.budget, cfg.QueueBytes)
-	}
+	m.order.m = m
+	m.handedOff.init(m)
+	m.plain.init(m)
 	m.streams.init(m)
 	m.groups.init(m)
 	m.unattended.init(m)
@@ -186,7 +177,7 @@ func (m *Messenger) listen() error {
 	rep, _ := sp.NewReplier(m.onRequest, cfg.WithOverlay(overlay))
 	err := cmp.Or(m.listenAt(ServiceRep, "requests", rep.Socket, m.cfg.RepPort), m.listenAt(ServicePull, "pushes", pull.Socket, m.cfg.PullPort))
 	if err == nil && m.cfg.Plain == PlainOn {
-		err = m.listenPlain()
+		err = m.plain.listen()
 	}
 	if err != nil {
 		return err

@@ -19,6 +19,8 @@ import (
 // time, but an abandoned one may still bring pushes when the next has begun. Pushes that have arrived are handled
 // first. Later ones are dropped and counted: there may be gaps, but nothing goes backwards.
 type order struct {
+	m *Messenger
+
 	mu       sync.Mutex
 	lanes    recent.Map[instanceKey, *lane] // the latest of each instance
 	added    int                            // instances, ever
@@ -73,18 +75,18 @@ func (o *order) confirmation(env *codec.Envelope) []byte {
 
 // beginTurn waits until the push env may be handled; conn.endPush must follow.
 // False means that it is a repeat or comes too late, and has been accounted for.
-func (m *Messenger) beginTurn(ctx context.Context, conn *inboundConn, env *codec.Envelope, in *sp.Inbound) bool {
+func (o *order) beginTurn(ctx context.Context, conn *inboundConn, env *codec.Envelope, in *sp.Inbound) bool {
 	if !conn.lane.carries(env) {
 		// This is the sender's first push on the connection.
-		conn.lane = m.admitLane(ctx, newLane(env, in, conn.start))
+		conn.lane = o.admitLane(ctx, newLane(env, in, conn.start))
 	}
 	switch {
 	case conn.lane == nil:
-		m.overtaken(env, "overtaken by pushes of its sender's next instance")
+		o.reportOvertaken(env, "overtaken by pushes of its sender's next instance")
 	case !conn.lane.begin():
 		// The lane is closed. The push counts here only if the next lane neither repeats it nor counts it as missing.
 		if !conn.lane.covered.Load() {
-			m.overtaken(env, "overtaken by pushes on a newer connection")
+			o.reportOvertaken(env, "overtaken by pushes on a newer connection")
 		}
 	case conn.pushFrames() <= conn.lane.skip:
 		// The sender has repeated a push that the last connection had brought.
@@ -97,12 +99,13 @@ func (m *Messenger) beginTurn(ctx context.Context, conn *inboundConn, env *codec
 
 // admitLane returns the lane for the connection of next, once the lanes before it have ended.
 // It returns nil if the sender's next instance has pushed already.
-func (m *Messenger) admitLane(ctx context.Context, next *lane) *lane {
-	lineage := m.awaitLineage(ctx, next.instanceKey)
-	if slices.Contains(lineage.Former, next.instance) && m.order.lane(instanceKey{next.name, lineage.Current}) != nil {
+func (o *order) admitLane(ctx context.Context, next *lane) *lane {
+	m := o.m
+	lineage := o.awaitLineage(ctx, next.instanceKey)
+	if slices.Contains(lineage.Former, next.instance) && o.lane(instanceKey{next.name, lineage.Current}) != nil {
 		return nil
 	}
-	previous, complete, ok := m.order.follow(next)
+	previous, complete, ok := o.follow(next)
 	switch {
 	case !ok && previous.conn == next.conn:
 		// The connection returns to a sender that it has had before.
@@ -119,7 +122,7 @@ func (m *Messenger) admitLane(ctx context.Context, next *lane) *lane {
 	if lineage.Current == next.instance {
 		// After a restart, the pushes that have arrived from earlier instances go first.
 		for _, former := range lineage.Former {
-			if l := m.order.lane(instanceKey{next.name, former}); l != nil {
+			if l := o.lane(instanceKey{next.name, former}); l != nil {
 				l.handOver(ctx, next)
 			}
 		}
@@ -134,20 +137,21 @@ func (m *Messenger) admitLane(ctx context.Context, next *lane) *lane {
 
 // awaitLineage returns the instances of a sender's name. A restarted sender can be quicker than the gossip about it,
 // so an unknown instance waits a moment while the listed one is still connected.
-func (m *Messenger) awaitLineage(ctx context.Context, from instanceKey) underlay.Lineage {
+func (o *order) awaitLineage(ctx context.Context, from instanceKey) underlay.Lineage {
 	pauses := await.Backoff{Min: 10 * time.Millisecond, Max: overtakeWait / 10}
 	for begun := time.Now(); ; {
-		lineage := underlay.LineageOf(m.pool.Router, from.name, from.instance)
-		listed := m.order.lane(instanceKey{from.name, lineage.Current})
+		lineage := underlay.LineageOf(o.m.pool.Router, from.name, from.instance)
+		listed := o.lane(instanceKey{from.name, lineage.Current})
 		if !lineage.Unknown || listed == nil || listed.hasEnded() || time.Since(begun) >= overtakeWait || !pauses.Sleep(ctx) {
 			return lineage
 		}
 	}
 }
 
-// overtaken accounts for a push that came after later ones.
-func (m *Messenger) overtaken(env *codec.Envelope, why string) {
-	m.countArrival(env)
+// reportOvertaken accounts for a push that came after later ones.
+func (o *order) reportOvertaken(env *codec.Envelope, why string) {
+	m := o.m
+	m.counters.addArrival(env)
 	m.counters.of(env).overtaken.Add(1)
 	m.counters.losses.dropped(env.From, func(d *DroppedPushes) { d.Overtaken++ })
 	m.quiet.Warn("push dropped: "+why, slog.String("peer", env.From), slog.String("topic", env.Topic), slog.String("id", env.ID.String()))

@@ -56,7 +56,7 @@ func (o *own) exchange(c *callState, m *Messenger, env codec.Envelope) ([]byte, 
 			slot.Release()
 			replies <- reply
 		}()
-		m.countArrival(&env)
+		m.counters.addArrival(&env)
 		if env.Kind == codec.KindPing {
 			reply.Status, reply.Text, reply.Body = m.admit(m.ctx, &env, nil)
 		} else {

@@ -324,7 +324,7 @@ func (p *Pipeline) finish(call *pipelined, reply []byte, failure *Error) ([]byte
 	// Frames of streams have counters of their own.
 	switch {
 	case p.class != peer.Streams:
-		return p.m.countCall(codec.KindRequest, p.node, call.env.Body, reply, failure)
+		return p.m.counters.addCall(codec.KindRequest, p.node, call.env.Body, reply, failure)
 	case failure != nil:
 		return nil, p.named(failure)
 	}

@@ -29,43 +29,57 @@ const plainBytes = 32 << 20
 // asks again after this time, as mangos and NNG do by default.
 const plainWait = time.Minute
 
-// listenPlain opens the plain endpoints, which carry bodies only.
-func (m *Messenger) listenPlain() error {
+// plainEndpoints receives the messages of SP programs that are not nodes.
+type plainEndpoints struct {
+	m                *Messenger
+	requests, pushes chan struct{} // a token for each that is at the Handler
+}
+
+func (p *plainEndpoints) init(m *Messenger) {
+	p.m = m
+	p.requests = make(chan struct{}, m.cfg.InFlight)
+	p.pushes = make(chan struct{}, m.cfg.InFlight)
+}
+
+// listen opens the plain endpoints, which carry bodies only.
+func (p *plainEndpoints) listen() error {
+	m := p.m
 	cfg := m.cfg.sp()
 	cfg.StallTimeout = 0 // strangers must keep the usual pace
 	cfg.MaxMessage, cfg.InFlight, cfg.TotalBytes = m.cfg.MaxMessage, m.cfg.InFlight, plainBytes
 	cfg.Identity = nil // such programs have no certificates
-	rep, _ := sp.NewReplier(m.onPlainRequest, cfg)
-	pull, _ := sp.NewPuller(m.onPlainPush, cfg)
+	rep, _ := sp.NewReplier(p.onRequest, cfg)
+	pull, _ := sp.NewPuller(p.onPush, cfg)
 	return cmp.Or(m.listenAt(ServicePlainRep, "plain requests", rep.Socket, m.cfg.PlainRepPort),
 		m.listenAt(ServicePlainPull, "plain pushes", pull.Socket, m.cfg.PlainPullPort))
 }
 
-// onPlainRequest answers a plain request. SP cannot express a failure, so a request that was not
+// onRequest answers a plain request. SP cannot express a failure, so a request that was not
 // handled gets no reply.
-func (m *Messenger) onPlainRequest(ctx context.Context, in sp.Inbound) []byte {
+func (p *plainEndpoints) onRequest(ctx context.Context, in sp.Inbound) []byte {
 	waiting := &wait.Lazy{Parent: ctx, Until: time.Now().Add(plainWait)}
 	defer waiting.Stop()
-	reply, ok := m.receivePlain(ctx, waiting, codec.KindRequest, m.plainRequests, &in)
+	reply, ok := p.receive(ctx, waiting, codec.KindRequest, p.requests, &in)
 	if ok && reply == nil {
 		return []byte{} // for package sp, nil is no reply
 	}
 	return reply
 }
 
-// onPlainPush takes what arrives at the plain PULL endpoint.
-func (m *Messenger) onPlainPush(ctx context.Context, in sp.Inbound) {
-	m.receivePlain(ctx, ctx, codec.KindPush, m.plainPushes, &in)
+// onPush takes what arrives at the plain PULL endpoint.
+func (p *plainEndpoints) onPush(ctx context.Context, in sp.Inbound) {
+	p.receive(ctx, ctx, codec.KindPush, p.pushes, &in)
 }
 
-// receivePlain handles a body without an envelope, which its empty From marks. It waits for a slot
+// receive handles a body without an envelope, which its empty From marks. It waits for a slot
 // until waiting ends, and meanwhile the connection is read only within its limits.
-func (m *Messenger) receivePlain(ctx, waiting context.Context, kind codec.Kind, slots chan struct{}, in *sp.Inbound) ([]byte, bool) {
+func (p *plainEndpoints) receive(ctx, waiting context.Context, kind codec.Kind, slots chan struct{}, in *sp.Inbound) ([]byte, bool) {
+	m := p.m
 	env := codec.Envelope{Kind: kind, ID: m.nextID(), To: m.name, Timeout: math.MaxInt64} // SP states no deadline
 	if len(in.Body) > 0 {
 		env.Body = in.Body
 	}
-	m.countArrival(&env)
+	m.counters.addArrival(&env)
 	select {
 	case slots <- struct{}{}:
 		defer func() { <-slots }()

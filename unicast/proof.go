@@ -38,7 +38,7 @@ func (m *Messenger) prove(env *codec.Envelope, in *sp.Inbound) (codec.Status, st
 		env.From = p.Name
 	}
 	if err != nil {
-		m.countArrival(env)
+		m.counters.addArrival(env)
 		m.quiet.Warn("message rejected: sender not authenticated", slog.String("peer", env.From), slog.Any("err", err))
 		return m.countResult(env, codec.StatusUnproven), err.Error()
 	}
@@ -46,7 +46,7 @@ func (m *Messenger) prove(env *codec.Envelope, in *sp.Inbound) (codec.Status, st
 	if env.Kind == codec.KindPing || reservedTopic(env.Topic) || id.Allows(p, env.Kind.String(), env.Topic) {
 		return codec.StatusOK, ""
 	}
-	m.countArrival(env)
+	m.counters.addArrival(env)
 	m.NoteForbidden(env.From, env.Kind.String(), env.Topic)
 	m.quiet.Warn("message rejected by the policy", slog.String("peer", env.From),
 		slog.String("kind", env.Kind.String()), slog.String("topic", env.Topic))

@@ -52,7 +52,7 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 	// The lane of an authenticated sender also has the pushes that the policy rejects, or they would count as missing.
 	isAuthentic := m.isAuthentic(&env, &in)
 	if isAuthentic {
-		if !m.beginTurn(ctx, conn, &env, &in) {
+		if !m.order.beginTurn(ctx, conn, &env, &in) {
 			return
 		}
 		defer conn.endPush()
@@ -104,7 +104,7 @@ func (m *Messenger) readPush(conn *inboundConn, r *knownRoute, env *codec.Envelo
 	if r != nil {
 		*env = r.env
 		_, env.Body, _ = codec.ParseShort(in.Body)
-		return m.checkSize(env.Body)
+		return m.cfg.checkSize(env.Body)
 	}
 	d, defines := codec.ParseDefinition(in.Body)
 	if !defines {
@@ -122,14 +122,7 @@ func (m *Messenger) readPush(conn *inboundConn, r *knownRoute, env *codec.Envelo
 	}
 	conn.base, conn.pushes[d.Index] = d.Base, &knownRoute{env: *env}
 	conn.pushes[d.Index].env.Body = nil
-	return m.checkSize(env.Body) // the index stays defined for smaller pushes
-}
-
-func (m *Messenger) checkSize(body []byte) error {
-	if len(body) > m.cfg.MaxMessage {
-		return &codec.LimitError{What: "body", Size: len(body), Limit: m.cfg.MaxMessage}
-	}
-	return nil
+	return m.cfg.checkSize(env.Body) // the index stays defined for smaller pushes
 }
 
 // maxPushRun is how many pushes share one update of the counters.
@@ -158,7 +151,7 @@ func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRo
 	for ; ; conn.shorts++ {
 		_, body, _ := codec.ParseShort(in.Body)
 		if len(body) > m.cfg.MaxMessage {
-			m.countUnread(in.Remote, m.checkSize(body))
+			m.countUnread(in.Remote, m.cfg.checkSize(body))
 			break
 		}
 		received, size = received+1, size+uint64(len(body))

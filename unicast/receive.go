@@ -99,7 +99,7 @@ func (m *Messenger) receive(ctx context.Context, env *codec.Envelope, in *sp.Inb
 	}
 	cancels := env.Kind == codec.KindSend && env.Topic == peer.CancelTopic
 	if !cancels {
-		m.countArrival(env)
+		m.counters.addArrival(env)
 	}
 	if !m.isReceiver(env) {
 		// The sender's member list is out of date: this address was that of another node or instance.
@@ -136,7 +136,7 @@ func (m *Messenger) admit(ctx context.Context, env *codec.Envelope, in *sp.Inbou
 		return m.countResult(env, codec.StatusBusy), "not begun in time", nil
 	}
 	if env.Kind == codec.KindPush {
-		if m.handOff(ctx, env, in) {
+		if m.handedOff.offer(ctx, env, in) {
 			return codec.StatusOK, "", nil
 		}
 		return m.handle(ctx, env, in)
@@ -152,10 +152,10 @@ func (m *Messenger) admit(ctx context.Context, env *codec.Envelope, in *sp.Inbou
 	return m.handle(ctx, env, in)
 }
 
-func (m *Messenger) countArrival(env *codec.Envelope) {
-	c := m.counters.of(env)
-	c.received.Add(1)
-	c.bytesReceived.Add(uint64(len(env.Body)))
+func (c *counters) addArrival(env *codec.Envelope) {
+	k := c.of(env)
+	k.received.Add(1)
+	k.bytesReceived.Add(uint64(len(env.Body)))
 }
 
 // countResult counts the result of a message.

@@ -59,7 +59,7 @@ func (m *Messenger) reserve(topic string, r reservation) error {
 // It is for Parley's own packages. Use [Messenger.Send].
 func (m *Messenger) SendReserved(ctx context.Context, node, topic string, body []byte) error {
 	if err := checkReserved(topic); err != nil {
-		_, err := m.countCall(codec.KindSend, node, body, nil, notDelivered("", err))
+		_, err := m.counters.addCall(codec.KindSend, node, body, nil, notDelivered("", err))
 		return err
 	}
 	_, err := m.callUnchecked(ctx, codec.KindSend, node, topic, body, nil, m.cfg.maxReserved(), 0, nil)
@@ -72,7 +72,7 @@ func (m *Messenger) SendReserved(ctx context.Context, node, topic string, body [
 // It is for Parley's own packages. Use [Messenger.Request].
 func (m *Messenger) RequestReserved(ctx context.Context, node, topic string, body []byte) ([]byte, error) {
 	if err := checkReserved(topic); err != nil {
-		return m.countCall(codec.KindRequest, node, body, nil, notDelivered("", err))
+		return m.counters.addCall(codec.KindRequest, node, body, nil, notDelivered("", err))
 	}
 	return m.callUnchecked(ctx, codec.KindRequest, node, topic, body, nil, m.cfg.maxReserved(), 0, nil)
 }

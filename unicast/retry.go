@@ -199,7 +199,7 @@ func (m *Messenger) noteHandler() {
 }
 
 func (m *Messenger) handlerRuns() bool {
-	return m.handlers.Count() > 0 || m.handling.Load()+m.streams.handling.Load() > 0 || m.handedOff.open() > 0 || m.lingererRuns()
+	return m.handlers.Count() > 0 || m.handling.Load()+m.streams.handling.Load() > 0 || m.handedOff.open() > 0 || m.lingering.isRunning()
 }
 
 // pauseBeforeRetry waits before the next attempt, or until the Directory's entry for node changes. An error ends

@@ -126,20 +126,20 @@ func (m *Messenger) call(ctx context.Context, kind codec.Kind, node, topic strin
 	m.idleCalls.Put(c)
 	m.calls.Leave() // Shutdown waits for this
 	m.timings.calls[kind].Stop(span)
-	return m.countCall(kind, node, body, reply, failure)
+	return m.counters.addCall(kind, node, body, reply, failure)
 }
 
-// countCall counts a call, and completes its error.
-func (m *Messenger) countCall(kind codec.Kind, node string, body, reply []byte, failure *Error) ([]byte, error) {
-	c := &m.counters.kinds[kind]
+// addCall counts a call, and completes its error.
+func (c *counters) addCall(kind codec.Kind, node string, body, reply []byte, failure *Error) ([]byte, error) {
+	k := &c.kinds[kind]
 	if failure == nil || failure.Outcome != NotDelivered {
-		c.bytesSent.Add(uint64(len(body)))
+		k.bytesSent.Add(uint64(len(body)))
 	}
 	if failure == nil {
-		c.ok.Add(1)
+		k.ok.Add(1)
 		return reply, nil
 	}
-	c.failed[failure.Outcome].Add(1)
+	k.failed[failure.Outcome].Add(1)
 	failure.Op, failure.Node = kind.String(), cmp.Or(failure.Node, node)
 	return nil, failure
 }

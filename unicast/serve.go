@@ -22,11 +22,11 @@ func (m *Messenger) onRequest(ctx context.Context, in sp.Inbound) []byte {
 	}
 	for _, r := range conn.calls {
 		seq, timeout, body, ok := r.template.Match(in.Body, m.cfg.MaxMessage)
-		if !ok || r.rules != m.rules() || m.exceedsLimit(timeout) {
+		if !ok || r.rules != m.rules() || m.cfg.exceedsLimit(timeout) {
 			// The call is of another route, the route is outdated, or the handler needs Config.HandleTimeout.
 			continue
 		}
-		id, deadline := codec.NewID(r.env.ID.Instance(), seq), in.ReadAt().Add(m.handlingTime(timeout))
+		id, deadline := codec.NewID(r.env.ID.Instance(), seq), in.ReadAt().Add(m.cfg.handlingTime(timeout))
 		if m.beginCall(conn, r, seq, len(body), deadline) {
 			return m.serve(conn, r, &in, &id, body)
 		}

@@ -94,7 +94,7 @@ func (m *Messenger) isStartable(env *codec.Envelope) bool {
 	case x.Key != "" && isJob(env): // a repeat must not take a slot
 		return false
 	}
-	return !reservedTopic(env.Topic) && m.isReceiver(env) && !m.exceedsLimit(env.Timeout)
+	return !reservedTopic(env.Topic) && m.isReceiver(env) && !m.cfg.exceedsLimit(env.Timeout)
 }
 
 // startRouteFor returns the route of env. A new one replaces the oldest.
@@ -126,7 +126,7 @@ func (p *Pending) admit(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) 
 		p.later.Drop()
 		return false
 	}
-	p.ctx.Parent, p.ctx.Until, p.ctx.run.Context = m.ctx, in.ReadAt().Add(m.handlingTime(env.Timeout)), &p.ctx.Lazy
+	p.ctx.Parent, p.ctx.Until, p.ctx.run.Context = m.ctx, in.ReadAt().Add(m.cfg.handlingTime(env.Timeout)), &p.ctx.Lazy
 	if isJob(env) {
 		ok = p.takeSlot(env)
 	} else if ok = conn.tryTurn(m.cfg.InFlight); ok {
