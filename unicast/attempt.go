@@ -3,128 +3,16 @@ package unicast
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
+	"fmt"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 	"github.com/parley-mesh/parley/unicast/internal/slots"
 )
 
-// resume continues a call on the general way, after the fast way got x.Reply or err. It releases the link.
-func (m *Messenger) resume(ctx context.Context, t *peer.Target, kind codec.Kind, id codec.ID, x *sp.Exchange, begun time.Time, err error) (reply []byte, failure *Error) {
-	c, l := m.newCallState(ctx), t.Link
-	defer m.releaseCallState(c)
-	env := &codec.Envelope{Kind: kind, ID: id, From: m.name, To: t.Node, Topic: t.Topic, Body: x.Body}
-	c.retry = retry{addressed: true, instance: l.Endpoint.Instance, first: begun}
-	c.lazy.Until, c.options.restartWait, c.used = x.Deadline, m.cfg.RestartWait, true
-	var class retryClass
-	if x.Extended {
-		// A slow link has kept the attempt going beyond Config.Timeout.
-		m.renewTimeout(c, err)
-	}
-	if err != nil {
-		_, failure, class = m.notAnswered(c.ctx, l, begun, peer.Cause(err))
-	} else {
-		reply, failure, class = m.decodeReply(c, l, env, x.Reply)
-	}
-	l.Release()
-	if failure == nil {
-		return reply, nil
-	}
-	return m.retryAfter(c, env, class, failure)
-}
-
-// callChecked is the general way for a message of the user.
-func (m *Messenger) callChecked(ctx context.Context, kind codec.Kind, node, topic string, body, into []byte, options []CallOption) ([]byte, error) {
-	if kind != codec.KindPush {
-		t := &m.timings.calls[kind]
-		defer t.Stop(t.Start(rand.Uint64()))
-	}
-	if err := userTopic(topic); err != nil {
-		return m.counters.addCall(kind, node, body, nil, notDelivered("", err))
-	}
-	return m.callUnchecked(ctx, kind, node, topic, body, into, m.cfg.MaxMessage, m.cfg.RestartWait, options)
-}
-
-// callUnchecked is a call to any topic, of a body of up to maxBody bytes, which waits
-// up to restartWait for a node that is gone.
-func (m *Messenger) callUnchecked(ctx context.Context, kind codec.Kind, node, topic string, body, into []byte, maxBody int, restartWait time.Duration, options []CallOption) ([]byte, error) {
-	g := m.enterCall()
-	if g == nil {
-		return m.counters.addCall(kind, node, body, nil, notDelivered("", ErrClosed))
-	}
-	defer g.Leave()
-	if len(body) > maxBody {
-		return m.counters.addCall(kind, node, body, nil,
-			notDelivered("", &codec.LimitError{What: "body", Size: len(body), Limit: maxBody}))
-	}
-	if ctx.Err() != nil {
-		return m.counters.addCall(kind, node, body, nil, notDelivered("", await.Cause(ctx)))
-	}
-	c := m.newCallState(ctx)
-	defer m.releaseCallState(c)
-	c.into, c.options.restartWait = into, restartWait
-	for _, o := range options {
-		o.setIn(&c.options)
-		c.used = true
-	}
-	env := codec.Envelope{Kind: kind, From: m.name, To: node, Topic: topic, Body: body}
-	// Parley's own packages put the user's headers into their bodies.
-	if kind != codec.KindPing && !reservedTopic(topic) {
-		env.Headers = codec.HeadersFrom(ctx)
-	}
-	if c.used {
-		if err := c.options.begin(kind, node); err != nil {
-			return m.counters.addCall(kind, node, body, nil, notDelivered("", err))
-		}
-		env.Extras = c.options.extras
-	}
-	toSelf := node == m.name && m.handler != nil
-	var held error
-	if !toSelf && !m.cfg.trustGate.IsOpen() {
-		// This node may have missed a revocation, as after a sleep.
-		waiting, stop := c.waiting()
-		held = m.awaitTrustGate(waiting)
-		stop()
-	}
-	var reply []byte
-	var failure *Error
-	switch {
-	case held != nil:
-		failure = notDelivered("", held)
-		c.options.markExpired(failure)
-	case codec.IsGroup(node):
-		reply, failure = m.groups.call(c, env)
-	case toSelf && kind == codec.KindPush:
-		failure = m.own.push(c.ctx, m, &env)
-	case toSelf:
-		reply, failure = m.own.exchange(c, m, env)
-	case kind == codec.KindPush:
-		failure = m.push(c, &env)
-	default:
-		reply, failure = m.exchange(c, &env)
-		if c.options.via != nil && failure == nil {
-			*c.options.via = c.via
-		}
-	}
-	if topic == statusTopic {
-		// Watching a node must not show as traffic.
-		kind = codec.KindPing
-	}
-	return m.counters.addCall(kind, node, body, reply, failure)
-}
-
-// exchange sends env over the network, until it is answered or no retry can help.
-func (m *Messenger) exchange(c *callState, env *codec.Envelope) ([]byte, *Error) {
-	reply, failure, class := m.attempt(c, env)
-	if failure == nil {
-		return reply, nil
-	}
-	return m.retryAfter(c, env, class, failure)
-}
+// This file has one attempt of a call: it connects, takes a slot, writes the message and interprets the reply.
 
 // attempt tries once to send env to its node.
 func (m *Messenger) attempt(c *callState, env *codec.Envelope) (reply []byte, failure *Error, class retryClass) {
@@ -157,6 +45,15 @@ func (m *Messenger) linkFor(c *callState, env *codec.Envelope) (*peer.Link, *Err
 		c.step("connect", failure.URL, failure)
 	}
 	return l, failure
+}
+
+// connect returns an open link to node. Its Release must follow.
+func (m *Messenger) connect(ctx context.Context, kind peer.Kind, node string, patience peer.Patience) (*peer.Link, *Error) {
+	l, failure := m.pool.Connect(ctx, kind, node, patience)
+	if failure != nil {
+		return nil, notDelivered(failure.URL, failure.Err)
+	}
+	return l, nil
 }
 
 // exchangeOn writes env to l, or to the bulk connection beside it, and waits for the reply.
@@ -242,6 +139,17 @@ func (m *Messenger) encodeHead(c *callState, l *peer.Link, env *codec.Envelope, 
 	return c.encoder.Append(env)
 }
 
+// withoutHeaders returns env for an older release. env keeps its headers for further attempts.
+func (m *Messenger) withoutHeaders(env *codec.Envelope) *codec.Envelope {
+	if env.Headers.IsZero() {
+		return env
+	}
+	m.counters.headersDropped.Add(1)
+	bare := *env
+	bare.Headers = codec.Headers{}
+	return &bare
+}
+
 // decodeReply checks that frame, which came over l, answers env.
 func (m *Messenger) decodeReply(c *callState, l *peer.Link, env *codec.Envelope, frame []byte) ([]byte, *Error, retryClass) {
 	url := l.Endpoint.URL
@@ -301,4 +209,33 @@ func (m *Messenger) readReply(c *callState, env *codec.Envelope, reply *codec.Re
 		failure.URL = url
 	}
 	return body, failure, f
+}
+
+// notAnswered says what an error of RequestConn.Do means.
+func (m *Messenger) notAnswered(ctx context.Context, l *peer.Link, begun time.Time, err error) ([]byte, *Error, retryClass) {
+	text := err
+	// A link that has finished without being cut off has context.Canceled.
+	if cause := l.Err(); cause != nil && cause != context.Canceled && ctx.Err() == nil && !errors.Is(err, cause) {
+		text = fmt.Errorf("%w: %w", cause, err) // that is why the connection ended
+	}
+	f := final
+	switch {
+	case errors.Is(err, sp.ErrConnectionLost): // first: whatever ended it, the message was out
+		l.Retire(nil) // it may not have been noticed yet
+		f = lost
+	case errors.Is(err, sp.ErrTooLarge):
+		// No connection would take this message.
+		return nil, notDelivered(l.Endpoint.URL, text), final
+	case errors.Is(err, sp.ErrNotSent):
+		// The connection has a timer of its own for the call's deadline, which may fire before that of ctx.
+		if ctx.Err() == nil && !errors.Is(err, context.DeadlineExceeded) {
+			l.Retire(sp.ErrConnectionLost)
+			f = notSent
+		}
+		return nil, notDelivered(l.Endpoint.URL, text), f
+	case errors.Is(ctx.Err(), context.DeadlineExceeded) && !l.Conn.LastRead().After(begun):
+		// Nothing has come from the peer for the whole time of the call.
+		l.Suspect(time.Since(begun))
+	}
+	return nil, &Error{URL: l.Endpoint.URL, Outcome: Unknown, Err: text}, f
 }

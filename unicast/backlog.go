@@ -187,16 +187,3 @@ func (x *backlogs) handle(item *backlogItem) {
 	s, text, _ := m.handle(m.ctx, env, item.in)
 	m.reportUnawaited(env, s, text)
 }
-
-// reportUnawaited logs a result that no caller waits for, unless it is a success.
-func (m *Messenger) reportUnawaited(env *codec.Envelope, s codec.Status, text string) {
-	switch {
-	case s == codec.StatusOK:
-		// A success is only counted.
-	case env.Kind == codec.KindPush:
-		m.reportUnhandledPush(env, s, text)
-	default:
-		m.quiet.Warn("accepted message was not handled", slog.String("peer", env.From),
-			slog.String("topic", env.Topic), slog.String("status", s.String()), slog.String("err", text))
-	}
-}

@@ -3,11 +3,20 @@ package unicast
 import (
 	"context"
 	"errors"
+	"fmt"
+	"math/rand/v2"
 	"time"
 
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/vigil"
+	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
+
+// This file has the state of an outgoing call, and the entries to the general way. A call to another node goes on
+// in retry.go, which repeats the steps of attempt.go.
 
 // callState is the reusable state of one call.
 type callState struct {
@@ -38,6 +47,23 @@ func (m *Messenger) newCallState(ctx context.Context) *callState {
 	return c
 }
 
+// releaseCallState recycles c, unless another goroutine may hold its context.
+func (m *Messenger) releaseCallState(c *callState) {
+	if c.limit != nil {
+		if c.lazy.IsReal() { // as after a renewal, which has stopped it
+			c.limit.Stop()
+			return
+		}
+		c.limit, c.lazy.Parent = nil, nil
+	}
+	c.ctx, c.into = nil, nil
+	c.retry.addressed = false
+	if c.used {
+		c.options, c.retry, c.used = callOptions{}, retry{}, false
+	}
+	m.idleCalls.Put(c)
+}
+
 // maxRenewals bounds a call on a link that always breaks before it has carried the whole message.
 const maxRenewals = 3
 
@@ -56,9 +82,6 @@ func (m *Messenger) renewTimeout(c *callState, err error) {
 	}
 }
 
-// now costs half as much as time.Now.
-func (m *Messenger) now() time.Time { return m.started.Add(time.Since(m.started)) }
-
 func (c *callState) deadline() time.Time {
 	deadline, _ := c.ctx.Deadline()
 	return deadline
@@ -73,28 +96,124 @@ func (c *callState) timeout(now time.Time) time.Duration {
 	return max(left, time.Millisecond)
 }
 
-// releaseCallState recycles c, unless another goroutine may hold its context.
-func (m *Messenger) releaseCallState(c *callState) {
-	if c.limit != nil {
-		if c.lazy.IsReal() { // as after a renewal, which has stopped it
-			c.limit.Stop()
-			return
-		}
-		c.limit, c.lazy.Parent = nil, nil
+// callChecked is the general way for a message of the user.
+func (m *Messenger) callChecked(ctx context.Context, kind codec.Kind, node, topic string, body, into []byte, options []CallOption) ([]byte, error) {
+	if kind != codec.KindPush {
+		t := &m.timings.calls[kind]
+		defer t.Stop(t.Start(rand.Uint64()))
 	}
-	c.ctx, c.into = nil, nil
-	c.retry.addressed = false
-	if c.used {
-		c.options, c.retry, c.used = callOptions{}, retry{}, false
+	if err := userTopic(topic); err != nil {
+		return m.counters.addCall(kind, node, body, nil, notDelivered("", err))
 	}
-	m.idleCalls.Put(c)
+	return m.callUnchecked(ctx, kind, node, topic, body, into, m.cfg.MaxMessage, m.cfg.RestartWait, options)
 }
 
-// connect returns an open link to node. Its Release must follow.
-func (m *Messenger) connect(ctx context.Context, kind peer.Kind, node string, patience peer.Patience) (*peer.Link, *Error) {
-	l, failure := m.pool.Connect(ctx, kind, node, patience)
-	if failure != nil {
-		return nil, notDelivered(failure.URL, failure.Err)
+// callUnchecked is a call to any topic, of a body of up to maxBody bytes, which waits
+// up to restartWait for a node that is gone.
+func (m *Messenger) callUnchecked(ctx context.Context, kind codec.Kind, node, topic string, body, into []byte, maxBody int, restartWait time.Duration, options []CallOption) ([]byte, error) {
+	g := m.enterCall()
+	if g == nil {
+		return m.counters.addCall(kind, node, body, nil, notDelivered("", ErrClosed))
 	}
-	return l, nil
+	defer g.Leave()
+	if len(body) > maxBody {
+		return m.counters.addCall(kind, node, body, nil,
+			notDelivered("", &codec.LimitError{What: "body", Size: len(body), Limit: maxBody}))
+	}
+	if ctx.Err() != nil {
+		return m.counters.addCall(kind, node, body, nil, notDelivered("", await.Cause(ctx)))
+	}
+	c := m.newCallState(ctx)
+	defer m.releaseCallState(c)
+	c.into, c.options.restartWait = into, restartWait
+	for _, o := range options {
+		o.setIn(&c.options)
+		c.used = true
+	}
+	env := codec.Envelope{Kind: kind, From: m.name, To: node, Topic: topic, Body: body}
+	// Parley's own packages put the user's headers into their bodies.
+	if kind != codec.KindPing && !reservedTopic(topic) {
+		env.Headers = codec.HeadersFrom(ctx)
+	}
+	if c.used {
+		if err := c.options.begin(kind, node); err != nil {
+			return m.counters.addCall(kind, node, body, nil, notDelivered("", err))
+		}
+		env.Extras = c.options.extras
+	}
+	toSelf := node == m.name && m.handler != nil
+	var held error
+	if !toSelf && !m.cfg.trustGate.IsOpen() {
+		// This node may have missed a revocation, as after a sleep.
+		waiting, stop := c.waiting()
+		held = m.awaitTrustGate(waiting)
+		stop()
+	}
+	var reply []byte
+	var failure *Error
+	switch {
+	case held != nil:
+		failure = notDelivered("", held)
+		c.options.markExpired(failure)
+	case codec.IsGroup(node):
+		reply, failure = m.groups.call(c, env)
+	case toSelf && kind == codec.KindPush:
+		failure = m.own.push(c.ctx, m, &env)
+	case toSelf:
+		reply, failure = m.own.exchange(c, m, env)
+	case kind == codec.KindPush:
+		failure = m.push(c, &env)
+	default:
+		reply, failure = m.exchange(c, &env)
+		if c.options.via != nil && failure == nil {
+			*c.options.via = c.via
+		}
+	}
+	if topic == statusTopic {
+		// Watching a node must not show as traffic.
+		kind = codec.KindPing
+	}
+	return m.counters.addCall(kind, node, body, reply, failure)
+}
+
+// awaitTrustGate holds up a call while this node may have missed a revocation. Package sp would hold its bytes anyway.
+// But here no receiver is chosen yet, and a call whose time runs out is known not to be delivered.
+func (m *Messenger) awaitTrustGate(ctx context.Context) error {
+	for {
+		retry, err := m.cfg.trustGate.Opening()
+		if retry == nil {
+			return err
+		}
+		select {
+		case <-retry:
+		case <-ctx.Done():
+			return fmt.Errorf("%w: %w", vigil.ErrShut, await.Cause(ctx))
+		case <-m.pool.Closing():
+			return ErrClosed
+		}
+	}
+}
+
+// resume continues a call on the general way, after the fast way got x.Reply or err. It releases the link.
+func (m *Messenger) resume(ctx context.Context, t *peer.Target, kind codec.Kind, id codec.ID, x *sp.Exchange, begun time.Time, err error) (reply []byte, failure *Error) {
+	c, l := m.newCallState(ctx), t.Link
+	defer m.releaseCallState(c)
+	env := &codec.Envelope{Kind: kind, ID: id, From: m.name, To: t.Node, Topic: t.Topic, Body: x.Body}
+	c.retry = retry{addressed: true, instance: l.Endpoint.Instance, first: begun}
+	c.lazy.Until, c.options.restartWait, c.used = x.Deadline, m.cfg.RestartWait, true
+	var class retryClass
+	if x.Extended {
+		// A slow link has kept the attempt going beyond Config.Timeout.
+		m.renewTimeout(c, err)
+	}
+	if err != nil {
+		_, failure, class = m.notAnswered(c.ctx, l, begun, peer.Cause(err))
+	} else {
+		reply, failure, class = m.decodeReply(c, l, env, x.Reply)
+	}
+	l.Release()
+	if failure == nil {
+		return reply, nil
+	}
+	return m.retryAfter(c, env, class, failure)
 }

@@ -2,10 +2,6 @@ package unicast
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"log/slog"
-	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -143,6 +139,10 @@ func (m *Messenger) enterCall() *wait.Gate {
 	return nil
 }
 
+func (m *Messenger) handlerRuns() bool {
+	return m.handlers.Count() > 0 || m.handling.Load()+m.streams.handling.Load() > 0 || m.handedOff.open() > 0 || m.lingering.isRunning()
+}
+
 // Hold admits work that takes several calls, as one call would be admitted. Until release, Shutdown
 // waits and calls succeed. ok is false if the Messenger accepts no further work.
 //
@@ -154,6 +154,18 @@ func (m *Messenger) Hold() (release func(), ok bool) {
 		return nil, false
 	}
 	return func() { m.holds.Leave() }, true
+}
+
+// Linger makes Shutdown drain l before it withdraws the endpoints. A nil l undoes that.
+//
+// Deprecated:
+// It is for Parley's own packages. Use a [Handler]; [Messenger.Shutdown] waits for those that run.
+func (m *Messenger) Linger(l Lingerer) {
+	if l == nil {
+		m.lingering.lingerer.Store(nil)
+	} else {
+		m.lingering.lingerer.Store(&l)
+	}
 }
 
 // isIdle is stopping.MailboxIsIdle. It looks at the places in the order in which a message passes them.
@@ -215,17 +227,6 @@ func (m *Messenger) shutdownPullers(ctx context.Context, countTime time.Duration
 	return all
 }
 
-// eachListener calls f for the endpoints of services at the same time, and waits for all.
-func (m *Messenger) eachListener(services []string, f func(*sp.Socket)) {
-	var wg sync.WaitGroup
-	for _, service := range services {
-		if e := m.listeners[service]; e != nil {
-			wg.Go(func() { f(e) })
-		}
-	}
-	wg.Wait()
-}
-
 // Close ends the Messenger at once. It withdraws the endpoints, closes all connections, cancels
 // the handlers' contexts and waits for the handlers.
 //
@@ -276,30 +277,4 @@ func (m *Messenger) startClose() {
 			m.pool.FlushLog()
 		}()
 	})
-}
-
-// withdrawAllButCalls leaves only the endpoint for calls. Pushes cannot be rejected, so their
-// senders would otherwise go on until no time is left to handle them.
-func (m *Messenger) withdrawAllButCalls() {
-	for _, service := range m.advertised {
-		if service != ServiceRep && m.ctx.Err() == nil {
-			_ = m.dir.Withdraw(service) // withdraw tries again, and logs a failure
-		}
-	}
-}
-
-// withdraw takes the endpoints out of the Directory.
-func (m *Messenger) withdraw() {
-	var failed error
-	m.withdrawn.Do(func() {
-		for _, service := range m.advertised {
-			if err := m.dir.Withdraw(service); err != nil && !errors.Is(err, net.ErrClosed) {
-				failed = errors.Join(failed, fmt.Errorf("%s: %w", service, err))
-			}
-		}
-		m.releaseEndpoints()
-	})
-	if failed != nil {
-		m.log.Warn("endpoint was not withdrawn", slog.Any("err", failed))
-	}
 }

@@ -14,6 +14,8 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
+// This file finds and calls the handler of a message, and turns its results into an answer.
+
 // handle runs the handler for env, survives its panic, and counts the result.
 func (m *Messenger) handle(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
 	if in != nil {
@@ -64,6 +66,25 @@ func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.In
 	return reply, err
 }
 
+// find returns the handler to call for topic, and whether it borrows bodies.
+// It stops at a Mux that has middleware, or no route.
+func find(h Handler, topic string) (found Handler, borrows bool) {
+	for {
+		switch x := h.(type) {
+		case *Mux:
+			next := x.handlers.find(topic)
+			if next == nil || x.handlers.middleware.Load() != nil {
+				return x, borrows
+			}
+			h = next
+		case borrowed:
+			h, borrows = x.Handler, true
+		default:
+			return h, borrows
+		}
+	}
+}
+
 // callHandler calls h within Config.HandleTimeout and the message's TTL, if a caller waits for it.
 func (m *Messenger) callHandler(ctx context.Context, h Handler, env *codec.Envelope, msg Message) ([]byte, error) {
 	limit := timeout.None
@@ -91,6 +112,25 @@ func handleWithin(ctx context.Context, h Handler, limit time.Duration, msg Messa
 		return nil, cause
 	}
 	return reply, limited.Explain(err)
+}
+
+// answerFor turns the results of a handler into those for the sender.
+func (m *Messenger) answerFor(ctx context.Context, env *codec.Envelope, in *sp.Inbound, reply []byte, err error) (s codec.Status, text string, body []byte) {
+	switch limit := m.cfg.maxReply(env.Topic); {
+	case err != nil:
+		s, text = statusOf(ctx, env, err), errorText(err)
+		if s == codec.StatusNoHandler && env.Kind != codec.KindPush { // no sender would read it
+			text += m.topicHint(err, env.Kind.String(), in)
+		}
+	case env.Kind != codec.KindRequest:
+		// Only a Request has a reply.
+	case len(reply) > limit:
+		s, text = codec.StatusReplyTooLarge, (&codec.LimitError{What: "reply", Size: len(reply), Limit: limit}).Error()
+	default:
+		body = reply
+	}
+	m.noteResult(env.Topic, s, err)
+	return s, text, body
 }
 
 // fill makes the zero Message that of env. in is nil for a message of this node itself.

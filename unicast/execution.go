@@ -2,13 +2,20 @@ package unicast
 
 import (
 	"context"
+	"encoding/binary"
+	"errors"
+	"log/slog"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
+
+// This file lets an incoming call reach its handler at most once, and cancels the handler when its caller is gone.
 
 // execution is a Send or Request at the handler, and the handler's context; see Handler.
 type execution struct {
@@ -89,6 +96,38 @@ func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (
 	return m.handleOrAccept(e, env, in)
 }
 
+// handleKeyed handles the first message with a key, gives its answer to repeats, and rejects
+// other messages with that key.
+func (m *Messenger) handleKeyed(e *execution, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
+	content := once.ContentOf(env)
+	first, isFirst := m.keys.Begin(env.From, env.Extras.Key, content)
+	if isFirst {
+		s, text = codec.StatusHandlerPanic, endedGoroutine
+		defer func() {
+			a := once.Answer{Status: s, Text: text, Body: body}
+			if e.lent {
+				// The reply may alias the connection's buffer.
+				a.Body = copied(body)
+			}
+			m.keys.Finish(first, a)
+		}()
+		return m.handleOrAccept(e, env, in)
+	}
+	if first.Content != content {
+		// The key was reused for another message, which must not get the first one's answer.
+		m.counters.of(env).keyReused.Add(1)
+		return codec.StatusMalformed, keyReusedText(first, content), nil
+	}
+	m.counters.of(env).duplicates.Add(1)
+	// This is a repeat, and the first message may still be at its handler.
+	select {
+	case <-first.Done:
+		return first.Answer.Status, first.Answer.Text, first.Answer.Body
+	case <-e.Done():
+		return noReply, "", nil // the first may still succeed, and no status says so
+	}
+}
+
 // endedGoroutine is said of a handler that called runtime.Goexit.
 const endedGoroutine = "it ended its goroutine"
 
@@ -108,4 +147,50 @@ func (m *Messenger) newExecution() *execution {
 	e := new(execution)
 	e.Parent, e.run.Context = m.ctx, &e.Lazy
 	return e
+}
+
+// onCancel ends the handlers of abandoned calls.
+func (m *Messenger) onCancel(env *codec.Envelope) {
+	for b := env.Body; len(b) >= 8; b = b[8:] {
+		m.seen.Cancel(env.From, codec.NewID(env.ID.Instance(), binary.BigEndian.Uint64(b)))
+		m.counters.canceled.Add(1)
+	}
+}
+
+// watchSenders wakes cancelOrphans, because a handler is about to run.
+func (m *Messenger) watchSenders() {
+	select {
+	case m.watch <- struct{}{}:
+	default:
+	}
+}
+
+// cancelOrphans ends the handlers whose sender has failed or restarted, until the Messenger is closed.
+// It checks once a second while handlers run. The first check is at once, and confirms the sender before it can restart.
+func (m *Messenger) cancelOrphans() {
+	for {
+		select {
+		case <-m.watch:
+		case <-m.ctx.Done():
+			return
+		}
+		gone, busy := m.seen.StopOrphans(m.listedInstance)
+		for _, from := range gone {
+			m.quiet.Info("cancelling handlers whose sender is gone", slog.String("peer", from))
+		}
+		if busy {
+			// Handlers still run, so another check follows even if no new one begins.
+			m.watchSenders()
+		}
+		await.Sleep(m.ctx, time.Second)
+	}
+}
+
+// listedInstance returns the instance of node that the Directory knows, or 0.
+func (m *Messenger) listedInstance(node string) (instance uint64, failed bool) {
+	ep, err := m.dir.Lookup(node, ServiceRep)
+	if about := interface{ NodeInstance() uint64 }(nil); errors.As(err, &about) {
+		ep.Instance = about.NodeInstance()
+	}
+	return ep.Instance, peer.NodeFailed(err)
 }

@@ -2,10 +2,13 @@ package unicast
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
-	"math/rand/v2"
-	"sync"
-	"sync/atomic"
+	"fmt"
+	"iter"
+	"maps"
+	"net"
+	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -13,51 +16,7 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
 
-// groups sends and receives the messages for groups. Package jobs has the protocol and makes its decisions.
-type groups struct {
-	m      *Messenger
-	dir    groupDirectory // nil: the Directory has no groups
-	sender *jobs.Sender
-	cache  groupCache
-
-	serving     context.Context // ends when Shutdown begins
-	stopServing context.CancelFunc
-	tickets     ticketCount
-	background  *Slots   // bounds pushes and Accepted messages for handlers without a limit
-	limiters    sync.Map // Limiter by reserved topic
-	counters    sync.Map // *groupCounters by group
-}
-
-// groupDirectory is a Directory that has groups; *cluster.Node is one.
-type groupDirectory interface {
-	GroupMembers(group string) ([]string, error)
-	GroupsChanged() <-chan struct{}
-	Groups() map[string][]string
-	InGroup(group string) bool
-}
-
-var (
-	errNoGroups     = errors.New("this node's Directory has no groups")
-	errOwnerOfNode  = errors.New("option Owner is for a group, such as @workers")
-	errKeyNeedsNode = errors.New("each member remembers only its own idempotency keys; give an owner too, or name a node")
-)
-
-func (g *groups) init(m *Messenger) {
-	g.m = m
-	g.dir, _ = m.dir.(groupDirectory)
-	if d, ok := m.dir.(interface{ Generation(any) *atomic.Uint64 }); ok {
-		g.cache.enabled = g.dir != nil && d.Generation(d) != nil
-	}
-	// Tickets are open calls. They leave most of Config.InFlight and Config.MaxConnections to messages.
-	g.tickets.each = m.cfg.InFlight / 4
-	g.sender = jobs.NewSender(jobs.Config{
-		Host: groupHost{g}, Done: m.ctx.Done(), Go: m.tasks.Start, Warn: m.pool.Warn,
-		Tickets: g.tickets.each, TicketPeers: m.cfg.MaxConnections / 2,
-	})
-	g.serving, g.stopServing = context.WithCancel(m.ctx)
-	g.background = NewSlots(m.cfg.InFlight)
-	m.reserved.Store(groupStatsTopic, reservation{fn: g.serveStats})
-}
+// This file has the Messenger's methods and options for groups. The part behind them begins in groups.go.
 
 // ReportNode stores in to the node that a Send, Request or Ping went to. For a group that is the member
 // that handled the message, or may have, and "" if the Outcome is NotDelivered.
@@ -81,41 +40,134 @@ func Owner(key string) CallOption {
 // Use it with Push and Stream, which take no options.
 func (m *Messenger) OwnerOf(group, key string) (string, error) { return m.Group(group).Owner(key) }
 
-// list returns the members of group that have a mailbox, in random order, or why there is none.
-// names, if there are any, replace those of the Directory. With await.ErrNotFetched there may be more members.
-func (g *groups) list(group string, names []string) (members []jobs.Member, err error) {
-	if err := codec.ValidGroup(group); err != nil {
-		return nil, err
-	}
-	if len(names) == 0 {
-		if g.dir == nil {
-			return nil, errNoGroups
+// Group returns the present members of a group, given as "cache", "@cache" or "@role=web".
+// It does not wait; see [Group.Err]. Until the cluster changes, further calls return the same value and
+// allocate nothing.
+func (m *Messenger) Group(group string) Group { return m.groups.snapshot(group) }
+
+// Watch yields the present [Group], and another one whenever a member comes, goes or restarts. A slow reader skips
+// some, but always gets the latest. An empty group is yielded like any other.
+//
+// With cluster.Config.FetchOnDemand each Group first waits as cluster.Node.FetchServices does. Another one
+// follows when a node that was overdue has answered or gone.
+//
+// The sequence ends with ctx, or when the node stops. For an invalid name it has one Group, whose Err says so.
+func (m *Messenger) Watch(ctx context.Context, group string) iter.Seq[Group] {
+	g := &m.groups
+	group = withAt(group)
+	return func(yield func(Group) bool) {
+		if g.dir == nil || codec.ValidGroup(group) != nil {
+			// The Group has an error that no change can end.
+			yield(g.snapshot(group))
+			return
 		}
-		names, err = g.dir.GroupMembers(group)
-	}
-	incomplete := err
-	for _, name := range names {
-		var ep codec.Endpoint
-		ep, err = g.m.dir.Lookup(name, ServiceRep)
-		// A member without a mailbox is left out. Its error is reported only if no member remains.
-		if err == nil {
-			members = append(members, jobs.Member{Name: name, Instance: ep.Instance})
+		var last Group
+		for first := true; ; first = false {
+			changed := g.dir.GroupsChanged()
+			present, err := await.Fetched(ctx, g.dir, group, func() (Group, error) {
+				s := g.snapshot(group)
+				return s, s.err
+			})
+			if ctx.Err() != nil || m.ctx.Err() != nil || errors.Is(err, net.ErrClosed) {
+				return
+			}
+			// Most changes of the cluster concern other groups.
+			if (first || !present.isLike(last)) && !yield(present) {
+				return
+			}
+			last = present
+			select {
+			case <-changed:
+			case <-ctx.Done():
+			case <-m.ctx.Done():
+			}
 		}
 	}
-	if len(members) == 0 {
-		return nil, err
-	}
-	rand.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
-	return members, incomplete
 }
 
-// awaitList is list after the Directory has fetched what it lacks. It prefers an incomplete list to none.
-func (g *groups) awaitList(ctx context.Context, group string) ([]jobs.Member, error) {
-	members, err := await.Fetched(ctx, g.dir, group, func() ([]jobs.Member, error) { return g.list(group, nil) })
-	if len(members) == 0 {
+// DrainGroup waits until no handler runs for a message to group, given as "workers" or "@workers".
+// Call it after the node has left the group, and not from such a handler.
+func (m *Messenger) DrainGroup(ctx context.Context, group string) error {
+	count := m.groups.countersOf(&codec.Job{Group: withAt(group)})
+	pause := await.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
+	for count.active.Load() > 0 {
+		if !pause.Sleep(ctx) {
+			return fmt.Errorf("unicast: drain %s: %d handlers still run: %w", group, count.active.Load(), await.Cause(ctx))
+		}
+	}
+	return nil
+}
+
+// GroupStats returns this node's figures by group, such as "@workers". It lists the groups that
+// the node is in; those of tags only after their first message.
+func (m *Messenger) GroupStats() map[string]GroupStats {
+	g, all := &m.groups, make(map[string]GroupStats)
+	if g.dir == nil {
+		return all
+	}
+	names := slices.Collect(maps.Keys(g.dir.Groups()))
+	for group := range g.counters.Range {
+		names = append(names, group.(string))
+	}
+	for _, group := range names {
+		if _, done := all[group]; done || !g.dir.InGroup(group) {
+			continue
+		}
+		c := g.countersOf(&codec.Job{Group: group})
+		stats := GroupStats{Running: int(c.running.Load()), Handled: c.handled.Load(), Failed: c.failed.Load(), Rejected: c.rejected.Load()}
+		stats.addLimits(m.handler, group, make(map[*Slots]bool))
+		all[group] = stats
+	}
+	return all
+}
+
+// GroupStatsOf asks node for its [Messenger.GroupStats]. The errors are those of [Messenger.Request];
+// a node whose release predates groups gives [ErrNoListener].
+func (m *Messenger) GroupStatsOf(ctx context.Context, node string) (map[string]GroupStats, error) {
+	reply, err := m.RequestReserved(ctx, node, groupStatsTopic, nil)
+	if err != nil {
 		return nil, err
 	}
-	return members, nil
+	var all map[string]GroupStats
+	if err := json.Unmarshal(reply, &all); err != nil {
+		return nil, fmt.Errorf("unicast: group figures of %s: %w", node, err)
+	}
+	return all, nil
+}
+
+// Slots returns the Handler's slots for a message on topic to group, or nil.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Limit], or a [Limiter] as the Handler.
+func (m *Messenger) Slots(group, topic string) *Slots {
+	for h := m.handler; ; {
+		if l, ok := h.(Limiter); ok {
+			if s := l.Slots(group, topic); s != nil {
+				return s
+			}
+		}
+		switch x := h.(type) {
+		case *Mux:
+			h = x.handlers.find(topic)
+		case wrapper:
+			h = x.Unwrap()
+		default:
+			return nil
+		}
+	}
+}
+
+// ReserveSlots makes the jobs to a reserved topic use the slots of l in place of the Handler's.
+// A nil l undoes that.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Limit], or a [Limiter] as the Handler.
+func (m *Messenger) ReserveSlots(topic string, l Limiter) {
+	if l == nil {
+		m.groups.limiters.Delete(topic)
+	} else {
+		m.groups.limiters.Store(topic, l)
+	}
 }
 
 // Job is a request to a reserved topic at one free member of a group.

@@ -2,11 +2,9 @@ package unicast
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/jobslot"
 	"github.com/parley-mesh/parley/internal/stopping"
 	"github.com/parley-mesh/parley/sp"
@@ -53,41 +51,6 @@ func GroupOf(ctx context.Context) string { return jobOf(ctx).group }
 // Deprecated:
 // It is for Parley's own packages. Use [Messenger.Ping].
 func RoundTripOf(ctx context.Context) time.Duration { return jobOf(ctx).roundTrip }
-
-// Slots returns the Handler's slots for a message on topic to group, or nil.
-//
-// Deprecated:
-// It is for Parley's own packages. Use [Limit], or a [Limiter] as the Handler.
-func (m *Messenger) Slots(group, topic string) *Slots {
-	for h := m.handler; ; {
-		if l, ok := h.(Limiter); ok {
-			if s := l.Slots(group, topic); s != nil {
-				return s
-			}
-		}
-		switch x := h.(type) {
-		case *Mux:
-			h = x.handlers.find(topic)
-		case wrapper:
-			h = x.Unwrap()
-		default:
-			return nil
-		}
-	}
-}
-
-// ReserveSlots makes the jobs to a reserved topic use the slots of l in place of the Handler's.
-// A nil l undoes that.
-//
-// Deprecated:
-// It is for Parley's own packages. Use [Limit], or a [Limiter] as the Handler.
-func (m *Messenger) ReserveSlots(topic string, l Limiter) {
-	if l == nil {
-		m.groups.limiters.Delete(topic)
-	} else {
-		m.groups.limiters.Store(topic, l)
-	}
-}
 
 // slotsFor returns the slots of a job whose envelope has that topic, or nil for no limit.
 func (g *groups) slotsFor(j *codec.Job, topic string) *jobs.Slots {
@@ -296,17 +259,4 @@ func detach(in *sp.Inbound) {
 	if in != nil {
 		in.Detach()
 	}
-}
-
-// DrainGroup waits until no handler runs for a message to group, given as "workers" or "@workers".
-// Call it after the node has left the group, and not from such a handler.
-func (m *Messenger) DrainGroup(ctx context.Context, group string) error {
-	count := m.groups.countersOf(&codec.Job{Group: withAt(group)})
-	pause := await.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
-	for count.active.Load() > 0 {
-		if !pause.Sleep(ctx) {
-			return fmt.Errorf("unicast: drain %s: %d handlers still run: %w", group, count.active.Load(), await.Cause(ctx))
-		}
-	}
-	return nil
 }

@@ -3,9 +3,6 @@ package unicast
 import (
 	"context"
 	"encoding/json"
-	"fmt"
-	"maps"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -61,29 +58,6 @@ func (g *groups) countersOf(j *codec.Job) *groupCounters {
 	return c.(*groupCounters)
 }
 
-// GroupStats returns this node's figures by group, such as "@workers". It lists the groups that
-// the node is in; those of tags only after their first message.
-func (m *Messenger) GroupStats() map[string]GroupStats {
-	g, all := &m.groups, make(map[string]GroupStats)
-	if g.dir == nil {
-		return all
-	}
-	names := slices.Collect(maps.Keys(g.dir.Groups()))
-	for group := range g.counters.Range {
-		names = append(names, group.(string))
-	}
-	for _, group := range names {
-		if _, done := all[group]; done || !g.dir.InGroup(group) {
-			continue
-		}
-		c := g.countersOf(&codec.Job{Group: group})
-		stats := GroupStats{Running: int(c.running.Load()), Handled: c.handled.Load(), Failed: c.failed.Load(), Rejected: c.rejected.Load()}
-		stats.addLimits(m.handler, group, make(map[*Slots]bool))
-		all[group] = stats
-	}
-	return all
-}
-
 // addLimits adds the figures of the outermost limits behind h that are not counted yet.
 func (st *GroupStats) addLimits(h Handler, group string, counted map[*Slots]bool) {
 	addLine := func(s *Slots) (size int) {
@@ -115,20 +89,6 @@ func (st *GroupStats) addLimits(h Handler, group string, counted map[*Slots]bool
 	case wrapper:
 		st.addLimits(x.Unwrap(), group, counted)
 	}
-}
-
-// GroupStatsOf asks node for its [Messenger.GroupStats]. The errors are those of [Messenger.Request];
-// a node whose release predates groups gives [ErrNoListener].
-func (m *Messenger) GroupStatsOf(ctx context.Context, node string) (map[string]GroupStats, error) {
-	reply, err := m.RequestReserved(ctx, node, groupStatsTopic, nil)
-	if err != nil {
-		return nil, err
-	}
-	var all map[string]GroupStats
-	if err := json.Unmarshal(reply, &all); err != nil {
-		return nil, fmt.Errorf("unicast: group figures of %s: %w", node, err)
-	}
-	return all, nil
 }
 
 func (g *groups) serveStats(context.Context, string, []byte) ([]byte, error) {

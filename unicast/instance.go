@@ -1,8 +1,6 @@
 package unicast
 
 import (
-	"fmt"
-	"reflect"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -74,28 +72,3 @@ func (s *instanceState) callNumbers(node string) *atomic.Uint64 {
 }
 
 var processStart = time.Now()
-
-// claimEndpoints makes m the only Messenger that advertises in its Directory.
-func (m *Messenger) claimEndpoints() error {
-	if !reflect.ValueOf(m.dir).Comparable() {
-		return nil // it cannot be recognized
-	}
-	if _, taken := process.listening.LoadOrStore(m.dir, m); taken {
-		return fmt.Errorf("unicast: listen on %s: the node already has a Messenger; share it through a Mux, or close it first", m.name)
-	}
-	_, m.seen.Reopened = process.withdrawn.Load(m.dir)
-	return nil
-}
-
-func (m *Messenger) releaseEndpoints() {
-	if !reflect.ValueOf(m.dir).Comparable() {
-		return
-	}
-	if len(m.advertised) > 0 {
-		// For a while, the next Messenger may get copies of messages that this one has handled.
-		dir, mark := m.dir, new(byte)
-		process.withdrawn.Store(dir, mark)
-		time.AfterFunc(once.MaxTransit, func() { process.withdrawn.CompareAndDelete(dir, mark) })
-	}
-	process.listening.CompareAndDelete(m.dir, m)
-}

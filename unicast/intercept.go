@@ -2,7 +2,6 @@ package unicast
 
 import (
 	"context"
-	"slices"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/callhook"
@@ -10,30 +9,6 @@ import (
 
 func init() {
 	callhook.Unicast = func(config any, hook *callhook.Hook) { config.(*Config).hook = hook }
-}
-
-// callOfUser is call, through the hook if there is one.
-func (m *Messenger) callOfUser(ctx context.Context, kind codec.Kind, node, topic string, body, into []byte, options []CallOption) ([]byte, error) {
-	if m.cfg.hook == nil {
-		return m.call(ctx, kind, node, topic, body, into, options)
-	}
-	copied := slices.Clone(options) // or they would escape to the heap without a hook, too
-	return intercept(ctx, m, callhook.Info{Op: kind.String(), To: node, Topic: topic, Size: len(body)}, func(ctx context.Context) ([]byte, error) {
-		return m.call(ctx, kind, node, topic, body, into, copied)
-	})
-}
-
-func (m *Messenger) interceptPush(ctx context.Context, node, topic string, body []byte) error {
-	_, err := intercept(ctx, m, callhook.Info{Op: "push", To: node, Topic: topic, Size: len(body)}, func(ctx context.Context) (struct{}, error) {
-		return struct{}{}, m.queuePush(ctx, node, topic, body)
-	})
-	return err
-}
-
-func (m *Messenger) interceptStream(ctx context.Context, node, topic string) (*Stream, error) {
-	return intercept(ctx, m, callhook.Info{Op: "stream", To: node, Topic: topic}, func(ctx context.Context) (*Stream, error) {
-		return m.openStream(ctx, node, topic)
-	})
 }
 
 // intercept passes a call through the hook. A call that the hook rejects is NotDelivered.

@@ -6,43 +6,10 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 )
 
 var errKeyRunning = errors.New("another message with its key is still being handled")
-
-// handleKeyed handles the first message with a key, gives its answer to repeats, and rejects
-// other messages with that key.
-func (m *Messenger) handleKeyed(e *execution, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
-	content := once.ContentOf(env)
-	first, isFirst := m.keys.Begin(env.From, env.Extras.Key, content)
-	if isFirst {
-		s, text = codec.StatusHandlerPanic, endedGoroutine
-		defer func() {
-			a := once.Answer{Status: s, Text: text, Body: body}
-			if e.lent {
-				// The reply may alias the connection's buffer.
-				a.Body = copied(body)
-			}
-			m.keys.Finish(first, a)
-		}()
-		return m.handleOrAccept(e, env, in)
-	}
-	if first.Content != content {
-		// The key was reused for another message, which must not get the first one's answer.
-		m.counters.of(env).keyReused.Add(1)
-		return codec.StatusMalformed, keyReusedText(first, content), nil
-	}
-	m.counters.of(env).duplicates.Add(1)
-	// This is a repeat, and the first message may still be at its handler.
-	select {
-	case <-first.Done:
-		return first.Answer.Status, first.Answer.Text, first.Answer.Body
-	case <-e.Done():
-		return noReply, "", nil // the first may still succeed, and no status says so
-	}
-}
 
 // keyReusedPrefix begins the text that rejects a reused key. Its status is "malformed", which every
 // release reports as not delivered. The prefix is part of the wire format.

@@ -26,18 +26,6 @@ type Lingerer interface {
 	Drain(ctx context.Context) int
 }
 
-// Linger makes Shutdown drain l before it withdraws the endpoints. A nil l undoes that.
-//
-// Deprecated:
-// It is for Parley's own packages. Use a [Handler]; [Messenger.Shutdown] waits for those that run.
-func (m *Messenger) Linger(l Lingerer) {
-	if l == nil {
-		m.lingering.lingerer.Store(nil)
-	} else {
-		m.lingering.lingerer.Store(&l)
-	}
-}
-
 // lingering is what a closing mailbox still serves: the Lingerer, and the node's other parts.
 type lingering struct {
 	lingerer   atomic.Pointer[Lingerer]

@@ -1,12 +1,8 @@
 package unicast
 
 import (
-	"cmp"
 	"context"
-	"fmt"
 	"log/slog"
-	"net"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -159,54 +155,8 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 	return m, nil
 }
 
-// listen opens the endpoints, and then advertises them.
-func (m *Messenger) listen() error {
-	if err := m.claimEndpoints(); err != nil {
-		return err
-	}
-	m.order.reopened = m.shared.listened.Swap(true)
-	if x, ok := m.handler.(*Mux); ok {
-		m.warnOfForeignWildcards(x)
-	}
-	cfg, overlay := m.cfg.sp().WithRouter(m.pool.Router, ""), m.overlay()
-	pull, _ := sp.NewPuller(m.onPush, cfg.WithOverlay(overlay)) // cfg has been checked
-	if m.cfg.level >= codec.LinksProtocol {
-		overlay.OnTunnel = m.refuseTunnel
-	}
-	overlay.Intake = m.onIntake
-	rep, _ := sp.NewReplier(m.onRequest, cfg.WithOverlay(overlay))
-	err := cmp.Or(m.listenAt(ServiceRep, "requests", rep.Socket, m.cfg.RepPort), m.listenAt(ServicePull, "pushes", pull.Socket, m.cfg.PullPort))
-	if err == nil && m.cfg.Plain == PlainOn {
-		err = m.plain.listen()
-	}
-	if err != nil {
-		return err
-	}
-	for _, service := range []string{ServiceRep, ServicePull, ServicePlainRep, ServicePlainPull}[:len(m.listeners)] {
-		url := m.listeners[service].URL()
-		if err := m.dir.Advertise(service, sp.Advertised(m.dir, url)); err != nil {
-			return fmt.Errorf("unicast: advertise %s at %s: %w", service, url, err)
-		}
-		m.advertised = append(m.advertised, service)
-	}
-	return nil
-}
-
-// overlay returns what all connections between nodes have in common.
-func (m *Messenger) overlay() sp.Overlay { return sp.Overlay{AnyPace: true, Budget: m.budget} }
-
-// listenAt makes s the endpoint of a service. Close closes s, also after an error.
-func (m *Messenger) listenAt(service, what string, s *sp.Socket, port int) error {
-	m.listeners[service] = s
-	at := "tcp://" + net.JoinHostPort(m.dir.BindHost(), strconv.Itoa(port))
-	if m.cfg.identity != nil && (service == ServiceRep || service == ServicePull) {
-		at = "tls+" + at
-	}
-	if _, err := s.Listen(at); err != nil {
-		return fmt.Errorf("unicast: listen for %s at %s: %w", what, at, err)
-	}
-	return nil
-}
-
 func (m *Messenger) nextID() codec.ID     { return codec.NewID(m.instance, m.seq.Add(1)) }
 func (m *Messenger) nextPushID() codec.ID { return codec.NewID(m.instance, m.pushSeq.Add(1)) }
+
+// now costs half as much as time.Now.
+func (m *Messenger) now() time.Time { return m.started.Add(time.Since(m.started)) }

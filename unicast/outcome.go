@@ -2,44 +2,11 @@ package unicast
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/sp"
-	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
-
-// notAnswered says what an error of RequestConn.Do means.
-func (m *Messenger) notAnswered(ctx context.Context, l *peer.Link, begun time.Time, err error) ([]byte, *Error, retryClass) {
-	text := err
-	// A link that has finished without being cut off has context.Canceled.
-	if cause := l.Err(); cause != nil && cause != context.Canceled && ctx.Err() == nil && !errors.Is(err, cause) {
-		text = fmt.Errorf("%w: %w", cause, err) // that is why the connection ended
-	}
-	f := final
-	switch {
-	case errors.Is(err, sp.ErrConnectionLost): // first: whatever ended it, the message was out
-		l.Retire(nil) // it may not have been noticed yet
-		f = lost
-	case errors.Is(err, sp.ErrTooLarge):
-		// No connection would take this message.
-		return nil, notDelivered(l.Endpoint.URL, text), final
-	case errors.Is(err, sp.ErrNotSent):
-		// The connection has a timer of its own for the call's deadline, which may fire before that of ctx.
-		if ctx.Err() == nil && !errors.Is(err, context.DeadlineExceeded) {
-			l.Retire(sp.ErrConnectionLost)
-			f = notSent
-		}
-		return nil, notDelivered(l.Endpoint.URL, text), f
-	case errors.Is(ctx.Err(), context.DeadlineExceeded) && !l.Conn.LastRead().After(begun):
-		// Nothing has come from the peer for the whole time of the call.
-		l.Suspect(time.Since(begun))
-	}
-	return nil, &Error{URL: l.Endpoint.URL, Outcome: Unknown, Err: text}, f
-}
 
 // outcome says what reply tells about the message env.
 func outcome(env *codec.Envelope, reply *codec.Reply) ([]byte, *Error) {

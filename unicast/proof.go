@@ -81,6 +81,14 @@ func (m *Messenger) allows(peer, kind, topic string) bool {
 	return err == nil && m.cfg.identity.Allows(p, kind, topic)
 }
 
+// policyChanged returns a channel that is closed when the policy or the revocations may have changed.
+func (m *Messenger) policyChanged() <-chan struct{} {
+	if m.cfg.identity == nil {
+		return nil
+	}
+	return m.cfg.identity.Changed()
+}
+
 // peerKey is where the context of a ReservedFunc has the name of the connection.
 type peerKey struct{}
 

@@ -6,13 +6,14 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"log/slog"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
+
+// This file receives pushes, on the fast way and on the general one. order.go keeps them in order.
 
 // onPush handles a message at the endpoint for pushes. Package sp calls it one at a time for each connection.
 func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
@@ -177,11 +178,4 @@ func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRo
 		}
 	}
 	returned = true
-}
-
-// reportUnhandledPush counts and logs a push that failed or was rejected. Its sender is not told.
-func (m *Messenger) reportUnhandledPush(env *codec.Envelope, s codec.Status, text string) {
-	m.counters.losses.dropped(env.From, func(d *DroppedPushes) { d.became(s) })
-	m.quiet.Warn("push was not handled", slog.String("peer", env.From),
-		slog.String("topic", env.Topic), slog.String("status", s.String()), slog.String("err", text))
 }

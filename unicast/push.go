@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
@@ -28,6 +29,13 @@ func (m *Messenger) Push(ctx context.Context, node, topic string, body []byte) e
 		return m.interceptPush(ctx, node, topic, body)
 	}
 	return m.queuePush(ctx, node, topic, body)
+}
+
+func (m *Messenger) interceptPush(ctx context.Context, node, topic string, body []byte) error {
+	_, err := intercept(ctx, m, callhook.Info{Op: "push", To: node, Topic: topic, Size: len(body)}, func(ctx context.Context) (struct{}, error) {
+		return struct{}{}, m.queuePush(ctx, node, topic, body)
+	})
+	return err
 }
 
 func (m *Messenger) queuePush(ctx context.Context, node, topic string, body []byte) error {

@@ -2,17 +2,18 @@ package unicast
 
 import (
 	"context"
-	"encoding/binary"
-	"errors"
 	"fmt"
 	"log/slog"
-	"net"
+	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
+
+// This file has the general way of an incoming message: it is decoded, checked, and sorted by kind.
+// Calls go on in execution.go, and dispatch.go runs the handler.
 
 // receiveCall is the general way for a message at the endpoint for calls. It returns the reply, or nil for none.
 func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.Inbound) []byte {
@@ -64,6 +65,28 @@ func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.I
 	return encode(in, &r)
 }
 
+// awaitTurn waits until fewer than Config.InFlight calls of the connection are at the user's handler.
+// Only the call waits, so the connection is read on and other classes of traffic pass it. The wait counts
+// against the time of env. After true, endTurn must follow.
+func (m *Messenger) awaitTurn(ctx context.Context, conn *inboundConn, env *codec.Envelope, in *sp.Inbound) bool {
+	if conn.tryTurn(m.cfg.InFlight) {
+		return true
+	}
+	in.Detach()
+	due := time.Now().Add(m.cfg.handlingTime(env.Timeout))
+	expiry := time.NewTimer(time.Until(due))
+	defer expiry.Stop()
+	select {
+	case conn.handlers <- struct{}{}:
+		env.Timeout = max(time.Until(due), time.Millisecond)
+		return true
+	case <-expiry.C:
+		// The caller has given up by now.
+	case <-ctx.Done():
+	}
+	return false
+}
+
 // readEnvelope decodes an envelope. Its size limits are those of a sender with the same Config.
 func (m *Messenger) readEnvelope(env *codec.Envelope, in *sp.Inbound) error {
 	err := m.parser.Envelope(env, in.Body, m.cfg.maxReserved())
@@ -71,18 +94,6 @@ func (m *Messenger) readEnvelope(env *codec.Envelope, in *sp.Inbound) error {
 		err = &codec.LimitError{What: "body", Size: len(env.Body), Limit: m.cfg.MaxMessage}
 	}
 	return err
-}
-
-// countUnread counts a frame that readEnvelope rejected. A foreign one is no envelope, and gets no reply.
-func (m *Messenger) countUnread(from net.Addr, err error) (foreign bool) {
-	if errors.Is(err, codec.ErrNotEnvelope) {
-		m.counters.foreign.Add(1)
-		m.quiet.Warn("foreign message rejected", slog.String("from", fmt.Sprint(from)), slog.Any("err", err))
-		return true
-	}
-	m.counters.notUnderstood.Add(1)
-	m.quiet.Warn("message rejected", slog.String("from", fmt.Sprint(from)), slog.Any("err", err))
-	return false
 }
 
 // noReply is the status of a message that is not to be answered.
@@ -152,32 +163,9 @@ func (m *Messenger) admit(ctx context.Context, env *codec.Envelope, in *sp.Inbou
 	return m.handle(ctx, env, in)
 }
 
-func (c *counters) addArrival(env *codec.Envelope) {
-	k := c.of(env)
-	k.received.Add(1)
-	k.bytesReceived.Add(uint64(len(env.Body)))
-}
-
-// countResult counts the result of a message.
-func (m *Messenger) countResult(env *codec.Envelope, s codec.Status) codec.Status {
-	m.counters.of(env).became[s].Add(1)
-	if s == codec.StatusNoHandler {
-		m.noteNoListener(env)
-	}
-	return s
-}
-
 // isReceiver reports whether env is addressed to this instance.
 func (m *Messenger) isReceiver(env *codec.Envelope) bool {
 	return env.To == m.name && (env.ToInstance == 0 || env.ToInstance == m.instance)
-}
-
-// onCancel ends the handlers of abandoned calls.
-func (m *Messenger) onCancel(env *codec.Envelope) {
-	for b := env.Body; len(b) >= 8; b = b[8:] {
-		m.seen.Cancel(env.From, codec.NewID(env.ID.Instance(), binary.BigEndian.Uint64(b)))
-		m.counters.canceled.Add(1)
-	}
 }
 
 // encode returns the frame of r. Its body leaves from where it is, if the connection allows that.

@@ -83,6 +83,24 @@ func (m *Messenger) RequestReserved(ctx context.Context, node, topic string, bod
 // It is for Parley's own packages. Use Config.MaxMessage, the limit for your own topics.
 func (m *Messenger) MaxReserved() int { return m.cfg.maxReserved() }
 
+// ReadsHeaders reports whether the release of node has headers. It asks once for each instance.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [WithHeaders] with any node; one that reads no headers gets the message without
+// them.
+func (m *Messenger) ReadsHeaders(ctx context.Context, node string) (bool, error) {
+	if node == m.name {
+		return true, nil
+	}
+	c := m.newCallState(ctx)
+	defer m.releaseCallState(c)
+	level, failure := m.pool.Protocol(c.ctx, node)
+	if failure != nil {
+		return false, &Error{Op: "ping", Node: node, URL: failure.URL, Outcome: NotDelivered, Err: failure.Err}
+	}
+	return level >= 2, nil
+}
+
 // Budget returns the node's memory, Config.MemoryBytes.
 //
 // Deprecated:

@@ -13,6 +13,8 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
+// This file decides whether and when a failed attempt is repeated, and under which id.
+
 // retryPauses spaces the attempts of a call. The first retry after a broken connection has no pause.
 var retryPauses = await.Backoff{Min: 20 * time.Millisecond, Max: time.Second}
 
@@ -80,6 +82,15 @@ func (m *Messenger) address(c *callState, env *codec.Envelope, l *peer.Link, now
 		}
 	}
 	return nil
+}
+
+// exchange sends env over the network, until it is answered or no retry can help.
+func (m *Messenger) exchange(c *callState, env *codec.Envelope) ([]byte, *Error) {
+	reply, failure, class := m.attempt(c, env)
+	if failure == nil {
+		return reply, nil
+	}
+	return m.retryAfter(c, env, class, failure)
 }
 
 // retryAfter makes further attempts after one has failed.
@@ -196,10 +207,6 @@ func (m *Messenger) noteHandler() {
 	if m.firstHandled.Load() == nil {
 		m.firstHandled.CompareAndSwap(nil, new(time.Now()))
 	}
-}
-
-func (m *Messenger) handlerRuns() bool {
-	return m.handlers.Count() > 0 || m.handling.Load()+m.streams.handling.Load() > 0 || m.handedOff.open() > 0 || m.lingering.isRunning()
 }
 
 // pauseBeforeRetry waits before the next attempt, or until the Directory's entry for node changes. An error ends

@@ -1,12 +1,12 @@
 package unicast
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 	"github.com/parley-mesh/parley/unicast/internal/slots"
@@ -75,10 +75,21 @@ func (m *Messenger) Ping(ctx context.Context, node string, options ...CallOption
 	return time.Since(start), nil
 }
 
+// callOfUser is call, through the hook if there is one.
+func (m *Messenger) callOfUser(ctx context.Context, kind codec.Kind, node, topic string, body, into []byte, options []CallOption) ([]byte, error) {
+	if m.cfg.hook == nil {
+		return m.call(ctx, kind, node, topic, body, into, options)
+	}
+	copied := slices.Clone(options) // or they would escape to the heap without a hook, too
+	return intercept(ctx, m, callhook.Info{Op: kind.String(), To: node, Topic: topic, Size: len(body)}, func(ctx context.Context) ([]byte, error) {
+		return m.call(ctx, kind, node, topic, body, into, copied)
+	})
+}
+
 // call makes a Send or Request. into is memory for the reply, or nil.
 //
 // This is the fast way: the first attempt of a call like an earlier one. It decides only about plain
-// success. Other calls and other results take the general way of attempt.go.
+// success. Other calls and other results take the general way of call.go.
 func (m *Messenger) call(ctx context.Context, kind codec.Kind, node, topic string, body, into []byte, options []CallOption) ([]byte, error) {
 	var t *peer.Target
 	var slot slots.Slot
@@ -127,19 +138,4 @@ func (m *Messenger) call(ctx context.Context, kind codec.Kind, node, topic strin
 	m.calls.Leave() // Shutdown waits for this
 	m.timings.calls[kind].Stop(span)
 	return m.counters.addCall(kind, node, body, reply, failure)
-}
-
-// addCall counts a call, and completes its error.
-func (c *counters) addCall(kind codec.Kind, node string, body, reply []byte, failure *Error) ([]byte, error) {
-	k := &c.kinds[kind]
-	if failure == nil || failure.Outcome != NotDelivered {
-		k.bytesSent.Add(uint64(len(body)))
-	}
-	if failure == nil {
-		k.ok.Add(1)
-		return reply, nil
-	}
-	k.failed[failure.Outcome].Add(1)
-	failure.Op, failure.Node = kind.String(), cmp.Or(failure.Node, node)
-	return nil, failure
 }

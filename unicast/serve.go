@@ -2,6 +2,7 @@ package unicast
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -9,6 +10,8 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
+
+// This file has the fast way of an incoming call, and the known routes that open it. receive.go has the general way.
 
 // onRequest answers a message at the endpoint for calls; nil is no reply. Package sp calls it concurrently.
 //
@@ -77,25 +80,6 @@ func (m *Messenger) serve(conn *inboundConn, r *knownRoute, in *sp.Inbound, id *
 	return m.finishCall(conn, r, in, id, status, text, reply)
 }
 
-// answerFor turns the results of a handler into those for the sender.
-func (m *Messenger) answerFor(ctx context.Context, env *codec.Envelope, in *sp.Inbound, reply []byte, err error) (s codec.Status, text string, body []byte) {
-	switch limit := m.cfg.maxReply(env.Topic); {
-	case err != nil:
-		s, text = statusOf(ctx, env, err), errorText(err)
-		if s == codec.StatusNoHandler && env.Kind != codec.KindPush { // no sender would read it
-			text += m.topicHint(err, env.Kind.String(), in)
-		}
-	case env.Kind != codec.KindRequest:
-		// Only a Request has a reply.
-	case len(reply) > limit:
-		s, text = codec.StatusReplyTooLarge, (&codec.LimitError{What: "reply", Size: len(reply), Limit: limit}).Error()
-	default:
-		body = reply
-	}
-	m.noteResult(env.Topic, s, err)
-	return s, text, body
-}
-
 // finishCall keeps the answer for copies of the call, and encodes it.
 func (m *Messenger) finishCall(conn *inboundConn, r *knownRoute, in *sp.Inbound, id *codec.ID, status codec.Status, text string, body []byte) []byte {
 	conn.run.Context.Stop()
@@ -110,4 +94,77 @@ func (m *Messenger) finishCall(conn *inboundConn, r *knownRoute, in *sp.Inbound,
 		return nil
 	}
 	return encode(in, &codec.Reply{ID: *id, Status: status, Text: text})
+}
+
+// knownRoute is what a connection's messages of one kind and topic have in common. While its rules are
+// in force, they need no check of certificate, policy or receiver, and no search for their handler.
+type knownRoute struct {
+	template codec.Template // of calls
+	rules    rules          // zero: it was not checked
+	handle   HandlerFunc
+	borrows  bool           // see Borrow
+	msg      Message        // without id and body
+	env      codec.Envelope // of the first message, without its body
+}
+
+// rules identify the state of the Muxes, and that of the policy and the revocations.
+type rules struct {
+	muxes    uint64
+	identity <-chan struct{}
+}
+
+func (m *Messenger) rules() rules {
+	r := rules{muxes: 1 + routeChanges.Load()}
+	if id := m.cfg.identity; id != nil {
+		r.identity = id.Changed()
+	}
+	return r
+}
+
+// maxCallRoutes bounds the search in onRequest. Calls to further topics take the general way.
+const maxCallRoutes = 16
+
+// addCallRoute opens the fast way for calls like env. The general way has checked its sender's
+// certificate, the policy and the receiver, and has handled it.
+func (m *Messenger) addCallRoute(conn *inboundConn, env *codec.Envelope, in *sp.Inbound, checked rules) {
+	if env.Kind == codec.KindPing || reservedTopic(env.Topic) || env.Extras != (codec.Extras{}) || !env.Headers.IsZero() || conn.relayed.Load() != nil {
+		// The fast way knows only a user's direct calls, without options or headers.
+		return
+	}
+	if m.hasStarter.Load() {
+		if h, _ := find(m.handler, env.Topic); isStarter(h) { // it has a startRoute, and its Handle must not run inline
+			return
+		}
+	}
+	conn.calls = slices.DeleteFunc(conn.calls, func(r *knownRoute) bool {
+		return r.rules != checked || r.env.Kind == env.Kind && r.env.Topic == env.Topic
+	})
+	if len(conn.calls) < maxCallRoutes {
+		r := &knownRoute{env: *env}
+		r.template, _ = codec.NewTemplate(*env) // it has been decoded
+		m.resolveRoute(r, in, checked)
+		conn.calls = append(conn.calls, r)
+	}
+}
+
+// resolveRoute completes r, whose message has passed all checks since checked was read.
+func (m *Messenger) resolveRoute(r *knownRoute, in *sp.Inbound, checked rules) {
+	r.env.Body = nil
+	r.msg.fill(&r.env, in)
+	if r.msg.Via == "" { // the general way counts relayed messages
+		r.rules = checked
+	}
+	h, borrows := find(m.handler, r.env.Topic)
+	f, isFunc := h.(HandlerFunc) // calling it directly saves a copy of each Message
+	if !isFunc {
+		f = h.Handle
+	}
+	r.handle, r.borrows = f, borrows
+	if t := m.handedOff.takerFor(h); t != nil && r.env.Kind == codec.KindPush {
+		r.borrows = false
+		r.handle = func(ctx context.Context, msg Message) ([]byte, error) {
+			m.handedOff.give(ctx, t, msg)
+			return nil, errHandedOff
+		}
+	}
 }

@@ -4,10 +4,10 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/meter"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
@@ -139,43 +139,6 @@ type PeerStats struct {
 	PushesDropped DroppedPushes // received under its name
 }
 
-// counters is where Stats come from.
-type counters struct {
-	kinds [codec.KindPing + 1]kindCounters    // by codec.Kind
-	plain [codec.KindRequest + 1]kindCounters // the same of plain messages
-
-	notUnderstood, foreign     atomic.Uint64
-	canceled, headersDropped   atomic.Uint64
-	acceptedLost               atomic.Uint64
-	relayed                    atomic.Uint64
-	relayRefused, relayArrived atomic.Uint64
-
-	losses losses
-}
-
-type kindCounters struct {
-	ok, bytesSent           atomic.Uint64
-	retried, resent         atomic.Uint64
-	keyReused               atomic.Uint64
-	failed                  [Handled + 1]atomic.Uint64 // by Outcome
-	received, bytesReceived atomic.Uint64
-	duplicates, forgotten   atomic.Uint64
-	expired                 atomic.Uint64
-	overtaken, missing      atomic.Uint64
-	became                  [codec.StatusForbidden + 1]atomic.Uint64 // by codec.Status
-}
-
-// of is where a message that arrived counts.
-func (c *counters) of(env *codec.Envelope) *kindCounters {
-	if env.From == "" {
-		return &c.plain[env.Kind]
-	}
-	if env.Topic == statusTopic {
-		return &c.kinds[codec.KindPing]
-	}
-	return &c.kinds[env.Kind]
-}
-
 func (c *kindCounters) stats() KindStats {
 	s := KindStats{
 		OK:            c.ok.Load(),
@@ -269,4 +232,59 @@ func (m *Messenger) peerStats(states []peer.State) []PeerStats {
 	}
 	m.counters.losses.addTo(all)
 	return slices.SortedFunc(maps.Values(all), func(a, b PeerStats) int { return strings.Compare(a.Node, b.Node) })
+}
+
+// relayStats joins the counts of the mailbox with those of the node's dialer.
+func (m *Messenger) relayStats() RelayStats {
+	c := &m.counters
+	s := RelayStats{Sent: c.relayed.Load(), Arrived: c.relayArrived.Load()}
+	if paths := m.pool.Paths; paths != nil {
+		s.PassedOn, s.Refused = paths.RelayCounts()
+	}
+	s.Refused += c.relayRefused.Load()
+	return s
+}
+
+// Timings returns the durations of calls and of handlers for one kind of message, without
+// reserved topics. Timing begins with the first call of Timings. Calls of Push are not timed.
+//
+// Deprecated:
+// It is for Parley's own packages. Use package metrics.
+func (m *Messenger) Timings(kind codec.Kind) (calls, handlers meter.Reading) {
+	return m.timings.calls[kind].Read(), m.timings.handlers[kind].Read()
+}
+
+// Usage returns the limits at which the Messenger makes callers wait, or rejects work. A limit
+// for each peer or endpoint shows the fullest one.
+//
+// Deprecated:
+// It is for Parley's own packages. Use Limits of a parley.Node.
+func (m *Messenger) Usage() []meter.Limit {
+	u := m.pool.Usage()
+	var incoming, handshakes int
+	for _, e := range m.listeners {
+		s := e.Stats()
+		incoming, handshakes = max(incoming, s.Pipes), max(handshakes, s.Pending)
+	}
+	var relayed, maxRelayed int
+	if paths := m.pool.Paths; paths != nil {
+		relayed, maxRelayed = paths.RelayLoad()
+	}
+	_, accepted := m.accepted.queued()
+	m.streams.mu.Lock()
+	streams, windows := len(m.streams.live), m.streams.granted
+	m.streams.mu.Unlock()
+	return []meter.Limit{
+		meter.Bytes("memory_bytes", m.budget.Used(), m.budget.Limit(), "Config.Mail.MemoryBytes"),
+		meter.Count("outgoing_connections", u.Connections, m.cfg.MaxConnections, "Config.Mail.MaxConnections"),
+		meter.Count("incoming_connections", incoming, maxIncoming, ""),
+		meter.Count("relayed_connections", relayed, maxRelayed, ""),
+		meter.Count("handshakes", handshakes, maxHandshakes, ""),
+		meter.Count("calls_per_peer", min(u.MostCalls, m.cfg.InFlight), m.cfg.InFlight, "Config.Mail.InFlight"),
+		meter.Bytes("push_queue_bytes", u.MostBytes, m.cfg.QueueBytes, "Config.Mail.QueueBytes"),
+		meter.Bytes("accepted_bytes", int64(accepted), acceptedInAll*int64(m.cfg.QueueBytes), "Config.Mail.QueueBytes"),
+		meter.Count("plain_messages", max(len(m.plain.requests), len(m.plain.pushes)), m.cfg.InFlight, "Config.Mail.InFlight"),
+		meter.Count("streams", streams, m.cfg.MaxStreams, "Config.Mail.MaxStreams"),
+		meter.Bytes("stream_window_bytes", windows, m.cfg.StreamBytes-m.streams.room.Max, "Config.Mail.StreamBytes"),
+	}
 }

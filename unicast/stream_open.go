@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
 
@@ -24,6 +25,12 @@ func (m *Messenger) Stream(ctx context.Context, node, topic string) (*Stream, er
 		return m.interceptStream(ctx, node, topic)
 	}
 	return m.openStream(ctx, node, topic)
+}
+
+func (m *Messenger) interceptStream(ctx context.Context, node, topic string) (*Stream, error) {
+	return intercept(ctx, m, callhook.Info{Op: "stream", To: node, Topic: topic}, func(ctx context.Context) (*Stream, error) {
+		return m.openStream(ctx, node, topic)
+	})
 }
 
 func (m *Messenger) openStream(ctx context.Context, node, topic string) (*Stream, error) {

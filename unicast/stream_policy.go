@@ -7,14 +7,6 @@ import "github.com/parley-mesh/parley/codec"
 // enterPolicy is a Directory that knows who may be a member of a group; *cluster.Node is one.
 type enterPolicy interface{ MayEnter(node, group string) bool }
 
-// policyChanged returns a channel that is closed when the policy or the revocations may have changed.
-func (m *Messenger) policyChanged() <-chan struct{} {
-	if m.cfg.identity == nil {
-		return nil
-	}
-	return m.cfg.identity.Changed()
-}
-
 // checkCaller aborts an accepted Stream that its opener may no longer have. caller names the connection of a frame.
 func (s *Stream) checkCaller(caller string) {
 	id := s.set.m.cfg.identity

@@ -1,0 +1,186 @@
+package unicast
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/failing"
+	"github.com/parley-mesh/parley/internal/meter"
+)
+
+// This file records what becomes of messages: in counters, in the log, and for the status report. stats.go reads
+// the counters.
+
+// counters is where Stats come from.
+type counters struct {
+	kinds [codec.KindPing + 1]kindCounters    // by codec.Kind
+	plain [codec.KindRequest + 1]kindCounters // the same of plain messages
+
+	notUnderstood, foreign     atomic.Uint64
+	canceled, headersDropped   atomic.Uint64
+	acceptedLost               atomic.Uint64
+	relayed                    atomic.Uint64
+	relayRefused, relayArrived atomic.Uint64
+
+	losses losses
+}
+
+type kindCounters struct {
+	ok, bytesSent           atomic.Uint64
+	retried, resent         atomic.Uint64
+	keyReused               atomic.Uint64
+	failed                  [Handled + 1]atomic.Uint64 // by Outcome
+	received, bytesReceived atomic.Uint64
+	duplicates, forgotten   atomic.Uint64
+	expired                 atomic.Uint64
+	overtaken, missing      atomic.Uint64
+	became                  [codec.StatusForbidden + 1]atomic.Uint64 // by codec.Status
+}
+
+// timings are the durations of users' calls and handlers, by codec.Kind.
+type timings struct {
+	calls, handlers [codec.KindPing + 1]meter.Histogram
+}
+
+// statusTopic is that of package status. Its queries count as pings, so that
+// watching a node does not show as traffic.
+const statusTopic = "$status"
+
+// of is where a message that arrived counts.
+func (c *counters) of(env *codec.Envelope) *kindCounters {
+	if env.From == "" {
+		return &c.plain[env.Kind]
+	}
+	if env.Topic == statusTopic {
+		return &c.kinds[codec.KindPing]
+	}
+	return &c.kinds[env.Kind]
+}
+
+// addCall counts a call, and completes its error.
+func (c *counters) addCall(kind codec.Kind, node string, body, reply []byte, failure *Error) ([]byte, error) {
+	k := &c.kinds[kind]
+	if failure == nil || failure.Outcome != NotDelivered {
+		k.bytesSent.Add(uint64(len(body)))
+	}
+	if failure == nil {
+		k.ok.Add(1)
+		return reply, nil
+	}
+	k.failed[failure.Outcome].Add(1)
+	failure.Op, failure.Node = kind.String(), cmp.Or(failure.Node, node)
+	return nil, failure
+}
+
+func (c *counters) addArrival(env *codec.Envelope) {
+	k := c.of(env)
+	k.received.Add(1)
+	k.bytesReceived.Add(uint64(len(env.Body)))
+}
+
+// countResult counts the result of a message.
+func (m *Messenger) countResult(env *codec.Envelope, s codec.Status) codec.Status {
+	m.counters.of(env).became[s].Add(1)
+	if s == codec.StatusNoHandler {
+		m.noteNoListener(env)
+	}
+	return s
+}
+
+// countUnread counts a frame that readEnvelope rejected. A foreign one is no envelope, and gets no reply.
+func (m *Messenger) countUnread(from net.Addr, err error) (foreign bool) {
+	if errors.Is(err, codec.ErrNotEnvelope) {
+		m.counters.foreign.Add(1)
+		m.quiet.Warn("foreign message rejected", slog.String("from", fmt.Sprint(from)), slog.Any("err", err))
+		return true
+	}
+	m.counters.notUnderstood.Add(1)
+	m.quiet.Warn("message rejected", slog.String("from", fmt.Sprint(from)), slog.Any("err", err))
+	return false
+}
+
+// reportUnhandledPush counts and logs a push that failed or was rejected. Its sender is not told.
+func (m *Messenger) reportUnhandledPush(env *codec.Envelope, s codec.Status, text string) {
+	m.counters.losses.dropped(env.From, func(d *DroppedPushes) { d.became(s) })
+	m.quiet.Warn("push was not handled", slog.String("peer", env.From),
+		slog.String("topic", env.Topic), slog.String("status", s.String()), slog.String("err", text))
+}
+
+// reportUnawaited logs a result that no caller waits for, unless it is a success.
+func (m *Messenger) reportUnawaited(env *codec.Envelope, s codec.Status, text string) {
+	switch {
+	case s == codec.StatusOK:
+		// A success is only counted.
+	case env.Kind == codec.KindPush:
+		m.reportUnhandledPush(env, s, text)
+	default:
+		m.quiet.Warn("accepted message was not handled", slog.String("peer", env.From),
+			slog.String("topic", env.Topic), slog.String("status", s.String()), slog.String("err", text))
+	}
+}
+
+// OnNoListener sets a function that is called for each message of a node that finds no listener.
+// The function must not block or keep its arguments.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Messenger.Stats], which counts such messages.
+func (m *Messenger) OnNoListener(f func(from, topic string)) { m.onNoListener.Store(&f) }
+
+func (m *Messenger) noteNoListener(env *codec.Envelope) {
+	if f := m.onNoListener.Load(); f != nil && env.From != "" && !reservedTopic(env.Topic) {
+		(*f)(env.From, env.Topic)
+	}
+}
+
+// OnForbidden sets a function that is called for each message that the policy rejects.
+// The function must not block or keep its arguments.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Messenger.Stats], which counts such messages.
+func (m *Messenger) OnForbidden(f func(from, kind, topic string)) { m.onForbidden.Store(&f) }
+
+// NoteForbidden calls the function of OnForbidden.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Messenger.Stats], which counts such messages.
+func (m *Messenger) NoteForbidden(from, kind, topic string) {
+	if f := m.onForbidden.Load(); f != nil {
+		(*f)(from, kind, topic)
+	}
+}
+
+// Failing returns the table in which all parts of the node record the results of their handlers.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Mux.Use] to see the results of handlers.
+func (m *Messenger) Failing() *failing.Table { return &m.failing }
+
+// NoteHandled records the result of a handler that another part has called. A rejection does not count.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [Mux.Use] to see the results of handlers.
+func (m *Messenger) NoteHandled(topic string, err error) {
+	switch {
+	case err == nil:
+		m.failing.Handled(topic)
+	case !IsRejection(err):
+		m.noteResult(topic, codec.StatusHandlerError, err)
+	}
+}
+
+// noteResult records the result of the Handler. A Failure is an answer, such as "not found".
+func (m *Messenger) noteResult(topic string, s codec.Status, err error) {
+	switch {
+	case reservedTopic(topic):
+		// Parley's own packages record their results under the user's topic.
+	case s == codec.StatusOK || errors.As(err, new(*Failure)):
+		m.failing.Handled(topic)
+	case s == codec.StatusHandlerError, s == codec.StatusTimeout:
+		m.failing.Failed(topic, fmt.Sprint(err), false)
+	}
+}
