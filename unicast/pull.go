@@ -167,10 +167,13 @@ func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRo
 		case nil:
 			timing.Stop(span)
 			handled++
+			m.failing.Handled(r.env.Topic)
 		case errHandedOff: // give counts and times it
 		default:
 			timing.Stop(span)
-			m.reportUnhandledPush(&r.env, m.countResult(&r.env, statusOf(ctx, &r.env, err)), errorText(err))
+			status := statusOf(ctx, &r.env, err)
+			m.noteResult(r.env.Topic, status, err)
+			m.reportUnhandledPush(&r.env, m.countResult(&r.env, status), errorText(err))
 		}
 		if received == maxPushRun || r.rules != m.rules() || !in.Next(head) {
 			// The counters are due, the routes or the policy have changed, or no further frame of this topic is there.

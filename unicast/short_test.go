@@ -97,6 +97,33 @@ func TestRunOfPushes(t *testing.T) {
 	})
 }
 
+// The status report lists a topic while its handler fails, whichever way its pushes take.
+func TestShortFramesCountInFailingTopics(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		handler := unicast.HandlerFunc(func(_ context.Context, m unicast.Message) ([]byte, error) {
+			if string(m.Body) == "fail" {
+				return nil, errors.New("no")
+			}
+			return nil, nil
+		})
+		w := newWorld()
+		there, m := w.listen(t, "node2", handler, unicast.Config{}), w.listen(t, "node1", nil, unicast.Config{})
+		learn(t, m)
+
+		push(t, m, "t", "fail", "fail", "fail")
+		time.Sleep(time.Second)
+		if got := there.Failing().Streaks(); len(got) != 1 || got[0].Failed != 3 {
+			t.Errorf("after three failures: %+v", got)
+		}
+
+		push(t, m, "t", "succeed")
+		time.Sleep(time.Second)
+		if got := there.Failing().Streaks(); len(got) != 0 {
+			t.Errorf("after a success: %+v", got)
+		}
+	})
+}
+
 // A cached target changes no result of Push.
 func TestCachedPushesFailAlike(t *testing.T) {
 	simulated(t, func(t *testing.T) {
