@@ -47,6 +47,7 @@ func (re *reach) signLocked(own addresses, leaf bool) error {
 	all := []netip.Addr{own.local, own.mapped.ip, own.other}
 	switch {
 	case leaf:
+		// Only its neighbours dial a leaf, so it signs only its local address.
 		own.mapped = mapping{}
 		all = all[:1]
 	case own.mapped.main:
@@ -59,6 +60,7 @@ func (re *reach) signLocked(own addresses, leaf bool) error {
 		md.Also = all[1:]
 		md.At = all[0]
 		if md.At == n.transport.Advertise.Addr() {
+			// The record has the instance's first address anyway, and At only overrides it.
 			md.At = netip.Addr{}
 		}
 	})
@@ -75,6 +77,7 @@ func (re *reach) setMappingLocked(m mapping) error {
 	before := own.mapped
 	own.mapped = m
 	if err := re.signLocked(own, n.publisher.saysLeaf()); err != nil || re.own.mapped.ip == before.ip {
+		// Without an error only the witnesses have changed, which is no news for the peers.
 		return err
 	}
 	n.spawn(n.publisher.announceRecord)
@@ -96,6 +99,7 @@ func (re *reach) setMappingLocked(m mapping) error {
 func (re *reach) dropMapping(ip netip.Addr) error {
 	return re.node.publisher.update("withdraw the mapped address", func() error {
 		if re.own.mapped.ip != ip {
+			// A move or another witness has replaced the mapping during the check.
 			return nil
 		}
 		re.proven = scopeHost

@@ -34,6 +34,7 @@ func (v *verifier) noteMissing(f identity.Fingerprint) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.missing == nil || len(v.missing) >= mlnet.MaxFingerprints {
+		// Peers can name any number of certificates. One that is still needed will be named again.
 		v.missing = make(map[identity.Fingerprint]time.Time)
 	}
 	v.missing[f] = time.Now()
@@ -104,6 +105,7 @@ func (v *verifier) fetchCertificates(ctx context.Context, addr netip.AddrPort, b
 	}
 	v.mu.Unlock()
 	known := func(f identity.Fingerprint) bool { return n.identity.Remembered(f) != nil }
+	// A handshake or a packet may have brought some of them meanwhile.
 	if unknown := slices.DeleteFunc(slices.Clone(wanted), known); len(unknown) > 0 {
 		if err := n.transport.FetchCertificates(ctx, addr, unknown); err != nil && ctx.Err() == nil {
 			n.quiet.Warn("cannot fetch the certificates of members", "addr", addr.String(), "err", err)

@@ -203,6 +203,7 @@ func (c Config) check() (*settings, error) {
 	var err error
 	switch {
 	case c.Security == nil && len(c.Key) == 0:
+		// Gossip is not encrypted.
 	case c.Security == nil:
 		if s.keys, err = NewKeyring(c.Key); err != nil {
 			return fault("Key", err)

@@ -63,6 +63,7 @@ func (c *conflicts) resolveAll(ctx context.Context) error {
 	maps.DeleteFunc(c.resolved, func(key string, _ uint64) bool { return !n.record(key).Alive() })
 	for _, other := range c.otherInstances() {
 		if epoch, ok := c.resolved[other.Key]; ok && epoch == other.Epoch || n.stopping() {
+			// It was checked before. Only a raised epoch needs a new decision.
 			continue
 		}
 		timeout := n.settings.profile.retryDial
@@ -98,12 +99,15 @@ func (c *conflicts) resolve(other *roster.Record, running bool) error {
 	n.mu.Unlock()
 	switch {
 	case running && outranked:
+		// The name belongs to the newer node, and that is the other one.
 		return errors.New("it runs")
 	case running:
 		n.log.Warn("took over the name from an older node that still runs; it will stop", "addr", addr, "epoch", other.Epoch)
 	case !outranked:
+		// The usual restart after a crash.
 		n.log.Info("took over the name from an earlier instance, which does not answer", "addr", addr, "epoch", other.Epoch)
 	case c.raises == maxRaises, other.Epoch == maxEpoch:
+		// The other node probably runs where this one cannot reach it, and raises its epoch too.
 		return errors.New("it does not answer, but others hold it alive")
 	default:
 		c.raises++
@@ -163,6 +167,7 @@ func (c *conflicts) noteOwnName(r *roster.Record) bool {
 // retireEarlierInstances precedes a goodbye. An earlier instance that is still listed as alive would otherwise
 // stand for the name again, until its failure is detected.
 func (c *conflicts) retireEarlierInstances(ctx context.Context) {
+	// An instance that outranks this one is its successor, and must stay.
 	if earlier := c.otherInstances(); len(earlier) > 0 && !c.outranked() {
 		for _, r := range earlier {
 			c.node.declareLeft(r.Key)

@@ -77,6 +77,7 @@ func (in *inbox) attach(receive func(payload []byte), c *consumer) (detach func(
 	}
 	receiving.Go(func() {
 		for payload := c.next(ctx); payload != nil; payload = c.next(ctx) {
+			// The gate is closed while this node may have missed a revocation, perhaps that of the sender.
 			if n.gate.Await(ctx) != nil {
 				return
 			}
@@ -179,6 +180,7 @@ func (in *inbox) setDigest(digest func() uint64) {
 func (in *inbox) digest() (_ uint64, known bool) {
 	c := in.consumer.Load()
 	if c == nil || !c.hasState {
+		// There is nothing to exchange, so all such nodes agree.
 		return 0, true
 	}
 	if digest := c.digest.Load(); digest != nil {

@@ -45,6 +45,7 @@ func (re *reach) watchInbound() {
 			return
 		}
 		if n.transport.Admitted.Load() != before || n.isLeaf() || !re.missesDialBack() {
+			// A stream has arrived, a leaf expects none, or the cluster is merely quiet.
 			pauses.Reset()
 			continue
 		}
@@ -72,6 +73,7 @@ func (re *reach) checkInbound(admitted uint64) error {
 	n := re.node
 	failed, err := re.hear(re.witnesses())
 	if failed == nil || n.transport.Admitted.Load() != admitted {
+		// The witnesses have no verdict, or a stream has arrived while they were asked.
 		return err
 	}
 	return re.demote(failed)
@@ -91,17 +93,20 @@ func (re *reach) watchOutside() {
 		standing, proven, mapped := re.standing, re.proven, re.own.mapped
 		n.mu.RUnlock()
 		if standing.isLeaf() {
+			// awaitDialable makes the checks of a leaf.
 			asked = nil
 			continue
 		}
 		all := re.witnesses()
 		far := farthest(all)
 		if len(far) == 0 {
+			// No member on another host can dial back.
 			continue
 		}
 		isUnconfirmed := slices.ContainsFunc(all, mapped.needs)
 		isOpen := isUnconfirmed || far[0].scope > proven
 		if !isOpen || mayDiffer(asked, far) {
+			// The pauses so far belong to a question that is settled, or to other witnesses.
 			pauses.Reset()
 			retry = time.Time{}
 		}
@@ -113,13 +118,16 @@ func (re *reach) watchOutside() {
 		var err error
 		switch mayRetry := time.Now().After(retry); {
 		case mayRetry && isUnconfirmed:
+			// The mapped address rests on one witness, and a second one is listed now.
 			err = re.reviewMapping(mapped)
 		case mayRetry && isOpen,
 			far[0].scope == mapped.scope && time.Since(checked) > mappingRecheck,
 			hasNearer && time.Since(checked) > outsideRecheck:
+			// Either no member so far away has dialed this node yet, or a routine check is due.
 			err = re.checkOutside(far, hasNearer)
 			checked = time.Now()
 		default:
+			// No check is due.
 			continue
 		}
 		news = nil // the result may open one
@@ -160,6 +168,7 @@ func (re *reach) awaitPoll(news <-chan struct{}, checked time.Time) bool {
 		}
 		return await.Sleep(n.ctx, n.timing.rhythm.Until(witnessPoll*time.Duration(1+members/smallCluster)))
 	}
+	// No other member is alive, so there is no witness.
 	for {
 		changed := n.view.nextChange()
 		if n.view.gossiping() > 1 {
@@ -178,6 +187,7 @@ func (re *reach) awaitPoll(news <-chan struct{}, checked time.Time) bool {
 func (re *reach) checkOutside(far []witness, hasNearer bool) error {
 	failed, err := re.hear(far)
 	if failed == nil || !failed.noDetour || !hasNearer && failed.SeenAs == failed.Addr.Addr() {
+		// A node that others may still reach through a relay stays a member.
 		return err
 	}
 	return re.demote(failed)
@@ -211,14 +221,17 @@ func (re *reach) hear(witnesses []witness) (*failure, error) {
 		failures++
 	}
 	if failures < deafChecks || len(byName) < min(2, len(witnesses)) {
+		// Too few witnesses could be asked.
 		return nil, nil
 	}
 	f := &failure{testimony: last, witnesses: len(byName)}
 	if mapped.scope == f.scope && !re.isOutweighed(f) {
+		// The witnesses that can judge the mapped address no longer reach it.
 		if err := re.dropMapping(mapped.ip); err != nil {
 			return nil, err
 		}
 	}
+	// No direct dial arrives. The first witness that can tell decides whether one through a relay does.
 	for _, t := range byName {
 		switch re.askForDetour(n.ctx, t.at) {
 		case wire.Connected: // as behind a load balancer or a bastion

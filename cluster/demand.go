@@ -60,6 +60,7 @@ func (n *Node) Overdue(service string) map[string]error {
 	n.mu.RUnlock()
 	overdue := make(map[string]error, len(late))
 	for _, r := range late {
+		// A node that is known to be in the group is not missing from it, nor is one that the policy keeps out.
 		if group == "" || !claimsGroup(r, group) && n.mayEnter(r, group) {
 			overdue[r.Name] = notFetchedError(r)
 		}

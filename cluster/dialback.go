@@ -145,6 +145,7 @@ func (re *reach) sendCheck(ctx context.Context, member netip.AddrPort, check wir
 	check.Token = wire.NewToken()
 	check.Patience += 3 * conn.RoundTrip()
 	if check.Addr.Addr().IsLoopback() && !member.Addr().IsLoopback() {
+		// The member would dial its own host. The check then only asks where this node is seen.
 		check.Addr = netip.AddrPort{}
 		v.Cause = errLoopback
 	}
@@ -161,6 +162,7 @@ func (re *reach) sendCheck(ctx context.Context, member netip.AddrPort, check wir
 		return nil, fmt.Errorf("answered, but not as a node: %w", err)
 	}
 	if n.identity == nil {
+		// Only the answer names the member. With certificates the handshake has told the dialer.
 		n.ways.Met(checked.Member, member)
 	} else if peer, err := n.identity.Peer(stream.TLS); err != nil || peer.Name != checked.Member { // it would count as several witnesses
 		return nil, cmp.Or(err, fmt.Errorf("answered as %s with the certificate of another node", checked.Member))
@@ -171,11 +173,13 @@ func (re *reach) sendCheck(ctx context.Context, member netip.AddrPort, check wir
 	v.copied = checked.SeenAs != dial.AddrOf(conn.LocalAddr())
 	switch {
 	case !check.Addr.IsValid():
+		// No dial was asked for.
 	case checked.Outcome == wire.PortRefused:
 		v.Cause = errPortRefused
 	case checked.Outcome != wire.Connected:
 		v.Cause = mlnet.ErrNoAnswer
 	case !awaitArrival(ctx, arrived, check.Patience):
+		// The member has connected to something, but the token has not arrived here.
 		v.Cause = errOtherAnswer
 	}
 	return v, context.Cause(ctx)
@@ -212,10 +216,12 @@ func (re *reach) serveCheck(conn *tether.Conn, stream *mlnet.Tether, body []byte
 	}
 	from := dial.AddrOf(conn.RemoteAddr())
 	if n.isLeaf() {
+		// The asker has this leaf as its seed. The refusal names members to try instead.
 		re.noteSought(from.Addr())
 		return n.guests.refuse(conn, wire.RefusedForGood, "it is a leaf")
 	}
 	if n.identity != nil && (check.Key != "" || check.Addr.IsValid() && check.Addr.Addr() != from.Addr()) {
+		// The dial goes to another host than the asker's, so a series of them could be a port scan.
 		peer, err := n.identity.Peer(stream.TLS)
 		if err != nil {
 			return err
@@ -262,6 +268,7 @@ func (re *reach) dialBack(check wire.Check, from netip.Addr) (outcome byte, allo
 	n := re.node
 	host := check.Addr.Addr()
 	if seeds.CheckHost(host) != nil || host.IsLoopback() && !from.IsLoopback() || host.IsLinkLocalUnicast() && !from.IsLinkLocalUnicast() {
+		// The address is of no single host, or would aim this node at its own host or link.
 		return wire.NoAnswer, true
 	}
 	if !n.limiter.Allow("dial back "+host.String(), dialBackRate) {

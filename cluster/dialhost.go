@@ -50,9 +50,11 @@ func (h dialHost) CheckCopy(call wire.Call, to *roster.Record) error {
 	if n.identity == nil {
 		return nil
 	}
+	// A copied connection may outlast the certificate that its call was sealed with.
 	if _, err := n.identity.Sealer(call.Seal); err != nil && !h.isRenewed(call.From, err) {
 		return err
 	}
+	// The target may have renewed its certificate too, so its latest record counts.
 	if now := n.record(to.Key); now != nil {
 		if err := n.verifier.certificateError(now); err != nil && !isUnknownCertificate(err) {
 			return err
@@ -74,7 +76,7 @@ func (h dialHost) Guard(end func(), check func() error) (release func()) {
 	return h.n.verifier.guard(&ender{end}, check)
 }
 
-// ender is a function as verifier.guard closes it.
+// ender adapts a function to the closer that verifier.guard takes. It is a struct because a func cannot be a map key.
 type ender struct{ end func() }
 
 func (e *ender) Close() { e.end() }

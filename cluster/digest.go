@@ -64,6 +64,7 @@ func (j *joiner) handleAck(other *memberlist.Node, took time.Duration, payload [
 		return // not a Parley node, or an unknown form
 	}
 	if isChanging && n.identity != nil {
+		// The ack carries the peer's record, in case gossip has not delivered it.
 		n.mergeRecord(payload[digestSize:])
 	}
 	n.mu.RLock()
@@ -110,6 +111,7 @@ func (c *comparison) repairDue(same bool, now time.Time, delay, most time.Durati
 	}
 	c.misses++
 	if now.Sub(c.agreed) < delay || c.misses < digestMisses || now.Before(c.next) {
+		// Gossip may still be on its way, or the last repair was too recent.
 		return false
 	}
 	if now.Sub(c.next) > most { // nothing to repair for so long: the last one helped

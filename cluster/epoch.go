@@ -45,6 +45,7 @@ func nextEpoch(dir string, now uint64, log *slog.Logger) (uint64, error) {
 	if !durable.IsFull(err) {
 		return epoch, err
 	}
+	// The disk has no room for a new file, but the old one has its block.
 	if overwrite(path, content) != nil {
 		log.Warn("the disk is full and the epoch is not stored; the next start relies on the clock", "epoch", epoch, "err", err)
 	}

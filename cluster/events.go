@@ -107,6 +107,7 @@ func (v *view) emit(kind EventType, r *roster.Record) {
 		s.mu.Lock()
 		s.queue = append(s.queue, change{kind, r, time.Now()})
 		if len(s.queue) > eventQueue {
+			// The reader is too slow. It loses the oldest event, and gets an EventLagged.
 			s.queue = s.queue[1:]
 			s.lost++
 			n.count(&n.stats.EventsDropped)
@@ -121,6 +122,7 @@ func (s *subscription) next(ctx context.Context, done <-chan struct{}) (Event, b
 	s.mu.Lock()
 	s.queued.Await(&s.mu, ctx.Done(), done, func() bool { return len(s.queue) > 0 })
 	if lost := s.lost; lost > 0 || len(s.queue) == 0 {
+		// A loss is reported before the events behind it. An empty queue means that the wait was ended.
 		s.lost = 0
 		s.mu.Unlock()
 		return Event{Type: EventLagged, Lost: lost, Time: time.Now()}, lost > 0
@@ -142,6 +144,7 @@ func (v *view) logEvent(kind EventType, r *roster.Record) {
 	line := func(level slog.Level, msg string) { n.memberLog.Line(r.Name, level, msg, attrs...) }
 	switch {
 	case r.Key == n.key:
+		// This node is no peer.
 	case kind == EventJoined:
 		line(slog.LevelInfo, "member joined")
 		if r.Addr.Addr().IsLoopback() && !r.Leaf && !n.transport.Advertise.Addr().IsLoopback() {

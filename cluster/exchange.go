@@ -88,6 +88,7 @@ func (j *joiner) localState() []byte {
 	slices.SortFunc(left, func(a, b *roster.Record) int { return b.Since.Compare(a.Since) })
 	records = append(records, left...)
 	if s.Signed {
+		// A goodbye counts only as the signed record of the node that has left.
 		for _, r := range records[:min(len(records), wire.MaxRecords)] {
 			s.Records = append(s.Records, r.Raw)
 		}
@@ -104,6 +105,7 @@ func (j *joiner) mergeState(b []byte) {
 	n := j.node
 	s, err := wire.ParseState(b)
 	if err == nil && s.Signed != (n.identity != nil) {
+		// Only one of the two nodes has a certificate.
 		err = errUnsigned
 		if s.Signed {
 			err = errSigned
@@ -115,6 +117,7 @@ func (j *joiner) mergeState(b []byte) {
 		return
 	}
 	if s.From.ID == n.instance {
+		// This node has dialed itself under another address. pushPull reports that.
 		j.selfExchanges.Add(1)
 		return
 	}

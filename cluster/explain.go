@@ -30,6 +30,7 @@ func explainExchange(id *identity.Identity, dialErr, err error) error {
 		return mlnet.Cause(dialErr)
 	}
 	text := err.Error()
+	// memberlist returns only text, such as "failed to join ADDRESS: REASON".
 	if _, after, found := strings.Cut(text, "failed to join "); found {
 		if _, reason, found := strings.Cut(after, ": "); found {
 			text = strings.TrimSpace(reason)

@@ -91,11 +91,13 @@ func (g *guests) startFeed(f *follower, follow *wire.Follow) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if f.pending != nil {
+		// The client has asked before, and its feed runs.
 		return
 	}
 	defer f.conn.Wake()
 	f.pending = make(map[string]told)
 	if !f.record.Leaf {
+		// A watcher keeps no list between connections, so it gets all leaves of this home.
 		for key := range g.byKey {
 			f.pending[key] = told{}
 		}
@@ -120,16 +122,22 @@ func (g *guests) startFeed(f *follower, follow *wire.Follow) {
 		believed := toldOf(r)
 		believed.alive = !failed[r.Instance]
 		if sums[bucket].Homes != follow.Sums[bucket].Homes && r.Leaf {
+			// The sum does not tell which leaf of the bucket has other homes, so all of them count as changed.
 			believed.homes = "?"
 		}
 		switch {
 		case !isFed(r, f.record.Key):
+			// An observer, a forgotten node or the client itself.
 		case equal&(1<<bucket) == 0, r.Status == roster.Left && equal&(1<<twinOf(bucket)) == 0:
+			// The client's records differ somewhere in this bucket, so it gets all of them in full.
 			f.pending[r.Key] = told{}
 		case r.Status == roster.Left, believed == toldOf(r):
+			// The client has the record, and knows its status and homes.
 		case r.Leaf && believed.alive && !r.Alive():
+			// Another leaf has failed while the client was away, perhaps in the same outage; see crowd.
 			absent[r.Key] = believed
 		default:
+			// The client has the record, and lacks only the status or the homes.
 			f.pending[r.Key] = believed
 		}
 	}
@@ -162,6 +170,7 @@ func (g *guests) tell(previous, r *roster.Record) {
 	}
 	before, now := toldOf(previous), toldOf(r)
 	if before == now {
+		// Only something local has changed, such as the fetched services.
 		return
 	}
 	if previous != nil && previous.Forgotten { // a leaf that has come since lacks the record
@@ -172,9 +181,11 @@ func (g *guests) tell(previous, r *roster.Record) {
 		_, noted := f.pending[r.Key]
 		switch {
 		case isHeld && before.stamp != now.stamp:
+			// A new record is more than a passing failure, and does not wait.
 			f.pending[r.Key] = believed
 			delete(f.held, r.Key)
 		case isHeld, noted, f.pending == nil, key == r.Key:
+			// The change is noted already, the client has not asked for the list yet, or it is the client's own.
 			continue
 		default:
 			f.pending[r.Key] = before
@@ -186,6 +197,7 @@ func (g *guests) tell(previous, r *roster.Record) {
 // tellWatchers follows a change of a guest. Node.mu is held.
 func (g *guests) tellWatchers(key string) {
 	for _, f := range g.watchers {
+		// A watcher that has not asked for the list yet gets the change with it.
 		if f.pending != nil {
 			f.pending[key] = told{}
 			f.conn.Wake()
@@ -206,11 +218,13 @@ func (g *guests) appendEntries(b []byte, f *follower) []byte {
 		if f.record.Leaf {
 			entry, isNews = g.entryForLeaf(key, believed)
 		}
+		// A change may have been undone while it waited.
 		if isNews {
 			b = tether.AppendNote(b, wire.NoteEntry, entry.Append(nil))
 		}
 	}
 	if f.listed != nil {
+		// The last entry of the whole list is written.
 		b = tether.AppendNote(b, wire.NoteListed, f.listed)
 		f.listed = nil
 		f.pending = make(map[string]told) // a map keeps the room of the whole list
@@ -239,6 +253,7 @@ func (g *guests) entryForWatcher(key string) wire.Entry {
 	guest := g.byKey[key]
 	entry := wire.Entry{Key: key, Alive: r.Alive() && guest != nil && guest.vouched && slices.Contains(r.Stay.Homes, n.name)}
 	if entry.Alive || r != nil && r.Status == roster.Left {
+		// A watcher believes a live leaf or a goodbye only with the leaf's signature.
 		entry.Record = r.Raw
 		entry.Certificate = n.identity.CertificateOf(r.Seal)
 	}

@@ -82,6 +82,7 @@ func (n *Node) sendAnyWay(r *roster.Record, frame []byte) error {
 	err := n.sendPacket(r, frame)
 	isLost := err != nil
 	if !r.Leaf && !n.isLeaf() {
+		// The loss of a UDP packet causes no error, so it is inferred from the probes and from the latest dial.
 		isLost = n.transport.LosesPackets(r.Key) || n.ways.Way(r.Name).Kind == underlay.WayRelayed
 	}
 	if !isLost || !n.limiter.Allow(fmt.Sprint("stand-in ", frame[1], r.Key), standInRate) || !n.limiter.Allow("stand-ins", allStandInsRate) {

@@ -50,6 +50,7 @@ func (p *publisher) sayGoodbye(ctx context.Context) bool {
 	}
 	goodbye := wire.Goodbye(n.name, n.instance)
 	if n.identity != nil {
+		// Peers accept only a signed goodbye, which is the record with Leaving set.
 		goodbye = wire.Frame(wire.FrameRecord, n.record(n.key).Raw)
 	}
 	peers := n.livePeers()
@@ -83,9 +84,11 @@ func (n *Node) applyGoodbye(key string) {
 	r := n.table.Get(key)
 	switch {
 	case key == n.key:
+		// A peer cannot say goodbye for this node.
 	case n.identity != nil: // only the instance's signed record counts
 		n.count(&n.stats.Rejected.Unsigned)
 	case r == nil:
+		// The goodbye may have overtaken the alive message, which is then rejected.
 		n.noteGoodbye(key)
 	case r.Status != roster.Left:
 		n.noteGoodbye(key)
@@ -96,6 +99,7 @@ func (n *Node) applyGoodbye(key string) {
 // noteGoodbye is called when an instance leaves, before its record changes. n.mu is held.
 func (n *Node) noteGoodbye(key string) {
 	if !n.table.NoteGoodbye(key) {
+		// The goodbye is a repeat, or the instance was not listed as alive.
 		return
 	}
 	r := n.table.Get(key)
@@ -107,6 +111,7 @@ func (n *Node) noteGoodbye(key string) {
 	// memberlist's own leave message gets lost when many leave at once. It would then probe the departed,
 	// take their silence for this node's bad health, and probe up to eight times more slowly.
 	if r.Observer {
+		// An observer does not gossip its own leave, so there is nothing to wait for.
 		n.declareLeftAfter(key, 0)
 	} else {
 		n.declareLeftAfter(key, spreadIntervals)

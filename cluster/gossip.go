@@ -81,6 +81,7 @@ func (g *gossip) enqueue(payload []byte, relay, transmit bool, now time.Time) (d
 	g.last = now
 	missing := cost - g.tokens
 	if full {
+		// The budget does not matter then. The caller may retry after the time of one packet.
 		missing = 1
 	}
 	if missing > 1e-9 && !relay { // sixths do not add up to one exactly
@@ -89,6 +90,7 @@ func (g *gossip) enqueue(payload []byte, relay, transmit bool, now time.Time) (d
 	}
 	g.tokens = max(0, g.tokens-cost)
 	if !transmit {
+		// No peer gossips with this node, so the payload goes only to its homes or its leaves.
 		return false, nil
 	}
 	if full {
@@ -159,6 +161,7 @@ func (n *Node) Gossip(payload []byte, relay bool) error {
 
 // gossipOverTethers sends a frame to the homes of a leaf, or to the leaves of a home.
 func (n *Node) gossipOverTethers(frame []byte, relay bool) {
+	// What a leaf relays has come from its homes.
 	if !relay {
 		n.homes.gossip(frame)
 	}

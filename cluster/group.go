@@ -134,6 +134,7 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 	case n.ended.Load():
 		return nil, n.closedError("lookup " + group)
 	case missing != nil && (len(names) == 0 || time.Now().Before(due)):
+		// A fetch may yet find nodes of the group. Once it is overdue, the known ones have to do.
 		return names, missing
 	case len(claiming) == 0:
 		return nil, n.emptyGroupError(group)

@@ -106,6 +106,7 @@ func (g *guests) serveTether(stream *mlnet.Tether, release func()) {
 	kind, body, err := conn.Read()
 	switch {
 	case err != nil:
+		// The peer has sent nothing usable. That is logged below, unless it has merely gone.
 	case kind == wire.NoteShare:
 		n.sharing.serve(conn, stream, release)
 	case kind == wire.NoteCheck:
@@ -143,6 +144,7 @@ func (g *guests) serveHello(conn *tether.Conn, stream *mlnet.Tether, body []byte
 		return err
 	}
 	if r.Leaf && n.isLeaf() {
+		// The leaf is refused below. If no member is left, this node may become one for it.
 		n.reach.noteSought(dial.AddrOf(conn.RemoteAddr()).Addr())
 	}
 	f := &follower{conn: conn, record: r, beat: min(max(hello.Beat, minBeat), maxBeat)}
@@ -219,12 +221,15 @@ func (g *guests) admitFollower(f *follower) *wire.Refusal {
 	earlier := all[r.Key]
 	switch {
 	case n.stopping() || n.publisher.saysLeaf():
+		// This node has begun to stop, or has become a leaf, since checkOwnRole.
 		return forNow("it is leaving")
 	case n.table.HasLeft(r.Key):
 		return forNow(errDeparted.Error())
 	case r.Leaf && n.table.Get(r.Key) == nil && n.isStale(r):
+		// A replaced instance, or a new one whose clock went back; see refuseHello.
 		return forNow(errStale.Error())
 	case earlier != nil:
+		// The client has reconnected before this node noticed the loss. It keeps its place, whatever the limits.
 		earlier.conn.Close()
 	case len(all) >= limit:
 		return forNow(fmt.Sprintf("it has %d already, which is its limit", limit))
@@ -278,6 +283,7 @@ func (g *guests) refuseHello(conn *tether.Conn, r *roster.Record, refusal *wire.
 		_ = conn.Write(wire.NoteRecord, current.Raw) // the refusal fails too
 	}
 	if refusal.Cause == wire.RefusedForRelease {
+		// The text must stay the bare name of that member, and no other home would take the leaf.
 		n.quiet.Warn("refused a leaf: a member is of an earlier release; upgrade it", "peer", r.Name, "member", refusal.Text)
 		return conn.Write(wire.NoteRefusal, refusal.Append(nil))
 	}
@@ -366,6 +372,7 @@ func (g *guests) handleNote(ctx context.Context, f *follower, kind byte, body []
 	if kind == wire.NoteFrame {
 		limit, rate = "frames "+f.record.Key, frameRate
 	}
+	// A client that sends too fast is not read for a while, which slows only that client.
 	for !n.limiter.Allow(limit, rate) {
 		if !await.Sleep(ctx, rate.Every) {
 			break
@@ -381,15 +388,18 @@ func (g *guests) handleNote(ctx context.Context, f *follower, kind byte, body []
 		}
 		g.startFeed(f, follow)
 	case !f.record.Leaf:
+		// The remaining kinds are for leaves. A watcher's are ignored.
 	case kind == wire.NoteRecord:
 		return g.takeRecord(f, body)
 	case kind == wire.NoteStay:
 		return g.takeStay(f, body)
 	case kind == wire.NoteState && len(body) <= MaxGossipState && !f.merged:
+		// The one exchange of the gossip consumers' states on this connection.
 		f.merged = true
 		n.inbox.sendState(f.conn)
 		n.inbox.mergeState(body)
 	case kind == wire.NoteCheck:
+		// The leaf wants to know whether it could be a member by now.
 		check, err := wire.ParseCheck(body)
 		if err == nil && n.limiter.Allow("check "+f.record.Name, checkRate) {
 			n.spawn(func() { n.reach.dialBack(check, dial.AddrOf(f.conn.RemoteAddr()).Addr()) }) // the leaf sees it arrive, or not
@@ -412,6 +422,7 @@ func (g *guests) takeRecord(f *follower, raw []byte) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	f.latest = r
+	// Before the leaf has named this node as a home, the record waits for takeStay.
 	if f.vouched {
 		n.vouching.vouch(r)
 		g.tellWatchers(r.Key)
@@ -461,8 +472,10 @@ func (g *guests) passFrameOn(from *follower, body []byte) {
 	case len(frame) > wire.MaxPacket:
 		n.count(&n.stats.Malformed)
 	case next != nil:
+		// The receiver is a client of this home too.
 		next.conn.Send(wire.NoteFrame, body)
 	case from.record.Leaf && to.Alive():
+		// A member, which gets a packet, or a leaf of another home.
 		_ = n.sendPacket(to, frame)
 	}
 }

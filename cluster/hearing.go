@@ -48,9 +48,11 @@ func (v *vouching) failUnheard(key string) {
 	cutOff := n.publisher.saysLeaf() && !n.homes.isOnline()
 	switch {
 	case !r.Alive() || !v.isVouchedFor(r) || v.listening[key] != nil:
+		// It is gone already, memberlist judges it by now, or listenFor does.
 	case r.Observer || !r.Leaf && !cutOff: // a home has made its own checks of that member
 		n.store(r.With(roster.Failed))
 	default:
+		// A leaf may still have direct connections. So may a member, if it is this node that has lost its homes.
 		ctx, stop := context.WithCancel(n.ctx)
 		v.listening[key] = stop
 		n.spawn(func() { v.listenFor(ctx, r, cutOff) })
@@ -79,6 +81,7 @@ func (v *vouching) listenFor(ctx context.Context, r *roster.Record, cutOff bool)
 			return
 		}
 		if !alive && !heardLately {
+			// Nothing suggests a quick return, so a resting leaf does not dial for it at each beat.
 			n.homes.restUnless(ctx, isHeard)
 		}
 		alive = isHeard() || isNeighbour()
@@ -93,7 +96,9 @@ func (v *vouching) applySigns(ctx context.Context, key string, alive, heardLatel
 	defer n.mu.Unlock()
 	switch r := n.table.Get(key); {
 	case ctx.Err() != nil:
+		// stopListening was called while the signs were gathered.
 	case r == nil || r.Status == roster.Left || r.CertificateErr != nil || !v.isVouchedFor(r) || v.hasVoucher(key):
+		// The instance is gone for good, or memberlist or a home judges it again.
 		v.stopListening(key)
 	case alive && !n.isReplaced(r):
 		if !r.Alive() {
@@ -104,6 +109,7 @@ func (v *vouching) applySigns(ctx context.Context, key string, alive, heardLatel
 			n.store(r.With(roster.Failed))
 		}
 		if !r.Leaf || !n.homes.isHomeless() || len(n.ways.Candidates(r)) == 0 && !heardLately {
+			// A home will tell of its return, or this node has no way to notice one.
 			v.stopListening(key)
 		}
 	}

@@ -86,6 +86,7 @@ func (h *hostNetwork) polls() func() bool {
 			case <-n.ctx.Done():
 			}
 		}
+		// Each change replaces the channel, also one that nobody has waited for.
 		if next := h.changed.Next(); next != changed {
 			changed = next
 			latest = time.Now()

@@ -41,6 +41,7 @@ func (w *ways) CheckWay(ctx context.Context, node string, patience time.Duration
 		check.ProofErr = w.proveOn(ctx, conn, r, check.Took)
 	}
 	if (err != nil || check.ProofErr != nil) && r.Alive() && !r.Leaf {
+		// Users' connections would now try a relay. For a leaf, Probe has tried the homes already.
 		check.Via = w.findRelay(ctx, r, patience)
 	}
 	return check
@@ -66,6 +67,7 @@ func (w *ways) proveOn(ctx context.Context, conn net.Conn, r *roster.Record, rou
 		}
 		return err
 	case proving.Err() != nil:
+		// TCP has connected and then nothing came, as behind some firewalls and proxies.
 		return &middlebox.StallError{Err: context.DeadlineExceeded}
 	case mlnet.HungUp(err):
 		return errors.New("the other end hung up")

@@ -116,13 +116,16 @@ func (n *Node) JoinWait(ctx context.Context, seeds ...string) error {
 		failed, ok := errors.AsType[*JoinError](err)
 		switch {
 		case !ok || permanent(err):
+			// A success, or a failure that waiting does not cure.
 			return err
 		case failed.Cause != nil:
+			// ctx has ended, or there are no seeds.
 			if last != nil {
 				failed.Seeds = last.Seeds // an interrupted attempt says nothing about the seeds
 			}
 			return failed
 		case errors.Is(err, ErrSelf) && len(n.Recipients("")) > 0:
+			// This node is a seed, and another node has joined it.
 			return nil
 		case last == nil:
 			n.log.Info("waiting for a seed", "err", err)
@@ -153,10 +156,12 @@ func (n *Node) Bootstrap(ctx context.Context, seeds ...string) (joined int, err 
 	n.sharing.setUntried(false)
 	all := n.joiner.allSeeds()
 	if len(all) == 0 && (!n.view.isAlone() || len(n.joiner.fallbackSeeds(nil)) == 0) {
+		// There is nobody to ask, so this node founds the cluster or is in one already.
 		return 0, nil
 	}
 	joined, err = n.joiner.join(ctx, all)
 	if failed, ok := errors.AsType[*JoinError](err); ok && failed.Cause == nil && !permanent(err) {
+		// No seed runs yet. rejoin keeps trying them.
 		return 0, nil
 	}
 	return joined, err
@@ -226,6 +231,7 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 	errs, interrupted := j.inquireAround(ctx, func() []error { return j.trySeeds(ctx, seeds, fallback) })
 	j.remember()
 	if slices.Contains(errs, nil) && n.conflicts.outranked() {
+		// The cluster knows a newer instance of this name. The caller must learn now if that one runs.
 		if err := n.conflicts.resolveAll(ctx); errors.Is(err, ErrNameTaken) {
 			return 0, err
 		}
@@ -244,17 +250,21 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 			joined++
 			continue
 		}
+		// An interrupted attempt says nothing about the seed.
 		if ctx.Err() == nil {
 			j.seeds.Failed(s, err)
 		}
 		failed = append(failed, &SeedError{Seed: s.Text, Err: err})
 	}
+	// The remembered members count as one seed together.
 	for i, err := range errs[len(seeds):] {
 		switch {
 		case joined > 0:
+			// A seed or an earlier one of them has admitted this node.
 		case (err == nil || err == errNotNeeded) && !n.view.isAlone():
 			joined = 1
 		case err != nil && len(seeds) == 0:
+			// Where the caller has given seeds, only their errors are reported.
 			failed = append(failed, &SeedError{Seed: fallback[i].Text, Err: fallbackError(err)})
 		}
 	}
@@ -358,6 +368,7 @@ func (j *joiner) joinAt(ctx context.Context, addr netip.AddrPort) error {
 	return j.tryWithOthers(ctx, addr, func(addr netip.AddrPort) error {
 		err := j.greetAndJoin(ctx, addr, func() error { return j.joinAtMember(ctx, addr) })
 		if err == ErrHungUp && n.identity != nil && !n.isLeaf() {
+			// A leaf hangs up on a state exchange, but answers a check with a refusal that names members.
 			if _, why := n.reach.askWhereSeen(ctx, addr); isRefusal(why) {
 				return why
 			}
@@ -383,6 +394,7 @@ func (j *joiner) tryWithOthers(ctx context.Context, addr netip.AddrPort, try fun
 		}
 	}
 	if isRefusal(err) {
+		// A caller that is within tryWithOthers itself must not follow them.
 		err.(*refusedError).Others = nil
 	}
 	return err

@@ -19,6 +19,7 @@ func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort) error {
 	case n.isLeaf():
 		return n.homes.lodgeAtSeed(ctx, addr)
 	case !n.reach.needsCheck():
+		// This node has been dialed back before, or is in a cluster already.
 		return j.exchangeAndAwaitLeaves(ctx, addr)
 	case addr.Addr() == n.reach.localAddr().Addr():
 		return j.joinOnOwnHost(ctx, addr)

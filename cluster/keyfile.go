@@ -77,9 +77,11 @@ func (k *Keyring) store(s *keyState) error {
 	case k.fallback == nil && err != nil:
 		return fmt.Errorf("%s could not be written: %w", filepath.Base(k.path), err)
 	case k.fallback == nil, k.fallback.path == "":
+		// There is no copy to write or to remove.
 	case err == nil:
 		_ = os.Remove(k.fallback.path) // usually there is none
 	default:
+		// The ring's own file is read-only, or its disk is full.
 		err = durable.WriteFile(k.fallback.path, 0o600, append([]byte(originMark+k.origin+"\n"), text...))
 	}
 	k.noteStored(err)
@@ -110,6 +112,7 @@ func (k *Keyring) warnings() []identity.Warning {
 	k.changing.Lock()
 	defer k.changing.Unlock()
 	if k.path == "" {
+		// The keys come from the charter by now, and need no file.
 		return nil
 	}
 	return []identity.Warning{*warning}

@@ -25,6 +25,7 @@ func (h *homes) lodgeAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	lodged := h.lodged
 	n.mu.RUnlock()
 	if lodged && len(h.candidatesAt(seed)) > 0 {
+		// keep dials the listed members, and a second connection would replace its own.
 		return h.awaitKnownSeed(ctx, seed)
 	}
 	n.mu.Lock()
@@ -92,6 +93,7 @@ func (h *homes) endLodgeAtSeed() {
 	_ = n.publisher.update("cease to be a leaf", func() error { // fails only if the node is stopping
 		h.joining--
 		if h.joining > 0 || h.lodged || n.settings.Leaf == LeafAlways {
+			// Another seed may still take this leaf, one has, or the node may not be a member.
 			return nil
 		}
 		return n.reach.setLeaf(false)
@@ -118,6 +120,7 @@ func (h *homes) awaitList(ctx context.Context, l *lodging) error {
 		case listed:
 			return nil
 		case lost:
+			// The home has hung up before the end of its list.
 			return ErrHungUp
 		case l != nil: // its tether ends if nothing arrives
 			mlnet.Prolong(ctx, 2*attemptGap)

@@ -32,6 +32,7 @@ func (n *Node) Leave(ctx context.Context) error {
 // depart says goodbye and closes the node.
 func (n *Node) depart(ctx context.Context) error {
 	if !n.stop(ErrClosed) {
+		// The node is stopping already, and whoever began that tears it down.
 		select {
 		case <-n.done:
 			return nil
@@ -41,6 +42,7 @@ func (n *Node) depart(ctx context.Context) error {
 	}
 	defer n.tearDown()
 	if ctx.Err() != nil {
+		// AfterFunc runs on another goroutine, which could be too late.
 		n.cutGoodbye()
 	}
 	defer context.AfterFunc(ctx, n.cutGoodbye)()

@@ -69,9 +69,12 @@ func (l *liveness) start(r *roster.Record) bool {
 	other, busy := l.checks[key]
 	switch {
 	case !busy:
+		// No other instance of the name is being checked under this key.
 	case !r.Outranks(other.Record):
+		// This instance is being checked already, or a newer one is.
 		return other.Key == r.Key
 	default:
+		// The checks pass from an older instance to this one.
 		other.stop()
 		if other.Key != r.Key {
 			n.markFailed(other.Key)
@@ -159,6 +162,7 @@ func (l *liveness) isRunning(ctx context.Context, r *roster.Record, timeout time
 			}
 			err := n.transport.Ping(n.ways.withProbeOf(ctx, r), r.Addr, r.Name, r.Key, time.Until(deadline))
 			if err == nil || err == mlnet.ErrOtherInstance || sockerr.Refused(err) {
+				// A certain result. Silence or another error may be a passing fault, and is retried.
 				return err == nil
 			}
 		}
@@ -185,6 +189,7 @@ func (l *liveness) applyCheck(ctx context.Context, r *roster.Record, running boo
 		l.checkOrFail(r.Key)
 	}
 	if !n.table.Get(r.Key).Alive() || n.table.MemberlistHolds(r.Key) {
+		// The instance has failed, or memberlist probes it again.
 		l.stop(r)
 	}
 }

@@ -54,6 +54,7 @@ func (h *homes) lodge(ctx context.Context, addr netip.AddrPort, connected func()
 		return nil, errors.New("this node has ceased to be a leaf")
 	}
 	h.notePlace(l)
+	// The new connection replaces an earlier one to that home. In a full list it replaces the oldest.
 	for _, old := range slices.Clone(h.lodgings) {
 		if old.name == l.name || len(h.lodgings) >= wire.MaxHomes {
 			h.dropLodging(old)
@@ -63,6 +64,7 @@ func (h *homes) lodge(ctx context.Context, addr netip.AddrPort, connected func()
 	n.vouching.addSource(s)
 	h.sendRecordTo(l)
 	if !h.updateStay(stayWithLost) {
+		// The leaf has returned to a home that its list still names. The home needs the list on each connection.
 		s.conn.Send(wire.NoteStay, n.table.Get(n.key).Stay.Append(nil))
 	}
 	s.conn.Send(wire.NoteFollow, n.vouching.follow(s).Append(nil))
@@ -90,6 +92,7 @@ func (h *homes) notePlace(l *lodging) {
 	var moved bool
 	switch {
 	case known:
+		// This home has seen the leaf before, so the two places can be compared.
 		moved = !mayRemain(before)
 	case !h.isOnline() && len(h.places) > 0:
 		moved = !slices.ContainsFunc(slices.Collect(maps.Values(h.places)), mayRemain)
@@ -121,6 +124,7 @@ func (h *homes) runLodging(l *lodging) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !slices.Contains(h.lodgings, l) {
+		// This node has dropped the connection itself, as for a newer one.
 		return
 	}
 	h.dropLodging(l)
@@ -143,6 +147,7 @@ func (h *homes) runLodging(l *lodging) {
 func (h *homes) dropLodging(l *lodging) {
 	h.lodgings = slices.DeleteFunc(h.lodgings, func(other *lodging) bool { return other == l })
 	if l.listed {
+		// If no other home is left, the next one is told what this one held alive.
 		h.lastWord = l.vouches
 		h.beEagerLocked()
 	}

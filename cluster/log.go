@@ -110,6 +110,7 @@ func (a *logAdapter) Write(p []byte) (int, error) {
 		a.onSuspicion()
 	}
 	if strings.HasSuffix(text, mlnet.ErrAgreed.Error()) {
+		// memberlist logs each exchange that the transport leaves out as a failure.
 		return len(p), nil
 	}
 	if late := a.lateAck.Load(); late != nil && time.Since(*late) < logInterval && strings.Contains(text, blamesNetwork) {

@@ -103,6 +103,7 @@ func (n *Node) lookupError(node string, services ...string) error {
 	}
 	for _, service := range services {
 		if !n.catalog.demand(r, service).IsZero() && !n.catalog.follows(r, service) {
+			// The services are being fetched, and the previous copy may be wrong.
 			return notFetchedError(r)
 		}
 		if r.Offer(service) == "" {

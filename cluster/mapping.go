@@ -52,6 +52,7 @@ func (re *reach) searchMapping(ctx context.Context, addr netip.AddrPort, seen ne
 	}
 	patience := quickDialBack
 	if re.whyNoLeaf() == nil && re.needsCheck() {
+		// A join or a move waits for this. A mistake only makes a leaf, which checks again soon.
 		patience = hastyDialBack
 	}
 	v, err := re.checkDialBack(ctx, addr, re.withPort(seen), patience)
@@ -60,6 +61,7 @@ func (re *reach) searchMapping(ctx context.Context, addr netip.AddrPort, seen ne
 	}
 	m := mapping{ip: seen, scope: re.scopeOf(addr.Addr(), re.addresses().local)}
 	if re.isOfHost(seen) {
+		// Another interface of this host. No load balancer is in between, and no witness can have made it up.
 		return m
 	}
 	if !re.alwaysArrives(ctx, addr, seen) {
@@ -110,6 +112,7 @@ func (re *reach) corroborate(ctx context.Context, m mapping) mapping {
 			continue
 		}
 		if v.Cause == nil || v.SeenAs == m.ip && v.Cause != errOtherAnswer {
+			// The witness reaches this node there, or sees it there and has found nobody else at that address.
 			m.sole = ""
 			return m
 		}
@@ -131,6 +134,7 @@ func (re *reach) reviewMapping(m mapping) error {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	// A move or another check may have replaced the mapping meanwhile.
 	if re.own.mapped == m {
 		re.own.mapped = reviewed
 	}

@@ -182,6 +182,7 @@ func (n *Node) find(name string) *roster.Record {
 		return r
 	}
 	if name == n.name {
+		// An observer finds itself only if no member has its name.
 		return n.table.Get(n.key)
 	}
 	return nil

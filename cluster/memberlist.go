@@ -96,6 +96,7 @@ func (n *Node) admit(r *roster.Record) error {
 	known := n.table.Get(r.Key)
 	rejected := &n.stats.Rejected
 	if n.vouching.isVouchedFor(r) || known != nil && known.Leaf && known.Stamp >= r.Stamp {
+		// One of the two nodes is a leaf, or this is late gossip from the time before the peer became one.
 		return errLeafRecord
 	}
 	if known != nil && r.Leaving {
@@ -112,6 +113,7 @@ func (n *Node) admit(r *roster.Record) error {
 	case !n.table.MayHold(r.Key):
 		return n.counted(&rejected.Members, errFull)
 	case known == nil && !n.table.MemberlistHolds(r.Key) && !n.limiter.Allow(fmt.Sprint("instance ", r.Observer, " ", r.Name), instanceRate):
+		// The name restarts too often; see instanceRate.
 		return n.counted(&rejected.Members, errInstances)
 	}
 	return nil
@@ -207,12 +209,15 @@ func (n *Node) apply(r *roster.Record) {
 	}
 	n.store(r)
 	if n.vouching.isVouchedFor(r) {
+		// The record alone does not keep it alive. A home has to vouch for it within the grace time.
 		n.liveness.stop(r)
 		n.vouching.failUnlessVouched(r.Key)
 	} else if known != nil && known.Leaf {
+		// A leaf has become a member. Liveness checks keep it listed until memberlist has heard of it.
 		n.liveness.checkOrFail(r.Key)
 	}
 	if r.Alive() && r.Name == n.name {
+		// Another instance of this node's name.
 		n.conflicts.wake()
 	}
 }
@@ -237,10 +242,13 @@ func (n *Node) mergeRecord(raw []byte) *roster.Record {
 	known := n.table.Get(r.Key)
 	switch {
 	case known.Alive(), known != nil && r.Leaving:
+		// An update or a goodbye, which needs no proof that the instance runs.
 		n.apply(r)
 	case r.Leaving:
+		// The goodbye of an unknown instance keeps late gossip from listing it.
 		n.noteGoodbye(r.Key)
 	case n.table.HasLeft(r.Key), ownName:
+		// A record from before the goodbye, or one of this node's name, which conflict.go checks.
 	case n.isStale(r):
 		n.count(&n.stats.Rejected.Stale)
 	case n.table.MayList(r.Name) && n.liveness.hasRoom():
@@ -270,20 +278,24 @@ func (n *Node) store(r *roster.Record) {
 		n.homes.wake() // a home may have left, or a member have come that can be one
 	}
 	if r.Observer && !r.Alive() && r.Key != n.key {
+		// A departed observer is not listed, so its record is of no use.
 		n.table.Remove(r.Key)
 	}
 	n.view.countMembers()
 	n.view.advance()
 	if before == after {
+		// The record is that of an observer, or of an instance that does not stand for its name.
 		return
 	}
 	switch {
 	case after.Alive() && before.Alive() && before.Key == after.Key:
 		n.view.emit(EventUpdated, after)
 	case after.Alive():
+		// A new name, a restart, or the return of a failed instance.
 		n.view.emit(EventJoined, after)
 	case before == nil, after == nil: // never seen alive, or no longer listed
 	case before.Key == after.Key && before.Status == after.Status:
+		// A departed member has only changed in detail, as by Forget.
 	case after.Status == roster.Left:
 		n.view.emit(EventLeft, after)
 	default:
@@ -342,6 +354,7 @@ func (d *delegate) NotifyMsg(frame []byte) { d.n.handleFrame(frame) }
 // GetBroadcasts fills a packet with frames of Node.Gossip.
 func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
 	if !d.n.gate.IsOpen() || d.n.rounds.isDrawing() {
+		// The messages wait for the gate, or for rounds.nextPacket to add them itself.
 		return nil
 	}
 	return d.n.gossip.next(overhead, limit)

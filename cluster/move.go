@@ -81,6 +81,7 @@ func (re *reach) guessAgain(present netip.Addr, firstGuess string) netip.Addr {
 	isStopgap := present != n.transport.Advertise.Addr() || firstGuess != seeds.DefaultRoute && re.standing != dialable
 	n.mu.RUnlock()
 	if isStopgap && guess == seeds.DefaultRoute || !slices.Contains(seeds.LocalAddrs(), present) {
+		// The default route has come up, or the host has lost the present address.
 		return ip
 	}
 	return present // a VPN that takes the default route moves nothing

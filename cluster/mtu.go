@@ -63,6 +63,7 @@ func (n *Node) ProbeMTU(ctx context.Context, name string) (mtu int, err error) {
 		case largest == full:
 			return 0, nil
 		case round == 0:
+			// The full probe is lost. From now on smaller ones go with it.
 			sizes = append(sizes, slices.DeleteFunc(slices.Clone(usualMTUs), func(size int) bool { return size >= full })...)
 		case largest == 0:
 			return 0, nil // the member is slow, or the loss does not depend on the size

@@ -53,6 +53,7 @@ func (v *verifier) unlistRevoked() {
 		}
 		revoked.Since, revoked.Forgotten = r.Since, due
 		n.mu.Lock()
+		// The record may have changed while its certificate was checked. The next round sees the new one.
 		if n.table.Get(r.Key) == r {
 			n.store(revoked)
 		}

@@ -36,10 +36,12 @@ func (re *reach) awaitDialable() {
 			}
 			recheck = time.After(pauses.Next())
 		case <-re.moved.Next():
+			// The new address may be one that can be dialed.
 			pauses.Reset()
 			recheck = time.After(pauses.Next())
 		case from := <-re.sought:
 			if len(n.Reach().Homes) > 0 {
+				// The refusal has named members, at which that node can join.
 				continue
 			}
 			if now := n.view.version(); now != lists { // it may have had a home meanwhile
@@ -92,6 +94,7 @@ func (re *reach) findDialable() *testimony {
 		asked = append(asked, l.addr)
 	}
 	if len(asked) > 0 && judge.Alive() && !judge.Leaf && !slices.ContainsFunc(lodgings, func(l *lodging) bool { return l.name == judge.Name }) {
+		// The member whose failed dial made a leaf of this node is no home, and must agree too.
 		asked = append(asked, n.ways.AwaitAddr(n.ctx, judge))
 	}
 	var best *testimony
@@ -136,6 +139,7 @@ func (re *reach) becomeMember(t *testimony) bool {
 	n.log.Info("this node can be dialed now, and is no longer a leaf", "addr", n.Addr())
 	n.publisher.announceRecord()
 	if t != nil {
+		// memberlist has heard nothing while this node was a leaf.
 		_ = n.joiner.attempt(n.ctx, t.at) // after a failure, liveness checks ask for further exchanges
 	}
 	return true

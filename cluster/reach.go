@@ -111,6 +111,7 @@ func (re *reach) start(guess string) {
 	n.mu.Unlock()
 	switch {
 	case guess != "":
+		// The address was chosen among the host's, and may change with them.
 		re.updateOtherFamily()
 		n.spawn(func() { re.watchHost(guess) })
 	case n.settings.advertise.IsName():
@@ -188,6 +189,7 @@ func (re *reach) checkAtMember(ctx context.Context) error {
 	witnesses := re.witnesses()
 	for _, w := range witnesses[:min(len(witnesses), deafChecks)] {
 		if !re.isUnchecked() {
+			// A concurrent check has settled it.
 			break
 		}
 		if t, err := re.ask(ctx, w.Record); err == nil {
@@ -226,6 +228,7 @@ func (re *reach) acceptLocked(t *testimony) error {
 func (re *reach) mappingOfLocked(t *testimony) mapping {
 	m, present := t.mapped, re.own.mapped
 	if !m.ip.IsValid() || m.ip == present.ip || m.scope < present.scope {
+		// The witness has found nothing new, or is nearer than those that the present mapping serves.
 		return present
 	}
 	isNew := re.needsCheckLocked() || re.standing.isLeaf()
@@ -248,8 +251,10 @@ func (re *reach) becomeLeaf(ctx context.Context, f *failure, as standing) error 
 	err := n.publisher.update("become a leaf", func() error {
 		switch {
 		case as == undialable && re.standing == dialable, f.Addr.Addr() != re.own.local:
+			// Another seed has reached this node meanwhile, or the check was of an address that it no longer has.
 			return errOverruled
 		case why.NoLeaf != nil, re.standing.isLeaf():
+			// The node may not be a leaf, which is reported below, or a concurrent check has made it one.
 			return nil
 		}
 		if err := re.setLeaf(true); err != nil {

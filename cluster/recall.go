@@ -105,6 +105,7 @@ func (j *joiner) trySeeds(ctx context.Context, given, fallback []seed) []error {
 				<-seedsOver.Done()
 			}
 			if _, alive, _ := j.census(); admitted.Load() || alive[addressOf(all[i])] {
+				// A seed has admitted this node, or another remembered member has listed this one.
 				return errNotNeeded
 			}
 			return j.trySeed(ctx, all[i], slots)

@@ -48,6 +48,7 @@ func (j *joiner) rejoin() {
 			wake = time.Now().Add(min(time.Until(wake), p.rejoinMin)) // changes come in bursts
 			continue
 		case <-j.rejoinNow:
+			// Something is newly missing, so the pauses begin anew.
 			pauses = await.Backoff{Min: n.timing.scaled(p.rejoinMin), Max: p.rejoinMax}
 			if soon := time.Now().Add(pauses.Next()); soon.Before(next) || next.Before(time.Now()) {
 				next = soon
@@ -65,6 +66,7 @@ func (j *joiner) rejoin() {
 			continue
 		}
 		if time.Now().Before(next) {
+			// A change or a repair has ended the wait, and the next round is not due yet.
 			wake = next
 			continue
 		}
@@ -86,6 +88,7 @@ func (j *joiner) rejoin() {
 		next = time.Now().Add(pauses.Next())
 		switch {
 		case n.homes.isResting():
+			// A resting leaf tries its seeds when it wakes for its homes.
 			wake = n.timing.rhythm.After(time.Now(), restBeat)
 		case missing:
 			wake = next
@@ -134,11 +137,13 @@ func (j *joiner) dialMissing(ctx context.Context, failed map[netip.AddrPort]*ros
 	someFailed := pick(slices.Collect(maps.Keys(failed)), rejoinUrgent)
 	j.missing.Store(new(slices.Concat(someSeeds, someFailed)))
 	if len(failed)+len(seeds) == 0 {
+		// No address is left to dial, but a seed that has not resolved is still missing.
 		return urgent && anyDue
 	}
 	var recent, old []netip.AddrPort
 	for addr, member := range failed {
 		if _, isSeed := seeds[addr]; isSeed {
+			// It is dialed as a seed.
 			continue
 		}
 		if time.Since(member.Since) < recentFailure {
@@ -149,6 +154,7 @@ func (j *joiner) dialMissing(ctx context.Context, failed map[netip.AddrPort]*ros
 	}
 	var chosen []netip.AddrPort
 	if urgent {
+		// This node dials its seeds itself, and does not leave them to a random few of the cluster.
 		chosen = pick(slices.Collect(maps.Keys(seeds)), rejoinUrgent)
 	} else {
 		recent = slices.AppendSeq(recent, maps.Keys(seeds))
@@ -177,8 +183,10 @@ func (j *joiner) dialMissing(ctx context.Context, failed map[netip.AddrPort]*ros
 			continue
 		}
 		if member := failed[addr]; member != nil {
+			// The member may answer at another of its addresses.
 			j.node.ways.Search(member)
 		}
+		// One address that answers is enough for a seed.
 		if isSeed && !reached[s] {
 			j.seeds.Failed(s, err)
 		}
@@ -210,6 +218,7 @@ func (j *joiner) census() (failed map[netip.AddrPort]*roster.Record, alive map[n
 				others++
 			}
 		} else if r.Status == roster.Failed && !isRevoked(r) && !alive[addr] && !n.publisher.saysLeaf() {
+			// A leaf leaves failed members to its homes.
 			failed[addr] = r
 		}
 	}

@@ -163,6 +163,7 @@ func (v *verifier) checkCertificates() {
 		case r.Key == n.key && err != nil:
 			n.quiet.Warn("this node's certificate is not valid, so peers reject it", "err", err)
 		case r.Key == n.key || (err == nil) == (r.CertificateErr == nil):
+			// The record agrees with the certificate already.
 		default:
 			n.mu.Lock()
 			now := n.table.Get(r.Key)
@@ -174,6 +175,7 @@ func (v *verifier) checkCertificates() {
 				n.store(now.With(roster.Failed))
 				n.liveness.start(now) // valid again, and perhaps still running
 				if n.vouching.hasVoucher(now.Key) {
+					// The home's word has stood all the time, so the home will not repeat it.
 					n.vouching.vouch(n.table.Get(now.Key))
 				}
 			}

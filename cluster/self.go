@@ -75,6 +75,7 @@ func (p *publisher) update(op string, change func() error) (err error) {
 		return err
 	}
 	p.spreadCertificate()
+	// A node that is alone causes no gossip, and so has no limit.
 	if n.view.isAlone() || n.limiter.Allow("publish", pace.Rate{Every: n.timing.scaled(n.settings.profile.publishGap), Burst: publishBurst}) {
 		p.flush()
 	} else {
@@ -89,6 +90,7 @@ func (p *publisher) fit(change func(*codec.Metadata)) error {
 	n := p.node
 	err := p.set(change)
 	if n.identity == nil || !overLimit(err) {
+		// The change is made, or moving things out would not help.
 		return err
 	}
 	var moved []codec.Service
@@ -134,6 +136,7 @@ func (p *publisher) setWith(own servicesync.Own, change func(*codec.Metadata)) e
 		return err
 	}
 	if bytes.Equal(encoded, p.encoded) && bytes.Equal(signer, p.signer) {
+		// The peers would see no difference, so nothing is signed. Only addresses without room can have changed.
 		p.metadata.Also = also
 		return nil
 	}

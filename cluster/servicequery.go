@@ -46,6 +46,7 @@ func (c *catalog) sendQuery(ctx context.Context, owner *roster.Record, q codec.S
 	}
 	switch {
 	case err != nil:
+		// The query could not be encoded or signed, which is logged below.
 	case !q.Stream && owner.Leaf: // it does not list observers
 		err = n.sendPacket(owner, wire.Frame(wire.FrameGuestQuery, wire.Sized(n.record(n.key).Raw), payload))
 	case !q.Stream:
@@ -73,10 +74,12 @@ func (c *catalog) handleQuery(guest, payload []byte) {
 	key := roster.Key(q.From, q.FromInstance)
 	from := n.record(key)
 	if !from.Alive() && guest != nil {
+		// The asker is not listed here, and has brought its signed record instead.
 		from = n.mergeRecord(guest)
 	}
 	switch {
 	case !from.Alive() || from.Key != key || key == n.key || q.Owner != n.instance:
+		// The asker is no live peer, or means an earlier instance at this address.
 		n.count(&n.stats.Services.FromStrangers)
 	case !n.verifier.acceptRequest(request, from):
 		n.count(&n.stats.Services.Busy)
@@ -128,12 +131,14 @@ func (c *catalog) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream boo
 	frame := wire.Frame(wire.FrameAnswer, seal, answer)
 	switch {
 	case err != nil:
+		// The answer could not be encoded or signed, which is counted below.
 	case stream: // half of the peer's timeout is for the connection, half for the largest set
 		half := 2 * n.timing.answerTime(to)
 		ctx, cancel := context.WithTimeout(n.ctx, half+half*time.Duration(len(frame))/codec.MaxServiceSet)
 		defer cancel()
 		err = n.sendStream(ctx, to, frame)
 	case len(frame) > n.gossip.limit()+wire.FrameHeader:
+		// Too large for a packet.
 		return false
 	default:
 		err = n.sendPacket(to, frame)

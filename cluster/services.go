@@ -77,6 +77,7 @@ func (n *Node) SetTags(tags map[string]string) error {
 // offer puts a service into the metadata if it fits there, else into p.own. Node.mu is held.
 func (p *publisher) offer(service, endpoint string) error {
 	if err := cmp.Or(codec.ValidService(service), codec.ValidEndpoint(endpoint)); err != nil || p.own.Get(service) == endpoint {
+		// Without an error, the service is offered there already.
 		return err
 	}
 	hasRoom := p.metadata.Services[service] != "" || p.own.Get(service) == "" && p.fitsMetadata(service, endpoint)
@@ -109,6 +110,7 @@ func (p *publisher) changeOwn(changes ...codec.Service) error {
 		}
 		md.Revision = own.Revision
 		if own.Len() == 0 {
+			// Revision 0 tells the peers that there is nothing to fetch.
 			md.Revision = 0
 		}
 	})

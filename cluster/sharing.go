@@ -197,6 +197,7 @@ func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
 	stream, err := n.transport.OpenTether(n.ways.withDialOf(ctx, r), n.ways.Addr(r), func() { connected = true })
 	if err != nil {
 		if connected {
+			// TCP has connected and the handshake has failed, so another node may have that address.
 			n.ways.Doubt(r.Name, "")
 		}
 		return share.Conn{}, cmp.Or(ended(ctx), mlnet.Cause(n.verifier.explainHandshake(err)))

@@ -148,6 +148,7 @@ func (v *verifier) acceptRequest(q wire.Request, from *roster.Record) bool {
 	key := fmt.Sprintf("%02x%s", q.Kind, from.Key)
 	if n.identity != nil {
 		if q.Number <= v.requestsSeen[key] {
+			// A replay, or a request that a later one has overtaken.
 			return false
 		}
 		if len(v.requestsSeen) > 4*n.table.Live+1024 {

@@ -44,8 +44,10 @@ func (w *ways) greet(ctx context.Context, conn *tether.Conn, addr netip.AddrPort
 		n.verifier.noteAccepted()
 		return body, nil
 	case ended(ctx) != nil:
+		// The end of ctx has closed the connection, so err says nothing about the peer.
 		return nil, ended(ctx)
 	case isRejected:
+		// The peer rejects this node's handshake, and has sent its reason.
 		err = explainRejection(n.identity, wire.ErrorText([]byte(rejected.Text)))
 		if why, ok := errors.AsType[*CertificateError](err); ok && certificate != nil {
 			n.verifier.noteRefusal(addr, certificate, why)

@@ -43,6 +43,7 @@ func (n *Node) startTrust() {
 	})
 	t.shared, _ = n.sharing.Add(share.CharterState, trust.Shared{Keeper: n.trust}, share.Traits{}) // nil beyond the limit; greetings still carry it
 	if !n.settings.Hidden && len(t.Remembered()) > 0 {
+		// A restart. A remembered member may have been revoked while this node was down.
 		n.trust.Doubt()
 	}
 	n.trust.Start()
@@ -55,6 +56,7 @@ func (n *Node) serveGreeting(ctx context.Context, conn *tls.Conn, reserve func(i
 func (t *trustee) Dial(ctx context.Context, to trust.Contact) (net.Conn, error) {
 	switch r := t.n.current(to.Name); {
 	case r != nil && (r.Leaf || r.Alive() && r.Key != t.n.key && slices.Contains(t.n.ways.Candidates(r), to.Addr)):
+		// A listed node, to which the dialer knows the best way.
 		return t.n.ways.dialGossip(ctx, r)
 	case t.n.isSelf(to.Addr):
 		return nil, ErrSelf
@@ -147,6 +149,7 @@ func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join fun
 	mlnet.Restart(ctx)
 	err := join()
 	if err == nil && greeting == trust.ErrEarlierRelease && !n.gate.IsOpen() {
+		// The seed knows no greetings, so its revocation lists are fetched as a shared state.
 		n.revocations.askAt(ctx, addr)
 	}
 	if errors.As(err, new(*CertificateError)) {
@@ -193,6 +196,7 @@ func (j *joiner) awaitInquiry(ctx context.Context) error {
 	}
 	_, alive, others := j.census()
 	if others > 0 && (n.settings.Observer || n.isLeaf()) {
+		// Only a member could unite two parts of a cluster.
 		return nil
 	}
 	remembered := j.memory.Members()

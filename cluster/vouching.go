@@ -72,7 +72,9 @@ func (v *vouching) follow(s *source) *wire.Follow {
 	for r := range n.table.All() {
 		switch {
 		case !isFed(r, n.key) || r.Status == roster.Left:
+			// It is in no sum, so the home assumes nothing about it.
 		case r.Alive() || n.homes.wasLastAlive(r.Key) && r.CertificateErr == nil:
+			// What has failed only for lack of a home counts as alive, so the home need not send it again.
 			s.claimed[r.Key] = r
 		default:
 			follow.Failed = append(follow.Failed, r.Instance)
@@ -116,6 +118,7 @@ func (v *vouching) takeEntry(s *source, entry wire.Entry) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !slices.Contains(v.sources, s) || entry.Key == n.key {
+		// The connection was dropped while the entry was verified, or the entry is about this node.
 		return
 	}
 	delete(s.claimed, entry.Key)
@@ -125,6 +128,7 @@ func (v *vouching) takeEntry(s *source, entry wire.Entry) {
 		s.conn.Close() // this node has forgotten the record sooner than the home; the next tether compares the lists
 	}
 	if r == nil || !v.isVouchedFor(r) {
+		// There is no record to apply the word to, or the instance is a member, which memberlist judges.
 		return
 	}
 	n.conflicts.noteOwnName(r)
@@ -163,16 +167,19 @@ func (v *vouching) verifyEntry(entry wire.Entry) (r *roster.Record, stay wire.St
 // takeEntryAsMember applies a home's word about its guest r. Node.mu is held.
 func (v *vouching) takeEntryAsMember(s *source, r *roster.Record, alive bool, stay wire.Stay) {
 	if known := v.node.table.Get(r.Key); known != nil && known.Stay.Number > stay.Number {
+		// Another home has brought a newer list, which may no longer name this one.
 		stay = known.Stay
 	}
 	switch {
 	case r.Leaving:
+		// The leaf has signed its goodbye, so any home may bring it.
 		v.vouch(r)
 	case alive && slices.Contains(stay.Homes, s.name):
 		s.vouches[r.Key] = true
 		v.vouch(r.WithStay(stay))
 		v.applyStay(r.Key, stay)
 	default:
+		// The home has lost the leaf, or the leaf has chosen others.
 		v.failUnlessVouched(r.Key)
 	}
 }
@@ -187,15 +194,19 @@ func (v *vouching) takeEntryAsLeaf(s *source, r *roster.Record, entry wire.Entry
 		s.vouches[r.Key] = true
 		v.vouch(r.WithStay(stay))
 	case v.hasVoucher(r.Key):
+		// Another home still holds it alive, and one is enough.
 		if r.Home { // the other word may be that of the failed home itself
 			n.homes.checkLocked()
 		}
 		return
 	case known == nil && !n.isStale(r) && n.table.MayList(r.Name):
+		// It had failed before this leaf heard of it.
 		n.store(r.With(roster.Failed))
 	case known != nil && known.Status != roster.Left && r.Stamp > known.Stamp && !r.Contradicts(known):
+		// It has changed its record and then failed, and this leaf has missed both.
 		n.store(r.With(roster.Failed).Inherit(known))
 	default:
+		// The usual failure: the last home has withdrawn its word.
 		v.failUnheard(r.Key)
 	}
 	if now := n.table.Get(r.Key); now != nil && now.Leaf && !slices.Equal(now.Stay.Homes, stay.Homes) {
@@ -209,6 +220,7 @@ func (v *vouching) takeListed(s *source, equal uint64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if s.listed || !slices.Contains(v.sources, s) {
+		// The home repeats itself, or its connection was dropped meanwhile.
 		return
 	}
 	for key, r := range s.claimed {
@@ -230,9 +242,12 @@ func (v *vouching) vouch(r *roster.Record) {
 	known := n.table.Get(r.Key)
 	switch {
 	case n.table.HasLeft(r.Key), r.CertificateErr != nil:
+		// No home can undo a goodbye, or make a certificate valid.
 	case known == nil && n.isStale(r):
+		// A newer instance of the name is known.
 		n.count(&n.stats.Rejected.Stale)
 	case known == nil && !n.table.MayList(r.Name):
+		// MaxMembers is reached.
 		n.count(&n.stats.Rejected.Members)
 	case known != nil && !v.isVouchedFor(known) && r.Stamp <= known.Stamp: // it has become a member since
 	case r.Leaving:
@@ -249,15 +264,18 @@ func (v *vouching) applyStay(key string, stay wire.Stay) {
 	n := v.node
 	known := n.table.Get(key)
 	if known == nil || !known.Leaf || stay.Number <= known.Stay.Number {
+		// Each home brings a copy, and a late one may be older.
 		return
 	}
 	n.store(known.WithStay(stay))
 	for _, s := range v.sources {
 		if !slices.Contains(stay.Homes, s.name) {
+			// A former home cannot keep the leaf alive.
 			delete(s.vouches, key)
 		}
 	}
 	if stay.Moves != known.Stay.Moves && known.Stay.Number != 0 && !known.Observer {
+		// The leaf or its router has another address, so the connections to the old one are dead.
 		n.ways.closeConns(func(way conns.Way) bool { return way.Peer == known.Name && way.LeavesSite() })
 	}
 }
@@ -313,6 +331,7 @@ func (v *vouching) tethersTo(key string) []*tether.Conn {
 	for _, s := range v.sources {
 		switch {
 		case !v.node.publisher.saysLeaf() && !s.vouches[key]:
+			// A home passes a member's messages only to its own leaves.
 		case s.conn.IsLate():
 			late = append(late, s.conn)
 		default:
@@ -405,6 +424,7 @@ func (v *vouching) sayHello(ctx context.Context, addr netip.AddrPort, connected 
 		home, err = n.verifier.checkHome(stream)
 	}
 	if !stop() && err == nil {
+		// ctx has ended just after the welcome, and has closed the connection.
 		err = context.Cause(ctx)
 	}
 	if err != nil {

@@ -50,6 +50,7 @@ func (v *vouching) watchHome(ctx context.Context, key string, w *homeWatch) {
 		n.mu.Unlock()
 		n.log.Debug("the watch of a home has ended", "peer", key, "err", err)
 		if time.Since(begun) > 4*n.timing.beat() {
+			// The connection has worked for a while, so this is a new failure.
 			pauses.Reset()
 		}
 		if !await.Sleep(ctx, pauses.Next()-time.Since(begun)) {
@@ -74,11 +75,13 @@ func (v *vouching) runWatch(ctx context.Context, key string, w *homeWatch) error
 		mlnet.Prolong(dialing, n.timing.streamTimeout())
 	})
 	if err == nil && s.name != home.Name {
+		// Another home answers at that address.
 		s.conn.Close()
 		err = mlnet.ErrOtherInstance
 	}
 	if err != nil {
 		if connected && ctx.Err() == nil {
+			// TCP has connected and the hello has failed, so the address may lead elsewhere.
 			n.ways.Doubt(home.Name, "")
 		}
 		return err

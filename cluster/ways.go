@@ -46,6 +46,7 @@ func (w *ways) DialWith(ctx context.Context, node, service, address string, o un
 	n.mu.RUnlock()
 	to, _ := netip.ParseAddrPort(address)
 	if r == nil || !wire.HasOnePort(r.Instance) || to.Addr() != r.Addr.Addr() || to.Port() == dial.Gossip {
+		// The node is unknown or of a release without one port, or the service is not at its own address.
 		return nil, underlay.ErrDirect
 	}
 	if at := r.Endpoint(service); at.URL != "" && at.HostPort() != address {
@@ -55,6 +56,7 @@ func (w *ways) DialWith(ctx context.Context, node, service, address string, o un
 		isMailbox := service == underlay.ServiceCalls || service == underlay.ServicePushes
 		return w.Dialer.Dial(ctx, dial.Request{To: r, Port: to.Port(), Mailbox: isMailbox, DialOptions: o})
 	}
+	// The rest is a dial of this node to itself.
 	if o.Begun != nil {
 		o.Begun()
 	}
@@ -152,20 +154,24 @@ func (w *ways) closeConns(chosen func(conns.Way) bool) {
 func (w *ways) noteRecord(previous, r *roster.Record) {
 	n := w.node
 	if r.Key == n.key || r.Observer || n.isReplaced(r) {
+		// Connections are tracked by the name of a peer, and this instance stands for none.
 		return
 	}
 	w.NoteRecord(previous, r)
 	if previous != nil && !slices.Equal(previous.Addrs(), r.Addrs()) {
+		// Connections within the site end only if the peer has lost their very address.
 		w.closeConns(func(way conns.Way) bool { return way.Peer == r.Name && !way.LeavesSite() && !r.HasIP(way.Remote) })
 	}
 	switch {
 	case previous == nil:
+		// A new instance has no connections yet.
 	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.publisher.saysLeaf()): // members go by a leaf's Stay
 		w.closeConns(func(way conns.Way) bool {
 			return way.Peer == r.Name && way.LeavesSite() && (!r.Leaf || way.Home == "") || way.Home == r.Name
 		})
 		n.vouching.hangUpOn(r.Name)
 	case r.Leaf && previous.Alive() && r.Status == roster.Failed && !n.homes.isHomeless():
+		// A leaf without a home skips this, since it lists all others as failed.
 		w.closeConns(func(way conns.Way) bool { return way.Peer == r.Name && !way.Watched })
 	}
 }

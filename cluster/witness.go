@@ -106,6 +106,7 @@ func (re *reach) examine(ctx context.Context, addr netip.AddrPort) (*testimony, 
 	for {
 		own := re.addresses()
 		t, err := re.examineAddresses(ctx, addr, own)
+		// After a move during the check, the result is about the old address.
 		if own.local == re.addresses().local || ctx.Err() != nil {
 			return t, err
 		}
@@ -121,6 +122,7 @@ func (re *reach) examineAddresses(ctx context.Context, addr netip.AddrPort, own 
 	}
 	var err error
 	if own.mapped.ip.IsValid() && own.mapped.scope == t.scope {
+		// The witness can judge the mapped address, so that is tried first.
 		t.checkResult, err = re.checkDialBack(ctx, addr, re.withPort(own.mapped.ip), patience)
 		if err != nil {
 			return nil, err
@@ -139,6 +141,7 @@ func (re *reach) examineAddresses(ctx context.Context, addr netip.AddrPort, own 
 	}
 	t.checkResult, err = re.checkDialBack(ctx, addr, local, patience)
 	if err == nil && t.Cause != nil && re.mayMap() {
+		// The local address has failed, but a router may forward the one that the witness sees.
 		t.mapped = re.searchMapping(ctx, addr, t.SeenAs)
 	}
 	return t, cmp.Or(err, context.Cause(ctx))

@@ -53,6 +53,7 @@ func (o *Open) Add(conn net.Conn, way Way) {
 		o.ways = make(map[net.Conn]Way)
 	}
 	if len(o.ways) >= o.pruneAt {
+		// Users close their connections without a word, so the map is swept whenever it has doubled.
 		maps.DeleteFunc(o.ways, func(conn net.Conn, _ Way) bool { return underlay.IsClosed(conn) })
 		o.pruneAt = 2*len(o.ways) + 16
 	}

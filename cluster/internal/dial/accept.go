@@ -15,6 +15,7 @@ func (d *Dialer) HandlePreamble(ctx context.Context, conn net.Conn, kind byte, b
 	case wire.PreambleSplice:
 		d.serveCopy(ctx, conn, body)
 	default:
+		// A token: the connection is a call-back or a dial back, unless nobody waits for it any more.
 		if !d.Expected.Arrive(body, conn) {
 			_ = conn.Close()
 		}
@@ -27,11 +28,13 @@ func (d *Dialer) handlePort(ctx context.Context, conn net.Conn, body []byte) {
 	case err != nil:
 		d.Counts.StreamsRefused.Add(1)
 	case self.Leaf && !d.LeafDirect && AddrOf(conn.RemoteAddr()).Addr() != AddrOf(conn.LocalAddr()).Addr():
+		// This leaf is configured to take no direct connections from other hosts.
 	case port.Instance == self.Instance:
 		d.track(conn, "", "", port.Number)
 		servePort(ctx, conn, d.portOf(port.Number), port.Confirm)
 		return
 	case len(body) > wire.PortSize:
+		// The request names another node and brings a call: this node is a relay, or a load balancer has chosen it.
 		d.serveCopy(ctx, conn, body[wire.PortSize:])
 		return
 	}

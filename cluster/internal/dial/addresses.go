@@ -125,10 +125,13 @@ func (d *Dialer) choose(r *roster.Record) (netip.AddrPort, standing) {
 	signed := len(r.Addrs())
 	switch {
 	case r.Leaf:
+		// The same private address exists at many sites, so a leaf's always needs a proof.
 		return r.Addr, unknown
 	case len(candidates) > signed:
+		// The name was met at an address outside its record, such as a tunnel's.
 		return candidates[signed], likely
 	case d.isOwn(r.Addr) && wire.HasOnePort(r.Instance):
+		// The member is at another site, and has the same private address as this node.
 		return candidates[signed-1], unknown
 	case signed == 1:
 		return r.Addr, presumed
@@ -138,10 +141,12 @@ func (d *Dialer) choose(r *roster.Record) (netip.AddrPort, standing) {
 	hasFamily := slices.ContainsFunc(underlay.NetworksOf(d.Transport.Network), func(p netip.Prefix) bool { return p.Addr().Is4() == isV4 })
 	switch {
 	case !hasFamily:
+		// This host has no address in the family of the main one.
 		return candidates[signed-1], unknown
 	case rival < 0:
 		return r.Addr, presumed
 	case r.Addr.Addr().IsPrivate() && !d.isOnLink(r.Addr):
+		// The private address is probably in another network, so the mapped one is the better guess.
 		return candidates[rival], unknown
 	}
 	return r.Addr, unknown

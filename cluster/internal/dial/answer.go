@@ -35,6 +35,7 @@ func (d *Dialer) readAnswer(ctx context.Context, conn net.Conn) (answer, error) 
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
 	a, err := parseAnswer(conn, d.Transport.Keys())
 	if !stop() {
+		// ctx has ended, and has closed conn.
 		err = context.Cause(ctx)
 	}
 	if err != nil {
@@ -47,6 +48,7 @@ func (d *Dialer) readAnswer(ctx context.Context, conn net.Conn) (answer, error) 
 func parseAnswer(r io.Reader, keys mlnet.Ring) (a answer, _ error) {
 	kind := readKind(r)
 	if kind == wire.Through {
+		// A node that copies names itself first. The answer proper follows.
 		name, _ := wire.CutAddressed(readEncrypted(r, keys))
 		a.copied = true
 		if codec.ValidName(name) == nil {

@@ -75,10 +75,12 @@ func (d *Dialer) HandleCall(payload []byte) {
 	}
 	mayBeDialed := !meet.Leaf && (call.Meet == call.From || meet.Home && d.Cluster.MayBeHome(meet))
 	if !mayBeDialed && !isMoveNotice(call) {
+		// Otherwise any node could make leaves dial a member that has not asked for it.
 		d.rejectCall(call, fmt.Errorf("it names %s, which is neither the caller nor a home", call.Meet))
 		return
 	}
 	if err := d.acceptCall(call); err != nil {
+		// Two homes may have brought the call at the same moment, which is no fault.
 		if err != errCallSeen || !d.callsSeen.has(call) {
 			d.rejectCall(call, err)
 		}
@@ -106,6 +108,7 @@ func (d *Dialer) callBack(call wire.Call, meet *roster.Record) {
 	q := Request{To: meet, use: forPreamble}
 	var home string
 	if call.Meet != call.From {
+		// The caller cannot be dialed, so the two meet at that home.
 		home = call.Meet
 	}
 	if home != "" && call.Wishes&wire.WishMeeting != 0 && serve != nil && d.mayMeet() {
@@ -122,9 +125,11 @@ func (d *Dialer) callBack(call wire.Call, meet *roster.Record) {
 	d.Counts.CallBacks.Add(1)
 	s, isCopied := conn.(*underlay.Spliced)
 	if isCopied && call.Wishes&wire.WishDetails != 0 {
+		// The caller must know that TCP's acknowledgements come from a node in between.
 		d.sayThrough(conn, s.Via)
 	}
 	if q.use != forMeeting || isCopied {
+		// No meeting: none was agreed, or the home does not see this leaf's own router.
 		d.track(conn, call.From, home, call.Port.Number)
 		servePort(ctx, conn, serve, true)
 		return
@@ -134,6 +139,7 @@ func (d *Dialer) callBack(call wire.Call, meet *roster.Record) {
 		return
 	}
 	if chosen != conn {
+		// The leaves have connected directly, and no longer depend on the home.
 		home = ""
 	}
 	d.track(chosen, call.From, home, call.Port.Number)

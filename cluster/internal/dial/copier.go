@@ -33,9 +33,11 @@ func (d *Dialer) serveCopy(ctx context.Context, conn net.Conn, encrypted []byte)
 		return
 	}
 	if isForMember(call) {
+		// A caller behind a load balancer does not know which node it has reached.
 		d.sayThrough(conn, d.Cluster.Self().Name)
 	}
 	if isForMember(call) || !d.LeafDirect || !AddrOf(conn.RemoteAddr()).Addr().IsGlobalUnicast() {
+		// Only leaves meet, and only if this home may tell an address that the other could dial.
 		call.Wishes &^= wire.WishMeeting
 	}
 	if err := d.copyFor(ctx, cancel, conn, call); err != nil {
@@ -49,11 +51,13 @@ func (d *Dialer) refuseCopy(conn net.Conn, call wire.Call, err error) {
 	kind := byte(wire.HomeBusy)
 	switch {
 	case err == underlay.ErrDirect:
+		// The target's own answer, which is passed on.
 		say(conn, wire.NotShared)
 		return
 	case err == ErrNoWay:
 		kind = wire.NoWay
 	case call.Wishes&wire.WishDetails == 0:
+		// The caller is of an earlier release, and knows only the general refusal.
 		d.rejectCall(call, err)
 	case err == errCopyOff:
 		kind = wire.RelayOff
@@ -72,6 +76,7 @@ func (d *Dialer) refuseCopy(conn net.Conn, call wire.Call, err error) {
 // copyFor returns when the connection has ended, or with the reason for a refusal. end ends ctx.
 func (d *Dialer) copyFor(ctx context.Context, end func(), caller net.Conn, call wire.Call) error {
 	copies := !d.relayOff.Load()
+	// A home that does not copy still introduces leaves to each other.
 	if !copies && call.Wishes&wire.WishMeeting == 0 {
 		return errCopyOff
 	}
@@ -106,12 +111,15 @@ func (d *Dialer) copyFor(ctx context.Context, end func(), caller net.Conn, call 
 	d.Conns.Add(next, conns.Way{Peer: to.Name})
 	switch {
 	case answer == wire.Meets && call.Wishes&wire.WishMeeting != 0:
+		// Both leaves want a meeting. This connection is their way if the direct dials fail.
 		d.introduce(call, caller, next, copies)
 		if awaitKind(ctx, caller) != wire.Accepted || !copies {
+			// The caller has a direct connection or has given up, or this home only introduces.
 			return nil
 		}
 		say(next, wire.Accepted)
 	case !copies:
+		// The leaf has declined the meeting, which was all that this home offers.
 		return errCopyOff
 	default:
 		say(caller, answer)
@@ -149,8 +157,10 @@ func (d *Dialer) admitCopy(call wire.Call) (*roster.Record, error) {
 	to := d.Cluster.Record(roster.Key(call.Leaf, call.Port.Instance))
 	switch {
 	case to == nil || to.Name == self.Name:
+		// The instance is unknown here, or is an earlier one of this node.
 		return nil, ErrNoWay
 	case isForMember(call) && (!mayRelay(to) || !mayRelay(self)), !isForMember(call) && !to.Leaf:
+		// A relay copies only to a live member, and a home only to a leaf.
 		return nil, ErrNoWay
 	}
 	return to, d.Cluster.CheckCopy(call, to)

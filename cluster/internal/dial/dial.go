@@ -223,6 +223,7 @@ func (d *Dialer) track(conn net.Conn, peer, via string, port uint16) {
 // isAtOwnSite reports whether no router translates a connection with remote. peer is "" if that has dialed.
 func (d *Dialer) isAtOwnSite(peer string, remote netip.AddrPort) bool {
 	if peer == "" {
+		// The peer is unknown, so the source address decides. Only neighbours dial a leaf.
 		return d.isOnLink(remote) || d.Transport.Leaf.Load() && remote.Addr().IsPrivate()
 	}
 	r := d.Cluster.Current(peer)

@@ -27,17 +27,20 @@ func (d *Dialer) dialDirect(ctx context.Context, q Request) (found, error) {
 	doubted := d.pathOf(r).doubted && q.use != forProbe
 	isOnly := !r.Leaf && len(d.candidates(r)) == 1
 	if standing == likely {
+		// This dial takes the known address. The search may find a better one for the next.
 		d.searchIfDue(r)
 	}
 	d.mu.Unlock()
 	switch {
 	case standing == unknown || doubted:
+		// No address can be relied on, so one must prove the node before the user's bytes go there.
 		winner, err := d.awaitSearch(ctx, r)
 		if err != nil {
 			return found{}, err
 		}
 		return d.dialAt(ctx, q, winner)
 	case isOnly:
+		// A search could find no other address.
 		return d.dialAt(ctx, q, addr)
 	}
 
@@ -50,6 +53,7 @@ func (d *Dialer) dialDirect(ctx context.Context, q Request) (found, error) {
 			d.Search(r)
 			cancel()
 		case f.way().Via != "" && d.limiter.Allow("detour "+r.Name, detourSearchRate):
+			// A load balancer has given the connection to another node, which copies it.
 			d.Search(r)
 		}
 		return f, err
@@ -58,6 +62,7 @@ func (d *Dialer) dialDirect(ctx context.Context, q Request) (found, error) {
 		_, _ = d.awaitSearch(ctx, r) // the first attempt has the error that counts
 		winner := d.known(r).winner
 		if !winner.IsValid() || winner == addr {
+			// The search has found nothing beyond the address that is being dialed.
 			return found{}, errUntried
 		}
 		return d.dialAt(ctx, q, winner)
@@ -78,6 +83,7 @@ func (d *Dialer) dialAt(ctx context.Context, q Request, addr netip.AddrPort) (f 
 	}
 	begun := time.Now()
 	if q.Port == Gossip && q.use != forPreamble && q.use != forMeeting {
+		// Gossip begins with its own handshake, and has no preamble.
 		f.Conn, err = d.Transport.Network.DialContext(ctx, addr.String())
 	} else {
 		f.Conn, err = d.Transport.DialForPreamble(ctx, addr, q.use == forMeeting)
@@ -127,12 +133,14 @@ func (d *Dialer) ask(ctx context.Context, q Request, addr netip.AddrPort, mayCop
 	}
 	a, err := d.readAnswer(ctx, conn)
 	if a.via != "" && d.Cluster.Current(a.via) != nil {
+		// Whatever the answer, it shows which node is at addr.
 		d.Met(a.via, addr)
 	}
 	if err != nil {
 		return nil, err
 	}
 	if a.via == "" {
+		// The target itself has answered.
 		d.noteTrip(q.To, firstLeg)
 		return conn, nil
 	}

@@ -64,6 +64,7 @@ func summarize(errs []error) error {
 	other := errs[1]
 	for _, err := range errs[2:] {
 		if errors.Is(err, underlay.ErrCrowded) {
+			// Callers test for this one, so it must not be left out.
 			other = err
 		}
 	}

@@ -19,19 +19,24 @@ func (d *Dialer) dialLeaf(ctx context.Context, q Request) (f found, err error) {
 	atHomes := func(ctx context.Context) (found, error) { return d.dialAtHomes(ctx, q) }
 	switch {
 	case q.Via != "":
+		// The user has chosen the home.
 		f, err = d.dialAtHome(ctx, q, q.Via, noMeeting)
 	case !d.isCalledBack():
+		// This node is a leaf or an observer, so the leaf cannot dial it.
 		f, err = first(ctx, d.atOwnSite(q), attempt{Run: atHomes})
 	case q.DirectOnly && d.isAvoided(q.To, q.To.Name) && d.known(q.To).way.Kind == underlay.WayRelayed:
 		err = errStalled // a success would promise that the next dial is direct too
 	case !q.DirectOnly && d.isAvoided(q.To, q.To.Name) && len(d.homesFor(q.To)) > 0:
+		// The latest call-back has failed its user, so the homes go first for a while.
 		byCallBack := func(ctx context.Context) (found, error) { return d.dialByCallBack(ctx, q) }
 		f, err = first(ctx, attempt{Run: atHomes, Patience: headStart}, attempt{Run: byCallBack})
 	default:
+		// The usual way of a member.
 		f, err = d.preferDirect(ctx, q, d.dialByCallBack, d.dialAtHomes)
 	}
 	switch {
 	case err == errUntried && d.Transport.Leaf.Load():
+		// A leaf can ask any of its own homes, so it has none.
 		err = ErrNoHome
 	case err == errUntried:
 		err = errLeafGone
@@ -53,8 +58,10 @@ func (d *Dialer) atOwnSite(q Request) attempt {
 	var a attempt
 	switch p := d.known(q.To); {
 	case p.winner.IsValid() && !p.doubted:
+		// The leaf has proved to be a neighbour.
 		a.Patience = headStart
 	case p.way.Kind == underlay.WayUnknown:
+		// The first dial. Later ones try the homes at once, unless the leaf turns out to be a neighbour.
 		a.Patience = shortHeadStart
 	}
 	a.Run = func(ctx context.Context) (found, error) {
@@ -112,6 +119,7 @@ func (d *Dialer) dialAtHomes(ctx context.Context, q Request) (found, error) {
 	}
 	f, err := d.askHomes(ctx, q, plan)
 	if plan == noMeeting && d.mayMeet() && errors.Is(err, errCopyOff) {
+		// The home does not copy, so a meeting is the only way, although one has failed before.
 		return d.askHomes(ctx, q, retriedMeeting)
 	}
 	return f, err
@@ -178,6 +186,7 @@ func (d *Dialer) callAtHome(ctx context.Context, q Request, home *roster.Record,
 		return d.attend(ctx, q, m, plan.punchTime(time.Since(begun)), copied)
 	}
 	if plan != noMeeting {
+		// A meeting was planned, and the home or the leaf has not taken part.
 		d.update(q.To, (*path).noteMeetingFailed)
 	}
 	if q.DirectOnly {

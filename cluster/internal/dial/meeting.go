@@ -90,6 +90,7 @@ func (d *Dialer) punch(ctx context.Context, m meeting, peer netip.AddrPort, limi
 		return nil
 	}
 	if m.isOfTwoFamilies() || !d.isSealed(m) {
+		// The two ends have no common address family, or the addresses are not the home's word.
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
@@ -132,11 +133,13 @@ func (d *Dialer) attend(ctx context.Context, q Request, m meeting, limit time.Du
 		return found{direct, underlay.WayPunched, m.Leaf}, nil
 	}
 	if ctx.Err() != nil {
+		// The user has given up, or another way has won. That says nothing about the routers.
 		_ = copied.Close()
 		return found{}, context.Cause(ctx)
 	}
 	d.Counts.PunchesFailed.Add(1)
 	d.update(q.To, func(p *path) {
+		// A timing that has worked before gets a second chance.
 		if p.meeting != meetingWorked {
 			p.start = m.otherStart()
 		}
@@ -144,12 +147,14 @@ func (d *Dialer) attend(ctx context.Context, q Request, m meeting, limit time.Du
 	})
 	switch p := d.known(q.To); {
 	case p.sameSite && p.winner.IsValid() && !p.doubted:
+		// The search has found the leaf at this site meanwhile.
 		_ = copied.Close()
 		return d.dialAt(ctx, q, p.winner)
 	case q.DirectOnly:
 		_ = copied.Close()
 		return found{}, errNotDirect
 	case !m.Copies:
+		// The home only introduces.
 		_ = copied.Close()
 		return found{}, errCopyOff
 	}

@@ -90,12 +90,14 @@ func (d *Dialer) planMeeting(leaf *roster.Record) meetingPlan {
 	defer d.mu.Unlock()
 	switch p := d.pathOf(leaf); {
 	case d.relayOff.Load():
+		// This node accepts no copied connection, so every dial tries a meeting.
 		return retriedMeeting
 	case p.meeting == meetingWorked:
 		return usualMeeting
 	case p.meeting == meetingUntried:
 		return firstMeeting
 	case p.meetings.isDue():
+		// The user goes through a home now, and a later dial gains from the retry.
 		p.meetings.postpone(meetingPauses)
 		d.Transport.Go(func() { d.retryMeeting(leaf) })
 	}

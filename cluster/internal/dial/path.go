@@ -108,6 +108,7 @@ func (d *Dialer) Way(node string) underlay.Way {
 	}
 	addr, standing := d.choose(r)
 	if standing == unknown || standing == presumed && !probed {
+		// Nothing has reached the node at any address yet.
 		return underlay.Way{}
 	}
 	return underlay.Way{Kind: underlay.WayDirect, Addr: addr}
@@ -118,9 +119,11 @@ func (d *Dialer) Doubt(node, via string) {
 	r := d.Cluster.Current(node)
 	switch {
 	case r == nil || !wire.HasOnePort(r.Instance):
+		// The dialer chooses no way to such a node.
 	case via != "":
 		d.avoid(r, via)
 	case r.Leaf && d.isCalledBack():
+		// The connection was a call-back, which the leaf's own name stands for.
 		d.avoid(r, r.Name)
 	case r.Leaf:
 		d.update(r, func(p *path) {
@@ -140,9 +143,12 @@ func (d *Dialer) NoteRecord(previous, r *roster.Record) {
 	defer d.mu.Unlock()
 	switch p := d.paths[r.Key]; {
 	case p == nil || previous == nil:
+		// Nothing is known that could be out of date.
 	case r.Leaf != previous.Leaf, r.Addr != previous.Addr, r.Stay.Moves != previous.Stay.Moves:
+		// The node is somewhere else now, so nothing that was found out still holds.
 		delete(d.paths, r.Key)
 	case r.Alive() && !previous.Alive(), !slices.Equal(r.Addrs(), previous.Addrs()):
+		// What has failed may work now, so the pauses end.
 		p.searches = retries{}
 		p.meetings = retries{}
 	}

@@ -38,7 +38,9 @@ func (d *Dialer) preferDirect(ctx context.Context, q Request, direct, copied dia
 	tell := func(ctx context.Context, failed func(error), err error) {
 		switch {
 		case failed == nil || err == nil || err == underlay.ErrDirect || ctx.Err() != nil:
+			// Nobody listens, the way has reached the node, or the attempt was cancelled.
 		case err == errUntried:
+			// There was no such way to try.
 			failed(nil)
 		default:
 			failed(err)
@@ -50,6 +52,7 @@ func (d *Dialer) preferDirect(ctx context.Context, q Request, direct, copied dia
 	}
 	patience := headStart
 	if p := d.known(q.To); p.way.Kind == underlay.WayRelayed || p.doubted {
+		// The direct way has failed before.
 		patience = shortHeadStart
 	}
 	directly := func(ctx context.Context) (found, error) {
@@ -67,6 +70,7 @@ func (d *Dialer) preferDirect(ctx context.Context, q Request, direct, copied dia
 
 func (d *Dialer) dialThroughRelays(ctx context.Context, q Request) (found, error) {
 	if time.Now().Before(d.known(q.To).relaysAt) {
+		// All relays have just failed.
 		return found{}, errUntried
 	}
 	if err := d.awaitThirdsTurn(ctx, q); err != nil {
@@ -106,6 +110,7 @@ func (d *Dialer) dialThroughRelay(ctx context.Context, q Request, name string) (
 		d.avoid(q.To, name)
 	}
 	if err == mlnet.ErrNoAnswer {
+		// The relay may answer at another of its addresses.
 		d.Search(relay)
 	}
 	if err == errHungUp {

@@ -100,6 +100,7 @@ func (d *Dialer) searchFor(r *roster.Record) *search {
 	s := d.searchIfDue(r)
 	if addr, standing := d.choose(r); s == nil && !r.Leaf && (p.doubted || standing == unknown) {
 		if standing == unknown {
+			// Only the main address is dialed without a pause, since a further one may be a bystander's.
 			addr = r.Addr
 		}
 		s = d.startSearch(r, p, []netip.AddrPort{addr})
@@ -216,6 +217,7 @@ func (d *Dialer) searchForNeighbour(r *roster.Record) *search {
 	p := d.pathOf(r)
 	isLost := !p.winner.IsValid() && slices.Contains(d.candidates(r), p.former)
 	if !isLost || p.searches.isDue() || p.search.isRunning() {
+		// The leaf is no lost neighbour, or an ordinary search covers it.
 		return nil
 	}
 	return d.startSearch(r, p, []netip.AddrPort{p.former})

@@ -61,6 +61,7 @@ func (c *callsSeen) add(call wire.Call) bool {
 	case n.mayHave(call):
 		return false
 	case len(n.calls) >= callsSeenOfName && c.total >= roomyCalls:
+		// The caller's oldest call gives way. The floor keeps rejecting its copies.
 		n.floor = max(n.floor, n.calls[0].time)
 		n.calls = n.calls[1:]
 		c.total--

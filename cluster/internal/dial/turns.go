@@ -69,10 +69,12 @@ const thirdNodes = "*"
 func (d *Dialer) lineOf(q Request) string {
 	switch way := d.known(q.To).way; {
 	case q.To.Leaf && d.isCalledBack():
+		// The leaf gets a call to call back.
 		return q.To.Name
 	case way.Kind == underlay.WayRelayed:
 		return thirdNodes
 	case way.Kind == underlay.WayDirect || !q.To.Leaf:
+		// A direct dial needs no call.
 		return ""
 	}
 	return thirdNodes
@@ -97,6 +99,7 @@ func (d *Dialer) awaitTurn(ctx context.Context, q Request, name string) error {
 // awaitThirdsTurn is for a dial that turns to third nodes, and may not have expected to.
 func (d *Dialer) awaitThirdsTurn(ctx context.Context, q Request) error {
 	if q.line == thirdNodes {
+		// Dial has waited there already.
 		return nil
 	}
 	if err := d.awaitTurn(ctx, q, q.line); err != nil { // a leaf gets a second call, after that to call back

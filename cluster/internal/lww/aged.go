@@ -208,6 +208,7 @@ func (m *Aged) Merge(b []byte) error {
 			late = e
 		}
 		if m.generations.hasDropped(e) {
+			// The entry has expired, and would bring its generation back into the summary.
 			return nil
 		}
 		if err := m.checkRoomLocked(old, e, m.config.MaxMerged); err != nil {
@@ -287,6 +288,7 @@ func (m *Aged) Restore(chunk []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if saved := binary.BigEndian.Uint64(chunk); saved > m.clock.read(m.config) {
+		// The clock is behind that of the last run. Expired keys must not return.
 		m.clock.set(m.config, saved)
 	}
 	now := m.expireLocked()

@@ -46,6 +46,7 @@ func (m *Owned) admit(p part) (s *section, due []part) {
 	}
 	if p.stamp > s.stamp {
 		if s.isComplete() {
+			// If this part has overtaken others, they get some time to arrive before a fetch.
 			s.fetchAt = m.config.Uptime() + overtakeTime
 		}
 		s.stamp, s.sum = p.stamp, p.sum
@@ -54,8 +55,10 @@ func (m *Owned) admit(p part) (s *section, due []part) {
 	case s.standing == present:
 		return s, []part{p}
 	case m.lookForLocked(s):
+		// The owner has been listed since the last Tend, so the parts that have waited are due too.
 		return s, append(m.becomeLocked(s, present), p)
 	case s.standing == awaited:
+		// The change is faster than the gossip about its owner.
 		m.holdBackLocked(s, p)
 	default: // by the owner's return, the part may be stale
 		s.raiseFloor(s.stamp)

@@ -36,10 +36,12 @@ func (m *Owned) sectionForLocked(owner Owner) *section {
 			return nil
 		}
 	case owner.Opening < old.Opening:
+		// Late parts from before the owner closed the map and shared it again.
 		return nil
 	case owner.Opening == old.Opening:
 		return old
 	default:
+		// The owner has shared the map anew, which ends its earlier keys.
 		m.becomeAbsentLocked(old)
 	}
 	m.lastID++
@@ -61,6 +63,7 @@ func (m *Owned) lookForLocked(s *section) bool {
 func (m *Owned) holdBackLocked(s *section, p part) {
 	cost := waitingCost + len(p.list)
 	if m.waiting+cost > maxWaiting {
+		// The part is dropped, and fetched once its owner is listed.
 		s.fetchAt = 0
 		return
 	}
@@ -129,6 +132,7 @@ func (m *Owned) review() (waited []part) {
 			waited = append(waited, m.becomeLocked(s, present)...)
 		case listed: // as before
 		case s.standing == present, s.standing == awaited && now-s.since >= awaitTime:
+			// The owner is no longer listed, or gossip has not brought it in time.
 			gone = append(gone, s)
 		default:
 			unlisted = append(unlisted, s)

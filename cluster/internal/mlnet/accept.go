@@ -43,6 +43,7 @@ func (t *Transport) Accept(conn net.Conn) {
 	admitting := false
 	switch {
 	case t.Hidden.Load():
+		// The node answers nobody before its first join. The connection is closed below.
 	case t.Handshakes.Acquire(ctx, conn.RemoteAddr(), 1):
 		admitting = t.tasks.Start(func() { t.admit(ctx, release, conn) })
 	case t.surplus.Acquire(ctx, conn.RemoteAddr(), 1):
@@ -100,6 +101,7 @@ func (t *Transport) admit(ctx context.Context, release func(), raw net.Conn) {
 	release()
 	switch peer := raw.RemoteAddr(); {
 	case t.ctx.Err() != nil:
+		// Shutdown has ended the handshake, which is no fault of the peer.
 	case late && (err == nil || HungUp(err) || errors.Is(err, ctx.Err())): // a rejected peer keeps its reason
 		t.OnReject(peer, ErrMute)
 	case err != nil:

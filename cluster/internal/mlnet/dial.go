@@ -55,6 +55,7 @@ func (t *Transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, e
 // DialAddressTimeout opens an authenticated stream for memberlist.
 func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	call, ok := t.calls.Load(a.Name)
+	// Without a ticket the dial is memberlist's own: a probe, or a routine state exchange.
 	if !ok && t.Leaf.Load() {
 		return nil, ErrLeaf
 	}
@@ -79,6 +80,7 @@ func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 		return nil, ErrLinkFull
 	}
 	if !ok {
+		// A routine exchange that takes place.
 		return t.open(ctx, a.Addr, timeout)
 	}
 	c := call.(*Call)
@@ -129,6 +131,7 @@ func HasDial(ctx context.Context) bool { return ctx.Value(dialKey{}) != nil }
 // noteMet follows a handshake that has succeeded.
 func (t *Transport) noteMet(ctx context.Context, conn net.Conn, addr netip.AddrPort) {
 	if t.OnMet == nil || t.Identity == nil || HasDial(ctx) {
+		// Nobody is to be told, no certificate names the peer, or the connection may not have gone to addr.
 		return
 	}
 	if peer, err := t.Identity.Peer(new(conn.(*tls.Conn).ConnectionState())); err == nil {

@@ -101,10 +101,12 @@ func (d *distances) noteReceived(packet []byte, from netip.AddrPort) *probe {
 	slot := &d.probes[number%uint32(len(d.probes))]
 	p := *slot
 	if p == nil || p.number != number || p.to != from {
+		// A duplicate, the ack of a forgotten probe, or one that another member has passed on.
 		return nil
 	}
 	*slot = nil
 	close(p.acked)
+	// The late ack of an older probe must not replace a newer measurement.
 	if way := d.byKey[p.key]; way != nil && !p.sent.Before(way.measured) {
 		way.roundTrip, way.measured = min(time.Since(p.sent), maxRoundTrip), p.sent
 		way.unanswered = 0
@@ -219,6 +221,7 @@ func (t *Transport) RoundTrip(key string) (time.Duration, time.Time) {
 func (t *Transport) awaitLateAck(key string) net.Conn {
 	way := t.distances.get(key)
 	if way.roundTrip < t.AckTimeout/2 {
+		// The instance is near or unmeasured, so its ack is probably lost and not late.
 		return nil
 	}
 	patience := time.NewTimer(time.Until(way.latest.sent.Add(way.roundTrip * 3 / 2)))

@@ -124,12 +124,14 @@ func (s Security) Client(ctx context.Context, conn net.Conn, protocols ...string
 	if err != nil {
 		defer conn.Close()
 		if middlebox.Recognized(err) {
+			// The error names something on the way, which says more than a failed handshake.
 			return nil, err
 		}
 		if cause := context.Cause(ctx); cause != nil {
 			return nil, cause
 		}
 		if why, rejected := errors.AsType[*identity.PeerError](err); rejected {
+			// This node rejects the peer's certificate.
 			if s.OnDistrust != nil {
 				s.OnDistrust(conn.RemoteAddr(), why)
 			}
@@ -170,12 +172,14 @@ func (s Security) Server(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	}
 	switch encrypted := first[0] == wire.KindTLS; {
 	case middlebox.BeginsProxyProtocol(limited.r):
+		// A load balancer puts its header in front of each connection.
 		sendLast(conn, []byte(middlebox.ProxyProtocolAnswer))
 		return nil, middlebox.ErrProxyProtocol
 	case s.Keys() == nil && encrypted:
 		sendRejection(conn, textPlain)
 		return nil, ErrTLSStream
 	case s.Keys() == nil:
+		// Neither node encrypts.
 		limited.left = math.MaxInt
 		return limited, nil
 	case !encrypted && s.Identity != nil:

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// timeLimit is the time of a context of WithinTrips.
+// timeLimit is a deadline that can be extended. WithinTrips stores one in its context, and cancels that when it passes.
 type timeLimit struct {
 	trips int
 	least time.Duration

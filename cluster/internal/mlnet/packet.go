@@ -56,6 +56,7 @@ func (t *Transport) readPackets() {
 		t.padded.noteReceived(packet, from)
 		packet = t.echoes.strip(packet, time.Now())
 		if packet == nil {
+			// The packet had only gossip that this node has passed on itself.
 			continue
 		}
 		t.sources.Store(&[2]netip.AddrPort{t.sources.Load()[1], from}) // for checkProbe
@@ -82,6 +83,7 @@ func (t *Transport) WriteTo(packet []byte, addr string) (time.Time, error) {
 // WriteToAddress encrypts and sends a packet.
 func (t *Transport) WriteToAddress(packet []byte, a memberlist.Address) (time.Time, error) {
 	if a.Addr == (drawAddr{}).String() {
+		// The ping of DrawNews.
 		return time.Now(), drawn(packet)
 	}
 	if t.Leaf.Load() {
@@ -92,11 +94,13 @@ func (t *Transport) WriteToAddress(packet []byte, a memberlist.Address) (time.Ti
 		return time.Now(), err
 	}
 	if err := t.checkProbe(packet, a.Name, to); err != nil {
+		// To memberlist this is a lost packet, and no error.
 		t.OnReject(net.UDPAddrFromAddrPort(to), err)
 		return time.Now(), nil
 	}
 	packet = t.Audience(a.Name, to).share(packet)
 	if packet == nil {
+		// The receiver may read none of it.
 		return time.Now(), nil
 	}
 	t.noteNews(packet)

@@ -124,6 +124,7 @@ func (t *Transport) dispatch(s *stream, release func()) (taken bool) {
 	}
 	switch isTether, err := s.beginsTether(); {
 	case err != nil:
+		// The peer has sent nothing in time.
 		return false
 	case isTether:
 		t.OnTether(newTether(s), release)
@@ -189,6 +190,7 @@ func (s *stream) Read(b []byte) (int, error) {
 		return 0, s.err
 	}
 	if s.entries > 0 {
+		// memberlist must not read into an entry that is not checked yet.
 		b = b[:min(len(b), s.checked)]
 	}
 	n, err := s.in.Read(b[:min(len(b), s.left)])
@@ -212,6 +214,7 @@ func (s *stream) checkHeader() error {
 			broken = io.ErrUnexpectedEOF // memberlist would take an empty stream for one of another cluster
 		}
 		if broken != nil {
+			// The connection has failed. That ends the stream, and is no rejection.
 			s.err = broken
 			return nil
 		}
@@ -221,6 +224,7 @@ func (s *stream) checkHeader() error {
 		}
 	}
 	if s.entries > 0 && s.t.Leaf.Load() {
+		// A node wants to exchange states with this leaf.
 		s.err = io.ErrUnexpectedEOF // no fault: the peer then asks which members it can join
 		return nil
 	}
@@ -246,6 +250,7 @@ func (s *stream) checkEntry() error {
 			return errLonger
 		}
 		if broken != nil {
+			// As in checkHeader.
 			s.err = broken
 			return nil
 		}

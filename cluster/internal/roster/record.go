@@ -121,6 +121,7 @@ func (r Record) Inherit(previous *Record) *Record {
 	if r.Leaf && previous.Leaf {
 		r.Stay = previous.Stay
 	}
+	// Revision 0 means that the node has no services outside its metadata any more.
 	if r.Revision != 0 {
 		r.Fetched = previous.Fetched
 	}
@@ -146,6 +147,7 @@ func (r *Record) Endpoint(service string) codec.Endpoint {
 // Advertised returns the URL or ":PORT" of a service at any host, or "".
 func (r *Record) Advertised(service string) string {
 	if r.Services[service] != "" || r.Behind() && !r.Filter.MayHave(service) {
+		// Either the metadata has the service, or its filter shows that the outdated copy is wrong about it.
 		return r.Services[service]
 	}
 	return r.Fetched.Get(service)
@@ -178,6 +180,7 @@ func (r *Record) url(endpoint string) string {
 	port, own := strings.CutPrefix(endpoint, ":")
 	switch {
 	case !own && r.Addr != r.FirstAddr:
+		// The instance has moved, and its endpoints still name the first address.
 		return Rehost(endpoint, r.FirstAddr.Addr(), r.Addr.Addr())
 	case !own:
 		return endpoint

@@ -201,6 +201,7 @@ func (t *Table) evict() {
 	for _, records := range t.names {
 		switch r := records[0]; {
 		case r.Alive(), r.Key == t.own:
+			// A live member and this node are never dropped.
 		case oldest == nil, r.Status == Left && oldest.Status == Failed, r.Status == oldest.Status && r.Since.Before(oldest.Since):
 			oldest = r
 		}

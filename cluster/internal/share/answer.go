@@ -51,6 +51,7 @@ func (c *channel) answer(sh *Shared, ask wire.Ask) {
 // tellWithinMemory counts slices in full, since they keep what is overwritten while they wait.
 func (sh *Shared) tellWithinMemory(c *channel, ask wire.Ask) telling {
 	if sh.isFilling() && !sh.isLeaving.Load() {
+		// The asker would get only a part of a first copy. A leaving node gives what it has.
 		return refusal(wire.TellBusy)
 	}
 	sh.telling.Lock() // or a crowd of joiners would make a snapshot each before any is counted
@@ -71,12 +72,14 @@ func (sh *Shared) tell(ask wire.Ask, takesSlices bool) telling {
 	tell := wire.Tell{Status: sh.statusFor(ask)}
 	m, ok := sh.measure()
 	if !ok || !sh.callers.Enter() {
+		// The state has been closed meanwhile.
 		return refusal(wire.TellNotShared)
 	}
 	defer sh.callers.Leave()
 	tell.Digest = m.digest
 	switch {
 	case ask.Digest == m.digest:
+		// The asker has the same state, and gets no bytes.
 	case takesSlices && sh.traits.Slices != nil:
 		total, next := sh.traits.Slices(ask.Summary, sliceSize)
 		if total > sliceSize {

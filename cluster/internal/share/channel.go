@@ -81,6 +81,7 @@ func (c *channel) appendPieces(b []byte) (_ []byte, held bool) {
 	for len(c.out) > 0 && len(b) < pieceSize {
 		note := &c.out[0]
 		if !IsReserved(note.state) && !c.Pass.IsValid() {
+			// This node may have missed the peer's revocation.
 			return b, true
 		}
 		if len(note.body) > pieceSize {
@@ -137,6 +138,7 @@ func (c *channel) learnRelease(ctx context.Context) error {
 	}
 	c.isEarlier = kind == wire.NoteBeat
 	if c.isEarlier {
+		// An earlier release begins with a beat, which Run will not see and so cannot answer.
 		c.Tether.Send(wire.NoteEcho, nil)
 	}
 	return nil

@@ -35,6 +35,7 @@ func (sh *Shared) remainsOf(m measurement) *Shared {
 	if sh.traits.Outlasts {
 		closed.differ = sh.differ
 	} else {
+		// The user's state must not be called after Close, so the stand-in keeps a copy.
 		snapshot := sh.state.Snapshot()
 		closed.state = remains(func() []byte { return snapshot })
 	}

@@ -35,6 +35,7 @@ func (s *Sharer) HandleDigests(payload []byte) error {
 		select {
 		case s.arrived <- d:
 		default:
+			// The queue is full. The peer sends again in a later round.
 		}
 	}
 	return err
@@ -75,13 +76,17 @@ func (s *Sharer) compareRegularly() {
 		}
 		switch {
 		case slices.ContainsFunc(s.all(), (*Shared).needsRounds):
+			// Rounds follow each other anyway, so no event needs to start one.
 			company, louder = nil, nil
 		case !slices.ContainsFunc(s.all(), (*Shared).hasPeers):
+			// There is nobody to show anything to, until a member or a state changes.
 			next = nil
 			continue
 		case shown < eagerRounds:
+			// All states are quiet, but the peers may not list this node yet.
 			company, louder = nil, nil
 		default:
+			// All states are quiet. Only a change of one ends the long pause.
 			company = nil
 			pause = time.Until(quietDue)
 		}
@@ -111,6 +116,7 @@ func (s *Sharer) takePacket(d wire.Digests) {
 	case wire.Farewell:
 		s.answerFarewell(d)
 	default:
+		// An answer to this node's farewell.
 		s.farewells.takeAnswers(d)
 	}
 }
@@ -222,6 +228,7 @@ func (s *Sharer) compare(d wire.Digests) {
 			replies = append(replies, report{digest: sh.digest()})
 		}
 	}
+	// A reply gets none, or two nodes that differ would never stop.
 	if d.Purpose == wire.Regular {
 		s.show(d.From, replies, wire.Reply)
 		s.show(d.From, questions, wire.Regular)

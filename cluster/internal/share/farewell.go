@@ -42,6 +42,7 @@ func (s *Sharer) sendFarewell(to Peer, r report) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.unsent) == 0 {
+		// The first farewell starts the short wait for the others.
 		s.tasks.Start(s.flushFarewells)
 	}
 	f.unsent[to.address()] = append(f.unsent[to.address()], r)
@@ -88,6 +89,7 @@ func (sh *Shared) judgeFarewell(digest uint64, tally *wire.Tally) wire.Purpose {
 	if sh.includes(digest) {
 		purpose = wire.Keeps
 	} else if tally != nil && sh.CaughtUp() && sh.ledger.includes(tally.Counts) {
+		// The digests differ, as those of a busy state do, but this node has every change that the tally counts.
 		purpose = wire.Covers
 	}
 	if sh.isLeaving.Load() { // last, as in sendVerdict
@@ -103,6 +105,7 @@ func (f *farewells) takeAnswers(d wire.Digests) {
 	for s := range f.searches {
 		for _, digest := range d.States {
 			if digest != *s.farewell.digest {
+				// The answer is about another state, or another version of it.
 				continue
 			}
 			select {

@@ -39,6 +39,7 @@ func (sh *Shared) Ask(ctx context.Context, peer Peer) (theirs []byte, same bool,
 	}
 	m, ok := sh.measure()
 	if ok && m.digest != tell.Digest {
+		// This node has something that the peer lacks. The digest makes the peer fetch it.
 		sh.showTo(peer)
 	}
 	return tell.Lacking, ok && m.digest == tell.Digest, nil
@@ -173,6 +174,7 @@ func (sh *Shared) takeTell(ctx context.Context, c *channel, teller uint64, body 
 		return tell, err
 	}
 	if tell.Status == wire.TellNotShared && c.terms == nil {
+		// A peer without the state sends no terms, which checkKind could take for other options.
 		return tell, errNotShared
 	}
 	if err := sh.checkKind(c); err != nil {

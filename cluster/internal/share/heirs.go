@@ -143,6 +143,7 @@ func (s *search) candidateOf(peer Peer) *candidate {
 	c := &candidate{Peer: peer, isAlive: true, pauses: await.Backoff{Min: offerTime, Max: 10 * time.Second}}
 	s.byInstance[peer.Instance] = c
 	if peer.Instance == s.witness {
+		// The writer that last had all of the state probably needs no transfer.
 		s.candidates = slices.Insert(s.candidates, 0, c)
 	} else {
 		s.candidates = append(s.candidates, c)
@@ -162,6 +163,7 @@ func (s *search) followMembers() {
 		}
 		_, c.isAlive = cluster.Find(s.state.name, c.address())
 		if cluster.HasLeft(c.Peer) || c.isAlive && c.stance == silent {
+			// It has left, or is alive and no longer lists the state. One that has answered may be ahead of its gossip.
 			c.raise(declined)
 		}
 	}
@@ -215,6 +217,7 @@ func (s *search) offerToNext(ctx context.Context) {
 	c, running := s.nextOf(func(c *candidate) bool { return c.stance != silent })
 	isDue := running == 0 || time.Since(s.lastOffer) >= offerTime
 	if c == nil {
+		// No writer that has answered is free for an offer.
 		c, running = s.nextOf(func(c *candidate) bool { return c.stance == silent })
 		isDue = min(time.Since(s.begun), time.Since(s.lastOffer)) >= offerTime
 	}
@@ -260,6 +263,7 @@ func (s *search) isOver() bool {
 		return false
 	}
 	if s.followMembers(); slices.ContainsFunc(s.candidates, (*candidate).isHopeful) {
+		// A writer has appeared since the last round.
 		return false
 	}
 	return !s.awaitsStrangers()
@@ -295,16 +299,19 @@ func (s *search) outcome(ctx context.Context) error {
 		}
 	}
 	if stranger, ok := s.silentStranger(); ok && best == nil && ctx.Err() != nil {
+		// Time has run out while a member that may be a successor was still silent.
 		return strangerError{unanswered(ctx, stranger)}
 	}
 	switch {
 	case best == nil:
+		// No other writer is known, or all have declined.
 		return errNoHeir
 	case s.isCutOffFromWitness():
 		return errWitnessed
 	case best.err != nil:
 		return fmt.Errorf("offer it to %s: %w", best.Name, best.err)
 	case best.stance == covering && s.doOriginsStay():
+		// That writer has what only this node could give, and gets the rest from the writers that stay.
 		return nil
 	case ctx.Err() == nil:
 		return fmt.Errorf("%s has failed meanwhile", best.Name)

@@ -44,6 +44,7 @@ func (in *inbox) push(a arrival) (hasRoom bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if in.isClosed {
+		// Nobody needs the changes any more, so they do not count as dropped.
 		return true
 	}
 	if !in.memory.Take(a.cost) {
@@ -83,6 +84,7 @@ func (sh *Shared) mergeBatch(b wire.Batch, peer string) bool {
 	}
 	sh.sharer.count(&sh.sharer.stats.Received, merged)
 	if b.To == 0 {
+		// The batch has no numbers: it has come from or through an earlier release.
 		sh.stamp(&sh.lastUncounted)
 	} else {
 		sh.stamp(&sh.lastChange)

@@ -53,6 +53,7 @@ func (p *spreader) enqueue(n *lane, b *batch, span uint64) {
 		}
 		key := routedKey{r, c.key}
 		if at, ok := n.places[key]; ok && at.batch.changes[at.index].rank < c.rank {
+			// An older value of the key still waits, and need not be sent.
 			p.replace(at.batch, at.index, c)
 			continue
 		}

@@ -22,6 +22,7 @@ func (sh *Shared) estate(ctx context.Context) (measurement, bool) {
 	sh.endWriting()
 	sh.sharer.spreader.hurry()
 	if IsReserved(sh.name) || sh.traits.Transient || !sh.sharer.cluster.Self(sh.name).Writes {
+		// All nodes have a reserved state, a transient one ends with its owner, and nobody takes a reader's copy.
 		return measurement{}, false
 	}
 	sh.inbox.awaitMerged(ctx)
@@ -47,6 +48,7 @@ func (sh *Shared) handOver(ctx context.Context) error {
 	isLast := err == errNoHeir || err == errWitnessed
 	switch {
 	case sh.traits.Save == nil && isLast:
+		// More time would not have helped, so the stop does not fail.
 		sh.sharer.log.Warn("a shared state may end with this node; a data directory would keep a map", "state", sh.name, "reason", err)
 		return nil
 	case sh.traits.Save == nil:
@@ -56,6 +58,7 @@ func (sh *Shared) handOver(ctx context.Context) error {
 		return fmt.Errorf("the shared state %s may be lost: %w; and %w", sh.name, err, unsaved)
 	}
 	if isLast {
+		// The state is on disk, and no writer was there to take it.
 		return nil
 	}
 	if errors.As(err, new(strangerError)) {
@@ -146,6 +149,7 @@ func (s *Sharer) awaitHandOver(h *handing, overdue <-chan struct{}) error {
 		return err
 	case <-overdue:
 	}
+	// select chooses at random if both were ready.
 	if len(h.result) > 0 {
 		return <-h.result
 	}

@@ -76,6 +76,7 @@ func (p *progress) advance(numbers wire.Numbers) bool {
 	p.settle()
 	p.insert(numbers)
 	if first := p.beyond[0]; first.From <= p.have {
+		// No hole is left before these numbers.
 		p.have = max(p.have, first.To)
 		p.beyond = p.beyond[1:]
 	}
@@ -131,6 +132,7 @@ func (l *ledger) hasLost(theirs []wire.Count) bool {
 	return slices.ContainsFunc(theirs, func(c wire.Count) bool {
 		p := l.origins[c.Origin]
 		if p == nil {
+			// A full ledger could not record the origin after a fetch, and would fetch for ever.
 			return c.Number > 0 && len(l.origins) < wire.MaxCounts
 		}
 		return c.Number > p.have && time.Since(p.flowed) >= lateTime

@@ -70,6 +70,7 @@ func (p *spreader) deliver(b *batch, h hop) {
 		l = p.startLink(h.to)
 	}
 	if l == nil {
+		// The peer's link has just failed, or the node stops. Digests show the peer what it has missed.
 		p.sharer.count(&p.sharer.stats.Dropped, 1)
 		return
 	}
@@ -104,6 +105,7 @@ func (l *link) fillWindow() {
 // sendNext sends one note of a lane.
 func (l *link) sendNext(n *lane) (size int, completed *batch) {
 	if l.channel.isEarlier {
+		// An earlier release takes only whole batches, without numbers.
 		completed = n.dequeue()
 		changes := completed.onWire().AsChanges()
 		l.channel.send(n.state, wire.NoteChanges, changes.Head(), changes.List)
@@ -172,6 +174,7 @@ var (
 // handleTaken takes the answer to a link's oldest note.
 func (p *spreader) handleTaken(l *link, kind byte, body []byte) error {
 	if kind != wire.NoteTaken || len(body) == 0 {
+		// A kind that a later release may send.
 		return nil
 	}
 	if _, err := l.channel.Writes(""); err != nil { // a revoked peer gets no more

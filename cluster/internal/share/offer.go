@@ -73,6 +73,7 @@ func (sh *Shared) pushTo(ctx context.Context, peer Peer) error {
 		return ErrClosed
 	}
 	if len(ours.Lacking) == 0 {
+		// The peer's state is equal.
 		return nil
 	}
 	c, endTurn, err := sh.dial(ctx, &sh.sharer.fetchTurns, peer)
@@ -116,6 +117,7 @@ func (v *visit) takeOffer(body []byte) error {
 	sh.inbox.awaitMerged(sh.ctx)
 	m, isOpen := sh.measure()
 	if !isOpen || sh.includes(offer.Digest) {
+		// There is nothing to fetch. sendVerdict tells a closed state from a complete one.
 		endFetch()
 		v.sendVerdict(sh, nil)
 		return nil
@@ -136,6 +138,7 @@ func (v *visit) takeOffered(body []byte) error {
 	sh := offer.state
 	tell, err := sh.takeTell(sh.ctx, v.channel, offer.from, body)
 	if err == nil && tell.Status == wire.TellSynced {
+		// The leaving node had caught up, so this one has now.
 		sh.noteSync(true, nil)
 	}
 	v.sendVerdict(sh, err)

@@ -66,6 +66,7 @@ func (sh *Shared) repairUntil(stop <-chan struct{}) {
 	for {
 		source := sh.source
 		if sh.resting != nil {
+			// During the pause after a repair, the latest rumour waits in the channel.
 			source = nil
 		}
 		select {
@@ -88,6 +89,7 @@ func (sh *Shared) repair(r rumour) time.Duration {
 	s := sh.sharer
 	before, ok := sh.measure()
 	if !ok || !r.holds() {
+		// The state is closed, or the change was only late and has arrived.
 		return 0
 	}
 	tell, err := sh.ask(r.peer)
@@ -110,6 +112,7 @@ func (sh *Shared) repair(r rumour) time.Duration {
 		return pause + futileRounds*s.interval
 	}
 	if after, ok := sh.measure(); ok && after.digest != before.digest {
+		// The repair has brought news, which other peers may lack too.
 		sh.nudge()
 	}
 	return pause

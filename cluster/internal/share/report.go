@@ -90,6 +90,7 @@ func (sh *Shared) compareDigest(from wire.Instance, theirs uint64) bool {
 		}
 		return false
 	}
+	// A digest that this state includes is that of a peer which lags. The reply makes that peer fetch.
 	if !sh.includes(theirs) {
 		sh.suggest(from, func() bool { return !sh.includes(theirs) && (!sh.inbox.isBehind() || sh.isAuditDue()) })
 	}

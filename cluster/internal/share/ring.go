@@ -75,6 +75,7 @@ func (r ring) writers() []Peer {
 	for _, i := range rand.Perm(len(r)) {
 		switch p := r[i]; {
 		case !p.Writes:
+			// A reader.
 		case p.Rests:
 			resting = append(resting, p)
 		case p.Leaf:

@@ -87,7 +87,9 @@ func (s *Sharer) newShared(name string, state State, traits Traits) *Shared {
 		conflicts: make(map[uint64]conflict),
 		ledger:    new(ledger),
 		fetching:  make(map[uint64]bool),
-		synced:    IsReserved(name), // it is nearly always empty, and a digest shows that in fewer bytes than a fetch
+
+		// A reserved state makes no first fetch. Most are empty, and the digests of the first rounds find those that differ.
+		synced: IsReserved(name),
 	}
 	sh.differ, _ = state.(Differ)
 	return sh

@@ -58,6 +58,7 @@ func (p *spreader) load() (links, queued int) {
 func (p *spreader) forward(sh *Shared, arrived wire.Batch) {
 	a := arc{p.sharer.self.ID, arrived.Span}
 	if len(p.receivers(arrived.State, arrived.Origin, a)) == 0 {
+		// This node is at the end of its branch of the tree.
 		return
 	}
 	changes, size := make([]*change, len(arrived.Changes)), 0
@@ -134,6 +135,7 @@ func (p *spreader) shedFor(bytes int) {
 			}
 		}
 		if slowest == nil {
+			// No link is far enough behind, so the batch overdraws the account.
 			return
 		}
 		p.sharer.log.Warn("a peer takes the changes of shared states too slowly; it will fetch what it lacks",

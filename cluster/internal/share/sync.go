@@ -111,6 +111,7 @@ func (sh *Shared) catchUp() {
 			end()
 			forgetSome(asked, askedAgain)
 		case !sh.isSynced():
+			// The node is still joining, or no writer has the state. Only a change of the members can help.
 			sh.repairUntil(members)
 			clear(asked) // those without the state may have it now
 		}
@@ -143,6 +144,7 @@ func (sh *Shared) askWriters(asked map[uint64]bool) (failure error) {
 			case sh.ctx.Err() != nil:
 				return nil
 			case errors.Is(err, errNotShared):
+				// The filter in its record has matched by chance, or it has closed the state.
 				asked[peer.Instance] = false
 			case errors.Is(err, ErrOtherOptions):
 				conflict = err
@@ -153,6 +155,7 @@ func (sh *Shared) askWriters(asked map[uint64]bool) (failure error) {
 				sh.noteSync(true, nil)
 				return nil
 			default:
+				// It has not caught up either, and this node now includes its copy.
 				asked[peer.Instance] = true
 			}
 		}
@@ -184,7 +187,9 @@ func (sh *Shared) concludeFrom(asked map[uint64]bool) {
 	anyHadIt := slices.Contains(slices.Collect(maps.Values(asked)), true)
 	switch {
 	case len(asked) == 0 || sh.sharer.cluster.IsJoining():
+		// No other writer is known, or a join may bring more of them.
 	case anyHadIt || sh.sharer.cluster.Self(sh.name).Writes:
+		// A new cluster: this node includes the copies of all writers.
 		sh.noteSync(true, nil)
 	default:
 		sh.noteSync(false, errNoWriter)

@@ -29,6 +29,7 @@ func (t *turns) take(ctx context.Context, peer Peer) (end func(dialErr error), e
 	q := t.enter(peer)
 	select {
 	case q.slots <- struct{}{}:
+		// A slot also becomes free when a dial fails, and select may have chosen it.
 		if q.failed.Err() == nil {
 			return func(dialErr error) {
 				t.leave(peer, q, dialErr)

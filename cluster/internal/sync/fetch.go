@@ -60,7 +60,9 @@ func (f *Fetcher) Update(ctx context.Context, name string, r *roster.Record, mem
 	due = time.Now().Add(delay + 2*f.Timeout(r))
 	if running := f.fetches[name]; running != nil {
 		if r.Alive() && r.Key == running.owner.Key {
+			// The same instance: the running fetch goes on, towards the latest revision.
 			if !running.owner.Behind() {
+				// It had caught up, so the time for this revision begins now.
 				running.due = due
 			}
 			running.owner = r
@@ -94,6 +96,7 @@ func (f *Fetcher) run(ctx context.Context, name string, pause time.Duration) {
 		}
 		a = f.query(ctx, owner, q)
 		if a == nil && ctx.Err() != nil {
+			// The fetch was ended, so the query does not count as lost.
 			return
 		}
 		pause = backoff.Next()
@@ -110,6 +113,7 @@ func (f *Fetcher) ownerIfBehind(ctx context.Context, name string) *roster.Record
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if ctx.Err() != nil {
+		// Update has removed this fetch, or the node stops. The entry may be a successor's.
 		return nil
 	}
 	running := f.fetches[name]
@@ -169,6 +173,7 @@ func (raw *Answer) Apply(owner *roster.Record) (set roster.Services, changes []c
 	case a.Base != 0 && a.Base != owner.Fetched.Revision:
 		return set, nil, fmt.Errorf("the answer builds on revision %d instead of %d", a.Base, owner.Fetched.Revision)
 	case a.Base != 0:
+		// The answer has only the changes since the fetched set.
 		set = owner.Fetched
 	}
 	if set, err = set.With(a.Revision, a.Services...); err == nil && set.Len() != a.Total {

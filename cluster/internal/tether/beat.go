@@ -39,6 +39,7 @@ func (c *Conn) echoTime() time.Duration { return c.beat/4 + 3*c.roundTrip }
 // intervalLocked returns the time between beats.
 func (c *Conn) intervalLocked() time.Duration {
 	if c.asked.IsZero() {
+		// The last beat has had its echo, so this end may rest.
 		return max(c.beat, c.pace.Rest)
 	}
 	return c.beat
@@ -78,6 +79,7 @@ func (c *Conn) awaitBeat(sent time.Time, ended <-chan struct{}) bool {
 		case <-time.After(time.Until(rhythm.After(sent, interval))):
 			return true
 		case <-c.checks:
+			// The rest is cut short.
 			interval = beat
 		case <-ended:
 			return false
@@ -89,6 +91,7 @@ func (c *Conn) awaitBeat(sent time.Time, ended <-chan struct{}) bool {
 func (c *Conn) sendBeat() <-chan time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	// While an echo is missing, the time counts from the first beat without one.
 	if c.asked.IsZero() {
 		c.asked = time.Now()
 		if c.pace.Rest > 0 { // the reader has begun to wait with the limit of a rest

@@ -201,6 +201,7 @@ func (c *Conn) Run(h Handler) error {
 		kind, body, err := c.Read()
 		switch {
 		case err != nil:
+			// The connection has ended.
 		case kind == wire.NoteBeat:
 			c.noteBeat(wire.ParseBeat(body))
 		case kind == wire.NoteEcho:
