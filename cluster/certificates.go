@@ -53,7 +53,7 @@ func (p *publisher) newSeal(purpose string, message ...[]byte) ([]byte, error) {
 }
 
 // certificatePacket carries this node's certificate, compressed in a full seal.
-type certificatePacket struct{ certificate, frame []byte }
+type certificatePacket struct{ certificate, msg []byte }
 
 // spreadCertificate sends the certificate to all members, if the node uses short seals and has not sent it yet.
 func (p *publisher) spreadCertificate() {
@@ -68,7 +68,7 @@ func (p *publisher) spreadCertificate() {
 		n.quiet.Warn("cannot send the certificate", "err", err)
 		return
 	}
-	p.certificatePacket.Store(&certificatePacket{certificate, wire.Frame(wire.FrameCertificate, seal)})
+	p.certificatePacket.Store(&certificatePacket{certificate, wire.UserMsg(wire.MsgCertificate, seal)})
 	for _, r := range n.livePeers() {
 		p.sendCertificate(r)
 	}
@@ -77,11 +77,11 @@ func (p *publisher) spreadCertificate() {
 // sendCertificate sends the certificate to r, if the node uses short seals.
 func (p *publisher) sendCertificate(r *roster.Record) {
 	if packet := p.certificatePacket.Load(); packet != nil && !r.Leaf { // a home sends it with the record
-		_ = p.node.sendPacket(r, packet.frame)
+		_ = p.node.sendPacket(r, packet.msg)
 	}
 }
 
-// handleCertificate handles a wire.FrameCertificate.
+// handleCertificate handles a wire.MsgCertificate.
 func (v *verifier) handleCertificate(seal []byte) {
 	n := v.node
 	if n.identity == nil {

@@ -29,12 +29,12 @@ func (h dialHost) Port(number uint16) func(context.Context, net.Conn) { return h
 
 func (h dialHost) CloseConns(chosen func(conns.Way) bool) { h.n.ways.closeConns(chosen) }
 
-func (h dialHost) SendToLeaf(leaf *roster.Record, frame []byte) bool {
+func (h dialHost) SendToLeaf(leaf *roster.Record, msg []byte) bool {
 	h.n.mu.RLock()
 	defer h.n.mu.RUnlock()
 	tethers := h.n.ways.tethersTo(leaf)
 	for _, conn := range tethers {
-		conn.Send(wire.NoteFrame, wire.Addressed(leaf.Key, frame))
+		conn.Send(wire.NoteMsg, wire.Addressed(leaf.Key, msg))
 	}
 	return len(tethers) > 0 || h.n.table.Get(leaf.Key).Alive()
 }

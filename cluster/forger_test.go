@@ -50,13 +50,13 @@ func (f *forger) send(to *Node, kind byte, fields ...field) {
 }
 
 // flood sends messages of this package again and again until stop is called.
-func (f *forger) flood(to *Node, frames ...[]byte) (stop func()) {
+func (f *forger) flood(to *Node, msgs ...[]byte) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for ctx.Err() == nil {
-			for _, frame := range frames {
-				_, _ = f.node.transport.WriteTo(labeled(to, append([]byte{wire.KindUser}, frame...)), to.Addr())
+			for _, msg := range msgs {
+				_, _ = f.node.transport.WriteTo(labeled(to, append([]byte{wire.KindUser}, msg...)), to.Addr())
 			}
 			time.Sleep(2 * time.Millisecond)
 		}

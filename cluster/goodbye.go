@@ -51,7 +51,7 @@ func (p *publisher) sayGoodbye(ctx context.Context) bool {
 	goodbye := wire.Goodbye(n.name, n.instance)
 	if n.identity != nil {
 		// Peers accept only a signed goodbye, which is the record with Leaving set.
-		goodbye = wire.Frame(wire.FrameRecord, n.record(n.key).Raw)
+		goodbye = wire.UserMsg(wire.MsgRecord, n.record(n.key).Raw)
 	}
 	peers := n.livePeers()
 	if len(peers) == 0 {

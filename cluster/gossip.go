@@ -54,7 +54,7 @@ func newGossip(c *memberlist.Config, members func() int64) *gossip {
 }
 
 // limit is the largest payload, in bytes.
-func (g *gossip) limit() int { return g.packet - messageHeader - wire.FrameHeader }
+func (g *gossip) limit() int { return g.packet - messageHeader - wire.MsgHeader }
 
 // rate is the packets a second that the cluster has for new messages.
 func (g *gossip) rate(members int) float64 {
@@ -65,7 +65,7 @@ func (g *gossip) rate(members int) float64 {
 
 // perPacket is how many messages with a payload of size bytes share a packet.
 func (g *gossip) perPacket(size int) int {
-	return max(1, g.packet/(size+wire.FrameHeader+messageHeader))
+	return max(1, g.packet/(size+wire.MsgHeader+messageHeader))
 }
 
 // enqueue charges payload to the budget and, if transmit is set, queues it. A relay is never rejected: it takes what
@@ -96,23 +96,23 @@ func (g *gossip) enqueue(payload []byte, relay, transmit bool, now time.Time) (d
 	if full {
 		g.queue.Prune(gossipQueue - 1)
 	}
-	g.queue.QueueBroadcast(frame(wire.Frame(wire.FrameGossip, payload)))
+	g.queue.QueueBroadcast(queuedMsg(wire.UserMsg(wire.MsgGossip, payload)))
 	return full, nil
 }
 
-// next returns the frames for one packet of limit bytes, each of which costs overhead.
+// next returns the user messages for one packet of limit bytes, each of which costs overhead.
 func (g *gossip) next(overhead, limit int) [][]byte { return g.queue.GetBroadcasts(overhead, limit) }
 
 // queued returns the number of messages being transmitted.
 func (g *gossip) queued() int { return g.queue.NumQueued() }
 
-// frame is a message on memberlist's queue.
-type frame []byte
+// queuedMsg is a message on memberlist's queue.
+type queuedMsg []byte
 
-func (f frame) Invalidates(memberlist.Broadcast) bool { return false }
-func (f frame) Message() []byte                       { return f }
-func (f frame) Finished()                             {}
-func (f frame) UniqueBroadcast()                      {}
+func (m queuedMsg) Invalidates(memberlist.Broadcast) bool { return false }
+func (m queuedMsg) Message() []byte                       { return m }
+func (m queuedMsg) Finished()                             {}
+func (m queuedMsg) UniqueBroadcast()                      {}
 
 // Gossip queues a copy of payload for transmission to random members. memberlist does not relay it: a receiver
 // that sees a payload for the first time calls Gossip with relay set. A node that is alone sends nothing and
@@ -145,8 +145,8 @@ func (n *Node) Gossip(payload []byte, relay bool) error {
 		return n.counted(&n.stats.GossipBusy, busy)
 	}
 	n.rounds.wake()
-	frame := wire.Frame(wire.FrameGossip, payload)
-	n.whenOpen(len(frame), func() { n.gossipOverTethers(frame, relay) })
+	msg := wire.UserMsg(wire.MsgGossip, payload)
+	n.whenOpen(len(msg), func() { n.gossipOverTethers(msg, relay) })
 	if dropped {
 		n.count(&n.stats.GossipDropped)
 		n.quiet.Warn("gossip cut short: more is relayed than the cluster can carry", "queued", gossipQueue)
@@ -159,13 +159,13 @@ func (n *Node) Gossip(payload []byte, relay bool) error {
 	return nil
 }
 
-// gossipOverTethers sends a frame to the homes of a leaf, or to the leaves of a home.
-func (n *Node) gossipOverTethers(frame []byte, relay bool) {
+// gossipOverTethers sends a user message to the homes of a leaf, or to the leaves of a home.
+func (n *Node) gossipOverTethers(msg []byte, relay bool) {
 	// What a leaf relays has come from its homes.
 	if !relay {
-		n.homes.gossip(frame)
+		n.homes.gossip(msg)
 	}
-	if missed := n.guests.gossip(frame); missed > 0 {
+	if missed := n.guests.gossip(msg); missed > 0 {
 		n.count(&n.stats.GossipDropped)
 		n.quiet.Warn("gossip not passed on to some leaves: their connections are full", "leaves", missed)
 	}

@@ -106,7 +106,7 @@ func TestGossipLaw(t *testing.T) {
 		var members atomic.Int64
 		members.Store(int64(c.members))
 		g := newGossip(cfg, members.Load)
-		if got := g.rate(c.members) * float64(g.perPacket(200-wire.FrameHeader)); math.Abs(got-c.want) > 0.02*c.want {
+		if got := g.rate(c.members) * float64(g.perPacket(200-wire.MsgHeader)); math.Abs(got-c.want) > 0.02*c.want {
 			t.Errorf("%+v: %.2f a second", c, got)
 		}
 	}
@@ -117,7 +117,7 @@ func TestGossipBudget(t *testing.T) {
 	members.Store(50)
 	g := newGossip(lanConfig(), members.Load)
 	now := time.Now()
-	payload := make([]byte, 200-wire.FrameHeader)
+	payload := make([]byte, 200-wire.MsgHeader)
 	send := func(relay bool) *GossipBusyError {
 		_, busy := g.enqueue(payload, relay, true, now)
 		return busy
@@ -195,7 +195,7 @@ func TestTinyGossip(t *testing.T) {
 		var q memberlist.TransmitLimitedQueue
 		q.RetransmitMult, q.NumNodes = 4, func() int { return 2 }
 		for range 1000 {
-			q.QueueBroadcast(frame(wire.Frame(wire.FrameGossip, []byte{1})))
+			q.QueueBroadcast(queuedMsg(wire.UserMsg(wire.MsgGossip, []byte{1})))
 		}
 		if n := len(q.GetBroadcasts(messageHeader, nodes[0].gossip.packet)); n > 240 {
 			t.Errorf("%d messages in a packet", n)
@@ -257,11 +257,11 @@ func TestInboxIsBounded(t *testing.T) {
 		if _, err := n.AttachGossip(func([]byte) { entered <- struct{}{}; <-leave }, nil, nil); err != nil {
 			t.Fatal(err)
 		}
-		message := wire.Frame(wire.FrameGossip, []byte("x"))
-		n.handleFrame(message)
+		message := wire.UserMsg(wire.MsgGossip, []byte("x"))
+		n.handleMsg(message)
 		<-entered
 		for range inboxMessages + 10 {
-			n.handleFrame(message)
+			n.handleMsg(message)
 		}
 		if s := n.Stats(); s.InboundQueued != inboxMessages || s.InboundDropped != 10 {
 			t.Errorf("%d queued, %d dropped", s.InboundQueued, s.InboundDropped)
@@ -312,9 +312,9 @@ func TestStates(t *testing.T) {
 func TestReceiveMalformed(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
-		bad := [][]byte{nil, {1}, {1, 1}, {2, 1, 0}, {1, 99, 0}, {1, wire.FrameGuestQuery, 1}, {1, wire.FrameGoodbye, 1}, wire.Frame(wire.FrameGoodbye, make([]byte, 8+codec.MaxName+1))}
+		bad := [][]byte{nil, {1}, {1, 1}, {2, 1, 0}, {1, 99, 0}, {1, wire.MsgGuestQuery, 1}, {1, wire.MsgGoodbye, 1}, wire.UserMsg(wire.MsgGoodbye, make([]byte, 8+codec.MaxName+1))}
 		for _, b := range bad {
-			n.handleFrame(b)
+			n.handleMsg(b)
 		}
 		if got := n.Stats().Malformed; got != uint64(len(bad)) {
 			t.Errorf("%d of %d were counted", got, len(bad))

@@ -39,7 +39,7 @@ const (
 
 // What one tether may send. Beyond that its notes wait, and so only it is slowed.
 var (
-	frameRate = pace.Rate{Every: 2 * time.Millisecond, Burst: 1024}
+	msgRate   = pace.Rate{Every: 2 * time.Millisecond, Burst: 1024}
 	otherRate = pace.Rate{Every: 100 * time.Millisecond, Burst: 32}
 )
 
@@ -369,8 +369,8 @@ var errHangUp = errors.New("the home hangs up")
 func (g *guests) handleNote(ctx context.Context, f *follower, kind byte, body []byte) error {
 	n := g.node
 	limit, rate := "notes "+f.record.Key, otherRate
-	if kind == wire.NoteFrame {
-		limit, rate = "frames "+f.record.Key, frameRate
+	if kind == wire.NoteMsg {
+		limit, rate = "user messages "+f.record.Key, msgRate
 	}
 	// A client that sends too fast is not read for a while, which slows only that client.
 	for !n.limiter.Allow(limit, rate) {
@@ -379,8 +379,8 @@ func (g *guests) handleNote(ctx context.Context, f *follower, kind byte, body []
 		}
 	}
 	switch {
-	case kind == wire.NoteFrame:
-		g.passFrameOn(f, body)
+	case kind == wire.NoteMsg:
+		g.forwardMsg(f, body)
 	case kind == wire.NoteFollow:
 		follow, err := wire.ParseFollow(body)
 		if err != nil {
@@ -453,12 +453,12 @@ func (g *guests) takeStay(f *follower, body []byte) error {
 	return nil
 }
 
-// passFrameOn takes a NoteFrame one step further. A leaf's goes to any live instance, and a watcher's only to a guest.
-func (g *guests) passFrameOn(from *follower, body []byte) {
+// forwardMsg takes a NoteMsg one step further. A leaf's goes to any live instance, and a watcher's only to a guest.
+func (g *guests) forwardMsg(from *follower, body []byte) {
 	n := g.node
-	key, frame := wire.CutAddressed(body)
+	key, msg := wire.CutAddressed(body)
 	if key == n.key {
-		n.handleFrame(frame)
+		n.handleMsg(msg)
 		return
 	}
 	n.mu.RLock()
@@ -469,23 +469,23 @@ func (g *guests) passFrameOn(from *follower, body []byte) {
 	}
 	n.mu.RUnlock()
 	switch {
-	case len(frame) > wire.MaxPacket:
+	case len(msg) > wire.MaxPacket:
 		n.count(&n.stats.Malformed)
 	case next != nil:
 		// The receiver is a client of this home too.
-		next.conn.Send(wire.NoteFrame, body)
+		next.conn.Send(wire.NoteMsg, body)
 	case from.record.Leaf && to.Alive():
 		// A member, which gets a packet, or a leaf of another home.
-		_ = n.sendPacket(to, frame)
+		_ = n.sendPacket(to, msg)
 	}
 }
 
 // gossip passes a payload of Gossip on to this home's leaves, and reports how many could not take it.
-func (g *guests) gossip(frame []byte) (dropped int) {
+func (g *guests) gossip(msg []byte) (dropped int) {
 	g.node.mu.RLock()
 	defer g.node.mu.RUnlock()
 	for key, f := range g.byKey {
-		if !f.record.Observer && !f.conn.Send(wire.NoteFrame, wire.Addressed(key, frame)) {
+		if !f.record.Observer && !f.conn.Send(wire.NoteMsg, wire.Addressed(key, msg)) {
 			dropped++
 		}
 	}

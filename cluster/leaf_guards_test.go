@@ -115,7 +115,7 @@ func (s *guardSite) callBacksAfter(calls ...wire.Call) int {
 	s.t.Helper()
 	before := s.a.Stats().Leaves.CallBacks
 	for _, call := range calls {
-		must(s.t, s.home1.ways.sendByHome(s.a.record(s.a.key), wire.Frame(wire.FrameCall, call.Append(nil))))
+		must(s.t, s.home1.ways.sendByHome(s.a.record(s.a.key), wire.UserMsg(wire.MsgCall, call.Append(nil))))
 	}
 	time.Sleep(100 * time.Millisecond)
 	return int(s.a.Stats().Leaves.CallBacks - before)
@@ -330,7 +330,7 @@ func TestDialBacksAtOtherHostsAreLimited(t *testing.T) {
 
 func TestHomeIsNoOpenRelay(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
-		frame := wire.Frame(wire.FrameGossip, make([]byte, 1100)) // larger than any gossip here
+		msg := wire.UserMsg(wire.MsgGossip, make([]byte, 1100)) // larger than any gossip here
 		gone := s.join("gone", takesLeaves(-1))
 		time.Sleep(2 * time.Second)
 		must(t, gone.Close())
@@ -347,26 +347,26 @@ func TestHomeIsNoOpenRelay(t *testing.T) {
 				if err != nil {
 					return
 				}
-				if n > len(frame) {
+				if n > len(msg) {
 					trySend(large, struct{}{})
 				}
 			}
 		})
-		passed := func(frame []byte) int {
+		passed := func(msg []byte) int {
 			before := len(large)
-			must(t, s.a.ways.sendByHome(gone.record(gone.key), frame))
+			must(t, s.a.ways.sendByHome(gone.record(gone.key), msg))
 			time.Sleep(10 * time.Millisecond)
 			return len(large) - before
 		}
-		if got := passed(frame); got != 1 {
-			t.Errorf("%d frames were passed on to a member that is listed as alive", got)
+		if got := passed(msg); got != 1 {
+			t.Errorf("%d user messages were passed on to a member that is listed as alive", got)
 		}
-		if got := passed(append(frame, make([]byte, wire.MaxPacket)...)); got != 0 {
-			t.Error("a frame was passed on that is larger than a packet")
+		if got := passed(append(msg, make([]byte, wire.MaxPacket)...)); got != 0 {
+			t.Error("a user message was passed on that is larger than a packet")
 		}
 		time.Sleep(time.Minute)
-		if got := passed(frame); got != 0 {
-			t.Error("a frame was passed on to a failed member's address")
+		if got := passed(msg); got != 0 {
+			t.Error("a user message was passed on to a failed member's address")
 		}
 	})
 }

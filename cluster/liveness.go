@@ -197,7 +197,7 @@ func (l *liveness) applyCheck(ctx context.Context, r *roster.Record, running boo
 // handleCheck answers the signed packet that nodes of the first release send as their liveness check.
 func (l *liveness) handleCheck(payload []byte) {
 	n := l.node
-	q := n.verifier.parseRequest(wire.FrameCheck, payload)
+	q := n.verifier.parseRequest(wire.MsgCheck, payload)
 	if n.identity == nil || len(q.Body) < 16 {
 		n.count(&n.stats.Malformed)
 		return
@@ -210,7 +210,7 @@ func (l *liveness) handleCheck(payload []byte) {
 	}
 	if from := n.mergeRecord(q.Body[16:]); from != nil && n.verifier.acceptRequest(q, from) {
 		if seal, err := n.publisher.newSeal(purposeAlive, token, own); err == nil {
-			_ = n.sendPacket(from, wire.Frame(wire.FrameCheckReply, token, wire.Sized(seal), own))
+			_ = n.sendPacket(from, wire.UserMsg(wire.MsgCheckReply, token, wire.Sized(seal), own))
 		}
 	}
 }

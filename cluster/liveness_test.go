@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/internal/fuzzing"
 )
 
-// No frame from a holder of the gossip key changes the members of a cluster with certificates.
-func FuzzSignedFrames(f *testing.F) {
+// No user message from a holder of the gossip key changes the members of a cluster with certificates.
+func FuzzSignedMessages(f *testing.F) {
 	w := newPKI(f)
 	quiet := func(c *Config) { c.Logger = slog.New(slog.DiscardHandler) }
 	n, other := w.start(f, "a", quiet), w.start(f, "b", quiet)
@@ -31,18 +31,18 @@ func FuzzSignedFrames(f *testing.F) {
 		f.Fatal(err)
 	}
 	alive := binary.BigEndian.AppendUint16(check[:8:8], uint16(len(seal)))
-	request, err := other.verifier.signRequest(wire.FrameCheck, check)
+	request, err := other.verifier.signRequest(wire.MsgCheck, check)
 	if err != nil {
 		f.Fatal(err)
 	}
 	for kind, payload := range map[byte][]byte{
-		wire.FrameRecord: record, wire.FrameCheck: request, wire.FrameCheckReply: append(append(alive, seal...), record...), wire.FrameAnswer: append([]byte{0, 1}, record...),
+		wire.MsgRecord: record, wire.MsgCheck: request, wire.MsgCheckReply: append(append(alive, seal...), record...), wire.MsgAnswer: append([]byte{0, 1}, record...),
 	} {
-		fuzzing.Add(f, wire.Frame(kind, payload))
+		fuzzing.Add(f, wire.UserMsg(kind, payload))
 	}
-	fuzzing.Add(f, wire.Frame(wire.FrameRecord, recordOf(newPKI(f).start(f, "c", quiet)))) // of another authority
+	fuzzing.Add(f, wire.UserMsg(wire.MsgRecord, recordOf(newPKI(f).start(f, "c", quiet)))) // of another authority
 	f.Fuzz(func(t *testing.T, b []byte) {
-		fuzzing.Allocs(t, len(b), func() { n.handleFrame(b) })
+		fuzzing.Allocs(t, len(b), func() { n.handleMsg(b) })
 		if m := n.Members(); len(m) != 2 || m[1].Instance != other.Instance() || m[1].Status == Left {
 			t.Errorf("%x made the members %+v", b, m)
 		}
@@ -62,7 +62,7 @@ func TestCheckOfTheFirstRelease(t *testing.T) {
 			head := []byte{1, 7, 0, 0, 0, 0, 0, 0, 0, number}
 			seal, err := signer.Seal("question", head[1:], body)
 			must(t, err)
-			n.handleFrame(slices.Concat(head, wire.Sized(seal), body))
+			n.handleMsg(slices.Concat(head, wire.Sized(seal), body))
 			time.Sleep(time.Second)
 		}
 		check(1, old.Identity)

@@ -240,14 +240,14 @@ func (h *homes) sayGoodbye(ctx context.Context) bool {
 }
 
 // gossip hands a leaf's own payload of Gossip to its homes, whose consumers relay it.
-func (h *homes) gossip(frame []byte) {
+func (h *homes) gossip(msg []byte) {
 	n := h.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	h.checkLocked()
 	for _, l := range h.lodgings {
 		if home := n.table.Current(l.name); home != nil {
-			l.conn.Send(wire.NoteFrame, wire.Addressed(home.Key, frame))
+			l.conn.Send(wire.NoteMsg, wire.Addressed(home.Key, msg))
 		}
 	}
 }

@@ -87,7 +87,7 @@ func TestGoodbyeComesLate(t *testing.T) {
 	leaving.Leaving = true
 	for name, say := range map[string]func(n *Node){
 		"metadata": func(n *Node) { _ = callbacks(n).NotifyAlive(aliveOf(t, &leaving)) },
-		"packet":   func(n *Node) { n.handleFrame(wire.Goodbye("node2", 7)) },
+		"packet":   func(n *Node) { n.handleMsg(wire.Goodbye("node2", 7)) },
 		"state": func(n *Node) {
 			s := wire.State{From: wire.Instance{Name: "node3", ID: 9}, Departed: []wire.Instance{{Name: "node2", ID: 7}}}
 			n.joiner.mergeState(s.Append(nil))

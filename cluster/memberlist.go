@@ -147,11 +147,11 @@ func (n *Node) tellRejected(r *roster.Record, err error) {
 	current := n.current(r.Name)
 	switch {
 	case err == errStale && current != nil: // if its clock went back, it raises its epoch
-		_ = n.sendPacket(r, wire.Frame(wire.FrameRecord, current.Raw))
+		_ = n.sendPacket(r, wire.UserMsg(wire.MsgRecord, current.Raw))
 	case err == errFull: // for its log
-		_ = n.sendPacket(r, wire.Frame(wire.FrameFull, []byte{wire.FullCluster}))
+		_ = n.sendPacket(r, wire.UserMsg(wire.MsgFull, []byte{wire.FullCluster}))
 	case err == errInstances:
-		_ = n.sendPacket(r, wire.Frame(wire.FrameFull, []byte{wire.FullName}))
+		_ = n.sendPacket(r, wire.UserMsg(wire.MsgFull, []byte{wire.FullName}))
 	}
 }
 
@@ -222,7 +222,7 @@ func (n *Node) apply(r *roster.Record) {
 	}
 }
 
-// mergeRecord takes a signed record from an ack, a state exchange or a frame. These ways bypass memberlist, whose
+// mergeRecord takes a signed record from an ack, a state exchange or a user message. These ways bypass memberlist, whose
 // alive messages a forged incarnation can block. It returns the record, or nil if it is invalid or this node's own.
 func (n *Node) mergeRecord(raw []byte) *roster.Record {
 	if n.identity == nil {
@@ -348,10 +348,10 @@ func (n *Node) noteNews() {
 // NodeMeta returns this node's record, for memberlist.Create and UpdateNode.
 func (d *delegate) NodeMeta(int) []byte { return d.n.record(d.n.key).Raw }
 
-// NotifyMsg takes a frame, from a packet or a stream.
-func (d *delegate) NotifyMsg(frame []byte) { d.n.handleFrame(frame) }
+// NotifyMsg takes a user message, from a packet or a stream.
+func (d *delegate) NotifyMsg(msg []byte) { d.n.handleMsg(msg) }
 
-// GetBroadcasts fills a packet with frames of Node.Gossip.
+// GetBroadcasts fills a packet with user messages of Node.Gossip.
 func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
 	if !d.n.gate.IsOpen() || d.n.rounds.isDrawing() {
 		// The messages wait for the gate, or for rounds.nextPacket to add them itself.

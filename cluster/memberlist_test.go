@@ -228,7 +228,7 @@ func TestMemberlistCallbacks(t *testing.T) {
 		r.expect("return", r.receive(aliveMessage("a", 5, "y")), "Alive! Join!")
 		r.expect("a leave looks like a crash", r.receive(verdict(wire.KindDead, "a", "a", 5)), "Leave0!")
 		r.expect("claim about itself", r.receive(aliveMessage("self", 9, "forged")), "Alive!")
-		r.expect("frame and probe", r.receive([]byte{wire.KindUser, '1'}, wire.Message(wire.KindPing)), "Msg1 Ack")
+		r.expect("user message and probe", r.receive([]byte{wire.KindUser, '1'}, wire.Message(wire.KindPing)), "Msg1 Ack")
 		r.call(exchangeOf(aliveMessage("b", 1, "x")))
 		r.expect("exchange", r.takeCalls(), "State Alive! Join! Merge")
 	})
@@ -317,7 +317,7 @@ func TestMemberlistAcksBeforeTheNextPacket(t *testing.T) {
 	})
 }
 
-// AttachGossip promises no order, and handleFrame must not block.
+// AttachGossip promises no order, and handleMsg must not block.
 func TestMemberlistDeliversNewestFirst(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.on("Msg1", func() error { time.Sleep(time.Second); return nil })
@@ -338,7 +338,7 @@ func TestMemberlistGossipBudget(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		r.expect("an idle packet has the computed size", offered.Load(), true)
 		for size, want := range map[int]int{g.limit(): 12, g.limit() + 1: 0} {
-			g.queue.QueueBroadcast(frame(wire.Frame(wire.FrameGossip, make([]byte, size))))
+			g.queue.QueueBroadcast(queuedMsg(wire.UserMsg(wire.MsgGossip, make([]byte, size))))
 			sent := 0
 			for len(g.queue.GetBroadcasts(messageHeader, g.packet)) > 0 {
 				sent++

@@ -62,7 +62,7 @@ func (n *Node) SendReliable(ctx context.Context, node string, payload []byte) (e
 		ctx, cancel = context.WithTimeoutCause(ctx, reliableTimeout, fmt.Errorf("not written within %v", reliableTimeout))
 		defer cancel()
 	}
-	if err := n.sendStream(ctx, r, wire.Frame(wire.FrameDirect, payload)); err != nil {
+	if err := n.sendStream(ctx, r, wire.UserMsg(wire.MsgDirect, payload)); err != nil {
 		n.count(&n.stats.ReliableFailed)
 		if n.stopping() {
 			return n.closedError(op)

@@ -140,8 +140,8 @@ func (ro *rounds) nextPacket() []byte {
 		room -= lengthSize + len(m)
 	}
 	if n.gate.IsOpen() {
-		for _, frame := range n.gossip.next(messageHeader, room) {
-			messages = append(messages, append([]byte{wire.KindUser}, frame...))
+		for _, msg := range n.gossip.next(messageHeader, room) {
+			messages = append(messages, append([]byte{wire.KindUser}, msg...))
 		}
 	}
 	if len(messages) == 0 {

@@ -262,10 +262,10 @@ func (p *publisher) announceRecord() {
 	if n.identity == nil { // only memberlist orders unsigned records
 		return
 	}
-	frame := wire.Frame(wire.FrameRecord, n.record(n.key).Raw)
+	msg := wire.UserMsg(wire.MsgRecord, n.record(n.key).Raw)
 	for _, r := range n.livePeers() {
 		if !r.Leaf {
-			_ = n.sendPacket(r, frame)
+			_ = n.sendPacket(r, msg)
 		}
 	}
 }

@@ -42,19 +42,19 @@ func (c *catalog) sendQuery(ctx context.Context, owner *roster.Record, q codec.S
 	q.From, q.FromInstance = n.name, n.instance
 	payload, err := q.Append(nil)
 	if err == nil && n.identity != nil {
-		payload, err = n.verifier.signRequest(wire.FrameQuery, payload)
+		payload, err = n.verifier.signRequest(wire.MsgQuery, payload)
 	}
 	switch {
 	case err != nil:
 		// The query could not be encoded or signed, which is logged below.
 	case !q.Stream && owner.Leaf: // it does not list observers
-		err = n.sendPacket(owner, wire.Frame(wire.FrameGuestQuery, wire.Sized(n.record(n.key).Raw), payload))
+		err = n.sendPacket(owner, wire.UserMsg(wire.MsgGuestQuery, wire.Sized(n.record(n.key).Raw), payload))
 	case !q.Stream:
-		err = n.sendPacket(owner, wire.Frame(wire.FrameQuery, payload))
+		err = n.sendPacket(owner, wire.UserMsg(wire.MsgQuery, payload))
 	case n.identity == nil:
-		err = n.sendStream(ctx, owner, wire.Frame(wire.FrameQuery, payload))
+		err = n.sendStream(ctx, owner, wire.UserMsg(wire.MsgQuery, payload))
 	default: // the owner may not list this node
-		err = n.sendStream(ctx, owner, wire.Frame(wire.FrameGuestQuery, wire.Sized(n.record(n.key).Raw), payload))
+		err = n.sendStream(ctx, owner, wire.UserMsg(wire.MsgGuestQuery, wire.Sized(n.record(n.key).Raw), payload))
 	}
 	if err != nil {
 		n.log.Debug("cannot send a service query; retrying", "peer", owner.Name, "err", err)
@@ -65,7 +65,7 @@ func (c *catalog) sendQuery(ctx context.Context, owner *roster.Record, q codec.S
 // query in another node's name gains nothing. guest is the record that came with the query, if any.
 func (c *catalog) handleQuery(guest, payload []byte) {
 	n := c.node
-	request := n.verifier.parseRequest(wire.FrameQuery, payload)
+	request := n.verifier.parseRequest(wire.MsgQuery, payload)
 	q, err := codec.ParseServiceQuery(request.Body)
 	if err != nil || guest != nil && !q.Stream && !n.isLeaf() { // a packet would go wherever the record says; a home knows better
 		n.count(&n.stats.Malformed)
@@ -128,27 +128,27 @@ func (c *catalog) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream boo
 		seal, err = n.publisher.newSeal(purposeServices, answer) // it covers the token, so it cannot be replayed
 		seal = wire.Sized(seal)
 	}
-	frame := wire.Frame(wire.FrameAnswer, seal, answer)
+	msg := wire.UserMsg(wire.MsgAnswer, seal, answer)
 	switch {
 	case err != nil:
 		// The answer could not be encoded or signed, which is counted below.
 	case stream: // half of the peer's timeout is for the connection, half for the largest set
 		half := 2 * n.timing.answerTime(to)
-		ctx, cancel := context.WithTimeout(n.ctx, half+half*time.Duration(len(frame))/codec.MaxServiceSet)
+		ctx, cancel := context.WithTimeout(n.ctx, half+half*time.Duration(len(msg))/codec.MaxServiceSet)
 		defer cancel()
-		err = n.sendStream(ctx, to, frame)
-	case len(frame) > n.gossip.limit()+wire.FrameHeader:
+		err = n.sendStream(ctx, to, msg)
+	case len(msg) > n.gossip.limit()+wire.MsgHeader:
 		// Too large for a packet.
 		return false
 	default:
-		err = n.sendPacket(to, frame)
+		err = n.sendPacket(to, msg)
 	}
 	if err != nil {
 		n.count(&n.stats.Services.Unsent)
 		n.log.Debug("services not sent; the peer will repeat its query", "err", err)
 	} else {
 		n.count(&n.stats.Services.Served)
-		n.add(&n.stats.Services.ServedBytes, len(frame))
+		n.add(&n.stats.Services.ServedBytes, len(msg))
 	}
 	return true
 }

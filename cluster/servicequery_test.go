@@ -422,9 +422,9 @@ func peerOf(t testing.TB, n *Node, md *codec.Metadata) (answer func(change func(
 		q := testwait.Receive(t, "a query", queries)
 		a := codec.ServiceAnswer{Token: q.Token, Owner: md.Instance, Revision: md.Revision, Total: 1, Services: []codec.Service{{Name: "a", Endpoint: ":1"}}}
 		change(&a)
-		frame, err := a.Append(wire.Frame(wire.FrameAnswer))
+		msg, err := a.Append(wire.UserMsg(wire.MsgAnswer))
 		must(t, err)
-		n.handleFrame(frame)
+		n.handleMsg(msg)
 		synctest.Wait()
 		return q
 	}
@@ -473,19 +473,19 @@ func TestBrokenAnswers(t *testing.T) {
 		must(t, hear(n, aliveOf(t, md)))
 		rejected := n.Stats().Services.Rejected
 		answer(func(a *codec.ServiceAnswer) {
-			b, err := a.Append([]byte{wire.FrameVersion, wire.FrameAnswer})
+			b, err := a.Append([]byte{wire.MsgVersion, wire.MsgAnswer})
 			if err != nil {
 				t.Fatal(err)
 			}
-			n.handleFrame(append(b, "more"...))
+			n.handleMsg(append(b, "more"...))
 			a.Token++ // this one is not the answer
 		})
 		if n.Stats().Services.Rejected != rejected+1 {
 			t.Error("a malformed answer was not refused")
 		}
 		malformed := n.Stats().Malformed
-		n.handleFrame([]byte{wire.FrameVersion, wire.FrameAnswer, 2})
-		n.handleFrame([]byte{wire.FrameVersion, wire.FrameQuery, 2})
+		n.handleMsg([]byte{wire.MsgVersion, wire.MsgAnswer, 2})
+		n.handleMsg([]byte{wire.MsgVersion, wire.MsgQuery, 2})
 		if n.Stats().Malformed != malformed+2 {
 			t.Error("another version was not counted")
 		}
@@ -640,11 +640,11 @@ func TestServing(t *testing.T) {
 		must(t, hear(n, peer))
 		query := func(q codec.ServiceQuery) {
 			t.Helper()
-			frame, err := q.Append([]byte{wire.FrameVersion, wire.FrameQuery})
+			msg, err := q.Append([]byte{wire.MsgVersion, wire.MsgQuery})
 			if err != nil {
 				t.Fatal(err)
 			}
-			n.handleFrame(frame)
+			n.handleMsg(msg)
 		}
 		good := codec.ServiceQuery{Token: 1, Owner: n.Instance(), From: "node2", FromInstance: 7, Since: n.publisher.own.Revision}
 		for _, change := range []func(*codec.ServiceQuery){
@@ -685,11 +685,11 @@ func TestSlowReaders(t *testing.T) {
 			peer := aliveOf(t, &codec.Metadata{Name: q.From, Instance: 7, Epoch: 1})
 			peer.Addr = slow.AsSlice()
 			must(t, hear(a, peer))
-			frame, err := q.Append([]byte{wire.FrameVersion, wire.FrameQuery})
+			msg, err := q.Append([]byte{wire.MsgVersion, wire.MsgQuery})
 			if err != nil {
 				t.Fatal(err)
 			}
-			a.handleFrame(frame)
+			a.handleMsg(msg)
 		}
 		if a.Stats().Services.Busy == 0 {
 			t.Fatal("the slow host has not used up its share")
@@ -716,9 +716,9 @@ func TestInstancesShareTheirAnswers(t *testing.T) {
 			peer := aliveOf(t, &codec.Metadata{Name: q.From, Instance: q.FromInstance, Epoch: 1})
 			peer.Addr = []byte{127, 0, 1, byte(i + 1)}
 			must(t, hear(a, peer))
-			frame, err := q.Append([]byte{wire.FrameVersion, wire.FrameQuery})
+			msg, err := q.Append([]byte{wire.MsgVersion, wire.MsgQuery})
 			must(t, err)
-			a.handleFrame(frame)
+			a.handleMsg(msg)
 		}
 		if got, want := a.Stats().Services.Busy, uint64(60-nameAnswerRate.Burst); got != want {
 			t.Errorf("%d queries were rejected, want %d", got, want)
@@ -733,7 +733,7 @@ func TestServicesNeedNameAndKey(t *testing.T) {
 		owner := start(t, "owner", key)
 		advertiseMany(t, owner, 50)
 		q := codec.ServiceQuery{Token: 1, Owner: owner.Instance(), From: "nobody", FromInstance: 1}
-		frame, err := q.Append([]byte{wire.FrameVersion, wire.FrameQuery})
+		msg, err := q.Append([]byte{wire.MsgVersion, wire.MsgQuery})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -748,8 +748,8 @@ func TestServicesNeedNameAndKey(t *testing.T) {
 			if owner.Stats().Services.FromStrangers != 0 {
 				t.Errorf("%d could query", i)
 			}
-			_ = sender.sendPacket(to, frame)
-			_ = sender.sendStream(testContext(t), to, frame)
+			_ = sender.sendPacket(to, msg)
+			_ = sender.sendStream(testContext(t), to, msg)
 		}
 		testwait.For(t, "the one that may query is heard", func() bool { return owner.Stats().Services.FromStrangers >= 2 })
 		if got := owner.Stats().Services.FromStrangers; got != 2 {

@@ -179,9 +179,9 @@ func (s *sharing) peerOf(r *roster.Record, state string) share.Peer {
 // writeKind is the word of policies for writing a shared state.
 const writeKind = "write"
 
-func (s *sharing) SendPacket(to wire.Instance, frame []byte) {
+func (s *sharing) SendPacket(to wire.Instance, msg []byte) {
 	if r := s.node.record(roster.Key(to.Name, to.ID)); r.Alive() && wire.HasOnePort(r.Instance) && !s.node.stopping() {
-		_ = s.node.sendAnyWay(r, frame) // an error is a lost packet
+		_ = s.node.sendAnyWay(r, msg) // an error is a lost packet
 	}
 }
 

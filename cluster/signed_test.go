@@ -152,17 +152,17 @@ func TestForgedRequests(t *testing.T) {
 			t.Fatal(err)
 		}
 		f := &forger{t, evil}
-		var frames [][]byte
-		for kind, request := range map[byte][]byte{wire.FrameCheck: alive, wire.FrameQuery: services} {
+		var msgs [][]byte
+		for kind, request := range map[byte][]byte{wire.MsgCheck: alive, wire.MsgQuery: services} {
 			for _, from := range []*Node{a, evil} {
-				frame, err := from.verifier.signRequest(kind, request)
+				msg, err := from.verifier.signRequest(kind, request)
 				if err != nil {
 					t.Fatal(err)
 				}
-				frames = append(frames, wire.Frame(kind, frame), wire.Frame(kind, request))
+				msgs = append(msgs, wire.UserMsg(kind, msg), wire.UserMsg(kind, request))
 			}
 		}
-		stop := f.flood(b, frames...)
+		stop := f.flood(b, msgs...)
 		defer stop()
 		for _, n := range []*Node{a, evil} {
 			f.gone(n, wire.KindDead, b.key, "somebody", lastIncarnation)

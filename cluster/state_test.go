@@ -12,14 +12,14 @@ import (
 
 // FuzzReceive: whatever arrives is counted or delivered, and no more.
 func FuzzReceive(f *testing.F) {
-	fuzzing.Add(f, wire.Frame(wire.FrameGossip, []byte("x")))
+	fuzzing.Add(f, wire.UserMsg(wire.MsgGossip, []byte("x")))
 	fuzzing.Add(f, wire.Goodbye("node2", 7))
 	fuzzing.Add(f, []byte{})
-	fuzzing.Add(f, wire.Frame(wire.FrameFull, []byte{wire.FullName}))
+	fuzzing.Add(f, wire.UserMsg(wire.MsgFull, []byte{wire.FullName}))
 	q := codec.ServiceQuery{Token: 1, Owner: 1, From: "node2", FromInstance: 7}
 	a := codec.ServiceAnswer{Token: 1, Owner: 7, Revision: 1, Total: 1, Services: []codec.Service{{Name: "a", Endpoint: ":1"}}}
-	for kind, parts := range map[byte]func([]byte) ([]byte, error){wire.FrameQuery: q.Append, wire.FrameAnswer: a.Append} {
-		b, err := parts([]byte{wire.FrameVersion, kind})
+	for kind, parts := range map[byte]func([]byte) ([]byte, error){wire.MsgQuery: q.Append, wire.MsgAnswer: a.Append} {
+		b, err := parts([]byte{wire.MsgVersion, kind})
 		if err != nil {
 			f.Fatal(err)
 		}
@@ -35,11 +35,11 @@ func FuzzReceive(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() {
-			n.handleFrame(b)
+			n.handleMsg(b)
 			pop()
 		})
 		before := n.counts().Malformed
-		n.handleFrame(b)
+		n.handleMsg(b)
 		payload, delivered := pop()
 		if delivered && (len(b) < 3 || !bytes.Equal(payload, b[2:])) {
 			t.Errorf("%x was delivered as %x", b, payload)

@@ -110,9 +110,9 @@ func TestLargeMessageOnSlowLink(t *testing.T) {
 		conn, err := n.transport.Network.DialContext(t.Context(), n.Addr())
 		must(t, err)
 		defer conn.Close()
-		frame := wire.Frame(wire.FrameDirect, make([]byte, 3<<20))
-		head := binary.BigEndian.AppendUint32(append([]byte{wire.KindUser, 0x81, 0xaa}, "UserMsgLen\xce"...), uint32(len(frame)))
-		for chunk := range slices.Chunk(append(labeled(n, head), frame...), 128<<10) {
+		msg := wire.UserMsg(wire.MsgDirect, make([]byte, 3<<20))
+		head := binary.BigEndian.AppendUint32(append([]byte{wire.KindUser, 0x81, 0xaa}, "UserMsgLen\xce"...), uint32(len(msg)))
+		for chunk := range slices.Chunk(append(labeled(n, head), msg...), 128<<10) {
 			_, err := conn.Write(chunk)
 			must(t, err)
 			time.Sleep(time.Second)

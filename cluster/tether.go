@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// This file has what all tethers share: their beginning, and the frames that they carry.
+// This file has what all tethers share: their beginning, and the user messages that they carry.
 
 // openTether connects to the node at addr, and returns its certificate's owner if there are certificates.
 func (w *ways) openTether(ctx context.Context, addr netip.AddrPort, connected func()) (*tether.Conn, *mlnet.Tether, error) {
@@ -89,8 +89,8 @@ func isRefusal(err error) bool {
 	return is
 }
 
-// sendByHome sends a frame to or from a leaf. It may get lost, as a packet may.
-func (w *ways) sendByHome(to *roster.Record, frame []byte) error {
+// sendByHome sends a user message to or from a leaf. It may get lost, as a packet may.
+func (w *ways) sendByHome(to *roster.Record, msg []byte) error {
 	n := w.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
@@ -101,10 +101,10 @@ func (w *ways) sendByHome(to *roster.Record, frame []byte) error {
 	if len(tethers) == 0 {
 		return fmt.Errorf("no home of the leaf %s is connected", to.Name)
 	}
-	if frame[1] != wire.FrameDigests { // these are routine, and nothing waits for them
+	if msg[1] != wire.MsgDigests { // these are routine, and nothing waits for them
 		n.homes.checkLocked()
 	}
-	tethers[0].Send(wire.NoteFrame, wire.Addressed(to.Key, frame))
+	tethers[0].Send(wire.NoteMsg, wire.Addressed(to.Key, msg))
 	return nil
 }
 

@@ -86,8 +86,8 @@ func (v *vouching) follow(s *source) *wire.Follow {
 // handleNote takes a note on a tether that this node has dialed.
 func (v *vouching) handleNote(s *source, kind byte, body []byte) error {
 	switch kind {
-	case wire.NoteFrame:
-		v.handleFrame(body)
+	case wire.NoteMsg:
+		v.handleMsg(body)
 	case wire.NoteEntry:
 		entry, err := wire.ParseEntry(body)
 		if err != nil {
@@ -324,7 +324,7 @@ func (v *vouching) failUnvouched() {
 // addSource begins to take the word of a home. Node.mu is held.
 func (v *vouching) addSource(s *source) { v.sources = append(v.sources, s) }
 
-// tethersTo returns the tethers to the homes that can pass a frame on to an instance, the late ones last.
+// tethersTo returns the tethers to the homes that can pass a user message on to an instance, the late ones last.
 // Node.mu is held.
 func (v *vouching) tethersTo(key string) []*tether.Conn {
 	var prompt, late []*tether.Conn
@@ -444,10 +444,10 @@ func (v *vouching) sayHello(ctx context.Context, addr netip.AddrPort, connected 
 	return &source{name: home.Name, addr: addr, conn: conn, now: now, vouches: make(map[string]bool)}, welcome, nil
 }
 
-// handleFrame takes a NoteFrame at the end of its way.
-func (v *vouching) handleFrame(body []byte) {
-	if key, frame := wire.CutAddressed(body); key == v.node.key {
-		v.node.handleFrame(frame)
+// handleMsg takes a NoteMsg at the end of its way.
+func (v *vouching) handleMsg(body []byte) {
+	if key, msg := wire.CutAddressed(body); key == v.node.key {
+		v.node.handleMsg(msg)
 	}
 }
 

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A member keeps a tether to each live home. It learns the home's leaves there, and sends them frames.
+// A member keeps a tether to each live home. It learns the home's leaves there, and sends them user messages.
 
 // homeWatch is a member's interest in one instance that is a home. Node.mu guards it.
 type homeWatch struct {

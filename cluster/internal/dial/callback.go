@@ -45,8 +45,8 @@ func (d *Dialer) dialByCallBack(ctx context.Context, q Request) (found, error) {
 func (d *Dialer) awaitCallBack(ctx context.Context, leaf *roster.Record, call wire.Call) (net.Conn, error) {
 	arrived, done := d.Expected.Expect(call.Token)
 	defer done()
-	frame := wire.Frame(wire.FrameCall, call.Append(nil))
-	for pause := callRepeat; d.Cluster.SendToLeaf(leaf, frame); pause += callRepeat {
+	msg := wire.UserMsg(wire.MsgCall, call.Append(nil))
+	for pause := callRepeat; d.Cluster.SendToLeaf(leaf, msg); pause += callRepeat {
 		select {
 		case conn := <-arrived:
 			return conn, nil
@@ -58,7 +58,7 @@ func (d *Dialer) awaitCallBack(ctx context.Context, leaf *roster.Record, call wi
 	return nil, errLeafGone
 }
 
-// HandleCall answers a wire.FrameCall. It does not wait.
+// HandleCall answers a wire.MsgCall. It does not wait.
 func (d *Dialer) HandleCall(payload []byte) {
 	call, err := wire.ParseCall(payload)
 	if err != nil || d.Transport.Identity == nil {

@@ -37,8 +37,8 @@ type Cluster interface {
 	// Homes returns those that this node has a tether to, and that can call leaf.
 	Homes(leaf *roster.Record) []Home
 
-	// SendToLeaf sends a frame through all homes of leaf. It reports false if the leaf is gone.
-	SendToLeaf(leaf *roster.Record, frame []byte) bool
+	// SendToLeaf sends a user message through all homes of leaf. It reports false if the leaf is gone.
+	SendToLeaf(leaf *roster.Record, msg []byte) bool
 
 	// Now returns the time for a call that the named member will check. AgeOf is that check.
 	Now(member string) time.Time

@@ -29,7 +29,7 @@ func (d *Dialer) sendMoveNotice(key string) {
 		return
 	}
 	if call, err := d.NewCall(r, Gossip, r.Name); err == nil {
-		d.Cluster.SendToLeaf(r, wire.Frame(wire.FrameCall, call.Append(nil)))
+		d.Cluster.SendToLeaf(r, wire.UserMsg(wire.MsgCall, call.Append(nil)))
 	}
 }
 

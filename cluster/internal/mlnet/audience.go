@@ -34,8 +34,8 @@ func isGossip(message []byte) bool {
 	case wire.KindAlive, wire.KindSuspect, wire.KindDead:
 		return true
 	case wire.KindUser:
-		frame := message[1:]
-		return len(frame) >= wire.FrameHeader && frame[1] == wire.FrameGossip
+		msg := message[1:]
+		return len(msg) >= wire.MsgHeader && msg[1] == wire.MsgGossip
 	}
 	return false
 }

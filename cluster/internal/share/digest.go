@@ -27,7 +27,7 @@ const (
 	nudges = 4
 )
 
-// HandleDigests takes the payload of a frame. It does not wait.
+// HandleDigests takes the payload of a user message. It does not wait.
 func (s *Sharer) HandleDigests(payload []byte) error {
 	d, err := wire.ParseDigests(payload)
 	if err == nil && (d.Purpose > wire.Reply || len(s.reportsIn(d)) > 0) {
@@ -184,7 +184,7 @@ func (s *Sharer) show(to wire.Instance, reports []report, purpose wire.Purpose) 
 			}
 			d, reports = more, reports[1:]
 		}
-		s.cluster.SendPacket(to, wire.Frame(wire.FrameDigests, d.Append(nil)))
+		s.cluster.SendPacket(to, wire.UserMsg(wire.MsgDigests, d.Append(nil)))
 	}
 }
 

@@ -119,8 +119,8 @@ type Cluster interface {
 	// Explain puts the error that has ended a dialed connection into an operator's words.
 	Explain(err error) error
 
-	// SendPacket sends a frame that may get lost.
-	SendPacket(to wire.Instance, frame []byte)
+	// SendPacket sends a user message that may get lost.
+	SendPacket(to wire.Instance, msg []byte)
 }
 
 // Figures has the fields of cluster.SharedStats.

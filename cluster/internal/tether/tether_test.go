@@ -72,7 +72,7 @@ func TestNoteThatCrawlsIsNoSilence(t *testing.T) {
 
 func TestQueueIsBounded(t *testing.T) {
 	c, sent := newEnd(nil), 0
-	for c.Send(wire.NoteFrame, make([]byte, 1000)) {
+	for c.Send(wire.NoteMsg, make([]byte, 1000)) {
 		if sent += 1000; sent > 2*maxQueued {
 			t.Fatal("it takes notes without end")
 		}

@@ -65,7 +65,7 @@ func FuzzHeaders(f *testing.F) {
 		if size < 0 || size > memory || memory > MaxStream || err != nil && memory != 0 || len(b) >= 1024 && err == io.ErrUnexpectedEOF {
 			t.Errorf("%d, %d, %v", memory, size, err)
 		}
-		if q := ParseRequest(FrameQuery, b); len(q.Body) > 0 && !bytes.Equal(q.Payload(), b) {
+		if q := ParseRequest(MsgQuery, b); len(q.Body) > 0 && !bytes.Equal(q.Payload(), b) {
 			t.Errorf("%x became %+v", b, q)
 		}
 		fuzzing.Allocs(t, len(b), func() {

@@ -43,8 +43,8 @@ const (
 	VerdictFailed   = 3
 )
 
-// FrameDigests is the kind of frame that has Digests. Only instances with HasOnePort get it.
-const FrameDigests = 13
+// MsgDigests is the kind of user message that has Digests. Only instances with HasOnePort get it.
+const MsgDigests = 13
 
 // ReservedState begins the names of Parley's own states, which all nodes with a certificate share.
 const ReservedState = "$"
@@ -244,7 +244,7 @@ type Digest struct {
 	Sum uint64 // DigestOf its summary, or else of its snapshot
 }
 
-// MaxDigests limits Digests.Pairs, so that the frame fits the smallest packet.
+// MaxDigests limits Digests.Pairs, so that the user message fits the smallest packet.
 const MaxDigests = 20
 
 // DigestOf returns the first 8 bytes of b's SHA-256, or 0 for no bytes.
@@ -272,7 +272,7 @@ func (d Digests) Append(b []byte) []byte {
 	return b
 }
 
-// ParseDigests decodes the payload of a FrameDigests.
+// ParseDigests decodes the payload of a MsgDigests.
 func ParseDigests(payload []byte) (Digests, error) {
 	r := &reader{b: payload}
 	d := Digests{From: Instance{Name: r.name(), ID: r.number(8)}, Purpose: Purpose(r.number(1))}

@@ -31,7 +31,7 @@ const (
 	NoteEntry   = 10 // an Entry
 	NoteListed  = 11 // the buckets whose records the follower had right, a bit each (8)
 	NoteRecord  = 12 // the leaf's new record
-	NoteFrame   = 13 // the short key of the receiver, then a frame
+	NoteMsg     = 13 // the short key of the receiver, then a user message
 	NoteState   = 14 // the state of the gossip consumer
 	NoteKey     = 15 // the ID of the gossip key that the home uses now
 )
@@ -330,11 +330,11 @@ func ParseEntry(b []byte) (Entry, error) {
 	})
 }
 
-// Addressed returns the body of a NoteFrame.
-func Addressed(key string, frame []byte) []byte { return append(appendShort(nil, key), frame...) }
+// Addressed returns the body of a NoteMsg.
+func Addressed(key string, msg []byte) []byte { return append(appendShort(nil, key), msg...) }
 
-// CutAddressed splits the body of a NoteFrame. Both results are empty if it is truncated.
-func CutAddressed(b []byte) (key string, frame []byte) {
+// CutAddressed splits the body of a NoteMsg. Both results are empty if it is truncated.
+func CutAddressed(b []byte) (key string, msg []byte) {
 	r := reader{b: b}
 	return string(r.sized(1)), r.b
 }

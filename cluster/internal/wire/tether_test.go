@@ -95,8 +95,8 @@ func FuzzNotes(f *testing.F) {
 		if body, err := ReadPreamble(bytes.NewReader(b)); err == nil && !bytes.HasPrefix(b, Sized(body)) {
 			t.Errorf("%x has the preamble %x", b, body)
 		}
-		if key, frame := CutAddressed(b); key != "" && !bytes.Equal(Addressed(key, frame), b) {
-			t.Errorf("%x is for %q: %x", b, key, frame)
+		if key, msg := CutAddressed(b); key != "" && !bytes.Equal(Addressed(key, msg), b) {
+			t.Errorf("%x is for %q: %x", b, key, msg)
 		}
 		if text := ErrorText(b); !bytes.HasSuffix(b, []byte(text)) {
 			t.Errorf("%x has the text %q", b, text)

@@ -1,4 +1,4 @@
-// Package wire has the bytes that nodes exchange at the gossip port: Parley's frames, its part of a state exchange,
+// Package wire has the bytes that nodes exchange at the gossip port: Parley's user messages, its part of a state exchange,
 // and the few messages of memberlist that Parley reads or writes itself.
 //
 // Numbers are big endian. A "sized" field has its length in front, in 2 bytes.
@@ -10,43 +10,43 @@ import (
 	"slices"
 )
 
-// A frame is a user message of memberlist: version, kind and payload. The two bytes also protect memberlist, which
-// counts the messages of a packet in one byte: fewer than 255 frames fit.
+// A user message is what memberlist carries for Parley: version, kind and payload. The two bytes also protect
+// memberlist, which counts the messages of a packet in one byte: fewer than 255 of them fit.
 const (
-	FrameVersion = 1
-	FrameHeader  = 2
+	MsgVersion = 1
+	MsgHeader  = 2
 )
 
-// The kinds of frame, and their payloads.
+// The kinds of user message, and their payloads.
 const (
-	FrameGossip      = 1  // the payload of Node.Gossip
-	FrameDirect      = 2  // the payload of Node.SendReliable
-	FrameGoodbye     = 3  // instance (8 bytes), name
-	FrameQuery       = 4  // a codec.ServiceQuery; with certificates, inside a Request
-	FrameAnswer      = 5  // a codec.ServiceAnswer; with certificates, behind a sized seal
-	FrameRecord      = 6  // a codec.Record
-	FrameCheck       = 7  // from the first release only: a Request of token (8), target instance (8), sender's record
-	FrameCheckReply  = 8  // token (8), sized seal, the target's record
-	FrameFull        = 9  // FullCluster or FullName
-	FrameGuestQuery  = 10 // the sender's record, sized, then the payload of a FrameQuery
-	FrameCertificate = 11 // a full seal, which includes the certificate
-	FrameCall        = 12 // a Call; only to leaves
+	MsgGossip      = 1  // the payload of Node.Gossip
+	MsgDirect      = 2  // the payload of Node.SendReliable
+	MsgGoodbye     = 3  // instance (8 bytes), name
+	MsgQuery       = 4  // a codec.ServiceQuery; with certificates, inside a Request
+	MsgAnswer      = 5  // a codec.ServiceAnswer; with certificates, behind a sized seal
+	MsgRecord      = 6  // a codec.Record
+	MsgCheck       = 7  // from the first release only: a Request of token (8), target instance (8), sender's record
+	MsgCheckReply  = 8  // token (8), sized seal, the target's record
+	MsgFull        = 9  // FullCluster or FullName
+	MsgGuestQuery  = 10 // the sender's record, sized, then the payload of a MsgQuery
+	MsgCertificate = 11 // a full seal, which includes the certificate
+	MsgCall        = 12 // a Call; only to leaves
 )
 
-// The limits that a FrameFull names.
+// The limits that a MsgFull names.
 const (
 	FullCluster = 1
 	FullName    = 2
 )
 
-// Frame returns a frame whose payload is the concatenated parts.
-func Frame(kind byte, parts ...[]byte) []byte {
-	return slices.Concat(append([][]byte{{FrameVersion, kind}}, parts...)...)
+// UserMsg returns a user message whose payload is the concatenated parts.
+func UserMsg(kind byte, parts ...[]byte) []byte {
+	return slices.Concat(append([][]byte{{MsgVersion, kind}}, parts...)...)
 }
 
-// Goodbye returns a FrameGoodbye.
+// Goodbye returns a MsgGoodbye.
 func Goodbye(name string, instance uint64) []byte {
-	return Frame(FrameGoodbye, binary.BigEndian.AppendUint64(nil, instance), []byte(name))
+	return UserMsg(MsgGoodbye, binary.BigEndian.AppendUint64(nil, instance), []byte(name))
 }
 
 // RandomID returns an unpredictable number other than 0, for instances and tokens.
@@ -68,7 +68,7 @@ func CutSized(b []byte) (field, after []byte) {
 
 // Request is a signed request: number (8 bytes), sized seal, body.
 type Request struct {
-	Kind   byte   // of the frame
+	Kind   byte   // of the user message
 	Number uint64 // grows with each request of an instance, which exposes replays
 	Seal   []byte
 	Body   []byte
