@@ -191,7 +191,7 @@ func (in *inbox) digest() (_ uint64, known bool) {
 
 // sendState sends the consumer's part over a tether, which has only one exchange. Node.mu is not held.
 func (in *inbox) sendState(conn *tether.Conn) {
-	in.node.whenOpen(0, func() { conn.Send(wire.NoteState, in.state()) })
+	in.node.whenOpen(0, func() { conn.Send(wire.FrameState, in.state()) })
 }
 
 // mergeState passes a peer's part to the consumer. The first exchange is merged before any other. It only tells what

@@ -153,7 +153,7 @@ func (re *reach) sendCheck(ctx context.Context, member netip.AddrPort, check wir
 	defer done()
 	mlnet.Prolong(ctx, check.Patience+n.settings.profile.dial)
 	conn.SetBeat(check.Patience + n.timing.beat()) // no beats flow, so this is the time for the answer
-	body, err := n.ways.greet(ctx, conn, member, wire.NoteCheck, check.Append(nil), wire.NoteChecked)
+	body, err := n.ways.greet(ctx, conn, member, wire.FrameCheck, check.Append(nil), wire.FrameChecked)
 	if err != nil {
 		return nil, err
 	}
@@ -204,10 +204,10 @@ func (re *reach) checkOverTether(home *tether.Conn, own netip.AddrPort) bool {
 	check := wire.Check{Addr: own, Token: wire.NewToken(), Patience: quickDialBack + 3*home.RoundTrip()}
 	arrived, done := n.ways.expect(check.Token)
 	defer done()
-	return home.Send(wire.NoteCheck, check.Append(nil)) && awaitArrival(n.ctx, arrived, check.Patience+2*home.RoundTrip())
+	return home.Send(wire.FrameCheck, check.Append(nil)) && awaitArrival(n.ctx, arrived, check.Patience+2*home.RoundTrip())
 }
 
-// serveCheck answers a stream that begins with a NoteCheck.
+// serveCheck answers a stream that begins with a FrameCheck.
 func (re *reach) serveCheck(conn *tether.Conn, stream *mlnet.Tether, body []byte) error {
 	n := re.node
 	check, err := wire.ParseCheck(body)
@@ -240,7 +240,7 @@ func (re *reach) serveCheck(conn *tether.Conn, stream *mlnet.Tether, body []byte
 	if !allowed {
 		return n.guests.refuse(conn, wire.RefusedForNow, "too many nodes ask it to dial that host")
 	}
-	return conn.Write(wire.NoteChecked, wire.Checked{Member: n.name, SeenAs: from, Outcome: outcome}.Append(nil))
+	return conn.Write(wire.FrameChecked, wire.Checked{Member: n.name, SeenAs: from, Outcome: outcome}.Append(nil))
 }
 
 // findDetour executes a check that names a member.

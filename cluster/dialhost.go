@@ -34,7 +34,7 @@ func (h dialHost) SendToLeaf(leaf *roster.Record, msg []byte) bool {
 	defer h.n.mu.RUnlock()
 	tethers := h.n.ways.tethersTo(leaf)
 	for _, conn := range tethers {
-		conn.Send(wire.NoteMsg, wire.Addressed(leaf.Key, msg))
+		conn.Send(wire.FrameMsg, wire.Addressed(leaf.Key, msg))
 	}
 	return len(tethers) > 0 || h.n.table.Get(leaf.Key).Alive()
 }

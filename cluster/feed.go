@@ -36,9 +36,9 @@ type follower struct {
 	latest  *roster.Record // of a leaf, if it has sent another
 	vouched bool           // it is a leaf, and has named this node as a home
 
-	pending map[string]told // the changed instances; nil before its NoteFollow
+	pending map[string]told // the changed instances; nil before its FrameFollow
 	held    map[string]told // see crowd
-	listed  []byte          // the NoteListed that is due when nothing is pending
+	listed  []byte          // the FrameListed that is due when nothing is pending
 }
 
 // told is what a leaf believes about an instance. The zero value means nothing.
@@ -220,12 +220,12 @@ func (g *guests) appendEntries(b []byte, f *follower) []byte {
 		}
 		// A change may have been undone while it waited.
 		if isNews {
-			b = tether.AppendNote(b, wire.NoteEntry, entry.Append(nil))
+			b = tether.AppendFrame(b, wire.FrameEntry, entry.Append(nil))
 		}
 	}
 	if f.listed != nil {
 		// The last entry of the whole list is written.
-		b = tether.AppendNote(b, wire.NoteListed, f.listed)
+		b = tether.AppendFrame(b, wire.FrameListed, f.listed)
 		f.listed = nil
 		f.pending = make(map[string]told) // a map keeps the room of the whole list
 	}

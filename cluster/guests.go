@@ -37,7 +37,7 @@ const (
 	homeLinger = 10 * time.Minute
 )
 
-// What one tether may send. Beyond that its notes wait, and so only it is slowed.
+// What one tether may send. Beyond that its frames wait, and so only it is slowed.
 var (
 	msgRate   = pace.Rate{Every: 2 * time.Millisecond, Burst: 1024}
 	otherRate = pace.Rate{Every: 100 * time.Millisecond, Burst: 32}
@@ -107,11 +107,11 @@ func (g *guests) serveTether(stream *mlnet.Tether, release func()) {
 	switch {
 	case err != nil:
 		// The peer has sent nothing usable. That is logged below, unless it has merely gone.
-	case kind == wire.NoteShare:
+	case kind == wire.FrameShare:
 		n.sharing.serve(conn, stream, release)
-	case kind == wire.NoteCheck:
+	case kind == wire.FrameCheck:
 		err = n.reach.serveCheck(conn, stream, body)
-	case kind == wire.NoteHello && n.identity != nil:
+	case kind == wire.FrameHello && n.identity != nil:
 		err = g.serveHello(conn, stream, body, release)
 	default:
 		err = errors.New("it begins with no check, and with no hello of a node that has a certificate")
@@ -156,16 +156,16 @@ func (g *guests) serveHello(conn *tether.Conn, stream *mlnet.Tether, body []byte
 	n.verifier.guardTether(conn, stream, func() error { return cmp.Or(checkPeer(), g.checkOwnRole()) })
 	conn.SetBeat(f.beat)
 	welcome := wire.Welcome{SeenAs: dial.AddrOf(conn.RemoteAddr()), Time: time.Now(), KeyID: n.Keys().IDs()[0]}
-	if err := conn.Write(wire.NoteWelcome, welcome.Append(nil)); err != nil {
+	if err := conn.Write(wire.FrameWelcome, welcome.Append(nil)); err != nil {
 		return err
 	}
 	err = conn.Run(tether.Handler{
-		Note: func(kind byte, body []byte) error { return g.handleNote(stream.Context, f, kind, body) },
+		Frame: func(kind byte, body []byte) error { return g.handleFrame(stream.Context, f, kind, body) },
 		More: func(b []byte) []byte { // also after each beat
 			// A rotation passes a leaf by if it is started on a node that does not list it.
 			if id := n.Keys().IDs()[0]; r.Leaf && id != welcome.KeyID {
 				welcome.KeyID = id
-				b = tether.AppendNote(b, wire.NoteKey, []byte(id))
+				b = tether.AppendFrame(b, wire.FrameKey, []byte(id))
 			}
 			return g.appendEntries(b, f)
 		},
@@ -280,12 +280,12 @@ func (g *guests) refuseHello(conn *tether.Conn, r *roster.Record, refusal *wire.
 	n := g.node
 	n.count(&n.stats.Leaves.Refused)
 	if current := n.current(r.Name); refusal.Text == errStale.Error() && current != nil {
-		_ = conn.Write(wire.NoteRecord, current.Raw) // the refusal fails too
+		_ = conn.Write(wire.FrameRecord, current.Raw) // the refusal fails too
 	}
 	if refusal.Cause == wire.RefusedForRelease {
 		// The text must stay the bare name of that member, and no other home would take the leaf.
 		n.quiet.Warn("refused a leaf: a member is of an earlier release; upgrade it", "peer", r.Name, "member", refusal.Text)
-		return conn.Write(wire.NoteRefusal, refusal.Append(nil))
+		return conn.Write(wire.FrameRefusal, refusal.Append(nil))
 	}
 	if refusal.Cause == wire.RefusedForNow {
 		n.quiet.Warn("refused a leaf, or a member that watches leaves", "peer", r.Name, "reason", refusal.Text)
@@ -305,7 +305,7 @@ func (g *guests) refuse(conn *tether.Conn, cause byte, reason string) error {
 			refusal.Others = append(refusal.Others, r.AddrFor(dial.AddrOf(conn.RemoteAddr()).Addr()))
 		}
 	}
-	return conn.Write(wire.NoteRefusal, refusal.Append(nil))
+	return conn.Write(wire.FrameRefusal, refusal.Append(nil))
 }
 
 // becomeHome tells the members, once, that they have to watch this node.
@@ -365,11 +365,11 @@ func (g *guests) dropAll() {
 // errHangUp ends a tether that has done nothing wrong.
 var errHangUp = errors.New("the home hangs up")
 
-// handleNote takes a note from a leaf or a watcher. ctx ends with the tether.
-func (g *guests) handleNote(ctx context.Context, f *follower, kind byte, body []byte) error {
+// handleFrame takes a frame from a leaf or a watcher. ctx ends with the tether.
+func (g *guests) handleFrame(ctx context.Context, f *follower, kind byte, body []byte) error {
 	n := g.node
-	limit, rate := "notes "+f.record.Key, otherRate
-	if kind == wire.NoteMsg {
+	limit, rate := "frames "+f.record.Key, otherRate
+	if kind == wire.FrameMsg {
 		limit, rate = "user messages "+f.record.Key, msgRate
 	}
 	// A client that sends too fast is not read for a while, which slows only that client.
@@ -379,9 +379,9 @@ func (g *guests) handleNote(ctx context.Context, f *follower, kind byte, body []
 		}
 	}
 	switch {
-	case kind == wire.NoteMsg:
+	case kind == wire.FrameMsg:
 		g.forwardMsg(f, body)
-	case kind == wire.NoteFollow:
+	case kind == wire.FrameFollow:
 		follow, err := wire.ParseFollow(body)
 		if err != nil {
 			return err
@@ -389,16 +389,16 @@ func (g *guests) handleNote(ctx context.Context, f *follower, kind byte, body []
 		g.startFeed(f, follow)
 	case !f.record.Leaf:
 		// The remaining kinds are for leaves. A watcher's are ignored.
-	case kind == wire.NoteRecord:
+	case kind == wire.FrameRecord:
 		return g.takeRecord(f, body)
-	case kind == wire.NoteStay:
+	case kind == wire.FrameStay:
 		return g.takeStay(f, body)
-	case kind == wire.NoteState && len(body) <= MaxGossipState && !f.merged:
+	case kind == wire.FrameState && len(body) <= MaxGossipState && !f.merged:
 		// The one exchange of the gossip consumers' states on this connection.
 		f.merged = true
 		n.inbox.sendState(f.conn)
 		n.inbox.mergeState(body)
-	case kind == wire.NoteCheck:
+	case kind == wire.FrameCheck:
 		// The leaf wants to know whether it could be a member by now.
 		check, err := wire.ParseCheck(body)
 		if err == nil && n.limiter.Allow("check "+f.record.Name, checkRate) {
@@ -453,7 +453,7 @@ func (g *guests) takeStay(f *follower, body []byte) error {
 	return nil
 }
 
-// forwardMsg takes a NoteMsg one step further. A leaf's goes to any live instance, and a watcher's only to a guest.
+// forwardMsg takes a FrameMsg one step further. A leaf's goes to any live instance, and a watcher's only to a guest.
 func (g *guests) forwardMsg(from *follower, body []byte) {
 	n := g.node
 	key, msg := wire.CutAddressed(body)
@@ -473,7 +473,7 @@ func (g *guests) forwardMsg(from *follower, body []byte) {
 		n.count(&n.stats.Malformed)
 	case next != nil:
 		// The receiver is a client of this home too.
-		next.conn.Send(wire.NoteMsg, body)
+		next.conn.Send(wire.FrameMsg, body)
 	case from.record.Leaf && to.Alive():
 		// A member, which gets a packet, or a leaf of another home.
 		_ = n.sendPacket(to, msg)
@@ -485,7 +485,7 @@ func (g *guests) gossip(msg []byte) (dropped int) {
 	g.node.mu.RLock()
 	defer g.node.mu.RUnlock()
 	for key, f := range g.byKey {
-		if !f.record.Observer && !f.conn.Send(wire.NoteMsg, wire.Addressed(key, msg)) {
+		if !f.record.Observer && !f.conn.Send(wire.FrameMsg, wire.Addressed(key, msg)) {
 			dropped++
 		}
 	}

@@ -488,7 +488,7 @@ func (s *guardSite) hello(from, home *Node, record []byte) (*tether.Conn, error)
 	must(s.t, err)
 	s.t.Cleanup(conn.Close)
 	hello := wire.Hello{Beat: maxBeat, Record: record}
-	_, err = from.ways.greet(s.t.Context(), conn, home.address(), wire.NoteHello, hello.Append(nil), wire.NoteWelcome)
+	_, err = from.ways.greet(s.t.Context(), conn, home.address(), wire.FrameHello, hello.Append(nil), wire.FrameWelcome)
 	return conn, err
 }
 

@@ -65,9 +65,9 @@ func (h *homes) lodge(ctx context.Context, addr netip.AddrPort, connected func()
 	h.sendRecordTo(l)
 	if !h.updateStay(stayWithLost) {
 		// The leaf has returned to a home that its list still names. The home needs the list on each connection.
-		s.conn.Send(wire.NoteStay, n.table.Get(n.key).Stay.Append(nil))
+		s.conn.Send(wire.FrameStay, n.table.Get(n.key).Stay.Append(nil))
 	}
-	s.conn.Send(wire.NoteFollow, n.vouching.follow(s).Append(nil))
+	s.conn.Send(wire.FrameFollow, n.vouching.follow(s).Append(nil))
 	return l, nil
 }
 
@@ -118,8 +118,8 @@ func (h *homes) notePlace(l *lodging) {
 func (h *homes) runLodging(l *lodging) {
 	n := h.node
 	err := l.conn.Run(tether.Handler{
-		Note: func(kind byte, body []byte) error { return n.vouching.handleNote(l.source, kind, body) },
-		Late: func() { h.wake() },
+		Frame: func(kind byte, body []byte) error { return n.vouching.handleFrame(l.source, kind, body) },
+		Late:  func() { h.wake() },
 	})
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -193,7 +193,7 @@ func (h *homes) updateStay(withLost bool) bool {
 	h.signer = n.publisher.signedWith()
 	n.store(&own)
 	for _, l := range h.lodgings {
-		l.conn.Send(wire.NoteStay, stay.Append(nil))
+		l.conn.Send(wire.FrameStay, stay.Append(nil))
 	}
 	return true
 }
@@ -213,7 +213,7 @@ func (h *homes) sendRecordTo(l *lodging) {
 	if raw := h.node.table.Get(h.node.key).Raw; !bytes.Equal(raw, l.record) {
 		l.record = raw
 		l.conn.Check()
-		if !l.conn.Send(wire.NoteRecord, raw) {
+		if !l.conn.Send(wire.FrameRecord, raw) {
 			l.conn.Close() // the next tether begins with the record
 		}
 	}
@@ -247,7 +247,7 @@ func (h *homes) gossip(msg []byte) {
 	h.checkLocked()
 	for _, l := range h.lodgings {
 		if home := n.table.Current(l.name); home != nil {
-			l.conn.Send(wire.NoteMsg, wire.Addressed(home.Key, msg))
+			l.conn.Send(wire.FrameMsg, wire.Addressed(home.Key, msg))
 		}
 	}
 }

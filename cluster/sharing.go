@@ -209,7 +209,7 @@ func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
 		return share.Conn{}, fmt.Errorf("%s has answered at its address", conn.Peer)
 	}
 	conn.Peer = r.Name
-	_ = conn.Tether.Write(wire.NoteShare, nil) // a failure shows at the first read
+	_ = conn.Tether.Write(wire.FrameShare, nil) // a failure shows at the first read
 	return conn, nil
 }
 
@@ -220,7 +220,7 @@ func (s *sharing) Explain(err error) error {
 	return err
 }
 
-// serve serves a tether that has begun with NoteShare. release frees its slot among the gossip streams.
+// serve serves a tether that has begun with FrameShare. release frees its slot among the gossip streams.
 func (s *sharing) serve(conn *tether.Conn, stream *mlnet.Tether, release func()) {
 	release()
 	conn.SetBeat(share.Beat)

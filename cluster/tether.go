@@ -28,13 +28,13 @@ func (w *ways) openTether(ctx context.Context, addr netip.AddrPort, connected fu
 	return tether.New(stream, stream.End, n.timing.beat(), stream.RoundTrip), stream, nil
 }
 
-// greet sends the first note to the node at addr, and returns the body of the expected answer.
+// greet sends the first frame to the node at addr, and returns the body of the expected answer.
 func (w *ways) greet(ctx context.Context, conn *tether.Conn, addr netip.AddrPort, kind byte, body []byte, expected byte) ([]byte, error) {
 	n := w.node
 	certificate := n.certificate()
 	_ = conn.Write(kind, body) // the read has the reason for a failure
 	kind, body, err := conn.Read()
-	if err == nil && kind == wire.NoteRecord { // precedes the refusal of an instance that seems stale
+	if err == nil && kind == wire.FrameRecord { // precedes the refusal of an instance that seems stale
 		n.mergeRecord(body)
 		kind, body, err = conn.Read()
 	}
@@ -59,7 +59,7 @@ func (w *ways) greet(ctx context.Context, conn *tether.Conn, addr netip.AddrPort
 		return nil, fmt.Errorf("answered, but not as a node: %w", err)
 	}
 	refusal, err := wire.ParseRefusal(body)
-	if err != nil || kind != wire.NoteRefusal {
+	if err != nil || kind != wire.FrameRefusal {
 		return nil, errors.New("answered, but not as a node")
 	}
 	n.verifier.noteAccepted()
@@ -104,7 +104,7 @@ func (w *ways) sendByHome(to *roster.Record, msg []byte) error {
 	if msg[1] != wire.MsgDigests { // these are routine, and nothing waits for them
 		n.homes.checkLocked()
 	}
-	tethers[0].Send(wire.NoteMsg, wire.Addressed(to.Key, msg))
+	tethers[0].Send(wire.FrameMsg, wire.Addressed(to.Key, msg))
 	return nil
 }
 

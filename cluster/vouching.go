@@ -57,14 +57,14 @@ type source struct {
 	now  func() time.Time // by the home's clock
 
 	vouches map[string]bool           // by key
-	claimed map[string]*roster.Record // what the leaf held to be alive at its NoteFollow, and has had no entry since
+	claimed map[string]*roster.Record // what the leaf held to be alive at its FrameFollow, and has had no entry since
 	listed  bool                      // the whole list has arrived
 }
 
 // grace is how long an instance stays alive without a home's word. A leaf finds another home in that time.
 func (v *vouching) grace() time.Duration { return 3 * v.node.timing.beat() / 2 }
 
-// follow returns the NoteFollow of a leaf. Node.mu is held.
+// follow returns the FrameFollow of a leaf. Node.mu is held.
 func (v *vouching) follow(s *source) *wire.Follow {
 	n := v.node
 	follow := &wire.Follow{Sums: bucketSums(n.table, n.key)}
@@ -83,22 +83,22 @@ func (v *vouching) follow(s *source) *wire.Follow {
 	return follow
 }
 
-// handleNote takes a note on a tether that this node has dialed.
-func (v *vouching) handleNote(s *source, kind byte, body []byte) error {
+// handleFrame takes a frame on a tether that this node has dialed.
+func (v *vouching) handleFrame(s *source, kind byte, body []byte) error {
 	switch kind {
-	case wire.NoteMsg:
+	case wire.FrameMsg:
 		v.handleMsg(body)
-	case wire.NoteEntry:
+	case wire.FrameEntry:
 		entry, err := wire.ParseEntry(body)
 		if err != nil {
 			return err
 		}
 		v.takeEntry(s, entry)
-	case wire.NoteListed:
+	case wire.FrameListed:
 		v.takeListed(s, wire.ParseListed(body))
-	case wire.NoteKey:
+	case wire.FrameKey:
 		v.node.homes.noteKey(string(body))
-	case wire.NoteState:
+	case wire.FrameState:
 		v.node.inbox.mergeState(body[:min(len(body), MaxGossipState)])
 	}
 	return nil
@@ -416,7 +416,7 @@ func (v *vouching) sayHello(ctx context.Context, addr netip.AddrPort, connected 
 	hello := wire.Hello{Beat: max(n.timing.beat(), beats.Rest), Record: n.record(n.key).Raw}
 	var welcome wire.Welcome
 	var home *identity.Peer
-	body, err := n.ways.greet(ctx, conn, addr, wire.NoteHello, hello.Append(nil), wire.NoteWelcome)
+	body, err := n.ways.greet(ctx, conn, addr, wire.FrameHello, hello.Append(nil), wire.FrameWelcome)
 	if err == nil {
 		welcome, err = wire.ParseWelcome(body)
 	}
@@ -444,7 +444,7 @@ func (v *vouching) sayHello(ctx context.Context, addr netip.AddrPort, connected 
 	return &source{name: home.Name, addr: addr, conn: conn, now: now, vouches: make(map[string]bool)}, welcome, nil
 }
 
-// handleMsg takes a NoteMsg at the end of its way.
+// handleMsg takes a FrameMsg at the end of its way.
 func (v *vouching) handleMsg(body []byte) {
 	if key, msg := wire.CutAddressed(body); key == v.node.key {
 		v.node.handleMsg(msg)

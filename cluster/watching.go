@@ -91,10 +91,10 @@ func (v *vouching) runWatch(ctx context.Context, key string, w *homeWatch) error
 	w.source = s
 	v.addSource(s)
 	n.mu.Unlock()
-	s.conn.Send(wire.NoteFollow, nil)
+	s.conn.Send(wire.FrameFollow, nil)
 	err = s.conn.Run(tether.Handler{
-		Note: func(kind byte, body []byte) error { return v.handleNote(s, kind, body) },
-		Late: func() {},
+		Frame: func(kind byte, body []byte) error { return v.handleFrame(s, kind, body) },
+		Late:  func() {},
 	})
 	n.mu.Lock()
 	defer n.mu.Unlock()

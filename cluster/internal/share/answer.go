@@ -43,9 +43,9 @@ func (c *channel) answer(sh *Shared, ask wire.Ask) {
 		}
 	}
 	if tell.nextSlice != nil {
-		c.queue(outgoing{state: ask.State, kind: wire.NoteSlice, body: tell.nextSlice(), next: tell.nextSlice})
+		c.queue(outgoing{state: ask.State, kind: wire.FrameSlice, body: tell.nextSlice(), next: tell.nextSlice})
 	}
-	c.send(ask.State, wire.NoteTell, tell.Head(), tell.Lacking)
+	c.send(ask.State, wire.FrameTell, tell.Head(), tell.Lacking)
 }
 
 // tellWithinMemory counts slices in full, since they keep what is overwritten while they wait.

@@ -18,11 +18,11 @@ const Beat = 4 * time.Second
 const (
 	pieceSize = 32 << 10
 
-	// maxNote limits a whole note: a state, and what precedes it.
-	maxNote = MaxMerged + 1<<10
+	// maxFrame limits a whole frame: a state, and what precedes it.
+	maxFrame = MaxMerged + 1<<10
 )
 
-// channel carries notes of any size over a Conn.
+// channel carries frames of any size over a Conn.
 type channel struct {
 	Conn
 	sharer *Sharer
@@ -40,23 +40,23 @@ type channel struct {
 	out []outgoing // bounded by those that call send
 }
 
-// outgoing is what is left to write of a note.
+// outgoing is what is left to write of a frame.
 type outgoing struct {
 	state      string
 	kind       byte
 	head, body []byte
-	next       func() []byte // if not nil, it makes the bodies of further such notes, and then returns nil
+	next       func() []byte // if not nil, it makes the bodies of further such frames, and then returns nil
 }
 
-// send queues a note about a state, whose body is head and then body. It does not copy or change them.
+// send queues a frame about a state, whose body is head and then body. It does not copy or change them.
 func (c *channel) send(state string, kind byte, head, body []byte) {
 	c.queue(outgoing{state: state, kind: kind, head: head, body: body})
 }
 
-func (c *channel) queue(note outgoing) {
+func (c *channel) queue(frame outgoing) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.out = append(c.out, note)
+	c.out = append(c.out, frame)
 	c.Tether.Wake()
 }
 
@@ -74,34 +74,34 @@ func (c *channel) appendMore(ctx context.Context, b []byte) []byte {
 	}
 }
 
-// appendPieces appends about a piece's worth of the queued notes. It stops at one that needs the Pass.
+// appendPieces appends about a piece's worth of the queued frames. It stops at one that needs the Pass.
 func (c *channel) appendPieces(b []byte) (_ []byte, held bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for len(c.out) > 0 && len(b) < pieceSize {
-		note := &c.out[0]
-		if !IsReserved(note.state) && !c.Pass.IsValid() {
+		frame := &c.out[0]
+		if !IsReserved(frame.state) && !c.Pass.IsValid() {
 			// This node may have missed the peer's revocation.
 			return b, true
 		}
-		if len(note.body) > pieceSize {
-			b = tether.AppendNote(b, wire.NotePiece, note.head, note.body[:pieceSize])
-			note.head, note.body = nil, note.body[pieceSize:]
+		if len(frame.body) > pieceSize {
+			b = tether.AppendFrame(b, wire.FramePiece, frame.head, frame.body[:pieceSize])
+			frame.head, frame.body = nil, frame.body[pieceSize:]
 			continue
 		}
-		b = tether.AppendNote(b, note.kind, note.head, note.body)
-		if note.next != nil {
-			if note.body = note.next(); note.body != nil {
+		b = tether.AppendFrame(b, frame.kind, frame.head, frame.body)
+		if frame.next != nil {
+			if frame.body = frame.next(); frame.body != nil {
 				continue
 			}
 		}
-		*note = outgoing{}
+		*frame = outgoing{}
 		c.out = c.out[1:]
 	}
 	return b, false
 }
 
-// run passes each whole note to handle, until that fails, the connection ends or ctx does. It closes the connection.
+// run passes each whole frame to handle, until that fails, the connection ends or ctx does. It closes the connection.
 func (c *channel) run(ctx context.Context, handle func(kind byte, body []byte) error) error {
 	defer context.AfterFunc(ctx, c.Tether.Close)()
 	defer c.sharer.discard(&c.arriving)
@@ -110,15 +110,15 @@ func (c *channel) run(ctx context.Context, handle func(kind byte, body []byte) e
 	return c.Tether.Run(tether.Handler{
 		More: func(b []byte) []byte { return c.appendMore(ctx, b) },
 		Late: func() {},
-		Note: func(kind byte, body []byte) error {
-			if kind == wire.NotePiece {
+		Frame: func(kind byte, body []byte) error {
+			if kind == wire.FramePiece {
 				return c.sharer.keep(&c.arriving, body)
 			}
 			body = c.sharer.complete(&c.arriving, body)
-			if kind == wire.NoteSlice && c.asking != nil {
+			if kind == wire.FrameSlice && c.asking != nil {
 				return c.takeSlice(ctx, body)
 			}
-			if kind != wire.NoteTerms {
+			if kind != wire.FrameTerms {
 				return handle(kind, body)
 			}
 			terms, err := wire.ParseTerms(body)
@@ -128,7 +128,7 @@ func (c *channel) run(ctx context.Context, handle func(kind byte, body []byte) e
 	})
 }
 
-// learnRelease reads the acceptor's first note, before run. After an error the connection is closed.
+// learnRelease reads the acceptor's first frame, before run. After an error the connection is closed.
 func (c *channel) learnRelease(ctx context.Context) error {
 	defer context.AfterFunc(ctx, c.Tether.Close)()
 	kind, _, err := c.Tether.Read()
@@ -136,24 +136,24 @@ func (c *channel) learnRelease(ctx context.Context) error {
 		c.Tether.Close()
 		return c.explain(ctx, err)
 	}
-	c.isEarlier = kind == wire.NoteBeat
+	c.isEarlier = kind == wire.FrameBeat
 	if c.isEarlier {
 		// An earlier release begins with a beat, which Run will not see and so cannot answer.
-		c.Tether.Send(wire.NoteEcho, nil)
+		c.Tether.Send(wire.FrameEcho, nil)
 	}
 	return nil
 }
 
-var errArrived = errors.New("the awaited note has arrived")
+var errArrived = errors.New("the awaited frame has arrived")
 
-// await is run until a note of one kind arrives, whose body is not empty. If asked is not nil, the peer may ask first.
+// await is run until a frame of one kind arrives, whose body is not empty. If asked is not nil, the peer may ask first.
 func (c *channel) await(ctx context.Context, wanted byte, asked func(wire.Ask)) (answer []byte, err error) {
 	err = c.run(ctx, func(kind byte, body []byte) error {
 		if kind == wanted && len(body) > 0 {
 			answer = body
 			return errArrived
 		}
-		if kind != wire.NoteAsk || asked == nil {
+		if kind != wire.FrameAsk || asked == nil {
 			return nil
 		}
 		ask, err := c.parseRequest(body)

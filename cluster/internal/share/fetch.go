@@ -91,7 +91,7 @@ func (sh *Shared) fetch(ctx context.Context, peer Peer) (fetched, error) {
 		return fetched{}, err
 	}
 	sh.sendAsk(c, peer.Instance, m)
-	answer, err := c.await(ctx, wire.NoteTell, nil)
+	answer, err := c.await(ctx, wire.FrameTell, nil)
 	endTurn()
 	if err != nil {
 		return fetched{}, err
@@ -120,14 +120,14 @@ func (sh *Shared) dial(ctx context.Context, turns *turns, peer Peer) (c *channel
 }
 
 func (sh *Shared) sendTerms(c *channel, counts []wire.Count) {
-	c.send(sh.name, wire.NoteTerms, nil, wire.Terms{Kind: sh.traits.Kind, Counts: counts}.Append(nil))
+	c.send(sh.name, wire.FrameTerms, nil, wire.Terms{Kind: sh.traits.Kind, Counts: counts}.Append(nil))
 }
 
 func (sh *Shared) sendAsk(c *channel, teller uint64, m measurement) {
 	ask := wire.Ask{State: sh.name, From: sh.sharer.self.ID, Others: sh.peers().writersBesides(teller), Digest: m.digest}
 	c.asking = &asking{state: sh, version: m.version}
 	sh.sendTerms(c, nil)
-	c.send(sh.name, wire.NoteAsk, ask.Head(), m.summary)
+	c.send(sh.name, wire.FrameAsk, ask.Head(), m.summary)
 }
 
 // merge goes on after a rejection, as a map does within one slice.
@@ -139,8 +139,8 @@ func (a *asking) merge(b []byte, peer string) {
 }
 
 func (c *channel) takeSlice(ctx context.Context, slice []byte) error {
-	if c.asking.size > maxNote {
-		return fmt.Errorf("its answer has more than %d bytes", maxNote)
+	if c.asking.size > maxFrame {
+		return fmt.Errorf("its answer has more than %d bytes", maxFrame)
 	}
 	if err := c.checkWriter(ctx, c.asking.state.name); err != nil {
 		return err

@@ -78,7 +78,7 @@ func (sh *Shared) mergeArrivals() {
 func (sh *Shared) mergeBatch(b wire.Batch, peer string) bool {
 	merged := 0
 	for _, change := range b.Changes {
-		if sh.merge(bytes.Clone(change), peer) == nil { // the state may keep it, and should not keep its whole note
+		if sh.merge(bytes.Clone(change), peer) == nil { // the state may keep it, and should not keep its whole frame
 			merged++
 		}
 	}

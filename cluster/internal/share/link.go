@@ -28,7 +28,7 @@ type link struct {
 	flying []flight // the oldest first
 }
 
-// flight is a note that has no answer yet.
+// flight is a frame that has no answer yet.
 type flight struct {
 	state     string
 	mark      window.Mark
@@ -87,7 +87,7 @@ func (p *spreader) deliver(b *batch, h hop) {
 	l.fillWindow()
 }
 
-// fillWindow sends notes while the window has room.
+// fillWindow sends frames while the window has room.
 func (l *link) fillWindow() {
 	for l.channel != nil && len(l.turns) > 0 && l.window.HasRoom() {
 		n := l.turns[0]
@@ -102,17 +102,17 @@ func (l *link) fillWindow() {
 	}
 }
 
-// sendNext sends one note of a lane.
+// sendNext sends one frame of a lane.
 func (l *link) sendNext(n *lane) (size int, completed *batch) {
 	if l.channel.isEarlier {
 		// An earlier release takes only whole batches, without numbers.
 		completed = n.dequeue()
 		changes := completed.onWire().AsChanges()
-		l.channel.send(n.state, wire.NoteChanges, changes.Head(), changes.List)
+		l.channel.send(n.state, wire.FrameChanges, changes.Head(), changes.List)
 		return len(changes.List), completed
 	}
 	part, completed := n.nextPart(min(l.window.BatchSize(), pieceSize))
-	l.channel.send(n.state, wire.NotePart, part.Head(), part.Bytes)
+	l.channel.send(n.state, wire.FramePart, part.Head(), part.Bytes)
 	return len(part.Bytes), completed
 }
 
@@ -171,9 +171,9 @@ var (
 	errRejected = errors.New(`its policy has no "write" line for this node`)
 )
 
-// handleTaken takes the answer to a link's oldest note.
+// handleTaken takes the answer to a link's oldest frame.
 func (p *spreader) handleTaken(l *link, kind byte, body []byte) error {
-	if kind != wire.NoteTaken || len(body) == 0 {
+	if kind != wire.FrameTaken || len(body) == 0 {
 		// A kind that a later release may send.
 		return nil
 	}

@@ -11,7 +11,7 @@ import (
 // Each of these bounds an account, which the node's budget may bound further.
 const (
 	maxQueued  = 64 << 20      // the batches in all links; and those in one inbox
-	maxPieces  = 4 * maxNote   // all that has arrived in part
+	maxPieces  = 4 * maxFrame  // all that has arrived in part
 	maxAnswers = 2 * MaxMerged // the answers that are being written, but for those up to a piece
 )
 
@@ -52,7 +52,7 @@ func (c *channel) releaseAnswer() {
 	s.answers.Give(c.answerSize)
 }
 
-// assembly is a note or a batch that has arrived in part.
+// assembly is a frame or a batch that has arrived in part.
 type assembly struct {
 	pieces [][]byte
 	size   int
@@ -69,8 +69,8 @@ func (s *Sharer) keep(a *assembly, piece []byte) error {
 	if len(piece) < minPiece {
 		return fmt.Errorf("a piece has only %d bytes", len(piece))
 	}
-	if a.size+len(piece) > maxNote {
-		return fmt.Errorf("a note has more than %d bytes", maxNote)
+	if a.size+len(piece) > maxFrame {
+		return fmt.Errorf("a frame has more than %d bytes", maxFrame)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -40,9 +40,9 @@ func (sh *Shared) offer(ctx context.Context, peer Peer, answered func()) error {
 			return
 		}
 		sh.sendTerms(c, nil)
-		c.send(sh.name, wire.NoteOffer, wire.Ask{State: sh.name, From: sh.sharer.self.ID, Digest: m.digest}.Head(), nil)
+		c.send(sh.name, wire.FrameOffer, wire.Ask{State: sh.name, From: sh.sharer.self.ID, Digest: m.digest}.Head(), nil)
 	})
-	verdict, err := c.await(ctx, wire.NoteVerdict, func(ask wire.Ask) {
+	verdict, err := c.await(ctx, wire.FrameVerdict, func(ask wire.Ask) {
 		ask.State = sh.name // whatever the peer says
 		c.answer(sh, ask)
 	})
@@ -82,8 +82,8 @@ func (sh *Shared) pushTo(ctx context.Context, peer Peer) error {
 	}
 	defer endTurn()
 	changes := wire.Changes{State: sh.name, Origin: sh.sharer.self.ID, List: wire.AppendChange(nil, ours.Lacking)}
-	c.send(sh.name, wire.NoteChanges, changes.Head(), changes.List)
-	taken, err := c.await(ctx, wire.NoteTaken, nil)
+	c.send(sh.name, wire.FrameChanges, changes.Head(), changes.List)
+	taken, err := c.await(ctx, wire.FrameTaken, nil)
 	if err == nil && taken[0] == 0 {
 		return errRejected
 	}
@@ -106,7 +106,7 @@ func (v *visit) takeOffer(body []byte) error {
 	}
 	sh := v.sharer.byName(offer.State)
 	if sh == nil || sh.checkKind(v.channel) != nil {
-		v.send(offer.State, wire.NoteVerdict, []byte{wire.VerdictDeclined}, nil)
+		v.send(offer.State, wire.FrameVerdict, []byte{wire.VerdictDeclined}, nil)
 		return nil
 	}
 	endFetch, err := sh.beginFetch(offer.From)
@@ -155,5 +155,5 @@ func (v *visit) sendVerdict(sh *Shared, err error) {
 	case err != nil:
 		verdict = append([]byte{wire.VerdictFailed}, err.Error()...)
 	}
-	v.send(sh.name, wire.NoteVerdict, nil, verdict)
+	v.send(sh.name, wire.FrameVerdict, nil, verdict)
 }

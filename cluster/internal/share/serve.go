@@ -34,25 +34,25 @@ func (s *Sharer) Serve(conn Conn) error {
 	}
 	v := &visit{channel: &channel{Conn: conn, sharer: s}, unfinished: make(map[string]*unfinished)}
 	defer v.end()
-	conn.Tether.Send(wire.NoteShare, nil)
+	conn.Tether.Send(wire.FrameShare, nil)
 	return v.run(s.ctx, v.handle)
 }
 
 func (v *visit) handle(kind byte, body []byte) error {
 	switch kind {
-	case wire.NotePart:
+	case wire.FramePart:
 		return v.takePart(body)
-	case wire.NoteChanges:
+	case wire.FrameChanges:
 		return v.takeChanges(body)
-	case wire.NoteAsk:
+	case wire.FrameAsk:
 		ask, err := v.parseRequest(body)
 		if err != nil {
 			return err
 		}
 		v.answer(v.sharer.byName(ask.State), ask)
-	case wire.NoteOffer:
+	case wire.FrameOffer:
 		return v.takeOffer(body)
-	case wire.NoteTell:
+	case wire.FrameTell:
 		return v.takeOffered(body)
 	}
 	return nil
@@ -130,7 +130,7 @@ func (v *visit) takeChanges(body []byte) error {
 	})
 }
 
-// takeIfAllowed calls take if the peer may write a state, and answers the note.
+// takeIfAllowed calls take if the peer may write a state, and answers the frame.
 func (v *visit) takeIfAllowed(state string, take func() error) error {
 	s := v.sharer
 	err := v.checkWriter(s.ctx, state)
@@ -149,7 +149,7 @@ func (v *visit) takeIfAllowed(state string, take func() error) error {
 }
 
 func (v *visit) sayTaken(taken byte) error {
-	if !v.Tether.Send(wire.NoteTaken, []byte{taken}) {
+	if !v.Tether.Send(wire.FrameTaken, []byte{taken}) {
 		return errors.New("it does not read its answers")
 	}
 	return nil

@@ -62,7 +62,7 @@ type Peer struct {
 
 func (p Peer) address() wire.Instance { return wire.Instance{Name: p.Name, ID: p.Instance} }
 
-// Conn is an authenticated tether behind its NoteShare.
+// Conn is an authenticated tether behind its FrameShare.
 type Conn struct {
 	Tether *tether.Conn
 	Peer   string // for messages

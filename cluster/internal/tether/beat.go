@@ -98,7 +98,7 @@ func (c *Conn) sendBeat() <-chan time.Time {
 			c.limitSilenceLocked()
 		}
 	}
-	c.queue = AppendNote(c.queue, wire.NoteBeat, wire.Beat(c.roundTrip))
+	c.queue = AppendFrame(c.queue, wire.FrameBeat, wire.Beat(c.roundTrip))
 	c.Wake()
 	c.echoWait = time.NewTimer(min(c.echoTime(), c.beat))
 	return c.echoWait.C

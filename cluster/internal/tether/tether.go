@@ -1,4 +1,4 @@
-// Package tether runs the connections that leaves and members keep to homes: notes in both directions, and beats
+// Package tether runs the connections that leaves and members keep to homes: frames in both directions, and beats
 // that show whether the other end is still there. Package wire has the bytes.
 package tether
 
@@ -19,24 +19,24 @@ import (
 )
 
 const (
-	// maxQueued bounds the bytes that wait to be written. Further notes are dropped, as packets would be.
+	// maxQueued bounds the bytes that wait to be written. Further frames are dropped, as packets would be.
 	maxQueued = 1 << 20
 
 	// maxRoundTrip bounds the round trip that lengthens the limits, since a peer can claim any.
 	maxRoundTrip = 5 * time.Second
 
-	noteHeader = 4 + 1
+	frameHeader = 4 + 1
 )
 
 // ErrSilent ends a connection whose peer has missed its beats.
 var ErrSilent = errors.New("it has gone silent")
 
-// RejectedError is memberlist's error message in place of a note: the peer rejects this node's handshake.
+// RejectedError is memberlist's error message in place of a frame: the peer rejects this node's handshake.
 type RejectedError struct{ Text string }
 
 func (e *RejectedError) Error() string { return e.Text }
 
-// Conn is one end of a tether. One goroutine calls Write and Read for the first notes, and then Run.
+// Conn is one end of a tether. One goroutine calls Write and Read for the first frames, and then Run.
 // The other methods may be called concurrently.
 type Conn struct {
 	conn  net.Conn
@@ -46,7 +46,7 @@ type Conn struct {
 
 	checks chan struct{} // buffered: see Check
 
-	closed atomic.Bool // close may take a moment, in which a revoked peer must get no further note
+	closed atomic.Bool // close may take a moment, in which a revoked peer must get no further frame
 
 	mu        sync.Mutex
 	beat      time.Duration
@@ -69,7 +69,7 @@ func New(conn net.Conn, close func(), beat, roundTrip time.Duration) *Conn {
 	return c
 }
 
-// patientReader fails only after a silence, however long a whole note takes.
+// patientReader fails only after a silence, however long a whole frame takes.
 type patientReader struct{ c *Conn }
 
 func (r patientReader) Read(b []byte) (int, error) {
@@ -111,24 +111,24 @@ func (c *Conn) RoundTrip() time.Duration {
 	return c.roundTrip
 }
 
-// AppendNote appends the encoding of a note, whose body may be in several parts.
-func AppendNote(b []byte, kind byte, body ...[]byte) []byte {
+// AppendFrame appends the encoding of a frame, whose body may be in several parts.
+func AppendFrame(b []byte, kind byte, body ...[]byte) []byte {
 	start := len(b)
 	b = append(b, 0, 0, 0, 0, kind)
 	for _, part := range body {
 		b = append(b, part...)
 	}
-	binary.BigEndian.PutUint32(b[start:], uint32(len(b)-start-noteHeader))
+	binary.BigEndian.PutUint32(b[start:], uint32(len(b)-start-frameHeader))
 	return b
 }
 
-// Write writes a note at once. It must not be called after Run.
+// Write writes a frame at once. It must not be called after Run.
 func (c *Conn) Write(kind byte, body []byte) error {
-	_, err := c.conn.Write(AppendNote(nil, kind, body))
+	_, err := c.conn.Write(AppendFrame(nil, kind, body))
 	return err
 }
 
-// Read returns the next note. The caller owns the body.
+// Read returns the next frame. The caller owns the body.
 func (c *Conn) Read() (kind byte, body []byte, err error) {
 	first, err := c.in.Peek(1)
 	if err != nil {
@@ -138,27 +138,27 @@ func (c *Conn) Read() (kind byte, body []byte, err error) {
 		text, _ := c.in.Peek(c.in.Buffered())
 		return 0, nil, &RejectedError{string(text)}
 	}
-	var header [noteHeader]byte
+	var header [frameHeader]byte
 	if _, err := io.ReadFull(c.in, header[:]); err != nil {
 		return 0, nil, err
 	}
 	size := binary.BigEndian.Uint32(header[:])
-	if size > wire.MaxNote {
-		return 0, nil, fmt.Errorf("a note of %d bytes is too large", size)
+	if size > wire.MaxFrame {
+		return 0, nil, fmt.Errorf("a frame of %d bytes is too large", size)
 	}
 	body = make([]byte, size)
 	_, err = io.ReadFull(c.in, body)
-	return header[noteHeader-1], body, err
+	return header[frameHeader-1], body, err
 }
 
-// Send queues a note, and reports false if the queue is full. It does not wait.
+// Send queues a frame, and reports false if the queue is full. It does not wait.
 func (c *Conn) Send(kind byte, body []byte) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.queue) >= maxQueued {
 		return false
 	}
-	c.queue = AppendNote(c.queue, kind, body)
+	c.queue = AppendFrame(c.queue, kind, body)
 	c.Wake()
 	return true
 }
@@ -175,10 +175,10 @@ func signal(c chan<- struct{}) {
 
 // Handler is what an end does with its connection.
 type Handler struct {
-	// Note takes each note but for beats and echoes. An error ends the connection.
-	Note func(kind byte, body []byte) error
+	// Frame takes each frame but for beats and echoes. An error ends the connection.
+	Frame func(kind byte, body []byte) error
 
-	// More, if not nil, appends some notes whenever the connection can take them. So what is to be told waits
+	// More, if not nil, appends some frames whenever the connection can take them. So what is to be told waits
 	// as state at its owner, where changes merge, and not in a queue.
 	More func(b []byte) []byte
 
@@ -202,12 +202,12 @@ func (c *Conn) Run(h Handler) error {
 		switch {
 		case err != nil:
 			// The connection has ended.
-		case kind == wire.NoteBeat:
+		case kind == wire.FrameBeat:
 			c.noteBeat(wire.ParseBeat(body))
-		case kind == wire.NoteEcho:
+		case kind == wire.FrameEcho:
 			c.noteEcho()
 		default:
-			err = h.Note(kind, body)
+			err = h.Frame(kind, body)
 		}
 		if err != nil {
 			return err
@@ -221,7 +221,7 @@ func (c *Conn) write(more func([]byte) []byte, ended <-chan struct{}) {
 		c.mu.Lock()
 		b = append(b[:0], c.queue...)
 		if c.echo {
-			b = AppendNote(b, wire.NoteEcho, nil)
+			b = AppendFrame(b, wire.FrameEcho, nil)
 		}
 		c.queue, c.echo = nil, false
 		c.mu.Unlock()

@@ -29,8 +29,8 @@ func TestBeatsKeepBothEndsAlive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := net.Pipe()
 		leaf := newEnd(a)
-		leafEnded := run(leaf, Handler{Note: ignore, Late: func() { t.Error("an echo is late") }})
-		homeEnded := run(newEnd(b), Handler{Note: ignore})
+		leafEnded := run(leaf, Handler{Frame: ignore, Late: func() { t.Error("an echo is late") }})
+		homeEnded := run(newEnd(b), Handler{Frame: ignore})
 		time.Sleep(time.Hour)
 		if len(leafEnded)+len(homeEnded) > 0 {
 			t.Fatal("an end has given up")
@@ -48,23 +48,23 @@ func TestSilentHomeIsLateAndThenGone(t *testing.T) {
 		a, b := net.Pipe()
 		go func() { _, _ = io.Copy(io.Discard, b) }()
 		begun, late := time.Now(), make(chan time.Duration, 8)
-		err := newEnd(a).Run(Handler{Note: ignore, Late: func() { late <- time.Since(begun) }})
+		err := newEnd(a).Run(Handler{Frame: ignore, Late: func() { late <- time.Since(begun) }})
 		if first := <-late; first != beat/4 || !errors.Is(err, ErrSilent) || time.Since(begun) != 5*beat/2 {
 			t.Errorf("late after %v, and after %v: %v", first, time.Since(begun), err)
 		}
 	})
 }
 
-func TestNoteThatCrawlsIsNoSilence(t *testing.T) {
+func TestFrameThatCrawlsIsNoSilence(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := net.Pipe()
 		go func() {
-			for _, next := range AppendNote(nil, wire.NoteState, make([]byte, 100)) {
+			for _, next := range AppendFrame(nil, wire.FrameState, make([]byte, 100)) {
 				time.Sleep(2 * beat)
 				_, _ = b.Write([]byte{next})
 			}
 		}()
-		if kind, body, err := newEnd(a).Read(); kind != wire.NoteState || len(body) != 100 {
+		if kind, body, err := newEnd(a).Read(); kind != wire.FrameState || len(body) != 100 {
 			t.Errorf("kind %d, %d bytes, %v", kind, len(body), err)
 		}
 	})
@@ -72,9 +72,9 @@ func TestNoteThatCrawlsIsNoSilence(t *testing.T) {
 
 func TestQueueIsBounded(t *testing.T) {
 	c, sent := newEnd(nil), 0
-	for c.Send(wire.NoteMsg, make([]byte, 1000)) {
+	for c.Send(wire.FrameMsg, make([]byte, 1000)) {
 		if sent += 1000; sent > 2*maxQueued {
-			t.Fatal("it takes notes without end")
+			t.Fatal("it takes frames without end")
 		}
 	}
 }
@@ -89,13 +89,13 @@ func (r replay) Read(b []byte) (int, error)    { return r.Reader.Read(b) }
 func (replay) SetReadDeadline(time.Time) error { return nil }
 
 func FuzzRead(f *testing.F) {
-	fuzzing.Add(f, AppendNote(nil, wire.NoteBeat, wire.Beat(time.Second)))
-	fuzzing.Add(f, []byte{0, 0xff, 0xff, 0xff, wire.NoteState})
+	fuzzing.Add(f, AppendFrame(nil, wire.FrameBeat, wire.Beat(time.Second)))
+	fuzzing.Add(f, []byte{0, 0xff, 0xff, 0xff, wire.FrameState})
 	fuzzing.Add(f, wire.Message(wire.KindError, "Error", "no"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		read := func() (byte, []byte, error) { return newEnd(replay{Reader: bytes.NewReader(b)}).Read() }
-		fuzzing.AllocsWithin(t, wire.MaxNote+64<<10, func() { _, _, _ = read() })
-		if kind, body, err := read(); err == nil && !bytes.HasPrefix(b, AppendNote(nil, kind, body)) {
+		fuzzing.AllocsWithin(t, wire.MaxFrame+64<<10, func() { _, _, _ = read() })
+		if kind, body, err := read(); err == nil && !bytes.HasPrefix(b, AppendFrame(nil, kind, body)) {
 			t.Errorf("%x is read as kind %d: %x", b, kind, body)
 		}
 	})

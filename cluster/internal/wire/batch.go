@@ -86,7 +86,7 @@ type Part struct {
 // Head returns the encoding of all that precedes the Bytes.
 func (p Part) Head() []byte { return appendFlag(appendShort(nil, p.State), p.More) }
 
-// ParsePart decodes the body of a NotePart. The result aliases it.
+// ParsePart decodes the body of a FramePart. The result aliases it.
 func ParsePart(body []byte) (Part, error) {
 	r := &reader{b: body}
 	p := Part{State: r.stateName(), More: r.number(1) != 0}

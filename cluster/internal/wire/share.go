@@ -10,30 +10,30 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// Shared states travel over tethers that begin with NoteShare. Both ends beat.
+// Shared states travel over tethers that begin with FrameShare. Both ends beat.
 //
 //	dialer                 acceptor
-//	                       NoteShare
-//	NotePart …             a NoteTaken for each, in order
-//	NoteTerms, NoteAsk     NoteTerms, NoteSlice …, NoteTell
-//	NoteTerms, NoteOffer   NoteVerdict; or first it asks, and the dialer tells
+//	                       FrameShare
+//	FramePart …             a FrameTaken for each, in order
+//	FrameTerms, FrameAsk     FrameTerms, FrameSlice …, FrameTell
+//	FrameTerms, FrameOffer   FrameVerdict; or first it asks, and the dialer tells
 //
-// An acceptor of an earlier release begins with a beat. It takes NoteChanges in place of NotePart, and ignores the
-// kinds from NotePart on.
+// An acceptor of an earlier release begins with a beat. It takes FrameChanges in place of FramePart, and ignores the
+// kinds from FramePart on.
 //
-// A long body is cut up. All pieces but the last are NotePieces, and the last has the kind of the whole.
+// A long body is cut up. All pieces but the last are FramePieces, and the last has the kind of the whole.
 const (
-	NoteShare   = 16 // empty
-	NotePiece   = 17 // a piece of the next note of another kind
-	NoteChanges = 18 // Changes
-	NoteTaken   = 19 // 1 if the changes were taken, 0 if the policy forbids them (1)
-	NoteAsk     = 20 // an Ask
-	NoteTell    = 21 // a Tell
-	NotePart    = 22 // a Part
-	NoteTerms   = 23 // Terms
-	NoteOffer   = 24 // an Ask without a Summary: its sender leaves, and wants the acceptor to have its state
-	NoteVerdict = 25 // one of the Verdict values (1), and for VerdictFailed the reason
-	NoteSlice   = 26 // a share of what the asker lacks, which it can merge alone; only for one that has sent Terms
+	FrameShare   = 16 // empty
+	FramePiece   = 17 // a piece of the next frame of another kind
+	FrameChanges = 18 // Changes
+	FrameTaken   = 19 // 1 if the changes were taken, 0 if the policy forbids them (1)
+	FrameAsk     = 20 // an Ask
+	FrameTell    = 21 // a Tell
+	FramePart    = 22 // a Part
+	FrameTerms   = 23 // Terms
+	FrameOffer   = 24 // an Ask without a Summary: its sender leaves, and wants the acceptor to have its state
+	FrameVerdict = 25 // one of the Verdict values (1), and for VerdictFailed the reason
+	FrameSlice   = 26 // a share of what the asker lacks, which it can merge alone; only for one that has sent Terms
 )
 
 // The answers to an offer.
@@ -80,7 +80,7 @@ func (c Changes) Head() []byte {
 	return binary.BigEndian.AppendUint64(b, c.Span)
 }
 
-// ParseChanges decodes the body of a NoteChanges. The result aliases it.
+// ParseChanges decodes the body of a FrameChanges. The result aliases it.
 func ParseChanges(body []byte) (Changes, error) {
 	r := &reader{b: body}
 	c := Changes{State: r.stateName(), Origin: r.number(8), Span: r.number(8)}
@@ -120,7 +120,7 @@ func (a Ask) Head() []byte {
 	return binary.BigEndian.AppendUint64(b, a.Digest)
 }
 
-// ParseAsk decodes the body of a NoteAsk. The result aliases it.
+// ParseAsk decodes the body of a FrameAsk. The result aliases it.
 func ParseAsk(body []byte) (Ask, error) {
 	r := &reader{b: body}
 	a := Ask{State: r.stateName(), From: r.number(8), Others: uint32(r.number(4)), Digest: r.number(8)}
@@ -148,7 +148,7 @@ const (
 // Head returns the encoding of all that precedes Lacking.
 func (t Tell) Head() []byte { return binary.BigEndian.AppendUint64([]byte{t.Status}, t.Digest) }
 
-// ParseTell decodes the body of a NoteTell. The result aliases it.
+// ParseTell decodes the body of a FrameTell. The result aliases it.
 func ParseTell(body []byte) (Tell, error) {
 	r := &reader{b: body}
 	t := Tell{Status: byte(r.number(1)), Digest: r.number(8)}
@@ -183,7 +183,7 @@ func (t Terms) Append(b []byte) []byte {
 	return b
 }
 
-// ParseTerms decodes the body of a NoteTerms.
+// ParseTerms decodes the body of a FrameTerms.
 func ParseTerms(body []byte) (Terms, error) {
 	r := &reader{b: body}
 	t := Terms{Kind: string(r.sized(1))}

@@ -10,34 +10,34 @@ import (
 )
 
 // A tether is a gossip stream that stays open: from a leaf to a home, or from a member that watches a home's leaves.
-// It begins with TetherOpening. Notes follow in both directions: length (4 bytes), kind, body.
+// It begins with TetherOpening. Frames follow in both directions: length (4 bytes), kind, body.
 //
 //	dialer                        home
-//	NoteHello                     NoteWelcome, or NoteRefusal
-//	NoteStay (a leaf), NoteFollow NoteEntry …, NoteListed, and a NoteEntry for each later change
+//	FrameHello                     FrameWelcome, or FrameRefusal
+//	FrameStay (a leaf), FrameFollow FrameEntry …, FrameListed, and a FrameEntry for each later change
 //
-// A stream that begins with NoteCheck instead gets NoteChecked, and ends. Readers ignore unknown kinds, and bytes
+// A stream that begins with FrameCheck instead gets FrameChecked, and ends. Readers ignore unknown kinds, and bytes
 // behind the fields they know. A "short" field has its length in front, in 1 byte.
 const (
-	NoteBeat    = 1  // the dialer's round trip in milliseconds (2)
-	NoteEcho    = 2  // empty; answers a beat
-	NoteCheck   = 3  // a Check
-	NoteChecked = 4  // a Checked
-	NoteHello   = 5  // a Hello
-	NoteWelcome = 6  // a Welcome
-	NoteRefusal = 7  // a Refusal
-	NoteStay    = 8  // a Stay
-	NoteFollow  = 9  // a Follow
-	NoteEntry   = 10 // an Entry
-	NoteListed  = 11 // the buckets whose records the follower had right, a bit each (8)
-	NoteRecord  = 12 // the leaf's new record
-	NoteMsg     = 13 // the short key of the receiver, then a user message
-	NoteState   = 14 // the state of the gossip consumer
-	NoteKey     = 15 // the ID of the gossip key that the home uses now
+	FrameBeat    = 1  // the dialer's round trip in milliseconds (2)
+	FrameEcho    = 2  // empty; answers a beat
+	FrameCheck   = 3  // a Check
+	FrameChecked = 4  // a Checked
+	FrameHello   = 5  // a Hello
+	FrameWelcome = 6  // a Welcome
+	FrameRefusal = 7  // a Refusal
+	FrameStay    = 8  // a Stay
+	FrameFollow  = 9  // a Follow
+	FrameEntry   = 10 // an Entry
+	FrameListed  = 11 // the buckets whose records the follower had right, a bit each (8)
+	FrameRecord  = 12 // the leaf's new record
+	FrameMsg     = 13 // the short key of the receiver, then a user message
+	FrameState   = 14 // the state of the gossip consumer
+	FrameKey     = 15 // the ID of the gossip key that the home uses now
 )
 
-// MaxNote limits the body of a note.
-const MaxNote = maxState
+// MaxFrame limits the body of a frame.
+const MaxFrame = maxState
 
 // TetherOpening returns the first bytes of a tether. It is a probe for a node that cannot exist, so an earlier
 // release hangs up without a warning.
@@ -45,12 +45,12 @@ func TetherOpening(label string) []byte {
 	return Labeled(label, Message(KindPing, "Node", "parley/tether"))
 }
 
-var errNote = errors.New("the note is malformed")
+var errFrame = errors.New("the frame is malformed")
 
 // result returns what r has read, unless it was malformed.
 func result[T any](r *reader, value T) (T, error) {
 	if r.truncated || r.malformed {
-		return *new(T), errNote
+		return *new(T), errFrame
 	}
 	return value, nil
 }
@@ -99,10 +99,10 @@ func appendMillis(b []byte, d time.Duration) []byte {
 
 func (r *reader) millis() time.Duration { return time.Duration(r.number(2)) * time.Millisecond }
 
-// Beat returns the body of a NoteBeat.
+// Beat returns the body of a FrameBeat.
 func Beat(roundTrip time.Duration) []byte { return appendMillis(nil, roundTrip) }
 
-// ParseBeat returns the round trip in a NoteBeat, or 0.
+// ParseBeat returns the round trip in a FrameBeat, or 0.
 func ParseBeat(b []byte) time.Duration { return (&reader{b: b}).millis() }
 
 // Check asks a member to dial an address and write a PreambleToken: address, token, patience in milliseconds (2).
@@ -330,17 +330,17 @@ func ParseEntry(b []byte) (Entry, error) {
 	})
 }
 
-// Addressed returns the body of a NoteMsg.
+// Addressed returns the body of a FrameMsg.
 func Addressed(key string, msg []byte) []byte { return append(appendShort(nil, key), msg...) }
 
-// CutAddressed splits the body of a NoteMsg. Both results are empty if it is truncated.
+// CutAddressed splits the body of a FrameMsg. Both results are empty if it is truncated.
 func CutAddressed(b []byte) (key string, msg []byte) {
 	r := reader{b: b}
 	return string(r.sized(1)), r.b
 }
 
-// Listed returns the body of a NoteListed.
+// Listed returns the body of a FrameListed.
 func Listed(equal uint64) []byte { return binary.BigEndian.AppendUint64(nil, equal) }
 
-// ParseListed returns the buckets in a NoteListed.
+// ParseListed returns the buckets in a FrameListed.
 func ParseListed(b []byte) (equal uint64) { return (&reader{b: b}).number(8) }

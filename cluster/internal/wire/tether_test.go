@@ -73,7 +73,7 @@ func TestKeyOfACheckIsOptional(t *testing.T) {
 	}
 }
 
-func FuzzNotes(f *testing.F) {
+func FuzzFrames(f *testing.F) {
 	all := formats()
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		fuzzing.Add(f, all[name].value.Append(nil))
