@@ -8,7 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/parley-mesh/parley/cluster/internal/tether"
+	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/underlay"
@@ -189,8 +189,8 @@ func (in *inbox) digest() (_ uint64, known bool) {
 	return 0, false
 }
 
-// sendState sends the consumer's part over a tether, which has only one exchange. Node.mu is not held.
-func (in *inbox) sendState(conn *tether.Conn) {
+// sendState sends the consumer's part over a control connection, which has only one exchange. Node.mu is not held.
+func (in *inbox) sendState(conn *control.Conn) {
 	in.node.whenOpen(0, func() { conn.Send(wire.FrameState, in.state()) })
 }
 

@@ -9,11 +9,11 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/dial"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
-	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/sockerr"
@@ -135,7 +135,7 @@ func (re *reach) checkDialBack(ctx context.Context, member, own netip.AddrPort, 
 // sendCheck adds a token and the round trips to check, and has the node at member execute it.
 func (re *reach) sendCheck(ctx context.Context, member netip.AddrPort, check wire.Check) (*checkResult, error) {
 	n := re.node
-	conn, stream, err := n.ways.openTether(ctx, member, func() {})
+	conn, stream, err := n.ways.openControl(ctx, member, func() {})
 	if err != nil {
 		return nil, err
 	}
@@ -198,8 +198,8 @@ func awaitArrival(ctx context.Context, arrived <-chan net.Conn, d time.Duration)
 	return false
 }
 
-// checkOverTether reports whether a home can dial this leaf at own.
-func (re *reach) checkOverTether(home *tether.Conn, own netip.AddrPort) bool {
+// checkOverControl reports whether a home can dial this leaf at own.
+func (re *reach) checkOverControl(home *control.Conn, own netip.AddrPort) bool {
 	n := re.node
 	check := wire.Check{Addr: own, Token: wire.NewToken(), Patience: quickDialBack + 3*home.RoundTrip()}
 	arrived, done := n.ways.expect(check.Token)
@@ -208,7 +208,7 @@ func (re *reach) checkOverTether(home *tether.Conn, own netip.AddrPort) bool {
 }
 
 // serveCheck answers a stream that begins with a FrameCheck.
-func (re *reach) serveCheck(conn *tether.Conn, stream *mlnet.Tether, body []byte) error {
+func (re *reach) serveCheck(conn *control.Conn, stream *mlnet.ControlStream, body []byte) error {
 	n := re.node
 	check, err := wire.ParseCheck(body)
 	if err != nil {

@@ -32,11 +32,11 @@ func (h dialHost) CloseConns(chosen func(conns.Way) bool) { h.n.ways.closeConns(
 func (h dialHost) SendToLeaf(leaf *roster.Record, msg []byte) bool {
 	h.n.mu.RLock()
 	defer h.n.mu.RUnlock()
-	tethers := h.n.ways.tethersTo(leaf)
-	for _, conn := range tethers {
+	conns := h.n.ways.controlConnsTo(leaf)
+	for _, conn := range conns {
 		conn.Send(wire.FrameMsg, wire.Addressed(leaf.Key, msg))
 	}
-	return len(tethers) > 0 || h.n.table.Get(leaf.Key).Alive()
+	return len(conns) > 0 || h.n.table.Get(leaf.Key).Alive()
 }
 
 func (h dialHost) Now(member string) time.Time { return h.n.vouching.timeAt(member) }

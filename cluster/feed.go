@@ -6,14 +6,14 @@ import (
 	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
 // A home feeds its leaves the member list, and the members that watch it its leaves. No entry is queued. The home
-// notes which instances have changed, and writes their present state when the tether has room. So a slow follower
+// notes which instances have changed, and writes their present state when the connection has room. So a slow follower
 // costs bounded memory, and a failure that is over by then costs nothing.
 
 const (
@@ -28,7 +28,7 @@ const (
 
 // follower is a leaf or a watcher at a home. Node.mu guards its fields, but for the first four.
 type follower struct {
-	conn   *tether.Conn
+	conn   *control.Conn
 	record *roster.Record // of its hello
 	beat   time.Duration  // of its hello
 	merged bool           // its consumer's state was merged
@@ -220,12 +220,12 @@ func (g *guests) appendEntries(b []byte, f *follower) []byte {
 		}
 		// A change may have been undone while it waited.
 		if isNews {
-			b = tether.AppendFrame(b, wire.FrameEntry, entry.Append(nil))
+			b = control.AppendFrame(b, wire.FrameEntry, entry.Append(nil))
 		}
 	}
 	if f.listed != nil {
 		// The last entry of the whole list is written.
-		b = tether.AppendFrame(b, wire.FrameListed, f.listed)
+		b = control.AppendFrame(b, wire.FrameListed, f.listed)
 		f.listed = nil
 		f.pending = make(map[string]told) // a map keeps the room of the whole list
 	}

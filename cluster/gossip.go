@@ -146,7 +146,7 @@ func (n *Node) Gossip(payload []byte, relay bool) error {
 	}
 	n.rounds.wake()
 	msg := wire.UserMsg(wire.MsgGossip, payload)
-	n.whenOpen(len(msg), func() { n.gossipOverTethers(msg, relay) })
+	n.whenOpen(len(msg), func() { n.gossipOverControl(msg, relay) })
 	if dropped {
 		n.count(&n.stats.GossipDropped)
 		n.quiet.Warn("gossip cut short: more is relayed than the cluster can carry", "queued", gossipQueue)
@@ -159,8 +159,8 @@ func (n *Node) Gossip(payload []byte, relay bool) error {
 	return nil
 }
 
-// gossipOverTethers sends a user message to the homes of a leaf, or to the leaves of a home.
-func (n *Node) gossipOverTethers(msg []byte, relay bool) {
+// gossipOverControl sends a user message to the homes of a leaf, or to the leaves of a home.
+func (n *Node) gossipOverControl(msg []byte, relay bool) {
 	// What a leaf relays has come from its homes.
 	if !relay {
 		n.homes.gossip(msg)

@@ -10,11 +10,11 @@ import (
 	"slices"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/dial"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
@@ -24,9 +24,9 @@ import (
 const DefaultMaxLeaves = 1024
 
 const (
-	// The tethers of one name. Observers share names, and a restart leaves a silent tether behind.
-	maxTethersOfName     = 4
-	maxTethersOfObserver = 64
+	// The connections of one name. Observers share names, and a restart leaves a silent connection behind.
+	maxConnsOfName       = 4
+	maxConnsOfObserver   = 64
 	maxWatchesOfObserver = 512
 
 	// The beats that a dialer may announce. A longer one would keep a dead leaf listed.
@@ -37,13 +37,13 @@ const (
 	homeLinger = 10 * time.Minute
 )
 
-// What one tether may send. Beyond that its frames wait, and so only it is slowed.
+// What one control connection may send. Beyond that its frames wait, and so only it is slowed.
 var (
 	msgRate   = pace.Rate{Every: 2 * time.Millisecond, Burst: 1024}
 	otherRate = pace.Rate{Every: 100 * time.Millisecond, Burst: 32}
 )
 
-// guests is a home's side of its tethers: those of its leaves, the guests, and those of the members that watch it.
+// guests is a home's side of its connections: those of its leaves, the guests, and those of the members that watch it.
 // It admits and serves them (this file), and feeds them (feed.go).
 type guests struct {
 	node *Node
@@ -71,8 +71,8 @@ func (g *guests) vouchesFor(key string) bool {
 	return guest != nil && guest.vouched
 }
 
-// tetherOf returns the tether of a guest, or nil. Node.mu is held.
-func (g *guests) tetherOf(key string) *tether.Conn {
+// connOf returns the connection of a guest, or nil. Node.mu is held.
+func (g *guests) connOf(key string) *control.Conn {
 	if guest := g.byKey[key]; guest != nil {
 		return guest.conn
 	}
@@ -87,7 +87,7 @@ func (g *guests) beatOf(key string) time.Duration {
 	return 0
 }
 
-// anyComesFrom reports whether match holds for a guest, given the source of its tether and the address in its record.
+// anyComesFrom reports whether match holds for a guest, given the source of its connection and the address in its record.
 func (g *guests) anyComesFrom(match func(source, own netip.Addr) bool) bool {
 	g.node.mu.RLock()
 	defer g.node.mu.RUnlock()
@@ -99,10 +99,10 @@ func (g *guests) anyComesFrom(match func(source, own netip.Addr) bool) bool {
 	return false
 }
 
-// serveTether takes an inbound tether, and returns when it has ended.
-func (g *guests) serveTether(stream *mlnet.Tether, release func()) {
+// serveControl takes an inbound control connection, and returns when it has ended.
+func (g *guests) serveControl(stream *mlnet.ControlStream, release func()) {
 	n := g.node
-	conn := tether.New(stream, stream.End, n.timing.streamTimeout()/2, 0)
+	conn := control.New(stream, stream.End, n.timing.streamTimeout()/2, 0)
 	kind, body, err := conn.Read()
 	switch {
 	case err != nil:
@@ -116,14 +116,14 @@ func (g *guests) serveTether(stream *mlnet.Tether, release func()) {
 	default:
 		err = errors.New("it begins with no check, and with no hello of a node that has a certificate")
 	}
-	if err != nil && !mlnet.HungUp(err) && !errors.Is(err, tether.ErrSilent) && !n.stopping() {
+	if err != nil && !mlnet.HungUp(err) && !errors.Is(err, control.ErrSilent) && !n.stopping() {
 		n.count(&n.stats.StreamsRefused)
 		n.quiet.Warn("closed the connection of a leaf, or of a member that watches leaves", "from", stream.RemoteAddr().String(), "err", err)
 	}
 }
 
 // serveHello admits a leaf or a watcher, and serves it.
-func (g *guests) serveHello(conn *tether.Conn, stream *mlnet.Tether, body []byte, release func()) error {
+func (g *guests) serveHello(conn *control.Conn, stream *mlnet.ControlStream, body []byte, release func()) error {
 	n := g.node
 	hello, err := wire.ParseHello(body)
 	if err != nil {
@@ -153,19 +153,19 @@ func (g *guests) serveHello(conn *tether.Conn, stream *mlnet.Tether, body []byte
 	}
 	defer g.dropFollower(f)
 	release()
-	n.verifier.guardTether(conn, stream, func() error { return cmp.Or(checkPeer(), g.checkOwnRole()) })
+	n.verifier.guardControl(conn, stream, func() error { return cmp.Or(checkPeer(), g.checkOwnRole()) })
 	conn.SetBeat(f.beat)
 	welcome := wire.Welcome{SeenAs: dial.AddrOf(conn.RemoteAddr()), Time: time.Now(), KeyID: n.Keys().IDs()[0]}
 	if err := conn.Write(wire.FrameWelcome, welcome.Append(nil)); err != nil {
 		return err
 	}
-	err = conn.Run(tether.Handler{
+	err = conn.Run(control.Handler{
 		Frame: func(kind byte, body []byte) error { return g.handleFrame(stream.Context, f, kind, body) },
 		More: func(b []byte) []byte { // also after each beat
 			// A rotation passes a leaf by if it is started on a node that does not list it.
 			if id := n.Keys().IDs()[0]; r.Leaf && id != welcome.KeyID {
 				welcome.KeyID = id
-				b = tether.AppendFrame(b, wire.FrameKey, []byte(id))
+				b = control.AppendFrame(b, wire.FrameKey, []byte(id))
 			}
 			return g.appendEntries(b, f)
 		},
@@ -193,7 +193,7 @@ func (g *guests) checkOwnRole() error {
 	return nil
 }
 
-// admitFollower registers f, in place of an earlier tether of its instance, or returns why not.
+// admitFollower registers f, in place of an earlier connection of its instance, or returns why not.
 func (g *guests) admitFollower(f *follower) *wire.Refusal {
 	n := g.node
 	forNow := func(text string) *wire.Refusal { return &wire.Refusal{Cause: wire.RefusedForNow, Text: text} }
@@ -235,7 +235,7 @@ func (g *guests) admitFollower(f *follower) *wire.Refusal {
 		return forNow(fmt.Sprintf("it has %d already, which is its limit", limit))
 	case r.Leaf && !n.table.MayList(r.Name):
 		return forNow(errFull.Error())
-	case countTethers(all, r) >= tethersAllowed(r):
+	case countConns(all, r) >= connsAllowed(r):
 		return forNow(errInstances.Error())
 	}
 	all[r.Key] = f
@@ -243,7 +243,7 @@ func (g *guests) admitFollower(f *follower) *wire.Refusal {
 	return nil
 }
 
-func countTethers(all map[string]*follower, like *roster.Record) (count int) {
+func countConns(all map[string]*follower, like *roster.Record) (count int) {
 	for _, f := range all {
 		if f.record.Name == like.Name && f.record.Observer == like.Observer {
 			count++
@@ -252,14 +252,14 @@ func countTethers(all map[string]*follower, like *roster.Record) (count int) {
 	return count
 }
 
-func tethersAllowed(r *roster.Record) int {
+func connsAllowed(r *roster.Record) int {
 	switch {
 	case r.Observer && r.Leaf:
-		return maxTethersOfObserver
+		return maxConnsOfObserver
 	case r.Observer:
 		return maxWatchesOfObserver
 	}
-	return maxTethersOfName
+	return maxConnsOfName
 }
 
 // checkReleases refuses a new leaf while a member could not list it. Leaves that were there first stay.
@@ -276,7 +276,7 @@ func (g *guests) checkReleases(leaf *roster.Record) *wire.Refusal {
 }
 
 // refuseHello tells a leaf why it is not admitted. A stale one may have a clock that went back, and then raises its epoch.
-func (g *guests) refuseHello(conn *tether.Conn, r *roster.Record, refusal *wire.Refusal) error {
+func (g *guests) refuseHello(conn *control.Conn, r *roster.Record, refusal *wire.Refusal) error {
 	n := g.node
 	n.count(&n.stats.Leaves.Refused)
 	if current := n.current(r.Name); refusal.Text == errStale.Error() && current != nil {
@@ -294,7 +294,7 @@ func (g *guests) refuseHello(conn *tether.Conn, r *roster.Record, refusal *wire.
 }
 
 // refuse sends a refusal that names other members.
-func (g *guests) refuse(conn *tether.Conn, cause byte, reason string) error {
+func (g *guests) refuse(conn *control.Conn, cause byte, reason string) error {
 	n := g.node
 	refusal := wire.Refusal{Cause: cause, Text: n.name + ": " + reason}
 	if n.identity != nil {
@@ -336,7 +336,7 @@ func (g *guests) retireAsHome() {
 	})
 }
 
-// dropFollower forgets f after its tether has ended, unless a newer one has taken its place.
+// dropFollower forgets f after its connection has ended, unless a newer one has taken its place.
 func (g *guests) dropFollower(f *follower) {
 	n := g.node
 	n.mu.Lock()
@@ -353,7 +353,7 @@ func (g *guests) dropFollower(f *follower) {
 	}
 }
 
-// dropAll closes the tethers to this node. Node.mu is held.
+// dropAll closes the connections to this node. Node.mu is held.
 func (g *guests) dropAll() {
 	for _, all := range []map[string]*follower{g.byKey, g.watchers} {
 		for _, f := range all {
@@ -362,10 +362,10 @@ func (g *guests) dropAll() {
 	}
 }
 
-// errHangUp ends a tether that has done nothing wrong.
+// errHangUp ends a control connection that has done nothing wrong.
 var errHangUp = errors.New("the home hangs up")
 
-// handleFrame takes a frame from a leaf or a watcher. ctx ends with the tether.
+// handleFrame takes a frame from a leaf or a watcher. ctx ends with the connection.
 func (g *guests) handleFrame(ctx context.Context, f *follower, kind byte, body []byte) error {
 	n := g.node
 	limit, rate := "frames "+f.record.Key, otherRate
@@ -413,7 +413,7 @@ func (g *guests) handleFrame(ctx context.Context, f *follower, kind byte, body [
 func (g *guests) takeRecord(f *follower, raw []byte) error {
 	n := g.node
 	r, err := n.verifier.parseRecord(raw, netip.AddrPort{})
-	if isUnknownCertificate(err) { // it was renewed; the handshake of the next tether brings it
+	if isUnknownCertificate(err) { // it was renewed; the handshake of the next connection brings it
 		return errHangUp
 	}
 	if err != nil || r.Key != f.record.Key {

@@ -42,8 +42,8 @@ const (
 // attemptRate bounds the attempts while every one fails at once, as without a route.
 var attemptRate = pace.Rate{Every: 250 * time.Millisecond, Burst: 8}
 
-// homes is a leaf's side of its tethers. It chooses the homes (this file), lodges at them (lodging.go), and joins
-// through them (leafjoin.go). Node.mu guards its fields, but for the first block.
+// homes is a leaf's side of its control connections. It chooses the homes (this file), lodges at them (lodging.go), and
+// joins through them (leafjoin.go). Node.mu guards its fields, but for the first block.
 type homes struct {
 	node       *Node
 	wakeKeep   chan struct{}  // buffered: wakes keep

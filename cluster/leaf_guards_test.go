@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/dial"
-	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
@@ -334,7 +334,7 @@ func TestHomeIsNoOpenRelay(t *testing.T) {
 		gone := s.join("gone", takesLeaves(-1))
 		time.Sleep(2 * time.Second)
 		must(t, gone.Close())
-		time.Sleep(100 * time.Millisecond) // its tethers end
+		time.Sleep(100 * time.Millisecond) // its control connections end
 		bystander, err := process(t, gone.Addr()).ListenPacket(gone.address())
 		must(t, err)
 		large := make(chan struct{}, 100)
@@ -481,10 +481,10 @@ func TestLeafOpensOnlySharedPorts(t *testing.T) {
 	})
 }
 
-// hello opens a tether of from that shows a record.
-func (s *guardSite) hello(from, home *Node, record []byte) (*tether.Conn, error) {
+// hello opens a control connection of from that shows a record.
+func (s *guardSite) hello(from, home *Node, record []byte) (*control.Conn, error) {
 	s.t.Helper()
-	conn, _, err := from.ways.openTether(s.t.Context(), home.address(), func() {})
+	conn, _, err := from.ways.openControl(s.t.Context(), home.address(), func() {})
 	must(s.t, err)
 	s.t.Cleanup(conn.Close)
 	hello := wire.Hello{Beat: maxBeat, Record: record}
@@ -492,7 +492,7 @@ func (s *guardSite) hello(from, home *Node, record []byte) (*tether.Conn, error)
 	return conn, err
 }
 
-func TestLeafTakesNoTetherOfAnother(t *testing.T) {
+func TestLeafTakesNoConnectionOfAnother(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		guest := func() *follower {
 			s.home1.mu.RLock()
@@ -509,7 +509,7 @@ func TestLeafTakesNoTetherOfAnother(t *testing.T) {
 func TestQuotasOfAHome(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		s.setFile(identity.FilePolicy, "node:home* home *", s.a, s.b) // they stay away
-		small := s.join("small", takesLeaves(maxTethersOfName+1))
+		small := s.join("small", takesLeaves(maxConnsOfName+1))
 		admitted := func(name string, instances int) (count int) {
 			n := s.start(name, forcedLeaf)
 			for i := range uint64(instances) {
@@ -521,11 +521,11 @@ func TestQuotasOfAHome(t *testing.T) {
 			}
 			return count
 		}
-		if got := admitted("mallory", 8); got != maxTethersOfName {
-			t.Errorf("one name has got %d tethers", got)
+		if got := admitted("mallory", 8); got != maxConnsOfName {
+			t.Errorf("one name has got %d control connections", got)
 		}
 		if got := admitted("other", 3); got != 1 {
-			t.Errorf("another name has got %d tethers, and one place was left", got)
+			t.Errorf("another name has got %d control connections, and one place was left", got)
 		}
 	})
 }

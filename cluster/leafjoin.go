@@ -50,7 +50,7 @@ func (h *homes) lodgeAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	return err
 }
 
-// awaitTurnAt keeps a join and a round of rejoin from lodging at one seed together. A home takes a second tether of an
+// awaitTurnAt keeps a join and a round of rejoin from lodging at one seed together. A home takes a second connection of an
 // instance in place of the first, so on a far link each would end the other's.
 func (h *homes) awaitTurnAt(ctx context.Context, seed netip.AddrPort) (release func(), err error) {
 	done := make(chan struct{})
@@ -122,7 +122,7 @@ func (h *homes) awaitList(ctx context.Context, l *lodging) error {
 		case lost:
 			// The home has hung up before the end of its list.
 			return ErrHungUp
-		case l != nil: // its tether ends if nothing arrives
+		case l != nil: // its connection ends if nothing arrives
 			mlnet.Prolong(ctx, 2*attemptGap)
 		}
 		select {

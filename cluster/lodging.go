@@ -11,13 +11,13 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/conns"
+	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/dial"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
-	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// lodging is a leaf's tether to one home. Node.mu guards its fields.
+// lodging is a leaf's control connection to one home. Node.mu guards its fields.
 type lodging struct {
 	*source
 	place     place
@@ -33,7 +33,7 @@ func (p place) isLike(other place) bool {
 	return p.local == other.local && (p.seenAs == other.seenAs || !p.seenAs.IsValid() || !other.seenAs.IsValid())
 }
 
-// lodge makes the node at addr a home of this leaf. The tether outlasts ctx.
+// lodge makes the node at addr a home of this leaf. The connection outlasts ctx.
 func (h *homes) lodge(ctx context.Context, addr netip.AddrPort, connected func()) (*lodging, error) {
 	n := h.node
 	s, welcome, err := n.vouching.sayHello(ctx, addr, connected)
@@ -114,10 +114,10 @@ func (h *homes) notePlace(l *lodging) {
 	h.node.reach.noteMove()
 }
 
-// runLodging serves a tether until it ends.
+// runLodging serves a control connection until it ends.
 func (h *homes) runLodging(l *lodging) {
 	n := h.node
-	err := l.conn.Run(tether.Handler{
+	err := l.conn.Run(control.Handler{
 		Frame: func(kind byte, body []byte) error { return n.vouching.handleFrame(l.source, kind, body) },
 		Late:  func() { h.wake() },
 	})
@@ -131,7 +131,7 @@ func (h *homes) runLodging(l *lodging) {
 	if n.stopping() {
 		return
 	}
-	if errors.Is(err, tether.ErrSilent) { // else its splices end by themselves, or go on
+	if errors.Is(err, control.ErrSilent) { // else its splices end by themselves, or go on
 		n.ways.closeConns(func(way conns.Way) bool { return way.Home == l.name })
 	}
 	if len(h.lodgings) == 0 {
@@ -143,7 +143,7 @@ func (h *homes) runLodging(l *lodging) {
 	}
 }
 
-// dropLodging closes and forgets a tether. Node.mu is held.
+// dropLodging closes and forgets a control connection. Node.mu is held.
 func (h *homes) dropLodging(l *lodging) {
 	h.lodgings = slices.DeleteFunc(h.lodgings, func(other *lodging) bool { return other == l })
 	if l.listed {
@@ -214,7 +214,7 @@ func (h *homes) sendRecordTo(l *lodging) {
 		l.record = raw
 		l.conn.Check()
 		if !l.conn.Send(wire.FrameRecord, raw) {
-			l.conn.Close() // the next tether begins with the record
+			l.conn.Close() // the next connection begins with the record
 		}
 	}
 }

@@ -193,7 +193,7 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 		OnReject:   n.verifier.noteRejection,
 		OnPreamble: n.ways.HandlePreamble,
 		OnGreeting: n.serveGreeting,
-		OnTether:   n.guests.serveTether,
+		OnControl:  n.guests.serveControl,
 
 		OnNews:        n.noteNews,
 		OnMissedAck:   n.agreement.noteDoubt,

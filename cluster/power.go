@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/cluster/internal/tether"
 )
 
 // A leaf with Config.SavePower rests between its beats. Its hello tells each home for how long. Whenever it needs its
@@ -42,9 +42,9 @@ func (n *Node) isResting(r *roster.Record) bool {
 	return n.guests.beatOf(r.Key) >= restBeat
 }
 
-// tetherPace returns the pace of a new tether to a home.
-func (t *timing) tetherPace() tether.Pace {
-	pace := tether.Pace{Rhythm: t.rhythm}
+// controlPace returns the pace of a new control connection to a home.
+func (t *timing) controlPace() control.Pace {
+	pace := control.Pace{Rhythm: t.rhythm}
 	if t.node.savesPower() {
 		pace.Rest = restBeat
 	}

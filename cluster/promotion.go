@@ -112,10 +112,10 @@ func (re *reach) findDialable() *testimony {
 
 // isDialedBy reports whether a dial of a home arrives. It costs no handshake, which suits the many leaves that stay so.
 func (re *reach) isDialedBy(l *lodging) bool {
-	if seen := l.place.seenAs; re.mayMap() && re.isPlausible(l.addr, seen) && re.checkOverTether(l.conn, re.withPort(seen)) {
+	if seen := l.place.seenAs; re.mayMap() && re.isPlausible(l.addr, seen) && re.checkOverControl(l.conn, re.withPort(seen)) {
 		return true
 	}
-	return !re.advertisesLoopbackTo(l.addr) && re.checkOverTether(l.conn, re.localAddr())
+	return !re.advertisesLoopbackTo(l.addr) && re.checkOverControl(l.conn, re.localAddr())
 }
 
 // becomeMember ends this node's time as a leaf, and reports whether it has. t is nil if no member has dialed back.

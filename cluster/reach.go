@@ -11,7 +11,7 @@ import (
 )
 
 // A node that cannot be dialed is a leaf. It is in every member list and in no memberlist, whose probes and gossip
-// a crowd of absent leaves would use up. It keeps a tether to two homes instead. These files have the parts:
+// a crowd of absent leaves would use up. It keeps a control connection to two homes instead. These files have the parts:
 //
 //	reach.go     whether this node is a leaf: the states and their changes
 //	dialback.go  one dial back; witness.go chooses whom to ask, and mapping.go finds an address behind NAT

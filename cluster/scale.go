@@ -170,5 +170,5 @@ func (t *timing) hasProbers(count int) bool {
 	return false
 }
 
-// beat is the time between the beats of this node's tethers. Two and a half without a byte end one.
+// beat is the time between the beats of this node's control connections. Two and a half without a byte end one.
 func (t *timing) beat() time.Duration { return 2 * t.untuned.ProbeInterval }

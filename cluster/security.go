@@ -9,9 +9,9 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/charter"
@@ -193,7 +193,7 @@ func (v *verifier) withInvalidCertificate(r *roster.Record, err error) *roster.R
 	return failed
 }
 
-// closer is a tether or a splice.
+// closer is a control connection or a splice.
 type closer interface{ Close() }
 
 // guard closes conn when check fails: after a revocation, an expiry or a change of the policy. It does so until
@@ -203,8 +203,8 @@ func (v *verifier) guard(conn closer, check func() error) (release func()) {
 	return func() { v.guards.Delete(conn) }
 }
 
-// guardTether is guard for as long as the stream of a tether lasts.
-func (v *verifier) guardTether(conn *tether.Conn, stream *mlnet.Tether, check func() error) {
+// guardControl is guard for as long as the stream of a control connection lasts.
+func (v *verifier) guardControl(conn *control.Conn, stream *mlnet.ControlStream, check func() error) {
 	context.AfterFunc(stream.Context, v.guard(conn, check))
 }
 
@@ -223,8 +223,8 @@ func (v *verifier) mayBeHome(r *roster.Record) bool {
 	return err == nil && v.node.identity.MayBeHome(p)
 }
 
-// checkHome returns the node at the end of a tether, if its certificate is valid and may be that of a home.
-func (v *verifier) checkHome(stream *mlnet.Tether) (*identity.Peer, error) {
+// checkHome returns the node at the end of a control connection, if its certificate is valid and may be that of a home.
+func (v *verifier) checkHome(stream *mlnet.ControlStream) (*identity.Peer, error) {
 	n := v.node
 	home, err := n.identity.Peer(stream.TLS)
 	if err == nil && !n.identity.MayBeHome(home) {

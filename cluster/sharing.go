@@ -8,10 +8,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/share"
-	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
@@ -194,7 +194,7 @@ func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
 	ctx, stop := mlnet.WithinTrips(ctx, n.settings.profile.dial, exchangeTrips)
 	defer stop()
 	connected := false
-	stream, err := n.transport.OpenTether(n.ways.withDialOf(ctx, r), n.ways.Addr(r), func() { connected = true })
+	stream, err := n.transport.OpenControl(n.ways.withDialOf(ctx, r), n.ways.Addr(r), func() { connected = true })
 	if err != nil {
 		if connected {
 			// TCP has connected and the handshake has failed, so another node may have that address.
@@ -202,36 +202,36 @@ func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
 		}
 		return share.Conn{}, cmp.Or(ended(ctx), mlnet.Cause(n.verifier.explainHandshake(err)))
 	}
-	conn := s.connOf(tether.New(stream, stream.End, share.Beat, stream.RoundTrip), stream)
+	conn := s.connOf(control.New(stream, stream.End, share.Beat, stream.RoundTrip), stream)
 	if n.identity != nil && conn.Peer != r.Name {
 		stream.End()
 		n.ways.Doubt(r.Name, "")
 		return share.Conn{}, fmt.Errorf("%s has answered at its address", conn.Peer)
 	}
 	conn.Peer = r.Name
-	_ = conn.Tether.Write(wire.FrameShare, nil) // a failure shows at the first read
+	_ = conn.Control.Write(wire.FrameShare, nil) // a failure shows at the first read
 	return conn, nil
 }
 
 func (s *sharing) Explain(err error) error {
-	if rejected, ok := errors.AsType[*tether.RejectedError](err); ok {
+	if rejected, ok := errors.AsType[*control.RejectedError](err); ok {
 		return explainRejection(s.node.identity, wire.ErrorText([]byte(rejected.Text)))
 	}
 	return err
 }
 
-// serve serves a tether that has begun with FrameShare. release frees its slot among the gossip streams.
-func (s *sharing) serve(conn *tether.Conn, stream *mlnet.Tether, release func()) {
+// serve serves a control connection that has begun with FrameShare. release frees its slot among the gossip streams.
+func (s *sharing) serve(conn *control.Conn, stream *mlnet.ControlStream, release func()) {
 	release()
 	conn.SetBeat(share.Beat)
 	c := s.connOf(conn, stream)
-	if err := s.Serve(c); err != nil && !mlnet.HungUp(err) && !errors.Is(err, tether.ErrSilent) && !s.node.stopping() {
+	if err := s.Serve(c); err != nil && !mlnet.HungUp(err) && !errors.Is(err, control.ErrSilent) && !s.node.stopping() {
 		s.node.quiet.Warn("closed a connection for shared states", "peer", c.Peer, "err", err)
 	}
 }
 
-func (s *sharing) connOf(conn *tether.Conn, stream *mlnet.Tether) share.Conn {
-	c := share.Conn{Tether: conn, Peer: stream.RemoteAddr().String(), Writes: func(string) (bool, error) { return true, nil }}
+func (s *sharing) connOf(conn *control.Conn, stream *mlnet.ControlStream) share.Conn {
+	c := share.Conn{Control: conn, Peer: stream.RemoteAddr().String(), Writes: func(string) (bool, error) { return true, nil }}
 	id := s.node.identity
 	if id == nil {
 		return c

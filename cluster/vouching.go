@@ -9,17 +9,17 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/conns"
+	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/dial"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// vouching keeps the tethers that this node has dialed, and applies what the homes say there. A member's tethers are
-// in watching.go. Node.mu guards its fields.
+// vouching keeps the connections that this node has dialed, and applies what the homes say there.
+// A member's control connections are in watching.go. Node.mu guards its fields.
 //
 // An instance that memberlist does not watch for this node is alive while some home vouches for it. A member takes
 // that word only about leaves, and only from a home that the leaf's newest Stay names. A leaf takes it about all
@@ -49,11 +49,12 @@ func (v *vouching) nextChange() <-chan struct{} { return v.changed.Next() }
 // noteChange closes that channel.
 func (v *vouching) noteChange() { v.changed.Notify() }
 
-// source is a tether to a home, of a leaf or of a watching member. Node.mu guards its fields, but for the first block.
+// source is a control connection to a home, of a leaf or of a watching member.
+// Node.mu guards its fields, but for the first block.
 type source struct {
 	name string
 	addr netip.AddrPort
-	conn *tether.Conn
+	conn *control.Conn
 	now  func() time.Time // by the home's clock
 
 	vouches map[string]bool           // by key
@@ -83,7 +84,7 @@ func (v *vouching) follow(s *source) *wire.Follow {
 	return follow
 }
 
-// handleFrame takes a frame on a tether that this node has dialed.
+// handleFrame takes a frame on a control connection that this node has dialed.
 func (v *vouching) handleFrame(s *source, kind byte, body []byte) error {
 	switch kind {
 	case wire.FrameMsg:
@@ -104,7 +105,7 @@ func (v *vouching) handleFrame(s *source, kind byte, body []byte) error {
 	return nil
 }
 
-// listAgainRate limits the new tethers for a missing record, which this node may also have rejected.
+// listAgainRate limits the new connections for a missing record, which this node may also have rejected.
 var listAgainRate = pace.Rate{Every: 10 * time.Minute, Burst: 1}
 
 // takeEntry verifies and applies a home's word about one instance.
@@ -125,7 +126,7 @@ func (v *vouching) takeEntry(s *source, entry wire.Entry) {
 	delete(s.vouches, entry.Key)
 	r = cmp.Or(r, n.table.Get(entry.Key))
 	if r == nil && entry.Alive && n.limiter.Allow("list again "+s.name, listAgainRate) {
-		s.conn.Close() // this node has forgotten the record sooner than the home; the next tether compares the lists
+		s.conn.Close() // this node has forgotten the record sooner than the home; the next connection compares the lists
 	}
 	if r == nil || !v.isVouchedFor(r) {
 		// There is no record to apply the word to, or the instance is a member, which memberlist judges.
@@ -324,10 +325,10 @@ func (v *vouching) failUnvouched() {
 // addSource begins to take the word of a home. Node.mu is held.
 func (v *vouching) addSource(s *source) { v.sources = append(v.sources, s) }
 
-// tethersTo returns the tethers to the homes that can pass a user message on to an instance, the late ones last.
+// controlConnsTo returns the connections to the homes that can pass a user message on to an instance, the late ones last.
 // Node.mu is held.
-func (v *vouching) tethersTo(key string) []*tether.Conn {
-	var prompt, late []*tether.Conn
+func (v *vouching) controlConnsTo(key string) []*control.Conn {
+	var prompt, late []*control.Conn
 	for _, s := range v.sources {
 		switch {
 		case !v.node.publisher.saysLeaf() && !s.vouches[key]:
@@ -341,7 +342,7 @@ func (v *vouching) tethersTo(key string) []*tether.Conn {
 	return append(prompt, late...)
 }
 
-// hangUp closes the tethers to all homes, which their owners then make anew. Node.mu is held.
+// hangUp closes the connections to all homes, which their owners then make anew. Node.mu is held.
 func (v *vouching) hangUp() {
 	for _, s := range v.sources {
 		s.conn.Close()
@@ -357,7 +358,7 @@ func (v *vouching) hangUpOn(name string) {
 	}
 }
 
-// dropSource closes a tether, and ends its word. Node.mu is held.
+// dropSource closes a control connection, and ends its word. Node.mu is held.
 func (v *vouching) dropSource(s *source) {
 	s.conn.Close()
 	v.sources = slices.DeleteFunc(v.sources, func(other *source) bool { return other == s })
@@ -366,7 +367,7 @@ func (v *vouching) dropSource(s *source) {
 	}
 }
 
-// dropSources closes all tethers that this node has dialed. Node.mu is held.
+// dropSources closes all control connections that this node has dialed. Node.mu is held.
 func (v *vouching) dropSources() {
 	for _, s := range slices.Clone(v.sources) {
 		v.dropSource(s)
@@ -407,12 +408,12 @@ func (v *vouching) timeAt(member string) time.Time {
 // sayHello connects to a home, as its leaf or to watch it. It returns the home's name.
 func (v *vouching) sayHello(ctx context.Context, addr netip.AddrPort, connected func()) (*source, wire.Welcome, error) {
 	n := v.node
-	conn, stream, err := n.ways.openTether(ctx, addr, connected)
+	conn, stream, err := n.ways.openControl(ctx, addr, connected)
 	if err != nil {
 		return nil, wire.Welcome{}, err
 	}
 	stop := context.AfterFunc(ctx, conn.Close)
-	beats := n.timing.tetherPace()
+	beats := n.timing.controlPace()
 	hello := wire.Hello{Beat: max(n.timing.beat(), beats.Rest), Record: n.record(n.key).Raw}
 	var welcome wire.Welcome
 	var home *identity.Peer
@@ -432,7 +433,7 @@ func (v *vouching) sayHello(ctx context.Context, addr netip.AddrPort, connected 
 		return nil, welcome, err
 	}
 	conn.SetPace(beats)
-	n.verifier.guardTether(conn, stream, func() error {
+	n.verifier.guardControl(conn, stream, func() error {
 		_, err := n.verifier.checkHome(stream)
 		return err
 	})

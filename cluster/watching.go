@@ -4,19 +4,19 @@ import (
 	"context"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A member keeps a tether to each live home. It learns the home's leaves there, and sends them user messages.
+// A member keeps a control connection to each live home. It learns the home's leaves there, and sends them user messages.
 
 // homeWatch is a member's interest in one instance that is a home. Node.mu guards it.
 type homeWatch struct {
 	stop   context.CancelFunc
-	source *source // nil between two tethers
+	source *source // nil between two connections
 	failed bool    // an attempt has
 }
 
@@ -37,7 +37,7 @@ func (v *vouching) updateWatch(r *roster.Record) {
 	}
 }
 
-// watchHome keeps a tether to the instance key until ctx ends.
+// watchHome keeps a control connection to the instance key until ctx ends.
 func (v *vouching) watchHome(ctx context.Context, key string, w *homeWatch) {
 	n := v.node
 	pauses := await.Backoff{Min: 100 * time.Millisecond, Max: n.timing.beat()}
@@ -59,7 +59,7 @@ func (v *vouching) watchHome(ctx context.Context, key string, w *homeWatch) {
 	}
 }
 
-// runWatch serves one tether to a home.
+// runWatch serves one control connection to a home.
 func (v *vouching) runWatch(ctx context.Context, key string, w *homeWatch) error {
 	n := v.node
 	home := n.record(key)
@@ -92,7 +92,7 @@ func (v *vouching) runWatch(ctx context.Context, key string, w *homeWatch) error
 	v.addSource(s)
 	n.mu.Unlock()
 	s.conn.Send(wire.FrameFollow, nil)
-	err = s.conn.Run(tether.Handler{
+	err = s.conn.Run(control.Handler{
 		Frame: func(kind byte, body []byte) error { return v.handleFrame(s, kind, body) },
 		Late:  func() {},
 	})

@@ -281,7 +281,7 @@ var securityClaims = map[string][]string{
 	"A home's word":  {"cluster.TestOnlyItsPresentHomesKeepALeafListed", "cluster.TestOneHomeFailsNobody"},
 	"A leaf's ports": {"cluster.TestLeafOpensOnlySharedPorts"},
 	"Quotas of a home": {
-		"cluster.TestLeafTakesNoTetherOfAnother", "cluster.TestQuotasOfAHome", "cluster.TestSplicesOfOneNameAreLimited",
+		"cluster.TestLeafTakesNoConnectionOfAnother", "cluster.TestQuotasOfAHome", "cluster.TestSplicesOfOneNameAreLimited",
 		"cluster.TestLeafRateBoundsAllSplicesOfAName",
 	},
 	"Who is a home": {"cluster.TestPolicySaysWhoIsAHome", "identity.TestMayBeHome"},

@@ -16,7 +16,7 @@ import (
 // member's gossip port. Any other caller gives its call to a home, which is called back in its place.
 
 const (
-	// callRepeat is the pause before a call is sent again. The tether that took it may have been replaced.
+	// callRepeat is the pause before a call is sent again. The control connection that took it may have been replaced.
 	callRepeat = 500 * time.Millisecond
 
 	maxCallBacks = 256 // that a leaf is dialing at once

@@ -34,7 +34,7 @@ type Cluster interface {
 	Current(name string) *roster.Record // nil if unknown
 	Live() []*roster.Record
 
-	// Homes returns those that this node has a tether to, and that can call leaf.
+	// Homes returns those that this node has a control connection to, and that can call leaf.
 	Homes(leaf *roster.Record) []Home
 
 	// SendToLeaf sends a user message through all homes of leaf. It reports false if the leaf is gone.
@@ -60,7 +60,7 @@ type Cluster interface {
 	Port(number uint16) func(context.Context, net.Conn)
 }
 
-// Home is a member that this node has a tether to.
+// Home is a member that this node has a control connection to.
 type Home struct {
 	Name      string
 	RoundTrip time.Duration
@@ -195,7 +195,7 @@ func (d *Dialer) Dial(ctx context.Context, q Request) (net.Conn, error) {
 	}
 	way := f.way()
 	d.noteWay(q.To, way)
-	if q.Port != Gossip || q.To.Leaf { // tethers to members have their own owners
+	if q.Port != Gossip || q.To.Leaf { // control connections to members have their own owners
 		d.track(f.Conn, q.To.Name, way.Via, q.Port)
 	}
 	return f.Conn, nil

@@ -74,19 +74,19 @@ func (d *Dialer) atOwnSite(q Request) attempt {
 	return a
 }
 
-// homesFor returns the homes to ask for a way to leaf: those that this node has a tether to, the nearest first, and
-// then the leaf's own, which may be the only ones that it can dial.
+// homesFor returns the homes to ask for a way to leaf: those that this node has a control connection to, the nearest
+// first, and then the leaf's own, which may be the only ones that it can dial.
 func (d *Dialer) homesFor(leaf *roster.Record) []Home {
 	homes := d.Cluster.Homes(leaf)
 	if len(homes) == 0 {
 		return nil
 	}
-	for i, home := range homes { // the tether's also has queues in it, and the wait for its dial
+	for i, home := range homes { // the control connection's also has queues in it, and the wait for its dial
 		if r := d.Cluster.Current(home.Name); r != nil && d.roundTrip(r) > 0 {
 			homes[i].RoundTrip = min(home.RoundTrip, d.roundTrip(r))
 		}
 	}
-	tethered := slices.Clone(homes)
+	connected := slices.Clone(homes)
 	for _, name := range leaf.Stay.Homes {
 		r := d.Cluster.Current(name)
 		if mayRelay(r) && r.Key != d.Transport.Name && !slices.ContainsFunc(homes, func(h Home) bool { return h.Name == name }) {
@@ -98,7 +98,7 @@ func (d *Dialer) homesFor(leaf *roster.Record) []Home {
 		switch {
 		case home.Late || d.isAvoided(leaf, home.Name):
 			return rank{unpromising, home.RoundTrip}
-		case slices.Contains(tethered, home):
+		case slices.Contains(connected, home):
 			return rank{reached, home.RoundTrip}
 		case home.Name == latest:
 			return rank{helped, home.RoundTrip}

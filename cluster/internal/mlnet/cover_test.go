@@ -54,7 +54,7 @@ func TestCoverAllowsOnlyAPreamble(t *testing.T) {
 		if got := answerTo(wire.Preamble(wire.PreamblePort, []byte("body"))); got != "body" {
 			t.Fatalf("the preamble has arrived as %q", got)
 		}
-		answerTo(wire.TetherOpening(""))
+		answerTo(wire.ControlOpening(""))
 		if err := <-rejected; !errors.Is(err, errAfterCover) {
 			t.Errorf("gossip after a cover: %v", err)
 		}

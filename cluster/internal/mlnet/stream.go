@@ -83,7 +83,7 @@ func (s *Slots) Used() int {
 	return s.shares.Taken()
 }
 
-// serve hands an authenticated stream to memberlist or to OnTether, or answers its request for certificates.
+// serve hands an authenticated stream to memberlist or to OnControl, or answers its request for certificates.
 func (t *Transport) serve(s *stream) {
 	if !isFromOwnHost(s) {
 		t.Admitted.Add(1)
@@ -122,12 +122,12 @@ func (t *Transport) dispatch(s *stream, release func()) (taken bool) {
 		}
 		return false
 	}
-	switch isTether, err := s.beginsTether(); {
+	switch isControl, err := s.beginsControl(); {
 	case err != nil:
 		// The peer has sent nothing in time.
 		return false
-	case isTether:
-		t.OnTether(newTether(s), release)
+	case isControl:
+		t.OnControl(newControlStream(s), release)
 		return false
 	}
 	select {
@@ -150,7 +150,7 @@ type stream struct {
 	dialed netip.AddrPort // zero for an inbound stream and for a probe
 	head   []byte         // the first bytes read
 
-	in       *bufio.Reader // from the first Read on, or from beginsTether
+	in       *bufio.Reader // from the first Read on, or from beginsControl
 	begun    bool          // Read has checked the header
 	left     int           // bytes that the message may still have
 	entries  int           // of a state exchange, still to be checked

@@ -64,8 +64,9 @@ type Config struct {
 	// OnPreamble takes over a connection that has begun with a preamble. It may wait until ctx ends, with Shutdown.
 	OnPreamble func(ctx context.Context, conn net.Conn, kind byte, body []byte)
 
-	// OnTether serves an inbound tether, which is closed afterwards. Until release it counts against MaxStreams.
-	OnTether func(t *Tether, release func())
+	// OnControl serves an inbound control connection, which is closed afterwards.
+	// Until release it counts against MaxStreams.
+	OnControl func(cs *ControlStream, release func())
 
 	// OnGreeting serves a greeting of package trust, which is closed afterwards. reserve takes bytes of Memory.
 	OnGreeting func(ctx context.Context, conn *tls.Conn, reserve func(int) bool) error

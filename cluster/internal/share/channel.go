@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/cluster/internal/tether"
+	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
@@ -57,7 +57,7 @@ func (c *channel) queue(frame outgoing) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.out = append(c.out, frame)
-	c.Tether.Wake()
+	c.Control.Wake()
 }
 
 // appendMore is appendPieces, but waits for the Pass if there is nothing else to write.
@@ -68,7 +68,7 @@ func (c *channel) appendMore(ctx context.Context, b []byte) []byte {
 			return more
 		}
 		if c.Pass.Await(ctx) != nil {
-			c.Tether.Close()
+			c.Control.Close()
 			return nil
 		}
 	}
@@ -85,11 +85,11 @@ func (c *channel) appendPieces(b []byte) (_ []byte, held bool) {
 			return b, true
 		}
 		if len(frame.body) > pieceSize {
-			b = tether.AppendFrame(b, wire.FramePiece, frame.head, frame.body[:pieceSize])
+			b = control.AppendFrame(b, wire.FramePiece, frame.head, frame.body[:pieceSize])
 			frame.head, frame.body = nil, frame.body[pieceSize:]
 			continue
 		}
-		b = tether.AppendFrame(b, frame.kind, frame.head, frame.body)
+		b = control.AppendFrame(b, frame.kind, frame.head, frame.body)
 		if frame.next != nil {
 			if frame.body = frame.next(); frame.body != nil {
 				continue
@@ -103,11 +103,11 @@ func (c *channel) appendPieces(b []byte) (_ []byte, held bool) {
 
 // run passes each whole frame to handle, until that fails, the connection ends or ctx does. It closes the connection.
 func (c *channel) run(ctx context.Context, handle func(kind byte, body []byte) error) error {
-	defer context.AfterFunc(ctx, c.Tether.Close)()
+	defer context.AfterFunc(ctx, c.Control.Close)()
 	defer c.sharer.discard(&c.arriving)
 	defer c.releaseAnswer()
 	defer c.endAsking()
-	return c.Tether.Run(tether.Handler{
+	return c.Control.Run(control.Handler{
 		More: func(b []byte) []byte { return c.appendMore(ctx, b) },
 		Late: func() {},
 		Frame: func(kind byte, body []byte) error {
@@ -130,16 +130,16 @@ func (c *channel) run(ctx context.Context, handle func(kind byte, body []byte) e
 
 // learnRelease reads the acceptor's first frame, before run. After an error the connection is closed.
 func (c *channel) learnRelease(ctx context.Context) error {
-	defer context.AfterFunc(ctx, c.Tether.Close)()
-	kind, _, err := c.Tether.Read()
+	defer context.AfterFunc(ctx, c.Control.Close)()
+	kind, _, err := c.Control.Read()
 	if err != nil {
-		c.Tether.Close()
+		c.Control.Close()
 		return c.explain(ctx, err)
 	}
 	c.isEarlier = kind == wire.FrameBeat
 	if c.isEarlier {
 		// An earlier release begins with a beat, which Run will not see and so cannot answer.
-		c.Tether.Send(wire.FrameEcho, nil)
+		c.Control.Send(wire.FrameEcho, nil)
 	}
 	return nil
 }

@@ -25,7 +25,7 @@ func (sh *Shared) offer(ctx context.Context, peer Peer, answered func()) error {
 	}
 	answered()
 	if c.isEarlier {
-		c.Tether.Close()
+		c.Control.Close()
 		return sh.pushTo(ctx, peer)
 	}
 

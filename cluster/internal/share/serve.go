@@ -34,7 +34,7 @@ func (s *Sharer) Serve(conn Conn) error {
 	}
 	v := &visit{channel: &channel{Conn: conn, sharer: s}, unfinished: make(map[string]*unfinished)}
 	defer v.end()
-	conn.Tether.Send(wire.FrameShare, nil)
+	conn.Control.Send(wire.FrameShare, nil)
 	return v.run(s.ctx, v.handle)
 }
 
@@ -149,7 +149,7 @@ func (v *visit) takeIfAllowed(state string, take func() error) error {
 }
 
 func (v *visit) sayTaken(taken byte) error {
-	if !v.Tether.Send(wire.FrameTaken, []byte{taken}) {
+	if !v.Control.Send(wire.FrameTaken, []byte{taken}) {
 		return errors.New("it does not read its answers")
 	}
 	return nil

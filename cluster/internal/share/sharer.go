@@ -26,7 +26,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/parley-mesh/parley/cluster/internal/tether"
+	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/budget"
@@ -62,10 +62,10 @@ type Peer struct {
 
 func (p Peer) address() wire.Instance { return wire.Instance{Name: p.Name, ID: p.Instance} }
 
-// Conn is an authenticated tether behind its FrameShare.
+// Conn is an authenticated control connection behind its FrameShare.
 type Conn struct {
-	Tether *tether.Conn
-	Peer   string // for messages
+	Control *control.Conn
+	Peer    string // for messages
 
 	// Writes reports whether the peer may write a state. It fails once the peer's certificate is invalid.
 	Writes func(state string) (bool, error)

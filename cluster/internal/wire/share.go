@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// Shared states travel over tethers that begin with FrameShare. Both ends beat.
+// Shared states travel over control connections that begin with FrameShare. Both ends beat.
 //
 //	dialer                 acceptor
 //	                       FrameShare

@@ -9,8 +9,9 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// A tether is a gossip stream that stays open: from a leaf to a home, or from a member that watches a home's leaves.
-// It begins with TetherOpening. Frames follow in both directions: length (4 bytes), kind, body.
+// A control connection is a gossip stream that stays open: from a leaf to a home, or from a member that watches a
+// home's leaves.
+// It begins with ControlOpening. Frames follow in both directions: length (4 bytes), kind, body.
 //
 //	dialer                        home
 //	FrameHello                     FrameWelcome, or FrameRefusal
@@ -39,9 +40,9 @@ const (
 // MaxFrame limits the body of a frame.
 const MaxFrame = maxState
 
-// TetherOpening returns the first bytes of a tether. It is a probe for a node that cannot exist, so an earlier
+// ControlOpening returns the first bytes of a control connection. It is a probe for a node that cannot exist, so an earlier
 // release hangs up without a warning.
-func TetherOpening(label string) []byte {
+func ControlOpening(label string) []byte {
 	return Labeled(label, Message(KindPing, "Node", "parley/tether"))
 }
 
@@ -161,7 +162,7 @@ func ParseChecked(b []byte) (Checked, error) {
 	return result(r, Checked{Member: r.name(), SeenAs: r.addr(), Outcome: byte(r.number(1))})
 }
 
-// Hello begins a tether: the time between beats in milliseconds (2), and the dialer's sized record.
+// Hello begins a control connection: the time between beats in milliseconds (2), and the dialer's sized record.
 type Hello struct {
 	Beat   time.Duration
 	Record []byte // that of a leaf asks for a home, any other for the home's leaves

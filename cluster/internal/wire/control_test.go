@@ -48,7 +48,7 @@ func formats() map[string]format {
 	}
 }
 
-func TestFormatsOfTethers(t *testing.T) {
+func TestFormatsOfFrames(t *testing.T) {
 	for name, f := range formats() {
 		b := f.value.Append(nil)
 		if got := hex.EncodeToString(b); f.hex != "" && got != f.hex {

@@ -19,8 +19,8 @@ import (
 // ErrLeaf is why memberlist gets nothing sent while the node is a leaf. It suspects nobody after a local error.
 var ErrLeaf = errors.New("left out, because this node is a leaf")
 
-// Tether is an authenticated stream that memberlist does not see. It ends with Shutdown at the latest.
-type Tether struct {
+// ControlStream is an authenticated stream that memberlist does not see. It ends with Shutdown at the latest.
+type ControlStream struct {
 	net.Conn
 	TLS       *tls.ConnectionState // nil without a gossip key
 	Context   context.Context      // ends with it
@@ -31,25 +31,25 @@ type Tether struct {
 	in *bufio.Reader // nil: Conn
 }
 
-func (t *Tether) Read(b []byte) (int, error) {
-	if t.in != nil && t.in.Buffered() > 0 {
-		return t.in.Read(b)
+func (cs *ControlStream) Read(b []byte) (int, error) {
+	if cs.in != nil && cs.in.Buffered() > 0 {
+		return cs.in.Read(b)
 	}
-	t.in = nil
-	return t.Conn.Read(b)
+	cs.in = nil
+	return cs.Conn.Read(b)
 }
 
-func newTether(s *stream) *Tether {
+func newControlStream(s *stream) *ControlStream {
 	tcp.SetKeepAlive(s.raw, net.KeepAliveConfig{}) // beats do that work, and its probes would wake a leaf between them
-	t := &Tether{Conn: s.Conn, Context: s.ctx, End: s.cancel, in: s.in}
+	cs := &ControlStream{Conn: s.Conn, Context: s.ctx, End: s.cancel, in: s.in}
 	if c, ok := s.Conn.(*tls.Conn); ok {
-		t.TLS = new(c.ConnectionState())
+		cs.TLS = new(c.ConnectionState())
 	}
-	return t
+	return cs
 }
 
-// OpenTether connects to addr within ctx, and calls connected after TCP's handshake. The result outlasts ctx.
-func (t *Transport) OpenTether(ctx context.Context, addr netip.AddrPort, connected func()) (*Tether, error) {
+// OpenControl connects to addr within ctx, and calls connected after TCP's handshake. The result outlasts ctx.
+func (t *Transport) OpenControl(ctx context.Context, addr netip.AddrPort, connected func()) (*ControlStream, error) {
 	var roundTrip time.Duration
 	conn, raw, err := t.connect(ctx, addr.String(), t.StreamTimeout, func(took time.Duration) {
 		roundTrip = took
@@ -58,17 +58,17 @@ func (t *Transport) OpenTether(ctx context.Context, addr netip.AddrPort, connect
 	if err != nil {
 		return nil, err
 	}
-	tether := newTether(t.newStream(t.ctx, conn, raw))
-	tether.RoundTrip = roundTrip
-	_, tether.Spliced = raw.(*underlay.Spliced)
+	stream := newControlStream(t.newStream(t.ctx, conn, raw))
+	stream.RoundTrip = roundTrip
+	_, stream.Spliced = raw.(*underlay.Spliced)
 	t.noteMet(ctx, conn, addr)
-	_, _ = conn.Write(wire.TetherOpening(t.Label)) // a failure shows at the first read, which may also have the reason
-	return tether, nil
+	_, _ = conn.Write(wire.ControlOpening(t.Label)) // a failure shows at the first read, which may also have the reason
+	return stream, nil
 }
 
-// beginsTether reports whether an inbound stream begins with wire.TetherOpening, which it then consumes.
-func (s *stream) beginsTether() (bool, error) {
-	opening := wire.TetherOpening(s.t.Label)
+// beginsControl reports whether an inbound stream begins with wire.ControlOpening, which it then consumes.
+func (s *stream) beginsControl() (bool, error) {
+	opening := wire.ControlOpening(s.t.Label)
 	s.in = bufio.NewReaderSize(s.Conn, wire.RequestHead)
 	_ = s.SetReadDeadline(time.Now().Add(s.t.StreamTimeout))
 	defer s.SetReadDeadline(time.Time{})

@@ -6,30 +6,30 @@ import (
 	"fmt"
 	"net/netip"
 
+	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/dial"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/cluster/internal/tether"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// This file has what all tethers share: their beginning, and the user messages that they carry.
+// This file has what all control connections share: their beginning, and the user messages that they carry.
 
-// openTether connects to the node at addr, and returns its certificate's owner if there are certificates.
-func (w *ways) openTether(ctx context.Context, addr netip.AddrPort, connected func()) (*tether.Conn, *mlnet.Tether, error) {
+// openControl connects to the node at addr, and returns its certificate's owner if there are certificates.
+func (w *ways) openControl(ctx context.Context, addr netip.AddrPort, connected func()) (*control.Conn, *mlnet.ControlStream, error) {
 	n := w.node
-	stream, err := n.transport.OpenTether(ctx, addr, connected)
+	stream, err := n.transport.OpenControl(ctx, addr, connected)
 	if err != nil {
 		if cause := endedIn(ctx, err); cause != nil {
 			return nil, nil, cause
 		}
 		return nil, nil, mlnet.Cause(n.verifier.explainHandshake(err))
 	}
-	return tether.New(stream, stream.End, n.timing.beat(), stream.RoundTrip), stream, nil
+	return control.New(stream, stream.End, n.timing.beat(), stream.RoundTrip), stream, nil
 }
 
 // greet sends the first frame to the node at addr, and returns the body of the expected answer.
-func (w *ways) greet(ctx context.Context, conn *tether.Conn, addr netip.AddrPort, kind byte, body []byte, expected byte) ([]byte, error) {
+func (w *ways) greet(ctx context.Context, conn *control.Conn, addr netip.AddrPort, kind byte, body []byte, expected byte) ([]byte, error) {
 	n := w.node
 	certificate := n.certificate()
 	_ = conn.Write(kind, body) // the read has the reason for a failure
@@ -38,7 +38,7 @@ func (w *ways) greet(ctx context.Context, conn *tether.Conn, addr netip.AddrPort
 		n.mergeRecord(body)
 		kind, body, err = conn.Read()
 	}
-	rejected, isRejected := errors.AsType[*tether.RejectedError](err)
+	rejected, isRejected := errors.AsType[*control.RejectedError](err)
 	switch {
 	case err == nil && kind == expected:
 		n.verifier.noteAccepted()
@@ -94,25 +94,25 @@ func (w *ways) sendByHome(to *roster.Record, msg []byte) error {
 	n := w.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	tethers := w.tethersTo(to)
-	if len(tethers) == 0 && n.publisher.saysLeaf() {
+	conns := w.controlConnsTo(to)
+	if len(conns) == 0 && n.publisher.saysLeaf() {
 		return dial.ErrNoHome
 	}
-	if len(tethers) == 0 {
+	if len(conns) == 0 {
 		return fmt.Errorf("no home of the leaf %s is connected", to.Name)
 	}
 	if msg[1] != wire.MsgDigests { // these are routine, and nothing waits for them
 		n.homes.checkLocked()
 	}
-	tethers[0].Send(wire.FrameMsg, wire.Addressed(to.Key, msg))
+	conns[0].Send(wire.FrameMsg, wire.Addressed(to.Key, msg))
 	return nil
 }
 
-// tethersTo returns the tethers that lead towards an instance, the best first. Node.mu is held.
-func (w *ways) tethersTo(to *roster.Record) []*tether.Conn {
-	var tethers []*tether.Conn
-	if conn := w.node.guests.tetherOf(to.Key); conn != nil {
-		tethers = append(tethers, conn)
+// controlConnsTo returns the control connections that lead towards an instance, the best first. Node.mu is held.
+func (w *ways) controlConnsTo(to *roster.Record) []*control.Conn {
+	var conns []*control.Conn
+	if conn := w.node.guests.connOf(to.Key); conn != nil {
+		conns = append(conns, conn)
 	}
-	return append(tethers, w.node.vouching.tethersTo(to.Key)...)
+	return append(conns, w.node.vouching.controlConnsTo(to.Key)...)
 }

@@ -1,6 +1,6 @@
-// Package tether runs the connections that leaves and members keep to homes: frames in both directions, and beats
+// Package control runs the connections that leaves and members keep to homes: frames in both directions, and beats
 // that show whether the other end is still there. Package wire has the bytes.
-package tether
+package control
 
 import (
 	"bufio"
@@ -36,7 +36,7 @@ type RejectedError struct{ Text string }
 
 func (e *RejectedError) Error() string { return e.Text }
 
-// Conn is one end of a tether. One goroutine calls Write and Read for the first frames, and then Run.
+// Conn is one end of a control connection. One goroutine calls Write and Read for the first frames, and then Run.
 // The other methods may be called concurrently.
 type Conn struct {
 	conn  net.Conn
@@ -60,7 +60,7 @@ type Conn struct {
 	echo      bool // one is due
 }
 
-// New returns the end of a tether on conn. Closing calls close, which must make conn's reads and writes fail.
+// New returns the end of a control connection on conn. Closing calls close, which must make conn's reads and writes fail.
 func New(conn net.Conn, close func(), beat, roundTrip time.Duration) *Conn {
 	c := &Conn{conn: conn, close: close, wake: make(chan struct{}, 1), beat: beat, roundTrip: min(roundTrip, maxRoundTrip)}
 	c.checks = make(chan struct{}, 1)
