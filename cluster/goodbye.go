@@ -31,8 +31,8 @@ func (n *Node) goodbyeTime() time.Duration {
 	limit := spreadIntervals * n.timing.gossipInterval()
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	for _, l := range n.homes.lodgings {
-		limit = max(limit, 2*l.conn.RoundTrip())
+	for _, hc := range n.homes.conns {
+		limit = max(limit, 2*hc.conn.RoundTrip())
 	}
 	return limit
 }

@@ -22,7 +22,7 @@ import (
 	"github.com/parley-mesh/parley/internal/sockerr"
 )
 
-// This file decides where a leaf lodges. It prefers the homes that it had: then neither its return from a sleep nor
+// This file chooses the homes of a leaf. A leaf prefers the homes that it had: then neither its return from a sleep nor
 // that of a thousand leaves changes what the others know about it.
 
 const (
@@ -42,7 +42,7 @@ const (
 // attemptRate bounds the attempts while every one fails at once, as without a route.
 var attemptRate = pace.Rate{Every: 250 * time.Millisecond, Burst: 8}
 
-// homes is a leaf's side of its control connections. It chooses the homes (this file), lodges at them (lodging.go), and
+// homes is a leaf's side of its control connections. It chooses the homes (this file), connects to them (homeconn.go), and
 // joins through them (leafjoin.go). Node.mu guards its fields, but for the first block.
 type homes struct {
 	node       *Node
@@ -51,17 +51,17 @@ type homes struct {
 	turns      sync.Map       // by the address of a seed; see awaitTurnAt
 	latestTrip atomic.Int64   // the round trip to the latest home
 
-	lodgings    []*lodging
+	conns       []*homeConn
 	tried       map[string]*trial // by the member's name
 	places      map[string]place  // where each home has last seen this leaf
 	lastWord    map[string]bool   // the instances that were alive when the last home was lost
 	signer      []byte            // the certificate that the Stay is signed with
-	joining     int               // calls of lodgeAtSeed under way
+	joining     int               // calls of joinAtSeed under way
 	round       int               // how often attempts have begun since homes are lacking
 	network     networkState
 	formersTurn time.Time // until when only former homes are taken, after the network has come back
 	eagerUntil  time.Time // no rest begins before
-	lodged      bool      // a home has taken this node since it became a leaf
+	admitted    bool      // a home has taken this node since it became a leaf
 }
 
 // networkState is what a leaf's attempts say of its own network. Former homes get one turn for each outage.
@@ -88,23 +88,23 @@ func (h *homes) wake() { trySend(h.wakeKeep, struct{}{}) }
 // roundTrip returns the round trip to the latest home.
 func (h *homes) roundTrip() time.Duration { return time.Duration(h.latestTrip.Load()) }
 
-// all returns the lodgings. Node.mu is held.
-func (h *homes) all() []*lodging { return slices.Clone(h.lodgings) }
+// all returns the connections to homes. Node.mu is held.
+func (h *homes) all() []*homeConn { return slices.Clone(h.conns) }
 
-// count returns the number of lodgings. Node.mu is held.
-func (h *homes) count() int { return len(h.lodgings) }
+// count returns the number of connections to homes. Node.mu is held.
+func (h *homes) count() int { return len(h.conns) }
 
 // names returns the sorted names of the homes that this leaf is connected to. Node.mu is held.
 func (h *homes) names() (names []string) {
-	for _, l := range h.lodgings {
-		names = append(names, l.name)
+	for _, hc := range h.conns {
+		names = append(names, hc.name)
 	}
 	slices.Sort(names)
 	return names
 }
 
-// isLodged reports whether a home has taken this node since it became a leaf. Node.mu is held.
-func (h *homes) isLodged() bool { return h.lodged }
+// isAdmitted reports whether a home has taken this node since it became a leaf. Node.mu is held.
+func (h *homes) isAdmitted() bool { return h.admitted }
 
 // wasLastAlive reports whether an instance was alive when the last home was lost. Node.mu is held.
 func (h *homes) wasLastAlive(key string) bool { return h.lastWord[key] }
@@ -112,18 +112,18 @@ func (h *homes) wasLastAlive(key string) bool { return h.lastWord[key] }
 // noteListed follows the whole list of a home. Node.mu is held.
 func (h *homes) noteListed() {
 	h.lastWord = nil
-	if h.node.publisher.saysLeaf() && !h.lodged {
-		h.lodged = true
-		h.node.reach.noteLodged()
+	if h.node.publisher.saysLeaf() && !h.admitted {
+		h.admitted = true
+		h.node.reach.noteAdmitted()
 	}
 	h.restEnded.Notify() // rejoin may have found this home at a seed
 	h.wake()
 }
 
-// reset forgets the lodgings when this node becomes a leaf or a member. The caller closes them. Node.mu is held.
+// reset forgets the connections to homes when this node becomes a leaf or a member. The caller closes them. Node.mu is held.
 func (h *homes) reset() {
-	h.lodged = false
-	h.lodgings = nil
+	h.admitted = false
+	h.conns = nil
 }
 
 // forgetTrials makes every member worth an attempt again. Node.mu is held.
@@ -134,13 +134,13 @@ func (h *homes) ageOf(t time.Time) time.Duration {
 	age := time.Since(t).Abs()
 	h.node.mu.RLock()
 	defer h.node.mu.RUnlock()
-	for _, l := range h.lodgings {
-		age = min(age, l.now().Sub(t).Abs())
+	for _, hc := range h.conns {
+		age = min(age, hc.now().Sub(t).Abs())
 	}
 	return age
 }
 
-// trial holds the attempts to lodge at one member.
+// trial holds the attempts to connect to one member.
 type trial struct {
 	member   *roster.Record // as it was last
 	next     time.Time      // not before
@@ -237,7 +237,7 @@ func (h *homes) untilNextTrial() time.Duration {
 	n := h.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	if slices.ContainsFunc(h.lodgings, func(l *lodging) bool { return l.conn.IsLate() }) {
+	if slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return hc.conn.IsLate() }) {
 		return n.timing.beat() // nothing tells of its echo
 	}
 	pause := n.timing.rhythm.Until(reloadInterval) // the policy may allow other homes by then
@@ -255,44 +255,44 @@ func (h *homes) areLacking() bool {
 	n := h.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !n.publisher.saysLeaf() || !h.lodged {
+	if !n.publisher.saysLeaf() || !h.admitted {
 		return false
 	}
 	if h.network == networkBack && h.isOnline() {
 		h.network = networkUp
 	}
-	kept := slices.DeleteFunc(slices.Clone(h.lodgings), func(l *lodging) bool { return !h.isGood(l) || !l.listed })
+	kept := slices.DeleteFunc(slices.Clone(h.conns), func(hc *homeConn) bool { return !h.isGood(hc) || !hc.listed })
 	if len(kept) < h.wanted() {
 		return true
 	}
 	late := false
-	for _, l := range h.lodgings {
-		if l.conn.IsLate() {
+	for _, hc := range h.conns {
+		if hc.conn.IsLate() {
 			late = true
-		} else if !slices.Contains(kept[:h.wanted()], l) {
-			l.conn.Close()
+		} else if !slices.Contains(kept[:h.wanted()], hc) {
+			hc.conn.Close()
 		}
 	}
 	clear(h.tried)
 	return late
 }
 
-// isGood reports whether the leaf is content with a lodging. Node.mu is held.
-func (h *homes) isGood(l *lodging) bool {
-	home := h.node.table.Current(l.name)
-	return !l.makeshift && !l.conn.IsLate() && (home == nil || home.Status != roster.Left)
+// isGood reports whether the leaf is content with a home. Node.mu is held.
+func (h *homes) isGood(hc *homeConn) bool {
+	home := h.node.table.Current(hc.name)
+	return !hc.temporary && !hc.conn.IsLate() && (home == nil || home.Status != roster.Left)
 }
 
 // isOnline reports whether some home answers. n.mu is held.
 func (h *homes) isOnline() bool {
-	return slices.ContainsFunc(h.lodgings, func(l *lodging) bool { return !l.conn.IsLate() })
+	return slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return !hc.conn.IsLate() })
 }
 
 // missing returns how many further attempts the leaf should make now. Node.mu is held.
 func (h *homes) missing() (missing int, underWay bool) {
 	missing = h.wanted()
-	for _, l := range h.lodgings {
-		if h.isGood(l) {
+	for _, hc := range h.conns {
+		if h.isGood(hc) {
 			missing--
 		}
 	}
@@ -329,11 +329,11 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 	started := false
 	for _, r := range candidates {
 		t := h.trialOf(r)
-		connected := slices.ContainsFunc(h.lodgings, func(l *lodging) bool { return l.name == r.Name && !l.conn.IsLate() })
+		connected := slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return hc.name == r.Name && !hc.conn.IsLate() })
 		if missing <= 0 || connected || t.isUnderWay() || time.Now().Before(t.next) {
 			continue
 		}
-		if !n.limiter.Allow("lodge", attemptRate) {
+		if !n.limiter.Allow("home attempt", attemptRate) {
 			return true
 		}
 		h.tried[r.Name] = t
@@ -352,8 +352,8 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 		return true
 	}
 	if missing > 0 { // no better member takes this leaf
-		for _, l := range h.lodgings {
-			l.makeshift = false
+		for _, hc := range h.conns {
+			hc.temporary = false
 		}
 	}
 	h.updateStay(stayWithoutLost)
@@ -390,14 +390,14 @@ func compareBool(a, b bool) int {
 	return -1
 }
 
-// tryHome makes one attempt to lodge at r, and records its result in t. online says whether another home answers.
+// tryHome makes one attempt to connect to r, and records its result in t. online says whether another home answers.
 func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, online bool) {
 	n := h.node
 	dialing, cancel := mlnet.WithinTrips(ctx, attemptTime, exchangeTrips)
 	defer cancel()
 	connected := false
 	isFormer := slices.Contains(n.record(n.key).Stay.Homes, r.Name)
-	_, err := h.lodge(n.ways.withProbeOf(dialing, r), n.ways.Addr(r), func() {
+	_, err := h.connect(n.ways.withProbeOf(dialing, r), n.ways.Addr(r), func() {
 		mlnet.Prolong(dialing, n.timing.streamTimeout())
 		n.mu.Lock()
 		defer n.mu.Unlock()
@@ -462,4 +462,4 @@ func (h *homes) latestFailure() (err error) {
 }
 
 // isHomeless reports whether this node is a leaf that hears of no other node. Node.mu is held.
-func (h *homes) isHomeless() bool { return h.node.publisher.saysLeaf() && len(h.lodgings) == 0 }
+func (h *homes) isHomeless() bool { return h.node.publisher.saysLeaf() && len(h.conns) == 0 }

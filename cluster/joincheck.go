@@ -17,7 +17,7 @@ func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort) error {
 	n := j.node
 	switch {
 	case n.isLeaf():
-		return n.homes.lodgeAtSeed(ctx, addr)
+		return n.homes.joinAtSeed(ctx, addr)
 	case !n.reach.needsCheck():
 		// This node has been dialed back before, or is in a cluster already.
 		return j.exchangeAndAwaitLeaves(ctx, addr)

@@ -375,8 +375,8 @@ func TestHomeIsNoOpenRelay(t *testing.T) {
 func (s *guardSite) tellAs(home string, n *Node, entry wire.Entry) {
 	s.t.Helper()
 	n.mu.RLock()
-	at := slices.IndexFunc(n.vouching.sources, func(from *source) bool { return from.name == home })
-	from := n.vouching.sources[at]
+	at := slices.IndexFunc(n.vouching.conns, func(from *homeConn) bool { return from.name == home })
+	from := n.vouching.conns[at]
 	n.mu.RUnlock()
 	n.vouching.takeEntry(from, entry)
 }
@@ -619,8 +619,8 @@ func TestPolicySaysWhoIsAHome(t *testing.T) {
 			s.setFile(identity.FilePolicy, onlyHome1, s.a)
 			time.Sleep(time.Minute)
 			s.wantHomes(s.a, "home1")
-			if _, err := s.a.homes.lodge(t.Context(), s.home2.address(), func() {}); err == nil || !strings.Contains(err.Error(), "policy") {
-				t.Errorf("lodging at home2: %v", err)
+			if _, err := s.a.homes.connect(t.Context(), s.home2.address(), func() {}); err == nil || !strings.Contains(err.Error(), "policy") {
+				t.Errorf("connecting to home2: %v", err)
 			}
 		})
 	})

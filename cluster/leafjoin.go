@@ -13,8 +13,8 @@ import (
 
 // This file is the join of a leaf: its first home is a seed, or a member that the seed names.
 
-// lodgeAtSeed is a leaf's state exchange. It returns when the leaf has the member list.
-func (h *homes) lodgeAtSeed(ctx context.Context, seed netip.AddrPort) error {
+// joinAtSeed is a leaf's state exchange. It returns when the leaf has the member list.
+func (h *homes) joinAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	n := h.node
 	release, err := h.awaitTurnAt(ctx, seed)
 	if err != nil {
@@ -22,36 +22,36 @@ func (h *homes) lodgeAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	}
 	defer release()
 	n.mu.RLock()
-	lodged := h.lodged
+	admitted := h.admitted
 	n.mu.RUnlock()
-	if lodged && len(h.candidatesAt(seed)) > 0 {
+	if admitted && len(h.candidatesAt(seed)) > 0 {
 		// keep dials the listed members, and a second connection would replace its own.
 		return h.awaitKnownSeed(ctx, seed)
 	}
 	n.mu.Lock()
 	h.joining++
 	n.mu.Unlock()
-	defer h.endLodgeAtSeed()
-	var l *lodging
+	defer h.endJoinAtSeed()
+	var hc *homeConn
 	err = n.joiner.tryWithOthers(ctx, seed, func(addr netip.AddrPort) (err error) {
 		mlnet.Prolong(ctx, attemptTime)
-		l, err = h.lodge(ctx, addr, func() {})
+		hc, err = h.connect(ctx, addr, func() {})
 		return err
 	})
 	if errors.Is(err, ErrHungUp) {
 		return errSeedKnowsNoLeaves
 	}
 	if err == nil {
-		err = h.awaitList(ctx, l)
+		err = h.awaitList(ctx, hc)
 	}
 	if err == nil {
-		h.spreadFromSeed(l)
+		h.spreadFromSeed(hc)
 	}
 	return err
 }
 
-// awaitTurnAt keeps a join and a round of rejoin from lodging at one seed together. A home takes a second connection of an
-// instance in place of the first, so on a far link each would end the other's.
+// awaitTurnAt keeps a join and a round of rejoin from connecting to one seed together. A home takes a second connection
+// of an instance in place of the first, so on a far link each would end the other's.
 func (h *homes) awaitTurnAt(ctx context.Context, seed netip.AddrPort) (release func(), err error) {
 	done := make(chan struct{})
 	for {
@@ -87,12 +87,12 @@ func (h *homes) awaitKnownSeed(ctx context.Context, seed netip.AddrPort) error {
 	return nil
 }
 
-// endLodgeAtSeed makes a member again of a node that no seed has taken as a leaf. Its next join begins with a check.
-func (h *homes) endLodgeAtSeed() {
+// endJoinAtSeed makes a member again of a node that no seed has taken as a leaf. Its next join begins with a check.
+func (h *homes) endJoinAtSeed() {
 	n := h.node
 	_ = n.publisher.update("cease to be a leaf", func() error { // fails only if the node is stopping
 		h.joining--
-		if h.joining > 0 || h.lodged || n.settings.Leaf == LeafAlways {
+		if h.joining > 0 || h.admitted || n.settings.Leaf == LeafAlways {
 			// Another seed may still take this leaf, one has, or the node may not be a member.
 			return nil
 		}
@@ -108,13 +108,13 @@ type hungUpError struct{ text string }
 func (e *hungUpError) Error() string { return e.text }
 func (e *hungUpError) Unwrap() error { return ErrHungUp }
 
-// awaitList waits until some home has sent the whole member list, and for as long as the list of l keeps coming.
-func (h *homes) awaitList(ctx context.Context, l *lodging) error {
+// awaitList waits until some home has sent the whole member list, and for as long as the list of hc keeps coming.
+func (h *homes) awaitList(ctx context.Context, hc *homeConn) error {
 	for {
 		h.node.mu.RLock()
 		changed := h.node.vouching.nextChange()
-		listed := slices.ContainsFunc(h.lodgings, func(l *lodging) bool { return l.listed })
-		lost := l != nil && len(h.lodgings) == 0
+		listed := slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return hc.listed })
+		lost := hc != nil && len(h.conns) == 0
 		h.node.mu.RUnlock()
 		switch {
 		case listed:
@@ -122,7 +122,7 @@ func (h *homes) awaitList(ctx context.Context, l *lodging) error {
 		case lost:
 			// The home has hung up before the end of its list.
 			return ErrHungUp
-		case l != nil: // its connection ends if nothing arrives
+		case hc != nil: // its connection ends if nothing arrives
 			mlnet.Prolong(ctx, 2*attemptGap)
 		}
 		select {
@@ -134,14 +134,14 @@ func (h *homes) awaitList(ctx context.Context, l *lodging) error {
 	}
 }
 
-// spreadFromSeed marks the lodging at a seed for replacement, unless the leaf would have chosen it anyway. Otherwise
+// spreadFromSeed marks the connection to a seed for replacement, unless the leaf would have chosen it anyway. Otherwise
 // the seed would be a home of all leaves.
-func (h *homes) spreadFromSeed(l *lodging) {
+func (h *homes) spreadFromSeed(hc *homeConn) {
 	n := h.node
 	candidates := slices.DeleteFunc(h.candidates(), func(r *roster.Record) bool { return !r.Alive() })
-	rank := slices.IndexFunc(candidates, func(r *roster.Record) bool { return r.Name == l.name })
+	rank := slices.IndexFunc(candidates, func(r *roster.Record) bool { return r.Name == hc.name })
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	l.makeshift = rank >= wantedHomes && !n.settings.Observer
+	hc.temporary = rank >= wantedHomes && !n.settings.Observer
 	h.wake()
 }

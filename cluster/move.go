@@ -183,7 +183,7 @@ func (re *reach) isReachable() bool {
 	n := re.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	return re.standing == dialable || n.homes.isLodged()
+	return re.standing == dialable || n.homes.isAdmitted()
 }
 
 // noteMove closes the connections with other sites, which know this node by an address that it has lost. Those

@@ -78,7 +78,7 @@ func (h *homes) beforeRestLocked(next time.Time) time.Time {
 	return next
 }
 
-func (h *homes) hasLostAllLocked() bool { return h.lodged && h.isHomeless() }
+func (h *homes) hasLostAllLocked() bool { return h.admitted && h.isHomeless() }
 
 // isResting reports whether this node is a leaf in one of the two cases, and no longer eager.
 func (h *homes) isResting() bool {

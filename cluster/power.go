@@ -53,7 +53,7 @@ func (t *timing) controlPace() control.Pace {
 
 // checkLocked has a leaf that saves power find out now whether its homes still answer.
 func (h *homes) checkLocked() {
-	for _, l := range h.lodgings {
-		l.conn.Check()
+	for _, hc := range h.conns {
+		hc.conn.Check()
 	}
 }

@@ -83,17 +83,17 @@ func (re *reach) mayStandIn(from netip.Addr) bool {
 func (re *reach) findDialable() *testimony {
 	n := re.node
 	n.mu.RLock()
-	lodgings := n.homes.all()
+	homes := n.homes.all()
 	judge := n.table.Current(re.judge)
 	n.mu.RUnlock()
 	var asked []netip.AddrPort
-	for _, l := range lodgings {
-		if !re.isDialedBy(l) {
+	for _, hc := range homes {
+		if !re.isDialedBy(hc) {
 			return nil
 		}
-		asked = append(asked, l.addr)
+		asked = append(asked, hc.addr)
 	}
-	if len(asked) > 0 && judge.Alive() && !judge.Leaf && !slices.ContainsFunc(lodgings, func(l *lodging) bool { return l.name == judge.Name }) {
+	if len(asked) > 0 && judge.Alive() && !judge.Leaf && !slices.ContainsFunc(homes, func(hc *homeConn) bool { return hc.name == judge.Name }) {
 		// The member whose failed dial made a leaf of this node is no home, and must agree too.
 		asked = append(asked, n.ways.AwaitAddr(n.ctx, judge))
 	}
@@ -111,11 +111,11 @@ func (re *reach) findDialable() *testimony {
 }
 
 // isDialedBy reports whether a dial of a home arrives. It costs no handshake, which suits the many leaves that stay so.
-func (re *reach) isDialedBy(l *lodging) bool {
-	if seen := l.place.seenAs; re.mayMap() && re.isPlausible(l.addr, seen) && re.checkOverControl(l.conn, re.withPort(seen)) {
+func (re *reach) isDialedBy(hc *homeConn) bool {
+	if seen := hc.place.seenAs; re.mayMap() && re.isPlausible(hc.addr, seen) && re.checkOverControl(hc.conn, re.withPort(seen)) {
 		return true
 	}
-	return !re.advertisesLoopbackTo(l.addr) && re.checkOverControl(l.conn, re.localAddr())
+	return !re.advertisesLoopbackTo(hc.addr) && re.checkOverControl(hc.conn, re.localAddr())
 }
 
 // becomeMember ends this node's time as a leaf, and reports whether it has. t is nil if no member has dialed back.

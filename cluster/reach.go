@@ -18,7 +18,7 @@ import (
 //	joincheck.go the first check; deaf.go repeats it for a member, and promotion.go for a leaf
 //	addresses.go the addresses that this node signs
 //	leafjoin.go  the join of a leaf
-//	homes.go     a leaf chooses and keeps its homes; lodging.go is one of them
+//	homes.go     a leaf chooses and keeps its homes; homeconn.go is one of them
 //	outage.go    a leaf without a network
 //	power.go     a leaf that saves power
 //	guests.go    a home admits and serves its leaves
@@ -239,7 +239,7 @@ func (re *reach) mappingOfLocked(t *testimony) mapping {
 // errOverruled ends a change to a leaf that a dial back or a move has overtaken.
 var errOverruled = errors.New("the check is out of date")
 
-// becomeLeaf lodges this node at the witness that could not dial it. It returns a [*DialBackError] if the node
+// becomeLeaf makes this node a leaf of the witness that could not dial it. It returns a [*DialBackError] if the node
 // cannot be a leaf.
 func (re *reach) becomeLeaf(ctx context.Context, f *failure, as standing) error {
 	n := re.node
@@ -273,7 +273,7 @@ func (re *reach) becomeLeaf(ctx context.Context, f *failure, as standing) error 
 	case why.NoLeaf != nil:
 		return why
 	}
-	err = n.homes.lodgeAtSeed(ctx, f.at)
+	err = n.homes.joinAtSeed(ctx, f.at)
 	if refused, ok := errors.AsType[*refusedError](err); ok && refused.isLasting() {
 		why.NoLeaf = refused
 		return why
@@ -281,9 +281,9 @@ func (re *reach) becomeLeaf(ctx context.Context, f *failure, as standing) error 
 	return err
 }
 
-// noteLodged follows the first member list of a leaf. It says so, and starts the checks that may make a member of it.
+// noteAdmitted follows the first member list of a leaf. It says so, and starts the checks that may make a member of it.
 // Node.mu is held.
-func (re *reach) noteLodged() {
+func (re *reach) noteAdmitted() {
 	n := re.node
 	switch {
 	case n.settings.Leaf == LeafAlways: // Start has said it
@@ -314,7 +314,7 @@ func (re *reach) setLeaf(leaf bool) error {
 	}
 	n.guests.dropAll()
 	n.homes.reset()
-	n.vouching.dropSources()
+	n.vouching.dropConns()
 	for _, r := range slices.Collect(n.table.All()) {
 		n.vouching.updateWatch(r)
 		if n.vouching.isVouchedFor(r) {

@@ -119,7 +119,7 @@ func (t *trustee) SetGossipKeys(primary trust.GossipKey, others [][]byte) {
 func (t *trustee) LastHeard() time.Time {
 	t.n.mu.RLock()
 	defer t.n.mu.RUnlock()
-	if len(t.n.homes.lodgings) > 0 { // a silent home is given up
+	if len(t.n.homes.conns) > 0 { // a silent home is given up
 		return time.Now()
 	}
 	return time.Unix(t.n.transport.Heard.Load(), 0)
@@ -218,8 +218,8 @@ func (h *homes) seekSecondOpinion() {
 	n := h.node
 	var home string
 	n.mu.RLock()
-	if len(h.lodgings) == 1 {
-		home = h.lodgings[0].name
+	if len(h.conns) == 1 {
+		home = h.conns[0].name
 	}
 	n.mu.RUnlock()
 	if home == "" || !n.limiter.Allow("lone home", opinionsOfLoneHome) {

@@ -26,12 +26,12 @@ import (
 // instances, from either of its homes, so one of them can neither hide a member nor call it failed.
 type vouching struct {
 	node      *Node
-	sources   []*source
+	conns     []*homeConn
 	watches   map[string]*homeWatch         // by the home's key
 	unvouched map[string]int                // the instances in their grace time, and how many steps of it have passed
 	listening map[string]context.CancelFunc // the instances that are judged by their own signs of life
 	failing   bool                          // failUnvouched runs
-	changed   await.Notifier                // a source has sent its list, or has ended
+	changed   await.Notifier                // a home has sent its list, or its connection has ended
 }
 
 func newVouching(n *Node) *vouching {
@@ -43,15 +43,15 @@ func newVouching(n *Node) *vouching {
 	}
 }
 
-// nextChange returns a channel that is closed when a source has sent its list, or has ended.
+// nextChange returns a channel that is closed when a home has sent its list, or its connection has ended.
 func (v *vouching) nextChange() <-chan struct{} { return v.changed.Next() }
 
 // noteChange closes that channel.
 func (v *vouching) noteChange() { v.changed.Notify() }
 
-// source is a control connection to a home, of a leaf or of a watching member.
+// homeConn is a control connection to a home, of a leaf or of a watching member.
 // Node.mu guards its fields, but for the first block.
-type source struct {
+type homeConn struct {
 	name string
 	addr netip.AddrPort
 	conn *control.Conn
@@ -60,23 +60,28 @@ type source struct {
 	vouches map[string]bool           // by key
 	claimed map[string]*roster.Record // what the leaf held to be alive at its FrameFollow, and has had no entry since
 	listed  bool                      // the whole list has arrived
+
+	// Only a leaf uses this block.
+	place     place
+	record    []byte // this node's, as the home has it
+	temporary bool   // see spreadFromSeed
 }
 
 // grace is how long an instance stays alive without a home's word. A leaf finds another home in that time.
 func (v *vouching) grace() time.Duration { return 3 * v.node.timing.beat() / 2 }
 
 // follow returns the FrameFollow of a leaf. Node.mu is held.
-func (v *vouching) follow(s *source) *wire.Follow {
+func (v *vouching) follow(hc *homeConn) *wire.Follow {
 	n := v.node
 	follow := &wire.Follow{Sums: bucketSums(n.table, n.key)}
-	s.claimed = make(map[string]*roster.Record)
+	hc.claimed = make(map[string]*roster.Record)
 	for r := range n.table.All() {
 		switch {
 		case !isFed(r, n.key) || r.Status == roster.Left:
 			// It is in no sum, so the home assumes nothing about it.
 		case r.Alive() || n.homes.wasLastAlive(r.Key) && r.CertificateErr == nil:
 			// What has failed only for lack of a home counts as alive, so the home need not send it again.
-			s.claimed[r.Key] = r
+			hc.claimed[r.Key] = r
 		default:
 			follow.Failed = append(follow.Failed, r.Instance)
 		}
@@ -85,7 +90,7 @@ func (v *vouching) follow(s *source) *wire.Follow {
 }
 
 // handleFrame takes a frame on a control connection that this node has dialed.
-func (v *vouching) handleFrame(s *source, kind byte, body []byte) error {
+func (v *vouching) handleFrame(hc *homeConn, kind byte, body []byte) error {
 	switch kind {
 	case wire.FrameMsg:
 		v.handleMsg(body)
@@ -94,9 +99,9 @@ func (v *vouching) handleFrame(s *source, kind byte, body []byte) error {
 		if err != nil {
 			return err
 		}
-		v.takeEntry(s, entry)
+		v.takeEntry(hc, entry)
 	case wire.FrameListed:
-		v.takeListed(s, wire.ParseListed(body))
+		v.takeListed(hc, wire.ParseListed(body))
 	case wire.FrameKey:
 		v.node.homes.noteKey(string(body))
 	case wire.FrameState:
@@ -109,24 +114,24 @@ func (v *vouching) handleFrame(s *source, kind byte, body []byte) error {
 var listAgainRate = pace.Rate{Every: 10 * time.Minute, Burst: 1}
 
 // takeEntry verifies and applies a home's word about one instance.
-func (v *vouching) takeEntry(s *source, entry wire.Entry) {
+func (v *vouching) takeEntry(hc *homeConn, entry wire.Entry) {
 	n := v.node
 	r, stay, err := v.verifyEntry(entry)
 	if err != nil {
-		n.quiet.Warn("rejected what a home says about a node", "home", s.name, "err", err)
+		n.quiet.Warn("rejected what a home says about a node", "home", hc.name, "err", err)
 		entry.Alive = false
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !slices.Contains(v.sources, s) || entry.Key == n.key {
+	if !slices.Contains(v.conns, hc) || entry.Key == n.key {
 		// The connection was dropped while the entry was verified, or the entry is about this node.
 		return
 	}
-	delete(s.claimed, entry.Key)
-	delete(s.vouches, entry.Key)
+	delete(hc.claimed, entry.Key)
+	delete(hc.vouches, entry.Key)
 	r = cmp.Or(r, n.table.Get(entry.Key))
-	if r == nil && entry.Alive && n.limiter.Allow("list again "+s.name, listAgainRate) {
-		s.conn.Close() // this node has forgotten the record sooner than the home; the next connection compares the lists
+	if r == nil && entry.Alive && n.limiter.Allow("list again "+hc.name, listAgainRate) {
+		hc.conn.Close() // this node has forgotten the record sooner than the home; the next connection compares the lists
 	}
 	if r == nil || !v.isVouchedFor(r) {
 		// There is no record to apply the word to, or the instance is a member, which memberlist judges.
@@ -134,12 +139,12 @@ func (v *vouching) takeEntry(s *source, entry wire.Entry) {
 	}
 	n.conflicts.noteOwnName(r)
 	if n.publisher.saysLeaf() {
-		v.takeEntryAsLeaf(s, r, entry)
+		v.takeEntryAsLeaf(hc, r, entry)
 	} else {
-		v.takeEntryAsMember(s, r, entry.Alive, stay)
+		v.takeEntryAsMember(hc, r, entry.Alive, stay)
 	}
 	if !n.table.Get(r.Key).Alive() { // also if it was rejected, so that a home cannot fill the map
-		delete(s.vouches, r.Key)
+		delete(hc.vouches, r.Key)
 	}
 }
 
@@ -166,7 +171,7 @@ func (v *vouching) verifyEntry(entry wire.Entry) (r *roster.Record, stay wire.St
 }
 
 // takeEntryAsMember applies a home's word about its guest r. Node.mu is held.
-func (v *vouching) takeEntryAsMember(s *source, r *roster.Record, alive bool, stay wire.Stay) {
+func (v *vouching) takeEntryAsMember(hc *homeConn, r *roster.Record, alive bool, stay wire.Stay) {
 	if known := v.node.table.Get(r.Key); known != nil && known.Stay.Number > stay.Number {
 		// Another home has brought a newer list, which may no longer name this one.
 		stay = known.Stay
@@ -175,8 +180,8 @@ func (v *vouching) takeEntryAsMember(s *source, r *roster.Record, alive bool, st
 	case r.Leaving:
 		// The leaf has signed its goodbye, so any home may bring it.
 		v.vouch(r)
-	case alive && slices.Contains(stay.Homes, s.name):
-		s.vouches[r.Key] = true
+	case alive && slices.Contains(stay.Homes, hc.name):
+		hc.vouches[r.Key] = true
 		v.vouch(r.WithStay(stay))
 		v.applyStay(r.Key, stay)
 	default:
@@ -186,13 +191,13 @@ func (v *vouching) takeEntryAsMember(s *source, r *roster.Record, alive bool, st
 }
 
 // takeEntryAsLeaf applies a home's word about r. The home has waited for the grace time already. Node.mu is held.
-func (v *vouching) takeEntryAsLeaf(s *source, r *roster.Record, entry wire.Entry) {
+func (v *vouching) takeEntryAsLeaf(hc *homeConn, r *roster.Record, entry wire.Entry) {
 	n := v.node
 	stay := wire.Stay{Homes: entry.Homes}
 	known := n.table.Get(r.Key)
 	switch {
 	case entry.Alive || r.Leaving:
-		s.vouches[r.Key] = true
+		hc.vouches[r.Key] = true
 		v.vouch(r.WithStay(stay))
 	case v.hasVoucher(r.Key):
 		// Another home still holds it alive, and one is enough.
@@ -216,22 +221,22 @@ func (v *vouching) takeEntryAsLeaf(s *source, r *roster.Record, entry wire.Entry
 }
 
 // takeListed follows the last entry of the whole list. The home agrees with the leaf's claims in the equal buckets.
-func (v *vouching) takeListed(s *source, equal uint64) {
+func (v *vouching) takeListed(hc *homeConn, equal uint64) {
 	n := v.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if s.listed || !slices.Contains(v.sources, s) {
+	if hc.listed || !slices.Contains(v.conns, hc) {
 		// The home repeats itself, or its connection was dropped meanwhile.
 		return
 	}
-	for key, r := range s.claimed {
+	for key, r := range hc.claimed {
 		if now := n.table.Get(key); now != nil && equal&(1<<bucketOf(r)) != 0 {
-			s.vouches[key] = true
+			hc.vouches[key] = true
 			v.vouch(now)
 		}
 	}
-	s.claimed = nil
-	s.listed = true
+	hc.claimed = nil
+	hc.listed = true
 	n.homes.noteListed()
 	v.changed.Notify()
 }
@@ -269,10 +274,10 @@ func (v *vouching) applyStay(key string, stay wire.Stay) {
 		return
 	}
 	n.store(known.WithStay(stay))
-	for _, s := range v.sources {
-		if !slices.Contains(stay.Homes, s.name) {
+	for _, hc := range v.conns {
+		if !slices.Contains(stay.Homes, hc.name) {
 			// A former home cannot keep the leaf alive.
-			delete(s.vouches, key)
+			delete(hc.vouches, key)
 		}
 	}
 	if stay.Moves != known.Stay.Moves && known.Stay.Number != 0 && !known.Observer {
@@ -283,7 +288,7 @@ func (v *vouching) applyStay(key string, stay wire.Stay) {
 
 // hasVoucher reports whether some home vouches for an instance now. Node.mu is held.
 func (v *vouching) hasVoucher(key string) bool {
-	return v.node.guests.vouchesFor(key) || slices.ContainsFunc(v.sources, func(s *source) bool { return s.vouches[key] })
+	return v.node.guests.vouchesFor(key) || slices.ContainsFunc(v.conns, func(hc *homeConn) bool { return hc.vouches[key] })
 }
 
 // failUnlessVouched lists a live instance as failed after the grace time, unless a home vouches for it by then.
@@ -322,21 +327,21 @@ func (v *vouching) failUnvouched() {
 	}
 }
 
-// addSource begins to take the word of a home. Node.mu is held.
-func (v *vouching) addSource(s *source) { v.sources = append(v.sources, s) }
+// addConn begins to take the word of a home. Node.mu is held.
+func (v *vouching) addConn(hc *homeConn) { v.conns = append(v.conns, hc) }
 
 // controlConnsTo returns the connections to the homes that can pass a user message on to an instance, the late ones last.
 // Node.mu is held.
 func (v *vouching) controlConnsTo(key string) []*control.Conn {
 	var prompt, late []*control.Conn
-	for _, s := range v.sources {
+	for _, hc := range v.conns {
 		switch {
-		case !v.node.publisher.saysLeaf() && !s.vouches[key]:
+		case !v.node.publisher.saysLeaf() && !hc.vouches[key]:
 			// A home passes a member's messages only to its own leaves.
-		case s.conn.IsLate():
-			late = append(late, s.conn)
+		case hc.conn.IsLate():
+			late = append(late, hc.conn)
 		default:
-			prompt = append(prompt, s.conn)
+			prompt = append(prompt, hc.conn)
 		}
 	}
 	return append(prompt, late...)
@@ -344,33 +349,33 @@ func (v *vouching) controlConnsTo(key string) []*control.Conn {
 
 // hangUp closes the connections to all homes, which their owners then make anew. Node.mu is held.
 func (v *vouching) hangUp() {
-	for _, s := range v.sources {
-		s.conn.Close()
+	for _, hc := range v.conns {
+		hc.conn.Close()
 	}
 }
 
 // hangUpOn is hangUp for one home.
 func (v *vouching) hangUpOn(name string) {
-	for _, s := range v.sources {
-		if s.name == name {
-			s.conn.Close()
+	for _, hc := range v.conns {
+		if hc.name == name {
+			hc.conn.Close()
 		}
 	}
 }
 
-// dropSource closes a control connection, and ends its word. Node.mu is held.
-func (v *vouching) dropSource(s *source) {
-	s.conn.Close()
-	v.sources = slices.DeleteFunc(v.sources, func(other *source) bool { return other == s })
-	for key := range s.vouches {
+// dropConn closes a control connection, and ends its word. Node.mu is held.
+func (v *vouching) dropConn(hc *homeConn) {
+	hc.conn.Close()
+	v.conns = slices.DeleteFunc(v.conns, func(other *homeConn) bool { return other == hc })
+	for key := range hc.vouches {
 		v.failUnlessVouched(key)
 	}
 }
 
-// dropSources closes all control connections that this node has dialed. Node.mu is held.
-func (v *vouching) dropSources() {
-	for _, s := range slices.Clone(v.sources) {
-		v.dropSource(s)
+// dropConns closes all control connections that this node has dialed. Node.mu is held.
+func (v *vouching) dropConns() {
+	for _, hc := range slices.Clone(v.conns) {
+		v.dropConn(hc)
 	}
 	v.changed.Notify()
 }
@@ -381,9 +386,9 @@ func (v *vouching) homesOf(leaf *roster.Record) (homes []dial.Home) {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	n.homes.checkLocked()
-	for _, s := range v.sources {
-		if n.publisher.saysLeaf() || s.vouches[leaf.Key] {
-			homes = append(homes, dial.Home{Name: s.name, RoundTrip: s.conn.RoundTrip(), Late: s.conn.IsLate()})
+	for _, hc := range v.conns {
+		if n.publisher.saysLeaf() || hc.vouches[leaf.Key] {
+			homes = append(homes, dial.Home{Name: hc.name, RoundTrip: hc.conn.RoundTrip(), Late: hc.conn.IsLate()})
 		}
 	}
 	return homes
@@ -394,19 +399,19 @@ func (v *vouching) timeAt(member string) time.Time {
 	n := v.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	for _, s := range v.sources {
-		if s.name == member {
-			return s.now()
+	for _, hc := range v.conns {
+		if hc.name == member {
+			return hc.now()
 		}
 	}
-	if n.publisher.saysLeaf() && len(v.sources) > 0 {
-		return v.sources[0].now()
+	if n.publisher.saysLeaf() && len(v.conns) > 0 {
+		return v.conns[0].now()
 	}
 	return time.Now()
 }
 
 // sayHello connects to a home, as its leaf or to watch it. It returns the home's name.
-func (v *vouching) sayHello(ctx context.Context, addr netip.AddrPort, connected func()) (*source, wire.Welcome, error) {
+func (v *vouching) sayHello(ctx context.Context, addr netip.AddrPort, connected func()) (*homeConn, wire.Welcome, error) {
 	n := v.node
 	conn, stream, err := n.ways.openControl(ctx, addr, connected)
 	if err != nil {
@@ -442,7 +447,7 @@ func (v *vouching) sayHello(ctx context.Context, addr netip.AddrPort, connected 
 	}
 	welcomed := time.Now()
 	now := func() time.Time { return welcome.Time.Add(time.Since(welcomed)) } // setting this host's clock changes nothing
-	return &source{name: home.Name, addr: addr, conn: conn, now: now, vouches: make(map[string]bool)}, welcome, nil
+	return &homeConn{name: home.Name, addr: addr, conn: conn, now: now, vouches: make(map[string]bool)}, welcome, nil
 }
 
 // handleMsg takes a FrameMsg at the end of its way.

@@ -13,11 +13,11 @@ import (
 
 // A member keeps a control connection to each live home. It learns the home's leaves there, and sends them user messages.
 
-// homeWatch is a member's interest in one instance that is a home. Node.mu guards it.
+// homeWatch is the task that keeps a member connected to one home. Node.mu guards it.
 type homeWatch struct {
 	stop   context.CancelFunc
-	source *source // nil between two connections
-	failed bool    // an attempt has
+	conn   *homeConn // nil between two connections
+	failed bool      // an attempt has
 }
 
 // updateWatch starts or ends the watch of an instance after its record has changed. Node.mu is held.
@@ -43,7 +43,7 @@ func (v *vouching) watchHome(ctx context.Context, key string, w *homeWatch) {
 	pauses := await.Backoff{Min: 100 * time.Millisecond, Max: n.timing.beat()}
 	for {
 		begun := time.Now()
-		err := v.runWatch(ctx, key, w)
+		err := v.connectAsWatcher(ctx, key, w)
 		n.mu.Lock()
 		w.failed = true
 		v.changed.Notify()
@@ -59,8 +59,8 @@ func (v *vouching) watchHome(ctx context.Context, key string, w *homeWatch) {
 	}
 }
 
-// runWatch serves one control connection to a home.
-func (v *vouching) runWatch(ctx context.Context, key string, w *homeWatch) error {
+// connectAsWatcher serves one control connection to a home.
+func (v *vouching) connectAsWatcher(ctx context.Context, key string, w *homeWatch) error {
 	n := v.node
 	home := n.record(key)
 	if home == nil || !n.verifier.mayBeHome(home) {
@@ -70,13 +70,13 @@ func (v *vouching) runWatch(ctx context.Context, key string, w *homeWatch) error
 	dialing, cancel := mlnet.WithinTrips(ctx, n.timing.scaled(attemptTime), exchangeTrips)
 	defer cancel()
 	connected := false
-	s, _, err := v.sayHello(n.ways.withDialOf(dialing, home), n.ways.Addr(home), func() {
+	hc, _, err := v.sayHello(n.ways.withDialOf(dialing, home), n.ways.Addr(home), func() {
 		connected = true
 		mlnet.Prolong(dialing, n.timing.streamTimeout())
 	})
-	if err == nil && s.name != home.Name {
+	if err == nil && hc.name != home.Name {
 		// Another home answers at that address.
-		s.conn.Close()
+		hc.conn.Close()
 		err = mlnet.ErrOtherInstance
 	}
 	if err != nil {
@@ -86,20 +86,20 @@ func (v *vouching) runWatch(ctx context.Context, key string, w *homeWatch) error
 		}
 		return err
 	}
-	defer context.AfterFunc(ctx, s.conn.Close)()
+	defer context.AfterFunc(ctx, hc.conn.Close)()
 	n.mu.Lock()
-	w.source = s
-	v.addSource(s)
+	w.conn = hc
+	v.addConn(hc)
 	n.mu.Unlock()
-	s.conn.Send(wire.FrameFollow, nil)
-	err = s.conn.Run(control.Handler{
-		Frame: func(kind byte, body []byte) error { return v.handleFrame(s, kind, body) },
+	hc.conn.Send(wire.FrameFollow, nil)
+	err = hc.conn.Run(control.Handler{
+		Frame: func(kind byte, body []byte) error { return v.handleFrame(hc, kind, body) },
 		Late:  func() {},
 	})
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	w.source = nil
-	v.dropSource(s)
+	w.conn = nil
+	v.dropConn(hc)
 	return err
 }
 
@@ -114,7 +114,7 @@ func (v *vouching) awaitWatches(ctx context.Context) {
 		changed := v.changed.Next()
 		waiting := false
 		for _, w := range v.watches {
-			if !w.failed && (w.source == nil || !w.source.listed) {
+			if !w.failed && (w.conn == nil || !w.conn.listed) {
 				waiting = true
 			}
 		}

@@ -17,14 +17,6 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// lodging is a leaf's control connection to one home. Node.mu guards its fields.
-type lodging struct {
-	*source
-	place     place
-	record    []byte // this node's, as the home has it
-	makeshift bool   // see spreadFromSeed
-}
-
 // place is where a leaf's connections come from: on its own host, and as a home sees them.
 type place struct{ local, seenAs netip.Addr }
 
@@ -33,42 +25,42 @@ func (p place) isLike(other place) bool {
 	return p.local == other.local && (p.seenAs == other.seenAs || !p.seenAs.IsValid() || !other.seenAs.IsValid())
 }
 
-// lodge makes the node at addr a home of this leaf. The connection outlasts ctx.
-func (h *homes) lodge(ctx context.Context, addr netip.AddrPort, connected func()) (*lodging, error) {
+// connect makes the node at addr a home of this leaf. The connection outlasts ctx.
+func (h *homes) connect(ctx context.Context, addr netip.AddrPort, connected func()) (*homeConn, error) {
 	n := h.node
-	s, welcome, err := n.vouching.sayHello(ctx, addr, connected)
+	hc, welcome, err := n.vouching.sayHello(ctx, addr, connected)
 	if err != nil {
 		return nil, err
 	}
 	h.noteKey(welcome.KeyID)
-	if home := n.current(s.name); home != nil && mlnet.HasDial(ctx) { // the dialer may have found another address
-		s.addr = n.ways.Addr(home)
+	if home := n.current(hc.name); home != nil && mlnet.HasDial(ctx) { // the dialer may have found another address
+		hc.addr = n.ways.Addr(home)
 	}
-	l := &lodging{source: s, place: place{dial.AddrOf(s.conn.LocalAddr()).Addr(), welcome.SeenAs.Addr()}}
-	h.latestTrip.Store(int64(s.conn.RoundTrip()))
-	defer n.inbox.sendState(s.conn) // last, and without the lock
+	hc.place = place{dial.AddrOf(hc.conn.LocalAddr()).Addr(), welcome.SeenAs.Addr()}
+	h.latestTrip.Store(int64(hc.conn.RoundTrip()))
+	defer n.inbox.sendState(hc.conn) // last, and without the lock
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !n.publisher.saysLeaf() || !n.spawn(func() { h.runLodging(l) }) {
-		s.conn.Close()
+	if !n.publisher.saysLeaf() || !n.spawn(func() { h.runConn(hc) }) {
+		hc.conn.Close()
 		return nil, errors.New("this node has ceased to be a leaf")
 	}
-	h.notePlace(l)
+	h.notePlace(hc)
 	// The new connection replaces an earlier one to that home. In a full list it replaces the oldest.
-	for _, old := range slices.Clone(h.lodgings) {
-		if old.name == l.name || len(h.lodgings) >= wire.MaxHomes {
-			h.dropLodging(old)
+	for _, old := range slices.Clone(h.conns) {
+		if old.name == hc.name || len(h.conns) >= wire.MaxHomes {
+			h.dropConn(old)
 		}
 	}
-	h.lodgings = append(h.lodgings, l)
-	n.vouching.addSource(s)
-	h.sendRecordTo(l)
+	h.conns = append(h.conns, hc)
+	n.vouching.addConn(hc)
+	h.sendRecordTo(hc)
 	if !h.updateStay(stayWithLost) {
 		// The leaf has returned to a home that its list still names. The home needs the list on each connection.
-		s.conn.Send(wire.FrameStay, n.table.Get(n.key).Stay.Append(nil))
+		hc.conn.Send(wire.FrameStay, n.table.Get(n.key).Stay.Append(nil))
 	}
-	s.conn.Send(wire.FrameFollow, n.vouching.follow(s).Append(nil))
-	return l, nil
+	hc.conn.Send(wire.FrameFollow, n.vouching.follow(hc).Append(nil))
+	return hc, nil
 }
 
 // noteKey counts a gossip key that this leaf lacks as a foreign packet. Package rekey watches that counter.
@@ -80,14 +72,14 @@ func (h *homes) noteKey(id string) {
 	}
 }
 
-// notePlace finds out whether a new lodging shows that the leaf or its router has another address. It then closes the
+// notePlace finds out whether a new connection shows that the leaf or its router has another address. It then closes the
 // connections from the old one. Node.mu is held.
 //
 // Homes may see a leaf at different addresses for good, so a new home says something only while no other answers.
-func (h *homes) notePlace(l *lodging) {
-	before, known := h.places[l.name]
+func (h *homes) notePlace(hc *homeConn) {
+	before, known := h.places[hc.name]
 	mayRemain := func(old place) bool { // the dialer may take either family to a home
-		return old.isLike(l.place) || old.local.Is4() != l.place.local.Is4() && h.node.reach.isOfHost(old.local)
+		return old.isLike(hc.place) || old.local.Is4() != hc.place.local.Is4() && h.node.reach.isOfHost(old.local)
 	}
 	var moved bool
 	switch {
@@ -100,58 +92,58 @@ func (h *homes) notePlace(l *lodging) {
 	if moved || len(h.places) > homePool {
 		clear(h.places)
 	}
-	h.places[l.name] = l.place
+	h.places[hc.name] = hc.place
 	if !moved {
 		return
 	}
-	for _, old := range slices.Clone(h.lodgings) {
-		if !old.place.isLike(l.place) {
-			h.dropLodging(old)
+	for _, old := range slices.Clone(h.conns) {
+		if !old.place.isLike(hc.place) {
+			h.dropConn(old)
 		}
 	}
-	h.node.log.Info("this leaf has another address; its connections are made anew", "local", l.place.local, "seen_as", l.place.seenAs)
+	h.node.log.Info("this leaf has another address; its connections are made anew", "local", hc.place.local, "seen_as", hc.place.seenAs)
 	h.node.ways.AnnounceMove()
 	h.node.reach.noteMove()
 }
 
-// runLodging serves a control connection until it ends.
-func (h *homes) runLodging(l *lodging) {
+// runConn serves a control connection until it ends.
+func (h *homes) runConn(hc *homeConn) {
 	n := h.node
-	err := l.conn.Run(control.Handler{
-		Frame: func(kind byte, body []byte) error { return n.vouching.handleFrame(l.source, kind, body) },
+	err := hc.conn.Run(control.Handler{
+		Frame: func(kind byte, body []byte) error { return n.vouching.handleFrame(hc, kind, body) },
 		Late:  func() { h.wake() },
 	})
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !slices.Contains(h.lodgings, l) {
+	if !slices.Contains(h.conns, hc) {
 		// This node has dropped the connection itself, as for a newer one.
 		return
 	}
-	h.dropLodging(l)
+	h.dropConn(hc)
 	if n.stopping() {
 		return
 	}
 	if errors.Is(err, control.ErrSilent) { // else its splices end by themselves, or go on
-		n.ways.closeConns(func(way conns.Way) bool { return way.Home == l.name })
+		n.ways.closeConns(func(way conns.Way) bool { return way.Home == hc.name })
 	}
-	if len(h.lodgings) == 0 {
+	if len(h.conns) == 0 {
 		h.hastenTrialsLocked()
-		n.memberLog.Line("homes", slog.LevelWarn, "this leaf has lost its last home; retrying", "peer", l.name, "err", err)
+		n.memberLog.Line("homes", slog.LevelWarn, "this leaf has lost its last home; retrying", "peer", hc.name, "err", err)
 	} else {
-		n.log.Debug("a home is lost", "peer", l.name, "err", err)
+		n.log.Debug("a home is lost", "peer", hc.name, "err", err)
 		h.updateStay(stayWithLost)
 	}
 }
 
-// dropLodging closes and forgets a control connection. Node.mu is held.
-func (h *homes) dropLodging(l *lodging) {
-	h.lodgings = slices.DeleteFunc(h.lodgings, func(other *lodging) bool { return other == l })
-	if l.listed {
+// dropConn closes and forgets a control connection. Node.mu is held.
+func (h *homes) dropConn(hc *homeConn) {
+	h.conns = slices.DeleteFunc(h.conns, func(other *homeConn) bool { return other == hc })
+	if hc.listed {
 		// If no other home is left, the next one is told what this one held alive.
-		h.lastWord = l.vouches
+		h.lastWord = hc.vouches
 		h.beEagerLocked()
 	}
-	h.node.vouching.dropSource(l.source)
+	h.node.vouching.dropConn(hc)
 	h.node.vouching.noteChange()
 	h.checkLocked() // the cause may have hit the others too
 	h.wake()
@@ -169,8 +161,8 @@ func (h *homes) updateStay(withLost bool) bool {
 	n := h.node
 	own := *n.table.Get(n.key)
 	var names []string
-	for _, l := range h.lodgings {
-		names = append(names, l.name)
+	for _, hc := range h.conns {
+		names = append(names, hc.name)
 	}
 	for _, name := range own.Stay.Homes {
 		if withLost && len(names) < h.wanted() && !slices.Contains(names, name) {
@@ -192,8 +184,8 @@ func (h *homes) updateStay(withLost bool) bool {
 	own.Stay = stay
 	h.signer = n.publisher.signedWith()
 	n.store(&own)
-	for _, l := range h.lodgings {
-		l.conn.Send(wire.FrameStay, stay.Append(nil))
+	for _, hc := range h.conns {
+		hc.conn.Send(wire.FrameStay, stay.Append(nil))
 	}
 	return true
 }
@@ -202,19 +194,19 @@ func (h *homes) updateStay(withLost bool) bool {
 func (h *homes) sendRecord() {
 	h.node.mu.Lock()
 	defer h.node.mu.Unlock()
-	for _, l := range h.lodgings {
-		h.sendRecordTo(l)
+	for _, hc := range h.conns {
+		h.sendRecordTo(hc)
 	}
 	h.updateStay(stayWithLost)
 }
 
 // sendRecordTo does nothing if the home has the record. Node.mu is held.
-func (h *homes) sendRecordTo(l *lodging) {
-	if raw := h.node.table.Get(h.node.key).Raw; !bytes.Equal(raw, l.record) {
-		l.record = raw
-		l.conn.Check()
-		if !l.conn.Send(wire.FrameRecord, raw) {
-			l.conn.Close() // the next connection begins with the record
+func (h *homes) sendRecordTo(hc *homeConn) {
+	if raw := h.node.table.Get(h.node.key).Raw; !bytes.Equal(raw, hc.record) {
+		hc.record = raw
+		hc.conn.Check()
+		if !hc.conn.Send(wire.FrameRecord, raw) {
+			hc.conn.Close() // the next connection begins with the record
 		}
 	}
 }
@@ -224,7 +216,7 @@ func (h *homes) sayGoodbye(ctx context.Context) bool {
 	n := h.node
 	h.sendRecord()
 	n.mu.RLock()
-	told := len(h.lodgings)
+	told := len(h.conns)
 	changed := n.vouching.nextChange()
 	n.mu.RUnlock()
 	if told == 0 || n.settings.Observer && ctx.Err() != nil {
@@ -245,9 +237,9 @@ func (h *homes) gossip(msg []byte) {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	h.checkLocked()
-	for _, l := range h.lodgings {
-		if home := n.table.Current(l.name); home != nil {
-			l.conn.Send(wire.FrameMsg, wire.Addressed(home.Key, msg))
+	for _, hc := range h.conns {
+		if home := n.table.Current(hc.name); home != nil {
+			hc.conn.Send(wire.FrameMsg, wire.Addressed(home.Key, msg))
 		}
 	}
 }
