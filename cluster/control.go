@@ -111,7 +111,7 @@ func (w *ways) sendByHome(to *roster.Record, msg []byte) error {
 // controlConnsTo returns the control connections that lead towards an instance, the best first. Node.mu is held.
 func (w *ways) controlConnsTo(to *roster.Record) []*control.Conn {
 	var conns []*control.Conn
-	if conn := w.node.guests.connOf(to.Key); conn != nil {
+	if conn := w.node.homeServer.connOf(to.Key); conn != nil {
 		conns = append(conns, conn)
 	}
 	return append(conns, w.node.vouching.controlConnsTo(to.Key)...)

@@ -247,7 +247,7 @@ func (re *reach) hear(witnesses []witness) (*failure, error) {
 // isOutweighed reports whether a single witness stands against leaves that have dialed this node from as far away.
 func (re *reach) isOutweighed(f *failure) bool {
 	local := f.Addr.Addr()
-	return f.witnesses < 2 && re.node.guests.anyComesFrom(func(source, own netip.Addr) bool {
+	return f.witnesses < 2 && re.node.homeServer.anyComesFrom(func(source, own netip.Addr) bool {
 		isTranslated := source != own && source.Is4() == own.Is4() // by a router, a load balancer or a tunnel
 		return isTranslated || re.scopeOf(source, local) >= min(f.scope, scopeOtherFamily)
 	})

@@ -218,7 +218,7 @@ func (re *reach) serveCheck(conn *control.Conn, stream *mlnet.ControlStream, bod
 	if n.isLeaf() {
 		// The asker has this leaf as its seed. The refusal names members to try instead.
 		re.noteSought(from.Addr())
-		return n.guests.refuse(conn, wire.RefusedForGood, "it is a leaf")
+		return n.homeServer.refuse(conn, wire.RefusedForGood, "it is a leaf")
 	}
 	if n.identity != nil && (check.Key != "" || check.Addr.IsValid() && check.Addr.Addr() != from.Addr()) {
 		// The dial goes to another host than the asker's, so a series of them could be a port scan.
@@ -227,7 +227,7 @@ func (re *reach) serveCheck(conn *control.Conn, stream *mlnet.ControlStream, bod
 			return err
 		}
 		if !n.limiter.Allow("check "+peer.Name, checkRate) {
-			return n.guests.refuse(conn, wire.RefusedForNow, "that name asks it too often to dial other hosts")
+			return n.homeServer.refuse(conn, wire.RefusedForNow, "that name asks it too often to dial other hosts")
 		}
 	}
 	var outcome byte
@@ -238,7 +238,7 @@ func (re *reach) serveCheck(conn *control.Conn, stream *mlnet.ControlStream, bod
 		outcome, allowed = re.dialBack(check, from.Addr())
 	}
 	if !allowed {
-		return n.guests.refuse(conn, wire.RefusedForNow, "too many nodes ask it to dial that host")
+		return n.homeServer.refuse(conn, wire.RefusedForNow, "too many nodes ask it to dial that host")
 	}
 	return conn.Write(wire.FrameChecked, wire.Checked{Member: n.name, SeenAs: from, Outcome: outcome}.Append(nil))
 }

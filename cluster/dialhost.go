@@ -61,7 +61,7 @@ func (h dialHost) CheckCopy(call wire.Call, to *roster.Record) error {
 		}
 	}
 	if to.Leaf {
-		return n.guests.checkOwnRole()
+		return n.homeServer.checkOwnRole()
 	}
 	return nil
 }

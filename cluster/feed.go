@@ -13,7 +13,7 @@ import (
 )
 
 // A home feeds its leaves the member list, and the members that watch it its leaves. No entry is queued. The home
-// notes which instances have changed, and writes their present state when the connection has room. So a slow follower
+// notes which instances have changed, and writes their present state when the connection has room. So a slow client
 // costs bounded memory, and a failure that is over by then costs nothing.
 
 const (
@@ -26,8 +26,8 @@ const (
 	holdBeats = 8
 )
 
-// follower is a leaf or a watcher at a home. Node.mu guards its fields, but for the first four.
-type follower struct {
+// client is a leaf or a watcher at a home. Node.mu guards its fields, but for the first four.
+type client struct {
 	conn   *control.Conn
 	record *roster.Record // of its hello
 	beat   time.Duration  // of its hello
@@ -66,7 +66,7 @@ func bucketOf(r *roster.Record) int {
 }
 
 // twinOf returns the bucket that an instance was in before it became a leaf or a member. A goodbye is in no sum, so only
-// that one differs if a follower has missed both the change and the goodbye.
+// that one differs if a client has missed both the change and the goodbye.
 func twinOf(bucket int) int { return (bucket + wire.Buckets/2) % wire.Buckets }
 
 // isFed reports whether a record is part of the member list that a home and the leaf key compare.
@@ -85,26 +85,26 @@ func bucketSums(table *roster.Table, key string) (sums [wire.Buckets]wire.Sum) {
 	return sums
 }
 
-// startFeed finds out what a follower lacks.
-func (g *guests) startFeed(f *follower, follow *wire.Follow) {
-	n := g.node
+// startFeed finds out what a client lacks.
+func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
+	n := hs.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if f.pending != nil {
+	if c.pending != nil {
 		// The client has asked before, and its feed runs.
 		return
 	}
-	defer f.conn.Wake()
-	f.pending = make(map[string]told)
-	if !f.record.Leaf {
+	defer c.conn.Wake()
+	c.pending = make(map[string]told)
+	if !c.record.Leaf {
 		// A watcher keeps no list between connections, so it gets all leaves of this home.
-		for key := range g.byKey {
-			f.pending[key] = told{}
+		for key := range hs.leaves {
+			c.pending[key] = told{}
 		}
-		f.listed = wire.Listed(0)
+		c.listed = wire.Listed(0)
 		return
 	}
-	sums := bucketSums(n.table, f.record.Key)
+	sums := bucketSums(n.table, c.record.Key)
 	failed := make(map[uint64]bool)
 	for _, instance := range follow.Failed {
 		failed[instance] = true
@@ -115,7 +115,7 @@ func (g *guests) startFeed(f *follower, follow *wire.Follow) {
 			equal |= 1 << i
 		}
 	}
-	f.listed = wire.Listed(equal)
+	c.listed = wire.Listed(equal)
 	absent := make(map[string]told)
 	for r := range n.table.All() {
 		bucket := bucketOf(r)
@@ -126,11 +126,11 @@ func (g *guests) startFeed(f *follower, follow *wire.Follow) {
 			believed.homes = "?"
 		}
 		switch {
-		case !isFed(r, f.record.Key):
+		case !isFed(r, c.record.Key):
 			// An observer, a forgotten node or the client itself.
 		case equal&(1<<bucket) == 0, r.Status == roster.Left && equal&(1<<twinOf(bucket)) == 0:
 			// The client's records differ somewhere in this bucket, so it gets all of them in full.
-			f.pending[r.Key] = told{}
+			c.pending[r.Key] = told{}
 		case r.Status == roster.Left, believed == toldOf(r):
 			// The client has the record, and knows its status and homes.
 		case r.Leaf && believed.alive && !r.Alive():
@@ -138,34 +138,34 @@ func (g *guests) startFeed(f *follower, follow *wire.Follow) {
 			absent[r.Key] = believed
 		default:
 			// The client has the record, and lacks only the status or the homes.
-			f.pending[r.Key] = believed
+			c.pending[r.Key] = believed
 		}
 	}
-	f.held = absent
+	c.held = absent
 	if len(absent) <= crowd {
-		f.release()
+		c.release()
 		return
 	}
 	n.spawn(func() {
 		await.Sleep(n.ctx, holdBeats*n.timing.beat())
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		f.release()
+		c.release()
 	})
 }
 
 // release ends the wait of the held news. Node.mu is held.
-func (f *follower) release() {
-	for key, believed := range f.held {
-		f.pending[key] = believed
+func (c *client) release() {
+	for key, believed := range c.held {
+		c.pending[key] = believed
 	}
-	f.held = nil
-	f.conn.Wake()
+	c.held = nil
+	c.conn.Wake()
 }
 
 // tell follows each change of the table. previous is the instance's record before r, or nil. Node.mu is held.
-func (g *guests) tell(previous, r *roster.Record) {
-	if len(g.byKey) == 0 || r.Observer {
+func (hs *homeServer) tell(previous, r *roster.Record) {
+	if len(hs.leaves) == 0 || r.Observer {
 		return
 	}
 	before, now := toldOf(previous), toldOf(r)
@@ -176,82 +176,82 @@ func (g *guests) tell(previous, r *roster.Record) {
 	if previous != nil && previous.Forgotten { // a leaf that has come since lacks the record
 		before.stamp = 0
 	}
-	for key, f := range g.byKey {
-		believed, isHeld := f.held[r.Key]
-		_, noted := f.pending[r.Key]
+	for key, c := range hs.leaves {
+		believed, isHeld := c.held[r.Key]
+		_, noted := c.pending[r.Key]
 		switch {
 		case isHeld && before.stamp != now.stamp:
 			// A new record is more than a passing failure, and does not wait.
-			f.pending[r.Key] = believed
-			delete(f.held, r.Key)
-		case isHeld, noted, f.pending == nil, key == r.Key:
+			c.pending[r.Key] = believed
+			delete(c.held, r.Key)
+		case isHeld, noted, c.pending == nil, key == r.Key:
 			// The change is noted already, the client has not asked for the list yet, or it is the client's own.
 			continue
 		default:
-			f.pending[r.Key] = before
+			c.pending[r.Key] = before
 		}
-		f.conn.Wake()
+		c.conn.Wake()
 	}
 }
 
-// tellWatchers follows a change of a guest. Node.mu is held.
-func (g *guests) tellWatchers(key string) {
-	for _, f := range g.watchers {
+// tellWatchers follows a change of a leaf. Node.mu is held.
+func (hs *homeServer) tellWatchers(key string) {
+	for _, c := range hs.watchers {
 		// A watcher that has not asked for the list yet gets the change with it.
-		if f.pending != nil {
-			f.pending[key] = told{}
-			f.conn.Wake()
+		if c.pending != nil {
+			c.pending[key] = told{}
+			c.conn.Wake()
 		}
 	}
 }
 
-// appendEntries appends the next batch for a follower.
-func (g *guests) appendEntries(b []byte, f *follower) []byte {
-	g.node.mu.Lock()
-	defer g.node.mu.Unlock()
-	for key, believed := range f.pending {
+// appendEntries appends the next batch for a client.
+func (hs *homeServer) appendEntries(b []byte, c *client) []byte {
+	hs.node.mu.Lock()
+	defer hs.node.mu.Unlock()
+	for key, believed := range c.pending {
 		if len(b) >= feedBatch {
 			return b
 		}
-		delete(f.pending, key)
-		entry, isNews := g.entryForWatcher(key), true
-		if f.record.Leaf {
-			entry, isNews = g.entryForLeaf(key, believed)
+		delete(c.pending, key)
+		entry, isNews := hs.entryForWatcher(key), true
+		if c.record.Leaf {
+			entry, isNews = hs.entryForLeaf(key, believed)
 		}
 		// A change may have been undone while it waited.
 		if isNews {
 			b = control.AppendFrame(b, wire.FrameEntry, entry.Append(nil))
 		}
 	}
-	if f.listed != nil {
+	if c.listed != nil {
 		// The last entry of the whole list is written.
-		b = control.AppendFrame(b, wire.FrameListed, f.listed)
-		f.listed = nil
-		f.pending = make(map[string]told) // a map keeps the room of the whole list
+		b = control.AppendFrame(b, wire.FrameListed, c.listed)
+		c.listed = nil
+		c.pending = make(map[string]told) // a map keeps the room of the whole list
 	}
 	return b
 }
 
 // entryForLeaf returns what a leaf lacks about an instance, if anything. Node.mu is held.
-func (g *guests) entryForLeaf(key string, believed told) (_ wire.Entry, isNews bool) {
-	r := g.node.table.Get(key)
+func (hs *homeServer) entryForLeaf(key string, believed told) (_ wire.Entry, isNews bool) {
+	r := hs.node.table.Get(key)
 	if r == nil { // a newer instance has replaced it
 		return wire.Entry{Key: key}, believed.alive
 	}
 	entry := wire.Entry{Key: key, Alive: r.Alive(), Homes: r.Stay.Homes}
 	if r.Stamp != believed.stamp {
 		entry.Record = r.Raw
-		entry.Certificate = g.node.identity.CertificateOf(r.Seal)
+		entry.Certificate = hs.node.identity.CertificateOf(r.Seal)
 	}
 	return entry, believed != toldOf(r)
 }
 
-// entryForWatcher returns the whole state of a present or former guest. Node.mu is held.
-func (g *guests) entryForWatcher(key string) wire.Entry {
-	n := g.node
+// entryForWatcher returns the whole state of a present or former leaf. Node.mu is held.
+func (hs *homeServer) entryForWatcher(key string) wire.Entry {
+	n := hs.node
 	r := n.table.Get(key)
-	guest := g.byKey[key]
-	entry := wire.Entry{Key: key, Alive: r.Alive() && guest != nil && guest.vouched && slices.Contains(r.Stay.Homes, n.name)}
+	leaf := hs.leaves[key]
+	entry := wire.Entry{Key: key, Alive: r.Alive() && leaf != nil && leaf.vouched && slices.Contains(r.Stay.Homes, n.name)}
 	if entry.Alive || r != nil && r.Status == roster.Left {
 		// A watcher believes a live leaf or a goodbye only with the leaf's signature.
 		entry.Record = r.Raw

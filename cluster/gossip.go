@@ -165,7 +165,7 @@ func (n *Node) gossipOverControl(msg []byte, relay bool) {
 	if !relay {
 		n.homes.gossip(msg)
 	}
-	if missed := n.guests.gossip(msg); missed > 0 {
+	if missed := n.homeServer.gossip(msg); missed > 0 {
 		n.count(&n.stats.GossipDropped)
 		n.quiet.Warn("gossip not passed on to some leaves: their connections are full", "leaves", missed)
 	}

@@ -312,7 +312,7 @@ func TestStates(t *testing.T) {
 func TestReceiveMalformed(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
-		bad := [][]byte{nil, {1}, {1, 1}, {2, 1, 0}, {1, 99, 0}, {1, wire.MsgGuestQuery, 1}, {1, wire.MsgGoodbye, 1}, wire.UserMsg(wire.MsgGoodbye, make([]byte, 8+codec.MaxName+1))}
+		bad := [][]byte{nil, {1}, {1, 1}, {2, 1, 0}, {1, 99, 0}, {1, wire.MsgQueryWithRecord, 1}, {1, wire.MsgGoodbye, 1}, wire.UserMsg(wire.MsgGoodbye, make([]byte, 8+codec.MaxName+1))}
 		for _, b := range bad {
 			n.handleMsg(b)
 		}

@@ -385,7 +385,7 @@ func (s *guardSite) tellAs(home string, n *Node, entry wire.Entry) {
 func entryAt(home, leaf *Node) wire.Entry {
 	home.mu.RLock()
 	defer home.mu.RUnlock()
-	return home.guests.entryForWatcher(leaf.key)
+	return home.homeServer.entryForWatcher(leaf.key)
 }
 
 func TestOnlyItsPresentHomesKeepALeafListed(t *testing.T) {
@@ -448,7 +448,7 @@ func TestOneHomeFailsNobody(t *testing.T) {
 
 		// home1 tells the leaf of no further change.
 		s.home1.mu.Lock()
-		s.home1.guests.byKey[s.a.key].pending = nil
+		s.home1.homeServer.leaves[s.a.key].pending = nil
 		s.home1.mu.Unlock()
 		s.join("newcomer", takesLeaves(-1))
 		time.Sleep(time.Minute)
@@ -494,10 +494,10 @@ func (s *guardSite) hello(from, home *Node, record []byte) (*control.Conn, error
 
 func TestLeafTakesNoConnectionOfAnother(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
-		guest := func() *follower {
+		guest := func() *client {
 			s.home1.mu.RLock()
 			defer s.home1.mu.RUnlock()
-			return s.home1.guests.byKey[s.a.key]
+			return s.home1.homeServer.leaves[s.a.key]
 		}
 		before := guest()
 		if _, err := s.hello(s.b, s.home1, recordOf(s.a)); err == nil || guest() != before {

@@ -268,7 +268,7 @@ func (n *Node) isReplaced(r *roster.Record) bool {
 func (n *Node) store(r *roster.Record) {
 	previous := n.table.Get(r.Key)
 	before, after := n.table.Put(r)
-	n.guests.tell(previous, r)
+	n.homeServer.tell(previous, r)
 	n.vouching.updateWatch(r)
 	n.ways.noteRecord(previous, r)
 	if !r.Leaf {

@@ -118,7 +118,7 @@ func (re *reach) moveTo(ip netip.Addr) bool {
 		})
 		re.proven = scopeHost
 		n.joiner.stopResponders()
-		n.guests.dropAll()
+		n.homeServer.dropAll()
 		n.vouching.hangUp()
 		n.homes.forgetTrials()
 		if re.standing.isLeaf() { // it notes the move when a home has confirmed it

@@ -71,10 +71,10 @@ type Node struct {
 	mapNames    sync.Map     // the names of the open maps
 
 	// The parts for leaves; reach.go is their map.
-	reach    *reach    // whether this node can be dialed
-	homes    *homes    // this node as a leaf
-	guests   *guests   // this node as a home
-	vouching *vouching // the word of homes on who is alive
+	reach      *reach      // whether this node can be dialed
+	homes      *homes      // this node as a leaf
+	homeServer *homeServer // this node as a home
+	vouching   *vouching   // the word of homes on who is alive
 }
 
 // Start checks cfg, opens the gossip port and returns a cluster of one node; see [Node.Join].
@@ -159,7 +159,7 @@ func newNode(s *settings, queue *quiet.Queue) *Node {
 	n.ways = newWays(n)
 	n.reach = newReach(n)
 	n.homes = newHomes(n)
-	n.guests = newGuests(n)
+	n.homeServer = newHomeServer(n)
 	n.vouching = newVouching(n)
 	n.sharing = newSharing(n)
 	n.revocations = &revocations{node: n}
@@ -193,7 +193,7 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 		OnReject:   n.verifier.noteRejection,
 		OnPreamble: n.ways.HandlePreamble,
 		OnGreeting: n.serveGreeting,
-		OnControl:  n.guests.serveControl,
+		OnControl:  n.homeServer.serveControl,
 
 		OnNews:        n.noteNews,
 		OnMissedAck:   n.agreement.noteDoubt,

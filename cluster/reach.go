@@ -21,7 +21,7 @@ import (
 //	homes.go     a leaf chooses and keeps its homes; homeconn.go is one of them
 //	outage.go    a leaf without a network
 //	power.go     a leaf that saves power
-//	guests.go    a home admits and serves its leaves
+//	homeserver.go    a home admits and serves its leaves
 //	feed.go      a home tells its leaves the member list, and the members its leaves
 //	vouching.go  what a node makes of that; watching.go connects a member to the homes
 //	hearing.go   signs of life beside the word of homes
@@ -138,7 +138,7 @@ func (n *Node) Reach() Reach {
 		Forced: n.settings.Leaf == LeafAlways,
 		Reason: n.reach.whyLeaf(),
 		Homes:  n.homes.names(),
-		Guests: n.guests.count(),
+		Guests: n.homeServer.count(),
 		Bound:  n.transport.Bound.String(),
 		Moves:  n.reach.moveCount(),
 	}
@@ -312,7 +312,7 @@ func (re *reach) setLeaf(leaf bool) error {
 	if leaf {
 		re.standing = undialable
 	}
-	n.guests.dropAll()
+	n.homeServer.dropAll()
 	n.homes.reset()
 	n.vouching.dropConns()
 	for _, r := range slices.Collect(n.table.All()) {

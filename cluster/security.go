@@ -102,7 +102,7 @@ func (v *verifier) applyIdentity() {
 		n.log.Error("cannot sign with the new certificate; gossip keeps the old one", "err", err)
 	}
 	v.checkCertificates()
-	n.guests.retireAsHome()
+	n.homeServer.retireAsHome()
 }
 
 // ReloadIdentity reads the identity's files without waiting for the periodic check. When it returns, no member

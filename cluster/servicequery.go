@@ -17,11 +17,11 @@ import (
 type catalog struct {
 	node     *Node
 	fetcher  *servicesync.Fetcher
-	watchers map[*watcher]struct{} // guarded by Node.mu
+	watchers map[*providerWatcher]struct{} // guarded by Node.mu
 }
 
 func newCatalog(n *Node) *catalog {
-	c := &catalog{node: n, watchers: make(map[*watcher]struct{})}
+	c := &catalog{node: n, watchers: make(map[*providerWatcher]struct{})}
 	c.fetcher = &servicesync.Fetcher{Send: c.sendQuery, Store: c.storeAnswer, Spawn: n.spawn, Timeout: n.timing.answerTime}
 	return c
 }
@@ -48,13 +48,13 @@ func (c *catalog) sendQuery(ctx context.Context, owner *roster.Record, q codec.S
 	case err != nil:
 		// The query could not be encoded or signed, which is logged below.
 	case !q.Stream && owner.Leaf: // it does not list observers
-		err = n.sendPacket(owner, wire.UserMsg(wire.MsgGuestQuery, wire.Sized(n.record(n.key).Raw), payload))
+		err = n.sendPacket(owner, wire.UserMsg(wire.MsgQueryWithRecord, wire.Sized(n.record(n.key).Raw), payload))
 	case !q.Stream:
 		err = n.sendPacket(owner, wire.UserMsg(wire.MsgQuery, payload))
 	case n.identity == nil:
 		err = n.sendStream(ctx, owner, wire.UserMsg(wire.MsgQuery, payload))
 	default: // the owner may not list this node
-		err = n.sendStream(ctx, owner, wire.UserMsg(wire.MsgGuestQuery, wire.Sized(n.record(n.key).Raw), payload))
+		err = n.sendStream(ctx, owner, wire.UserMsg(wire.MsgQueryWithRecord, wire.Sized(n.record(n.key).Raw), payload))
 	}
 	if err != nil {
 		n.log.Debug("cannot send a service query; retrying", "peer", owner.Name, "err", err)
@@ -62,20 +62,20 @@ func (c *catalog) sendQuery(ctx context.Context, owner *roster.Record, q codec.S
 }
 
 // handleQuery answers a service query without blocking. The answer goes to the address in the sender's record, so a
-// query in another node's name gains nothing. guest is the record that came with the query, if any.
-func (c *catalog) handleQuery(guest, payload []byte) {
+// query in another node's name gains nothing. record is the one that came with the query, if any.
+func (c *catalog) handleQuery(record, payload []byte) {
 	n := c.node
 	request := n.verifier.parseRequest(wire.MsgQuery, payload)
 	q, err := codec.ParseServiceQuery(request.Body)
-	if err != nil || guest != nil && !q.Stream && !n.isLeaf() { // a packet would go wherever the record says; a home knows better
+	if err != nil || record != nil && !q.Stream && !n.isLeaf() { // a packet would go wherever the record says; a home knows better
 		n.count(&n.stats.Malformed)
 		return
 	}
 	key := roster.Key(q.From, q.FromInstance)
 	from := n.record(key)
-	if !from.Alive() && guest != nil {
+	if !from.Alive() && record != nil {
 		// The asker is not listed here, and has brought its signed record instead.
-		from = n.mergeRecord(guest)
+		from = n.mergeRecord(record)
 	}
 	switch {
 	case !from.Alive() || from.Key != key || key == n.key || q.Owner != n.instance:

@@ -176,7 +176,7 @@ func TestOnlyFollowersAreWoken(t *testing.T) {
 		watched := make(map[string]<-chan struct{})
 		for i := range 1000 {
 			name := fmt.Sprintf("name-%04d/pub", i)
-			w := &watcher{service: name}
+			w := &providerWatcher{service: name}
 			defer b.catalog.watch(w)()
 			watched[name] = w.Next()
 		}

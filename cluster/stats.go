@@ -195,7 +195,7 @@ func (n *Node) Stats() Stats {
 	s.Observers = n.table.Observers
 	s.Leaves.Alive = n.table.Leaves
 	s.Leaves.Homes = n.homes.count()
-	s.Leaves.Guests = n.guests.count()
+	s.Leaves.Guests = n.homeServer.count()
 	s.Leaves.Spliced, _ = n.ways.RelayLoad()
 	s.Leaves.Moves = uint64(n.reach.moveCount())
 	s.Services.Own = n.publisher.serviceCount()
@@ -247,12 +247,12 @@ func (n *Node) Usage() []meter.Limit {
 	members := n.table.Used()
 	services := n.publisher.furtherServices().Len()
 	fetched := n.table.Weight
-	guests := n.guests.count()
+	leaves := n.homeServer.count()
 	spliced, maxSpliced := n.ways.RelayLoad()
 	n.mu.RUnlock()
 	return []meter.Limit{
 		meter.Count("members", members, n.settings.MaxMembers, "Config.Cluster.MaxMembers"),
-		meter.Count("leaves", guests, max(n.settings.MaxLeaves, 1), "Config.Cluster.MaxLeaves"),
+		meter.Count("leaves", leaves, max(n.settings.MaxLeaves, 1), "Config.Cluster.MaxLeaves"),
 		meter.Count("leaf_splices", spliced, maxSpliced, ""),
 		meter.Count("services", services, codec.MaxServices, ""),
 		meter.Bytes("fetched_service_bytes", fetched, roster.MaxWeight, ""),

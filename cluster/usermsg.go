@@ -46,7 +46,7 @@ func (n *Node) handleMsg(msg []byte) {
 		}
 	case wire.MsgQuery:
 		n.catalog.handleQuery(nil, payload)
-	case wire.MsgGuestQuery:
+	case wire.MsgQueryWithRecord:
 		n.catalog.handleQuery(wire.CutSized(payload))
 	case wire.MsgAnswer:
 		n.catalog.handleAnswer(payload)

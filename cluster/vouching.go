@@ -170,7 +170,7 @@ func (v *vouching) verifyEntry(entry wire.Entry) (r *roster.Record, stay wire.St
 	return r, stay, nil
 }
 
-// takeEntryAsMember applies a home's word about its guest r. Node.mu is held.
+// takeEntryAsMember applies a home's word about its leaf r. Node.mu is held.
 func (v *vouching) takeEntryAsMember(hc *homeConn, r *roster.Record, alive bool, stay wire.Stay) {
 	if known := v.node.table.Get(r.Key); known != nil && known.Stay.Number > stay.Number {
 		// Another home has brought a newer list, which may no longer name this one.
@@ -288,7 +288,7 @@ func (v *vouching) applyStay(key string, stay wire.Stay) {
 
 // hasVoucher reports whether some home vouches for an instance now. Node.mu is held.
 func (v *vouching) hasVoucher(key string) bool {
-	return v.node.guests.vouchesFor(key) || slices.ContainsFunc(v.conns, func(hc *homeConn) bool { return hc.vouches[key] })
+	return v.node.homeServer.vouchesFor(key) || slices.ContainsFunc(v.conns, func(hc *homeConn) bool { return hc.vouches[key] })
 }
 
 // failUnlessVouched lists a live instance as failed after the grace time, unless a home vouches for it by then.

@@ -57,7 +57,7 @@ func (n *Node) WaitForNode(ctx context.Context, node string, services ...string)
 // are paced: 30 ms apart for 100 nodes, a second for 1,000.
 func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[string]Endpoint] {
 	return func(yield func(map[string]Endpoint) bool) {
-		w := &watcher{service: service}
+		w := &providerWatcher{service: service}
 		defer n.catalog.watch(w)()
 		_ = n.FetchServices(ctx, "", service) // a member that answers late is in a later set
 		for ctx.Err() == nil {
@@ -82,8 +82,8 @@ func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[strin
 	}
 }
 
-// watcher follows the providers of one service.
-type watcher struct {
+// providerWatcher follows the providers of one service.
+type providerWatcher struct {
 	service   string
 	providers map[string]Endpoint  // guarded by Node.mu
 	due       map[string]time.Time // of the fetches that it waits for; guarded by Node.mu
@@ -101,7 +101,7 @@ func (c *catalog) updateWatchers(name string, r *roster.Record) {
 
 // updateWatcher gives w the current record of name, and reports whether the providers have changed or an overdue
 // fetch has ended. Node.mu is held.
-func (c *catalog) updateWatcher(w *watcher, name string, r *roster.Record) bool {
+func (c *catalog) updateWatcher(w *providerWatcher, name string, r *roster.Record) bool {
 	due := c.demand(r, w.service)
 	noLongerOverdue := isPast(w.due[name]) && !isPast(due)
 	if due.IsZero() {
@@ -127,7 +127,7 @@ func (c *catalog) updateWatcher(w *watcher, name string, r *roster.Record) bool 
 }
 
 // watch makes w ring when the providers change, until stop is called.
-func (c *catalog) watch(w *watcher) (stop func()) {
+func (c *catalog) watch(w *providerWatcher) (stop func()) {
 	n := c.node
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -30,7 +30,7 @@ const (
 	FrameStay    = 8  // a Stay
 	FrameFollow  = 9  // a Follow
 	FrameEntry   = 10 // an Entry
-	FrameListed  = 11 // the buckets whose records the follower had right, a bit each (8)
+	FrameListed  = 11 // the buckets whose records the client had right, a bit each (8)
 	FrameRecord  = 12 // the leaf's new record
 	FrameMsg     = 13 // the short key of the receiver, then a user message
 	FrameState   = 14 // the state of the gossip consumer
@@ -212,7 +212,7 @@ const (
 // MaxOthers limits Refusal.Others.
 const MaxOthers = 8
 
-// Append appends the encoding of f.
+// Append appends the encoding of c.
 func (f Refusal) Append(b []byte) []byte {
 	b = append(append(b, f.Cause), Sized([]byte(f.Text))...)
 	b = append(b, byte(len(f.Others)))
@@ -266,14 +266,14 @@ type Sum struct {
 	Homes   uint32
 }
 
-// Follow asks for the member list and its changes. An empty body means that the follower knows nothing. Else it has
+// Follow asks for the member list and its changes. An empty body means that the client knows nothing. Else it has
 // a Sum (8 and 4 bytes) for each bucket, a count (2), and that many instances (8 each).
 type Follow struct {
 	Sums   [Buckets]Sum
-	Failed []uint64 // the instances in Sums that the follower was told have failed
+	Failed []uint64 // the instances in Sums that the client was told have failed
 }
 
-// Append appends the encoding of f.
+// Append appends the encoding of c.
 func (f *Follow) Append(b []byte) []byte {
 	if f.Sums == [Buckets]Sum{} {
 		return b

@@ -19,18 +19,18 @@ const (
 
 // The kinds of user message, and their payloads.
 const (
-	MsgGossip      = 1  // the payload of Node.Gossip
-	MsgDirect      = 2  // the payload of Node.SendReliable
-	MsgGoodbye     = 3  // instance (8 bytes), name
-	MsgQuery       = 4  // a codec.ServiceQuery; with certificates, inside a Request
-	MsgAnswer      = 5  // a codec.ServiceAnswer; with certificates, behind a sized seal
-	MsgRecord      = 6  // a codec.Record
-	MsgCheck       = 7  // from the first release only: a Request of token (8), target instance (8), sender's record
-	MsgCheckReply  = 8  // token (8), sized seal, the target's record
-	MsgFull        = 9  // FullCluster or FullName
-	MsgGuestQuery  = 10 // the sender's record, sized, then the payload of a MsgQuery
-	MsgCertificate = 11 // a full seal, which includes the certificate
-	MsgCall        = 12 // a Call; only to leaves
+	MsgGossip          = 1  // the payload of Node.Gossip
+	MsgDirect          = 2  // the payload of Node.SendReliable
+	MsgGoodbye         = 3  // instance (8 bytes), name
+	MsgQuery           = 4  // a codec.ServiceQuery; with certificates, inside a Request
+	MsgAnswer          = 5  // a codec.ServiceAnswer; with certificates, behind a sized seal
+	MsgRecord          = 6  // a codec.Record
+	MsgCheck           = 7  // from the first release only: a Request of token (8), target instance (8), sender's record
+	MsgCheckReply      = 8  // token (8), sized seal, the target's record
+	MsgFull            = 9  // FullCluster or FullName
+	MsgQueryWithRecord = 10 // the sender's record, sized, then the payload of a MsgQuery
+	MsgCertificate     = 11 // a full seal, which includes the certificate
+	MsgCall            = 12 // a Call; only to leaves
 )
 
 // The limits that a MsgFull names.

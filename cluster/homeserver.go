@@ -43,56 +43,57 @@ var (
 	otherRate = pace.Rate{Every: 100 * time.Millisecond, Burst: 32}
 )
 
-// guests is a home's side of its connections: those of its leaves, the guests, and those of the members that watch it.
+// homeServer is a home's side of its connections: those of its clients.
+// A client is a leaf, or a watcher: a member that follows which leaves the home has.
 // It admits and serves them (this file), and feeds them (feed.go).
-type guests struct {
+type homeServer struct {
 	node *Node
 
 	// Node.mu guards this block.
-	byKey    map[string]*follower // its leaves
-	watchers map[string]*follower
-	left     time.Time // when a leaf last went
+	leaves   map[string]*client // its leaves
+	watchers map[string]*client
+	lastLeft time.Time // when a leaf last went
 }
 
-func newGuests(n *Node) *guests {
-	return &guests{
+func newHomeServer(n *Node) *homeServer {
+	return &homeServer{
 		node:     n,
-		byKey:    make(map[string]*follower),
-		watchers: make(map[string]*follower),
+		leaves:   make(map[string]*client),
+		watchers: make(map[string]*client),
 	}
 }
 
 // count returns the number of leaves that this node is a home to. Node.mu is held.
-func (g *guests) count() int { return len(g.byKey) }
+func (hs *homeServer) count() int { return len(hs.leaves) }
 
-// vouchesFor reports whether a guest has named this node as a home. Node.mu is held.
-func (g *guests) vouchesFor(key string) bool {
-	guest := g.byKey[key]
-	return guest != nil && guest.vouched
+// vouchesFor reports whether a leaf has named this node as a home. Node.mu is held.
+func (hs *homeServer) vouchesFor(key string) bool {
+	leaf := hs.leaves[key]
+	return leaf != nil && leaf.vouched
 }
 
-// connOf returns the connection of a guest, or nil. Node.mu is held.
-func (g *guests) connOf(key string) *control.Conn {
-	if guest := g.byKey[key]; guest != nil {
-		return guest.conn
+// connOf returns the connection of a leaf, or nil. Node.mu is held.
+func (hs *homeServer) connOf(key string) *control.Conn {
+	if leaf := hs.leaves[key]; leaf != nil {
+		return leaf.conn
 	}
 	return nil
 }
 
-// beatOf returns the time between the beats of a guest, or 0. Node.mu is held.
-func (g *guests) beatOf(key string) time.Duration {
-	if guest := g.byKey[key]; guest != nil {
-		return guest.beat
+// beatOf returns the time between the beats of a leaf, or 0. Node.mu is held.
+func (hs *homeServer) beatOf(key string) time.Duration {
+	if leaf := hs.leaves[key]; leaf != nil {
+		return leaf.beat
 	}
 	return 0
 }
 
-// anyComesFrom reports whether match holds for a guest, given the source of its connection and the address in its record.
-func (g *guests) anyComesFrom(match func(source, own netip.Addr) bool) bool {
-	g.node.mu.RLock()
-	defer g.node.mu.RUnlock()
-	for _, f := range g.byKey {
-		if match(dial.AddrOf(f.conn.RemoteAddr()).Addr(), cmp.Or(f.latest, f.record).Addr.Addr()) {
+// anyComesFrom reports whether match holds for a leaf, given the source of its connection and the address in its record.
+func (hs *homeServer) anyComesFrom(match func(source, own netip.Addr) bool) bool {
+	hs.node.mu.RLock()
+	defer hs.node.mu.RUnlock()
+	for _, c := range hs.leaves {
+		if match(dial.AddrOf(c.conn.RemoteAddr()).Addr(), cmp.Or(c.latest, c.record).Addr.Addr()) {
 			return true
 		}
 	}
@@ -100,8 +101,8 @@ func (g *guests) anyComesFrom(match func(source, own netip.Addr) bool) bool {
 }
 
 // serveControl takes an inbound control connection, and returns when it has ended.
-func (g *guests) serveControl(stream *mlnet.ControlStream, release func()) {
-	n := g.node
+func (hs *homeServer) serveControl(stream *mlnet.ControlStream, release func()) {
+	n := hs.node
 	conn := control.New(stream, stream.End, n.timing.streamTimeout()/2, 0)
 	kind, body, err := conn.Read()
 	switch {
@@ -112,7 +113,7 @@ func (g *guests) serveControl(stream *mlnet.ControlStream, release func()) {
 	case kind == wire.FrameCheck:
 		err = n.reach.serveCheck(conn, stream, body)
 	case kind == wire.FrameHello && n.identity != nil:
-		err = g.serveHello(conn, stream, body, release)
+		err = hs.serveHello(conn, stream, body, release)
 	default:
 		err = errors.New("it begins with no check, and with no hello of a node that has a certificate")
 	}
@@ -123,8 +124,8 @@ func (g *guests) serveControl(stream *mlnet.ControlStream, release func()) {
 }
 
 // serveHello admits a leaf or a watcher, and serves it.
-func (g *guests) serveHello(conn *control.Conn, stream *mlnet.ControlStream, body []byte, release func()) error {
-	n := g.node
+func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream, body []byte, release func()) error {
+	n := hs.node
 	hello, err := wire.ParseHello(body)
 	if err != nil {
 		return err
@@ -147,27 +148,27 @@ func (g *guests) serveHello(conn *control.Conn, stream *mlnet.ControlStream, bod
 		// The leaf is refused below. If no member is left, this node may become one for it.
 		n.reach.noteSought(dial.AddrOf(conn.RemoteAddr()).Addr())
 	}
-	f := &follower{conn: conn, record: r, beat: min(max(hello.Beat, minBeat), maxBeat)}
-	if refusal := g.admitFollower(f); refusal != nil {
-		return g.refuseHello(conn, r, refusal)
+	c := &client{conn: conn, record: r, beat: min(max(hello.Beat, minBeat), maxBeat)}
+	if refusal := hs.admitClient(c); refusal != nil {
+		return hs.refuseHello(conn, r, refusal)
 	}
-	defer g.dropFollower(f)
+	defer hs.dropClient(c)
 	release()
-	n.verifier.guardControl(conn, stream, func() error { return cmp.Or(checkPeer(), g.checkOwnRole()) })
-	conn.SetBeat(f.beat)
+	n.verifier.guardControl(conn, stream, func() error { return cmp.Or(checkPeer(), hs.checkOwnRole()) })
+	conn.SetBeat(c.beat)
 	welcome := wire.Welcome{SeenAs: dial.AddrOf(conn.RemoteAddr()), Time: time.Now(), KeyID: n.Keys().IDs()[0]}
 	if err := conn.Write(wire.FrameWelcome, welcome.Append(nil)); err != nil {
 		return err
 	}
 	err = conn.Run(control.Handler{
-		Frame: func(kind byte, body []byte) error { return g.handleFrame(stream.Context, f, kind, body) },
+		Frame: func(kind byte, body []byte) error { return hs.handleFrame(stream.Context, c, kind, body) },
 		More: func(b []byte) []byte { // also after each beat
 			// A rotation passes a leaf by if it is started on a node that does not list it.
 			if id := n.Keys().IDs()[0]; r.Leaf && id != welcome.KeyID {
 				welcome.KeyID = id
 				b = control.AppendFrame(b, wire.FrameKey, []byte(id))
 			}
-			return g.appendEntries(b, f)
+			return hs.appendEntries(b, c)
 		},
 	})
 	if err == errHangUp {
@@ -177,8 +178,8 @@ func (g *guests) serveHello(conn *control.Conn, stream *mlnet.ControlStream, bod
 }
 
 // checkOwnRole returns why this node may not be a home, or nil.
-func (g *guests) checkOwnRole() error {
-	n := g.node
+func (hs *homeServer) checkOwnRole() error {
+	n := hs.node
 	own := n.record(n.key)
 	switch {
 	case own.Leaf:
@@ -193,30 +194,30 @@ func (g *guests) checkOwnRole() error {
 	return nil
 }
 
-// admitFollower registers f, in place of an earlier connection of its instance, or returns why not.
-func (g *guests) admitFollower(f *follower) *wire.Refusal {
-	n := g.node
+// admitClient registers c, in place of an earlier connection of its instance, or returns why not.
+func (hs *homeServer) admitClient(c *client) *wire.Refusal {
+	n := hs.node
 	forNow := func(text string) *wire.Refusal { return &wire.Refusal{Cause: wire.RefusedForNow, Text: text} }
-	if err := g.checkOwnRole(); err != nil {
+	if err := hs.checkOwnRole(); err != nil {
 		return &wire.Refusal{Cause: wire.RefusedForGood, Text: err.Error()}
 	}
-	r := f.record
+	r := c.record
 	if r.Leaf && !n.limiter.Allow("hello "+r.Name, instanceRate) { // each is news for all members
 		return forNow("that name connects too often")
 	}
-	if refusal := g.checkReleases(r); refusal != nil {
+	if refusal := hs.checkReleases(r); refusal != nil {
 		return refusal
 	}
 	if r.Leaf {
-		if err := g.becomeHome(); err != nil {
+		if err := hs.becomeHome(); err != nil {
 			return forNow(err.Error())
 		}
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	all, limit := g.watchers, n.settings.MaxMembers
+	all, limit := hs.watchers, n.settings.MaxMembers
 	if r.Leaf {
-		all, limit = g.byKey, n.settings.MaxLeaves
+		all, limit = hs.leaves, n.settings.MaxLeaves
 	}
 	earlier := all[r.Key]
 	switch {
@@ -238,14 +239,14 @@ func (g *guests) admitFollower(f *follower) *wire.Refusal {
 	case countConns(all, r) >= connsAllowed(r):
 		return forNow(errInstances.Error())
 	}
-	all[r.Key] = f
-	f.vouched = earlier != nil && earlier.vouched
+	all[r.Key] = c
+	c.vouched = earlier != nil && earlier.vouched
 	return nil
 }
 
-func countConns(all map[string]*follower, like *roster.Record) (count int) {
-	for _, f := range all {
-		if f.record.Name == like.Name && f.record.Observer == like.Observer {
+func countConns(all map[string]*client, like *roster.Record) (count int) {
+	for _, c := range all {
+		if c.record.Name == like.Name && c.record.Observer == like.Observer {
 			count++
 		}
 	}
@@ -263,11 +264,11 @@ func connsAllowed(r *roster.Record) int {
 }
 
 // checkReleases refuses a new leaf while a member could not list it. Leaves that were there first stay.
-func (g *guests) checkReleases(leaf *roster.Record) *wire.Refusal {
-	if known := g.node.record(leaf.Key); !leaf.Leaf || known != nil && known.Leaf {
+func (hs *homeServer) checkReleases(leaf *roster.Record) *wire.Refusal {
+	if known := hs.node.record(leaf.Key); !leaf.Leaf || known != nil && known.Leaf {
 		return nil
 	}
-	for _, r := range g.node.records() {
+	for _, r := range hs.node.records() {
 		if r.Alive() && !wire.HasOnePort(r.Instance) {
 			return &wire.Refusal{Cause: wire.RefusedForRelease, Text: r.Name}
 		}
@@ -276,8 +277,8 @@ func (g *guests) checkReleases(leaf *roster.Record) *wire.Refusal {
 }
 
 // refuseHello tells a leaf why it is not admitted. A stale one may have a clock that went back, and then raises its epoch.
-func (g *guests) refuseHello(conn *control.Conn, r *roster.Record, refusal *wire.Refusal) error {
-	n := g.node
+func (hs *homeServer) refuseHello(conn *control.Conn, r *roster.Record, refusal *wire.Refusal) error {
+	n := hs.node
 	n.count(&n.stats.Leaves.Refused)
 	if current := n.current(r.Name); refusal.Text == errStale.Error() && current != nil {
 		_ = conn.Write(wire.FrameRecord, current.Raw) // the refusal fails too
@@ -290,12 +291,12 @@ func (g *guests) refuseHello(conn *control.Conn, r *roster.Record, refusal *wire
 	if refusal.Cause == wire.RefusedForNow {
 		n.quiet.Warn("refused a leaf, or a member that watches leaves", "peer", r.Name, "reason", refusal.Text)
 	}
-	return g.refuse(conn, refusal.Cause, refusal.Text)
+	return hs.refuse(conn, refusal.Cause, refusal.Text)
 }
 
 // refuse sends a refusal that names other members.
-func (g *guests) refuse(conn *control.Conn, cause byte, reason string) error {
-	n := g.node
+func (hs *homeServer) refuse(conn *control.Conn, cause byte, reason string) error {
+	n := hs.node
 	refusal := wire.Refusal{Cause: cause, Text: n.name + ": " + reason}
 	if n.identity != nil {
 		others := slices.DeleteFunc(n.homes.candidates(), func(r *roster.Record) bool { return !r.Alive() })
@@ -309,10 +310,10 @@ func (g *guests) refuse(conn *control.Conn, cause byte, reason string) error {
 }
 
 // becomeHome tells the members, once, that they have to watch this node.
-func (g *guests) becomeHome() error {
-	n := g.node
+func (hs *homeServer) becomeHome() error {
+	n := hs.node
 	n.mu.Lock()
-	g.left = time.Now() // keeps retireAsHome away
+	hs.lastLeft = time.Now() // keeps retireAsHome away
 	was := n.publisher.saysHome()
 	n.mu.Unlock()
 	if was {
@@ -326,38 +327,38 @@ func (g *guests) becomeHome() error {
 }
 
 // retireAsHome lets the members end their watches when no leaf has come for a while.
-func (g *guests) retireAsHome() {
-	n := g.node
+func (hs *homeServer) retireAsHome() {
+	n := hs.node
 	_ = n.publisher.update("cease to be a home", func() error { // after an error it stays one
-		if !n.publisher.saysHome() || len(g.byKey) > 0 || time.Since(g.left) < homeLinger {
+		if !n.publisher.saysHome() || len(hs.leaves) > 0 || time.Since(hs.lastLeft) < homeLinger {
 			return nil
 		}
 		return n.publisher.set(func(md *codec.Metadata) { md.Home = false })
 	})
 }
 
-// dropFollower forgets f after its connection has ended, unless a newer one has taken its place.
-func (g *guests) dropFollower(f *follower) {
-	n := g.node
+// dropClient forgets c after its connection has ended, unless a newer one has taken its place.
+func (hs *homeServer) dropClient(c *client) {
+	n := hs.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	key := f.record.Key
-	switch f {
-	case g.watchers[key]:
-		delete(g.watchers, key)
-	case g.byKey[key]:
-		delete(g.byKey, key)
-		g.left = time.Now()
-		g.tellWatchers(key)
+	key := c.record.Key
+	switch c {
+	case hs.watchers[key]:
+		delete(hs.watchers, key)
+	case hs.leaves[key]:
+		delete(hs.leaves, key)
+		hs.lastLeft = time.Now()
+		hs.tellWatchers(key)
 		n.vouching.failUnlessVouched(key)
 	}
 }
 
 // dropAll closes the connections to this node. Node.mu is held.
-func (g *guests) dropAll() {
-	for _, all := range []map[string]*follower{g.byKey, g.watchers} {
-		for _, f := range all {
-			f.conn.Close()
+func (hs *homeServer) dropAll() {
+	for _, all := range []map[string]*client{hs.leaves, hs.watchers} {
+		for _, c := range all {
+			c.conn.Close()
 		}
 	}
 }
@@ -366,11 +367,11 @@ func (g *guests) dropAll() {
 var errHangUp = errors.New("the home hangs up")
 
 // handleFrame takes a frame from a leaf or a watcher. ctx ends with the connection.
-func (g *guests) handleFrame(ctx context.Context, f *follower, kind byte, body []byte) error {
-	n := g.node
-	limit, rate := "frames "+f.record.Key, otherRate
+func (hs *homeServer) handleFrame(ctx context.Context, c *client, kind byte, body []byte) error {
+	n := hs.node
+	limit, rate := "frames "+c.record.Key, otherRate
 	if kind == wire.FrameMsg {
-		limit, rate = "user messages "+f.record.Key, msgRate
+		limit, rate = "user messages "+c.record.Key, msgRate
 	}
 	// A client that sends too fast is not read for a while, which slows only that client.
 	for !n.limiter.Allow(limit, rate) {
@@ -380,29 +381,29 @@ func (g *guests) handleFrame(ctx context.Context, f *follower, kind byte, body [
 	}
 	switch {
 	case kind == wire.FrameMsg:
-		g.forwardMsg(f, body)
+		hs.forwardMsg(c, body)
 	case kind == wire.FrameFollow:
 		follow, err := wire.ParseFollow(body)
 		if err != nil {
 			return err
 		}
-		g.startFeed(f, follow)
-	case !f.record.Leaf:
+		hs.startFeed(c, follow)
+	case !c.record.Leaf:
 		// The remaining kinds are for leaves. A watcher's are ignored.
 	case kind == wire.FrameRecord:
-		return g.takeRecord(f, body)
+		return hs.takeRecord(c, body)
 	case kind == wire.FrameStay:
-		return g.takeStay(f, body)
-	case kind == wire.FrameState && len(body) <= MaxGossipState && !f.merged:
+		return hs.takeStay(c, body)
+	case kind == wire.FrameState && len(body) <= MaxGossipState && !c.merged:
 		// The one exchange of the gossip consumers' states on this connection.
-		f.merged = true
-		n.inbox.sendState(f.conn)
+		c.merged = true
+		n.inbox.sendState(c.conn)
 		n.inbox.mergeState(body)
 	case kind == wire.FrameCheck:
 		// The leaf wants to know whether it could be a member by now.
 		check, err := wire.ParseCheck(body)
-		if err == nil && n.limiter.Allow("check "+f.record.Name, checkRate) {
-			n.spawn(func() { n.reach.dialBack(check, dial.AddrOf(f.conn.RemoteAddr()).Addr()) }) // the leaf sees it arrive, or not
+		if err == nil && n.limiter.Allow("check "+c.record.Name, checkRate) {
+			n.spawn(func() { n.reach.dialBack(check, dial.AddrOf(c.conn.RemoteAddr()).Addr()) }) // the leaf sees it arrive, or not
 		}
 		return err
 	}
@@ -410,22 +411,22 @@ func (g *guests) handleFrame(ctx context.Context, f *follower, kind byte, body [
 }
 
 // takeRecord applies a leaf's new record.
-func (g *guests) takeRecord(f *follower, raw []byte) error {
-	n := g.node
+func (hs *homeServer) takeRecord(c *client, raw []byte) error {
+	n := hs.node
 	r, err := n.verifier.parseRecord(raw, netip.AddrPort{})
 	if isUnknownCertificate(err) { // it was renewed; the handshake of the next connection brings it
 		return errHangUp
 	}
-	if err != nil || r.Key != f.record.Key {
+	if err != nil || r.Key != c.record.Key {
 		return cmp.Or(err, errors.New("it has sent the record of another instance"))
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	f.latest = r
+	c.latest = r
 	// Before the leaf has named this node as a home, the record waits for takeStay.
-	if f.vouched {
+	if c.vouched {
 		n.vouching.vouch(r)
-		g.tellWatchers(r.Key)
+		hs.tellWatchers(r.Key)
 	}
 	if r.Leaving { // so the leaf learns that it was heard
 		return errHangUp
@@ -434,9 +435,9 @@ func (g *guests) takeRecord(f *follower, raw []byte) error {
 }
 
 // takeStay begins to vouch for a leaf that has named this node as a home.
-func (g *guests) takeStay(f *follower, body []byte) error {
-	n := g.node
-	stay, err := n.verifier.parseStay(f.record, body)
+func (hs *homeServer) takeStay(c *client, body []byte) error {
+	n := hs.node
+	stay, err := n.verifier.parseStay(c.record, body)
 	if err != nil {
 		return err
 	}
@@ -445,17 +446,18 @@ func (g *guests) takeStay(f *follower, body []byte) error {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	r := cmp.Or(f.latest, f.record)
-	f.vouched = true
+	r := cmp.Or(c.latest, c.record)
+	c.vouched = true
 	n.vouching.vouch(r.WithStay(stay))
 	n.vouching.applyStay(r.Key, stay)
-	g.tellWatchers(r.Key)
+	hs.tellWatchers(r.Key)
 	return nil
 }
 
-// forwardMsg takes a FrameMsg one step further. A leaf's goes to any live instance, and a watcher's only to a guest.
-func (g *guests) forwardMsg(from *follower, body []byte) {
-	n := g.node
+// forwardMsg takes a FrameMsg one step further.
+// A leaf's goes to any live instance, and a watcher's only to a leaf of this home.
+func (hs *homeServer) forwardMsg(from *client, body []byte) {
+	n := hs.node
 	key, msg := wire.CutAddressed(body)
 	if key == n.key {
 		n.handleMsg(msg)
@@ -463,9 +465,9 @@ func (g *guests) forwardMsg(from *follower, body []byte) {
 	}
 	n.mu.RLock()
 	to := n.table.Get(key)
-	next := g.byKey[key]
+	next := hs.leaves[key]
 	if next == nil && from.record.Leaf {
-		next = g.watchers[key]
+		next = hs.watchers[key]
 	}
 	n.mu.RUnlock()
 	switch {
@@ -481,11 +483,11 @@ func (g *guests) forwardMsg(from *follower, body []byte) {
 }
 
 // gossip passes a payload of Gossip on to this home's leaves, and reports how many could not take it.
-func (g *guests) gossip(msg []byte) (dropped int) {
-	g.node.mu.RLock()
-	defer g.node.mu.RUnlock()
-	for key, f := range g.byKey {
-		if !f.record.Observer && !f.conn.Send(wire.FrameMsg, wire.Addressed(key, msg)) {
+func (hs *homeServer) gossip(msg []byte) (dropped int) {
+	hs.node.mu.RLock()
+	defer hs.node.mu.RUnlock()
+	for key, c := range hs.leaves {
+		if !c.record.Observer && !c.conn.Send(wire.FrameMsg, wire.Addressed(key, msg)) {
 			dropped++
 		}
 	}
