@@ -114,5 +114,5 @@ func (w *ways) controlConnsTo(to *roster.Record) []*control.Conn {
 	if conn := w.node.homeServer.connOf(to.Key); conn != nil {
 		conns = append(conns, conn)
 	}
-	return append(conns, w.node.vouching.controlConnsTo(to.Key)...)
+	return append(conns, w.node.presence.controlConnsTo(to.Key)...)
 }

@@ -23,7 +23,7 @@ func (h dialHost) Live() []*roster.Record             { return h.n.live() }
 func (h dialHost) AgeOf(t time.Time) time.Duration    { return h.n.homes.ageOf(t) }
 func (h dialHost) MayBeHome(r *roster.Record) bool    { return h.n.verifier.mayBeHome(r) }
 
-func (h dialHost) Homes(leaf *roster.Record) []dial.Home { return h.n.vouching.homesOf(leaf) }
+func (h dialHost) Homes(leaf *roster.Record) []dial.Home { return h.n.presence.homesOf(leaf) }
 
 func (h dialHost) Port(number uint16) func(context.Context, net.Conn) { return h.n.ways.port(number) }
 
@@ -39,7 +39,7 @@ func (h dialHost) SendToLeaf(leaf *roster.Record, msg []byte) bool {
 	return len(conns) > 0 || h.n.table.Get(leaf.Key).Alive()
 }
 
-func (h dialHost) Now(member string) time.Time { return h.n.vouching.timeAt(member) }
+func (h dialHost) Now(member string) time.Time { return h.n.presence.timeAt(member) }
 
 func (h dialHost) VerifySeal(name string, seal []byte, purpose string, message ...[]byte) error {
 	return h.n.verifier.verifySeal(name, seal, purpose, message...)

@@ -42,41 +42,41 @@ func (w *ways) hasHeard(r *roster.Record, within time.Duration) bool {
 
 // failUnheard lists an instance that has lost the word of homes as failed, unless it shows life by itself.
 // Node.mu is held.
-func (v *vouching) failUnheard(key string) {
-	n := v.node
+func (pr *presence) failUnheard(key string) {
+	n := pr.node
 	r := n.table.Get(key)
 	cutOff := n.publisher.saysLeaf() && !n.homes.isOnline()
 	switch {
-	case !r.Alive() || !v.isVouchedFor(r) || v.listening[key] != nil:
+	case !r.Alive() || !pr.isVouchedFor(r) || pr.listening[key] != nil:
 		// It is gone already, memberlist judges it by now, or listenFor does.
 	case r.Observer || !r.Leaf && !cutOff: // a home has made its own checks of that member
 		n.store(r.With(roster.Failed))
 	default:
 		// A leaf may still have direct connections. So may a member, if it is this node that has lost its homes.
 		ctx, stop := context.WithCancel(n.ctx)
-		v.listening[key] = stop
-		n.spawn(func() { v.listenFor(ctx, r, cutOff) })
+		pr.listening[key] = stop
+		n.spawn(func() { pr.listenFor(ctx, r, cutOff) })
 	}
 }
 
 // stopListening hands an instance back to the word of homes. Node.mu is held.
-func (v *vouching) stopListening(key string) {
-	if stop := v.listening[key]; stop != nil {
+func (pr *presence) stopListening(key string) {
+	if stop := pr.listening[key]; stop != nil {
 		stop()
-		delete(v.listening, key)
+		delete(pr.listening, key)
 	}
 }
 
 // listenFor judges r by its own signs of life, until stopListening. While homes answer, the first verdict waits for
 // no dial and counts no bytes from before their word ended. So a crash is noticed no later.
-func (v *vouching) listenFor(ctx context.Context, r *roster.Record, cutOff bool) {
-	n := v.node
+func (pr *presence) listenFor(ctx context.Context, r *roster.Record, cutOff bool) {
+	n := pr.node
 	isNeighbour := func() bool { return r.Leaf && n.isLeaf() && n.ways.IsNeighbour(ctx, r) }
 	isHeard := func() bool { return n.ways.hasHeard(r, silentBeats*n.timing.beat()) }
-	alive := n.ways.hasHeard(r, v.grace()) || cutOff && isNeighbour()
+	alive := n.ways.hasHeard(r, pr.grace()) || cutOff && isNeighbour()
 	for {
 		heardLately := n.ways.hasHeard(r, returnTime)
-		pause := v.applySigns(ctx, r.Key, alive, heardLately)
+		pause := pr.applySigns(ctx, r.Key, alive, heardLately)
 		if !await.Sleep(ctx, pause) {
 			return
 		}
@@ -90,16 +90,16 @@ func (v *vouching) listenFor(ctx context.Context, r *roster.Record, cutOff bool)
 
 // applySigns lists an instance as alive or failed, and returns the pause before the next verdict. A neighbour that
 // has failed may wake up, and a connection may move again. Without a home nobody else would tell.
-func (v *vouching) applySigns(ctx context.Context, key string, alive, heardLately bool) time.Duration {
-	n := v.node
+func (pr *presence) applySigns(ctx context.Context, key string, alive, heardLately bool) time.Duration {
+	n := pr.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	switch r := n.table.Get(key); {
 	case ctx.Err() != nil:
 		// stopListening was called while the signs were gathered.
-	case r == nil || r.Status == roster.Left || r.CertificateErr != nil || !v.isVouchedFor(r) || v.hasVoucher(key):
+	case r == nil || r.Status == roster.Left || r.CertificateErr != nil || !pr.isVouchedFor(r) || pr.hasVoucher(key):
 		// The instance is gone for good, or memberlist or a home judges it again.
-		v.stopListening(key)
+		pr.stopListening(key)
 	case alive && !n.isReplaced(r):
 		if !r.Alive() {
 			n.apply(r.With(roster.Alive))
@@ -110,8 +110,8 @@ func (v *vouching) applySigns(ctx context.Context, key string, alive, heardLatel
 		}
 		if !r.Leaf || !n.homes.isHomeless() || len(n.ways.Candidates(r)) == 0 && !heardLately {
 			// A home will tell of its return, or this node has no way to notice one.
-			v.stopListening(key)
+			pr.stopListening(key)
 		}
 	}
-	return pace.Jitter(max(n.timing.beat(), time.Duration(len(v.listening))*neighbourPause))
+	return pace.Jitter(max(n.timing.beat(), time.Duration(len(pr.listening))*neighbourPause))
 }

@@ -28,7 +28,7 @@ func (p place) isLike(other place) bool {
 // connect makes the node at addr a home of this leaf. The connection outlasts ctx.
 func (h *homes) connect(ctx context.Context, addr netip.AddrPort, connected func()) (*homeConn, error) {
 	n := h.node
-	hc, welcome, err := n.vouching.sayHello(ctx, addr, connected)
+	hc, welcome, err := n.presence.sayHello(ctx, addr, connected)
 	if err != nil {
 		return nil, err
 	}
@@ -53,13 +53,13 @@ func (h *homes) connect(ctx context.Context, addr netip.AddrPort, connected func
 		}
 	}
 	h.conns = append(h.conns, hc)
-	n.vouching.addConn(hc)
+	n.presence.addConn(hc)
 	h.sendRecordTo(hc)
 	if !h.updateStay(stayWithLost) {
 		// The leaf has returned to a home that its list still names. The home needs the list on each connection.
 		hc.conn.Send(wire.FrameStay, n.table.Get(n.key).Stay.Append(nil))
 	}
-	hc.conn.Send(wire.FrameFollow, n.vouching.follow(hc).Append(nil))
+	hc.conn.Send(wire.FrameFollow, n.presence.follow(hc).Append(nil))
 	return hc, nil
 }
 
@@ -110,7 +110,7 @@ func (h *homes) notePlace(hc *homeConn) {
 func (h *homes) runConn(hc *homeConn) {
 	n := h.node
 	err := hc.conn.Run(control.Handler{
-		Frame: func(kind byte, body []byte) error { return n.vouching.handleFrame(hc, kind, body) },
+		Frame: func(kind byte, body []byte) error { return n.presence.handleFrame(hc, kind, body) },
 		Late:  func() { h.wake() },
 	})
 	n.mu.Lock()
@@ -143,8 +143,8 @@ func (h *homes) dropConn(hc *homeConn) {
 		h.lastWord = hc.vouches
 		h.beEagerLocked()
 	}
-	h.node.vouching.dropConn(hc)
-	h.node.vouching.noteChange()
+	h.node.presence.dropConn(hc)
+	h.node.presence.noteChange()
 	h.checkLocked() // the cause may have hit the others too
 	h.wake()
 }
@@ -217,7 +217,7 @@ func (h *homes) sayGoodbye(ctx context.Context) bool {
 	h.sendRecord()
 	n.mu.RLock()
 	told := len(h.conns)
-	changed := n.vouching.nextChange()
+	changed := n.presence.nextChange()
 	n.mu.RUnlock()
 	if told == 0 || n.settings.Observer && ctx.Err() != nil {
 		return true

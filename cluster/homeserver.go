@@ -350,7 +350,7 @@ func (hs *homeServer) dropClient(c *client) {
 		delete(hs.leaves, key)
 		hs.lastLeft = time.Now()
 		hs.tellWatchers(key)
-		n.vouching.failUnlessVouched(key)
+		n.presence.failUnlessVouched(key)
 	}
 }
 
@@ -425,7 +425,7 @@ func (hs *homeServer) takeRecord(c *client, raw []byte) error {
 	c.latest = r
 	// Before the leaf has named this node as a home, the record waits for takeStay.
 	if c.vouched {
-		n.vouching.vouch(r)
+		n.presence.vouch(r)
 		hs.tellWatchers(r.Key)
 	}
 	if r.Leaving { // so the leaf learns that it was heard
@@ -448,8 +448,8 @@ func (hs *homeServer) takeStay(c *client, body []byte) error {
 	defer n.mu.Unlock()
 	r := cmp.Or(c.latest, c.record)
 	c.vouched = true
-	n.vouching.vouch(r.WithStay(stay))
-	n.vouching.applyStay(r.Key, stay)
+	n.presence.vouch(r.WithStay(stay))
+	n.presence.applyStay(r.Key, stay)
 	hs.tellWatchers(r.Key)
 	return nil
 }

@@ -82,7 +82,7 @@ func (j *joiner) exchangeAndAwaitLeaves(ctx context.Context, addr netip.AddrPort
 	if n.identity == nil && !j.isAnnounced(addr) {
 		_, _ = n.reach.askWhereSeen(ctx, addr) // no certificate has told the dialer who answers there
 	}
-	n.vouching.awaitWatches(ctx)
+	n.presence.awaitWatches(ctx)
 	return nil
 }
 

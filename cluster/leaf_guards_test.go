@@ -375,10 +375,10 @@ func TestHomeIsNoOpenRelay(t *testing.T) {
 func (s *guardSite) tellAs(home string, n *Node, entry wire.Entry) {
 	s.t.Helper()
 	n.mu.RLock()
-	at := slices.IndexFunc(n.vouching.conns, func(from *homeConn) bool { return from.name == home })
-	from := n.vouching.conns[at]
+	at := slices.IndexFunc(n.presence.conns, func(from *homeConn) bool { return from.name == home })
+	from := n.presence.conns[at]
 	n.mu.RUnlock()
-	n.vouching.takeEntry(from, entry)
+	n.presence.takeEntry(from, entry)
 }
 
 // entryAt returns what a home tells members about its leaf.

@@ -112,7 +112,7 @@ func (e *hungUpError) Unwrap() error { return ErrHungUp }
 func (h *homes) awaitList(ctx context.Context, hc *homeConn) error {
 	for {
 		h.node.mu.RLock()
-		changed := h.node.vouching.nextChange()
+		changed := h.node.presence.nextChange()
 		listed := slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return hc.listed })
 		lost := hc != nil && len(h.conns) == 0
 		h.node.mu.RUnlock()

@@ -62,7 +62,7 @@ type checkKey struct {
 // so a restart causes none. Node.mu is held.
 func (l *liveness) start(r *roster.Record) bool {
 	n := l.node
-	if r.Observer || n.isReplaced(r) || n.vouching.isVouchedFor(r) {
+	if r.Observer || n.isReplaced(r) || n.presence.isVouchedFor(r) {
 		return false
 	}
 	key := checkKey{r.Name, n.table.Get(r.Key).Alive()}
@@ -90,7 +90,7 @@ func (l *liveness) start(r *roster.Record) bool {
 func (l *liveness) checkOrFail(key string) {
 	n := l.node
 	r := n.table.Get(key)
-	if !r.Alive() || key == n.key || n.vouching.isVouchedFor(r) || n.table.MemberlistHolds(key) {
+	if !r.Alive() || key == n.key || n.presence.isVouchedFor(r) || n.table.MemberlistHolds(key) {
 		return
 	}
 	if !l.start(r) {

@@ -95,7 +95,7 @@ func (n *Node) admit(r *roster.Record) error {
 	n.timing.tune() // a change of the load can be applied only under the node lock
 	known := n.table.Get(r.Key)
 	rejected := &n.stats.Rejected
-	if n.vouching.isVouchedFor(r) || known != nil && known.Leaf && known.Stamp >= r.Stamp {
+	if n.presence.isVouchedFor(r) || known != nil && known.Leaf && known.Stamp >= r.Stamp {
 		// One of the two nodes is a leaf, or this is late gossip from the time before the peer became one.
 		return errLeafRecord
 	}
@@ -208,10 +208,10 @@ func (n *Node) apply(r *roster.Record) {
 		r = n.verifier.withInvalidCertificate(r, err)
 	}
 	n.store(r)
-	if n.vouching.isVouchedFor(r) {
+	if n.presence.isVouchedFor(r) {
 		// The record alone does not keep it alive. A home has to vouch for it within the grace time.
 		n.liveness.stop(r)
-		n.vouching.failUnlessVouched(r.Key)
+		n.presence.failUnlessVouched(r.Key)
 	} else if known != nil && known.Leaf {
 		// A leaf has become a member. Liveness checks keep it listed until memberlist has heard of it.
 		n.liveness.checkOrFail(r.Key)
@@ -269,7 +269,7 @@ func (n *Node) store(r *roster.Record) {
 	previous := n.table.Get(r.Key)
 	before, after := n.table.Put(r)
 	n.homeServer.tell(previous, r)
-	n.vouching.updateWatch(r)
+	n.presence.updateWatch(r)
 	n.ways.noteRecord(previous, r)
 	if !r.Leaf {
 		n.agreement.noteChange()
@@ -333,7 +333,7 @@ func (d *delegate) NotifyLeave(peer *memberlist.Node) {
 
 // markFailed lists a live instance as failed, unless memberlist holds it alive. n.mu is held.
 func (n *Node) markFailed(key string) {
-	if r := n.table.Get(key); r.Alive() && (n.vouching.isVouchedFor(r) || !n.table.MemberlistHolds(key)) {
+	if r := n.table.Get(key); r.Alive() && (n.presence.isVouchedFor(r) || !n.table.MemberlistHolds(key)) {
 		n.store(r.With(roster.Failed))
 		n.joiner.wakeRejoin()
 	}

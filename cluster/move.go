@@ -119,7 +119,7 @@ func (re *reach) moveTo(ip netip.Addr) bool {
 		re.proven = scopeHost
 		n.joiner.stopResponders()
 		n.homeServer.dropAll()
-		n.vouching.hangUp()
+		n.presence.hangUp()
 		n.homes.forgetTrials()
 		if re.standing.isLeaf() { // it notes the move when a home has confirmed it
 			n.ways.ForgetAll()

@@ -74,7 +74,7 @@ type Node struct {
 	reach      *reach      // whether this node can be dialed
 	homes      *homes      // this node as a leaf
 	homeServer *homeServer // this node as a home
-	vouching   *vouching   // the word of homes on who is alive
+	presence   *presence   // the word of homes on who is alive
 }
 
 // Start checks cfg, opens the gossip port and returns a cluster of one node; see [Node.Join].
@@ -160,7 +160,7 @@ func newNode(s *settings, queue *quiet.Queue) *Node {
 	n.reach = newReach(n)
 	n.homes = newHomes(n)
 	n.homeServer = newHomeServer(n)
-	n.vouching = newVouching(n)
+	n.presence = newPresence(n)
 	n.sharing = newSharing(n)
 	n.revocations = &revocations{node: n}
 	return n

@@ -23,7 +23,7 @@ import (
 //	power.go     a leaf that saves power
 //	homeserver.go    a home admits and serves its leaves
 //	feed.go      a home tells its leaves the member list, and the members its leaves
-//	vouching.go  what a node makes of that; watching.go connects a member to the homes
+//	presence.go  what a node makes of that; watching.go connects a member to the homes
 //	hearing.go   signs of life beside the word of homes
 //	move.go      a change of address, of a leaf or a member
 
@@ -314,12 +314,12 @@ func (re *reach) setLeaf(leaf bool) error {
 	}
 	n.homeServer.dropAll()
 	n.homes.reset()
-	n.vouching.dropConns()
+	n.presence.dropConns()
 	for _, r := range slices.Collect(n.table.All()) {
-		n.vouching.updateWatch(r)
-		if n.vouching.isVouchedFor(r) {
+		n.presence.updateWatch(r)
+		if n.presence.isVouchedFor(r) {
 			n.liveness.stop(r)
-			n.vouching.failUnlessVouched(r.Key)
+			n.presence.failUnlessVouched(r.Key)
 		} else {
 			n.liveness.checkOrFail(r.Key)
 		}

@@ -174,9 +174,9 @@ func (v *verifier) checkCertificates() {
 			case err == nil && now.CertificateErr != nil:
 				n.store(now.With(roster.Failed))
 				n.liveness.start(now) // valid again, and perhaps still running
-				if n.vouching.hasVoucher(now.Key) {
+				if n.presence.hasVoucher(now.Key) {
 					// The home's word has stood all the time, so the home will not repeat it.
-					n.vouching.vouch(n.table.Get(now.Key))
+					n.presence.vouch(n.table.Get(now.Key))
 				}
 			}
 			n.mu.Unlock()

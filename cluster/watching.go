@@ -21,32 +21,32 @@ type homeWatch struct {
 }
 
 // updateWatch starts or ends the watch of an instance after its record has changed. Node.mu is held.
-func (v *vouching) updateWatch(r *roster.Record) {
-	n := v.node
-	w := v.watches[r.Key]
+func (pr *presence) updateWatch(r *roster.Record) {
+	n := pr.node
+	w := pr.watches[r.Key]
 	wanted := r.Alive() && r.Home && r.Signed() && r.Key != n.key && !n.publisher.saysLeaf()
 	switch {
 	case wanted && w == nil:
 		ctx, stop := context.WithCancel(n.ctx)
 		w = &homeWatch{stop: stop}
-		v.watches[r.Key] = w
-		n.spawn(func() { v.watchHome(ctx, r.Key, w) })
+		pr.watches[r.Key] = w
+		n.spawn(func() { pr.watchHome(ctx, r.Key, w) })
 	case !wanted && w != nil:
 		w.stop()
-		delete(v.watches, r.Key)
+		delete(pr.watches, r.Key)
 	}
 }
 
 // watchHome keeps a control connection to the instance key until ctx ends.
-func (v *vouching) watchHome(ctx context.Context, key string, w *homeWatch) {
-	n := v.node
+func (pr *presence) watchHome(ctx context.Context, key string, w *homeWatch) {
+	n := pr.node
 	pauses := await.Backoff{Min: 100 * time.Millisecond, Max: n.timing.beat()}
 	for {
 		begun := time.Now()
-		err := v.connectAsWatcher(ctx, key, w)
+		err := pr.connectAsWatcher(ctx, key, w)
 		n.mu.Lock()
 		w.failed = true
-		v.changed.Notify()
+		pr.changed.Notify()
 		n.mu.Unlock()
 		n.log.Debug("the watch of a home has ended", "peer", key, "err", err)
 		if time.Since(begun) > 4*n.timing.beat() {
@@ -60,8 +60,8 @@ func (v *vouching) watchHome(ctx context.Context, key string, w *homeWatch) {
 }
 
 // connectAsWatcher serves one control connection to a home.
-func (v *vouching) connectAsWatcher(ctx context.Context, key string, w *homeWatch) error {
-	n := v.node
+func (pr *presence) connectAsWatcher(ctx context.Context, key string, w *homeWatch) error {
+	n := pr.node
 	home := n.record(key)
 	if home == nil || !n.verifier.mayBeHome(home) {
 		await.Sleep(ctx, reloadInterval) // the policy may change
@@ -70,7 +70,7 @@ func (v *vouching) connectAsWatcher(ctx context.Context, key string, w *homeWatc
 	dialing, cancel := mlnet.WithinTrips(ctx, n.timing.scaled(attemptTime), exchangeTrips)
 	defer cancel()
 	connected := false
-	hc, _, err := v.sayHello(n.ways.withDialOf(dialing, home), n.ways.Addr(home), func() {
+	hc, _, err := pr.sayHello(n.ways.withDialOf(dialing, home), n.ways.Addr(home), func() {
 		connected = true
 		mlnet.Prolong(dialing, n.timing.streamTimeout())
 	})
@@ -89,31 +89,31 @@ func (v *vouching) connectAsWatcher(ctx context.Context, key string, w *homeWatc
 	defer context.AfterFunc(ctx, hc.conn.Close)()
 	n.mu.Lock()
 	w.conn = hc
-	v.addConn(hc)
+	pr.addConn(hc)
 	n.mu.Unlock()
 	hc.conn.Send(wire.FrameFollow, nil)
 	err = hc.conn.Run(control.Handler{
-		Frame: func(kind byte, body []byte) error { return v.handleFrame(hc, kind, body) },
+		Frame: func(kind byte, body []byte) error { return pr.handleFrame(hc, kind, body) },
 		Late:  func() {},
 	})
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	w.conn = nil
-	v.dropConn(hc)
+	pr.dropConn(hc)
 	return err
 }
 
 // awaitWatches completes a join: it waits until the homes have sent their leaves. A home that is silent holds it up
 // only for a moment, since every leaf has another.
-func (v *vouching) awaitWatches(ctx context.Context) {
-	n := v.node
+func (pr *presence) awaitWatches(ctx context.Context) {
+	n := pr.node
 	limit := n.settings.profile.joinGrace
 	begun := time.Now()
 	for {
 		n.mu.RLock()
-		changed := v.changed.Next()
+		changed := pr.changed.Next()
 		waiting := false
-		for _, w := range v.watches {
+		for _, w := range pr.watches {
 			if !w.failed && (w.conn == nil || !w.conn.listed) {
 				waiting = true
 			}

@@ -169,7 +169,7 @@ func (w *ways) noteRecord(previous, r *roster.Record) {
 		w.closeConns(func(way conns.Way) bool {
 			return way.Peer == r.Name && way.LeavesSite() && (!r.Leaf || way.Home == "") || way.Home == r.Name
 		})
-		n.vouching.hangUpOn(r.Name)
+		n.presence.hangUpOn(r.Name)
 	case r.Leaf && previous.Alive() && r.Status == roster.Failed && !n.homes.isHomeless():
 		// A leaf without a home skips this, since it lists all others as failed.
 		w.closeConns(func(way conns.Way) bool { return way.Peer == r.Name && !way.Watched })

@@ -18,13 +18,13 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// vouching keeps the connections that this node has dialed, and applies what the homes say there.
+// presence keeps the connections that this node has dialed, and applies what the homes say there.
 // A member's control connections are in watching.go. Node.mu guards its fields.
 //
 // An instance that memberlist does not watch for this node is alive while some home vouches for it. A member takes
 // that word only about leaves, and only from a home that the leaf's newest Stay names. A leaf takes it about all
 // instances, from either of its homes, so one of them can neither hide a member nor call it failed.
-type vouching struct {
+type presence struct {
 	node      *Node
 	conns     []*homeConn
 	watches   map[string]*homeWatch         // by the home's key
@@ -34,8 +34,8 @@ type vouching struct {
 	changed   await.Notifier                // a home has sent its list, or its connection has ended
 }
 
-func newVouching(n *Node) *vouching {
-	return &vouching{
+func newPresence(n *Node) *presence {
+	return &presence{
 		node:      n,
 		watches:   make(map[string]*homeWatch),
 		unvouched: make(map[string]int),
@@ -44,10 +44,10 @@ func newVouching(n *Node) *vouching {
 }
 
 // nextChange returns a channel that is closed when a home has sent its list, or its connection has ended.
-func (v *vouching) nextChange() <-chan struct{} { return v.changed.Next() }
+func (pr *presence) nextChange() <-chan struct{} { return pr.changed.Next() }
 
 // noteChange closes that channel.
-func (v *vouching) noteChange() { v.changed.Notify() }
+func (pr *presence) noteChange() { pr.changed.Notify() }
 
 // homeConn is a control connection to a home, of a leaf or of a watching member.
 // Node.mu guards its fields, but for the first block.
@@ -68,11 +68,11 @@ type homeConn struct {
 }
 
 // grace is how long an instance stays alive without a home's word. A leaf finds another home in that time.
-func (v *vouching) grace() time.Duration { return 3 * v.node.timing.beat() / 2 }
+func (pr *presence) grace() time.Duration { return 3 * pr.node.timing.beat() / 2 }
 
 // follow returns the FrameFollow of a leaf. Node.mu is held.
-func (v *vouching) follow(hc *homeConn) *wire.Follow {
-	n := v.node
+func (pr *presence) follow(hc *homeConn) *wire.Follow {
+	n := pr.node
 	follow := &wire.Follow{Sums: bucketSums(n.table, n.key)}
 	hc.claimed = make(map[string]*roster.Record)
 	for r := range n.table.All() {
@@ -90,22 +90,22 @@ func (v *vouching) follow(hc *homeConn) *wire.Follow {
 }
 
 // handleFrame takes a frame on a control connection that this node has dialed.
-func (v *vouching) handleFrame(hc *homeConn, kind byte, body []byte) error {
+func (pr *presence) handleFrame(hc *homeConn, kind byte, body []byte) error {
 	switch kind {
 	case wire.FrameMsg:
-		v.handleMsg(body)
+		pr.handleMsg(body)
 	case wire.FrameEntry:
 		entry, err := wire.ParseEntry(body)
 		if err != nil {
 			return err
 		}
-		v.takeEntry(hc, entry)
+		pr.takeEntry(hc, entry)
 	case wire.FrameListed:
-		v.takeListed(hc, wire.ParseListed(body))
+		pr.takeListed(hc, wire.ParseListed(body))
 	case wire.FrameKey:
-		v.node.homes.noteKey(string(body))
+		pr.node.homes.noteKey(string(body))
 	case wire.FrameState:
-		v.node.inbox.mergeState(body[:min(len(body), MaxGossipState)])
+		pr.node.inbox.mergeState(body[:min(len(body), MaxGossipState)])
 	}
 	return nil
 }
@@ -114,16 +114,16 @@ func (v *vouching) handleFrame(hc *homeConn, kind byte, body []byte) error {
 var listAgainRate = pace.Rate{Every: 10 * time.Minute, Burst: 1}
 
 // takeEntry verifies and applies a home's word about one instance.
-func (v *vouching) takeEntry(hc *homeConn, entry wire.Entry) {
-	n := v.node
-	r, stay, err := v.verifyEntry(entry)
+func (pr *presence) takeEntry(hc *homeConn, entry wire.Entry) {
+	n := pr.node
+	r, stay, err := pr.verifyEntry(entry)
 	if err != nil {
 		n.quiet.Warn("rejected what a home says about a node", "home", hc.name, "err", err)
 		entry.Alive = false
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !slices.Contains(v.conns, hc) || entry.Key == n.key {
+	if !slices.Contains(pr.conns, hc) || entry.Key == n.key {
 		// The connection was dropped while the entry was verified, or the entry is about this node.
 		return
 	}
@@ -133,15 +133,15 @@ func (v *vouching) takeEntry(hc *homeConn, entry wire.Entry) {
 	if r == nil && entry.Alive && n.limiter.Allow("list again "+hc.name, listAgainRate) {
 		hc.conn.Close() // this node has forgotten the record sooner than the home; the next connection compares the lists
 	}
-	if r == nil || !v.isVouchedFor(r) {
+	if r == nil || !pr.isVouchedFor(r) {
 		// There is no record to apply the word to, or the instance is a member, which memberlist judges.
 		return
 	}
 	n.conflicts.noteOwnName(r)
 	if n.publisher.saysLeaf() {
-		v.takeEntryAsLeaf(hc, r, entry)
+		pr.takeEntryAsLeaf(hc, r, entry)
 	} else {
-		v.takeEntryAsMember(hc, r, entry.Alive, stay)
+		pr.takeEntryAsMember(hc, r, entry.Alive, stay)
 	}
 	if !n.table.Get(r.Key).Alive() { // also if it was rejected, so that a home cannot fill the map
 		delete(hc.vouches, r.Key)
@@ -149,8 +149,8 @@ func (v *vouching) takeEntry(hc *homeConn, entry wire.Entry) {
 }
 
 // verifyEntry returns the record and the Stay of an entry, where it has them.
-func (v *vouching) verifyEntry(entry wire.Entry) (r *roster.Record, stay wire.Stay, err error) {
-	n := v.node
+func (pr *presence) verifyEntry(entry wire.Entry) (r *roster.Record, stay wire.Stay, err error) {
+	n := pr.node
 	if len(entry.Record) == 0 {
 		return nil, stay, nil
 	}
@@ -171,35 +171,35 @@ func (v *vouching) verifyEntry(entry wire.Entry) (r *roster.Record, stay wire.St
 }
 
 // takeEntryAsMember applies a home's word about its leaf r. Node.mu is held.
-func (v *vouching) takeEntryAsMember(hc *homeConn, r *roster.Record, alive bool, stay wire.Stay) {
-	if known := v.node.table.Get(r.Key); known != nil && known.Stay.Number > stay.Number {
+func (pr *presence) takeEntryAsMember(hc *homeConn, r *roster.Record, alive bool, stay wire.Stay) {
+	if known := pr.node.table.Get(r.Key); known != nil && known.Stay.Number > stay.Number {
 		// Another home has brought a newer list, which may no longer name this one.
 		stay = known.Stay
 	}
 	switch {
 	case r.Leaving:
 		// The leaf has signed its goodbye, so any home may bring it.
-		v.vouch(r)
+		pr.vouch(r)
 	case alive && slices.Contains(stay.Homes, hc.name):
 		hc.vouches[r.Key] = true
-		v.vouch(r.WithStay(stay))
-		v.applyStay(r.Key, stay)
+		pr.vouch(r.WithStay(stay))
+		pr.applyStay(r.Key, stay)
 	default:
 		// The home has lost the leaf, or the leaf has chosen others.
-		v.failUnlessVouched(r.Key)
+		pr.failUnlessVouched(r.Key)
 	}
 }
 
 // takeEntryAsLeaf applies a home's word about r. The home has waited for the grace time already. Node.mu is held.
-func (v *vouching) takeEntryAsLeaf(hc *homeConn, r *roster.Record, entry wire.Entry) {
-	n := v.node
+func (pr *presence) takeEntryAsLeaf(hc *homeConn, r *roster.Record, entry wire.Entry) {
+	n := pr.node
 	stay := wire.Stay{Homes: entry.Homes}
 	known := n.table.Get(r.Key)
 	switch {
 	case entry.Alive || r.Leaving:
 		hc.vouches[r.Key] = true
-		v.vouch(r.WithStay(stay))
-	case v.hasVoucher(r.Key):
+		pr.vouch(r.WithStay(stay))
+	case pr.hasVoucher(r.Key):
 		// Another home still holds it alive, and one is enough.
 		if r.Home { // the other word may be that of the failed home itself
 			n.homes.checkLocked()
@@ -213,7 +213,7 @@ func (v *vouching) takeEntryAsLeaf(hc *homeConn, r *roster.Record, entry wire.En
 		n.store(r.With(roster.Failed).Inherit(known))
 	default:
 		// The usual failure: the last home has withdrawn its word.
-		v.failUnheard(r.Key)
+		pr.failUnheard(r.Key)
 	}
 	if now := n.table.Get(r.Key); now != nil && now.Leaf && !slices.Equal(now.Stay.Homes, stay.Homes) {
 		n.store(now.WithStay(stay))
@@ -221,30 +221,30 @@ func (v *vouching) takeEntryAsLeaf(hc *homeConn, r *roster.Record, entry wire.En
 }
 
 // takeListed follows the last entry of the whole list. The home agrees with the leaf's claims in the equal buckets.
-func (v *vouching) takeListed(hc *homeConn, equal uint64) {
-	n := v.node
+func (pr *presence) takeListed(hc *homeConn, equal uint64) {
+	n := pr.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if hc.listed || !slices.Contains(v.conns, hc) {
+	if hc.listed || !slices.Contains(pr.conns, hc) {
 		// The home repeats itself, or its connection was dropped meanwhile.
 		return
 	}
 	for key, r := range hc.claimed {
 		if now := n.table.Get(key); now != nil && equal&(1<<bucketOf(r)) != 0 {
 			hc.vouches[key] = true
-			v.vouch(now)
+			pr.vouch(now)
 		}
 	}
 	hc.claimed = nil
 	hc.listed = true
 	n.homes.noteListed()
-	v.changed.Notify()
+	pr.changed.Notify()
 }
 
 // vouch applies the record of an instance that a home has vouched for, or whose goodbye it has passed on.
 // Node.mu is held.
-func (v *vouching) vouch(r *roster.Record) {
-	n := v.node
+func (pr *presence) vouch(r *roster.Record) {
+	n := pr.node
 	known := n.table.Get(r.Key)
 	switch {
 	case n.table.HasLeft(r.Key), r.CertificateErr != nil:
@@ -255,26 +255,26 @@ func (v *vouching) vouch(r *roster.Record) {
 	case known == nil && !n.table.MayList(r.Name):
 		// MaxMembers is reached.
 		n.count(&n.stats.Rejected.Members)
-	case known != nil && !v.isVouchedFor(known) && r.Stamp <= known.Stamp: // it has become a member since
+	case known != nil && !pr.isVouchedFor(known) && r.Stamp <= known.Stamp: // it has become a member since
 	case r.Leaving:
 		n.apply(r)
 	default:
-		delete(v.unvouched, r.Key)
-		v.stopListening(r.Key)
+		delete(pr.unvouched, r.Key)
+		pr.stopListening(r.Key)
 		n.apply(r.With(roster.Alive))
 	}
 }
 
 // applyStay stores a leaf's verified Stay if it is the newest, and draws the consequences. Node.mu is held.
-func (v *vouching) applyStay(key string, stay wire.Stay) {
-	n := v.node
+func (pr *presence) applyStay(key string, stay wire.Stay) {
+	n := pr.node
 	known := n.table.Get(key)
 	if known == nil || !known.Leaf || stay.Number <= known.Stay.Number {
 		// Each home brings a copy, and a late one may be older.
 		return
 	}
 	n.store(known.WithStay(stay))
-	for _, hc := range v.conns {
+	for _, hc := range pr.conns {
 		if !slices.Contains(stay.Homes, hc.name) {
 			// A former home cannot keep the leaf alive.
 			delete(hc.vouches, key)
@@ -287,39 +287,39 @@ func (v *vouching) applyStay(key string, stay wire.Stay) {
 }
 
 // hasVoucher reports whether some home vouches for an instance now. Node.mu is held.
-func (v *vouching) hasVoucher(key string) bool {
-	return v.node.homeServer.vouchesFor(key) || slices.ContainsFunc(v.conns, func(hc *homeConn) bool { return hc.vouches[key] })
+func (pr *presence) hasVoucher(key string) bool {
+	return pr.node.homeServer.vouchesFor(key) || slices.ContainsFunc(pr.conns, func(hc *homeConn) bool { return hc.vouches[key] })
 }
 
 // failUnlessVouched lists a live instance as failed after the grace time, unless a home vouches for it by then.
 // Node.mu is held.
-func (v *vouching) failUnlessVouched(key string) {
-	if _, waits := v.unvouched[key]; waits || !v.node.table.Get(key).Alive() || v.hasVoucher(key) {
+func (pr *presence) failUnlessVouched(key string) {
+	if _, waits := pr.unvouched[key]; waits || !pr.node.table.Get(key).Alive() || pr.hasVoucher(key) {
 		return
 	}
-	v.unvouched[key] = 0
-	if !v.failing {
-		v.failing = v.node.spawn(v.failUnvouched)
+	pr.unvouched[key] = 0
+	if !pr.failing {
+		pr.failing = pr.node.spawn(pr.failUnvouched)
 	}
 }
 
 // failUnvouched runs while instances are in their grace time.
-func (v *vouching) failUnvouched() {
-	n := v.node
+func (pr *presence) failUnvouched() {
+	n := pr.node
 	const steps = 12 // a stall of this process uses up only one
-	for await.Sleep(n.ctx, v.grace()/steps) {
+	for await.Sleep(n.ctx, pr.grace()/steps) {
 		n.mu.Lock()
-		for key := range v.unvouched {
-			v.unvouched[key]++
-			if v.hasVoucher(key) {
-				delete(v.unvouched, key)
-			} else if v.unvouched[key] > steps {
-				delete(v.unvouched, key)
-				v.failUnheard(key)
+		for key := range pr.unvouched {
+			pr.unvouched[key]++
+			if pr.hasVoucher(key) {
+				delete(pr.unvouched, key)
+			} else if pr.unvouched[key] > steps {
+				delete(pr.unvouched, key)
+				pr.failUnheard(key)
 			}
 		}
-		v.failing = len(v.unvouched) > 0
-		done := !v.failing
+		pr.failing = len(pr.unvouched) > 0
+		done := !pr.failing
 		n.mu.Unlock()
 		if done {
 			return
@@ -328,15 +328,15 @@ func (v *vouching) failUnvouched() {
 }
 
 // addConn begins to take the word of a home. Node.mu is held.
-func (v *vouching) addConn(hc *homeConn) { v.conns = append(v.conns, hc) }
+func (pr *presence) addConn(hc *homeConn) { pr.conns = append(pr.conns, hc) }
 
 // controlConnsTo returns the connections to the homes that can pass a user message on to an instance, the late ones last.
 // Node.mu is held.
-func (v *vouching) controlConnsTo(key string) []*control.Conn {
+func (pr *presence) controlConnsTo(key string) []*control.Conn {
 	var prompt, late []*control.Conn
-	for _, hc := range v.conns {
+	for _, hc := range pr.conns {
 		switch {
-		case !v.node.publisher.saysLeaf() && !hc.vouches[key]:
+		case !pr.node.publisher.saysLeaf() && !hc.vouches[key]:
 			// A home passes a member's messages only to its own leaves.
 		case hc.conn.IsLate():
 			late = append(late, hc.conn)
@@ -348,15 +348,15 @@ func (v *vouching) controlConnsTo(key string) []*control.Conn {
 }
 
 // hangUp closes the connections to all homes, which their owners then make anew. Node.mu is held.
-func (v *vouching) hangUp() {
-	for _, hc := range v.conns {
+func (pr *presence) hangUp() {
+	for _, hc := range pr.conns {
 		hc.conn.Close()
 	}
 }
 
 // hangUpOn is hangUp for one home.
-func (v *vouching) hangUpOn(name string) {
-	for _, hc := range v.conns {
+func (pr *presence) hangUpOn(name string) {
+	for _, hc := range pr.conns {
 		if hc.name == name {
 			hc.conn.Close()
 		}
@@ -364,29 +364,29 @@ func (v *vouching) hangUpOn(name string) {
 }
 
 // dropConn closes a control connection, and ends its word. Node.mu is held.
-func (v *vouching) dropConn(hc *homeConn) {
+func (pr *presence) dropConn(hc *homeConn) {
 	hc.conn.Close()
-	v.conns = slices.DeleteFunc(v.conns, func(other *homeConn) bool { return other == hc })
+	pr.conns = slices.DeleteFunc(pr.conns, func(other *homeConn) bool { return other == hc })
 	for key := range hc.vouches {
-		v.failUnlessVouched(key)
+		pr.failUnlessVouched(key)
 	}
 }
 
 // dropConns closes all control connections that this node has dialed. Node.mu is held.
-func (v *vouching) dropConns() {
-	for _, hc := range slices.Clone(v.conns) {
-		v.dropConn(hc)
+func (pr *presence) dropConns() {
+	for _, hc := range slices.Clone(pr.conns) {
+		pr.dropConn(hc)
 	}
-	v.changed.Notify()
+	pr.changed.Notify()
 }
 
 // homesOf returns the homes that can connect this node to a leaf.
-func (v *vouching) homesOf(leaf *roster.Record) (homes []dial.Home) {
-	n := v.node
+func (pr *presence) homesOf(leaf *roster.Record) (homes []dial.Home) {
+	n := pr.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	n.homes.checkLocked()
-	for _, hc := range v.conns {
+	for _, hc := range pr.conns {
 		if n.publisher.saysLeaf() || hc.vouches[leaf.Key] {
 			homes = append(homes, dial.Home{Name: hc.name, RoundTrip: hc.conn.RoundTrip(), Late: hc.conn.IsLate()})
 		}
@@ -395,24 +395,24 @@ func (v *vouching) homesOf(leaf *roster.Record) (homes []dial.Home) {
 }
 
 // timeAt returns the time by a member's clock, as well as this node knows it. A leaf trusts any home's more than its own.
-func (v *vouching) timeAt(member string) time.Time {
-	n := v.node
+func (pr *presence) timeAt(member string) time.Time {
+	n := pr.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	for _, hc := range v.conns {
+	for _, hc := range pr.conns {
 		if hc.name == member {
 			return hc.now()
 		}
 	}
-	if n.publisher.saysLeaf() && len(v.conns) > 0 {
-		return v.conns[0].now()
+	if n.publisher.saysLeaf() && len(pr.conns) > 0 {
+		return pr.conns[0].now()
 	}
 	return time.Now()
 }
 
 // sayHello connects to a home, as its leaf or to watch it. It returns the home's name.
-func (v *vouching) sayHello(ctx context.Context, addr netip.AddrPort, connected func()) (*homeConn, wire.Welcome, error) {
-	n := v.node
+func (pr *presence) sayHello(ctx context.Context, addr netip.AddrPort, connected func()) (*homeConn, wire.Welcome, error) {
+	n := pr.node
 	conn, stream, err := n.ways.openControl(ctx, addr, connected)
 	if err != nil {
 		return nil, wire.Welcome{}, err
@@ -451,14 +451,14 @@ func (v *vouching) sayHello(ctx context.Context, addr netip.AddrPort, connected 
 }
 
 // handleMsg takes a FrameMsg at the end of its way.
-func (v *vouching) handleMsg(body []byte) {
-	if key, msg := wire.CutAddressed(body); key == v.node.key {
-		v.node.handleMsg(msg)
+func (pr *presence) handleMsg(body []byte) {
+	if key, msg := wire.CutAddressed(body); key == pr.node.key {
+		pr.node.handleMsg(msg)
 	}
 }
 
 // isVouchedFor reports whether homes tell this node if r is alive, and not memberlist and liveness checks.
 // Node.mu is held.
-func (v *vouching) isVouchedFor(r *roster.Record) bool {
-	return (r.Leaf || v.node.publisher.saysLeaf()) && r.Key != v.node.key
+func (pr *presence) isVouchedFor(r *roster.Record) bool {
+	return (r.Leaf || pr.node.publisher.saysLeaf()) && r.Key != pr.node.key
 }
