@@ -52,7 +52,7 @@ func toldOf(r *roster.Record) told {
 	if r == nil {
 		return told{}
 	}
-	return told{r.Stamp, r.Alive(), strings.Join(r.Stay.Homes, " ")}
+	return told{r.Stamp, r.Alive(), strings.Join(r.HomeList.Homes, " ")}
 }
 
 // bucketOf keeps members and leaves apart. A bucket that differs is sent whole, and every returning leaf has missed the
@@ -238,7 +238,7 @@ func (hs *homeServer) entryForLeaf(key string, believed told) (_ wire.Entry, isN
 	if r == nil { // a newer instance has replaced it
 		return wire.Entry{Key: key}, believed.alive
 	}
-	entry := wire.Entry{Key: key, Alive: r.Alive(), Homes: r.Stay.Homes}
+	entry := wire.Entry{Key: key, Alive: r.Alive(), Homes: r.HomeList.Homes}
 	if r.Stamp != believed.stamp {
 		entry.Record = r.Raw
 		entry.Certificate = hs.node.identity.CertificateOf(r.Seal)
@@ -251,14 +251,14 @@ func (hs *homeServer) entryForWatcher(key string) wire.Entry {
 	n := hs.node
 	r := n.table.Get(key)
 	leaf := hs.leaves[key]
-	entry := wire.Entry{Key: key, Alive: r.Alive() && leaf != nil && leaf.vouched && slices.Contains(r.Stay.Homes, n.name)}
+	entry := wire.Entry{Key: key, Alive: r.Alive() && leaf != nil && leaf.vouched && slices.Contains(r.HomeList.Homes, n.name)}
 	if entry.Alive || r != nil && r.Status == roster.Left {
 		// A watcher believes a live leaf or a goodbye only with the leaf's signature.
 		entry.Record = r.Raw
 		entry.Certificate = n.identity.CertificateOf(r.Seal)
 	}
 	if entry.Alive {
-		entry.Stay = r.Stay.Append(nil)
+		entry.HomeList = r.HomeList.Append(nil)
 	}
 	return entry
 }

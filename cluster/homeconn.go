@@ -55,9 +55,9 @@ func (h *homes) connect(ctx context.Context, addr netip.AddrPort, connected func
 	h.conns = append(h.conns, hc)
 	n.presence.addConn(hc)
 	h.sendRecordTo(hc)
-	if !h.updateStay(stayWithLost) {
+	if !h.updateHomeList(keepLostHomes) {
 		// The leaf has returned to a home that its list still names. The home needs the list on each connection.
-		hc.conn.Send(wire.FrameStay, n.table.Get(n.key).Stay.Append(nil))
+		hc.conn.Send(wire.FrameHomeList, n.table.Get(n.key).HomeList.Append(nil))
 	}
 	hc.conn.Send(wire.FrameFollow, n.presence.follow(hc).Append(nil))
 	return hc, nil
@@ -131,7 +131,7 @@ func (h *homes) runConn(hc *homeConn) {
 		n.memberLog.Line("homes", slog.LevelWarn, "this leaf has lost its last home; retrying", "peer", hc.name, "err", err)
 	} else {
 		n.log.Debug("a home is lost", "peer", hc.name, "err", err)
-		h.updateStay(stayWithLost)
+		h.updateHomeList(keepLostHomes)
 	}
 }
 
@@ -149,43 +149,43 @@ func (h *homes) dropConn(hc *homeConn) {
 	h.wake()
 }
 
-// Whether a Stay goes on naming a lost home. It does while the leaf may return there, which then is no news to anybody.
+// Whether a HomeList goes on naming a lost home. It does while the leaf may return there, which then is no news to anybody.
 const (
-	stayWithLost    = true
-	stayWithoutLost = false
+	keepLostHomes = true
+	dropLostHomes = false
 )
 
-// updateStay signs and sends a new Stay if the homes or the certificate have changed or the leaf has moved, and reports
-// whether it has. Node.mu is held.
-func (h *homes) updateStay(withLost bool) bool {
+// updateHomeList signs and sends a new HomeList if the homes or the certificate have changed or the leaf has moved, and
+// reports whether it has. Node.mu is held.
+func (h *homes) updateHomeList(withLost bool) bool {
 	n := h.node
 	own := *n.table.Get(n.key)
 	var names []string
 	for _, hc := range h.conns {
 		names = append(names, hc.name)
 	}
-	for _, name := range own.Stay.Homes {
+	for _, name := range own.HomeList.Homes {
 		if withLost && len(names) < h.wanted() && !slices.Contains(names, name) {
 			names = append(names, name)
 		}
 	}
 	slices.Sort(names)
-	unchanged := own.Stay.Moves == uint32(n.reach.moveCount()) && slices.Equal(names, own.Stay.Homes) && bytes.Equal(h.signer, n.publisher.signedWith())
+	unchanged := own.HomeList.Moves == uint32(n.reach.moveCount()) && slices.Equal(names, own.HomeList.Homes) && bytes.Equal(h.signer, n.publisher.signedWith())
 	if unchanged || !own.Leaf || len(names) == 0 {
 		return false
 	}
-	stay := wire.Stay{Number: uint64(time.Now().UnixMilli()), Moves: uint32(n.reach.moveCount()), Homes: names}
-	stay.Number = max(stay.Number, own.Stay.Number+1)
+	list := wire.HomeList{Number: uint64(time.Now().UnixMilli()), Moves: uint32(n.reach.moveCount()), Homes: names}
+	list.Number = max(list.Number, own.HomeList.Number+1)
 	var err error
-	if stay.Seal, err = n.publisher.newSeal(purposeStay, []byte(n.key), stay.Signed()); err != nil {
+	if list.Seal, err = n.publisher.newSeal(purposeHomeList, []byte(n.key), list.Signed()); err != nil {
 		n.quiet.Warn("cannot sign the list of this leaf's homes", "err", err)
 		return false
 	}
-	own.Stay = stay
+	own.HomeList = list
 	h.signer = n.publisher.signedWith()
 	n.store(&own)
 	for _, hc := range h.conns {
-		hc.conn.Send(wire.FrameStay, stay.Append(nil))
+		hc.conn.Send(wire.FrameHomeList, list.Append(nil))
 	}
 	return true
 }
@@ -197,7 +197,7 @@ func (h *homes) sendRecord() {
 	for _, hc := range h.conns {
 		h.sendRecordTo(hc)
 	}
-	h.updateStay(stayWithLost)
+	h.updateHomeList(keepLostHomes)
 }
 
 // sendRecordTo does nothing if the home has the record. Node.mu is held.

@@ -55,7 +55,7 @@ type homes struct {
 	tried       map[string]*trial // by the member's name
 	places      map[string]place  // where each home has last seen this leaf
 	lastWord    map[string]bool   // the instances that were alive when the last home was lost
-	signer      []byte            // the certificate that the Stay is signed with
+	signer      []byte            // the certificate that the HomeList is signed with
 	joining     int               // calls of joinAtSeed under way
 	round       int               // how often attempts have begun since homes are lacking
 	network     networkState
@@ -322,7 +322,7 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 
 	// Without any home, the network is the likely cause. But both homes may have gone, so others get some rounds.
 	othersFirst := h.round%3 == 2
-	former := n.table.Get(n.key).Stay.Homes
+	former := n.table.Get(n.key).HomeList.Homes
 	slices.SortStableFunc(candidates, func(a, b *roster.Record) int {
 		return compareBool(slices.Contains(former, a.Name) == othersFirst, slices.Contains(former, b.Name) == othersFirst)
 	})
@@ -356,7 +356,7 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 			hc.temporary = false
 		}
 	}
-	h.updateStay(stayWithoutLost)
+	h.updateHomeList(dropLostHomes)
 	return false
 }
 
@@ -396,7 +396,7 @@ func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, online 
 	dialing, cancel := mlnet.WithinTrips(ctx, attemptTime, exchangeTrips)
 	defer cancel()
 	connected := false
-	isFormer := slices.Contains(n.record(n.key).Stay.Homes, r.Name)
+	isFormer := slices.Contains(n.record(n.key).HomeList.Homes, r.Name)
 	_, err := h.connect(n.ways.withProbeOf(dialing, r), n.ways.Addr(r), func() {
 		mlnet.Prolong(dialing, n.timing.streamTimeout())
 		n.mu.Lock()

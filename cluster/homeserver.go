@@ -392,8 +392,8 @@ func (hs *homeServer) handleFrame(ctx context.Context, c *client, kind byte, bod
 		// The remaining kinds are for leaves. A watcher's are ignored.
 	case kind == wire.FrameRecord:
 		return hs.takeRecord(c, body)
-	case kind == wire.FrameStay:
-		return hs.takeStay(c, body)
+	case kind == wire.FrameHomeList:
+		return hs.takeHomeList(c, body)
 	case kind == wire.FrameState && len(body) <= MaxGossipState && !c.merged:
 		// The one exchange of the gossip consumers' states on this connection.
 		c.merged = true
@@ -423,7 +423,7 @@ func (hs *homeServer) takeRecord(c *client, raw []byte) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	c.latest = r
-	// Before the leaf has named this node as a home, the record waits for takeStay.
+	// Before the leaf has named this node as a home, the record waits for takeHomeList.
 	if c.vouched {
 		n.presence.vouch(r)
 		hs.tellWatchers(r.Key)
@@ -434,22 +434,22 @@ func (hs *homeServer) takeRecord(c *client, raw []byte) error {
 	return nil
 }
 
-// takeStay begins to vouch for a leaf that has named this node as a home.
-func (hs *homeServer) takeStay(c *client, body []byte) error {
+// takeHomeList begins to vouch for a leaf that has named this node as a home.
+func (hs *homeServer) takeHomeList(c *client, body []byte) error {
 	n := hs.node
-	stay, err := n.verifier.parseStay(c.record, body)
+	list, err := n.verifier.parseHomeList(c.record, body)
 	if err != nil {
 		return err
 	}
-	if !slices.Contains(stay.Homes, n.name) {
+	if !slices.Contains(list.Homes, n.name) {
 		return errors.New("it does not name this node as a home")
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	r := cmp.Or(c.latest, c.record)
 	c.vouched = true
-	n.presence.vouch(r.WithStay(stay))
-	n.presence.applyStay(r.Key, stay)
+	n.presence.vouch(r.WithHomeList(list))
+	n.presence.applyHomeList(r.Key, list)
 	hs.tellWatchers(r.Key)
 	return nil
 }

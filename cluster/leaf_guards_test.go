@@ -400,12 +400,12 @@ func TestOnlyItsPresentHomesKeepALeafListed(t *testing.T) {
 		must(t, s.a.Close())
 		time.Sleep(10 * time.Second)
 
-		stay := wire.Stay{Number: 1 << 62, Homes: []string{"home2"}}
+		list := wire.HomeList{Number: 1 << 62, Homes: []string{"home2"}}
 		var err error
-		stay.Seal, err = s.home2.identity.Seal(purposeStay, []byte(s.a.key), stay.Signed())
+		list.Seal, err = s.home2.identity.Seal(purposeHomeList, []byte(s.a.key), list.Signed())
 		must(t, err)
 		forged := present
-		forged.Stay = stay.Append(nil)
+		forged.HomeList = list.Append(nil)
 		for _, entry := range []wire.Entry{former, present, forged, {Key: s.a.key, Alive: true}} {
 			s.tellAs("home2", s.server, entry)
 			s.wantStatus(s.server, "a", Failed)

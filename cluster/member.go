@@ -65,7 +65,7 @@ func newMember(r *roster.Record) Member {
 		Epoch:    r.Epoch,
 		Observer: r.Observer,
 		Leaf:     r.Leaf,
-		Homes:    slices.Clone(r.Stay.Homes),
+		Homes:    slices.Clone(r.HomeList.Homes),
 		OnePort:  wire.HasOnePort(r.Instance),
 		Since:    r.Since,
 	}

@@ -22,7 +22,7 @@ import (
 // A member's control connections are in watching.go. Node.mu guards its fields.
 //
 // An instance that memberlist does not watch for this node is alive while some home vouches for it. A member takes
-// that word only about leaves, and only from a home that the leaf's newest Stay names. A leaf takes it about all
+// that word only about leaves, and only from a home that the leaf's newest HomeList names. A leaf takes it about all
 // instances, from either of its homes, so one of them can neither hide a member nor call it failed.
 type presence struct {
 	node      *Node
@@ -116,7 +116,7 @@ var listAgainRate = pace.Rate{Every: 10 * time.Minute, Burst: 1}
 // takeEntry verifies and applies a home's word about one instance.
 func (pr *presence) takeEntry(hc *homeConn, entry wire.Entry) {
 	n := pr.node
-	r, stay, err := pr.verifyEntry(entry)
+	r, list, err := pr.verifyEntry(entry)
 	if err != nil {
 		n.quiet.Warn("rejected what a home says about a node", "home", hc.name, "err", err)
 		entry.Alive = false
@@ -141,18 +141,18 @@ func (pr *presence) takeEntry(hc *homeConn, entry wire.Entry) {
 	if n.publisher.saysLeaf() {
 		pr.takeEntryAsLeaf(hc, r, entry)
 	} else {
-		pr.takeEntryAsMember(hc, r, entry.Alive, stay)
+		pr.takeEntryAsMember(hc, r, entry.Alive, list)
 	}
 	if !n.table.Get(r.Key).Alive() { // also if it was rejected, so that a home cannot fill the map
 		delete(hc.vouches, r.Key)
 	}
 }
 
-// verifyEntry returns the record and the Stay of an entry, where it has them.
-func (pr *presence) verifyEntry(entry wire.Entry) (r *roster.Record, stay wire.Stay, err error) {
+// verifyEntry returns the record and the HomeList of an entry, where it has them.
+func (pr *presence) verifyEntry(entry wire.Entry) (r *roster.Record, list wire.HomeList, err error) {
 	n := pr.node
 	if len(entry.Record) == 0 {
-		return nil, stay, nil
+		return nil, list, nil
 	}
 	if len(entry.Certificate) > 0 {
 		_ = n.identity.Remember(entry.Certificate) // the record's seal then fails, with the same reason
@@ -161,29 +161,29 @@ func (pr *presence) verifyEntry(entry wire.Entry) (r *roster.Record, stay wire.S
 	if err == nil && r.Key != entry.Key {
 		err = errors.New("the record is that of another instance")
 	}
-	if err == nil && len(entry.Stay) > 0 {
-		stay, err = n.verifier.parseStay(r, entry.Stay)
+	if err == nil && len(entry.HomeList) > 0 {
+		list, err = n.verifier.parseHomeList(r, entry.HomeList)
 	}
 	if err != nil {
-		return nil, wire.Stay{}, err
+		return nil, wire.HomeList{}, err
 	}
-	return r, stay, nil
+	return r, list, nil
 }
 
 // takeEntryAsMember applies a home's word about its leaf r. Node.mu is held.
-func (pr *presence) takeEntryAsMember(hc *homeConn, r *roster.Record, alive bool, stay wire.Stay) {
-	if known := pr.node.table.Get(r.Key); known != nil && known.Stay.Number > stay.Number {
+func (pr *presence) takeEntryAsMember(hc *homeConn, r *roster.Record, alive bool, list wire.HomeList) {
+	if known := pr.node.table.Get(r.Key); known != nil && known.HomeList.Number > list.Number {
 		// Another home has brought a newer list, which may no longer name this one.
-		stay = known.Stay
+		list = known.HomeList
 	}
 	switch {
 	case r.Leaving:
 		// The leaf has signed its goodbye, so any home may bring it.
 		pr.vouch(r)
-	case alive && slices.Contains(stay.Homes, hc.name):
+	case alive && slices.Contains(list.Homes, hc.name):
 		hc.vouches[r.Key] = true
-		pr.vouch(r.WithStay(stay))
-		pr.applyStay(r.Key, stay)
+		pr.vouch(r.WithHomeList(list))
+		pr.applyHomeList(r.Key, list)
 	default:
 		// The home has lost the leaf, or the leaf has chosen others.
 		pr.failUnlessVouched(r.Key)
@@ -193,12 +193,12 @@ func (pr *presence) takeEntryAsMember(hc *homeConn, r *roster.Record, alive bool
 // takeEntryAsLeaf applies a home's word about r. The home has waited for the grace time already. Node.mu is held.
 func (pr *presence) takeEntryAsLeaf(hc *homeConn, r *roster.Record, entry wire.Entry) {
 	n := pr.node
-	stay := wire.Stay{Homes: entry.Homes}
+	list := wire.HomeList{Homes: entry.Homes}
 	known := n.table.Get(r.Key)
 	switch {
 	case entry.Alive || r.Leaving:
 		hc.vouches[r.Key] = true
-		pr.vouch(r.WithStay(stay))
+		pr.vouch(r.WithHomeList(list))
 	case pr.hasVoucher(r.Key):
 		// Another home still holds it alive, and one is enough.
 		if r.Home { // the other word may be that of the failed home itself
@@ -215,8 +215,8 @@ func (pr *presence) takeEntryAsLeaf(hc *homeConn, r *roster.Record, entry wire.E
 		// The usual failure: the last home has withdrawn its word.
 		pr.failUnheard(r.Key)
 	}
-	if now := n.table.Get(r.Key); now != nil && now.Leaf && !slices.Equal(now.Stay.Homes, stay.Homes) {
-		n.store(now.WithStay(stay))
+	if now := n.table.Get(r.Key); now != nil && now.Leaf && !slices.Equal(now.HomeList.Homes, list.Homes) {
+		n.store(now.WithHomeList(list))
 	}
 }
 
@@ -265,22 +265,22 @@ func (pr *presence) vouch(r *roster.Record) {
 	}
 }
 
-// applyStay stores a leaf's verified Stay if it is the newest, and draws the consequences. Node.mu is held.
-func (pr *presence) applyStay(key string, stay wire.Stay) {
+// applyHomeList stores a leaf's verified HomeList if it is the newest, and draws the consequences. Node.mu is held.
+func (pr *presence) applyHomeList(key string, list wire.HomeList) {
 	n := pr.node
 	known := n.table.Get(key)
-	if known == nil || !known.Leaf || stay.Number <= known.Stay.Number {
+	if known == nil || !known.Leaf || list.Number <= known.HomeList.Number {
 		// Each home brings a copy, and a late one may be older.
 		return
 	}
-	n.store(known.WithStay(stay))
+	n.store(known.WithHomeList(list))
 	for _, hc := range pr.conns {
-		if !slices.Contains(stay.Homes, hc.name) {
+		if !slices.Contains(list.Homes, hc.name) {
 			// A former home cannot keep the leaf alive.
 			delete(hc.vouches, key)
 		}
 	}
-	if stay.Moves != known.Stay.Moves && known.Stay.Number != 0 && !known.Observer {
+	if list.Moves != known.HomeList.Moves && known.HomeList.Number != 0 && !known.Observer {
 		// The leaf or its router has another address, so the connections to the old one are dead.
 		n.ways.closeConns(func(way conns.Way) bool { return way.Peer == known.Name && way.LeavesSite() })
 	}

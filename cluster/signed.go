@@ -46,7 +46,7 @@ const (
 	purposeServices = "services"
 	purposeRequest  = "question"
 	purposeAlive    = "alive"
-	purposeStay     = "stay"
+	purposeHomeList = "stay"
 )
 
 // certificate returns this node's current certificate, or nil.
@@ -164,14 +164,14 @@ func (v *verifier) acceptRequest(q wire.Request, from *roster.Record) bool {
 	return n.limiter.Allow(key[:2]+from.Name, pace.Rate{Every: replyRate.Every, Burst: 8})
 }
 
-// parseStay decodes and verifies the Stay of a leaf.
-func (v *verifier) parseStay(leaf *roster.Record, b []byte) (wire.Stay, error) {
-	stay, err := wire.ParseStay(b)
+// parseHomeList decodes and verifies the HomeList of a leaf.
+func (v *verifier) parseHomeList(leaf *roster.Record, b []byte) (wire.HomeList, error) {
+	list, err := wire.ParseHomeList(b)
 	if err != nil {
-		return stay, err
+		return list, err
 	}
-	if known := v.node.record(leaf.Key); known != nil && bytes.Equal(known.Stay.Append(nil), b) && known.Stay.Seal != nil {
-		return known.Stay, nil // verified before
+	if known := v.node.record(leaf.Key); known != nil && bytes.Equal(known.HomeList.Append(nil), b) && known.HomeList.Seal != nil {
+		return known.HomeList, nil // verified before
 	}
-	return stay, v.verifySeal(leaf.Name, stay.Seal, purposeStay, []byte(leaf.Key), stay.Signed())
+	return list, v.verifySeal(leaf.Name, list.Seal, purposeHomeList, []byte(leaf.Key), list.Signed())
 }

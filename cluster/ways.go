@@ -165,7 +165,7 @@ func (w *ways) noteRecord(previous, r *roster.Record) {
 	switch {
 	case previous == nil:
 		// A new instance has no connections yet.
-	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.publisher.saysLeaf()): // members go by a leaf's Stay
+	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.publisher.saysLeaf()): // members go by a leaf's HomeList
 		w.closeConns(func(way conns.Way) bool {
 			return way.Peer == r.Name && way.LeavesSite() && (!r.Leaf || way.Home == "") || way.Home == r.Name
 		})

@@ -87,7 +87,7 @@ func (d *Dialer) homesFor(leaf *roster.Record) []Home {
 		}
 	}
 	connected := slices.Clone(homes)
-	for _, name := range leaf.Stay.Homes {
+	for _, name := range leaf.HomeList.Homes {
 		r := d.Cluster.Current(name)
 		if mayRelay(r) && r.Key != d.Transport.Name && !slices.ContainsFunc(homes, func(h Home) bool { return h.Name == name }) {
 			homes = append(homes, Home{Name: name, RoundTrip: d.roundTrip(r)})

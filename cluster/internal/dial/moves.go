@@ -5,7 +5,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// A new address of a leaf's router is in no record, and only members get its wire.Stay. So the leaf tells those that
+// A new address of a leaf's router is in no record, and only members get its wire.HomeList. So the leaf tells those that
 // it was introduced to: their punched connections are dead, and a meeting that has failed may work now. The notice
 // is a call that names its receiver as the node to meet.
 

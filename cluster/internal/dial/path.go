@@ -144,7 +144,7 @@ func (d *Dialer) NoteRecord(previous, r *roster.Record) {
 	switch p := d.paths[r.Key]; {
 	case p == nil || previous == nil:
 		// Nothing is known that could be out of date.
-	case r.Leaf != previous.Leaf, r.Addr != previous.Addr, r.Stay.Moves != previous.Stay.Moves:
+	case r.Leaf != previous.Leaf, r.Addr != previous.Addr, r.HomeList.Moves != previous.HomeList.Moves:
 		// The node is somewhere else now, so nothing that was found out still holds.
 		delete(d.paths, r.Key)
 	case r.Alive() && !previous.Alive(), !slices.Equal(r.Addrs(), previous.Addrs()):

@@ -49,11 +49,11 @@ type Record struct {
 
 	// What this node has found out. Inherit carries it over to the next record of the instance.
 	Status         Status
-	Since          time.Time // when Status began
-	Fetched        Services  // those outside the metadata; out of date while its Revision is below the record's
-	CertificateErr error     // set if the Status is Failed because the certificate is no longer valid
-	Forgotten      bool      // see cluster.Node.Forget
-	Stay           wire.Stay // of a leaf: the newest. A leaf knows only the Homes of others
+	Since          time.Time     // when Status began
+	Fetched        Services      // those outside the metadata; out of date while its Revision is below the record's
+	CertificateErr error         // set if the Status is Failed because the certificate is no longer valid
+	Forgotten      bool          // see cluster.Node.Forget
+	HomeList       wire.HomeList // of a leaf: the newest. A leaf knows only the Homes of others
 
 	hosts *Hosts // of services, beside Addr; nil allows none
 }
@@ -104,10 +104,10 @@ func (r Record) With(status Status) *Record {
 	return &r
 }
 
-// WithStay returns a copy of r that has the Stay, if r is a leaf.
-func (r Record) WithStay(stay wire.Stay) *Record {
+// WithHomeList returns a copy of r that has the HomeList, if r is a leaf.
+func (r Record) WithHomeList(list wire.HomeList) *Record {
 	if r.Leaf {
-		r.Stay = stay
+		r.HomeList = list
 	}
 	return &r
 }
@@ -119,7 +119,7 @@ func (r Record) Inherit(previous *Record) *Record {
 	}
 	r.Forgotten = previous.Forgotten && r.Status != Alive
 	if r.Leaf && previous.Leaf {
-		r.Stay = previous.Stay
+		r.HomeList = previous.HomeList
 	}
 	// Revision 0 means that the node has no services outside its metadata any more.
 	if r.Revision != 0 {

@@ -15,26 +15,26 @@ import (
 //
 //	dialer                        home
 //	FrameHello                     FrameWelcome, or FrameRefusal
-//	FrameStay (a leaf), FrameFollow FrameEntry …, FrameListed, and a FrameEntry for each later change
+//	FrameHomeList (a leaf), FrameFollow FrameEntry …, FrameListed, and a FrameEntry for each later change
 //
 // A stream that begins with FrameCheck instead gets FrameChecked, and ends. Readers ignore unknown kinds, and bytes
 // behind the fields they know. A "short" field has its length in front, in 1 byte.
 const (
-	FrameBeat    = 1  // the dialer's round trip in milliseconds (2)
-	FrameEcho    = 2  // empty; answers a beat
-	FrameCheck   = 3  // a Check
-	FrameChecked = 4  // a Checked
-	FrameHello   = 5  // a Hello
-	FrameWelcome = 6  // a Welcome
-	FrameRefusal = 7  // a Refusal
-	FrameStay    = 8  // a Stay
-	FrameFollow  = 9  // a Follow
-	FrameEntry   = 10 // an Entry
-	FrameListed  = 11 // the buckets whose records the client had right, a bit each (8)
-	FrameRecord  = 12 // the leaf's new record
-	FrameMsg     = 13 // the short key of the receiver, then a user message
-	FrameState   = 14 // the state of the gossip consumer
-	FrameKey     = 15 // the ID of the gossip key that the home uses now
+	FrameBeat     = 1  // the dialer's round trip in milliseconds (2)
+	FrameEcho     = 2  // empty; answers a beat
+	FrameCheck    = 3  // a Check
+	FrameChecked  = 4  // a Checked
+	FrameHello    = 5  // a Hello
+	FrameWelcome  = 6  // a Welcome
+	FrameRefusal  = 7  // a Refusal
+	FrameHomeList = 8  // a HomeList
+	FrameFollow   = 9  // a Follow
+	FrameEntry    = 10 // an Entry
+	FrameListed   = 11 // the buckets whose records the client had right, a bit each (8)
+	FrameRecord   = 12 // the leaf's new record
+	FrameMsg      = 13 // the short key of the receiver, then a user message
+	FrameState    = 14 // the state of the gossip consumer
+	FrameKey      = 15 // the ID of the gossip key that the home uses now
 )
 
 // MaxFrame limits the body of a frame.
@@ -232,28 +232,28 @@ func ParseRefusal(b []byte) (Refusal, error) {
 	return result(r, f)
 }
 
-// Stay is what a leaf signs about its homes: number (8), moves (4), count (1) and short names, sized seal.
+// HomeList is what a leaf signs about its homes: number (8), moves (4), count (1) and short names, sized seal.
 // It is no part of the record, so that a change of homes is not copied to every other leaf in full.
-type Stay struct {
-	Number uint64 // grows with each Stay of an instance
+type HomeList struct {
+	Number uint64 // grows with each HomeList of an instance
 	Moves  uint32 // grows when the leaf's connections have become useless
 	Homes  []string
 	Seal   []byte // over Signed and the leaf's key
 }
 
 // Signed returns the bytes in front of the seal.
-func (s Stay) Signed() []byte {
-	b := binary.BigEndian.AppendUint64(nil, s.Number)
-	return appendHomes(binary.BigEndian.AppendUint32(b, s.Moves), s.Homes)
+func (l HomeList) Signed() []byte {
+	b := binary.BigEndian.AppendUint64(nil, l.Number)
+	return appendHomes(binary.BigEndian.AppendUint32(b, l.Moves), l.Homes)
 }
 
-// Append appends the encoding of s.
-func (s Stay) Append(b []byte) []byte { return append(append(b, s.Signed()...), Sized(s.Seal)...) }
+// Append appends the encoding of l.
+func (l HomeList) Append(b []byte) []byte { return append(append(b, l.Signed()...), Sized(l.Seal)...) }
 
-// ParseStay decodes a Stay. The result aliases b.
-func ParseStay(b []byte) (Stay, error) {
+// ParseHomeList decodes a HomeList. The result aliases b.
+func ParseHomeList(b []byte) (HomeList, error) {
 	r := &reader{b: b}
-	return result(r, Stay{Number: r.number(8), Moves: uint32(r.number(4)), Homes: r.homes(), Seal: r.sized(2)})
+	return result(r, HomeList{Number: r.number(8), Moves: uint32(r.number(4)), Homes: r.homes(), Seal: r.sized(2)})
 }
 
 // Buckets is into how many parts a Follow divides the member list. An instance is in the one of its number
@@ -303,20 +303,20 @@ func ParseFollow(b []byte) (*Follow, error) {
 	return result(r, f)
 }
 
-// Entry is a home's word about an instance: short key, 1 if alive, homes as in a Stay, and three sized fields.
+// Entry is a home's word about an instance: short key, 1 if alive, homes as in a HomeList, and three sized fields.
 type Entry struct {
 	Key         string
 	Alive       bool
 	Homes       []string // of a leaf; only to leaves
 	Record      []byte   // empty: unchanged
 	Certificate []byte   // in DER, if the record's seal only names it
-	Stay        []byte   // only to members
+	HomeList    []byte   // only to members
 }
 
 // Append appends the encoding of e.
 func (e Entry) Append(b []byte) []byte {
 	b = appendHomes(appendBool(appendShort(b, e.Key), e.Alive), e.Homes)
-	for _, field := range [][]byte{e.Record, e.Certificate, e.Stay} {
+	for _, field := range [][]byte{e.Record, e.Certificate, e.HomeList} {
 		b = append(b, Sized(field)...)
 	}
 	return b
@@ -327,7 +327,7 @@ func ParseEntry(b []byte) (Entry, error) {
 	r := &reader{b: b}
 	return result(r, Entry{
 		Key: string(r.sized(1)), Alive: r.number(1) == 1, Homes: r.homes(),
-		Record: r.sized(2), Certificate: r.sized(2), Stay: r.sized(2),
+		Record: r.sized(2), Certificate: r.sized(2), HomeList: r.sized(2),
 	})
 }
 

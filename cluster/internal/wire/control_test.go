@@ -38,7 +38,7 @@ func formats() map[string]format {
 		"hello":   {Hello{2 * time.Second, []byte("r")}, parser(ParseHello), "07d0" + "000172"},
 		"welcome": {Welcome{addr, at, "k"}, parser(ParseWelcome), addrHex + atHex + "016b"},
 		"refusal": {Refusal{RefusedForNow, "t", []netip.AddrPort{addr}}, parser(ParseRefusal), "01" + "000174" + "01" + addrHex},
-		"stay":    {Stay{1, 2, []string{"a", "b"}, []byte("s")}, parser(ParseStay), "0000000000000001" + "00000002" + "0201610162" + "000173"},
+		"stay":    {HomeList{1, 2, []string{"a", "b"}, []byte("s")}, parser(ParseHomeList), "0000000000000001" + "00000002" + "0201610162" + "000173"},
 		"follow":  {&Follow{Sums: [Buckets]Sum{{1, 2}, 63: {3, 4}}, Failed: []uint64{5, 6}}, parser(ParseFollow), ""},
 		"entry": {Entry{"k", true, []string{"a"}, []byte("r"), []byte("c"), []byte("s")}, parser(ParseEntry),
 			"016b" + "01" + "010161" + "000172" + "000163" + "000173"},
