@@ -16,8 +16,8 @@ import (
 // This file has what all control connections share: their beginning, and the user messages that they carry.
 
 // openControl connects to the node at addr, and returns its certificate's owner if there are certificates.
-func (w *ways) openControl(ctx context.Context, addr netip.AddrPort, connected func()) (*control.Conn, *mlnet.ControlStream, error) {
-	n := w.node
+func (d *dialer) openControl(ctx context.Context, addr netip.AddrPort, connected func()) (*control.Conn, *mlnet.ControlStream, error) {
+	n := d.node
 	stream, err := n.transport.OpenControl(ctx, addr, connected)
 	if err != nil {
 		if cause := endedIn(ctx, err); cause != nil {
@@ -29,8 +29,8 @@ func (w *ways) openControl(ctx context.Context, addr netip.AddrPort, connected f
 }
 
 // greet sends the first frame to the node at addr, and returns the body of the expected answer.
-func (w *ways) greet(ctx context.Context, conn *control.Conn, addr netip.AddrPort, kind byte, body []byte, expected byte) ([]byte, error) {
-	n := w.node
+func (d *dialer) greet(ctx context.Context, conn *control.Conn, addr netip.AddrPort, kind byte, body []byte, expected byte) ([]byte, error) {
+	n := d.node
 	certificate := n.certificate()
 	_ = conn.Write(kind, body) // the read has the reason for a failure
 	kind, body, err := conn.Read()
@@ -90,11 +90,11 @@ func isRefusal(err error) bool {
 }
 
 // sendByHome sends a user message to or from a leaf. It may get lost, as a packet may.
-func (w *ways) sendByHome(to *roster.Record, msg []byte) error {
-	n := w.node
+func (d *dialer) sendByHome(to *roster.Record, msg []byte) error {
+	n := d.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	conns := w.controlConnsTo(to)
+	conns := d.controlConnsTo(to)
 	if len(conns) == 0 && n.publisher.saysLeaf() {
 		return dial.ErrNoHome
 	}
@@ -109,10 +109,10 @@ func (w *ways) sendByHome(to *roster.Record, msg []byte) error {
 }
 
 // controlConnsTo returns the control connections that lead towards an instance, the best first. Node.mu is held.
-func (w *ways) controlConnsTo(to *roster.Record) []*control.Conn {
+func (d *dialer) controlConnsTo(to *roster.Record) []*control.Conn {
 	var conns []*control.Conn
-	if conn := w.node.homeServer.connOf(to.Key); conn != nil {
+	if conn := d.node.homeServer.connOf(to.Key); conn != nil {
 		conns = append(conns, conn)
 	}
-	return append(conns, w.node.presence.controlConnsTo(to.Key)...)
+	return append(conns, d.node.presence.controlConnsTo(to.Key)...)
 }

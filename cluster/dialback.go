@@ -103,7 +103,7 @@ func (n *Node) CheckDialBack(ctx context.Context, member string, addr netip.Addr
 	if !addr.IsValid() {
 		addr = n.address()
 	}
-	verdict, err := n.reach.checkDialBack(ctx, n.ways.AwaitAddr(ctx, r), addr, quickDialBack)
+	verdict, err := n.reach.checkDialBack(ctx, n.dialer.AwaitAddr(ctx, r), addr, quickDialBack)
 	if err != nil {
 		return DialBack{}, fmt.Errorf("cluster: ask %s to dial back: %w", member, err)
 	}
@@ -135,7 +135,7 @@ func (re *reach) checkDialBack(ctx context.Context, member, own netip.AddrPort, 
 // sendCheck adds a token and the round trips to check, and has the node at member execute it.
 func (re *reach) sendCheck(ctx context.Context, member netip.AddrPort, check wire.Check) (*checkResult, error) {
 	n := re.node
-	conn, stream, err := n.ways.openControl(ctx, member, func() {})
+	conn, stream, err := n.dialer.openControl(ctx, member, func() {})
 	if err != nil {
 		return nil, err
 	}
@@ -149,11 +149,11 @@ func (re *reach) sendCheck(ctx context.Context, member netip.AddrPort, check wir
 		check.Addr = netip.AddrPort{}
 		v.Cause = errLoopback
 	}
-	arrived, done := n.ways.expect(check.Token)
+	arrived, done := n.dialer.expect(check.Token)
 	defer done()
 	mlnet.Prolong(ctx, check.Patience+n.settings.profile.dial)
 	conn.SetBeat(check.Patience + n.timing.beat()) // no beats flow, so this is the time for the answer
-	body, err := n.ways.greet(ctx, conn, member, wire.FrameCheck, check.Append(nil), wire.FrameChecked)
+	body, err := n.dialer.greet(ctx, conn, member, wire.FrameCheck, check.Append(nil), wire.FrameChecked)
 	if err != nil {
 		return nil, err
 	}
@@ -163,7 +163,7 @@ func (re *reach) sendCheck(ctx context.Context, member netip.AddrPort, check wir
 	}
 	if n.identity == nil {
 		// Only the answer names the member. With certificates the handshake has told the dialer.
-		n.ways.Met(checked.Member, member)
+		n.dialer.Met(checked.Member, member)
 	} else if peer, err := n.identity.Peer(stream.TLS); err != nil || peer.Name != checked.Member { // it would count as several witnesses
 		return nil, cmp.Or(err, fmt.Errorf("answered as %s with the certificate of another node", checked.Member))
 	}
@@ -202,7 +202,7 @@ func awaitArrival(ctx context.Context, arrived <-chan net.Conn, d time.Duration)
 func (re *reach) checkOverControl(home *control.Conn, own netip.AddrPort) bool {
 	n := re.node
 	check := wire.Check{Addr: own, Token: wire.NewToken(), Patience: quickDialBack + 3*home.RoundTrip()}
-	arrived, done := n.ways.expect(check.Token)
+	arrived, done := n.dialer.expect(check.Token)
 	defer done()
 	return home.Send(wire.FrameCheck, check.Append(nil)) && awaitArrival(n.ctx, arrived, check.Patience+2*home.RoundTrip())
 }
@@ -255,7 +255,7 @@ func (re *reach) findDetour(check wire.Check) (outcome byte, allowed bool) {
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, min(check.Patience, maxDialBack))
 	defer cancel()
-	for n.transport.Ping(n.ways.withDialOf(ctx, r), r.Addr, r.Name, r.Key, maxDialBack) != nil {
+	for n.transport.Ping(n.dialer.withDialOf(ctx, r), r.Addr, r.Name, r.Key, maxDialBack) != nil {
 		if !await.Sleep(ctx, time.Second) { // the dialer may have been between two attempts
 			return wire.NoDetour, true
 		}
@@ -277,7 +277,7 @@ func (re *reach) dialBack(check wire.Check, from netip.Addr) (outcome byte, allo
 	ctx, cancel := context.WithTimeout(n.ctx, min(check.Patience, maxDialBack))
 	defer cancel()
 	proof := check.Token.Proof()
-	conn, err := n.ways.dialWithPreamble(ctx, check.Addr, wire.Preamble(wire.PreambleToken, proof[:]))
+	conn, err := n.dialer.dialWithPreamble(ctx, check.Addr, wire.Preamble(wire.PreambleToken, proof[:]))
 	switch {
 	case err == nil:
 		_ = conn.Close()

@@ -25,14 +25,14 @@ func (h dialHost) MayBeHome(r *roster.Record) bool    { return h.n.verifier.mayB
 
 func (h dialHost) Homes(leaf *roster.Record) []dial.Home { return h.n.presence.homesOf(leaf) }
 
-func (h dialHost) Port(number uint16) func(context.Context, net.Conn) { return h.n.ways.port(number) }
+func (h dialHost) Port(number uint16) func(context.Context, net.Conn) { return h.n.dialer.port(number) }
 
-func (h dialHost) CloseConns(chosen func(conns.Way) bool) { h.n.ways.closeConns(chosen) }
+func (h dialHost) CloseConns(chosen func(conns.Way) bool) { h.n.dialer.closeConns(chosen) }
 
 func (h dialHost) SendToLeaf(leaf *roster.Record, msg []byte) bool {
 	h.n.mu.RLock()
 	defer h.n.mu.RUnlock()
-	conns := h.n.ways.controlConnsTo(leaf)
+	conns := h.n.dialer.controlConnsTo(leaf)
 	for _, conn := range conns {
 		conn.Send(wire.FrameMsg, wire.Addressed(leaf.Key, msg))
 	}

@@ -75,7 +75,7 @@ func (j *joiner) handleAck(other *memberlist.Node, took time.Duration, payload [
 	}
 	if j.comparison.repairDue(same, time.Now(), j.repairDelay(), n.settings.profile.recheck) {
 		if r := n.record(other.Name); r != nil {
-			j.requestExchange(n.ways.Addr(r))
+			j.requestExchange(n.dialer.Addr(r))
 		}
 	}
 }

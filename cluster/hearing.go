@@ -25,14 +25,14 @@ const (
 )
 
 // AddHearing implements underlay.Paths.
-func (w *ways) AddHearing(heard underlay.Hearing) (remove func()) {
-	w.hearings.Store(&heard, nil)
-	return func() { w.hearings.Delete(&heard) }
+func (d *dialer) AddHearing(heard underlay.Hearing) (remove func()) {
+	d.hearings.Store(&heard, nil)
+	return func() { d.hearings.Delete(&heard) }
 }
 
 // hasHeard reports whether bytes of r have arrived within that time. Node.mu is not held.
-func (w *ways) hasHeard(r *roster.Record, within time.Duration) bool {
-	for heard := range w.hearings.Range {
+func (d *dialer) hasHeard(r *roster.Record, within time.Duration) bool {
+	for heard := range d.hearings.Range {
 		if time.Since((*heard.(*underlay.Hearing))(r.Name, r.Instance)) < within {
 			return true
 		}
@@ -71,11 +71,11 @@ func (pr *presence) stopListening(key string) {
 // no dial and counts no bytes from before their word ended. So a crash is noticed no later.
 func (pr *presence) listenFor(ctx context.Context, r *roster.Record, cutOff bool) {
 	n := pr.node
-	isNeighbour := func() bool { return r.Leaf && n.isLeaf() && n.ways.IsNeighbour(ctx, r) }
-	isHeard := func() bool { return n.ways.hasHeard(r, silentBeats*n.timing.beat()) }
-	alive := n.ways.hasHeard(r, pr.grace()) || cutOff && isNeighbour()
+	isNeighbour := func() bool { return r.Leaf && n.isLeaf() && n.dialer.IsNeighbour(ctx, r) }
+	isHeard := func() bool { return n.dialer.hasHeard(r, silentBeats*n.timing.beat()) }
+	alive := n.dialer.hasHeard(r, pr.grace()) || cutOff && isNeighbour()
 	for {
-		heardLately := n.ways.hasHeard(r, returnTime)
+		heardLately := n.dialer.hasHeard(r, returnTime)
 		pause := pr.applySigns(ctx, r.Key, alive, heardLately)
 		if !await.Sleep(ctx, pause) {
 			return
@@ -108,7 +108,7 @@ func (pr *presence) applySigns(ctx context.Context, key string, alive, heardLate
 		if r.Alive() {
 			n.store(r.With(roster.Failed))
 		}
-		if !r.Leaf || !n.homes.isHomeless() || len(n.ways.Candidates(r)) == 0 && !heardLately {
+		if !r.Leaf || !n.homes.isHomeless() || len(n.dialer.Candidates(r)) == 0 && !heardLately {
 			// A home will tell of its return, or this node has no way to notice one.
 			pr.stopListening(key)
 		}

@@ -34,7 +34,7 @@ func (h *homes) connect(ctx context.Context, addr netip.AddrPort, connected func
 	}
 	h.noteKey(welcome.KeyID)
 	if home := n.current(hc.name); home != nil && mlnet.HasDial(ctx) { // the dialer may have found another address
-		hc.addr = n.ways.Addr(home)
+		hc.addr = n.dialer.Addr(home)
 	}
 	hc.place = place{dial.AddrOf(hc.conn.LocalAddr()).Addr(), welcome.SeenAs.Addr()}
 	h.latestTrip.Store(int64(hc.conn.RoundTrip()))
@@ -102,7 +102,7 @@ func (h *homes) notePlace(hc *homeConn) {
 		}
 	}
 	h.node.log.Info("this leaf has another address; its connections are made anew", "local", hc.place.local, "seen_as", hc.place.seenAs)
-	h.node.ways.AnnounceMove()
+	h.node.dialer.AnnounceMove()
 	h.node.reach.noteMove()
 }
 
@@ -124,7 +124,7 @@ func (h *homes) runConn(hc *homeConn) {
 		return
 	}
 	if errors.Is(err, control.ErrSilent) { // else its splices end by themselves, or go on
-		n.ways.closeConns(func(way conns.Way) bool { return way.Home == hc.name })
+		n.dialer.closeConns(func(way conns.Way) bool { return way.Home == hc.name })
 	}
 	if len(h.conns) == 0 {
 		h.hastenTrialsLocked()

@@ -397,7 +397,7 @@ func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, online 
 	defer cancel()
 	connected := false
 	isFormer := slices.Contains(n.record(n.key).HomeList.Homes, r.Name)
-	_, err := h.connect(n.ways.withProbeOf(dialing, r), n.ways.Addr(r), func() {
+	_, err := h.connect(n.dialer.withProbeOf(dialing, r), n.dialer.Addr(r), func() {
 		mlnet.Prolong(dialing, n.timing.streamTimeout())
 		n.mu.Lock()
 		defer n.mu.Unlock()

@@ -51,7 +51,7 @@ func (h *hostNetwork) describe() []string {
 	candidates := n.homes.candidates()
 	var peers []netip.AddrPort
 	for _, r := range candidates[:min(len(candidates), homePool)] {
-		peers = append(peers, n.ways.Addr(r))
+		peers = append(peers, n.dialer.Addr(r))
 	}
 	return seeds.DescribeNetwork(peers)
 }

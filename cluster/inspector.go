@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
-var _ underlay.Inspector = (*ways)(nil)
+var _ underlay.Inspector = (*dialer)(nil)
 
 const (
 	// A node has proofTime and proofTrips round trips to prove its name on a connection.
@@ -26,44 +26,44 @@ const (
 )
 
 // CheckWay implements underlay.Inspector.
-func (w *ways) CheckWay(ctx context.Context, node string, patience time.Duration) underlay.WayCheck {
-	r := w.node.current(node)
+func (d *dialer) CheckWay(ctx context.Context, node string, patience time.Duration) underlay.WayCheck {
+	r := d.node.current(node)
 	if r == nil {
 		return underlay.WayCheck{DialErr: &LookupError{Node: node, Err: ErrUnknownNode}}
 	}
 	dialing, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	begun := time.Now()
-	conn, err := w.Probe(dialing, r)
-	check := underlay.WayCheck{Addr: w.Addr(r), Took: max(time.Since(begun), time.Microsecond), DialErr: err}
+	conn, err := d.Probe(dialing, r)
+	check := underlay.WayCheck{Addr: d.Addr(r), Took: max(time.Since(begun), time.Microsecond), DialErr: err}
 	check.Unsigned = !slices.Contains(r.Addrs(), check.Addr)
 	if err == nil {
-		check.ProofErr = w.proveOn(ctx, conn, r, check.Took)
+		check.ProofErr = d.proveOn(ctx, conn, r, check.Took)
 	}
 	if (err != nil || check.ProofErr != nil) && r.Alive() && !r.Leaf {
 		// Users' connections would now try a relay. For a leaf, Probe has tried the homes already.
-		check.Via = w.findRelay(ctx, r, patience)
+		check.Via = d.findRelay(ctx, r, patience)
 	}
 	return check
 }
 
 // proveOn returns nil if r proves its name and instance on conn, which it closes.
-func (w *ways) proveOn(ctx context.Context, conn net.Conn, r *roster.Record, roundTrip time.Duration) error {
+func (d *dialer) proveOn(ctx context.Context, conn net.Conn, r *roster.Record, roundTrip time.Duration) error {
 	defer conn.Close()
-	limit := proofTime + proofTrips*max(roundTrip, w.node.homes.roundTrip()) // a tunnel accepts at once
+	limit := proofTime + proofTrips*max(roundTrip, d.node.homes.roundTrip()) // a tunnel accepts at once
 	proving, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	proving = mlnet.WithDial(proving, func(context.Context) (net.Conn, error) { return conn, nil })
-	certificate := w.node.certificate()
-	err := w.Transport.PingForReason(proving, r.Addr, r.Name, r.Key, 2*limit)
+	certificate := d.node.certificate()
+	err := d.Transport.PingForReason(proving, r.Addr, r.Name, r.Key, 2*limit)
 	rejection, isRejected := errors.AsType[mlnet.RejectedError](err)
 	switch {
 	case err == nil, ctx.Err() != nil:
 		return err
 	case isRejected:
-		err = explainRejection(w.node.identity, string(rejection))
+		err = explainRejection(d.node.identity, string(rejection))
 		if why, ok := errors.AsType[*CertificateError](err); ok && certificate != nil {
-			w.node.verifier.noteRefusal(r.Addr, certificate, why)
+			d.node.verifier.noteRefusal(r.Addr, certificate, why)
 		}
 		return err
 	case proving.Err() != nil:
@@ -72,27 +72,27 @@ func (w *ways) proveOn(ctx context.Context, conn net.Conn, r *roster.Record, rou
 	case mlnet.HungUp(err):
 		return errors.New("the other end hung up")
 	}
-	return mlnet.Cause(w.node.verifier.explainHandshake(err))
+	return mlnet.Cause(d.node.verifier.explainHandshake(err))
 }
 
 // findRelay returns a relay through which r proves its name, or "".
-func (w *ways) findRelay(ctx context.Context, r *roster.Record, patience time.Duration) string {
-	relays := w.Relays(r.Name)
+func (d *dialer) findRelay(ctx context.Context, r *roster.Record, patience time.Duration) string {
+	relays := d.Relays(r.Name)
 	var attempts []race.Attempt[net.Conn]
 	for _, relay := range relays {
 		run := func(ctx context.Context) (net.Conn, error) {
-			roundTrip := w.node.homes.roundTrip()
-			if member := w.node.current(relay); member != nil && !w.node.isLeaf() {
-				roundTrip, _ = w.Transport.RoundTrip(member.Key)
+			roundTrip := d.node.homes.roundTrip()
+			if member := d.node.current(relay); member != nil && !d.node.isLeaf() {
+				roundTrip, _ = d.Transport.RoundTrip(member.Key)
 			}
 			ctx, cancel := context.WithTimeout(ctx, patience+2*proofTrips*roundTrip)
 			defer cancel()
 			begun := time.Now()
-			conn, err := w.Dialer.Dial(ctx, dial.Request{To: r, DialOptions: underlay.DialOptions{Via: relay}})
+			conn, err := d.Dialer.Dial(ctx, dial.Request{To: r, DialOptions: underlay.DialOptions{Via: relay}})
 			if err != nil {
 				return nil, err
 			}
-			return conn, w.proveOn(ctx, conn, r, time.Since(begun))
+			return conn, d.proveOn(ctx, conn, r, time.Since(begun))
 		}
 		attempts = append(attempts, race.Attempt[net.Conn]{Run: run, Patience: relayCheckGap})
 	}
@@ -103,8 +103,8 @@ func (w *ways) findRelay(ctx context.Context, r *roster.Record, patience time.Du
 }
 
 // WhyHomeless implements underlay.Inspector.
-func (w *ways) WhyHomeless() error {
-	n := w.node
+func (d *dialer) WhyHomeless() error {
+	n := d.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	if !n.homes.isHomeless() {
@@ -114,8 +114,8 @@ func (w *ways) WhyHomeless() error {
 }
 
 // Away implements underlay.Inspector.
-func (w *ways) Away() map[string]bool {
-	n := w.node
+func (d *dialer) Away() map[string]bool {
+	n := d.node
 	away := make(map[string]bool)
 	for _, r := range n.collect(n.table.Listed) {
 		if r.Leaf && r.Status == roster.Failed && n.verifier.whyInvalid(r) == nil {

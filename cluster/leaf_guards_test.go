@@ -97,7 +97,7 @@ func (s *guardSite) setFile(name, text string, nodes ...*Node) {
 // call returns a good call of from for the gossip port of the leaf a.
 func (s *guardSite) call(from *Node, meet string) wire.Call {
 	s.t.Helper()
-	call, err := from.ways.NewCall(s.a.record(s.a.key), 0, meet)
+	call, err := from.dialer.NewCall(s.a.record(s.a.key), 0, meet)
 	must(s.t, err)
 	return call
 }
@@ -115,7 +115,7 @@ func (s *guardSite) callBacksAfter(calls ...wire.Call) int {
 	s.t.Helper()
 	before := s.a.Stats().Leaves.CallBacks
 	for _, call := range calls {
-		must(s.t, s.home1.ways.sendByHome(s.a.record(s.a.key), wire.UserMsg(wire.MsgCall, call.Append(nil))))
+		must(s.t, s.home1.dialer.sendByHome(s.a.record(s.a.key), wire.UserMsg(wire.MsgCall, call.Append(nil))))
 	}
 	time.Sleep(100 * time.Millisecond)
 	return int(s.a.Stats().Leaves.CallBacks - before)
@@ -184,7 +184,7 @@ func (s *guardSite) dial(from *Node, to, service string) net.Conn {
 
 // dialPort takes any way if via is empty.
 func (s *guardSite) dialPort(from *Node, via string, to *Node, port uint16) (net.Conn, error) {
-	return from.ways.Dialer.Dial(s.t.Context(), dial.Request{To: from.record(to.key), Port: port, DialOptions: underlay.DialOptions{Via: via}})
+	return from.dialer.Dialer.Dial(s.t.Context(), dial.Request{To: from.record(to.key), Port: port, DialOptions: underlay.DialOptions{Via: via}})
 }
 
 func endsSoon(conn net.Conn) bool {
@@ -286,10 +286,10 @@ func TestCopiesOfASpliceCostItsCallerNothing(t *testing.T) {
 			return wire.Preamble(wire.PreambleSplice, s.b.transport.Keys().Encrypt(s.call(s.b, "home1").Append(nil)))
 		}
 		send := func(to *Node, preamble []byte) error {
-			conn, err := s.b.ways.dialWithPreamble(t.Context(), to.address(), preamble)
+			conn, err := s.b.dialer.dialWithPreamble(t.Context(), to.address(), preamble)
 			must(t, err)
 			defer conn.Close()
-			_, err = s.b.ways.AwaitAccepted(t.Context(), conn)
+			_, err = s.b.dialer.AwaitAccepted(t.Context(), conn)
 			return err
 		}
 		first := recorded()
@@ -354,7 +354,7 @@ func TestHomeIsNoOpenRelay(t *testing.T) {
 		})
 		passed := func(msg []byte) int {
 			before := len(large)
-			must(t, s.a.ways.sendByHome(gone.record(gone.key), msg))
+			must(t, s.a.dialer.sendByHome(gone.record(gone.key), msg))
 			time.Sleep(10 * time.Millisecond)
 			return len(large) - before
 		}
@@ -484,11 +484,11 @@ func TestLeafOpensOnlySharedPorts(t *testing.T) {
 // hello opens a control connection of from that shows a record.
 func (s *guardSite) hello(from, home *Node, record []byte) (*control.Conn, error) {
 	s.t.Helper()
-	conn, _, err := from.ways.openControl(s.t.Context(), home.address(), func() {})
+	conn, _, err := from.dialer.openControl(s.t.Context(), home.address(), func() {})
 	must(s.t, err)
 	s.t.Cleanup(conn.Close)
 	hello := wire.Hello{Beat: maxBeat, Record: record}
-	_, err = from.ways.greet(s.t.Context(), conn, home.address(), wire.FrameHello, hello.Append(nil), wire.FrameWelcome)
+	_, err = from.dialer.greet(s.t.Context(), conn, home.address(), wire.FrameHello, hello.Append(nil), wire.FrameWelcome)
 	return conn, err
 }
 

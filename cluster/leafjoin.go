@@ -73,7 +73,7 @@ func (h *homes) awaitTurnAt(ctx context.Context, seed netip.AddrPort) (release f
 }
 
 func (h *homes) candidatesAt(addr netip.AddrPort) []*roster.Record {
-	return slices.DeleteFunc(h.candidates(), func(r *roster.Record) bool { return !slices.Contains(h.node.ways.Candidates(r), addr) })
+	return slices.DeleteFunc(h.candidates(), func(r *roster.Record) bool { return !slices.Contains(h.node.dialer.Candidates(r), addr) })
 }
 
 // awaitKnownSeed is the join at a seed that is listed. keep dials it, when its turn has come.

@@ -24,7 +24,7 @@ import (
 // Close or the end of ctx cuts the goodbye short; in the latter case Leave returns the cause of ctx. The node is
 // closed either way. Some members may then list it as [Failed] until their next state exchange.
 func (n *Node) Leave(ctx context.Context) error {
-	n.ways.drain(ctx)
+	n.dialer.drain(ctx)
 	unconfirmed := n.sharing.drain(ctx)
 	return cmp.Or(unconfirmed, n.depart(ctx))
 }

@@ -128,7 +128,7 @@ func (l *liveness) run(ctx context.Context, r *roster.Record) {
 		<-l.slots
 		l.applyCheck(ctx, r, running)
 		if running && rand.Int64N(n.view.gossiping()+1) < diallersPerCluster {
-			n.joiner.requestExchange(n.ways.Addr(r)) // the exchange makes the instance refute the verdict
+			n.joiner.requestExchange(n.dialer.Addr(r)) // the exchange makes the instance refute the verdict
 		}
 		pause = pace.Jitter(max(2*n.timing.probeInterval(), time.Duration(n.view.gossiping())*checkPause))
 	}
@@ -160,7 +160,7 @@ func (l *liveness) isRunning(ctx context.Context, r *roster.Record, timeout time
 			if known := n.record(r.Key); known != nil && known.Stamp >= r.Stamp {
 				r = known // it may have moved
 			}
-			err := n.transport.Ping(n.ways.withProbeOf(ctx, r), r.Addr, r.Name, r.Key, time.Until(deadline))
+			err := n.transport.Ping(n.dialer.withProbeOf(ctx, r), r.Addr, r.Name, r.Key, time.Until(deadline))
 			if err == nil || err == mlnet.ErrOtherInstance || sockerr.Refused(err) {
 				// A certain result. Silence or another error may be a passing fault, and is retried.
 				return err == nil

@@ -49,8 +49,8 @@ func (n *Node) Generation(directory any) *atomic.Uint64 {
 }
 
 // Lineage tells the receivers of messages which instances of a name were replaced; see underlay.LineageOf.
-func (w *ways) Lineage(name string, instance uint64) underlay.Lineage {
-	n := w.node
+func (d *dialer) Lineage(name string, instance uint64) underlay.Lineage {
+	n := d.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	lineage := underlay.Lineage{Former: n.table.Former(name)}

@@ -103,7 +103,7 @@ func (re *reach) corroborate(ctx context.Context, m mapping) mapping {
 	others := slices.DeleteFunc(re.witnesses(), func(w witness) bool { return !m.needs(w) })
 	result := m
 	for _, w := range others[:min(len(others), secondOpinions)] {
-		addr := n.ways.AwaitAddr(ctx, w.Record)
+		addr := n.dialer.AwaitAddr(ctx, w.Record)
 		if re.scopeOf(addr.Addr(), re.addresses().local) != m.scope {
 			continue // it has turned out to be a neighbour
 		}

@@ -226,5 +226,5 @@ func (n *Node) isMember(key string, addr netip.AddrPort) bool {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	r := n.table.Get(key)
-	return n.table.HasAddress(key, addr) || r != nil && !r.Leaf && n.ways.PacketAddr(r) == addr
+	return n.table.HasAddress(key, addr) || r != nil && !r.Leaf && n.dialer.PacketAddr(r) == addr
 }

@@ -270,7 +270,7 @@ func (n *Node) store(r *roster.Record) {
 	before, after := n.table.Put(r)
 	n.homeServer.tell(previous, r)
 	n.presence.updateWatch(r)
-	n.ways.noteRecord(previous, r)
+	n.dialer.noteRecord(previous, r)
 	if !r.Leaf {
 		n.agreement.noteChange()
 	}
@@ -315,7 +315,7 @@ func (n *Node) expire() {
 		n.view.advance()
 	}
 	n.timing.forgetExpired()
-	n.ways.Expire(n.table)
+	n.dialer.Expire(n.table)
 }
 
 // NotifyLeave is memberlist's verdict that an instance is gone, after a goodbye and after a crash alike. A goodbye

@@ -113,7 +113,7 @@ func (re *reach) moveTo(ip netip.Addr) bool {
 		if err := re.signLocked(addresses{local: ip}, n.publisher.saysLeaf()); err != nil {
 			return err
 		}
-		n.ways.closeConns(func(way conns.Way) bool {
+		n.dialer.closeConns(func(way conns.Way) bool {
 			return !way.LeavesSite() && (way.Local == lost.local || way.Local == lost.other)
 		})
 		re.proven = scopeHost
@@ -122,7 +122,7 @@ func (re *reach) moveTo(ip netip.Addr) bool {
 		n.presence.hangUp()
 		n.homes.forgetTrials()
 		if re.standing.isLeaf() { // it notes the move when a home has confirmed it
-			n.ways.ForgetAll()
+			n.dialer.ForgetAll()
 			re.moved.Notify()
 			return nil
 		}
@@ -190,7 +190,7 @@ func (re *reach) isReachable() bool {
 // within the site outlast a new address of the router. Node.mu is held.
 func (re *reach) noteMove() {
 	re.moves++
-	re.node.ways.ForgetAll()
+	re.node.dialer.ForgetAll()
 	re.moved.Notify()
-	re.node.ways.closeConns(conns.Way.LeavesSite)
+	re.node.dialer.closeConns(conns.Way.LeavesSite)
 }

@@ -76,7 +76,7 @@ func (n *Node) ProbeMTU(ctx context.Context, name string) (mtu int, err error) {
 // packetOverhead returns the bytes that encryption, UDP and IP add to a packet for r.
 func (n *Node) packetOverhead(r *roster.Record) int {
 	overhead := headersIPv6
-	if n.ways.PacketAddr(r).Addr().Is4() {
+	if n.dialer.PacketAddr(r).Addr().Is4() {
 		overhead = headersIPv4
 	}
 	if n.Keys() != nil {
@@ -89,7 +89,7 @@ func (n *Node) packetOverhead(r *roster.Record) int {
 func (n *Node) largestAnswered(ctx context.Context, r *roster.Record, descending []int) int {
 	acks := make([]<-chan struct{}, len(descending))
 	for i, size := range descending {
-		acks[i] = n.transport.SendPadded(r.Key, n.ways.PacketAddr(r), size-n.packetOverhead(r))
+		acks[i] = n.transport.SendPadded(r.Key, n.dialer.PacketAddr(r), size-n.packetOverhead(r))
 	}
 	roundTrip, _ := n.transport.RoundTrip(r.Key)
 	ctx, cancel := context.WithTimeout(ctx, roundTrip*3/2+mtuPatience)

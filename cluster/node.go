@@ -63,7 +63,7 @@ type Node struct {
 	agreement *agreement // whether routine state exchanges are needed
 	gossip    *gossip    // the consumer's messages on their way out
 	inbox     *inbox     // and on their way in
-	ways      *ways      // connections from and to other nodes
+	dialer    *dialer    // connections from and to other nodes
 
 	// The parts for shared states.
 	sharing     *sharing     // all of them
@@ -156,7 +156,7 @@ func newNode(s *settings, queue *quiet.Queue) *Node {
 	n.conflicts = newConflicts(n)
 	n.catalog = newCatalog(n)
 	n.inbox = &inbox{node: n}
-	n.ways = newWays(n)
+	n.dialer = newDialer(n)
 	n.reach = newReach(n)
 	n.homes = newHomes(n)
 	n.homeServer = newHomeServer(n)
@@ -186,12 +186,12 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 
 		IsMember:   n.isMember,
 		Audience:   n.verifier.audience,
-		Locate:     n.ways.locate,
-		Route:      n.ways.route,
-		OnMet:      n.ways.Met,
+		Locate:     n.dialer.locate,
+		Route:      n.dialer.route,
+		OnMet:      n.dialer.Met,
 		OnLateAck:  n.joiner.handleLateAck,
 		OnReject:   n.verifier.noteRejection,
-		OnPreamble: n.ways.HandlePreamble,
+		OnPreamble: n.dialer.HandlePreamble,
 		OnGreeting: n.serveGreeting,
 		OnControl:  n.homeServer.serveControl,
 
@@ -202,7 +202,7 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 	if err != nil {
 		return err
 	}
-	n.ways.Transport = n.transport
+	n.dialer.Transport = n.transport
 	n.transport.Leaf.Store(n.publisher.saysLeaf())
 	if err := n.publisher.signAnew(); err != nil { // no lock: n is not shared yet
 		_ = n.transport.Shutdown()

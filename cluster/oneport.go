@@ -15,7 +15,7 @@ import (
 )
 
 // Connections to services pass through the gossip port. A dial names the instance and the advertised port in a
-// preamble. This file has the ports of this node, and ways.go the dials to others.
+// preamble. This file has the ports of this node, and dialer.go the dials to others.
 
 // DialService connects to a service of a live member by the best way: through its gossip port, directly or by way
 // of a third node, or else at the advertised address. The result carries the service's bare bytes; TLS and SP are up to
@@ -27,7 +27,7 @@ func (n *Node) DialService(ctx context.Context, node, service string) (net.Conn,
 	if err != nil {
 		return nil, err
 	}
-	conn, err := n.ways.Dial(ctx, node, service, at.HostPort())
+	conn, err := n.dialer.Dial(ctx, node, service, at.HostPort())
 	if err == underlay.ErrDirect {
 		conn, err = n.transport.Network.DialContext(ctx, at.HostPort())
 	}
@@ -41,38 +41,38 @@ func (n *Node) DialService(ctx context.Context, node, service string) (net.Conn,
 // services that another process serves at [Node.BindHost]; sockets of package sp share what they offer by themselves.
 //
 // A firewall that hides the port does not protect it any more, so share only services that authenticate their peers.
-func (n *Node) SharePort(port uint16) (stop func()) { return n.ways.shareForeign(port) }
+func (n *Node) SharePort(port uint16) (stop func()) { return n.dialer.shareForeign(port) }
 
 // Router returns the ways to the services of other nodes.
 //
 // Deprecated:
 // It is for Parley's own packages. Use Dial and Listen of a parley.Node, or [Node.DialService].
-func (n *Node) Router() underlay.Router { return n.ways }
+func (n *Node) Router() underlay.Router { return n.dialer }
 
 // shareForeign shares a port that another process serves.
-func (w *ways) shareForeign(port uint16) (stop func()) { return w.ports.ShareForeign(port) }
+func (d *dialer) shareForeign(port uint16) (stop func()) { return d.ports.ShareForeign(port) }
 
 // Share implements underlay.Router.
-func (w *ways) Share(ln net.Listener) net.Listener { return w.ports.Share(ln) }
+func (d *dialer) Share(ln net.Listener) net.Listener { return d.ports.Share(ln) }
 
 // dialOwnPort connects to a port of this host.
-func (w *ways) dialOwnPort(ctx context.Context, port uint16) (net.Conn, error) {
-	return w.node.transport.Network.DialContext(ctx, w.ownAddr(port).String())
+func (d *dialer) dialOwnPort(ctx context.Context, port uint16) (net.Conn, error) {
+	return d.node.transport.Network.DialContext(ctx, d.ownAddr(port).String())
 }
 
 // dialOwnGossipPort connects to a shared port of this node as another node would. port.Confirm is set.
-func (w *ways) dialOwnGossipPort(ctx context.Context, port wire.Port) (net.Conn, error) {
-	gossip := w.ownAddr(w.node.transport.Bound.Port())
-	conn, err := w.dialWithPreamble(ctx, gossip, wire.Preamble(wire.PreamblePort, port.Append(nil)))
+func (d *dialer) dialOwnGossipPort(ctx context.Context, port wire.Port) (net.Conn, error) {
+	gossip := d.ownAddr(d.node.transport.Bound.Port())
+	conn, err := d.dialWithPreamble(ctx, gossip, wire.Preamble(wire.PreamblePort, port.Append(nil)))
 	if err != nil {
 		return nil, err
 	}
-	return w.AwaitAccepted(ctx, conn)
+	return d.AwaitAccepted(ctx, conn)
 }
 
 // ownAddr returns where this node reaches a port of its host. The advertised address may lead there only from outside.
-func (w *ways) ownAddr(port uint16) netip.AddrPort {
-	host := w.node.transport.Bound.Addr()
+func (d *dialer) ownAddr(port uint16) netip.AddrPort {
+	host := d.node.transport.Bound.Addr()
 	if host.IsUnspecified() {
 		host = netip.AddrFrom4([4]byte{127, 0, 0, 1}) // a wildcard of IPv6 takes IPv4 too
 	}
@@ -80,20 +80,20 @@ func (w *ways) ownAddr(port uint16) netip.AddrPort {
 }
 
 // port returns what serves the connections for a shared port of this node, or nil.
-func (w *ways) port(number uint16) func(context.Context, net.Conn) {
-	switch listener, foreign := w.ports.Find(number); {
+func (d *dialer) port(number uint16) func(context.Context, net.Conn) {
+	switch listener, foreign := d.ports.Find(number); {
 	case listener != nil:
 		return func(ctx context.Context, conn net.Conn) { listener.Give(conn, ctx.Done()) }
-	case foreign || w.isMailboxPort(number):
-		return func(ctx context.Context, conn net.Conn) { w.forward(ctx, conn, number) }
+	case foreign || d.isMailboxPort(number):
+		return func(ctx context.Context, conn net.Conn) { d.forward(ctx, conn, number) }
 	}
 	return nil
 }
 
 // isMailboxPort reports whether the mailbox is advertised at a port of this host. A mailbox whose Directory hides
 // Node.Router has not shared it, and peers come through the gossip port all the same.
-func (w *ways) isMailboxPort(port uint16) bool {
-	own := w.node.record(w.node.key)
+func (d *dialer) isMailboxPort(port uint16) bool {
+	own := d.node.record(d.node.key)
 	at := netip.AddrPortFrom(own.Addr.Addr(), port).String()
 	return own.Endpoint(underlay.ServiceCalls).HostPort() == at || own.Endpoint(underlay.ServicePushes).HostPort() == at
 }
@@ -102,8 +102,8 @@ func (w *ways) isMailboxPort(port uint16) bool {
 const forwardTime = 10 * time.Second
 
 // forward copies between conn and a port that another process serves, until either ends. It closes conn.
-func (w *ways) forward(ctx context.Context, conn net.Conn, port uint16) {
-	n := w.node
+func (d *dialer) forward(ctx context.Context, conn net.Conn, port uint16) {
+	n := d.node
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	context.AfterFunc(ctx, func() { _ = conn.Close() })
@@ -113,7 +113,7 @@ func (w *ways) forward(ctx context.Context, conn net.Conn, port uint16) {
 	}
 	dialing, stop := context.WithTimeout(ctx, forwardTime)
 	defer stop()
-	local, err := w.dialOwnPort(dialing, port)
+	local, err := d.dialOwnPort(dialing, port)
 	if err != nil {
 		n.quiet.Warn("cannot pass a connection on to a shared port", "port", port, "err", err)
 		return

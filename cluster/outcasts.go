@@ -26,7 +26,7 @@ func (v *verifier) audience(key string, addr netip.AddrPort) mlnet.Audience {
 		return mlnet.Unknown
 	case r.CertificateErr != nil, v.certificateError(r) != nil: // the first is quicker, but set only for those that were alive
 		return mlnet.Rejected
-	case r.Leaf, v.node.ways.PacketAddr(r) != addr: // the address of a leaf may be that of another node
+	case r.Leaf, v.node.dialer.PacketAddr(r) != addr: // the address of a leaf may be that of another node
 		return mlnet.Unknown
 	}
 	return mlnet.Trusted

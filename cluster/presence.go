@@ -282,7 +282,7 @@ func (pr *presence) applyHomeList(key string, list wire.HomeList) {
 	}
 	if list.Moves != known.HomeList.Moves && known.HomeList.Number != 0 && !known.Observer {
 		// The leaf or its router has another address, so the connections to the old one are dead.
-		n.ways.closeConns(func(way conns.Way) bool { return way.Peer == known.Name && way.LeavesSite() })
+		n.dialer.closeConns(func(way conns.Way) bool { return way.Peer == known.Name && way.LeavesSite() })
 	}
 }
 
@@ -413,7 +413,7 @@ func (pr *presence) timeAt(member string) time.Time {
 // sayHello connects to a home, as its leaf or to watch it. It returns the home's name.
 func (pr *presence) sayHello(ctx context.Context, addr netip.AddrPort, connected func()) (*homeConn, wire.Welcome, error) {
 	n := pr.node
-	conn, stream, err := n.ways.openControl(ctx, addr, connected)
+	conn, stream, err := n.dialer.openControl(ctx, addr, connected)
 	if err != nil {
 		return nil, wire.Welcome{}, err
 	}
@@ -422,7 +422,7 @@ func (pr *presence) sayHello(ctx context.Context, addr netip.AddrPort, connected
 	hello := wire.Hello{Beat: max(n.timing.beat(), beats.Rest), Record: n.record(n.key).Raw}
 	var welcome wire.Welcome
 	var home *identity.Peer
-	body, err := n.ways.greet(ctx, conn, addr, wire.FrameHello, hello.Append(nil), wire.FrameWelcome)
+	body, err := n.dialer.greet(ctx, conn, addr, wire.FrameHello, hello.Append(nil), wire.FrameWelcome)
 	if err == nil {
 		welcome, err = wire.ParseWelcome(body)
 	}

@@ -124,7 +124,7 @@ func (n *Node) ProbeUDP(ctx context.Context, name string) error {
 		case <-ctx.Done():
 		}
 		if !await.Sleep(ctx, probePause) {
-			return fmt.Errorf("cluster: probe %s at UDP %v: %w", name, n.ways.PacketAddr(r), context.Cause(ctx))
+			return fmt.Errorf("cluster: probe %s at UDP %v: %w", name, n.dialer.PacketAddr(r), context.Cause(ctx))
 		}
 	}
 	return n.closedError("probe " + name)
@@ -135,24 +135,24 @@ func (n *Node) ProbeUDP(ctx context.Context, name string) error {
 //
 // Errors: [*LookupError], network errors.
 func (n *Node) ProbeTCP(ctx context.Context, name, service string) error {
-	conn, err := n.ways.dialForProbe(ctx, name, service)
+	conn, err := n.dialer.dialForProbe(ctx, name, service)
 	if err == nil {
 		_ = conn.Close()
 	}
 	return err
 }
 
-func (w *ways) dialForProbe(ctx context.Context, name, service string) (net.Conn, error) {
-	n := w.node
+func (d *dialer) dialForProbe(ctx context.Context, name, service string) (net.Conn, error) {
+	n := d.node
 	n.mu.RLock()
 	r := n.find(name)
 	n.mu.RUnlock()
 	if service != "" || r == nil {
 		return n.DialService(ctx, name, service)
 	}
-	dial := w.Probe
+	dial := d.Probe
 	if r.Key == n.key {
-		dial = w.dialGossip
+		dial = d.dialGossip
 	}
 	conn, err := dial(ctx, r)
 	if err != nil {

@@ -95,7 +95,7 @@ func (re *reach) findDialable() *testimony {
 	}
 	if len(asked) > 0 && judge.Alive() && !judge.Leaf && !slices.ContainsFunc(homes, func(hc *homeConn) bool { return hc.name == judge.Name }) {
 		// The member whose failed dial made a leaf of this node is no home, and must agree too.
-		asked = append(asked, n.ways.AwaitAddr(n.ctx, judge))
+		asked = append(asked, n.dialer.AwaitAddr(n.ctx, judge))
 	}
 	var best *testimony
 	for _, addr := range asked {

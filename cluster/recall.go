@@ -41,7 +41,7 @@ func (j *joiner) remember() {
 	}
 	var listed []recall.Listed
 	for _, r := range n.collect(n.table.Listed) {
-		l := recall.Listed{Member: recall.Member{Name: r.Name, Addr: n.ways.Addr(r)}, Rank: recall.Departed, Alive: r.Alive()}
+		l := recall.Listed{Member: recall.Member{Name: r.Name, Addr: n.dialer.Addr(r)}, Rank: recall.Departed, Alive: r.Alive()}
 		switch {
 		case r.Leaf || r.Key == n.key:
 			continue
@@ -66,7 +66,7 @@ func (j *joiner) remember() {
 func (j *joiner) hasNewWay() bool {
 	return slices.ContainsFunc(j.memory.Members(), func(m recall.Member) bool {
 		r := j.node.current(m.Name)
-		return r.Alive() && !r.Leaf && !slices.Contains(m.Addrs(), j.node.ways.Addr(r))
+		return r.Alive() && !r.Leaf && !slices.Contains(m.Addrs(), j.node.dialer.Addr(r))
 	})
 }
 

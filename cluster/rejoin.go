@@ -184,7 +184,7 @@ func (j *joiner) dialMissing(ctx context.Context, failed map[netip.AddrPort]*ros
 		}
 		if member := failed[addr]; member != nil {
 			// The member may answer at another of its addresses.
-			j.node.ways.Search(member)
+			j.node.dialer.Search(member)
 		}
 		// One address that answers is enough for a seed.
 		if isSeed && !reached[s] {
@@ -208,9 +208,9 @@ func (j *joiner) census() (failed map[netip.AddrPort]*roster.Record, alive map[n
 		if r.Leaf && r.Key != n.key {
 			continue // it is not dialed, and its address may be that of another node
 		}
-		addr := n.ways.Addr(r)
+		addr := n.dialer.Addr(r)
 		if r.Alive() {
-			for _, addr := range append(n.ways.Candidates(r), addr) {
+			for _, addr := range append(n.dialer.Candidates(r), addr) {
 				alive[addr] = true
 				delete(failed, addr)
 			}

@@ -17,16 +17,16 @@ func TestRelayLeadsOnlyToSharedPortsOfLiveMembers(t *testing.T) {
 		s.serve(s.server, "shared", 7001, true)
 		unshared := s.bystander(fmt.Sprint(s.server.address().Addr(), ":22"), s.home1)
 		request := func(to *Node, port uint16) wire.Call {
-			call, err := s.home2.ways.NewCall(s.home2.record(to.key), port, to.name)
+			call, err := s.home2.dialer.NewCall(s.home2.record(to.key), port, to.name)
 			must(t, err)
 			return call
 		}
 		ask := func(relay *Node, call wire.Call) error {
 			body := append(call.Port.Append(nil), s.home2.transport.Keys().Encrypt(call.Append(nil))...)
-			conn, err := s.home2.ways.dialWithPreamble(t.Context(), relay.address(), wire.Preamble(wire.PreamblePort, body))
+			conn, err := s.home2.dialer.dialWithPreamble(t.Context(), relay.address(), wire.Preamble(wire.PreamblePort, body))
 			must(t, err)
 			defer conn.Close()
-			_, err = s.home2.ways.AwaitAccepted(t.Context(), conn)
+			_, err = s.home2.dialer.AwaitAccepted(t.Context(), conn)
 			return err
 		}
 		want := func(what string, got, want error) {
@@ -58,10 +58,10 @@ func TestSearchesAtAFurtherAddressBackOff(t *testing.T) {
 		r.Also = []netip.Addr{netip.MustParseAddrPort(further).Addr()}
 		must(t, s.server.Close())
 		for begun := time.Now(); time.Since(begun) < 3*time.Minute; time.Sleep(200 * time.Millisecond) {
-			if _, err := s.home1.ways.Probe(t.Context(), &r); err == nil {
+			if _, err := s.home1.dialer.Probe(t.Context(), &r); err == nil {
 				t.Fatal("an address without a proof has got a connection")
 			}
-			if to := s.home1.ways.PacketAddr(&r); to != r.Addr {
+			if to := s.home1.dialer.PacketAddr(&r); to != r.Addr {
 				t.Fatalf("packets go to %v", to)
 			}
 		}

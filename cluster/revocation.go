@@ -119,7 +119,7 @@ func (v *revocations) restore() {
 // askAt fetches the lists of the member at addr, for one whose release knows no greetings.
 func (v *revocations) askAt(ctx context.Context, addr netip.AddrPort) {
 	for _, r := range v.node.live() {
-		if slices.Contains(v.node.ways.Candidates(r), addr) && wire.HasOnePort(r.Instance) {
+		if slices.Contains(v.node.dialer.Candidates(r), addr) && wire.HasOnePort(r.Instance) {
 			_, _, _ = v.shared.Ask(ctx, v.node.sharing.peerOf(r, revocationsState)) // digests lead to another attempt
 		}
 	}

@@ -194,18 +194,18 @@ func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
 	ctx, stop := mlnet.WithinTrips(ctx, n.settings.profile.dial, exchangeTrips)
 	defer stop()
 	connected := false
-	stream, err := n.transport.OpenControl(n.ways.withDialOf(ctx, r), n.ways.Addr(r), func() { connected = true })
+	stream, err := n.transport.OpenControl(n.dialer.withDialOf(ctx, r), n.dialer.Addr(r), func() { connected = true })
 	if err != nil {
 		if connected {
 			// TCP has connected and the handshake has failed, so another node may have that address.
-			n.ways.Doubt(r.Name, "")
+			n.dialer.Doubt(r.Name, "")
 		}
 		return share.Conn{}, cmp.Or(ended(ctx), mlnet.Cause(n.verifier.explainHandshake(err)))
 	}
 	conn := s.connOf(control.New(stream, stream.End, share.Beat, stream.RoundTrip), stream)
 	if n.identity != nil && conn.Peer != r.Name {
 		stream.End()
-		n.ways.Doubt(r.Name, "")
+		n.dialer.Doubt(r.Name, "")
 		return share.Conn{}, fmt.Errorf("%s has answered at its address", conn.Peer)
 	}
 	conn.Peer = r.Name

@@ -187,7 +187,7 @@ func (n *Node) Stats() Stats {
 	s.InboundQueued = n.inbox.queued()
 	s.Strangers.Pending = n.transport.Handshakes.Used()
 	s.Refusal = n.verifier.refusal()
-	n.ways.addCounts(&s)
+	n.dialer.addCounts(&s)
 	s.Shared = SharedStats(n.sharing.Figures())
 	n.mu.RLock()
 	defer n.mu.RUnlock()
@@ -196,7 +196,7 @@ func (n *Node) Stats() Stats {
 	s.Leaves.Alive = n.table.Leaves
 	s.Leaves.Homes = n.homes.count()
 	s.Leaves.Guests = n.homeServer.count()
-	s.Leaves.Spliced, _ = n.ways.RelayLoad()
+	s.Leaves.Spliced, _ = n.dialer.RelayLoad()
 	s.Leaves.Moves = uint64(n.reach.moveCount())
 	s.Services.Own = n.publisher.serviceCount()
 	s.Services.Known = n.table.Fetched
@@ -215,8 +215,8 @@ func (n *Node) Stats() Stats {
 }
 
 // addCounts adds the dialer's counts to s.
-func (w *ways) addCounts(s *Stats) {
-	c := &w.Counts
+func (d *dialer) addCounts(s *Stats) {
+	c := &d.Counts
 	s.Ways = WayStats{
 		Direct:        c.Direct.Load(),
 		CallBack:      c.CalledBack.Load(),
@@ -248,7 +248,7 @@ func (n *Node) Usage() []meter.Limit {
 	services := n.publisher.furtherServices().Len()
 	fetched := n.table.Weight
 	leaves := n.homeServer.count()
-	spliced, maxSpliced := n.ways.RelayLoad()
+	spliced, maxSpliced := n.dialer.RelayLoad()
 	n.mu.RUnlock()
 	return []meter.Limit{
 		meter.Count("members", members, n.settings.MaxMembers, "Config.Cluster.MaxMembers"),

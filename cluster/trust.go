@@ -55,9 +55,9 @@ func (n *Node) serveGreeting(ctx context.Context, conn *tls.Conn, reserve func(i
 
 func (t *trustee) Dial(ctx context.Context, to trust.Contact) (net.Conn, error) {
 	switch r := t.n.current(to.Name); {
-	case r != nil && (r.Leaf || r.Alive() && r.Key != t.n.key && slices.Contains(t.n.ways.Candidates(r), to.Addr)):
+	case r != nil && (r.Leaf || r.Alive() && r.Key != t.n.key && slices.Contains(t.n.dialer.Candidates(r), to.Addr)):
 		// A listed node, to which the dialer knows the best way.
-		return t.n.ways.dialGossip(ctx, r)
+		return t.n.dialer.dialGossip(ctx, r)
 	case t.n.isSelf(to.Addr):
 		return nil, ErrSelf
 	}
@@ -67,7 +67,7 @@ func (t *trustee) Dial(ctx context.Context, to trust.Contact) (net.Conn, error) 
 func (t *trustee) Members() (members []trust.Member) {
 	for _, r := range t.n.collect(t.n.table.Listed) {
 		if r.Key != t.n.key {
-			contact := trust.Contact{Name: r.Name, Addr: t.n.ways.Addr(r), Leaf: r.Leaf}
+			contact := trust.Contact{Name: r.Name, Addr: t.n.dialer.Addr(r), Leaf: r.Leaf}
 			members = append(members, trust.Member{Contact: contact, Status: string(r.Status), Alive: r.Alive(), Seal: r.Seal})
 		}
 	}
@@ -230,6 +230,6 @@ func (h *homes) seekSecondOpinion() {
 	})
 	isLone := !slices.ContainsFunc(others, (*roster.Record).Alive)
 	if len(others) > 0 && (isLone || n.limiter.Allow("any home", opinionsOfAnyHome)) {
-		n.trust.Consult(n.ways.Addr(others[rand.IntN(len(others))]))
+		n.trust.Consult(n.dialer.Addr(others[rand.IntN(len(others))]))
 	}
 }

@@ -51,7 +51,7 @@ func (n *Node) handleMsg(msg []byte) {
 	case wire.MsgAnswer:
 		n.catalog.handleAnswer(payload)
 	case wire.MsgCall:
-		n.ways.HandleCall(payload)
+		n.dialer.HandleCall(payload)
 	case wire.MsgDigests:
 		if n.sharing.HandleDigests(payload) != nil {
 			n.count(&n.stats.Malformed)
@@ -64,7 +64,7 @@ func (n *Node) handleMsg(msg []byte) {
 // sendPacket sends a user message in one packet, which may get lost. It does not wait.
 func (n *Node) sendPacket(r *roster.Record, msg []byte) error {
 	if r.Leaf || n.isLeaf() {
-		return n.ways.sendByHome(r, msg)
+		return n.dialer.sendByHome(r, msg)
 	}
 	to := &memberlist.Node{Name: r.Key, Addr: r.Addr.Addr().AsSlice(), Port: r.Addr.Port()}
 	return n.ml.SendBestEffort(to, msg)
@@ -83,7 +83,7 @@ func (n *Node) sendAnyWay(r *roster.Record, msg []byte) error {
 	isLost := err != nil
 	if !r.Leaf && !n.isLeaf() {
 		// The loss of a UDP packet causes no error, so it is inferred from the probes and from the latest dial.
-		isLost = n.transport.LosesPackets(r.Key) || n.ways.Way(r.Name).Kind == underlay.WayRelayed
+		isLost = n.transport.LosesPackets(r.Key) || n.dialer.Way(r.Name).Kind == underlay.WayRelayed
 	}
 	if !isLost || !n.limiter.Allow(fmt.Sprint("stand-in ", msg[1], r.Key), standInRate) || !n.limiter.Allow("stand-ins", allStandInsRate) {
 		return err
@@ -98,9 +98,9 @@ func (n *Node) sendAnyWay(r *roster.Record, msg []byte) error {
 
 // sendStream writes a user message over a new connection, which ends with ctx.
 func (n *Node) sendStream(ctx context.Context, r *roster.Record, msg []byte) error {
-	c, end := n.transport.Begin(n.ways.withDialOf(ctx, r))
+	c, end := n.transport.Begin(n.dialer.withDialOf(ctx, r))
 	defer end()
-	addr := n.ways.Addr(r)
+	addr := n.dialer.Addr(r)
 	to := &memberlist.Node{Name: c.Name, Addr: addr.Addr().AsSlice(), Port: addr.Port()}
 	return n.verifier.explainHandshake(n.ml.SendReliable(to, msg))
 }

@@ -70,7 +70,7 @@ func (pr *presence) connectAsWatcher(ctx context.Context, key string, w *homeWat
 	dialing, cancel := mlnet.WithinTrips(ctx, n.timing.scaled(attemptTime), exchangeTrips)
 	defer cancel()
 	connected := false
-	hc, _, err := pr.sayHello(n.ways.withDialOf(dialing, home), n.ways.Addr(home), func() {
+	hc, _, err := pr.sayHello(n.dialer.withDialOf(dialing, home), n.dialer.Addr(home), func() {
 		connected = true
 		mlnet.Prolong(dialing, n.timing.streamTimeout())
 	})
@@ -82,7 +82,7 @@ func (pr *presence) connectAsWatcher(ctx context.Context, key string, w *homeWat
 	if err != nil {
 		if connected && ctx.Err() == nil {
 			// TCP has connected and the hello has failed, so the address may lead elsewhere.
-			n.ways.Doubt(home.Name, "")
+			n.dialer.Doubt(home.Name, "")
 		}
 		return err
 	}

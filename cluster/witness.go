@@ -55,7 +55,7 @@ func (re *reach) witnesses() (all []witness) {
 		if r.Leaf || r.Name == n.name || !wire.HasOnePort(r.Instance) {
 			continue
 		}
-		if s := re.scopeOf(n.ways.Addr(r).Addr(), local); s > scopeHost {
+		if s := re.scopeOf(n.dialer.Addr(r).Addr(), local); s > scopeHost {
 			all = append(all, witness{r, s})
 		}
 	}
@@ -94,7 +94,7 @@ func (t *testimony) proves() scope {
 
 // ask is examine for a listed member.
 func (re *reach) ask(ctx context.Context, r *roster.Record) (*testimony, error) {
-	t, err := re.examine(ctx, re.node.ways.AwaitAddr(ctx, r))
+	t, err := re.examine(ctx, re.node.dialer.AwaitAddr(ctx, r))
 	if err == nil && t.Member == re.node.name { // a load balancer, or the same private address at two sites
 		return nil, ErrSelf
 	}

@@ -17,30 +17,30 @@ import (
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
-// ways makes and accepts the connections between nodes. It is the node's underlay.Paths, and leaves the choice of
+// dialer makes and accepts the connections between nodes. It is the node's underlay.Paths, and leaves the choice of
 // each way to package dial. Each of its fields is safe for concurrent use by itself.
-type ways struct {
+type dialer struct {
 	*dial.Dialer
 	node     *Node
 	ports    ports.Table
 	hearings sync.Map // of *underlay.Hearing
 }
 
-var _ underlay.Paths = (*ways)(nil)
+var _ underlay.Paths = (*dialer)(nil)
 
-func newWays(n *Node) *ways {
-	dialer := dial.New(dial.Config{Cluster: dialHost{n}, Log: n.quiet, Rate: n.settings.LeafRate, LeafDirect: !n.settings.NoLeafDirect})
-	return &ways{Dialer: dialer, node: n}
+func newDialer(n *Node) *dialer {
+	d := dial.New(dial.Config{Cluster: dialHost{n}, Log: n.quiet, Rate: n.settings.LeafRate, LeafDirect: !n.settings.NoLeafDirect})
+	return &dialer{Dialer: d, node: n}
 }
 
 // Dial implements underlay.Router.
-func (w *ways) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
-	return w.DialWith(ctx, node, service, address, underlay.DialOptions{})
+func (d *dialer) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
+	return d.DialWith(ctx, node, service, address, underlay.DialOptions{})
 }
 
 // DialWith implements underlay.Paths.
-func (w *ways) DialWith(ctx context.Context, node, service, address string, o underlay.DialOptions) (net.Conn, error) {
-	n := w.node
+func (d *dialer) DialWith(ctx context.Context, node, service, address string, o underlay.DialOptions) (net.Conn, error) {
+	n := d.node
 	n.mu.RLock()
 	r := n.find(node)
 	n.mu.RUnlock()
@@ -54,77 +54,77 @@ func (w *ways) DialWith(ctx context.Context, node, service, address string, o un
 	}
 	if r.Key != n.key {
 		isMailbox := service == underlay.ServiceCalls || service == underlay.ServicePushes
-		return w.Dialer.Dial(ctx, dial.Request{To: r, Port: to.Port(), Mailbox: isMailbox, DialOptions: o})
+		return d.Dialer.Dial(ctx, dial.Request{To: r, Port: to.Port(), Mailbox: isMailbox, DialOptions: o})
 	}
 	// The rest is a dial of this node to itself.
 	if o.Begun != nil {
 		o.Begun()
 	}
 	if to.Port() == underlay.PortConnections { // no socket is bound to it
-		return w.dialOwnGossipPort(ctx, wire.Port{Instance: r.Instance, Number: to.Port(), Confirm: true})
+		return d.dialOwnGossipPort(ctx, wire.Port{Instance: r.Instance, Number: to.Port(), Confirm: true})
 	}
-	return w.dialOwnPort(ctx, to.Port())
+	return d.dialOwnPort(ctx, to.Port())
 }
 
 // dialGossip connects to the gossip port of r by the best way.
-func (w *ways) dialGossip(ctx context.Context, r *roster.Record) (net.Conn, error) {
-	if r.Key == w.node.key {
-		return w.dialOwnPort(ctx, w.Transport.Bound.Port())
+func (d *dialer) dialGossip(ctx context.Context, r *roster.Record) (net.Conn, error) {
+	if r.Key == d.node.key {
+		return d.dialOwnPort(ctx, d.Transport.Bound.Port())
 	}
-	return w.Dialer.Dial(ctx, dial.Request{To: r})
+	return d.Dialer.Dial(ctx, dial.Request{To: r})
 }
 
 // withDialOf returns a context whose streams reach r by the best way.
-func (w *ways) withDialOf(ctx context.Context, r *roster.Record) context.Context {
-	return mlnet.WithDial(ctx, func(ctx context.Context) (net.Conn, error) { return w.dialGossip(ctx, r) })
+func (d *dialer) withDialOf(ctx context.Context, r *roster.Record) context.Context {
+	return mlnet.WithDial(ctx, func(ctx context.Context) (net.Conn, error) { return d.dialGossip(ctx, r) })
 }
 
 // withProbeOf is withDialOf for the streams that a relay must not carry.
-func (w *ways) withProbeOf(ctx context.Context, r *roster.Record) context.Context {
-	return mlnet.WithDial(ctx, func(ctx context.Context) (net.Conn, error) { return w.Probe(ctx, r) })
+func (d *dialer) withProbeOf(ctx context.Context, r *roster.Record) context.Context {
+	return mlnet.WithDial(ctx, func(ctx context.Context) (net.Conn, error) { return d.Probe(ctx, r) })
 }
 
 // named returns the instance that memberlist means by a key and an address, or nil.
-func (w *ways) named(key, addr string) *roster.Record {
-	r := w.node.record(key)
-	if r == nil || r.Leaf || r.Key == w.node.key || addr != r.FirstAddr.String() && addr != r.Addr.String() {
+func (d *dialer) named(key, addr string) *roster.Record {
+	r := d.node.record(key)
+	if r == nil || r.Leaf || r.Key == d.node.key || addr != r.FirstAddr.String() && addr != r.Addr.String() {
 		return nil
 	}
 	return r
 }
 
 // locate translates memberlist's address of an instance, for a packet.
-func (w *ways) locate(key, addr string) string {
-	if r := w.named(key, addr); r != nil {
-		return w.PacketAddr(r).String()
+func (d *dialer) locate(key, addr string) string {
+	if r := d.named(key, addr); r != nil {
+		return d.PacketAddr(r).String()
 	}
 	return addr
 }
 
 // route is locate for a stream.
-func (w *ways) route(ctx context.Context, key, addr string) context.Context {
-	if r := w.named(key, addr); r != nil {
-		return w.withProbeOf(ctx, r)
+func (d *dialer) route(ctx context.Context, key, addr string) context.Context {
+	if r := d.named(key, addr); r != nil {
+		return d.withProbeOf(ctx, r)
 	}
 	return ctx
 }
 
 // OuterAddr implements underlay.Paths.
-func (w *ways) OuterAddr() netip.AddrPort {
-	if mapped := w.node.reach.addresses().mapped.ip; mapped.Is4() {
-		return w.node.reach.withPort(mapped)
+func (d *dialer) OuterAddr() netip.AddrPort {
+	if mapped := d.node.reach.addresses().mapped.ip; mapped.Is4() {
+		return d.node.reach.withPort(mapped)
 	}
-	return w.node.address()
+	return d.node.address()
 }
 
 // expect returns the connection that will bring the proof of token, unless done is called first.
-func (w *ways) expect(token wire.Token) (arrived <-chan net.Conn, done func()) {
-	return w.Expected.Expect(token)
+func (d *dialer) expect(token wire.Token) (arrived <-chan net.Conn, done func()) {
+	return d.Expected.Expect(token)
 }
 
 // dialWithPreamble connects to a gossip address, and waits for no answer.
-func (w *ways) dialWithPreamble(ctx context.Context, addr netip.AddrPort, preamble []byte) (net.Conn, error) {
-	conn, err := w.Transport.DialForPreamble(ctx, addr, false)
+func (d *dialer) dialWithPreamble(ctx context.Context, addr netip.AddrPort, preamble []byte) (net.Conn, error) {
+	conn, err := d.Transport.DialForPreamble(ctx, addr, false)
 	if err != nil {
 		return nil, err
 	}
@@ -136,12 +136,12 @@ func (w *ways) dialWithPreamble(ctx context.Context, addr netip.AddrPort, preamb
 }
 
 // Substitute implements underlay.Substituter.
-func (w *ways) Substitute(conn, standIn net.Conn) { w.Conns.Substitute(conn, standIn) }
+func (d *dialer) Substitute(conn, standIn net.Conn) { d.Conns.Substitute(conn, standIn) }
 
 // closeConns closes the chosen connections of mailboxes and sockets, whose users then dial again. Node.mu may be held.
-func (w *ways) closeConns(chosen func(conns.Way) bool) {
-	if taken := w.Conns.Take(chosen); len(taken) > 0 {
-		w.node.spawn(func() { // Close waits for reads and writes under way
+func (d *dialer) closeConns(chosen func(conns.Way) bool) {
+	if taken := d.Conns.Take(chosen); len(taken) > 0 {
+		d.node.spawn(func() { // Close waits for reads and writes under way
 			for _, conn := range taken {
 				_ = conn.Close()
 			}
@@ -151,37 +151,37 @@ func (w *ways) closeConns(chosen func(conns.Way) bool) {
 
 // noteRecord closes the connections to an instance that has moved, and those of a leaf that has failed.
 // previous is the instance's record before r, or nil. Node.mu is held.
-func (w *ways) noteRecord(previous, r *roster.Record) {
-	n := w.node
+func (d *dialer) noteRecord(previous, r *roster.Record) {
+	n := d.node
 	if r.Key == n.key || r.Observer || n.isReplaced(r) {
 		// Connections are tracked by the name of a peer, and this instance stands for none.
 		return
 	}
-	w.NoteRecord(previous, r)
+	d.NoteRecord(previous, r)
 	if previous != nil && !slices.Equal(previous.Addrs(), r.Addrs()) {
 		// Connections within the site end only if the peer has lost their very address.
-		w.closeConns(func(way conns.Way) bool { return way.Peer == r.Name && !way.LeavesSite() && !r.HasIP(way.Remote) })
+		d.closeConns(func(way conns.Way) bool { return way.Peer == r.Name && !way.LeavesSite() && !r.HasIP(way.Remote) })
 	}
 	switch {
 	case previous == nil:
 		// A new instance has no connections yet.
 	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.publisher.saysLeaf()): // members go by a leaf's HomeList
-		w.closeConns(func(way conns.Way) bool {
+		d.closeConns(func(way conns.Way) bool {
 			return way.Peer == r.Name && way.LeavesSite() && (!r.Leaf || way.Home == "") || way.Home == r.Name
 		})
 		n.presence.hangUpOn(r.Name)
 	case r.Leaf && previous.Alive() && r.Status == roster.Failed && !n.homes.isHomeless():
 		// A leaf without a home skips this, since it lists all others as failed.
-		w.closeConns(func(way conns.Way) bool { return way.Peer == r.Name && !way.Watched })
+		d.closeConns(func(way conns.Way) bool { return way.Peer == r.Name && !way.Watched })
 	}
 }
 
 // drain precedes a goodbye. It passes on the pushes that this node holds, in the time that the goodbye can spare.
-func (w *ways) drain(ctx context.Context) {
-	n := w.node
+func (d *dialer) drain(ctx context.Context) {
+	n := d.node
 	ctx, cancel := await.Reserve(ctx, n.goodbyeTime()+n.timing.gossipInterval(), 1)
 	defer cancel()
-	if unfinished := w.Drain(ctx); unfinished > 0 {
+	if unfinished := d.Drain(ctx); unfinished > 0 {
 		n.log.Warn(underlay.UndrainedWarning, "connections", unfinished)
 	}
 }
