@@ -28,21 +28,21 @@ type mapping struct {
 }
 
 // addresses returns this node's own.
-func (re *reach) addresses() addresses {
+func (re *reachability) addresses() addresses {
 	re.node.mu.RLock()
 	defer re.node.mu.RUnlock()
 	return re.own
 }
 
 // localAddr is Node.address without regard to a mapping.
-func (re *reach) localAddr() netip.AddrPort { return re.withPort(re.addresses().local) }
+func (re *reachability) localAddr() netip.AddrPort { return re.withPort(re.addresses().local) }
 
-func (re *reach) withPort(ip netip.Addr) netip.AddrPort {
+func (re *reachability) withPort(ip netip.Addr) netip.AddrPort {
 	return netip.AddrPortFrom(ip, re.node.transport.Advertise.Port())
 }
 
 // signLocked puts the addresses and the role into this node's record. After an error nothing has changed.
-func (re *reach) signLocked(own addresses, leaf bool) error {
+func (re *reachability) signLocked(own addresses, leaf bool) error {
 	n := re.node
 	all := []netip.Addr{own.local, own.mapped.ip, own.other}
 	switch {
@@ -71,7 +71,7 @@ func (re *reach) signLocked(own addresses, leaf bool) error {
 }
 
 // setMappingLocked adds, changes or removes the mapped address of a member.
-func (re *reach) setMappingLocked(m mapping) error {
+func (re *reachability) setMappingLocked(m mapping) error {
 	n := re.node
 	own := re.own
 	before := own.mapped
@@ -96,7 +96,7 @@ func (re *reach) setMappingLocked(m mapping) error {
 }
 
 // dropMapping stops signing ip, if that is still the mapped address. What it has proved is open again.
-func (re *reach) dropMapping(ip netip.Addr) error {
+func (re *reachability) dropMapping(ip netip.Addr) error {
 	return re.node.publisher.update("withdraw the mapped address", func() error {
 		if re.own.mapped.ip != ip {
 			// A move or another witness has replaced the mapping during the check.
@@ -108,13 +108,13 @@ func (re *reach) dropMapping(ip netip.Addr) error {
 }
 
 // isOfHost reports whether an interface of this host has ip.
-func (re *reach) isOfHost(ip netip.Addr) bool {
+func (re *reachability) isOfHost(ip netip.Addr) bool {
 	return slices.ContainsFunc(underlay.NetworksOf(re.node.transport.Network), func(p netip.Prefix) bool { return p.Addr() == ip })
 }
 
 // updateOtherFamily follows the host's address in the family that the local one is not of. It is for a node that is
 // bound to a wildcard, which listens in both.
-func (re *reach) updateOtherFamily() {
+func (re *reachability) updateOtherFamily() {
 	n := re.node
 	if n.settings.Observer {
 		return

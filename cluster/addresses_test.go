@@ -44,10 +44,10 @@ func TestAdvertisedNameIsResolvedAgain(t *testing.T) {
 func TestFurtherAddressesGiveWayToTags(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := newPKI(t).start(t, "node", withBind("10.0.0.1:7946"))
-		own := n.reach.addresses()
+		own := n.reachability.addresses()
 		own.mapped.ip = netip.MustParseAddr("192.0.2.1")
 		own.other = netip.MustParseAddr("2001:db8::1")
-		must(t, n.publisher.update("sign", func() error { return n.reach.signLocked(own, false) }))
+		must(t, n.publisher.update("sign", func() error { return n.reachability.signLocked(own, false) }))
 		for value := "x"; n.SetTags(map[string]string{"a": value, "b": value, "c": value}) == nil; {
 			value += "x"
 		}

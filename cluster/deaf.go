@@ -34,7 +34,7 @@ const (
 var errLeavesDepend = errors.New("it stays a member, since leaves depend on it and no second member has tried")
 
 // watchInbound has members dial back when no node has dialed this one for a while.
-func (re *reach) watchInbound() {
+func (re *reachability) watchInbound() {
 	n := re.node
 	interval := n.settings.profile.memberlist.PushPullInterval
 	quiet := quietExchanges * interval
@@ -59,7 +59,7 @@ func (re *reach) watchInbound() {
 }
 
 // missesDialBack asks one witness, if there is any, and reports whether its dial has failed to arrive.
-func (re *reach) missesDialBack() bool {
+func (re *reachability) missesDialBack() bool {
 	witnesses := re.witnesses()
 	if len(witnesses) == 0 {
 		return false
@@ -69,7 +69,7 @@ func (re *reach) missesDialBack() bool {
 }
 
 // checkInbound makes a leaf of this member if no dial back arrives, and the count of inbound streams stays at admitted.
-func (re *reach) checkInbound(admitted uint64) error {
+func (re *reachability) checkInbound(admitted uint64) error {
 	n := re.node
 	failed, err := re.hear(re.witnesses())
 	if failed == nil || n.transport.Admitted.Load() != admitted {
@@ -80,7 +80,7 @@ func (re *reach) checkInbound(admitted uint64) error {
 }
 
 // watchOutside has the farthest members dial back: soon if none so far away has done so yet, and then now and again.
-func (re *reach) watchOutside() {
+func (re *reachability) watchOutside() {
 	n := re.node
 	pauses := await.Backoff{Min: recheckMin, Max: recheckMax}
 	var retry time.Time // of an open question
@@ -152,7 +152,7 @@ func mayDiffer(before, now []witness) bool {
 // wait at once: its packets get lost until this node has signed its mapped address.
 //
 // With news it first waits for that, or for the next routine check.
-func (re *reach) awaitPoll(news <-chan struct{}, checked time.Time) bool {
+func (re *reachability) awaitPoll(news <-chan struct{}, checked time.Time) bool {
 	n := re.node
 	if members := n.view.gossiping(); members > 1 {
 		var routine <-chan time.Time
@@ -184,7 +184,7 @@ func (re *reach) awaitPoll(news <-chan struct{}, checked time.Time) bool {
 
 // checkOutside makes a leaf of this member if the witnesses find no way to it. In one flat network that is more
 // likely a passing fault of a link, and is left to watchInbound.
-func (re *reach) checkOutside(far []witness, hasNearer bool) error {
+func (re *reachability) checkOutside(far []witness, hasNearer bool) error {
 	failed, err := re.hear(far)
 	if failed == nil || !failed.noDetour || !hasNearer && failed.SeenAs == failed.Addr.Addr() {
 		// A node that others may still reach through a relay stays a member.
@@ -202,7 +202,7 @@ type failure struct {
 
 // hear asks witnesses until one reaches this node, and accepts its testimony. It returns a failure only on the word of
 // two witnesses, where there are two.
-func (re *reach) hear(witnesses []witness) (*failure, error) {
+func (re *reachability) hear(witnesses []witness) (*failure, error) {
 	n := re.node
 	mapped := re.addresses().mapped
 	var last *testimony
@@ -245,7 +245,7 @@ func (re *reach) hear(witnesses []witness) (*failure, error) {
 }
 
 // isOutweighed reports whether a single witness stands against leaves that have dialed this node from as far away.
-func (re *reach) isOutweighed(f *failure) bool {
+func (re *reachability) isOutweighed(f *failure) bool {
 	local := f.Addr.Addr()
 	return f.witnesses < 2 && re.node.homeServer.anyComesFrom(func(source, own netip.Addr) bool {
 		isTranslated := source != own && source.Is4() == own.Is4() // by a router, a load balancer or a tunnel
@@ -254,4 +254,4 @@ func (re *reach) isOutweighed(f *failure) bool {
 }
 
 // demote makes a leaf of a settled member.
-func (re *reach) demote(f *failure) error { return re.becomeLeaf(re.node.ctx, f, demoted) }
+func (re *reachability) demote(f *failure) error { return re.becomeLeaf(re.node.ctx, f, demoted) }

@@ -23,7 +23,7 @@ func TestOneFailedDialBackMakesNoLeafOfAMember(t *testing.T) {
 		s.joinUnableToDial("blind", server)
 		waitStatus(t, server, "blind", Alive)
 		for range 20 { // it picks whom to ask
-			must(t, server.reach.checkInbound(server.transport.Admitted.Load()))
+			must(t, server.reachability.checkInbound(server.transport.Admitted.Load()))
 			if server.isLeaf() {
 				t.Fatalf("it has become a leaf: %s", server.Reach().Reason)
 			}
@@ -41,7 +41,7 @@ func TestStreamDuringTheCheckMakesNoLeafOfAMember(t *testing.T) {
 		time.Sleep(time.Second)
 		before := server.transport.Admitted.Load()
 		time.AfterFunc(time.Second, func() { server.transport.Admitted.Add(1) })
-		must(t, server.reach.checkInbound(before))
+		must(t, server.reachability.checkInbound(before))
 		open()
 		if server.isLeaf() {
 			t.Errorf("it has become a leaf: %s", server.Reach().Reason)

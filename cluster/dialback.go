@@ -103,7 +103,7 @@ func (n *Node) CheckDialBack(ctx context.Context, member string, addr netip.Addr
 	if !addr.IsValid() {
 		addr = n.address()
 	}
-	verdict, err := n.reach.checkDialBack(ctx, n.dialer.AwaitAddr(ctx, r), addr, quickDialBack)
+	verdict, err := n.reachability.checkDialBack(ctx, n.dialer.AwaitAddr(ctx, r), addr, quickDialBack)
 	if err != nil {
 		return DialBack{}, fmt.Errorf("cluster: ask %s to dial back: %w", member, err)
 	}
@@ -111,7 +111,7 @@ func (n *Node) CheckDialBack(ctx context.Context, member string, addr netip.Addr
 }
 
 // advertisesLoopbackTo reports whether the node at addr is on another host, and this node's address is of no use there.
-func (re *reach) advertisesLoopbackTo(addr netip.AddrPort) bool {
+func (re *reachability) advertisesLoopbackTo(addr netip.AddrPort) bool {
 	return re.node.address().Addr().IsLoopback() && !addr.Addr().IsLoopback()
 }
 
@@ -123,17 +123,17 @@ type checkResult struct {
 }
 
 // askWhereSeen asks the node at member for no dial.
-func (re *reach) askWhereSeen(ctx context.Context, member netip.AddrPort) (*checkResult, error) {
+func (re *reachability) askWhereSeen(ctx context.Context, member netip.AddrPort) (*checkResult, error) {
 	return re.sendCheck(ctx, member, wire.Check{})
 }
 
 // checkDialBack has the node at member dial own.
-func (re *reach) checkDialBack(ctx context.Context, member, own netip.AddrPort, patience time.Duration) (*checkResult, error) {
+func (re *reachability) checkDialBack(ctx context.Context, member, own netip.AddrPort, patience time.Duration) (*checkResult, error) {
 	return re.sendCheck(ctx, member, wire.Check{Addr: own, Patience: patience})
 }
 
 // sendCheck adds a token and the round trips to check, and has the node at member execute it.
-func (re *reach) sendCheck(ctx context.Context, member netip.AddrPort, check wire.Check) (*checkResult, error) {
+func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, check wire.Check) (*checkResult, error) {
 	n := re.node
 	conn, stream, err := n.dialer.openControl(ctx, member, func() {})
 	if err != nil {
@@ -199,7 +199,7 @@ func awaitArrival(ctx context.Context, arrived <-chan net.Conn, d time.Duration)
 }
 
 // checkOverControl reports whether a home can dial this leaf at own.
-func (re *reach) checkOverControl(home *control.Conn, own netip.AddrPort) bool {
+func (re *reachability) checkOverControl(home *control.Conn, own netip.AddrPort) bool {
 	n := re.node
 	check := wire.Check{Addr: own, Token: wire.NewToken(), Patience: quickDialBack + 3*home.RoundTrip()}
 	arrived, done := n.dialer.expect(check.Token)
@@ -208,7 +208,7 @@ func (re *reach) checkOverControl(home *control.Conn, own netip.AddrPort) bool {
 }
 
 // serveCheck answers a stream that begins with a FrameCheck.
-func (re *reach) serveCheck(conn *control.Conn, stream *mlnet.ControlStream, body []byte) error {
+func (re *reachability) serveCheck(conn *control.Conn, stream *mlnet.ControlStream, body []byte) error {
 	n := re.node
 	check, err := wire.ParseCheck(body)
 	if err != nil {
@@ -244,7 +244,7 @@ func (re *reach) serveCheck(conn *control.Conn, stream *mlnet.ControlStream, bod
 }
 
 // findDetour executes a check that names a member.
-func (re *reach) findDetour(check wire.Check) (outcome byte, allowed bool) {
+func (re *reachability) findDetour(check wire.Check) (outcome byte, allowed bool) {
 	n := re.node
 	r := n.record(check.Key)
 	if r == nil || r.Leaf {
@@ -264,7 +264,7 @@ func (re *reach) findDetour(check wire.Check) (outcome byte, allowed bool) {
 }
 
 // dialBack executes the check of a node at the host from.
-func (re *reach) dialBack(check wire.Check, from netip.Addr) (outcome byte, allowed bool) {
+func (re *reachability) dialBack(check wire.Check, from netip.Addr) (outcome byte, allowed bool) {
 	n := re.node
 	host := check.Addr.Addr()
 	if seeds.CheckHost(host) != nil || host.IsLoopback() && !from.IsLoopback() || host.IsLinkLocalUnicast() && !from.IsLinkLocalUnicast() {

@@ -111,8 +111,8 @@ func (d *dialer) route(ctx context.Context, key, addr string) context.Context {
 
 // OuterAddr implements underlay.Paths.
 func (d *dialer) OuterAddr() netip.AddrPort {
-	if mapped := d.node.reach.addresses().mapped.ip; mapped.Is4() {
-		return d.node.reach.withPort(mapped)
+	if mapped := d.node.reachability.addresses().mapped.ip; mapped.Is4() {
+		return d.node.reachability.withPort(mapped)
 	}
 	return d.node.address()
 }

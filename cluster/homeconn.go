@@ -79,7 +79,7 @@ func (h *homes) noteKey(id string) {
 func (h *homes) notePlace(hc *homeConn) {
 	before, known := h.places[hc.name]
 	mayRemain := func(old place) bool { // the dialer may take either family to a home
-		return old.isLike(hc.place) || old.local.Is4() != hc.place.local.Is4() && h.node.reach.isOfHost(old.local)
+		return old.isLike(hc.place) || old.local.Is4() != hc.place.local.Is4() && h.node.reachability.isOfHost(old.local)
 	}
 	var moved bool
 	switch {
@@ -103,7 +103,7 @@ func (h *homes) notePlace(hc *homeConn) {
 	}
 	h.node.log.Info("this leaf has another address; its connections are made anew", "local", hc.place.local, "seen_as", hc.place.seenAs)
 	h.node.dialer.AnnounceMove()
-	h.node.reach.noteMove()
+	h.node.reachability.noteMove()
 }
 
 // runConn serves a control connection until it ends.
@@ -170,11 +170,11 @@ func (h *homes) updateHomeList(withLost bool) bool {
 		}
 	}
 	slices.Sort(names)
-	unchanged := own.HomeList.Moves == uint32(n.reach.moveCount()) && slices.Equal(names, own.HomeList.Homes) && bytes.Equal(h.signer, n.publisher.signedWith())
+	unchanged := own.HomeList.Moves == uint32(n.reachability.moveCount()) && slices.Equal(names, own.HomeList.Homes) && bytes.Equal(h.signer, n.publisher.signedWith())
 	if unchanged || !own.Leaf || len(names) == 0 {
 		return false
 	}
-	list := wire.HomeList{Number: uint64(time.Now().UnixMilli()), Moves: uint32(n.reach.moveCount()), Homes: names}
+	list := wire.HomeList{Number: uint64(time.Now().UnixMilli()), Moves: uint32(n.reachability.moveCount()), Homes: names}
 	list.Number = max(list.Number, own.HomeList.Number+1)
 	var err error
 	if list.Seal, err = n.publisher.newSeal(purposeHomeList, []byte(n.key), list.Signed()); err != nil {

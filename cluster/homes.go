@@ -114,7 +114,7 @@ func (h *homes) noteListed() {
 	h.lastWord = nil
 	if h.node.publisher.saysLeaf() && !h.admitted {
 		h.admitted = true
-		h.node.reach.noteAdmitted()
+		h.node.reachability.noteAdmitted()
 	}
 	h.restEnded.Notify() // rejoin may have found this home at a seed
 	h.wake()

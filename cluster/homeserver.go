@@ -111,7 +111,7 @@ func (hs *homeServer) serveControl(stream *mlnet.ControlStream, release func()) 
 	case kind == wire.FrameShare:
 		n.sharing.serve(conn, stream, release)
 	case kind == wire.FrameCheck:
-		err = n.reach.serveCheck(conn, stream, body)
+		err = n.reachability.serveCheck(conn, stream, body)
 	case kind == wire.FrameHello && n.identity != nil:
 		err = hs.serveHello(conn, stream, body, release)
 	default:
@@ -146,7 +146,7 @@ func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream
 	}
 	if r.Leaf && n.isLeaf() {
 		// The leaf is refused below. If no member is left, this node may become one for it.
-		n.reach.noteSought(dial.AddrOf(conn.RemoteAddr()).Addr())
+		n.reachability.noteSought(dial.AddrOf(conn.RemoteAddr()).Addr())
 	}
 	c := &client{conn: conn, record: r, beat: min(max(hello.Beat, minBeat), maxBeat)}
 	if refusal := hs.admitClient(c); refusal != nil {
@@ -403,7 +403,7 @@ func (hs *homeServer) handleFrame(ctx context.Context, c *client, kind byte, bod
 		// The leaf wants to know whether it could be a member by now.
 		check, err := wire.ParseCheck(body)
 		if err == nil && n.limiter.Allow("check "+c.record.Name, checkRate) {
-			n.spawn(func() { n.reach.dialBack(check, dial.AddrOf(c.conn.RemoteAddr()).Addr()) }) // the leaf sees it arrive, or not
+			n.spawn(func() { n.reachability.dialBack(check, dial.AddrOf(c.conn.RemoteAddr()).Addr()) }) // the leaf sees it arrive, or not
 		}
 		return err
 	}

@@ -369,7 +369,7 @@ func (j *joiner) joinAt(ctx context.Context, addr netip.AddrPort) error {
 		err := j.greetAndJoin(ctx, addr, func() error { return j.joinAtMember(ctx, addr) })
 		if err == ErrHungUp && n.identity != nil && !n.isLeaf() {
 			// A leaf hangs up on a state exchange, but answers a check with a refusal that names members.
-			if _, why := n.reach.askWhereSeen(ctx, addr); isRefusal(why) {
+			if _, why := n.reachability.askWhereSeen(ctx, addr); isRefusal(why) {
 				return why
 			}
 		}

@@ -18,10 +18,10 @@ func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort) error {
 	switch {
 	case n.isLeaf():
 		return n.homes.joinAtSeed(ctx, addr)
-	case !n.reach.needsCheck():
+	case !n.reachability.needsCheck():
 		// This node has been dialed back before, or is in a cluster already.
 		return j.exchangeAndAwaitLeaves(ctx, addr)
-	case addr.Addr() == n.reach.localAddr().Addr():
+	case addr.Addr() == n.reachability.localAddr().Addr():
 		return j.joinOnOwnHost(ctx, addr)
 	case n.settings.Observer:
 		return j.joinAsObserver(ctx, addr)
@@ -32,14 +32,14 @@ func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort) error {
 // joinChecked has the seed dial back first.
 func (j *joiner) joinChecked(ctx context.Context, seed netip.AddrPort) error {
 	n := j.node
-	t, err := n.reach.examine(ctx, seed)
+	t, err := n.reachability.examine(ctx, seed)
 	if errors.Is(err, ErrHungUp) { // as an earlier release does
 		return j.joinUnchecked(ctx, seed)
 	}
 	mlnet.Restart(ctx) // on a far link the checks take most of the round trips of a join
 	// A node is no witness for itself. The exchange tells whether the seed is this instance or another one.
 	if err == nil && (t.Member != n.name || n.settings.Observer) {
-		err = n.reach.applyFirstTestimony(ctx, t)
+		err = n.reachability.applyFirstTestimony(ctx, t)
 	}
 	if err != nil || n.isLeaf() {
 		return err
@@ -51,10 +51,10 @@ func (j *joiner) joinChecked(ctx context.Context, seed netip.AddrPort) error {
 func (j *joiner) joinOnOwnHost(ctx context.Context, seed netip.AddrPort) error {
 	n := j.node
 	isTunnel := func() bool {
-		v, err := n.reach.askWhereSeen(ctx, seed)
+		v, err := n.reachability.askWhereSeen(ctx, seed)
 		return err == nil && v.copied
 	}
-	mayBeLeaf := n.reach.whyNoLeaf() == nil
+	mayBeLeaf := n.reachability.whyNoLeaf() == nil
 	if mayBeLeaf && !n.settings.Observer {
 		// It asks first, so that the cluster never lists a member at a loopback address.
 		if isTunnel() {
@@ -80,7 +80,7 @@ func (j *joiner) exchangeAndAwaitLeaves(ctx context.Context, addr netip.AddrPort
 		return err
 	}
 	if n.identity == nil && !j.isAnnounced(addr) {
-		_, _ = n.reach.askWhereSeen(ctx, addr) // no certificate has told the dialer who answers there
+		_, _ = n.reachability.askWhereSeen(ctx, addr) // no certificate has told the dialer who answers there
 	}
 	n.presence.awaitWatches(ctx)
 	return nil
@@ -89,36 +89,36 @@ func (j *joiner) exchangeAndAwaitLeaves(ctx context.Context, addr netip.AddrPort
 // joinUnchecked joins at a seed that makes no check, and then asks a member that does, if there is one.
 func (j *joiner) joinUnchecked(ctx context.Context, seed netip.AddrPort) error {
 	n := j.node
-	if n.reach.advertisesLoopbackTo(seed) {
+	if n.reachability.advertisesLoopbackTo(seed) {
 		return fmt.Errorf("%w, which advertises %s, and makes no leaf of it; upgrade the seed, or give this node an address of this host to bind", ErrUnreachableFrom, n.Addr())
 	}
 	if err := j.exchangeAndAwaitLeaves(ctx, seed); err != nil {
 		return err
 	}
-	return n.reach.checkAtMember(ctx)
+	return n.reachability.checkAtMember(ctx)
 }
 
 // joinAsObserver spends no time on a dial back, since an observer is dialed only for the answers to its queries.
 // It asks beside the exchange where it is seen, and becomes a leaf behind NAT.
 func (j *joiner) joinAsObserver(ctx context.Context, addr netip.AddrPort) error {
 	n := j.node
-	if n.reach.advertisesLoopbackTo(addr) {
+	if n.reachability.advertisesLoopbackTo(addr) {
 		v := &checkResult{DialBackError: DialBackError{Addr: n.address(), Cause: errLoopback}}
-		return n.reach.applyFirstTestimony(ctx, &testimony{checkResult: v, at: addr})
+		return n.reachability.applyFirstTestimony(ctx, &testimony{checkResult: v, at: addr})
 	}
-	if n.reach.whyNoLeaf() != nil {
+	if n.reachability.whyNoLeaf() != nil {
 		return j.exchangeAndAwaitLeaves(ctx, addr)
 	}
 	checked := make(chan *checkResult, 1)
 	go func() { // received below
-		v, _ := n.reach.askWhereSeen(ctx, addr)
+		v, _ := n.reachability.askWhereSeen(ctx, addr)
 		checked <- v
 	}()
 	err := j.exchangeAndAwaitLeaves(ctx, addr)
 	if v := <-checked; err == nil && v != nil && v.SeenAs != n.address().Addr() {
 		v.Addr = n.address()
 		v.Cause = errNotTried
-		_ = n.reach.applyFirstTestimony(ctx, &testimony{checkResult: v, at: addr}) // it can send without a home, too
+		_ = n.reachability.applyFirstTestimony(ctx, &testimony{checkResult: v, at: addr}) // it can send without a home, too
 	}
 	return err
 }

@@ -309,7 +309,7 @@ func TestCopiesOfASpliceCostItsCallerNothing(t *testing.T) {
 func TestDialBacksAtOtherHostsAreLimited(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		ask := func(from *Node, addr string) error {
-			_, err := from.reach.checkDialBack(t.Context(), s.server.address(), netip.MustParseAddrPort(addr), time.Millisecond)
+			_, err := from.reachability.checkDialBack(t.Context(), s.server.address(), netip.MustParseAddrPort(addr), time.Millisecond)
 			return err
 		}
 		linkLocal := s.bystander("169.254.7.7:80", s.server)

@@ -21,14 +21,14 @@ const repeatedProofs = 8
 const secondOpinions = 3
 
 // mayMap reports whether this node signs an address that witnesses find.
-func (re *reach) mayMap() bool {
+func (re *reachability) mayMap() bool {
 	s := re.node.settings
 	return s.advertise.Host == "" && !s.Observer && !re.addresses().local.IsLoopback()
 }
 
 // isPlausible reports whether the witness at addr may see this node at a mapped address seen. A witness on the
 // internet cannot aim the cluster at a private network, nor a neighbour at the internet.
-func (re *reach) isPlausible(addr netip.AddrPort, seen netip.Addr) bool {
+func (re *reachability) isPlausible(addr netip.AddrPort, seen netip.Addr) bool {
 	local := re.addresses().local
 	if seen == local || seen == addr.Addr() || !seen.IsGlobalUnicast() || addr.Addr().IsLoopback() {
 		return false
@@ -39,7 +39,7 @@ func (re *reach) isPlausible(addr netip.AddrPort, seen netip.Addr) bool {
 
 // searchMapping returns seen as a mapping if it leads the witness at addr to this node, and else none. It asks for
 // seen if that is zero.
-func (re *reach) searchMapping(ctx context.Context, addr netip.AddrPort, seen netip.Addr) mapping {
+func (re *reachability) searchMapping(ctx context.Context, addr netip.AddrPort, seen netip.Addr) mapping {
 	if !seen.IsValid() {
 		v, err := re.askWhereSeen(ctx, addr)
 		if err != nil {
@@ -72,14 +72,14 @@ func (re *reach) searchMapping(ctx context.Context, addr netip.AddrPort, seen ne
 }
 
 // isClaimed reports whether another live member has signed ip with this node's port.
-func (re *reach) isClaimed(ip netip.Addr) bool {
+func (re *reachability) isClaimed(ip netip.Addr) bool {
 	return slices.ContainsFunc(re.node.live(), func(r *roster.Record) bool {
 		return !r.Leaf && r.Name != re.node.name && slices.Contains(r.Addrs(), re.withPort(ip))
 	})
 }
 
 // alwaysArrives reports whether repeatedProofs dials to ip by the witness at addr all reach this node.
-func (re *reach) alwaysArrives(ctx context.Context, addr netip.AddrPort, ip netip.Addr) bool {
+func (re *reachability) alwaysArrives(ctx context.Context, addr netip.AddrPort, ip netip.Addr) bool {
 	var arrived atomic.Int64
 	var checks sync.WaitGroup
 	for range repeatedProofs {
@@ -98,7 +98,7 @@ func (m mapping) needs(w witness) bool { return m.sole != "" && w.Name != m.sole
 
 // corroborate asks other witnesses about m, since its sole one can name any address and bring the proof itself.
 // It returns m without sole if one sees or reaches this node there, none if they object, and m if none can tell.
-func (re *reach) corroborate(ctx context.Context, m mapping) mapping {
+func (re *reachability) corroborate(ctx context.Context, m mapping) mapping {
 	n := re.node
 	others := slices.DeleteFunc(re.witnesses(), func(w witness) bool { return !m.needs(w) })
 	result := m
@@ -126,7 +126,7 @@ func (re *reach) corroborate(ctx context.Context, m mapping) mapping {
 }
 
 // reviewMapping gets a second opinion on a mapping that was signed without one, as in a join.
-func (re *reach) reviewMapping(m mapping) error {
+func (re *reachability) reviewMapping(m mapping) error {
 	n := re.node
 	reviewed := re.corroborate(n.ctx, m)
 	if !reviewed.ip.IsValid() {

@@ -36,7 +36,7 @@ const (
 func (n *Node) address() netip.AddrPort { return n.record(n.key).Addr }
 
 // watchAddress moves the node to the address that next returns for the present one, until the node stops.
-func (re *reach) watchAddress(awaitPoll func() bool, next func(present netip.Addr) netip.Addr) {
+func (re *reachability) watchAddress(awaitPoll func() bool, next func(present netip.Addr) netip.Addr) {
 	stopCheck := func() {}
 	for awaitPoll() {
 		present := re.addresses().local
@@ -49,12 +49,12 @@ func (re *reach) watchAddress(awaitPoll func() bool, next func(present netip.Add
 }
 
 // watchName follows the name in Config.Advertise.
-func (re *reach) watchName() {
+func (re *reachability) watchName() {
 	re.watchAddress(func() bool { return await.Sleep(re.node.ctx, namePoll) }, re.resolveAgain)
 }
 
 // watchHost follows the addresses of the host. firstGuess says how the first one was chosen.
-func (re *reach) watchHost(firstGuess string) {
+func (re *reachability) watchHost(firstGuess string) {
 	listed := time.Now()
 	re.watchAddress(re.node.host.polls(), func(present netip.Addr) netip.Addr {
 		if time.Since(listed) >= familyPoll {
@@ -66,7 +66,7 @@ func (re *reach) watchHost(firstGuess string) {
 }
 
 // guessAgain returns the address of the host that the node should have now.
-func (re *reach) guessAgain(present netip.Addr, firstGuess string) netip.Addr {
+func (re *reachability) guessAgain(present netip.Addr, firstGuess string) netip.Addr {
 	n := re.node
 	ip, guess := seeds.AdvertiseAddr(n.transport.Network, n.transport.Bound.Addr())
 	if ip == present || !ip.IsValid() || ip.IsLoopback() {
@@ -88,7 +88,7 @@ func (re *reach) guessAgain(present netip.Addr, firstGuess string) netip.Addr {
 }
 
 // resolveAgain returns the address that the name in Config.Advertise stands for now.
-func (re *reach) resolveAgain(present netip.Addr) netip.Addr {
+func (re *reachability) resolveAgain(present netip.Addr) netip.Addr {
 	n := re.node
 	ips, err := n.settings.advertise.Resolve(n.ctx, n.settings.hooks.lookup)
 	if err != nil {
@@ -105,7 +105,7 @@ func (re *reach) resolveAgain(present netip.Addr) netip.Addr {
 }
 
 // moveTo makes ip this node's address, and reports whether it could.
-func (re *reach) moveTo(ip netip.Addr) bool {
+func (re *reachability) moveTo(ip netip.Addr) bool {
 	n := re.node
 	from := n.address()
 	err := n.publisher.update("move", func() error {
@@ -145,7 +145,7 @@ func (re *reach) moveTo(ip netip.Addr) bool {
 
 // startCheckAfterMove has members dial back until that has worked, or a home has taken this node as a leaf.
 // For that time the move is announced again.
-func (re *reach) startCheckAfterMove() (stop func()) {
+func (re *reachability) startCheckAfterMove() (stop func()) {
 	n := re.node
 	ctx, stop := context.WithCancel(n.ctx)
 	n.spawn(func() { re.repeatMove(ctx) })
@@ -164,7 +164,7 @@ func (re *reach) startCheckAfterMove() (stop func()) {
 }
 
 // repeatMove gossips a member's address until it has done so once after a dial back, which shows that the network works.
-func (re *reach) repeatMove(ctx context.Context) {
+func (re *reachability) repeatMove(ctx context.Context) {
 	for range moveRepeats {
 		if !await.Sleep(ctx, moveRepeatGap) || re.node.isLeaf() {
 			return
@@ -179,7 +179,7 @@ func (re *reach) repeatMove(ctx context.Context) {
 
 // isReachable reports whether a member has dialed back, or a home has taken this node. A leaf that none has taken
 // yet may become a member again.
-func (re *reach) isReachable() bool {
+func (re *reachability) isReachable() bool {
 	n := re.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
@@ -188,7 +188,7 @@ func (re *reach) isReachable() bool {
 
 // noteMove closes the connections with other sites, which know this node by an address that it has lost. Those
 // within the site outlast a new address of the router. Node.mu is held.
-func (re *reach) noteMove() {
+func (re *reachability) noteMove() {
 	re.moves++
 	re.node.dialer.ForgetAll()
 	re.moved.Notify()

@@ -70,11 +70,11 @@ type Node struct {
 	revocations *revocations // the one that Parley has itself
 	mapNames    sync.Map     // the names of the open maps
 
-	// The parts for leaves; reach.go is their map.
-	reach      *reach      // whether this node can be dialed
-	homes      *homes      // this node as a leaf
-	homeServer *homeServer // this node as a home
-	presence   *presence   // the word of homes on who is alive
+	// The parts for leaves; reachability.go is their map.
+	reachability *reachability // whether this node can be dialed
+	homes        *homes        // this node as a leaf
+	homeServer   *homeServer   // this node as a home
+	presence     *presence     // the word of homes on who is alive
 }
 
 // Start checks cfg, opens the gossip port and returns a cluster of one node; see [Node.Join].
@@ -107,7 +107,7 @@ func Start(cfg Config) (*Node, error) {
 	n.publisher.spreadCertificate()
 	n.transport.Hidden.Store(s.Hidden)
 	n.host = startHostNetwork(n, guess != "" || n.identity != nil)
-	n.reach.start(guess)
+	n.reachability.start(guess)
 	if n.identity != nil {
 		s.keys.useFallback(s.DataDir, n.log)
 		vigil.Attach(n.identity, n.gate)
@@ -157,7 +157,7 @@ func newNode(s *settings, queue *quiet.Queue) *Node {
 	n.catalog = newCatalog(n)
 	n.inbox = &inbox{node: n}
 	n.dialer = newDialer(n)
-	n.reach = newReach(n)
+	n.reachability = newReachability(n)
 	n.homes = newHomes(n)
 	n.homeServer = newHomeServer(n)
 	n.presence = newPresence(n)

@@ -22,7 +22,7 @@ const (
 const homelessTime = 15 * time.Second
 
 // awaitDialable makes a member of this leaf when it can be dialed.
-func (re *reach) awaitDialable() {
+func (re *reachability) awaitDialable() {
 	n := re.node
 	pauses := await.Backoff{Min: recheckMin, Max: recheckMax}
 	recheck := time.After(pauses.Next())
@@ -58,12 +58,12 @@ func (re *reach) awaitDialable() {
 }
 
 // noteSought follows the refusal of a node that wanted to join at this leaf.
-func (re *reach) noteSought(from netip.Addr) { trySend(re.sought, from) }
+func (re *reachability) noteSought(from netip.Addr) { trySend(re.sought, from) }
 
 // isStranded reports whether all members that could be homes have left, and no seed can come back. None can dial this
 // leaf back then, and it could name none to a node that joins it. So the dial of such a node has to do, though it may
 // come from behind the same router.
-func (re *reach) isStranded() bool {
+func (re *reachability) isStranded() bool {
 	n := re.node
 	hasSeed := slices.ContainsFunc(n.Seeds(), func(s SeedStatus) bool { return !errors.Is(s.Err, ErrSelf) })
 	return !hasSeed && len(n.homes.candidates()) == 0
@@ -71,7 +71,7 @@ func (re *reach) isStranded() bool {
 
 // mayStandIn reports whether the dial of a node at from is reason enough to replace homes that have failed: this leaf
 // was a member before, or the dial has come from the internet.
-func (re *reach) mayStandIn(from netip.Addr) bool {
+func (re *reachability) mayStandIn(from netip.Addr) bool {
 	re.node.mu.RLock()
 	standing, local := re.standing, re.own.local
 	re.node.mu.RUnlock()
@@ -80,7 +80,7 @@ func (re *reach) mayStandIn(from netip.Addr) bool {
 
 // findDialable returns a testimony if all homes can dial this leaf, and also the member that could not. A home may be
 // in the same network as the leaf.
-func (re *reach) findDialable() *testimony {
+func (re *reachability) findDialable() *testimony {
 	n := re.node
 	n.mu.RLock()
 	homes := n.homes.all()
@@ -111,7 +111,7 @@ func (re *reach) findDialable() *testimony {
 }
 
 // isDialedBy reports whether a dial of a home arrives. It costs no handshake, which suits the many leaves that stay so.
-func (re *reach) isDialedBy(hc *homeConn) bool {
+func (re *reachability) isDialedBy(hc *homeConn) bool {
 	if seen := hc.place.seenAs; re.mayMap() && re.isPlausible(hc.addr, seen) && re.checkOverControl(hc.conn, re.withPort(seen)) {
 		return true
 	}
@@ -119,7 +119,7 @@ func (re *reach) isDialedBy(hc *homeConn) bool {
 }
 
 // becomeMember ends this node's time as a leaf, and reports whether it has. t is nil if no member has dialed back.
-func (re *reach) becomeMember(t *testimony) bool {
+func (re *reachability) becomeMember(t *testimony) bool {
 	n := re.node
 	err := n.publisher.update("become a member", func() error {
 		if t != nil && t.Addr.Addr() != re.own.local {

@@ -95,7 +95,7 @@ func (j *joiner) resolveSeed(ctx context.Context, s seed) ([]netip.AddrPort, err
 			return nil, err
 		}
 	}
-	finder := discover.Finder{From: n.reach.localAddr().Addr(), Run: n.settings.SeedCommand}
+	finder := discover.Finder{From: n.reachability.localAddr().Addr(), Run: n.settings.SeedCommand}
 	addrs, err := s.Addresses(ctx, n.settings.lookupSeed, finder, func(err error) {
 		n.quiet.Warn("skipped the malformed words in a seed's list", "seed", s.Text, "first", err)
 	})
@@ -104,8 +104,8 @@ func (j *joiner) resolveSeed(ctx context.Context, s seed) ([]netip.AddrPort, err
 		switch {
 		case n.isSelf(addr):
 			err = ErrSelf
-		case n.reach.advertisesLoopbackTo(addr) && n.reach.whyNoLeaf() != nil:
-			err = &DialBackError{Addr: n.address(), Cause: errLoopback, NoLeaf: n.reach.whyNoLeaf()}
+		case n.reachability.advertisesLoopbackTo(addr) && n.reachability.whyNoLeaf() != nil:
+			err = &DialBackError{Addr: n.address(), Cause: errLoopback, NoLeaf: n.reachability.whyNoLeaf()}
 		default:
 			usable = append(usable, addr)
 		}
@@ -126,7 +126,7 @@ func (j *joiner) answerMulticast(name string) error {
 	opened := make(chan error, 1)
 	started := n.spawn(func() {
 		defer j.responders.Delete(name)
-		r, err := discover.Listen(name, n.instance, n.reach.localAddr())
+		r, err := discover.Listen(name, n.instance, n.reachability.localAddr())
 		opened <- err
 		if err == nil {
 			ctx, stop := context.WithCancel(n.ctx)

@@ -197,7 +197,7 @@ func (n *Node) Stats() Stats {
 	s.Leaves.Homes = n.homes.count()
 	s.Leaves.Guests = n.homeServer.count()
 	s.Leaves.Spliced, _ = n.dialer.RelayLoad()
-	s.Leaves.Moves = uint64(n.reach.moveCount())
+	s.Leaves.Moves = uint64(n.reachability.moveCount())
 	s.Services.Own = n.publisher.serviceCount()
 	s.Services.Known = n.table.Fetched
 	s.Services.Bytes = n.table.Weight

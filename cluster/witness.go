@@ -27,7 +27,7 @@ const (
 )
 
 // scopeOf returns the scope of ip for a node whose address is local.
-func (re *reach) scopeOf(ip, local netip.Addr) scope {
+func (re *reachability) scopeOf(ip, local netip.Addr) scope {
 	switch {
 	case ip == local:
 		return scopeHost
@@ -48,7 +48,7 @@ type witness struct {
 }
 
 // witnesses returns all in random order.
-func (re *reach) witnesses() (all []witness) {
+func (re *reachability) witnesses() (all []witness) {
 	n := re.node
 	local := re.addresses().local
 	for _, r := range n.live() {
@@ -93,7 +93,7 @@ func (t *testimony) proves() scope {
 }
 
 // ask is examine for a listed member.
-func (re *reach) ask(ctx context.Context, r *roster.Record) (*testimony, error) {
+func (re *reachability) ask(ctx context.Context, r *roster.Record) (*testimony, error) {
 	t, err := re.examine(ctx, re.node.dialer.AwaitAddr(ctx, r))
 	if err == nil && t.Member == re.node.name { // a load balancer, or the same private address at two sites
 		return nil, ErrSelf
@@ -102,7 +102,7 @@ func (re *reach) ask(ctx context.Context, r *roster.Record) (*testimony, error) 
 }
 
 // examine has the node at addr dial this one, at the addresses that this node has when the result comes.
-func (re *reach) examine(ctx context.Context, addr netip.AddrPort) (*testimony, error) {
+func (re *reachability) examine(ctx context.Context, addr netip.AddrPort) (*testimony, error) {
 	for {
 		own := re.addresses()
 		t, err := re.examineAddresses(ctx, addr, own)
@@ -113,7 +113,7 @@ func (re *reach) examine(ctx context.Context, addr netip.AddrPort) (*testimony, 
 	}
 }
 
-func (re *reach) examineAddresses(ctx context.Context, addr netip.AddrPort, own addresses) (*testimony, error) {
+func (re *reachability) examineAddresses(ctx context.Context, addr netip.AddrPort, own addresses) (*testimony, error) {
 	t := &testimony{at: addr, scope: re.scopeOf(addr.Addr(), own.local)}
 	local := re.withPort(own.local)
 	patience := quickDialBack
@@ -149,7 +149,7 @@ func (re *reach) examineAddresses(ctx context.Context, addr netip.AddrPort, own 
 
 // checkBesideSearch runs checkDialBack and searchMapping at once, since the internet answers a dial to a private
 // address with silence. So a laptop waits only once, and a cloud machine not at all.
-func (re *reach) checkBesideSearch(ctx context.Context, addr, local netip.AddrPort, patience time.Duration) (*checkResult, mapping, error) {
+func (re *reachability) checkBesideSearch(ctx context.Context, addr, local netip.AddrPort, patience time.Duration) (*checkResult, mapping, error) {
 	checking, stop := context.WithCancel(ctx)
 	defer stop()
 	var m mapping
@@ -173,7 +173,7 @@ const detourTime = 4 * time.Second
 
 // askForDetour returns wire.Connected if a witness reaches this node by any way of its dialer, and wire.NoDetour if it
 // finds none. One of an earlier release says neither.
-func (re *reach) askForDetour(ctx context.Context, addr netip.AddrPort) (outcome byte) {
+func (re *reachability) askForDetour(ctx context.Context, addr netip.AddrPort) (outcome byte) {
 	v, err := re.sendCheck(ctx, addr, wire.Check{Key: re.node.key, Patience: detourTime})
 	if err != nil {
 		return wire.NoAnswer

@@ -13,7 +13,7 @@ import (
 // A node that cannot be dialed is a leaf. It is in every member list and in no memberlist, whose probes and gossip
 // a crowd of absent leaves would use up. It keeps a control connection to two homes instead. These files have the parts:
 //
-//	reach.go     whether this node is a leaf: the states and their changes
+//	reachability.go     whether this node is a leaf: the states and their changes
 //	dialback.go  one dial back; witness.go chooses whom to ask, and mapping.go finds an address behind NAT
 //	joincheck.go the first check; deaf.go repeats it for a member, and promotion.go for a leaf
 //	addresses.go the addresses that this node signs
@@ -75,9 +75,9 @@ const (
 
 func (s standing) isLeaf() bool { return s == undialable || s == demoted }
 
-// reach finds out where this node can be dialed, makes a leaf or a member of it, and follows its host to another
+// reachability finds out where this node can be dialed, makes a leaf or a member of it, and follows its host to another
 // address.
-type reach struct {
+type reachability struct {
 	node   *Node
 	sought chan netip.Addr // buffered: a node that wanted to join at this leaf
 
@@ -91,8 +91,8 @@ type reach struct {
 	moved    await.Notifier
 }
 
-func newReach(n *Node) *reach {
-	re := &reach{node: n, sought: make(chan netip.Addr, 1)}
+func newReachability(n *Node) *reachability {
+	re := &reachability{node: n, sought: make(chan netip.Addr, 1)}
 	if n.settings.Leaf == LeafAlways {
 		re.standing = undialable
 		re.reason = "it is configured to be one"
@@ -104,7 +104,7 @@ func newReach(n *Node) *reach {
 }
 
 // start signs the first addresses, and begins to watch them. guess is as in seeds.AdvertiseAddr.
-func (re *reach) start(guess string) {
+func (re *reachability) start(guess string) {
 	n := re.node
 	n.mu.Lock()
 	re.own.local = n.transport.Advertise.Addr()
@@ -124,10 +124,10 @@ func (re *reach) start(guess string) {
 }
 
 // whyLeaf returns why this node is a leaf, if it is one. Node.mu is held.
-func (re *reach) whyLeaf() string { return re.reason }
+func (re *reachability) whyLeaf() string { return re.reason }
 
 // moveCount returns how often this node's address, or its router's, has changed. Node.mu is held.
-func (re *reach) moveCount() int { return re.moves }
+func (re *reachability) moveCount() int { return re.moves }
 
 // Reach returns how other nodes reach this one.
 func (n *Node) Reach() Reach {
@@ -136,11 +136,11 @@ func (n *Node) Reach() Reach {
 	return Reach{
 		Leaf:   n.publisher.saysLeaf(),
 		Forced: n.settings.Leaf == LeafAlways,
-		Reason: n.reach.whyLeaf(),
+		Reason: n.reachability.whyLeaf(),
 		Homes:  n.homes.names(),
 		Guests: n.homeServer.count(),
 		Bound:  n.transport.Bound.String(),
-		Moves:  n.reach.moveCount(),
+		Moves:  n.reachability.moveCount(),
 	}
 }
 
@@ -155,7 +155,7 @@ func (n *Node) IsLeaf(name string) bool {
 func (n *Node) isLeaf() bool { return n.transport.Leaf.Load() }
 
 // whyNoLeaf returns why this node's configuration keeps it from being a leaf, or nil.
-func (re *reach) whyNoLeaf() error {
+func (re *reachability) whyNoLeaf() error {
 	switch {
 	case re.node.settings.Leaf == LeafNever:
 		return ErrLeafForbidden
@@ -167,25 +167,25 @@ func (re *reach) whyNoLeaf() error {
 
 // needsCheck reports whether a join must begin with a dial back. A node that others have joined is settled, and is
 // left to deaf.go.
-func (re *reach) needsCheck() bool {
+func (re *reachability) needsCheck() bool {
 	re.node.mu.RLock()
 	defer re.node.mu.RUnlock()
 	return re.needsCheckLocked()
 }
 
-func (re *reach) needsCheckLocked() bool {
+func (re *reachability) needsCheckLocked() bool {
 	return re.standing == moved || re.standing == unchecked && re.node.view.isAlone()
 }
 
 // isUnchecked reports whether this node counts as a member, and none has dialed it back.
-func (re *reach) isUnchecked() bool {
+func (re *reachability) isUnchecked() bool {
 	re.node.mu.RLock()
 	defer re.node.mu.RUnlock()
 	return re.standing == unchecked || re.standing == moved
 }
 
 // checkAtMember has some member dial back, and applies the result. It is no error if none can be asked.
-func (re *reach) checkAtMember(ctx context.Context) error {
+func (re *reachability) checkAtMember(ctx context.Context) error {
 	witnesses := re.witnesses()
 	for _, w := range witnesses[:min(len(witnesses), deafChecks)] {
 		if !re.isUnchecked() {
@@ -200,7 +200,7 @@ func (re *reach) checkAtMember(ctx context.Context) error {
 }
 
 // applyFirstTestimony acts on the word of one witness, for a node that joins or has moved.
-func (re *reach) applyFirstTestimony(ctx context.Context, t *testimony) error {
+func (re *reachability) applyFirstTestimony(ctx context.Context, t *testimony) error {
 	if t.reached() {
 		return re.accept(t)
 	}
@@ -208,11 +208,11 @@ func (re *reach) applyFirstTestimony(ctx context.Context, t *testimony) error {
 }
 
 // accept records that a witness has reached this member.
-func (re *reach) accept(t *testimony) error {
+func (re *reachability) accept(t *testimony) error {
 	return re.node.publisher.update("sign the mapped address", func() error { return re.acceptLocked(t) })
 }
 
-func (re *reach) acceptLocked(t *testimony) error {
+func (re *reachability) acceptLocked(t *testimony) error {
 	if re.standing.isLeaf() || t.Addr.Addr() != re.own.local {
 		return nil // another witness or a move was sooner
 	}
@@ -225,7 +225,7 @@ func (re *reach) acceptLocked(t *testimony) error {
 }
 
 // mappingOfLocked returns the mapping that this node has after a testimony in its favour.
-func (re *reach) mappingOfLocked(t *testimony) mapping {
+func (re *reachability) mappingOfLocked(t *testimony) mapping {
 	m, present := t.mapped, re.own.mapped
 	if !m.ip.IsValid() || m.ip == present.ip || m.scope < present.scope {
 		// The witness has found nothing new, or is nearer than those that the present mapping serves.
@@ -241,7 +241,7 @@ var errOverruled = errors.New("the check is out of date")
 
 // becomeLeaf makes this node a leaf of the witness that could not dial it. It returns a [*DialBackError] if the node
 // cannot be a leaf.
-func (re *reach) becomeLeaf(ctx context.Context, f *failure, as standing) error {
+func (re *reachability) becomeLeaf(ctx context.Context, f *failure, as standing) error {
 	n := re.node
 	why := &f.DialBackError
 	why.NoLeaf = re.whyNoLeaf()
@@ -283,7 +283,7 @@ func (re *reach) becomeLeaf(ctx context.Context, f *failure, as standing) error 
 
 // noteAdmitted follows the first member list of a leaf. It says so, and starts the checks that may make a member of it.
 // Node.mu is held.
-func (re *reach) noteAdmitted() {
+func (re *reachability) noteAdmitted() {
 	n := re.node
 	switch {
 	case n.settings.Leaf == LeafAlways: // Start has said it
@@ -297,7 +297,7 @@ func (re *reach) noteAdmitted() {
 
 // setLeaf changes this node's record, and hands the question of who is alive to the homes or to memberlist.
 // Node.mu is held.
-func (re *reach) setLeaf(leaf bool) error {
+func (re *reachability) setLeaf(leaf bool) error {
 	n := re.node
 	if n.publisher.saysLeaf() == leaf {
 		return nil
