@@ -133,7 +133,7 @@ func TestJoinSkipsKnownAddresses(t *testing.T) {
 		n := start(t, "a", resolving(10))
 		_, err := n.Join(t.Context(), "pods.test")
 		must(t, err)
-		if dialled := n.transport.Calls.Load(); dialled != firstAddresses+1 || status(n, "pod10") != Alive {
+		if dialled := n.transport.Tickets.Load(); dialled != firstAddresses+1 || status(n, "pod10") != Alive {
 			t.Errorf("%d exchanges; the node outside the cluster is %q", dialled, status(n, "pod10"))
 		}
 	})

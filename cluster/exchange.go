@@ -28,24 +28,24 @@ func (j *joiner) exchange(ctx context.Context, addr netip.AddrPort) error {
 func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
 	n := j.node
 	n.publisher.flush()
-	c, end := n.transport.Begin(ctx)
+	ticket, end := n.transport.NewTicket(ctx)
 	defer end()
 	certificate := n.certificate()
 	withSelf := j.selfExchanges.Load()
-	_, err := n.ml.Join([]string{c.Name + "/" + addr.String()})
+	_, err := n.ml.Join([]string{ticket.Name + "/" + addr.String()})
 	if err == nil {
 		// memberlist replies first, then merges, then closes the connection.
-		c.AwaitClose(n.settings.profile.retryDial)
+		ticket.AwaitClose(n.settings.profile.retryDial)
 		if j.selfExchanges.Load() != withSelf && n.view.isAlone() {
 			return ErrSelf // addr is an alias, such as a forwarded port
 		}
 		return nil
 	}
-	if cause := endedIn(ctx, c.DialErr); cause != nil {
+	if cause := endedIn(ctx, ticket.DialErr); cause != nil {
 		return cause
 	}
-	err = explainExchange(n.identity, n.verifier.explainHandshake(c.DialErr), err)
-	if rejected, ok := errors.AsType[*CertificateError](err); ok && c.DialErr == nil && certificate != nil {
+	err = explainExchange(n.identity, n.verifier.explainHandshake(ticket.DialErr), err)
+	if rejected, ok := errors.AsType[*CertificateError](err); ok && ticket.DialErr == nil && certificate != nil {
 		n.verifier.noteRefusal(addr, certificate, rejected) // with a DialErr it is this node that rejects the peer
 	}
 	return err

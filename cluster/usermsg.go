@@ -98,9 +98,9 @@ func (n *Node) sendAnyWay(r *roster.Record, msg []byte) error {
 
 // sendStream writes a user message over a new connection, which ends with ctx.
 func (n *Node) sendStream(ctx context.Context, r *roster.Record, msg []byte) error {
-	c, end := n.transport.Begin(n.dialer.withDialOf(ctx, r))
+	ticket, end := n.transport.NewTicket(n.dialer.withDialOf(ctx, r))
 	defer end()
 	addr := n.dialer.Addr(r)
-	to := &memberlist.Node{Name: c.Name, Addr: addr.Addr().AsSlice(), Port: addr.Port()}
+	to := &memberlist.Node{Name: ticket.Name, Addr: addr.Addr().AsSlice(), Port: addr.Port()}
 	return n.verifier.explainHandshake(n.ml.SendReliable(to, msg))
 }

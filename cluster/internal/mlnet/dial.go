@@ -12,37 +12,37 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// Call gives a context to one stream that memberlist dials. memberlist takes no context, but it passes the peer's
-// node name to its transport; the caller puts the call's Name there.
-type Call struct {
+// DialTicket gives a context to one stream that memberlist dials. memberlist takes no context, but it passes the peer's
+// node name to its transport; the caller puts the ticket's Name there.
+type DialTicket struct {
 	Name    string
 	DialErr error // before memberlist turned it into text
 	ctx     context.Context
 	stream  *stream
 }
 
-// Begin registers a call. The caller must call end, which closes the stream.
-func (t *Transport) Begin(ctx context.Context) (c *Call, end func()) {
-	c = &Call{ctx: ctx, Name: fmt.Sprint("call-", t.Calls.Add(1))}
-	t.calls.Store(c.Name, c)
-	return c, func() {
-		t.calls.Delete(c.Name)
-		if c.stream != nil {
-			_ = c.stream.Close()
+// NewTicket registers a ticket. The caller must call end, which closes the stream.
+func (t *Transport) NewTicket(ctx context.Context) (ticket *DialTicket, end func()) {
+	ticket = &DialTicket{ctx: ctx, Name: fmt.Sprint("call-", t.Tickets.Add(1))}
+	t.tickets.Store(ticket.Name, ticket)
+	return ticket, func() {
+		t.tickets.Delete(ticket.Name)
+		if ticket.stream != nil {
+			_ = ticket.stream.Close()
 		}
 	}
 }
 
-// AwaitClose waits until the peer closes the stream, the call's context ends or limit has passed.
-func (c *Call) AwaitClose(limit time.Duration) {
-	_ = c.stream.SetReadDeadline(time.Now().Add(limit))
-	_, _ = c.stream.Conn.Read(make([]byte, 1))
+// AwaitClose waits until the peer closes the stream, the ticket's context ends or limit has passed.
+func (ticket *DialTicket) AwaitClose(limit time.Duration) {
+	_ = ticket.stream.SetReadDeadline(time.Now().Add(limit))
+	_, _ = ticket.stream.Conn.Read(make([]byte, 1))
 }
 
-// callConn keeps memberlist from closing the stream of a call.
-type callConn struct{ *stream }
+// ticketConn keeps memberlist from closing the stream of a ticket.
+type ticketConn struct{ *stream }
 
-func (callConn) Close() error { return nil }
+func (ticketConn) Close() error { return nil }
 
 // ErrAgreed is why a routine state exchange is left out that would bring nothing.
 var ErrAgreed = errors.New("left out, because the digests agree")
@@ -54,16 +54,16 @@ func (t *Transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, e
 
 // DialAddressTimeout opens an authenticated stream for memberlist.
 func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	call, ok := t.calls.Load(a.Name)
+	registered, hasTicket := t.tickets.Load(a.Name)
 	// Without a ticket the dial is memberlist's own: a probe, or a routine state exchange.
-	if !ok && t.Leaf.Load() {
+	if !hasTicket && t.Leaf.Load() {
 		return nil, ErrLeaf
 	}
 	ctx := t.ctx
 	if t.Route != nil {
 		ctx = t.Route(ctx, a.Name, a.Addr)
 	}
-	if !ok && timeout != t.StreamTimeout { // a probe, with the rest of its interval
+	if !hasTicket && timeout != t.StreamTimeout { // a probe, with the rest of its interval
 		if conn := t.awaitLateAck(a.Name); conn != nil {
 			return conn, nil
 		}
@@ -73,19 +73,19 @@ func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 		s, err := t.openProbe(ctx, a.Addr, a.Name, timeout)
 		return probeConn{s}, err
 	}
-	if !ok && t.NeedsExchange != nil && !t.NeedsExchange() {
+	if !hasTicket && t.NeedsExchange != nil && !t.NeedsExchange() {
 		return nil, ErrAgreed
 	}
-	if !ok && !t.distances.allowExchange(a.Name) {
+	if !hasTicket && !t.distances.allowExchange(a.Name) {
 		return nil, ErrLinkFull
 	}
-	if !ok {
+	if !hasTicket {
 		// A routine exchange that takes place.
 		return t.open(ctx, a.Addr, timeout)
 	}
-	c := call.(*Call)
-	c.stream, c.DialErr = t.open(c.ctx, a.Addr, timeout)
-	return callConn{c.stream}, c.DialErr
+	ticket := registered.(*DialTicket)
+	ticket.stream, ticket.DialErr = t.open(ticket.ctx, a.Addr, timeout)
+	return ticketConn{ticket.stream}, ticket.DialErr
 }
 
 // open dials and authenticates within timeout. The stream ends with ctx.

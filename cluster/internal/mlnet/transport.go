@@ -1,7 +1,7 @@
 // Package mlnet is memberlist's transport. It authenticates and limits traffic before memberlist sees it.
 //
 // memberlist's own NetTransport allocates 64 KiB for each packet, turns listen errors into text, and cannot end a
-// stream. Here every stream ends with Shutdown, or with the context of its [Call].
+// stream. Here every stream ends with Shutdown, or with the context of its [DialTicket].
 package mlnet
 
 import (
@@ -114,8 +114,8 @@ type Transport struct {
 	// probe before it takes another packet.
 	sources atomic.Pointer[[2]netip.AddrPort]
 
-	calls sync.Map      // *Call by name
-	Calls atomic.Uint64 // begun so far
+	tickets sync.Map      // *DialTicket by name
+	Tickets atomic.Uint64 // begun so far
 
 	ctx    context.Context // ends with Shutdown
 	cancel context.CancelFunc

@@ -64,9 +64,9 @@ func TestTransportStreams(t *testing.T) {
 	a, b := testTransport(t), testTransport(t)
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	c, end := a.Begin(ctx)
+	ticket, end := a.NewTicket(ctx)
 	defer end()
-	out, err := a.DialAddressTimeout(memberlist.Address{Addr: b.Advertise.String(), Name: c.Name}, testwait.Limit)
+	out, err := a.DialAddressTimeout(memberlist.Address{Addr: b.Advertise.String(), Name: ticket.Name}, testwait.Limit)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -113,9 +113,9 @@ func TestTransportWaitsWithinTheCall(t *testing.T) {
 	a, b := testTransport(t), testTransport(t)
 	a.Memory.Acquire(t.Context(), nil, maxMemory)
 	ctx, cancel := context.WithCancel(t.Context())
-	c, end := a.Begin(ctx)
+	ticket, end := a.NewTicket(ctx)
 	defer end()
-	out, err := a.DialAddressTimeout(memberlist.Address{Addr: b.Advertise.String(), Name: c.Name}, testwait.Limit)
+	out, err := a.DialAddressTimeout(memberlist.Address{Addr: b.Advertise.String(), Name: ticket.Name}, testwait.Limit)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -126,12 +126,12 @@ func TestTransportWaitsWithinTheCall(t *testing.T) {
 	if _, err := (<-b.StreamCh()).Write(answer); err != nil {
 		t.Fatal(err)
 	}
-	c.stream.in = bufio.NewReader(c.stream.Conn)
-	_, err = c.stream.in.Peek(len(answer))
+	ticket.stream.in = bufio.NewReader(ticket.stream.Conn)
+	_, err = ticket.stream.in.Peek(len(answer))
 	must(t, err)
 	began := time.Now()
 	time.AfterFunc(time.Millisecond, cancel)
-	if err := c.stream.checkHeader(); err != errMemory || time.Since(began) >= memoryWait {
+	if err := ticket.stream.checkHeader(); err != errMemory || time.Since(began) >= memoryWait {
 		t.Errorf("after %v: %v", time.Since(began), err)
 	}
 }
