@@ -45,13 +45,13 @@ func (h dialHost) VerifySeal(name string, seal []byte, purpose string, message .
 	return h.n.verifier.verifySeal(name, seal, purpose, message...)
 }
 
-func (h dialHost) CheckCopy(call wire.Call, to *roster.Record) error {
+func (h dialHost) CheckCopy(request wire.ConnectRequest, to *roster.Record) error {
 	n := h.n
 	if n.identity == nil {
 		return nil
 	}
-	// A copied connection may outlast the certificate that its call was sealed with.
-	if _, err := n.identity.Sealer(call.Seal); err != nil && !h.isRenewed(call.From, err) {
+	// A copied connection may outlast the certificate that its connect request was sealed with.
+	if _, err := n.identity.Sealer(request.Seal); err != nil && !h.isRenewed(request.From, err) {
 		return err
 	}
 	// The target may have renewed its certificate too, so its latest record counts.

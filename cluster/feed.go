@@ -17,7 +17,7 @@ import (
 // costs bounded memory, and a failure that is over by then costs nothing.
 
 const (
-	// feedBatch is how many bytes of entries are written at once. Calls and echoes go between two batches.
+	// feedBatch is how many bytes of entries are written at once. Connect requests and echoes go between two batches.
 	feedBatch = 8 << 10
 
 	// When many leaves were cut off together, the first to return would be told of all others' failure, and then of

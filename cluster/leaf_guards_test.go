@@ -95,27 +95,27 @@ func (s *guardSite) setFile(name, text string, nodes ...*Node) {
 }
 
 // call returns a good call of from for the gossip port of the leaf a.
-func (s *guardSite) call(from *Node, meet string) wire.Call {
+func (s *guardSite) call(from *Node, meet string) wire.ConnectRequest {
 	s.t.Helper()
-	call, err := from.dialer.NewCall(s.a.record(s.a.key), 0, meet)
+	request, err := from.dialer.NewConnectRequest(s.a.record(s.a.key), 0, meet)
 	must(s.t, err)
-	return call
+	return request
 }
 
-func (s *guardSite) sealedBy(n *Node, call wire.Call) wire.Call {
+func (s *guardSite) sealedBy(n *Node, request wire.ConnectRequest) wire.ConnectRequest {
 	s.t.Helper()
 	var err error
-	call.Seal, err = n.identity.Seal(dial.PurposeCall, call.Signed())
+	request.Seal, err = n.identity.Seal(dial.PurposeConnect, request.Signed())
 	must(s.t, err)
-	return call
+	return request
 }
 
 // callBacksAfter has a home bring calls to the leaf a, and returns how many connections that makes.
-func (s *guardSite) callBacksAfter(calls ...wire.Call) int {
+func (s *guardSite) callBacksAfter(calls ...wire.ConnectRequest) int {
 	s.t.Helper()
 	before := s.a.Stats().Leaves.CallBacks
-	for _, call := range calls {
-		must(s.t, s.home1.dialer.sendByHome(s.a.record(s.a.key), wire.UserMsg(wire.MsgCall, call.Append(nil))))
+	for _, request := range calls {
+		must(s.t, s.home1.dialer.sendByHome(s.a.record(s.a.key), wire.UserMsg(wire.MsgConnect, request.Append(nil))))
 	}
 	time.Sleep(100 * time.Millisecond)
 	return int(s.a.Stats().Leaves.CallBacks - before)
@@ -201,26 +201,32 @@ func TestCallsAreSignedFreshAndTakenOnce(t *testing.T) {
 			t.Fatalf("a good call has drawn %d connections", got)
 		}
 		stranger := newPKI(t).start(t, "server", withBind(s.newAddress()))
-		for name, spoil := range map[string]func(c wire.Call) wire.Call{
-			"a copy":               func(wire.Call) wire.Call { return good },
-			"no seal":              func(c wire.Call) wire.Call { c.Seal = nil; return c },
-			"the seal of the home": func(c wire.Call) wire.Call { return s.sealedBy(s.home1, c) },
-			"another authority":    func(c wire.Call) wire.Call { return s.sealedBy(stranger, c) },
-			"a new token":          func(c wire.Call) wire.Call { c.Token = wire.NewToken(); return c },
-			"another port":         func(c wire.Call) wire.Call { c.Port.Number = 22; return c },
-			"another place":        func(c wire.Call) wire.Call { c.Meet = "home1"; return c },
-			"a new time":           func(c wire.Call) wire.Call { c.Time = c.Time.Add(time.Second); return c },
-			"an old one":           func(c wire.Call) wire.Call { c.Time = c.Time.Add(-6 * time.Minute); return s.sealedBy(s.server, c) },
-			"one from the future":  func(c wire.Call) wire.Call { c.Time = c.Time.Add(6 * time.Minute); return s.sealedBy(s.server, c) },
-			"one for another leaf": func(c wire.Call) wire.Call { c.Leaf = "b"; return s.sealedBy(s.server, c) },
-			"an earlier instance":  func(c wire.Call) wire.Call { c.Port.Instance++; return s.sealedBy(s.server, c) },
+		for name, spoil := range map[string]func(c wire.ConnectRequest) wire.ConnectRequest{
+			"a copy":               func(wire.ConnectRequest) wire.ConnectRequest { return good },
+			"no seal":              func(c wire.ConnectRequest) wire.ConnectRequest { c.Seal = nil; return c },
+			"the seal of the home": func(c wire.ConnectRequest) wire.ConnectRequest { return s.sealedBy(s.home1, c) },
+			"another authority":    func(c wire.ConnectRequest) wire.ConnectRequest { return s.sealedBy(stranger, c) },
+			"a new token":          func(c wire.ConnectRequest) wire.ConnectRequest { c.Token = wire.NewToken(); return c },
+			"another port":         func(c wire.ConnectRequest) wire.ConnectRequest { c.Port.Number = 22; return c },
+			"another place":        func(c wire.ConnectRequest) wire.ConnectRequest { c.Meet = "home1"; return c },
+			"a new time":           func(c wire.ConnectRequest) wire.ConnectRequest { c.Time = c.Time.Add(time.Second); return c },
+			"an old one": func(c wire.ConnectRequest) wire.ConnectRequest {
+				c.Time = c.Time.Add(-6 * time.Minute)
+				return s.sealedBy(s.server, c)
+			},
+			"one from the future": func(c wire.ConnectRequest) wire.ConnectRequest {
+				c.Time = c.Time.Add(6 * time.Minute)
+				return s.sealedBy(s.server, c)
+			},
+			"one for another leaf": func(c wire.ConnectRequest) wire.ConnectRequest { c.Leaf = "b"; return s.sealedBy(s.server, c) },
+			"an earlier instance":  func(c wire.ConnectRequest) wire.ConnectRequest { c.Port.Instance++; return s.sealedBy(s.server, c) },
 		} {
 			if got := s.callBacksAfter(spoil(s.call(s.server, "server"))); got != 0 {
 				t.Errorf("%s has drawn %d connections", name, got)
 			}
 		}
 		for range 3 { // until the leaf has forgotten the token
-			time.Sleep(dial.MaxCallAge - time.Second)
+			time.Sleep(dial.MaxRequestAge - time.Second)
 			if got := s.callBacksAfter(s.call(s.server, "server"), good); got != 1 {
 				t.Errorf("a new call and a copy have drawn %d connections", got)
 			}
@@ -249,13 +255,13 @@ func TestCallBacksOfOneNameAreLimited(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		mallory := s.join("mallory", takesLeaves(-1))
 		time.Sleep(2 * time.Second)
-		calls := make([]wire.Call, 5*dial.CallRate.Burst)
+		calls := make([]wire.ConnectRequest, 5*dial.RequestRate.Burst)
 		for i := range calls {
 			calls[i] = s.call(mallory, "mallory")
 		}
 		must(t, mallory.Close())
 		received := s.bystander(mallory.Addr(), s.a)
-		if got := s.callBacksAfter(calls...); got == 0 || got > dial.CallRate.Burst+2 {
+		if got := s.callBacksAfter(calls...); got == 0 || got > dial.RequestRate.Burst+2 {
 			t.Errorf("%d calls have drawn %d connections", len(calls), got)
 		}
 		if got := s.callBacksAfter(s.call(s.server, "server")); got != 1 {
@@ -269,7 +275,7 @@ func TestCallBacksOfOneNameAreLimited(t *testing.T) {
 			if len(got) == 0 || !wire.IsPreamble(got[0]) {
 				continue // an attempt to reach the failed member
 			}
-			if !slices.ContainsFunc(calls, func(c wire.Call) bool {
+			if !slices.ContainsFunc(calls, func(c wire.ConnectRequest) bool {
 				proof := c.Token.Proof()
 				return bytes.Equal(got, append(wire.Preamble(wire.PreambleToken, proof[:]), wire.Accepted))
 			}) {
@@ -294,7 +300,7 @@ func TestCopiesOfASpliceCostItsCallerNothing(t *testing.T) {
 		}
 		first := recorded()
 		must(t, send(s.home1, first))
-		for range 2 * dial.CallRate.Burst {
+		for range 2 * dial.RequestRate.Burst {
 			if err := send(s.home1, first); err != dial.ErrRefused {
 				t.Fatalf("a copy: %v", err)
 			}
@@ -535,7 +541,7 @@ func TestSplicesOfOneNameAreLimited(t *testing.T) {
 		s.serve(s.a, "shared", 7001, true)
 		c := s.join("c", forcedLeaf)
 		splice := func(from *Node) error {
-			time.Sleep(dial.CallRate.Every)
+			time.Sleep(dial.RequestRate.Every)
 			conn, err := s.dialPort(from, "home1", s.a, 7001)
 			if err == nil {
 				t.Cleanup(func() { _ = conn.Close() })

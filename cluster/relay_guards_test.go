@@ -16,13 +16,13 @@ func TestRelayLeadsOnlyToSharedPortsOfLiveMembers(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		s.serve(s.server, "shared", 7001, true)
 		unshared := s.bystander(fmt.Sprint(s.server.address().Addr(), ":22"), s.home1)
-		request := func(to *Node, port uint16) wire.Call {
-			call, err := s.home2.dialer.NewCall(s.home2.record(to.key), port, to.name)
+		request := func(to *Node, port uint16) wire.ConnectRequest {
+			request, err := s.home2.dialer.NewConnectRequest(s.home2.record(to.key), port, to.name)
 			must(t, err)
-			return call
+			return request
 		}
-		ask := func(relay *Node, call wire.Call) error {
-			body := append(call.Port.Append(nil), s.home2.transport.Keys().Encrypt(call.Append(nil))...)
+		ask := func(relay *Node, request wire.ConnectRequest) error {
+			body := append(request.Port.Append(nil), s.home2.transport.Keys().Encrypt(request.Append(nil))...)
 			conn, err := s.home2.dialer.dialWithPreamble(t.Context(), relay.address(), wire.Preamble(wire.PreamblePort, body))
 			must(t, err)
 			defer conn.Close()

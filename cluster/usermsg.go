@@ -50,8 +50,8 @@ func (n *Node) handleMsg(msg []byte) {
 		n.catalog.handleQuery(wire.CutSized(payload))
 	case wire.MsgAnswer:
 		n.catalog.handleAnswer(payload)
-	case wire.MsgCall:
-		n.dialer.HandleCall(payload)
+	case wire.MsgConnect:
+		n.dialer.HandleConnectRequest(payload)
 	case wire.MsgDigests:
 		if n.sharing.HandleDigests(payload) != nil {
 			n.count(&n.stats.Malformed)

@@ -18,7 +18,7 @@ type answer struct {
 	introduction *wire.Introduction // not yet verified; nil unless a meeting begins
 }
 
-// AwaitAccepted reads the answer to a wire.Port or a wire.Call. It closes conn after an error.
+// AwaitAccepted reads the answer to a wire.Port or a wire.ConnectRequest. It closes conn after an error.
 func (d *Dialer) AwaitAccepted(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	a, err := d.readAnswer(ctx, conn)
 	switch {

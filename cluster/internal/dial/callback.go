@@ -12,12 +12,13 @@ import (
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
-// A connection to a leaf is made by the leaf. A member sends it a call through its homes, and the leaf dials the
-// member's gossip port. Any other caller gives its call to a home, which is called back in its place.
+// A connection to a leaf is made by the leaf. A member sends it a connect request through its homes, and the leaf dials the
+// member's gossip port. Any other caller gives its connect request to a home, which is called back in its place.
 
 const (
-	// callRepeat is the pause before a call is sent again. The control connection that took it may have been replaced.
-	callRepeat = 500 * time.Millisecond
+	// requestRepeat is the pause before a connect request is sent again.
+	// The control connection that took it may have been replaced.
+	requestRepeat = 500 * time.Millisecond
 
 	maxCallBacks = 256 // that a leaf is dialing at once
 )
@@ -28,11 +29,11 @@ func tokenPreamble(token wire.Token) []byte {
 }
 
 func (d *Dialer) dialByCallBack(ctx context.Context, q Request) (found, error) {
-	call, err := d.NewCall(q.To, q.Port, d.Cluster.Self().Name)
+	request, err := d.NewConnectRequest(q.To, q.Port, d.Cluster.Self().Name)
 	if err != nil {
 		return found{}, err
 	}
-	conn, err := d.awaitCallBack(ctx, q.To, call)
+	conn, err := d.awaitCallBack(ctx, q.To, request)
 	if err != nil {
 		return found{}, err
 	}
@@ -41,12 +42,12 @@ func (d *Dialer) dialByCallBack(ctx context.Context, q Request) (found, error) {
 	return found{conn, underlay.WayCallBack, from}, err
 }
 
-// awaitCallBack sends a call through all homes of a leaf, and returns the leaf's connection.
-func (d *Dialer) awaitCallBack(ctx context.Context, leaf *roster.Record, call wire.Call) (net.Conn, error) {
-	arrived, done := d.Expected.Expect(call.Token)
+// awaitCallBack sends a connect request through all homes of a leaf, and returns the leaf's connection.
+func (d *Dialer) awaitCallBack(ctx context.Context, leaf *roster.Record, request wire.ConnectRequest) (net.Conn, error) {
+	arrived, done := d.Expected.Expect(request.Token)
 	defer done()
-	msg := wire.UserMsg(wire.MsgCall, call.Append(nil))
-	for pause := callRepeat; d.Cluster.SendToLeaf(leaf, msg); pause += callRepeat {
+	msg := wire.UserMsg(wire.MsgConnect, request.Append(nil))
+	for pause := requestRepeat; d.Cluster.SendToLeaf(leaf, msg); pause += requestRepeat {
 		select {
 		case conn := <-arrived:
 			return conn, nil
@@ -58,63 +59,63 @@ func (d *Dialer) awaitCallBack(ctx context.Context, leaf *roster.Record, call wi
 	return nil, errLeafGone
 }
 
-// HandleCall answers a wire.MsgCall. It does not wait.
-func (d *Dialer) HandleCall(payload []byte) {
-	call, err := wire.ParseCall(payload)
+// HandleConnectRequest answers a wire.MsgConnect. It does not wait.
+func (d *Dialer) HandleConnectRequest(payload []byte) {
+	request, err := wire.ParseConnectRequest(payload)
 	if err != nil || d.Transport.Identity == nil {
 		d.Counts.Malformed.Add(1)
 		return
 	}
-	isOwn := roster.Key(call.Leaf, call.Port.Instance) == d.Transport.Name
-	if !d.Transport.Leaf.Load() || !isOwn || d.callsSeen.has(call) {
+	isOwn := roster.Key(request.Leaf, request.Port.Instance) == d.Transport.Name
+	if !d.Transport.Leaf.Load() || !isOwn || d.requestsSeen.has(request) {
 		return // each home brings a copy
 	}
-	meet := d.Cluster.Current(call.Meet)
+	meet := d.Cluster.Current(request.Meet)
 	if !meet.Alive() {
-		return // it has just joined, and repeats the call
+		return // it has just joined, and repeats the connect request
 	}
-	mayBeDialed := !meet.Leaf && (call.Meet == call.From || meet.Home && d.Cluster.MayBeHome(meet))
-	if !mayBeDialed && !isMoveNotice(call) {
+	mayBeDialed := !meet.Leaf && (request.Meet == request.From || meet.Home && d.Cluster.MayBeHome(meet))
+	if !mayBeDialed && !isMoveNotice(request) {
 		// Otherwise any node could make leaves dial a member that has not asked for it.
-		d.rejectCall(call, fmt.Errorf("it names %s, which is neither the caller nor a home", call.Meet))
+		d.rejectRequest(request, fmt.Errorf("it names %s, which is neither the caller nor a home", request.Meet))
 		return
 	}
-	if err := d.acceptCall(call); err != nil {
-		// Two homes may have brought the call at the same moment, which is no fault.
-		if err != errCallSeen || !d.callsSeen.has(call) {
-			d.rejectCall(call, err)
+	if err := d.acceptRequest(request); err != nil {
+		// Two homes may have brought the connect request at the same moment, which is no fault.
+		if err != errRequestSeen || !d.requestsSeen.has(request) {
+			d.rejectRequest(request, err)
 		}
 		return
 	}
-	if isMoveNotice(call) {
-		d.handleMoveNotice(call)
+	if isMoveNotice(request) {
+		d.handleMoveNotice(request)
 		return
 	}
 	select {
 	case d.callBacks <- struct{}{}:
 	default:
-		d.rejectCall(call, fmt.Errorf("%d are being answered", maxCallBacks))
+		d.rejectRequest(request, fmt.Errorf("%d are being answered", maxCallBacks))
 		return
 	}
-	if !d.Transport.Go(func() { d.callBack(call, meet) }) {
+	if !d.Transport.Go(func() { d.callBack(request, meet) }) {
 		<-d.callBacks
 	}
 }
 
 // callBack connects to meet, and serves the connection as if it had come to the gossip port.
-func (d *Dialer) callBack(call wire.Call, meet *roster.Record) {
+func (d *Dialer) callBack(request wire.ConnectRequest, meet *roster.Record) {
 	ctx := d.Transport.Context()
-	serve := d.portOf(call.Port.Number)
+	serve := d.portOf(request.Port.Number)
 	q := Request{To: meet, use: forPreamble}
 	var home string
-	if call.Meet != call.From {
+	if request.Meet != request.From {
 		// The caller cannot be dialed, so the two meet at that home.
-		home = call.Meet
+		home = request.Meet
 	}
-	if home != "" && call.Wishes&wire.WishMeeting != 0 && serve != nil && d.mayMeet() {
+	if home != "" && request.Wishes&wire.WishMeeting != 0 && serve != nil && d.mayMeet() {
 		q.use = forMeeting
 	}
-	conn, err := d.dialWithToken(ctx, q, call)
+	conn, err := d.dialWithToken(ctx, q, request)
 	<-d.callBacks
 	if err != nil {
 		if ctx.Err() == nil && d.limiter.Allow("no call-back "+meet.Name, noCallBackRate) {
@@ -124,17 +125,17 @@ func (d *Dialer) callBack(call wire.Call, meet *roster.Record) {
 	}
 	d.Counts.CallBacks.Add(1)
 	s, isCopied := conn.(*underlay.Spliced)
-	if isCopied && call.Wishes&wire.WishDetails != 0 {
+	if isCopied && request.Wishes&wire.WishDetails != 0 {
 		// The caller must know that TCP's acknowledgements come from a node in between.
 		d.sayThrough(conn, s.Via)
 	}
 	if q.use != forMeeting || isCopied {
 		// No meeting: none was agreed, or the home does not see this leaf's own router.
-		d.track(conn, call.From, home, call.Port.Number)
+		d.track(conn, request.From, home, request.Port.Number)
 		servePort(ctx, conn, serve, true)
 		return
 	}
-	chosen := d.host(ctx, call, conn)
+	chosen := d.host(ctx, request, conn)
 	if chosen == nil {
 		return
 	}
@@ -142,19 +143,19 @@ func (d *Dialer) callBack(call wire.Call, meet *roster.Record) {
 		// The leaves have connected directly, and no longer depend on the home.
 		home = ""
 	}
-	d.track(chosen, call.From, home, call.Port.Number)
+	d.track(chosen, request.From, home, request.Port.Number)
 	serve(ctx, chosen)
 }
 
 // noCallBackRate limits the warnings about one member, whose mailbox keeps trying the direct way.
 var noCallBackRate = pace.Rate{Every: time.Hour, Burst: 1}
 
-func (d *Dialer) dialWithToken(ctx context.Context, q Request, call wire.Call) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+func (d *Dialer) dialWithToken(ctx context.Context, q Request, request wire.ConnectRequest) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTime)
 	defer cancel()
-	f, err := d.dialForMeeting(ctx, q, d.Cluster.Current(call.From), d.dialDirect)
+	f, err := d.dialForMeeting(ctx, q, d.Cluster.Current(request.From), d.dialDirect)
 	if err != nil {
 		return nil, err
 	}
-	return f.Conn, write(f.Conn, tokenPreamble(call.Token))
+	return f.Conn, write(f.Conn, tokenPreamble(request.Token))
 }

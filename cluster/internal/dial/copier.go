@@ -21,33 +21,33 @@ import (
 // onwardTime is what a relay gives a near member to answer.
 const onwardTime = 2500 * time.Millisecond
 
-// serveCopy answers an encrypted call that asks this node to copy. It closes conn, with ctx at the latest.
+// serveCopy answers an encrypted connect request that asks this node to copy. It closes conn, with ctx at the latest.
 func (d *Dialer) serveCopy(ctx context.Context, conn net.Conn, encrypted []byte) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	context.AfterFunc(ctx, func() { _ = conn.Close() })
 	plain, err := d.Transport.Keys().Decrypt(encrypted)
-	call, malformed := wire.ParseCall(plain)
+	request, malformed := wire.ParseConnectRequest(plain)
 	if err != nil || malformed != nil {
 		d.Counts.StreamsRefused.Add(1)
 		return
 	}
-	if isForMember(call) {
+	if isForMember(request) {
 		// A caller behind a load balancer does not know which node it has reached.
 		d.sayThrough(conn, d.Cluster.Self().Name)
 	}
-	if isForMember(call) || !d.LeafDirect || !AddrOf(conn.RemoteAddr()).Addr().IsGlobalUnicast() {
+	if isForMember(request) || !d.LeafDirect || !AddrOf(conn.RemoteAddr()).Addr().IsGlobalUnicast() {
 		// Only leaves meet, and only if this home may tell an address that the other could dial.
-		call.Wishes &^= wire.WishMeeting
+		request.Wishes &^= wire.WishMeeting
 	}
-	if err := d.copyFor(ctx, cancel, conn, call); err != nil {
-		d.refuseCopy(conn, call, err)
+	if err := d.copyFor(ctx, cancel, conn, request); err != nil {
+		d.refuseCopy(conn, request, err)
 	}
 }
 
-func isForMember(call wire.Call) bool { return call.Meet == call.Leaf }
+func isForMember(request wire.ConnectRequest) bool { return request.Meet == request.Leaf }
 
-func (d *Dialer) refuseCopy(conn net.Conn, call wire.Call, err error) {
+func (d *Dialer) refuseCopy(conn net.Conn, request wire.ConnectRequest, err error) {
 	kind := byte(wire.HomeBusy)
 	switch {
 	case err == underlay.ErrDirect:
@@ -56,45 +56,45 @@ func (d *Dialer) refuseCopy(conn net.Conn, call wire.Call, err error) {
 		return
 	case err == ErrNoWay:
 		kind = wire.NoWay
-	case call.Wishes&wire.WishDetails == 0:
+	case request.Wishes&wire.WishDetails == 0:
 		// The caller is of an earlier release, and knows only the general refusal.
-		d.rejectCall(call, err)
+		d.rejectRequest(request, err)
 	case err == errCopyOff:
 		kind = wire.RelayOff
 	case errors.Is(err, underlay.ErrCrowded):
 		kind = wire.Crowded
-		d.rejectCall(call, err)
+		d.rejectRequest(request, err)
 	default:
-		d.rejectCall(call, err)
+		d.rejectRequest(request, err)
 	}
-	if isForMember(call) {
+	if isForMember(request) {
 		d.Counts.CopiesRefused.Add(1)
 	}
 	say(conn, kind)
 }
 
 // copyFor returns when the connection has ended, or with the reason for a refusal. end ends ctx.
-func (d *Dialer) copyFor(ctx context.Context, end func(), caller net.Conn, call wire.Call) error {
+func (d *Dialer) copyFor(ctx context.Context, end func(), caller net.Conn, request wire.ConnectRequest) error {
 	copies := !d.relayOff.Load()
 	// A home that does not copy still introduces leaves to each other.
-	if !copies && call.Wishes&wire.WishMeeting == 0 {
+	if !copies && request.Wishes&wire.WishMeeting == 0 {
 		return errCopyOff
 	}
-	to, err := d.admitCopy(call)
+	to, err := d.admitCopy(request)
 	if err != nil {
 		return err
 	}
-	isPushes := isPortOf(to, underlay.ServicePushes, call.Port.Number)
+	isPushes := isPortOf(to, underlay.ServicePushes, request.Port.Number)
 	limit := MaxCopiesOfName
-	if isPushes || isPortOf(to, underlay.ServiceCalls, call.Port.Number) || call.Port.Number == Gossip {
+	if isPushes || isPortOf(to, underlay.ServiceCalls, request.Port.Number) || request.Port.Number == Gossip {
 		limit += mailboxCopies
 	}
-	share, release, err := d.copies.take(call.From, limit)
+	share, release, err := d.copies.take(request.From, limit)
 	if err != nil {
 		return err
 	}
 	defer release()
-	defer d.Cluster.Guard(end, func() error { return d.Cluster.CheckCopy(call, to) })()
+	defer d.Cluster.Guard(end, func() error { return d.Cluster.CheckCopy(request, to) })()
 	join := underlay.Splice
 	if isPushes {
 		if d.pushes.IsDraining() { // the caller tries another node
@@ -102,17 +102,17 @@ func (d *Dialer) copyFor(ctx context.Context, end func(), caller net.Conn, call 
 		}
 		join = d.pushes.Splice
 	}
-	d.Conns.Add(caller, conns.Way{Peer: call.From})
-	next, answer, err := d.dialOnward(ctx, call, to)
+	d.Conns.Add(caller, conns.Way{Peer: request.From})
+	next, answer, err := d.dialOnward(ctx, request, to)
 	if err != nil {
 		return err
 	}
 	context.AfterFunc(ctx, func() { _ = next.Close() })
 	d.Conns.Add(next, conns.Way{Peer: to.Name})
 	switch {
-	case answer == wire.Meets && call.Wishes&wire.WishMeeting != 0:
+	case answer == wire.Meets && request.Wishes&wire.WishMeeting != 0:
 		// Both leaves want a meeting. This connection is their way if the direct dials fail.
-		d.introduce(call, caller, next, copies)
+		d.introduce(request, caller, next, copies)
 		if awaitKind(ctx, caller) != wire.Accepted || !copies {
 			// The caller has a direct connection or has given up, or this home only introduces.
 			return nil
@@ -124,7 +124,7 @@ func (d *Dialer) copyFor(ctx context.Context, end func(), caller net.Conn, call 
 	default:
 		say(caller, answer)
 	}
-	if isForMember(call) {
+	if isForMember(request) {
 		d.Counts.Copied.Add(1)
 	}
 	// Each end has its bytes acknowledged by this node, so only this node can notice that the other is cut off.
@@ -145,33 +145,33 @@ func isPortOf(r *roster.Record, service string, port uint16) bool {
 	return err == nil && at.Port() == port
 }
 
-// admitCopy checks a call, and returns the instance that it names.
-func (d *Dialer) admitCopy(call wire.Call) (*roster.Record, error) {
+// admitCopy checks a connect request, and returns the instance that it names.
+func (d *Dialer) admitCopy(request wire.ConnectRequest) (*roster.Record, error) {
 	self := d.Cluster.Self()
-	if !isForMember(call) && (call.Meet != self.Name || !self.Home) {
+	if !isForMember(request) && (request.Meet != self.Name || !self.Home) {
 		return nil, errors.New("this node is not the home that it names")
 	}
-	if err := d.acceptCall(call); err != nil {
+	if err := d.acceptRequest(request); err != nil {
 		return nil, err
 	}
-	to := d.Cluster.Record(roster.Key(call.Leaf, call.Port.Instance))
+	to := d.Cluster.Record(roster.Key(request.Leaf, request.Port.Instance))
 	switch {
 	case to == nil || to.Name == self.Name:
 		// The instance is unknown here, or is an earlier one of this node.
 		return nil, ErrNoWay
-	case isForMember(call) && (!mayRelay(to) || !mayRelay(self)), !isForMember(call) && !to.Leaf:
+	case isForMember(request) && (!mayRelay(to) || !mayRelay(self)), !isForMember(request) && !to.Leaf:
 		// A relay copies only to a live member, and a home only to a leaf.
 		return nil, ErrNoWay
 	}
-	return to, d.Cluster.CheckCopy(call, to)
+	return to, d.Cluster.CheckCopy(request, to)
 }
 
 // dialOnward makes the second leg, and returns the first byte of the answer for the caller.
-func (d *Dialer) dialOnward(ctx context.Context, call wire.Call, to *roster.Record) (_ net.Conn, answer byte, _ error) {
+func (d *Dialer) dialOnward(ctx context.Context, request wire.ConnectRequest, to *roster.Record) (_ net.Conn, answer byte, _ error) {
 	if to.Leaf {
-		ctx, cancel := context.WithTimeout(ctx, callTime)
+		ctx, cancel := context.WithTimeout(ctx, requestTime)
 		defer cancel()
-		conn, err := d.awaitCallBack(ctx, to, call)
+		conn, err := d.awaitCallBack(ctx, to, request)
 		if err != nil {
 			return nil, 0, ErrNoWay
 		}
@@ -179,16 +179,16 @@ func (d *Dialer) dialOnward(ctx context.Context, call wire.Call, to *roster.Reco
 	}
 	ctx, cancel := context.WithTimeout(ctx, onwardTime+8*d.roundTrip(to))
 	defer cancel()
-	f, err := d.dialDirect(ctx, Request{To: to, Port: call.Port.Number, use: forCopy})
+	f, err := d.dialDirect(ctx, Request{To: to, Port: request.Port.Number, use: forCopy})
 	if err != nil && err != underlay.ErrDirect {
 		err = ErrNoWay
 	}
 	return f.Conn, wire.Accepted, err
 }
 
-// awaitKind is readKind that closes conn when ctx ends or the time of a call has passed.
+// awaitKind is readKind that closes conn when ctx ends or the time of a connect request has passed.
 func awaitKind(ctx context.Context, conn net.Conn) byte {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+	ctx, cancel := context.WithTimeout(ctx, requestTime)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	return readKind(conn)

@@ -40,15 +40,15 @@ type Cluster interface {
 	// SendToLeaf sends a user message through all homes of leaf. It reports false if the leaf is gone.
 	SendToLeaf(leaf *roster.Record, msg []byte) bool
 
-	// Now returns the time for a call that the named member will check. AgeOf is that check.
+	// Now returns the time for a connect request that the named member will check. AgeOf is that check.
 	Now(member string) time.Time
 	AgeOf(t time.Time) time.Duration
 
 	VerifySeal(name string, seal []byte, purpose string, message ...[]byte) error
 	MayBeHome(r *roster.Record) bool
 
-	// CheckCopy returns why certificates or policy forbid this node to copy for call, or nil.
-	CheckCopy(call wire.Call, to *roster.Record) error
+	// CheckCopy returns why certificates or policy forbid this node to copy for request, or nil.
+	CheckCopy(request wire.ConnectRequest, to *roster.Record) error
 
 	// Guard calls end when check fails after a change of the identity, until release is called.
 	Guard(end func(), check func() error) (release func())
@@ -83,14 +83,14 @@ type Dialer struct {
 	Expected conns.Expected // call-backs and dial backs
 	Counts   Counts
 
-	relayOff  atomic.Bool
-	limiter   pace.Limiter
-	idlers    sync.Map // of *func(via string)
-	turns     turns
-	callsSeen callsSeen
-	callBacks chan struct{} // a token for each that is being dialed
-	copies    copies
-	pushes    underlay.PushSplices // those copies that carry pushes
+	relayOff     atomic.Bool
+	limiter      pace.Limiter
+	idlers       sync.Map // of *func(via string)
+	turns        turns
+	requestsSeen requestsSeen
+	callBacks    chan struct{} // a token for each that is being dialed
+	copies       copies
+	pushes       underlay.PushSplices // those copies that carry pushes
 
 	mu    sync.Mutex         // taken after all locks of the node
 	paths map[string]*path   // by the instance's key

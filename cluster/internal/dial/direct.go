@@ -112,7 +112,7 @@ func (d *Dialer) noteTrip(r *roster.Record, took time.Duration) {
 // passes the connection on. So one request serves a relay and a load balancer.
 func (d *Dialer) ask(ctx context.Context, q Request, addr netip.AddrPort, mayCopy bool) (net.Conn, error) {
 	begun := time.Now()
-	dialing, cancel := context.WithTimeoutCause(ctx, cmp.Or(q.connectTime, callTime), mlnet.ErrNoAnswer)
+	dialing, cancel := context.WithTimeoutCause(ctx, cmp.Or(q.connectTime, requestTime), mlnet.ErrNoAnswer)
 	defer cancel()
 	conn, err := d.Transport.DialForPreamble(dialing, addr, q.use == forMeeting)
 	if err != nil {
@@ -121,12 +121,12 @@ func (d *Dialer) ask(ctx context.Context, q Request, addr netip.AddrPort, mayCop
 	firstLeg := time.Since(begun)
 	body := wire.Port{Instance: q.To.Instance, Number: q.Port, Confirm: true}.Append(nil)
 	if mayCopy {
-		call, err := d.NewCall(q.To, q.Port, q.To.Name)
+		request, err := d.NewConnectRequest(q.To, q.Port, q.To.Name)
 		if err != nil {
 			_ = conn.Close()
 			return nil, err
 		}
-		body = append(body, d.Transport.Keys().Encrypt(call.Append(nil))...)
+		body = append(body, d.Transport.Keys().Encrypt(request.Append(nil))...)
 	}
 	if err := write(conn, wire.Preamble(wire.PreamblePort, body)); err != nil {
 		return nil, err

@@ -21,7 +21,7 @@ var (
 var (
 	ErrNoHome       = errors.New("this node is a leaf, and has no home now")
 	errLeafGone     = errors.New("the node is a leaf, and no home is connected to it")
-	errNoCallBack   = fmt.Errorf("the leaf has not called back within %v", callTime)
+	errNoCallBack   = fmt.Errorf("the leaf has not called back within %v", requestTime)
 	errStalled      = errors.New("the leaf's latest call-back has stalled, so a home copies for a few seconds")
 	errNotDirect    = errors.New("the node is a leaf that cannot be reached directly from here, and relaying is off")
 	errLeafUnshared = errors.New("the node is a leaf, and does not share that service; plain endpoints of a leaf cannot be reached")

@@ -13,7 +13,7 @@ import (
 
 // dialLeaf connects to a leaf: a member by a call-back, and any other node at the leaf's own site or at a home.
 func (d *Dialer) dialLeaf(ctx context.Context, q Request) (f found, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, callTime, errNoCallBack)
+	ctx, cancel := context.WithTimeoutCause(ctx, requestTime, errNoCallBack)
 	defer cancel()
 	q.DirectOnly = q.DirectOnly || d.relayOff.Load()
 	atHomes := func(ctx context.Context) (found, error) { return d.dialAtHomes(ctx, q) }
@@ -147,15 +147,15 @@ func (d *Dialer) dialAtHome(ctx context.Context, q Request, name string, plan me
 	if home == nil || home.Leaf {
 		return found{}, failedVia(name, errors.New("it is no member that can be dialed"))
 	}
-	f, err := d.makingRoom(ctx, q, home, func() (found, error) { return d.callAtHome(ctx, q, home, plan) })
+	f, err := d.makingRoom(ctx, q, home, func() (found, error) { return d.askHome(ctx, q, home, plan) })
 	if err == ErrNoWay {
 		err = errLeafGone
 	}
 	return f, failedVia(name, err)
 }
 
-func (d *Dialer) callAtHome(ctx context.Context, q Request, home *roster.Record, plan meetingPlan) (found, error) {
-	call, err := d.NewCall(q.To, q.Port, home.Name)
+func (d *Dialer) askHome(ctx context.Context, q Request, home *roster.Record, plan meetingPlan) (found, error) {
+	request, err := d.NewConnectRequest(q.To, q.Port, home.Name)
 	if err != nil {
 		return found{}, err
 	}
@@ -170,9 +170,9 @@ func (d *Dialer) callAtHome(ctx context.Context, q Request, home *roster.Record,
 	firstLeg := d.known(home).trip
 	begun := time.Now().Add(-firstLeg)
 	if plan != noMeeting && !isSpliced(via.Conn) { // else the home would see another's address
-		call.Wishes |= wire.WishMeeting
+		request.Wishes |= wire.WishMeeting
 	}
-	if err := write(via.Conn, wire.Preamble(wire.PreambleSplice, d.Transport.Keys().Encrypt(call.Append(nil)))); err != nil {
+	if err := write(via.Conn, wire.Preamble(wire.PreambleSplice, d.Transport.Keys().Encrypt(request.Append(nil)))); err != nil {
 		return found{}, err
 	}
 	a, err := d.readAnswer(ctx, via.Conn)
@@ -181,8 +181,8 @@ func (d *Dialer) callAtHome(ctx context.Context, q Request, home *roster.Record,
 	}
 	copied := spliced(via.Conn, home.Name, beyond(begun, firstLeg))
 	copied.Home = true
-	if a.introduction != nil && call.Wishes&wire.WishMeeting != 0 {
-		m := meeting{call: call, via: via.Conn, Introduction: *a.introduction}
+	if a.introduction != nil && request.Wishes&wire.WishMeeting != 0 {
+		m := meeting{request: request, via: via.Conn, Introduction: *a.introduction}
 		return d.attend(ctx, q, m, plan.punchTime(time.Since(begun)), copied)
 	}
 	if plan != noMeeting {

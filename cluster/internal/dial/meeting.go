@@ -36,19 +36,19 @@ const (
 // meeting is one end's view of a meeting.
 type meeting struct {
 	wire.Introduction
-	call wire.Call
-	via  net.Conn      // to the home
-	lag  time.Duration // after which this end dials
+	request wire.ConnectRequest
+	via     net.Conn      // to the home
+	lag     time.Duration // after which this end dials
 }
 
 // greeting is all that the caller writes before the leaf has answered. The home can choose none of it.
-func (m meeting) greeting() []byte { return tokenPreamble(m.call.Token) }
+func (m meeting) greeting() []byte { return tokenPreamble(m.request.Token) }
 
 func (m meeting) isOfOneSite() bool     { return m.Caller.Addr() == m.Leaf.Addr() }
 func (m meeting) isOfTwoFamilies() bool { return m.Caller.Addr().Is4() != m.Leaf.Addr().Is4() }
 
 func (d *Dialer) isSealed(m meeting) bool {
-	return d.Cluster.VerifySeal(m.call.Meet, m.Seal, PurposeMeeting, m.call.Token[:], m.Signed()) == nil
+	return d.Cluster.VerifySeal(m.request.Meet, m.Seal, PurposeMeeting, m.request.Token[:], m.Signed()) == nil
 }
 
 // noteIntroduction remembers what a home has seen of this node and peer.
@@ -99,7 +99,7 @@ func (d *Dialer) punch(ctx context.Context, m meeting, peer netip.AddrPort, limi
 		return nil
 	}
 	for range maxConnects {
-		if !d.limiter.Allow("punch "+m.call.Meet, CallRate) {
+		if !d.limiter.Allow("punch "+m.request.Meet, RequestRate) {
 			return nil
 		}
 		// The pause counts from here, since the own router admits the peer only while a connect is under way.
@@ -179,8 +179,8 @@ func (d *Dialer) punchAndGreet(ctx context.Context, m meeting, limit time.Durati
 }
 
 // host is the called leaf's part. It returns the connection that the caller has chosen, or nil, and closes the others.
-func (d *Dialer) host(ctx context.Context, call wire.Call, via net.Conn) net.Conn {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+func (d *Dialer) host(ctx context.Context, request wire.ConnectRequest, via net.Conn) net.Conn {
+	ctx, cancel := context.WithTimeout(ctx, requestTime)
 	defer cancel()
 	say(via, wire.Meets)
 	a, err := d.readAnswer(ctx, via)
@@ -188,8 +188,8 @@ func (d *Dialer) host(ctx context.Context, call wire.Call, via net.Conn) net.Con
 		_ = via.Close()
 		return nil
 	}
-	m := meeting{call: call, via: via, Introduction: *a.introduction}
-	caller := d.Cluster.Current(call.From)
+	m := meeting{request: request, via: via, Introduction: *a.introduction}
+	caller := d.Cluster.Current(request.From)
 	if caller != nil {
 		d.noteIntroduction(m, caller)
 	}
@@ -221,9 +221,9 @@ func (d *Dialer) punchAndAnswer(ctx context.Context, m meeting) (net.Conn, error
 }
 
 // introduce is the home's part.
-func (d *Dialer) introduce(call wire.Call, caller, leaf net.Conn, copies bool) {
+func (d *Dialer) introduce(request wire.ConnectRequest, caller, leaf net.Conn, copies bool) {
 	i := wire.Introduction{Caller: AddrOf(caller.RemoteAddr()), Leaf: AddrOf(leaf.RemoteAddr()), Copies: copies}
-	i.Seal, _ = d.Transport.Identity.Seal(PurposeMeeting, call.Token[:], i.Signed()) // without one, the ends do not dial
+	i.Seal, _ = d.Transport.Identity.Seal(PurposeMeeting, request.Token[:], i.Signed()) // without one, the ends do not dial
 	d.sayWith(caller, wire.Meets, i.Append(nil))
 	d.sayWith(leaf, wire.Meets, i.Append(nil))
 }

@@ -64,7 +64,7 @@ func introduced(home, peer, seal string) (*Dialer, *recorder, meeting) {
 	d.Transport.Keys = func() mlnet.Ring { return nil }
 	at := netip.MustParseAddrPort(peer)
 	introduction := wire.Introduction{Caller: at, Leaf: at, Seal: []byte(seal)}
-	return d, host, meeting{Introduction: introduction, call: wire.Call{Meet: "home", Token: wire.NewToken()}, via: connTo{home: home}}
+	return d, host, meeting{Introduction: introduction, request: wire.ConnectRequest{Meet: "home", Token: wire.NewToken()}, via: connTo{home: home}}
 }
 
 const publicHome, publicPeer = "198.51.100.1", "203.0.113.9:50000"
@@ -102,7 +102,7 @@ func TestConnectsOfOneHomeAreLimited(t *testing.T) {
 		for range 100 {
 			d.punch(t.Context(), m, m.Leaf, maxPunch)
 		}
-		if most := CallRate.Burst + int(time.Since(begun)/CallRate.Every); host.connects > most {
+		if most := RequestRate.Burst + int(time.Since(begun)/RequestRate.Every); host.connects > most {
 			t.Errorf("%d connects, want at most %d", host.connects, most)
 		}
 	})

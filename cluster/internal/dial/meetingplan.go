@@ -107,7 +107,7 @@ func (d *Dialer) planMeeting(leaf *roster.Record) meetingPlan {
 // retryMeeting ends with a ping, since routers may pass only small packets.
 func (d *Dialer) retryMeeting(leaf *roster.Record) {
 	var taken underlay.WayKind
-	err := d.ping(d.Transport.Context(), leaf, callTime, func(ctx context.Context) (found, error) {
+	err := d.ping(d.Transport.Context(), leaf, requestTime, func(ctx context.Context) (found, error) {
 		f, err := d.askHomes(ctx, Request{To: leaf, use: forProbe}, retriedMeeting)
 		taken = f.kind
 		return f, err

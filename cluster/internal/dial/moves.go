@@ -7,9 +7,9 @@ import (
 
 // A new address of a leaf's router is in no record, and only members get its wire.HomeList. So the leaf tells those that
 // it was introduced to: their punched connections are dead, and a meeting that has failed may work now. The notice
-// is a call that names its receiver as the node to meet.
+// is a connect request that names its receiver as the node to meet.
 
-func isMoveNotice(call wire.Call) bool { return call.Meet == call.Leaf }
+func isMoveNotice(request wire.ConnectRequest) bool { return request.Meet == request.Leaf }
 
 // AnnounceMove precedes ForgetAll, once this leaf has a home again. The node's lock may be held.
 func (d *Dialer) AnnounceMove() {
@@ -28,13 +28,13 @@ func (d *Dialer) sendMoveNotice(key string) {
 	if r == nil || !r.Leaf {
 		return
 	}
-	if call, err := d.NewCall(r, Gossip, r.Name); err == nil {
-		d.Cluster.SendToLeaf(r, wire.UserMsg(wire.MsgCall, call.Append(nil)))
+	if request, err := d.NewConnectRequest(r, Gossip, r.Name); err == nil {
+		d.Cluster.SendToLeaf(r, wire.UserMsg(wire.MsgConnect, request.Append(nil)))
 	}
 }
 
-func (d *Dialer) handleMoveNotice(call wire.Call) {
-	r := d.Cluster.Current(call.From)
+func (d *Dialer) handleMoveNotice(request wire.ConnectRequest) {
+	r := d.Cluster.Current(request.From)
 	if r == nil || !r.Leaf {
 		return
 	}

@@ -100,7 +100,7 @@ func (d *Dialer) dialThroughRelay(ctx context.Context, q Request, name string) (
 	}
 	addr := d.AwaitAddr(ctx, relay)
 	q.connectTime = relayConnectTime + 4*d.roundTrip(relay)
-	asking, cancel := context.WithTimeoutCause(ctx, callTime+8*d.roundTrip(relay), mlnet.ErrNoAnswer)
+	asking, cancel := context.WithTimeoutCause(ctx, requestTime+8*d.roundTrip(relay), mlnet.ErrNoAnswer)
 	defer cancel()
 	f, err := d.makingRoom(asking, q, relay, func() (found, error) {
 		conn, err := d.ask(asking, q, addr, true)

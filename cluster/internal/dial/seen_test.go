@@ -11,30 +11,30 @@ import (
 
 func TestBusyCallersLockNobodyOutAndRepeatNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var seen callsSeen
-		var samples []wire.Call
+		var seen requestsSeen
+		var samples []wire.ConnectRequest
 		for i := range 4000 {
-			time.Sleep(CallRate.Every)
+			time.Sleep(RequestRate.Every)
 			for caller := range 20 {
-				call := wire.Call{From: fmt.Sprint(caller), Token: wire.Token{byte(i), byte(i >> 8)}, Time: time.Now()}
+				request := wire.ConnectRequest{From: fmt.Sprint(caller), Token: wire.Token{byte(i), byte(i >> 8)}, Time: time.Now()}
 				if i%7 == 0 {
-					call.Time = call.Time.Add(-callTime) // it was long on its way
+					request.Time = request.Time.Add(-requestTime) // it was long on its way
 				}
-				if !seen.add(call) {
+				if !seen.add(request) {
 					t.Fatalf("call %d of caller %d is rejected", i, caller)
 				}
 				if i%100 == caller {
-					samples = append(samples, call)
+					samples = append(samples, request)
 				}
 			}
 		}
-		for _, call := range samples {
-			if !seen.has(call) || seen.add(call) {
-				t.Fatalf("the copy of %+v is taken", call)
+		for _, request := range samples {
+			if !seen.has(request) || seen.add(request) {
+				t.Fatalf("the copy of %+v is taken", request)
 			}
 		}
-		time.Sleep(3 * MaxCallAge)
-		seen.add(wire.Call{From: "late", Time: time.Now()})
+		time.Sleep(3 * MaxRequestAge)
+		seen.add(wire.ConnectRequest{From: "late", Time: time.Now()})
 		if len(seen.byName) != 1 {
 			t.Errorf("%d callers are remembered", len(seen.byName))
 		}
@@ -42,11 +42,11 @@ func TestBusyCallersLockNobodyOutAndRepeatNothing(t *testing.T) {
 }
 
 func TestCallerWhoseClockIsSetBackGoesOn(t *testing.T) {
-	var seen callsSeen
-	for i := range 2 * callsSeenOfName {
-		seen.add(wire.Call{From: "a", Token: wire.Token{1, byte(i), byte(i >> 8)}, Time: time.Now()})
+	var seen requestsSeen
+	for i := range 2 * requestsSeenOfName {
+		seen.add(wire.ConnectRequest{From: "a", Token: wire.Token{1, byte(i), byte(i >> 8)}, Time: time.Now()})
 	}
-	if !seen.add(wire.Call{From: "a", Time: time.Now().Add(-time.Minute)}) {
+	if !seen.add(wire.ConnectRequest{From: "a", Time: time.Now().Add(-time.Minute)}) {
 		t.Error("a new call is taken for a copy")
 	}
 }

@@ -11,10 +11,10 @@ import (
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
-// turnRate keeps the dials that need a call below CallRate, and leaves some of that to mailbox and gossip.
+// turnRate keeps the dials that need a connect request below RequestRate, and leaves some of that to mailbox and gossip.
 var turnRate = pace.Rate{Every: 60 * time.Millisecond, Burst: 48}
 
-// turns has a line of dials for each receiver of calls. The zero value is ready for concurrent use.
+// turns has a line of dials for each receiver of connect requests. The zero value is ready for concurrent use.
 type turns struct {
 	mu    sync.Mutex
 	lines map[string]*line
@@ -64,23 +64,23 @@ func (t *turns) awaitHead(ctx context.Context, name string) (done func()) {
 // thirdNodes is the line of all dials through homes and relays.
 const thirdNodes = "*"
 
-// lineOf returns the line in which q waits, or "". A leaf limits the calls for itself, and a third node those for
+// lineOf returns the line in which q waits, or "". A leaf limits the connect requests for itself, and a third node those for
 // all the nodes behind it.
 func (d *Dialer) lineOf(q Request) string {
 	switch way := d.known(q.To).way; {
 	case q.To.Leaf && d.isCalledBack():
-		// The leaf gets a call to call back.
+		// The leaf gets a connect request to call back.
 		return q.To.Name
 	case way.Kind == underlay.WayRelayed:
 		return thirdNodes
 	case way.Kind == underlay.WayDirect || !q.To.Leaf:
-		// A direct dial needs no call.
+		// A direct dial needs no connect request.
 		return ""
 	}
 	return thirdNodes
 }
 
-// awaitTurn waits where the receiver of a call would reject it. A dial that gives up has delayed no other.
+// awaitTurn waits where the receiver of a connect request would reject it. A dial that gives up has delayed no other.
 func (d *Dialer) awaitTurn(ctx context.Context, q Request, name string) error {
 	if name == "" || q.Mailbox || q.Port == Gossip {
 		return nil
@@ -102,7 +102,7 @@ func (d *Dialer) awaitThirdsTurn(ctx context.Context, q Request) error {
 		// Dial has waited there already.
 		return nil
 	}
-	if err := d.awaitTurn(ctx, q, q.line); err != nil { // a leaf gets a second call, after that to call back
+	if err := d.awaitTurn(ctx, q, q.line); err != nil { // a leaf gets a second connect request, after that to call back
 		return err
 	}
 	return d.awaitTurn(ctx, q, thirdNodes)

@@ -43,7 +43,7 @@ func formats() map[string]format {
 		"entry": {Entry{"k", true, []string{"a"}, []byte("r"), []byte("c"), []byte("s")}, parser(ParseEntry),
 			"016b" + "01" + "010161" + "000172" + "000163" + "000173"},
 		"introduction": {Introduction{addr, addr, true, []byte("s")}, parser(ParseIntroduction), addrHex + addrHex + "01" + "000173"},
-		"call": {Call{"l", port, "f", "m", token, at, []byte("s"), 0}, parser(ParseCall),
+		"call": {ConnectRequest{"l", port, "f", "m", token, at, []byte("s"), 0}, parser(ParseConnectRequest),
 			"016c" + portHex + "0166" + "016d" + tokenHex + atHex + "000173"},
 	}
 }

@@ -2,7 +2,7 @@ package wire
 
 import "net/netip"
 
-// A meeting begins as a splice whose Call has WishMeeting:
+// A meeting begins as a splice whose ConnectRequest has WishMeeting:
 //
 //	leaf to home      Meets, in place of Accepted
 //	home to both      Meets, and a sized Introduction that is encrypted with the gossip key
@@ -15,7 +15,7 @@ import "net/netip"
 type Introduction struct {
 	Caller, Leaf netip.AddrPort
 	Copies       bool   // the home copies if they do not get through
-	Seal         []byte // of the home, over the Call's token and Signed
+	Seal         []byte // of the home, over the ConnectRequest's token and Signed
 }
 
 // Signed returns the bytes in front of the seal.

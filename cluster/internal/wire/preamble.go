@@ -9,9 +9,9 @@ import (
 // A connection to the gossip port that is not for gossip begins with a preamble: a kind, which neither TLS nor
 // memberlist uses, and a sized body. Bare bytes follow, so TLS runs from end to end.
 const (
-	PreamblePort   = 0xb0 // a Port; behind it perhaps an encrypted Call, for any other node that answers
+	PreamblePort   = 0xb0 // a Port; behind it perhaps an encrypted ConnectRequest, for any other node that answers
 	PreambleToken  = 0xb1 // a token: this is the connection that the receiver has asked for
-	PreambleSplice = 0xb2 // a Call, encrypted with the gossip key: connect me to that leaf
+	PreambleSplice = 0xb2 // a ConnectRequest, encrypted with the gossip key: connect me to that leaf
 )
 
 // maxPreamble has room for the seal of the largest certificate.
@@ -49,7 +49,7 @@ type Port struct {
 // PortSize is the length of an encoded Port.
 const PortSize = 11
 
-// The answers to a Port or a Call.
+// The answers to a Port or a ConnectRequest.
 const (
 	Accepted  = 1
 	NotShared = 2

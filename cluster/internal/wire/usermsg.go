@@ -30,7 +30,7 @@ const (
 	MsgFull            = 9  // FullCluster or FullName
 	MsgQueryWithRecord = 10 // the sender's record, sized, then the payload of a MsgQuery
 	MsgCertificate     = 11 // a full seal, which includes the certificate
-	MsgCall            = 12 // a Call; only to leaves
+	MsgConnect         = 12 // a ConnectRequest; only to leaves
 )
 
 // The limits that a MsgFull names.

@@ -28,15 +28,15 @@ func (r *reader) token() (t Token) {
 	return t
 }
 
-// Call asks a leaf to connect: the leaf's short name, a Port, the short names of From and Meet, token, time in Unix
-// milliseconds (8), and a sized seal. It names no address. The leaf dials the one in Meet's signed record.
+// ConnectRequest asks a leaf to connect: the leaf's short name, a Port, the short names of From and Meet, token, time
+// in Unix milliseconds (8), and a sized seal. It names no address. The leaf dials the one in Meet's signed record.
 //
-// A byte of Wishes may follow. A Call whose Meet equals its Leaf names a member instead, and asks whichever node gets
-// it for a connection there.
-type Call struct {
+// A byte of Wishes may follow. A ConnectRequest whose Meet equals its Leaf names a member instead, and asks whichever
+// node gets it for a connection there.
+type ConnectRequest struct {
 	Leaf  string
 	Port  Port   // number 0 is gossip
-	From  string // the caller, which has sealed the call
+	From  string // the caller, which has sealed the connect request
 	Meet  string // the caller if it can be dialed, else the home that splices
 	Token Token
 	Time  time.Time
@@ -46,21 +46,21 @@ type Call struct {
 	Wishes byte
 }
 
-// The bits of Call.Wishes.
+// The bits of ConnectRequest.Wishes.
 const (
 	WishDetails = 1 << iota // the caller knows the answers from Through on
 	WishMeeting             // see Introduction
 )
 
 // Signed returns the bytes in front of the seal.
-func (c Call) Signed() []byte {
+func (c ConnectRequest) Signed() []byte {
 	b := c.Port.Append(appendShort(nil, c.Leaf))
 	b = append(appendShort(appendShort(b, c.From), c.Meet), c.Token[:]...)
 	return binary.BigEndian.AppendUint64(b, uint64(c.Time.UnixMilli()))
 }
 
 // Append appends the encoding of c.
-func (c Call) Append(b []byte) []byte {
+func (c ConnectRequest) Append(b []byte) []byte {
 	b = append(append(b, c.Signed()...), Sized(c.Seal)...)
 	if c.Wishes != 0 {
 		b = append(b, c.Wishes)
@@ -68,15 +68,15 @@ func (c Call) Append(b []byte) []byte {
 	return b
 }
 
-// ParseCall decodes a Call. The result aliases b.
-func ParseCall(b []byte) (Call, error) {
+// ParseConnectRequest decodes a ConnectRequest. The result aliases b.
+func ParseConnectRequest(b []byte) (ConnectRequest, error) {
 	r := &reader{b: b}
-	call := Call{
+	request := ConnectRequest{
 		Leaf: r.name(), Port: r.port(), From: r.name(), Meet: r.name(),
 		Token: r.token(), Time: time.UnixMilli(int64(r.number(8))), Seal: r.sized(2),
 	}
 	if len(r.b) > 0 {
-		call.Wishes = r.b[0]
+		request.Wishes = r.b[0]
 	}
-	return result(r, call)
+	return result(r, request)
 }
