@@ -15,7 +15,7 @@ import (
 //
 //	reachability.go     whether this node is a leaf: the states and their changes
 //	dialback.go  one dial back; witness.go chooses whom to ask, and mapping.go finds an address behind NAT
-//	joincheck.go the first check; deaf.go repeats it for a member, and promotion.go for a leaf
+//	joincheck.go the first check; demotion.go repeats it for a member, and promotion.go for a leaf
 //	addresses.go the addresses that this node signs
 //	leafjoin.go  the join of a leaf
 //	homes.go     a leaf chooses and keeps its homes; homeconn.go is one of them
@@ -59,7 +59,7 @@ type Reach struct {
 //	from              to         when
 //	unchecked, moved  dialable   a dial back arrives
 //	unchecked, moved  undialable the first dial back fails, in a join or after a move
-//	any member        demoted    witnesses find no way to it (deaf.go)
+//	any member        demoted    witnesses find no way to it (demotion.go)
 //	any member        moved      its host has another address
 //	any leaf          dialable   its homes dial it
 //	any leaf          unchecked  no home takes it, or it stands in for homes that are gone
@@ -166,7 +166,7 @@ func (re *reachability) whyNoLeaf() error {
 }
 
 // needsCheck reports whether a join must begin with a dial back. A node that others have joined is settled, and is
-// left to deaf.go.
+// left to demotion.go.
 func (re *reachability) needsCheck() bool {
 	re.node.mu.RLock()
 	defer re.node.mu.RUnlock()
@@ -187,7 +187,7 @@ func (re *reachability) isUnchecked() bool {
 // checkAtMember has some member dial back, and applies the result. It is no error if none can be asked.
 func (re *reachability) checkAtMember(ctx context.Context) error {
 	witnesses := re.witnesses()
-	for _, w := range witnesses[:min(len(witnesses), deafChecks)] {
+	for _, w := range witnesses[:min(len(witnesses), demotionChecks)] {
 		if !re.isUnchecked() {
 			// A concurrent check has settled it.
 			break

@@ -11,18 +11,18 @@ import (
 )
 
 // A member can be undialable and not notice: a firewall goes up, its router gets another address, or it has met only
-// neighbours so far. Its own exchanges refute every suspicion, so it would stay listed as alive, and deaf. This file
-// has the two reasons for doubt, and the hearing of witnesses that follows both.
+// neighbours so far. Its own exchanges refute every suspicion, so it would stay listed as alive and receive nothing.
+// This file has the two reasons for doubt, and the dial backs of witnesses that follow both.
 
 // Packets say nothing here, since a firewall lets in those that look like answers. So a member at which no stream has
 // arrived asks for a dial back. These times are in intervals of state exchanges.
 const (
 	quietExchanges = 10 // without a stream, before it asks
-	doubtExchanges = 4  // between a failed dial back and the hearing, so that a passing fault makes no leaf
+	doubtExchanges = 4  // between a failed dial back and askWitnesses, so that a passing fault makes no leaf
 )
 
-// deafChecks is how many dial backs must fail before a member becomes a leaf, which sends its own leaves away.
-const deafChecks = 3
+// demotionChecks is how many dial backs must fail before a member becomes a leaf, which sends its own leaves away.
+const demotionChecks = 3
 
 const (
 	witnessPoll    = time.Second      // between looks at the member list, for each smallCluster of members
@@ -71,7 +71,7 @@ func (re *reachability) missesDialBack() bool {
 // checkInbound makes a leaf of this member if no dial back arrives, and the count of inbound streams stays at admitted.
 func (re *reachability) checkInbound(admitted uint64) error {
 	n := re.node
-	failed, err := re.hear(re.witnesses())
+	failed, err := re.askWitnesses(re.witnesses())
 	if failed == nil || n.transport.Admitted.Load() != admitted {
 		// The witnesses have no verdict, or a stream has arrived while they were asked.
 		return err
@@ -185,7 +185,7 @@ func (re *reachability) awaitPoll(news <-chan struct{}, checked time.Time) bool 
 // checkOutside makes a leaf of this member if the witnesses find no way to it. In one flat network that is more
 // likely a passing fault of a link, and is left to watchInbound.
 func (re *reachability) checkOutside(far []witness, hasNearer bool) error {
-	failed, err := re.hear(far)
+	failed, err := re.askWitnesses(far)
 	if failed == nil || !failed.noDetour || !hasNearer && failed.SeenAs == failed.Addr.Addr() {
 		// A node that others may still reach through a relay stays a member.
 		return err
@@ -193,22 +193,22 @@ func (re *reachability) checkOutside(far []witness, hasNearer bool) error {
 	return re.demote(failed)
 }
 
-// failure is the result of a hearing in which no witness has reached this node.
+// failure is the result of askWitnesses if no witness has reached this node.
 type failure struct {
 	*testimony      // the last
 	witnesses  int  // different ones
 	noDetour   bool // one has tried through other members too
 }
 
-// hear asks witnesses until one reaches this node, and accepts its testimony. It returns a failure only on the word of
-// two witnesses, where there are two.
-func (re *reachability) hear(witnesses []witness) (*failure, error) {
+// askWitnesses asks witnesses until one reaches this node, and accepts its testimony.
+// It returns a failure only on the word of two witnesses, where there are two.
+func (re *reachability) askWitnesses(witnesses []witness) (*failure, error) {
 	n := re.node
 	mapped := re.addresses().mapped
 	var last *testimony
 	byName := make(map[string]*testimony)
 	failures := 0
-	for i := 0; i < 2*deafChecks && failures < deafChecks && len(witnesses) > 0 && !n.isLeaf(); i++ {
+	for i := 0; i < 2*demotionChecks && failures < demotionChecks && len(witnesses) > 0 && !n.isLeaf(); i++ {
 		t, err := re.ask(n.ctx, witnesses[i%len(witnesses)].Record)
 		if err != nil {
 			continue
@@ -220,7 +220,7 @@ func (re *reachability) hear(witnesses []witness) (*failure, error) {
 		byName[t.Member] = t
 		failures++
 	}
-	if failures < deafChecks || len(byName) < min(2, len(witnesses)) {
+	if failures < demotionChecks || len(byName) < min(2, len(witnesses)) {
 		// Too few witnesses could be asked.
 		return nil, nil
 	}
