@@ -64,8 +64,8 @@ func (re *reachability) missesDialBack() bool {
 	if len(witnesses) == 0 {
 		return false
 	}
-	t, err := re.ask(re.node.ctx, witnesses[0].Record)
-	return err != nil || !t.reached()
+	report, err := re.ask(re.node.ctx, witnesses[0].Record)
+	return err != nil || !report.reached()
 }
 
 // checkInbound makes a leaf of this member if no dial back arrives, and the count of inbound streams stays at admitted.
@@ -195,36 +195,36 @@ func (re *reachability) checkOutside(far []witness, hasNearer bool) error {
 
 // failure is the result of askWitnesses if no witness has reached this node.
 type failure struct {
-	*testimony      // the last
-	witnesses  int  // different ones
-	noDetour   bool // one has tried through other members too
+	*witnessReport      // the last
+	witnesses      int  // different ones
+	noDetour       bool // one has tried through other members too
 }
 
-// askWitnesses asks witnesses until one reaches this node, and accepts its testimony.
+// askWitnesses asks witnesses until one reaches this node, and accepts its report.
 // It returns a failure only on the word of two witnesses, where there are two.
 func (re *reachability) askWitnesses(witnesses []witness) (*failure, error) {
 	n := re.node
 	mapped := re.addresses().mapped
-	var last *testimony
-	byName := make(map[string]*testimony)
+	var last *witnessReport
+	byName := make(map[string]*witnessReport)
 	failures := 0
 	for i := 0; i < 2*demotionChecks && failures < demotionChecks && len(witnesses) > 0 && !n.isLeaf(); i++ {
-		t, err := re.ask(n.ctx, witnesses[i%len(witnesses)].Record)
+		report, err := re.ask(n.ctx, witnesses[i%len(witnesses)].Record)
 		if err != nil {
 			continue
 		}
-		if t.reached() {
-			return nil, re.accept(t)
+		if report.reached() {
+			return nil, re.accept(report)
 		}
-		last = t
-		byName[t.Member] = t
+		last = report
+		byName[report.Member] = report
 		failures++
 	}
 	if failures < demotionChecks || len(byName) < min(2, len(witnesses)) {
 		// Too few witnesses could be asked.
 		return nil, nil
 	}
-	f := &failure{testimony: last, witnesses: len(byName)}
+	f := &failure{witnessReport: last, witnesses: len(byName)}
 	if mapped.scope == f.scope && !re.isOutweighed(f) {
 		// The witnesses that can judge the mapped address no longer reach it.
 		if err := re.dropMapping(mapped.ip); err != nil {
@@ -232,8 +232,8 @@ func (re *reachability) askWitnesses(witnesses []witness) (*failure, error) {
 		}
 	}
 	// No direct dial arrives. The first witness that can tell decides whether one through a relay does.
-	for _, t := range byName {
-		switch re.askForDetour(n.ctx, t.at) {
+	for _, report := range byName {
+		switch re.askForDetour(n.ctx, report.at) {
 		case wire.Connected: // as behind a load balancer or a bastion
 			return nil, nil
 		case wire.NoDetour:

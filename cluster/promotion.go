@@ -31,7 +31,7 @@ func (re *reachability) awaitDialable() {
 	for {
 		select {
 		case <-recheck:
-			if t := re.findDialable(); t != nil && re.becomeMember(t) {
+			if report := re.findDialable(); report != nil && re.becomeMember(report) {
 				return
 			}
 			recheck = time.After(pauses.Next())
@@ -78,9 +78,9 @@ func (re *reachability) mayStandIn(from netip.Addr) bool {
 	return standing == demoted || seeds.IsPublic(from) && re.scopeOf(from, local) > scopeLink
 }
 
-// findDialable returns a testimony if all homes can dial this leaf, and also the member that could not. A home may be
+// findDialable returns a report if all homes can dial this leaf, and also the member that could not. A home may be
 // in the same network as the leaf.
-func (re *reachability) findDialable() *testimony {
+func (re *reachability) findDialable() *witnessReport {
 	n := re.node
 	n.mu.RLock()
 	homes := n.homes.all()
@@ -97,14 +97,14 @@ func (re *reachability) findDialable() *testimony {
 		// The member whose failed dial made a leaf of this node is no home, and must agree too.
 		asked = append(asked, n.dialer.AwaitAddr(n.ctx, judge))
 	}
-	var best *testimony
+	var best *witnessReport
 	for _, addr := range asked {
-		t, err := re.examine(n.ctx, addr)
-		if err != nil || !t.reached() {
+		report, err := re.examine(n.ctx, addr)
+		if err != nil || !report.reached() {
 			return nil
 		}
-		if best == nil || t.proves() > best.proves() {
-			best = t
+		if best == nil || report.proves() > best.proves() {
+			best = report
 		}
 	}
 	return best
@@ -118,29 +118,29 @@ func (re *reachability) isDialedBy(hc *homeConn) bool {
 	return !re.advertisesLoopbackTo(hc.addr) && re.checkOverControl(hc.conn, re.localAddr())
 }
 
-// becomeMember ends this node's time as a leaf, and reports whether it has. t is nil if no member has dialed back.
-func (re *reachability) becomeMember(t *testimony) bool {
+// becomeMember ends this node's time as a leaf, and reports whether it has. report is nil if no member has dialed back.
+func (re *reachability) becomeMember(report *witnessReport) bool {
 	n := re.node
 	err := n.publisher.update("become a member", func() error {
-		if t != nil && t.Addr.Addr() != re.own.local {
+		if report != nil && report.Addr.Addr() != re.own.local {
 			return errors.New("this node has moved since")
 		}
-		if t != nil {
-			re.own.mapped = re.mappingOfLocked(t) // so the first record of the member has it
+		if report != nil {
+			re.own.mapped = re.mappingOfLocked(report) // so the first record of the member has it
 		}
-		if err := re.setLeaf(false); err != nil || t == nil {
+		if err := re.setLeaf(false); err != nil || report == nil {
 			return err
 		}
-		return re.acceptLocked(t)
+		return re.acceptLocked(report)
 	})
 	if err != nil {
 		return !n.isLeaf()
 	}
 	n.log.Info("this node can be dialed now, and is no longer a leaf", "addr", n.Addr())
 	n.publisher.announceRecord()
-	if t != nil {
+	if report != nil {
 		// memberlist has heard nothing while this node was a leaf.
-		_ = n.joiner.attempt(n.ctx, t.at) // after a failure, liveness checks ask for further exchanges
+		_ = n.joiner.attempt(n.ctx, report.at) // after a failure, liveness checks ask for further exchanges
 	}
 	return true
 }

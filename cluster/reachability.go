@@ -192,47 +192,47 @@ func (re *reachability) checkAtMember(ctx context.Context) error {
 			// A concurrent check has settled it.
 			break
 		}
-		if t, err := re.ask(ctx, w.Record); err == nil {
-			return re.applyFirstTestimony(ctx, t)
+		if report, err := re.ask(ctx, w.Record); err == nil {
+			return re.applyFirstReport(ctx, report)
 		}
 	}
 	return nil
 }
 
-// applyFirstTestimony acts on the word of one witness, for a node that joins or has moved.
-func (re *reachability) applyFirstTestimony(ctx context.Context, t *testimony) error {
-	if t.reached() {
-		return re.accept(t)
+// applyFirstReport acts on the word of one witness, for a node that joins or has moved.
+func (re *reachability) applyFirstReport(ctx context.Context, report *witnessReport) error {
+	if report.reached() {
+		return re.accept(report)
 	}
-	return re.becomeLeaf(ctx, &failure{testimony: t, witnesses: 1}, undialable)
+	return re.becomeLeaf(ctx, &failure{witnessReport: report, witnesses: 1}, undialable)
 }
 
 // accept records that a witness has reached this member.
-func (re *reachability) accept(t *testimony) error {
-	return re.node.publisher.update("sign the mapped address", func() error { return re.acceptLocked(t) })
+func (re *reachability) accept(report *witnessReport) error {
+	return re.node.publisher.update("sign the mapped address", func() error { return re.acceptLocked(report) })
 }
 
-func (re *reachability) acceptLocked(t *testimony) error {
-	if re.standing.isLeaf() || t.Addr.Addr() != re.own.local {
+func (re *reachability) acceptLocked(report *witnessReport) error {
+	if re.standing.isLeaf() || report.Addr.Addr() != re.own.local {
 		return nil // another witness or a move was sooner
 	}
-	if err := re.setMappingLocked(re.mappingOfLocked(t)); err != nil {
+	if err := re.setMappingLocked(re.mappingOfLocked(report)); err != nil {
 		return err
 	}
 	re.standing = dialable
-	re.proven = max(re.proven, t.proves())
+	re.proven = max(re.proven, report.proves())
 	return nil
 }
 
-// mappingOfLocked returns the mapping that this node has after a testimony in its favour.
-func (re *reachability) mappingOfLocked(t *testimony) mapping {
-	m, present := t.mapped, re.own.mapped
+// mappingOfLocked returns the mapping that this node has after a report in its favour.
+func (re *reachability) mappingOfLocked(report *witnessReport) mapping {
+	m, present := report.mapped, re.own.mapped
 	if !m.ip.IsValid() || m.ip == present.ip || m.scope < present.scope {
 		// The witness has found nothing new, or is nearer than those that the present mapping serves.
 		return present
 	}
 	isNew := re.needsCheckLocked() || re.standing.isLeaf()
-	m.main = (isNew || present.main) && t.Cause != nil && m.ip.Is4() == re.own.local.Is4()
+	m.main = (isNew || present.main) && report.Cause != nil && m.ip.Is4() == re.own.local.Is4()
 	return m
 }
 

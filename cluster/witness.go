@@ -72,8 +72,8 @@ func farthest(all []witness) []witness {
 	return slices.DeleteFunc(slices.Clone(all), func(w witness) bool { return w.scope < widest })
 }
 
-// testimony is what one witness has found.
-type testimony struct {
+// witnessReport is what one witness has found.
+type witnessReport struct {
 	*checkResult // about the local address
 
 	at     netip.AddrPort // where the witness was asked
@@ -81,70 +81,70 @@ type testimony struct {
 	mapped mapping        // another address at which it has reached this node
 }
 
-func (t *testimony) reached() bool { return t.Cause == nil || t.mapped.ip.IsValid() }
+func (report *witnessReport) reached() bool { return report.Cause == nil || report.mapped.ip.IsValid() }
 
 // proves returns the scope from which this node is reached. A witness that reaches a private address is in the same
 // private network, wherever it was asked.
-func (t *testimony) proves() scope {
-	if t.mapped.ip.IsValid() || seeds.IsPublic(t.Addr.Addr()) {
-		return t.scope
+func (report *witnessReport) proves() scope {
+	if report.mapped.ip.IsValid() || seeds.IsPublic(report.Addr.Addr()) {
+		return report.scope
 	}
-	return min(t.scope, scopePrivate)
+	return min(report.scope, scopePrivate)
 }
 
 // ask is examine for a listed member.
-func (re *reachability) ask(ctx context.Context, r *roster.Record) (*testimony, error) {
-	t, err := re.examine(ctx, re.node.dialer.AwaitAddr(ctx, r))
-	if err == nil && t.Member == re.node.name { // a load balancer, or the same private address at two sites
+func (re *reachability) ask(ctx context.Context, r *roster.Record) (*witnessReport, error) {
+	report, err := re.examine(ctx, re.node.dialer.AwaitAddr(ctx, r))
+	if err == nil && report.Member == re.node.name { // a load balancer, or the same private address at two sites
 		return nil, ErrSelf
 	}
-	return t, err
+	return report, err
 }
 
 // examine has the node at addr dial this one, at the addresses that this node has when the result comes.
-func (re *reachability) examine(ctx context.Context, addr netip.AddrPort) (*testimony, error) {
+func (re *reachability) examine(ctx context.Context, addr netip.AddrPort) (*witnessReport, error) {
 	for {
 		own := re.addresses()
-		t, err := re.examineAddresses(ctx, addr, own)
+		report, err := re.examineAddresses(ctx, addr, own)
 		// After a move during the check, the result is about the old address.
 		if own.local == re.addresses().local || ctx.Err() != nil {
-			return t, err
+			return report, err
 		}
 	}
 }
 
-func (re *reachability) examineAddresses(ctx context.Context, addr netip.AddrPort, own addresses) (*testimony, error) {
-	t := &testimony{at: addr, scope: re.scopeOf(addr.Addr(), own.local)}
+func (re *reachability) examineAddresses(ctx context.Context, addr netip.AddrPort, own addresses) (*witnessReport, error) {
+	report := &witnessReport{at: addr, scope: re.scopeOf(addr.Addr(), own.local)}
 	local := re.withPort(own.local)
 	patience := quickDialBack
 	if re.whyNoLeaf() != nil {
 		patience = patientDialBack
 	}
 	var err error
-	if own.mapped.ip.IsValid() && own.mapped.scope == t.scope {
+	if own.mapped.ip.IsValid() && own.mapped.scope == report.scope {
 		// The witness can judge the mapped address, so that is tried first.
-		t.checkResult, err = re.checkDialBack(ctx, addr, re.withPort(own.mapped.ip), patience)
+		report.checkResult, err = re.checkDialBack(ctx, addr, re.withPort(own.mapped.ip), patience)
 		if err != nil {
 			return nil, err
 		}
-		if t.Cause == nil {
-			t.Addr = local
-			t.Cause = errNotTried
-			t.mapped = own.mapped
-			return t, nil
+		if report.Cause == nil {
+			report.Addr = local
+			report.Cause = errNotTried
+			report.mapped = own.mapped
+			return report, nil
 		}
 	}
 
-	if re.mayMap() && t.scope >= scopeOtherFamily && !seeds.IsPublic(own.local) {
-		t.checkResult, t.mapped, err = re.checkBesideSearch(ctx, addr, local, patience)
-		return t, cmp.Or(err, context.Cause(ctx))
+	if re.mayMap() && report.scope >= scopeOtherFamily && !seeds.IsPublic(own.local) {
+		report.checkResult, report.mapped, err = re.checkBesideSearch(ctx, addr, local, patience)
+		return report, cmp.Or(err, context.Cause(ctx))
 	}
-	t.checkResult, err = re.checkDialBack(ctx, addr, local, patience)
-	if err == nil && t.Cause != nil && re.mayMap() {
+	report.checkResult, err = re.checkDialBack(ctx, addr, local, patience)
+	if err == nil && report.Cause != nil && re.mayMap() {
 		// The local address has failed, but a router may forward the one that the witness sees.
-		t.mapped = re.searchMapping(ctx, addr, t.SeenAs)
+		report.mapped = re.searchMapping(ctx, addr, report.SeenAs)
 	}
-	return t, cmp.Or(err, context.Cause(ctx))
+	return report, cmp.Or(err, context.Cause(ctx))
 }
 
 // checkBesideSearch runs checkDialBack and searchMapping at once, since the internet answers a dial to a private
