@@ -27,15 +27,15 @@ func init() {
 	trust.Of = func(node any) *trust.Keeper { return node.(*Node).trust }
 }
 
-// trustee is a Node as a trust.Node.
-type trustee struct {
+// trustHost is a Node as a trust.Node.
+type trustHost struct {
 	n      *Node
 	shared *share.Shared
 }
 
 // startTrust precedes the first peer.
 func (n *Node) startTrust() {
-	t := &trustee{n: n}
+	t := &trustHost{n: n}
 	n.trust = trust.New(n.ctx, trust.Config{
 		Node: t, Identity: n.identity, Gate: n.gate, Observer: n.settings.Observer, Log: n.quiet,
 		Ping:     wire.Labeled(n.settings.Cluster, wire.Message(wire.KindPing, "Node", "")),
@@ -53,7 +53,7 @@ func (n *Node) serveGreeting(ctx context.Context, conn *tls.Conn, reserve func(i
 	return n.trust.Serve(ctx, conn, reserve)
 }
 
-func (t *trustee) Dial(ctx context.Context, to trust.Contact) (net.Conn, error) {
+func (t *trustHost) Dial(ctx context.Context, to trust.Contact) (net.Conn, error) {
 	switch r := t.n.current(to.Name); {
 	case r != nil && (r.Leaf || r.Alive() && r.Key != t.n.key && slices.Contains(t.n.dialer.Candidates(r), to.Addr)):
 		// A listed node, to which the dialer knows the best way.
@@ -64,7 +64,7 @@ func (t *trustee) Dial(ctx context.Context, to trust.Contact) (net.Conn, error) 
 	return t.n.transport.Network.DialContext(ctx, to.Addr.String())
 }
 
-func (t *trustee) Members() (members []trust.Member) {
+func (t *trustHost) Members() (members []trust.Member) {
 	for _, r := range t.n.collect(t.n.table.Listed) {
 		if r.Key != t.n.key {
 			contact := trust.Contact{Name: r.Name, Addr: t.n.dialer.Addr(r), Leaf: r.Leaf}
@@ -76,7 +76,7 @@ func (t *trustee) Members() (members []trust.Member) {
 }
 
 // Remembered adds the missing seeds and the failed members, which are all that a node without a data directory has.
-func (t *trustee) Remembered() (contacts []trust.Contact) {
+func (t *trustHost) Remembered() (contacts []trust.Contact) {
 	for _, m := range t.n.joiner.memory.Members() {
 		contacts = append(contacts, trust.Contact{Name: m.Name, Addr: m.Addr})
 	}
@@ -88,24 +88,24 @@ func (t *trustee) Remembered() (contacts []trust.Contact) {
 	return contacts
 }
 
-func (t *trustee) Apply() { t.n.verifier.applyIdentity() }
+func (t *trustHost) Apply() { t.n.verifier.applyIdentity() }
 
-func (t *trustee) MergeLists(signed []byte) {
+func (t *trustHost) MergeLists(signed []byte) {
 	_ = t.n.revocations.Merge(signed) // the sender may be a stranger. A member's list comes again as a shared state
 }
 
-func (t *trustee) Spread(change []byte) {
+func (t *trustHost) Spread(change []byte) {
 	if t.shared != nil {
 		_ = t.shared.Write(func() ([]byte, error) { return change, nil }) // fails only if the node is stopping
 	}
 }
 
-func (t *trustee) GossipKey() trust.GossipKey {
+func (t *trustHost) GossipKey() trust.GossipKey {
 	keys := t.n.Keys().load()
 	return trust.GossipKey{Secret: keys.keys[0].Secret, Since: keys.since}
 }
 
-func (t *trustee) SetGossipKeys(primary trust.GossipKey, others [][]byte) {
+func (t *trustHost) SetGossipKeys(primary trust.GossipKey, others [][]byte) {
 	ring, secrets := t.n.Keys(), append([][]byte{primary.Secret}, others...)
 	if slices.EqualFunc(ring.Secrets(), secrets, slices.Equal) && ring.Since().Equal(primary.Since) {
 		return
@@ -116,7 +116,7 @@ func (t *trustee) SetGossipKeys(primary trust.GossipKey, others [][]byte) {
 	_ = ring.Replace(primary.Since, secrets...) // their number and sizes are checked
 }
 
-func (t *trustee) LastHeard() time.Time {
+func (t *trustHost) LastHeard() time.Time {
 	t.n.mu.RLock()
 	defer t.n.mu.RUnlock()
 	if len(t.n.homes.conns) > 0 { // a silent home is given up
@@ -125,9 +125,9 @@ func (t *trustee) LastHeard() time.Time {
 	return time.Unix(t.n.transport.Heard.Load(), 0)
 }
 
-func (t *trustee) ForeignPackets() uint64   { return t.n.counts().Strangers.ForeignPackets }
-func (t *trustee) KeyNews() <-chan struct{} { return t.n.Keys().news.Next() }
-func (t *trustee) Go(f func()) bool         { return t.n.spawn(f) }
+func (t *trustHost) ForeignPackets() uint64   { return t.n.counts().Strangers.ForeignPackets }
+func (t *trustHost) KeyNews() <-chan struct{} { return t.n.Keys().news.Next() }
+func (t *trustHost) Go(f func()) bool         { return t.n.spawn(f) }
 
 // greetAndJoin greets the node at addr, and then calls join. Most failures of the greeting are left for that to explain.
 func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join func() error) error {
