@@ -10,8 +10,8 @@ import (
 // Close ends the sharing. Once it has returned, a user's state is not called again. Changes on their way go on, and so
 // does the hand-over.
 func (sh *Shared) Close() {
-	if m, ok := sh.estate(sh.ctx); ok {
-		sh.handOverRemains(m)
+	if m, ok := sh.prepareHandOver(sh.ctx); ok {
+		sh.handOverClosed(m)
 	}
 	s := sh.sharer
 	s.mu.Lock()
@@ -23,21 +23,21 @@ func (sh *Shared) Close() {
 	<-sh.ended
 }
 
-// remains is a closed state, which takes no more changes.
-type remains func() []byte
+// closedState is a closed state, which takes no more changes.
+type closedState func() []byte
 
-func (r remains) Snapshot() []byte { return r() }
-func (remains) Merge([]byte) error { return nil }
+func (snapshot closedState) Snapshot() []byte { return snapshot() }
+func (closedState) Merge([]byte) error        { return nil }
 
-// remainsOf returns a stand-in for a state that is about to close. The caller is one of sh.callers.
-func (sh *Shared) remainsOf(m measurement) *Shared {
-	closed := sh.sharer.newShared(sh.name, remains(sh.state.Snapshot), sh.traits)
+// closedCopy returns a stand-in for a state that is about to close. The caller is one of sh.callers.
+func (sh *Shared) closedCopy(m measurement) *Shared {
+	closed := sh.sharer.newShared(sh.name, closedState(sh.state.Snapshot), sh.traits)
 	if sh.traits.Outlasts {
 		closed.differ = sh.differ
 	} else {
 		// The user's state must not be called after Close, so the stand-in keeps a copy.
 		snapshot := sh.state.Snapshot()
-		closed.state = remains(func() []byte { return snapshot })
+		closed.state = closedState(func() []byte { return snapshot })
 	}
 	closed.ctx, closed.final = sh.sharer.ctx, &m
 	closed.synced = sh.isSynced()
@@ -49,13 +49,13 @@ func (sh *Shared) remainsOf(m measurement) *Shared {
 	return closed
 }
 
-// handOverRemains begins a hand-over that goes on in the background. Drain takes it over.
-func (sh *Shared) handOverRemains(m measurement) {
+// handOverClosed begins a hand-over that goes on in the background. Drain takes it over.
+func (sh *Shared) handOverClosed(m measurement) {
 	if sh.ctx.Err() != nil || !sh.callers.Enter() {
 		return
 	}
 	defer sh.callers.Leave()
-	closed := sh.remainsOf(m)
+	closed := sh.closedCopy(m)
 	s := sh.sharer
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,7 +12,7 @@ import (
 // A farewell is a packet that asks a writer whether it stays, and whether it has a state. Most stops need no more than
 // that one round trip, and the others learn where an offer is worth its connection.
 
-// farewells connects the searches for heirs with their packets.
+// farewells connects the searches for recipients with their packets.
 type farewells struct {
 	mu       sync.Mutex
 	searches map[*search]bool

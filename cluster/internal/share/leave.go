@@ -16,8 +16,8 @@ func (sh *Shared) endWriting() {
 	sh.writers.Wait()
 }
 
-// estate ends the writing. It reports whether this node has something to hand over, and measures that.
-func (sh *Shared) estate(ctx context.Context) (measurement, bool) {
+// prepareHandOver ends the writing. It reports whether this node has something to hand over, and measures that.
+func (sh *Shared) prepareHandOver(ctx context.Context) (measurement, bool) {
 	sh.isLeaving.Store(true)
 	sh.endWriting()
 	sh.sharer.spreader.hurry()
@@ -34,18 +34,18 @@ func (sh *Shared) estate(ctx context.Context) (measurement, bool) {
 
 // handOver sees to it that the state outlasts this node, as far as other nodes or a disk allow.
 func (sh *Shared) handOver(ctx context.Context) error {
-	m, ok := sh.estate(ctx)
+	m, ok := sh.prepareHandOver(ctx)
 	if !ok {
 		return nil
 	}
-	err := sh.findHeir(ctx, m)
+	err := sh.findRecipient(ctx, m)
 	if err == nil {
 		return nil
 	}
-	if err == errNoHeir {
+	if err == errNoRecipient {
 		sh.offerToReaders(ctx)
 	}
-	isLast := err == errNoHeir || err == errWitnessed
+	isLast := err == errNoRecipient || err == errWitnessed
 	switch {
 	case sh.traits.Save == nil && isLast:
 		// More time would not have helped, so the stop does not fail.

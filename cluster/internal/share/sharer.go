@@ -8,7 +8,7 @@
 //	digest.go  a packet to a random peer finds what the tree has missed; report.go and ledger.go tell late from lost
 //	repair.go  the node then fetches what it lacks from that peer (fetch.go); sync.go does so for a new state
 //
-// leave.go and close.go see to it that a node takes nothing with it: heirs.go asks peers by farewell.go and offer.go.
+// leave.go and close.go see to it that a node takes nothing with it: recipient.go asks peers by farewell.go and offer.go.
 // channel.go has what the ends of all connections have in common, and memory.go their bounds.
 //
 // A user's code runs only on goroutines and connections that belong to its state.

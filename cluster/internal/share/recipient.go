@@ -28,11 +28,11 @@ const (
 
 // The results of a search that loses nothing which more time could have saved.
 var (
-	errNoHeir    = errors.New("no other node that may write it stays")
-	errWitnessed = errors.New("no writer answers, but one had all of it when it last did")
+	errNoRecipient = errors.New("no other node that may write it stays")
+	errWitnessed   = errors.New("no writer answers, but one had all of it when it last did")
 )
 
-// search looks for an heir: a writer that has all of a state, and stays. Only findHeir's goroutine changes it.
+// search looks for a recipient: a writer that has all of a state, and stays. Only findRecipient's goroutine changes it.
 type search struct {
 	state    *Shared
 	writers  ring // when the farewell was made
@@ -81,8 +81,8 @@ type offerResult struct {
 	err       error
 }
 
-// findHeir returns nil once a writer has kept the state. Errors: errNoHeir, errWitnessed, or why none has.
-func (sh *Shared) findHeir(ctx context.Context, m measurement) error {
+// findRecipient returns nil once a writer has kept the state. Errors: errNoRecipient, errWitnessed, or why none has.
+func (sh *Shared) findRecipient(ctx context.Context, m measurement) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	writers := sh.peers()
@@ -305,7 +305,7 @@ func (s *search) outcome(ctx context.Context) error {
 	switch {
 	case best == nil:
 		// No other writer is known, or all have declined.
-		return errNoHeir
+		return errNoRecipient
 	case s.isCutOffFromWitness():
 		return errWitnessed
 	case best.err != nil:
