@@ -61,7 +61,7 @@ func (sh *Shared) handOver(ctx context.Context) error {
 		// The state is on disk, and no writer was there to take it.
 		return nil
 	}
-	if errors.As(err, new(strangerError)) {
+	if errors.As(err, new(nonSharerError)) {
 		sh.sharer.log.Warn("no other node is known to have a shared state, so keep this node's data directory", "state", sh.name, "reason", err)
 		return nil
 	}

@@ -46,8 +46,8 @@ type search struct {
 	candidates       []*candidate // in the order of preference
 	byInstance       map[uint64]*candidate
 
-	strangersAsked int
-	strangersHeard map[uint64]bool // by instance
+	nonSharersAsked int
+	nonSharersHeard map[uint64]bool // by instance
 }
 
 // candidate is a writer that has been listed during a search.
@@ -89,10 +89,10 @@ func (sh *Shared) findRecipient(ctx context.Context, m measurement) error {
 	s := &search{
 		state: sh, writers: writers, farewell: sh.farewell(m, writers),
 		witness: sh.witnessOf(m), begun: time.Now(), lastHope: time.Now(),
-		answers:        make(chan answer, maxFarewells),
-		results:        make(chan offerResult),
-		byInstance:     make(map[uint64]*candidate),
-		strangersHeard: make(map[uint64]bool),
+		answers:         make(chan answer, maxFarewells),
+		results:         make(chan offerResult),
+		byInstance:      make(map[uint64]*candidate),
+		nonSharersHeard: make(map[uint64]bool),
 	}
 	defer sh.sharer.farewells.listen(s)()
 	rounds := time.NewTicker(roundTime)
@@ -128,8 +128,8 @@ func (s *search) takeAnswer(a answer) bool {
 	if !ok || !peer.Writes {
 		return false
 	}
-	if a.purpose == wire.Declines && s.byInstance[peer.Instance] == nil { // a stranger, which may yet share the state
-		s.strangersHeard[peer.Instance] = true
+	if a.purpose == wire.Declines && s.byInstance[peer.Instance] == nil { // a non-sharer, which may yet share the state
+		s.nonSharersHeard[peer.Instance] = true
 		return false
 	}
 	s.candidateOf(peer).raise(stanceOf[a.purpose])
@@ -183,7 +183,7 @@ func (s *search) beginRound(width int) {
 		s.lastHope = time.Now()
 		return
 	}
-	s.askStrangers()
+	s.askNonSharers()
 }
 
 func (c *candidate) raise(to stance) {
@@ -266,7 +266,7 @@ func (s *search) isOver() bool {
 		// A writer has appeared since the last round.
 		return false
 	}
-	return !s.awaitsStrangers()
+	return !s.awaitsNonSharers()
 }
 
 // isCutOffFromWitness reports whether a writer that had the state cannot be reached, and no other that stays answers.
@@ -298,9 +298,9 @@ func (s *search) outcome(ctx context.Context) error {
 			best = c
 		}
 	}
-	if stranger, ok := s.silentStranger(); ok && best == nil && ctx.Err() != nil {
+	if nonSharer, ok := s.silentNonSharer(); ok && best == nil && ctx.Err() != nil {
 		// Time has run out while a member that may be a successor was still silent.
-		return strangerError{unanswered(ctx, stranger)}
+		return nonSharerError{unanswered(ctx, nonSharer)}
 	}
 	switch {
 	case best == nil:

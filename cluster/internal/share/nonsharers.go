@@ -1,0 +1,66 @@
+package share
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+// A non-sharer is a member that may write a state, and is not known to share it. It may be a successor whose gossip has
+// not arrived yet, so a search asks the non-sharers once it has no hopeful candidate.
+const (
+	maxNonSharers = 64 // that get a farewell in one round
+
+	// NonSharers are asked for nonSharerTime, since one may be about to share the state. While one is silent, they are
+	// asked for silentNonSharerTime. It may be frozen or of an earlier release, so that fits into a usual grace.
+	nonSharerTime       = time.Second
+	silentNonSharerTime = 3 * time.Second
+)
+
+// nonSharerError ends a search whose time ran out while it waited only for a non-sharer.
+type nonSharerError struct{ error }
+
+func (e nonSharerError) Unwrap() error { return e.error }
+
+// nonSharers returns them, the youngest first.
+func (s *search) nonSharers() []Peer {
+	sharer := s.state.sharer
+	nonSharers := slices.DeleteFunc(sharer.members(), func(member Peer) bool {
+		if s.byInstance[member.Instance] != nil {
+			return true
+		}
+		peer, ok := sharer.cluster.Find(s.state.name, member.address())
+		return !ok || !peer.Writes
+	})
+	slices.SortFunc(nonSharers, func(a, b Peer) int { return cmp.Compare(b.Epoch, a.Epoch) })
+	return nonSharers
+}
+
+func (s *search) askNonSharers() {
+	nonSharers := s.nonSharers()
+	for range min(len(nonSharers), maxNonSharers) {
+		s.state.sharer.sendFarewell(nonSharers[s.nonSharersAsked%len(nonSharers)], s.farewell)
+		s.nonSharersAsked++
+	}
+}
+
+// silentNonSharer returns one that has not answered, and whose time for that is not over.
+func (s *search) silentNonSharer() (Peer, bool) {
+	if time.Since(s.lastHope) >= silentNonSharerTime {
+		return Peer{}, false
+	}
+	for _, peer := range s.nonSharers() {
+		if !s.nonSharersHeard[peer.Instance] {
+			return peer, true
+		}
+	}
+	return Peer{}, false
+}
+
+func (s *search) awaitsNonSharers() bool {
+	if time.Since(s.lastHope) < nonSharerTime {
+		return len(s.nonSharers()) > 0
+	}
+	_, ok := s.silentNonSharer()
+	return ok
+}
