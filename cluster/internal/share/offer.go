@@ -99,19 +99,19 @@ type takenOffer struct {
 
 // takeOffer asks for what this node lacks of an offered state. It does so also while it leaves, for its disk and its
 // own offers.
-func (v *visit) takeOffer(body []byte) error {
-	offer, err := v.parseRequest(body)
+func (in *inbound) takeOffer(body []byte) error {
+	offer, err := in.parseRequest(body)
 	if err != nil {
 		return err
 	}
-	sh := v.sharer.byName(offer.State)
-	if sh == nil || sh.checkKind(v.channel) != nil {
-		v.send(offer.State, wire.FrameVerdict, []byte{wire.VerdictDeclined}, nil)
+	sh := in.sharer.byName(offer.State)
+	if sh == nil || sh.checkKind(in.channel) != nil {
+		in.send(offer.State, wire.FrameVerdict, []byte{wire.VerdictDeclined}, nil)
 		return nil
 	}
 	endFetch, err := sh.beginFetch(offer.From)
 	if err != nil {
-		v.sendVerdict(sh, err)
+		in.sendVerdict(sh, err)
 		return nil
 	}
 	sh.inbox.awaitMerged(sh.ctx)
@@ -119,35 +119,35 @@ func (v *visit) takeOffer(body []byte) error {
 	if !isOpen || sh.includes(offer.Digest) {
 		// There is nothing to fetch. sendVerdict tells a closed state from a complete one.
 		endFetch()
-		v.sendVerdict(sh, nil)
+		in.sendVerdict(sh, nil)
 		return nil
 	}
-	v.offer = &takenOffer{sh, offer.From, endFetch}
-	sh.sendAsk(v.channel, offer.From, m)
+	in.offer = &takenOffer{sh, offer.From, endFetch}
+	sh.sendAsk(in.channel, offer.From, m)
 	return nil
 }
 
 // takeOffered takes the Tell that takeOffer has asked for.
-func (v *visit) takeOffered(body []byte) error {
-	offer := v.offer
+func (in *inbound) takeOffered(body []byte) error {
+	offer := in.offer
 	if offer == nil {
 		return errUnasked
 	}
-	v.offer = nil
+	in.offer = nil
 	defer offer.endFetch()
 	sh := offer.state
-	tell, err := sh.takeTell(sh.ctx, v.channel, offer.from, body)
+	tell, err := sh.takeTell(sh.ctx, in.channel, offer.from, body)
 	if err == nil && tell.Status == wire.TellSynced {
 		// The leaving node had caught up, so this one has now.
 		sh.noteSync(true, nil)
 	}
-	v.sendVerdict(sh, err)
+	in.sendVerdict(sh, err)
 	sh.nudge()
 	return nil
 }
 
 // sendVerdict follows the merge. If this node begins to leave after it, its own offer includes what it has got.
-func (v *visit) sendVerdict(sh *Shared, err error) {
+func (in *inbound) sendVerdict(sh *Shared, err error) {
 	verdict := []byte{wire.VerdictKept}
 	switch {
 	case sh.isLeaving.Load() || sh.ctx.Err() != nil:
@@ -155,5 +155,5 @@ func (v *visit) sendVerdict(sh *Shared, err error) {
 	case err != nil:
 		verdict = append([]byte{wire.VerdictFailed}, err.Error()...)
 	}
-	v.send(sh.name, wire.FrameVerdict, nil, verdict)
+	in.send(sh.name, wire.FrameVerdict, nil, verdict)
 }

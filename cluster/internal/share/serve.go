@@ -9,8 +9,8 @@ import (
 
 const maxAccepted = 4096 // connections
 
-// visit is a connection that a peer has dialed. Only its reader uses it.
-type visit struct {
+// inbound is a connection that a peer has dialed. Only its reader uses it.
+type inbound struct {
 	*channel
 	unfinished map[string]*unfinished // by state
 	offer      *takenOffer            // while this node waits for the Tell that follows it
@@ -32,112 +32,112 @@ func (s *Sharer) Serve(conn Conn) error {
 	if s.accepted.Add(1) > maxAccepted {
 		return fmt.Errorf("%d connections for shared states are open", maxAccepted)
 	}
-	v := &visit{channel: &channel{Conn: conn, sharer: s}, unfinished: make(map[string]*unfinished)}
-	defer v.end()
+	in := &inbound{channel: &channel{Conn: conn, sharer: s}, unfinished: make(map[string]*unfinished)}
+	defer in.end()
 	conn.Control.Send(wire.FrameShare, nil)
-	return v.run(s.ctx, v.handle)
+	return in.run(s.ctx, in.handle)
 }
 
-func (v *visit) handle(kind byte, body []byte) error {
+func (in *inbound) handle(kind byte, body []byte) error {
 	switch kind {
 	case wire.FramePart:
-		return v.takePart(body)
+		return in.takePart(body)
 	case wire.FrameChanges:
-		return v.takeChanges(body)
+		return in.takeChanges(body)
 	case wire.FrameAsk:
-		ask, err := v.parseRequest(body)
+		ask, err := in.parseRequest(body)
 		if err != nil {
 			return err
 		}
-		v.answer(v.sharer.byName(ask.State), ask)
+		in.answer(in.sharer.byName(ask.State), ask)
 	case wire.FrameOffer:
-		return v.takeOffer(body)
+		return in.takeOffer(body)
 	case wire.FrameTell:
-		return v.takeOffered(body)
+		return in.takeOffered(body)
 	}
 	return nil
 }
 
-func (v *visit) end() {
-	for state := range v.unfinished {
-		v.forget(state)
+func (in *inbound) end() {
+	for state := range in.unfinished {
+		in.forget(state)
 	}
-	if v.offer != nil {
-		v.offer.endFetch()
+	if in.offer != nil {
+		in.offer.endFetch()
 	}
 }
 
-func (v *visit) takePart(body []byte) error {
+func (in *inbound) takePart(body []byte) error {
 	part, err := wire.ParsePart(body)
 	if err != nil {
 		return err
 	}
-	return v.takeIfAllowed(part.State, func() error {
+	return in.takeIfAllowed(part.State, func() error {
 		if part.More {
-			return v.keepPart(part)
+			return in.keepPart(part)
 		}
-		if u := v.unfinished[part.State]; u != nil {
-			part.Bytes = v.sharer.complete(&u.assembly, part.Bytes)
-			defer v.forget(part.State)
+		if u := in.unfinished[part.State]; u != nil {
+			part.Bytes = in.sharer.complete(&u.assembly, part.Bytes)
+			defer in.forget(part.State)
 		}
 		b, err := wire.ParseBatch(part.State, part.Bytes)
 		if err == nil {
-			v.takeBatch(b)
+			in.takeBatch(b)
 		}
 		return err
 	})
 }
 
-func (v *visit) keepPart(part wire.Part) error {
-	u := v.unfinished[part.State]
+func (in *inbound) keepPart(part wire.Part) error {
+	u := in.unfinished[part.State]
 	if u == nil {
-		u = &unfinished{state: v.sharer.byName(part.State)}
-		v.unfinished[part.State] = u
+		u = &unfinished{state: in.sharer.byName(part.State)}
+		in.unfinished[part.State] = u
 		if u.state != nil {
 			u.state.inbox.noteArriving(1)
 		}
 	}
-	return v.sharer.keep(&u.assembly, part.Bytes)
+	return in.sharer.keep(&u.assembly, part.Bytes)
 }
 
 // forget ends a state's unfinished batch.
-func (v *visit) forget(state string) {
-	u := v.unfinished[state]
-	delete(v.unfinished, state)
-	v.sharer.discard(&u.assembly)
+func (in *inbound) forget(state string) {
+	u := in.unfinished[state]
+	delete(in.unfinished, state)
+	in.sharer.discard(&u.assembly)
 	if u.state != nil {
 		u.state.inbox.noteArriving(-1)
 	}
 }
 
 // takeChanges takes the changes of an earlier release, which have no numbers.
-func (v *visit) takeChanges(body []byte) error {
+func (in *inbound) takeChanges(body []byte) error {
 	changes, err := wire.ParseChanges(body)
 	if err != nil {
 		return err
 	}
-	return v.takeIfAllowed(changes.State, func() error {
+	return in.takeIfAllowed(changes.State, func() error {
 		b := wire.Batch{State: changes.State, Origin: changes.Origin, Span: changes.Span}
 		for change := range changes.All() {
 			if len(b.Changes) == wire.MaxChanges {
-				v.takeBatch(b)
+				in.takeBatch(b)
 				b.Changes = nil
 			}
 			b.Changes = append(b.Changes, change)
 		}
-		v.takeBatch(b)
+		in.takeBatch(b)
 		return nil
 	})
 }
 
 // takeIfAllowed calls take if the peer may write a state, and answers the frame.
-func (v *visit) takeIfAllowed(state string, take func() error) error {
-	s := v.sharer
-	err := v.checkWriter(s.ctx, state)
+func (in *inbound) takeIfAllowed(state string, take func() error) error {
+	s := in.sharer
+	err := in.checkWriter(s.ctx, state)
 	if errors.Is(err, errNoWriteLine) {
 		s.count(&s.stats.Rejected, 1)
-		s.log.Warn(`rejected a change of a shared state: the policy has no "write" line for the peer`, "state", state, "peer", v.Peer)
-		return v.sayTaken(0)
+		s.log.Warn(`rejected a change of a shared state: the policy has no "write" line for the peer`, "state", state, "peer", in.Peer)
+		return in.sayTaken(0)
 	}
 	if err != nil {
 		return err
@@ -145,28 +145,28 @@ func (v *visit) takeIfAllowed(state string, take func() error) error {
 	if err := take(); err != nil {
 		return err
 	}
-	return v.sayTaken(1)
+	return in.sayTaken(1)
 }
 
-func (v *visit) sayTaken(taken byte) error {
-	if !v.Control.Send(wire.FrameTaken, []byte{taken}) {
+func (in *inbound) sayTaken(taken byte) error {
+	if !in.Control.Send(wire.FrameTaken, []byte{taken}) {
 		return errors.New("it does not read its answers")
 	}
 	return nil
 }
 
 // takeBatch gives changes to their state, and passes them on. A node passes on also what it does not share.
-func (v *visit) takeBatch(b wire.Batch) {
-	sh := v.sharer.byName(b.State)
+func (in *inbound) takeBatch(b wire.Batch) {
+	sh := in.sharer.byName(b.State)
 	if IsReserved(b.State) {
 		// The merge comes first, since anybody may send it, and a revocation changes the tree.
-		if sh != nil && sh.mergeBatch(b, v.Peer) {
-			v.sharer.spreader.forward(sh, b)
+		if sh != nil && sh.mergeBatch(b, in.Peer) {
+			in.sharer.spreader.forward(sh, b)
 		}
 		return
 	}
-	v.sharer.spreader.forward(sh, b)
+	in.sharer.spreader.forward(sh, b)
 	if sh != nil {
-		sh.receive(b, v.Peer)
+		sh.receive(b, in.Peer)
 	}
 }
