@@ -32,14 +32,14 @@ func (s *settings) checkSavePower() error {
 // savesPower reports whether this node is such a leaf now.
 func (n *Node) savesPower() bool { return n.settings.SavePower && n.isLeaf() }
 
-// isResting reports whether r is a leaf of this node that saves power. Node.mu is not held.
-func (n *Node) isResting(r *roster.Record) bool {
+// leafSavesPower reports whether r is a leaf of this node that saves power. Node.mu is not held.
+func (hs *homeServer) leafSavesPower(r *roster.Record) bool {
 	if !r.Leaf {
 		return false
 	}
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	return n.homeServer.beatOf(r.Key) >= restBeat
+	hs.node.mu.RLock()
+	defer hs.node.mu.RUnlock()
+	return hs.beatOf(r.Key) >= restBeat
 }
 
 // controlPace returns the pace of a new control connection to a home.

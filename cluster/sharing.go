@@ -168,7 +168,7 @@ func (s *sharing) HasLeft(peer share.Peer) bool {
 
 // peerOf may verify a certificate, so n.mu is not held.
 func (s *sharing) peerOf(r *roster.Record, state string) share.Peer {
-	peer := share.Peer{Name: r.Name, Instance: r.Instance, Epoch: r.Epoch, Leaf: r.Leaf, Rests: s.node.isResting(r), Writes: true}
+	peer := share.Peer{Name: r.Name, Instance: r.Instance, Epoch: r.Epoch, Leaf: r.Leaf, Rests: s.node.homeServer.leafSavesPower(r), Writes: true}
 	if id := s.node.identity; id != nil && !share.IsReserved(state) {
 		certified, err := id.Sealer(r.Seal)
 		peer.Writes = err == nil && id.Allows(certified, writeKind, state)
