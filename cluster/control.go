@@ -15,7 +15,7 @@ import (
 
 // This file has what all control connections share: their beginning, and the user messages that they carry.
 
-// openControl connects to the node at addr, and returns its certificate's owner if there are certificates.
+// openControl connects to the node at addr, and returns the connection and the stream beneath it.
 func (d *dialer) openControl(ctx context.Context, addr netip.AddrPort, connected func()) (*control.Conn, *mlnet.ControlStream, error) {
 	n := d.node
 	stream, err := n.transport.OpenControl(ctx, addr, connected)

@@ -43,8 +43,7 @@ var (
 	otherRate = pace.Rate{Every: 100 * time.Millisecond, Burst: 32}
 )
 
-// homeServer is a home's side of its connections: those of its clients.
-// A client is a leaf, or a watcher: a member that follows which leaves the home has.
+// homeServer is this node as a home. Its clients are its leaves, and the watchers: members that follow which leaves it has.
 // It admits and serves them (this file), and feeds them (feed.go).
 type homeServer struct {
 	node *Node

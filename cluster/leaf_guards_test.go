@@ -500,13 +500,13 @@ func (s *guardSite) hello(from, home *Node, record []byte) (*control.Conn, error
 
 func TestLeafTakesNoConnectionOfAnother(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
-		guest := func() *client {
+		clientOfA := func() *client {
 			s.home1.mu.RLock()
 			defer s.home1.mu.RUnlock()
 			return s.home1.homeServer.leaves[s.a.key]
 		}
-		before := guest()
-		if _, err := s.hello(s.b, s.home1, recordOf(s.a)); err == nil || guest() != before {
+		before := clientOfA()
+		if _, err := s.hello(s.b, s.home1, recordOf(s.a)); err == nil || clientOfA() != before {
 			t.Errorf("b has shown the record of a: %v", err)
 		}
 	})

@@ -18,8 +18,8 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// presence keeps the connections that this node has dialed, and applies what the homes say there.
-// A member's control connections are in watching.go. Node.mu guards its fields.
+// presence decides who is alive by what homes say. It reads each homeConn, whether a leaf has dialed that
+// (homeconn.go) or a member (watching.go). Node.mu guards its fields.
 //
 // An instance that memberlist does not watch for this node is alive while some home vouches for it. A member takes
 // that word only about leaves, and only from a home that the leaf's newest HomeList names. A leaf takes it about all
@@ -410,7 +410,7 @@ func (pr *presence) timeAt(member string) time.Time {
 	return time.Now()
 }
 
-// sayHello connects to a home, as its leaf or to watch it. It returns the home's name.
+// sayHello connects to a home, as its leaf or to watch it.
 func (pr *presence) sayHello(ctx context.Context, addr netip.AddrPort, connected func()) (*homeConn, wire.Welcome, error) {
 	n := pr.node
 	conn, stream, err := n.dialer.openControl(ctx, addr, connected)

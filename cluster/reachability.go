@@ -13,19 +13,19 @@ import (
 // A node that cannot be dialed is a leaf. It is in every member list and in no memberlist, whose probes and gossip
 // a crowd of absent leaves would use up. It keeps a control connection to two homes instead. These files have the parts:
 //
-//	reachability.go     whether this node is a leaf: the states and their changes
-//	dialback.go  one dial back; witness.go chooses whom to ask, and mapping.go finds an address behind NAT
-//	joincheck.go the first check; demotion.go repeats it for a member, and promotion.go for a leaf
-//	addresses.go the addresses that this node signs
-//	leafjoin.go  the join of a leaf
-//	homes.go     a leaf chooses and keeps its homes; homeconn.go is one of them
-//	outage.go    a leaf without a network
-//	power.go     a leaf that saves power
+//	reachability.go  whether this node is a leaf: the states and their changes
+//	dialback.go      one dial back; witness.go chooses whom to ask, and mapping.go finds an address behind NAT
+//	joincheck.go     the first check; demotion.go repeats it for a member, and promotion.go for a leaf
+//	addresses.go     the addresses that this node signs
+//	leafjoin.go      the join of a leaf
+//	homes.go         a leaf chooses and keeps its homes; homeconn.go is one of them
+//	outage.go        a leaf without a network
+//	power.go         a leaf that saves power
 //	homeserver.go    a home admits and serves its leaves
-//	feed.go      a home tells its leaves the member list, and the members its leaves
-//	presence.go  what a node makes of that; watching.go connects a member to the homes
-//	hearing.go   signs of life beside the word of homes
-//	move.go      a change of address, of a leaf or a member
+//	feed.go          a home tells its leaves the member list, and the members its leaves
+//	presence.go      what a node makes of that; watching.go connects a member to the homes
+//	hearing.go       signs of life beside the word of homes
+//	move.go          a change of address, of a leaf or a member
 
 // LeafMode says whether a node is a leaf: a member that only dials, as behind NAT.
 type LeafMode uint8

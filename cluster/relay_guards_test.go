@@ -17,9 +17,9 @@ func TestRelayLeadsOnlyToSharedPortsOfLiveMembers(t *testing.T) {
 		s.serve(s.server, "shared", 7001, true)
 		unshared := s.bystander(fmt.Sprint(s.server.address().Addr(), ":22"), s.home1)
 		request := func(to *Node, port uint16) wire.ConnectRequest {
-			request, err := s.home2.dialer.NewConnectRequest(s.home2.record(to.key), port, to.name)
+			r, err := s.home2.dialer.NewConnectRequest(s.home2.record(to.key), port, to.name)
 			must(t, err)
-			return request
+			return r
 		}
 		ask := func(relay *Node, request wire.ConnectRequest) error {
 			body := append(request.Port.Append(nil), s.home2.transport.Keys().Encrypt(request.Append(nil))...)

@@ -120,6 +120,7 @@ func (t *timing) watchLoad() {
 			n.quiet.Warn("this process is short of CPU; it gossips less and detects failures later", "lag", lag.Round(time.Millisecond))
 		}
 		if lag > p.asleep {
+			// The host may be in another network now. A sleep shorter than asleep plus one period can go unnoticed.
 			n.homes.noteNetworkChange()
 			n.count(&n.stats.Sleeps)
 			n.log.Warn("this process was stopped for a while, or the clock jumped", "for", lag.Round(time.Millisecond))

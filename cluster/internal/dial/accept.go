@@ -34,8 +34,8 @@ func (d *Dialer) handlePort(ctx context.Context, conn net.Conn, body []byte) {
 		servePort(ctx, conn, d.portOf(port.Number), port.Confirm)
 		return
 	case len(body) > wire.PortSize:
-		// The request names another node and brings a connect request: this node is a relay, or a load balancer has
-		// chosen it.
+		// The dial is for another node, and brings a connect request. This node is its relay, or a load balancer
+		// has chosen it.
 		d.serveCopy(ctx, conn, body[wire.PortSize:])
 		return
 	}

@@ -81,7 +81,7 @@ func (d *Dialer) homesFor(leaf *roster.Record) []Home {
 	if len(homes) == 0 {
 		return nil
 	}
-	for i, home := range homes { // the control connection's also has queues in it, and the wait for its dial
+	for i, home := range homes { // the round trip of a control connection includes queues, and the wait for its dial
 		if r := d.Cluster.Current(home.Name); r != nil && d.roundTrip(r) > 0 {
 			homes[i].RoundTrip = min(home.RoundTrip, d.roundTrip(r))
 		}

@@ -69,7 +69,7 @@ const thirdNodes = "*"
 func (d *Dialer) lineOf(q Request) string {
 	switch way := d.known(q.To).way; {
 	case q.To.Leaf && d.isCalledBack():
-		// The leaf gets a connect request to call back.
+		// The leaf gets a request to call back.
 		return q.To.Name
 	case way.Kind == underlay.WayRelayed:
 		return thirdNodes

@@ -42,7 +42,7 @@ type Shared struct {
 	source        chan rumour    // holds the peer to ask next
 	changed       await.Notifier // of synced and fetching
 	telling       await.Mutex    // held while an answer is made
-	isLeaving     atomic.Bool    // the state is no recipient
+	isLeaving     atomic.Bool    // the state declines hand-overs
 	hasBrought    atomic.Bool    // see countBrought
 	isMeasuring   atomic.Bool    // see lastMeasurement
 	isSizing      atomic.Bool    // see refreshSize

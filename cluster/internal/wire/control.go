@@ -10,12 +10,13 @@ import (
 )
 
 // A control connection is a gossip stream that stays open: from a leaf to a home, or from a member that watches a
-// home's leaves.
+// home's leaves. Shared states use the same framing (share.go).
+//
 // It begins with ControlOpening. Frames follow in both directions: length (4 bytes), kind, body.
 //
-//	dialer                        home
-//	FrameHello                     FrameWelcome, or FrameRefusal
-//	FrameHomeList (a leaf), FrameFollow FrameEntry …, FrameListed, and a FrameEntry for each later change
+//	dialer                                home
+//	FrameHello                            FrameWelcome, or FrameRefusal
+//	FrameHomeList (a leaf), FrameFollow   FrameEntry …, FrameListed, and a FrameEntry for each later change
 //
 // A stream that begins with FrameCheck instead gets FrameChecked, and ends. Readers ignore unknown kinds, and bytes
 // behind the fields they know. A "short" field has its length in front, in 1 byte.
@@ -41,7 +42,7 @@ const (
 const MaxFrame = maxState
 
 // ControlOpening returns the first bytes of a control connection. It is a probe for a node that cannot exist, so an earlier
-// release hangs up without a warning.
+// release hangs up without a warning. The name in it is part of the wire format.
 func ControlOpening(label string) []byte {
 	return Labeled(label, Message(KindPing, "Node", "parley/tether"))
 }

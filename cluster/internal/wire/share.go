@@ -12,9 +12,9 @@ import (
 
 // Shared states travel over control connections that begin with FrameShare. Both ends beat.
 //
-//	dialer                 acceptor
-//	                       FrameShare
-//	FramePart …             a FrameTaken for each, in order
+//	dialer                   acceptor
+//	                         FrameShare
+//	FramePart …              a FrameTaken for each, in order
 //	FrameTerms, FrameAsk     FrameTerms, FrameSlice …, FrameTell
 //	FrameTerms, FrameOffer   FrameVerdict; or first it asks, and the dialer tells
 //
