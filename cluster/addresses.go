@@ -41,7 +41,7 @@ func (re *reachability) withPort(ip netip.Addr) netip.AddrPort {
 	return netip.AddrPortFrom(ip, re.node.transport.Advertise.Port())
 }
 
-// signLocked puts the addresses and the role into this node's record. After an error nothing has changed.
+// signLocked puts the addresses and the role into this node's record. After an error nothing has changed. Node.mu is held.
 func (re *reachability) signLocked(own addresses, leaf bool) error {
 	n := re.node
 	all := []netip.Addr{own.local, own.mapped.ip, own.other}
@@ -54,7 +54,7 @@ func (re *reachability) signLocked(own addresses, leaf bool) error {
 		all = []netip.Addr{own.mapped.ip, own.local, own.other}
 	}
 	all = slices.Compact(slices.DeleteFunc(all, func(ip netip.Addr) bool { return !ip.IsValid() }))
-	err := n.publisher.fit(func(md *codec.Metadata) {
+	err := n.publisher.fitLocked(func(md *codec.Metadata) {
 		md.Leaf = leaf
 		md.Home = md.Home && !leaf
 		md.Also = all[1:]
@@ -70,13 +70,13 @@ func (re *reachability) signLocked(own addresses, leaf bool) error {
 	return err
 }
 
-// setMappingLocked adds, changes or removes the mapped address of a member.
+// setMappingLocked adds, changes or removes the mapped address of a member. Node.mu is held.
 func (re *reachability) setMappingLocked(m mapping) error {
 	n := re.node
 	own := re.own
 	before := own.mapped
 	own.mapped = m
-	if err := re.signLocked(own, n.publisher.saysLeaf()); err != nil || re.own.mapped.ip == before.ip {
+	if err := re.signLocked(own, n.publisher.saysLeafLocked()); err != nil || re.own.mapped.ip == before.ip {
 		// Without an error only the witnesses have changed, which is no news for the peers.
 		return err
 	}
@@ -90,7 +90,7 @@ func (re *reachability) setMappingLocked(m mapping) error {
 		n.log.Warn("this node's record has no room for its mapped address; shorten its tags, or advertise that address")
 	}
 	if before.scope == m.scope && !re.isOfHost(m.ip) { // the router has another address
-		re.noteMove()
+		re.noteMoveLocked()
 	}
 	return nil
 }
@@ -127,6 +127,6 @@ func (re *reachability) updateOtherFamily() {
 	_ = n.publisher.update("sign an address", func() error { // the next poll tries again
 		own := re.own
 		own.other = other
-		return re.signLocked(own, n.publisher.saysLeaf())
+		return re.signLocked(own, n.publisher.saysLeafLocked())
 	})
 }

@@ -91,9 +91,9 @@ func (c *conflicts) resolve(other *roster.Record, running bool) error {
 	n.mu.Lock()
 	if running {
 		n.count(&n.stats.Conflicts)
-		n.view.emit(EventConflict, other)
+		n.view.emitLocked(EventConflict, other)
 	} else {
-		n.markFailed(other.Key)
+		n.markFailedLocked(other.Key)
 		n.declareLeftAfter(other.Key, spreadIntervals) // so that the members need not detect its crash
 	}
 	n.mu.Unlock()
@@ -128,7 +128,7 @@ func (c *conflicts) raiseEpoch(over uint64) error {
 		epoch = over + 1
 	}
 	return n.publisher.update("raise the epoch", func() error {
-		return n.publisher.set(func(md *codec.Metadata) { md.Epoch = epoch })
+		return n.publisher.setLocked(func(md *codec.Metadata) { md.Epoch = epoch })
 	})
 }
 
@@ -152,9 +152,9 @@ func (c *conflicts) outranked() bool {
 	return slices.ContainsFunc(c.otherInstances(), func(r *roster.Record) bool { return r.Outranks(c.node.record(c.node.key)) })
 }
 
-// noteOwnName reports whether a signed record is of another instance of this node's name, and remembers the highest.
+// noteOwnNameLocked reports whether a signed record is of another instance of this node's name, and remembers the highest.
 // Node.mu is held.
-func (c *conflicts) noteOwnName(r *roster.Record) bool {
+func (c *conflicts) noteOwnNameLocked(r *roster.Record) bool {
 	n := c.node
 	ownName := r.Name == n.name && !r.Observer && !n.settings.Observer
 	if ownName && r.Outranks(cmp.Or(c.highest, n.table.Get(n.key))) {

@@ -94,8 +94,8 @@ func (d *dialer) sendByHome(to *roster.Record, msg []byte) error {
 	n := d.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	conns := d.controlConnsTo(to)
-	if len(conns) == 0 && n.publisher.saysLeaf() {
+	conns := d.controlConnsToLocked(to)
+	if len(conns) == 0 && n.publisher.saysLeafLocked() {
 		return dial.ErrNoHome
 	}
 	if len(conns) == 0 {
@@ -108,11 +108,11 @@ func (d *dialer) sendByHome(to *roster.Record, msg []byte) error {
 	return nil
 }
 
-// controlConnsTo returns the control connections that lead towards an instance, the best first. Node.mu is held.
-func (d *dialer) controlConnsTo(to *roster.Record) []*control.Conn {
+// controlConnsToLocked returns the control connections that lead towards an instance, the best first. Node.mu is held.
+func (d *dialer) controlConnsToLocked(to *roster.Record) []*control.Conn {
 	var conns []*control.Conn
-	if conn := d.node.homeServer.connOf(to.Key); conn != nil {
+	if conn := d.node.homeServer.connOfLocked(to.Key); conn != nil {
 		conns = append(conns, conn)
 	}
-	return append(conns, d.node.presence.controlConnsTo(to.Key)...)
+	return append(conns, d.node.presence.controlConnsToLocked(to.Key)...)
 }

@@ -53,7 +53,7 @@ func (n *Node) Overdue(service string) map[string]error {
 	var late []*roster.Record
 	n.mu.RLock()
 	for r := range n.table.Listed() {
-		if isPast(n.catalog.demand(r, service)) {
+		if isPast(n.catalog.demandLocked(r, service)) {
 			late = append(late, r)
 		}
 	}
@@ -71,7 +71,7 @@ func (n *Node) Overdue(service string) map[string]error {
 // isPast reports whether there is a fetch, and it should have been answered by now.
 func isPast(due time.Time) bool { return !due.IsZero() && !time.Now().Before(due) }
 
-// demandAll is demand for a target of FetchServices. It returns the error of the fetch that is due last.
+// demandAll is demandLocked for a target of FetchServices. It returns the error of the fetch that is due last.
 func (c *catalog) demandAll(target, service string) (last time.Time, missing error) {
 	n := c.node
 	if codec.IsGroup(target) {
@@ -88,7 +88,7 @@ func (c *catalog) demandAll(target, service string) (last time.Time, missing err
 	defer n.mu.RUnlock()
 	for r := range n.table.Listed() {
 		if target == "" || target == r.Name {
-			if due := c.demand(r, service); due.After(last) {
+			if due := c.demandLocked(r, service); due.After(last) {
 				missing, last = notFetchedError(r), due
 			}
 		}
@@ -96,9 +96,9 @@ func (c *catalog) demandAll(target, service string) (last time.Time, missing err
 	return last, missing
 }
 
-// demand fetches the services of r if that is needed to know service, or all services if it is empty. It returns
+// demandLocked fetches the services of r if that is needed to know service, or all services if it is empty. It returns
 // when the fetch is due, or zero if none is needed. r is the current record of its name, and Node.mu is held.
-func (c *catalog) demand(r *roster.Record, service string) (due time.Time) {
+func (c *catalog) demandLocked(r *roster.Record, service string) (due time.Time) {
 	if r.Alive() && c.unfetched(r, service) {
 		return c.fetcher.Update(c.node.ctx, r.Name, r, c.node.table.Live, true)
 	}
@@ -110,8 +110,9 @@ func (c *catalog) unfetched(r *roster.Record, service string) bool {
 	return c.node.settings.FetchOnDemand && r.Behind() && (service == "" || r.Services[service] == "" && r.Filter.MayHave(service))
 }
 
-// follows reports whether a watcher lists r as a provider of service. Lookup then uses the previous copy during a fetch.
-func (c *catalog) follows(r *roster.Record, service string) bool {
+// followsLocked reports whether a watcher lists r as a provider of service.
+// Lookup then uses the previous copy during a fetch. Node.mu is held.
+func (c *catalog) followsLocked(r *roster.Record, service string) bool {
 	for w := range c.watchers {
 		if w.service == service && w.providers[r.Name] == r.Endpoint(service) {
 			return r.Offer(service) != ""

@@ -42,7 +42,7 @@ func (d *dialer) Dial(ctx context.Context, node, service, address string) (net.C
 func (d *dialer) DialWith(ctx context.Context, node, service, address string, o underlay.DialOptions) (net.Conn, error) {
 	n := d.node
 	n.mu.RLock()
-	r := n.find(node)
+	r := n.findLocked(node)
 	n.mu.RUnlock()
 	to, _ := netip.ParseAddrPort(address)
 	if r == nil || !wire.HasOnePort(r.Instance) || to.Addr() != r.Addr.Addr() || to.Port() == dial.Gossip {
@@ -149,11 +149,11 @@ func (d *dialer) closeConns(chosen func(conns.Way) bool) {
 	}
 }
 
-// noteRecord closes the connections to an instance that has moved, and those of a leaf that has failed.
+// noteRecordLocked closes the connections to an instance that has moved, and those of a leaf that has failed.
 // previous is the instance's record before r, or nil. Node.mu is held.
-func (d *dialer) noteRecord(previous, r *roster.Record) {
+func (d *dialer) noteRecordLocked(previous, r *roster.Record) {
 	n := d.node
-	if r.Key == n.key || r.Observer || n.isReplaced(r) {
+	if r.Key == n.key || r.Observer || n.isReplacedLocked(r) {
 		// Connections are tracked by the name of a peer, and this instance stands for none.
 		return
 	}
@@ -165,12 +165,12 @@ func (d *dialer) noteRecord(previous, r *roster.Record) {
 	switch {
 	case previous == nil:
 		// A new instance has no connections yet.
-	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.publisher.saysLeaf()): // members go by a leaf's HomeList
+	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.publisher.saysLeafLocked()): // members go by a leaf's HomeList
 		d.closeConns(func(way conns.Way) bool {
 			return way.Peer == r.Name && way.LeavesSite() && (!r.Leaf || way.Home == "") || way.Home == r.Name
 		})
-		n.presence.hangUpOn(r.Name)
-	case r.Leaf && previous.Alive() && r.Status == roster.Failed && !n.homes.isHomeless():
+		n.presence.hangUpOnLocked(r.Name)
+	case r.Leaf && previous.Alive() && r.Status == roster.Failed && !n.homes.isHomelessLocked():
 		// A leaf without a home skips this, since it lists all others as failed.
 		d.closeConns(func(way conns.Way) bool { return way.Peer == r.Name && !way.Watched })
 	}

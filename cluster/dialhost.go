@@ -32,7 +32,7 @@ func (h dialHost) CloseConns(chosen func(conns.Way) bool) { h.n.dialer.closeConn
 func (h dialHost) SendToLeaf(leaf *roster.Record, msg []byte) bool {
 	h.n.mu.RLock()
 	defer h.n.mu.RUnlock()
-	conns := h.n.dialer.controlConnsTo(leaf)
+	conns := h.n.dialer.controlConnsToLocked(leaf)
 	for _, conn := range conns {
 		conn.Send(wire.FrameMsg, wire.Addressed(leaf.Key, msg))
 	}

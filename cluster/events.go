@@ -96,8 +96,8 @@ func (v *view) subscribe() (_ *subscription, unsubscribe func()) {
 	}
 }
 
-// emit logs an event and queues it for every subscriber. Node.mu is held.
-func (v *view) emit(kind EventType, r *roster.Record) {
+// emitLocked logs an event and queues it for every subscriber. Node.mu is held.
+func (v *view) emitLocked(kind EventType, r *roster.Record) {
 	n := v.node
 	if n.ended.Load() {
 		return

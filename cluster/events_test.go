@@ -56,7 +56,7 @@ func TestEventsLag(t *testing.T) {
 		const more = 300
 		n.mu.Lock()
 		for i := range eventQueue + more {
-			n.view.emit(EventUpdated, testRecord(fmt.Sprint(i), 1, 1, Alive))
+			n.view.emitLocked(EventUpdated, testRecord(fmt.Sprint(i), 1, 1, Alive))
 		}
 		n.mu.Unlock()
 		_ = n.Close() // what is queued is still delivered
@@ -88,7 +88,7 @@ func TestEventQueue(t *testing.T) {
 	sent, read, lost := 0, 0, 0
 	for round := range 20 {
 		for range 100 + 137*round {
-			n.view.emit(EventConflict, &roster.Record{Metadata: codec.Metadata{Epoch: uint64(sent)}})
+			n.view.emitLocked(EventConflict, &roster.Record{Metadata: codec.Metadata{Epoch: uint64(sent)}})
 			sent++
 		}
 		for range 61 * round {

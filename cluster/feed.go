@@ -72,9 +72,9 @@ func twinOf(bucket int) int { return (bucket + wire.Buckets/2) % wire.Buckets }
 // isFed reports whether a record is part of the member list that a home and the leaf key compare.
 func isFed(r *roster.Record, key string) bool { return !r.Observer && !r.Forgotten && r.Key != key }
 
-// bucketSums returns the digests of that list. Goodbyes do not count, since nodes forget them at different times.
+// bucketSumsLocked returns the digests of that list. Goodbyes do not count, since nodes forget them at different times.
 // Node.mu is held.
-func bucketSums(table *roster.Table, key string) (sums [wire.Buckets]wire.Sum) {
+func bucketSumsLocked(table *roster.Table, key string) (sums [wire.Buckets]wire.Sum) {
 	for r := range table.All() {
 		if isFed(r, key) && r.Status != roster.Left {
 			sum := &sums[bucketOf(r)]
@@ -104,7 +104,7 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 		c.listed = wire.Listed(0)
 		return
 	}
-	sums := bucketSums(n.table, c.record.Key)
+	sums := bucketSumsLocked(n.table, c.record.Key)
 	failed := make(map[uint64]bool)
 	for _, instance := range follow.Failed {
 		failed[instance] = true
@@ -143,19 +143,19 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 	}
 	c.held = absent
 	if len(absent) <= crowd {
-		c.release()
+		c.releaseLocked()
 		return
 	}
 	n.spawn(func() {
 		await.Sleep(n.ctx, holdBeats*n.timing.beat())
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		c.release()
+		c.releaseLocked()
 	})
 }
 
-// release ends the wait of the held news. Node.mu is held.
-func (c *client) release() {
+// releaseLocked ends the wait of the held news. Node.mu is held.
+func (c *client) releaseLocked() {
 	for key, believed := range c.held {
 		c.pending[key] = believed
 	}
@@ -163,8 +163,8 @@ func (c *client) release() {
 	c.conn.Wake()
 }
 
-// tell follows each change of the table. previous is the instance's record before r, or nil. Node.mu is held.
-func (hs *homeServer) tell(previous, r *roster.Record) {
+// tellLocked follows each change of the table. previous is the instance's record before r, or nil. Node.mu is held.
+func (hs *homeServer) tellLocked(previous, r *roster.Record) {
 	if len(hs.leaves) == 0 || r.Observer {
 		return
 	}
@@ -194,8 +194,8 @@ func (hs *homeServer) tell(previous, r *roster.Record) {
 	}
 }
 
-// tellWatchers follows a change of a leaf. Node.mu is held.
-func (hs *homeServer) tellWatchers(key string) {
+// tellWatchersLocked follows a change of a leaf. Node.mu is held.
+func (hs *homeServer) tellWatchersLocked(key string) {
 	for _, c := range hs.watchers {
 		// A watcher that has not asked for the list yet gets the change with it.
 		if c.pending != nil {
@@ -214,9 +214,9 @@ func (hs *homeServer) appendEntries(b []byte, c *client) []byte {
 			return b
 		}
 		delete(c.pending, key)
-		entry, isNews := hs.entryForWatcher(key), true
+		entry, isNews := hs.entryForWatcherLocked(key), true
 		if c.record.Leaf {
-			entry, isNews = hs.entryForLeaf(key, believed)
+			entry, isNews = hs.entryForLeafLocked(key, believed)
 		}
 		// A change may have been undone while it waited.
 		if isNews {
@@ -232,8 +232,8 @@ func (hs *homeServer) appendEntries(b []byte, c *client) []byte {
 	return b
 }
 
-// entryForLeaf returns what a leaf lacks about an instance, if anything. Node.mu is held.
-func (hs *homeServer) entryForLeaf(key string, believed told) (_ wire.Entry, isNews bool) {
+// entryForLeafLocked returns what a leaf lacks about an instance, if anything. Node.mu is held.
+func (hs *homeServer) entryForLeafLocked(key string, believed told) (_ wire.Entry, isNews bool) {
 	r := hs.node.table.Get(key)
 	if r == nil { // a newer instance has replaced it
 		return wire.Entry{Key: key}, believed.alive
@@ -246,8 +246,8 @@ func (hs *homeServer) entryForLeaf(key string, believed told) (_ wire.Entry, isN
 	return entry, believed != toldOf(r)
 }
 
-// entryForWatcher returns the whole state of a present or former leaf. Node.mu is held.
-func (hs *homeServer) entryForWatcher(key string) wire.Entry {
+// entryForWatcherLocked returns the whole state of a present or former leaf. Node.mu is held.
+func (hs *homeServer) entryForWatcherLocked(key string) wire.Entry {
 	n := hs.node
 	r := n.table.Get(key)
 	leaf := hs.leaves[key]

@@ -41,7 +41,7 @@ func (n *Node) goodbyeTime() time.Duration {
 func (p *publisher) sayGoodbye(ctx context.Context) bool {
 	n := p.node
 	n.mu.Lock()
-	if err := p.set(func(md *codec.Metadata) { md.Leaving = true }); err != nil {
+	if err := p.setLocked(func(md *codec.Metadata) { md.Leaving = true }); err != nil {
 		n.log.Error("cannot sign the goodbye; the members will list this node as failed", "err", err)
 	}
 	n.mu.Unlock()
@@ -89,21 +89,21 @@ func (n *Node) applyGoodbye(key string) {
 		n.count(&n.stats.Rejected.Unsigned)
 	case r == nil:
 		// The goodbye may have overtaken the alive message, which is then rejected.
-		n.noteGoodbye(key)
+		n.noteGoodbyeLocked(key)
 	case r.Status != roster.Left:
-		n.noteGoodbye(key)
-		n.store(r.With(roster.Left))
+		n.noteGoodbyeLocked(key)
+		n.storeLocked(r.With(roster.Left))
 	}
 }
 
-// noteGoodbye is called when an instance leaves, before its record changes. n.mu is held.
-func (n *Node) noteGoodbye(key string) {
+// noteGoodbyeLocked is called when an instance leaves, before its record changes. n.mu is held.
+func (n *Node) noteGoodbyeLocked(key string) {
 	if !n.table.NoteGoodbye(key) {
 		// The goodbye is a repeat, or the instance was not listed as alive.
 		return
 	}
 	r := n.table.Get(key)
-	n.liveness.stop(r)
+	n.liveness.stopLocked(r)
 	if winner := n.table.Current(r.Name); !r.Observer && r.Name != n.name && winner.Addr != r.Addr {
 		n.quiet.Line("conflict "+r.Name, slog.LevelWarn, "two nodes ran under the same name, and the older one has stopped; give each node its own name",
 			"peer", r.Name, "addr", winner.Addr.String(), "stopped", r.Addr.String())

@@ -42,7 +42,7 @@ func (n *Node) Enter(group string) error {
 		case !allowed:
 			return ErrMayNotEnter
 		}
-		return n.publisher.offer(GroupService+name, fmt.Sprint(":", n.transport.Advertise.Port()))
+		return n.publisher.offerLocked(GroupService+name, fmt.Sprint(":", n.transport.Advertise.Port()))
 	})
 }
 
@@ -54,7 +54,7 @@ func (n *Node) Exit(group string) error {
 		if err != nil {
 			return err
 		}
-		return n.publisher.retract(GroupService + name)
+		return n.publisher.retractLocked(GroupService + name)
 	})
 }
 
@@ -78,7 +78,7 @@ func (n *Node) InGroup(group string) bool {
 // It is for Parley's own packages. Use [Node.GroupMembers], which applies the policy.
 func (n *Node) MayEnter(node, group string) bool {
 	n.mu.RLock()
-	r := n.find(node)
+	r := n.findLocked(node)
 	n.mu.RUnlock()
 	return r != nil && n.mayEnter(r, group)
 }
@@ -149,8 +149,8 @@ func (n *Node) emptyGroupError(group string) error {
 	e := &LookupError{Node: group, Similar: n.similarTargets(group), Err: ErrEmptyGroup}
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	e.NoHome = n.homes.isHomeless()
-	e.Refusal = n.refusalIfAlone()
+	e.NoHome = n.homes.isHomelessLocked()
+	e.Refusal = n.refusalIfAloneLocked()
 	return e
 }
 

@@ -40,17 +40,17 @@ func (d *dialer) hasHeard(r *roster.Record, within time.Duration) bool {
 	return false
 }
 
-// failUnheard lists an instance that has lost the word of homes as failed, unless it shows life by itself.
+// failUnheardLocked lists an instance that has lost the word of homes as failed, unless it shows life by itself.
 // Node.mu is held.
-func (pr *presence) failUnheard(key string) {
+func (pr *presence) failUnheardLocked(key string) {
 	n := pr.node
 	r := n.table.Get(key)
-	cutOff := n.publisher.saysLeaf() && !n.homes.isOnline()
+	cutOff := n.publisher.saysLeafLocked() && !n.homes.isOnlineLocked()
 	switch {
-	case !r.Alive() || !pr.isVouchedFor(r) || pr.listening[key] != nil:
+	case !r.Alive() || !pr.isVouchedForLocked(r) || pr.listening[key] != nil:
 		// It is gone already, memberlist judges it by now, or listenFor does.
 	case r.Observer || !r.Leaf && !cutOff: // a home has made its own checks of that member
-		n.store(r.With(roster.Failed))
+		n.storeLocked(r.With(roster.Failed))
 	default:
 		// A leaf may still have direct connections. So may a member, if it is this node that has lost its homes.
 		ctx, stop := context.WithCancel(n.ctx)
@@ -59,15 +59,15 @@ func (pr *presence) failUnheard(key string) {
 	}
 }
 
-// stopListening hands an instance back to the word of homes. Node.mu is held.
-func (pr *presence) stopListening(key string) {
+// stopListeningLocked hands an instance back to the word of homes. Node.mu is held.
+func (pr *presence) stopListeningLocked(key string) {
 	if stop := pr.listening[key]; stop != nil {
 		stop()
 		delete(pr.listening, key)
 	}
 }
 
-// listenFor judges r by its own signs of life, until stopListening. While homes answer, the first verdict waits for
+// listenFor judges r by its own signs of life, until stopListeningLocked. While homes answer, the first verdict waits for
 // no dial and counts no bytes from before their word ended. So a crash is noticed no later.
 func (pr *presence) listenFor(ctx context.Context, r *roster.Record, cutOff bool) {
 	n := pr.node
@@ -96,21 +96,21 @@ func (pr *presence) applySigns(ctx context.Context, key string, alive, heardLate
 	defer n.mu.Unlock()
 	switch r := n.table.Get(key); {
 	case ctx.Err() != nil:
-		// stopListening was called while the signs were gathered.
-	case r == nil || r.Status == roster.Left || r.CertificateErr != nil || !pr.isVouchedFor(r) || pr.hasVoucher(key):
+		// stopListeningLocked was called while the signs were gathered.
+	case r == nil || r.Status == roster.Left || r.CertificateErr != nil || !pr.isVouchedForLocked(r) || pr.hasVoucherLocked(key):
 		// The instance is gone for good, or memberlist or a home judges it again.
-		pr.stopListening(key)
-	case alive && !n.isReplaced(r):
+		pr.stopListeningLocked(key)
+	case alive && !n.isReplacedLocked(r):
 		if !r.Alive() {
-			n.apply(r.With(roster.Alive))
+			n.applyLocked(r.With(roster.Alive))
 		}
 	default:
 		if r.Alive() {
-			n.store(r.With(roster.Failed))
+			n.storeLocked(r.With(roster.Failed))
 		}
-		if !r.Leaf || !n.homes.isHomeless() || len(n.dialer.Candidates(r)) == 0 && !heardLately {
+		if !r.Leaf || !n.homes.isHomelessLocked() || len(n.dialer.Candidates(r)) == 0 && !heardLately {
 			// A home will tell of its return, or this node has no way to notice one.
-			pr.stopListening(key)
+			pr.stopListeningLocked(key)
 		}
 	}
 	return pace.Jitter(max(n.timing.beat(), time.Duration(len(pr.listening))*neighbourPause))

@@ -41,25 +41,25 @@ func (h *homes) connect(ctx context.Context, addr netip.AddrPort, connected func
 	defer n.inbox.sendState(hc.conn) // last, and without the lock
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !n.publisher.saysLeaf() || !n.spawn(func() { h.runConn(hc) }) {
+	if !n.publisher.saysLeafLocked() || !n.spawn(func() { h.runConn(hc) }) {
 		hc.conn.Close()
 		return nil, errors.New("this node has ceased to be a leaf")
 	}
-	h.notePlace(hc)
+	h.notePlaceLocked(hc)
 	// The new connection replaces an earlier one to that home. In a full list it replaces the oldest.
 	for _, old := range slices.Clone(h.conns) {
 		if old.name == hc.name || len(h.conns) >= wire.MaxHomes {
-			h.dropConn(old)
+			h.dropConnLocked(old)
 		}
 	}
 	h.conns = append(h.conns, hc)
-	n.presence.addConn(hc)
-	h.sendRecordTo(hc)
-	if !h.updateHomeList(keepLostHomes) {
+	n.presence.addConnLocked(hc)
+	h.sendRecordToLocked(hc)
+	if !h.updateHomeListLocked(keepLostHomes) {
 		// The leaf has returned to a home that its list still names. The home needs the list on each connection.
 		hc.conn.Send(wire.FrameHomeList, n.table.Get(n.key).HomeList.Append(nil))
 	}
-	hc.conn.Send(wire.FrameFollow, n.presence.follow(hc).Append(nil))
+	hc.conn.Send(wire.FrameFollow, n.presence.followLocked(hc).Append(nil))
 	return hc, nil
 }
 
@@ -72,11 +72,11 @@ func (h *homes) noteKey(id string) {
 	}
 }
 
-// notePlace finds out whether a new connection shows that the leaf or its router has another address. It then closes the
-// connections from the old one. Node.mu is held.
+// notePlaceLocked finds out whether a new connection shows that the leaf or its router has another address.
+// It then closes the connections from the old one. Node.mu is held.
 //
 // Homes may see a leaf at different addresses for good, so a new home says something only while no other answers.
-func (h *homes) notePlace(hc *homeConn) {
+func (h *homes) notePlaceLocked(hc *homeConn) {
 	before, known := h.places[hc.name]
 	mayRemain := func(old place) bool { // the dialer may take either family to a home
 		return old.isLike(hc.place) || old.local.Is4() != hc.place.local.Is4() && h.node.reachability.isOfHost(old.local)
@@ -86,7 +86,7 @@ func (h *homes) notePlace(hc *homeConn) {
 	case known:
 		// This home has seen the leaf before, so the two places can be compared.
 		moved = !mayRemain(before)
-	case !h.isOnline() && len(h.places) > 0:
+	case !h.isOnlineLocked() && len(h.places) > 0:
 		moved = !slices.ContainsFunc(slices.Collect(maps.Values(h.places)), mayRemain)
 	}
 	if moved || len(h.places) > homePool {
@@ -98,12 +98,12 @@ func (h *homes) notePlace(hc *homeConn) {
 	}
 	for _, old := range slices.Clone(h.conns) {
 		if !old.place.isLike(hc.place) {
-			h.dropConn(old)
+			h.dropConnLocked(old)
 		}
 	}
 	h.node.log.Info("this leaf has another address; its connections are made anew", "local", hc.place.local, "seen_as", hc.place.seenAs)
 	h.node.dialer.AnnounceMove()
-	h.node.reachability.noteMove()
+	h.node.reachability.noteMoveLocked()
 }
 
 // runConn serves a control connection until it ends.
@@ -119,7 +119,7 @@ func (h *homes) runConn(hc *homeConn) {
 		// This node has dropped the connection itself, as for a newer one.
 		return
 	}
-	h.dropConn(hc)
+	h.dropConnLocked(hc)
 	if n.stopping() {
 		return
 	}
@@ -131,19 +131,19 @@ func (h *homes) runConn(hc *homeConn) {
 		n.memberLog.Line("homes", slog.LevelWarn, "this leaf has lost its last home; retrying", "peer", hc.name, "err", err)
 	} else {
 		n.log.Debug("a home is lost", "peer", hc.name, "err", err)
-		h.updateHomeList(keepLostHomes)
+		h.updateHomeListLocked(keepLostHomes)
 	}
 }
 
-// dropConn closes and forgets a control connection. Node.mu is held.
-func (h *homes) dropConn(hc *homeConn) {
+// dropConnLocked closes and forgets a control connection. Node.mu is held.
+func (h *homes) dropConnLocked(hc *homeConn) {
 	h.conns = slices.DeleteFunc(h.conns, func(other *homeConn) bool { return other == hc })
 	if hc.listed {
 		// If no other home is left, the next one is told what this one held alive.
 		h.lastWord = hc.vouches
 		h.beEagerLocked()
 	}
-	h.node.presence.dropConn(hc)
+	h.node.presence.dropConnLocked(hc)
 	h.node.presence.noteChange()
 	h.checkLocked() // the cause may have hit the others too
 	h.wake()
@@ -155,9 +155,9 @@ const (
 	dropLostHomes = false
 )
 
-// updateHomeList signs and sends a new HomeList if the homes or the certificate have changed or the leaf has moved, and
-// reports whether it has. Node.mu is held.
-func (h *homes) updateHomeList(withLost bool) bool {
+// updateHomeListLocked signs and sends a new HomeList if the homes or the certificate have changed or the leaf has
+// moved, and reports whether it has. Node.mu is held.
+func (h *homes) updateHomeListLocked(withLost bool) bool {
 	n := h.node
 	own := *n.table.Get(n.key)
 	var names []string
@@ -170,11 +170,11 @@ func (h *homes) updateHomeList(withLost bool) bool {
 		}
 	}
 	slices.Sort(names)
-	unchanged := own.HomeList.Moves == uint32(n.reachability.moveCount()) && slices.Equal(names, own.HomeList.Homes) && bytes.Equal(h.signer, n.publisher.signedWith())
+	unchanged := own.HomeList.Moves == uint32(n.reachability.moveCountLocked()) && slices.Equal(names, own.HomeList.Homes) && bytes.Equal(h.signer, n.publisher.signedWithLocked())
 	if unchanged || !own.Leaf || len(names) == 0 {
 		return false
 	}
-	list := wire.HomeList{Number: uint64(time.Now().UnixMilli()), Moves: uint32(n.reachability.moveCount()), Homes: names}
+	list := wire.HomeList{Number: uint64(time.Now().UnixMilli()), Moves: uint32(n.reachability.moveCountLocked()), Homes: names}
 	list.Number = max(list.Number, own.HomeList.Number+1)
 	var err error
 	if list.Seal, err = n.publisher.newSeal(purposeHomeList, []byte(n.key), list.Signed()); err != nil {
@@ -182,8 +182,8 @@ func (h *homes) updateHomeList(withLost bool) bool {
 		return false
 	}
 	own.HomeList = list
-	h.signer = n.publisher.signedWith()
-	n.store(&own)
+	h.signer = n.publisher.signedWithLocked()
+	n.storeLocked(&own)
 	for _, hc := range h.conns {
 		hc.conn.Send(wire.FrameHomeList, list.Append(nil))
 	}
@@ -195,13 +195,13 @@ func (h *homes) sendRecord() {
 	h.node.mu.Lock()
 	defer h.node.mu.Unlock()
 	for _, hc := range h.conns {
-		h.sendRecordTo(hc)
+		h.sendRecordToLocked(hc)
 	}
-	h.updateHomeList(keepLostHomes)
+	h.updateHomeListLocked(keepLostHomes)
 }
 
-// sendRecordTo does nothing if the home has the record. Node.mu is held.
-func (h *homes) sendRecordTo(hc *homeConn) {
+// sendRecordToLocked does nothing if the home has the record. Node.mu is held.
+func (h *homes) sendRecordToLocked(hc *homeConn) {
 	if raw := h.node.table.Get(h.node.key).Raw; !bytes.Equal(raw, hc.record) {
 		hc.record = raw
 		hc.conn.Check()

@@ -88,14 +88,14 @@ func (h *homes) wake() { trySend(h.wakeKeep, struct{}{}) }
 // roundTrip returns the round trip to the latest home.
 func (h *homes) roundTrip() time.Duration { return time.Duration(h.latestTrip.Load()) }
 
-// all returns the connections to homes. Node.mu is held.
-func (h *homes) all() []*homeConn { return slices.Clone(h.conns) }
+// allLocked returns the connections to homes. Node.mu is held.
+func (h *homes) allLocked() []*homeConn { return slices.Clone(h.conns) }
 
-// count returns the number of connections to homes. Node.mu is held.
-func (h *homes) count() int { return len(h.conns) }
+// countLocked returns the number of connections to homes. Node.mu is held.
+func (h *homes) countLocked() int { return len(h.conns) }
 
-// names returns the sorted names of the homes that this leaf is connected to. Node.mu is held.
-func (h *homes) names() (names []string) {
+// namesLocked returns the sorted names of the homes that this leaf is connected to. Node.mu is held.
+func (h *homes) namesLocked() (names []string) {
 	for _, hc := range h.conns {
 		names = append(names, hc.name)
 	}
@@ -103,31 +103,32 @@ func (h *homes) names() (names []string) {
 	return names
 }
 
-// isAdmitted reports whether a home has taken this node since it became a leaf. Node.mu is held.
-func (h *homes) isAdmitted() bool { return h.admitted }
+// isAdmittedLocked reports whether a home has taken this node since it became a leaf. Node.mu is held.
+func (h *homes) isAdmittedLocked() bool { return h.admitted }
 
-// wasLastAlive reports whether an instance was alive when the last home was lost. Node.mu is held.
-func (h *homes) wasLastAlive(key string) bool { return h.lastWord[key] }
+// wasLastAliveLocked reports whether an instance was alive when the last home was lost. Node.mu is held.
+func (h *homes) wasLastAliveLocked(key string) bool { return h.lastWord[key] }
 
-// noteListed follows the whole list of a home. Node.mu is held.
-func (h *homes) noteListed() {
+// noteListedLocked follows the whole list of a home. Node.mu is held.
+func (h *homes) noteListedLocked() {
 	h.lastWord = nil
-	if h.node.publisher.saysLeaf() && !h.admitted {
+	if h.node.publisher.saysLeafLocked() && !h.admitted {
 		h.admitted = true
-		h.node.reachability.noteAdmitted()
+		h.node.reachability.noteAdmittedLocked()
 	}
 	h.restEnded.Notify() // rejoin may have found this home at a seed
 	h.wake()
 }
 
-// reset forgets the connections to homes when this node becomes a leaf or a member. The caller closes them. Node.mu is held.
-func (h *homes) reset() {
+// resetLocked forgets the connections to homes when this node becomes a leaf or a member. The caller closes them.
+// Node.mu is held.
+func (h *homes) resetLocked() {
 	h.admitted = false
 	h.conns = nil
 }
 
-// forgetTrials makes every member worth an attempt again. Node.mu is held.
-func (h *homes) forgetTrials() { clear(h.tried) }
+// forgetTrialsLocked makes every member worth an attempt again. Node.mu is held.
+func (h *homes) forgetTrialsLocked() { clear(h.tried) }
 
 // ageOf returns how far t is from now, by the clock that favours it: this node's or, at a leaf, that of a home.
 func (h *homes) ageOf(t time.Time) time.Duration {
@@ -255,13 +256,13 @@ func (h *homes) areLacking() bool {
 	n := h.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !n.publisher.saysLeaf() || !h.admitted {
+	if !n.publisher.saysLeafLocked() || !h.admitted {
 		return false
 	}
-	if h.network == networkBack && h.isOnline() {
+	if h.network == networkBack && h.isOnlineLocked() {
 		h.network = networkUp
 	}
-	kept := slices.DeleteFunc(slices.Clone(h.conns), func(hc *homeConn) bool { return !h.isGood(hc) || !hc.listed })
+	kept := slices.DeleteFunc(slices.Clone(h.conns), func(hc *homeConn) bool { return !h.isGoodLocked(hc) || !hc.listed })
 	if len(kept) < h.wanted() {
 		return true
 	}
@@ -277,22 +278,22 @@ func (h *homes) areLacking() bool {
 	return late
 }
 
-// isGood reports whether the leaf is content with a home. Node.mu is held.
-func (h *homes) isGood(hc *homeConn) bool {
+// isGoodLocked reports whether the leaf is content with a home. Node.mu is held.
+func (h *homes) isGoodLocked(hc *homeConn) bool {
 	home := h.node.table.Current(hc.name)
 	return !hc.temporary && !hc.conn.IsLate() && (home == nil || home.Status != roster.Left)
 }
 
-// isOnline reports whether some home answers. n.mu is held.
-func (h *homes) isOnline() bool {
+// isOnlineLocked reports whether some home answers. n.mu is held.
+func (h *homes) isOnlineLocked() bool {
 	return slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return !hc.conn.IsLate() })
 }
 
-// missing returns how many further attempts the leaf should make now. Node.mu is held.
-func (h *homes) missing() (missing int, underWay bool) {
+// missingLocked returns how many further attempts the leaf should make now. Node.mu is held.
+func (h *homes) missingLocked() (missing int, underWay bool) {
 	missing = h.wanted()
 	for _, hc := range h.conns {
-		if h.isGood(hc) {
+		if h.isGoodLocked(hc) {
 			missing--
 		}
 	}
@@ -311,13 +312,13 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 	n := h.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	online := h.isOnline()
+	online := h.isOnlineLocked()
 	maps.DeleteFunc(h.tried, func(name string, _ *trial) bool { return n.table.Current(name) == nil })
-	missing, underWay := h.missing()
+	missing, underWay := h.missingLocked()
 	if online {
 		h.round = 0
 	} else { // silence earns no pause then, so the members take turns
-		slices.SortStableFunc(candidates, func(a, b *roster.Record) int { return h.unansweredAt(a).Compare(h.unansweredAt(b)) })
+		slices.SortStableFunc(candidates, func(a, b *roster.Record) int { return h.unansweredAtLocked(a).Compare(h.unansweredAtLocked(b)) })
 	}
 
 	// Without any home, the network is the likely cause. But both homes may have gone, so others get some rounds.
@@ -328,7 +329,7 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 	})
 	started := false
 	for _, r := range candidates {
-		t := h.trialOf(r)
+		t := h.trialOfLocked(r)
 		connected := slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return hc.name == r.Name && !hc.conn.IsLate() })
 		if missing <= 0 || connected || t.isUnderWay() || time.Now().Before(t.next) {
 			continue
@@ -356,12 +357,13 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 			hc.temporary = false
 		}
 	}
-	h.updateHomeList(dropLostHomes)
+	h.updateHomeListLocked(dropLostHomes)
 	return false
 }
 
-// trialOf returns the attempts at a member. Its earlier failures do not count once it has restarted, moved or come back.
-func (h *homes) trialOf(r *roster.Record) *trial {
+// trialOfLocked returns the attempts at a member.
+// Its earlier failures do not count once it has restarted, moved or come back. Node.mu is held.
+func (h *homes) trialOfLocked(r *roster.Record) *trial {
 	t := cmp.Or(h.tried[r.Name], &trial{member: r})
 	if r.Key != t.member.Key || !slices.Equal(r.Addrs(), t.member.Addrs()) || r.Alive() && !t.member.Alive() {
 		t.next = time.Time{}
@@ -371,8 +373,8 @@ func (h *homes) trialOf(r *roster.Record) *trial {
 	return t
 }
 
-// unansweredAt returns when the latest attempt at a member began, if that has had no answer. Node.mu is held.
-func (h *homes) unansweredAt(r *roster.Record) time.Time {
+// unansweredAtLocked returns when the latest attempt at a member began, if that has had no answer. Node.mu is held.
+func (h *homes) unansweredAtLocked(r *roster.Record) time.Time {
 	if t := h.tried[r.Name]; t != nil {
 		return t.begun
 	}
@@ -430,7 +432,7 @@ func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, online 
 		return
 	}
 	answered := connected || sockerr.Refused(err)
-	isOnline := h.isOnline()
+	isOnline := h.isOnlineLocked()
 	online = online && isOnline // else the silence may have been that of the network
 	if answered {
 		t.begun = time.Time{}
@@ -450,9 +452,9 @@ func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, online 
 	}
 }
 
-// latestFailure returns the error of the latest attempt at some member, or nil. One that has connected says most.
+// latestFailureLocked returns the error of the latest attempt at some member, or nil. One that has connected says most.
 // Node.mu is held.
-func (h *homes) latestFailure() (err error) {
+func (h *homes) latestFailureLocked() (err error) {
 	for _, name := range slices.Sorted(maps.Keys(h.tried)) {
 		if t := h.tried[name]; t.err != nil && (err == nil || t.connected) {
 			err = fmt.Errorf("%s: %w", name, t.err)
@@ -461,5 +463,7 @@ func (h *homes) latestFailure() (err error) {
 	return err
 }
 
-// isHomeless reports whether this node is a leaf that hears of no other node. Node.mu is held.
-func (h *homes) isHomeless() bool { return h.node.publisher.saysLeaf() && len(h.conns) == 0 }
+// isHomelessLocked reports whether this node is a leaf that hears of no other node. Node.mu is held.
+func (h *homes) isHomelessLocked() bool {
+	return h.node.publisher.saysLeafLocked() && len(h.conns) == 0
+}

@@ -62,25 +62,25 @@ func newHomeServer(n *Node) *homeServer {
 	}
 }
 
-// count returns the number of leaves that this node is a home to. Node.mu is held.
-func (hs *homeServer) count() int { return len(hs.leaves) }
+// countLocked returns the number of leaves that this node is a home to. Node.mu is held.
+func (hs *homeServer) countLocked() int { return len(hs.leaves) }
 
-// vouchesFor reports whether a leaf has named this node as a home. Node.mu is held.
-func (hs *homeServer) vouchesFor(key string) bool {
+// vouchesForLocked reports whether a leaf has named this node as a home. Node.mu is held.
+func (hs *homeServer) vouchesForLocked(key string) bool {
 	leaf := hs.leaves[key]
 	return leaf != nil && leaf.vouched
 }
 
-// connOf returns the connection of a leaf, or nil. Node.mu is held.
-func (hs *homeServer) connOf(key string) *control.Conn {
+// connOfLocked returns the connection of a leaf, or nil. Node.mu is held.
+func (hs *homeServer) connOfLocked(key string) *control.Conn {
 	if leaf := hs.leaves[key]; leaf != nil {
 		return leaf.conn
 	}
 	return nil
 }
 
-// beatOf returns the time between the beats of a leaf, or 0. Node.mu is held.
-func (hs *homeServer) beatOf(key string) time.Duration {
+// beatOfLocked returns the time between the beats of a leaf, or 0. Node.mu is held.
+func (hs *homeServer) beatOfLocked(key string) time.Duration {
 	if leaf := hs.leaves[key]; leaf != nil {
 		return leaf.beat
 	}
@@ -220,12 +220,12 @@ func (hs *homeServer) admitClient(c *client) *wire.Refusal {
 	}
 	earlier := all[r.Key]
 	switch {
-	case n.stopping() || n.publisher.saysLeaf():
+	case n.stopping() || n.publisher.saysLeafLocked():
 		// This node has begun to stop, or has become a leaf, since checkOwnRole.
 		return forNow("it is leaving")
 	case n.table.HasLeft(r.Key):
 		return forNow(errDeparted.Error())
-	case r.Leaf && n.table.Get(r.Key) == nil && n.isStale(r):
+	case r.Leaf && n.table.Get(r.Key) == nil && n.isStaleLocked(r):
 		// A replaced instance, or a new one whose clock went back; see refuseHello.
 		return forNow(errStale.Error())
 	case earlier != nil:
@@ -313,12 +313,12 @@ func (hs *homeServer) becomeHome() error {
 	n := hs.node
 	n.mu.Lock()
 	hs.lastLeft = time.Now() // keeps retireAsHome away
-	was := n.publisher.saysHome()
+	was := n.publisher.saysHomeLocked()
 	n.mu.Unlock()
 	if was {
 		return nil
 	}
-	err := n.publisher.update("become a home", func() error { return n.publisher.fit(func(md *codec.Metadata) { md.Home = !md.Leaf }) })
+	err := n.publisher.update("become a home", func() error { return n.publisher.fitLocked(func(md *codec.Metadata) { md.Home = !md.Leaf }) })
 	if err == nil {
 		n.publisher.announceRecord()
 	}
@@ -329,10 +329,10 @@ func (hs *homeServer) becomeHome() error {
 func (hs *homeServer) retireAsHome() {
 	n := hs.node
 	_ = n.publisher.update("cease to be a home", func() error { // after an error it stays one
-		if !n.publisher.saysHome() || len(hs.leaves) > 0 || time.Since(hs.lastLeft) < homeLinger {
+		if !n.publisher.saysHomeLocked() || len(hs.leaves) > 0 || time.Since(hs.lastLeft) < homeLinger {
 			return nil
 		}
-		return n.publisher.set(func(md *codec.Metadata) { md.Home = false })
+		return n.publisher.setLocked(func(md *codec.Metadata) { md.Home = false })
 	})
 }
 
@@ -348,13 +348,13 @@ func (hs *homeServer) dropClient(c *client) {
 	case hs.leaves[key]:
 		delete(hs.leaves, key)
 		hs.lastLeft = time.Now()
-		hs.tellWatchers(key)
-		n.presence.failUnlessVouched(key)
+		hs.tellWatchersLocked(key)
+		n.presence.failUnlessVouchedLocked(key)
 	}
 }
 
-// dropAll closes the connections to this node. Node.mu is held.
-func (hs *homeServer) dropAll() {
+// dropAllLocked closes the connections to this node. Node.mu is held.
+func (hs *homeServer) dropAllLocked() {
 	for _, all := range []map[string]*client{hs.leaves, hs.watchers} {
 		for _, c := range all {
 			c.conn.Close()
@@ -424,8 +424,8 @@ func (hs *homeServer) takeRecord(c *client, raw []byte) error {
 	c.latest = r
 	// Before the leaf has named this node as a home, the record waits for takeHomeList.
 	if c.vouched {
-		n.presence.vouch(r)
-		hs.tellWatchers(r.Key)
+		n.presence.vouchLocked(r)
+		hs.tellWatchersLocked(r.Key)
 	}
 	if r.Leaving { // so the leaf learns that it was heard
 		return errHangUp
@@ -447,9 +447,9 @@ func (hs *homeServer) takeHomeList(c *client, body []byte) error {
 	defer n.mu.Unlock()
 	r := cmp.Or(c.latest, c.record)
 	c.vouched = true
-	n.presence.vouch(r.WithHomeList(list))
-	n.presence.applyHomeList(r.Key, list)
-	hs.tellWatchers(r.Key)
+	n.presence.vouchLocked(r.WithHomeList(list))
+	n.presence.applyHomeListLocked(r.Key, list)
+	hs.tellWatchersLocked(r.Key)
 	return nil
 }
 

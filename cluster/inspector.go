@@ -107,10 +107,10 @@ func (d *dialer) WhyHomeless() error {
 	n := d.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	if !n.homes.isHomeless() {
+	if !n.homes.isHomelessLocked() {
 		return nil
 	}
-	return n.homes.latestFailure()
+	return n.homes.latestFailureLocked()
 }
 
 // Away implements underlay.Inspector.

@@ -38,7 +38,7 @@ func (k *Keyring) useFallback(dataDir string, log *slog.Logger) {
 		return
 	}
 	k.fallback.path = path
-	if err := k.readFallback(); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := k.readFallbackLocked(); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		log.Warn("cannot use the stored gossip keys; the node fetches those that the cluster has", "file", path, "err", err)
 	}
 }
@@ -49,8 +49,9 @@ func isSameFile(a, b string) bool {
 	return os.SameFile(first, second)
 }
 
-// readFallback ignores the copy if the ring's own file has a later key, or a new one that was made by hand.
-func (k *Keyring) readFallback() error {
+// readFallbackLocked ignores the copy if the ring's own file has a later key, or a new one that was made by hand.
+// k.changing is held.
+func (k *Keyring) readFallbackLocked() error {
 	text, err := identity.ReadSecret(k.fallback.path)
 	if err != nil {
 		return err
@@ -66,8 +67,8 @@ func (k *Keyring) readFallback() error {
 	return nil
 }
 
-// store writes a state to the ring's file, or else to its fallback. k.changing is held.
-func (k *Keyring) store(s *keyState) error {
+// storeLocked writes a state to the ring's file, or else to its fallback. k.changing is held.
+func (k *Keyring) storeLocked(s *keyState) error {
 	text := encodeKeyring(s.keys, s.since)
 	err := durable.WriteFile(k.path, 0o600, text)
 	if err == nil {
@@ -84,12 +85,12 @@ func (k *Keyring) store(s *keyState) error {
 		// The ring's own file is read-only, or its disk is full.
 		err = durable.WriteFile(k.fallback.path, 0o600, append([]byte(originMark+k.origin+"\n"), text...))
 	}
-	k.noteStored(err)
+	k.noteStoredLocked(err)
 	return nil
 }
 
-// noteStored begins or ends the warning that the keys are on no disk.
-func (k *Keyring) noteStored(err error) {
+// noteStoredLocked begins or ends the warning that the keys are on no disk. k.changing is held.
+func (k *Keyring) noteStoredLocked(err error) {
 	if err == nil {
 		k.unstored.Store(nil)
 		return
@@ -103,7 +104,7 @@ func (k *Keyring) noteStored(err error) {
 	}
 }
 
-// warnings returns the warning of noteStored, if it still holds.
+// warnings returns the warning of noteStoredLocked, if it still holds.
 func (k *Keyring) warnings() []identity.Warning {
 	warning := k.unstored.Load()
 	if warning == nil {

@@ -231,7 +231,7 @@ func (k *Keyring) change(f func(*keyState) error) error {
 	}
 	s.since = s.since.UTC().Truncate(time.Millisecond)
 	if k.path != "" && (!slices.Equal(s.keys, k.all()) || !s.since.Equal(k.Since())) {
-		if err := k.store(s); err != nil {
+		if err := k.storeLocked(s); err != nil {
 			return err
 		}
 	}

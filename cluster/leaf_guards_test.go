@@ -391,7 +391,7 @@ func (s *guardSite) tellAs(home string, n *Node, entry wire.Entry) {
 func entryAt(home, leaf *Node) wire.Entry {
 	home.mu.RLock()
 	defer home.mu.RUnlock()
-	return home.homeServer.entryForWatcher(leaf.key)
+	return home.homeServer.entryForWatcherLocked(leaf.key)
 }
 
 func TestOnlyItsPresentHomesKeepALeafListed(t *testing.T) {

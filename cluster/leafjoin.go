@@ -96,7 +96,7 @@ func (h *homes) endJoinAtSeed() {
 			// Another seed may still take this leaf, one has, or the node may not be a member.
 			return nil
 		}
-		return n.reachability.setLeaf(false)
+		return n.reachability.setLeafLocked(false)
 	})
 }
 

@@ -58,11 +58,11 @@ type checkKey struct {
 	listedAlive bool
 }
 
-// start reports whether the instance gets liveness checks from now on. Only the newest instance of a name does,
+// startLocked reports whether the instance gets liveness checks from now on. Only the newest instance of a name does,
 // so a restart causes none. Node.mu is held.
-func (l *liveness) start(r *roster.Record) bool {
+func (l *liveness) startLocked(r *roster.Record) bool {
 	n := l.node
-	if r.Observer || n.isReplaced(r) || n.presence.isVouchedFor(r) {
+	if r.Observer || n.isReplacedLocked(r) || n.presence.isVouchedForLocked(r) {
 		return false
 	}
 	key := checkKey{r.Name, n.table.Get(r.Key).Alive()}
@@ -77,7 +77,7 @@ func (l *liveness) start(r *roster.Record) bool {
 		// The checks pass from an older instance to this one.
 		other.stop()
 		if other.Key != r.Key {
-			n.markFailed(other.Key)
+			n.markFailedLocked(other.Key)
 		}
 	}
 	ctx, stop := context.WithCancel(n.ctx)
@@ -85,24 +85,24 @@ func (l *liveness) start(r *roster.Record) bool {
 	return n.spawn(func() { l.run(ctx, r) })
 }
 
-// checkOrFail starts the liveness checks of a live peer that memberlist does not hold, or else fails it.
+// checkOrFailLocked starts the liveness checks of a live peer that memberlist does not hold, or else fails it.
 // Node.mu is held.
-func (l *liveness) checkOrFail(key string) {
+func (l *liveness) checkOrFailLocked(key string) {
 	n := l.node
 	r := n.table.Get(key)
-	if !r.Alive() || key == n.key || n.presence.isVouchedFor(r) || n.table.MemberlistHolds(key) {
+	if !r.Alive() || key == n.key || n.presence.isVouchedForLocked(r) || n.table.MemberlistHolds(key) {
 		return
 	}
-	if !l.start(r) {
-		n.markFailed(key)
+	if !l.startLocked(r) {
+		n.markFailedLocked(key)
 	}
 }
 
-// hasRoom reports whether a further candidate may get checks. Node.mu is held.
-func (l *liveness) hasRoom() bool { return len(l.checks) < l.node.settings.MaxMembers }
+// hasRoomLocked reports whether a further candidate may get checks. Node.mu is held.
+func (l *liveness) hasRoomLocked() bool { return len(l.checks) < l.node.settings.MaxMembers }
 
-// stop ends the liveness checks of an instance, if it gets any. Node.mu is held.
-func (l *liveness) stop(r *roster.Record) {
+// stopLocked ends the liveness checks of an instance, if it gets any. Node.mu is held.
+func (l *liveness) stopLocked(r *roster.Record) {
 	for _, key := range []checkKey{{r.Name, true}, {r.Name, false}} {
 		if c, ok := l.checks[key]; ok && c.Key == r.Key {
 			c.stop()
@@ -111,7 +111,7 @@ func (l *liveness) stop(r *roster.Record) {
 	}
 }
 
-// run checks an instance until stop ends ctx.
+// run checks an instance until stopLocked ends ctx.
 func (l *liveness) run(ctx context.Context, r *roster.Record) {
 	n := l.node
 	pause := rand.N(time.Duration(n.view.gossiping()+1) * firstCheckSpread)
@@ -181,16 +181,16 @@ func (l *liveness) applyCheck(ctx context.Context, r *roster.Record, running boo
 	switch {
 	case ctx.Err() != nil:
 		return // stopped meanwhile
-	case !running || n.isReplaced(r):
-		n.markFailed(r.Key)
+	case !running || n.isReplacedLocked(r):
+		n.markFailedLocked(r.Key)
 	case !n.table.Get(r.Key).Alive() && !n.table.HasLeft(r.Key) && n.table.MayList(r.Name):
-		l.stop(r) // a candidate becomes a member, and its checks restart under that checkKey
-		n.apply(r.With(roster.Alive))
-		l.checkOrFail(r.Key)
+		l.stopLocked(r) // a candidate becomes a member, and its checks restart under that checkKey
+		n.applyLocked(r.With(roster.Alive))
+		l.checkOrFailLocked(r.Key)
 	}
 	if !n.table.Get(r.Key).Alive() || n.table.MemberlistHolds(r.Key) {
 		// The instance has failed, or memberlist probes it again.
-		l.stop(r)
+		l.stopLocked(r)
 	}
 }
 

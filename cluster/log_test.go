@@ -75,15 +75,15 @@ func TestMemberThatComesAndGoes(t *testing.T) {
 		n := &Node{logs: logs{memberLog: quiet.NewLimited(r.logger(slog.LevelInfo), memberLines, logInterval)}}
 		n.view = newView(n)
 		for i := range uint64(100) {
-			n.view.emit(EventJoined, testRecord("mallory", i+1, i, Alive))
-			n.view.emit(EventLeft, testRecord("mallory", i+1, i, Left))
+			n.view.emitLocked(EventJoined, testRecord("mallory", i+1, i, Alive))
+			n.view.emitLocked(EventLeft, testRecord("mallory", i+1, i, Left))
 		}
-		n.view.emit(EventJoined, testRecord("b", 1, 1, Alive))
+		n.view.emitLocked(EventJoined, testRecord("b", 1, 1, Alive))
 		if len(r.lines) != memberLines+1 || !r.has("member joined", "peer=b") {
 			t.Errorf("%d lines: %q", len(r.lines), r.lines)
 		}
 		time.Sleep(logInterval)
-		n.view.emit(EventFailed, testRecord("mallory", 100, 100, Failed))
+		n.view.emitLocked(EventFailed, testRecord("mallory", 100, 100, Failed))
 		if !r.has("member failed", "suppressed=190") {
 			t.Errorf("what was held back is not told: %q", r.lines[len(r.lines)-1])
 		}

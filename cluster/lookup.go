@@ -25,11 +25,11 @@ func (n *Node) Lookup(node, service string) (Endpoint, error) {
 // liveMember returns the record of a live member that offers the services, or the error of Lookup.
 func (n *Node) liveMember(name string, services ...string) (r *roster.Record, err error) {
 	n.mu.RLock()
-	r = n.find(name)
+	r = n.findLocked(name)
 	if n.ended.Load() {
 		err = n.closedError("lookup " + name)
 	} else {
-		err = n.lookupError(name, services...)
+		err = n.lookupErrorLocked(name, services...)
 	}
 	n.mu.RUnlock()
 	return r, n.withSuggestions(err)
@@ -84,25 +84,25 @@ func (n *Node) withSuggestions(err error) error {
 	return e
 }
 
-// lookupError returns nil if node is alive and offers all the services, else the reason. n.mu is held.
-func (n *Node) lookupError(node string, services ...string) error {
-	r := n.findOrRevoked(node)
+// lookupErrorLocked returns nil if node is alive and offers all the services, else the reason. n.mu is held.
+func (n *Node) lookupErrorLocked(node string, services ...string) error {
+	r := n.findOrRevokedLocked(node)
 	if r == nil {
-		return &LookupError{Node: node, Refusal: n.refusalIfAlone(), NoHome: n.isAlone() && n.homes.isHomeless(), Err: ErrUnknownNode}
+		return &LookupError{Node: node, Refusal: n.refusalIfAloneLocked(), NoHome: n.isAloneLocked() && n.homes.isHomelessLocked(), Err: ErrUnknownNode}
 	}
 	if !r.Alive() {
 		e := &LookupError{Node: node, Since: r.Since, Instance: r.Instance, Err: cmp.Or(r.CertificateErr, ErrFailed)}
 		why := n.verifier.refusal()
 		if r.Status == roster.Left {
 			e.Err = ErrLeft
-		} else if r.CertificateErr == nil && (why.Node == node || n.isAlone()) {
+		} else if r.CertificateErr == nil && (why.Node == node || n.isAloneLocked()) {
 			e.Refusal = why // while other members answer, it may simply have crashed
-			e.NoHome = n.homes.isHomeless()
+			e.NoHome = n.homes.isHomelessLocked()
 		}
 		return e
 	}
 	for _, service := range services {
-		if !n.catalog.demand(r, service).IsZero() && !n.catalog.follows(r, service) {
+		if !n.catalog.demandLocked(r, service).IsZero() && !n.catalog.followsLocked(r, service) {
 			// The services are being fetched, and the previous copy may be wrong.
 			return notFetchedError(r)
 		}
@@ -113,12 +113,12 @@ func (n *Node) lookupError(node string, services ...string) error {
 	return nil
 }
 
-// isAlone reports whether this node lists no other member as alive. n.mu is held.
-func (n *Node) isAlone() bool { return n.table.Live-n.table.Observers <= 1 }
+// isAloneLocked reports whether this node lists no other member as alive. n.mu is held.
+func (n *Node) isAloneLocked() bool { return n.table.Live-n.table.Observers <= 1 }
 
-// refusalIfAlone returns the Refusal that may be why this node knows no live member. n.mu is held.
-func (n *Node) refusalIfAlone() Refusal {
-	if !n.isAlone() {
+// refusalIfAloneLocked returns the Refusal that may be why this node knows no live member. n.mu is held.
+func (n *Node) refusalIfAloneLocked() Refusal {
+	if !n.isAloneLocked() {
 		return Refusal{}
 	}
 	return n.verifier.refusal()

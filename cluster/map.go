@@ -86,7 +86,7 @@ func (m *Map[V]) Prefix(prefix string) iter.Seq2[string, V] {
 //   - That of [json.Marshal], [ErrMayNotWrite], [ErrClosed].
 func (m *Map[V]) Set(key string, value V) error {
 	defer m.writing.lock(key)()
-	return m.write(key, value, m.open.replica.Set)
+	return m.writeLocked(key, value, m.open.replica.Set)
 }
 
 // SetDefault gives a key a value that loses to every [Map.Set] and [Map.Delete] of any node, earlier or later. So
@@ -100,7 +100,7 @@ func (m *Map[V]) SetDefault(key string, value V) error {
 		return m.open.shared.explain("set a default in", errors.New("a map with owned keys or a maximum age has no defaults; use a map without options"))
 	}
 	defer m.writing.lock(key)()
-	return m.write(key, value, plain.SetDefault)
+	return m.writeLocked(key, value, plain.SetDefault)
 }
 
 // Update sets a key to what change makes of its value. ok is false if the key has none. This node's other writers
@@ -121,11 +121,11 @@ func (m *Map[V]) Update(key string, change func(old V, ok bool) (V, error)) erro
 	if err != nil {
 		return err
 	}
-	return m.write(key, value, m.open.replica.Set)
+	return m.writeLocked(key, value, m.open.replica.Set)
 }
 
-// write encodes a value, applies it by set, and spreads the change. The caller holds the key's lock.
-func (m *Map[V]) write(key string, value V, set func(key string, text []byte) ([]byte, error)) error {
+// writeLocked encodes a value, applies it by set, and spreads the change. The caller holds the key's lock.
+func (m *Map[V]) writeLocked(key string, value V, set func(key string, text []byte) ([]byte, error)) error {
 	return m.open.write("set a key of", func() ([]byte, error) {
 		text, err := json.Marshal(value)
 		if err != nil {

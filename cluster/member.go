@@ -89,7 +89,7 @@ func (n *Node) Members() []Member {
 // Member returns the member with that name. An observer finds itself too.
 func (n *Node) Member(name string) (Member, bool) {
 	n.mu.RLock()
-	r := n.find(name)
+	r := n.findLocked(name)
 	n.mu.RUnlock()
 	if r == nil {
 		return Member{}, false
@@ -109,7 +109,7 @@ func (n *Node) Forget(names ...string) (forgotten []string, err error) {
 		return nil, n.closedError("forget")
 	}
 	for _, name := range names {
-		r := n.findOrRevoked(name)
+		r := n.findOrRevokedLocked(name)
 		if r == nil {
 			return nil, fmt.Errorf("cluster: forget %s: %w", name, ErrUnknownNode)
 		}
@@ -122,7 +122,7 @@ func (n *Node) Forget(names ...string) (forgotten []string, err error) {
 			// The record stays until it expires, so that replayed gossip is still recognised.
 			unlisted := *r
 			unlisted.Forgotten = true
-			n.store(&unlisted)
+			n.storeLocked(&unlisted)
 			forgotten = append(forgotten, r.Name)
 		}
 	}
@@ -141,7 +141,7 @@ func (n *Node) Recipients(service string) map[string]bool {
 	defer n.mu.RUnlock()
 	for r := range n.table.Listed() {
 		if r.Alive() && (r.Name != n.name || n.settings.Observer) {
-			out[r.Name] = service != "" && (!n.catalog.demand(r, service).IsZero() || r.Offer(service) != "")
+			out[r.Name] = service != "" && (!n.catalog.demandLocked(r, service).IsZero() || r.Offer(service) != "")
 		}
 	}
 	return out
@@ -162,7 +162,7 @@ func (n *Node) Expected(group string, leftWithin time.Duration) map[string]error
 		inGroup := group == "" || (unsure || claimsGroup(r, group)) && n.mayEnter(r, group)
 		if inGroup && r.Key != n.key && (r.Status != roster.Left || time.Since(r.Since) <= leftWithin) {
 			n.mu.RLock()
-			expected[r.Name] = n.lookupError(r.Name)
+			expected[r.Name] = n.lookupErrorLocked(r.Name)
 			if unsure && expected[r.Name] == nil {
 				expected[r.Name] = notFetchedError(r)
 			}
@@ -172,9 +172,9 @@ func (n *Node) Expected(group string, leftWithin time.Duration) map[string]error
 	return expected
 }
 
-// find returns the listed record of a name, or nil. This node's name stands for this node until it stops. n.mu is
+// findLocked returns the listed record of a name, or nil. This node's name stands for this node until it stops. n.mu is
 // held.
-func (n *Node) find(name string) *roster.Record {
+func (n *Node) findLocked(name string) *roster.Record {
 	if name == n.name && !n.settings.Observer {
 		return n.table.Get(n.key)
 	}

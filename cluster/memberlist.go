@@ -92,17 +92,17 @@ const memberlistProtocol = memberlist.ProtocolVersion2Compatible
 func (n *Node) admit(r *roster.Record) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.timing.tune() // a change of the load can be applied only under the node lock
+	n.timing.tuneLocked() // a change of the load can be applied only under the node lock
 	known := n.table.Get(r.Key)
 	rejected := &n.stats.Rejected
-	if n.presence.isVouchedFor(r) || known != nil && known.Leaf && known.Stamp >= r.Stamp {
+	if n.presence.isVouchedForLocked(r) || known != nil && known.Leaf && known.Stamp >= r.Stamp {
 		// One of the two nodes is a leaf, or this is late gossip from the time before the peer became one.
 		return errLeafRecord
 	}
 	if known != nil && r.Leaving {
-		n.apply(r)
+		n.applyLocked(r)
 	}
-	stale := known == nil && n.isStale(r)
+	stale := known == nil && n.isStaleLocked(r)
 	switch {
 	case n.table.HasLeft(r.Key) && (!r.Leaving || stale): // the goodbye itself passes, for memberlist to gossip it
 		return n.counted(&rejected.Departed, errDeparted)
@@ -131,10 +131,10 @@ var (
 // instance in every state exchange for half a minute, and then until its round of probes is complete.
 var instanceRate = pace.Rate{Every: 500 * time.Millisecond, Burst: 64}
 
-// isStale reports whether a signed record is older than the current instance of its name, as a replay is. An
+// isStaleLocked reports whether a signed record is older than the current instance of its name, as a replay is. An
 // instance with a revoked certificate does not count: a thief could have given it the highest epoch. Instances of
 // this node's own name are left to conflict.go. n.mu is held.
-func (n *Node) isStale(r *roster.Record) bool {
+func (n *Node) isStaleLocked(r *roster.Record) bool {
 	current := n.table.Current(r.Name)
 	return r.Signed() && !r.Observer && r.Name != n.name && current != nil && current.Epoch > r.Epoch && n.verifier.certificateError(current) == nil
 }
@@ -175,13 +175,13 @@ func (d *delegate) NotifyUpdate(peer *memberlist.Node) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.table.InMemberlist[r.Key] = r.Stamp
-	n.liveness.stop(r)
-	n.apply(r)
-	n.timing.tune()
+	n.liveness.stopLocked(r)
+	n.applyLocked(r)
+	n.timing.tuneLocked()
 }
 
-// apply combines a peer's valid record with what is known about the instance, and stores the result. n.mu is held.
-func (n *Node) apply(r *roster.Record) {
+// applyLocked combines a peer's valid record with what is known about the instance, and stores the result. n.mu is held.
+func (n *Node) applyLocked(r *roster.Record) {
 	known := n.table.Get(r.Key)
 	switch {
 	case known == nil: // its first record
@@ -203,18 +203,18 @@ func (n *Node) apply(r *roster.Record) {
 		n.catalog.noteIfDisallowed(r, service, endpoint)
 	}
 	if r.Leaving {
-		n.noteGoodbye(r.Key)
+		n.noteGoodbyeLocked(r.Key)
 	} else if err := n.verifier.certificateError(r); err != nil { // revoked or expired since it was parsed
 		r = n.verifier.withInvalidCertificate(r, err)
 	}
-	n.store(r)
-	if n.presence.isVouchedFor(r) {
+	n.storeLocked(r)
+	if n.presence.isVouchedForLocked(r) {
 		// The record alone does not keep it alive. A home has to vouch for it within the grace time.
-		n.liveness.stop(r)
-		n.presence.failUnlessVouched(r.Key)
+		n.liveness.stopLocked(r)
+		n.presence.failUnlessVouchedLocked(r.Key)
 	} else if known != nil && known.Leaf {
 		// A leaf has become a member. Liveness checks keep it listed until memberlist has heard of it.
-		n.liveness.checkOrFail(r.Key)
+		n.liveness.checkOrFailLocked(r.Key)
 	}
 	if r.Alive() && r.Name == n.name {
 		// Another instance of this node's name.
@@ -238,50 +238,50 @@ func (n *Node) mergeRecord(raw []byte) *roster.Record {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	ownName := n.conflicts.noteOwnName(r)
+	ownName := n.conflicts.noteOwnNameLocked(r)
 	known := n.table.Get(r.Key)
 	switch {
 	case known.Alive(), known != nil && r.Leaving:
 		// An update or a goodbye, which needs no proof that the instance runs.
-		n.apply(r)
+		n.applyLocked(r)
 	case r.Leaving:
 		// The goodbye of an unknown instance keeps late gossip from listing it.
-		n.noteGoodbye(r.Key)
+		n.noteGoodbyeLocked(r.Key)
 	case n.table.HasLeft(r.Key), ownName:
 		// A record from before the goodbye, or one of this node's name, which conflict.go checks.
-	case n.isStale(r):
+	case n.isStaleLocked(r):
 		n.count(&n.stats.Rejected.Stale)
-	case n.table.MayList(r.Name) && n.liveness.hasRoom():
-		n.liveness.start(r) // the record alone could be a replay
+	case n.table.MayList(r.Name) && n.liveness.hasRoomLocked():
+		n.liveness.startLocked(r) // the record alone could be a replay
 	}
 	return r
 }
 
-// isReplaced reports whether a newer instance of the name is alive. n.mu is held.
-func (n *Node) isReplaced(r *roster.Record) bool {
+// isReplacedLocked reports whether a newer instance of the name is alive. n.mu is held.
+func (n *Node) isReplacedLocked(r *roster.Record) bool {
 	current := n.table.Current(r.Name)
 	return current.Alive() && current.Key != r.Key && current.Outranks(r)
 }
 
-// store puts a record into the table. If its name then stands for another record, store emits the event and wakes
+// storeLocked puts a record into the table. If its name then stands for another record, it emits the event and wakes
 // the watchers. Every change of the member list, expiry aside, passes through here. n.mu is held.
-func (n *Node) store(r *roster.Record) {
+func (n *Node) storeLocked(r *roster.Record) {
 	previous := n.table.Get(r.Key)
 	before, after := n.table.Put(r)
-	n.homeServer.tell(previous, r)
-	n.presence.updateWatch(r)
-	n.dialer.noteRecord(previous, r)
+	n.homeServer.tellLocked(previous, r)
+	n.presence.updateWatchLocked(r)
+	n.dialer.noteRecordLocked(previous, r)
 	if !r.Leaf {
 		n.agreement.noteChange()
 	}
-	if n.publisher.saysLeaf() && !r.Leaf {
+	if n.publisher.saysLeafLocked() && !r.Leaf {
 		n.homes.wake() // a home may have left, or a member have come that can be one
 	}
 	if r.Observer && !r.Alive() && r.Key != n.key {
 		// A departed observer is not listed, so its record is of no use.
 		n.table.Remove(r.Key)
 	}
-	n.view.countMembers()
+	n.view.countMembersLocked()
 	n.view.advance()
 	if before == after {
 		// The record is that of an observer, or of an instance that does not stand for its name.
@@ -289,21 +289,21 @@ func (n *Node) store(r *roster.Record) {
 	}
 	switch {
 	case after.Alive() && before.Alive() && before.Key == after.Key:
-		n.view.emit(EventUpdated, after)
+		n.view.emitLocked(EventUpdated, after)
 	case after.Alive():
 		// A new name, a restart, or the return of a failed instance.
-		n.view.emit(EventJoined, after)
+		n.view.emitLocked(EventJoined, after)
 	case before == nil, after == nil: // never seen alive, or no longer listed
 	case before.Key == after.Key && before.Status == after.Status:
 		// A departed member has only changed in detail, as by Forget.
 	case after.Status == roster.Left:
-		n.view.emit(EventLeft, after)
+		n.view.emitLocked(EventLeft, after)
 	default:
-		n.view.emit(EventFailed, after)
+		n.view.emitLocked(EventFailed, after)
 	}
-	n.catalog.updateFetch(r.Name, after)
+	n.catalog.updateFetchLocked(r.Name, after)
 	n.view.noteChange()
-	n.catalog.updateWatchers(r.Name, after)
+	n.catalog.updateWatchersLocked(r.Name, after)
 }
 
 // expire removes the members that departed long ago, and the revoked ones.
@@ -314,8 +314,8 @@ func (n *Node) expire() {
 	if n.table.Expire(time.Now(), LeftRetention, FailedRetention) {
 		n.view.advance()
 	}
-	n.timing.forgetExpired()
-	n.dialer.Expire(n.table)
+	n.timing.forgetExpiredLocked()
+	n.dialer.ExpireLocked(n.table)
 }
 
 // NotifyLeave is memberlist's verdict that an instance is gone, after a goodbye and after a crash alike. A goodbye
@@ -327,14 +327,14 @@ func (d *delegate) NotifyLeave(peer *memberlist.Node) {
 	delete(n.table.InMemberlist, peer.Name)
 	n.rounds.retire(peer.Name, n.table.HasLeft(peer.Name))
 	n.rounds.wake()
-	n.liveness.checkOrFail(peer.Name)
-	n.timing.tune()
+	n.liveness.checkOrFailLocked(peer.Name)
+	n.timing.tuneLocked()
 }
 
-// markFailed lists a live instance as failed, unless memberlist holds it alive. n.mu is held.
-func (n *Node) markFailed(key string) {
-	if r := n.table.Get(key); r.Alive() && (n.presence.isVouchedFor(r) || !n.table.MemberlistHolds(key)) {
-		n.store(r.With(roster.Failed))
+// markFailedLocked lists a live instance as failed, unless memberlist holds it alive. n.mu is held.
+func (n *Node) markFailedLocked(key string) {
+	if r := n.table.Get(key); r.Alive() && (n.presence.isVouchedForLocked(r) || !n.table.MemberlistHolds(key)) {
+		n.storeLocked(r.With(roster.Failed))
 		n.joiner.wakeRejoin()
 	}
 }

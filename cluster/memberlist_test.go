@@ -485,7 +485,7 @@ func TestMemberlistStreamLimit(t *testing.T) {
 	})
 }
 
-// mlnet's openProbe, and noteGoodbye: a silent node costs this one its health.
+// mlnet's openProbe, and noteGoodbyeLocked: a silent node costs this one its health.
 func TestMemberlistSuspectsAfterTheStreamProbe(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.onDial(func(_ memberlist.Address, timeout time.Duration) (net.Conn, error) {

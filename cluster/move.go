@@ -110,7 +110,7 @@ func (re *reachability) moveTo(ip netip.Addr) bool {
 	from := n.address()
 	err := n.publisher.update("move", func() error {
 		lost := re.own
-		if err := re.signLocked(addresses{local: ip}, n.publisher.saysLeaf()); err != nil {
+		if err := re.signLocked(addresses{local: ip}, n.publisher.saysLeafLocked()); err != nil {
 			return err
 		}
 		n.dialer.closeConns(func(way conns.Way) bool {
@@ -118,16 +118,16 @@ func (re *reachability) moveTo(ip netip.Addr) bool {
 		})
 		re.proven = scopeHost
 		n.joiner.stopResponders()
-		n.homeServer.dropAll()
-		n.presence.hangUp()
-		n.homes.forgetTrials()
+		n.homeServer.dropAllLocked()
+		n.presence.hangUpLocked()
+		n.homes.forgetTrialsLocked()
 		if re.standing.isLeaf() { // it notes the move when a home has confirmed it
 			n.dialer.ForgetAll()
 			re.moved.Notify()
 			return nil
 		}
 		re.standing = moved
-		re.noteMove()
+		re.noteMoveLocked()
 		return nil
 	})
 	if err != nil {
@@ -183,12 +183,12 @@ func (re *reachability) isReachable() bool {
 	n := re.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	return re.standing == dialable || n.homes.isAdmitted()
+	return re.standing == dialable || n.homes.isAdmittedLocked()
 }
 
-// noteMove closes the connections with other sites, which know this node by an address that it has lost. Those
+// noteMoveLocked closes the connections with other sites, which know this node by an address that it has lost. Those
 // within the site outlast a new address of the router. Node.mu is held.
-func (re *reachability) noteMove() {
+func (re *reachability) noteMoveLocked() {
 	re.moves++
 	re.node.dialer.ForgetAll()
 	re.moved.Notify()

@@ -203,8 +203,8 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 		return err
 	}
 	n.dialer.Transport = n.transport
-	n.transport.Leaf.Store(n.publisher.saysLeaf())
-	if err := n.publisher.signAnew(); err != nil { // no lock: n is not shared yet
+	n.transport.Leaf.Store(n.publisher.saysLeafLocked())
+	if err := n.publisher.signAnewLocked(); err != nil { // no lock: n is not shared yet
 		_ = n.transport.Shutdown()
 		return &ConfigError{Field: "Tags", Err: err}
 	}

@@ -52,6 +52,7 @@ func (h *homes) beEager() {
 	h.beEagerLocked()
 }
 
+// beEagerLocked is beEager while Node.mu is held.
 func (h *homes) beEagerLocked() {
 	h.eagerUntil = time.Now().Add(eagerTime)
 	h.restEnded.Notify()
@@ -61,7 +62,7 @@ func (h *homes) beEagerLocked() {
 	}
 }
 
-// hastenTrialsLocked ends the pauses that refusals have earned, which may be longer than eagerTime.
+// hastenTrialsLocked ends the pauses that refusals have earned, which may be longer than eagerTime. Node.mu is held.
 func (h *homes) hastenTrialsLocked() {
 	for _, t := range h.tried {
 		t.next = time.Now().Add(min(time.Until(t.next), attemptGap))
@@ -70,6 +71,7 @@ func (h *homes) hastenTrialsLocked() {
 }
 
 // beforeRestLocked returns the time for a further attempt: next, or the last moment before a rest that would delay it.
+// Node.mu is held.
 func (h *homes) beforeRestLocked(next time.Time) time.Time {
 	last := h.eagerUntil.Add(-attemptGap)
 	if h.node.settings.SavePower && h.hasLostAllLocked() && time.Now().Before(last) && next.After(last) {
@@ -78,7 +80,8 @@ func (h *homes) beforeRestLocked(next time.Time) time.Time {
 	return next
 }
 
-func (h *homes) hasLostAllLocked() bool { return h.admitted && h.isHomeless() }
+// hasLostAllLocked reports whether this leaf has had homes, and has none. Node.mu is held.
+func (h *homes) hasLostAllLocked() bool { return h.admitted && h.isHomelessLocked() }
 
 // isResting reports whether this node is a leaf in one of the two cases, and no longer eager.
 func (h *homes) isResting() bool {

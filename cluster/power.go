@@ -39,7 +39,7 @@ func (hs *homeServer) leafSavesPower(r *roster.Record) bool {
 	}
 	hs.node.mu.RLock()
 	defer hs.node.mu.RUnlock()
-	return hs.beatOf(r.Key) >= restBeat
+	return hs.beatOfLocked(r.Key) >= restBeat
 }
 
 // controlPace returns the pace of a new control connection to a home.
@@ -51,7 +51,7 @@ func (t *timing) controlPace() control.Pace {
 	return pace
 }
 
-// checkLocked has a leaf that saves power find out now whether its homes still answer.
+// checkLocked has a leaf that saves power find out now whether its homes still answer. Node.mu is held.
 func (h *homes) checkLocked() {
 	for _, hc := range h.conns {
 		hc.conn.Check()

@@ -70,16 +70,16 @@ type homeConn struct {
 // grace is how long an instance stays alive without a home's word. A leaf finds another home in that time.
 func (pr *presence) grace() time.Duration { return 3 * pr.node.timing.beat() / 2 }
 
-// follow returns the FrameFollow of a leaf. Node.mu is held.
-func (pr *presence) follow(hc *homeConn) *wire.Follow {
+// followLocked returns the FrameFollow of a leaf. Node.mu is held.
+func (pr *presence) followLocked(hc *homeConn) *wire.Follow {
 	n := pr.node
-	follow := &wire.Follow{Sums: bucketSums(n.table, n.key)}
+	follow := &wire.Follow{Sums: bucketSumsLocked(n.table, n.key)}
 	hc.claimed = make(map[string]*roster.Record)
 	for r := range n.table.All() {
 		switch {
 		case !isFed(r, n.key) || r.Status == roster.Left:
 			// It is in no sum, so the home assumes nothing about it.
-		case r.Alive() || n.homes.wasLastAlive(r.Key) && r.CertificateErr == nil:
+		case r.Alive() || n.homes.wasLastAliveLocked(r.Key) && r.CertificateErr == nil:
 			// What has failed only for lack of a home counts as alive, so the home need not send it again.
 			hc.claimed[r.Key] = r
 		default:
@@ -133,15 +133,15 @@ func (pr *presence) takeEntry(hc *homeConn, entry wire.Entry) {
 	if r == nil && entry.Alive && n.limiter.Allow("list again "+hc.name, listAgainRate) {
 		hc.conn.Close() // this node has forgotten the record sooner than the home; the next connection compares the lists
 	}
-	if r == nil || !pr.isVouchedFor(r) {
+	if r == nil || !pr.isVouchedForLocked(r) {
 		// There is no record to apply the word to, or the instance is a member, which memberlist judges.
 		return
 	}
-	n.conflicts.noteOwnName(r)
-	if n.publisher.saysLeaf() {
-		pr.takeEntryAsLeaf(hc, r, entry)
+	n.conflicts.noteOwnNameLocked(r)
+	if n.publisher.saysLeafLocked() {
+		pr.takeEntryAsLeafLocked(hc, r, entry)
 	} else {
-		pr.takeEntryAsMember(hc, r, entry.Alive, list)
+		pr.takeEntryAsMemberLocked(hc, r, entry.Alive, list)
 	}
 	if !n.table.Get(r.Key).Alive() { // also if it was rejected, so that a home cannot fill the map
 		delete(hc.vouches, r.Key)
@@ -170,8 +170,8 @@ func (pr *presence) verifyEntry(entry wire.Entry) (r *roster.Record, list wire.H
 	return r, list, nil
 }
 
-// takeEntryAsMember applies a home's word about its leaf r. Node.mu is held.
-func (pr *presence) takeEntryAsMember(hc *homeConn, r *roster.Record, alive bool, list wire.HomeList) {
+// takeEntryAsMemberLocked applies a home's word about its leaf r. Node.mu is held.
+func (pr *presence) takeEntryAsMemberLocked(hc *homeConn, r *roster.Record, alive bool, list wire.HomeList) {
 	if known := pr.node.table.Get(r.Key); known != nil && known.HomeList.Number > list.Number {
 		// Another home has brought a newer list, which may no longer name this one.
 		list = known.HomeList
@@ -179,44 +179,44 @@ func (pr *presence) takeEntryAsMember(hc *homeConn, r *roster.Record, alive bool
 	switch {
 	case r.Leaving:
 		// The leaf has signed its goodbye, so any home may bring it.
-		pr.vouch(r)
+		pr.vouchLocked(r)
 	case alive && slices.Contains(list.Homes, hc.name):
 		hc.vouches[r.Key] = true
-		pr.vouch(r.WithHomeList(list))
-		pr.applyHomeList(r.Key, list)
+		pr.vouchLocked(r.WithHomeList(list))
+		pr.applyHomeListLocked(r.Key, list)
 	default:
 		// The home has lost the leaf, or the leaf has chosen others.
-		pr.failUnlessVouched(r.Key)
+		pr.failUnlessVouchedLocked(r.Key)
 	}
 }
 
-// takeEntryAsLeaf applies a home's word about r. The home has waited for the grace time already. Node.mu is held.
-func (pr *presence) takeEntryAsLeaf(hc *homeConn, r *roster.Record, entry wire.Entry) {
+// takeEntryAsLeafLocked applies a home's word about r. The home has waited for the grace time already. Node.mu is held.
+func (pr *presence) takeEntryAsLeafLocked(hc *homeConn, r *roster.Record, entry wire.Entry) {
 	n := pr.node
 	list := wire.HomeList{Homes: entry.Homes}
 	known := n.table.Get(r.Key)
 	switch {
 	case entry.Alive || r.Leaving:
 		hc.vouches[r.Key] = true
-		pr.vouch(r.WithHomeList(list))
-	case pr.hasVoucher(r.Key):
+		pr.vouchLocked(r.WithHomeList(list))
+	case pr.hasVoucherLocked(r.Key):
 		// Another home still holds it alive, and one is enough.
 		if r.Home { // the other word may be that of the failed home itself
 			n.homes.checkLocked()
 		}
 		return
-	case known == nil && !n.isStale(r) && n.table.MayList(r.Name):
+	case known == nil && !n.isStaleLocked(r) && n.table.MayList(r.Name):
 		// It had failed before this leaf heard of it.
-		n.store(r.With(roster.Failed))
+		n.storeLocked(r.With(roster.Failed))
 	case known != nil && known.Status != roster.Left && r.Stamp > known.Stamp && !r.Contradicts(known):
 		// It has changed its record and then failed, and this leaf has missed both.
-		n.store(r.With(roster.Failed).Inherit(known))
+		n.storeLocked(r.With(roster.Failed).Inherit(known))
 	default:
 		// The usual failure: the last home has withdrawn its word.
-		pr.failUnheard(r.Key)
+		pr.failUnheardLocked(r.Key)
 	}
 	if now := n.table.Get(r.Key); now != nil && now.Leaf && !slices.Equal(now.HomeList.Homes, list.Homes) {
-		n.store(now.WithHomeList(list))
+		n.storeLocked(now.WithHomeList(list))
 	}
 }
 
@@ -232,48 +232,48 @@ func (pr *presence) takeListed(hc *homeConn, equal uint64) {
 	for key, r := range hc.claimed {
 		if now := n.table.Get(key); now != nil && equal&(1<<bucketOf(r)) != 0 {
 			hc.vouches[key] = true
-			pr.vouch(now)
+			pr.vouchLocked(now)
 		}
 	}
 	hc.claimed = nil
 	hc.listed = true
-	n.homes.noteListed()
+	n.homes.noteListedLocked()
 	pr.changed.Notify()
 }
 
-// vouch applies the record of an instance that a home has vouched for, or whose goodbye it has passed on.
+// vouchLocked applies the record of an instance that a home has vouched for, or whose goodbye it has passed on.
 // Node.mu is held.
-func (pr *presence) vouch(r *roster.Record) {
+func (pr *presence) vouchLocked(r *roster.Record) {
 	n := pr.node
 	known := n.table.Get(r.Key)
 	switch {
 	case n.table.HasLeft(r.Key), r.CertificateErr != nil:
 		// No home can undo a goodbye, or make a certificate valid.
-	case known == nil && n.isStale(r):
+	case known == nil && n.isStaleLocked(r):
 		// A newer instance of the name is known.
 		n.count(&n.stats.Rejected.Stale)
 	case known == nil && !n.table.MayList(r.Name):
 		// MaxMembers is reached.
 		n.count(&n.stats.Rejected.Members)
-	case known != nil && !pr.isVouchedFor(known) && r.Stamp <= known.Stamp: // it has become a member since
+	case known != nil && !pr.isVouchedForLocked(known) && r.Stamp <= known.Stamp: // it has become a member since
 	case r.Leaving:
-		n.apply(r)
+		n.applyLocked(r)
 	default:
 		delete(pr.unvouched, r.Key)
-		pr.stopListening(r.Key)
-		n.apply(r.With(roster.Alive))
+		pr.stopListeningLocked(r.Key)
+		n.applyLocked(r.With(roster.Alive))
 	}
 }
 
-// applyHomeList stores a leaf's verified HomeList if it is the newest, and draws the consequences. Node.mu is held.
-func (pr *presence) applyHomeList(key string, list wire.HomeList) {
+// applyHomeListLocked stores a leaf's verified HomeList if it is the newest, and draws the consequences. Node.mu is held.
+func (pr *presence) applyHomeListLocked(key string, list wire.HomeList) {
 	n := pr.node
 	known := n.table.Get(key)
 	if known == nil || !known.Leaf || list.Number <= known.HomeList.Number {
 		// Each home brings a copy, and a late one may be older.
 		return
 	}
-	n.store(known.WithHomeList(list))
+	n.storeLocked(known.WithHomeList(list))
 	for _, hc := range pr.conns {
 		if !slices.Contains(list.Homes, hc.name) {
 			// A former home cannot keep the leaf alive.
@@ -286,15 +286,15 @@ func (pr *presence) applyHomeList(key string, list wire.HomeList) {
 	}
 }
 
-// hasVoucher reports whether some home vouches for an instance now. Node.mu is held.
-func (pr *presence) hasVoucher(key string) bool {
-	return pr.node.homeServer.vouchesFor(key) || slices.ContainsFunc(pr.conns, func(hc *homeConn) bool { return hc.vouches[key] })
+// hasVoucherLocked reports whether some home vouches for an instance now. Node.mu is held.
+func (pr *presence) hasVoucherLocked(key string) bool {
+	return pr.node.homeServer.vouchesForLocked(key) || slices.ContainsFunc(pr.conns, func(hc *homeConn) bool { return hc.vouches[key] })
 }
 
-// failUnlessVouched lists a live instance as failed after the grace time, unless a home vouches for it by then.
+// failUnlessVouchedLocked lists a live instance as failed after the grace time, unless a home vouches for it by then.
 // Node.mu is held.
-func (pr *presence) failUnlessVouched(key string) {
-	if _, waits := pr.unvouched[key]; waits || !pr.node.table.Get(key).Alive() || pr.hasVoucher(key) {
+func (pr *presence) failUnlessVouchedLocked(key string) {
+	if _, waits := pr.unvouched[key]; waits || !pr.node.table.Get(key).Alive() || pr.hasVoucherLocked(key) {
 		return
 	}
 	pr.unvouched[key] = 0
@@ -311,11 +311,11 @@ func (pr *presence) failUnvouched() {
 		n.mu.Lock()
 		for key := range pr.unvouched {
 			pr.unvouched[key]++
-			if pr.hasVoucher(key) {
+			if pr.hasVoucherLocked(key) {
 				delete(pr.unvouched, key)
 			} else if pr.unvouched[key] > steps {
 				delete(pr.unvouched, key)
-				pr.failUnheard(key)
+				pr.failUnheardLocked(key)
 			}
 		}
 		pr.failing = len(pr.unvouched) > 0
@@ -327,16 +327,17 @@ func (pr *presence) failUnvouched() {
 	}
 }
 
-// addConn begins to take the word of a home. Node.mu is held.
-func (pr *presence) addConn(hc *homeConn) { pr.conns = append(pr.conns, hc) }
+// addConnLocked begins to take the word of a home. Node.mu is held.
+func (pr *presence) addConnLocked(hc *homeConn) { pr.conns = append(pr.conns, hc) }
 
-// controlConnsTo returns the connections to the homes that can pass a user message on to an instance, the late ones last.
+// controlConnsToLocked returns the connections to the homes that can pass a user message on to an instance, the late
+// ones last.
 // Node.mu is held.
-func (pr *presence) controlConnsTo(key string) []*control.Conn {
+func (pr *presence) controlConnsToLocked(key string) []*control.Conn {
 	var prompt, late []*control.Conn
 	for _, hc := range pr.conns {
 		switch {
-		case !pr.node.publisher.saysLeaf() && !hc.vouches[key]:
+		case !pr.node.publisher.saysLeafLocked() && !hc.vouches[key]:
 			// A home passes a member's messages only to its own leaves.
 		case hc.conn.IsLate():
 			late = append(late, hc.conn)
@@ -347,15 +348,15 @@ func (pr *presence) controlConnsTo(key string) []*control.Conn {
 	return append(prompt, late...)
 }
 
-// hangUp closes the connections to all homes, which their owners then make anew. Node.mu is held.
-func (pr *presence) hangUp() {
+// hangUpLocked closes the connections to all homes, which their owners then make anew. Node.mu is held.
+func (pr *presence) hangUpLocked() {
 	for _, hc := range pr.conns {
 		hc.conn.Close()
 	}
 }
 
-// hangUpOn is hangUp for one home.
-func (pr *presence) hangUpOn(name string) {
+// hangUpOnLocked is hangUpLocked for one home. Node.mu is held.
+func (pr *presence) hangUpOnLocked(name string) {
 	for _, hc := range pr.conns {
 		if hc.name == name {
 			hc.conn.Close()
@@ -363,19 +364,19 @@ func (pr *presence) hangUpOn(name string) {
 	}
 }
 
-// dropConn closes a control connection, and ends its word. Node.mu is held.
-func (pr *presence) dropConn(hc *homeConn) {
+// dropConnLocked closes a control connection, and ends its word. Node.mu is held.
+func (pr *presence) dropConnLocked(hc *homeConn) {
 	hc.conn.Close()
 	pr.conns = slices.DeleteFunc(pr.conns, func(other *homeConn) bool { return other == hc })
 	for key := range hc.vouches {
-		pr.failUnlessVouched(key)
+		pr.failUnlessVouchedLocked(key)
 	}
 }
 
-// dropConns closes all control connections that this node has dialed. Node.mu is held.
-func (pr *presence) dropConns() {
+// dropConnsLocked closes all control connections that this node has dialed. Node.mu is held.
+func (pr *presence) dropConnsLocked() {
 	for _, hc := range slices.Clone(pr.conns) {
-		pr.dropConn(hc)
+		pr.dropConnLocked(hc)
 	}
 	pr.changed.Notify()
 }
@@ -387,7 +388,7 @@ func (pr *presence) homesOf(leaf *roster.Record) (homes []dial.Home) {
 	defer n.mu.RUnlock()
 	n.homes.checkLocked()
 	for _, hc := range pr.conns {
-		if n.publisher.saysLeaf() || hc.vouches[leaf.Key] {
+		if n.publisher.saysLeafLocked() || hc.vouches[leaf.Key] {
 			homes = append(homes, dial.Home{Name: hc.name, RoundTrip: hc.conn.RoundTrip(), Late: hc.conn.IsLate()})
 		}
 	}
@@ -404,7 +405,7 @@ func (pr *presence) timeAt(member string) time.Time {
 			return hc.now()
 		}
 	}
-	if n.publisher.saysLeaf() && len(pr.conns) > 0 {
+	if n.publisher.saysLeafLocked() && len(pr.conns) > 0 {
 		return pr.conns[0].now()
 	}
 	return time.Now()
@@ -457,8 +458,8 @@ func (pr *presence) handleMsg(body []byte) {
 	}
 }
 
-// isVouchedFor reports whether homes tell this node if r is alive, and not memberlist and liveness checks.
+// isVouchedForLocked reports whether homes tell this node if r is alive, and not memberlist and liveness checks.
 // Node.mu is held.
-func (pr *presence) isVouchedFor(r *roster.Record) bool {
-	return (r.Leaf || pr.node.publisher.saysLeaf()) && r.Key != pr.node.key
+func (pr *presence) isVouchedForLocked(r *roster.Record) bool {
+	return (r.Leaf || pr.node.publisher.saysLeafLocked()) && r.Key != pr.node.key
 }

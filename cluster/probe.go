@@ -54,8 +54,8 @@ func (t *timing) roundTrip(key string) (RoundTrip, bool) {
 	return RoundTrip{Last: s.took[count-1], Median: sorted[count/2], Samples: count, Time: s.time}, true
 }
 
-// forgetExpired drops the round trips to the instances that the table no longer has. Node.mu is held.
-func (t *timing) forgetExpired() {
+// forgetExpiredLocked drops the round trips to the instances that the table no longer has. Node.mu is held.
+func (t *timing) forgetExpiredLocked() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	maps.DeleteFunc(t.trips, func(key string, _ tripSamples) bool { return t.node.table.Get(key) == nil })
@@ -145,7 +145,7 @@ func (n *Node) ProbeTCP(ctx context.Context, name, service string) error {
 func (d *dialer) dialForProbe(ctx context.Context, name, service string) (net.Conn, error) {
 	n := d.node
 	n.mu.RLock()
-	r := n.find(name)
+	r := n.findLocked(name)
 	n.mu.RUnlock()
 	if service != "" || r == nil {
 		return n.DialService(ctx, name, service)

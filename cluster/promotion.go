@@ -83,7 +83,7 @@ func (re *reachability) mayStandIn(from netip.Addr) bool {
 func (re *reachability) findDialable() *witnessReport {
 	n := re.node
 	n.mu.RLock()
-	homes := n.homes.all()
+	homes := n.homes.allLocked()
 	judge := n.table.Current(re.judge)
 	n.mu.RUnlock()
 	var asked []netip.AddrPort
@@ -128,7 +128,7 @@ func (re *reachability) becomeMember(report *witnessReport) bool {
 		if report != nil {
 			re.own.mapped = re.mappingOfLocked(report) // so the first record of the member has it
 		}
-		if err := re.setLeaf(false); err != nil || report == nil {
+		if err := re.setLeafLocked(false); err != nil || report == nil {
 			return err
 		}
 		return re.acceptLocked(report)

@@ -123,24 +123,24 @@ func (re *reachability) start(guess string) {
 	}
 }
 
-// whyLeaf returns why this node is a leaf, if it is one. Node.mu is held.
-func (re *reachability) whyLeaf() string { return re.reason }
+// whyLeafLocked returns why this node is a leaf, if it is one. Node.mu is held.
+func (re *reachability) whyLeafLocked() string { return re.reason }
 
-// moveCount returns how often this node's address, or its router's, has changed. Node.mu is held.
-func (re *reachability) moveCount() int { return re.moves }
+// moveCountLocked returns how often this node's address, or its router's, has changed. Node.mu is held.
+func (re *reachability) moveCountLocked() int { return re.moves }
 
 // Reach returns how other nodes reach this one.
 func (n *Node) Reach() Reach {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	return Reach{
-		Leaf:   n.publisher.saysLeaf(),
+		Leaf:   n.publisher.saysLeafLocked(),
 		Forced: n.settings.Leaf == LeafAlways,
-		Reason: n.reachability.whyLeaf(),
-		Homes:  n.homes.names(),
-		Guests: n.homeServer.count(),
+		Reason: n.reachability.whyLeafLocked(),
+		Homes:  n.homes.namesLocked(),
+		Guests: n.homeServer.countLocked(),
 		Bound:  n.transport.Bound.String(),
-		Moves:  n.reachability.moveCount(),
+		Moves:  n.reachability.moveCountLocked(),
 	}
 }
 
@@ -148,7 +148,7 @@ func (n *Node) Reach() Reach {
 func (n *Node) IsLeaf(name string) bool {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	r := n.find(name)
+	r := n.findLocked(name)
 	return r != nil && r.Leaf
 }
 
@@ -173,6 +173,7 @@ func (re *reachability) needsCheck() bool {
 	return re.needsCheckLocked()
 }
 
+// needsCheckLocked is needsCheck while Node.mu is held.
 func (re *reachability) needsCheckLocked() bool {
 	return re.standing == moved || re.standing == unchecked && re.node.view.isAlone()
 }
@@ -212,6 +213,7 @@ func (re *reachability) accept(report *witnessReport) error {
 	return re.node.publisher.update("sign the mapped address", func() error { return re.acceptLocked(report) })
 }
 
+// acceptLocked is accept while Node.mu is held.
 func (re *reachability) acceptLocked(report *witnessReport) error {
 	if re.standing.isLeaf() || report.Addr.Addr() != re.own.local {
 		return nil // another witness or a move was sooner
@@ -224,7 +226,7 @@ func (re *reachability) acceptLocked(report *witnessReport) error {
 	return nil
 }
 
-// mappingOfLocked returns the mapping that this node has after a report in its favour.
+// mappingOfLocked returns the mapping that this node has after a report in its favour. Node.mu is held.
 func (re *reachability) mappingOfLocked(report *witnessReport) mapping {
 	m, present := report.mapped, re.own.mapped
 	if !m.ip.IsValid() || m.ip == present.ip || m.scope < present.scope {
@@ -257,7 +259,7 @@ func (re *reachability) becomeLeaf(ctx context.Context, f *failure, as standing)
 			// The node may not be a leaf, which is reported below, or a concurrent check has made it one.
 			return nil
 		}
-		if err := re.setLeaf(true); err != nil {
+		if err := re.setLeafLocked(true); err != nil {
 			return err
 		}
 		re.standing = as
@@ -281,9 +283,10 @@ func (re *reachability) becomeLeaf(ctx context.Context, f *failure, as standing)
 	return err
 }
 
-// noteAdmitted follows the first member list of a leaf. It says so, and starts the checks that may make a member of it.
+// noteAdmittedLocked follows the first member list of a leaf.
+// It says so, and starts the checks that may make a member of it.
 // Node.mu is held.
-func (re *reachability) noteAdmitted() {
+func (re *reachability) noteAdmittedLocked() {
 	n := re.node
 	switch {
 	case n.settings.Leaf == LeafAlways: // Start has said it
@@ -295,11 +298,11 @@ func (re *reachability) noteAdmitted() {
 	}
 }
 
-// setLeaf changes this node's record, and hands the question of who is alive to the homes or to memberlist.
+// setLeafLocked changes this node's record, and hands the question of who is alive to the homes or to memberlist.
 // Node.mu is held.
-func (re *reachability) setLeaf(leaf bool) error {
+func (re *reachability) setLeafLocked(leaf bool) error {
 	n := re.node
-	if n.publisher.saysLeaf() == leaf {
+	if n.publisher.saysLeafLocked() == leaf {
 		return nil
 	}
 	if err := re.signLocked(re.own, leaf); err != nil {
@@ -312,16 +315,16 @@ func (re *reachability) setLeaf(leaf bool) error {
 	if leaf {
 		re.standing = undialable
 	}
-	n.homeServer.dropAll()
-	n.homes.reset()
-	n.presence.dropConns()
+	n.homeServer.dropAllLocked()
+	n.homes.resetLocked()
+	n.presence.dropConnsLocked()
 	for _, r := range slices.Collect(n.table.All()) {
-		n.presence.updateWatch(r)
-		if n.presence.isVouchedFor(r) {
-			n.liveness.stop(r)
-			n.presence.failUnlessVouched(r.Key)
+		n.presence.updateWatchLocked(r)
+		if n.presence.isVouchedForLocked(r) {
+			n.liveness.stopLocked(r)
+			n.presence.failUnlessVouchedLocked(r.Key)
 		} else {
-			n.liveness.checkOrFail(r.Key)
+			n.liveness.checkOrFailLocked(r.Key)
 		}
 	}
 	return nil

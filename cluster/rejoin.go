@@ -105,7 +105,7 @@ func (j *joiner) restTime() time.Duration {
 	rest := j.seeds.UntilDue(n.settings.profile.recheck)
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	if n.homes.count() == 1 {
+	if n.homes.countLocked() == 1 {
 		rest = min(rest, opinionsOfLoneHome.Every)
 	}
 	for r := range n.table.Listed() {
@@ -217,7 +217,7 @@ func (j *joiner) census() (failed map[netip.AddrPort]*roster.Record, alive map[n
 			if r.Key != n.key {
 				others++
 			}
-		} else if r.Status == roster.Failed && !isRevoked(r) && !alive[addr] && !n.publisher.saysLeaf() {
+		} else if r.Status == roster.Failed && !isRevoked(r) && !alive[addr] && !n.publisher.saysLeafLocked() {
 			// A leaf leaves failed members to its homes.
 			failed[addr] = r
 		}

@@ -54,7 +54,7 @@ func TestExpiredMemberIsNotDialled(t *testing.T) {
 		n, r := start(t, "a"), testRecord("b", 1, 1, Failed)
 		r.Addr, r.Since = netip.AddrPortFrom(loopback, 1), time.Now().Add(5*time.Second-FailedRetention)
 		n.mu.Lock()
-		n.store(r)
+		n.storeLocked(r)
 		n.mu.Unlock()
 		time.Sleep(30 * time.Second)
 		before := n.Stats().RejoinAttempts

@@ -55,15 +55,15 @@ func (v *verifier) unlistRevoked() {
 		n.mu.Lock()
 		// The record may have changed while its certificate was checked. The next round sees the new one.
 		if n.table.Get(r.Key) == r {
-			n.store(revoked)
+			n.storeLocked(revoked)
 		}
 		n.mu.Unlock()
 	}
 }
 
-// findOrRevoked is find, but also returns a revoked member that is no longer listed. n.mu is held.
-func (n *Node) findOrRevoked(name string) *roster.Record {
-	if r := n.find(name); r != nil {
+// findOrRevokedLocked is findLocked, but also returns a revoked member that is no longer listed. n.mu is held.
+func (n *Node) findOrRevokedLocked(name string) *roster.Record {
+	if r := n.findLocked(name); r != nil {
 		return r
 	}
 	if r := n.table.Current(name); r != nil && isRevoked(r) {

@@ -17,7 +17,7 @@ import (
 // A profile describes only the network.
 type timing struct {
 	node       *Node
-	config     *memberlist.Config // the one that memberlist reads; only tune changes it then
+	config     *memberlist.Config // the one that memberlist reads; only tuneLocked changes it then
 	untuned    memberlist.Config  // config as the profile has it; read-only
 	overloaded atomic.Bool        // see watchLoad
 	rhythm     await.Rhythm       // that of memberlist's probes, for all periodic work; set by Start
@@ -128,12 +128,12 @@ func (t *timing) watchLoad() {
 	}
 }
 
-// tune sets suspicion and fan-out. Node.mu is held, and so is memberlist's node lock: memberlist reads these settings
+// tuneLocked sets suspicion and fan-out. Node.mu is held, and so is memberlist's node lock: memberlist reads these settings
 // only under that lock.
 //
 // A suspicion lasts SuspicionMult × log10(members) probe intervals once SuspicionMult-2 members have confirmed it,
 // and SuspicionMaxTimeoutMult times as long without them.
-func (t *timing) tune() {
+func (t *timing) tuneLocked() {
 	suspicion := t.untuned.SuspicionMult
 	unconfirmed := t.untuned.SuspicionMaxTimeoutMult
 	fanout := t.untuned.GossipNodes
@@ -149,7 +149,7 @@ func (t *timing) tune() {
 		if t.node.table.Gossiping() > 2*largeCluster {
 			fanout++
 		}
-	case !t.hasProbers(suspicion - 1):
+	case !t.hasProbersLocked(suspicion - 1):
 		unconfirmed = 1 // memberlist would wait for departed nodes and observers to confirm
 	}
 	t.config.SuspicionMult = suspicion
@@ -157,8 +157,8 @@ func (t *timing) tune() {
 	t.config.GossipNodes = fanout
 }
 
-// hasProbers reports whether memberlist holds at least count other members alive, observers excluded.
-func (t *timing) hasProbers(count int) bool {
+// hasProbersLocked reports whether memberlist holds at least count other members alive, observers excluded. Node.mu is held.
+func (t *timing) hasProbersLocked(count int) bool {
 	n := t.node
 	for r := range n.table.Listed() {
 		if r.Alive() && r.Name != n.name && n.table.MemberlistHolds(r.Key) {

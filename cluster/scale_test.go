@@ -68,7 +68,7 @@ func TestSuspicionFollowsClusterSize(t *testing.T) {
 			if n.timing.overloaded.Store(overloaded); overloaded {
 				want = [3]int{4, 6, 1}
 			}
-			n.timing.tune()
+			n.timing.tuneLocked()
 			if got := [3]int{n.timing.config.SuspicionMult, n.timing.config.SuspicionMaxTimeoutMult, n.timing.config.GossipNodes}; got != want {
 				t.Errorf("%d nodes, overloaded %v: %v, want %v", nodes, overloaded, got, want)
 			}

@@ -97,7 +97,7 @@ func (v *verifier) watchIdentity() {
 // applyIdentity makes the node's record and its member list agree with the identity.
 func (v *verifier) applyIdentity() {
 	n := v.node
-	err := n.publisher.update("renew", n.publisher.signAnew)
+	err := n.publisher.update("renew", n.publisher.signAnewLocked)
 	if err != nil && n.ctx.Err() == nil {
 		n.log.Error("cannot sign with the new certificate; gossip keeps the old one", "err", err)
 	}
@@ -168,15 +168,15 @@ func (v *verifier) checkCertificates() {
 			n.mu.Lock()
 			now := n.table.Get(r.Key)
 			switch {
-			case now == nil || !bytes.Equal(now.Seal, r.Seal): // apply has checked the newer record
+			case now == nil || !bytes.Equal(now.Seal, r.Seal): // applyLocked has checked the newer record
 			case err != nil && now.Alive():
-				n.store(v.withInvalidCertificate(now, err))
+				n.storeLocked(v.withInvalidCertificate(now, err))
 			case err == nil && now.CertificateErr != nil:
-				n.store(now.With(roster.Failed))
-				n.liveness.start(now) // valid again, and perhaps still running
-				if n.presence.hasVoucher(now.Key) {
+				n.storeLocked(now.With(roster.Failed))
+				n.liveness.startLocked(now) // valid again, and perhaps still running
+				if n.presence.hasVoucherLocked(now.Key) {
 					// The home's word has stood all the time, so the home will not repeat it.
-					n.presence.vouch(n.table.Get(now.Key))
+					n.presence.vouchLocked(n.table.Get(now.Key))
 				}
 			}
 			n.mu.Unlock()

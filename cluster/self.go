@@ -42,20 +42,20 @@ func newPublisher(n *Node) *publisher {
 	return &publisher{node: n, metadata: n.settings.metadata, publishing: make(chan struct{}, 1)}
 }
 
-// saysLeaf reports whether the record is that of a leaf. Node.mu is held; Node.isLeaf needs no lock.
-func (p *publisher) saysLeaf() bool { return p.metadata.Leaf }
+// saysLeafLocked reports whether the record is that of a leaf. Node.mu is held; Node.isLeaf needs no lock.
+func (p *publisher) saysLeafLocked() bool { return p.metadata.Leaf }
 
-// saysHome reports whether the record is that of a home. Node.mu is held.
-func (p *publisher) saysHome() bool { return p.metadata.Home }
+// saysHomeLocked reports whether the record is that of a home. Node.mu is held.
+func (p *publisher) saysHomeLocked() bool { return p.metadata.Home }
 
-// signedWith returns the certificate that the record is signed with, or nil. Node.mu is held.
-func (p *publisher) signedWith() []byte { return p.signer }
+// signedWithLocked returns the certificate that the record is signed with, or nil. Node.mu is held.
+func (p *publisher) signedWithLocked() []byte { return p.signer }
 
-// furtherServices returns the services outside the metadata. Node.mu is held.
-func (p *publisher) furtherServices() servicesync.Own { return p.own }
+// furtherServicesLocked returns the services outside the metadata. Node.mu is held.
+func (p *publisher) furtherServicesLocked() servicesync.Own { return p.own }
 
-// serviceCount returns the number of all services. Node.mu is held.
-func (p *publisher) serviceCount() int { return len(p.metadata.Services) + p.own.Len() }
+// serviceCountLocked returns the number of all services. Node.mu is held.
+func (p *publisher) serviceCountLocked() int { return len(p.metadata.Services) + p.own.Len() }
 
 // publishBurst is how many changes in a row are published at once. Later ones are batched, one batch per publishGap.
 const publishBurst = 8
@@ -84,11 +84,11 @@ func (p *publisher) update(op string, change func() error) (err error) {
 	return err
 }
 
-// fit is set for changes that may overfill signed metadata. It then moves the services out of the metadata,
+// fitLocked is setLocked for changes that may overfill signed metadata. It then moves the services out of the metadata,
 // and after them a large certificate. Node.mu is held.
-func (p *publisher) fit(change func(*codec.Metadata)) error {
+func (p *publisher) fitLocked(change func(*codec.Metadata)) error {
 	n := p.node
-	err := p.set(change)
+	err := p.setLocked(change)
 	if n.identity == nil || !overLimit(err) {
 		// The change is made, or moving things out would not help.
 		return err
@@ -97,11 +97,11 @@ func (p *publisher) fit(change func(*codec.Metadata)) error {
 	for name, endpoint := range p.metadata.Services {
 		moved = append(moved, codec.Service{Name: name, Endpoint: endpoint})
 	}
-	if len(moved) > 0 && p.changeOwn(moved...) == nil {
-		return p.fit(change)
+	if len(moved) > 0 && p.changeOwnLocked(moved...) == nil {
+		return p.fitLocked(change)
 	}
 	if n.identity.SealSize() > largeSeal && !p.shortSeals.Swap(true) {
-		err = p.fit(change)
+		err = p.fitLocked(change)
 		if err == nil {
 			n.log.Info("the certificate does not fit the gossip metadata and is sent separately")
 		}
@@ -110,17 +110,19 @@ func (p *publisher) fit(change func(*codec.Metadata)) error {
 	return err
 }
 
-// signAnew stores a new record if there is none yet, or the certificate has changed. Node.mu is held.
-func (p *publisher) signAnew() error { return p.fit(func(*codec.Metadata) {}) }
+// signAnewLocked stores a new record if there is none yet, or the certificate has changed. Node.mu is held.
+func (p *publisher) signAnewLocked() error { return p.fitLocked(func(*codec.Metadata) {}) }
 
 func overLimit(err error) bool { return errors.As(err, new(*codec.LimitError)) }
 
-// set changes the metadata, and stores this node's new record. Node.mu is held.
-func (p *publisher) set(change func(*codec.Metadata)) error { return p.setWith(p.own, change) }
+// setLocked changes the metadata, and stores this node's new record. Node.mu is held.
+func (p *publisher) setLocked(change func(*codec.Metadata)) error {
+	return p.setWithLocked(p.own, change)
+}
 
-// setWith changes the metadata and the services outside it, and stores this node's new record. A new certificate
+// setWithLocked changes the metadata and the services outside it, and stores this node's new record. A new certificate
 // alone is a change too. After an error nothing has changed. Node.mu is held.
-func (p *publisher) setWith(own servicesync.Own, change func(*codec.Metadata)) error {
+func (p *publisher) setWithLocked(own servicesync.Own, change func(*codec.Metadata)) error {
 	n := p.node
 	md := p.metadata
 	signer := n.certificate()
@@ -152,7 +154,7 @@ func (p *publisher) setWith(own servicesync.Own, change func(*codec.Metadata)) e
 	p.signer = signer
 	r := roster.New(n.transport.Advertise, raw, md, anyHost).Inherit(previous)
 	r.Fetched = own.Services
-	n.store(r)
+	n.storeLocked(r)
 	return nil
 }
 

@@ -26,8 +26,8 @@ func newCatalog(n *Node) *catalog {
 	return c
 }
 
-// updateFetch starts or ends the fetch from a name that now stands for r, which may be nil. Node.mu is held.
-func (c *catalog) updateFetch(name string, r *roster.Record) {
+// updateFetchLocked starts or ends the fetch from a name that now stands for r, which may be nil. Node.mu is held.
+func (c *catalog) updateFetchLocked(name string, r *roster.Record) {
 	n := c.node
 	c.fetcher.Update(n.ctx, name, r, n.table.Live, !n.settings.FetchOnDemand)
 }
@@ -120,7 +120,7 @@ func (c *catalog) startStreamAnswer(to *roster.Record, q codec.ServiceQuery) boo
 func (c *catalog) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream bool) bool {
 	n := c.node
 	n.mu.RLock()
-	own := n.publisher.furtherServices()
+	own := n.publisher.furtherServicesLocked()
 	n.mu.RUnlock()
 	answer, err := own.Answer(q)
 	var seal []byte
@@ -207,7 +207,7 @@ func (c *catalog) storeServices(owner *roster.Record, a *servicesync.Answer) err
 	}
 	next := *r
 	next.Fetched = set
-	n.store(&next)
+	n.storeLocked(&next)
 	return nil
 }
 

@@ -35,7 +35,7 @@ import (
 func (n *Node) Advertise(service, endpoint string) error {
 	n.publisher.warnOfKeyAlone()
 	endpoint = n.publisher.atOwnAddress(endpoint)
-	return n.publisher.update("advertise "+service, func() error { return n.publisher.offer(service, endpoint) })
+	return n.publisher.update("advertise "+service, func() error { return n.publisher.offerLocked(service, endpoint) })
 }
 
 // anyHost lets this node see all of its own services.
@@ -58,7 +58,7 @@ func (p *publisher) atOwnAddress(endpoint string) string {
 
 // Withdraw ends the offer of service, if there is one. The only error is [ErrClosed].
 func (n *Node) Withdraw(service string) error {
-	return n.publisher.update("withdraw "+service, func() error { return n.publisher.retract(service) })
+	return n.publisher.update("withdraw "+service, func() error { return n.publisher.retractLocked(service) })
 }
 
 // SetTags replaces this node's tags. A key has 1 to 63 bytes of a-z A-Z 0-9 . _ - /, and "parley/services" is
@@ -70,41 +70,41 @@ func (n *Node) Withdraw(service string) error {
 // Errors, after which the old tags stay: [*codec.NameError], [*codec.LimitError], [ErrClosed].
 func (n *Node) SetTags(tags map[string]string) error {
 	return n.publisher.update("set tags", func() error {
-		return n.publisher.fit(func(md *codec.Metadata) { md.Tags = maps.Clone(tags) })
+		return n.publisher.fitLocked(func(md *codec.Metadata) { md.Tags = maps.Clone(tags) })
 	})
 }
 
-// offer puts a service into the metadata if it fits there, else into p.own. Node.mu is held.
-func (p *publisher) offer(service, endpoint string) error {
+// offerLocked puts a service into the metadata if it fits there, else into p.own. Node.mu is held.
+func (p *publisher) offerLocked(service, endpoint string) error {
 	if err := cmp.Or(codec.ValidService(service), codec.ValidEndpoint(endpoint)); err != nil || p.own.Get(service) == endpoint {
 		// Without an error, the service is offered there already.
 		return err
 	}
-	hasRoom := p.metadata.Services[service] != "" || p.own.Get(service) == "" && p.fitsMetadata(service, endpoint)
+	hasRoom := p.metadata.Services[service] != "" || p.own.Get(service) == "" && p.fitsMetadataLocked(service, endpoint)
 	// An earlier release would reject this node for any other endpoint in its metadata.
 	if hasRoom && (Endpoint{URL: endpoint}).IsSP() {
-		if err := p.set(func(md *codec.Metadata) { md.Services[service] = endpoint }); !overLimit(err) {
+		if err := p.setLocked(func(md *codec.Metadata) { md.Services[service] = endpoint }); !overLimit(err) {
 			return err
 		}
 	}
-	return p.changeOwn(codec.Service{Name: service, Endpoint: endpoint})
+	return p.changeOwnLocked(codec.Service{Name: service, Endpoint: endpoint})
 }
 
-// retract is the opposite of offer. Node.mu is held.
-func (p *publisher) retract(service string) error {
+// retractLocked is the opposite of offerLocked. Node.mu is held.
+func (p *publisher) retractLocked(service string) error {
 	if p.own.Get(service) != "" {
-		return p.changeOwn(codec.Service{Name: service})
+		return p.changeOwnLocked(codec.Service{Name: service})
 	}
-	return p.set(func(md *codec.Metadata) { delete(md.Services, service) })
+	return p.setLocked(func(md *codec.Metadata) { delete(md.Services, service) })
 }
 
-// changeOwn changes services outside the metadata. After an error nothing has changed. Node.mu is held.
-func (p *publisher) changeOwn(changes ...codec.Service) error {
+// changeOwnLocked changes services outside the metadata. After an error nothing has changed. Node.mu is held.
+func (p *publisher) changeOwnLocked(changes ...codec.Service) error {
 	own, err := p.own.Change(changes...)
 	if err != nil {
 		return err
 	}
-	return p.setWith(own, func(md *codec.Metadata) {
+	return p.setWithLocked(own, func(md *codec.Metadata) {
 		for _, c := range changes {
 			delete(md.Services, c.Name)
 		}
@@ -116,10 +116,10 @@ func (p *publisher) changeOwn(changes ...codec.Service) error {
 	})
 }
 
-// fitsMetadata reports whether a new service is within the metadata's budget, which is small because every alive
+// fitsMetadataLocked reports whether a new service is within the metadata's budget, which is small because every alive
 // message carries it. Names with a slash, as package sp gives to users' services, get only a part: the remainder is
 // for the node's mailbox. Node.mu is held.
-func (p *publisher) fitsMetadata(service, endpoint string) bool {
+func (p *publisher) fitsMetadataLocked(service, endpoint string) bool {
 	all, withSlash := 192, 96 // bytes
 	if p.node.identity != nil {
 		all, withSlash = 96, 32 // the seal takes more than half of the metadata

@@ -47,7 +47,7 @@ func newSharing(n *Node) *sharing {
 func (s *sharing) announce(op string) error {
 	n := s.node
 	return n.publisher.update(op, func() error {
-		return n.publisher.fit(func(md *codec.Metadata) {
+		return n.publisher.fitLocked(func(md *codec.Metadata) {
 			md.SetStates(s.Names(), codec.MaxMetadata-n.publisher.signingOverhead()-revisionSize)
 		})
 	})

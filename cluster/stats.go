@@ -194,11 +194,11 @@ func (n *Node) Stats() Stats {
 	s.MetadataBytes = len(n.table.Get(n.key).Raw)
 	s.Observers = n.table.Observers
 	s.Leaves.Alive = n.table.Leaves
-	s.Leaves.Homes = n.homes.count()
-	s.Leaves.Guests = n.homeServer.count()
+	s.Leaves.Homes = n.homes.countLocked()
+	s.Leaves.Guests = n.homeServer.countLocked()
 	s.Leaves.Spliced, _ = n.dialer.RelayLoad()
-	s.Leaves.Moves = uint64(n.reachability.moveCount())
-	s.Services.Own = n.publisher.serviceCount()
+	s.Leaves.Moves = uint64(n.reachability.moveCountLocked())
+	s.Services.Own = n.publisher.serviceCountLocked()
 	s.Services.Known = n.table.Fetched
 	s.Services.Bytes = n.table.Weight
 	for r := range n.table.Listed() {
@@ -245,9 +245,9 @@ func (n *Node) GossipAges() meter.Reading { return n.gossipAges.Read() }
 func (n *Node) Usage() []meter.Limit {
 	n.mu.RLock()
 	members := n.table.Used()
-	services := n.publisher.furtherServices().Len()
+	services := n.publisher.furtherServicesLocked().Len()
 	fetched := n.table.Weight
-	leaves := n.homeServer.count()
+	leaves := n.homeServer.countLocked()
 	spliced, maxSpliced := n.dialer.RelayLoad()
 	n.mu.RUnlock()
 	return []meter.Limit{

@@ -37,7 +37,7 @@ func advertiseThousand(t testing.TB, n *Node) {
 func knows(n, owner *Node) bool {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	r := n.find(owner.name)
+	r := n.findLocked(owner.name)
 	return r != nil && len(r.Services)+r.Fetched.Len() >= thousand
 }
 

@@ -7,7 +7,7 @@ import (
 )
 
 // view is what readers learn about the member table without holding its lock: two counts, that it has changed, and
-// the events of events.go. Node.store keeps it up to date.
+// the events of events.go. Node.storeLocked keeps it up to date.
 type view struct {
 	node       *Node
 	members    atomic.Int64   // live instances that gossip
@@ -29,8 +29,8 @@ func (v *view) gossiping() int64 { return v.members.Load() }
 // isAlone reports whether no other instance is alive.
 func (v *view) isAlone() bool { return v.alive.Load() < 2 }
 
-// countMembers updates the counts that need no lock. Node.mu is held.
-func (v *view) countMembers() {
+// countMembersLocked updates the counts that need no lock. Node.mu is held.
+func (v *view) countMembersLocked() {
 	v.members.Store(int64(max(v.node.table.Gossiping(), 1)))
 	wasAlone := v.isAlone()
 	v.alive.Store(int64(v.node.table.Live))

@@ -26,7 +26,7 @@ func (n *Node) WaitForNode(ctx context.Context, node string, services ...string)
 		}
 		n.mu.RLock()
 		for _, name := range names {
-			err = n.lookupError(name, services...)
+			err = n.lookupErrorLocked(name, services...)
 			if err == nil {
 				break
 			}
@@ -90,19 +90,19 @@ type providerWatcher struct {
 	await.Notifier
 }
 
-// updateWatchers wakes the watchers for which it matters that name now stands for r. Node.mu is held.
-func (c *catalog) updateWatchers(name string, r *roster.Record) {
+// updateWatchersLocked wakes the watchers for which it matters that name now stands for r. Node.mu is held.
+func (c *catalog) updateWatchersLocked(name string, r *roster.Record) {
 	for w := range c.watchers {
-		if c.updateWatcher(w, name, r) {
+		if c.updateWatcherLocked(w, name, r) {
 			w.Notify()
 		}
 	}
 }
 
-// updateWatcher gives w the current record of name, and reports whether the providers have changed or an overdue
+// updateWatcherLocked gives w the current record of name, and reports whether the providers have changed or an overdue
 // fetch has ended. Node.mu is held.
-func (c *catalog) updateWatcher(w *providerWatcher, name string, r *roster.Record) bool {
-	due := c.demand(r, w.service)
+func (c *catalog) updateWatcherLocked(w *providerWatcher, name string, r *roster.Record) bool {
+	due := c.demandLocked(r, w.service)
 	noLongerOverdue := isPast(w.due[name]) && !isPast(due)
 	if due.IsZero() {
 		delete(w.due, name)
@@ -135,7 +135,7 @@ func (c *catalog) watch(w *providerWatcher) (stop func()) {
 	w.providers = make(map[string]Endpoint)
 	w.due = make(map[string]time.Time)
 	for r := range n.table.Listed() {
-		c.updateWatcher(w, r.Name, r)
+		c.updateWatcherLocked(w, r.Name, r)
 	}
 	return func() {
 		n.mu.Lock()

@@ -20,11 +20,11 @@ type homeWatch struct {
 	failed bool      // an attempt has
 }
 
-// updateWatch starts or ends the watch of an instance after its record has changed. Node.mu is held.
-func (pr *presence) updateWatch(r *roster.Record) {
+// updateWatchLocked starts or ends the watch of an instance after its record has changed. Node.mu is held.
+func (pr *presence) updateWatchLocked(r *roster.Record) {
 	n := pr.node
 	w := pr.watches[r.Key]
-	wanted := r.Alive() && r.Home && r.Signed() && r.Key != n.key && !n.publisher.saysLeaf()
+	wanted := r.Alive() && r.Home && r.Signed() && r.Key != n.key && !n.publisher.saysLeafLocked()
 	switch {
 	case wanted && w == nil:
 		ctx, stop := context.WithCancel(n.ctx)
@@ -89,7 +89,7 @@ func (pr *presence) connectAsWatcher(ctx context.Context, key string, w *homeWat
 	defer context.AfterFunc(ctx, hc.conn.Close)()
 	n.mu.Lock()
 	w.conn = hc
-	pr.addConn(hc)
+	pr.addConnLocked(hc)
 	n.mu.Unlock()
 	hc.conn.Send(wire.FrameFollow, nil)
 	err = hc.conn.Run(control.Handler{
@@ -99,7 +99,7 @@ func (pr *presence) connectAsWatcher(ctx context.Context, key string, w *homeWat
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	w.conn = nil
-	pr.dropConn(hc)
+	pr.dropConnLocked(hc)
 	return err
 }
 

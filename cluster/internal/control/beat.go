@@ -30,11 +30,11 @@ func (c *Conn) Check() { signal(c.checks) }
 func (c *Conn) IsLate() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return !c.asked.IsZero() && min(time.Since(c.asked), time.Since(c.heard)) >= c.echoTime()
+	return !c.asked.IsZero() && min(time.Since(c.asked), time.Since(c.heard)) >= c.echoTimeLocked()
 }
 
-// echoTime is how long an echo may take. c.mu is held.
-func (c *Conn) echoTime() time.Duration { return c.beat/4 + 3*c.roundTrip }
+// echoTimeLocked is how long an echo may take. c.mu is held.
+func (c *Conn) echoTimeLocked() time.Duration { return c.beat/4 + 3*c.roundTrip }
 
 // intervalLocked returns the time between beats.
 func (c *Conn) intervalLocked() time.Duration {
@@ -100,7 +100,7 @@ func (c *Conn) sendBeat() <-chan time.Time {
 	}
 	c.queue = AppendFrame(c.queue, wire.FrameBeat, wire.Beat(c.roundTrip))
 	c.Wake()
-	c.echoWait = time.NewTimer(min(c.echoTime(), c.beat))
+	c.echoWait = time.NewTimer(min(c.echoTimeLocked(), c.beat))
 	return c.echoWait.C
 }
 

@@ -34,16 +34,16 @@ func (d *Dialer) Met(name string, addr netip.AddrPort) {
 	others := slices.DeleteFunc(d.met[name], func(m metAt) bool { return m.addr == addr })
 	d.met[name] = append([]metAt{{addr, time.Now()}}, others...)
 	if r != nil {
-		d.adoptMet(r)
+		d.adoptMetLocked(r)
 	}
 	if len(d.met[name]) > maxMet {
 		d.met[name] = d.met[name][:maxMet]
 	}
 }
 
-// adoptMet forgets where r was met, if its record has that address. It becomes the winner, unless a cheaper one is
+// adoptMetLocked forgets where r was met, if its record has that address. It becomes the winner, unless a cheaper one is
 // in this host's own network. d.mu is held.
-func (d *Dialer) adoptMet(r *roster.Record) {
+func (d *Dialer) adoptMetLocked(r *roster.Record) {
 	if len(d.met[r.Name]) == 0 {
 		return
 	}
@@ -55,7 +55,7 @@ func (d *Dialer) adoptMet(r *roster.Record) {
 		case rank < 0:
 			unsigned = append(unsigned, m)
 		case !r.Leaf && !slices.ContainsFunc(signed[:rank], d.isOnLink):
-			p := d.pathOf(r)
+			p := d.pathOfLocked(r)
 			p.winner = cmp.Or(p.winner, m.addr)
 		}
 	}
@@ -82,11 +82,11 @@ func (d *Dialer) isOwn(addr netip.AddrPort) bool {
 func (d *Dialer) Candidates(r *roster.Record) []netip.AddrPort {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.candidates(r)
+	return d.candidatesLocked(r)
 }
 
-// candidates is Candidates while d.mu is held. A leaf has some only for other leaves at its own site.
-func (d *Dialer) candidates(r *roster.Record) (addrs []netip.AddrPort) {
+// candidatesLocked is Candidates while d.mu is held. A leaf has some only for other leaves at its own site.
+func (d *Dialer) candidatesLocked(r *roster.Record) (addrs []netip.AddrPort) {
 	if r.Leaf {
 		p := d.paths[r.Key]
 		for _, addr := range r.Addrs() {
@@ -116,9 +116,9 @@ const (
 	proven
 )
 
-// choose returns the best address of r. d.mu is held.
-func (d *Dialer) choose(r *roster.Record) (netip.AddrPort, standing) {
-	candidates := d.candidates(r)
+// chooseLocked returns the best address of r. d.mu is held.
+func (d *Dialer) chooseLocked(r *roster.Record) (netip.AddrPort, standing) {
+	candidates := d.candidatesLocked(r)
 	if p := d.paths[r.Key]; p != nil && slices.Contains(candidates, p.winner) {
 		return p.winner, proven
 	}
@@ -159,7 +159,7 @@ func (d *Dialer) Addr(r *roster.Record) netip.AddrPort {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	addr, _ := d.choose(r)
+	addr, _ := d.chooseLocked(r)
 	return addr
 }
 
@@ -171,9 +171,9 @@ func (d *Dialer) PacketAddr(r *roster.Record) netip.AddrPort {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	addr, standing := d.choose(r)
+	addr, standing := d.chooseLocked(r)
 	if standing < presumed {
-		d.searchIfDue(r)
+		d.searchIfDueLocked(r)
 	}
 	if standing == proven && slices.Contains(r.Addrs(), addr) { // any other may be shared with further nodes
 		return addr
@@ -184,7 +184,7 @@ func (d *Dialer) PacketAddr(r *roster.Record) netip.AddrPort {
 // AwaitAddr is Addr after a search, if one is needed.
 func (d *Dialer) AwaitAddr(ctx context.Context, r *roster.Record) netip.AddrPort {
 	d.mu.Lock()
-	_, standing := d.choose(r)
+	_, standing := d.chooseLocked(r)
 	d.mu.Unlock()
 	if standing == unknown && r.Key != d.Transport.Name {
 		_, _ = d.awaitSearch(ctx, r) // after a failure, the dial of the best guess tells why

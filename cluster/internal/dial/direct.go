@@ -23,12 +23,12 @@ var detourSearchRate = pace.Rate{Every: time.Minute, Burst: 1}
 func (d *Dialer) dialDirect(ctx context.Context, q Request) (found, error) {
 	r := q.To
 	d.mu.Lock()
-	addr, standing := d.choose(r)
-	doubted := d.pathOf(r).doubted && q.use != forProbe
-	isOnly := !r.Leaf && len(d.candidates(r)) == 1
+	addr, standing := d.chooseLocked(r)
+	doubted := d.pathOfLocked(r).doubted && q.use != forProbe
+	isOnly := !r.Leaf && len(d.candidatesLocked(r)) == 1
 	if standing == likely {
 		// This dial takes the known address. The search may find a better one for the next.
-		d.searchIfDue(r)
+		d.searchIfDueLocked(r)
 	}
 	d.mu.Unlock()
 	switch {

@@ -88,7 +88,7 @@ func (d *Dialer) planMeeting(leaf *roster.Record) meetingPlan {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	switch p := d.pathOf(leaf); {
+	switch p := d.pathOfLocked(leaf); {
 	case d.relayOff.Load():
 		// This node accepts no copied connection, so every dial tries a meeting.
 		return retriedMeeting

@@ -47,8 +47,8 @@ func (r *retries) postpone(pauses await.Backoff) {
 	r.failures++
 }
 
-// pathOf returns the path of an instance. d.mu is held.
-func (d *Dialer) pathOf(r *roster.Record) *path {
+// pathOfLocked returns the path of an instance. d.mu is held.
+func (d *Dialer) pathOfLocked(r *roster.Record) *path {
 	p := d.paths[r.Key]
 	if p == nil {
 		p = new(path)
@@ -70,7 +70,7 @@ func (d *Dialer) known(r *roster.Record) path {
 func (d *Dialer) update(r *roster.Record, change func(*path)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	change(d.pathOf(r))
+	change(d.pathOfLocked(r))
 }
 
 // roundTrip returns that of the direct way to r, or 0.
@@ -102,11 +102,11 @@ func (d *Dialer) Way(node string) underlay.Way {
 	probed := d.roundTrip(r) > 0 && !r.Leaf
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	p := d.pathOf(r)
+	p := d.pathOfLocked(r)
 	if p.way.Kind != underlay.WayUnknown {
 		return p.way
 	}
-	addr, standing := d.choose(r)
+	addr, standing := d.chooseLocked(r)
 	if standing == unknown || standing == presumed && !probed {
 		// Nothing has reached the node at any address yet.
 		return underlay.Way{}
@@ -153,7 +153,7 @@ func (d *Dialer) NoteRecord(previous, r *roster.Record) {
 		p.meetings = retries{}
 	}
 	if r.Alive() && !r.Observer {
-		d.adoptMet(r)
+		d.adoptMetLocked(r)
 	}
 }
 
@@ -164,8 +164,8 @@ func (d *Dialer) ForgetAll() {
 	clear(d.paths)
 }
 
-// Expire forgets the instances and names that table no longer has. The node's lock is held.
-func (d *Dialer) Expire(table *roster.Table) {
+// ExpireLocked forgets the instances and names that table no longer has. The node's lock is held.
+func (d *Dialer) ExpireLocked(table *roster.Table) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	maps.DeleteFunc(d.paths, func(key string, _ *path) bool { return table.Get(key) == nil })

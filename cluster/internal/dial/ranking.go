@@ -41,7 +41,7 @@ func (d *Dialer) avoid(r *roster.Record, via string) {
 func (d *Dialer) isAvoided(r *roster.Record, via string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return time.Now().Before(d.pathOf(r).avoided[via])
+	return time.Now().Before(d.pathOfLocked(r).avoided[via])
 }
 
 // Relays implements underlay.Paths.

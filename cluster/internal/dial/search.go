@@ -50,18 +50,18 @@ func (s *search) isRunning() bool {
 func (d *Dialer) Search(r *roster.Record) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if r.Leaf || len(d.candidates(r)) > 1 {
-		d.searchIfDue(r)
+	if r.Leaf || len(d.candidatesLocked(r)) > 1 {
+		d.searchIfDueLocked(r)
 	}
 }
 
-// searchIfDue returns the search that runs afterwards, or nil. d.mu is held.
-func (d *Dialer) searchIfDue(r *roster.Record) *search {
-	p := d.pathOf(r)
+// searchIfDueLocked returns the search that runs afterwards, or nil. d.mu is held.
+func (d *Dialer) searchIfDueLocked(r *roster.Record) *search {
+	p := d.pathOfLocked(r)
 	if p.search != nil && p.search.isRunning() {
 		return p.search
 	}
-	candidates := d.candidates(r)
+	candidates := d.candidatesLocked(r)
 	if !p.searches.isDue() || len(candidates) == 0 {
 		return nil
 	}
@@ -70,7 +70,7 @@ func (d *Dialer) searchIfDue(r *roster.Record) *search {
 	} else {
 		p.searches.postpone(memberSearchPauses)
 	}
-	return d.startSearch(r, p, candidates)
+	return d.startSearchLocked(r, p, candidates)
 }
 
 // awaitSearch returns the address that proves r now.
@@ -96,20 +96,20 @@ func (d *Dialer) awaitSearch(ctx context.Context, r *roster.Record) (netip.AddrP
 func (d *Dialer) searchFor(r *roster.Record) *search {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	p := d.pathOf(r)
-	s := d.searchIfDue(r)
-	if addr, standing := d.choose(r); s == nil && !r.Leaf && (p.doubted || standing == unknown) {
+	p := d.pathOfLocked(r)
+	s := d.searchIfDueLocked(r)
+	if addr, standing := d.chooseLocked(r); s == nil && !r.Leaf && (p.doubted || standing == unknown) {
 		if standing == unknown {
 			// Only the main address is dialed without a pause, since a further one may be a bystander's.
 			addr = r.Addr
 		}
-		s = d.startSearch(r, p, []netip.AddrPort{addr})
+		s = d.startSearchLocked(r, p, []netip.AddrPort{addr})
 	}
 	return s
 }
 
-// startSearch returns nil if the node is stopping. d.mu is held.
-func (d *Dialer) startSearch(r *roster.Record, p *path, candidates []netip.AddrPort) *search {
+// startSearchLocked returns nil if the node is stopping. d.mu is held.
+func (d *Dialer) startSearchLocked(r *roster.Record, p *path, candidates []netip.AddrPort) *search {
 	s := &search{begun: time.Now(), done: make(chan struct{})}
 	started := d.Transport.Go(func() {
 		s.winner, s.err = d.raceCandidates(r, candidates)
@@ -214,11 +214,11 @@ func (d *Dialer) IsNeighbour(ctx context.Context, r *roster.Record) bool {
 func (d *Dialer) searchForNeighbour(r *roster.Record) *search {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	p := d.pathOf(r)
-	isLost := !p.winner.IsValid() && slices.Contains(d.candidates(r), p.former)
+	p := d.pathOfLocked(r)
+	isLost := !p.winner.IsValid() && slices.Contains(d.candidatesLocked(r), p.former)
 	if !isLost || p.searches.isDue() || p.search.isRunning() {
 		// The leaf is no lost neighbour, or an ordinary search covers it.
 		return nil
 	}
-	return d.startSearch(r, p, []netip.AddrPort{p.former})
+	return d.startSearchLocked(r, p, []netip.AddrPort{p.former})
 }

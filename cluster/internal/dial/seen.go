@@ -56,7 +56,7 @@ func (c *requestsSeen) has(request wire.ConnectRequest) bool {
 func (c *requestsSeen) add(request wire.ConnectRequest) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.prune()
+	c.pruneLocked()
 	n := cmp.Or(c.byName[request.From], new(requestsOfName))
 	switch {
 	case n.mayHave(request):
@@ -78,8 +78,8 @@ func (c *requestsSeen) add(request wire.ConnectRequest) bool {
 	return true
 }
 
-// prune forgets the requests that are stale. c.mu is held.
-func (c *requestsSeen) prune() {
+// pruneLocked forgets the requests that are stale. c.mu is held.
+func (c *requestsSeen) pruneLocked() {
 	if time.Since(c.pruned) < time.Minute {
 		return
 	}

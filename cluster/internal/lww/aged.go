@@ -85,7 +85,7 @@ func (m *Aged) Tend() Needs {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := m.expireLocked()
-	needs := Needs{Forgotten: m.dropLocked() || m.rewound, Lacking: m.rewound || m.isClockInDoubt(now)}
+	needs := Needs{Forgotten: m.dropLocked() || m.rewound, Lacking: m.rewound || m.isClockInDoubtLocked(now)}
 	m.rewound = false
 	next := min(m.due, m.generations.nextDrop(), m.horizon+m.age)
 	needs.Next = min(duration(excess(next, m.horizon)), tendInterval)

@@ -148,12 +148,12 @@ func (d *distances) allowExchange(key string) bool {
 	if way.isFull() && min(time.Since(way.exchanged), time.Since(d.exchanged)) < fullExchangeGap {
 		return false
 	}
-	d.noteExchange(way)
+	d.noteExchangeLocked(way)
 	return true
 }
 
-// noteExchange records a state exchange. d.mu is held.
-func (d *distances) noteExchange(way *distance) {
+// noteExchangeLocked records a state exchange. d.mu is held.
+func (d *distances) noteExchangeLocked(way *distance) {
 	way.exchanged = time.Now()
 	if way.isFull() {
 		d.exchanged = way.exchanged
@@ -166,7 +166,7 @@ func (t *Transport) NoteExchange(key string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if way := d.byKey[key]; way != nil {
-		d.noteExchange(way)
+		d.noteExchangeLocked(way)
 	}
 }
 

@@ -46,7 +46,7 @@ func Prolong(ctx context.Context, d time.Duration) {
 	if l, ok := ctx.Value(limitKey{}).(*timeLimit); ok {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.raise(time.Since(l.begun) + d)
+		l.raiseLocked(time.Since(l.begun) + d)
 	}
 }
 
@@ -57,7 +57,7 @@ func Restart(ctx context.Context) {
 		defer l.mu.Unlock()
 		left := l.limit - time.Since(l.begun)
 		l.begun, l.limit = time.Now(), left
-		l.raise(l.least)
+		l.raiseLocked(l.least)
 	}
 }
 
@@ -77,11 +77,11 @@ func (l *timeLimit) fitTrips(took time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.trip = min(took, maxRoundTrip)
-	l.raise((time.Duration(l.trips) * min(took, maxRoundTrip)).Round(100 * time.Millisecond))
+	l.raiseLocked((time.Duration(l.trips) * min(took, maxRoundTrip)).Round(100 * time.Millisecond))
 }
 
-// raise never shortens the time. l.mu is held.
-func (l *timeLimit) raise(limit time.Duration) {
+// raiseLocked never shortens the time. l.mu is held.
+func (l *timeLimit) raiseLocked(limit time.Duration) {
 	if limit > l.limit {
 		l.limit = limit
 		l.timer.Reset(limit - time.Since(l.begun))

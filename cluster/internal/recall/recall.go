@@ -117,7 +117,7 @@ func (m *Memory) Members() []Member {
 func (m *Memory) Update(dir string, listed []Listed) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	chosen := m.choose(listed)
+	chosen := m.chooseLocked(listed)
 	if slices.Equal(chosen, m.members) {
 		return nil
 	}
@@ -132,7 +132,7 @@ func (m *Memory) Update(dir string, listed []Listed) error {
 	return durable.WriteFileForOwner(filepath.Join(dir, File), 0o644, text)
 }
 
-func (m *Memory) choose(listed []Listed) (chosen []Member) {
+func (m *Memory) chooseLocked(listed []Listed) (chosen []Member) {
 	order := make(map[string]string, len(listed)) // each node has its own, so that no member is asked by all
 	alive := 0
 	for _, l := range listed {

@@ -42,8 +42,8 @@ func (k *Entry) schedule(due time.Time) {
 	}
 }
 
-// find returns the entry of s, or nil. b.mu is held.
-func (b *Book) find(s Seed) *Entry {
+// findLocked returns the entry of s, or nil. b.mu is held.
+func (b *Book) findLocked(s Seed) *Entry {
 	for _, k := range b.seeds {
 		if k.Text == s.Text {
 			return k
@@ -56,7 +56,7 @@ func (b *Book) find(s Seed) *Entry {
 func (b *Book) Add(seeds []Seed) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	seeds = slices.DeleteFunc(slices.Clone(seeds), func(s Seed) bool { return b.find(s) != nil })
+	seeds = slices.DeleteFunc(slices.Clone(seeds), func(s Seed) bool { return b.findLocked(s) != nil })
 	if total := len(b.seeds) + len(seeds); total > maxKnownSeeds {
 		return fmt.Errorf("%d seeds are too many, the limit is %d", total, maxKnownSeeds)
 	}
@@ -72,7 +72,7 @@ func (b *Book) Answered(s Seed, next time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.answers = true
-	k := b.find(s)
+	k := b.findLocked(s)
 	if k == nil {
 		if len(b.seeds) == maxKnownSeeds {
 			return
@@ -90,7 +90,7 @@ func (b *Book) Answered(s Seed, next time.Time) {
 func (b *Book) Failed(s Seed, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if k := b.find(s); k != nil {
+	if k := b.findLocked(s); k != nil {
 		k.Tried, k.Err = time.Now(), err
 	}
 }

@@ -36,8 +36,8 @@ func newChange(sh *Shared, b []byte) *change {
 	return c
 }
 
-// batch is some changes of one state and origin. It has one owner, who ends it with spreader.release.
-// spreader.mu is held for all that follows.
+// batch is some changes of one state and origin. It has one owner, who ends it with spreader.releaseLocked.
+// spreader.mu guards it.
 type batch struct {
 	state   string
 	origin  uint64
@@ -62,20 +62,20 @@ func (b *batch) onWire() wire.Batch {
 	return w
 }
 
-func (p *spreader) newBatch(state string, origin uint64, numbers wire.Numbers) *batch {
+func (p *spreader) newBatchLocked(state string, origin uint64, numbers wire.Numbers) *batch {
 	p.serial++
-	return p.emptyCopy(&batch{state: state, origin: origin, numbers: numbers, serial: p.serial}, 0)
+	return p.emptyCopyLocked(&batch{state: state, origin: origin, numbers: numbers, serial: p.serial}, 0)
 }
 
-func (p *spreader) emptyCopy(b *batch, span uint64) *batch {
+func (p *spreader) emptyCopyLocked(b *batch, span uint64) *batch {
 	p.open[b.serial]++
 	p.memory.Force(batchCost)
 	return &batch{state: b.state, origin: b.origin, numbers: b.numbers, span: span, serial: b.serial}
 }
 
-func (p *spreader) release(b *batch) {
+func (p *spreader) releaseLocked(b *batch) {
 	for _, c := range b.changes {
-		p.letGo(c)
+		p.letGoLocked(c)
 	}
 	p.memory.Give(batchCost)
 	p.open[b.serial]--
@@ -85,21 +85,21 @@ func (p *spreader) release(b *batch) {
 	p.settled.Notify()
 }
 
-func (p *spreader) put(b *batch, c *change) {
-	p.hold(c)
+func (p *spreader) putLocked(b *batch, c *change) {
+	p.holdLocked(c)
 	b.changes = append(b.changes, c)
 	b.size += len(c.bytes)
 }
 
-func (p *spreader) replace(b *batch, index int, c *change) {
+func (p *spreader) replaceLocked(b *batch, index int, c *change) {
 	old := b.changes[index]
-	p.hold(c)
-	p.letGo(old)
+	p.holdLocked(c)
+	p.letGoLocked(old)
 	b.changes[index] = c
 	b.size += len(c.bytes) - len(old.bytes)
 }
 
-func (p *spreader) hold(c *change) {
+func (p *spreader) holdLocked(c *change) {
 	if c.holders == 0 {
 		p.memory.Force(len(c.bytes) + len(c.key))
 	}
@@ -107,7 +107,7 @@ func (p *spreader) hold(c *change) {
 	p.memory.Force(placeCost)
 }
 
-func (p *spreader) letGo(c *change) {
+func (p *spreader) letGoLocked(c *change) {
 	c.holders--
 	p.memory.Give(placeCost)
 	if c.holders == 0 {

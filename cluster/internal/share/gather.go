@@ -40,14 +40,14 @@ func (p *spreader) add(sh *Shared, bytes []byte) {
 	p.mu.Lock()
 	g := &sh.gathering
 	if g.batch == nil {
-		g.batch = p.newBatch(sh.name, p.sharer.self.ID, wire.Numbers{})
+		g.batch = p.newBatchLocked(sh.name, p.sharer.self.ID, wire.Numbers{})
 		p.gathered[sh] = true
 	}
-	p.shedFor(len(bytes))
-	p.put(g.batch, c)
+	p.shedForLocked(len(bytes))
+	p.putLocked(g.batch, c)
 	var full *batch
 	if g.batch.isFull() {
-		full = p.takeGathered(sh)
+		full = p.takeGatheredLocked(sh)
 	} else if !p.gathering {
 		p.gathering = p.sharer.tasks.Start(p.sendRegularly)
 	}
@@ -57,20 +57,20 @@ func (p *spreader) add(sh *Shared, bytes []byte) {
 	}
 }
 
-// takeGathered numbers and returns a state's batch. p.mu is held.
-func (p *spreader) takeGathered(sh *Shared) *batch {
+// takeGatheredLocked numbers and returns a state's batch. p.mu is held.
+func (p *spreader) takeGatheredLocked(sh *Shared) *batch {
 	g := &sh.gathering
 	g.paid = time.Now().Add(min(max(0, time.Until(g.paid))+g.price(), gatherCredit))
 	b := g.batch
 	g.batch = nil
 	delete(p.gathered, sh)
-	b.numbers = p.nextNumbers(sh)
+	b.numbers = p.nextNumbersLocked(sh)
 	return b
 }
 
-// nextNumbers counts a batch of this node. All states draw from one series, so that one which is closed and shared
+// nextNumbersLocked counts a batch of this node. All states draw from one series, so that one which is closed and shared
 // again repeats no number. p.mu is held.
-func (p *spreader) nextNumbers(sh *Shared) wire.Numbers {
+func (p *spreader) nextNumbersLocked(sh *Shared) wire.Numbers {
 	p.number++
 	numbers := wire.Numbers{From: sh.gathering.number, To: p.number}
 	sh.gathering.number = p.number
@@ -82,7 +82,7 @@ func (p *spreader) nextNumbers(sh *Shared) wire.Numbers {
 func (p *spreader) countUnsent(sh *Shared) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.nextNumbers(sh)
+	p.nextNumbersLocked(sh)
 }
 
 // sendRegularly runs until gatherTime passes without a change that waits.
@@ -105,7 +105,7 @@ func (p *spreader) sendGathered(isDue func(*gathering) bool) {
 	p.mu.Lock()
 	for sh := range p.gathered {
 		if isDue(&sh.gathering) {
-			batches = append(batches, p.takeGathered(sh))
+			batches = append(batches, p.takeGatheredLocked(sh))
 		}
 	}
 	p.mu.Unlock()

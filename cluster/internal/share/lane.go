@@ -36,29 +36,29 @@ func newLane(state string) *lane {
 
 func (n *lane) isEmpty() bool { return n.sending == nil && len(n.waiting) == 0 }
 
-// enqueue puts a copy of a batch into a lane. p.mu is held.
-func (p *spreader) enqueue(n *lane, b *batch, span uint64) {
+// enqueueLocked puts a copy of a batch into a lane. p.mu is held.
+func (p *spreader) enqueueLocked(n *lane, b *batch, span uint64) {
 	r := route{b.origin, span}
 	tail := n.latest[r]
 	if tail == nil || !tail.canContinueWith(b) {
-		tail = p.emptyCopy(b, span)
+		tail = p.emptyCopyLocked(b, span)
 		n.waiting = append(n.waiting, tail)
 		n.latest[r] = tail
 	}
 	tail.numbers.To = b.numbers.To
 	for _, c := range b.changes {
 		if !c.hasKey {
-			p.put(tail, c)
+			p.putLocked(tail, c)
 			continue
 		}
 		key := routedKey{r, c.key}
 		if at, ok := n.places[key]; ok && at.batch.changes[at.index].rank < c.rank {
 			// An older value of the key still waits, and need not be sent.
-			p.replace(at.batch, at.index, c)
+			p.replaceLocked(at.batch, at.index, c)
 			continue
 		}
 		n.places[key] = place{tail, len(tail.changes)}
-		p.put(tail, c)
+		p.putLocked(tail, c)
 	}
 }
 

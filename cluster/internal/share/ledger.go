@@ -49,14 +49,14 @@ type progress struct {
 func (l *ledger) add(origin uint64, numbers wire.Numbers) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if p := l.of(origin); p.advance(numbers) {
+	if p := l.ofLocked(origin); p.advance(numbers) {
 		p.moved = time.Now()
 		p.flowed = p.moved
 	}
 }
 
-// of returns the progress of an origin. A full ledger does not keep it. l.mu is held.
-func (l *ledger) of(origin uint64) *progress {
+// ofLocked returns the progress of an origin. A full ledger does not keep it. l.mu is held.
+func (l *ledger) ofLocked(origin uint64) *progress {
 	if p := l.origins[origin]; p != nil {
 		return p
 	}
@@ -117,7 +117,7 @@ func (l *ledger) adopt(counts []wire.Count) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, c := range counts {
-		if p := l.of(c.Origin); p.advance(wire.Numbers{To: c.Number}) {
+		if p := l.ofLocked(c.Origin); p.advance(wire.Numbers{To: c.Number}) {
 			p.moved = time.Now().Add(-c.Age)
 			p.settled, p.settling = c.Number, c.Number
 		}

@@ -63,11 +63,11 @@ func (l *link) backlog() (bytes int) {
 	return bytes
 }
 
-// deliver puts a copy of a batch into the link of a hop. p.mu is held.
-func (p *spreader) deliver(b *batch, h hop) {
+// deliverLocked puts a copy of a batch into the link of a hop. p.mu is held.
+func (p *spreader) deliverLocked(b *batch, h hop) {
 	l := p.links[h.to.Instance]
-	if l == nil && !p.hasFailed(h.to, redialTime) {
-		l = p.startLink(h.to)
+	if l == nil && !p.hasFailedLocked(h.to, redialTime) {
+		l = p.startLinkLocked(h.to)
 	}
 	if l == nil {
 		// The peer's link has just failed, or the node stops. Digests show the peer what it has missed.
@@ -83,16 +83,16 @@ func (p *spreader) deliver(b *batch, h hop) {
 		l.lanes[b.state] = n
 		l.turns = append(l.turns, n)
 	}
-	p.enqueue(n, b, h.span)
-	l.fillWindow()
+	p.enqueueLocked(n, b, h.span)
+	l.fillWindowLocked()
 }
 
-// fillWindow sends frames while the window has room.
-func (l *link) fillWindow() {
+// fillWindowLocked sends frames while the window has room.
+func (l *link) fillWindowLocked() {
 	for l.channel != nil && len(l.turns) > 0 && l.window.HasRoom() {
 		n := l.turns[0]
 		l.turns = l.turns[1:]
-		size, completed := l.sendNext(n)
+		size, completed := l.sendNextLocked(n)
 		l.flying = append(l.flying, flight{n.state, l.window.Sent(size), completed})
 		if n.isEmpty() {
 			delete(l.lanes, n.state)
@@ -102,8 +102,8 @@ func (l *link) fillWindow() {
 	}
 }
 
-// sendNext sends one frame of a lane.
-func (l *link) sendNext(n *lane) (size int, completed *batch) {
+// sendNextLocked sends one frame of a lane.
+func (l *link) sendNextLocked(n *lane) (size int, completed *batch) {
 	if l.channel.isEarlier {
 		// An earlier release takes only whole batches, without numbers.
 		completed = n.dequeue()
@@ -116,8 +116,8 @@ func (l *link) sendNext(n *lane) (size int, completed *batch) {
 	return len(part.Bytes), completed
 }
 
-// startLink returns a new link, or nil if the Sharer is closed. p.mu is held.
-func (p *spreader) startLink(to Peer) *link {
+// startLinkLocked returns a new link, or nil if the Sharer is closed. p.mu is held.
+func (p *spreader) startLinkLocked(to Peer) *link {
 	ctx, cancel := context.WithCancel(p.sharer.ctx)
 	l := &link{peer: to, cancel: cancel, lanes: make(map[string]*lane)}
 	if ctx.Err() != nil || !p.sharer.tasks.Start(func() { p.runLink(ctx, l) }) {
@@ -134,9 +134,9 @@ func (p *spreader) runLink(ctx context.Context, l *link) {
 	err := p.serveLink(ctx, l)
 	failed := ctx.Err() == nil
 	p.mu.Lock()
-	unanswered := p.end(l)
+	unanswered := p.endLocked(l)
 	if failed && len(unanswered) > 0 {
-		p.noteFailure(l.peer)
+		p.noteFailureLocked(l.peer)
 		p.sharer.log.Debug("changes of shared states have not reached a peer", "peer", l.peer.Name, "err", err)
 		own := slices.IndexFunc(unanswered, func(b *batch) bool { return b.origin == p.sharer.self.ID })
 		if own >= 0 && len(p.links) == 0 {
@@ -161,7 +161,7 @@ func (p *spreader) serveLink(ctx context.Context, l *link) error {
 	}
 	p.mu.Lock()
 	l.channel, l.moved = c, time.Now()
-	l.fillWindow()
+	l.fillWindowLocked()
 	p.mu.Unlock()
 	return c.explain(ctx, c.run(ctx, func(kind byte, body []byte) error { return p.handleTaken(l, kind, body) }))
 }
@@ -197,9 +197,9 @@ func (p *spreader) handleTaken(l *link, kind byte, body []byte) error {
 	l.moved = time.Now()
 	l.idle.Reset(idleTime)
 	if f.completes != nil {
-		p.release(f.completes)
+		p.releaseLocked(f.completes)
 	}
-	l.fillWindow()
+	l.fillWindowLocked()
 	return nil
 }
 
@@ -207,12 +207,12 @@ func (p *spreader) endIfIdle(l *link) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if l.isEmpty() {
-		p.end(l)
+		p.endLocked(l)
 	}
 }
 
-// end closes a link, and returns its batches, which pass to the caller. It may be called again. p.mu is held.
-func (p *spreader) end(l *link) (unanswered []*batch) {
+// endLocked closes a link, and returns its batches, which pass to the caller. It may be called again. p.mu is held.
+func (p *spreader) endLocked(l *link) (unanswered []*batch) {
 	l.cancel()
 	l.idle.Stop()
 	if p.links[l.peer.Instance] == l {

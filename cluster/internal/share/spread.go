@@ -31,7 +31,7 @@ type spreader struct {
 	mu        sync.Mutex
 	gathered  map[*Shared]bool // the states whose gathering has a batch
 	gathering bool             // sendRegularly runs
-	number    uint64           // see nextNumbers
+	number    uint64           // see nextNumbersLocked
 	serial    uint64           // of the latest batch
 	open      map[uint64]int   // the number of batches, by serial
 	memory    budget.Account   // that they take
@@ -67,10 +67,10 @@ func (p *spreader) forward(sh *Shared, arrived wire.Batch) {
 		size += len(bytes)
 	}
 	p.mu.Lock()
-	p.shedFor(size)
-	b := p.newBatch(arrived.State, arrived.Origin, arrived.Numbers)
+	p.shedForLocked(size)
+	b := p.newBatchLocked(arrived.State, arrived.Origin, arrived.Numbers)
 	for _, c := range changes {
-		p.put(b, c)
+		p.putLocked(b, c)
 	}
 	p.mu.Unlock()
 	p.route(b, a)
@@ -95,36 +95,36 @@ func (p *spreader) route(b *batch, a arc) {
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	hops := split(a, peers, p.forwards)
-	if i := slices.IndexFunc(peers, p.forwards); ownOfLeaf && i >= 0 { // its link carries a change only once
+	hops := split(a, peers, p.forwardsLocked)
+	if i := slices.IndexFunc(peers, p.forwardsLocked); ownOfLeaf && i >= 0 { // its link carries a change only once
 		hops = []hop{{to: peers[i], span: wholeRing}}
 	}
 	for _, h := range hops {
-		p.deliver(b, h)
+		p.deliverLocked(b, h)
 	}
-	p.release(b)
+	p.releaseLocked(b)
 }
 
-// forwards reports whether a peer is fit to pass changes on. p.mu is held.
-func (p *spreader) forwards(peer Peer) bool {
-	return peer.Writes && !peer.Leaf && !p.hasFailed(peer, doubtTime)
+// forwardsLocked reports whether a peer is fit to pass changes on. p.mu is held.
+func (p *spreader) forwardsLocked(peer Peer) bool {
+	return peer.Writes && !peer.Leaf && !p.hasFailedLocked(peer, doubtTime)
 }
 
-// hasFailed reports whether the link to a peer has failed within that time. p.mu is held.
-func (p *spreader) hasFailed(peer Peer, within time.Duration) bool {
+// hasFailedLocked reports whether the link to a peer has failed within that time. p.mu is held.
+func (p *spreader) hasFailedLocked(peer Peer, within time.Duration) bool {
 	at, ok := p.failed[peer.Instance]
 	return ok && time.Since(at) < within
 }
 
-// noteFailure follows the failure of the link to a peer. p.mu is held.
-func (p *spreader) noteFailure(peer Peer) {
+// noteFailureLocked follows the failure of the link to a peer. p.mu is held.
+func (p *spreader) noteFailureLocked(peer Peer) {
 	maps.DeleteFunc(p.failed, func(_ uint64, at time.Time) bool { return time.Since(at) >= doubtTime })
 	p.failed[peer.Instance] = time.Now()
 }
 
-// shedFor ends the links that are furthest behind, until there is memory for a batch with so many more bytes.
+// shedForLocked ends the links that are furthest behind, until there is memory for a batch with so many more bytes.
 // Their peers fetch what they have missed. p.mu is held.
-func (p *spreader) shedFor(bytes int) {
+func (p *spreader) shedForLocked(bytes int) {
 	const spare = 64 << 10 // more than an account reserves ahead, so that the budget is asked
 	for !p.memory.Fits(bytes + spare) {
 		var slowest *link
@@ -140,9 +140,9 @@ func (p *spreader) shedFor(bytes int) {
 		}
 		p.sharer.log.Warn("a peer takes the changes of shared states too slowly; it will fetch what it lacks",
 			"peer", slowest.peer.Name, "behind", most)
-		p.noteFailure(slowest.peer)
-		for _, b := range p.end(slowest) {
-			p.release(b)
+		p.noteFailureLocked(slowest.peer)
+		for _, b := range p.endLocked(slowest) {
+			p.releaseLocked(b)
 		}
 	}
 }
