@@ -127,7 +127,11 @@ func (h *homes) runConn(hc *homeConn) {
 		n.dialer.closeConns(func(way conns.Way) bool { return way.Home == hc.name })
 	}
 	if len(h.conns) == 0 {
-		h.hastenTrialsLocked()
+		if !hc.listed {
+			// Such a home does not make the leaf eager, or one that keeps hanging up would prevent every rest.
+			// But the long pauses were chosen while a home answered.
+			h.hastenTrialsLocked()
+		}
 		n.memberLog.Line("homes", slog.LevelWarn, "this leaf has lost its last home; retrying", "peer", hc.name, "err", err)
 	} else {
 		n.log.Debug("a home is lost", "peer", hc.name, "err", err)

@@ -5,21 +5,16 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
-	"errors"
-	"fmt"
-	"log/slog"
 	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/sockerr"
 )
 
 // This file chooses the homes of a leaf. A leaf prefers the homes that it had: then neither its return from a sleep nor
@@ -42,36 +37,28 @@ const (
 // attemptRate bounds the attempts while every one fails at once, as without a route.
 var attemptRate = pace.Rate{Every: 250 * time.Millisecond, Burst: 8}
 
-// homes is a leaf's side of its control connections. It chooses the homes (this file), connects to them (homeconn.go), and
-// joins through them (leafjoin.go). Node.mu guards its fields, but for the first block.
+// homes is a leaf's side of its control connections. It chooses the homes (this file, by the states of homestate.go),
+// dials them (homeattempt.go), serves their connections (homeconn.go), and joins through them (leafjoin.go).
+// Node.mu guards its fields, but for the first block.
 type homes struct {
 	node       *Node
 	wakeKeep   chan struct{}  // buffered: wakes keep
-	restEnded  await.Notifier // see outage.go
+	restEnded  await.Notifier // see rest.go
 	turns      sync.Map       // by the address of a seed; see awaitTurnAt
 	latestTrip atomic.Int64   // the round trip to the latest home
 
-	conns       []*homeConn
-	tried       map[string]*trial // by the member's name
-	places      map[string]place  // where each home has last seen this leaf
-	lastWord    map[string]bool   // the instances that were alive when the last home was lost
-	signer      []byte            // the certificate that the HomeList is signed with
-	joining     int               // calls of joinAtSeed under way
-	round       int               // how often attempts have begun since homes are lacking
-	network     networkState
-	formersTurn time.Time // until when only former homes are taken, after the network has come back
-	eagerUntil  time.Time // no rest begins before
-	admitted    bool      // a home has taken this node since it became a leaf
+	conns    []*homeConn
+	tried    map[string]*trial // by the member's name
+	places   map[string]place  // where each home has last seen this leaf
+	lastWord map[string]bool   // the instances that were alive when the last home was lost
+	signer   []byte            // the certificate that the HomeList is signed with
+	joining  int               // calls of joinAtSeed under way
+
+	// See homestate.go.
+	admitted   bool      // a home has taken this node since it became a leaf
+	eagerUntil time.Time // the end of phaseEager
+	outage     outage
 }
-
-// networkState is what a leaf's attempts say of its own network. Former homes get one turn for each outage.
-type networkState int
-
-const (
-	networkUp   networkState = iota
-	networkDown              // no home answers, and an attempt at another member got no answer either
-	networkBack              // an attempt has connected since, so further silence is that of single members
-)
 
 func newHomes(n *Node) *homes {
 	return &homes{
@@ -103,9 +90,6 @@ func (h *homes) namesLocked() (names []string) {
 	return names
 }
 
-// isAdmittedLocked reports whether a home has taken this node since it became a leaf. Node.mu is held.
-func (h *homes) isAdmittedLocked() bool { return h.admitted }
-
 // wasLastAliveLocked reports whether an instance was alive when the last home was lost. Node.mu is held.
 func (h *homes) wasLastAliveLocked(key string) bool { return h.lastWord[key] }
 
@@ -127,9 +111,6 @@ func (h *homes) resetLocked() {
 	h.conns = nil
 }
 
-// forgetTrialsLocked makes every member worth an attempt again. Node.mu is held.
-func (h *homes) forgetTrialsLocked() { clear(h.tried) }
-
 // ageOf returns how far t is from now, by the clock that favours it: this node's or, at a leaf, that of a home.
 func (h *homes) ageOf(t time.Time) time.Duration {
 	age := time.Since(t).Abs()
@@ -140,20 +121,6 @@ func (h *homes) ageOf(t time.Time) time.Duration {
 	}
 	return age
 }
-
-// trial holds the attempts to connect to one member.
-type trial struct {
-	member   *roster.Record // as it was last
-	next     time.Time      // not before
-	failures int
-	begun    time.Time // of the latest attempt that has no TCP connection yet
-	greeting int       // attempts that have one
-
-	err       error // of the latest attempt that has ended
-	connected bool  // that attempt had a TCP connection
-}
-
-func (t *trial) isUnderWay() bool { return t.greeting > 0 || time.Since(t.begun) < attemptGap }
 
 func (h *homes) wanted() int {
 	if h.node.settings.Observer {
@@ -256,11 +223,12 @@ func (h *homes) areLacking() bool {
 	n := h.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !n.publisher.saysLeafLocked() || !h.admitted {
+	switch h.phaseLocked() {
+	case phaseUnadmitted:
+		// A member needs no home, and a leaf finds its first one by joinAtSeed.
 		return false
-	}
-	if h.network == networkBack && h.isOnlineLocked() {
-		h.network = networkUp
+	case phaseOnline:
+		h.outage.noteOnline()
 	}
 	kept := slices.DeleteFunc(slices.Clone(h.conns), func(hc *homeConn) bool { return !h.isGoodLocked(hc) || !hc.listed })
 	if len(kept) < h.wanted() {
@@ -271,6 +239,7 @@ func (h *homes) areLacking() bool {
 		if hc.conn.IsLate() {
 			late = true
 		} else if !slices.Contains(kept[:h.wanted()], hc) {
+			// A temporary home, one that has left, or one too many.
 			hc.conn.Close()
 		}
 	}
@@ -282,11 +251,6 @@ func (h *homes) areLacking() bool {
 func (h *homes) isGoodLocked(hc *homeConn) bool {
 	home := h.node.table.Current(hc.name)
 	return !hc.temporary && !hc.conn.IsLate() && (home == nil || home.Status != roster.Left)
-}
-
-// isOnlineLocked reports whether some home answers. n.mu is held.
-func (h *homes) isOnlineLocked() bool {
-	return slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return !hc.conn.IsLate() })
 }
 
 // missingLocked returns how many further attempts the leaf should make now. Node.mu is held.
@@ -316,13 +280,12 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 	maps.DeleteFunc(h.tried, func(name string, _ *trial) bool { return n.table.Current(name) == nil })
 	missing, underWay := h.missingLocked()
 	if online {
-		h.round = 0
+		h.outage.round = 0
 	} else { // silence earns no pause then, so the members take turns
 		slices.SortStableFunc(candidates, func(a, b *roster.Record) int { return h.unansweredAtLocked(a).Compare(h.unansweredAtLocked(b)) })
 	}
 
-	// Without any home, the network is the likely cause. But both homes may have gone, so others get some rounds.
-	othersFirst := h.round%3 == 2
+	othersFirst := h.outage.isOthersRound()
 	former := n.table.Get(n.key).HomeList.Homes
 	slices.SortStableFunc(candidates, func(a, b *roster.Record) int {
 		return compareBool(slices.Contains(former, a.Name) == othersFirst, slices.Contains(former, b.Name) == othersFirst)
@@ -335,6 +298,7 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 			continue
 		}
 		if !n.limiter.Allow("home attempt", attemptRate) {
+			// Attempts fail as fast as they begin.
 			return true
 		}
 		h.tried[r.Name] = t
@@ -347,7 +311,7 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 		started = true
 	}
 	if started {
-		h.round++
+		h.outage.round++
 	}
 	if started || underWay || !online {
 		return true
@@ -357,28 +321,9 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 			hc.temporary = false
 		}
 	}
+	// No lost home is being tried any more, so the list stops naming it.
 	h.updateHomeListLocked(dropLostHomes)
 	return false
-}
-
-// trialOfLocked returns the attempts at a member.
-// Its earlier failures do not count once it has restarted, moved or come back. Node.mu is held.
-func (h *homes) trialOfLocked(r *roster.Record) *trial {
-	t := cmp.Or(h.tried[r.Name], &trial{member: r})
-	if r.Key != t.member.Key || !slices.Equal(r.Addrs(), t.member.Addrs()) || r.Alive() && !t.member.Alive() {
-		t.next = time.Time{}
-		t.failures = 0
-	}
-	t.member = r
-	return t
-}
-
-// unansweredAtLocked returns when the latest attempt at a member began, if that has had no answer. Node.mu is held.
-func (h *homes) unansweredAtLocked(r *roster.Record) time.Time {
-	if t := h.tried[r.Name]; t != nil {
-		return t.begun
-	}
-	return time.Time{}
 }
 
 // compareBool sorts false before true.
@@ -390,80 +335,4 @@ func compareBool(a, b bool) int {
 		return 1
 	}
 	return -1
-}
-
-// tryHome makes one attempt to connect to r, and records its result in t. online says whether another home answers.
-func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, online bool) {
-	n := h.node
-	dialing, cancel := mlnet.WithinTrips(ctx, attemptTime, exchangeTrips)
-	defer cancel()
-	connected := false
-	isFormer := slices.Contains(n.record(n.key).HomeList.Homes, r.Name)
-	_, err := h.connect(n.dialer.withProbeOf(dialing, r), n.dialer.Addr(r), func() {
-		mlnet.Prolong(dialing, n.timing.streamTimeout())
-		n.mu.Lock()
-		defer n.mu.Unlock()
-		if h.network == networkDown {
-			h.network = networkBack
-			h.round = 0
-			h.formersTurn = time.Now().Add(2 * attemptGap)
-		}
-		if !isFormer && time.Now().Before(h.formersTurn) { // it has only shown that the network is back
-			t.begun = time.Time{}
-			cancel()
-			return
-		}
-		connected = true
-		t.begun = time.Time{}
-		t.greeting++
-	})
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	defer h.wake()
-	if connected {
-		t.greeting--
-	}
-	if !errors.Is(err, context.Canceled) {
-		t.err = err
-		t.connected = connected
-	}
-	if err == nil || errors.Is(err, context.Canceled) {
-		t.next = time.Now().Add(attemptGap) // should the home hang up at once
-		return
-	}
-	answered := connected || sockerr.Refused(err)
-	isOnline := h.isOnlineLocked()
-	online = online && isOnline // else the silence may have been that of the network
-	if answered {
-		t.begun = time.Time{}
-	} else if h.network == networkUp && !isOnline && !isFormer && errors.Is(err, mlnet.ErrNoAnswer) {
-		h.network = networkDown
-	}
-	if answered || online {
-		pauses := await.Backoff{Min: attemptGap, Max: maxAttemptGap}
-		if online {
-			pauses.Max = maxSpareGap
-		}
-		t.next = h.beforeRestLocked(time.Now().Add(pauses.After(t.failures)))
-		t.failures++
-	}
-	if connected {
-		n.rejoinLog.Line("home "+r.Name, slog.LevelInfo, "a member is no home for this leaf; retrying", "peer", r.Name, "err", err)
-	}
-}
-
-// latestFailureLocked returns the error of the latest attempt at some member, or nil. One that has connected says most.
-// Node.mu is held.
-func (h *homes) latestFailureLocked() (err error) {
-	for _, name := range slices.Sorted(maps.Keys(h.tried)) {
-		if t := h.tried[name]; t.err != nil && (err == nil || t.connected) {
-			err = fmt.Errorf("%s: %w", name, t.err)
-		}
-	}
-	return err
-}
-
-// isHomelessLocked reports whether this node is a leaf that hears of no other node. Node.mu is held.
-func (h *homes) isHomelessLocked() bool {
-	return h.node.publisher.saysLeafLocked() && len(h.conns) == 0
 }

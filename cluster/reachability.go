@@ -18,8 +18,9 @@ import (
 //	joincheck.go     the first check; demotion.go repeats it for a member, and promotion.go for a leaf
 //	addresses.go     the addresses that this node signs
 //	leafjoin.go      the join of a leaf
-//	homes.go         a leaf chooses and keeps its homes; homeconn.go is one of them
-//	outage.go        a leaf without a network
+//	homes.go         a leaf chooses and keeps its homes, by homestate.go and homeattempt.go
+//	homeconn.go      the connection to one home
+//	rest.go          a leaf without a home pauses its attempts
 //	power.go         a leaf that saves power
 //	homeserver.go    a home admits and serves its leaves
 //	feed.go          a home tells its leaves the member list, and the members its leaves

@@ -56,38 +56,18 @@ func (h *homes) beEager() {
 func (h *homes) beEagerLocked() {
 	h.eagerUntil = time.Now().Add(eagerTime)
 	h.restEnded.Notify()
-	if h.hasLostAllLocked() {
+	if h.phaseLocked() == phaseEager {
+		// No home is left, so members and seeds are all worth an attempt now.
 		h.hastenTrialsLocked()
 		h.node.joiner.wakeRejoin()
 	}
 }
 
-// hastenTrialsLocked ends the pauses that refusals have earned, which may be longer than eagerTime. Node.mu is held.
-func (h *homes) hastenTrialsLocked() {
-	for _, t := range h.tried {
-		t.next = time.Now().Add(min(time.Until(t.next), attemptGap))
-		t.failures = 0
-	}
-}
-
-// beforeRestLocked returns the time for a further attempt: next, or the last moment before a rest that would delay it.
-// Node.mu is held.
-func (h *homes) beforeRestLocked(next time.Time) time.Time {
-	last := h.eagerUntil.Add(-attemptGap)
-	if h.node.settings.SavePower && h.hasLostAllLocked() && time.Now().Before(last) && next.After(last) {
-		return last
-	}
-	return next
-}
-
-// hasLostAllLocked reports whether this leaf has had homes, and has none. Node.mu is held.
-func (h *homes) hasLostAllLocked() bool { return h.admitted && h.isHomelessLocked() }
-
 // isResting reports whether this node is a leaf in one of the two cases, and no longer eager.
 func (h *homes) isResting() bool {
 	n := h.node
 	n.mu.RLock()
-	mayRest := h.hasLostAllLocked() && time.Now().After(h.eagerUntil)
+	mayRest := h.phaseLocked() == phasePatient
 	noRoute := len(h.tried) > 0
 	for _, t := range h.tried {
 		noRoute = noRoute && sockerr.NoRoute(t.err)
