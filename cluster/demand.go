@@ -1,8 +1,6 @@
 package cluster
 
 import (
-	"context"
-	"fmt"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
@@ -11,62 +9,6 @@ import (
 
 // This file implements Config.FetchOnDemand. No interest is registered: a read that depends on an outdated copy starts
 // the fetch, and followers read again after each change. So interest ends with its reader.
-
-// FetchServices brings the services of target up to date: those of a node, of the nodes that may be in a group such
-// as "@workers", or of all members if target is empty. With a service, it skips the nodes whose metadata has or
-// excludes that service. Without [Config.FetchOnDemand] it does nothing.
-//
-// It waits for a member until about two seconds after that member's fetch began (LAN). Fetches outlast the call.
-//
-// Errors: a [*LookupError] with [ErrNotFetched] that names a missing member, together with the cause of ctx; [ErrClosed].
-func (n *Node) FetchServices(ctx context.Context, target, service string) error {
-	changed := n.view.nextChange()
-	due, missing := n.catalog.demandAll(target, service)
-	overdue := time.After(time.Until(due))
-	for missing != nil {
-		select {
-		case <-changed:
-			changed = n.view.nextChange()
-		case <-overdue:
-			return missing
-		case <-ctx.Done():
-			return fmt.Errorf("%w: %w", missing, context.Cause(ctx))
-		case <-n.done:
-			return n.closedError("fetch services")
-		}
-		_, missing = n.catalog.demandAll(target, service)
-	}
-	return nil
-}
-
-// Overdue returns the live members that may offer service, or be in a group such as "@workers", and have not sent
-// their services in time. [Node.Providers] and [Node.GroupMembers] go on without them. Each value is a
-// [*LookupError] with [ErrNotFetched]. Without [Config.FetchOnDemand] there are none.
-func (n *Node) Overdue(service string) map[string]error {
-	group := ""
-	if codec.IsGroup(service) {
-		group, service = service, groupService(service)
-	}
-	if !n.settings.FetchOnDemand || group != "" && service == "" { // tags are in the metadata
-		return nil
-	}
-	var late []*roster.Record
-	n.mu.RLock()
-	for r := range n.table.Listed() {
-		if isPast(n.catalog.demandLocked(r, service)) {
-			late = append(late, r)
-		}
-	}
-	n.mu.RUnlock()
-	overdue := make(map[string]error, len(late))
-	for _, r := range late {
-		// A node that is known to be in the group is not missing from it, nor is one that the policy keeps out.
-		if group == "" || !claimsGroup(r, group) && n.mayEnter(r, group) {
-			overdue[r.Name] = notFetchedError(r)
-		}
-	}
-	return overdue
-}
 
 // isPast reports whether there is a fetch, and it should have been answered by now.
 func isPast(due time.Time) bool { return !due.IsZero() && !time.Now().Before(due) }

@@ -82,34 +82,6 @@ func (e *DialBackError) where() string {
 	return fmt.Sprintf("at %v (%v)", e.Addr, e.Cause)
 }
 
-// DialBack is the result of [Node.CheckDialBack].
-type DialBack struct {
-	Err    error      // nil: the member has reached this very node
-	SeenAs netip.Addr // where this node's connection came from, as the member saw it
-}
-
-// CheckDialBack has a member dial this node at addr, or at its advertised address if addr is zero. The member must
-// have [Member.OnePort], and be no leaf. A silent address takes about two seconds. The check changes nothing.
-//
-// Errors, which mean that the member could not be asked: [*LookupError], [ErrHungUp], network errors, the cause of ctx.
-func (n *Node) CheckDialBack(ctx context.Context, member string, addr netip.AddrPort) (DialBack, error) {
-	r, err := n.liveMember(member)
-	if err != nil {
-		return DialBack{}, err
-	}
-	if r.Leaf || !wire.HasOnePort(r.Instance) {
-		return DialBack{}, fmt.Errorf("cluster: %s cannot dial back: it is a leaf, or of an earlier release; ask another member", member)
-	}
-	if !addr.IsValid() {
-		addr = n.address()
-	}
-	verdict, err := n.reachability.checkDialBack(ctx, n.dialer.AwaitAddr(ctx, r), addr, quickDialBack)
-	if err != nil {
-		return DialBack{}, fmt.Errorf("cluster: ask %s to dial back: %w", member, err)
-	}
-	return DialBack{Err: verdict.Cause, SeenAs: verdict.SeenAs}, nil
-}
-
 // advertisesLoopbackTo reports whether the node at addr is on another host, and this node's address is of no use there.
 func (re *reachability) advertisesLoopbackTo(addr netip.AddrPort) bool {
 	return re.node.address().Addr().IsLoopback() && !addr.Addr().IsLoopback()

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/conns"
 	"github.com/parley-mesh/parley/cluster/internal/dial"
@@ -184,4 +185,50 @@ func (d *dialer) drain(ctx context.Context) {
 	if unfinished := d.Drain(ctx); unfinished > 0 {
 		n.log.Warn(underlay.UndrainedWarning, "connections", unfinished)
 	}
+}
+
+// Lineage tells the receivers of messages which instances of a name were replaced; see underlay.LineageOf.
+func (d *dialer) Lineage(name string, instance uint64) underlay.Lineage {
+	n := d.node
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	lineage := underlay.Lineage{Former: n.table.Former(name)}
+	if r := n.table.Current(name); r != nil {
+		lineage.Current = r.Instance
+	}
+	lineage.Unknown = n.table.Get(roster.Key(name, instance)) == nil && !slices.Contains(lineage.Former, instance)
+	return lineage
+}
+
+// addCounts adds the dialer's counts to s.
+func (d *dialer) addCounts(s *Stats) {
+	c := &d.Counts
+	s.Ways = WayStats{
+		Direct:        c.Direct.Load(),
+		CallBack:      c.CalledBack.Load(),
+		Punched:       c.Punched.Load(),
+		Relayed:       c.Relayed.Load(),
+		PunchesFailed: c.PunchesFailed.Load(),
+		Searches:      c.Searches.Load(),
+	}
+	s.Leaves.CallBacks = c.CallBacks.Load()
+	s.Leaves.CallsRejected = c.CallsRejected.Load()
+	s.Malformed += c.Malformed.Load()
+	s.StreamsRefused += c.StreamsRefused.Load()
+}
+
+// AddHearing implements underlay.Paths.
+func (d *dialer) AddHearing(heard underlay.Hearing) (remove func()) {
+	d.hearings.Store(&heard, nil)
+	return func() { d.hearings.Delete(&heard) }
+}
+
+// hasHeard reports whether bytes of r have arrived within that time. Node.mu is not held.
+func (d *dialer) hasHeard(r *roster.Record, within time.Duration) bool {
+	for heard := range d.hearings.Range {
+		if time.Since((*heard.(*underlay.Hearing))(r.Name, r.Instance)) < within {
+			return true
+		}
+	}
+	return false
 }

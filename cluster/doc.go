@@ -88,5 +88,5 @@
 // a program uses in its place.
 //
 // No other package imports hashicorp/memberlist. To read the source, begin with the parts of a Node in node.go. Go on
-// with memberlist.go, self.go and liveness.go, and for leaves with reachability.go.
+// with memberlist.go, publisher.go and liveness.go, and for leaves with reachability.go.
 package cluster

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"iter"
 	"log/slog"
 	"sync"
 	"time"
@@ -40,32 +39,6 @@ type Event struct {
 
 // eventQueue is how many events wait for a slow reader.
 const eventQueue = 1024
-
-// Events returns the changes of the member list, including this node's and excluding those of observers. The
-// subscription begins with the call, not with the loop, so this misses nothing:
-//
-//	events := node.Events(ctx)
-//	members := node.Members()
-//	for e := range events { … }
-//
-// The sequence can be ranged over once. It ends with ctx, or after the queued events once the node has stopped.
-// Up to 1,024 events are queued until then, even if the loop never runs. A slower reader loses the oldest and
-// gets an [EventLagged].
-func (n *Node) Events(ctx context.Context) iter.Seq[Event] {
-	sub, unsubscribe := n.view.subscribe()
-	stop := context.AfterFunc(ctx, unsubscribe)
-	return func(yield func(Event) bool) {
-		if !stop() {
-			return // ctx has ended, or this is a second loop
-		}
-		defer unsubscribe()
-		for ctx.Err() == nil {
-			if e, ok := sub.next(ctx, n.done); !ok || !yield(e) {
-				return
-			}
-		}
-	}
-}
 
 // subscription is the queue of one reader.
 type subscription struct {

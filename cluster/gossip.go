@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"fmt"
 	"math"
 	"sync"
 	"time"
@@ -9,7 +8,6 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
 )
 
 // What memberlist adds, in bytes. A message that does not fit a packet would stay in its queue for ever.
@@ -113,66 +111,3 @@ func (m queuedMsg) Invalidates(memberlist.Broadcast) bool { return false }
 func (m queuedMsg) Message() []byte                       { return m }
 func (m queuedMsg) Finished()                             {}
 func (m queuedMsg) UniqueBroadcast()                      {}
-
-// Gossip queues a copy of payload for transmission to random members. memberlist does not relay it: a receiver
-// that sees a payload for the first time calls Gossip with relay set. A node that is alone sends nothing and
-// returns nil.
-//
-// The whole cluster shares a small budget, about 11 messages of 200 bytes a second for 50 nodes on a LAN. The
-// node's own messages are rejected beyond the budget, or while 1,024 messages are queued. A relay is always
-// accepted and charged to the same budget. In a full queue it replaces the message transmitted most often, which
-// is counted.
-//
-// Errors: [*codec.LimitError] above [Node.MaxGossip], [*GossipBusyError], [ErrEmpty], [ErrClosed].
-//
-// Deprecated:
-// It is for Parley's own packages. Use package broadcast, or [Node.Share] for state.
-func (n *Node) Gossip(payload []byte, relay bool) error {
-	g := n.gossip
-	switch {
-	case n.stopping():
-		return n.closedError("gossip")
-	case len(payload) == 0:
-		return fmt.Errorf("cluster: gossip: %w", ErrEmpty)
-	case len(payload) > g.limit():
-		return fmt.Errorf("cluster: gossip: %w", &codec.LimitError{What: "gossip payload", Size: len(payload), Limit: g.limit()})
-	case n.view.isAlone():
-		n.count(&n.stats.GossipAlone)
-		return nil
-	}
-	dropped, busy := g.enqueue(payload, relay, !n.isLeaf() && n.view.gossiping() > 1, time.Now())
-	if busy != nil {
-		return n.counted(&n.stats.GossipBusy, busy)
-	}
-	n.rounds.wake()
-	msg := wire.UserMsg(wire.MsgGossip, payload)
-	n.whenOpen(len(msg), func() { n.gossipOverControl(msg, relay) })
-	if dropped {
-		n.count(&n.stats.GossipDropped)
-		n.quiet.Warn("gossip cut short: more is relayed than the cluster can carry", "queued", gossipQueue)
-	}
-	if relay {
-		n.count(&n.stats.GossipRelayed)
-	} else {
-		n.count(&n.stats.GossipSent)
-	}
-	return nil
-}
-
-// gossipOverControl sends a user message to the homes of a leaf, or to the leaves of a home.
-func (n *Node) gossipOverControl(msg []byte, relay bool) {
-	// What a leaf relays has come from its homes.
-	if !relay {
-		n.homes.gossip(msg)
-	}
-	if missed := n.homeServer.gossip(msg); missed > 0 {
-		n.count(&n.stats.GossipDropped)
-		n.quiet.Warn("gossip not passed on to some leaves: their connections are full", "leaves", missed)
-	}
-}
-
-// MaxGossip returns the largest payload of [Node.Gossip] in bytes, which fills one packet.
-//
-// Deprecated:
-// It is for Parley's own packages. Use package broadcast, or [Node.Share] for state.
-func (n *Node) MaxGossip() int { return n.gossip.limit() }

@@ -7,7 +7,6 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // The word of homes is not the only sign of life. An instance that none vouches for stays listed while its bytes
@@ -23,22 +22,6 @@ const (
 	// neighbourPause, for each such instance, spreads the handshakes of a large site.
 	neighbourPause = 100 * time.Millisecond
 )
-
-// AddHearing implements underlay.Paths.
-func (d *dialer) AddHearing(heard underlay.Hearing) (remove func()) {
-	d.hearings.Store(&heard, nil)
-	return func() { d.hearings.Delete(&heard) }
-}
-
-// hasHeard reports whether bytes of r have arrived within that time. Node.mu is not held.
-func (d *dialer) hasHeard(r *roster.Record, within time.Duration) bool {
-	for heard := range d.hearings.Range {
-		if time.Since((*heard.(*underlay.Hearing))(r.Name, r.Instance)) < within {
-			return true
-		}
-	}
-	return false
-}
 
 // failUnheardLocked lists an instance that has lost the word of homes as failed, unless it shows life by itself.
 // Node.mu is held.

@@ -14,8 +14,27 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/dial"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
+
+// homeConn is a control connection to a home, of a leaf or of a watching member.
+// Node.mu guards its fields, but for the first block.
+type homeConn struct {
+	name string
+	addr netip.AddrPort
+	conn *control.Conn
+	now  func() time.Time // by the home's clock
+
+	vouches map[string]bool           // by key
+	claimed map[string]*roster.Record // what the leaf held to be alive at its FrameFollow, and has had no entry since
+	listed  bool                      // the whole list has arrived
+
+	// Only a leaf uses this block.
+	place     place
+	record    []byte // this node's, as the home has it
+	temporary bool   // see spreadFromSeed
+}
 
 // place is where a leaf's connections come from: on its own host, and as a home sees them.
 type place struct{ local, seenAs netip.Addr }

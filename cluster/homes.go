@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -335,4 +336,32 @@ func compareBool(a, b bool) int {
 		return 1
 	}
 	return -1
+}
+
+// How often a leaf with one home greets another member: while the home lists none as alive, as a revoked one soon
+// does, and otherwise, since it may lie.
+var (
+	opinionsOfLoneHome = pace.Rate{Every: 10 * time.Second, Burst: 1}
+	opinionsOfAnyHome  = pace.Rate{Every: 5 * time.Minute, Burst: 1}
+)
+
+// seekSecondOpinion is for a leaf that hears everything through one home, which would not pass on its own revocation.
+func (h *homes) seekSecondOpinion() {
+	n := h.node
+	var home string
+	n.mu.RLock()
+	if len(h.conns) == 1 {
+		home = h.conns[0].name
+	}
+	n.mu.RUnlock()
+	if home == "" || !n.limiter.Allow("lone home", opinionsOfLoneHome) {
+		return
+	}
+	others := slices.DeleteFunc(n.records(), func(r *roster.Record) bool {
+		return r.Leaf || r.Name == home || r.Status == roster.Left
+	})
+	isLone := !slices.ContainsFunc(others, (*roster.Record).Alive)
+	if len(others) > 0 && (isLone || n.limiter.Allow("any home", opinionsOfAnyHome)) {
+		n.trust.Consult(n.dialer.Addr(others[rand.IntN(len(others))]))
+	}
 }

@@ -87,6 +87,16 @@ func (hs *homeServer) beatOfLocked(key string) time.Duration {
 	return 0
 }
 
+// leafSavesPower reports whether r is a leaf of this node that saves power. Node.mu is not held.
+func (hs *homeServer) leafSavesPower(r *roster.Record) bool {
+	if !r.Leaf {
+		return false
+	}
+	hs.node.mu.RLock()
+	defer hs.node.mu.RUnlock()
+	return hs.beatOfLocked(r.Key) >= restBeat
+}
+
 // anyComesFrom reports whether match holds for a leaf, given the source of its connection and the address in its record.
 func (hs *homeServer) anyComesFrom(match func(source, own netip.Addr) bool) bool {
 	hs.node.mu.RLock()

@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"slices"
 	"time"
@@ -123,4 +124,23 @@ func (d *dialer) Away() map[string]bool {
 		}
 	}
 	return away
+}
+
+func (d *dialer) dialForProbe(ctx context.Context, name, service string) (net.Conn, error) {
+	n := d.node
+	n.mu.RLock()
+	r := n.findLocked(name)
+	n.mu.RUnlock()
+	if service != "" || r == nil {
+		return n.DialService(ctx, name, service)
+	}
+	dial := d.Probe
+	if r.Key == n.key {
+		dial = d.dialGossip
+	}
+	conn, err := dial(ctx, r)
+	if err != nil {
+		return nil, fmt.Errorf("cluster: probe %s: %w", name, err)
+	}
+	return conn, nil
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
 )
@@ -105,4 +106,15 @@ func (n *Node) tearDown() {
 	n.joiner.remember()
 	n.logQueue.Close()
 	close(n.done)
+}
+
+// goodbyeTime returns how long sayGoodbye takes at most. A leaf waits for the answer of a home, which may be far.
+func (n *Node) goodbyeTime() time.Duration {
+	limit := spreadIntervals * n.timing.gossipInterval()
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	for _, hc := range n.homes.conns {
+		limit = max(limit, 2*hc.conn.RoundTrip())
+	}
+	return limit
 }

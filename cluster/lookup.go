@@ -2,12 +2,18 @@ package cluster
 
 import (
 	"cmp"
+	"context"
+	"fmt"
+	"iter"
+	"maps"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/nearest"
-	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // Lookup returns where node, which may be this one, offers service. It reads memory, so the answer is as old as
@@ -46,19 +52,6 @@ func (n *Node) Generation(directory any) *atomic.Uint64 {
 		return nil
 	}
 	return n.view.counter()
-}
-
-// Lineage tells the receivers of messages which instances of a name were replaced; see underlay.LineageOf.
-func (d *dialer) Lineage(name string, instance uint64) underlay.Lineage {
-	n := d.node
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	lineage := underlay.Lineage{Former: n.table.Former(name)}
-	if r := n.table.Current(name); r != nil {
-		lineage.Current = r.Instance
-	}
-	lineage.Unknown = n.table.Get(roster.Key(name, instance)) == nil && !slices.Contains(lineage.Former, instance)
-	return lineage
 }
 
 // withSuggestions adds similar names to the error for an unknown node. It compares them without holding n.mu.
@@ -113,9 +106,6 @@ func (n *Node) lookupErrorLocked(node string, services ...string) error {
 	return nil
 }
 
-// isAloneLocked reports whether this node lists no other member as alive. n.mu is held.
-func (n *Node) isAloneLocked() bool { return n.table.Live-n.table.Observers <= 1 }
-
 // refusalIfAloneLocked returns the Refusal that may be why this node knows no live member. n.mu is held.
 func (n *Node) refusalIfAloneLocked() Refusal {
 	if !n.isAloneLocked() {
@@ -140,4 +130,130 @@ func noServiceError(r *roster.Record, service string) *LookupError {
 	e.Offers = e.Offers[:min(maxOffers, len(e.Offers))]
 	e.More -= len(e.Offers)
 	return e
+}
+
+// WaitForNode waits until node is alive and offers all the services. For a group, such as "@workers", it waits
+// until one member does.
+//
+// Errors: the cause of ctx, together with the [*LookupError] for what was missing; [ErrClosed].
+func (n *Node) WaitForNode(ctx context.Context, node string, services ...string) error {
+	for {
+		changed := n.view.nextChange()
+		names := []string{node}
+		var err error
+		if codec.IsGroup(node) {
+			names, err = n.GroupMembers(node)
+		}
+		n.mu.RLock()
+		for _, name := range names {
+			err = n.lookupErrorLocked(name, services...)
+			if err == nil {
+				break
+			}
+		}
+		if n.ended.Load() {
+			err = n.closedError("wait for " + node)
+		}
+		n.mu.RUnlock()
+		missing, ok := err.(*LookupError)
+		if !ok {
+			return err
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			err = n.withSuggestions(missing)
+			return fmt.Errorf("cluster: wait for %s: %w: %s%.0w", node, context.Cause(ctx), missing.Reason(), err) // %.0w only wraps
+		}
+	}
+}
+
+// Providers yields the live nodes that offer service, this one included, with their endpoints. It yields a copy
+// of the whole set at once and after each change, until ctx ends or the node stops. With [Config.FetchOnDemand]
+// the first set waits as [Node.FetchServices] does. A set lacks the nodes of [Node.Overdue], and another set
+// follows when one of those has answered or gone.
+//
+// A slow reader skips sets but always gets the latest. Changes of other services do not wake the reader. Large sets
+// are paced: 30 ms apart for 100 nodes, a second for 1,000.
+func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[string]Endpoint] {
+	return func(yield func(map[string]Endpoint) bool) {
+		w := &providerWatcher{service: service}
+		defer n.catalog.watch(w)()
+		_ = n.FetchServices(ctx, "", service) // a member that answers late is in a later set
+		for ctx.Err() == nil {
+			n.mu.RLock()
+			set := maps.Clone(w.providers)
+			changed := w.Next()
+			ended := n.ended.Load()
+			n.mu.RUnlock()
+			gap := n.timing.scaled(time.Duration(len(set)/largeCluster) * 30 * time.Millisecond) // or a mass start copies the set for each join
+			if ended || !yield(set) {
+				return
+			}
+			if gap > 0 && !await.Sleep(ctx, gap) {
+				return
+			}
+			select {
+			case <-changed:
+			case <-ctx.Done():
+			case <-n.done:
+			}
+		}
+	}
+}
+
+// FetchServices brings the services of target up to date: those of a node, of the nodes that may be in a group such
+// as "@workers", or of all members if target is empty. With a service, it skips the nodes whose metadata has or
+// excludes that service. Without [Config.FetchOnDemand] it does nothing.
+//
+// It waits for a member until about two seconds after that member's fetch began (LAN). Fetches outlast the call.
+//
+// Errors: a [*LookupError] with [ErrNotFetched] that names a missing member, together with the cause of ctx; [ErrClosed].
+func (n *Node) FetchServices(ctx context.Context, target, service string) error {
+	changed := n.view.nextChange()
+	due, missing := n.catalog.demandAll(target, service)
+	overdue := time.After(time.Until(due))
+	for missing != nil {
+		select {
+		case <-changed:
+			changed = n.view.nextChange()
+		case <-overdue:
+			return missing
+		case <-ctx.Done():
+			return fmt.Errorf("%w: %w", missing, context.Cause(ctx))
+		case <-n.done:
+			return n.closedError("fetch services")
+		}
+		_, missing = n.catalog.demandAll(target, service)
+	}
+	return nil
+}
+
+// Overdue returns the live members that may offer service, or be in a group such as "@workers", and have not sent
+// their services in time. [Node.Providers] and [Node.GroupMembers] go on without them. Each value is a
+// [*LookupError] with [ErrNotFetched]. Without [Config.FetchOnDemand] there are none.
+func (n *Node) Overdue(service string) map[string]error {
+	group := ""
+	if codec.IsGroup(service) {
+		group, service = service, groupService(service)
+	}
+	if !n.settings.FetchOnDemand || group != "" && service == "" { // tags are in the metadata
+		return nil
+	}
+	var late []*roster.Record
+	n.mu.RLock()
+	for r := range n.table.Listed() {
+		if isPast(n.catalog.demandLocked(r, service)) {
+			late = append(late, r)
+		}
+	}
+	n.mu.RUnlock()
+	overdue := make(map[string]error, len(late))
+	for _, r := range late {
+		// A node that is known to be in the group is not missing from it, nor is one that the policy keeps out.
+		if group == "" || !claimsGroup(r, group) && n.mayEnter(r, group) {
+			overdue[r.Name] = notFetchedError(r)
+		}
+	}
+	return overdue
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/lww"
 	"github.com/parley-mesh/parley/cluster/internal/mapfile"
 	"github.com/parley-mesh/parley/cluster/internal/share"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
@@ -68,44 +67,6 @@ const (
 
 // headroom is the part of share.MaxMerged that a map with options leaves for what a snapshot has besides entries.
 const headroom = 1 << 20
-
-func (n *Node) openMap(name string, options MapOptions) (*openMap, error) {
-	if err := codec.ValidService(name); err != nil {
-		return nil, fmt.Errorf("cluster: share: %w", err)
-	}
-	if err := options.check(); err != nil {
-		return nil, fmt.Errorf("cluster: share %s: %w", name, err)
-	}
-	// The name is taken from before the file is read until after its last write, which is longer than it is shared.
-	if _, taken := n.mapNames.LoadOrStore(name, true); taken {
-		return nil, fmt.Errorf("cluster: share %s: %w", name, ErrShared)
-	}
-	release := sync.OnceFunc(func() { n.mapNames.Delete(name) })
-
-	m := &openMap{node: n, name: name}
-	kind, err := m.makeReplica(options)
-	if err != nil {
-		release()
-		return nil, fmt.Errorf("cluster: share %s: %w", name, err)
-	}
-	traits := share.Traits{
-		Kind: kind, Transient: options.Owned, Outlasts: true,
-		Identify: m.replica.Identify, Slices: m.replica.Slices, Size: m.replica.Size,
-	}
-	if m.file != nil {
-		traits.Save = m.file.Save
-	}
-	traits.Run = func(ctx context.Context, sh *share.Shared) {
-		defer release()
-		m.run(ctx, sh)
-	}
-	m.shared, err = n.share(name, m.replica, traits)
-	if err != nil {
-		release()
-		return nil, err
-	}
-	return m, nil
-}
 
 // makeReplica makes the replica and loads its file. It returns share.Traits.Kind.
 func (m *openMap) makeReplica(options MapOptions) (kind string, err error) {

@@ -1,12 +1,11 @@
 package cluster
 
 import (
+	"context"
 	"fmt"
 	"iter"
 	"maps"
-	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
@@ -172,59 +171,36 @@ func (n *Node) Expected(group string, leftWithin time.Duration) map[string]error
 	return expected
 }
 
-// findLocked returns the listed record of a name, or nil. This node's name stands for this node until it stops. n.mu is
-// held.
-func (n *Node) findLocked(name string) *roster.Record {
-	if name == n.name && !n.settings.Observer {
-		return n.table.Get(n.key)
+// IsLeaf reports whether the member of that name is a leaf.
+func (n *Node) IsLeaf(name string) bool {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	r := n.findLocked(name)
+	return r != nil && r.Leaf
+}
+
+// Events returns the changes of the member list, including this node's and excluding those of observers. The
+// subscription begins with the call, not with the loop, so this misses nothing:
+//
+//	events := node.Events(ctx)
+//	members := node.Members()
+//	for e := range events { … }
+//
+// The sequence can be ranged over once. It ends with ctx, or after the queued events once the node has stopped.
+// Up to 1,024 events are queued until then, even if the loop never runs. A slower reader loses the oldest and
+// gets an [EventLagged].
+func (n *Node) Events(ctx context.Context) iter.Seq[Event] {
+	sub, unsubscribe := n.view.subscribe()
+	stop := context.AfterFunc(ctx, unsubscribe)
+	return func(yield func(Event) bool) {
+		if !stop() {
+			return // ctx has ended, or this is a second loop
+		}
+		defer unsubscribe()
+		for ctx.Err() == nil {
+			if e, ok := sub.next(ctx, n.done); !ok || !yield(e) {
+				return
+			}
+		}
 	}
-	if r := n.table.Current(name); r != nil && !r.Forgotten {
-		return r
-	}
-	if name == n.name {
-		// An observer finds itself only if no member has its name.
-		return n.table.Get(n.key)
-	}
-	return nil
-}
-
-// collect returns the records that a method of n.table yields.
-func (n *Node) collect(records func() iter.Seq[*roster.Record]) []*roster.Record {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	return slices.AppendSeq(make([]*roster.Record, 0, n.table.Len()), records())
-}
-
-// records returns the listed members, sorted by name.
-func (n *Node) records() []*roster.Record {
-	records := n.collect(n.table.Listed)
-	slices.SortFunc(records, func(a, b *roster.Record) int { return strings.Compare(a.Name, b.Name) })
-	return records
-}
-
-// live returns the listed members that are alive, in no order.
-func (n *Node) live() []*roster.Record {
-	return slices.DeleteFunc(n.collect(n.table.Listed), func(r *roster.Record) bool { return !r.Alive() })
-}
-
-// record returns the record of an instance, or nil.
-func (n *Node) record(key string) *roster.Record {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	return n.table.Get(key)
-}
-
-// current returns the current record of a name, or nil.
-func (n *Node) current(name string) *roster.Record {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	return n.table.Current(name)
-}
-
-// isMember tells the transport which instances may be probed. memberlist goes on probing briefly after a goodbye.
-func (n *Node) isMember(key string, addr netip.AddrPort) bool {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	r := n.table.Get(key)
-	return n.table.HasAddress(key, addr) || r != nil && !r.Leaf && n.dialer.PacketAddr(r) == addr
 }

@@ -32,9 +32,6 @@ const (
 	moveRepeats   = 30
 )
 
-// address returns where this node is dialed now.
-func (n *Node) address() netip.AddrPort { return n.record(n.key).Addr }
-
 // watchAddress moves the node to the address that next returns for the present one, until the node stops.
 func (re *reachability) watchAddress(awaitPoll func() bool, next func(present netip.Addr) netip.Addr) {
 	stopCheck := func() {}

@@ -3,7 +3,9 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"fmt"
+	"log"
 	"net/netip"
 	"slices"
 	"sync"
@@ -15,6 +17,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/cluster/internal/share"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/charter"
@@ -46,7 +50,7 @@ type Node struct {
 	limiter pace.Limiter // all rate limits; a key begins with its purpose
 
 	// mu guards the table, and those fields of the parts that change together with it.
-	// memberlist.go has the order of locks, and the methods that change the table.
+	// memberlist.go has the order of locks, and table.go the methods that change the table.
 	mu    sync.RWMutex
 	table *roster.Table
 
@@ -218,6 +222,51 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 	return nil
 }
 
+// memberlistConfig returns the configuration, without the transport.
+func (n *Node) memberlistConfig() *memberlist.Config {
+	c := new(n.settings.profile.memberlist)
+	if n.settings.hooks.memberlist != nil {
+		n.settings.hooks.memberlist(c)
+	}
+	c.Name = n.key
+	c.Label = n.settings.Cluster
+	c.ProtocolVersion = memberlistProtocol
+	c.UDPBufferSize = n.settings.fitMTU(c.UDPBufferSize)
+	if n.Keys() != nil {
+		c.UDPBufferSize -= mlnet.EncryptionOverhead
+	}
+	c.Logger = log.New(n.adapter, "", 0)
+	d := &delegate{n: n}
+	c.Delegate, c.Events, c.Alive, c.Ping = d, d, d, d
+	return c
+}
+
+// noteNews follows a packet with gossip about a member, in either direction.
+func (n *Node) noteNews() {
+	n.rounds.wake()
+	n.agreement.noteChange()
+}
+
+// startTrust precedes the first peer.
+func (n *Node) startTrust() {
+	t := &trustHost{n: n}
+	n.trust = trust.New(n.ctx, trust.Config{
+		Node: t, Identity: n.identity, Gate: n.gate, Observer: n.settings.Observer, Log: n.quiet,
+		Ping:     wire.Labeled(n.settings.Cluster, wire.Message(wire.KindPing, "Node", "")),
+		Patience: n.settings.profile.retryDial, Grace: n.settings.profile.joinGrace / 2,
+	})
+	t.shared, _ = n.sharing.Add(share.CharterState, trust.Shared{Keeper: n.trust}, share.Traits{}) // nil beyond the limit; greetings still carry it
+	if !n.settings.Hidden && len(t.Remembered()) > 0 {
+		// A restart. A remembered member may have been revoked while this node was down.
+		n.trust.Doubt()
+	}
+	n.trust.Start()
+}
+
+func (n *Node) serveGreeting(ctx context.Context, conn *tls.Conn, reserve func(int) bool) error {
+	return n.trust.Serve(ctx, conn, reserve)
+}
+
 func (n *Node) logStart(guess string) {
 	log := n.logQueue.To // written before Start returns
 	advertise := n.transport.Advertise
@@ -293,4 +342,35 @@ func (n *Node) isSelf(addr netip.AddrPort) bool {
 	}
 	return bound.Addr().IsUnspecified() && addr.Port() == bound.Port() &&
 		(addr.Addr().IsLoopback() || slices.Contains(seeds.LocalAddrs(), addr.Addr()))
+}
+
+// Reach returns how other nodes reach this one.
+func (n *Node) Reach() Reach {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	return Reach{
+		Leaf:   n.publisher.saysLeafLocked(),
+		Forced: n.settings.Leaf == LeafAlways,
+		Reason: n.reachability.whyLeafLocked(),
+		Homes:  n.homes.namesLocked(),
+		Guests: n.homeServer.countLocked(),
+		Bound:  n.transport.Bound.String(),
+		Moves:  n.reachability.moveCountLocked(),
+	}
+}
+
+// address returns where this node is dialed now.
+func (n *Node) address() netip.AddrPort { return n.record(n.key).Addr }
+
+func (n *Node) isLeaf() bool { return n.transport.Leaf.Load() }
+
+// savesPower reports whether this node is such a leaf now.
+func (n *Node) savesPower() bool { return n.settings.SavePower && n.isLeaf() }
+
+// certificate returns this node's current certificate, or nil.
+func (n *Node) certificate() []byte {
+	if n.identity == nil {
+		return nil
+	}
+	return n.identity.Certificate().Raw
 }

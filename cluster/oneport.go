@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"fmt"
 	"io"
 	"net"
 	"net/netip"
@@ -10,44 +9,11 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // Connections to services pass through the gossip port. A dial names the instance and the advertised port in a
 // preamble. This file has the ports of this node, and dialer.go the dials to others.
-
-// DialService connects to a service of a live member by the best way: through its gossip port, directly or by way
-// of a third node, or else at the advertised address. The result carries the service's bare bytes; TLS and SP are up to
-// the caller. ctx bounds only the dial.
-//
-// Errors: [*LookupError], [ErrClosed], network errors, the cause of ctx.
-func (n *Node) DialService(ctx context.Context, node, service string) (net.Conn, error) {
-	at, err := await.Fetched(ctx, n, node, func() (Endpoint, error) { return n.Lookup(node, service) })
-	if err != nil {
-		return nil, err
-	}
-	conn, err := n.dialer.Dial(ctx, node, service, at.HostPort())
-	if err == underlay.ErrDirect {
-		conn, err = n.transport.Network.DialContext(ctx, at.HostPort())
-	}
-	if err != nil {
-		return nil, fmt.Errorf("cluster: dial %s of %s: %w", service, node, err)
-	}
-	return conn, nil
-}
-
-// SharePort lets other nodes reach a port of this host through the gossip port, until stop is called. It is for
-// services that another process serves at [Node.BindHost]; sockets of package sp share what they offer by themselves.
-//
-// A firewall that hides the port does not protect it any more, so share only services that authenticate their peers.
-func (n *Node) SharePort(port uint16) (stop func()) { return n.dialer.shareForeign(port) }
-
-// Router returns the ways to the services of other nodes.
-//
-// Deprecated:
-// It is for Parley's own packages. Use Dial and Listen of a parley.Node, or [Node.DialService].
-func (n *Node) Router() underlay.Router { return n.dialer }
 
 // shareForeign shares a port that another process serves.
 func (d *dialer) shareForeign(port uint16) (stop func()) { return d.ports.ShareForeign(port) }

@@ -4,9 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"time"
-
-	"github.com/parley-mesh/parley/cluster/internal/control"
-	"github.com/parley-mesh/parley/cluster/internal/roster"
 )
 
 // A leaf with Config.SavePower rests between its beats. Its hello tells each home for how long. Whenever it needs its
@@ -27,28 +24,6 @@ func (s *settings) checkSavePower() error {
 		return fmt.Errorf("is for a leaf, and %w; %s", ErrLeafNeedsIdentity, adviceIdentity)
 	}
 	return nil
-}
-
-// savesPower reports whether this node is such a leaf now.
-func (n *Node) savesPower() bool { return n.settings.SavePower && n.isLeaf() }
-
-// leafSavesPower reports whether r is a leaf of this node that saves power. Node.mu is not held.
-func (hs *homeServer) leafSavesPower(r *roster.Record) bool {
-	if !r.Leaf {
-		return false
-	}
-	hs.node.mu.RLock()
-	defer hs.node.mu.RUnlock()
-	return hs.beatOfLocked(r.Key) >= restBeat
-}
-
-// controlPace returns the pace of a new control connection to a home.
-func (t *timing) controlPace() control.Pace {
-	pace := control.Pace{Rhythm: t.rhythm}
-	if t.node.savesPower() {
-		pace.Rest = restBeat
-	}
-	return pace
 }
 
 // checkLocked has a leaf that saves power find out now whether its homes still answer. Node.mu is held.

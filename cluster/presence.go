@@ -49,24 +49,6 @@ func (pr *presence) nextChange() <-chan struct{} { return pr.changed.Next() }
 // noteChange closes that channel.
 func (pr *presence) noteChange() { pr.changed.Notify() }
 
-// homeConn is a control connection to a home, of a leaf or of a watching member.
-// Node.mu guards its fields, but for the first block.
-type homeConn struct {
-	name string
-	addr netip.AddrPort
-	conn *control.Conn
-	now  func() time.Time // by the home's clock
-
-	vouches map[string]bool           // by key
-	claimed map[string]*roster.Record // what the leaf held to be alive at its FrameFollow, and has had no entry since
-	listed  bool                      // the whole list has arrived
-
-	// Only a leaf uses this block.
-	place     place
-	record    []byte // this node's, as the home has it
-	temporary bool   // see spreadFromSeed
-}
-
 // grace is how long an instance stays alive without a home's word. A leaf finds another home in that time.
 func (pr *presence) grace() time.Duration { return 3 * pr.node.timing.beat() / 2 }
 

@@ -3,12 +3,14 @@ package cluster
 import (
 	"context"
 	"fmt"
-	"maps"
 	"net"
+	"net/netip"
 	"slices"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
@@ -18,63 +20,6 @@ type RoundTrip struct {
 	Median  time.Duration // of up to 15 probes
 	Samples int           // probes in Median
 	Time    time.Time     // when the latest probe was answered
-}
-
-// tripSamples are the round trips to one instance, the latest last.
-type tripSamples struct {
-	took []time.Duration
-	time time.Time
-}
-
-// noteRoundTrip records an answered probe of the instance key.
-func (t *timing) noteRoundTrip(key string, took time.Duration) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	// memberlist reads its clock after sending, so a fast answer can seem to precede the probe.
-	all := append(t.trips[key].took, max(took, time.Microsecond))
-	t.trips[key] = tripSamples{slices.Delete(all, 0, max(0, len(all)-15)), time.Now()}
-}
-
-// noteLateAck records a probe whose ack came after memberlist had stopped waiting for it.
-func (t *timing) noteLateAck(key string, took time.Duration) {
-	t.node.adapter.lateAck.Store(new(time.Now()))
-	t.noteRoundTrip(key, took)
-}
-
-// roundTrip summarizes the answered probes of the instance key, if there are any.
-func (t *timing) roundTrip(key string) (RoundTrip, bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	s, ok := t.trips[key]
-	if !ok {
-		return RoundTrip{}, false
-	}
-	count := len(s.took)
-	sorted := slices.Sorted(slices.Values(s.took))
-	return RoundTrip{Last: s.took[count-1], Median: sorted[count/2], Samples: count, Time: s.time}, true
-}
-
-// forgetExpiredLocked drops the round trips to the instances that the table no longer has. Node.mu is held.
-func (t *timing) forgetExpiredLocked() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	maps.DeleteFunc(t.trips, func(key string, _ tripSamples) bool { return t.node.table.Get(key) == nil })
-}
-
-// answerTime returns how long an instance may take to answer a packet. r may be nil.
-func (t *timing) answerTime(r *roster.Record) time.Duration {
-	n := t.node
-	answer := n.settings.profile.answer
-	var roundTrip time.Duration
-	if n.isLeaf() {
-		roundTrip = n.homes.roundTrip()
-	} else if r != nil && r.Key != n.key {
-		roundTrip, _ = n.transport.RoundTrip(r.Key)
-	}
-	if r != nil && r.Leaf { // only its homes know how far it is
-		return 2*answer + 2*roundTrip
-	}
-	return max(answer, 2*roundTrip)
 }
 
 // RoundTrips returns the round trips to live members, by name. They come from the probes of failure
@@ -142,21 +87,111 @@ func (n *Node) ProbeTCP(ctx context.Context, name, service string) error {
 	return err
 }
 
-func (d *dialer) dialForProbe(ctx context.Context, name, service string) (net.Conn, error) {
-	n := d.node
-	n.mu.RLock()
-	r := n.findLocked(name)
-	n.mu.RUnlock()
-	if service != "" || r == nil {
-		return n.DialService(ctx, name, service)
-	}
-	dial := d.Probe
-	if r.Key == n.key {
-		dial = d.dialGossip
-	}
-	conn, err := dial(ctx, r)
+// usualMTUs are the sizes that ProbeMTU tries below that of a full packet. The largest come first,
+// so that a full queue, which drops the end of a burst, does not look like a small MTU.
+var usualMTUs = []int{1420, 1400, 1380, 1360, 1320, 1280, 1200, MinMTU}
+
+const (
+	// mtuRounds is how often a full probe must be lost while a smaller one is answered. Random loss rarely does that.
+	mtuRounds = 6
+
+	// mtuPatience is the time for an answer, beyond one and a half round trips.
+	mtuPatience = 100 * time.Millisecond
+)
+
+// ProbeMTU checks whether this node's largest gossip packets reach a live member. If they are lost and smaller ones
+// are not, it returns the size of the largest IP packet that has arrived, of some usual sizes. Otherwise it returns 0.
+//
+// It takes one round trip on a good path. On a bad one it takes about ten, and 0.7 s.
+// Call it after [Node.ProbeUDP] has succeeded.
+//
+// Errors: [*LookupError], [ErrClosed], the cause of ctx.
+func (n *Node) ProbeMTU(ctx context.Context, name string) (mtu int, err error) {
+	r, err := n.liveMember(name)
 	if err != nil {
-		return nil, fmt.Errorf("cluster: probe %s: %w", name, err)
+		return 0, err
 	}
-	return conn, nil
+	full := n.timing.packetSize() + checksumSize + n.packetOverhead(r)
+	sizes := []int{full}
+	for round := range 1 + mtuRounds {
+		largest := n.largestAnswered(ctx, r, sizes)
+		switch {
+		case n.stopping():
+			return 0, n.closedError("probe " + name)
+		case ctx.Err() != nil:
+			return 0, fmt.Errorf("cluster: probe the MTU to %s: %w", name, context.Cause(ctx))
+		case largest == full:
+			return 0, nil
+		case round == 0:
+			// The full probe is lost. From now on smaller ones go with it.
+			sizes = append(sizes, slices.DeleteFunc(slices.Clone(usualMTUs), func(size int) bool { return size >= full })...)
+		case largest == 0:
+			return 0, nil // the member is slow, or the loss does not depend on the size
+		}
+		mtu = max(mtu, largest)
+	}
+	return mtu, nil
+}
+
+// packetOverhead returns the bytes that encryption, UDP and IP add to a packet for r.
+func (n *Node) packetOverhead(r *roster.Record) int {
+	overhead := headersIPv6
+	if n.dialer.PacketAddr(r).Addr().Is4() {
+		overhead = headersIPv4
+	}
+	if n.Keys() != nil {
+		overhead += mlnet.EncryptionOverhead
+	}
+	return overhead
+}
+
+// largestAnswered sends a probe for each size of an IP packet, and returns the first size that is answered in time, or 0.
+func (n *Node) largestAnswered(ctx context.Context, r *roster.Record, descending []int) int {
+	acks := make([]<-chan struct{}, len(descending))
+	for i, size := range descending {
+		acks[i] = n.transport.SendPadded(r.Key, n.dialer.PacketAddr(r), size-n.packetOverhead(r))
+	}
+	roundTrip, _ := n.transport.RoundTrip(r.Key)
+	ctx, cancel := context.WithTimeout(ctx, roundTrip*3/2+mtuPatience)
+	defer cancel()
+	select {
+	case <-acks[0]:
+	case <-ctx.Done():
+	}
+	for i, acked := range acks {
+		select {
+		case <-acked:
+			return descending[i]
+		default:
+		}
+	}
+	return 0
+}
+
+// DialBack is the result of [Node.CheckDialBack].
+type DialBack struct {
+	Err    error      // nil: the member has reached this very node
+	SeenAs netip.Addr // where this node's connection came from, as the member saw it
+}
+
+// CheckDialBack has a member dial this node at addr, or at its advertised address if addr is zero. The member must
+// have [Member.OnePort], and be no leaf. A silent address takes about two seconds. The check changes nothing.
+//
+// Errors, which mean that the member could not be asked: [*LookupError], [ErrHungUp], network errors, the cause of ctx.
+func (n *Node) CheckDialBack(ctx context.Context, member string, addr netip.AddrPort) (DialBack, error) {
+	r, err := n.liveMember(member)
+	if err != nil {
+		return DialBack{}, err
+	}
+	if r.Leaf || !wire.HasOnePort(r.Instance) {
+		return DialBack{}, fmt.Errorf("cluster: %s cannot dial back: it is a leaf, or of an earlier release; ask another member", member)
+	}
+	if !addr.IsValid() {
+		addr = n.address()
+	}
+	verdict, err := n.reachability.checkDialBack(ctx, n.dialer.AwaitAddr(ctx, r), addr, quickDialBack)
+	if err != nil {
+		return DialBack{}, fmt.Errorf("cluster: ask %s to dial back: %w", member, err)
+	}
+	return DialBack{Err: verdict.Cause, SeenAs: verdict.SeenAs}, nil
 }

@@ -40,7 +40,7 @@ type profile struct {
 //   - Frequent state exchanges, which deliver the refutations and broadcasts that gossip missed. agreement.go
 //     leaves out the needless ones.
 //
-// scale.go adapts them to the size of the cluster.
+// timing.go adapts them to the size of the cluster.
 func profiles(name Profile) (p profile, ok bool) {
 	c := memberlist.DefaultLANConfig()
 	switch name {

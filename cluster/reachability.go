@@ -130,31 +130,6 @@ func (re *reachability) whyLeafLocked() string { return re.reason }
 // moveCountLocked returns how often this node's address, or its router's, has changed. Node.mu is held.
 func (re *reachability) moveCountLocked() int { return re.moves }
 
-// Reach returns how other nodes reach this one.
-func (n *Node) Reach() Reach {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	return Reach{
-		Leaf:   n.publisher.saysLeafLocked(),
-		Forced: n.settings.Leaf == LeafAlways,
-		Reason: n.reachability.whyLeafLocked(),
-		Homes:  n.homes.namesLocked(),
-		Guests: n.homeServer.countLocked(),
-		Bound:  n.transport.Bound.String(),
-		Moves:  n.reachability.moveCountLocked(),
-	}
-}
-
-// IsLeaf reports whether the member of that name is a leaf.
-func (n *Node) IsLeaf(name string) bool {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	r := n.findLocked(name)
-	return r != nil && r.Leaf
-}
-
-func (n *Node) isLeaf() bool { return n.transport.Leaf.Load() }
-
 // whyNoLeaf returns why this node's configuration keeps it from being a leaf, or nil.
 func (re *reachability) whyNoLeaf() error {
 	switch {

@@ -176,24 +176,6 @@ func (v *verifier) noteProven(peer net.Addr, cert *x509.Certificate) {
 	}
 }
 
-// Rejections returns the members whose certificates are no longer valid, and then the latest 32 peers
-// that failed authentication at the gossip port.
-func (n *Node) Rejections() (all []Rejection) {
-	for _, r := range n.records() {
-		if err := n.verifier.whyInvalid(r); err != nil {
-			all = append(all, Rejection{
-				Addr:   r.Addr.String(),
-				Name:   r.Name,
-				Cause:  CauseCertificate,
-				Reason: mlnet.ReasonOf(err),
-				First:  r.Since,
-				Last:   time.Now(),
-			})
-		}
-	}
-	return append(all, n.verifier.latestRejections()...)
-}
-
 // whyInvalid returns why the certificate of r is no longer valid, or nil. A record does not show what has
 // happened while its leaf was away.
 func (v *verifier) whyInvalid(r *roster.Record) error {

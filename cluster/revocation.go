@@ -139,69 +139,6 @@ var (
 	errKeepsItsList = errors.New("it does not take the list; is the authority in its " + identity.FileAuthority + "?")
 )
 
-var errNoIdentity = errors.New("this node has no identity, so it rejects no certificate")
-
-// PublishedRevocations returns the revocation lists that were published in the cluster, or nil. It first asks a
-// few members, since a node that has just joined may lack them. The caller must not modify the result.
-//
-// If none answers within ctx, a member returns the lists that it has. An observer fails, since it has only just come.
-func (n *Node) PublishedRevocations(ctx context.Context) ([]byte, error) {
-	if n.identity == nil {
-		return nil, fmt.Errorf("cluster: published revocations: %w", errNoIdentity)
-	}
-	const asked = 3
-	peers := n.revocations.shared.SomeWriters(asked)
-	errs := make([]error, len(peers))
-	var wg sync.WaitGroup
-	for i, peer := range peers {
-		wg.Go(func() { _, _, errs[i] = n.revocations.shared.Ask(ctx, peer) })
-	}
-	wg.Wait()
-	if n.settings.Observer && len(peers) > 0 && !slices.Contains(errs, nil) {
-		return nil, fmt.Errorf("cluster: published revocations: ask %s: %w", peers[0].Name, errs[0])
-	}
-	return n.identity.Published(), nil
-}
-
-// PublishRevocations puts a list of [identity.Authority.SignRevoked] in force at all nodes. Each stores it, and passes
-// it on to nodes that join or return. No node can change the list, or bring back an earlier one.
-//
-// The result has the other members, except those that have left or whose certificate is invalid. The value is nil if
-// the member has the list, and otherwise [ErrFailed], [ErrTakesNoList] or why it could not be asked. Asking takes up to
-// 5 s (15 s with WAN) for a member that does not answer, within ctx.
-//
-// Errors, after which nothing is sent: [identity.ErrNotSigned], [ErrClosed], that the node has no identity, or
-// that a later list is in force. A list that revokes this node itself is sent, but members then no longer answer the
-// node; the error matches [identity.ErrRevoked].
-func (n *Node) PublishRevocations(ctx context.Context, signed []byte) (map[string]error, error) {
-	const op = "publish revocations"
-	if n.identity == nil {
-		return nil, fmt.Errorf("cluster: %s: %w", op, errNoIdentity)
-	}
-	v := n.revocations
-	err := v.shared.Write(func() ([]byte, error) {
-		if err := v.Merge(signed); err != nil {
-			return nil, err
-		}
-		if !identity.HasPublished(v.Snapshot(), signed) {
-			return nil, errors.New("a later list of that authority is in force; sign the list anew")
-		}
-		return signed, nil
-	})
-	if errors.Is(err, share.ErrClosed) {
-		return nil, n.closedError(op)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("cluster: %s: %w", op, err)
-	}
-	if errors.Is(n.verifier.certificateError(n.record(n.key)), identity.ErrRevoked) {
-		n.sharing.Flush(ctx)
-		return nil, fmt.Errorf("cluster: %s: %s has sent the list, but cannot ask who has it, since %w itself; "+
-			"publish it again through another node or identity", op, n.name, identity.ErrRevoked)
-	}
-	return v.confirmAll(ctx, signed), nil
-}
-
 // confirmParallel bounds the members that are asked at once.
 const confirmParallel = 64
 

@@ -61,15 +61,4 @@ func (v *verifier) unlistRevoked() {
 	}
 }
 
-// findOrRevokedLocked is findLocked, but also returns a revoked member that is no longer listed. n.mu is held.
-func (n *Node) findOrRevokedLocked(name string) *roster.Record {
-	if r := n.findLocked(name); r != nil {
-		return r
-	}
-	if r := n.table.Current(name); r != nil && isRevoked(r) {
-		return r
-	}
-	return nil
-}
-
 func isRevoked(r *roster.Record) bool { return errors.Is(r.CertificateErr, identity.ErrRevoked) }

@@ -1,18 +1,17 @@
 package cluster
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
-	"log/slog"
 	"path/filepath"
+	"slices"
+	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
-	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/cluster/internal/share"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/fileerr"
@@ -57,54 +56,6 @@ func securityOf(id *identity.Identity) (*Security, error) {
 	return &Security{Identity: id, Keys: keys}, nil
 }
 
-// reloadInterval is how often the identity's files and all members' certificates are checked.
-const reloadInterval = 10 * time.Second
-
-// watchIdentity reloads the identity, signs this node's record with a renewed certificate, and checks the members.
-func (v *verifier) watchIdentity() {
-	n := v.node
-	for {
-		reloaded := n.identity.Changed()
-		v.applyIdentity()
-		select {
-		case <-reloaded: // reloaded by another caller
-		case <-time.After(n.timing.rhythm.Until(reloadInterval)):
-			if _, err := n.identity.Reload(); err != nil {
-				n.quiet.Warn("the identity was not read again, and the old one stays", "identity", n.identity.Dir(), "err", err)
-			}
-			n.revocations.restore()
-		case <-n.ctx.Done():
-			return
-		}
-		if n.identity.Changed() != reloaded {
-			n.joiner.wakeRejoin() // a failed member may have been revoked
-			n.homes.wake()        // and the policy may allow other homes
-			n.homes.beEager()
-			cert := n.identity.Certificate()
-			text := "the identity was read again"
-			if n.settings.hasCharter() {
-				text = "the certificate, the charter or a file of the identity has changed"
-			}
-			n.log.Info(text, "identity", n.identity.Dir(), "serial", cert.SerialNumber.Text(16),
-				"until", cert.NotAfter.UTC().Format(time.RFC3339))
-			for _, w := range n.Warnings() {
-				n.log.Warn(w.String())
-			}
-		}
-	}
-}
-
-// applyIdentity makes the node's record and its member list agree with the identity.
-func (v *verifier) applyIdentity() {
-	n := v.node
-	err := n.publisher.update("renew", n.publisher.signAnewLocked)
-	if err != nil && n.ctx.Err() == nil {
-		n.log.Error("cannot sign with the new certificate; gossip keeps the old one", "err", err)
-	}
-	v.checkCertificates()
-	n.homeServer.retireAsHome()
-}
-
 // ReloadIdentity reads the identity's files without waiting for the periodic check. When it returns, no member
 // that the files reject is listed as alive. After an error the previous files stay in force. Without an identity
 // it does nothing.
@@ -142,94 +93,109 @@ func (n *Node) AllowsMember(name, kind, topic string) bool {
 // It is for Parley's own packages. Use [Node.Stats].
 func (n *Node) ForeignPackets() uint64 { return n.counts().Strangers.ForeignPackets }
 
-// certificateError returns why the certificate of a signed record is no longer valid, or nil.
-func (v *verifier) certificateError(r *roster.Record) (err error) {
-	if r.Signed() {
-		_, err = v.node.identity.Sealer(r.Seal)
+const adviceIdentity = "give the node an identity (parley.Config.Identity, cluster.Config.Security or --identity)"
+
+// Warnings returns the protections of this node that do not work as they were probably meant: those of
+// [identity.Identity.Warnings], and a [Config.Key] on a node that offers services to other hosts.
+// The node logs each when it arises.
+func (n *Node) Warnings() []identity.Warning {
+	switch {
+	case n.identity != nil:
+		return slices.Concat(n.identity.Warnings(), n.revocations.warnings(), n.Keys().warnings())
+	case n.publisher.hasOfferedOpenly():
+		return []identity.Warning{keyAlone}
 	}
-	return err
+	return nil
 }
 
-// checkCertificates fails the members whose certificates have expired or were revoked, and reverses that if they are
-// valid again.
-func (v *verifier) checkCertificates() {
-	n := v.node
-	n.view.noteChange() // the policy may have changed
-	n.sharing.Review()  // and so may the revocation lists
-	v.checkGuards()
-	for _, r := range n.collect(n.table.All) {
-		err := v.certificateError(r) // slow after a change
-		switch {
-		case r.Key == n.key && err != nil:
-			n.quiet.Warn("this node's certificate is not valid, so peers reject it", "err", err)
-		case r.Key == n.key || (err == nil) == (r.CertificateErr == nil):
-			// The record agrees with the certificate already.
-		default:
-			n.mu.Lock()
-			now := n.table.Get(r.Key)
-			switch {
-			case now == nil || !bytes.Equal(now.Seal, r.Seal): // applyLocked has checked the newer record
-			case err != nil && now.Alive():
-				n.storeLocked(v.withInvalidCertificate(now, err))
-			case err == nil && now.CertificateErr != nil:
-				n.storeLocked(now.With(roster.Failed))
-				n.liveness.startLocked(now) // valid again, and perhaps still running
-				if n.presence.hasVoucherLocked(now.Key) {
-					// The home's word has stood all the time, so the home will not repeat it.
-					n.presence.vouchLocked(n.table.Get(now.Key))
-				}
-			}
-			n.mu.Unlock()
+// Rejections returns the members whose certificates are no longer valid, and then the latest 32 peers
+// that failed authentication at the gossip port.
+func (n *Node) Rejections() (all []Rejection) {
+	for _, r := range n.records() {
+		if err := n.verifier.whyInvalid(r); err != nil {
+			all = append(all, Rejection{
+				Addr:   r.Addr.String(),
+				Name:   r.Name,
+				Cause:  CauseCertificate,
+				Reason: mlnet.ReasonOf(err),
+				First:  r.Since,
+				Last:   time.Now(),
+			})
 		}
 	}
+	return append(all, n.verifier.latestRejections()...)
 }
 
-// withInvalidCertificate logs that the certificate of r is no longer valid, and returns its record as failed.
-func (v *verifier) withInvalidCertificate(r *roster.Record, err error) *roster.Record {
-	const msg = "a member's certificate is no longer valid"
-	v.node.quiet.Line(msg+r.Name, slog.LevelWarn, msg, "peer", r.Name, "err", err) // one line each, if many were revoked
-	failed := r.With(roster.Failed)
-	failed.CertificateErr = fmt.Errorf("%w: %w", ErrUnproven, err)
-	return failed
+// Revocations returns [identity.Identity.Revocations]. The digest is empty without an identity.
+//
+// Deprecated:
+// It is for Parley's own packages. Use [identity.Identity.Revocations].
+func (n *Node) Revocations() (entries int, digest string) {
+	if n.identity == nil {
+		return 0, ""
+	}
+	return n.identity.Revocations()
 }
 
-// closer is a control connection or a splice.
-type closer interface{ Close() }
+var errNoIdentity = errors.New("this node has no identity, so it rejects no certificate")
 
-// guard closes conn when check fails: after a revocation, an expiry or a change of the policy. It does so until
-// release is called.
-func (v *verifier) guard(conn closer, check func() error) (release func()) {
-	v.guards.Store(conn, check)
-	return func() { v.guards.Delete(conn) }
+// PublishedRevocations returns the revocation lists that were published in the cluster, or nil. It first asks a
+// few members, since a node that has just joined may lack them. The caller must not modify the result.
+//
+// If none answers within ctx, a member returns the lists that it has. An observer fails, since it has only just come.
+func (n *Node) PublishedRevocations(ctx context.Context) ([]byte, error) {
+	if n.identity == nil {
+		return nil, fmt.Errorf("cluster: published revocations: %w", errNoIdentity)
+	}
+	const asked = 3
+	peers := n.revocations.shared.SomeWriters(asked)
+	errs := make([]error, len(peers))
+	var wg sync.WaitGroup
+	for i, peer := range peers {
+		wg.Go(func() { _, _, errs[i] = n.revocations.shared.Ask(ctx, peer) })
+	}
+	wg.Wait()
+	if n.settings.Observer && len(peers) > 0 && !slices.Contains(errs, nil) {
+		return nil, fmt.Errorf("cluster: published revocations: ask %s: %w", peers[0].Name, errs[0])
+	}
+	return n.identity.Published(), nil
 }
 
-// guardControl is guard for as long as the stream of a control connection lasts.
-func (v *verifier) guardControl(conn *control.Conn, stream *mlnet.ControlStream, check func() error) {
-	context.AfterFunc(stream.Context, v.guard(conn, check))
-}
-
-// checkGuards follows a reload of the identity.
-func (v *verifier) checkGuards() {
-	for conn, check := range v.guards.Range {
-		if check.(func() error)() != nil {
-			conn.(closer).Close()
+// PublishRevocations puts a list of [identity.Authority.SignRevoked] in force at all nodes. Each stores it, and passes
+// it on to nodes that join or return. No node can change the list, or bring back an earlier one.
+//
+// The result has the other members, except those that have left or whose certificate is invalid. The value is nil if
+// the member has the list, and otherwise [ErrFailed], [ErrTakesNoList] or why it could not be asked. Asking takes up to
+// 5 s (15 s with WAN) for a member that does not answer, within ctx.
+//
+// Errors, after which nothing is sent: [identity.ErrNotSigned], [ErrClosed], that the node has no identity, or
+// that a later list is in force. A list that revokes this node itself is sent, but members then no longer answer the
+// node; the error matches [identity.ErrRevoked].
+func (n *Node) PublishRevocations(ctx context.Context, signed []byte) (map[string]error, error) {
+	const op = "publish revocations"
+	if n.identity == nil {
+		return nil, fmt.Errorf("cluster: %s: %w", op, errNoIdentity)
+	}
+	v := n.revocations
+	err := v.shared.Write(func() ([]byte, error) {
+		if err := v.Merge(signed); err != nil {
+			return nil, err
 		}
+		if !identity.HasPublished(v.Snapshot(), signed) {
+			return nil, errors.New("a later list of that authority is in force; sign the list anew")
+		}
+		return signed, nil
+	})
+	if errors.Is(err, share.ErrClosed) {
+		return nil, n.closedError(op)
 	}
-}
-
-// mayBeHome may verify a certificate, so Node.mu is not held.
-func (v *verifier) mayBeHome(r *roster.Record) bool {
-	p, err := v.node.identity.Sealer(r.Seal)
-	return err == nil && v.node.identity.MayBeHome(p)
-}
-
-// checkHome returns the node at the end of a control connection, if its certificate is valid and may be that of a home.
-func (v *verifier) checkHome(stream *mlnet.ControlStream) (*identity.Peer, error) {
-	n := v.node
-	home, err := n.identity.Peer(stream.TLS)
-	if err == nil && !n.identity.MayBeHome(home) {
-		text := fmt.Sprintf("the policy of %s does not let %s be a home", n.name, home.Name)
-		err = &refusedError{wire.Refusal{Cause: wire.RefusedForGood, Text: text}}
+	if err != nil {
+		return nil, fmt.Errorf("cluster: %s: %w", op, err)
 	}
-	return home, err
+	if errors.Is(n.verifier.certificateError(n.record(n.key)), identity.ErrRevoked) {
+		n.sharing.Flush(ctx)
+		return nil, fmt.Errorf("cluster: %s: %s has sent the list, but cannot ask who has it, since %w itself; "+
+			"publish it again through another node or identity", op, n.name, identity.ErrRevoked)
+	}
+	return v.confirmAll(ctx, signed), nil
 }

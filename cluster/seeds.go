@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/internal/charter"
@@ -37,17 +36,6 @@ func CheckAdvertise(addr string) error {
 	h, err := seeds.ParseRemote(addr, DefaultPort)
 	return addressError(addr, cmp.Or(err, h.CheckNotInterface()))
 }
-
-// SeedStatus is the result of the latest attempt to reach a seed.
-type SeedStatus struct {
-	Seed  string    // as given
-	Tried time.Time // zero before the first attempt
-	Err   error     // nil if the seed answered or is a live member; ErrSelf if it is this node
-}
-
-// Seeds returns the seeds that the node tries in the background, in the order they were added. They come from
-// [Config.RetryJoin], [Node.RetryJoin], [Node.Bootstrap] and successful joins.
-func (n *Node) Seeds() []SeedStatus { return n.joiner.seedStatus() }
 
 func (j *joiner) seedStatus() []SeedStatus {
 	var out []SeedStatus

@@ -1,14 +1,14 @@
 package cluster
 
 import (
-	"cmp"
+	"context"
 	"fmt"
 	"maps"
-	"net/netip"
-	"strings"
+	"net"
 
-	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // Advertise tells the cluster that this node offers service at endpoint, replacing an earlier offer. This node
@@ -38,24 +38,6 @@ func (n *Node) Advertise(service, endpoint string) error {
 	return n.publisher.update("advertise "+service, func() error { return n.publisher.offerLocked(service, endpoint) })
 }
 
-// anyHost lets this node see all of its own services.
-var anyHost = &roster.Hosts{Any: true}
-
-// atOwnAddress replaces the host 0.0.0.0 or [::] with this node's address.
-func (p *publisher) atOwnAddress(endpoint string) string {
-	n := p.node
-	first := n.transport.Advertise.Addr() // it stands for the present address
-	host, err := netip.ParseAddr(Endpoint{URL: endpoint}.Host())
-	if err != nil || !host.IsUnspecified() {
-		return roster.Rehost(endpoint, n.address().Addr(), first)
-	}
-	hostport, isTCP := strings.CutPrefix(endpoint, "tcp://")
-	if at, err := netip.ParseAddrPort(hostport); err == nil && isTCP && n.identity == nil {
-		return fmt.Sprint(":", at.Port())
-	}
-	return roster.Rehost(endpoint, host, first)
-}
-
 // Withdraw ends the offer of service, if there is one. The only error is [ErrClosed].
 func (n *Node) Withdraw(service string) error {
 	return n.publisher.update("withdraw "+service, func() error { return n.publisher.retractLocked(service) })
@@ -74,69 +56,34 @@ func (n *Node) SetTags(tags map[string]string) error {
 	})
 }
 
-// offerLocked puts a service into the metadata if it fits there, else into p.own. Node.mu is held.
-func (p *publisher) offerLocked(service, endpoint string) error {
-	if err := cmp.Or(codec.ValidService(service), codec.ValidEndpoint(endpoint)); err != nil || p.own.Get(service) == endpoint {
-		// Without an error, the service is offered there already.
-		return err
-	}
-	hasRoom := p.metadata.Services[service] != "" || p.own.Get(service) == "" && p.fitsMetadataLocked(service, endpoint)
-	// An earlier release would reject this node for any other endpoint in its metadata.
-	if hasRoom && (Endpoint{URL: endpoint}).IsSP() {
-		if err := p.setLocked(func(md *codec.Metadata) { md.Services[service] = endpoint }); !overLimit(err) {
-			return err
-		}
-	}
-	return p.changeOwnLocked(codec.Service{Name: service, Endpoint: endpoint})
-}
-
-// retractLocked is the opposite of offerLocked. Node.mu is held.
-func (p *publisher) retractLocked(service string) error {
-	if p.own.Get(service) != "" {
-		return p.changeOwnLocked(codec.Service{Name: service})
-	}
-	return p.setLocked(func(md *codec.Metadata) { delete(md.Services, service) })
-}
-
-// changeOwnLocked changes services outside the metadata. After an error nothing has changed. Node.mu is held.
-func (p *publisher) changeOwnLocked(changes ...codec.Service) error {
-	own, err := p.own.Change(changes...)
+// DialService connects to a service of a live member by the best way: through its gossip port, directly or by way
+// of a third node, or else at the advertised address. The result carries the service's bare bytes; TLS and SP are up to
+// the caller. ctx bounds only the dial.
+//
+// Errors: [*LookupError], [ErrClosed], network errors, the cause of ctx.
+func (n *Node) DialService(ctx context.Context, node, service string) (net.Conn, error) {
+	at, err := await.Fetched(ctx, n, node, func() (Endpoint, error) { return n.Lookup(node, service) })
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return p.setWithLocked(own, func(md *codec.Metadata) {
-		for _, c := range changes {
-			delete(md.Services, c.Name)
-		}
-		md.Revision = own.Revision
-		if own.Len() == 0 {
-			// Revision 0 tells the peers that there is nothing to fetch.
-			md.Revision = 0
-		}
-	})
+	conn, err := n.dialer.Dial(ctx, node, service, at.HostPort())
+	if err == underlay.ErrDirect {
+		conn, err = n.transport.Network.DialContext(ctx, at.HostPort())
+	}
+	if err != nil {
+		return nil, fmt.Errorf("cluster: dial %s of %s: %w", service, node, err)
+	}
+	return conn, nil
 }
 
-// fitsMetadataLocked reports whether a new service is within the metadata's budget, which is small because every alive
-// message carries it. Names with a slash, as package sp gives to users' services, get only a part: the remainder is
-// for the node's mailbox. Node.mu is held.
-func (p *publisher) fitsMetadataLocked(service, endpoint string) bool {
-	all, withSlash := 192, 96 // bytes
-	if p.node.identity != nil {
-		all, withSlash = 96, 32 // the seal takes more than half of the metadata
-	}
-	spend := func(service, endpoint string) {
-		size := 2 + len(service) + 2 + len(endpoint)
-		if strings.HasPrefix(endpoint, ":") {
-			size = 2 + len(service) + 3
-		}
-		all -= size
-		if strings.Contains(service, "/") {
-			withSlash -= size
-		}
-	}
-	spend(service, endpoint)
-	for service, endpoint := range p.metadata.Services {
-		spend(service, endpoint)
-	}
-	return all >= 0 && withSlash >= 0
-}
+// SharePort lets other nodes reach a port of this host through the gossip port, until stop is called. It is for
+// services that another process serves at [Node.BindHost]; sockets of package sp share what they offer by themselves.
+//
+// A firewall that hides the port does not protect it any more, so share only services that authenticate their peers.
+func (n *Node) SharePort(port uint16) (stop func()) { return n.dialer.shareForeign(port) }
+
+// Router returns the ways to the services of other nodes.
+//
+// Deprecated:
+// It is for Parley's own packages. Use Dial and Listen of a parley.Node, or [Node.DialService].
+func (n *Node) Router() underlay.Router { return n.dialer }

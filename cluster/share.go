@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/cluster/internal/share"
@@ -86,6 +87,44 @@ func (n *Node) share(name string, state State, traits share.Traits) (*Shared, er
 		return nil, err
 	}
 	return s, nil
+}
+
+func (n *Node) openMap(name string, options MapOptions) (*openMap, error) {
+	if err := codec.ValidService(name); err != nil {
+		return nil, fmt.Errorf("cluster: share: %w", err)
+	}
+	if err := options.check(); err != nil {
+		return nil, fmt.Errorf("cluster: share %s: %w", name, err)
+	}
+	// The name is taken from before the file is read until after its last write, which is longer than it is shared.
+	if _, taken := n.mapNames.LoadOrStore(name, true); taken {
+		return nil, fmt.Errorf("cluster: share %s: %w", name, ErrShared)
+	}
+	release := sync.OnceFunc(func() { n.mapNames.Delete(name) })
+
+	m := &openMap{node: n, name: name}
+	kind, err := m.makeReplica(options)
+	if err != nil {
+		release()
+		return nil, fmt.Errorf("cluster: share %s: %w", name, err)
+	}
+	traits := share.Traits{
+		Kind: kind, Transient: options.Owned, Outlasts: true,
+		Identify: m.replica.Identify, Slices: m.replica.Slices, Size: m.replica.Size,
+	}
+	if m.file != nil {
+		traits.Save = m.file.Save
+	}
+	traits.Run = func(ctx context.Context, sh *share.Shared) {
+		defer release()
+		m.run(ctx, sh)
+	}
+	m.shared, err = n.share(name, m.replica, traits)
+	if err != nil {
+		release()
+		return nil, err
+	}
+	return m, nil
 }
 
 // Send merges a change into this node's state, and sends it to the other nodes. It does not wait for them, but

@@ -214,23 +214,6 @@ func (n *Node) Stats() Stats {
 	return s
 }
 
-// addCounts adds the dialer's counts to s.
-func (d *dialer) addCounts(s *Stats) {
-	c := &d.Counts
-	s.Ways = WayStats{
-		Direct:        c.Direct.Load(),
-		CallBack:      c.CalledBack.Load(),
-		Punched:       c.Punched.Load(),
-		Relayed:       c.Relayed.Load(),
-		PunchesFailed: c.PunchesFailed.Load(),
-		Searches:      c.Searches.Load(),
-	}
-	s.Leaves.CallBacks = c.CallBacks.Load()
-	s.Leaves.CallsRejected = c.CallsRejected.Load()
-	s.Malformed += c.Malformed.Load()
-	s.StreamsRefused += c.StreamsRefused.Load()
-}
-
 // GossipAges returns how old the changes of members' records were when they arrived. Only signed records have a
 // time, and it is by the member's clock.
 //

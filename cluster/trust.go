@@ -2,22 +2,12 @@ package cluster
 
 import (
 	"context"
-	"crypto/tls"
-	"errors"
 	"math/rand/v2"
 	"net"
-	"net/netip"
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/cluster/internal/mlnet"
-	"github.com/parley-mesh/parley/cluster/internal/pace"
-	"github.com/parley-mesh/parley/cluster/internal/recall"
-	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/share"
-	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/trust"
 )
 
@@ -31,26 +21,6 @@ func init() {
 type trustHost struct {
 	n      *Node
 	shared *share.Shared
-}
-
-// startTrust precedes the first peer.
-func (n *Node) startTrust() {
-	t := &trustHost{n: n}
-	n.trust = trust.New(n.ctx, trust.Config{
-		Node: t, Identity: n.identity, Gate: n.gate, Observer: n.settings.Observer, Log: n.quiet,
-		Ping:     wire.Labeled(n.settings.Cluster, wire.Message(wire.KindPing, "Node", "")),
-		Patience: n.settings.profile.retryDial, Grace: n.settings.profile.joinGrace / 2,
-	})
-	t.shared, _ = n.sharing.Add(share.CharterState, trust.Shared{Keeper: n.trust}, share.Traits{}) // nil beyond the limit; greetings still carry it
-	if !n.settings.Hidden && len(t.Remembered()) > 0 {
-		// A restart. A remembered member may have been revoked while this node was down.
-		n.trust.Doubt()
-	}
-	n.trust.Start()
-}
-
-func (n *Node) serveGreeting(ctx context.Context, conn *tls.Conn, reserve func(int) bool) error {
-	return n.trust.Serve(ctx, conn, reserve)
 }
 
 func (t *trustHost) Dial(ctx context.Context, to trust.Contact) (net.Conn, error) {
@@ -128,108 +98,3 @@ func (t *trustHost) LastHeard() time.Time {
 func (t *trustHost) ForeignPackets() uint64   { return t.n.counts().Strangers.ForeignPackets }
 func (t *trustHost) KeyNews() <-chan struct{} { return t.n.Keys().news.Next() }
 func (t *trustHost) Go(f func()) bool         { return t.n.spawn(f) }
-
-// greetAndJoin greets the node at addr, and then calls join. Most failures of the greeting are left for that to explain.
-func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join func() error) error {
-	n := j.node
-	if n.trust == nil {
-		return join()
-	}
-	prolong := func() { mlnet.Prolong(ctx, n.settings.profile.retryDial) }
-	greeting := n.trust.Greet(ctx, addr, prolong)
-	if cause := endedIn(ctx, greeting); cause != nil {
-		return cause
-	}
-	switch err := greeting.(type) {
-	case *trust.DialError:
-		return mlnet.Cause(err.Err)
-	case *trust.RenewalError:
-		return err
-	}
-	mlnet.Restart(ctx)
-	err := join()
-	if err == nil && greeting == trust.ErrEarlierRelease && !n.gate.IsOpen() {
-		// The seed knows no greetings, so its revocation lists are fetched as a shared state.
-		n.revocations.askAt(ctx, addr)
-	}
-	if errors.As(err, new(*CertificateError)) {
-		return j.explainByGreeting(err, greeting)
-	}
-	return err
-}
-
-// explainByGreeting corrects the error of a join that has failed over a certificate.
-func (j *joiner) explainByGreeting(err, greeting error) error {
-	n := j.node
-	refusal, refused := greeting.(*trust.Refusal)
-	if refused && (errors.Is(err, charter.ErrUnknownGrant) || errors.Is(err, charter.ErrUnknownIssuer)) {
-		// This node cannot check the peer only because that has not given it the charter.
-		err = explainRejection(n.identity, mlnet.TextRejected+refusal.Reason)
-	}
-	if n.settings.hasCharter() && (greeting == nil || errors.Is(greeting, identity.ErrRevoked)) {
-		return errors.New(err.Error()) // not permanent: a renewal, a clock that is set or another seed will end it
-	}
-	return err
-}
-
-// inquireAround runs the attempts of a join. A node that was alone asks for revocations meanwhile, and waits for the
-// answers unless ctx interrupts that.
-func (j *joiner) inquireAround(ctx context.Context, attempts func() []error) (errs []error, interrupted bool) {
-	if j.node.trust == nil || !j.node.view.isAlone() {
-		return attempts(), false
-	}
-	end := j.node.trust.BeginJoin()
-	errs = attempts()
-	end()
-	return errs, slices.Contains(errs, nil) && j.awaitInquiry(ctx) != nil
-}
-
-// awaitInquiry ends the join of a node that was alone. It then joins the members that have answered and are not
-// listed: the seed may have turned out to be revoked, or have started apart from the others.
-func (j *joiner) awaitInquiry(ctx context.Context) error {
-	n := j.node
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(n.ctx, cancel)()
-	if err := n.gate.Await(ctx); err != nil {
-		return err
-	}
-	_, alive, others := j.census()
-	if others > 0 && (n.settings.Observer || n.isLeaf()) {
-		// Only a member could unite two parts of a cluster.
-		return nil
-	}
-	remembered := j.memory.Members()
-	j.attempt(ctx, slices.DeleteFunc(n.trust.Answered(), func(addr netip.AddrPort) bool {
-		return alive[addr] || others > 0 && !slices.ContainsFunc(remembered, func(m recall.Member) bool { return slices.Contains(m.Addrs(), addr) })
-	})...)
-	return n.gate.Await(ctx)
-}
-
-// How often a leaf with one home greets another member: while the home lists none as alive, as a revoked one soon
-// does, and otherwise, since it may lie.
-var (
-	opinionsOfLoneHome = pace.Rate{Every: 10 * time.Second, Burst: 1}
-	opinionsOfAnyHome  = pace.Rate{Every: 5 * time.Minute, Burst: 1}
-)
-
-// seekSecondOpinion is for a leaf that hears everything through one home, which would not pass on its own revocation.
-func (h *homes) seekSecondOpinion() {
-	n := h.node
-	var home string
-	n.mu.RLock()
-	if len(h.conns) == 1 {
-		home = h.conns[0].name
-	}
-	n.mu.RUnlock()
-	if home == "" || !n.limiter.Allow("lone home", opinionsOfLoneHome) {
-		return
-	}
-	others := slices.DeleteFunc(n.records(), func(r *roster.Record) bool {
-		return r.Leaf || r.Name == home || r.Status == roster.Left
-	})
-	isLone := !slices.ContainsFunc(others, (*roster.Record).Alive)
-	if len(others) > 0 && (isLone || n.limiter.Allow("any home", opinionsOfAnyHome)) {
-		n.trust.Consult(n.dialer.Addr(others[rand.IntN(len(others))]))
-	}
-}

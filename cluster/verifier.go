@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/hashicorp/memberlist"
+
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
@@ -23,7 +25,7 @@ import (
 // signed messages, so each has a growing number or a token that the receiver chose.
 
 // verifier decides what this node believes: it checks the records, seals and requests of peers, and checks again
-// when the identity's files change (security.go). It also remembers who failed authentication (rejections.go).
+// when the identity's files change (reload.go). It also remembers who failed authentication (rejections.go).
 type verifier struct {
 	node         *Node
 	requestsSent atomic.Uint64
@@ -48,14 +50,6 @@ const (
 	purposeAlive    = "alive"
 	purposeHomeList = "stay"
 )
-
-// certificate returns this node's current certificate, or nil.
-func (n *Node) certificate() []byte {
-	if n.identity == nil {
-		return nil
-	}
-	return n.identity.Certificate().Raw
-}
 
 var (
 	errUnsigned = errors.New("the record is not signed, and this cluster requires certificates; start the peer with one")
@@ -174,4 +168,33 @@ func (v *verifier) parseHomeList(leaf *roster.Record, b []byte) (wire.HomeList, 
 		return known.HomeList, nil // verified before
 	}
 	return list, v.verifySeal(leaf.Name, list.Seal, purposeHomeList, []byte(leaf.Key), list.Signed())
+}
+
+// parseAlive returns the record in an alive message, if it agrees with memberlist's unsigned fields around it.
+func (v *verifier) parseAlive(peer *memberlist.Node) (*roster.Record, error) {
+	n := v.node
+	addr := peerAddr(peer)
+	rejected := &n.stats.Rejected
+	var err error
+	r := n.record(peer.Name) // most messages repeat the stored record
+	if unchanged := r.Alive() && r.FirstAddr == addr && bytes.Equal(r.Raw, peer.Meta); !unchanged {
+		r, err = v.parseRecord(peer.Meta, addr)
+	}
+	switch {
+	case err != nil:
+		return nil, err
+	case r.Key != peer.Name:
+		return nil, n.counted(&rejected.Name, fmt.Errorf("metadata is that of %s", r.Key))
+	case r.FirstAddr != addr:
+		return nil, n.counted(&rejected.Address, fmt.Errorf("the gossiped address %v differs from the signed one, %v", addr, r.FirstAddr))
+	case peer.PCur != memberlistProtocol || peer.PMin > peer.PCur || peer.PMax < peer.PCur || peer.DMin != 0 || peer.DCur != 0:
+		return nil, n.counted(&rejected.Protocol, fmt.Errorf("memberlist protocol %d (%d to %d), delegate protocol %d (%d to %d)",
+			peer.PCur, peer.PMin, peer.PMax, peer.DCur, peer.DMin, peer.DMax))
+	}
+	return r, nil
+}
+
+func peerAddr(peer *memberlist.Node) netip.AddrPort {
+	ip, _ := netip.AddrFromSlice(peer.Addr)
+	return netip.AddrPortFrom(ip.Unmap(), peer.Port)
 }

@@ -1,14 +1,18 @@
 package cluster
 
 import (
+	"maps"
 	"math"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/parley-mesh/parley/cluster/internal/control"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
@@ -173,3 +177,69 @@ func (t *timing) hasProbersLocked(count int) bool {
 
 // beat is the time between the beats of this node's control connections. Two and a half without a byte end one.
 func (t *timing) beat() time.Duration { return 2 * t.untuned.ProbeInterval }
+
+// tripSamples are the round trips to one instance, the latest last.
+type tripSamples struct {
+	took []time.Duration
+	time time.Time
+}
+
+// noteRoundTrip records an answered probe of the instance key.
+func (t *timing) noteRoundTrip(key string, took time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	// memberlist reads its clock after sending, so a fast answer can seem to precede the probe.
+	all := append(t.trips[key].took, max(took, time.Microsecond))
+	t.trips[key] = tripSamples{slices.Delete(all, 0, max(0, len(all)-15)), time.Now()}
+}
+
+// noteLateAck records a probe whose ack came after memberlist had stopped waiting for it.
+func (t *timing) noteLateAck(key string, took time.Duration) {
+	t.node.adapter.lateAck.Store(new(time.Now()))
+	t.noteRoundTrip(key, took)
+}
+
+// roundTrip summarizes the answered probes of the instance key, if there are any.
+func (t *timing) roundTrip(key string) (RoundTrip, bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s, ok := t.trips[key]
+	if !ok {
+		return RoundTrip{}, false
+	}
+	count := len(s.took)
+	sorted := slices.Sorted(slices.Values(s.took))
+	return RoundTrip{Last: s.took[count-1], Median: sorted[count/2], Samples: count, Time: s.time}, true
+}
+
+// forgetExpiredLocked drops the round trips to the instances that the table no longer has. Node.mu is held.
+func (t *timing) forgetExpiredLocked() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	maps.DeleteFunc(t.trips, func(key string, _ tripSamples) bool { return t.node.table.Get(key) == nil })
+}
+
+// answerTime returns how long an instance may take to answer a packet. r may be nil.
+func (t *timing) answerTime(r *roster.Record) time.Duration {
+	n := t.node
+	answer := n.settings.profile.answer
+	var roundTrip time.Duration
+	if n.isLeaf() {
+		roundTrip = n.homes.roundTrip()
+	} else if r != nil && r.Key != n.key {
+		roundTrip, _ = n.transport.RoundTrip(r.Key)
+	}
+	if r != nil && r.Leaf { // only its homes know how far it is
+		return 2*answer + 2*roundTrip
+	}
+	return max(answer, 2*roundTrip)
+}
+
+// controlPace returns the pace of a new control connection to a home.
+func (t *timing) controlPace() control.Pace {
+	pace := control.Pace{Rhythm: t.rhythm}
+	if t.node.savesPower() {
+		pace.Rest = restBeat
+	}
+	return pace
+}

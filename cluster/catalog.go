@@ -13,7 +13,7 @@ import (
 )
 
 // catalog keeps the services that do not fit the metadata of members. It fetches those of peers and answers their
-// queries, by package sync. It decides when a fetch is needed (demand.go), and follows providers (watch.go).
+// queries, by package sync. It decides when a fetch is needed (demand.go), and follows providers (providers.go).
 type catalog struct {
 	node     *Node
 	fetcher  *servicesync.Fetcher

@@ -20,25 +20,6 @@ const (
 	inboxBytes    = 4 << 20
 )
 
-// AttachGossip sets the node's only gossip consumer.
-//
-//   - receive gets each payload of a peer's Gossip or SendReliable, on one goroutine, and owns the slice.
-//     There is no order: memberlist delivers a backlog of packets newest first. Up to 4,096 messages or 4 MiB
-//     wait for receive; more are dropped and counted.
-//   - state returns up to [MaxGossipState] bytes for the peer of each state exchange.
-//   - merge gets the peer's state unless it is empty, and owns the slice. fresh marks this instance's first exchange.
-//
-// state and merge may be nil. The three callbacks may run concurrently. They must not block, or call Close,
-// Leave or detach. No callback runs after detach has returned or the node has closed.
-//
-// Errors: [ErrAttached], [ErrClosed].
-//
-// Deprecated:
-// It is for Parley's own packages. Use package broadcast, or [Node.Share] for state.
-func (n *Node) AttachGossip(receive func(payload []byte), state func() []byte, merge func(state []byte, fresh bool)) (detach func(), err error) {
-	return n.inbox.attach(receive, &consumer{state: state, merge: merge, hasState: state != nil})
-}
-
 func init() {
 	underlay.SetGossipDigest = func(node any, digest func() uint64) {
 		if n, ok := node.(*Node); ok {

@@ -1,0 +1,215 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+)
+
+// This file has what a Node offers to package broadcast, its gossip consumer. Payloads leave through gossip.go, and
+// arrive through inbox.go.
+
+// AttachGossip sets the node's only gossip consumer.
+//
+//   - receive gets each payload of a peer's Gossip or SendReliable, on one goroutine, and owns the slice.
+//     There is no order: memberlist delivers a backlog of packets newest first. Up to 4,096 messages or 4 MiB
+//     wait for receive; more are dropped and counted.
+//   - state returns up to [MaxGossipState] bytes for the peer of each state exchange.
+//   - merge gets the peer's state unless it is empty, and owns the slice. fresh marks this instance's first exchange.
+//
+// state and merge may be nil. The three callbacks may run concurrently. They must not block, or call Close,
+// Leave or detach. No callback runs after detach has returned or the node has closed.
+//
+// Errors: [ErrAttached], [ErrClosed].
+//
+// Deprecated:
+// It is for Parley's own packages. Use package broadcast, or [Node.Share] for state.
+func (n *Node) AttachGossip(receive func(payload []byte), state func() []byte, merge func(state []byte, fresh bool)) (detach func(), err error) {
+	return n.inbox.attach(receive, &consumer{state: state, merge: merge, hasState: state != nil})
+}
+
+// Gossip queues a copy of payload for transmission to random members. memberlist does not relay it: a receiver
+// that sees a payload for the first time calls Gossip with relay set. A node that is alone sends nothing and
+// returns nil.
+//
+// The whole cluster shares a small budget, about 11 messages of 200 bytes a second for 50 nodes on a LAN. The
+// node's own messages are rejected beyond the budget, or while 1,024 messages are queued. A relay is always
+// accepted and charged to the same budget. In a full queue it replaces the message transmitted most often, which
+// is counted.
+//
+// Errors: [*codec.LimitError] above [Node.MaxGossip], [*GossipBusyError], [ErrEmpty], [ErrClosed].
+//
+// Deprecated:
+// It is for Parley's own packages. Use package broadcast, or [Node.Share] for state.
+func (n *Node) Gossip(payload []byte, relay bool) error {
+	g := n.gossip
+	switch {
+	case n.stopping():
+		return n.closedError("gossip")
+	case len(payload) == 0:
+		return fmt.Errorf("cluster: gossip: %w", ErrEmpty)
+	case len(payload) > g.limit():
+		return fmt.Errorf("cluster: gossip: %w", &codec.LimitError{What: "gossip payload", Size: len(payload), Limit: g.limit()})
+	case n.view.isAlone():
+		n.count(&n.stats.GossipAlone)
+		return nil
+	}
+	dropped, busy := g.enqueue(payload, relay, !n.isLeaf() && n.view.gossiping() > 1, time.Now())
+	if busy != nil {
+		return n.counted(&n.stats.GossipBusy, busy)
+	}
+	n.rounds.wake()
+	msg := wire.UserMsg(wire.MsgGossip, payload)
+	n.whenOpen(len(msg), func() { n.gossipOverControl(msg, relay) })
+	if dropped {
+		n.count(&n.stats.GossipDropped)
+		n.quiet.Warn("gossip cut short: more is relayed than the cluster can carry", "queued", gossipQueue)
+	}
+	if relay {
+		n.count(&n.stats.GossipRelayed)
+	} else {
+		n.count(&n.stats.GossipSent)
+	}
+	return nil
+}
+
+// gossipOverControl sends a user message to the homes of a leaf, or to the leaves of a home.
+func (n *Node) gossipOverControl(msg []byte, relay bool) {
+	// What a leaf relays has come from its homes.
+	if !relay {
+		n.homes.gossip(msg)
+	}
+	if missed := n.homeServer.gossip(msg); missed > 0 {
+		n.count(&n.stats.GossipDropped)
+		n.quiet.Warn("gossip not passed on to some leaves: their connections are full", "leaves", missed)
+	}
+}
+
+// MaxGossip returns the largest payload of [Node.Gossip] in bytes, which fills one packet.
+//
+// Deprecated:
+// It is for Parley's own packages. Use package broadcast, or [Node.Share] for state.
+func (n *Node) MaxGossip() int { return n.gossip.limit() }
+
+// MaxReliable is the largest payload of [Node.SendReliable] in bytes: the largest message and its envelope.
+//
+// Deprecated:
+// It is for Parley's own packages. Use package broadcast, or [Node.Share] for state.
+const MaxReliable = 16<<20 + codec.EnvelopeOverhead
+
+// reliableTimeout bounds SendReliable for a context without a deadline.
+const reliableTimeout = 30 * time.Second
+
+// SendReliable writes payload to the gossip consumer of node over a new TCP connection. A nil error means that
+// the bytes were written, not that they were delivered or handled. A payload for this node is delivered
+// directly.
+//
+// A ctx without a deadline gets 30 s. The receiver allows 10 s for each 64 KiB (30 s with WAN).
+//
+// Errors:
+//   - [*LookupError], [*codec.LimitError] above [MaxReliable], [ErrEmpty], [ErrClosed].
+//   - The cause of ctx, or a network error. The payload may still have arrived.
+//
+// Deprecated:
+// It is for Parley's own packages. Use package broadcast, or [Node.Share] for state.
+func (n *Node) SendReliable(ctx context.Context, node string, payload []byte) (err error) {
+	op := "send to " + node
+	switch {
+	case n.stopping():
+		return n.closedError(op)
+	case len(payload) == 0:
+		return fmt.Errorf("cluster: %s: %w", op, ErrEmpty)
+	case len(payload) > MaxReliable:
+		return fmt.Errorf("cluster: %s: %w", op, &codec.LimitError{What: "payload", Size: len(payload), Limit: MaxReliable})
+	case ctx.Err() != nil:
+		return fmt.Errorf("cluster: %s: %w", op, context.Cause(ctx))
+	}
+	if node != n.name {
+		if err := n.gate.Await(ctx); err != nil {
+			return fmt.Errorf("cluster: %s: %w", op, err)
+		}
+	}
+	r, err := n.liveMember(node)
+	if err != nil {
+		return err
+	}
+	if r.Key == n.key {
+		n.inbox.deliver(payload)
+		n.count(&n.stats.ReliableSent)
+		return nil
+	}
+	if _, bounded := ctx.Deadline(); !bounded {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, reliableTimeout, fmt.Errorf("not written within %v", reliableTimeout))
+		defer cancel()
+	}
+	if err := n.sendStream(ctx, r, wire.UserMsg(wire.MsgDirect, payload)); err != nil {
+		n.count(&n.stats.ReliableFailed)
+		if n.stopping() {
+			return n.closedError(op)
+		}
+		return fmt.Errorf("cluster: %s at %v: %w", op, r.Addr, cmp.Or(ended(ctx), err))
+	}
+	n.count(&n.stats.ReliableSent)
+	return nil
+}
+
+// maxHeld bounds the bytes of the gossip that waits for the gate. Each step counts as heldCost more.
+const (
+	maxHeld  = 4 << 20
+	heldCost = 256
+)
+
+// heldGossip has the steps that would give the consumer's data to a peer, or take a peer's, while the node may have
+// missed a revocation. Their callers serve the membership too, and cannot wait.
+type heldGossip struct {
+	mu    sync.Mutex
+	steps []func()
+	bytes int
+}
+
+// whenOpen runs step now, or else when the gate opens. size is the bytes that it keeps. Node.mu is not held.
+func (n *Node) whenOpen(size int, step func()) {
+	if n.gate.IsOpen() {
+		step()
+		return
+	}
+	h := &n.gossip.held
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.bytes+size+heldCost > maxHeld {
+		n.count(&n.stats.GossipDropped)
+		n.quiet.Warn("gossip dropped: too much waits until other members have said who is revoked", "bytes", maxHeld)
+		return
+	}
+	h.bytes += size + heldCost
+	h.steps = append(h.steps, step)
+	if len(h.steps) == 1 && !n.spawn(n.runHeld) {
+		n.count(&n.stats.GossipDropped)
+		h.steps, h.bytes = nil, 0
+	}
+}
+
+func (n *Node) runHeld() {
+	_ = n.gate.Await(n.ctx) // if the node stops first, the steps are counted below
+	for _, step := range n.gossip.held.take() {
+		if n.gate.Await(n.ctx) == nil {
+			step()
+		} else {
+			n.count(&n.stats.GossipDropped)
+		}
+	}
+}
+
+func (h *heldGossip) take() []func() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	steps := h.steps
+	h.steps, h.bytes = nil, 0
+	return steps
+}

@@ -1,0 +1,157 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/control"
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/identity"
+)
+
+// This file applies a change of the identity, or an expiry, to the member list and to the open connections.
+
+// reloadInterval is how often the identity's files and all members' certificates are checked.
+const reloadInterval = 10 * time.Second
+
+// watchIdentity reloads the identity, signs this node's record with a renewed certificate, and checks the members.
+func (v *verifier) watchIdentity() {
+	n := v.node
+	for {
+		reloaded := n.identity.Changed()
+		v.applyIdentity()
+		select {
+		case <-reloaded: // reloaded by another caller
+		case <-time.After(n.timing.rhythm.Until(reloadInterval)):
+			if _, err := n.identity.Reload(); err != nil {
+				n.quiet.Warn("the identity was not read again, and the old one stays", "identity", n.identity.Dir(), "err", err)
+			}
+			n.revocations.restore()
+		case <-n.ctx.Done():
+			return
+		}
+		if n.identity.Changed() != reloaded {
+			n.joiner.wakeRejoin() // a failed member may have been revoked
+			n.homes.wake()        // and the policy may allow other homes
+			n.homes.beEager()
+			cert := n.identity.Certificate()
+			text := "the identity was read again"
+			if n.settings.hasCharter() {
+				text = "the certificate, the charter or a file of the identity has changed"
+			}
+			n.log.Info(text, "identity", n.identity.Dir(), "serial", cert.SerialNumber.Text(16),
+				"until", cert.NotAfter.UTC().Format(time.RFC3339))
+			for _, w := range n.Warnings() {
+				n.log.Warn(w.String())
+			}
+		}
+	}
+}
+
+// applyIdentity makes the node's record and its member list agree with the identity.
+func (v *verifier) applyIdentity() {
+	n := v.node
+	err := n.publisher.update("renew", n.publisher.signAnewLocked)
+	if err != nil && n.ctx.Err() == nil {
+		n.log.Error("cannot sign with the new certificate; gossip keeps the old one", "err", err)
+	}
+	v.checkCertificates()
+	n.homeServer.retireAsHome()
+}
+
+// certificateError returns why the certificate of a signed record is no longer valid, or nil.
+func (v *verifier) certificateError(r *roster.Record) (err error) {
+	if r.Signed() {
+		_, err = v.node.identity.Sealer(r.Seal)
+	}
+	return err
+}
+
+// checkCertificates fails the members whose certificates have expired or were revoked, and reverses that if they are
+// valid again.
+func (v *verifier) checkCertificates() {
+	n := v.node
+	n.view.noteChange() // the policy may have changed
+	n.sharing.Review()  // and so may the revocation lists
+	v.checkGuards()
+	for _, r := range n.collect(n.table.All) {
+		err := v.certificateError(r) // slow after a change
+		switch {
+		case r.Key == n.key && err != nil:
+			n.quiet.Warn("this node's certificate is not valid, so peers reject it", "err", err)
+		case r.Key == n.key || (err == nil) == (r.CertificateErr == nil):
+			// The record agrees with the certificate already.
+		default:
+			n.mu.Lock()
+			now := n.table.Get(r.Key)
+			switch {
+			case now == nil || !bytes.Equal(now.Seal, r.Seal): // applyLocked has checked the newer record
+			case err != nil && now.Alive():
+				n.storeLocked(v.withInvalidCertificate(now, err))
+			case err == nil && now.CertificateErr != nil:
+				n.storeLocked(now.With(roster.Failed))
+				n.liveness.startLocked(now) // valid again, and perhaps still running
+				if n.presence.hasVoucherLocked(now.Key) {
+					// The home's word has stood all the time, so the home will not repeat it.
+					n.presence.vouchLocked(n.table.Get(now.Key))
+				}
+			}
+			n.mu.Unlock()
+		}
+	}
+}
+
+// withInvalidCertificate logs that the certificate of r is no longer valid, and returns its record as failed.
+func (v *verifier) withInvalidCertificate(r *roster.Record, err error) *roster.Record {
+	const msg = "a member's certificate is no longer valid"
+	v.node.quiet.Line(msg+r.Name, slog.LevelWarn, msg, "peer", r.Name, "err", err) // one line each, if many were revoked
+	failed := r.With(roster.Failed)
+	failed.CertificateErr = fmt.Errorf("%w: %w", ErrUnproven, err)
+	return failed
+}
+
+// closer is a control connection or a splice.
+type closer interface{ Close() }
+
+// guard closes conn when check fails: after a revocation, an expiry or a change of the policy. It does so until
+// release is called.
+func (v *verifier) guard(conn closer, check func() error) (release func()) {
+	v.guards.Store(conn, check)
+	return func() { v.guards.Delete(conn) }
+}
+
+// guardControl is guard for as long as the stream of a control connection lasts.
+func (v *verifier) guardControl(conn *control.Conn, stream *mlnet.ControlStream, check func() error) {
+	context.AfterFunc(stream.Context, v.guard(conn, check))
+}
+
+// checkGuards follows a reload of the identity.
+func (v *verifier) checkGuards() {
+	for conn, check := range v.guards.Range {
+		if check.(func() error)() != nil {
+			conn.(closer).Close()
+		}
+	}
+}
+
+// mayBeHome may verify a certificate, so Node.mu is not held.
+func (v *verifier) mayBeHome(r *roster.Record) bool {
+	p, err := v.node.identity.Sealer(r.Seal)
+	return err == nil && v.node.identity.MayBeHome(p)
+}
+
+// checkHome returns the node at the end of a control connection, if its certificate is valid and may be that of a home.
+func (v *verifier) checkHome(stream *mlnet.ControlStream) (*identity.Peer, error) {
+	n := v.node
+	home, err := n.identity.Peer(stream.TLS)
+	if err == nil && !n.identity.MayBeHome(home) {
+		text := fmt.Sprintf("the policy of %s does not let %s be a home", n.name, home.Name)
+		err = &refusedError{wire.Refusal{Cause: wire.RefusedForGood, Text: text}}
+	}
+	return home, err
+}
