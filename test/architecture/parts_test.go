@@ -1,0 +1,135 @@
+package architecture
+
+import (
+	"cmp"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// partUses lists, for each part of a cluster.Node, the other parts whose fields or methods its own methods use.
+// The list should only shrink. Node itself connects the parts, and may use all of them.
+var partUses = map[string]string{
+	"agreement":    "joiner timing verifier",
+	"catalog":      "gossip publisher timing verifier",
+	"conflicts":    "liveness publisher timing view",
+	"dialer":       "homeServer homes presence publisher reachability timing verifier",
+	"gossip":       "",
+	"homeServer":   "homes inbox presence publisher reachability sharing timing verifier",
+	"homes":        "dialer hostNetwork inbox joiner presence publisher reachability timing verifier view",
+	"hostNetwork":  "dialer homes timing",
+	"inbox":        "",
+	"joiner":       "agreement conflicts dialer homes inbox presence publisher reachability revocations sharing timing verifier view",
+	"liveness":     "dialer joiner presence publisher timing verifier view",
+	"presence":     "conflicts dialer homeServer homes inbox publisher timing verifier",
+	"publisher":    "homes timing view",
+	"reachability": "dialer homeServer homes hostNetwork joiner liveness presence publisher timing view",
+	"revocations":  "dialer sharing verifier",
+	"rounds":       "gossip timing",
+	"sharing":      "dialer homeServer publisher timing verifier view",
+	"timing":       "homes view",
+	"verifier":     "dialer homeServer homes joiner liveness presence publisher revocations sharing timing view",
+	"view":         "",
+}
+
+// adapters are the types whose methods count as those of a part.
+var adapters = map[string]string{"dialHost": "dialer"}
+
+func TestPartsOfCluster(t *testing.T) {
+	found := findPartUses(t)
+	for _, part := range slices.Sorted(maps.Keys(found)) {
+		listed, isListed := partUses[part]
+		if !isListed {
+			t.Errorf("%s is a new part of cluster.Node; list it in partUses and in ARCHITECTURE.md", part)
+		}
+		for other, at := range found[part] {
+			if !slices.Contains(strings.Fields(listed), other) {
+				t.Errorf("%v: %s uses %s, which is a new dependency; it may use only: %s", at, part, other, listed)
+			}
+		}
+	}
+	for part, listed := range partUses {
+		if found[part] == nil {
+			t.Errorf("cluster.Node has no part %s; remove it from partUses", part)
+		}
+		for _, other := range strings.Fields(listed) {
+			if _, uses := found[part][other]; !uses {
+				t.Errorf("%s no longer uses %s; remove that from partUses", part, other)
+			}
+		}
+	}
+}
+
+// findPartUses returns, for each part, the others that it uses, with one place where it does.
+func findPartUses(t *testing.T) map[string]map[string]token.Position {
+	fset := token.NewFileSet()
+	sources := parsePackage(t, fset, filepath.Join("..", "..", "cluster"))
+	// Without an importer nothing has to be compiled. The package's own types resolve despite the errors.
+	info := &types.Info{Types: make(map[ast.Expr]types.TypeAndValue)}
+	config := types.Config{Error: func(error) {}}
+	pkg, _ := config.Check("cluster", fset, sources, info)
+
+	// A part is a type of the package that a field of Node points to. The settings are only data.
+	uses := make(map[string]map[string]token.Position)
+	for field := range pkg.Scope().Lookup("Node").Type().Underlying().(*types.Struct).Fields() {
+		if part := pointedTo(field.Type()); part != "" && part != "settings" {
+			uses[part] = make(map[string]token.Position)
+		}
+	}
+	for _, source := range sources {
+		for _, decl := range source.Decls {
+			part := receiverOf(decl)
+			part = cmp.Or(adapters[part], part)
+			if uses[part] == nil {
+				continue
+			}
+			for node := range ast.Preorder(decl) {
+				expr, _ := node.(ast.Expr)
+				if other := pointedTo(info.Types[expr].Type); other != part && uses[other] != nil {
+					uses[part][other] = fset.Position(node.Pos())
+				}
+			}
+		}
+	}
+	return uses
+}
+
+// parsePackage parses the files in dir, without the tests.
+func parsePackage(t *testing.T, fset *token.FileSet, dir string) (sources []*ast.File) {
+	for _, f := range files(t, dir) {
+		if f.testFile || strings.Contains(f.path, "/") {
+			continue
+		}
+		source, err := parser.ParseFile(fset, filepath.Join(dir, f.path), nil, parser.SkipObjectResolution)
+		if err != nil {
+			t.Fatal(err)
+		}
+		sources = append(sources, source)
+	}
+	return sources
+}
+
+// pointedTo returns T for the type *T, and "" for any other.
+func pointedTo(t types.Type) string {
+	if pointer, ok := t.(*types.Pointer); ok {
+		if named, ok := pointer.Elem().(*types.Named); ok {
+			return named.Obj().Name()
+		}
+	}
+	return ""
+}
+
+// receiverOf returns the type of which decl is a method, or "".
+func receiverOf(decl ast.Decl) string {
+	fn, ok := decl.(*ast.FuncDecl)
+	if !ok || fn.Recv == nil {
+		return ""
+	}
+	return strings.TrimPrefix(types.ExprString(fn.Recv.List[0].Type), "*")
+}
