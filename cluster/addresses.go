@@ -77,7 +77,7 @@ func (re *reachability) setMappingLocked(m mapping) error {
 	before := own.mapped
 	own.mapped = m
 	if err := re.signLocked(own, n.publisher.saysLeafLocked()); err != nil || re.own.mapped.ip == before.ip {
-		// Without an error only the witnesses have changed, which is no news for the peers.
+		// The same address, perhaps with other witnesses, is no news for the peers.
 		return err
 	}
 	n.spawn(n.publisher.announceRecord)

@@ -136,7 +136,7 @@ func (h *homes) endAttempt(a *homeAttempt, err error) {
 		t.err = err
 	}
 	online := h.isOnlineLocked()
-	isSpare := a.isSpare && online // only then has the network worked at both ends of the attempt
+	isSpare := a.isSpare && online // else the failure may have been that of this leaf's network
 	switch result {
 	case attemptAccepted, attemptAbandoned:
 		t.next = time.Now().Add(attemptGap) // should the home hang up at once

@@ -48,7 +48,7 @@ func (j *joiner) rejoin() {
 			wake = time.Now().Add(min(time.Until(wake), p.rejoinMin)) // changes come in bursts
 			continue
 		case <-j.rejoinNow:
-			// Something is newly missing, so the pauses begin anew.
+			// Something is newly missing or may work now, so the pauses begin anew.
 			pauses = await.Backoff{Min: n.timing.scaled(p.rejoinMin), Max: p.rejoinMax}
 			if soon := time.Now().Add(pauses.Next()); soon.Before(next) || next.Before(time.Now()) {
 				next = soon

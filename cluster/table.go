@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// This file has all that changes the table of instances, and then what reads it. A record comes from memberlist
+// This file has the way of a record into the table of instances, and then its readers. A record comes from memberlist
 // (admit), past it (mergeRecord) or from a home (presence.go), and goes through applyLocked to storeLocked.
 
 // admit returns why memberlist may not accept the record, or nil. A goodbye is applied here already, because

@@ -1,5 +1,5 @@
 // Package control runs the connections that leaves and members keep to homes: frames in both directions, and beats
-// that show whether the other end is still there. Package wire has the bytes.
+// that show whether the other end is still there. Shared states use them too. Package wire has the bytes.
 package control
 
 import (

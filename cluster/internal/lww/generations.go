@@ -136,6 +136,7 @@ func (g *generations) lackedBy(summary []byte) func(entry) bool {
 	mark, summaries := parseGenerations(summary)
 	differing := make(map[generation]bucketSet)
 	for gen, s := range g.sums {
+		// The asker has dropped the earlier generations, and would ignore their entries.
 		if gen.end() > mark {
 			differing[gen] = s.differing(summaries[gen])
 		}

@@ -69,9 +69,11 @@ func (s *section) mayAdd(e entry, from part) bool {
 func (s *section) bury(e entry) {
 	last, known := s.tombstones[string(e.Key)]
 	if e.Stamp <= max(s.floor, last) {
+		// The floor or a later tombstone covers the deletion already.
 		return
 	}
 	if s.isComplete() || s.buried >= maxBuried {
+		// The floor takes the place of the tombstones: none is needed any more, or there is no room for another.
 		s.raiseFloor(s.stamp)
 		return
 	}

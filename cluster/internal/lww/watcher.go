@@ -129,6 +129,7 @@ func (w *Watcher) nextOfPass() (Event, bool) {
 		w.store.beginRead()
 		event := w.readLocked(string(key))
 		w.store.mu.RUnlock()
+		// A key that has come and gone unseen is no event.
 		if known || !event.Deleted {
 			return event, true
 		}

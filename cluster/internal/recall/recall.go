@@ -88,6 +88,7 @@ func parse(text, cluster string) (members []Member) {
 	for line := range strings.Lines(text) {
 		switch words := strings.Fields(line); {
 		case len(words) > 0 && words[0] == "cluster" && strings.Join(words[1:], " ") != cluster:
+			// The directory was last used in another cluster.
 			return nil
 		case len(words) == 3 && words[0] == "member" && len(members) < most:
 			addr, err := netip.ParseAddrPort(words[2])

@@ -100,6 +100,7 @@ func (b *Book) RetryFailed() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, k := range b.seeds {
+		// A seed that is this node itself will not start to answer.
 		if k.Err != nil && !errors.Is(k.Err, ErrSelf) {
 			k.due = time.Time{}
 		}
