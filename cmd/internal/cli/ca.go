@@ -213,7 +213,7 @@ func openAuthority(dir, cluster string) (*identity.Authority, error) {
 	case errors.Is(err, fs.ErrNotExist) && hasFile(dir, identity.FileAuthority):
 		return nil, usage("%s lacks the authority's key, %s; restore that from a backup, or name the directory that has it with --ca", dir, identity.FileAuthorityKey)
 	case errors.Is(err, fs.ErrNotExist):
-		return nil, usage("there is no authority in %s: %v; \"parley init\" or \"parley ca init --dir %s\" makes one, and --ca says where another one is", dir, err, dir)
+		return nil, usage("there is no authority in %s: %v; name its directory or a backup with --ca; for a new cluster, run \"parley init\" or \"parley ca init --dir %s\"", dir, err, dir)
 	case errors.Is(err, fs.ErrPermission):
 		return nil, usage("the authority cannot be used: %v; repeat the command as its owner, such as with sudo", err)
 	case errors.As(err, new(*codec.NameError)):
