@@ -26,7 +26,7 @@ TIMED = PARLEY_TEST_LONG=1 PARLEY_TEST_TIMED=1 go test -count=1 -v -p 1 -paralle
 
 help:
 	@echo 'make build    build bin/parley'
-	@echo 'make release  archives, deb and rpm packages and checksums in dist/; VERSION=0.3.0 PLATFORMS=linux/amd64'
+	@echo 'make release  archives, deb and rpm packages and checksums in dist/; VERSION=0.4.0 PLATFORMS=linux/amd64'
 	@echo 'make check    the quick checks: format, vet, imports, links, generated lists, and the root package'
 	@echo 'make test     go test ./...'
 	@echo 'make ci       the gate: what must pass before a change lands, with a fixed seed'

@@ -7,8 +7,8 @@ import (
 )
 
 const (
-	deb     = "parley_0.3.0_linux_amd64.deb"
-	nextDeb = "parley_0.3.1_linux_amd64.deb"
+	deb     = "parley_0.4.0_linux_amd64.deb"
+	nextDeb = "parley_0.4.1_linux_amd64.deb"
 )
 
 // completeBash prints what the first Tab after "parley mem" offers in a new bash.
@@ -19,7 +19,7 @@ func TestDeb(t *testing.T) {
 	need(t, "docker", "debootstrap")
 	machines := startMachines(t, "host1", "host2", "worker-7", "laptop")
 	host1, host2 := machines["host1"], machines["host2"]
-	dist, next := release(t, "0.3.0", "linux/amd64"), release(t, "0.3.1", "linux/amd64")
+	dist, next := release(t, "0.4.0", "linux/amd64"), release(t, "0.4.1", "linux/amd64")
 
 	for _, m := range machines {
 		m.put(dist, deb, "SHA256SUMS")
@@ -66,8 +66,8 @@ func TestDeb(t *testing.T) {
 	if host1.agentPID() == before {
 		t.Error("the upgrade has not restarted the agent")
 	}
-	host1.must("sudo parley info", "v0.3.1")
-	host1.must("sudo parley doctor || true", "v0.3.0", "v0.3.1")
+	host1.must("sudo parley info", "v0.4.1")
+	host1.must("sudo parley doctor || true", "v0.4.0", "v0.4.1")
 	host1.must("systemctl is-enabled parley && grep mine /etc/parley/agent.toml")
 	host2.must("sudo systemctl stop parley && sudo apt-get install --reinstall ./" + deb + " && ! systemctl is-active parley")
 	host2.must("sudo systemctl start parley")
@@ -93,7 +93,7 @@ func TestArchive(t *testing.T) {
 	need(t, "docker", "debootstrap")
 	machines := startMachines(t, "host3")
 	m := machines["host3"]
-	m.put(release(t, "0.3.0", "linux/amd64"), "parley_0.3.0_linux_amd64.tar.gz", "SHA256SUMS")
+	m.put(release(t, "0.4.0", "linux/amd64"), "parley_0.4.0_linux_amd64.tar.gz", "SHA256SUMS")
 	follow(t, machines, stepsOf(t, "From an archive"))
 	m.must("man parley-send", "PARLEY-SEND(1)")
 	m.must(completeBash, "members")
@@ -105,15 +105,15 @@ func TestArchive(t *testing.T) {
 func TestRPM(t *testing.T) {
 	need(t, "docker", "debootstrap")
 	m := startMachines(t, "host1")["host1"]
-	m.put(release(t, "0.3.0", "linux/amd64"), "parley_0.3.0_linux_amd64.rpm")
-	m.put(release(t, "0.3.1", "linux/amd64"), "parley_0.3.1_linux_amd64.rpm")
+	m.put(release(t, "0.4.0", "linux/amd64"), "parley_0.4.0_linux_amd64.rpm")
+	m.put(release(t, "0.4.1", "linux/amd64"), "parley_0.4.1_linux_amd64.rpm")
 	const rpm = "sudo rpm --force-debian --nodeps " // its database does not know the files of Debian's packages
 
-	m.must(rpm+"-i parley_0.3.0_linux_amd64.rpm", "Parley is installed")
+	m.must(rpm+"-i parley_0.4.0_linux_amd64.rpm", "Parley is installed")
 	startAlone(m)
 	m.must("echo '# mine' | sudo tee -a /etc/parley/agent.toml")
-	m.must(rpm + "-U parley_0.3.1_linux_amd64.rpm")
-	m.must("sudo parley info", "v0.3.1")
+	m.must(rpm + "-U parley_0.4.1_linux_amd64.rpm")
+	m.must("sudo parley info", "v0.4.1")
 	m.must("systemctl is-enabled parley && grep mine /etc/parley/agent.toml")
 	m.must(rpm+"-e parley", "kept the node's identity", "kept the stored messages")
 	m.must("! pgrep -x parley && ! ls /usr/share/doc/parley && sudo ls /etc/parley/identity/node.key")

@@ -16,7 +16,7 @@ from ._messages import Message, Published, Receipt, Reply, Stored
 from ._subscription import Subscription
 from . import _errors, blocking  # last, since blocking uses the names above
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 TimeoutError = _errors.TimeoutError  # not in __all__, where "import *" would hide the built-in class
 
