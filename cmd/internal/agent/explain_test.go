@@ -144,3 +144,12 @@ func TestUnreadableOutboxNamesTheCure(t *testing.T) {
 		t.Errorf("%s: %v", f.Code, f)
 	}
 }
+
+func TestEmptyTagNamesTheKindOfTag(t *testing.T) {
+	for group, want := range map[string]string{"@role=web": "gossip tags", "@workers": "lists the groups"} {
+		_, _, next := explainEmptyGroup("send", &cluster.LookupError{Node: group, Err: cluster.ErrEmptyGroup})
+		if !strings.Contains(next.String(), want) {
+			t.Errorf("%s: %s", group, next)
+		}
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -109,6 +110,9 @@ func explainEmptyGroup(op string, err error) (code api.Code, why string, next ap
 	why, next = cluster.ErrEmptyGroup.Error(), api.Advise("%s lists the groups", api.Command("groups"))
 	if lookup, ok := errors.AsType[*cluster.LookupError](err); ok {
 		why = lookup.Err.Error() // it may name the policy
+		if strings.Contains(lookup.Node, "=") {
+			next = api.Advise("only gossip tags count, not those of certificates; %s shows them", api.Command("members"))
+		}
 	}
 	if lacksHome(err) {
 		why, next = explainIsolation(err)
