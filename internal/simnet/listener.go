@@ -61,7 +61,7 @@ func (l *listener) shutLocked() {
 	delete(l.p.host.listens, l.at.Port())
 	delete(l.p.sockets, l)
 	for _, s := range l.queue {
-		s.abort()
+		s.abortLocked()
 	}
 	l.queue = nil
 	l.came.Broadcast()

@@ -312,7 +312,7 @@ func (s *stream) shutLocked() {
 		s.failLocked(errReset)
 	}
 	if len(s.buf) > 0 {
-		s.abort()
+		s.abortLocked()
 		return
 	}
 	if !s.finished && s.err == nil {
@@ -321,8 +321,8 @@ func (s *stream) shutLocked() {
 	s.endLocked()
 }
 
-// abort ends the stream with a reset, which may get lost.
-func (s *stream) abort() {
+// abortLocked ends the stream with a reset, which may get lost.
+func (s *stream) abortLocked() {
 	way := s.way
 	took, lost := way.delay(&way.segments)
 	if s.err == nil && !lost && !way.now.Cut {
