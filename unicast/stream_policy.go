@@ -11,7 +11,7 @@ type enterPolicy interface{ MayEnter(node, group string) bool }
 func (s *Stream) checkCaller(caller string) {
 	id := s.set.m.cfg.identity
 	if id == nil || s.opener || caller == "" {
-		// There is no policy, or this node has opened the stream.
+		// There is no policy, this node has opened the stream, or the frame names no caller to check.
 		return
 	}
 	p, err := id.Known(caller)
