@@ -142,7 +142,7 @@ func (o *agentOptions) Flags(f *command.Flags) {
 	f.List(&o.endpoints, "endpoints", "let other nodes offer services at hosts in `NETWORK`, not only at their own address; such as 10.1.0.0/16 or example.com; repeatable").
 		Heading("Network")
 	f.List(&o.tag, "tag", "a gossip tag: a `KEY=VALUE` that this node claims, for the member list and @KEY=VALUE; repeatable").Source(&o.tagFrom)
-	f.List(&o.group, "group", "be a member of this `GROUP` while the agent runs, with all its listeners; repeatable")
+	f.List(&o.group, "group", "be in this `GROUP` while the agent runs, with all its listeners; repeatable")
 	f.List(&o.maps, "map", "hold a copy of the shared map `NAME`, for \"parley map\" and clients; in NAME:owned a key goes with its node, and in NAME:24h at that age; repeatable")
 	f.Duration(&o.grace, "grace", "`TIME` to stop in; accepted messages get all of it but the last seconds (default: 5s, and 40s with a [[handler]])").
 		Source(&o.graceFrom).Heading("Process")

@@ -75,7 +75,7 @@ type exposeOptions struct {
 
 func (o *exposeOptions) Flags(f *command.Flags) {
 	const heading = "SP programs"
-	f.List(&o.groups, "group", "be a member of this `GROUP` while the ADDRESS is offered; repeatable").CommandLineOnly()
+	f.List(&o.groups, "group", "be in this `GROUP` while the ADDRESS is offered; repeatable").CommandLineOnly()
 	f.String(&o.pattern, "pattern", "the program's `ROLE`: rep, pull, pub, …").Alias("p").Source(&o.patternFrom).Heading(heading)
 	f.String(&o.listen, "listen", "`URL` where the program listens").Source(&o.listenFrom).Heading(heading)
 	f.Duration(&o.interval, "interval", "`TIME` between two probes").Alias("i").Default(2 * time.Second).Heading(heading)
