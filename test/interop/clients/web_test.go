@@ -100,6 +100,9 @@ func (v *visitor) request(method, path string) (status int, body string) {
 	req, err := http.NewRequest(method, "http://"+v.addr+path, nil)
 	must(v.t, err)
 	req.Close = true
+	token := strings.Repeat("x", 32) // Django wants a CSRF token with each POST
+	req.Header.Set("Cookie", "csrftoken="+token)
+	req.Header.Set("X-CSRFToken", token)
 	client := http.Client{Timeout: testwait.Limit}
 	resp, err := client.Do(req)
 	must(v.t, err)

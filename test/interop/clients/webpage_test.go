@@ -98,7 +98,7 @@ func (s *site) run(prefix string) *harness.Process {
 	cmd.Dir, cmd.Env = s.Dir, s.Env
 	p := harness.Launch(s.t, cmd)
 	s.t.Cleanup(func() {
-		if prefix == "gunicorn " && !p.Ended() { // a kill would leave its workers
+		if strings.HasPrefix(prefix, "gunicorn ") && !p.Ended() { // a kill would leave its workers
 			p.Signal(syscall.SIGINT)
 			p.Wait()
 		}
