@@ -64,6 +64,7 @@ export class Receiver {
   #session;
   #ref = 0;
   #isAttached = false;
+  #hasOpenGap = false; // messages are being missed, until it is attached again or ends
   #isDraining = false;
   /** @type {Cut | undefined} */
   #cut; // once the drain's grace is over
@@ -286,6 +287,7 @@ export class Receiver {
     if (this.#isDraining) this.#session?.write({ type: "drain", ref: this.#ref });
     this.#beginning?.resolve();
     this.#beginning = undefined;
+    this.#closeGap();
   }
 
   #loseAttachment() {
@@ -296,7 +298,7 @@ export class Receiver {
       this.#stored.orphanAll();
       this.#queue = new Queue(); // the agent has taken these jobs back
     }
-    if (mayHaveMissed) this.#addGap(undefined);
+    if (mayHaveMissed) this.#hasOpenGap = true;
     if (this.#isDraining || connection.isClosed || this.#received >= (fields.limit ?? Infinity)) this.#exhaust(undefined);
   }
 
@@ -319,9 +321,18 @@ export class Receiver {
       this.#settings.connection.attachments.delete(this);
       if (this.#beginning) this.#beginning.reject(error ?? new ParleyError("canceled", `${this.#name} ended before it began`));
       else this.error = error;
+      this.#closeGap();
     }
     this.wake();
     this.#endIfDone();
+  }
+
+  /** Reports an outage at its end. A program that reloads its state any earlier would miss later messages unawares. */
+  #closeGap() {
+    if (!this.#hasOpenGap) return;
+    this.#hasOpenGap = false;
+    if (this.isExhausted && this.#queue.length === 0) this.#reportGap(undefined); // no consumer may look at the queue again
+    else this.#addGap(undefined);
   }
 
   #endIfDone() {

@@ -134,6 +134,23 @@ test("listeners and subscriptions return", async (t) => {
   assert.deepEqual(events, [undefined, "SIGKILL", undefined, "SIGTERM"]);
 });
 
+// A program reloads its state at the notice, so nothing may be missed after it.
+test("a gap is reported when it is over", async (t) => {
+  const { agent, client } = await agentAndClient(t);
+  const wasConnected = [];
+  const subscriber = await client.subscribe("news", { onLagged: () => wasConnected.push(client.connected) }, () => {});
+  await agent.kill();
+  await until(() => !client.connected);
+  await agent.start();
+  await until(() => wasConnected.length > 0);
+  assert.deepEqual(wasConnected, [true]);
+
+  await agent.kill();
+  await until(() => !client.connected);
+  subscriber.cancel();
+  assert.deepEqual(wasConnected, [true, false]);
+});
+
 test("a publisher waits for room, and hears of the loss", async (t) => {
   const { agent, client } = await agentAndClient(t);
   let published = 0;

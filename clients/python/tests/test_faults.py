@@ -180,6 +180,27 @@ class Restarts(AsyncCase):
             await self.fails(flush, "agent_unreachable", UNKNOWN)
         await self.client.flush()
 
+    async def test_gap_is_reported_when_it_is_over(self) -> None:
+        # A program reloads its state at the notice, so nothing may be missed after it.
+        was_connected: list[bool] = []
+        listener = await self.client.subscribe("news", print, on_lagged=lambda _: was_connected.append(self.client.connected))
+        self.agent.kill()
+        await until(lambda: not self.client.connected)
+        await asyncio.to_thread(self.agent.start)
+        await until(lambda: bool(was_connected))
+        self.assertEqual(was_connected, [True])
+
+        self.agent.kill()
+        await until(lambda: not self.client.connected)
+        listener.cancel()
+        self.assertEqual(was_connected, [True, False])
+
+    async def test_question_about_a_job_names_no_outcome(self) -> None:
+        self.agent.kill()
+        await until(lambda: not self.client.connected)
+        error = await self.fails(self.client.job("away/1").status(timeout=0.01), "agent_unreachable", None)
+        self.assertNotIn(NOT_DELIVERED, f"{error} {error!r}")
+
     async def test_busy_group_subscriber_hears_of_a_stop(self) -> None:
         lost: list[int | None] = []
         subscription = await self.client.subscribe("news", group="readers", on_lagged=lost.append)

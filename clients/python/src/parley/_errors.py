@@ -118,6 +118,13 @@ def failure(code: str, what: str, outcome: str, reason: object) -> Error:
     return Error(code, f"{what} failed ({outcome}): {reason}", outcome)
 
 
+def drop_outcome(error: Error) -> None:
+    """Take the outcome out of an error, and out of the text that failure has given it."""
+    error.message = error.message.replace(f" failed ({error.outcome}):", " failed:", 1)
+    error.outcome = None
+    error.args = (error.code, error.message, None)
+
+
 def decode_error(fields: dict[str, Any], node: str | None = None) -> Error:
     """Return the Error for an error object of the protocol."""
     error = Error(fields.get("code", "internal"), fields.get("message", ""), fields.get("outcome"))

@@ -10,7 +10,7 @@ from typing import Any, Literal
 from ._arguments import LONGEST_CALL_SECONDS, Timeout, call_timeout, duration, text, time_limit
 from ._asking import ask
 from ._connection import Connection
-from ._errors import HANDLER_FAILED, Error
+from ._errors import HANDLER_FAILED, Error, drop_outcome
 from ._frames import DEFAULT_TIMEOUT, call_template, options, parse_time
 from ._messages import Reply, Stored
 from ._session import JOBS_VERSION, Frame, Result
@@ -115,7 +115,7 @@ class Job:
             return await ask(self._connection, f"{method}() of the job {self.id}", ("job", None), 0, deadline, begin, may_repeat=method != "retry")
         except Error as e:
             if "action" not in fields:
-                e.outcome = None  # NOT_DELIVERED would invite the caller to store the job again
+                drop_outcome(e)  # NOT_DELIVERED would invite the caller to store the job again
             raise
 
 

@@ -75,6 +75,7 @@ class Receiver:
         self._reply_bytes = 0  # the limit of the latest session
         self._has_reported_delay = False
         self._is_attached = False
+        self._has_open_gap = False  # messages are being missed, until it is attached again or ends
         self._retry: asyncio.TimerHandle | None = None
         self._orphans_tick: asyncio.TimerHandle | None = None
         self._abandon: asyncio.TimerHandle | None = None
@@ -276,10 +277,11 @@ class Receiver:
             self._session.write(frame("drain", ref=self._ref))
         if not self._began.done():
             self._began.set_result(None)
+        self._close_gap()
 
     def _lose_attachment(self) -> None:
         if self._is_attached and (self._kind == "subscribe" or not self._has_jobs) and self._connection.is_open:
-            self._add_gap(None)
+            self._has_open_gap = True
         if self._stored:
             self._stored.orphan_all()
             self._queue.clear()  # the agent has taken these jobs back
@@ -307,6 +309,7 @@ class Receiver:
                 self._error = error
             else:
                 self._began.set_exception(error or Error("canceled", f"{self._name} ended before it began"))
+            self._close_gap()
         self._wake()
 
     def _end(self) -> None:
@@ -319,6 +322,16 @@ class Receiver:
             if self._cut and (loss := self._cut.error(self._name)):
                 self._connection.report(loss)
             self._on_end(self, self._error)
+
+    def _close_gap(self) -> None:
+        """Report an outage at its end. A program that reloads its state any earlier would miss later messages unawares."""
+        if not self._has_open_gap:
+            return
+        self._has_open_gap = False
+        if self._exhausted and not self._queue:  # no consumer may look at the queue again
+            self._report_gap(Gap(None))
+        else:
+            self._add_gap(None)
 
     def _add_gap(self, lost: int | None) -> None:
         last = self._queue[-1] if self._queue else None
