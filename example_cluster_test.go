@@ -2,7 +2,12 @@ package parley_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"log"
+	"os"
+	"os/signal"
+	"syscall"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
@@ -39,4 +44,30 @@ func Example_clusterAlone() {
 	check(shopMail.Shutdown(ctx))
 	check(shop.Leave(ctx))
 	// Output: hello Ada at till
+}
+
+// A program that embeds package cluster alone waits for SIGTERM itself, and stops with new contexts.
+func Example_clusterAloneStop() {
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Millisecond) // in place of a signal
+	defer cancel()
+	node, err := cluster.Start(cluster.Config{Name: "shop", Bind: "127.0.0.1:0"})
+	check(err)
+	mail, err := unicast.Listen(node, unicast.NewMux(), unicast.Config{})
+	check(err)
+
+	ctx, stop := signal.NotifyContext(ctx, syscall.SIGTERM, os.Interrupt)
+	defer stop()
+	select {
+	case <-ctx.Done():
+	case <-node.Done(): // another node has taken the name
+		log.Print(node.Err())
+	}
+
+	finish, cancelFinish := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancelFinish()
+	leave, cancelLeave := context.WithTimeout(context.Background(), 8*time.Second)
+	defer cancelLeave()
+	check(errors.Join(mail.Shutdown(finish), node.Leave(leave)))
+	fmt.Println("stopped")
+	// Output: stopped
 }

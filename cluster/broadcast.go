@@ -116,7 +116,7 @@ const reliableTimeout = 30 * time.Second
 //   - The cause of ctx, or a network error. The payload may still have arrived.
 //
 // Deprecated:
-// It is for Parley's own packages. Use package broadcast, or [Node.Share] for state.
+// It is for Parley's own packages. Use package unicast or broadcast, or [Node.Share] for state.
 func (n *Node) SendReliable(ctx context.Context, node string, payload []byte) (err error) {
 	op := "send to " + node
 	switch {

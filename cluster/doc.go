@@ -46,6 +46,9 @@
 //
 // # Members
 //
+// [Node.Members] lists the members, and [Node.Events] yields their joins, changes, leaves and failures.
+// [Node.SetTags] and [Node.Advertise] tell them about this node.
+//
 // A member is [Alive], [Left] or [Failed]. Left members are listed for an hour. Failed members are listed and
 // dialled for a day, so a partition heals by itself. Observers are short-lived clients that no node lists.
 //
@@ -67,7 +70,13 @@
 // "@workers" stands for the nodes that called [Node.Enter] with that name, and "@role=web" for the nodes with that
 // tag. [Node.GroupMembers] lists them, and package unicast gives a message to one that is free.
 //
+// # Shared state
+//
+// [ShareMap] gives every node a copy of a map. [Node.Share] shares a state that merges in its own way.
+//
 // # Security
+//
+// [OpenSecurity] turns an invitation into a value for [Config.Security].
 //
 // Without a key, any host that reaches the gossip port can join and claim any name. [Config.Key] encrypts gossip
 // and keeps out hosts without the key. Packets use AES-GCM and streams TLS 1.3; memberlist's encryption is not used.

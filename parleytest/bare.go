@@ -7,6 +7,9 @@ import (
 
 // StartBare is [Cluster.Start] for a bare node: one of package cluster alone, without a mailbox.
 // It sets Bind and RetryJoin.
+//
+// Do not call unicast.Listen on a bare node: it opens real sockets, which stop simulated time. To test code that
+// sends, give it the fields Cluster and Mail of a node from [Cluster.Start].
 func (c *Cluster) StartBare(cfg cluster.Config) *cluster.Node {
 	c.t.Helper()
 	gossip, err := cluster.Start(c.BareConfig(cfg))
@@ -19,7 +22,7 @@ func (c *Cluster) StartBare(cfg cluster.Config) *cluster.Node {
 }
 
 // BareConfig is [Cluster.Config] for code under test that calls [cluster.Start] itself.
-// Pass the started node to [Cluster.Adopt].
+// Pass the started node to [Cluster.Adopt]. The node must have no mailbox; see [Cluster.StartBare].
 func (c *Cluster) BareConfig(cfg cluster.Config) cluster.Config {
 	c.t.Helper()
 	h := c.newInstance(cfg.Name)
