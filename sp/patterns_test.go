@@ -497,6 +497,8 @@ func (c cat) meet(t *testing.T, ours *end, flag, how, url string) {
 	case "pull", "sub":
 	case "rep", "respondent":
 		args = append(args, "--data", "from them")
+	case "surveyor": // a survey ends after a second, and nngcat can hang if the next begins at that moment
+		args = append(args, "--data", "from them", "--interval", "2")
 	default:
 		args = append(args, "--data", "from them", "--interval", "1")
 	}
