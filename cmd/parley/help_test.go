@@ -136,6 +136,9 @@ func newStage(h *host, verb, script string) *stage {
 		if matches(`^(send|request|push|broadcast|addr)$`, verb) {
 			s.listen("node2", "--exec", "cat")
 		}
+		if verb == "outbox result" {
+			s.listen("node1", "--group", "workers", "--exec", "cat")
+		}
 		if verb == "map get" {
 			s.must("map", "set", "flags", "banner", "--text", "Closed")
 		}
@@ -216,6 +219,13 @@ func (s *stage) prepare(command string) string {
 	if strings.Contains(command, "--dead") {
 		s.must("send", "--outbox", "--ttl", "1ms", "node8", "late")
 		eventually(s.t, "the message expires", func() bool { return s.must("outbox", "ls", "--dead", "--json") != "" })
+	}
+	if strings.HasPrefix(command, "parley outbox result") {
+		return regexp.MustCompile(`\S+/\d+`).ReplaceAllStringFunc(command, func(string) string {
+			id := strings.TrimSpace(s.must("send", "--outbox", "--result", "@workers", "a job"))
+			s.must("outbox", "result", id)
+			return id
+		})
 	}
 	command = messageID.ReplaceAllStringFunc(command, func(string) string {
 		return messageID.FindString(s.must("send", "--outbox", "--json", "node9", "waiting"))
