@@ -48,7 +48,7 @@ func (n *Node) reportOf(ctx context.Context, node string) (doctor.View, error) {
 	view, err := n.examiner.Report(ctx, node)
 	switch {
 	case errors.Is(err, status.ErrUnsupported):
-		return view, api.NewFault(api.CodeNoService, "", display.Word(node)+` runs an older version of Parley, which sends no reports; run "parley info" on its machine`, err)
+		return view, api.NewFault(api.CodeNoService, "", display.Word(node)+` sends no reports: it runs an older version of Parley, or package cluster alone; for an agent, run "parley info" on its machine`, err)
 	case err != nil:
 		return view, fault(ctx, senderOf(n.Cluster), "status query", api.Target{Node: node}, err)
 	}

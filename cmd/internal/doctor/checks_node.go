@@ -182,7 +182,7 @@ func mixedVersions(e *evidence) []Finding {
 	for v, nodes := range sorted(versions) {
 		described := name(v)
 		if v == earlierRelease {
-			described = "an earlier release, which sends no reports"
+			described = "an earlier release, or a Go program with package `cluster` alone. Neither sends reports"
 		}
 		sentences = append(sentences, subject(nodes, "runs ", "run ")+described+".")
 		if v != usual {
