@@ -178,6 +178,12 @@ func (c Config) Check() error {
 
 func init() {
 	underlay.Cluster = func(config any, network underlay.Network) { config.(*Config).hooks.network = network }
+	underlay.NetworkOf = func(node any) underlay.Network {
+		if n, ok := node.(*Node); ok {
+			return n.settings.hooks.network
+		}
+		return nil
+	}
 }
 
 // settings is a Config that was checked and filled in.

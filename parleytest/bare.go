@@ -8,8 +8,7 @@ import (
 // StartBare is [Cluster.Start] for a bare node: one of package cluster alone, without a mailbox.
 // It sets Bind and RetryJoin.
 //
-// Do not call unicast.Listen on a bare node: it opens real sockets, which stop simulated time. To test code that
-// sends, give it the fields Cluster and Mail of a node from [Cluster.Start].
+// A mailbox that unicast.Listen opens on the node is on the simulated network too. The test must close it.
 func (c *Cluster) StartBare(cfg cluster.Config) *cluster.Node {
 	c.t.Helper()
 	gossip, err := cluster.Start(c.BareConfig(cfg))
@@ -22,7 +21,7 @@ func (c *Cluster) StartBare(cfg cluster.Config) *cluster.Node {
 }
 
 // BareConfig is [Cluster.Config] for code under test that calls [cluster.Start] itself.
-// Pass the started node to [Cluster.Adopt]. The node must have no mailbox; see [Cluster.StartBare].
+// Pass the started node to [Cluster.Adopt].
 func (c *Cluster) BareConfig(cfg cluster.Config) cluster.Config {
 	c.t.Helper()
 	h := c.newInstance(cfg.Name)

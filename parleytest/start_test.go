@@ -2,6 +2,7 @@ package parleytest_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // launch runs a service that takes its time to start and to join, and returns the result of its Run.
@@ -83,6 +85,30 @@ func TestConvergeGoesOnWithoutNodesThatNeverJoin(t *testing.T) {
 		c.Kill("b")
 		c.Converge()
 		wantStatus(t, a.Cluster, "b", cluster.Failed)
+	})
+}
+
+func TestMailboxOfABareNodeIsSimulated(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := parleytest.New(t)
+		echo := unicast.HandlerFunc(func(_ context.Context, m unicast.Message) ([]byte, error) { return m.Body, nil })
+		c.Start(parley.Config{Name: "whole", Handler: echo})
+		mail, err := unicast.Listen(c.StartBare(cluster.Config{Name: "bare"}), echo, unicast.Config{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer mail.Close()
+		if err := c.Node("whole").Cluster.WaitForNode(t.Context(), "bare", unicast.ServiceRep); err != nil {
+			t.Fatal(err)
+		}
+		if err := c.Node("whole").Mail.Send(t.Context(), "bare", "echo", nil); err != nil {
+			t.Fatal(err)
+		}
+		c.Cut("bare")
+		c.Converge()
+		if err := mail.Send(t.Context(), "whole", "echo", nil); !errors.Is(err, cluster.ErrFailed) {
+			t.Errorf("across the cut: %v", err)
+		}
 	})
 }
 

@@ -99,6 +99,9 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 	if err != nil {
 		return nil, err
 	}
+	if cfg.network == nil {
+		cfg.network = underlay.NetworkOf(dir)
+	}
 	cfg.identity = identityOf(dir)
 	cfg.trustGate = vigil.Of(cfg.identity)
 	m := &Messenger{
