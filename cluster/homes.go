@@ -22,6 +22,8 @@ import (
 // that of a thousand leaves changes what the others know about it.
 
 const (
+	// wantedHomes is how many homes a leaf keeps, unless it is an observer; see wanted and spreadFromSeed.
+	// The doctor's check leaf_homes and the manual assume this number.
 	wantedHomes = 2
 
 	// homePool is how many members all leaves choose from while those have room. Every member watches every home.
