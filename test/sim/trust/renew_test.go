@@ -142,12 +142,17 @@ func TestTrafficOfRenewals(t *testing.T) {
 	byFiles, _ := measure(0)
 	idle, _ := measure(charter.Lifetime)
 	busy, renewals := measure(10 * window)
-	each := (busy - idle) / renewals
-	ofThousand := 1000 * window.Seconds() / (charter.Lifetime / 20).Seconds() // at the shortest interval
-	ratio := (idle + each*ofThousand) / byFiles
-	t.Logf("bytes of a node: %.0f a second with files, %.0f with a charter, %.0f for a renewal; ratio for 1,000 identities: %.3f",
-		byFiles/window.Seconds()/float64(nodes), idle/window.Seconds()/float64(nodes), each/float64(nodes), ratio)
-	if renewals < float64(nodes)/2 || ratio > 1.1 {
-		t.Errorf("%v renewals, and the ratio is %.3f", renewals, ratio)
+	if renewals < nodes/2 {
+		t.Fatalf("only %v renewals", renewals)
+	}
+	each := (busy - idle) / renewals / nodes
+	ofThousand := 1000 * each / (charter.Lifetime / 20).Seconds() // at the shortest interval
+	t.Logf("bytes of a node: %.0f a second with files, %.0f with a charter, %.0f for a renewal, %.0f a second for those of 1,000 identities",
+		byFiles/window.Seconds()/nodes, idle/window.Seconds()/nodes, each, ofThousand)
+	if idle > 1.1*byFiles {
+		t.Error("a charter adds more than a tenth to the idle traffic")
+	}
+	if ofThousand > 60 {
+		t.Error("the renewals of 1,000 identities cost a node more than 60 bytes a second")
 	}
 }
