@@ -121,6 +121,8 @@ func TestFullWindow(t *testing.T) {
 		for range calls {
 			m := service.hear(frame.TypeMessage)
 			service.answer(m, m.Message.Body)
+		}
+		for range calls { // not in turns: on a starved machine, so many round trips outlast the calls' timeout
 			got := caller.hear(frame.TypeResult)
 			if i, _ := got.Ref.Number(); !bytes.Equal(got.Reply, body(i)) {
 				t.Fatalf("%s: call %d has the reply %.20q", door, i, got.Reply)
