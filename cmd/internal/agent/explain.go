@@ -378,8 +378,6 @@ func flagOf(field string) string {
 		return "retry-join"
 	case "DataDir":
 		return "data-dir"
-	case "MaxMembers":
-		return "max-members"
 	}
 	return strings.ToLower(field)
 }
