@@ -47,7 +47,7 @@ var deliveryClaims = map[string][4]string{
 	},
 	"a cable is cut and mended": {
 		"unicast.TestUnresponsivePeerOfPushes",
-		"unicast.TestUnresponsivePeer test/faults/processes.TestPartition unicast.TestMutePeers",
+		"unicast.TestUnresponsivePeer test/faults/processes.TestPartition unicast.TestMutePeers test/sim/wan.TestCallFlowsSoonAfterTheRepairOfASlowLink",
 		"unicast.TestStreamOutlivesItsConnections unicast.TestStreamOutlivesAFailureThatIsRefuted unicast.TestStreamTimeout",
 		"outbox.TestMachine",
 	},

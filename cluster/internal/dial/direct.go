@@ -81,17 +81,18 @@ func (d *Dialer) dialAt(ctx context.Context, q Request, addr netip.AddrPort) (f 
 			return f, err
 		}
 	}
-	begun := time.Now()
-	if q.Port == Gossip && q.use != forPreamble && q.use != forMeeting {
-		// Gossip begins with its own handshake, and has no preamble.
-		f.Conn, err = d.Transport.Network.DialContext(ctx, addr.String())
-	} else {
-		f.Conn, err = d.Transport.DialForPreamble(ctx, addr, q.use == forMeeting)
-	}
+	conn, took, err := connect(ctx, q, func(ctx context.Context) (net.Conn, error) {
+		if q.Port == Gossip && q.use != forPreamble && q.use != forMeeting {
+			// Gossip begins with its own handshake, and has no preamble.
+			return d.Transport.Network.DialContext(ctx, addr.String())
+		}
+		return d.Transport.DialForPreamble(ctx, addr, q.use == forMeeting)
+	})
 	if err != nil {
 		return found{}, err
 	}
-	d.noteTrip(r, time.Since(begun))
+	f.Conn = conn
+	d.noteTrip(r, took)
 	if q.Port == Gossip {
 		return f, nil
 	}
@@ -111,14 +112,15 @@ func (d *Dialer) noteTrip(r *roster.Record, took time.Duration) {
 // ask names the instance and the port of q to whichever node answers at addr. With mayCopy, another node than q.To
 // passes the connection on. So one request serves a relay and a load balancer.
 func (d *Dialer) ask(ctx context.Context, q Request, addr netip.AddrPort, mayCopy bool) (net.Conn, error) {
-	begun := time.Now()
 	dialing, cancel := context.WithTimeoutCause(ctx, cmp.Or(q.connectTime, requestTime), mlnet.ErrNoAnswer)
 	defer cancel()
-	conn, err := d.Transport.DialForPreamble(dialing, addr, q.use == forMeeting)
+	conn, firstLeg, err := connect(dialing, q, func(ctx context.Context) (net.Conn, error) {
+		return d.Transport.DialForPreamble(ctx, addr, q.use == forMeeting)
+	})
 	if err != nil {
 		return nil, cmp.Or(context.Cause(dialing), err)
 	}
-	firstLeg := time.Since(begun)
+	begun := time.Now().Add(-firstLeg) // of the dial that has connected
 	body := wire.Port{Instance: q.To.Instance, Number: q.Port, Confirm: true}.Append(nil)
 	if mayCopy {
 		request, err := d.NewConnectRequest(q.To, q.Port, q.To.Name)
