@@ -3,12 +3,14 @@ package seeds
 import (
 	"flag"
 	"math/rand/v2"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/simnet"
 )
@@ -91,9 +93,56 @@ func move(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 			p.moves++
 			p.node.process.Move(w.address(i))
 			w.note("%s moves to %v", p.name, w.address(i))
+			w.recordStranded()
 		}
 		online()
 	}
+}
+
+// recordStranded follows a move. A leaf that knows the address of no running member is still cut off, since nobody
+// can dial it to tell it one. That cut lasts until it has news of a member, and no longer than P14 allows.
+func (w *world) recordStranded() {
+	for _, leaf := range w.live() {
+		if !w.behindNAT(leaf.slot) || w.knowsAMember(leaf) {
+			continue
+		}
+		w.note("%s knows the address of no running member", leaf.name)
+		healed := w.recordCut(func(from, to int) bool { return from == leaf.slot || to == leaf.slot })
+		stale := leaf.liveMembers()
+		w.later.Go(func() {
+			defer healed()
+			isNew := func(m whereabouts) bool { return !slices.Contains(stale, m) }
+			for begun := time.Now(); time.Since(begun) < membership; time.Sleep(100 * time.Millisecond) {
+				if leaf.ctx.Err() != nil || slices.ContainsFunc(leaf.liveMembers(), isNew) {
+					return
+				}
+			}
+		})
+	}
+}
+
+// knowsAMember reports whether leaf lists a running member, in any state, at the address that it has now.
+func (w *world) knowsAMember(leaf *node) bool {
+	return slices.ContainsFunc(w.live(), func(n *node) bool {
+		m, _ := leaf.Cluster.Member(n.name)
+		return !w.behindNAT(n.slot) && m.Addr == netip.AddrPortFrom(w.address(n.slot), gossipPort).String()
+	})
+}
+
+// whereabouts is an instance at an address.
+type whereabouts struct {
+	instance uint64
+	addr     string
+}
+
+// liveMembers returns the members that n lists as alive.
+func (n *node) liveMembers() (all []whereabouts) {
+	for _, m := range n.Cluster.Members() {
+		if m.Status == cluster.Alive && !m.Leaf {
+			all = append(all, whereabouts{m.Instance, m.Addr})
+		}
+	}
+	return all
 }
 
 // checkRoles waits until exactly the nodes behind NAT are leaves. A fault can make a leaf of another, but not for good.

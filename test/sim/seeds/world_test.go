@@ -190,19 +190,7 @@ func (w *world) reap() {
 func (w *world) fault(f simnet.Fault, hits func(from, to int) bool) (end func()) {
 	f.Hits = func(from, to netip.Addr) bool { return hits(slotOf(from), slotOf(to)) }
 	heal := w.net.Add(f)
-	affected := w.throughHomes(hits)
-	w.each(affected, func(by way, from, to string) {
-		if w.cuts[by]++; w.cuts[by] == 1 {
-			w.h.Cut(from, to)
-		}
-	})
-	healed := func() {
-		w.each(affected, func(by way, from, to string) {
-			if w.cuts[by]--; w.cuts[by] == 0 {
-				w.h.Heal(from, to)
-			}
-		})
-	}
+	healed := w.recordCut(w.throughHomes(hits))
 	slows := f.Rate > 0 || f.Latency > 0 || f.Loss > 0
 	if slows {
 		w.countSlowLinks(1)
@@ -219,6 +207,22 @@ func (w *world) fault(f simnet.Fault, hits func(from, to int) bool) (end func())
 		w.later.Go(func() {
 			time.Sleep(repeats)
 			healed()
+		})
+	}
+}
+
+// recordCut tells the history that ways are cut, until healed is called, which may be done concurrently.
+func (w *world) recordCut(affected func(from, to int) bool) (healed func()) {
+	w.each(affected, func(by way, from, to string) {
+		if w.cuts[by]++; w.cuts[by] == 1 {
+			w.h.Cut(from, to)
+		}
+	})
+	return func() {
+		w.each(affected, func(by way, from, to string) {
+			if w.cuts[by]--; w.cuts[by] == 0 {
+				w.h.Heal(from, to)
+			}
 		})
 	}
 }
