@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// rounds sends gossip as memberlist would: in each interval a packet to each of a few random members. memberlist's own
+// rounds sends gossip much as memberlist would: in each interval a packet to each of a few random members. memberlist's own
 // ticker for that is turned off, since it runs five times a second also without news or members.
 //
 // memberlist does not tell when it queues news, so each cause calls wake:
@@ -72,24 +72,30 @@ func (ro *rounds) retire(key string, hasLeft bool) {
 	}
 }
 
-// pick returns up to count random targets, and forgets the expired ones that it meets.
-func (ro *rounds) pick(count int) (picked []memberlist.Address) {
+// pick returns up to count random targets that are alive, and up to as many dead ones that it meets on the way.
+// It forgets the expired ones that it meets.
+func (ro *rounds) pick(count int) (alive, dead []memberlist.Address) {
 	ro.mu.Lock()
 	defer ro.mu.Unlock()
-	for len(picked) < min(count, len(ro.targets)) {
-		rest := ro.targets[len(picked):]
+	for met := 0; len(alive) < count && met < len(ro.targets); {
+		rest := ro.targets[met:]
 		i := rand.N(len(rest))
 		t := rest[i]
-		if t.until.IsZero() || time.Now().Before(t.until) {
-			rest[0], rest[i] = t, rest[0]
-			picked = append(picked, t.Address)
+		switch {
+		case t.until.IsZero():
+			alive = append(alive, t.Address)
+		case !time.Now().Before(t.until):
+			rest[i] = rest[len(rest)-1]
+			ro.targets = ro.targets[:len(ro.targets)-1]
+			delete(ro.byKey, t.Name)
 			continue
+		case len(dead) < count:
+			dead = append(dead, t.Address)
 		}
-		rest[i] = rest[len(rest)-1]
-		ro.targets = ro.targets[:len(ro.targets)-1]
-		delete(ro.byKey, t.Name)
+		rest[0], rest[i] = t, rest[0]
+		met++
 	}
-	return picked
+	return alive, dead
 }
 
 // run lasts as long as the transport, since a goodbye is gossip too.
@@ -113,19 +119,33 @@ func (ro *rounds) run() {
 }
 
 // send makes one round, and reports whether there was work.
+//
+// News is drawn only a few times. So the dead get copies of the packets for the live: with draws of their own they
+// could use them all up, just when the survivors have to confirm each other's suspicions.
 func (ro *rounds) send() (busy bool) {
 	n := ro.node
-	for _, to := range ro.pick(n.timing.fanout()) {
+	alive, dead := ro.pick(n.timing.fanout())
+	for i := range max(len(alive), len(dead)) {
 		packet := ro.nextPacket()
 		if packet == nil {
 			return busy || n.gossip.queued() > 0 // those wait for the gate
 		}
 		busy = true
-		if _, err := n.transport.WriteToAddress(packet, to); err != nil && !n.isLeaf() && !n.stopping() {
-			n.quiet.Info("cannot send gossip", "addr", to.Addr, "err", err)
+		if i < len(alive) {
+			ro.write(packet, alive[i])
+		}
+		if i < len(dead) {
+			ro.write(packet, dead[i])
 		}
 	}
 	return busy
+}
+
+func (ro *rounds) write(packet []byte, to memberlist.Address) {
+	n := ro.node
+	if _, err := n.transport.WriteToAddress(packet, to); err != nil && !n.isLeaf() && !n.stopping() {
+		n.quiet.Info("cannot send gossip", "addr", to.Addr, "err", err)
+	}
 }
 
 // nextPacket returns memberlist's news and then the consumer's, or nil. The consumer's are left out of the draw,

@@ -32,7 +32,7 @@ func TestGossipGoesToTheDeadForAWhile(t *testing.T) {
 		want := func(want ...string) {
 			t.Helper()
 			var got []string
-			for _, to := range ro.pick(10) {
+			for _, to := range slices.Concat(ro.pick(10)) {
 				got = append(got, to.Name)
 			}
 			slices.Sort(got)
