@@ -1,6 +1,7 @@
 package wan
 
 import (
+	"context"
 	"net"
 	"slices"
 	"sync/atomic"
@@ -11,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // These tests hold because all parts of a node share one dialer, and one copier.
@@ -149,4 +151,23 @@ func TestDirectTransferOutlastsTheHome(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The way through a home takes many round trips to open, and only one to use.
+func TestDialToALeafOutlastsItsCall(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.SetLinks(parleytest.Link{RoundTrip: 100 * time.Millisecond})
+		w.node("home", nil)
+		a := w.leaf("a")
+		w.SetDialable("b", false)
+		w.node("b", acknowledge)
+		send := func() error {
+			ctx, cancel := context.WithTimeout(t.Context(), 400*time.Millisecond)
+			defer cancel()
+			return a.Mail.Send(ctx, "b", "", nil)
+		}
+		wantOutcome(t, send(), unicast.NotDelivered)
+		time.Sleep(2 * time.Second)
+		must(t, send())
+	})
 }

@@ -94,11 +94,13 @@ func (a *attempt) connect(ctx context.Context) dialed {
 	l := a.link
 	p, n := l.pool, l.peer
 	p.Counters.Dials.Add(1)
-	p.mu.RLock()
+	toLeaf := p.isLeaf(n.name)
+	p.mu.Lock()
+	l.toLeaf = toLeaf
 	early := !n.cautious
-	p.mu.RUnlock()
+	p.mu.Unlock()
 	options := underlay.DialOptions{
-		DirectOnly:   p.NoRelays && !p.isLeaf(n.name),
+		DirectOnly:   p.NoRelays && !toLeaf,
 		DirectFailed: a.onDirectFailed,
 		ThirdsFailed: a.onThirdsFailed,
 	}

@@ -142,12 +142,12 @@ func (l *Link) noteFailure(err error, final bool) {
 
 // abandonIfUnwantedLocked ends a dial for which nothing waits. pool.mu is held.
 //
-// A dial to a far peer or through a relay can take longer than any call waits, and each further call would begin
-// anew. So while connections are spare, such a dial goes on until the direct path and the relays have failed once.
+// A dial to a far peer, to a leaf or through a relay can take longer than any call waits, and each further call would
+// begin anew. So while connections are spare, such a dial goes on until the direct path and the relays have failed once.
 func (l *Link) abandonIfUnwantedLocked() {
 	wanted := l.users.Count() > 0 || l.kind == Pushes && l.peer.carried != nil
 	far, triesRelays := dialTrips*l.peer.lastTrip > DialTimeout, l.dialErr != nil
-	mayFinish := (far || triesRelays) && !l.hasFailed && l.pool.hasSpareConnectionLocked()
+	mayFinish := (far || l.toLeaf || triesRelays) && !l.hasFailed && l.pool.hasSpareConnectionLocked()
 	if !l.isOpen() && !wanted && !mayFinish {
 		l.retireLocked(context.Canceled)
 	}

@@ -61,6 +61,7 @@ type Link struct {
 	// pool.mu guards these.
 	isRetired bool
 	evicted   bool           // another link has its slot
+	toLeaf    bool           // the peer was a leaf at the last attempt
 	dialErr   error          // of the last attempt
 	hasFailed bool           // an attempt has failed, and so have the relays
 	failed    await.Notifier // that has happened again
