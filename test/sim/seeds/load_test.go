@@ -95,6 +95,24 @@ func (w *world) renewedEnd(end time.Time) time.Time {
 	return slowUntil.Add(4 * defaultTimeout)
 }
 
+// relayTime returns what a large call may add to the default timeout, if its way has had a fault since it began.
+// Behind a relay or a home the sender cannot tell that from a slow link. So the call gets the time that the slowest
+// link needs for it, and its retries begin the timeout anew.
+func (w *world) relayTime(from int, name string, size int, begun time.Time) time.Duration {
+	const largeCall, slowestRate = 16 << 10, 12_500 // as in unicast: bytes, and bytes a second
+	to := 0
+	for to < nodes && w.slots[to].name != name {
+		to++
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	hadFault := func(by way) bool { return w.cuts[by] > 0 || w.healed[by].After(begun) }
+	if size <= largeCall || !hadFault(way{from, to}) && !hadFault(way{to, from}) {
+		return 0
+	}
+	return time.Duration(size)*time.Second/slowestRate + 3*defaultTimeout
+}
+
 // call sends and asks, one after the other, until the node is ended.
 func (n *node) call(number int) {
 	rnd := n.w.chance("caller %s %d %d", n.name, n.life, number)
@@ -127,6 +145,7 @@ func (n *node) exchange(ctx context.Context, s *history.Sender, end time.Time, s
 	if s.Config().Repeats {
 		options = append(options, unicast.Idempotent)
 	}
+	begun := time.Now()
 	var reply []byte
 	var err error
 	if s.Config().Kind == history.Request {
@@ -135,7 +154,7 @@ func (n *node) exchange(ctx context.Context, s *history.Sender, end time.Time, s
 		err = n.Mail.Send(ctx, s.Config().To, "sim", body, options...)
 	}
 	if _, bounded := ctx.Deadline(); !bounded {
-		end = n.w.renewedEnd(end)
+		end = n.w.renewedEnd(end).Add(n.w.relayTime(n.slot, s.Config().To, len(body), begun))
 	}
 	n.returned(s, m, end, reply, err)
 	return err

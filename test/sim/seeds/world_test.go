@@ -46,8 +46,9 @@ type world struct {
 	writes writes // of the shared map
 
 	mu     sync.Mutex
-	cuts   map[way]int // faults on a way between nodes
-	trace  []string    // of the plan
+	cuts   map[way]int       // faults on a way between nodes
+	healed map[way]time.Time // when the last of them ended
+	trace  []string          // of the plan
 	probes int
 	began  time.Time
 
@@ -80,7 +81,8 @@ type counts struct {
 func newWorld(seed uint64, log *slog.Logger) *world {
 	w := &world{
 		seed: seed, leaves: leavesOf(seed), net: simnet.New(seed), h: history.New(history.Bounds{}), log: log, slots: make([]slot, nodes),
-		cuts: make(map[way]int), began: time.Now(), done: counts{faults: make(map[string]int)},
+		cuts: make(map[way]int), healed: make(map[way]time.Time),
+		began: time.Now(), done: counts{faults: make(map[string]int)},
 	}
 	for i := range w.slots {
 		w.slots[i].name = fmt.Sprintf("node%d", i+1)
@@ -222,6 +224,7 @@ func (w *world) recordCut(affected func(from, to int) bool) (healed func()) {
 		w.each(affected, func(by way, from, to string) {
 			if w.cuts[by]--; w.cuts[by] == 0 {
 				w.h.Heal(from, to)
+				w.healed[by] = time.Now()
 			}
 		})
 	}
