@@ -58,6 +58,7 @@ func (c *Cluster) Config(cfg parley.Config) parley.Config {
 	}
 	instance := h.instance
 	underlay.Cluster(&cfg.Cluster, instance.process)
+	underlay.Unicast(&cfg.Mail, instance.process)
 	underlay.OnStart(&cfg, func(started any) {
 		whole := started.(*parley.Node)
 		instance.adopt(&node{gossip: whole.Cluster, whole: whole})
