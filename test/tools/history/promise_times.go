@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -141,10 +142,24 @@ func flowsAfterCuts(h *History, r *Row) {
 			r.took(max(0, first-since))
 		} else if ok && wanted(traffic[p], since, until) && h.thereLocked(c.to, c.begun, until) && !h.disturbedLocked(p, c.ended+1, until) {
 			r.Checked++
-			r.wrong("from %s to %s: cut at %s, healed at %s, listed as alive at %s, and %s", c.from, c.to,
-				h.whenLocked(c.begun), h.whenLocked(c.ended), h.whenLocked(since), h.flowedAtLocked(first, since))
+			r.wrong("from %s to %s: cut at %s, healed at %s, listed as alive at %s, and %s; under way were %s", c.from, c.to,
+				h.whenLocked(c.begun), h.whenLocked(c.ended), h.whenLocked(since), h.flowedAtLocked(first, since),
+				h.underWayLocked(traffic[p], since, until))
 		}
 	}
+}
+
+// underWayLocked tells the stories of a few messages whose calls ran between these times.
+func (h *History) underWayLocked(all []sent, from, to int64) string {
+	const most = 8
+	var stories []string
+	for _, s := range all {
+		m := s.f.at(s.seq)
+		if len(stories) < most && m.begun < to && (m.returned == 0 && !s.f.killed || m.returned > from) {
+			stories = append(stories, h.storyLocked(s.f, s.seq))
+		}
+	}
+	return strings.Join(stories, "; ")
 }
 
 func (h *History) flowedAtLocked(first, since int64) string {
