@@ -32,7 +32,8 @@ type Config struct {
 	MaxMessage int
 
 	// Timeout bounds calls whose context has no deadline. It begins anew while a slow link carries the
-	// call or a large reply, and up to three times for the retries of such a call. Default 10 s.
+	// call or a large reply, and up to three times for the retries of such a call. For a call over 16 KiB,
+	// a relay or a home counts as a slow link. Default 10 s.
 	Timeout time.Duration
 
 	// HandleTimeout ends the context of a Send's or Request's handler whose caller allows more time,
