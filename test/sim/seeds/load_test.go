@@ -28,6 +28,7 @@ func (n *node) load() {
 	n.wg.Go(n.push)
 	n.wg.Go(n.replica.write)
 	n.wg.Go(n.replica.watch)
+	n.wg.Go(n.recordInquiries)
 }
 
 // sender makes a source of messages of this life.
