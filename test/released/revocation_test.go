@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
@@ -45,7 +46,12 @@ func TestReleasedNodeTakesAndPublishesRevocations(t *testing.T) {
 
 		for _, pair := range [][2]*agent{{old, today}, {today, old}} {
 			pair[0].verb("ca", "revoke", "lost-by-"+pair[0].name).End(0)
-			contains(t, string(readFile(t, m.Dir, pair[1].name, "revoked.signed")), string(readFile(t, m.Dir, "ca", "revoked.signed")))
+			published := string(readFile(t, m.Dir, "ca", "revoked.signed"))
+			// Both releases confirm a list once it is in force, which can be just before it is stored.
+			testwait.For(t, pair[1].name+" stores the list", func() bool {
+				stored, _ := os.ReadFile(filepath.Join(m.Dir, pair[1].name, "revoked.signed"))
+				return strings.Contains(string(stored), published)
+			})
 		}
 	})
 }
