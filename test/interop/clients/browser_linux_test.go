@@ -93,8 +93,8 @@ func TestJavaScriptInChromium(t *testing.T) {
 	b.Shows("#online", "open;ready;")
 
 	agent.Kill()
-	b.Shows("#log", before+"lagged;")
 	agent = startAgent()
+	b.Shows("#log", before+"lagged;")
 	agent.Parley("publish", "--keep", "orders.new", "1 cake").End(0)
 	b.Shows("#orders", "1 cake")
 	b.Shows("#online", "open;ready;open;ready;")
