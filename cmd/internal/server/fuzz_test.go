@@ -40,7 +40,7 @@ func FuzzRequest(f *testing.F) {
 	post(api.PathTags, `{"`+strings.Repeat("\xff", 4000)+`":1}`)
 	post(api.PathTags, `{"`+strings.Repeat("\x7f", 4000)+`":1}`)
 	post(api.PathPublish+"?topic=t", "body")
-	for _, path := range []string{api.PathInfo, api.PathMembers, api.PathEvents, api.PathListen + "?topic=a.*&answer=1&slots=3", api.PathProviders + "?service=a", api.PathLookup, api.PathOutbox + "?dead=x", api.PathOutbox + "/n/1", "/v2"} {
+	for _, path := range []string{api.PathInfo, api.PathMembers, api.PathEvents, api.PathListen + "?topic=a.*&answer=1&slots=3", api.PathProviders + "?service=a", api.PathLookup, api.PathOutbox, api.PathOutbox + "?dead=x", api.PathOutbox + "/n/1", "/v2"} {
 		fuzzing.Add(f, []byte("GET "+path+" HTTP/1.1\r\nHost: x\r\n\r\n"))
 	}
 	fuzzing.Add(f, []byte("POST /v1"+strings.Repeat("\xab", 14_000)+" HTTP/1.1\r\nHost: x\r\n\r\n"))

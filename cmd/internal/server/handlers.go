@@ -93,7 +93,7 @@ func (c *apiCall) offer(ctx context.Context) (any, error) {
 // outboxList is streamLines that writes many lines at once, since a list may have millions and never pauses.
 func (c *apiCall) outboxList(ctx context.Context) (any, error) {
 	c.w.Header().Set("Content-Type", typeStream)
-	out := bufio.NewWriterSize(c.w, 64<<10)
+	out := bufio.NewWriterSize(c.w, 32<<10)
 	enc := json.NewEncoder(out)
 	var last any = api.OutboxEntry{} // marks the list as complete
 	for e, err := range c.agent.OutboxList(ctx, c.to.Node, c.dead) {
