@@ -28,14 +28,28 @@ const (
 
 // avoid makes a third node the last choice on the way to r, for a while.
 func (d *Dialer) avoid(r *roster.Record, via string) {
-	d.update(r, func(p *path) {
-		now := time.Now()
-		if p.avoided == nil {
-			p.avoided = make(map[string]time.Time)
+	d.update(r, func(p *path) { p.avoid(via) })
+}
+
+// NoteSilent avoids a third node wherever it has helped last, which would make it the first choice.
+// The node's lock may be held.
+func (d *Dialer) NoteSilent(via string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, p := range d.paths {
+		if p.way.Via == via {
+			p.avoid(via)
 		}
-		maps.DeleteFunc(p.avoided, func(_ string, until time.Time) bool { return now.After(until) })
-		p.avoided[via] = now.Add(avoidTime)
-	})
+	}
+}
+
+func (p *path) avoid(via string) {
+	now := time.Now()
+	if p.avoided == nil {
+		p.avoided = make(map[string]time.Time)
+	}
+	maps.DeleteFunc(p.avoided, func(_ string, until time.Time) bool { return now.After(until) })
+	p.avoided[via] = now.Add(avoidTime)
 }
 
 func (d *Dialer) isAvoided(r *roster.Record, via string) bool {

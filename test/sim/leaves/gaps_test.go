@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/simnet"
 	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // site has two leaves whose homes are hub0 and hub1, and a member that is no home.
@@ -63,12 +64,20 @@ func TestHomeIsKilled(t *testing.T) {
 	})
 }
 
+// The gap is longest if the home has just answered a heartbeat, so it is cut at several moments between two.
 func TestHomeGoesSilent(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
-		s := w.site()
-		wantGaps(t, s.pairs(), func() { w.cut(s.home) }, noGap, noGap, 6*time.Second)
-		wantNoFailureOf(t, "a", s.member, s.b)
-	})
+	for delay := time.Duration(0); delay < 2*time.Second; delay += 500 * time.Millisecond {
+		simulate(t, func(t *testing.T, w *world) {
+			s := w.site()
+			time.Sleep(delay)
+			cutHomeInUse := func() {
+				way := underlay.PathsOf(s.a.Cluster.Router()).Way("b")
+				w.cut(w.named(way.Via))
+			}
+			wantGaps(t, s.pairs(), cutHomeInUse, noGap, noGap, 6*time.Second)
+			wantNoFailureOf(t, "a", s.member, s.b)
+		})
+	}
 }
 
 func TestBothHomesGo(t *testing.T) {
