@@ -60,6 +60,27 @@ while calls < 200:
     p.publish("news", timeout=120)
 """
 
+SIGNALS_IN_LOCKS = """
+import logging, os, parley.blocking, signal, sys, threading
+
+def first_call(*_):
+    with parley.blocking.connect(lazy=True) as p:
+        p.publish("news", confirm=True, timeout=120)
+
+def trace(frame, event, _):
+    if event == "line" and frame.f_globals is vars(threading):
+        print(frame.f_code.co_name)
+        signal.raise_signal(signal.SIGALRM)
+    return trace
+
+logging.basicConfig(filename=os.devnull, level=logging.DEBUG)  # so that each record takes a lock
+signal.signal(signal.SIGALRM, first_call)
+sys.settrace(trace)
+first_call()
+logging.info("the program takes the same locks")
+sys.settrace(None)
+"""
+
 PATCH = "import gevent.monkey; gevent.monkey.patch_all()"
 
 LATE_PATCH = """
@@ -99,7 +120,8 @@ class Processes(BlockingCase):
     def output(self, source: str, *args: str) -> list[str]:
         command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", source, *args]  # Python 3.12 warns of a fork with threads
         ended = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT)
-        self.assertEqual((ended.returncode, ended.stderr), (0, ""))
+        if ended.returncode or ended.stderr:
+            self.fail(f"the child exited with {ended.returncode}; its stderr:\n{ended.stderr}")
         return ended.stdout.split()
 
     def test_lazy_client_waits_for_its_agent(self) -> None:
@@ -156,6 +178,9 @@ class Processes(BlockingCase):
 
     def test_signal_handler_under_gevent(self) -> None:
         self.output(PATCH + SIGNALS)
+
+    def test_signal_handler_connects_inside_a_lock_of_gevent(self) -> None:
+        self.assertIn("acquire", self.output(PATCH + SIGNALS_IN_LOCKS))
 
     def test_gevent_patches_after_connecting(self) -> None:
         self.assertEqual(self.output(LATE_PATCH), ["before", "after"])

@@ -6,7 +6,6 @@ therefore keeps a real thread, while callers, handlers and callbacks stay greenl
 
 from __future__ import annotations
 
-import importlib
 import selectors
 import sys
 from typing import Any, Callable
@@ -71,7 +70,7 @@ class GreenletWaiter:
 
     def __init__(self) -> None:
         self._loop = _gevent().get_hub().loop
-        self._event = importlib.import_module("gevent.event").Event()
+        self._event = __import__("gevent.event").event.Event()  # before Python 3.11, import_module locks even a module that is loaded
 
     def wait(self) -> None:
         while not self._event.wait(_KEEP_AWAKE_SECONDS):  # without a timer, an idle hub takes this for a deadlock

@@ -7,12 +7,30 @@ import contextlib
 import contextvars
 import socket
 import threading
+from asyncio.selector_events import BaseSelectorEventLoop
+from types import FunctionType, SimpleNamespace
 from typing import Any, Callable
 
 from . import _gevent
 
 
-class PrivateLoop(asyncio.SelectorEventLoop):
+def _without_debug_log(function: Any) -> Any:
+    """Return a copy of a function of asyncio that skips logger.debug. The program's own loops keep the original."""
+    names = {**function.__globals__, "logger": SimpleNamespace(debug=lambda *_: None)}
+    return FunctionType(function.__code__, names, None, function.__defaults__, function.__closure__)
+
+
+class _UnloggedLoop(BaseSelectorEventLoop):
+    """A loop that a signal handler can make, since it does not log the name of its selector.
+
+    logging takes locks, also to find that a level is off. Under gevent they are written in Python, and a signal handler that
+    interrupts one cannot enter it again.
+    """
+
+    __init__ = _without_debug_log(BaseSelectorEventLoop.__init__)
+
+
+class PrivateLoop(asyncio.SelectorEventLoop, _UnloggedLoop):
     """The event loop of a blocking client. Under gevent, what would be its threads are greenlets of hub."""
 
     def __init__(self, hub: _gevent.Hub | None) -> None:
