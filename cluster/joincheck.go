@@ -92,10 +92,15 @@ func (j *joiner) joinUnchecked(ctx context.Context, seed netip.AddrPort) error {
 	if n.reachability.advertisesLoopbackTo(seed) {
 		return fmt.Errorf("%w, which advertises %s, and makes no leaf of it; upgrade the seed, or give this node an address of this host to bind", ErrUnreachableFrom, n.Addr())
 	}
-	if err := j.exchangeAndAwaitLeaves(ctx, seed); err != nil {
-		return err
+	err := j.exchangeAndAwaitLeaves(ctx, seed)
+	if err == nil {
+		err = n.reachability.checkAtMember(ctx)
 	}
-	return n.reachability.checkAtMember(ctx)
+	if !permanent(err) {
+		// The node is no longer alone, so further seeds admit it without a check, and their answer ends ctx.
+		n.reachability.finishFirstCheck()
+	}
+	return err
 }
 
 // joinAsObserver spends no time on a dial back, since an observer is dialed only for the answers to its queries.

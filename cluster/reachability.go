@@ -5,6 +5,8 @@ import (
 	"errors"
 	"net/netip"
 	"slices"
+	"sync/atomic"
+	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/proxy"
@@ -81,6 +83,8 @@ func (s standing) isLeaf() bool { return s == undialable || s == demoted }
 type reachability struct {
 	node   *Node
 	sought chan netip.Addr // buffered: a node that wanted to join at this leaf
+
+	isFinishing atomic.Bool // the goroutine of finishFirstCheck runs
 
 	// Node.mu guards this block.
 	standing standing
@@ -174,6 +178,32 @@ func (re *reachability) checkAtMember(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// checkUntilReachable has members dial back until that has worked, or a home has taken this node as a leaf.
+func (re *reachability) checkUntilReachable(ctx context.Context, warning string) {
+	n := re.node
+	pauses := await.Backoff{Min: time.Second, Max: recheckMax}
+	for !re.isReachable() && !n.settings.Observer {
+		if err := re.checkAtMember(ctx); err != nil && ctx.Err() == nil {
+			n.log.Warn(warning, "err", err)
+		}
+		if !pauses.Sleep(ctx) {
+			return
+		}
+	}
+}
+
+// finishFirstCheck goes on with the check that a join has left open, if some member can make it. It does not wait.
+func (re *reachability) finishFirstCheck() {
+	n := re.node
+	if len(re.witnesses()) == 0 || re.isFinishing.Swap(true) {
+		return
+	}
+	n.spawn(func() {
+		defer re.isFinishing.Store(false)
+		re.checkUntilReachable(n.ctx, "this node has joined, but receives nothing; retrying")
+	})
 }
 
 // applyFirstReport acts on the word of one witness, for a node that joins or has moved.
