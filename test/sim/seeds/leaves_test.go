@@ -92,6 +92,7 @@ func move(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 		if p.there() {
 			p.moves++
 			p.node.process.Move(w.address(i))
+			p.node.moved = time.Now()
 			w.note("%s moves to %v", p.name, w.address(i))
 			w.recordStranded()
 		}

@@ -33,6 +33,7 @@ type node struct {
 	record  *history.Node
 	replica *replica
 	late    atomic.Int32 // handlers that still ran when the node began its goodbye
+	moved   time.Time    // when it last took another address; only the driver uses it
 
 	ctx  context.Context // of those who send
 	stop context.CancelFunc

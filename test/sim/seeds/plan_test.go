@@ -270,6 +270,9 @@ func powerOff(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	ip := w.address(i)
 	w.net.Power(ip, false)
 	w.end(i, "loses its power", (*node).kill)
+	if !w.behindNAT(i) {
+		w.recordSilentHome()
+	}
 	return "power", upTo(rnd, 40*time.Second), func() {
 		w.net.Power(ip, true)
 		w.comeBackMaybe(rnd, i, rnd.IntN(3) == 0)

@@ -203,6 +203,7 @@ func (w *world) fault(f simnet.Fault, hits func(from, to int) bool) (end func())
 			w.countSlowLinks(-1)
 		}
 		if f.Cut {
+			w.recordMissedMoves(hits)
 			healed()
 			return
 		}
@@ -273,13 +274,16 @@ func (w *world) agree() {
 	w.note("all %d agree after %v", len(live), time.Since(begun))
 }
 
-// differences says what nodes see otherwise than that exactly these are there, with what
-// they offer.
+// differences says what nodes see otherwise than that exactly these are there, with their
+// addresses and what they offer.
 func differences(live []*node) (all []string) {
 	for _, n := range live {
 		want := make(map[string]uint64)
 		for _, m := range live {
 			want[m.name] = m.instance()
+			if !n.listsAddressOf(m) {
+				all = append(all, fmt.Sprintf("%s does not list %s at %s", n.name, m.name, m.Addr()))
+			}
 		}
 		if len(all) > 8 {
 			break // enough for a report

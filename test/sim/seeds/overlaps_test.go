@@ -1,0 +1,50 @@
+package seeds
+
+import "time"
+
+// P6 counts from the end of one cut. These two events have times of their own, which docs/delivery.md states.
+// The history takes them for cuts, so that it does not charge their time to a cut that has just ended.
+const (
+	homeSilence  = 6 * time.Second // until a leaf gives up a silent home
+	listExchange = 5 * time.Second // between two exchanges of the member list
+)
+
+// recordSilentHome follows a member's loss of power. It may have been copying between any two leaves.
+func (w *world) recordSilentHome() {
+	healed := w.recordCut(func(from, to int) bool { return w.behindNAT(from) && w.behindNAT(to) })
+	w.later.Go(func() {
+		time.Sleep(homeSilence)
+		healed()
+	})
+}
+
+// recordMissedMoves precedes the end of a cut. A sender from which that has hidden the move of a member stays cut off
+// until it lists the new address. The cut that a move itself ends has hidden nothing.
+func (w *world) recordMissedMoves(wasCut func(from, to int) bool) {
+	for _, member := range w.live() {
+		if w.behindNAT(member.slot) || member.moved.IsZero() || time.Since(member.moved) == 0 {
+			continue
+		}
+		for _, sender := range w.live() {
+			if sender != member && wasCut(member.slot, sender.slot) && !sender.listsAddressOf(member) {
+				w.recordMissedMove(sender, member)
+			}
+		}
+	}
+}
+
+func (w *world) recordMissedMove(sender, member *node) {
+	w.note("%s has missed the move of %s", sender.name, member.name)
+	healed := w.recordCut(func(from, to int) bool { return from == sender.slot && to == member.slot })
+	w.later.Go(func() {
+		defer healed()
+		for begun := time.Now(); time.Since(begun) < listExchange && !sender.listsAddressOf(member); {
+			time.Sleep(100 * time.Millisecond)
+		}
+	})
+}
+
+func (n *node) listsAddressOf(other *node) bool {
+	m, _ := n.Cluster.Member(other.name)
+	return m.Addr == other.Addr()
+}
