@@ -41,6 +41,10 @@ func (j *joiner) joinChecked(ctx context.Context, seed netip.AddrPort) error {
 	if err == nil && (report.Member != n.name || n.settings.Observer) {
 		err = n.reachability.applyFirstReport(ctx, report)
 	}
+	if context.Cause(ctx) == errOutrun && !permanent(err) {
+		// The seed that has admitted this node may have made no check, as one on its own host.
+		n.reachability.finishFirstCheck()
+	}
 	if err != nil || n.isLeaf() {
 		return err
 	}

@@ -153,6 +153,9 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 	return joined, nil
 }
 
+// errOutrun ends the attempts that still run when the grace after a success is over.
+var errOutrun = errors.New("other seeds answered sooner")
+
 // staggered runs count attempts concurrently and returns their results. A few go first, and their number doubles
 // after each short delay. The rest follow the first success: the member list is then known, and not fetched again.
 // Attempts end with the node, and grace after the first success.
@@ -173,7 +176,7 @@ func (j *joiner) staggered(ctx context.Context, count int, grace time.Duration, 
 			errs[i] = try(ctx, i)
 			if errs[i] == nil {
 				end()
-				timer := time.AfterFunc(grace, func() { cancel(errors.New("other seeds answered sooner")) })
+				timer := time.AfterFunc(grace, func() { cancel(errOutrun) })
 				context.AfterFunc(ctx, func() { timer.Stop() })
 			}
 		})

@@ -146,7 +146,17 @@ func (re *reachability) startCheckAfterMove() (stop func()) {
 	n := re.node
 	ctx, stop := context.WithCancel(n.ctx)
 	n.spawn(func() { re.repeatMove(ctx) })
-	n.spawn(func() { re.checkUntilReachable(ctx, "this node receives nothing at its new address; retrying") })
+	n.spawn(func() {
+		pauses := await.Backoff{Min: time.Second, Max: recheckMax}
+		for !re.isReachable() && !n.settings.Observer {
+			if err := re.checkAtMember(ctx); err != nil && ctx.Err() == nil {
+				n.log.Warn("this node receives nothing at its new address; retrying", "err", err)
+			}
+			if !pauses.Sleep(ctx) {
+				return
+			}
+		}
+	})
 	return stop
 }
 

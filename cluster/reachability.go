@@ -180,29 +180,25 @@ func (re *reachability) checkAtMember(ctx context.Context) error {
 	return nil
 }
 
-// checkUntilReachable has members dial back until that has worked, or a home has taken this node as a leaf.
-func (re *reachability) checkUntilReachable(ctx context.Context, warning string) {
-	n := re.node
-	pauses := await.Backoff{Min: time.Second, Max: recheckMax}
-	for !re.isReachable() && !n.settings.Observer {
-		if err := re.checkAtMember(ctx); err != nil && ctx.Err() == nil {
-			n.log.Warn(warning, "err", err)
-		}
-		if !pauses.Sleep(ctx) {
-			return
-		}
-	}
-}
-
-// finishFirstCheck goes on with the check that a join has left open, if some member can make it. It does not wait.
+// finishFirstCheck goes on with the check that a join has left open, while some member can make it. It does not wait.
+// A lasting refusal is left to watchInbound, since each attempt to become a leaf disturbs the node's connections.
 func (re *reachability) finishFirstCheck() {
 	n := re.node
-	if len(re.witnesses()) == 0 || re.isFinishing.Swap(true) {
+	if n.settings.Observer || re.isFinishing.Swap(true) {
 		return
 	}
 	n.spawn(func() {
 		defer re.isFinishing.Store(false)
-		re.checkUntilReachable(n.ctx, "this node has joined, but receives nothing; retrying")
+		pauses := await.Backoff{Min: time.Second, Max: recheckMax}
+		for !re.isReachable() && len(re.witnesses()) > 0 {
+			err := re.checkAtMember(n.ctx)
+			if err != nil && !n.stopping() {
+				n.log.Warn("this node has joined, but receives nothing", "err", err)
+			}
+			if permanent(err) || !pauses.Sleep(n.ctx) {
+				return
+			}
+		}
 	})
 }
 

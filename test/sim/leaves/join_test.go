@@ -34,3 +34,20 @@ func TestConnectionBreaksDuringTheFirstCheck(t *testing.T) {
 		})
 	}
 }
+
+// A seed on the node's own host makes no check, and answers before the dial back of another seed has timed out.
+func TestSeedOnTheOwnHostOutrunsTheFirstCheck(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		hub, sibling := w.member("hub"), w.member("sibling")
+		w.settle()
+		w.net.Firewall(sibling.first, func(port uint16, _ bool) bool { return port == 7946 })
+		w.hosts-- // the next node gets the same address
+		second := w.member("second", func(cfg *parley.Config) {
+			cfg.Bind = "0.0.0.0:7947"
+			cfg.Seeds = []string{hub.Addr(), sibling.Addr()}
+		})
+		w.within(5*time.Second, "it has a home", func() bool { return len(second.Cluster.Reach().Homes) > 0 })
+		w.settle()
+		must(t, hub.Mail.Send(t.Context(), "second", "hello", nil))
+	})
+}
