@@ -84,11 +84,15 @@ func TestLengthWithoutABody(t *testing.T) {
 			}
 			held := int64(-1)
 			for {
+				before := to.look()
 				r := to.settle()
 				if r.Stats.Stall > 0 {
 					break
 				}
-				held = (r.Heap - base.Heap) / strangers // at last all has arrived
+				// A body that grows during the collections leaves its smaller buffer in a pool, where it would count.
+				if r.Allocated-before.Allocated < ahead {
+					held = (r.Heap - base.Heap) / strangers // at last all has arrived
+				}
 				time.Sleep(300 * time.Millisecond)
 				if time.Since(began) > soon {
 					t.Fatalf("nobody is disconnected: %+v", r.Stats)
