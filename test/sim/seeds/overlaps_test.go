@@ -18,8 +18,9 @@ func (w *world) recordSilentHome() {
 	})
 }
 
-// recordMissedMoves precedes the end of a cut. A sender from which that has hidden the move of a member stays cut off
-// until it lists the new address. The cut that a move itself ends has hidden nothing.
+// recordMissedMoves is called just before a cut ends. If a member took another address during the cut, each sender
+// that missed the news counts as cut off until it lists that address, for listExchange at most. A member that moves
+// at this very instant is left out, since nobody can have missed its news yet.
 func (w *world) recordMissedMoves(wasCut func(from, to int) bool) {
 	for _, member := range w.live() {
 		if w.behindNAT(member.slot) || member.moved.IsZero() || time.Since(member.moved) == 0 {
