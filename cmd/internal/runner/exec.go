@@ -1,7 +1,6 @@
 package runner
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -54,7 +53,7 @@ func (s *spawner) run(ctx context.Context, m job) (reply []byte, err error) {
 	var stdout shell.Tail
 	stderr := newLogWriter(s.log)
 	command := shell.Command{
-		Line: s.line, Env: slices.Concat(variables(m.Message), s.env), Stdin: bytes.NewReader(m.Body),
+		Line: s.line, Env: slices.Concat(variables(m.Message), s.env), Body: m.Body,
 		Stdout: &stdout, Stderr: stderr, LateStderr: newLogWriter(s.log),
 	}
 	switch {

@@ -8,11 +8,19 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // endWithParent has the kernel kill a command when this process is gone, however it ended.
 // The programs that the command has started are not killed.
 func endWithParent(attr *syscall.SysProcAttr) { attr.Pdeathsig = syscall.SIGKILL }
+
+// resizePipe asks that an empty pipe hold size bytes. The kernel refuses a user whose pipes hold too much.
+func resizePipe(pipe, size int) {
+	const largest = 1 << 20 // the default of fs.pipe-max-size, which would not bind root
+	_, _ = unix.FcntlInt(uintptr(pipe), unix.F_SETPIPE_SZ, min(size, largest))
+}
 
 // processTable is the latest reading of /proc. Commands that are stopped together share one.
 var processTable struct {

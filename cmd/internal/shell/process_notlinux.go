@@ -11,6 +11,9 @@ import (
 // standard input, and an error when it writes.
 func endWithParent(*syscall.SysProcAttr) {}
 
+// resizePipe does nothing, since the system chooses the size.
+func resizePipe(int, int) {}
+
 // onlyZombies returns false, since the system collects orphans.
 func onlyZombies(int) bool { return false }
 

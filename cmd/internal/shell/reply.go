@@ -1,7 +1,6 @@
 package shell
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -13,7 +12,7 @@ import (
 // Output runs a command line with input on its standard input. It returns the standard output,
 // which is not nil and has at most limit bytes. An error includes the end of standard error.
 func Output(ctx context.Context, line string, input []byte, limit int, env ...string) ([]byte, error) {
-	return Command{Line: line, Env: env, Stdin: bytes.NewReader(input)}.Output(ctx, limit)
+	return Command{Line: line, Env: env, Body: input}.Output(ctx, limit)
 }
 
 // Output is Explain that also returns the standard output, which is not nil. A command that

@@ -7,6 +7,7 @@
 package shell
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -25,9 +26,12 @@ const KillAfter = 5 * time.Second
 
 // Command is a command line with its environment and standard streams.
 type Command struct {
-	Line  string
-	Env   []string  // in addition to the environment of this process, without its invitations
-	Stdin io.Reader // nil: empty
+	Line string
+	Env  []string // in addition to the environment of this process, without its invitations
+
+	// Body is the standard input, unless Stdin is set.
+	Body  []byte
+	Stdin *os.File
 
 	// Stdout and Stderr get the output until Run returns; nil discards it. Their errors are ignored.
 	Stdout, Stderr io.Writer
@@ -87,9 +91,11 @@ func (c Command) run(ctx context.Context) error {
 	defer runtime.UnlockOSThread()
 	cmd := shellCommand(c.Line)
 	cmd.Env = append(slices.DeleteFunc(os.Environ(), charter.HasInvitation), c.Env...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = c.Stdin, stdout.writeEnd, stderr.writeEnd
+	stdin, releaseInput := c.input()
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = stdin, stdout.writeEnd, stderr.writeEnd
 	cmd.WaitDelay = time.Second // for a program in the background that keeps the input open
 	p, err := start(cmd)
+	releaseInput()
 	stdout.closeWriteEnd()
 	stderr.closeWriteEnd()
 	if err != nil {
@@ -100,6 +106,21 @@ func (c Command) run(ctx context.Context) error {
 	err = awaitExit(ctx, p, c.EndChildren)
 	awaitOutputs(stdout, stderr)
 	return err
+}
+
+// input returns the standard input, and a function to call after the start. A body is in place
+// before then: if this process died while writing it, the command would take a part for the whole.
+func (c Command) input() (stdin io.Reader, release func()) {
+	if c.Stdin != nil {
+		return c.Stdin, func() {}
+	}
+	pipe, err := filledPipe(c.Body)
+	if err != nil {
+		// No pipe holds the body, so it is written while the command reads. A file would hold it,
+		// but some programs insist on a pipe, and /dev/stdin would reopen a file at its beginning.
+		return bytes.NewReader(c.Body), func() {}
+	}
+	return pipe, func() { _ = pipe.Close() }
 }
 
 // awaitExit waits until p exits, or ends it with ctx.
