@@ -56,5 +56,8 @@ func (s *stream) Progress() (_ underlay.Progress, known bool) {
 	s.countAcksLocked(time.Now())
 	p := s.progress
 	p.Pending = int(s.written - p.Acknowledged)
+	if len(s.queue) > 0 && s.queue[0].stopped > 3 { // the segment and three retransmissions, as package tcp counts
+		p.Unanswered = time.Since(s.queue[0].sent)
+	}
 	return p, true
 }

@@ -65,6 +65,8 @@ type segment struct {
 	sent  time.Time
 	due   time.Time     // when it arrives, or is sent again
 	again time.Duration // 0, or it was lost, and if that happens again, this is the next wait
+
+	stopped int // how often a cut has stopped it since it last got through
 }
 
 func newStream(p *Process, ends pair, port uint16, remote netip.AddrPort) *stream {
@@ -202,6 +204,7 @@ func (s *stream) deliver() {
 			return
 		case s.way.now.Cut, answered && s.peer.way.now.Cut:
 			s.n.counts.Repeated++
+			s.queue[0].stopped++
 			s.sendLocked(min(max(repeatMin, now.Sub(g.due)), repeatMax)) // each wait is as long as all before it
 			return
 		case g.again > 0:
@@ -212,6 +215,7 @@ func (s *stream) deliver() {
 			return
 		case len(s.peer.buf) >= window:
 			s.stalled = true
+			s.queue[0].stopped = 0 // a full receiver still answers
 			return
 		}
 		s.queue = s.queue[1:]

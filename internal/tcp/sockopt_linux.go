@@ -84,7 +84,8 @@ func (info *tcpInfo) unanswered() time.Duration {
 	if max(info.retransmits, info.probes) < 3 {
 		return 0
 	}
-	return time.Duration(info.sinceAck) * time.Millisecond
+	// Any segment of the peer resets the time, even one that acknowledges nothing new.
+	return time.Duration(max(info.sinceAck, 1)) * time.Millisecond
 }
 
 // isOver reports whether a connection has ended in both directions, was reset, or has timed out.

@@ -2,10 +2,12 @@ package wan
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // The peer was far before the cut, so each dial gets much time. It must not spend that in TCP's growing pauses.
@@ -33,6 +35,51 @@ func TestCallFlowsSoonAfterTheRepairOfASlowLink(t *testing.T) {
 						t.Fatalf("3 s after the repair: %v", err)
 					}
 					time.Sleep(100 * time.Millisecond)
+				}
+			})
+		})
+	}
+}
+
+// The cut ends just after a retransmission of the request, so TCP pauses for another 3.2 s. The reply to an earlier
+// call arrives meanwhile, which must not pass for a sign that the connection works.
+func TestCallFlowsSoonAfterARepairDespiteALateReply(t *testing.T) {
+	const cut = 3250 * time.Millisecond
+	for _, handling := range []time.Duration{600 * time.Millisecond, 2200 * time.Millisecond, 3700 * time.Millisecond} {
+		t.Run(handling.String(), func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				begun := make(chan struct{})
+				var orders atomic.Int32
+				a := w.node("a", nil)
+				w.node("b", func(_ context.Context, m unicast.Message) ([]byte, error) {
+					switch m.Topic {
+					case "slow":
+						close(begun)
+						time.Sleep(handling)
+					case "order":
+						orders.Add(1)
+					}
+					return nil, nil
+				})
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				time.Sleep(10 * time.Second)
+				must(t, a.Mail.Send(ctx, "b", "", nil))
+				earlier := make(chan error, 1)
+				go func() { earlier <- a.Mail.Send(ctx, "b", "slow", nil) }()
+				<-begun
+
+				time.Sleep(10 * time.Millisecond) // for the acknowledgement
+				w.Cut("b")
+				time.Sleep(200 * time.Millisecond)
+				time.AfterFunc(cut, w.Heal)
+				if took := timed(func() { must(t, a.Mail.Send(ctx, "b", "order", nil)) }); took > cut+3*time.Second {
+					t.Errorf("the call ended %v after the repair", took-cut)
+				}
+				must(t, <-earlier)
+				time.Sleep(10 * time.Second) // the old connection may still deliver
+				if n := orders.Load(); n != 1 {
+					t.Errorf("the order was handled %d times", n)
 				}
 			})
 		})

@@ -26,6 +26,8 @@ import (
 //
 // Slow is not silent. Each step gets a few round trips if those are longer than a Heartbeat, and any byte from
 // the peer ends the check. So does a transfer that crawls: see watchTransfers.
+//
+// A link that is backing off is checked although the peer is heard. It is replaced only if a new connection works.
 type monitor struct {
 	*Pool
 	ctx   context.Context
@@ -109,8 +111,9 @@ func (m *monitor) check() {
 	defer cancel()
 
 	began := time.Now()
-	isMoot := func() bool { return ctx.Err() != nil || m.lastHeard().After(began) }
 	l, err := m.pingOverLink(ctx)
+	isHeard := func() bool { return m.lastHeard().After(began) }
+	isMoot := func() bool { return ctx.Err() != nil || isHeard() && !l.isBackingOff() }
 	switch {
 	case err == nil:
 		// The link works, so a later silence is a new fault, and need not wait for replacePause.
@@ -127,10 +130,16 @@ func (m *monitor) check() {
 		m.since = began
 		return
 	}
-	answers := m.answersOnNewConnection(ctx, l)
+	result := m.pingOnNewConnection(ctx, l)
 	switch {
 	case isMoot(): // the first ping may have been answered late
-	case answers:
+	case isHeard():
+		// Only this node's bytes are held back. A reply that is arriving on the link may finish.
+		if result == pingAnswered && l.isBackingOff() {
+			m.Counters.SilentLinks.Add(1)
+			m.tasks.Start(func() { l.replace(m.Heartbeat / 4) })
+		}
+	case result != pingUnanswered:
 		// The peer lives, and only the old connection is silent.
 		m.since = time.Now()
 		if l != nil {
@@ -140,6 +149,10 @@ func (m *monitor) check() {
 		m.declareUnresponsive()
 	}
 }
+
+// isBackingOff reports whether TCP has retransmitted bytes of l, which may be nil, several times in a row. Its next
+// retransmission may then be seconds away, even if the network is repaired and the peer's bytes arrive.
+func (l *Link) isBackingOff() bool { return l != nil && l.Progress().Unanswered > 0 }
 
 // watchTransfers calls found when a link to the peer crawls: the peer's kernel acknowledges its bytes, but more
 // slowly than they were queued. A ping then waits in the network's buffers, and its silence says nothing.
@@ -203,12 +216,21 @@ func (l *Link) ping(ctx context.Context, timeout time.Duration) error {
 	return err
 }
 
-// answersOnNewConnection pings over the path of the silent link, or else of another. A rejection is an answer too.
-func (m *monitor) answersOnNewConnection(ctx context.Context, silent *Link) bool {
+// pingResult is what came of a ping on a new connection.
+type pingResult int
+
+const (
+	pingUnanswered pingResult = iota
+	pingRejected              // no connection works, but the peer is not silent
+	pingAnswered
+)
+
+// pingOnNewConnection pings over the path of the silent link, or else of another.
+func (m *monitor) pingOnNewConnection(ctx context.Context, silent *Link) pingResult {
 	node := m.peer.name
 	ep, err := m.Directory.Lookup(node, ServiceCalls)
 	if err != nil {
-		return true // links follow the Directory
+		return pingRejected // links follow the Directory
 	}
 	var taken path
 	if silent != nil {
@@ -226,12 +248,22 @@ func (m *monitor) answersOnNewConnection(ctx context.Context, silent *Link) bool
 	if err := d.err; err != nil {
 		// Through a relay, a rejection may be the relay's, and says nothing about the peer.
 		isRejected := sockerr.Refused(err) || sockerr.Reset(err) || errors.Is(err, sp.ErrHandshake)
-		return ctx.Err() == nil && isRejected && taken.Via == ""
+		if ctx.Err() == nil && isRejected && taken.Via == "" {
+			return pingRejected
+		}
+		return pingUnanswered
 	}
 	conn := d.conn.(*sp.RequestConn)
 	defer conn.Close()
 	_, err = control{m.Pool, conn, node, ep.Instance}.ping(ctx, "", nil)
-	return err == nil || ctx.Err() == nil
+	switch {
+	case err == nil:
+		return pingAnswered
+	case ctx.Err() == nil:
+		return pingRejected
+	default:
+		return pingUnanswered
+	}
 }
 
 func (m *monitor) declareUnresponsive() {
