@@ -84,7 +84,7 @@ func (info *tcpInfo) unanswered() time.Duration {
 	if max(info.retransmits, info.probes) < 3 {
 		return 0
 	}
-	// Any segment of the peer resets the time, even one that acknowledges nothing new.
+	// A segment of the peer can reset the time, even one that acknowledges nothing new.
 	return time.Duration(max(info.sinceAck, 1)) * time.Millisecond
 }
 
