@@ -124,7 +124,7 @@ func (l *liveness) run(ctx context.Context, r *roster.Record) {
 		case <-ctx.Done():
 			return
 		}
-		running := l.isRunning(ctx, r, l.timeout())
+		running := l.check(ctx, r)
 		<-l.slots
 		l.applyCheck(ctx, r, running)
 		if running && rand.Int64N(n.view.gossiping()+1) < diallersPerCluster {
@@ -132,6 +132,24 @@ func (l *liveness) run(ctx context.Context, r *roster.Record) {
 		}
 		pause = pace.Jitter(max(2*n.timing.probeInterval(), time.Duration(n.view.gossiping())*checkPause))
 	}
+}
+
+// check makes one liveness check. Its probe is short and takes no relay, so that a crash is soon known.
+//
+// A member whose bytes have arrived while it was suspected gets a second, patient probe, by the way that messages take.
+// The bytes alone prove nothing, since a slow reader finds them in the kernel long after their sender has died.
+func (l *liveness) check(ctx context.Context, r *roster.Record) bool {
+	n := l.node
+	suspected := time.Now().Add(-n.timing.shortestSuspicion())
+	if l.isRunning(ctx, r, l.timeout()) {
+		return true
+	}
+	member := n.record(r.Key)
+	if ctx.Err() != nil || !member.Alive() || !n.dialer.hasHeard(member, time.Since(suspected)) {
+		return false
+	}
+	n.count(&n.stats.Asked)
+	return n.transport.Ping(n.dialer.withDialOf(ctx, member), member.Addr, member.Name, member.Key, n.timing.streamTimeout()) == nil
 }
 
 func (l *liveness) timeout() time.Duration {

@@ -63,6 +63,11 @@ func (t *timing) gossipInterval() time.Duration { return t.untuned.GossipInterva
 func (t *timing) probeInterval() time.Duration  { return t.untuned.ProbeInterval }
 func (t *timing) streamTimeout() time.Duration  { return t.untuned.TCPTimeout }
 
+// shortestSuspicion returns the least time that a suspected member has to object; see tuneLocked.
+func (t *timing) shortestSuspicion() time.Duration {
+	return time.Duration(t.untuned.SuspicionMult) * t.probeInterval()
+}
+
 // exchangeInterval returns the time between routine state exchanges. memberlist adds the profile's interval for each
 // doubling of smallCluster.
 func (t *timing) exchangeInterval() time.Duration {
