@@ -136,7 +136,8 @@ func (l *liveness) run(ctx context.Context, r *roster.Record) {
 
 // check makes one liveness check. Its probe is short and takes no relay, so that a crash is soon known.
 //
-// A member whose bytes have arrived while it was suspected gets a second, patient probe, by the way that messages take.
+// A member whose bytes have arrived lately gets a second, patient probe, by the way that messages take. That holds
+// after a refusal too, which may be a firewall's.
 // The bytes alone prove nothing, since a slow reader finds them in the kernel long after their sender has died.
 func (l *liveness) check(ctx context.Context, r *roster.Record) bool {
 	n := l.node

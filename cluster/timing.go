@@ -63,7 +63,7 @@ func (t *timing) gossipInterval() time.Duration { return t.untuned.GossipInterva
 func (t *timing) probeInterval() time.Duration  { return t.untuned.ProbeInterval }
 func (t *timing) streamTimeout() time.Duration  { return t.untuned.TCPTimeout }
 
-// shortestSuspicion returns the least time that a suspected member has to object; see tuneLocked.
+// shortestSuspicion returns the time that a suspected member of a small cluster has to object. Others have more.
 func (t *timing) shortestSuspicion() time.Duration {
 	return time.Duration(t.untuned.SuspicionMult) * t.probeInterval()
 }

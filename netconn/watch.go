@@ -62,8 +62,8 @@ func (n *Network) checkLives() {
 			member, _ = n.node.Member(c.remote.Node)
 			members[c.remote.Node] = member
 		}
-		if isLeaf || member.Leaf {
-			c.lastMoved() // for lastHeard, which the cluster asks when the homes are gone
+		if isLeaf || member.Leaf || c.spliced {
+			c.lastMoved() // for lastHeard, which the cluster asks when the homes are gone or a direct probe has failed
 		}
 		if err := c.checkLife(member); err != nil {
 			c.lose(err)

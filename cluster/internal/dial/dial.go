@@ -201,8 +201,8 @@ func (d *Dialer) Dial(ctx context.Context, q Request) (net.Conn, error) {
 	return f.Conn, nil
 }
 
-// Probe connects to the gossip port of r for memberlist, or for a liveness check. It asks no relay, which would
-// delay the news of a crash.
+// Probe connects to the gossip port of r for memberlist, or for the first probe of a liveness check. It asks no
+// relay, which would delay the news of a crash.
 func (d *Dialer) Probe(ctx context.Context, r *roster.Record) (net.Conn, error) {
 	if r.Leaf {
 		return d.Dial(ctx, Request{To: r})

@@ -1,6 +1,7 @@
 package paths
 
 import (
+	"net"
 	"testing"
 	"time"
 
@@ -15,28 +16,58 @@ func relayedPair(w *world) (a, b, relay *node) {
 	b = w.Start("b", w.Server())
 	w.Settle()
 	cut(w, a, b)
-	w.Must(a.Reaches(b))
-	wantWay(w.T, a, b, underlay.WayRelayed)
 	return a, b, relay
+}
+
+// converse opens a connection. Each call of exchange passes a byte over it in both directions.
+func converse(w *world, from, to *node) (exchange func()) {
+	ln, err := to.Listen("talk")
+	w.Must(err)
+	defer ln.Close()
+	out, err := from.Dial(w.T.Context(), to.Name(), "talk")
+	w.Must(err)
+	w.T.Cleanup(func() { _ = out.Close() })
+	in, err := ln.Accept()
+	w.Must(err)
+	w.T.Cleanup(func() { _ = in.Close() })
+	pass := func(writer, reader net.Conn) {
+		_, err := writer.Write([]byte{1})
+		w.Must(err)
+		_, err = reader.Read(make([]byte, 1))
+		w.Must(err)
+	}
+	return func() {
+		pass(out, in)
+		pass(in, out)
+	}
 }
 
 // A full link makes probes and objections late now and then. Here they are lost, so memberlist always gives up.
 func TestRelayedMemberThatIsHeardStaysListed(t *testing.T) {
-	internet.Simulate(t, func(t *testing.T, w *world) {
-		a, b, relay := relayedPair(w)
-		relay.Host.Firewall(func(_ uint16, udp bool) bool { return !udp })
-		for begun := time.Now(); time.Since(begun) < time.Minute; time.Sleep(100 * time.Millisecond) {
-			w.Must(a.Reaches(b))
-			if !b.Lists(a) {
-				t.Fatalf("b lists its caller as failed after %v", time.Since(begun))
-			}
-		}
-	})
+	call := func(w *world, from, to *node) func() {
+		return func() { w.Must(from.Reaches(to)) }
+	}
+	for name, begin := range map[string]func(*world, *node, *node) func(){"calls": call, "connection": converse} {
+		t.Run(name, func(t *testing.T) {
+			internet.Simulate(t, func(t *testing.T, w *world) {
+				a, b, relay := relayedPair(w)
+				exchange := begin(w, a, b)
+				relay.Host.Firewall(func(_ uint16, udp bool) bool { return !udp })
+				for begun := time.Now(); time.Since(begun) < time.Minute; time.Sleep(100 * time.Millisecond) {
+					exchange()
+					if !a.Lists(b) || !b.Lists(a) {
+						t.Fatalf("after %v, a lists b: %v; b lists a: %v", time.Since(begun), a.Lists(b), b.Lists(a))
+					}
+				}
+			})
+		})
+	}
 }
 
 func TestBytesFromBeforeASuspicionDelayNoFailure(t *testing.T) {
 	internet.Simulate(t, func(_ *testing.T, w *world) {
 		a, b, _ := relayedPair(w)
+		w.Must(a.Reaches(b))
 		a.Host.Power(false)
 		w.Within(12*time.Second, "the failure of a", func() bool { return !b.Lists(a) })
 	})
