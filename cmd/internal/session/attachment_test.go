@@ -229,7 +229,7 @@ func TestStoppingAgentWaitsForTheReaderOfAStream(t *testing.T) {
 
 func TestStoppingAgentSaysThatPushesWereNotRead(t *testing.T) {
 	t.Parallel()
-	a := startAgent(t, "a", "--grace", "300ms")
+	a := startAgent(t, "a") // the count must fit into a quarter of the grace, so a short one fails on a busy machine
 	p := a.connect()
 	p.say(`{"type":"listen","ref":1}`)
 	p.hear(frame.TypeAttached)
