@@ -55,6 +55,7 @@ type Link struct {
 	users    wait.Gate     // calls that use it or wait for it; shut when it is retired
 	used     atomic.Uint64 // see touch
 	probing  atomic.Bool   // a goroutine of Suspect or protocolSoon runs
+	watched  atomic.Bool   // a goroutine of watchStuckLinks runs
 	protocol atomic.Int32  // see KnownProtocol
 	relaying atomic.Int64  // bytes; see EnterRelay
 

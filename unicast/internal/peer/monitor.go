@@ -1,7 +1,6 @@
 package peer
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -27,7 +26,7 @@ import (
 // Slow is not silent. Each step gets a few round trips if those are longer than a Heartbeat, and any byte from
 // the peer ends the check. So does a transfer that crawls: see watchTransfers.
 //
-// A link that is backing off is checked although the peer is heard. It is replaced only if a new connection works.
+// A link can also be stuck while the peer is heard: see stuck.go.
 type monitor struct {
 	*Pool
 	ctx   context.Context
@@ -53,44 +52,11 @@ func (p *Pool) startMonitorLocked(n *peer) {
 
 func (m *monitor) run() {
 	for await.Sleep(m.ctx, max(m.Heartbeat-time.Since(m.lastHeard()), m.Heartbeat/4)) {
+		m.watchStuckLinks()
 		if time.Since(m.lastHeard()) >= m.Heartbeat {
 			m.check()
 		}
 		m.replaceLostLinks()
-	}
-}
-
-// replaceLostLinks cuts off a link whose bytes get no acknowledgement while the peer is heard on another. A firewall
-// or a route has lost that connection alone, and no ping would show it.
-func (m *monitor) replaceLostLinks() {
-	links, before := m.openLinks(m.peer.name), m.unanswered
-	m.unanswered = nil
-	if len(links) < 2 {
-		// There is no other link to compare with. The liveness check covers a single one.
-		return
-	}
-	m.unanswered = make(map[*Link]time.Time)
-	m.mu.RLock()
-	heard, crawled := m.peer.lastReadLocked(), m.peer.crawled
-	m.mu.RUnlock()
-	for _, l := range links {
-		progress := l.Progress()
-		if progress.Unanswered == 0 {
-			continue
-		}
-		// The kernel's time includes that in which the link was idle, and had nothing to be acknowledged.
-		m.unanswered[l] = cmp.Or(before[l], time.Now())
-		silence := min(progress.Unanswered, time.Since(m.unanswered[l]))
-
-		limit := max(3*m.Heartbeat, 8*progress.RoundTrip)
-		// On a full link, other connections can crowd out several retransmissions in a row.
-		if silence < limit || time.Since(heard) > limit/2 || time.Since(crawled) < limit {
-			continue
-		}
-		m.Counters.SilentLinks.Add(1)
-		m.Warn("replacing a silent connection to a live peer", slog.String("peer", m.peer.name),
-			slog.String("url", l.Endpoint.URL), slog.Int("calls", l.users.Count()))
-		l.Retire(errUnresponsive)
 	}
 }
 
@@ -112,8 +78,7 @@ func (m *monitor) check() {
 
 	began := time.Now()
 	l, err := m.pingOverLink(ctx)
-	isHeard := func() bool { return m.lastHeard().After(began) }
-	isMoot := func() bool { return ctx.Err() != nil || isHeard() && !l.isBackingOff() }
+	isMoot := func() bool { return ctx.Err() != nil || m.lastHeard().After(began) }
 	switch {
 	case err == nil:
 		// The link works, so a later silence is a new fault, and need not wait for replacePause.
@@ -133,12 +98,6 @@ func (m *monitor) check() {
 	result := m.pingOnNewConnection(ctx, l)
 	switch {
 	case isMoot(): // the first ping may have been answered late
-	case isHeard():
-		// Only this node's bytes are held back. A reply that is arriving on the link may finish.
-		if result == pingAnswered && l.isBackingOff() {
-			m.Counters.SilentLinks.Add(1)
-			m.tasks.Start(func() { l.replace(m.Heartbeat / 4) })
-		}
 	case result != pingUnanswered:
 		// The peer lives, and only the old connection is silent.
 		m.since = time.Now()
@@ -150,10 +109,6 @@ func (m *monitor) check() {
 	}
 }
 
-// isBackingOff reports whether TCP has retransmitted bytes of l, which may be nil, several times in a row. Its next
-// retransmission may then be seconds away, even if the network is repaired and the peer's bytes arrive.
-func (l *Link) isBackingOff() bool { return l != nil && l.Progress().Unanswered > 0 }
-
 // watchTransfers calls found when a link to the peer crawls: the peer's kernel acknowledges its bytes, but more
 // slowly than they were queued. A ping then waits in the network's buffers, and its silence says nothing.
 //
@@ -161,6 +116,7 @@ func (l *Link) isBackingOff() bool { return l != nil && l.Progress().Unanswered 
 func (m *monitor) watchTransfers(ctx context.Context, found func()) {
 	before := make(map[*Link]sp.Progress)
 	for await.Sleep(ctx, m.Heartbeat/4) { // most checks have ended by then
+		m.watchStuckLinks() // in place of run, which waits for the check
 		for _, l := range m.openLinks(m.peer.name) {
 			then, sampled := before[l]
 			now := l.Progress()
@@ -300,9 +256,7 @@ func (m *monitor) replaceSilentLink(l *Link) {
 	if time.Since(m.peer.replaced) < replacePause {
 		return
 	}
-	m.Counters.SilentLinks.Add(1)
-	m.Warn("replacing a silent connection to a live peer", slog.String("peer", m.peer.name),
-		slog.String("url", l.Endpoint.URL), slog.Int("calls", l.users.Count()))
+	m.reportSilentLink(l)
 	if !l.isRetired {
 		m.peer.replaced = time.Now()
 		l.retireLocked(errUnresponsive)
@@ -313,6 +267,12 @@ func (m *monitor) replaceSilentLink(l *Link) {
 			m.tasks.Start(func() { bulk.replace(m.Heartbeat / 4) })
 		}
 	}
+}
+
+func (m *monitor) reportSilentLink(l *Link) {
+	m.Counters.SilentLinks.Add(1)
+	m.Warn("replacing a silent connection to a live peer", slog.String("peer", m.peer.name),
+		slog.String("url", l.Endpoint.URL), slog.Int("calls", l.users.Count()))
 }
 
 // Suspect handles a link that was silent for the whole time of a call. The handler may be slow, or
