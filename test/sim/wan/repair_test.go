@@ -2,6 +2,7 @@ package wan
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -81,6 +82,58 @@ func TestCallFlowsSoonAfterARepairDespiteALateReply(t *testing.T) {
 				if n := orders.Load(); n != 1 {
 					t.Errorf("the order was handled %d times", n)
 				}
+			})
+		})
+	}
+}
+
+// Only requests that TCP holds back move to a new connection. The receiver could not repeat so many large replies,
+// and the steady small ones must not pass for a sign that the old connection works.
+func TestRepairKeepsTheRepliesOfDeliveredCalls(t *testing.T) {
+	const calls, cut = 100, 3250 * time.Millisecond
+	for name, handle := range map[string]func(number byte) []byte{
+		"large": func(byte) []byte {
+			time.Sleep(60 * time.Millisecond)
+			return make([]byte, 100<<10)
+		},
+		"steady": func(number byte) []byte {
+			time.Sleep(cut + time.Duration(number)*50*time.Millisecond)
+			return nil
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				a := w.node("a", nil)
+				w.node("b", func(_ context.Context, m unicast.Message) ([]byte, error) {
+					if m.Topic != "delivered" {
+						return nil, nil
+					}
+					return handle(m.Body[0]), nil
+				})
+				request := func(timeout time.Duration, topic string, body ...byte) error {
+					ctx, cancel := context.WithTimeout(t.Context(), timeout)
+					defer cancel()
+					_, err := a.Mail.Request(ctx, "b", topic, body)
+					return err
+				}
+				must(t, request(time.Minute, ""))
+				var callers sync.WaitGroup
+				defer callers.Wait()
+				for number := range byte(calls) {
+					callers.Go(func() {
+						if err := request(time.Minute, "delivered", number); err != nil {
+							t.Error(err)
+						}
+					})
+				}
+				time.Sleep(50 * time.Millisecond)
+				// What TLS adds makes the last few delivered bytes count as held back. These belong to no waiting call.
+				must(t, request(time.Minute, "", make([]byte, 200)...))
+
+				w.Cut("b")
+				time.AfterFunc(cut, w.Heal)
+				callers.Go(func() { wantOutcome(t, request(time.Second, ""), unicast.Unknown) }) // it retires the link
+				must(t, request(cut+3*time.Second, ""))
 			})
 		})
 	}

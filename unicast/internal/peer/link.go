@@ -56,6 +56,7 @@ type Link struct {
 	used     atomic.Uint64 // see touch
 	probing  atomic.Bool   // a goroutine of Suspect or protocolSoon runs
 	watched  atomic.Bool   // a goroutine of watchStuckLinks runs
+	reported atomic.Bool   // as silent
 	protocol atomic.Int32  // see KnownProtocol
 	relaying atomic.Int64  // bytes; see EnterRelay
 

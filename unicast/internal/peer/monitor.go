@@ -269,7 +269,11 @@ func (m *monitor) replaceSilentLink(l *Link) {
 	}
 }
 
+// reportSilentLink counts and logs a link, once.
 func (m *monitor) reportSilentLink(l *Link) {
+	if l.reported.Swap(true) {
+		return
+	}
 	m.Counters.SilentLinks.Add(1)
 	m.Warn("replacing a silent connection to a live peer", slog.String("peer", m.peer.name),
 		slog.String("url", l.Endpoint.URL), slog.Int("calls", l.users.Count()))

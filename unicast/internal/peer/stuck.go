@@ -5,55 +5,62 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
-// A link is stuck if TCP has retransmitted its bytes several times in a row. The next retransmission may then be
-// seconds away, even if the network is repaired. The liveness check misses such a link whenever the peer is heard,
-// and does not look at retired links, on which calls may still wait.
+// A link is stuck if it holds requests back, and several of TCP's retransmissions or probes in a row got no answer.
+// The next one may then be seconds away, even if the network is repaired. The liveness check misses such a link
+// whenever the peer is heard, and does not look at retired links, on which calls may still wait.
 
-// watchStuckLinks starts replaceAfterRepair for each stuck link for calls, unless that runs.
+func (l *Link) isStuck() bool {
+	return l.ctx.Err() == nil && l.Progress().Unanswered > 0 && underlay.HoldsRequests(l.Conn)
+}
+
+// watchStuckLinks starts releaseAfterRepair for each stuck link for calls, unless that runs.
+// A bulk link is no evidence, since it gets stuck also on a link that is merely full.
 func (m *monitor) watchStuckLinks() {
 	for _, l := range m.openLinks(m.peer.name) {
 		if l.kind == Calls && l.isStuck() && !l.watched.Swap(true) {
 			m.tasks.Start(func() {
 				defer l.watched.Store(false)
-				m.replaceAfterRepair(l)
+				m.releaseAfterRepair(l)
 			})
 		}
 	}
 }
 
-// replaceAfterRepair replaces l as soon as a new connection on its path works. It ends if l recovers or closes first.
-func (m *monitor) replaceAfterRepair(l *Link) {
-	// A full or lossy link also loses several retransmissions in a row, so TCP gets time for another.
+// releaseAfterRepair releases the requests that l holds back, as soon as a new connection on its path works.
+// It ends when l is no longer stuck.
+func (m *monitor) releaseAfterRepair(l *Link) {
+	// A lossy link also loses several retransmissions in a row, so TCP gets time for another.
 	pause := max(m.Heartbeat/4, 4*l.Progress().RoundTrip)
 	due := time.Now().Add(pause)
 	for await.Sleep(l.ctx, time.Until(due)) && l.isStuck() {
 		due = time.Now().Add(pause)
-		if m.pingOnNewConnection(l.ctx, l) != pingAnswered {
-			continue
-		}
-		l.awaitLull()
-		if l.isStuck() {
-			m.reportSilentLink(l)
-			l.Retire(sp.ErrConnectionLost)
-			return
+		switch result := m.pingOnNewConnection(l.ctx, l); {
+		case result == pingRejected:
+			due = due.Add(m.Heartbeat) // that is no cut, and will not end soon
+		case result == pingAnswered && l.isStuck():
+			m.release(l)
 		}
 	}
 }
 
-func (l *Link) isStuck() bool { return l.ctx.Err() == nil && l.Progress().Unanswered > 0 }
-
-// lull is the least gap between bytes after which no reply counts as arriving.
-const lull = 100 * time.Millisecond
-
-// awaitLull lets a reply finish that is arriving on l, for as long as l is stuck.
-func (l *Link) awaitLull() {
-	gap := max(lull, 2*l.Progress().RoundTrip)
-	for l.isStuck() && time.Since(l.Conn.LastRead()) < gap {
-		await.Sleep(l.ctx, gap-time.Since(l.Conn.LastRead()))
+// release fails the requests that l holds back. Their callers retire l, and ask again over the next link.
+// Delivered requests keep waiting on l, since the peer cannot repeat any amount of replies.
+func (m *monitor) release(l *Link) {
+	m.reportSilentLink(l)
+	// The fault has probably hit the bulk links too.
+	for _, bulk := range m.openLinks(m.peer.name) {
+		if !bulk.IsBulk() {
+			continue
+		}
+		bulk.Retire(nil)
+		if bulk.isStuck() {
+			underlay.ReleaseRequests(bulk.Conn)
+		}
 	}
+	underlay.ReleaseRequests(l.Conn)
 }
 
 // replaceLostLinks cuts off a link whose bytes get no acknowledgement while the peer is heard on another. A firewall
