@@ -9,9 +9,9 @@ import (
 var errUnacknowledged = fmt.Errorf("%w: TCP got no acknowledgement for the request", ErrConnectionLost)
 
 func init() {
-	underlay.HoldsRequests = func(conn any) (holds bool) {
-		conn.(*RequestConn).eachUnacknowledged(func(*pendingCall) { holds = true })
-		return holds
+	underlay.HeldRequests = func(conn any) (held int) {
+		conn.(*RequestConn).eachUnacknowledged(func(*pendingCall) { held++ })
+		return held
 	}
 	underlay.ReleaseRequests = func(conn any) {
 		r := conn.(*RequestConn)

@@ -138,3 +138,21 @@ func TestRepairKeepsTheRepliesOfDeliveredCalls(t *testing.T) {
 		})
 	}
 }
+
+// TCP recovers before the liveness check has lost its patience, and only that check's ping waits meanwhile.
+func TestShortCutReplacesNoLinkThatHoldsNoCall(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a, _ := w.node("a", nil), w.node("b", acknowledge)
+		must(t, a.Mail.Send(t.Context(), "b", "", nil))
+		time.Sleep(600 * time.Millisecond) // so the check begins well before TCP recovers
+		w.Cut("b")
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(100*time.Millisecond, cancel)
+		time.AfterFunc(2*time.Second, w.Heal)
+		wantOutcome(t, a.Mail.Send(ctx, "b", "", nil), unicast.Unknown)
+		time.Sleep(10 * time.Second)
+		if n := a.Mail.Stats().SilentLinks; n > 0 {
+			t.Errorf("%d links were replaced", n)
+		}
+	})
+}

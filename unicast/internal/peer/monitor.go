@@ -90,8 +90,8 @@ func (m *monitor) check() {
 	case isMoot():
 		// The peer was heard meanwhile, a transfer is crawling, or the monitor has ended.
 		return
-	case err == errNoCheck || l != nil && isDone(l.Conn):
-		// No ping was possible, or its connection has broken. Neither is silence.
+	case err == errNoCheck || l != nil && (isDone(l.Conn) || errors.Is(err, sp.ErrConnectionLost)):
+		// No ping was possible, or its connection has broken or was released. That is no silence.
 		m.since = began
 		return
 	}
@@ -168,6 +168,8 @@ func (l *Link) ping(ctx context.Context, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	l.pool.Counters.Heartbeats.Add(1)
+	l.pings.Add(1)
+	defer l.pings.Add(-1)
 	_, err := l.control().ping(ctx, "", nil)
 	return err
 }

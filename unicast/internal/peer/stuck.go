@@ -12,8 +12,9 @@ import (
 // The next one may then be seconds away, even if the network is repaired. The liveness check misses such a link
 // whenever the peer is heard, and does not look at retired links, on which calls may still wait.
 
+// isStuck leaves out the pings of liveness checks, which judge the link by themselves.
 func (l *Link) isStuck() bool {
-	return l.ctx.Err() == nil && l.Progress().Unanswered > 0 && underlay.HoldsRequests(l.Conn)
+	return l.ctx.Err() == nil && l.Progress().Unanswered > 0 && underlay.HeldRequests(l.Conn) > int(l.pings.Load())
 }
 
 // watchStuckLinks starts releaseAfterRepair for each stuck link for calls, unless that runs.
@@ -46,10 +47,11 @@ func (m *monitor) releaseAfterRepair(l *Link) {
 	}
 }
 
-// release fails the requests that l holds back. Their callers retire l, and ask again over the next link.
-// Delivered requests keep waiting on l, since the peer cannot repeat any amount of replies.
+// release retires l, and fails the requests that it holds back. Their callers can ask again over the next link.
+// Delivered requests keep waiting on l, since the peer remembers only its latest replies.
 func (m *monitor) release(l *Link) {
 	m.reportSilentLink(l)
+	l.Retire(nil)
 	// The fault has probably hit the bulk links too.
 	for _, bulk := range m.openLinks(m.peer.name) {
 		if !bulk.IsBulk() {
