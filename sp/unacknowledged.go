@@ -3,7 +3,9 @@ package sp
 import (
 	"fmt"
 
+	"github.com/parley-mesh/parley/internal/tcp"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/sp/internal/stream"
 )
 
 var errUnacknowledged = fmt.Errorf("%w: TCP got no acknowledgement for the request", ErrConnectionLost)
@@ -12,6 +14,9 @@ func init() {
 	underlay.HeldRequests = func(conn any) (held int) {
 		conn.(*RequestConn).eachUnacknowledged(func(*pendingCall) { held++ })
 		return held
+	}
+	underlay.Retransmissions = func(conn any) int {
+		return tcp.Retransmissions(stream.Underlying(conn.(*RequestConn).c.pipe.conn))
 	}
 	underlay.ReleaseRequests = func(conn any) {
 		r := conn.(*RequestConn)

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/simnet"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/unicast"
@@ -208,6 +209,37 @@ func TestLostBulkConnectionIsReplaced(t *testing.T) {
 			t.Errorf("%v after %v; %d silent, %d unresponsive", err, took, s.SilentLinks, s.Unresponsive)
 		}
 	})
+}
+
+// A later call moves to a new connection, on which the peer is heard. That must not leave the first one waiting.
+func TestDeliveredCallLeavesAForgottenConnection(t *testing.T) {
+	for name, size := range map[string]int{"small": 0, "bulk": 100 << 10} {
+		runSimulated(t, name, func(t *testing.T) {
+			w, h := newWorld(), newBlock()
+			w.listen(t, "node2", on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
+				if m.Topic == "hold" {
+					return h.Handle(ctx, m)
+				}
+				return nil, nil
+			}), unicast.Config{})
+			m := w.listen(t, "node1", nil, unicast.Config{})
+			if err := m.Send(within(t), "node2", "", nil); err != nil {
+				t.Fatal(err)
+			}
+			delivered := make(chan error, 1)
+			go func() { delivered <- m.Send(within(t), "node2", "hold", make([]byte, size)) }()
+			testwait.Receive(t, "it arrives", h.arrived)
+			time.Sleep(10 * time.Millisecond) // for the acknowledgement
+
+			networkOf(t).(*simnet.Process).LoseStreams()
+			lost := time.Now()
+			close(h.let)
+			err := cmp.Or(m.Send(within(t), "node2", "", nil), <-delivered)
+			if took := time.Since(lost); err != nil || took > 5*time.Second || len(h.arrived) > 0 {
+				t.Errorf("%v after %v, and it was handled %d times more", err, took, len(h.arrived))
+			}
+		})
+	}
 }
 
 // On a link that has filled meanwhile, the first bytes of an idle connection are retransmitted several times.

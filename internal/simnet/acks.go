@@ -61,3 +61,13 @@ func (s *stream) Progress() (_ underlay.Progress, known bool) {
 	}
 	return p, true
 }
+
+// Retransmissions implements underlay.RetransmittingConn.
+func (s *stream) Retransmissions() int {
+	s.n.mu.Lock()
+	defer s.n.mu.Unlock()
+	if len(s.queue) == 0 {
+		return 0
+	}
+	return max(s.queue[0].stopped-1, 0)
+}

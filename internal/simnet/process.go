@@ -76,6 +76,18 @@ func (p *Process) Stall(d time.Duration) {
 	}
 }
 
+// LoseStreams drops all further segments of the present streams, as a firewall does that has forgotten them.
+// New streams work.
+func (p *Process) LoseStreams() {
+	p.n.mu.Lock()
+	defer p.n.mu.Unlock()
+	for socket := range p.sockets {
+		if s, ok := socket.(*stream); ok && s.peer != nil {
+			s.lost, s.peer.lost = true, true
+		}
+	}
+}
+
 // Killed reports whether the process was killed.
 func (p *Process) Killed() bool {
 	p.n.mu.Lock()

@@ -52,6 +52,7 @@ type stream struct {
 	buf      []byte      // arrived and not read
 	eof      bool        // the peer's end came after it
 	finished bool        // by CloseWrite or Close
+	lost     bool        // by LoseStreams
 	closed   bool
 	err      error
 	reading  deadline
@@ -202,7 +203,7 @@ func (s *stream) deliver() {
 		case g.due.After(now):
 			s.sendLocked(g.due.Sub(now))
 			return
-		case s.way.now.Cut, answered && s.peer.way.now.Cut:
+		case s.lost, s.way.now.Cut, answered && s.peer.way.now.Cut:
 			s.n.counts.Repeated++
 			s.queue[0].stopped++
 			s.sendLocked(min(max(repeatMin, now.Sub(g.due)), repeatMax)) // each wait is as long as all before it

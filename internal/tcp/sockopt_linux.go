@@ -88,6 +88,11 @@ func (info *tcpInfo) unanswered() time.Duration {
 	return time.Duration(max(info.sinceAck, 1)) * time.Millisecond
 }
 
+func kernelRetransmissions(conn net.Conn) int {
+	info, _ := kernelInfo(conn)
+	return int(max(info.retransmits, info.probes))
+}
+
 // isOver reports whether a connection has ended in both directions, was reset, or has timed out.
 func isOver(conn net.Conn) bool {
 	const tcpClose = 7

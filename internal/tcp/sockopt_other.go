@@ -16,6 +16,9 @@ func socketOptions(time.Duration) func(network, address string, c syscall.RawCon
 // kernelProgress is not known here.
 func kernelProgress(net.Conn) (underlay.Progress, bool) { return underlay.Progress{}, false }
 
+// kernelRetransmissions is not known here.
+func kernelRetransmissions(net.Conn) int { return 0 }
+
 // unanswered is not known here.
 func unanswered(net.Conn) time.Duration { return 0 }
 

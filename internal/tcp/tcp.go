@@ -82,6 +82,17 @@ func Progress(conn net.Conn) (_ underlay.Progress, known bool) {
 	return kernelProgress(conn)
 }
 
+// Retransmissions counts the retransmissions or window probes in a row that have no answer. It is 0 if unknown.
+func Retransmissions(conn net.Conn) int {
+	switch c := conn.(type) {
+	case *underlay.Spliced:
+		return Retransmissions(c.Conn)
+	case underlay.RetransmittingConn:
+		return c.Retransmissions()
+	}
+	return kernelRetransmissions(conn)
+}
+
 // socketOf returns the system's socket under conn, or nil.
 func socketOf(conn net.Conn) *net.TCPConn {
 	if s, ok := conn.(*underlay.Spliced); ok {

@@ -9,3 +9,11 @@ var (
 	// ReleaseRequests fails them with sp.ErrConnectionLost, since they may still arrive. Other requests go on.
 	ReleaseRequests func(conn any)
 )
+
+// Retransmissions counts TCP's unanswered retransmissions in a row on an *sp.RequestConn. Package sp sets it.
+var Retransmissions func(conn any) int
+
+// RetransmittingConn is a stream of a Network that can tell that count.
+type RetransmittingConn interface {
+	Retransmissions() int
+}

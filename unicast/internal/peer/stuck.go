@@ -6,6 +6,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/sp"
 )
 
 // A link is stuck if it holds requests back, and several of TCP's retransmissions or probes in a row got no answer.
@@ -17,8 +18,13 @@ func (l *Link) isStuck() bool {
 	return l.ctx.Err() == nil && l.Progress().Unanswered > 0 && underlay.HeldRequests(l.Conn) > int(l.pings.Load())
 }
 
+// timeToAcknowledge is how long a segment on a working path may wait for its acknowledgement.
+func (l *Link) timeToAcknowledge() time.Duration {
+	return max(l.pool.Heartbeat/4, 4*l.Progress().RoundTrip)
+}
+
 // watchStuckLinks starts releaseAfterRepair for each stuck link for calls, unless that runs.
-// A bulk link is no evidence, since it gets stuck also on a link that is merely full.
+// A bulk link is no evidence, since it gets stuck also on a network that is merely full.
 func (m *monitor) watchStuckLinks() {
 	for _, l := range m.openLinks(m.peer.name) {
 		if l.kind == Calls && l.isStuck() && !l.watched.Swap(true) {
@@ -33,8 +39,8 @@ func (m *monitor) watchStuckLinks() {
 // releaseAfterRepair releases the requests that l holds back, as soon as a new connection on its path works.
 // It ends when l is no longer stuck.
 func (m *monitor) releaseAfterRepair(l *Link) {
-	// A lossy link also loses several retransmissions in a row, so TCP gets time for another.
-	pause := max(m.Heartbeat/4, 4*l.Progress().RoundTrip)
+	// A lossy network also loses several retransmissions in a row, so TCP gets time for another.
+	pause := l.timeToAcknowledge()
 	due := time.Now().Add(pause)
 	for await.Sleep(l.ctx, time.Until(due)) && l.isStuck() {
 		due = time.Now().Add(pause)
@@ -42,14 +48,14 @@ func (m *monitor) releaseAfterRepair(l *Link) {
 		case result == pingRejected:
 			due = due.Add(m.Heartbeat) // that is no cut, and will not end soon
 		case result == pingAnswered && l.isStuck():
-			m.release(l)
+			m.releaseHeldRequests(l)
 		}
 	}
 }
 
-// release retires l, and fails the requests that it holds back. Their callers can ask again over the next link.
-// Delivered requests keep waiting on l, since the peer remembers only its latest replies.
-func (m *monitor) release(l *Link) {
+// releaseHeldRequests retires l, and fails the requests that it holds back. Their callers can ask again over the next
+// link. Delivered requests keep waiting on l, since the peer remembers only its latest replies.
+func (m *monitor) releaseHeldRequests(l *Link) {
 	m.reportSilentLink(l)
 	l.Retire(nil)
 	// The fault has probably hit the bulk links too.
@@ -61,8 +67,30 @@ func (m *monitor) release(l *Link) {
 		if bulk.isStuck() {
 			underlay.ReleaseRequests(bulk.Conn)
 		}
+		m.tasks.Start(bulk.cutOffIfLost)
 	}
 	underlay.ReleaseRequests(l.Conn)
+	m.tasks.Start(l.cutOffIfLost)
+}
+
+// cutOffIfLost watches a retired link, once a new connection has shown that the network works. After a cut, TCP's next
+// retransmission gets through. If it does not, a firewall has forgotten the connection, and no reply will come on it.
+func (l *Link) cutOffIfLost() {
+	wait, moved, before := l.timeToAcknowledge(), l.LastProgress(), underlay.Retransmissions(l.Conn)
+	isStillAfter := func(d time.Duration) bool { return await.Sleep(l.ctx, d) && !l.LastProgress().After(moved) }
+
+	// A link whose calls are all delivered needs a ping, so that TCP has something to send.
+	if l.Progress().Pending == 0 && l.ping(l.ctx, wait) == nil {
+		return
+	}
+	for l.Progress().Unanswered == 0 || underlay.Retransmissions(l.Conn) <= before {
+		if !isStillAfter(wait / 4) {
+			return
+		}
+	}
+	if isStillAfter(wait) {
+		l.Retire(sp.ErrConnectionLost)
+	}
 }
 
 // replaceLostLinks cuts off a link whose bytes get no acknowledgement while the peer is heard on another. A firewall
@@ -88,7 +116,7 @@ func (m *monitor) replaceLostLinks() {
 		silence := min(progress.Unanswered, time.Since(m.unanswered[l]))
 
 		limit := max(3*m.Heartbeat, 8*progress.RoundTrip)
-		// On a full link, other connections can crowd out several retransmissions in a row.
+		// On a full network, other connections can crowd out several retransmissions in a row.
 		if silence < limit || time.Since(heard) > limit/2 || time.Since(crawled) < limit {
 			continue
 		}
