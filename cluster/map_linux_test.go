@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -134,9 +135,18 @@ func fillWatched(t *testing.T, m *Map[string], keySize, valueSize int) {
 			<-t.Context().Done()
 		}
 	}()
-	go m.Watch(t.Context())(func(Change[string]) bool { return true })
+	var seen atomic.Uint32
+	go func() {
+		for range m.Watch(t.Context()) {
+			seen.Add(1)
+		}
+	}()
 	value := strings.Repeat("x", valueSize)
 	for i := uint32(0); !isFull(m, keySize+valueSize); i++ {
+		// A watcher that falls far behind keeps a copy of the map. Only on an idle machine must it keep up by itself.
+		if i%5000 == 0 && !testwait.Timed() {
+			testwait.For(t, "the watcher has caught up", func() bool { return seen.Load() >= i })
+		}
 		must(t, m.Set(fmt.Sprintf("%0*x", keySize, i*2654435761%(1<<20)), value))
 	}
 }
