@@ -74,7 +74,8 @@ func (m *monitor) releaseHeldRequests(l *Link) {
 }
 
 // cutOffIfLost watches a retired link, once a new connection has shown that the network works. After a cut, TCP's next
-// retransmission gets through. If it does not, a firewall has forgotten the connection, and no reply will come on it.
+// retransmission gets through. If it does not, a firewall has probably forgotten the connection. It may also be
+// another loss, but waiting for one more retransmission would double the delay of the calls.
 func (l *Link) cutOffIfLost() {
 	wait, moved, before := l.timeToAcknowledge(), l.LastProgress(), underlay.Retransmissions(l.Conn)
 	isStillAfter := func(d time.Duration) bool { return await.Sleep(l.ctx, d) && !l.LastProgress().After(moved) }
