@@ -6,6 +6,7 @@ import (
 	"io"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/memberlist"
 )
@@ -38,12 +39,14 @@ func startMemberlist(name string, n *memberlistNode) (err error) {
 	return err
 }
 
-// meet finds the other node.
+// meet waits for the other node. A seed answers a join before it lists the joiner, whose first message can be faster.
 func (n *memberlistNode) meet() error {
-	for _, m := range n.list.Members() {
-		if m.Name != n.list.LocalNode().Name {
-			n.other = m
-			return nil
+	for began := time.Now(); time.Since(began) < 30*time.Second; time.Sleep(time.Millisecond) {
+		for _, m := range n.list.Members() {
+			if m.Name != n.list.LocalNode().Name {
+				n.other = m
+				return nil
+			}
 		}
 	}
 	return fmt.Errorf("%s sees no other node", n.list.LocalNode().Name)
