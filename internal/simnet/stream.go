@@ -403,7 +403,13 @@ func (d *deadline) passed() bool { return !d.at.IsZero() && !time.Now().Before(d
 
 func (d *deadline) set(t time.Time) {
 	d.stop()
-	if d.at = t; !t.IsZero() {
+	d.at = t
+	switch {
+	case d.passed():
+		// TLS sets such a deadline at each Close. A timer that is already due can crash the race detector in a
+		// synctest bubble: see step race_all in .ci/run.
+		d.changed.Broadcast()
+	case !t.IsZero():
 		d.timer = time.AfterFunc(time.Until(t), func() {
 			d.changed.L.Lock()
 			defer d.changed.L.Unlock()
