@@ -14,8 +14,15 @@ import (
 // whenever the peer is heard, and does not look at retired links, on which calls may still wait.
 
 // isStuck leaves out the pings of liveness checks, which judge the link by themselves.
-func (l *Link) isStuck() bool {
-	return l.ctx.Err() == nil && l.Progress().Unanswered > 0 && underlay.HeldRequests(l.Conn) > int(l.pings.Load())
+// A ping is counted just before it is written, so the result can be false for that instant.
+func (l *Link) isStuck() bool { return l.stuckRequests() > int(l.pings.Load()) }
+
+// stuckRequests counts the requests, pings included, that wait behind unanswered retransmissions.
+func (l *Link) stuckRequests() int {
+	if l.ctx.Err() != nil || l.Progress().Unanswered == 0 {
+		return 0
+	}
+	return underlay.HeldRequests(l.Conn)
 }
 
 // timeToAcknowledge is how long a segment on a working path may wait for its acknowledgement.
@@ -37,12 +44,12 @@ func (m *monitor) watchStuckLinks() {
 }
 
 // releaseAfterRepair releases the requests that l holds back, as soon as a new connection on its path works.
-// It ends when l is no longer stuck.
+// It ends when no request is stuck on l.
 func (m *monitor) releaseAfterRepair(l *Link) {
 	// A lossy network also loses several retransmissions in a row, so TCP gets time for another.
 	pause := l.timeToAcknowledge()
 	due := time.Now().Add(pause)
-	for await.Sleep(l.ctx, time.Until(due)) && l.isStuck() {
+	for await.Sleep(l.ctx, time.Until(due)) && l.stuckRequests() > 0 {
 		due = time.Now().Add(pause)
 		switch result := m.pingOnNewConnection(l.ctx, l); {
 		case result == pingRejected:
