@@ -66,10 +66,19 @@ type RequestConn struct {
 	idleCalls sync.Pool // of *pendingCall; not of all connections, since a channel belongs to one simulation
 }
 
+// requestKind marks the requests that either side treats differently.
+type requestKind uint8
+
+const (
+	plainRequest      requestKind = iota
+	declinableRequest             // a busy Replier may reject it; see announceID
+	heartbeatRequest              // it only tests the connection; see underlay.DoHeartbeat
+)
+
 // pendingCall is one outstanding request.
 type pendingCall struct {
 	id         uint32
-	declinable bool
+	kind       requestKind
 	announces  bool          // the connection's first request
 	endOffset  atomic.Uint64 // where it ends in the stream; 0: it is not in there yet
 	deadline   time.Time     // zero: none
@@ -158,21 +167,26 @@ func (r *RequestConn) Request(ctx context.Context, body []byte) ([]byte, error) 
 // Do is Request for an Exchange, whose fields it does not keep. On error Reply is as
 // it was.
 func (r *RequestConn) Do(ctx context.Context, x *Exchange) error {
-	if err := r.do(ctx, x, false); err != nil {
+	return r.doAs(ctx, x, plainRequest)
+}
+
+// doAs is Do for any kind of request.
+func (r *RequestConn) doAs(ctx context.Context, x *Exchange, kind requestKind) error {
+	if err := r.do(ctx, x, kind); err != nil {
 		return &callError{"request to", r.c.url, err}
 	}
 	return nil
 }
 
-// do registers a call, queues its request and waits. declinable lets a busy Replier reject it; see announceID.
-func (r *RequestConn) do(ctx context.Context, x *Exchange, declinable bool) error {
+// do registers a call, queues its request and waits.
+func (r *RequestConn) do(ctx context.Context, x *Exchange, kind requestKind) error {
 	if err := r.check(ctx, x); err != nil {
 		return err
 	}
 	c := r.idleCalls.Get().(*pendingCall)
 	defer r.putBack(c)
 	c.reply, c.deadline, c.due = x.Reply, x.Deadline, math.MaxInt64
-	c.declinable = declinable
+	c.kind = kind
 	c.patience, c.sampled = x.Patience, false
 	c.endOffset.Store(0)
 	if !x.Deadline.IsZero() {
@@ -254,7 +268,7 @@ func (r *RequestConn) registerLocked(c *pendingCall) {
 		}
 	}
 	c.id = r.lastID&^declinableBit | wire.IDBit<<24
-	if c.declinable {
+	if c.kind == declinableRequest {
 		c.id |= declinableBit
 	}
 	if c.announces = r.unannounced; c.announces {

@@ -109,7 +109,11 @@ func (r *Requester) Do(ctx context.Context, x *Exchange, opts ...RequestOption) 
 			counted++
 			r.stats.resent.Add(1)
 		}
-		err = m.req.do(ctx, x, declined == 0 || declined < patientRounds*r.rotation.count())
+		kind := plainRequest
+		if declined == 0 || declined < patientRounds*r.rotation.count() {
+			kind = declinableRequest
+		}
+		err = m.req.do(ctx, x, kind)
 		r.rotation.unload(m, 1)
 		unsent := errors.Is(err, ErrNotSent)
 		switch {

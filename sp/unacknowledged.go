@@ -1,6 +1,7 @@
 package sp
 
 import (
+	"context"
 	"fmt"
 
 	"github.com/parley-mesh/parley/internal/tcp"
@@ -11,9 +12,16 @@ import (
 var errUnacknowledged = fmt.Errorf("%w: TCP got no acknowledgement for the request", ErrConnectionLost)
 
 func init() {
-	underlay.HeldRequests = func(conn any) (held int) {
-		conn.(*RequestConn).eachUnacknowledged(func(*pendingCall) { held++ })
-		return held
+	underlay.DoHeartbeat = func(ctx context.Context, conn, exchange any) error {
+		return conn.(*RequestConn).doAs(ctx, exchange.(*Exchange), heartbeatRequest)
+	}
+	underlay.HoldsRequests = func(conn any) (holds bool) {
+		conn.(*RequestConn).eachUnacknowledged(func(c *pendingCall) {
+			if c.kind != heartbeatRequest {
+				holds = true
+			}
+		})
+		return holds
 	}
 	underlay.Retransmissions = func(conn any) int {
 		return tcp.Retransmissions(stream.Underlying(conn.(*RequestConn).c.pipe.conn))

@@ -1,12 +1,18 @@
 package underlay
 
+import "context"
+
 // A request of an *sp.RequestConn is held if it waits for its reply, and the peer's kernel has not acknowledged all
 // of it. Package sp sets these variables.
 var (
-	// HeldRequests counts such requests.
-	HeldRequests func(conn any) int
+	// DoHeartbeat is the connection's Do for an *sp.Exchange that only tests the connection.
+	DoHeartbeat func(ctx context.Context, conn, exchange any) error
 
-	// ReleaseRequests fails them with sp.ErrConnectionLost, since they may still arrive. Other requests go on.
+	// HoldsRequests reports whether a request other than a heartbeat is held.
+	HoldsRequests func(conn any) bool
+
+	// ReleaseRequests fails all held requests, heartbeats too, with sp.ErrConnectionLost, since they may still arrive.
+	// Other requests go on.
 	ReleaseRequests func(conn any)
 )
 

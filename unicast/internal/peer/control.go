@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -32,16 +33,24 @@ func (c control) envelope(kind codec.Kind, topic string, body []byte) *codec.Env
 }
 
 func (c control) ping(ctx context.Context, topic string, body []byte) (codec.Reply, error) {
-	return c.exchange(ctx, c.envelope(codec.KindPing, topic, body))
+	return exchange(ctx, c.envelope(codec.KindPing, topic, body), c.conn.Do)
 }
 
-func (c control) exchange(ctx context.Context, env *codec.Envelope) (codec.Reply, error) {
+// heartbeat is a ping that only tests the connection. It does not make its link stuck.
+func (c control) heartbeat(ctx context.Context) error {
+	do := func(ctx context.Context, x *sp.Exchange) error { return underlay.DoHeartbeat(ctx, c.conn, x) }
+	_, err := exchange(ctx, c.envelope(codec.KindPing, "", nil), do)
+	return err
+}
+
+// exchange sends env with do, and returns its reply.
+func exchange(ctx context.Context, env *codec.Envelope, do func(context.Context, *sp.Exchange) error) (codec.Reply, error) {
 	head, err := env.AppendHead(nil)
 	if err != nil {
 		return codec.Reply{}, err
 	}
 	x := sp.Exchange{Head: head, Body: env.Body}
-	if err := c.conn.Do(ctx, &x); err != nil {
+	if err := do(ctx, &x); err != nil {
 		return codec.Reply{}, Cause(err)
 	}
 	reply, err := codec.ParseReply(x.Reply, codec.MaxBody)
@@ -185,6 +194,6 @@ func (p *Pool) sendCancels(node string, batch []byte) bool {
 	}
 	defer l.Release()
 	c := l.control()
-	_, err := c.exchange(ctx, c.envelope(codec.KindSend, CancelTopic, batch))
+	_, err := exchange(ctx, c.envelope(codec.KindSend, CancelTopic, batch), c.conn.Do)
 	return err == nil
 }

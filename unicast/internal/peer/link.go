@@ -57,7 +57,6 @@ type Link struct {
 	probing  atomic.Bool   // a goroutine of Suspect or protocolSoon runs
 	watched  atomic.Bool   // a goroutine of watchStuckLinks runs
 	reported atomic.Bool   // as silent
-	pings    atomic.Int32  // calls of ping that are under way
 	protocol atomic.Int32  // see KnownProtocol
 	relaying atomic.Int64  // bytes; see EnterRelay
 

@@ -168,10 +168,7 @@ func (l *Link) ping(ctx context.Context, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	l.pool.Counters.Heartbeats.Add(1)
-	l.pings.Add(1)
-	defer l.pings.Add(-1)
-	_, err := l.control().ping(ctx, "", nil)
-	return err
+	return l.control().heartbeat(ctx)
 }
 
 // pingResult is what came of a ping on a new connection.
@@ -213,7 +210,7 @@ func (m *monitor) pingOnNewConnection(ctx context.Context, silent *Link) pingRes
 	}
 	conn := d.conn.(*sp.RequestConn)
 	defer conn.Close()
-	_, err = control{m.Pool, conn, node, ep.Instance}.ping(ctx, "", nil)
+	err = control{m.Pool, conn, node, ep.Instance}.heartbeat(ctx)
 	switch {
 	case err == nil:
 		return pingAnswered

@@ -13,16 +13,9 @@ import (
 // The next one may then be seconds away, even if the network is repaired. The liveness check misses such a link
 // whenever the peer is heard, and does not look at retired links, on which calls may still wait.
 
-// isStuck leaves out the pings of liveness checks, which judge the link by themselves.
-// A ping is counted just before it is written, so the result can be false for that instant.
-func (l *Link) isStuck() bool { return l.stuckRequests() > int(l.pings.Load()) }
-
-// stuckRequests counts the requests, pings included, that wait behind unanswered retransmissions.
-func (l *Link) stuckRequests() int {
-	if l.ctx.Err() != nil || l.Progress().Unanswered == 0 {
-		return 0
-	}
-	return underlay.HeldRequests(l.Conn)
+// isStuck leaves out heartbeats, since whoever sends one judges the link by its result.
+func (l *Link) isStuck() bool {
+	return l.ctx.Err() == nil && l.Progress().Unanswered > 0 && underlay.HoldsRequests(l.Conn)
 }
 
 // timeToAcknowledge is how long a segment on a working path may wait for its acknowledgement.
@@ -44,12 +37,12 @@ func (m *monitor) watchStuckLinks() {
 }
 
 // releaseAfterRepair releases the requests that l holds back, as soon as a new connection on its path works.
-// It ends when no request is stuck on l.
+// It ends when l is no longer stuck.
 func (m *monitor) releaseAfterRepair(l *Link) {
 	// A lossy network also loses several retransmissions in a row, so TCP gets time for another.
 	pause := l.timeToAcknowledge()
 	due := time.Now().Add(pause)
-	for await.Sleep(l.ctx, time.Until(due)) && l.stuckRequests() > 0 {
+	for await.Sleep(l.ctx, time.Until(due)) && l.isStuck() {
 		due = time.Now().Add(pause)
 		switch result := m.pingOnNewConnection(l.ctx, l); {
 		case result == pingRejected:
