@@ -61,7 +61,7 @@ func (n *Node) beginShutdown(ctx context.Context) bool {
 		working, cancel := await.Reserve(ctx, n.goodbyeTime(), 0.25)
 		defer cancel()
 		// Each step has its own result, so that one which outlasts ctx does not hide the counts of another.
-		drained := within(ctx, func() error { return n.drain(ctx, working) })
+		drained := within(ctx, max(reportTime, stopping.OwnerOf(ctx).Overtime), func() error { return n.drain(ctx, working) })
 		var casts error
 		isCutOff := working.Err() != nil
 		if isCutOff {
@@ -69,7 +69,7 @@ func (n *Node) beginShutdown(ctx context.Context) bool {
 		}
 		stopping.OwnerOf(ctx).Drain(working)
 		// The goodbye is last: streams and nested calls need the node to be a member.
-		left := within(ctx, func() error { return errors.Join(n.Net.Shutdown(working), n.Cluster.Leave(ctx)) })
+		left := within(ctx, reportTime, func() error { return errors.Join(n.Net.Shutdown(working), n.Cluster.Leave(ctx)) })
 		if !isCutOff { // broadcasts by gossip arrive until the node has left
 			casts = n.Broadcast.Flush(ctx)
 		}
@@ -203,11 +203,11 @@ type ending struct {
 
 func newEnding() *ending { return &ending{begun: make(chan struct{}), done: make(chan struct{})} }
 
-// within returns the result of f, unless f outlasts ctx.
-func within(ctx context.Context, f func() error) error {
+// within returns the result of f, unless f outlasts ctx by more than overtime.
+func within(ctx context.Context, overtime time.Duration, f func() error) error {
 	e := newEnding()
 	e.start(f)
-	return e.wait(ctx)
+	return e.waitBeyond(ctx, overtime)
 }
 
 func (e *ending) start(f func() error) (first bool) {
@@ -226,7 +226,9 @@ func (e *ending) start(f func() error) (first bool) {
 // A shutdown waits three times.
 const reportTime = 15 * time.Millisecond
 
-func (e *ending) wait(ctx context.Context) error {
+func (e *ending) wait(ctx context.Context) error { return e.waitBeyond(ctx, reportTime) }
+
+func (e *ending) waitBeyond(ctx context.Context, overtime time.Duration) error {
 	select {
 	case <-e.done:
 		return e.err
@@ -235,7 +237,7 @@ func (e *ending) wait(ctx context.Context) error {
 	select {
 	case <-e.done:
 		return e.err
-	case <-time.After(reportTime):
+	case <-time.After(overtime):
 		return fmt.Errorf("parley: shutdown: the node is still closing; a handler may be ignoring its context: %w", context.Cause(ctx))
 	}
 }

@@ -51,7 +51,7 @@ var (
 	Puller func(socket any, ctx context.Context, countTime time.Duration) Unhandled
 )
 
-// Owner has the steps that the owner of a node adds to its Shutdown.
+// Owner has what the owner of a node adds to its Shutdown.
 type Owner struct {
 	// Drop is for a handler with queues of its own. If the time for handlers ends, the node counts their
 	// messages as lost and calls Drop, which must make that true.
@@ -59,6 +59,10 @@ type Owner struct {
 
 	// Drain runs after the handlers, and before connections are closed. ctx has the rest of the handlers' time.
 	Drain func(ctx context.Context)
+
+	// Overtime is how long Shutdown may outlast its context to learn what the parts have cut off.
+	// They stop working in time, but on a stalled machine their counts come late.
+	Overtime time.Duration
 }
 
 type ownerKey struct{}

@@ -145,13 +145,18 @@ func describeStop(err error) string {
 	return text
 }
 
+// countingOvertime is how long a stop waits beyond its grace for the counts of its last line.
+// It can be generous, since the agent waits for its parts to close in any case.
+const countingOvertime = 10 * time.Second
+
 // shutDownNode ends the node in order. To cut off jobs after the grace is part of that order, since their
 // senders learn of it. To drop pushes or published messages is an error, since their senders do not.
 func (a *Agent) shutDownNode(ctx context.Context, grace time.Duration) error {
 	begun := time.Now()
 	err := a.parts.Shutdown(stopping.WithOwner(ctx, stopping.Owner{
-		Drop:  a.hub.Close,
-		Drain: func(working context.Context) { a.drainTunnels(working, begun) },
+		Drop:     a.hub.Close,
+		Drain:    func(working context.Context) { a.drainTunnels(working, begun) },
+		Overtime: countingOvertime,
 	}))
 	cut, ok := errors.AsType[*parley.ShutdownError](err)
 	if !ok {

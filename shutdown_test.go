@@ -1,0 +1,50 @@
+package parley_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/stopping"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/pubsub"
+)
+
+// stallingContext stands for a machine that stalls: whoever plans by its deadline loses a second.
+type stallingContext struct{ context.Context }
+
+func (c stallingContext) Deadline() (time.Time, bool) {
+	time.Sleep(time.Second)
+	return c.Context.Deadline()
+}
+
+func TestOwnerGetsTheCountsOfAStalledShutdown(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		n := open(t, c.Config(parley.Config{Name: "a"}))
+		_, err := n.Topics.Subscribe("t", func(ctx context.Context, _ pubsub.Message) error {
+			<-ctx.Done()
+			return ctx.Err()
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for range 5 {
+			if _, err := n.Topics.Publish(t.Context(), "t", nil); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		owner := stopping.OwnerOf(ctx)
+		owner.Overtime = time.Minute
+		err = n.Shutdown(stopping.WithOwner(stallingContext{ctx}, owner))
+		if !strings.Contains(fmt.Sprint(err), "5 published messages not handled") {
+			t.Error(err)
+		}
+		time.Sleep(time.Minute) // for the steps that Shutdown has not waited for
+	})
+}
