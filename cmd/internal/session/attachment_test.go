@@ -2,6 +2,7 @@ package session_test
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"regexp"
 	"slices"
@@ -149,6 +150,7 @@ func TestAckedPublishWaitsForTheProgram(t *testing.T) {
 	for i, group := range []string{"", "@g"} {
 		subscriber.say(`{"type":"subscribe","ref":1,"topic":"n%d","group":%q}`, i, group)
 		subscriber.hear(frame.TypeAttached)
+		publisher.awaitInterest()
 		publisher.say(`{"type":"publish","ref":1,"topic":"n%d","acked":true,"timeout":%q}`, i, testwait.Limit)
 		m := subscriber.hear(frame.TypeMessage)
 		publisher.sync()
@@ -304,7 +306,9 @@ func TestStopCountsWhatAFrozenSubscriberDoesNotGet(t *testing.T) {
 	}
 	control := client.New(a.info.Socket)
 	defer control.Close()
-	report := fmt.Sprint(control.Leave(t.Context()))
+	ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit)
+	defer cancel()
+	report := fmt.Sprint(control.Leave(ctx))
 
 	lost, got := 0, 0
 	for _, match := range regexp.MustCompile(`(\d+) (published messages not handled|that were on their way)`).FindAllStringSubmatch(report, -1) {

@@ -178,6 +178,15 @@ func (p *peer) sync() {
 	p.hear(frame.TypeWelcome)
 }
 
+// awaitInterest returns when the agent knows what the members subscribe to. A publish waits only a second for that.
+func (p *peer) awaitInterest() {
+	p.t.Helper()
+	testwait.For(p.t, "the subscriptions of all members are known", func() bool {
+		p.say(`{"type":"publish","topic":"unheard","acked":true,"timeout":%q}`, testwait.Limit)
+		return p.hear(frame.TypeResult, frame.TypeFault).Type == frame.TypeResult
+	})
+}
+
 // serve makes service answer topic "t" with so many slots, also in @g, and opens the fast way from caller to it.
 func serve(caller, service *peer, to string, slots int) {
 	caller.t.Helper()
