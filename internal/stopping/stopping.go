@@ -61,7 +61,7 @@ type Owner struct {
 	Drain func(ctx context.Context)
 
 	// Overtime is how long Shutdown may outlast its context to learn what the parts have cut off.
-	// They stop working in time, but on a stalled machine their counts come late.
+	// They stop working in time, but on a stalled machine their counts come late. The goodbye gets no overtime.
 	Overtime time.Duration
 }
 

@@ -146,8 +146,8 @@ func describeStop(err error) string {
 }
 
 // countingOvertime is how long a stop waits beyond its grace for the counts of its last line.
-// It can be generous, since the agent waits for its parts to close in any case.
-const countingOvertime = 10 * time.Second
+// With defaultGrace it stays below the 10 s that "docker stop" and "parley leave" wait.
+const countingOvertime = 3 * time.Second
 
 // shutDownNode ends the node in order. To cut off jobs after the grace is part of that order, since their
 // senders learn of it. To drop pushes or published messages is an error, since their senders do not.
