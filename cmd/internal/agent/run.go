@@ -197,7 +197,8 @@ func (a *Agent) Leave(ctx context.Context) error {
 	select {
 	case <-a.left:
 	case <-ctx.Done():
-		return api.NewFault(api.CodeTimeout, "", "the agent is still leaving; it ends within "+display.Duration(a.grace()), ctx.Err())
+		longest := a.grace() + countingOvertime
+		return api.NewFault(api.CodeTimeout, "", "the agent is still leaving; it ends within "+display.Duration(longest), ctx.Err())
 	}
 	if a.err != nil {
 		return api.NewFault(api.CodeInternal, "", "the agent has ended, but its leave was not clean: "+describeStop(a.err), a.err)
