@@ -140,7 +140,7 @@ func (s *store) accountLocked(old, e, rival entry) {
 		key = before.Key
 	}
 	for _, w := range s.watchers {
-		w.noteChangeLocked(key)
+		w.noteChangeLocked(key, after)
 	}
 }
 

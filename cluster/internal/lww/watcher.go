@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// A Watcher queues up to maxQueued bytes of keys, each of which counts queuedCost more.
+// A Watcher has room for at least minQueueLimit bytes of keys, each of which counts queuedCost more.
 const (
-	maxQueued  = 1 << 20
-	queuedCost = 64
+	minQueueLimit = 1 << 20
+	queuedCost    = 64
 )
 
 // Watcher follows the keys of a replica that have a prefix. It is for one goroutine.
@@ -27,6 +27,7 @@ type Watcher struct {
 	order  []string
 	queued map[string]bool
 	cost   int   // of order
+	peak   int   // of cost, since queued was made
 	base   *view // what the watcher will know at the end of its queue; nil until the queue is full
 }
 
@@ -72,12 +73,12 @@ func (w *Watcher) Await(stop1, stop2 <-chan struct{}) (Event, bool) {
 	}
 }
 
-// noteChangeLocked precedes a change of a key.
-func (w *Watcher) noteChangeLocked(key []byte) {
+// noteChangeLocked precedes a change of a key. after is what readers will see, or the zero entry.
+func (w *Watcher) noteChangeLocked(key []byte, after entry) {
 	if w.base != nil || !bytes.HasPrefix(key, w.prefix) || w.queued[string(key)] {
 		return
 	}
-	if w.cost >= maxQueued {
+	if w.cost >= w.queueLimit(after) {
 		w.suspendLocked()
 		return
 	}
@@ -85,7 +86,19 @@ func (w *Watcher) noteChangeLocked(key []byte) {
 	w.order = append(w.order, text)
 	w.queued[text] = true
 	w.cost += queuedCost + len(key)
+	w.peak = max(w.peak, w.cost)
 	signal(w.wake)
+}
+
+// queueLimit returns the cost at which a queue is too full for a change; see noteChangeLocked.
+//
+// It grows with the map, since writes copy the pages that a clone has, and a fixed queue would fill again during each
+// pass. Deletions get no such room: keys expire or go with their owner in masses, and then a clone is cheaper.
+func (w *Watcher) queueLimit(after entry) int {
+	if after.Stamp == 0 {
+		return minQueueLimit
+	}
+	return max(minQueueLimit, w.store.Size()/2)
 }
 
 // suspendLocked leaves all further changes to the next pass.
@@ -148,6 +161,11 @@ func (w *Watcher) nextOfQueue() (Event, bool) {
 		if w.queued[key] { // or else a pass has read it meanwhile
 			return w.readLocked(key), true
 		}
+	}
+	if w.peak > minQueueLimit { // an empty Go map keeps its memory
+		w.order = nil
+		w.queued = make(map[string]bool)
+		w.peak = 0
 	}
 	if w.base != nil {
 		w.pass = &pass{from: *w.base, to: w.store.clone(w.prefix)}

@@ -48,7 +48,40 @@ func TestStalledWatcherIsBounded(t *testing.T) {
 	must(m.Delete("goes"))
 	must(set(m, "new", "1"))
 	all := events(w)
-	if last := fmt.Sprint(all[len(all)-2:]); len(all) > maxQueued/1000 || last != "[{goes [] true false} {new [49] false false}]" {
+	if last := fmt.Sprint(all[len(all)-2:]); len(all) > minQueueLimit/1000 || last != "[{goes [] true false} {new [49] false false}]" {
 		t.Errorf("%d events, which end with %.100s", len(all), last)
 	}
+}
+
+func TestWatchersQueueGrowsWithTheMap(t *testing.T) {
+	forEachKind(t, func(t *testing.T, m, _ Replica) {
+		setKeys := func(count int, value string) {
+			for i := range count {
+				must(set(m, fmt.Sprintf("%01000d", i), value))
+			}
+		}
+		setKeys(4000, "a")
+		w := m.Watch("")
+		events(w)
+		setKeys(1500, "b")
+		if w.base != nil {
+			t.Error("the watcher keeps a clone of 4 MB for 1.5 MB of keys")
+		}
+		setKeys(4000, "c")
+		if w.base == nil || len(w.order) > 2000 {
+			t.Errorf("the watcher queues %d keys, want a clone beyond half of the map", len(w.order))
+		}
+		if got := len(events(w)); got != 4000 {
+			t.Errorf("got %d events, want one for each of 4000 keys", got)
+		}
+		if w.order != nil {
+			t.Error("the empty queue keeps its memory")
+		}
+		for i := range 1100 {
+			must(m.Delete(fmt.Sprintf("%01000d", i)))
+		}
+		if w.base == nil {
+			t.Error("the queue grows for deletions")
+		}
+	})
 }
