@@ -192,7 +192,7 @@ func TestStopThatDropsPushesIsAFailure(t *testing.T) {
 func TestLeaveThatTimesOutNamesTheLongestStop(t *testing.T) {
 	t.Parallel()
 	finish := filepath.Join(t.TempDir(), "finish")
-	job := handlerOf("t", "until [ -e "+finish+" ]; do sleep 0.1; done", false)
+	job := handlerOf("t", "until [ -e '"+finish+"' ]; do sleep 0.1; done", false)
 	a := startAgentWith(t, Config{Handlers: []runner.Spec{job}, Grace: 50 * time.Second})
 	if err := a.Mail.Push(t.Context(), "agent", "t", nil); err != nil {
 		t.Fatal(err)
@@ -200,7 +200,7 @@ func TestLeaveThatTimesOutNamesTheLongestStop(t *testing.T) {
 	testwait.For(t, "the job", func() bool { return a.handlerStates()[0].Running == 1 })
 	expired, cancel := context.WithTimeout(t.Context(), 0)
 	defer cancel()
-	if err := a.Leave(expired); err == nil || !strings.Contains(err.Error(), "it ends within 53s") {
+	if err := a.Leave(expired); err == nil || !strings.Contains(err.Error(), "it should end within 53s") {
 		t.Errorf("got %v, want the grace with its overtime", err)
 	}
 	if err := os.WriteFile(finish, nil, 0o600); err != nil {

@@ -198,7 +198,7 @@ func (a *Agent) Leave(ctx context.Context) error {
 	case <-a.left:
 	case <-ctx.Done():
 		longest := a.grace() + countingOvertime
-		return api.NewFault(api.CodeTimeout, "", "the agent is still leaving; it ends within "+display.Duration(longest), ctx.Err())
+		return api.NewFault(api.CodeTimeout, "", "the agent is still leaving; it should end within "+display.Duration(longest), ctx.Err())
 	}
 	if a.err != nil {
 		return api.NewFault(api.CodeInternal, "", "the agent has ended, but its leave was not clean: "+describeStop(a.err), a.err)
