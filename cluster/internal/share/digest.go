@@ -239,9 +239,16 @@ func (sh *Shared) showTo(peer Peer) {
 	sh.sharer.show(peer.address(), []report{sh.reportFor(peer.Instance)}, wire.Regular)
 }
 
-// nudge shows the state to a few writers at once.
+// nudge shows the state to a few writers at once, and to the leaves that get their changes from this node. Those have
+// missed what it has missed, and would otherwise learn of that only in their own slow rounds.
 func (sh *Shared) nudge() {
-	for _, peer := range sh.SomeWriters(nudges) {
+	peers := sh.SomeWriters(nudges)
+	for _, leaf := range sh.peers().leavesServedBy(sh.sharer.cluster.Self(sh.name)) {
+		if !slices.Contains(peers, leaf) {
+			peers = append(peers, leaf)
+		}
+	}
+	for _, peer := range peers {
 		sh.showTo(peer)
 	}
 }

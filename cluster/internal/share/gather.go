@@ -53,8 +53,18 @@ func (p *spreader) add(sh *Shared, bytes []byte) {
 	}
 	p.mu.Unlock()
 	if full != nil {
-		p.route(full, arc{p.sharer.self.ID, wholeRing})
+		p.send(sh, full)
 	}
+}
+
+// send starts a batch of this node down the tree.
+func (p *spreader) send(sh *Shared, b *batch) {
+	self := p.sharer.self.ID
+	if !sh.hasPeers() {
+		// The node has not joined yet, or is cut off. The peers that it meets have to fetch these changes.
+		sh.ledger.showAtOnce(self)
+	}
+	p.route(b, arc{self, wholeRing})
 }
 
 // takeGatheredLocked numbers and returns a state's batch. p.mu is held.
@@ -101,15 +111,15 @@ func (p *spreader) sendRegularly() {
 func (p *spreader) hurry() { p.sendGathered(func(*gathering) bool { return true }) }
 
 func (p *spreader) sendGathered(isDue func(*gathering) bool) {
-	var batches []*batch
+	batches := make(map[*Shared]*batch)
 	p.mu.Lock()
 	for sh := range p.gathered {
 		if isDue(&sh.gathering) {
-			batches = append(batches, p.takeGatheredLocked(sh))
+			batches[sh] = p.takeGatheredLocked(sh)
 		}
 	}
 	p.mu.Unlock()
-	for _, b := range batches {
-		p.route(b, arc{p.sharer.self.ID, wholeRing})
+	for sh, b := range batches {
+		p.send(sh, b)
 	}
 }

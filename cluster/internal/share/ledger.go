@@ -124,6 +124,14 @@ func (l *ledger) adopt(counts []wire.Count) {
 	}
 }
 
+// showAtOnce spares the changes of an origin their lateTime, since none of them is on its way.
+func (l *ledger) showAtOnce(origin uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	p := l.ofLocked(origin)
+	p.settled, p.settling = p.have, p.have
+}
+
 // hasLost reports whether a peer's counts have changes that this state lacks, of an origin whose changes have
 // stopped arriving in order.
 func (l *ledger) hasLost(theirs []wire.Count) bool {

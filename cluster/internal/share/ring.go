@@ -68,6 +68,25 @@ func split(a arc, peers []Peer, forwards func(Peer) bool) (hops []hop) {
 	return hops
 }
 
+// canForward reports whether a peer may have an arc behind it. Only changes from a writer count, and a leaf spares its link.
+func (p Peer) canForward() bool { return p.Writes && !p.Leaf }
+
+// leavesServedBy returns the leaves between a node and the next one that can forward. A node that cannot serves none.
+func (r ring) leavesServedBy(node Peer) (leaves []Peer) {
+	if !node.canForward() {
+		return nil
+	}
+	for _, p := range r.within(arc{node.Instance, wholeRing}) {
+		if p.canForward() {
+			break
+		}
+		if p.Leaf {
+			leaves = append(leaves, p)
+		}
+	}
+	return leaves
+}
+
 // writers returns the peers that may write, in random order. Leaves follow the members, since their links may be
 // thin, and those that rest come last.
 func (r ring) writers() []Peer {

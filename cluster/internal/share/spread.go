@@ -107,7 +107,7 @@ func (p *spreader) route(b *batch, a arc) {
 
 // forwardsLocked reports whether a peer is fit to pass changes on. p.mu is held.
 func (p *spreader) forwardsLocked(peer Peer) bool {
-	return peer.Writes && !peer.Leaf && !p.hasFailedLocked(peer, doubtTime)
+	return peer.canForward() && !p.hasFailedLocked(peer, doubtTime)
 }
 
 // hasFailedLocked reports whether the link to a peer has failed within that time. p.mu is held.

@@ -61,12 +61,14 @@ func (w *world) secure(policy string) {
 }
 
 // bare starts a node that shares nothing.
-func (w *world) bare(name string) *parley.Node {
+func (w *world) bare(name string) *parley.Node { return w.Start(w.settings(name)) }
+
+func (w *world) settings(name string) parley.Config {
 	cfg := parley.Config{Name: name, Logger: slog.New(slog.NewTextHandler(w.log, &slog.HandlerOptions{Level: slog.LevelWarn}))}
 	if w.authority != nil {
 		cfg.Cluster.Security = w.security(name)
 	}
-	return w.Start(cfg)
+	return cfg
 }
 
 func (w *world) security(name string) *cluster.Security {
