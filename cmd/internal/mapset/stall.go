@@ -12,7 +12,7 @@ const (
 	// the map, and is left with a copy of its own only as the map changes.
 	stallTime = 5 * time.Second
 
-	// stallOverhead covers a watch's queue of keys and the value in hand, in bytes.
+	// stallOverhead covers a watch's value in hand, and its queue of keys for a small map, in bytes.
 	stallOverhead = 2 << 20
 
 	// maxStalledBytes bounds the lists and watches of all clients that have waited for longer.
@@ -27,7 +27,8 @@ func (m *Map) AwaitClient(ctx context.Context, wait func(context.Context) error)
 	if err := wait(free); err == nil || free.Err() != context.DeadlineExceeded {
 		return err
 	}
-	size := stallOverhead + m.set.largestState()
+	// A watch can hold a copy of the map, and a queue of half its size.
+	size := stallOverhead + m.set.largestState()*3/2
 	if !m.set.stallMemory.Take(size) {
 		return fault(api.CodeBusy, "this client is behind with the map %s, and such clients fill their part of the agent's memory; begin again, and read faster", m.spec.Name)
 	}

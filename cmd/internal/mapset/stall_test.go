@@ -29,7 +29,7 @@ func TestStalledClientsStayWithinTheBudget(t *testing.T) {
 		t.Fatal(err)
 	}
 	synctest.Test(t, func(t *testing.T) {
-		const clients, fitting = 50, maxStalledBytes / (stallOverhead + 1<<20)
+		const clients, fitting = 50, maxStalledBytes / (stallOverhead + 3<<20/2)
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, clients)
 		frozen := func(ctx context.Context) error {
