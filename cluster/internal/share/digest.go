@@ -25,6 +25,9 @@ const (
 	// nudges is the number of peers that a node shows its digest to when a repair has brought news. Those that lack
 	// the news fetch it and do the same, so it crosses a healed partition in a few steps.
 	nudges = 4
+
+	// maxNudgedLeaves bounds the leaves that then fetch from a member at the same moment. Further ones wait for their rounds.
+	maxNudgedLeaves = 32
 )
 
 // HandleDigests takes the payload of a user message. It does not wait.
@@ -239,16 +242,18 @@ func (sh *Shared) showTo(peer Peer) {
 	sh.sharer.show(peer.address(), []report{sh.reportFor(peer.Instance)}, wire.Regular)
 }
 
-// nudge shows the state to a few writers at once, and to the leaves that get their changes from this node. Those have
-// missed what it has missed, and would otherwise learn of that only in their own slow rounds.
+// nudge shows the state to a few writers at once.
 func (sh *Shared) nudge() {
-	peers := sh.SomeWriters(nudges)
-	for _, leaf := range sh.peers().leavesServedBy(sh.sharer.cluster.Self(sh.name)) {
-		if !slices.Contains(peers, leaf) {
-			peers = append(peers, leaf)
-		}
-	}
-	for _, peer := range peers {
+	for _, peer := range sh.SomeWriters(nudges) {
 		sh.showTo(peer)
+	}
+}
+
+// nudgeLeaves shows the state to the leaves that get their changes from this node. They have missed what it has
+// missed, and would otherwise learn of that only in their own slow rounds.
+func (sh *Shared) nudgeLeaves() {
+	leaves := sh.peers().leavesServedBy(sh.sharer.cluster.Self(sh.name))
+	for _, leaf := range leaves[:min(len(leaves), maxNudgedLeaves)] {
+		sh.showTo(leaf)
 	}
 }

@@ -61,7 +61,7 @@ func (p *spreader) add(sh *Shared, bytes []byte) {
 func (p *spreader) send(sh *Shared, b *batch) {
 	self := p.sharer.self.ID
 	if !sh.hasPeers() {
-		// The node has not joined yet, or is cut off. The peers that it meets have to fetch these changes.
+		// The node has not joined yet, or has lost all peers. Those that it meets have to fetch these changes.
 		sh.ledger.showAtOnce(self)
 	}
 	p.route(b, arc{self, wholeRing})

@@ -114,6 +114,7 @@ func (sh *Shared) repair(r rumour) time.Duration {
 	if after, ok := sh.measure(); ok && after.digest != before.digest {
 		// The repair has brought news, which other peers may lack too.
 		sh.nudge()
+		sh.nudgeLeaves()
 	}
 	return pause
 }
