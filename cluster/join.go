@@ -133,6 +133,10 @@ type SeedStatus struct {
 	Seed  string    // as given
 	Tried time.Time // zero before the first attempt
 	Err   error     // nil if the seed answered or is a live member; ErrSelf if it is this node
+
+	// Dead reports that the seed needs an operator's attention, because a restarted node could not join through it.
+	// A seed whose member left gracefully is not dead while another seed works.
+	Dead bool
 }
 
 // Seeds returns the seeds that the node tries in the background, in the order they were added. They come from

@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -40,7 +41,7 @@ func CheckAdvertise(addr string) error {
 func (j *joiner) seedStatus() []SeedStatus {
 	var out []SeedStatus
 	for _, k := range j.seeds.Entries() {
-		out = append(out, SeedStatus{Seed: k.Text, Tried: k.Tried, Err: k.Err})
+		out = append(out, SeedStatus{Seed: k.Text, Tried: k.Tried, Err: k.Err, Dead: k.Err != nil && !errors.Is(k.Err, ErrSelf)})
 	}
 	return out
 }

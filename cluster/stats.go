@@ -15,6 +15,8 @@ type Stats struct {
 	Left      int // members listed as left
 	Failed    int // members listed as failed
 	Observers int // live observers
+	Missing   int // members that this node expects and cannot reach; see Node.Missing
+	DeadSeeds int // see SeedStatus.Dead
 
 	HealthScore   int // memberlist's: 0 is healthy, more means that this node or its network is slow
 	MetadataBytes int // size of this node's metadata, at most codec.MaxMetadata
@@ -189,6 +191,12 @@ func (n *Node) Stats() Stats {
 	s.Refusal = n.verifier.refusal()
 	n.dialer.addCounts(&s)
 	s.Shared = SharedStats(n.sharing.Figures())
+	s.Missing = len(n.Missing())
+	for _, seed := range n.Seeds() {
+		if seed.Dead {
+			s.DeadSeeds++
+		}
+	}
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	s.MetadataBytes = len(n.table.Get(n.key).Raw)

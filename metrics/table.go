@@ -11,6 +11,8 @@ const excused = statstable.Excused
 var clusterRows = []statstable.Row{
 	{"members", "{status:Alive,Left,Failed}", "Members that this node lists, itself included."},
 	{"observers", "Observers", "Live temporary nodes."},
+	{"members_missing", "Missing", "Members, other than leaves, that this node expects and cannot reach."},
+	{"seeds_dead", "DeadSeeds", "Seeds through which a restarted node could not join. A seed that left gracefully counts only if no other seed works."},
 	{"health_score", "HealthScore", "0 when healthy; higher when this node or its network is slow."},
 	{"metadata_bytes", "MetadataBytes", "Size of this node's gossiped record."},
 	{"records_rejected_total", "Rejected.{reason:Metadata,Name,Address,Protocol,Members,Departed,Unsigned,Proof,Stale,Certificate}", "Member records rejected."},
