@@ -109,7 +109,7 @@ const tagsOf = m => clean(Object.entries(m.tags ?? {}).map(tag => tag.join('='))
 function nodeRow(m) {
   const kind = kindOf(m), version = clean(m.version ?? '–');
   const state = kind === m.result ? words(m.finding) :
-    kind === 'slow' ? `slow: answered in ${millis(m.rtt_ms)}` : isLeaf(m) ? ['leaf at ', homesOf(m)] : `${m.away ? 'away' : m.status} ${ago(m.since)}`;
+    isLeaf(m) ? ['leaf at ', homesOf(m)] : `${m.away ? 'away' : m.status} ${ago(m.since)}`;
   return html('tr', {},
     html('td', {}, mark(kind), ' ', name(m.name)),
     html('td', {class: 'r'}, m.self ? 'this node' : m.rtt_median_ms ? millis(m.rtt_median_ms) : '–'),
