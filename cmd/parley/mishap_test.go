@@ -20,7 +20,7 @@ func TestRevokedAgentSaysSoAndIsNotReady(t *testing.T) {
 	const revoked = "says that this node is revoked"
 	two.says(revoked)
 	two.monitored("GET /readyz", 503, revoked)
-	h.fails(1, []string{"revoked"}, "info", "--ready", "-a", "host2")
+	h.fails(1, []string{revoked}, "info", "--ready", "-a", "host2")
 	two.stop()
 
 	two.process = h.start("", "agent", "--join", lines[0], "--bind", "127.0.0.1:0")

@@ -181,7 +181,7 @@ func (a *Agent) Report(_ context.Context, session string, r api.ListenerReport) 
 }
 
 // Info describes the agent.
-func (a *Agent) Info(context.Context) (api.Info, error) {
+func (a *Agent) Info(ctx context.Context) (api.Info, error) {
 	me, _ := a.Cluster.Member(a.Cluster.Name())
 	m := a.member(me)
 	profile := a.cfg.Cluster.Profile
@@ -201,6 +201,10 @@ func (a *Agent) Info(context.Context) (api.Info, error) {
 	}
 	configured, attached := a.describeHandlers()
 	reach := a.Cluster.Reach()
+	var notReady string
+	if err := a.checkReady(ctx, false); err != nil {
+		notReady = err.Error()
+	}
 	return api.Info{
 		Name: m.Name, Cluster: a.cfg.Cluster.Cluster, Instance: m.Instance, Addr: a.Cluster.Addr(), BindHost: a.Cluster.BindHost(), Services: m.Services,
 		Socket: a.ports.control.Current(), Profile: string(profile), Encrypted: len(a.cfg.Cluster.Key) > 0 || a.cfg.Cluster.Security != nil,
@@ -209,7 +213,7 @@ func (a *Agent) Info(context.Context) (api.Info, error) {
 		Tags:    m.Tags, PID: os.Getpid(), Started: a.started, Version: a.cfg.Version,
 		Limits:    api.Limits{Message: api.MaxMessage, Gossip: broadcast.MaxGossip},
 		Listeners: a.hub.Size(), Topics: a.hub.Topics(), Print: a.cfg.Print.String(), Seeds: a.seeds(),
-		NotReady: !a.hasJoined() || a.stopped.Load() || isShutOut(membership), Handlers: configured, Attached: attached, Ports: a.tunnels.List(), Reload: a.lastReload(),
+		NotReady: notReady != "", NotReadyReason: notReady, Handlers: configured, Attached: attached, Ports: a.tunnels.List(), Reload: a.lastReload(),
 		HTTP: http, Monitor: a.ports.monitor.URL(), DataDir: a.dataDir(), Outbox: a.outboxInfo(), Maps: a.maps.Describe(), Stats: stats,
 	}, nil
 }

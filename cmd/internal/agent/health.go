@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/display"
 )
 
 // liveTime is how long an agent has to answer itself.
@@ -26,8 +28,12 @@ func (a *Agent) CheckLive(ctx context.Context) error {
 	return err
 }
 
-// checkReady returns why the agent should get no work, or nil. Once it has joined, failed peers do not affect that.
-func (a *Agent) checkReady(ctx context.Context) error {
+// checkReady is the readiness test of /readyz and "parley info --ready". It returns why the agent should get no
+// work, or nil. With handlers set, every configured handler must also have started once.
+//
+// The test is local to the node. Once the agent has joined, unreachable peers do not make it unready, and neither
+// does a failing store, because the agent still serves everything else.
+func (a *Agent) checkReady(ctx context.Context, handlers bool) error {
 	if a.stopped.Load() {
 		return errors.New("the agent is stopping")
 	}
@@ -40,10 +46,13 @@ func (a *Agent) checkReady(ctx context.Context) error {
 		return errors.New(why)
 	}
 	if !a.hasJoined() {
+		if r := a.Cluster.Stats().Refusal; r.Node != "" {
+			return fmt.Errorf("the agent is still joining: %s %s; %s", display.Word(r.Node), r.Reason, r.Remedy)
+		}
 		return errors.New(`the agent is still joining, or its seeds reject it; "parley info" shows each seed`)
 	}
 	for _, h := range a.handlers.list() {
-		if !h.State().CameUp {
+		if handlers && !h.State().CameUp {
 			return fmt.Errorf(`the handler for %s has not come up yet; "parley info" says why`, h.Scope())
 		}
 	}

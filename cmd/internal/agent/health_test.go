@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"context"
 	"crypto/x509"
 	"fmt"
 	"net/http/httptest"
@@ -42,7 +43,7 @@ func TestReasonsNotToBeReady(t *testing.T) {
 	var a Agent
 	a.stopped.Store(true)
 	w := httptest.NewRecorder()
-	healthHandler("ready", a.checkReady)(w, httptest.NewRequest("GET", "/", nil))
+	healthHandler("ready", func(ctx context.Context) error { return a.checkReady(ctx, true) })(w, httptest.NewRequest("GET", "/", nil))
 	if w.Code != 503 || w.Body.String() != "not ready: the agent is stopping\n" {
 		t.Errorf("%d %s", w.Code, w.Body)
 	}

@@ -29,7 +29,7 @@ func (a *Agent) monitorRoutes() http.Handler {
 	mux.Handle("/metrics", a.metricsHandler(a.collectors()...))
 	mux.Handle("/metrics/peers", a.metricsHandler(metrics.PeerCollector(a.parts)))
 	mux.Handle(server.PathLive, healthHandler("live", a.CheckLive))
-	mux.Handle(server.PathReady, healthHandler("ready", a.checkReady))
+	mux.Handle(server.PathReady, healthHandler("ready", func(ctx context.Context) error { return a.checkReady(ctx, true) }))
 	mux.Handle("/", a.Page())
 	return mux
 }

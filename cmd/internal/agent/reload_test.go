@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -107,14 +108,34 @@ func TestAgentIsNotReadyBeforeItsHandlers(t *testing.T) {
 	file := &configFile{handlers: []runner.Spec{handlerOf("t", "echo no module >&2; exit 1", true)}}
 	a := file.start(t)
 	testwait.For(t, "two failures", func() bool { return a.handlerStates()[0].Failures >= 2 })
-	if err := a.checkReady(t.Context()); err == nil || !strings.Contains(err.Error(), "has not come up") {
+	if err := a.checkReady(t.Context(), true); err == nil || !strings.Contains(err.Error(), "has not come up") {
 		t.Errorf("got %v", err)
+	}
+	if info, _ := a.Info(t.Context()); info.NotReady {
+		t.Errorf("info --ready waits for handlers without --handlers: %s", info.NotReadyReason)
 	}
 	file.handlers = []runner.Spec{handlerOf("t", "cat", false)}
 	if _, err := a.Reload(t.Context(), api.ReloadOptions{}); err != nil {
 		t.Fatal(err)
 	}
-	testwait.For(t, "the agent is ready", func() bool { return a.checkReady(t.Context()) == nil })
+	testwait.For(t, "the agent is ready", func() bool { return a.checkReady(t.Context(), true) == nil })
+}
+
+func TestInfoAppliesTheTestOfReadyz(t *testing.T) {
+	t.Parallel()
+	a := new(configFile).start(t)
+	testwait.For(t, "a lone agent is ready", func() bool { return a.checkReady(t.Context(), true) == nil })
+	failed := &checkResult{done: make(chan struct{}), err: errors.New("deadlock")}
+	close(failed.done)
+	a.selfCheck.mu.Lock()
+	a.selfCheck.running = failed
+	a.selfCheck.mu.Unlock()
+
+	w := httptest.NewRecorder()
+	a.monitorRoutes().ServeHTTP(w, httptest.NewRequest("GET", "/readyz", nil))
+	if info, _ := a.Info(t.Context()); !info.NotReady || w.Body.String() != "not ready: "+info.NotReadyReason+"\n" {
+		t.Errorf("/readyz answers %q, and info has NotReady %v with the reason %q", w.Body, info.NotReady, info.NotReadyReason)
+	}
 }
 
 func TestStopAfterGraceIsNoFailure(t *testing.T) {

@@ -25,7 +25,7 @@ type Info struct {
 	Limits    Limits            `json:"limits"`
 	Listeners int               `json:"listeners"`           // attached with "listen"
 	Topics    []string          `json:"topics,omitempty"`    // patterns of the listeners, sorted
-	NotReady  bool              `json:"not_ready,omitempty"` // the agent is still joining, is stopping, or is revoked
+	NotReady  bool              `json:"not_ready,omitempty"` // the agent fails the test of /readyz, ignoring its handlers
 	Print     string            `json:"print,omitempty"`     // the value of --print
 	Handlers  []Handler         `json:"handlers,omitempty"`  // of the configuration
 	Attached  []Handler         `json:"attached,omitempty"`  // the other listeners and subscribers that answer
@@ -38,6 +38,9 @@ type Info struct {
 	DataDir   string            `json:"data_dir,omitempty"`
 	Outbox    *OutboxInfo       `json:"outbox,omitempty"` // nil without a data directory
 	Stats     any               `json:"stats"`
+
+	// NotReadyReason explains NotReady. Agents of earlier releases omit it.
+	NotReadyReason string `json:"not_ready_reason,omitempty"`
 
 	// Restricted says that the caller is only a member of the socket's group. It gets no command lines, Seeds or Reload.
 	Restricted bool `json:"restricted,omitempty"`

@@ -78,11 +78,9 @@ func (o *infoOptions) checkReady(ctx context.Context, c *command.Invocation) err
 		switch {
 		case err != nil:
 			return err
-		case info.NotReady && info.Identity != nil && info.Identity.Refusal != nil:
-			r := info.Identity.Refusal
-			return api.NewFault(api.CodeUnreachable, "", sprintf("%s is not ready: %s %s; %s", info.Name, r.Node, r.Reason, r.Remedy), nil)
 		case info.NotReady:
-			return api.NewFault(api.CodeUnreachable, "", info.Name+" is not ready: it is joining or stopping; \"parley info\" shows its seeds", nil)
+			reason := cmp.Or(info.NotReadyReason, `it is joining, stopping or revoked; "parley info" shows the details`)
+			return api.NewFault(api.CodeUnreachable, "", info.Name+" is not ready: "+reason, nil)
 		}
 		if err := checkHandlersUp(info); o.handlers && err != nil {
 			return err
