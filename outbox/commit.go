@@ -335,7 +335,7 @@ func (o *Outbox) refuse(ops []*op, err error, chosen func(*op) bool) []*op {
 func (o *Outbox) finish(ops []*op, err error) {
 	if err != nil {
 		o.count(&o.stats.CommitsFailed, 1)
-		o.log.Error("writing to disk failed", slog.Int("changes", len(ops)), slog.Any("err", err))
+		o.logWriteError(o.log.Error, err, slog.Int("changes", len(ops)))
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()

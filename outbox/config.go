@@ -56,7 +56,8 @@ type Config struct {
 	// Logger receives the log. Default slog.Default().
 	Logger *slog.Logger
 
-	hook *callhook.Hook // nil: calls are not intercepted
+	hook          *callhook.Hook // nil: calls are not intercepted
+	mayBeDisabled bool           // see package degrade
 
 	nodeAttempts, groupAttempts int64 // failures that make a dead letter
 
@@ -89,6 +90,8 @@ type InboxConfig struct {
 
 	// Logger receives the log. Default slog.Default().
 	Logger *slog.Logger
+
+	mayBeDisabled bool // see package degrade
 
 	noSync         bool  // for tests
 	maxStreams     int   // for tests; default maxStreams; also limits receipts

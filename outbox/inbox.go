@@ -203,12 +203,7 @@ func OpenInbox(dir string, m Mailbox, n Named, h Handler, cfg InboxConfig) (*Inb
 		wake:   make(chan struct{}, 1),
 	}
 	b.openLog(cfg.Logger, node, "inbox")
-	b.store, err = openInboxStore(dir, !cfg.noSync)
-	if err != nil {
-		return nil, fmt.Errorf("outbox: open inbox: %w", err)
-	}
-	if err := b.load(node); err != nil {
-		_ = b.store.Close()
+	if err := b.openFile(dir); err != nil {
 		return nil, fmt.Errorf("outbox: open inbox: %w", err)
 	}
 	b.worker.Go(b.work)
@@ -221,6 +216,22 @@ func OpenInbox(dir string, m Mailbox, n Named, h Handler, cfg InboxConfig) (*Inb
 		return nil, fmt.Errorf("outbox: open inbox: %w", err)
 	}
 	return b, nil
+}
+
+// openFile opens and loads the file in dir, or gives b a disabled store if its configuration allows that.
+func (b *Inbox) openFile(dir string) (err error) {
+	if b.store, err = openInboxStore(dir, !b.cfg.noSync); err == nil {
+		if err = b.load(b.name); err == nil {
+			return nil
+		}
+		_ = b.store.Close()
+	}
+	if b.cfg.mayBeDisabled {
+		if b.store = disabledStore(dir, inboxFileName, err, withoutInbox, b.log); b.store != nil {
+			return nil
+		}
+	}
+	return err
 }
 
 // openInboxStore opens the file in dir, or with "" a temporary one.

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
@@ -156,7 +157,14 @@ func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
 		if o.store != nil {
 			_ = o.store.Close()
 		}
-		return nil, fmt.Errorf("outbox: open: %w", err)
+		o.store = nil
+		if cfg.mayBeDisabled {
+			o.store = disabledStore(dir, fileName, err, withoutOutbox, o.log)
+		}
+		if o.store == nil {
+			return nil, fmt.Errorf("outbox: open: %w", err)
+		}
+		o.clock, _ = startClock(nil, time.Now())
 	}
 	o.ctx, o.cancel = context.WithCancelCause(context.Background())
 	o.delivering, o.stopDelivery = context.WithCancel(o.ctx)
@@ -184,11 +192,13 @@ func (o *Outbox) Close() (err error) {
 		o.tasks.Wait()
 		// The commit saves the clock. Without it the next Open goes on from the previous commit.
 		err = o.commitOnce(nil, false)
-		if errors.Is(err, ErrDiskFull) {
-			err = nil
-		}
-		if o.leftovers > 0 || o.pending == 0 && o.oversized() {
+		if isDisabled(err) {
+			o.logWriteError(o.log.Error, err)
+		} else if o.leftovers > 0 || o.pending == 0 && o.oversized() {
 			o.tidyInClose()
+		}
+		if isDisabled(err) || errors.Is(err, ErrDiskFull) {
+			err = nil
 		}
 		err = errors.Join(err, o.store.Close())
 	})

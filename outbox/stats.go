@@ -32,6 +32,12 @@ type Stats struct {
 	Delayed              uint64 // messages that wait for their time, apart from Pending
 	Results, ResultBytes uint64 // ended jobs that are kept, with a result or without, and their share of Config.MaxResultBytes
 	ResultsDropped       uint64 // results dropped for newer ones, before Config.KeepResults was over
+
+	// Disabled is why the Outbox rejects all calls, including the path of its file, and Remedy is what the operator
+	// should do. Both are empty unless the file is unusable, or was replaced or truncated while it was open.
+	Disabled, Remedy string
+
+	WriteError string // of the latest write; empty if it succeeded, or if Disabled is set
 }
 
 // ledger has the counters and the logs of an Outbox or Inbox.
@@ -64,6 +70,7 @@ func (l *ledger[S]) counted() S {
 // Stats returns a snapshot.
 func (o *Outbox) Stats() Stats {
 	s := o.counted()
+	s.Disabled, s.Remedy, s.WriteError = o.store.Condition()
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	s.Pending, s.PendingBytes = o.pending, uint64(o.used)
@@ -94,11 +101,18 @@ type InboxStats struct {
 	Busy, Malformed        uint64 // batches rejected
 	Commits, CommitsFailed uint64 // transactions
 	Damaged                uint64 // damaged items found on disk
+
+	// Disabled is why the Inbox rejects all calls, including the path of its file, and Remedy is what the operator
+	// should do. Both are empty unless the file is unusable, or was replaced or truncated while it was open.
+	Disabled, Remedy string
+
+	WriteError string // of the latest write; empty if it succeeded, or if Disabled is set
 }
 
 // Stats returns a snapshot.
 func (b *Inbox) Stats() InboxStats {
 	s := b.counted()
+	s.Disabled, s.Remedy, s.WriteError = b.store.Condition()
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	s.Waiting, s.Streams = b.waiting, b.streams

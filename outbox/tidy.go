@@ -146,7 +146,7 @@ func (o *Outbox) tidyStep(step func(*change) (changed bool)) (changed bool, err 
 		return false, nil
 	}
 	if err != nil && !errors.Is(err, ErrDiskFull) {
-		o.quiet.Error("writing to disk failed", slog.Any("err", err))
+		o.logWriteError(o.quiet.Error, err)
 	}
 	return err == nil, err
 }

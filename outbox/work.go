@@ -207,7 +207,7 @@ func (b *Inbox) commit(l *layer) error {
 	b.count(&b.stats.Commits, 1)
 	if err != nil {
 		b.count(&b.stats.CommitsFailed, 1)
-		b.quiet.Error("writing to disk failed", slog.Any("err", err))
+		b.logWriteError(b.quiet.Error, err)
 	}
 	return err
 }

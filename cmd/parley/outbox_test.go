@@ -281,23 +281,11 @@ func TestDataDirectories(t *testing.T) {
 	one.dies()
 	refused(1, []string{"node with another name: node1", "--name"}, "node2", h.dataDir("node1"))
 
-	inbox := filepath.Join(h.dataDir("node1"), "inbox", "inbox.db")
-	if err := os.WriteFile(inbox, []byte(strings.Repeat("damaged ", 10_000)), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	refused(1, []string{"its inbox at " + inbox, "damaged", "handled again"}, "node1", h.dataDir("node1"))
-	if err := os.Remove(inbox); err != nil {
-		t.Fatal(err)
-	}
 	outbox := filepath.Join(h.dataDir("node1"), "outbox", "outbox.db")
 	whole, err := os.ReadFile(outbox)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(outbox, []byte(strings.Repeat("damaged ", 10_000)), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	refused(1, []string{"its outbox at " + outbox, "damaged", "not delivered"}, "node1", h.dataDir("node1"))
 
 	// One record that is not what was written: the rest goes on.
 	damaged := []byte(strings.ReplaceAll(string(whole), "kept", "kxpt"))

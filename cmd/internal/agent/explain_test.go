@@ -11,13 +11,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -134,14 +132,6 @@ func TestJoinFaults(t *testing.T) {
 		if got.Code != c.code || !strings.Contains(got.Message, c.word) || !strings.HasPrefix(got.Message, "join via 10.0.0.9:7946 failed: ") {
 			t.Errorf("%v: %s %q", c.err, got.Code, got.Message)
 		}
-	}
-}
-
-func TestUnreadableOutboxNamesTheCure(t *testing.T) {
-	err := &outbox.StoreError{Path: "data/outbox.db", Err: &os.PathError{Op: "read", Path: "data/outbox.db", Err: syscall.EIO}}
-	f := boxStartFault("", parley.PartOutbox, err)
-	if f.Code != api.CodeStorage || !strings.Contains(f.Error(), "data/outbox.db") || !strings.Contains(f.Error(), "ddrescue") {
-		t.Errorf("%s: %v", f.Code, f)
 	}
 }
 

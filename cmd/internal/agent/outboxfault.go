@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"syscall"
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -65,11 +64,15 @@ func explainBox(ctx context.Context, id string, err error) (code api.Code, why s
 		reused  *outbox.KeyError
 		damaged *outbox.DamagedError
 		store   *outbox.StoreError
+
+		disabled interface{ Remedy() string }
 	)
 	code, why, next = api.CodeInternal, err.Error(), api.Advise("the agent's log may tell more")
 	switch {
 	case errors.Is(err, outbox.ErrNotFound):
 		code, why, next = api.CodeNoMessage, "there is no such message", api.Advise("%s lists the messages; it may have been delivered", api.Command("outbox ls"))
+	case errors.As(err, &store) && errors.As(err, &disabled):
+		code, why, next = api.CodeStorage, "the outbox is disabled: "+store.Error(), api.Advise("%s", disabled.Remedy())
 	case errors.As(err, &name):
 		code, why, next = api.CodeUsage, name.Error(), api.Advise("see %s", api.Command("send --help"))
 	case errors.Is(err, outbox.ErrReservedTopic):
@@ -111,12 +114,10 @@ func where(err error) string {
 	return ""
 }
 
-// boxStartFault explains why the agent could not start with what is in its data directory.
+// boxStartFault explains why the agent could not start with its data directory. An existing file that is unusable
+// does not get here: it only disables its store.
 func boxStartFault(what string, part parley.Part, box error) *api.Fault {
-	var (
-		damaged *outbox.DamagedError
-		store   *outbox.StoreError
-	)
+	var store *outbox.StoreError
 	code, why, next := api.CodeStorage, box.Error(), "look at the directory of --data-dir"
 	switch {
 	case errors.Is(box, outbox.ErrInUse):
@@ -125,15 +126,6 @@ func boxStartFault(what string, part parley.Part, box error) *api.Fault {
 		code, why, next = api.CodeUsage, box.Error(), "start it with that --name, or give it another --data-dir"
 	case errors.Is(box, outbox.ErrDiskFull):
 		code, why, next = api.CodeDiskFull, "there is no room for its "+string(part)+where(box), "make room there"
-	case errors.Is(box, syscall.EIO):
-		why = "the disk cannot read or write its " + string(part) + where(box)
-		next = "check the disk; if the error stays, replace the file by a copy of its readable parts (ddrescue)"
-	case errors.As(box, &damaged):
-		why = fmt.Sprintf("its %s%s cannot be used: %s", part, where(box), damaged.Error())
-		next = "put back a copy of the file, or move it away: then messages that wait in it are not delivered"
-		if part == parley.PartInbox {
-			next = "put back a copy of the file, or move it away: then messages that were handled but not acknowledged are handled again"
-		}
 	case errors.As(box, &store):
 		code, why = api.CodeUsage, fmt.Sprintf("its %s could not be opened: %v", part, store)
 	}

@@ -119,7 +119,7 @@ func (a *Agent) stop() {
 	a.hub.Drain()
 	a.err = errors.Join(a.Cluster.Err(), a.shutDownNode(ctx, grace), a.lostAtListeners(), a.awaitReaders(ctx, grace))
 	a.hub.Close()
-	_ = a.parts.Close() // waits until the data directory is free, which Shutdown does only within ctx
+	a.err = errors.Join(a.err, a.awaitClose(ctx))
 	a.logBacklog()
 	close(a.left)
 	if a.gateway != nil {
@@ -134,6 +134,23 @@ func (a *Agent) stop() {
 	}
 	a.handlers.close()
 	a.printer.close()
+}
+
+// awaitClose waits until the data directory is free, which Shutdown does only within ctx. It gives up after
+// countingOvertime, so that a store which hangs cannot keep the process from exiting.
+func (a *Agent) awaitClose(ctx context.Context) error {
+	closed := make(chan struct{})
+	go func() { // exits with the process if the store hangs
+		defer close(closed)
+		_ = a.parts.Close() // Shutdown has reported its error
+	}()
+	deadline, _ := ctx.Deadline()
+	select {
+	case <-closed:
+		return nil
+	case <-time.After(max(time.Until(deadline)+countingOvertime, time.Second)):
+		return errors.New("its files did not close in time; check the disk of its data directory")
+	}
 }
 
 // describeStop returns the error of a stop as one line, so that the agent's last line has all counts.

@@ -172,6 +172,7 @@ func OpenTemporary(parent, name string, wrap Wrap) (*Store, error) {
 		_ = os.RemoveAll(dir)
 		return nil, err
 	}
+	s.WhileIdle(func() { s.temporary, s.opened = true, nil })
 	// Where an open file can be removed, that is done now, so that a killed process leaves nothing behind.
 	if os.RemoveAll(dir) != nil {
 		s.removeDir = dir

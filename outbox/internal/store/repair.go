@@ -26,19 +26,21 @@ func (s *Store) reopen(stale *bbolt.DB) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if err := s.verifyFileLocked(); err != nil { // the copy must not replace a file that an operator has put there
+		return s.error(err)
+	}
 	// Where an open file can be replaced, that comes first: no other process can then lock the old one.
 	if s.copied && os.Rename(s.path+newSuffix, s.path) == nil {
 		s.copied = false
+		s.unwatchLocked()
 	}
-	if s.db != nil {
-		_ = guarded(s.db.Close)
-		s.db = nil
-	}
+	_ = s.closeDBLocked()
 	if s.copied {
 		if err := os.Rename(s.path+newSuffix, s.path); err != nil {
 			return s.error(err)
 		}
 		s.copied = false
+		s.unwatchLocked()
 	}
 	if s.sync {
 		if err := durable.SyncDir(filepath.Dir(s.path)); err != nil {
@@ -46,8 +48,16 @@ func (s *Store) reopen(stale *bbolt.DB) error {
 		}
 	}
 	db, err := openFile(s.path, s.sync)
+	if err != nil {
+		return s.error(err)
+	}
 	s.db = db
-	return s.error(err)
+	s.txid.Store(0) // a commit that lost the mapping may or may not be in the file
+	if err := s.watchLocked(db); err != nil {
+		_ = s.closeDBLocked()
+		return s.error(err)
+	}
+	return nil
 }
 
 // MakeDurable moves the contents to a new file if the last commit's final sync failed.
@@ -59,6 +69,12 @@ func (s *Store) reopen(stale *bbolt.DB) error {
 func (s *Store) MakeDurable() error {
 	if s.unsynced == nil {
 		return nil
+	}
+	s.mu.RLock()
+	err := s.verifyFileLocked()
+	s.mu.RUnlock()
+	if err != nil {
+		return s.error(err)
 	}
 	if err := copyTo(s.path+newSuffix, s.unsynced); err != nil {
 		return s.error(fmt.Errorf("a sync failed, and writes need a new copy of the file: %w", err))

@@ -24,11 +24,16 @@ func Salvage(dir, name string, cause error, wrap Wrap) (kept string, count int, 
 		_ = os.Remove(fresh)
 		return "", 0, file.error(cmp.Or(err, cause))
 	}
-	kept = file.path + ".damaged-" + time.Now().UTC().Format("20060102T150405.000")
+	kept = DamagedName(file.path)
 	if err := keep(file.path, kept); err != nil {
 		return "", 0, file.error(err)
 	}
 	return kept, count, file.error(os.Rename(fresh, file.path))
+}
+
+// DamagedName returns the path under which a damaged file is kept.
+func DamagedName(path string) string {
+	return path + ".damaged-" + time.Now().UTC().Format("20060102T150405.000")
 }
 
 // keep gives a file a second name, or makes a copy where it can have none.

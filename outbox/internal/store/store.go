@@ -20,7 +20,9 @@ type Store struct {
 	path      string
 	sync      bool
 	wrap      Wrap
+	temporary bool   // the file may have no name
 	removeDir string // that Close removes; "": none
+	condition
 
 	// db changes under both locks. mu is write-locked only once that is certain, because a
 	// waiting writer would block a reader that holds it already.
@@ -54,12 +56,12 @@ func (s *Store) lockAndBegin(writable bool) (tx *bbolt.Tx, err error) {
 	for reopened := false; ; reopened = true {
 		s.mu.RLock()
 		db := s.db
-		err = bolterrors.ErrInvalidMapping
-		if db != nil {
-			err = guarded(func() (err error) {
-				tx, err = db.Begin(writable)
-				return err
-			})
+		switch err = s.verifyFileLocked(); {
+		case err != nil:
+		case db == nil:
+			err = bolterrors.ErrInvalidMapping
+		default:
+			tx, err = s.beginLocked(writable)
 		}
 		if err == nil {
 			return tx, nil
@@ -79,6 +81,7 @@ func (s *Store) lockAndBegin(writable bool) (tx *bbolt.Tx, err error) {
 // it wraps ErrUncertain: readers see the change, but it may not be on disk.
 func (s *Store) Update(fn func(*bbolt.Tx) error) (committed bool, err error) {
 	if err := s.MakeDurable(); err != nil {
+		s.noteWrite(err)
 		return false, err
 	}
 	committed, err = s.write(fn)
@@ -91,13 +94,24 @@ func (s *Store) Update(fn func(*bbolt.Tx) error) (committed bool, err error) {
 func (s *Store) write(fn func(*bbolt.Tx) error) (committed bool, err error) {
 	tx, err := s.lockAndBegin(true)
 	if err != nil {
+		s.noteWrite(err)
 		return false, err
 	}
 	defer s.mu.RUnlock()
-	id := tx.ID()
+	id, triedCommit := tx.ID(), false
+	defer func() {
+		if committed {
+			s.txid.Store(int64(id))
+			_ = s.verifyFileLocked() // records the new size; the next transaction reports an error
+		}
+		if triedCommit || isDamage(err) { // any other error is a decision of fn
+			s.noteWrite(err)
+		}
+	}()
 	err = guarded(func() error {
 		defer tx.Rollback()
 		Must(fn(tx))
+		triedCommit = true
 		return s.commit(tx)
 	})
 	if err == nil {
@@ -105,7 +119,7 @@ func (s *Store) write(fn func(*bbolt.Tx) error) (committed bool, err error) {
 	}
 	// Did the commit get as far as its meta page?
 	_ = guarded(func() error {
-		tx, err := s.db.Begin(false)
+		tx, err := s.beginLocked(false)
 		if err != nil {
 			return err
 		}
@@ -125,18 +139,17 @@ func (s *Store) write(fn func(*bbolt.Tx) error) (committed bool, err error) {
 // Close makes the file durable and closes it.
 func (s *Store) Close() error {
 	err := s.MakeDurable()
-	if s.unsynced != nil {
+	if s.unsynced != nil && !s.locksLost.Load() {
 		_ = guarded(s.unsynced.Rollback)
-		s.unsynced = nil
 	}
+	s.unsynced = nil
 	s.reopening.Lock()
 	defer s.reopening.Unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.db != nil {
-		err = errors.Join(err, guarded(s.db.Close))
-	}
-	s.db, s.closed = nil, true
+	err = errors.Join(err, s.closeDBLocked())
+	s.closed = true
+	s.unwatchLocked()
 	if s.removeDir != "" {
 		err = errors.Join(err, os.RemoveAll(s.removeDir))
 	}

@@ -1,0 +1,147 @@
+package outbox
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// fileChanges are what another program may do to an open file. older is an earlier copy of that file.
+var fileChanges = map[string]func(path string, older []byte) error{
+	"removed":   func(path string, _ []byte) error { return os.Remove(path) },
+	"truncated": func(path string, _ []byte) error { return os.Truncate(path, 0) },
+	"replaced": func(path string, older []byte) error {
+		return errors.Join(os.Remove(path), os.WriteFile(path, older, 0o600))
+	},
+	"overwritten": func(path string, older []byte) error { return overwrite(path, older) },
+	"overwritten, truncated or lost": func(path string, older []byte) error { // bbolt panics in Begin
+		return overwrite(path, make([]byte, len(older)))
+	},
+}
+
+func overwrite(path string, content []byte) error {
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(content)
+	return errors.Join(err, f.Close())
+}
+
+func contentOf(t testing.TB, path string) []byte {
+	t.Helper()
+	content, err := os.ReadFile(path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		t.Fatal(err)
+	}
+	return content
+}
+
+func TestOutboxNoticesChangedFile(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("an open file cannot be changed")
+	}
+	for how, change := range fileChanges {
+		t.Run(how, func(t *testing.T) {
+			t.Parallel()
+			o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true})
+			path := o.store.Path()
+			older := contentOf(t, path)
+			put(t, o, "node2", "1")
+			if err := change(path, older); err != nil {
+				t.Fatal(err)
+			}
+			changed := contentOf(t, path)
+			if s := o.Stats(); s.Disabled == "" && !strings.HasPrefix(how, "overwritten") {
+				t.Error("an idle outbox does not notice it")
+			}
+			for range 2 {
+				if _, err := o.Put(t.Context(), "node2", "topic", nil, Options{}); !isDisabled(err) || errors.Is(err, ErrUncertain) {
+					t.Fatalf("put: %v", err)
+				}
+			}
+			if _, err := o.Job(ID{"node2", 1}); !isDisabled(err) {
+				t.Errorf("job: %v", err)
+			}
+			if s := o.Stats(); !strings.Contains(s.Disabled, path+": it was "+how) || s.Remedy == "" || s.WriteError != "" {
+				t.Errorf("%+v", s)
+			}
+			if err := o.Close(); err != nil || string(contentOf(t, path)) != string(changed) {
+				t.Errorf("Close has failed or written to the file: %v", err)
+			}
+		})
+	}
+}
+
+// A disabled inbox runs no handler, and its senders keep their messages without using up attempts.
+func TestSendersWaitForDisabledInbox(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("an open file cannot be changed")
+	}
+	for _, how := range []string{"at the start", "replaced", "truncated"} {
+		t.Run(how, func(t *testing.T) {
+			t.Parallel()
+			w, dir := newNetwork(), t.TempDir()
+			path, receiver := filepath.Join(dir, inboxFileName), w.node("node2")
+			if how == "at the start" {
+				if err := os.WriteFile(path, nil, 0o600); err != nil {
+					t.Fatal(err)
+				}
+			}
+			b, err := OpenInbox(dir, receiver, receiver, HandlerFunc(journal), InboxConfig{Logger: silent, mayBeDisabled: true})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer b.Close()
+			if change := fileChanges[how]; change != nil {
+				if err := change(path, contentOf(t, path)); err != nil {
+					t.Fatal(err)
+				}
+			}
+			receiver.appear()
+			o := w.node("node1").open(t, t.TempDir(), Config{noSync: true, MaxAttempts: 1})
+			put(t, o, "node2", "1")
+			testwait.For(t, "the sender knows the cause", func() bool { return strings.Contains(o.Receivers()[0].Problem, inboxFileName) })
+			if s := b.Stats(); s.Disabled == "" || s.Remedy == "" || s.Handled > 0 {
+				t.Errorf("%+v", s)
+			}
+			if err := errors.Join(b.Close(), os.Remove(path)); err != nil {
+				t.Fatal(err)
+			}
+			b = receiver.inbox(t, dir, journal)
+			flush(t, o)
+			wantEffects(t, b, "1")
+		})
+	}
+}
+
+func TestWriteErrorLastsUntilAWriteSucceeds(t *testing.T) {
+	t.Parallel()
+	o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true})
+	BeforeCommit(o, func() error { return syscall.EIO })
+	if _, err := o.Put(t.Context(), "node2", "topic", nil, Options{}); err == nil || !strings.Contains(o.Stats().WriteError, syscall.EIO.Error()) {
+		t.Errorf("%v; %+v", err, o.Stats())
+	}
+	BeforeCommit(o, func() error { return nil })
+	put(t, o, "node2", "1")
+	if s := o.Stats(); s.WriteError != "" || s.Disabled != "" {
+		t.Errorf("%+v", s)
+	}
+}
+
+func TestRemedyFitsTheCause(t *testing.T) {
+	for cause, want := range map[error]string{
+		syscall.EIO: "ddrescue", ErrDiskFull: "free some disk space", fs.ErrPermission: "writable", brokenStructure("x"): "from a backup",
+	} {
+		if got := remedyFor("/data/outbox.db", &StoreError{Err: cause}, withoutOutbox); !strings.Contains(got, want) {
+			t.Errorf("%v: %s", cause, got)
+		}
+	}
+}

@@ -1,0 +1,173 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+
+	"go.etcd.io/bbolt"
+)
+
+// DisabledError is the error of every transaction of a Store whose file is unusable.
+type DisabledError struct {
+	Reason string
+	Advice string // what the operator should do
+}
+
+func (e *DisabledError) Error() string { return e.Reason }
+
+// Remedy returns e.Advice, for callers that cannot import this package.
+func (e *DisabledError) Remedy() string { return e.Advice }
+
+// changedFile returns the error for a file that another program has changed.
+func changedFile(how string) *DisabledError {
+	return &DisabledError{
+		Reason: "it was " + how + " while it was in use",
+		Advice: "restart the node, and always stop it before you restore or move its files",
+	}
+}
+
+// Disabled returns a Store that never touches the file at path, and fails every transaction with cause.
+func Disabled(path string, cause *DisabledError, wrap Wrap) *Store {
+	s := &Store{path: path, wrap: wrap}
+	s.disabled.Store(cause)
+	return s
+}
+
+// condition tracks whether the file of a Store is still the one that the Store opened and wrote.
+type condition struct {
+	// These two change only while Store.mu is write-locked.
+	absolute string      // the path, which must survive a change of the working directory
+	opened   fs.FileInfo // nil: the file has no name to verify
+
+	size atomic.Int64 // the file has at least this many bytes
+	txid atomic.Int64 // of the latest commit; 0: none since the file was opened
+
+	disabled   atomic.Pointer[DisabledError] // permanent
+	locksLost  atomic.Bool                   // bbolt has panicked while it held its locks, so any further call would block
+	writeError atomic.Pointer[error]         // of the latest write
+}
+
+// watchLocked records the file that db has open. s.mu is write-locked.
+func (s *Store) watchLocked(db *bbolt.DB) (err error) {
+	if s.temporary {
+		return nil
+	}
+	if s.absolute, err = filepath.Abs(s.path); err != nil {
+		return err
+	}
+	if s.opened, err = fileOf(db).Stat(); err != nil {
+		return err
+	}
+	s.size.Store(s.opened.Size())
+	return nil
+}
+
+// unwatchLocked is called when the Store replaces its own file. s.mu is write-locked.
+func (s *Store) unwatchLocked() {
+	s.opened = nil
+	s.txid.Store(0)
+}
+
+func fileOf(db *bbolt.DB) *os.File { return db.Logger().(*rollbackGuard).file }
+
+// verifyFileLocked returns a *DisabledError if the file is unusable. s.mu is held.
+//
+// Writes to a file that has lost its name would vanish at the next start, and bbolt crashes on a truncated one.
+// A file that is moved back is usable again.
+func (s *Store) verifyFileLocked() error {
+	if cause := s.disabled.Load(); cause != nil {
+		return cause
+	}
+	if s.opened == nil {
+		return nil
+	}
+	least := s.size.Load() // before Stat, because a concurrent commit may grow the file
+	now, err := os.Stat(s.absolute)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return changedFile("removed")
+	case err != nil: // the open descriptor may still work
+		return nil
+	case !os.SameFile(s.opened, now):
+		return changedFile("replaced")
+	case now.Size() < least:
+		return s.disable(changedFile("truncated"))
+	}
+	s.size.CompareAndSwap(least, now.Size())
+	return nil
+}
+
+// disable disables the Store permanently, and returns the first cause.
+func (s *Store) disable(cause *DisabledError) error {
+	s.disabled.CompareAndSwap(nil, cause)
+	return s.disabled.Load()
+}
+
+// beginLocked starts a transaction, and verifies that the file has not been overwritten in place. s.mu is read-locked.
+func (s *Store) beginLocked(writable bool) (tx *bbolt.Tx, err error) {
+	if cause := s.disabled.Load(); cause != nil {
+		return nil, cause
+	}
+	latest := s.txid.Load()
+	err = guarded(func() (err error) {
+		tx, err = s.db.Begin(writable)
+		return err
+	})
+	if isDamage(err) { // Begin reads only the meta pages
+		s.locksLost.Store(true)
+		return nil, s.disable(changedFile("overwritten, truncated or lost by the disk"))
+	}
+	if err != nil {
+		return nil, err
+	}
+	// A reader may already see a commit that the writer has not recorded yet.
+	if id := int64(tx.ID()); latest > 0 && (id < latest || writable && id != latest+1) {
+		_ = guarded(tx.Rollback)
+		return nil, s.disable(changedFile("overwritten"))
+	}
+	return tx, nil
+}
+
+// closeDBLocked closes the database. s.mu is write-locked.
+func (s *Store) closeDBLocked() error {
+	db := s.db
+	s.db = nil
+	switch {
+	case db == nil:
+		return nil
+	case s.locksLost.Load(): // the mapping stays until the process exits
+		unlock(fileOf(db))
+		return fileOf(db).Close()
+	}
+	return guarded(db.Close)
+}
+
+// Condition reports why the Store is disabled and what to do about it, or else the error of the latest write.
+// All results are empty for a Store that works. Condition does not wait for transactions.
+func (s *Store) Condition() (disabled, remedy, writeError string) {
+	cause := s.disabled.Load()
+	if s.mu.TryRLock() {
+		cause, _ = errors.AsType[*DisabledError](s.verifyFileLocked())
+		s.mu.RUnlock()
+	}
+	if cause != nil {
+		return fmt.Sprint(s.error(cause)), cause.Advice, ""
+	}
+	if err := s.writeError.Load(); err != nil {
+		return "", "", (*err).Error()
+	}
+	return "", "", ""
+}
+
+// noteWrite records the result of a write.
+func (s *Store) noteWrite(err error) {
+	if err == nil {
+		s.writeError.Store(nil)
+	} else if !errors.As(err, new(*DisabledError)) && !errors.Is(err, ErrClosed) {
+		s.writeError.Store(new(err))
+	}
+}
