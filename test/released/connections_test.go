@@ -49,11 +49,11 @@ func TestDialOfAReleasedNode(t *testing.T) {
 	})
 }
 
-// A dial that fails directly tries relays. Today's node asks no released one, and refuses those that ask it.
+// A dial that fails directly tries relays. Today's node asks no node before 0.4, and refuses those that ask it.
 func TestReleasesDoNotRelayForEachOther(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseSince(t, v02, func(t *testing.T, r release) {
+	eachReleaseBetween(t, v02, v04, func(t *testing.T, r release) {
 		m, current := newMachine(t, "shop"), harness.Build(t)
 		m.Start(current, "ca", "init").End(0)
 		m.Start(current, "ca", "issue", "old", "today", "gone").End(0)

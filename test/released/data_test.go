@@ -62,8 +62,8 @@ func (r release) contents(t *testing.T) (c contents) {
 	return c
 }
 
-func (r release) unpack(t *testing.T, dir string) {
-	archive, err := gzip.NewReader(bytes.NewReader(r.file(t, "data.tar.gz")))
+func (r release) unpack(t *testing.T, name, dir string) {
+	archive, err := gzip.NewReader(bytes.NewReader(r.file(t, name)))
 	check(t, err)
 	untar(t, dir, archive)
 }
@@ -81,7 +81,7 @@ func TestStoredFiles(t *testing.T) {
 	eachRelease(t, func(t *testing.T, r release) {
 		c, program := r.contents(t), harness.Build(t)
 		m := newMachine(t, c.Cluster)
-		r.unpack(t, m.Dir)
+		r.unpack(t, "data.tar.gz", m.Dir)
 		skipBeforeValidity(t, m)
 
 		one := startAgent(m, program, "node1")
@@ -133,7 +133,7 @@ func simulated(t *testing.T, test func(t *testing.T, c contents, start func(name
 	eachRelease(t, func(t *testing.T, r release) {
 		synctest.Test(t, func(t *testing.T) {
 			dir := t.TempDir()
-			r.unpack(t, dir)
+			r.unpack(t, "data.tar.gz", dir)
 			nodes := parleytest.New(t)
 			test(t, r.contents(t), func(name string, h outbox.Handler) *parley.Node {
 				return nodes.Start(parley.Config{Name: name, DataDir: filepath.Join(dir, name+".data"), InboxHandler: h})

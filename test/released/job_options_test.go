@@ -7,11 +7,11 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// A released agent ignores unknown options at its control socket, and would run a delayed job at once.
+// An agent before 0.4 ignores unknown options at its control socket, and would run a delayed job at once.
 func TestReleasedAgentStoresNoJob(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachRelease(t, func(t *testing.T, r release) {
+	eachReleaseBefore(t, v04, func(t *testing.T, r release) {
 		m := harness.NewMachine(t)
 		m.Program = r.build(t)
 		m.Agent("old", "--data-dir", "data")
@@ -39,7 +39,7 @@ func TestReleasedAgentStoresNoJob(t *testing.T) {
 func TestResultOfAReleasedListener(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachRelease(t, func(t *testing.T, r release) {
+	eachReleaseBefore(t, v04, func(t *testing.T, r release) {
 		m := harness.NewMachine(t)
 		m.Agent("new", "--data-dir", "data")
 		m.Start(r.build(t), "listen", "--topic", "t", "--exec", "cat")
@@ -54,11 +54,11 @@ func TestResultOfAReleasedListener(t *testing.T) {
 	})
 }
 
-// A released agent would reject an answer with a delay, and count a failure.
+// An agent of 0.3 would reject an answer with a delay, and count a failure.
 func TestDelayOfAListenerAtAReleasedAgent(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseSince(t, v03, func(t *testing.T, r release) {
+	eachReleaseBetween(t, v03, v04, func(t *testing.T, r release) {
 		m := harness.NewMachine(t)
 		m.Program = r.build(t)
 		m.Agent("old", "--data-dir", "data")

@@ -9,6 +9,7 @@
 //	metrics.txt    the series of its metrics; see [metricNames] (since 0.3)
 //	data.tar.gz    the authority, identities and data directories that it wrote
 //	contents.json  what data.tar.gz holds; see [contents]
+//	invited.tar.gz a cluster that it created with invitations; see invited_test.go (since 0.4)
 //
 // The release wrote these files, so newer code must not regenerate them. Their keys protect nothing.
 //
@@ -51,12 +52,15 @@ const (
 	v01 version = iota + 1
 	v02         // topics, groups and headers
 	v03         // leaves, connections, URLs of any scheme, published revocations and the clients
+	v04         // invitations, job results and delays, map options, and relays for all connections
+	unreleased
 )
 
 var releases = []release{
 	{commit: "f0592bb", version: v01, command: "./cmd/node"},
 	{commit: "c7b2abf", version: v02, command: "./cmd/parley"},
 	{commit: "c6aab5e", version: v03, command: "./cmd/parley"},
+	{commit: "9bf022d", version: v04, command: "./cmd/parley"},
 }
 
 const root = "../.."
@@ -74,6 +78,11 @@ func eachReleaseSince(t *testing.T, v version, test func(*testing.T, release)) {
 // eachReleaseBefore is eachRelease for the releases that lack what v has added.
 func eachReleaseBefore(t *testing.T, v version, test func(*testing.T, release)) {
 	eachOf(t, slices.DeleteFunc(slices.Clone(releases), func(r release) bool { return r.version >= v }), test)
+}
+
+// eachReleaseBetween is eachRelease for the releases that have what since has added, and lack what before has.
+func eachReleaseBetween(t *testing.T, since, before version, test func(*testing.T, release)) {
+	eachOf(t, slices.DeleteFunc(slices.Clone(releases), func(r release) bool { return r.version < since || r.version >= before }), test)
 }
 
 func eachOf(t *testing.T, some []release, test func(*testing.T, release)) {

@@ -15,11 +15,11 @@ import (
 )
 
 // besideFlags runs test with a seed, and a way to start the release's examples/flags. That program sets a key for each
-// line of its input, and prints all changes.
-func besideFlags(t *testing.T, test func(t *testing.T, seed *parley.Node, startOld func() *harness.Process)) {
+// line of its input, and prints all changes. Releases from the version before on are left out.
+func besideFlags(t *testing.T, before version, test func(t *testing.T, seed *parley.Node, startOld func() *harness.Process)) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseSince(t, v03, func(t *testing.T, r release) {
+	eachReleaseBetween(t, v03, before, func(t *testing.T, r release) {
 		program := harness.BuildIn(t, r.source(t), "./examples/flags", "-buildvcs=false")
 		seed := embed(t, "seed")
 		test(t, seed, func() *harness.Process {
@@ -40,7 +40,7 @@ func embed(t *testing.T, name string, seeds ...string) *parley.Node {
 }
 
 func TestMapBesideAReleasedNode(t *testing.T) {
-	besideFlags(t, func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
+	besideFlags(t, unreleased, func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
 		flags, err := parley.ShareMap[string](seed, "flags")
 		check(t, err)
 		check(t, flags.SetDefault("colour", "grey"))
@@ -66,7 +66,7 @@ func TestMapBesideAReleasedNode(t *testing.T) {
 }
 
 func TestMapIsHandedToAReleasedNode(t *testing.T) {
-	besideFlags(t, func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
+	besideFlags(t, unreleased, func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
 		old, job := startOld(), embed(t, "job")
 		flags, err := parley.ShareMap[string](job, "flags")
 		check(t, err)
@@ -86,7 +86,7 @@ func addrOf(t *testing.T, node *parley.Node, name string) string {
 }
 
 func TestOptionsAreRefusedWhereAReleasedNodeHoldsTheMap(t *testing.T) {
-	besideFlags(t, func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
+	besideFlags(t, v04, func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
 		startOld()
 		for _, options := range []parley.MapOptions{{Owned: true}, {MaxAge: time.Hour}} {
 			flags, err := parley.ShareMapWith[string](seed, "flags", options)

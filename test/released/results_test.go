@@ -24,7 +24,7 @@ func releasedAgent(m *harness.Machine, program, name string, flags ...string) *h
 func TestJobsBesideAReleasedNode(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachRelease(t, func(t *testing.T, r release) {
+	eachReleaseBefore(t, v04, func(t *testing.T, r release) {
 		m, program := harness.NewMachine(t), r.build(t)
 		today := m.Agent("today", "--data-dir", "today", "--tag", "is=today")
 		old := releasedAgent(m, program, "old", "--data-dir", "old", "--tag", "is=old", "--join", today.Addr)
@@ -52,11 +52,11 @@ func TestJobsBesideAReleasedNode(t *testing.T) {
 	})
 }
 
-// A released agent delivers no job of format 3, and loses none. docs/upgrades.md describes this.
+// An agent before 0.4 delivers no job of format 3, and loses none. docs/upgrades.md describes this.
 func TestJobsThroughARollbackToAReleasedAgent(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachRelease(t, func(t *testing.T, r release) {
+	eachReleaseBefore(t, v04, func(t *testing.T, r release) {
 		m := harness.NewMachine(t)
 		leave := func(a *harness.Agent) {
 			a.Parley("leave").End(0)

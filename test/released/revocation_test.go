@@ -61,7 +61,7 @@ func TestStoredRevocationHolds(t *testing.T) {
 	t.Parallel()
 	eachReleaseSince(t, v03, func(t *testing.T, r release) {
 		m := newMachine(t, r.contents(t).Cluster)
-		r.unpack(t, m.Dir)
+		r.unpack(t, "data.tar.gz", m.Dir)
 		skipBeforeValidity(t, m)
 		one := startAgent(m, harness.Build(t), "node1")
 		ping := func(name string) *harness.Process {
