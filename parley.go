@@ -174,7 +174,9 @@ func (n *Node) openOutbox() (err error) {
 }
 
 func (n *Node) openStatus() (err error) {
-	n.Status, err = status.Start(status.Parts{Cluster: n.Cluster, Mail: n.Mail, Broadcast: n.Broadcast, Outbox: n.Outbox, Limits: n.Limits, DataDir: n.cfg.Cluster.DataDir})
+	n.Status, err = status.Start(status.Parts{
+		Cluster: n.Cluster, Mail: n.Mail, Broadcast: n.Broadcast, Outbox: n.Outbox, Inbox: n.Inbox, Limits: n.Limits, DataDir: n.cfg.Cluster.DataDir,
+	})
 	return err
 }
 

@@ -1,5 +1,6 @@
 // Package status lets a node report on itself: its version, limits, traffic and handlers, the
-// peers and messages that it rejects, and the ports of other members that it can reach.
+// members that it lists and misses, the peers and messages that it rejects,
+// and the ports of other members that it can reach.
 // "parley doctor", "parley top" and the agent's page compare these reports.
 //
 // Every node of package parley has a [Reporter] and answers the status query, a request on

@@ -8,6 +8,9 @@ type Map struct {
 	Owned    bool   `json:"owned,omitempty"`
 	Aged     bool   `json:"aged,omitempty"`     // it has a maximum age
 	Conflict string `json:"conflict,omitempty"` // why it cannot catch up with a node that has other options
+
+	// WriteError is why the latest changes are not on disk. A report has it in its Stores.
+	WriteError string `json:"-"`
 }
 
 // SetMaps sets the function that lists the node's maps. It may be called concurrently.
@@ -20,16 +23,20 @@ func (r *Reporter) SetMaps(list func() []Map) {
 	r.listMaps = list
 }
 
-// maps returns as many as a report takes, those with a conflict first.
-func (r *Reporter) maps() []Map {
+func (r *Reporter) allMaps() []Map {
 	r.mu.Lock()
 	list := r.listMaps
 	r.mu.Unlock()
 	if list == nil {
 		return nil
 	}
+	return list()
+}
+
+// maps returns as many as a report takes, those with a conflict first.
+func (r *Reporter) maps() []Map {
 	var conflicting, others []Map
-	for _, m := range list() {
+	for _, m := range r.allMaps() {
 		if m.Conflict == "" {
 			others = append(others, m)
 			continue

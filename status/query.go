@@ -94,12 +94,17 @@ func (r *Reporter) answer(ctx context.Context, from string, body []byte) ([]byte
 	return encodeWithin(min(maxReport, r.parts.Mail.MaxReserved()), report)
 }
 
-// encodeWithin leaves out handlers, those without trouble first, until the report fits.
+// encodeWithin leaves out handlers, those without trouble first, until the report fits. If that is not enough, it
+// leaves out the membership.
 func encodeWithin(limit int, report *Report) ([]byte, error) {
 	for {
 		b, err := json.Marshal(report)
-		if len(b) <= limit || len(report.Handlers) == 0 {
+		if len(b) <= limit {
 			return b, err
+		}
+		if len(report.Handlers) == 0 {
+			report.Membership = Membership{}
+			return json.Marshal(report)
 		}
 		keep := len(report.Handlers) / 2
 		report.MoreHandlers += len(report.Handlers) - keep

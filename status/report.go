@@ -18,7 +18,7 @@ type Report struct {
 
 	Limits     []Limit     `json:"limits,omitempty"`     // all bounds
 	Links      []Link      `json:"links,omitempty"`      // to all members, or a sample in a large cluster
-	Seeds      []Seed      `json:"seeds,omitempty"`      // whose last attempt failed
+	Seeds      []Seed      `json:"seeds,omitempty"`      // the dead ones; see [cluster.SeedStatus.Dead]
 	Rejections []Rejection `json:"rejections,omitempty"` // within Recent
 	Unheard    []Unheard   `json:"unheard,omitempty"`    // within Recent
 	Waiting    []Waiting   `json:"waiting,omitempty"`    // the longest queues of the outbox
@@ -33,6 +33,9 @@ type Report struct {
 	Reach        *Reach    `json:"reach,omitempty"`
 	Exposed      []Exposed `json:"exposed,omitempty"` // those that the asking node may dial
 	Maps         []Map     `json:"maps,omitempty"`    // of an agent
+
+	Membership Membership `json:"membership,omitzero"` // zero from earlier releases
+	Stores     []Store    `json:"stores,omitempty"`    // those with a fault; none from earlier releases
 
 	Expires   time.Time `json:"expires,omitzero"`    // the end of the certificate, if the node has one
 	ValidFrom time.Time `json:"valid_from,omitzero"` // its beginning; zero from earlier releases
@@ -164,11 +167,15 @@ func parseReport(b []byte) (*Report, error) {
 	if err := json.Unmarshal(b, r); err != nil {
 		return nil, fmt.Errorf("the report is malformed: %w", err)
 	}
-	if n := max(len(r.Limits), len(r.Links), len(r.Seeds), len(r.Rejections), len(r.Unheard), len(r.Waiting), len(r.Warnings), len(r.Forbidden), len(r.Handlers), len(r.Exposed), len(r.Maps)); n > maxList {
+	if n := max(len(r.Limits), len(r.Links), len(r.Seeds), len(r.Rejections), len(r.Unheard), len(r.Waiting), len(r.Warnings), len(r.Forbidden), len(r.Handlers), len(r.Exposed), len(r.Maps),
+		len(r.Membership.Alive), len(r.Membership.Left), len(r.Membership.Missing), len(r.Stores)); n > maxList {
 		return nil, fmt.Errorf("the report has a list of %d entries, the limit is %d", n, maxList)
 	}
 	for i, h := range r.Handlers {
 		r.Handlers[i].Topics, r.Handlers[i].Groups = first(maxScope, h.Topics), first(maxScope, h.Groups)
+	}
+	for i, s := range r.Stores {
+		r.Stores[i].DamagedFiles = first(maxDamagedFiles, s.DamagedFiles)
 	}
 	if t := r.Trust; t != nil {
 		t.Issuers, t.Contested = first(maxList, t.Issuers), first(maxList, t.Contested)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -26,6 +27,7 @@ type Parts struct {
 	Mail      *unicast.Messenger     // required
 	Broadcast *broadcast.Broadcaster // required
 	Outbox    *outbox.Outbox         // may be nil
+	Inbox     *outbox.Inbox          // may be nil
 	DataDir   string                 // may be empty
 	Limits    func() []Limit         // may be nil
 }
@@ -38,6 +40,7 @@ type Reporter struct {
 	cancel  context.CancelFunc
 	wg      sync.WaitGroup
 	probing chan struct{} // slots of roundTrip
+	salvage outbox.Stats  // the damage that is in the file which the outbox set aside at its start
 
 	longestLink atomic.Int64 // the longest round trip in the latest check of links
 
@@ -61,7 +64,10 @@ type Reporter struct {
 
 // Start starts a Reporter. Package parley does so for each node. It fails if the mailbox already has one.
 func Start(parts Parts) (*Reporter, error) {
-	r := &Reporter{parts: parts, probing: make(chan struct{}, maxProbing)}
+	r := &Reporter{parts: parts, probing: make(chan struct{}, maxProbing), salvage: salvageOf(parts.Outbox)}
+	if dir, err := filepath.Abs(parts.DataDir); err == nil && parts.DataDir != "" { // reports name files in it
+		r.parts.DataDir = dir
+	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	s := r.sample()
 	r.steps, r.latest = []sample{s}, [2]sample{s, s}
@@ -107,7 +113,7 @@ func (r *Reporter) report(ctx context.Context, q Query, hidden func(topic string
 	out.Rates, out.Files, out.Unheard = r.rates(), files(), r.recentUnheard()
 	out.Seeds, out.Rejections, out.Waiting = r.seeds(), r.rejections(), r.waiting()
 	out.Forbidden, out.Reload, out.Disk = r.recentForbidden(), r.reload(), r.Disk()
-	out.Maps = r.maps()
+	out.Maps, out.Membership, out.Stores = r.maps(), r.membership(), r.faultyStores()
 	handlers := r.Handlers()
 	for _, h := range first(maxHandlers, handlers) {
 		out.Handlers = append(out.Handlers, h.forReport(hidden))
@@ -153,7 +159,7 @@ var version = sync.OnceValue(func() string {
 
 func (r *Reporter) seeds() (all []Seed) {
 	for _, s := range r.parts.Cluster.Seeds() {
-		if s.Err == nil || errors.Is(s.Err, cluster.ErrSelf) {
+		if !s.Dead {
 			continue
 		}
 		seed := Seed{Addr: s.Seed, Error: fmt.Sprintf("%.300s", s.Err)}

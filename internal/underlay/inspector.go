@@ -17,6 +17,12 @@ type Inspector interface {
 
 	// Away returns the names of the leaves that are listed as failed while their certificates are in order.
 	Away() map[string]bool
+
+	// Forgotten reports whether a departed member was removed from the node's list, and has not returned.
+	Forgotten(name string) bool
+
+	// MapWriteError returns the error of the latest attempt to store m, which must be a *cluster.Map.
+	MapWriteError(m any) error
 }
 
 // InspectorOf returns the Inspector of a cluster's router. It panics for any other.

@@ -14,6 +14,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -52,7 +53,8 @@ type File struct {
 	damage    error     // of a file that has yet to be set aside
 	compactAt time.Time // not earlier, after a failure
 	ended     bool      // Run has returned, and the path may be another File's
-	err       error     // of the last save
+
+	err atomic.Pointer[error] // of the last save; readable while a slow disk blocks mu
 }
 
 // Path returns the path of a map's file. Names that differ only in case or in slashes get different files.
@@ -147,9 +149,11 @@ func (f *File) Save() error {
 	var warnings []warning
 	f.mu.Lock()
 	if !f.ended {
-		warnings, f.err = f.saveLocked()
+		var err error
+		warnings, err = f.saveLocked()
+		f.err.Store(&err)
 	}
-	err := f.err
+	err := f.Err()
 	f.mu.Unlock()
 
 	for _, w := range warnings {
@@ -157,6 +161,14 @@ func (f *File) Save() error {
 	}
 	if err != nil {
 		return fmt.Errorf("%w; give %s room, and make it writable", err, filepath.Dir(f.path))
+	}
+	return nil
+}
+
+// Err returns the error of the latest save, or nil. It does not wait for a save in progress.
+func (f *File) Err() error {
+	if err := f.err.Load(); err != nil {
+		return *err
 	}
 	return nil
 }

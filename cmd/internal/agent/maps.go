@@ -16,7 +16,7 @@ func (a *Agent) Maps() *mapset.Set { return a.maps }
 
 func (a *Agent) reportedMaps() (all []status.Map) {
 	for _, m := range a.maps.Describe() {
-		reported := status.Map{Name: m.Name, Owned: m.Owned, Aged: m.MaxAge != ""}
+		reported := status.Map{Name: m.Name, Owned: m.Owned, Aged: m.MaxAge != "", WriteError: m.WriteError}
 		if m.Sync == api.SyncConflict {
 			reported.Conflict = m.Warning
 		}

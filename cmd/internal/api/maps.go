@@ -29,6 +29,8 @@ type MapInfo struct {
 	MaxAge string `json:"max_age,omitempty"` // a duration
 	Keys   int    `json:"keys"`
 	MapState
+
+	WriteError string `json:"-"` // why the latest changes are not on disk; for status reports
 }
 
 // MapEntry is the present state of a key, or the mark after the first pass of a watch.

@@ -105,6 +105,19 @@ func nodeRows(n nodeInfo) (rows [][]cell) {
 	if n.Disk.Size > 0 {
 		add("disk", colourIf(n.Disk.NearlyFull(), red), "%d of %d MiB free", n.Disk.Free>>20, n.Disk.Size>>20)
 	}
+	for _, s := range n.Stores {
+		if s.Disabled != "" {
+			add(s.Name, red, "disabled: %s; %s", s.Disabled, s.Remedy)
+		} else if s.WriteError != "" {
+			add(s.Name, red, "writes fail: %s", s.WriteError)
+		}
+		if s.HasDamage() {
+			add(s.Name, yellow, `damaged; "parley doctor" has the details`)
+		}
+	}
+	for _, m := range n.Membership.Missing {
+		add("missing", red, "%s at %s, for %s", m.Name, m.Addr, ago(m.Since))
+	}
 	for _, u := range n.Unheard {
 		add("no listener", yellow, "for %s: %s, the last from %s", u.Topic, counted(int(u.Messages), "attempt"), u.From)
 	}

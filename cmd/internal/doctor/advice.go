@@ -3,6 +3,9 @@ package doctor
 // publishAnew signs the charter as it is, with a new gossip key, and publishes it.
 const publishAnew = "parley ca revoke"
 
+// adviceForNewAddress is for members that the retries of their last known address cannot find.
+const adviceForNewAddress = "If a node runs at a new address, connect to it with `parley join HOST:PORT`."
+
 // newIdentity returns the command that gives a node an identity of this cluster.
 func (e *evidence) newIdentity(node string) string {
 	if hasCharter(e) {

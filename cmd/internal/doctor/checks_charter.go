@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -113,10 +114,24 @@ func missingIssuers(e *evidence) []Finding {
 		Why: "No invitation works, and no certificate is renewed. Messages pass until the certificates end.",
 		Do:  "Start " + names(issuers) + ", or appoint a server that stays up:", Command: "parley ca issuer NAME",
 	}
-	if len(issuers) == 0 {
+	unreached := slices.DeleteFunc(slices.Clone(issuers), e.isStopped)
+	switch {
+	case len(issuers) == 0:
 		f.Nodes, f.Peers, f.Do = renewing, nil, "Appoint a server that stays up:"
+	case slices.ContainsFunc(unreached, func(issuer string) bool { return e.explained[issuer] }) && e.isAlone():
+		return nil // the node is cut off, which another finding reports
+	case len(unreached) > 0:
+		f.Title = "No issuer is reachable"
+		f.Why = names(unreached) + " may be stopped, or running out of reach. Until an issuer is reachable, these nodes cannot renew their certificates."
+		f.Do = "Start a stopped issuer, or connect to a running one with `parley join HOST:PORT`. If the issuers are gone for good, appoint another server:"
 	}
 	return []Finding{f}
+}
+
+// isStopped reports whether a node is known not to be running: it has left, or its host refuses connections.
+func (e *evidence) isStopped(name string) bool {
+	n := e.byName[name]
+	return n != nil && (n.Status == cluster.Left || n.down() && n.gossipPort() == status.Refused)
 }
 
 // differingPolicies is a note, since a node may be meant to have a policy of its own.

@@ -247,6 +247,8 @@ func deadLetters(e *evidence) (found []Finding) {
 // fullDisk is the free space below which writes to an outbox or inbox fail, or are about to.
 const fullDisk = 1 << 20
 
+func (n *node) hasFullDisk() bool { return n.Disk.NearlyFull() && n.Disk.Free < fullDisk }
+
 func hasDisks(e *evidence) bool {
 	return slices.ContainsFunc(e.nodes, func(n *node) bool { return n.Report != nil && n.Disk.Size > 0 })
 }
@@ -261,7 +263,7 @@ func fullDisks(e *evidence) (found []Finding) {
 			Why: fmt.Sprintf("The volume of its data directory has %d of %d MiB free. When it is full, the node stores no messages and records none as handled.", n.Disk.Free>>20, n.Disk.Size>>20),
 			Do:  "Make room or enlarge the volume; no restart is needed. To find the directory, on " + name(n.Name) + ":", Command: command("parley info --agent %s", n.Name),
 		}
-		if n.Disk.Free < fullDisk {
+		if n.hasFullDisk() {
 			f.Result, f.Title = Fail, "The disk of "+name(n.Name)+" is full"
 		}
 		found = append(found, f)

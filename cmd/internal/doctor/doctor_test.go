@@ -181,6 +181,9 @@ var faults = []struct {
 		s.cut(4)
 	}, `FAIL node_failed node4 and node5 are cut off .* rack=1`},
 	{"partition, from inside", 3, func(s *site) { s.up(3); s.cut(3) }, `FAIL node_failed node3 is cut off from node1 and node2 `},
+	{"split", 0, func(s *site) { strangers(s); time.Sleep(convergeTime) },
+		`FAIL split The cluster is split: node2 is disconnected from node3 .* parley join --agent node2 127.1.0.3:7946`},
+	{"failed before the examining node joined", 4, failedBeforeJoin, `FAIL node_missing node3 is missing .* node1 and node2 expect node3.* --forget --name node3`},
 	{"another key", 2, otherKey, `FAIL gossip_key A node at 127.1.0.3 has another gossip key . node1 `},
 	{"another key, from inside", 3, otherKey, `FAIL gossip_key node3 and its seed 127.1.0.1:7946 have different`},
 	{"another key, with identities", 0, func(s *site) {
@@ -234,7 +237,7 @@ var faults = []struct {
 	{"charter without its key", 4, chartered(func(t *status.Trust) { t.LacksGossipKey = true }), `WARN charter node3 lacks the gossip key`},
 	{"forked charter", 4, chartered(func(t *status.Trust) { t.Forked = true }), `WARN charter Two copies`},
 	{"contested name", 4, chartered(func(t *status.Trust) { t.Contested = []string{"node9"} }), `FAIL charter .* node9 was used twice .* parley ca invite node9`},
-	{"no issuer", 4, chartered(func(t *status.Trust) { t.Issuers = []string{"node9"} }), `WARN issuer No issuer is alive .* Start node9.* parley ca issuer`},
+	{"no issuer", 4, chartered(func(t *status.Trust) { t.Issuers = []string{"node9"} }), `WARN issuer No issuer is reachable . node9 may be stopped.* parley ca issuer`},
 	{"overdue renewal", 4, chartered(func(t *status.Trust) {
 		t.Overdue, t.RenewalError = true, "node1: timeout"
 	}), `WARN certificate_expiry The renewal of node3 is overdue .* node1: timeout`},
@@ -319,6 +322,17 @@ var faults = []struct {
 	{"port without a program", 0, altered(func(r *status.Report) { r.Exposed = []status.Exposed{{Name: "web"}, {Name: "ssh", Down: "refused"}} }), `FAIL port_down .* port ssh of node3 .* refused`},
 	{"policy", 0, forbiddenSend, `WARN policy The policy of node2 rejects the kind send from node1 on payroll .* node:node1 send payroll`},
 	{"disk", 0, altered(func(r *status.Report) { r.Disk = status.Disk{Free: 50 << 20, Size: 1 << 30} }), `WARN disk .* node3 is nearly full .* 50 of 1024 MiB`},
+	{"disabled outbox", 2, removedOutbox, `FAIL store_failing The outbox of node1 is disabled .* removed .* On node1, restart the node`},
+	{"failing writes", 0, altered(func(r *status.Report) { r.Stores = []status.Store{{Name: "inbox", WriteError: "input/output error"}} }),
+		`FAIL store_failing Writes to the inbox of node3 are failing .* input/output error`},
+	{"damaged map", 2, func(s *site) {
+		dir := s.TempDir()
+		s.check(os.Mkdir(dir+"/maps", 0o700))
+		s.check(os.WriteFile(dir+"/maps/flags.plain.damaged-1", nil, 0o600))
+		s.up(2, storesIn(dir))
+	}, `WARN store_damaged The map storage of node1 was damaged .*/maps/flags.plain.damaged-1.* mv `},
+	{"damaged records", 0, altered(func(r *status.Report) { r.Stores = []status.Store{{Name: "outbox", Damaged: 1, Vanished: 2}} }),
+		`WARN store_damaged The outbox of node3 has lost 2 messages .* restart`},
 	{"descriptors", 0, altered(func(r *status.Report) { r.Files = status.Files{Open: 900, Max: 1024} }), `FAIL file_descriptors node3 .* 900 of 1024`},
 	{"versions", 0, altered(func(r *status.Report) { r.Version = "v9.0.0" }), `WARN versions node3 runs another version .* node3 runs v9.0.0`},
 	{"earlier release", 0, func(s *site) { s.up(5); s.check(s.nodes[3].Mail.Reserve("$status", nil)) }, `WARN versions .* node3 runs an earlier release`},

@@ -20,7 +20,9 @@ type evidence struct {
 	nodes  []*node // sorted by name
 	events []status.Event
 
-	whyHomeless error // of the examining node
+	// Of the examining node.
+	whyHomeless error
+	forgotten   map[string]bool // members that others miss, and that the operator has removed here
 
 	// Set by index.
 	byName map[string]*node
@@ -30,6 +32,7 @@ type evidence struct {
 	// explained has the nodes whose silence a check has found the cause of. Later checks
 	// leave out the symptoms, so that one fault is one finding.
 	explained map[string]bool
+	missingAt map[string]bool // the addresses of the members that were reported as missing
 }
 
 // node is a member with its report, which is nil if there is none.
@@ -83,6 +86,7 @@ func (e *evidence) reporters(yield func(*node) bool) {
 
 func (e *evidence) index() {
 	e.byName, e.byAddr, e.explained = make(map[string]*node), make(map[string][]*node), make(map[string]bool)
+	e.missingAt = make(map[string]bool)
 	observer := true
 	for _, n := range e.nodes {
 		e.byName[n.Name], observer = n, observer && !n.self

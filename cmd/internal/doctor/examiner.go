@@ -160,6 +160,12 @@ func (x *Examiner) collect(ctx context.Context, q Query) *evidence {
 		e.nodes = append(e.nodes, n)
 	}
 	x.mu.Unlock()
+	e.forgotten = make(map[string]bool)
+	for n := range e.reporters {
+		for _, m := range n.Membership.Missing {
+			e.forgotten[m.Name] = underlay.InspectorOf(router).Forgotten(m.Name)
+		}
+	}
 	return e
 }
 

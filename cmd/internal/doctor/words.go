@@ -12,6 +12,9 @@ import (
 // text bounds text of another node and removes the backquotes that mark names.
 func text(s string) string { return strings.ReplaceAll(fmt.Sprintf("%.300s", s), "`", "'") }
 
+// longText is text for instructions, which are useless when cut short.
+func longText(s string) string { return strings.ReplaceAll(fmt.Sprintf("%.1000s", s), "`", "'") }
+
 // name marks a name, address or topic in a sentence.
 func name(s string) string { return "`" + text(s) + "`" }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // AwaitSync waits until the copy has caught up or has found nobody, and fails if ctx ends first.
@@ -68,5 +69,9 @@ func (m *Map) stateNow() api.MapState {
 }
 
 func (m *Map) describe() api.MapInfo {
-	return api.MapInfo{Name: m.spec.Name, Owned: m.spec.Owned, MaxAge: m.spec.age(), Keys: m.shared.Len(), MapState: m.stateNow()}
+	info := api.MapInfo{Name: m.spec.Name, Owned: m.spec.Owned, MaxAge: m.spec.age(), Keys: m.shared.Len(), MapState: m.stateNow()}
+	if err := underlay.InspectorOf(m.set.node.Router()).MapWriteError(m.shared); err != nil {
+		info.WriteError = err.Error()
+	}
+	return info
 }

@@ -1,0 +1,170 @@
+package doctor
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/status"
+)
+
+// convergeTime is how long member lists may differ after a node has joined.
+const convergeTime = 15 * time.Second
+
+// lists reports whether n's report shows that n lists other as alive.
+func (n *node) lists(other *node) bool {
+	return slices.Contains(n.Membership.Alive, other.Name) ||
+		slices.ContainsFunc(other.seen, func(l link) bool { return l.from == n && l.Failed.IsZero() })
+}
+
+// omits reports whether n's report proves that n does not list other as alive. The report of an earlier release
+// proves nothing, and a truncated one only covers the range of names that it includes.
+func (n *node) omits(other *node) bool {
+	alive := n.Membership.Alive
+	if len(alive) == 0 {
+		return false
+	}
+	if n.Membership.Truncated {
+		from, to := alive[0], alive[len(alive)-1]
+		covered := from < other.Name && other.Name < to
+		if to < from { // the range wraps around
+			covered = from < other.Name || other.Name < to
+		}
+		if !covered {
+			return false
+		}
+	}
+	return !slices.Contains(alive, other.Name)
+}
+
+// areSplit reports whether two reporting members do not list each other, and no other check explains why.
+func (e *evidence) areSplit(a, b *node) bool {
+	if split := a.omits(b) && !b.lists(a) || b.omits(a) && !a.lists(b); !split {
+		return false
+	}
+	isBlocked := func(l link) bool { return (l.from == a || l.from == b) && (l.Gossip.Closed() || l.unproven()) }
+	if slices.ContainsFunc(a.seen, isBlocked) || slices.ContainsFunc(b.seen, isBlocked) {
+		return false
+	}
+	// Nodes that share a peer learn of each other by gossip, which needs time. And the live page may still hold
+	// a report from before the later node joined.
+	joined := slices.MaxFunc([]time.Time{a.Since, b.Since}, time.Time.Compare)
+	if slices.ContainsFunc(a.Membership.Alive, func(peer string) bool { return slices.Contains(b.Membership.Alive, peer) }) ||
+		len(a.Membership.Alive) == 0 || len(b.Membership.Alive) == 0 {
+		joined = joined.Add(convergeTime)
+	}
+	return !e.local(a, a.Begun).Before(joined) && !e.local(b, b.Begun).Before(joined)
+}
+
+// splitClusters finds members that answer the examining node but do not list each other.
+func splitClusters(e *evidence) (found []Finding) {
+	var members []*node
+	for n := range e.reporters {
+		if !n.Leaf && !n.reportsLeaf() && !e.explained[n.Name] {
+			members = append(members, n)
+		}
+	}
+	// Each finding is about the smallest remaining group, so two groups make one finding.
+	slices.SortStableFunc(members, func(a, b *node) int { return cmp.Compare(len(a.Membership.Alive), len(b.Membership.Alive)) })
+	for len(members) > 0 {
+		n := members[0]
+		others := slices.DeleteFunc(slices.Clone(members[1:]), func(m *node) bool { return !e.areSplit(n, m) })
+		if len(others) == 0 {
+			members = members[1:]
+			continue
+		}
+		group := e.sideOf(n, others[0])
+		members = slices.DeleteFunc(members, func(m *node) bool { return group[m.Name] })
+		f := Finding{Result: Fail, Nodes: slices.Sorted(maps.Keys(group)), Peers: namesOf(others)}
+		f.Title = "The cluster is split: " + subject(f.Nodes, "is", "are") + " disconnected from " + names(f.Peers)
+		f.Why = "These nodes are all running, but the two sides do not list each other as alive, so messages between them fail."
+		f.Do = "Connect the two sides. If the command fails, its error explains why. On " + name(n.Name) + ":"
+		f.Command = command("parley join --agent %s %s", n.Name, others[0].Addr)
+		found = append(found, f)
+	}
+	return found
+}
+
+// sideOf returns n and the members that it lists, directly or indirectly, except those that are connected to other.
+func (e *evidence) sideOf(n, other *node) map[string]bool {
+	side := map[string]bool{n.Name: true}
+	for queue := []*node{n}; len(queue) > 0; queue = queue[1:] {
+		for _, listed := range queue[0].Membership.Alive {
+			if m := e.byName[listed]; m != nil && m.Report != nil && !side[listed] && m != other && !m.lists(other) && !other.lists(m) {
+				side[listed], queue = true, append(queue, m)
+			}
+		}
+	}
+	return side
+}
+
+// absence describes the members that reporting nodes expect and cannot reach.
+type absence struct {
+	members    []status.Missing // sorted by name
+	expectedBy []string
+	since      time.Time
+}
+
+// absent returns the missing members that no other check covers. The examining node does not list them, typically
+// because nodes only remember them from before a restart.
+func (e *evidence) absent() (a absence) {
+	left := make(map[string]bool) // a node may have been down when one of these left
+	for n := range e.reporters {
+		for _, member := range n.Membership.Left {
+			left[member] = true
+		}
+	}
+	members := make(map[string]status.Missing)
+	for n := range e.reporters {
+		if n.reportsLeaf() || e.explained[n.Name] { // a leaf sleeps through changes, and its homes report for it
+			continue
+		}
+		for _, m := range n.Membership.Missing {
+			isExplained := e.explained[m.Name] || e.explained[m.Addr] || e.explained[hostOf(m.Addr)]
+			if e.byName[m.Name] != nil || left[m.Name] || e.forgotten[m.Name] || isExplained {
+				continue
+			}
+			if members[m.Name].Error == "" {
+				members[m.Name] = m
+			}
+			a.expectedBy, a.since = append(a.expectedBy, n.Name), earlier(a.since, e.local(n, m.Since))
+		}
+	}
+	a.members = slices.SortedFunc(maps.Values(members), func(a, b status.Missing) int { return cmp.Compare(a.Name, b.Name) })
+	return a
+}
+
+// isAlone reports whether the examining node is the only live node in its own list.
+func (e *evidence) isAlone() bool {
+	return !slices.ContainsFunc(e.nodes, func(n *node) bool { return n.alive() && !n.self })
+}
+
+// missingMembers finds the members that some nodes expect, or that the examining node reaches none of them.
+func missingMembers(e *evidence) []Finding {
+	a := e.absent()
+	if len(a.members) == 0 {
+		return nil
+	}
+	var missing, addrs []string
+	for _, m := range a.members {
+		missing, addrs = append(missing, m.Name), append(addrs, m.Addr)
+		e.explained[m.Name], e.missingAt[m.Addr] = true, true
+	}
+	f := Finding{
+		Result: Fail, Nodes: missing, Peers: a.expectedBy, Since: a.since,
+		Title: subject(missing, "is", "are") + " missing from the cluster",
+		Why: subject(a.expectedBy, "expects", "expect") + " " + names(missing) + " at " + names(addrs) + ". " +
+			"A missing node is stopped, or is running as part of a separate cluster.",
+		Do: "Start the node or repair the network, and the cluster reunites automatically. " + adviceForNewAddress +
+			" If a node is gone for good, run this on " + names(a.expectedBy) + ":",
+		Command: command("parley members --forget --name %s", missing[0]),
+	}
+	if i := slices.IndexFunc(a.members, func(m status.Missing) bool { return m.Error != "" }); i >= 0 {
+		f.Why += " The last attempt to reach " + name(a.members[i].Name) + " failed: " + text(a.members[i].Error) + "."
+	}
+	if e.isAlone() {
+		f.Title, f.Nodes, f.Peers = name(e.self)+" reaches none of its known peers", f.Peers, f.Nodes
+	}
+	return []Finding{f}
+}

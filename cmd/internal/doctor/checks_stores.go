@@ -1,0 +1,102 @@
+package doctor
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/status"
+)
+
+// storeEffects describes the consequences of a fault, by the name of the store.
+var storeEffects = map[string]struct{ failing, damaged string }{
+	"outbox": {
+		failing: "The node cannot store new messages or record deliveries.",
+		damaged: "Messages or results may be lost, and only their senders can recreate them. `parley outbox ls --dead` lists the damaged messages that are still known.",
+	},
+	"inbox": {
+		failing: "Stored messages for this node wait at their senders.",
+		damaged: "Messages that were already handled may be handled again.",
+	},
+	"maps": {
+		failing: "Changes to maps are only in memory, and are lost if all nodes that hold them stop.",
+		damaged: "The map now has only the keys that other nodes had; set any missing keys again.",
+	},
+	"epoch": {damaged: "No messages were lost, but the disk may be failing."},
+}
+
+func describeStore(n *node, s status.Store) string {
+	if s.Name == "maps" || s.Name == "epoch" {
+		return strings.TrimSuffix(s.Name, "s") + " storage of " + name(n.Name)
+	}
+	return text(s.Name) + " of " + name(n.Name)
+}
+
+// failingStores finds the stores that are disabled or cannot be written.
+func failingStores(e *evidence) (found []Finding) {
+	for n := range e.reporters {
+		for _, s := range n.Stores {
+			f := Finding{Result: Fail, Nodes: []string{n.Name}}
+			effect := storeEffects[s.Name].failing
+			switch {
+			case s.Disabled != "":
+				f.Title = "The " + describeStore(n, s) + " is disabled"
+				f.Why = "The cause: " + text(s.Disabled) + ". " + effect + " The rest of the node keeps running."
+				f.Do = "On " + name(n.Name) + ", " + longText(s.Remedy) + ". Then check the result:"
+			case s.WriteError != "" && !n.hasFullDisk():
+				f.Title = "Writes to the " + describeStore(n, s) + " are failing"
+				f.Why = "The last error: " + text(s.WriteError) + ". " + effect
+				f.Do = "On " + name(n.Name) + ", check the disk, its quota, and the permissions of the data directory. " +
+					"No restart is needed: the finding clears with the next successful write. Then check the result:"
+			default:
+				continue
+			}
+			f.Command = command("parley doctor %s", n.Name)
+			found = append(found, f)
+		}
+	}
+	return found
+}
+
+// damagedStores finds the stores that have lost data to damage.
+func damagedStores(e *evidence) (found []Finding) {
+	for n := range e.reporters {
+		for _, s := range n.Stores {
+			if s.HasDamage() {
+				found = append(found, describeDamage(n, s))
+			}
+		}
+	}
+	return found
+}
+
+func describeDamage(n *node, s status.Store) Finding {
+	f := Finding{Result: Warn, Nodes: []string{n.Name}, Title: "The " + describeStore(n, s) + " was damaged"}
+	if s.Vanished > 0 {
+		f.Title = "The " + describeStore(n, s) + " has lost " + display.Count(int(min(s.Vanished, 1<<30)), "message") + " to damage"
+	}
+	if len(s.DamagedFiles) == 0 {
+		f.Why = fmt.Sprintf("The node has found %s since it started; its log has the details. %s",
+			display.Count(int(min(s.Damaged, 1<<30)), "damaged item"), storeEffects[s.Name].damaged)
+		f.Do = "Check the disk, and recreate what was lost. Then restart the agent to clear this finding. With systemd, on " + name(n.Name) + ":"
+		f.Command = "systemctl restart parley"
+		return f
+	}
+	var arguments []string
+	for _, path := range s.DamagedFiles {
+		arguments = append(arguments, pathArgument(path))
+	}
+	f.Why = "Set aside as " + text(strings.Join(s.DamagedFiles, ", ")) + ". " + storeEffects[s.Name].damaged
+	f.Do = "Check the disk, and recreate what was lost. Then clear this finding by moving the damaged files out of the data directory. On " + name(n.Name) + ":"
+	f.Command = "mv " + strings.Join(arguments, " ") + " ARCHIVE-DIRECTORY"
+	return f
+}
+
+// pathArgument returns the path of a damaged file if a shell reads it as a plain word, and otherwise a placeholder.
+func pathArgument(path string) string {
+	const placeholder = "DAMAGED-FILE"
+	if !strings.HasPrefix(path, "/") || !strings.Contains(path, ".damaged-") || display.Argument("_"+path, "") == "" {
+		return placeholder
+	}
+	return path
+}

@@ -1,0 +1,142 @@
+package doctor
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/status"
+)
+
+// hides makes the reports of node i omit some members.
+func (s *site) hides(i int, members ...string) {
+	s.alter(i, func(r *status.Report) {
+		r.Membership.Alive = slices.DeleteFunc(r.Membership.Alive, func(m string) bool { return slices.Contains(members, m) })
+		r.Links = slices.DeleteFunc(r.Links, func(l status.Link) bool { return slices.Contains(members, l.Peer) })
+	})
+}
+
+func strangers(s *site) {
+	s.up(3)
+	s.hides(2, "node3")
+	s.hides(3, "node2")
+}
+
+// failedBeforeJoin starts node4 after node3 has failed, so node4 never lists node3.
+func failedBeforeJoin(s *site) {
+	s.up(3)
+	s.kill(3)
+	time.Sleep(time.Minute)
+	s.start(4)
+}
+
+func TestListsMayDifferAfterAJoin(t *testing.T) {
+	simulate(t, func(s *site) {
+		strangers(s)
+		s.wantWell("while gossip is under way")
+	})
+}
+
+func TestForgettingAMissingMember(t *testing.T) {
+	simulate(t, func(s *site) {
+		failedBeforeJoin(s)
+		_, err := s.nodes[1].Cluster.Forget("node3")
+		s.check(err)
+		s.wantWell("at the node that has forgotten it")
+		if found := rows(s.examine(4, Query{})); !strings.Contains(found, "run this on node2:") {
+			s.Errorf("at another node: %s", found)
+		}
+		_, err = s.nodes[2].Cluster.Forget("node3")
+		s.check(err)
+		if v := s.examine(4, Query{}); len(v.Findings) > 0 {
+			s.Errorf("after following the advice: %s", rows(v))
+		}
+	})
+}
+
+// reported returns evidence in which the examining leaf has a report from each member of some clusters.
+func reported(clusters ...[]string) *evidence {
+	e := &evidence{now: time.Now(), self: "leaf"}
+	e.nodes = []*node{{Member: cluster.Member{Name: "leaf", Status: cluster.Alive, Leaf: true}, self: true}}
+	for _, members := range clusters {
+		for i, member := range members {
+			const most = 64
+			alive := slices.Concat(members[i:], members[:i])
+			n := &node{Member: cluster.Member{Name: member, Addr: member + ":7946", Status: cluster.Alive, Since: e.now.Add(-time.Second)}}
+			n.Report = &status.Report{Begun: e.now, Membership: status.Membership{Alive: alive[:min(most, len(alive))], Truncated: len(alive) > most}}
+			e.nodes = append(e.nodes, n)
+		}
+	}
+	e.index()
+	return e
+}
+
+func TestSplitClusters(t *testing.T) {
+	var large []string
+	for i := range 200 {
+		large = append(large, fmt.Sprintf("n%03d", i))
+	}
+	two := func(change func(a, b *node)) *evidence {
+		e := reported([]string{"a"}, []string{"b"})
+		change(e.byName["a"], e.byName["b"])
+		return e
+	}
+	for name, c := range map[string]struct {
+		e        *evidence
+		findings int
+	}{
+		"one cluster":          {reported([]string{"a", "b", "c"}), 0},
+		"two clusters":         {reported([]string{"a", "c"}, []string{"b", "d", "e"}), 1},
+		"three clusters":       {reported([]string{"a"}, []string{"b"}, []string{"c"}), 2},
+		"one large cluster":    {reported(large), 0},
+		"two large clusters":   {reported(large[:100], large[100:]), 1},
+		"earlier releases":     {two(func(a, b *node) { a.Membership, b.Membership = status.Membership{}, status.Membership{} }), 0},
+		"a report that is old": {two(func(a, _ *node) { a.Begun = a.Begun.Add(-2 * time.Second) }), 0},
+	} {
+		found := splitClusters(c.e)
+		if len(found) != c.findings {
+			t.Errorf("%s: %d findings, want %d: %v", name, len(found), c.findings, found)
+		}
+	}
+}
+
+func TestMemberThatLeftMeanwhileIsNotMissing(t *testing.T) {
+	e := reported([]string{"a", "b"})
+	e.byName["a"].Membership.Missing = []status.Missing{{Name: "c", Addr: "c:7946"}}
+	if len(e.absent().members) != 1 {
+		t.Error("c is not missing")
+	}
+	e.byName["b"].Membership.Left = []string{"c"}
+	if a := e.absent(); len(a.members) > 0 {
+		t.Errorf("b saw c leave, and yet: %v", a)
+	}
+}
+
+func TestAdviceForAbsentIssuers(t *testing.T) {
+	advice := func(issuer cluster.Status, peers ...string) string {
+		e := reported(append([]string{"a"}, peers...))
+		a := e.byName["a"]
+		e.self, e.nodes, a.self = "a", slices.DeleteFunc(e.nodes, func(n *node) bool { return n.self }), true
+		a.Trust = &status.Trust{Charter: "c", Signed: e.now, Renews: true, Issuers: []string{"issuer"}}
+		if issuer == "" {
+			a.Membership.Missing = []status.Missing{{Name: "issuer", Addr: "issuer:7946"}}
+		} else {
+			e.nodes = append(e.nodes, &node{Member: cluster.Member{Name: "issuer", Addr: "issuer:7946", Status: issuer}})
+		}
+		e.index()
+		return rows(e.view(Query{}))
+	}
+	for _, c := range []struct{ got, want, wrong string }{
+		{advice(cluster.Left), "Start issuer", "reachable"},
+		{advice(""), "a reaches none of its known peers", "WARN issuer"},
+		{advice(cluster.Failed), "FAIL node_failed", "WARN issuer"},
+		{advice("", "b"), "No issuer is reachable", "Start issuer"},
+	} {
+		if !strings.Contains(c.got, c.want) || strings.Contains(c.got, c.wrong) {
+			t.Errorf("want %q and no %q in:\n%s", c.want, c.wrong, c.got)
+		}
+	}
+}

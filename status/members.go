@@ -1,0 +1,67 @@
+package status
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+)
+
+// Membership is a node's view of the other members. Comparing the views of several nodes reveals a split cluster.
+// Leaves are not included.
+type Membership struct {
+	// Alive lists the live members in name order, starting with the reporting node and wrapping around.
+	// In a large cluster it stops after 64 names, and Truncated is set.
+	Alive     []string `json:"alive,omitempty"`
+	Truncated bool     `json:"truncated,omitempty"`
+
+	Left    []string  `json:"left,omitempty"`    // the 64 members that most recently left gracefully
+	Missing []Missing `json:"missing,omitempty"` // up to 64, sorted by name
+}
+
+// Missing is a [cluster.MissingMember] in a report.
+type Missing struct {
+	Name  string    `json:"name"`
+	Addr  string    `json:"addr"`
+	Since time.Time `json:"since"`
+	Error string    `json:"error,omitempty"` // of the latest attempt to reach it
+}
+
+func (r *Reporter) membership() Membership {
+	node := r.parts.Cluster
+	view := membershipOf(node.Members(), node.Name())
+	for _, m := range first(maxList, node.Missing()) {
+		missing := Missing{Name: m.Name, Addr: m.Addr.String(), Since: byPresentClock(m.Since)}
+		if m.Err != nil {
+			missing.Error = excerpt(m.Err.Error())
+		}
+		view.Missing = append(view.Missing, missing)
+	}
+	return view
+}
+
+// membershipOf summarizes a member list that is sorted by name. Every node reports the names that follow its own,
+// so the reports of a cluster of any size together cover each pair of neighbors.
+func membershipOf(sorted []cluster.Member, self string) (view Membership) {
+	at, _ := slices.BinarySearchFunc(sorted, self, func(m cluster.Member, name string) int { return strings.Compare(m.Name, name) })
+	var left []cluster.Member
+	for _, m := range slices.Concat(sorted[at:], sorted[:at]) {
+		switch {
+		case m.Leaf:
+		case m.Status == cluster.Alive:
+			view.Alive = append(view.Alive, m.Name)
+		case m.Status == cluster.Left:
+			left = append(left, m)
+		}
+	}
+	view.Alive, view.Truncated = first(maxList, view.Alive), len(view.Alive) > maxList
+	slices.SortFunc(left, func(a, b cluster.Member) int {
+		return cmp.Or(b.Since.Compare(a.Since), strings.Compare(a.Name, b.Name))
+	})
+	for _, m := range first(maxList, left) {
+		view.Left = append(view.Left, m.Name)
+	}
+	return view
+}

@@ -1,0 +1,99 @@
+package status
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/outbox"
+)
+
+// Store is the condition of one kind of data that a node keeps on disk.
+type Store struct {
+	Name string `json:"name"` // "outbox", "inbox", "maps" or "epoch"
+
+	Disabled   string `json:"disabled,omitempty"`    // why the store is out of service
+	Remedy     string `json:"remedy,omitempty"`      // what the operator should do about Disabled
+	WriteError string `json:"write_error,omitempty"` // of the latest write
+
+	// Damaged counts the damaged items that the node has found since it started, and Vanished the messages that were
+	// lost with them. Damage that was set aside in one of DamagedFiles counts only until that file is removed.
+	Damaged  uint64 `json:"damaged,omitempty"`
+	Vanished uint64 `json:"vanished,omitempty"`
+
+	// DamagedFiles has the absolute paths of up to four damaged files that were set aside in the data directory.
+	DamagedFiles []string `json:"damaged_files,omitempty"`
+}
+
+const maxDamagedFiles = 4
+
+// HasDamage reports whether the store has lost data to damage, or may have.
+func (s Store) HasDamage() bool { return s.Damaged > 0 || s.Vanished > 0 || len(s.DamagedFiles) > 0 }
+
+// Stores returns the condition of each store that this node has. Failing writes of maps are known only in an agent.
+func (r *Reporter) Stores() (all []Store) {
+	if box := r.parts.Outbox; box != nil {
+		stats := box.Stats()
+		s := Store{
+			Name: "outbox", Disabled: stats.Disabled, Remedy: stats.Remedy, WriteError: stats.WriteError,
+			Damaged: stats.Damaged, Vanished: stats.Vanished, DamagedFiles: r.damagedFiles("outbox", ""),
+		}
+		if len(s.DamagedFiles) == 0 {
+			s.Damaged, s.Vanished = s.Damaged-r.salvage.Damaged, s.Vanished-r.salvage.Vanished
+		}
+		all = append(all, s)
+	}
+	if box := r.parts.Inbox; box != nil {
+		stats := box.Stats()
+		all = append(all, Store{
+			Name: "inbox", Disabled: stats.Disabled, Remedy: stats.Remedy, WriteError: stats.WriteError,
+			Damaged: stats.Damaged, DamagedFiles: r.damagedFiles("inbox", ""),
+		})
+	}
+	if r.parts.DataDir != "" {
+		maps := Store{Name: "maps", DamagedFiles: r.damagedFiles("maps", "")}
+		for _, m := range r.allMaps() {
+			maps.WriteError = cmp.Or(maps.WriteError, m.WriteError)
+		}
+		all = append(all, maps, Store{Name: "epoch", DamagedFiles: r.damagedFiles(".", "epoch")})
+	}
+	return all
+}
+
+// salvageOf returns the counters of an outbox that was salvaged when it was opened, and otherwise zeros.
+func salvageOf(box *outbox.Outbox) outbox.Stats {
+	if box != nil {
+		if stats := box.Stats(); stats.Salvaged > 0 {
+			return stats
+		}
+	}
+	return outbox.Stats{}
+}
+
+// damagedFiles returns the files with a prefix that were set aside in a subdirectory of the data directory.
+func (r *Reporter) damagedFiles(subdirectory, prefix string) (paths []string) {
+	if r.parts.DataDir == "" {
+		return nil
+	}
+	dir := filepath.Join(r.parts.DataDir, subdirectory)
+	entries, _ := os.ReadDir(dir) // a store creates its directory on demand, and reports its own errors
+	for _, entry := range entries {
+		if name := entry.Name(); strings.HasPrefix(name, prefix) && strings.Contains(name, ".damaged-") {
+			paths = append(paths, filepath.Join(dir, name))
+		}
+	}
+	return first(maxDamagedFiles, paths)
+}
+
+// faultyStores returns the stores that a report mentions.
+func (r *Reporter) faultyStores() []Store {
+	stores := slices.DeleteFunc(r.Stores(), func(s Store) bool { return s.Disabled == "" && s.WriteError == "" && !s.HasDamage() })
+	for i := range stores {
+		s := &stores[i]
+		s.Disabled, s.WriteError, s.Remedy = excerpt(s.Disabled), excerpt(s.WriteError), fmt.Sprintf("%.1000s", s.Remedy)
+	}
+	return stores
+}
