@@ -142,7 +142,13 @@ func (c *collector) addStatus(reporter *status.Reporter) {
 	troubled := c.gauge("parley_handlers_troubled", "Handlers that are frozen, keep crashing, fail or put off all their messages, have a full queue, keep failing one job, or are starting.", "trouble")
 	free := c.gauge("parley_disk_free_bytes", "Free space on the volume of the data directory.")
 	size := c.gauge("parley_disk_size_bytes", "Size of the volume of the data directory.")
+	faults := c.gauge("parley_store_faults", "1 while a store is disabled, its writes fail, or it has lost data to damage.", "store", "fault")
 	c.add(func(ch sink) {
+		for _, s := range reporter.Stores() {
+			faults(ch, oneIf(s.Disabled != ""), s.Name, "disabled")
+			faults(ch, oneIf(s.WriteError != ""), s.Name, "write_error")
+			faults(ch, oneIf(s.HasDamage()), s.Name, "damaged")
+		}
 		counts := make(map[status.Trouble]float64)
 		for _, h := range reporter.Handlers() {
 			counts[h.Trouble]++
@@ -155,6 +161,13 @@ func (c *collector) addStatus(reporter *status.Reporter) {
 			size(ch, float64(disk.Size))
 		}
 	})
+}
+
+func oneIf(condition bool) float64 {
+	if condition {
+		return 1
+	}
+	return 0
 }
 
 func (c *collector) addOutbox(box *outbox.Outbox) {

@@ -220,7 +220,7 @@ var outboxRows = []statstable.Row{
 	{"lost_attempts_total", "Lost", "Attempts whose member of a group went away without a result."},
 	{"recoveries_total", "{reason:Salvaged,Diverged}", "Recoveries from a damaged or outdated file."},
 	{"interventions_total", "{action:Removed,Retried}", "Messages removed or retried on request."},
-	{excused, "{Disabled,Remedy,WriteError}", "Text, which parley info --json shows."},
+	{excused, "{Disabled,Remedy,WriteError}", "Text. parley_store_faults reports whether it is set."},
 }
 
 // inboxRows export outbox.InboxStats as parley_inbox_*.
@@ -233,5 +233,5 @@ var inboxRows = []statstable.Row{
 	{"batches_rejected_total", "{reason:Busy,Malformed}", "Batches rejected."},
 	{"commits_total", "{outcome:Commits=ok,CommitsFailed=failed}", "Transactions."},
 	{"damaged_total", "Damaged", "Damaged items found on disk."},
-	{excused, "{Disabled,Remedy,WriteError}", "Text, which parley info --json shows."},
+	{excused, "{Disabled,Remedy,WriteError}", "Text. parley_store_faults reports whether it is set."},
 }

@@ -52,6 +52,52 @@ groups:
           summary: "{{ $labels.instance }} sees at most half of the running nodes"
           runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleynodecutoff
 
+      # Some member lists fewer members than Prometheus scrapes. Leaves count on neither side.
+      - alert: ParleyClusterSplit
+        expr: |
+          min by (job) ((parley_members{status="alive"} - ignoring (status) parley_leaves) > 0 and parley_leaf_homes == 0)
+          < count by (job) ((parley_members{status="alive"} - ignoring (status) parley_leaves) > 0 and parley_leaf_homes == 0)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "the running members of {{ $labels.job }} do not all list each other"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyclustersplit
+
+      - alert: ParleyNodeIsolated
+        expr: |
+          max by (job, instance) (parley_members{status="alive"}) == 1
+          and max by (job, instance) (parley_members_missing + parley_seeds_dead) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reaches none of its known peers"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleynodeisolated
+
+      # A node may remember a member that left while the node was down. So either all members must miss one, or
+      # departures cannot explain the number. ParleyMemberFailed covers the members that are listed as failed.
+      - alert: ParleyMembersMissing
+        expr: |
+          (
+            min by (job) (parley_members_missing and parley_leaf_homes == 0) > 0
+            or max by (job) (parley_members_missing and parley_leaf_homes == 0) > max by (job) (parley_members{status="left"})
+          )
+          unless max by (job) (parley_members{status="failed"} - ignoring (status) parley_leaves_away) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "members that {{ $labels.job }} had before a restart are missing"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleymembersmissing
+
+      - alert: ParleySeedDead
+        expr: |
+          max by (job, instance) (parley_seeds_dead) > 0
+          and max by (job, instance) (parley_members{status="alive"}) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "a seed of {{ $labels.instance }} does not answer"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyseeddead
+
       - alert: ParleySendsFailing
         expr: |
           sum by (job, instance) (rate(parley_sent_total{kind!="ping", outcome=~"not_delivered|unknown"}[5m]))
@@ -166,6 +212,22 @@ groups:
         annotations:
           summary: "the data directory of {{ $labels.instance }} is nearly full"
           runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleydisknearlyfull
+
+      - alert: ParleyStoreFailing
+        expr: max by (job, instance, store) (parley_store_faults{fault=~"disabled|write_error"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write to its {{ $labels.store }}"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleystorefailing
+
+      - alert: ParleyStoreDamaged
+        expr: max by (job, instance, store) (parley_store_faults{fault="damaged"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} found damage in its {{ $labels.store }}"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleystoredamaged
 
       - alert: ParleyReloadRefused
         expr: parley_reload_refused > 0

@@ -318,3 +318,134 @@ tests:
             exp_annotations:
               summary: the authority of bad expires within 30 days
               runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyauthorityexpiring
+
+  - interval: 1m
+    input_series: # in parley, two members share only a leaf; parley2 is whole, with one leaf at home and one without a home
+      - {series: 'parley_members{job="parley",instance="a",status="alive"}', values: 2x30}
+      - {series: 'parley_leaves{job="parley",instance="a"}', values: 1x30}
+      - {series: 'parley_leaf_homes{job="parley",instance="a"}', values: 0x30}
+      - {series: 'parley_members{job="parley",instance="b",status="alive"}', values: 2x30}
+      - {series: 'parley_leaves{job="parley",instance="b"}', values: 1x30}
+      - {series: 'parley_leaf_homes{job="parley",instance="b"}', values: 0x30}
+      - {series: 'parley_members{job="parley2",instance="a",status="alive"}', values: 3x30}
+      - {series: 'parley_leaves{job="parley2",instance="a"}', values: 1x30}
+      - {series: 'parley_leaf_homes{job="parley2",instance="a"}', values: 0x30}
+      - {series: 'parley_members{job="parley2",instance="b",status="alive"}', values: 3x30}
+      - {series: 'parley_leaves{job="parley2",instance="b"}', values: 1x30}
+      - {series: 'parley_leaf_homes{job="parley2",instance="b"}', values: 0x30}
+      - {series: 'parley_members{job="parley2",instance="leaf",status="alive"}', values: 3x30}
+      - {series: 'parley_leaves{job="parley2",instance="leaf"}', values: 1x30}
+      - {series: 'parley_leaf_homes{job="parley2",instance="leaf"}', values: 2x30}
+      - {series: 'parley_members{job="parley2",instance="homeless",status="alive"}', values: 1x30}
+      - {series: 'parley_leaves{job="parley2",instance="homeless"}', values: 1x30}
+      - {series: 'parley_leaf_homes{job="parley2",instance="homeless"}', values: 0x30}
+    alert_rule_test:
+      - alertname: ParleyClusterSplit
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: parley}
+            exp_annotations:
+              summary: the running members of parley do not all list each other
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyclustersplit
+
+  - interval: 1m
+    input_series: # "lone" has never had a peer
+      - {series: 'parley_members{job="parley",instance="bad",status="alive"}', values: 1x30}
+      - {series: 'parley_members_missing{job="parley",instance="bad"}', values: 2x30}
+      - {series: 'parley_seeds_dead{job="parley",instance="bad"}', values: 0x30}
+      - {series: 'parley_members{job="parley",instance="seedless",status="alive"}', values: 1x30}
+      - {series: 'parley_members_missing{job="parley",instance="seedless"}', values: 0x30}
+      - {series: 'parley_seeds_dead{job="parley",instance="seedless"}', values: 1x30}
+      - {series: 'parley_members{job="parley",instance="lone",status="alive"}', values: 1x30}
+      - {series: 'parley_members_missing{job="parley",instance="lone"}', values: 0x30}
+      - {series: 'parley_seeds_dead{job="parley",instance="lone"}', values: 0x30}
+      - {series: 'parley_members{job="parley",instance="joined",status="alive"}', values: 2x30}
+      - {series: 'parley_members_missing{job="parley",instance="joined"}', values: 0x30}
+      - {series: 'parley_seeds_dead{job="parley",instance="joined"}', values: 1x30}
+      - {series: 'parley_members{job="parley",instance="good",status="alive"}', values: 2x30}
+      - {series: 'parley_members_missing{job="parley",instance="good"}', values: 0x30}
+      - {series: 'parley_seeds_dead{job="parley",instance="good"}', values: 0x30}
+    alert_rule_test:
+      - alertname: ParleyNodeIsolated
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: parley, instance: bad}
+            exp_annotations:
+              summary: bad reaches none of its known peers
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleynodeisolated
+          - exp_labels: {severity: critical, job: parley, instance: seedless}
+            exp_annotations:
+              summary: seedless reaches none of its known peers
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleynodeisolated
+      - alertname: ParleySeedDead
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: joined}
+            exp_annotations:
+              summary: a seed of joined does not answer
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleyseeddead
+
+  - interval: 1m
+    input_series: # in parley3 a member left while b was down; parley4 has a failed member; in parley5 only a leaf misses one
+      - {series: 'parley_members_missing{job="parley",instance="a"}', values: 1x30}
+      - {series: 'parley_leaf_homes{job="parley",instance="a"}', values: 0x30}
+      - {series: 'parley_members{job="parley",instance="a",status="left"}', values: 5x30}
+      - {series: 'parley_members_missing{job="parley2",instance="a"}', values: 0x30}
+      - {series: 'parley_leaf_homes{job="parley2",instance="a"}', values: 0x30}
+      - {series: 'parley_members{job="parley2",instance="a",status="left"}', values: 0x30}
+      - {series: 'parley_members_missing{job="parley2",instance="b"}', values: 1x30}
+      - {series: 'parley_leaf_homes{job="parley2",instance="b"}', values: 0x30}
+      - {series: 'parley_members{job="parley2",instance="b",status="left"}', values: 0x30}
+      - {series: 'parley_members_missing{job="parley3",instance="a"}', values: 0x30}
+      - {series: 'parley_leaf_homes{job="parley3",instance="a"}', values: 0x30}
+      - {series: 'parley_members{job="parley3",instance="a",status="left"}', values: 1x30}
+      - {series: 'parley_members_missing{job="parley3",instance="b"}', values: 1x30}
+      - {series: 'parley_leaf_homes{job="parley3",instance="b"}', values: 0x30}
+      - {series: 'parley_members{job="parley3",instance="b",status="left"}', values: 0x30}
+      - {series: 'parley_members_missing{job="parley4",instance="a"}', values: 1x30}
+      - {series: 'parley_leaf_homes{job="parley4",instance="a"}', values: 0x30}
+      - {series: 'parley_members{job="parley4",instance="a",status="left"}', values: 0x30}
+      - {series: 'parley_members{job="parley4",instance="a",status="failed"}', values: 1x30}
+      - {series: 'parley_leaves_away{job="parley4",instance="a"}', values: 0x30}
+      - {series: 'parley_members_missing{job="parley5",instance="leaf"}', values: 1x30}
+      - {series: 'parley_leaf_homes{job="parley5",instance="leaf"}', values: 2x30}
+      - {series: 'parley_members{job="parley5",instance="leaf",status="left"}', values: 0x30}
+    alert_rule_test:
+      - alertname: ParleyMembersMissing
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley}
+            exp_annotations:
+              summary: members that parley had before a restart are missing
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleymembersmissing
+          - exp_labels: {severity: warning, job: parley2}
+            exp_annotations:
+              summary: members that parley2 had before a restart are missing
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleymembersmissing
+
+  - interval: 1m
+    input_series:
+      - {series: 'parley_store_faults{job="parley",instance="bad",store="outbox",fault="disabled"}', values: 1x30}
+      - {series: 'parley_store_faults{job="parley",instance="bad",store="maps",fault="write_error"}', values: 1x30}
+      - {series: 'parley_store_faults{job="parley",instance="bad",store="inbox",fault="damaged"}', values: 1x30}
+      - {series: 'parley_store_faults{job="parley",instance="good",store="outbox",fault="write_error"}', values: 1x10 0x20}
+      - {series: 'parley_store_faults{job="parley",instance="good",store="outbox",fault="damaged"}', values: 0x30}
+    alert_rule_test:
+      - alertname: ParleyStoreFailing
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: parley, instance: bad, store: outbox}
+            exp_annotations:
+              summary: bad cannot write to its outbox
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleystorefailing
+          - exp_labels: {severity: critical, job: parley, instance: bad, store: maps}
+            exp_annotations:
+              summary: bad cannot write to its maps
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleystorefailing
+      - alertname: ParleyStoreDamaged
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad, store: inbox}
+            exp_annotations:
+              summary: bad found damage in its inbox
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleystoredamaged

@@ -119,7 +119,9 @@ func TestPrometheusAlerts(t *testing.T) {
 	}
 	time.Sleep(pending)
 	await(`ALERTS{alertstate="firing"}`, func(s []string) bool {
-		return slices.Equal(s, []string{"ParleyMemberFailed ", "ParleyNodeCutOff " + targets[4], "ParleyNodeDown " + targets[3]})
+		return slices.Equal(s, []string{
+			"ParleyClusterSplit ", "ParleyMemberFailed ", "ParleyNodeCutOff " + targets[4], "ParleyNodeDown " + targets[3], "ParleyNodeIsolated " + targets[4],
+		})
 	})
 
 	// Every query of the dashboards has data, once it no longer hides zeros.
