@@ -64,6 +64,20 @@ func TestFullDiskIsOneFinding(t *testing.T) {
 	}
 }
 
+func TestRemedyBecomesTheCommand(t *testing.T) {
+	for remedy, want := range map[string]string{
+		`run "mv /d/inbox.db /d/inbox.db.damaged-1" and restart`: "mv /d/inbox.db /d/inbox.db.damaged-1",
+		`run "mv /d/$(id) /d/$(id).damaged-1" and restart`:       "parley doctor a",
+		`run "mv /d/other /d/inbox.db.damaged-1" and restart`:    "parley doctor a",
+	} {
+		e := reported([]string{"a"})
+		e.byName["a"].Stores = []status.Store{{Name: "inbox", Disabled: "damaged", Remedy: remedy}}
+		if got := failingStores(e)[0].Command; got != want {
+			t.Errorf("%s: the command is %q, want %q", remedy, got, want)
+		}
+	}
+}
+
 func TestOnlyPlainPathsOfDamagedFilesEnterACommand(t *testing.T) {
 	for path, want := range map[string]string{
 		"/var/lib/parley/epoch.damaged-1": "/var/lib/parley/epoch.damaged-1",
