@@ -53,7 +53,8 @@ func TestMapBesideAReleasedNode(t *testing.T) {
 			writes++
 			check(t, flags.Set("busy", fmt.Sprint(writes)))
 			colour, _ := flags.Get("colour")
-			return colour == "red" && flags.Len() == 2
+			_, present := flags.Get("from")
+			return colour == "red" && !present
 		})
 		check(t, flags.Set("long", strings.Repeat("x", 100_000)+"y"))
 		old.Await(`xy"`)

@@ -45,7 +45,7 @@ func TestReleasedNodeTakesAndPublishesRevocations(t *testing.T) {
 		old.awaitMembers(`"today"`)
 
 		for _, pair := range [][2]*agent{{old, today}, {today, old}} {
-			pair[0].verb("ca", "revoke", "lost-by-"+pair[0].name).End(0)
+			pair[0].verb("ca", "revoke", "node:lost-by-"+pair[0].name).End(0)
 			published := string(readFile(t, m.Dir, "ca", "revoked.signed"))
 			// Both releases confirm a list once it is in force, which can be just before it is stored.
 			testwait.For(t, pair[1].name+" stores the list", func() bool {
