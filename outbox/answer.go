@@ -33,8 +33,7 @@ func (c *change) applyReply(q *queue, a *answer) error {
 	switch {
 	case a.stream != st.stream:
 		return nil // an earlier answer has ended the stream that these numbers belong to
-	case c.diverged(q.node, st, reply):
-		c.newStream(q, st)
+	case !c.reconcile(q, st, reply):
 		return nil
 	case reply.Last < st.acked && len(reply.Outputs) > 0:
 		return nil // it was cut to fit, and an earlier answer has said more
@@ -99,6 +98,9 @@ func outputOf(reply *codec.OutboxReply, seq uint64) *codec.OutboxOutput {
 	return &reply.Outputs[i]
 }
 
+// whySkippedEarlier is for a message that the receiver was told to skip, for a reason that the file does not show.
+const whySkippedEarlier = "an earlier run gave it up or removed it, probably before this outbox was restored from a backup"
+
 // setAsideSkipped finds out why a message was skipped, and makes it a dead letter.
 func (c *change) setAsideSkipped(s stored, st *state, peerLimit int64) {
 	r, _ := s.decode()
@@ -107,38 +109,21 @@ func (c *change) setAsideSkipped(s stored, st *state, peerLimit int64) {
 		c.setAside(s, Failed, fmt.Sprintf("its %d bytes are more than this node sends now", len(r.body)))
 	case peerLimit > 0 && tooLarge(&it, peerLimit):
 		c.setAside(s, Failed, fmt.Sprintf("its %d bytes are more than %s takes", len(r.body), s.Node))
-	case s.Seq != st.failed:
+	case s.Seq != st.failed && r.ttl > 0:
 		c.setAside(s, Expired, "its time to live ended before it could be handled")
+	case s.Seq != st.failed:
+		c.setAside(s, Failed, whySkippedEarlier)
 	case st.attempts&never != 0:
 		c.setAside(s, Failed, "its handler rejected it for good: "+st.text)
 	case st.attempts == 1 && r.attempts == 1:
 		c.setAside(s, Failed, "its handler failed: "+st.text)
 	case int64(st.attempts) >= r.attemptLimit(c.o.cfg.nodeAttempts):
 		c.setAside(s, Failed, fmt.Sprintf("its handler failed %d times: %s", st.attempts, st.text))
+	case r.ttl == 0:
+		c.setAside(s, Failed, whySkippedEarlier+"; its handler had failed: "+st.text)
 	default:
 		c.setAside(s, Expired, "its time to live ended; its handler had failed: "+st.text)
 	}
-}
-
-// diverged reports whether the receiver has had another message under a number of this
-// stream: then the file here is an older copy that has been written to since.
-func (c *change) diverged(node string, st *state, reply *codec.OutboxReply) bool {
-	if reply.Last > st.offered || reply.Verdict == codec.OutboxDiverged {
-		return true
-	}
-	r, err := queued(c.tx, ID{node, reply.Last}).decode()
-	return err == nil && reply.Check != 0 && reply.Check != codec.OutboxCheck(new(r.item(0)))
-}
-
-// newStream gives the queued messages a new stream, whose numbers the receiver has never seen.
-func (c *change) newStream(q *queue, st *state) {
-	st.stream = newStream()
-	st.failed, st.attempts, st.text = 0, 0, ""
-	st.inbox = [16]byte{} // which has acknowledged nothing of this stream
-	c.then(func() { q.rewound, q.peerLostState, q.rewindTo = true, false, 0 })
-	c.count(&c.o.stats.Diverged, 1)
-	c.log(c.o.quiet.Error, "this outbox is an older copy of what the receiver knows; messages that were delivered since it was made are delivered again",
-		slog.String("peer", q.node))
 }
 
 // fellBehind records that the receiver knows less than was acknowledged. The next batch tells it to skip the difference.
@@ -153,10 +138,11 @@ func (c *change) fellBehind(q *queue, st *state, reply *codec.OutboxReply) error
 	// a new inbox for one that has lost messages.
 	lost := st.inbox == reply.Inbox
 	c.then(func() { q.rewound, q.peerLostState, q.rewindTo = true, lost, reply.Last })
-	if missing := st.acked - reply.Last; lost {
+	if missing := messagesIn(st.acked-reply.Last, 1); lost {
 		c.count(&c.o.stats.Missed, missing)
 		c.log(c.o.quiet.Error, "the receiver has lost messages that it had acknowledged: its file was replaced by an older one, or it has forgotten this node",
-			slog.String("peer", q.node), slog.Uint64("messages", missing))
+			slog.String("peer", q.node), slog.Uint64("messages", missing),
+			slog.Uint64("from", reply.Last+1), slog.Uint64("to", st.acked))
 	} else {
 		c.log(c.o.quiet.Warn, "the receiver has a new inbox", slog.String("peer", q.node))
 	}

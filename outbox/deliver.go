@@ -43,7 +43,7 @@ func (o *Outbox) deliver(q *queue) {
 			silent.Reset()
 			o.pauseHead(q, reply.Last+1, boundedPause(reply.Pause), why)
 			continue
-		case reply.Verdict == codec.OutboxNotNow, reply.Verdict == codec.OutboxDamaged:
+		case reply.Verdict == codec.OutboxNotNow:
 			silent.Reset()
 			pause = &notNow
 			o.warnIfStalled(q, &stalled, why)
@@ -113,7 +113,7 @@ func (o *Outbox) stateOf(q *queue) state {
 // offer records that the receiver may see all queued messages, before it can. A message beyond
 // state.offered is certainly unhandled and can expire at once.
 func (o *Outbox) offer(q *queue) error {
-	if st := o.stateOf(q); st.offered+1 >= st.next {
+	if st := o.stateOf(q); st.offered+1 >= st.next || st.awaitsMark {
 		return nil
 	}
 	return o.do(o.ctx, func(c *change) error {

@@ -3,7 +3,6 @@ package outbox
 import (
 	"cmp"
 	"errors"
-	"log/slog"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -94,10 +93,6 @@ func (o *Outbox) attempt(q *queue, collect bool) (last answer, err error) {
 		q.steady = false
 		return last, cmp.Or(err, recordErr)
 	case last.isComplete():
-		return last, nil
-	case last.Verdict == codec.OutboxDamaged:
-		o.quiet.Error("the receiver's mark of this outbox is damaged", slog.String("peer", q.node))
-		last.Text = "the receiver's mark of this outbox is damaged; Inbox.Forget there resets it"
 		return last, nil
 	}
 	f.unrecorded = new(last)

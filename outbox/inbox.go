@@ -264,7 +264,7 @@ func (b *Inbox) load(node string) error {
 		copy(b.id[:], id)
 		for k, v := range store.Pairs(store.EnsureBucket(tx, bucketMarks), nil) {
 			if _, err := decodeMark(string(k), v); err != nil {
-				b.damaged(err) // its sender is rejected, others are not
+				b.damaged(err) // its sender is told, and starts a new stream
 			}
 			b.streams++
 		}
@@ -456,7 +456,7 @@ func (b *Inbox) withdraw(j *inboxOp) bool {
 	return i >= 0
 }
 
-// Forget removes the marks of a sender that is gone for good, or whose marks are damaged.
+// Forget removes the marks of a sender that is gone for good.
 // Messages that it sends again are then handled again. Forget returns the number of streams
 // removed, and the same errors as Update.
 func (b *Inbox) Forget(ctx context.Context, sender string) (streams int, err error) {

@@ -380,8 +380,7 @@ func TestInboxIsAnOlderCopy(t *testing.T) {
 	}
 }
 
-// The file of an Outbox is replaced by an older copy, and written to: the new messages have
-// the numbers of others that were delivered, and are delivered all the same.
+// The file of an Outbox is replaced by an older copy, and written to: the new messages are delivered.
 func TestOutboxIsAnOlderCopy(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"fewer", "as many", "more"} {
@@ -417,7 +416,7 @@ func TestOutboxIsAnOlderCopy(t *testing.T) {
 	}
 }
 
-// A mark that is damaged: nothing of that sender is handled until the owner decides.
+// A sender answers a damaged mark with a new stream, which replaces that mark.
 func TestDamagedMark(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
@@ -444,20 +443,21 @@ func TestDamagedMark(t *testing.T) {
 	put(t, o, "node2", "2")
 	put(t, other, "node2", "of another")
 	flush(t, other)
-	testwait.For(t, "it is said", func() bool {
-		r := o.Receivers()
-		return len(r) == 1 && strings.Contains(r[0].Problem, "damaged")
-	})
-	wantEffects(t, b, "1", "of another")
-	if s := b.Stats(); s.Damaged != 1 {
-		t.Errorf("%+v", s)
+	flush(t, o)
+	if got := slices.Sorted(slices.Values(effects(t, b))); !slices.Equal(got, []string{"1", "2", "of another"}) {
+		t.Errorf("the effects are %q", got)
+	}
+	if s := b.Stats(); s.Damaged != 1 || s.Streams != 2 || s.Missed+o.Stats().Missed != 0 {
+		t.Errorf("%+v; %+v", s, o.Stats())
+	}
+	b.Close()
+	b = w.node("node2").inbox(t, dir, journal)
+	if s := b.Stats(); s.Damaged != 0 {
+		t.Errorf("the damaged mark is still there: %+v", s)
 	}
 	if n, err := b.Forget(t.Context(), "node1"); n != 1 || err != nil {
-		t.Fatal(n, err)
+		t.Error(n, err)
 	}
-	hurry(t, o, ID{"node2", 2})
-	flush(t, o)
-	wantEffects(t, b, "1", "of another", "2")
 }
 
 // A damaged file of an Inbox is refused: nobody but its owner can say what to do.

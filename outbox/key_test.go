@@ -51,11 +51,12 @@ func TestKeyBelongsToOneMessage(t *testing.T) {
 
 	letter := put(t, o, "node3", "body", Options{Key: "k", TTL: time.Millisecond})
 	testwait.For(t, "a dead letter", func() bool { return o.Stats().Dead == 1 })
-	wantReused(t, o, "node3", "topic", "other", "node3/1, which is a dead letter (expired)")
-	if _, err := o.Retry(t.Context(), letter); err != nil {
-		t.Fatal(err)
+	wantReused(t, o, "node3", "topic", "other", letter.String()+", which is a dead letter (expired)")
+	retried, err := o.Retry(t.Context(), letter)
+	if err != nil || retried == letter {
+		t.Fatal(retried, err)
 	}
-	wantReused(t, o, "node3", "topic", "other", "node3/2")
+	wantReused(t, o, "node3", "topic", "other", retried.String())
 }
 
 func TestOnceIsPartOfTheFingerprint(t *testing.T) {

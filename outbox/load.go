@@ -71,6 +71,7 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 		err = nil
 	}
 	if err == nil {
+		o.hasHistory = !isNew || store.HasDamagedCopy(o.store.Path())
 		c.apply()
 	}
 	return err
@@ -118,6 +119,7 @@ func (c *change) loadQueue(node string, covered uint64) {
 			return
 		}
 	}
+	st.mustJump, st.awaitsMark = true, true
 	c.states[node], c.pending, c.used = &st, c.pending+st.count, c.used+int64(st.bytes)
 	if st.tracedFrom == 0 {
 		c.restartTraces(node)

@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"math"
@@ -15,7 +16,7 @@ type mark struct {
 	last    uint64              // all items up to this one are settled
 	at      uint64              // the last item that was handled; 0: none
 	check   uint32              // of that item; see codec.OutboxCheck
-	skipped []codec.OutboxRange // that the sender may not know of yet
+	skipped []codec.OutboxRange // that the sender may not know of yet, and up to keptSkips before those
 	used    time.Time           // when it was written, by the machine's clock; zero in older files
 }
 
@@ -38,9 +39,12 @@ func (m *mark) knows(b *codec.OutboxBatch) bool {
 	return true
 }
 
-// answer enters what is settled into r.
-func (m *mark) answer(r *codec.OutboxReply) {
-	r.Last, r.Skipped = m.last, m.skipped
+// answer enters what is settled into r, for a sender that knows the fate of the items up to acked.
+func (m *mark) answer(r *codec.OutboxReply, acked uint64) {
+	r.Last, r.Skipped = m.last, nil
+	for _, s := range m.skipped[m.skipsUpTo(acked):] {
+		r.Skipped = append(r.Skipped, codec.OutboxRange{From: max(s.From, acked+1), To: s.To})
+	}
 	if m.at == m.last {
 		r.Check = m.check
 	}
@@ -78,16 +82,21 @@ func decodeMark(key string, value []byte) (m mark, err error) {
 	return m, nil
 }
 
-// forget drops the ranges that the sender knows of.
-func (m *mark) forget(acked uint64) {
-	kept := m.skipped[:0:0]
-	for _, r := range m.skipped {
-		r.From = max(r.From, acked+1)
-		if r.From <= r.To {
-			kept = append(kept, r)
-		}
+// keptSkips is how many skipped ranges a mark keeps although their sender knows of them. A sender that is restored
+// from a backup asks about them again, and would otherwise report their messages as delivered.
+const keptSkips = 32
+
+// skipsUpTo returns the number of ranges that end at acked or earlier.
+func (m *mark) skipsUpTo(acked uint64) (n int) {
+	for n < len(m.skipped) && m.skipped[n].To <= acked {
+		n++
 	}
-	m.skipped = kept
+	return n
+}
+
+// forget drops the ranges that the sender knows of, except for the latest keptSkips.
+func (m *mark) forget(acked uint64) {
+	m.skipped = m.skipped[max(m.skipsUpTo(acked)-keptSkips, 0):]
 }
 
 // skip settles the items up to last without handling them.
@@ -120,7 +129,11 @@ func (g *sharedCommit) claimSlot(from string) (oldest []stream, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if more := len(own) - maxSenderStreams + 1; more > 0 {
+	damaged := 0 // a sender answers a damaged mark with a new stream, so that mark has served its purpose
+	for damaged < len(own) && own[damaged].damaged {
+		damaged++
+	}
+	if more := max(len(own)-maxSenderStreams+1, damaged); more > 0 {
 		return own[:more], nil
 	}
 	if g.full() {
@@ -165,20 +178,22 @@ func (g *sharedCommit) sweep() error {
 
 // stream is a stream that has a mark.
 type stream struct {
-	key  string // of the mark
-	used time.Time
+	key     string // of the mark
+	used    time.Time
+	damaged bool
 }
 
 // listStreams returns the streams whose key begins with prefix, least recently used first.
-// It leaves out damaged marks, which only Inbox.Forget removes.
+// Those with damaged marks come before all others.
 func (g *sharedCommit) listStreams(prefix string) (all []stream, err error) {
 	tx := &Tx{base: g.base, layers: []*layer{g.layer}}
 	for k, v := range tx.Range(markBucket, []byte(prefix)) {
-		if m, err := decodeMark(string(k), v); err == nil {
-			all = append(all, stream{string(k), m.used})
-		}
+		m, err := decodeMark(string(k), v)
+		all = append(all, stream{string(k), m.used, err != nil})
 	}
-	slices.SortFunc(all, func(a, b stream) int { return a.used.Compare(b.used) })
+	slices.SortFunc(all, func(a, b stream) int {
+		return cmp.Or(cmp.Compare(bitIf(b.damaged, 1), bitIf(a.damaged, 1)), a.used.Compare(b.used))
+	})
 	return all, tx.err
 }
 

@@ -42,7 +42,7 @@ type Directory interface {
 // ID identifies a message in an Outbox.
 type ID struct {
 	Node string // the receiver: a node or a group
-	Seq  uint64 // the number among that receiver's messages, from 1; or a large one, see the package documentation
+	Seq  uint64 // unique among that receiver's messages, but not consecutive; see the package documentation
 }
 
 // String returns the form "node2/17".
@@ -85,7 +85,9 @@ type Outbox struct {
 	swept       chan struct{} // buffered: expiry has changed, or something has begun to age
 	rescheduled chan struct{} // buffered: due has changed
 
-	tidyRounds int // belongs to the committing goroutine
+	// These belong to the committing goroutine.
+	tidyRounds int
+	hasHistory bool // a receiver without a state may have had messages, so its numbers cannot start at 1
 
 	mu     sync.Mutex
 	closed bool

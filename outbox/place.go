@@ -28,9 +28,9 @@ const firstHandle = 1 << 60
 // node, or to a restored file, must not find another job's result there.
 func (o *Outbox) newHandle() uint64 {
 	const randomBits, maxStep = 20, 1 << 10
-	millis := time.Now().UnixMilli()
-	fresh := uint64(millis)<<randomBits + rand.Uint64N(1<<randomBits)
-	if millis < firstHandle>>randomBits { // before 2004, so the clock is not set and tells no start from another
+	now := time.Now()
+	fresh := uint64(now.UnixMilli())<<randomBits + rand.Uint64N(1<<randomBits)
+	if !clockIsSet(now) {
 		fresh = firstHandle + rand.Uint64N(firstHandle/4)
 	}
 	o.mu.Lock()
@@ -38,6 +38,9 @@ func (o *Outbox) newHandle() uint64 {
 	o.lastHandle = max(fresh, o.lastHandle+1+rand.Uint64N(maxStep))
 	return o.lastHandle
 }
+
+// clockIsSet reports whether now is after 2004. A clock that is not set may show the same time after each boot.
+func clockIsSet(now time.Time) bool { return now.UnixMilli() >= firstHandle>>20 }
 
 // notePlace lets the handle of a record lead to place.
 func (c *change) notePlace(place ID, value []byte) {

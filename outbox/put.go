@@ -165,7 +165,7 @@ func (o *Outbox) newRecord(node string, opts *Options) record {
 	r := record{put: time.Now(), key: opts.Key, once: opts.Once, result: opts.Result, attempts: uint32(opts.Attempts)}
 	r.live(opts.TTL, o.clock.now())
 	if codec.IsGroup(node) {
-		r.stream = newStream() // a restored file uses numbers again, which members could not detect
+		r.stream = newStream() // members recognize a message by this alone
 	}
 	if opts.Result || opts.Attempts > 0 || !opts.At.IsZero() {
 		r.handle = o.newHandle()
@@ -206,6 +206,7 @@ func (r *record) live(ttl time.Duration, now instant) {
 func (c *change) enqueue(node string, expires instant, value []byte) ID {
 	st, queue := c.state(node), store.EnsureBucket(c.tx.Bucket(bucketQueues), []byte(node))
 	queue.FillPercent = 0.9 // it grows at its end
+	c.jump(queue, st)
 	id := ID{node, st.next}
 	if !codec.IsGroup(node) {
 		copy(value[sealSize:], st.stream[:])
@@ -220,7 +221,7 @@ func (c *change) enqueue(node string, expires instant, value []byte) ID {
 	c.resize(st, 1, cost(len(value)))
 	c.o.mu.Lock()
 	defer c.o.mu.Unlock()
-	if _, online := c.o.online[node]; online {
+	if _, online := c.o.online[node]; online && !st.awaitsMark {
 		st.offered = id.Seq // by the time that this is known to be on disk it may be on its way
 	}
 	return id

@@ -23,6 +23,10 @@ type state struct {
 
 	// From this number on, a message that has left no trace was delivered; see trace.go. Earlier releases write 0.
 	tracedFrom uint64
+
+	// These are not stored; see restore.go.
+	mustJump   bool // an earlier run may have issued the numbers from next on
+	awaitsMark bool // the receiver has not answered since Open, so offered must not rise
 }
 
 const (
@@ -77,7 +81,7 @@ func (c *change) admitReceiver(node string) error {
 
 func (c *change) addReceiver(node string) {
 	first := lastNumber(c.tx, node) + 1
-	c.states[node] = &state{stream: newStream(), next: first, acked: first - 1, offered: first - 1, tracedFrom: first}
+	c.states[node] = &state{stream: newStream(), next: first, acked: first - 1, offered: first - 1, tracedFrom: first, mustJump: c.o.hasHistory}
 }
 
 // lastNumber returns the highest number that an earlier stream to node has left outside its queue, or 0.
@@ -110,7 +114,7 @@ func (c *change) evictReceiver() bool {
 	for node, q := range c.o.queues {
 		_, changed := c.states[node]
 		if _, online := c.o.online[node]; q.state.count == 0 && !q.running && !online && !changed && !hasDelayed(c.tx, node) {
-			c.states[node] = nil
+			c.states[node], c.o.hasHistory = nil, true
 			return true
 		}
 	}

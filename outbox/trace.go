@@ -3,6 +3,7 @@ package outbox
 import (
 	"go.etcd.io/bbolt"
 
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -13,6 +14,9 @@ import (
 func tracelessJob(tx *bbolt.Tx, id ID) (Job, error) {
 	st, _ := decodeState(id.Node, tx.Bucket(bucketReceivers).Get([]byte(id.Node)))
 	if st.tracedFrom == 0 || id.Seq < st.tracedFrom || id.Seq >= st.next || isUnused(tx, id) {
+		return Job{}, ErrNotFound
+	}
+	if !codec.IsGroup(id.Node) && id.Seq > st.acked { // no receiver has acknowledged it, so damage has taken it
 		return Job{}, ErrNotFound
 	}
 	return Job{Entry: Entry{ID: id, MaybeHandled: true}, State: JobDone}, nil

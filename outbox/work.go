@@ -296,7 +296,7 @@ func (g *sharedCommit) batch(j *inboxOp) {
 			return
 		}
 	}
-	defer m.answer(&j.reply)
+	defer m.answer(&j.reply, batch.Acked)
 	if batch.First > m.last+1 {
 		j.reply.Verdict = codec.OutboxGap
 		j.parked = j.isFresh() && !slices.Contains(g.stopped, key)
@@ -357,12 +357,14 @@ func (g *sharedCommit) item(j *inboxOp, m *mark, seq uint64, it *codec.OutboxIte
 		if last <= m.last {
 			return true
 		}
-		g.tally[&in.stats.Skipped] += last - m.last
+		count := messagesIn(last-m.last, 0)
 		if it.Reason == codec.SkipLost {
-			g.tally[&in.stats.Missed] += last - m.last
+			count = max(count, 1)
+			g.tally[&in.stats.Missed] += count
 			in.quiet.Error("messages that this inbox had acknowledged are missing: its file was replaced by an older one, or it has forgotten their sender",
 				slog.String("peer", j.from), slog.Uint64("from", m.last+1), slog.Uint64("to", last))
 		}
+		g.tally[&in.stats.Skipped] += count
 		m.skip(last)
 		return true
 	}

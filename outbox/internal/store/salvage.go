@@ -3,6 +3,7 @@ package store
 import (
 	"cmp"
 	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"time"
@@ -31,9 +32,17 @@ func Salvage(dir, name string, cause error, wrap Wrap) (kept string, count int, 
 	return kept, count, file.error(os.Rename(fresh, file.path))
 }
 
+const damagedSuffix = ".damaged-"
+
 // DamagedName returns the path under which a damaged file is kept.
 func DamagedName(path string) string {
-	return path + ".damaged-" + time.Now().UTC().Format("20060102T150405.000")
+	return path + damagedSuffix + time.Now().UTC().Format("20060102T150405.000")
+}
+
+// HasDamagedCopy reports whether a file with a DamagedName of path exists.
+func HasDamagedCopy(path string) bool {
+	kept, _ := fs.Glob(os.DirFS(filepath.Dir(path)), filepath.Base(path)+damagedSuffix+"*")
+	return len(kept) > 0
 }
 
 // keep gives a file a second name, or makes a copy where it can have none.

@@ -1,0 +1,95 @@
+package outbox
+
+import (
+	"log/slog"
+	"math/rand/v2"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox/internal/store"
+)
+
+// An Outbox cannot tell a restored file, or a snapshot that was rolled back, from the file that it closed last.
+// It therefore treats every existing file as a possible backup, and follows two rules:
+//
+//  1. It never reuses a number. The first message for each receiver jumps past all numbers that a lost run may
+//     have issued. Both ID and Message.ID contain the number, so both stay unique with receivers of any release,
+//     which see the jump as an ordinary skip.
+//  2. It offers nothing new to a receiver until that receiver has reported its mark. A mark above state.offered
+//     proves a restore, and the queue then moves to a new stream.
+
+const (
+	// minJump is the smallest jump. It lets both sides tell a jump from a run of real messages.
+	minJump = 1 << 24
+
+	// maxClockNumber keeps a clock that is far in the future from producing numbers that look like handles.
+	maxClockNumber = 1e17
+)
+
+// numberAfterOpen returns the first number to issue when the file's next number is next.
+//
+// That is the time in microseconds, which exceeds the numbers of every earlier run, because an outbox stores
+// fewer than a million messages a second. If the clock is unset or behind the file, a random jump makes a
+// collision improbable instead.
+func numberAfterOpen(next uint64, now time.Time) uint64 {
+	least := next + minJump
+	if micros := uint64(now.UnixMicro()); clockIsSet(now) && least <= micros && micros < maxClockNumber {
+		return micros
+	}
+	return least + rand.Uint64N(1<<36)
+}
+
+// jump applies the first rule to the queue of a receiver, before a message is added to it.
+func (c *change) jump(queue *bbolt.Bucket, st *state) {
+	if !st.mustJump {
+		return
+	}
+	first := numberAfterOpen(st.next, time.Now())
+	switch {
+	case st.tracedFrom >= st.next:
+		st.tracedFrom = first
+	case queue.Sequence() == 0: // the skipped numbers must not count as delivered; see tracePlace
+		store.Must(queue.SetSequence(st.next))
+	}
+	st.next, st.mustJump = first, false
+}
+
+// messagesIn returns how many messages a range of so many numbers had. If the range contains a jump, that is
+// unknown, and the result is ifUnknown.
+func messagesIn(numbers, ifUnknown uint64) uint64 {
+	if numbers >= minJump {
+		return ifUnknown
+	}
+	return numbers
+}
+
+// diverged reports whether the receiver has seen a message of this stream that the file does not know.
+// The file is then an older copy.
+func (c *change) diverged(node string, st *state, reply *codec.OutboxReply) bool {
+	if reply.Last > st.offered || reply.Verdict == codec.OutboxDiverged {
+		return true
+	}
+	r, err := queued(c.tx, ID{node, reply.Last}).decode()
+	return err == nil && reply.Check != 0 && reply.Check != codec.OutboxCheck(new(r.item(0)))
+}
+
+// reconcile applies the second rule to an answer. It reports false if the answer has ended the stream.
+func (c *change) reconcile(q *queue, st *state, reply *codec.OutboxReply) bool {
+	st.awaitsMark = false
+	switch peer := slog.String("peer", q.node); {
+	case reply.Verdict == codec.OutboxDamaged:
+		c.log(c.o.quiet.Error, "the receiver's record of this outbox is damaged; messages that it has not acknowledged are delivered again", peer)
+	case c.diverged(q.node, st, reply):
+		c.count(&c.o.stats.Diverged, 1)
+		c.log(c.o.quiet.Error, "this outbox is an older copy of what the receiver knows; messages that were delivered since it was made are delivered again", peer)
+	default:
+		return true
+	}
+	st.stream = newStream()
+	st.failed, st.attempts, st.text = 0, 0, ""
+	st.inbox = [16]byte{} // which has acknowledged nothing of the new stream
+	c.then(func() { q.rewound, q.peerLostState, q.rewindTo = true, false, 0 })
+	return false
+}

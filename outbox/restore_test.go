@@ -1,0 +1,243 @@
+package outbox
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/outbox/internal/store"
+)
+
+func putBack(t *testing.T, path string, content []byte) {
+	t.Helper()
+	if err := os.WriteFile(path, content, 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// TestRandomRestores restores either side from any earlier backup, also from one that a later restore has
+// discarded. Simulated time starts in 2000, which counts as an unset clock, so half of the runs skip ahead.
+func TestRandomRestores(t *testing.T) {
+	for run := range testwait.Size(12, 400) {
+		synctest.Test(t, func(t *testing.T) {
+			if run%2 == 0 {
+				time.Sleep(30 * 365 * 24 * time.Hour)
+			}
+			testRandomRestores(t, fmt.Sprint("restores ", run))
+		})
+	}
+}
+
+func testRandomRestores(t *testing.T, name string) {
+	random, w := testwait.Rand(name), newNetwork()
+	outPath, inPath := filepath.Join(t.TempDir(), fileName), filepath.Join(t.TempDir(), inboxFileName)
+	var (
+		o        *Outbox
+		b        *Inbox
+		mu       sync.Mutex
+		bodyOf   = make(map[string]string) // by Message.ID
+		handled  = make(map[string]bool)
+		issued   = make(map[ID]string)
+		newJobs  []ID // since the sender was last restored
+		outboxes [][]byte
+		inboxes  [][]byte
+	)
+	handler := func(_ context.Context, tx *Tx, m Message) error {
+		mu.Lock()
+		defer mu.Unlock()
+		if other, seen := bodyOf[m.ID]; seen && other != string(m.Body) {
+			t.Errorf("%s: the handler got %s for %s and %s", name, m.ID, other, m.Body)
+		}
+		bodyOf[m.ID], handled[string(m.Body)] = string(m.Body), true
+		tx.SetResult(m.Body)
+		return nil
+	}
+	sender, receiver := w.node("node1"), w.node("node2")
+	open := func() {
+		var err error
+		if b, err = OpenInbox(filepath.Dir(inPath), receiver, receiver, HandlerFunc(handler), InboxConfig{Logger: silent, noSync: true}); err != nil {
+			t.Fatal(err)
+		}
+		o = sender.open(t, filepath.Dir(outPath), Config{noSync: true, plainProtocol: jobsProtocol})
+	}
+	closeBoth := func() {
+		receiver.vanish()
+		o.Close()
+		b.Close()
+	}
+	deliver := func() {
+		receiver.appear()
+		flush(t, o)
+		for _, id := range newJobs {
+			if j, err := o.Job(id); j.State != JobDone || j.WantsResult && j.Result == nil {
+				t.Errorf("%s: the new job %v is %s with the result %q: %v %s", name, id, j.State, j.Result, err, j.Text)
+			}
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		for id, body := range issued {
+			if j, _ := o.Job(id); j.State == JobDone && (!handled[body] || j.Result != nil && string(j.Result) != body) {
+				t.Errorf("%s: %v (%s) is done with the result %q; handled: %v", name, id, body, j.Result, handled[body])
+			}
+		}
+	}
+	open()
+	defer closeBoth()
+	for range 14 {
+		for range random.IntN(4) {
+			body := fmt.Sprintf("job %d %s", len(issued), strings.Repeat(".", random.IntN(2)*2000))
+			id := put(t, o, "node2", body, Options{Result: random.IntN(3) == 0})
+			if other, seen := issued[id]; seen {
+				t.Fatalf("%s: %v is issued for %.9s and %.9s", name, id, other, body)
+			}
+			issued[id], newJobs = body, append(newJobs, id)
+		}
+		if random.IntN(2) == 0 {
+			deliver()
+		}
+		closeBoth()
+		time.Sleep([]time.Duration{time.Millisecond, time.Minute}[random.IntN(2)])
+		outboxes, inboxes = append(outboxes, contentOf(t, outPath)), append(inboxes, contentOf(t, inPath))
+		if random.IntN(3) == 0 {
+			putBack(t, outPath, outboxes[random.IntN(len(outboxes))])
+			newJobs = nil
+		}
+		if random.IntN(3) == 0 {
+			putBack(t, inPath, inboxes[random.IntN(len(inboxes))])
+		}
+		open()
+	}
+	deliver()
+}
+
+// If the clock was set back, new numbers can lie below the receiver's mark, and later ones above it.
+// The sender must learn that mark before it offers them.
+func TestRestoredOutboxAsksForTheMarkFirst(t *testing.T) {
+	t.Parallel()
+	w, dir := newNetwork(), t.TempDir()
+	o, b := w.node("node1").open(t, dir, Config{noSync: true}), w.node("node2").inbox(t, "", journal)
+	put(t, o, "node2", "1")
+	flush(t, o)
+	o.Close()
+	backup := contentOf(t, filepath.Join(dir, fileName))
+	putFrom := func(number uint64, body string) {
+		o = w.node("node1").open(t, dir, Config{noSync: true})
+		if err := o.do(t.Context(), func(c *change) error {
+			st := c.state("node2")
+			st.next, st.mustJump = number, false
+			return nil
+		}); err != nil {
+			t.Fatal(err)
+		}
+		put(t, o, "node2", body)
+	}
+	putFrom(200, "after the backup")
+	flush(t, o)
+	o.Close()
+
+	w.node("node2").vanish()
+	putBack(t, filepath.Join(dir, fileName), backup)
+	putFrom(100, "below the mark")
+	o.Close()
+	putFrom(300, "above the mark")
+	w.node("node2").appear()
+	flush(t, o)
+	wantEffects(t, b, "1", "after the backup", "below the mark", "above the mark")
+}
+
+// A message in the backup that was given up afterwards has not been handled, so it is not done.
+func TestRestoredMessageThatWasSkippedIsNotDone(t *testing.T) {
+	t.Parallel()
+	w, dir := newNetwork(), t.TempDir()
+	o := w.node("node1").open(t, dir, Config{noSync: true})
+	skipped := put(t, o, "node2", "removed")
+	for range 2 {
+		put(t, o, "node2", strings.Repeat("x", 2*firstBytes)) // the probe has no room for it, so the skip is acknowledged first
+	}
+	w.node("node2").appear()
+	testwait.For(t, "the messages are offered", func() bool { return o.Stats().Unanswered > 0 })
+	o.Close()
+	backup := contentOf(t, filepath.Join(dir, fileName))
+
+	o = w.node("node1").open(t, dir, Config{noSync: true})
+	remove(t, o, skipped)
+	b := w.node("node2").inbox(t, "", journal)
+	flush(t, o)
+	o.Close()
+
+	putBack(t, filepath.Join(dir, fileName), backup)
+	o = w.node("node1").open(t, dir, Config{noSync: true})
+	flush(t, o)
+	if j, err := o.Job(skipped); j.State != JobFailed || j.Reason != Failed || !strings.Contains(j.Text, "backup") {
+		t.Errorf("%+v, %v", j, err)
+	}
+	if s := b.Stats(); s.Handled != 2 {
+		t.Errorf("%+v", s)
+	}
+}
+
+// The numbers that a restart skips are neither jobs nor withdrawn or missed messages.
+func TestJumpIsNotCounted(t *testing.T) {
+	t.Parallel()
+	w, dir, inDir := newNetwork(), t.TempDir(), t.TempDir()
+	o, b := w.node("node1").open(t, dir, Config{noSync: true}), w.node("node2").inbox(t, inDir, journal)
+	first := put(t, o, "node2", "1")
+	flush(t, o)
+	o.Close()
+	backup := contentOf(t, filepath.Join(inDir, inboxFileName))
+	o = w.node("node1").open(t, dir, Config{noSync: true})
+	second := put(t, o, "node2", "2")
+	flush(t, o)
+	for id, want := range map[ID]JobState{first: JobDone, {"node2", 2}: "", {"node2", second.Seq - 1}: "", second: JobDone} {
+		if j, err := o.Job(id); j.State != want {
+			t.Errorf("%v is %q, want %q: %v", id, j.State, want, err)
+		}
+	}
+	if s := b.Stats(); s.Skipped != 0 || o.Stats().Diverged != 0 {
+		t.Errorf("%+v; %+v", s, o.Stats())
+	}
+	b.Close()
+	putBack(t, filepath.Join(inDir, inboxFileName), backup)
+	b = w.node("node2").inbox(t, inDir, journal)
+	put(t, o, "node2", "3")
+	flush(t, o)
+	if o.Stats().Missed != 1 || b.Stats().Missed != 1 {
+		t.Errorf("%+v; %+v", o.Stats(), b.Stats())
+	}
+}
+
+// An outbox that replaces a damaged one does not issue that one's IDs again.
+func TestReplacementOfADamagedOutboxHasNewIDs(t *testing.T) {
+	t.Parallel()
+	dir := closedOutbox(t, 1)
+	path := filepath.Join(dir, fileName)
+	if err := os.Rename(path, store.DamagedName(path)); err != nil {
+		t.Fatal(err)
+	}
+	o := newNetwork().node("node1").open(t, dir, Config{noSync: true})
+	put(t, o, "node2", "new")
+	if j, err := o.Job(ID{"node2", 1}); !errors.Is(err, ErrNotFound) {
+		t.Errorf("%+v, %v", j, err)
+	}
+}
+
+func TestNumberAfterOpen(t *testing.T) {
+	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+	micros := uint64(now.UnixMicro())
+	if got := numberAfterOpen(17, now); got != micros {
+		t.Errorf("with a correct clock it is %d, want %d", got, micros)
+	}
+	for _, clock := range []time.Time{{}, time.Unix(60, 0), now.Add(-time.Hour), now, now.AddDate(40_000, 0, 0)} {
+		if got := numberAfterOpen(micros, clock); got < micros+minJump || got > 2*micros {
+			t.Errorf("at %v it is %d", clock, got)
+		}
+	}
+}
