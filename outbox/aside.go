@@ -200,6 +200,31 @@ func storedLetters(tx *bbolt.Tx, first []byte) iter.Seq2[[]byte, []byte] {
 	}
 }
 
+// loadLetters counts the dead letters, and reports those that bucketOrder lists but the file has lost.
+func (c *change) loadLetters() {
+	var present, listed uint64
+	for _, v := range storedLetters(c.tx, nil) {
+		present++
+		c.deadSize += cost(len(v))
+	}
+	c.dead += present
+	var lost [][]byte
+	for k, v := range store.Pairs(c.tx.Bucket(bucketOrder), nil) {
+		listed++
+		if c.tx.Bucket(bucketAside).Get(v) == nil {
+			lost = append(lost, k)
+		}
+	}
+	if lost == nil {
+		return
+	}
+	for _, k := range lost {
+		store.Must(c.tx.Bucket(bucketOrder).Delete(k))
+	}
+	c.count(&c.o.stats.Vanished, listed-min(listed, present)) // a letter with a damaged key is still there
+	c.damaged(&DamagedError{"list of dead letters", fmt.Sprintf("%d of its %d records cannot be found", len(lost), listed)})
+}
+
 // findAside returns a dead letter, and its key in bucketOrder if it has one.
 func findAside(tx *bbolt.Tx, id ID) (a aside, order []byte, err error) {
 	if l, left := leftoverOf(tx, id); left {

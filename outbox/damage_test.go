@@ -168,8 +168,8 @@ func TestVanishedRecords(t *testing.T) {
 	wantEffects(t, b, "0", "2")
 }
 
-// The structure of the file is damaged: what can be read is taken over, and what cannot is
-// counted. The old file is kept.
+// The structure of the file is damaged: what is reachable is delivered, and the records of the damaged page
+// become dead letters. The old file is kept.
 func TestSalvage(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
@@ -197,7 +197,7 @@ func TestSalvage(t *testing.T) {
 	}
 	o = w.node("node1").open(t, dir, Config{})
 	s := o.Stats()
-	if s.Salvaged != 1 || s.Vanished == 0 || s.Vanished > 8 || s.Pending+s.Vanished != 41 {
+	if s.Salvaged != 1 || s.Vanished != 0 || s.Dead == 0 || s.Dead > 8 || s.Pending+s.Dead != 41 {
 		t.Errorf("%+v", s)
 	}
 	if kept, _ := filepath.Glob(path + ".damaged-*"); len(kept) != 1 {
@@ -206,8 +206,8 @@ func TestSalvage(t *testing.T) {
 	in2, in3 := w.node("node2").inbox(t, "", journal), w.node("node3").inbox(t, "", journal)
 	flush(t, o)
 	got := effects(t, in2)
-	if !slices.IsSorted(got) || uint64(len(got))+s.Vanished != 40 || slices.ContainsFunc(got, func(e string) bool { return strings.HasPrefix(e, "message-20") }) {
-		t.Errorf("%d effects, %d vanished", len(got), s.Vanished)
+	if !slices.IsSorted(got) || uint64(len(got))+s.Dead != 40 || slices.ContainsFunc(got, func(e string) bool { return strings.HasPrefix(e, "message-20") }) {
+		t.Errorf("%d effects, %d dead letters", len(got), s.Dead)
 	}
 	wantEffects(t, in3, "sound")
 }

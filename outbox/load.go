@@ -38,10 +38,7 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 		o.clock, clockErr = startClock(tx.Bucket(bucketMeta).Get(keyClock), time.Now())
 		c.loadEndings() // before damaged records can add to them
 		covered := c.loadLeftovers()
-		for _, v := range storedLetters(tx, nil) {
-			c.dead++
-			c.deadSize += cost(len(v))
-		}
+		c.loadLetters()
 		for range store.Pairs(tx.Bucket(bucketKeyTimes), nil) {
 			c.keys++
 		}
@@ -220,7 +217,7 @@ func (o *Outbox) openFile(dir string) (err error) {
 		}
 		o.store = nil
 	}
-	kept, count, err := store.Salvage(dir, fileName, damage, wrapStoreError)
+	kept, count, err := store.Salvage(dir, fileName, damage, rescue, wrapStoreError)
 	if err != nil {
 		return err
 	}

@@ -48,17 +48,22 @@ type pages struct {
 	pair func(path [][]byte, k, v []byte, sequence uint64) error
 	// damaged is called for each fault. If it returns nil, the walk skips the damaged part and goes on.
 	damaged func(err error) error
+	// orphan is called by walk for each pair of orphans.
+	orphan func(k, v []byte)
 }
 
-// walk reads a whole file. Errors: those of pair and damaged; *DamagedError without a valid
-// meta page; the system's.
+// walk reads a whole file, and then passes its orphans to p.orphan, if that is set.
+// Errors: those of pair and damaged; *DamagedError without a valid meta page; the system's.
 func (p *pages) walk(path string) error {
 	file, err := os.Open(path)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
-	return p.walkFile(file)
+	if err := p.walkFile(file); err != nil || p.orphan == nil {
+		return err
+	}
+	return p.orphans(p.orphan)
 }
 
 func (p *pages) walkFile(file *os.File) error {
@@ -174,10 +179,20 @@ func (p *pages) read(id uint64) ([]byte, error) {
 func (p *pages) elements(path [][]byte, id uint64, b, low, high []byte, depth int) error {
 	kind, count := binary.NativeEndian.Uint16(b[8:]), int(binary.NativeEndian.Uint16(b[10:]))
 	branch := kind == pageBranch
-	switch {
-	case !branch && kind != pageLeaf:
+	if !branch && kind != pageLeaf {
+		p.seen[id] = false // orphans may still find a leaf there
 		return p.damaged(brokenStructure("page %d is of kind %#x", id, kind))
-	case branch && count == 0 || pageHeader+count*elementSize > len(b):
+	}
+	// A wrong count would silently hide the last elements. bbolt puts the first key right behind them.
+	if implied := impliedCount(b, branch); implied != count {
+		if err := p.damaged(brokenStructure("page %d has %d elements, and room for %d", id, count, implied)); err != nil {
+			return err
+		}
+		if pageHeader+implied*elementSize <= len(b) && isPacked(b, implied, branch) {
+			count = implied
+		}
+	}
+	if branch && count == 0 || pageHeader+count*elementSize > len(b) {
 		return p.damaged(brokenStructure("page %d has %d elements", id, count))
 	}
 	var all []element
@@ -239,10 +254,36 @@ func (p *pages) leaf(path [][]byte, id uint64, e element, depth int) error {
 	return p.elements(inner, id, page, nil, nil, depth+1)
 }
 
+// impliedCount returns the number of elements that fit before the first key of a page.
+func impliedCount(b []byte, branch bool) int {
+	if len(b) < pageHeader+elementSize {
+		return 0
+	}
+	at := pageHeader + 4
+	if branch {
+		at = pageHeader
+	}
+	return int(binary.NativeEndian.Uint32(b[at:]) / elementSize)
+}
+
+// isPacked reports whether the data of the first count elements of a page follows them without a gap.
+func isPacked(b []byte, count int, branch bool) bool {
+	next := pageHeader + count*elementSize
+	for i := range count {
+		e, err := parseElement(b, pageHeader+i*elementSize, branch)
+		if err != nil || e.start != next {
+			return false
+		}
+		next += len(e.key) + len(e.value)
+	}
+	return count > 0
+}
+
 // element is one entry of a page.
 type element struct {
 	key   []byte // nil: it lies outside of the page
 	value []byte // of a leaf; not nil
+	start int    // of the key in its page
 	flags uint32
 	page  uint64 // of a branch
 }
@@ -260,6 +301,7 @@ func parseElement(b []byte, at int, branch bool) (element, error) {
 	if keySize == 0 || keySize > maxKeySize || value+valueSize > uint64(len(b)) {
 		return element{}, brokenStructure("a key of %d bytes with a value of %d at %d", keySize, valueSize, key)
 	}
+	e.start = int(key)
 	e.key = b[key:value:value]
 	e.value = b[value : value+valueSize : value+valueSize]
 	return e, nil

@@ -121,6 +121,7 @@ func FuzzPages(f *testing.F) {
 		salvage := &pages{
 			pair:    func([][]byte, []byte, []byte, uint64) error { return nil },
 			damaged: func(error) error { return nil },
+			orphan:  func(_, _ []byte) {},
 		}
 		if err := salvage.walk(path); err != nil {
 			t.Errorf("what is passed over is an error: %v", err)

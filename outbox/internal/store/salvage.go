@@ -11,16 +11,20 @@ import (
 	"go.etcd.io/bbolt"
 )
 
+// Rescue is called when a salvage has copied all reachable pages to tx. The function that it returns gets the keys
+// and values in the unreachable pages, and may add them to tx. They can be outdated or meaningless.
+type Rescue func(tx *bbolt.Tx) func(k, v []byte)
+
 // Salvage replaces a file whose structure is damaged by one with all that can be read of it, and keeps the
 // old one under the path kept. It returns the number of copied pairs of key and value. If nothing can be
 // read, the error wraps cause and nothing has changed. No Store may have the file open.
-func Salvage(dir, name string, cause error, wrap Wrap) (kept string, count int, err error) {
+func Salvage(dir, name string, cause error, rescue Rescue, wrap Wrap) (kept string, count int, err error) {
 	file := &Store{path: filepath.Join(dir, name), wrap: wrap}
 	fresh := file.path + ".salvage"
 	if err := os.Remove(fresh); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return "", 0, file.error(err)
 	}
-	count, err = copyReadable(file.path, dir, filepath.Base(fresh), wrap)
+	count, err = copyReadable(file.path, dir, filepath.Base(fresh), rescue, wrap)
 	if err != nil || count == 0 {
 		_ = os.Remove(fresh)
 		return "", 0, file.error(cmp.Or(err, cause))
@@ -60,7 +64,7 @@ func keep(path, kept string) error {
 
 // copyReadable copies what it can read of the file at path to a new one, and returns how
 // many pairs of key and value that was.
-func copyReadable(path, dir, fresh string, wrap Wrap) (count int, err error) {
+func copyReadable(path, dir, fresh string, rescue Rescue, wrap Wrap) (count int, err error) {
 	to, err := Open(dir, fresh, true, wrap)
 	if err != nil {
 		return 0, err
@@ -85,6 +89,13 @@ func copyReadable(path, dir, fresh string, wrap Wrap) (count int, err error) {
 			}
 			count++
 			return b.Put(k, v)
+		}
+		var offer func(k, v []byte)
+		p.orphan = func(k, v []byte) {
+			if offer == nil {
+				offer = rescue(tx)
+			}
+			offer(k, v)
 		}
 		if err := p.walk(path); err != nil {
 			return wrap(path, err)
