@@ -41,6 +41,15 @@
 // A message with Result, At or Attempts has a number of 19 digits in its ID, made of the time and of chance. It keeps
 // that ID through delays and retries. The ID is no secret.
 //
+// # IDs and restores
+//
+// An ID is never issued twice, even if the directory is restored from a backup, and neither is a Message.ID.
+// Numbers start at 1 only in a new directory. After each later Open they continue from the system time in
+// microseconds, so they ascend but are not consecutive. If that clock is unset or behind, they jump by a random
+// amount instead. [Outbox.Job] returns [ErrNotFound] for an ID that was issued after the backup.
+//
+// Every message that is stored after a restore of either side is delivered, and gets its own result.
+//
 // # Limits of the guarantees
 //
 //   - Effects outside the Tx may happen twice. Message.ID identifies a redelivery.
@@ -50,8 +59,12 @@
 //   - An Inbox in a new directory gets again what the old one had not acknowledged.
 //   - An Inbox restored from an older copy has lost what it acknowledged since. Both nodes
 //     log that and count it as Missed.
-//   - An Outbox restored from an older copy may deliver that copy's messages again. Receivers
-//     detect it by the checksum of their last message, and the Outbox starts new streams.
+//   - An Outbox restored from an older copy may deliver that copy's messages again, with another
+//     Message.ID, and has lost the messages, results and idempotency keys stored since. A message of
+//     that copy that was given up or removed afterwards can be reported as done, if its receiver is
+//     of an earlier release or has skipped more than 32 later runs of messages.
+//   - If an Inbox's mark of a sender is damaged, that sender repeats its unacknowledged messages
+//     with another Message.ID.
 //   - Damage to the newer of bbolt's two meta pages looks like a crash during a commit, so the
 //     last transaction is lost unnoticed. Other damage is detected; see [Open] and [Stats].
 //
@@ -61,7 +74,7 @@
 // 100 ms, with the pause doubling up to Config.MaxBackoff. When the attempts have spread over
 // Config.RetryFor, it becomes a dead letter, and the queue moves on. [ErrNever] does that at once.
 // A rejection by the receiver's policy (see package identity) counts as a handler error.
-
+//
 // [ErrNotNow] does not count. The message holds up its queue, whatever the topics behind it,
 // until it is handled, removed or expires. [Outbox.List] names it in the entries behind it,
 // and the log warns after 30 seconds.
@@ -153,7 +166,8 @@
 // # Formats
 //
 // Both files use go.etcd.io/bbolt. Each record has a CRC-32C that is verified on every read.
-// Opening a file verifies its structure, the waiting messages and the marks.
+// Opening a file verifies its structure, the waiting messages and the marks. If another program replaces,
+// removes or truncates an open file, all further calls fail; see Stats.Disabled.
 //
 // Batches travel on the reserved topic "$outbox"; codec.Version describes their bytes. A
 // stream is a sequence without gaps, in which a withdrawn message is an explicit skip. So one

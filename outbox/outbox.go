@@ -131,7 +131,8 @@ const fileName = "outbox.db"
 // bound to the node's name, since receivers remember senders by name.
 //
 // Damaged records become dead letters and are logged. A file with a damaged structure is kept
-// under another name, and its readable part is copied; see Stats.Salvaged. A read that
+// under another name, and its readable part is copied; see Stats.Salvaged. Waiting messages that are
+// intact but no longer reachable become dead letters with the reason Unknown. A read that
 // fails while the file is verified is no damage: Open returns the error and leaves the file as it is.
 //
 // Errors:

@@ -25,7 +25,7 @@ type Stats struct {
 	Salvaged               uint64 // damaged files replaced by their readable part
 	Dropped                uint64 // dead letters dropped for newer ones
 	Removed, Retried       uint64 // by Remove and Retry
-	Missed                 uint64 // messages that an inbox had acknowledged and has lost
+	Missed                 uint64 // messages that an inbox had acknowledged and has lost; a loss that spans a restart of the sender counts as 1
 	Diverged               uint64 // streams restarted because this file is an older copy
 	Lost                   uint64 // attempts whose member of a group went away without a result
 
@@ -96,7 +96,7 @@ type InboxStats struct {
 	Forbidden              uint64 // rejections by this node's policy
 	Expired                uint64 // messages that expired before their turn
 	Skipped                uint64 // messages that their senders withdrew
-	Missed                 uint64 // part of Skipped: acknowledged earlier, then lost by this inbox
+	Missed                 uint64 // part of Skipped: acknowledged earlier, then lost by this inbox; see Stats.Missed
 	Forgotten              uint64 // streams, receipts for messages of groups, and results, evicted for newer ones
 	Busy, Malformed        uint64 // batches rejected
 	Commits, CommitsFailed uint64 // transactions

@@ -100,7 +100,7 @@ func (a *Agent) jobFault(ctx context.Context, id, what string, err error) *api.F
 	}
 	if errors.Is(err, outbox.ErrNotFound) {
 		reason := fmt.Sprintf("the agent %s knows no job %s", display.Word(a.Cluster.Name()), display.Word(id))
-		return api.Explain(api.CodeNoMessage, "", reason, api.Advise("ask the agent that has stored it, which keeps an ended job for its --keep-results, unless 256 MiB of newer ones follow"), err)
+		return api.Explain(api.CodeNoMessage, "", reason, api.Advise("ask the agent that has stored it, which keeps an ended job for its --keep-results, unless 256 MiB of newer ones follow or its outbox was restored or damaged"), err)
 	}
 	return boxFault(ctx, what+" the job "+display.Word(id)+" failed", id, err)
 }
