@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"path/filepath"
 	"time"
 
@@ -40,11 +41,18 @@ func (a *Agent) logBacklog() {
 
 func (a *Agent) boxStats(stats map[string]any) {
 	if a.parts.Outbox != nil {
-		stats["outbox"] = snake(a.parts.Outbox.Stats())
+		stats["outbox"] = storeStats(a.parts.Outbox.Stats())
 	}
 	if a.parts.Inbox != nil {
-		stats["inbox"] = snake(a.parts.Inbox.Stats())
+		stats["inbox"] = storeStats(a.parts.Inbox.Stats())
 	}
+}
+
+// storeStats returns the Stats of a store for JSON. The texts about faults appear only while there is one.
+func storeStats(stats any) map[string]any {
+	fields := snake(stats).(map[string]any)
+	maps.DeleteFunc(fields, func(_ string, value any) bool { return value == "" })
+	return fields
 }
 
 func (a *Agent) outboxInfo() *api.OutboxInfo {
