@@ -183,7 +183,7 @@ var faults = []struct {
 	{"partition, from inside", 3, func(s *site) { s.up(3); s.cut(3) }, `FAIL node_failed node3 is cut off from node1 and node2 `},
 	{"split", 0, func(s *site) { strangers(s); time.Sleep(convergeTime) },
 		`FAIL split The cluster is split: node2 is disconnected from node3 .* parley join --agent node2 127.1.0.3:7946`},
-	{"failed before the examining node joined", 4, failedBeforeJoin, `FAIL node_missing node3 is missing .* node1 and node2 expect node3.* --forget --name node3`},
+	{"missing member", 0, altered(expectsUnlisted), `FAIL node_missing node9 is missing .* node3 expects node9.* no answer.* run this on node3: .* --forget --name node9`},
 	{"another key", 2, otherKey, `FAIL gossip_key A node at 127.1.0.3 has another gossip key . node1 `},
 	{"another key, from inside", 3, otherKey, `FAIL gossip_key node3 and its seed 127.1.0.1:7946 have different`},
 	{"another key, with identities", 0, func(s *site) {

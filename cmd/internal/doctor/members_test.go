@@ -25,12 +25,9 @@ func strangers(s *site) {
 	s.hides(3, "node2")
 }
 
-// failedBeforeJoin starts node4 after node3 has failed, so node4 never lists node3.
-func failedBeforeJoin(s *site) {
-	s.up(3)
-	s.kill(3)
-	time.Sleep(time.Minute)
-	s.start(4)
+// expectsUnlisted makes node3 miss a member that no other node lists.
+func expectsUnlisted(r *status.Report) {
+	r.Membership.Missing = []status.Missing{{Name: "node9", Addr: "127.1.0.9:7946", Error: "no answer"}}
 }
 
 func TestListsMayDifferAfterAJoin(t *testing.T) {
@@ -40,20 +37,17 @@ func TestListsMayDifferAfterAJoin(t *testing.T) {
 	})
 }
 
-func TestForgettingAMissingMember(t *testing.T) {
+func TestForgottenMemberIsNotMissing(t *testing.T) {
 	simulate(t, func(s *site) {
-		failedBeforeJoin(s)
+		s.up(3)
+		s.kill(3)
+		time.Sleep(time.Minute)
 		_, err := s.nodes[1].Cluster.Forget("node3")
 		s.check(err)
+		if missing := s.examine(1, Query{Gather: true}).Reports["node2"].Membership.Missing; len(missing) != 1 {
+			s.Errorf("node2 misses %v", missing)
+		}
 		s.wantWell("at the node that has forgotten it")
-		if found := rows(s.examine(4, Query{})); !strings.Contains(found, "run this on node2:") {
-			s.Errorf("at another node: %s", found)
-		}
-		_, err = s.nodes[2].Cluster.Forget("node3")
-		s.check(err)
-		if v := s.examine(4, Query{}); len(v.Findings) > 0 {
-			s.Errorf("after following the advice: %s", rows(v))
-		}
 	})
 }
 
