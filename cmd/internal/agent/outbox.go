@@ -55,6 +55,17 @@ func storeStats(stats any) map[string]any {
 	return fields
 }
 
+// disabledStore returns why the outbox or the inbox is disabled, or "" if neither is.
+func (a *Agent) disabledStore() (cause string) {
+	if a.parts.Outbox != nil {
+		cause = a.parts.Outbox.Stats().Disabled
+	}
+	if a.parts.Inbox != nil && cause == "" {
+		cause = a.parts.Inbox.Stats().Disabled
+	}
+	return cause
+}
+
 func (a *Agent) outboxInfo() *api.OutboxInfo {
 	if a.parts.Outbox == nil {
 		return nil

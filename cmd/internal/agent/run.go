@@ -27,8 +27,11 @@ const (
 // the agent when ctx ends, after Leave, or when another node takes its name. Errors are faults.
 func (a *Agent) Run(ctx context.Context, reloads <-chan os.Signal) error {
 	err := a.runUntilStop(ctx, reloads)
-	a.stop()
-	<-a.done
+	limit := a.grace() + countingOvertime
+	go a.stop() // if it hangs, it exits with the process
+	if err := awaitStop(a.done, limit, a.disabledStore); err != nil {
+		return err
+	}
 	switch {
 	case errors.Is(a.err, cluster.ErrNameTaken):
 		return a.nameConflict(a.Cluster.Err())
@@ -119,7 +122,7 @@ func (a *Agent) stop() {
 	a.hub.Drain()
 	a.err = errors.Join(a.Cluster.Err(), a.shutDownNode(ctx, grace), a.lostAtListeners(), a.awaitReaders(ctx, grace))
 	a.hub.Close()
-	a.err = errors.Join(a.err, a.awaitClose(ctx))
+	_ = a.parts.Close() // waits until the data directory is free, which Shutdown does only within ctx
 	a.logBacklog()
 	close(a.left)
 	if a.gateway != nil {
@@ -136,20 +139,18 @@ func (a *Agent) stop() {
 	a.printer.close()
 }
 
-// awaitClose waits until the data directory is free, which Shutdown does only within ctx. It gives up after
-// countingOvertime, so that a store which hangs cannot keep the process from exiting.
-func (a *Agent) awaitClose(ctx context.Context) error {
-	closed := make(chan struct{})
-	go func() { // exits with the process if the store hangs
-		defer close(closed)
-		_ = a.parts.Close() // Shutdown has reported its error
-	}()
-	deadline, _ := ctx.Deadline()
-	select {
-	case <-closed:
-		return nil
-	case <-time.After(max(time.Until(deadline)+countingOvertime, time.Second)):
-		return errors.New("its files did not close in time; check the disk of its data directory")
+// awaitStop returns nil when done is closed. A file that is truncated during a transaction can leave calls of its
+// store blocked forever, so after limit awaitStop gives up if disabledStore reports such a file.
+func awaitStop(done <-chan struct{}, limit time.Duration, disabledStore func() string) error {
+	for wait := limit; ; wait = time.Second {
+		select {
+		case <-done:
+			return nil
+		case <-time.After(wait):
+		}
+		if cause := disabledStore(); cause != "" {
+			return api.NewFault(api.CodeStorage, "", "the agent exits without closing a disabled store: "+cause+"; start the agent again", nil)
+		}
 	}
 }
 
