@@ -65,6 +65,11 @@ func newHomeServer(n *Node) *homeServer {
 // countLocked returns the number of leaves that this node is a home to. Node.mu is held.
 func (hs *homeServer) countLocked() int { return len(hs.leaves) }
 
+// hadLeavesLocked reports whether this node has a leaf, or has had one within the last d. Node.mu is held.
+func (hs *homeServer) hadLeavesLocked(d time.Duration) bool {
+	return len(hs.leaves) > 0 || time.Since(hs.lastLeft) < d
+}
+
 // vouchesForLocked reports whether a leaf has named this node as a home. Node.mu is held.
 func (hs *homeServer) vouchesForLocked(key string) bool {
 	leaf := hs.leaves[key]

@@ -18,9 +18,12 @@ import (
 // Then Leave hands each shared state to a writer that stays, again in the time that the goodbye can spare. If there
 // are other writers and none confirms a state, the node still leaves, and the error names the state.
 //
-// The goodbye then takes five gossip intervals: 1 s with LAN, 2.5 s with WAN, 0.5 s with Local. It returns at once for an
-// observer, and if no other member is alive. Calling it again, or after Close, is no error.
-// In the first seconds after a restart from a crash, Leave takes up to twice as long.
+// Leave then returns as soon as every live member has acknowledged the goodbye, typically after one or two round trips.
+// It waits for at most five gossip intervals (1 s with LAN, 2.5 s with WAN, 0.5 s with Local) if a member does not answer,
+// best-effort broadcasts are still queued, or leaves have to move to another home. Reaching that limit is no error.
+// In the first seconds after a restart from a crash, Leave takes five gossip intervals more.
+//
+// An observer does not wait for acknowledgements. Calling Leave again, or after Close, is no error.
 //
 // Close or the end of ctx cuts the goodbye short; in the latter case Leave returns the cause of ctx. The node is
 // closed either way. Some members may then list it as [Failed] until their next state exchange.
@@ -48,7 +51,7 @@ func (n *Node) depart(ctx context.Context) error {
 	}
 	defer context.AfterFunc(ctx, n.cutGoodbye)()
 	n.conflicts.retireEarlierInstances(n.goodbye)
-	if !n.publisher.sayGoodbye(n.goodbye) && ctx.Err() != nil {
+	if !n.sayGoodbye(n.goodbye) && ctx.Err() != nil {
 		return fmt.Errorf("cluster: leave: %w", context.Cause(ctx))
 	}
 	return nil
@@ -76,8 +79,9 @@ func (n *Node) surrender(cause error) {
 	n.log.Error("stopping", "err", cause)
 	go func() { // Close and Leave wait for it by n.done
 		// Members that hear of the winner first see a conflict, not a node that left.
-		await.Sleep(n.goodbye, leaveIntervals*n.timing.gossipInterval())
-		n.publisher.sayGoodbye(n.goodbye)
+		const headStart = 3 // gossip intervals
+		await.Sleep(n.goodbye, headStart*n.timing.gossipInterval())
+		n.sayGoodbye(n.goodbye)
 		n.tearDown()
 	}()
 }
@@ -110,7 +114,7 @@ func (n *Node) tearDown() {
 
 // goodbyeTime returns how long sayGoodbye takes at most. A leaf waits for the answer of a home, which may be far.
 func (n *Node) goodbyeTime() time.Duration {
-	limit := spreadIntervals * n.timing.gossipInterval()
+	limit := n.spreadTime()
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	for _, hc := range n.homes.conns {

@@ -73,7 +73,7 @@ func TestEndings(t *testing.T) {
 
 func TestLeaveCutShort(t *testing.T) {
 	t.Parallel()
-	slow := func(c *Config) { c.Profile = WAN } // its goodbye takes 2.5 s
+	slow := func(c *Config) { c.Profile = WAN } // it waits 2.5 s for a silent member
 	cause := errors.New("enough")
 	for name, cut := range map[string]func(*Node, context.CancelCauseFunc){
 		"context": func(_ *Node, cancel context.CancelCauseFunc) { cancel(cause) },
@@ -81,9 +81,11 @@ func TestLeaveCutShort(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulated(t, func(t *testing.T) {
-				a, b := start(t, "node1", slow), start(t, "node2", slow)
+				a, b, silent := start(t, "node1", slow), start(t, "node2", slow), start(t, "node3", slow)
 				join(t, b, a)
-				converge(t, a, b)
+				join(t, silent, a)
+				converge(t, a, b, silent)
+				must(t, silent.Close())
 				ctx, cancel := context.WithCancelCause(context.Background())
 				defer cancel(nil)
 				left := make(chan error, 1)

@@ -20,7 +20,7 @@ import (
 )
 
 // publisher keeps this node's own record: it changes it, signs it, and hands it to memberlist and to the homes.
-// This file follows a change from the caller to memberlist. offers.go, certificates.go and goodbye.go have the rest.
+// This file follows a change from the caller to memberlist. offers.go and certificates.go have the rest.
 type publisher struct {
 	node *Node
 

@@ -54,6 +54,7 @@ func (t *Transport) readPackets() {
 			t.OnLateAck(p.key, time.Since(p.sent), wire.AckPayload(packet))
 		}
 		t.padded.noteReceived(packet, from)
+		t.receipts.Load().noteReceived(packet)
 		packet = t.echoes.strip(packet, time.Now())
 		if packet == nil {
 			// The packet had only gossip that this node has passed on itself.

@@ -108,6 +108,7 @@ type Transport struct {
 	echoes    echoes
 	distances distances
 	padded    paddedProbes
+	receipts  atomic.Pointer[Receipts]
 	uncovered uncovered
 
 	// sources are those of the packet that memberlist handles and of the next one. memberlist answers a

@@ -1,0 +1,79 @@
+package mlnet
+
+import (
+	"net/netip"
+	"sync"
+
+	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// receiptBits keeps the sequence numbers of Receipts apart from those of memberlist and of padded probes.
+const receiptBits = paddedBit | 1<<30
+
+// Receipts sends packets that their receivers acknowledge. Each packet includes a memberlist ping, which peers of
+// every release answer, so an ack proves that the other messages of the packet have arrived too.
+type Receipts struct {
+	transport *Transport
+	self      string // the key of this instance
+	arrived   await.Notifier
+
+	mu       sync.Mutex
+	numbers  map[string]uint32 // by instance key; retransmissions reuse the number, so a late ack counts
+	payloads map[uint32][]byte // of the latest acks
+}
+
+// NewReceipts returns the Receipts of the instance self. An earlier Receipts of the transport gets no further acks.
+func (t *Transport) NewReceipts(self string) *Receipts {
+	r := &Receipts{transport: t, self: self, numbers: make(map[string]uint32), payloads: make(map[uint32][]byte)}
+	t.receipts.Store(r)
+	return r
+}
+
+// Send sends a user message to the instance key, and forgets the earlier ack of that instance. The memberlist message
+// news may be nil. It is included if the packet then has at most limit bytes.
+func (r *Receipts) Send(key string, to netip.AddrPort, msg, news []byte, limit int) {
+	r.mu.Lock()
+	number, known := r.numbers[key]
+	if !known {
+		number = receiptBits | uint32(len(r.numbers))
+		r.numbers[key] = number
+	}
+	delete(r.payloads, number)
+	r.mu.Unlock()
+
+	// The ping is last, so that the receiver has queued the other messages when it answers.
+	messages := [][]byte{news, append([]byte{wire.KindUser}, msg...), wire.Message(wire.KindPing, "SeqNo", number, "Node", key, "SourceNode", r.self)}
+	packet := wire.Packet(r.transport.Label, messages)
+	if news == nil || len(packet) > limit {
+		packet = wire.Packet(r.transport.Label, messages[1:])
+	}
+	_, _ = r.transport.WriteToAddress(packet, memberlist.Address{Name: key, Addr: to.String()}) // an error is a lost packet
+}
+
+// Ack returns the payload of the ack that the instance key has sent since the last Send to it.
+func (r *Receipts) Ack(key string) (payload []byte, ok bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	payload, ok = r.payloads[r.numbers[key]]
+	return payload, ok
+}
+
+// Next returns a channel that is closed when the next ack arrives.
+func (r *Receipts) Next() <-chan struct{} { return r.arrived.Next() }
+
+// noteReceived records the ack in an incoming packet, if it answers a Send. r may be nil.
+func (r *Receipts) noteReceived(packet []byte) {
+	if r == nil {
+		return
+	}
+	number, ok := wire.ProbeNumber(packet, wire.KindAck)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if ok && number&receiptBits == receiptBits && int(number&^receiptBits) < len(r.numbers) {
+		r.payloads[number] = wire.AckPayload(packet)
+		r.arrived.Notify()
+	}
+}
