@@ -7,32 +7,15 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A batch and its answer take about 90 bytes beside the changes, in each link. So the first changes of a state leave at
-// once, but under a steady trickle they wait for each other.
-const (
-	gatherTime = 5 * time.Millisecond // between two batches that are not full
-
-	// A batch of worthSize bytes pays for itself. A smaller one pays the rest by waiting, up to maxGatherTime.
-	worthSize     = 512
-	maxGatherTime = 400 * time.Millisecond
-
-	// gatherCredit is the waiting that a state is spared after a pause.
-	gatherCredit = 12 * maxGatherTime
-)
+// gatherTime is the shortest time between two batches that are not full. A change leaves immediately unless this node
+// has sent a batch within that time, so only a burst of changes is coalesced.
+const gatherTime = 5 * time.Millisecond
 
 // gathering has the changes that this node has made to a state, until they leave. spreader.mu guards it.
 type gathering struct {
-	batch  *batch    // nil: there are none
-	number uint64    // of the last batch
-	paid   time.Time // when the batches so far have been waited for
+	batch  *batch // nil: there are none
+	number uint64 // of the last batch
 }
-
-// price returns how long the batch has to wait, but for the credit.
-func (g *gathering) price() time.Duration {
-	return maxGatherTime * time.Duration(max(0, worthSize-g.batch.size)) / worthSize
-}
-
-func (g *gathering) isDue() bool { return time.Until(g.paid)+g.price() <= gatherCredit }
 
 // add spreads a change of this node. It copies the change, and does not wait.
 func (p *spreader) add(sh *Shared, bytes []byte) {
@@ -70,7 +53,6 @@ func (p *spreader) send(sh *Shared, b *batch) {
 // takeGatheredLocked numbers and returns a state's batch. p.mu is held.
 func (p *spreader) takeGatheredLocked(sh *Shared) *batch {
 	g := &sh.gathering
-	g.paid = time.Now().Add(min(max(0, time.Until(g.paid))+g.price(), gatherCredit))
 	b := g.batch
 	g.batch = nil
 	delete(p.gathered, sh)
@@ -98,7 +80,7 @@ func (p *spreader) countUnsent(sh *Shared) {
 // sendRegularly runs until gatherTime passes without a change that waits.
 func (p *spreader) sendRegularly() {
 	for again := true; again; {
-		p.sendGathered((*gathering).isDue)
+		p.sendGathered()
 		await.Sleep(p.sharer.ctx, gatherTime)
 		p.mu.Lock()
 		again = len(p.gathered) > 0 && p.sharer.ctx.Err() == nil
@@ -107,16 +89,12 @@ func (p *spreader) sendRegularly() {
 	}
 }
 
-// hurry sends all gathered changes now.
-func (p *spreader) hurry() { p.sendGathered(func(*gathering) bool { return true }) }
-
-func (p *spreader) sendGathered(isDue func(*gathering) bool) {
+// sendGathered sends all gathered changes now.
+func (p *spreader) sendGathered() {
 	batches := make(map[*Shared]*batch)
 	p.mu.Lock()
 	for sh := range p.gathered {
-		if isDue(&sh.gathering) {
-			batches[sh] = p.takeGatheredLocked(sh)
-		}
+		batches[sh] = p.takeGatheredLocked(sh)
 	}
 	p.mu.Unlock()
 	for sh, b := range batches {

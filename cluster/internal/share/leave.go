@@ -20,7 +20,7 @@ func (sh *Shared) endWriting() {
 func (sh *Shared) prepareHandOver(ctx context.Context) (measurement, bool) {
 	sh.isLeaving.Store(true)
 	sh.endWriting()
-	sh.sharer.spreader.hurry()
+	sh.sharer.spreader.sendGathered()
 	if IsReserved(sh.name) || sh.traits.Transient || !sh.sharer.cluster.Self(sh.name).Writes {
 		// All nodes have a reserved state, a transient one ends with its owner, and nobody takes a reader's copy.
 		return measurement{}, false

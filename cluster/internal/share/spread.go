@@ -177,7 +177,7 @@ func (p *spreader) awaitDelivery(ctx context.Context, state string, peer uint64)
 // flush waits until the batches that are on their way have been taken by the next nodes, or cannot be.
 // It reports false if ctx ends first.
 func (p *spreader) flush(ctx context.Context) bool {
-	p.hurry()
+	p.sendGathered()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	waiting := slices.Collect(maps.Keys(p.open))

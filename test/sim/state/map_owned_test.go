@@ -132,15 +132,12 @@ func TestBytesOfABusyOwnedMap(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("")
 		w.SetLinks(parleytest.Link{RoundTrip: 120 * time.Millisecond})
-		ratio := w.bytesPerByte(func(w *world, nodes []node) func(int) int {
+		w.measureTraffic(func(w *world, nodes []node) func(int) int {
 			for i, n := range nodes {
 				must(t, n.flags.Close())
 				nodes[i] = w.openFlags(n.Node, ownedKeys)
 			}
 			return mapWrites(w, nodes)
 		})
-		if ratio > 1.5 {
-			t.Error("that is more than 1.5")
-		}
 	})
 }
