@@ -119,6 +119,9 @@ func (m *Messenger) answerFor(ctx context.Context, env *codec.Envelope, in *sp.I
 	switch limit := m.cfg.maxReply(env.Topic); {
 	case err != nil:
 		s, text = statusOf(ctx, env, err), errorText(err)
+		if s == codec.StatusBusy && m.wasCancelledHere(ctx, env, err) {
+			s = codec.StatusClosing // senders of every release retry after this status
+		}
 		if s == codec.StatusNoHandler && env.Kind != codec.KindPush { // no sender would read it
 			text += m.topicHint(err, env.Kind.String(), in)
 		}
@@ -131,6 +134,13 @@ func (m *Messenger) answerFor(ctx context.Context, env *codec.Envelope, in *sp.I
 	}
 	m.noteResult(env.Topic, s, err)
 	return s, text, body
+}
+
+// wasCancelledHere reports whether a handler has rejected the call of another node only because its context was cancelled.
+// The caller may still wait, as when this node has wrongly listed it as failed, and a retry is safe.
+func (m *Messenger) wasCancelledHere(ctx context.Context, env *codec.Envelope, err error) bool {
+	isCall := env.Kind != codec.KindPush && !env.Extras.Accept && env.From != "" && env.From != m.name
+	return isCall && ctx.Err() == context.Canceled && errors.Is(err, context.Cause(ctx))
 }
 
 // fill makes the zero Message that of env. in is nil for a message of this node itself.

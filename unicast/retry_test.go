@@ -389,6 +389,57 @@ func TestCancelBeforeTheMessage(t *testing.T) {
 	}
 }
 
+// After a partition, a sender's calls can arrive while the receiver still lists it as failed.
+func TestCallOfASenderThatIsStillListedAsFailed(t *testing.T) {
+	for name, c := range map[string]struct {
+		failsAfter, takes time.Duration
+		runs              int32
+		cancelled         bool
+	}{
+		"the call is not cancelled":       {takes: 5 * time.Second, runs: 1},
+		"a rejected call is retried":      {failsAfter: 1500 * time.Millisecond, takes: 5 * time.Second, runs: 2},
+		"the listing is believed in time": {takes: time.Hour, runs: 1, cancelled: true},
+	} {
+		runSimulated(t, name, func(t *testing.T) {
+			w := newWorld()
+			var runs atomic.Int32
+			w.listen(t, "node2", on(func(ctx context.Context, m unicast.Message) ([]byte, error) {
+				if m.Topic == "warm" {
+					time.Sleep(2 * time.Second) // the receiver confirms the sender's instance
+					return nil, nil
+				}
+				runs.Add(1)
+				select {
+				case <-time.After(c.takes):
+					return nil, nil
+				case <-ctx.Done():
+				}
+				if c.cancelled {
+					return nil, ctx.Err()
+				}
+				return nil, fmt.Errorf("%w: %w", unicast.ErrBusy, context.Cause(ctx)) // it has only waited in a queue
+			}), unicast.Config{HandleTimeout: time.Hour})
+			m := w.listen(t, "node1", echo, unicast.Config{RestartWait: 10 * time.Second})
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			if err := m.Send(ctx, "node2", "warm", nil); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(3 * time.Second)
+			fail := func() { w.change("node1", func(p *place) { p.err = errFailed }) }
+			if c.failsAfter == 0 {
+				fail()
+			} else {
+				time.AfterFunc(c.failsAfter, fail)
+			}
+			err := m.Send(ctx, "node2", "", nil)
+			if (err != nil) != c.cancelled || ctx.Err() != nil || runs.Load() != c.runs {
+				t.Errorf("%d runs, and %v", runs.Load(), err)
+			}
+		})
+	}
+}
+
 // TestHandlersOfTheDeadEnd: when the Directory says that the sender's start does not
 // run any more, and not before it was known to.
 func TestHandlersOfTheDeadEnd(t *testing.T) {

@@ -87,13 +87,19 @@ var (
 // ErrNotBegun rejects a message whose time ended before a listener was free.
 var ErrNotBegun = fmt.Errorf("%w: no listener was free in time", unicast.ErrBusy)
 
-// notBegun rejects m, whose sender gave up before an answering listener had it. A retry with the same
+// errCancelled rejects a message that still had time: its sender has cancelled it or is listed as failed, or the node closes.
+var errCancelled = fmt.Errorf("%w: the message was cancelled before a listener received it", unicast.ErrBusy)
+
+// notBegun rejects m, whose context was done before an answering listener had it. A retry with the same
 // idempotency key is then handled. An outbox retries in any case.
 func (m *message) notBegun(cause error) error {
-	if m.Kind == api.KindOutbox {
+	switch {
+	case m.Kind == api.KindOutbox:
 		return cause
+	case errors.Is(cause, context.DeadlineExceeded), errors.Is(cause, unicast.ErrExpired):
+		return fmt.Errorf("%w: %w", ErrNotBegun, cause)
 	}
-	return fmt.Errorf("%w: %w", ErrNotBegun, cause)
+	return fmt.Errorf("%w: %w", errCancelled, cause)
 }
 
 // tooLate returns why m may no longer begin, or nil.

@@ -78,6 +78,8 @@ type window struct {
 	answers answers
 
 	confirmed bool // the Directory has once said that this instance of the sender runs
+
+	failedChecks int // calls of StopOrphans that found runs while the sender was listed as failed
 }
 
 // One word more than the window has: the one that top is in may be half full.
@@ -414,6 +416,10 @@ func (w *window) forget() {
 	w.answers.forget()
 }
 
+// laggingChecks is for how many calls of StopOrphans a sender may stay listed as failed although its messages arrive.
+// After a partition or the renewal of a certificate, the member list takes some seconds to catch up.
+const laggingChecks = 15
+
 // StopOrphans ends the runs of senders that have failed or restarted, and returns their names.
 // lookup returns the instance that the directory lists for a name, 0 if none. busy reports whether
 // there were any runs. Calls must not overlap.
@@ -424,12 +430,19 @@ func (s *Seen) StopOrphans(lookup func(name string) (instance uint64, failed boo
 	for _, w := range windows {
 		runs := w.runs()
 		if len(runs) == 0 {
+			w.failedChecks = 0
 			continue
 		}
 		busy = true
 		instance, failed := lookup(w.key.from)
 		w.confirmed = w.confirmed || instance == w.key.instance // until then the directory may lag behind
-		if w.confirmed && (failed || instance != 0 && instance != w.key.instance) {
+		if failed {
+			w.failedChecks++
+		} else {
+			w.failedChecks = laggingChecks // a failure is now newer than the messages, and counts immediately
+		}
+		if w.confirmed && (w.failedChecks > laggingChecks || instance != 0 && instance != w.key.instance) {
+			w.failedChecks = 0
 			gone = append(gone, w.key.from)
 			for _, e := range runs {
 				e.Stop()

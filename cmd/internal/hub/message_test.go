@@ -1,0 +1,22 @@
+package hub
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// The sender words ErrNotBegun as "its listeners were busy until the time was over", so no other cause may match it.
+func TestOnlyATimeoutIsBlamedOnTheListeners(t *testing.T) {
+	for cause, isTimeout := range map[error]bool{
+		context.DeadlineExceeded: true, unicast.ErrExpired: true,
+		context.Canceled: false, unicast.ErrClosed: false,
+	} {
+		err := new(message).notBegun(cause)
+		if errors.Is(err, ErrNotBegun) != isTimeout || !unicast.IsRejection(err) || !errors.Is(err, cause) {
+			t.Errorf("%v becomes %v", cause, err)
+		}
+	}
+}
