@@ -19,6 +19,7 @@ COPY . .
 RUN ["go", "build", "-trimpath", "-ldflags=-s -w", "-o", "/out/usr/local/bin/parley", "./cmd/parley"]
 # Empty directories, for the image below: it has no mkdir.
 WORKDIR /out/run
+WORKDIR /out/data
 WORKDIR /out/identity/ca
 WORKDIR /out/identity/node1
 WORKDIR /out/identity/node2
@@ -29,9 +30,10 @@ COPY --from=build /out/usr/local/bin/parley /usr/local/bin/parley
 # The agent makes /run/parley, mode 0700, for its control socket; /run belongs to the user
 # it runs as. In a read-only container put a tmpfs there: --tmpfs /run:uid=65532,gid=65532
 COPY --from=build --chown=65532:65532 /out/run /run
-# Where docker-compose.yml has the volumes of identities: a new volume belongs to the owner of
+# Where docker-compose.yml has the volumes of identities and data: a new volume belongs to the owner of
 # the directory that it covers first.
 COPY --from=build --chown=65532:65532 /out/identity /identity
+COPY --from=build --chown=65532:65532 /out/data /data
 ENV PATH=/usr/local/bin \
     XDG_RUNTIME_DIR=/run \
     PARLEY_BIND=0.0.0.0:7946

@@ -9,8 +9,8 @@
 #
 # The nodes need only the port 7946 of each other, and publish none.
 #
-# One node more: a service like node3 with a volume of its own, its name in the command and the
-# volumes of "authority", and its directory in the Dockerfile. Then "down" and "up --build".
+# To add a node, copy the service node3 and its two volumes. Add the name to the command and the
+# volumes of "authority", and its directory to the Dockerfile. Then run "down" and "up --build".
 
 x-program: &program
   build: .
@@ -35,6 +35,7 @@ x-node: &node
     - /run:uid=65532,gid=65532,size=1m
   environment:
     PARLEY_IDENTITY: /identity
+    PARLEY_DATA_DIR: /data # the outbox, the inbox, maps and the remembered members
 
 services:
   # Runs first, and ends. The first time, it makes the authority, the identity of node1 and an
@@ -55,17 +56,17 @@ services:
   node1:
     <<: *node
     hostname: node1
-    volumes: ["node1:/identity"]
+    volumes: ["node1:/identity", "node1-data:/data"]
 
   node2:
     <<: *node
     hostname: node2
-    volumes: ["node2:/identity"]
+    volumes: ["node2:/identity", "node2-data:/data"]
 
   node3:
     <<: *node
     hostname: node3
-    volumes: ["node3:/identity"]
+    volumes: ["node3:/identity", "node3-data:/data"]
 
 networks:
   mesh: {}
@@ -75,3 +76,6 @@ volumes:
   node1: {}
   node2: {}
   node3: {}
+  node1-data: {}
+  node2-data: {}
+  node3-data: {}

@@ -48,6 +48,7 @@ func TestComposeCommands(t *testing.T) {
 	node, authority, _ := strings.Cut(file, "\nservices:")
 	start := func(service, volume, bind string) *harness.Process {
 		service = strings.ReplaceAll(service, "/identity", filepath.Join(s.Dir, volume))
+		service = strings.Replace(service, "DATA_DIR: /data", "DATA_DIR: "+filepath.Join(s.Dir, volume+"-data"), 1)
 		env := []string{"PARLEY_BIND=" + bind}
 		for _, variable := range captures(t, `(PARLEY_\w+: \S+)`, service) {
 			env = append(env, strings.Replace(variable, ": ", "=", 1))
@@ -73,6 +74,7 @@ func TestComposeCommands(t *testing.T) {
 	start(node, "node2", "127.0.0.1:0").Await("joined")
 	start(node, "node3", "127.0.0.1:0").Await("joined")
 	s.Parley("send", "--agent", "node3", "node2", "hello").End(0)
+	s.Parley("send", "--agent", "node3", "--outbox", "node2", "needs a data directory").End(0)
 }
 
 // A pod has a directory in place of its volumes.

@@ -156,7 +156,10 @@ quietly "${compose[@]}" stop node2
 ok "a stopped agent exits with 0"
 eventually "node1 sees node2 left" sees node1 node2 left
 eventually "node3 sees node2 left" sees node3 node2 left
+parley node1 send --outbox node2 "stored while away" >"$log" || fail "send --outbox exits $?"
+quietly "${compose[@]}" up --detach --no-deps --force-recreate node1
 quietly "${compose[@]}" start node2
+eventually "a stored message survives a new container of its sender" heard node2 "stored while away"
 eventually "node2 started again is alive for node1" sees node1 node2 alive
 
 quietly "${compose[@]}" kill -s SIGKILL node3
