@@ -46,7 +46,9 @@ export const COUNT = { expected: "a whole number of at least 1", accepts: (value
 /** @type {Kind} */
 export const RECORD = { expected: "a plain object", accepts: isRecord };
 /** @type {Kind} */
-export const GROUP = { ...TEXT, toField: groupName };
+export const NAME = { expected: "a string that is not empty", accepts: (value) => isText(value) && value !== "" };
+/** @type {Kind} */
+export const GROUP = { ...NAME, toField: groupName };
 /** @type {Kind} */
 export const TOPICS = {
   expected: "one or more strings, or null for all topics",

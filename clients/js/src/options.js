@@ -1,7 +1,7 @@
 // Checks the arguments of the client's methods, and turns them into the fields of frames.
 
 import {
-  COUNT, DATE, DELAY, FLAG, FUNCTION, GRACE, GROUP, LIMIT, RECORD, SIGNAL, TEXT, TIMEOUT, TOPICS, TTL, check, optionsOf, rejectUnknown,
+  COUNT, DATE, DELAY, FLAG, FUNCTION, GRACE, GROUP, LIMIT, NAME, RECORD, SIGNAL, TEXT, TIMEOUT, TOPICS, TTL, check, optionsOf, rejectUnknown,
 } from "./checks.js";
 import { encodeBody } from "./classes.js";
 import { DEFAULT_TIMEOUT } from "./connection.js";
@@ -14,9 +14,12 @@ const FOREVER = 100 * 365 * 86400000;
 
 /** The options that travel with a message. The agent checks which kind of message takes which. */
 const MESSAGE_OPTIONS = new Map(Object.entries({
-  headers: RECORD, ttl: TTL, key: TEXT, owner: TEXT, to: GROUP, result: FLAG, delay: DELAY, at: DATE, attempts: COUNT,
+  headers: RECORD, ttl: TTL, key: TEXT, owner: NAME, to: GROUP, result: FLAG, delay: DELAY, at: DATE, attempts: COUNT,
   wait: FLAG, idempotent: FLAG, once: FLAG, force: FLAG, reliable: FLAG, alive: FLAG, acked: FLAG, keep: FLAG, require: FLAG,
 }));
+
+/** The options that restrict who gets a message, or when. An empty string, as from an unset variable, must not remove that restriction. */
+const NEVER_EMPTY = new Set(["to", "owner", "delay", "at"]);
 
 /**
  * Returns a message to send.
@@ -44,7 +47,7 @@ export function outgoing(fields, body, options, encode) {
  */
 function addOption(fields, name, value) {
   const { type } = fields;
-  const isUnset = value === undefined || value === null || value === false || value === "";
+  const isUnset = value === undefined || value === null || value === false || value === "" && !NEVER_EMPTY.has(name);
   if (isUnset || name === "confirm" && (type === "push" || type === "publish")) return;
   const kind = MESSAGE_OPTIONS.get(name);
   if (!kind) throw new ParleyError("usage", `${type} has no option "${name}"`, NOT_DELIVERED);
@@ -72,6 +75,7 @@ export function listenFields(topics, { group = [], watch, answer = !watch, slots
  */
 export function subscribeFields(topic, { group, slots = group ? 1 : undefined, ...others }) {
   check("subscribe", "topic", topic, TEXT);
+  if (group === "") check("subscribe", "group", group, NAME);
   return receiverFields({ type: "subscribe", topic, group: group && groupName(check("subscribe", "group", group, TEXT)), slots }, others);
 }
 

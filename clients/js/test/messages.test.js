@@ -87,6 +87,15 @@ for (const way of ["socket", "gateway"]) {
       assert.deepEqual(got.slice(-3).map((m) => m.kind), ["push", "broadcast", "outbox"]);
     });
 
+    it("rejects an empty value that would widen the audience or drop a delay", async () => {
+      const usage = { code: "usage", message: /must be .*, not ""/ };
+      await assert.rejects(a.broadcast(topic, "", { to: "" }), usage);
+      await assert.rejects(a.send("@all", topic, "", { owner: "" }), usage);
+      await assert.rejects(a.subscribe(topic, () => {}, { group: "" }), usage);
+      await assert.rejects(a.outbox("b", topic, "", { at: "" }), usage);
+      await assert.rejects(a.outbox("b", topic, "", { delay: "" }), usage);
+    });
+
     it("fails the message of a handler that throws or replies too much", async () => {
       await b.listen(topic, (m) => new Uint8Array(m.json()));
       await fails(ask("no JSON"), "handler_failed", HANDLER_FAILED);

@@ -78,6 +78,12 @@ class OverSocket(AsyncCase):
         await until(lambda: len(got) == 203)
         self.assertEqual([m.kind for m in got[-3:]], ["push", "broadcast", "outbox"])
 
+    async def test_empty_value_does_not_widen_the_audience(self) -> None:
+        for call in (self.a.broadcast(self.topic, to=""), self.a.send("@all", self.topic, owner=""), self.a.subscribe(self.topic, group="")):
+            with self.assertRaisesRegex(parley.Error, "is ''; it must be") as caught:
+                await call
+            self.assertEqual(caught.exception.code, "usage")
+
     async def test_handler_that_raises(self) -> None:
         await self.b.listen(self.topic, lambda m: 1 / m.json())
         error = await self.fails(self.ask(0), "handler_failed", HANDLER_FAILED)

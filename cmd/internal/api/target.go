@@ -164,6 +164,9 @@ func ParseTarget(q url.Values) (Target, error) {
 	if q.Has(optionDelay.Name) {
 		t.Delay = max(t.Delay, NoDelay)
 	}
+	if q.Has(OptionOwner.Name) && t.Owner == "" { // it must not mean any member
+		return t, fmt.Errorf("%s is empty; give it a value, or leave it out", OptionOwner.Name)
+	}
 	return t, t.checkGiven(q)
 }
 

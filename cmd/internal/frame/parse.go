@@ -91,6 +91,9 @@ func (f *Client) takeFields(layout layout, given map[string]json.RawMessage) (er
 	namesGroup := isGiven(given, api.ParamTo)
 	namesAttempts := isGiven(given, api.OptionAttempts.Name)
 	for _, field := range layout.fields {
+		if field.restricts() && string(given[field.name]) == `""` {
+			err = cmp.Or[error](err, usage("%s is empty; give it a value, or leave it out", field.name))
+		}
 		err = cmp.Or(err, take(given, field.name, field.in(f)))
 	}
 	if layout.hasBody {
@@ -113,6 +116,12 @@ func (f *Client) takeFields(layout layout, given map[string]json.RawMessage) (er
 		}
 	}
 	return nil
+}
+
+// restricts reports whether a field restricts who gets a message, or when. An empty value, as from an unset variable,
+// must not remove that restriction.
+func (f field) restricts() bool {
+	return f.name == api.ParamGroup || f.name == api.OptionOwner.Name || f.name == "delay" || f.name == "at"
 }
 
 func (f *Client) setDefaults() {

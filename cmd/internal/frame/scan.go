@@ -104,7 +104,7 @@ func (s *scanner) scanInto(into any) (ok bool) {
 	case *string: // such as a key, which would only displace the texts that repeat
 		text, ok := s.quoted()
 		*v = string(text)
-		return ok && isPlainText(text)
+		return ok && len(text) > 0 && isPlainText(text) // an empty one may be an error
 	case *time.Duration:
 		*v, ok = s.duration()
 	case *codec.Headers:

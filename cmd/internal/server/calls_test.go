@@ -63,6 +63,7 @@ func TestParameters(t *testing.T) {
 		"/v1/nodes/n/send?timeout=0s":         "500ms",
 		"/v1/nodes/n/send?timeout=-1s":        "500ms",
 		"/v1/nodes/n/send?timeout=25h":        "24h0m0s",
+		"/v1/nodes/@g/send?owner=":            "owner is empty",
 		"/v1/nodes/n/send?a;b":                "query",
 		"/v1/nodes/n/send?%zz":                "query",
 		"/v1/broadcast?wait=true":             "takes topic, timeout, reliable",

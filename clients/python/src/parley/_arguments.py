@@ -61,7 +61,9 @@ def texts(name: str, value: str | Iterable[str]) -> list[str]:
 
 
 def group_name(group: str) -> str:
-    return group if text("the group", group).startswith("@") else "@" + group
+    if not text("the group", group):
+        raise wrong("the group", group, "the name of a group")
+    return group if group.startswith("@") else "@" + group
 
 
 def require_function(name: str, function: object) -> None:
@@ -103,7 +105,9 @@ def message_options(headers: Mapping[str, str] | None, ttl: Seconds | None = Non
         fields["ttl"] = duration(time_limit("ttl", ttl))
     if key is not None and key != "":
         fields["key"] = _key_text("key", key)
-    if owner is not None and owner != "":
+    if owner == "":
+        raise wrong("owner", owner, "a key, or None for any member")
+    if owner is not None:
         fields["owner"] = _key_text("owner", owner)
     for name, value in switches.items():
         if value is True:

@@ -149,7 +149,7 @@ class Client:
                         headers: Mapping[str, str] | None = None, to: str | None = None, reliable: bool = False,
                         alive: bool = False) -> Receipt:
         """Send a message to all other nodes, or to the group to. With reliable, to or headers, wait until all have handled it."""
-        more = message_options(headers, reliable=reliable, alive=alive) | options(to=group_name(to) if to else None)
+        more = message_options(headers, reliable=reliable, alive=alive) | options(to=None if to is None else group_name(to))
         result, _ = await self._connection.call("broadcast", None, topic, encode_body(body, self._encode), timeout, more)
         receipt = result["receipt"]
         return Receipt(receipt["members"], receipt.get("handled", []))
@@ -266,7 +266,8 @@ class Client:
         Messages come one at a time, in each publisher's order. In a group, each goes to one subscriber, with up to slots at once.
         on_lagged gets the number of missed messages, or None if that is unknown. Without it, on_error is told.
         """
-        fields = options(topic=text("topic", topic), group=group and group_name(group), slots=slots if group or slots != 1 else None, limit=limit)
+        fields = options(topic=text("topic", topic), group=None if group is None else group_name(group),
+                         slots=slots if group or slots != 1 else None, limit=limit)
         receiver: Subscription | Listener
         if handler is None:
             receiver = Subscription(self._connection, "subscribe", fields, on_lagged, self._receiver_ended)
