@@ -10,7 +10,7 @@
 //		}), broadcast.Config{})
 //	defer all.Close()
 //	err = all.BestEffort("cache.flush", []byte("users"))  // small and unacknowledged
-//	receipt, err := all.Reliable(ctx, "config.new", body) // nil: no live member failed
+//	receipt, err := all.Reliable(ctx, "config.new", body) // nil: handled, and no live member failed
 //	err = receipt.Complete()                              // nil: and no member is down
 //
 // # Best effort

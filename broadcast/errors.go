@@ -19,6 +19,9 @@ var (
 	ErrReservedTopic = pattern.ErrReserved
 	// ErrNoSender says that Open was given no Sender, so there is no Reliable.
 	ErrNoSender = errors.New("opened without a sender, best effort only")
+	// ErrAlone means that a reliable broadcast had no recipient, because no other member is alive.
+	// A program that may run as a single node can ignore it.
+	ErrAlone = errors.New("no other member is alive")
 	// ErrListedDown is the error in Receipt.Unreached for a member that an observer knows of
 	// only through another member.
 	ErrListedDown = errors.New("lists it as failed or just left")
@@ -35,14 +38,18 @@ type PartialError struct {
 	ID      codec.ID         // identifies the message
 	Handled int              // members whose handler returned nil
 	Written int              // members without a mailbox, which do not acknowledge
-	Failed  map[string]error // by name, never empty; from Reliable, the same map as Receipt.Failed
+	Failed  map[string]error // by name, never empty: Receipt.Failed, or the Written members if there are only those
 }
 
 // Error names up to three of the failed members, in order of their names.
 func (e *PartialError) Error() string {
 	const shown = 3
 	var s strings.Builder
-	fmt.Fprintf(&s, "broadcast: %d of %d members failed: ", len(e.Failed), len(e.Failed)+e.Handled+e.Written)
+	if errors.Is(e, errUnconfirmed) {
+		s.WriteString("broadcast: no handler has confirmed the message: ")
+	} else {
+		fmt.Fprintf(&s, "broadcast: %d of %d members failed: ", len(e.Failed), len(e.Failed)+e.Handled+e.Written)
+	}
 	for i, name := range e.Names() {
 		if i == shown {
 			fmt.Fprintf(&s, "; and %d more", len(e.Failed)-shown)
@@ -86,7 +93,8 @@ func (r *refusal) Error() string             { return r.text }
 func (r *refusal) ReplyStatus() codec.Status { return r.status }
 
 var (
-	errNoHandler = errors.New("no handler")
+	errNoHandler   = errors.New("no handler")
+	errUnconfirmed = errors.New("it has no mailbox, so it cannot acknowledge (start it with parley.Start or unicast.Listen)")
 
 	errClosing  = &refusal{codec.StatusClosing, "the node's broadcaster is closing"}
 	errBusy     = &refusal{codec.StatusBusy, "no room in the node's broadcast queue"}

@@ -35,14 +35,29 @@ type Receipt struct {
 	Unreached map[string]error
 }
 
-// Complete returns nil if no member is in Failed or Unreached. Otherwise it returns a
-// *PartialError that names both kinds. Use it where the whole cluster needs the message.
+// Complete returns a *PartialError that lists the members in Failed and Unreached, if there are any. Otherwise it
+// returns nil if a handler has confirmed the message, and else the error of [Broadcaster.Reliable].
+// Use it where the whole cluster needs the message.
 func (r Receipt) Complete() error {
 	missed := make(map[string]error)
 	maps.Copy(missed, r.Unreached)
 	maps.Copy(missed, r.Failed)
-	if len(missed) == 0 {
+	return r.check(missed)
+}
+
+// check returns the error of a broadcast that some members have missed, or that no handler has confirmed.
+func (r Receipt) check(missed map[string]error) error {
+	switch {
+	case len(missed) > 0:
+	case len(r.Handled) > 0:
 		return nil
+	case len(r.Written) == 0:
+		return fmt.Errorf("broadcast: reliable: nothing was sent: %w", ErrAlone)
+	default:
+		missed = make(map[string]error, len(r.Written))
+		for _, name := range r.Written {
+			missed[name] = errUnconfirmed
+		}
 	}
 	return &PartialError{ID: r.ID, Handled: len(r.Handled), Written: len(r.Written), Failed: missed}
 }
@@ -52,8 +67,8 @@ func (r Receipt) Complete() error {
 // The message has the headers of ctx, see [codec.WithHeaders]. Members of older releases and
 // those without a mailbox get it without them.
 //
-// A nil error covers the live members only, and there may be none. [Receipt.Complete]
-// also reports the members that are down.
+// A nil error means that at least one handler has returned nil, and no live member has failed.
+// [Receipt.Complete] also reports the members that are down.
 //
 // The recipients are fixed at the call:
 //   - A member that joins during the call does not get the message.
@@ -63,8 +78,9 @@ func (r Receipt) Complete() error {
 //   - A member without a mailbox (no unicast endpoint) gets it over memberlist's stream
 //     and is Written, which does not prove arrival.
 //
-// If a recipient failed, the error is a *PartialError and the receipt is still valid. The
-// error matches the members' errors, such as cluster.ErrFailed. Any other error means that
+// If a recipient failed, or all recipients are Written, the error is a *PartialError. It
+// matches the members' errors, such as cluster.ErrFailed. If there is no recipient, the error
+// matches ErrAlone. The receipt is valid in both cases. Any other error means that
 // nothing was sent: *codec.LimitError (body or topic), ErrReservedTopic, ErrNoSender,
 // ErrClosed, or the error of a ctx that had already ended.
 //
@@ -239,8 +255,5 @@ func (b *Broadcaster) receipt(r Receipt, hops []hop, errs []error) (Receipt, err
 	b.count(&b.stats.MembersHandled, len(r.Handled))
 	b.count(&b.stats.MembersWritten, len(r.Written))
 	b.count(&b.stats.MembersFailed, len(r.Failed))
-	if len(r.Failed) > 0 {
-		return r, &PartialError{ID: r.ID, Handled: len(r.Handled), Written: len(r.Written), Failed: r.Failed}
-	}
-	return r, nil
+	return r, r.check(r.Failed)
 }

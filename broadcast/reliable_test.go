@@ -90,10 +90,32 @@ type fixed struct {
 
 func (f fixed) Recipients(string) map[string]bool { return f.recipients }
 
+// A member without a mailbox does not acknowledge, so a broadcast to such members alone is no success.
+func TestReliableThatIsOnlyWritten(t *testing.T) {
+	n := newNetwork(t)
+	a, mute := n.add("a", nil, Config{}), n.member("b")
+	mute.mailbox = false
+	mute.open(mute.got, Config{})
+	receipt, err := a.all.Reliable(t.Context(), "t", nil)
+	for _, err := range []error{err, receipt.Complete()} {
+		partial, ok := errors.AsType[*PartialError](err)
+		if !ok || !slices.Equal(partial.Names(), []string{"b"}) || !strings.Contains(err.Error(), "no handler has confirmed") {
+			t.Errorf("error %v", err)
+		}
+	}
+	if !slices.Equal(receipt.Written, []string{"b"}) || receipt.Failed != nil {
+		t.Errorf("receipt %+v", receipt)
+	}
+	n.add("c", nil, Config{})
+	if _, err := a.all.Reliable(t.Context(), "t", nil); err != nil {
+		t.Errorf("with one handler: %v", err)
+	}
+}
+
 func TestReliableAlone(t *testing.T) {
 	a := newNetwork(t).add("a", nil, Config{})
 	receipt, err := a.all.Reliable(t.Context(), "t", nil)
-	if err != nil || receipt.Handled != nil || receipt.Written != nil || receipt.Failed != nil {
+	if !errors.Is(err, ErrAlone) || !errors.Is(receipt.Complete(), ErrAlone) || receipt.Handled != nil || receipt.Written != nil || receipt.Failed != nil {
 		t.Errorf("receipt %+v, error %v", receipt, err)
 	}
 }

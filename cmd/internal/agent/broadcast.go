@@ -44,8 +44,8 @@ func (n *Node) Recipients(ctx context.Context, to api.Target) (api.Recipients, e
 
 // receipt converts the result of a reliable broadcast.
 func (n *Node) receipt(ctx context.Context, to api.Target, receipt broadcast.Receipt, err error) (api.Receipt, error) {
-	var partial *broadcast.PartialError
-	if err != nil && !errors.As(err, &partial) {
+	// api.Delivery.Check finds these two errors in the receipt.
+	if err != nil && !errors.As(err, new(*broadcast.PartialError)) && !errors.Is(err, broadcast.ErrAlone) {
 		return api.Receipt{}, fault(ctx, senderOf(n.Cluster), "broadcast", to, err)
 	}
 	return api.Receipt{

@@ -49,11 +49,12 @@ func Missed(unreached map[string]Failure, alive bool) map[string]Failure {
 func (f Failure) isDown() bool { return f.Code != CodeNoReply }
 
 // check returns CodeNoListener if no member listens to the topic, and CodePartial if any has missed the broadcast.
+// A reliable broadcast that no handler has confirmed always fails.
 func (r Receipt) check(to Target) error {
 	unreached := Missed(r.Unreached, to.Alive)
 	missed := len(r.Failed) + len(unreached)
 	if missed == 0 {
-		return nil
+		return r.checkHandled()
 	}
 	notListening := 0
 	for _, failure := range r.Failed {
@@ -72,6 +73,25 @@ func (r Receipt) check(to Target) error {
 		}
 		reason := fmt.Sprintf("broadcast failed for %d of %s", missed, display.Count(r.Members+len(unreached), "node"))
 		f = Explain(CodePartial, "", reason, Advise("%s, %s", SeeReceipt{}, next), nil)
+	}
+	f.Receipt = &r
+	return f
+}
+
+// checkHandled returns the fault of a reliable broadcast that no member has missed, but no handler has confirmed either.
+func (r Receipt) checkHandled() error {
+	var f *Fault
+	switch {
+	case !r.Reliable || len(r.Handled) > 0:
+		return nil
+	case len(r.Written) == 0:
+		reason := fmt.Sprintf("broadcast failed (%s): no other node is alive", NotDelivered)
+		f = Explain(CodeEmptyGroup, NotDelivered, reason, Advise("see %s", Command("members")), nil)
+	default:
+		// Such a node may have a broadcast handler, so the message must not be reported as undelivered.
+		reason := fmt.Sprintf("broadcast failed (%s): no handler has confirmed it; it was only written to %s without a mailbox",
+			Unknown, display.Count(len(r.Written), "node"))
+		f = Explain(CodePartial, Unknown, reason, Advise("%s; a receiver must be an agent, or a program that calls parley.Start", SeeReceipt{}), nil)
 	}
 	f.Receipt = &r
 	return f

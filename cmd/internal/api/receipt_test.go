@@ -30,3 +30,24 @@ func TestVerdictOnABroadcast(t *testing.T) {
 		}
 	}
 }
+
+func TestReliableBroadcastNeedsAHandler(t *testing.T) {
+	down := map[string]Failure{"b": {Code: CodeNodeFailed}}
+	for name, c := range map[string]struct {
+		receipt Receipt
+		code    Code
+		outcome string
+	}{
+		"gossip to nobody":    {receipt: Receipt{}},
+		"handled and written": {receipt: Receipt{Reliable: true, Members: 2, Handled: []string{"a"}, Written: []string{"b"}}},
+		"only written":        {Receipt{Reliable: true, Members: 1, Written: []string{"b"}}, CodePartial, Unknown},
+		"alone":               {Receipt{Reliable: true}, CodeEmptyGroup, NotDelivered},
+		"all others are down": {Receipt{Reliable: true, Unreached: down}, CodeEmptyGroup, NotDelivered},
+	} {
+		err := c.receipt.check(Target{Alive: true})
+		f, failed := errors.AsType[*Fault](err)
+		if failed != (c.code != "") || failed && (f.Code != c.code || f.Outcome != c.outcome || f.Receipt == nil) {
+			t.Errorf("%s: %#v", name, err)
+		}
+	}
+}
