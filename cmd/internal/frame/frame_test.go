@@ -85,20 +85,19 @@ func TestStream(t *testing.T) {
 
 func TestErrorsSayWhatToWrite(t *testing.T) {
 	for line, want := range map[string]string{
-		`{"type":"publsh"}`:                           "did you mean publish?",
-		`{"type":"send","tpic":"x"}`:                  "did you mean topic?",
-		`{"type":"send","timeout":5}`:                 `timeout must be a duration above zero, such as "500ms"`,
-		`{"type":"send","ttl":"soon"}`:                `"soon" is not a duration`,
-		`{"type":"send","headers":{"a":1}}`:           "headers must be an object of strings",
-		`{"type":"listen","topics":"a"}`:              "topics must be a list of strings",
-		`{"type":"subscribe","topic":"t","group":""}`: "group is empty",
-		`{"type":"send","node":"@g","owner":""}`:      "owner is empty",
-		`{"type":"outbox","node":"n","at":""}`:        "at is empty",
-		`{"type":"outbox","node":"n","delay":""}`:     "delay is empty",
-		`{"type":"broadcast","to":""}`:                "invalid to",
-		`{"type":"flush","ref":-1}`:                   "integer from 0",
-		`{"type":"flush","ref":90071992547409930}`:    "integer from 0",
-		`{"type":"send","size":0}`:                    "a text message cannot have a raw body",
+		`{"type":"publsh"}`:                        "did you mean publish?",
+		`{"type":"send","tpic":"x"}`:               "did you mean topic?",
+		`{"type":"send","timeout":5}`:              `timeout must be a duration above zero, such as "500ms"`,
+		`{"type":"send","ttl":"soon"}`:             `"soon" is not a duration`,
+		`{"type":"send","headers":{"a":1}}`:        "headers must be an object of strings",
+		`{"type":"listen","topics":"a"}`:           "topics must be a list of strings",
+		`{"type":"send","node":"@g","owner":""}`:   "owner is empty",
+		`{"type":"outbox","node":"n","at":""}`:     "at is empty",
+		`{"type":"outbox","node":"n","delay":""}`:  "delay is empty",
+		`{"type":"broadcast","to":""}`:             "invalid to",
+		`{"type":"flush","ref":-1}`:                "integer from 0",
+		`{"type":"flush","ref":90071992547409930}`: "integer from 0",
+		`{"type":"send","size":0}`:                 "a text message cannot have a raw body",
 	} {
 		err := ParseText([]byte(line), new(Client))
 		if err == nil || !strings.Contains(err.Error(), want) || errors.As(err, new(BrokenError)) {

@@ -121,7 +121,7 @@ func (f *Client) takeFields(layout layout, given map[string]json.RawMessage) (er
 // restricts reports whether a field restricts who gets a message, or when. An empty value, as from an unset variable,
 // must not remove that restriction.
 func (f field) restricts() bool {
-	return f.name == api.ParamGroup || f.name == api.OptionOwner.Name || f.name == "delay" || f.name == "at"
+	return f.name == api.OptionOwner.Name || f.name == "delay" || f.name == "at"
 }
 
 func (f *Client) setDefaults() {
