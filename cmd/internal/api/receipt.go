@@ -89,7 +89,7 @@ func (r Receipt) checkHandled() error {
 		f = Explain(CodeEmptyGroup, NotDelivered, reason, Advise("see %s", Command("members")), nil)
 	default:
 		// Such a node may have a broadcast handler, so the message must not be reported as undelivered.
-		reason := fmt.Sprintf("broadcast failed (%s): no handler has confirmed it; it was only written to %s without a mailbox",
+		reason := fmt.Sprintf("broadcast failed (%s): no handler has confirmed it; it was only written to %s that cannot acknowledge",
 			Unknown, display.Count(len(r.Written), "node"))
 		f = Explain(CodePartial, Unknown, reason, Advise("%s; a receiver must be an agent, or a program that calls parley.Start", SeeReceipt{}), nil)
 	}

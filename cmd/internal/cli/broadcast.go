@@ -24,7 +24,7 @@ for each. The exit code is 6 if a member did not handle it, and 7 if no live mem
 to the topic. Members that are listed as failed, or left in the last 30 seconds and may be
 restarting, count as not reached. --alive ignores them.
 
-A member that embeds only package cluster has no mailbox and cannot acknowledge. Its line
+A member that embeds only package cluster cannot acknowledge a message. Its line
 shows "written". At least one handler must confirm the message: the exit code is 6 if it
 was only written, and 3 if no other node is alive.
 
