@@ -24,6 +24,7 @@ func TestBroadcastExitCodes(t *testing.T) {
 		if r.code != 6 || !strings.Contains(r.out, "node2") || !strings.Contains(r.err, "--alive") {
 			t.Errorf("%s: %+v", via, r)
 		}
-		h.fails(3, []string{"NOT DELIVERED", "no other node is alive"}, "broadcast", via, "--reliable", "--alive", "x")
 	}
+	h.must("broadcast", "--join", one.addr, "--reliable", "--alive", "x")
+	h.fails(3, []string{"NOT DELIVERED", "no other node is alive"}, "broadcast", "--agent", "node1", "--reliable", "--alive", "x")
 }

@@ -138,7 +138,7 @@ func TestReliableBroadcastNamesTheDead(t *testing.T) {
 		nodes[1].Leave()
 		harness.WaitStatus(t, nodes[0], "node2", cluster.Left)
 		receipt, err := nodes[0].Cast.Reliable(ctx, "t", nil)
-		if err != nil || !errors.Is(receipt.Unreached["node2"], cluster.ErrLeft) || !errors.Is(receipt.Complete(), cluster.ErrFailed) {
+		if !errors.Is(err, broadcast.ErrAlone) || !errors.Is(receipt.Unreached["node2"], cluster.ErrLeft) || !errors.Is(receipt.Complete(), cluster.ErrFailed) {
 			t.Errorf("receipt %+v, error %v", receipt, err)
 		}
 		if expected := nodes[0].Cluster.Expected("", 0); len(expected) != 1 || expected["node3"] == nil {
