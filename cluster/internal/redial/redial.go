@@ -1,0 +1,257 @@
+// Package redial holds the addresses at which a node expects a cluster member and has none, and decides which of them
+// to dial next. It does no I/O.
+//
+// Seeds, remembered members and members that failed or left all become a [Target]. The origin of a target affects only
+// its priority:
+//
+//	priority  targets                                      dialed
+//	urgent    see [Cluster]                                in every round, by this node
+//	recent    missing for under 75 s, or failed under 10m  in every round, by about five nodes of the cluster
+//	failed    other failed members                         three of them in every round, by about three nodes each
+//	routine   seeds, and members that left                 one in each Cluster.Interval; seeds get every other turn
+//
+// Each priority has a fixed budget, so the traffic grows neither with the cluster nor with the number of targets.
+package redial
+
+import (
+	"cmp"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+)
+
+const (
+	// RestartWindow covers a restart that takes a minute, and the time to notice it.
+	RestartWindow = 75 * time.Second
+
+	// failureWindow keeps the members behind a new partition ahead of those that crashed long ago.
+	failureWindow = 10 * time.Minute
+
+	// The most addresses that one node dials in a round.
+	urgentDials = 8
+	sharedDials = 3
+
+	// How many nodes of the cluster dial a target in a round, on average.
+	recentDialers = 5
+	failedDialers = 3
+
+	// routineDialers is the cluster size above which nodes lengthen their Interval, to keep the total rate constant.
+	routineDialers = 10
+
+	// maxPause is the longest backoff for an address at which something answers that is not a member.
+	maxPause = 10 * time.Minute
+)
+
+// Target is an address without a live member.
+type Target struct {
+	Addr   netip.AddrPort
+	Name   string    // of the member that was last there, if known
+	Seed   bool      // a seed resolves to the address
+	Failed bool      // the member did not leave gracefully
+	Since  time.Time // when it went missing; zero means when it entered the Set
+}
+
+// Cluster is what a round needs to know about the node and its cluster.
+type Cluster struct {
+	Nodes    int           // live nodes that share the work, including this one
+	Interval time.Duration // between two routine dials of one node in a small cluster
+
+	NeedsSeed bool // the node is alone, or none of its new seeds has answered: seeds are urgent
+	Isolated  bool // the node has had no peer since it started: every target is urgent
+}
+
+// Outcome is the result of a dial.
+type Outcome int
+
+const (
+	Unreachable Outcome = iota // nothing listens, or nothing answers
+	Rejected                   // something answers, and the join fails
+	Joined                     // the join succeeded; the target remains only if the address is not a member's own
+	Moved                      // the member now belongs to another cluster
+)
+
+// Set is safe for concurrent use. The zero value is empty.
+type Set struct {
+	mu          sync.Mutex
+	entries     map[netip.AddrPort]*entry
+	lastRoutine time.Time
+	seedsTurn   bool // the latest routine turn preferred seeds
+}
+
+type entry struct {
+	Target
+	added   time.Time
+	tried   time.Time // zero before the first dial
+	outcome Outcome
+	err     error
+	answers int // dials in a row at which something answered
+}
+
+// Update replaces the targets. An address keeps its history unless it has gone missing again since its last dial.
+func (s *Set) Update(targets map[netip.AddrPort]Target) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	entries := make(map[netip.AddrPort]*entry, len(targets))
+	for addr, t := range targets {
+		e := s.entries[addr]
+		if e == nil || t.Since.After(e.Since) && t.Since.After(e.tried) {
+			e = &entry{added: time.Now()}
+		}
+		e.Target = t
+		entries[addr] = e
+	}
+	s.entries = entries
+}
+
+// Round is the work of one round of the retry loop.
+type Round struct {
+	Dial []Target
+
+	Restarting bool          // some member may be restarting, so rounds should be frequent
+	Busy       bool          // some target is dialed in every round
+	Rest       time.Duration // unless Busy, the time until the next routine dial; 0 if there is no target
+}
+
+// Next returns the targets to dial now. The caller reports the outcomes to [Set.Record].
+func (s *Set) Next(c Cluster) (round Round) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var urgent, recent, failed, routine []*entry
+	for _, e := range s.byPriorityLocked() {
+		age := time.Since(cmp.Or(e.Since, e.added))
+		switch {
+		case e.outcome == Moved:
+			continue
+		case c.Isolated, c.NeedsSeed && e.Seed:
+			urgent = append(urgent, e)
+		case e.outcome == Joined && e.isBackingOff(time.Second, maxPause):
+			// The address belongs to a leaf or a proxy of this cluster, or to a member that is just leaving.
+			round.Busy = round.Busy || age < RestartWindow
+			routine = append(routine, e)
+		case age < RestartWindow, e.Failed && age < failureWindow:
+			recent = append(recent, e)
+		case e.Failed && !e.Seed:
+			failed = append(failed, e)
+		case e.Failed:
+			// A seed must not wait behind hundreds of other failures.
+			failed = append(failed, e)
+			routine = append(routine, e)
+		default:
+			routine = append(routine, e)
+		}
+		round.Restarting = round.Restarting || age < RestartWindow
+	}
+	round.Busy = round.Busy || len(urgent)+len(recent)+len(failed) > 0
+
+	budget := max(1, sharedDials-c.Nodes/100)
+	if c.Nodes == 1 {
+		budget = urgentDials
+	}
+	shared := slices.Concat(share(seedsFirst(recent), recentDialers, c.Nodes), share(first(failed, sharedDials), failedDialers, c.Nodes))
+	chosen := slices.Concat(first(seedsFirst(urgent), urgentDials), first(shared, budget))
+	if len(routine) > 0 {
+		var turn *entry
+		turn, round.Rest = s.routineTurnLocked(routine, c)
+		if turn != nil && !slices.Contains(chosen, turn) {
+			chosen = append(chosen, turn)
+		}
+	}
+	for _, e := range chosen {
+		round.Dial = append(round.Dial, e.Target)
+	}
+	return round
+}
+
+// byPriorityLocked returns the entries that have waited longest first. Among those that were never dialed, the latest
+// to go missing comes first. s.mu is held.
+func (s *Set) byPriorityLocked() []*entry {
+	entries := make([]*entry, 0, len(s.entries))
+	for _, e := range s.entries {
+		entries = append(entries, e)
+	}
+	slices.SortFunc(entries, func(a, b *entry) int { return cmp.Or(a.tried.Compare(b.tried), b.Since.Compare(a.Since)) })
+	return entries
+}
+
+// seedsFirst moves a few seeds to the front. It leaves the rest of the budget to the others, because a DNS name can
+// have many stale addresses.
+func seedsFirst(entries []*entry) []*entry {
+	var seeds, others []*entry
+	for _, e := range entries {
+		if e.Seed && len(seeds) < sharedDials-1 {
+			seeds = append(seeds, e)
+		} else {
+			others = append(others, e)
+		}
+	}
+	return append(seeds, others...)
+}
+
+// share returns this node's part of the entries, so that each is dialed by about dialers of the nodes.
+func share(entries []*entry, dialers, nodes int) []*entry {
+	return slices.DeleteFunc(entries, func(*entry) bool { return rand.IntN(nodes) >= dialers })
+}
+
+func first(entries []*entry, most int) []*entry { return entries[:min(len(entries), most)] }
+
+// routineTurnLocked returns the entry to dial if a routine dial is due, and the time until the next one. s.mu is held.
+func (s *Set) routineTurnLocked(routine []*entry, c Cluster) (_ *entry, rest time.Duration) {
+	interval := c.Interval * time.Duration(max(c.Nodes, routineDialers)) / routineDialers
+	if time.Since(s.lastRoutine) > 2*interval {
+		// All nodes see a departure at the same time. A random phase spreads their dials over the interval.
+		s.lastRoutine = time.Now().Add(-rand.N(interval))
+	}
+	if rest := interval - time.Since(s.lastRoutine); rest > 0 {
+		return nil, rest
+	}
+	s.lastRoutine = time.Now()
+	s.seedsTurn = !s.seedsTurn
+	routine = slices.DeleteFunc(routine, func(e *entry) bool {
+		if e.Seed && e.outcome == Rejected {
+			return e.isBackingOff(c.Interval, 4*c.Interval) // an operator is probably fixing it
+		}
+		return e.isBackingOff(c.Interval, maxPause)
+	})
+	if len(routine) == 0 {
+		return nil, interval
+	}
+	if c.Nodes > routineDialers {
+		// The nodes have the same order, and would all dial the same address.
+		rand.Shuffle(len(routine), func(i, j int) { routine[i], routine[j] = routine[j], routine[i] })
+	}
+	preferred := slices.IndexFunc(routine, func(e *entry) bool { return e.Seed == s.seedsTurn })
+	return routine[max(preferred, 0)], interval
+}
+
+// isBackingOff reports whether something has answered at the address too recently, without being the missing member.
+// Such a dial costs a handshake, and perhaps a line in a stranger's log.
+func (e *entry) isBackingOff(shortest, longest time.Duration) bool {
+	return e.answers > 0 && time.Since(e.tried) < min(shortest<<min(e.answers-1, 10), longest)
+}
+
+// Record stores the result of a dial.
+func (s *Set) Record(addr netip.AddrPort, outcome Outcome, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	e := s.entries[addr]
+	if e == nil {
+		return
+	}
+	e.tried, e.outcome, e.err = time.Now(), outcome, err
+	e.answers++
+	if outcome == Unreachable {
+		e.answers = 0
+	}
+}
+
+// Result returns the time and the error of the latest dial of addr. The time is zero if there was none.
+func (s *Set) Result(addr netip.AddrPort) (tried time.Time, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if e := s.entries[addr]; e != nil {
+		return e.tried, e.err
+	}
+	return time.Time{}, nil
+}
