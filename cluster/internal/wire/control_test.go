@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -35,6 +36,10 @@ func formats() map[string]format {
 		"port":    {port, parser(ParsePort), portHex},
 		"check":   {Check{addr, token, time.Second, ""}, parser(ParseCheck), addrHex + tokenHex + "03e8"},
 		"checked": {Checked{"a", addr, PortRefused}, parser(ParseChecked), "0161" + addrHex + "03"},
+		"query":   {Query{"a", true}, parser(ParseQuery), "000000" + strings.Repeat("00", len(Token{})) + "0000" + "00" + "0161" + "01"},
+		"view":    {View{"a", true, false, 2}, parser(ParseView), "0161" + "01" + "00" + "00000002"},
+		"departed": {Departed{true, time.Second, addr, []byte("r"), []byte("c")}, parser(ParseDeparted),
+			"01" + "000003e8" + addrHex + "000172" + "000163"},
 		"hello":   {Hello{2 * time.Second, []byte("r")}, parser(ParseHello), "07d0" + "000172"},
 		"welcome": {Welcome{addr, at, "k"}, parser(ParseWelcome), addrHex + atHex + "016b"},
 		"refusal": {Refusal{RefusedForNow, "t", []netip.AddrPort{addr}}, parser(ParseRefusal), "01" + "000174" + "01" + addrHex},
@@ -69,6 +74,18 @@ func TestKeyOfACheckIsOptional(t *testing.T) {
 	for _, c := range []Check{{}, {Key: "a~1"}} {
 		if got, err := ParseCheck(c.Append(nil)); err != nil || got != c {
 			t.Errorf("%+v is read as %+v, %v", c, got, err)
+		}
+	}
+}
+
+// Earlier releases know only checks, and must find nothing to do in a query.
+func TestQueryIsAnEmptyCheck(t *testing.T) {
+	if check, err := ParseCheck(Query{"a", true}.Append(nil)); err != nil || check != (Check{}) {
+		t.Errorf("a query is read as the check %+v, %v", check, err)
+	}
+	for _, check := range []Check{{}, {Key: "a~1"}} {
+		if query, err := ParseQuery(check.Append(nil)); err == nil {
+			t.Errorf("the check %+v is read as the query %+v", check, query)
 		}
 	}
 }
