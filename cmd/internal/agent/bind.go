@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"net"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -40,7 +41,17 @@ func (cfg Config) defaultPort() int {
 	return int(port)
 }
 
-func (cfg Config) keepsPort() bool { return cfg.Invited && cfg.Cluster.DataDir != "" }
+func (cfg Config) keepsPort() bool { return cfg.Cluster.DataDir != "" }
+
+// isOnlySeed reports whether every seed of --join is the given port on this machine. A node that took that port would
+// be its own seed, and would keep the real one from starting there.
+func (cfg Config) isOnlySeed(port int) bool {
+	isElsewhere := func(seed string) bool {
+		host, seedPort := splitAddr(seed, strconv.Itoa(cluster.DefaultPort))
+		return host != "localhost" && host != "127.0.0.1" || seedPort != strconv.Itoa(port)
+	}
+	return len(cfg.Join) > 0 && !slices.ContainsFunc(cfg.Join, isElsewhere)
+}
 
 // keepPort lets the nodes of one machine find each other, in whichever order they start again.
 func (a *Agent) keepPort() {

@@ -43,7 +43,7 @@ func Start(cfg Config) (*Agent, error) {
 }
 
 // open binds the ports and starts the node. Without an address for gossip it takes a free port when
-// the default one is in use, so that several agents can be tried on one machine.
+// the default one is in use or belongs to the seed, so that several agents can be tried on one machine.
 func open(cfg Config) (*Agent, error) {
 	ports, err := openPorts(cfg)
 	if err != nil {
@@ -62,9 +62,17 @@ func open(cfg Config) (*Agent, error) {
 		port = cfg.defaultPort()
 		cfg.Cluster.Bind = cfg.defaultBind(port)
 	}
-	a, err := newAgent(cfg, ports)
-	if anyPort && gossipPortInUse(err) {
-		cfg.Say("port %d is taken, so this node uses another one; --bind says which", port)
+	var a *Agent
+	isSeedsPort := anyPort && cfg.isOnlySeed(port)
+	if !isSeedsPort {
+		a, err = newAgent(cfg, ports)
+	}
+	if isSeedsPort || anyPort && gossipPortInUse(err) {
+		why := "is taken"
+		if isSeedsPort {
+			why = "is the seed's"
+		}
+		cfg.Say("port %d %s, so this node uses another one; --bind says which", port, why)
 		cfg.Cluster.Bind = cfg.defaultBind(0)
 		if a, err = newAgent(cfg, ports); err == nil {
 			a.keepPort()
