@@ -74,8 +74,7 @@ type Config struct {
 	Security *Security
 
 	// RetryJoin lists up to 64 seeds (see Node.Join) to try in the background, beginning about a second after Start.
-	// They are tried until one answers, and whenever no other member is alive. A seed that is not a live member is
-	// also tried now and then.
+	// Each is retried for as long as it is not a live member.
 	RetryJoin []string
 
 	// SeedCommand resolves the seeds "exec:COMMAND": it runs the command, or asks a cloud's API, and returns addresses
@@ -85,7 +84,7 @@ type Config struct {
 
 	// Hidden keeps the node out of every cluster until the first call of Join, JoinWait, Bootstrap or RetryJoin.
 	// Until then the node holds its ports, dials no seed and answers no gossip. Set it to attach services
-	// first: members keep dialling the address of a failed node, so they find its next instance unasked.
+	// first: members keep dialling the address of a departed node, so they find its next instance unasked.
 	Hidden bool
 
 	// Tags are free text about the node; see SetTags.
@@ -108,7 +107,7 @@ type Config struct {
 	FetchOnDemand bool
 
 	// DataDir stores the epoch, so that it grows even if the clock goes backwards. Start creates the directory.
-	// It also has a few members, which the node joins if no seed answers, and what a read-only identity cannot take.
+	// It also holds the member list, through which a restarted node rejoins, and what a read-only identity cannot take.
 	// Each [Map] without owned keys has a file in its folder "maps".
 	// Default none: the epoch is the start time in milliseconds.
 	DataDir string

@@ -212,7 +212,13 @@ func (re *reachability) serveCheck(conn *control.Conn, stream *mlnet.ControlStre
 	if !allowed {
 		return n.homeServer.refuse(conn, wire.RefusedForNow, "too many nodes ask it to dial that host")
 	}
-	return conn.Write(wire.FrameChecked, wire.Checked{Member: n.name, SeenAs: from, Outcome: outcome}.Append(nil))
+	if err := conn.Write(wire.FrameChecked, wire.Checked{Member: n.name, SeenAs: from, Outcome: outcome}.Append(nil)); err != nil {
+		return err
+	}
+	if query, err := wire.ParseQuery(body); err == nil {
+		return n.joiner.answerQuery(conn, query)
+	}
+	return nil
 }
 
 // findDetour executes a check that names a member.

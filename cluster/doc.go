@@ -49,14 +49,14 @@
 // [Node.Members] lists the members, and [Node.Events] yields their joins, changes, leaves and failures.
 // [Node.SetTags] and [Node.Advertise] tell them about this node.
 //
-// A member is [Alive], [Left] or [Failed]. Left members are listed for an hour. Failed members are listed and
-// dialled for a day, so a partition heals by itself. Observers are short-lived clients that no node lists.
+// A member is [Alive], [Left] or [Failed]. Left members are listed for an hour, and failed ones for a day. Both are
+// dialled for a day, so restarts and partitions heal automatically. Observers are short-lived clients that no node lists.
 //
 // A member fails when gossip gives it up and it also fails a liveness check, a probe over TCP from this node.
 // Lookups and lists are answered from memory, and never wait for the network; see [Config.FetchOnDemand].
 //
-// Set [Config.Cluster] where clusters share hosts or address ranges. Otherwise a node that dials a failed member
-// may find another cluster at that address, and the two clusters merge.
+// Set [Config.Cluster] where clusters share hosts or address ranges. Otherwise a node that retries a seed may
+// find another cluster at that address, and the two clusters merge.
 //
 // # One port, and leaves
 //

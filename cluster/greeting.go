@@ -16,10 +16,11 @@ import (
 // This file has the steps of a join at which a node with an identity learns who is revoked.
 
 // greetAndJoin greets the node at addr, and then calls join. Most failures of the greeting are left for that to explain.
-func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join func() error) error {
+// The argument of join is true if the node is known to be of a release that dials back.
+func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join func(dialsBack bool) error) error {
 	n := j.node
 	if n.trust == nil {
-		return join()
+		return join(false)
 	}
 	prolong := func() { mlnet.Prolong(ctx, n.settings.profile.retryDial) }
 	greeting := n.trust.Greet(ctx, addr, prolong)
@@ -33,7 +34,7 @@ func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join fun
 		return err
 	}
 	mlnet.Restart(ctx)
-	err := join()
+	err := join(greeting == nil || n.settings.hasCharter())
 	if err == nil && greeting == trust.ErrEarlierRelease && !n.gate.IsOpen() {
 		// The seed knows no greetings, so its revocation lists are fetched as a shared state.
 		n.revocations.askAt(ctx, addr)
@@ -80,7 +81,8 @@ func (j *joiner) awaitInquiry(ctx context.Context) error {
 	if err := n.gate.Await(ctx); err != nil {
 		return err
 	}
-	_, alive, others := j.census()
+	c := j.census()
+	alive, others := c.alive, c.peers
 	if others > 0 && (n.settings.Observer || n.isLeaf()) {
 		// Only a member could unite two parts of a cluster.
 		return nil

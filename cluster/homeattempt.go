@@ -102,6 +102,9 @@ func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, isSpare
 			cancel()
 		}
 	})
+	if err == errAlreadyHome && h.isHome(r.Name) {
+		err = nil // a concurrent attempt at the same member has succeeded
+	}
 	h.endAttempt(a, err)
 	h.wake()
 }

@@ -56,6 +56,7 @@ type homes struct {
 	lastWord map[string]bool   // the instances that were alive when the last home was lost
 	signer   []byte            // the certificate that the HomeList is signed with
 	joining  int               // calls of joinAtSeed under way
+	wasAlone bool              // when the first of those calls began
 
 	// See homestate.go.
 	admitted   bool      // a home has taken this node since it became a leaf
@@ -93,6 +94,18 @@ func (h *homes) namesLocked() (names []string) {
 	return names
 }
 
+// isHome reports whether this leaf has a working connection to the member of that name.
+func (h *homes) isHome(name string) bool {
+	h.node.mu.RLock()
+	defer h.node.mu.RUnlock()
+	return h.isHomeLocked(name)
+}
+
+// isHomeLocked is isHome while Node.mu is held.
+func (h *homes) isHomeLocked(name string) bool {
+	return slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return hc.name == name && !hc.conn.IsLate() })
+}
+
 // wasLastAliveLocked reports whether an instance was alive when the last home was lost. Node.mu is held.
 func (h *homes) wasLastAliveLocked(key string) bool { return h.lastWord[key] }
 
@@ -102,6 +115,9 @@ func (h *homes) noteListedLocked() {
 	if h.node.publisher.saysLeafLocked() && !h.admitted {
 		h.admitted = true
 		h.node.reachability.noteAdmittedLocked()
+	}
+	if h.introduceLocked() { // before keep closes a connection that it does not need
+		h.node.joiner.wakeRejoin()
 	}
 	h.restEnded.Notify() // rejoin may have found this home at a seed
 	h.wake()
@@ -239,9 +255,12 @@ func (h *homes) areLacking() bool {
 	}
 	late := false
 	for _, hc := range h.conns {
-		if hc.conn.IsLate() {
+		switch {
+		case hc.conn.IsLate():
 			late = true
-		} else if !slices.Contains(kept[:h.wanted()], hc) {
+		case !hc.listed && !n.table.Current(hc.name).Alive():
+			// The other homes do not list this one. Its list has the record that introduce needs.
+		case !slices.Contains(kept[:h.wanted()], hc):
 			// A temporary home, one that has left, or one too many.
 			hc.conn.Close()
 		}
@@ -296,8 +315,7 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 	started := false
 	for _, r := range candidates {
 		t := h.trialOfLocked(r)
-		connected := slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return hc.name == r.Name && !hc.conn.IsLate() })
-		if missing <= 0 || connected || t.isUnderWay() || time.Now().Before(t.next) {
+		if missing <= 0 || h.isHomeLocked(r.Name) || t.isUnderWay() || time.Now().Before(t.next) {
 			continue
 		}
 		if !n.limiter.Allow("home attempt", attemptRate) {

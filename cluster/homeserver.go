@@ -302,7 +302,7 @@ func (hs *homeServer) refuseHello(conn *control.Conn, r *roster.Record, refusal 
 		n.quiet.Warn("refused a leaf: a member is of an earlier release; upgrade it", "peer", r.Name, "member", refusal.Text)
 		return conn.Write(wire.FrameRefusal, refusal.Append(nil))
 	}
-	if refusal.Cause == wire.RefusedForNow {
+	if refusal.Cause == wire.RefusedForNow && !n.stopping() {
 		n.quiet.Warn("refused a leaf, or a member that watches leaves", "peer", r.Name, "reason", refusal.Text)
 	}
 	return hs.refuse(conn, refusal.Cause, refusal.Text)

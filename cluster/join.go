@@ -12,7 +12,7 @@ import (
 // Those seeds list this node by then. For nodes that start together, see [Node.Bootstrap] and [Node.JoinWait].
 //
 // A seed is "host:port", "host" (port 7946), or an IPv6 address with or without brackets. A DNS name stands for up
-// to 32 of its addresses. Seeds that answered are dialled again whenever no other member is alive.
+// to 32 of its addresses. Once the node has joined, it retries any of these seeds that is not a live member.
 //
 // If the node is alone and no seed admits it, it tries the members that it remembers (see [Config.DataDir]), which
 // then count as one seed. With [Config.Security] it asks seeds and members for revocations before it sends anything.
@@ -105,7 +105,8 @@ func (n *Node) Bootstrap(ctx context.Context, seeds ...string) (joined int, err 
 	n.sharing.setUntried(false)
 	all := n.joiner.allSeeds()
 	if len(all) == 0 && (!n.view.isAlone() || len(n.joiner.fallbackSeeds(nil)) == 0) {
-		// There is nobody to ask, so this node founds the cluster or is in one already.
+		// There is nobody to ask, so this node creates the cluster or is in one already.
+		n.joiner.afterJoin()
 		return 0, nil
 	}
 	joined, err = n.joiner.join(ctx, all)
@@ -140,5 +141,5 @@ type SeedStatus struct {
 }
 
 // Seeds returns the seeds that the node tries in the background, in the order they were added. They come from
-// [Config.RetryJoin], [Node.RetryJoin], [Node.Bootstrap] and successful joins.
+// [Config.RetryJoin], [Node.RetryJoin], [Node.Bootstrap] and successful calls of [Node.Join].
 func (n *Node) Seeds() []SeedStatus { return n.joiner.seedStatus() }

@@ -290,7 +290,7 @@ func TestRejoinIsQuiet(t *testing.T) {
 		testwait.For(t, "the seed answered", func() bool { return !b.joiner.seeds.Waiting() })
 		before := b.Stats().RejoinAttempts
 		for range 20 {
-			if failed, alive, others := b.joiner.census(); b.joiner.dialMissing(b.ctx, failed, alive, others) {
+			if b.joiner.retry(b.ctx).Busy {
 				t.Fatal("something is missing")
 			}
 		}

@@ -13,7 +13,8 @@ import (
 
 // This file is the step of a join that decides between a member and a leaf.
 
-func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort) error {
+// joinAtMember joins at addr as a member or as a leaf. dialsBack is true if the node there is known to support checks.
+func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort, dialsBack bool) error {
 	n := j.node
 	switch {
 	case n.isLeaf():
@@ -22,18 +23,18 @@ func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort) error {
 		// This node has been dialed back before, or is in a cluster already.
 		return j.exchangeAndAwaitLeaves(ctx, addr)
 	case addr.Addr() == n.reachability.localAddr().Addr():
-		return j.joinOnOwnHost(ctx, addr)
+		return j.joinOnOwnHost(ctx, addr, dialsBack)
 	case n.settings.Observer:
 		return j.joinAsObserver(ctx, addr)
 	}
-	return j.joinChecked(ctx, addr)
+	return j.joinChecked(ctx, addr, dialsBack)
 }
 
 // joinChecked has the seed dial back first.
-func (j *joiner) joinChecked(ctx context.Context, seed netip.AddrPort) error {
+func (j *joiner) joinChecked(ctx context.Context, seed netip.AddrPort, dialsBack bool) error {
 	n := j.node
 	report, err := n.reachability.examine(ctx, seed)
-	if errors.Is(err, ErrHungUp) { // as an earlier release does
+	if errors.Is(err, ErrHungUp) && !dialsBack { // an earlier release hangs up on a check, but so does an overloaded seed
 		return j.joinUnchecked(ctx, seed)
 	}
 	mlnet.Restart(ctx) // on a far link the checks take most of the round trips of a join
@@ -52,7 +53,7 @@ func (j *joiner) joinChecked(ctx context.Context, seed netip.AddrPort) error {
 }
 
 // joinOnOwnHost needs no dial back, unless the seed is the near end of a tunnel.
-func (j *joiner) joinOnOwnHost(ctx context.Context, seed netip.AddrPort) error {
+func (j *joiner) joinOnOwnHost(ctx context.Context, seed netip.AddrPort, dialsBack bool) error {
 	n := j.node
 	isTunnel := func() bool {
 		v, err := n.reachability.askWhereSeen(ctx, seed)
@@ -62,7 +63,7 @@ func (j *joiner) joinOnOwnHost(ctx context.Context, seed netip.AddrPort) error {
 	if mayBeLeaf && !n.settings.Observer {
 		// It asks first, so that the cluster never lists a member at a loopback address.
 		if isTunnel() {
-			return j.joinChecked(ctx, seed)
+			return j.joinChecked(ctx, seed, dialsBack)
 		}
 		return j.exchangeAndAwaitLeaves(ctx, seed)
 	}
@@ -70,7 +71,7 @@ func (j *joiner) joinOnOwnHost(ctx context.Context, seed netip.AddrPort) error {
 	if err != nil || j.isAnnounced(seed) || n.settings.Observer && !mayBeLeaf || !isTunnel() {
 		return err
 	}
-	return j.joinChecked(ctx, seed)
+	return j.joinChecked(ctx, seed, dialsBack)
 }
 
 // isAnnounced reports whether a live member has addr in its record.
@@ -86,6 +87,7 @@ func (j *joiner) exchangeAndAwaitLeaves(ctx context.Context, addr netip.AddrPort
 	if n.identity == nil && !j.isAnnounced(addr) {
 		_, _ = n.reachability.askWhereSeen(ctx, addr) // no certificate has told the dialer who answers there
 	}
+	j.catchUpAt(ctx, addr)
 	n.presence.awaitWatches(ctx)
 	return nil
 }

@@ -12,8 +12,10 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/recall"
+	"github.com/parley-mesh/parley/cluster/internal/redial"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/charter"
 )
 
 const (
@@ -26,25 +28,33 @@ const (
 	// hangUpRetries is how often an address that hung up is dialled again within one Join.
 	// memberlist hangs up while it has 128 state exchanges under way, as in a mass start.
 	hangUpRetries = 2
-
-	// seedPause is how long a seed that answered is not checked again, unless no other member is alive.
-	seedPause = 10 * time.Minute
 )
 
-// joiner makes this node part of a cluster, and keeps it one. It joins at seeds (this file), exchanges states
-// (exchange.go), dials missing seeds and failed members (rejoin.go), and repairs lists that differ (digest.go).
-// Each of its fields is safe for concurrent use by itself.
+// joiner makes this node part of a cluster, and keeps it there. It joins at seeds (this file), exchanges states
+// (exchange.go), dials missing members (rejoin.go), remembers members across restarts (recall.go, absent.go), and
+// repairs lists that differ (digest.go).
 type joiner struct {
-	node          *Node
+	node *Node
+
+	// These fields are safe for concurrent use.
 	seeds         seeds.Book
+	targets       redial.Set
 	memory        *recall.Memory
-	remembered    atomic.Uint64                    // the version of the member list that memory has seen
-	missing       atomic.Pointer[[]netip.AddrPort] // some seeds and failed members, from the latest round of rejoin
+	missing       atomic.Pointer[[]netip.AddrPort] // see revocationSources
+	seedJoins     atomic.Int32                     // see beginSeedJoin
+	caughtUp      atomic.Bool                      // see catchUpAt
 	responders    sync.Map                         // a CancelFunc for each name that the node answers mDNS queries for
 	rejoinNow     chan struct{}                    // buffered: wakes rejoin
 	exchangeNow   chan netip.AddrPort              // buffered: the peer for the next exchange of rejoin
 	selfExchanges atomic.Uint64                    // state exchanges that reached this node itself
 	comparison    comparison
+
+	// Node.mu guards this block.
+	absent      absent
+	formerPeers map[string]bool // the names from before the restart, until noticeMove has used them
+
+	saving sync.Mutex // held while the memory is written; comes before Node.mu
+	saved  saved
 }
 
 func newJoiner(n *Node) *joiner {
@@ -54,8 +64,20 @@ func newJoiner(n *Node) *joiner {
 		rejoinNow:   make(chan struct{}, 1),
 		exchangeNow: make(chan netip.AddrPort, 1),
 		comparison:  comparison{agreed: time.Now()},
+		formerPeers: make(map[string]bool),
+	}
+	j.absent = loadAbsent(j.memory, n.settings)
+	for name := range j.absent.peers {
+		j.formerPeers[name] = true
 	}
 	_ = j.seeds.Add(n.settings.seeds) // Config.check has bounded them
+	if n.identity != nil {
+		for _, text := range charter.Of(n.identity).Seeds() {
+			if s, err := seeds.Parse(text, DefaultPort); err == nil {
+				j.seeds.AddImplicit(s)
+			}
+		}
+	}
 	return j
 }
 
@@ -71,8 +93,13 @@ func (j *joiner) addSeeds(seeds []seed) error {
 	return nil
 }
 
-// allSeeds returns the seeds of rejoin, whether they are due or not.
-func (j *joiner) allSeeds() []seed { return j.seeds.Due(true, time.Now(), 0) }
+// allSeeds returns the seeds of Node.Seeds.
+func (j *joiner) allSeeds() (all []seed) {
+	for _, e := range j.seeds.Explicit() {
+		all = append(all, e.Seed)
+	}
+	return all
+}
 
 // prepare parses the seeds and ends Config.Hidden.
 func (j *joiner) prepare(seeds []string) ([]seed, error) {
@@ -95,14 +122,16 @@ func (j *joiner) prepare(seeds []string) ([]seed, error) {
 func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error) {
 	n := j.node
 	var fallback []seed
-	if n.view.isAlone() {
+	wasAlone := n.view.isAlone()
+	if wasAlone {
 		fallback = j.fallbackSeeds(seeds)
 	}
 	if len(seeds)+len(fallback) == 0 {
 		return 0, &JoinError{Cause: errors.New("no seeds were given")}
 	}
+	defer j.afterJoin()
+	defer j.beginSeedJoin()()
 	errs, interrupted := j.inquireAround(ctx, func() []error { return j.trySeeds(ctx, seeds, fallback) })
-	j.remember()
 	if slices.Contains(errs, nil) && n.conflicts.outranked() {
 		// The cluster knows a newer instance of this name. The caller must learn now if that one runs.
 		if err := n.conflicts.resolveAll(ctx); errors.Is(err, ErrNameTaken) {
@@ -119,7 +148,8 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 			err = ErrRefused // the seed answered and is not listed
 		}
 		if err == nil {
-			j.seeds.Answered(s, time.Now().Add(seedPause))
+			j.seeds.Keep(s)
+			j.seeds.Answered(s)
 			joined++
 			continue
 		}
@@ -145,12 +175,25 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 		return 0, &JoinError{Seeds: failed, Cause: context.Cause(ctx)}
 	}
 	n.sharing.setUntried(false)
+	for i, s := range seeds {
+		// The node runs although these seeds are down. They may return with an empty disk, and no address of any member.
+		if wasAlone && errs[i] != nil {
+			j.seeds.Keep(s)
+			j.seeds.Failed(s, errs[i])
+		}
+	}
 	for _, f := range failed {
 		if !errors.Is(f.Err, ErrSelf) && len(seeds) > 0 {
 			n.logQueue.To.Warn("a seed did not answer", "seed", f.Seed, "err", f.Err)
 		}
 	}
 	return joined, nil
+}
+
+// afterJoin reconciles the remembered members with the result of an attempt to join.
+func (j *joiner) afterJoin() {
+	j.listExpectedAsFailed()
+	j.remember()
 }
 
 // errOutrun ends the attempts that still run when the grace after a success is over.
@@ -185,9 +228,12 @@ func (j *joiner) staggered(ctx context.Context, count int, grace time.Duration, 
 	return errs
 }
 
+// joinFunc is joinAt or rejoinAt.
+type joinFunc func(context.Context, netip.AddrPort) error
+
 // trySeed exchanges states with the addresses of s and returns nil if one answered.
 // It skips the addresses that an earlier answer listed. The others are tried, so nodes that started apart meet.
-func (j *joiner) trySeed(ctx context.Context, s seed, slots chan struct{}) error {
+func (j *joiner) trySeed(ctx context.Context, s seed, slots chan struct{}, join joinFunc) error {
 	limit := j.node.settings.profile.dial
 	grace := j.node.settings.profile.joinGrace / 4
 	addrs, err := j.resolveSeed(ctx, s) // it has time limits of its own
@@ -201,10 +247,9 @@ func (j *joiner) trySeed(ctx context.Context, s seed, slots chan struct{}) error
 		if members := listed.Load(); members != nil && (*members)[addrs[i]] {
 			return nil
 		}
-		err := j.tryAddress(ctx, addrs[i], slots)
+		err := j.tryAddress(ctx, addrs[i], slots, join)
 		if err == nil {
-			_, members, _ := j.census()
-			listed.Store(&members)
+			listed.Store(new(j.census().alive))
 		}
 		return err
 	})
@@ -218,7 +263,7 @@ func (j *joiner) trySeed(ctx context.Context, s seed, slots chan struct{}) error
 }
 
 // tryAddress exchanges states with addr when one of the slots is free.
-func (j *joiner) tryAddress(ctx context.Context, addr netip.AddrPort, slots chan struct{}) error {
+func (j *joiner) tryAddress(ctx context.Context, addr netip.AddrPort, slots chan struct{}, join joinFunc) error {
 	select {
 	case slots <- struct{}{}:
 		defer func() { <-slots }()
@@ -227,7 +272,7 @@ func (j *joiner) tryAddress(ctx context.Context, addr netip.AddrPort, slots chan
 	}
 	pause := await.Backoff{Min: j.node.settings.profile.rejoinMin / 4, Max: j.node.settings.profile.rejoinMax}
 	for retry := 0; ; retry++ {
-		err := j.joinAt(ctx, addr)
+		err := join(ctx, addr)
 		if err != nil && j.node.isSelf(addr) { // another seed has shown meanwhile that it is the mapped address
 			return ErrSelf
 		}
@@ -242,7 +287,7 @@ func (j *joiner) tryAddress(ctx context.Context, addr netip.AddrPort, slots chan
 func (j *joiner) joinAt(ctx context.Context, addr netip.AddrPort) error {
 	n := j.node
 	return j.tryWithOthers(ctx, addr, func(addr netip.AddrPort) error {
-		err := j.greetAndJoin(ctx, addr, func() error { return j.joinAtMember(ctx, addr) })
+		err := j.greetAndJoin(ctx, addr, func(dialsBack bool) error { return j.joinAtMember(ctx, addr, dialsBack) })
 		if err == ErrHungUp && n.identity != nil && !n.isLeaf() {
 			// A leaf hangs up on a state exchange, but answers a check with a refusal that names members.
 			if _, why := n.reachability.askWhereSeen(ctx, addr); isRefusal(why) {

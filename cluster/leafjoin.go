@@ -22,13 +22,17 @@ func (h *homes) joinAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	}
 	defer release()
 	n.mu.RLock()
-	admitted := h.admitted
+	admitted, online := h.admitted, h.isOnlineLocked()
 	n.mu.RUnlock()
-	if admitted && len(h.candidatesAt(seed)) > 0 {
-		// keep dials the listed members, and a second connection would replace its own.
+	listed := h.candidatesAt(seed)
+	if admitted && (len(listed) > 0 && !online || slices.ContainsFunc(listed, (*roster.Record).Alive)) {
+		// keep dials the live members, and also the failed ones while no home answers.
 		return h.awaitKnownSeed(ctx, seed)
 	}
 	n.mu.Lock()
+	if h.joining == 0 {
+		h.wasAlone = n.view.isAlone()
+	}
 	h.joining++
 	n.mu.Unlock()
 	defer h.endJoinAtSeed()
@@ -38,6 +42,9 @@ func (h *homes) joinAtSeed(ctx context.Context, seed netip.AddrPort) error {
 		hc, err = h.connect(ctx, addr, func() {})
 		return err
 	})
+	if err == errAlreadyHome {
+		return h.awaitList(ctx, nil)
+	}
 	if errors.Is(err, ErrHungUp) {
 		return errSeedKnowsNoLeaves
 	}
@@ -95,6 +102,14 @@ func (h *homes) endJoinAtSeed() {
 		if h.joining > 0 || h.admitted || n.settings.Leaf == LeafAlways {
 			// Another seed may still take this leaf, one has, or the node may not be a member.
 			return nil
+		}
+		if h.wasAlone {
+			// Part of a member list may have arrived. A member with live peers would skip the check at its next join.
+			for _, r := range slices.Collect(n.table.All()) {
+				if r.Key != n.key {
+					n.markFailedLocked(r.Key)
+				}
+			}
 		}
 		return n.reachability.setLeafLocked(false)
 	})

@@ -29,6 +29,9 @@ const (
 	// maxChecks limits the concurrent checks. Further instances wait, and stay listed as alive.
 	maxChecks = 128
 
+	// exchangesPerCheck is how many members, on average, exchange states with an instance that has passed a check.
+	exchangesPerCheck = 3
+
 	// All members check an instance at about the same time. These pauses, per member, spread their handshakes.
 	firstCheckSpread = time.Millisecond
 	checkPause       = 10 * time.Millisecond
@@ -127,7 +130,7 @@ func (l *liveness) run(ctx context.Context, r *roster.Record) {
 		running := l.check(ctx, r)
 		<-l.slots
 		l.applyCheck(ctx, r, running)
-		if running && rand.Int64N(n.view.gossiping()+1) < diallersPerCluster {
+		if running && rand.Int64N(n.view.gossiping()+1) < exchangesPerCheck {
 			n.joiner.requestExchange(n.dialer.Addr(r)) // the exchange makes the instance refute the verdict
 		}
 		pause = pace.Jitter(max(2*n.timing.probeInterval(), time.Duration(n.view.gossiping())*checkPause))

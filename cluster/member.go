@@ -18,7 +18,7 @@ type Status string
 
 const (
 	Alive  Status = "alive"
-	Left   Status = "left"   // said goodbye; listed for an hour
+	Left   Status = "left"   // said goodbye; listed for an hour, and dialled for a day
 	Failed Status = "failed" // stopped answering; listed and dialled for a day, unless it is revoked
 )
 
@@ -96,33 +96,49 @@ func (n *Node) Member(name string) (Member, bool) {
 	return newMember(r), true
 }
 
-// Forget removes left and failed members from this node's list and stops dialling them. Without names it
+// Forget removes left, failed and remembered members from this node and stops dialling them. Without names it
 // removes all of them. It returns the removed names, sorted. Other nodes keep their lists, and a member that
 // comes back is listed again.
 //
 // Errors: [ErrUnknownNode], [ErrAlive], [ErrClosed]. After an error nothing was removed.
 func (n *Node) Forget(names ...string) (forgotten []string, err error) {
 	n.mu.Lock()
-	defer n.mu.Unlock()
+	forgotten, err = n.forgetLocked(names)
+	n.mu.Unlock()
+	n.joiner.forgetContacts(func(name string) bool { return slices.Contains(forgotten, name) })
+	return forgotten, err
+}
+
+// forgetLocked is Forget without the stored contacts. n.mu is held.
+func (n *Node) forgetLocked(names []string) (forgotten []string, err error) {
 	if n.stopping() {
 		return nil, n.closedError("forget")
 	}
+	remembered := n.joiner.absent.peers
 	for _, name := range names {
 		r := n.findOrRevokedLocked(name)
-		if r == nil {
+		if _, isRemembered := remembered[name]; r == nil && !isRemembered {
 			return nil, fmt.Errorf("cluster: forget %s: %w", name, ErrUnknownNode)
 		}
 		if r.Alive() {
 			return nil, fmt.Errorf("cluster: forget %s: %w; only left and failed members can be forgotten", name, ErrAlive)
 		}
 	}
+	isChosen := func(name string) bool { return len(names) == 0 || slices.Contains(names, name) }
 	for _, r := range slices.Collect(n.table.Listed()) {
-		if !r.Alive() && (len(names) == 0 || slices.Contains(names, r.Name)) {
+		if !r.Alive() && isChosen(r.Name) {
 			// The record stays until it expires, so that replayed gossip is still recognised.
 			unlisted := *r
 			unlisted.Forgotten = true
 			n.storeLocked(&unlisted)
 			forgotten = append(forgotten, r.Name)
+		}
+	}
+	for name := range remembered {
+		if isChosen(name) {
+			delete(remembered, name)
+			forgotten = append(forgotten, name)
+			n.view.advance()
 		}
 	}
 	slices.Sort(forgotten)

@@ -14,8 +14,8 @@ import (
 // memberlist's Node.Name is the key of an instance, "name~instance". memberlist_test.go tests each rule below.
 //
 // Locks are taken in this order: memberlist's node lock, Node.mu, then any other lock of this package.
-// The exceptions come before all of these: the locks of conflicts.resolveAll, publisher.flush and the gossip
-// consumer's callbacks.
+// The exceptions come before all of these: the locks of conflicts.resolveAll, publisher.flush, joiner.remember and the
+// gossip consumer's callbacks.
 //
 //   - NotifyAlive, NotifyJoin, NotifyUpdate and NotifyLeave run under the node lock, so one at a time. Their only
 //     call into memberlist is sendPacket, which does not take that lock.

@@ -1,10 +1,14 @@
 package cluster
 
 import (
+	"errors"
 	"net/netip"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
 )
 
 // MissingMember is a member that a node expects in its cluster and cannot reach.
@@ -18,12 +22,30 @@ type MissingMember struct {
 // Missing returns the members that this node expects and cannot reach, sorted by name. Health checks can use it to
 // detect a split cluster.
 //
-// The result includes failed members, but no leaves, revoked members or members removed by [Node.Forget].
-func (n *Node) Missing() (missing []MissingMember) {
-	for _, r := range n.records() {
+// The result has the failed members, including those from before a restart (see [Config.DataDir]). It has no leaves,
+// revoked members or members removed by [Node.Forget]. Members that left gracefully count only while this node has
+// seeds and has reached no other node since it started.
+func (n *Node) Missing() []MissingMember { return n.joiner.missingMembers() }
+
+func (j *joiner) missingMembers() (missing []MissingMember) {
+	n := j.node
+	isOtherNode := func(e seeds.Entry) bool { return !errors.Is(e.Err, ErrSelf) }
+	isStranded := !n.view.hasMetPeer() && slices.ContainsFunc(j.seeds.Entries(), isOtherNode)
+	n.mu.RLock()
+	for r := range n.table.Listed() {
 		if r.Status == roster.Failed && !r.Leaf && !isRevoked(r) {
 			missing = append(missing, MissingMember{Name: r.Name, Addr: n.dialer.Addr(r), Since: r.Since})
 		}
 	}
+	for name, p := range j.absent.peers {
+		if isStranded && len(p.Addrs) > 0 && n.table.Current(name) == nil {
+			missing = append(missing, MissingMember{Name: name, Addr: p.Addrs[0], Since: j.absent.loaded})
+		}
+	}
+	n.mu.RUnlock()
+	for i, m := range missing {
+		_, missing[i].Err = j.targets.Result(m.Addr)
+	}
+	slices.SortFunc(missing, func(a, b MissingMember) int { return strings.Compare(a.Name, b.Name) })
 	return missing
 }

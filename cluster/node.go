@@ -118,6 +118,7 @@ func Start(cfg Config) (*Node, error) {
 		n.revocations.start()
 		n.startTrust()
 	}
+	n.joiner.listStoredFailures()
 	n.transport.Start() // not earlier: the callbacks use n.ml
 	n.transport.Go(n.rounds.run)
 	n.spawn(n.conflicts.watch)

@@ -393,12 +393,20 @@ func (pr *presence) timeAt(member string) time.Time {
 	return time.Now()
 }
 
+// errAlreadyHome means that the node at an address is a home of this leaf already.
+var errAlreadyHome = errors.New("the node at that address is already a home of this leaf")
+
 // sayHello connects to a home, as its leaf or to watch it.
 func (pr *presence) sayHello(ctx context.Context, addr netip.AddrPort, connected func()) (*homeConn, wire.Welcome, error) {
 	n := pr.node
 	conn, stream, err := n.dialer.openControl(ctx, addr, connected)
 	if err != nil {
 		return nil, wire.Welcome{}, err
+	}
+	if peer, err := n.identity.Peer(stream.TLS); err == nil && n.homes.isHome(peer.Name) {
+		// The home would replace the working connection with this one.
+		conn.Close()
+		return nil, wire.Welcome{}, errAlreadyHome
 	}
 	stop := context.AfterFunc(ctx, conn.Close)
 	beats := n.timing.controlPace()

@@ -22,6 +22,7 @@ import (
 //	leafjoin.go      the join of a leaf
 //	homes.go         a leaf chooses and keeps its homes, by homestate.go and homeattempt.go
 //	homeconn.go      the connection to one home
+//	introduce.go     a leaf reunites homes that do not list each other
 //	rest.go          a leaf without a home pauses its attempts
 //	power.go         a leaf that saves power
 //	homeserver.go    a home admits and serves its leaves

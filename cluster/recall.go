@@ -3,9 +3,11 @@ package cluster
 import (
 	"context"
 	"errors"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/recall"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
@@ -14,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/charter"
 )
 
-// A node that is alone, and whose seeds do not admit it, joins the members that it remembers.
+// This file stores the member list, so that a restarted node can rejoin its cluster when its seeds are gone.
 
 // memoryDir returns where the node remembers members, or "". Commands and invited nodes need no data directory for it.
 func (s *settings) memoryDir() string {
@@ -28,38 +30,112 @@ func (s *settings) hasCharter() bool {
 	return s.identity != nil && (charter.Of(s.identity).State().Exists() || charter.IsPass(s.identity.Certificate()))
 }
 
-// remember notes the present members, if the list or the way to one of them has changed.
+// remember stores the contacts and the roster if they have changed.
 func (j *joiner) remember() {
 	n := j.node
-	dir, version := n.settings.memoryDir(), n.view.version()
-	if dir == "" || j.remembered.Swap(version) == version && !j.hasNewWay() {
+	dir := n.settings.memoryDir()
+	if dir == "" {
 		return
 	}
+	j.saving.Lock()
+	defer j.saving.Unlock()
+	version := n.view.version()
+	if j.saved.contacts != version || j.hasNewWay() {
+		j.saved.contacts = version
+		j.noteSaveError(j.memory.Update(dir, j.contactCandidates()))
+	}
+	// A large roster changes all the time, and is costly to write.
+	isDue := n.view.living() <= largeCluster || n.stopping() || time.Since(j.saved.rosterAt) >= n.settings.profile.recheck
+	if j.saved.roster != version && isDue && !n.settings.Observer {
+		j.saved.roster, j.saved.rosterAt = version, time.Now()
+		j.noteSaveError(j.memory.SaveRoster(dir, n.address(), j.rosterPeers()))
+	}
+}
+
+// saved has the versions of the member list that remember last stored.
+type saved struct {
+	contacts, roster uint64
+	rosterAt         time.Time
+}
+
+func (j *joiner) noteSaveError(err error) {
+	if err != nil && j.node.settings.DataDir != "" { // the directory of an identity may be read-only
+		j.node.quiet.Warn("cannot store the members, so the next start depends on the seeds", "err", err)
+	}
+}
+
+// forgetContacts removes the contacts whose names match.
+func (j *joiner) forgetContacts(matches func(name string) bool) {
+	j.saving.Lock()
+	defer j.saving.Unlock()
+	j.noteSaveError(j.memory.Forget(j.node.settings.memoryDir(), matches))
+}
+
+// contactOf returns the addresses of a member, beginning with the one that the dialer prefers.
+func (j *joiner) contactOf(r *roster.Record) recall.Member {
+	m := recall.Member{Name: r.Name, Addr: j.node.dialer.Addr(r)}
+	for _, addr := range r.Addrs() {
+		m.Add(addr)
+	}
+	return m
+}
+
+// contactCandidates returns the members among which the memory chooses the contacts.
+func (j *joiner) contactCandidates() (listed []recall.Listed) {
+	n := j.node
 	var issuers []string
 	if n.identity != nil {
 		issuers = charter.Of(n.identity).State().Issuers()
 	}
-	var listed []recall.Listed
 	for _, r := range n.collect(n.table.Listed) {
-		l := recall.Listed{Member: recall.Member{Name: r.Name, Addr: n.dialer.Addr(r)}, Rank: recall.Departed, Alive: r.Alive()}
+		rank := recall.Departed
 		switch {
 		case r.Leaf || r.Key == n.key:
 			continue
-		case errors.Is(r.CertificateErr, identity.ErrRevoked):
-			l.Rank = recall.Revoked
+		case isRevoked(r):
+			rank = recall.Revoked
 		case slices.Contains(issuers, r.Name):
-			l.Rank = recall.Issuer
+			rank = recall.Issuer
 		case r.Alive():
-			l.Rank = recall.Alive
+			rank = recall.Alive
 		}
-		for _, addr := range r.Addrs() {
-			l.Add(addr)
+		listed = append(listed, recall.Listed{Member: j.contactOf(r), Rank: rank, Alive: r.Alive()})
+	}
+	return listed
+}
+
+// rosterPeers returns the peers to store. A leaf stores none, because its homes send it the member list.
+func (j *joiner) rosterPeers() []recall.Peer {
+	n := j.node
+	if n.isLeaf() {
+		return nil
+	}
+	n.mu.RLock()
+	peers := maps.Clone(j.absent.peers)
+	records := slices.Collect(n.table.Listed())
+	n.mu.RUnlock()
+	for _, r := range records {
+		if r.Name == n.name || r.Status == roster.Left || isRevoked(r) {
+			continue
 		}
-		listed = append(listed, l)
+		p := recall.Peer{Name: r.Name, Status: r.Status, Record: r.Raw, RecordAddr: r.FirstAddr, Certificate: j.certificateOf(r)}
+		if !r.Leaf {
+			p.Addrs = j.contactOf(r).Addrs()
+		}
+		if !r.Alive() {
+			p.Since = r.Since
+		}
+		peers[r.Name] = p
 	}
-	if err := j.memory.Update(dir, listed); err != nil && dir == n.settings.DataDir { // an identity may be read-only
-		n.quiet.Warn("cannot store the members, so the next start depends on the seeds", "err", err)
+	return slices.Collect(maps.Values(peers))
+}
+
+// certificateOf returns the certificate that a node needs to verify r, unless r contains it.
+func (j *joiner) certificateOf(r *roster.Record) []byte {
+	if !r.Signed() {
+		return nil
 	}
+	return j.node.identity.CertificateOf(r.Seal)
 }
 
 // hasNewWay reports whether a remembered member is dialed at an address that is not remembered.
@@ -78,8 +154,10 @@ func (j *joiner) fallbackSeeds(given []seed) (fallback []seed) {
 			texts = append(texts, addr.String())
 		}
 	}
-	if id := j.node.identity; id != nil {
-		texts = append(texts, charter.Of(id).Seeds()...)
+	for _, e := range j.seeds.Entries() {
+		if e.Implicit {
+			texts = append(texts, e.Text)
+		}
 	}
 	for _, text := range texts {
 		if s, err := seeds.Parse(text, DefaultPort); err == nil && !slices.Contains(given, s) && !slices.Contains(fallback, s) {
@@ -104,13 +182,13 @@ func (j *joiner) trySeeds(ctx context.Context, given, fallback []seed) []error {
 			if len(given) > 0 {
 				<-seedsOver.Done()
 			}
-			if _, alive, _ := j.census(); admitted.Load() || alive[addressOf(all[i])] {
+			if admitted.Load() || j.census().alive[addressOf(all[i])] {
 				// A seed has admitted this node, or another remembered member has listed this one.
 				return errNotNeeded
 			}
-			return j.trySeed(ctx, all[i], slots)
+			return j.trySeed(ctx, all[i], slots, j.rejoinAt)
 		}
-		err := j.trySeed(ctx, all[i], slots)
+		err := j.trySeed(ctx, all[i], slots, j.joinAt)
 		if err == nil {
 			admitted.Store(true)
 		}
@@ -136,21 +214,4 @@ func fallbackError(err error) error {
 func addressOf(s seed) netip.AddrPort {
 	addr, _ := netip.ParseAddrPort(s.Text)
 	return addr
-}
-
-// retryFallback is a round of rejoin for a node that is alone. It reports whether there is a node to try.
-func (j *joiner) retryFallback(failed map[netip.AddrPort]*roster.Record) bool {
-	n := j.node
-	fallback := slices.DeleteFunc(j.fallbackSeeds(j.allSeeds()), func(s seed) bool { return failed[addressOf(s)] != nil })
-	ctx, cancel := context.WithTimeout(n.ctx, n.settings.profile.dial)
-	defer cancel()
-	var addrs []netip.AddrPort
-	for _, s := range fallback {
-		found, _ := j.resolveSeed(ctx, s) // nobody has configured it, so nobody is told
-		addrs = append(addrs, found...)
-	}
-	if slices.Contains(j.attempt(n.ctx, pick(addrs, rejoinUrgent)...), nil) {
-		n.log.Info("joined through an address that this node remembers")
-	}
-	return len(fallback) > 0
 }

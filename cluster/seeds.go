@@ -3,7 +3,6 @@ package cluster
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -38,12 +37,13 @@ func CheckAdvertise(addr string) error {
 	return addressError(addr, cmp.Or(err, h.CheckNotInterface()))
 }
 
-func (j *joiner) seedStatus() []SeedStatus {
-	var out []SeedStatus
-	for _, k := range j.seeds.Entries() {
-		out = append(out, SeedStatus{Seed: k.Text, Tried: k.Tried, Err: k.Err, Dead: k.Err != nil && !errors.Is(k.Err, ErrSelf)})
+func (j *joiner) seedStatus() (status []SeedStatus) {
+	entries := j.seeds.Explicit()
+	anyWorks := slices.ContainsFunc(entries, func(e seeds.Entry) bool { return !e.Tried.IsZero() && !e.IsFailing() })
+	for _, e := range entries {
+		status = append(status, SeedStatus{Seed: e.Text, Tried: e.Tried, Err: e.Err, Dead: e.IsFailing() && !(e.Retired && anyWorks)})
 	}
-	return out
+	return status
 }
 
 // addressError returns an *AddressError for what package seeds found wrong with addr, or nil.

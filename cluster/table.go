@@ -189,6 +189,8 @@ func (n *Node) storeLocked(r *roster.Record) {
 		// The record is that of an observer, or of an instance that does not stand for its name.
 		return
 	}
+	n.view.noteRecord(after)
+	n.joiner.noteRecordLocked(before, after)
 	switch {
 	case after.Alive() && before.Alive() && before.Key == after.Key:
 		n.view.emitLocked(EventUpdated, after)
@@ -281,6 +283,7 @@ func (n *Node) expire() {
 	if n.table.Expire(time.Now(), LeftRetention, FailedRetention) {
 		n.view.advance()
 	}
+	n.joiner.expireAbsentLocked()
 	n.timing.forgetExpiredLocked()
 	n.dialer.ExpireLocked(n.table)
 }

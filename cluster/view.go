@@ -3,6 +3,7 @@ package cluster
 import (
 	"sync/atomic"
 
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
@@ -12,6 +13,7 @@ type view struct {
 	node       *Node
 	members    atomic.Int64   // live instances that gossip
 	alive      atomic.Int64   // those and the leaves
+	metPeer    atomic.Bool    // another node was alive at some time
 	generation atomic.Uint64  // see Node.Generation
 	advanced   await.Notifier // generation has grown
 	changed    await.Notifier // see Node.GroupsChanged
@@ -25,6 +27,19 @@ func newView(n *Node) *view {
 
 // gossiping returns the number of live instances that gossip, which is at least 1.
 func (v *view) gossiping() int64 { return v.members.Load() }
+
+// living returns the number of live instances, including leaves.
+func (v *view) living() int { return int(v.alive.Load()) }
+
+// hasMetPeer reports whether another member or leaf has been alive since this node started.
+func (v *view) hasMetPeer() bool { return v.metPeer.Load() }
+
+// noteRecord follows each change of the record that a name stands for.
+func (v *view) noteRecord(r *roster.Record) {
+	if r.Alive() && r.Key != v.node.key {
+		v.metPeer.Store(true)
+	}
+}
 
 // isAlone reports whether no other instance is alive.
 func (v *view) isAlone() bool { return v.alive.Load() < 2 }

@@ -17,7 +17,7 @@ var clusterRows = []statstable.Row{
 	{"metadata_bytes", "MetadataBytes", "Size of this node's gossiped record."},
 	{"records_rejected_total", "Rejected.{reason:Metadata,Name,Address,Protocol,Members,Departed,Unsigned,Proof,Stale,Certificate}", "Member records rejected."},
 	{"name_conflicts_total", "Conflicts", "Running nodes met under this node's name."},
-	{"rejoin_attempts_total", "RejoinAttempts", "Background attempts to reach a seed or a failed member."},
+	{"rejoin_attempts_total", "RejoinAttempts", "Background attempts to reach a seed or a departed member."},
 	{"rejoin_successes_total", "RejoinSuccesses", "Background attempts that succeeded."},
 	{"repairs_total", "Repairs", "State exchanges because a peer's member list differed."},
 	{"liveness_checks_total", "Asked", "Liveness checks sent."},

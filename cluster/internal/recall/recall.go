@@ -1,5 +1,7 @@
-// Package recall remembers a few members, so that a node finds its cluster when its seeds are gone, and does not
-// depend on the word of a seed that was stolen.
+// Package recall stores what a node knows about its cluster across restarts.
+//
+// Every node stores a few contacts, which it joins if its seeds are gone and asks for revocations. A member also stores
+// its whole member list, the [Roster].
 package recall
 
 import (
@@ -72,6 +74,7 @@ type Memory struct {
 
 	mu      sync.Mutex
 	members []Member // never changed
+	roster  []byte   // the content of RosterFile
 }
 
 // Load reads the file of dir, unless that is empty. Members are only hints, so a file that cannot be read is like none.
@@ -123,8 +126,25 @@ func (m *Memory) Update(dir string, listed []Listed) error {
 		return nil
 	}
 	m.members = chosen
+	return m.writeLocked(dir)
+}
+
+// Forget removes the members whose names match, and writes the change to dir.
+func (m *Memory) Forget(dir string, matches func(name string) bool) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	kept := slices.DeleteFunc(slices.Clone(m.members), func(member Member) bool { return matches(member.Name) })
+	if len(kept) == len(m.members) {
+		return nil
+	}
+	m.members = kept
+	return m.writeLocked(dir)
+}
+
+// writeLocked writes File. m.mu is held.
+func (m *Memory) writeLocked(dir string) error {
 	text := fmt.Appendf(nil, "# Parley joins these if no seed answers. Delete this file to move the node to another cluster.\ncluster %s\n", m.cluster)
-	for _, member := range chosen {
+	for _, member := range m.members {
 		text = fmt.Appendf(text, "member %s %v\n", member.Name, member.Addr)
 		for _, addr := range member.Addrs()[1:] {
 			text = fmt.Appendf(text, "also %s %v\n", member.Name, addr)

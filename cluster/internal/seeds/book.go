@@ -3,6 +3,7 @@ package seeds
 import (
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -14,136 +15,201 @@ var ErrSelf = errors.New("is this node itself")
 // maxKnownSeeds bounds a Book.
 const maxKnownSeeds = 2 * MaxSeeds
 
-// Book holds the seeds that a node tries in the background. The zero value is ready for concurrent use.
+// Book holds a node's seeds, the addresses that each last resolved to, and its status. The zero value is ready for
+// concurrent use.
 type Book struct {
 	mu      sync.Mutex
 	seeds   []*Entry
-	answers bool // a seed has answered since the last one was added
+	waiting bool // no seed has answered since the last call of Add
 }
 
-// Entry is a seed and the result of the latest attempt.
+// Entry is a seed and its status.
 type Entry struct {
 	Seed
-	due   time.Time // not due before this time, unless no other member is alive
-	Tried time.Time
-	Err   error
-	first time.Time // when it first answered
+	Implicit bool             // it comes from an invitation, not from the node's configuration
+	Addrs    []netip.AddrPort // never modified in place
+	Tried    time.Time
+	Err      error
+	Retired  bool // Err is set because the seed's member left gracefully
+
+	resolved    time.Time
+	firstAnswer time.Time
+	failingFrom time.Time
 }
 
-// schedule makes the seed due at the given time. A seed that is no IP address is due earlier at first, after pauses
-// that grow by half: nodes that start together appear under a name one by one, and would stay in separate groups.
-func (k *Entry) schedule(due time.Time) {
-	k.due = due
-	if k.ip.IsValid() || k.first.IsZero() {
-		return
+// IsFailing reports whether the seed is another node, and does not work.
+func (e *Entry) IsFailing() bool { return e.Err != nil && !errors.Is(e.Err, ErrSelf) }
+
+// Schedule says how often seeds are resolved.
+type Schedule struct {
+	Always  bool          // every seed is due
+	Routine time.Duration // between two lookups of a working seed
+	Restart time.Duration // for how long after it starts failing a seed is always due
+}
+
+// untilDue returns the time until the seed has to be resolved again.
+func (e *Entry) untilDue(s Schedule) time.Duration {
+	pause := s.Routine
+	switch {
+	case s.Always, e.resolved.IsZero():
+		return 0
+	case e.ip.IsValid():
+		// The address cannot change, but it may become this node's own.
+	case e.IsFailing() && time.Since(e.failingFrom) < s.Restart:
+		return 0
+	case e.Implicit:
+		pause *= 10
+	case e.IsFailing():
+		pause /= 2
+	case !e.firstAnswer.IsZero():
+		// Nodes that start together appear under a name one by one, and would stay in separate groups.
+		pause = min(pause, max(2*time.Second, e.resolved.Sub(e.firstAnswer)/2))
 	}
-	if early := time.Now().Add(max(2*time.Second, time.Since(k.first)/2)); early.Before(due) {
-		k.due = early
-	}
+	return max(0, pause-time.Since(e.resolved))
 }
 
 // findLocked returns the entry of s, or nil. b.mu is held.
 func (b *Book) findLocked(s Seed) *Entry {
-	for _, k := range b.seeds {
-		if k.Text == s.Text {
-			return k
+	for _, e := range b.seeds {
+		if e.Text == s.Text {
+			return e
 		}
 	}
 	return nil
 }
 
-// Add adds all new seeds or none.
+// Add adds all new seeds or none. [Book.Waiting] then reports true until a seed answers.
 func (b *Book) Add(seeds []Seed) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	seeds = slices.DeleteFunc(slices.Clone(seeds), func(s Seed) bool { return b.findLocked(s) != nil })
-	if total := len(b.seeds) + len(seeds); total > maxKnownSeeds {
+	seeds = slices.DeleteFunc(slices.Clone(seeds), func(s Seed) bool {
+		e := b.findLocked(s)
+		return e != nil && !e.Implicit
+	})
+	if total := b.countLocked() + len(seeds); total > maxKnownSeeds {
 		return fmt.Errorf("%d seeds are too many, the limit is %d", total, maxKnownSeeds)
 	}
 	for _, s := range seeds {
-		b.seeds, b.answers = append(b.seeds, &Entry{Seed: s}), false
+		b.keepLocked(s)
+		b.waiting = true
 	}
 	return nil
 }
 
-// Answered records that s admitted this node or is a live member, and is due again by next.
-// A new seed is added unless the book is full.
-func (b *Book) Answered(s Seed, next time.Time) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.answers = true
-	k := b.findLocked(s)
-	if k == nil {
-		if len(b.seeds) == maxKnownSeeds {
-			return
+// countLocked returns the number of seeds that are not implicit. b.mu is held.
+func (b *Book) countLocked() (count int) {
+	for _, e := range b.seeds {
+		if !e.Implicit {
+			count++
 		}
-		k = &Entry{Seed: s}
-		b.seeds = append(b.seeds, k)
 	}
-	if k.Tried, k.Err = time.Now(), nil; k.first.IsZero() {
-		k.first = k.Tried
-	}
-	k.schedule(next)
+	return count
 }
 
-// Failed records the error of s, if s is in the book.
+// AddImplicit adds a seed of an invitation, unless the book has it.
+func (b *Book) AddImplicit(s Seed) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.findLocked(s) == nil {
+		b.seeds = append(b.seeds, &Entry{Seed: s, Implicit: true})
+	}
+}
+
+// Keep adds a seed that a join has already tried, unless the book is full.
+func (b *Book) Keep(s Seed) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.countLocked() < maxKnownSeeds {
+		b.keepLocked(s)
+	}
+}
+
+// keepLocked adds s unless the book has it as an explicit seed. b.mu is held.
+func (b *Book) keepLocked(s Seed) {
+	b.seeds = slices.DeleteFunc(b.seeds, func(e *Entry) bool { return e.Implicit && e.Text == s.Text })
+	if b.findLocked(s) == nil {
+		b.seeds = append(b.seeds, &Entry{Seed: s})
+	}
+}
+
+// update calls f for the entry of s, if there is one.
+func (b *Book) update(s Seed, f func(*Entry)) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if e := b.findLocked(s); e != nil {
+		f(e)
+	}
+}
+
+// Resolved records the result of a lookup of s.
+func (b *Book) Resolved(s Seed, addrs []netip.AddrPort, err error) {
+	b.update(s, func(e *Entry) { e.Addrs, e.resolved = addrs, time.Now() })
+	if err != nil {
+		b.Failed(s, err)
+	}
+}
+
+// Answered records that s admitted this node or is a live member.
+func (b *Book) Answered(s Seed) {
+	b.update(s, func(e *Entry) {
+		b.waiting = b.waiting && e.Implicit
+		e.Tried, e.Err, e.Retired = time.Now(), nil, false
+		if e.firstAnswer.IsZero() {
+			e.firstAnswer = e.Tried
+		}
+	})
+}
+
+// Failed records the error of s.
 func (b *Book) Failed(s Seed, err error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if k := b.findLocked(s); k != nil {
-		k.Tried, k.Err = time.Now(), err
-	}
+	b.update(s, func(e *Entry) {
+		if e.Err == nil {
+			e.failingFrom = time.Now()
+		}
+		e.Tried, e.Err = time.Now(), err
+	})
 }
 
-// RetryFailed makes the seeds whose last attempt failed due at once.
-func (b *Book) RetryFailed() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for _, k := range b.seeds {
-		// A seed that is this node itself will not start to answer.
-		if k.Err != nil && !errors.Is(k.Err, ErrSelf) {
-			k.due = time.Time{}
+// Retire records that the member at s left gracefully. That holds until s answers again.
+func (b *Book) Retire(s Seed) { b.update(s, func(e *Entry) { e.Retired = true }) }
+
+// Due returns the seeds to resolve now.
+func (b *Book) Due(s Schedule) (due []Seed) {
+	for _, e := range b.Entries() {
+		if e.untilDue(s) == 0 {
+			due = append(due, e.Seed)
 		}
 	}
+	return due
 }
 
-// Due returns the seeds that are due, or all if urgent, and makes them due again after pause.
-func (b *Book) Due(urgent bool, now time.Time, pause time.Duration) []Seed {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	var out []Seed
-	for _, k := range b.seeds {
-		if urgent || !now.Before(k.due) {
-			out = append(out, k.Seed)
-			k.schedule(now.Add(pause))
-		}
+// UntilDue returns the time until the first seed is due, or s.Routine if that is less.
+func (b *Book) UntilDue(s Schedule) time.Duration {
+	rest := s.Routine
+	for _, e := range b.Entries() {
+		rest = min(rest, e.untilDue(s))
 	}
-	return out
+	return rest
 }
 
-// UntilDue returns the time until the first seed is due, or most if that is less.
-func (b *Book) UntilDue(most time.Duration) time.Duration {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for _, k := range b.seeds {
-		most = min(most, max(0, time.Until(k.due)))
-	}
-	return most
-}
-
-// Waiting reports whether there are seeds other than this node, and none has answered yet.
+// Waiting reports whether seeds other than this node were added, and none has answered since.
 func (b *Book) Waiting() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return !b.answers && slices.ContainsFunc(b.seeds, func(k *Entry) bool { return !errors.Is(k.Err, ErrSelf) })
+	return b.waiting && slices.ContainsFunc(b.seeds, func(e *Entry) bool { return !e.Implicit && !errors.Is(e.Err, ErrSelf) })
 }
 
 // Entries returns a copy of the book.
 func (b *Book) Entries() (entries []Entry) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for _, k := range b.seeds {
-		entries = append(entries, *k)
+	for _, e := range b.seeds {
+		entries = append(entries, *e)
 	}
 	return entries
+}
+
+// Explicit returns the entries that are not implicit.
+func (b *Book) Explicit() []Entry {
+	return slices.DeleteFunc(b.Entries(), func(e Entry) bool { return e.Implicit })
 }

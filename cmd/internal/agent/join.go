@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -116,17 +117,23 @@ func (a *Agent) CheckJoined() error {
 	if !a.hasJoined() {
 		return a.notReady(stillJoining)
 	}
-	if a.hasMet.Load() {
-		return nil
-	}
-	if len(a.Cluster.Members()) > 1 {
-		a.hasMet.Store(true)
+	if a.hasMet.Load() || a.Cluster.Stats().Alive > 1 {
 		return nil
 	}
 	if slices.ContainsFunc(a.seeds(), func(s api.Seed) bool { return s.Error != "" }) {
 		return a.notReady("none of its seeds has answered, so it knows no other node yet")
 	}
 	return nil
+}
+
+// awaitFirstPeer sets hasMet. The member list cannot tell, because it also has the members from before a restart.
+func (a *Agent) awaitFirstPeer(events iter.Seq[cluster.Event]) {
+	for e := range events {
+		if e.Type == cluster.EventLagged || e.Type == cluster.EventJoined && e.Member.Name != a.Cluster.Name() {
+			a.hasMet.Store(true)
+			return
+		}
+	}
 }
 
 const stillJoining = "it is still joining its cluster"

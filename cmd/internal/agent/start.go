@@ -163,6 +163,8 @@ func (a *Agent) serve() {
 			"\"parley init "+a.Cluster.Name()+"\" begins a secured cluster",
 			"bind", a.cfg.Cluster.Bind)
 	}
+	events := a.Cluster.Events(a.ctx)
+	a.watchers.Go(func() { a.awaitFirstPeer(events) })
 	if a.HasIdentity() {
 		a.watchers.Go(a.watchExpiry)
 		a.watchers.Go(a.watchShutOut)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
 	"github.com/parley-mesh/parley/internal/await"
@@ -53,9 +54,9 @@ func (b *base) awaitJoin(ctx context.Context, toOne bool) error {
 	return nil
 }
 
-// deniesReceiver reports whether err says that a node or group does not exist. An agent cannot
-// know that before it has joined.
+// deniesReceiver reports whether err says that a node or group does not exist, or that a node from before a restart
+// has failed. An agent cannot know that before it has joined.
 func deniesReceiver(err error) bool {
 	f, ok := errors.AsType[*api.Fault](err)
-	return ok && (f.Code == api.CodeUnknownNode || f.Code == api.CodeEmptyGroup)
+	return ok && (f.Code == api.CodeUnknownNode || f.Code == api.CodeEmptyGroup || errors.Is(err, cluster.ErrFailed))
 }
