@@ -1,0 +1,120 @@
+package restart
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+)
+
+func tagged(m *machine) { m.cfg.Tags = map[string]string{"role": "web"} }
+
+// expects reports whether a broadcast to the tag would name the node as unreachable.
+func (m *machine) expects(name string) bool { return m.Expected("role=web", 0)[name] != nil }
+
+func TestRestartedNodeLearnsWhoIsAwayFromItsPeers(t *testing.T) {
+	for setup, options := range map[string][]option{"open": {tagged}, "secured": {tagged, withFiles}} {
+		t.Run(setup, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				all := w.cluster(4, options...)
+				all[3].kill()
+				time.Sleep(5 * time.Minute)
+				failed, _ := all[0].Member("n4")
+
+				all[1].leave()
+				all[1].start()
+				if member, _ := all[1].Member("n4"); !all[1].expects("n4") || member.Since.Sub(failed.Since).Abs() > time.Second {
+					t.Errorf("after its join, the node lists %+v", member)
+				}
+
+				all[0].leave()
+				all[0].start() // it has no seed, so the others join it
+				w.within(15*time.Second, "the first node knows", func() bool { return all[0].expects("n4") })
+
+				all[3].start()
+				w.awaitUnited(15*time.Second, all...)
+			})
+		})
+	}
+}
+
+func TestOnlyServerRemembersWhoIsAway(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		server := w.run("server", withFiles, withDataDir)
+		leaves := make(map[string]*machine)
+		for _, name := range []string{"asleep", "awake", "late", "gone"} {
+			leaves[name] = w.run(name, withFiles, asLeaf, tagged, retrying(server))
+		}
+		leaves["asleep"].kill()
+		leaves["gone"].leave()
+		time.Sleep(time.Minute)
+		server.kill()
+		leaves["late"].kill()
+		server.start()
+		w.awaitUnited(15*time.Second, server, leaves["awake"])
+		if failed := server.listed(cluster.Failed); !slices.Equal(failed, []string{"asleep", "late"}) || !server.expects("asleep") || server.missing() != "" {
+			t.Errorf("failed: %v; missing: %q", failed, server.missing())
+		}
+		leaves["asleep"].start()
+		w.awaitUnited(15*time.Second, server, leaves["awake"], leaves["asleep"])
+	})
+}
+
+func TestScaleInWhileANodeIsDownIsNoFailure(t *testing.T) {
+	for _, pause := range []time.Duration{time.Minute, cluster.LeftRetention + time.Minute} {
+		simulate(t, func(t *testing.T, w *world) {
+			all := w.cluster(3, withDataDir)
+			all[1].kill()
+			all[2].leave()
+			time.Sleep(pause)
+			heal := w.partition(all[1]) // its network comes up late
+			all[1].start()
+			if missing := all[1].missing(); missing != "n1 n3" {
+				t.Errorf("while it is cut off, the node misses %q", missing)
+			}
+			heal()
+			w.awaitUnited(15*time.Second, all[:2]...)
+			w.within(5*time.Second, "nothing is missing", func() bool { return all[1].missing()+all[0].missing() == "" })
+		})
+	}
+}
+
+func TestNodeThatReachesNoKnownPeerMissesThem(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		all := w.cluster(2, withDataDir)
+		first, second := all[0], all[1]
+		first.leave()
+		if missing := second.missing(); missing != "" {
+			t.Errorf("after a scale-in, the node misses %q", missing)
+		}
+		restart := func() {
+			second.leave()
+			second.start()
+			time.Sleep(5 * time.Second)
+		}
+		restart()
+		if missing := second.Missing(); len(missing) != 1 || missing[0].Addr != first.addr || missing[0].Err == nil {
+			t.Errorf("after a restart without its seed, the node misses %+v", missing)
+		}
+		_, err := second.Forget("n1")
+		must(t, err)
+		if restart(); second.missing() != "" {
+			t.Errorf("the node misses the forgotten %q", second.missing())
+		}
+	})
+}
+
+func TestFirstNodeMissesNobodyAfterAScaleIn(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		all := w.cluster(3, withDataDir)
+		for _, m := range slices.Backward(all) {
+			m.leave()
+		}
+		all[0].start()
+		time.Sleep(time.Minute)
+		if missing := all[0].missing(); missing != "" {
+			t.Errorf("the node misses %q", missing)
+		}
+	})
+}
