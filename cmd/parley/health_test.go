@@ -33,3 +33,23 @@ func TestFailingMapWritesAreReported(t *testing.T) {
 	testwait.For(t, "the map is stored", func() bool { return strings.Contains(one.monitored("GET /metrics", 200, fault), fault+"0") })
 	h.must("doctor")
 }
+
+// A node that restarts alone reports the peer that it remembers, until the operator forgets that peer.
+func TestIsolatedNodeIsReported(t *testing.T) {
+	h := newHost(t)
+	one := h.agent("node1")
+	two := h.agent("node2", "--data-dir", h.dataDir("node2"), "--join", one.addr)
+	h.says(0, []string{"nothing to forget"}, "members", "--agent", "node1", "--forget", "--name", "node9")
+	one.stop()
+	h.becomes("node2", "node1", "left")
+	two.stop()
+
+	h.agentNotReady("node2", "--data-dir", h.dataDir("node2"), "--retry-join", one.addr).says("retrying")
+	if out := h.do("doctor").out; !strings.Contains(out, "node2 reaches none of its known peers") {
+		t.Errorf("doctor prints:\n%s", out)
+	}
+	h.says(0, []string{"forgot 1 node"}, "members", "--forget", "--name", "node1")
+	if out := h.do("doctor").out; strings.Contains(out, "FAIL  node_missing") {
+		t.Errorf("after following the advice, doctor prints:\n%s", out)
+	}
+}

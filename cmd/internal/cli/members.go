@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"path"
 	"regexp"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/codec"
 )
 
 func membersCommand() *command.Command {
@@ -94,6 +96,18 @@ func (o *membersOptions) forgetMembers(ctx context.Context, c *command.Invocatio
 	}
 	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
 		members, err := a.Members(ctx)
+		isListed := slices.ContainsFunc(members, func(m api.Member) bool { return m.Name == o.name })
+		if !isListed && codec.ValidName(o.name) == nil && len(o.status)+len(o.tags) == 0 {
+			// The agent may remember the name from before a restart, even if it has no list to show yet.
+			_, err := a.Forget(ctx, []string{o.name})
+			if err == nil {
+				c.Say("forgot 1 node")
+				return nil
+			}
+			if fault, ok := errors.AsType[*api.Fault](err); !ok || fault.Code != api.CodeUnknownNode {
+				return err
+			}
+		}
 		if err != nil {
 			return err
 		}
