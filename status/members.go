@@ -1,7 +1,6 @@
 package status
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -17,7 +16,6 @@ type Membership struct {
 	Alive     []string `json:"alive,omitempty"`
 	Truncated bool     `json:"truncated,omitempty"`
 
-	Left    []string  `json:"left,omitempty"`    // the 64 members that most recently left gracefully
 	Missing []Missing `json:"missing,omitempty"` // up to 64, sorted by name
 }
 
@@ -46,22 +44,11 @@ func (r *Reporter) membership() Membership {
 // so the reports of a cluster of any size together cover each pair of neighbors.
 func membershipOf(sorted []cluster.Member, self string) (view Membership) {
 	at, _ := slices.BinarySearchFunc(sorted, self, func(m cluster.Member, name string) int { return strings.Compare(m.Name, name) })
-	var left []cluster.Member
 	for _, m := range slices.Concat(sorted[at:], sorted[:at]) {
-		switch {
-		case m.Leaf:
-		case m.Status == cluster.Alive:
+		if m.Status == cluster.Alive && !m.Leaf {
 			view.Alive = append(view.Alive, m.Name)
-		case m.Status == cluster.Left:
-			left = append(left, m)
 		}
 	}
 	view.Alive, view.Truncated = first(maxList, view.Alive), len(view.Alive) > maxList
-	slices.SortFunc(left, func(a, b cluster.Member) int {
-		return cmp.Or(b.Since.Compare(a.Since), strings.Compare(a.Name, b.Name))
-	})
-	for _, m := range first(maxList, left) {
-		view.Left = append(view.Left, m.Name)
-	}
 	return view
 }

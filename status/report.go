@@ -168,7 +168,7 @@ func parseReport(b []byte) (*Report, error) {
 		return nil, fmt.Errorf("the report is malformed: %w", err)
 	}
 	if n := max(len(r.Limits), len(r.Links), len(r.Seeds), len(r.Rejections), len(r.Unheard), len(r.Waiting), len(r.Warnings), len(r.Forbidden), len(r.Handlers), len(r.Exposed), len(r.Maps),
-		len(r.Membership.Alive), len(r.Membership.Left), len(r.Membership.Missing), len(r.Stores)); n > maxList {
+		len(r.Membership.Alive), len(r.Membership.Missing), len(r.Stores)); n > maxList {
 		return nil, fmt.Errorf("the report has a list of %d entries, the limit is %d", n, maxList)
 	}
 	for i, h := range r.Handlers {

@@ -49,14 +49,14 @@ func TestChecksDoNotGrowWithLeaves(t *testing.T) {
 func TestMembershipIsBounded(t *testing.T) {
 	var all []cluster.Member
 	for i := range 300 {
-		m := cluster.Member{Name: fmt.Sprintf("node%03d", i), Status: cluster.Alive, Since: time.Unix(int64(i), 0), Leaf: i%3 == 1}
+		m := cluster.Member{Name: fmt.Sprintf("node%03d", i), Status: cluster.Alive, Leaf: i%3 == 1}
 		if i%3 == 2 {
 			m.Status = cluster.Left
 		}
 		all = append(all, m)
 	}
 	view := membershipOf(all, "node294")
-	if got := fmt.Sprint(view.Alive[:3], len(view.Alive), view.Truncated, view.Left[:2], len(view.Left)); got != "[node294 node297 node000] 64 true [node299 node296] 64" {
+	if got := fmt.Sprint(view.Alive[:3], len(view.Alive), view.Truncated); got != "[node294 node297 node000] 64 true" {
 		t.Error(got)
 	}
 }
@@ -123,7 +123,7 @@ func FuzzReport(f *testing.F) {
 	fuzzing.Add(f, []byte(`{"begun":"2026-01-02T03:04:05+24:00"}`))
 	fuzzing.Add(f, []byte(`{"handlers":[{"topics":["a"],"trouble":"later","failing_since":"2026-01-02T03:04:05Z"}],"maps":[{"name":"m","conflict":"why"}],"disk":{"free":1},"reload":{"refused":true}}`))
 	fuzzing.Add(f, []byte(`{"reach":{"addr":"10.0.0.1:1","bound":"","leaf":true,"homes":["a"],"dial_back":{"seen_as":"fe80::1%eth0"}}}`))
-	fuzzing.Add(f, []byte(`{"membership":{"alive":["a"],"left":["b"],"missing":[{"name":"c","since":"2026-01-02T03:04:05Z"}]},"stores":[{"name":"outbox","damaged_files":["/a"]}]}`))
+	fuzzing.Add(f, []byte(`{"membership":{"alive":["a"],"missing":[{"name":"c","since":"2026-01-02T03:04:05Z"}]},"stores":[{"name":"outbox","damaged_files":["/a"]}]}`))
 	fuzzing.Add(f, []byte(`null`))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r, err := parseReport(b)

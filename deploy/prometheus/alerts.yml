@@ -73,21 +73,6 @@ groups:
           summary: "{{ $labels.instance }} reaches none of its known peers"
           runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleynodeisolated
 
-      # A node may remember a member that left while the node was down. So either all members must miss one, or
-      # departures cannot explain the number. ParleyMemberFailed covers the members that are listed as failed.
-      - alert: ParleyMembersMissing
-        expr: |
-          (
-            min by (job) (parley_members_missing and parley_leaf_homes == 0) > 0
-            or max by (job) (parley_members_missing and parley_leaf_homes == 0) > max by (job) (parley_members{status="left"})
-          )
-          unless max by (job) (parley_members{status="failed"} - ignoring (status) parley_leaves_away) > 0
-        for: 2m
-        labels: {severity: warning}
-        annotations:
-          summary: "members that {{ $labels.job }} had before a restart are missing"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleymembersmissing
-
       - alert: ParleySeedDead
         expr: |
           max by (job, instance) (parley_seeds_dead) > 0

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strconv"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -106,15 +108,9 @@ type absence struct {
 	since      time.Time
 }
 
-// absent returns the missing members that no other check covers. The examining node does not list them, typically
-// because nodes only remember them from before a restart.
+// absent returns the missing members that the examining node does not list. Other checks cover those that it lists
+// as alive or failed, and one that it lists as left is not missing, whatever another node remembers.
 func (e *evidence) absent() (a absence) {
-	left := make(map[string]bool) // a node may have been down when one of these left
-	for n := range e.reporters {
-		for _, member := range n.Membership.Left {
-			left[member] = true
-		}
-	}
 	members := make(map[string]status.Missing)
 	for n := range e.reporters {
 		if n.reportsLeaf() || e.explained[n.Name] { // a leaf sleeps through changes, and its homes report for it
@@ -122,7 +118,7 @@ func (e *evidence) absent() (a absence) {
 		}
 		for _, m := range n.Membership.Missing {
 			isExplained := e.explained[m.Name] || e.explained[m.Addr] || e.explained[hostOf(m.Addr)]
-			if e.byName[m.Name] != nil || left[m.Name] || e.forgotten[m.Name] || isExplained {
+			if e.byName[m.Name] != nil || e.forgotten[m.Name] || isExplained {
 				continue
 			}
 			if members[m.Name].Error == "" {
@@ -143,13 +139,17 @@ func (e *evidence) isAlone() bool {
 // missingMembers finds the members that some nodes expect, or that the examining node reaches none of them.
 func missingMembers(e *evidence) []Finding {
 	a := e.absent()
-	if len(a.members) == 0 {
+	hasFailedPeer := slices.ContainsFunc(e.nodes, func(n *node) bool { return n.down() && !n.Leaf })
+	if len(a.members) == 0 || e.isAlone() && hasFailedPeer { // node_failed reports that isolation
 		return nil
 	}
 	var missing, addrs []string
 	for _, m := range a.members {
 		missing, addrs = append(missing, m.Name), append(addrs, m.Addr)
 		e.explained[m.Name], e.missingAt[m.Addr] = true, true
+		if portOf(m.Addr) == strconv.Itoa(cluster.DefaultPort) { // a seed may omit it
+			e.missingAt[hostOf(m.Addr)] = true
+		}
 	}
 	f := Finding{
 		Result: Fail, Nodes: missing, Peers: a.expectedBy, Since: a.since,

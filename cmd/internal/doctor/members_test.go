@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/status"
 )
@@ -97,15 +98,45 @@ func TestSplitClusters(t *testing.T) {
 	}
 }
 
-func TestMemberThatLeftMeanwhileIsNotMissing(t *testing.T) {
-	e := reported([]string{"a", "b"})
-	e.byName["a"].Membership.Missing = []status.Missing{{Name: "c", Addr: "c:7946"}}
-	if len(e.absent().members) != 1 {
-		t.Error("c is not missing")
-	}
-	e.byName["b"].Membership.Left = []string{"c"}
-	if a := e.absent(); len(a.members) > 0 {
-		t.Errorf("b saw c leave, and yet: %v", a)
+func TestScaleInRaisesNoFinding(t *testing.T) {
+	simulate(t, func(s *site) {
+		dir := s.TempDir()
+		twoSeeds := func(_ int, c *parley.Config) { c.Seeds = []string{"127.1.0.2:7946", "127.1.0.3:7946"} }
+		s.up(4, twoSeeds, storesIn(dir))
+		time.Sleep(time.Minute)
+		s.check(s.nodes[3].Shutdown(s.Context()))
+		time.Sleep(time.Minute)
+		s.wantWell("after one of two seeds has left")
+
+		s.kill(1)
+		s.check(s.nodes[4].Shutdown(s.Context()))
+		s.start(1, twoSeeds, storesIn(dir))
+		time.Sleep(time.Minute)
+		s.wantWell("after a member has left while this node was down")
+
+		s.check(s.nodes[2].Shutdown(s.Context()))
+		time.Sleep(time.Minute)
+		if found := rows(s.examine(1, Query{})); !strings.Contains(found, "seed The seed 127.1.0.2:7946 of node1 does not answer") {
+			s.Errorf("after the last seed has left:\n%s", found)
+		}
+	})
+}
+
+func TestIsolationIsOneFinding(t *testing.T) {
+	for _, hasFailedPeer := range []bool{false, true} {
+		e := reported([]string{"a"})
+		a := e.byName["a"]
+		e.self, e.nodes, a.self = "a", []*node{a}, true
+		a.Membership.Missing = []status.Missing{{Name: "b", Addr: "10.0.0.2:7946"}}
+		if hasFailedPeer {
+			e.nodes = append(e.nodes, &node{Member: cluster.Member{Name: "c", Addr: "10.0.0.3:7946", Status: cluster.Failed}})
+		} else {
+			a.Seeds = []status.Seed{{Addr: "10.0.0.2", Error: "no answer"}}
+		}
+		e.index()
+		if v := e.view(Query{}); len(v.Findings) != 1 {
+			t.Errorf("with a failed peer %v:\n%s", hasFailedPeer, rows(v))
+		}
 	}
 }
 
