@@ -109,7 +109,7 @@ var deliveryClaims = map[string][4]string{
 		noPromise,
 		noPromise,
 		noPromise,
-		"outbox.TestDiskFull cmd/parley.TestDiskFull outbox.TestAnyByteDamaged cmd/parley.TestDataDirectories",
+		"outbox.TestDiskFull cmd/parley.TestDiskFull outbox.TestAnyByteDamaged outbox.TestSalvageKeepsUnreachableRecords outbox.TestVanishedDeadLetterIsNotDone cmd/parley.TestDataDirectories cmd/parley.TestUnreadableStoresAreDisabled",
 	},
 }
 
