@@ -157,12 +157,32 @@ func TestLeaveAcrossACutLink(t *testing.T) {
 	})
 }
 
-// The new member has joined through another seed, so the leaving node does not know it yet.
+// The new member has joined through another seed, so the leaving node does not know it yet. The gossip of the other
+// members misses the new one.
 func TestLeaveJustAfterAJoin(t *testing.T) {
 	plainAndSecured(t, func(t *testing.T, start starter) {
 		nodes := startOnHosts(t, start, 6)
 		nodes = append(nodes, startOnHost(t, start, 6))
 		join(t, nodes[6], nodes[5])
-		leaveTogether(t, nodes[:1], nodes[1:])
+		network(t).Add(simnet.Fault{Cut: true, Hits: func(from, to netip.Addr) bool { return from != hostOf(0) && to == hostOf(6) }})
+		must(t, nodes[0].Leave(t.Context()))
+		if got := status(nodes[6], "node0"); got != Left {
+			t.Errorf("the new member lists node0 as %s", got)
+		}
+	})
+}
+
+// The second node has applied the goodbye of the first, but its ack was lost. Its own goodbye ends the wait of the first.
+func TestLeaveDoesNotWaitForAPeerThatLeavesNext(t *testing.T) {
+	plainAndSecured(t, func(t *testing.T, start starter) {
+		nodes := startOnHosts(t, start, 2)
+		heal := network(t).Add(simnet.Fault{Cut: true, Hits: func(from, _ netip.Addr) bool { return from == hostOf(1) }})
+		time.AfterFunc(promptLeave/10, func() {
+			heal()
+			_ = nodes[1].Leave(t.Context())
+		})
+		if took := leaveTogether(t, nodes[:1], nil); took > promptLeave {
+			t.Errorf("Leave took %v", took)
+		}
 	})
 }

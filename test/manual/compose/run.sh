@@ -159,7 +159,10 @@ eventually "node3 sees node2 left" sees node3 node2 left
 parley node1 send --outbox node2 "stored while away" >"$log" || fail "send --outbox exits $?"
 quietly "${compose[@]}" up --detach --no-deps --force-recreate node1
 quietly "${compose[@]}" start node2
-eventually "a stored message survives a new container of its sender" heard node2 "stored while away"
+eventually "node2 is healthy again" healthy node2
+timeout 90 "${compose[@]}" exec -T node2 parley listen --count 1 </dev/null >"$log" || fail "listen exits $?"
+grep -q "stored while away" "$log" || { cat "$log"; fail "node2 has not received the stored message"; }
+ok "a stored message survives a new container of its sender"
 eventually "node2 started again is alive for node1" sees node1 node2 alive
 
 quietly "${compose[@]}" kill -s SIGKILL node3
