@@ -70,7 +70,9 @@ func bucketOf(r *roster.Record) int {
 func twinOf(bucket int) int { return (bucket + wire.Buckets/2) % wire.Buckets }
 
 // isFed reports whether a record is part of the member list that a home and the leaf key compare.
-func isFed(r *roster.Record, key string) bool { return !r.Observer && !r.Forgotten && r.Key != key }
+func isFed(r *roster.Record, key string) bool {
+	return !r.Observer && !r.Forgotten && !r.Presumed && r.Key != key
+}
 
 // bucketSumsLocked returns the digests of that list. Goodbyes do not count, since nodes forget them at different times.
 // Node.mu is held.
@@ -165,7 +167,7 @@ func (c *client) releaseLocked() {
 
 // tellLocked follows each change of the table. previous is the instance's record before r, or nil. Node.mu is held.
 func (hs *homeServer) tellLocked(previous, r *roster.Record) {
-	if len(hs.leaves) == 0 || r.Observer {
+	if len(hs.leaves) == 0 || r.Observer || r.Presumed { // a presumption could not be withdrawn from a leaf
 		return
 	}
 	before, now := toldOf(previous), toldOf(r)
@@ -173,7 +175,7 @@ func (hs *homeServer) tellLocked(previous, r *roster.Record) {
 		// Only something local has changed, such as the fetched services.
 		return
 	}
-	if previous != nil && previous.Forgotten { // a leaf that has come since lacks the record
+	if previous != nil && (previous.Forgotten || previous.Presumed) { // a leaf that has come since lacks the record
 		before.stamp = 0
 	}
 	for key, c := range hs.leaves {

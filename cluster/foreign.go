@@ -8,7 +8,9 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/recall"
 	"github.com/parley-mesh/parley/cluster/internal/redial"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
@@ -49,25 +51,59 @@ func (j *joiner) joinTarget(ctx context.Context, t redial.Target) error {
 	return j.joinAt(ctx, t.Addr)
 }
 
-// isForeign reports whether the node that answered at a target belongs to another cluster.
+// isForeign reports whether the node that answered at a target belongs to another cluster. Names alone prove little,
+// because separate clusters often use the same ones.
 func (j *joiner) isForeign(t redial.Target, result *queryResult) bool {
-	view := wire.View{Oldest: result.member}
-	if result.view != nil {
-		view = *result.view
-	}
 	j.node.mu.RLock()
 	defer j.node.mu.RUnlock()
-	if view.KnowsAsker || j.knowsLocked(view.Oldest) {
-		return false
+	view := result.view // empty from an earlier release
+	isUnknown := func(m wire.ViewMember) bool { return !j.knowsLocked(m.Name) && !j.knowsAddressLocked(m.Addr) }
+
+	// A former member that was joined by new nodes has not moved. One that has joined unknown nodes has.
+	hasMoved := !view.KnowsAsker && view.HasJoined && slices.ContainsFunc(view.Members, isUnknown)
+	if t.Seed {
+		return hasMoved && result.member == t.Name // a seed may be replaced by any new node
 	}
-	// A seed may have been replaced by a new node, or have been joined by new nodes first. It is foreign only if the
-	// former member has itself joined other nodes.
-	return !t.Seed || result.member == t.Name && view.HasSeed
+	return hasMoved || !j.knowsLocked(result.member) || slices.ContainsFunc(view.Members, j.conflictsLocked)
 }
 
-// hasWorkingSeed reports whether a configured seed is another live member.
-func (j *joiner) hasWorkingSeed() bool {
-	return slices.ContainsFunc(j.seeds.Explicit(), func(e seeds.Entry) bool { return !e.Tried.IsZero() && e.Err == nil })
+// conflictsLocked reports whether another instance with the name of m is alive in this cluster. A merge would stop one
+// of the two. Node.mu is held.
+func (j *joiner) conflictsLocked(m wire.ViewMember) bool {
+	own := j.node.table.Current(m.Name)
+	if !own.Alive() || own.Instance == m.ID {
+		return false
+	}
+	// At the node's present or former address, m is an instance that has crashed unnoticed.
+	_, isVacated := j.absent.vacated[m.Addr]
+	return own.Addr != m.Addr && !isVacated
+}
+
+// knowsLocked reports whether a node of that name is or was in this node's cluster. Node.mu is held.
+func (j *joiner) knowsLocked(name string) bool {
+	_, isAbsent := j.absent.peers[name]
+	return isAbsent || j.node.table.Current(name) != nil || slices.ContainsFunc(j.memory.Members(), func(m recall.Member) bool { return m.Name == name })
+}
+
+// knowsAddressLocked reports whether a member that is gone had the address. A rebuilt server keeps its address, but not
+// always its name. Node.mu is held.
+func (j *joiner) knowsAddressLocked(addr netip.AddrPort) bool {
+	for _, p := range j.absent.peers {
+		if slices.Contains(p.Addrs, addr) {
+			return true
+		}
+	}
+	for r := range j.node.table.Listed() {
+		if !r.Alive() && !r.Leaf && r.Addr == addr {
+			return true
+		}
+	}
+	return false
+}
+
+// hasJoinedSeed reports whether a configured seed has ever admitted this instance or been a live member.
+func (j *joiner) hasJoinedSeed() bool {
+	return slices.ContainsFunc(j.seeds.Explicit(), func(e seeds.Entry) bool { return e.HasAnswered() })
 }
 
 // beginSeedJoin is called before a join that may lead this node into another cluster. The caller calls end when it has
@@ -83,7 +119,12 @@ func (j *joiner) beginSeedJoin() (end func()) {
 // mayBeMovingToLocked reports whether this node may just be moving to the cluster of the named node, which must then
 // not learn the former members. Node.mu is held.
 func (j *joiner) mayBeMovingToLocked(name string) bool {
-	return j.node.identity == nil && j.seedJoins.Load() > 0 && len(j.formerPeers) > 0 && !j.formerPeers[name]
+	return j.node.identity == nil && j.seedJoins.Load() > 0 && len(j.formerPeers) > 0 && !hasPeer(j.formerPeers, name, netip.AddrPort{})
+}
+
+// hasPeer reports whether one of peers has the name or the address.
+func hasPeer(peers []recall.Peer, name string, addr netip.AddrPort) bool {
+	return slices.ContainsFunc(peers, func(p recall.Peer) bool { return p.Name == name || slices.Contains(p.Addrs, addr) })
 }
 
 // noticeMove forgets the peers from before the restart if a seed has led this node into a cluster whose oldest member
@@ -93,17 +134,17 @@ func (j *joiner) noticeMove() {
 	if n.identity != nil || j.seedJoins.Load() > 0 {
 		return
 	}
-	hasWorkingSeed := j.hasWorkingSeed()
+	hasJoined := j.hasJoinedSeed()
 	n.mu.Lock()
 	former, oldest := j.formerPeers, j.oldestPeerLocked()
 	if oldest != nil {
 		j.formerPeers = nil
 	}
-	hasMoved := hasWorkingSeed && len(former) > 0 && oldest != nil && !former[oldest.Name]
+	hasMoved := hasJoined && len(former) > 0 && oldest != nil && !hasPeer(former, oldest.Name, oldest.Addr)
 	if hasMoved {
 		j.stopExpectingLocked()
-		for name := range former {
-			if r := n.table.Current(name); r != nil && !r.Alive() {
+		for _, p := range former {
+			if r := n.table.Current(p.Name); r != nil && !r.Alive() {
 				n.table.Remove(r.Key)
 			}
 		}
@@ -112,7 +153,17 @@ func (j *joiner) noticeMove() {
 	}
 	n.mu.Unlock()
 	if hasMoved {
-		j.forgetContacts(func(name string) bool { return former[name] })
+		j.forgetContacts(func(name string) bool { return hasPeer(former, name, netip.AddrPort{}) })
 		n.log.Info("the seed belongs to a different cluster than before the restart, so this node has forgotten its former members")
 	}
+}
+
+// oldestPeerLocked returns the other live member that has run longest, or nil. Node.mu is held.
+func (j *joiner) oldestPeerLocked() (oldest *roster.Record) {
+	for r := range j.node.table.Listed() {
+		if r.Alive() && !r.Leaf && r.Key != j.node.key && (oldest == nil || oldest.Outranks(r)) {
+			oldest = r
+		}
+	}
+	return oldest
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -37,21 +38,25 @@ type joiner struct {
 	node *Node
 
 	// These fields are safe for concurrent use.
-	seeds         seeds.Book
-	targets       redial.Set
-	memory        *recall.Memory
-	missing       atomic.Pointer[[]netip.AddrPort] // see revocationSources
-	seedJoins     atomic.Int32                     // see beginSeedJoin
-	caughtUp      atomic.Bool                      // see catchUpAt
-	responders    sync.Map                         // a CancelFunc for each name that the node answers mDNS queries for
-	rejoinNow     chan struct{}                    // buffered: wakes rejoin
-	exchangeNow   chan netip.AddrPort              // buffered: the peer for the next exchange of rejoin
-	selfExchanges atomic.Uint64                    // state exchanges that reached this node itself
-	comparison    comparison
+	seeds             seeds.Book
+	targets           redial.Set
+	memory            *recall.Memory
+	revocationSources atomic.Pointer[[]netip.AddrPort] // for trustHost.Remembered
+	seedJoins         atomic.Int32                     // see beginSeedJoin
+	caughtUp          atomic.Bool                      // see catchUpAt
+	responders        sync.Map                         // a CancelFunc for each name that the node answers mDNS queries for
+	rejoinNow         chan struct{}                    // buffered: wakes rejoin
+	exchangeNow       chan netip.AddrPort              // buffered: the peer for the next exchange of rejoin
+	selfExchanges     atomic.Uint64                    // state exchanges that reached this node itself
+	comparison        comparison
 
 	// Node.mu guards this block.
 	absent      absent
-	formerPeers map[string]bool // the names from before the restart, until noticeMove has used them
+	formerPeers []recall.Peer // from before the restart, until noticeMove has used them
+
+	// Only the goroutine of rejoin uses this block.
+	checkedIdentity <-chan struct{} // see revokedAbsent
+	queriedAt       time.Time       // see catchUpIfDue
 
 	saving sync.Mutex // held while the memory is written; comes before Node.mu
 	saved  saved
@@ -64,12 +69,9 @@ func newJoiner(n *Node) *joiner {
 		rejoinNow:   make(chan struct{}, 1),
 		exchangeNow: make(chan netip.AddrPort, 1),
 		comparison:  comparison{agreed: time.Now()},
-		formerPeers: make(map[string]bool),
 	}
 	j.absent = loadAbsent(j.memory, n.settings)
-	for name := range j.absent.peers {
-		j.formerPeers[name] = true
-	}
+	j.formerPeers = slices.Collect(maps.Values(j.absent.peers))
 	_ = j.seeds.Add(n.settings.seeds) // Config.check has bounded them
 	if n.identity != nil {
 		for _, text := range charter.Of(n.identity).Seeds() {

@@ -114,10 +114,9 @@ func (n *Node) forgetLocked(names []string) (forgotten []string, err error) {
 	if n.stopping() {
 		return nil, n.closedError("forget")
 	}
-	remembered := n.joiner.absent.peers
 	for _, name := range names {
 		r := n.findOrRevokedLocked(name)
-		if _, isRemembered := remembered[name]; r == nil && !isRemembered {
+		if r == nil && !n.joiner.remembersLocked(name) {
 			return nil, fmt.Errorf("cluster: forget %s: %w", name, ErrUnknownNode)
 		}
 		if r.Alive() {
@@ -134,13 +133,7 @@ func (n *Node) forgetLocked(names []string) (forgotten []string, err error) {
 			forgotten = append(forgotten, r.Name)
 		}
 	}
-	for name := range remembered {
-		if isChosen(name) {
-			delete(remembered, name)
-			forgotten = append(forgotten, name)
-			n.view.advance()
-		}
-	}
+	forgotten = append(forgotten, n.joiner.forgetAbsentLocked(isChosen)...)
 	slices.Sort(forgotten)
 	return forgotten, nil
 }

@@ -45,10 +45,11 @@ func (j *joiner) remember() {
 		j.noteSaveError(j.memory.Update(dir, j.contactCandidates()))
 	}
 	// A large roster changes all the time, and is costly to write.
-	isDue := n.view.living() <= largeCluster || n.stopping() || time.Since(j.saved.rosterAt) >= n.settings.profile.recheck
+	isDue := j.saved.rosterSize <= largeCluster || n.stopping() || time.Since(j.saved.rosterAt) >= n.settings.profile.recheck
 	if j.saved.roster != version && isDue && !n.settings.Observer {
-		j.saved.roster, j.saved.rosterAt = version, time.Now()
-		j.noteSaveError(j.memory.SaveRoster(dir, n.address(), j.rosterPeers()))
+		peers := j.rosterPeers()
+		j.saved.roster, j.saved.rosterAt, j.saved.rosterSize = version, time.Now(), len(peers)
+		j.noteSaveError(j.memory.SaveRoster(dir, n.address(), peers))
 	}
 }
 
@@ -56,6 +57,7 @@ func (j *joiner) remember() {
 type saved struct {
 	contacts, roster uint64
 	rosterAt         time.Time
+	rosterSize       int
 }
 
 func (j *joiner) noteSaveError(err error) {
@@ -118,12 +120,12 @@ func (j *joiner) rosterPeers() []recall.Peer {
 		if r.Name == n.name || r.Status == roster.Left || isRevoked(r) {
 			continue
 		}
-		p := recall.Peer{Name: r.Name, Status: r.Status, Record: r.Raw, RecordAddr: r.FirstAddr, Certificate: j.certificateOf(r)}
+		p := recall.Peer{Name: r.Name, Status: recall.StatusAlive, Epoch: r.Epoch, Record: r.Raw, RecordAddr: r.FirstAddr, Certificate: j.certificateOf(r)}
 		if !r.Leaf {
 			p.Addrs = j.contactOf(r).Addrs()
 		}
-		if !r.Alive() {
-			p.Since = r.Since
+		if !r.Alive() && !r.Presumed {
+			p.Status, p.Since = recall.StatusFailed, r.Since
 		}
 		peers[r.Name] = p
 	}

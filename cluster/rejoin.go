@@ -95,37 +95,35 @@ func (j *joiner) rejoin() {
 func (j *joiner) retry(ctx context.Context) redial.Round {
 	n := j.node
 	defer n.sharing.beginRetry()()
-	budget := j.retryBudget()
-	j.resolveDueSeeds(ctx, budget.NeedsSeed)
+	c := j.census()
+	needsSeed := j.needsSeed(c)
+	j.resolveDueSeeds(ctx, needsSeed)
 	j.updateTargets()
 	j.noticeMove()
-	round := j.targets.Next(budget)
+	round := j.targets.Next(j.retryBudget(c))
 	if len(round.Dial) > 0 {
 		j.dialTargets(ctx, round.Dial)
 	}
-	j.catchUpAtAnyMember(ctx)
+	j.catchUpIfDue(ctx)
 	j.listExpectedAsFailed()
 	apart := n.homes.introduce()
-	round.Busy = round.Busy || apart || budget.NeedsSeed && j.hasUnresolvedSeed()
+	round.Busy = round.Busy || apart || needsSeed && j.hasUnresolvedSeed()
 	return round
 }
 
-func (j *joiner) retryBudget() redial.Cluster {
+// needsSeed reports whether the node must dial its seeds itself: it is alone, or none of its new seeds has answered.
+func (j *joiner) needsSeed(c census) bool { return c.peers == 0 || j.seeds.Waiting() }
+
+func (j *joiner) retryBudget(c census) redial.Cluster {
 	n := j.node
-	peers := j.census().peers
-	c := redial.Cluster{
-		Nodes:     peers + 1,
-		Interval:  routineProbes * n.timing.probeInterval(),
-		NeedsSeed: peers == 0 || j.seeds.Waiting(),
-		Isolated:  peers == 0 && !n.view.hasMetPeer(),
-	}
+	budget := redial.Cluster{Nodes: c.peers + 1, Interval: routineProbes * n.timing.probeInterval()}
 	if n.isLeaf() {
-		c.Nodes = max(1, n.view.living())
+		budget.Nodes = max(1, n.view.living())
 	}
 	if n.savesPower() {
-		c.Interval = savingInterval
+		budget.Interval = savingInterval
 	}
-	return c
+	return budget
 }
 
 // restTime returns how long rejoin has nothing to do if the member list does not change.
@@ -176,7 +174,7 @@ func (j *joiner) dialTargets(ctx context.Context, targets []redial.Target) {
 		if ctx.Err() != nil || errors.Is(err, errOutrun) {
 			continue // an interrupted attempt says nothing about the address
 		}
-		j.targets.Record(t.Addr, outcomeOf(t, err), err)
+		j.targets.Record(t.Addr, outcomeOf(err), err)
 		attrs := []any{"addr", t.Addr.String()}
 		if t.Name != "" {
 			attrs = append(attrs, "peer", t.Name)
@@ -195,14 +193,11 @@ func (j *joiner) dialTargets(ctx context.Context, targets []redial.Target) {
 	}
 }
 
-func outcomeOf(t redial.Target, err error) redial.Outcome {
-	foreign, isForeign := errors.AsType[*foreignError](err)
+func outcomeOf(err error) redial.Outcome {
 	switch {
 	case err == nil:
 		return redial.Joined
-	case isForeign && foreign.name == t.Name:
-		return redial.Moved
-	case isForeign, permanent(err), errors.Is(err, ErrHungUp), errors.Is(err, ErrSelf), isRefusal(err), sockerr.Reset(err):
+	case errors.As(err, new(*foreignError)), permanent(err), errors.Is(err, ErrHungUp), errors.Is(err, ErrSelf), isRefusal(err), sockerr.Reset(err):
 		return redial.Rejected
 	}
 	return redial.Unreachable

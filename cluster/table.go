@@ -278,12 +278,12 @@ func (n *Node) declareLeft(key string) {
 // expire removes the members that departed long ago, and the revoked ones.
 func (n *Node) expire() {
 	n.verifier.unlistRevoked()
+	n.joiner.expireAbsent()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.table.Expire(time.Now(), LeftRetention, FailedRetention) {
 		n.view.advance()
 	}
-	n.joiner.expireAbsentLocked()
 	n.timing.forgetExpiredLocked()
 	n.dialer.ExpireLocked(n.table)
 }

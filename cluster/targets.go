@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -91,12 +92,22 @@ func (j *joiner) updateTargets() {
 			targets[addr] = t
 		}
 	}
-	entries := j.seeds.Entries()
+	if c.peers == 0 {
+		// The stored contacts never expire, so a node finds its cluster after any time alone.
+		for _, m := range j.memory.Members() {
+			for _, addr := range slices.DeleteFunc(m.Addrs(), func(addr netip.AddrPort) bool { return c.alive[addr] }) {
+				t := departed[addr]
+				t.Addr, t.Name, t.Urgent = addr, cmp.Or(t.Name, m.Name), true
+				targets[addr] = t
+			}
+		}
+	}
+	entries, needsSeed := j.seeds.Entries(), j.needsSeed(c)
 	for _, e := range entries {
 		for _, addr := range e.Addrs {
 			if !c.alive[addr] && (!e.Implicit || !n.settings.Observer || c.peers == 0) {
 				t := departed[addr]
-				t.Addr, t.Seed = addr, true
+				t.Addr, t.Seed, t.Urgent = addr, true, needsSeed
 				targets[addr] = t
 			}
 		}
@@ -105,7 +116,7 @@ func (j *joiner) updateTargets() {
 	for _, e := range entries {
 		j.updateSeedStatus(e, c, departed)
 	}
-	j.missing.Store(new(revocationSources(entries, targets)))
+	j.revocationSources.Store(new(chooseRevocationSources(entries, targets)))
 }
 
 // isOwnAddress is Node.isSelf without its system calls for the addresses that cannot be this node's.
@@ -151,8 +162,8 @@ func (j *joiner) updateSeedStatus(e seeds.Entry, c census, departed map[netip.Ad
 	}
 }
 
-// revocationSources returns a few of the missing seeds and failed members, for trustHost.Remembered.
-func revocationSources(entries []seeds.Entry, targets map[netip.AddrPort]redial.Target) []netip.AddrPort {
+// chooseRevocationSources returns a few of the missing seeds and failed members, for trustHost.Remembered.
+func chooseRevocationSources(entries []seeds.Entry, targets map[netip.AddrPort]redial.Target) []netip.AddrPort {
 	const mostSeeds, mostFailed = 4, 8
 	var missingSeeds, failed []netip.AddrPort
 	for _, e := range entries {

@@ -50,7 +50,7 @@ func (t *trustHost) Remembered() (contacts []trust.Contact) {
 	for _, m := range t.n.joiner.memory.Members() {
 		contacts = append(contacts, trust.Contact{Name: m.Name, Addr: m.Addr})
 	}
-	if missing := t.n.joiner.missing.Load(); missing != nil {
+	if missing := t.n.joiner.revocationSources.Load(); missing != nil {
 		for _, addr := range *missing {
 			contacts = append(contacts, trust.Contact{Addr: addr})
 		}

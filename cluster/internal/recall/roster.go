@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/boundedfile"
@@ -26,14 +25,26 @@ const (
 	maxPeerAddrs   = 4
 )
 
+// Status is what a node knows about a Peer.
+type Status string
+
+const (
+	StatusAlive     Status = "alive" // when the node last saw it
+	StatusFailed    Status = "failed"
+	StatusLeft      Status = "left"
+	StatusForgotten Status = "forgotten" // an operator has removed it
+	StatusUnknown   Status = "unknown"   // only its addresses are of use
+)
+
 // Peer is a node that was in the member list.
 type Peer struct {
 	Name   string           `json:"name"`
 	Addrs  []netip.AddrPort `json:"addrs,omitempty"` // none for a leaf
-	Status roster.Status    `json:"status"`
-	Since  time.Time        `json:"since,omitzero"` // when it failed or left
+	Status Status           `json:"status"`
+	Since  time.Time        `json:"since,omitzero"`  // when it got its status; zero if alive
+	Epoch  uint64           `json:"epoch,omitempty"` // of an alive or failed instance
 
-	// A node that has not left has its gossiped record, so that it can be listed again with its tags and groups.
+	// An alive or failed node has its gossiped record, so that it can be listed again with its tags and groups.
 	Record      []byte         `json:"record,omitempty"`
 	RecordAddr  netip.AddrPort `json:"record_addr,omitzero"`  // an unsigned record has no address
 	Certificate []byte         `json:"certificate,omitempty"` // if the record only names it

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/fuzzing"
 )
@@ -16,8 +15,8 @@ import (
 func TestRosterSurvivesARestart(t *testing.T) {
 	dir, self := t.TempDir(), netip.MustParseAddrPort("192.0.2.9:7946")
 	peers := []Peer{
-		{Name: "a", Addrs: []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:7946")}, Status: roster.Left, Since: time.Unix(1e9, 0).UTC()},
-		{Name: "leaf", Status: roster.Alive, Record: []byte("record"), RecordAddr: self},
+		{Name: "a", Addrs: []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:7946")}, Status: StatusLeft, Since: time.Unix(1e9, 0).UTC()},
+		{Name: "leaf", Status: StatusAlive, Record: []byte("record"), RecordAddr: self},
 	}
 	if err := Load("self", "shop", dir).SaveRoster(dir, self, peers); err != nil {
 		t.Fatal(err)

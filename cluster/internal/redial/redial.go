@@ -5,7 +5,7 @@
 // its priority:
 //
 //	priority  targets                                      dialed
-//	urgent    see [Cluster]                                in every round, by this node
+//	urgent    see [Target.Urgent]                          in every round, by this node
 //	recent    missing for under 75 s, or failed under 10m  in every round, by about five nodes of the cluster
 //	failed    other failed members                         three of them in every round, by about three nodes each
 //	routine   seeds, and members that left                 one in each Cluster.Interval; seeds get every other turn
@@ -42,6 +42,9 @@ const (
 
 	// maxPause is the longest backoff for an address at which something answers that is not a member.
 	maxPause = 10 * time.Minute
+
+	// expectedPauses replaces maxPause for seeds and failed members, in Intervals. An operator may be fixing those.
+	expectedPauses = 4
 )
 
 // Target is an address without a live member.
@@ -51,15 +54,15 @@ type Target struct {
 	Seed   bool      // a seed resolves to the address
 	Failed bool      // the member did not leave gracefully
 	Since  time.Time // when it went missing; zero means when it entered the Set
+
+	// Urgent means that this node depends on the address, and cannot leave it to the rest of a cluster.
+	Urgent bool
 }
 
 // Cluster is what a round needs to know about the node and its cluster.
 type Cluster struct {
 	Nodes    int           // live nodes that share the work, including this one
 	Interval time.Duration // between two routine dials of one node in a small cluster
-
-	NeedsSeed bool // the node is alone, or none of its new seeds has answered: seeds are urgent
-	Isolated  bool // the node has had no peer since it started: every target is urgent
 }
 
 // Outcome is the result of a dial.
@@ -69,7 +72,6 @@ const (
 	Unreachable Outcome = iota // nothing listens, or nothing answers
 	Rejected                   // something answers, and the join fails
 	Joined                     // the join succeeded; the target remains only if the address is not a member's own
-	Moved                      // the member now belongs to another cluster
 )
 
 // Set is safe for concurrent use. The zero value is empty.
@@ -99,6 +101,7 @@ func (s *Set) Update(targets map[netip.AddrPort]Target) {
 		if e == nil || t.Since.After(e.Since) && t.Since.After(e.tried) {
 			e = &entry{added: time.Now()}
 		}
+		t.Name = cmp.Or(t.Name, e.Name) // a seed outlasts the memory of its member
 		e.Target = t
 		entries[addr] = e
 	}
@@ -122,9 +125,7 @@ func (s *Set) Next(c Cluster) (round Round) {
 	for _, e := range s.byPriorityLocked() {
 		age := time.Since(cmp.Or(e.Since, e.added))
 		switch {
-		case e.outcome == Moved:
-			continue
-		case c.Isolated, c.NeedsSeed && e.Seed:
+		case e.Urgent:
 			urgent = append(urgent, e)
 		case e.outcome == Joined && e.isBackingOff(time.Second, maxPause):
 			// The address belongs to a leaf or a proxy of this cluster, or to a member that is just leaving.
@@ -132,6 +133,8 @@ func (s *Set) Next(c Cluster) (round Round) {
 			routine = append(routine, e)
 		case age < RestartWindow, e.Failed && age < failureWindow:
 			recent = append(recent, e)
+		case e.Failed && e.isBackingOff(c.Interval, expectedPauses*c.Interval):
+			routine = append(routine, e)
 		case e.Failed && !e.Seed:
 			failed = append(failed, e)
 		case e.Failed:
@@ -209,8 +212,8 @@ func (s *Set) routineTurnLocked(routine []*entry, c Cluster) (_ *entry, rest tim
 	s.lastRoutine = time.Now()
 	s.seedsTurn = !s.seedsTurn
 	routine = slices.DeleteFunc(routine, func(e *entry) bool {
-		if e.Seed && e.outcome == Rejected {
-			return e.isBackingOff(c.Interval, 4*c.Interval) // an operator is probably fixing it
+		if e.Failed || e.Seed && e.outcome == Rejected {
+			return e.isBackingOff(c.Interval, expectedPauses*c.Interval)
 		}
 		return e.isBackingOff(c.Interval, maxPause)
 	})

@@ -65,10 +65,13 @@ func TestSeedsAndRestartsDoNotWaitBehindOldDepartures(t *testing.T) {
 
 func TestAddressesThatAnswerAreDialedLessOften(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		for outcome, most := range map[Outcome]int{Rejected: 12, Joined: 16, Moved: 1} {
+		for outcome, most := range map[Outcome]int{Rejected: 12, Joined: 16} {
 			if _, total := play(departed(1, false), 3, time.Hour, outcome); total == 0 || total > most {
 				t.Errorf("outcome %d: %d dials in an hour, want 1 to %d", outcome, total, most)
 			}
+		}
+		if _, total := play(departed(1, true), 3, time.Hour, Rejected); total < 60 || total > 100 {
+			t.Errorf("%d dials in an hour at the address of a failed member, want one every 40 s", total)
 		}
 	})
 }
@@ -77,7 +80,7 @@ func TestNewDepartureResetsAnAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var s Set
 		s.Update(departed(1, false))
-		s.Record(addr(1), Moved, nil)
+		s.Record(addr(1), Joined, nil)
 		time.Sleep(time.Second)
 		s.Update(map[netip.AddrPort]Target{addr(1): {Addr: addr(1), Since: time.Now()}})
 		if round := s.Next(Cluster{Nodes: 2, Interval: time.Minute}); len(round.Dial) != 1 || !round.Restarting {

@@ -53,6 +53,7 @@ type Record struct {
 	Fetched        Services      // those outside the metadata; out of date while its Revision is below the record's
 	CertificateErr error         // set if the Status is Failed because the certificate is no longer valid
 	Forgotten      bool          // see cluster.Node.Forget
+	Presumed       bool          // the Status is Failed only because the instance was not found after a restart
 	HomeList       wire.HomeList // of a leaf: the newest. A leaf knows only the Homes of others
 
 	hosts *Hosts // of services, beside Addr; nil allows none
@@ -99,7 +100,7 @@ func (r *Record) Contradicts(known *Record) bool {
 
 // With returns a copy of r that has the status from now on.
 func (r Record) With(status Status) *Record {
-	r.Status, r.Since, r.CertificateErr = status, time.Now(), nil
+	r.Status, r.Since, r.CertificateErr, r.Presumed = status, time.Now(), nil, false
 	r.Forgotten = r.Forgotten && status != Alive
 	return &r
 }

@@ -37,6 +37,9 @@ type Entry struct {
 	failingFrom time.Time
 }
 
+// HasAnswered reports whether the seed has ever admitted this node or been a live member.
+func (e *Entry) HasAnswered() bool { return !e.firstAnswer.IsZero() }
+
 // IsFailing reports whether the seed is another node, and does not work.
 func (e *Entry) IsFailing() bool { return e.Err != nil && !errors.Is(e.Err, ErrSelf) }
 

@@ -36,38 +36,67 @@ func ParseQuery(b []byte) (Query, error) {
 	return result(r, Query{Asker: r.name(), WantDeparted: r.number(1) == 1})
 }
 
-// View answers a Query: a short name, two flags (1 each), and a count (4).
+// MaxViewMembers limits View.Members.
+const MaxViewMembers = 64
+
+// View answers a Query: two flags (1 each), a count (1) and that many ViewMembers, and a count (4).
 type View struct {
-	Oldest     string // the live member that has run longest
-	KnowsAsker bool   // the asker is or was a member of this cluster
-	HasSeed    bool   // a seed of the answering node is another live member
-	Departed   uint32 // frames that follow
+	KnowsAsker bool         // a node with the asker's name is or was in this cluster
+	HasJoined  bool         // the answering node has reached its cluster through one of its seeds
+	Members    []ViewMember // the first live members by name
+	Departed   uint32       // frames that follow
+}
+
+// ViewMember is an Instance and an address.
+type ViewMember struct {
+	Instance
+	Addr netip.AddrPort
 }
 
 // Append appends the encoding of v.
 func (v View) Append(b []byte) []byte {
-	b = appendBool(appendBool(appendShort(b, v.Oldest), v.KnowsAsker), v.HasSeed)
+	b = append(appendBool(appendBool(b, v.KnowsAsker), v.HasJoined), byte(len(v.Members)))
+	for _, m := range v.Members {
+		b = appendAddr(m.append(b), m.Addr)
+	}
 	return binary.BigEndian.AppendUint32(b, v.Departed)
 }
 
 // ParseView decodes a View.
 func ParseView(b []byte) (View, error) {
 	r := &reader{b: b}
-	return result(r, View{Oldest: r.name(), KnowsAsker: r.number(1) == 1, HasSeed: r.number(1) == 1, Departed: uint32(r.number(4))})
+	v := View{KnowsAsker: r.number(1) == 1, HasJoined: r.number(1) == 1}
+	count := r.number(1)
+	r.malformed = count > MaxViewMembers
+	for range min(count, MaxViewMembers) {
+		v.Members = append(v.Members, ViewMember{r.instance(), r.addr()})
+	}
+	v.Departed = uint32(r.number(4))
+	return result(r, v)
 }
 
-// Departed is a node that failed or left: 1 if it left, the age in milliseconds (4), an address, and two sized fields.
+// Departed is a node that is not alive: its short name, a status (1), the age in milliseconds (4), an address, and two
+// sized fields.
 type Departed struct {
-	Left        bool
+	Name        string
+	Status      byte
 	Age         time.Duration  // since it departed, so that the clocks need not agree
 	Addr        netip.AddrPort // an unsigned record has none
-	Record      []byte
-	Certificate []byte // in DER, if the record's seal only names it
+	Record      []byte         // empty if it left too long ago to be listed
+	Certificate []byte         // in DER, if the record's seal only names it
 }
+
+// The values of Departed.Status.
+const (
+	DepartedLeft     = 1
+	DepartedFailed   = 2
+	DepartedPresumed = 3 // it was alive before some node restarted, and has not been found since
+)
 
 // Append appends the encoding of d.
 func (d Departed) Append(b []byte) []byte {
-	b = binary.BigEndian.AppendUint32(appendBool(b, d.Left), uint32(min(max(d.Age.Milliseconds(), 0), 1<<32-1)))
+	b = append(appendShort(b, d.Name), d.Status)
+	b = binary.BigEndian.AppendUint32(b, uint32(min(max(d.Age.Milliseconds(), 0), 1<<32-1)))
 	return append(append(appendAddr(b, d.Addr), Sized(d.Record)...), Sized(d.Certificate)...)
 }
 
@@ -75,7 +104,7 @@ func (d Departed) Append(b []byte) []byte {
 func ParseDeparted(b []byte) (Departed, error) {
 	r := &reader{b: b}
 	return result(r, Departed{
-		Left: r.number(1) == 1, Age: time.Duration(r.number(4)) * time.Millisecond,
+		Name: r.name(), Status: byte(r.number(1)), Age: time.Duration(r.number(4)) * time.Millisecond,
 		Addr: r.addr(), Record: r.sized(2), Certificate: r.sized(2),
 	})
 }

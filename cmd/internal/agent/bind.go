@@ -41,7 +41,10 @@ func (cfg Config) defaultPort() int {
 	return int(port)
 }
 
-func (cfg Config) keepsPort() bool { return cfg.Cluster.DataDir != "" }
+// keepsPort is false for a node without seeds, which others expect at the default port.
+func (cfg Config) keepsPort() bool {
+	return cfg.Cluster.DataDir != "" && (cfg.Invited || len(cfg.Join)+len(cfg.Cluster.RetryJoin) > 0)
+}
 
 // isOnlySeed reports whether every seed of --join is the given port on this machine. A node that took that port would
 // be its own seed, and would keep the real one from starting there.

@@ -38,6 +38,10 @@ func TestAgentWithDataDirectoryKeepsItsPort(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(cfg.Cluster.DataDir, filePort), []byte("7950\r\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	if port := cfg.defaultPort(); port != cluster.DefaultPort {
+		t.Errorf("without a seed it uses port %d", port)
+	}
+	cfg.Join = []string{"127.0.0.1"}
 	if port := cfg.defaultPort(); port != 7950 {
 		t.Errorf("it uses port %d", port)
 	}

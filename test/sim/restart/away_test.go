@@ -1,6 +1,7 @@
 package restart
 
 import (
+	"os"
 	"slices"
 	"testing"
 	"time"
@@ -116,5 +117,89 @@ func TestFirstNodeMissesNobodyAfterAScaleIn(t *testing.T) {
 		if missing := all[0].missing(); missing != "" {
 			t.Errorf("the node misses %q", missing)
 		}
+	})
+}
+
+func (w *world) awaitNothingMissing(all ...*machine) {
+	w.t.Helper()
+	w.within(15*time.Second, "no member is missing", func() bool {
+		return !slices.ContainsFunc(all, func(m *machine) bool { return m.missing() != "" })
+	})
+}
+
+func TestGoodbyeOverridesAnOlderStoredList(t *testing.T) {
+	for _, pause := range []time.Duration{time.Minute, 2 * time.Hour} {
+		simulate(t, func(t *testing.T, w *world) {
+			all := w.cluster(3, withDataDir)
+			for _, m := range slices.Backward(all) {
+				m.leave()
+			}
+			time.Sleep(pause)
+			for range 2 { // only n1 has seen n2 leave, and n3 must not store its guess as a fact
+				all[2].kill()
+				all[2].start()
+				time.Sleep(2 * time.Second)
+			}
+			all[0].start()
+			w.awaitUnited(15*time.Second, all[0], all[2])
+			w.awaitNothingMissing(all[0], all[2])
+		})
+	}
+}
+
+func TestSiteThatBootsBeforeItsUplinkLearnsOfAScaleIn(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		all := w.cluster(4, withDataDir, withFiles)
+		site := all[2:]
+		for _, m := range site {
+			m.kill()
+		}
+		all[1].leave()
+		time.Sleep(cluster.LeftRetention + 5*time.Minute)
+		heal := w.partition(all[0])
+		for _, m := range site {
+			m.start()
+		}
+		leaf := w.run("leaf", withFiles, asLeaf, retrying(site[0]))
+		time.Sleep(20 * time.Second)
+		heal()
+		running := []*machine{all[0], site[0], site[1], leaf}
+		w.awaitUnited(15*time.Second, running...)
+		w.awaitNothingMissing(running...)
+	})
+}
+
+func TestSeedWithAnEmptyDiskDoesNotHideMissingMembers(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		all := w.cluster(3, withDataDir)
+		for _, m := range all {
+			m.kill()
+		}
+		must(t, os.RemoveAll(all[0].cfg.DataDir))
+		all[0].start()
+		time.Sleep(time.Second)
+		all[1].start()
+		time.Sleep(time.Minute)
+		if missing := all[1].missing(); missing != "n3" {
+			t.Errorf("the node misses %q", missing)
+		}
+	})
+}
+
+func TestForgetSurvivesARestart(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		all := w.cluster(3, withDataDir)
+		all[2].kill()
+		time.Sleep(time.Minute)
+		_, err := all[1].Forget("n3")
+		must(t, err)
+		all[1].leave()
+		all[1].start()
+		time.Sleep(10 * time.Second)
+		if failed := all[1].listed(cluster.Failed); failed != nil || all[0].missing() != "n3" {
+			t.Errorf("n2 lists %v as failed, and n1 misses %q", failed, all[0].missing())
+		}
+		all[2].start()
+		w.awaitUnited(15*time.Second, all...)
 	})
 }

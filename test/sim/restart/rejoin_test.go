@@ -2,6 +2,7 @@ package restart
 
 import (
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -112,62 +113,23 @@ func TestOnlyTheLossOfTheLastSeedNeedsAttention(t *testing.T) {
 	})
 }
 
-func TestRetriesDoNotMergeClusters(t *testing.T) {
-	stops := map[string]func(*machine){"leave": (*machine).leave, "kill": (*machine).kill}
-	for how, stop := range stops {
-		for disk, options := range map[string][]option{"data": {withDataDir}, "nodata": nil} {
-			t.Run("moved/"+how+"/"+disk, func(t *testing.T) {
-				simulate(t, func(t *testing.T, w *world) {
-					all := w.cluster(4, options...)
-					other := w.run("other")
-					for _, m := range all[2:] {
-						stop(m)
-						time.Sleep(10 * time.Second)
-						m.cfg.RetryJoin, m.join = nil, []string{other.addr.String()}
-						m.start()
-					}
-					time.Sleep(3 * time.Minute)
-					all[1].leave() // what it has stored must not lead it there either
-					all[1].start()
-					time.Sleep(time.Minute)
-					w.awaitUnited(0, all[:2]...)
-					w.awaitUnited(0, other, all[2], all[3])
-					if missing := other.missing() + all[2].missing() + all[3].missing(); missing != "" {
-						t.Errorf("the other cluster misses %q", missing)
-					}
-				})
-			})
-			t.Run("movedseed/"+how+"/"+disk, func(t *testing.T) {
-				simulate(t, func(t *testing.T, w *world) {
-					all := w.cluster(3, options...)
-					other := w.run("other")
-					stop(all[0])
-					time.Sleep(10 * time.Second)
-					all[0].join = []string{other.addr.String()}
-					all[0].start()
-					time.Sleep(3 * time.Minute)
-					w.awaitUnited(0, all[1:]...)
-					w.awaitUnited(0, other, all[0])
-					if seed := all[1].Seeds()[0]; !seed.Dead || !strings.Contains(seed.Err.Error(), "another cluster") {
-						t.Errorf("the seed: %+v", seed)
-					}
-				})
-			})
-			t.Run("stranger/"+how+"/"+disk, func(t *testing.T) {
-				simulate(t, func(t *testing.T, w *world) {
-					all := w.cluster(2, options...)
-					stop(all[1])
-					stranger := w.run("stranger", at(all[1].addr))
-					time.Sleep(time.Minute)
-					all[0].leave()
-					all[0].start()
-					time.Sleep(2 * time.Minute)
-					w.awaitUnited(0, stranger)
-					w.awaitUnited(0, all[0])
-				})
-			})
+func TestLeafFindsItsClusterAfterDaysOffline(t *testing.T) {
+	testwait.Heavy(t)
+	simulate(t, func(t *testing.T, w *world) {
+		all := w.cluster(2, withFiles, withDataDir)
+		leaf := w.run("leaf", withFiles, withDataDir, asLeaf, retrying(all[0]))
+		leaf.kill()
+		leaf.cfg.SavePower = true // which also makes a day quick to simulate
+		leaf.start()
+		time.Sleep(3 * time.Second)
+		for _, m := range all {
+			m.kill()
 		}
-	}
+		time.Sleep(cluster.FailedRetention + time.Hour)
+		must(t, os.RemoveAll(all[1].cfg.DataDir))
+		all[1].start() // the seed stays down
+		w.awaitUnited(time.Minute, all[1], leaf)
+	})
 }
 
 func TestLeafIntroducesItsServers(t *testing.T) {

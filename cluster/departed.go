@@ -1,0 +1,258 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/recall"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+// Gossip carries only live nodes. A node that starts learns which nodes are down from its stored list, and by a query
+// to another member.
+//
+// A peer that was alive before the restart and is not found afterwards is presumed to have failed. That is a guess,
+// since it may have left meanwhile. The guess is stored and passed on as a guess, and is withdrawn when a member
+// reports the goodbye, or when the cluster has kept running and does not list the peer.
+
+// listStoredFailures lists the peers that had failed before the restart.
+func (j *joiner) listStoredFailures() { j.listStored(recall.StatusFailed, wire.DepartedFailed) }
+
+// listExpectedAsFailed presumes that the peers that have not been found since the restart have failed. It follows an
+// attempt to join, so a node that finds its cluster running does not list them even briefly.
+func (j *joiner) listExpectedAsFailed() { j.listStored(recall.StatusAlive, wire.DepartedPresumed) }
+
+// listStored moves the stored peers that have a status into the member list.
+func (j *joiner) listStored(status recall.Status, as byte) {
+	n := j.node
+	n.mu.Lock()
+	stored := j.takeStoredLocked(status)
+	n.mu.Unlock()
+	for _, p := range stored {
+		r := j.parseDeparted(wire.Departed{Status: as, Age: time.Since(p.Since), Addr: p.RecordAddr, Record: p.Record, Certificate: p.Certificate})
+		n.mu.Lock()
+		if r != nil && !n.publisher.saysLeafLocked() {
+			j.listDepartedLocked(r)
+		}
+		n.mu.Unlock()
+	}
+}
+
+// takeStoredLocked returns the stored peers that have a status, and keeps only their addresses. Node.mu is held.
+func (j *joiner) takeStoredLocked(status recall.Status) (taken []recall.Peer) {
+	for name, p := range j.absent.peers {
+		if p.Status == status {
+			taken = append(taken, p)
+			j.absent.peers[name] = recall.Peer{Name: name, Addrs: p.Addrs, Status: recall.StatusUnknown, Since: p.Since, Epoch: p.Epoch}
+		}
+	}
+	return taken
+}
+
+// stopExpectingLocked withdraws all presumed failures. Their addresses are still dialed. Node.mu is held.
+func (j *joiner) stopExpectingLocked() {
+	n := j.node
+	j.takeStoredLocked(recall.StatusAlive)
+	for _, r := range slices.Collect(n.table.All()) {
+		if r.Presumed {
+			n.table.Remove(r.Key)
+		}
+	}
+	n.view.advance()
+	n.view.noteChange()
+}
+
+// parseDeparted verifies the record of a departed node, and returns it with its status. It returns nil for a record
+// that is invalid or too old to be listed.
+func (j *joiner) parseDeparted(d wire.Departed) *roster.Record {
+	n := j.node
+	if len(d.Record) == 0 || d.Age > FailedRetention || d.Status == wire.DepartedLeft && d.Age > LeftRetention {
+		return nil
+	}
+	if n.identity != nil && len(d.Certificate) > 0 {
+		_ = n.identity.Remember(d.Certificate) // an invalid certificate fails the record too
+	}
+	r, err := n.verifier.parseRecord(d.Record, d.Addr)
+	switch {
+	case err != nil || r.Observer:
+		return nil
+	case r.Leaving:
+		// The node has announced its goodbye itself, which is the only way if it has a certificate.
+	case d.Status == wire.DepartedLeft && !r.Signed():
+		r.Status = roster.Left
+	default:
+		r.Status, r.Presumed = roster.Failed, d.Status == wire.DepartedPresumed
+	}
+	r.Since = time.Now().Add(-d.Age)
+	return r
+}
+
+// listDepartedLocked stores the record of a departed node, unless this node knows better. Node.mu is held.
+func (j *joiner) listDepartedLocked(r *roster.Record) {
+	n := j.node
+	known, p := n.table.Current(r.Name), j.absent.peers[r.Name]
+	isGone := (p.Status == recall.StatusLeft || p.Status == recall.StatusForgotten) && startedBefore(r.Epoch, p.Since)
+	switch {
+	case r.Name == n.name, !n.table.MayList(r.Name):
+		return
+	case isGone && (r.Status == roster.Failed || p.Status == recall.StatusForgotten), r.Status == roster.Failed && n.table.HasLeft(r.Key):
+		return
+	case known == nil:
+	case known.Alive(), known.Outranks(r):
+		return
+	case known.Key == r.Key && !corrects(r, known):
+		return
+	}
+	n.storeLocked(r)
+}
+
+// corrects reports whether r is better knowledge about a departed instance than known.
+func corrects(r, known *roster.Record) bool {
+	return known.Status == roster.Failed && !known.Forgotten && (r.Status == roster.Left || known.Presumed && !r.Presumed)
+}
+
+// startedBefore reports whether the instance with that epoch started before t.
+func startedBefore(epoch uint64, t time.Time) bool { return !time.UnixMilli(int64(epoch)).After(t) }
+
+// noteOldGoodbyeLocked applies a peer's report that a node left too long ago to be listed. The report is not signed, so
+// it affects only a presumed failure. Node.mu is held.
+func (j *joiner) noteOldGoodbyeLocked(name string, at time.Time) {
+	n := j.node
+	p, r := j.absent.peers[name], n.table.Current(name)
+	switch {
+	case r != nil && r.Presumed && startedBefore(r.Epoch, at):
+		n.table.Remove(r.Key)
+		n.view.noteChange()
+	case r == nil && p.Status == recall.StatusAlive && startedBefore(p.Epoch, at):
+	default:
+		return
+	}
+	j.noteAbsentLocked(recall.Peer{Name: name, Addrs: p.Addrs, Status: recall.StatusLeft, Since: at})
+	n.view.advance()
+}
+
+// departedNodes returns the answer to a query for the departed nodes.
+func (j *joiner) departedNodes() (departed []wire.Departed) {
+	n := j.node
+	j.listExpectedAsFailed() // this node may have only just started
+	n.mu.RLock()
+	records, unlisted := slices.Collect(n.table.Listed()), maps.Clone(j.absent.peers)
+	n.mu.RUnlock()
+	for _, r := range records {
+		delete(unlisted, r.Name)
+		if r.Alive() || r.CertificateErr != nil {
+			continue
+		}
+		d := wire.Departed{Name: r.Name, Status: wire.DepartedFailed, Age: time.Since(r.Since), Addr: r.FirstAddr, Record: r.Raw, Certificate: j.certificateOf(r)}
+		if r.Status == roster.Left {
+			d.Status = wire.DepartedLeft
+		} else if r.Presumed {
+			d.Status = wire.DepartedPresumed
+		}
+		departed = append(departed, d)
+	}
+	for name, p := range unlisted {
+		if p.Status == recall.StatusLeft {
+			departed = append(departed, wire.Departed{Name: name, Status: wire.DepartedLeft, Age: time.Since(p.Since)})
+		}
+	}
+	return departed
+}
+
+// catchUpAt learns the departed nodes from the member at addr, unless this node has done so before. A leaf gets them
+// from its homes, and an observer does without. If the member is slow, the query continues in the background.
+func (j *joiner) catchUpAt(ctx context.Context, addr netip.AddrPort) {
+	n := j.node
+	if n.settings.Observer || n.isLeaf() || j.caughtUp.Swap(true) {
+		return
+	}
+	done := make(chan struct{})
+	started := n.spawn(func() {
+		defer close(done)
+		if err := j.learnDeparted(addr); err != nil {
+			j.caughtUp.Store(false)
+			n.log.Debug("cannot learn the departed nodes; retrying", "addr", addr.String(), "err", err)
+		}
+	})
+	if !started {
+		return
+	}
+	select {
+	case <-done:
+	case <-time.After(max(n.settings.profile.joinGrace, 6*mlnet.RoundTripOf(ctx))):
+	case <-ctx.Done():
+	}
+}
+
+func (j *joiner) learnDeparted(addr netip.AddrPort) error {
+	n := j.node
+	ctx, cancel := mlnet.WithinTrips(n.ctx, n.timing.scaled(n.settings.profile.dial), exchangeTrips)
+	defer cancel()
+	result, err := j.query(ctx, addr, true)
+	if errors.Is(err, ErrHungUp) { // as the first releases do
+		result, err = &queryResult{}, nil
+	}
+	if err != nil {
+		return err
+	}
+	records := make([]*roster.Record, len(result.departed))
+	for i, d := range result.departed {
+		records[i] = j.parseDeparted(d)
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	hasKeptRunning := j.clusterKeptRunningLocked()
+	if hasKeptRunning {
+		j.stopExpectingLocked()
+	}
+	for i, d := range result.departed {
+		switch r := records[i]; {
+		case r != nil && !(r.Presumed && hasKeptRunning):
+			j.listDepartedLocked(r)
+		case d.Status == wire.DepartedLeft:
+			j.noteOldGoodbyeLocked(d.Name, time.Now().Add(-d.Age))
+		}
+	}
+	return nil
+}
+
+// clusterKeptRunningLocked reports whether some member ran while this node was down, so that its list is the newer one.
+// A member that merely booted a little earlier may know nothing. Node.mu is held.
+func (j *joiner) clusterKeptRunningLocked() bool {
+	const bootTime = 10 * time.Minute
+	oldest := j.oldestPeerLocked()
+	return j.absent.hasSurvivor || oldest != nil && startedBefore(oldest.Epoch, j.absent.loaded.Add(-bootTime))
+}
+
+// catchUpRate limits the queries of catchUpIfDue. They keep failing on a node that reaches its peers only through relays.
+var catchUpRate = pace.Rate{Every: time.Minute, Burst: 4}
+
+// catchUpIfDue is catchUpAt for a node that others have joined, whose first query failed, or that has presumed failures
+// about which a new member may know more.
+func (j *joiner) catchUpIfDue(ctx context.Context) {
+	n := j.node
+	if n.isLeaf() || n.settings.Observer {
+		return
+	}
+	records := n.collect(n.table.Listed)
+	hasPresumed := slices.ContainsFunc(records, func(r *roster.Record) bool { return r.Presumed })
+	members := slices.DeleteFunc(records, func(r *roster.Record) bool { return !r.Alive() || r.Leaf || r.Key == n.key })
+	isDue := !j.caughtUp.Load()
+	if !isDue && hasPresumed {
+		members = slices.DeleteFunc(members, func(r *roster.Record) bool { return r.Since.Before(j.queriedAt) })
+		isDue = true
+	}
+	if isDue && len(members) > 0 && n.limiter.Allow("catch up", catchUpRate) {
+		j.queriedAt = time.Now()
+		j.caughtUp.Store(false)
+		j.catchUpAt(ctx, n.dialer.Addr(members[rand.IntN(len(members))]))
+	}
+}
