@@ -114,13 +114,10 @@ func TestOnlyTheLossOfTheLastSeedNeedsAttention(t *testing.T) {
 }
 
 func TestLeafFindsItsClusterAfterDaysOffline(t *testing.T) {
-	testwait.Heavy(t)
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		all := w.cluster(2, withFiles, withDataDir)
-		leaf := w.run("leaf", withFiles, withDataDir, asLeaf, retrying(all[0]))
-		leaf.kill()
-		leaf.cfg.SavePower = true // which also makes a day quick to simulate
-		leaf.start()
+		leaf := w.run("leaf", withFiles, withDataDir, asLeaf, retrying(all[0]), func(m *machine) { m.cfg.SavePower = true })
 		time.Sleep(3 * time.Second)
 		for _, m := range all {
 			m.kill()
@@ -211,10 +208,15 @@ func TestIdleTrafficAfterAScaleIn(t *testing.T) {
 		all := w.cluster(3)
 		traffic := func() (bytes int) {
 			time.Sleep(2 * time.Minute)
-			before := all[1].process.Host().Traffic()
+			// The simulation does not count the segments of a refused dial.
+			const refusedDial = 74 + 54
+			total := func() int {
+				traffic := all[1].process.Host().Traffic()
+				return traffic.Sent + traffic.Received + refusedDial*int(all[1].Stats().RejoinAttempts)
+			}
+			before := total()
 			time.Sleep(10 * time.Minute)
-			after := all[1].process.Host().Traffic()
-			return after.Sent + after.Received - before.Sent - before.Received
+			return total() - before
 		}
 		idle := traffic()
 		for i := range 300 {

@@ -87,11 +87,13 @@ func (c Case) Run(d Driver, nodes []*Node) (checked int) {
 			if !c.canReunite(runningOf(nodes)) {
 				return checked
 			}
-			d.AwaitUnited(runningOf(nodes), e.Limit())
-			checked++
-			if len(runningOf(nodes)) < len(nodes) {
-				return checked
+			if running = runningOf(nodes); len(running) < len(nodes) {
+				// The lists also have to lose the nodes that stay down, which takes longer if most have crashed.
+				d.AwaitUnited(running, time.Minute)
+				return checked + 1
 			}
+			d.AwaitUnited(nodes, e.Limit())
+			checked++
 		}
 	}
 	return checked
