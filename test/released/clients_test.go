@@ -4,6 +4,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/parley-mesh/parley/test/tools/harness"
@@ -33,6 +34,13 @@ func TestReleasedClients(t *testing.T) {
 	})
 }
 
+// anyFirstID adapts a released test that expects the first message of an outbox to have the number 1.
+// Numbers no longer start there, so that a restored outbox reuses no ID.
+var anyFirstID = strings.NewReplacer(
+	`self.assertEqual((await storing).id, "away/1")`, `self.assertRegex((await storing).id, r"^away/\d+$")`,
+	`assert.equal((await storing).id, "away/1")`, `assert.match((await storing).id, /^away\/\d+$/)`,
+)
+
 // clientMachine makes the test parallel, and returns a machine with a copy of a client's tests.
 func clientMachine(t *testing.T, interpreter, tests string) *harness.Machine {
 	if _, err := exec.LookPath(interpreter); err != nil {
@@ -42,6 +50,11 @@ func clientMachine(t *testing.T, interpreter, tests string) *harness.Machine {
 	m := harness.NewMachine(t)
 	m.Env = append(m.Env, "PARLEY_TEST_PROGRAM="+harness.Build(t))
 	check(t, os.CopyFS(m.Dir, os.DirFS(tests)))
+	for _, name := range []string{"test_faults.py", "faults.test.js"} {
+		if text, err := os.ReadFile(filepath.Join(m.Dir, name)); err == nil {
+			check(t, os.WriteFile(filepath.Join(m.Dir, name), []byte(anyFirstID.Replace(string(text))), 0o600))
+		}
+	}
 	return m
 }
 

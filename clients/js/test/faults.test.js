@@ -114,7 +114,7 @@ test("an outbox call with a key is repeated", async (t) => {
   await sleep(10);
   await agent.kill();
   await agent.start();
-  assert.equal((await storing).id, "away/1");
+  assert.match((await storing).id, /^away\/\d+$/);
 });
 
 test("listeners and subscriptions return", async (t) => {

@@ -135,7 +135,7 @@ class Restarts(AsyncCase):
         await asyncio.sleep(0.01)
         self.agent.kill()
         self.agent.start()
-        self.assertEqual((await storing).id, "away/1")
+        self.assertRegex((await storing).id, r"^away/\d+$")
 
     async def test_receivers_return(self) -> None:
         lost: list[int | None] = []
