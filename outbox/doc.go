@@ -61,8 +61,8 @@
 //     log that and count it as Missed.
 //   - An Outbox restored from an older copy may deliver that copy's messages again, with another
 //     Message.ID, and has lost the messages, results and idempotency keys stored since. A message of
-//     that copy that was given up or removed afterwards can be reported as done, if its receiver is
-//     of an earlier release or has skipped more than 32 later runs of messages.
+//     that copy that was given up or removed afterwards can be reported as done if its receiver runs
+//     release 0.4 or earlier, which keeps no record of the messages that it has skipped.
 //   - If an Inbox's mark of a sender is damaged, that sender repeats its unacknowledged messages
 //     with another Message.ID.
 //   - Damage to the newer of bbolt's two meta pages looks like a crash during a commit, so the

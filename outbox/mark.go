@@ -18,13 +18,20 @@ type mark struct {
 	check   uint32              // of that item; see codec.OutboxCheck
 	skipped []codec.OutboxRange // that the sender may not know of yet, and up to keptSkips before those
 	used    time.Time           // when it was written, by the machine's clock; zero in older files
+	trimmed bool                // forget has dropped ranges from skipped
 }
 
 const markSize = 8 + 8 + 4
 
 // knows reports whether b agrees with the mark. If b has the number of the last handled message, it must
 // have that message. Otherwise the sender's file is an older copy that has used the number again.
+//
+// The same is true if b asks about ranges that its sender had acknowledged long ago. An answer would
+// report the messages in the dropped ones as handled.
 func (m *mark) knows(b *codec.OutboxBatch) bool {
+	if m.trimmed && m.skipsUpTo(b.Acked) == 0 {
+		return false
+	}
 	seq := b.First
 	for i := range b.Items {
 		it := &b.Items[i]
@@ -56,13 +63,17 @@ func markKey(from string, stream codec.OutboxStream) string {
 }
 
 func (m *mark) encode(key string) []byte {
-	b := make([]byte, sealSize, sealSize+markSize+16*len(m.skipped)+8)
+	b := make([]byte, sealSize, sealSize+markSize+16*len(m.skipped)+9)
 	b = append64(b, m.last, m.at)
 	b = binary.BigEndian.AppendUint32(b, m.check)
 	for _, r := range m.skipped {
 		b = append64(b, r.From, r.To)
 	}
-	return seal("mark "+key, binary.BigEndian.AppendUint64(b, uint64(m.used.UnixNano())))
+	b = append64(b, uint64(m.used.UnixNano()))
+	if m.trimmed { // an earlier release reads such a mark as one without a time
+		b = append(b, 1)
+	}
+	return seal("mark "+key, b)
 }
 
 // decodeMark decodes a stored mark. Its error is a *DamagedError.
@@ -76,14 +87,15 @@ func decodeMark(key string, value []byte) (m mark, err error) {
 	for b = b[markSize:]; len(b) >= 16; b = b[16:] {
 		m.skipped = append(m.skipped, codec.OutboxRange{From: binary.BigEndian.Uint64(b), To: binary.BigEndian.Uint64(b[8:])})
 	}
-	if len(b) == 8 {
-		m.used = time.Unix(0, int64(binary.BigEndian.Uint64(b)))
+	if len(b) >= 8 {
+		m.used, m.trimmed = time.Unix(0, int64(binary.BigEndian.Uint64(b))), len(b) > 8
 	}
 	return m, nil
 }
 
 // keptSkips is how many skipped ranges a mark keeps although their sender knows of them. A sender that is restored
-// from a backup asks about them again, and would otherwise report their messages as delivered.
+// from a backup asks about them again, and makes dead letters of their messages. With an older backup it starts
+// a new stream instead; see knows.
 const keptSkips = 32
 
 // skipsUpTo returns the number of ranges that end at acked or earlier.
@@ -96,7 +108,9 @@ func (m *mark) skipsUpTo(acked uint64) (n int) {
 
 // forget drops the ranges that the sender knows of, except for the latest keptSkips.
 func (m *mark) forget(acked uint64) {
-	m.skipped = m.skipped[max(m.skipsUpTo(acked)-keptSkips, 0):]
+	if n := m.skipsUpTo(acked) - keptSkips; n > 0 {
+		m.skipped, m.trimmed = m.skipped[n:], true
+	}
 }
 
 // skip settles the items up to last without handling them.

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -182,6 +183,58 @@ func TestRestoredMessageThatWasSkippedIsNotDone(t *testing.T) {
 	if s := b.Stats(); s.Handled != 2 {
 		t.Errorf("%+v", s)
 	}
+}
+
+// A receiver remembers only its latest skips. It must not let a restored sender take an earlier one for a delivery.
+func TestRestoredMessageWhoseSkipIsForgottenRunsAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, dir := newNetwork(), t.TempDir()
+		o := w.node("node1").open(t, dir, Config{noSync: true})
+		var removed []ID
+		for range keptSkips + 2 {
+			removed = append(removed, put(t, o, "node2", "removed"))
+			put(t, o, "node2", "kept")
+		}
+		put(t, o, "node2", "last")
+		w.node("node2").appear()
+		testwait.For(t, "the messages are offered", func() bool { return o.Stats().Unanswered > 0 })
+		o.Close()
+		backup := contentOf(t, filepath.Join(dir, fileName))
+
+		o = w.node("node1").open(t, dir, Config{noSync: true})
+		for _, id := range removed {
+			remove(t, o, id)
+		}
+		var postponed atomic.Bool
+		var ran atomic.Int64
+		w.node("node2").inbox(t, "", func(_ context.Context, _ *Tx, m Message) error {
+			if string(m.Body) == "last" && !postponed.Swap(true) {
+				return ErrNotNow // the next batch acknowledges all skips
+			}
+			if string(m.Body) == "removed" {
+				ran.Add(1)
+			}
+			return nil
+		})
+		flush(t, o)
+		o.Close()
+		if s := o.Stats(); s.Diverged != 0 || ran.Load() != 0 {
+			t.Fatalf("before the restore, %d removed messages ran; %+v", ran.Load(), s)
+		}
+
+		putBack(t, filepath.Join(dir, fileName), backup)
+		o = w.node("node1").open(t, dir, Config{noSync: true})
+		flush(t, o)
+		var done int64
+		for _, id := range removed {
+			if j, _ := o.Job(id); j.State == JobDone {
+				done++
+			}
+		}
+		if done != ran.Load() {
+			t.Errorf("%d of the removed messages are done, and %d ran", done, ran.Load())
+		}
+	})
 }
 
 // The numbers that a restart skips are neither jobs nor withdrawn or missed messages.
