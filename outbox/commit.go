@@ -260,12 +260,16 @@ func (o *Outbox) commits() {
 			}
 		case closed:
 			return
-		case tidyAt.IsZero():
-			<-o.wake
 		default:
+			var tidyDue <-chan time.Time
+			if !tidyAt.IsZero() {
+				tidyDue = time.After(time.Until(tidyAt))
+			}
 			select {
 			case <-o.wake:
-			case <-time.After(time.Until(tidyAt)):
+			case <-tidyDue:
+			case <-o.store.RecheckDue():
+				o.store.Recheck()
 			}
 		}
 	}

@@ -7,8 +7,11 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/parley-mesh/parley/internal/testwait"
 )
@@ -133,6 +136,40 @@ func TestWriteErrorLastsUntilAWriteSucceeds(t *testing.T) {
 	put(t, o, "node2", "1")
 	if s := o.Stats(); s.WriteError != "" || s.Disabled != "" {
 		t.Errorf("%+v", s)
+	}
+}
+
+func TestWriteErrorOfAnIdleStoreEndsWithItsCause(t *testing.T) {
+	for _, cause := range []error{syscall.EIO, syscall.ENOSPC} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newNetwork()
+			o, b := w.node("node1").open(t, t.TempDir(), Config{noSync: true}), w.node("node2").inbox(t, "", journal)
+			var failing atomic.Bool
+			var commits atomic.Int64
+			disk := func() error {
+				if commits.Add(1); failing.Load() {
+					return cause
+				}
+				return nil
+			}
+			BeforeCommit(o, disk)
+			BeforeInboxCommit(b, disk)
+			failing.Store(true)
+			_, _ = o.Put(t.Context(), "node3", "topic", nil, Options{})
+			_ = b.Update(t.Context(), func(tx *Tx) error { return tx.Put("bucket", []byte("key"), []byte("value")) })
+			for _, fails := range []bool{true, true, true, false} {
+				failing.Store(fails)
+				time.Sleep(31 * time.Second)
+				if out, in := o.Stats().WriteError, b.Stats().WriteError; (out != "") != fails || (in != "") != fails {
+					t.Fatalf("%v, failing: %v; the outbox reports %q, the inbox %q", cause, fails, out, in)
+				}
+			}
+			before := commits.Load()
+			time.Sleep(time.Hour)
+			if n := commits.Load() - before; n > 0 {
+				t.Errorf("healthy idle stores made %d commits", n)
+			}
+		})
 	}
 }
 

@@ -37,7 +37,9 @@ type Stats struct {
 	// should do. Both are empty unless the file is unusable, or was replaced or truncated while it was open.
 	Disabled, Remedy string
 
-	WriteError string // of the latest write; empty if it succeeded, or if Disabled is set
+	// WriteError is the error of the latest write. It is empty if that write succeeded, or if Disabled is set.
+	// While writes fail, a test write is made at least every 30 seconds, so the error does not outlast its cause.
+	WriteError string
 }
 
 // ledger has the counters and the logs of an Outbox or Inbox.
@@ -106,7 +108,9 @@ type InboxStats struct {
 	// should do. Both are empty unless the file is unusable, or was replaced or truncated while it was open.
 	Disabled, Remedy string
 
-	WriteError string // of the latest write; empty if it succeeded, or if Disabled is set
+	// WriteError is the error of the latest write. It is empty if that write succeeded, or if Disabled is set.
+	// While writes fail, a test write is made at least every 30 seconds, so the error does not outlast its cause.
+	WriteError string
 }
 
 // Stats returns a snapshot.

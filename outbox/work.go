@@ -38,7 +38,11 @@ func (b *Inbox) work() {
 			return
 		case !slices.ContainsFunc(ops, (*inboxOp).isDue):
 			b.putBack(ops)
-			<-b.wake
+			select {
+			case <-b.wake:
+			case <-b.store.RecheckDue():
+				b.store.Recheck()
+			}
 		case slices.ContainsFunc(ops, func(j *inboxOp) bool { return !j.canWait }):
 			b.commitSome(ops)
 		case !delay.isOver():

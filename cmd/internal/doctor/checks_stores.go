@@ -56,7 +56,7 @@ func failingStores(e *evidence) (found []Finding) {
 				f.Title = "Writes to the " + describeStore(n, s) + " are failing"
 				f.Why = "The last error: " + text(s.WriteError) + ". " + effect
 				f.Do = "On " + name(n.Name) + ", check the disk, its quota, and the permissions of the data directory. " +
-					"No restart is needed: the finding clears with the next successful write. Then check the result:"
+					"No restart is needed: the finding clears within 30 seconds after the cause is removed. Then check the result:"
 			default:
 				continue
 			}

@@ -7,15 +7,17 @@ import (
 	"fmt"
 	"os"
 	"sync"
+	"time"
 
 	"go.etcd.io/bbolt"
 	bolterrors "go.etcd.io/bbolt/errors"
 
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/durable"
 )
 
 // Store is a bbolt file whose damage and I/O failures become errors, never a crash. Reads may
-// run concurrently; Update, MakeDurable, Shrink and Close belong to one writer.
+// run concurrently; Update, MakeDurable, Shrink, Recheck, RecheckDue and Close belong to one writer.
 type Store struct {
 	path      string
 	sync      bool
@@ -33,6 +35,9 @@ type Store struct {
 	copied    bool         // guarded by reopening: a complete copy waits to replace the file
 
 	unsynced *bbolt.Tx // pins a commit whose last sync failed, see MakeDurable
+
+	recheckAt     time.Time // zero: no Recheck is scheduled
+	recheckPauses await.Backoff
 
 	commit func(*bbolt.Tx) error // (*bbolt.Tx).Commit, or what a test makes of it
 }

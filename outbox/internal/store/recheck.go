@@ -1,0 +1,64 @@
+package store
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+const (
+	// recheckBytes is the disk space that must be available before a full disk counts as writable again.
+	recheckBytes = 256 << 10
+
+	// maxGrowth is the most by which bbolt extends a file beyond its needs. A smaller file doubles.
+	maxGrowth = 16 << 20
+)
+
+// recheckPauses grow because each failed commit verifies the whole file.
+var recheckPauses = await.Backoff{Min: 2 * time.Second, Max: 30 * time.Second}
+
+// RecheckDue returns a channel that fires when the writer should call Recheck. The channel is nil unless writes
+// are failing, so a healthy Store has no timer.
+func (s *Store) RecheckDue() <-chan time.Time {
+	// A write that touches no page would not prove that a damaged page is readable again.
+	if err := s.writeError.Load(); err == nil || isDamage(*err) || s.disabled.Load() != nil {
+		s.recheckAt, s.recheckPauses = time.Time{}, recheckPauses
+		return nil
+	}
+	if s.recheckAt.IsZero() {
+		s.recheckAt = time.Now().Add(s.recheckPauses.Next())
+	}
+	return time.After(time.Until(s.recheckAt))
+}
+
+// Recheck commits an empty transaction, so that the write error of an idle Store does not outlast its cause.
+func (s *Store) Recheck() {
+	s.recheckAt = time.Time{}
+	// An empty transaction needs no disk space, so it would succeed while new records still fail.
+	if err := s.writeError.Load(); err != nil && errors.Is(*err, ErrDiskFull) && s.tryToGrow() != nil {
+		return
+	}
+	_, _ = s.Update(func(*bbolt.Tx) error { return nil }) // Condition reports the result
+}
+
+// tryToGrow tests whether the disk, the quota and the file size limit allow the file to grow. It uses a scratch
+// file, because the free pages of the Store's own file are what keeps deliveries going on a full disk.
+func (s *Store) tryToGrow() error {
+	dir := filepath.Dir(s.path)
+	if s.temporary { // its own directory may be gone
+		dir = filepath.Dir(dir)
+	}
+	scratch, err := os.CreateTemp(dir, filepath.Base(s.path)+emptySuffix) // after a crash, Open removes it
+	if err != nil {
+		return err
+	}
+	defer os.Remove(scratch.Name())
+	size := s.size.Load()
+	_, err = scratch.WriteAt(make([]byte, recheckBytes), max(size+min(size, maxGrowth)-recheckBytes, 0))
+	return errors.Join(err, scratch.Sync(), scratch.Close())
+}
