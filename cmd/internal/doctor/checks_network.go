@@ -60,7 +60,7 @@ func failedNodes(e *evidence) (found []Finding) {
 			}
 		}
 		f.Title, f.Why = subject(f.Nodes, "has", "have")+" failed", "Probes of "+names(addrs)+" get no answer."
-		f.Do, f.Command = "Read the log there and start the node again. "+adviceForNewAddress+" If it is gone for good:", command("parley members --forget --name %s", f.Nodes[0])
+		f.Do, f.Command = "Read the log there and start the node again. "+adviceForNewAddress+" If it is gone for good, run this on each node:", command("parley members --forget --name %s", f.Nodes[0])
 		switch port {
 		case status.Refused:
 			f.Why = "Connections to " + names(addrs) + " are refused: the machine runs, and the process has ended without a goodbye."
@@ -324,7 +324,9 @@ func silentSeeds(e *evidence) (found []Finding) {
 		f := Finding{
 			Result: Warn, Nodes: d.by, Title: "The seed " + name(addr) + " of " + names(d.by) + " does not answer",
 			Why: "The last attempt: " + text(d.reason) + ". A node whose seeds are all silent stays alone after a restart.",
-			Do:  "Start a node there, or correct --join and --retry-join. To try it again now, on " + name(d.by[0]) + ":", Command: command("parley join %s", addr),
+			Do: "Start a node there, or correct --join and --retry-join and restart the agent. " +
+				"An address that was given to `parley join` stays a seed until the agent restarts. To try it again now, on " + name(d.by[0]) + ":",
+			Command: command("parley join %s", addr),
 		}
 		f.adviseOn(d.reason)
 		if len(e.nodes) == 1 {

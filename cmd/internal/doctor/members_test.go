@@ -122,6 +122,42 @@ func TestScaleInRaisesNoFinding(t *testing.T) {
 	})
 }
 
+func TestAdviceClearsFailedMemberEverywhere(t *testing.T) {
+	simulate(t, func(s *site) {
+		s.up(3)
+		s.kill(3)
+		time.Sleep(time.Minute)
+		if found := rows(s.examine(1, Query{})); !strings.Contains(found, "run this on each node") {
+			s.Errorf("the advice does not cover node2:\n%s", found)
+		}
+		for _, i := range []int{1, 2} {
+			_, err := s.nodes[i].Cluster.Forget("node3")
+			s.check(err)
+		}
+		if found := s.examine(2, Query{}); len(found.Findings) > 0 {
+			s.Errorf("after following the advice:\n%s", rows(found))
+		}
+	})
+}
+
+// The advice for a split cluster adds a seed that no flag mentions.
+func TestAdviceClearsSeedOfJoinCommand(t *testing.T) {
+	simulate(t, func(s *site) {
+		noSeeds := func(_ int, c *parley.Config) { c.Seeds = nil }
+		s.up(2, noSeeds)
+		_, err := s.nodes[1].Cluster.Join(s.Context(), "127.1.0.2:7946")
+		s.check(err)
+		s.check(s.nodes[2].Shutdown(s.Context()))
+		time.Sleep(time.Minute)
+		if found := rows(s.examine(1, Query{})); !strings.Contains(found, "stays a seed until the agent restarts") {
+			s.Errorf("the advice does not apply to this seed:\n%s", found)
+		}
+		s.check(s.nodes[1].Shutdown(s.Context()))
+		s.start(1, noSeeds)
+		s.wantWell("after following the advice")
+	})
+}
+
 func TestIsolationIsOneFinding(t *testing.T) {
 	for _, hasFailedPeer := range []bool{false, true} {
 		e := reported([]string{"a"})
