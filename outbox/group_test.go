@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -207,6 +209,34 @@ func TestGroupFailsOverAfterAMinute(t *testing.T) {
 			t.Error(runs)
 		}
 		if e := f.show(once); len(f.ran("once")) != 1 || e.Reason != outbox.Unknown || !e.MaybeHandled {
+			t.Errorf("%v, %+v", f.ran("once"), e)
+		}
+	})
+}
+
+// A member with a disabled inbox stays alive, but can never report how its jobs ended.
+func TestGroupFailsOverFromADisabledInbox(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		cfg := f.config("w1")
+		cfg.Handler = unicast.Limit(2, unicast.HandlerFunc(func(ctx context.Context, m unicast.Message) ([]byte, error) {
+			f.noteRun("w1", m)
+			return nil, takes(10*time.Second)(ctx, m) // it does not use the transaction, so only the commit fails
+		}))
+		f.enter(cfg)
+		f.put("@workers", "job", "again", outbox.Options{})
+		once := f.put("@workers", "job", "once", outbox.Options{Once: true})
+		time.Sleep(time.Second)
+		f.worker("w2", 2, takes(0))
+		if err := os.Remove(filepath.Join(f.dir, "w1", "inbox", "inbox.db")); runtime.GOOS == "windows" {
+			t.Skip("an open file cannot be removed")
+		} else if err != nil {
+			t.Fatal(err)
+		}
+		f.flush(2 * time.Minute)
+		if runs := f.ran("again"); len(runs) != 2 || runs[1].worker != "w2" {
+			t.Error(runs)
+		}
+		if e := f.show(once); len(f.ran("once")) != 1 || e.Reason != outbox.Unknown {
 			t.Errorf("%v, %+v", f.ran("once"), e)
 		}
 	})
