@@ -21,8 +21,8 @@ type absent struct {
 	// Containers that restart together often swap addresses.
 	vacated map[netip.AddrPort]time.Time
 
-	loaded      time.Time
-	hasSurvivor bool // a member has kept running since before this node restarted
+	loaded    time.Time
+	survivors map[string]bool // the keys of the members that have kept running since before this node restarted
 }
 
 const maxVacated = 16
@@ -37,9 +37,10 @@ func (a *absent) noteVacated(addr netip.AddrPort) {
 // loadAbsent returns what the node stored before its restart.
 func loadAbsent(memory *recall.Memory, s *settings) absent {
 	a := absent{
-		peers:   make(map[string]recall.Peer),
-		vacated: make(map[netip.AddrPort]time.Time),
-		loaded:  time.Now(),
+		peers:     make(map[string]recall.Peer),
+		vacated:   make(map[netip.AddrPort]time.Time),
+		survivors: make(map[string]bool),
+		loaded:    time.Now(),
 	}
 	for _, m := range memory.Members() {
 		a.peers[m.Name] = recall.Peer{Name: m.Name, Addrs: m.Addrs(), Status: recall.StatusUnknown, Since: a.loaded}
@@ -69,7 +70,9 @@ func (j *joiner) noteRecordLocked(before, r *roster.Record) {
 		return
 	}
 	if r.Alive() && !r.Leaf && (!before.Alive() || before.Key != r.Key) {
-		a.hasSurvivor = a.hasSurvivor || r.Epoch == a.peers[r.Name].Epoch && r.Epoch != 0
+		if p, ok := a.peers[r.Name]; ok && p.Epoch == r.Epoch {
+			a.survivors[r.Key] = true
+		}
 		former := a.peers[r.Name].Addrs
 		if before != nil && !before.Leaf && before.Key != r.Key {
 			former = before.Addrs()
@@ -123,6 +126,11 @@ func (j *joiner) forgetAbsentLocked(isChosen func(name string) bool) (names []st
 func (j *joiner) remembersLocked(name string) bool {
 	p, ok := j.absent.peers[name]
 	return ok && p.Status != recall.StatusForgotten
+}
+
+// wasForgottenLocked reports whether an operator has removed the named peer. Node.mu is held.
+func (j *joiner) wasForgottenLocked(name string) bool {
+	return j.absent.peers[name].Status == recall.StatusForgotten
 }
 
 // expireAbsent drops the peers that are revoked, or have been gone for FailedRetention. Nothing expires in the first

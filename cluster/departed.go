@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -21,7 +22,7 @@ import (
 //
 // A peer that was alive before the restart and is not found afterwards is presumed to have failed. That is a guess,
 // since it may have left meanwhile. The guess is stored and passed on as a guess, and is withdrawn when a member
-// reports the goodbye, or when the cluster has kept running and does not list the peer.
+// reports the goodbye, or when a member that has kept running does not list the peer.
 
 // listStoredFailures lists the peers that had failed before the restart.
 func (j *joiner) listStoredFailures() { j.listStored(recall.StatusFailed, wire.DepartedFailed) }
@@ -209,13 +210,12 @@ func (j *joiner) learnDeparted(addr netip.AddrPort) error {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	hasKeptRunning := j.clusterKeptRunningLocked()
-	if hasKeptRunning {
-		j.stopExpectingLocked()
+	if j.keptRunningLocked(n.table.Current(result.member)) {
+		j.stopExpectingLocked() // the member's list, with its own guesses, replaces this node's guesses
 	}
 	for i, d := range result.departed {
 		switch r := records[i]; {
-		case r != nil && !(r.Presumed && hasKeptRunning):
+		case r != nil:
 			j.listDepartedLocked(r)
 		case d.Status == wire.DepartedLeft:
 			j.noteOldGoodbyeLocked(d.Name, time.Now().Add(-d.Age))
@@ -224,12 +224,11 @@ func (j *joiner) learnDeparted(addr netip.AddrPort) error {
 	return nil
 }
 
-// clusterKeptRunningLocked reports whether some member ran while this node was down, so that its list is the newer one.
+// keptRunningLocked reports whether a member ran while this node was down, so that its list is the newer one.
 // A member that merely booted a little earlier may know nothing. Node.mu is held.
-func (j *joiner) clusterKeptRunningLocked() bool {
+func (j *joiner) keptRunningLocked(r *roster.Record) bool {
 	const bootTime = 10 * time.Minute
-	oldest := j.oldestPeerLocked()
-	return j.absent.hasSurvivor || oldest != nil && startedBefore(oldest.Epoch, j.absent.loaded.Add(-bootTime))
+	return r.Alive() && (j.absent.survivors[r.Key] || startedBefore(r.Epoch, j.absent.loaded.Add(-bootTime)))
 }
 
 // catchUpRate limits the queries of catchUpIfDue. They keep failing on a node that reaches its peers only through relays.
@@ -251,8 +250,47 @@ func (j *joiner) catchUpIfDue(ctx context.Context) {
 		isDue = true
 	}
 	if isDue && len(members) > 0 && n.limiter.Allow("catch up", catchUpRate) {
-		j.queriedAt = time.Now()
-		j.caughtUp.Store(false)
-		j.catchUpAt(ctx, n.dialer.Addr(members[rand.IntN(len(members))]))
+		member := members[rand.IntN(len(members))] // the one that was asked before may be unreachable
+		if j.caughtUp.Swap(false) {
+			member = slices.MinFunc(members, func(a, b *roster.Record) int { return cmp.Compare(a.Epoch, b.Epoch) })
+			j.queriedAt = time.Now()
+		}
+		j.catchUpAt(ctx, n.dialer.Addr(member))
+	}
+}
+
+// noteUnlistedLocked follows the whole list of a home. If the home ran while this leaf was offline and does not list a
+// node that was alive before, that node left so long ago that its goodbye has expired. Node.mu is held.
+func (h *homes) noteUnlistedLocked(hc *homeConn) {
+	if home := h.node.table.Current(hc.name); home == nil || !hc.vouches[home.Key] || !h.wasLastAliveLocked(home.Key) {
+		return
+	}
+	hc.unlisted = make(map[string]bool)
+	for key := range hc.claimed {
+		if !hc.vouches[key] {
+			hc.unlisted[key] = true
+		}
+	}
+}
+
+// forgetUnlisted forgets the nodes of noteUnlistedLocked once they count as failed. They are not marked as left, because
+// one home must not be able to hide a node for good.
+func (h *homes) forgetUnlisted() {
+	n := h.node
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, hc := range h.conns {
+		for key := range hc.unlisted {
+			r := n.table.Get(key)
+			if r.Alive() {
+				continue
+			}
+			delete(hc.unlisted, key)
+			if r != nil && r.Status == roster.Failed {
+				forgotten := *r
+				forgotten.Forgotten = true
+				n.storeLocked(&forgotten)
+			}
+		}
 	}
 }

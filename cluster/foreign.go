@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/recall"
@@ -54,17 +55,24 @@ func (j *joiner) joinTarget(ctx context.Context, t redial.Target) error {
 // isForeign reports whether the node that answered at a target belongs to another cluster. Names alone prove little,
 // because separate clusters often use the same ones.
 func (j *joiner) isForeign(t redial.Target, result *queryResult) bool {
+	ownSeeds, alive := j.seedAddresses(), j.census().alive
 	j.node.mu.RLock()
 	defer j.node.mu.RUnlock()
 	view := result.view // empty from an earlier release
 	isUnknown := func(m wire.ViewMember) bool { return !j.knowsLocked(m.Name) && !j.knowsAddressLocked(m.Addr) }
-
-	// A former member that was joined by new nodes has not moved. One that has joined unknown nodes has.
-	hasMoved := !view.KnowsAsker && view.HasJoined && slices.ContainsFunc(view.Members, isUnknown)
-	if t.Seed {
-		return hasMoved && result.member == t.Name // a seed may be replaced by any new node
+	isKnownSeed := func(addr netip.AddrPort) bool {
+		isKnownMember := func(m wire.ViewMember) bool { return m.Addr == addr && j.knowsLocked(m.Name) }
+		return slices.Contains(ownSeeds, addr) || alive[addr] || j.knowsAddressLocked(addr) || slices.ContainsFunc(view.Members, isKnownMember)
 	}
-	return hasMoved || !j.knowsLocked(result.member) || slices.ContainsFunc(view.Members, j.conflictsLocked)
+
+	// A former member that runs alone, or was only joined by others, has not moved.
+	mayHaveMoved := !view.KnowsAsker && view.HasJoined
+	hasOtherSeeds := mayHaveMoved && !slices.ContainsFunc(view.Seeds, isKnownSeed)
+	if t.Seed {
+		return hasOtherSeeds && result.member == t.Name // the operator has chosen the address, so any new node there is joined
+	}
+	return !j.knowsLocked(result.member) || hasOtherSeeds || mayHaveMoved && slices.ContainsFunc(view.Members, isUnknown) ||
+		slices.ContainsFunc(view.Members, j.conflictsLocked)
 }
 
 // conflictsLocked reports whether another instance with the name of m is alive in this cluster. A merge would stop one
@@ -101,9 +109,24 @@ func (j *joiner) knowsAddressLocked(addr netip.AddrPort) bool {
 	return false
 }
 
+// seedAddresses returns what the configured seeds last resolved to.
+func (j *joiner) seedAddresses() (addrs []netip.AddrPort) {
+	for _, e := range j.seeds.Explicit() {
+		addrs = append(addrs, e.Addrs...)
+	}
+	return addrs
+}
+
 // hasJoinedSeed reports whether a configured seed has ever admitted this instance or been a live member.
 func (j *joiner) hasJoinedSeed() bool {
 	return slices.ContainsFunc(j.seeds.Explicit(), func(e seeds.Entry) bool { return e.HasAnswered() })
+}
+
+// isJoining reports whether this node may be about to have joined a seed. Its former cluster must not take it for a node
+// that runs alone in that moment.
+func (j *joiner) isJoining() bool {
+	begun := j.firstJoin.Load()
+	return begun != nil && time.Since(*begun) < j.node.settings.profile.joinGrace || j.seedJoins.Load() > 0 && !j.node.view.isAlone()
 }
 
 // beginSeedJoin is called before a join that may lead this node into another cluster. The caller calls end when it has

@@ -32,8 +32,9 @@ type homeConn struct {
 
 	// Only a leaf uses this block.
 	place     place
-	record    []byte // this node's, as the home has it
-	temporary bool   // see spreadFromSeed
+	record    []byte          // this node's, as the home has it
+	unlisted  map[string]bool // see noteUnlistedLocked
+	temporary bool            // see spreadFromSeed
 }
 
 // place is where a leaf's connections come from: on its own host, and as a home sees them.

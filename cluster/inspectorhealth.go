@@ -1,13 +1,7 @@
 package cluster
 
 // Forgotten implements underlay.Inspector.
-func (d *dialer) Forgotten(name string) bool {
-	n := d.node
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	r := n.table.Current(name)
-	return r != nil && r.Forgotten
-}
+func (d *dialer) Forgotten(name string) bool { return d.node.isForgotten(name) }
 
 // MapWriteError implements underlay.Inspector.
 func (d *dialer) MapWriteError(m any) error { return m.(interface{ writeError() error }).writeError() }

@@ -42,6 +42,7 @@ type joiner struct {
 	targets           redial.Set
 	memory            *recall.Memory
 	revocationSources atomic.Pointer[[]netip.AddrPort] // for trustHost.Remembered
+	firstJoin         atomic.Pointer[time.Time]        // when the node first tried a seed
 	seedJoins         atomic.Int32                     // see beginSeedJoin
 	caughtUp          atomic.Bool                      // see catchUpAt
 	responders        sync.Map                         // a CancelFunc for each name that the node answers mDNS queries for
@@ -112,6 +113,9 @@ func (j *joiner) prepare(seeds []string) ([]seed, error) {
 	parsed, err := n.settings.parseSeeds(seeds)
 	if err != nil {
 		return nil, fmt.Errorf("cluster: join: %w", err)
+	}
+	if len(parsed)+len(n.settings.seeds) > 0 {
+		j.firstJoin.CompareAndSwap(nil, new(time.Now()))
 	}
 	n.publisher.flush() // peers see the node together with its services
 	if n.transport.Hidden.Swap(false) {

@@ -138,6 +138,16 @@ func (n *Node) forgetLocked(names []string) (forgotten []string, err error) {
 	return forgotten, nil
 }
 
+// isForgotten reports whether Forget has removed the named member, in this run or before a restart.
+func (n *Node) isForgotten(name string) bool {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	if r := n.table.Current(name); r != nil {
+		return r.Forgotten
+	}
+	return n.joiner.wasForgottenLocked(name)
+}
+
 // Recipients returns every live member but this node and observers, and
 // whether it offers service, or may do so in services that are not fetched yet.
 //

@@ -110,6 +110,7 @@ func (pr *presence) takeEntry(hc *homeConn, entry wire.Entry) {
 		return
 	}
 	delete(hc.claimed, entry.Key)
+	delete(hc.unlisted, entry.Key)
 	delete(hc.vouches, entry.Key)
 	r = cmp.Or(r, n.table.Get(entry.Key))
 	if r == nil && entry.Alive && n.limiter.Allow("list again "+hc.name, listAgainRate) {
@@ -217,6 +218,7 @@ func (pr *presence) takeListed(hc *homeConn, equal uint64) {
 			pr.vouchLocked(now)
 		}
 	}
+	n.homes.noteUnlistedLocked(hc)
 	hc.claimed = nil
 	hc.listed = true
 	n.homes.noteListedLocked()

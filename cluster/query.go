@@ -73,14 +73,15 @@ func readFrame[T any](conn *control.Conn, kind byte, parse func([]byte) (T, erro
 // answerQuery writes the frames that follow FrameChecked.
 func (j *joiner) answerQuery(conn *control.Conn, q wire.Query) error {
 	n := j.node
-	view := wire.View{HasJoined: j.hasJoinedSeed()}
+	isJoining := j.isJoining()
+	view := wire.View{HasJoined: j.hasJoinedSeed() || isJoining, Seeds: pick(j.seedAddresses(), wire.MaxViewEntries)}
 	for _, r := range n.records() {
-		if r.Alive() && !r.Leaf && len(view.Members) < wire.MaxViewMembers {
+		if r.Alive() && !r.Leaf && len(view.Members) < wire.MaxViewEntries {
 			view.Members = append(view.Members, wire.ViewMember{Instance: wire.Instance{Name: r.Name, ID: r.Instance}, Addr: r.Addr})
 		}
 	}
 	n.mu.RLock()
-	view.KnowsAsker = j.knowsLocked(q.Asker)
+	view.KnowsAsker = j.knowsLocked(q.Asker) && !(isJoining && len(j.formerPeers) > 0) // noticeMove may yet forget it
 	isMoving := j.mayBeMovingToLocked(q.Asker)
 	n.mu.RUnlock()
 	var departed []wire.Departed

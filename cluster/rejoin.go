@@ -95,6 +95,7 @@ func (j *joiner) rejoin() {
 func (j *joiner) retry(ctx context.Context) redial.Round {
 	n := j.node
 	defer n.sharing.beginRetry()()
+	n.homes.forgetUnlisted()
 	c := j.census()
 	needsSeed := j.needsSeed(c)
 	j.resolveDueSeeds(ctx, needsSeed)

@@ -147,8 +147,8 @@ func (j *joiner) updateSeedStatus(e seeds.Entry, c census, departed map[netip.Ad
 			return
 		}
 		member := departed[addr]
-		if j.hasLeft(member.Name) {
-			j.seeds.Retire(e.Seed)
+		if member.Name != "" {
+			j.seeds.SetRetired(e.Seed, !member.Failed)
 		}
 		if err == nil && member.Name != "" && e.Err == nil && e.Tried.Before(member.Since) {
 			err = fmt.Errorf("%s was at this address, and is not alive", member.Name)
@@ -221,10 +221,4 @@ func (j *joiner) hasUnresolvedSeed() bool {
 	return slices.ContainsFunc(j.seeds.Entries(), func(e seeds.Entry) bool {
 		return len(e.Addrs) == 0 && !(errors.Is(e.Err, ErrSelf) && addressOf(e.Seed).IsValid())
 	})
-}
-
-// hasLeft reports whether the member of that name is listed as having left.
-func (j *joiner) hasLeft(name string) bool {
-	r := j.node.current(name)
-	return r != nil && r.Status == roster.Left
 }

@@ -173,8 +173,8 @@ func (b *Book) Failed(s Seed, err error) {
 	})
 }
 
-// Retire records that the member at s left gracefully. That holds until s answers again.
-func (b *Book) Retire(s Seed) { b.update(s, func(e *Entry) { e.Retired = true }) }
+// SetRetired records whether the member at s left gracefully. That holds until s answers again.
+func (b *Book) SetRetired(s Seed, retired bool) { b.update(s, func(e *Entry) { e.Retired = retired }) }
 
 // Due returns the seeds to resolve now.
 func (b *Book) Due(s Schedule) (due []Seed) {

@@ -36,15 +36,17 @@ func ParseQuery(b []byte) (Query, error) {
 	return result(r, Query{Asker: r.name(), WantDeparted: r.number(1) == 1})
 }
 
-// MaxViewMembers limits View.Members.
-const MaxViewMembers = 64
+// MaxViewEntries limits View.Members and View.Seeds.
+const MaxViewEntries = 64
 
-// View answers a Query: two flags (1 each), a count (1) and that many ViewMembers, and a count (4).
+// View answers a Query: two flags (1 each), a count (1) and that many ViewMembers, a count (1) and that many
+// addresses, and a count (4).
 type View struct {
-	KnowsAsker bool         // a node with the asker's name is or was in this cluster
-	HasJoined  bool         // the answering node has reached its cluster through one of its seeds
-	Members    []ViewMember // the first live members by name
-	Departed   uint32       // frames that follow
+	KnowsAsker bool             // a node with the asker's name is or was in this cluster
+	HasJoined  bool             // the answering node has joined one of its seeds, or is just doing so
+	Members    []ViewMember     // the first live members by name
+	Seeds      []netip.AddrPort // of the answering node
+	Departed   uint32           // frames that follow
 }
 
 // ViewMember is an Instance and an address.
@@ -59,6 +61,10 @@ func (v View) Append(b []byte) []byte {
 	for _, m := range v.Members {
 		b = appendAddr(m.append(b), m.Addr)
 	}
+	b = append(b, byte(len(v.Seeds)))
+	for _, addr := range v.Seeds {
+		b = appendAddr(b, addr)
+	}
 	return binary.BigEndian.AppendUint32(b, v.Departed)
 }
 
@@ -66,10 +72,16 @@ func (v View) Append(b []byte) []byte {
 func ParseView(b []byte) (View, error) {
 	r := &reader{b: b}
 	v := View{KnowsAsker: r.number(1) == 1, HasJoined: r.number(1) == 1}
-	count := r.number(1)
-	r.malformed = count > MaxViewMembers
-	for range min(count, MaxViewMembers) {
+	count := func() uint64 {
+		count := r.number(1)
+		r.malformed = r.malformed || count > MaxViewEntries
+		return min(count, MaxViewEntries)
+	}
+	for range count() {
 		v.Members = append(v.Members, ViewMember{r.instance(), r.addr()})
+	}
+	for range count() {
+		v.Seeds = append(v.Seeds, r.addr())
 	}
 	v.Departed = uint32(r.number(4))
 	return result(r, v)

@@ -203,3 +203,61 @@ func TestForgetSurvivesARestart(t *testing.T) {
 		w.awaitUnited(15*time.Second, all...)
 	})
 }
+
+func TestMemberThatNeverReturnsStaysMissingThroughRestarts(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		all := w.cluster(3, withDataDir)
+		for _, m := range all {
+			m.kill()
+		}
+		all[0].start()
+		all[1].start()
+		for _, m := range []*machine{all[1], all[0], all[1]} {
+			time.Sleep(time.Minute)
+			m.leave()
+			m.start()
+			time.Sleep(10 * time.Second)
+			if all[0].missing() != "n3" || all[1].missing() != "n3" {
+				t.Fatalf("after a restart of %s, the nodes miss %q and %q", m.Name(), all[0].missing(), all[1].missing())
+			}
+		}
+	})
+}
+
+func TestScaledInSeedIsNotDeadAfterARestart(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		seeds := w.cluster(2, withFiles)
+		member := w.run("member", withFiles, withDataDir, retrying(seeds[0]), retrying(seeds[1]))
+		leaf := w.run("leaf", withFiles, withDataDir, asLeaf, retrying(seeds[0]), retrying(seeds[1]))
+		time.Sleep(3 * time.Second)
+		seeds[1].leave()
+		restart := func(m *machine) {
+			m.leave()
+			m.start()
+			time.Sleep(10 * time.Second)
+			if m.Stats().DeadSeeds > 0 {
+				t.Errorf("%s has the seeds %+v", m.Name(), m.Seeds())
+			}
+		}
+		time.Sleep(3 * time.Second)
+		restart(leaf)
+		leaf.leave()
+		time.Sleep(cluster.LeftRetention + time.Minute)
+		restart(member)
+	})
+}
+
+func TestLeafThatWasOfflineDuringAScaleInMissesNobody(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		all := w.cluster(3, withFiles)
+		leaf := w.run("leaf", withFiles, asLeaf, retrying(all[0]))
+		time.Sleep(3 * time.Second)
+		heal := w.partition(leaf)
+		all[2].leave()
+		all[1].kill()
+		time.Sleep(cluster.LeftRetention + 2*time.Minute)
+		heal()
+		w.awaitUnited(time.Minute, all[0], leaf)
+		w.within(15*time.Second, "the leaf misses only the member that crashed", func() bool { return leaf.missing() == "n2" })
+	})
+}

@@ -23,6 +23,7 @@ func TestRetriesDoNotMergeClusters(t *testing.T) {
 					}
 					time.Sleep(3 * time.Minute)
 					other.leave() // a moved node is now the oldest of its cluster
+					time.Sleep(20 * time.Second)
 					other.start()
 					time.Sleep(time.Minute)
 					all[1].leave() // what it has stored must not lead it there either
@@ -58,6 +59,7 @@ func TestRetriesDoNotMergeClusters(t *testing.T) {
 				simulate(t, func(t *testing.T, w *world) {
 					all := w.cluster(2, options...)
 					stop(all[1])
+					time.Sleep(10 * time.Second) // until it has detected a crash, memberlist itself exchanges states with that address
 					stranger := w.run("stranger", at(all[1].addr))
 					time.Sleep(time.Minute)
 					all[0].leave()
@@ -102,4 +104,29 @@ func TestServerRebuiltUnderANewNameIsNoOtherCluster(t *testing.T) {
 			w.awaitUnited(15*time.Second, rebuilt, second, third)
 		})
 	}
+}
+
+func TestSeedsThatRestartAndGrowAreNoOtherCluster(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		first, second := w.newMachine("n1"), w.newMachine("n2")
+		seeds := []*machine{first, second}
+		for _, m := range seeds {
+			retrying(first)(m)
+			retrying(second)(m)
+			m.start()
+		}
+		third := w.run("n3", retrying(first), retrying(second))
+		heal := w.partition(third)
+		time.Sleep(time.Minute)
+		for _, m := range seeds {
+			m.kill()
+		}
+		for _, m := range seeds {
+			m.start()
+		}
+		fourth := w.run("n4", retrying(first), retrying(second))
+		time.Sleep(time.Minute)
+		heal()
+		w.awaitUnited(15*time.Second, first, second, third, fourth)
+	})
 }
