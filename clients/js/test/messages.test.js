@@ -91,7 +91,7 @@ for (const way of ["socket", "gateway"]) {
       const usage = { code: "usage", message: /must be .*, not ""/ };
       await assert.rejects(a.broadcast(topic, "", { to: "" }), usage);
       await assert.rejects(a.send("@all", topic, "", { owner: "" }), usage);
-      await assert.rejects(a.subscribe(topic, () => {}, { group: "" }), usage);
+      await assert.rejects(a.subscribe(topic, { group: "" }, () => {}), usage);
       await assert.rejects(a.outbox("b", topic, "", { at: "" }), usage);
       await assert.rejects(a.outbox("b", topic, "", { delay: "" }), usage);
     });
