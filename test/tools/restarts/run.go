@@ -87,7 +87,8 @@ func (c Case) Run(d Driver, nodes []*Node) (checked int) {
 			if !c.canReunite(runningOf(nodes)) {
 				return checked
 			}
-			if running = runningOf(nodes); len(running) < len(nodes) {
+			running = runningOf(nodes)
+			if len(running) < len(nodes) {
 				// The lists also have to lose the nodes that stay down, which takes longer if most have crashed.
 				d.AwaitUnited(running, time.Minute)
 				return checked + 1
