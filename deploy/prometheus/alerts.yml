@@ -228,8 +228,9 @@ groups:
           or sum by (job, instance) (rate(parley_inbox_received_total{result="forbidden"}[5m])) > 0
           or sum by (job, instance) (rate(parley_topic_received_total{result="forbidden"}[5m])) > 0
           or sum by (job, instance) (rate(parley_broadcast_unhandled_total{reason="forbidden"}[5m])) > 0
+          or sum by (job, instance) (rate(parley_net_refused_total{reason="forbidden"}[5m])) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "the policy of {{ $labels.instance }} keeps rejecting messages"
+          summary: "the policy of {{ $labels.instance }} keeps rejecting messages or connections"
           runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleypolicyrejecting

@@ -284,13 +284,19 @@ tests:
     input_series:
       - {series: 'parley_inbox_received_total{result="forbidden",job="parley",instance="bad"}', values: 0+2x30}
       - {series: 'parley_inbox_received_total{result="forbidden",job="parley",instance="good"}', values: 7x30}
+      - {series: 'parley_net_refused_total{reason="forbidden",job="parley",instance="dialed"}', values: 0+2x30}
+      - {series: 'parley_net_refused_total{reason="no_listener",job="parley",instance="good"}', values: 0+2x30}
     alert_rule_test:
       - alertname: ParleyPolicyRejecting
         eval_time: 20m
         exp_alerts:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
-              summary: the policy of bad keeps rejecting messages
+              summary: the policy of bad keeps rejecting messages or connections
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleypolicyrejecting
+          - exp_labels: {severity: warning, job: parley, instance: dialed}
+            exp_annotations:
+              summary: the policy of dialed keeps rejecting messages or connections
               runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/monitoring.md#parleypolicyrejecting
 
   - interval: 1m
