@@ -64,6 +64,33 @@ func TestProgramUnderItsOwnUser(t *testing.T) {
 	eventually(t, "the restored socket admits the group", func() bool { return h.startAs(member, "members").wait() == 0 })
 }
 
+func TestPortSocketIsOpenToTheSocketGroup(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root, to give a file to another group")
+	}
+	h := newHost(t)
+	h.installProgram()
+	for umask, want := range map[string]struct {
+		mode  os.FileMode
+		group uint32
+	}{
+		"0077": {0o760, 54400}, // that of the systemd unit
+		"0007": {0o770, uint32(os.Getegid())},
+	} {
+		path := filepath.Join(h.dir, "port"+umask)
+		h.script("agent.toml", "[[port]]\nname = 'db'\nnode = 'server'\nlisten = '"+path+"'\n")
+		agent := h.bash("umask " + umask + "; exec parley agent --name node" + umask + " --bind 127.0.0.1:0 --socket-group 54400 --config agent.toml --ready-file ready" + umask)
+		agent.AwaitReady(filepath.Join(h.dir, "ready"+umask))
+		info, err := os.Stat(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if mode, group := info.Mode().Perm(), info.Sys().(*syscall.Stat_t).Gid; mode != want.mode || group != want.group {
+			t.Errorf("with umask %s the socket has mode %o and group %d, want %o and %d", umask, mode, group, want.mode, want.group)
+		}
+	}
+}
+
 func TestReloadAppliesTokens(t *testing.T) {
 	const old, next = "the-token-that-leaked", "the-token-that-follows"
 	h := newHost(t)

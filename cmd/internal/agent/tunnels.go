@@ -16,7 +16,9 @@ func (a *Agent) Ports() *tunnel.Set { return a.tunnels }
 
 // openTunnels opens the ports of the configuration.
 func (a *Agent) openTunnels() error {
-	a.tunnels = tunnel.NewSet(tunnel.Node{Net: a.parts.Net, Dial: a.dialPortOnceJoined, Enter: a.hub.Hold, Log: a.log})
+	a.tunnels = tunnel.NewSet(tunnel.Node{
+		Net: a.parts.Net, Dial: a.dialPortOnceJoined, Enter: a.hub.Hold, Log: a.log, SocketGroup: a.cfg.SocketGroup,
+	})
 	exposed.Report(a.parts.Status, a.tunnels.Check)
 	err := a.tunnels.Apply(a.cfg.Ports)
 	if err != nil {

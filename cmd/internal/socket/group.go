@@ -49,6 +49,22 @@ func (g *Group) has(path string) bool {
 	return err == nil && groupOf(info) == g.id && info.Mode().Perm() == groupSocketMode
 }
 
+// Admit lets the members of g connect to a socket that this process has just created. A socket that is already
+// writable by a group, because of the umask, keeps its mode and group. A nil Group admits nobody.
+func (g *Group) Admit(path string) error {
+	if g == nil {
+		return nil
+	}
+	info, err := os.Lstat(path)
+	if err != nil || info.Mode()&0o020 != 0 {
+		return err
+	}
+	if err := os.Lchown(path, -1, g.id); err != nil {
+		return fmt.Errorf("open the socket to the group %s: %w", g.name, err)
+	}
+	return os.Chmod(path, info.Mode().Perm()|groupSocketMode)
+}
+
 // give opens the socket at path to g.
 func (g *Group) give(path string) error {
 	err := os.Lchown(path, -1, g.id)

@@ -91,6 +91,12 @@ func (s *Set) applyForwardLocked(spec Spec) error {
 	if err != nil {
 		return err
 	}
+	if path := spec.Address.Path; path != "" {
+		if err := s.node.SocketGroup.Admit(path); err != nil {
+			listener.Close()
+			return err
+		}
+	}
 	f := &forward{set: s, listener: listener}
 	f.to.Store(&spec.PortTarget)
 	if !s.tasks.Start(func() { listener.Serve(s.ctx, f.connect, f.report) }) {

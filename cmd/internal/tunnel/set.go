@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/exposed"
 	"github.com/parley-mesh/parley/internal/quiet"
@@ -22,6 +23,8 @@ type Node struct {
 	Dial  func(ctx context.Context, to api.PortTarget) (End, error)
 	Enter func(groups []string) (exit func(), err error)
 	Log   *slog.Logger
+
+	SocketGroup *socket.Group // may connect to the unix sockets at which ports listen; nil: none
 }
 
 // Set has the ports of an agent, and their connections. All methods may be called concurrently.
