@@ -129,7 +129,8 @@ type Config struct {
 	SavePower bool
 
 	// Proxy is an HTTP proxy through which the node dials, by CONNECT: "host:port" or "http://user:password@host:port".
-	// Loopback and the host's own networks are dialed directly. The proxy resolves the seeds that this host cannot.
+	// Loopback, the host's own networks and the destinations in the variable NO_PROXY (or no_proxy) are dialed directly.
+	// The proxy resolves the seeds that this host cannot.
 	//
 	// A node with a proxy is a leaf, as with LeafAlways, and needs Security. No error or log line shows the password.
 	// Default none; HTTPS_PROXY is not read.

@@ -37,7 +37,7 @@ func newOutbound(c *Config) (outbound, error) {
 	if err != nil {
 		return outbound{}, err
 	}
-	p := proxy.New(address, direct.network, direct.lookupSeed)
+	p := proxy.New(address, proxy.ExclusionsFromEnvironment(), direct.network, direct.lookupSeed)
 	return outbound{network: p.Network(), lookupSeed: p.Lookup, proxied: true}, nil
 }
 

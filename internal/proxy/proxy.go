@@ -5,6 +5,7 @@ package proxy
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"net"
 	"net/netip"
@@ -22,6 +23,7 @@ const passwordPause = 10 * time.Second
 // Proxy is the client of one proxy. Its methods may be called concurrently.
 type Proxy struct {
 	address Address
+	noProxy Exclusions
 	inner   underlay.Network
 	lookup  Lookup
 
@@ -31,12 +33,16 @@ type Proxy struct {
 }
 
 // New returns the client of a proxy, on a host with that network and resolver.
-func New(address Address, inner underlay.Network, lookup Lookup) *Proxy {
-	return &Proxy{address: address, inner: inner, lookup: lookup, names: make(map[netip.Addr]name), rejections: make(map[string]rejection)}
+func New(address Address, noProxy Exclusions, inner underlay.Network, lookup Lookup) *Proxy {
+	return &Proxy{
+		address: address, noProxy: noProxy, inner: inner, lookup: lookup,
+		names: make(map[netip.Addr]name), rejections: make(map[string]rejection),
+	}
 }
 
-// Network returns the host's network, whose dials go through the proxy and return an *underlay.Spliced. Loopback and
-// the host's own networks are dialed directly. The result is an underlay.Machine or Host if the host's network is.
+// Network returns the host's network, whose dials go through the proxy and return an *underlay.Spliced. Loopback,
+// the host's own networks and the exclusions are dialed directly. The result is an underlay.Machine or Host if the
+// host's network is.
 func (p *Proxy) Network() underlay.Network {
 	plain := network{p.inner, p}
 	inner, isMachine := p.inner.(underlay.Machine)
@@ -68,7 +74,7 @@ func (n network) DialContext(ctx context.Context, address string) (net.Conn, err
 	if err != nil {
 		return nil, err
 	}
-	if n.proxy.isLocal(to.Addr()) {
+	if n.proxy.isDirect(to) {
 		return n.Network.DialContext(ctx, address)
 	}
 	return n.proxy.dial(ctx, to)
@@ -83,7 +89,7 @@ var errOwnPort = errors.New("a connection through a proxy cannot come from a cho
 
 func (m machine) DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Conn, error) {
 	switch {
-	case m.proxy.isLocal(to.Addr()):
+	case m.proxy.isDirect(to):
 		return m.Machine.DialFrom(ctx, local, to)
 	case local.Port() != 0:
 		return nil, errOwnPort
@@ -91,9 +97,13 @@ func (m machine) DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Co
 	return m.proxy.dial(ctx, to)
 }
 
-func (p *Proxy) isLocal(ip netip.Addr) bool {
-	ip = ip.Unmap()
-	return !ip.IsGlobalUnicast() || underlay.IsOnLink(p.inner, ip)
+// isDirect reports whether a destination is dialed without the proxy. A stand-in address cannot be.
+func (p *Proxy) isDirect(to netip.AddrPort) bool {
+	ip := to.Addr().Unmap()
+	if standIns.Contains(ip) {
+		return false
+	}
+	return !ip.IsGlobalUnicast() || underlay.IsOnLink(p.inner, ip) || p.noProxy.match(p.nameOf(ip).host, ip, to.Port())
 }
 
 // dial asks for the address, since a name may stand for several nodes. It asks for the name if the proxy needs that.
@@ -101,6 +111,8 @@ func (p *Proxy) dial(ctx context.Context, to netip.AddrPort) (net.Conn, error) {
 	known := p.nameOf(to.Addr())
 	byName := net.JoinHostPort(known.host, strconv.Itoa(int(to.Port())))
 	switch {
+	case known.needed && p.noProxy.match(known.host, netip.Addr{}, to.Port()):
+		return nil, fmt.Errorf("this host cannot resolve %s, and NO_PROXY excludes it from the proxy; correct the name, or remove it from NO_PROXY", known.host)
 	case known.needed:
 		return p.dialAs(ctx, byName)
 	case standIns.Contains(to.Addr()):

@@ -46,7 +46,7 @@ func withProxy(t *testing.T, answer func(*http.Request) string, test func(*testi
 			return nil, ctx.Err()
 		}
 		f := &fixture{
-			Proxy:  New(address, n.AddHost(netip.MustParsePrefix("10.9.0.10/24")).Start(), lookup),
+			Proxy:  New(address, nil, n.AddHost(netip.MustParsePrefix("10.9.0.10/24")).Start(), lookup),
 			server: n.Start(netip.MustParseAddr("10.9.0.1")),
 		}
 		defer f.server.Kill()

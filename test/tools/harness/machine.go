@@ -45,7 +45,8 @@ func NewMachine(t testing.TB) *Machine {
 // environment returns that of the test without Parley's variables, followed by more.
 func environment(more ...string) []string {
 	env := slices.DeleteFunc(os.Environ(), func(kv string) bool {
-		return strings.HasPrefix(kv, "PARLEY_") || strings.HasPrefix(kv, "XDG_RUNTIME_DIR=")
+		return strings.HasPrefix(kv, "PARLEY_") || strings.HasPrefix(kv, "XDG_RUNTIME_DIR=") ||
+			strings.HasPrefix(strings.ToUpper(kv), "NO_PROXY=")
 	})
 	// The race detector would make each process sleep for a second at its end.
 	env = append(env, "GORACE="+strings.TrimSpace(os.Getenv("GORACE")+" atexit_sleep_ms=0"))
