@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
@@ -188,12 +189,20 @@ func (o *agentOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return err
 }
 
-func (o *agentOptions) run(ctx context.Context, c *command.Invocation) error {
+func (o *agentOptions) run(ctx context.Context, c *command.Invocation) (err error) {
 	stderr := c.Stderr // agentConfig may replace it
 	defer o.release()
 	cfg, err := o.agentConfig(ctx, c)
 	if err != nil {
 		return err
+	}
+	if hint := o.hintWithoutIdentity(); hint != "" {
+		c.Say("warning: this agent has no identity, so it cannot join a secured cluster; %s", hint)
+		defer func() {
+			if err != nil { // the error's own advice would create a second cluster
+				err = fmt.Errorf("%w; however, %s", err, hint)
+			}
+		}()
 	}
 	if o.check {
 		return checkAgent(ctx, c, cfg)
@@ -213,6 +222,14 @@ func (o *agentOptions) run(ctx context.Context, c *command.Invocation) error {
 		return err
 	}
 	return a.Run(s.ctx, s.reload)
+}
+
+// hintWithoutIdentity is storedIdentityHint for an agent that was given neither an identity nor another way to secure it.
+func (o *agentOptions) hintWithoutIdentity() string {
+	if o.Identity != "" || o.Insecure || o.Key != "" || o.KeyFile != "" {
+		return ""
+	}
+	return o.storedIdentityHint()
 }
 
 // checkAgent makes the checks of a start, and checks the tables of other commands and the commands

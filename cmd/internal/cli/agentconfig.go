@@ -35,7 +35,7 @@ func (o *agentOptions) agentConfig(ctx context.Context, c *command.Invocation) (
 		return cfg, err
 	}
 	if o.setup && !o.makesIdentity() {
-		return cfg, usage(`--setup needs an invitation as --join; "parley ca invite NAME" makes one`)
+		return cfg, o.explainSetupWithoutInvitation()
 	}
 	if err := o.choosePlaces(); err != nil {
 		return cfg, err
@@ -49,6 +49,9 @@ func (o *agentOptions) agentConfig(ctx context.Context, c *command.Invocation) (
 	}
 	planned, err := o.planMembership()
 	if err != nil {
+		return cfg, err
+	}
+	if err := o.checkNodeIsNew(c, planned); err != nil {
 		return cfg, err
 	}
 	if cfg, err = o.configOf(c, planned, log, level); err != nil || o.check {

@@ -65,6 +65,9 @@ func (o *agentOptions) takeInvitation(c *command.Invocation) (err error) {
 	case hasFile(o.givenIdentity(), identity.FileCertificate):
 		return nil // it was deleted after its use
 	}
+	if hint := o.storedIdentityHint(); hint != "" {
+		return usage("%v; %s", err, hint)
+	}
 	place, _ := statedir.Node("CLUSTER", "NAME") // without a home directory, the end of the path is still a hint
 	return usage("%v; a node that has joined already starts without it if --data-dir names its directory, by default %s", err, place)
 }
@@ -109,7 +112,8 @@ func (o *agentOptions) defaultDataDir() (dir string, err error) {
 	case i == nil:
 		return statedir.Node(cmp.Or(o.Cluster, defaultCluster), o.name)
 	case o.name != "" || !charter.IsPattern(i.Name):
-		return statedir.Node(i.Cluster, cmp.Or(o.name, i.Name))
+		dir, err = statedir.Node(i.Cluster, cmp.Or(o.name, i.Name))
+		return cmp.Or(findDataDir(dir, i), dir), err
 	case o.check:
 		return statedir.OfPattern(i.Cluster, i.Name, "1")
 	default:
@@ -201,14 +205,21 @@ func isInvited(dir string) bool {
 	if dir == "" {
 		return false
 	}
-	text, _ := readIdentityFile(filepath.Join(dir, identity.FileCertificate)) // loading it names the fault
-	block, _ := pem.Decode(bytes.TrimPrefix(text, []byte("\ufeff")))
-	if block != nil {
-		if cert, err := x509.ParseCertificate(block.Bytes); err == nil {
-			return charter.IsPass(cert)
-		}
+	if cert := certificateIn(dir); cert != nil {
+		return charter.IsPass(cert)
 	}
 	return hasFile(dir, charter.FileTrust) // a damaged identity must not count as none
+}
+
+// certificateIn returns the certificate of the identity in dir, or nil. Loading the identity reports what is wrong.
+func certificateIn(dir string) *x509.Certificate {
+	text, _ := readIdentityFile(filepath.Join(dir, identity.FileCertificate))
+	block, _ := pem.Decode(bytes.TrimPrefix(text, []byte("\ufeff")))
+	if block == nil {
+		return nil
+	}
+	cert, _ := x509.ParseCertificate(block.Bytes)
+	return cert
 }
 
 // finishSetup says how the node is started.

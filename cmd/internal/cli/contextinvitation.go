@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"path/filepath"
@@ -37,7 +38,7 @@ func (o *contextAddOptions) takeInvitation(c *command.Invocation) (i *charter.In
 	if err != nil {
 		return nil, usage("there is no place for the identity: %v; give one with --identity", err)
 	}
-	s.Identity = filepath.Join(dir, statedir.Identity)
+	s.Identity = filepath.Join(cmp.Or(findDataDir(dir, i), freeDataDir(dir)), statedir.Identity)
 	return i, nil
 }
 

@@ -12,20 +12,24 @@ import (
 // ServiceIdentity is where the package's service has its identity.
 const ServiceIdentity = systemDir + "/" + Identity
 
-const serviceUser = "parley"
+// ServiceData is the data directory of the package's service.
+const ServiceData = "/var/lib/parley"
+
+// ServiceUser is the user that runs the package's service.
+const ServiceUser = "parley"
 
 // HasService reports whether the package's service is installed, and this user may set it up.
 func HasService() bool {
 	if _, err := os.Stat(systemDir + "/agent.toml"); err != nil || !usesSystemDir() {
 		return false
 	}
-	_, err := user.Lookup(serviceUser)
+	_, err := user.Lookup(ServiceUser)
 	return err == nil
 }
 
 // PrepareService makes ServiceIdentity for the service's user, unless it exists. What root writes there gets that owner.
 func PrepareService() error {
-	account, err := user.Lookup(serviceUser)
+	account, err := user.Lookup(ServiceUser)
 	if err != nil {
 		return err
 	}

@@ -21,6 +21,10 @@ const Identity = "identity"
 const (
 	variable  = "XDG_STATE_HOME"
 	systemDir = "/etc/parley"
+
+	// In a user's state directory.
+	authorityDir = "ca"
+	nodesDir     = "nodes"
 )
 
 // root returns the directory of this user's state.
@@ -36,8 +40,10 @@ func root() (string, error) {
 		}
 		home = account.HomeDir
 	}
-	return filepath.Join(home, ".local", "state", "parley"), nil
+	return rootIn(home), nil
 }
+
+func rootIn(home string) string { return filepath.Join(home, ".local", "state", "parley") }
 
 // usesSystemDir reports whether this is root, who has chosen no other place.
 func usesSystemDir() bool { return os.Geteuid() == 0 && !filepath.IsAbs(os.Getenv(variable)) }
@@ -51,13 +57,13 @@ func Authority() (string, error) {
 		return SystemAuthority, nil
 	}
 	dir, err := root()
-	return filepath.Join(dir, "ca"), err
+	return User(dir).Authority(), err
 }
 
 // Node returns the data directory of a node.
 func Node(cluster, name string) (string, error) {
 	dir, err := root()
-	return filepath.Join(dir, "nodes", cluster, name), err
+	return filepath.Join(dir, nodesDir, cluster, name), err
 }
 
 // OfPattern returns the data directory of one of a pattern's nodes, whose name is still to be chosen.

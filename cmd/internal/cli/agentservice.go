@@ -1,0 +1,81 @@
+package cli
+
+import (
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/statedir"
+	"github.com/parley-mesh/parley/identity"
+)
+
+// A node that first ran in a terminal has its files in a home directory. --setup prints the commands that move them to
+// the service. It does not move them itself: the agent may still be running, and root should not adopt files from a
+// user's directory unasked.
+
+// checkNodeIsNew refuses to create an identity for the service if this machine already has the planned node.
+// The attempt would spend an invitation twice, or create a second cluster.
+func (o *agentOptions) checkNodeIsNew(c *command.Invocation, planned membership) error {
+	if o.setsUpService() {
+		for _, n := range storedNodes() {
+			isFounder := o.founder != nil && n.Cluster == planned.cluster
+			isInvitee := o.invitation != nil && n.Grant == o.invitation.Grant()
+			if n.Name == planned.name && (isFounder || isInvitee) {
+				return usage("%s; to set up a new node instead, first delete %s", n.adviseMove(), shellWord(n.dataDir))
+			}
+		}
+	}
+	if o.founder != nil {
+		o.founder.warnOfOtherCA(c)
+	}
+	return nil
+}
+
+// warnOfOtherCA warns if init is about to create a CA although the user has one, as happens with sudo.
+func (o *initOptions) warnOfOtherCA(c *command.Invocation) {
+	dir, err := o.authorityDir(c)
+	if err != nil || dir != statedir.SystemAuthority || hasFile(dir, identity.FileAuthority) {
+		return
+	}
+	for _, user := range statedir.Users() {
+		if hasFile(user.Authority(), identity.FileAuthority) {
+			c.Say("warning: this creates a new cluster, separate from the one whose CA is in %s", user.Authority())
+		}
+	}
+}
+
+// explainSetupWithoutInvitation returns the error of "parley agent --setup" without --join.
+func (o *agentOptions) explainSetupWithoutInvitation() error {
+	const problem = `--setup needs an invitation as --join; "parley ca invite NAME" makes one`
+	nodes := o.candidateNodes()
+	if len(nodes) == 0 || !statedir.HasService() || hasFile(statedir.ServiceIdentity, identity.FileCertificate) {
+		return usage(problem)
+	}
+	if len(nodes) > 1 && o.name == "" {
+		var names []string
+		for _, n := range nodes {
+			names = append(names, n.Name)
+		}
+		return usage("%s; to move a node of this machine to the service (%s), add --name NAME", problem, display.Some(names))
+	}
+	return usage("%s; for a new node, %s", nodes[0].adviseMove(), problem)
+}
+
+// adviseMove returns the advice that turns the node into the service. docs/install.md has the same commands.
+func (n storedNode) adviseMove() string {
+	data := shellWord(n.dataDir)
+	commands := []string{
+		sprintf("mv -T %s %s", shellWord(n.identityDir()), statedir.ServiceIdentity),
+		sprintf("cp -RT %s %s", data, statedir.ServiceData), // mv fails if that is a mount point
+		sprintf("rm -r %s", data),
+		sprintf("chown -R %s: %s %s", statedir.ServiceUser, statedir.ServiceIdentity, statedir.ServiceData),
+	}
+	if ca := n.user.Authority(); hasFile(ca, identity.FileAuthority) && !hasFile(statedir.SystemAuthority, identity.FileAuthority) {
+		commands = append(commands,
+			sprintf("mv -T %s %s", shellWord(ca), statedir.SystemAuthority),
+			sprintf("chown -R root: %s", statedir.SystemAuthority))
+	}
+	commands = append(commands, "systemctl enable --now parley")
+	return sprintf(`this machine already has the identity of %s, in %s; to run that node as the service, stop its agent and run "sudo %s"`,
+		n.Name, data, strings.Join(commands, " && sudo "))
+}

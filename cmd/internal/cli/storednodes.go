@@ -1,0 +1,135 @@
+package cli
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/statedir"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+// storedNode is a node whose identity is in a default data directory of this machine.
+type storedNode struct {
+	*charter.Pass
+	user    statedir.User
+	dataDir string
+}
+
+// storedNodes returns the nodes that "parley init" and invitations have created for the users of [statedir.Users].
+func storedNodes() (all []storedNode) {
+	for _, user := range statedir.Users() {
+		for _, dir := range user.Nodes() {
+			if pass := passIn(filepath.Join(dir, statedir.Identity)); pass != nil {
+				all = append(all, storedNode{Pass: pass, user: user, dataDir: dir})
+			}
+		}
+	}
+	return all
+}
+
+// passIn returns the unverified certificate of an invited identity, or nil.
+func passIn(dir string) *charter.Pass {
+	cert := certificateIn(dir)
+	if cert == nil {
+		return nil
+	}
+	pass, err := charter.PassOf(cert)
+	if err != nil {
+		return nil
+	}
+	return pass
+}
+
+func (n storedNode) identityDir() string { return filepath.Join(n.dataDir, statedir.Identity) }
+
+// hasRunAgent tells the directory of an agent from that of a context, which holds only the identity.
+func (n storedNode) hasRunAgent() bool {
+	entries, _ := os.ReadDir(n.dataDir)
+	return len(entries) > 1
+}
+
+// candidateNodes returns the stored nodes that an agent without an invitation may be meant to run.
+func (o *agentOptions) candidateNodes() []storedNode {
+	return slices.DeleteFunc(storedNodes(), func(n storedNode) bool {
+		if o.name != "" {
+			return n.Name != o.name
+		}
+		return !n.hasRunAgent()
+	})
+}
+
+// maxHintedNodes limits the nodes in a hint, since a pattern invitation can leave many behind.
+const maxHintedNodes = 3
+
+// storedIdentityHint tells the user of an agent without an identity how to start the nodes that this machine has.
+// It returns "" if there are none.
+func (o *agentOptions) storedIdentityHint() string {
+	nodes := o.candidateNodes()
+	if len(nodes) == 0 {
+		return ""
+	}
+	var ways []string
+	for _, n := range nodes[:min(len(nodes), maxHintedNodes)] {
+		start := "parley agent --identity " + shellWord(n.identityDir())
+		if statedir.DataOf(n.identityDir()) == "" {
+			start += " --data-dir " + shellWord(n.dataDir)
+		}
+		ways = append(ways, sprintf(`to start %s of cluster %s, run "%s"`, n.Name, n.Cluster, start))
+	}
+	return "this machine has a stored identity, which needs no invitation: " + strings.Join(ways, "; ")
+}
+
+var plainPath = regexp.MustCompile(`^[\w./+@-]+$`)
+
+// shellWord quotes a path for a command line that the user will paste.
+func shellWord(path string) string {
+	if plainPath.MatchString(path) {
+		return path
+	}
+	return "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
+}
+
+// Two clusters with the default name can both invite "alice", so cluster and node name do not identify a data
+// directory. The second identity gets the directory "alice+2", and so on. No node's name has a plus sign.
+
+// findDataDir returns the directory, base or a numbered alternative, that has an identity from the invitation's CA.
+// It returns "" if there is none.
+func findDataDir(base string, i *charter.Invitation) string {
+	siblings, _ := os.ReadDir(filepath.Dir(base)) // it is missing before the first node of a cluster
+	for _, sibling := range siblings {
+		dir := filepath.Join(filepath.Dir(base), sibling.Name())
+		number, isNumbered := strings.CutPrefix(dir, base+"+")
+		isAlternative := isNumbered && strings.Trim(number, "0123456789") == ""
+		if (dir == base || isAlternative) && sharesCA(filepath.Join(dir, statedir.Identity), i) {
+			return dir
+		}
+	}
+	return ""
+}
+
+// freeDataDir returns base, or its first numbered alternative that has no identity.
+func freeDataDir(base string) string {
+	dir := base
+	for number := 2; hasFile(filepath.Join(dir, statedir.Identity), identity.FileCertificate); number++ {
+		dir = base + "+" + strconv.Itoa(number)
+	}
+	return dir
+}
+
+// sharesCA reports whether the identity in dir, even an expired one, belongs to the cluster that made the invitation.
+func sharesCA(dir string, i *charter.Invitation) bool {
+	if pass := passIn(dir); pass != nil && pass.Grant == i.Grant() {
+		return true
+	}
+	loaded, _, err := charter.LoadUnchecked(dir)
+	if err != nil {
+		return false
+	}
+	known := charter.Of(loaded.(*identity.Identity)).State()
+	return slices.ContainsFunc(slices.Concat(known.Authorities(known.Anchors())), i.Pins)
+}
