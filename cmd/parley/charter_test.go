@@ -26,7 +26,7 @@ func TestRevokedNameAdmitsOnlyTheNewMachine(t *testing.T) {
 	h.founded("host1")
 	h.must("context", "add", "stolen", "--identity", "stolen", "--join", h.invitation("alice"))
 	h.fails(1, []string{"did you mean alice"}, "ca", "revoke", "alcie")
-	h.fails(8, []string{"would shut out host1"}, "ca", "revoke", "host1")
+	h.fails(8, []string{"cannot publish through host1"}, "ca", "revoke", "host1")
 	h.says(0, []string{"alice is revoked at 1 of 1 node, and the gossip key is replaced"}, "ca", "revoke", "alice")
 	h.must("context", "add", "new", "--join", h.invitation("alice"))
 	h.must("send", "--context", "new", "host1", "hello")

@@ -53,7 +53,9 @@ func (o *Office) askAll(ctx context.Context) error {
 	if err := o.ask(ctx, api.CharterCall{Step: api.StepPublish}); err != nil {
 		return fmt.Errorf("nothing was changed, since the cluster must be asked first: %w", err)
 	}
-	o.learn(o.cluster.Bundle)
+	if err := o.compare(o.cluster.Bundle); err != nil {
+		return err
+	}
 	var earlier, silent []string
 	for _, m := range o.members() {
 		switch {

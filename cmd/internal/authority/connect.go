@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -27,14 +28,20 @@ type Link interface {
 	Examine(context.Context, doctor.Query) (doctor.View, error)
 }
 
+// CredentialPrefix begins the name of a command's own node if it authenticates with a temporary certificate of the CA.
+// That node is neither listed nor adopted.
+const CredentialPrefix = "parley-ca-"
+
 // publisher is a node that has proved who it is. A charter has the gossip key, so no other gets one.
 type publisher struct {
 	Link
 	issued.Certificate
 }
 
-// Connect learns what the cluster knows, through those of the links that belong to it. If none does, or none answers,
-// the office is offline. The only error is that the authority has been replaced.
+// Connect compares the CA's charter with the cluster's, through those of the links that belong to the cluster, and
+// stores what it learns. It publishes nothing. If no link belongs to the cluster or answers, the office is offline.
+//
+// Errors: the CA has been replaced, or the charter cannot be signed.
 func (o *Office) Connect(ctx context.Context, links ...Link) error {
 	ctx, cancel := await.Share(ctx, 0.5) // the rest is for the publication
 	defer cancel()
@@ -49,7 +56,7 @@ func (o *Office) Connect(ctx context.Context, links ...Link) error {
 		failure = cmp.Or(failure, err)
 	}
 	if len(o.publishers) > 0 {
-		failure = o.dropRevokedPublishers()
+		failure = o.dropPublishers(o.isRevoked)
 	}
 	if failure == nil {
 		failure = o.ask(ctx, api.CharterCall{Step: api.StepRead})
@@ -61,8 +68,13 @@ func (o *Office) Connect(ctx context.Context, links ...Link) error {
 		o.GoOffline(failure)
 		return nil
 	}
-	o.learn(o.cluster.Bundle)
 	o.oldLists = o.cluster.Revoked
+	if err := o.compare(o.cluster.Bundle); err != nil {
+		return err
+	}
+	if err := o.dropPublishers(o.isShutOut); err != nil {
+		o.GoOffline(err)
+	}
 	return nil
 }
 
@@ -73,7 +85,10 @@ func InUseAt(ctx context.Context, link Link) bool {
 }
 
 // GoOffline says why the office reaches no node.
-func (o *Office) GoOffline(why error) { o.publishers, o.offline = nil, why }
+func (o *Office) GoOffline(why error) {
+	o.publishers, o.offline = nil, why
+	o.cluster, o.inForce, o.pending = api.CharterAnswer{}, nil, nil
+}
 
 // Offline returns why the office reaches no node, or nil.
 func (o *Office) Offline() error { return o.offline }
@@ -95,7 +110,8 @@ func (o *Office) identify(ctx context.Context, link Link) (publisher, error) {
 	if err == nil {
 		err = cmp.Or(checkProof(cert.X509, call.Challenge(), answer.Proof), o.checkOrigin(cert))
 	}
-	if err != nil {
+	// The invitation that has taken the node's name may be a pending one, which the comparison discards.
+	if err != nil && err != charter.ErrSuperseded {
 		return publisher{}, api.NewFault(api.CodeRefused, "", fmt.Sprintf(
 			"%.80q is no node of the authority in %s (%v); choose another with --agent or --context, or another authority with --ca", answer.Self.Name, o.dir, err), err)
 	}
@@ -145,21 +161,25 @@ func (o *Office) furtherAuthorities() (further []*x509.Certificate) {
 	return further
 }
 
-// dropRevokedPublishers keeps the gossip key from the nodes that the charter shuts out. It fails if that leaves none.
-func (o *Office) dropRevokedPublishers() error {
+func (o *Office) isRevoked(p publisher) bool { return o.desk.State().Revokes(p.Name, p.Serial) }
+
+func (o *Office) isShutOut(p publisher) bool {
+	return o.isRevoked(p) || o.checkOrigin(p.Certificate) != nil
+}
+
+// dropPublishers keeps the gossip key from the nodes that the charter rejects. It fails if that leaves none.
+func (o *Office) dropPublishers(rejected func(publisher) bool) error {
 	if len(o.publishers) == 0 {
 		return nil
 	}
 	first := o.publishers[0].Name
-	o.publishers = slices.DeleteFunc(o.publishers, func(p publisher) bool {
-		return o.desk.State().Revokes(p.Name, p.Serial) || o.checkOrigin(p.Certificate) != nil
-	})
+	o.publishers = slices.DeleteFunc(o.publishers, rejected)
 	if len(o.publishers) > 0 {
 		return nil
 	}
 	return api.NewFault(api.CodeRefused, "", fmt.Sprintf(
-		`nothing was published: the charter would shut out %s, and go through it with the gossip key; go through another node with --agent or --context `+
-			`("parley ca invite NAME" and "parley context add" make one)`, first), trust.ErrRevokesPublisher)
+		`cannot publish through %s, because the change revokes that node and it must not get the new gossip key; `+
+			`select another node with --join HOST, --agent or --context`, first), trust.ErrRevokesPublisher)
 }
 
 // ask takes a step through the first publisher, and keeps the answer.
@@ -182,9 +202,13 @@ func (o *Office) members() []trust.Report {
 	return append([]trust.Report{o.cluster.Self}, o.cluster.Nodes...)
 }
 
-// certificates returns the valid ones of the members, and that of the command's own node.
+// certificates returns the valid ones of the members, and that of the command's own node unless it is temporary.
 func (o *Office) certificates() (all []issued.Certificate) {
-	for _, r := range slices.Concat(o.cluster.Nodes, []trust.Report{o.cluster.Self}) {
+	reports := slices.Clone(o.cluster.Nodes)
+	if self := o.cluster.Self; self.Status != "" || !strings.HasPrefix(self.Name, CredentialPrefix) {
+		reports = append(reports, self)
+	}
+	for _, r := range reports {
 		if cert, err := issued.Parse(r.Certificate); err == nil {
 			all = append(all, cert)
 		}

@@ -39,8 +39,12 @@ func (o *Office) Found(dir, name string, seeds []string) error {
 // InviteBeside is Invite for the process that has the identity of a node, which then has the charter.
 func (o *Office) InviteBeside(id *identity.Identity, r Request) ([]charter.Invitation, error) {
 	holder := charter.Of(id)
-	if err := o.desk.Learn(holder.State().Beyond(nil).Encode()); err != nil {
+	bundle := holder.State().Beyond(nil).Encode()
+	if err := o.desk.Learn(bundle); err != nil {
 		return nil, usage("the authority in %s cannot sign for the cluster of %s: %v; --ca says where the right one is", o.dir, id.Name(), err)
+	}
+	if err := o.compare(bundle); err != nil {
+		return nil, err
 	}
 	own, err := issued.Parse(id.Certificate().Raw)
 	if err == nil {

@@ -23,7 +23,7 @@ func (o *Office) Invite(ctx context.Context, r Request) ([]charter.Invitation, O
 		return nil, Outcome{}, err
 	}
 	if len(o.desk.State().Issuers()) == 0 {
-		return nil, Outcome{}, usage(`an invitation needs an issuer, and the cluster has none; "parley ca issuer NAME" appoints one`)
+		return nil, Outcome{}, o.noIssuer()
 	}
 	invitations, err := o.invite(r)
 	if err != nil {
@@ -40,6 +40,13 @@ func (o *Office) Invite(ctx context.Context, r Request) ([]charter.Invitation, O
 		o.say(`warning: an invited node gets no copy of %s, and accepts all messages of members until "parley ca policy %[1]s" publishes it`, o.file(identity.FilePolicy))
 	}
 	return invitations, outcome, nil
+}
+
+func (o *Office) noIssuer() error {
+	if o.offline == nil {
+		return usage(`an invitation needs an issuer, and the cluster has none; "parley ca issuer NAME" appoints one`)
+	}
+	return usage(`an invitation needs an issuer; %s knows of none, and the cluster was not asked; add --join HOST with the address of a running server`, o.dir)
 }
 
 func (o *Office) invite(r Request) (invitations []charter.Invitation, err error) {
@@ -69,7 +76,7 @@ func (o *Office) invite(r Request) (invitations []charter.Invitation, err error)
 
 // checkFree fails if an invitation would take a name from the machine that has it.
 func (o *Office) checkFree(name string, rows []Row) error {
-	next := fmt.Sprintf(`choose another name, or first run "parley ca revoke %s", which shuts out the machine that has it`, name)
+	next := fmt.Sprintf(`choose another name, or first run "parley ca revoke %s", which evicts the machine that has it`, name)
 	for _, row := range rows {
 		switch {
 		case !charter.Matches(name, row.Name):
@@ -77,10 +84,12 @@ func (o *Office) checkFree(name string, rows []Row) error {
 			if row.Files && row.holdsName() {
 				return fmt.Errorf(`the holders of %s could pose as %s, which has a certificate by files; choose another pattern, or first run "parley ca adopt"`, name, row.Name)
 			}
+		case row.holdsName() && o.offline != nil:
+			return fmt.Errorf("according to %s, a node is called %s already; %s", o.dir, name, next)
 		case row.holdsName():
 			return fmt.Errorf("a node is called %s already; %s", name, next)
 		case row.isUnused() && o.confirmedIssuers() == 0:
-			return fmt.Errorf("%s has an invitation, and no issuer has said whether it was used; %s", name, next)
+			return fmt.Errorf("%s has an invitation, and no issuer was reached to check whether it was used; add --join HOST with an issuer's address, %s", name, next)
 		case row.State == string(charter.Invited):
 			o.say("this replaces the earlier invitation for %s", name)
 		}

@@ -37,6 +37,8 @@ func (o *Office) whyNoIssuer(name string) string {
 	rows := o.List()
 	names := namesOf(rows)
 	switch i := slices.Index(names, name); {
+	case i < 0 && o.offline != nil:
+		return fmt.Sprintf("%s knows no node called %.80q, and the cluster was not asked; add --join HOST", o.dir, name)
 	case i < 0:
 		return fmt.Sprintf("no node is called %.80q%s", name, nearest.Hint(name, names, `"parley ca list" shows the names`))
 	case rows[i].State == stateRevoked, rows[i].State == stateExpired:
@@ -48,8 +50,12 @@ func (o *Office) whyNoIssuer(name string) string {
 }
 
 func (o *Office) warnWithoutIssuer() {
-	if known := o.desk.State(); len(known.Issuers()) == 0 {
-		o.say(`warning: no issuer is left, so nobody can join, and all certificates end within %d days; "parley ca issuer NAME" appoints one`,
+	switch known := o.desk.State(); {
+	case len(known.Issuers()) > 0:
+	case o.offline != nil:
+		o.say(`%s knows of no other issuer, but the cluster was not asked; "parley ca list --join HOST" shows its issuers`, o.dir)
+	default:
+		o.say(`warning: no issuer is left, so nobody can join, and all certificates expire within %d days; "parley ca issuer NAME" appoints one`,
 			known.Charter().Lifetime/(24*time.Hour))
 	}
 }

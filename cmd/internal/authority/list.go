@@ -25,6 +25,7 @@ type Row struct {
 	Issuer  bool              `json:"issuer,omitempty"`
 	Pattern string            `json:"pattern,omitempty"` // by whose invitation it has joined
 	Files   bool              `json:"files,omitempty"`   // its certificate does not renew itself
+	Pending bool              `json:"pending,omitempty"` // the cluster lacks the CA's latest change to it, so that is not in force
 }
 
 func (r Row) holdsName() bool {
@@ -45,6 +46,8 @@ func (r Row) Describe() string {
 		text += ", of " + r.Pattern
 	}
 	switch {
+	case r.Pending:
+		text += "; NOT IN FORCE until published"
 	case r.State == stateRevoked:
 	case r.Files:
 		text += "; renewed by hand"
@@ -90,8 +93,17 @@ func (o *Office) List() []Row {
 			l.add(Row{Name: name, State: stateRevoked})
 		}
 	}
+	l.markPending()
 	slices.SortStableFunc(l.rows, func(a, b Row) int { return cmp.Compare(a.Name, b.Name) })
 	return l.rows
+}
+
+// markPending marks the rows that the cluster does not know in this state.
+func (l *listing) markPending() {
+	for i := range l.rows {
+		row := &l.rows[i]
+		row.Pending = row.Pending || slices.ContainsFunc(l.pending, func(c charter.Change) bool { return c.Name == row.Name })
+	}
 }
 
 // recorded returns the latest certificate of each name in the record, unless a former authority has signed it.
@@ -149,6 +161,7 @@ func (l *listing) addCertificate(cert issued.Certificate) {
 	switch {
 	case known.Revokes(cert.Name, cert.Serial), slices.Contains(l.revoked, "node:"+cert.Name), slices.Contains(l.revoked, "serial:"+cert.Serial):
 		row.State, row.Until = stateRevoked, time.Time{}
+		row.Pending = l.inForce != nil && known.Revokes(cert.Name, cert.Serial) && !l.inForce.Revokes(cert.Name, cert.Serial)
 	case row.Files && time.Now().After(row.Until):
 		row.State = stateExpired
 	}

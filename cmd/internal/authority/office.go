@@ -1,8 +1,9 @@
 // Package authority is the work of the commands that read and change a cluster's charter.
 //
-// Each of them opens an [Office] in the authority's directory, connects it to the cluster, decides, and commits: the
-// charter is signed, written to the directory, and only then published. An office that reaches no node does all but
-// the last step. Errors are faults that name the next step.
+// The CA directory is one replica of the charter. Each command opens an [Office] there and connects it to the cluster,
+// which compares the two replicas. A command that changes something then commits: the charter is signed, written to
+// the directory, and only then published. An office that reaches no node does all but the last step, and its change
+// stays pending. Errors are faults that name the next step.
 package authority
 
 import (
@@ -32,6 +33,7 @@ type Office struct {
 	signer *identity.Authority
 	desk   *charter.Desk
 	record *issued.Record
+	stored []byte // the contents of charter.FileSigned
 	say    func(format string, args ...any)
 
 	lock     *filelock.Lock
@@ -41,6 +43,8 @@ type Office struct {
 	offline    error             // why there are none
 	cluster    api.CharterAnswer // the latest
 	oldLists   []byte            // the revocation lists that the cluster has
+	inForce    *charter.State    // the cluster's replica; nil if it was not compared
+	pending    []charter.Change  // what that replica lacks
 }
 
 // HasCharter reports whether the authority in dir has signed one.
@@ -82,6 +86,7 @@ func (o *Office) read() (err error) {
 	path := o.file(charter.FileSigned)
 	signed, err := boundedfile.ReadRegular(path, charter.MaxBundle)
 	if err == nil {
+		o.stored = signed
 		err = o.desk.Learn(signed)
 	}
 	switch {
@@ -90,11 +95,11 @@ func (o *Office) read() (err error) {
 	case errors.Is(err, charter.ErrReplaced):
 		return o.replaced()
 	}
-	return usage(`%s cannot be used: %v; restore it, or empty it and run "parley ca revoke" without a name, which fetches the cluster's`, path, err)
+	return usage(`%s cannot be used: %v; restore it from a backup, or delete it and run "parley ca sync" to fetch the cluster's copy`, path, err)
 }
 
 func (o *Office) replaced() error {
-	return api.NewFault(api.CodeRefused, "", "the authority in "+o.dir+" has been replaced; --ca says where the new one is", charter.ErrReplaced)
+	return api.NewFault(api.CodeRefused, "", "the CA in "+o.dir+" has been replaced; specify the directory of the new CA with --ca", charter.ErrReplaced)
 }
 
 // Close lets the next command begin.
@@ -132,7 +137,8 @@ func (o *Office) begin() error {
 	if o.offline != nil && HasCharter(o.dir) {
 		return o.offline
 	}
-	return usage(`the cluster of %s is run by files; "parley ca adopt --issuer NAME,NAME" gives a running cluster what this command needs, and "parley init" begins a new one`, o.dir)
+	return usage(`the CA in %s has no charter, which this command needs; "parley ca adopt --issuer NAME,NAME" converts a running cluster `+
+		`with manually issued certificates, and "parley init" creates a new cluster`, o.dir)
 }
 
 // sign returns the next edition, which is neither stored nor published.
@@ -155,6 +161,7 @@ func (o *Office) store(signed []byte) error {
 	if err != nil {
 		return api.NewFault(api.CodeStorage, "", fmt.Sprintf("nothing was changed, since %s cannot be written: %v", o.dir, err), err)
 	}
+	o.stored = signed
 	return nil
 }
 
@@ -164,7 +171,7 @@ func (o *Office) commit(ctx context.Context) (Outcome, error) {
 	if err != nil {
 		return Outcome{}, err
 	}
-	if err := o.dropRevokedPublishers(); err != nil {
+	if err := o.dropPublishers(o.isShutOut); err != nil {
 		return Outcome{}, err
 	}
 	if err := o.store(signed); err != nil {

@@ -36,10 +36,17 @@ func (r Outcome) Lacking() (names []string) {
 	return names
 }
 
-func (o *Office) publish(ctx context.Context, signed []byte) (r Outcome) {
-	if err := o.ask(ctx, api.CharterCall{Step: api.StepPublish, Signed: signed}); err != nil {
-		return Outcome{Unpublished: o.unpublished(err)}
+func (o *Office) publish(ctx context.Context, signed []byte) Outcome {
+	return o.outcomeOf(o.ask(ctx, api.CharterCall{Step: api.StepPublish, Signed: signed}))
+}
+
+// outcomeOf evaluates the answer to a publication, or its failure.
+func (o *Office) outcomeOf(failure error) (r Outcome) {
+	if failure != nil {
+		return Outcome{Unpublished: o.unpublished(failure)}
 	}
+	o.learn(o.cluster.Bundle)
+	_ = o.save() // the next command learns it again
 	counted := map[string]bool{o.cluster.Self.Name: true}
 	for _, m := range o.members() {
 		row := api.NodeList{Node: m.Name, Status: m.Status}
@@ -63,14 +70,16 @@ func (o *Office) publish(ctx context.Context, signed []byte) (r Outcome) {
 	}
 	if len(r.Lacking()) == len(r.Nodes) {
 		r.Unpublished = o.unpublished(api.NewFault(api.CodeNoReply, "", "no member has confirmed it", nil))
+		return r
 	}
+	o.notePublished()
 	return r
 }
 
 // unpublished says how a stored charter gets to the cluster. The fault has the code of its cause.
 func (o *Office) unpublished(cause error) error {
-	o.say("%s has the change. The next change takes it along, and \"parley ca revoke\" without a name publishes it.\n"+
-		"Or copy that file, which is a secret, into the identity directory of one node that stays, for its user; the node passes it on.", o.file(charter.FileSigned))
+	o.say(`the change is saved, but not in force yet; publish it with "parley ca sync", adding --join HOST if no agent runs here`)
+	o.say("if the CA is kept offline, copy the secret file %s into the identity directory of a running node, owned by the agent's user", o.file(charter.FileSigned))
 	code := api.CodeUnreachable
 	if f, ok := errors.AsType[*api.Fault](cause); ok {
 		code = f.Code

@@ -73,7 +73,7 @@ func (o *Office) handOver(next *Office) (signed []byte, err error) {
 	if signed, err = o.sign(); err != nil {
 		return nil, err
 	}
-	if err := o.dropRevokedPublishers(); err != nil {
+	if err := o.dropPublishers(o.isShutOut); err != nil {
 		return nil, err
 	}
 	if err := next.store(signed); err != nil {
@@ -137,7 +137,7 @@ func (o *Office) sayReplaced(dir string) {
 			o.say("the charter still trusts the further authority %.80q", further.Subject)
 		}
 	}
-	o.say(`if the old one was stolen, check "parley ca list" and "parley ca policy": if a thief has published anything, found a new cluster`)
+	o.say(`if the old CA was stolen, check "parley ca list" and "parley ca policy"; if they show a change that you did not make, create a new cluster`)
 }
 
 // FinishReplacing publishes the charter again, if this authority has taken over from old.

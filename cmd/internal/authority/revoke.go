@@ -25,7 +25,7 @@ func (o *Office) Revoke(ctx context.Context, subjects []string) (Outcome, error)
 	}
 	for _, subject := range subjects {
 		if !strings.Contains(subject, ":") && !slices.Contains(known, subject) {
-			return Outcome{}, unknownSubject(subject, known)
+			return Outcome{}, o.unknownSubject(subject, known)
 		}
 		if err := o.revoke(subject); err != nil {
 			return Outcome{}, usage("nothing was revoked: %v", err)
@@ -51,7 +51,11 @@ func (o *Office) Revoke(ctx context.Context, subjects []string) (Outcome, error)
 	return outcome, nil
 }
 
-func unknownSubject(subject string, known []string) error {
+func (o *Office) unknownSubject(subject string, known []string) error {
+	if o.offline != nil {
+		return usage("nothing was revoked: %s knows no node or invitation called %.80q, and the cluster was not asked%s", o.dir, subject,
+			nearest.Hint(subject, known, "add --join HOST, or write node:NAME to revoke the name anyway"))
+	}
 	if charter.IsPattern(subject) {
 		return usage("nothing was revoked: there is no invitation for %.80q%s", subject, nearest.Hint(subject, known, `"parley ca list" shows the patterns`))
 	}

@@ -25,10 +25,10 @@ func caCommand() *command.Command {
 		Description: `In a secured cluster each node has a certificate with its name. "parley init" makes the
 cluster's authority, "ca invite" adds a node, and certificates renew themselves.
 
-What the authority decides is one signed document, the charter. The commands publish it
-through a local agent, or with --context or --join. If they reach no node they fail, and
-say which file to carry to one. They use the authority in ./ca, or else that of
-"parley init". No node needs that directory.
+The CA's decisions form one signed document, the charter. The commands publish it through
+a local agent, with --context, or with --join HOST, which needs no identity besides the CA.
+If a command reaches no node it fails, and its change stays pending until "parley ca sync".
+The commands use the CA in ./ca, or else that of "parley init". No node needs that directory.
 
 A cluster can also be run by files: "ca init" makes the authority, and "ca issue" a
 directory for each node, for "parley agent --identity". "ca adopt" gives it a charter.`,
@@ -39,7 +39,8 @@ $ parley agent --identity node3 --bind 0.0.0.0:7946  # until Ctrl-C
 $ parley ca show node3`,
 		Options: command.New[caOptions],
 		Subcommands: []*command.Command{
-			caInviteCommand(), caListCommand(), caRevokeCommand(), caPolicyCommand(), caIssuerCommand(), caReplaceCommand(), caAdoptCommand(),
+			caInviteCommand(), caListCommand(), caRevokeCommand(), caPolicyCommand(), caIssuerCommand(), caSyncCommand(),
+			caReplaceCommand(), caAdoptCommand(),
 			{
 				Name: "init", Summary: "make an authority and the first gossip key", ArgumentFlag: "cluster",
 				Description: `The directory gets ca.crt, ca.key, gossip.key and the record "issued". No file is replaced.

@@ -26,9 +26,9 @@ func (r *issuing) readCharter() error {
 	case errors.Is(err, charter.ErrReplaced):
 		return usage("the authority in %s was replaced, so nodes reject its certificates; --ca names its successor", r.ca)
 	case err != nil:
-		return usage("%s cannot be used: %v; restore it from a backup", path, err)
+		return usage("%s cannot be used: %v; restore it from a backup, or delete it and run \"parley ca sync\"", path, err)
 	case !desk.State().Exists():
-		return usage("%s is empty; restore it from a backup", path)
+		return usage("%s is empty; \"parley ca sync\" fetches the cluster's copy", path)
 	}
 	r.charter = desk.State()
 	return nil
@@ -53,6 +53,13 @@ func (r *issuing) checkCharter(name string) error {
 func (r *issuing) writeClusterFiles(dir string) error {
 	if r.charter == nil {
 		return copyClusterFiles(r.call, r.ca, dir)
+	}
+	// A CA that has learnt its charter from the cluster lacks the gossip key. The node fetches the key when it joins,
+	// but needs some key to start.
+	if r.charter.LacksGossipKey() && isAbsent(dir, identity.FileGossipKeys) {
+		if err := writeKey(filepath.Join(dir, identity.FileGossipKeys)); err != nil {
+			return err
+		}
 	}
 	return identity.Replace(filepath.Join(dir, charter.FileSigned), 0o600, r.charter.Beyond(nil).Encode())
 }

@@ -7,14 +7,16 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/authority"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/display"
 )
 
 func caListCommand() *command.Command {
 	return &command.Command{
 		Name: "list", Aliases: []string{"ls"}, Summary: "list who exists, until when, and who is revoked",
 		Description: `ENDS is the end of a node's certificate, or of an open invitation. The nodes of a pattern
-are listed while they are members. If no node can be reached, the list has what the
-authority knew at its last change.`,
+are listed while they are members. A change that the CA has not published yet is marked
+NOT IN FORCE, and has "pending" in JSON. If no node can be reached, the list shows only
+what the CA directory knows.`,
 		Examples: `
 $ parley ca list
 $ parley ca list --json | jq -r 'select(.issuer).name'`,
@@ -44,10 +46,15 @@ func (o *caListOptions) Run(ctx context.Context, c *command.Invocation) error {
 // checkRead fails if a way to the cluster was named, and has failed. Without one, the directory is enough for reading.
 func (o *officeOptions) checkRead(c *command.Invocation, office *authority.Office) error {
 	err := office.Offline()
-	if err == nil || o.way().Given() {
+	if err != nil && o.way().Given() {
 		return err
 	}
-	c.Say("this is only what %s knows, since no local agent of its cluster has answered; --agent or --context asks a node", o.ca)
+	if err != nil {
+		c.Say("this is only what the directory %s knows, and the cluster may differ: no local agent has answered; --join HOST or --context asks the cluster", o.ca)
+	}
+	if pending := office.Pending(); len(pending) > 0 {
+		c.Say(`warning: not in force, because the cluster has not received it: %s; publish it with "%s"`, display.Some(pending), o.syncCommand(c))
+	}
 	return nil
 }
 

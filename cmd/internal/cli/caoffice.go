@@ -47,7 +47,7 @@ func (o *officeOptions) withOffice(ctx context.Context, c *command.Invocation, d
 		defer office.Close()
 		links, disconnect, err := o.links(ctx, c)
 		if err != nil {
-			if code := faultOf(err).Code; code == api.CodeUsage || errors.Is(ctx.Err(), context.Canceled) {
+			if code := faultOf(err).Code; code == api.CodeUsage || o.rejectsCA(err) || errors.Is(ctx.Err(), context.Canceled) {
 				return err
 			}
 			office.GoOffline(err)
@@ -82,6 +82,10 @@ func newOffice(ctx context.Context, c *command.Invocation, dir, cluster string, 
 
 // links returns the way to the cluster that the flags name, or else all local agents.
 func (o *officeOptions) links(ctx context.Context, c *command.Invocation) (links []authority.Link, disconnect func(), err error) {
+	if o.authenticatesAsCA() {
+		node, disconnect, err := o.dialAsCA(ctx, c)
+		return []authority.Link{node}, disconnect, err
+	}
 	if len(o.Join) > 0 {
 		node, err := o.dial(ctx, c)
 		return []authority.Link{node}, func() { leaveQuietly(ctx, node) }, err

@@ -51,7 +51,7 @@ func (o *caPolicyOptions) print(c *command.Invocation, office *authority.Office)
 		return err
 	}
 	if o.json {
-		return c.PrintJSON(map[string]string{"policy": string(office.Policy())})
+		return c.PrintJSON(printedPolicy{string(office.Policy()), office.PolicyIsPending()})
 	}
 	if len(office.Policy()) == 0 {
 		c.Say(`no policy is published; "parley ca policy FILE" publishes one`)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/authority"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/charter"
 )
@@ -31,6 +32,10 @@ func (o *caReplaceOptions) Run(ctx context.Context, c *command.Invocation) error
 	dir := c.Arg(0)
 	if dir == "" || sameFile(dir, findAuthority(c, o.ca)) {
 		return usage("the new authority needs a directory of its own")
+	}
+	if o.authenticatesAsCA() {
+		return usage(`ca replace cannot authenticate with the CA that it replaces; run it alongside an agent, or with --context, `+
+			`after "parley ca invite --join %s NAME" and "parley context add NAME --join INVITATION"`, display.Word(o.Join[0]))
 	}
 	outcome, err := o.replace(ctx, c, dir)
 	if errors.Is(err, charter.ErrReplaced) && authority.HasCharter(dir) {

@@ -14,7 +14,7 @@ func caRevokeCommand() *command.Command {
 		Description: `The command ends the identities and invitations of a NAME or PATTERN at all nodes, replaces
 the gossip key, and names the nodes that have not confirmed. "parley ca invite NAME" then
 admits only a new machine. An unknown NAME is an error; node:NAME revokes it all the same.
-Without a NAME the command publishes what the authority has, with a new gossip key.
+Without a NAME the command only replaces the gossip key.
 
 In a cluster that is run by files, the entry goes into the authority's file "revoked", and
 the gossip key stays. With --agent, --join or a context, the command signs that list and
@@ -49,7 +49,7 @@ func (o *caRevokeOptions) revokeByCharter(ctx context.Context, c *command.Invoca
 		if err != nil {
 			return err
 		}
-		what := "nobody was named; the charter is in force"
+		what := "no node was revoked; the charter is in force"
 		if len(c.Args) > 0 {
 			what = namesAre(c.Args) + " revoked"
 		}

@@ -157,8 +157,17 @@ func (o *caRevokeOptions) publish(ctx context.Context, c *command.Invocation) er
 	if err != nil {
 		return err
 	}
+	options := o.clusterOptions
+	if o.authenticatesAsCA() {
+		var remove func()
+		options, remove, err = o.withCredential(false)
+		if err != nil {
+			return err
+		}
+		defer remove()
+	}
 	published := false
-	err = o.withCluster(ctx, c, func(ctx context.Context, nodes client.Cluster) error {
+	err = options.withCluster(ctx, c, func(ctx context.Context, nodes client.Cluster) error {
 		if authority.InUseAt(ctx, nodes) {
 			return errAdopted
 		}

@@ -1,7 +1,7 @@
 package doctor
 
-// publishAnew signs the charter as it is, with a new gossip key, and publishes it.
-const publishAnew = "parley ca revoke"
+// publishAnew brings the charter and its gossip key to all members.
+const publishAnew = "parley ca sync"
 
 // adviceForNewAddress is for members that the retries of their last known address cannot find.
 const adviceForNewAddress = "If a node runs at a new address, connect to it with `parley join HOST:PORT`."

@@ -89,7 +89,7 @@ func (e *evidence) behindCharter(latest status.Trust) (found []Finding) {
 		found = append(found, Finding{
 			Result: Warn, Nodes: keyless, Title: subject(keyless, "lacks", "lack") + " the gossip key of the charter",
 			Why: "Its gossip goes under an earlier key, which a revoked node may have.",
-			Do:  "Publish the charter anew, with a new key:", Command: publishAnew,
+			Do:  "Publish the charter again, which replaces the key if no member has it:", Command: publishAnew,
 		})
 	}
 	return found

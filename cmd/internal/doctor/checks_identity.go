@@ -15,7 +15,7 @@ func otherKeys(e *evidence) (found []Finding) {
 		do, compare = "If it belongs here, copy the file "+name(identity.FileGossipKeys)+" from another node's identity directory, and restart it. This shows the keys of each node:", "parley keys list"
 	}
 	if hasCharter(e) {
-		do, compare = "A node fetches the key by itself. If this lasts, publish the charter anew, with a new key:", publishAnew
+		do, compare = "A node fetches the key by itself. If this lasts, publish the charter again:", publishAnew
 	}
 	disputes := e.disputes(cluster.CauseOtherKey)
 	for peer, d := range sorted(disputes) {

@@ -1,0 +1,118 @@
+package cli
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/agent"
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/authority"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/boundedfile"
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+// credentialLifetime allows for a cluster whose clocks are ahead of this machine's.
+const credentialLifetime = time.Hour
+
+// authenticatesAsCA reports whether the command joins the cluster without credentials of its own.
+func (o *officeOptions) authenticatesAsCA() bool {
+	return len(o.Join) > 0 && o.Identity == "" && o.KeyFile == "" && o.Key == ""
+}
+
+// dialAsCA joins the cluster with a temporary certificate of the CA. The caller must call disconnect.
+func (o *officeOptions) dialAsCA(ctx context.Context, c *command.Invocation) (node *agent.Temporary, disconnect func(), err error) {
+	// A node that has the CA's charter passes it on at its first greeting, before the office has compared the two.
+	// So the node gets it only if the seed has no charter by which its own certificate could be verified.
+	node, disconnect, err = o.dialWithCredential(ctx, c, false)
+	if errors.Is(err, charter.ErrUnknownGrant) && authority.HasCharter(o.ca) {
+		node, disconnect, err = o.dialWithCredential(ctx, c, true)
+	}
+	return node, disconnect, o.explainRejection(err)
+}
+
+func (o *officeOptions) dialWithCredential(ctx context.Context, c *command.Invocation, withCharter bool) (*agent.Temporary, func(), error) {
+	options, remove, err := o.withCredential(withCharter)
+	if err != nil {
+		return nil, nil, err
+	}
+	node, err := options.dial(ctx, c)
+	if err != nil {
+		remove()
+		return nil, nil, err
+	}
+	// The node has loaded its key, and a command that is killed must not leave it behind.
+	_ = os.Remove(filepath.Join(options.Identity, identity.FileKey))
+	return node, func() {
+		leaveQuietly(ctx, node)
+		remove()
+	}, nil
+}
+
+// explainRejection replaces the advice about identities, since the user has given none.
+func (o *officeOptions) explainRejection(err error) error {
+	rejection, isRejection := errors.AsType[*cluster.CertificateError](err)
+	if !isRejection {
+		return err
+	}
+	return refused(err, "cannot authenticate with the CA in %s: %v; if that CA has been replaced or belongs to another cluster, specify the right one with --ca", o.ca, rejection)
+}
+
+// withCredential returns the command's options with a new, short-lived identity that the CA has signed and not recorded.
+// remove deletes that identity.
+func (o *officeOptions) withCredential(withCharter bool) (options clusterOptions, remove func(), err error) {
+	signer, err := openAuthority(o.ca, o.Cluster)
+	if err != nil {
+		return options, nil, err
+	}
+	dir, err := os.MkdirTemp("", authority.CredentialPrefix)
+	if err != nil { // as in a container with a read-only root file system
+		dir, err = os.MkdirTemp(o.ca, authority.CredentialPrefix)
+	}
+	if err != nil {
+		return options, nil, usage("cannot create a temporary identity: %v; set TMPDIR to a writable directory", err)
+	}
+	remove = func() { _ = os.RemoveAll(dir) }
+	if err := o.writeCredential(signer, dir, withCharter); err != nil {
+		remove()
+		return options, nil, usage("the CA in %s cannot issue a temporary identity: %v; use --agent, --context or --identity instead", o.ca, err)
+	}
+	options = o.clusterOptions
+	options.Identity = dir
+	return options, remove, nil
+}
+
+func (o *officeOptions) writeCredential(signer *identity.Authority, dir string, withCharter bool) error {
+	files := []string{identity.FileAuthority, identity.FileGossipKeys}
+	if withCharter {
+		files = append(files, charter.FileSigned)
+	}
+	for _, name := range files {
+		content, err := boundedfile.ReadRegular(filepath.Join(o.ca, name), charter.MaxBundle)
+		switch path := filepath.Join(dir, name); {
+		case errors.Is(err, fs.ErrNotExist) && name == identity.FileGossipKeys:
+			err = writeKey(path) // the node fetches the cluster's key, but needs one to start
+		case err == nil:
+			err = os.WriteFile(path, content, 0o600)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	name := authority.CredentialPrefix + strings.ToLower(rand.Text()[:12])
+	_, err := signer.Issue(dir, name, identity.Leaf{Lifetime: credentialLifetime + o.timeout})
+	return err
+}
+
+// rejectsCA reports whether a failed join shows that the CA is the wrong one. Its change must then not be kept for later.
+func (o *officeOptions) rejectsCA(err error) bool {
+	return o.authenticatesAsCA() && faultOf(err).Code == api.CodeRefused
+}

@@ -1,0 +1,57 @@
+package cli
+
+import (
+	"context"
+
+	"github.com/parley-mesh/parley/cmd/internal/authority"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+)
+
+func caSyncCommand() *command.Command {
+	return &command.Command{
+		Name: "sync", Summary: "publish pending changes, and update the CA from the cluster",
+		Description: `The CA directory and every node hold a copy of the charter. This command merges the copies
+and sends the result to all live members. Run it after a "ca" command that reached no node,
+or after restoring the CA or a server from a backup.
+
+It is safe to repeat. It revokes nothing new, and discards an unpublished invitation whose
+name already belongs to a node.`,
+		Examples: `
+$ parley ca sync`,
+		Options: command.New[caSyncOptions],
+	}
+}
+
+type caSyncOptions struct{ officeOptions }
+
+func (o *caSyncOptions) Run(ctx context.Context, c *command.Invocation) error {
+	return o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
+		outcome, err := office.Sync(ctx)
+		if err != nil {
+			return err
+		}
+		return o.confirm(c, outcome, "the charter is in force", "")
+	})
+}
+
+// syncCommand returns "parley ca sync" with the flags by which this command has selected the CA and the cluster.
+func (o *officeOptions) syncCommand(c *command.Invocation) string {
+	line := "parley ca sync"
+	for _, flag := range []string{"ca", "context", "agent", "socket", "join", "identity"} {
+		setting := c.Settings()[flag]
+		if setting.From != command.FromFlag {
+			continue
+		}
+		for _, value := range setting.Values {
+			line += " --" + flag + " " + display.Word(value)
+		}
+	}
+	return line
+}
+
+// printedPolicy is the JSON output of "ca policy".
+type printedPolicy struct {
+	Policy  string `json:"policy"`
+	Pending bool   `json:"pending,omitempty"` // the cluster does not have it yet
+}

@@ -1,0 +1,176 @@
+package charter
+
+import (
+	"cmp"
+	"crypto/x509"
+	"slices"
+)
+
+// ChangeKind classifies a decision of the CA.
+type ChangeKind string
+
+// The kinds of a Change. Each reads as a phrase, followed by the name if the change has one.
+const (
+	ChangeInvitation  ChangeKind = "the invitation for"
+	ChangeAdmission   ChangeKind = "the admission of"
+	ChangeWithdrawal  ChangeKind = "the withdrawal of the invitation for"
+	ChangeRevocation  ChangeKind = "the revocation of"
+	ChangeAppointment ChangeKind = "the appointment of the issuer"
+	ChangeDismissal   ChangeKind = "the dismissal of the issuer"
+	ChangePolicy      ChangeKind = "the policy"
+	ChangeTrust       ChangeKind = "the trust in another CA"
+	ChangeAuthority   ChangeKind = "the replacement of the CA"
+	ChangeGossipKey   ChangeKind = "a new gossip key"
+)
+
+// Change is a decision that one replica of the charter has and another lacks.
+type Change struct {
+	Kind  ChangeKind
+	Name  string // a node, a pattern or serial:SERIAL; empty if the change concerns the whole cluster
+	Grant ID     // zero unless the change concerns one grant
+}
+
+func (c Change) String() string {
+	if c.Name == "" {
+		return string(c.Kind)
+	}
+	return string(c.Kind) + " " + c.Name
+}
+
+// Replica returns the state of a node that has only the encoded Bundle, for comparison with the desk's. It ignores
+// the parts that neither this CA nor a predecessor has signed.
+func (d *Desk) Replica(encoded []byte) *State {
+	anchors := []*x509.Certificate{d.authority.Certificate}
+	for _, h := range d.line {
+		predecessor, err := x509.ParseCertificate(h.Authority)
+		if err == nil {
+			anchors = append(anchors, predecessor)
+		}
+	}
+	b, _ := ParseBundle(encoded) // Learn reports a damaged bundle
+	replica, _, _ := NewState(d.authority.Cluster, anchors).Merge(b)
+	return replica
+}
+
+// Pending returns the signed decisions that the cluster's replica lacks, sorted.
+func (d *Desk) Pending(cluster *State) []Change { return d.changesBeyond(d.state.charter, cluster) }
+
+func (d *Desk) changesBeyond(own *Charter, cluster *State) (changes []Change) {
+	theirs := cluster.charter
+	for id, g := range own.Grants {
+		if g.Stamp <= own.Revoked[g.Name] {
+			continue
+		}
+		other, known := theirs.Grants[id]
+		for _, kind := range g.changesBeyond(other, known) {
+			changes = append(changes, Change{kind, g.Name, id})
+		}
+	}
+	for name, stamp := range own.Revoked {
+		if stamp > theirs.Revoked[name] {
+			changes = append(changes, Change{Kind: ChangeRevocation, Name: name})
+		}
+	}
+	for _, serial := range own.Serials {
+		if !cluster.revokesSerial(serial) {
+			changes = append(changes, Change{Kind: ChangeRevocation, Name: "serial:" + serial})
+		}
+	}
+	both := unite(own, theirs)
+	if both.Policy.Stamp != theirs.Policy.Stamp {
+		changes = append(changes, Change{Kind: ChangePolicy})
+	}
+	if len(both.Trusted) > len(theirs.Trusted) {
+		changes = append(changes, Change{Kind: ChangeTrust})
+	}
+	hasHandover := func(e *edition) bool { return len(e.Line) >= len(d.line) }
+	if len(d.line) > 1 && !slices.ContainsFunc(cluster.editions, hasHandover) {
+		changes = append(changes, Change{Kind: ChangeAuthority})
+	}
+	if len(changes) == 0 && both.GossipKey != theirs.GossipKey { // otherwise the key is a side effect
+		changes = append(changes, Change{Kind: ChangeGossipKey})
+	}
+	slices.SortFunc(changes, func(a, b Change) int {
+		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Kind, b.Kind), a.Grant.compare(b.Grant))
+	})
+	return changes
+}
+
+// changesBeyond compares a grant with its copy in another replica. known is false if that has no copy.
+func (g Grant) changesBeyond(other Grant, known bool) (kinds []ChangeKind) {
+	switch {
+	case !known && len(g.Invitation) > 0:
+		return []ChangeKind{ChangeInvitation}
+	case !known:
+		return []ChangeKind{ChangeAdmission}
+	}
+	if g.Closed && !other.Closed {
+		kinds = append(kinds, ChangeWithdrawal)
+	}
+	switch {
+	case g.Appointed > g.Dismissed && other.Appointed <= other.Dismissed:
+		kinds = append(kinds, ChangeAppointment)
+	case g.Appointed <= g.Dismissed && other.Appointed > other.Dismissed:
+		kinds = append(kinds, ChangeDismissal)
+	}
+	return kinds
+}
+
+// DropConflicts discards each unpublished, unused invitation whose name already belongs to a node, and returns the
+// names. Nodes of release 0.4 would evict that node. The desk must have learnt the cluster's replica, and must have
+// no unsigned decisions.
+//
+// members are the names of the nodes that have a valid certificate, since the charter does not list those of a pattern.
+// The editions that the cluster lacks are discarded too, and their other decisions are signed again.
+func (d *Desk) DropConflicts(cluster *State, members []string) (names []string, err error) {
+	draft := unite(d.draft)
+	for _, c := range d.Pending(cluster) {
+		isUnused := c.Kind == ChangeInvitation && !IsPattern(c.Name) && len(d.state.keysOf(c.Grant)) == 0
+		if isUnused && (slices.Contains(members, c.Name) || d.hasHolder(cluster, c.Name)) {
+			draft.dropInvitation(c.Grant, cluster)
+			names = append(names, c.Name)
+		}
+	}
+	if len(names) == 0 {
+		return nil, nil
+	}
+	return slices.Compact(names), d.restartFrom(cluster, draft)
+}
+
+// hasHolder reports whether the cluster has admitted a node by that name, and no replica has revoked it.
+func (d *Desk) hasHolder(cluster *State, name string) bool {
+	id, named := cluster.named[name]
+	claims := max(len(cluster.keysOf(id)), len(d.state.keysOf(id)))
+	return named && claims == 1 && cluster.charter.Grants[id].Stamp > d.state.charter.Revoked[name]
+}
+
+// dropInvitation also undoes the dismissal that an invitation implies for the earlier grants of its name.
+func (c *Charter) dropInvitation(grant ID, cluster *State) {
+	dropped := c.Grants[grant]
+	delete(c.Grants, grant)
+	id, named := cluster.named[dropped.Name]
+	holder, known := c.Grants[id]
+	if named && known && holder.Stamp > c.Revoked[holder.Name] && holder.Dismissed < dropped.Stamp {
+		holder.Dismissed = cluster.charter.Grants[id].Dismissed
+		c.Grants[id] = holder
+	}
+}
+
+// restartFrom replaces the desk's editions with the cluster's, and signs the draft if it has further decisions.
+func (d *Desk) restartFrom(cluster *State, draft *Charter) error {
+	own := d.state.Beyond(nil)
+	own.Editions = nil
+	d.state, d.draft = NewState(d.state.cluster, d.state.anchors), unite()
+	// What these calls reject depends on the discarded editions, or was reported when the desk first learnt it.
+	_ = d.Learn(cluster.Beyond(nil).Encode())
+	_ = d.Learn(own.Encode())
+	if len(d.changesBeyond(draft, cluster)) == 0 {
+		return nil
+	}
+	d.draft, d.newKey = draft, true
+	_, err := d.Sign()
+	if err == nil {
+		_ = d.Learn(own.Encode()) // the register's entries for the unpublished grants
+	}
+	return err
+}
