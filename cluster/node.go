@@ -181,8 +181,11 @@ func (n *Node) listen(bind, advertise netip.AddrPort) (err error) {
 		Advertise: advertise,
 		Network:   s.network,
 		Observer:  s.Observer,
-		Security:  mlnet.Security{Identity: s.identity, Keys: s.keys.all, OnAccept: n.verifier.noteProven, OnDistrust: n.verifier.noteDistrust},
 		Log:       n.log,
+		Security: mlnet.Security{
+			Identity: s.identity, Keys: s.keys.all,
+			OnAccept: n.verifier.noteProven, OnDistrust: n.verifier.noteDistrust, AdmitGreeting: n.admitGreeting,
+		},
 
 		StreamTimeout: config.TCPTimeout,
 		ProbeTimeout:  n.timing.probeInterval() - config.ProbeTimeout,
@@ -262,6 +265,11 @@ func (n *Node) startTrust() {
 		n.trust.Doubt()
 	}
 	n.trust.Start()
+}
+
+// admitGreeting runs within the limits of a handshake, which ends with ctx.
+func (n *Node) admitGreeting(ctx context.Context, conn *tls.Conn) error {
+	return n.trust.Admit(conn, func(size int) bool { return n.transport.StrangerMemory.Acquire(ctx, conn.RemoteAddr(), size) })
 }
 
 func (n *Node) serveGreeting(ctx context.Context, conn *tls.Conn, reserve func(int) bool) error {

@@ -126,7 +126,7 @@ func reasonOf(err error) error {
 	switch err {
 	case charter.ErrRevoked:
 		return ErrRevoked
-	case charter.ErrSpent, charter.ErrContested, charter.ErrSuperseded, charter.ErrEnded:
+	case charter.ErrSpent, charter.ErrContested, charter.ErrSuperseded, charter.ErrEnded, charter.ErrWithdrawn, charter.ErrAdmitted:
 		return fmt.Errorf("%w: %w", ErrRevoked, err)
 	}
 	return unadmittedError{err}
@@ -161,6 +161,12 @@ func (id *Identity) charterWarnings() (warnings []Warning) {
 		warnings = append(warnings, Warning{
 			"a file with the charter cannot be used",
 			fmt.Sprintf("%v; delete it, and the node fetches the charter that the cluster has", err),
+		})
+	}
+	if charter.IsPass(id.Certificate()) && !id.holder.State().Exists() {
+		warnings = append(warnings, Warning{
+			"this node has lost its charter, so it accepts no invited node",
+			`it takes the charter from the first node that it reaches, or that reaches it; if there is none, run "parley ca sync"`,
 		})
 	}
 	if unstored != nil {

@@ -22,6 +22,7 @@ var (
 	ErrContested     = errors.New("its invitation has been used twice, which shuts out both machines")
 	ErrSuperseded    = errors.New("another invitation has taken its name")
 	ErrEnded         = errors.New("its invitation has expired")
+	ErrWithdrawn     = errors.New("its invitation has been withdrawn")
 	ErrNoIssuer      = errors.New("it is no issuer")
 )
 
@@ -69,6 +70,8 @@ func (s *State) admits(p *Pass, from provenance) error {
 		return ErrForged
 	case len(g.Keys) > 0:
 		return ErrSpent
+	case g.Closed && g.isWithdrawn():
+		return ErrWithdrawn
 	case g.Closed:
 		return ErrEnded
 	}
@@ -99,19 +102,6 @@ func (s *State) keysOf(grant ID) []Key {
 	return s.register.keys(grant)
 }
 
-// supersededAt returns the stamp of the grant that has the name, if that is another one. A pattern never gets a name
-// that has a grant of its own, unless that is revoked.
-func (s *State) supersededAt(name string, grant ID) Stamp {
-	owner, owned := s.named[name]
-	if !owned || owner == grant {
-		return 0
-	}
-	if stamp := s.charter.Grants[owner].Stamp; stamp > s.charter.Revoked[name] {
-		return stamp
-	}
-	return 0
-}
-
 // GrantOf returns the grant of the pass with that serial.
 func (s *State) GrantOf(serial string) (g Grant, isPass bool) {
 	g, isPass = s.charter.Grants[grantOfSerial(serial)]
@@ -131,6 +121,12 @@ func (s *State) Revokes(name, serial string) bool {
 	return g.Stamp <= max(s.charter.Revoked[name], s.charter.Revoked[g.Name]) || s.revokesSerial(g.Serial)
 }
 
+// RevokesOnlyName reports whether the name of a pass is revoked while its pattern still admits other names.
+func (s *State) RevokesOnlyName(p *Pass) bool {
+	g := s.charter.Grants[p.Grant]
+	return IsPattern(g.Name) && !s.charter.isRevoked(p.Grant) && !g.isWithdrawn() && g.Stamp <= s.charter.Revoked[p.Name]
+}
+
 func (s *State) revokesSerial(serial string) bool {
 	_, found := slices.BinarySearch(s.charter.Serials, serial)
 	return found
@@ -138,7 +134,7 @@ func (s *State) revokesSerial(serial string) bool {
 
 // Adopted returns what a node applies with whose certificate the charter has adopted, or nil.
 func (s *State) Adopted(name string, cert *x509.Certificate) *Pass {
-	grant, named := s.named[name]
+	grant, named := s.ownerOf(name)
 	if !named || s.charter.Grants[grant].Certificate != sha256.Sum256(cert.Raw) {
 		return nil
 	}
@@ -169,6 +165,9 @@ func (s *State) Recognize(p *Pass) (Role, error) {
 	if _, err := s.attest(p, fromAnybody); err == nil {
 		return Member, nil
 	}
+	if err := s.checkNameIsFree(p.Name, p.Grant); err != nil {
+		return Stranger, err
+	}
 	return Applicant, nil
 }
 
@@ -184,6 +183,9 @@ func (s *State) Issue(shown *Pass, issuer crypto.Signer, now time.Time) (*Pass, 
 		return nil, err
 	}
 	g := s.charter.Grants[shown.Grant]
+	if role == Applicant && g.isWithdrawn() {
+		return nil, ErrWithdrawn
+	}
 	if role == Applicant && now.Unix() > g.Until {
 		return nil, fmt.Errorf("%w, at %s", ErrEnded, time.Unix(g.Until, 0).UTC().Format(time.RFC3339))
 	}

@@ -26,8 +26,8 @@ func TestStolenIssuerAdmitsNobody(t *testing.T) {
 			func(p *Pass) { p.Tags = nil },
 			func(p *Pass) { p.admission = nil },
 			func(p *Pass) { p.Name, p.Grant = "bob", unused.Grant() },
-			func(p *Pass) { p.Name, p.Grant, p.Tags = "host", s.named["host"], nil },
-			func(p *Pass) { p.Key, p.Grant, p.Tags = KeyOf(w.host.Public()), s.named["host"], nil },
+			func(p *Pass) { p.Name, p.Grant, p.Tags = "host", s.named["host"][0], nil },
+			func(p *Pass) { p.Key, p.Grant, p.Tags = KeyOf(w.host.Public()), s.named["host"][0], nil },
 		} {
 			forged := forge(*p, w.host, change)
 			w.expect(s, forged, ErrForged)
@@ -70,7 +70,7 @@ func TestFormerIssuer(t *testing.T) {
 		time.Sleep(2 * closeAfter)
 		check(w.desk.Learn(entry(alice).Encode()))
 		check(w.desk.Revoke("host"))
-		w.desk.CloseUnused()
+		w.desk.CloseUnused(time.Time{})
 		later := w.invite("carol", false)
 		s := w.desk.State()
 

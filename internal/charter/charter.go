@@ -86,7 +86,7 @@ type Grant struct {
 	// Keys has the node's key, once the authority knows it. With more than one, the name is contested.
 	Keys []Key `json:"keys,omitempty"`
 
-	// The node is an issuer if it was appointed after its last dismissal.
+	// The node is an issuer if it was appointed after its last dismissal. Dismissed also records a withdrawal.
 	Appointed Stamp `json:"appointed,omitempty"`
 	Dismissed Stamp `json:"dismissed,omitempty"`
 }
@@ -95,6 +95,12 @@ type Grant struct {
 func (g Grant) isOpenTo(key Key) bool {
 	return slices.ContainsFunc(g.Keys, key.Equal) || len(g.Keys) == 0 && !g.Closed
 }
+
+// isWithdrawn reports whether [Desk.Withdraw] has ended the invitation.
+//
+// A withdrawal has no field of its own, because release 0.4 would drop an unknown field when it signs. That release
+// keeps Dismissed, and ignores it for a pattern. It would reject all nodes of a pattern that is Closed.
+func (g Grant) isWithdrawn() bool { return g.Dismissed != 0 && (g.Closed || IsPattern(g.Name)) }
 
 // IsPattern reports whether a name stands for many.
 func IsPattern(name string) bool { return strings.Contains(name, "*") }

@@ -2,7 +2,6 @@ package charter
 
 import (
 	"bytes"
-	"cmp"
 	"crypto/ed25519"
 	"crypto/sha256"
 	"crypto/x509"
@@ -93,10 +92,10 @@ func (d *Desk) add(id ID, g Grant) error {
 		return err
 	}
 	if owner, found := d.grantOf(g.Name); found {
-		if cmp.Or(len(d.draft.Grants[owner].Keys), len(d.state.keysOf(owner))) == 1 {
+		if len(d.keysOf(owner)) == 1 {
 			return ErrAdmitted
 		}
-		d.newKey = true // a machine may have used the earlier invitation, and is now shut out
+		d.newKey = true // a machine may have used the earlier invitation, and is about to lose its name
 	}
 	d.dismiss(g.Name)
 	g.Stamp = d.nextStamp()
@@ -104,15 +103,46 @@ func (d *Desk) add(id ID, g Grant) error {
 	return nil
 }
 
-// grantOf returns the latest grant of a single name, unless it is revoked.
+// grantOf returns the grant that represents a single name, unless it is revoked.
 func (d *Desk) grantOf(name string) (grant ID, found bool) {
-	latest := d.draft.Revoked[name]
+	var grants []ID
 	for id, g := range d.draft.Grants {
-		if g.Name == name && g.Stamp > latest && !IsPattern(name) {
-			grant, found, latest = id, true, g.Stamp
+		if g.Name == name && !IsPattern(name) && !d.draft.isRevoked(id) {
+			grants = append(grants, id)
 		}
 	}
-	return grant, found
+	slices.SortFunc(grants, d.draft.latestFirst)
+	return d.draft.ownerAmong(grants, d.keysOf)
+}
+
+// keysOf is State.keysOf with the decisions that are not signed yet.
+func (d *Desk) keysOf(grant ID) []Key {
+	if keys := d.draft.Grants[grant].Keys; len(keys) > 0 {
+		return keys
+	}
+	return d.state.keysOf(grant)
+}
+
+// Withdraw ends an invitation, and keeps the nodes that it has admitted.
+//
+// Issuers enforce the withdrawal of a pattern. That of a single name is enforced by all nodes, which also reject a
+// node whose use of the invitation the desk does not know about. So the desk must have the register of all issuers.
+//
+// Errors: ErrUnknownName, or ErrAdmitted if the invitation is for a single name and has been used.
+func (d *Desk) Withdraw(grant ID) error {
+	g, known := d.draft.Grants[grant]
+	switch {
+	case !known:
+		return ErrUnknownName
+	case len(d.keysOf(grant)) > 0:
+		return ErrAdmitted
+	case g.isWithdrawn():
+		return nil
+	}
+	g.Closed = !IsPattern(g.Name)
+	g.Dismissed = d.nextStamp()
+	d.draft.Grants[grant] = g
+	return nil
 }
 
 // dismiss ends the offices of a name. The stamp then stays, however often the name is revoked later.
@@ -216,11 +246,15 @@ func (d *Desk) SetLifetime(lifetime time.Duration) { d.draft.Lifetime = lifetime
 const closeAfter = 24 * time.Hour
 
 // CloseUnused closes the invitations that have expired unused, so that not even a stolen issuer can honour them.
-// It is only for a desk that has just learnt the register of all issuers.
-func (d *Desk) CloseUnused() {
+//
+// The desk must just have learnt the register of all issuers, and all of them must have been running since the given
+// time. Earlier invitations stay as they are: an issuer that has restarted may have been restored from a backup, and
+// closing an invitation whose use it has forgotten would evict a node.
+func (d *Desk) CloseUnused(issuersRunningSince time.Time) {
 	for id, g := range d.draft.Grants {
-		unused := !IsPattern(g.Name) && len(g.Keys)+len(d.state.keysOf(id)) == 0
-		if unused && time.Since(time.Unix(g.Until, 0)) > closeAfter {
+		unused := !IsPattern(g.Name) && len(d.keysOf(id)) == 0
+		witnessed := !g.Stamp.Time().Before(issuersRunningSince)
+		if unused && witnessed && time.Since(time.Unix(g.Until, 0)) > closeAfter {
 			g.Closed = true
 			d.draft.Grants[id] = g
 		}

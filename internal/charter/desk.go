@@ -100,7 +100,8 @@ func (d *Desk) Sign() ([]byte, error) {
 		if len(g.Keys) == 0 {
 			g.Keys = d.state.keysOf(id)
 			d.draft.Grants[id] = g
-			d.newKey = d.newKey || len(g.Keys) > 1 // both machines are shut out
+			// A machine that has lost its name, to a second user or to another grant, must lose the gossip key too.
+			d.newKey = d.newKey || len(g.Keys) > 1 || len(g.Keys) == 1 && d.state.sharesName(id)
 		}
 	}
 	d.draft.Lifetime = cmp.Or(d.draft.Lifetime, Lifetime)
@@ -111,13 +112,8 @@ func (d *Desk) Sign() ([]byte, error) {
 		d.draft.GossipKey = GossipKey{stamp, digestOfSecret(secret)}
 		b.Secrets = [][]byte{secret}
 	}
-	text, err := json.Marshal(d.draft)
+	e, err := d.signCharter(d.draft)
 	if err != nil {
-		return nil, err
-	}
-	e := Edition{Line: d.line, Charter: text}
-	digest := e.digest(d.authority.Cluster)
-	if e.Signature, err = sign(d.authority.Key, digest[:]); err != nil {
 		return nil, err
 	}
 	b.Editions = []Edition{e}
@@ -126,4 +122,15 @@ func (d *Desk) Sign() ([]byte, error) {
 	}
 	d.newKey = false
 	return d.state.Beyond(nil).Encode(), nil
+}
+
+func (d *Desk) signCharter(c *Charter) (Edition, error) {
+	text, err := json.Marshal(c)
+	if err != nil {
+		return Edition{}, err
+	}
+	e := Edition{Line: d.line, Charter: text}
+	digest := e.digest(d.authority.Cluster)
+	e.Signature, err = sign(d.authority.Key, digest[:])
+	return e, err
 }

@@ -22,10 +22,11 @@ type Holder struct {
 	own     atomic.Pointer[Pass]
 	changed await.Notifier
 
-	mu    sync.Mutex // of those who change anything. Owner is not called under it
-	self  Self
-	seeds []string
-	store store
+	mu           sync.Mutex // of those who change anything. Owner is not called under it
+	self         Self
+	seeds        []string
+	introduction *Edition
+	store        store
 }
 
 // Self is what an identity's directory says.
@@ -51,6 +52,14 @@ func (h *Holder) State() *State { return h.state.Load() }
 // Pass returns the identity's latest pass, or nil.
 func (h *Holder) Pass() *Pass { return h.own.Load() }
 
+// passBytes returns the short form of Pass, or nil.
+func (h *Holder) passBytes() []byte {
+	if own := h.Pass(); own != nil {
+		return own.Bytes()
+	}
+	return nil
+}
+
 // Changed returns a channel that is closed at the next change of the state or the pass.
 func (h *Holder) Changed() <-chan struct{} { return h.changed.Next() }
 
@@ -59,6 +68,16 @@ func (h *Holder) Seeds() []string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return slices.Clone(h.seeds)
+}
+
+// Introduction returns what the identity may show to a stranger. Only a rebuilt node has one; see [Desk.Introduce].
+func (h *Holder) Introduction() (b Bundle) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.introduction != nil {
+		b.Editions = []Edition{*h.introduction}
+	}
+	return b
 }
 
 // change runs f under the lock, and then has the owner follow. It does so also if f finds no news: the caller that has
@@ -140,7 +159,7 @@ func (h *Holder) Export() []byte {
 	if !h.State().Exists() {
 		return nil
 	}
-	return EncodeFile(h.State().Beyond(nil).Public(), h.Pass(), nil)
+	return Stored{Bundle: h.State().Beyond(nil).Public(), Pass: h.passBytes()}.Encode()
 }
 
 // Import takes the result of Export. From then on the holder leaves the storing to the exporter.

@@ -12,6 +12,7 @@ type Condition string
 const (
 	Invited   Condition = "invited"   // the invitation is open
 	Ended     Condition = "ended"     // it has expired: unused, or for further nodes of its pattern
+	Withdrawn Condition = "withdrawn" // it admits no new node; the nodes that a pattern has admitted stay
 	Admitted  Condition = "admitted"  // a node has the name
 	Contested Condition = "contested" // two machines have used the invitation, and both are shut out
 	Revoked   Condition = "revoked"
@@ -20,6 +21,7 @@ const (
 // Entry describes a name, or one invitation for a pattern.
 type Entry struct {
 	Name      string
+	Grant     ID // zero for a revocation
 	Tags      []string
 	Condition Condition
 	Issuer    bool
@@ -31,7 +33,8 @@ type Entry struct {
 func (s *State) List(now time.Time) (entries []Entry) {
 	live := make(map[string]bool)
 	for id, g := range s.charter.Grants {
-		if g.Stamp > s.charter.Revoked[g.Name] && (IsPattern(g.Name) || s.named[g.Name] == id) {
+		owner, _ := s.ownerOf(g.Name)
+		if !s.charter.isRevoked(id) && (IsPattern(g.Name) || owner == id) {
 			live[g.Name] = true
 			entries = append(entries, s.entryOf(id, now))
 		}
@@ -50,13 +53,17 @@ func (s *State) List(now time.Time) (entries []Entry) {
 
 func (s *State) entryOf(id ID, now time.Time) Entry {
 	g := s.charter.Grants[id]
-	e := Entry{Name: g.Name, Tags: g.Tags, Since: g.Stamp.Time(), Issuer: g.Appointed > g.Dismissed}
+	e := Entry{Name: g.Name, Grant: id, Tags: g.Tags, Since: g.Stamp.Time(), Issuer: g.Appointed > g.Dismissed}
 	switch len(s.keysOf(id)) {
 	case 0:
 		e.Until = time.Unix(g.Until, 0)
-		e.Condition = Invited
-		if g.Closed || now.After(e.Until) {
+		switch {
+		case g.isWithdrawn():
+			e.Condition = Withdrawn
+		case g.Closed, now.After(e.Until):
 			e.Condition = Ended
+		default:
+			e.Condition = Invited
 		}
 	case 1:
 		e.Condition = Admitted
@@ -74,8 +81,9 @@ func (s *State) entryOf(id ID, now time.Time) Entry {
 
 // Contested returns the names whose invitation was used twice, sorted.
 func (s *State) Contested() (names []string) {
-	for name, id := range s.named {
-		if len(s.keysOf(id)) > 1 && s.charter.Grants[id].Stamp > s.charter.Revoked[name] {
+	for name := range s.named {
+		id, _ := s.ownerOf(name)
+		if len(s.keysOf(id)) > 1 && !s.charter.isRevoked(id) {
 			names = append(names, name)
 		}
 	}

@@ -16,7 +16,8 @@ type State struct {
 
 	editions editions
 	charter  *Charter          // the editions, united
-	named    map[string]ID     // the latest grant of each single name
+	named    map[string][]ID   // the grants of each single name, the latest first
+	patterns []string          // those that are not revoked
 	offices  []ID              // the grants of present and former issuers, sorted
 	secrets  map[Digest][]byte // those that the editions name
 
@@ -58,6 +59,18 @@ func (s *State) Summary() (summary Summary) {
 	return summary
 }
 
+// SummaryForStranger returns a summary that lists only those editions that the other summary lists too. It tells a
+// caller that is not authenticated which of its editions are missing here, and nothing else.
+func (s *State) SummaryForStranger(other Summary) Summary {
+	summary := make(Summary, sumsSize)
+	for _, e := range s.editions {
+		if other.hasEdition(e.id) {
+			summary = append(summary, e.id[:]...)
+		}
+	}
+	return summary
+}
+
 // Beyond returns what a state with that summary may lack, and the secrets. With nil it returns everything.
 func (s *State) Beyond(other Summary) Bundle {
 	return s.beyond(other, func(ID) bool { return true })
@@ -67,7 +80,7 @@ func (s *State) Beyond(other Summary) Bundle {
 func (s *State) Essentials(other Summary) Bundle {
 	return s.beyond(other, func(grant ID) bool {
 		g := s.charter.Grants[grant]
-		return len(g.Keys) == 0 && (g.Appointed != 0 || len(s.keysOf(grant)) > 1)
+		return len(g.Keys) == 0 && (g.Appointed != 0 || len(s.keysOf(grant)) > 1 || s.hasRival(grant))
 	})
 }
 
@@ -149,17 +162,14 @@ func (s *State) addEditions(offered []Edition) (news []Edition, failure error) {
 func (s *State) setCharter(c *Charter) {
 	s.charter = c
 	s.rulings++
-	s.named = make(map[string]ID)
+	s.named, s.patterns = grantsByName(c)
 	s.offices = nil
-	for _, id := range slices.SortedFunc(maps.Keys(c.Grants), ID.compare) {
-		g := c.Grants[id]
-		if !IsPattern(g.Name) && g.Stamp > c.Grants[s.named[g.Name]].Stamp {
-			s.named[g.Name] = id
-		}
+	for id, g := range c.Grants {
 		if g.Appointed != 0 {
 			s.offices = append(s.offices, id)
 		}
 	}
+	slices.SortFunc(s.offices, ID.compare)
 }
 
 const gossipKeySize = 32
@@ -251,10 +261,22 @@ func (s *State) addPasses(candidates []candidate) (news [][]byte, forged error) 
 }
 
 func (s *State) enter(p *Pass) {
-	if keys := s.keysOf(p.Grant); len(keys) == 1 && !keys[0].Equal(p.Key) {
+	switch keys := s.keysOf(p.Grant); {
+	case len(keys) == 1 && !keys[0].Equal(p.Key):
 		s.rulings++ // the name is contested from now on
+	case len(keys) == 0 && s.hasRival(p.Grant):
+		s.rulings++ // the node may have taken the name from another
 	}
 	s.register.put(p)
+}
+
+// IsUnregistered reports whether a pass claims a use of a single invitation that the state does not know about.
+func (s *State) IsUnregistered(p *Pass) bool {
+	g, known := s.charter.Grants[p.Grant]
+	if !known || IsPattern(g.Name) || len(g.Keys) > 0 || len(p.signature) == 0 {
+		return false
+	}
+	return !slices.ContainsFunc(s.register.keys(p.Grant), p.Key.Equal)
 }
 
 // Anchors returns the authorities of NewState.

@@ -23,21 +23,31 @@ const (
 	FileTrust = "trust"
 )
 
-// file is the contents of FileTrust. It can also be read as a Bundle.
-type file struct {
+// Stored is the contents of FileTrust.
+type Stored struct {
 	Bundle
-	Pass  []byte   `json:"pass,omitempty"`
-	Seeds []string `json:"seeds,omitempty"`
+	Pass         []byte   `json:"pass,omitempty"`         // the identity's own
+	Seeds        []string `json:"seeds,omitempty"`        // of its invitation
+	Introduction *Edition `json:"introduction,omitempty"` // see Desk.Introduce
 }
 
-// EncodeFile returns the contents of FileTrust. own may be nil.
-func EncodeFile(b Bundle, own *Pass, seeds []string) []byte {
-	f := file{Bundle: b, Seeds: seeds}
-	if own != nil {
-		f.Pass = own.Bytes()
-	}
+// Encode returns the text of the file, which can also be read as a Bundle.
+func (f Stored) Encode() []byte {
 	text, _ := json.Marshal(f) // it has only bytes and strings
 	return append(text, '\n')
+}
+
+// ReadStored returns the contents of FileTrust in dir. A missing or damaged file counts as empty.
+func ReadStored(dir string) (Stored, error) {
+	text, err := boundedfile.ReadRegular(filepath.Join(dir, FileTrust), MaxBundle)
+	if errors.Is(err, fs.ErrNotExist) {
+		return Stored{}, nil
+	}
+	var f Stored
+	if err != nil || Decode(text, &f) != nil {
+		return Stored{}, err
+	}
+	return f, nil
 }
 
 // store is the files of a Holder, whose lock guards it. Several processes may share them: each merges what it finds.
@@ -143,7 +153,7 @@ func (h *Holder) readLocked(path string, from provenance) (complete bool) {
 }
 
 func (h *Holder) takeLocked(text []byte, from provenance) (complete bool, err error) {
-	var f file
+	var f Stored
 	if err := Decode(text, &f); err != nil {
 		return false, err
 	}
@@ -154,6 +164,9 @@ func (h *Holder) takeLocked(text []byte, from provenance) (complete bool, err er
 	}
 	if len(f.Seeds) > 0 && validSeeds(f.Seeds) == nil {
 		h.seeds = f.Seeds
+	}
+	if f.Introduction != nil {
+		h.introduction = f.Introduction
 	}
 	s, own := h.State(), h.Pass()
 	p, _ := ParsePass(h.self.Cluster, f.Pass) // nil if there is none
@@ -171,7 +184,7 @@ func (h *Holder) writeIfDueLocked() {
 		return
 	}
 	h.readFilesLocked() // another process may know more
-	text := EncodeFile(h.State().Beyond(nil), h.Pass(), h.seeds)
+	text := Stored{Bundle: h.State().Beyond(nil), Pass: h.passBytes(), Seeds: h.seeds, Introduction: h.introduction}.Encode()
 	for _, path := range h.store.paths {
 		h.store.unstored = durable.WriteFileForOwner(path, 0o600, text)
 		if h.store.unstored == nil {

@@ -59,7 +59,8 @@ func (h *Holder) Latest(cert *x509.Certificate) *x509.Certificate {
 
 // laterRegistered is for a process that sees no records of members.
 func (s *State) laterRegistered(name string, cert *x509.Certificate) *x509.Certificate {
-	for _, p := range s.register.passes[s.named[name]] {
+	owner, _ := s.ownerOf(name)
+	for _, p := range s.register.passes[owner] {
 		issuer, _ := s.issuerOf(p)
 		if !p.Until().After(cert.NotAfter) || !p.Key.Equal(KeyOf(cert.PublicKey)) || s.endOf(p, issuer).Before(p.Until()) {
 			continue

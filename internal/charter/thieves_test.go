@@ -67,7 +67,7 @@ func TestHiddenUseOfAnInvitationShutsOutItsNode(t *testing.T) {
 		hidden, _ := w.admit(w.invite("hidden", false), "hidden")
 		s := w.node(signed(w.desk), entry(hidden))
 		time.Sleep(2 * closeAfter)
-		w.desk.CloseUnused()
+		w.desk.CloseUnused(time.Time{})
 		s = merged(s, signed(w.desk))
 		w.expect(s, listed, nil)
 		w.expect(s, hidden, ErrEnded)

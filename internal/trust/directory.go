@@ -12,7 +12,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"time"
 
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/boundedfile"
@@ -27,6 +26,8 @@ type newIdentity struct {
 	known     *charter.State
 	pass      *charter.Pass
 	seeds     []string
+
+	introduction *charter.Edition // of a rebuilt node
 }
 
 // write ends with node.crt. After a crash before that, the admission is repeated with the pending key.
@@ -35,13 +36,14 @@ func (n newIdentity) write(dir string) error {
 	if err != nil {
 		return err
 	}
+	stored := charter.Stored{Bundle: known.Beyond(nil), Pass: n.pass.Bytes(), Seeds: n.seeds, Introduction: n.introduction}
 	for _, f := range []struct {
 		name string
 		mode fs.FileMode
 		text []byte
 	}{
-		{charter.FileTrust, 0o600, charter.EncodeFile(known.Beyond(nil), n.pass, n.seeds)},
-		{identity.FileAuthority, 0o644, encodeCertificate(n.authority.Raw)},
+		{charter.FileTrust, 0o600, stored.Encode()},
+		{identity.FileAuthority, 0o644, authoritiesWith(dir, n.authority)},
 		{identity.FileKey, 0o600, encodeKey(n.key)},
 		{identity.FileCertificate, 0o644, encodeCertificate(n.pass.DER())},
 	} {
@@ -51,6 +53,26 @@ func (n newIdentity) write(dir string) error {
 	}
 	_ = os.Remove(pendingPath(dir, n.pass.Grant)) // it is a copy of node.key
 	return nil
+}
+
+// authoritiesWith returns the text of ca.crt. If dir has a file with that authority, its further authorities are kept.
+func authoritiesWith(dir string, authority *x509.Certificate) []byte {
+	text, _ := boundedfile.ReadRegular(filepath.Join(dir, identity.FileAuthority), boundedfile.MiB) // a new identity has none
+	for block, rest := pem.Decode(bytes.TrimPrefix(text, []byte("\ufeff"))); block != nil; block, rest = pem.Decode(rest) {
+		if bytes.Equal(block.Bytes, authority.Raw) {
+			return text
+		}
+	}
+	return encodeCertificate(authority.Raw)
+}
+
+// readStored returns what a former identity in dir has known.
+func readStored(dir string) (charter.Stored, error) {
+	stored, err := charter.ReadStored(dir)
+	if errors.Is(err, fs.ErrPermission) {
+		return stored, fmt.Errorf("the charter in %s cannot be read, and a new identity would erase it: %w; repeat the command as the owner of that directory", dir, err)
+	}
+	return stored, nil // what is no readable file has no charter
 }
 
 func unwritable(dir string, err error) error {
@@ -108,28 +130,4 @@ func newKey(dir string) (crypto.Signer, error) {
 	}
 	_, key, err := ed25519.GenerateKey(rand.Reader)
 	return key, err
-}
-
-// Found makes the identity of a cluster's first node in dir. That node is an issuer, and signs its own first pass.
-// Found signs the desk's decisions too, and returns the result of charter.Desk.Sign.
-func Found(desk *charter.Desk, dir, name string, tags map[string]string) (signed []byte, err error) {
-	made := newIdentity{authority: desk.Authority()}
-	if made.key, err = newKey(dir); err != nil {
-		return nil, err
-	}
-	request, err := desk.Admit(name, charter.KeyOf(made.key.Public()), tags)
-	if err != nil {
-		return nil, err
-	}
-	if err := desk.SetIssuer(name, true); err != nil {
-		return nil, err
-	}
-	if signed, err = desk.Sign(); err != nil {
-		return nil, err
-	}
-	made.known = desk.State()
-	if made.pass, err = made.known.Issue(request, made.key, time.Now()); err != nil {
-		return nil, err
-	}
-	return signed, made.write(dir)
 }

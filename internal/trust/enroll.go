@@ -25,30 +25,20 @@ type Network interface {
 	Dial(context.Context, Contact) (net.Conn, error)
 }
 
-// RejectedError means that an invitation will never work.
-type RejectedError struct {
-	Name    string // or the pattern
-	Seed    string
-	Refusal *Refusal
-}
-
-func (e *RejectedError) Error() string {
-	next := fmt.Sprintf(`"parley ca invite '%s'" makes a new one`, e.Name)
-	if e.Refusal.Reason == charter.ErrSpent.Error() {
-		next = fmt.Sprintf(`if this machine is to have the name, run "parley ca revoke %s", then "parley ca invite %[1]s"`, e.Name)
-	}
-	return fmt.Sprintf("the invitation for %s is rejected: seed %s %v; %s", e.Name, e.Seed, e.Refusal, next)
-}
-
 // ErrNoSeed means that no seed has given a certificate, for reasons that may pass.
 var ErrNoSeed = errors.New("no seed has admitted this node")
 
 // Enroll makes one attempt to turn an invitation into an identity directory. The private key is made there, and stays
-// there between attempts, so that a lost answer does not spend the invitation.
+// there between attempts, so that a lost answer does not spend the invitation. The new identity keeps the charter of a
+// former one in dir, which may be newer than the seed's.
 //
 // Errors: *RejectedError, ErrNoSeed, or that the directory cannot be written.
 func Enroll(ctx context.Context, network Network, dir, name string, i charter.Invitation, moreSeeds []string) error {
 	key, err := pendingKey(dir, i.Grant())
+	if err != nil {
+		return err
+	}
+	former, err := readStored(dir)
 	if err != nil {
 		return err
 	}
@@ -61,12 +51,13 @@ func Enroll(ctx context.Context, network Network, dir, name string, i charter.In
 			return errors.New("it belongs to a cluster with another authority")
 		}
 		// The check of the pass fails if something that it needs was rejected.
-		made.known, _, _ = charter.NewState(i.Cluster, []*x509.Certificate{made.authority}).Merge(a.Update.Bundle)
+		made.known, _, _ = charter.NewState(i.Cluster, []*x509.Certificate{made.authority}).Merge(former.Bundle)
+		made.known, _, _ = made.known.Merge(a.Update.Bundle)
 		made.pass, err = checkIssued(made.known, request, a.Pass, clock)
 		return err
 	})
 	if rejected, ok := err.(*RejectedError); ok {
-		rejected.Name = i.Name
+		rejected.Invitation, rejected.Node = i.Name, name
 	}
 	if err != nil {
 		return err

@@ -87,6 +87,8 @@ type outcome struct {
 	answer
 	peer *x509.Certificate // nil unless the node has answered, if only as an earlier release
 	name string            // of peer, if that is a member
+
+	updated bool // the peer has taken an update
 }
 
 // progress is how far a greeting has come. It tells a far node from a silent one.
@@ -105,7 +107,16 @@ func (p progress) handshakeTime(patience time.Duration) time.Duration {
 }
 
 // greet swaps what this node and another lack.
-func (k *Keeper) greet(ctx context.Context, to Contact, h hello, note func(progress)) (o outcome, err error) {
+func (k *Keeper) greet(ctx context.Context, to Contact, h hello, note func(progress)) (outcome, error) {
+	o, err := k.greetOnce(ctx, to, h, note)
+	if o.updated && o.Refusal != nil {
+		// The other node may have refused only because it lacked the update.
+		return k.greetOnce(ctx, to, h, note)
+	}
+	return o, err
+}
+
+func (k *Keeper) greetOnce(ctx context.Context, to Contact, h hello, note func(progress)) (o outcome, err error) {
 	dial := func(ctx context.Context, to Contact) (net.Conn, error) {
 		begun := time.Now()
 		conn, err := k.node.Dial(ctx, to)
@@ -138,7 +149,11 @@ func (k *Keeper) greet(ctx context.Context, to Contact, h hello, note func(progr
 	}
 
 	known := k.holder.State() // the secrets come from the state that has checked the peer
-	if o.name, err = k.member(known, c.peer); err != nil {
+	o.name, err = k.member(known, c.peer)
+	switch {
+	case err != nil && o.Refusal != nil:
+		return o, o.Refusal // neither knows the other, and this node's charter is not for strangers
+	case err != nil:
 		return o, err
 	}
 	if rejected == nil {
@@ -153,14 +168,20 @@ func (k *Keeper) greet(ctx context.Context, to Contact, h hello, note func(progr
 	return o, nil
 }
 
-// bringUpToDate sends a member what it lacks, apart from entries of the register, which can wait.
+// bringUpToDate sends a member what it lacks. Entries of the register can wait, unless the member has refused this
+// node: it may not know the issuer of this node's certificate.
 func (k *Keeper) bringUpToDate(c *greetingClient, known *charter.State, o *outcome) error {
 	u := k.updateFor(known, *o.Knows, false)
-	if len(u.Editions)+len(u.Secrets)+len(u.Lists) == 0 {
+	isUrgent := len(u.Editions)+len(u.Secrets)+len(u.Lists) > 0 || o.Refusal != nil && len(u.Passes) > 0
+	if !isUrgent {
 		return nil
 	}
 	receipt, err := c.ask(u)
+	o.updated = err == nil && receipt.Refusal == nil
 	o.Knows = cmp.Or(receipt.Knows, o.Knows)
+	if o.Refusal != nil && receipt.Refusal != nil && receipt.Refusal.Final {
+		o.Refusal = receipt.Refusal // the update has given it a better reason
+	}
 	o.Refusal = cmp.Or(o.Refusal, receipt.Refusal)
 	return err
 }

@@ -108,6 +108,8 @@ type Keeper struct {
 	id     *identity.Identity
 	holder *charter.Holder
 
+	started time.Time
+
 	inquiries inquiries
 	renewals  renewals
 	ring      ring
@@ -119,7 +121,7 @@ type Keeper struct {
 
 // New returns a keeper that works until ctx ends.
 func New(ctx context.Context, cfg Config) *Keeper {
-	k := &Keeper{cfg: cfg, ctx: ctx, node: cfg.Node, id: cfg.Identity, holder: charter.Of(cfg.Identity)}
+	k := &Keeper{cfg: cfg, ctx: ctx, node: cfg.Node, id: cfg.Identity, holder: charter.Of(cfg.Identity), started: time.Now()}
 	k.inquiries.keeper = k
 	k.renewals.turn = make(chan struct{}, 1)
 	k.ring.keeper = k

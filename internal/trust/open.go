@@ -133,11 +133,15 @@ func (s Source) replace(ctx context.Context, i charter.Invitation, present *x509
 	}
 	s.Name = self.Name
 	id, expired, err := loadUnchecked(s.Dir)
-	if err != nil || expired != nil {
+	if err != nil || expired != nil && !renewsItself(id) {
 		return s.enroll(ctx, i)
 	}
 	known := charter.Of(id).State()
-	if !slices.ContainsFunc(slices.Concat(known.Authorities(known.Anchors())), i.Pins) {
+	isOfThisAuthority := slices.ContainsFunc(slices.Concat(known.Authorities(known.Anchors())), i.Pins)
+	switch {
+	case !isOfThisAuthority && expired != nil:
+		return s.enroll(ctx, i)
+	case !isOfThisAuthority:
 		return conflict("from another authority")
 	}
 	own, _ := known.GrantOf(self.Serial)

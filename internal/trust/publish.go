@@ -28,6 +28,10 @@ type Report struct {
 	Confirmed   bool   `json:"confirmed,omitempty"`   // it was asked, and has the charter and its gossip key
 	Earlier     bool   `json:"earlier,omitempty"`     // it is of a release without charters
 	Error       string `json:"error,omitempty"`       // why it was asked and has not confirmed
+
+	// Started is when the node's process started. It is zero if the node has not answered, or is of release 0.4 or
+	// earlier, which does not enforce the withdrawal of a pattern.
+	Started time.Time `json:"started,omitzero"`
 }
 
 // witnesses is how many members Read asks beside the issuers.
@@ -92,7 +96,10 @@ func (k *Keeper) survey(ctx context.Context, chosen func(Member) bool, patiences
 		if !m.Alive || !chosen(m) {
 			return
 		}
-		err := k.confirm(ctx, m.Contact, time.Duration(patiences)*k.cfg.Patience)
+		uptime, err := k.confirm(ctx, m.Contact, time.Duration(patiences)*k.cfg.Patience)
+		if uptime > 0 {
+			r.Started = time.Now().Add(-uptime)
+		}
 		r.Confirmed, r.Earlier = err == nil, err == ErrEarlierRelease
 		if err != nil {
 			r.Error = err.Error()
@@ -101,14 +108,15 @@ func (k *Keeper) survey(ctx context.Context, chosen func(Member) bool, patiences
 	known := k.holder.State()
 	s.Bundle = known.Beyond(nil).Public().Encode()
 	s.Self = Report{Name: k.id.Name(), Certificate: k.id.Certificate().Raw, Confirmed: !known.LacksGossipKey()}
+	s.Self.Started = time.Now().Add(-time.Since(k.started)) // the wall clock may have been set since
 	if !k.cfg.Observer {
 		s.Self.Status = "alive"
 	}
 	return s
 }
 
-// confirm greets a member, and again after a failure that may pass.
-func (k *Keeper) confirm(ctx context.Context, m Contact, patience time.Duration) (err error) {
+// confirm greets a member, and again after a failure that may pass. It returns the member's uptime, if it has told that.
+func (k *Keeper) confirm(ctx context.Context, m Contact, patience time.Duration) (uptime time.Duration, err error) {
 	const attempts = 3
 	pauses := await.Backoff{Min: k.cfg.Grace / 4, Max: k.cfg.Grace}
 	for range attempts {
@@ -116,20 +124,20 @@ func (k *Keeper) confirm(ctx context.Context, m Contact, patience time.Duration)
 		o, err = k.greetBriefly(ctx, m, hello{Register: true}, patience)
 		switch {
 		case err == ErrEarlierRelease, err == ErrNoAnswer:
-			return err
+			return 0, err
 		case err != nil:
 		case o.name != m.Name:
-			return fmt.Errorf("%s has answered at its address", o.name)
+			return 0, fmt.Errorf("%s has answered at its address", o.name)
 		case !o.Knows.Charter.SameCharter(k.holder.State().Summary()):
 			err = errors.New("it has another charter")
 		case o.Knows.LacksKey:
 			err = errors.New("it lacks the charter's gossip key")
 		default:
-			return nil
+			return o.Uptime, nil
 		}
 		if !pauses.Sleep(ctx) {
 			break
 		}
 	}
-	return err
+	return 0, err
 }

@@ -1,24 +1,21 @@
 package trust
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
-	"io"
+	"time"
 
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/charter"
 )
 
-// Admit rejects a stranger's greeting, and tells it why. It belongs to the handshake, and to the limits of that.
-func Admit(id *identity.Identity, conn *tls.Conn) error {
-	holder := charter.Of(id)
-	_, _, err := holder.Recognize(holder.State(), conn.ConnectionState().PeerCertificates[0])
-	if err != nil && (channel{conn: conn}).send(answer{Refusal: refusalOf(err)}) == nil {
-		_, _ = io.CopyN(io.Discard, conn, smallMessage) // closing with unread bytes would lose the reason
-	}
-	return err
+// finalReasons are those that a retry with the same invitation does not change.
+var finalReasons = []error{
+	charter.ErrSpent, charter.ErrContested, charter.ErrSuperseded, charter.ErrAdmitted,
+	charter.ErrWithdrawn, charter.ErrForged, charter.ErrRevoked,
 }
 
 // refusalOf returns nil for nil.
@@ -29,7 +26,7 @@ func refusalOf(err error) *Refusal {
 	if p, ok := err.(*identity.PeerError); ok {
 		err = p.Err
 	}
-	for _, final := range []error{charter.ErrSpent, charter.ErrContested, charter.ErrSuperseded, charter.ErrForged, charter.ErrRevoked} {
+	for _, final := range finalReasons {
 		if errors.Is(err, final) {
 			return &Refusal{Reason: final.Error(), Final: true}
 		}
@@ -46,7 +43,7 @@ func (k *Keeper) Serve(ctx context.Context, conn *tls.Conn, reserve func(size in
 	}
 	caller := conn.ConnectionState().PeerCertificates[0]
 	a := k.answer(ctx, caller, h)
-	if a.Knows != nil && a.Knows.agrees(h.Knows) {
+	if a.Refusal == nil && a.Knows != nil && a.Knows.agrees(h.Knows) {
 		_, peer, _ := identity.PeerOf(caller) // it was recognized
 		k.inquiries.noteVisit(peer.Name)
 	}
@@ -82,12 +79,12 @@ func (k *Keeper) answer(ctx context.Context, caller *x509.Certificate, h hello) 
 		return answer{Refusal: refusalOf(err)}
 	}
 	if role == charter.Applicant && a.Pass == nil {
-		if a.Refusal == nil {
-			a.Refusal = refusalOf(charter.ErrUnknownIssuer)
-		}
-		return a
+		refusal := k.refuse(caller, h, charter.ErrUnknownIssuer)
+		refusal.Refusal = cmp.Or(a.Refusal, refusal.Refusal)
+		return refusal
 	}
 	a.Knows = new(k.knowledge())
+	a.Uptime = max(time.Since(k.started), 1)
 	a.Update = k.updateFor(known, h.Knows, h.Register)
 	if !mayBeBehind {
 		a.Gossip = gossip

@@ -23,6 +23,8 @@ import (
 //	other:  answer
 //	caller: update, if the other lacks something
 //	other:  answer, with only what it knows now
+//
+// A caller that is refused may send the update too (stranger.go), and then greets again.
 const Protocol = "parley/greeting"
 
 // earlierProtocol is the one that releases without greetings choose.
@@ -66,17 +68,23 @@ type update struct {
 
 type answer struct {
 	Refusal *Refusal         `json:"refusal,omitempty"` // of the caller, of its renewal, or of its update
-	Knows   *knowledge       `json:"knows,omitempty"`   // nil if the caller is no member
+	Knows   *knowledge       `json:"knows,omitempty"`   // nil if no update is wanted
 	Update  update           `json:"update"`
 	Pass    []byte           `json:"pass,omitempty"`
 	Members []netip.AddrPort `json:"members,omitempty"`
 	Gossip  GossipKey        `json:"gossip,omitzero"` // which the node sends with
+
+	// Uptime is told to members. It is zero from release 0.4, which does not enforce the withdrawal of a pattern.
+	Uptime time.Duration `json:"uptime,omitempty"`
 }
 
 // Refusal is another node's reason.
 type Refusal struct {
 	Reason string `json:"reason"`
 	Final  bool   `json:"final,omitempty"` // no node that knows as much would say otherwise, now or later
+
+	// OnlyName means that the caller's name is revoked, and that its invitation works for other names.
+	OnlyName bool `json:"only_name,omitempty"`
 }
 
 func (r *Refusal) Error() string { return fmt.Sprintf("says %.400q", r.Reason) }

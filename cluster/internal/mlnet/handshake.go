@@ -26,6 +26,9 @@ type Security struct {
 
 	OnAccept   func(peer net.Addr, cert *x509.Certificate)  // a peer has proved a valid certificate; may be nil
 	OnDistrust func(peer net.Addr, err *identity.PeerError) // Client has rejected one; may be nil
+
+	// AdmitGreeting decides on the caller of a greeting, within the handshake. If it is nil, a valid certificate is needed.
+	AdmitGreeting func(ctx context.Context, conn *tls.Conn) error
 }
 
 // handshakeBytes limits what a peer may send before it is authenticated; a chain of certificates fits.
@@ -207,8 +210,8 @@ func (s Security) Server(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	if isCover(c) {
 		return c, nil
 	}
-	if trust.IsGreeting(c) { // it is open to expired certificates, and to the holders of invitations
-		return c, trust.Admit(s.Identity, c)
+	if trust.IsGreeting(c) && s.AdmitGreeting != nil { // it is open to expired certificates, and to the holders of invitations
+		return c, s.AdmitGreeting(ctx, c)
 	}
 	if s.Identity != nil {
 		cs := c.ConnectionState()

@@ -143,8 +143,8 @@ func (o *Office) begin() error {
 
 // sign returns the next edition, which is neither stored nor published.
 func (o *Office) sign() ([]byte, error) {
-	if issuers := o.desk.State().Issuers(); len(issuers) > 0 && o.confirmedIssuers() == len(issuers) {
-		o.desk.CloseUnused()
+	if since, known := o.issuersRunningSince(); known {
+		o.desk.CloseUnused(since)
 	}
 	signed, err := o.desk.Sign()
 	if err != nil {

@@ -131,7 +131,7 @@ func TestDirectoryGetsTheCharterFromItsAgent(t *testing.T) {
 		if _, err := desk.Sign(); err != nil {
 			t.Fatal(err)
 		}
-		return api.IdentityFeed{Charter: charter.EncodeFile(desk.State().Beyond(nil).Public(), nil, nil)}
+		return api.IdentityFeed{Charter: desk.State().Beyond(nil).Public().Encode()}
 	}
 
 	first := revoking("a")

@@ -1,0 +1,23 @@
+package authority
+
+import (
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/trust"
+)
+
+// issuersRunningSince returns when the last of the issuers started, if all of them have reported that.
+func (o *Office) issuersRunningSince() (since time.Time, known bool) {
+	members, issuers := o.members(), o.desk.State().Issuers()
+	for _, name := range issuers {
+		i := slices.IndexFunc(members, func(r trust.Report) bool { return r.Name == name })
+		if i < 0 || !members[i].Confirmed || members[i].Started.IsZero() {
+			return time.Time{}, false
+		}
+		if members[i].Started.After(since) {
+			since = members[i].Started
+		}
+	}
+	return since, len(issuers) > 0
+}

@@ -1,0 +1,103 @@
+package charter
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+)
+
+// A name can have several grants: an invitation was repeated, or copies of the CA have invited it independently.
+// This file decides between them. An invitation alone never takes a name from an admitted node, because the copy of
+// the CA that made it may not have known about that node. Only a later grant that has been used does.
+
+// grantsByName returns the grants of each single name, the latest first, and the patterns that are not revoked.
+func grantsByName(c *Charter) (named map[string][]ID, patterns []string) {
+	named = make(map[string][]ID)
+	for _, id := range slices.SortedFunc(maps.Keys(c.Grants), c.latestFirst) {
+		g := c.Grants[id]
+		if !IsPattern(g.Name) {
+			named[g.Name] = append(named[g.Name], id)
+		} else if !c.isRevoked(id) {
+			patterns = append(patterns, g.Name)
+		}
+	}
+	slices.Sort(patterns)
+	return named, slices.Compact(patterns)
+}
+
+func (c *Charter) latestFirst(a, b ID) int {
+	return cmp.Or(cmp.Compare(c.Grants[b].Stamp, c.Grants[a].Stamp), a.compare(b))
+}
+
+// isRevoked reports whether the name or pattern of a grant was revoked after the grant was made.
+func (c *Charter) isRevoked(grant ID) bool {
+	g := c.Grants[grant]
+	return g.Stamp <= c.Revoked[g.Name]
+}
+
+// latestUsed returns the first of the grants that has been used and is not revoked.
+func (c *Charter) latestUsed(grants []ID, keysOf func(ID) []Key) (grant ID, found bool) {
+	for _, id := range grants {
+		if !c.isRevoked(id) && len(keysOf(id)) > 0 {
+			return id, true
+		}
+	}
+	return grant, false
+}
+
+// ownerAmong returns the grant of the node that holds a name or, if there is none, the latest grant.
+// The grants are those of one name, the latest first.
+func (c *Charter) ownerAmong(grants []ID, keysOf func(ID) []Key) (grant ID, found bool) {
+	if len(grants) == 0 {
+		return grant, false
+	}
+	if id, used := c.latestUsed(grants, keysOf); used && len(keysOf(id)) == 1 {
+		return id, true
+	}
+	return grants[0], true
+}
+
+// ownerOf returns the grant that represents a single name. It may be revoked.
+func (s *State) ownerOf(name string) (grant ID, found bool) {
+	return s.charter.ownerAmong(s.named[name], s.keysOf)
+}
+
+// supersededAt returns the stamp of the grant that has taken a name from a node that was admitted, or 0.
+// A grant for the name itself takes precedence over any pattern.
+func (s *State) supersededAt(name string, grant ID) Stamp {
+	rival, used := s.charter.latestUsed(s.named[name], s.keysOf)
+	if !used || rival == grant {
+		return 0
+	}
+	if !IsPattern(s.charter.Grants[grant].Name) && s.charter.latestFirst(grant, rival) < 0 {
+		return 0 // the register has yet to learn that the later grant was used
+	}
+	return s.charter.Grants[rival].Stamp
+}
+
+// checkNameIsFree returns an error if a new node may not take a name by that grant.
+func (s *State) checkNameIsFree(name string, grant ID) error {
+	owner, found := s.ownerOf(name)
+	switch {
+	case !found, owner == grant, s.charter.isRevoked(owner):
+		return nil
+	case !IsPattern(s.charter.Grants[grant].Name) && len(s.keysOf(owner)) == 1:
+		return ErrAdmitted
+	}
+	return ErrSuperseded
+}
+
+// hasRival reports whether another grant covers the name of a grant, whose use may therefore supersede a node.
+func (s *State) hasRival(grant ID) bool {
+	name := s.charter.Grants[grant].Name
+	isOther := func(id ID) bool { return id != grant && !s.charter.isRevoked(id) }
+	covers := func(pattern string) bool { return Matches(pattern, name) }
+	return slices.ContainsFunc(s.named[name], isOther) || slices.ContainsFunc(s.patterns, covers)
+}
+
+// sharesName reports whether another grant for the same single name has been used, and is not revoked.
+func (s *State) sharesName(grant ID) bool {
+	return slices.ContainsFunc(s.named[s.charter.Grants[grant].Name], func(id ID) bool {
+		return id != grant && !s.charter.isRevoked(id) && len(s.keysOf(id)) > 0
+	})
+}

@@ -1,0 +1,190 @@
+package charter
+
+import (
+	"bytes"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func inviteAt(d *Desk, name string) (Invitation, Bundle) {
+	i := must(d.Invite(Terms{Name: name, Until: time.Now().Add(time.Hour)}))
+	return i, signed(d)
+}
+
+func apply(i Invitation, name string) *Pass { return i.Apply(name, KeyOf(newKey().Public())) }
+
+func conditionOf(s *State, name string) Condition {
+	for _, e := range s.List(time.Now()) {
+		if e.Name == name {
+			return e.Condition
+		}
+	}
+	return ""
+}
+
+func TestUnusedInvitationEvictsNobody(t *testing.T) {
+	for _, first := range []string{"db1", "db*"} {
+		t.Run(first, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newTown(t)
+				outdated := w.copy()
+				holder, _ := w.admit(w.invite(first, false), "db1")
+				time.Sleep(time.Minute)
+				_, later := inviteAt(outdated, "db1")
+
+				// The register may or may not have heard of the holder.
+				s := w.node(w.desk.State().Beyond(nil), later)
+				for _, s := range []*State{s, merged(s, entry(holder))} {
+					w.expect(s, holder, nil)
+					if _, err := s.Issue(holder, w.host, time.Now()); err != nil {
+						t.Errorf("the holder cannot renew: %v", err)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestIssuerRefusesANameThatIsHeld(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newTown(t)
+		outdated := w.copy()
+		holder, _ := w.admit(w.invite("db1", false), "db1")
+		time.Sleep(time.Minute)
+		second, later := inviteAt(outdated, "db1")
+		s := w.node(w.desk.State().Beyond(nil), later, entry(holder))
+		if _, err := s.Issue(apply(second, "db1"), w.host, time.Now()); err != ErrAdmitted {
+			t.Errorf("the second invitation: %v", err)
+		}
+		if got := conditionOf(s, "db1"); got != Admitted {
+			t.Errorf("db1 is listed as %s", got)
+		}
+		check(outdated.Learn(s.Beyond(nil).Encode()))
+		if _, err := outdated.Invite(Terms{Name: "db1"}); err != ErrAdmitted {
+			t.Errorf("a third invitation: %v", err)
+		}
+	})
+}
+
+func TestReplacedInvitationAdmitsNobody(t *testing.T) {
+	w := newTown(t)
+	first, pattern := w.invite("db1", false), w.invite("db*", false)
+	w.invite("db1", false)
+	for _, i := range []Invitation{first, pattern} {
+		if _, err := w.desk.State().Issue(apply(i, "db1"), w.host, time.Now()); err != ErrSuperseded {
+			t.Errorf("%v: %v", i, err)
+		}
+	}
+}
+
+func TestLaterInvitationWinsOnceItIsUsed(t *testing.T) {
+	for _, first := range []string{"db1", "db*"} {
+		t.Run(first, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newTown(t)
+				outdated := w.copy()
+				earlier, _ := w.admit(w.invite(first, false), "db1")
+				time.Sleep(time.Minute)
+				second, fork := inviteAt(outdated, "db1")
+				later := must(outdated.State().Issue(apply(second, "db1"), w.host, time.Now()))
+
+				before := w.node(w.desk.State().Beyond(nil), fork, entry(earlier))
+				w.expect(before, later, nil)
+				after := merged(before, entry(later))
+				if after.Rulings() == before.Rulings() {
+					t.Error("the connections of the earlier node are not checked again")
+				}
+				// A command fetches only the essentials.
+				for _, s := range []*State{after, w.node(after.Essentials(nil))} {
+					w.expect(s, earlier, ErrSuperseded)
+					w.expect(s, later, nil)
+				}
+			})
+		})
+	}
+}
+
+func TestSupersededNodeLosesTheGossipKey(t *testing.T) {
+	w := newTown(t)
+	earlier, _ := w.admit(w.invite("db1", false), "db1") // the CA does not hear of that in time
+	later, _ := w.admit(w.invite("db1", false), "db1")
+	before := w.desk.State().GossipKey()
+	check(w.desk.Learn(Bundle{Passes: [][]byte{earlier.Bytes(), later.Bytes()}}.Encode()))
+	signed(w.desk)
+	if bytes.Equal(before, w.desk.State().GossipKey()) {
+		t.Error("the key stays")
+	}
+}
+
+func TestWithdrawal(t *testing.T) {
+	w := newTown(t)
+	pattern, other, single, used := w.invite("w-*", false), w.invite("w-*", false), w.invite("bob", false), w.invite("alice", false)
+	worker, _ := w.admit(pattern, "w-1")
+	alice, _ := w.admit(used, "alice")
+	check(w.desk.Learn(entry(alice).Encode()))
+	before := signed(w.desk)
+	check(errors.Join(w.desk.Withdraw(pattern.Grant()), w.desk.Withdraw(single.Grant())))
+	if err := w.desk.Withdraw(used.Grant()); err != ErrAdmitted {
+		t.Errorf("withdrawing a used invitation: %v", err)
+	}
+
+	s := w.node(signed(w.desk), before)
+	if s.Forked() || conditionOf(s, "bob") != Withdrawn {
+		t.Errorf("forked: %v; %+v", s.Forked(), s.List(time.Now()))
+	}
+	for shown, want := range map[*Pass]error{worker: nil, apply(other, "w-2"): nil, apply(pattern, "w-2"): ErrWithdrawn, apply(single, "bob"): ErrWithdrawn} {
+		if _, err := s.Issue(shown, w.host, time.Now()); err != want {
+			t.Errorf("%s: got %v, want %v", shown.Name, err, want)
+		}
+	}
+	if g := s.Charter().Grants[pattern.Grant()]; g.Closed {
+		t.Error("the pattern is closed, so nodes of release 0.4 reject its nodes")
+	}
+}
+
+// SECURITY.md states this limit.
+func TestStolenIssuerHonoursAWithdrawnPatternUntilItIsRevoked(t *testing.T) {
+	w := newTown(t)
+	pattern, single := w.invite("w-*", false), w.invite("bob", false)
+	check(errors.Join(w.desk.Withdraw(pattern.Grant()), w.desk.Withdraw(single.Grant())))
+	s := w.node(signed(w.desk))
+	withTags := func(p *Pass) { p.Tags = []string{"role=guest"} }
+	worker := forge(*apply(pattern, "w-1"), w.host, withTags)
+	w.expect(s, worker, nil)
+	w.expect(s, forge(*apply(single, "bob"), w.host, withTags), ErrWithdrawn)
+	check(w.desk.Revoke("w-*"))
+	w.expect(merged(s, signed(w.desk)), worker, ErrRevoked)
+}
+
+func TestInvitationOlderThanTheIssuersIsNotClosed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newTown(t)
+		forgotten, _ := w.admit(w.invite("laptop", false), "laptop")
+		time.Sleep(2 * closeAfter)
+		w.desk.CloseUnused(time.Now()) // the issuer has just been restored
+		w.expect(w.node(signed(w.desk)), forgotten, nil)
+	})
+}
+
+func TestIntroductionHasOnlyOneGrant(t *testing.T) {
+	w := newTown(t)
+	w.invite("private", false)
+	key := newKey()
+	request := must(w.desk.Admit("rebuilt", KeyOf(key.Public()), nil))
+	check(w.desk.SetIssuer("rebuilt", true))
+	whole := signed(w.desk)
+	introduction := Bundle{Editions: []Edition{must(w.desk.Introduce(request.Grant))}}
+
+	s := w.node(introduction)
+	w.expect(s, must(w.desk.State().Issue(request, key, time.Now())), nil)
+	if entries := s.List(time.Now()); len(entries) != 1 {
+		t.Errorf("a stranger learns %+v", entries)
+	}
+	for _, s := range []*State{w.node(introduction, whole), w.node(whole, introduction)} {
+		if s.Forked() || s.LacksGossipKey() {
+			t.Error("the charter does not replace the introduction")
+		}
+	}
+}
