@@ -217,6 +217,22 @@ func (d *dialer) addCounts(s *Stats) {
 	s.StreamsRefused += c.StreamsRefused.Load()
 }
 
+// MayOffer implements underlay.Paths.
+func (d *dialer) MayOffer(node, name string) bool {
+	n := d.node
+	if n.identity == nil {
+		return true
+	}
+	n.mu.RLock()
+	r := n.findLocked(node)
+	n.mu.RUnlock()
+	if r == nil {
+		return false
+	}
+	peer, err := n.identity.Sealer(r.Seal)
+	return err == nil && n.identity.MayOffer(peer, name)
+}
+
 // AddHearing implements underlay.Paths.
 func (d *dialer) AddHearing(heard underlay.Hearing) (remove func()) {
 	d.hearings.Store(&heard, nil)

@@ -171,9 +171,9 @@ func (p *policy) isOpen() bool {
 	return len(p.rules) == 0 && len(p.offers)+len(p.groups)+len(p.homes) > 0
 }
 
-// MayOffer reports whether p may offer name in package sp. Any node may, unless the policy has
-// offer rules for that name; then only the nodes they match. This keeps a compromised node from
-// attracting the requests of others.
+// MayOffer reports whether p may offer name as an SP service, a listener or a port. Any node may, unless
+// the policy has offer rules for that name; then only the nodes they match. This keeps a compromised node
+// from attracting the requests of others.
 func (id *Identity) MayOffer(p *Peer, name string) bool {
 	return id.allPolicies(func(policy *policy) bool { return policy.mayOffer(p, name) })
 }

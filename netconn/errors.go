@@ -128,6 +128,19 @@ func refusal(request codec.DialRequest, answer codec.DialAnswer) error {
 	return fmt.Errorf("it does not understand the request: %s", answer.Text)
 }
 
+// reservedError is the error for a node that the offer rules do not accept for a listener. It matches ErrForbidden.
+type reservedError struct{ *exposed.ReservedError }
+
+func reserved(node, listener string) error {
+	return reservedError{&exposed.ReservedError{Node: node, Listener: listener}}
+}
+
+func (e reservedError) Error() string {
+	return fmt.Sprintf("%v (a line such as %q would allow it)", e.ReservedError, e.Rule())
+}
+
+func (e reservedError) Unwrap() []error { return []error{e.ReservedError, ErrForbidden} }
+
 // lost returns the error of a connection that has ended for reason.
 func lost(reason error) error { return fmt.Errorf("%w: %w", ErrLost, reason) }
 

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/race"
 )
@@ -44,11 +45,25 @@ func (n *Network) dialGroup(ctx context.Context, r route, listener string) (*Con
 
 // candidates returns the live members that the policy accepts, at random, and those that were passed over last.
 func (n *Network) candidates(ctx context.Context, group, listener string) ([]string, error) {
-	members, err := await.Fetched(ctx, n.node, group, func() ([]string, error) { return n.node.GroupMembers(group) })
+	members, err := await.Fetched(ctx, n.node, group, func() ([]string, error) { return n.providers(group, listener) })
 	if len(members) == 0 {
 		return nil, err
 	}
 	rand.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
 	preferred, avoided := n.peers.splitAvoided(members, listener)
 	return append(preferred, avoided...), nil
+}
+
+// providers is GroupMembers without the nodes that the offer rules do not accept for listener.
+func (n *Network) providers(group, listener string) ([]string, error) {
+	members, err := n.node.GroupMembers(group)
+	if len(members) == 0 {
+		return nil, err
+	}
+	first := members[0]
+	members = slices.DeleteFunc(members, func(member string) bool { return !n.paths.MayOffer(member, listener) })
+	if len(members) == 0 && err == nil {
+		err = &cluster.LookupError{Node: group, Err: fmt.Errorf("%w: %w", cluster.ErrEmptyGroup, reserved(first, listener))}
+	}
+	return members, err
 }

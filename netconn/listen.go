@@ -15,6 +15,15 @@ import (
 func (n *Network) Listen(name string) (net.Listener, error) { return n.listen(name, byNetwork) }
 
 func (n *Network) listen(name string, answerer answerer) (net.Listener, error) {
+	l, err := n.addListener(name, answerer)
+	if err != nil {
+		return nil, err
+	}
+	n.warnIfReserved(name)
+	return l, nil
+}
+
+func (n *Network) addListener(name string, answerer answerer) (*listener, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	err := codec.ValidListener(name)

@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/exposed"
 )
 
 // TLS shows a certificate only once, and a connection must not outlive the trust in it. So shortly before a peer's
@@ -68,8 +69,31 @@ func (c *Conn) checkPolicy() error {
 		return fmt.Errorf("%w: %s may not dial %s", ErrForbidden, peer.Name, c.remote.Listener)
 	case c.dialed && c.group != "" && !n.identity.MayEnter(peer, c.group):
 		return fmt.Errorf("%w: %s may not enter %s", ErrForbidden, peer.Name, c.group)
+	case c.needsOfferRule() && !n.identity.MayOffer(peer, c.remote.Listener):
+		return reserved(peer.Name, c.remote.Listener)
 	}
 	return nil
+}
+
+// needsOfferRule reports whether the offer rules apply to the peer of c. A dial that only fetches a renewed
+// certificate has no listener, and a node may always dial itself by name.
+func (c *Conn) needsOfferRule() bool {
+	dialsItself := c.group == "" && c.remote.Node == c.network.node.Name()
+	return c.dialed && c.remote.Listener != "" && !dialsItself
+}
+
+// warnIfReserved tells the owner of a new listener that nodes with the same policy will not connect to it.
+func (n *Network) warnIfReserved(listener string) {
+	if n.identity == nil {
+		return
+	}
+	_, self, err := identity.PeerOf(n.identity.Certificate())
+	if err != nil || n.identity.MayOffer(self, listener) {
+		return
+	}
+	missing := exposed.ReservedError{Node: self.Name, Listener: listener}
+	n.log.Warn("the policy reserves this name for other nodes, so nodes with the same policy will not connect to it",
+		"listener", listener, "missing_rule", missing.Rule())
 }
 
 // trust is the part of watch that follows certificates and the policy.

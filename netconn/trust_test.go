@@ -2,12 +2,17 @@ package netconn_test
 
 import (
 	"io"
+	"log/slog"
 	"net"
+	"net/http"
+	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/testwait"
 	"github.com/parley-mesh/parley/netconn"
@@ -140,4 +145,94 @@ func TestRenewalDoesNotProveAnotherHolderOfTheOldKey(t *testing.T) {
 		time.Sleep(time.Minute)
 		pass(t, near, far)
 	})
+}
+
+func TestOfferRulesSayWhoMayAnswer(t *testing.T) {
+	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
+		a := c.Start(ca.issue("a", identity.Leaf{}))
+		db := c.Start(ca.issue("db", identity.Leaf{Tags: map[string]string{"role": "db"}}))
+		laptop := c.Start(ca.issue("laptop", identity.Leaf{}))
+		for _, member := range []*parley.Node{a, db, laptop} {
+			serveEcho(t, member, "echo")
+			must(t, member.Enter("api"))
+		}
+		serveEcho(t, laptop, "ssh")
+		must(t, laptop.Enter("laptops"))
+		c.Converge()
+		byName, byGroup, allowed := dial(t, a, "laptop", "echo"), dial(t, a, "@laptops", "echo"), dial(t, a, "db", "echo")
+		uncovered := dial(t, a, "laptop", "ssh")
+
+		const policy = "tag:role=db offer echo\nnode:bank offer payments\n"
+		ca.change(a, identity.FilePolicy, policy)
+		wantError(t, readError(byName), netconn.ErrForbidden, "does not let laptop offer echo")
+		wantError(t, readError(byGroup), netconn.ErrForbidden, "does not let laptop offer echo")
+		pass(t, allowed, allowed)
+		pass(t, uncovered, uncovered)
+		dial(t, a, "laptop", "ssh")
+		dial(t, a, "a", "echo")
+
+		wantNames(t, reached(t, a, "@api"), "db")
+		if passedOver := a.Net.Stats().PassedOver; passedOver != 0 {
+			t.Errorf("%d dials went to members that may not offer the listener", passedOver)
+		}
+		const advised = "node:laptop offer echo"
+		refused(t, a, "laptop", "echo", netconn.ErrForbidden, advised)
+		refused(t, a, "@laptops", "echo", cluster.ErrEmptyGroup, advised)
+		for _, transport := range []http.RoundTripper{a.Net.HTTPTransport("echo"), a.Net.HTTP2Transport("echo")} {
+			for _, url := range []string{"http://laptop/", "http://~laptops/"} {
+				_, err := (&http.Client{Transport: transport}).Get(url)
+				wantError(t, err, netconn.ErrForbidden, advised)
+			}
+		}
+
+		ca.change(a, identity.FilePolicy, policy+advised)
+		wantNames(t, reached(t, a, "@api"), "db", "laptop")
+	})
+}
+
+// The dial that fetches a renewed certificate has an empty listener name, which a star matches.
+func TestOfferRulesDoNotBlockRenewal(t *testing.T) {
+	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
+		a := c.Start(ca.issue("a", identity.Leaf{Lifetime: 2 * time.Minute}))
+		b := c.Start(ca.issue("b", identity.Leaf{}))
+		ca.change(b, identity.FilePolicy, "node:b offer *")
+		near, far := connect(t, a, b)
+		ca.issue("a", identity.Leaf{})
+		must(t, a.Cluster.ReloadIdentity())
+		time.Sleep(3 * time.Minute)
+		pass(t, near, far)
+	})
+}
+
+func TestListenWarnsOfAReservedName(t *testing.T) {
+	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
+		var log logBuffer
+		cfg := ca.issue("laptop", identity.Leaf{})
+		cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		ca.write("laptop", identity.FilePolicy, "node:db offer postgres")
+		laptop := c.Start(cfg)
+		listen(t, laptop, "ssh")
+		listen(t, laptop, "postgres")
+		if text := log.String(); !strings.Contains(text, "node:laptop offer postgres") || strings.Contains(text, "offer ssh") {
+			t.Errorf("the log is:\n%s", text)
+		}
+	})
+}
+
+// logBuffer collects the log of a running node.
+type logBuffer struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (b *logBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.Write(p)
+}
+
+func (b *logBuffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.String()
 }

@@ -3,6 +3,7 @@ package exposed
 
 import (
 	"context"
+	"fmt"
 	"net"
 
 	"github.com/parley-mesh/parley/internal/nonblock"
@@ -46,3 +47,13 @@ func (e *DownError) Error() string { return "nothing listens behind it: " + e.Re
 type OthersError struct{ Names string }
 
 func (e *OthersError) Error() string { return "it has " + e.Names }
+
+// ReservedError means that the offer rules of the dialer's own policy reserve a listener's name for other nodes.
+type ReservedError struct{ Node, Listener string }
+
+func (e *ReservedError) Error() string {
+	return fmt.Sprintf("this node's policy does not let %s offer %s", e.Node, e.Listener)
+}
+
+// Rule returns the line of a policy that would allow the connection.
+func (e *ReservedError) Rule() string { return "node:" + e.Node + " offer " + e.Listener }

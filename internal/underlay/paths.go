@@ -28,6 +28,10 @@ type Paths interface {
 	// Relays returns the few members that are most likely to connect this node to node.
 	Relays(node string) []string
 
+	// MayOffer reports whether this node's policy accepts a listed node as a provider of name. It uses the certificate
+	// in the node's gossip record, so it only selects candidates: the connection's own certificate must be checked too.
+	MayOffer(node, name string) bool
+
 	// SetRelay says whether this node sends through others, and copies for others. At first it does.
 	SetRelay(on bool)
 

@@ -49,7 +49,12 @@ func explainDial(ctx context.Context, own sender, to api.PortTarget, err error) 
 		return why
 	}
 	target := api.Target{Node: to.Node, Topic: to.Name}
+	reserved, isReserved := errors.AsType[*exposed.ReservedError](err)
 	switch {
+	case isReserved && codec.IsGroup(to.Node): // not final, since a member that may offer the port can still appear
+		return api.CodeEmptyGroup, "no member may offer that port: " + reserved.Error(), own.adviseOffer(reserved)
+	case isReserved:
+		return api.CodeRefused, reserved.Error(), own.adviseOffer(reserved)
 	case errors.As(err, new(*exposed.DownError)):
 		return api.CodeNoService, err.Error(), api.Advise("start the program there; %s on that node shows its address", api.Command("info"))
 	case errors.Is(err, netconn.ErrNoListener):

@@ -3,11 +3,14 @@ package agent
 import (
 	"context"
 	"errors"
+	"strings"
 	"syscall"
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/exposed"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/netconn"
 )
 
 func TestLimitIsNotTakenForADeadNode(t *testing.T) {
@@ -15,6 +18,17 @@ func TestLimitIsNotTakenForADeadNode(t *testing.T) {
 		code, why, _ := explainDial(t.Context(), sender{}, api.PortTarget{Node: "b", Name: "web"}, err)
 		if code != api.CodeBusy || why != err.Error() {
 			t.Errorf("%q is explained as %s: %s", err, code, why)
+		}
+	}
+}
+
+func TestReservedPortIsExplainedByTheOwnPolicy(t *testing.T) {
+	err := errors.Join(&exposed.ReservedError{Node: "laptop", Listener: "postgres"}, netconn.ErrForbidden)
+	for target, want := range map[string]api.Code{"laptop": api.CodeRefused, "@db": api.CodeEmptyGroup} {
+		code, why, next := explainDial(t.Context(), sender{}, api.PortTarget{Node: target, Name: "postgres"}, err)
+		text := api.Explain(code, "", why, next, err).Error()
+		if code != want || !strings.Contains(text, "this node's policy") || !strings.Contains(text, `"node:laptop offer postgres"`) {
+			t.Errorf("a dial to %s is explained as %s: %s", target, code, text)
 		}
 	}
 }

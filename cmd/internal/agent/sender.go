@@ -8,6 +8,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/exposed"
 )
 
 // sender is what the advice for a failed call depends on: this node's name, and how its cluster is run.
@@ -36,6 +37,15 @@ func (s sender) advisePolicy(op string, to api.Target) api.Advice {
 			s.name, op, to.Topic, api.Command("ca policy FILE"))
 	}
 	return api.Advise(`a line "node:%s %s %s" in the file "policy" of its identity would allow it`, s.name, op, to.Topic)
+}
+
+// adviseOffer names the rule that would let this node connect to a port whose name is reserved.
+func (s sender) adviseOffer(reserved *exposed.ReservedError) api.Advice {
+	if s.hasPublishedPolicy {
+		return api.Advise(`a line %q would allow it: publish it with %s, and add it to this node's own file "policy" if it has one`,
+			reserved.Rule(), api.Command("ca policy FILE"))
+	}
+	return api.Advise(`a line %q in the file "policy" of this node's identity would allow it`, reserved.Rule())
 }
 
 // adviseUnproven is for a member whose certificate is no longer valid.
