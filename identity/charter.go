@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/policyword"
 )
 
 // In a cluster with a charter, the files are only where an identity begins. This file puts in force what the charter
@@ -23,6 +24,7 @@ func init() {
 	}
 	charter.Describe = describe
 	charter.CheckPolicy = checkPolicy
+	charter.ExcessOfPolicy = excessOfPolicy
 	charter.LoadUnchecked = loadUnchecked
 }
 
@@ -32,14 +34,6 @@ func describe(cert *x509.Certificate) (cluster, name string, tags map[string]str
 		return "", "", nil, err
 	}
 	return cluster, p.Name, p.Tags, nil
-}
-
-func checkPolicy(text []byte) (lines []string, err error) {
-	_, warnings, err := parsePolicyText(text)
-	for _, w := range warnings {
-		lines = append(lines, w.String())
-	}
-	return lines, err
 }
 
 func loadUnchecked(dir string) (_ any, invalid, err error) {
@@ -100,8 +94,9 @@ func (s *state) setPolicies(c *charter.Charter) {
 			})
 		}
 		s.policies = append(s.policies, published)
+		s.warnings = slices.Concat(s.warnings, published.excessWarnings(policyword.PublishedPolicy))
 		if slices.Contains(c.Copies, s.policyDigest) {
-			s.policy = nil
+			s.policy, s.policyWarnings = nil, nil
 		}
 	}
 	if s.policy != nil {

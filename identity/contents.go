@@ -26,6 +26,8 @@ type contents struct {
 	policy       *policy
 	policyDigest charter.Digest
 	warnings     []Warning
+
+	policyWarnings []Warning // about policy; they end when the published policy replaces that file
 }
 
 // reading fills contents, and hashes what it reads.
@@ -122,7 +124,7 @@ func (r *reading) readPolicy(wasThere bool) error {
 		return r.id.faultIn(FilePolicy, err)
 	}
 	r.policy, r.policyDigest = p, charter.PolicyDigest(text)
-	r.warnings = slices.Concat(r.warnings, warnings)
+	r.policyWarnings = slices.Concat(warnings, p.excessWarnings("the policy"))
 	return nil
 }
 

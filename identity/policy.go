@@ -37,6 +37,8 @@ type policy struct {
 	guessedGroups []rule
 	guessedHomes  []rule
 	warnings      []Warning
+
+	excesses []excess // see policy_excess.go
 }
 
 type rule struct {
@@ -65,7 +67,8 @@ func parsePolicy(r io.Reader) (*policy, error) {
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxFile+1)
 	for number := 1; lines.Scan(); number++ {
-		text, _, comment := strings.Cut(lines.Text(), "#")
+		text, comment, hasComment := strings.Cut(lines.Text(), "#")
+		p.noteExcess(number, restrictionInComment(comment))
 		fields := strings.Fields(text)
 		if len(fields) == 0 {
 			continue
@@ -74,7 +77,8 @@ func parsePolicy(r io.Reader) (*policy, error) {
 		if err != nil {
 			return nil, fmt.Errorf("line %d: %w", number, err)
 		}
-		p.review(number, rule, comment && strings.HasSuffix(text, fields[len(fields)-1]))
+		p.review(number, rule, hasComment && strings.HasSuffix(text, fields[len(fields)-1]))
+		p.reviewExcess(number, rule)
 		if slices.Contains(rule.kinds, offer) {
 			p.offers = append(p.offers, rule)
 			rule.kinds = slices.DeleteFunc(rule.kinds, func(kind string) bool { return kind == offer })
@@ -171,6 +175,9 @@ func (p *policy) isOpen() bool {
 	return len(p.rules) == 0 && len(p.offers)+len(p.groups)+len(p.homes) > 0
 }
 
+// isEmpty reports whether the policy has no rule at all, and therefore rejects every message.
+func (p *policy) isEmpty() bool { return len(p.rules) == 0 && !p.isOpen() }
+
 // MayOffer reports whether p may offer name as an SP service, a listener or a port. Any node may, unless
 // the policy has offer rules for that name; then only the nodes they match. This keeps a compromised node
 // from attracting the requests of others.
@@ -236,6 +243,14 @@ func (p *policy) allows(peer *Peer, kind, topic string) bool {
 
 func (r *rule) allows(peer *Peer, kind, topic string) bool {
 	return r.isFor(peer, kind) && r.about(topic)
+}
+
+// isRestriction reports whether rules of that kind reserve names, instead of allowing messages.
+func isRestriction(kind string) bool { return kind == offer || kind == enter || kind == home }
+
+// isForMessages reports whether the rule allows any kind of message.
+func (r *rule) isForMessages() bool {
+	return r.kinds == nil || slices.ContainsFunc(r.kinds, func(kind string) bool { return !isRestriction(kind) })
 }
 
 // isFor reports whether the rule is about that kind of message of peer.

@@ -10,8 +10,9 @@ import (
 	"github.com/parley-mesh/parley/internal/policyword"
 )
 
+// This file finds misspelt names; policy_excess.go finds the mistakes that allow too much.
 // A policy with a misspelt name still loads, because earlier releases loaded it. In a line for messages the
-// mistake allows too little, so a warning is enough. In an enter or offer line it would leave a name open to
+// name allows too little, so a warning is enough. In an enter or offer line it would leave a name open to
 // all nodes, so the policy also reserves what the line probably meant. Such a guess counts only for names
 // that no correct line mentions: it never admits a node that the literal policy keeps out.
 // A malformed home line is an error instead, because no release loaded one.
@@ -25,17 +26,12 @@ func (p *policy) review(line int, r rule, comment bool) {
 	if last := r.topics[len(r.topics)-1]; comment && strings.ContainsAny(last[len(last)-1:], "./") {
 		r.topics = append(slices.Clip(r.topics[:len(r.topics)-1]), last+"#")
 	}
-	forMessages := r.kinds == nil
-	for i, kind := range r.kinds {
-		switch {
-		case kind == home: // parseRule has checked its name
-		case kind != enter && kind != offer:
-			forMessages = true
-		case slices.Index(r.kinds, kind) == i:
+	for i, kind := range r.kinds { // parseRule has checked the name of a home line
+		if (kind == enter || kind == offer) && slices.Index(r.kinds, kind) == i {
 			p.reviewNames(line, r, kind)
 		}
 	}
-	if forMessages {
+	if r.isForMessages() {
 		p.reviewTopics(line, r)
 	}
 	for _, kind := range []string{enter, offer} {
@@ -71,6 +67,10 @@ func (p *policy) reviewNames(line int, r rule, kind string) {
 
 // reviewTopics warns of topics that are valid but hardly meant.
 func (p *policy) reviewTopics(line int, r rule) {
+	if first := r.topics[0]; r.kinds != nil && len(r.topics) > 1 && isKindList(first) && !isRestriction(first) {
+		p.warn(line, "has a kind in the place of a topic", "%.80q is read as a topic; join kinds by commas, or write a topic of that name last", first)
+	}
+	needsNames := r.kinds != nil && !slices.ContainsFunc(r.kinds, hasTopics)
 	for _, word := range r.topics {
 		switch {
 		case len(p.warnings) == maxWarnings:
@@ -79,8 +79,16 @@ func (p *policy) reviewTopics(line int, r rule) {
 			p.warn(line, "has a group in the place of a topic", "%.80q allows only a topic of that name; a group is reserved by an enter line", word)
 		case policyword.IsOddTopic(word), len(word) > codec.MaxTopic:
 			p.warn(line, "has a topic that is taken literally", "%.80q matches only itself; "+policyword.Spelling, word)
+		case needsNames && !validPattern(word) && !slices.Contains(r.kinds, enter):
+			p.warn(line, "has a name that matches nothing",
+				"%.80q cannot name a map, port or service; write the name alone, without an option such as :owned or a port number", word)
 		}
 	}
+}
+
+// hasTopics reports whether the names after a kind are topics, which may be any text.
+func hasTopics(kind string) bool {
+	return kind != "write" && kind != "dial" && kind != "sp" && !isRestriction(kind)
 }
 
 // reviewStrayKind handles enter or offer as topic i. That comes of "send enter workers", and of a missing line break.

@@ -27,7 +27,8 @@ const maxWarnings = 16
 // Warnings returns the mistakes in the directory that did not keep it from loading, such as a policy
 // line that can never match. While Reload fails, the last one says so.
 func (id *Identity) Warnings() []Warning {
-	all := slices.Concat(id.current.Load().warnings, id.charterWarnings())
+	s := id.current.Load()
+	all := slices.Concat(s.warnings, s.policyWarnings, id.charterWarnings())
 	if err := id.reloadErr.Load(); err != nil {
 		all = append(all, Warning{"the identity cannot be read again, so changes of revoked and policy do not apply", (*err).Error()})
 	}

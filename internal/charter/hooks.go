@@ -23,6 +23,10 @@ var (
 	// CheckPolicy parses a policy as a node does.
 	CheckPolicy func(text []byte) (warnings []string, err error)
 
+	// ExcessOfPolicy describes each line that evidently allows more than its author meant, with the fix.
+	// It returns nil for a text that is no policy.
+	ExcessOfPolicy func(text []byte) []string
+
 	// LoadUnchecked is identity.Load for a certificate that may have expired. invalid is what Load would have failed with.
 	LoadUnchecked func(dir string) (id any, invalid, err error)
 )

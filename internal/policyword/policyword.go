@@ -16,6 +16,13 @@ const (
 // Spelling is the advice for a word with one of those.
 const Spelling = "separate names by spaces, without quotes, and use * as the only wildcard"
 
+// AllowsTooMuch ends the warning about a line that evidently allows more than its author meant.
+// The doctor recognizes that warning in a node's report by these words.
+const AllowsTooMuch = "allows more than it appears to"
+
+// PublishedPolicy is how a warning refers to the charter's policy, as opposed to a node's own file.
+const PublishedPolicy = "the published policy"
+
 // Match compares s with a pattern in which * stands for any number of bytes.
 func Match(pattern, s string) bool {
 	first, rest, star := strings.Cut(pattern, "*")

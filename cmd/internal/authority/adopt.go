@@ -138,7 +138,7 @@ func (o *Office) adoptPolicy(ctx context.Context) error {
 			path, display.Some(differing))
 	case len(text) > 0:
 		o.say("%s is the policy of all live members, and is published; it now also applies at the nodes that are away", path)
-		return o.setPolicy(path, text)
+		return o.keepPolicy(path, text)
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package authority
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/charter"
@@ -22,8 +23,24 @@ func (o *Office) SetPolicy(ctx context.Context, file string, text []byte) (Outco
 	return o.commit(ctx)
 }
 
-// setPolicy also ends the copies that "parley ca issue" has made, which would block each widening.
+// setPolicy drafts a new policy. It refuses one that evidently allows more than its author meant.
 func (o *Office) setPolicy(file string, text []byte) error {
+	if excess := charter.ExcessOfPolicy(text); len(excess) > 0 {
+		return usage("nothing was changed: %s: %s", file, strings.Join(excess, "; also, "))
+	}
+	return o.draftPolicy(file, text)
+}
+
+// keepPolicy drafts a policy that is already in force as the nodes' files. A refusal would not make any node safer.
+func (o *Office) keepPolicy(file string, text []byte) error {
+	for _, excess := range charter.ExcessOfPolicy(text) {
+		o.say("warning: %s: %s", file, excess)
+	}
+	return o.draftPolicy(file, text)
+}
+
+// draftPolicy also disables the copies that "parley ca issue" has made, which would block each widening.
+func (o *Office) draftPolicy(file string, text []byte) error {
 	warnings, err := o.desk.SetPolicy(text)
 	if err != nil {
 		return usage("nothing was changed: %s: %v", file, err)

@@ -14,7 +14,7 @@ func caPolicyCommand() *command.Command {
 		Name: "policy", Summary: "publish who may send what, or print that", Args: "[FILE]", MaxArgs: 1,
 		Description: `The command checks FILE, and puts it in force at all nodes. A file "policy" in a node's
 identity applies beside it: both must allow a message. The line "node:* * *" allows
-everything.`,
+everything. A rule that evidently allows more than intended, such as "* !deploy", is refused.`,
 		Examples: `
 $ echo 'node:* * *' > policy.txt
 $ parley ca policy policy.txt

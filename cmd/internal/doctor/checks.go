@@ -69,6 +69,7 @@ var checks = []check{
 	{"charter", "All nodes have one charter, and it is in order", charterFaults, hasCharter},
 	{"issuer", "An issuer is alive", missingIssuers, hasCharter},
 	{"protection", "No node reports a protection that cannot work", idleProtections, nil},
+	{"policy_excess", "No policy allows more than it appears to", excessivePolicies, hasCertificates},
 	{"policy", "No policy rejects messages", policyRejections, hasCertificates},
 	{"policy_drift", "All nodes have the same policy", differingPolicies, hasCertificates},
 	{"disk", "No data directory is short of room", fullDisks, hasDisks},

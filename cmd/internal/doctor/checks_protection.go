@@ -14,7 +14,9 @@ func idleProtections(e *evidence) (found []Finding) {
 			continue // that is why its identity does not load
 		}
 		for _, w := range n.Warnings {
-			nodes[w] = append(nodes[w], n.Name)
+			if !isExcess(w) {
+				nodes[w] = append(nodes[w], n.Name)
+			}
 		}
 	}
 	for warning, at := range sorted(nodes) {

@@ -214,6 +214,11 @@ var faults = []struct {
 		s.identityFile(2, "policy", "node:worker-* enter payments,billing")
 		s.identityFile(3, "policy", "node:worker-* enter 'payments'")
 	}, `WARN protection A protection of node2 and node3 .* line 1 of the policy has a malformed name after enter\. .* --check`},
+	{"policy that allows too much", 0, func(s *site) {
+		s.up(2, s.secured)
+		s.identityFile(1, "policy", "node:* * * !deploy")
+		s.identityFile(2, "policy", "node:* * * !deploy")
+	}, `WARN policy_excess The policy of node1 and node2 allows too much .* line 1 of the policy .* --check`},
 	{"key alone", 0, altered(func(r *status.Report) { r.Warnings = []string{"a gossip key protects only the member list"} }),
 		`WARN protection node3 accepts messages from hosts without the gossip key .* parley ca issue`},
 	{"another authority", 0, otherAuthority, `FAIL certificate_refused The certificate of node3 is rejected by node1 .* authority`},
