@@ -104,7 +104,7 @@ func (g Grant) changesBeyond(other Grant, known bool) (kinds []ChangeKind) {
 	case !known:
 		return []ChangeKind{ChangeAdmission}
 	}
-	if g.Closed && !other.Closed {
+	if g.Closed && !other.Closed || g.isWithdrawn() && !other.isWithdrawn() {
 		kinds = append(kinds, ChangeWithdrawal)
 	}
 	switch {
@@ -139,7 +139,7 @@ func (d *Desk) DropConflicts(cluster *State, members []string) (names []string, 
 
 // hasHolder reports whether the cluster has admitted a node by that name, and no replica has revoked it.
 func (d *Desk) hasHolder(cluster *State, name string) bool {
-	id, named := cluster.named[name]
+	id, named := cluster.ownerOf(name)
 	claims := max(len(cluster.keysOf(id)), len(d.state.keysOf(id)))
 	return named && claims == 1 && cluster.charter.Grants[id].Stamp > d.state.charter.Revoked[name]
 }
@@ -148,7 +148,7 @@ func (d *Desk) hasHolder(cluster *State, name string) bool {
 func (c *Charter) dropInvitation(grant ID, cluster *State) {
 	dropped := c.Grants[grant]
 	delete(c.Grants, grant)
-	id, named := cluster.named[dropped.Name]
+	id, named := cluster.ownerOf(dropped.Name)
 	holder, known := c.Grants[id]
 	if named && known && holder.Stamp > c.Revoked[holder.Name] && holder.Dismissed < dropped.Stamp {
 		holder.Dismissed = cluster.charter.Grants[id].Dismissed
