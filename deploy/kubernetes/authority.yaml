@@ -37,7 +37,27 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       initContainers:
-        - name: setup # changes nothing after its first run
+        - name: authority # the place for "parley ca"; the image has no "sleep", so it watches an unused topic
+          image: parley
+          imagePullPolicy: IfNotPresent
+          restartPolicy: Always # a sidecar (Kubernetes 1.29), so that it also runs while "setup" fails
+          args:
+            - listen
+            - --wait
+            - --watch
+            - --topic=unused
+          env:
+            - {name: PARLEY_CA_CA, value: /ca/parley}
+          resources:
+            requests: {cpu: 10m, memory: 32Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: ca, mountPath: /ca}
+            - {name: run, mountPath: /run}
+        - name: setup # creates the cluster, and rebuilds the node if the volume "data" is lost
           image: parley
           imagePullPolicy: IfNotPresent
           args:
@@ -45,6 +65,7 @@ spec:
             - --setup
             - --identity=/data/identity
             - --seed=parley.$(POD_NAMESPACE).svc
+            - --retry-join=parley.$(POD_NAMESPACE).svc
             - first
           env:
             - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
@@ -98,25 +119,6 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
-            - {name: run, mountPath: /run}
-        - name: authority # the place for "parley ca"; the image has no "sleep", so it watches an unused topic
-          image: parley
-          imagePullPolicy: IfNotPresent
-          args:
-            - listen
-            - --wait
-            - --watch
-            - --topic=unused
-          env:
-            - {name: PARLEY_CA_CA, value: /ca/parley}
-          resources:
-            requests: {cpu: 10m, memory: 32Mi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          volumeMounts:
-            - {name: ca, mountPath: /ca}
             - {name: run, mountPath: /run}
       volumes:
         - name: run

@@ -139,7 +139,7 @@ func TestKubernetesCommands(t *testing.T) {
 	first.Start("chmod", "-R", "g+rw", "ca", "data").End(0) // as fsGroup may do at the pod's next start
 	first.run("setup").End(0)
 	authority := first.run("authority")
-	first.run("parley")
+	agent := first.run("parley")
 	first.follow(step{command: "parley info --ready", comment: repeatMark})
 
 	issuer := newPod(t, "parley.yaml", "parley-0", "127.0.0.1:0", service)
@@ -165,6 +165,35 @@ func TestKubernetesCommands(t *testing.T) {
 	if authority.Ended() {
 		t.Errorf("the authority's container has ended: %s", authority.Err())
 	}
+
+	// The pod loses its volume "data". The service then resolves to the other pods too.
+	agent.Kill()
+	first.Start("rm", "-r", "data").End(0)
+	other := strings.TrimSpace(issuer.Start("sh", "-c", `parley info --json | grep -o '"addr":"[^"]*' | head -n 1 | cut -c 9-`).End(0))
+	first.manifest = strings.Replace(first.manifest, "--retry-join="+service, "--retry-join="+service+","+other, 1)
+	first.run("setup").End(0)
+	first.run("parley").Await("member joined")
+}
+
+func TestKubernetesRebuildsItsOnlyPod(t *testing.T) {
+	needLinux(t)
+	testwait.Heavy(t)
+	t.Parallel()
+	service := freeport.Addr(t)
+	first := newPod(t, "authority.yaml", "parley-first-0", service, service)
+	isSidecar := strings.Contains(first.container("authority"), "restartPolicy: Always")
+	if !isSidecar || strings.Index(first.manifest, "- name: authority") > strings.Index(first.manifest, "- name: setup") {
+		t.Fatal(`a failing "setup" would block the container for "parley ca"`)
+	}
+	first.run("setup").End(0)
+	first.Start("rm", "-r", "data").End(0)
+	setup := first.run("setup")
+	setup.End(1)
+	first.exec("authority", "sh", "-c", captures(t, `"(parley ca revoke [^"]*)"`, setup.Err())[0]).End(2)
+	first.run("setup").End(0)
+	first.run("parley")
+	first.follow(step{command: "parley info --ready", comment: repeatMark})
+	first.exec("authority", "sh", "-c", caCommand(t, "invite --issuer"), "invite", "parley-0").End(0)
 }
 
 // The folder packages runs the laptop's unit under systemd. No test has launchd.

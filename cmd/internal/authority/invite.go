@@ -4,15 +4,18 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/charter"
 )
 
-// Request asks for one invitation for each name.
+// Request asks for one invitation for each name. An invitation that repeats an unused one, or one for the same
+// pattern, keeps its tags unless the request has any, and its role unless the request has Issuer or NoIssuer.
 type Request struct {
 	charter.Terms          // without a Name. Its Seeds are those that the user has given
+	NoIssuer      bool     // the user has declined that role
 	Names         []string // or patterns
 	Reached       []string // the addresses by which the command has reached the cluster
 }
@@ -25,6 +28,7 @@ func (o *Office) Invite(ctx context.Context, r Request) ([]charter.Invitation, O
 	if len(o.desk.State().Issuers()) == 0 {
 		return nil, Outcome{}, o.noIssuer()
 	}
+	before := o.desk.State().List(time.Now())
 	invitations, err := o.invite(r)
 	if err != nil {
 		return nil, Outcome{}, err
@@ -36,10 +40,29 @@ func (o *Office) Invite(ctx context.Context, r Request) ([]charter.Invitation, O
 	if outcome.Unpublished == nil && o.confirmedIssuers() == 0 {
 		o.say(`warning: no issuer has answered, so nobody can join until one of %s is back, or "parley ca issuer NAME" appoints another`, display.Some(o.desk.State().Issuers()))
 	}
-	if copied, _ := o.readFile(identity.FilePolicy); len(copied) > 0 && len(o.Policy()) == 0 {
+	for _, name := range r.Names {
+		if charter.IsPattern(name) {
+			o.sayReachOf(name, before)
+		}
+	}
+	o.sayDefaultRights()
+	return invitations, outcome, nil
+}
+
+// sayDefaultRights reports what an invited node may do while no policy is published.
+func (o *Office) sayDefaultRights() {
+	if len(o.Policy()) > 0 {
+		return
+	}
+	condition := "no policy is published, so"
+	if o.offline != nil {
+		condition = "unless the cluster has a policy,"
+	}
+	o.say("%s a new node may send anything, dial every port, and take a share of any group's\n"+
+		`jobs and connections; "parley ca policy FILE" restricts that`, condition)
+	if copied, _ := o.readFile(identity.FilePolicy); len(copied) > 0 {
 		o.say(`warning: an invited node gets no copy of %s, and accepts all messages of members until "parley ca policy %[1]s" publishes it`, o.file(identity.FilePolicy))
 	}
-	return invitations, outcome, nil
 }
 
 func (o *Office) noIssuer() error {
@@ -59,11 +82,13 @@ func (o *Office) invite(r Request) (invitations []charter.Invitation, err error)
 			return nil, usage("nobody was invited: %v", err)
 		}
 	}
-	terms := r.Terms
-	if terms.Seeds, err = o.chooseSeeds(r.Seeds, r.Reached); err != nil {
+	seeds, err := o.chooseSeeds(r.Seeds, r.Reached)
+	if err != nil {
 		return nil, err
 	}
-	for _, terms.Name = range r.Names {
+	for _, name := range r.Names {
+		terms := o.termsFor(name, r)
+		terms.Seeds = seeds
 		invitation, err := o.desk.Invite(terms)
 		if err != nil {
 			return nil, usage("nobody was invited: %v", err)

@@ -21,11 +21,14 @@ type Row struct {
 	Name    string            `json:"name"` // or a pattern, or serial:SERIAL
 	Tags    map[string]string `json:"tags,omitempty"`
 	Until   time.Time         `json:"until,omitzero"` // of the certificate, or of the invitation
-	State   string            `json:"state"`          // alive, away, admitted (nobody was asked), invited, ended, contested, expired or revoked
+	State   string            `json:"state"`          // alive, away, admitted (nobody was asked), invited, ended, withdrawn, contested, expired or revoked
 	Issuer  bool              `json:"issuer,omitempty"`
 	Pattern string            `json:"pattern,omitempty"` // by whose invitation it has joined
 	Files   bool              `json:"files,omitempty"`   // its certificate does not renew itself
 	Pending bool              `json:"pending,omitempty"` // the cluster lacks the CA's latest change to it, so that is not in force
+
+	// InvitationID selects the invitation in "parley ca withdraw invitation:ID". It is empty for a node.
+	InvitationID string `json:"invitation_id,omitempty"`
 }
 
 func (r Row) holdsName() bool {
@@ -44,6 +47,9 @@ func (r Row) Describe() string {
 	}
 	if r.Pattern != "" {
 		text += ", of " + r.Pattern
+	}
+	if charter.IsPattern(r.Name) && r.InvitationID != "" {
+		text += ", " + invitationPrefix + r.InvitationID
 	}
 	switch {
 	case r.Pending:
@@ -100,9 +106,13 @@ func (o *Office) List() []Row {
 
 // markPending marks the rows that the cluster does not know in this state.
 func (l *listing) markPending() {
-	for i := range l.rows {
-		row := &l.rows[i]
-		row.Pending = row.Pending || slices.ContainsFunc(l.pending, func(c charter.Change) bool { return c.Name == row.Name })
+	for _, c := range l.pending {
+		for i, row := range l.rows {
+			isOtherInvitation := row.InvitationID != "" && c.Grant != charter.ID{} && row.InvitationID != shortID(c.Grant)
+			if c.Name == row.Name && !isOtherInvitation {
+				l.rows[i].Pending = true
+			}
+		}
 	}
 }
 
@@ -139,13 +149,12 @@ func (l *listing) presence(name string) string {
 }
 
 func (l *listing) addEntry(e charter.Entry) {
-	row := Row{Name: e.Name, Tags: make(map[string]string), Until: e.Until, State: string(e.Condition), Issuer: e.Issuer}
-	for _, tag := range e.Tags {
-		key, value, _ := strings.Cut(tag, "=")
-		row.Tags[key] = value
-	}
-	if e.Condition == charter.Admitted {
+	row := Row{Name: e.Name, Tags: tagMap(e.Tags), Until: e.Until, State: string(e.Condition), Issuer: e.Issuer}
+	switch e.Condition {
+	case charter.Admitted:
 		row.State = l.presence(e.Name)
+	case charter.Invited, charter.Ended, charter.Withdrawn:
+		row.InvitationID = shortID(e.Grant)
 	}
 	l.add(row)
 }

@@ -9,7 +9,9 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/trust"
 )
 
 // The states of a node beside those of a member.
@@ -24,6 +26,8 @@ type Outcome struct {
 	Unpublished error          // why no node is known to have it
 	Nodes       []api.NodeList // the members that should have it
 	Away        []string       // the other admitted nodes, which fetch it before they send
+	Departed    []string       // the failed nodes of patterns, which are mostly gone for good
+	Unenforced  error          // why a published change may not have its effect yet
 }
 
 // Lacking returns the members that have not confirmed.
@@ -54,6 +58,9 @@ func (o *Office) outcomeOf(failure error) (r Outcome) {
 		case m.Confirmed:
 		case m.Status == stateAlive:
 			row.Error = cmp.Or(m.Error, "it lacks the charter's gossip key")
+		case m.Status == stateFailed && o.isOfPattern(m):
+			r.Departed = append(r.Departed, m.Name)
+			continue
 		case m.Status == stateFailed && m.Certificate != nil:
 			row.Error = "it is down or cut off, and fetches the charter when it is back"
 		default:
@@ -74,6 +81,15 @@ func (o *Office) outcomeOf(failure error) (r Outcome) {
 	}
 	o.notePublished()
 	return r
+}
+
+func (o *Office) isOfPattern(m trust.Report) bool {
+	cert, err := issued.Parse(m.Certificate)
+	if err != nil {
+		return false
+	}
+	grant, _ := o.desk.State().GrantOf(cert.Serial)
+	return charter.IsPattern(grant.Name)
 }
 
 // unpublished says how a stored charter gets to the cluster. The fault has the code of its cause.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/identity"
@@ -37,18 +36,29 @@ func (o *Office) Revoke(ctx context.Context, subjects []string) (Outcome, error)
 	if err != nil {
 		return outcome, err
 	}
+	rows = o.List()
 	for _, subject := range subjects {
-		o.sayWhatRemains(strings.TrimPrefix(subject, "node:"))
+		o.sayWhatRemains(strings.TrimPrefix(subject, "node:"), rows)
 	}
-	for _, name := range issuers {
-		if !slices.Contains(o.desk.State().Issuers(), name) {
-			o.say(`%s was an issuer; "parley ca invite --issuer %[1]s" gives its replacement that role`, name)
+	o.sayLostIssuers(issuers)
+	return outcome, nil
+}
+
+// sayLostIssuers explains how to replace those of the former issuers that were revoked.
+func (o *Office) sayLostIssuers(former []string) {
+	remaining := o.desk.State().Issuers()
+	for _, name := range former {
+		switch {
+		case slices.Contains(remaining, name):
+		case len(remaining) > 0:
+			o.say(`%s was an issuer; "parley ca invite %s %[1]s" gives its replacement that role`, name, flagsOf(o.formerTerms(name)))
+		case o.offline != nil:
+			o.say(`if %s was the only server, rebuild it now with "parley init %[1]s" and the flags that you first used, which also puts this change in force`, name)
 		}
 	}
-	if len(issuers) > 0 {
+	if len(former) > 0 {
 		o.warnWithoutIssuer()
 	}
-	return outcome, nil
 }
 
 func (o *Office) unknownSubject(subject string, known []string) error {
@@ -68,25 +78,6 @@ func (o *Office) revoke(subject string) error {
 		return o.desk.RevokeSerial(serial)
 	}
 	return o.desk.Revoke(strings.TrimPrefix(subject, "node:"))
-}
-
-// sayWhatRemains names what a person may take to be revoked along with a name or a pattern.
-func (o *Office) sayWhatRemains(revoked string) {
-	var patterns, nodes []string
-	for _, e := range o.desk.State().List(time.Now()) {
-		switch {
-		case e.Condition == charter.Invited && charter.Matches(e.Name, revoked):
-			patterns = append(patterns, e.Name)
-		case e.Condition == charter.Admitted && charter.Matches(revoked, e.Name):
-			nodes = append(nodes, e.Name)
-		}
-	}
-	for _, pattern := range slices.Compact(patterns) {
-		o.say(`the invitation for %s still works under other names; if %s had it, "parley ca revoke '%[1]s'" ends it with all its nodes`, pattern, revoked)
-	}
-	if len(nodes) > 0 {
-		o.say("not revoked, since they were admitted by name and not by %s: %s", revoked, display.Some(nodes))
-	}
 }
 
 // oldRevocations returns the entries of the file "revoked" and of the published list that the charter lacks.

@@ -207,6 +207,9 @@ func (o *agentOptions) run(ctx context.Context, c *command.Invocation) (err erro
 	if o.check {
 		return checkAgent(ctx, c, cfg)
 	}
+	if o.founder != nil {
+		o.founder.syncAtStart(ctx, c, cfg.Cluster.Security.Identity)
+	}
 	if o.setup {
 		return o.finishSetup(ctx, c, cfg)
 	}

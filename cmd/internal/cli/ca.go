@@ -39,7 +39,7 @@ $ parley agent --identity node3 --bind 0.0.0.0:7946  # until Ctrl-C
 $ parley ca show node3`,
 		Options: command.New[caOptions],
 		Subcommands: []*command.Command{
-			caInviteCommand(), caListCommand(), caRevokeCommand(), caPolicyCommand(), caIssuerCommand(), caSyncCommand(),
+			caInviteCommand(), caListCommand(), caRevokeCommand(), caWithdrawCommand(), caPolicyCommand(), caIssuerCommand(), caSyncCommand(),
 			caReplaceCommand(), caAdoptCommand(),
 			{
 				Name: "init", Summary: "make an authority and the first gossip key", ArgumentFlag: "cluster",

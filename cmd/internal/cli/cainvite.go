@@ -16,6 +16,9 @@ func caInviteCommand() *command.Command {
 add NAME --join". An invitation is a secret. That of a NAME works once, and that of a
 PATTERN such as 'worker-*' for any number of nodes. A node stays when its invitation ends.
 
+A repeated invitation for an unused NAME, or for the same PATTERN, keeps the earlier tags
+and role unless --tag or --issuer=false gives others. "parley ca withdraw" cancels one.
+
 An invitation names its seeds: live members, or those of --seed. The authority remembers
 these in its file "seeds".`,
 		Examples: `
@@ -33,12 +36,13 @@ type caInviteOptions struct {
 	tags, seeds []string
 	lasts       time.Duration
 	issuer      bool
+	issuerFrom  command.Source
 }
 
 func (o *caInviteOptions) Flags(f *command.Flags) {
 	f.List(&o.tags, "tag", "a certificate tag: a `KEY=VALUE` that the certificate proves, for policies; repeatable")
 	f.Duration(&o.lasts, "for", "the invitation works for this `TIME`, such as 10m or 365d").Default(invitationTime)
-	f.Bool(&o.issuer, "issuer", "the node also renews the certificates of others").CommandLineOnly()
+	f.Bool(&o.issuer, "issuer", "the node also renews the certificates of others").CommandLineOnly().Source(&o.issuerFrom)
 	seedFlag(f, &o.seeds)
 	o.officeOptions.Flags(f)
 }
@@ -65,7 +69,8 @@ func (o *caInviteOptions) Run(ctx context.Context, c *command.Invocation) error 
 	}
 	return o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
 		terms := charter.Terms{Tags: tags, Until: time.Now().Add(o.lasts).UTC().Truncate(time.Second), Issuer: o.issuer, Seeds: o.seeds}
-		invitations, outcome, err := office.Invite(ctx, authority.Request{Terms: terms, Names: c.Args, Reached: o.Join})
+		request := authority.Request{Terms: terms, NoIssuer: o.issuerFrom.Given() && !o.issuer, Names: c.Args, Reached: o.Join}
+		invitations, outcome, err := office.Invite(ctx, request)
 		if err != nil {
 			return err
 		}
@@ -82,10 +87,10 @@ func (o *caInviteOptions) print(c *command.Invocation, i invited) error {
 	if o.json {
 		return c.PrintJSON(i)
 	}
-	uses := "once"
+	uses := "one node"
 	if charter.IsPattern(i.Name) {
-		uses = "many times"
+		uses = "any number of nodes"
 	}
-	c.Say(`the invitation for %s works %s within %s, after "parley agent --join" or "parley context add NAME --join"`, i.Name, uses, roughly(o.lasts))
+	c.Say(`the invitation for %s admits %s and expires in %s; pass it to "parley agent --join" or "parley context add NAME --join"`, i.Name, uses, roughly(o.lasts))
 	return c.Print(i.Invitation + "\n")
 }

@@ -137,6 +137,12 @@ func (o *officeOptions) confirm(c *command.Invocation, r authority.Outcome, what
 	if len(r.Away) > 0 {
 		c.Say("away, and will catch up before sending: %s", display.Some(r.Away))
 	}
+	if len(r.Departed) > 0 {
+		c.Say("not counted, because they joined by a pattern and have failed; any that still runs lacks the change until it reconnects: %s", display.Some(r.Departed))
+	}
+	if r.Unenforced != nil {
+		return r.Unenforced
+	}
 	if len(lacking) > 0 {
 		return api.NewFault(api.CodePartial, "", sprintf(`not confirmed by %s; the others pass it on, and "parley doctor" shows when all agree`, display.Some(lacking)), nil)
 	}

@@ -39,6 +39,10 @@ other nodes. A cloud machine does not know its public address: give it with --se
 The authority is in ./ca if that has one, else in /etc/parley/ca for root, else in
 ~/.local/state/parley/ca. No agent needs it, so it can be moved to another machine.
 
+To rebuild a lost server, restore the CA on its replacement and run init with --join HOST,
+the address of another server. The old identity is revoked. If no other server exists, run
+"parley ca revoke NAME" first, and omit --join.
+
 The lines are secrets, so none is made if standard output is the agent's log. For a service
 or a container, run the command with --setup first.`,
 		Examples: `
@@ -55,7 +59,8 @@ type initOptions struct {
 	out   string
 	seeds []string
 
-	outputIsLog bool
+	outputIsLog  bool
+	askedCluster bool // in this run, so the node's charter is up to date
 }
 
 func (o *initOptions) Flags(f *command.Flags) {
@@ -118,6 +123,9 @@ func (o *initOptions) found(ctx context.Context, c *command.Invocation) error {
 	if err != nil {
 		return err
 	}
+	if authority.HasCharter(dir) {
+		return o.rebuild(ctx, c, dir)
+	}
 	if dir == statedir.SystemAuthority { // a service must be able to read its files beside the authority
 		_ = os.MkdirAll(filepath.Dir(dir), 0o755) // the next step reports a failure
 	}
@@ -140,6 +148,7 @@ func (o *initOptions) inviteAtStart(ctx context.Context, c *command.Invocation, 
 	id, banner := cfg.Cluster.Security.Identity, cfg.Joined
 	cfg.Joined = func(info api.Info) {
 		banner(info)
+		o.askedCluster = o.askedCluster || info.Members != nil && info.Members.Alive > 1
 		if err := o.invite(ctx, c, id, info.Addr); err != nil {
 			c.Say("warning: %s", display.Line(err.Error()))
 		}
@@ -153,9 +162,9 @@ func (o *initOptions) inviteAtStart(ctx context.Context, c *command.Invocation, 
 func (o *initOptions) invite(ctx context.Context, c *command.Invocation, id *identity.Identity, addr string) error {
 	known := charter.Of(id).State()
 	if !known.Exists() {
-		return usage(`%s is an identity of a cluster that is run by files; "parley ca adopt" takes that over`, id.Dir())
+		return usage(`%s has a manually issued certificate; "parley ca adopt" converts its cluster`, id.Dir())
 	}
-	names := uninvited(c, known)
+	names := o.uninvited(c, charter.Of(id))
 	if len(names) == 0 {
 		return nil
 	}
@@ -207,9 +216,12 @@ func (o *initOptions) save(c *command.Invocation, invitations []charter.Invitati
 }
 
 // uninvited returns the further names that the charter lacks. A restart must not void the lines that are under way.
-func uninvited(c *command.Invocation, known *charter.State) (names []string) {
+func (o *initOptions) uninvited(c *command.Invocation, holder *charter.Holder) (names []string) {
+	if !o.askedCluster && !holder.Introduction().IsZero() {
+		return nil // the node was rebuilt from a backup, which may not know who has joined
+	}
 	conditions := make(map[string]charter.Condition)
-	for _, e := range known.List(time.Now()) {
+	for _, e := range holder.State().List(time.Now()) {
 		conditions[e.Name] = e.Condition
 	}
 	for _, name := range c.Args[1:] {
@@ -217,7 +229,11 @@ func uninvited(c *command.Invocation, known *charter.State) (names []string) {
 		case "":
 			names = append(names, name)
 		case charter.Invited, charter.Ended:
-			c.Say(`%s has not joined yet; "parley ca invite --issuer %[1]s" replaces its invitation`, name)
+			status := name + " has not joined yet"
+			if !o.askedCluster {
+				status = o.name + " has no record that " + name + " has joined"
+			}
+			c.Say(`%s; "parley ca invite --issuer %s" replaces an unused invitation`, status, name)
 		}
 	}
 	return names

@@ -1,0 +1,80 @@
+package authority
+
+import (
+	"errors"
+
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/issued"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+// "parley init" has both the CA and the identity of a node, so it needs no link: the node's charter is the replica
+// that the office compares and updates.
+
+// ErrOtherCluster means that a node does not belong to the CA.
+var ErrOtherCluster = errors.New("the node is of another CA")
+
+// SyncBeside is Sync for the process that has the identity of a node. It updates only the CA and that node.
+//
+// Errors: ErrOtherCluster, charter.ErrReplaced, or that the CA has revoked the node.
+func (o *Office) SyncBeside(id *identity.Identity) error {
+	if err := o.compareBeside(id); err != nil {
+		return err
+	}
+	if o.desk.State().Forked() {
+		if _, err := o.sign(); err != nil {
+			return err
+		}
+		_ = o.save() // the node stores it too
+	}
+	if _, err := charter.Of(id).Merge(o.desk.State().Beyond(nil)); err != nil {
+		return err
+	}
+	if changes := o.Pending(); len(changes) > 0 {
+		o.say("%s has received what was pending in %s: %s", id.Name(), o.dir, display.Some(changes))
+	}
+	return nil
+}
+
+// InviteBeside is Invite for the process that has the identity of a node, which then has the charter.
+func (o *Office) InviteBeside(id *identity.Identity, r Request) ([]charter.Invitation, error) {
+	if err := o.compareBeside(id); err != nil {
+		return nil, usage("nobody was invited with the CA in %s: %v; --ca specifies another CA", o.dir, err)
+	}
+	invitations, err := o.invite(r)
+	if err != nil {
+		return nil, err
+	}
+	signed, err := o.sign()
+	if err != nil {
+		return nil, err
+	}
+	if err := o.store(signed); err != nil {
+		return nil, err
+	}
+	_, err = charter.Of(id).Merge(o.desk.State().Beyond(nil))
+	return invitations, err
+}
+
+// compareBeside fails unless the node may have the gossip key.
+func (o *Office) compareBeside(id *identity.Identity) error {
+	bundle := charter.Of(id).State().Beyond(nil).Encode()
+	switch err := o.desk.Learn(bundle); {
+	case errors.Is(err, charter.ErrNotSigned):
+		return ErrOtherCluster
+	case errors.Is(err, charter.ErrReplaced):
+		return o.replaced()
+	}
+	if err := o.compare(bundle); err != nil {
+		return err
+	}
+	own, err := issued.Parse(id.Certificate().Raw)
+	if err != nil {
+		return err
+	}
+	if o.desk.State().Revokes(own.Name, own.Serial) {
+		return usage("the CA in %s has revoked this identity of %s; to rebuild the node, stop it, delete %s and repeat this command", o.dir, own.Name, id.Dir())
+	}
+	return o.checkOrigin(own)
+}

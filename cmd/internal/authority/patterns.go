@@ -1,0 +1,63 @@
+package authority
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+// A decision about a pattern or one of its names affects less, or more, than its wording suggests. These notes report
+// the difference.
+
+// sayReachOf reports what a new invitation for a pattern readmits and leaves open. before is the charter without it.
+func (o *Office) sayReachOf(pattern string, before []charter.Entry) {
+	var readmitted []string
+	for _, e := range before {
+		isNode := !charter.IsPattern(e.Name) && !strings.HasPrefix(e.Name, "serial:")
+		switch {
+		case e.Condition == charter.Revoked && isNode && charter.Matches(pattern, e.Name):
+			readmitted = append(readmitted, e.Name)
+		case e.Condition == charter.Invited && e.Name == pattern:
+			o.say(`an earlier invitation for %s stays open until %s; "parley ca withdraw %s%s" closes it and keeps its nodes`,
+				pattern, e.Until.UTC().Format(time.DateOnly), invitationPrefix, shortID(e.Grant))
+		}
+	}
+	if len(readmitted) > 0 {
+		o.say(`warning: the new invitation for %s readmits revoked names; to keep them out, run "parley ca revoke %s"`, pattern, strings.Join(readmitted, " "))
+	}
+}
+
+// sayWhatRemains reports the nodes and invitations that the revocation of a name or a pattern has spared.
+func (o *Office) sayWhatRemains(revoked string, rows []Row) {
+	var wider, narrower, nodes, invited []string
+	for _, row := range rows {
+		isOpen := row.State == string(charter.Invited)
+		switch {
+		case row.State == stateRevoked:
+		case isOpen && charter.Matches(row.Name, revoked):
+			wider = append(wider, row.Name)
+		case !charter.Matches(revoked, row.Name):
+		case charter.IsPattern(row.Name):
+			narrower = append(narrower, row.Name)
+		case row.holdsName():
+			nodes = append(nodes, row.Name)
+		case isOpen:
+			invited = append(invited, row.Name)
+		}
+	}
+	for _, pattern := range slices.Compact(wider) {
+		o.say(`the invitation for %s still works for other machines; if %s had it, "parley ca withdraw '%[1]s'" closes it and keeps the nodes that have joined`, pattern, revoked)
+	}
+	for _, pattern := range slices.Compact(narrower) {
+		o.say(`not revoked: the separate pattern %s and its nodes; "parley ca revoke '%[1]s'" evicts them`, pattern)
+	}
+	if len(nodes) > 0 {
+		o.say("not revoked, because they have not joined by an invitation for %s: %s", revoked, strings.Join(nodes, ", "))
+	}
+	if len(invited) > 0 {
+		o.say("not revoked, because they have their own open invitations: %s", display.Some(invited))
+	}
+}

@@ -1,0 +1,110 @@
+package authority
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/trust"
+)
+
+// MustRevoke returns the nodes that have to be revoked before an offline office rebuilds the named one. Without the
+// cluster, a revocation is the only evidence that the operator knows that a server is lost.
+func (o *Office) MustRevoke(name string) []string {
+	switch entry, listed := o.entryOf(name); {
+	case o.offline == nil, entry.Condition == charter.Revoked:
+		return nil
+	case listed:
+		return []string{name}
+	}
+	return o.desk.State().Issuers()
+}
+
+// Rebuild makes a new identity in dir for a lost server of an existing cluster, and revokes its old identity. The new
+// node is an issuer, has the tags of the old one, and joins through the seeds. It also passes the new charter on, so
+// the call succeeds even if the CA cannot store or publish that.
+//
+// Rebuild fails if a node of that name is running, or if the result of MustRevoke is not empty.
+func (o *Office) Rebuild(ctx context.Context, dir, name string, seeds []string) error {
+	if err := o.begin(); err != nil {
+		return err
+	}
+	if len(o.MustRevoke(name)) > 0 {
+		return fmt.Errorf("cannot rebuild %s without asking the cluster: %w", name, o.offline)
+	}
+	if err := o.awaitDown(ctx, name); err != nil {
+		return err
+	}
+	rows := o.List()
+	tags, revokes := o.formerTerms(name).Tags, false
+	if i := slices.Index(namesOf(rows), name); i >= 0 && rows[i].State != stateRevoked {
+		tags, revokes = rows[i].Tags, true
+		if err := o.desk.Revoke(name); err != nil {
+			return usage("cannot rebuild %s: %v", name, err)
+		}
+	}
+	signed, err := trust.Rebuild(o.desk, dir, name, tags, slices.Concat(seeds, o.liveAddresses()))
+	if err != nil {
+		return usage("cannot rebuild %s: %v", name, err)
+	}
+	o.sayRebuilt(name, tags, revokes)
+	if err := o.store(signed); err != nil {
+		o.say("warning: %s cannot be written, and learns about the new identity from the cluster", o.dir)
+	}
+	o.announce(ctx, name, signed)
+	return nil
+}
+
+// awaitDown fails if the named node answers. A node that has just died is listed as alive for some seconds more.
+func (o *Office) awaitDown(ctx context.Context, name string) error {
+	ctx, cancel := await.Share(ctx, 0.75) // the rest is for the publication
+	defer cancel()
+	for said := false; ; said = true {
+		members := o.members()
+		i := slices.IndexFunc(members, func(r trust.Report) bool { return r.Name == name && r.Status == stateAlive })
+		switch {
+		case i < 0:
+			return nil
+		case members[i].Confirmed:
+			return api.NewFault(api.CodeRefused, "", fmt.Sprintf(
+				"cannot rebuild %s, because a node of that name is running; stop it first, or give this machine another name", name), nil)
+		case !said:
+			o.say("%s is still listed as alive; waiting until it answers or the cluster marks it as failed", name)
+		case !await.Sleep(ctx, 500*time.Millisecond):
+			return api.NewFault(api.CodeTimeout, "", fmt.Sprintf(
+				`cannot rebuild %s, because the cluster still lists it as alive; stop that node, or evict it with "parley ca revoke --join HOST %[1]s", and repeat this command`, name), ctx.Err())
+		}
+		if o.ask(ctx, api.CharterCall{Step: api.StepPublish}) == nil { // without a charter, this only asks each member
+			o.learn(o.cluster.Bundle)
+		}
+	}
+}
+
+func (o *Office) sayRebuilt(name string, tags map[string]string, revoked bool) {
+	text := fmt.Sprintf("%s has a new identity from the CA in %s, and is an issuer", name, o.dir)
+	if len(tags) > 0 {
+		text += " with the tags " + strings.Join(tagWords(tags), ", ")
+	}
+	if revoked {
+		text += "; its old identity is revoked"
+	}
+	o.say("%s", text)
+}
+
+// announce publishes the charter of a rebuilt node, as far as that is possible.
+func (o *Office) announce(ctx context.Context, name string, signed []byte) {
+	if o.offline != nil {
+		o.say("the cluster was not asked; nodes that return will send %s the changes since the CA's backup", name)
+		return
+	}
+	if err := o.ask(ctx, api.CharterCall{Step: api.StepPublish, Signed: signed}); err != nil {
+		o.say("warning: the change is in force only once %s has started and joined, because the publication failed: %v", name, err)
+		return
+	}
+	o.notePublished()
+}

@@ -1,0 +1,108 @@
+package authority
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+// entriesOf returns the charter's entries for a name or a pattern, the oldest first. Only a pattern has several.
+func (o *Office) entriesOf(name string) []charter.Entry {
+	return slices.DeleteFunc(o.desk.State().List(time.Now()), func(e charter.Entry) bool { return e.Name != name })
+}
+
+// entryOf returns the latest of entriesOf.
+func (o *Office) entryOf(name string) (latest charter.Entry, listed bool) {
+	entries := o.entriesOf(name)
+	if len(entries) == 0 {
+		return latest, false
+	}
+	return entries[len(entries)-1], true
+}
+
+// repeatedEntry returns the invitation that a new one for the name repeats. A revoked or withdrawn one is never repeated.
+func (o *Office) repeatedEntry(name string) (charter.Entry, bool) {
+	entries := o.entriesOf(name)
+	for i, e := range slices.Backward(entries) {
+		isLatest := i == len(entries)-1
+		if e.Condition == charter.Invited || isLatest && (e.Condition == charter.Ended || e.Condition == charter.Contested) {
+			return e, true
+		}
+	}
+	return charter.Entry{}, false
+}
+
+// formerTerms returns the tags and the role of the latest grant for a name, even if it was revoked.
+func (o *Office) formerTerms(name string) charter.Terms {
+	var latest charter.Grant
+	for _, g := range o.desk.State().Charter().Grants {
+		if g.Name == name && g.Stamp > latest.Stamp {
+			latest = g
+		}
+	}
+	return charter.Terms{Tags: tagMap(latest.Tags), Issuer: latest.Appointed != 0}
+}
+
+// termsFor completes a request with the tags and the role of the invitation that it repeats.
+func (o *Office) termsFor(name string, r Request) charter.Terms {
+	terms := r.Terms
+	terms.Name = name
+	earlier, repeats := o.repeatedEntry(name)
+	if !repeats {
+		if former := flagsOf(r.unspecified(o.formerTerms(name))); former != "" {
+			o.say("%s formerly had %s; a revoked or withdrawn invitation passes nothing on, so repeat the command with those flags to keep them", name, former)
+		}
+		return terms
+	}
+	kept := r.unspecified(charter.Terms{Tags: tagMap(earlier.Tags), Issuer: earlier.Issuer})
+	if len(kept.Tags) > 0 {
+		terms.Tags = kept.Tags
+	}
+	terms.Issuer = terms.Issuer || kept.Issuer
+	if flags := flagsOf(kept); flags != "" {
+		o.say("%s keeps the terms of its earlier invitation: %s", name, flags)
+	}
+	return terms
+}
+
+// unspecified returns those of the tags and the role that the request leaves open.
+func (r Request) unspecified(t charter.Terms) charter.Terms {
+	if len(r.Tags) > 0 {
+		t.Tags = nil
+	}
+	t.Issuer = t.Issuer && !r.Issuer && !r.NoIssuer
+	return t
+}
+
+// flagsOf returns the flags of "parley ca invite" that give the tags and the role.
+func flagsOf(t charter.Terms) string {
+	var flags []string
+	if t.Issuer {
+		flags = append(flags, "--issuer")
+	}
+	for _, tag := range tagWords(t.Tags) {
+		flags = append(flags, "--tag", display.Word(tag))
+	}
+	return strings.Join(flags, " ")
+}
+
+// tagWords returns each tag as KEY=VALUE, sorted.
+func tagWords(tags map[string]string) (words []string) {
+	for _, key := range slices.Sorted(maps.Keys(tags)) {
+		words = append(words, key+"="+tags[key])
+	}
+	return words
+}
+
+func tagMap(words []string) map[string]string {
+	tags := make(map[string]string)
+	for _, word := range words {
+		key, value, _ := strings.Cut(word, "=")
+		tags[key] = value
+	}
+	return tags
+}

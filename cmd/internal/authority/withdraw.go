@@ -1,0 +1,114 @@
+package authority
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/nearest"
+	"github.com/parley-mesh/parley/internal/trust"
+)
+
+// invitationPrefix begins a subject that selects one invitation by its ID.
+const invitationPrefix = "invitation:"
+
+// shortID returns the ID of an invitation as commands show it. It is no secret.
+func shortID(grant charter.ID) string { return grant.String()[:8] }
+
+// Withdraw commits that invitations admit no further nodes. The nodes that have joined stay. A subject is a name, a
+// pattern with all its invitations, or invitation:ID. The call can be repeated.
+func (o *Office) Withdraw(ctx context.Context, subjects []string) (Outcome, error) {
+	if err := o.begin(); err != nil {
+		return Outcome{}, err
+	}
+	hasPattern := false
+	for _, subject := range subjects {
+		entries := o.invitationsOf(subject)
+		if len(entries) == 0 {
+			return Outcome{}, o.unknownInvitation(subject)
+		}
+		for _, e := range entries {
+			if err := o.withdraw(e); err != nil {
+				return Outcome{}, err
+			}
+			hasPattern = hasPattern || charter.IsPattern(e.Name)
+		}
+	}
+	outcome, err := o.commit(ctx)
+	if err == nil && outcome.Unpublished == nil && hasPattern {
+		outcome.Unenforced = o.checkEnforcement()
+	}
+	return outcome, err
+}
+
+func (o *Office) invitationsOf(subject string) []charter.Entry {
+	id, byID := strings.CutPrefix(subject, invitationPrefix)
+	return slices.DeleteFunc(o.desk.State().List(time.Now()), func(e charter.Entry) bool {
+		isSelected := e.Name == subject || byID && shortID(e.Grant) == id
+		return !isSelected || e.Condition == charter.Revoked
+	})
+}
+
+func (o *Office) unknownInvitation(subject string) error {
+	rows := o.List()
+	names := namesOf(rows)
+	switch i := slices.Index(names, subject); {
+	case i >= 0 && rows[i].State == stateRevoked:
+		return usage("nothing was withdrawn: %s is revoked, which includes its invitations", subject)
+	case i >= 0 && rows[i].Pattern != "":
+		return usage(`nothing was withdrawn: %s has joined by a pattern; "parley ca withdraw '%s'" withdraws that invitation, and "parley ca revoke %[1]s" evicts the node`,
+			subject, rows[i].Pattern)
+	case o.offline != nil:
+		return usage("nothing was withdrawn: %s knows no invitation %.80q, and the cluster was not asked; add --join HOST", o.dir, subject)
+	}
+	return usage("nothing was withdrawn: there is no invitation %.80q%s", subject, nearest.Hint(subject, names, `"parley ca list" shows the invitations`))
+}
+
+func (o *Office) withdraw(e charter.Entry) error {
+	switch {
+	case charter.IsPattern(e.Name), e.Condition == charter.Withdrawn:
+	case e.Condition == charter.Admitted, e.Condition == charter.Contested:
+		return usage(`nothing was withdrawn: the invitation for %s has been used, and admits no other node; "parley ca revoke %[1]s" evicts the node`, e.Name)
+	case o.offline != nil, o.confirmedIssuers() < len(o.desk.State().Issuers()):
+		// Withdrawing it would evict a node that has joined through the silent issuer.
+		return usage(`nothing was withdrawn: not every issuer has answered, so the invitation for %s may have been used; `+
+			`"parley ca revoke %[1]s" cancels it, and evicts any node that has used it`, e.Name)
+	}
+	if err := o.desk.Withdraw(e.Grant); err != nil {
+		return usage("nothing was withdrawn: %s: %v", e.Name, err)
+	}
+	return nil
+}
+
+// checkEnforcement returns a fault that lists the issuers which may still honour a withdrawn pattern invitation.
+func (o *Office) checkEnforcement() error {
+	var outdated, silent, problems []string
+	members := o.members()
+	for _, name := range o.desk.State().Issuers() {
+		switch i := slices.IndexFunc(members, func(r trust.Report) bool { return r.Name == name }); {
+		case i < 0 || !members[i].Confirmed:
+			silent = append(silent, name)
+		case members[i].Started.IsZero():
+			outdated = append(outdated, name)
+		}
+	}
+	switch self := o.cluster.Self; {
+	case len(outdated) == 0:
+	case self.Started.IsZero():
+		problems = append(problems, fmt.Sprintf("issuers of release 0.4 still admit new nodes, and %s is too old to identify them; repeat the command with --join HOST", self.Name))
+	default:
+		problems = append(problems, fmt.Sprintf(`issuers of release 0.4 still admit new nodes; upgrade them, or run "parley ca issuer --dismiss %s"`, strings.Join(outdated, " ")))
+	}
+	if len(silent) > 0 {
+		problems = append(problems, fmt.Sprintf(`issuers that have not confirmed admit new nodes until they reconnect: %s; repeat the command when they are back`, display.Some(silent)))
+	}
+	if len(problems) == 0 {
+		return nil
+	}
+	return api.NewFault(api.CodePartial, "", "the withdrawal is not enforced everywhere: "+strings.Join(problems, "; "), nil)
+}

@@ -1,0 +1,40 @@
+package cli
+
+import (
+	"context"
+
+	"github.com/parley-mesh/parley/cmd/internal/authority"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+)
+
+func caWithdrawCommand() *command.Command {
+	return &command.Command{
+		Name: "withdraw", Summary: "cancel an invitation, and keep the nodes that have joined",
+		Args: "PATTERN|NAME|invitation:ID...", MinArgs: 1, MaxArgs: command.Many,
+		Description: `A withdrawn invitation admits no new node. The nodes that it has admitted stay, and keep
+renewing their certificates; "parley ca revoke" evicts them.
+
+A PATTERN selects all its invitations. To withdraw only one, as after a rotation, give the
+ID that "parley ca list" shows. Withdrawing the invitation of a NAME needs an answer from
+every issuer.
+
+The issuers enforce the withdrawal of a pattern. The command lists those that have not
+confirmed or that run release 0.4, and then exits with 6. It is safe to repeat.`,
+		Examples: `
+$ parley ca invite 'batch-*' > invitation
+$ parley ca withdraw 'batch-*'`,
+		Options: command.New[caWithdrawOptions],
+	}
+}
+
+type caWithdrawOptions struct{ officeOptions }
+
+func (o *caWithdrawOptions) Run(ctx context.Context, c *command.Invocation) error {
+	return o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
+		outcome, err := office.Withdraw(ctx, c.Args)
+		if err != nil {
+			return err
+		}
+		return o.confirm(c, outcome, namesAre(c.Args)+" withdrawn", "; the nodes that have joined stay")
+	})
+}

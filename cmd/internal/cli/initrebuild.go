@@ -1,0 +1,118 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/agent"
+	"github.com/parley-mesh/parley/cmd/internal/authority"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
+)
+
+const (
+	// rebuildTime outlasts the detection of a crash with the profile wan.
+	rebuildTime = 2 * time.Minute
+
+	// startSyncTime limits how long another "ca" command can delay the start of the agent.
+	startSyncTime = 5 * time.Second
+)
+
+var errNoSeed = errors.New("no --join was given")
+
+// rebuild gives the node a new identity in the existing cluster of the CA in dir.
+func (o *initOptions) rebuild(ctx context.Context, c *command.Invocation, dir string) error {
+	ctx, cancel := context.WithTimeout(ctx, rebuildTime)
+	defer cancel()
+	office, err := openOffice(ctx, c, dir, o.Cluster)
+	if err != nil {
+		return fmt.Errorf("%w; --ca names another place", err)
+	}
+	defer office.Close()
+	seeds := slices.Concat(o.join, o.retryJoin)
+	disconnect, err := o.connectToRebuild(ctx, c, office, dir, seeds)
+	if err != nil {
+		return err
+	}
+	defer disconnect()
+	if lost := office.MustRevoke(o.name); len(lost) > 0 {
+		return o.explainRebuild(dir, lost, office.Offline())
+	}
+	if err := office.Rebuild(ctx, o.Identity, o.name, seeds); err != nil {
+		return err
+	}
+	o.askedCluster = office.Offline() == nil
+	return nil
+}
+
+// connectToRebuild leaves the office offline if there are no seeds, or if only those of --retry-join are silent.
+func (o *initOptions) connectToRebuild(ctx context.Context, c *command.Invocation, office *authority.Office, dir string, seeds []string) (disconnect func(), err error) {
+	if len(seeds) == 0 {
+		office.GoOffline(errNoSeed)
+		return func() {}, nil
+	}
+	way := officeOptions{ca: dir}
+	way.Join, way.Cluster, way.Profile, way.DialOptions = seeds, o.Cluster, o.Profile, o.DialOptions
+	joining, cancel := context.WithTimeout(ctx, agent.JoinTime)
+	defer cancel()
+	node, disconnect, err := way.dialAsCA(joining, c)
+	if err != nil {
+		if len(o.join) > 0 || way.rejectsCA(err) || ctx.Err() != nil {
+			return nil, fmt.Errorf("cannot rebuild %s: %w", o.name, err)
+		}
+		office.GoOffline(err)
+		return func() {}, nil
+	}
+	if err := cmp.Or(office.Connect(ctx, node), office.Offline()); err != nil {
+		disconnect()
+		return nil, fmt.Errorf("cannot rebuild %s: %w", o.name, err)
+	}
+	return disconnect, nil
+}
+
+// explainRebuild is the error for a CA with a cluster, on a machine without an identity. It has both recipes.
+func (o *initOptions) explainRebuild(dir string, lost []string, offline error) error {
+	revoke := "parley ca revoke"
+	if o.ca != "" {
+		revoke += " --ca " + display.Word(dir)
+	}
+	revoke += " " + strings.Join(lost, " ")
+	cause := ""
+	if offline != errNoSeed {
+		cause = " No other server has answered: " + display.Line(offline.Error()) + "."
+	}
+	return usage(`the CA in %s has a cluster already, and %s has no identity.%s `+
+		`If another server is running, rebuild %s by repeating this command with "--join HOST", the address of that server. `+
+		`If the only server is lost, run "%s" and then repeat this command. `+
+		`For a separate cluster, give --cluster and --ca`, dir, o.Identity, cause, o.name, revoke)
+}
+
+// syncAtStart gives the node the changes that only the CA has, so that a restored server does not serve a revoked node.
+// It is silent if the node's CA is not on this machine.
+func (o *initOptions) syncAtStart(ctx context.Context, c *command.Invocation, id *identity.Identity) {
+	dir, err := o.authorityDir(c)
+	if err != nil || !authority.HasCharter(dir) {
+		return
+	}
+	signer, err := identity.OpenAuthority(dir, id.Cluster())
+	if err != nil {
+		return // its key is kept elsewhere, or it is of another cluster
+	}
+	ctx, cancel := context.WithTimeout(ctx, startSyncTime)
+	defer cancel()
+	office, err := authority.Open(ctx, dir, signer, c.Say)
+	if err == nil {
+		defer office.Close()
+		err = office.SyncBeside(id)
+	}
+	if err != nil && !errors.Is(err, authority.ErrOtherCluster) && !errors.Is(err, charter.ErrReplaced) {
+		c.Say("warning: %s starts without the CA's latest changes: %s", id.Name(), display.Line(err.Error()))
+	}
+}

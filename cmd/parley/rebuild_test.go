@@ -1,0 +1,98 @@
+//go:build unix
+
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+func TestFirstMachineIsRebuiltThroughAnotherServer(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	h.env = append(h.env, "PARLEY_PROFILE=local")
+	one, lines := h.founded("host1", "--data-dir=lost", "host2", "host3")
+	h.copy(ownAuthority, "backup") // it does not know that the others have joined
+	two := h.runs("host2", "agent", "--join", lines[0])
+	h.must("agent", "--setup", "--join", lines[1])
+	h.must("context", "add", "old", "--join", two.addr, "--identity", "lost/identity")
+
+	rebuild := []string{"init", "--ca", "backup", "--data-dir", "new", "host1", "host2", "host3"}
+	h.fails(1, []string{`"--join HOST"`, `"parley ca revoke --ca backup host1"`}, rebuild...)
+	rebuild = append(rebuild, "--join", two.addr)
+	h.fails(8, []string{"a node of that name is running"}, rebuild...)
+
+	one.kill()
+	rebuilt := h.runs("rebuilt", rebuild...)
+	rebuilt.says("its old identity is revoked")
+	h.must("send", "-a", "host1", "--wait", "host2", "hello")
+	h.says(8, []string{"revoked"}, "send", "--context", "old", "host2", "hello")
+	h.caLists("host1 .* alive, issuer", "host2 .* alive, issuer")
+	if said := rebuilt.Err() + rebuilt.out.String(); strings.Contains(said, "parley1+") || strings.Contains(said, "ca invite --issuer") {
+		t.Errorf("the nodes that have joined are invited again: %s", said)
+	}
+}
+
+func TestRebuiltServerKeepsItsTags(t *testing.T) {
+	h := newHost(t)
+	one, _ := h.founded("host1")
+	h.must("agent", "--setup", "--data-dir", "lost", "--join", h.invitation("--tag", "role=db", "db1"))
+	h.says(0, []string{"with the tags role=db"}, "init", "--setup", "--bind", "127.0.0.1:1", "--retry-join", one.addr, "--data-dir", "new", "db1")
+	h.runs("db1", "agent", "--data-dir", "new").says("joined: 2 nodes")
+	h.caLists("db1 +role=db .* alive, issuer")
+}
+
+func TestOnlyServerIsRebuiltFromAnOldBackup(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	one, lines := h.founded("host1", "laptop")
+	h.copy(ownAuthority, "backup")
+	h.must("agent", "--setup", "--join", lines[0])
+	h.runs("late", "agent", "--leaf", "--join", h.invitation("late"))
+	h.must("ca", "revoke", "node:stolen")
+	one.kill()
+	h.remove(ownAuthority)
+	h.copy("backup", ownAuthority)
+
+	rebuild := []string{"init", "--data-dir", "new", "host1", "laptop", "late"}
+	h.wants(h.do(rebuild...).err, `"parley ca revoke host1"`)
+	h.says(2, []string{`"parley init host1"`}, "ca", "revoke", "-a", "host1", "host1")
+	rebuilt := h.runs("rebuilt", rebuild...)
+	if said := rebuilt.Err() + rebuilt.out.String(); strings.Contains(said, "parley1+") || strings.Contains(said, "ca invite --issuer") {
+		t.Errorf("the backup's knowledge is taken for the cluster's: %s", said)
+	}
+	h.must("join", "-a", "late", rebuilt.addr)
+	h.must("send", "-a", "late", "--wait", "host1", "hello")
+	h.caLists("host1 .* alive, issuer", "late .* alive", "stolen .* revoked$")
+}
+
+func TestInitGivesARestoredServerTheCAsChanges(t *testing.T) {
+	h := newHost(t)
+	start := []string{"init", "--data-dir", "data", "host1"}
+	one := h.runs("host1", start...)
+	h.must("context", "add", "stolen", "--identity", "stolen", "--join", h.invitation("alice"))
+	h.copy("data/identity", "backup")
+	h.must("ca", "revoke", "alice")
+	one.stop()
+	h.remove("data/identity")
+	h.copy("backup", "data/identity")
+
+	one = h.runs("host1", start...)
+	one.says("the revocation of alice")
+	h.says(8, []string{"revoked"}, "send", "--join", one.addr, "--identity", "stolen", "host1", "hello")
+	one.stop()
+
+	// A revoked server is not started with the new gossip key, and the warning leads to a new identity.
+	h.says(2, nil, "ca", "revoke", "host1")
+	setup := append(start, "--setup", "--bind", "127.0.0.1:1")
+	h.says(0, []string{"has revoked this identity", "delete data/identity"}, setup...)
+	h.remove("data/identity")
+	h.says(0, []string{"has a new identity"}, setup...)
+
+	h.remove(ownAuthority)
+	if r := h.do(setup...); r.code != 0 || strings.Contains(r.err, "warning") {
+		t.Errorf("without the CA: %d, %s", r.code, r.err)
+	}
+}

@@ -1,0 +1,55 @@
+//go:build unix
+
+package main
+
+import (
+	"strings"
+	"testing"
+)
+
+// enrolls returns the arguments that make the identity of a node.
+func enrolls(name, invitation string) []string {
+	return []string{"agent", "--setup", "--name", name, "--data-dir", name, "--join", strings.TrimSpace(invitation)}
+}
+
+func TestPatternInvitationIsRotated(t *testing.T) {
+	h := newHost(t)
+	one, _ := h.founded("host1")
+	old := h.invitation("--tag", "role=worker", "worker-*")
+	h.must(enrolls("worker-1", old)...)
+	h.must(enrolls("worker-7", old)...)
+	h.must("ca", "revoke", "node:worker-7")
+
+	rotation := h.do("ca", "invite", "worker-*")
+	h.wants(rotation.err, "keeps the terms of its earlier invitation: --tag role=worker", "no policy is published")
+	h.follows(rotation, "ca withdraw")
+	revocation := h.follows(rotation, "ca revoke")
+	h.says(8, []string{"withdrawn"}, enrolls("worker-2", old)...)
+	h.must(enrolls("worker-2", rotation.out)...)
+	h.remove("worker-7")
+	h.says(8, []string{"revoked"}, enrolls("worker-7", rotation.out)...)
+
+	h.follows(revocation, "ca withdraw")
+	h.says(8, []string{"withdrawn"}, enrolls("worker-3", rotation.out)...)
+	h.must("send", "--join", one.addr, "--identity", "worker-1/identity", "host1", "the nodes stay")
+	h.says(0, []string{"formerly had --tag role=worker"}, "ca", "invite", "worker-*")
+}
+
+func TestSingleInvitationIsWithdrawnOnlyIfUnused(t *testing.T) {
+	h := newHost(t)
+	h.founded("host1")
+	unused := h.invitation("unused")
+	h.must(enrolls("used", h.invitation("used"))...)
+	h.must("ca", "withdraw", "unused")
+	h.says(8, []string{"withdrawn"}, enrolls("unused", unused)...)
+	h.follows(h.do("ca", "withdraw", "used"), "ca revoke")
+	h.fails(1, []string{"did you mean unused"}, "ca", "withdraw", "unusde")
+
+	unknown := h.invitation("unknown")
+	h.follows(h.do("ca", "withdraw", noAgent, "unknown"), "ca revoke")
+	h.says(8, []string{"revoked"}, enrolls("unknown", unknown)...)
+
+	h.invitation("--issuer", "db1")
+	h.invitation("--issuer=false", "db1")
+	h.caLists("db1 .* invited$")
+}
