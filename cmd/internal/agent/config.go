@@ -56,7 +56,7 @@ type Config struct {
 	LogLevel *slog.LevelVar // of Cluster.Logger; required with Reread
 
 	// RereadTokens reads the gateway's token file again. It is nil if there is none.
-	RereadTokens func() (server.Tokens, error)
+	RereadTokens func() (_ server.Tokens, warnings []string, _ error)
 
 	Say     func(format string, args ...any) // writes a note for people; required
 	Started func(api.Info)                   // optional; called when the node runs, before its handlers do

@@ -93,7 +93,7 @@ func (a *Agent) reloadTokensLocked() (*api.TokenChange, error) {
 		return nil, nil
 	}
 	const oldStay = "the gateway's old tokens stay valid"
-	tokens, err := a.cfg.RereadTokens()
+	tokens, warnings, err := a.cfg.RereadTokens()
 	if errors.Is(err, ErrTokenFileGone) {
 		a.log.Warn(oldStay, "err", err)
 		return &api.TokenChange{Warning: fmt.Sprintf("%s: %v", oldStay, err)}, nil
@@ -103,6 +103,10 @@ func (a *Agent) reloadTokensLocked() (*api.TokenChange, error) {
 		return nil, fmt.Errorf("%s: %w", oldStay, err)
 	}
 	change := a.gateway.ReplaceTokens(tokens)
+	for _, w := range warnings {
+		a.log.Warn(w)
+	}
+	change.Warning = strings.Join(warnings, "; ")
 	a.log.Info("tokens read again", "added", change.Added, "removed", change.Removed, "narrowed", change.Narrowed, "widened", change.Widened)
 	return &change, nil
 }

@@ -91,5 +91,5 @@ type TokenChange struct {
 	Widened   int `json:"widened"`
 	Unchanged int `json:"unchanged"`
 
-	Warning string `json:"warning,omitempty"` // why the file was not read; the counts are then 0
+	Warning string `json:"warning,omitempty"` // a token looks guessable, or the file was not read and the counts are 0
 }

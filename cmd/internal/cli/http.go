@@ -85,32 +85,36 @@ func (o *httpOptions) readTokens(c *command.Invocation, cfg *agent.Config) (err 
 			file = ""
 		}
 	}
+	var warnings []string
 	switch {
 	case file != "":
-		cfg.RereadTokens = func() (server.Tokens, error) { return rereadTokenFile(c, file) }
-		cfg.HTTP.Tokens, err = readTokenFile(c, file)
+		cfg.RereadTokens = func() (server.Tokens, []string, error) { return rereadTokenFile(c, file) }
+		cfg.HTTP.Tokens, warnings, err = readTokenFile(c, file)
 	case inline != "":
-		cfg.HTTP.Tokens, err = parseTokens(agent.EnvToken, inline)
+		cfg.HTTP.Tokens, warnings, err = parseTokens(agent.EnvToken, inline)
+	}
+	for _, w := range warnings {
+		c.Say("warning: %s", w)
 	}
 	return err
 }
 
-func rereadTokenFile(c *command.Invocation, file string) (server.Tokens, error) {
+func rereadTokenFile(c *command.Invocation, file string) (_ server.Tokens, warnings []string, _ error) {
 	info, err := os.Stat(file)
 	isDescriptor := file == "/dev/stdin" || strings.HasPrefix(file, "/dev/fd/") // on some systems it stays at its end
 	if isDescriptor || errors.Is(err, fs.ErrNotExist) || err == nil && !info.Mode().IsRegular() {
-		return nil, fmt.Errorf("%w (%s)", agent.ErrTokenFileGone, file)
+		return nil, nil, fmt.Errorf("%w (%s)", agent.ErrTokenFileGone, file)
 	}
 	return readTokenFile(c, file)
 }
 
-func readTokenFile(c *command.Invocation, file string) (server.Tokens, error) {
+func readTokenFile(c *command.Invocation, file string) (_ server.Tokens, warnings []string, _ error) {
 	b, err := boundedfile.Read(file, maxTokenFile)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, usage("the HTTP token could not be read: %v; \"parley keygen --out %s\" makes one", err, file)
+		return nil, nil, usage("the HTTP token could not be read: %v; \"parley keygen --out %s\" makes one", err, file)
 	}
 	if err != nil {
-		return nil, usage("the HTTP token could not be read: %v; give --http-token-file a readable file that holds only tokens and their scopes", err)
+		return nil, nil, usage("the HTTP token could not be read: %v; give --http-token-file a readable file that holds only tokens and their scopes", err)
 	}
 	if openToAll(file) {
 		c.Say("everybody on this machine can read the HTTP token in %s; \"chmod 600 %s\" ends that", file, file)
@@ -118,12 +122,15 @@ func readTokenFile(c *command.Invocation, file string) (server.Tokens, error) {
 	return parseTokens(file, string(b))
 }
 
-func parseTokens(source, text string) (server.Tokens, error) {
-	tokens, err := server.ParseTokens(text)
+func parseTokens(source, text string) (_ server.Tokens, warnings []string, _ error) {
+	tokens, warnings, err := server.ParseTokens(text)
 	if err != nil {
-		return nil, usage("%s: %v", source, err)
+		return nil, nil, usage("%s: %v", source, err)
 	}
-	return tokens, nil
+	for i, w := range warnings {
+		warnings[i] = source + ": " + w
+	}
+	return tokens, warnings, nil
 }
 
 // httpText says where a gateway is, and its token.

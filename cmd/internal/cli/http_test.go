@@ -10,14 +10,14 @@ import (
 
 func TestTokenAsToolsWriteIt(t *testing.T) {
 	const token = "0123456789abcdef"
-	want, _ := parseTokens(agent.EnvToken, token)
+	want, _, _ := parseTokens(agent.EnvToken, token)
 	for _, text := range []string{token, token + "\n", "\uFEFF" + token + "\r\n", ` "` + token + "\"\r", "'" + token + "'"} {
-		if got, err := parseTokens(agent.EnvToken, text); err != nil || !reflect.DeepEqual(got, want) {
+		if got, _, err := parseTokens(agent.EnvToken, text); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%q: %v, %v", text, got, err)
 		}
 	}
 	for _, text := range []string{"\n", `""`, token + "\n" + token} {
-		if _, err := parseTokens(agent.EnvToken, text); err == nil || !strings.Contains(err.Error(), agent.EnvToken) || strings.Contains(err.Error(), token) {
+		if _, _, err := parseTokens(agent.EnvToken, text); err == nil || !strings.Contains(err.Error(), agent.EnvToken) || strings.Contains(err.Error(), token) {
 			t.Errorf("%q: %v", text, err)
 		}
 	}

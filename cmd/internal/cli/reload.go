@@ -64,10 +64,8 @@ func (o *reloadOptions) Run(ctx context.Context, c *command.Invocation) error {
 		if id := result.Identity; id != nil && id.Trust != nil {
 			c.Say("in force: certificate %s until %s; policy %s", id.Serial, id.Until.Format(time.DateOnly), policiesText(id.Trust))
 		}
-		if t := result.Tokens; t != nil && t.Warning != "" {
-			c.Say("%s", t.Warning)
-		} else if t != nil {
-			c.Say("tokens: %d added, %d removed, %d narrowed, %d widened, %d unchanged", t.Added, t.Removed, t.Narrowed, t.Widened, t.Unchanged)
+		if result.Tokens != nil {
+			sayTokenChange(c, *result.Tokens)
 		}
 		if m := result.Maps; m != nil {
 			c.Say("maps: added %s; removed %s", cmp.Or(strings.Join(m.Added, ", "), "none"), cmp.Or(strings.Join(m.Removed, ", "), "none"))
@@ -95,4 +93,14 @@ func (o *reloadOptions) reload(ctx context.Context, c *command.Invocation, a *cl
 		return result, api.NewFault(api.CodeTimeout, "", `the reload is not over, and goes on in the agent; "parley info" shows how far it is`, err)
 	}
 	return result, err
+}
+
+func sayTokenChange(c *command.Invocation, t api.TokenChange) {
+	wasRead := t != api.TokenChange{Warning: t.Warning}
+	if wasRead {
+		c.Say("tokens: %d added, %d removed, %d narrowed, %d widened, %d unchanged", t.Added, t.Removed, t.Narrowed, t.Widened, t.Unchanged)
+	}
+	if t.Warning != "" {
+		c.Say("warning: %s", t.Warning)
+	}
 }

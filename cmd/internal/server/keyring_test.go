@@ -70,7 +70,7 @@ func TestWrongTokenFiles(t *testing.T) {
 		token + " subscribe orders.#":      "only wildcard",
 		token + " subscribe # orders.* \n": "kinds and then topics",
 	} {
-		if _, err := ParseTokens(text); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), token[:8]) {
+		if _, _, err := ParseTokens(text); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), token[:8]) {
 			t.Errorf("%q: %v, want %s", text, err, want)
 		}
 	}
@@ -79,7 +79,7 @@ func TestWrongTokenFiles(t *testing.T) {
 func FuzzTokens(f *testing.F) {
 	fuzzing.Add(f, []byte("\uFEFF# shop\r\n'"+token+"' send,push a.* b # why\r\n"+token+" enter @w\n"+token+"2\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		tokens, err := ParseTokens(string(text))
+		tokens, _, err := ParseTokens(string(text))
 		if (err == nil) != (len(tokens) > 0) {
 			t.Errorf("%d tokens, %v", len(tokens), err)
 		}

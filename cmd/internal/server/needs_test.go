@@ -60,7 +60,7 @@ func (r *rig) status(method, path string, headers ...string) int {
 // setTokens gives the gateway a token file with those lines.
 func (r *rig) setTokens(lines ...string) {
 	r.t.Helper()
-	tokens, err := ParseTokens(strings.Join(lines, "\n"))
+	tokens, _, err := ParseTokens(strings.Join(lines, "\n"))
 	noError(r.t, err)
 	r.g.ReplaceTokens(tokens)
 }

@@ -24,18 +24,24 @@ type Tokens map[secret]rights.Rights
 // scopes. A token that stands alone has all rights of a program. So no line that is deleted widens a token.
 //
 // It ignores what editors, secrets and env files put around a token: a byte order mark, white space and quotes.
-// The error never contains a token.
-func ParseTokens(text string) (Tokens, error) {
+// Lines may end with LF, CRLF or CR.
+//
+// The warnings list the lines whose token has all rights and does not look random. Neither they nor the error contain a token.
+func ParseTokens(text string) (_ Tokens, warnings []string, _ error) {
 	scopes := make(map[secret][]rights.Scope)
 	number := 0
-	for line := range strings.Lines(strings.TrimPrefix(text, "\uFEFF")) {
+	for line := range strings.Lines(toLF.Replace(strings.TrimPrefix(text, "\uFEFF"))) {
 		number++
-		if err := addTokenLine(scopes, line); err != nil {
-			return nil, fmt.Errorf("line %d: %w", number, err)
+		unscoped, err := addTokenLine(scopes, line)
+		if err != nil {
+			return nil, nil, fmt.Errorf("line %d: %w", number, err)
+		}
+		if unscoped != "" && !looksRandom(unscoped) && len(warnings) < maxTokenWarnings {
+			warnings = append(warnings, fmt.Sprintf(guessableToken, number))
 		}
 	}
 	if len(scopes) == 0 {
-		return nil, errors.New("there is no token; " + adviseKeygen)
+		return nil, nil, errors.New("there is no token; " + adviseKeygen)
 	}
 	tokens := make(Tokens)
 	for s, own := range scopes {
@@ -44,38 +50,46 @@ func ParseTokens(text string) (Tokens, error) {
 			tokens[s] = rights.Narrowed(own...)
 		}
 	}
-	return tokens, nil
+	return tokens, warnings, nil
 }
 
-const adviseKeygen = `"parley keygen" makes a valid one`
+var toLF = strings.NewReplacer("\r\n", "\n", "\r", "\n")
 
-// addTokenLine adds a line to scopes, in which a token that stands alone has nil.
-func addTokenLine(scopes map[secret][]rights.Scope, line string) error {
+const (
+	adviseKeygen   = `"parley keygen" makes a valid one`
+	guessableToken = `line %d is a token with all rights that does not look random; ` +
+		`if the line is a heading, start it with #, and otherwise replace the token with one from "parley keygen"`
+
+	maxTokenWarnings = 16
+)
+
+// addTokenLine adds a line to scopes, in which a token that stands alone has nil. It returns such a token, and otherwise "".
+func addTokenLine(scopes map[secret][]rights.Scope, line string) (unscoped string, _ error) {
 	words := strings.Fields(line)
 	if comment := slices.IndexFunc(words, func(word string) bool { return word[0] == '#' }); comment >= 0 {
 		words = words[:comment]
 	}
 	if len(words) == 0 {
-		return nil
+		return "", nil
 	}
 	token := strings.Trim(words[0], `"'`)
 	if err := checkToken(token); err != nil {
-		return fmt.Errorf("%w; each line begins with a token, and %s", err, adviseKeygen)
+		return "", fmt.Errorf("%w; each line begins with a token, and %s", err, adviseKeygen)
 	}
 	s, isAlone := newSecret(token), len(words) == 1
 	if earlier, isKnown := scopes[s]; isKnown && (isAlone || earlier == nil) {
-		return errors.New("the token has several lines, and one without a scope would give it all rights; remove that line")
+		return "", errors.New("the token has several lines, and one without a scope would give it all rights; remove that line")
 	}
 	if isAlone {
 		scopes[s] = nil
-		return nil
+		return token, nil
 	}
 	scope, err := rights.ParseScope(strings.Join(words[1:], " "))
 	if err != nil {
-		return err
+		return "", err
 	}
 	scopes[s] = append(scopes[s], scope)
-	return nil
+	return "", nil
 }
 
 // checkToken validates a token. The error never contains it.
