@@ -8,8 +8,8 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
-	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/discover"
+	"github.com/parley-mesh/parley/internal/redact"
 )
 
 // seed is an alias because parameters named seeds hide the package.
@@ -51,10 +51,10 @@ func addressError(addr string, reason error) error {
 	if reason == nil {
 		return nil
 	}
-	if charter.HasInvitation(addr) {
+	if redact.HasInvitation(addr) {
 		return &AddressError{Addr: "(a secret)", Reason: "is an invitation, and no address; it belongs to an agent's start, to a new context, or to Config.Invitation"}
 	}
-	return &AddressError{Addr: addr, Reason: reason.Error()}
+	return &AddressError{Addr: redact.LongWords(addr), Reason: reason.Error()}
 }
 
 // parseSeeds drops duplicates. It rejects commands, unless c allows them.

@@ -8,9 +8,12 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/redact"
 )
 
 // The prefixes of seeds.
@@ -87,15 +90,38 @@ func (f Finder) lookupSRV(ctx context.Context, name string) (found []string, err
 	return nil, err
 }
 
+// ErrInvitation means that the command of a seed has printed an invitation.
+var ErrInvitation = errors.New("the command printed an invitation, but a seed's command must print addresses; " +
+	"save the invitation in a file and pass --retry-join file:PATH, or in Go set Config.Invitation")
+
+// run keeps secrets out of its results and errors, because callers log both and send the results to a name server.
 func (f Finder) run(ctx context.Context, command string) ([]string, error) {
 	output, err := f.Run(ctx, command)
 	if err != nil {
-		return nil, err
+		return nil, withoutSecrets(err)
 	}
-	if found := splitOutput(string(output)); len(found) > 0 {
+	words := splitOutput(string(output))
+	if slices.ContainsFunc(words, redact.HasInvitation) {
+		return nil, ErrInvitation // the other words may be its wrapped lines
+	}
+	if found := slices.DeleteFunc(slices.Clone(words), redact.HasLongWord); len(found) > 0 {
 		return found, nil
 	}
+	if len(words) > 0 {
+		return nil, errors.New("the command printed no address, only words that are too long for one and may be secrets")
+	}
 	return nil, errors.New("the command printed no address")
+}
+
+// withoutSecrets replaces the error of a command if it may quote an invitation.
+func withoutSecrets(err error) error {
+	switch text := err.Error(); {
+	case redact.HasInvitation(text):
+		return ErrInvitation
+	case redact.HasLongWord(text):
+		return errors.New(redact.LongWords(text))
+	}
+	return err
 }
 
 // splitOutput splits at white space and commas, and removes quotes and # comments.

@@ -12,6 +12,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/redact"
 )
 
 // resolveTimeout bounds one DNS lookup, beside the caller's context.
@@ -114,6 +116,8 @@ func checkHostName(host string) error {
 	switch invalid := strings.TrimLeft(host, numeric+"-_abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"); {
 	case len(host) > 253:
 		return errors.New("has a host name of more than 253 bytes")
+	case redact.HasLongWord(host):
+		return errors.New("has a host name with a label of more than 63 bytes")
 	case invalid != "":
 		return fmt.Errorf("has %q in its host name", invalid[0])
 	case host != "" && strings.Trim(host, numeric) == "":

@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/discover"
+	"github.com/parley-mesh/parley/internal/redact"
 )
 
 const (
@@ -30,6 +31,8 @@ type Seed struct {
 func Parse(text string, defaultPort int) (Seed, error) {
 	s := discover.Parse(text)
 	switch {
+	case redact.HasInvitation(text): // also in a command line, since the text of a seed is logged
+		return Seed{}, errors.New("is an invitation")
 	case s.Kind == "" && strings.Contains(text, "://"):
 		return Seed{}, errors.New("has a scheme; write host:port, dns+srv://NAME, mdns://CLUSTER or exec:COMMAND")
 	case s.Kind == "":

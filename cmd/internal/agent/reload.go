@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
+	"github.com/parley-mesh/parley/internal/redact"
 )
 
 // Reload reads the identity, the tokens and the configuration file again, and waits until the handlers that it
@@ -59,10 +60,12 @@ func (a *Agent) reload(ctx context.Context, opts api.ReloadOptions) (result api.
 		result, started, file = a.reloadFileLocked(ctx, opts)
 		result.Tokens = change
 		err := errors.Join(identity, tokens, file)
-		if err != nil {
-			result.Error = strings.ReplaceAll(err.Error(), "\n", "; ")
+		if err == nil {
+			return nil
 		}
-		return err
+		// The error may quote a file, and goes to systemd and into the report that other nodes read.
+		result.Error = redact.Invitations(strings.ReplaceAll(err.Error(), "\n", "; "))
+		return errors.New(result.Error)
 	})
 	result.Time = time.Now()
 	a.reloaded.Store(new(result))

@@ -57,6 +57,7 @@ func (o *agentOptions) takeInvitation(c *command.Invocation) (err error) {
 			c.Say(`warning: all users can read the invitation in %s; write %s = "file:PATH" for a file that only the agent's user can read`, c.ConfigPath, key)
 		}
 	}
+	warnOfOpenInvitations(c, values)
 	o.join = nil
 	o.invitation, o.retryJoin, err = command.TakeInvitation(values)
 	switch {

@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/redact"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -27,9 +28,9 @@ func (o *agentOptions) agentLog(c *command.Invocation, level *slog.LevelVar) (lo
 	opts := &slog.HandlerOptions{Level: level}
 	switch format := o.logFormat; format {
 	case "text":
-		log = slog.New(slog.NewTextHandler(c.Stderr, opts))
+		log = slog.New(slog.NewTextHandler(redact.Writer(c.Stderr), opts))
 	case "json":
-		log = slog.New(slog.NewJSONHandler(c.Stderr, opts))
+		log = slog.New(slog.NewJSONHandler(redact.Writer(c.Stderr), opts))
 		c.Stderr = recordWriter{log.Handler()}
 	default:
 		return nil, usage("--log-format is %s; it can be text or json", quote(format))

@@ -20,6 +20,7 @@ func (o *contextAddOptions) takeInvitation(c *command.Invocation) (i *charter.In
 	if value := command.Unquote(c.Getenv("PARLEY_JOIN")); len(s.Join) == 0 && s.Agent+s.Socket == "" && command.IsInvitation(value) {
 		s.Join = []string{value}
 	}
+	warnOfOpenInvitations(c, s.Join)
 	if i, s.Join, err = command.TakeInvitation(s.Join); i == nil {
 		return nil, err
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/shell"
 	"github.com/parley-mesh/parley/internal/discover"
+	"github.com/parley-mesh/parley/internal/redact"
 )
 
 // maxSeedOutput bounds the output of a seed's command, in bytes.
@@ -19,6 +20,25 @@ func seedCommands(seeds []string) func(context.Context, string) ([]byte, error) 
 		if !slices.Contains(seeds, discover.Exec+command) {
 			return nil, errors.New(`the agent runs only the commands of its own --join and --retry-join; use "parley join $(COMMAND)"`)
 		}
-		return shell.Output(ctx, command, nil, maxSeedOutput)
+		var stderr invitationDetector
+		output, err := shell.Command{Line: command, Stderr: &stderr}.Output(ctx, maxSeedOutput)
+		if err != nil && stderr.found {
+			return nil, discover.ErrInvitation // err quotes only the end of standard error, which may lack the prefix
+		}
+		return output, err
 	}
+}
+
+// invitationDetector is a writer that notes whether an invitation was written, even across writes.
+type invitationDetector struct {
+	found bool
+	last  string // the end of what was written
+}
+
+func (d *invitationDetector) Write(p []byte) (int, error) {
+	const overlap = 32 // bytes; more than the prefix of an invitation
+	text := d.last + string(p)
+	d.found = d.found || redact.HasInvitation(text)
+	d.last = text[max(len(text)-overlap, 0):]
+	return len(p), nil
 }

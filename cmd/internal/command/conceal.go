@@ -1,6 +1,10 @@
 package command
 
-import "regexp"
+import (
+	"regexp"
+
+	"github.com/parley-mesh/parley/internal/redact"
+)
 
 // These match a password with the text on either side. A proxy that is given in the wrong place has one.
 var (
@@ -10,7 +14,7 @@ var (
 
 // Conceal returns the text of an error without the invitations in it, and without the passwords of addresses.
 func Conceal(text string) string {
-	text = invitationText.ReplaceAllString(text, "(an invitation)")
+	text = redact.Invitations(text)
 	text = passwordInURL.ReplaceAllString(text, "${1}PASSWORD${2}")
 	return passwordBeforeAddress.ReplaceAllString(text, "${1}PASSWORD${2}")
 }

@@ -3,13 +3,13 @@ package command
 import (
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/internal/boundedfile"
 	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/redact"
 )
 
 // An invitation is a secret. Only the flags that are made for one accept it, and no error shows it.
@@ -77,6 +77,16 @@ func TakeInvitation(values []string) (invitation *charter.Invitation, seeds []st
 	return invitation, seeds, nil
 }
 
+// InvitationFiles returns the paths that values of [Flags.SeedsOrInvitation] give as file:PATH.
+func InvitationFiles(values []string) (paths []string) {
+	for _, value := range values {
+		if path, isFile := invitationFile(value); isFile {
+			paths = append(paths, path)
+		}
+	}
+	return paths
+}
+
 func readInvitation(value string) (i charter.Invitation, err error) {
 	if charter.HasInvitation(value) {
 		return charter.ParseInvitation(value)
@@ -87,7 +97,7 @@ func readInvitation(value string) (i charter.Invitation, err error) {
 		return i, fmt.Errorf("the invitation cannot be read: %w", err)
 	}
 	text, err := DecodeText(content)
-	if len(invitationText.FindAllString(text, 2)) > 1 {
+	if redact.CountInvitations(text) > 1 {
 		return i, fmt.Errorf("%s has several invitations; keep only the line for this node", path)
 	}
 	if err == nil {
@@ -101,18 +111,12 @@ func readInvitation(value string) (i charter.Invitation, err error) {
 
 const invitationPlace = `an invitation is the value of --join, for "parley agent" and "parley context add"`
 
-// invitationText matches an invitation, also across the line breaks that quoting has escaped.
-var invitationText = regexp.MustCompile(`(?i)parley1\+([\w=-]|\\+[rnt][ >]*)+`)
-
-// longWord is longer than a label of a host's name can be.
-var longWord = regexp.MustCompile(`[\w-]{64}`)
-
 var errMangled = errors.New(`that is no address, and may be an invitation that is encoded or has lost its beginning; ` +
 	`give it as "parley ca invite" prints it, with "parley1" and the plus sign`)
 
 // mayBeInvitation reports whether a seed looks like an invitation without its prefix, as a double click selects it.
 func mayBeInvitation(seed string) bool {
-	return !isCommandSeed(seed) && !strings.Contains(seed, "://") && longWord.MatchString(seed)
+	return !isCommandSeed(seed) && !strings.Contains(seed, "://") && redact.HasLongWord(seed)
 }
 
 // concealUsage replaces the error about a command line, if it may quote a part of an invitation.

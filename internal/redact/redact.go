@@ -1,0 +1,51 @@
+// Package redact keeps invitations out of logs and errors. An invitation is a secret that admits a node to a cluster.
+package redact
+
+import (
+	"io"
+	"regexp"
+	"strings"
+)
+
+// invitation also matches across the line breaks that quoting has escaped.
+var invitation = regexp.MustCompile(`(?i)parley1\+([\w=-]|\\+[rnt][ >]*)+`)
+
+// longWord is longer than a label of a host name can be.
+var longWord = regexp.MustCompile(`[\w-]{64,}`)
+
+// Invitations returns text with a placeholder for each invitation.
+func Invitations(text string) string {
+	if !HasInvitation(text) {
+		return text
+	}
+	return invitation.ReplaceAllString(text, "(an invitation)")
+}
+
+// CountInvitations returns the number of invitations in text.
+func CountInvitations(text string) int { return len(invitation.FindAllStringIndex(text, -1)) }
+
+// HasInvitation reports whether text contains an invitation, whole or damaged. The text may be UTF-16, as the
+// output of a program on Windows is.
+func HasInvitation(text string) bool {
+	return strings.Contains(strings.ToLower(strings.ReplaceAll(text, "\x00", "")), "parley1+")
+}
+
+// HasLongWord reports whether text may contain an invitation that is encoded or has lost its prefix.
+// No valid address has such a word.
+func HasLongWord(text string) bool { return longWord.MatchString(text) }
+
+// LongWords returns text with a placeholder for each such word.
+func LongWords(text string) string { return longWord.ReplaceAllString(text, "(possibly a secret)") }
+
+// Writer returns a writer for a log that applies [Invitations] to each write. Each write must be a whole record,
+// as those of package slog are.
+func Writer(w io.Writer) io.Writer { return writer{w} }
+
+type writer struct{ out io.Writer }
+
+func (w writer) Write(record []byte) (int, error) {
+	if _, err := io.WriteString(w.out, Invitations(string(record))); err != nil {
+		return 0, err
+	}
+	return len(record), nil
+}
