@@ -1,0 +1,346 @@
+package sim
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// TestAnyMachineRecovers plays seeded sequences of events. PARLEY_TEST_COUNT sets their number.
+func TestAnyMachineRecovers(t *testing.T) {
+	runs := testwait.Count(testwait.Size(12, 60))
+	var played tally
+	t.Cleanup(func() {
+		t.Logf("events: %v", played.counts)
+		for _, e := range events {
+			if played.counts[runEnded] >= 12 && played.counts[e.name] == 0 {
+				t.Errorf("no run has played %q", e.name)
+			}
+		}
+	})
+	for run := range runs {
+		t.Run(fmt.Sprint(run), func(t *testing.T) {
+			t.Parallel()
+			simulate(t, func(w *world) {
+				g := newGame(w)
+				for range eventsPerRun {
+					if e := pick(g.rnd, events); g.play(e) {
+						played.add(e.name)
+					}
+				}
+				g.healAndCheck()
+				played.add(runEnded)
+			})
+		})
+	}
+}
+
+const (
+	eventsPerRun = 16
+	runEnded     = "runs"
+)
+
+type tally struct {
+	mu     sync.Mutex
+	counts map[string]int
+}
+
+func (t *tally) add(name string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.counts == nil {
+		t.counts = make(map[string]int)
+	}
+	t.counts[name]++
+}
+
+// event is something that happens to a cluster. play reports false if it was not possible.
+type event struct {
+	name string
+	play func(*game) bool
+}
+
+var events = []event{
+	{"invite a node", (*game).inviteNode},
+	{"revoke a node", (*game).revokeNode},
+	{"restore a node", (*game).restoreNode},
+	{"wipe a trust file", (*game).wipeTrust},
+	{"wipe a machine", (*game).wipeMachine},
+	{"switch a node off or on", (*game).switchNode},
+	{"cut a node off", (*game).cutNode},
+	{"restore the CA", (*game).restoreCA},
+	{"wipe the charter of the CA", (*game).wipeCA},
+	{"revoke offline", (*game).revokeOffline},
+	{"invite a held name offline", (*game).inviteOffline},
+	{"sleep for days", (*game).sleep},
+}
+
+// game is one run. The first server's address is the seed of all invitations.
+type game struct {
+	*world
+	rnd       *rand.Rand
+	seed      netip.Addr
+	caBackups []backup
+	heals     []func()
+}
+
+func pick[T any](rnd *rand.Rand, all []T) T { return all[rnd.IntN(len(all))] }
+
+func newGame(w *world) *game {
+	g := &game{world: w, rnd: testwait.Rand(w.t.Name())}
+	first := w.found("first")
+	g.seed = first.ip
+	g.takeBackups()
+	for i := range g.rnd.IntN(3) {
+		w.add(first, fmt.Sprint("server", i), g.rnd.IntN(3) > 0, false)
+		g.takeBackups()
+	}
+	for i := range 1 + g.rnd.IntN(2) {
+		w.add(first, fmt.Sprint("leaf", i), false, true)
+		g.takeBackups()
+	}
+	return g
+}
+
+func (g *game) takeBackups() {
+	g.caBackups = append(g.caBackups, backUp(g.t, g.ca))
+	for _, m := range g.valid() {
+		m.backups = append(m.backups, m.disk())
+	}
+}
+
+func (g *game) play(e event) bool {
+	if !e.play(g) {
+		return false
+	}
+	time.Sleep(pick(g.rnd, []time.Duration{time.Second, 5 * time.Second, 40 * time.Second}))
+	g.takeBackups()
+	return true
+}
+
+// any returns a valid machine that passes the test, or nil.
+func (g *game) any(test func(*machine) bool) *machine {
+	if found := g.where(test); len(found) > 0 {
+		return pick(g.rnd, found)
+	}
+	return nil
+}
+
+func anyMachine(*machine) bool        { return true }
+func isRunningServer(m *machine) bool { return m.node != nil && !m.leaf }
+
+func (g *game) isNotSeed(m *machine) bool { return m.ip != g.seed }
+
+// survives reports whether every invitation and revocation still has a copy if the disk of one machine, or that of
+// the CA for nil, is replaced. No software can recover from the loss of the last copy.
+func (g *game) survives(replaced *machine, disk backup) bool {
+	disks := []backup{disk}
+	if replaced != nil {
+		disks = append(disks, backUp(g.t, g.ca))
+	}
+	for _, m := range g.where(func(m *machine) bool { return m != replaced }) {
+		disks = append(disks, m.disk())
+	}
+	return g.hasEverything(g.unionOf(disks...))
+}
+
+func (g *game) inviteNode() bool {
+	through := g.any(isRunningServer)
+	if through == nil {
+		return false
+	}
+	name, leaf := fmt.Sprint("node", len(g.caBackups)), g.rnd.IntN(2) == 0
+	g.note("invite %s through %s; leaf: %v", name, through.name, leaf)
+	return g.inviteAndStart(through, name, g.newAddress(), leaf)
+}
+
+// inviteAndStart may fail, as when the seed or all issuers are off.
+func (g *game) inviteAndStart(through *machine, name string, ip netip.Addr, leaf bool) bool {
+	invitation, err := g.invite(through, name, !leaf && g.rnd.IntN(2) == 0)
+	if err == nil {
+		_, err = g.enroll(name, ip, leaf, invitation)
+	}
+	if err != nil {
+		g.note("  that has failed: %v", err)
+	}
+	return err == nil
+}
+
+func (g *game) revokeNode() bool {
+	victim := g.any(g.isNotSeed)
+	through := g.any(func(m *machine) bool { return isRunningServer(m) && m != victim })
+	if victim == nil || through == nil || !g.survives(victim, nil) {
+		return false
+	}
+	g.note("revoke %s through %s", victim.name, through.name)
+	return g.revoke(through, victim) == nil
+}
+
+func (g *game) revokeOffline() bool {
+	victim := g.any(g.isNotSeed)
+	if victim == nil || !g.survives(victim, nil) {
+		return false
+	}
+	g.note("revoke %s offline", victim.name)
+	return g.revoke(nil, victim) == nil
+}
+
+// inviteOffline makes an invitation that nobody uses, with a copy of the CA that does not know that the name is held.
+func (g *game) inviteOffline() bool {
+	if g.survives(nil, g.caBackups[0]) {
+		g.note("restore the CA from its first backup")
+		g.caBackups[0].restore(g.t, g.ca)
+	}
+	known := g.unionOf(backUp(g.t, g.ca))
+	holder := g.any(func(m *machine) bool {
+		_, isKnown := known.GrantOf(m.serial)
+		return !isKnown
+	})
+	if holder == nil {
+		return false
+	}
+	g.note("invite %s offline", holder.name)
+	invitation, _ := g.invite(nil, holder.name, false) // it is never published
+	return invitation != ""
+}
+
+func (g *game) restoreNode() bool {
+	m := g.any(anyMachine)
+	if len(m.backups) == 0 {
+		return false
+	}
+	i := g.rnd.IntN(len(m.backups))
+	if !g.survives(m, m.backups[i]) {
+		return false
+	}
+	g.note("restore %s from backup %d of %d", m.name, i+1, len(m.backups))
+	m.replaceDisk(m.backups[i])
+	return true
+}
+
+func (g *game) wipeTrust() bool {
+	m := g.any(anyMachine)
+	disk := m.disk().without(fileTrust)
+	if !g.survives(m, disk) {
+		return false
+	}
+	g.note("%s loses its trust file", m.name)
+	m.replaceDisk(disk)
+	return true
+}
+
+// wipeMachine follows the manual's recipes for a lost node and a lost first machine.
+func (g *game) wipeMachine() bool {
+	lost := g.any(anyMachine)
+	through := g.any(func(m *machine) bool { return isRunningServer(m) && m != lost })
+	if !g.survives(lost, nil) {
+		return false
+	}
+	switch {
+	case lost.ip == g.seed && g.unionOf(backUp(g.t, g.ca)).Exists():
+		g.note("%s is lost, and rebuilt from the CA", lost.name)
+		g.rebuild(lost)
+		return true
+	case lost.ip != g.seed && through != nil:
+		g.note("%s is lost, and invited again through %s", lost.name, through.name)
+		if g.revoke(through, lost) != nil {
+			return false
+		}
+		lost.off()
+		g.inviteAndStart(through, lost.name, lost.ip, lost.leaf)
+		return true
+	}
+	return false
+}
+
+func (g *game) switchNode() bool {
+	m := g.any(anyMachine)
+	if m.node == nil {
+		g.note("switch %s on", m.name)
+		must(g.t, m.on())
+	} else {
+		g.note("switch %s off", m.name)
+		m.off()
+	}
+	return true
+}
+
+func (g *game) cutNode() bool {
+	m := g.any(g.isNotSeed)
+	if m == nil {
+		return false
+	}
+	g.note("cut %s off", m.name)
+	g.heals = append(g.heals, g.net.Add(simnet.Fault{Cut: true, Hits: func(a, b netip.Addr) bool { return (a == m.ip) != (b == m.ip) }}))
+	return true
+}
+
+func (g *game) restoreCA() bool {
+	i := g.rnd.IntN(len(g.caBackups))
+	if !g.survives(nil, g.caBackups[i]) {
+		return false
+	}
+	g.note("restore the CA from backup %d of %d", i+1, len(g.caBackups))
+	g.caBackups[i].restore(g.t, g.ca)
+	return true
+}
+
+func (g *game) wipeCA() bool {
+	disk := backUp(g.t, g.ca).without(charter.FileSigned)
+	if !g.survives(nil, disk) {
+		return false
+	}
+	g.note("the CA loses its charter")
+	disk.restore(g.t, g.ca)
+	return true
+}
+
+// sleep lets invitations expire and renewals become due. All machines are off meanwhile, which is quick to simulate.
+func (g *game) sleep() bool {
+	running := slices.DeleteFunc(slices.Clone(g.machines), func(m *machine) bool { return m.node == nil })
+	for _, m := range running {
+		m.off()
+	}
+	days := pick(g.rnd, []time.Duration{2, 5, 35})
+	g.note("all sleep for %d days", days)
+	time.Sleep(days * 24 * time.Hour)
+	for _, m := range running {
+		if err := m.on(); !m.revoked {
+			must(g.t, err)
+		}
+	}
+	return true
+}
+
+// healAndCheck ends all faults. If the nodes have all decisions, they must recover without the CA.
+func (g *game) healAndCheck() {
+	g.note("heal")
+	for _, heal := range g.heals {
+		heal()
+	}
+	var disks []backup
+	for _, m := range g.valid() {
+		disks = append(disks, m.disk())
+	}
+	needsCA := !g.hasEverything(g.unionOf(disks...))
+	for _, m := range g.valid() {
+		must(g.t, m.on())
+	}
+	if !needsCA {
+		g.expectRecovery()
+	}
+	seed := g.any(func(m *machine) bool { return m.ip == g.seed })
+	g.expectHonestList(seed)
+	g.note("ca sync")
+	g.sync(seed)
+	g.expectRecovery()
+	g.expectExactList(seed)
+}

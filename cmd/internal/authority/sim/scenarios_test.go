@@ -1,0 +1,188 @@
+package sim
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/authority"
+)
+
+// revokedLeaf adds a leaf, and revokes it while it is off, so that it never learns of that.
+func (w *world) revokedLeaf(through *machine) *machine {
+	thief := w.add(through, "stolen", false, true)
+	thief.off()
+	must(w.t, w.revoke(through, thief))
+	return thief
+}
+
+func TestOutdatedServerLearnsFromALeaf(t *testing.T) {
+	for name, diskOf := range map[string]func(early, present backup) backup{
+		"restored":        func(early, _ backup) backup { return early },
+		"trust file lost": func(_, present backup) backup { return present.without(fileTrust) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(w *world) {
+				server := w.found("server")
+				thief := w.add(server, "stolen", false, true)
+				thief.off()
+				early := server.disk()
+				w.add(server, "laptop", false, true)
+				must(w.t, w.revoke(server, thief))
+
+				server.replaceDisk(diskOf(early, server.disk()))
+				must(w.t, thief.on())
+				w.expectRecovery()
+			})
+		})
+	}
+}
+
+func TestServerThatWasOffLearnsFromALeaf(t *testing.T) {
+	simulate(t, func(w *world) {
+		first := w.found("first")
+		second := w.add(first, "second", true, false)
+		second.off()
+		laptop := w.add(first, "laptop", false, true)
+		thief := w.revokedLeaf(first)
+		first.off()
+		laptop.off()
+
+		must(w.t, second.on())
+		laptop.cfg.Seeds = []string{second.ip.String()}
+		must(w.t, laptop.on())
+		w.await("the laptop sends", func() error { return laptop.send(second) })
+		if !second.charter().Revokes(thief.name, thief.serial) {
+			w.t.Error("the server lacks the revocation")
+		}
+	})
+}
+
+func TestOnlyServerIsRebuiltFromAnOldBackupOfTheCA(t *testing.T) {
+	simulate(t, func(w *world) {
+		server := w.found("server")
+		ca := backUp(w.t, w.ca)
+		w.add(server, "laptop", false, true)
+		w.add(server, "member", false, false)
+		thief := w.revokedLeaf(server)
+
+		ca.restore(w.t, w.ca)
+		rebuilt := w.rebuild(server)
+		must(w.t, thief.on())
+		w.expectRecovery()
+		w.sync(rebuilt)
+		w.expectExactList(rebuilt)
+	})
+}
+
+// The last node to join is in no edition, so only the register of the restored server knew of it.
+func TestRestoreDoesNotCloseTheInvitationOfAnAbsentNode(t *testing.T) {
+	simulate(t, func(w *world) {
+		server := w.found("server")
+		invitation, err := w.invite(server, "laptop", false)
+		must(w.t, err)
+		early := server.disk()
+		laptop, err := w.enroll("laptop", w.newAddress(), true, invitation)
+		must(w.t, err)
+		laptop.off()
+		server.off()
+		time.Sleep(3 * 24 * time.Hour)
+
+		server.replaceDisk(early)
+		must(w.t, server.on())
+		w.add(server, "other", false, true)
+		must(w.t, laptop.on())
+		w.expectRecovery()
+	})
+}
+
+func TestInvitationThatWorksAgainAfterARestoreIsContested(t *testing.T) {
+	simulate(t, func(w *world) {
+		server := w.found("server")
+		invitation, err := w.invite(server, "laptop", false)
+		must(w.t, err)
+		early := server.disk()
+		laptop, err := w.enroll("laptop", w.newAddress(), true, invitation)
+		must(w.t, err)
+		laptop.off()
+		server.replaceDisk(early)
+		_, err = w.enroll("laptop", w.newAddress(), true, invitation)
+		must(w.t, err)
+
+		must(w.t, laptop.on())
+		if row := w.list(server)[0]; row.State != "contested" {
+			w.t.Errorf("the list has %+v", row)
+		}
+	})
+}
+
+func TestEnrollingAgainKeepsTheLastCopyOfARevocation(t *testing.T) {
+	simulate(t, func(w *world) {
+		server := w.found("server")
+		disk, ca := server.disk(), backUp(w.t, w.ca)
+		laptop := w.add(server, "laptop", false, true)
+		thief := w.revokedLeaf(server)
+		laptop.off()
+		server.replaceDisk(disk)
+		ca.restore(w.t, w.ca)
+
+		var err error
+		laptop.cfg.Invitation, err = w.invite(server, "laptop", false)
+		must(w.t, err)
+		former := laptop.serial
+		must(w.t, laptop.on())
+		if laptop.serial == former {
+			w.t.Fatal("the laptop has not used the new invitation")
+		}
+		must(w.t, thief.on())
+		w.expectRecovery()
+	})
+}
+
+// The CA and the server are both restored, so neither knows the node whose name is invited again.
+func TestPublishedInvitationEvictsNoReturningNode(t *testing.T) {
+	simulate(t, func(w *world) {
+		server := w.found("server")
+		disk, ca := server.disk(), backUp(w.t, w.ca)
+		laptop := w.add(server, "laptop", false, true)
+		laptop.off()
+		server.replaceDisk(disk)
+		ca.restore(w.t, w.ca)
+		unused, err := w.invite(server, "laptop", false)
+		must(w.t, err)
+
+		must(w.t, laptop.on())
+		w.expectRecovery()
+		_, err = w.enroll("laptop", w.newAddress(), true, unused)
+		if err == nil || !strings.Contains(err.Error(), "parley ca revoke laptop") {
+			w.t.Errorf("a second machine: %v", err)
+		}
+	})
+}
+
+func TestWithdrawnPatternKeepsItsNodes(t *testing.T) {
+	simulate(t, func(w *world) {
+		server := w.found("server")
+		invitation, err := w.invite(server, "worker-*", false)
+		must(w.t, err)
+		worker, err := w.enroll("worker-1", w.newAddress(), true, invitation)
+		must(w.t, err)
+		must(w.t, w.command(server, func(ctx context.Context, o *authority.Office) error {
+			_, err := o.Withdraw(ctx, []string{"worker-*"})
+			return err
+		}))
+		if _, err := w.enroll("worker-2", w.newAddress(), true, invitation); err == nil || !strings.Contains(err.Error(), "withdrawn") {
+			w.t.Errorf("a new node: %v", err)
+		}
+
+		// Its certificate expires, and it loses its charter too.
+		worker.off()
+		server.off()
+		worker.replaceDisk(worker.disk().without(fileTrust))
+		time.Sleep(40 * 24 * time.Hour)
+		must(w.t, server.on())
+		must(w.t, worker.on())
+		w.expectRecovery()
+	})
+}
