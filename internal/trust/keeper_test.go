@@ -70,7 +70,9 @@ func (s *stub) serve(ctx context.Context, raw net.Conn) {
 	var h hello
 	switch c := (channel{conn: conn}); {
 	case s.override == nil && !s.trickles:
-		_ = s.Serve(context.WithoutCancel(ctx), conn, nil)
+		if conn.Handshake() == nil && s.Admit(conn, nil) == nil {
+			_ = s.Serve(context.WithoutCancel(ctx), conn, nil)
+		}
 	case c.receive(&h, smallMessage) != nil:
 	case s.trickles:
 		s.trickle(conn)
@@ -109,15 +111,25 @@ func issuers(t testing.TB, names ...string) (*charter.Desk, []*stub) {
 	desk := charter.NewDesk(charter.AuthorityOf(must(identity.NewAuthority("shop", identity.AuthorityConfig{}))))
 	var all []*stub
 	for _, name := range names {
-		dir, s := t.TempDir(), new(stub)
-		must(Found(desk, dir, name, nil))
-		s.Keeper = New(t.Context(), Config{
-			Node: s, Identity: must(identity.Load(dir)), Gate: vigil.New(), Log: quiet.New(slog.New(slog.DiscardHandler)), Patience: time.Minute,
-		})
-		all = append(all, s)
+		all = append(all, founded(t, desk, name))
 	}
 	publish(desk, all...)
 	return desk, all
+}
+
+// founded returns a further issuer. Only it has the edition that admits it.
+func founded(t testing.TB, desk *charter.Desk, name string) *stub {
+	dir := t.TempDir()
+	must(Found(desk, dir, name, nil))
+	return loaded(t, dir)
+}
+
+func loaded(t testing.TB, dir string) *stub {
+	s := new(stub)
+	s.Keeper = New(t.Context(), Config{
+		Node: s, Identity: must(identity.Load(dir)), Gate: vigil.New(), Log: quiet.New(slog.New(slog.DiscardHandler)), Patience: time.Minute,
+	})
+	return s
 }
 
 func publish(desk *charter.Desk, to ...*stub) {
@@ -253,6 +265,9 @@ func FuzzGreeting(f *testing.F) {
 			if toMember.Knows == nil || !reflect.DeepEqual(toStranger, answer{Refusal: toStranger.Refusal}) {
 				t.Errorf("a member gets %+v, and a stranger %+v", toMember, toStranger)
 			}
+		}
+		if u := new(update); receive(u) {
+			node.takeIfNews(u.Bundle)
 		}
 		if a := new(answer); receive(a) {
 			_ = node.take(a.Update.Bundle, a.Update.Lists)

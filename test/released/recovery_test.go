@@ -1,0 +1,116 @@
+package released
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+// recoveryLab is a cluster with today's server, whose other nodes may be of a release.
+type recoveryLab struct {
+	*harness.Machine
+	t      *testing.T
+	addr   string
+	server *harness.Agent
+}
+
+func newRecoveryLab(t *testing.T) *recoveryLab {
+	l := &recoveryLab{Machine: newMachine(t, "parley"), t: t, addr: freeport.Addr(t)}
+	l.Env = append(l.Env, "PARLEY_CA_CA=ca")
+	l.setUpServer()
+	return l
+}
+
+func (l *recoveryLab) setUpServer() {
+	l.Parley("init", "--setup", "--data-dir", "server", "--bind", l.addr, "server").End(0)
+	l.startServer()
+}
+
+func (l *recoveryLab) startServer() {
+	l.server = l.Agent("server", "--data-dir", "server", "--bind", l.addr)
+}
+
+func (l *recoveryLab) invite(args ...string) string {
+	return strings.TrimSpace(l.server.Parley(append([]string{"ca", "invite"}, args...)...).End(0))
+}
+
+// backUp copies a directory, and returns the function that restores it.
+func (l *recoveryLab) backUp(name string) (restore func()) {
+	dir, backup := filepath.Join(l.Dir, name), l.t.TempDir()
+	copyPrivately(l.t, backup, dir)
+	return func() {
+		check(l.t, os.RemoveAll(dir))
+		copyPrivately(l.t, dir, backup)
+	}
+}
+
+// copyPrivately copies a directory. The program rejects key files that others can read.
+func copyPrivately(t *testing.T, to, from string) {
+	check(t, errors.Join(os.CopyFS(to, os.DirFS(from)), filepath.WalkDir(to, func(path string, _ os.DirEntry, err error) error {
+		return errors.Join(err, os.Chmod(path, 0o700))
+	})))
+}
+
+// A released leaf has the only copy of a revocation, and today's server does not know the leaf.
+func TestReleasedLeafUpdatesARecoveredServer(t *testing.T) {
+	needHistory(t)
+	t.Parallel()
+	eachReleaseSince(t, v04, func(t *testing.T, r release) {
+		for _, recovery := range []string{"restored", "rebuilt"} {
+			t.Run(recovery, func(t *testing.T) {
+				t.Parallel()
+				l := newRecoveryLab(t)
+				restoreServer, restoreCA := l.backUp("server"), l.backUp("ca")
+				laptop := releasedAgent(l.Machine, r.build(t), "laptop", "--data-dir", "laptop", "--leaf", "--join", l.invite("laptop"))
+				l.server.Parley("ca", "revoke", "node:stolen").End(0)
+
+				l.server.Kill()
+				restoreCA()
+				if recovery == "restored" {
+					restoreServer()
+					l.startServer()
+				} else {
+					check(t, os.RemoveAll(filepath.Join(l.Dir, "server")))
+					l.Parley("ca", "revoke", "--agent", "server", "server").End(2)
+					l.setUpServer()
+				}
+				l.server.WaitStatus("alive", "laptop")
+				laptop.Until("it reaches the server", harness.Paced(func() bool {
+					_, _, code := laptop.Run("send", "server", "hello")
+					return code == 0
+				}))
+				contains(t, l.server.Parley("ca", "list").End(0), "stolen")
+			})
+		}
+	})
+}
+
+func TestWithdrawalBesideAReleasedIssuer(t *testing.T) {
+	needHistory(t)
+	t.Parallel()
+	eachReleaseSince(t, v04, func(t *testing.T, r release) {
+		l, program := newRecoveryLab(t), r.build(t)
+		old := releasedAgent(l.Machine, program, "old", "--data-dir", "old", "--join", l.invite("--issuer", "old"))
+		pattern := l.invite("worker-*")
+		worker := l.Agent("worker-1", "--data-dir", "worker", "--join", pattern)
+		old.WaitStatus("alive", "worker-1")
+
+		// The CA authenticates itself to the released node.
+		withdrawal := l.Parley("ca", "withdraw", "--join", old.Addr, "worker-*")
+		withdrawal.End(6)
+		contains(t, withdrawal.Err(), `"parley ca issuer --dismiss old"`)
+
+		// The released CA commands keep the withdrawal, and the released node keeps the pattern's nodes.
+		old.Parley("ca", "issuer", "--dismiss", "old").End(0)
+		l.server.Parley("ca", "withdraw", "worker-*").End(0)
+		worker.Parley("send", "old", "hello").End(0)
+		late := l.Parley("agent", "--setup", "--data-dir", "late", "--join", pattern)
+		late.End(8)
+		contains(t, late.Err(), "withdrawn")
+	})
+}
