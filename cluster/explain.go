@@ -54,13 +54,16 @@ func explainRejection(id *identity.Identity, text string) error {
 		return &CertificateError{Reason: "answered but wants a certificate, and this node has none", Remedy: firstIdentity}
 	case strings.Contains(text, mlnet.TextRejected):
 		_, why, _ := strings.Cut(text, mlnet.TextRejected)
-		var reason error
+		var cause, reason error
 		for known, meant := range identityErrors {
 			if strings.HasPrefix(why, known.Error()) {
-				reason = meant
+				cause, reason = known, meant
 			}
 		}
-		return &CertificateError{Reason: fmt.Sprintf("refuses this node's certificate and says %.500q", why), Remedy: remedy(id, reason), Err: reason}
+		return &CertificateError{
+			Reason: fmt.Sprintf("refuses this node's certificate and says %.500q", why),
+			Remedy: remedy(id, errors.Join(cause, reason)), Err: reason,
+		}
 	}
 	return fmt.Errorf("answered, but refuses to talk: %.200q", text)
 }
@@ -88,7 +91,10 @@ const (
 	firstIdentity = invite + " or " + issue + " makes one"
 )
 
-func hasCharter(id *identity.Identity) bool { return id != nil && charter.Of(id).State().Exists() }
+// hasCharter reports whether the cluster of id has a charter, even if the node has lost its copy.
+func hasCharter(id *identity.Identity) bool {
+	return id != nil && (charter.Of(id).State().Exists() || charter.IsPass(id.Certificate()))
+}
 
 // newIdentity returns the command that gives a node an identity in the cluster of id.
 func newIdentity(id *identity.Identity) string {
@@ -107,6 +113,9 @@ func remedy(id *identity.Identity, err error) string {
 		return "set the clocks of both nodes"
 	case hasCharter(id) && errors.Is(err, identity.ErrExpired):
 		return `check the clocks of both nodes; an invited node renews itself while an issuer runs, and "parley doctor" there says why not`
+	case hasCharter(id) && (errors.Is(err, charter.ErrUnknownGrant) || errors.Is(err, charter.ErrUnknownIssuer)):
+		// A new invitation would not help the node whose charter is out of date.
+		return `if both nodes have the same CA, one has an outdated charter; run "parley ca sync --join ADDRESS" for each`
 	case hasCharter(id):
 		return "if the rejected node belongs here, " + invite + " admits it with a new identity"
 	case errors.Is(err, charter.ErrAuthorityEnded):

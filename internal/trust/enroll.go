@@ -127,12 +127,17 @@ func askSeed(ctx context.Context, network Network, addr netip.AddrPort, own *tls
 }
 
 func seedsError(seeds []string, errs []error) error {
-	var reasons []string
+	var reasons, advice []string
 	for i, err := range errs {
-		if refusal, ok := err.(*Refusal); ok && refusal.Final {
+		refusal, refused := err.(*Refusal)
+		if refused && refusal.Final {
 			return &RejectedError{Seed: seeds[i], Refusal: refusal}
+		}
+		if refused && refusal.Reason == charter.ErrUnknownGrant.Error() && advice == nil {
+			advice = []string{fmt.Sprintf(`if the CA that made the invitation is this cluster's, "parley ca sync --join %s" publishes it`, seeds[i])}
 		}
 		reasons = append(reasons, fmt.Sprintf("%s: %v", seeds[i], err))
 	}
+	reasons = append(reasons, advice...)
 	return fmt.Errorf("%w: %s", ErrNoSeed, strings.Join(reasons, "; "))
 }
