@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
 )
 
 // This file applies a change of the identity, or an expiry, to the member list and to the open connections.
@@ -24,6 +25,7 @@ func (v *verifier) watchIdentity() {
 	n := v.node
 	for {
 		reloaded := n.identity.Changed()
+		before := versionOf(n.identity)
 		v.applyIdentity()
 		select {
 		case <-reloaded: // reloaded by another caller
@@ -40,17 +42,38 @@ func (v *verifier) watchIdentity() {
 			n.homes.wake()        // and the policy may allow other homes
 			n.homes.beEager()
 			cert := n.identity.Certificate()
-			text := "the identity was read again"
-			if n.settings.hasCharter() {
-				text = "the certificate, the charter or a file of the identity has changed"
-			}
-			n.log.Info(text, "identity", n.identity.Dir(), "serial", cert.SerialNumber.Text(16),
+			n.log.Info(versionOf(n.identity).changeSince(before), "identity", n.identity.Dir(), "serial", cert.SerialNumber.Text(16),
 				"until", cert.NotAfter.UTC().Format(time.RFC3339))
 			for _, w := range n.Warnings() {
 				n.log.Warn(w.String())
 			}
 		}
 	}
+}
+
+// identityVersion is what changes about an identity with a charter.
+type identityVersion struct {
+	pass    *charter.Pass
+	charter charter.Digest
+	rulings uint64
+}
+
+func versionOf(id *identity.Identity) identityVersion {
+	holder := charter.Of(id)
+	return identityVersion{holder.Pass(), holder.State().Digest(), holder.State().Rulings()}
+}
+
+// changeSince describes a change of the identity for the log.
+func (v identityVersion) changeSince(before identityVersion) string {
+	switch {
+	case v.charter != before.charter:
+		return "applied a new edition of the charter"
+	case v.pass != before.pass:
+		return "renewed this node's certificate"
+	case v.rulings != before.rulings:
+		return "checked the members' certificates again after the use of an invitation"
+	}
+	return "the identity was read again"
 }
 
 // applyIdentity makes the node's record and its member list agree with the identity.
