@@ -139,6 +139,8 @@ var securityClaims = map[string][]string{
 		"cluster.TestMuteStrangers", "test/attack.TestMuteConnectionsTLS", "cluster.TestStrangersAnnounce",
 		"test/attack.TestEndlessHandshakeTLS", "test/attack.TestCrowd", "cluster.TestTransportLimitsStreams",
 		"netconn.TestMuteAndMalformedDialersAreDropped", "netconn.TestHandshakesAreBounded",
+		"internal/trust.TestStrangerLearnsAndChangesNothing", "internal/trust.TestStrangersUpdateIsBounded",
+		"internal/trust.TestCharterIsNotSentToAStrangerThatAsksForIt", "internal/charter.TestIntroductionHasOnlyOneGrant",
 	},
 	"With the gossip key": {
 		"cluster.TestCertifiedNodes", "cluster.TestForgedAlive", "cluster.TestForgedDead",
@@ -192,6 +194,7 @@ var securityClaims = map[string][]string{
 	"Nodes that were away": {
 		"test/sim/trust.TestNodeWhoseOnlySeedIsStolen",
 		"test/sim/trust.TestLeafWhoseOnlyHomeIsStolen",
+		"cmd/internal/authority/sim.TestOutdatedServerLearnsFromALeaf",
 		"test/sim/state.TestWakingNodeHoldsEveryWay",
 		"internal/trust.TestWhenAnInquiryEnds",
 		"test/sim/trust.TestNetworkComesLongAfterWaking",
@@ -207,6 +210,11 @@ var securityClaims = map[string][]string{
 	"A stolen invitation for a pattern": {
 		"test/sim/trust.TestPatternAdmitsMany",
 	},
+	"A withdrawn invitation": {
+		"internal/charter.TestWithdrawal",
+		"internal/charter.TestStolenIssuerHonoursAWithdrawnPatternUntilItIsRevoked",
+		"cmd/internal/authority/sim.TestWithdrawnPatternKeepsItsNodes",
+	},
 	"A stolen issuer": {
 		"internal/charter.TestStolenIssuerAdmitsNobody",
 		"internal/trust.TestIssuerIsNoAuthority",
@@ -217,6 +225,7 @@ var securityClaims = map[string][]string{
 	},
 	"An issuer stolen together with an invitation": {
 		"internal/charter.TestFormerIssuer",
+		"internal/charter.TestInvitationOlderThanTheIssuersIsNotClosed",
 	},
 	"A lying agent": {
 		"internal/charter.TestHiddenUseOfAnInvitationShutsOutItsNode",
@@ -228,6 +237,8 @@ var securityClaims = map[string][]string{
 	},
 	"Copies of the CA": {
 		"internal/charter.TestForksNeedBothSecrets",
+		"internal/charter.TestUnusedInvitationEvictsNobody",
+		"internal/charter.TestLaterInvitationWinsOnceItIsUsed",
 		"internal/charter.TestAnyOrderLosesNoRevocationAndAdmitsNoStranger",
 	},
 	"A stolen CA": {
