@@ -21,15 +21,15 @@ func (h *host) remove(path string) {
 	}
 }
 
-// follows runs the last command in quotes that a failed or warning command has advised, with further arguments.
-func (h *host) follows(r result, beginning string, more ...string) result {
+// follows runs the last command with that beginning which a failed or warning command has advised.
+func (h *host) follows(r result, beginning string) result {
 	h.t.Helper()
 	start := strings.LastIndex(r.err, `"parley `+beginning)
 	if start < 0 {
 		h.t.Fatalf("no advice to run %q in: %s", beginning, r.err)
 	}
 	advice, _, _ := strings.Cut(r.err[start+len(`"parley `):], `"`)
-	followed := h.do(append(strings.Fields(strings.ReplaceAll(advice, "'", "")), more...)...)
+	followed := h.do(strings.Fields(strings.ReplaceAll(advice, "'", ""))...)
 	if followed.code != 0 {
 		h.t.Fatalf("the advised command %q exits with %d: %s", advice, followed.code, followed.err)
 	}
@@ -49,6 +49,7 @@ func TestPendingChangesAreMarkedUntilSync(t *testing.T) {
 	h := newHost(t)
 	one, _ := h.founded("host1")
 	h.must("context", "add", "stolen", "--join", h.invitation("alice"))
+	h.must("context", "add", "prod", "--join", h.invitation("admin"))
 	h.script("policy.txt", "node:* * *\n")
 	h.says(2, []string{"parley ca sync"}, "ca", "revoke", noAgent, "alice")
 	h.says(2, []string{"parley ca sync"}, "ca", "policy", noAgent, "policy.txt")
@@ -56,6 +57,7 @@ func TestPendingChangesAreMarkedUntilSync(t *testing.T) {
 	listed := h.do("ca", "list", "--join", one.addr)
 	h.wants(listed.out, "revoked; NOT IN FORCE")
 	h.wants(listed.err, "the policy, the revocation of alice")
+	h.says(0, []string{`"parley ca sync --context prod"`}, "ca", "list", "--context", "prod")
 	h.wants(h.must("ca", "list", "--json"), `"state":"revoked","pending":true`)
 	h.wants(h.must("ca", "policy", "--json"), `"pending":true`)
 	h.must("send", "--context", "stolen", "host1", "reading has published nothing")

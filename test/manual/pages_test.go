@@ -64,10 +64,23 @@ func TestPages(t *testing.T) {
 					s = named.add(t, next.host)
 					s.Env = append(s.Env, "PARLEY_BIND=127.0.0.1:0")
 				}
+				next.command = named.withAddresses(next.command)
 				s.follow(next)
 			}
 		})
 	}
+}
+
+var joinsMachine = regexp.MustCompile(`--join host\d+\b`)
+
+// withAddresses replaces each seed that is the name of a machine by the address of its latest agent.
+func (m machines) withAddresses(command string) string {
+	return joinsMachine.ReplaceAllStringFunc(command, func(flag string) string {
+		if s := m[strings.TrimPrefix(flag, "--join ")]; s != nil {
+			return "--join " + s.addr
+		}
+		return flag
+	})
 }
 
 // firstClusterSteps returns the README's steps from its first agent to its first look at the members.

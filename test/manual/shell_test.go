@@ -35,6 +35,7 @@ type shell struct {
 
 	localize  func(string) string // adapts the addresses in a command or a file to the test's network
 	seed      string              // the address of the first agent
+	addr      string              // the address of the latest agent
 	terminals []*harness.Process  // foreground commands
 	agents    *[]agent            // of the whole page; the shells of its machines share them
 	clipboard clipboard.Clipboard // shared likewise
@@ -168,7 +169,8 @@ func (s *shell) start(next step) {
 	})
 	switch {
 	case isAgent:
-		s.seed = cmp.Or(s.seed, p.AwaitReady(ready))
+		s.addr = p.AwaitReady(ready)
+		s.seed = cmp.Or(s.seed, s.addr)
 		s.introduce(next, p, ready)
 	case announcesItself.MatchString(command + " "):
 		p.Await(`.`)

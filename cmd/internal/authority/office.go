@@ -95,7 +95,7 @@ func (o *Office) read() (err error) {
 	case errors.Is(err, charter.ErrReplaced):
 		return o.replaced()
 	}
-	return usage(`%s cannot be used: %v; restore it from a backup, or delete it and run "parley ca sync" to fetch the cluster's copy`, path, err)
+	return usage(`%s cannot be used: %v; restore it from a backup, or delete it and run "%s" to fetch the cluster's copy`, path, err, o.syncCommand())
 }
 
 func (o *Office) replaced() error {

@@ -94,7 +94,7 @@ func (o *Office) isOfPattern(m trust.Report) bool {
 
 // unpublished says how a stored charter gets to the cluster. The fault has the code of its cause.
 func (o *Office) unpublished(cause error) error {
-	o.say(`the change is saved, but not in force yet; publish it with "parley ca sync", adding --join HOST if no agent runs here`)
+	o.say(`the change is saved, but not in force yet; publish it with "%s", adding --join HOST if no agent runs here`, o.syncCommand())
 	o.say("if the CA is kept offline, copy the secret file %s into the identity directory of a running node, owned by the agent's user", o.file(charter.FileSigned))
 	code := api.CodeUnreachable
 	if f, ok := errors.AsType[*api.Fault](cause); ok {

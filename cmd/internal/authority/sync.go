@@ -95,6 +95,9 @@ func (o *Office) Sync(ctx context.Context) (Outcome, error) {
 	return o.outcomeOf(err), nil
 }
 
+// syncCommand specifies the directory, since the same command with another CA would report success.
+func (o *Office) syncCommand() string { return "parley ca sync --ca " + display.Word(o.dir) }
+
 // gossipKeyIsLost is valid after a publication, in which every node that has the key confirms.
 func (o *Office) gossipKeyIsLost() bool {
 	hasKey := func(r trust.Report) bool { return r.Confirmed }

@@ -50,7 +50,7 @@ func (o *officeOptions) checkRead(c *command.Invocation, office *authority.Offic
 		return err
 	}
 	if err != nil {
-		c.Say("this is only what the directory %s knows, and the cluster may differ: no local agent has answered; --join HOST or --context asks the cluster", o.ca)
+		c.Say("this is only what the directory %s knows, and the cluster may differ, since no local agent of it could be asked; --join HOST or --context asks the cluster", o.ca)
 	}
 	if pending := office.Pending(); len(pending) > 0 {
 		c.Say(`warning: not in force, because the cluster has not received it: %s; publish it with "%s"`, display.Some(pending), o.syncCommand(c))

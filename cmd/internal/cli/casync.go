@@ -38,7 +38,11 @@ func (o *caSyncOptions) Run(ctx context.Context, c *command.Invocation) error {
 // syncCommand returns "parley ca sync" with the flags by which this command has selected the CA and the cluster.
 func (o *officeOptions) syncCommand(c *command.Invocation) string {
 	line := "parley ca sync"
-	for _, flag := range []string{"ca", "context", "agent", "socket", "join", "identity"} {
+	flags := []string{"ca", "agent", "socket", "join", "identity"}
+	if c.Settings()["context"].From == command.FromFlag {
+		flags = []string{"ca", "context"} // the values of a context count as flags too
+	}
+	for _, flag := range flags {
 		setting := c.Settings()[flag]
 		if setting.From != command.FromFlag {
 			continue
