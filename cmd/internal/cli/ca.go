@@ -30,8 +30,8 @@ a local agent, with --context, or with --join HOST, which needs no identity besi
 If a command reaches no node it fails, and its change stays pending until "parley ca sync".
 The commands use the CA in ./ca, or else that of "parley init". No node needs that directory.
 
-A cluster can also be run by files: "ca init" makes the authority, and "ca issue" a
-directory for each node, for "parley agent --identity". "ca adopt" gives it a charter.`,
+Certificates can also be issued manually: "ca init" creates the CA, and "ca issue" a directory
+for each node, for "parley agent --identity". "ca adopt" gives such a cluster a charter.`,
 		Examples: `
 $ parley ca init --cluster shop
 $ parley ca issue node1 node2 node3

@@ -10,7 +10,7 @@ import (
 
 func caAdoptCommand() *command.Command {
 	return &command.Command{
-		Name: "adopt", Summary: "let a cluster that is run by files renew itself and take invitations", ArgumentFlag: "issuer",
+		Name: "adopt", Summary: "switch a cluster from manually issued certificates to invitations", ArgumentFlag: "issuer",
 		Description: `Upgrade all nodes first, since a program without this command cannot join afterwards. No node restarts.
 The command gives the cluster a charter, and admits the certificates of the members, the
 caller and the authority's record. Repeat it for others, when they are back.

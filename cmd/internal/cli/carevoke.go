@@ -16,7 +16,7 @@ the gossip key, and names the nodes that have not confirmed. "parley ca invite N
 admits only a new machine. An unknown NAME is an error; node:NAME revokes it all the same.
 Without a NAME the command only replaces the gossip key.
 
-In a cluster that is run by files, the entry goes into the authority's file "revoked", and
+In a cluster without a charter, the entry goes into the authority's file "revoked", and
 the gossip key stays. With --agent, --join or a context, the command signs that list and
 publishes it. Otherwise it takes effect at each node that gets a copy. If only a key was
 stolen, revoke the serial that "parley ca show" prints. To accept a node again there, delete
