@@ -130,6 +130,10 @@ var securityClaims = map[string][]string{
 		"cmd/parley.TestSecuredOffersNothingElse",
 	},
 	"One port": {"test/attack.TestOnlySharedPortsAreOpen"},
+	"A restored or rebuilt node": {
+		"cmd/internal/authority/sim.TestOnlyServerIsRebuiltFromAnOldBackupOfTheCA",
+		"cmd/internal/authority/sim.TestInvitationThatWorksAgainAfterARestoreIsContested",
+	},
 	"On the network path": {
 		"identity.TestNamesAreProven", "cluster.TestSeal", "cluster.TestForgedPackets",
 		"unicast.TestWrongNode", "cluster.TestForgedAlive", "test/attack.TestReplay",

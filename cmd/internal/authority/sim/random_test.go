@@ -72,6 +72,8 @@ var events = []event{
 	{"invite a node", (*game).inviteNode},
 	{"revoke a node", (*game).revokeNode},
 	{"restore a node", (*game).restoreNode},
+	{"restore all servers and the CA", (*game).restoreSite},
+	{"rebuild the first server from an old CA", (*game).rebuildFromOldCA},
 	{"wipe a trust file", (*game).wipeTrust},
 	{"wipe a machine", (*game).wipeMachine},
 	{"switch a node off or on", (*game).switchNode},
@@ -164,7 +166,11 @@ func (g *game) inviteNode() bool {
 
 // inviteAndStart may fail, as when the seed or all issuers are off.
 func (g *game) inviteAndStart(through *machine, name string, ip netip.Addr, leaf bool) bool {
-	invitation, err := g.invite(through, name, !leaf && g.rnd.IntN(2) == 0)
+	subject, issuer := name, !leaf && g.rnd.IntN(2) == 0
+	if !issuer && g.rnd.IntN(3) == 0 {
+		subject = "*" + name
+	}
+	invitation, err := g.invite(through, subject, issuer)
 	if err == nil {
 		_, err = g.enroll(name, ip, leaf, invitation)
 	}
@@ -195,10 +201,7 @@ func (g *game) revokeOffline() bool {
 
 // inviteOffline makes an invitation that nobody uses, with a copy of the CA that does not know that the name is held.
 func (g *game) inviteOffline() bool {
-	if g.survives(nil, g.caBackups[0]) {
-		g.note("restore the CA from its first backup")
-		g.caBackups[0].restore(g.t, g.ca)
-	}
+	g.restoreOldestCA()
 	known := g.unionOf(backUp(g.t, g.ca))
 	holder := g.any(func(m *machine) bool {
 		_, isKnown := known.GrantOf(m.serial)
@@ -226,6 +229,40 @@ func (g *game) restoreNode() bool {
 	return true
 }
 
+// restoreSite restores the oldest backups as far as that loses nothing, so that often only leaves are up to date.
+func (g *game) restoreSite() bool {
+	servers := g.where(func(m *machine) bool { return !m.leaf && len(m.backups) > 0 })
+	running := g.where(isRunningServer)
+	for _, m := range running {
+		m.off()
+	}
+	restored := g.restoreOldestCA()
+	for _, m := range servers {
+		if g.survives(m, m.backups[0]) {
+			g.note("restore %s from its first backup", m.name)
+			m.replaceDisk(m.backups[0])
+			restored = true
+		}
+	}
+	for _, m := range running {
+		must(g.t, m.on())
+	}
+	return restored
+}
+
+func (g *game) restoreOldestCA() bool {
+	if !g.survives(nil, g.caBackups[0]) {
+		return false
+	}
+	g.note("restore the CA from its first backup")
+	g.caBackups[0].restore(g.t, g.ca)
+	return true
+}
+
+func (g *game) rebuildFromOldCA() bool {
+	return g.restoreOldestCA() && g.replace(g.any(func(m *machine) bool { return m.ip == g.seed }))
+}
+
 func (g *game) wipeTrust() bool {
 	m := g.any(anyMachine)
 	disk := m.disk().without(fileTrust)
@@ -237,9 +274,10 @@ func (g *game) wipeTrust() bool {
 	return true
 }
 
-// wipeMachine follows the manual's recipes for a lost node and a lost first machine.
-func (g *game) wipeMachine() bool {
-	lost := g.any(anyMachine)
+func (g *game) wipeMachine() bool { return g.replace(g.any(anyMachine)) }
+
+// replace follows the manual's recipes for a lost node and a lost first machine.
+func (g *game) replace(lost *machine) bool {
 	through := g.any(func(m *machine) bool { return isRunningServer(m) && m != lost })
 	if !g.survives(lost, nil) {
 		return false
