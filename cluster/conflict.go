@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/charter"
 )
 
 // conflicts tracks other instances of this node's own name.
@@ -76,11 +77,30 @@ func (c *conflicts) resolveAll(ctx context.Context) error {
 		}
 		c.resolved[other.Key] = other.Epoch
 		if reason := c.resolve(other, running); reason != nil {
-			n.surrender(fmt.Errorf("cluster: %w: %s belongs to the node at %v with epoch %d, this one at %s has epoch %d (%v); give one of them another name",
-				ErrNameTaken, n.name, other.Addr, other.Epoch, n.Addr(), n.Epoch(), reason))
+			n.surrender(fmt.Errorf("cluster: %w: %s belongs to the node at %v with epoch %d, this one at %s has epoch %d (%v); %s",
+				ErrNameTaken, n.name, other.Addr, other.Epoch, n.Addr(), n.Epoch(), reason, c.advice()))
 		}
 	}
 	return context.Cause(n.ctx)
+}
+
+// advice explains how to resolve a conflict with a running node. Both nodes log it, because neither can tell which
+// of them is the original: the one that started later keeps the name.
+func (c *conflicts) advice() string {
+	n := c.node
+	if n.identity == nil {
+		return "give one of them another name"
+	}
+	files := n.identity.Dir()
+	if n.settings.DataDir != "" {
+		files += " and " + n.settings.DataDir
+	}
+	newIdentity := `give it the identity from "parley ca issue NEW-NAME"`
+	if len(charter.Of(n.identity).State().Issuers()) > 0 {
+		newIdentity = `join it with the invitation from "parley ca invite NEW-NAME"`
+	}
+	return fmt.Sprintf("both nodes have a certificate for this name, as after a disk was cloned or an identity was copied. "+
+		"On the copy, stop the node, delete its identity and data (here %s), and %s. Then restart the original if it has stopped", files, newIdentity)
 }
 
 // resolve acts on the result of a check. It returns why this node has to stop, or nil.
@@ -102,7 +122,7 @@ func (c *conflicts) resolve(other *roster.Record, running bool) error {
 		// The name belongs to the newer node, and that is the other one.
 		return errors.New("it runs")
 	case running:
-		n.log.Warn("took over the name from an older node that still runs; it will stop", "addr", addr, "epoch", other.Epoch)
+		n.log.Warn("took over the name from an older node that still runs; it will stop", "addr", addr, "epoch", other.Epoch, "advice", c.advice())
 	case !outranked:
 		// The usual restart after a crash.
 		n.log.Info("took over the name from an earlier instance, which does not answer", "addr", addr, "epoch", other.Epoch)

@@ -77,7 +77,7 @@ func revocationWarnings(lists rekey.Revocations, nodes []api.NodeKeys) (warnings
 	return warnings
 }
 
-const copyRevoked = `; is the file "revoked" the same at every node? Publish the authority's with "parley ca revoke", or copy it to each identity directory`
+const copyRevoked = `; is the file "revoked" the same at every node? Publish the authority's with "parley ca revoke --agent NODE", or copy it to each identity directory`
 
 // keysFault explains why the keys were not changed, or not everywhere.
 func keysFault(change api.KeyChange, nodes rekey.Report, err error) *api.Fault {

@@ -85,12 +85,9 @@ func (a *Agent) runUntilStop(ctx context.Context, reloads <-chan os.Signal) erro
 }
 
 func (a *Agent) nameConflict(err error) error {
-	how := " (--name)"
-	if a.cfg.Invited {
-		how = fmt.Sprintf(". Both have one identity, as after a disk was cloned: on the copy, delete %s and any data directory, and join by an invitation", a.Cluster.Identity().Dir())
-		if data := a.dataDir(); data != "" {
-			how += ". The data directory here is " + data
-		}
+	var how string
+	if a.Cluster.Identity() == nil { // otherwise the certificate sets the name, and err has the advice
+		how = " (--name)"
 	}
 	return api.NewFault(api.CodeNameConflict, "", fmt.Sprintf("the agent %s stopped: %v%s", a.Cluster.Name(), err, how), err)
 }
