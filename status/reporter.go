@@ -150,11 +150,13 @@ var version = sync.OnceValue(func() string {
 	if info, ok := debug.ReadBuildInfo(); ok {
 		for _, m := range append(info.Deps, &info.Main) {
 			if m.Path == "github.com/parley-mesh/parley" {
-				return cmp.Or(strings.Trim(cmp.Or(m.Replace, m).Version, "()"), "devel")
+				if v := cmp.Or(m.Replace, m).Version; v != "" && v != "(devel)" {
+					return v
+				}
 			}
 		}
 	}
-	return "devel"
+	return stamp.Unversioned
 })
 
 func (r *Reporter) seeds() (all []Seed) {
