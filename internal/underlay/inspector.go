@@ -2,6 +2,7 @@ package underlay
 
 import (
 	"context"
+	"crypto/x509"
 	"net/netip"
 	"time"
 )
@@ -20,6 +21,10 @@ type Inspector interface {
 
 	// Forgotten reports whether a departed member was removed from the node's list, and has not returned.
 	Forgotten(name string) bool
+
+	// ManualCertificate returns the certificate with which a listed member signed its record, unless that certificate
+	// renews automatically or is revoked. It returns nil and expired for one that has expired.
+	ManualCertificate(name string) (cert *x509.Certificate, expired bool)
 
 	// MapWriteError returns the error of the latest attempt to store m, which must be a *cluster.Map.
 	MapWriteError(m any) error

@@ -1,14 +1,33 @@
 package doctor
 
-// publishAnew brings the charter and its gossip key to all members.
-const publishAnew = "parley ca sync"
+import "slices"
+
+// syncCharter brings the charter and its gossip key to all members.
+const syncCharter = "parley ca sync"
 
 // adviceForNewAddress is for members that the retries of their last known address cannot find.
 const adviceForNewAddress = "If a node runs at a new address, connect to it with `parley join HOST:PORT`."
 
+// adviceForGone explains how to remove failed nodes from the diagnosis. It returns the end of a Finding.Do and its command.
+func (e *evidence) adviceForGone(nodes []string) (do, cmd string) {
+	do = "If it is gone for good, run this on each node, since each has its own member list:"
+	if hasCharter(e) {
+		do = "If it is gone for good, `parley ca revoke NAME` removes it from all member lists within a minute. To keep its identity valid, instead run this on each node:"
+	}
+	if len(nodes) > 1 {
+		return do, "parley members --forget --status failed"
+	}
+	return do, command("parley members --forget --name %s", nodes[0])
+}
+
+// usesInvitations is false for a charter that holds only a policy and revocations, as with an external PKI.
+func (e *evidence) usesInvitations() bool {
+	return len(e.latestCharter().Issuers) > 0 || slices.ContainsFunc(e.nodes, func(n *node) bool { return n.trust().Renews })
+}
+
 // newIdentity returns the command that gives a node an identity of this cluster.
 func (e *evidence) newIdentity(node string) string {
-	if hasCharter(e) {
+	if e.usesInvitations() {
 		return command("parley ca invite %s", node)
 	}
 	return command("parley ca issue %s", node)
@@ -17,10 +36,13 @@ func (e *evidence) newIdentity(node string) string {
 // adviceForRejected returns the remedy for a node whose certificate is at fault.
 func (e *evidence) adviceForRejected(owner string, d dispute) (do, cmd string) {
 	switch {
+	case d.isAboutCharter(), slices.ContainsFunc(d.by, e.hasLostCharter):
+		return "The rejecting node may have an outdated charter, as after a restore. If the rejection continues after this command, " +
+			name(owner) + " belongs to another cluster. Do not invite it again before you have run:", syncCharter
 	case hasCharter(e) && d.isAboutTime():
 		return "Check the clocks. An invited node renews itself while an issuer runs. To see why it does not, on its machine:", command("parley info --agent %s", owner)
 	case hasCharter(e):
-		return "Stop it if you can. If a machine of that name belongs here, give it a new identity:", e.newIdentity(owner)
+		return "Stop it if you can. If a machine of that name belongs here, restart it with a new identity:", e.newIdentity(owner)
 	case d.isRevocation():
 		return "Stop it if you can. For a new identity of that name, run this where the authority is, and follow what it says:", e.newIdentity(owner)
 	}

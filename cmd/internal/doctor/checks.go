@@ -67,7 +67,7 @@ var checks = []check{
 	{"leaf", "No node is a leaf", describeLeaves, mayDescribeLeaves},
 	{"revocation", "No reported revocation lists differ", differingRevocations, isRunByFiles},
 	{"charter", "All nodes have one charter, and it is in order", charterFaults, hasCharter},
-	{"issuer", "An issuer is alive", missingIssuers, hasCharter},
+	{"issuer", "An issuer is alive", issuerFaults, hasCharter},
 	{"protection", "No node reports a protection that cannot work", idleProtections, nil},
 	{"policy_excess", "No policy allows more than it appears to", excessivePolicies, hasCertificates},
 	{"policy", "No policy rejects messages", policyRejections, hasCertificates},

@@ -1,11 +1,13 @@
 package doctor
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -17,7 +19,16 @@ func (n *node) trust() status.Trust {
 	return *n.Trust
 }
 
-func hasCharter(e *evidence) bool { return e.latestCharter().Charter != "" }
+// hasCharter reports whether the cluster has a charter, even if the reporting nodes have lost theirs.
+func hasCharter(e *evidence) bool {
+	return slices.ContainsFunc(e.nodes, func(n *node) bool { return n.trust().Charter != "" || n.trust().Renews })
+}
+
+// hasLostCharter reports whether the named node has a certificate from an invitation, but no charter.
+func (e *evidence) hasLostCharter(name string) bool {
+	n := e.byName[name]
+	return n != nil && n.trust().Renews && n.trust().Charter == ""
+}
 
 func isRunByFiles(e *evidence) bool { return hasCertificates(e) && !hasCharter(e) }
 
@@ -36,6 +47,9 @@ const spreadTime = 15 * time.Second
 
 func charterFaults(e *evidence) (found []Finding) {
 	latest := e.latestCharter()
+	if latest.Charter == "" {
+		return e.lostCharter()
+	}
 	if e.now.Sub(latest.Signed).Abs() > spreadTime {
 		found = e.behindCharter(latest)
 	}
@@ -46,10 +60,20 @@ func charterFaults(e *evidence) (found []Finding) {
 		found = append(found, Finding{
 			Result: Warn, Nodes: []string{e.self}, Title: "Two copies of the authority have changed the charter apart",
 			Why: "The revocations and invitations of both apply, but only the later policy.",
-			Do:  "Check that the policy is the intended one. Any change of the charter unites the two, and so does:", Command: publishAnew,
+			Do:  "Check with `parley ca policy` that the policy is the intended one. Then merge the two copies:", Command: syncCharter,
 		})
 	}
 	return found
+}
+
+// lostCharter is the finding if no reporting node has a charter.
+func (e *evidence) lostCharter() []Finding {
+	lost := slices.DeleteFunc(namesOf(e.nodes), func(name string) bool { return !e.hasLostCharter(name) })
+	return []Finding{{
+		Result: Fail, Nodes: lost, Title: subject(lost, "has", "have") + " lost the charter",
+		Why: "The file " + name(charter.FileTrust) + " of the identity is missing or damaged, and no peer has supplied the charter yet. Until then, no invitation works.",
+		Do:  "Publish the CA's copy of the charter:", Command: syncCharter,
+	}}
 }
 
 func contestedNames(all []string) Finding {
@@ -82,17 +106,50 @@ func (e *evidence) behindCharter(latest status.Trust) (found []Finding) {
 		found = append(found, Finding{
 			Result: Fail, Nodes: behind, Peers: current, Title: subject(behind, "lacks", "lack") + " the charter of " + names(current),
 			Why: "It was signed at " + date(latest.Signed) + ". " + consequence,
-			Do:  "Upgrade a node of an earlier release. Otherwise publish the charter anew, which names who does not take it:", Command: publishAnew,
+			Do:  "Upgrade a node of an earlier release. Otherwise publish the charter again; the command lists the nodes that do not accept it:", Command: syncCharter,
 		})
 	}
 	if len(keyless) > 0 {
 		found = append(found, Finding{
 			Result: Warn, Nodes: keyless, Title: subject(keyless, "lacks", "lack") + " the gossip key of the charter",
 			Why: "Its gossip goes under an earlier key, which a revoked node may have.",
-			Do:  "Publish the charter again, which replaces the key if no member has it:", Command: publishAnew,
+			Do:  "Publish the charter again, which replaces the key if no member has it:", Command: syncCharter,
 		})
 	}
 	return found
+}
+
+func issuerFaults(e *evidence) []Finding {
+	if e.latestCharter().Charter == "" { // the issuers are unknown, and charterFaults reports why
+		return nil
+	}
+	if found := missingIssuers(e); len(found) > 0 {
+		return found
+	}
+	return soleIssuer(e)
+}
+
+// soleIssuer is a note, because a cluster works with one issuer, and its certificates outlast that node by weeks.
+func soleIssuer(e *evidence) []Finding {
+	issuers := e.latestCharter().Issuers
+	if len(issuers) != 1 {
+		return nil
+	}
+	var candidates []*node
+	for n := range e.reporters {
+		if !n.Leaf && !n.Observer && n.trust().Renews && n.Name != issuers[0] {
+			candidates = append(candidates, n)
+		}
+	}
+	if len(candidates) == 0 {
+		return nil
+	}
+	oldest := slices.MinFunc(candidates, func(a, b *node) int { return cmp.Compare(a.Epoch, b.Epoch) })
+	return []Finding{{
+		Result: Note, Nodes: issuers, Title: name(issuers[0]) + " is the only issuer",
+		Why: "While it is down, no invitation works and no certificate is renewed.",
+		Do:  "Appoint a second server that stays up, such as the one that has been running longest:", Command: command("parley ca issuer %s", oldest.Name),
+	}}
 }
 
 func missingIssuers(e *evidence) []Finding {

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/expiry"
@@ -38,8 +39,13 @@ func endingAuthorities(e *evidence) (found []Finding) {
 			Do:      "If the clock is right, replace the authority: add a new one to each `ca.crt`, then give each node a certificate of it. It begins with:",
 			Command: "parley ca init --cluster NAME --dir DIRECTORY",
 		}
-		if hasCharter(e) {
-			f.Do, f.Command = "If the clock is right, let each of these nodes join by an invitation, whose identity outlasts any authority:", e.newIdentity(nodes[0])
+		switch {
+		case !e.usesInvitations():
+		case stage == expiry.Ended:
+			f.Do = "If the clock is right, replace the identity of each of these nodes, and restart its agent with the invitation as --join:"
+			f.Command = command("parley ca revoke %[1]s && parley ca invite %[1]s", nodes[0])
+		default:
+			f.Do, f.Command = "If the clock is right, adopt these certificates. They then renew automatically, and outlast the CA's own certificate:", "parley ca adopt"
 		}
 		found = append(found, f)
 		if stage == expiry.Ended {
@@ -67,10 +73,40 @@ func endingCertificates(e *evidence) (found []Finding) {
 			f.Why = "From " + date(n.Expires) + " on, all other nodes reject it."
 			f.Do, f.Command = "Issue a new one and copy it to the node's identity directory. The node reloads it without a restart:", command("parley ca issue %s", n.Name)
 			if len(t.Issuers) > 0 {
-				f.Do, f.Command = "It comes from a file. Replace that, or let the node join by an invitation, after which it renews itself:", e.newIdentity(n.Name)
+				f.Do, f.Command = "It was issued manually. Replace it, or adopt it, after which it renews automatically:", "parley ca adopt"
 			}
 		}
 		found = append(found, f)
 	}
+	return append(found, e.certificatesOfStoppedNodes()...)
+}
+
+// certificatesOfStoppedNodes warns of the certificates that will keep a node from returning. Such a node sends no
+// report, but the member list has the certificate with which it last ran.
+func (e *evidence) certificatesOfStoppedNodes() (found []Finding) {
+	for _, n := range e.nodes {
+		cert := n.lastCertificate
+		var when string
+		switch {
+		case n.hasExpired && !e.explained[n.Name]:
+			when = "has expired"
+		case cert == nil, expiry.Of(cert.NotBefore, cert.NotAfter, e.now) == expiry.Far, e.endsWithAuthority(cert.NotAfter):
+			continue
+		default:
+			when = e.ends(cert.NotAfter)
+		}
+		found = append(found, Finding{
+			Result: Warn, Nodes: []string{n.Name}, Title: "The certificate of " + name(n.Name) + ", which is not running, " + when,
+			Why: "The node cannot rejoin with an expired certificate.",
+			Do: "If the node is gone for good, revoke it. Otherwise issue a new certificate, copy it to the node's identity directory, " +
+				"and start the node:",
+			Command: command("parley ca issue %s", n.Name),
+		})
+	}
 	return found
+}
+
+// endsWithAuthority reports whether a certificate lasts as long as its CA, of which endingAuthorities warns.
+func (e *evidence) endsWithAuthority(expires time.Time) bool {
+	return slices.ContainsFunc(e.nodes, func(n *node) bool { return n.trust().AuthorityEnd.Equal(expires) })
 }

@@ -15,7 +15,7 @@ func otherKeys(e *evidence) (found []Finding) {
 		do, compare = "If it belongs here, copy the file "+name(identity.FileGossipKeys)+" from another node's identity directory, and restart it. This shows the keys of each node:", "parley keys list"
 	}
 	if hasCharter(e) {
-		do, compare = "A node fetches the key by itself. If this lasts, publish the charter again:", publishAnew
+		do, compare = "A node fetches the key by itself. If this lasts, publish the charter again:", syncCharter
 	}
 	disputes := e.disputes(cluster.CauseOtherKey)
 	for peer, d := range sorted(disputes) {
@@ -73,14 +73,23 @@ func (e *evidence) explainedAt(addr string) bool {
 
 func namesTwice(e *evidence) (found []Finding) {
 	for n := range e.reporters {
-		if c := n.Conflict; c.Addr != "" {
-			found = append(found, Finding{
-				Result: Fail, Nodes: []string{n.Name}, Since: e.local(n, c.Time),
-				Title: "Two nodes ran under the name " + name(n.Name),
-				Why:   fmt.Sprintf("The node at %s took the name from the one at %s, which stops. Each restart displaces the other.", name(n.Addr), name(c.Addr)),
-				Do:    "Give one of them another name, or another identity:", Command: "parley agent --name NEW-NAME",
-			})
+		c := n.Conflict
+		if c.Addr == "" {
+			continue
 		}
+		f := Finding{
+			Result: Fail, Nodes: []string{n.Name}, Since: e.local(n, c.Time),
+			Title: "Two nodes ran under the name " + name(n.Name),
+			Why:   fmt.Sprintf("The node at %s took the name from the one at %s, which stops. Each restart displaces the other.", name(n.Addr), name(c.Addr)),
+			Do:    "Restart one of them with another name:", Command: "parley agent --name NEW-NAME",
+		}
+		if !n.Expires.IsZero() {
+			f.Why += " Both have a certificate for the name, as after a disk was cloned or an identity was copied. The node that stopped may be the original."
+			f.Do = "On the copy, stop the agent and delete its identity and data directory. Restart the original if it has stopped. " +
+				"If the copy is not yours, revoke " + name(n.Name) + " instead. To give the copy its own identity:"
+			f.Command = e.newIdentity("NEW-NAME")
+		}
+		found = append(found, f)
 	}
 	return found
 }

@@ -163,7 +163,8 @@ func awayLeaves(e *evidence) []Finding {
 	}
 	f.Title = subject(f.Nodes, "is", "are") + " away"
 	f.Why = "No home hears from such a leaf: it sleeps, is offline, or has ended without a goodbye. Messages in an outbox wait for it."
-	f.Do, f.Command = "It returns by itself. If it is gone for good:", command("parley members --forget --name %s", f.Nodes[0])
+	ifGone, forget := e.adviceForGone(f.Nodes)
+	f.Do, f.Command = "It rejoins automatically. "+ifGone, forget
 	return []Finding{f}
 }
 

@@ -60,7 +60,8 @@ func failedNodes(e *evidence) (found []Finding) {
 			}
 		}
 		f.Title, f.Why = subject(f.Nodes, "has", "have")+" failed", "Probes of "+names(addrs)+" get no answer."
-		f.Do, f.Command = "Read the log there and start the node again. "+adviceForNewAddress+" If it is gone for good, run this on each node:", command("parley members --forget --name %s", f.Nodes[0])
+		ifGone, forget := e.adviceForGone(f.Nodes)
+		f.Do, f.Command = "Read the log there and start the node again. "+adviceForNewAddress+" "+ifGone, forget
 		switch port {
 		case status.Refused:
 			f.Why = "Connections to " + names(addrs) + " are refused: the machine runs, and the process has ended without a goodbye."
@@ -76,7 +77,8 @@ func failedNodes(e *evidence) (found []Finding) {
 				f.Title, f.Peers = name(e.self)+" is cut off from "+names(f.Nodes), []string{e.self}
 			}
 			f.Why = "Neither UDP nor TCP gets any answer from " + names(addrs) + ". The other side may still be running." + e.sharedTag(group)
-			f.Do, f.Command = `Check power, routes and firewalls; "parley doctor" on that side tells more. The nodes rejoin by themselves. `+adviceForNewAddress, command("traceroute %s", hostOf(addrs[0]))
+			f.Do = ifGone + " " + name(forget) + `. Otherwise check power, routes and firewalls; "parley doctor" on that side tells more. The nodes rejoin automatically. ` + adviceForNewAddress
+			f.Command = command("traceroute %s", hostOf(addrs[0]))
 			if len(group) == 1 && (group[0].alive() || e.keepsReturning(group[0])) {
 				f.Title = name(f.Nodes[0]) + " cannot be dialed"
 				f.Why = "Neither UDP nor TCP gets any answer from " + names(addrs) + ". If it stays listed as alive or keeps returning, it runs and makes connections of its own: " +

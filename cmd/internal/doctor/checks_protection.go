@@ -1,6 +1,8 @@
 package doctor
 
 import (
+	"strings"
+
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/rekey"
@@ -14,7 +16,8 @@ func idleProtections(e *evidence) (found []Finding) {
 			continue // that is why its identity does not load
 		}
 		for _, w := range n.Warnings {
-			if !isExcess(w) {
+			isSymptom := isAboutCharterFile(w) && e.hasLostCharter(n.Name) // charterFaults reports the loss
+			if !isExcess(w) && !isSymptom {
 				nodes[w] = append(nodes[w], n.Name)
 			}
 		}
@@ -28,6 +31,10 @@ func idleProtections(e *evidence) (found []Finding) {
 		if hasCharter(e) {
 			f.Do = "The node's log has the remedy. A published policy is corrected with " + name("parley ca policy FILE") + ". To check the node's own files, on its machine:"
 		}
+		if isAboutCharterFile(warning) {
+			f.Title = subject(at, "has", "have") + " a damaged copy of the charter"
+			f.Do, f.Command = "The node's log names the file. Delete it, and publish the charter again:", syncCharter
+		}
 		if e.byName[at[0]].Expires.IsZero() {
 			f.Title = subject(at, "accepts", "accept") + " messages from hosts without the gossip key"
 			f.Do, f.Command = "Give every node an identity:", command("parley ca issue --init %s", at[0])
@@ -35,6 +42,11 @@ func idleProtections(e *evidence) (found []Finding) {
 		found = append(found, f)
 	}
 	return found
+}
+
+// isAboutCharterFile reports whether a node's warning is about a missing or damaged file with the charter.
+func isAboutCharterFile(warning string) bool {
+	return strings.Contains(warning, "file with the charter") || strings.Contains(warning, "lost its charter")
 }
 
 // differingRevocations names the nodes that may still serve a revoked one.
@@ -55,7 +67,9 @@ func differingRevocations(e *evidence) (found []Finding) {
 			Result: Fail, Nodes: c.Differing, Peers: c.Longest,
 			Title: subject(c.Differing, "has", "have") + " another revocation list than " + names(c.Longest),
 			Why:   longest + ". A node that lacks an entry still serves the revoked node, and gives it new gossip keys.",
-			Do:    "Publish the authority's list with " + name("parley ca revoke") + ", or copy its file " + name(identity.FileRevoked) + " to each identity directory. When the lists agree, rotate the key:", Command: "parley keys rotate",
+			Do: "Copy the CA's file " + name(identity.FileRevoked) + " to each identity directory, or publish it from a machine that has the CA and an agent. " +
+				"When the lists agree, rotate the gossip key:",
+			Command: "parley ca revoke --agent NODE && parley keys rotate --agent NODE",
 		})
 	}
 	if len(c.Unreported) > 0 && c.Entries > 0 {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -26,6 +27,11 @@ func (d dispute) with(node, reason string, since time.Time) dispute {
 }
 
 func (d dispute) isRevocation() bool { return strings.Contains(d.reason, identity.ErrRevoked.Error()) }
+
+// isAboutCharter reports whether a certificate depends on a part of the charter that the rejecting node lacks.
+func (d dispute) isAboutCharter() bool {
+	return strings.Contains(d.reason, charter.ErrUnknownGrant.Error()) || strings.Contains(d.reason, charter.ErrUnknownIssuer.Error())
+}
 
 // isAboutTime reports whether a clock has decided the dispute.
 func (d dispute) isAboutTime() bool {

@@ -87,7 +87,7 @@ func chartered(change func(*status.Trust)) func(*site) {
 		for i := range s.nodes {
 			s.alter(i, func(r *status.Report) {
 				r.ValidFrom, r.Expires = time.Unix(0, 0), signed.Add(28*24*time.Hour)
-				r.Trust = &status.Trust{Charter: "new", Signed: signed.Add(time.Duration(i)), PublishedPolicy: "all", Renews: true, Issuers: []string{"node1"}}
+				r.Trust = &status.Trust{Charter: "new", Signed: signed.Add(time.Duration(i)), PublishedPolicy: "all", Renews: true, Issuers: []string{"node1", "node2"}}
 				if i == 3 {
 					change(r.Trust)
 				}
@@ -243,6 +243,7 @@ var faults = []struct {
 	{"forked charter", 4, chartered(func(t *status.Trust) { t.Forked = true }), `WARN charter Two copies`},
 	{"contested name", 4, chartered(func(t *status.Trust) { t.Contested = []string{"node9"} }), `FAIL charter .* node9 was used twice .* parley ca invite node9`},
 	{"no issuer", 4, chartered(func(t *status.Trust) { t.Issuers = []string{"node9"} }), `WARN issuer No issuer is reachable . node9 may be stopped.* parley ca issuer`},
+	{"one issuer", 4, chartered(func(t *status.Trust) { t.Issuers = []string{"node1"} }), `NOTE issuer node1 is the only issuer .* parley ca issuer node2`},
 	{"overdue renewal", 4, chartered(func(t *status.Trust) {
 		t.Overdue, t.RenewalError = true, "node1: timeout"
 	}), `WARN certificate_expiry The renewal of node3 is overdue .* node1: timeout`},
@@ -260,7 +261,7 @@ var faults = []struct {
 		time.Sleep(10 * time.Second)
 	}, `WARN seed The seed 127.1.0.99 of node3 does not answer`},
 	{"one name twice", 0, func(s *site) { s.up(5, namedNode3) }, `FAIL name_twice .* node3 .* 127.1.0.5:7946 .* 127.1.0.3:7946`},
-	{"one identity twice", 0, func(s *site) { s.up(5, namedNode3, s.secured) }, `FAIL name_twice .* node3 .* 127.1.0.5:7946 .* 127.1.0.3:7946`},
+	{"one identity twice", 0, func(s *site) { s.up(5, namedNode3, s.secured) }, `FAIL name_twice .* node3 .* 127.1.0.5:7946 .* 127.1.0.3:7946.* cloned.* parley ca issue NEW-NAME`},
 	{"no listener", 0, func(s *site) {
 		s.up(5)
 		_ = s.nodes[2].Mail.Send(s.Context(), "node4", "oders", nil)
@@ -340,6 +341,8 @@ var faults = []struct {
 		`WARN store_damaged The outbox of node3 has lost 2 messages .* restart`},
 	{"descriptors", 0, altered(func(r *status.Report) { r.Files = status.Files{Open: 900, Max: 1024} }), `FAIL file_descriptors node3 .* 900 of 1024`},
 	{"versions", 0, altered(func(r *status.Report) { r.Version = "v9.0.0" }), `WARN versions node3 runs another version .* node3 runs v9.0.0`},
+	{"versions without a commit", 0, altered(func(r *status.Report) { r.Version = "devel" }), // as releases up to 0.4 report it
+		`WARN versions node3 runs another version .* node3 runs devel`},
 	{"earlier release", 0, func(s *site) { s.up(5); s.check(s.nodes[3].Mail.Reserve("$status", nil)) }, `WARN versions .* node3 runs an earlier release`},
 	{"oversized report", 0, altered(func(r *status.Report) { r.Seeds = make([]status.Seed, 100) }), `WARN no_report node3 .* 100 entries`},
 }

@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"cmp"
+	"crypto/x509"
 	"errors"
 	"net"
 	"slices"
@@ -44,6 +45,10 @@ type node struct {
 	way  display.Way
 	trip cluster.RoundTrip
 	seen []link // the links that lead to it
+
+	// Of a node that has left or failed, and does not renew its certificate automatically.
+	lastCertificate *x509.Certificate // nil if it is unknown or has expired
+	hasExpired      bool
 }
 
 // link is what one node reports about the present instance of another.

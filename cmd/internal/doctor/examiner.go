@@ -160,6 +160,11 @@ func (x *Examiner) collect(ctx context.Context, q Query) *evidence {
 		e.nodes = append(e.nodes, n)
 	}
 	x.mu.Unlock()
+	for _, n := range e.nodes {
+		if !n.alive() {
+			n.lastCertificate, n.hasExpired = underlay.InspectorOf(router).ManualCertificate(n.Name)
+		}
+	}
 	e.forgotten = make(map[string]bool)
 	for n := range e.reporters {
 		for _, m := range n.Membership.Missing {

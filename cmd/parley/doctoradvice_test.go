@@ -1,0 +1,434 @@
+//go:build unix
+
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/cmd/internal/doctor"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+// These tests cause a finding about trust, run the command that the doctor suggests, and expect the finding to go away.
+
+// diagnosis returns the findings and notes of the doctor at an agent.
+func (h *host) diagnosis(agent string) (all []doctor.Finding) {
+	h.t.Helper()
+	r := h.do("doctor", "--json", "--agent", agent)
+	for line := range strings.Lines(r.out) {
+		var f doctor.Finding
+		if err := json.Unmarshal([]byte(line), &f); err != nil || f.Code == "" {
+			h.t.Fatalf("the doctor at %s: %+v", agent, r)
+		}
+		if f.Result != doctor.Pass && f.Result != doctor.Skip {
+			all = append(all, f)
+		}
+	}
+	return all
+}
+
+// awaitDiagnosis repeats the doctor at an agent until accept returns true.
+func (h *host) awaitDiagnosis(agent, what string, accept func([]doctor.Finding) bool) {
+	h.t.Helper()
+	var last []doctor.Finding
+	isAccepted := false
+	defer func() {
+		if !isAccepted {
+			h.t.Logf("the last diagnosis: %+v", last)
+		}
+	}()
+	eventually(h.t, what, func() bool {
+		last = h.diagnosis(agent)
+		isAccepted = accept(last)
+		return isAccepted
+	})
+}
+
+// finds waits for a finding with that code and with text in its title.
+func (h *host) finds(agent, code, text string) (found doctor.Finding) {
+	h.t.Helper()
+	h.awaitDiagnosis(agent, "the finding "+code+": "+text, func(all []doctor.Finding) bool {
+		for _, f := range all {
+			if f.Code == code && strings.Contains(f.Title, text) {
+				found = f
+				return true
+			}
+		}
+		return false
+	})
+	return found
+}
+
+// isCured waits until the doctor reports no fault at all, and no note with the title of f.
+func (h *host) isCured(agent string, f doctor.Finding) {
+	h.t.Helper()
+	h.awaitDiagnosis(agent, "the end of "+f.Title, func(all []doctor.Finding) bool {
+		for _, other := range all {
+			if other.Result != doctor.Note || other.Title == f.Title {
+				return false
+			}
+		}
+		return true
+	})
+}
+
+// argsOf returns the arguments of a command line, with its placeholders filled from pairs of old and new text.
+func argsOf(line string, placeholders ...string) []string {
+	return strings.Fields(strings.NewReplacer(placeholders...).Replace(line))[1:]
+}
+
+// runAdvice runs the command of a finding, and returns its output.
+func (h *host) runAdvice(f doctor.Finding, placeholders ...string) (out string) {
+	h.t.Helper()
+	for line := range strings.SplitSeq(f.Command, " && ") {
+		out = h.must(argsOf(line, placeholders...)...)
+	}
+	return strings.TrimSpace(out)
+}
+
+// invited runs an agent with an invitation. Its data directory has the name of the node.
+func (h *host) invited(name, invitation string, args ...string) *node {
+	h.t.Helper()
+	return h.runs(name, append([]string{"agent", "--data-dir", name, "--join", invitation}, args...)...)
+}
+
+func TestAdviceForIssuers(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	one, _ := h.founded("node1")
+	h.invited("laptop", h.invitation("laptop"), "--leaf")
+	if all := h.diagnosis("node1"); strings.Contains(fmt.Sprint(all), "only issuer") {
+		t.Errorf("with one server: %+v", all)
+	}
+	h.invited("node2", h.invitation("node2"))
+	h.invited("node3", h.invitation("node3"))
+	sole := h.finds("node1", "issuer", "node1 is the only issuer")
+	h.must("doctor", "--agent", "node1") // a note is no fault
+	h.runAdvice(sole)
+	h.isCured("node1", sole)
+
+	h.must("leave", "--agent", "node2")
+	one.stop()
+	none := h.finds("node3", "issuer", "No issuer is alive")
+	h.runAdvice(none, "NAME", "node3")
+	h.awaitDiagnosis("node3", "an issuer is alive", func(all []doctor.Finding) bool { return !strings.Contains(fmt.Sprint(all), none.Title) })
+	h.invited("node4", h.invitation("node4"))
+}
+
+func TestAdviceForAClonedDisk(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	h.founded("node1")
+	invitation := h.invitation("web1")
+	original := h.invited("web1", invitation)
+	h.copy("web1", "clone")
+	clone := h.invited("clone", invitation, "--socket", filepath.Join(h.dir, "clone.sock"))
+	original.ends(10)
+	f := h.finds("node1", "name_twice", "web1")
+	if !strings.Contains(f.Why, "cloned") {
+		t.Errorf("the doctor does not give the cause: %s", f.Why)
+	}
+	for _, n := range []*node{original, clone} {
+		n.says("a disk was cloned")
+		n.says("here " + n.name + "/identity and " + n.name)
+		n.says(f.Command)
+	}
+
+	clone.stop()
+	h.remove("clone")
+	h.invited("clone", h.runAdvice(f, "NEW-NAME", "web2"))
+	h.invited("web1", invitation)
+	h.isCured("node1", f)
+	h.must("send", "--agent", "web2", "--wait", "web1", "hello")
+}
+
+func TestAdviceForACopiedCertificate(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	h.issued("node1", "web1")
+	one := h.secured("node1")
+	original := h.secured("web1", "--join", one.addr)
+	h.copy("web1", "clone")
+	clone := h.runs("clone", "agent", "--identity", "clone", "--join", one.addr, "--socket", filepath.Join(h.dir, "clone.sock"))
+	original.ends(10)
+	f := h.finds("node1", "name_twice", "web1")
+	original.says(f.Command)
+	clone.says(f.Command)
+
+	clone.stop()
+	h.runAdvice(f, "NEW-NAME", "web2")
+	h.secured("web2", "--join", one.addr)
+	h.secured("web1", "--join", one.addr)
+	h.isCured("node1", f)
+}
+
+func TestAdviceForARevokedNode(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	h.founded("node1")
+	two := h.invited("node2", h.invitation("node2"))
+	h.must("ca", "revoke", "node2", "--agent", "node1")
+	f := h.finds("node1", "certificate_refused", "node2")
+	two.stop()
+	h.invited("node2", h.runAdvice(f))
+	h.isCured("node1", f)
+	h.must("send", "--agent", "node2", "--wait", "node1", "hello")
+}
+
+func TestAdviceForAnInvitationThatWasUsedTwice(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	one, invitations := h.founded("node1", "node2")
+	two := h.invited("node2", invitations[0])
+	invitation := h.invitation("web")
+
+	// Each issuer admits one machine while the other issuer is down.
+	two.stop()
+	h.must("agent", "--setup", "--data-dir", "web", "--join", invitation)
+	one.stop()
+	two = h.invited("node2", invitations[0])
+	h.must("agent", "--setup", "--data-dir", "thief", "--join", invitation, "--join", two.addr)
+	h.runs("node1", "init", "node1", "--join", two.addr)
+
+	f := h.finds("node1", "charter", "used twice")
+	h.remove("web")
+	h.invited("web", h.runAdvice(f))
+	h.isCured("node1", f)
+}
+
+func TestAdviceForGoneNodes(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	h.env = append(h.env, "PARLEY_PROFILE=local")
+	_, invitations := h.founded("node1", "node2", "node3", "node4")
+	h.invited("node2", invitations[0])
+	three, four := h.invited("node3", invitations[1]), h.invited("node4", invitations[2])
+	h.becomes("node2", "node4", "alive")
+	three.kill()
+	four.kill()
+	for _, agent := range []string{"node1", "node2"} {
+		h.becomes(agent, "node3", "failed")
+		h.becomes(agent, "node4", "failed")
+	}
+	f := h.finds("node1", "node_failed", "node3 and node4")
+	if !strings.Contains(f.Do, "on each node") {
+		t.Errorf("the advice does not cover node2: %s", f.Do)
+	}
+	for _, agent := range []string{"node1", "node2"} {
+		h.runAdvice(f, "--forget", "--forget --agent "+agent)
+	}
+	h.isCured("node1", f)
+	h.isCured("node2", f)
+}
+
+func TestAdviceForPolicies(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	_, invitations := h.founded("node1", "node2")
+	two := h.invited("node2", invitations[0])
+
+	h.identityFile("node2/identity", "policy", "node:* * *\n")
+	h.must("reload", "--agent", "node2")
+	drift := h.finds("node1", "policy_drift", "different policies")
+	h.script("policy.txt", "node:node1 * *\n")
+	h.runAdvice(drift, "FILE", "policy.txt")
+	h.isCured("node1", drift)
+
+	leftover := h.finds("node1", "policy_drift", "beside the published policy")
+	h.remove("node2/identity/policy")
+	two.stop()
+	h.invited("node2", invitations[0])
+	h.runAdvice(leftover, "NODE", "node2 --agent node1")
+	h.isCured("node1", leftover)
+
+	h.says(8, []string{"policy"}, "send", "--agent", "node2", "node1", "hello")
+	rejects := h.finds("node1", "policy", "rejects")
+	_, rule, _ := strings.Cut(rejects.Do, "add the line ")
+	rule, _, _ = strings.Cut(rule, " to the ")
+	h.script("policy.txt", "node:node1 * *\n"+rule+"\n")
+	h.runAdvice(rejects, "FILE", "policy.txt")
+	h.isCured("node1", rejects)
+	h.must("send", "--agent", "node2", "node1", "hello")
+}
+
+func TestAdviceForAMisspeltPolicy(t *testing.T) {
+	h := newHost(t)
+	h.issued("node1")
+	h.identityFile("node1", "policy", "node:* * *\nnode:worker-* enter payments,billing\n")
+	h.secured("node1")
+	f := h.finds("node1", "protection", "does not work as written")
+	h.says(0, []string{"line 2"}, argsOf(f.Command, "DIRECTORY", "node1")...)
+	h.identityFile("node1", "policy", "node:* * *\nnode:worker-* enter payments\n")
+	h.must("reload")
+	h.isCured("node1", f)
+}
+
+func TestAdviceForANodeWithoutTheGossipKey(t *testing.T) {
+	h := newHost(t)
+	h.must("keygen", "--out", "key")
+	keyed := h.agent("node1", "--key-file", "key")
+	stranger := h.start("", "agent", "--name", "node2", "--bind", "127.0.0.1:0", "--retry-join", keyed.addr)
+	f := h.finds("node1", "gossip_key", "has no gossip key")
+	stranger.kill()
+	stranger.wait()
+	h.runs("node2", append(argsOf(f.Command, "KEY-FILE", "key"), "--name", "node2", "--join", keyed.addr)...)
+	h.isCured("node1", f)
+}
+
+func TestAdviceForDifferingRevocationLists(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	h.issued("node1", "node2", "thief")
+	one := h.secured("node1")
+	h.secured("node2", "--join", one.addr)
+	h.must("ca", "revoke", "thief")
+	h.copy("ca/revoked", "node1")
+	h.must("reload", "--agent", "node1")
+	f := h.finds("node1", "revocation", "node2")
+	h.runAdvice(f, "NODE", "node1")
+	h.isCured("node1", f)
+}
+
+func TestAdviceForALostTrustFile(t *testing.T) {
+	testwait.Heavy(t)
+	for name, damage := range map[string]func(*host){
+		"deleted": func(h *host) { h.remove("node1/trust") },
+		"damaged": func(h *host) { h.identityFile("node1", "trust", "{") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newHost(t)
+			h.runs("node1", "init", "node1", "--identity", "node1").stop()
+			damage(h)
+			h.secured("node1")
+			f := h.finds("node1", "charter", "node1 has lost the charter")
+			for _, other := range h.diagnosis("node1") {
+				if other.Command != f.Command {
+					t.Errorf("a symptom has other advice: %+v", other)
+				}
+			}
+			h.runAdvice(f)
+			h.isCured("node1", f)
+			h.invited("node2", h.invitation("node2"))
+		})
+	}
+}
+
+func TestAdviceForADamagedCopyOfTheCharter(t *testing.T) {
+	h := newHost(t)
+	h.runs("node1", "init", "node1", "--identity", "node1")
+	h.identityFile("node1", "charter.signed", "{")
+	h.must("reload")
+	f := h.finds("node1", "protection", "damaged copy of the charter")
+	h.remove("node1/charter.signed")
+	h.runAdvice(f)
+	h.isCured("node1", f)
+}
+
+func TestAdviceForAnInvitationThatIsNotKnown(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	one, _ := h.founded("node1")
+	r := h.do("ca", "invite", noAgent, "--seed", one.addr, "node2") // the CA alone knows this invitation
+	waiting := h.agentNotReady("node2", "--retry-join", strings.TrimSpace(r.out))
+	f := h.finds("node1", "certificate_refused", "node2")
+	if f.Command != "parley ca sync" {
+		t.Fatalf("the advice is %+v", f)
+	}
+	h.runAdvice(f)
+	waiting.isReady()
+	h.isCured("node1", f)
+}
+
+func TestAdviceForCopiesOfTheCAThatHaveDiverged(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	one := h.runs("node1", "init", "node1", "--identity", "node1")
+	h.copy(ownAuthority, "copy")
+	h.invitation("alice")
+	h.says(2, []string{"ca sync"}, "ca", "invite", "--ca", "copy", noAgent, "--seed", one.addr, "bob")
+	h.copy("copy/charter.signed", "node1")
+	h.must("reload")
+	f := h.finds("node1", "charter", "Two copies")
+	h.runAdvice(f)
+	h.isCured("node1", f)
+}
+
+func TestAdviceForAPolicyThatAllowsTooMuch(t *testing.T) {
+	h := newHost(t)
+	h.issued("node1")
+	h.identityFile("node1", "policy", "node:* send * !deploy\n")
+	h.secured("node1")
+	f := h.finds("node1", "policy_excess", "allows too much")
+	h.says(0, []string{"line 1"}, argsOf(f.Command, "DIRECTORY", "node1")...)
+	h.identityFile("node1", "policy", "node:* send orders.*\n")
+	h.must("reload")
+	h.isCured("node1", f)
+}
+
+func TestAdviceForARevokedCertificate(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	h.issued("node1", "node2")
+	one := h.secured("node1")
+	two := h.secured("node2", "--join", one.addr)
+	h.must("ca", "revoke", "node2", "--agent", "node1")
+	f := h.finds("node1", "certificate_refused", "node2")
+	two.stop()
+	h.remove("node2")
+
+	// The command refuses, and explains how to readmit the name without the old certificate.
+	h.says(1, []string{"delete", "node:node2"}, argsOf(f.Command)...)
+	h.bash("sed -i.old /^node:node2/d ca/revoked").ends(0)
+	h.do("ca", "revoke", "--agent", "node1") // the stopped node does not confirm
+	h.runAdvice(f)
+	h.secured("node2", "--join", one.addr)
+	h.isCured("node1", f)
+}
+
+func TestAdviceForAClusterWithOnlyAGossipKey(t *testing.T) {
+	h := newHost(t)
+	h.must("keygen", "--out", "key")
+	keyed := h.agent("node1", "--key-file", "key", "--insecure", "--bind", "0.0.0.0:0", "--advertise", "127.0.0.1")
+	f := h.finds("node1", "protection", "without the gossip key")
+	keyed.stop()
+	h.runAdvice(f)
+	h.secured("node1")
+	h.isCured("node1", f)
+}
+
+func TestAdviceForAMissingGossipKeyOfTheCharter(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	h.runs("node1", "init", "node1", "--identity", "node1")
+	desk := h.desk()
+	desk.ReplaceGossipKey()
+	if _, err := desk.Sign(); err != nil {
+		t.Fatal(err)
+	}
+	h.identityFile("node1", "charter.signed", string(desk.State().Beyond(nil).Public().Encode()))
+	h.must("reload")
+	f := h.finds("node1", "charter", "lacks the gossip key")
+	h.runAdvice(f)
+	h.isCured("node1", f)
+}
+
+func TestAdviceForARevokedSeed(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	h.issued("node1", "node2", "stolen")
+	h.identityFile("node2", "revoked", "node:stolen\n")
+	h.identityFile("node1", "revoked", "node:stolen\n")
+	one, stolen := h.secured("node1"), h.secured("stolen")
+	two := h.agentNotReady("node2", "--identity", "node2", "--retry-join", stolen.addr)
+	two.says("still trying")
+	f := h.finds("node2", "certificate_refused", "is revoked")
+	h.runAdvice(f, "HOST:PORT", one.addr+" --agent node2")
+	two.isReady()
+	two.stop()
+	h.secured("node2", "--retry-join", one.addr)
+	h.isCured("node2", f)
+}

@@ -1,0 +1,138 @@
+//go:build unix
+
+package main
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/testwait"
+)
+
+func (h *host) authority(dir string) *identity.Authority {
+	h.t.Helper()
+	authority, err := identity.OpenAuthority(filepath.Join(h.dir, dir), "")
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	return authority
+}
+
+// desk returns a desk that has the charter of the CA of "parley init". Nothing that it signs is stored.
+func (h *host) desk() *charter.Desk {
+	h.t.Helper()
+	desk := charter.NewDesk(charter.AuthorityOf(h.authority(ownAuthority)))
+	stored, err := os.ReadFile(filepath.Join(h.dir, ownAuthority, charter.FileSigned))
+	if err := errors.Join(err, desk.Learn(stored)); err != nil {
+		h.t.Fatal(err)
+	}
+	return desk
+}
+
+// shortenCertificate replaces the certificate of an identity by one that is in the last third of its lifetime.
+func (h *host) shortenCertificate(ca, name string) {
+	h.t.Helper()
+	leaf := identity.Leaf{Lifetime: 25 * time.Minute} // its validity starts an hour ago
+	if _, err := h.authority(ca).Issue(filepath.Join(h.dir, name), name, leaf); err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+func TestAdviceForAnExpiringCertificate(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	h.issued("node1", "node2", "node3")
+	h.shortenCertificate("ca", "node2")
+	h.shortenCertificate("ca", "node3")
+	one := h.secured("node1")
+	h.secured("node2", "--join", one.addr)
+	h.secured("node3", "--join", one.addr).stop()
+
+	running := h.finds("node1", "certificate_expiry", "node2 ends in")
+	stopped := h.finds("node1", "certificate_expiry", "node3, which is not running, ends in")
+	h.runAdvice(running)
+	h.must("reload", "--agent", "node2")
+	h.runAdvice(stopped)
+	h.secured("node3", "--join", one.addr)
+	h.isCured("node1", running)
+}
+
+func TestAdviceForAnExpiringCertificateAmongInvitedNodes(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	one, _ := h.founded("node1")
+	h.must("ca", "issue", "node2")
+	h.shortenCertificate(ownAuthority, "node2")
+	h.secured("node2", "--join", one.addr)
+	f := h.finds("node1", "certificate_expiry", "node2 ends in")
+	h.runAdvice(f)
+	h.isCured("node1", f)
+}
+
+func TestAdviceForAnExpiringCAAmongInvitedNodes(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	h.must("ca", "init", "--days", "5")
+	one, _ := h.founded("node1")
+	h.must("ca", "issue", "node2")
+	h.secured("node2", "--join", one.addr)
+	f := h.finds("node1", "authority_expiry", "node2")
+	h.runAdvice(f)
+	h.isCured("node1", f)
+}
+
+func TestAdviceForAnExpiringCA(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	h.must("ca", "init", "--days", "5")
+	h.must("ca", "issue", "node1")
+	h.secured("node1")
+	f := h.finds("node1", "authority_expiry", "node1")
+	h.runAdvice(f, "NAME", h.authority("ca").Cluster(), "DIRECTORY", "newca")
+	h.must("ca", "issue", "--ca", "newca", "--out", "new", "node1")
+	h.bash("cat newca/ca.crt >>node1/ca.crt && cp new/node1/node.* node1").ends(0)
+	h.must("reload")
+	h.isCured("node1", f)
+}
+
+func TestAdviceForAnOverdueRenewal(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	h.runs("node1", "init", "node1", "--identity", "node1")
+	h.invited("node2", h.invitation("node2"))
+	h.must("ca", "issuer", "--dismiss", "node1")
+
+	// With twice the lifetime in the charter, the present certificates are as if they were a month old.
+	desk := h.desk()
+	desk.SetLifetime(60 * 24 * time.Hour)
+	signed, err := desk.Sign()
+	if err != nil {
+		t.Fatal(err)
+	}
+	h.identityFile("node1", charter.FileSigned, string(signed))
+	h.must("reload", "--agent", "node1")
+
+	f := h.finds("node1", "certificate_expiry", "node2 is overdue")
+	h.runAdvice(f, "NAME", "node1")
+	h.isCured("node1", f)
+}
+
+func TestAdviceForACertificateOfAnotherCA(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	h.issued("node1")
+	h.must("ca", "issue", "--init", "--ca", "otherca", "node2")
+	one := h.secured("node1")
+	stranger := h.agentNotReady("node2", "--identity", "node2", "--retry-join", one.addr)
+	f := h.finds("node1", "certificate_refused", "")
+	stranger.stop()
+	h.remove("node2")
+	h.runAdvice(f, "NAME", "node2")
+	h.secured("node2", "--join", one.addr)
+	h.isCured("node1", f)
+}
