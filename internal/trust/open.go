@@ -126,22 +126,18 @@ func (s Source) replace(ctx context.Context, i charter.Invitation, present *x509
 	}
 	conflict := func(invitationIs string) error {
 		return fmt.Errorf("%s has the identity of %s in cluster %s, and the invitation is %s; "+
-			"name another directory for the identity, or move that one away", s.Dir, self.Name, cluster, invitationIs)
+			"to keep both, give this node another directory with --data-dir or --identity; otherwise move that directory away", s.Dir, self.Name, cluster, invitationIs)
 	}
 	if cluster != i.Cluster || !charter.Matches(i.Name, self.Name) {
 		return conflict("for " + i.Name + " in " + i.Cluster)
 	}
 	s.Name = self.Name
 	id, expired, err := loadUnchecked(s.Dir)
-	if err != nil || expired != nil && !renewsItself(id) {
+	if err != nil || expired != nil && !renewsItself(id) { // that identity is of no further use
 		return s.enroll(ctx, i)
 	}
 	known := charter.Of(id).State()
-	isOfThisAuthority := slices.ContainsFunc(slices.Concat(known.Authorities(known.Anchors())), i.Pins)
-	switch {
-	case !isOfThisAuthority && expired != nil:
-		return s.enroll(ctx, i)
-	case !isOfThisAuthority:
+	if !slices.ContainsFunc(slices.Concat(known.Authorities(known.Anchors())), i.Pins) {
 		return conflict("from another authority")
 	}
 	own, _ := known.GrantOf(self.Serial)

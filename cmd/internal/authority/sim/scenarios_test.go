@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/authority"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/charter"
 )
 
 // revokedLeaf adds a leaf, and revokes it while it is off, so that it never learns of that.
@@ -80,8 +82,7 @@ func TestOnlyServerIsRebuiltFromAnOldBackupOfTheCA(t *testing.T) {
 func TestRestoreDoesNotCloseTheInvitationOfAnAbsentNode(t *testing.T) {
 	simulate(t, func(w *world) {
 		server := w.found("server")
-		invitation, err := w.invite(server, "laptop", false)
-		must(w.t, err)
+		invitation := w.mustInvite(server, "laptop")
 		early := server.disk()
 		laptop, err := w.enroll("laptop", w.newAddress(), true, invitation)
 		must(w.t, err)
@@ -100,8 +101,7 @@ func TestRestoreDoesNotCloseTheInvitationOfAnAbsentNode(t *testing.T) {
 func TestInvitationThatWorksAgainAfterARestoreIsContested(t *testing.T) {
 	simulate(t, func(w *world) {
 		server := w.found("server")
-		invitation, err := w.invite(server, "laptop", false)
-		must(w.t, err)
+		invitation := w.mustInvite(server, "laptop")
 		early := server.disk()
 		laptop, err := w.enroll("laptop", w.newAddress(), true, invitation)
 		must(w.t, err)
@@ -127,9 +127,7 @@ func TestEnrollingAgainKeepsTheLastCopyOfARevocation(t *testing.T) {
 		server.replaceDisk(disk)
 		ca.restore(w.t, w.ca)
 
-		var err error
-		laptop.cfg.Invitation, err = w.invite(server, "laptop", false)
-		must(w.t, err)
+		laptop.cfg.Invitation = w.mustInvite(server, "laptop")
 		former := laptop.serial
 		must(w.t, laptop.on())
 		if laptop.serial == former {
@@ -149,12 +147,11 @@ func TestPublishedInvitationEvictsNoReturningNode(t *testing.T) {
 		laptop.off()
 		server.replaceDisk(disk)
 		ca.restore(w.t, w.ca)
-		unused, err := w.invite(server, "laptop", false)
-		must(w.t, err)
+		unused := w.mustInvite(server, "laptop")
 
 		must(w.t, laptop.on())
 		w.expectRecovery()
-		_, err = w.enroll("laptop", w.newAddress(), true, unused)
+		_, err := w.enroll("laptop", w.newAddress(), true, unused)
 		if err == nil || !strings.Contains(err.Error(), "parley ca revoke laptop") {
 			w.t.Errorf("a second machine: %v", err)
 		}
@@ -164,8 +161,7 @@ func TestPublishedInvitationEvictsNoReturningNode(t *testing.T) {
 func TestWithdrawnPatternKeepsItsNodes(t *testing.T) {
 	simulate(t, func(w *world) {
 		server := w.found("server")
-		invitation, err := w.invite(server, "worker-*", false)
-		must(w.t, err)
+		invitation := w.mustInvite(server, "worker-*")
 		worker, err := w.enroll("worker-1", w.newAddress(), true, invitation)
 		must(w.t, err)
 		must(w.t, w.command(server, func(ctx context.Context, o *authority.Office) error {
@@ -183,6 +179,35 @@ func TestWithdrawnPatternKeepsItsNodes(t *testing.T) {
 		time.Sleep(40 * 24 * time.Hour)
 		must(w.t, server.on())
 		must(w.t, worker.on())
+		w.expectRecovery()
+	})
+}
+
+// An expired certificate of an invited node is renewed at its next join, so it is no free slot.
+func TestInvitationDoesNotReplaceAnExpiredIdentityInVain(t *testing.T) {
+	simulate(t, func(w *world) {
+		server := w.found("server")
+		laptop := w.add(server, "laptop", false, true)
+		worker, err := w.enroll("worker-1", w.newAddress(), true, w.mustInvite(server, "worker-*"))
+		must(w.t, err)
+		worker.cfg.Invitation = w.mustInvite(server, "worker-*") // it expires unused
+		for _, m := range w.machines {
+			m.off()
+		}
+		time.Sleep(40 * 24 * time.Hour)
+		must(w.t, server.on())
+		must(w.t, worker.on())
+
+		otherCA, err := identity.NewAuthority(w.signer.Cluster(), identity.AuthorityConfig{})
+		must(w.t, err)
+		foreign, err := charter.NewDesk(charter.AuthorityOf(otherCA)).Invite(charter.Terms{Name: "laptop"})
+		must(w.t, err)
+		laptop.cfg.Invitation = foreign.Reveal()
+		if err := laptop.on(); err == nil || !strings.Contains(err.Error(), "--data-dir") {
+			w.t.Errorf("with the invitation of another CA: %v", err)
+		}
+		laptop.cfg.Invitation = ""
+		must(w.t, laptop.on())
 		w.expectRecovery()
 	})
 }

@@ -207,6 +207,13 @@ func (w *world) invite(through *machine, name string, issuer bool) (invitation s
 	return invitation, err
 }
 
+func (w *world) mustInvite(through *machine, name string) string {
+	w.t.Helper()
+	invitation, err := w.invite(through, name, false)
+	must(w.t, err)
+	return invitation
+}
+
 // enroll starts a new machine with an invitation. If that fails, the machine is discarded.
 func (w *world) enroll(name string, ip netip.Addr, leaf bool, invitation string) (*machine, error) {
 	m := w.newMachine(name, ip)
