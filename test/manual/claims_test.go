@@ -134,6 +134,7 @@ var securityClaims = map[string][]string{
 		"cmd/internal/authority/sim.TestOnlyServerIsRebuiltFromAnOldBackupOfTheCA",
 		"cmd/internal/authority/sim.TestInvitationThatWorksAgainAfterARestoreIsContested",
 	},
+	"An old gossip key": {"cmd/parley.TestGossipKeys"},
 	"On the network path": {
 		"identity.TestNamesAreProven", "cluster.TestSeal", "cluster.TestForgedPackets",
 		"unicast.TestWrongNode", "cluster.TestForgedAlive", "test/attack.TestReplay",
@@ -235,6 +236,7 @@ var securityClaims = map[string][]string{
 		"internal/charter.TestHiddenUseOfAnInvitationShutsOutItsNode",
 		"internal/trust.TestIssuerHidesNoNodeFromTheAuthority",
 	},
+	"The CA as a client": {"cmd/parley.TestCAAuthenticatesItself"},
 	"The CA's clock": {
 		"internal/charter.TestAuthorityWhoseClockIsAhead",
 		"internal/charter.TestRevocationGoesByNoClock",
