@@ -34,7 +34,7 @@ func (b *Broadcaster) accept(ctx context.Context, from string, payload []byte) (
 		return nil, malformed("reliable broadcast rejected: %v", err)
 	}
 
-	if p, ok := b.sender.(policed); ok && !p.Allows(ctx, "broadcast", env.Topic) {
+	if !b.mayAccept(ctx, env.Topic) {
 		b.forbidden(from, env.Topic)
 		return nil, errForbidden
 	}

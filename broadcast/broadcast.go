@@ -20,6 +20,9 @@ import (
 
 // Gossip is a Broadcaster's view of the cluster; *cluster.Node implements it and documents the
 // methods. A payload of SendReliable arrives at the peer's receive function, as gossip does.
+//
+// A decorator of a *cluster.Node must pass the context of WaitForNode on to the node, or forward the
+// node's method Identity. Signatures and the policy depend on that.
 type Gossip interface {
 	Name() string
 	Instance() uint64
@@ -32,6 +35,10 @@ type Gossip interface {
 
 // Sender carries reliable broadcasts; *unicast.Messenger implements it. The function given to
 // Reserve owns the body it gets, and a nil function removes the route.
+//
+// A decorator must call that function with the context it received, or one derived from it, because
+// the context carries the authenticated sender. Without it, the node accepts only what its policy allows
+// to every node.
 type Sender interface {
 	Reserve(topic string, fn func(ctx context.Context, from string, body []byte) ([]byte, error)) error
 	SendReserved(ctx context.Context, node, topic string, body []byte) error
@@ -195,9 +202,7 @@ func Open(g Gossip, s Sender, h Handler, cfg Config) (*Broadcaster, error) {
 		senders:  senders{seen: newWindow[struct{}](seenIDs)},
 		done:     make(chan struct{}),
 	}
-	if d, ok := g.(identified); ok {
-		b.identity = d.Identity()
-	}
+	b.identity = identityOf(g)
 	b.log = quiet.New(cfg.Logger.With("node", b.self, "service", "broadcast"))
 	b.ctx, b.cancel = context.WithCancelCause(context.Background())
 	if cfg.byTopic {

@@ -317,7 +317,7 @@ func (f *fakeNode) SendReserved(ctx context.Context, node, topic string, body []
 	}
 	answer := make(chan error, 1)
 	f.pumping.Go(func() {
-		_, err := fn(ctx, f.name, bytes.Clone(body))
+		_, err := fn(f.asCallerOf(ctx, to), f.name, bytes.Clone(body))
 		answer <- err
 	})
 	select {

@@ -9,15 +9,25 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/access"
 )
 
-// identified is a Gossip of a node that can prove its name; *cluster.Node is one.
-type identified interface{ Identity() *identity.Identity }
+// identityOf returns the identity of the node behind g, which may be a decorator, or nil.
+func identityOf(g Gossip) *identity.Identity {
+	return access.IdentityOf(g, func(ctx context.Context) { _ = g.WaitForNode(ctx, g.Name()) })
+}
 
-// policed is a Sender that knows whether the sender of a reserved message may send what is
-// in it; *unicast.Messenger is one.
+// policed is a Sender with a policy. It can only narrow the node's policy, which comes with the context.
 type policed interface {
 	Allows(ctx context.Context, kind, topic string) bool
+}
+
+// mayAccept reports whether the sender of a reliable broadcast may use topic. ctx is that of the function given to Reserve.
+func (b *Broadcaster) mayAccept(ctx context.Context, topic string) bool {
+	if p, ok := b.sender.(policed); ok && !p.Allows(ctx, "broadcast", topic) {
+		return false
+	}
+	return access.Receiver{Identity: b.identity}.Allows(ctx, "broadcast", topic)
 }
 
 // purpose is what an envelope is signed for that others carry, see package identity.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/access"
 )
 
 // certified adds members with certificates, with no Broadcaster yet. policy is of the first.
@@ -44,9 +45,13 @@ func (n *network) certified(policy string, names ...string) (nodes []*fakeNode) 
 	return nodes
 }
 
-// Allows is what the overlay of a node would say of node2: see certified.
-func (f *fakeNode) Allows(_ context.Context, kind, topic string) bool {
-	return f.id == nil || f.id.Allows(&identity.Peer{Name: "node2"}, kind, topic)
+// asCallerOf returns the context in which a real overlay would deliver a message of f to another node.
+func (f *fakeNode) asCallerOf(ctx context.Context, to *fakeNode) context.Context {
+	if f.id == nil || to.id == nil {
+		return ctx
+	}
+	_, self, _ := identity.PeerOf(f.id.Certificate()) // Load has checked it
+	return access.WithCaller(ctx, access.Caller{Receiver: to.id, Peer: self.String()})
 }
 
 // TestProvenNames: gossip says truly who it is from, over any number of nodes.

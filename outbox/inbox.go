@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/access"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/durable"
 	"github.com/parley-mesh/parley/outbox/internal/store"
@@ -25,6 +26,10 @@ import (
 //
 // A Mailbox must accept bodies of at least 1 KiB. If it has a method MaxReserved() int, senders
 // are told that limit.
+//
+// A decorator must call fn with the context it received, or one derived from it, because the context
+// carries the authenticated sender. Without it, the Inbox of a *cluster.Node accepts only what
+// the policy allows to every node.
 type Mailbox interface {
 	// Reserve routes a reserved topic to fn, which owns the body it gets. A nil fn removes the
 	// route.
@@ -105,6 +110,7 @@ func (f HandlerFunc) Handle(ctx context.Context, tx *Tx, m Message) error { retu
 // once. Create it with OpenInbox and end it with Close. It is safe for concurrent use.
 type Inbox struct {
 	mailbox Mailbox
+	policy  access.Receiver
 	handler Handler
 	cfg     InboxConfig
 	store   *store.Store
@@ -196,7 +202,7 @@ func OpenInbox(dir string, m Mailbox, n Named, h Handler, cfg InboxConfig) (*Inb
 		return nil, errors.New("outbox: open inbox: no handler given")
 	}
 	b := &Inbox{
-		mailbox: m, handler: h, cfg: cfg, name: node,
+		mailbox: m, handler: h, cfg: cfg, name: node, policy: access.ReceiverOf(n),
 		runs:   runs{active: make(map[string]*run), unreported: make(map[string]*run)},
 		served: make(map[string]uint64),
 		shares: make(map[string]int),

@@ -25,12 +25,15 @@ func (b *Inbox) checkPolicy(ctx context.Context, from string, it *codec.OutboxIt
 }
 
 // allows reports whether this node's policy lets a sender use topic for a kind of message. ctx is that of the function
-// given to Reserve. A Mailbox without the methods of *unicast.Messenger for that has no policy.
+// given to Reserve, and carries the policy. A Mailbox with a method Allows can only narrow it.
 func (b *Inbox) allows(ctx context.Context, kind, topic string) bool {
 	p, ok := b.mailbox.(interface {
 		Allows(ctx context.Context, kind, topic string) bool
 	})
-	return !ok || p.Allows(ctx, kind, topic)
+	if ok && !p.Allows(ctx, kind, topic) {
+		return false
+	}
+	return b.policy.Allows(ctx, kind, topic)
 }
 
 // allowsSome reports whether there is any topic that the sender may use.
@@ -38,7 +41,10 @@ func (b *Inbox) allowsSome(ctx context.Context) bool {
 	p, ok := b.mailbox.(interface {
 		AllowsSome(ctx context.Context, kind string) bool
 	})
-	return !ok || p.AllowsSome(ctx, "outbox")
+	if ok && !p.AllowsSome(ctx, "outbox") {
+		return false
+	}
+	return b.policy.AllowsSome(ctx, "outbox")
 }
 
 // countForbidden counts and logs a message that the policy rejects.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/access"
 	"github.com/parley-mesh/parley/internal/jsonlimit"
 )
 
@@ -76,7 +77,7 @@ func (k *Keys) answer(ctx context.Context, from string, body []byte) ([]byte, er
 	if err := read(body, &c); err != nil {
 		return nil, fmt.Errorf("invalid key request: %w", err)
 	}
-	if c.Op != opList && c.Op != opFetch && !k.mail.Allows(ctx, "request", Topic) {
+	if c.Op != opList && c.Op != opFetch && !k.mayChange(ctx) {
 		return nil, forbidden{}
 	}
 	if err := k.confirm(ctx, from, c); err != nil {
@@ -87,6 +88,11 @@ func (k *Keys) answer(ctx context.Context, from string, body []byte) ([]byte, er
 		return nil, err
 	}
 	return json.Marshal(a)
+}
+
+// mayChange reports whether the policy lets the caller change keys.
+func (k *Keys) mayChange(ctx context.Context) bool {
+	return k.mail.Allows(ctx, "request", Topic) && access.Receiver{Identity: k.identity}.Allows(ctx, "request", Topic)
 }
 
 // read reads what another node wrote.
@@ -142,6 +148,8 @@ func (k *Keys) do(c keyCall) (a answer, err error) {
 	a.IDs, a.Age = k.ring.IDs(), 1+int64(time.Since(k.opened)/time.Millisecond) // 0 is the age of who is not believed
 	if dir, ok := k.dir.(revoker); ok {
 		a.Revoked.Entries, a.Revoked.Digest = dir.Revocations()
+	} else if k.identity != nil {
+		a.Revoked.Entries, a.Revoked.Digest = k.identity.Revocations()
 	}
 	if since := k.ring.Since(); !since.IsZero() {
 		a.Since = since.UnixMilli()

@@ -13,6 +13,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/parley-mesh/parley/identity"
 )
 
 // Topic is the reserved topic of key requests between nodes. Policies refer to it.
@@ -69,6 +71,8 @@ type Keys struct {
 	ring Ring
 	log  *slog.Logger
 
+	identity *identity.Identity // nil: the node has none
+
 	opened time.Time
 	ctx    context.Context // ended by Close
 	end    context.CancelFunc
@@ -88,7 +92,7 @@ func Open(dir Directory, mail Mail, ring Ring, log *slog.Logger) (*Keys, error) 
 	if log == nil {
 		log = slog.Default()
 	}
-	k := &Keys{dir: dir, mail: mail, ring: ring, log: log, opened: time.Now()}
+	k := &Keys{dir: dir, mail: mail, ring: ring, log: log, identity: identityOf(dir, mail), opened: time.Now()}
 	if err := mail.Reserve(Topic, k.answer); err != nil {
 		return nil, fmt.Errorf("rekey: %w", err)
 	}

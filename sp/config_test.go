@@ -81,7 +81,8 @@ func TestDirectoryIdentityUsesFullRecords(t *testing.T) {
 	if err != nil || loadErr != nil {
 		t.Fatal(err, loadErr)
 	}
-	if !(Config{}).withNodeOf(identifiedDirectory{id: id}).TLS.DynamicRecordSizingDisabled {
+	cfg, err := Config{}.withNodeOf(identifiedDirectory{id: id})
+	if err != nil || !cfg.TLS.DynamicRecordSizingDisabled {
 		t.Error("TLS records start small")
 	}
 }

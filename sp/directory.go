@@ -14,6 +14,9 @@ import (
 //
 // Its methods must be safe for concurrent use. Only the sequence of Providers may wait for the
 // network, because sockets call the other methods without a context.
+//
+// A decorator of a *cluster.Node keeps the node's identity, and with it TLS and the policy. It must
+// either forward the node's method Identity, or pass every Lookup on and return or wrap its error.
 type Directory interface {
 	// Advertise publishes service at endpoint: a URL, or ":PORT" on this node's host.
 	Advertise(service, endpoint string) error

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/access"
 )
 
 // following keeps a socket connected to all that offer a name.
@@ -23,6 +24,8 @@ type following struct {
 	end     context.CancelCauseFunc
 	warning *time.Timer // runs while the name has no provider
 	listed  bool        // the directory has listed the providers; under the socket's mu
+
+	inCluster bool // see isCluster
 }
 
 // Follow connects, in the background, to all present and future providers of name; see
@@ -54,15 +57,24 @@ func (s *Socket) follow(dir Directory, node, after, name string) error {
 	if s.isDraining() {
 		return &callError{"follow", service, ErrClosed}
 	}
-	cfg := s.cfg.withNodeOf(dir)
+	cfg, err := s.cfg.withNodeOf(dir)
+	if err != nil {
+		return &callError{"follow", service, err}
+	}
 	cfg.followed, cfg.service = name, service
-	f := &following{s: s, dir: dir, cfg: cfg, service: service, node: node, after: after}
+	f := &following{s: s, dir: dir, inCluster: isCluster(dir), cfg: cfg, service: service, node: node, after: after}
 	f.ctx, f.end = context.WithCancelCause(s.dialCtx)
 	s.mu.Lock()
 	s.followings = append(s.followings, f)
 	s.mu.Unlock()
 	s.wg.Go(f.run)
 	return nil
+}
+
+// isCluster reports whether the endpoints in dir come from the members of a cluster.
+func isCluster(dir Directory) bool {
+	_, isNode := dir.(Node)
+	return isNode || access.IsCluster(dir)
 }
 
 // run ends with the socket's work, or with the directory.
@@ -143,7 +155,7 @@ func (known providers) reconcile(wanted map[string]codec.Endpoint, dial func(str
 
 func (f *following) dial(node string, where codec.Endpoint) (drop func()) {
 	addr, err := parseURL(where.URL, false, f.cfg.TLS)
-	if _, inCluster := f.dir.(Node); inCluster || f.cfg.Identity != nil { // any other Directory may list any transport
+	if f.cfg.Identity != nil || f.inCluster { // any other Directory may list any transport
 		addr, err = parseOffered(where.URL, f.cfg.TLS)
 	}
 	if err != nil && f.cfg.Identity != nil && strings.HasPrefix(where.URL, schemeTCP+"://") {
@@ -187,7 +199,10 @@ func (s *Socket) Offer(dir Directory, name string) (bound string, err error) {
 	if err != nil {
 		return "", err
 	}
-	cfg := s.cfg.withNodeOf(dir)
+	cfg, err := s.cfg.withNodeOf(dir)
+	if err != nil {
+		return "", &callError{"offer", service, err}
+	}
 	cfg.offered = name
 	url := cfg.scheme() + "://" + net.JoinHostPort(dir.BindHost(), "0")
 	addr, err := parseURL(url, true, cfg.TLS)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/access"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/underlay"
@@ -100,22 +101,23 @@ func (set *settings) callIdentify(ctx context.Context, c ConnInfo) (name string,
 	return set.Identify(ctx, c)
 }
 
-// identified is a Directory of a node that can prove its name; *cluster.Node is one.
-type identified interface{ Identity() *identity.Identity }
-
 // withNodeOf returns cfg with the router of dir's node and, unless cfg has its own authentication, its identity.
 // A Plain cfg gets neither: a firewall may be all that protects such a port.
-func (cfg Config) withNodeOf(dir Directory) Config {
+// It fails if dir hides the identity that cfg needs.
+func (cfg Config) withNodeOf(dir Directory) (Config, error) {
 	if cfg.Plain {
-		return cfg
+		return cfg, nil
 	}
 	cfg.router = underlay.RouterOf(dir)
-	d, ok := dir.(identified)
-	if ok && cfg.TLS == nil && cfg.Identify == nil && d.Identity() != nil {
-		cfg.Identity = d.Identity()
-		cfg.TLS = stream.PrepareTLS(cfg.Identity.TLS())
+	if cfg.TLS != nil || cfg.Identify != nil {
+		return cfg, nil
 	}
-	return cfg
+	id, err := access.IdentityOfDirectory(dir)
+	if id != nil {
+		cfg.Identity = id
+		cfg.TLS = stream.PrepareTLS(id.TLS())
+	}
+	return cfg, err
 }
 
 // errForbidden is why a peer gets no connection to what is offered under a name, or is not believed to
@@ -145,8 +147,7 @@ func Advertised(dir Directory, bound string) string {
 	if err != nil {
 		return bound
 	}
-	d, ok := dir.(identified)
-	if secured := ok && d.Identity() != nil; secured == (scheme == schemeTLSTCP) {
+	if secured := dir != nil && access.IsSecured(dir); secured == (scheme == schemeTLSTCP) {
 		return ":" + port
 	}
 	if node, ok := dir.(interface{ Addr() string }); ok { // where others reach it

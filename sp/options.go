@@ -55,7 +55,9 @@ func (o *options) useDirectory(offered string) (dir Directory, secure bool, err 
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	dir, err = o.directoryLocked()
-	o.cfg = o.cfg.withNodeOf(dir)
+	if err == nil {
+		o.cfg, err = o.cfg.withNodeOf(dir)
+	}
 	o.cfg.offered = offered
 	return dir, o.cfg.TLS != nil || o.cfg.Identity != nil, err
 }

@@ -22,6 +22,9 @@ const (
 //
 // With a *cluster.Node, results of Lookup are cached until the cluster changes. Any other Directory
 // is asked for each message.
+//
+// A decorator of a *cluster.Node keeps the node's identity, and with it TLS and the policy. It must
+// either forward the node's method Identity, or pass every Lookup on and return or wrap its error.
 type Directory interface {
 	// Name is this node's name. Instance identifies this run of it.
 	Name() string

@@ -2,12 +2,14 @@ package unicast
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/access"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/failing"
@@ -102,7 +104,10 @@ func Listen(dir Directory, h Handler, cfg Config) (*Messenger, error) {
 	if cfg.network == nil {
 		cfg.network = underlay.NetworkOf(dir)
 	}
-	cfg.identity = identityOf(dir)
+	cfg.identity, err = access.IdentityOfDirectory(dir)
+	if err != nil {
+		return nil, fmt.Errorf("unicast: listen on %s: %w", dir.Name(), err)
+	}
 	cfg.trustGate = vigil.Of(cfg.identity)
 	m := &Messenger{
 		dir:       dir,

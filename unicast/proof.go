@@ -9,19 +9,9 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/access"
 	"github.com/parley-mesh/parley/sp"
 )
-
-// identified is a Directory of a node that can prove its name; *cluster.Node is one. With
-// an identity all connections to nodes are proven ones: see the package comment.
-type identified interface{ Identity() *identity.Identity }
-
-func identityOf(dir Directory) *identity.Identity {
-	if d, ok := dir.(identified); ok {
-		return d.Identity()
-	}
-	return nil
-}
 
 // prove checks env against the connection's certificate and the policy. All state that is kept by
 // sender relies on it. After a rejection From is the authenticated name, if there is one.
@@ -89,17 +79,16 @@ func (m *Messenger) policyChanged() <-chan struct{} {
 	return m.cfg.identity.Changed()
 }
 
-// peerKey is where the context of a ReservedFunc has the name of the connection.
-type peerKey struct{}
-
 // Allows reports whether this node's policy lets a sender use topic for a kind of message, such as
 // "broadcast" or "outbox". ctx is that of the ReservedFunc. Without a policy everything is allowed.
 //
 // Deprecated:
 // It is for Parley's own packages. A [Handler] needs no check: it gets only messages that the policy allows.
 func (m *Messenger) Allows(ctx context.Context, kind, topic string) bool {
-	peer, _ := ctx.Value(peerKey{}).(string)
-	return m.allows(peer, kind, topic)
+	if access.Answer(ctx, m.cfg.identity) {
+		return false
+	}
+	return access.Receiver{}.Allows(ctx, kind, topic) // a context without a caller is that of this node's own call
 }
 
 // AllowsSome reports whether Allows is true for any topic.
@@ -107,12 +96,19 @@ func (m *Messenger) Allows(ctx context.Context, kind, topic string) bool {
 // Deprecated:
 // It is for Parley's own packages. A [Handler] needs no check: it gets only messages that the policy allows.
 func (m *Messenger) AllowsSome(ctx context.Context, kind string) bool {
-	peer, _ := ctx.Value(peerKey{}).(string)
-	if m.cfg.identity == nil || peer == "" {
-		return true
+	return access.Receiver{}.AllowsSome(ctx, kind)
+}
+
+// withCaller adds the sender of a message to the context of a ReservedFunc. in is nil for this node's own message.
+func (m *Messenger) withCaller(ctx context.Context, in *sp.Inbound) context.Context {
+	if m.cfg.identity == nil {
+		return ctx
 	}
-	p, err := m.cfg.identity.Known(peer)
-	return err == nil && m.cfg.identity.AllowsSome(p, kind)
+	caller := access.Caller{Receiver: m.cfg.identity, IsSelf: in == nil}
+	if in != nil {
+		caller.Peer = in.Peer
+	}
+	return access.WithCaller(ctx, caller)
 }
 
 // isDistrust reports whether node itself failed to authenticate, or rejected this node. No retry

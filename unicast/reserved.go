@@ -120,9 +120,7 @@ func (m *Messenger) routeReserved(ctx context.Context, env *codec.Envelope, in *
 	if !ok {
 		return nil, noListener(env.Topic)
 	}
-	if in != nil && in.Peer != "" {
-		ctx = context.WithValue(ctx, peerKey{}, in.Peer)
-	}
+	ctx = m.withCaller(ctx, in)
 	if r.borrows {
 		return r.fn(ctx, env.From, env.Body)
 	}

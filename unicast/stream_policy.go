@@ -1,6 +1,10 @@
 package unicast
 
-import "github.com/parley-mesh/parley/codec"
+import (
+	"slices"
+
+	"github.com/parley-mesh/parley/codec"
+)
 
 // A Stream lasts only as long as this node would open or accept it again.
 
@@ -33,11 +37,27 @@ func (s *Stream) checkPolicy() {
 	caller, group := s.caller, s.group
 	s.mu.Unlock()
 	s.checkCaller(caller)
-	if dir, ok := m.dir.(enterPolicy); ok && group != "" && !dir.MayEnter(s.node, group) {
+	if group != "" && !m.mayEnter(s.node, group) {
 		if _, err := m.dir.Lookup(s.node, ServiceRep); err == nil { // nothing is known of one that is not listed
 			s.forbid(withText(ErrForbidden, s.node+" may not enter "+group))
 		}
 	}
+}
+
+// mayEnter reports whether the policy accepts node as a member of group. A decorator that has groups may still hide
+// MayEnter. The list of members applies the policy too, and is only stricter: it omits a node that has exited the group.
+func (m *Messenger) mayEnter(node, group string) bool {
+	if dir, ok := m.dir.(enterPolicy); ok {
+		return dir.MayEnter(node, group)
+	}
+	if m.cfg.identity == nil {
+		return true
+	}
+	if m.groups.dir == nil {
+		return false
+	}
+	members, _ := m.groups.dir.GroupMembers(group) // after an error, those that are known
+	return slices.Contains(members, node)
 }
 
 // noteGroup records that the peer was chosen as a member of group.

@@ -90,12 +90,12 @@ func (f goFile) within(dirs []string) bool {
 }
 
 // layerOf returns the first element of a path. internal/preset configures a whole node, so it
-// counts as a part of the program. internal/charter and internal/trust use the lowest layers.
+// counts as a part of the program. internal/access, internal/charter and internal/trust use the lowest layers.
 func layerOf(path string) string {
 	if strings.HasPrefix(path, "internal/preset/") {
 		return "cmd"
 	}
-	if strings.HasPrefix(path, "internal/charter/") || strings.HasPrefix(path, "internal/trust/") {
+	if strings.HasPrefix(path, "internal/access/") || strings.HasPrefix(path, "internal/charter/") || strings.HasPrefix(path, "internal/trust/") {
 		return "trust"
 	}
 	return strings.Split(path, "/")[0]

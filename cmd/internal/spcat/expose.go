@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/access"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -154,10 +154,7 @@ func programURLs(url, bindHost string) (local, endpoint string, err error) {
 }
 
 // secured reports whether the nodes authenticate each other, which the program cannot do.
-func (x *exposed) secured() bool {
-	dir, ok := x.dir.(interface{ Identity() *identity.Identity })
-	return ok && dir.Identity() != nil
-}
+func (x *exposed) secured() bool { return access.IsSecured(x.dir) }
 
 // offer advertises the program. In a secured cluster it advertises a bridge to the program,
 // which authenticates as the node.

@@ -84,3 +84,16 @@ func TestKeysOfACharterCanOnlyBeListed(t *testing.T) {
 		}
 	})
 }
+
+// A decorator hides the node's method Identity, by which package rekey finds the charter.
+func TestDecoratedKeysOfACharterCanOnlyBeListed(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a := w.found("a")[0]
+		must(t, a.Keys.Close())
+		keys, err := rekey.Open(struct{ rekey.Directory }{a.Cluster}, struct{ rekey.Mail }{a.Mail}, a.Cluster.Keys(), nil)
+		must(t, err)
+		defer keys.Close()
+		_, _, err = keys.Rotate(t.Context())
+		failsWith(t, err, "parley ca revoke")
+	})
+}

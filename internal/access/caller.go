@@ -1,0 +1,64 @@
+// Package access passes the inputs of security decisions between Parley's packages.
+//
+// Programs may wrap the interfaces that connect those packages, such as outbox.Mailbox or unicast.Directory, in a
+// decorator. A decorator hides every method that the interface does not list, but it passes contexts and errors on. So
+// no security decision may depend on an optional method alone.
+package access
+
+import (
+	"context"
+
+	"github.com/parley-mesh/parley/identity"
+)
+
+// Caller is the sender of a message to a reserved topic of a node that has an identity.
+type Caller struct {
+	Receiver *identity.Identity // its policy applies
+	Peer     string             // the authenticated name of the connection, as identity.Peer.String returns it
+	IsSelf   bool               // the node has sent the message to itself, which is always allowed
+}
+
+type callerKey struct{}
+
+// WithCaller returns the context for the function that serves a reserved topic.
+func WithCaller(ctx context.Context, c Caller) context.Context {
+	return context.WithValue(ctx, callerKey{}, c)
+}
+
+// Receiver applies a node's policy to the [Caller] in a context. The zero value is a node that is not known to have
+// an identity: it applies the caller's policy if there is a caller, and otherwise allows everything.
+type Receiver struct {
+	// Identity is the node's, if it is known. A context without a caller, as from a decorator that has replaced the
+	// context, then gets only what the policy allows to every node.
+	Identity *identity.Identity
+}
+
+// ReceiverOf is for a node that has no method to probe. It returns the zero value for a decorator that hides the identity.
+func ReceiverOf(node any) Receiver {
+	if node, ok := node.(identified); ok {
+		return Receiver{node.Identity()}
+	}
+	return Receiver{}
+}
+
+// Allows reports whether the policy lets the caller in ctx use topic for a kind of message.
+func (r Receiver) Allows(ctx context.Context, kind, topic string) bool {
+	return r.decide(ctx, func(id *identity.Identity, p *identity.Peer) bool { return id.Allows(p, kind, topic) })
+}
+
+// AllowsSome reports whether Allows is true for any topic.
+func (r Receiver) AllowsSome(ctx context.Context, kind string) bool {
+	return r.decide(ctx, func(id *identity.Identity, p *identity.Peer) bool { return id.AllowsSome(p, kind) })
+}
+
+func (r Receiver) decide(ctx context.Context, allows func(*identity.Identity, *identity.Peer) bool) bool {
+	c, found := ctx.Value(callerKey{}).(Caller)
+	if !found {
+		return r.Identity == nil || allows(r.Identity, new(identity.Peer)) // only node:* matches a peer without a name
+	}
+	if c.IsSelf {
+		return true
+	}
+	peer, err := c.Receiver.Known(c.Peer)
+	return err == nil && allows(c.Receiver, peer)
+}

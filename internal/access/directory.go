@@ -1,0 +1,75 @@
+package access
+
+import (
+	"errors"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+)
+
+// Directory is the part of sp.Directory and unicast.Directory that is safe to probe: Lookup only reads memory.
+// It has no context, so the answer travels in its results.
+type Directory interface {
+	Lookup(node, service string) (codec.Endpoint, error)
+}
+
+// ProbeName is not a valid node name. A cluster node answers a Lookup of it with [AnswerLookup].
+const ProbeName = "(probe)"
+
+// The services of a probe.
+const (
+	askIdentity = "identity" // fails with a *probeAnswer
+	askSecured  = "secured"  // succeeds if the node has an identity, for a decorator that replaces errors
+)
+
+// securedMark is the instance in the answer to askSecured. Another Directory may return an endpoint for any name.
+const securedMark = 0x5ec0_4ed0_5ec0_4ed0
+
+type probeAnswer struct{ id *identity.Identity }
+
+func (*probeAnswer) Error() string { return "this lookup only checks whether the node has an identity" }
+
+// AnswerLookup returns the result of a Lookup of [ProbeName] at a node with that identity, which may be nil.
+func AnswerLookup(service string, id *identity.Identity) (codec.Endpoint, error) {
+	if service == askSecured && id != nil {
+		return codec.Endpoint{URL: "tls+tcp://127.0.0.1:1", Instance: securedMark}, nil
+	}
+	return codec.Endpoint{}, &probeAnswer{id}
+}
+
+// ErrHidden means that a node has an identity, and that a decorator makes it unreachable.
+var ErrHidden = errors.New("the node requires TLS, but the Directory hides its identity; " +
+	"add the method Identity() *identity.Identity to the Directory, or wrap the errors of Lookup with %w")
+
+// IdentityOfDirectory returns the identity of the node behind dir, which may be a decorator, or nil if there is none.
+// The only error is [ErrHidden].
+func IdentityOfDirectory(dir Directory) (*identity.Identity, error) {
+	if node, ok := dir.(identified); ok {
+		return node.Identity(), nil
+	}
+	if answer, found := probe(dir); found {
+		return answer.id, nil
+	}
+	at, err := dir.Lookup(ProbeName, askSecured)
+	if err == nil && at.Instance == securedMark {
+		return nil, ErrHidden
+	}
+	return nil, nil
+}
+
+// IsSecured reports whether the node behind dir has an identity, even a hidden one.
+func IsSecured(dir Directory) bool {
+	id, err := IdentityOfDirectory(dir)
+	return id != nil || err != nil
+}
+
+// IsCluster reports whether dir is a cluster node, or a decorator of one.
+func IsCluster(dir Directory) bool {
+	_, found := probe(dir)
+	return found
+}
+
+func probe(dir Directory) (answer *probeAnswer, found bool) {
+	_, err := dir.Lookup(ProbeName, askIdentity)
+	return errors.AsType[*probeAnswer](err)
+}

@@ -1,0 +1,162 @@
+package scenarios
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/broadcast"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/rekey"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// These tests wrap the interfaces between the parts of a secured node in decorators, which hide all optional methods.
+
+type reservedFunc = func(context.Context, string, []byte) ([]byte, error)
+
+// gossip can be embedded, which broadcast.Gossip cannot: that field would hide the method Gossip.
+type gossip interface{ broadcast.Gossip }
+
+// forgetful is a decorator that replaces the context of the messages that it receives.
+type forgetful struct{ *unicast.Messenger }
+
+func (f forgetful) Reserve(topic string, fn reservedFunc) error {
+	if fn == nil {
+		return f.Messenger.Reserve(topic, nil)
+	}
+	return f.Messenger.Reserve(topic, func(_ context.Context, from string, body []byte) ([]byte, error) {
+		return fn(context.Background(), from, body)
+	})
+}
+
+// guarded is a secured node whose parts a test assembles. Its policy lets the node guest use the topic "own",
+// and every node the topic "public".
+type guarded struct {
+	cluster *parleytest.Cluster
+	node    *cluster.Node
+	mail    *unicast.Messenger
+
+	mu      sync.Mutex
+	handled []string // topics
+}
+
+func withGuarded(t *testing.T, name string, test func(*testing.T, *guarded)) {
+	t.Run(name, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			g := &guarded{cluster: parleytest.NewSecured(t)}
+			g.node = g.cluster.StartBare(cluster.Config{Name: "server"})
+			setPolicy(t, g.node, "node:guest * own\nnode:* * public\n")
+			var err error
+			g.mail, err = unicast.Listen(g.node, unicast.NewMux(), unicast.Config{})
+			must(t, err)
+			defer g.mail.Close()
+			test(t, g)
+		})
+	})
+}
+
+func setPolicy(t *testing.T, node *cluster.Node, text string) {
+	t.Helper()
+	must(t, os.WriteFile(filepath.Join(node.Identity().Dir(), identity.FilePolicy), []byte(text), 0o600))
+	must(t, node.ReloadIdentity())
+}
+
+func (g *guarded) note(topic string) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.handled = append(g.handled, topic)
+	return nil
+}
+
+// expect lets a new guest send on one topic at a time, and checks which topics the server has handled.
+func (g *guarded) expect(t *testing.T, send func(guest *parley.Node, topic string), want ...string) {
+	t.Helper()
+	guest := g.cluster.Start(parley.Config{Name: "guest", DataDir: t.TempDir()})
+	g.cluster.Converge()
+	for _, topic := range []string{"public", "own", "deploy"} {
+		send(guest, topic)
+		time.Sleep(10 * time.Second) // simulated
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if !slices.Equal(g.handled, want) {
+		t.Errorf("handled %q, want %q", g.handled, want)
+	}
+}
+
+func TestDecoratedMailboxKeepsThePolicy(t *testing.T) {
+	check := func(t *testing.T, g *guarded, mailbox outbox.Mailbox, node outbox.Named, want ...string) {
+		handler := outbox.HandlerFunc(func(_ context.Context, _ *outbox.Tx, m outbox.Message) error { return g.note(m.Topic) })
+		inbox, err := outbox.OpenInbox(t.TempDir(), mailbox, node, handler, outbox.InboxConfig{})
+		must(t, err)
+		defer inbox.Close()
+		g.expect(t, func(guest *parley.Node, topic string) {
+			_, err := guest.Outbox.Put(t.Context(), "server", topic, nil, outbox.Options{})
+			must(t, err)
+		}, want...)
+	}
+	withGuarded(t, "hides methods", func(t *testing.T, g *guarded) {
+		check(t, g, struct{ outbox.Mailbox }{g.mail}, struct{ outbox.Named }{g.node}, "public", "own")
+	})
+	withGuarded(t, "replaces the context", func(t *testing.T, g *guarded) {
+		check(t, g, forgetful{g.mail}, g.node, "public")
+	})
+}
+
+func TestDecoratedBroadcasterKeepsThePolicy(t *testing.T) {
+	reliable := func(guest *parley.Node, topic string) {
+		_, _ = guest.Broadcast.Reliable(context.Background(), topic, nil)
+	}
+	bestEffort := func(guest *parley.Node, topic string) { _ = guest.Broadcast.BestEffort(topic, nil) }
+	check := func(t *testing.T, g *guarded, sender broadcast.Sender, send func(*parley.Node, string), want ...string) {
+		handler := broadcast.HandlerFunc(func(_ context.Context, m broadcast.Message) error {
+			if !m.Proven {
+				t.Errorf("the sender of %s is not authenticated", m.Topic)
+			}
+			return g.note(m.Topic)
+		})
+		b, err := broadcast.Open(struct{ gossip }{g.node}, sender, handler, broadcast.Config{})
+		must(t, err)
+		defer b.Close()
+		g.expect(t, send, want...)
+	}
+	withGuarded(t, "reliable", func(t *testing.T, g *guarded) {
+		check(t, g, struct{ broadcast.Sender }{g.mail}, reliable, "public", "own")
+	})
+	withGuarded(t, "best effort", func(t *testing.T, g *guarded) {
+		check(t, g, nil, bestEffort, "public", "own")
+	})
+	withGuarded(t, "replaces the context", func(t *testing.T, g *guarded) {
+		check(t, g, forgetful{g.mail}, reliable, "public")
+	})
+}
+
+func TestDecoratedRekeyKeepsThePolicy(t *testing.T) {
+	withGuarded(t, "replaces the context", func(t *testing.T, g *guarded) {
+		keys, err := rekey.Open(struct{ rekey.Directory }{g.node}, forgetful{g.mail}, g.node.Keys(), nil)
+		must(t, err)
+		defer keys.Close()
+		guest := g.cluster.Start(parley.Config{Name: "guest"})
+		g.cluster.Converge()
+		_, err = guest.Mail.RequestReserved(t.Context(), "server", rekey.Topic, []byte(`{"op":"remove","id":"00000000"}`))
+		if !errors.Is(err, unicast.ErrForbidden) {
+			t.Errorf("a forbidden change of keys: %v", err)
+		}
+		reply, err := guest.Mail.RequestReserved(t.Context(), "server", rekey.Topic, []byte(`{"op":"list"}`))
+		if err != nil || !strings.Contains(string(reply), `"revoked"`) {
+			t.Errorf("the node does not report its revocation list: %s, %v", reply, err)
+		}
+	})
+}
