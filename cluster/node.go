@@ -267,10 +267,7 @@ func (n *Node) startTrust() {
 	n.trust.Start()
 }
 
-// admitGreeting runs within the limits of a handshake, which ends with ctx.
-func (n *Node) admitGreeting(ctx context.Context, conn *tls.Conn) error {
-	return n.trust.Admit(conn, func(size int) bool { return n.transport.StrangerMemory.Acquire(ctx, conn.RemoteAddr(), size) })
-}
+func (n *Node) admitGreeting(conn *tls.Conn) error { return n.trust.Admit(conn) }
 
 func (n *Node) serveGreeting(ctx context.Context, conn *tls.Conn, reserve func(int) bool) error {
 	return n.trust.Serve(ctx, conn, reserve)

@@ -46,13 +46,19 @@ func ParseBundle(text []byte) (b Bundle, err error) {
 	return b, err
 }
 
-// maxValues bounds the elements of all lists in a text. An empty one takes far more memory than bytes.
-const maxValues = 16 * MaxGrants
+// The elements of all lists in a text are limited, because an empty one takes far more memory than bytes.
+// A genuine bundle has few values besides editions and passes, each of which is much longer than minValueSize.
+const (
+	maxValues    = 16 * MaxGrants
+	freeValues   = 256
+	minValueSize = 64
+)
 
 // Decode reads JSON that has a bundle in it, within the limits of one. No error quotes the text.
 func Decode(text []byte, into any) error {
-	if len(text) > MaxBundle || bytes.Count(text, []byte(",")) > maxValues {
-		return fmt.Errorf("it has more than %d bytes or %d values", MaxBundle, maxValues)
+	allowed := min(maxValues, freeValues+len(text)/minValueSize)
+	if len(text) > MaxBundle || bytes.Count(text, []byte(",")) > allowed {
+		return fmt.Errorf("it has more than %d bytes or %d values", MaxBundle, allowed)
 	}
 	if json.Unmarshal(bytes.TrimPrefix(text, []byte("\ufeff")), into) != nil {
 		return errors.New("it is cut off, damaged, or no charter")

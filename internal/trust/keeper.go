@@ -19,6 +19,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/places"
 	"github.com/parley-mesh/parley/internal/quiet"
 	"github.com/parley-mesh/parley/internal/vigil"
 )
@@ -114,6 +115,7 @@ type Keeper struct {
 	renewals  renewals
 	ring      ring
 	turns     turns
+	offers    offerBudget
 
 	applying await.Mutex
 	applied  <-chan struct{} // Identity.Changed at the last Apply
@@ -125,6 +127,7 @@ func New(ctx context.Context, cfg Config) *Keeper {
 	k.inquiries.keeper = k
 	k.renewals.turn = make(chan struct{}, 1)
 	k.ring.keeper = k
+	k.offers.bytes = places.New(offerMemory)
 	k.applied = k.id.Changed()
 	return k
 }

@@ -70,7 +70,7 @@ func (s *stub) serve(ctx context.Context, raw net.Conn) {
 	var h hello
 	switch c := (channel{conn: conn}); {
 	case s.override == nil && !s.trickles:
-		if conn.Handshake() == nil && s.Admit(conn, nil) == nil {
+		if conn.Handshake() == nil && s.Admit(conn) == nil {
 			_ = s.Serve(context.WithoutCancel(ctx), conn, nil)
 		}
 	case c.receive(&h, smallMessage) != nil:
@@ -267,7 +267,7 @@ func FuzzGreeting(f *testing.F) {
 			}
 		}
 		if u := new(update); receive(u) {
-			node.takeIfNews(u.Bundle)
+			node.takeOffer(u.Bundle)
 		}
 		if a := new(answer); receive(a) {
 			_ = node.take(a.Update.Bundle, a.Update.Lists)

@@ -50,6 +50,10 @@ func (k *Keeper) Serve(ctx context.Context, conn *tls.Conn, reserve func(size in
 	if err := c.send(a); err != nil || a.Knows == nil {
 		return err
 	}
+	if a.asksForOffer() { // the caller has only an invitation, which may have expired
+		k.receiveOffer(conn)
+		return nil
+	}
 	var u update
 	if err := c.receive(&u, charter.MaxBundle); err != nil {
 		return err // mostly that the caller has nothing to add

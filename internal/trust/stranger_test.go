@@ -2,15 +2,19 @@ package trust
 
 import (
 	"bytes"
+	"crypto"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/binary"
-	"encoding/json"
 	"errors"
 	"net"
 	"os"
 	"path/filepath"
+	"reflect"
+	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/charter"
@@ -36,61 +40,115 @@ func TestUnknownCallerBringsANewerCharter(t *testing.T) {
 	}
 }
 
-// call opens a greeting at a node, and returns the result of Admit on a channel.
-func call(t *testing.T, from, to *stub, reserve func(int) bool) (channel, <-chan error) {
+// call opens a greeting at a node. The channel has the result of Admit once the node has hung up.
+func call(t *testing.T, own *tls.Config, to *stub) (channel, <-chan error) {
 	near, far := net.Pipe()
 	t.Cleanup(func() { _ = near.Close() })
-	configOf := func(s *stub) *tls.Config {
-		config := s.id.TLS()
+	unchecked := func(config *tls.Config) *tls.Config {
 		config.NextProtos, config.VerifyConnection, config.InsecureSkipVerify = []string{Protocol}, nil, true
 		return config
 	}
 	admitted := make(chan error, 1)
 	go func() {
 		defer far.Close()
-		conn := tls.Server(far, configOf(to))
+		conn := tls.Server(far, unchecked(to.id.TLS()))
 		check(conn.Handshake())
-		admitted <- to.Admit(conn, reserve)
+		err := to.Admit(conn)
+		if err == nil {
+			_ = to.Serve(t.Context(), conn, func(int) bool {
+				t.Error("the caller draws on the budget of the members")
+				return false
+			})
+		}
+		admitted <- err
 	}()
-	return channel{conn: tls.Client(near, configOf(from))}, admitted
+	return channel{conn: tls.Client(near, unchecked(own))}, admitted
 }
 
-func TestStrangerLearnsAndChangesNothing(t *testing.T) {
-	_, all := issuers(t, "server")
+// nonMembers returns a server, and the credentials of each kind of caller that may send it an offer.
+func nonMembers(t *testing.T) (server *stub, callers map[string]*tls.Config) {
+	desk, all := issuers(t, "server")
 	_, strangers := issuers(t, "stranger")
-	server, stranger := all[0], strangers[0]
+	expired := must(desk.Invite(charter.Terms{Name: "w-*"}))
+	publish(desk, all...)
+	key := must(newKey(t.TempDir()))
+	request := expired.Apply("w-1", charter.KeyOf(key.Public()))
+	return all[0], map[string]*tls.Config{
+		"stranger":           strangers[0].id.TLS(),
+		"expired invitation": {Certificates: []tls.Certificate{{Certificate: [][]byte{request.DER()}, PrivateKey: key}}},
+	}
+}
+
+// claimsACharter is the hello of a caller that is asked for an offer.
+var claimsACharter = hello{Knows: knowledge{Charter: charter.Summary{1}}}
+
+func TestStrangerLearnsAndChangesNothing(t *testing.T) {
+	server, callers := nonMembers(t)
+	_, foreign := issuers(t, "foreign")
 	file := filepath.Join(server.id.Dir(), charter.FileTrust)
 	state, stored := server.holder.State(), must(os.Stat(file))
+	for name, own := range callers {
+		c, done := call(t, own, server)
+		var first, receipt answer
+		check(errors.Join(c.send(claimsACharter), c.receive(&first, smallMessage)))
+		check(errors.Join(c.send(update{Bundle: foreign[0].holder.State().Beyond(nil)}), c.receive(&receipt, smallMessage)))
+		<-done
 
-	c, admitted := call(t, stranger, server, nil)
-	var first, receipt answer
-	check(errors.Join(c.send(hello{Knows: stranger.knowledge()}), c.receive(&first, smallMessage)))
-	foreign := update{Bundle: stranger.holder.State().Beyond(nil)}
-	check(errors.Join(c.send(foreign), c.receive(&receipt, smallMessage)))
-
-	want := answer{Refusal: first.Refusal, Knows: &knowledge{Charter: first.Knows.Charter, Lists: stranger.knowledge().Lists}}
-	if !bytes.Equal(must(json.Marshal(first)), must(json.Marshal(want))) || len(bytes.Trim(first.Knows.Charter, "\x00")) > 0 || receipt.Knows != nil {
-		t.Errorf("the stranger is told %+v, and then %+v", first, receipt)
-	}
-	if err := <-admitted; err == nil || server.holder.State() != state || !os.SameFile(stored, must(os.Stat(file))) {
-		t.Errorf("the stranger is admitted, or has changed the state or its file: %v", err)
+		wantFirst := answer{Refusal: first.Refusal, Knows: &knowledge{Charter: make(charter.Summary, len(first.Knows.Charter))}}
+		if !reflect.DeepEqual(first, wantFirst) || receipt.Refusal == nil || !reflect.DeepEqual(receipt, answer{Refusal: receipt.Refusal}) {
+			t.Errorf("%s: it is told %+v, and then %+v", name, first, receipt)
+		}
+		if server.holder.State() != state || !os.SameFile(stored, must(os.Stat(file))) {
+			t.Errorf("%s: it has changed the state or its file", name)
+		}
 	}
 }
 
 func TestStrangersUpdateIsBounded(t *testing.T) {
-	_, all := issuers(t, "server")
-	_, strangers := issuers(t, "stranger")
-	for size, wantReserved := range map[uint32]int{MaxStrangerUpdate + 1: 0, MaxStrangerUpdate: MaxStrangerUpdate} {
-		reserved := 0
-		c, admitted := call(t, strangers[0], all[0], func(size int) bool {
-			reserved += size
-			return false
-		})
-		check(errors.Join(c.send(hello{Knows: strangers[0].knowledge()}), c.receive(new(answer), smallMessage)))
-		check(binary.Write(c.conn, binary.BigEndian, size))
-		if err := <-admitted; err == nil || reserved != wantReserved {
-			t.Errorf("%d bytes are announced, and %d are reserved: %v", size, reserved, err)
+	synctest.Test(t, func(t *testing.T) {
+		server, callers := nonMembers(t)
+		announce := func(own *tls.Config, size uint32) <-chan error {
+			c, done := call(t, own, server)
+			check(errors.Join(c.send(claimsACharter), c.receive(new(answer), smallMessage)))
+			check(binary.Write(c.conn, binary.BigEndian, size))
+			synctest.Wait()
+			return done
 		}
+		for name, own := range callers {
+			begun := time.Now()
+			<-announce(own, maxOffer+1)
+			largest := announce(own, maxOffer)
+			<-announce(own, maxOffer) // its address has had its share
+			if time.Since(begun) > 0 || len(largest) > 0 {
+				t.Errorf("%s: an offer beyond the limits is awaited, or one within them is not", name)
+			}
+			<-largest
+			if held := server.offers.bytes.Taken(); time.Since(begun) != offerTime || held > 0 {
+				t.Errorf("%s: a silent offer ends after %v, and %d bytes stay reserved", name, time.Since(begun), held)
+			}
+		}
+	})
+}
+
+func TestOfferOfEmptyValuesIsRejected(t *testing.T) {
+	text := `{"editions":[{}` + strings.Repeat(",{}", 10_000) + `]}`
+	if err := charter.Decode([]byte(text), new(update)); err == nil {
+		t.Error("it is decoded, which takes a hundred times its size")
+	}
+}
+
+func TestRevokedIssuerCannotMakeTheClusterGossip(t *testing.T) {
+	desk, all := issuers(t, "server", "thief")
+	server, thief := all[0], all[1]
+	check(desk.Revoke("thief"))
+	publish(desk, server)
+	key := must(thief.id.TLS().GetCertificate(nil)).PrivateKey.(crypto.Signer)
+	renewal := must(thief.holder.State().Issue(server.holder.Pass(), key, time.Now()))
+
+	server.spread = nil
+	server.takeOffer(charter.Bundle{Passes: [][]byte{renewal.Bytes()}})
+	if len(server.spread) > 0 {
+		t.Error("its renewal of another node's certificate goes to all members")
 	}
 }
 
@@ -98,7 +156,7 @@ func TestRevokedCallerMaySendNoUpdate(t *testing.T) {
 	desk, all := issuers(t, "server", "thief")
 	check(desk.Revoke("thief"))
 	publish(desk, all[0])
-	c, _ := call(t, all[1], all[0], nil)
+	c, _ := call(t, all[1].id.TLS(), all[0])
 	var a answer
 	check(errors.Join(c.send(hello{Knows: all[1].knowledge()}), c.receive(&a, smallMessage)))
 	if a.Knows != nil || !a.Refusal.Final {

@@ -78,6 +78,10 @@ type answer struct {
 	Uptime time.Duration `json:"uptime,omitempty"`
 }
 
+// asksForOffer reports whether the answer is to a caller that is no member, and may send an update all the same.
+// It is only for this release's own answers, which tell each member the uptime.
+func (a answer) asksForOffer() bool { return a.Knows != nil && a.Uptime == 0 }
+
 // Refusal is another node's reason.
 type Refusal struct {
 	Reason string `json:"reason"`

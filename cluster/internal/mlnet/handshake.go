@@ -28,7 +28,7 @@ type Security struct {
 	OnDistrust func(peer net.Addr, err *identity.PeerError) // Client has rejected one; may be nil
 
 	// AdmitGreeting decides on the caller of a greeting, within the handshake. If it is nil, a valid certificate is needed.
-	AdmitGreeting func(ctx context.Context, conn *tls.Conn) error
+	AdmitGreeting func(*tls.Conn) error
 }
 
 // handshakeBytes limits what a peer may send before it is authenticated; a chain of certificates fits.
@@ -211,7 +211,7 @@ func (s Security) Server(ctx context.Context, conn net.Conn) (net.Conn, error) {
 		return c, nil
 	}
 	if trust.IsGreeting(c) && s.AdmitGreeting != nil { // it is open to expired certificates, and to the holders of invitations
-		return c, s.AdmitGreeting(ctx, c)
+		return c, s.AdmitGreeting(c)
 	}
 	if s.Identity != nil {
 		cs := c.ConnectionState()

@@ -33,9 +33,6 @@ const (
 	// maxMemory limits the bytes that all open streams have announced, which memberlist allocates at once.
 	maxMemory = 64 << 20
 
-	// maxStrangerMemory is twice the largest offer, so that one address cannot use it up.
-	maxStrangerMemory = 2 * trust.MaxStrangerUpdate
-
 	// smallStream is the size up to which a stream is not counted, so that probes pass while maxMemory is used up.
 	smallStream = 64 << 10
 

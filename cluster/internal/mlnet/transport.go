@@ -101,8 +101,6 @@ type Transport struct {
 	Forwards   Slots // inbound, copied to another process
 	surplus    Slots // inbound, beyond Handshakes
 
-	StrangerMemory Slots // bytes of the charters that callers offer before they are authenticated
-
 	tcp       net.Listener
 	udp       underlay.PacketConn
 	packets   chan *memberlist.Packet
@@ -153,10 +151,8 @@ func Listen(bind netip.AddrPort, cfg Config) (*Transport, error) {
 		Answers:    Slots{shares: places.New(maxMemory / 2)},
 		Forwards:   Slots{shares: places.New(MaxForwards)},
 		surplus:    Slots{shares: places.New(maxSurplus)},
-
-		StrangerMemory: Slots{shares: places.New(maxStrangerMemory)},
-		packets:        make(chan *memberlist.Packet),
-		streams:        make(chan net.Conn),
+		packets:    make(chan *memberlist.Packet),
+		streams:    make(chan net.Conn),
 	}
 	t.distances.byKey = make(map[string]*distance)
 	t.echoes.seed = maphash.MakeSeed()
