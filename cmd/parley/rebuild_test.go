@@ -4,6 +4,7 @@ package main
 
 import (
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/testwait"
@@ -60,9 +61,10 @@ func TestOnlyServerIsRebuiltFromAnOldBackup(t *testing.T) {
 	h.wants(h.do(rebuild...).err, `"parley ca revoke host1"`)
 	h.says(2, []string{`"parley init host1"`}, "ca", "revoke", "-a", "host1", "host1")
 	rebuilt := h.runs("rebuilt", rebuild...)
-	if said := rebuilt.Err() + rebuilt.out.String(); strings.Contains(said, "parley1+") || strings.Contains(said, "ca invite --issuer") {
+	if said := rebuilt.Err() + rebuilt.out.String(); strings.Contains(said, "parley1+") || strings.Contains(said, "has not joined") {
 		t.Errorf("the backup's knowledge is taken for the cluster's: %s", said)
 	}
+	rebuilt.says("has no record of late; if that is a new machine")
 	h.must("join", "-a", "late", rebuilt.addr)
 	h.must("send", "-a", "late", "--wait", "host1", "hello")
 	h.caLists("host1 .* alive, issuer", "late .* alive", "stolen .* revoked$")
@@ -95,4 +97,21 @@ func TestInitGivesARestoredServerTheCAsChanges(t *testing.T) {
 	if r := h.do(setup...); r.code != 0 || strings.Contains(r.err, "warning") {
 		t.Errorf("without the CA: %d, %s", r.code, r.err)
 	}
+}
+
+func TestCABelievesNoRevokedHost(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	h.env = append(h.env, "PARLEY_PROFILE=local")
+	one, lines := h.founded("host1", "stolen")
+	stolen := h.runs("stolen", "agent", "--join", lines[0])
+	stolen.suspend()
+	h.must("ca", "revoke", "--agent", "host1", "stolen")
+	stolen.signal(syscall.SIGCONT)
+	h.becomes("stolen", "host1", "failed")
+
+	refusal := []string{"only stolen, which the CA has revoked"}
+	h.says(8, refusal, "ca", "list", "--join", stolen.addr)
+	h.says(8, refusal, "init", "--setup", "--data-dir", "new", "--join", stolen.addr, "host1")
+	h.shows(`host1 .* alive, issuer`, "ca", "list", "--join", one.addr)
 }

@@ -61,6 +61,9 @@ func (o *Office) Connect(ctx context.Context, links ...Link) error {
 	if failure == nil {
 		failure = o.ask(ctx, api.CharterCall{Step: api.StepRead})
 	}
+	if failure == nil {
+		failure = o.checkInformants()
+	}
 	if o.desk.State().Retires(o.signer.Certificate()) {
 		return o.replaced()
 	}
@@ -76,6 +79,27 @@ func (o *Office) Connect(ctx context.Context, links ...Link) error {
 		o.GoOffline(err)
 	}
 	return nil
+}
+
+// checkInformants fails if the command's own node has reached only nodes that the CA has revoked. That node may not
+// know of the revocation, and a revoked node lists all others as failed.
+func (o *Office) checkInformants() error {
+	var revoked []string
+	for _, m := range o.members() {
+		cert, err := issued.Parse(m.Certificate)
+		switch {
+		case m.Status != stateAlive:
+		case err == nil && o.desk.State().Revokes(cert.Name, cert.Serial):
+			revoked = append(revoked, m.Name)
+		case m.Confirmed, m.Earlier:
+			return nil
+		}
+	}
+	if len(revoked) == 0 || o.cluster.Self.Status != "" {
+		return nil
+	}
+	return api.NewFault(api.CodeRefused, "", fmt.Sprintf(
+		"the command has reached only %s, which the CA has revoked; give --join the address of another server", display.Some(revoked)), identity.ErrRevoked)
 }
 
 // InUseAt reports whether a node says that its cluster has a charter.

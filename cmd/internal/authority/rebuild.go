@@ -2,6 +2,7 @@ package authority
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -102,7 +103,11 @@ func (o *Office) announce(ctx context.Context, name string, signed []byte) {
 		o.say("the cluster was not asked; nodes that return will send %s the changes since the CA's backup", name)
 		return
 	}
-	if err := o.ask(ctx, api.CharterCall{Step: api.StepPublish, Signed: signed}); err != nil {
+	err := o.ask(ctx, api.CharterCall{Step: api.StepPublish, Signed: signed})
+	if err == nil && !slices.ContainsFunc(o.members(), func(r trust.Report) bool { return r.Confirmed }) {
+		err = errors.New("no member has confirmed it")
+	}
+	if err != nil {
 		o.say("warning: the change is in force only once %s has started and joined, because the publication failed: %v", name, err)
 		return
 	}

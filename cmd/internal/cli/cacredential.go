@@ -91,7 +91,7 @@ func (o *officeOptions) withCredential(withCharter bool) (options clusterOptions
 }
 
 func (o *officeOptions) writeCredential(signer *identity.Authority, dir string, withCharter bool) error {
-	files := []string{identity.FileAuthority, identity.FileGossipKeys}
+	files := []string{identity.FileAuthority, identity.FileGossipKeys, identity.FileRevoked}
 	if withCharter {
 		files = append(files, charter.FileSigned)
 	}
@@ -100,6 +100,8 @@ func (o *officeOptions) writeCredential(signer *identity.Authority, dir string, 
 		switch path := filepath.Join(dir, name); {
 		case errors.Is(err, fs.ErrNotExist) && name == identity.FileGossipKeys:
 			err = writeKey(path) // the node fetches the cluster's key, but needs one to start
+		case errors.Is(err, fs.ErrNotExist) && name == identity.FileRevoked:
+			err = nil
 		case err == nil:
 			err = os.WriteFile(path, content, 0o600)
 		}
@@ -108,7 +110,7 @@ func (o *officeOptions) writeCredential(signer *identity.Authority, dir string, 
 		}
 	}
 	name := authority.CredentialPrefix + strings.ToLower(rand.Text()[:12])
-	_, err := signer.Issue(dir, name, identity.Leaf{Lifetime: credentialLifetime + o.timeout})
+	_, err := signer.Issue(dir, name, identity.Leaf{Lifetime: credentialLifetime + min(o.timeout, credentialLifetime)})
 	return err
 }
 

@@ -217,18 +217,20 @@ func (o *initOptions) save(c *command.Invocation, invitations []charter.Invitati
 
 // uninvited returns the further names that the charter lacks. A restart must not void the lines that are under way.
 func (o *initOptions) uninvited(c *command.Invocation, holder *charter.Holder) (names []string) {
-	if !o.askedCluster && !holder.Introduction().IsZero() {
-		return nil // the node was rebuilt from a backup, which may not know who has joined
-	}
+	// A node that was rebuilt from a backup may not know who has joined.
+	mayBeBehind := !o.askedCluster && !holder.Introduction().IsZero()
 	conditions := make(map[string]charter.Condition)
 	for _, e := range holder.State().List(time.Now()) {
 		conditions[e.Name] = e.Condition
 	}
 	for _, name := range c.Args[1:] {
-		switch conditions[name] {
-		case "":
+		switch condition := conditions[name]; {
+		case condition == "" && mayBeBehind:
+			c.Say(`%s was rebuilt, and has no record of %s; if that is a new machine, run "parley ca invite --issuer %[2]s"`, o.name, name)
+		case condition == "":
 			names = append(names, name)
-		case charter.Invited, charter.Ended:
+		case mayBeBehind:
+		case condition == charter.Invited, condition == charter.Ended:
 			status := name + " has not joined yet"
 			if !o.askedCluster {
 				status = o.name + " has no record that " + name + " has joined"
