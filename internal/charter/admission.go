@@ -84,7 +84,7 @@ func (s *State) standing(p *Pass) error {
 	switch {
 	case s.Revokes(p.Name, p.Serial()):
 		return ErrRevoked
-	case s.supersededAt(p.Name, p.Grant) != 0:
+	case s.supersededAt(p.Name, p.Grant, s.keysOf) != 0:
 		return ErrSuperseded
 	case len(keys) > 1:
 		return ErrContested

@@ -140,6 +140,7 @@ func (d *Desk) Withdraw(grant ID) error {
 		return nil
 	}
 	g.Closed = !IsPattern(g.Name)
+	d.newKey = d.newKey || g.Closed // a machine may be using the invitation just now
 	g.Dismissed = d.nextStamp()
 	d.draft.Grants[grant] = g
 	return nil

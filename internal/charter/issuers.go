@@ -17,7 +17,8 @@ func (s *State) leftOffice(issuer ID) Stamp {
 	case revoked >= g.Stamp:
 		return revoked
 	}
-	return s.supersededAt(g.Name, issuer)
+	// Only the charter counts here. Otherwise the passes that the register accepts would depend on their order.
+	return s.supersededAt(g.Name, issuer, func(id ID) []Key { return s.charter.Grants[id].Keys })
 }
 
 // issuerOf returns the grant and the key that a pass names as its issuer's, or a nil key. A former issuer does not count

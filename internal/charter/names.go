@@ -64,8 +64,9 @@ func (s *State) ownerOf(name string) (grant ID, found bool) {
 
 // supersededAt returns the stamp of the grant that has taken a name from a node that was admitted, or 0.
 // A grant for the name itself takes precedence over any pattern.
-func (s *State) supersededAt(name string, grant ID) Stamp {
-	rival, used := s.charter.latestUsed(s.named[name], s.keysOf)
+// keysOf says which grants have been used.
+func (s *State) supersededAt(name string, grant ID, keysOf func(ID) []Key) Stamp {
+	rival, used := s.charter.latestUsed(s.named[name], keysOf)
 	if !used || rival == grant {
 		return 0
 	}
@@ -99,5 +100,13 @@ func (s *State) hasRival(grant ID) bool {
 func (s *State) sharesName(grant ID) bool {
 	return slices.ContainsFunc(s.named[s.charter.Grants[grant].Name], func(id ID) bool {
 		return id != grant && !s.charter.isRevoked(id) && len(s.keysOf(id)) > 0
+	})
+}
+
+// Unused returns the invitations for a single name that nobody has used and that are not closed, the latest first.
+// Those that a later one has replaced are among them, since a stolen issuer could still honour them.
+func (s *State) Unused(name string) []ID {
+	return slices.DeleteFunc(slices.Clone(s.named[name]), func(id ID) bool {
+		return s.charter.isRevoked(id) || s.charter.Grants[id].Closed || len(s.keysOf(id)) > 0
 	})
 }

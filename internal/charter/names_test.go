@@ -188,3 +188,29 @@ func TestIntroductionHasOnlyOneGrant(t *testing.T) {
 		}
 	}
 }
+
+// Two copies of the CA invite the issuer "b". The earlier one admits a node before it learns of the later one.
+func TestRegisterDoesNotDependOnOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newTown(t)
+		outdated := w.copy()
+		first, firstKey := w.admit(w.invite("b", true), "b")
+		time.Sleep(time.Minute)
+		i, fork := inviteAt(outdated, "b")
+		second := must(outdated.State().Issue(apply(i, "b"), w.host, time.Now()))
+		time.Sleep(time.Minute)
+		laptop := w.invite("laptop", false)
+		base := w.node(w.desk.State().Beyond(nil), fork, entry(first))
+		admitted := must(base.Issue(apply(laptop, "laptop"), firstKey, time.Now()))
+		w.expect(base, admitted, nil)
+
+		one, two := merged(base, entry(admitted), entry(second)), merged(base, entry(second), entry(admitted))
+		one, two = merged(one, two.Beyond(nil)), merged(two, one.Beyond(nil))
+		if !bytes.Equal(one.Summary(), two.Summary()) {
+			_, err := one.Check(admitted)
+			_, again := two.Issue(apply(laptop, "laptop"), w.host, time.Now())
+			t.Errorf("after a full exchange, laptop is %s at one node and %s at the other; its certificate: %v; a second use of its invitation: %v",
+				conditionOf(one, "laptop"), conditionOf(two, "laptop"), err, again)
+		}
+	})
+}

@@ -161,6 +161,9 @@ func (k *Keeper) issue(ctx context.Context, shown *x509.Certificate, clock int64
 	if role == charter.Applicant && k.cfg.Gate.Await(ctx) != nil { // the invitation may have been used meanwhile
 		return nil, errors.New("it has only just returned to the cluster")
 	}
+	if role == charter.Applicant && k.wouldEvict(request) {
+		return nil, charter.ErrAdmitted
+	}
 	pass, news, err := k.holder.Issue(request)
 	if err != nil {
 		return nil, err
@@ -171,4 +174,19 @@ func (k *Keeper) issue(ctx context.Context, shown *x509.Certificate, clock int64
 		k.cfg.Log.Line(text+pass.Name, slog.LevelInfo, text, "peer", pass.Name, "serial", pass.Serial())
 	}
 	return pass, nil
+}
+
+// wouldEvict reports whether the invitation for a single name would take that name from a running node. The charter
+// does not list the nodes of a pattern, so only the member list shows them.
+func (k *Keeper) wouldEvict(request *charter.Pass) bool {
+	if grant, _ := k.holder.State().GrantOf(request.Serial()); charter.IsPattern(grant.Name) {
+		return false
+	}
+	return slices.ContainsFunc(k.node.Members(), func(m Member) bool {
+		if !m.Alive || m.Name != request.Name {
+			return false
+		}
+		cert := k.holder.SealedBy(m.Seal)
+		return cert != nil && charter.IsPass(cert) && !request.Key.Equal(charter.KeyOf(cert.PublicKey))
+	})
 }

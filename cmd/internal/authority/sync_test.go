@@ -42,7 +42,7 @@ func (c *fakeCluster) Charter(ctx context.Context, call api.CharterCall) (api.Ch
 	_, err := charter.Of(c.own).Merge(must(charter.ParseBundle(call.Signed)))
 	answer.Bundle = c.state().Beyond(nil).Public().Encode()
 	answer.Self.Confirmed = !c.state().LacksGossipKey()
-	answer.Self.Addr, answer.Self.Started = "192.0.2.1:7946", time.Now()
+	answer.Self.Addr, answer.Self.Started = "192.0.2.1:7946", time.Now().Add(-time.Hour)
 	answer.Nodes = c.nodes
 	return answer, err
 }

@@ -69,20 +69,45 @@ func (o *Office) unknownInvitation(subject string) error {
 	return usage("nothing was withdrawn: there is no invitation %.80q%s", subject, nearest.Hint(subject, names, `"parley ca list" shows the invitations`))
 }
 
-func (o *Office) withdraw(e charter.Entry) error {
-	switch {
-	case charter.IsPattern(e.Name), e.Condition == charter.Withdrawn:
-	case e.Condition == charter.Admitted, e.Condition == charter.Contested:
-		return usage(`nothing was withdrawn: the invitation for %s has been used, and admits no other node; "parley ca revoke %[1]s" evicts the node`, e.Name)
-	case o.offline != nil, o.confirmedIssuers() < len(o.desk.State().Issuers()):
-		// Withdrawing it would evict a node that has joined through the silent issuer.
-		return usage(`nothing was withdrawn: not every issuer has answered, so the invitation for %s may have been used; `+
-			`"parley ca revoke %[1]s" cancels it, and evicts any node that has used it`, e.Name)
+func (o *Office) withdraw(e charter.Entry) (err error) {
+	grants := []charter.ID{e.Grant}
+	if !charter.IsPattern(e.Name) {
+		if grants, err = o.unusedInvitations(e); err != nil {
+			return err
+		}
 	}
-	if err := o.desk.Withdraw(e.Grant); err != nil {
-		return usage("nothing was withdrawn: %s: %v", e.Name, err)
+	for _, grant := range grants {
+		if err := o.desk.Withdraw(grant); err != nil {
+			return usage("nothing was withdrawn: %s: %v", e.Name, err)
+		}
 	}
 	return nil
+}
+
+// unusedInvitations returns all those for a single name. It fails unless the issuers can vouch that nobody has used
+// them, because the withdrawal would evict that node.
+func (o *Office) unusedInvitations(e charter.Entry) ([]charter.ID, error) {
+	known := o.desk.State()
+	unused := known.Unused(e.Name)
+	isUsed := e.Condition == charter.Admitted || e.Condition == charter.Contested
+	switch {
+	case isUsed && len(unused) == 0:
+		return nil, usage(`nothing was withdrawn: the invitation for %s has been used, and admits no other node; "parley ca revoke %[1]s" evicts the node`, e.Name)
+	case isUsed, len(unused) == 0:
+		return unused, nil
+	}
+	doubt := ""
+	since, answered := o.issuersRunningSince()
+	switch oldest := known.Charter().Grants[unused[len(unused)-1]]; {
+	case !answered:
+		doubt = "an issuer has not answered or runs release 0.4"
+	case oldest.Stamp.Time().Before(since):
+		doubt = "an issuer has restarted since the invitation was made"
+	default:
+		return unused, nil
+	}
+	return nil, usage(`nothing was withdrawn: %s, so the invitation for %s may have been used; `+
+		`"parley ca revoke %[2]s" cancels it, and evicts any node that has used it`, doubt, e.Name)
 }
 
 // checkEnforcement returns a fault that lists the issuers which may still honour a withdrawn pattern invitation.

@@ -15,8 +15,8 @@ func caWithdrawCommand() *command.Command {
 renewing their certificates; "parley ca revoke" evicts them.
 
 A PATTERN selects all its invitations. To withdraw only one, as after a rotation, give the
-ID that "parley ca list" shows. Withdrawing the invitation of a NAME needs an answer from
-every issuer.
+ID that "parley ca list" shows. The invitation of a NAME can be withdrawn only if every issuer
+answers, and has been running since it was made; otherwise revoke the name.
 
 The issuers enforce the withdrawal of a pattern. The command lists those that have not
 confirmed or that run release 0.4, and then exits with 6. It is safe to repeat.`,

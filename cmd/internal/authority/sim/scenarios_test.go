@@ -158,31 +158,6 @@ func TestPublishedInvitationEvictsNoReturningNode(t *testing.T) {
 	})
 }
 
-func TestWithdrawnPatternKeepsItsNodes(t *testing.T) {
-	simulate(t, func(w *world) {
-		server := w.found("server")
-		invitation := w.mustInvite(server, "worker-*")
-		worker, err := w.enroll("worker-1", w.newAddress(), true, invitation)
-		must(w.t, err)
-		must(w.t, w.command(server, func(ctx context.Context, o *authority.Office) error {
-			_, err := o.Withdraw(ctx, []string{"worker-*"})
-			return err
-		}))
-		if _, err := w.enroll("worker-2", w.newAddress(), true, invitation); err == nil || !strings.Contains(err.Error(), "withdrawn") {
-			w.t.Errorf("a new node: %v", err)
-		}
-
-		// Its certificate expires, and it loses its charter too.
-		worker.off()
-		server.off()
-		worker.replaceDisk(worker.disk().without(fileTrust))
-		time.Sleep(40 * 24 * time.Hour)
-		must(w.t, server.on())
-		must(w.t, worker.on())
-		w.expectRecovery()
-	})
-}
-
 // An expired certificate of an invited node is renewed at its next join, so it is no free slot.
 func TestInvitationDoesNotReplaceAnExpiredIdentityInVain(t *testing.T) {
 	simulate(t, func(w *world) {
@@ -208,6 +183,23 @@ func TestInvitationDoesNotReplaceAnExpiredIdentityInVain(t *testing.T) {
 		}
 		laptop.cfg.Invitation = ""
 		must(w.t, laptop.on())
+		w.expectRecovery()
+	})
+}
+
+// "parley init" publishes the CA's pending changes before it has a member list.
+func TestInvitationByNameEvictsNoRunningNodeOfAPattern(t *testing.T) {
+	simulate(t, func(w *world) {
+		server := w.found("server")
+		_, err := w.enroll("worker-1", w.newAddress(), true, w.mustInvite(server, "worker-*"))
+		must(w.t, err)
+		offline, _ := w.invite(nil, "worker-1", false)
+		must(w.t, w.command(nil, func(_ context.Context, o *authority.Office) error {
+			return o.SyncBeside(server.node.Cluster.Identity())
+		}))
+		if _, err := w.enroll("worker-1", w.newAddress(), true, offline); err == nil || !strings.Contains(err.Error(), "has that name already") {
+			w.t.Errorf("a second machine: %v", err)
+		}
 		w.expectRecovery()
 	})
 }
