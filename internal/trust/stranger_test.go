@@ -7,6 +7,7 @@ import (
 	"crypto/x509"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -18,6 +19,7 @@ import (
 
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/testwait"
 )
 
 func (s *stub) greets(t *testing.T, other *stub) error {
@@ -37,6 +39,18 @@ func TestUnknownCallerBringsANewerCharter(t *testing.T) {
 	}
 	if err := thief.greets(t, server); err == nil || server.holder.State().LacksGossipKey() || len(server.spread) == 0 {
 		t.Errorf("the thief's greeting: %v; the server has spread %d changes", err, len(server.spread))
+	}
+}
+
+func TestUnknownCallerBringsTheLargestCharter(t *testing.T) {
+	testwait.Heavy(t)
+	desk, all := issuers(t, "server")
+	for i := range testwait.Size(500, charter.MaxGrants-2) {
+		must(desk.Invite(charter.Terms{Name: fmt.Sprintf("worker-%d-*", i), Tags: map[string]string{"role": "worker"}}))
+	}
+	must(desk.SetPolicy([]byte("node:* * *\n#" + strings.Repeat("x", charter.MaxPolicy-20))))
+	if err := founded(t, desk, "laptop").greets(t, all[0]); err != nil {
+		t.Error(err)
 	}
 }
 
