@@ -2,9 +2,11 @@ package main
 
 import (
 	"errors"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -89,6 +91,18 @@ func TestPortSocketIsOpenToTheSocketGroup(t *testing.T) {
 			t.Errorf("with umask %s the socket has mode %o and group %d, want %o and %d", umask, mode, group, want.mode, want.group)
 		}
 	}
+}
+
+func TestPortListensAtAnAbstractSocketDespiteASocketGroup(t *testing.T) {
+	h := newHost(t)
+	address := "@" + h.dir
+	h.script("agent.toml", "[[port]]\nname = 'db'\nnode = 'server'\nlisten = 'unix:"+address+"'\n")
+	h.agent("node1", "--socket-group", strconv.Itoa(os.Getegid()), "--config", "agent.toml")
+	conn, err := net.Dial("unix", address)
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn.Close()
 }
 
 func TestReloadAppliesTokens(t *testing.T) {

@@ -76,6 +76,9 @@ func (a Address) String() string {
 	return a.at(a.Host)
 }
 
+// isFile reports whether a is a unix socket in the file system. An abstract socket, "@NAME", has no owner or mode.
+func (a Address) isFile() bool { return a.Path != "" && a.Path[0] != '@' && a.Path[0] != 0 }
+
 func (a Address) at(host string) string { return net.JoinHostPort(host, strconv.Itoa(int(a.Port))) }
 
 // ReachTime is how long a program may take to accept a connection. It covers three lost SYNs, and ends

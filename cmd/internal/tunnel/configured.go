@@ -91,8 +91,8 @@ func (s *Set) applyForwardLocked(spec Spec) error {
 	if err != nil {
 		return err
 	}
-	if path := spec.Address.Path; path != "" {
-		if err := s.node.SocketGroup.Admit(path); err != nil {
+	if spec.Address.isFile() {
+		if err := s.node.SocketGroup.Admit(spec.Address.Path); err != nil {
 			listener.Close()
 			return err
 		}
