@@ -48,6 +48,8 @@ func TestDamagedInvitedIdentityNamesItsCure(t *testing.T) {
 	}
 	h.fails(8, []string{"parley ca invite"}, "agent", "--setup", "--data-dir", "without-node.key", "--join", invitation)
 	h.fails(1, []string{"--data-dir"}, "agent", "--join", "file:deleted")
+	h.must("agent", "--setup", "--data-dir", "intact", "--join", invitation)
+	h.runs("intact", "agent", "--join", "file:deleted", "--data-dir", "intact").says("joined: 2 nodes")
 }
 
 func TestSetupRepeatsAFurtherSeed(t *testing.T) {

@@ -67,7 +67,7 @@ func (o *agentOptions) takeInvitation(c *command.Invocation) (err error) {
 		return nil // it was deleted after its use
 	}
 	if hint := o.storedIdentityHint(); hint != "" {
-		return usage("%v; %s", err, hint)
+		return usage("%v; %s; for a node whose files are elsewhere, give its directory with --data-dir", err, hint)
 	}
 	place, _ := statedir.Node("CLUSTER", "NAME") // without a home directory, the end of the path is still a hint
 	return usage("%v; a node that has joined already starts without it if --data-dir names its directory, by default %s", err, place)
