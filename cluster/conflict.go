@@ -95,8 +95,16 @@ func (c *conflicts) advice() string {
 	if n.settings.DataDir != "" {
 		files += " and " + n.settings.DataDir
 	}
+	holder := charter.Of(n.identity)
+	if pass := holder.Pass(); pass != nil {
+		if grant, _ := holder.State().GrantOf(pass.Serial()); charter.IsPattern(grant.Name) {
+			return fmt.Sprintf("this name comes from the invitation for %s, so two machines have the same host name, or a disk was cloned. "+
+				`On the newer machine, stop the node, delete its identity and data (here %s), and join it again with that invitation and "--name NEW-NAME", `+
+				"an unused name that matches the pattern. Then restart the other node if it has stopped", grant.Name, files)
+		}
+	}
 	newIdentity := `give it the identity from "parley ca issue NEW-NAME"`
-	if len(charter.Of(n.identity).State().Issuers()) > 0 {
+	if len(holder.State().Issuers()) > 0 {
 		newIdentity = `join it with the invitation from "parley ca invite NEW-NAME"`
 	}
 	return fmt.Sprintf("both nodes have a certificate for this name, as after a disk was cloned or an identity was copied. "+

@@ -77,7 +77,9 @@ func (h *host) isCured(agent string, f doctor.Finding) {
 }
 
 // argsOf returns the arguments of a command line, with its placeholders filled from pairs of old and new text.
+// It removes single quotes, which must not enclose a space.
 func argsOf(line string, placeholders ...string) []string {
+	line = strings.ReplaceAll(line, "'", "")
 	return strings.Fields(strings.NewReplacer(placeholders...).Replace(line))[1:]
 }
 
@@ -101,6 +103,7 @@ func TestAdviceForIssuers(t *testing.T) {
 	h := newHost(t)
 	one, _ := h.founded("node1")
 	h.invited("laptop", h.invitation("laptop"), "--leaf")
+	h.invited("worker-1", h.invitation("worker-*"), "--name", "worker-1")
 	if all := h.diagnosis("node1"); strings.Contains(fmt.Sprint(all), "only issuer") {
 		t.Errorf("with one server: %+v", all)
 	}
@@ -144,6 +147,29 @@ func TestAdviceForAClonedDisk(t *testing.T) {
 	h.invited("web1", invitation)
 	h.isCured("node1", f)
 	h.must("send", "--agent", "web2", "--wait", "web1", "hello")
+}
+
+func TestAdviceForTwoMachinesWithOneHostName(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	h.founded("node1")
+	invitation := h.invitation("worker-*")
+	first := h.invited("first", invitation, "--name", "worker-1")
+	second := h.invited("second", invitation, "--name", "worker-1", "--socket", filepath.Join(h.dir, "second.sock"))
+	first.ends(10)
+	f := h.finds("node1", "name_twice", "worker-1")
+	h.wants(f.Why, "same host name")
+	for _, n := range []*node{first, second} {
+		n.says("same host name")
+		n.says("--name NEW-NAME")
+	}
+
+	second.stop()
+	h.remove("second")
+	h.runs("second", append(argsOf(f.Command, "NEW-NAME", "worker-2", "INVITATION", invitation), "--data-dir", "second")...)
+	h.invited("first", invitation)
+	h.isCured("node1", f)
+	h.must("send", "--agent", "worker-2", "--wait", "worker-1", "hello")
 }
 
 func TestAdviceForACopiedCertificate(t *testing.T) {
@@ -223,6 +249,37 @@ func TestAdviceForGoneNodes(t *testing.T) {
 	}
 	h.isCured("node1", f)
 	h.isCured("node2", f)
+}
+
+func TestAdviceForGoneNodesOfAPattern(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	h.env = append(h.env, "PARLEY_PROFILE=local")
+	h.founded("node1")
+	invitation := h.invitation("worker-*")
+	gone := []*node{
+		h.invited("worker-1", invitation, "--name", "worker-1", "--leaf"),
+		h.invited("worker-2", invitation, "--name", "worker-2", "--leaf"),
+		h.invited("worker-db", h.invitation("worker-db")), // it matches the pattern, but has its own invitation
+	}
+	for _, n := range gone {
+		h.becomes("node1", n.name, "alive")
+		n.kill()
+	}
+	h.becomes("node1", "worker-db", "failed")
+	away := h.finds("node1", "leaf_away", "worker-1 and worker-2")
+	if strings.Contains(away.Do, "ca revoke") {
+		t.Errorf("the advice would bar the next machine with that host name: %s", away.Do)
+	}
+	h.runAdvice(away)
+	if status := h.status("node1", "worker-db"); status != "failed" {
+		t.Fatalf("after %s, the failed server has the status %q", away.Command, status)
+	}
+	server := h.finds("node1", "node_failed", "worker-db")
+	h.wants(server.Do, "ca revoke")
+	h.runAdvice(server)
+	h.isCured("node1", away)
+	h.invited("recycled", invitation, "--name", "worker-1")
 }
 
 func TestAdviceForPolicies(t *testing.T) {

@@ -1,6 +1,10 @@
 package doctor
 
-import "slices"
+import (
+	"regexp"
+	"slices"
+	"strings"
+)
 
 // syncCharter brings the charter and its gossip key to all members.
 const syncCharter = "parley ca sync"
@@ -10,14 +14,37 @@ const adviceForNewAddress = "If a node runs at a new address, connect to it with
 
 // adviceForGone explains how to remove failed nodes from the diagnosis. It returns the end of a Finding.Do and its command.
 func (e *evidence) adviceForGone(nodes []string) (do, cmd string) {
-	do = "If it is gone for good, run this on each node, since each has its own member list:"
-	if hasCharter(e) {
-		do = "If it is gone for good, `parley ca revoke NAME` removes it from all member lists within a minute. To keep its identity valid, instead run this on each node:"
+	// Revoking a node of a pattern would bar the next machine that gets its host name.
+	revocable := slices.DeleteFunc(slices.Clone(nodes), e.isOfPattern)
+	switch {
+	case !hasCharter(e), len(revocable) == 0:
+		do = "If it is gone for good, run this on each node, since each has its own member list"
+	case len(revocable) == len(nodes):
+		do = "If it is gone for good, `parley ca revoke NAME` removes it from all member lists within a minute. To keep its identity valid, instead run this on each node"
+	default:
+		do = "If " + subject(revocable, "is", "are") + " gone for good, `parley ca revoke NAME` updates all member lists within a minute. " +
+			"To remove nodes without revoking them, as those of a pattern invitation, run this on each node"
 	}
-	if len(nodes) > 1 {
-		return do, "parley members --forget --status failed"
+	cmd = forgetCommand(nodes)
+	if len(cmd) > maxForgetCommand {
+		return do + ", with a PATTERN that matches their names, such as 'web-*':", "parley members --forget --status failed --name PATTERN"
 	}
-	return do, command("parley members --forget --name %s", nodes[0])
+	return do + ":", cmd
+}
+
+// maxForgetCommand limits a command that lists names, so that it also fits into a sentence.
+const maxForgetCommand = 300
+
+// forgetCommand returns the command that forgets exactly these nodes. Other failed nodes have their own findings.
+func forgetCommand(nodes []string) string {
+	if len(nodes) == 1 {
+		return command("parley members --forget --name %s", nodes[0])
+	}
+	var alternatives []string
+	for _, node := range nodes {
+		alternatives = append(alternatives, regexp.QuoteMeta(command("%s", node)))
+	}
+	return "parley members --forget --name '/^(" + strings.Join(alternatives, "|") + ")$/'"
 }
 
 // usesInvitations is false for a charter that holds only a policy and revocations, as with an external PKI.

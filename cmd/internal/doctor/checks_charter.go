@@ -137,7 +137,7 @@ func soleIssuer(e *evidence) []Finding {
 	}
 	var candidates []*node
 	for n := range e.reporters {
-		if !n.Leaf && !n.Observer && n.trust().Renews && n.Name != issuers[0] {
+		if !n.Leaf && !n.Observer && n.trust().Renews && n.Name != issuers[0] && !e.isOfPattern(n.Name) {
 			candidates = append(candidates, n)
 		}
 	}

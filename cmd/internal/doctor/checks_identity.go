@@ -83,7 +83,13 @@ func namesTwice(e *evidence) (found []Finding) {
 			Why:   fmt.Sprintf("The node at %s took the name from the one at %s, which stops. Each restart displaces the other.", name(n.Addr), name(c.Addr)),
 			Do:    "Restart one of them with another name:", Command: "parley agent --name NEW-NAME",
 		}
-		if !n.Expires.IsZero() {
+		switch pattern := e.patternOf(n.Name); {
+		case pattern != "":
+			f.Why += " Both were admitted by the invitation for " + name(pattern) + ": two machines have the same host name, or a disk was cloned."
+			f.Do = "On the newer machine, stop the agent and delete its identity and data directory. Restart the other if it has stopped. " +
+				"Then join the newer machine again with that invitation and an unused name that matches the pattern (for the service, add sudo and --setup):"
+			f.Command = "parley agent --name NEW-NAME --join INVITATION"
+		case !n.Expires.IsZero():
 			f.Why += " Both have a certificate for the name, as after a disk was cloned or an identity was copied. The node that stopped may be the original."
 			f.Do = "On the copy, stop the agent and delete its identity and data directory. Restart the original if it has stopped. " +
 				"If the copy is not yours, revoke " + name(n.Name) + " instead. To give the copy its own identity:"

@@ -107,7 +107,8 @@ func (e *evidence) homeless(leaf *node) Finding {
 	f := Finding{
 		Result: Fail, Nodes: []string{leaf.Name}, Title: "The leaf " + name(leaf.Name) + " has no home",
 		Why: "No member answers it, so no new connection reaches it from outside its network. It keeps trying.",
-		Do:  "Check its network, and that TCP to the gossip port of a member gets out. This shows the last attempt at each seed:",
+		Do: "Check its network, and that TCP to the gossip port of a member gets out. " +
+			"If the members have moved to new addresses, run `parley join HOST:PORT` on the leaf. This shows the last attempt at each seed:",
 	}
 	f.Command = command("parley info --agent %s", leaf.Name)
 	for _, l := range e.links {

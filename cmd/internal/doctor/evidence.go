@@ -23,6 +23,7 @@ type evidence struct {
 
 	// Of the examining node.
 	whyHomeless error
+	invited     invitations
 	forgotten   map[string]bool // members that others miss, and that the operator has removed here
 
 	// Set by index.

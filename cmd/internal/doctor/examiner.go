@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/charter"
 	"github.com/parley-mesh/parley/internal/middlebox"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/status"
@@ -142,6 +143,9 @@ func (x *Examiner) collect(ctx context.Context, q Query) *evidence {
 	selfIsLeaf := x.node.Cluster.Reach().Leaf
 	router := x.node.Cluster.Router()
 	e.whyHomeless = underlay.InspectorOf(router).WhyHomeless()
+	if id := x.node.Cluster.Identity(); id != nil {
+		e.invited = invitationsOf(charter.Of(id).State(), e.now)
+	}
 	x.mu.Lock()
 	for _, m := range members {
 		n := &node{Member: m, way: display.WayTo(router, m.Name), trip: trips[m.Name], self: m.Instance == x.node.Cluster.Instance()}

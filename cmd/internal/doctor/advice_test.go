@@ -1,0 +1,28 @@
+package doctor
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/status"
+)
+
+func TestAdviceForGoneNodesListsThem(t *testing.T) {
+	self := new(node)
+	self.Report = &status.Report{Trust: &status.Trust{Renews: true}}
+	e := &evidence{nodes: []*node{self}, invited: invitations{patterns: []string{"worker-*"}}}
+
+	do, cmd := e.adviceForGone([]string{"db.eu", "worker-1"})
+	if !strings.Contains(do, "If `db.eu` is gone for good, `parley ca revoke") || cmd != `parley members --forget --name '/^(db\.eu|worker-1)$/'` {
+		t.Errorf("for a server and a node of a pattern: %s %s", do, cmd)
+	}
+
+	var many []string
+	for i := range 1000 {
+		many = append(many, fmt.Sprint("worker-", i))
+	}
+	if do, cmd := e.adviceForGone(many); strings.Contains(do, "revoke") || !strings.HasSuffix(cmd, "--name PATTERN") {
+		t.Errorf("for many nodes of a pattern: %s %s", do, cmd)
+	}
+}
