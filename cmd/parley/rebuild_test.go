@@ -3,6 +3,8 @@
 package main
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -36,6 +38,52 @@ func TestFirstMachineIsRebuiltThroughAnotherServer(t *testing.T) {
 	}
 }
 
+func TestInitDoesNotCreateAClusterNextToItsSeed(t *testing.T) {
+	h := newHost(t)
+	one, _ := h.founded("host1")
+	setup := []string{"init", "--setup", "--bind", "127.0.0.1:1", "--data-dir", "new", "--join", one.addr, "host2"}
+	h.must("ca", "init", "--dir", "unrelated")
+	h.fails(8, []string{"the CA in unrelated"}, append(setup, "--ca", "unrelated")...)
+	h.fails(8, []string{"no CA in missing"}, append(setup, "--ca", "missing", "--cluster", "other")...)
+	r := h.do(append(setup, "--ca", "missing")...)
+	h.check(r, 8, []string{"no CA in missing", ownAuthority})
+	for _, path := range []string{"missing", "new", "unrelated/charter.signed"} {
+		if _, err := os.Stat(filepath.Join(h.dir, path)); err == nil {
+			t.Errorf("%s was created", path)
+		}
+	}
+
+	h.must(append(setup, strings.Fields(quotedCommand(t, r.err, "--ca"))...)...)
+	h.runs("host2", "agent", "--data-dir", "new").says("joined: 2 nodes")
+}
+
+// All servers may share one list of seeds, none of which runs before the first.
+func TestInitCreatesAClusterIfNoSeedAnswers(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	h.says(0, []string{"warning: no seed", "is the identity of host1"}, "init", "--setup", "--bind", "127.0.0.1:1", "--join", "127.0.0.1:1", "host1")
+}
+
+func TestInitWarnsOfAnIdentityFromAnotherCA(t *testing.T) {
+	h := newHost(t)
+	h.env = append(h.env, "PARLEY_CLUSTER=") // so that an identity may be of any cluster
+	one, _ := h.founded("host1")
+	for _, cluster := range []string{"default", "other"} {
+		setup := []string{"init", "--setup", "--bind", "127.0.0.1:1", "--data-dir", cluster, "host-" + cluster}
+		mistake := append(setup, "--ca", cluster+".ca")
+		if cluster != "default" {
+			mistake = append(mistake, "--cluster", cluster)
+		}
+		h.must(mistake...)
+		setup = append(setup, "--join", one.addr)
+		h.says(0, []string{"belongs to another cluster", "delete " + cluster + "/identity"}, setup...)
+		h.remove(cluster + "/identity")
+		h.must(setup...)
+		h.runs(cluster, "agent", "--data-dir", cluster)
+		h.must("send", "-a", "host-"+cluster, "--wait", "host1", "hello")
+	}
+}
+
 func TestRebuiltServerKeepsItsTags(t *testing.T) {
 	h := newHost(t)
 	one, _ := h.founded("host1")
@@ -65,8 +113,13 @@ func TestOnlyServerIsRebuiltFromAnOldBackup(t *testing.T) {
 		t.Errorf("the backup's knowledge is taken for the cluster's: %s", said)
 	}
 	rebuilt.says("has no record of late; if that is a new machine")
+	homeless := h.finds("late", "leaf_homes", "has no home")
+	h.wants(homeless.Do, "parley join HOST:PORT")
 	h.must("join", "-a", "late", rebuilt.addr)
 	h.must("send", "-a", "late", "--wait", "host1", "hello")
+	diverged := h.finds("host1", "charter", "Two copies")
+	h.must(argsOf(quotedCommand(t, rebuilt.Err(), "parley ca sync"))...)
+	h.isCured("host1", diverged)
 	h.caLists("host1 .* alive, issuer", "late .* alive", "stolen .* revoked$")
 }
 

@@ -100,7 +100,7 @@ func (o *Office) sayRebuilt(name string, tags map[string]string, revoked bool) {
 // announce publishes the charter of a rebuilt node, as far as that is possible.
 func (o *Office) announce(ctx context.Context, name string, signed []byte) {
 	if o.offline != nil {
-		o.say("the cluster was not asked; nodes that return will send %s the changes since the CA's backup", name)
+		o.say(`the cluster was not asked; nodes that return will send %s the changes since the CA's backup. Once one has returned, run "parley ca sync" to merge them into the CA`, name)
 		return
 	}
 	err := o.ask(ctx, api.CharterCall{Step: api.StepPublish, Signed: signed})

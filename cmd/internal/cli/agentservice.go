@@ -25,7 +25,7 @@ func (o *agentOptions) checkNodeIsNew(c *command.Invocation, planned membership)
 			}
 		}
 	}
-	if o.founder != nil {
+	if o.founder != nil && len(o.join) == 0 { // with --join, checkSeedsAreNew reports the other CA
 		o.founder.warnOfOtherCA(c)
 	}
 	return nil

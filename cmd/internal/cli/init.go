@@ -126,6 +126,9 @@ func (o *initOptions) found(ctx context.Context, c *command.Invocation) error {
 	if authority.HasCharter(dir) {
 		return o.rebuild(ctx, c, dir)
 	}
+	if err := o.checkSeedsAreNew(ctx, c, dir); err != nil {
+		return err
+	}
 	if dir == statedir.SystemAuthority { // a service must be able to read its files beside the authority
 		_ = os.MkdirAll(filepath.Dir(dir), 0o755) // the next step reports a failure
 	}

@@ -58,8 +58,7 @@ func (o *initOptions) connectToRebuild(ctx context.Context, c *command.Invocatio
 		office.GoOffline(errNoSeed)
 		return func() {}, nil
 	}
-	way := officeOptions{ca: dir}
-	way.Join, way.Cluster, way.Profile, way.DialOptions = seeds, o.Cluster, o.Profile, o.DialOptions
+	way := o.wayAsCA(dir, seeds)
 	joining, cancel := context.WithTimeout(ctx, agent.JoinTime)
 	defer cancel()
 	node, disconnect, err := way.dialAsCA(joining, c)
@@ -75,6 +74,13 @@ func (o *initOptions) connectToRebuild(ctx context.Context, c *command.Invocatio
 		return nil, fmt.Errorf("cannot rebuild %s: %w", o.name, err)
 	}
 	return disconnect, nil
+}
+
+// wayAsCA returns the options with which the CA in dir connects to the seeds.
+func (o *initOptions) wayAsCA(dir string, seeds []string) *officeOptions {
+	way := &officeOptions{ca: dir}
+	way.Join, way.Cluster, way.Profile, way.DialOptions = seeds, o.Cluster, o.Profile, o.DialOptions
+	return way
 }
 
 // explainRebuild is the error for a CA with a cluster, on a machine without an identity. It has both recipes.
@@ -95,7 +101,6 @@ func (o *initOptions) explainRebuild(dir string, lost []string, offline error) e
 }
 
 // syncAtStart gives the node the changes that only the CA has, so that a restored server does not serve a revoked node.
-// It is silent if the node's CA is not on this machine.
 func (o *initOptions) syncAtStart(ctx context.Context, c *command.Invocation, id *identity.Identity) {
 	dir, err := o.authorityDir(c)
 	if err != nil || !authority.HasCharter(dir) {
@@ -103,7 +108,10 @@ func (o *initOptions) syncAtStart(ctx context.Context, c *command.Invocation, id
 	}
 	signer, err := identity.OpenAuthority(dir, id.Cluster())
 	if err != nil {
-		return // its key is kept elsewhere, or it is of another cluster
+		if other, err := identity.OpenAuthority(dir, ""); err == nil && other.Cluster() != id.Cluster() {
+			o.warnOfForeignIdentity(c, dir)
+		}
+		return // otherwise its key is kept elsewhere
 	}
 	ctx, cancel := context.WithTimeout(ctx, startSyncTime)
 	defer cancel()
@@ -112,7 +120,19 @@ func (o *initOptions) syncAtStart(ctx context.Context, c *command.Invocation, id
 		defer office.Close()
 		err = office.SyncBeside(id)
 	}
-	if err != nil && !errors.Is(err, authority.ErrOtherCluster) && !errors.Is(err, charter.ErrReplaced) {
+	switch {
+	case errors.Is(err, authority.ErrOtherCluster):
+		o.warnOfForeignIdentity(c, dir)
+	case err != nil && !errors.Is(err, charter.ErrReplaced):
 		c.Say("warning: %s starts without the CA's latest changes: %s", id.Name(), display.Line(err.Error()))
+	}
+}
+
+// warnOfForeignIdentity warns that init keeps an identity that is not from the CA in dir, if the flags suggest a rebuild.
+// A plain restart is silent, because a machine may also hold the CA of an unrelated cluster.
+func (o *initOptions) warnOfForeignIdentity(c *command.Invocation, dir string) {
+	if o.setup || len(o.join) > 0 {
+		c.Say("warning: the identity of %s belongs to another cluster than the CA in %s, and was kept; "+
+			"to rebuild the node in that CA's cluster, stop its agent, delete %s, and repeat this command", o.name, dir, o.Identity)
 	}
 }

@@ -1,0 +1,69 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/agent"
+	"github.com/parley-mesh/parley/cmd/internal/authority"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/statedir"
+	"github.com/parley-mesh/parley/identity"
+)
+
+// checkSeedsAreNew refuses to create a cluster with the CA in dir if a seed of --join belongs to another CA.
+// Seeds that do not answer are allowed, because all servers may share a list of seeds, which start after this node.
+func (o *initOptions) checkSeedsAreNew(ctx context.Context, c *command.Invocation, dir string) error {
+	if len(o.join) == 0 {
+		return nil
+	}
+	problem := "there is no CA in " + dir
+	hasCA := hasFile(dir, identity.FileAuthority)
+	if hasCA {
+		problem = "the CA in " + dir + " has no cluster"
+	}
+	advice := sprintf("restore the backup of that cluster's CA as %s, and repeat this command", dir)
+	for _, user := range statedir.Users() {
+		if other := user.Authority(); authority.HasCharter(other) {
+			advice += sprintf(`; to use the CA in %s instead, add "--ca %s"`, other, shellWord(other))
+		}
+	}
+	err := o.probeSeeds(ctx, c, dir)
+	switch {
+	case errors.As(err, new(*cluster.CertificateError)):
+		return refused(err, "nothing was created: --join %s leads to an existing cluster, but %s. To rebuild %s in that cluster, %s. For a separate cluster, omit --join",
+			strings.Join(o.join, ","), problem, o.name, advice)
+	case ctx.Err() != nil:
+		return err
+	case err != nil && !hasCA: // never advise deleting a CA that this command did not create
+		c.Say("warning: no seed of --join has answered and %s, so this creates a new cluster. To rebuild %s in an existing cluster instead, delete %s and %s, %s",
+			problem, o.name, o.Identity, dir, advice)
+	}
+	return nil
+}
+
+// probeSeeds connects to the seeds of --join with the CA in dir or, if there is none, with a temporary CA.
+func (o *initOptions) probeSeeds(ctx context.Context, c *command.Invocation, dir string) error {
+	if !hasFile(dir, identity.FileAuthority) {
+		temporary, err := os.MkdirTemp("", authority.CredentialPrefix)
+		if err != nil {
+			return fmt.Errorf("create a temporary CA: %w", err)
+		}
+		defer os.RemoveAll(temporary)
+		if _, err := makeAuthority(temporary, o.Cluster, identity.AuthorityConfig{}); err != nil {
+			return err
+		}
+		dir = temporary
+	}
+	ctx, cancel := context.WithTimeout(ctx, agent.JoinTime)
+	defer cancel()
+	_, disconnect, err := o.wayAsCA(dir, o.join).dialAsCA(ctx, c)
+	if err == nil {
+		disconnect()
+	}
+	return err
+}
