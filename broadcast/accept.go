@@ -34,8 +34,7 @@ func (b *Broadcaster) accept(ctx context.Context, from string, payload []byte) (
 		return nil, malformed("reliable broadcast rejected: %v", err)
 	}
 
-	if !b.mayAccept(ctx, env.Topic) {
-		b.forbidden(from, env.Topic)
+	if !b.mayAccept(ctx, from, env.Topic) {
 		return nil, errForbidden
 	}
 	if !b.isInOrder(ctx, &env) {

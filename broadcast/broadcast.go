@@ -22,7 +22,8 @@ import (
 // methods. A payload of SendReliable arrives at the peer's receive function, as gossip does.
 //
 // A decorator of a *cluster.Node must pass the context of WaitForNode on to the node, or forward the
-// node's method Identity. Signatures and the policy depend on that.
+// node's method Identity. Signatures and the policy depend on that, so Open refuses a decorator of a
+// secured node that does neither. Open detects it by calling Recipients for the service "(probe)".
 type Gossip interface {
 	Name() string
 	Instance() uint64
@@ -183,7 +184,7 @@ type Broadcaster struct {
 // If the node advertises a mailbox at this moment, it accepts reliable broadcasts by unicast
 // only. Any that arrive by gossip are rejected and counted as malformed.
 //
-// Open fails if cfg is out of range or the node already has a Broadcaster.
+// Open fails if cfg is out of range, the node already has a Broadcaster, or g hides the node's identity.
 func Open(g Gossip, s Sender, h Handler, cfg Config) (*Broadcaster, error) {
 	if g == nil {
 		return nil, errors.New("broadcast: open: no Gossip given")
@@ -202,7 +203,10 @@ func Open(g Gossip, s Sender, h Handler, cfg Config) (*Broadcaster, error) {
 		senders:  senders{seen: newWindow[struct{}](seenIDs)},
 		done:     make(chan struct{}),
 	}
-	b.identity = identityOf(g)
+	b.identity, err = identityOf(g)
+	if err != nil {
+		return nil, fmt.Errorf("broadcast: open on %s: %w", b.self, err)
+	}
 	b.log = quiet.New(cfg.Logger.With("node", b.self, "service", "broadcast"))
 	b.ctx, b.cancel = context.WithCancelCause(context.Background())
 	if cfg.byTopic {

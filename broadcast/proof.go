@@ -13,7 +13,7 @@ import (
 )
 
 // identityOf returns the identity of the node behind g, which may be a decorator, or nil.
-func identityOf(g Gossip) *identity.Identity {
+func identityOf(g Gossip) (*identity.Identity, error) {
 	return access.IdentityOf(g, func(ctx context.Context) { _ = g.WaitForNode(ctx, g.Name()) })
 }
 
@@ -22,12 +22,20 @@ type policed interface {
 	Allows(ctx context.Context, kind, topic string) bool
 }
 
-// mayAccept reports whether the sender of a reliable broadcast may use topic. ctx is that of the function given to Reserve.
-func (b *Broadcaster) mayAccept(ctx context.Context, topic string) bool {
-	if p, ok := b.sender.(policed); ok && !p.Allows(ctx, "broadcast", topic) {
-		return false
+// mayAccept reports whether the sender of a reliable broadcast may use topic, and counts and logs a rejection.
+// ctx is that of the function given to Reserve.
+func (b *Broadcaster) mayAccept(ctx context.Context, from, topic string) bool {
+	policy := access.Receiver{Identity: b.identity}
+	p, isPoliced := b.sender.(policed)
+	if (!isPoliced || p.Allows(ctx, "broadcast", topic)) && policy.Allows(ctx, "broadcast", topic) {
+		return true
 	}
-	return access.Receiver{Identity: b.identity}.Allows(ctx, "broadcast", topic)
+	message := rejectedByPolicy
+	if policy.HasLostCaller(ctx) {
+		message = access.LostCaller
+	}
+	b.forbidden(message, from, topic)
+	return false
 }
 
 // purpose is what an envelope is signed for that others carry, see package identity.
@@ -120,14 +128,16 @@ func (b *Broadcaster) mayHear(l *letter) bool {
 	if b.identity == nil || b.identity.Allows(l.peer, "broadcast", l.env.Topic) {
 		return true
 	}
-	b.forbidden(l.env.From, l.env.Topic)
+	b.forbidden(rejectedByPolicy, l.env.From, l.env.Topic)
 	return false
 }
 
-func (b *Broadcaster) forbidden(from, topic string) {
+const rejectedByPolicy = "broadcast rejected by the policy"
+
+func (b *Broadcaster) forbidden(message, from, topic string) {
 	b.count(&b.stats.Forbidden, 1)
 	if m, ok := b.sender.(observedSender); ok {
 		m.NoteForbidden(from, "broadcast", topic)
 	}
-	b.log.Warn("broadcast rejected by the policy", slog.String("peer", from), slog.String("topic", topic))
+	b.log.Warn(message, slog.String("peer", from), slog.String("topic", topic))
 }

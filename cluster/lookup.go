@@ -184,6 +184,9 @@ func (n *Node) WaitForNode(ctx context.Context, node string, services ...string)
 // are paced: 30 ms apart for 100 nodes, a second for 1,000.
 func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[string]Endpoint] {
 	return func(yield func(map[string]Endpoint) bool) {
+		if access.Answer(ctx, n.identity) {
+			return
+		}
 		w := &providerWatcher{service: service}
 		defer n.catalog.watch(w)()
 		_ = n.FetchServices(ctx, "", service) // a member that answers late is in a later set

@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/access"
 )
 
 // Status is the state of a member.
@@ -154,6 +155,9 @@ func (n *Node) isForgotten(name string) bool {
 // Deprecated:
 // It is for Parley's own packages. Use [Node.Members] or [Node.Providers].
 func (n *Node) Recipients(service string) map[string]bool {
+	if service == access.ProbeName && n.identity != nil {
+		return map[string]bool{access.ProbeName: true}
+	}
 	out := make(map[string]bool)
 	n.mu.RLock()
 	defer n.mu.RUnlock()

@@ -28,8 +28,9 @@ import (
 // are told that limit.
 //
 // A decorator must call fn with the context it received, or one derived from it, because the context
-// carries the authenticated sender. Without it, the Inbox of a *cluster.Node accepts only what
-// the policy allows to every node.
+// carries the authenticated sender. Without it, the Inbox of a secured node accepts at most what
+// the policy allows to every node. A decorator must also pass on calls of Reserve with a nil fn, and
+// fail when they fail: that is how an Inbox finds the policy if its [Named] has no method Identity.
 type Mailbox interface {
 	// Reserve routes a reserved topic to fn, which owns the body it gets. A nil fn removes the
 	// route.
@@ -202,7 +203,7 @@ func OpenInbox(dir string, m Mailbox, n Named, h Handler, cfg InboxConfig) (*Inb
 		return nil, errors.New("outbox: open inbox: no handler given")
 	}
 	b := &Inbox{
-		mailbox: m, handler: h, cfg: cfg, name: node, policy: access.ReceiverOf(n),
+		mailbox: m, handler: h, cfg: cfg, name: node, policy: access.ReceiverOf(n, m),
 		runs:   runs{active: make(map[string]*run), unreported: make(map[string]*run)},
 		served: make(map[string]uint64),
 		shares: make(map[string]int),

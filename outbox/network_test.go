@@ -92,7 +92,10 @@ func (r fakeNode) Providers(ctx context.Context, _ string) iter.Seq[map[string]c
 	}
 }
 
-func (r fakeNode) Reserve(_ string, fn func(context.Context, string, []byte) ([]byte, error)) error {
+func (r fakeNode) Reserve(topic string, fn func(context.Context, string, []byte) ([]byte, error)) error {
+	if topic != reservedTopic {
+		return nil // the fake network delivers only batches
+	}
 	r.network.mu.Lock()
 	defer r.network.mu.Unlock()
 	if fn != nil && r.network.boxes[r.name] != nil {

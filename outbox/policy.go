@@ -6,6 +6,7 @@ import (
 	"log/slog"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/access"
 )
 
 var errResultForbidden = fmt.Errorf("%w; for a job with a result it must allow request on the topic too", errForbidden)
@@ -15,10 +16,10 @@ var errResultForbidden = fmt.Errorf("%w; for a job with a result it must allow r
 func (b *Inbox) checkPolicy(ctx context.Context, from string, it *codec.OutboxItem) error {
 	switch {
 	case !b.allows(ctx, "outbox", it.Topic):
-		b.countForbidden(from, "outbox", it.Topic)
+		b.countForbidden(ctx, from, "outbox", it.Topic)
 		return errForbidden
 	case it.MaxOutput > 0 && !b.allows(ctx, "request", it.Topic):
-		b.countForbidden(from, "request", it.Topic)
+		b.countForbidden(ctx, from, "request", it.Topic)
 		return errResultForbidden
 	}
 	return nil
@@ -48,10 +49,14 @@ func (b *Inbox) allowsSome(ctx context.Context) bool {
 }
 
 // countForbidden counts and logs a message that the policy rejects.
-func (b *Inbox) countForbidden(from, kind, topic string) {
+func (b *Inbox) countForbidden(ctx context.Context, from, kind, topic string) {
 	b.count(&b.stats.Forbidden, 1)
 	if m, ok := b.mailbox.(observedMailbox); ok {
 		m.NoteForbidden(from, kind, topic)
 	}
-	b.quiet.Warn("message rejected by the policy", slog.String("peer", from), slog.String("topic", topic))
+	message := "message rejected by the policy"
+	if b.policy.HasLostCaller(ctx) {
+		message = access.LostCaller
+	}
+	b.quiet.Warn(message, slog.String("peer", from), slog.String("topic", topic))
 }

@@ -12,7 +12,7 @@ import (
 var errCharter = errors.New(`the authority sets the gossip key of this cluster; "parley ca revoke", without a name, replaces it`)
 
 // identityOf returns the identity of the node, or nil. Both arguments may be decorators.
-func identityOf(dir Directory, mail Mail) *identity.Identity {
+func identityOf(dir Directory, mail Mail) (*identity.Identity, error) {
 	return access.IdentityOf(dir, func(ctx context.Context) { mail.Allows(ctx, "request", Topic) })
 }
 

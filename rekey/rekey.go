@@ -88,11 +88,17 @@ type Keys struct {
 
 // Open starts to answer key requests and to catch up in the background, until Close. A nil log
 // means slog.Default().
+//
+// On a secured node, Open fails unless dir has the node's method Identity or mail passes on the context of Allows.
 func Open(dir Directory, mail Mail, ring Ring, log *slog.Logger) (*Keys, error) {
 	if log == nil {
 		log = slog.Default()
 	}
-	k := &Keys{dir: dir, mail: mail, ring: ring, log: log, identity: identityOf(dir, mail), opened: time.Now()}
+	id, err := identityOf(dir, mail)
+	if err != nil {
+		return nil, fmt.Errorf("rekey: open on %s: %w", dir.Name(), err)
+	}
+	k := &Keys{dir: dir, mail: mail, ring: ring, log: log, identity: id, opened: time.Now()}
 	if err := mail.Reserve(Topic, k.answer); err != nil {
 		return nil, fmt.Errorf("rekey: %w", err)
 	}

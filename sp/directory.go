@@ -16,7 +16,8 @@ import (
 // network, because sockets call the other methods without a context.
 //
 // A decorator of a *cluster.Node keeps the node's identity, and with it TLS and the policy. It must
-// either forward the node's method Identity, or pass every Lookup on and return or wrap its error.
+// forward the node's method Identity, or pass every Lookup on and return or wrap its error, or pass every
+// call of Providers on with its context. The last two methods are called for the name "(probe)" to find the node.
 type Directory interface {
 	// Advertise publishes service at endpoint: a URL, or ":PORT" on this node's host.
 	Advertise(service, endpoint string) error

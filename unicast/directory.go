@@ -24,7 +24,8 @@ const (
 // is asked for each message.
 //
 // A decorator of a *cluster.Node keeps the node's identity, and with it TLS and the policy. It must
-// either forward the node's method Identity, or pass every Lookup on and return or wrap its error.
+// forward the node's method Identity, or pass every Lookup on and return or wrap its error, or pass every
+// call of Providers on with its context. The last two methods are called for the name "(probe)" to find the node.
 type Directory interface {
 	// Name is this node's name. Instance identifies this run of it.
 	Name() string

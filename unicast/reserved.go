@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/access"
 	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -41,6 +42,9 @@ type reservation struct {
 }
 
 func (m *Messenger) reserve(topic string, r reservation) error {
+	if access.IsProbeTopic(topic) {
+		return access.AnswerReserve(topic, m.cfg.identity)
+	}
 	if err := checkReserved(topic); err != nil {
 		return fmt.Errorf("unicast: reserve %q: %w", topic, err)
 	}

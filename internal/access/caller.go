@@ -31,14 +31,17 @@ type Receiver struct {
 	// Identity is the node's, if it is known. A context without a caller, as from a decorator that has replaced the
 	// context, then gets only what the policy allows to every node.
 	Identity *identity.Identity
+
+	hasHiddenIdentity bool // the policy is unknown, so a context without a caller gets nothing
 }
 
-// ReceiverOf is for a node that has no method to probe. It returns the zero value for a decorator that hides the identity.
-func ReceiverOf(node any) Receiver {
-	if node, ok := node.(identified); ok {
-		return Receiver{node.Identity()}
-	}
-	return Receiver{}
+// LostCaller is the log message for a rejection for which [Receiver.HasLostCaller] is true.
+const LostCaller = "message rejected because its sender is not authenticated; " +
+	"a custom Mailbox or Sender must pass on the context that unicast.Messenger provides"
+
+// HasLostCaller reports whether ctx lacks the caller that it should have on a node with an identity.
+func (r Receiver) HasLostCaller(ctx context.Context) bool {
+	return (r.Identity != nil || r.hasHiddenIdentity) && ctx.Value(callerKey{}) == nil
 }
 
 // Allows reports whether the policy lets the caller in ctx use topic for a kind of message.
@@ -53,6 +56,9 @@ func (r Receiver) AllowsSome(ctx context.Context, kind string) bool {
 
 func (r Receiver) decide(ctx context.Context, allows func(*identity.Identity, *identity.Peer) bool) bool {
 	c, found := ctx.Value(callerKey{}).(Caller)
+	if !found && r.hasHiddenIdentity {
+		return false
+	}
 	if !found {
 		return r.Identity == nil || allows(r.Identity, new(identity.Peer)) // only node:* matches a peer without a name
 	}

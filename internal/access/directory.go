@@ -1,20 +1,20 @@
 package access
 
 import (
+	"context"
 	"errors"
+	"iter"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 )
 
-// Directory is the part of sp.Directory and unicast.Directory that is safe to probe: Lookup only reads memory.
-// It has no context, so the answer travels in its results.
+// Directory is the part of sp.Directory and unicast.Directory that is safe to probe, because it changes nothing.
+// The answer travels in the results of Lookup or, if a decorator filters lookups, in the context of Providers.
 type Directory interface {
 	Lookup(node, service string) (codec.Endpoint, error)
+	Providers(ctx context.Context, service string) iter.Seq[map[string]codec.Endpoint]
 }
-
-// ProbeName is not a valid node name. A cluster node answers a Lookup of it with [AnswerLookup].
-const ProbeName = "(probe)"
 
 // The services of a probe.
 const (
@@ -24,10 +24,6 @@ const (
 
 // securedMark is the instance in the answer to askSecured. Another Directory may return an endpoint for any name.
 const securedMark = 0x5ec0_4ed0_5ec0_4ed0
-
-type probeAnswer struct{ id *identity.Identity }
-
-func (*probeAnswer) Error() string { return "this lookup only checks whether the node has an identity" }
 
 // AnswerLookup returns the result of a Lookup of [ProbeName] at a node with that identity, which may be nil.
 func AnswerLookup(service string, id *identity.Identity) (codec.Endpoint, error) {
@@ -71,5 +67,13 @@ func IsCluster(dir Directory) bool {
 
 func probe(dir Directory) (answer *probeAnswer, found bool) {
 	_, err := dir.Lookup(ProbeName, askIdentity)
-	return errors.AsType[*probeAnswer](err)
+	if answer, found := errors.AsType[*probeAnswer](err); found {
+		return answer, true
+	}
+	answer = askByContext(func(ctx context.Context) {
+		for range dir.Providers(ctx, ProbeName) {
+			break
+		}
+	})
+	return answer, answer != nil
 }

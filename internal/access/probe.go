@@ -2,36 +2,66 @@ package access
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/identity"
 )
 
+// ProbeName is not a valid name of a node or service, so a cluster node can tell a probe from any other call.
+const ProbeName = "(probe)"
+
 // identified is a node, or a decorator that forwards its identity.
 type identified interface{ Identity() *identity.Identity }
 
-// IdentityOf returns the identity of the node behind value, or nil.
+// Roster is the part of broadcast.Gossip and rekey.Directory that can be probed without a context.
+// A cluster node that has an identity lists [ProbeName] among the recipients for the service [ProbeName].
+type Roster interface {
+	Recipients(service string) map[string]bool
+}
+
+var errHiddenByContext = errors.New("the node has an identity, but a decorator hides it; " +
+	"add the method Identity() *identity.Identity to the node's decorator, or pass each context on unchanged")
+
+// IdentityOf returns the identity of the node behind roster, which may be a decorator, or nil if there is none.
 //
-// If value has no method Identity, IdentityOf calls probe, which must invoke a method that reaches [Answer].
-// The context of probe is already cancelled, so the method returns immediately if no node is behind it.
-func IdentityOf(value any, probe func(context.Context)) *identity.Identity {
-	if node, ok := value.(identified); ok {
-		return node.Identity()
+// If roster has no method Identity, IdentityOf calls probe, which must invoke a method that reaches [Answer].
+// It fails if the node has an identity and a decorator has replaced the context of probe.
+func IdentityOf(roster Roster, probe func(context.Context)) (*identity.Identity, error) {
+	if node, ok := roster.(identified); ok {
+		return node.Identity(), nil
 	}
-	var answer atomic.Pointer[identity.Identity]
+	if answer := askByContext(probe); answer != nil {
+		return answer.id, nil
+	}
+	if roster.Recipients(ProbeName)[ProbeName] {
+		return nil, errHiddenByContext
+	}
+	return nil, nil
+}
+
+// probeAnswer carries a node's identity, which may be nil, in a context or as an error.
+type probeAnswer struct{ id *identity.Identity }
+
+func (*probeAnswer) Error() string { return "this call only checks whether the node has an identity" }
+
+type probeKey struct{}
+
+// askByContext returns nil if probe has not reached [Answer].
+// The context of probe is already cancelled, so the call returns immediately if no node is behind it.
+func askByContext(probe func(context.Context)) *probeAnswer {
+	var answer atomic.Pointer[probeAnswer]
 	ctx, cancel := context.WithCancel(context.WithValue(context.Background(), probeKey{}, &answer))
 	cancel()
 	probe(ctx)
 	return answer.Load()
 }
 
-type probeKey struct{}
-
-// Answer reports whether ctx is that of a probe by [IdentityOf], and if so gives it the node's identity, which may be nil.
+// Answer reports whether ctx is that of a probe, and if so gives it the node's identity, which may be nil.
 func Answer(ctx context.Context, id *identity.Identity) bool {
-	answer, isProbe := ctx.Value(probeKey{}).(*atomic.Pointer[identity.Identity])
+	answer, isProbe := ctx.Value(probeKey{}).(*atomic.Pointer[probeAnswer])
 	if isProbe {
-		answer.Store(id)
+		answer.Store(&probeAnswer{id})
 	}
 	return isProbe
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"iter"
 	"log/slog"
 	"path/filepath"
 	"strings"
@@ -62,14 +63,21 @@ var requireProof = unicast.HandlerFunc(func(_ context.Context, m unicast.Message
 })
 
 func TestDecoratedDirectoryKeepsTLSAndThePolicy(t *testing.T) {
-	server, guest := securedPair(t)
-	setPolicy(t, server, "node:guest send own\n")
-	mailboxOf(t, struct{ unicast.Directory }{server}, requireProof)
-	mail := mailboxOf(t, struct{ unicast.Directory }{guest}, nil)
-	must(t, guest.WaitForNode(t.Context(), "server", unicast.ServiceRep))
-	must(t, mail.Send(t.Context(), "server", "own", nil))
-	if err := mail.Send(t.Context(), "server", "deploy", nil); !errors.Is(err, unicast.ErrForbidden) {
-		t.Errorf("a forbidden message: %v", err)
+	for name, decorate := range map[string]func(unicast.Directory) unicast.Directory{
+		"hides methods":   func(d unicast.Directory) unicast.Directory { return struct{ unicast.Directory }{d} },
+		"filters lookups": func(d unicast.Directory) unicast.Directory { return filteringDirectory{d} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			server, guest := securedPair(t)
+			setPolicy(t, server, "node:guest send own\n")
+			mailboxOf(t, decorate(server), requireProof)
+			mail := mailboxOf(t, decorate(guest), nil)
+			must(t, guest.WaitForNode(t.Context(), "server", unicast.ServiceRep))
+			must(t, mail.Send(t.Context(), "server", "own", nil))
+			if err := mail.Send(t.Context(), "server", "deploy", nil); !errors.Is(err, unicast.ErrForbidden) {
+				t.Errorf("a forbidden message: %v", err)
+			}
+		})
 	}
 }
 
@@ -149,8 +157,24 @@ func TestDecoratedDirectoryClosesAForbiddenStream(t *testing.T) {
 	}
 }
 
-// opaqueDirectory hides the identity completely, since it does not wrap the errors of Lookup.
+// filteringDirectory looks up only the nodes that it knows.
+type filteringDirectory struct{ unicast.Directory }
+
+func (d filteringDirectory) Lookup(node, service string) (codec.Endpoint, error) {
+	if node != "server" && node != "guest" {
+		return codec.Endpoint{}, errors.New("not on the list")
+	}
+	return d.Directory.Lookup(node, service)
+}
+
+// opaqueDirectory hides the identity completely: it replaces the errors of Lookup and the context of Providers.
 type opaqueDirectory struct{ unicast.Directory }
+
+func (d opaqueDirectory) Providers(ctx context.Context, service string) iter.Seq[map[string]codec.Endpoint] {
+	withoutValues, cancel := context.WithCancel(context.Background())
+	context.AfterFunc(ctx, cancel)
+	return d.Directory.Providers(withoutValues, service)
+}
 
 func (d opaqueDirectory) Lookup(node, service string) (codec.Endpoint, error) {
 	at, err := d.Directory.Lookup(node, service)

@@ -3,6 +3,7 @@ package scenarios
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -19,6 +20,7 @@ import (
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/rekey"
+	"github.com/parley-mesh/parley/test/tools/harness"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -39,6 +41,40 @@ func (f forgetful) Reserve(topic string, fn reservedFunc) error {
 	return f.Messenger.Reserve(topic, func(_ context.Context, from string, body []byte) ([]byte, error) {
 		return fn(context.Background(), from, body)
 	})
+}
+
+// opaqueMailbox also replaces the errors of Reserve.
+type opaqueMailbox struct{ outbox.Mailbox }
+
+func (m opaqueMailbox) Reserve(topic string, fn reservedFunc) error {
+	if m.Mailbox.Reserve(topic, fn) != nil {
+		return errors.New("no route")
+	}
+	return nil
+}
+
+// detachedGossip replaces the context of WaitForNode.
+type detachedGossip struct{ gossip }
+
+func (g detachedGossip) WaitForNode(_ context.Context, node string, services ...string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	return g.gossip.WaitForNode(ctx, node, services...)
+}
+
+// identifiedGossip follows the advice of the error for a detachedGossip.
+type identifiedGossip struct {
+	detachedGossip
+	id *identity.Identity
+}
+
+func (g identifiedGossip) Identity() *identity.Identity { return g.id }
+
+// detachedMail replaces the context of Allows.
+type detachedMail struct{ rekey.Mail }
+
+func (m detachedMail) Allows(_ context.Context, kind, topic string) bool {
+	return m.Mail.Allows(context.Background(), kind, topic)
 }
 
 // guarded is a secured node whose parts a test assembles. Its policy lets the node guest use the topic "own",
@@ -112,6 +148,87 @@ func TestDecoratedMailboxKeepsThePolicy(t *testing.T) {
 	})
 	withGuarded(t, "replaces the context", func(t *testing.T, g *guarded) {
 		check(t, g, forgetful{g.mail}, g.node, "public")
+	})
+	withGuarded(t, "replaces the context and hides the node", func(t *testing.T, g *guarded) {
+		check(t, g, forgetful{g.mail}, struct{ outbox.Named }{g.node}, "public")
+	})
+	withGuarded(t, "replaces errors and hides the node", func(t *testing.T, g *guarded) {
+		check(t, g, opaqueMailbox{g.mail}, struct{ outbox.Named }{g.node}, "public", "own")
+	})
+	withGuarded(t, "replaces the context and errors, and hides the node", func(t *testing.T, g *guarded) {
+		check(t, g, opaqueMailbox{forgetful{g.mail}}, struct{ outbox.Named }{g.node})
+	})
+}
+
+// The policy allows the message, so the log must name the real cause of the rejection.
+func TestLostCallerIsExplained(t *testing.T) {
+	withGuarded(t, "inbox and broadcaster", func(t *testing.T, g *guarded) {
+		var inboxLog, broadcastLog harness.Buffer
+		inbox, err := outbox.OpenInbox(t.TempDir(), forgetful{g.mail}, g.node,
+			outbox.HandlerFunc(func(context.Context, *outbox.Tx, outbox.Message) error { return nil }),
+			outbox.InboxConfig{Logger: slog.New(slog.NewTextHandler(&inboxLog, nil))})
+		must(t, err)
+		defer inbox.Close()
+		b, err := broadcast.Open(g.node, forgetful{g.mail},
+			broadcast.HandlerFunc(func(context.Context, broadcast.Message) error { return nil }),
+			broadcast.Config{Logger: slog.New(slog.NewTextHandler(&broadcastLog, nil))})
+		must(t, err)
+		defer b.Close()
+		g.expect(t, func(guest *parley.Node, topic string) {
+			_, err := guest.Outbox.Put(t.Context(), "server", topic, nil, outbox.Options{})
+			must(t, err)
+			_, _ = guest.Broadcast.Reliable(t.Context(), topic, nil)
+		})
+		for _, log := range []string{inboxLog.String(), broadcastLog.String()} {
+			if !strings.Contains(log, "must pass on the context") {
+				t.Errorf("the log does not name the cause:\n%s", log)
+			}
+		}
+	})
+}
+
+func TestDecoratorThatHidesTheIdentityIsRefused(t *testing.T) {
+	withGuarded(t, "gossip", func(t *testing.T, g *guarded) {
+		b, err := broadcast.Open(detachedGossip{g.node}, nil, nil, broadcast.Config{})
+		if err == nil {
+			b.Close()
+		}
+		if err == nil || !strings.Contains(err.Error(), "add the method Identity") {
+			t.Fatalf("a Broadcaster without signatures on a secured node: %v", err)
+		}
+		b, err = broadcast.Open(identifiedGossip{detachedGossip{g.node}, g.node.Identity()}, nil, nil, broadcast.Config{})
+		must(t, err)
+		b.Close()
+	})
+	withGuarded(t, "rekey", func(t *testing.T, g *guarded) {
+		keys, err := rekey.Open(struct{ rekey.Directory }{g.node}, detachedMail{g.mail}, g.node.Keys(), nil)
+		if err == nil {
+			keys.Close()
+		}
+		if err == nil || !strings.Contains(err.Error(), "add the method Identity") {
+			t.Fatalf("Keys without the policy on a secured node: %v", err)
+		}
+	})
+}
+
+func TestDecoratorsNeedNothingWithoutAnIdentity(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := &guarded{cluster: parleytest.New(t)}
+		node := g.cluster.StartBare(cluster.Config{Name: "server"})
+		mail, err := unicast.Listen(node, unicast.NewMux(), unicast.Config{})
+		must(t, err)
+		defer mail.Close()
+		b, err := broadcast.Open(detachedGossip{node}, nil, nil, broadcast.Config{})
+		must(t, err)
+		defer b.Close()
+		handler := outbox.HandlerFunc(func(_ context.Context, _ *outbox.Tx, m outbox.Message) error { return g.note(m.Topic) })
+		inbox, err := outbox.OpenInbox(t.TempDir(), opaqueMailbox{forgetful{mail}}, struct{ outbox.Named }{node}, handler, outbox.InboxConfig{})
+		must(t, err)
+		defer inbox.Close()
+		g.expect(t, func(guest *parley.Node, topic string) {
+			_, err := guest.Outbox.Put(t.Context(), "server", topic, nil, outbox.Options{})
+			must(t, err)
+		}, "public", "own", "deploy")
 	})
 }
 

@@ -1,0 +1,42 @@
+package access
+
+import (
+	"context"
+	"errors"
+
+	"github.com/parley-mesh/parley/identity"
+)
+
+// Mailbox is outbox.Mailbox. A probe removes a route that nobody has, which is harmless to any implementation.
+type Mailbox interface {
+	Reserve(topic string, fn func(ctx context.Context, from string, body []byte) ([]byte, error)) error
+}
+
+// The topics of a probe.
+const (
+	identityTopic = "$probe.identity" // fails with a *probeAnswer if the node has an identity
+	controlTopic  = "$probe.control"  // succeeds, to show that the Mailbox does not reject every unknown topic
+)
+
+// IsProbeTopic reports whether a Messenger must answer a Reserve of topic with [AnswerReserve].
+func IsProbeTopic(topic string) bool { return topic == identityTopic || topic == controlTopic }
+
+// AnswerReserve returns the result of a probe at a node with that identity, which may be nil.
+func AnswerReserve(topic string, id *identity.Identity) error {
+	if topic == identityTopic && id != nil {
+		return &probeAnswer{id}
+	}
+	return nil
+}
+
+// ReceiverOf returns the Receiver for the messages that mailbox delivers to node. Both may be decorators.
+func ReceiverOf(node any, mailbox Mailbox) Receiver {
+	if node, ok := node.(identified); ok {
+		return Receiver{Identity: node.Identity()}
+	}
+	err := mailbox.Reserve(identityTopic, nil)
+	if answer, found := errors.AsType[*probeAnswer](err); found {
+		return Receiver{Identity: answer.id}
+	}
+	return Receiver{hasHiddenIdentity: err != nil && mailbox.Reserve(controlTopic, nil) == nil}
+}
