@@ -81,6 +81,9 @@ func (fixedList) Advertise(_, _ string) error         { return nil }
 func (fixedList) Withdraw(string) error               { return nil }
 
 func (fixedList) Lookup(node, _ string) (codec.Endpoint, error) {
+	if _, err := netip.ParseAddr(node); err != nil {
+		return codec.Endpoint{}, err
+	}
 	return codec.Endpoint{URL: "tcp://" + node + ":1", Instance: instanceOf(node)}, nil
 }
 

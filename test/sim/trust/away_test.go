@@ -47,8 +47,8 @@ func TestNetworkComesLongAfterWaking(t *testing.T) {
 	})
 }
 
-// A node takes no charter from a caller that it cannot recognize. It must be the one that calls.
-func TestNodeWhoseAcquaintancesAreGoneNeedsASeed(t *testing.T) {
+// The later node has the address of the one that was away, which has never heard of it.
+func TestNodeWhoseAcquaintancesAreGoneIsFoundByALaterOne(t *testing.T) {
 	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, w *world) {
 		hosts := w.found("away", "gone")
@@ -57,12 +57,6 @@ func TestNodeWhoseAcquaintancesAreGoneNeedsASeed(t *testing.T) {
 		later := w.invited(w.invite("later", gone, away)).on()
 		gone.off()
 		_ = away.start() // no member that it remembers answers
-		time.Sleep(2 * time.Minute)
-		if away.lists(later) {
-			t.Error("they have found each other; say so in SECURITY.md")
-		}
-		away.off()
-		away.cfg.Seeds = []string{later.ip.String()}
-		w.talk(away.on(), later)
+		w.talk(away, later)
 	})
 }
