@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/parley-mesh/parley/cmd/internal/doctor"
 	"github.com/parley-mesh/parley/internal/testwait"
 )
 
@@ -121,6 +122,11 @@ func TestCAAuthenticatesItself(t *testing.T) {
 
 	h.must("ca", "init", "--dir", "other")
 	h.fails(8, []string{"another cluster", "--ca"}, "ca", "list", "--ca", "other", "--join", one.addr)
+	h.must("ca", "init", "--dir", "namesake", "--cluster", filepath.Base(h.dir))
+	h.fails(8, []string{"--ca"}, "ca", "list", "--ca", "namesake", "--join", one.addr)
+	if f := h.finds("host1", "certificate_refused", "A command has used a CA"); f.Result != doctor.Note {
+		t.Errorf("the failed command is a fault of the cluster: %+v", f)
+	}
 
 	h.copy(ownAuthority, "old")
 	refusal := h.do("ca", "replace", "--join", one.addr, "new")

@@ -28,10 +28,6 @@ type Link interface {
 	Examine(context.Context, doctor.Query) (doctor.View, error)
 }
 
-// CredentialPrefix begins the name of a command's own node if it authenticates with a temporary certificate of the CA.
-// That node is neither listed nor adopted.
-const CredentialPrefix = "parley-ca-"
-
 // publisher is a node that has proved who it is. A charter has the gossip key, so no other gets one.
 type publisher struct {
 	Link
@@ -229,7 +225,7 @@ func (o *Office) members() []trust.Report {
 // certificates returns the valid ones of the members, and that of the command's own node unless it is temporary.
 func (o *Office) certificates() (all []issued.Certificate) {
 	reports := slices.Clone(o.cluster.Nodes)
-	if self := o.cluster.Self; self.Status != "" || !strings.HasPrefix(self.Name, CredentialPrefix) {
+	if self := o.cluster.Self; self.Status != "" || !strings.HasPrefix(self.Name, issued.CredentialPrefix) {
 		reports = append(reports, self)
 	}
 	for _, r := range reports {

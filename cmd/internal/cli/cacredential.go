@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/authority"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/boundedfile"
 	"github.com/parley-mesh/parley/internal/charter"
@@ -73,9 +74,9 @@ func (o *officeOptions) withCredential(withCharter bool) (options clusterOptions
 	if err != nil {
 		return options, nil, err
 	}
-	dir, err := os.MkdirTemp("", authority.CredentialPrefix)
+	dir, err := os.MkdirTemp("", issued.CredentialPrefix)
 	if err != nil { // as in a container with a read-only root file system
-		dir, err = os.MkdirTemp(o.ca, authority.CredentialPrefix)
+		dir, err = os.MkdirTemp(o.ca, issued.CredentialPrefix)
 	}
 	if err != nil {
 		return options, nil, usage("cannot create a temporary identity: %v; set TMPDIR to a writable directory", err)
@@ -109,7 +110,7 @@ func (o *officeOptions) writeCredential(signer *identity.Authority, dir string, 
 			return err
 		}
 	}
-	name := authority.CredentialPrefix + strings.ToLower(rand.Text()[:12])
+	name := issued.CredentialPrefix + strings.ToLower(rand.Text()[:12])
 	_, err := signer.Issue(dir, name, identity.Leaf{Lifetime: credentialLifetime + min(o.timeout, credentialLifetime)})
 	return err
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/authority"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/cmd/internal/statedir"
 	"github.com/parley-mesh/parley/identity"
 )
@@ -49,7 +50,7 @@ func (o *initOptions) checkSeedsAreNew(ctx context.Context, c *command.Invocatio
 // probeSeeds connects to the seeds of --join with the CA in dir or, if there is none, with a temporary CA.
 func (o *initOptions) probeSeeds(ctx context.Context, c *command.Invocation, dir string) error {
 	if !hasFile(dir, identity.FileAuthority) {
-		temporary, err := os.MkdirTemp("", authority.CredentialPrefix)
+		temporary, err := os.MkdirTemp("", issued.CredentialPrefix)
 		if err != nil {
 			return fmt.Errorf("create a temporary CA: %w", err)
 		}

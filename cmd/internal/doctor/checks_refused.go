@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/expiry"
+	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -114,6 +116,11 @@ func (e *evidence) rejectedOwners(owners map[string]dispute) (found []Finding) {
 		if d.isRevocation() && owner != e.self && (n == nil || n.Report == nil) {
 			f.Result, f.Title = Note, name(owner)+" is revoked, and shut out by "+names(d.by)
 			f.Why = "The revocation works. This note ends a few minutes after the node's last attempt to connect."
+		}
+		if n == nil && strings.HasPrefix(owner, issued.CredentialPrefix) {
+			f.Result, f.Title = Note, "A command has used a CA that is rejected by "+names(d.by)
+			f.Why = "The reason: " + text(d.reason) + ". The command has failed, and this note ends after a few minutes."
+			f.Do, f.Command = "If the command was yours, repeat it with this cluster's CA.", ""
 		}
 		if f.Result == Fail || d.listed || n == nil { // a new machine of that name may have a fault of its own
 			e.explain(owner)
