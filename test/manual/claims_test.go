@@ -134,6 +134,10 @@ var securityClaims = map[string][]string{
 		"cmd/internal/authority/sim.TestOnlyServerIsRebuiltFromAnOldBackupOfTheCA",
 		"cmd/internal/authority/sim.TestInvitationThatWorksAgainAfterARestoreIsContested",
 	},
+	"Go code that hides the node": {
+		"test/scenarios.TestDecoratedMailboxKeepsThePolicy", "test/scenarios.TestDecoratedBroadcasterKeepsThePolicy",
+		"test/scenarios.TestDecoratedDirectoryKeepsTLSAndThePolicy", "test/scenarios.TestDecoratorThatHidesTheIdentityIsRefused",
+	},
 	"An old gossip key": {"cmd/parley.TestGossipKeys"},
 	"On the network path": {
 		"identity.TestNamesAreProven", "cluster.TestSeal", "cluster.TestForgedPackets",
@@ -181,6 +185,7 @@ var securityClaims = map[string][]string{
 	},
 	"Connections": {
 		"netconn.TestDialerCannotClaimAnotherName", "netconn.TestListenerMustBeTheNamedNode", "netconn.TestPolicySaysWhoMayDial",
+		"netconn.TestOfferRulesSayWhoMayAnswer",
 		"netconn.TestPolicySaysWhoMayAnswerForAGroup", "netconn.TestOneNodeCannotTakeAllConnections",
 		"netconn.TestRevocationClosesConnections", "netconn.TestRenewalKeepsConnectionsAndExpiryEndsThem",
 		"netconn.TestRenewalDoesNotProveAnotherHolderOfTheOldKey",
@@ -203,7 +208,7 @@ var securityClaims = map[string][]string{
 		"test/sim/state.TestWakingNodeHoldsEveryWay",
 		"internal/trust.TestWhenAnInquiryEnds",
 		"test/sim/trust.TestNetworkComesLongAfterWaking",
-		"test/sim/trust.TestNodeWhoseAcquaintancesAreGoneNeedsASeed",
+		"test/sim/trust.TestNodeWhoseAcquaintancesAreGoneIsFoundByALaterOne",
 		"internal/trust.TestSlowStrangerGetsBoundedTimeAndMemory",
 	},
 	"A stolen invitation": {
@@ -325,6 +330,6 @@ var securityClaims = map[string][]string{
 	"The network": {noPromise},
 	"Secrets": {
 		"cmd/parley.TestAuthority", "cmd/internal/cli.TestKey", "cmd/parley.TestHTTPFlags",
-		"cmd/parley.TestSecretsAreNotTold",
+		"cmd/parley.TestSecretsAreNotTold", "cmd/parley.TestSeedCommandRevealsNoInvitation",
 	},
 }
