@@ -125,3 +125,37 @@ func TestAdviceForARevokedAgent(t *testing.T) {
 	h.runs("laptop", "agent", "--data-dir", "laptop", "--join", invitation)
 	h.must("send", "--agent", "laptop", "server", "hello")
 }
+
+// Each node was admitted by another copy of the server and its CA, so neither may show the other its charter.
+func TestAdviceForNodesThatDoNotKnowEachOther(t *testing.T) {
+	testwait.Heavy(t)
+	h := newHost(t)
+	h.must("init", "--setup", "--data-dir", "server", "--bind", "127.0.0.1:0", "--seed", "127.0.0.1:1", "server")
+	h.copy(ownAuthority, "ca-backup")
+	for _, name := range []string{"one", "two"} {
+		h.copy("server", "server-"+name)
+		h.remove(ownAuthority)
+		h.copy("ca-backup", ownAuthority)
+		server := h.runs("server", "agent", "--data-dir", "server-"+name)
+		h.enrolled(name, h.invitation("--seed", server.addr, name))
+		server.stop()
+	}
+	one, two := h.runs("one", "agent", "--data-dir", "one"), h.runs("two", "agent", "--data-dir", "two")
+
+	refusal := h.do("join", "--agent", "one", two.addr)
+	for _, n := range []*node{one, two} {
+		h.followQuotedAdvice(refusal.err, "ADDRESS", n.addr)
+	}
+	h.must("join", "--agent", "one", two.addr)
+	h.must("send", "--agent", "one", "--wait", "two", "hello")
+}
+
+func TestAdviceForADiscardedInvitation(t *testing.T) {
+	h := newHost(t)
+	server, _ := h.founded("server")
+	h.copy(ownAuthority, "outdated")
+	h.enrolled("old", h.invitation("db1"))
+	h.says(2, []string{"parley ca sync"}, "ca", "invite", "--ca", "outdated", noAgent, "--seed", server.addr, "db1")
+	h.follows(h.do("ca", "sync", "--ca", "outdated"), "ca revoke")
+	h.enrolled("new", h.invitation("db1"))
+}
