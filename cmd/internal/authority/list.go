@@ -179,6 +179,8 @@ func (l *listing) addCertificate(cert issued.Certificate) {
 		l.add(row)
 	case l.rows[i].State == stateRevoked && row.holdsName(): // a later pattern has given the name again
 		l.rows[i] = row
+	case l.rows[i].InvitationID != "" && row.Pattern != "" && row.holdsName(): // an unused invitation does not evict it
+		l.rows[i] = row
 	case l.rows[i].holdsName() && l.rows[i].Until.IsZero(): // adopted, and not renewed yet
 		l.rows[i].Until = row.Until
 	}
