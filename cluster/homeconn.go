@@ -30,6 +30,10 @@ type homeConn struct {
 	claimed map[string]*roster.Record // what the leaf held to be alive at its FrameFollow, and has had no entry since
 	listed  bool                      // the whole list has arrived
 
+	// listAgain is set if an entry was rejected for an invitation or issuer that the charter lacks.
+	// It is closed once this node's identity has changed.
+	listAgain <-chan struct{}
+
 	// Only a leaf uses this block.
 	place     place
 	record    []byte          // this node's, as the home has it

@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/charter"
 )
 
 // presence decides who is alive by what homes say. It reads each homeConn, whether a leaf has dialed that
@@ -95,9 +96,28 @@ func (pr *presence) handleFrame(hc *homeConn, kind byte, body []byte) error {
 // listAgainRate limits the new connections for a missing record, which this node may also have rejected.
 var listAgainRate = pace.Rate{Every: 10 * time.Minute, Burst: 1}
 
+// listAgainAfterNewCharter closes the connections whose entries were rejected under an earlier charter.
+// A home does not repeat an entry, but the next connection compares the lists.
+func (pr *presence) listAgainAfterNewCharter() {
+	pr.node.mu.Lock()
+	defer pr.node.mu.Unlock()
+	for _, hc := range pr.conns {
+		select {
+		case <-hc.listAgain:
+			hc.listAgain = nil
+			hc.conn.Close()
+		default:
+		}
+	}
+}
+
 // takeEntry verifies and applies a home's word about one instance.
 func (pr *presence) takeEntry(hc *homeConn, entry wire.Entry) {
 	n := pr.node
+	var identityChanged <-chan struct{}
+	if n.identity != nil {
+		identityChanged = n.identity.Changed()
+	}
 	r, list, err := pr.verifyEntry(entry)
 	if err != nil {
 		n.quiet.Warn("rejected what a home says about a node", "home", hc.name, "err", err)
@@ -108,6 +128,9 @@ func (pr *presence) takeEntry(hc *homeConn, entry wire.Entry) {
 	if !slices.Contains(pr.conns, hc) || entry.Key == n.key {
 		// The connection was dropped while the entry was verified, or the entry is about this node.
 		return
+	}
+	if hc.listAgain == nil && (errors.Is(err, charter.ErrUnknownGrant) || errors.Is(err, charter.ErrUnknownIssuer)) {
+		hc.listAgain = identityChanged
 	}
 	delete(hc.claimed, entry.Key)
 	delete(hc.unlisted, entry.Key)

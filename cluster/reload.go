@@ -84,6 +84,7 @@ func (v *verifier) applyIdentity() {
 		n.log.Error("cannot sign with the new certificate; gossip keeps the old one", "err", err)
 	}
 	v.checkCertificates()
+	n.presence.listAgainAfterNewCharter()
 	n.homeServer.retireAsHome()
 }
 

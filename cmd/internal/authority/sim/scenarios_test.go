@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -200,6 +201,31 @@ func TestInvitationByNameEvictsNoRunningNodeOfAPattern(t *testing.T) {
 		if _, err := w.enroll("worker-1", w.newAddress(), true, offline); err == nil || !strings.Contains(err.Error(), "has that name already") {
 			w.t.Errorf("a second machine: %v", err)
 		}
+		w.expectRecovery()
+		w.expectExactList(server)
+	})
+}
+
+// The home's entries arrive before the edition that the leaf needs to verify them.
+func TestLeafListsANodeThatItHeardOfBeforeItsInvitation(t *testing.T) {
+	simulate(t, func(w *world) {
+		server := w.found("server")
+		laptop := w.add(server, "laptop", false, true)
+
+		// Only the server gets the edition, since it is merged without being published or spread.
+		invitation, _ := w.invite(nil, "member", false)
+		edition := w.unionOf(backUp(w.t, w.ca)).Beyond(nil)
+		_, err := charter.Of(server.node.Cluster.Identity()).Merge(edition)
+		must(w.t, err)
+		member, err := w.enroll("member", w.newAddress(), false, invitation)
+		must(w.t, err)
+		w.await("the entry is rejected", func() error {
+			if !strings.Contains(w.log.String(), "rejected what a home says") || laptop.lists(member) {
+				return errors.New("the laptop has not rejected it")
+			}
+			return nil
+		})
+		w.sync(server)
 		w.expectRecovery()
 	})
 }
