@@ -9,7 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/access"
+	"github.com/parley-mesh/parley/internal/auth/access"
 )
 
 // identityOf returns the identity of the node behind g, which may be a decorator, or nil.

@@ -16,7 +16,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/access"
+	"github.com/parley-mesh/parley/internal/auth/access"
 )
 
 // certified adds members with certificates, with no Broadcaster yet. policy is of the first.

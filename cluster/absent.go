@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/cluster/internal/recall"
+	"github.com/parley-mesh/parley/cluster/internal/peercache"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/identity"
 )
@@ -15,7 +15,7 @@ import (
 // absent holds what the node knows about peers beyond its member list: for a day, those that left or were forgotten, and
 // those of the list before a restart. A peer is removed as soon as it is alive again. Node.mu guards the fields.
 type absent struct {
-	peers map[string]recall.Peer // by name
+	peers map[string]peercache.Peer // by name
 
 	// vacated has the latest addresses that members, including this node, used before they restarted elsewhere.
 	// Containers that restart together often swap addresses.
@@ -35,15 +35,15 @@ func (a *absent) noteVacated(addr netip.AddrPort) {
 }
 
 // loadAbsent returns what the node stored before its restart.
-func loadAbsent(memory *recall.Memory, s *settings) absent {
+func loadAbsent(memory *peercache.Memory, s *settings) absent {
 	a := absent{
-		peers:     make(map[string]recall.Peer),
+		peers:     make(map[string]peercache.Peer),
 		vacated:   make(map[netip.AddrPort]time.Time),
 		survivors: make(map[string]bool),
 		loaded:    time.Now(),
 	}
 	for _, m := range memory.Members() {
-		a.peers[m.Name] = recall.Peer{Name: m.Name, Addrs: m.Addrs(), Status: recall.StatusUnknown, Since: a.loaded}
+		a.peers[m.Name] = peercache.Peer{Name: m.Name, Addrs: m.Addrs(), Status: peercache.StatusUnknown, Since: a.loaded}
 	}
 	if s.Observer {
 		return a
@@ -53,7 +53,7 @@ func loadAbsent(memory *recall.Memory, s *settings) absent {
 		a.noteVacated(stored.Self)
 	}
 	for _, p := range stored.Peers[:min(len(stored.Peers), s.MaxMembers)] {
-		if p.Status == recall.StatusAlive || p.Since.After(a.loaded) {
+		if p.Status == peercache.StatusAlive || p.Since.After(a.loaded) {
 			p.Since = a.loaded
 		}
 		a.peers[p.Name] = p
@@ -85,17 +85,17 @@ func (j *joiner) noteRecordLocked(before, r *roster.Record) {
 	}
 	switch {
 	case r.Forgotten:
-		j.noteAbsentLocked(recall.Peer{Name: r.Name, Status: recall.StatusForgotten, Since: time.Now()})
+		j.noteAbsentLocked(peercache.Peer{Name: r.Name, Status: peercache.StatusForgotten, Since: time.Now()})
 	case r.Alive(), isRevoked(r), r.Leaf:
 		delete(a.peers, r.Name)
 	case r.Status == roster.Left:
-		j.noteAbsentLocked(recall.Peer{Name: r.Name, Addrs: j.contactOf(r).Addrs(), Status: recall.StatusLeft, Since: r.Since})
+		j.noteAbsentLocked(peercache.Peer{Name: r.Name, Addrs: j.contactOf(r).Addrs(), Status: peercache.StatusLeft, Since: r.Since})
 		j.wakeRejoin()
 	}
 }
 
 // noteAbsentLocked stores p. At the member limit it replaces the peer that has been gone longest. Node.mu is held.
-func (j *joiner) noteAbsentLocked(p recall.Peer) {
+func (j *joiner) noteAbsentLocked(p peercache.Peer) {
 	peers := j.absent.peers
 	peers[p.Name] = p
 	if len(peers) <= j.node.settings.MaxMembers {
@@ -113,8 +113,8 @@ func (j *joiner) noteAbsentLocked(p recall.Peer) {
 // Node.mu is held.
 func (j *joiner) forgetAbsentLocked(isChosen func(name string) bool) (names []string) {
 	for name, p := range j.absent.peers {
-		if p.Status != recall.StatusForgotten && isChosen(name) {
-			j.absent.peers[name] = recall.Peer{Name: name, Status: recall.StatusForgotten, Since: time.Now()}
+		if p.Status != peercache.StatusForgotten && isChosen(name) {
+			j.absent.peers[name] = peercache.Peer{Name: name, Status: peercache.StatusForgotten, Since: time.Now()}
 			names = append(names, name)
 		}
 	}
@@ -125,12 +125,12 @@ func (j *joiner) forgetAbsentLocked(isChosen func(name string) bool) (names []st
 // remembersLocked reports whether name is an absent peer that was not forgotten. Node.mu is held.
 func (j *joiner) remembersLocked(name string) bool {
 	p, ok := j.absent.peers[name]
-	return ok && p.Status != recall.StatusForgotten
+	return ok && p.Status != peercache.StatusForgotten
 }
 
 // wasForgottenLocked reports whether an operator has removed the named peer. Node.mu is held.
 func (j *joiner) wasForgottenLocked(name string) bool {
-	return j.absent.peers[name].Status == recall.StatusForgotten
+	return j.absent.peers[name].Status == peercache.StatusForgotten
 }
 
 // expireAbsent drops the peers that are revoked, or have been gone for FailedRetention. Nothing expires in the first
@@ -143,7 +143,7 @@ func (j *joiner) expireAbsent() {
 	isOld := func(since time.Time) bool {
 		return time.Since(since) > FailedRetention && time.Since(a.loaded) > LeftRetention
 	}
-	maps.DeleteFunc(a.peers, func(name string, p recall.Peer) bool { return revoked[name] || isOld(p.Since) })
+	maps.DeleteFunc(a.peers, func(name string, p peercache.Peer) bool { return revoked[name] || isOld(p.Since) })
 	maps.DeleteFunc(a.vacated, func(_ netip.AddrPort, since time.Time) bool { return isOld(since) })
 }
 

@@ -14,7 +14,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testutil/freeport"
 )
 
 func TestBadConfig(t *testing.T) {

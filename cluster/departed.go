@@ -12,7 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
-	"github.com/parley-mesh/parley/cluster/internal/recall"
+	"github.com/parley-mesh/parley/cluster/internal/peercache"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
@@ -25,14 +25,14 @@ import (
 // reports the goodbye, or when a member that has kept running does not list the peer.
 
 // listStoredFailures lists the peers that had failed before the restart.
-func (j *joiner) listStoredFailures() { j.listStored(recall.StatusFailed, wire.DepartedFailed) }
+func (j *joiner) listStoredFailures() { j.listStored(peercache.StatusFailed, wire.DepartedFailed) }
 
 // listExpectedAsFailed presumes that the peers that have not been found since the restart have failed. It follows an
 // attempt to join, so a node that finds its cluster running does not list them even briefly.
-func (j *joiner) listExpectedAsFailed() { j.listStored(recall.StatusAlive, wire.DepartedPresumed) }
+func (j *joiner) listExpectedAsFailed() { j.listStored(peercache.StatusAlive, wire.DepartedPresumed) }
 
 // listStored moves the stored peers that have a status into the member list.
-func (j *joiner) listStored(status recall.Status, as byte) {
+func (j *joiner) listStored(status peercache.Status, as byte) {
 	n := j.node
 	n.mu.Lock()
 	stored := j.takeStoredLocked(status)
@@ -48,11 +48,11 @@ func (j *joiner) listStored(status recall.Status, as byte) {
 }
 
 // takeStoredLocked returns the stored peers that have a status, and keeps only their addresses. Node.mu is held.
-func (j *joiner) takeStoredLocked(status recall.Status) (taken []recall.Peer) {
+func (j *joiner) takeStoredLocked(status peercache.Status) (taken []peercache.Peer) {
 	for name, p := range j.absent.peers {
 		if p.Status == status {
 			taken = append(taken, p)
-			j.absent.peers[name] = recall.Peer{Name: name, Addrs: p.Addrs, Status: recall.StatusUnknown, Since: p.Since, Epoch: p.Epoch}
+			j.absent.peers[name] = peercache.Peer{Name: name, Addrs: p.Addrs, Status: peercache.StatusUnknown, Since: p.Since, Epoch: p.Epoch}
 		}
 	}
 	return taken
@@ -61,7 +61,7 @@ func (j *joiner) takeStoredLocked(status recall.Status) (taken []recall.Peer) {
 // stopExpectingLocked withdraws all presumed failures. Their addresses are still dialed. Node.mu is held.
 func (j *joiner) stopExpectingLocked() {
 	n := j.node
-	j.takeStoredLocked(recall.StatusAlive)
+	j.takeStoredLocked(peercache.StatusAlive)
 	for _, r := range slices.Collect(n.table.All()) {
 		if r.Presumed {
 			n.table.Remove(r.Key)
@@ -100,11 +100,11 @@ func (j *joiner) parseDeparted(d wire.Departed) *roster.Record {
 func (j *joiner) listDepartedLocked(r *roster.Record) {
 	n := j.node
 	known, p := n.table.Current(r.Name), j.absent.peers[r.Name]
-	isGone := (p.Status == recall.StatusLeft || p.Status == recall.StatusForgotten) && startedBefore(r.Epoch, p.Since)
+	isGone := (p.Status == peercache.StatusLeft || p.Status == peercache.StatusForgotten) && startedBefore(r.Epoch, p.Since)
 	switch {
 	case r.Name == n.name, !n.table.MayList(r.Name):
 		return
-	case isGone && (r.Status == roster.Failed || p.Status == recall.StatusForgotten), r.Status == roster.Failed && n.table.HasLeft(r.Key):
+	case isGone && (r.Status == roster.Failed || p.Status == peercache.StatusForgotten), r.Status == roster.Failed && n.table.HasLeft(r.Key):
 		return
 	case known == nil:
 	case known.Alive(), known.Outranks(r):
@@ -132,11 +132,11 @@ func (j *joiner) noteOldGoodbyeLocked(name string, at time.Time) {
 	case r != nil && r.Presumed && startedBefore(r.Epoch, at):
 		n.table.Remove(r.Key)
 		n.view.noteChange()
-	case r == nil && p.Status == recall.StatusAlive && startedBefore(p.Epoch, at):
+	case r == nil && p.Status == peercache.StatusAlive && startedBefore(p.Epoch, at):
 	default:
 		return
 	}
-	j.noteAbsentLocked(recall.Peer{Name: name, Addrs: p.Addrs, Status: recall.StatusLeft, Since: at})
+	j.noteAbsentLocked(peercache.Peer{Name: name, Addrs: p.Addrs, Status: peercache.StatusLeft, Since: at})
 	n.view.advance()
 }
 
@@ -161,7 +161,7 @@ func (j *joiner) departedNodes() (departed []wire.Departed) {
 		departed = append(departed, d)
 	}
 	for name, p := range unlisted {
-		if p.Status == recall.StatusLeft {
+		if p.Status == peercache.StatusLeft {
 			departed = append(departed, wire.Departed{Name: name, Status: wire.DepartedLeft, Age: time.Since(p.Since)})
 		}
 	}

@@ -9,8 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/boundedfile"
-	"github.com/parley-mesh/parley/internal/durable"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // The file in Config.DataDir with the epoch of the latest instance.
@@ -20,7 +19,7 @@ const (
 )
 
 // maxEpochFile is far more than an epoch file has.
-const maxEpochFile = 4 * boundedfile.KiB
+const maxEpochFile = 4 * fsutil.KiB
 
 // maxEpoch keeps a raised epoch from overflowing.
 const maxEpoch = 1 << 62
@@ -31,7 +30,7 @@ func nextEpoch(dir string, now uint64, log *slog.Logger) (uint64, error) {
 	if dir == "" {
 		return now, nil
 	}
-	if err := durable.MkdirAll(dir, 0o700); err != nil {
+	if err := fsutil.MkdirAll(dir, 0o700); err != nil {
 		return 0, err
 	}
 	path := filepath.Join(dir, epochFile)
@@ -41,8 +40,8 @@ func nextEpoch(dir string, now uint64, log *slog.Logger) (uint64, error) {
 	}
 	epoch := max(last+1, now)
 	content := fmt.Appendf(nil, epochFormat, epoch)
-	err = durable.WriteFile(path, 0o600, content)
-	if !durable.IsFull(err) {
+	err = fsutil.WriteFile(path, 0o600, content)
+	if !fsutil.IsFull(err) {
 		return epoch, err
 	}
 	// The disk has no room for a new file, but the old one has its block.
@@ -65,11 +64,11 @@ func overwrite(path string, content []byte) error {
 
 // readEpoch returns 0 if the file is missing or damaged. It renames a damaged file.
 func readEpoch(path string, log *slog.Logger) (epoch uint64, err error) {
-	b, err := boundedfile.ReadRegular(path, maxEpochFile)
+	b, err := fsutil.ReadRegular(path, maxEpochFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, nil
 	}
-	tooLarge := errors.Is(err, boundedfile.ErrTooLarge)
+	tooLarge := errors.Is(err, fsutil.ErrTooLarge)
 	if err != nil && !tooLarge {
 		return 0, err
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/dial"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/wiretext"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // Errors to test for with errors.Is. Methods wrap them with the operation and the node concerned.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
-	"github.com/parley-mesh/parley/cluster/internal/recall"
+	"github.com/parley-mesh/parley/cluster/internal/peercache"
 	"github.com/parley-mesh/parley/cluster/internal/redial"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
@@ -90,7 +90,7 @@ func (j *joiner) conflictsLocked(m wire.ViewMember) bool {
 // knowsLocked reports whether a node of that name is or was in this node's cluster. Node.mu is held.
 func (j *joiner) knowsLocked(name string) bool {
 	_, isAbsent := j.absent.peers[name]
-	return isAbsent || j.node.table.Current(name) != nil || slices.ContainsFunc(j.memory.Members(), func(m recall.Member) bool { return m.Name == name })
+	return isAbsent || j.node.table.Current(name) != nil || slices.ContainsFunc(j.memory.Members(), func(m peercache.Member) bool { return m.Name == name })
 }
 
 // knowsAddressLocked reports whether a member that is gone had the address. A rebuilt server keeps its address, but not
@@ -146,8 +146,8 @@ func (j *joiner) mayBeMovingToLocked(name string) bool {
 }
 
 // hasPeer reports whether one of peers has the name or the address.
-func hasPeer(peers []recall.Peer, name string, addr netip.AddrPort) bool {
-	return slices.ContainsFunc(peers, func(p recall.Peer) bool { return p.Name == name || slices.Contains(p.Addrs, addr) })
+func hasPeer(peers []peercache.Peer, name string, addr netip.AddrPort) bool {
+	return slices.ContainsFunc(peers, func(p peercache.Peer) bool { return p.Name == name || slices.Contains(p.Addrs, addr) })
 }
 
 // noticeMove forgets the peers from before the restart if a seed has led this node into a cluster whose oldest member

@@ -7,10 +7,10 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
-	"github.com/parley-mesh/parley/cluster/internal/recall"
+	"github.com/parley-mesh/parley/cluster/internal/peercache"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/charter"
-	"github.com/parley-mesh/parley/internal/trust"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/trust"
 )
 
 // This file has the steps of a join at which a node with an identity learns who is revoked.
@@ -89,7 +89,7 @@ func (j *joiner) awaitInquiry(ctx context.Context) error {
 	}
 	remembered := j.memory.Members()
 	j.attempt(ctx, slices.DeleteFunc(n.trust.Answered(), func(addr netip.AddrPort) bool {
-		return alive[addr] || others > 0 && !slices.ContainsFunc(remembered, func(m recall.Member) bool { return slices.Contains(m.Addrs(), addr) })
+		return alive[addr] || others > 0 && !slices.ContainsFunc(remembered, func(m peercache.Member) bool { return slices.Contains(m.Addrs(), addr) })
 	})...)
 	return n.gate.Await(ctx)
 }

@@ -10,7 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/nearest"
+	"github.com/parley-mesh/parley/internal/suggest"
 )
 
 var (
@@ -176,7 +176,7 @@ func (n *Node) similarTargets(group string) []string {
 	}
 	slices.Sort(exact)
 	slices.Sort(targets)
-	near := append(slices.Compact(exact), nearest.Words(group, slices.Compact(targets))...)
+	near := append(slices.Compact(exact), suggest.Words(group, slices.Compact(targets))...)
 	return near[:min(len(near), 3)]
 }
 

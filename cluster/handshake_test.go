@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func newAuthority(t testing.TB, cluster string) *identity.Authority {

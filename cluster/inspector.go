@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/dial"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/internal/middlebox"
-	"github.com/parley-mesh/parley/internal/race"
+	"github.com/parley-mesh/parley/internal/net/dialrace"
+	"github.com/parley-mesh/parley/internal/net/middlebox"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
@@ -79,7 +79,7 @@ func (d *dialer) proveOn(ctx context.Context, conn net.Conn, r *roster.Record, r
 // findRelay returns a relay through which r proves its name, or "".
 func (d *dialer) findRelay(ctx context.Context, r *roster.Record, patience time.Duration) string {
 	relays := d.Relays(r.Name)
-	var attempts []race.Attempt[net.Conn]
+	var attempts []dialrace.Attempt[net.Conn]
 	for _, relay := range relays {
 		run := func(ctx context.Context) (net.Conn, error) {
 			roundTrip := d.node.homes.roundTrip()
@@ -95,9 +95,9 @@ func (d *dialer) findRelay(ctx context.Context, r *roster.Record, patience time.
 			}
 			return conn, d.proveOn(ctx, conn, r, time.Since(begun))
 		}
-		attempts = append(attempts, race.Attempt[net.Conn]{Run: run, Patience: relayCheckGap})
+		attempts = append(attempts, dialrace.Attempt[net.Conn]{Run: run, Patience: relayCheckGap})
 	}
-	if _, winner, _ := race.First(ctx, attempts); winner >= 0 {
+	if _, winner, _ := dialrace.First(ctx, attempts); winner >= 0 {
 		return relays[winner]
 	}
 	return ""

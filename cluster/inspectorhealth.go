@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
 // Forgotten implements underlay.Inspector.

@@ -11,8 +11,8 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
-	"github.com/parley-mesh/parley/internal/discover"
-	"github.com/parley-mesh/parley/internal/trust"
+	"github.com/parley-mesh/parley/internal/auth/trust"
+	"github.com/parley-mesh/parley/internal/net/discover"
 )
 
 // OpenSecurity loads the identity in dir, like [LoadSecurity]. If dir has no identity yet, it first enrolls

@@ -12,11 +12,11 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
-	"github.com/parley-mesh/parley/cluster/internal/recall"
+	"github.com/parley-mesh/parley/cluster/internal/peercache"
 	"github.com/parley-mesh/parley/cluster/internal/redial"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/charter"
 )
 
 const (
@@ -40,7 +40,7 @@ type joiner struct {
 	// These fields are safe for concurrent use.
 	seeds             seeds.Book
 	targets           redial.Set
-	memory            *recall.Memory
+	memory            *peercache.Memory
 	revocationSources atomic.Pointer[[]netip.AddrPort] // for trustHost.Remembered
 	firstJoin         atomic.Pointer[time.Time]        // when the node first tried a seed
 	seedJoins         atomic.Int32                     // see beginSeedJoin
@@ -53,7 +53,7 @@ type joiner struct {
 
 	// Node.mu guards this block.
 	absent      absent
-	formerPeers []recall.Peer // from before the restart, until noticeMove has used them
+	formerPeers []peercache.Peer // from before the restart, until noticeMove has used them
 
 	// Only the goroutine of rejoin uses this block.
 	checkedIdentity <-chan struct{} // see revokedAbsent
@@ -66,7 +66,7 @@ type joiner struct {
 func newJoiner(n *Node) *joiner {
 	j := &joiner{
 		node:        n,
-		memory:      recall.Load(n.name, n.settings.Cluster, n.settings.memoryDir()),
+		memory:      peercache.Load(n.name, n.settings.Cluster, n.settings.memoryDir()),
 		rejoinNow:   make(chan struct{}, 1),
 		exchangeNow: make(chan netip.AddrPort, 1),
 		comparison:  comparison{agreed: time.Now()},

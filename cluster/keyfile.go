@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/durable"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // An identity may be mounted read-only, and must not stop a rotation. So a node whose key file cannot be written keeps
@@ -70,7 +70,7 @@ func (k *Keyring) readFallbackLocked() error {
 // storeLocked writes a state to the ring's file, or else to its fallback. k.changing is held.
 func (k *Keyring) storeLocked(s *keyState) error {
 	text := encodeKeyring(s.keys, s.since)
-	err := durable.WriteFile(k.path, 0o600, text)
+	err := fsutil.WriteFile(k.path, 0o600, text)
 	if err == nil {
 		k.origin = s.keys[0].ID
 	}
@@ -83,7 +83,7 @@ func (k *Keyring) storeLocked(s *keyState) error {
 		_ = os.Remove(k.fallback.path) // usually there is none
 	default:
 		// The ring's own file is read-only, or its disk is full.
-		err = durable.WriteFile(k.fallback.path, 0o600, append([]byte(originMark+k.origin+"\n"), text...))
+		err = fsutil.WriteFile(k.fallback.path, 0o600, append([]byte(originMark+k.origin+"\n"), text...))
 	}
 	k.noteStoredLocked(err)
 	return nil

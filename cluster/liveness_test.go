@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 // No user message from a holder of the gossip key changes the members of a cluster with certificates.

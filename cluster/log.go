@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
-	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/internal/ratelog"
 )
 
 // logQueueSize is how many lines wait for Config.Logger. More are dropped and counted.
@@ -24,20 +24,20 @@ const memberLines = 10
 // logs are a node's ways to Config.Logger. None of them blocks, so they may be used under any lock.
 type logs struct {
 	log       *slog.Logger
-	quiet     *quiet.Log // limited by message, for lines that peers can cause
-	memberLog *quiet.Log // limited by member
-	rejoinLog *quiet.Log // limited by address or seed
+	quiet     *ratelog.Log // limited by message, for lines that peers can cause
+	memberLog *ratelog.Log // limited by member
+	rejoinLog *ratelog.Log // limited by address or seed
 	adapter   *logAdapter
-	logQueue  *quiet.Queue // behind all others; its To is Config.Logger itself, which may block
+	logQueue  *ratelog.Queue // behind all others; its To is Config.Logger itself, which may block
 }
 
-func newLogs(queue *quiet.Queue) logs {
+func newLogs(queue *ratelog.Queue) logs {
 	log := queue.Logger()
 	return logs{
 		log:       log,
-		quiet:     quiet.NewLimited(log, 1, logInterval),
-		memberLog: quiet.NewLimited(log, memberLines, logInterval),
-		rejoinLog: quiet.NewLimited(log, 1, time.Hour),
+		quiet:     ratelog.NewLimited(log, 1, logInterval),
+		memberLog: ratelog.NewLimited(log, memberLines, logInterval),
+		rejoinLog: ratelog.NewLimited(log, 1, time.Hour),
 		adapter:   newLogAdapter(log),
 		logQueue:  queue,
 	}
@@ -46,8 +46,8 @@ func newLogs(queue *quiet.Queue) logs {
 // logAdapter takes memberlist's lines and gives them to slog.
 type logAdapter struct {
 	log   *slog.Logger
-	quiet *quiet.Log  // of warnings
-	muted atomic.Bool // memberlist's goroutines outlive it by seconds
+	quiet *ratelog.Log // of warnings
+	muted atomic.Bool  // memberlist's goroutines outlive it by seconds
 
 	onSuspicion func() // if not nil, is called when a probe has failed, which only the log tells
 
@@ -56,7 +56,7 @@ type logAdapter struct {
 
 func newLogAdapter(log *slog.Logger) *logAdapter {
 	log = log.With("component", "memberlist")
-	return &logAdapter{log: log, quiet: quiet.NewLimited(log, 1, logInterval)}
+	return &logAdapter{log: log, quiet: ratelog.NewLimited(log, 1, logInterval)}
 }
 
 // instanceSuffix is what makes a node's name unique to memberlist; people know the name.

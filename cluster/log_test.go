@@ -10,8 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/quiet"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/ratelog"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestLogAdapter(t *testing.T) {
@@ -72,7 +72,7 @@ func TestLogIsRateLimited(t *testing.T) {
 func TestMemberThatComesAndGoes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &recorder{}
-		n := &Node{logs: logs{memberLog: quiet.NewLimited(r.logger(slog.LevelInfo), memberLines, logInterval)}}
+		n := &Node{logs: logs{memberLog: ratelog.NewLimited(r.logger(slog.LevelInfo), memberLines, logInterval)}}
 		n.view = newView(n)
 		for i := range uint64(100) {
 			n.view.emitLocked(EventJoined, testRecord("mallory", i+1, i, Alive))

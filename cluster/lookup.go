@@ -12,9 +12,9 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/access"
+	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/nearest"
+	"github.com/parley-mesh/parley/internal/suggest"
 )
 
 // Lookup returns the endpoint at which a node, possibly this one, offers a service. It reads from memory and
@@ -79,7 +79,7 @@ func (n *Node) withSuggestions(err error) error {
 			isGroup = true
 		}
 	}
-	e.Similar = nearest.Words(e.Node, names)
+	e.Similar = suggest.Words(e.Node, names)
 	if isGroup {
 		e.Similar = slices.Insert(e.Similar, 0, "@"+e.Node)
 	}

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mapfile"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // mapDirEnv gives the process of againInProcess its data directory.

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/mapfile"
 	"github.com/parley-mesh/parley/cluster/internal/share"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/wiretext"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // MapOptions makes a [Map] remove keys automatically, which suits short-lived keys. At most one field may be

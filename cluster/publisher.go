@@ -12,7 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	servicesync "github.com/parley-mesh/parley/cluster/internal/sync"
+	"github.com/parley-mesh/parley/cluster/internal/servicesync"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"

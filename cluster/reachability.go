@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/proxy"
+	"github.com/parley-mesh/parley/internal/net/proxy"
 )
 
 // A node that cannot be dialed is a leaf. It is in every member list and in no memberlist, whose probes and gossip

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
-	"github.com/parley-mesh/parley/internal/sockerr"
+	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
 // A leaf without a home dials every second, since nothing tells it when a far link is back. It rests between its

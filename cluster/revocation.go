@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/boundedfile"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // revocations is the part of a node with an identity that shares the published revocation lists. It is a State.
@@ -39,7 +39,7 @@ func (v *revocations) start() {
 	n := v.node
 	if dir := n.settings.DataDir; dir != "" {
 		path := filepath.Join(dir, identity.FilePublished)
-		signed, err := boundedfile.ReadRegular(path, identity.MaxPublished)
+		signed, err := fsutil.ReadRegular(path, identity.MaxPublished)
 		if err == nil {
 			_, err = n.identity.AcceptPublished(signed)
 		}
@@ -76,7 +76,7 @@ func (v *revocations) store() (written bool, unusable error) {
 	}
 	var stored []byte
 	for i, path := range paths {
-		signed, _ := boundedfile.ReadRegular(path, identity.MaxPublished) // as if there were none
+		signed, _ := fsutil.ReadRegular(path, identity.MaxPublished) // as if there were none
 		stored = slices.Concat(stored, signed, []byte("\n"))
 		if i == 0 && !bytes.Equal(signed, v.Snapshot()) { // it may be a later one, which has just been copied
 			_, unusable = n.identity.AcceptPublished(signed)

@@ -7,8 +7,8 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/internal/fuzzing"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 const testKey = "0123456789abcdef"

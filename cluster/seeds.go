@@ -8,8 +8,8 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
-	"github.com/parley-mesh/parley/internal/discover"
-	"github.com/parley-mesh/parley/internal/redact"
+	"github.com/parley-mesh/parley/internal/auth/redact"
+	"github.com/parley-mesh/parley/internal/net/discover"
 )
 
 // seed is an alias because parameters named seeds hide the package.

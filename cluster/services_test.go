@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestAdvertiseAnyURL(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"unicode"
 
-	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 var validEndpoints = []struct{ url, host, hostPort string }{

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 // TestMetadataLayout holds the encoder to the description in format.go.

@@ -11,7 +11,7 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 var (

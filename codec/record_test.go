@@ -7,7 +7,7 @@ import (
 	"reflect"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 func TestRecord(t *testing.T) {

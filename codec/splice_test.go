@@ -5,7 +5,7 @@ import (
 	"reflect"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 var goldenSplice = SpliceFrame{SplicePushes, 64 << 10, 0x0102030405060708, []byte("node2")}

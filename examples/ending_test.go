@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // In each role that is a member, an example fails when a later instance takes its

@@ -3,7 +3,7 @@ package examples
 import (
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testutil/freeport"
 )
 
 func TestFlagsOutliveTheirWriter(t *testing.T) {

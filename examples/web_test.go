@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/examples/internal/readme"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestWebOutlivesAMember(t *testing.T) {

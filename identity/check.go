@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
 // check says whose certificate it is, if it is to be believed at that time.

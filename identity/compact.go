@@ -11,7 +11,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
 // A certificate that travels in gossip has to be small. Most of it is known already to

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
 // authorityEnd returns the end of the trusted authority that has signed leaf, or the zero time. A PKI may have renewed

@@ -3,7 +3,7 @@ package identity
 import (
 	"errors"
 
-	"github.com/parley-mesh/parley/internal/wiretext"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // Reasons for rejecting a peer, for use with errors.Is. They are wrapped in a [*PeerError], which identifies

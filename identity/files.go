@@ -10,8 +10,8 @@ import (
 	"path/filepath"
 	"runtime"
 
-	"github.com/parley-mesh/parley/internal/boundedfile"
-	"github.com/parley-mesh/parley/internal/fileerr"
+	"github.com/parley-mesh/parley/internal/auth/fileerr"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // Names of the files in an identity directory; the package comment describes them.
@@ -27,12 +27,12 @@ const (
 )
 
 // maxFile is the most that a file may have, in bytes.
-const maxFile = 1 * boundedfile.MiB
+const maxFile = 1 * fsutil.MiB
 
 // read returns a file; a missing one that may be missing is empty.
 func read(dir, name string, optional bool) ([]byte, error) {
 	path := filepath.Join(dir, name)
-	b, err := boundedfile.ReadRegular(path, maxFile)
+	b, err := fsutil.ReadRegular(path, maxFile)
 	if optional && errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
@@ -65,7 +65,7 @@ func ReadSecret(path string) ([]byte, error) {
 	if err := checkSecret(path); err != nil {
 		return nil, err
 	}
-	return boundedfile.Read(path, maxFile)
+	return fsutil.Read(path, maxFile)
 }
 
 func checkSecret(path string) error {

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/policyword"
+	"github.com/parley-mesh/parley/internal/auth/policysyntax"
 )
 
 // kinds are the kinds of message that a policy tells apart. Pings are always allowed. With sp it is about
@@ -268,13 +268,13 @@ func (r *rule) isFor(peer *Peer, kind string) bool {
 // of reports whether the rule speaks of peer.
 func (r *rule) of(peer *Peer) bool {
 	if r.nodes != "" {
-		return policyword.Match(r.nodes, peer.Name)
+		return policysyntax.Match(r.nodes, peer.Name)
 	}
 	value, ok := peer.Tags[r.key]
-	return ok && policyword.Match(r.value, value)
+	return ok && policysyntax.Match(r.value, value)
 }
 
 // about reports whether topic is among the rule's.
 func (r *rule) about(topic string) bool {
-	return slices.ContainsFunc(r.topics, func(pattern string) bool { return policyword.Match(pattern, topic) })
+	return slices.ContainsFunc(r.topics, func(pattern string) bool { return policysyntax.Match(pattern, topic) })
 }

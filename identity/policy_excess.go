@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/internal/policyword"
+	"github.com/parley-mesh/parley/internal/auth/policysyntax"
 )
 
 // Every word after the kinds of a rule is a topic, and no rule denies. So an exception, a comment in another syntax or
@@ -21,7 +21,7 @@ type excess struct {
 // excessWarnings returns a warning for each such line. source is "the policy" or "the published policy".
 func (p *policy) excessWarnings(source string) (warnings []Warning) {
 	for _, e := range p.excesses {
-		warnings = append(warnings, Warning{fmt.Sprintf("line %d of %s %s", e.line, source, policyword.AllowsTooMuch), e.detail})
+		warnings = append(warnings, Warning{fmt.Sprintf("line %d of %s %s", e.line, source, policysyntax.AllowsTooMuch), e.detail})
 	}
 	return warnings
 }
@@ -99,7 +99,7 @@ func exception(r rule) string {
 		switch {
 		case isKeyword && len(r.topics) > 1:
 			return fmt.Sprintf("%q excludes nothing, because %s, and give a topic named %[1]q a separate line", word, advice)
-		case word[0] == '!', wildcard != "" && strings.ContainsAny(word[:1], "-^~") && policyword.Match(wildcard, word[1:]):
+		case word[0] == '!', wildcard != "" && strings.ContainsAny(word[:1], "-^~") && policysyntax.Match(wildcard, word[1:]):
 			return fmt.Sprintf("%.80q excludes nothing, because %s", word, advice)
 		case strings.Contains(word, "*"):
 			wildcard = word

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/policyword"
+	"github.com/parley-mesh/parley/internal/auth/policysyntax"
 )
 
 // This file finds misspelt names; policy_excess.go finds the mistakes that allow too much.
@@ -58,7 +58,7 @@ func (p *policy) reviewNames(line int, r rule, kind string) {
 		}
 		r.topics = append(r.topics, guessed...)
 		if len(p.warnings) < maxWarnings {
-			p.warn(line, "has a malformed name after "+kind, "%.80q is not a plain name, and is interpreted as reserving %.200s; "+policyword.Spelling,
+			p.warn(line, "has a malformed name after "+kind, "%.80q is not a plain name, and is interpreted as reserving %.200s; "+policysyntax.Spelling,
 				word, cmp.Or(strings.Join(guessed, " "), "nothing"))
 		}
 	}
@@ -77,8 +77,8 @@ func (p *policy) reviewTopics(line int, r rule) {
 			return
 		case codec.IsGroup(word) && !slices.Contains(r.kinds, enter):
 			p.warn(line, "has a group where a topic is expected", "%.80q allows only a topic of that name; use an enter line to reserve a group", word)
-		case policyword.IsOddTopic(word), len(word) > codec.MaxTopic:
-			p.warn(line, "has a topic that is taken literally", "%.80q matches only itself; "+policyword.Spelling, word)
+		case policysyntax.IsOddTopic(word), len(word) > codec.MaxTopic:
+			p.warn(line, "has a topic that is taken literally", "%.80q matches only itself; "+policysyntax.Spelling, word)
 		case needsNames && !validPattern(word) && !slices.Contains(r.kinds, enter):
 			p.warn(line, "has a name that matches nothing",
 				"%.80q cannot name a map, port or service; write the name alone, without an option such as :owned or a port number", word)
@@ -159,7 +159,7 @@ func wellSpelt(kind, word string) bool {
 		return true // "app/*" matches the tag app/tier=web
 	}
 	// A tag's value may be any text.
-	return codec.ValidGroup("@"+shortest) == nil && !strings.ContainsAny(word, policyword.Separators+policyword.Quotes+policyword.ForeignWildcards+"[]{}()") && !strings.HasSuffix(word, "=")
+	return codec.ValidGroup("@"+shortest) == nil && !strings.ContainsAny(word, policysyntax.Separators+policysyntax.Quotes+policysyntax.ForeignWildcards+"[]{}()") && !strings.HasSuffix(word, "=")
 }
 
 // roles are the suffixes by which package sp turns an offered name into a service. Listings show them, as in
@@ -176,7 +176,7 @@ func withoutRole(name string) string {
 // guessNames returns patterns for all the names that a malformed word may mean.
 func guessNames(word string) (patterns []string) {
 	var key string // "role=" in role=web,db
-	for item := range strings.FieldsFuncSeq(word, func(c rune) bool { return strings.ContainsRune(policyword.Separators, c) }) {
+	for item := range strings.FieldsFuncSeq(word, func(c rune) bool { return strings.ContainsRune(policysyntax.Separators, c) }) {
 		name := guessName(item)
 		if name == "" {
 			continue
@@ -198,13 +198,13 @@ func guessNames(word string) (patterns []string) {
 // guessName strips what surrounds a name. From the first character that no name has, it matches anything.
 func guessName(item string) string {
 	name := strings.Map(func(c rune) rune {
-		if policyword.IsInvisible(c) || strings.ContainsRune(policyword.Quotes+"@", c) {
+		if policysyntax.IsInvisible(c) || strings.ContainsRune(policysyntax.Quotes+"@", c) {
 			return -1
 		}
 		return c
 	}, item)
 	name = strings.TrimLeftFunc(name, func(c rune) bool {
-		return !alphanumeric(c) && !strings.ContainsRune("*="+policyword.ForeignWildcards, c)
+		return !alphanumeric(c) && !strings.ContainsRune("*="+policysyntax.ForeignWildcards, c)
 	})
 	name = strings.TrimRight(name, ")]}$")
 	for _, prefix := range []string{"tag:", "group:", "group/"} {

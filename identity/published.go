@@ -18,7 +18,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/boundedfile"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // A published list is a revocation list signed by a CA, so nodes can accept it from any source. It is a PEM
@@ -39,7 +39,7 @@ const (
 	purposePublished = "revocation list"
 
 	// MaxPublished limits the total size of the published lists of all CAs, in bytes.
-	MaxPublished = 8 * boundedfile.MiB
+	MaxPublished = 8 * fsutil.MiB
 )
 
 // ErrNotSigned means that a published list was not signed for this cluster by any CA in ca.crt.
@@ -190,7 +190,7 @@ func (s *state) readPublished(dir string, before *state) {
 		lists, _ = lists.with(before.signed, s.cluster, s.authorities)
 	}
 	path := filepath.Join(dir, FilePublished)
-	signed, err := boundedfile.ReadRegular(path, MaxPublished)
+	signed, err := fsutil.ReadRegular(path, MaxPublished)
 	if err == nil {
 		lists, err = lists.with(signed, s.cluster, s.authorities)
 	}

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 func signed(t testing.TB, a *Authority, text string, earlier ...[]byte) []byte {

@@ -12,8 +12,8 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/places"
-	"github.com/parley-mesh/parley/internal/sockerr"
+	"github.com/parley-mesh/parley/internal/net/fairlimit"
+	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
 // maxHandshakes limits the incoming connections that have not been answered yet. Further ones are closed.
@@ -33,7 +33,7 @@ func (n *Network) acceptLoop() {
 }
 
 func (n *Network) startHandshake(socket net.Conn) bool {
-	owner := places.Owner(socket.RemoteAddr())
+	owner := fairlimit.Owner(socket.RemoteAddr())
 	n.mu.Lock()
 	fits := n.handshakes.Fits(owner, 1)
 	if fits {

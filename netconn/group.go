@@ -9,7 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/race"
+	"github.com/parley-mesh/parley/internal/net/dialrace"
 )
 
 // dialGroup connects to the first member that takes the connection.
@@ -21,12 +21,12 @@ func (n *Network) dialGroup(ctx context.Context, r route, listener string) (*Con
 	if i := slices.Index(members, r.member); i > 0 {
 		members[0], members[i] = members[i], members[0]
 	}
-	attempts := make([]race.Attempt[*Conn], len(members))
+	attempts := make([]dialrace.Attempt[*Conn], len(members))
 	for i, member := range members {
 		attempts[i].Patience = n.peers.patience(member)
 		attempts[i].Run = func(ctx context.Context) (*Conn, error) { return n.dialNode(ctx, member, listener, r) }
 	}
-	c, winner, errs := race.First(ctx, attempts)
+	c, winner, errs := dialrace.First(ctx, attempts)
 	if winner < 0 {
 		for i, err := range errs {
 			errs[i] = fmt.Errorf("%s: %w", members[i], err)

@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/vigil"
+	"github.com/parley-mesh/parley/internal/auth/gate"
 )
 
 const (
@@ -34,7 +34,7 @@ type records struct {
 	held    []byte
 
 	// See hold.go.
-	pass      *vigil.Pass
+	pass      *gate.Pass
 	awaitPass func() error
 	unread    []byte // has arrived, and waits for the pass
 }

@@ -11,7 +11,7 @@ import (
 	"syscall"
 
 	"github.com/parley-mesh/parley/internal/degrade"
-	"github.com/parley-mesh/parley/internal/wiretext"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 

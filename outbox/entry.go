@@ -7,7 +7,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/wiretext"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // Entry describes a queued message, a delayed message or a dead letter.

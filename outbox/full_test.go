@@ -13,9 +13,9 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/parley-mesh/parley/internal/durable"
-	"github.com/parley-mesh/parley/internal/fuzzing"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/fsutil"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -32,7 +32,7 @@ func fill(t *testing.T, disk string) (taken int) {
 		n, err = f.Write(block)
 		taken += n
 	}
-	if !durable.IsFull(err) {
+	if !fsutil.IsFull(err) {
 		t.Fatal(err)
 	}
 	return taken

@@ -15,9 +15,9 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/access"
+	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/durable"
+	"github.com/parley-mesh/parley/internal/fsutil"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -249,7 +249,7 @@ func openInboxStore(dir string, sync bool) (*store.Store, error) {
 		return store.Open(dir, inboxFileName, sync, wrapStoreError)
 	}
 	s, err := store.OpenTemporary(os.TempDir(), inboxFileName, wrapStoreError)
-	if durable.IsFull(err) {
+	if fsutil.IsFull(err) {
 		// Most Linux systems have a file system in memory there.
 		if s, err := store.OpenTemporary("/dev/shm", inboxFileName, wrapStoreError); err == nil {
 			return s, nil

@@ -15,7 +15,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // network is a cluster in memory, whose nodes see every change at once.

@@ -6,7 +6,7 @@ import (
 	"log/slog"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/access"
+	"github.com/parley-mesh/parley/internal/auth/access"
 )
 
 var errResultForbidden = fmt.Errorf("%w; for a job with a result, the policy must also allow request on the topic", errForbidden)

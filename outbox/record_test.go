@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 var sampleRecords = []record{

@@ -4,7 +4,7 @@ import (
 	"log/slog"
 	"sync"
 
-	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/internal/ratelog"
 )
 
 // Stats is a snapshot of an Outbox's state and counters. Counters start at zero on Open.
@@ -47,7 +47,7 @@ type Stats struct {
 // ledger has the counters and the logs of an Outbox or Inbox.
 type ledger[S any] struct {
 	log   *slog.Logger
-	quiet *quiet.Log // for what peers cause
+	quiet *ratelog.Log // for what peers cause
 
 	counting sync.Mutex
 	stats    S // without the gauges
@@ -55,7 +55,7 @@ type ledger[S any] struct {
 
 func (l *ledger[S]) openLog(to *slog.Logger, node, service string) {
 	l.log = to.With(slog.String("node", node), slog.String("service", service))
-	l.quiet = quiet.New(l.log)
+	l.quiet = ratelog.New(l.log)
 }
 
 // count adds n to a field of l.stats.

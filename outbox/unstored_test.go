@@ -5,7 +5,7 @@ import (
 	"log/slog"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/internal/ratelog"
 )
 
 func TestOnlyTheExcessOfUnstoredResultsIsDropped(t *testing.T) {
@@ -18,7 +18,7 @@ func TestOnlyTheExcessOfUnstoredResultsIsDropped(t *testing.T) {
 		held[outputKey("large", seq)] = large
 	}
 	var b Inbox
-	b.quiet = quiet.New(slog.New(slog.DiscardHandler))
+	b.quiet = ratelog.New(slog.New(slog.DiscardHandler))
 	held = b.trimUnstored(held)
 
 	var kept int64

@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
 
 // Link describes the latency, bandwidth and packet loss between two nodes. It applies equally to both

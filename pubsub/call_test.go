@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/fuzzing"
 	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 // FuzzCall checks what this package demands beyond the formats: valid topics and patterns, and jobs of one run.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/budget"
-	"github.com/parley-mesh/parley/internal/window"
+	"github.com/parley-mesh/parley/internal/net/window"
 	"github.com/parley-mesh/parley/unicast"
 )
 

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/window"
+	"github.com/parley-mesh/parley/internal/net/window"
 	"github.com/parley-mesh/parley/unicast"
 )
 

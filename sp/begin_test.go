@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/flush"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/internal/ratelog"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
@@ -16,7 +16,7 @@ type client struct {
 	url   string
 	cfg   Config
 	stats *counters
-	log   *quiet.Log
+	log   *ratelog.Log
 	pipe  *pipe
 
 	done chan struct{}  // closed when the connection has ended
@@ -36,7 +36,7 @@ func dial(ctx context.Context, url string, info wire.Protocol, headerRoom int, c
 	if err != nil {
 		return nil, fmt.Errorf("sp: dial: %w", err)
 	}
-	c := &client{url: url, cfg: cfg, stats: new(counters), log: quiet.New(cfg.Logger.With("addr", url)), done: make(chan struct{})}
+	c := &client{url: url, cfg: cfg, stats: new(counters), log: ratelog.New(cfg.Logger.With("addr", url)), done: make(chan struct{})}
 	register()
 	c.pipe, err = newSettings(cfg, info, cfg.MaxMessage+headerRoom, c.stats, c.log).connect(ctx, addr)
 	if err != nil {

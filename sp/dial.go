@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/tcp"
+	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )

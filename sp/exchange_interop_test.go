@@ -15,8 +15,8 @@ import (
 	"go.nanomsg.org/mangos/v3/protocol/star"
 	"go.nanomsg.org/mangos/v3/protocol/sub"
 
-	"github.com/parley-mesh/parley/internal/freeport"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/freeport"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 

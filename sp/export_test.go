@@ -3,7 +3,7 @@ package sp
 import (
 	"reflect"
 
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // Rounds scales the number of rounds of a stress test: a fifth of n, n in the long form, or n

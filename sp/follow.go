@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/access"
+	"github.com/parley-mesh/parley/internal/auth/access"
 )
 
 // following keeps a socket connected to all that offer a name.

@@ -19,7 +19,7 @@ import (
 	"go.nanomsg.org/mangos/v3/protocol"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/tcp"
+	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 

@@ -22,9 +22,9 @@ import (
 	_ "go.nanomsg.org/mangos/v3/transport/inproc"
 	_ "go.nanomsg.org/mangos/v3/transport/ipc"
 
-	"github.com/parley-mesh/parley/internal/freeport"
-	"github.com/parley-mesh/parley/internal/quiet"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/ratelog"
+	"github.com/parley-mesh/parley/internal/testutil/freeport"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
@@ -35,7 +35,7 @@ func quietSettings(info wire.Protocol) *settings {
 	if err != nil {
 		panic(err)
 	}
-	return newSettings(cfg, info, cfg.MaxMessage, &counters{}, quiet.New(cfg.Logger))
+	return newSettings(cfg, info, cfg.MaxMessage, &counters{}, ratelog.New(cfg.Logger))
 }
 
 // foreignURL is a free address of each transport that mangos has beside tcp.

@@ -11,7 +11,7 @@ import (
 
 	"go.nanomsg.org/mangos/v3/protocol/req"
 
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"go.nanomsg.org/mangos/v3"
 
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 

@@ -13,7 +13,7 @@ import (
 	"go.nanomsg.org/mangos/v3/transport"
 	"go.nanomsg.org/mangos/v3/transport/tcp"
 
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"go.nanomsg.org/mangos/v3"
 
-	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/internal/ratelog"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
@@ -39,7 +39,7 @@ type options struct {
 	dir       Directory // see OptionDirectory
 	maxRecv   int
 	aliveTime time.Duration // until the first keep-alive probe; 0: the default; negative: none
-	log       *quiet.Log
+	log       *ratelog.Log
 }
 
 // directoryLocked returns the Directory of a name. The caller holds mu.
@@ -87,7 +87,7 @@ func (o *options) settings() (*settings, error) {
 		return nil, mangos.ErrTLSNoConfig
 	}
 	if o.log == nil {
-		o.log = quiet.New(cfg.Logger)
+		o.log = ratelog.New(cfg.Logger)
 	}
 	max := o.maxRecv
 	if max <= 0 || max > HardMaxMessage {

@@ -7,7 +7,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/tcp"
+	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 )

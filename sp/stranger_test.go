@@ -15,10 +15,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/conntest"
-	"github.com/parley-mesh/parley/internal/fuzzing"
-	"github.com/parley-mesh/parley/internal/quiet"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/ratelog"
+	"github.com/parley-mesh/parley/internal/testutil/conntest"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
@@ -320,7 +320,7 @@ func dialStranger(t *testing.T, c *strangerConn, info wire.Protocol, room int) (
 	if err != nil {
 		t.Fatal(err)
 	}
-	cl := &client{url: "tcp://stranger", cfg: cfg, stats: new(counters), log: quiet.New(cfg.Logger), done: make(chan struct{})}
+	cl := &client{url: "tcp://stranger", cfg: cfg, stats: new(counters), log: ratelog.New(cfg.Logger), done: make(chan struct{})}
 	cl.pipe, err = newSettings(cfg, info, cfg.MaxMessage+room, cl.stats, cl.log).dialedPipe(t.Context(), c, "", 0)
 	if err != nil {
 		return nil, err

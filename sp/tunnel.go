@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/quiet"
-	"github.com/parley-mesh/parley/internal/tcp"
+	"github.com/parley-mesh/parley/internal/net/tcp"
+	"github.com/parley-mesh/parley/internal/ratelog"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/wire"
@@ -44,7 +44,7 @@ func DialTunnel(ctx context.Context, url string, cfg Config) (*Tunnel, error) {
 	if err != nil {
 		return nil, fmt.Errorf("sp: dial: %w", err)
 	}
-	set := newSettings(cfg, wire.Tunnel, 0, new(counters), quiet.New(cfg.Logger))
+	set := newSettings(cfg, wire.Tunnel, 0, new(counters), ratelog.New(cfg.Logger))
 	conn, roundTrip, err := set.dialConn(ctx, addr)
 	if err != nil {
 		return nil, &callError{"dial", url, err}

@@ -3,7 +3,7 @@ package sp
 import (
 	"net"
 
-	"github.com/parley-mesh/parley/internal/tcp"
+	"github.com/parley-mesh/parley/internal/net/tcp"
 )
 
 // WatchHost detects, within about 30 seconds, that the remote host of a raw connection has become unreachable.

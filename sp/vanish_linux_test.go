@@ -13,9 +13,9 @@ import (
 
 	"go.nanomsg.org/mangos/v3"
 
-	"github.com/parley-mesh/parley/internal/conntest"
-	"github.com/parley-mesh/parley/internal/tcp"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/net/tcp"
+	"github.com/parley-mesh/parley/internal/testutil/conntest"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/auth/gate"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/vigil"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
@@ -187,7 +187,7 @@ func (m *Messenger) awaitTrustGate(ctx context.Context) error {
 		select {
 		case <-retry:
 		case <-ctx.Done():
-			return fmt.Errorf("%w: %w", vigil.ErrShut, await.Cause(ctx))
+			return fmt.Errorf("%w: %w", gate.ErrShut, await.Cause(ctx))
 		case <-m.pool.Closing():
 			return ErrClosed
 		}

@@ -11,7 +11,7 @@ import (
 	"unicode"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/wiretext"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // Failure is an application error with a code that the caller can act on.

@@ -3,7 +3,7 @@ package unicast_test
 import (
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"go.uber.org/goleak"
 )
 

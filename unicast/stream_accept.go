@@ -9,7 +9,7 @@ import (
 	"runtime/debug"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/places"
+	"github.com/parley-mesh/parley/internal/net/fairlimit"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -148,7 +148,7 @@ func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Head
 	if authenticated {
 		s.caller = in.Peer
 	} else if in != nil {
-		s.owner = places.Owner(in.Remote) // all relayed streams have one owner together
+		s.owner = fairlimit.Owner(in.Remote) // all relayed streams have one owner together
 	}
 	// A node that has restarted can call before gossip announces it.
 	if listed, _ := x.m.listedInstance(key.node); listed != s.instance {

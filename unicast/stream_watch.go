@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/sockerr"
+	"github.com/parley-mesh/parley/internal/net/sockerr"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/places"
+	"github.com/parley-mesh/parley/internal/net/fairlimit"
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 	"github.com/parley-mesh/parley/unicast/internal/recent"
 )
@@ -46,10 +46,10 @@ type streams struct {
 	counts   StreamStats
 	live     map[streamKey]*Stream
 	peers    map[string]*streamPeer
-	owners   places.Places // the live streams by address: names can be invented, addresses cannot
-	granted  int           // bytes of all windows
-	grown    int           // the part of those beyond the first windows
-	watching bool          // watch runs
+	owners   fairlimit.Places // the live streams by address: names can be invented, addresses cannot
+	granted  int              // bytes of all windows
+	grown    int              // the part of those beyond the first windows
+	watching bool             // watch runs
 	ended    recent.Map[streamKey, *codec.StreamAck]
 }
 
@@ -67,7 +67,7 @@ func (x *streams) init(m *Messenger) {
 	x.m = m
 	x.live = make(map[streamKey]*Stream)
 	x.peers = make(map[string]*streamPeer)
-	x.owners = places.New(m.cfg.MaxStreams)
+	x.owners = fairlimit.New(m.cfg.MaxStreams)
 	x.room.Max = m.cfg.StreamBytes / roomShare
 }
 

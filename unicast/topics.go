@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/nearest"
-	"github.com/parley-mesh/parley/internal/wiretext"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/suggest"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -113,7 +113,7 @@ func (m *Messenger) topicHint(err error, kind string, in *sp.Inbound) string {
 	if len(near) == 0 {
 		return ""
 	}
-	if i := slices.Index(near, nearest.Word(miss.topic, near)); i > 0 {
+	if i := slices.Index(near, suggest.Word(miss.topic, near)); i > 0 {
 		near[0], near[i] = near[i], near[0]
 	}
 	hint := fmt.Sprintf("; "+wiretext.DidYouMean+"%q", near[0])
@@ -130,7 +130,7 @@ func isNear(topic, pattern string) bool {
 	for n := max(len(prefix)-1, 1); isPrefix && n <= min(len(prefix)+1, len(topic)); n++ {
 		candidates = append(candidates, topic[:n])
 	}
-	return nearest.Word(prefix, candidates) != ""
+	return suggest.Word(prefix, candidates) != ""
 }
 
 // cutForeignWildcard returns what precedes the first wildcard of NATS, MQTT or AMQP in pattern.

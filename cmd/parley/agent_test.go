@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/freeport"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/freeport"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func atoi(t *testing.T, s string) int {

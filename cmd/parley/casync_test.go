@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // noAgent makes a "ca" command fail to reach the cluster.

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // These tests cause a finding about trust, run the command that the doctor suggests, and expect the finding to go away.

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/charter"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func (h *host) authority(dir string) *identity.Authority {

@@ -8,8 +8,8 @@ import (
 	"net/url"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/browsertest"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/browsertest"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // The page has no code for reconnecting.

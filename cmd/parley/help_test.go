@@ -16,8 +16,8 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/cli"
-	"github.com/parley-mesh/parley/internal/freeport"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/freeport"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // helpSection returns the lines under a heading of a verb's help, without their indent.

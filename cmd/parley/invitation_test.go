@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/charter"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // runs starts a command that runs an agent, and waits until that is ready.

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/files"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // startFrom is start with standard input from a file.

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestFirstMachineIsRebuiltThroughAnotherServer(t *testing.T) {

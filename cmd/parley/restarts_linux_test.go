@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/freeport"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/freeport"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // The ways in which a process ends, each with the environment that it ran in.

@@ -5,7 +5,7 @@ package main
 import (
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestSPPullLeavesLaterMessagesToTheNext(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestPublishAndSubscribe(t *testing.T) {

@@ -3,7 +3,7 @@ package budget
 import (
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 const mib = 1 << 20

@@ -62,7 +62,7 @@ var layers = map[string][]string{
 //   - an external test (package x_test) uses a layer as its users do, and may import every layer;
 //   - test/ may import the dependencies of testImporters, to test interoperability and to measure them.
 var (
-	testOnly      = []string{"go.uber.org/goleak", "pgregory.net/rapid", "golang.org/x/net/nettest", module + "/internal/fuzzing", module + "/internal/testwait"}
+	testOnly      = []string{"go.uber.org/goleak", "pgregory.net/rapid", "golang.org/x/net/nettest", module + "/internal/testutil/fuzzing", module + "/internal/testutil/testwait"}
 	testImporters = map[string][]string{
 		"go.nanomsg.org/mangos/v3":            {"test"},
 		"github.com/miekg/dns":                {"test"},
@@ -90,12 +90,12 @@ func (f goFile) within(dirs []string) bool {
 }
 
 // layerOf returns the first element of a path. internal/preset configures a whole node, so it
-// counts as a part of the program. internal/access, internal/charter and internal/trust use the lowest layers.
+// counts as a part of the program. The packages in internal/auth use the lowest layers.
 func layerOf(path string) string {
 	if strings.HasPrefix(path, "internal/preset/") {
 		return "cmd"
 	}
-	if strings.HasPrefix(path, "internal/access/") || strings.HasPrefix(path, "internal/charter/") || strings.HasPrefix(path, "internal/trust/") {
+	if strings.HasPrefix(path, "internal/auth/") && !strings.HasPrefix(path, "internal/auth/redact/") {
 		return "trust"
 	}
 	return strings.Split(path, "/")[0]

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )

@@ -5,7 +5,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/race"
+	"github.com/parley-mesh/parley/internal/net/dialrace"
 )
 
 // redialGap is the time between fresh dials of a silent address. Each sends a SYN at once, and one after a second.
@@ -52,7 +52,7 @@ func connect(ctx context.Context, q Request, dial func(context.Context) (net.Con
 		}
 		return timedConn{}, ctx.Err()
 	}
-	c, winner, errs := race.First(ctx, []race.Attempt[timedConn]{{Run: patient, Patience: redialGap}, {Run: fresh}})
+	c, winner, errs := dialrace.First(ctx, []dialrace.Attempt[timedConn]{{Run: patient, Patience: redialGap}, {Run: fresh}})
 	if winner < 0 {
 		return nil, 0, errs[0]
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/conns"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/internal/tcp"
+	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 

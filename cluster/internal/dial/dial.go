@@ -22,8 +22,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/internal/quiet"
-	"github.com/parley-mesh/parley/internal/race"
+	"github.com/parley-mesh/parley/internal/net/dialrace"
+	"github.com/parley-mesh/parley/internal/ratelog"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
@@ -71,7 +71,7 @@ type Home struct {
 type Config struct {
 	Cluster    Cluster
 	Transport  *mlnet.Transport
-	Log        *quiet.Log
+	Log        *ratelog.Log
 	Rate       int  // of the bytes that are copied for one caller, in a second; 0: any
 	LeafDirect bool // leaves may connect to each other without a home in between
 }
@@ -230,7 +230,7 @@ func (d *Dialer) isAtOwnSite(peer string, remote netip.AddrPort) bool {
 	return r != nil && r.HasIP(remote.Addr()) && (d.isOnLink(remote) || r.Leaf && d.known(r).winner == remote)
 }
 
-type attempt = race.Attempt[found]
+type attempt = dialrace.Attempt[found]
 
 // dialFunc connects by one kind of way.
 type dialFunc = func(context.Context, Request) (found, error)
@@ -251,7 +251,7 @@ func first(ctx context.Context, attempts ...attempt) (found, error) {
 			return f, err
 		}
 	}
-	f, winner, errs := race.First(ctx, attempts)
+	f, winner, errs := dialrace.First(ctx, attempts)
 	switch {
 	case winner >= 0:
 		return f, nil

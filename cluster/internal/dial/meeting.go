@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/race"
+	"github.com/parley-mesh/parley/internal/net/dialrace"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
@@ -193,7 +193,7 @@ func (d *Dialer) host(ctx context.Context, request wire.ConnectRequest, via net.
 	if caller != nil {
 		d.noteIntroduction(m, caller)
 	}
-	chosen, _, _ := race.First(ctx, []race.Attempt[net.Conn]{
+	chosen, _, _ := dialrace.First(ctx, []dialrace.Attempt[net.Conn]{
 		{Run: func(ctx context.Context) (net.Conn, error) { return d.AwaitAccepted(ctx, via) }},
 		{Run: func(ctx context.Context) (net.Conn, error) { return d.punchAndAnswer(ctx, m) }},
 	})

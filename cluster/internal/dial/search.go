@@ -14,8 +14,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/race"
-	"github.com/parley-mesh/parley/internal/sockerr"
+	"github.com/parley-mesh/parley/internal/net/dialrace"
+	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
 const (
@@ -145,12 +145,12 @@ func (proof) Close() error { return nil }
 
 // raceCandidates returns the first address at which r proves its name and instance.
 func (d *Dialer) raceCandidates(r *roster.Record, candidates []netip.AddrPort) (netip.AddrPort, error) {
-	var attempts []race.Attempt[proof]
+	var attempts []dialrace.Attempt[proof]
 	for _, addr := range candidates {
 		run := func(ctx context.Context) (proof, error) { return proof{}, d.proveAt(ctx, r, addr) }
-		attempts = append(attempts, race.Attempt[proof]{Run: run, Patience: searchGap})
+		attempts = append(attempts, dialrace.Attempt[proof]{Run: run, Patience: searchGap})
 	}
-	_, winner, errs := race.First(d.Transport.Context(), attempts)
+	_, winner, errs := dialrace.First(d.Transport.Context(), attempts)
 	if winner >= 0 {
 		return candidates[winner], nil
 	}

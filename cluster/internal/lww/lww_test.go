@@ -15,7 +15,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mapfile"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 // clock is the true time, which a test moves.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mapfile"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // Replicas with wrong clocks write, and get each other's changes and differences in any order, twice or never.

@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/boundedfile"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // Source is a map that numbers its changes by rounds. What it has restored is of round 0.
@@ -85,7 +85,7 @@ func (f *File) load() error {
 		return err
 	}
 	if !info.Mode().IsRegular() {
-		return fmt.Errorf("%w; move it away", boundedfile.ErrNotRegular)
+		return fmt.Errorf("%w; move it away", fsutil.ErrNotRegular)
 	}
 	file, err := os.Open(f.path)
 	if err != nil {

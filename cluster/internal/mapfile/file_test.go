@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/lww"
-	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 func must(t *testing.T, err error) {

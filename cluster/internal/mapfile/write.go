@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/durable"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 const (
@@ -84,7 +84,7 @@ func (f *File) appendLocked() error {
 // rewriteLocked replaces the file. The new one has a fixed name meanwhile, so that crashes leave at most one behind.
 func (f *File) rewriteLocked() error {
 	dir, temporary := filepath.Dir(f.path), f.path+".new"
-	if err := durable.MkdirAll(dir, 0o700); err != nil {
+	if err := fsutil.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
 	_ = os.Remove(temporary)
@@ -96,7 +96,7 @@ func (f *File) rewriteLocked() error {
 		_ = os.Remove(temporary)
 		return err
 	}
-	_ = durable.SyncDir(dir) // not every system can
+	_ = fsutil.SyncDir(dir) // not every system can
 	f.size = size
 	return nil
 }

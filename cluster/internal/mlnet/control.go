@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/internal/tcp"
+	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/middlebox"
+	"github.com/parley-mesh/parley/internal/net/middlebox"
 )
 
 // Some firewalls admit only connections to port 443 that begin as TLS does. There a preamble follows a cover: a

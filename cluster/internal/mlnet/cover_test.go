@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/internal/fuzzing"
-	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
 
 var homeAt = netip.MustParseAddrPort("10.0.0.1:443")

@@ -15,9 +15,9 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/middlebox"
-	"github.com/parley-mesh/parley/internal/trust"
-	"github.com/parley-mesh/parley/internal/wiretext"
+	"github.com/parley-mesh/parley/internal/auth/trust"
+	"github.com/parley-mesh/parley/internal/net/middlebox"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // Security authenticates peers. Without keys, every peer is accepted.

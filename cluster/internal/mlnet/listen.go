@@ -8,7 +8,7 @@ import (
 	"os"
 	"runtime"
 
-	"github.com/parley-mesh/parley/internal/sockerr"
+	"github.com/parley-mesh/parley/internal/net/sockerr"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 

@@ -16,9 +16,9 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/trust"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/places"
-	"github.com/parley-mesh/parley/internal/trust"
+	"github.com/parley-mesh/parley/internal/net/fairlimit"
 )
 
 // Limits of inbound connections. Source addresses share the slots; see package places.
@@ -56,12 +56,12 @@ var (
 // Slots is a limit that source addresses share.
 type Slots struct {
 	mu     sync.Mutex
-	shares places.Places
+	shares fairlimit.Places
 }
 
 // Acquire takes n slots for peer until ctx ends, if they are free.
 func (s *Slots) Acquire(ctx context.Context, peer net.Addr, n int) bool {
-	owner := places.Owner(peer)
+	owner := fairlimit.Owner(peer)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.shares.Fits(owner, n) {

@@ -20,7 +20,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/places"
+	"github.com/parley-mesh/parley/internal/net/fairlimit"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
@@ -145,12 +145,12 @@ func Listen(bind netip.AddrPort, cfg Config) (*Transport, error) {
 	t := &Transport{
 		Config: cfg, tcp: tcp, udp: udp,
 		Bound:      netip.AddrPortFrom(bind.Addr(), port),
-		Handshakes: Slots{shares: places.New(MaxHandshakes)},
-		Streams:    Slots{shares: places.New(MaxStreams)},
-		Memory:     Slots{shares: places.New(maxMemory)},
-		Answers:    Slots{shares: places.New(maxMemory / 2)},
-		Forwards:   Slots{shares: places.New(MaxForwards)},
-		surplus:    Slots{shares: places.New(maxSurplus)},
+		Handshakes: Slots{shares: fairlimit.New(MaxHandshakes)},
+		Streams:    Slots{shares: fairlimit.New(MaxStreams)},
+		Memory:     Slots{shares: fairlimit.New(maxMemory)},
+		Answers:    Slots{shares: fairlimit.New(maxMemory / 2)},
+		Forwards:   Slots{shares: fairlimit.New(MaxForwards)},
+		surplus:    Slots{shares: fairlimit.New(maxSurplus)},
 		packets:    make(chan *memberlist.Packet),
 		streams:    make(chan net.Conn),
 	}

@@ -16,7 +16,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func compare(a, b Entry) int {

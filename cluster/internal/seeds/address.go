@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/redact"
+	"github.com/parley-mesh/parley/internal/auth/redact"
 )
 
 // resolveTimeout bounds one DNS lookup, beside the caller's context.

@@ -11,8 +11,8 @@ import (
 	"sync"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/discover"
-	"github.com/parley-mesh/parley/internal/redact"
+	"github.com/parley-mesh/parley/internal/auth/redact"
+	"github.com/parley-mesh/parley/internal/net/discover"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/internal/window"
+	"github.com/parley-mesh/parley/internal/net/window"
 )
 
 // idleTime is how long a link stays open after its last answer.

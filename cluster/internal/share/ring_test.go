@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // spreadOver follows a change from the first peer, and returns how often each gets it, and the most steps and hops.

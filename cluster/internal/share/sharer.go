@@ -28,10 +28,10 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/auth/gate"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/budget"
-	"github.com/parley-mesh/parley/internal/quiet"
-	"github.com/parley-mesh/parley/internal/vigil"
+	"github.com/parley-mesh/parley/internal/ratelog"
 )
 
 const (
@@ -71,7 +71,7 @@ type Conn struct {
 	Writes func(state string) (bool, error)
 
 	// Pass holds up the states that are not reserved. It may be nil.
-	Pass *vigil.Pass
+	Pass *gate.Pass
 }
 
 var errNoWriteLine = errors.New(`the policy has no "write" line for the sender`)
@@ -142,7 +142,7 @@ type Sharer struct {
 	cluster  Cluster
 	self     wire.Instance
 	interval time.Duration // between two rounds of digests
-	log      *quiet.Log
+	log      *ratelog.Log
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -170,7 +170,7 @@ type Sharer struct {
 }
 
 // New returns a Sharer without states, which has no goroutines yet.
-func New(cluster Cluster, self wire.Instance, interval time.Duration, log *quiet.Log) *Sharer {
+func New(cluster Cluster, self wire.Instance, interval time.Duration, log *ratelog.Log) *Sharer {
 	s := &Sharer{
 		cluster: cluster, self: self, interval: interval, log: log,
 		arrived:    make(chan wire.Digests, maxArrived),

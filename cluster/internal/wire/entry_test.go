@@ -4,7 +4,7 @@ import (
 	"io"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 // FuzzCheckEntry: an accepted entry has its versions, and every part of it is only too short.

@@ -6,7 +6,7 @@ import (
 	"io"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 // A compressed part of a packet may become forty megabytes.

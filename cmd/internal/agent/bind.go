@@ -10,8 +10,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/internal/boundedfile"
-	"github.com/parley-mesh/parley/internal/durable"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // filePort has the port that a node took because the default one was in use. Its peers remember that one.
@@ -32,7 +31,7 @@ func (cfg Config) defaultPort() int {
 		return cluster.DefaultPort
 	}
 	path := filepath.Join(cfg.Cluster.DataDir, filePort)
-	text, _ := boundedfile.ReadRegular(path, 64) // as if there were none
+	text, _ := fsutil.ReadRegular(path, 64) // as if there were none
 	port, err := strconv.ParseUint(strings.TrimSpace(string(text)), 10, 16)
 	if err != nil {
 		return cluster.DefaultPort
@@ -62,7 +61,7 @@ func (a *Agent) keepPort() {
 		return
 	}
 	_, port, _ := net.SplitHostPort(a.Cluster.Addr())
-	if err := durable.WriteFile(filepath.Join(a.cfg.Cluster.DataDir, filePort), 0o600, []byte(port+"\n")); err != nil {
+	if err := fsutil.WriteFile(filepath.Join(a.cfg.Cluster.DataDir, filePort), 0o600, []byte(port+"\n")); err != nil {
 		a.log.Warn("the next start will use another port", "err", err)
 	}
 }

@@ -17,11 +17,11 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/middlebox"
-	"github.com/parley-mesh/parley/internal/proxy"
-	"github.com/parley-mesh/parley/internal/sockerr"
-	"github.com/parley-mesh/parley/internal/vigil"
-	"github.com/parley-mesh/parley/internal/wiretext"
+	"github.com/parley-mesh/parley/internal/auth/gate"
+	"github.com/parley-mesh/parley/internal/net/middlebox"
+	"github.com/parley-mesh/parley/internal/net/proxy"
+	"github.com/parley-mesh/parley/internal/net/sockerr"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -151,8 +151,8 @@ func explain(ctx context.Context, own sender, op string, to api.Target, err erro
 		return api.CodeBusy, "the cluster's gossip bandwidth limit has been reached", api.Advise("try again in a moment, or use %s, which does not use gossip", api.OptionReliable)
 	case errors.Is(err, unicast.ErrBusy):
 		return api.CodeBusy, reason(err), api.Advise("try again in a moment")
-	case errors.Is(err, vigil.ErrShut) && !errors.Is(ctx.Err(), context.Canceled):
-		return api.CodeTimeout, vigil.ErrShut.Error(), api.Advise("try again, or increase %s", api.OptionTimeout)
+	case errors.Is(err, gate.ErrShut) && !errors.Is(ctx.Err(), context.Canceled):
+		return api.CodeTimeout, gate.ErrShut.Error(), api.Advise("try again, or increase %s", api.OptionTimeout)
 	case errors.Is(err, unicast.ErrInTransit):
 		return api.CodeTimeout, "the message was still in transit at the timeout", api.Advise("the link is slow or down, so increase %s, or use %s", api.OptionTimeout, api.Command("cp"))
 	case errors.As(err, &remote):
@@ -167,7 +167,7 @@ func explain(ctx context.Context, own sender, op string, to api.Target, err erro
 		return api.CodeTimeout, "no response before the timeout", api.Advise("check that the node is reachable with %s. Its handler may need a longer %s", api.Command("ping"), api.OptionTimeout)
 	case errors.Is(err, context.Canceled):
 		return api.CodeCanceled, "interrupted", api.Advise("retry if it is still needed")
-	case errors.Is(err, cluster.ErrClosed), errors.Is(err, unicast.ErrClosed), errors.Is(err, broadcast.ErrClosed), errors.Is(err, vigil.ErrEnded):
+	case errors.Is(err, cluster.ErrClosed), errors.Is(err, unicast.ErrClosed), errors.Is(err, broadcast.ErrClosed), errors.Is(err, gate.ErrEnded):
 		return api.CodeUnreachable, "this agent is shutting down", api.Advise("restart it with %s", api.Command("agent"))
 	case errors.As(err, new(*unicast.Error)):
 		return api.CodeNoReply, reason(err), adviseUnreachable()

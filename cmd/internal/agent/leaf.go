@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/parley-mesh/parley/internal/proxy"
+	"github.com/parley-mesh/parley/internal/net/proxy"
 )
 
 // describeLeaf returns nil for a member.

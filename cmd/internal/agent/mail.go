@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/underlay"
-	"github.com/parley-mesh/parley/internal/wiretext"
 	"github.com/parley-mesh/parley/unicast"
 )
 

@@ -8,8 +8,8 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
+	"github.com/parley-mesh/parley/internal/net/sockerr"
 	"github.com/parley-mesh/parley/internal/preset"
-	"github.com/parley-mesh/parley/internal/sockerr"
 	"github.com/parley-mesh/parley/unicast"
 )
 

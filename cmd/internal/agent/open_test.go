@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testutil/freeport"
 )
 
 // withoutDNS makes the lookup of every unknown host fail without any traffic.

@@ -3,7 +3,7 @@ package agent
 import (
 	"strings"
 
-	"github.com/parley-mesh/parley/internal/wiretext"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // This file is the only place in the agent that reads the text of an error.

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // An event stream without a client declines its messages, and stores them for the client's return.

@@ -5,12 +5,11 @@ import (
 	"os"
 	"sync"
 
-	"github.com/parley-mesh/parley/internal/boundedfile"
-	"github.com/parley-mesh/parley/internal/durable"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // maxReadyFile bounds what is read of a ready file.
-const maxReadyFile = 4 * boundedfile.KiB
+const maxReadyFile = 4 * fsutil.KiB
 
 // readyFile is the file of --ready-file. It has the node's name, address and process id, one a line.
 type readyFile struct {
@@ -31,11 +30,11 @@ func (r *readyFile) write(a *Agent) error {
 		return nil
 	}
 	r.content = fmt.Sprintf("name=%s\naddr=%s\npid=%d\n", a.Cluster.Name(), a.Cluster.Addr(), os.Getpid())
-	err := durable.WriteFile(r.path, 0o644, []byte(r.content))
-	if durable.IsFull(err) {
+	err := fsutil.WriteFile(r.path, 0o644, []byte(r.content))
+	if fsutil.IsFull(err) {
 		a.log.Warn("the disk is full, so the ready file is empty", "file", r.path)
 		r.content = ""
-		err = durable.WriteFile(r.path, 0o644, nil)
+		err = fsutil.WriteFile(r.path, 0o644, nil)
 	}
 	r.written = err == nil
 	return err
@@ -49,7 +48,7 @@ func (r *readyFile) remove() {
 	if !r.written {
 		return
 	}
-	if now, err := boundedfile.ReadRegular(r.path, maxReadyFile); err == nil && string(now) == r.content {
+	if now, err := fsutil.ReadRegular(r.path, maxReadyFile); err == nil && string(now) == r.content {
 		_ = os.Remove(r.path) // the next agent removes it, or says why it cannot
 	}
 }

@@ -10,7 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
-	"github.com/parley-mesh/parley/internal/redact"
+	"github.com/parley-mesh/parley/internal/auth/redact"
 )
 
 // Reload reads the identity, the tokens and the configuration file again, and waits until the handlers that it

@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/discover"
+	"github.com/parley-mesh/parley/internal/net/discover"
 )
 
 // Temporary is a node that joins for one call. Members do not list it, rely on it, or

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/parley-mesh/parley/internal/wiretext"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // CheckOptions returns a fault if the options of t do not go together, or do not fit op. Every entry point uses it.

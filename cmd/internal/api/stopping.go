@@ -4,7 +4,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/wiretext"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // RestartAdvice ends the message of a [Stopping] fault.

@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/parley-mesh/parley/internal/wiretext"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // Published is a pubsub.Receipt.

@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
 	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/charter"
 )
 
 // Adopt commits a charter for a running cluster that is run by files. If that has issuers, it admits the certificates

@@ -6,7 +6,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
 // "parley init" has both the CA and the identity of a node, so it needs no link: the node's charter is the replica

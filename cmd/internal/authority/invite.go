@@ -8,7 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
 // Request asks for one invitation for each name. An invitation that repeats an unused one, or one for the same

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/nearest"
+	"github.com/parley-mesh/parley/internal/suggest"
 )
 
 // SetIssuers commits that the nodes issue, or that they no longer do.
@@ -40,7 +40,7 @@ func (o *Office) whyNoIssuer(name string) string {
 	case i < 0 && o.offline != nil:
 		return fmt.Sprintf("%s lists no node named %.80q, and the cluster was not queried; add --join HOST", o.dir, name)
 	case i < 0:
-		return fmt.Sprintf("no node is named %.80q%s", name, nearest.Hint(name, names, `"parley ca list" shows the names`))
+		return fmt.Sprintf("no node is named %.80q%s", name, suggest.Hint(name, names, `"parley ca list" shows the names`))
 	case rows[i].State == stateRevoked, rows[i].State == stateExpired:
 		return fmt.Sprintf("%s is %s; choose another node", name, rows[i].State)
 	case rows[i].Files:

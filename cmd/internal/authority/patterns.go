@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
 // A decision about a pattern or one of its names affects less, or more, than its wording suggests. These notes report

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
 // Policy returns the text of the published policy, or nil.

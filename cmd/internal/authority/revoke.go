@@ -7,8 +7,8 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/charter"
-	"github.com/parley-mesh/parley/internal/nearest"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/suggest"
 )
 
 // Revoke commits the end of names, patterns and serial:SERIAL, and a new gossip key. A name that nobody knows must be
@@ -64,13 +64,13 @@ func (o *Office) sayLostIssuers(former []string) {
 func (o *Office) unknownSubject(subject string, known []string) error {
 	if o.offline != nil {
 		return usage("nothing was revoked: %s lists no node or invitation named %.80q, and the cluster was not queried%s", o.dir, subject,
-			nearest.Hint(subject, known, "add --join HOST, or use node:NAME to revoke the name anyway"))
+			suggest.Hint(subject, known, "add --join HOST, or use node:NAME to revoke the name anyway"))
 	}
 	if charter.IsPattern(subject) {
-		return usage("nothing was revoked: there is no invitation for %.80q%s", subject, nearest.Hint(subject, known, `"parley ca list" shows the patterns`))
+		return usage("nothing was revoked: there is no invitation for %.80q%s", subject, suggest.Hint(subject, known, `"parley ca list" shows the patterns`))
 	}
 	return usage("nothing was revoked: no node or invitation is named %.80q%s", subject,
-		nearest.Hint(subject, known, `"parley ca list" shows the names, and node:NAME revokes an unlisted name`))
+		suggest.Hint(subject, known, `"parley ca list" shows the names, and node:NAME revokes an unlisted name`))
 }
 
 func (o *Office) revoke(subject string) error {

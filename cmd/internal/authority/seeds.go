@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/internal/durable"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // fileSeeds has the seeds that were last given, one a line.
@@ -79,7 +79,7 @@ func (o *Office) rememberSeeds(given []string) {
 	if len(given) == 0 {
 		return
 	}
-	if err := durable.WriteFileForOwner(o.file(fileSeeds), 0o644, []byte(strings.Join(given, "\n")+"\n")); err != nil {
+	if err := fsutil.WriteFileForOwner(o.file(fileSeeds), 0o644, []byte(strings.Join(given, "\n")+"\n")); err != nil {
 		o.say("warning: the next invitation needs --seed again: %v", err)
 	}
 }

@@ -8,8 +8,8 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/parley-mesh/parley/internal/charter"
-	"github.com/parley-mesh/parley/internal/trust"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/trust"
 )
 
 // compare merges the cluster's replica of the charter into the CA's, and finds the changes that the cluster lacks.

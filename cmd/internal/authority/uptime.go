@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/trust"
+	"github.com/parley-mesh/parley/internal/auth/trust"
 )
 
 // issuersRunningSince returns when the last of the issuers started, if all of them have reported that.

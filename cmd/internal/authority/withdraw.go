@@ -9,9 +9,9 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/parley-mesh/parley/internal/charter"
-	"github.com/parley-mesh/parley/internal/nearest"
-	"github.com/parley-mesh/parley/internal/trust"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/trust"
+	"github.com/parley-mesh/parley/internal/suggest"
 )
 
 // invitationPrefix begins a subject that selects one invitation by its ID.
@@ -66,7 +66,7 @@ func (o *Office) unknownInvitation(subject string) error {
 	case o.offline != nil:
 		return usage("nothing was withdrawn: %s lists no invitation %.80q, and the cluster was not queried; add --join HOST", o.dir, subject)
 	}
-	return usage("nothing was withdrawn: there is no invitation %.80q%s", subject, nearest.Hint(subject, names, `"parley ca list" shows the invitations`))
+	return usage("nothing was withdrawn: there is no invitation %.80q%s", subject, suggest.Hint(subject, names, `"parley ca list" shows the invitations`))
 }
 
 func (o *Office) withdraw(e charter.Entry) (err error) {

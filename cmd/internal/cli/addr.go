@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/parley-mesh/parley/internal/nearest"
+	"github.com/parley-mesh/parley/internal/suggest"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -194,7 +194,7 @@ func findListedEndpoint(m api.Member, name string) (endpoint, error) {
 		return found[0], nil
 	case 0:
 		return endpoint{}, api.NewFault(api.CodeNoService, "", sprintf("%s does not offer %s%s", m.Name, quote(name),
-			nearest.Hint(name, names, sprintf("\"parley addr %s\" lists its services", m.Name))), nil)
+			suggest.Hint(name, names, sprintf("\"parley addr %s\" lists its services", m.Name))), nil)
 	}
 	var which []string
 	for _, e := range found {
@@ -217,7 +217,7 @@ func findMember(ctx context.Context, m client.Cluster, name string) (api.Member,
 		names = append(names, member.Name)
 	}
 	return api.Member{}, api.NewFault(api.CodeUnknownNode, "", sprintf("no node named %s is known%s",
-		quote(name), nearest.Hint(name, names, "\"parley members\" lists the nodes")), errors.New("unknown node"))
+		quote(name), suggest.Hint(name, names, "\"parley members\" lists the nodes")), errors.New("unknown node"))
 }
 
 // findMemberAfterJoin is findMember for an agent that may still be joining. Its list of members comes

@@ -17,8 +17,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/boundedfile"
-	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // credentialLifetime allows for a cluster whose clocks are ahead of this machine's.
@@ -97,7 +97,7 @@ func (o *officeOptions) writeCredential(signer *identity.Authority, dir string, 
 		files = append(files, charter.FileSigned)
 	}
 	for _, name := range files {
-		content, err := boundedfile.ReadRegular(filepath.Join(o.ca, name), charter.MaxBundle)
+		content, err := fsutil.ReadRegular(filepath.Join(o.ca, name), charter.MaxBundle)
 		switch path := filepath.Join(dir, name); {
 		case errors.Is(err, fs.ErrNotExist) && name == identity.FileGossipKeys:
 			err = writeKey(path) // the node fetches the cluster's key, but needs one to start

@@ -10,7 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/boundedfile"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // copyClusterFiles copies gossip keys, revocations and policy from the authority to a
@@ -50,7 +50,7 @@ func copyClusterFiles(c *command.Invocation, ca, dir string) error {
 
 // readIdentityFile reads a file of an authority or an identity, within the limits of a node.
 func readIdentityFile(path string) ([]byte, error) {
-	return boundedfile.ReadRegular(path, maxIdentityFile)
+	return fsutil.ReadRegular(path, maxIdentityFile)
 }
 
 // writeIdentityFile replaces such a file, unless nodes would reject its size.

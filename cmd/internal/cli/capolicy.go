@@ -5,8 +5,8 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/authority"
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/internal/boundedfile"
-	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 func caPolicyCommand() *command.Command {
@@ -31,7 +31,7 @@ func (o *caPolicyOptions) Run(ctx context.Context, c *command.Invocation) error 
 	if len(c.Args) == 0 {
 		return o.withOffice(ctx, c, func(_ context.Context, office *authority.Office) error { return o.print(c, office) })
 	}
-	content, err := boundedfile.Read(c.Arg(0), charter.MaxPolicy)
+	content, err := fsutil.Read(c.Arg(0), charter.MaxPolicy)
 	if err != nil {
 		return usage("cannot read the policy: %v", err)
 	}

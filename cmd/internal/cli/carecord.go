@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/nearest"
+	"github.com/parley-mesh/parley/internal/suggest"
 )
 
 // revocationLines returns the lines of the file "revoked" for the arguments of "ca revoke". With a complete record a
@@ -40,10 +40,10 @@ func revocationLines(c *command.Invocation, ca string, record *issued.Record) (l
 		case subject == line || listed[line]:
 		case record.Complete:
 			return nil, usage("nothing was revoked: %s has issued no certificate for %s%s", ca, value,
-				nearest.Hint(value, record.Names(), "if it was issued elsewhere, use "+line))
+				suggest.Hint(value, record.Names(), "if it was issued elsewhere, use "+line))
 		default:
 			c.Say("%s has an incomplete log of its certificates, with no entry for %s%s", ca, value,
-				nearest.Hint(value, record.Names(), "the name is revoked exactly as spelled"))
+				suggest.Hint(value, record.Names(), "the name is revoked exactly as spelled"))
 		}
 	}
 	return lines, nil

@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/boundedfile"
-	"github.com/parley-mesh/parley/internal/nearest"
+	"github.com/parley-mesh/parley/internal/fsutil"
+	"github.com/parley-mesh/parley/internal/suggest"
 )
 
 func (o *caRevokeOptions) file(name string) string { return filepath.Join(o.ca, name) }
@@ -109,7 +109,7 @@ func (o *caRevokeOptions) sayLifted(c *command.Invocation, signer *identity.Auth
 
 // lastSigned returns the list that was last signed in this directory, or nil.
 func (o *caRevokeOptions) lastSigned() []byte {
-	signed, _ := boundedfile.ReadRegular(o.file(identity.FilePublished), identity.MaxPublished) // as if there were none
+	signed, _ := fsutil.ReadRegular(o.file(identity.FilePublished), identity.MaxPublished) // as if there were none
 	return signed
 }
 
@@ -247,7 +247,7 @@ func (o *caRevokeOptions) report(c *command.Invocation, r api.PublicationReport,
 	for _, subject := range c.Args {
 		name := strings.TrimPrefix(subject, "node:")
 		if !strings.HasPrefix(name, "serial:") && !slices.Contains(members, name) && len(o.record.Of(name)) == 0 {
-			c.Say("the cluster lists no member %s%s", name, nearest.Hint(name, members, "if that is a typo, delete its line in "+o.file(identity.FileRevoked)))
+			c.Say("the cluster lists no member %s%s", name, suggest.Hint(name, members, "if that is a typo, delete its line in "+o.file(identity.FileRevoked)))
 		}
 	}
 	if len(lacking) > 0 {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 func TestPlainJSONKnowsEachField(t *testing.T) {

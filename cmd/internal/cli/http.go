@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/server"
-	"github.com/parley-mesh/parley/internal/boundedfile"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // httpOptions are the agent's flags for its gateway and its monitor.
@@ -109,7 +109,7 @@ func rereadTokenFile(c *command.Invocation, file string) (_ server.Tokens, warni
 }
 
 func readTokenFile(c *command.Invocation, file string) (_ server.Tokens, warnings []string, _ error) {
-	b, err := boundedfile.Read(file, maxTokenFile)
+	b, err := fsutil.Read(file, maxTokenFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, usage(`cannot read the HTTP token: %v; create one with "parley keygen --out %s"`, err, file)
 	}

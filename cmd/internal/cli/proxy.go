@@ -2,7 +2,7 @@ package cli
 
 import (
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/internal/proxy"
+	"github.com/parley-mesh/parley/internal/net/proxy"
 )
 
 // checkProxy rejects a --proxy that cannot be used, and warns of a password that other users can read.

@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/cmd/internal/shell"
-	"github.com/parley-mesh/parley/internal/discover"
-	"github.com/parley-mesh/parley/internal/redact"
+	"github.com/parley-mesh/parley/internal/auth/redact"
+	"github.com/parley-mesh/parley/internal/net/discover"
 )
 
 // maxSeedOutput bounds the output of a seed's command, in bytes.

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/internal/wiretext"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // ErrOldAgent is the cause of a fault for a call that the agent's release does not have.

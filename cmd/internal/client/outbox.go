@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/internal/wiretext"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // OutboxList yields the messages in the agent's outbox.

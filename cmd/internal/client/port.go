@@ -11,7 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/tunnel"
-	"github.com/parley-mesh/parley/internal/sockerr"
+	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
 // Connector returns the function that connects to a port through the agent.

@@ -18,7 +18,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
-	"github.com/parley-mesh/parley/internal/sockerr"
+	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
 // clientConn lets an agent respond before it has read the whole request. The HTTP client

@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/parley-mesh/parley/internal/nearest"
+	"github.com/parley-mesh/parley/internal/suggest"
 )
 
 var negativeNumber = regexp.MustCompile(`^-[0-9.]`)
@@ -52,7 +52,7 @@ func (p *Program) arrange(args []string) ([]string, error) {
 	words = words[min(len(path), len(words)):]
 	if len(words) > 0 && len(c.Subcommands) > 0 && c.Args == "" {
 		return nil, Usage(`unknown command "parley %s %s"%s`, c.Name, words[0],
-			nearest.Hint(words[0], c.nextWords(), "\"parley help "+c.Name+"\" lists its commands"))
+			suggest.Hint(words[0], c.nextWords(), "\"parley help "+c.Name+"\" lists its commands"))
 	}
 	if err == errHelp {
 		return slices.Concat(out, []string{"help"}, path), nil
@@ -164,7 +164,7 @@ func (p *Program) explainUnknown(e unknownFlag, c *Command) error {
 	if strings.HasPrefix(e.typed, "--") { // more likely a flag than an argument
 		otherwise = "see " + strconv.Quote("parley help "+c.Path())
 	}
-	return Usage("%v%s", e, nearest.Hint("--"+e.name, long, otherwise))
+	return Usage("%v%s", e, suggest.Hint("--"+e.name, long, otherwise))
 }
 
 // givenFlag is a flag on the command line.

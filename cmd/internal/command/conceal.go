@@ -3,7 +3,7 @@ package command
 import (
 	"regexp"
 
-	"github.com/parley-mesh/parley/internal/redact"
+	"github.com/parley-mesh/parley/internal/auth/redact"
 )
 
 // These match a password with the text on either side. A proxy that is given in the wrong place has one.

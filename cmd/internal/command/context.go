@@ -14,7 +14,7 @@ import (
 	"github.com/BurntSushi/toml"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/nearest"
+	"github.com/parley-mesh/parley/internal/suggest"
 )
 
 // Context is a saved way to a cluster, as its file and --json show it.
@@ -175,7 +175,7 @@ func (c *Console) RemoveContext(name string) (string, error) {
 func (c *Console) unknownContext(name string) error {
 	dir, _ := c.contextDir()
 	all, _ := c.ContextNames()
-	return Usage("there is no context %q in %s%s", name, dir, nearest.Hint(name, all, `"parley context ls" lists them`))
+	return Usage("there is no context %q in %s%s", name, dir, suggest.Hint(name, all, `"parley context ls" lists them`))
 }
 
 // contextDir returns the directory of the contexts. XDG_CONFIG_HOME counts on every system.

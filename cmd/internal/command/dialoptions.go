@@ -3,7 +3,7 @@ package command
 import (
 	"fmt"
 
-	"github.com/parley-mesh/parley/internal/proxy"
+	"github.com/parley-mesh/parley/internal/net/proxy"
 )
 
 // DialOptions say how a node makes its connections. They belong to the host and its network, so no context holds them.

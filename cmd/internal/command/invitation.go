@@ -7,9 +7,9 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/internal/boundedfile"
-	"github.com/parley-mesh/parley/internal/charter"
-	"github.com/parley-mesh/parley/internal/redact"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/redact"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // An invitation is a secret. Only the flags that are made for one accept it, and no error shows it.
@@ -92,7 +92,7 @@ func readInvitation(value string) (i charter.Invitation, err error) {
 		return charter.ParseInvitation(value)
 	}
 	path, _ := invitationFile(value)
-	content, err := boundedfile.Read(path, 2*charter.MaxInvitation) // UTF-16
+	content, err := fsutil.Read(path, 2*charter.MaxInvitation) // UTF-16
 	if err != nil {
 		return i, fmt.Errorf("cannot read the invitation: %w", err)
 	}

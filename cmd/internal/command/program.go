@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/parley-mesh/parley/internal/charter"
-	"github.com/parley-mesh/parley/internal/nearest"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/suggest"
 )
 
 // Program is the set of commands, with what they have in common.
@@ -160,7 +160,7 @@ func (p *Program) lookup(path []string) (c *Command, err error) {
 		if i == 0 && p.topic(word) != nil {
 			return nil, Usage(`unknown command %q; "parley help %s" shows %s`, word, word, p.topic(word).Summary)
 		}
-		return nil, Usage("unknown command %q%s", word, nearest.Hint(word, names(commands), fmt.Sprintf("%q lists them", help)))
+		return nil, Usage("unknown command %q%s", word, suggest.Hint(word, names(commands), fmt.Sprintf("%q lists them", help)))
 	}
 	return c, nil
 }

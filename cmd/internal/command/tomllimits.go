@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/parley-mesh/parley/internal/boundedfile"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // maxTOMLFile limits a configuration or a context. docs/reference/limits.md lists it.
-const maxTOMLFile = 1 * boundedfile.MiB
+const maxTOMLFile = 1 * fsutil.MiB
 
 // Package toml copies the whole path of a key for each of its parts, and recurses into arrays.
 // These limits keep its time and memory linear.

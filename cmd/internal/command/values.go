@@ -11,8 +11,8 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/charter"
-	"github.com/parley-mesh/parley/internal/discover"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/net/discover"
 )
 
 // set checks values and stores them in the flag's field. Without values the default stays.

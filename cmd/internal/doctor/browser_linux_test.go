@@ -5,7 +5,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/parley-mesh/parley/internal/browsertest"
+	"github.com/parley-mesh/parley/internal/testutil/browsertest"
 )
 
 // browser looks at the page as a person does.

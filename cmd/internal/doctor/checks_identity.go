@@ -7,7 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/wiretext"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 func otherKeys(e *evidence) (found []Finding) {

@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/parley-mesh/parley/internal/proxy"
+	"github.com/parley-mesh/parley/internal/net/proxy"
 	"github.com/parley-mesh/parley/status"
 )
 

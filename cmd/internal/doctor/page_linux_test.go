@@ -11,9 +11,9 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/internal/browsertest"
-	"github.com/parley-mesh/parley/internal/simnet"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/browsertest"
+	"github.com/parley-mesh/parley/internal/testutil/simnet"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/status"
 	"github.com/parley-mesh/parley/unicast"

@@ -3,7 +3,7 @@ package doctor
 import (
 	"time"
 
-	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
 // invitations is what the examining node's charter records about how nodes were invited.

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/internal/middlebox"
-	"github.com/parley-mesh/parley/internal/proxy"
-	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/net/middlebox"
+	"github.com/parley-mesh/parley/internal/net/proxy"
+	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/test/tools/internet"
 )

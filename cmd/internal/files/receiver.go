@@ -17,7 +17,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/durable"
+	"github.com/parley-mesh/parley/internal/fsutil"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -102,7 +102,7 @@ func (r *Receiver) serve(ctx context.Context, cancel context.CancelCauseFunc, pe
 		r.log.Warn("file not received", "peer", peer, "file", file.Name, "err", err)
 		return withoutPaths(err)
 	}
-	_ = durable.SyncDir(r.dir) // makes the rename durable, on the systems that can
+	_ = fsutil.SyncDir(r.dir) // makes the rename durable, on the systems that can
 	r.remember(part, path)
 	r.log.Info("file received", "peer", peer, "file", file.Name, "bytes", file.Size, "sha256", sum)
 	return WriteLine(out, Done{Path: path, SHA256: sum, TimeKept: file.KeepTime && hasTime(path, file.Modified)})

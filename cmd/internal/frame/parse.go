@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/jsonlimit"
-	"github.com/parley-mesh/parley/internal/nearest"
+	"github.com/parley-mesh/parley/internal/suggest"
 )
 
 // noSize is the size of a frame without a raw body.
@@ -60,7 +60,7 @@ func parse(line []byte, f *Client) (size int64, err error) {
 	layout, ok := layouts[f.Type]
 	if !ok {
 		types := ClientTypes()
-		return size, usage("unknown frame type %.40q%s", f.Type, nearest.Hint(f.Type, types, "a client can send "+strings.Join(types, ", ")))
+		return size, usage("unknown frame type %.40q%s", f.Type, suggest.Hint(f.Type, types, "a client can send "+strings.Join(types, ", ")))
 	}
 	return size, f.takeFields(layout, given)
 }
@@ -105,7 +105,7 @@ func (f *Client) takeFields(layout layout, given map[string]json.RawMessage) (er
 	if len(given) > 0 && f.Type != TypeHello {
 		name := slices.Min(slices.Collect(maps.Keys(given)))
 		known := Fields(f.Type)
-		return usage("a frame of type %s has no field %.40q%s", f.Type, name, nearest.Hint(name, known, "it accepts "+strings.Join(known, ", ")))
+		return usage("a frame of type %s has no field %.40q%s", f.Type, name, suggest.Hint(name, known, "it accepts "+strings.Join(known, ", ")))
 	}
 	if namesAttempts && f.Type == api.KindOutbox && f.Attempts == 0 {
 		return usage("%v", api.ErrAttempts)

@@ -7,8 +7,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/nearest"
-	"github.com/parley-mesh/parley/internal/wiretext"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/suggest"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -185,7 +185,7 @@ func NearTopics(topic string, patterns []string) (near []string) {
 // numbers, such as shard1 and shard2, are different on purpose.
 func isNear(a, b string) bool {
 	const digits = "0123456789"
-	return a == b || strings.Trim(a, digits) != strings.Trim(b, digits) && nearest.Word(a, []string{b}) != ""
+	return a == b || strings.Trim(a, digits) != strings.Trim(b, digits) && suggest.Word(a, []string{b}) != ""
 }
 
 var withoutSeparators = strings.NewReplacer(".", "", "/", "", "-", "", "_", "", ":", "", ",", "", " ", "").Replace

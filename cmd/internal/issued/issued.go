@@ -17,14 +17,14 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/boundedfile"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // File is the name of the record in the authority's directory.
 const File = "issued"
 
 const (
-	maxFile = 256 * boundedfile.MiB // about 400,000 certificates
+	maxFile = 256 * fsutil.MiB // about 400,000 certificates
 
 	markBegun = "# This record began with its authority."
 	markGap   = "# The authority has also issued certificates elsewhere."
@@ -75,7 +75,7 @@ func appendTo(dir, text string) error {
 
 // Read returns the record in an authority's directory. A missing or damaged one is not complete.
 func Read(dir string) (*Record, error) {
-	text, err := boundedfile.ReadRegular(filepath.Join(dir, File), maxFile)
+	text, err := fsutil.ReadRegular(filepath.Join(dir, File), maxFile)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("cannot read the CA's log of issued certificates: %w", err)
 	}

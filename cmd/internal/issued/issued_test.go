@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 func certificate(t testing.TB) *x509.Certificate {

@@ -3,7 +3,7 @@ package lines
 import (
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"go.uber.org/goleak"
 )
 

@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/internal/budget"
-	"github.com/parley-mesh/parley/internal/nearest"
+	"github.com/parley-mesh/parley/internal/suggest"
 )
 
 // Set is the maps of one node. They end with the node. The zero value has none, and takes none.
@@ -118,7 +118,7 @@ func (s *Set) Find(name string, mayKnow func(name string) bool) (*Map, error) {
 	}
 	advice := fmt.Sprintf(`start the agent with --map %s, or add it to "map" in its configuration file and run "parley reload"`,
 		display.Argument(name, "NAME"))
-	return nil, fault(api.CodeNoMap, "the agent does not have the map %s%s", name, nearest.Hint(name, known, advice))
+	return nil, fault(api.CodeNoMap, "the agent does not have the map %s%s", name, suggest.Hint(name, known, advice))
 }
 
 func fault(code api.Code, format string, args ...any) *api.Fault {

@@ -8,8 +8,8 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/nearest"
-	"github.com/parley-mesh/parley/internal/policyword"
+	"github.com/parley-mesh/parley/internal/auth/policysyntax"
+	"github.com/parley-mesh/parley/internal/suggest"
 )
 
 // Kinds of a scope, beside those of messages. A policy lacks the last four.
@@ -42,7 +42,7 @@ var (
 //	read,write    flags
 type Scope struct {
 	kinds []string
-	names []string // patterns of policyword.Match
+	names []string // patterns of policysyntax.Match
 }
 
 // ParseScope reads one scope. It rejects what a policy only warns of.
@@ -57,7 +57,7 @@ func ParseScope(line string) (Scope, error) {
 	}
 	for _, kind := range s.kinds {
 		if !slices.Contains(kinds, kind) { // it is not quoted, since it may be a misplaced token
-			return Scope{}, errors.New("the scope has an unknown kind" + nearest.Hint(kind, kinds, "the kinds are "+strings.Join(kinds, ", ")))
+			return Scope{}, errors.New("the scope has an unknown kind" + suggest.Hint(kind, kinds, "the kinds are "+strings.Join(kinds, ", ")))
 		}
 	}
 	words := fields[1:]
@@ -91,8 +91,8 @@ func (s Scope) checkName(word string) error {
 		return errors.New(`use "members *", because the member list is not filtered`)
 	case codec.IsGroup(word) && !slices.Equal(s.kinds, []string{kindEnter}):
 		return fmt.Errorf("%.80q is a group, but only the kind enter accepts groups; the other kinds accept topics", word)
-	case word == "@" || policyword.IsOddTopic(word):
-		return fmt.Errorf("%.80q would match only itself; %s", word, policyword.Spelling)
+	case word == "@" || policysyntax.IsOddTopic(word):
+		return fmt.Errorf("%.80q would match only itself; %s", word, policysyntax.Spelling)
 	}
 	return nil
 }
@@ -100,5 +100,5 @@ func (s Scope) checkName(word string) error {
 // allows takes a star of name for an ordinary byte. Only a star of the scope matches that, and so whatever it stands for.
 func (s Scope) allows(kind, name string) bool {
 	hasKind := slices.Contains(s.kinds, kind) || kind == kindWatch && slices.Contains(s.kinds, kindListen)
-	return hasKind && slices.ContainsFunc(s.names, func(pattern string) bool { return policyword.Match(pattern, name) })
+	return hasKind && slices.ContainsFunc(s.names, func(pattern string) bool { return policysyntax.Match(pattern, name) })
 }

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func quietWorker(t *testing.T, line string, patience time.Duration) *worker {

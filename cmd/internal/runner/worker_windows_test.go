@@ -6,7 +6,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 const playWorker = "PARLEY_CHILD_PLAY_WORKER"

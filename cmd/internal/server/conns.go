@@ -7,7 +7,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/parley-mesh/parley/internal/places"
+	"github.com/parley-mesh/parley/internal/net/fairlimit"
 )
 
 // connLimiter is a TCP listener that bounds its connections and can close them all.
@@ -17,14 +17,14 @@ type connLimiter struct {
 
 	mu     sync.Mutex
 	conns  map[*conn]struct{}
-	places places.Places
+	places fairlimit.Places
 	closed bool
 }
 
 func newConnLimiter(l *net.TCPListener, most int, stats *counters) *connLimiter {
 	return &connLimiter{
 		TCPListener: l, stats: stats,
-		conns: make(map[*conn]struct{}), places: places.New(most),
+		conns: make(map[*conn]struct{}), places: fairlimit.New(most),
 	}
 }
 
@@ -35,7 +35,7 @@ func (l *connLimiter) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		if c := l.take(tcp, places.Owner(tcp.RemoteAddr())); c != nil {
+		if c := l.take(tcp, fairlimit.Owner(tcp.RemoteAddr())); c != nil {
 			return c, nil
 		}
 		l.stats.connectionsRefused.Add(1)

@@ -12,8 +12,8 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/rights"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
-	"github.com/parley-mesh/parley/internal/notice"
-	"github.com/parley-mesh/parley/internal/wiretext"
+	"github.com/parley-mesh/parley/internal/net/oswatch"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // Server serves an Agent on its control socket.
@@ -60,7 +60,7 @@ func (s *Server) keepSocket() {
 	failing := false
 	for s.pause(s.limits.restore, nil) { // whoever removes a tree gets the time to finish
 		// The watch precedes the look. It is made anew each time, since the directory may have been replaced.
-		watch := notice.Directory(filepath.Dir(s.socket.Path))
+		watch := oswatch.Directory(filepath.Dir(s.socket.Path))
 		l, err := s.socket.Restore()
 		if l != nil {
 			s.log.Warn("recreated the control socket, which had been removed", "socket", l.Addr().String())

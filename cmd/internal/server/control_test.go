@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestOlderAgentRejectsWatch(t *testing.T) {

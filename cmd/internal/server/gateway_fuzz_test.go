@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 // FuzzGatewayRequest gives the gateway requests of strangers. Nothing is done for who does

@@ -14,8 +14,8 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/internal/places"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/net/fairlimit"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 const auth = "Host: localhost\r\nAuthorization: Bearer " + token + "\r\n"
@@ -157,7 +157,7 @@ func TestPlaces(t *testing.T) {
 	l := newConnLimiter(nil, 32, new(counters))
 	from := func(ip string, n int) (taken []*conn) {
 		for range n {
-			if c := l.take(nil, places.Owner(&net.TCPAddr{IP: net.ParseIP(ip)})); c != nil {
+			if c := l.take(nil, fairlimit.Owner(&net.TCPAddr{IP: net.ParseIP(ip)})); c != nil {
 				taken = append(taken, c)
 			}
 		}

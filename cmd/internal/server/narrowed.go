@@ -7,8 +7,8 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/rights"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/topickey"
-	"github.com/parley-mesh/parley/internal/wiretext"
 )
 
 // deliverFor is deliver for a caller that may send d. It closes two side ways out of a caller's scopes: an idempotency

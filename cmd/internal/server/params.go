@@ -12,7 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/nearest"
+	"github.com/parley-mesh/parley/internal/suggest"
 )
 
 // Parameters and headers that only the gateway has.
@@ -177,7 +177,7 @@ func (rt route) checkPublicQuery(query url.Values) error {
 	for name, values := range query {
 		if !slices.Contains(rt.query, name) {
 			known := "this call accepts " + cmp.Or(strings.Join(rt.query, ", "), "none")
-			return usage("unknown parameter %.100q%s", name, nearest.Hint(name, rt.query, known))
+			return usage("unknown parameter %.100q%s", name, suggest.Hint(name, rt.query, known))
 		}
 		if len(values) > 1 && name != api.ParamHeader && name != paramScope && (name != api.ParamTopic || !rt.stream) {
 			return usage("%s is given %d times", name, len(values))

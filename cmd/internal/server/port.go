@@ -9,7 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/tunnel"
-	"github.com/parley-mesh/parley/internal/sockerr"
+	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
 // These calls serve "parley connect" and "parley expose". api.PathConnect has the protocol.

@@ -10,7 +10,7 @@ import (
 	"github.com/coder/websocket"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/frame"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // serverFrame is what a client of the first releases reads of a frame.

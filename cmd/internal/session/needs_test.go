@@ -16,7 +16,7 @@ import (
 	"github.com/coder/websocket"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/frame"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // connectNarrowed opens a websocket by a ticket with those scopes.

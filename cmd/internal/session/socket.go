@@ -6,7 +6,7 @@ import (
 	"syscall"
 
 	"github.com/parley-mesh/parley/cmd/internal/frame"
-	"github.com/parley-mesh/parley/internal/nonblock"
+	"github.com/parley-mesh/parley/internal/net/nonblock"
 )
 
 // socketBuffer is how much the system is asked to hold for a client, in bytes. It may grant less.

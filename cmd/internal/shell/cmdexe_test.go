@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 func TestValuesAreNoSyntaxForCmd(t *testing.T) {

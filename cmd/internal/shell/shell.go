@@ -18,7 +18,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
 // KillAfter is the time that a command has to end after SIGTERM.

@@ -14,7 +14,7 @@ import (
 	"syscall"
 
 	"github.com/parley-mesh/parley/cmd/internal/filelock"
-	"github.com/parley-mesh/parley/internal/durable"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // Socket is an agent's control socket, with its lock and the gateway's token file beside it.
@@ -101,7 +101,7 @@ func (s *Socket) KeepToken(token string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.token = token
-	if err := writeToken(tokenPath(s.Path), token); !durable.IsFull(err) {
+	if err := writeToken(tokenPath(s.Path), token); !fsutil.IsFull(err) {
 		return err
 	}
 	return nil

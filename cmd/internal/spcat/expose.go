@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/parley-mesh/parley/internal/access"
+	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/sp"
 )
 

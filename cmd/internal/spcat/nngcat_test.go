@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/internal/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 // spFlags returns what nngcatForms gets to know of the flags of "sp".

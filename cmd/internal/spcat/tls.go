@@ -6,11 +6,11 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/internal/boundedfile"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // maxPEMFile limits a file of certificates. A system's bundle of authorities has about 250 KiB.
-const maxPEMFile = 4 * boundedfile.MiB
+const maxPEMFile = 4 * fsutil.MiB
 
 // tlsConfig returns the TLS configuration, or nil if neither a flag nor an address asks for TLS.
 func (o *socketOptions) tlsConfig(addresses []address) (*tls.Config, error) {
@@ -30,7 +30,7 @@ func (o *socketOptions) tlsConfig(addresses []address) (*tls.Config, error) {
 	// Programs that use NNG with mbedTLS 2 support no later version.
 	cfg := &tls.Config{MinVersion: tls.VersionTLS12, InsecureSkipVerify: o.cluster.Insecure}
 	if ca != "" {
-		pem, err := boundedfile.Read(ca, maxPEMFile)
+		pem, err := fsutil.Read(ca, maxPEMFile)
 		if err != nil {
 			return nil, command.Usage("cannot read --cacert: %v", err)
 		}
@@ -63,10 +63,10 @@ func (o *socketOptions) tlsConfig(addresses []address) (*tls.Config, error) {
 
 // readKeyPair reads a certificate and its key. One file with both is read once, since it may be a pipe.
 func readKeyPair(certFile, keyFile string) (tls.Certificate, error) {
-	cert, err := boundedfile.Read(certFile, maxPEMFile)
+	cert, err := fsutil.Read(certFile, maxPEMFile)
 	key := cert
 	if err == nil && keyFile != certFile {
-		key, err = boundedfile.Read(keyFile, maxPEMFile)
+		key, err = fsutil.Read(keyFile, maxPEMFile)
 	}
 	if err != nil {
 		return tls.Certificate{}, err

@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/filelock"
-	"github.com/parley-mesh/parley/internal/durable"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // Identity is the name of a node's identity in its data directory.
@@ -97,7 +97,7 @@ func TakeSlot(cluster, pattern string) (s Slot, err error) {
 		if s.Dir, err = OfPattern(cluster, pattern, strconv.Itoa(s.Number)); err != nil {
 			return s, err
 		}
-		if err := durable.MkdirAll(s.Dir, 0o700); err != nil {
+		if err := fsutil.MkdirAll(s.Dir, 0o700); err != nil {
 			return s, err
 		}
 		if s.Lock, err = filelock.Acquire(s.Dir + ".lock"); !errors.Is(err, filelock.ErrLocked) {

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/sockerr"
+	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
 // Address is where a local program listens or connects: a TCP port, or a unix socket.

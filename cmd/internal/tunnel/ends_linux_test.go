@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestResetThatAWriteHasSeenIsNoOrderlyEnd(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/tcp"
+	"github.com/parley-mesh/parley/internal/net/tcp"
 )
 
 // Nothing reads an End that has ended its direction. If it then goes away, only a write shows that,

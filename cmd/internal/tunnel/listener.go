@@ -11,7 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/sockerr"
+	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
 // maxConnections limits the connections of one Listener to what a node takes from one caller. Further ones are reset.

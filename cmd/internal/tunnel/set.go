@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/exposed"
-	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/internal/ratelog"
 	"github.com/parley-mesh/parley/netconn"
 )
 
@@ -30,7 +30,7 @@ type Node struct {
 // Set has the ports of an agent, and their connections. All methods may be called concurrently.
 type Set struct {
 	node   Node
-	log    *quiet.Log
+	log    *ratelog.Log
 	ctx    context.Context // of all connections
 	cancel context.CancelCauseFunc
 	tasks  await.TaskGroup // all goroutines; Shutdown waits for them
@@ -50,7 +50,7 @@ var errStopping = api.Stopping("", netconn.ErrClosed)
 // NewSet returns a Set without ports.
 func NewSet(node Node) *Set {
 	s := &Set{
-		node: node, log: quiet.NewLimited(node.Log, 60, time.Minute),
+		node: node, log: ratelog.NewLimited(node.Log, 60, time.Minute),
 		configured: make(map[string]*port), forwards: make(map[Address]*forward),
 	}
 	s.ctx, s.cancel = context.WithCancelCause(context.Background())

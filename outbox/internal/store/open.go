@@ -14,7 +14,7 @@ import (
 	"go.etcd.io/bbolt"
 	bolterrors "go.etcd.io/bbolt/errors"
 
-	"github.com/parley-mesh/parley/internal/durable"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // newSuffix marks a file that is not complete yet.
@@ -31,7 +31,7 @@ const lockWait = time.Second
 // Errors, which wrap gets: ErrInUse, a *DamagedError, or the system's.
 func Open(dir, name string, sync bool, wrap Wrap) (*Store, error) {
 	s := &Store{path: filepath.Join(dir, name), sync: sync, wrap: wrap, commit: (*bbolt.Tx).Commit, recheckPauses: recheckPauses}
-	if err := durable.MkdirAll(dir, 0o700); err != nil {
+	if err := fsutil.MkdirAll(dir, 0o700); err != nil {
 		return nil, s.error(err)
 	}
 	if _, err := os.Stat(s.path); errors.Is(err, os.ErrNotExist) {

@@ -10,7 +10,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/parley-mesh/parley/internal/durable"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // reopen verifies and opens the file, if stale is still the store's database. stale is nil at first and
@@ -43,7 +43,7 @@ func (s *Store) reopen(stale *bbolt.DB) error {
 		s.unwatchLocked()
 	}
 	if s.sync {
-		if err := durable.SyncDir(filepath.Dir(s.path)); err != nil {
+		if err := fsutil.SyncDir(filepath.Dir(s.path)); err != nil {
 			return s.error(err)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	bolterrors "go.etcd.io/bbolt/errors"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/durable"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // Store is a bbolt file whose damage and I/O failures become errors, never a crash. Reads may
@@ -181,7 +181,7 @@ func (s *Store) error(err error) error {
 	if err == nil {
 		return nil
 	}
-	if durable.IsFull(err) && !errors.Is(err, ErrUncertain) && !errors.Is(err, ErrDiskFull) {
+	if fsutil.IsFull(err) && !errors.Is(err, ErrUncertain) && !errors.Is(err, ErrDiskFull) {
 		err = fmt.Errorf("%w: %w", ErrDiskFull, err)
 	}
 	return s.wrap(s.path, err)

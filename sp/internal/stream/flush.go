@@ -7,7 +7,7 @@ import (
 	"runtime"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/nonblock"
+	"github.com/parley-mesh/parley/internal/net/nonblock"
 )
 
 // spawnLocked starts the writer's goroutine, which ends when the queue is empty or the connection fails.

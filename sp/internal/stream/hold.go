@@ -4,14 +4,14 @@ import (
 	"net"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/vigil"
+	"github.com/parley-mesh/parley/internal/auth/gate"
 )
 
 // While the Pass of a connection is not valid, its Writer gives the kernel nothing, and its Reader keeps what arrives.
 // The Pass is looked at for each system call, not for each message.
 
 // Hold makes the messages of a TLS connection depend on pass. Call it before NewReader and NewWriter.
-func Hold(conn net.Conn, pass *vigil.Pass) {
+func Hold(conn net.Conn, pass *gate.Pass) {
 	if c, ok := conn.(*tlsConn); ok {
 		c.pass = pass
 	}
@@ -19,7 +19,7 @@ func Hold(conn net.Conn, pass *vigil.Pass) {
 
 // hold is what a Reader or Writer needs to wait for the Pass. The zero value holds nothing.
 type hold struct {
-	pass    *vigil.Pass
+	pass    *gate.Pass
 	closing chan struct{} // closed with the connection
 }
 

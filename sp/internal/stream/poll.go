@@ -3,7 +3,7 @@ package stream
 import (
 	"time"
 
-	"github.com/parley-mesh/parley/internal/nonblock"
+	"github.com/parley-mesh/parley/internal/net/nonblock"
 )
 
 // poller retries a read briefly before its goroutine parks, because a wake-up takes longer than a

@@ -4,7 +4,7 @@ import (
 	"net"
 	"syscall"
 
-	"github.com/parley-mesh/parley/internal/nonblock"
+	"github.com/parley-mesh/parley/internal/net/nonblock"
 )
 
 // RawConn returns non-blocking access to a TCP connection, also below TLS. It is nil for other

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/parley-mesh/parley/internal/nonblock"
+	"github.com/parley-mesh/parley/internal/net/nonblock"
 )
 
 // TLS is written in two steps: crypto/tls seals records into memory without blocking, and one system

@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/nonblock"
+	"github.com/parley-mesh/parley/internal/net/nonblock"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 

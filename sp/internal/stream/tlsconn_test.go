@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/conntest"
+	"github.com/parley-mesh/parley/internal/testutil/conntest"
 )
 
 // tlsPair is our side of a TLS connection that has shaken hands, and the other side

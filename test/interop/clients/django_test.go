@@ -9,7 +9,7 @@ import (
 	"regexp"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // projectBlock matches a file of the Django project that the reader saves ("as") or appends to ("to").

@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testutil/freeport"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 

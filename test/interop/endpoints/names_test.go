@@ -16,7 +16,7 @@ import (
 	"go.nanomsg.org/mangos/v3/protocol/sub"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/test/tools/harness"
 	"github.com/parley-mesh/parley/unicast"

@@ -18,7 +18,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/freeport"
+	"github.com/parley-mesh/parley/internal/testutil/freeport"
 )
 
 // end is one end of a conversation.

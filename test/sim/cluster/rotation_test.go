@@ -11,7 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/rekey"
 	"github.com/parley-mesh/parley/test/tools/harness"
 	"github.com/parley-mesh/parley/unicast"

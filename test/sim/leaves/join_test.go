@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // A seed whose connection breaks during the dial back looks like one of an earlier release, so the node joins

@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/simnet"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/simnet"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 var random = testwait.Rand("scale")

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
 
 // sharedMap is one map on all live nodes, and when each has heard of each key.

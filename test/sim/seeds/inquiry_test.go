@@ -3,7 +3,7 @@ package seeds
 import (
 	"time"
 
-	"github.com/parley-mesh/parley/internal/vigil"
+	"github.com/parley-mesh/parley/internal/auth/gate"
 )
 
 // A secured node that was alone holds its traffic until it has asked members for revocations. It waits some
@@ -16,13 +16,13 @@ const (
 
 // recordInquiries runs until the node is ended.
 func (n *node) recordInquiries() {
-	gate := vigil.Of(n.Cluster.Identity())
-	if gate == nil {
+	g := gate.Of(n.Cluster.Identity())
+	if g == nil {
 		return
 	}
 	staysShut := func(limit time.Duration) bool {
 		for begun := time.Now(); time.Since(begun) < limit; {
-			if gate.IsOpen() || rest(n.ctx, inquiryPoll) != nil {
+			if g.IsOpen() || rest(n.ctx, inquiryPoll) != nil {
 				return false
 			}
 		}
@@ -36,7 +36,7 @@ func (n *node) recordInquiries() {
 		healed := n.w.recordCut(func(from, to int) bool { return from == n.slot || to == n.slot })
 		staysShut(longInquiry - briefInquiry)
 		healed()
-		if gate.Await(n.ctx) != nil {
+		if g.Await(n.ctx) != nil {
 			return
 		}
 	}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
 
 var alwaysLeaves = flag.Bool("leaves", false, "give every seed leaves, not only every third")

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/simnet"
+	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
 
 const (

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/internal/vigil"
+	"github.com/parley-mesh/parley/internal/auth/gate"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/sp"
@@ -147,7 +147,7 @@ func (w *world) wake(laptop *talker, server *parley.Node, list string) {
 	must(w.t, err)
 	must(w.t, server.Cluster.ReloadIdentity())
 	w.SetLink(laptop.Name(), server.Name(), parleytest.Link{RoundTrip: 300 * time.Millisecond})
-	vigil.Of(laptop.Cluster.Identity()).Shut()
+	gate.Of(laptop.Cluster.Identity()).Shut()
 }
 
 func TestWakingNodeHoldsEveryWay(t *testing.T) {
@@ -189,11 +189,11 @@ func TestHeldCallsKeepTheirLimits(t *testing.T) {
 		_, opening := laptop.Mail.Stream(w.timeout(brief), "peer", "news")
 		for _, err := range []error{laptop.Mail.Send(w.timeout(brief), "peer", "news", nil), opening} {
 			failure, _ := errors.AsType[*unicast.Error](err)
-			if !errors.Is(err, vigil.ErrShut) || !errors.Is(err, context.DeadlineExceeded) || failure.Outcome != unicast.NotDelivered {
+			if !errors.Is(err, gate.ErrShut) || !errors.Is(err, context.DeadlineExceeded) || failure.Outcome != unicast.NotDelivered {
 				t.Errorf("a call: %v", err)
 			}
 		}
-		if _, err := laptop.Dial(w.timeout(brief), "peer", "news"); !errors.Is(err, vigil.ErrShut) {
+		if _, err := laptop.Dial(w.timeout(brief), "peer", "news"); !errors.Is(err, gate.ErrShut) {
 			t.Errorf("a dial: %v", err)
 		}
 		must(t, out.conn.SetWriteDeadline(time.Now().Add(brief)))

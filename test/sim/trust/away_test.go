@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/testwait"
-	"github.com/parley-mesh/parley/internal/vigil"
+	"github.com/parley-mesh/parley/internal/auth/gate"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // In a cluster of this size, a node without a network lists members as alive for minutes.
@@ -21,7 +21,7 @@ func TestNetworkComesLongAfterWaking(t *testing.T) {
 		w.settle(all...)
 		laptop := all[1]
 		heal := w.cut(laptop)
-		vigil.Of(laptop.Cluster.Identity()).Shut() // as after a sleep
+		gate.Of(laptop.Cluster.Identity()).Shut() // as after a sleep
 		time.Sleep(65 * time.Second)
 
 		var thieves []*machine

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/charter"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // Three years of gossip are too many packets even for a simulation. So one test has nodes that run all the time and

@@ -13,7 +13,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 const module = "github.com/parley-mesh/parley"

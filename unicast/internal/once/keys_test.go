@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // ask has a message with a key handled, unless that is known, and reports whether it was.

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/wiretext"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/sp"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/quiet"
+	"github.com/parley-mesh/parley/internal/ratelog"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/recent"
@@ -59,7 +59,7 @@ type Pool struct {
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
 	tasks    await.TaskGroup
-	log      *quiet.Log
+	log      *ratelog.Log
 	logSlots chan struct{} // a token for each line being written
 	logging  sync.WaitGroup
 
@@ -80,7 +80,7 @@ const maxPendingLines = 16
 func NewPool(cfg Config) *Pool {
 	p := &Pool{
 		Config: cfg, Paths: underlay.PathsOf(cfg.Router), name: cfg.Directory.Name(), seed: maphash.MakeSeed(),
-		log: quiet.New(cfg.SP.Logger), logSlots: make(chan struct{}, maxPendingLines),
+		log: ratelog.New(cfg.SP.Logger), logSlots: make(chan struct{}, maxPendingLines),
 		peers: make(map[string]*peer),
 	}
 	if d, ok := cfg.Directory.(interface{ Generation(any) *atomic.Uint64 }); ok {

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
 // backup is the files of a directory, by their relative paths.

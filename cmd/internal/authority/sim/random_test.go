@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/charter"
-	"github.com/parley-mesh/parley/internal/simnet"
-	"github.com/parley-mesh/parley/internal/testwait"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/testutil/simnet"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // TestAnyMachineRecovers plays seeded sequences of events. PARLEY_TEST_COUNT sets their number.

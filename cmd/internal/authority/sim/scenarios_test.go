@@ -9,7 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/authority"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/charter"
+	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
 // revokedLeaf adds a leaf, and revokes it while it is off, so that it never learns of that.

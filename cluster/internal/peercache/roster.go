@@ -1,0 +1,105 @@
+package peercache
+
+import (
+	"bytes"
+	"encoding/json"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/fsutil"
+)
+
+// RosterFile holds a member's whole member list as JSON. It is separate from [File] because earlier releases limit the
+// size of that file. It is ignored without [File], so deleting that one file still resets a node.
+const RosterFile = "roster"
+
+const (
+	maxRosterBytes = 64 << 20
+	maxPeerAddrs   = 4
+)
+
+// Status is what a node knows about a Peer.
+type Status string
+
+const (
+	StatusAlive     Status = "alive" // when the node last saw it
+	StatusFailed    Status = "failed"
+	StatusLeft      Status = "left"
+	StatusForgotten Status = "forgotten" // an operator has removed it
+	StatusUnknown   Status = "unknown"   // only its addresses are of use
+)
+
+// Peer is a node that was in the member list.
+type Peer struct {
+	Name   string           `json:"name"`
+	Addrs  []netip.AddrPort `json:"addrs,omitempty"` // none for a leaf
+	Status Status           `json:"status"`
+	Since  time.Time        `json:"since,omitzero"`  // when it got its status; zero if alive
+	Epoch  uint64           `json:"epoch,omitempty"` // of an alive or failed instance
+
+	// An alive or failed node has its gossiped record, so that it can be listed again with its tags and groups.
+	Record      []byte         `json:"record,omitempty"`
+	RecordAddr  netip.AddrPort `json:"record_addr,omitzero"`  // an unsigned record has no address
+	Certificate []byte         `json:"certificate,omitempty"` // if the record only names it
+}
+
+// Roster is the content of [RosterFile].
+type Roster struct {
+	Cluster string         `json:"cluster"`
+	Self    netip.AddrPort `json:"self,omitzero"` // where this node was; another member may be there after a restart
+	Peers   []Peer         `json:"peers,omitempty"`
+}
+
+// LoadRoster returns the roster of dir. A roster is only a hint, so a missing or damaged one is empty.
+func (m *Memory) LoadRoster(dir string) Roster {
+	if _, err := os.Stat(filepath.Join(dir, File)); dir == "" || err != nil {
+		return Roster{}
+	}
+	text, _ := fsutil.ReadRegular(filepath.Join(dir, RosterFile), maxRosterBytes)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.roster = text
+	return parseRoster(text, m.cluster)
+}
+
+func parseRoster(text []byte, cluster string) (r Roster) {
+	if json.Unmarshal(bytes.TrimPrefix(text, []byte("\ufeff")), &r) != nil || r.Cluster != cluster {
+		return Roster{}
+	}
+	isInvalid := func(addr netip.AddrPort) bool { return addr.Port() == 0 || seeds.CheckHost(addr.Addr()) != nil }
+	if isInvalid(r.Self) {
+		r.Self = netip.AddrPort{}
+	}
+	r.Peers = slices.DeleteFunc(r.Peers, func(p Peer) bool {
+		return codec.ValidName(p.Name) != nil || len(p.Addrs) > maxPeerAddrs || slices.ContainsFunc(p.Addrs, isInvalid)
+	})
+	return r
+}
+
+// SaveRoster writes the roster to dir if it has changed. It creates no file for a node without peers.
+func (m *Memory) SaveRoster(dir string, self netip.AddrPort, peers []Peer) error {
+	slices.SortFunc(peers, func(a, b Peer) int { return strings.Compare(a.Name, b.Name) })
+	text, err := json.Marshal(Roster{Cluster: m.cluster, Self: self, Peers: peers})
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if err != nil || bytes.Equal(text, m.roster) || len(peers) == 0 && m.roster == nil {
+		return err
+	}
+	if _, err := os.Stat(filepath.Join(dir, File)); err != nil {
+		// A server whose peers are all leaves has nobody to list there.
+		if err := m.writeLocked(dir); err != nil {
+			return err
+		}
+	}
+	if err := fsutil.WriteFileForOwner(filepath.Join(dir, RosterFile), 0o644, text); err != nil {
+		return err
+	}
+	m.roster = text
+	return nil
+}

@@ -1,0 +1,210 @@
+package charter
+
+import (
+	"cmp"
+	"crypto"
+	"crypto/sha256"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+)
+
+// Why a pass is rejected, or not issued.
+var (
+	ErrRevoked       = errors.New(wiretext.Revoked)
+	ErrUnknownGrant  = errors.New(wiretext.UnknownInvitation)
+	ErrUnknownIssuer = errors.New(wiretext.UnknownIssuer)
+	ErrForged        = errors.New(wiretext.Forged)
+	ErrSpent         = errors.New(wiretext.InvitationUsed)
+	ErrContested     = errors.New("its invitation has been used twice, so both machines are rejected")
+	ErrSuperseded    = errors.New(wiretext.InvitationSuperseded)
+	ErrEnded         = errors.New("its invitation has expired")
+	ErrWithdrawn     = errors.New("its invitation has been withdrawn")
+	ErrNoIssuer      = errors.New("it is not an issuer")
+)
+
+// Check returns until when a pass is valid, or why it is not at any time.
+func (s *State) Check(p *Pass) (until time.Time, err error) {
+	by, err := s.attest(p, fromAnybody)
+	if err != nil {
+		return until, err
+	}
+	return s.endOf(p, by), s.standing(p)
+}
+
+// attest returns the grant of the issuer that has signed a pass, if the authority has admitted its name, key and tags.
+// Revocations do not matter here, so that the register is the same in whichever order a node learns.
+func (s *State) attest(p *Pass, from provenance) (issuer ID, err error) {
+	g, known := s.charter.Grants[p.Grant]
+	if !known {
+		return issuer, ErrUnknownGrant
+	}
+	issuer, key := s.issuerOf(p)
+	if key == nil {
+		return issuer, ErrUnknownIssuer
+	}
+	if err := s.admits(p, from); err != nil {
+		return issuer, err
+	}
+	if !slices.Equal(p.Tags, g.Tags) || from == fromAnybody && !key.verifies(p.signed(), p.signature) {
+		return issuer, ErrForged
+	}
+	return issuer, nil
+}
+
+// admits returns nil if the authority has given the name to the key, by itself or through an invitation.
+// No issuer has a say in it.
+func (s *State) admits(p *Pass, from provenance) error {
+	g, known := s.charter.Grants[p.Grant]
+	switch {
+	case !known || p.Cluster != s.cluster:
+		return ErrUnknownGrant
+	case !Matches(g.Name, p.Name):
+		return ErrForged
+	case slices.ContainsFunc(g.Keys, p.Key.Equal):
+		return nil
+	case from == fromAnybody && !Key(g.Invitation).verifies(p.admitted(), p.admission):
+		return ErrForged
+	case len(g.Keys) > 0:
+		return ErrSpent
+	case g.Closed && g.isWithdrawn():
+		return ErrWithdrawn
+	case g.Closed:
+		return ErrEnded
+	}
+	return nil
+}
+
+// standing returns why a node that was admitted has lost its place, or nil.
+func (s *State) standing(p *Pass) error {
+	keys := s.keysOf(p.Grant)
+	switch {
+	case s.Revokes(p.Name, p.Serial()):
+		return ErrRevoked
+	case s.supersededAt(p.Name, p.Grant, s.keysOf) != 0:
+		return ErrSuperseded
+	case len(keys) > 1:
+		return ErrContested
+	case len(keys) == 1 && !keys[0].Equal(p.Key):
+		return ErrSpent
+	}
+	return nil
+}
+
+// keysOf returns the keys that have used a grant for a single name. The authority's word goes before the register's.
+func (s *State) keysOf(grant ID) []Key {
+	if keys := s.charter.Grants[grant].Keys; len(keys) > 0 {
+		return keys
+	}
+	return s.register.keys(grant)
+}
+
+// GrantOf returns the grant of the pass with that serial.
+func (s *State) GrantOf(serial string) (g Grant, isPass bool) {
+	g, isPass = s.charter.Grants[grantOfSerial(serial)]
+	return g, isPass
+}
+
+// Revokes reports whether the charter rejects a certificate of either kind. It goes by the stamp of the grant, which no
+// renewal changes, and by no clock. A certificate of an authority has no stamp, so a revoked name rejects them all.
+func (s *State) Revokes(name, serial string) bool {
+	if s.revokesSerial(serial) {
+		return true
+	}
+	g, isPass := s.GrantOf(serial)
+	if !isPass {
+		return s.charter.Revoked[name] != 0
+	}
+	return g.Stamp <= max(s.charter.Revoked[name], s.charter.Revoked[g.Name]) || s.revokesSerial(g.Serial)
+}
+
+// RevokesOnlyName reports whether the name of a pass is revoked while its pattern still admits other names.
+func (s *State) RevokesOnlyName(p *Pass) bool {
+	g := s.charter.Grants[p.Grant]
+	return IsPattern(g.Name) && !s.charter.isRevoked(p.Grant) && !g.isWithdrawn() && g.Stamp <= s.charter.Revoked[p.Name]
+}
+
+func (s *State) revokesSerial(serial string) bool {
+	_, found := slices.BinarySearch(s.charter.Serials, serial)
+	return found
+}
+
+// Adopted returns what a node applies with whose certificate the charter has adopted, or nil.
+func (s *State) Adopted(name string, cert *x509.Certificate) *Pass {
+	grant, named := s.ownerOf(name)
+	if !named || s.charter.Grants[grant].Certificate != sha256.Sum256(cert.Raw) {
+		return nil
+	}
+	return &Pass{Cluster: s.cluster, Name: name, Key: KeyOf(cert.PublicKey), Grant: grant}
+}
+
+// Role is what the holder of a pass is to the cluster, whatever the pass's end.
+type Role int
+
+const (
+	Stranger  Role = iota
+	Applicant      // it has an invitation, and no issuer is known to have admitted it
+	Member
+)
+
+// Recognize returns the role of the holder of a pass, or Stranger and the reason. A stranger costs one signature check.
+func (s *State) Recognize(p *Pass) (Role, error) {
+	err := s.admits(p, fromAnybody)
+	if err == nil || err == ErrSpent { // that an invitation is revoked says more than that it was used
+		err = cmp.Or(s.standing(p), err)
+	}
+	if err != nil {
+		return Stranger, err
+	}
+	if len(s.keysOf(p.Grant)) == 1 {
+		return Member, nil
+	}
+	if _, err := s.attest(p, fromAnybody); err == nil {
+		return Member, nil
+	}
+	if err := s.checkNameIsFree(p.Name, p.Grant); err != nil {
+		return Stranger, err
+	}
+	return Applicant, nil
+}
+
+// Issue signs a pass for the holder of an application or of an earlier pass. The caller registers it before it issues
+// the next one.
+func (s *State) Issue(shown *Pass, issuer crypto.Signer, now time.Time) (*Pass, error) {
+	key := KeyOf(issuer.Public())
+	if !s.Issues(key) {
+		return nil, ErrNoIssuer
+	}
+	role, err := s.Recognize(shown)
+	if err != nil {
+		return nil, err
+	}
+	g := s.charter.Grants[shown.Grant]
+	if role == Applicant && g.isWithdrawn() {
+		return nil, ErrWithdrawn
+	}
+	if role == Applicant && now.Unix() > g.Until {
+		return nil, fmt.Errorf("%w, at %s", ErrEnded, time.Unix(g.Until, 0).UTC().Format(time.RFC3339))
+	}
+	p := *shown
+	p.Tags = g.Tags
+	if !Key(g.Invitation).verifies(p.admitted(), p.admission) {
+		p.admission = nil // the charter has the key, so nobody has looked at these bytes
+	}
+	p.until = uint32(min(max(now.Add(s.charter.Lifetime).Unix(), 0), math.MaxUint32))
+	p.issuer = key.id()
+	p.byECDSA = !key.isEd25519()
+	for _, recent := range s.register.passes[p.Grant] {
+		// However often a member asks, the cluster hears of few renewals.
+		if age := p.Until().Sub(recent.Until()); compareSlots(recent, &p) == 0 && 0 <= age && age < s.charter.Lifetime/100 {
+			return recent, nil
+		}
+	}
+	p.signature, err = sign(issuer, p.signed())
+	return &p, err
+}

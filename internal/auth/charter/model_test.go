@@ -1,0 +1,172 @@
+package charter
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
+)
+
+// model has three copies of an authority and three nodes, between which documents are lost, repeated and cut up.
+type model struct {
+	*town
+	rnd       *rand.Rand
+	desks     []*Desk
+	nodes     []*State
+	documents []Bundle
+
+	invitations []Invitation
+	keys        []ed25519.PrivateKey
+	genuine     []*Pass
+	forged      []*Pass
+	ended       map[ID]bool      // the invitations that were made before a revocation of their name
+	rejected    []map[*Pass]bool // as revoked, by each node
+}
+
+func anyOf[T any](rnd *rand.Rand, all []T) T { return all[rnd.IntN(len(all))] }
+
+func (m *model) decide() {
+	d, name := anyOf(m.rnd, m.desks), anyOf(m.rnd, []string{"a", "b", "c", "w-*"})
+	switch m.rnd.IntN(6) {
+	case 0:
+		check(d.Revoke(name))
+		for _, i := range m.invitations {
+			m.ended[i.Grant()] = m.ended[i.Grant()] || i.Name == name
+		}
+	case 1:
+		_ = d.SetIssuer(name, m.rnd.IntN(2) == 0)
+	default:
+		if i, err := d.Invite(Terms{Name: name, Issuer: m.rnd.IntN(2) == 0, Until: time.Now().Add(time.Hour)}); err == nil {
+			m.invitations = append(m.invitations, i)
+		}
+	}
+	m.documents = append(m.documents, signed(d))
+}
+
+// issue admits or renews a node, and forges a pass with the same issuer's key.
+func (m *model) issue() {
+	i, key, n := anyOf(m.rnd, m.invitations), newKey(), m.rnd.IntN(len(m.nodes))
+	shown := i.Apply(strings.ReplaceAll(i.Name, "*", "1"), KeyOf(key.Public()))
+	if len(m.genuine) > 0 && m.rnd.IntN(2) == 0 {
+		shown = anyOf(m.rnd, m.genuine)
+	}
+	for _, issuer := range slices.Backward(m.keys) {
+		if p, err := m.nodes[n].Issue(shown, issuer, time.Now()); err == nil {
+			forged := forge(*p, issuer, func(p *Pass) { p.Key = KeyOf(newKey().Public()) })
+			m.keys, m.genuine, m.forged = append(m.keys, key), append(m.genuine, p), append(m.forged, forged)
+			m.nodes[n] = merged(m.nodes[n], entry(p))
+			m.documents = append(m.documents, entry(p), entry(forged))
+			return
+		}
+	}
+}
+
+func (m *model) deliver() {
+	b := anyOf(m.rnd, m.documents[max(0, len(m.documents)-1-m.rnd.IntN(30)):])
+	if m.rnd.IntN(3) == 0 {
+		b = anyOf(m.rnd, m.nodes).Beyond(nil).Public()
+		b.Editions = b.Editions[m.rnd.IntN(len(b.Editions)):]
+	}
+	if m.rnd.IntN(4) == 0 {
+		_ = anyOf(m.rnd, m.desks).Learn(b.Encode())
+		return
+	}
+	n := m.rnd.IntN(len(m.nodes))
+	m.nodes[n] = merged(m.nodes[n], b)
+	for _, p := range m.genuine {
+		revoked := m.nodes[n].Revokes(p.Name, p.Serial())
+		if _, known := m.nodes[n].GrantOf(p.Serial()); known {
+			if m.rejected[n][p] && !revoked {
+				m.t.Errorf("node %d has lifted the revocation of %s", n, p.Name)
+			}
+			m.rejected[n][p] = revoked
+		}
+	}
+}
+
+func (m *model) expectNoForgery() {
+	for _, p := range m.forged {
+		if _, err := anyOf(m.rnd, m.nodes).Check(p); err == nil {
+			m.t.Errorf("a forged pass for %s is accepted", p.Name)
+		}
+	}
+}
+
+// heal gives each node the editions in an order of its own, and lets the nodes compare.
+func (m *model) heal() {
+	for n := range m.nodes {
+		for _, i := range m.rnd.Perm(len(m.desks)) {
+			m.nodes[n] = merged(m.nodes[n], m.desks[i].State().Beyond(nil))
+		}
+		for _, b := range m.documents {
+			m.nodes[n] = merged(m.nodes[n], Bundle{Secrets: b.Secrets})
+		}
+	}
+	for range 2 {
+		for n := range m.nodes {
+			for _, other := range m.nodes {
+				m.nodes[n] = merged(m.nodes[n], other.Beyond(m.nodes[n].Summary()))
+			}
+		}
+	}
+}
+
+func (m *model) expectAgreement() (admitted, revoked int) {
+	s := m.nodes[0]
+	for _, other := range m.nodes {
+		if !bytes.Equal(s.Summary(), other.Summary()) || other.GossipKey() == nil || !bytes.Equal(s.GossipKey(), other.GossipKey()) {
+			m.t.Error("the nodes differ")
+		}
+	}
+	holders := make(map[string]Key)
+	for _, p := range m.genuine {
+		_, err := s.Check(p)
+		switch ended := m.ended[p.Grant]; {
+		case ended && err == nil, !ended && err == ErrRevoked:
+			m.t.Errorf("%s: revoked is %v, and the check says %v", p.Name, ended, err)
+		case ended:
+			revoked++
+		case err == nil && p.Name != "w-1":
+			if other := holders[p.Name]; other != nil && !other.Equal(p.Key) {
+				m.t.Errorf("two keys have the name %s", p.Name)
+			}
+			holders[p.Name] = p.Key
+			admitted++
+		}
+	}
+	return admitted, revoked
+}
+
+func TestAnyOrderLosesNoRevocationAndAdmitsNoStranger(t *testing.T) {
+	var admitted, revoked, forks int
+	for run := range testwait.Size(15, 40) {
+		synctest.Test(t, func(t *testing.T) {
+			m := &model{town: newTown(t), rnd: testwait.Rand(fmt.Sprint("model", run)), ended: make(map[ID]bool)}
+			m.keys, m.invitations = []ed25519.PrivateKey{m.host}, []Invitation{m.invite("a", true)}
+			m.documents = []Bundle{signed(m.desk)}
+			for range 3 {
+				m.desks, m.nodes = append(m.desks, m.copy()), append(m.nodes, m.node(m.documents...))
+				m.rejected = append(m.rejected, make(map[*Pass]bool))
+			}
+			for range 120 {
+				time.Sleep(time.Second)
+				anyOf(m.rnd, []func(){m.decide, m.issue, m.issue, m.issue, m.deliver, m.deliver, m.deliver, m.deliver})()
+			}
+			m.expectNoForgery()
+			m.heal()
+			m.expectNoForgery()
+			in, out := m.expectAgreement()
+			admitted, revoked, forks = admitted+in, revoked+out, forks+len(m.nodes[0].editions)-1
+		})
+	}
+	if min(admitted, revoked, forks) == 0 {
+		t.Errorf("the runs have shown too little: %d admitted, %d revoked, %d forks", admitted, revoked, forks)
+	}
+}

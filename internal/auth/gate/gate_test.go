@@ -1,0 +1,104 @@
+package gate
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// watched returns a gate whose clocks the test can make jump once.
+func watched(t *testing.T) (*Gate, *atomic.Pointer[reading]) {
+	g, jump, begun := New(), new(atomic.Pointer[reading]), time.Now()
+	jump.Store(new(reading))
+	go g.watch(t.Context(), await.NewRhythm(), func() reading {
+		passed, ahead := time.Since(begun), jump.Load()
+		return reading{passed + ahead.wall, passed + ahead.monotonic}
+	})
+	time.Sleep(time.Minute + lookEvery/2)
+	return g, jump
+}
+
+func TestSleepShutsTheGate(t *testing.T) {
+	for name, c := range map[string]struct {
+		jump reading
+		shut bool
+	}{
+		"suspended":      {reading{wall: time.Hour}, true},
+		"stopped":        {reading{sleepGap, sleepGap}, true},
+		"paused machine": {reading{monotonic: time.Hour}, true},
+		"busy":           {reading{time.Second, time.Second}, false},
+		"clock set back": {reading{wall: -time.Hour}, false},
+	} {
+		for first, delay := range map[string]time.Duration{"sender": 0, "watcher": lookEvery} {
+			t.Run(name+"/"+first, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					g, jump := watched(t)
+					pass := g.Pass(func() error { return nil })
+					jump.Store(&c.jump)
+					time.Sleep(delay)
+					if pass.IsValid() == c.shut || g.IsOpen() == c.shut || (len(g.Shuts()) == 1) != c.shut {
+						t.Fatalf("valid: %v, open: %v, signals: %d", pass.IsValid(), g.IsOpen(), len(g.Shuts()))
+					}
+					g.Open(g.Mark())
+					time.Sleep(time.Minute)
+					if !g.IsOpen() {
+						t.Error("one sleep has shut the gate twice")
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestSleepVoidsEarlierAnswers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, jump := watched(t)
+		g.Shut()
+		mark := g.Mark()
+		jump.Store(&reading{wall: time.Hour})
+		g.Open(mark)
+		if g.IsOpen() {
+			t.Error("the gate is open")
+		}
+	})
+}
+
+func TestIdleConnectionIsCheckedAnew(t *testing.T) {
+	g, revoked := New(), errors.New("revoked")
+	pass := g.Pass(func() error { return revoked })
+	g.Shut()
+	g.Open(g.Mark())
+	if err := pass.Await(t.Context()); err != revoked || pass.IsValid() {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestWaitsEnd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := New()
+		g.Shut()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if err := g.Await(ctx); !errors.Is(err, ErrShut) || !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("with a deadline: %v", err)
+		}
+		time.AfterFunc(time.Second, g.End)
+		if err := g.Await(t.Context()); err != ErrEnded {
+			t.Errorf("at the end: %v", err)
+		}
+	})
+}
+
+func BenchmarkPass(b *testing.B) {
+	g := New()
+	go g.Watch(b.Context(), await.NewRhythm())
+	pass := g.Pass(func() error { return nil })
+	for b.Loop() {
+		pass.IsValid()
+	}
+}

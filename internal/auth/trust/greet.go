@@ -1,0 +1,238 @@
+package trust
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"net"
+	"time"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/net/middlebox"
+)
+
+// ErrEarlierRelease means that a node knows no greetings.
+var ErrEarlierRelease = errors.New("it runs an older release; upgrade it")
+
+// DialError means that no connection was made.
+type DialError struct{ Err error }
+
+func (e *DialError) Error() string { return e.Err.Error() }
+func (e *DialError) Unwrap() error { return e.Err }
+
+// greetingClient is the caller's side of a greeting.
+type greetingClient struct {
+	channel
+	peer *x509.Certificate // the other side has proven its key. Nothing else is checked
+	ctx  context.Context   // ends with the greeting
+	end  func()
+}
+
+type dialer func(context.Context, Contact) (net.Conn, error)
+
+// open connects and shakes hands. The greeting ends with ctx, or after maxGreeting.
+func open(ctx context.Context, dial dialer, to Contact, own *tls.Config) (*greetingClient, error) {
+	opening, cancel := context.WithTimeout(ctx, pieceTime)
+	defer cancel()
+	raw, err := dial(opening, to)
+	if err != nil {
+		return nil, &DialError{err}
+	}
+	own.MinVersion = tls.VersionTLS13
+	own.NextProtos = []string{Protocol, earlierProtocol}
+	own.InsecureSkipVerify = true // the answer brings what the check needs
+	own.VerifyConnection = nil
+	conn, err := middlebox.Handshake(opening, raw, own, true)
+	if err != nil {
+		_ = raw.Close()
+		return nil, err
+	}
+	ctx, hangUp := context.WithTimeoutCause(ctx, maxGreeting, errSlow)
+	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
+	end := func() {
+		stop()
+		hangUp()
+		_ = raw.Close()
+	}
+	return &greetingClient{channel: channel{conn: conn}, peer: conn.ConnectionState().PeerCertificates[0], ctx: ctx, end: end}, nil
+}
+
+func (c *greetingClient) ask(message any) (a answer, err error) {
+	if !IsGreeting(c.conn) {
+		return a, ErrEarlierRelease
+	}
+	if err = c.send(message); err == nil {
+		err = c.receive(&a, charter.MaxBundle)
+	}
+	if err != nil {
+		return a, cmp.Or(context.Cause(c.ctx), err)
+	}
+	return a, nil
+}
+
+// takeLeave sends a request of another protocol, and waits for the start of its answer.
+func (c *greetingClient) takeLeave(request []byte, patience time.Duration) {
+	_ = c.conn.SetDeadline(time.Now().Add(patience))
+	if _, err := c.conn.Write(request); err == nil {
+		_, _ = c.conn.Read(make([]byte, 1))
+	}
+}
+
+// outcome is what a greeting has brought.
+type outcome struct {
+	answer
+	peer *x509.Certificate // nil unless the node has answered, if only as an earlier release
+	name string            // of peer, if that is a member
+
+	updated bool // the peer has taken an update
+}
+
+// progress is how far a greeting has come. It tells a far node from a silent one.
+type progress struct {
+	trip      time.Duration     // that the dial has taken
+	dialed    bool              // it has succeeded
+	connected *x509.Certificate // the peer's, after the handshake
+}
+
+func (p progress) isInHandshake() bool { return p.dialed && p.connected == nil }
+
+// handshakeTime returns how long the dial and the handshake may take together.
+func (p progress) handshakeTime(patience time.Duration) time.Duration {
+	const trips = 5 // two are needed
+	return max(patience, trips*p.trip)
+}
+
+// greet swaps what this node and another lack.
+func (k *Keeper) greet(ctx context.Context, to Contact, h hello, note func(progress)) (outcome, error) {
+	o, err := k.greetOnce(ctx, to, h, note)
+	if o.updated && o.Refusal != nil {
+		// The other node may have refused only because it lacked the update.
+		return k.greetOnce(ctx, to, h, note)
+	}
+	return o, err
+}
+
+func (k *Keeper) greetOnce(ctx context.Context, to Contact, h hello, note func(progress)) (o outcome, err error) {
+	dial := func(ctx context.Context, to Contact) (net.Conn, error) {
+		begun := time.Now()
+		conn, err := k.node.Dial(ctx, to)
+		note(progress{trip: time.Since(begun), dialed: err == nil})
+		return conn, err
+	}
+	c, err := open(ctx, dial, to, k.id.TLS())
+	if err != nil {
+		return o, cmp.Or(context.Cause(ctx), err)
+	}
+	defer c.end()
+	k.limitAnswers(c)
+	note(progress{connected: c.peer})
+	h.Knows = k.knowledge()
+	h.Register = h.Register || k.isIssuer()
+	o.answer, err = c.ask(h)
+	if err == ErrEarlierRelease {
+		c.takeLeave(k.cfg.Ping, k.cfg.Patience)
+	}
+	if err == nil || err == ErrEarlierRelease {
+		o.peer = c.peer
+	}
+	if err != nil {
+		return o, err
+	}
+	rejected := k.take(o.Update.Bundle, o.Update.Lists)
+	o.Update = update{}
+	if o.Knows == nil {
+		return o, cmp.Or(o.Refusal, &Refusal{Reason: "nothing"})
+	}
+
+	known := k.holder.State() // the secrets come from the state that has checked the peer
+	o.name, err = k.member(known, c.peer)
+	switch {
+	case err != nil && o.Refusal != nil:
+		return o, o.Refusal // neither knows the other, and this node's charter is not for strangers
+	case err != nil:
+		return o, err
+	}
+	if rejected == nil {
+		k.ring.accept(o.Gossip.Secret)
+	}
+	if err := k.bringUpToDate(c, known, &o); err != nil {
+		return o, err
+	}
+	if o.Refusal != nil {
+		return o, o.Refusal
+	}
+	return o, nil
+}
+
+// bringUpToDate sends a member what it lacks. Entries of the register can wait, unless the member has refused this
+// node: it may not know the issuer of this node's certificate.
+func (k *Keeper) bringUpToDate(c *greetingClient, known *charter.State, o *outcome) error {
+	u := k.updateFor(known, *o.Knows, false)
+	isUrgent := len(u.Editions)+len(u.Secrets)+len(u.Lists) > 0 || o.Refusal != nil && len(u.Passes) > 0
+	if !isUrgent {
+		return nil
+	}
+	receipt, err := c.ask(u)
+	o.updated = err == nil && receipt.Refusal == nil
+	o.Knows = cmp.Or(receipt.Knows, o.Knows)
+	if o.Refusal != nil && receipt.Refusal != nil && receipt.Refusal.Final {
+		o.Refusal = receipt.Refusal // the update has given it a better reason
+	}
+	o.Refusal = cmp.Or(o.Refusal, receipt.Refusal)
+	return err
+}
+
+// member returns the name of a member that is not revoked. Its pass may have expired.
+func (k *Keeper) member(known *charter.State, cert *x509.Certificate) (string, error) {
+	role, _, err := k.holder.Recognize(known, cert)
+	if err != nil {
+		return "", err
+	}
+	_, peer, _ := identity.PeerOf(cert) // it was recognized
+	if role != charter.Member {
+		return "", &identity.PeerError{Name: peer.Name, Err: charter.ErrUnknownIssuer}
+	}
+	return peer.Name, nil
+}
+
+func (k *Keeper) knowledge() knowledge {
+	known := k.holder.State()
+	return knowledge{Charter: known.Summary(), Lists: hashOf(k.id.Published()), LacksKey: known.LacksGossipKey()}
+}
+
+// updateFor returns what a member lacks.
+func (k *Keeper) updateFor(known *charter.State, theirs knowledge, wholeRegister bool) (u update) {
+	if wholeRegister {
+		u.Bundle = known.Beyond(theirs.Charter)
+	} else {
+		u.Bundle = known.Essentials(theirs.Charter)
+	}
+	if len(u.Editions) == 0 && !theirs.LacksKey {
+		u.Secrets = nil
+	}
+	if lists := k.id.Published(); !bytes.Equal(hashOf(lists), theirs.Lists) {
+		u.Lists = lists
+	}
+	return u
+}
+
+// ErrNoAnswer means that a node has not completed the handshake in time.
+var ErrNoAnswer = errors.New("it does not respond")
+
+// greetBriefly is greet for a node that may be dead or frozen.
+func (k *Keeper) greetBriefly(ctx context.Context, to Contact, h hello, patience time.Duration) (outcome, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(k.ctx, func() { cancel(context.Cause(k.ctx)) })()
+	silence := time.AfterFunc(patience, func() { cancel(ErrNoAnswer) })
+	defer silence.Stop()
+	return k.greet(ctx, to, h, func(p progress) {
+		if silence.Stop() && p.connected == nil {
+			silence.Reset(p.handshakeTime(patience) - p.trip)
+		}
+	})
+}

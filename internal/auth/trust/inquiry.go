@@ -1,0 +1,294 @@
+package trust
+
+import (
+	"context"
+	"crypto/x509"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/auth/gate"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/middlebox"
+)
+
+// A node that starts, wakes or was alone may have missed a revocation. Its gate is shut until it has asked its seeds,
+// the members that it knows, and some that those name. That is an inquiry; tally.go says when one has heard enough.
+
+const (
+	// askedOfEach bounds the remembered members that an inquiry asks, and the listed ones.
+	askedOfEach = 8
+
+	// maxInquiry ends the wait of a node that hears members, and gets no answer from them. Without a network the node
+	// begins anew, for as long as it lists members as alive.
+	maxInquiry = time.Minute
+)
+
+// inquiries runs one inquiry after each shutting of the gate.
+type inquiries struct {
+	keeper  *Keeper
+	changed await.Notifier
+
+	mu       sync.Mutex // the node may hold its own lock, so it is not called under this one
+	current  *inquiry   // nil while the gate is open
+	version  int        // counts the changes of current
+	answered []netip.AddrPort
+	visit    visit // the latest
+}
+
+// visit is a greeting by a member that knows of no other revocations than this node. If that member then joins as the
+// first peer, the node need not ask back.
+type visit struct {
+	name string
+	at   time.Time // by the wall clock, which goes on in a sleep
+}
+
+func (q *inquiries) noteVisit(name string) {
+	q.change(func() { q.visit = visit{name, time.Now().Round(0)} })
+}
+
+type inquiry struct {
+	mark     gate.Mark
+	began    time.Time
+	offline  time.Time // when the node last seemed to have no network. Only advance uses it
+	attempts []*attempt
+	visitor  string // see visit; empty after a sleep
+}
+
+// attempt is one greeting, or a join whose seeds are still to come. inquiries.mu guards it until done is closed.
+type attempt struct {
+	addr  netip.AddrPort // zero for a join
+	began time.Time
+	progress
+	ended   time.Time
+	outcome outcome
+	err     error
+	done    chan struct{}
+}
+
+// change runs f under the lock, and has the inquiry look again.
+func (q *inquiries) change(f func()) {
+	q.mu.Lock()
+	f()
+	q.version++
+	q.mu.Unlock()
+	q.changed.Notify()
+}
+
+// presentLocked returns the inquiry for the latest shutting of the gate, or nil. q.mu is held.
+func (q *inquiries) presentLocked() *inquiry {
+	gate := q.keeper.cfg.Gate
+	if gate.IsOpen() {
+		q.current = nil
+	} else if mark := gate.Mark(); q.current == nil || q.current.mark != mark {
+		q.current = &inquiry{mark: mark, began: time.Now()}
+	}
+	return q.current
+}
+
+// beginLocked shuts the gate, unless an inquiry is under way. q.mu is held.
+func (q *inquiries) beginLocked() {
+	if q.presentLocked() == nil {
+		q.keeper.cfg.Gate.Shut()
+		if in := q.presentLocked(); in != nil && time.Since(q.visit.at).Abs() < briefGreeting {
+			in.visitor = q.visit.name
+		}
+		q.visit = visit{}
+	}
+}
+
+// addLocked returns a new attempt, which counts for the inquiry if there is one. q.mu is held.
+func (q *inquiries) addLocked(addr netip.AddrPort) *attempt {
+	a := &attempt{addr: addr, began: time.Now(), done: make(chan struct{})}
+	if in := q.presentLocked(); in != nil {
+		in.attempts = append(in.attempts, a)
+	}
+	return a
+}
+
+func (q *inquiries) finish(a *attempt, o outcome, err error) {
+	q.change(func() { a.ended, a.outcome, a.err = time.Now(), o, err })
+	close(a.done)
+}
+
+// ask greets a node on a goroutine of its own, unless the inquiry is doing so just now. The greeting outlasts the
+// inquiry, since a late answer is better than none.
+func (q *inquiries) ask(addr netip.AddrPort) (a *attempt) {
+	k, isNew := q.keeper, false
+	q.change(func() {
+		if in := q.presentLocked(); in != nil {
+			for _, known := range in.attempts {
+				if known.addr == addr && known.err == nil && time.Since(known.began) < k.cfg.Grace {
+					a = known
+					return
+				}
+			}
+		}
+		a, isNew = q.addLocked(addr), true
+	})
+	note := func(p progress) { q.change(func() { a.progress = p }) }
+	greet := func() {
+		o, err := k.catchUpAt(k.ctx, Contact{Addr: addr}, note)
+		q.finish(a, o, err)
+	}
+	if isNew && !k.node.Go(greet) {
+		q.finish(a, outcome{}, context.Cause(k.ctx))
+	}
+	return a
+}
+
+// run opens the gate after each inquiry, until the node stops.
+func (q *inquiries) run() {
+	k := q.keeper
+	var members recognitions
+	for {
+		changed := q.changed.Next()
+		var again <-chan time.Time
+		if q.advance(&members) {
+			again = time.After(k.cfg.Grace / 4)
+		} else {
+			members = recognitions{}
+		}
+		select {
+		case <-k.cfg.Gate.Shuts():
+		case <-changed:
+		case <-again:
+		case <-k.ctx.Done():
+			return
+		}
+	}
+}
+
+// advance asks whom the inquiry has yet to ask, or ends it. It reports whether there was one.
+func (q *inquiries) advance(members *recognitions) bool {
+	k := q.keeper
+	q.mu.Lock()
+	in, version := q.presentLocked(), q.version
+	if in == nil {
+		q.mu.Unlock()
+		return false
+	}
+	t := tally{now: time.Now(), patience: k.cfg.Patience, grace: k.cfg.Grace}
+	for _, a := range in.attempts {
+		t.attempts = append(t.attempts, *a)
+	}
+	q.mu.Unlock()
+
+	t.nameOf = members.of(k)
+	t.remembered, t.listed = k.node.Remembered(), k.dialable(askedOfEach)
+	t.listed = slices.DeleteFunc(t.listed, func(c Contact) bool { return c.Name == in.visitor })
+	t.count()
+	if len(t.answers) == 0 && time.Since(k.node.LastHeard()) > 5*k.cfg.Patience {
+		in.offline = t.now
+	}
+	switch {
+	case time.Since(in.began) < maxInquiry:
+		for _, addr := range t.toAsk() {
+			q.ask(addr) // a change, so the inquiry goes on
+		}
+		if !t.isEnough() {
+			return true
+		}
+	case time.Since(in.offline) < maxInquiry/2:
+		k.cfg.Gate.Shut()
+		return true
+	}
+	k.apply()
+	k.ring.borrow(t.answers)
+
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if version == q.version {
+		q.answered = nil
+		for _, a := range t.answers {
+			q.answered = append(q.answered, a.addr)
+		}
+		k.cfg.Gate.Open(in.mark)
+	}
+	return true
+}
+
+// recognitions remembers who is a member until the identity changes, since an inquiry asks that many times.
+type recognitions struct {
+	until <-chan struct{}
+	names map[*x509.Certificate]string
+}
+
+func (r *recognitions) of(k *Keeper) func(*x509.Certificate) string {
+	if present := k.id.Changed(); r.until != present {
+		*r = recognitions{present, make(map[*x509.Certificate]string)}
+	}
+	return func(cert *x509.Certificate) string {
+		if cert != nil && r.names[cert] == "" {
+			r.names[cert], _ = k.member(k.holder.State(), cert)
+		}
+		return r.names[cert]
+	}
+}
+
+// Doubt begins an inquiry, or makes the one that is under way look at the member list again. It does not wait, and
+// does not call the node.
+func (k *Keeper) Doubt() { k.inquiries.change(k.inquiries.beginLocked) }
+
+// BeginJoin is Doubt for a node that is about to Greet its seeds. The inquiry waits for end as it does for an answer.
+func (k *Keeper) BeginJoin() (end func()) {
+	q := &k.inquiries
+	var a *attempt
+	q.change(func() {
+		q.beginLocked()
+		a = q.addLocked(netip.AddrPort{})
+	})
+	return func() { q.finish(a, outcome{}, nil) }
+}
+
+// Greet precedes a join at addr. prolong is called now and then while the node there is answering.
+//
+// Errors: *DialError, *RenewalError, *Refusal, ErrEarlierRelease, the cause of ctx, and those of TLS.
+func (k *Keeper) Greet(ctx context.Context, addr netip.AddrPort, prolong func()) error {
+	q := &k.inquiries
+	a := q.ask(addr)
+	for {
+		select {
+		case <-a.done:
+			return a.err
+		case <-ctx.Done(): // the error depends on the progress
+		case <-time.After(k.cfg.Grace / 4):
+		}
+		q.mu.Lock()
+		reached := a.progress
+		q.mu.Unlock()
+		switch taken := time.Since(a.began); {
+		case ctx.Err() != nil && reached.isInHandshake():
+			return middlebox.Interrupted(ctx, taken-reached.trip)
+		case ctx.Err() != nil:
+			return context.Cause(ctx)
+		case k.isAnswering(reached, taken):
+			prolong()
+		}
+	}
+}
+
+// isAnswering reports whether a join still waits for its greeting. Only a known member may take long. The greeting of
+// another node goes on, and serves the next attempt.
+func (k *Keeper) isAnswering(p progress, taken time.Duration) bool {
+	switch {
+	case p.connected == nil:
+		return taken < p.handshakeTime(0)
+	case taken < pieceTime:
+		return true
+	}
+	_, err := k.member(k.holder.State(), p.connected)
+	return err == nil
+}
+
+// Consult greets the node at addr, and does not wait.
+func (k *Keeper) Consult(addr netip.AddrPort) { k.inquiries.ask(addr) }
+
+// Answered returns where members have answered the latest inquiry.
+func (k *Keeper) Answered() []netip.AddrPort {
+	q := &k.inquiries
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return slices.Clone(q.answered)
+}

@@ -1,0 +1,192 @@
+package trust
+
+import (
+	"bytes"
+	"context"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// This file finds an issuer for a request, and is one.
+
+var (
+	errNotAdopted = errors.New(`the charter does not list its certificate; admit the node with "parley ca invite NAME"`)
+	errNoIssuer   = errors.New(`no issuer is alive; start one, or appoint one with "parley ca issuer NAME"`)
+)
+
+// obtainTime bounds the search for an issuer, so that the caller of a seed still hears the reason.
+const obtainTime = pieceTime - 3*time.Second
+
+func (k *Keeper) isIssuer() bool {
+	return !k.cfg.Observer && k.holdsIssuersKey()
+}
+
+func (k *Keeper) holdsIssuersKey() bool {
+	return k.holder.State().Issues(charter.KeyOf(k.id.Certificate().PublicKey))
+}
+
+// serveRenewal gets the caller a pass. A request that a member has passed on goes no further.
+func (k *Keeper) serveRenewal(ctx context.Context, caller *x509.Certificate, r renewal) (*charter.Pass, error) {
+	ctx, cancel := context.WithTimeout(ctx, obtainTime)
+	defer cancel()
+	if r.For == nil {
+		return k.obtain(ctx, caller, r.Clock)
+	}
+	if _, err := k.member(k.holder.State(), caller); err != nil {
+		return nil, err
+	}
+	shown, err := x509.ParseCertificate(r.For)
+	if err != nil {
+		return nil, err
+	}
+	return k.issue(ctx, shown, r.Clock)
+}
+
+// obtain asks the issuers in turn. Their order depends on the name alone, so that one of them sees all uses of an
+// invitation, and each renews its share of the nodes.
+func (k *Keeper) obtain(ctx context.Context, shown *x509.Certificate, clock int64) (*charter.Pass, error) {
+	role, request, err := k.requestOf(shown)
+	if err != nil {
+		return nil, err
+	}
+	var failures []string
+	issuers := k.issuersFor(request.Name)
+	for i, issuer := range issuers {
+		share := 0.5 // so that a silent issuer leaves time for the next
+		if i == len(issuers)-1 {
+			share = 1
+		}
+		ctx, cancel := await.Share(ctx, share)
+		var pass *charter.Pass
+		if issuer.Name == k.id.Name() {
+			pass, err = k.issue(ctx, shown, clock)
+		} else {
+			pass, err = k.askFor(ctx, issuer, request, renewal{Clock: clock, For: shown.Raw})
+		}
+		cancel()
+		// On a member the charter decides, so no stolen issuer can keep it from the others.
+		if err == nil || role == charter.Applicant && refusalOf(err).Final {
+			return pass, err
+		}
+		failures = append(failures, fmt.Sprintf("issuer %s: %v", issuer, err))
+	}
+	if len(failures) == 0 {
+		return nil, errNoIssuer
+	}
+	return nil, errors.New(strings.Join(failures, "; "))
+}
+
+func (k *Keeper) requestOf(shown *x509.Certificate) (charter.Role, *charter.Pass, error) {
+	role, request, err := k.holder.Recognize(k.holder.State(), shown)
+	if err == nil && request == nil {
+		err = errNotAdopted
+	}
+	return role, request, err
+}
+
+// issuersFor returns the live issuers, this node included.
+func (k *Keeper) issuersFor(name string) (issuers []Contact) {
+	names := k.holder.State().Issuers()
+	for _, m := range k.node.Members() {
+		if m.Alive && slices.Contains(names, m.Name) && m.Name != k.id.Name() {
+			issuers = append(issuers, m.Contact)
+		}
+	}
+	if k.isIssuer() {
+		issuers = append(issuers, Contact{Name: k.id.Name()})
+	}
+	rank := func(issuer Contact) []byte { return hashOf([]byte(issuer.Name + " " + name)) }
+	slices.SortFunc(issuers, func(a, b Contact) int { return bytes.Compare(rank(a), rank(b)) })
+	return issuers
+}
+
+// askFor returns the pass that another node gives, if that is the one that was asked for.
+func (k *Keeper) askFor(ctx context.Context, from Contact, request *charter.Pass, r renewal) (*charter.Pass, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, briefGreeting, errSlow)
+	defer cancel()
+	o, err := k.greetBriefly(ctx, from, hello{Renew: &r}, 2*k.cfg.Patience)
+	if o.Pass == nil && err != nil {
+		return nil, err
+	}
+	pass, err := checkIssued(k.holder.State(), request, o.Pass, r.Clock)
+	if err == nil {
+		_, err = k.holder.Merge(charter.Bundle{Passes: [][]byte{o.Pass}}) // its issuer spreads it
+	}
+	return pass, err
+}
+
+// checkIssued reads the answer to a request.
+func checkIssued(known *charter.State, request *charter.Pass, issued []byte, clock int64) (*charter.Pass, error) {
+	pass, err := charter.ParsePass(request.Cluster, issued)
+	if err == nil {
+		_, err = known.Check(pass)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("its response is not valid: %v", err) // not wrapped: it is no verdict on the request
+	}
+	life := known.Charter().Lifetime
+	switch {
+	case pass.Name != request.Name || pass.Grant != request.Grant || !pass.Key.Equal(request.Key):
+		return nil, errors.New("it returned the certificate of another node")
+	case known.RenewAt(pass).IsZero():
+		return nil, errors.New("it returned a certificate from a former issuer")
+	case pass.Until().Sub(time.Unix(clock, 0).Add(life)).Abs() > clockTolerance(life)*4/3:
+		return nil, fmt.Errorf("it returned a certificate that expires at %s", pass.Until().Format(time.RFC3339))
+	}
+	return pass, nil
+}
+
+// clockTolerance is by how much the clocks of an issuer and a node may differ: a day, which covers a wrong time zone.
+// An issuer that is further off would hand out passes that have expired, and is passed over.
+func clockTolerance(life time.Duration) time.Duration { return max(life/30, obtainTime) }
+
+// issue signs a pass with this node's key.
+func (k *Keeper) issue(ctx context.Context, shown *x509.Certificate, clock int64) (*charter.Pass, error) {
+	role, request, err := k.requestOf(shown)
+	if err != nil {
+		return nil, err
+	}
+	if theirs := time.Unix(clock, 0); time.Since(theirs).Abs() > clockTolerance(k.holder.State().Charter().Lifetime) {
+		return nil, fmt.Errorf("the time on %s is %s, but on %s it is %s; correct the wrong clock",
+			request.Name, theirs.UTC().Format(time.RFC3339), k.id.Name(), time.Now().UTC().Format(time.RFC3339))
+	}
+	if role == charter.Applicant && k.cfg.Gate.Await(ctx) != nil { // the invitation may have been used meanwhile
+		return nil, errors.New("it has only just rejoined the cluster")
+	}
+	if role == charter.Applicant && k.wouldEvict(request) {
+		return nil, charter.ErrAdmitted
+	}
+	pass, news, err := k.holder.Issue(request)
+	if err != nil {
+		return nil, err
+	}
+	k.spread(news)
+	if role == charter.Applicant {
+		const text = "enrolled a node with its invitation"
+		k.cfg.Log.Line(text+pass.Name, slog.LevelInfo, text, "peer", pass.Name, "serial", pass.Serial())
+	}
+	return pass, nil
+}
+
+// wouldEvict reports whether the invitation for a single name would take that name from a running node. The charter
+// does not list the nodes of a pattern, so only the member list shows them.
+func (k *Keeper) wouldEvict(request *charter.Pass) bool {
+	if grant, _ := k.holder.State().GrantOf(request.Serial()); charter.IsPattern(grant.Name) {
+		return false
+	}
+	return slices.ContainsFunc(k.node.Members(), func(m Member) bool {
+		if !m.Alive || m.Name != request.Name {
+			return false
+		}
+		cert := k.holder.SealedBy(m.Seal)
+		return cert != nil && charter.IsPass(cert) && !request.Key.Equal(charter.KeyOf(cert.PublicKey))
+	})
+}

@@ -1,0 +1,220 @@
+// Package trust keeps a node's identity up to date, by one request: the greeting.
+//
+// A greeting comes before the usual check of certificates, since a node that returns has an expired one and may not
+// know the present issuers. Both sides swap what they lack of the charter and of the published revocation lists, and
+// the caller gets a certificate if it asks for one. Joining by an invitation ([Enroll]), renewing, catching up after a
+// sleep and confirming a revocation are all greetings.
+//
+// Package charter has the rules. A [Keeper] applies them for a running node.
+package trust
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/gate"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/fairlimit"
+	"github.com/parley-mesh/parley/internal/ratelog"
+)
+
+// Of returns the Keeper of a *cluster.Node, or nil if that has no identity. Package cluster sets it.
+var Of func(node any) *Keeper
+
+// Contact is a node to greet.
+type Contact struct {
+	Name string // empty for a seed
+	Addr netip.AddrPort
+	Leaf bool
+}
+
+func (c Contact) String() string {
+	if c.Name == "" {
+		return c.Addr.String()
+	}
+	return c.Name
+}
+
+// Member is a node of the member list.
+type Member struct {
+	Contact
+	Status string // as the list shows it
+	Alive  bool
+	Seal   []byte // of its record
+}
+
+// Node is what a Keeper needs of its node.
+type Node interface {
+	// Dial connects to a gossip port, without TLS.
+	Dial(context.Context, Contact) (net.Conn, error)
+
+	// Members returns the other members, also those that have departed, in random order.
+	Members() []Member
+
+	// Remembered returns some members of earlier times.
+	Remembered() []Contact
+
+	// Apply returns when the node's record and its member list agree with the identity.
+	Apply()
+
+	// MergeLists takes published revocation lists.
+	MergeLists(signed []byte)
+
+	// Spread sends a change of Shared to all members.
+	Spread(change []byte)
+
+	// GossipKey returns the key that the node sends with. SetGossipKeys replaces it, and those that it also accepts.
+	GossipKey() GossipKey
+	SetGossipKeys(primary GossipKey, others [][]byte)
+
+	// ForeignPackets counts the packets that no gossip key has opened.
+	ForeignPackets() uint64
+
+	// KeyNews returns a channel that is closed at the next such packet, or change of the gossip keys.
+	KeyNews() <-chan struct{}
+
+	// LastHeard returns when a member last showed that this node has a network.
+	LastHeard() time.Time
+
+	// Go runs f on a goroutine that the node waits for, unless the node is stopping.
+	Go(f func()) bool
+}
+
+// Config describes a Keeper.
+type Config struct {
+	Node     Node
+	Identity *identity.Identity
+	Gate     *gate.Gate
+	Observer bool
+	Log      *ratelog.Log
+
+	// Ping is written to a node of an earlier release, which would take an empty stream for one of another cluster.
+	Ping []byte
+
+	Patience time.Duration // for a node that does not answer
+	Grace    time.Duration // for the other nodes, once two have answered
+}
+
+// Keeper greets and answers greetings for one node. It is safe for concurrent use.
+type Keeper struct {
+	cfg    Config
+	ctx    context.Context
+	node   Node
+	id     *identity.Identity
+	holder *charter.Holder
+
+	started time.Time
+
+	inquiries inquiries
+	renewals  renewals
+	ring      ring
+	turns     turns
+	offers    offerBudget
+
+	applying await.Mutex
+	applied  <-chan struct{} // Identity.Changed at the last Apply
+}
+
+// New returns a keeper that works until ctx ends.
+func New(ctx context.Context, cfg Config) *Keeper {
+	k := &Keeper{cfg: cfg, ctx: ctx, node: cfg.Node, id: cfg.Identity, holder: charter.Of(cfg.Identity), started: time.Now()}
+	k.inquiries.keeper = k
+	k.renewals.turn = make(chan struct{}, 1)
+	k.ring.keeper = k
+	k.offers.bytes = fairlimit.New(offerMemory)
+	k.applied = k.id.Changed()
+	return k
+}
+
+// Start begins the work in the background.
+func (k *Keeper) Start() {
+	k.ring.follow()
+	k.node.Go(k.inquiries.run)
+	k.node.Go(k.keepRenewed)
+	k.node.Go(k.keepFollowing)
+	k.node.Go(k.keepUp)
+}
+
+// take merges what a peer or an authority has sent, and passes the news on.
+func (k *Keeper) take(b charter.Bundle, lists []byte) error {
+	news, err := k.holder.Merge(b)
+	if len(lists) > 0 {
+		k.node.MergeLists(lists)
+	}
+	k.apply()
+	k.spread(news)
+	return err
+}
+
+// spread never sends a secret: a change may reach the node that it revokes.
+func (k *Keeper) spread(news charter.Bundle) {
+	if change := news.Public().Encode(); change != nil {
+		k.node.Spread(change)
+	}
+}
+
+// apply returns when the node acts on all that its identity knows, whoever has brought that.
+func (k *Keeper) apply() {
+	k.applying.Lock()
+	defer k.applying.Unlock()
+	if present := k.id.Changed(); present != k.applied {
+		k.node.Apply()
+		k.applied = present
+	}
+	k.ring.follow()
+}
+
+// dialable returns up to most live members that are no leaves.
+func (k *Keeper) dialable(most int) (contacts []Contact) {
+	for _, m := range k.node.Members() {
+		if m.Alive && !m.Leaf && len(contacts) < most {
+			contacts = append(contacts, m.Contact)
+		}
+	}
+	return contacts
+}
+
+func (k *Keeper) isAlone() bool {
+	return !slices.ContainsFunc(k.node.Members(), func(m Member) bool { return m.Alive })
+}
+
+// inParallel calls f with each index below count, for a bounded number at once.
+func inParallel(count int, f func(int)) {
+	const most = 64
+	var wg sync.WaitGroup
+	slots := make(chan struct{}, most)
+	for i := range count {
+		slots <- struct{}{}
+		wg.Go(func() {
+			defer func() { <-slots }()
+			f(i)
+		})
+	}
+	wg.Wait()
+}
+
+// Shared is the charter and the register as a cluster.Differ.
+type Shared struct{ *Keeper }
+
+func (s Shared) Snapshot() []byte { return s.Diff(nil) }
+func (s Shared) Summary() []byte  { return s.holder.State().Summary() }
+
+func (s Shared) Diff(summary []byte) []byte {
+	return s.holder.State().Beyond(summary).Public().Encode()
+}
+
+func (s Shared) Merge(change []byte) error {
+	b, err := charter.ParseBundle(change)
+	if err != nil {
+		return err
+	}
+	_, err = s.holder.Merge(b)
+	s.apply()
+	return err
+}

@@ -1,0 +1,279 @@
+package trust
+
+import (
+	"bytes"
+	"context"
+	"crypto"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/gate"
+	"github.com/parley-mesh/parley/internal/ratelog"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
+)
+
+func must[T any](value T, err error) T {
+	check(err)
+	return value
+}
+
+func check(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
+
+// stub is a node without gossip, whose keeper does nothing by itself.
+type stub struct {
+	*Keeper
+	peers    []*stub
+	key      GossipKey
+	spread   [][]byte
+	trickles bool
+	trickled atomic.Int64                          // pieces
+	onKey    func()                                // runs when the gossip key is next read
+	override func(*x509.Certificate, hello) answer // in place of the keeper's
+}
+
+func (s *stub) Dial(ctx context.Context, to Contact) (net.Conn, error) {
+	for _, peer := range s.peers {
+		if peer.id.Name() == to.Name {
+			near, far := net.Pipe()
+			go peer.serve(ctx, far)
+			return near, nil
+		}
+	}
+	return nil, errors.New("no such peer")
+}
+
+func (s *stub) serve(ctx context.Context, raw net.Conn) {
+	defer raw.Close()
+	config := s.id.TLS()
+	config.NextProtos, config.VerifyConnection = []string{Protocol}, nil
+	conn := tls.Server(raw, config)
+	var h hello
+	switch c := (channel{conn: conn}); {
+	case s.override == nil && !s.trickles:
+		if conn.Handshake() == nil && s.Admit(conn) == nil {
+			_ = s.Serve(context.WithoutCancel(ctx), conn, nil)
+		}
+	case c.receive(&h, smallMessage) != nil:
+	case s.trickles:
+		s.trickle(conn)
+	default:
+		_ = c.send(s.override(conn.ConnectionState().PeerCertificates[0], h))
+	}
+}
+
+func (s *stub) Members() (members []Member) {
+	for _, peer := range s.peers {
+		members = append(members, Member{Contact: Contact{Name: peer.id.Name()}, Alive: true})
+	}
+	return members
+}
+
+func (s *stub) GossipKey() GossipKey {
+	if f := s.onKey; f != nil {
+		s.onKey = nil
+		f()
+	}
+	return s.key
+}
+
+func (s *stub) Remembered() []Contact                   { return nil }
+func (s *stub) Apply()                                  {}
+func (s *stub) MergeLists([]byte)                       {}
+func (s *stub) Spread(change []byte)                    { s.spread = append(s.spread, change) }
+func (s *stub) SetGossipKeys(key GossipKey, _ [][]byte) { s.key = key }
+func (s *stub) ForeignPackets() uint64                  { return 0 }
+func (s *stub) KeyNews() <-chan struct{}                { return nil }
+func (s *stub) LastHeard() time.Time                    { return time.Now() }
+func (s *stub) Go(func()) bool                          { return false }
+
+// issuers returns nodes with the same charter.
+func issuers(t testing.TB, names ...string) (*charter.Desk, []*stub) {
+	desk := charter.NewDesk(charter.AuthorityOf(must(identity.NewAuthority("shop", identity.AuthorityConfig{}))))
+	var all []*stub
+	for _, name := range names {
+		all = append(all, founded(t, desk, name))
+	}
+	publish(desk, all...)
+	return desk, all
+}
+
+// founded returns a further issuer. Only it has the edition that admits it.
+func founded(t testing.TB, desk *charter.Desk, name string) *stub {
+	dir := t.TempDir()
+	must(Found(desk, dir, name, nil))
+	return loaded(t, dir)
+}
+
+func loaded(t testing.TB, dir string) *stub {
+	s := new(stub)
+	s.Keeper = New(t.Context(), Config{
+		Node: s, Identity: must(identity.Load(dir)), Gate: gate.New(), Log: ratelog.New(slog.New(slog.DiscardHandler)), Patience: time.Minute,
+	})
+	return s
+}
+
+func publish(desk *charter.Desk, to ...*stub) {
+	b := must(charter.ParseBundle(must(desk.Sign())))
+	for _, s := range to {
+		check(s.take(b, nil))
+	}
+}
+
+func TestRevokedNodeNeverGetsTheNewKey(t *testing.T) {
+	desk, all := issuers(t, "honest", "thief")
+	honest, thief := all[0], all[1]
+	honest.onKey = func() { // in the middle of the thief's greeting
+		check(desk.Revoke("thief"))
+		publish(desk, honest)
+	}
+	if a := honest.answer(t.Context(), thief.id.Certificate(), hello{}); a.Refusal == nil || !a.Update.IsZero() || a.Gossip.Secret != nil {
+		t.Errorf("the answer is %+v", a)
+	}
+
+	honest.peers = []*stub{thief}
+	if _, err := honest.greet(t.Context(), Contact{Name: "thief"}, hello{}, func(progress) {}); !errors.Is(err, identity.ErrRevoked) {
+		t.Errorf("greeting the thief: %v", err)
+	}
+	for _, public := range append(honest.spread, Shared{honest.Keeper}.Snapshot(), honest.holder.Export(), honest.Read(t.Context()).Bundle) {
+		check(Shared{thief.Keeper}.Merge(public))
+	}
+	if !thief.holder.State().LacksGossipKey() {
+		t.Error("the thief has the key")
+	}
+}
+
+func TestBadIssuerIsPassedOver(t *testing.T) {
+	desk, all := issuers(t, "a", "b", "node")
+	check(desk.SetIssuer("node", false))
+	publish(desk, all...)
+	node := all[2]
+	node.peers = all[:2]
+	first := all[0]
+	if node.issuersFor("node")[0].Name == "b" {
+		first = all[1]
+	}
+	key := must(first.id.TLS().GetCertificate(nil)).PrivateKey.(crypto.Signer)
+	issuedAt := func(shift time.Duration) []byte {
+		return must(first.holder.State().Issue(node.holder.Pass(), key, time.Now().Add(shift))).Bytes()
+	}
+	for name, a := range map[string]answer{
+		"its clock is behind": {Pass: issuedAt(-charter.Lifetime)},
+		"its clock is ahead":  {Pass: issuedAt(charter.Lifetime)},
+		"it gives its own":    {Pass: first.holder.Pass().Bytes()},
+		"it lies":             {Refusal: &Refusal{Reason: "it is revoked", Final: true}},
+	} {
+		first.override = func(*x509.Certificate, hello) answer { return a }
+		pass, err := node.nextPass(t.Context(), nil)
+		if err != nil || pass.Name != "node" || (time.Until(pass.Until())-charter.Lifetime).Abs() > time.Hour {
+			t.Errorf("%s: %+v, %v", name, pass, err)
+		}
+	}
+	if _, err := first.issue(t.Context(), node.id.Certificate(), 0); err == nil || !strings.Contains(err.Error(), "the time on node is 1970") {
+		t.Errorf("a node without a clock is told %v", err)
+	}
+
+	own := node.id.Certificate()
+	check(node.take(charter.Bundle{Passes: [][]byte{issuedAt(time.Hour)}}, nil))
+	if !node.id.Certificate().Equal(own) {
+		t.Error("the node uses a pass that it has not asked for")
+	}
+}
+
+func TestIssuerIsNoAuthority(t *testing.T) {
+	_, all := issuers(t, "issuer", "other")
+	own := must(all[0].id.TLS().GetCertificate(nil))
+	template := &x509.Certificate{IsCA: true, BasicConstraintsValid: true, NotAfter: time.Now().Add(time.Hour), RawSubject: own.Leaf.RawIssuer}
+	dir := t.TempDir()
+	der := must(x509.CreateCertificate(rand.Reader, template, template, own.Leaf.PublicKey, own.PrivateKey))
+	check(os.WriteFile(filepath.Join(dir, identity.FileAuthority), encodeCertificate(der), 0o600))
+	check(os.WriteFile(filepath.Join(dir, identity.FileAuthorityKey), encodeKey(own.PrivateKey.(crypto.Signer)), 0o600))
+	thief := must(identity.OpenAuthority(dir, "shop"))
+	if _, err := all[1].id.AcceptPublished(must(thief.SignRevoked([]byte("node:other")))); !errors.Is(err, identity.ErrNotSigned) {
+		t.Errorf("its revocation list: %v", err)
+	}
+	if err := all[1].id.Remember(must(thief.Issue(t.TempDir(), "admin", identity.Leaf{})).Raw); !errors.Is(err, identity.ErrStranger) {
+		t.Errorf("its certificate: %v", err)
+	}
+}
+
+func TestRevocationOutlastsItsFile(t *testing.T) {
+	desk, all := issuers(t, "node", "thief")
+	node, dataDir := all[0], t.TempDir()
+	path := filepath.Join(node.id.Dir(), charter.FileTrust)
+	before := must(os.ReadFile(path))
+	node.holder.UseDataDir(dataDir)
+	check(desk.Revoke("thief"))
+	publish(desk, node)
+	for i, accident := range []func() error{
+		func() error { return os.WriteFile(path, before, 0o600) },
+		func() error { return os.WriteFile(path, before[:100], 0o600) },
+		func() error { return os.Remove(path) },
+		func() error { return errors.Join(os.Remove(path), os.Mkdir(path, 0o700)) }, // it cannot be written
+	} {
+		check(accident())
+		must(node.id.Reload())
+		restarted := must(Open(t.Context(), Source{Dir: node.id.Dir(), DataDir: dataDir}))
+		if err := restarted.Remember(all[1].id.Certificate().Raw); !errors.Is(err, identity.ErrRevoked) {
+			t.Errorf("after accident %d: %v", i, err)
+		}
+	}
+}
+
+// recorded is a connection that has only these bytes.
+type recorded struct {
+	net.Conn
+	in io.Reader
+}
+
+func (r recorded) Read(b []byte) (int, error) { return r.in.Read(b) }
+func (recorded) SetDeadline(time.Time) error  { return nil }
+
+func FuzzGreeting(f *testing.F) {
+	_, all := issuers(f, "node", "peer")
+	_, strangers := issuers(f, "peer")
+	node := all[0]
+	fuzzing.Add(f, []byte(`{"knows":{"charter":"AAAA","lacks_key":true},"renew":{"clock":1,"for":"MAA="}}`))
+	fuzzing.Add(f, must(json.Marshal(strangers[0].answer(f.Context(), strangers[0].id.Certificate(), hello{}))))
+	f.Fuzz(func(t *testing.T, body []byte) {
+		receive := func(into any) bool {
+			framed := append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...)
+			return channel{conn: recorded{in: bytes.NewReader(framed)}}.receive(into, smallMessage) == nil
+		}
+		before := node.holder.State().Digest()
+		if h := new(hello); receive(h) {
+			toMember, toStranger := node.answer(t.Context(), all[1].id.Certificate(), *h), node.answer(t.Context(), strangers[0].id.Certificate(), *h)
+			if toMember.Knows == nil || !reflect.DeepEqual(toStranger, answer{Refusal: toStranger.Refusal}) {
+				t.Errorf("a member gets %+v, and a stranger %+v", toMember, toStranger)
+			}
+		}
+		if u := new(update); receive(u) {
+			node.takeOffer(u.Bundle)
+		}
+		if a := new(answer); receive(a) {
+			_ = node.take(a.Update.Bundle, a.Update.Lists)
+		}
+		if node.holder.State().Digest() != before {
+			t.Error("the charter has changed")
+		}
+	})
+}

@@ -1,0 +1,169 @@
+package trust
+
+import (
+	"bytes"
+	"context"
+	"crypto/ed25519"
+	"crypto/x509"
+	"encoding/binary"
+	"errors"
+	"net"
+	"net/netip"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/gate"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// trickle sends the largest answer as slowly as is allowed.
+func (s *stub) trickle(conn net.Conn) {
+	_ = conn.SetDeadline(time.Time{})
+	err := binary.Write(conn, binary.BigEndian, uint32(charter.MaxBundle))
+	for err == nil && await.Sleep(s.ctx, pieceTime-time.Second) {
+		if _, err = conn.Write(make([]byte, piece)); err == nil {
+			s.trickled.Add(1)
+		}
+	}
+}
+
+// running is a stub whose keeper may start goroutines, and finds the first peer at any address.
+type running struct {
+	*stub
+	foreign atomic.Uint64
+}
+
+func run(s *stub) *running {
+	r := &running{stub: s}
+	s.node, s.cfg.Patience, s.cfg.Grace = r, 2*time.Second, time.Second/2
+	return r
+}
+
+func (r *running) Go(f func()) bool {
+	go f()
+	return true
+}
+
+func (r *running) ForeignPackets() uint64 { return r.foreign.Load() }
+
+func (r *running) Dial(ctx context.Context, _ Contact) (net.Conn, error) {
+	return r.stub.Dial(ctx, Contact{Name: r.peers[0].id.Name()})
+}
+
+func TestSlowIssuerIsPassedOver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		desk, all := issuers(t, "a", "b", "node")
+		check(desk.SetIssuer("node", false))
+		publish(desk, all...)
+		thief, honest, node := all[0], all[1], all[2]
+		node.peers = all[:2]
+		if node.issuersFor("node")[0].Name == "b" {
+			thief, honest = honest, thief
+		}
+		thief.trickles, honest.peers = true, []*stub{thief}
+		begun := time.Now()
+		if _, err := node.nextPass(t.Context(), nil); err != nil || time.Since(begun) > time.Minute {
+			t.Errorf("a running node, after %v: %v", time.Since(begun), err)
+		}
+		// As a seed that is no issuer does for a node that has expired.
+		if _, err := node.serveRenewal(t.Context(), node.id.Certificate(), renewal{Clock: time.Now().Unix()}); err != nil {
+			t.Errorf("through a seed: %v", err)
+		}
+	})
+}
+
+func TestSlowMemberDelaysNoGossipKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		desk, all := issuers(t, "node", "thief")
+		node := run(all[0])
+		node.peers, all[1].trickles = all[1:], true
+		node.foreign.Add(1) // so it greets the thief
+		node.Start()
+		synctest.Wait()
+		check(desk.Revoke("thief"))
+		publish(desk, node.stub)
+		time.Sleep(2 * node.settleTime())
+		node.ring.mu.Lock()
+		defer node.ring.mu.Unlock()
+		if !bytes.Equal(node.key.Secret, desk.State().GossipKey()) {
+			t.Error("the node still sends with the thief's key")
+		}
+	})
+}
+
+func TestSlowStrangerGetsBoundedTimeAndMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, all := issuers(t, "node")
+		_, strangers := issuers(t, "stranger")
+		node := run(all[0])
+		node.peers, strangers[0].trickles = strangers, true
+		addr := netip.MustParseAddrPort("192.0.2.1:7946")
+		time.AfterFunc(time.Second, func() { node.Consult(addr) })
+		time.AfterFunc(pieceTime+time.Second, func() {
+			if read := strangers[0].trickled.Load(); read != 1 {
+				t.Errorf("%d large answers are read at once", read)
+			}
+		})
+
+		begun := time.Now()
+		var held time.Duration
+		err := node.Greet(t.Context(), addr, func() { held = time.Since(begun) })
+		if held > pieceTime || time.Since(begun) > maxGreeting {
+			t.Errorf("it holds a join for %v, and a greeting for %v: %v", held, time.Since(begun), err)
+		}
+		if !node.turns.take(t.Context(), "") {
+			t.Error("the turn is not given back")
+		}
+	})
+}
+
+func TestIssuerHidesNoNodeFromTheAuthority(t *testing.T) {
+	desk, all := issuers(t, "thief", "member", "command")
+	thief, member, command := all[0], all[1], all[2]
+	check(desk.SetIssuer("member", false))
+	check(desk.SetIssuer("command", false))
+	i := must(desk.Invite(charter.Terms{Name: "laptop", Until: time.Now().Add(time.Hour)}))
+	publish(desk, all...)
+	public, _, _ := ed25519.GenerateKey(nil)
+	_, news, err := thief.holder.Issue(i.Apply("laptop", charter.KeyOf(public)))
+	check(errors.Join(err, member.take(news, nil)))
+
+	thief.override = func(_ *x509.Certificate, h hello) answer { return answer{Knows: &h.Knows} }
+	command.peers = all[:2]
+	check(desk.Learn(command.Read(t.Context()).Bundle))
+	must(desk.Sign())
+	if len(desk.State().Charter().Grants[i.Grant()].Keys) != 1 {
+		t.Error("the authority takes the invitation for unused, and will close it")
+	}
+}
+
+func TestOneMemberImposesNoGossipKey(t *testing.T) {
+	dir := t.TempDir()
+	must(must(identity.NewAuthority("shop", identity.AuthorityConfig{})).Issue(dir, "command", identity.Leaf{}))
+	command := new(stub)
+	command.Keeper = New(t.Context(), Config{Node: command, Identity: must(identity.Load(dir)), Gate: gate.New(), Observer: true})
+	key := func(n byte) GossipKey { return GossipKey{bytes.Repeat([]byte{n}, 32), time.Unix(int64(n), 0)} }
+	const own, rotated, lie = 1, 2, 3
+	for _, c := range []struct {
+		answers []byte
+		want    byte
+	}{
+		{[]byte{rotated}, rotated},
+		{[]byte{own, rotated, rotated}, rotated},
+		{[]byte{lie, own}, own},
+		{[]byte{lie, rotated, rotated}, rotated},
+	} {
+		var answers []attempt
+		for _, n := range c.answers {
+			answers = append(answers, attempt{outcome: outcome{answer: answer{Gossip: key(n)}}})
+		}
+		command.key = key(own)
+		if command.ring.borrow(answers); command.key.Secret[0] != c.want {
+			t.Errorf("of the keys %v it takes %d", c.answers, command.key.Secret[0])
+		}
+	}
+}

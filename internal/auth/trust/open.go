@@ -1,0 +1,198 @@
+package trust
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// Source says where an identity comes from.
+type Source struct {
+	Dir        string
+	DataDir    string
+	Invitation string // may be empty
+	Name       string // needed only to choose among the names of a pattern
+	Seeds      []string
+	Network    Network
+	Log        *slog.Logger
+}
+
+// attemptTime bounds a question to the seeds that is asked only once.
+const attemptTime = 5 * time.Second
+
+// Open loads an identity. If the directory has none, it uses the invitation, and waits for a seed until ctx ends.
+func Open(ctx context.Context, s Source) (*identity.Identity, error) {
+	if s.Invitation != "" {
+		i, err := charter.ParseInvitation(s.Invitation)
+		if err == nil {
+			err = s.accept(ctx, i)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	id, expired, err := loadUnchecked(s.Dir)
+	if err != nil {
+		return nil, err
+	}
+	charter.Of(id).UseDataDir(s.DataDir)
+	if expired != nil && !renewsItself(id) && s.renewAdopted(ctx, id) != nil {
+		return nil, expired
+	}
+	return id, nil
+}
+
+// LoadFed loads the identity of an agent for a command beside it, with the result of the agent's Holder.Export.
+func LoadFed(dir string, exported []byte) (*identity.Identity, error) {
+	id, expired, err := loadUnchecked(dir)
+	if err == nil {
+		err = charter.Of(id).Import(exported)
+	}
+	if err == nil && !renewsItself(id) {
+		err = expired
+	}
+	if err != nil {
+		return nil, err
+	}
+	return id, nil
+}
+
+func loadUnchecked(dir string) (id *identity.Identity, expired, err error) {
+	loaded, expired, err := charter.LoadUnchecked(dir)
+	id, _ = loaded.(*identity.Identity)
+	return id, expired, err
+}
+
+func renewsItself(id *identity.Identity) bool {
+	return charter.IsPass(id.Certificate()) || charter.Of(id).State().Adopted(id.Name(), id.Certificate()) != nil
+}
+
+// renewAdopted is for an expired certificate without a charter. The cluster may have adopted it while its node was
+// away, or the node may be unable to store anything.
+func (s Source) renewAdopted(ctx context.Context, id *identity.Identity) error {
+	ctx, cancel := context.WithTimeout(ctx, attemptTime)
+	defer cancel()
+	holder := charter.Of(id)
+	return askSeeds(ctx, s.Network, s.Seeds, id.TLS(), func(a answer, clock int64) error {
+		_, _ = holder.Merge(a.Update.Bundle) // the next lines fail if something that they need was rejected
+		request := holder.State().Adopted(id.Name(), id.Certificate())
+		if request == nil {
+			return errNotAdopted
+		}
+		pass, err := checkIssued(holder.State(), request, a.Pass, clock)
+		if err != nil {
+			return err
+		}
+		return holder.Use(pass)
+	})
+}
+
+// accept uses an invitation, unless the directory has come from it.
+func (s Source) accept(ctx context.Context, i charter.Invitation) error {
+	der, err := readPEM(filepath.Join(s.Dir, identity.FileCertificate))
+	if errors.Is(err, fs.ErrNotExist) {
+		return s.enroll(ctx, i)
+	}
+	present, err := x509.ParseCertificate(der)
+	if err != nil {
+		return nil // loading it names the fault
+	}
+	if pass, err := charter.PassOf(present); err == nil && pass.Grant == i.Grant() {
+		return nil
+	}
+	return s.replace(ctx, i, present)
+}
+
+// replace uses a later invitation for the same name, as after a revocation. If that fails, the present identity stays:
+// an outdated invitation in a configuration must not keep a node from starting.
+func (s Source) replace(ctx context.Context, i charter.Invitation, present *x509.Certificate) error {
+	cluster, self, err := identity.PeerOf(present)
+	if err != nil {
+		return nil // loading it names the fault
+	}
+	conflict := func(invitationIs string) error {
+		return fmt.Errorf("%s contains the identity of %s in cluster %s, but the invitation is %s; "+
+			"to keep both, choose another directory with --data-dir or --identity. Otherwise, move that directory away", s.Dir, self.Name, cluster, invitationIs)
+	}
+	if cluster != i.Cluster || !charter.Matches(i.Name, self.Name) {
+		return conflict("for " + i.Name + " in " + i.Cluster)
+	}
+	s.Name = self.Name
+	id, expired, err := loadUnchecked(s.Dir)
+	if err != nil || expired != nil && !renewsItself(id) { // that identity is of no further use
+		return s.enroll(ctx, i)
+	}
+	known := charter.Of(id).State()
+	if !slices.ContainsFunc(slices.Concat(known.Authorities(known.Anchors())), i.Pins) {
+		return conflict("from a different CA")
+	}
+	own, _ := known.GrantOf(self.Serial)
+	if offered, isKnown := known.Charter().Grants[i.Grant()]; isKnown && offered.Stamp < own.Stamp {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, attemptTime)
+	defer cancel()
+	if err := Enroll(ctx, s.Network, s.Dir, s.Name, i, s.Seeds); err != nil {
+		s.Log.Warn("the invitation was not used; the node keeps its existing identity", "identity", s.Dir, "err", err)
+	}
+	return nil
+}
+
+// enroll repeats Enroll while that can help.
+func (s Source) enroll(ctx context.Context, i charter.Invitation) error {
+	name, err := NameFor(i, s.Name)
+	if err != nil {
+		return err
+	}
+	pauses := await.Backoff{Min: 250 * time.Millisecond, Max: 5 * time.Second}
+	var last error
+	var logged time.Time
+	for {
+		err := Enroll(ctx, s.Network, s.Dir, name, i, s.Seeds)
+		if !errors.Is(err, ErrNoSeed) {
+			return err
+		}
+		if last == nil || ctx.Err() == nil { // an interrupted attempt says nothing about the seeds
+			last = fmt.Errorf("join with %v: %w", i, err)
+		}
+		if !pauses.Sleep(ctx) {
+			return last
+		}
+		if time.Since(logged) > time.Minute {
+			logged = time.Now()
+			s.Log.Info("waiting for a seed", "err", last)
+		}
+	}
+}
+
+// NameFor returns the name that a node takes by an invitation. Of a pattern it takes the host's name if that matches.
+// Otherwise the stars become random letters, since the machines of one image often have the same host name.
+func NameFor(i charter.Invitation, wanted string) (string, error) {
+	host, _ := os.Hostname() // without one, the name is random
+	name := wanted
+	switch {
+	case name != "":
+	case charter.Matches(i.Name, host) && codec.ValidName(host) == nil:
+		name = host
+	default:
+		name = strings.ReplaceAll(i.Name, "*", strings.ToLower(rand.Text()[:8]))
+	}
+	if !charter.Matches(i.Name, name) {
+		return "", fmt.Errorf("the invitation is for %s, but this node is named %.80q; omit the name, or use an invitation for that name", i.Name, name)
+	}
+	return name, codec.ValidName(name)
+}

@@ -1,0 +1,163 @@
+package trust
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// renewals is the state of this node's own.
+type renewals struct {
+	turn    chan struct{}             // the lock
+	noticed atomic.Pointer[time.Time] // that a new charter has made the certificate due
+	failure atomic.Pointer[error]
+}
+
+// due returns when this node's certificate is to be renewed. It reports false for one that only a person renews.
+func (k *Keeper) due() (at time.Time, renews bool) {
+	known, cert := k.holder.State(), k.id.Certificate()
+	pass := k.holder.Pass()
+	switch {
+	case pass != nil:
+		at = known.RenewAt(pass)
+	case charter.IsPass(cert): // the file with its successors is lost
+	case known.Adopted(k.id.Name(), cert) == nil:
+		return at, false
+	}
+	if !at.IsZero() || k.Invalid() != nil {
+		k.renewals.noticed.Store(nil)
+		return at, true
+	}
+	// A new charter has made it due. It waits until all nodes have that charter, and can check its successor.
+	// A command would never see that time, and goes by the authority's clock.
+	if k.cfg.Observer && time.Since(known.Charter().Stamp.Time()).Abs() > k.settleTime() {
+		return at, true
+	}
+	noticed := k.renewals.noticed.Load()
+	if noticed == nil {
+		noticed = new(time.Now())
+		k.renewals.noticed.Store(noticed)
+	}
+	return noticed.Add(k.settleTime()), true
+}
+
+// settleTime is how long news takes to reach all nodes, generously.
+func (k *Keeper) settleTime() time.Duration { return 3 * k.cfg.Patience }
+
+func (k *Keeper) isDue() bool {
+	at, renews := k.due()
+	return renews && !time.Now().Before(at)
+}
+
+// Invalid returns why other nodes reject this node's certificate, or nil.
+func (k *Keeper) Invalid() error { return k.id.Remember(k.id.Certificate().Raw) }
+
+// keepRenewed renews when that is due, until the node stops.
+func (k *Keeper) keepRenewed() {
+	pauses := await.Backoff{Min: k.cfg.Grace, Max: 15 * k.cfg.Patience}
+	for {
+		changed := k.id.Changed()
+		var next <-chan time.Time
+		switch at, renews := k.due(); {
+		case !renews:
+		case time.Now().Before(at):
+			pauses.Reset()
+			next = time.After(min(time.Until(at), pauses.Max)) // timers stand still while the machine sleeps
+		default:
+			_ = k.renew(k.ctx, k.dialable(2)...) // Status has the error. A node that is alone renews at its next join
+			changed, next = nil, time.After(pauses.Next())
+		}
+		select {
+		case <-changed:
+		case <-next:
+		case <-k.ctx.Done():
+			return
+		}
+	}
+}
+
+// renew gets a new pass, if one is due: from an issuer, or through one of some other nodes.
+func (k *Keeper) renew(ctx context.Context, through ...Contact) error {
+	if !k.isDue() {
+		return nil
+	}
+	select {
+	case k.renewals.turn <- struct{}{}:
+		defer func() { <-k.renewals.turn }()
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	if !k.isDue() {
+		return nil
+	}
+	pass, err := k.nextPass(ctx, through)
+	if err == nil {
+		err = k.holder.Use(pass)
+	}
+	k.renewals.failure.Store(&err)
+	k.apply()
+	return err
+}
+
+func (k *Keeper) nextPass(ctx context.Context, through []Contact) (pass *charter.Pass, err error) {
+	own, clock := k.id.Certificate(), time.Now().Unix()
+	if k.holdsIssuersKey() {
+		return k.issue(ctx, own, clock)
+	}
+	_, request, err := k.requestOf(own)
+	if err != nil {
+		return nil, err
+	}
+	issuers := k.issuersFor(request.Name)
+	if k.Invalid() == nil { // otherwise the member list is that of long ago
+		pass, err = k.obtain(ctx, own, clock)
+		if err == nil {
+			return pass, nil
+		}
+		through = slices.DeleteFunc(through, func(c Contact) bool { return slices.Contains(issuers, c) })
+	}
+	for _, other := range through {
+		pass, failure := k.askFor(ctx, other, request, renewal{Clock: clock})
+		if failure == nil {
+			return pass, nil
+		}
+		if err == nil {
+			err = fmt.Errorf("%s: %w", other, failure)
+		}
+	}
+	if err == nil {
+		err = errors.New("no member is alive")
+	}
+	return nil, err
+}
+
+// RenewalError means that this node's certificate has expired, and that it has got no other yet.
+type RenewalError struct{ Err error }
+
+func (e *RenewalError) Error() string {
+	return "responded, but this node's certificate has expired and was not renewed: " + e.Err.Error()
+}
+
+// catchUpAt greets a node before a join or after a sleep. It renews through that node if that cannot wait: without a
+// valid certificate, or in a command, which may end soon.
+func (k *Keeper) catchUpAt(ctx context.Context, to Contact, note func(progress)) (outcome, error) {
+	o, err := k.greet(ctx, to, hello{}, note)
+	switch {
+	case o.name == "" || !k.isDue():
+	case k.Invalid() != nil:
+		if err := k.renew(ctx, to); err != nil {
+			return o, &RenewalError{err}
+		}
+	case k.cfg.Observer:
+		briefly, cancel := context.WithTimeout(ctx, k.cfg.Patience/2)
+		defer cancel()
+		_ = k.renew(briefly, to) // the next command tries again
+	}
+	return o, err
+}

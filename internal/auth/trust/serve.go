@@ -1,0 +1,100 @@
+package trust
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"time"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+)
+
+// finalReasons are those that a retry with the same invitation does not change.
+var finalReasons = []error{
+	charter.ErrSpent, charter.ErrContested, charter.ErrSuperseded, charter.ErrAdmitted,
+	charter.ErrWithdrawn, charter.ErrForged, charter.ErrRevoked,
+}
+
+// refusalOf returns nil for nil.
+func refusalOf(err error) *Refusal {
+	if passedOn, ok := err.(*Refusal); ok || err == nil {
+		return passedOn
+	}
+	if p, ok := err.(*identity.PeerError); ok {
+		err = p.Err
+	}
+	for _, final := range finalReasons {
+		if errors.Is(err, final) {
+			return &Refusal{Reason: final.Error(), Final: true}
+		}
+	}
+	return &Refusal{Reason: err.Error(), Final: errors.Is(err, charter.ErrEnded) || errors.Is(err, identity.ErrRevoked)}
+}
+
+// Serve answers a greeting that Admit has let in. reserve takes bytes of the node's budget until ctx ends.
+func (k *Keeper) Serve(ctx context.Context, conn *tls.Conn, reserve func(size int) bool) error {
+	c := channel{conn, reserve}
+	var h hello
+	if err := c.receive(&h, smallMessage); err != nil {
+		return err
+	}
+	caller := conn.ConnectionState().PeerCertificates[0]
+	a := k.answer(ctx, caller, h)
+	if a.Refusal == nil && a.Knows != nil && a.Knows.agrees(h.Knows) {
+		_, peer, _ := identity.PeerOf(caller) // it was recognized
+		k.inquiries.noteVisit(peer.Name)
+	}
+	if err := c.send(a); err != nil || a.Knows == nil {
+		return err
+	}
+	if a.asksForOffer() { // the caller has only an invitation, which may have expired
+		k.receiveOffer(conn)
+		return nil
+	}
+	var u update
+	if err := c.receive(&u, charter.MaxBundle); err != nil {
+		return err // mostly that the caller has nothing to add
+	}
+	refusal := refusalOf(k.take(u.Bundle, u.Lists))
+	return c.send(answer{Refusal: refusal, Knows: new(k.knowledge())})
+}
+
+// named is how many members an answer names.
+const named = 4
+
+func (k *Keeper) answer(ctx context.Context, caller *x509.Certificate, h hello) (a answer) {
+	if h.Renew != nil {
+		pass, err := k.serveRenewal(ctx, caller, *h.Renew)
+		a.Refusal = refusalOf(err)
+		if err == nil {
+			a.Pass = pass.Bytes()
+		}
+	}
+
+	// The keys are read first and the caller is checked last, so no key is newer than the check.
+	gossip := k.node.GossipKey()
+	known := k.holder.State()
+	mayBeBehind := !known.Exists() && !k.cfg.Gate.IsOpen()
+	role, _, err := k.holder.Recognize(known, caller)
+	if err != nil {
+		return answer{Refusal: refusalOf(err)}
+	}
+	if role == charter.Applicant && a.Pass == nil {
+		refusal := k.refuse(caller, h, charter.ErrUnknownIssuer)
+		refusal.Refusal = cmp.Or(a.Refusal, refusal.Refusal)
+		return refusal
+	}
+	a.Knows = new(k.knowledge())
+	a.Uptime = max(time.Since(k.started), 1)
+	a.Update = k.updateFor(known, h.Knows, h.Register)
+	if !mayBeBehind {
+		a.Gossip = gossip
+	}
+	for _, m := range k.dialable(named) {
+		a.Members = append(a.Members, m.Addr)
+	}
+	return a
+}

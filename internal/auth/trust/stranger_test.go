@@ -1,0 +1,214 @@
+package trust
+
+import (
+	"bytes"
+	"crypto"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
+)
+
+func (s *stub) greets(t *testing.T, other *stub) error {
+	s.peers = []*stub{other}
+	_, err := s.greet(t.Context(), Contact{Name: other.id.Name()}, hello{}, func(progress) {})
+	return err
+}
+
+func TestUnknownCallerBringsANewerCharter(t *testing.T) {
+	desk, all := issuers(t, "server", "thief")
+	server, thief := all[0], all[1]
+	check(desk.Revoke("thief"))
+	laptop := founded(t, desk, "laptop")
+
+	if err := laptop.greets(t, server); err != nil {
+		t.Errorf("the first greeting: %v", err)
+	}
+	if err := thief.greets(t, server); err == nil || server.holder.State().LacksGossipKey() || len(server.spread) == 0 {
+		t.Errorf("the thief's greeting: %v; the server has spread %d changes", err, len(server.spread))
+	}
+}
+
+func TestUnknownCallerBringsTheLargestCharter(t *testing.T) {
+	testwait.Heavy(t)
+	desk, all := issuers(t, "server")
+	for i := range testwait.Size(500, charter.MaxGrants-2) {
+		must(desk.Invite(charter.Terms{Name: fmt.Sprintf("worker-%d-*", i), Tags: map[string]string{"role": "worker"}}))
+	}
+	must(desk.SetPolicy([]byte("node:* * *\n#" + strings.Repeat("x", charter.MaxPolicy-20))))
+	if err := founded(t, desk, "laptop").greets(t, all[0]); err != nil {
+		t.Error(err)
+	}
+}
+
+// call opens a greeting at a node. The channel has the result of Admit once the node has hung up.
+func call(t *testing.T, own *tls.Config, to *stub) (channel, <-chan error) {
+	near, far := net.Pipe()
+	t.Cleanup(func() { _ = near.Close() })
+	unchecked := func(config *tls.Config) *tls.Config {
+		config.NextProtos, config.VerifyConnection, config.InsecureSkipVerify = []string{Protocol}, nil, true
+		return config
+	}
+	admitted := make(chan error, 1)
+	go func() {
+		defer far.Close()
+		conn := tls.Server(far, unchecked(to.id.TLS()))
+		check(conn.Handshake())
+		err := to.Admit(conn)
+		if err == nil {
+			_ = to.Serve(t.Context(), conn, func(int) bool {
+				t.Error("the caller draws on the budget of the members")
+				return false
+			})
+		}
+		admitted <- err
+	}()
+	return channel{conn: tls.Client(near, unchecked(own))}, admitted
+}
+
+// nonMembers returns a server, and the credentials of each kind of caller that may send it an offer.
+func nonMembers(t *testing.T) (server *stub, callers map[string]*tls.Config) {
+	desk, all := issuers(t, "server")
+	_, strangers := issuers(t, "stranger")
+	expired := must(desk.Invite(charter.Terms{Name: "w-*"}))
+	publish(desk, all...)
+	key := must(newKey(t.TempDir()))
+	request := expired.Apply("w-1", charter.KeyOf(key.Public()))
+	return all[0], map[string]*tls.Config{
+		"stranger":           strangers[0].id.TLS(),
+		"expired invitation": {Certificates: []tls.Certificate{{Certificate: [][]byte{request.DER()}, PrivateKey: key}}},
+	}
+}
+
+// claimsACharter is the hello of a caller that is asked for an offer.
+var claimsACharter = hello{Knows: knowledge{Charter: charter.Summary{1}}}
+
+func TestStrangerLearnsAndChangesNothing(t *testing.T) {
+	server, callers := nonMembers(t)
+	_, foreign := issuers(t, "foreign")
+	file := filepath.Join(server.id.Dir(), charter.FileTrust)
+	state, stored := server.holder.State(), must(os.Stat(file))
+	for name, own := range callers {
+		c, done := call(t, own, server)
+		var first, receipt answer
+		check(errors.Join(c.send(claimsACharter), c.receive(&first, smallMessage)))
+		check(errors.Join(c.send(update{Bundle: foreign[0].holder.State().Beyond(nil)}), c.receive(&receipt, smallMessage)))
+		<-done
+
+		wantFirst := answer{Refusal: first.Refusal, Knows: &knowledge{Charter: make(charter.Summary, len(first.Knows.Charter))}}
+		if !reflect.DeepEqual(first, wantFirst) || receipt.Refusal == nil || !reflect.DeepEqual(receipt, answer{Refusal: receipt.Refusal}) {
+			t.Errorf("%s: it is told %+v, and then %+v", name, first, receipt)
+		}
+		if server.holder.State() != state || !os.SameFile(stored, must(os.Stat(file))) {
+			t.Errorf("%s: it has changed the state or its file", name)
+		}
+	}
+}
+
+func TestStrangersUpdateIsBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server, callers := nonMembers(t)
+		announce := func(own *tls.Config, size uint32) <-chan error {
+			c, done := call(t, own, server)
+			check(errors.Join(c.send(claimsACharter), c.receive(new(answer), smallMessage)))
+			check(binary.Write(c.conn, binary.BigEndian, size))
+			synctest.Wait()
+			return done
+		}
+		for name, own := range callers {
+			begun := time.Now()
+			<-announce(own, maxOffer+1)
+			largest := announce(own, maxOffer)
+			<-announce(own, maxOffer) // its address has had its share
+			if time.Since(begun) > 0 || len(largest) > 0 {
+				t.Errorf("%s: an offer beyond the limits is awaited, or one within them is not", name)
+			}
+			<-largest
+			if held := server.offers.bytes.Taken(); time.Since(begun) != offerTime || held > 0 {
+				t.Errorf("%s: a silent offer ends after %v, and %d bytes stay reserved", name, time.Since(begun), held)
+			}
+		}
+	})
+}
+
+func TestOfferOfEmptyValuesIsRejected(t *testing.T) {
+	text := `{"editions":[{}` + strings.Repeat(",{}", 10_000) + `]}`
+	if err := charter.Decode([]byte(text), new(update)); err == nil {
+		t.Error("it is decoded, which takes a hundred times its size")
+	}
+}
+
+func TestRevokedIssuerCannotMakeTheClusterGossip(t *testing.T) {
+	desk, all := issuers(t, "server", "thief")
+	server, thief := all[0], all[1]
+	check(desk.Revoke("thief"))
+	publish(desk, server)
+	key := must(thief.id.TLS().GetCertificate(nil)).PrivateKey.(crypto.Signer)
+	renewal := must(thief.holder.State().Issue(server.holder.Pass(), key, time.Now()))
+
+	server.spread = nil
+	server.takeOffer(charter.Bundle{Passes: [][]byte{renewal.Bytes()}})
+	if len(server.spread) > 0 {
+		t.Error("its renewal of another node's certificate goes to all members")
+	}
+}
+
+func TestRevokedCallerMaySendNoUpdate(t *testing.T) {
+	desk, all := issuers(t, "server", "thief")
+	check(desk.Revoke("thief"))
+	publish(desk, all[0])
+	c, _ := call(t, all[1].id.TLS(), all[0])
+	var a answer
+	check(errors.Join(c.send(hello{Knows: all[1].knowledge()}), c.receive(&a, smallMessage)))
+	if a.Knows != nil || !a.Refusal.Final {
+		t.Errorf("the answer is %+v", a)
+	}
+}
+
+func TestCharterIsNotSentToAStrangerThatAsksForIt(t *testing.T) {
+	_, all := issuers(t, "laptop")
+	_, strangers := issuers(t, "impostor")
+	laptop, impostor := all[0], strangers[0]
+	impostor.override = func(*x509.Certificate, hello) answer {
+		return answer{Refusal: refusalOf(charter.ErrUnknownGrant), Knows: new(knowledge)}
+	}
+	if err := laptop.greets(t, impostor); !errors.As(err, new(*Refusal)) { // an update would fail at the closed pipe
+		t.Errorf("the greeting ends with %v", err)
+	}
+}
+
+func TestRebuiltServerAndLaterNodeAcceptEachOther(t *testing.T) {
+	signer := charter.AuthorityOf(must(identity.NewAuthority("shop", identity.AuthorityConfig{})))
+	desk, restored := charter.NewDesk(signer), charter.NewDesk(signer)
+	check(restored.Learn(must(Found(desk, t.TempDir(), "server", nil))))
+	check(desk.Revoke("thief"))
+	laptop := founded(t, desk, "laptop")
+
+	dir := t.TempDir()
+	check(restored.Revoke("server"))
+	must(Rebuild(restored, dir, "server", nil, nil))
+	check(restored.Revoke("other"))
+	publish(restored, loaded(t, dir)) // the introduction must outlast a rewrite of the file
+	server := loaded(t, dir)
+
+	if err := laptop.greets(t, server); err != nil {
+		t.Fatal(err)
+	}
+	mine, theirs := laptop.holder.State(), server.holder.State()
+	if !theirs.Revokes("thief", "1") || mine.GossipKey() == nil || !bytes.Equal(mine.GossipKey(), theirs.GossipKey()) {
+		t.Error("they do not have the same revocations and gossip key")
+	}
+}

@@ -1,8 +1,0 @@
-//go:build !unix
-
-package durable
-
-import "os"
-
-// giveToOwnerOf does nothing here: a new file inherits the rights of its directory.
-func giveToOwnerOf(string, *os.File) {}

@@ -1,0 +1,46 @@
+// Package fsutil reads and writes files safely.
+//
+// Reads have a size limit, so that a wrong path, such as a log or /dev/zero, costs neither time nor memory. Writes
+// survive a crash: syncing a file saves its contents, but its name is saved only by syncing its directory.
+package fsutil
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+)
+
+// MkdirAll is os.MkdirAll that also syncs the parent of each new directory. It ignores sync
+// errors, since a parent may be writable but not readable.
+func MkdirAll(dir string, perm os.FileMode) error { return mkdirAll(dir, perm, SyncDir) }
+
+func mkdirAll(dir string, perm os.FileMode, sync func(string) error) error {
+	var parents []string // of those that are not there
+	for d := filepath.Clean(dir); d != filepath.Dir(d); d = filepath.Dir(d) {
+		if _, err := os.Stat(d); !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+		parents = append(parents, filepath.Dir(d))
+	}
+	if err := os.MkdirAll(dir, perm); err != nil {
+		return err
+	}
+	for _, parent := range parents {
+		_ = sync(parent)
+	}
+	return nil
+}
+
+// SyncDir makes the entries of dir durable.
+func SyncDir(dir string) error {
+	if runtime.GOOS == "windows" {
+		return nil // a directory cannot be synced there, and need not be
+	}
+	d, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(d.Sync(), d.Close())
+}

@@ -1,0 +1,58 @@
+package fsutil
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"testing"
+)
+
+func TestLimit(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "file")
+	for _, read := range []func(string, int) ([]byte, error){Read, ReadRegular} {
+		if _, err := read(path+".missing", KiB); !errors.Is(err, fs.ErrNotExist) {
+			t.Errorf("a missing file: %v", err)
+		}
+		for _, n := range []int{0, KiB, KiB + 1} {
+			if err := os.WriteFile(path, make([]byte, n), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			b, err := read(path, KiB)
+			if n <= KiB && (err != nil || b == nil || len(b) != n) {
+				t.Errorf("%d bytes: got %d, %v", n, len(b), err)
+			}
+			if n > KiB && (!errors.Is(err, ErrTooLarge) || !strings.Contains(err.Error(), path+": the file is too large: the limit is 1 KiB")) {
+				t.Errorf("%d bytes: %v", n, err)
+			}
+		}
+	}
+}
+
+func TestDevicesAndPipes(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("no /dev")
+	}
+	if _, err := Read("/dev/zero", MiB); !errors.Is(err, ErrTooLarge) {
+		t.Errorf("/dev/zero: %v", err)
+	}
+	r, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	_, err = w.WriteString("text")
+	if err = errors.Join(err, w.Close()); err != nil {
+		t.Fatal(err)
+	}
+	path := fmt.Sprintf("/dev/fd/%d", r.Fd())
+	if _, err := ReadRegular(path, KiB); !errors.Is(err, ErrNotRegular) {
+		t.Errorf("ReadRegular of a pipe: %v", err)
+	}
+	if b, err := Read(path, KiB); err != nil || string(b) != "text" {
+		t.Errorf("Read of a pipe: %q, %v", b, err)
+	}
+}

@@ -1,0 +1,68 @@
+// Package fairlimit shares a limited number of slots among unauthenticated peers. Any peer gets
+// slots while half are free, since many nodes behind one address are normal. The other half
+// is reserved for addresses that hold less than a sixteenth of all.
+package fairlimit
+
+import (
+	"net"
+	"net/netip"
+)
+
+// Places counts slots, or bytes, by owner. It is not safe for concurrent use.
+type Places struct {
+	max   int
+	taken int
+	by    map[netip.Prefix]int
+}
+
+// New returns max free slots.
+func New(max int) Places { return Places{max: max, by: make(map[netip.Prefix]int)} }
+
+// Full reports whether all slots are taken.
+func (p *Places) Full() bool { return p.taken >= p.max }
+
+// Taken returns the number of slots in use.
+func (p *Places) Taken() int { return p.taken }
+
+// Owners returns the number of owners that hold slots.
+func (p *Places) Owners() int { return len(p.by) }
+
+// Fits reports whether owner may take n more slots.
+func (p *Places) Fits(owner netip.Prefix, n int) bool {
+	return p.taken+n <= p.max && (p.taken+n <= (p.max+1)/2 || p.by[owner] < max(1, p.max/16))
+}
+
+// Take takes n slots, whether they fit or not.
+func (p *Places) Take(owner netip.Prefix, n int) {
+	p.taken += n
+	p.by[owner] += n
+}
+
+// Give releases n slots.
+func (p *Places) Give(owner netip.Prefix, n int) {
+	p.taken -= n
+	if p.by[owner] -= n; p.by[owner] == 0 {
+		delete(p.by, owner)
+	}
+}
+
+// Owner returns the prefix that one party usually controls: an IPv4 address or an IPv6 /64. All
+// other kinds of address share the zero prefix.
+func Owner(addr net.Addr) netip.Prefix {
+	var from netip.AddrPort
+	switch addr := addr.(type) {
+	case *net.TCPAddr:
+		from = addr.AddrPort()
+	case *net.UDPAddr:
+		from = addr.AddrPort()
+	default:
+		return netip.Prefix{}
+	}
+	ip := from.Addr().Unmap().WithZone("")
+	bits := 64
+	if ip.Is4() {
+		bits = 32
+	}
+	p, _ := ip.Prefix(bits)
+	return p
+}

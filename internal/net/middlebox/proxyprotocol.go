@@ -1,0 +1,29 @@
+package middlebox
+
+import (
+	"bufio"
+	"errors"
+
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+)
+
+// ErrProxyProtocol means that a stream to a gossip port has begun with HAProxy's header. Both ends get it.
+var ErrProxyProtocol = errors.New(wiretext.ProxyProtocol)
+
+// ProxyProtocolAnswer is a node's answer to such a stream. A client of TLS gets to see only the first five bytes.
+const ProxyProtocolAnswer = "PROXY protocol is not supported\r\n"
+
+// BeginsProxyProtocol reports whether r begins with version 1 or 2 of the PROXY protocol. It consumes nothing.
+func BeginsProxyProtocol(r *bufio.Reader) bool {
+	return begins(r, "PROXY ") || begins(r, "\r\n\r\n\x00\r\nQUIT\n")
+}
+
+// begins waits for no byte after the first that differs, since the peer may be waiting for a reply.
+func begins(r *bufio.Reader, prefix string) bool {
+	for n := 1; n <= len(prefix); n++ {
+		if head, _ := r.Peek(n); string(head) != prefix[:n] {
+			return false
+		}
+	}
+	return true
+}

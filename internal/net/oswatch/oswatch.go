@@ -1,0 +1,34 @@
+// Package oswatch has the kernel tell of changes that would otherwise have to be polled for. It works on Linux.
+// Elsewhere, and where a sandbox or a limit forbids it, a Watch is not live and its owner polls.
+package oswatch
+
+import (
+	"context"
+	"os"
+	"sync"
+	"sync/atomic"
+)
+
+// Watch says that something may have changed, and not what. The zero value is one that is not live.
+type Watch struct {
+	file    *os.File
+	changes chan struct{}
+	stop    context.CancelFunc
+	live    atomic.Bool
+	reading sync.WaitGroup
+}
+
+// Changes has one value after any number of changes, and after the Watch has ceased to be live.
+func (w *Watch) Changes() <-chan struct{} { return w.changes }
+
+// IsLive reports whether the kernel tells of changes.
+func (w *Watch) IsLive() bool { return w.live.Load() }
+
+// Close ends the Watch, and waits for its goroutine.
+func (w *Watch) Close() {
+	if w.file != nil {
+		_ = w.file.Close()
+		w.stop()
+		w.reading.Wait()
+	}
+}

@@ -1,0 +1,152 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+const (
+	// dialTime is for the connection to the proxy. It allows for three SYNs, and ends before a join blames its seed.
+	dialTime = 4 * time.Second
+
+	maxAnswer = 16 << 10 // status lines and headers
+)
+
+// The statuses of HTTP that have a remedy of their own.
+const (
+	statusForbidden    = 403
+	statusUnauthorized = 401 // some proxies answer so to a wrong password
+	statusNeedsAuth    = 407
+)
+
+// Error means that the proxy has made no connection. It wraps no error of a socket, since a refusal or a reset by the
+// proxy says nothing about the peer.
+type Error struct {
+	Proxy  Address
+	Target string // "host:port"
+	Status int    // of HTTP; 0 if there was no answer
+	reason string // without a Status
+}
+
+func (e *Error) Error() string {
+	var next string
+	switch {
+	case e.Status == 0:
+		return fmt.Sprintf(wiretext.Proxy+"%v %s; check its address, and that it is running", e.Proxy, e.reason)
+	case e.isOfPassword() && e.Proxy.HasPassword():
+		return fmt.Sprintf(wiretext.Proxy+"%v rejects the user name or password (HTTP %d); check them, and that the proxy supports Basic authentication", e.Proxy, e.Status)
+	case e.isOfPassword():
+		return fmt.Sprintf(wiretext.Proxy+"%v requires a password (HTTP %d); specify it as http://USER:PASSWORD@%[1]v", e.Proxy, e.Status)
+	case e.Status == statusForbidden:
+		next = "its rules forbid the connection; many proxies allow only port 443, so run the node on that port, or have the address allowed"
+	case e.Status >= 500:
+		next = "it cannot reach or resolve that address; check the address, and that a node is running there"
+	default:
+		next = "check that it is an HTTP proxy that allows CONNECT"
+	}
+	return fmt.Sprintf(wiretext.Proxy+"%v does not connect to %s (HTTP %d): %s", e.Proxy, e.Target, e.Status, next)
+}
+
+func (e *Error) isOfPassword() bool {
+	return e.Status == statusNeedsAuth || e.Status == statusUnauthorized
+}
+
+// connect asks the proxy for a connection to target. Errors: *Error, or that of ctx.
+func (p *Proxy) connect(ctx context.Context, target string) (*underlay.Spliced, error) {
+	dialing, cancel := context.WithTimeout(ctx, dialTime)
+	defer cancel()
+	begun := time.Now()
+	conn, err := p.inner.DialContext(dialing, p.address.hostPort)
+	if err != nil {
+		return nil, p.failure(ctx, target, "cannot be reached", err)
+	}
+	toProxy := time.Since(begun)
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	status, err := p.request(conn, target)
+	switch {
+	case !stop():
+		return nil, ctx.Err()
+	case err != nil:
+		err = p.failure(ctx, target, "did not respond to CONNECT "+target, err)
+	case status/100 != 2:
+		err = &Error{Proxy: p.address, Target: target, Status: status}
+	default:
+		// The answer has taken one round trip to the proxy, and one from there on.
+		return &underlay.Spliced{Conn: conn, Beyond: max(time.Since(begun)-2*toProxy, 0)}, nil
+	}
+	_ = conn.Close()
+	return nil, err
+}
+
+func (p *Proxy) failure(ctx context.Context, target, what string, err error) error {
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	if op, ok := err.(*net.OpError); ok {
+		err = op.Err // without the addresses
+	}
+	return &Error{Proxy: p.address, Target: target, reason: what + ": " + err.Error()}
+}
+
+func (p *Proxy) request(conn net.Conn, target string) (status int, err error) {
+	head := "CONNECT " + target + " HTTP/1.1\r\nHost: " + target + "\r\nUser-Agent: parley\r\n"
+	if p.address.HasPassword() {
+		head += "Proxy-Authorization: Basic " + *p.address.basic + "\r\n"
+	}
+	if _, err := io.WriteString(conn, head+"\r\n"); err != nil {
+		return 0, err
+	}
+	return readStatus(conn)
+}
+
+var errNotHTTP = errors.New("its response is not HTTP")
+
+// readStatus reads the head of the final answer, and no byte more. It keeps none of the text, which may echo the password.
+func readStatus(r io.Reader) (status int, err error) {
+	limited := &io.LimitedReader{R: r, N: maxAnswer}
+	for status < 200 {
+		line, err := readLine(limited)
+		if err != nil {
+			return 0, err
+		}
+		words := strings.Fields(line)
+		if len(words) < 2 || !strings.HasPrefix(line, "HTTP/1.") {
+			return 0, errNotHTTP
+		}
+		status, err = strconv.Atoi(words[1])
+		if err != nil || status < 100 || status > 599 {
+			return 0, errNotHTTP
+		}
+		for line != "" {
+			line, err = readLine(limited)
+			if err != nil {
+				return 0, err
+			}
+		}
+	}
+	return status, nil
+}
+
+func readLine(r *io.LimitedReader) (string, error) {
+	var line []byte
+	var next [1]byte
+	for r.N > 0 {
+		if _, err := io.ReadFull(r, next[:]); err != nil {
+			return "", err
+		}
+		if next[0] == '\n' {
+			return strings.TrimSuffix(string(line), "\r"), nil
+		}
+		line = append(line, next[0])
+	}
+	return "", errNotHTTP
+}

@@ -1,0 +1,170 @@
+// Package proxy makes a node's connections through an HTTP proxy, by CONNECT. [Proxy.Network] is the network of such
+// a node, and [Proxy.Lookup] resolves its seeds. No error or value of this package prints the password.
+package proxy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// passwordPause is how long dials fail by themselves after the proxy has rejected the password. Otherwise a leaf
+// without a home would fail to log in several times a second.
+const passwordPause = 10 * time.Second
+
+// Proxy is the client of one proxy. Its methods may be called concurrently.
+type Proxy struct {
+	address Address
+	noProxy Exclusions
+	inner   underlay.Network
+	lookup  Lookup
+
+	mu         sync.Mutex
+	names      map[netip.Addr]name
+	rejections map[string]rejection // by target, for passwordPause
+}
+
+// New returns the client of a proxy, on a host with that network and resolver.
+func New(address Address, noProxy Exclusions, inner underlay.Network, lookup Lookup) *Proxy {
+	return &Proxy{
+		address: address, noProxy: noProxy, inner: inner, lookup: lookup,
+		names: make(map[netip.Addr]name), rejections: make(map[string]rejection),
+	}
+}
+
+// Network returns the host's network, whose dials go through the proxy and return an *underlay.Spliced. Loopback,
+// the host's own networks and the exclusions are dialed directly. The result is an underlay.Machine or Host if the
+// host's network is.
+func (p *Proxy) Network() underlay.Network {
+	plain := network{p.inner, p}
+	inner, isMachine := p.inner.(underlay.Machine)
+	host, isHost := p.inner.(underlay.Host)
+	switch {
+	case isMachine && isHost:
+		return struct {
+			machine
+			underlay.Host
+		}{machine{plain, inner}, host}
+	case isMachine:
+		return machine{plain, inner}
+	case isHost:
+		return struct {
+			network
+			underlay.Host
+		}{plain, host}
+	}
+	return plain
+}
+
+type network struct {
+	underlay.Network
+	proxy *Proxy
+}
+
+func (n network) DialContext(ctx context.Context, address string) (net.Conn, error) {
+	to, err := n.proxy.resolve(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+	if n.proxy.isDirect(to) {
+		return n.Network.DialContext(ctx, address)
+	}
+	return n.proxy.dial(ctx, to)
+}
+
+type machine struct {
+	network
+	underlay.Machine
+}
+
+var errOwnPort = errors.New("a connection through a proxy cannot use a specific source port")
+
+func (m machine) DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Conn, error) {
+	switch {
+	case m.proxy.isDirect(to):
+		return m.Machine.DialFrom(ctx, local, to)
+	case local.Port() != 0:
+		return nil, errOwnPort
+	}
+	return m.proxy.dial(ctx, to)
+}
+
+// isDirect reports whether a destination is dialed without the proxy. A stand-in address cannot be.
+func (p *Proxy) isDirect(to netip.AddrPort) bool {
+	ip := to.Addr().Unmap()
+	if standIns.Contains(ip) {
+		return false
+	}
+	return !ip.IsGlobalUnicast() || underlay.IsOnLink(p.inner, ip) || p.noProxy.match(p.nameOf(ip).host, ip, to.Port())
+}
+
+// dial asks for the address, since a name may stand for several nodes. It asks for the name if the proxy needs that.
+func (p *Proxy) dial(ctx context.Context, to netip.AddrPort) (net.Conn, error) {
+	known := p.nameOf(to.Addr())
+	byName := net.JoinHostPort(known.host, strconv.Itoa(int(to.Port())))
+	switch {
+	case known.needed && p.noProxy.match(known.host, netip.Addr{}, to.Port()):
+		return nil, fmt.Errorf("this host cannot resolve %s, and NO_PROXY excludes it from the proxy; correct the name, or remove it from NO_PROXY", known.host)
+	case known.needed:
+		return p.dialAs(ctx, byName)
+	case standIns.Contains(to.Addr()):
+		return nil, errUnknownStandIn
+	}
+	conn, err := p.dialAs(ctx, netip.AddrPortFrom(to.Addr().WithZone(""), to.Port()).String())
+	if failed, ok := err.(*Error); !ok || failed.Status != statusForbidden || known.host == "" {
+		return conn, err
+	}
+	// The rules of a proxy often list domains.
+	conn, err = p.dialAs(ctx, byName)
+	if err == nil {
+		p.remember(to.Addr(), name{host: known.host, needed: true})
+	}
+	return conn, err
+}
+
+// dialAs is connect, unless the proxy has just rejected the password for that target. Its rules may want another
+// user for some targets only.
+func (p *Proxy) dialAs(ctx context.Context, target string) (net.Conn, error) {
+	if err := p.recentRejection(target); err != nil {
+		return nil, err
+	}
+	conn, err := p.connect(ctx, target)
+	if failed, ok := err.(*Error); ok && failed.isOfPassword() {
+		p.noteRejection(failed)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return conn, nil
+}
+
+// rejection is one of the password.
+type rejection struct {
+	err error
+	at  time.Time
+}
+
+func (p *Proxy) recentRejection(target string) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	maps.DeleteFunc(p.rejections, func(_ string, r rejection) bool { return time.Since(r.at) >= passwordPause })
+	return p.rejections[target].err
+}
+
+func (p *Proxy) noteRejection(err *Error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.rejections[err.Target] = rejection{err, time.Now()}
+}
+
+// LeafReason is the reason that a node with a proxy gives for being a leaf.
+const LeafReason = wiretext.LeafBehindProxy

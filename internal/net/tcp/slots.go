@@ -1,0 +1,92 @@
+package tcp
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+
+	"github.com/parley-mesh/parley/internal/net/fairlimit"
+)
+
+// Reasons why a listener has no slot.
+var (
+	ErrHandshakes  = errors.New("too many handshakes")
+	ErrConnections = errors.New("too many connections")
+	ErrPerPeer     = errors.New("too many connections from one peer")
+)
+
+// Slots bounds a listener's handshakes and connections. Authenticated peers share the connections
+// by name; everything else is shared by network. It is safe for concurrent use.
+type Slots struct {
+	mu                      sync.Mutex
+	handshakes, connections fairlimit.Places
+	perPeer                 map[string]int
+	maxPerPeer              int
+}
+
+// NewSlots returns Slots with the given limits.
+func NewSlots(handshakes, connections, perPeer int) *Slots {
+	return &Slots{handshakes: fairlimit.New(handshakes), connections: fairlimit.New(connections), perPeer: make(map[string]int), maxPerPeer: perPeer}
+}
+
+func check(p *fairlimit.Places, from net.Addr, named bool, full error) error {
+	if p.Full() {
+		return full
+	}
+	if !named && !p.Fits(fairlimit.Owner(from), 1) {
+		return fmt.Errorf("%w from one network", full)
+	}
+	return nil
+}
+
+// BeginHandshake takes a handshake's slot, unless the connection could not get one afterwards.
+func (s *Slots) BeginHandshake(from net.Addr, named bool) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	err := cmp.Or(check(&s.connections, from, named, ErrConnections), check(&s.handshakes, from, false, ErrHandshakes))
+	if err == nil {
+		s.handshakes.Take(fairlimit.Owner(from), 1)
+	}
+	return err
+}
+
+// EndHandshake undoes BeginHandshake.
+func (s *Slots) EndHandshake(from net.Addr) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.handshakes.Give(fairlimit.Owner(from), 1)
+}
+
+// Take takes a connection's slot. The name of an anonymous peer is "".
+func (s *Slots) Take(from net.Addr, name string) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := check(&s.connections, from, name != "", ErrConnections); err != nil {
+		return err
+	}
+	if name != "" && s.perPeer[name] >= s.maxPerPeer {
+		return ErrPerPeer
+	}
+	s.connections.Take(fairlimit.Owner(from), 1)
+	s.perPeer[name]++
+	return nil
+}
+
+// Release undoes Take.
+func (s *Slots) Release(from net.Addr, name string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.connections.Give(fairlimit.Owner(from), 1)
+	if s.perPeer[name]--; s.perPeer[name] == 0 {
+		delete(s.perPeer, name)
+	}
+}
+
+// Count returns the slots in use.
+func (s *Slots) Count() (connections, handshakes int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.connections.Taken(), s.handshakes.Taken()
+}

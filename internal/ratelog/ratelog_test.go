@@ -1,0 +1,64 @@
+package ratelog
+
+import (
+	"bytes"
+	"log/slog"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// What happens often is logged now and then, with how often it was not; other messages are not
+// held back for it.
+func TestOften(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out bytes.Buffer
+		log := New(slog.New(slog.NewTextHandler(&out, nil)))
+		for range 1000 {
+			log.Warn("often")
+		}
+		log.Warn("other")
+		time.Sleep(time.Second)
+		log.Warn("often", slog.Int("n", 1))
+		time.Sleep(time.Second)
+		log.Warn("often")
+		lines := strings.Split(strings.TrimSpace(out.String()), "\n")
+		want := []string{"msg=often", "msg=other", "msg=often n=1 suppressed=999", "msg=often"}
+		if len(lines) != len(want) {
+			t.Fatalf("%d lines:\n%s", len(lines), out.String())
+		}
+		for i, l := range lines {
+			if !strings.HasSuffix(l, want[i]) {
+				t.Errorf("line %d is %q, want %q", i+1, l, want[i])
+			}
+		}
+	})
+}
+
+// A few lines of each kind, and of a crowd of kinds as if it were one.
+func TestKinds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out bytes.Buffer
+		log := NewLimited(slog.New(slog.NewTextHandler(&out, nil)), 3, time.Minute)
+		for range 10 {
+			log.Line("a", slog.LevelInfo, "one")
+			log.Line("a", slog.LevelInfo, "another")
+			log.Debug("not wanted")
+		}
+		if n := strings.Count(out.String(), "\n"); n != 3 {
+			t.Errorf("%d lines", n)
+		}
+		for range 2 {
+			out.Reset()
+			for i := range 10 * maxKinds {
+				log.Line(strconv.Itoa(i), slog.LevelInfo, "many")
+			}
+			if n := strings.Count(out.String(), "\n"); n < maxKinds || n > maxKinds+3 {
+				t.Errorf("%d lines of many kinds", n)
+			}
+			time.Sleep(time.Minute)
+		}
+	})
+}

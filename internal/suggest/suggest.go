@@ -1,0 +1,83 @@
+// Package suggest finds what somebody probably meant.
+package suggest
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+)
+
+// Word returns the candidate that is closest to word, or "" when none is close:
+// at most one change (a letter added, left out, replaced, or swapped with its
+// neighbour) for each three letters, and one for shorter words. Case counts for
+// nothing. The first of equally close candidates wins.
+func Word(word string, candidates []string) string {
+	word = strings.ToLower(word)
+	best, bestDistance := "", max(1, len(word)/3)+1
+	for _, c := range candidates {
+		if d := distance(word, strings.ToLower(c), bestDistance); d < bestDistance {
+			best, bestDistance = c, d
+		}
+	}
+	return best
+}
+
+// Words returns up to three candidates, the closest first. It suits names that differ little, such as those of nodes:
+// it allows one change for each two letters, and two changes at most.
+func Words(word string, candidates []string) []string {
+	word = strings.ToLower(word)
+	var byDistance [3][]string
+	limit := min(2, len(word)/2) + 1
+	for _, c := range candidates {
+		if d := distance(word, strings.ToLower(c), limit); d < limit {
+			byDistance[d] = append(byDistance[d], c)
+		}
+	}
+	for _, words := range byDistance {
+		slices.Sort(words)
+	}
+	near := slices.Concat(byDistance[:]...)
+	return near[:min(3, len(near))]
+}
+
+// Hint is "; did you mean X? (rest)" when one of the candidates is close to word,
+// and "; rest" otherwise: the end of a sentence that says that word is unknown.
+func Hint(word string, candidates []string, rest string) string {
+	if near := Word(word, candidates); near != "" {
+		return "; " + wiretext.DidYouMean + near + "? (" + rest + ")"
+	}
+	return "; " + rest
+}
+
+// distance is the optimal string alignment distance of a and b, or limit when
+// it is not below limit.
+func distance(a, b string, limit int) int {
+	if len(a)-len(b) >= limit || len(b)-len(a) >= limit {
+		return limit
+	}
+	n := len(b) + 1
+	rows := slices.Grow(make([]int, 0, 3*64), 3*n) // on the stack for names
+	older, old, row := rows[:n], rows[n:2*n], rows[2*n:3*n]
+	for j := range old {
+		old[j] = j
+	}
+	for i := 1; i <= len(a); i++ {
+		row[0] = i
+		for j := 1; j <= len(b); j++ {
+			cost := 1
+			if a[i-1] == b[j-1] {
+				cost = 0
+			}
+			row[j] = min(row[j-1]+1, old[j]+1, old[j-1]+cost)
+			if i > 1 && j > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1] {
+				row[j] = min(row[j], older[j-2]+1)
+			}
+		}
+		if slices.Min(row) >= limit {
+			return limit
+		}
+		older, old, row = old, row, older
+	}
+	return min(old[len(b)], limit)
+}
