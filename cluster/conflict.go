@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // conflicts tracks other instances of this node's own name.
@@ -95,7 +96,7 @@ func (c *conflicts) advice() string {
 	if n.settings.DataDir != "" {
 		files += " and " + n.settings.DataDir
 	}
-	holder := charter.Of(n.identity)
+	holder := friend.Of(n.identity).Charter
 	if pass := holder.Pass(); pass != nil {
 		if grant, _ := holder.State().GrantOf(pass.Serial()); charter.IsPattern(grant.Name) {
 			return fmt.Sprintf("this name comes from the invitation for %s, so two machines have the same host name, or a disk was cloned. "+

@@ -6,6 +6,7 @@ import (
 
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // Forgotten implements underlay.Inspector.
@@ -20,7 +21,7 @@ func (d *dialer) ManualCertificate(name string) (cert *x509.Certificate, expired
 	if r == nil || !r.Signed() {
 		return nil, false
 	}
-	holder := charter.Of(n.identity)
+	holder := friend.Of(n.identity).Charter
 	if err := n.verifier.certificateError(r); err != nil {
 		// An expired certificate is not available, so only a cluster without a charter knows that it is a manual one.
 		return nil, errors.Is(err, identity.ErrExpired) && !holder.State().Exists()
@@ -30,14 +31,4 @@ func (d *dialer) ManualCertificate(name string) (cert *x509.Certificate, expired
 		return nil, false
 	}
 	return cert, false
-}
-
-// MapWriteError implements underlay.Inspector.
-func (d *dialer) MapWriteError(m any) error { return m.(interface{ writeError() error }).writeError() }
-
-func (m *Map[V]) writeError() error {
-	if m.open.file == nil {
-		return nil
-	}
-	return m.open.file.Err()
 }

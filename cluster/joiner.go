@@ -15,8 +15,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/peercache"
 	"github.com/parley-mesh/parley/cluster/internal/redial"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
-	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 const (
@@ -75,7 +75,7 @@ func newJoiner(n *Node) *joiner {
 	j.formerPeers = slices.Collect(maps.Values(j.absent.peers))
 	_ = j.seeds.Add(n.settings.seeds) // Config.check has bounded them
 	if n.identity != nil {
-		for _, text := range charter.Of(n.identity).Seeds() {
+		for _, text := range friend.Of(n.identity).Charter.Seeds() {
 			if s, err := seeds.Parse(text, DefaultPort); err == nil {
 				j.seeds.AddImplicit(s)
 			}

@@ -8,6 +8,7 @@ import (
 	"iter"
 
 	"github.com/parley-mesh/parley/cluster/internal/lww"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // Map is a replicated, eventually consistent map in which the last write to each key wins (a last-writer-wins
@@ -29,6 +30,8 @@ import (
 type Map[V any] struct {
 	open    *openMap
 	writing keyLocks
+
+	mapFriend
 }
 
 // ShareMap returns a [Map] that is replicated among all nodes that share the same name. It returns the errors
@@ -45,7 +48,9 @@ func ShareMapWith[V any](n *Node, name string, options MapOptions) (*Map[V], err
 	if err != nil {
 		return nil, err
 	}
-	return &Map[V]{open: open}, nil
+	m := &Map[V]{open: open}
+	friend.Of(m).open = open
+	return m, nil
 }
 
 // Get returns the value for key, and reports whether the key is present.

@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // This file applies a change of the identity, or an expiry, to the member list and to the open connections.
@@ -59,7 +60,7 @@ type identityVersion struct {
 }
 
 func versionOf(id *identity.Identity) identityVersion {
-	holder := charter.Of(id)
+	holder := friend.Of(id).Charter
 	return identityVersion{holder.Pass(), holder.State().Digest(), holder.State().Rulings()}
 }
 

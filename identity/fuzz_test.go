@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
@@ -123,7 +124,7 @@ func FuzzNames(f *testing.F) {
 			return
 		}
 		name := []byte("://" + cluster + "/" + p.Name) // a scheme may be in capitals
-		if !bytes.Contains(bytes.ToLower(names), append([]byte(scheme), bytes.ToLower(name)...)) || !bytes.Contains(names, name) || codec.ValidName(cluster) != nil || codec.ValidName(p.Name) != nil {
+		if !bytes.Contains(bytes.ToLower(names), append([]byte(charter.Scheme), bytes.ToLower(name)...)) || !bytes.Contains(names, name) || codec.ValidName(cluster) != nil || codec.ValidName(p.Name) != nil {
 			t.Errorf("%x became %s of %s", names, p, cluster)
 		}
 		for key, value := range p.Tags {

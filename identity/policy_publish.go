@@ -2,7 +2,7 @@ package identity
 
 import "bytes"
 
-// These functions check a policy before the CA publishes it. Package charter documents them.
+// These functions check a policy before the CA publishes it.
 
 func checkPolicy(text []byte) ([]string, error) {
 	p, warnings, err := parsePolicyText(text)

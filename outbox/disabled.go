@@ -10,15 +10,9 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/parley-mesh/parley/internal/degrade"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
-
-func init() {
-	degrade.Outbox = func(config any) { config.(*Config).mayBeDisabled = true }
-	degrade.Inbox = func(config any) { config.(*InboxConfig).mayBeDisabled = true }
-}
 
 // What an operator loses by starting with an empty file.
 const (

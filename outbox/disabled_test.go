@@ -98,7 +98,9 @@ func TestSendersWaitForDisabledInbox(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			b, err := OpenInbox(dir, receiver, receiver, HandlerFunc(journal), InboxConfig{Logger: silent, mayBeDisabled: true})
+			cfg := InboxConfig{Logger: silent}
+			cfg.wired().MayDisableStore = true
+			b, err := OpenInbox(dir, receiver, receiver, HandlerFunc(journal), cfg)
 			if err != nil {
 				t.Fatal(err)
 			}

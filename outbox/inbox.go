@@ -235,7 +235,7 @@ func (b *Inbox) openFile(dir string) (err error) {
 		}
 		_ = b.store.Close()
 	}
-	if b.cfg.mayBeDisabled {
+	if b.cfg.wired().MayDisableStore {
 		if b.store = disabledStore(dir, inboxFileName, err, withoutInbox, b.log); b.store != nil {
 			return nil
 		}

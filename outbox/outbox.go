@@ -161,7 +161,7 @@ func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
 			_ = o.store.Close()
 		}
 		o.store = nil
-		if cfg.mayBeDisabled {
+		if cfg.wired().MayDisableStore {
 			o.store = disabledStore(dir, fileName, err, withoutOutbox, o.log)
 		}
 		if o.store == nil {

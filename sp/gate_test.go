@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/auth/gate"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -28,7 +29,7 @@ func TestShutGateHoldsAWarmConnection(t *testing.T) {
 			names := []string{"asker", "replier"}
 			_, nodes := certified(t, names...)
 			g := gate.New()
-			gate.Attach(nodes[c.sleeper].id, g)
+			friend.Of(nodes[c.sleeper].id).Gate.Store(g)
 			var asked atomic.Int32
 			replier := offerReplier(t, nodes[1], "names", &asked, sp.Config{})
 			conn, err := sp.DialRequestConn(t.Context(), replier.URL(), quiet(sp.Config{Identity: nodes[0].id}))

@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -26,7 +27,7 @@ func (h *host) authority(dir string) *identity.Authority {
 // desk returns a desk that has the charter of the CA of "parley init". Nothing that it signs is stored.
 func (h *host) desk() *charter.Desk {
 	h.t.Helper()
-	desk := charter.NewDesk(charter.AuthorityOf(h.authority(ownAuthority)))
+	desk := charter.NewDesk(friend.Of(h.authority(ownAuthority)).Signer())
 	stored, err := os.ReadFile(filepath.Join(h.dir, ownAuthority, charter.FileSigned))
 	if err := errors.Join(err, desk.Learn(stored)); err != nil {
 		h.t.Fatal(err)

@@ -4,7 +4,7 @@ package preset
 
 import (
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/internal/degrade"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/timeout"
 )
 
@@ -24,8 +24,8 @@ func Agent(cfg *parley.Config) {
 	cfg.Outbox.MaxMessage = MaxMessage
 	cfg.Outbox.MaxBytes = OutboxBytes
 	cfg.Inbox.Concurrent = true
-	degrade.Outbox(&cfg.Outbox)
-	degrade.Inbox(&cfg.Inbox)
+	friend.Of(&cfg.Outbox).MayDisableStore = true
+	friend.Of(&cfg.Inbox).MayDisableStore = true
 
 	// The agent limits each command itself, from the moment that the command begins.
 	cfg.Mail.HandleTimeout = timeout.None

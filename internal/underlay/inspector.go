@@ -25,9 +25,6 @@ type Inspector interface {
 	// ManualCertificate returns the certificate with which a listed member signed its record, unless that certificate
 	// renews automatically or is revoked. It returns nil and expired for one that has expired.
 	ManualCertificate(name string) (cert *x509.Certificate, expired bool)
-
-	// MapWriteError returns the error of the latest attempt to store m, which must be a *cluster.Map.
-	MapWriteError(m any) error
 }
 
 // InspectorOf returns the Inspector of a cluster's router. It panics for any other.

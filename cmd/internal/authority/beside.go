@@ -7,6 +7,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // "parley init" has both the CA and the identity of a node, so it needs no link: the node's charter is the replica
@@ -28,7 +29,7 @@ func (o *Office) SyncBeside(id *identity.Identity) error {
 		}
 		_ = o.save() // the node stores it too
 	}
-	if _, err := charter.Of(id).Merge(o.desk.State().Beyond(nil)); err != nil {
+	if _, err := friend.Of(id).Charter.Merge(o.desk.State().Beyond(nil)); err != nil {
 		return err
 	}
 	if changes := o.Pending(); len(changes) > 0 {
@@ -53,13 +54,13 @@ func (o *Office) InviteBeside(id *identity.Identity, r Request) ([]charter.Invit
 	if err := o.store(signed); err != nil {
 		return nil, err
 	}
-	_, err = charter.Of(id).Merge(o.desk.State().Beyond(nil))
+	_, err = friend.Of(id).Charter.Merge(o.desk.State().Beyond(nil))
 	return invitations, err
 }
 
 // compareBeside fails unless the node may have the gossip key.
 func (o *Office) compareBeside(id *identity.Identity) error {
-	bundle := charter.Of(id).State().Beyond(nil).Encode()
+	bundle := friend.Of(id).Charter.State().Beyond(nil).Encode()
 	switch err := o.desk.Learn(bundle); {
 	case errors.Is(err, charter.ErrNotSigned):
 		return ErrOtherCluster

@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // Policy returns the text of the published policy, or nil.
@@ -25,7 +26,7 @@ func (o *Office) SetPolicy(ctx context.Context, file string, text []byte) (Outco
 
 // setPolicy drafts a new policy. It refuses one that evidently allows more than its author meant.
 func (o *Office) setPolicy(file string, text []byte) error {
-	if excess := charter.ExcessOfPolicy(text); len(excess) > 0 {
+	if excess := friend.Of(o.signer).PolicyExcess(text); len(excess) > 0 {
 		return usage("nothing was changed: %s: %s", file, strings.Join(excess, ". Also, "))
 	}
 	return o.draftPolicy(file, text)
@@ -33,7 +34,7 @@ func (o *Office) setPolicy(file string, text []byte) error {
 
 // keepPolicy drafts a policy that is already in force as the nodes' files. A refusal would not make any node safer.
 func (o *Office) keepPolicy(file string, text []byte) error {
-	for _, excess := range charter.ExcessOfPolicy(text) {
+	for _, excess := range friend.Of(o.signer).PolicyExcess(text) {
 		o.say("warning: %s: %s", file, excess)
 	}
 	return o.draftPolicy(file, text)

@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/trust"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // fakeCluster is one issuer without a network, and the reports that it gives about other members.
@@ -35,11 +36,11 @@ func newFakeCluster(t *testing.T) (*fakeCluster, string) {
 	return &fakeCluster{fakeAgent: fakeAgent{shown: host1, own: host1}, t: t, signer: o.signer}, o.dir
 }
 
-func (c *fakeCluster) state() *charter.State { return charter.Of(c.own).State() }
+func (c *fakeCluster) state() *charter.State { return friend.Of(c.own).Charter.State() }
 
 func (c *fakeCluster) Charter(ctx context.Context, call api.CharterCall) (api.CharterAnswer, error) {
 	answer := must(c.fakeAgent.Charter(ctx, call))
-	_, err := charter.Of(c.own).Merge(must(charter.ParseBundle(call.Signed)))
+	_, err := friend.Of(c.own).Charter.Merge(must(charter.ParseBundle(call.Signed)))
 	answer.Bundle = c.state().Beyond(nil).Public().Encode()
 	answer.Self.Confirmed = !c.state().LacksGossipKey()
 	answer.Self.Addr, answer.Self.Started = "192.0.2.1:7946", time.Now().Add(-time.Hour)
@@ -94,7 +95,7 @@ func (c *fakeCluster) join(dir string, r Request, name string) (pass *charter.Pa
 	c.online(dir, func(o *Office) {
 		_, key, _ := ed25519.GenerateKey(nil)
 		application := c.invite(o, r).Apply(name, charter.KeyOf(key.Public()))
-		issued, _, err := charter.Of(c.own).Issue(application)
+		issued, _, err := friend.Of(c.own).Charter.Issue(application)
 		pass = must(issued, err)
 	})
 	c.nodes = append(c.nodes, trust.Report{Name: name, Status: stateAlive, Confirmed: true, Certificate: pass.DER()})
@@ -194,7 +195,7 @@ func TestSyncSignsOnlyIfNeeded(t *testing.T) {
 
 	c.offline(second, func(o *Office) {
 		c.revoke("node:c")(o)
-		must(charter.Of(c.own).Merge(o.desk.State().Beyond(nil).Public()))
+		must(friend.Of(c.own).Charter.Merge(o.desk.State().Beyond(nil).Public()))
 	})
 	c.online(dir, c.sync)
 	if c.state().LacksGossipKey() {

@@ -68,7 +68,7 @@ func openMembership(ctx context.Context, c *command.Invocation, o command.Gossip
 
 // isLoadError reports whether err is what the identity in dir gives without any invitation.
 func isLoadError(dir string, err error) bool {
-	_, _, alone := charter.LoadUnchecked(dir)
+	_, _, alone := trust.LoadUnchecked(dir)
 	return alone != nil && strings.Contains(err.Error(), alone.Error())
 }
 

@@ -11,6 +11,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/statedir"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/trust"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // storedNode is a node whose identity is in a default data directory of this machine.
@@ -126,10 +128,10 @@ func sharesCA(dir string, i *charter.Invitation) bool {
 	if pass := passIn(dir); pass != nil && pass.Grant == i.Grant() {
 		return true
 	}
-	loaded, _, err := charter.LoadUnchecked(dir)
+	loaded, _, err := trust.LoadUnchecked(dir)
 	if err != nil {
 		return false
 	}
-	known := charter.Of(loaded.(*identity.Identity)).State()
+	known := friend.Of(loaded).Charter.State()
 	return slices.ContainsFunc(slices.Concat(known.Authorities(known.Anchors())), i.Pins)
 }

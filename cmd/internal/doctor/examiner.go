@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/middlebox"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/status"
@@ -144,7 +144,7 @@ func (x *Examiner) collect(ctx context.Context, q Query) *evidence {
 	router := x.node.Cluster.Router()
 	e.whyHomeless = underlay.InspectorOf(router).WhyHomeless()
 	if id := x.node.Cluster.Identity(); id != nil {
-		e.invited = invitationsOf(charter.Of(id).State(), e.now)
+		e.invited = invitationsOf(friend.Of(id).Charter.State(), e.now)
 	}
 	x.mu.Lock()
 	for _, m := range members {

@@ -3,8 +3,9 @@ package files
 import (
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"go.uber.org/goleak"
+
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestMain(m *testing.M) {

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // AwaitSync waits until the copy has caught up or has found nobody, and fails if ctx ends first.
@@ -70,7 +70,7 @@ func (m *Map) stateNow() api.MapState {
 
 func (m *Map) describe() api.MapInfo {
 	info := api.MapInfo{Name: m.spec.Name, Owned: m.spec.Owned, MaxAge: m.spec.age(), Keys: m.shared.Len(), MapState: m.stateNow()}
-	if err := underlay.InspectorOf(m.set.node.Router()).MapWriteError(m.shared); err != nil {
+	if err := friend.Of(m.shared).WriteError(); err != nil {
 		info.WriteError = err.Error()
 	}
 	return info

@@ -217,7 +217,7 @@ func (d *Desk) SetPolicy(text []byte) (warnings []string, err error) {
 	if len(bytes.TrimSpace(text)) == 0 {
 		return nil, errors.New(`the policy is empty, possibly after a failed copy; to allow everything, use "node:* * *"`)
 	}
-	if warnings, err = CheckPolicy(text); err == nil {
+	if warnings, err = d.authority.CheckPolicy(text); err == nil {
 		d.draft.Policy = Policy{d.nextStamp(), text}
 	}
 	return warnings, err

@@ -16,6 +16,9 @@ type Authority struct {
 	Cluster     string
 	Certificate *x509.Certificate
 	Key         crypto.Signer
+
+	// CheckPolicy parses a policy as a node does, so that the CA never signs one that nodes cannot read.
+	CheckPolicy func(text []byte) (warnings []string, err error)
 }
 
 // Desk is where an authority changes the charter: it learns what is known, takes decisions (decisions.go), and signs

@@ -34,7 +34,7 @@ func newAuthority() Authority {
 	key := newKey()
 	template := &x509.Certificate{SerialNumber: big.NewInt(1), IsCA: true, BasicConstraintsValid: true}
 	der := must(x509.CreateCertificate(rand.Reader, template, template, key.Public(), key))
-	return Authority{"shop", must(x509.ParseCertificate(der)), key}
+	return Authority{Cluster: "shop", Certificate: must(x509.ParseCertificate(der)), Key: key}
 }
 
 func newTown(t testing.TB) *town {

@@ -3,6 +3,7 @@ package gate
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"sync"
@@ -128,4 +129,12 @@ func (g *Gate) End() {
 	if opening := g.opening.Load(); opening != nil {
 		close(*opening)
 	}
+}
+
+// Between returns the gate for a connection: g, or nil if the node is connected to itself.
+func (g *Gate) Between(own, peer *x509.Certificate) *Gate {
+	if own.Equal(peer) {
+		return nil
+	}
+	return g
 }

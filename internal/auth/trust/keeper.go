@@ -20,12 +20,10 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/gate"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/fairlimit"
 	"github.com/parley-mesh/parley/internal/ratelog"
 )
-
-// Of returns the Keeper of a *cluster.Node, or nil if that has no identity. Package cluster sets it.
-var Of func(node any) *Keeper
 
 // Contact is a node to greet.
 type Contact struct {
@@ -123,7 +121,7 @@ type Keeper struct {
 
 // New returns a keeper that works until ctx ends.
 func New(ctx context.Context, cfg Config) *Keeper {
-	k := &Keeper{cfg: cfg, ctx: ctx, node: cfg.Node, id: cfg.Identity, holder: charter.Of(cfg.Identity), started: time.Now()}
+	k := &Keeper{cfg: cfg, ctx: ctx, node: cfg.Node, id: cfg.Identity, holder: friend.Of(cfg.Identity).Charter, started: time.Now()}
 	k.inquiries.keeper = k
 	k.renewals.turn = make(chan struct{}, 1)
 	k.ring.keeper = k

@@ -24,6 +24,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/gate"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/ratelog"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
@@ -108,7 +109,7 @@ func (s *stub) Go(func()) bool                          { return false }
 
 // issuers returns nodes with the same charter.
 func issuers(t testing.TB, names ...string) (*charter.Desk, []*stub) {
-	desk := charter.NewDesk(charter.AuthorityOf(must(identity.NewAuthority("shop", identity.AuthorityConfig{}))))
+	desk := charter.NewDesk(friend.Of(must(identity.NewAuthority("shop", identity.AuthorityConfig{}))).Signer())
 	var all []*stub
 	for _, name := range names {
 		all = append(all, founded(t, desk, name))

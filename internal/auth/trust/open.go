@@ -18,6 +18,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // Source says where an identity comes from.
@@ -49,7 +50,7 @@ func Open(ctx context.Context, s Source) (*identity.Identity, error) {
 	if err != nil {
 		return nil, err
 	}
-	charter.Of(id).UseDataDir(s.DataDir)
+	friend.Of(id).Charter.UseDataDir(s.DataDir)
 	if expired != nil && !renewsItself(id) && s.renewAdopted(ctx, id) != nil {
 		return nil, expired
 	}
@@ -60,7 +61,7 @@ func Open(ctx context.Context, s Source) (*identity.Identity, error) {
 func LoadFed(dir string, exported []byte) (*identity.Identity, error) {
 	id, expired, err := loadUnchecked(dir)
 	if err == nil {
-		err = charter.Of(id).Import(exported)
+		err = friend.Of(id).Charter.Import(exported)
 	}
 	if err == nil && !renewsItself(id) {
 		err = expired
@@ -72,13 +73,16 @@ func LoadFed(dir string, exported []byte) (*identity.Identity, error) {
 }
 
 func loadUnchecked(dir string) (id *identity.Identity, expired, err error) {
-	loaded, expired, err := charter.LoadUnchecked(dir)
-	id, _ = loaded.(*identity.Identity)
-	return id, expired, err
+	return LoadUnchecked(dir)
+}
+
+// LoadUnchecked is identity.Load for a certificate that may have expired, in which case expired is the error of Load.
+func LoadUnchecked(dir string) (id *identity.Identity, expired, err error) {
+	return friend.Of(new(identity.Identity)).LoadUnchecked(dir)
 }
 
 func renewsItself(id *identity.Identity) bool {
-	return charter.IsPass(id.Certificate()) || charter.Of(id).State().Adopted(id.Name(), id.Certificate()) != nil
+	return charter.IsPass(id.Certificate()) || friend.Of(id).Charter.State().Adopted(id.Name(), id.Certificate()) != nil
 }
 
 // renewAdopted is for an expired certificate without a charter. The cluster may have adopted it while its node was
@@ -86,7 +90,7 @@ func renewsItself(id *identity.Identity) bool {
 func (s Source) renewAdopted(ctx context.Context, id *identity.Identity) error {
 	ctx, cancel := context.WithTimeout(ctx, attemptTime)
 	defer cancel()
-	holder := charter.Of(id)
+	holder := friend.Of(id).Charter
 	return askSeeds(ctx, s.Network, s.Seeds, id.TLS(), func(a answer, clock int64) error {
 		_, _ = holder.Merge(a.Update.Bundle) // the next lines fail if something that they need was rejected
 		request := holder.State().Adopted(id.Name(), id.Certificate())
@@ -136,7 +140,7 @@ func (s Source) replace(ctx context.Context, i charter.Invitation, present *x509
 	if err != nil || expired != nil && !renewsItself(id) { // that identity is of no further use
 		return s.enroll(ctx, i)
 	}
-	known := charter.Of(id).State()
+	known := friend.Of(id).Charter.State()
 	if !slices.ContainsFunc(slices.Concat(known.Authorities(known.Anchors())), i.Pins) {
 		return conflict("from a different CA")
 	}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -191,7 +192,7 @@ func TestCharterIsNotSentToAStrangerThatAsksForIt(t *testing.T) {
 }
 
 func TestRebuiltServerAndLaterNodeAcceptEachOther(t *testing.T) {
-	signer := charter.AuthorityOf(must(identity.NewAuthority("shop", identity.AuthorityConfig{})))
+	signer := friend.Of(must(identity.NewAuthority("shop", identity.AuthorityConfig{}))).Signer()
 	desk, restored := charter.NewDesk(signer), charter.NewDesk(signer)
 	check(restored.Learn(must(Found(desk, t.TempDir(), "server", nil))))
 	check(desk.Revoke("thief"))

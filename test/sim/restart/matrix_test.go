@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/trust"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/restarts"
 )
@@ -78,7 +79,7 @@ func newDriver(w *world, c restarts.Case, nodes []*restarts.Node) *driver {
 
 // invite creates a cluster for the first machine, and invites the others.
 func (w *world) invite(machines ...*machine) {
-	desk := charter.NewDesk(charter.AuthorityOf(w.authority))
+	desk := charter.NewDesk(friend.Of(w.authority).Signer())
 	first := machines[0]
 	for _, m := range machines {
 		m.identity = filepath.Join(w.dir, m.cfg.Name, "identity")

@@ -18,9 +18,9 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
-	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
@@ -145,7 +145,7 @@ func (m *machine) tryStart() (err error) {
 	m.process.Host().Power(true)
 	cfg := m.cfg
 	cfg.Bind = fmt.Sprint("0.0.0.0:", m.addr.Port())
-	underlay.Cluster(&cfg, m.process)
+	friend.Of(&cfg).Network = m.process
 	ctx, cancel := context.WithTimeout(m.w.t.Context(), time.Minute)
 	defer cancel()
 	if m.identity != "" {

@@ -3,7 +3,7 @@ package seeds
 import (
 	"time"
 
-	"github.com/parley-mesh/parley/internal/auth/gate"
+	"github.com/parley-mesh/parley/internal/auth/access"
 )
 
 // A secured node that was alone holds its traffic until it has asked members for revocations. It waits some
@@ -16,7 +16,7 @@ const (
 
 // recordInquiries runs until the node is ended.
 func (n *node) recordInquiries() {
-	g := gate.Of(n.Cluster.Identity())
+	g := access.GateOf(n.Cluster.Identity())
 	if g == nil {
 		return
 	}

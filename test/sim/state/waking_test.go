@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/auth/gate"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
@@ -147,7 +148,7 @@ func (w *world) wake(laptop *talker, server *parley.Node, list string) {
 	must(w.t, err)
 	must(w.t, server.Cluster.ReloadIdentity())
 	w.SetLink(laptop.Name(), server.Name(), parleytest.Link{RoundTrip: 300 * time.Millisecond})
-	gate.Of(laptop.Cluster.Identity()).Shut()
+	access.GateOf(laptop.Cluster.Identity()).Shut()
 }
 
 func TestWakingNodeHoldsEveryWay(t *testing.T) {

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/auth/gate"
+	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -21,7 +21,7 @@ func TestNetworkComesLongAfterWaking(t *testing.T) {
 		w.settle(all...)
 		laptop := all[1]
 		heal := w.cut(laptop)
-		gate.Of(laptop.Cluster.Identity()).Shut() // as after a sleep
+		access.GateOf(laptop.Cluster.Identity()).Shut() // as after a sleep
 		time.Sleep(65 * time.Second)
 
 		var thieves []*machine

@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/authority"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // revokedLeaf adds a leaf, and revokes it while it is off, so that it never learns of that.
@@ -176,7 +177,7 @@ func TestInvitationDoesNotReplaceAnExpiredIdentityInVain(t *testing.T) {
 
 		otherCA, err := identity.NewAuthority(w.signer.Cluster(), identity.AuthorityConfig{})
 		must(w.t, err)
-		foreign, err := charter.NewDesk(charter.AuthorityOf(otherCA)).Invite(charter.Terms{Name: "laptop"})
+		foreign, err := charter.NewDesk(friend.Of(otherCA).Signer()).Invite(charter.Terms{Name: "laptop"})
 		must(w.t, err)
 		laptop.cfg.Invitation = foreign.Reveal()
 		if err := laptop.on(); err == nil || !strings.Contains(err.Error(), "--data-dir") {
@@ -215,7 +216,7 @@ func TestLeafListsANodeThatItHeardOfBeforeItsInvitation(t *testing.T) {
 		// Only the server gets the edition, since it is merged without being published or spread.
 		invitation, _ := w.invite(nil, "member", false)
 		edition := w.unionOf(backUp(w.t, w.ca)).Beyond(nil)
-		_, err := charter.Of(server.node.Cluster.Identity()).Merge(edition)
+		_, err := friend.Of(server.node.Cluster.Identity()).Charter.Merge(edition)
 		must(w.t, err)
 		member, err := w.enroll("member", w.newAddress(), false, invitation)
 		must(w.t, err)

@@ -20,10 +20,10 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/preset"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
-	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/test/tools/harness"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -111,8 +111,8 @@ func (m *machine) on() error {
 	}
 	m.process = m.w.net.Start(m.ip)
 	cfg := m.cfg
-	underlay.Cluster(&cfg.Cluster, m.process)
-	underlay.Unicast(&cfg.Mail, m.process)
+	friend.Of(&cfg.Cluster).Network = m.process
+	friend.Of(&cfg.Mail).Network = m.process
 	node, err := parley.Start(cfg)
 	if err != nil {
 		m.process.Kill()
@@ -148,7 +148,9 @@ func (m *machine) replaceDisk(b backup) {
 
 func (m *machine) disk() backup { return backUp(m.w.t, m.cfg.DataDir) }
 
-func (m *machine) charter() *charter.State { return charter.Of(m.node.Cluster.Identity()).State() }
+func (m *machine) charter() *charter.State {
+	return friend.Of(m.node.Cluster.Identity()).Charter.State()
+}
 
 func (m *machine) send(to *machine) error {
 	ctx, cancel := context.WithTimeout(m.w.t.Context(), 5*time.Second)
