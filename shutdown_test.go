@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/stopping"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/pubsub"
@@ -39,9 +40,7 @@ func TestOwnerGetsTheCountsOfAStalledShutdown(t *testing.T) {
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		owner := stopping.OwnerOf(ctx)
-		owner.Overtime = time.Minute
-		err = n.Shutdown(stopping.WithOwner(stallingContext{ctx}, owner))
+		err = friend.Of(n).Shutdown(stallingContext{ctx}, stopping.Owner{Overtime: time.Minute})
 		if !strings.Contains(fmt.Sprint(err), "5 published messages not handled") {
 			t.Error(err)
 		}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -105,6 +106,8 @@ type Outbox struct {
 	lastHandle uint64
 
 	closing await.Once
+
+	outboxFriend
 }
 
 // Buckets of the file.
@@ -153,6 +156,7 @@ func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
 		queues:      make(map[string]*queue),
 		acks:        make(map[string][][16]byte),
 	}
+	friend.Of(o).o = o
 	o.openLog(cfg.Logger, o.name, "outbox")
 	o.ownLimit.Store(codec.MaxBody)
 	o.memory.open(o.mail)

@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -124,15 +125,15 @@ func (c completions) Complete(reply []byte, member string, err error, _ *flush.B
 }
 
 // A way begins a request on topic "t", and returns where its result comes and how to cancel it.
-type way func(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration) (completions, func())
+type way func(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, o callhook.Options) (completions, func())
 
-func byRequest(_ testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration) (completions, func()) {
+func byRequest(_ testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, o callhook.Options) (completions, func()) {
 	result := make(completions, 1)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	go func() {
 		defer cancel()
 		var member string
-		reply, err := m.Request(ctx, to, "t", []byte(body), append(optionsOf(ctx), unicast.ReportNode(&member))...)
+		reply, err := m.Request(ctx, to, "t", []byte(body), append(optionsOf(o), unicast.ReportNode(&member))...)
 		if !codec.IsGroup(to) {
 			member = ""
 		}
@@ -142,8 +143,7 @@ func byRequest(_ testing.TB, ctx context.Context, m *unicast.Messenger, to, body
 }
 
 // optionsOf returns the options that Start takes from ctx.
-func optionsOf(ctx context.Context) []unicast.CallOption {
-	o := callhook.OptionsFrom(ctx)
+func optionsOf(o callhook.Options) []unicast.CallOption {
 	options := []unicast.CallOption{unicast.Key(o.Key)}
 	if o.TTL > 0 {
 		options = append(options, unicast.TTL(o.TTL))
@@ -154,9 +154,9 @@ func optionsOf(ctx context.Context) []unicast.CallOption {
 	return options
 }
 
-func byStart(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration) (completions, func()) {
+func byStart(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, o callhook.Options) (completions, func()) {
 	result, c := make(completions, 2), new(unicast.Call)
-	if !m.Start(ctx, c, codec.KindRequest, to, "t", []byte(body), timeout, result, nil) {
+	if !friend.Of(m).Start(ctx, c, codec.KindRequest, to, "t", []byte(body), timeout, o, result, nil) {
 		t.Error("Start has declined")
 		result.Complete(nil, "", errors.New("declined"), nil)
 	}

@@ -17,8 +17,8 @@ import (
 func with(next func() callhook.Options, play func(*scene) completions) func(*scene) completions {
 	return func(s *scene) completions {
 		plain := s.way
-		s.way = func(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration) (completions, func()) {
-			return plain(t, callhook.WithOptions(ctx, next()), m, to, body, timeout)
+		s.way = func(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, _ callhook.Options) (completions, func()) {
+			return plain(t, ctx, m, to, body, timeout, next())
 		}
 		return play(s)
 	}

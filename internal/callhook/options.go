@@ -1,7 +1,6 @@
 package callhook
 
 import (
-	"context"
 	"time"
 )
 
@@ -12,15 +11,12 @@ type Options struct {
 	Idempotent bool
 }
 
-type optionsKey struct{}
+// PutOptions are the options of an outbox Put that only the agent uses. The zero value has none.
+type PutOptions struct {
+	// PlainKey is the caller's own idempotency key, if the message has its bound form; see protocol.BindKey.
+	PlainKey string
 
-// WithOptions returns a context for unicast.Messenger.Start, which has no parameter for options.
-func WithOptions(ctx context.Context, o Options) context.Context {
-	return context.WithValue(ctx, optionsKey{}, o)
-}
-
-// OptionsFrom returns the options that WithOptions put into ctx.
-func OptionsFrom(ctx context.Context) Options {
-	o, _ := ctx.Value(optionsKey{}).(Options)
-	return o
+	// OnQueued, if not nil, is called once the message's position in the order is fixed. The caller may then start
+	// the next Put, so that both share one write to disk. A Put that fails may not call it.
+	OnQueued func()
 }

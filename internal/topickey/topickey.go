@@ -6,7 +6,6 @@
 package topickey
 
 import (
-	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"strconv"
@@ -19,19 +18,4 @@ func Bind(kind, topic, key string) string {
 	text = strconv.AppendQuote(append(text, ' '), key)
 	sum := sha256.Sum256(text)
 	return hex.EncodeToString(sum[:])
-}
-
-type plainKey struct{}
-
-// WithPlain returns the context for a call whose key is the bound form of plain.
-func WithPlain(ctx context.Context, plain string) context.Context {
-	return context.WithValue(ctx, plainKey{}, plain)
-}
-
-// Other returns the form that the key of a call does not have.
-func Other(ctx context.Context, kind, topic, key string) string {
-	if plain, ok := ctx.Value(plainKey{}).(string); ok && Bind(kind, topic, plain) == key {
-		return plain
-	}
-	return Bind(kind, topic, key)
 }

@@ -14,7 +14,7 @@ func (a *Agent) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err 
 	if d.Kind != api.KindOutbox {
 		return a.Node.Deliver(ctx, d)
 	}
-	r.Stored, err = a.OutboxPut(codec.WithHeaders(ctx, d.Headers), d.Target, d.Body)
+	r.Stored, err = a.OutboxPut(codec.WithHeaders(ctx, d.Headers), d.Target, d.Body, d.Put)
 	return r, err
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/stopping"
 )
 
@@ -168,11 +169,11 @@ const countingOvertime = 3 * time.Second
 // senders learn of it. To drop pushes or published messages is an error, since their senders do not.
 func (a *Agent) shutDownNode(ctx context.Context, grace time.Duration) error {
 	begun := time.Now()
-	err := a.parts.Shutdown(stopping.WithOwner(ctx, stopping.Owner{
+	err := friend.Of(a.parts).Shutdown(ctx, stopping.Owner{
 		Drop:     a.hub.Close,
 		Drain:    func(working context.Context) { a.drainTunnels(working, begun) },
 		Overtime: countingOvertime,
-	}))
+	})
 	cut, ok := errors.AsType[*parley.ShutdownError](err)
 	if !ok {
 		return err

@@ -18,7 +18,7 @@ func (b *base) deliverFor(ctx context.Context, caller rights.Rights, d api.Deliv
 		return b.deliver(ctx, d)
 	}
 	if d.Key != "" { // not by token, since a retry may come with a new one
-		ctx = topickey.WithPlain(ctx, d.Key)
+		d.Put.PlainKey = d.Key
 		d.Key = topickey.Bind(d.Kind, d.Topic, d.Key)
 	}
 	r, err := b.deliver(ctx, d)

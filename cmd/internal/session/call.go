@@ -9,7 +9,6 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/frame"
-	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/internal/flush"
 )
 
@@ -86,9 +85,10 @@ func (c *clientCall) awaitTurn(ctx context.Context, cancel context.CancelFunc, d
 func (c *clientCall) store(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
 	placed := make(chan struct{})
 	place := sync.OnceFunc(func() { close(placed) })
+	d.Put.OnQueued = place
 	c.goroutinePool.run(func() { // ends with ctx
 		defer place()
-		c.run(callhook.OnQueued(ctx, place), cancel, d)
+		c.run(ctx, cancel, d)
 	})
 	<-placed
 }
