@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/internal/stopping"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // Run joins the cluster, calls ready, and serves until one of the following happens:
@@ -52,7 +52,7 @@ func (n *Node) Run(ctx context.Context, ready func(context.Context) error) error
 
 	grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), n.cfg.Grace)
 	defer cancel()
-	n.beginShutdown(grace, stopping.Owner{})
+	n.beginShutdown(grace, wiring.ShutdownHooks{})
 	unfinished := n.shutdown.wait(context.WithoutCancel(ctx))
 	var err error
 	select {

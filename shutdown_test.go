@@ -9,7 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/stopping"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/pubsub"
 )
@@ -40,7 +40,7 @@ func TestOwnerGetsTheCountsOfAStalledShutdown(t *testing.T) {
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		err = friend.Of(n).Shutdown(stallingContext{ctx}, stopping.Owner{Overtime: time.Minute})
+		err = friend.Of(n).Shutdown(stallingContext{ctx}, wiring.ShutdownHooks{Overtime: time.Minute})
 		if !strings.Contains(fmt.Sprint(err), "5 published messages not handled") {
 			t.Error(err)
 		}

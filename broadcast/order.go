@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/succession"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // senders remembers the instances that have brought reliable broadcasts. Gossip has no order to keep.
@@ -23,12 +23,12 @@ func (b *Broadcaster) isInOrder(ctx context.Context, env *codec.Envelope) bool {
 		_, ok := x.seen.get(keyFor(instance))
 		return ok
 	}
-	from := succession.Sender{Directory: b.gossip, Name: env.From, Instance: env.ID.Instance(), HasDelivered: isSeen}
+	from := wiring.Fence{Directory: b.gossip, Name: env.From, Instance: env.ID.Instance(), HasDelivered: isSeen}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if !isSeen(from.Instance) {
 		from.AwaitListed(ctx, &x.mu)
 		x.seen.put(keyFor(from.Instance), struct{}{})
 	}
-	return !from.IsOvertaken()
+	return !from.IsFenced()
 }

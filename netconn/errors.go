@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/exposed"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -117,9 +117,9 @@ func refusal(request codec.DialRequest, answer codec.DialAnswer) error {
 			return fmt.Errorf("%w (call Listen(%q) on that node)", ErrNoListener, request.Listener)
 		}
 		if reason, isDown := strings.CutPrefix(answer.Text, downPrefix(request.Listener)); isDown {
-			return downError{&exposed.DownError{Reason: reason}}
+			return downError{&wiring.PortDownError{Reason: reason}}
 		}
-		return fmt.Errorf("%w (%w)", ErrNoListener, &exposed.OthersError{Names: answer.Text})
+		return fmt.Errorf("%w (%w)", ErrNoListener, &wiring.OtherListenersError{Names: answer.Text})
 	case codec.DialNotInGroup:
 		return ErrNotInGroup
 	case codec.DialForbidden:
@@ -133,17 +133,17 @@ func refusal(request codec.DialRequest, answer codec.DialAnswer) error {
 }
 
 // reservedError is the error for a node that the offer rules do not accept for a listener. It matches ErrForbidden.
-type reservedError struct{ *exposed.ReservedError }
+type reservedError struct{ *wiring.ReservedListenerError }
 
 func reserved(node, listener string) error {
-	return reservedError{&exposed.ReservedError{Node: node, Listener: listener}}
+	return reservedError{&wiring.ReservedListenerError{Node: node, Listener: listener}}
 }
 
 func (e reservedError) Error() string {
-	return fmt.Sprintf("%v (a line such as %q would allow it)", e.ReservedError, e.Rule())
+	return fmt.Sprintf("%v (a line such as %q would allow it)", e.ReservedListenerError, e.Rule())
 }
 
-func (e reservedError) Unwrap() []error { return []error{e.ReservedError, ErrForbidden} }
+func (e reservedError) Unwrap() []error { return []error{e.ReservedListenerError, ErrForbidden} }
 
 // lost returns the error of a connection that has ended for reason.
 func lost(reason error) error { return fmt.Errorf("%w: %w", ErrLost, reason) }

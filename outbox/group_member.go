@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/jobslot"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -223,7 +223,7 @@ func (m *groupMember) noteEvictionLocked(sender string) {
 // handler had no slot for the message after all.
 func (m *groupMember) handle(call context.Context, from string, j *codec.OutboxJob) (result codec.OutboxResult, busy bool) {
 	arrived, it := time.Now(), j.Item
-	if slot := jobslot.Of(call); slot != nil {
+	if slot := wiring.JobSlotOf(call); slot != nil {
 		arrived = arrived.Add(-slot.Waited())
 	}
 	switch found, err := m.hasReceipt(from, j.ID); {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/jobslot"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // A receipt records that this member has handled a message of a group. It stays until the sender
@@ -31,7 +31,7 @@ func (m *groupMember) commitReceipt(r *run, tx *deferredTx, j *codec.OutboxJob, 
 	weight := int64(max(len(j.Item.Body)+len(tx.result), maxUnsyncedBytes/maxUnsyncedJobs))
 	unsynced := m.unsynced.Add(weight)
 	defer m.unsynced.Add(-weight)
-	slot := jobslot.Of(r.ctx)
+	slot := wiring.JobSlotOf(r.ctx)
 	leaves := slot != nil && unsynced <= maxUnsyncedBytes && !m.diskFails.Load()
 	receipt, err := tx.submit(leaves && out == nil, func(tx *Tx) error {
 		m.writeReceipt(tx, r.from, j)

@@ -82,7 +82,7 @@ func (c *change) keyed(node, key string, sum fingerprint) (seq uint64, err error
 	return 0, reused
 }
 
-// repeated is keyed that also finds the same message under the other form of its key; see package topickey.
+// repeated is keyed that also finds the same message under the other form of its key; see protocol.BindKey.
 func (c *change) repeated(node, key, otherKey string, sum fingerprint) (seq uint64, err error) {
 	if key == "" {
 		return 0, nil

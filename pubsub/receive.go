@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/succession"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -53,7 +53,7 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 	}
 	f.latest = c.Number
 	x.advanced.Notify()
-	if hasNamesakes() && x.senderOf(from, source).IsOvertaken() {
+	if hasNamesakes() && x.senderOf(from, source).IsFenced() {
 		// This is a late batch of an instance whose successor has delivered already.
 		x.dropOvertaken(from, c)
 	}
@@ -85,8 +85,8 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 }
 
 // senderOf returns a publisher among the instances of its name. Its methods need x.mu held.
-func (x *subscriber) senderOf(from instance, s *source) succession.Sender {
-	return succession.Sender{Directory: x.node, Name: from.name, Instance: from.id, HasDelivered: s.hasDelivered}
+func (x *subscriber) senderOf(from instance, s *source) wiring.Fence {
+	return wiring.Fence{Directory: x.node, Name: from.name, Instance: from.id, HasDelivered: s.hasDelivered}
 }
 
 func (s *source) hasDelivered(instance uint64) bool {

@@ -5,8 +5,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/jobslot"
-	"github.com/parley-mesh/parley/internal/stopping"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
@@ -73,7 +72,7 @@ func (g *groups) serves(j *codec.Job, topic string) bool {
 // servingFor returns the context during which a sender's jobs, whose envelopes have that topic, may wait for slots.
 // What this node has published ends with it, so package pubsub decides how long a stop serves those.
 func (g *groups) servingFor(from, topic string) context.Context {
-	if from == g.m.name && topic == stopping.TopicsTopic {
+	if from == g.m.name && topic == wiring.TopicsTopic {
 		return g.m.ctx
 	}
 	return g.serving
@@ -132,7 +131,7 @@ func (g *groups) handle(e *execution, env *codec.Envelope, in *sp.Inbound) (s co
 	e.job = job
 	if j.Place > 0 && reservedTopic(env.Topic) {
 		// The handler of a stored job may free its slot before its receipt is on disk.
-		return g.run(jobslot.With(e, slot), slot, env, in)
+		return g.run(wiring.WithJobSlot(e, slot), slot, env, in)
 	}
 	return g.run(e, slot, env, in)
 }

@@ -84,7 +84,7 @@ func (s *Slots) unwrap() *jobs.Slots {
 	return &s.state
 }
 
-// heldSlot is the slot of a job whose handler runs. It implements jobslot.Slot.
+// heldSlot is the slot of a job whose handler runs. It implements wiring.JobSlot.
 type heldSlot struct {
 	slots          *jobs.Slots // nil: there is no limit
 	count          *groupCounters

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"github.com/parley-mesh/parley/internal/stopping"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
@@ -30,8 +30,8 @@ type Lingerer interface {
 // lingering is what a closing mailbox still serves: the Lingerer, and the node's other parts.
 type lingering struct {
 	lingerer   atomic.Pointer[Lingerer]
-	otherParts atomic.Pointer[stopping.Plan] // while they drain
-	calls      wait.Gate                     // to their topics
+	otherParts atomic.Pointer[wiring.ShutdownPlan] // while they drain
+	calls      wait.Gate                           // to their topics
 }
 
 // enter admits a call that a closing mailbox still serves, and returns the gate to leave, or nil.

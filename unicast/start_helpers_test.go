@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -125,9 +125,9 @@ func (c completions) Complete(reply []byte, member string, err error, _ *flush.B
 }
 
 // A way begins a request on topic "t", and returns where its result comes and how to cancel it.
-type way func(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, o callhook.Options) (completions, func())
+type way func(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, o wiring.CallOptions) (completions, func())
 
-func byRequest(_ testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, o callhook.Options) (completions, func()) {
+func byRequest(_ testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, o wiring.CallOptions) (completions, func()) {
 	result := make(completions, 1)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	go func() {
@@ -143,7 +143,7 @@ func byRequest(_ testing.TB, ctx context.Context, m *unicast.Messenger, to, body
 }
 
 // optionsOf returns the options that Start takes from ctx.
-func optionsOf(o callhook.Options) []unicast.CallOption {
+func optionsOf(o wiring.CallOptions) []unicast.CallOption {
 	options := []unicast.CallOption{unicast.Key(o.Key)}
 	if o.TTL > 0 {
 		options = append(options, unicast.TTL(o.TTL))
@@ -154,7 +154,7 @@ func optionsOf(o callhook.Options) []unicast.CallOption {
 	return options
 }
 
-func byStart(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, o callhook.Options) (completions, func()) {
+func byStart(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, o wiring.CallOptions) (completions, func()) {
 	result, c := make(completions, 2), new(unicast.Call)
 	if !friend.Of(m).Start(ctx, c, codec.KindRequest, to, "t", []byte(body), timeout, o, result, nil) {
 		t.Error("Start has declined")

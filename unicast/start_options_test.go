@@ -7,33 +7,33 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 // with gives each call of a story the options that next returns.
-func with(next func() callhook.Options, play func(*scene) completions) func(*scene) completions {
+func with(next func() wiring.CallOptions, play func(*scene) completions) func(*scene) completions {
 	return func(s *scene) completions {
 		plain := s.way
-		s.way = func(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, _ callhook.Options) (completions, func()) {
+		s.way = func(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, _ wiring.CallOptions) (completions, func()) {
 			return plain(t, ctx, m, to, body, timeout, next())
 		}
 		return play(s)
 	}
 }
 
-func always(o callhook.Options) func() callhook.Options {
-	return func() callhook.Options { return o }
+func always(o wiring.CallOptions) func() wiring.CallOptions {
+	return func() wiring.CallOptions { return o }
 }
 
 func TestStartWithOptionsEndsAlike(t *testing.T) {
 	for _, to := range []string{"w1", "@workers"} {
 		calls := 0
-		all := func() callhook.Options {
+		all := func() wiring.CallOptions {
 			calls++
-			o := callhook.Options{TTL: 30 * time.Second, Idempotent: true}
+			o := wiring.CallOptions{TTL: 30 * time.Second, Idempotent: true}
 			if to == "w1" {
 				o.Key = fmt.Sprint(calls)
 			}
@@ -47,7 +47,7 @@ func TestStartWithOptionsEndsAlike(t *testing.T) {
 
 func TestStartedCallExpiresOnlyInLine(t *testing.T) {
 	const ttl = 1010 * time.Millisecond // between two sweeps
-	options := always(callhook.Options{TTL: ttl})
+	options := always(wiring.CallOptions{TTL: ttl})
 	for _, to := range []string{"w1", "@workers"} {
 		compareWays(t, to, "time to live", with(options, func(s *scene) completions {
 			result, _ := s.behind(time.Minute)
@@ -68,7 +68,7 @@ func TestStartedCallExpiresOnlyInLine(t *testing.T) {
 
 func TestStartedIdempotentCallFindsTheNextInstance(t *testing.T) {
 	for _, to := range []string{"w1", "@workers"} {
-		compareWays(t, to, `"wait"`, with(always(callhook.Options{Idempotent: true}), func(s *scene) completions {
+		compareWays(t, to, `"wait"`, with(always(wiring.CallOptions{Idempotent: true}), func(s *scene) completions {
 			result, _ := s.hold()
 			s.proxy.pause()
 			go s.there.Close() // it waits for the next poll of a Starter, which must not give the sender time for a retry
@@ -82,7 +82,7 @@ func TestStartedIdempotentCallFindsTheNextInstance(t *testing.T) {
 }
 
 func TestStartedKeyIsHandledOnce(t *testing.T) {
-	key := always(callhook.Options{Key: "k"})
+	key := always(wiring.CallOptions{Key: "k"})
 	for _, c := range []struct{ first, second, want string }{
 		{"ok", "ok", `"ok"`},
 		{"fail", "fail", "handler failed"},

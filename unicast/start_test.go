@@ -17,10 +17,10 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -68,7 +68,7 @@ func (s *scene) Handle(ctx context.Context, m unicast.Message) (reply []byte, er
 }
 
 func (s *scene) call(body string) (completions, func()) {
-	return s.way(s.t, s.t.Context(), s.here, s.to, body, 3*time.Second, callhook.Options{})
+	return s.way(s.t, s.t.Context(), s.here, s.to, body, 3*time.Second, wiring.CallOptions{})
 }
 
 // hold begins a call and waits until it is at the handler.
@@ -87,7 +87,7 @@ func (s *scene) behind(timeout time.Duration) (completions, func()) {
 		}
 	}
 	s.slots.Resize(0) // or the member would admit the job ahead
-	result, cancel := s.way(s.t, s.t.Context(), s.here, s.to, "ok", timeout, callhook.Options{})
+	result, cancel := s.way(s.t, s.t.Context(), s.here, s.to, "ok", timeout, wiring.CallOptions{})
 	testwait.For(s.t, "it is in line", func() bool { return s.to == "w1" || s.there.GroupStats()[s.to].Waiting == 1 })
 	synctest.Wait()
 	return result, cancel
@@ -95,7 +95,7 @@ func (s *scene) behind(timeout time.Duration) (completions, func()) {
 
 func answered(body string) func(*scene) completions {
 	return func(s *scene) completions {
-		result, _ := s.way(s.t, s.t.Context(), s.here, s.to, body, 2*time.Second, callhook.Options{})
+		result, _ := s.way(s.t, s.t.Context(), s.here, s.to, body, 2*time.Second, wiring.CallOptions{})
 		return result
 	}
 }
@@ -114,9 +114,9 @@ var stories = []struct {
 	{"headers", "ok", func(s *scene) completions {
 		h, _ := codec.NewHeaders("a", "b")
 		ctx := codec.WithHeaders(s.t.Context(), h)
-		first, _ := byRequest(s.t, ctx, s.here, s.to, "ok", time.Minute, callhook.Options{}) // it asks for the peer's protocol
+		first, _ := byRequest(s.t, ctx, s.here, s.to, "ok", time.Minute, wiring.CallOptions{}) // it asks for the peer's protocol
 		<-first
-		result, _ := s.way(s.t, ctx, s.here, s.to, "ok", time.Minute, callhook.Options{})
+		result, _ := s.way(s.t, ctx, s.here, s.to, "ok", time.Minute, wiring.CallOptions{})
 		return result
 	}},
 	{"cancel", "canceled", func(s *scene) completions {
@@ -126,7 +126,7 @@ var stories = []struct {
 	}},
 	{"context ends", "gone", func(s *scene) completions {
 		ctx, cancel := context.WithCancelCause(s.t.Context())
-		result, _ := s.way(s.t, ctx, s.here, s.to, "wait", time.Minute, callhook.Options{})
+		result, _ := s.way(s.t, ctx, s.here, s.to, "wait", time.Minute, wiring.CallOptions{})
 		<-s.arrived
 		cancel(errors.New("gone"))
 		return result
@@ -277,7 +277,7 @@ func TestStartedJobLeavesABusyMember(t *testing.T) {
 		listen(t, grouped{w.node("w2")}, echoing(nil), unicast.Config{})
 		m := listen(t, grouped{w.node("front")}, nil, unicast.Config{})
 		testwait.For(t, "w1 has rejected three jobs", func() bool {
-			result, _ := byStart(t, t.Context(), m, "@workers", "ok", time.Minute, callhook.Options{})
+			result, _ := byStart(t, t.Context(), m, "@workers", "ok", time.Minute, wiring.CallOptions{})
 			if r := <-result; r != (completed{"ok", "w2", nil}) {
 				t.Fatalf("%+v", r)
 			}
@@ -291,7 +291,7 @@ func TestStartDeclines(t *testing.T) {
 		w := newWorld()
 		w.listen(t, "node2", echo, unicast.Config{})
 		m := w.listen(t, "node1", echo, unicast.Config{MaxMessage: 8})
-		var options callhook.Options
+		var options wiring.CallOptions
 		declines := func(why string, ctx context.Context, to, topic string, size int) {
 			before := m.Stats()
 			if friend.Of(m).Start(ctx, new(unicast.Call), codec.KindSend, to, topic, make([]byte, size), time.Second, options, make(completions, 1), nil) {
@@ -310,11 +310,11 @@ func TestStartDeclines(t *testing.T) {
 		declines("to a reserved topic", ctx, "node2", "$t", 0)
 		declines("over the limit", ctx, "node2", "t", 9)
 		declines("with a deadline", within(t), "node2", "t", 0)
-		options = callhook.Options{Key: "\n"}
+		options = wiring.CallOptions{Key: "\n"}
 		declines("with an invalid key", ctx, "node2", "t", 0)
-		options = callhook.Options{TTL: 1}
+		options = wiring.CallOptions{TTL: 1}
 		declines("that expires at once", ctx, "node2", "t", 0)
-		options = callhook.Options{}
+		options = wiring.CallOptions{}
 		m.Close()
 		declines("after Close", ctx, "node2", "t", 0)
 	})
@@ -414,7 +414,7 @@ func TestHandleOfStarterHoldsUpNothing(t *testing.T) {
 		h.Handler = waits
 		w.listen(t, "node2", h, unicast.Config{})
 		m := w.listen(t, "node1", nil, unicast.Config{})
-		first, _ := byRequest(t, t.Context(), m, "node2", "first", time.Minute, callhook.Options{})
+		first, _ := byRequest(t, t.Context(), m, "node2", "first", time.Minute, wiring.CallOptions{})
 		<-waits.arrived
 		begun := time.Now()
 		if _, err := m.Request(t.Context(), "node2", "t", nil); err != nil || time.Since(begun) >= 5*time.Millisecond { // sp's watchdog takes 10
@@ -433,7 +433,7 @@ func TestStarterKeepsInFlight(t *testing.T) {
 		m := w.listen(t, "node1", nil, unicast.Config{})
 		var results []completions
 		for range 6 {
-			result, _ := byRequest(t, t.Context(), m, "node2", "ok", time.Minute, callhook.Options{})
+			result, _ := byRequest(t, t.Context(), m, "node2", "ok", time.Minute, wiring.CallOptions{})
 			results = append(results, result)
 		}
 		testwait.For(t, "all are sent", func() bool { return len(waits.arrived) >= 3 && m.Stats().InFlight == 6 })

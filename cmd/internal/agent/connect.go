@@ -13,9 +13,9 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/exposed"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/netconn"
 )
 
@@ -49,17 +49,17 @@ func explainDial(ctx context.Context, own sender, to api.PortTarget, err error) 
 		return why
 	}
 	target := api.Target{Node: to.Node, Topic: to.Name}
-	reserved, isReserved := errors.AsType[*exposed.ReservedError](err)
+	reserved, isReserved := errors.AsType[*wiring.ReservedListenerError](err)
 	switch {
 	case isReserved && codec.IsGroup(to.Node): // not final, since a member that may offer the port can still appear
 		return api.CodeEmptyGroup, "no member may offer that port: " + reserved.Error(), own.adviseOffer(reserved)
 	case isReserved:
 		return api.CodeRefused, reserved.Error(), own.adviseOffer(reserved)
-	case errors.As(err, new(*exposed.DownError)):
+	case errors.As(err, new(*wiring.PortDownError)):
 		return api.CodeNoService, err.Error(), api.Advise("start the program on that node (%s there shows its address)", api.Command("info"))
 	case errors.Is(err, netconn.ErrNoListener):
 		why = "it does not offer that port"
-		if others, ok := errors.AsType[*exposed.OthersError](err); ok {
+		if others, ok := errors.AsType[*wiring.OtherListenersError](err); ok {
 			why += ", only " + others.Names
 		}
 		return api.CodeNoListener, ofNode(why), api.Advise("offer it with %s on that node", api.Command("expose "+to.Name+" PORT"))

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/internal/exposed"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/netconn"
 )
 
@@ -23,7 +23,7 @@ func TestLimitIsNotTakenForADeadNode(t *testing.T) {
 }
 
 func TestReservedPortIsExplainedByTheOwnPolicy(t *testing.T) {
-	err := errors.Join(&exposed.ReservedError{Node: "laptop", Listener: "postgres"}, netconn.ErrForbidden)
+	err := errors.Join(&wiring.ReservedListenerError{Node: "laptop", Listener: "postgres"}, netconn.ErrForbidden)
 	for target, want := range map[string]api.Code{"laptop": api.CodeRefused, "@db": api.CodeEmptyGroup} {
 		code, why, next := explainDial(t.Context(), sender{}, api.PortTarget{Node: target, Name: "postgres"}, err)
 		text := api.Explain(code, "", why, next, err).Error()

@@ -14,10 +14,10 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/preset"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -83,7 +83,7 @@ func (a *Agent) outboxInfo() *api.OutboxInfo {
 // OutboxPut stores a message. A topic without a listener is stored with a warning, since its
 // worker may be restarting. A topic that looks misspelt is rejected unless to.Force is set:
 // the message would hold up all later ones for that node.
-func (a *Agent) OutboxPut(ctx context.Context, to api.Target, body []byte, extra callhook.PutOptions) (api.Stored, error) {
+func (a *Agent) OutboxPut(ctx context.Context, to api.Target, body []byte, extra wiring.PutOptions) (api.Stored, error) {
 	if a.parts.Outbox == nil {
 		return api.Stored{}, a.noOutbox(api.NotDelivered)
 	}

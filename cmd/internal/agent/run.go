@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/stopping"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // Defaults of Config.Grace.
@@ -169,7 +169,7 @@ const countingOvertime = 3 * time.Second
 // senders learn of it. To drop pushes or published messages is an error, since their senders do not.
 func (a *Agent) shutDownNode(ctx context.Context, grace time.Duration) error {
 	begun := time.Now()
-	err := friend.Of(a.parts).Shutdown(ctx, stopping.Owner{
+	err := friend.Of(a.parts).Shutdown(ctx, wiring.ShutdownHooks{
 		Drop:     a.hub.Close,
 		Drain:    func(working context.Context) { a.drainTunnels(working, begun) },
 		Overtime: countingOvertime,

@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/callhook"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // Delivery is a message to be sent. Its Kind says when Mail.Deliver returns:
@@ -26,7 +26,7 @@ type Delivery struct {
 
 	First Attempt // of a send or request that a session has begun; nil: Deliver makes the first attempt
 
-	Put callhook.PutOptions // KindOutbox: set within the agent, never by a client
+	Put wiring.PutOptions // KindOutbox: set within the agent, never by a client
 }
 
 // IsGossip reports whether d is a broadcast that travels by gossip. Gossip reaches no group and carries no headers.

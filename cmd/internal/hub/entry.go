@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/handoff"
 	"github.com/parley-mesh/parley/internal/timeout"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -26,7 +26,7 @@ func (h *Hub) Handle(ctx context.Context, m unicast.Message) ([]byte, error) {
 
 // Take delivers a push or an Accepted send in its sender's order. It waits only while the queues of its listeners
 // are full, which slows that sender down.
-func (h *Hub) Take(ctx context.Context, um unicast.Message, done handoff.Done) {
+func (h *Hub) Take(ctx context.Context, um unicast.Message, done wiring.HandoffDone) {
 	m := newMessage(context.Background(), fromMailbox(&um))
 	m.lane, m.expires = laneKey{kind: m.Kind, from: m.From, plain: m.Plain}, um.Expires
 	if m.Plain {
@@ -51,7 +51,7 @@ func (h *Hub) HandleBroadcast(ctx context.Context, m broadcast.Message) error {
 
 // TakeBroadcast delivers a broadcast in the order of all. It rejects one that finds the queues of its listeners full,
 // since waiting would hold up the broadcasts of other listeners.
-func (h *Hub) TakeBroadcast(ctx context.Context, b broadcast.Message, done handoff.Done) {
+func (h *Hub) TakeBroadcast(ctx context.Context, b broadcast.Message, done wiring.HandoffDone) {
 	m := newMessage(ctx, api.Message{
 		Time: time.Now(), Kind: api.KindBroadcast, ID: b.ID.String(), From: b.From, Proven: b.Proven, Topic: b.Topic, Body: b.Body, Headers: b.Headers,
 	})

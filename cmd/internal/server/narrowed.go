@@ -7,8 +7,8 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/rights"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
-	"github.com/parley-mesh/parley/internal/topickey"
 )
 
 // deliverFor is deliver for a caller that may send d. It closes two side ways out of a caller's scopes: an idempotency
@@ -19,7 +19,7 @@ func (b *base) deliverFor(ctx context.Context, caller rights.Rights, d api.Deliv
 	}
 	if d.Key != "" { // not by token, since a retry may come with a new one
 		d.Put.PlainKey = d.Key
-		d.Key = topickey.Bind(d.Kind, d.Topic, d.Key)
+		d.Key = protocol.BindKey(d.Kind, d.Topic, d.Key)
 	}
 	r, err := b.deliver(ctx, d)
 	r.Published.Similar, r.Stored.Similar = "", nil

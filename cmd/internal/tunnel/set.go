@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/exposed"
 	"github.com/parley-mesh/parley/internal/ratelog"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/netconn"
 )
 
@@ -91,7 +91,7 @@ func (s *Set) List() (all []api.Port) {
 }
 
 // Check lists the offered ports for a report. It first tries the programs that were down, and with fresh all.
-func (s *Set) Check(ctx context.Context, fresh bool) (all []exposed.Port) {
+func (s *Set) Check(ctx context.Context, fresh bool) (all []wiring.ExposedPort) {
 	var checks sync.WaitGroup
 	for _, p := range s.ports.Range {
 		checks.Go(func() { p.(*port).check(ctx, fresh) })
@@ -99,7 +99,7 @@ func (s *Set) Check(ctx context.Context, fresh bool) (all []exposed.Port) {
 	checks.Wait()
 	for _, p := range s.List() {
 		if p.Listen == "" {
-			all = append(all, exposed.Port{Name: p.Name, Connections: p.Connections, Down: p.Down})
+			all = append(all, wiring.ExposedPort{Name: p.Name, Connections: p.Connections, Down: p.Down})
 		}
 	}
 	return all

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/topickey"
+	"github.com/parley-mesh/parley/internal/protocol"
 )
 
 // Bounds of the keys that are remembered, with their answers.
@@ -47,7 +47,7 @@ func ContentOf(env *codec.Envelope) Content {
 // Keyed is the first message with its key, and what became of it.
 type Keyed struct {
 	senderKey
-	bound   senderKey // the key that a repeat has if its caller has got scopes; see package topickey
+	bound   senderKey // the key that a repeat has if its caller has got scopes; see protocol.BindKey
 	Content Content
 
 	Done   chan struct{} // closed when answer is set
@@ -65,7 +65,7 @@ func (x *Keys) Begin(from, key string, c Content) (one *Keyed, mine bool) {
 // BeginIf is Begin, but records a new key only if admit returns true. It calls admit under the lock of x, so no
 // repeat waits for a message that is not admitted.
 func (x *Keys) BeginIf(from, key string, c Content, admit func() bool) (one *Keyed, mine bool) {
-	k, bound := senderKey{from, key}, senderKey{from, topickey.Bind(c.Kind.String(), c.Topic, key)}
+	k, bound := senderKey{from, key}, senderKey{from, protocol.BindKey(c.Kind.String(), c.Topic, key)}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	// The bound key comes first, since a message on another topic may have the plain one.

@@ -1,4 +1,4 @@
-package handoff
+package wiring
 
 import (
 	"context"
@@ -13,7 +13,7 @@ func TestFullLaneHoldsUpOnlyItself(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size, limit = 1000, 10 * (1000 + taskBytes)
 		memory := budget.New(1 << 20)
-		lanes := NewLanes[string](memory, limit)
+		lanes := NewKeyedQueue[string](memory, limit)
 		slow := func() { time.Sleep(time.Minute) }
 		lanes.TryAdd("slow", size, slow)
 		synctest.Wait() // it runs
@@ -39,7 +39,7 @@ func TestFullLaneHoldsUpOnlyItself(t *testing.T) {
 func TestLanesStayWithinTheBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := budget.New(1 << 20)
-		lanes := NewLanes[int](memory, 1<<20)
+		lanes := NewKeyedQueue[int](memory, 1<<20)
 		for key := range 1000 {
 			lanes.TryAdd(key, 0, func() { time.Sleep(time.Second) })
 		}

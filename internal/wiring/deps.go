@@ -1,23 +1,10 @@
-// Package wiring declares what the parts of a node need from each other beyond their public APIs.
 package wiring
 
 import (
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/callhook"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
-
-// Options are the settings of a part that only Parley itself may change.
-type Options struct {
-	Network underlay.Network // nil means the system's network
-	Hook    *callhook.Hook   // nil unless parley.Config.Intercept is set
-	ByTopic bool             // see parley.Config.OrderByTopic
-
-	// MayDisableStore lets an outbox or inbox open although its file is unusable. Its calls then fail, and its Stats
-	// report the cause. The agent sets this, because it may be the only way to reach its machine.
-	MayDisableStore bool
-}
 
 // Node is what a *cluster.Node offers to the parts that run on it.
 type Node interface {

@@ -1,6 +1,4 @@
-// Package succession keeps the messages of a dead instance from following those of its successor. The kernel
-// goes on sending for a process that was killed, so they can arrive long after the node has restarted.
-package succession
+package wiring
 
 import (
 	"context"
@@ -15,8 +13,10 @@ import (
 // gossipWait is how long the first message of an instance waits for the gossip about it.
 const gossipWait = time.Second
 
-// Sender is an instance whose message has arrived.
-type Sender struct {
+// Fence keeps the messages of a dead instance from being delivered after those of its successor. The kernel continues
+// to send for a killed process, so its messages can arrive long after the node has restarted. A receiver creates a
+// Fence for the instance whose message has arrived.
+type Fence struct {
 	Directory any // of the receiver; only that of a cluster knows successors
 	Name      string
 	Instance  uint64
@@ -25,19 +25,19 @@ type Sender struct {
 	HasDelivered func(instance uint64) bool
 }
 
-func (s Sender) lineage() underlay.Lineage {
+func (s Fence) lineage() underlay.Lineage {
 	return underlay.LineageOf(underlay.RouterOf(s.Directory), s.Name, s.Instance)
 }
 
-// IsOvertaken reports whether the message must be dropped, since the sender's successor has delivered one.
-func (s Sender) IsOvertaken() bool {
+// IsFenced reports whether the message must be dropped, since the sender's successor has delivered one.
+func (s Fence) IsFenced() bool {
 	lineage := s.lineage()
 	return slices.Contains(lineage.Former, s.Instance) && s.HasDelivered(lineage.Current)
 }
 
 // AwaitListed precedes the first message of a sender. A restarted node can be quicker than the gossip about it,
-// without which IsOvertaken would let its predecessor pass. mu guards HasDelivered, and is unlocked during the wait.
-func (s Sender) AwaitListed(ctx context.Context, mu *sync.Mutex) {
+// without which IsFenced would let its predecessor pass. mu guards HasDelivered, and is unlocked during the wait.
+func (s Fence) AwaitListed(ctx context.Context, mu *sync.Mutex) {
 	pauses := await.Backoff{Min: 10 * time.Millisecond, Max: gossipWait / 10}
 	for begun := time.Now(); time.Since(begun) < gossipWait && ctx.Err() == nil; {
 		if lineage := s.lineage(); !lineage.Unknown || !s.HasDelivered(lineage.Current) {

@@ -1,4 +1,4 @@
-package handoff
+package wiring
 
 import (
 	"context"
@@ -14,9 +14,9 @@ const (
 	laneBytes = 8 << 10 // for its goroutine
 )
 
-// Lanes runs the tasks of one key in order, and those of different keys at the same time.
+// KeyedQueue runs the tasks of one key in order, and those of different keys at the same time.
 // All methods may be called concurrently.
-type Lanes[K comparable] struct {
+type KeyedQueue[K comparable] struct {
 	limit int // bytes that wait in one lane
 
 	mu     sync.Mutex
@@ -35,26 +35,26 @@ type task struct {
 	bytes int
 }
 
-// NewLanes returns Lanes in each of which limit bytes may wait. Together they take their memory from b.
-func NewLanes[K comparable](b *budget.Budget, limit int) *Lanes[K] {
-	return &Lanes[K]{limit: limit, memory: b.Account(0), lanes: make(map[K]*lane)}
+// NewKeyedQueue returns KeyedQueue in each of which limit bytes may wait. Together they take their memory from b.
+func NewKeyedQueue[K comparable](b *budget.Budget, limit int) *KeyedQueue[K] {
+	return &KeyedQueue[K]{limit: limit, memory: b.Account(0), lanes: make(map[K]*lane)}
 }
 
 // Add queues run, which handles a message of that size. It waits for room, and returns false if ctx ends first.
-func (x *Lanes[K]) Add(ctx context.Context, key K, size int, run func()) bool {
+func (x *KeyedQueue[K]) Add(ctx context.Context, key K, size int, run func()) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.room.Await(&x.mu, ctx.Done(), nil, func() bool { return x.addLocked(key, size, run) })
 }
 
 // TryAdd is Add that does not wait.
-func (x *Lanes[K]) TryAdd(key K, size int, run func()) bool {
+func (x *KeyedQueue[K]) TryAdd(key K, size int, run func()) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.addLocked(key, size, run)
 }
 
-func (x *Lanes[K]) addLocked(key K, size int, run func()) bool {
+func (x *KeyedQueue[K]) addLocked(key K, size int, run func()) bool {
 	t, l := task{run, size + taskBytes}, x.lanes[key]
 	if l == nil {
 		if !x.memory.Take(laneBytes + t.bytes) {
@@ -72,7 +72,7 @@ func (x *Lanes[K]) addLocked(key K, size int, run func()) bool {
 }
 
 // work empties l. If a task ends the goroutine, another one takes over.
-func (x *Lanes[K]) work(key K, l *lane) {
+func (x *KeyedQueue[K]) work(key K, l *lane) {
 	for {
 		t, ok := x.next(key, l)
 		if !ok {
@@ -82,7 +82,7 @@ func (x *Lanes[K]) work(key K, l *lane) {
 	}
 }
 
-func (x *Lanes[K]) run(t task, takeOver func()) {
+func (x *KeyedQueue[K]) run(t task, takeOver func()) {
 	returned := false
 	defer func() {
 		x.mu.Lock()
@@ -97,7 +97,7 @@ func (x *Lanes[K]) run(t task, takeOver func()) {
 }
 
 // next removes the oldest task of l. False ends the lane.
-func (x *Lanes[K]) next(key K, l *lane) (t task, ok bool) {
+func (x *KeyedQueue[K]) next(key K, l *lane) (t task, ok bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	defer x.room.Notify()
@@ -113,8 +113,8 @@ func (x *Lanes[K]) next(key K, l *lane) (t task, ok bool) {
 	return t, true
 }
 
-// Wait returns when all tasks have ended. A nil Lanes has none.
-func (x *Lanes[K]) Wait() {
+// Wait returns when all tasks have ended. A nil KeyedQueue has none.
+func (x *KeyedQueue[K]) Wait() {
 	if x == nil {
 		return
 	}

@@ -1,0 +1,20 @@
+package protocol
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"strconv"
+)
+
+// BindKey binds an idempotency key to one kind and topic, for a caller that may use only some topics. Its plain key
+// could block a message on another topic, or fetch that message's reply from an older receiver.
+//
+// A caller's rights may change between two attempts, so receivers and outboxes treat the bound and the plain key as the
+// same. The bound form is part of the wire format and of stored files.
+func BindKey(kind, topic, key string) string {
+	text := strconv.AppendQuote(make([]byte, 0, 256), kind)
+	text = strconv.AppendQuote(append(text, ' '), topic)
+	text = strconv.AppendQuote(append(text, ' '), key)
+	sum := sha256.Sum256(text)
+	return hex.EncodeToString(sum[:])
+}

@@ -1,0 +1,13 @@
+// Package wiring declares what the components of a node (cluster, unicast, broadcast, pubsub, outbox and netconn) and
+// the agent share beyond their public APIs. It lies below all of them, so they can cooperate without importing each
+// other. A component exposes its side through package friend.
+//
+//   - deps.go: the capabilities of a cluster node, with fallbacks for a user's own directory
+//   - options.go: settings and call options that only Parley itself may set
+//   - intercept.go: the implementation of parley.Config.Intercept
+//   - shutdown.go: draining all components concurrently
+//   - handoff.go, keyedqueue.go: handlers that queue messages, so that a slow one delays only its own topic
+//   - fencing.go: dropping late messages from a node's previous instance
+//   - jobslot.go: the handler slot of a stored job
+//   - ports.go: the ports that an agent exposes
+package wiring

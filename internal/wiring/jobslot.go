@@ -1,0 +1,30 @@
+package wiring
+
+import (
+	"context"
+	"time"
+)
+
+// JobSlot is the handler slot that a Messenger holds for a stored job. The inbox releases it while the job's commit is
+// still in progress. It is safe for concurrent use.
+type JobSlot interface {
+	// Waited returns how long the job has waited for the slot at this node.
+	Waited() time.Duration
+
+	// Free gives the slot to the next job, though this one is not answered yet.
+	Free()
+}
+
+type jobSlotKey struct{}
+
+// WithJobSlot returns the context for a job that has slot.
+func WithJobSlot(ctx context.Context, slot JobSlot) context.Context {
+	return context.WithValue(ctx, jobSlotKey{}, slot)
+}
+
+// JobSlotOf returns the slot of the job that ctx belongs to. It is nil unless the job's sender lets it go ahead:
+// all other jobs keep their slots until they are answered.
+func JobSlotOf(ctx context.Context) JobSlot {
+	slot, _ := ctx.Value(jobSlotKey{}).(JobSlot)
+	return slot
+}

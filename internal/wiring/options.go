@@ -1,0 +1,35 @@
+package wiring
+
+import (
+	"time"
+
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// CallOptions stand for the options TTL, Key and Idempotent of package unicast. The zero value has none.
+type CallOptions struct {
+	TTL        time.Duration
+	Key        string
+	Idempotent bool
+}
+
+// PutOptions are the options of an outbox Put that only the agent uses. The zero value has none.
+type PutOptions struct {
+	// PlainKey is the caller's own idempotency key, if the message has its bound form; see protocol.BindKey.
+	PlainKey string
+
+	// OnQueued, if not nil, is called once the message's position in the order is fixed. The caller may then start
+	// the next Put, so that both share one write to disk. A Put that fails may not call it.
+	OnQueued func()
+}
+
+// Options are the settings of a part that only Parley itself may change.
+type Options struct {
+	Network     underlay.Network // nil means the system's network
+	Interceptor *Interceptor     // nil unless parley.Config.Intercept is set
+	ByTopic     bool             // see parley.Config.OrderByTopic
+
+	// MayDisableStore lets an outbox or inbox open although its file is unusable. Its calls then fail, and its Stats
+	// report the cause. The agent sets this, because it may be the only way to reach its machine.
+	MayDisableStore bool
+}

@@ -1,0 +1,34 @@
+package wiring
+
+import (
+	"fmt"
+)
+
+// ExposedPort has the fields of status.Exposed.
+type ExposedPort struct {
+	Name        string
+	Connections int
+	Down        string
+}
+
+// PortDownError says that a node offers a name, and cannot reach the program behind it.
+type PortDownError struct {
+	Reason string // without the program's address, which callers do not learn
+}
+
+func (e *PortDownError) Error() string { return "nothing is listening at its target: " + e.Reason }
+
+// OtherListenersError names the listeners that a node has in place of the one that was dialed.
+type OtherListenersError struct{ Names string }
+
+func (e *OtherListenersError) Error() string { return "it has " + e.Names }
+
+// ReservedListenerError means that the offer rules of the dialer's own policy reserve a listener's name for other nodes.
+type ReservedListenerError struct{ Node, Listener string }
+
+func (e *ReservedListenerError) Error() string {
+	return fmt.Sprintf("this node's policy does not let %s offer %s", e.Node, e.Listener)
+}
+
+// Rule returns the line of a policy that would allow the connection.
+func (e *ReservedListenerError) Rule() string { return "node:" + e.Node + " offer " + e.Listener }
