@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 )
 
 // The gossip of a node whose clock is far behind looks like a replay, and is dropped. Nothing acknowledges gossip, so
@@ -14,7 +15,6 @@ import (
 // and the notice has no effect.
 
 const (
-	clockTopic = "$broadcast.clock"
 	clockPause = 10 * time.Second // between two notices of one receiver, and the time limit of each
 )
 
@@ -29,7 +29,7 @@ func (b *Broadcaster) tellClock(node string) {
 		ctx, cancel := context.WithTimeout(b.ctx, clockPause)
 		defer cancel()
 		now := binary.BigEndian.AppendUint64(nil, uint64(time.Now().Unix()))
-		_ = b.sender.SendReserved(ctx, node, clockTopic, now) // the drop is logged here in any case
+		_ = b.sender.SendReserved(ctx, node, protocol.TopicBroadcastClock, now) // the drop is logged here in any case
 		await.Sleep(ctx, clockPause)
 	}()
 }

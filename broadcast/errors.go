@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/protocol"
 )
 
 var (
@@ -114,7 +115,7 @@ func malformed(format string, args ...any) *refusal {
 
 // checkTopic refuses what users may not send, and what nobody may send to users.
 func checkTopic(topic string) error {
-	if strings.HasPrefix(topic, "$") {
+	if protocol.IsReserved(topic) {
 		return fmt.Errorf("topic %q: %w", topic, ErrReservedTopic)
 	}
 	return codec.ValidTopic(topic)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/protocol"
 )
 
 // network is a cluster in memory. Gossip goes to some members at random, may be
@@ -293,7 +294,7 @@ func (f *fakeNode) SendReliable(ctx context.Context, node string, payload []byte
 func (f *fakeNode) Reserve(topic string, fn func(context.Context, string, []byte) ([]byte, error)) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if topic == clockTopic {
+	if topic == protocol.TopicBroadcastClock {
 		f.clock = fn
 		return nil
 	}
@@ -310,7 +311,7 @@ func (f *fakeNode) SendReserved(ctx context.Context, node, topic string, body []
 		return errDown
 	}
 	to.mu.Lock()
-	fn := map[string]func(context.Context, string, []byte) ([]byte, error){"$broadcast": to.reserved, clockTopic: to.clock}[topic]
+	fn := map[string]func(context.Context, string, []byte) ([]byte, error){"$broadcast": to.reserved, protocol.TopicBroadcastClock: to.clock}[topic]
 	to.mu.Unlock()
 	if fn == nil {
 		return errNoListener

@@ -9,12 +9,12 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 )
 
 const (
-	downTopic   = "$broadcast.down" // request for the members that are down; the reply has a name a line
-	maxDown     = 1024              // names in a reply
-	downQueries = 3                 // members that an observer tries
+	maxDown     = 1024 // names in a reply
+	downQueries = 3    // members that an observer tries
 )
 
 // requester is a Sender that also returns replies; *unicast.Messenger is one.
@@ -52,7 +52,7 @@ func notAmong(live map[string]bool, unreached map[string]error) map[string]error
 	return unreached
 }
 
-// answerDown answers a request on downTopic. Its body is a group, or empty for the whole cluster.
+// answerDown answers a request on protocol.TopicBroadcastDown. Its body is a group, or empty for the whole cluster.
 func (b *Broadcaster) answerDown(ctx context.Context, _ string, group []byte) ([]byte, error) {
 	_, unreached := b.members()
 	if len(group) > 0 {
@@ -75,7 +75,7 @@ func (b *Broadcaster) queryDown(ctx context.Context, r *Receipt, to audience) {
 		return
 	}
 	for _, member := range r.Handled[:min(len(r.Handled), downQueries)] {
-		reply, err := sender.RequestReserved(ctx, member, downTopic, []byte(to.group))
+		reply, err := sender.RequestReserved(ctx, member, protocol.TopicBroadcastDown, []byte(to.group))
 		if err != nil {
 			b.log.Debug("cannot fetch the list of members that are down", "peer", member, "err", err)
 			continue

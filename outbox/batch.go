@@ -56,7 +56,7 @@ type batchSpec struct {
 	streamed  bool
 	empty     bool // it only asks how far the receiver is
 	noHeaders bool
-	jobs      bool // the receiver has jobsProtocol
+	jobs      bool // the receiver has protocol.LevelJobResults
 }
 
 // errNoMemory says that too many bytes are in flight to other receivers.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -34,7 +35,7 @@ func (o *Outbox) openCarrier(q *queue) (carrier, error) {
 	if o.mail == nil {
 		return &plainCarrier{sender: o.sender, q: q, protocol: o.cfg.plainProtocol}, nil
 	}
-	p, err := o.mail.Pipeline(o.delivering, q.node, reservedTopic)
+	p, err := o.mail.Pipeline(o.delivering, q.node, protocol.TopicOutbox)
 	if err != nil {
 		return nil, err
 	}
@@ -87,7 +88,7 @@ func (c *plainCarrier) Send(ctx context.Context, body []byte) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	began := time.Now()
-	c.answer, c.err = c.sender.RequestReserved(ctx, c.q.node, reservedTopic, body)
+	c.answer, c.err = c.sender.RequestReserved(ctx, c.q.node, protocol.TopicOutbox, body)
 	switch {
 	case c.err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
 		c.q.timeouts = min(c.q.timeouts+1, maxDoublings)

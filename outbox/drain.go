@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -39,14 +40,14 @@ func (b *Inbox) serveRuns() error {
 		return nil
 	}
 	m.Linger(lingerer{b, m})
-	return b.mailbox.Reserve(runTopic, b.answerRun)
+	return b.mailbox.Reserve(protocol.TopicOutboxRun, b.answerRun)
 }
 
 // stopServingRuns undoes serveRuns.
 func (b *Inbox) stopServingRuns() {
 	if m, ok := b.mailbox.(lingeringMailbox); ok {
 		m.Linger(nil)
-		_ = b.mailbox.Reserve(runTopic, nil)
+		_ = b.mailbox.Reserve(protocol.TopicOutboxRun, nil)
 	}
 }
 
@@ -56,7 +57,9 @@ type lingerer struct {
 	links lingeringMailbox
 }
 
-func (lingerer) Topics() []string { return []string{reservedTopic, resultTopic, runTopic} }
+func (lingerer) Topics() []string {
+	return []string{protocol.TopicOutbox, protocol.TopicOutboxResult, protocol.TopicOutboxRun}
+}
 
 func (b lingerer) Running() bool {
 	b.runs.mu.Lock()

@@ -15,11 +15,12 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-var forJobs = Config{noSync: true, plainProtocol: jobsProtocol}
+var forJobs = Config{noSync: true, plainProtocol: protocol.LevelJobResults}
 
 // echo returns the body as the result, and rejects the body "bad".
 func echo(_ context.Context, tx *Tx, m Message) error {

@@ -6,18 +6,11 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 const (
-	// streamingProtocol is the level from which a receiver reads streamed batches; see codec.OutboxBatch.
-	streamingProtocol = 3
-
-	// jobsProtocol is the level from which a receiver learns the attempt, and returns results.
-	jobsProtocol = 5
-
-	// aheadProtocol is the level at which a member gets jobs ahead for the time of their commits.
-	aheadProtocol = 6
 
 	// maxFlightBytes is below the share that an Inbox of the default size has for one sender.
 	maxFlightBytes = 7 << 20
@@ -71,7 +64,7 @@ func (o *Outbox) attempt(q *queue, collect bool) (last answer, err error) {
 		o.countUnanswered(err)
 		return last, err
 	}
-	f := &flight{Outbox: o, q: q, streamed: q.steady && q.carrier.Protocol() >= streamingProtocol}
+	f := &flight{Outbox: o, q: q, streamed: q.steady && q.carrier.Protocol() >= protocol.LevelLinks}
 	first, err := f.firstBatch(collect)
 	if err != nil {
 		return last, err
@@ -131,7 +124,7 @@ func (o *Outbox) countUnanswered(err error) {
 func (f *flight) firstBatch(collect bool) (*batch, error) {
 	spec := f.spec()
 	// A released receiver would take a failure for reported when it has answered an empty batch.
-	spec.empty = collect && f.q.carrier.Protocol() >= streamingProtocol
+	spec.empty = collect && f.q.carrier.Protocol() >= protocol.LevelLinks
 	for {
 		freed := f.memory.freed.Next()
 		b, err := f.nextBatch(f.q, spec)
@@ -149,11 +142,11 @@ func (f *flight) firstBatch(collect bool) (*batch, error) {
 // spec describes the next batch.
 func (f *flight) spec() batchSpec {
 	q := f.q
-	spec := batchSpec{streamed: f.streamed, after: f.latest, limit: q.budget, jobs: q.carrier.Protocol() >= jobsProtocol}
+	spec := batchSpec{streamed: f.streamed, after: f.latest, limit: q.budget, jobs: q.carrier.Protocol() >= protocol.LevelJobResults}
 	if f.streamed {
 		spec.limit = max(f.window()/2, firstBytes)
 	}
-	if q.carrier.Protocol() >= streamingProtocol {
+	if q.carrier.Protocol() >= protocol.LevelLinks {
 		spec.limit = min(cmp.Or(spec.limit, batchBytes), q.carrier.BatchSize())
 	}
 	return spec
@@ -287,7 +280,7 @@ func (f *flight) receive() (a answer, err error) {
 	q.peerLimit, q.limitOf = cmp.Or(int64(a.Most), codec.MaxBody), b.at
 	f.mu.Unlock()
 
-	if !a.isComplete() || q.carrier.Protocol() < streamingProtocol {
+	if !a.isComplete() || q.carrier.Protocol() < protocol.LevelLinks {
 		q.budget = b.nextBudget(q.budget, a.Last)
 		return a, nil
 	}

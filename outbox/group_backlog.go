@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -138,7 +139,7 @@ func (p *pool) openFeedLocked(b *backlog) {
 	}
 	s := new(supply)
 	s.feed = p.o.groups.Feed(unicast.FeedConfig{
-		Group: p.q.node, Topic: b.pace.topic, Reserved: jobTopic, Avoid: b.avoid, Stored: true, NotAhead: b.key.crashSensitive,
+		Group: p.q.node, Topic: b.pace.topic, Reserved: protocol.TopicOutboxJob, Avoid: b.avoid, Stored: true, NotAhead: b.key.crashSensitive,
 		Pull: func(claim *unicast.Claim) { p.pull(b, s, claim) },
 	})
 	b.supply = s

@@ -9,16 +9,13 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 const (
-	jobTopic    = "$outbox.job"
-	resultTopic = "$outbox.result"
-	servedTopic = "$outbox.served" // never sent to; stays reserved to show that a mailbox has had a member
-
 	defaultSlots = 64   // of a concurrent handler without a limit of its own
 	maxResults   = 4096 // of unhandled attempts that a member remembers
 	maxEvicted   = 4096 // senders in groupMember.evicted; then all count as listed
@@ -83,20 +80,20 @@ func (b *Inbox) serveGroups(n Named) error {
 	if b.cfg.Concurrent {
 		m.slots.Resize(defaultSlots)
 	}
-	err := b.mailbox.Reserve(servedTopic, func(context.Context, string, []byte) ([]byte, error) {
+	err := b.mailbox.Reserve(protocol.TopicOutboxServed, func(context.Context, string, []byte) ([]byte, error) {
 		return nil, &refusal{codec.StatusNoHandler, unicast.ErrNoListener}
 	})
 	m.reopened = err != nil
-	limits.ReserveSlots(jobTopic, m)
-	return errors.Join(b.mailbox.Reserve(resultTopic, m.answerQuery), b.mailbox.Reserve(jobTopic, m.acceptJob))
+	limits.ReserveSlots(protocol.TopicOutboxJob, m)
+	return errors.Join(b.mailbox.Reserve(protocol.TopicOutboxResult, m.answerQuery), b.mailbox.Reserve(protocol.TopicOutboxJob, m.acceptJob))
 }
 
 // stopServingGroups undoes serveGroups.
 func (b *Inbox) stopServingGroups() {
 	if limits, ok := b.mailbox.(groupMailbox); ok {
-		_ = b.mailbox.Reserve(jobTopic, nil)
-		_ = b.mailbox.Reserve(resultTopic, nil)
-		limits.ReserveSlots(jobTopic, nil)
+		_ = b.mailbox.Reserve(protocol.TopicOutboxJob, nil)
+		_ = b.mailbox.Reserve(protocol.TopicOutboxResult, nil)
+		limits.ReserveSlots(protocol.TopicOutboxJob, nil)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -87,7 +88,7 @@ func (o *Outbox) queryResult(ctx context.Context, limit time.Duration, at *attem
 	defer cancel()
 	body, err := at.query.Append(nil)
 	if err == nil {
-		body, err = o.sender.RequestReserved(ctx, at.member, resultTopic, body)
+		body, err = o.sender.RequestReserved(ctx, at.member, protocol.TopicOutboxResult, body)
 	}
 	if err != nil {
 		return codec.OutboxResult{}, err

@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -100,13 +101,13 @@ func (t *task) end() {
 // connection breaks, the job is not sent again; the member is asked.
 func (t *task) send(claim *unicast.Claim) (finish func()) {
 	asking, cancel := context.WithTimeout(t.ctx, attemptTimeout)
-	protocol := claim.Protocol(asking)
+	level := claim.Protocol(asking)
 	cancel()
-	if protocol == 0 {
+	if level == protocol.LevelUnknown {
 		return func() { t.next = inItsPlace } // the member has gone since it reserved the slot
 	}
-	t.canWait = protocol >= aheadProtocol && !t.crashSensitive && !t.result
-	body, err := t.prepare(claim.Member(), protocol)
+	t.canWait = level >= protocol.LevelJobPrefetch && !t.crashSensitive && !t.result
+	body, err := t.prepare(claim.Member(), level)
 	if err != nil {
 		return func() { t.notSent(err) }
 	}
@@ -197,7 +198,7 @@ func isPermanent(err error) bool {
 
 // prepare records that member gets the message, and returns the job. The record comes first, so that after a
 // crash the Outbox asks that member instead of giving the message to a second one.
-func (t *task) prepare(member string, protocol int) ([]byte, error) {
+func (t *task) prepare(member string, level int) ([]byte, error) {
 	o := t.o
 	o.mu.Lock()
 	a := assignment{member: member, instance: o.online[member].Instance, attempt: rand.Uint64()}
@@ -218,7 +219,7 @@ func (t *task) prepare(member string, protocol int) ([]byte, error) {
 	t.at = newAttempt(t.seq, r, a)
 	job := t.at.query
 	job.Item = new(r.item(o.clock.now()))
-	if protocol >= jobsProtocol {
+	if level >= protocol.LevelJobResults {
 		*job.Item = r.itemWithAttempt(o.clock.now(), a.failures, o.maxResult())
 	}
 	job.Acks = o.takeAcks(member, codec.MaxOutboxAcks)

@@ -18,6 +18,7 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/fsutil"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -216,7 +217,7 @@ func OpenInbox(dir string, m Mailbox, n Named, h Handler, cfg InboxConfig) (*Inb
 		return nil, fmt.Errorf("outbox: open inbox: %w", err)
 	}
 	b.worker.Go(b.work)
-	if err := m.Reserve(reservedTopic, b.accept); err != nil {
+	if err := m.Reserve(protocol.TopicOutbox, b.accept); err != nil {
 		_ = b.end()
 		return nil, fmt.Errorf("outbox: open inbox: %w", err)
 	}
@@ -493,7 +494,7 @@ func (b *Inbox) Close() (err error) {
 		err = b.end()
 		b.stopServingGroups()
 		b.stopServingRuns()
-		_ = b.mailbox.Reserve(reservedTopic, nil)
+		_ = b.mailbox.Reserve(protocol.TopicOutbox, nil)
 	})
 	return err
 }

@@ -18,6 +18,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
@@ -203,7 +204,7 @@ func (m *machine) openOut() {
 	node := m.network.node("node1")
 	var err error
 	m.out, err = Open(m.outDir, mortal{node, m.outAlive}, node,
-		Config{MaxMessage: 1 << 10, KeepResults: 1000 * time.Hour, plainProtocol: jobsProtocol,
+		Config{MaxMessage: 1 << 10, KeepResults: 1000 * time.Hour, plainProtocol: protocol.LevelJobResults,
 			MaxAttempts: 1000, MaxBackoff: time.Millisecond, Logger: silent, noSync: true})
 	if err != nil {
 		m.rt.Fatal(err)

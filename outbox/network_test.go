@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -93,7 +94,7 @@ func (r fakeNode) Providers(ctx context.Context, _ string) iter.Seq[map[string]c
 }
 
 func (r fakeNode) Reserve(topic string, fn func(context.Context, string, []byte) ([]byte, error)) error {
-	if topic != reservedTopic {
+	if topic != protocol.TopicOutbox {
 		return nil // the fake network delivers only batches
 	}
 	r.network.mu.Lock()
@@ -122,7 +123,7 @@ func (r fakeNode) RequestReserved(ctx context.Context, node, topic string, body 
 	w.sent++
 	n := w.sent
 	w.mu.Unlock()
-	if !known || box == nil || topic != reservedTopic {
+	if !known || box == nil || topic != protocol.TopicOutbox {
 		return nil, fmt.Errorf("nobody takes %s at %s", topic, node)
 	}
 	if most > 0 && len(body) > most {

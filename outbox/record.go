@@ -244,7 +244,7 @@ func (r *record) item(now instant) codec.OutboxItem {
 	return it
 }
 
-// itemWithAttempt is item for a receiver of jobsProtocol.
+// itemWithAttempt is item for a receiver of protocol.LevelJobResults.
 func (r *record) itemWithAttempt(now instant, failures uint32, maxResult int) codec.OutboxItem {
 	it := r.item(now)
 	it.Attempt = failures&^never + 1

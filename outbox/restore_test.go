@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
@@ -67,7 +68,7 @@ func testRandomRestores(t *testing.T, name string) {
 		if b, err = OpenInbox(filepath.Dir(inPath), receiver, receiver, HandlerFunc(handler), InboxConfig{Logger: silent, noSync: true}); err != nil {
 			t.Fatal(err)
 		}
-		o = sender.open(t, filepath.Dir(outPath), Config{noSync: true, plainProtocol: jobsProtocol})
+		o = sender.open(t, filepath.Dir(outPath), Config{noSync: true, plainProtocol: protocol.LevelJobResults})
 	}
 	closeBoth := func() {
 		receiver.vanish()

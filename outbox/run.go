@@ -19,8 +19,6 @@ import (
 )
 
 const (
-	runTopic = "$outbox.run"
-
 	maxNamedRuns  = 256  // handlers that run at once for messages that name the node
 	maxUnreported = 4096 // results that wait for their senders
 )
@@ -259,7 +257,7 @@ func (b *Inbox) failing() *failing.Table {
 }
 
 // awaitRun holds a batch until the handler for its stream has ended, or rejects it as busy. The first
-// rejection comes soon, and makes the sender ask at runTopic. A sender whose release cannot do that
+// rejection comes soon, and makes the sender ask at protocol.TopicOutboxRun. A sender whose release cannot do that
 // repeats its batch, and is held longer each time.
 func (b *Inbox) awaitRun(ctx context.Context, r *run, streamed bool) error {
 	b.runs.mu.Lock()

@@ -7,9 +7,10 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 )
 
-// askTime bounds a request to runTopic that the receiver answers at once. The round trips come on top.
+// askTime bounds a request to protocol.TopicOutboxRun that the receiver answers at once. The round trips come on top.
 const askTime = 2 * time.Second
 
 // running is the message of a queue that its receiver handles now.
@@ -21,7 +22,7 @@ type running struct {
 func (o *Outbox) askRun(ctx context.Context, limit time.Duration, node string, asked codec.OutboxRun) (codec.OutboxRun, error) {
 	ctx, cancel := context.WithTimeout(ctx, o.timeFor(node, limit))
 	defer cancel()
-	answer, err := o.sender.RequestReserved(ctx, node, runTopic, asked.Append(nil))
+	answer, err := o.sender.RequestReserved(ctx, node, protocol.TopicOutboxRun, asked.Append(nil))
 	if err != nil {
 		return codec.OutboxRun{}, err
 	}

@@ -7,11 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/budget"
-	"github.com/parley-mesh/parley/internal/wiring"
 )
-
-// reservedTopic is where all calls of this package go. See codec.TopicCall for their formats.
-const reservedTopic = wiring.TopicsTopic
 
 var errMalformed = errors.New("malformed pub/sub message")
 

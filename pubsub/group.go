@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -200,11 +201,11 @@ func (x *publisher) sendJob(claim *unicast.Claim, j *groupJob, missed int) ([]by
 		ctx, limit = x.ctx, x.memberTimeout()
 	}
 	call := codec.TopicCall{Op: codec.TopicJob, From: x.node.Instance(), Number: uint64(missed)}
-	if missed > 0 && claim.Protocol(ctx) >= codec.LinksProtocol {
+	if missed > 0 && claim.Protocol(ctx) >= protocol.LevelLinks {
 		// A plain rejection would not say whether the member was told, and the gap would be reported twice.
 		call.To = codec.TopicJobReportsSkip
 	}
-	if limit > 0 && j.large && claim.Protocol(ctx) >= codec.LinksProtocol {
+	if limit > 0 && j.large && claim.Protocol(ctx) >= protocol.LevelLinks {
 		// A large job that arrives late waits at the member for any length of time, which a deadline would count.
 		call.Timeout, limit = x.cfg.GroupTimeout, 0
 	}

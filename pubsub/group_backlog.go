@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -223,7 +224,7 @@ func (x *publisher) backlogLocked(j *groupJob, key backlogKey, members []*peer) 
 	slices.Sort(names)
 	b.members = slices.Compact(names)
 	b.feed = x.mail.Feed(unicast.FeedConfig{
-		Group: q.name, Topic: j.topic, Reserved: reservedTopic, Members: b.members, Class: fmt.Sprint(key.class),
+		Group: q.name, Topic: j.topic, Reserved: protocol.TopicPubsub, Members: b.members, Class: fmt.Sprint(key.class),
 		Pull: func(claim *unicast.Claim) { x.pull(b, claim) },
 	})
 	return b

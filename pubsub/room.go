@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 )
 
 const (
@@ -206,7 +207,7 @@ func (x *publisher) patienceLocked(p *peer, route *route) time.Duration {
 	// They do not while the batches keep failing: then they are other traffic.
 	if time.Since(p.moved) > stall/2 && time.Since(p.progressRead) >= measureEvery && time.Now().After(p.failingUntil) {
 		p.progressRead = time.Now()
-		p.moved = later(p.moved, x.mail.LastProgressOf(p.name, reservedTopic))
+		p.moved = later(p.moved, x.mail.LastProgressOf(p.name, protocol.TopicPubsub))
 	}
 	patience := stall - time.Since(p.moved)
 	if patience > 0 {

@@ -5,6 +5,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/net/window"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -97,7 +98,7 @@ func (s *sender) awaitWork() bool {
 // It reports whether any batch was answered.
 func (s *sender) usePipeline() (answered bool, err error) {
 	p := s.peer
-	s.pipe, err = s.mail.Pipeline(p.ctx, p.name, reservedTopic)
+	s.pipe, err = s.mail.Pipeline(p.ctx, p.name, protocol.TopicPubsub)
 	if err != nil {
 		return false, err
 	}

@@ -8,11 +8,11 @@ import (
 	"slices"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 const (
-	topic    = "$status"
 	maxQuery = 1 << 10 // bytes
 )
 
@@ -50,7 +50,7 @@ func (r *Reporter) Ask(ctx context.Context, node string, q Query) (Answer, error
 	}
 	body, _ := json.Marshal(q) // cannot fail
 	sent := time.Now()
-	reply, err := r.parts.Mail.RequestReserved(ctx, node, topic, body)
+	reply, err := r.parts.Mail.RequestReserved(ctx, node, protocol.TopicStatus, body)
 	took := time.Since(sent)
 	if errors.Is(err, unicast.ErrNoListener) {
 		return Answer{}, fmt.Errorf("status: ask %s: %w", node, ErrUnsupported)

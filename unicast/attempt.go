@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 	"github.com/parley-mesh/parley/unicast/internal/slots"
@@ -85,7 +86,7 @@ func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) 
 			}
 		}
 	}
-	level := codec.LinksProtocol
+	level := protocol.LevelLinks
 	// Only headers depend on the peer's release, so other calls need not ask for it.
 	if !env.Headers.IsZero() {
 		var err error
@@ -120,7 +121,7 @@ func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) 
 		return m.notAnswered(c.ctx, l, begun, peer.Cause(err))
 	}
 	l.NoteReply(env.Topic, len(x.Reply))
-	if !c.used && env.Kind != codec.KindPing && !reservedTopic(env.Topic) {
+	if !c.used && env.Kind != codec.KindPing && !protocol.IsReserved(env.Topic) {
 		// The next call like this one can take the fast way.
 		l.Prepare(env)
 	}
@@ -132,7 +133,7 @@ func (m *Messenger) encodeHead(c *callState, l *peer.Link, env *codec.Envelope, 
 	if err := m.address(c, env, l, now); err != nil {
 		return err
 	}
-	if level < 2 {
+	if level < protocol.LevelHeaders {
 		env = m.withoutHeaders(env)
 	}
 	c.encoder.Head = c.encoder.Head[:0]

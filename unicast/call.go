@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/gate"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
@@ -132,7 +133,7 @@ func (m *Messenger) callUnchecked(ctx context.Context, kind codec.Kind, node, to
 	}
 	env := codec.Envelope{Kind: kind, From: m.name, To: node, Topic: topic, Body: body}
 	// Parley's own packages put the user's headers into their bodies.
-	if kind != codec.KindPing && !reservedTopic(topic) {
+	if kind != codec.KindPing && !protocol.IsReserved(topic) {
 		env.Headers = codec.HeadersFrom(ctx)
 	}
 	if c.used {
@@ -169,7 +170,7 @@ func (m *Messenger) callUnchecked(ctx context.Context, kind codec.Kind, node, to
 			*c.options.via = c.via
 		}
 	}
-	if topic == statusTopic {
+	if topic == protocol.TopicStatus {
 		// Watching a node must not show as traffic.
 		kind = codec.KindPing
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/failing"
 	"github.com/parley-mesh/parley/internal/meter"
+	"github.com/parley-mesh/parley/internal/protocol"
 )
 
 // This file records what becomes of messages: in counters, in the log, and for the status report. stats.go reads
@@ -47,16 +48,12 @@ type timings struct {
 	calls, handlers [codec.KindPing + 1]meter.Histogram
 }
 
-// statusTopic is that of package status. Its queries count as pings, so that
-// watching a node does not show as traffic.
-const statusTopic = "$status"
-
 // of is where a message that arrived counts.
 func (c *counters) of(env *codec.Envelope) *kindCounters {
 	if env.From == "" {
 		return &c.plain[env.Kind]
 	}
-	if env.Topic == statusTopic {
+	if env.Topic == protocol.TopicStatus { // counts as a ping, so that monitoring a node does not show as traffic
 		return &c.kinds[codec.KindPing]
 	}
 	return &c.kinds[env.Kind]
@@ -132,7 +129,7 @@ func (m *Messenger) reportUnawaited(env *codec.Envelope, s codec.Status, text st
 func (m *Messenger) OnNoListener(f func(from, topic string)) { m.onNoListener.Store(&f) }
 
 func (m *Messenger) noteNoListener(env *codec.Envelope) {
-	if f := m.onNoListener.Load(); f != nil && env.From != "" && !reservedTopic(env.Topic) {
+	if f := m.onNoListener.Load(); f != nil && env.From != "" && !protocol.IsReserved(env.Topic) {
 		(*f)(env.From, env.Topic)
 	}
 }
@@ -179,7 +176,7 @@ func (m *Messenger) NoteHandled(topic string, err error) {
 // noteResult records the result of the Handler. A Failure is an answer, such as "not found".
 func (m *Messenger) noteResult(topic string, s codec.Status, err error) {
 	switch {
-	case reservedTopic(topic):
+	case protocol.IsReserved(topic):
 		// Parley's own packages record their results under the user's topic.
 	case s == codec.StatusOK || errors.As(err, new(*Failure)):
 		m.failing.Handled(topic)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/timeout"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -39,7 +40,7 @@ func (m *Messenger) handle(ctx context.Context, env *codec.Envelope, in *sp.Inbo
 
 // dispatch passes env to the handler of its topic.
 func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.Inbound) ([]byte, error) {
-	if reservedTopic(env.Topic) {
+	if protocol.IsReserved(env.Topic) {
 		return m.routeReserved(ctx, env, in)
 	}
 	h, borrows := find(m.handler, env.Topic)
@@ -180,7 +181,7 @@ func remoteOf(in *sp.Inbound) string {
 
 // statusOf is the status for a handler's error.
 func statusOf(ctx context.Context, env *codec.Envelope, err error) codec.Status {
-	if chosen, ok := errors.AsType[replyStatus](err); ok && reservedTopic(env.Topic) {
+	if chosen, ok := errors.AsType[replyStatus](err); ok && protocol.IsReserved(env.Topic) {
 		if s := chosen.ReplyStatus(); s > codec.StatusOK && s <= codec.StatusMalformed || s == codec.StatusForbidden {
 			return s
 		}

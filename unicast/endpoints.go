@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 )
@@ -35,7 +35,7 @@ func (m *Messenger) listen() error {
 	}
 	cfg, overlay := m.cfg.sp().WithRouter(m.pool.Router, ""), m.overlay()
 	pull, _ := sp.NewPuller(m.onPush, cfg.WithOverlay(overlay)) // cfg has been checked
-	if m.cfg.level >= codec.LinksProtocol {
+	if m.cfg.level >= protocol.LevelLinks {
 		overlay.OnTunnel = m.refuseTunnel
 	}
 	overlay.Intake = m.onIntake

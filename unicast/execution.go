@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
@@ -90,7 +91,7 @@ func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (
 	m.watchSenders()
 	e.Until = time.Now().Add(m.cfg.handlingTime(env.Timeout))
 	defer e.Stop()
-	if env.Extras.Key != "" && !reservedTopic(env.Topic) { // no policy limits reserved topics, so they get no keys
+	if env.Extras.Key != "" && !protocol.IsReserved(env.Topic) { // no policy limits reserved topics, so they get no keys
 		return m.handleKeyed(e, env, in)
 	}
 	return m.handleOrAccept(e, env, in)

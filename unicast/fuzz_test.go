@@ -14,10 +14,10 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
-	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
 // nowhere is a Directory of one node, that cannot be reached.
@@ -87,7 +87,7 @@ func FuzzReceive(f *testing.F) {
 				return
 			}
 			if parseErr != nil || env.To != "node1" || env.ToInstance != 0 && env.ToInstance != 42 ||
-				len(env.Body) > 100 || reservedTopic(env.Topic) {
+				len(env.Body) > 100 || protocol.IsReserved(env.Topic) {
 				t.Errorf("%s: the handler saw %+v", endpoint, env)
 			}
 			for _, kind := range kinds {
@@ -120,7 +120,7 @@ func FuzzReceive(f *testing.F) {
 			}
 			first = &reply
 			if (reply.Status == codec.StatusOK || reply.Status == codec.StatusHandlerError) && handled == nil && again == 0 &&
-				env.Kind != codec.KindPing && env.Topic != peer.CancelTopic && env.Topic != streamTopic {
+				env.Kind != codec.KindPing && env.Topic != protocol.TopicCancel && env.Topic != protocol.TopicStream {
 				t.Errorf("reply %+v, and nobody handled it", reply)
 			}
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
 
@@ -125,7 +126,7 @@ func (m *Messenger) GroupStats() map[string]GroupStats {
 // GroupStatsOf fetches the [Messenger.GroupStats] of another node. It returns the errors of
 // [Messenger.Request], including [ErrNoListener] if the node runs a version without group support.
 func (m *Messenger) GroupStatsOf(ctx context.Context, node string) (map[string]GroupStats, error) {
-	reply, err := m.RequestReserved(ctx, node, groupStatsTopic, nil)
+	reply, err := m.RequestReserved(ctx, node, protocol.TopicGroupStats, nil)
 	if err != nil {
 		return nil, err
 	}

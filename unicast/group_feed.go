@@ -7,14 +7,12 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
 
 // noDeadline is the time of a claimed job whose context has no deadline. The envelope must state one.
 const noDeadline = 40 * 24 * time.Hour
-
-// placesProtocol is the level at which a member reads codec.Job.Place.
-const placesProtocol = 6
 
 // FeedConfig configures a [Feed].
 //
@@ -136,7 +134,7 @@ func (c *Claim) bind() {
 func (c *Claim) Protocol(ctx context.Context) int {
 	m := c.feed.m
 	if m.groups.isSelf(c.Member()) {
-		return ownProtocol
+		return protocol.LevelCurrent
 	}
 	level, _ := m.pool.Protocol(ctx, c.Member())
 	return level
@@ -151,7 +149,7 @@ func (c *Claim) Protocol(ctx context.Context) int {
 func (c *Claim) Send(ctx context.Context, topic string, body []byte, handlerTime time.Duration) ([]byte, *Error) {
 	m, cfg := c.feed.m, &c.feed.cfg
 	c.bind()
-	if cfg.Stored && !cfg.NotAhead && c.Protocol(ctx) >= placesProtocol {
+	if cfg.Stored && !cfg.NotAhead && c.Protocol(ctx) >= protocol.LevelJobPrefetch {
 		// Such jobs go ahead of free slots and pass each other, so the member needs their order.
 		c.place = c.attempt.Place()
 	}

@@ -8,13 +8,11 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
-
-// lineTopic is where senders wait for slots and release them; see codec.Line.
-const lineTopic = "$line"
 
 // queuedJobBytes is how much may be on its way to a member when it is asked for more slots.
 const queuedJobBytes = 256 << 10
@@ -53,7 +51,7 @@ func (g groupHost) Probe(member string) jobs.Result {
 }
 
 func (g groupHost) CallLine(member string, route jobs.Route, job codec.Job, line codec.Line, notAhead bool) (codec.LineAnswer, jobs.Result) {
-	env := codec.Envelope{Kind: codec.KindRequest, From: g.m.name, To: member, Topic: lineTopic, Extras: codec.Extras{Job: job}}
+	env := codec.Envelope{Kind: codec.KindRequest, From: g.m.name, To: member, Topic: protocol.TopicLine, Extras: codec.Extras{Job: job}}
 	r := memberCall{Route: route, notAhead: notAhead}
 	if g.isSelf(member) {
 		// This node stands in its own line, in turn with the other senders.
@@ -102,13 +100,13 @@ func (g *groups) sendLine(env *codec.Envelope, line codec.Line, r *memberCall) {
 	if line.MayShare {
 		// An earlier release does not know shared tickets.
 		level, _ := l.Protocol(ctx) // after an error the request fails too
-		line.MayShare = level >= 3
+		line.MayShare = level >= protocol.LevelLinks
 	}
 	env.Body = line.Append(nil)
 	g.exchangeOn(c, l, env, r)
 }
 
-// serveLine answers a request to lineTopic. ctx ends with the sender's connection.
+// serveLine answers a request to protocol.TopicLine. ctx ends with the sender's connection.
 func (g *groups) serveLine(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (codec.Status, string, []byte) {
 	m, j := g.m, &env.Extras.Job
 	if !m.isReceiver(env) {
@@ -119,7 +117,7 @@ func (g *groups) serveLine(ctx context.Context, env *codec.Envelope, in *sp.Inbo
 		return codec.StatusMalformed, err.Error(), nil
 	}
 	topic := j.Topic
-	if reservedTopic(line.Reserved) {
+	if protocol.IsReserved(line.Reserved) {
 		topic = line.Reserved
 	}
 	id := jobs.TicketID{From: env.From, Number: j.Ticket}

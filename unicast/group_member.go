@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
@@ -55,7 +56,7 @@ func RoundTripOf(ctx context.Context) time.Duration { return jobOf(ctx).roundTri
 
 // slotsFor returns the slots of a job whose envelope has that topic, or nil for no limit.
 func (g *groups) slotsFor(j *codec.Job, topic string) *jobs.Slots {
-	if !reservedTopic(topic) {
+	if !protocol.IsReserved(topic) {
 		return g.m.Slots(j.Group, topic).unwrap()
 	}
 	if l, ok := g.limiters.Load(topic); ok {
@@ -66,13 +67,13 @@ func (g *groups) slotsFor(j *codec.Job, topic string) *jobs.Slots {
 
 // serves reports whether this node is a member for a job whose envelope has that topic.
 func (g *groups) serves(j *codec.Job, topic string) bool {
-	return j.Unlisted && reservedTopic(topic) || g.dir != nil && g.dir.InGroup(j.Group)
+	return j.Unlisted && protocol.IsReserved(topic) || g.dir != nil && g.dir.InGroup(j.Group)
 }
 
 // servingFor returns the context during which a sender's jobs, whose envelopes have that topic, may wait for slots.
 // What this node has published ends with it, so package pubsub decides how long a stop serves those.
 func (g *groups) servingFor(from, topic string) context.Context {
-	if from == g.m.name && topic == wiring.TopicsTopic {
+	if from == g.m.name && topic == protocol.TopicPubsub {
 		return g.m.ctx
 	}
 	return g.serving
@@ -83,7 +84,7 @@ func notAMember(group string) string { return "it is not a member of " + group }
 // room returns codec.Reply.Room for the answer to env.
 func (g *groups) room(env *codec.Envelope) uint16 {
 	j := &env.Extras.Job
-	if j.Group == "" || env.Topic == lineTopic {
+	if j.Group == "" || env.Topic == protocol.TopicLine {
 		// 0 means that no room is reported, so a reported room is one higher.
 		return 0
 	}
@@ -129,7 +130,7 @@ func (g *groups) handle(e *execution, env *codec.Envelope, in *sp.Inbound) (s co
 		return g.runInBackground(job, slot, newBacklogItem(env, in, m.enterHandler(in))), "", nil
 	}
 	e.job = job
-	if j.Place > 0 && reservedTopic(env.Topic) {
+	if j.Place > 0 && protocol.IsReserved(env.Topic) {
 		// The handler of a stored job may free its slot before its receipt is on disk.
 		return g.run(wiring.WithJobSlot(e, slot), slot, env, in)
 	}

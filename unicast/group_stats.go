@@ -9,9 +9,6 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// groupStatsTopic is where a node reports its GroupStats, as JSON.
-const groupStatsTopic = "$groups"
-
 // GroupStats describes one node's work for a group.
 type GroupStats struct {
 	Slots   int `json:"slots"`   // sum of the node's concurrency limits, which other groups may share; 0 means unlimited

@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
 
@@ -57,7 +58,7 @@ func (g *groups) init(m *Messenger) {
 	})
 	g.serving, g.stopServing = context.WithCancel(m.ctx)
 	g.background = NewSlots(m.cfg.InFlight)
-	m.reserved.Store(groupStatsTopic, reservation{fn: g.serveStats})
+	m.reserved.Store(protocol.TopicGroupStats, reservation{fn: g.serveStats})
 }
 
 // list returns the members of group that have a mailbox, in random order, or why there is none.

@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
+
 	grammar "github.com/parley-mesh/parley/internal/pattern"
 )
 
@@ -181,7 +183,7 @@ func (r *routes[H]) tableLocked(pattern string) map[string]H {
 
 // userTopic checks a topic that a user gave.
 func userTopic(topic string) error {
-	if strings.HasPrefix(topic, "$") {
+	if protocol.IsReserved(topic) {
 		return ErrReservedTopic
 	}
 	return codec.ValidTopic(topic)

@@ -8,6 +8,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/net/window"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
@@ -82,7 +83,7 @@ const (
 // Deprecated:
 // Internal to Parley. Use [Messenger.Stream], or concurrent calls to [Messenger.Request].
 func (m *Messenger) Pipeline(ctx context.Context, node, topic string) (*Pipeline, error) {
-	p := &Pipeline{m: m, node: node, topic: topic, class: peer.ClassOf(topic, false), instance: m.instance, protocol: ownProtocol}
+	p := &Pipeline{m: m, node: node, topic: topic, class: peer.ClassOf(topic, false), instance: m.instance, protocol: protocol.LevelCurrent}
 	if err := checkReserved(topic); err != nil {
 		return nil, p.named(notDelivered("", err))
 	}
@@ -137,7 +138,7 @@ func (p *Pipeline) Window() int { return p.window.Size() }
 // BatchSize returns the recommended request size for the link, in bytes. Larger requests are allowed, up to
 // [Messenger.MaxReserved].
 func (p *Pipeline) BatchSize() int {
-	if p.isOwn() || p.protocol < codec.LinksProtocol { // one at a time, so only a large one fills the link
+	if p.isOwn() || p.protocol < protocol.LevelLinks { // one at a time, so only a large one fills the link
 		return window.MaxBatch
 	}
 	return p.window.BatchSize()
@@ -239,7 +240,7 @@ func (p *Pipeline) startOwn(call *pipelined) *Error {
 
 // linkFor returns the link for the next request. Its Release must follow.
 func (p *Pipeline) linkFor(ctx context.Context, size int) (*peer.Link, *Error) {
-	bulk := p.protocol >= codec.LinksProtocol && (size > window.MinBatch || p.window.InFlight()+size > sharedBytes)
+	bulk := p.protocol >= protocol.LevelLinks && (size > window.MinBatch || p.window.InFlight()+size > sharedBytes)
 	if len(p.flying) > 0 && (!bulk || p.link.IsBulk() || !p.link.MayGetBulk(p.class)) && p.link.Join() {
 		// The requests in flight have a connection that suits this one too.
 		return p.link, nil

@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/access"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -33,7 +34,7 @@ func (m *Messenger) prove(env *codec.Envelope, in *sp.Inbound) (codec.Status, st
 		return m.countResult(env, codec.StatusUnproven), err.Error()
 	}
 	// The package behind a reserved topic applies the policy itself, to the user's topic inside.
-	if env.Kind == codec.KindPing || reservedTopic(env.Topic) || id.Allows(p, env.Kind.String(), env.Topic) {
+	if env.Kind == codec.KindPing || protocol.IsReserved(env.Topic) || id.Allows(p, env.Kind.String(), env.Topic) {
 		return codec.StatusOK, ""
 	}
 	m.counters.addArrival(env)

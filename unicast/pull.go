@@ -8,8 +8,8 @@ import (
 	"fmt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
-	"github.com/parley-mesh/parley/unicast/internal/peer"
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
@@ -24,14 +24,14 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 		m.handleRun(ctx, conn, r, &in)
 		return
 	}
-	if start, ok := series.ParseStart(in.Body); ok && conn.pushFrames() == 0 && m.cfg.level >= series.Protocol {
+	if start, ok := series.ParseStart(in.Body); ok && conn.pushFrames() == 0 && m.cfg.level >= protocol.LevelPushSeries {
 		// The connection continues the numbering of an earlier one.
 		conn.start = start
 		return
 	}
 	var env codec.Envelope
 	err := m.readPush(conn, r, &env, &in)
-	if err == nil && m.isControl(&env) && env.Topic == peer.HelloTopic {
+	if err == nil && m.isControl(&env) && env.Topic == protocol.TopicHello {
 		// A relayed connection begins by naming its relay. That is no push, and has no number.
 		conn.hello(&env, &in)
 		return
@@ -114,7 +114,7 @@ func (m *Messenger) readPush(conn *inboundConn, r *knownRoute, env *codec.Envelo
 	if err := m.parser.Envelope(env, d.Envelope, codec.MaxBody); err != nil {
 		return err
 	}
-	if reservedTopic(env.Topic) || !env.Headers.IsZero() {
+	if protocol.IsReserved(env.Topic) || !env.Headers.IsZero() {
 		// Short frames would inherit them, and the fast way handles neither.
 		return errors.New("a definition has headers or a reserved topic")
 	}

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -23,7 +24,7 @@ func FuzzInboundConn(f *testing.F) {
 		if r := conn.pushRoute(second); m.readPush(&conn, r, &env, &sp.Inbound{Body: second}) == nil && r != nil {
 			d, _ := codec.ParseDefinition(first)
 			want, err := codec.ParseEnvelope(d.Envelope, codec.MaxBody)
-			if err != nil || d.Index != second[1] || env.From != want.From || env.Topic != want.Topic || reservedTopic(env.Topic) || len(env.Body) > 8 {
+			if err != nil || d.Index != second[1] || env.From != want.From || env.Topic != want.Topic || protocol.IsReserved(env.Topic) || len(env.Body) > 8 {
 				t.Fatalf("%x after %x became %+v", second, first, env)
 			}
 		}

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
-	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
 // This file has the general way of an incoming message: it is decoded, checked, and sorted by kind.
@@ -90,7 +90,7 @@ func (m *Messenger) awaitTurn(ctx context.Context, conn *inboundConn, env *codec
 // readEnvelope decodes an envelope. Its size limits are those of a sender with the same Config.
 func (m *Messenger) readEnvelope(env *codec.Envelope, in *sp.Inbound) error {
 	err := m.parser.Envelope(env, in.Body, m.cfg.maxReserved())
-	if err == nil && len(env.Body) > m.cfg.MaxMessage && !reservedTopic(env.Topic) {
+	if err == nil && len(env.Body) > m.cfg.MaxMessage && !protocol.IsReserved(env.Topic) {
 		err = &codec.LimitError{What: "body", Size: len(env.Body), Limit: m.cfg.MaxMessage}
 	}
 	return err
@@ -101,14 +101,14 @@ const noReply codec.Status = 255
 
 // receive handles or rejects an authenticated message, and returns the answer.
 func (m *Messenger) receive(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
-	if env.Topic == streamTopic {
+	if env.Topic == protocol.TopicStream {
 		// Frames have their own counters, and their offsets identify copies.
 		return m.streams.receive(env, in)
 	}
-	if isJob(env) && env.Topic == lineTopic {
+	if isJob(env) && env.Topic == protocol.TopicLine {
 		return m.groups.serveLine(ctx, env, in)
 	}
-	cancels := env.Kind == codec.KindSend && env.Topic == peer.CancelTopic
+	cancels := env.Kind == codec.KindSend && env.Topic == protocol.TopicCancel
 	if !cancels {
 		m.counters.addArrival(env)
 	}
@@ -185,10 +185,10 @@ func (m *Messenger) isControl(env *codec.Envelope) bool {
 		return false
 	}
 	switch env.Topic {
-	case peer.HelloTopic, peer.SpliceTopic:
-		return m.cfg.level >= codec.Protocol
-	case series.Topic:
-		return m.cfg.level >= series.Protocol
+	case protocol.TopicHello, protocol.TopicSplice:
+		return m.cfg.level >= protocol.LevelHeaders
+	case protocol.TopicPushed:
+		return m.cfg.level >= protocol.LevelPushSeries
 	}
 	return false
 }
@@ -196,10 +196,10 @@ func (m *Messenger) isControl(env *codec.Envelope) bool {
 // onControl answers a hello, a question about pushes, or a request to relay.
 func (m *Messenger) onControl(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) (_ codec.Status, text string, body []byte) {
 	switch env.Topic {
-	case peer.HelloTopic:
+	case protocol.TopicHello:
 		conn.hello(env, in)
 		return codec.StatusOK, "", []byte{byte(m.cfg.level)}
-	case series.Topic:
+	case protocol.TopicPushed:
 		return codec.StatusOK, "", m.order.confirmation(env)
 	}
 	return m.refuseSplice()

@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -106,7 +106,7 @@ func (m *Messenger) ReadsHeaders(ctx context.Context, node string) (bool, error)
 	if failure != nil {
 		return false, &Error{Op: "ping", Node: node, URL: failure.URL, Outcome: NotDelivered, Err: failure.Err}
 	}
-	return level >= 2, nil
+	return level >= protocol.LevelHeaders, nil
 }
 
 // Budget returns the node's memory budget, whose size is Config.MemoryBytes.
@@ -116,7 +116,7 @@ func (m *Messenger) ReadsHeaders(ctx context.Context, node string) (bool, error)
 func (m *Messenger) Budget() *budget.Budget { return m.budget }
 
 func checkReserved(topic string) error {
-	if !reservedTopic(topic) {
+	if !protocol.IsReserved(topic) {
 		return errors.New("a reserved topic must begin with '$'")
 	}
 	return codec.ValidTopic(topic)
@@ -134,5 +134,3 @@ func (m *Messenger) routeReserved(ctx context.Context, env *codec.Envelope, in *
 	}
 	return r.fn(ctx, env.From, taken(in, env.Body))
 }
-
-func reservedTopic(topic string) bool { return strings.HasPrefix(topic, "$") }

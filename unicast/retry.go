@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
@@ -70,7 +71,7 @@ func (m *Messenger) address(c *callState, env *codec.Envelope, l *peer.Link, now
 			r.mayBeHandled, r.rejectedSince = false, time.Time{}
 		}
 	}
-	if !r.mayBeHandled && env.Topic != streamTopic { // frames have their own numbers
+	if !r.mayBeHandled && env.Topic != protocol.TopicStream { // frames have their own numbers
 		env.ID, r.first = codec.NewID(m.instance, l.NextNumber()), now
 	}
 	if r.attempts > 0 {

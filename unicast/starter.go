@@ -5,6 +5,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 	"github.com/parley-mesh/parley/unicast/internal/once"
@@ -48,7 +49,7 @@ type intake struct {
 // without its Handle: for the answer to a first copy, or at the handlers of outboxes, broadcasts and topics' groups.
 func makeWay(env *codec.Envelope, in *sp.Inbound) {
 	class := peer.ClassOf(env.Topic, isJob(env))
-	if env.Extras.Resent || env.Extras.Key != "" || class == peer.Outbox || class == peer.Broadcast || class == peer.Jobs && reservedTopic(env.Topic) {
+	if env.Extras.Resent || env.Extras.Key != "" || class == peer.Outbox || class == peer.Broadcast || class == peer.Jobs && protocol.IsReserved(env.Topic) {
 		in.Detach()
 	}
 }
@@ -97,7 +98,7 @@ func (m *Messenger) isStartable(env *codec.Envelope) bool {
 	case x.Key != "" && isJob(env): // a repeat must not take a slot
 		return false
 	}
-	return !reservedTopic(env.Topic) && m.isReceiver(env) && !m.cfg.exceedsLimit(env.Timeout)
+	return !protocol.IsReserved(env.Topic) && m.isReceiver(env) && !m.cfg.exceedsLimit(env.Timeout)
 }
 
 // startRouteFor returns the route of env. A new one replaces the oldest.

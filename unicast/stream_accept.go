@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/net/fairlimit"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -60,7 +61,7 @@ func (x *streams) receive(env *codec.Envelope, in *sp.Inbound) (status codec.Sta
 	x.framesReceived.Add(1)
 	f, err := codec.ParseStreamFrame(env.Body)
 	if err == nil && env.Kind != codec.KindRequest {
-		err = fmt.Errorf("a %v is not accepted on %s", env.Kind, streamTopic)
+		err = fmt.Errorf("a %v is not accepted on %s", env.Kind, protocol.TopicStream)
 	}
 	key := streamKey{env.From, f.ID, !f.Opener}
 	switch {
@@ -133,7 +134,7 @@ func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Head
 	case s != nil || final != nil:
 		// The opener has retried, and the handler must not start twice.
 		return nil, codec.StatusOK, nil
-	case err != nil || reservedTopic(f.Text):
+	case err != nil || protocol.IsReserved(f.Text):
 		return nil, codec.StatusNoHandler, cmp.Or(err, noListener(f.Text))
 	case in != nil && !x.m.allows(in.Peer, "stream", f.Text):
 		return nil, codec.StatusForbidden, ErrForbidden

@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
@@ -46,7 +47,7 @@ func (s *Stream) fetchFrames(required bool) {
 			pause.Sleep(ctx)
 			continue
 		}
-		if !required && pipeline.Protocol() < codec.LinksProtocol {
+		if !required && pipeline.Protocol() < protocol.LevelLinks {
 			return
 		}
 		fetch := s.encode(nil, codec.StreamFrame{Fetch: true, Offset: number, Data: ack})

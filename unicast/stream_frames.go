@@ -7,8 +7,6 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-const streamTopic = "$stream"
-
 // encode appends f as a frame of s. Its topic has been checked, so that cannot fail.
 func (s *Stream) encode(dst []byte, f codec.StreamFrame) []byte {
 	f.ID, f.Opener, f.ToInstance = s.id, s.opener, s.instance

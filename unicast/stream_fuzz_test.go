@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/flow"
@@ -45,7 +46,7 @@ func FuzzStream(f *testing.F) {
 		f.Fatal(err)
 	}
 	say := func(t *testing.T, m *Messenger, body []byte) {
-		env := codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(7, 1), From: "x", To: "node1", Topic: streamTopic, Body: body}
+		env := codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(7, 1), From: "x", To: "node1", Topic: protocol.TopicStream, Body: body}
 		raw, err := env.Append(nil)
 		if err != nil {
 			t.Fatal(err)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -27,7 +28,7 @@ func (x *stranger) say(from net.Addr, name string, f *codec.StreamFrame) (codec.
 	if err != nil {
 		x.t.Fatal(err)
 	}
-	env := codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(7, 1), From: name, To: x.m.name, Topic: streamTopic, Body: body}
+	env := codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(7, 1), From: name, To: x.m.name, Topic: protocol.TopicStream, Body: body}
 	raw, err := env.Append(nil)
 	if err != nil {
 		x.t.Fatal(err)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
 
@@ -147,7 +148,7 @@ func (p *pump) addFrameLocked(c carrier) bool {
 	s := p.s
 	s.out.Batch = c.BatchSize()
 	s.out.MaxFlying = flow.MaxFlyingBefore3
-	if c.Protocol() >= codec.LinksProtocol {
+	if c.Protocol() >= protocol.LevelLinks {
 		s.out.MaxFlying = flow.MaxFlying
 	}
 	var frame sentFrame

@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
 
@@ -184,7 +185,7 @@ func (r *route) close() {
 
 // dial opens a Pipeline to the instance at the other end.
 func (s *Stream) dial(ctx context.Context) dialResult {
-	p, err := s.set.m.Pipeline(ctx, s.node, streamTopic)
+	p, err := s.set.m.Pipeline(ctx, s.node, protocol.TopicStream)
 	if err != nil {
 		return dialResult{err: err}
 	}
@@ -241,7 +242,7 @@ func (c *ownCarrier) Close() {}
 // receiveOwn answers a frame of this node to itself.
 func (x *streams) receiveOwn(frame []byte, headers codec.Headers) ([]byte, *Error) {
 	name := x.m.name
-	env := codec.Envelope{Kind: codec.KindRequest, From: name, To: name, Topic: streamTopic, Body: copied(frame), Headers: headers}
+	env := codec.Envelope{Kind: codec.KindRequest, From: name, To: name, Topic: protocol.TopicStream, Body: copied(frame), Headers: headers}
 	status, text, reply := x.receive(&env, nil)
 	return outcome(&env, &codec.Reply{Status: status, Text: text, Body: reply})
 }

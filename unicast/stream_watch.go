@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
@@ -78,7 +79,7 @@ func (s *Stream) framesMoveLocked(within time.Duration) bool {
 	if !s.awaitsAck || s.carrierFailed || s.poll.inUse() {
 		return false
 	}
-	return time.Since(s.set.m.LastProgressOf(s.node, streamTopic)) < within
+	return time.Since(s.set.m.LastProgressOf(s.node, protocol.TopicStream)) < within
 }
 
 // peerRestarted reports whether the Directory lists a later instance than the one at the other end.

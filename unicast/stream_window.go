@@ -6,6 +6,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
 
@@ -100,7 +101,7 @@ func (s *Stream) fitWindowsLocked(c carrier) uint8 {
 		s.out.Window = grown
 		s.progress.Notify()
 	}
-	if c.Protocol() < codec.LinksProtocol || peerWindow >= 1<<exponent {
+	if c.Protocol() < protocol.LevelLinks || peerWindow >= 1<<exponent {
 		// The peer's release cannot grow its window, or that is large enough.
 		return 0
 	}
@@ -121,7 +122,7 @@ func (s *Stream) releaseWindowsLocked(c carrier) (window uint8, offset uint64) {
 	s.windows.asked = false
 	s.out.Window = s.windows.first
 	s.returnMemoryLocked()
-	if c.Protocol() < codec.LinksProtocol {
+	if c.Protocol() < protocol.LevelLinks {
 		// The peer was never asked to grow.
 		return 0, 0
 	}

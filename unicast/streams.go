@@ -28,7 +28,7 @@ const (
 // streams are all Streams of a Messenger.
 //
 // Each direction of a stream is a flow.Out and a flow.In, which are state without I/O. At either
-// end a pump sends the frames as requests to streamTopic. Offsets identify copies, so frames bypass seen.
+// end a pump sends the frames as requests to protocol.TopicStream. Offsets identify copies, so frames bypass seen.
 // The answer carries the receiver's credit; credit that arises later travels in a frame without data.
 //
 // A Stream's lock comes before mu.

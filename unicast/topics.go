@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/suggest"
 	"github.com/parley-mesh/parley/sp"
@@ -70,14 +71,11 @@ func (m *Messenger) checkTopic(env *codec.Envelope, in *sp.Inbound) (h Handler, 
 }
 
 func noListener(topic string) error {
-	if topic == broadcastTopic {
+	if topic == protocol.TopicBroadcast {
 		return fmt.Errorf("%w: %s (call broadcast.Open on that node)", ErrNoListener, wiretext.NoBroadcasts)
 	}
 	return fmt.Errorf("%w on topic %q", ErrNoListener, topic)
 }
-
-// broadcastTopic is the topic that package broadcast reserves for reliable broadcasts.
-const broadcastTopic = "$broadcast"
 
 // noRouteError is the ErrNoListener of a Mux.
 type noRouteError struct {

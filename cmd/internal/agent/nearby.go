@@ -14,13 +14,14 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/pubsub"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 // topicsQueryTopic asks an agent which topics it listens to. The request is that of a listener query.
 // The reply is patterns, each before a zero byte.
-const topicsQueryTopic = "$listener.topics"
+const topicsQueryTopic = protocol.TopicListenerTopics
 
 const (
 	maxNearbyNodes  = 32 // that are asked about one Miss

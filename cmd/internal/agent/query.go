@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -22,11 +23,11 @@ import (
 // The request is "KIND TOPIC". The reply is "yes", or "no" followed by the near topics, each
 // after a zero byte. Any other reply, and any error, means that the peer does not say:
 // services that embed Parley and older agents do not know the query.
-const queryTopic = "$listener"
+const queryTopic = protocol.TopicListener
 
 // groupQueryTopic is queryTopic for a message to a group, whose name follows the topic after a zero byte.
 // It is a topic of its own, so that an older agent rejects the query and does not answer for the whole node.
-const groupQueryTopic = "$listener.group"
+const groupQueryTopic = protocol.TopicListenerGroup
 
 // queryFor returns the topic of the listener query for a message to group, which may be empty.
 func queryFor(group string) string {
@@ -131,7 +132,7 @@ func (c *routeCache) set(r route, s routeState) {
 // at most half of the time that ctx has left. A call that waits does not rely on earlier results.
 func (n *Node) queryListener(ctx context.Context, kind string, to api.Target) *hub.NoListenerError {
 	peer, err := n.Cluster.Lookup(to.Node, unicast.ServiceRep)
-	if err != nil || strings.HasPrefix(to.Topic, "$") {
+	if err != nil || protocol.IsReserved(to.Topic) {
 		return nil // the call itself reports these
 	}
 	r := route{to.Node, kind, to.Topic}

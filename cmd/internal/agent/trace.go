@@ -5,11 +5,11 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -107,7 +107,7 @@ func (t *tracer) succeeded(dryRun bool, member string) []api.Step {
 // dryRun takes the steps of a send with a ping, and then makes a listener query. As a send does, it goes
 // on to the other members of a group if one rejects the topic. It returns the member that would accept it.
 func (n *Node) dryRun(ctx context.Context, to api.Target, t *tracer) (member string, err error) {
-	if strings.HasPrefix(to.Topic, "$") {
+	if protocol.IsReserved(to.Topic) {
 		return "", unicast.ErrReservedTopic
 	}
 	if _, err := n.Mail.Ping(ctx, to.Node, append(callOptions(to, &member), t.options()...)...); err != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/protocol"
 )
 
 // Mailbox is outbox.Mailbox. A probe removes a route that nobody has, which is harmless to any implementation.
@@ -12,18 +13,14 @@ type Mailbox interface {
 	Reserve(topic string, fn func(ctx context.Context, from string, body []byte) ([]byte, error)) error
 }
 
-// The topics of a probe.
-const (
-	identityTopic = "$probe.identity" // fails with a *probeAnswer if the node has an identity
-	controlTopic  = "$probe.control"  // succeeds, to show that the Mailbox does not reject every unknown topic
-)
-
 // IsProbeTopic reports whether a Messenger must answer a Reserve of topic with [AnswerReserve].
-func IsProbeTopic(topic string) bool { return topic == identityTopic || topic == controlTopic }
+func IsProbeTopic(topic string) bool {
+	return topic == protocol.TopicProbeIdentity || topic == protocol.TopicProbeControl
+}
 
 // AnswerReserve returns the result of a probe at a node with that identity, which may be nil.
 func AnswerReserve(topic string, id *identity.Identity) error {
-	if topic == identityTopic && id != nil {
+	if topic == protocol.TopicProbeIdentity && id != nil {
 		return &probeAnswer{id}
 	}
 	return nil
@@ -34,9 +31,9 @@ func ReceiverOf(node any, mailbox Mailbox) Receiver {
 	if node, ok := node.(identified); ok {
 		return Receiver{Identity: node.Identity()}
 	}
-	err := mailbox.Reserve(identityTopic, nil)
+	err := mailbox.Reserve(protocol.TopicProbeIdentity, nil)
 	if answer, found := errors.AsType[*probeAnswer](err); found {
 		return Receiver{Identity: answer.id}
 	}
-	return Receiver{hasHiddenIdentity: err != nil && mailbox.Reserve(controlTopic, nil) == nil}
+	return Receiver{hasHiddenIdentity: err != nil && mailbox.Reserve(protocol.TopicProbeControl, nil) == nil}
 }

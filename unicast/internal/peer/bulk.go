@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/slots"
 )
@@ -79,7 +79,7 @@ func (l *Link) Bulk(ctx context.Context, class Class) *Link {
 			// The dial would use up the call's time.
 			return nil
 		}
-		if level, _ := l.Protocol(ctx); level < codec.LinksProtocol || !l.MayGetBulk(class) {
+		if level, _ := l.Protocol(ctx); level < protocol.LevelLinks || !l.MayGetBulk(class) {
 			return nil
 		}
 		bulk, _ = p.Connect(ctx, kind, n.name, NextDial)

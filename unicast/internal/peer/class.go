@@ -1,6 +1,10 @@
 package peer
 
-import "strings"
+import (
+	"strings"
+
+	"github.com/parley-mesh/parley/internal/protocol"
+)
 
 // Class is a kind of traffic. Each has slots of its own at a peer, and a bulk connection of its own when it
 // needs one, so that no class waits for another.
@@ -24,19 +28,19 @@ func ClassOf(topic string, job bool) Class {
 	family, _, _ := strings.Cut(topic, ".")
 	switch {
 	// A request to a line names a group too, so it must be told apart before the jobs.
-	case family == "$line":
+	case family == protocol.TopicLine:
 		return Lines
 	case job:
 		return Jobs
-	case !strings.HasPrefix(topic, "$"):
+	case !protocol.IsReserved(topic):
 		return User
-	case family == "$stream":
+	case family == protocol.TopicStream:
 		return Streams
-	case family == "$topics":
+	case family == protocol.TopicPubsub:
 		return Topics
-	case family == "$outbox":
+	case family == protocol.TopicOutbox:
 		return Outbox
-	case family == "$broadcast":
+	case family == protocol.TopicBroadcast:
 		return Broadcast
 	}
 	return Own

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -146,7 +147,7 @@ func (l *Link) greet(ctx context.Context, conn connection, relay string) error {
 		_, err := c.hello(ctx, relay)
 		return err
 	}
-	hello, _ := c.envelope(codec.KindPing, HelloTopic, []byte(relay)).Append(nil) // the names have been used before
+	hello, _ := c.envelope(codec.KindPing, protocol.TopicHello, []byte(relay)).Append(nil) // the names have been used before
 	return cmp.Or(out.Send(ctx, hello), out.Drain(ctx))
 }
 

@@ -3,6 +3,7 @@ package peer
 import (
 	"context"
 
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
@@ -36,13 +37,13 @@ func (l *Link) continueSeries(c *carried) error {
 	}
 
 	continues := s != nil && s.instance == l.Endpoint.Instance && s.next+s.written > 0
-	if continues && s.broke && l.KnownProtocol() == 0 && p.hasSlotForCalls(l.peer) {
+	if continues && s.broke && l.KnownProtocol() == protocol.LevelUnknown && p.hasSlotForCalls(l.peer) {
 		// The question needs a connection for calls, which is worth it only if pushes may be missing.
 		ctx, cancel := context.WithTimeout(l.ctx, p.TimeFor(node, 3*dialTrips, DialTimeout))
 		defer cancel()
 		_, _ = p.Protocol(ctx, node) // without an answer, a new series begins
 	}
-	if continues && l.KnownProtocol() >= series.Protocol {
+	if continues && l.KnownProtocol() >= protocol.LevelPushSeries {
 		l.numbering = s
 		l.greetings++
 		start := series.Start{ID: s.id, First: s.next, Repeats: uint64(s.repeats())}

@@ -2,11 +2,11 @@ package peer
 
 import (
 	"context"
-	"strings"
 	"sync"
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 )
 
 const (
@@ -96,13 +96,13 @@ func (e *Encoder) Append(env *codec.Envelope) (err error) {
 func (l *Link) shortTarget(env *codec.Envelope) *Target {
 	p, s := l.pool, &l.topics
 	level := l.KnownProtocol()
-	if level == 0 {
+	if level == protocol.LevelUnknown {
 		if n := s.whole.Add(1); n >= shortAfter && n&(n-1) == 0 {
 			// The question is repeated at each power of two, in case it got no answer.
 			l.protocolSoon()
 		}
 	}
-	if level < 2 || !env.Headers.IsZero() || strings.HasPrefix(env.Topic, "$") {
+	if level < protocol.LevelHeaders || !env.Headers.IsZero() || protocol.IsReserved(env.Topic) {
 		// The peer is not known to read short frames, or a short frame cannot stand for this envelope.
 		return nil
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
@@ -48,7 +49,7 @@ type resendBuffer struct {
 func (l *Link) startResendBuffer() {
 	p, level := l.pool, l.KnownProtocol()
 	// A peer whose protocol is not known yet may confirm, so its pushes are copied until it has answered.
-	if !l.Progress().Spliced || level != 0 && level < series.Protocol {
+	if !l.Progress().Spliced || level != protocol.LevelUnknown && level < protocol.LevelPushSeries {
 		return
 	}
 	limit := max(p.SP.QueueBytes, minResendBytes)
@@ -262,10 +263,10 @@ func (l *Link) askConfirmed(id uint64) (uint64, error) {
 		return 0, err
 	case calls.Endpoint.Instance != l.Endpoint.Instance:
 		return 0, ErrReplaced
-	case level < series.Protocol:
+	case level < protocol.LevelPushSeries:
 		return 0, errNoCheck
 	}
-	reply, err := calls.control().ping(ctx, series.Topic, series.AppendNumber(nil, id))
+	reply, err := calls.control().ping(ctx, protocol.TopicPushed, series.AppendNumber(nil, id))
 	if err != nil {
 		return 0, err
 	}

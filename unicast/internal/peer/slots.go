@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/slots"
 )
@@ -25,7 +25,7 @@ func (p *Pool) newSlots() *[Classes]slots.Pool {
 func (l *Link) FarRoundTrip() time.Duration {
 	roundTrip := l.Progress().MinRoundTrip
 	// An older receiver stops reading at Config.InFlight, which would hold up the other classes.
-	if roundTrip < nearby || l.protocolSoon() < codec.LinksProtocol {
+	if roundTrip < nearby || l.protocolSoon() < protocol.LevelLinks {
 		return 0
 	}
 	return roundTrip
@@ -34,7 +34,7 @@ func (l *Link) FarRoundTrip() time.Duration {
 // HasSpare implements slots.Path. A peer that has not named its protocol is asked before the dial.
 func (l *Link) HasSpare() bool {
 	level := l.protocol.Load()
-	return level == 0 || level >= codec.LinksProtocol
+	return level == protocol.LevelUnknown || level >= protocol.LevelLinks
 }
 
 // slotNeed describes a call to its slots. Only the user's calls wait for handlers by topic.
@@ -53,7 +53,7 @@ func (l *Link) NeedsSlot(ctx context.Context) bool {
 		return true
 	}
 	level, _ := l.Protocol(ctx)
-	return level < codec.LinksProtocol
+	return level < protocol.LevelLinks
 }
 
 // TakeSlot waits until one more call may be in flight to the peer. The slot's Release must follow.

@@ -6,13 +6,6 @@ package series
 
 import "encoding/binary"
 
-// Protocol is the level of a mailbox that knows these formats.
-const Protocol = 4
-
-// Topic is that of a ping whose body is a series' id, and whose reply is how many of its pushes the receiver is past.
-// A reply without a body means that the receiver cannot tell.
-const Topic = "$pushed"
-
 const (
 	startMagic   = 'N'
 	startVersion = 1
@@ -44,7 +37,7 @@ func ParseStart(b []byte) (_ Start, ok bool) {
 	return s, s.First <= maxNumber && s.Repeats <= maxNumber
 }
 
-// AppendNumber appends the body of a ping to Topic, or of its reply.
+// AppendNumber appends the body of a ping to protocol.TopicPushed, or of its reply.
 func AppendNumber(dst []byte, n uint64) []byte { return binary.BigEndian.AppendUint64(dst, n) }
 
 // ParseNumber decodes such a body.
