@@ -1,0 +1,136 @@
+package trust
+
+import (
+	"context"
+	"crypto/x509"
+	"errors"
+	"log/slog"
+	"net"
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+)
+
+// oneSeed is a Network in which every seed leads to the same node.
+type oneSeed struct {
+	node      *stub
+	downUntil time.Time
+}
+
+func (oneSeed) Resolve(context.Context, string) ([]netip.AddrPort, error) {
+	return []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:7946")}, nil
+}
+
+func (s oneSeed) Dial(ctx context.Context, _ Contact) (net.Conn, error) {
+	if time.Now().Before(s.downUntil) {
+		return nil, errors.New("the seed is down")
+	}
+	near, far := net.Pipe()
+	go s.node.serve(ctx, far)
+	return near, nil
+}
+
+// enrollment is a cluster with one issuer, and an invitation that is valid for an hour.
+type enrollment struct {
+	ca         *charter.Desk
+	seed       oneSeed
+	invitation charter.Invitation
+}
+
+func newEnrollment(t *testing.T, name string) *enrollment {
+	ca, all := issuers(t, "issuer")
+	e := &enrollment{ca: ca, seed: oneSeed{node: all[0]}}
+	e.invite(name)
+	return e
+}
+
+func (e *enrollment) invite(name string) {
+	e.invitation = must(e.ca.Invite(charter.Terms{Name: name, Until: time.Now().Add(time.Hour), Seeds: []string{"seed:7946"}}))
+	publish(e.ca, e.seed.node)
+}
+
+// open starts a node with the invitation, and waits up to a minute for the seed.
+func (e *enrollment) open(t *testing.T, dir, name string) (*identity.Identity, error) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	defer synctest.Wait()
+	return Open(ctx, Source{Dir: dir, Name: name, Invitation: e.invitation.Reveal(), Network: e.seed, Log: slog.New(slog.DiscardHandler)})
+}
+
+func TestInvitationAdmitsOneMachine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e, dir := newEnrollment(t, "web"), t.TempDir()
+		e.seed.downUntil = time.Now().Add(10 * time.Second)
+		id := must(e.open(t, dir, ""))
+		if err := e.seed.node.id.Remember(id.Certificate().Raw); err != nil || id.Name() != "web" {
+			t.Errorf("the certificate of %q: %v", id.Name(), err)
+		}
+		if _, err := e.open(t, t.TempDir(), ""); !errors.As(err, new(*RejectedError)) {
+			t.Errorf("a second machine got %v, want a rejection", err)
+		}
+
+		e.seed.downUntil = time.Now().Add(time.Hour)
+		if restarted := must(e.open(t, dir, "")); !restarted.Certificate().Equal(id.Certificate()) {
+			t.Error("a restart replaced the certificate")
+		}
+	})
+}
+
+func TestLostResponseDoesNotUseUpTheInvitation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEnrollment(t, "web")
+		issuer, attempts := e.seed.node, 0
+		issuer.override = func(caller *x509.Certificate, h hello) answer {
+			response := issuer.answer(t.Context(), caller, h)
+			if attempts++; attempts == 1 {
+				return answer{}
+			}
+			return response
+		}
+		if _, err := e.open(t, t.TempDir(), ""); err != nil || attempts != 2 {
+			t.Errorf("after %d attempts: %v", attempts, err)
+		}
+	})
+}
+
+func TestUnusableInvitationIsRejectedWithoutRetries(t *testing.T) {
+	for name, invalidate := range map[string]func(*enrollment){
+		"expired":         func(*enrollment) { time.Sleep(2 * time.Hour) },
+		"withdrawn":       func(e *enrollment) { check(e.ca.Withdraw(e.invitation.Grant())) },
+		"revoked pattern": func(e *enrollment) { check(e.ca.Revoke("web-*")) },
+		"revoked name":    func(e *enrollment) { check(e.ca.Revoke("web-1")) },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			e := newEnrollment(t, "web-*")
+			invalidate(e)
+			publish(e.ca, e.seed.node)
+			_, err := e.open(t, t.TempDir(), "web-1")
+			rejected, ok := errors.AsType[*RejectedError](err)
+			if !ok || rejected.Refusal.OnlyName != (name == "revoked name") {
+				t.Errorf("%s: %v", name, err)
+			}
+		})
+	}
+}
+
+func TestNewInvitationReplacesOnlyTheIdentityOfTheSameName(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e, dir := newEnrollment(t, "web"), t.TempDir()
+		must(e.open(t, dir, ""))
+		e.invite("db")
+		if _, err := e.open(t, dir, ""); err == nil {
+			t.Error("the invitation for db was accepted in the directory of web")
+		}
+
+		check(e.ca.Revoke("web"))
+		e.invite("web")
+		id := must(e.open(t, dir, ""))
+		if err := e.seed.node.id.Remember(id.Certificate().Raw); err != nil {
+			t.Errorf("the certificate after the new invitation: %v", err)
+		}
+	})
+}

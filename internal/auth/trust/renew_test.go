@@ -1,0 +1,51 @@
+package trust
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/auth/charter"
+)
+
+func TestCertificateIsRenewedInTheBackground(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEnrollment(t, "web")
+		node := loaded(t, must(e.open(t, t.TempDir(), "")).Dir())
+		node.peers, node.cfg.Grace = []*stub{e.seed.node}, time.Second
+		first := node.id.Certificate()
+		go node.keepRenewed()
+
+		time.Sleep(charter.Lifetime / 25)
+		if !node.id.Certificate().Equal(first) {
+			t.Error("the certificate was renewed before it was due")
+		}
+		time.Sleep(charter.Lifetime / 10)
+		synctest.Wait()
+		if stored := loaded(t, node.id.Dir()).id.Certificate(); !stored.NotAfter.After(first.NotAfter) {
+			t.Errorf("no renewed certificate was stored: %+v", node.Status())
+		}
+	})
+}
+
+func TestFailedRenewalIsReportedUntilAnIssuerReturns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEnrollment(t, "web")
+		node := loaded(t, must(e.open(t, t.TempDir(), "")).Dir())
+		time.Sleep(charter.Lifetime / 2)
+		err := node.renew(t.Context())
+		if s := node.Status(); err == nil || s.RenewalErr == nil || !s.Overdue {
+			t.Errorf("without an issuer: %v, %+v", err, s)
+		}
+
+		time.Sleep(charter.Lifetime)
+		if node.Invalid() == nil {
+			t.Fatal("the certificate has not expired")
+		}
+		node.peers = []*stub{e.seed.node}
+		check(run(node).Greet(t.Context(), must(e.seed.Resolve(t.Context(), ""))[0], func() {}))
+		if s := node.Status(); node.Invalid() != nil || s.RenewalErr != nil || s.Overdue {
+			t.Errorf("after rejoining: %v, %+v", node.Invalid(), s)
+		}
+	})
+}
