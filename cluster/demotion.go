@@ -166,7 +166,7 @@ func (re *reachability) awaitPoll(news <-chan struct{}, checked time.Time) bool 
 			case <-n.ctx.Done():
 			}
 		}
-		return await.Sleep(n.ctx, n.timing.rhythm.Until(witnessPoll*time.Duration(1+members/smallCluster)))
+		return await.Sleep(n.ctx, n.timing.ticker.Until(witnessPoll*time.Duration(1+members/smallCluster)))
 	}
 	// No other member is alive, so there is no witness.
 	for {

@@ -227,7 +227,7 @@ func (h *homes) untilNextTrial() time.Duration {
 	if slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return hc.conn.IsLate() }) {
 		return n.timing.beat() // nothing tells of its echo
 	}
-	pause := n.timing.rhythm.Until(reloadInterval) // the policy may allow other homes by then
+	pause := n.timing.ticker.Until(reloadInterval) // the policy may allow other homes by then
 	for _, t := range h.tried {
 		if wait := time.Until(t.next); wait > 0 {
 			pause = min(pause, wait)

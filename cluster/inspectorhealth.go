@@ -27,7 +27,7 @@ func (d *dialer) ManualCertificate(name string) (cert *x509.Certificate, expired
 		return nil, errors.Is(err, identity.ErrExpired) && !holder.State().Exists()
 	}
 	cert = holder.SealedBy(r.Seal)
-	if cert == nil || charter.IsPass(cert) || holder.State().Adopted(name, cert) != nil {
+	if cert == nil || charter.IsNodeCert(cert) || holder.State().Adopted(name, cert) != nil {
 		return nil, false
 	}
 	return cert, false

@@ -82,7 +82,7 @@ func (j *joiner) rejoin() {
 		switch {
 		case n.homes.isResting():
 			// A resting leaf tries its seeds when it wakes for its homes.
-			wake = n.timing.rhythm.After(time.Now(), restBeat)
+			wake = n.timing.ticker.After(time.Now(), restBeat)
 		case round.Busy:
 			wake = next
 		default:

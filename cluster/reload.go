@@ -30,7 +30,7 @@ func (v *verifier) watchIdentity() {
 		v.applyIdentity()
 		select {
 		case <-reloaded: // reloaded by another caller
-		case <-time.After(n.timing.rhythm.Until(reloadInterval)):
+		case <-time.After(n.timing.ticker.Until(reloadInterval)):
 			if _, err := n.identity.Reload(); err != nil {
 				n.quiet.Warn("cannot reload the identity; keeping the current one", "identity", n.identity.Dir(), "err", err)
 			}
@@ -54,14 +54,14 @@ func (v *verifier) watchIdentity() {
 
 // identityVersion is what changes about an identity with a charter.
 type identityVersion struct {
-	pass    *charter.Pass
+	pass    *charter.NodeCert
 	charter charter.Digest
 	rulings uint64
 }
 
 func versionOf(id *identity.Identity) identityVersion {
 	holder := friend.Of(id).Charter
-	return identityVersion{holder.Pass(), holder.State().Digest(), holder.State().Rulings()}
+	return identityVersion{holder.NodeCert(), holder.State().Digest(), holder.State().Rulings()}
 }
 
 // changeSince describes a change of the identity for the log.

@@ -109,7 +109,7 @@ func (ro *rounds) run() {
 		case <-ctx.Done():
 			return
 		}
-		for empty := 0; empty < lastEmpty && await.Sleep(ctx, t.rhythm.Until(t.gossipInterval())); {
+		for empty := 0; empty < lastEmpty && await.Sleep(ctx, t.ticker.Until(t.gossipInterval())); {
 			empty++
 			if ro.send() {
 				empty = 0

@@ -50,7 +50,7 @@ func (v *view) countMembersLocked() {
 	wasAlone := v.isAlone()
 	v.alive.Store(int64(v.node.table.Live))
 	if wasAlone && !v.isAlone() && v.node.trust != nil {
-		v.node.trust.Doubt() // the first peer may be one that was revoked meanwhile
+		v.node.trust.MarkStale() // the first peer may be one that was revoked meanwhile
 	}
 }
 

@@ -23,7 +23,7 @@ func (s *state) verify(leaf *x509.Certificate, now time.Time) (checked, error) {
 		return checked{}, &PeerError{Err: fmt.Errorf("%w: %w", ErrNotANode, err)}
 	}
 	c := checked{cert: leaf, peer: p, until: leaf.NotAfter}
-	isPass := charter.IsPass(leaf)
+	isPass := charter.IsNodeCert(leaf)
 	if !isPass {
 		err = s.checkIssued(p.Name, leaf, now)
 	} else if cluster == s.cluster {
@@ -33,14 +33,14 @@ func (s *state) verify(leaf *x509.Certificate, now time.Time) (checked, error) {
 	case err != nil:
 	case cluster != s.cluster:
 		err = fmt.Errorf("%w (%s, but this cluster is %s)", ErrOtherCluster, cluster, s.cluster)
-	case s.isRevoked(s.holder.State(), p):
+	case s.isRevoked(s.charter.State(), p):
 		err = ErrRevoked
 	}
 	if err != nil {
 		return checked{}, &PeerError{Name: p.Name, Err: err}
 	}
 	if isPass && c.until.Equal(leaf.NotAfter) {
-		s.holder.NoteValid(p.Name, leaf)
+		s.charter.NoteValid(p.Name, leaf)
 	}
 	return c, nil
 }
@@ -59,7 +59,7 @@ func (s *state) checkIssued(name string, leaf *x509.Certificate, now time.Time) 
 	if err := inTime(leaf.NotBefore, leaf.NotAfter, now); err != nil {
 		return err
 	}
-	if s.holder.State().Adopted(name, leaf) != nil {
+	if s.charter.State().Adopted(name, leaf) != nil {
 		return nil // whatever has become of its authority
 	}
 	_, err := leaf.Verify(x509.VerifyOptions{Roots: s.roots, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
@@ -101,7 +101,7 @@ func (id *Identity) Known(text string) (*Peer, error) {
 		}
 		s.peers.put(text, p)
 	}
-	if s.isRevoked(s.holder.State(), p) {
+	if s.isRevoked(s.charter.State(), p) {
 		return nil, &PeerError{Name: p.Name, Err: ErrRevoked}
 	}
 	return p, nil

@@ -44,7 +44,7 @@ func issuerID(cert *x509.Certificate) []byte {
 
 // pack makes the compact form of a node's own certificate.
 func (s *state) pack() ([]byte, error) {
-	if pass, err := charter.PassOf(s.leaf); err == nil {
+	if pass, err := charter.NodeCertOf(s.leaf); err == nil {
 		return packPass(pass), nil
 	}
 	var issuer *x509.Certificate

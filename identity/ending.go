@@ -34,7 +34,7 @@ func (s *state) explainInvalid(leaf *x509.Certificate, now time.Time, err error)
 
 func (o owner) AuthorityEnd() time.Time {
 	s := o.id.current.Load()
-	if charter.IsPass(s.leaf) || s.holder.State().Adopted(s.self.Name, s.leaf) != nil {
+	if charter.IsNodeCert(s.leaf) || s.charter.State().Adopted(s.self.Name, s.leaf) != nil {
 		return time.Time{}
 	}
 	return s.authorityEnd(s.leaf)

@@ -17,7 +17,7 @@ func (c *Conn) closeFor(reason error) bool {
 	first, intact := !c.closed, c.ended.Load() == nil
 	if first {
 		c.closed = true
-		c.endLocked(&ending{err: reason})
+		c.endLocked(&closeReason{err: reason})
 	}
 	c.mu.Unlock()
 	switch {
@@ -31,7 +31,7 @@ func (c *Conn) closeFor(reason error) bool {
 }
 
 // endLocked makes calls return, now and from now on. c.mu is held.
-func (c *Conn) endLocked(e *ending) {
+func (c *Conn) endLocked(e *closeReason) {
 	c.ended.Store(e)
 	_ = c.socket.SetDeadline(interrupt)
 	c.changed.Notify()
@@ -49,7 +49,7 @@ func (c *Conn) endReadably(err error) bool {
 	c.mu.Lock()
 	open, closed := c.ended.Load() == nil, c.closed
 	if open {
-		c.endLocked(&ending{err: err, readable: true})
+		c.endLocked(&closeReason{err: err, readable: true})
 	}
 	c.mu.Unlock()
 	if closed { // nobody will take what it lingers for
@@ -65,7 +65,7 @@ func (c *Conn) endReadably(err error) bool {
 func (c *Conn) abort(err error) {
 	c.mu.Lock()
 	if e := c.ended.Load(); e == nil || e.readable {
-		c.endLocked(&ending{err: err})
+		c.endLocked(&closeReason{err: err})
 	}
 	c.mu.Unlock()
 	c.closeSocket()

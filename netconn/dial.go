@@ -57,7 +57,7 @@ func (n *Network) dial(ctx context.Context, r route, listener string) (c *Conn, 
 	defer context.AfterFunc(n.dialing, func() { cancel(ErrClosed) })()
 	err = cmp.Or(codec.ValidTarget(r.target), codec.ValidListener(listener))
 	if err == nil && r.target != n.node.Name() {
-		err = n.vigil.Await(ctx)
+		err = n.gate.Await(ctx)
 	}
 	switch {
 	case err != nil:

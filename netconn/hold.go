@@ -13,9 +13,9 @@ func (c *Conn) beginHolding(ctx context.Context) error {
 	if c.tls == nil {
 		return nil
 	}
-	gate := c.network.vigil.Between(c.network.identity.Certificate(), c.proof.latest.Load().certificate)
-	first := gate.Pass(func() error { return c.checkCertificate(make(map[string]error)) }) // admit answers for the policy
-	c.records.pass = gate.Pass(func() error { return c.checkTrust(make(map[string]error)) })
+	gate := c.network.gate.Between(c.network.identity.Certificate(), c.proof.latest.Load().certificate)
+	first := gate.Permit(func() error { return c.checkCertificate(make(map[string]error)) }) // admit answers for the policy
+	c.records.pass = gate.Permit(func() error { return c.checkTrust(make(map[string]error)) })
 	c.records.awaitPass = func() error { return c.awaitPass(&c.readDeadline) }
 	return first.Await(ctx)
 }

@@ -34,7 +34,7 @@ type records struct {
 	held    []byte
 
 	// See hold.go.
-	pass      *gate.Pass
+	pass      *gate.Permit
 	awaitPass func() error
 	unread    []byte // has arrived, and waits for the pass
 }

@@ -42,7 +42,7 @@ func newPipe(conn net.Conn, peer peerInfo, set *settings, freeSlot func()) *pipe
 		stall = 0
 		p.unwatch = tcp.Watch(stream.Underlying(conn), set.vanishTime, func() { p.broken(tcp.ErrVanished) })
 	}
-	stream.Hold(conn, set.passFor(peer.tls))
+	stream.Hold(conn, set.permitFor(peer.tls))
 	p.in = stream.NewReader(conn, raw, set.maxFrame, set.StallTimeout, set.Poll, &set.stats.traffic)
 	p.out = stream.NewWriter(conn, raw, set.QueueBytes, stall, &set.stats.traffic, p.broken)
 	p.out.Acknowledged = func() uint64 {

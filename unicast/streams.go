@@ -46,10 +46,10 @@ type streams struct {
 	counts   StreamStats
 	live     map[streamKey]*Stream
 	peers    map[string]*streamPeer
-	owners   fairlimit.Places // the live streams by address: names can be invented, addresses cannot
-	granted  int              // bytes of all windows
-	grown    int              // the part of those beyond the first windows
-	watching bool             // watch runs
+	owners   fairlimit.Limiter // the live streams by address: names can be invented, addresses cannot
+	granted  int               // bytes of all windows
+	grown    int               // the part of those beyond the first windows
+	watching bool              // watch runs
 	ended    recent.Map[streamKey, *codec.StreamAck]
 }
 

@@ -25,9 +25,9 @@ func (h *host) authority(dir string) *identity.Authority {
 }
 
 // desk returns a desk that has the charter of the CA of "parley init". Nothing that it signs is stored.
-func (h *host) desk() *charter.Desk {
+func (h *host) desk() *charter.Editor {
 	h.t.Helper()
-	desk := charter.NewDesk(friend.Of(h.authority(ownAuthority)).Signer())
+	desk := charter.NewEditor(friend.Of(h.authority(ownAuthority)).Signer())
 	stored, err := os.ReadFile(filepath.Join(h.dir, ownAuthority, charter.FileSigned))
 	if err := errors.Join(err, desk.Learn(stored)); err != nil {
 		h.t.Fatal(err)

@@ -1,4 +1,5 @@
-// Package await has the ways to wait that all layers share: for a change, for a time, before a retry, and for goroutines.
+// Package await provides the synchronization primitives that all layers share: change notifications, backoff,
+// semaphores, task groups, and locks that work in the simulated time of testing/synctest.
 package await
 
 import (

@@ -1,4 +1,4 @@
-// Package suggest finds what somebody probably meant.
+// Package suggest finds the closest matches for a mistyped name, for "did you mean" hints.
 package suggest
 
 import (

@@ -10,8 +10,8 @@ import (
 type Node interface {
 	// Network returns the node's network, or nil for the system's.
 	Network() underlay.Network
-	// Rhythm returns the schedule on which periodic work shares its wake-ups.
-	Rhythm() await.Rhythm
+	// Ticker returns the schedule on which periodic work shares its wake-ups.
+	Ticker() await.AlignedTicker
 }
 
 // NodeOf returns the Node behind a directory, or defaults if the directory is a user's own.
@@ -24,8 +24,8 @@ func NodeOf(directory any) Node {
 
 type standalone struct{}
 
-func (standalone) Network() underlay.Network { return nil }
-func (standalone) Rhythm() await.Rhythm      { return await.NewRhythm() }
+func (standalone) Network() underlay.Network   { return nil }
+func (standalone) Ticker() await.AlignedTicker { return await.NewAlignedTicker() }
 
 // GossipDigester is the internal API with which a *cluster.Node skips state exchanges between nodes that agree.
 type GossipDigester interface {

@@ -9,7 +9,7 @@ import (
 
 // Pace says when the end that beats does so.
 type Pace struct {
-	Rhythm await.Rhythm
+	Rhythm await.AlignedTicker
 
 	// Rest, if not 0, is the time between beats for as long as each gets its echo. The peer must have been told it.
 	// An echo has no more time than without it.

@@ -64,7 +64,7 @@ type Conn struct {
 func New(conn net.Conn, close func(), beat, roundTrip time.Duration) *Conn {
 	c := &Conn{conn: conn, close: close, wake: make(chan struct{}, 1), beat: beat, roundTrip: min(roundTrip, maxRoundTrip)}
 	c.checks = make(chan struct{}, 1)
-	c.pace.Rhythm = await.NewRhythm()
+	c.pace.Rhythm = await.NewAlignedTicker()
 	c.in = bufio.NewReaderSize(patientReader{c}, 512)
 	return c
 }

@@ -56,7 +56,7 @@ var (
 // Slots is a limit that source addresses share.
 type Slots struct {
 	mu     sync.Mutex
-	shares fairlimit.Places
+	shares fairlimit.Limiter
 }
 
 // Acquire takes n slots for peer until ctx ends, if they are free.

@@ -71,7 +71,7 @@ type Conn struct {
 	Writes func(state string) (bool, error)
 
 	// Pass holds up the states that are not reserved. It may be nil.
-	Pass *gate.Pass
+	Pass *gate.Permit
 }
 
 var errNoWriteLine = errors.New(`the policy has no "write" line for the sender`)

@@ -79,7 +79,7 @@ func (o *Office) byFiles(certs []issued.Certificate) (found []issued.Certificate
 	known := o.desk.State()
 	seen := make(map[string]bool)
 	for _, cert := range certs {
-		renews := charter.IsPass(cert.X509) || known.Adopted(cert.Name, cert.X509) != nil
+		renews := charter.IsNodeCert(cert.X509) || known.Adopted(cert.Name, cert.X509) != nil
 		if !seen[cert.Name] && !renews && !known.Revokes(cert.Name, cert.Serial) && time.Now().Before(cert.X509.NotAfter) {
 			found = append(found, cert)
 		}

@@ -153,7 +153,7 @@ func checkProof(cert *x509.Certificate, challenge, proof []byte) error {
 // command may be about to appoint the issuer that it waits for.
 func (o *Office) checkOrigin(cert issued.Certificate) error {
 	known := o.desk.State()
-	if pass, err := charter.PassOf(cert.X509); err == nil {
+	if pass, err := charter.NodeCertOf(cert.X509); err == nil {
 		_, err = known.Check(pass)
 		return err
 	}

@@ -91,7 +91,7 @@ func (c *fakeCluster) invite(o *Office, r Request) charter.Invitation {
 }
 
 // join admits a node by a new invitation for a name or a pattern, and returns its pass.
-func (c *fakeCluster) join(dir string, r Request, name string) (pass *charter.Pass) {
+func (c *fakeCluster) join(dir string, r Request, name string) (pass *charter.NodeCert) {
 	c.online(dir, func(o *Office) {
 		_, key, _ := ed25519.GenerateKey(nil)
 		application := c.invite(o, r).Apply(name, charter.KeyOf(key.Public()))

@@ -207,7 +207,7 @@ func isInvited(dir string) bool {
 		return false
 	}
 	if cert := certificateIn(dir); cert != nil {
-		return charter.IsPass(cert)
+		return charter.IsNodeCert(cert)
 	}
 	return hasFile(dir, charter.FileTrust) // a damaged identity must not count as none
 }

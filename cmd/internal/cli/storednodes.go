@@ -17,7 +17,7 @@ import (
 
 // storedNode is a node whose identity is in a default data directory of this machine.
 type storedNode struct {
-	*charter.Pass
+	*charter.NodeCert
 	user    statedir.User
 	dataDir string
 }
@@ -27,7 +27,7 @@ func storedNodes() (all []storedNode) {
 	for _, user := range statedir.Users() {
 		for _, dir := range user.Nodes() {
 			if pass := passIn(filepath.Join(dir, statedir.Identity)); pass != nil {
-				all = append(all, storedNode{Pass: pass, user: user, dataDir: dir})
+				all = append(all, storedNode{NodeCert: pass, user: user, dataDir: dir})
 			}
 		}
 	}
@@ -35,12 +35,12 @@ func storedNodes() (all []storedNode) {
 }
 
 // passIn returns the unverified certificate of an invited identity, or nil.
-func passIn(dir string) *charter.Pass {
+func passIn(dir string) *charter.NodeCert {
 	cert := certificateIn(dir)
 	if cert == nil {
 		return nil
 	}
-	pass, err := charter.PassOf(cert)
+	pass, err := charter.NodeCertOf(cert)
 	if err != nil {
 		return nil
 	}

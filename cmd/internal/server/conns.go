@@ -17,7 +17,7 @@ type connLimiter struct {
 
 	mu     sync.Mutex
 	conns  map[*conn]struct{}
-	places fairlimit.Places
+	places fairlimit.Limiter
 	closed bool
 }
 

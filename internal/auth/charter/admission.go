@@ -29,7 +29,7 @@ var (
 )
 
 // Check returns until when a pass is valid, or why it is not at any time.
-func (s *State) Check(p *Pass) (until time.Time, err error) {
+func (s *State) Check(p *NodeCert) (until time.Time, err error) {
 	by, err := s.attest(p, fromAnybody)
 	if err != nil {
 		return until, err
@@ -39,7 +39,7 @@ func (s *State) Check(p *Pass) (until time.Time, err error) {
 
 // attest returns the grant of the issuer that has signed a pass, if the authority has admitted its name, key and tags.
 // Revocations do not matter here, so that the register is the same in whichever order a node learns.
-func (s *State) attest(p *Pass, from provenance) (issuer ID, err error) {
+func (s *State) attest(p *NodeCert, from provenance) (issuer ID, err error) {
 	g, known := s.charter.Grants[p.Grant]
 	if !known {
 		return issuer, ErrUnknownGrant
@@ -59,7 +59,7 @@ func (s *State) attest(p *Pass, from provenance) (issuer ID, err error) {
 
 // admits returns nil if the authority has given the name to the key, by itself or through an invitation.
 // No issuer has a say in it.
-func (s *State) admits(p *Pass, from provenance) error {
+func (s *State) admits(p *NodeCert, from provenance) error {
 	g, known := s.charter.Grants[p.Grant]
 	switch {
 	case !known || p.Cluster != s.cluster:
@@ -81,7 +81,7 @@ func (s *State) admits(p *Pass, from provenance) error {
 }
 
 // standing returns why a node that was admitted has lost its place, or nil.
-func (s *State) standing(p *Pass) error {
+func (s *State) standing(p *NodeCert) error {
 	keys := s.keysOf(p.Grant)
 	switch {
 	case s.Revokes(p.Name, p.Serial()):
@@ -124,7 +124,7 @@ func (s *State) Revokes(name, serial string) bool {
 }
 
 // RevokesOnlyName reports whether the name of a pass is revoked while its pattern still admits other names.
-func (s *State) RevokesOnlyName(p *Pass) bool {
+func (s *State) RevokesOnlyName(p *NodeCert) bool {
 	g := s.charter.Grants[p.Grant]
 	return IsPattern(g.Name) && !s.charter.isRevoked(p.Grant) && !g.isWithdrawn() && g.Stamp <= s.charter.Revoked[p.Name]
 }
@@ -135,12 +135,12 @@ func (s *State) revokesSerial(serial string) bool {
 }
 
 // Adopted returns what a node applies with whose certificate the charter has adopted, or nil.
-func (s *State) Adopted(name string, cert *x509.Certificate) *Pass {
+func (s *State) Adopted(name string, cert *x509.Certificate) *NodeCert {
 	grant, named := s.ownerOf(name)
 	if !named || s.charter.Grants[grant].Certificate != sha256.Sum256(cert.Raw) {
 		return nil
 	}
-	return &Pass{Cluster: s.cluster, Name: name, Key: KeyOf(cert.PublicKey), Grant: grant}
+	return &NodeCert{Cluster: s.cluster, Name: name, Key: KeyOf(cert.PublicKey), Grant: grant}
 }
 
 // Role is what the holder of a pass is to the cluster, whatever the pass's end.
@@ -153,7 +153,7 @@ const (
 )
 
 // Recognize returns the role of the holder of a pass, or Stranger and the reason. A stranger costs one signature check.
-func (s *State) Recognize(p *Pass) (Role, error) {
+func (s *State) Recognize(p *NodeCert) (Role, error) {
 	err := s.admits(p, fromAnybody)
 	if err == nil || err == ErrSpent { // that an invitation is revoked says more than that it was used
 		err = cmp.Or(s.standing(p), err)
@@ -175,7 +175,7 @@ func (s *State) Recognize(p *Pass) (Role, error) {
 
 // Issue signs a pass for the holder of an application or of an earlier pass. The caller registers it before it issues
 // the next one.
-func (s *State) Issue(shown *Pass, issuer crypto.Signer, now time.Time) (*Pass, error) {
+func (s *State) Issue(shown *NodeCert, issuer crypto.Signer, now time.Time) (*NodeCert, error) {
 	key := KeyOf(issuer.Public())
 	if !s.Issues(key) {
 		return nil, ErrNoIssuer

@@ -15,19 +15,19 @@ func TestStolenIssuerAdmitsNobody(t *testing.T) {
 	worker, _ := w.admit(w.invite("w-*", false), "w-1")
 	unused, thief := w.invite("bob", false), KeyOf(newKey().Public())
 	s := w.desk.State()
-	for _, p := range []*Pass{alice, worker} {
-		w.expect(s, forge(*p, w.host, func(*Pass) {}), nil)
-		w.expect(s, forge(*p, aliceKey, func(*Pass) {}), ErrUnknownIssuer)
-		w.expect(s, forge(*p, aliceKey, func(p *Pass) { p.issuer = alice.issuer }), ErrForged)
-		for _, change := range []func(*Pass){
-			func(p *Pass) { p.Key = thief },
-			func(p *Pass) { p.Name = "w-2" },
-			func(p *Pass) { p.Tags = []string{"role=admin"} },
-			func(p *Pass) { p.Tags = nil },
-			func(p *Pass) { p.admission = nil },
-			func(p *Pass) { p.Name, p.Grant = "bob", unused.Grant() },
-			func(p *Pass) { p.Name, p.Grant, p.Tags = "host", s.named["host"][0], nil },
-			func(p *Pass) { p.Key, p.Grant, p.Tags = KeyOf(w.host.Public()), s.named["host"][0], nil },
+	for _, p := range []*NodeCert{alice, worker} {
+		w.expect(s, forge(*p, w.host, func(*NodeCert) {}), nil)
+		w.expect(s, forge(*p, aliceKey, func(*NodeCert) {}), ErrUnknownIssuer)
+		w.expect(s, forge(*p, aliceKey, func(p *NodeCert) { p.issuer = alice.issuer }), ErrForged)
+		for _, change := range []func(*NodeCert){
+			func(p *NodeCert) { p.Key = thief },
+			func(p *NodeCert) { p.Name = "w-2" },
+			func(p *NodeCert) { p.Tags = []string{"role=admin"} },
+			func(p *NodeCert) { p.Tags = nil },
+			func(p *NodeCert) { p.admission = nil },
+			func(p *NodeCert) { p.Name, p.Grant = "bob", unused.Grant() },
+			func(p *NodeCert) { p.Name, p.Grant, p.Tags = "host", s.named["host"][0], nil },
+			func(p *NodeCert) { p.Key, p.Grant, p.Tags = KeyOf(w.host.Public()), s.named["host"][0], nil },
 		} {
 			forged := forge(*p, w.host, change)
 			w.expect(s, forged, ErrForged)
@@ -74,12 +74,12 @@ func TestFormerIssuer(t *testing.T) {
 		later := w.invite("carol", false)
 		s := w.desk.State()
 
-		until := must(s.Check(forge(*alice, w.host, func(p *Pass) { p.until += 1e9 })))
+		until := must(s.Check(forge(*alice, w.host, func(p *NodeCert) { p.until += 1e9 })))
 		if time.Until(until) > Lifetime+time.Second || !s.RenewAt(alice).IsZero() {
 			t.Errorf("its passes last until %v, and are renewed at %v", until, s.RenewAt(alice))
 		}
 		for want, i := range map[error]Invitation{ErrSpent: spent, ErrEnded: unused, ErrUnknownIssuer: later} {
-			w.expect(s, forge(*i.Apply(i.Name, KeyOf(newKey().Public())), w.host, func(p *Pass) { p.Tags = alice.Tags }), want)
+			w.expect(s, forge(*i.Apply(i.Name, KeyOf(newKey().Public())), w.host, func(p *NodeCert) { p.Tags = alice.Tags }), want)
 		}
 	})
 }
@@ -112,7 +112,7 @@ func TestFirstHandoverStays(t *testing.T) {
 	check(thief.HandOver(newAuthority()))
 	check(racer.Revoke("host"))
 	s := w.node(signed(w.desk))
-	for _, d := range []*Desk{thief, racer} {
+	for _, d := range []*Editor{thief, racer} {
 		if next, _, err := s.Merge(signed(d)); next != s || err != ErrReplaced {
 			t.Errorf("got %v", err)
 		}
@@ -130,7 +130,7 @@ func TestRenewalIsASmallChange(t *testing.T) {
 		invitations = append(invitations, must(w.desk.Invite(Terms{Name: fmt.Sprint("node", i), Until: time.Now().Add(time.Hour)})))
 	}
 	s := w.node(signed(w.desk))
-	var p *Pass
+	var p *NodeCert
 	for _, i := range invitations {
 		p, _ = w.admit(i, i.Name)
 		s = merged(s, entry(p))

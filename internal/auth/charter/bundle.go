@@ -14,9 +14,9 @@ const MaxBundle = 32 << 20
 
 // Bundle is some or all of a State, on its way or in a file. It may come from anybody.
 type Bundle struct {
-	Editions []Edition `json:"editions,omitempty"`
-	Passes   [][]byte  `json:"passes,omitempty"`
-	Secrets  [][]byte  `json:"secrets,omitempty"` // the gossip keys that the editions name
+	Editions []SignedCharter `json:"editions,omitempty"`
+	Passes   [][]byte        `json:"passes,omitempty"`
+	Secrets  [][]byte        `json:"secrets,omitempty"` // the gossip keys that the editions name
 }
 
 // IsZero reports whether the bundle has nothing.

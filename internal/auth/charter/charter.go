@@ -1,13 +1,18 @@
-// Package charter decides who belongs to a cluster. It has the documents and their rules, and no network.
+// Package charter defines the signed documents that decide who belongs to a cluster, and the rules for checking and
+// merging them. It does no networking: package trust exchanges the documents, and package identity enforces them.
 //
-//   - The [Charter] is what the authority has decided: whom it has invited and revoked, who issues, the policy and
-//     the gossip key. Each change is signed at a [Desk] as a new edition. Editions that were made apart are united.
-//   - An [Invitation] is the secret of one [Grant] of the charter. With it a node signs its own name and key.
-//   - A [Pass] is a certificate that carries this signature, the admission. An issuer signs it, and thereby says only
-//     that the invitation was open and that the node is not revoked today. Every node checks the admission itself.
-//   - The register has the latest passes of the nodes that were invited by name. It makes an invitation work once.
+//   - The [Charter] records the CA's decisions: invitations, revocations, issuers, the policy and the gossip key.
+//     An [Editor] signs each change as a new [SignedCharter], also called an edition. Concurrent editions are merged.
+//   - An [Invitation] is the secret of one [Grant] in the charter. A node uses it to sign its own name and public
+//     key. That signature is the node's admission.
+//   - A [NodeCert], called a pass in the stored formats, is a certificate that contains an admission. By signing it,
+//     an issuer states only that the invitation was open and that the node is not revoked. Every node verifies the
+//     admission itself, so an issuer cannot admit nodes.
+//   - The register holds the latest certificates of the nodes that were invited by name, which makes such an
+//     invitation single-use.
 //
-// A [State] is the editions and the register that one process knows. A [Holder] keeps that of an identity.
+// A [State] is an immutable snapshot of the editions and the register. A [Store] holds and persists the State of one
+// identity.
 package charter
 
 import (
@@ -96,7 +101,7 @@ func (g Grant) isOpenTo(key Key) bool {
 	return slices.ContainsFunc(g.Keys, key.Equal) || len(g.Keys) == 0 && !g.Closed
 }
 
-// isWithdrawn reports whether [Desk.Withdraw] has ended the invitation.
+// isWithdrawn reports whether [Editor.Withdraw] has ended the invitation.
 //
 // A withdrawal has no field of its own, because release 0.4 would drop an unknown field when it signs. That release
 // keeps Dismissed, and ignores it for a pattern. It would reject all nodes of a pattern that is Closed.

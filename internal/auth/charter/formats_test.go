@@ -20,9 +20,9 @@ func fixedInvitation() Invitation {
 	return Invitation{Cluster: "shop", Name: "node1", Seeds: []string{"192.0.2.1:7946"}, secret: &[secretSize]byte{0xab, 0xcd, 0xef}}
 }
 
-func fixedPass() (*Pass, ed25519.PrivateKey) {
+func fixedPass() (*NodeCert, ed25519.PrivateKey) {
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	return forge(*fixedInvitation().Apply("node1", KeyOf(key.Public())), key, func(p *Pass) {
+	return forge(*fixedInvitation().Apply("node1", KeyOf(key.Public())), key, func(p *NodeCert) {
 		p.until, p.Tags = 1_800_000_000, []string{"role=db"}
 	}), key
 }
@@ -87,14 +87,14 @@ func FuzzPass(f *testing.F) {
 	fuzzing.Add(f, p.Bytes())
 	fuzzing.Add(f, p.DER())
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if p, err := ParsePass("shop", b); err == nil {
+		if p, err := ParseNodeCert("shop", b); err == nil {
 			if !bytes.Equal(p.Bytes(), b) {
 				t.Errorf("%+v has two short forms", p)
 			}
 			b = p.DER()
 		}
 		if cert, err := x509.ParseCertificate(b); err == nil {
-			if p, err := PassOf(cert); err == nil && !bytes.Equal(must(ParsePass(p.Cluster, p.Bytes())).DER(), b) {
+			if p, err := NodeCertOf(cert); err == nil && !bytes.Equal(must(ParseNodeCert(p.Cluster, p.Bytes())).DER(), b) {
 				t.Errorf("%+v has two certificates", p)
 			}
 		}
@@ -113,10 +113,10 @@ func FuzzBundle(f *testing.F) {
 		if b, err := ParseBundle(text); err == nil && merged(s, b) != s {
 			t.Error("a stranger's bundle has changed the state")
 		}
-		e := Edition{Line: w.desk.line, Charter: text}
+		e := SignedCharter{Line: w.desk.line, Charter: text}
 		digest := e.digest("shop")
 		e.Signature = must(sign(w.authority.Key, digest[:]))
-		next := merged(s, Bundle{Editions: []Edition{e}}, entry(p))
+		next := merged(s, Bundle{Editions: []SignedCharter{e}}, entry(p))
 		if len(next.List(time.Now())) == 0 || merged(next, next.Beyond(text)) != next {
 			t.Error("the state has lost its first node, or is news to itself")
 		}

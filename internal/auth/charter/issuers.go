@@ -23,7 +23,7 @@ func (s *State) leftOffice(issuer ID) Stamp {
 
 // issuerOf returns the grant and the key that a pass names as its issuer's, or a nil key. A former issuer does not count
 // for the invitations that came after it.
-func (s *State) issuerOf(p *Pass) (issuer ID, key Key) {
+func (s *State) issuerOf(p *NodeCert) (issuer ID, key Key) {
 	for _, office := range s.offices {
 		left := s.leftOffice(office)
 		for _, k := range s.keysOf(office) {
@@ -40,7 +40,7 @@ func (s *State) issuerOf(p *Pass) (issuer ID, key Key) {
 }
 
 // endOf returns when a pass of that issuer ends.
-func (s *State) endOf(p *Pass, issuer ID) time.Time {
+func (s *State) endOf(p *NodeCert, issuer ID) time.Time {
 	left := s.leftOffice(issuer)
 	if last := left.Time().Add(s.charter.Lifetime); left != 0 && last.Before(p.Until()) {
 		return last
@@ -74,7 +74,7 @@ func (s *State) keyInOffice(office ID) Key {
 // RenewAt returns when a pass is due: after a tenth of its life, so that the issuers may be down for most of it.
 // Nodes that have joined together are spread over half of that time. A pass that no issuer in office stands for is
 // due at once, which is the zero time.
-func (s *State) RenewAt(p *Pass) time.Time {
+func (s *State) RenewAt(p *NodeCert) time.Time {
 	if issuer, key := s.issuerOf(p); key == nil || s.leftOffice(issuer) != 0 {
 		return time.Time{}
 	}

@@ -18,16 +18,16 @@ import (
 type model struct {
 	*town
 	rnd       *rand.Rand
-	desks     []*Desk
+	desks     []*Editor
 	nodes     []*State
 	documents []Bundle
 
 	invitations []Invitation
 	keys        []ed25519.PrivateKey
-	genuine     []*Pass
-	forged      []*Pass
-	ended       map[ID]bool      // the invitations that were made before a revocation of their name
-	rejected    []map[*Pass]bool // as revoked, by each node
+	genuine     []*NodeCert
+	forged      []*NodeCert
+	ended       map[ID]bool          // the invitations that were made before a revocation of their name
+	rejected    []map[*NodeCert]bool // as revoked, by each node
 }
 
 func anyOf[T any](rnd *rand.Rand, all []T) T { return all[rnd.IntN(len(all))] }
@@ -59,7 +59,7 @@ func (m *model) issue() {
 	}
 	for _, issuer := range slices.Backward(m.keys) {
 		if p, err := m.nodes[n].Issue(shown, issuer, time.Now()); err == nil {
-			forged := forge(*p, issuer, func(p *Pass) { p.Key = KeyOf(newKey().Public()) })
+			forged := forge(*p, issuer, func(p *NodeCert) { p.Key = KeyOf(newKey().Public()) })
 			m.keys, m.genuine, m.forged = append(m.keys, key), append(m.genuine, p), append(m.forged, forged)
 			m.nodes[n] = merged(m.nodes[n], entry(p))
 			m.documents = append(m.documents, entry(p), entry(forged))
@@ -153,7 +153,7 @@ func TestAnyOrderLosesNoRevocationAndAdmitsNoStranger(t *testing.T) {
 			m.documents = []Bundle{signed(m.desk)}
 			for range 3 {
 				m.desks, m.nodes = append(m.desks, m.copy()), append(m.nodes, m.node(m.documents...))
-				m.rejected = append(m.rejected, make(map[*Pass]bool))
+				m.rejected = append(m.rejected, make(map[*NodeCert]bool))
 			}
 			for range 120 {
 				time.Sleep(time.Second)

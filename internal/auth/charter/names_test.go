@@ -8,12 +8,12 @@ import (
 	"time"
 )
 
-func inviteAt(d *Desk, name string) (Invitation, Bundle) {
+func inviteAt(d *Editor, name string) (Invitation, Bundle) {
 	i := must(d.Invite(Terms{Name: name, Until: time.Now().Add(time.Hour)}))
 	return i, signed(d)
 }
 
-func apply(i Invitation, name string) *Pass { return i.Apply(name, KeyOf(newKey().Public())) }
+func apply(i Invitation, name string) *NodeCert { return i.Apply(name, KeyOf(newKey().Public())) }
 
 func conditionOf(s *State, name string) Condition {
 	for _, e := range s.List(time.Now()) {
@@ -134,7 +134,7 @@ func TestWithdrawal(t *testing.T) {
 	if s.Forked() || conditionOf(s, "bob") != Withdrawn {
 		t.Errorf("forked: %v; %+v", s.Forked(), s.List(time.Now()))
 	}
-	for shown, want := range map[*Pass]error{worker: nil, apply(other, "w-2"): nil, apply(pattern, "w-2"): ErrWithdrawn, apply(single, "bob"): ErrWithdrawn} {
+	for shown, want := range map[*NodeCert]error{worker: nil, apply(other, "w-2"): nil, apply(pattern, "w-2"): ErrWithdrawn, apply(single, "bob"): ErrWithdrawn} {
 		if _, err := s.Issue(shown, w.host, time.Now()); err != want {
 			t.Errorf("%s: got %v, want %v", shown.Name, err, want)
 		}
@@ -150,7 +150,7 @@ func TestStolenIssuerHonoursAWithdrawnPatternUntilItIsRevoked(t *testing.T) {
 	pattern, single := w.invite("w-*", false), w.invite("bob", false)
 	check(errors.Join(w.desk.Withdraw(pattern.Grant()), w.desk.Withdraw(single.Grant())))
 	s := w.node(signed(w.desk))
-	withTags := func(p *Pass) { p.Tags = []string{"role=guest"} }
+	withTags := func(p *NodeCert) { p.Tags = []string{"role=guest"} }
 	worker := forge(*apply(pattern, "w-1"), w.host, withTags)
 	w.expect(s, worker, nil)
 	w.expect(s, forge(*apply(single, "bob"), w.host, withTags), ErrWithdrawn)
@@ -175,7 +175,7 @@ func TestIntroductionHasOnlyOneGrant(t *testing.T) {
 	request := must(w.desk.Admit("rebuilt", KeyOf(key.Public()), nil))
 	check(w.desk.SetIssuer("rebuilt", true))
 	whole := signed(w.desk)
-	introduction := Bundle{Editions: []Edition{must(w.desk.Introduce(request.Grant))}}
+	introduction := Bundle{Editions: []SignedCharter{must(w.desk.Introduce(request.Grant))}}
 
 	s := w.node(introduction)
 	w.expect(s, must(w.desk.State().Issue(request, key, time.Now())), nil)

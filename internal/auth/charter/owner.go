@@ -11,14 +11,14 @@ import (
 // ErrAuthorityEnded is why package identity rejects a certificate that has outlasted its authority.
 var ErrAuthorityEnded = errors.New(wiretext.CAExpired)
 
-// Owner is the identity of a Holder.
+// Owner is the identity of a Store.
 type Owner interface {
 	// Follow puts the holder's state and pass in force, if they are not yet.
 	Follow()
 
 	// Recognize is State.Recognize for a certificate of either kind, with the identity's own revocation lists. The
 	// pass is what the holder can renew with, or nil. An error is an *identity.PeerError.
-	Recognize(*State, *x509.Certificate) (Role, *Pass, error)
+	Recognize(*State, *x509.Certificate) (Role, *NodeCert, error)
 
 	// SealedBy returns the valid certificate of a seal, or nil.
 	SealedBy(seal []byte) *x509.Certificate

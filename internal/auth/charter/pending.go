@@ -39,7 +39,7 @@ func (c Change) String() string {
 
 // Replica returns the state of a node that has only the encoded Bundle, for comparison with the desk's. It ignores
 // the parts that neither this CA nor a predecessor has signed.
-func (d *Desk) Replica(encoded []byte) *State {
+func (d *Editor) Replica(encoded []byte) *State {
 	anchors := []*x509.Certificate{d.authority.Certificate}
 	for _, h := range d.line {
 		predecessor, err := x509.ParseCertificate(h.Authority)
@@ -53,9 +53,9 @@ func (d *Desk) Replica(encoded []byte) *State {
 }
 
 // Pending returns the signed decisions that the cluster's replica lacks, sorted.
-func (d *Desk) Pending(cluster *State) []Change { return d.changesBeyond(d.state.charter, cluster) }
+func (d *Editor) Pending(cluster *State) []Change { return d.changesBeyond(d.state.charter, cluster) }
 
-func (d *Desk) changesBeyond(own *Charter, cluster *State) (changes []Change) {
+func (d *Editor) changesBeyond(own *Charter, cluster *State) (changes []Change) {
 	theirs := cluster.charter
 	for id, g := range own.Grants {
 		if g.Stamp <= own.Revoked[g.Name] {
@@ -122,7 +122,7 @@ func (g Grant) changesBeyond(other Grant, known bool) (kinds []ChangeKind) {
 //
 // members are the names of the nodes that have a valid certificate, since the charter does not list those of a pattern.
 // The editions that the cluster lacks are discarded too, and their other decisions are signed again.
-func (d *Desk) DropConflicts(cluster *State, members []string) (names []string, err error) {
+func (d *Editor) DropConflicts(cluster *State, members []string) (names []string, err error) {
 	draft := unite(d.draft)
 	for _, c := range d.Pending(cluster) {
 		isUnused := c.Kind == ChangeInvitation && !IsPattern(c.Name) && len(d.state.keysOf(c.Grant)) == 0
@@ -138,7 +138,7 @@ func (d *Desk) DropConflicts(cluster *State, members []string) (names []string, 
 }
 
 // hasHolder reports whether the cluster has admitted a node by that name, and no replica has revoked it.
-func (d *Desk) hasHolder(cluster *State, name string) bool {
+func (d *Editor) hasHolder(cluster *State, name string) bool {
 	id, named := cluster.ownerOf(name)
 	claims := max(len(cluster.keysOf(id)), len(d.state.keysOf(id)))
 	return named && claims == 1 && cluster.charter.Grants[id].Stamp > d.state.charter.Revoked[name]
@@ -157,7 +157,7 @@ func (c *Charter) dropInvitation(grant ID, cluster *State) {
 }
 
 // restartFrom replaces the desk's editions with the cluster's, and signs the draft if it has further decisions.
-func (d *Desk) restartFrom(cluster *State, draft *Charter) error {
+func (d *Editor) restartFrom(cluster *State, draft *Charter) error {
 	own := d.state.Beyond(nil)
 	own.Editions = nil
 	d.state, d.draft = NewState(d.state.cluster, d.state.anchors), unite()

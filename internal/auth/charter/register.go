@@ -22,22 +22,24 @@ const (
 //
 // The nodes of a pattern are not registered. So the register grows only with the charter, and needs no clock.
 type register struct {
-	passes map[ID][]*Pass // by grant. The slices are sorted, and never changed
+	passes map[ID][]*NodeCert // by grant. The slices are sorted, and never changed
 	sums   [buckets]ID
 }
 
 func (r register) clone() register {
-	passes := make(map[ID][]*Pass, len(r.passes))
+	passes := make(map[ID][]*NodeCert, len(r.passes))
 	maps.Copy(passes, r.passes)
 	return register{passes, r.sums}
 }
 
 func bucketOf(grant ID) int { return int(grant[0]) % buckets }
 
-func compareSlots(a, b *Pass) int { return cmp.Or(a.Key.compare(b.Key), a.issuer.compare(b.issuer)) }
+func compareSlots(a, b *NodeCert) int {
+	return cmp.Or(a.Key.compare(b.Key), a.issuer.compare(b.issuer))
+}
 
 // compareEnds orders the passes of one slot.
-func compareEnds(a, b *Pass) int {
+func compareEnds(a, b *NodeCert) int {
 	return cmp.Or(cmp.Compare(a.until, b.until), bytes.Compare(a.signature, b.signature))
 }
 
@@ -50,7 +52,7 @@ func (r *register) keys(grant ID) (keys []Key) {
 }
 
 // wants reports whether a pass is news.
-func (r *register) wants(p *Pass) bool {
+func (r *register) wants(p *NodeCert) bool {
 	known := r.passes[p.Grant]
 	if i, found := slices.BinarySearchFunc(known, p, compareSlots); found {
 		return compareEnds(p, known[i]) > 0
@@ -60,7 +62,7 @@ func (r *register) wants(p *Pass) bool {
 }
 
 // put adds a pass that the register wants.
-func (r *register) put(p *Pass) {
+func (r *register) put(p *NodeCert) {
 	passes := slices.Clone(r.passes[p.Grant])
 	if i, found := slices.BinarySearchFunc(passes, p, compareSlots); found {
 		r.toggle(passes[i])
@@ -73,14 +75,14 @@ func (r *register) put(p *Pass) {
 }
 
 // toggle adds a pass to the sums, or takes it out.
-func (r *register) toggle(p *Pass) {
+func (r *register) toggle(p *NodeCert) {
 	sum := r.sums[bucketOf(p.Grant)][:]
 	digest := digestOf("pass", p.Bytes())
 	subtle.XORBytes(sum, sum, digest[:])
 }
 
 // beyond returns the passes of the parts that differ from a summary, in a fixed order.
-func (r *register) beyond(other Summary) (passes []*Pass) {
+func (r *register) beyond(other Summary) (passes []*NodeCert) {
 	var grants []ID
 	for grant := range r.passes {
 		if bucket := bucketOf(grant); r.sums[bucket] != other.sum(bucket) {

@@ -87,7 +87,7 @@ func (s *State) Essentials(other Summary) Bundle {
 func (s *State) beyond(other Summary, wanted func(grant ID) bool) (b Bundle) {
 	for _, e := range s.editions {
 		if !other.hasEdition(e.id) {
-			b.Editions = append(b.Editions, e.Edition)
+			b.Editions = append(b.Editions, e.SignedCharter)
 		}
 	}
 	for _, p := range s.register.beyond(other) {
@@ -119,7 +119,7 @@ func (s *State) merge(b Bundle, from provenance) (next *State, news Bundle, err 
 	var candidates []candidate
 	if len(news.Editions) > 0 { // they may void passes
 		for _, p := range s.register.beyond(nil) {
-			candidates = append(candidates, candidate{Pass: p, from: fromOwnFile})
+			candidates = append(candidates, candidate{NodeCert: p, from: fromOwnFile})
 		}
 		next.register = register{}
 	}
@@ -132,7 +132,7 @@ func (s *State) merge(b Bundle, from provenance) (next *State, news Bundle, err 
 	return next, news, cmp.Or(err, malformed, forged)
 }
 
-func (s *State) addEditions(offered []Edition) (news []Edition, failure error) {
+func (s *State) addEditions(offered []SignedCharter) (news []SignedCharter, failure error) {
 	if len(offered) > maxForks {
 		return nil, errors.New("it has too many charters")
 	}
@@ -209,7 +209,7 @@ func (s *State) LacksGossipKey() bool { return s.Exists() && s.GossipKey() == ni
 
 // candidate is a pass on its way into the register.
 type candidate struct {
-	*Pass
+	*NodeCert
 	from provenance
 	raw  []byte // nil if the register has had it
 }
@@ -218,13 +218,13 @@ type candidate struct {
 // and is passed on once, however many passes a thief has signed for it.
 func (s *State) candidatesOf(offered [][]byte, from provenance) (candidates []candidate, malformed error) {
 	for _, raw := range offered {
-		if p, err := ParsePass(s.cluster, raw); err != nil {
+		if p, err := ParseNodeCert(s.cluster, raw); err != nil {
 			malformed = err
 		} else if s.charter.Grants[p.Grant].isOpenTo(p.Key) && s.register.wants(p) {
-			candidates = append(candidates, candidate{Pass: p, from: from, raw: raw})
+			candidates = append(candidates, candidate{NodeCert: p, from: from, raw: raw})
 		}
 	}
-	slices.SortFunc(candidates, func(a, b candidate) int { return compareEnds(b.Pass, a.Pass) })
+	slices.SortFunc(candidates, func(a, b candidate) int { return compareEnds(b.NodeCert, a.NodeCert) })
 	return candidates, malformed
 }
 
@@ -239,17 +239,17 @@ func (s *State) addPasses(candidates []candidate) (news [][]byte, forged error) 
 		var waiting []candidate
 		for _, c := range candidates {
 			// No honest node sends a forgery, so the first one ends the work for its sender.
-			if IsPattern(s.charter.Grants[c.Grant].Name) || !s.register.wants(c.Pass) || forged != nil && c.raw != nil {
+			if IsPattern(s.charter.Grants[c.Grant].Name) || !s.register.wants(c.NodeCert) || forged != nil && c.raw != nil {
 				continue
 			}
-			switch _, err := s.attest(c.Pass, c.from); err {
+			switch _, err := s.attest(c.NodeCert, c.from); err {
 			case ErrUnknownIssuer:
 				waiting = append(waiting, c)
 			case ErrForged:
 				forged = errors.New("the register's entry for " + c.Name + " is forged")
 			case nil:
 				progress = true
-				s.enter(c.Pass)
+				s.enter(c.NodeCert)
 				if c.raw != nil {
 					news = append(news, c.raw)
 				}
@@ -260,7 +260,7 @@ func (s *State) addPasses(candidates []candidate) (news [][]byte, forged error) 
 	return news, forged
 }
 
-func (s *State) enter(p *Pass) {
+func (s *State) enter(p *NodeCert) {
 	switch keys := s.keysOf(p.Grant); {
 	case len(keys) == 1 && !keys[0].Equal(p.Key):
 		s.rulings++ // the name is contested from now on
@@ -271,7 +271,7 @@ func (s *State) enter(p *Pass) {
 }
 
 // IsUnregistered reports whether a pass claims a use of a single invitation that the state does not know about.
-func (s *State) IsUnregistered(p *Pass) bool {
+func (s *State) IsUnregistered(p *NodeCert) bool {
 	g, known := s.charter.Grants[p.Grant]
 	if !known || IsPattern(g.Name) || len(g.Keys) > 0 || len(p.signature) == 0 {
 		return false

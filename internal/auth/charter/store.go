@@ -1,196 +1,175 @@
 package charter
 
 import (
-	"encoding/json"
+	"crypto"
+	"crypto/x509"
 	"errors"
-	"fmt"
-	"io/fs"
-	"maps"
-	"os"
-	"path/filepath"
 	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
 
-	"github.com/parley-mesh/parley/internal/fsutil"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
-// Both files are secret, since they have the gossip key.
-const (
-	// FileSigned is the result of Desk.Sign, in the authority's directory. A node reads a copy of it in its identity's.
-	FileSigned = "charter.signed"
+// Store holds the [State] of one identity and that node's own certificate. A trust.Manager merges what it learns from
+// peers into the Store, which then updates the identity through [Owner]. When a method returns, its change is in effect
+// and persisted (store_files.go). A Store is safe for concurrent use.
+type Store struct {
+	Owner
+	successors
 
-	// FileTrust is all that changes about an identity. It is in the identity's directory, or else in the data directory.
-	FileTrust = "trust"
-)
+	state   atomic.Pointer[State]
+	own     atomic.Pointer[NodeCert]
+	changed await.Notifier
 
-// Stored is the contents of FileTrust.
-type Stored struct {
-	Bundle
-	Pass         []byte   `json:"pass,omitempty"`         // the identity's own
-	Seeds        []string `json:"seeds,omitempty"`        // of its invitation
-	Introduction *Edition `json:"introduction,omitempty"` // see Desk.Introduce
+	mu           sync.Mutex // of those who change anything. Owner is not called under it
+	self         Self
+	seeds        []string
+	introduction *SignedCharter
+	files        storeFiles
 }
 
-// Encode returns the text of the file, which can also be read as a Bundle.
-func (f Stored) Encode() []byte {
-	text, _ := json.Marshal(f) // it has only bytes and strings
-	return append(text, '\n')
+// Self is what an identity's directory says.
+type Self struct {
+	Cluster string
+	Name    string
+	Key     crypto.Signer
+	Anchors []*x509.Certificate
 }
 
-// ReadStored returns the contents of FileTrust in dir. A missing or damaged file counts as empty.
-func ReadStored(dir string) (Stored, error) {
-	text, err := fsutil.ReadRegular(filepath.Join(dir, FileTrust), MaxBundle)
-	if errors.Is(err, fs.ErrNotExist) {
-		return Stored{}, nil
+// NewStore reads the files of an identity's directory.
+func NewStore(owner Owner, dir string, self Self) *Store {
+	h := &Store{Owner: owner, self: self}
+	h.files.begin(dir)
+	h.state.Store(NewState(self.Cluster, self.Anchors))
+	h.readFilesLocked()
+	return h
+}
+
+// State returns what is known now.
+func (h *Store) State() *State { return h.state.Load() }
+
+// NodeCert returns the identity's latest pass, or nil.
+func (h *Store) NodeCert() *NodeCert { return h.own.Load() }
+
+// passBytes returns the short form of NodeCert, or nil.
+func (h *Store) passBytes() []byte {
+	if own := h.NodeCert(); own != nil {
+		return own.Bytes()
 	}
-	var f Stored
-	if err != nil || Decode(text, &f) != nil {
-		return Stored{}, err
+	return nil
+}
+
+// Changed returns a channel that is closed at the next change of the state or the pass.
+func (h *Store) Changed() <-chan struct{} { return h.changed.Next() }
+
+// Seeds returns those of the invitation that the identity has come from.
+func (h *Store) Seeds() []string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Clone(h.seeds)
+}
+
+// Introduction returns what the identity may show to a stranger. Only a rebuilt node has one; see [Editor.Introduce].
+func (h *Store) Introduction() (b Bundle) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.introduction != nil {
+		b.Editions = []SignedCharter{*h.introduction}
 	}
-	return f, nil
+	return b
 }
 
-// store is the files of a Holder, whose lock guards it. Several processes may share them: each merges what it finds.
-type store struct {
-	signed   string
-	paths    []string // of FileTrust, the preferred one first
-	fed      bool     // see Import
-	seen     map[string]fs.FileInfo
-	unusable map[string]error
-	stored   milestone
-	unstored error
-	carried  Bundle
+// change runs f under the lock, and then has the owner follow. It does so also if f finds no news: the caller that has
+// found it may not have got that far.
+func (h *Store) change(f func()) {
+	h.mu.Lock()
+	state, own := h.State(), h.NodeCert()
+	f()
+	changed := state != h.State() || own != h.NodeCert()
+	h.writeIfDueLocked()
+	h.mu.Unlock()
+	h.Follow()
+	if changed {
+		h.changed.Notify()
+	}
 }
 
-// milestone is what is worth a write. The renewals of other nodes are not, and go along with the next one.
-type milestone struct {
-	rulings    uint64
-	secrets    int
-	registered int
-	own        *Pass
+// Merge is State.Merge.
+func (h *Store) Merge(b Bundle) (news Bundle, err error) {
+	h.change(func() { news, err = h.mergeLocked(b, fromAnybody) })
+	return news, err
 }
 
-func (s *store) begin(dir string) {
-	s.signed = filepath.Join(dir, FileSigned)
-	s.paths = []string{filepath.Join(dir, FileTrust)}
-	s.seen = make(map[string]fs.FileInfo)
-	s.unusable = make(map[string]error)
+func (h *Store) mergeLocked(b Bundle, from provenance) (Bundle, error) {
+	next, news, err := h.State().merge(b, from)
+	h.state.Store(next)
+	return news, err
 }
 
-func (h *Holder) milestoneLocked() milestone {
-	s := h.State()
-	return milestone{s.rulings, len(s.secrets), len(s.register.passes), h.Pass()}
-}
-
-// UseDataDir reads the file of a data directory, and writes there while the identity's directory is read-only.
-func (h *Holder) UseDataDir(dir string) {
+// Issue is State.Issue with the identity's key. The pass is registered before anybody else can use the invitation.
+func (h *Store) Issue(shown *NodeCert) (p *NodeCert, news Bundle, err error) {
 	h.change(func() {
-		if path := filepath.Join(dir, FileTrust); dir != "" && !slices.Contains(h.store.paths, path) {
-			h.store.paths = append(h.store.paths, path)
-			h.readFilesLocked()
+		if p, err = h.State().Issue(shown, h.self.Key, time.Now()); err == nil {
+			news, err = h.mergeLocked(Bundle{Passes: [][]byte{p.Bytes()}}, fromAnybody)
 		}
+	})
+	return p, news, err
+}
+
+// Use makes a pass that the identity has asked for its certificate. No pass of the register gets there by itself, or
+// any issuer could impose a bad one.
+func (h *Store) Use(p *NodeCert) (err error) {
+	h.change(func() {
+		if !h.isOwn(p) {
+			err = errors.New("it is for a different name or key")
+		} else if _, err = h.State().Check(p); err == nil {
+			h.own.Store(p)
+		}
+	})
+	return err
+}
+
+func (h *Store) isOwn(p *NodeCert) bool {
+	return p.Name == h.self.Name && p.Key.Equal(KeyOf(h.self.Key.Public()))
+}
+
+// Reload follows a reload of the identity, and reads the files that have changed.
+func (h *Store) Reload(self Self) {
+	h.change(func() {
+		old := h.State()
+		h.self = self
+		if own := h.NodeCert(); own != nil && !h.isOwn(own) {
+			h.own.Store(nil)
+		}
+		if !slices.EqualFunc(old.anchors, self.Anchors, (*x509.Certificate).Equal) {
+			fresh := NewState(self.Cluster, self.Anchors)
+			fresh.rulings = old.rulings + 1
+			fresh, _, _ = fresh.merge(old.Beyond(nil), fromOwnFile) // a charter ends with the trust in its authorities
+			h.state.Store(fresh)
+			clear(h.files.seen)
+		}
+		h.readFilesLocked()
 	})
 }
 
-// TakeCarried returns, once, the news that a copy of FileSigned has brought. No other node may have it yet.
-func (h *Holder) TakeCarried() (news Bundle) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	news, h.store.carried = h.store.carried, Bundle{}
-	return news
+// Export returns the state and the pass for another process with the same identity, without secrets. It is nil where
+// there is no charter.
+func (h *Store) Export() []byte {
+	if !h.State().Exists() {
+		return nil
+	}
+	return Stored{Bundle: h.State().Beyond(nil).Public(), Pass: h.passBytes()}.Encode()
 }
 
-// Problems returns why files cannot be read, and why the state is on no disk.
-func (h *Holder) Problems() (unusable []error, unstored error) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	for _, path := range slices.Sorted(maps.Keys(h.store.unusable)) {
-		unusable = append(unusable, fmt.Errorf("%s: %w", path, h.store.unusable[path]))
+// Import takes the result of Export. From then on the holder leaves the storing to the exporter.
+func (h *Store) Import(exported []byte) (err error) {
+	if len(exported) > 0 {
+		h.change(func() {
+			h.files.fed = true
+			_, err = h.takeLocked(exported, fromOwnFile)
+		})
 	}
-	return unusable, h.store.unstored
-}
-
-func (h *Holder) readFilesLocked() {
-	for _, path := range h.store.paths {
-		if !h.store.hasChanged(path) {
-			continue
-		}
-		h.store.stored = milestone{}
-		if complete := h.readLocked(path, fromOwnFile); complete {
-			h.store.stored, h.store.unstored = h.milestoneLocked(), nil
-		}
-	}
-	if h.store.hasChanged(h.store.signed) {
-		h.readLocked(h.store.signed, fromAnybody)
-	}
-}
-
-// hasChanged reports whether a file has come, gone or changed since the last call.
-func (s *store) hasChanged(path string) bool {
-	before := s.seen[path]
-	now, _ := os.Stat(path) // nil after an error
-	s.seen[path] = now
-	if before == nil || now == nil {
-		return before != now
-	}
-	return !os.SameFile(before, now) || !before.ModTime().Equal(now.ModTime()) || before.Size() != now.Size()
-}
-
-// readLocked merges a file, and reports whether it has all that is worth a write.
-func (h *Holder) readLocked(path string, from provenance) (complete bool) {
-	delete(h.store.unusable, path)
-	text, err := fsutil.ReadRegular(path, MaxBundle)
-	if errors.Is(err, fs.ErrPermission) {
-		delete(h.store.seen, path) // a new owner does not show as a change
-	}
-	if err == nil {
-		complete, err = h.takeLocked(text, from)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		h.store.unusable[path] = err
-	}
-	return complete
-}
-
-func (h *Holder) takeLocked(text []byte, from provenance) (complete bool, err error) {
-	var f Stored
-	if err := Decode(text, &f); err != nil {
-		return false, err
-	}
-	news, err := h.mergeLocked(f.Bundle, from)
-	if from == fromAnybody {
-		h.store.carried = news
-		return false, err
-	}
-	if len(f.Seeds) > 0 && validSeeds(f.Seeds) == nil {
-		h.seeds = f.Seeds
-	}
-	if f.Introduction != nil {
-		h.introduction = f.Introduction
-	}
-	s, own := h.State(), h.Pass()
-	p, _ := ParsePass(h.self.Cluster, f.Pass) // nil if there is none
-	if p != nil && h.isOwn(p) && (own == nil || s.RenewAt(p).After(s.RenewAt(own))) {
-		own = p
-		h.own.Store(p)
-	}
-	hasOwn := own == nil || p != nil && p.until == own.until
-	hasEditions := slices.EqualFunc(f.Editions, s.editions, func(a Edition, b *edition) bool { return a.digest(s.cluster) == b.id })
-	return hasOwn && hasEditions && len(f.Secrets) == len(s.secrets) && len(f.Passes) >= len(s.register.passes), err
-}
-
-func (h *Holder) writeIfDueLocked() {
-	if h.store.fed || !h.State().Exists() || h.store.stored == h.milestoneLocked() {
-		return
-	}
-	h.readFilesLocked() // another process may know more
-	text := Stored{Bundle: h.State().Beyond(nil), Pass: h.passBytes(), Seeds: h.seeds, Introduction: h.introduction}.Encode()
-	for _, path := range h.store.paths {
-		h.store.unstored = fsutil.WriteFileForOwner(path, 0o600, text)
-		if h.store.unstored == nil {
-			h.store.stored = h.milestoneLocked()
-			h.store.hasChanged(path)
-			delete(h.store.unusable, path)
-			return
-		}
-	}
+	return err
 }

@@ -42,7 +42,7 @@ func (s *successors) laterLocked(holder string, cert *x509.Certificate) *x509.Ce
 }
 
 // Latest returns the latest pass with the name, key and tags of cert that was valid when it was seen, or else cert.
-func (h *Holder) Latest(cert *x509.Certificate) *x509.Certificate {
+func (h *Store) Latest(cert *x509.Certificate) *x509.Certificate {
 	_, name, tags, err := Describe(cert)
 	if err != nil {
 		return cert

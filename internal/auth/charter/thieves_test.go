@@ -44,14 +44,14 @@ func TestFloodOfPassesCostsLittle(t *testing.T) {
 
 	var renewals Bundle
 	for later := range uint32(flood) {
-		renewals.Passes = append(renewals.Passes, forge(*alice, w.host, func(p *Pass) { p.until += later }).Bytes())
+		renewals.Passes = append(renewals.Passes, forge(*alice, w.host, func(p *NodeCert) { p.until += later }).Bytes())
 	}
 	if _, news, _ := s.Merge(renewals); len(news.Passes) != 1 {
 		t.Errorf("%d renewals of one node are checked, and passed on to the cluster", len(news.Passes))
 	}
 
 	// A spent invitation signs any number of keys. A bad signature shows whether they are checked.
-	spent := forge(*second, w.host, func(p *Pass) { p.admission = alice.admission })
+	spent := forge(*second, w.host, func(p *NodeCert) { p.admission = alice.admission })
 	if next, _, err := s.Merge(Bundle{Passes: slices.Repeat([][]byte{spent.Bytes()}, flood)}); next != s || err != nil {
 		t.Errorf("passes that cannot count are checked: %v", err)
 	}
@@ -82,7 +82,7 @@ func TestAuthorityWhoseClockIsAhead(t *testing.T) {
 	check(w.desk.Revoke("host"))
 	check(apart.Revoke("alice"))
 	s := w.node(signed(w.desk), signed(apart))
-	until, err := s.Check(forge(*alice, w.host, func(p *Pass) { p.until += 1e9 }))
+	until, err := s.Check(forge(*alice, w.host, func(p *NodeCert) { p.until += 1e9 }))
 	if err != nil || (time.Until(until)-2*Lifetime).Abs() > time.Hour {
 		t.Errorf("the pass lasts until %v: %v", until, err)
 	}

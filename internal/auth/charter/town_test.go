@@ -13,7 +13,7 @@ import (
 type town struct {
 	t         testing.TB
 	authority Authority
-	desk      *Desk
+	desk      *Editor
 	host      ed25519.PrivateKey
 }
 
@@ -39,18 +39,18 @@ func newAuthority() Authority {
 
 func newTown(t testing.TB) *town {
 	w := &town{t: t, authority: newAuthority(), host: newKey()}
-	w.desk = NewDesk(w.authority)
+	w.desk = NewEditor(w.authority)
 	must(w.desk.Admit("host", KeyOf(w.host.Public()), nil))
 	check(w.desk.SetIssuer("host", true))
 	must(w.desk.Sign())
 	return w
 }
 
-func signed(d *Desk) Bundle { return must(ParseBundle(must(d.Sign()))) }
+func signed(d *Editor) Bundle { return must(ParseBundle(must(d.Sign()))) }
 
 // copy returns another desk that knows what the town's does.
-func (w *town) copy() *Desk {
-	d := NewDesk(w.authority)
+func (w *town) copy() *Editor {
+	d := NewEditor(w.authority)
 	check(d.Learn(w.desk.State().Beyond(nil).Encode()))
 	return d
 }
@@ -61,7 +61,7 @@ func (w *town) invite(name string, issuer bool) Invitation {
 	return must(w.desk.Invite(terms))
 }
 
-func (w *town) admit(i Invitation, name string) (*Pass, ed25519.PrivateKey) {
+func (w *town) admit(i Invitation, name string) (*NodeCert, ed25519.PrivateKey) {
 	key := newKey()
 	return must(w.desk.State().Issue(i.Apply(name, KeyOf(key.Public())), w.host, time.Now())), key
 }
@@ -78,17 +78,17 @@ func merged(s *State, bundles ...Bundle) *State {
 	return s
 }
 
-func entry(p *Pass) Bundle { return Bundle{Passes: [][]byte{p.Bytes()}} }
+func entry(p *NodeCert) Bundle { return Bundle{Passes: [][]byte{p.Bytes()}} }
 
 // forge signs whatever it is given, as the thief of an issuer would.
-func forge(p Pass, issuer ed25519.PrivateKey, change func(*Pass)) *Pass {
+func forge(p NodeCert, issuer ed25519.PrivateKey, change func(*NodeCert)) *NodeCert {
 	p.issuer = KeyOf(issuer.Public()).id()
 	change(&p)
 	p.signature = ed25519.Sign(issuer, p.signed())
 	return &p
 }
 
-func (w *town) expect(s *State, p *Pass, want error) {
+func (w *town) expect(s *State, p *NodeCert, want error) {
 	w.t.Helper()
 	if _, err := s.Check(p); err != want {
 		w.t.Errorf("%s: got %v, want %v", p.Name, err, want)

@@ -1,4 +1,8 @@
-// Package gate holds up the traffic of a node that may have missed a revocation.
+// Package gate pauses the traffic of a node that may have missed a revocation, for example after a restart or a
+// suspend.
+//
+// A trust.Manager reopens the [Gate] once it has asked other members. The connections of sp and netconn each hold a
+// [Permit], which makes them check their peer's certificate again before they resume.
 package gate
 
 import (
@@ -88,7 +92,7 @@ func (g *Gate) shutLocked() {
 		return
 	}
 	g.opening.CompareAndSwap(nil, new(make(chan struct{})))
-	g.mark.Add(1) // second, or a Pass could be renewed for this mark at once
+	g.mark.Add(1) // second, or a Permit could be renewed for this mark at once
 	select {
 	case g.shuts <- struct{}{}:
 	default:

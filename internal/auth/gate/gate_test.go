@@ -15,7 +15,7 @@ import (
 func watched(t *testing.T) (*Gate, *atomic.Pointer[reading]) {
 	g, jump, begun := New(), new(atomic.Pointer[reading]), time.Now()
 	jump.Store(new(reading))
-	go g.watch(t.Context(), await.NewRhythm(), func() reading {
+	go g.watch(t.Context(), await.NewAlignedTicker(), func() reading {
 		passed, ahead := time.Since(begun), jump.Load()
 		return reading{passed + ahead.wall, passed + ahead.monotonic}
 	})
@@ -38,7 +38,7 @@ func TestSleepShutsTheGate(t *testing.T) {
 			t.Run(name+"/"+first, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					g, jump := watched(t)
-					pass := g.Pass(func() error { return nil })
+					pass := g.Permit(func() error { return nil })
 					jump.Store(&c.jump)
 					time.Sleep(delay)
 					if pass.IsValid() == c.shut || g.IsOpen() == c.shut || (len(g.Shuts()) == 1) != c.shut {
@@ -70,7 +70,7 @@ func TestSleepVoidsEarlierAnswers(t *testing.T) {
 
 func TestIdleConnectionIsCheckedAnew(t *testing.T) {
 	g, revoked := New(), errors.New("revoked")
-	pass := g.Pass(func() error { return revoked })
+	pass := g.Permit(func() error { return revoked })
 	g.Shut()
 	g.Open(g.Mark())
 	if err := pass.Await(t.Context()); err != revoked || pass.IsValid() {
@@ -96,8 +96,8 @@ func TestWaitsEnd(t *testing.T) {
 
 func BenchmarkPass(b *testing.B) {
 	g := New()
-	go g.Watch(b.Context(), await.NewRhythm())
-	pass := g.Pass(func() error { return nil })
+	go g.Watch(b.Context(), await.NewAlignedTicker())
+	pass := g.Permit(func() error { return nil })
 	for b.Loop() {
 		pass.IsValid()
 	}

@@ -31,18 +31,18 @@ func (l *look) isStale(now reading) bool {
 }
 
 // Watch makes the gate shut itself after each sleep of the process, until ctx ends.
-func (g *Gate) Watch(ctx context.Context, rhythm await.Rhythm) {
+func (g *Gate) Watch(ctx context.Context, ticker await.AlignedTicker) {
 	begun := time.Now()
-	g.watch(ctx, rhythm, func() reading {
+	g.watch(ctx, ticker, func() reading {
 		now := time.Now()
 		return reading{wall: time.Duration(now.UnixNano()), monotonic: now.Sub(begun)}
 	})
 }
 
-func (g *Gate) watch(ctx context.Context, rhythm await.Rhythm, clock func() reading) {
+func (g *Gate) watch(ctx context.Context, ticker await.AlignedTicker, clock func() reading) {
 	g.setLook(&look{clock(), clock})
 	defer g.setLook(nil)
-	for await.Sleep(ctx, rhythm.Until(lookEvery)) {
+	for await.Sleep(ctx, ticker.Until(lookEvery)) {
 		g.lookAgain()
 	}
 }

@@ -23,10 +23,10 @@ type newIdentity struct {
 	key       crypto.Signer
 	authority *x509.Certificate
 	known     *charter.State
-	pass      *charter.Pass
+	pass      *charter.NodeCert
 	seeds     []string
 
-	introduction *charter.Edition // of a rebuilt node
+	introduction *charter.SignedCharter // of a rebuilt node
 }
 
 // write ends with node.crt. After a crash before that, the admission is repeated with the pending key.

@@ -36,7 +36,7 @@ func (s oneSeed) Dial(ctx context.Context, _ Contact) (net.Conn, error) {
 
 // enrollment is a cluster with one issuer, and an invitation that is valid for an hour.
 type enrollment struct {
-	ca         *charter.Desk
+	ca         *charter.Editor
 	seed       oneSeed
 	invitation charter.Invitation
 }

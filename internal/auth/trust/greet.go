@@ -107,7 +107,7 @@ func (p progress) handshakeTime(patience time.Duration) time.Duration {
 }
 
 // greet swaps what this node and another lack.
-func (k *Keeper) greet(ctx context.Context, to Contact, h hello, note func(progress)) (outcome, error) {
+func (k *Manager) greet(ctx context.Context, to Contact, h hello, note func(progress)) (outcome, error) {
 	o, err := k.greetOnce(ctx, to, h, note)
 	if o.updated && o.Refusal != nil {
 		// The other node may have refused only because it lacked the update.
@@ -116,7 +116,7 @@ func (k *Keeper) greet(ctx context.Context, to Contact, h hello, note func(progr
 	return o, err
 }
 
-func (k *Keeper) greetOnce(ctx context.Context, to Contact, h hello, note func(progress)) (o outcome, err error) {
+func (k *Manager) greetOnce(ctx context.Context, to Contact, h hello, note func(progress)) (o outcome, err error) {
 	dial := func(ctx context.Context, to Contact) (net.Conn, error) {
 		begun := time.Now()
 		conn, err := k.node.Dial(ctx, to)
@@ -148,7 +148,7 @@ func (k *Keeper) greetOnce(ctx context.Context, to Contact, h hello, note func(p
 		return o, cmp.Or(o.Refusal, &Refusal{Reason: "nothing"})
 	}
 
-	known := k.holder.State() // the secrets come from the state that has checked the peer
+	known := k.store.State() // the secrets come from the state that has checked the peer
 	o.name, err = k.member(known, c.peer)
 	switch {
 	case err != nil && o.Refusal != nil:
@@ -170,7 +170,7 @@ func (k *Keeper) greetOnce(ctx context.Context, to Contact, h hello, note func(p
 
 // bringUpToDate sends a member what it lacks. Entries of the register can wait, unless the member has refused this
 // node: it may not know the issuer of this node's certificate.
-func (k *Keeper) bringUpToDate(c *greetingClient, known *charter.State, o *outcome) error {
+func (k *Manager) bringUpToDate(c *greetingClient, known *charter.State, o *outcome) error {
 	u := k.updateFor(known, *o.Knows, false)
 	isUrgent := len(u.Editions)+len(u.Secrets)+len(u.Lists) > 0 || o.Refusal != nil && len(u.Passes) > 0
 	if !isUrgent {
@@ -187,8 +187,8 @@ func (k *Keeper) bringUpToDate(c *greetingClient, known *charter.State, o *outco
 }
 
 // member returns the name of a member that is not revoked. Its pass may have expired.
-func (k *Keeper) member(known *charter.State, cert *x509.Certificate) (string, error) {
-	role, _, err := k.holder.Recognize(known, cert)
+func (k *Manager) member(known *charter.State, cert *x509.Certificate) (string, error) {
+	role, _, err := k.store.Recognize(known, cert)
 	if err != nil {
 		return "", err
 	}
@@ -199,13 +199,13 @@ func (k *Keeper) member(known *charter.State, cert *x509.Certificate) (string, e
 	return peer.Name, nil
 }
 
-func (k *Keeper) knowledge() knowledge {
-	known := k.holder.State()
+func (k *Manager) knowledge() knowledge {
+	known := k.store.State()
 	return knowledge{Charter: known.Summary(), Lists: hashOf(k.id.Published()), LacksKey: known.LacksGossipKey()}
 }
 
 // updateFor returns what a member lacks.
-func (k *Keeper) updateFor(known *charter.State, theirs knowledge, wholeRegister bool) (u update) {
+func (k *Manager) updateFor(known *charter.State, theirs knowledge, wholeRegister bool) (u update) {
 	if wholeRegister {
 		u.Bundle = known.Beyond(theirs.Charter)
 	} else {
@@ -224,7 +224,7 @@ func (k *Keeper) updateFor(known *charter.State, theirs knowledge, wholeRegister
 var ErrNoAnswer = errors.New("it does not respond")
 
 // greetBriefly is greet for a node that may be dead or frozen.
-func (k *Keeper) greetBriefly(ctx context.Context, to Contact, h hello, patience time.Duration) (outcome, error) {
+func (k *Manager) greetBriefly(ctx context.Context, to Contact, h hello, patience time.Duration) (outcome, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(k.ctx, func() { cancel(context.Cause(k.ctx)) })()

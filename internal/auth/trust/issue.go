@@ -25,22 +25,22 @@ var (
 // obtainTime bounds the search for an issuer, so that the caller of a seed still hears the reason.
 const obtainTime = pieceTime - 3*time.Second
 
-func (k *Keeper) isIssuer() bool {
+func (k *Manager) isIssuer() bool {
 	return !k.cfg.Observer && k.holdsIssuersKey()
 }
 
-func (k *Keeper) holdsIssuersKey() bool {
-	return k.holder.State().Issues(charter.KeyOf(k.id.Certificate().PublicKey))
+func (k *Manager) holdsIssuersKey() bool {
+	return k.store.State().Issues(charter.KeyOf(k.id.Certificate().PublicKey))
 }
 
 // serveRenewal gets the caller a pass. A request that a member has passed on goes no further.
-func (k *Keeper) serveRenewal(ctx context.Context, caller *x509.Certificate, r renewal) (*charter.Pass, error) {
+func (k *Manager) serveRenewal(ctx context.Context, caller *x509.Certificate, r renewal) (*charter.NodeCert, error) {
 	ctx, cancel := context.WithTimeout(ctx, obtainTime)
 	defer cancel()
 	if r.For == nil {
 		return k.obtain(ctx, caller, r.Clock)
 	}
-	if _, err := k.member(k.holder.State(), caller); err != nil {
+	if _, err := k.member(k.store.State(), caller); err != nil {
 		return nil, err
 	}
 	shown, err := x509.ParseCertificate(r.For)
@@ -52,7 +52,7 @@ func (k *Keeper) serveRenewal(ctx context.Context, caller *x509.Certificate, r r
 
 // obtain asks the issuers in turn. Their order depends on the name alone, so that one of them sees all uses of an
 // invitation, and each renews its share of the nodes.
-func (k *Keeper) obtain(ctx context.Context, shown *x509.Certificate, clock int64) (*charter.Pass, error) {
+func (k *Manager) obtain(ctx context.Context, shown *x509.Certificate, clock int64) (*charter.NodeCert, error) {
 	role, request, err := k.requestOf(shown)
 	if err != nil {
 		return nil, err
@@ -65,7 +65,7 @@ func (k *Keeper) obtain(ctx context.Context, shown *x509.Certificate, clock int6
 			share = 1
 		}
 		ctx, cancel := await.Share(ctx, share)
-		var pass *charter.Pass
+		var pass *charter.NodeCert
 		if issuer.Name == k.id.Name() {
 			pass, err = k.issue(ctx, shown, clock)
 		} else {
@@ -84,8 +84,8 @@ func (k *Keeper) obtain(ctx context.Context, shown *x509.Certificate, clock int6
 	return nil, errors.New(strings.Join(failures, "; "))
 }
 
-func (k *Keeper) requestOf(shown *x509.Certificate) (charter.Role, *charter.Pass, error) {
-	role, request, err := k.holder.Recognize(k.holder.State(), shown)
+func (k *Manager) requestOf(shown *x509.Certificate) (charter.Role, *charter.NodeCert, error) {
+	role, request, err := k.store.Recognize(k.store.State(), shown)
 	if err == nil && request == nil {
 		err = errNotAdopted
 	}
@@ -93,8 +93,8 @@ func (k *Keeper) requestOf(shown *x509.Certificate) (charter.Role, *charter.Pass
 }
 
 // issuersFor returns the live issuers, this node included.
-func (k *Keeper) issuersFor(name string) (issuers []Contact) {
-	names := k.holder.State().Issuers()
+func (k *Manager) issuersFor(name string) (issuers []Contact) {
+	names := k.store.State().Issuers()
 	for _, m := range k.node.Members() {
 		if m.Alive && slices.Contains(names, m.Name) && m.Name != k.id.Name() {
 			issuers = append(issuers, m.Contact)
@@ -109,23 +109,23 @@ func (k *Keeper) issuersFor(name string) (issuers []Contact) {
 }
 
 // askFor returns the pass that another node gives, if that is the one that was asked for.
-func (k *Keeper) askFor(ctx context.Context, from Contact, request *charter.Pass, r renewal) (*charter.Pass, error) {
+func (k *Manager) askFor(ctx context.Context, from Contact, request *charter.NodeCert, r renewal) (*charter.NodeCert, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, briefGreeting, errSlow)
 	defer cancel()
 	o, err := k.greetBriefly(ctx, from, hello{Renew: &r}, 2*k.cfg.Patience)
 	if o.Pass == nil && err != nil {
 		return nil, err
 	}
-	pass, err := checkIssued(k.holder.State(), request, o.Pass, r.Clock)
+	pass, err := checkIssued(k.store.State(), request, o.Pass, r.Clock)
 	if err == nil {
-		_, err = k.holder.Merge(charter.Bundle{Passes: [][]byte{o.Pass}}) // its issuer spreads it
+		_, err = k.store.Merge(charter.Bundle{Passes: [][]byte{o.Pass}}) // its issuer spreads it
 	}
 	return pass, err
 }
 
 // checkIssued reads the answer to a request.
-func checkIssued(known *charter.State, request *charter.Pass, issued []byte, clock int64) (*charter.Pass, error) {
-	pass, err := charter.ParsePass(request.Cluster, issued)
+func checkIssued(known *charter.State, request *charter.NodeCert, issued []byte, clock int64) (*charter.NodeCert, error) {
+	pass, err := charter.ParseNodeCert(request.Cluster, issued)
 	if err == nil {
 		_, err = known.Check(pass)
 	}
@@ -149,12 +149,12 @@ func checkIssued(known *charter.State, request *charter.Pass, issued []byte, clo
 func clockTolerance(life time.Duration) time.Duration { return max(life/30, obtainTime) }
 
 // issue signs a pass with this node's key.
-func (k *Keeper) issue(ctx context.Context, shown *x509.Certificate, clock int64) (*charter.Pass, error) {
+func (k *Manager) issue(ctx context.Context, shown *x509.Certificate, clock int64) (*charter.NodeCert, error) {
 	role, request, err := k.requestOf(shown)
 	if err != nil {
 		return nil, err
 	}
-	if theirs := time.Unix(clock, 0); time.Since(theirs).Abs() > clockTolerance(k.holder.State().Charter().Lifetime) {
+	if theirs := time.Unix(clock, 0); time.Since(theirs).Abs() > clockTolerance(k.store.State().Charter().Lifetime) {
 		return nil, fmt.Errorf("the time on %s is %s, but on %s it is %s; correct the wrong clock",
 			request.Name, theirs.UTC().Format(time.RFC3339), k.id.Name(), time.Now().UTC().Format(time.RFC3339))
 	}
@@ -164,7 +164,7 @@ func (k *Keeper) issue(ctx context.Context, shown *x509.Certificate, clock int64
 	if role == charter.Applicant && k.wouldEvict(request) {
 		return nil, charter.ErrAdmitted
 	}
-	pass, news, err := k.holder.Issue(request)
+	pass, news, err := k.store.Issue(request)
 	if err != nil {
 		return nil, err
 	}
@@ -178,15 +178,15 @@ func (k *Keeper) issue(ctx context.Context, shown *x509.Certificate, clock int64
 
 // wouldEvict reports whether the invitation for a single name would take that name from a running node. The charter
 // does not list the nodes of a pattern, so only the member list shows them.
-func (k *Keeper) wouldEvict(request *charter.Pass) bool {
-	if grant, _ := k.holder.State().GrantOf(request.Serial()); charter.IsPattern(grant.Name) {
+func (k *Manager) wouldEvict(request *charter.NodeCert) bool {
+	if grant, _ := k.store.State().GrantOf(request.Serial()); charter.IsPattern(grant.Name) {
 		return false
 	}
 	return slices.ContainsFunc(k.node.Members(), func(m Member) bool {
 		if !m.Alive || m.Name != request.Name {
 			return false
 		}
-		cert := k.holder.SealedBy(m.Seal)
-		return cert != nil && charter.IsPass(cert) && !request.Key.Equal(charter.KeyOf(cert.PublicKey))
+		cert := k.store.SealedBy(m.Seal)
+		return cert != nil && charter.IsNodeCert(cert) && !request.Key.Equal(charter.KeyOf(cert.PublicKey))
 	})
 }

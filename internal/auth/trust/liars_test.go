@@ -31,7 +31,7 @@ func (s *stub) trickle(conn net.Conn) {
 	}
 }
 
-// running is a stub whose keeper may start goroutines, and finds the first peer at any address.
+// running is a stub whose manager may start goroutines, and finds the first peer at any address.
 type running struct {
 	*stub
 	foreign atomic.Uint64
@@ -129,7 +129,7 @@ func TestIssuerHidesNoNodeFromTheAuthority(t *testing.T) {
 	i := must(desk.Invite(charter.Terms{Name: "laptop", Until: time.Now().Add(time.Hour)}))
 	publish(desk, all...)
 	public, _, _ := ed25519.GenerateKey(nil)
-	_, news, err := thief.holder.Issue(i.Apply("laptop", charter.KeyOf(public)))
+	_, news, err := thief.store.Issue(i.Apply("laptop", charter.KeyOf(public)))
 	check(errors.Join(err, member.take(news, nil)))
 
 	thief.override = func(_ *x509.Certificate, h hello) answer { return answer{Knows: &h.Knows} }
@@ -145,7 +145,7 @@ func TestOneMemberImposesNoGossipKey(t *testing.T) {
 	dir := t.TempDir()
 	must(must(identity.NewAuthority("shop", identity.AuthorityConfig{})).Issue(dir, "command", identity.Leaf{}))
 	command := new(stub)
-	command.Keeper = New(t.Context(), Config{Node: command, Identity: must(identity.Load(dir)), Gate: gate.New(), Observer: true})
+	command.Manager = New(t.Context(), Config{Node: command, Identity: must(identity.Load(dir)), Gate: gate.New(), Observer: true})
 	key := func(n byte) GossipKey { return GossipKey{bytes.Repeat([]byte{n}, 32), time.Unix(int64(n), 0)} }
 	const own, rotated, lie = 1, 2, 3
 	for _, c := range []struct {

@@ -28,7 +28,7 @@ const (
 // offerBudget shares offerMemory among source addresses.
 type offerBudget struct {
 	mu    sync.Mutex
-	bytes fairlimit.Places
+	bytes fairlimit.Limiter
 }
 
 func (b *offerBudget) take(from net.Addr, size int) bool {
@@ -47,9 +47,9 @@ func (b *offerBudget) give(from net.Addr, size int) {
 	b.bytes.Give(fairlimit.Owner(from), size)
 }
 
-// receiveOffer follows an answer of [Keeper.refuse] that asks for an update. It reports whether the caller is a
+// receiveOffer follows an answer of [Manager.refuse] that asks for an update. It reports whether the caller is a
 // member afterwards. The caller then hangs up, and greets again.
-func (k *Keeper) receiveOffer(conn *tls.Conn) (isMember bool) {
+func (k *Manager) receiveOffer(conn *tls.Conn) (isMember bool) {
 	defer time.AfterFunc(offerTime, func() { _ = conn.NetConn().Close() }).Stop()
 	from, reserved := conn.RemoteAddr(), 0
 	defer func() { k.offers.give(from, reserved) }()
@@ -87,10 +87,10 @@ func (k *Keeper) receiveOffer(conn *tls.Conn) (isMember bool) {
 //
 // Of the register it takes only first uses of invitations. A revoked issuer can sign renewals without end, and each
 // would be spread to all members.
-func (k *Keeper) takeOffer(b charter.Bundle) (hasEdition bool) {
-	known, news, _ := k.holder.State().Merge(charter.Bundle{Editions: b.Editions, Secrets: b.Secrets})
+func (k *Manager) takeOffer(b charter.Bundle) (hasEdition bool) {
+	known, news, _ := k.store.State().Merge(charter.Bundle{Editions: b.Editions, Secrets: b.Secrets})
 	firstUses := slices.DeleteFunc(b.Passes, func(raw []byte) bool {
-		pass, err := charter.ParsePass(k.id.Cluster(), raw)
+		pass, err := charter.ParseNodeCert(k.id.Cluster(), raw)
 		return err != nil || !known.IsUnregistered(pass)
 	})
 	_, registered, _ := known.Merge(charter.Bundle{Passes: firstUses})

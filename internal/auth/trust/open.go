@@ -82,7 +82,7 @@ func LoadUnchecked(dir string) (id *identity.Identity, expired, err error) {
 }
 
 func renewsItself(id *identity.Identity) bool {
-	return charter.IsPass(id.Certificate()) || friend.Of(id).Charter.State().Adopted(id.Name(), id.Certificate()) != nil
+	return charter.IsNodeCert(id.Certificate()) || friend.Of(id).Charter.State().Adopted(id.Name(), id.Certificate()) != nil
 }
 
 // renewAdopted is for an expired certificate without a charter. The cluster may have adopted it while its node was
@@ -115,7 +115,7 @@ func (s Source) accept(ctx context.Context, i charter.Invitation) error {
 	if err != nil {
 		return nil // loading it names the fault
 	}
-	if pass, err := charter.PassOf(present); err == nil && pass.Grant == i.Grant() {
+	if pass, err := charter.NodeCertOf(present); err == nil && pass.Grant == i.Grant() {
 		return nil
 	}
 	return s.replace(ctx, i, present)

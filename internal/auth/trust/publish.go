@@ -39,9 +39,9 @@ const witnesses = 2
 
 // Read asks the live issuers, which know who has joined. It also asks other members: the authority would close an
 // invitation whose use a stolen issuer hides.
-func (k *Keeper) Read(ctx context.Context) Survey {
+func (k *Manager) Read(ctx context.Context) Survey {
 	_ = k.cfg.Gate.Await(ctx) // the reports have the error
-	asked := k.holder.State().Issuers()
+	asked := k.store.State().Issuers()
 	most := len(asked) + witnesses
 	for _, m := range k.node.Members() {
 		if m.Alive && len(asked) < most && !slices.Contains(asked, m.Name) {
@@ -58,12 +58,12 @@ var ErrRevokesPublisher = errors.New("the charter revokes the node that would pu
 // asks them. A member that does not answer takes three times Config.Patience, within ctx.
 //
 // Errors: ErrRevokesPublisher, charter.ErrNotSigned, charter.ErrReplaced, or that the charter is damaged.
-func (k *Keeper) Publish(ctx context.Context, signed []byte) (Survey, error) {
+func (k *Manager) Publish(ctx context.Context, signed []byte) (Survey, error) {
 	b, err := charter.ParseBundle(signed)
 	if err != nil {
 		return Survey{}, err
 	}
-	next, _, err := k.holder.State().Merge(b)
+	next, _, err := k.store.State().Merge(b)
 	if err != nil {
 		return Survey{}, err
 	}
@@ -80,7 +80,7 @@ func (k *Keeper) Publish(ctx context.Context, signed []byte) (Survey, error) {
 }
 
 // survey gives each chosen member so many times Config.Patience.
-func (k *Keeper) survey(ctx context.Context, chosen func(Member) bool, patiences int) Survey {
+func (k *Manager) survey(ctx context.Context, chosen func(Member) bool, patiences int) Survey {
 	members := k.node.Members()
 	slices.SortFunc(members, func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
 	s := Survey{Nodes: make([]Report, len(members))}
@@ -90,7 +90,7 @@ func (k *Keeper) survey(ctx context.Context, chosen func(Member) bool, patiences
 		if !m.Leaf {
 			r.Addr = m.Addr.String()
 		}
-		if cert := k.holder.SealedBy(m.Seal); cert != nil {
+		if cert := k.store.SealedBy(m.Seal); cert != nil {
 			r.Certificate = cert.Raw
 		}
 		if !m.Alive || !chosen(m) {
@@ -105,7 +105,7 @@ func (k *Keeper) survey(ctx context.Context, chosen func(Member) bool, patiences
 			r.Error = err.Error()
 		}
 	})
-	known := k.holder.State()
+	known := k.store.State()
 	s.Bundle = known.Beyond(nil).Public().Encode()
 	s.Self = Report{Name: k.id.Name(), Certificate: k.id.Certificate().Raw, Confirmed: !known.LacksGossipKey()}
 	s.Self.Started = time.Now().Add(-time.Since(k.started)) // the wall clock may have been set since
@@ -116,7 +116,7 @@ func (k *Keeper) survey(ctx context.Context, chosen func(Member) bool, patiences
 }
 
 // confirm greets a member, and again after a failure that may pass. It returns the member's uptime, if it has told that.
-func (k *Keeper) confirm(ctx context.Context, m Contact, patience time.Duration) (uptime time.Duration, err error) {
+func (k *Manager) confirm(ctx context.Context, m Contact, patience time.Duration) (uptime time.Duration, err error) {
 	const attempts = 3
 	pauses := await.Backoff{Min: k.cfg.Grace / 4, Max: k.cfg.Grace}
 	for range attempts {
@@ -128,7 +128,7 @@ func (k *Keeper) confirm(ctx context.Context, m Contact, patience time.Duration)
 		case err != nil:
 		case o.name != m.Name:
 			return 0, fmt.Errorf("%s responded at its address", o.name)
-		case !o.Knows.Charter.SameCharter(k.holder.State().Summary()):
+		case !o.Knows.Charter.SameCharter(k.store.State().Summary()):
 			err = errors.New("it has a different charter")
 		case o.Knows.LacksKey:
 			err = errors.New("it does not have the charter's gossip key")

@@ -20,13 +20,13 @@ type renewals struct {
 }
 
 // due returns when this node's certificate is to be renewed. It reports false for one that only a person renews.
-func (k *Keeper) due() (at time.Time, renews bool) {
-	known, cert := k.holder.State(), k.id.Certificate()
-	pass := k.holder.Pass()
+func (k *Manager) due() (at time.Time, renews bool) {
+	known, cert := k.store.State(), k.id.Certificate()
+	pass := k.store.NodeCert()
 	switch {
 	case pass != nil:
 		at = known.RenewAt(pass)
-	case charter.IsPass(cert): // the file with its successors is lost
+	case charter.IsNodeCert(cert): // the file with its successors is lost
 	case known.Adopted(k.id.Name(), cert) == nil:
 		return at, false
 	}
@@ -48,18 +48,18 @@ func (k *Keeper) due() (at time.Time, renews bool) {
 }
 
 // settleTime is how long news takes to reach all nodes, generously.
-func (k *Keeper) settleTime() time.Duration { return 3 * k.cfg.Patience }
+func (k *Manager) settleTime() time.Duration { return 3 * k.cfg.Patience }
 
-func (k *Keeper) isDue() bool {
+func (k *Manager) isDue() bool {
 	at, renews := k.due()
 	return renews && !time.Now().Before(at)
 }
 
 // Invalid returns why other nodes reject this node's certificate, or nil.
-func (k *Keeper) Invalid() error { return k.id.Remember(k.id.Certificate().Raw) }
+func (k *Manager) Invalid() error { return k.id.Remember(k.id.Certificate().Raw) }
 
 // keepRenewed renews when that is due, until the node stops.
-func (k *Keeper) keepRenewed() {
+func (k *Manager) keepRenewed() {
 	pauses := await.Backoff{Min: k.cfg.Grace, Max: 15 * k.cfg.Patience}
 	for {
 		changed := k.id.Changed()
@@ -83,7 +83,7 @@ func (k *Keeper) keepRenewed() {
 }
 
 // renew gets a new pass, if one is due: from an issuer, or through one of some other nodes.
-func (k *Keeper) renew(ctx context.Context, through ...Contact) error {
+func (k *Manager) renew(ctx context.Context, through ...Contact) error {
 	if !k.isDue() {
 		return nil
 	}
@@ -98,14 +98,14 @@ func (k *Keeper) renew(ctx context.Context, through ...Contact) error {
 	}
 	pass, err := k.nextPass(ctx, through)
 	if err == nil {
-		err = k.holder.Use(pass)
+		err = k.store.Use(pass)
 	}
 	k.renewals.failure.Store(&err)
 	k.apply()
 	return err
 }
 
-func (k *Keeper) nextPass(ctx context.Context, through []Contact) (pass *charter.Pass, err error) {
+func (k *Manager) nextPass(ctx context.Context, through []Contact) (pass *charter.NodeCert, err error) {
 	own, clock := k.id.Certificate(), time.Now().Unix()
 	if k.holdsIssuersKey() {
 		return k.issue(ctx, own, clock)
@@ -146,7 +146,7 @@ func (e *RenewalError) Error() string {
 
 // catchUpAt greets a node before a join or after a sleep. It renews through that node if that cannot wait: without a
 // valid certificate, or in a command, which may end soon.
-func (k *Keeper) catchUpAt(ctx context.Context, to Contact, note func(progress)) (outcome, error) {
+func (k *Manager) catchUpAt(ctx context.Context, to Contact, note func(progress)) (outcome, error) {
 	o, err := k.greet(ctx, to, hello{}, note)
 	switch {
 	case o.name == "" || !k.isDue():

@@ -35,7 +35,7 @@ func refusalOf(err error) *Refusal {
 }
 
 // Serve answers a greeting that Admit has let in. reserve takes bytes of the node's budget until ctx ends.
-func (k *Keeper) Serve(ctx context.Context, conn *tls.Conn, reserve func(size int) bool) error {
+func (k *Manager) Serve(ctx context.Context, conn *tls.Conn, reserve func(size int) bool) error {
 	c := channel{conn, reserve}
 	var h hello
 	if err := c.receive(&h, smallMessage); err != nil {
@@ -45,7 +45,7 @@ func (k *Keeper) Serve(ctx context.Context, conn *tls.Conn, reserve func(size in
 	a := k.answer(ctx, caller, h)
 	if a.Refusal == nil && a.Knows != nil && a.Knows.agrees(h.Knows) {
 		_, peer, _ := identity.PeerOf(caller) // it was recognized
-		k.inquiries.noteVisit(peer.Name)
+		k.catchUps.noteVisit(peer.Name)
 	}
 	if err := c.send(a); err != nil || a.Knows == nil {
 		return err
@@ -65,7 +65,7 @@ func (k *Keeper) Serve(ctx context.Context, conn *tls.Conn, reserve func(size in
 // named is how many members an answer names.
 const named = 4
 
-func (k *Keeper) answer(ctx context.Context, caller *x509.Certificate, h hello) (a answer) {
+func (k *Manager) answer(ctx context.Context, caller *x509.Certificate, h hello) (a answer) {
 	if h.Renew != nil {
 		pass, err := k.serveRenewal(ctx, caller, *h.Renew)
 		a.Refusal = refusalOf(err)
@@ -76,9 +76,9 @@ func (k *Keeper) answer(ctx context.Context, caller *x509.Certificate, h hello) 
 
 	// The keys are read first and the caller is checked last, so no key is newer than the check.
 	gossip := k.node.GossipKey()
-	known := k.holder.State()
+	known := k.store.State()
 	mayBeBehind := !known.Exists() && !k.cfg.Gate.IsOpen()
-	role, _, err := k.holder.Recognize(known, caller)
+	role, _, err := k.store.Recognize(known, caller)
 	if err != nil {
 		return answer{Refusal: refusalOf(err)}
 	}

@@ -23,11 +23,11 @@ type Status struct {
 }
 
 // Status returns the present one.
-func (k *Keeper) Status() (s Status) {
-	if digest, applies := k.holder.LocalPolicy(); applies {
+func (k *Manager) Status() (s Status) {
+	if digest, applies := k.store.LocalPolicy(); applies {
 		s.LocalPolicy = digest.Short()
 	}
-	known := k.holder.State()
+	known := k.store.State()
 	c := known.Charter()
 	if known.Exists() {
 		s.Charter, s.Signed, s.Forked = known.Digest().Short(), c.Stamp.Time(), known.Forked()

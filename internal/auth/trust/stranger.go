@@ -14,9 +14,9 @@ import (
 // has lost its trust file. The caller may be a leaf, which this node cannot dial. So a refusal lets the caller send
 // the editions that this node lacks. The CA's signature makes them valid, whoever sends them; see offer.go.
 
-// Admit decides whether the caller of a greeting may go on to [Keeper.Serve]. It tells a stranger why it is rejected,
+// Admit decides whether the caller of a greeting may go on to [Manager.Serve]. It tells a stranger why it is rejected,
 // and takes a newer charter from it. Admit is part of the handshake, whose limits the transport enforces.
-func (k *Keeper) Admit(conn *tls.Conn) error {
+func (k *Manager) Admit(conn *tls.Conn) error {
 	caller := conn.ConnectionState().PeerCertificates[0]
 	_, rejection := k.recognize(caller)
 	if rejection == nil {
@@ -41,22 +41,22 @@ func (k *Keeper) Admit(conn *tls.Conn) error {
 //
 // It first registers the caller's pass. After a restore the register may lack a use of an invitation, and would
 // otherwise let a second machine take the name unnoticed.
-func (k *Keeper) recognize(caller *x509.Certificate) (charter.Role, error) {
-	if pass, err := charter.PassOf(caller); err == nil {
+func (k *Manager) recognize(caller *x509.Certificate) (charter.Role, error) {
+	if pass, err := charter.NodeCertOf(caller); err == nil {
 		k.takeOffer(charter.Bundle{Passes: [][]byte{pass.Bytes()}})
 	}
-	role, _, err := k.holder.Recognize(k.holder.State(), caller)
+	role, _, err := k.store.Recognize(k.store.State(), caller)
 	return role, err
 }
 
 // refuse returns the answer to a caller that is no member. If that caller has a charter, the answer asks for it.
-func (k *Keeper) refuse(caller *x509.Certificate, h hello, why error) answer {
+func (k *Manager) refuse(caller *x509.Certificate, h hello, why error) answer {
 	a := answer{Refusal: k.explain(caller, why)}
 	if len(h.Knows.Charter) == 0 || isRevocation(why) { // no later edition lifts a revocation
 		return a
 	}
-	a.Knows = &knowledge{Charter: k.holder.State().SummaryForStranger(h.Knows.Charter), Lists: h.Knows.Lists}
-	a.Update.Bundle = k.holder.Introduction()
+	a.Knows = &knowledge{Charter: k.store.State().SummaryForStranger(h.Knows.Charter), Lists: h.Knows.Lists}
+	a.Update.Bundle = k.store.Introduction()
 	return a
 }
 
@@ -69,10 +69,10 @@ func isRevocation(err error) bool {
 }
 
 // explain is refusalOf, except that it does not blame a pattern's invitation for the revocation of one name.
-func (k *Keeper) explain(caller *x509.Certificate, why error) *Refusal {
+func (k *Manager) explain(caller *x509.Certificate, why error) *Refusal {
 	refusal := refusalOf(why)
-	if pass, err := charter.PassOf(caller); err == nil && isRevocation(why) {
-		refusal.OnlyName = k.holder.State().RevokesOnlyName(pass)
+	if pass, err := charter.NodeCertOf(caller); err == nil && isRevocation(why) {
+		refusal.OnlyName = k.store.State().RevokesOnlyName(pass)
 	}
 	return refusal
 }

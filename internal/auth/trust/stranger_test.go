@@ -38,7 +38,7 @@ func TestUnknownCallerBringsANewerCharter(t *testing.T) {
 	if err := laptop.greets(t, server); err != nil {
 		t.Errorf("the first greeting: %v", err)
 	}
-	if err := thief.greets(t, server); err == nil || server.holder.State().LacksGossipKey() || len(server.spread) == 0 {
+	if err := thief.greets(t, server); err == nil || server.store.State().LacksGossipKey() || len(server.spread) == 0 {
 		t.Errorf("the thief's greeting: %v; the server has spread %d changes", err, len(server.spread))
 	}
 }
@@ -101,19 +101,19 @@ func TestStrangerLearnsAndChangesNothing(t *testing.T) {
 	server, callers := nonMembers(t)
 	_, foreign := issuers(t, "foreign")
 	file := filepath.Join(server.id.Dir(), charter.FileTrust)
-	state, stored := server.holder.State(), must(os.Stat(file))
+	state, stored := server.store.State(), must(os.Stat(file))
 	for name, own := range callers {
 		c, done := call(t, own, server)
 		var first, receipt answer
 		check(errors.Join(c.send(claimsACharter), c.receive(&first, smallMessage)))
-		check(errors.Join(c.send(update{Bundle: foreign[0].holder.State().Beyond(nil)}), c.receive(&receipt, smallMessage)))
+		check(errors.Join(c.send(update{Bundle: foreign[0].store.State().Beyond(nil)}), c.receive(&receipt, smallMessage)))
 		<-done
 
 		wantFirst := answer{Refusal: first.Refusal, Knows: &knowledge{Charter: make(charter.Summary, len(first.Knows.Charter))}}
 		if !reflect.DeepEqual(first, wantFirst) || receipt.Refusal == nil || !reflect.DeepEqual(receipt, answer{Refusal: receipt.Refusal}) {
 			t.Errorf("%s: it is told %+v, and then %+v", name, first, receipt)
 		}
-		if server.holder.State() != state || !os.SameFile(stored, must(os.Stat(file))) {
+		if server.store.State() != state || !os.SameFile(stored, must(os.Stat(file))) {
 			t.Errorf("%s: it has changed the state or its file", name)
 		}
 	}
@@ -158,7 +158,7 @@ func TestRevokedIssuerCannotMakeTheClusterGossip(t *testing.T) {
 	check(desk.Revoke("thief"))
 	publish(desk, server)
 	key := must(thief.id.TLS().GetCertificate(nil)).PrivateKey.(crypto.Signer)
-	renewal := must(thief.holder.State().Issue(server.holder.Pass(), key, time.Now()))
+	renewal := must(thief.store.State().Issue(server.store.NodeCert(), key, time.Now()))
 
 	server.spread = nil
 	server.takeOffer(charter.Bundle{Passes: [][]byte{renewal.Bytes()}})
@@ -193,7 +193,7 @@ func TestCharterIsNotSentToAStrangerThatAsksForIt(t *testing.T) {
 
 func TestRebuiltServerAndLaterNodeAcceptEachOther(t *testing.T) {
 	signer := friend.Of(must(identity.NewAuthority("shop", identity.AuthorityConfig{}))).Signer()
-	desk, restored := charter.NewDesk(signer), charter.NewDesk(signer)
+	desk, restored := charter.NewEditor(signer), charter.NewEditor(signer)
 	check(restored.Learn(must(Found(desk, t.TempDir(), "server", nil))))
 	check(desk.Revoke("thief"))
 	laptop := founded(t, desk, "laptop")
@@ -208,7 +208,7 @@ func TestRebuiltServerAndLaterNodeAcceptEachOther(t *testing.T) {
 	if err := laptop.greets(t, server); err != nil {
 		t.Fatal(err)
 	}
-	mine, theirs := laptop.holder.State(), server.holder.State()
+	mine, theirs := laptop.store.State(), server.store.State()
 	if !theirs.Revokes("thief", "1") || mine.GossipKey() == nil || !bytes.Equal(mine.GossipKey(), theirs.GossipKey()) {
 		t.Error("they do not have the same revocations and gossip key")
 	}

@@ -36,9 +36,9 @@ func (t *turns) take(ctx context.Context, name string) bool {
 }
 
 // limitAnswers makes a call wait for its peer's turn before it reads a large answer.
-func (k *Keeper) limitAnswers(c *greetingClient) {
+func (k *Manager) limitAnswers(c *greetingClient) {
 	takeTurn := sync.OnceValue(func() bool {
-		name, _ := k.member(k.holder.State(), c.peer)
+		name, _ := k.member(k.store.State(), c.peer)
 		return k.turns.take(c.ctx, name)
 	})
 	c.reserve = func(size int) bool { return size <= largeAnswer || takeTurn() }

@@ -1,4 +1,5 @@
-// Package dialrace runs attempts to connect side by side, each with a head start before the next.
+// Package dialrace runs staggered connection attempts concurrently and keeps the first that succeeds, as in Happy
+// Eyeballs.
 package dialrace
 
 import (

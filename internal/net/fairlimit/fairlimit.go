@@ -8,38 +8,38 @@ import (
 	"net/netip"
 )
 
-// Places counts slots, or bytes, by owner. It is not safe for concurrent use.
-type Places struct {
+// Limiter counts slots, or bytes, by owner. It is not safe for concurrent use.
+type Limiter struct {
 	max   int
 	taken int
 	by    map[netip.Prefix]int
 }
 
 // New returns max free slots.
-func New(max int) Places { return Places{max: max, by: make(map[netip.Prefix]int)} }
+func New(max int) Limiter { return Limiter{max: max, by: make(map[netip.Prefix]int)} }
 
 // Full reports whether all slots are taken.
-func (p *Places) Full() bool { return p.taken >= p.max }
+func (p *Limiter) Full() bool { return p.taken >= p.max }
 
 // Taken returns the number of slots in use.
-func (p *Places) Taken() int { return p.taken }
+func (p *Limiter) Taken() int { return p.taken }
 
 // Owners returns the number of owners that hold slots.
-func (p *Places) Owners() int { return len(p.by) }
+func (p *Limiter) Owners() int { return len(p.by) }
 
 // Fits reports whether owner may take n more slots.
-func (p *Places) Fits(owner netip.Prefix, n int) bool {
+func (p *Limiter) Fits(owner netip.Prefix, n int) bool {
 	return p.taken+n <= p.max && (p.taken+n <= (p.max+1)/2 || p.by[owner] < max(1, p.max/16))
 }
 
 // Take takes n slots, whether they fit or not.
-func (p *Places) Take(owner netip.Prefix, n int) {
+func (p *Limiter) Take(owner netip.Prefix, n int) {
 	p.taken += n
 	p.by[owner] += n
 }
 
 // Give releases n slots.
-func (p *Places) Give(owner netip.Prefix, n int) {
+func (p *Limiter) Give(owner netip.Prefix, n int) {
 	p.taken -= n
 	if p.by[owner] -= n; p.by[owner] == 0 {
 		delete(p.by, owner)

@@ -1,5 +1,5 @@
-// Package oswatch has the kernel tell of changes that would otherwise have to be polled for. It works on Linux.
-// Elsewhere, and where a sandbox or a limit forbids it, a Watch is not live and its owner polls.
+// Package oswatch reports changes of files and network interfaces, using Linux kernel notifications. On other systems,
+// or where a sandbox or a limit prevents that, a Watch is not live and its owner must poll.
 package oswatch
 
 import (

@@ -21,7 +21,7 @@ var (
 // by name; everything else is shared by network. It is safe for concurrent use.
 type Slots struct {
 	mu                      sync.Mutex
-	handshakes, connections fairlimit.Places
+	handshakes, connections fairlimit.Limiter
 	perPeer                 map[string]int
 	maxPerPeer              int
 }
@@ -31,7 +31,7 @@ func NewSlots(handshakes, connections, perPeer int) *Slots {
 	return &Slots{handshakes: fairlimit.New(handshakes), connections: fairlimit.New(connections), perPeer: make(map[string]int), maxPerPeer: perPeer}
 }
 
-func check(p *fairlimit.Places, from net.Addr, named bool, full error) error {
+func check(p *fairlimit.Limiter, from net.Addr, named bool, full error) error {
 	if p.Full() {
 		return full
 	}

@@ -11,7 +11,7 @@ import (
 // The Pass is looked at for each system call, not for each message.
 
 // Hold makes the messages of a TLS connection depend on pass. Call it before NewReader and NewWriter.
-func Hold(conn net.Conn, pass *gate.Pass) {
+func Hold(conn net.Conn, pass *gate.Permit) {
 	if c, ok := conn.(*tlsConn); ok {
 		c.pass = pass
 	}
@@ -19,7 +19,7 @@ func Hold(conn net.Conn, pass *gate.Pass) {
 
 // hold is what a Reader or Writer needs to wait for the Pass. The zero value holds nothing.
 type hold struct {
-	pass    *gate.Pass
+	pass    *gate.Permit
 	closing chan struct{} // closed with the connection
 }
 

@@ -79,7 +79,7 @@ func newDriver(w *world, c restarts.Case, nodes []*restarts.Node) *driver {
 
 // invite creates a cluster for the first machine, and invites the others.
 func (w *world) invite(machines ...*machine) {
-	desk := charter.NewDesk(friend.Of(w.authority).Signer())
+	desk := charter.NewEditor(friend.Of(w.authority).Signer())
 	first := machines[0]
 	for _, m := range machines {
 		m.identity = filepath.Join(w.dir, m.cfg.Name, "identity")

@@ -177,7 +177,7 @@ func TestInvitationDoesNotReplaceAnExpiredIdentityInVain(t *testing.T) {
 
 		otherCA, err := identity.NewAuthority(w.signer.Cluster(), identity.AuthorityConfig{})
 		must(w.t, err)
-		foreign, err := charter.NewDesk(friend.Of(otherCA).Signer()).Invite(charter.Terms{Name: "laptop"})
+		foreign, err := charter.NewEditor(friend.Of(otherCA).Signer()).Invite(charter.Terms{Name: "laptop"})
 		must(w.t, err)
 		laptop.cfg.Invitation = foreign.Reveal()
 		if err := laptop.on(); err == nil || !strings.Contains(err.Error(), "--data-dir") {

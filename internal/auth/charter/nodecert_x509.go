@@ -57,12 +57,12 @@ type publicKeyInfo struct {
 }
 
 // DER returns the pass as an X.509 certificate.
-func (p *Pass) DER() []byte {
+func (p *NodeCert) DER() []byte {
 	return marshal(certificate{asn1.RawValue{FullBytes: p.signed()}, p.algorithm(), bits(p.signature)})
 }
 
 // signed returns what the issuer signs.
-func (p *Pass) signed() []byte {
+func (p *NodeCert) signed() []byte {
 	const version3 = 2
 	names := []asn1.RawValue{
 		uri("parley://" + p.Cluster + "/" + p.Name),
@@ -91,7 +91,7 @@ func (p *Pass) signed() []byte {
 	return marshal(part)
 }
 
-func (p *Pass) algorithm() []asn1.ObjectIdentifier {
+func (p *NodeCert) algorithm() []asn1.ObjectIdentifier {
 	if p.byECDSA {
 		return []asn1.ObjectIdentifier{oidECDSASHA256}
 	}
@@ -114,17 +114,17 @@ func marshal(value any) []byte {
 	return der
 }
 
-// IsPass reports whether a certificate claims to be a pass, and not one that an authority has signed.
-func IsPass(cert *x509.Certificate) bool {
+// IsNodeCert reports whether a certificate claims to be a pass, and not one that an authority has signed.
+func IsNodeCert(cert *x509.Certificate) bool {
 	return len(cert.URIs) == 2 && cert.URIs[1].Scheme == admissionScheme
 }
 
-// PassOf is the reverse of DER. It verifies nothing, but rejects a certificate that says more than its pass.
-func PassOf(cert *x509.Certificate) (*Pass, error) {
-	if !IsPass(cert) {
+// NodeCertOf is the reverse of DER. It verifies nothing, but rejects a certificate that says more than its pass.
+func NodeCertOf(cert *x509.Certificate) (*NodeCert, error) {
+	if !IsNodeCert(cert) {
 		return nil, errMalformed
 	}
-	p := &Pass{
+	p := &NodeCert{
 		Cluster:   cert.URIs[0].Host,
 		Name:      cert.Subject.CommonName,
 		Tags:      cert.Subject.OrganizationalUnit,

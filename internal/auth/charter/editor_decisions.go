@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// Why a Desk does not take a decision.
+// Why an Editor does not take a decision.
 var (
 	ErrAdmitted    = errors.New(wiretext.NameAdmitted)
 	ErrUnknownName = errors.New("the charter has no node with that name")
@@ -32,7 +32,7 @@ type Terms struct {
 // Invite adds an invitation. It takes the place of an unused or contested one for the same single name.
 //
 // Errors: ErrAdmitted, or that the terms are malformed.
-func (d *Desk) Invite(t Terms) (Invitation, error) {
+func (d *Editor) Invite(t Terms) (Invitation, error) {
 	if err := validSeeds(t.Seeds); err != nil {
 		return Invitation{}, err
 	}
@@ -49,8 +49,8 @@ func (d *Desk) Invite(t Terms) (Invitation, error) {
 }
 
 // Admit gives a name to a key without an invitation, as to the first node. It returns what the node applies with.
-func (d *Desk) Admit(name string, key Key, tags map[string]string) (*Pass, error) {
-	p := &Pass{Cluster: d.authority.Cluster, Name: name, Key: key, Grant: ID(randomBytes(len(ID{})))}
+func (d *Editor) Admit(name string, key Key, tags map[string]string) (*NodeCert, error) {
+	p := &NodeCert{Cluster: d.authority.Cluster, Name: name, Key: key, Grant: ID(randomBytes(len(ID{})))}
 	return p, d.add(p.Grant, Grant{Name: name, Tags: tagList(tags), Keys: []Key{key}})
 }
 
@@ -58,7 +58,7 @@ func (d *Desk) Admit(name string, key Key, tags map[string]string) (*Pass, error
 // renews itself from then on.
 //
 // Errors: ErrAdmitted, ErrRevoked, or why the certificate is not valid.
-func (d *Desk) Adopt(cert *x509.Certificate) error {
+func (d *Editor) Adopt(cert *x509.Certificate) error {
 	options := x509.VerifyOptions{Roots: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}}
 	options.Roots.AddCert(d.authority.Certificate)
 	for _, der := range d.draft.Trusted {
@@ -89,7 +89,7 @@ func (d *Desk) Adopt(cert *x509.Certificate) error {
 	return nil
 }
 
-func (d *Desk) add(id ID, g Grant) error {
+func (d *Editor) add(id ID, g Grant) error {
 	if err := g.validate(); err != nil {
 		return err
 	}
@@ -106,7 +106,7 @@ func (d *Desk) add(id ID, g Grant) error {
 }
 
 // grantOf returns the grant that represents a single name, unless it is revoked.
-func (d *Desk) grantOf(name string) (grant ID, found bool) {
+func (d *Editor) grantOf(name string) (grant ID, found bool) {
 	var grants []ID
 	for id, g := range d.draft.Grants {
 		if g.Name == name && !IsPattern(name) && !d.draft.isRevoked(id) {
@@ -118,7 +118,7 @@ func (d *Desk) grantOf(name string) (grant ID, found bool) {
 }
 
 // keysOf is State.keysOf with the decisions that are not signed yet.
-func (d *Desk) keysOf(grant ID) []Key {
+func (d *Editor) keysOf(grant ID) []Key {
 	if keys := d.draft.Grants[grant].Keys; len(keys) > 0 {
 		return keys
 	}
@@ -131,7 +131,7 @@ func (d *Desk) keysOf(grant ID) []Key {
 // node whose use of the invitation the desk does not know about. So the desk must have the register of all issuers.
 //
 // Errors: ErrUnknownName, or ErrAdmitted if the invitation is for a single name and has been used.
-func (d *Desk) Withdraw(grant ID) error {
+func (d *Editor) Withdraw(grant ID) error {
 	g, known := d.draft.Grants[grant]
 	switch {
 	case !known:
@@ -149,7 +149,7 @@ func (d *Desk) Withdraw(grant ID) error {
 }
 
 // dismiss ends the offices of a name. The stamp then stays, however often the name is revoked later.
-func (d *Desk) dismiss(name string) {
+func (d *Editor) dismiss(name string) {
 	for id, g := range d.draft.Grants {
 		if g.Name == name && g.Appointed > g.Dismissed {
 			g.Dismissed = d.nextStamp()
@@ -161,7 +161,7 @@ func (d *Desk) dismiss(name string) {
 // SetIssuer appoints or dismisses a node that was invited by name or adopted.
 //
 // Errors: ErrUnknownName.
-func (d *Desk) SetIssuer(name string, issues bool) error {
+func (d *Editor) SetIssuer(name string, issues bool) error {
 	id, found := d.grantOf(name)
 	if !found {
 		return ErrUnknownName
@@ -178,7 +178,7 @@ func (d *Desk) SetIssuer(name string, issues bool) error {
 
 // Revoke ends the invitations and identities of a name or a pattern, and replaces the gossip key. It takes any name,
 // since the charter does not know all nodes.
-func (d *Desk) Revoke(name string) error {
+func (d *Editor) Revoke(name string) error {
 	if err := validPattern(name); err != nil {
 		return err
 	}
@@ -190,7 +190,7 @@ func (d *Desk) Revoke(name string) error {
 
 // RevokeSerial rejects one certificate with its renewals, and replaces the gossip key. If the certificate holds a
 // name of the charter, that is revoked.
-func (d *Desk) RevokeSerial(serial string) error {
+func (d *Editor) RevokeSerial(serial string) error {
 	digits := strings.TrimLeft(strings.ToLower(serial), "0")
 	if digits == "" || strings.Trim(digits, "0123456789abcdef") != "" {
 		return fmt.Errorf("%.80q is not a hexadecimal serial number", serial)
@@ -209,10 +209,10 @@ func (d *Desk) RevokeSerial(serial string) error {
 }
 
 // ReplaceGossipKey gives the next edition a new gossip key.
-func (d *Desk) ReplaceGossipKey() { d.newKey = true }
+func (d *Editor) ReplaceGossipKey() { d.newKey = true }
 
 // SetPolicy publishes a policy, and returns the warnings about it. A node's own policy applies beside it.
-func (d *Desk) SetPolicy(text []byte) (warnings []string, err error) {
+func (d *Editor) SetPolicy(text []byte) (warnings []string, err error) {
 	text = bytes.TrimPrefix(text, []byte("\ufeff"))
 	if len(bytes.TrimSpace(text)) == 0 {
 		return nil, errors.New(`the policy is empty, possibly after a failed copy; to allow everything, use "node:* * *"`)
@@ -225,25 +225,25 @@ func (d *Desk) SetPolicy(text []byte) (warnings []string, err error) {
 
 // IgnoreCopies makes nodes ignore their own policy while it has these rules and one is published. The copies of the
 // authority's former file would otherwise block each widening.
-func (d *Desk) IgnoreCopies(policy []byte) {
+func (d *Editor) IgnoreCopies(policy []byte) {
 	d.draft.Copies = union(d.draft.Copies, []Digest{PolicyDigest(policy)}, Digest.compare)
 }
 
 // Trust makes all nodes accept the certificates of a foreign PKI, also those nodes that join by an invitation.
-func (d *Desk) Trust(authority *x509.Certificate) {
+func (d *Editor) Trust(authority *x509.Certificate) {
 	d.draft.Trusted = union(d.draft.Trusted, [][]byte{authority.Raw}, bytes.Compare)
 }
 
 // KeepTrustOnly ends the trust in all other further authorities. It follows HandOver, since only a new authority can
 // take a decision back.
-func (d *Desk) KeepTrustOnly(kept []*x509.Certificate) {
+func (d *Editor) KeepTrustOnly(kept []*x509.Certificate) {
 	d.draft.Trusted = slices.DeleteFunc(d.draft.Trusted, func(der []byte) bool {
 		return !slices.ContainsFunc(kept, func(authority *x509.Certificate) bool { return bytes.Equal(authority.Raw, der) })
 	})
 }
 
 // SetLifetime sets that of passes, in the first edition.
-func (d *Desk) SetLifetime(lifetime time.Duration) { d.draft.Lifetime = lifetime }
+func (d *Editor) SetLifetime(lifetime time.Duration) { d.draft.Lifetime = lifetime }
 
 // closeAfter is how long the news of an invitation's use may take to reach the authority.
 const closeAfter = 24 * time.Hour
@@ -253,7 +253,7 @@ const closeAfter = 24 * time.Hour
 // The desk must just have learnt the register of all issuers, and all of them must have been running since the given
 // time. Earlier invitations stay as they are: an issuer that has restarted may have been restored from a backup, and
 // closing an invitation whose use it has forgotten would evict a node.
-func (d *Desk) CloseUnused(issuersRunningSince time.Time) {
+func (d *Editor) CloseUnused(issuersRunningSince time.Time) {
 	for id, g := range d.draft.Grants {
 		unused := !IsPattern(g.Name) && len(d.keysOf(id)) == 0
 		witnessed := !g.Stamp.Time().Before(issuersRunningSince)

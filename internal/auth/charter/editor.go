@@ -21,9 +21,10 @@ type Authority struct {
 	CheckPolicy func(text []byte) (warnings []string, err error)
 }
 
-// Desk is where an authority changes the charter: it learns what is known, takes decisions (decisions.go), and signs
-// them. It is for one goroutine, and writes no file.
-type Desk struct {
+// Editor changes the charter on behalf of the CA. The "parley ca" commands give it the editions that they know, record
+// decisions in a draft (editor_decisions.go), and sign the draft. It writes no file, and is not safe for concurrent
+// use.
+type Editor struct {
 	authority Authority
 	line      []Handover // that leads to the authority
 	state     *State
@@ -31,9 +32,9 @@ type Desk struct {
 	newKey    bool // the next edition gets a new gossip key
 }
 
-// NewDesk returns a desk without a charter.
-func NewDesk(a Authority) *Desk {
-	return &Desk{
+// NewEditor returns an Editor without a charter.
+func NewEditor(a Authority) *Editor {
+	return &Editor{
 		authority: a,
 		line:      []Handover{{Authority: a.Certificate.Raw}},
 		state:     NewState(a.Cluster, []*x509.Certificate{a.Certificate}),
@@ -42,16 +43,16 @@ func NewDesk(a Authority) *Desk {
 }
 
 // Authority returns the certificate of the authority that signs.
-func (d *Desk) Authority() *x509.Certificate { return d.authority.Certificate }
+func (d *Editor) Authority() *x509.Certificate { return d.authority.Certificate }
 
 // State returns what the desk has learnt and signed. Decisions show there after Sign.
-func (d *Desk) State() *State { return d.state }
+func (d *Editor) State() *State { return d.state }
 
 // Learn takes an encoded Bundle: from the authority's file, from the cluster, or a node's file. It comes before
 // the decisions.
 //
 // Errors: ErrReplaced if this authority has handed over, ErrNotSigned, or that the bundle is damaged.
-func (d *Desk) Learn(encoded []byte) error {
+func (d *Editor) Learn(encoded []byte) error {
 	b, err := ParseBundle(encoded)
 	if err != nil {
 		return err
@@ -70,19 +71,19 @@ func (d *Desk) Learn(encoded []byte) error {
 	return err
 }
 
-func (d *Desk) isOfPredecessor(e Edition) bool {
+func (d *Editor) isOfPredecessor(e SignedCharter) bool {
 	last := len(e.Line) - 1
 	return last >= 0 && last < len(d.line)-1 && bytes.Equal(e.Line[last].Authority, d.line[last].Authority)
 }
 
-func (d *Desk) nextStamp() Stamp {
+func (d *Editor) nextStamp() Stamp {
 	d.draft.Stamp = max(d.draft.Stamp+1, Stamp(time.Now().UnixMilli()))
 	return d.draft.Stamp
 }
 
 // HandOver makes next the authority, which signs from now on. Nodes then reject the editions and the certificates
 // of the present one, except the certificates that were adopted.
-func (d *Desk) HandOver(next Authority) (err error) {
+func (d *Editor) HandOver(next Authority) (err error) {
 	if next.Cluster != d.authority.Cluster || d.state.Retires(next.Certificate) || KeyOf(next.Key.Public()).Equal(KeyOf(d.authority.Key.Public())) {
 		return errors.New("the successor must be a new CA for the same cluster")
 	}
@@ -98,7 +99,7 @@ func (d *Desk) HandOver(next Authority) (err error) {
 
 // Sign makes the next edition. It lists the keys of the nodes that have joined, which spends their invitations for
 // good. The result is an encoded Bundle of all that the desk knows. It is a secret, since it may have the gossip key.
-func (d *Desk) Sign() ([]byte, error) {
+func (d *Editor) Sign() ([]byte, error) {
 	for id, g := range d.draft.Grants {
 		if len(g.Keys) == 0 {
 			g.Keys = d.state.keysOf(id)
@@ -119,7 +120,7 @@ func (d *Desk) Sign() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	b.Editions = []Edition{e}
+	b.Editions = []SignedCharter{e}
 	if d.state, _, err = d.state.Merge(b); err != nil {
 		return nil, err
 	}
@@ -127,12 +128,12 @@ func (d *Desk) Sign() ([]byte, error) {
 	return d.state.Beyond(nil).Encode(), nil
 }
 
-func (d *Desk) signCharter(c *Charter) (Edition, error) {
+func (d *Editor) signCharter(c *Charter) (SignedCharter, error) {
 	text, err := json.Marshal(c)
 	if err != nil {
-		return Edition{}, err
+		return SignedCharter{}, err
 	}
-	e := Edition{Line: d.line, Charter: text}
+	e := SignedCharter{Line: d.line, Charter: text}
 	digest := e.digest(d.authority.Cluster)
 	e.Signature, err = sign(d.authority.Key, digest[:])
 	return e, err

@@ -8,7 +8,7 @@ import (
 
 // Found makes the identity of a cluster's first node in dir. That node is an issuer, and signs its own first pass.
 // Found signs the desk's decisions too, and returns the result of charter.Desk.Sign.
-func Found(desk *charter.Desk, dir, name string, tags map[string]string) (signed []byte, err error) {
+func Found(desk *charter.Editor, dir, name string, tags map[string]string) (signed []byte, err error) {
 	made, signed, err := admitIssuer(desk, dir, name, tags)
 	if err != nil {
 		return nil, err
@@ -19,7 +19,7 @@ func Found(desk *charter.Desk, dir, name string, tags map[string]string) (signed
 // Rebuild is [Found] for a cluster that exists, so it needs no running issuer. The name must be free or revoked.
 // The desk may be out of date: nodes that it does not know accept the new node, and send it their charter.
 // The node joins through the seeds, if there are any.
-func Rebuild(desk *charter.Desk, dir, name string, tags map[string]string, seeds []string) (signed []byte, err error) {
+func Rebuild(desk *charter.Editor, dir, name string, tags map[string]string, seeds []string) (signed []byte, err error) {
 	if err := learnStored(desk, dir); err != nil {
 		return nil, err
 	}
@@ -37,7 +37,7 @@ func Rebuild(desk *charter.Desk, dir, name string, tags map[string]string, seeds
 }
 
 // learnStored keeps the charter of a former identity in dir, which may have the only copy of a revocation.
-func learnStored(desk *charter.Desk, dir string) error {
+func learnStored(desk *charter.Editor, dir string) error {
 	stored, err := readStored(dir)
 	if err != nil {
 		return err
@@ -48,7 +48,7 @@ func learnStored(desk *charter.Desk, dir string) error {
 	return nil // any other error is about the charter of another cluster
 }
 
-func admitIssuer(desk *charter.Desk, dir, name string, tags map[string]string) (made newIdentity, signed []byte, err error) {
+func admitIssuer(desk *charter.Editor, dir, name string, tags map[string]string) (made newIdentity, signed []byte, err error) {
 	made.authority = desk.Authority()
 	if made.key, err = newKey(dir); err != nil {
 		return made, nil, err

@@ -38,7 +38,7 @@ func TestWhenAnInquiryEnds(t *testing.T) {
 		"its network has come in between":  {now: 101, attempts: []attempt{failed, answered(1, "a", 100)}, asks: true},
 		"a member that the seed has named": {now: 1, attempts: []attempt{answered(1, "a", 0)}, listed: true, asks: true},
 	} {
-		in := tally{now: at(c.now), patience: 2 * time.Second, grace: time.Second / 2, attempts: c.attempts}
+		in := catchUpStatus{now: at(c.now), patience: 2 * time.Second, grace: time.Second / 2, attempts: c.attempts}
 		in.nameOf = func(cert *x509.Certificate) string {
 			if cert == nil {
 				return ""

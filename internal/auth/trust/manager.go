@@ -1,11 +1,11 @@
-// Package trust keeps a node's identity up to date, by one request: the greeting.
+// Package trust keeps a node's certificate, charter and revocations up to date.
 //
-// A greeting comes before the usual check of certificates, since a node that returns has an expired one and may not
-// know the present issuers. Both sides swap what they lack of the charter and of the published revocation lists, and
-// the caller gets a certificate if it asks for one. Joining by an invitation ([Enroll]), renewing, catching up after a
-// sleep and confirming a revocation are all greetings.
+// Its protocol has one request, the greeting. Both sides exchange the parts of the charter and of the published
+// revocation lists that the other lacks, and the caller may request a certificate. Enrollment ([Enroll]), renewal,
+// catching up after a suspend and confirming a revocation all use it. A greeting precedes the usual certificate check,
+// because a returning node may have an expired certificate and may not know the current issuers.
 //
-// Package charter has the rules. A [Keeper] applies them for a running node.
+// Package charter defines the rules. A [Manager] applies them for a running node.
 package trust
 
 import (
@@ -47,7 +47,7 @@ type Member struct {
 	Seal   []byte // of its record
 }
 
-// Node is what a Keeper needs of its node.
+// Node is what a Manager needs of its node.
 type Node interface {
 	// Dial connects to a gossip port, without TLS.
 	Dial(context.Context, Contact) (net.Conn, error)
@@ -84,7 +84,7 @@ type Node interface {
 	Go(f func()) bool
 }
 
-// Config describes a Keeper.
+// Config describes a Manager.
 type Config struct {
 	Node     Node
 	Identity *identity.Identity
@@ -99,49 +99,52 @@ type Config struct {
 	Grace    time.Duration // for the other nodes, once two have answered
 }
 
-// Keeper greets and answers greetings for one node. It is safe for concurrent use.
-type Keeper struct {
-	cfg    Config
-	ctx    context.Context
-	node   Node
-	id     *identity.Identity
-	holder *charter.Holder
+// Manager runs the trust protocol for one node: it renews the certificate, issues certificates if the node is an
+// issuer, rotates the gossip key, and reopens the node's gate.Gate after catching up on revocations. Package cluster
+// starts it, and provides connections and the member list through [Node]. What it learns goes into the identity's
+// charter.Store. It is safe for concurrent use.
+type Manager struct {
+	cfg   Config
+	ctx   context.Context
+	node  Node
+	id    *identity.Identity
+	store *charter.Store
 
 	started time.Time
 
-	inquiries inquiries
-	renewals  renewals
-	ring      ring
-	turns     turns
-	offers    offerBudget
+	catchUps catchUps
+	renewals renewals
+	ring     ring
+	turns    turns
+	offers   offerBudget
 
 	applying await.Mutex
 	applied  <-chan struct{} // Identity.Changed at the last Apply
 }
 
-// New returns a keeper that works until ctx ends.
-func New(ctx context.Context, cfg Config) *Keeper {
-	k := &Keeper{cfg: cfg, ctx: ctx, node: cfg.Node, id: cfg.Identity, holder: friend.Of(cfg.Identity).Charter, started: time.Now()}
-	k.inquiries.keeper = k
+// New returns a manager that works until ctx ends.
+func New(ctx context.Context, cfg Config) *Manager {
+	k := &Manager{cfg: cfg, ctx: ctx, node: cfg.Node, id: cfg.Identity, store: friend.Of(cfg.Identity).Charter, started: time.Now()}
+	k.catchUps.manager = k
 	k.renewals.turn = make(chan struct{}, 1)
-	k.ring.keeper = k
+	k.ring.manager = k
 	k.offers.bytes = fairlimit.New(offerMemory)
 	k.applied = k.id.Changed()
 	return k
 }
 
 // Start begins the work in the background.
-func (k *Keeper) Start() {
+func (k *Manager) Start() {
 	k.ring.follow()
-	k.node.Go(k.inquiries.run)
+	k.node.Go(k.catchUps.run)
 	k.node.Go(k.keepRenewed)
 	k.node.Go(k.keepFollowing)
 	k.node.Go(k.keepUp)
 }
 
 // take merges what a peer or an authority has sent, and passes the news on.
-func (k *Keeper) take(b charter.Bundle, lists []byte) error {
-	news, err := k.holder.Merge(b)
+func (k *Manager) take(b charter.Bundle, lists []byte) error {
+	news, err := k.store.Merge(b)
 	if len(lists) > 0 {
 		k.node.MergeLists(lists)
 	}
@@ -151,14 +154,14 @@ func (k *Keeper) take(b charter.Bundle, lists []byte) error {
 }
 
 // spread never sends a secret: a change may reach the node that it revokes.
-func (k *Keeper) spread(news charter.Bundle) {
+func (k *Manager) spread(news charter.Bundle) {
 	if change := news.Public().Encode(); change != nil {
 		k.node.Spread(change)
 	}
 }
 
 // apply returns when the node acts on all that its identity knows, whoever has brought that.
-func (k *Keeper) apply() {
+func (k *Manager) apply() {
 	k.applying.Lock()
 	defer k.applying.Unlock()
 	if present := k.id.Changed(); present != k.applied {
@@ -169,7 +172,7 @@ func (k *Keeper) apply() {
 }
 
 // dialable returns up to most live members that are no leaves.
-func (k *Keeper) dialable(most int) (contacts []Contact) {
+func (k *Manager) dialable(most int) (contacts []Contact) {
 	for _, m := range k.node.Members() {
 		if m.Alive && !m.Leaf && len(contacts) < most {
 			contacts = append(contacts, m.Contact)
@@ -178,7 +181,7 @@ func (k *Keeper) dialable(most int) (contacts []Contact) {
 	return contacts
 }
 
-func (k *Keeper) isAlone() bool {
+func (k *Manager) isAlone() bool {
 	return !slices.ContainsFunc(k.node.Members(), func(m Member) bool { return m.Alive })
 }
 
@@ -198,13 +201,13 @@ func inParallel(count int, f func(int)) {
 }
 
 // Shared is the charter and the register as a cluster.Differ.
-type Shared struct{ *Keeper }
+type Shared struct{ *Manager }
 
 func (s Shared) Snapshot() []byte { return s.Diff(nil) }
-func (s Shared) Summary() []byte  { return s.holder.State().Summary() }
+func (s Shared) Summary() []byte  { return s.store.State().Summary() }
 
 func (s Shared) Diff(summary []byte) []byte {
-	return s.holder.State().Beyond(summary).Public().Encode()
+	return s.store.State().Beyond(summary).Public().Encode()
 }
 
 func (s Shared) Merge(change []byte) error {
@@ -212,7 +215,7 @@ func (s Shared) Merge(change []byte) error {
 	if err != nil {
 		return err
 	}
-	_, err = s.holder.Merge(b)
+	_, err = s.store.Merge(b)
 	s.apply()
 	return err
 }

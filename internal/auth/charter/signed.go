@@ -22,9 +22,9 @@ var (
 	ErrReplaced  = errors.New("the CA that signed the charter has been replaced; use its successor")
 )
 
-// Edition is a signed charter. It carries the line of authorities that leads to its signer, so a node that trusts
-// any of them can follow, and none learns of a new authority without its charter.
-type Edition struct {
+// SignedCharter is one signed edition of the charter. It includes the chain of CA handovers that leads to its signer,
+// so a node that trusts any CA in the chain can verify it, and no node learns of a new CA without that CA's charter.
+type SignedCharter struct {
 	Line      []Handover `json:"line"`
 	Charter   []byte     `json:"charter"` // in JSON
 	Signature []byte     `json:"signature"`
@@ -42,7 +42,7 @@ func (h Handover) signed(cluster string) []byte {
 }
 
 // digest is what the authority signs, and identifies the edition.
-func (e Edition) digest(cluster string) Digest {
+func (e SignedCharter) digest(cluster string) Digest {
 	parts := [][]byte{[]byte(cluster), e.Charter}
 	for _, h := range e.Line {
 		parts = append(parts, h.Authority, h.Signature)
@@ -50,19 +50,19 @@ func (e Edition) digest(cluster string) Digest {
 	return digestOf("edition", parts...)
 }
 
-// edition is an Edition that was verified.
+// edition is an SignedCharter that was verified.
 type edition struct {
-	Edition
+	SignedCharter
 	id      Digest
 	line    []*x509.Certificate
 	charter *Charter
 }
 
-func (e Edition) open(cluster string, anchors []*x509.Certificate) (*edition, error) {
+func (e SignedCharter) open(cluster string, anchors []*x509.Certificate) (*edition, error) {
 	if len(e.Line) > maxLine || len(e.Charter) > maxEdition {
 		return nil, fmt.Errorf("the charter is larger than %d bytes, or has had more than %d CAs", maxEdition, maxLine)
 	}
-	opened := &edition{Edition: e, id: e.digest(cluster)}
+	opened := &edition{SignedCharter: e, id: e.digest(cluster)}
 	anchored := false
 	for i, h := range e.Line {
 		authority, err := x509.ParseCertificate(h.Authority)

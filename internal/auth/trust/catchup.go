@@ -14,24 +14,24 @@ import (
 )
 
 // A node that starts, wakes or was alone may have missed a revocation. Its gate is shut until it has asked its seeds,
-// the members that it knows, and some that those name. That is an inquiry; tally.go says when one has heard enough.
+// the members that it knows, and some that those name. That is a catch-up; tally.go says when one has heard enough.
 
 const (
-	// askedOfEach bounds the remembered members that an inquiry asks, and the listed ones.
+	// askedOfEach bounds the remembered members that a catch-up asks, and the listed ones.
 	askedOfEach = 8
 
-	// maxInquiry ends the wait of a node that hears members, and gets no answer from them. Without a network the node
+	// maxCatchUp ends the wait of a node that hears members, and gets no answer from them. Without a network the node
 	// begins anew, for as long as it lists members as alive.
-	maxInquiry = time.Minute
+	maxCatchUp = time.Minute
 )
 
-// inquiries runs one inquiry after each shutting of the gate.
-type inquiries struct {
-	keeper  *Keeper
+// catchUps runs one catchUp each time the gate closes.
+type catchUps struct {
+	manager *Manager
 	changed await.Notifier
 
 	mu       sync.Mutex // the node may hold its own lock, so it is not called under this one
-	current  *inquiry   // nil while the gate is open
+	current  *catchUp   // nil while the gate is open
 	version  int        // counts the changes of current
 	answered []netip.AddrPort
 	visit    visit // the latest
@@ -44,11 +44,12 @@ type visit struct {
 	at   time.Time // by the wall clock, which goes on in a sleep
 }
 
-func (q *inquiries) noteVisit(name string) {
+func (q *catchUps) noteVisit(name string) {
 	q.change(func() { q.visit = visit{name, time.Now().Round(0)} })
 }
 
-type inquiry struct {
+// catchUp asks other members for revocations that this node may have missed. The gate opens when it finishes.
+type catchUp struct {
 	mark     gate.Mark
 	began    time.Time
 	offline  time.Time // when the node last seemed to have no network. Only advance uses it
@@ -56,7 +57,7 @@ type inquiry struct {
 	visitor  string // see visit; empty after a sleep
 }
 
-// attempt is one greeting, or a join whose seeds are still to come. inquiries.mu guards it until done is closed.
+// attempt is one greeting, or a join whose seeds are still to come. catchUps.mu guards it until done is closed.
 type attempt struct {
 	addr  netip.AddrPort // zero for a join
 	began time.Time
@@ -67,8 +68,8 @@ type attempt struct {
 	done    chan struct{}
 }
 
-// change runs f under the lock, and has the inquiry look again.
-func (q *inquiries) change(f func()) {
+// change runs f under the lock, and has the catch-up look again.
+func (q *catchUps) change(f func()) {
 	q.mu.Lock()
 	f()
 	q.version++
@@ -76,21 +77,21 @@ func (q *inquiries) change(f func()) {
 	q.changed.Notify()
 }
 
-// presentLocked returns the inquiry for the latest shutting of the gate, or nil. q.mu is held.
-func (q *inquiries) presentLocked() *inquiry {
-	gate := q.keeper.cfg.Gate
+// presentLocked returns the catch-up for the latest shutting of the gate, or nil. q.mu is held.
+func (q *catchUps) presentLocked() *catchUp {
+	gate := q.manager.cfg.Gate
 	if gate.IsOpen() {
 		q.current = nil
 	} else if mark := gate.Mark(); q.current == nil || q.current.mark != mark {
-		q.current = &inquiry{mark: mark, began: time.Now()}
+		q.current = &catchUp{mark: mark, began: time.Now()}
 	}
 	return q.current
 }
 
-// beginLocked shuts the gate, unless an inquiry is under way. q.mu is held.
-func (q *inquiries) beginLocked() {
+// beginLocked shuts the gate, unless a catch-up is under way. q.mu is held.
+func (q *catchUps) beginLocked() {
 	if q.presentLocked() == nil {
-		q.keeper.cfg.Gate.Shut()
+		q.manager.cfg.Gate.Shut()
 		if in := q.presentLocked(); in != nil && time.Since(q.visit.at).Abs() < briefGreeting {
 			in.visitor = q.visit.name
 		}
@@ -98,8 +99,8 @@ func (q *inquiries) beginLocked() {
 	}
 }
 
-// addLocked returns a new attempt, which counts for the inquiry if there is one. q.mu is held.
-func (q *inquiries) addLocked(addr netip.AddrPort) *attempt {
+// addLocked returns a new attempt, which counts for the catch-up if there is one. q.mu is held.
+func (q *catchUps) addLocked(addr netip.AddrPort) *attempt {
 	a := &attempt{addr: addr, began: time.Now(), done: make(chan struct{})}
 	if in := q.presentLocked(); in != nil {
 		in.attempts = append(in.attempts, a)
@@ -107,15 +108,15 @@ func (q *inquiries) addLocked(addr netip.AddrPort) *attempt {
 	return a
 }
 
-func (q *inquiries) finish(a *attempt, o outcome, err error) {
+func (q *catchUps) finish(a *attempt, o outcome, err error) {
 	q.change(func() { a.ended, a.outcome, a.err = time.Now(), o, err })
 	close(a.done)
 }
 
-// ask greets a node on a goroutine of its own, unless the inquiry is doing so just now. The greeting outlasts the
-// inquiry, since a late answer is better than none.
-func (q *inquiries) ask(addr netip.AddrPort) (a *attempt) {
-	k, isNew := q.keeper, false
+// ask greets a node on a goroutine of its own, unless the catch-up is doing so just now. The greeting outlasts the
+// catch-up, since a late answer is better than none.
+func (q *catchUps) ask(addr netip.AddrPort) (a *attempt) {
+	k, isNew := q.manager, false
 	q.change(func() {
 		if in := q.presentLocked(); in != nil {
 			for _, known := range in.attempts {
@@ -138,9 +139,9 @@ func (q *inquiries) ask(addr netip.AddrPort) (a *attempt) {
 	return a
 }
 
-// run opens the gate after each inquiry, until the node stops.
-func (q *inquiries) run() {
-	k := q.keeper
+// run opens the gate after each catch-up, until the node stops.
+func (q *catchUps) run() {
+	k := q.manager
 	var members recognitions
 	for {
 		changed := q.changed.Next()
@@ -160,16 +161,16 @@ func (q *inquiries) run() {
 	}
 }
 
-// advance asks whom the inquiry has yet to ask, or ends it. It reports whether there was one.
-func (q *inquiries) advance(members *recognitions) bool {
-	k := q.keeper
+// advance asks whom the catch-up has yet to ask, or ends it. It reports whether there was one.
+func (q *catchUps) advance(members *recognitions) bool {
+	k := q.manager
 	q.mu.Lock()
 	in, version := q.presentLocked(), q.version
 	if in == nil {
 		q.mu.Unlock()
 		return false
 	}
-	t := tally{now: time.Now(), patience: k.cfg.Patience, grace: k.cfg.Grace}
+	t := catchUpStatus{now: time.Now(), patience: k.cfg.Patience, grace: k.cfg.Grace}
 	for _, a := range in.attempts {
 		t.attempts = append(t.attempts, *a)
 	}
@@ -183,14 +184,14 @@ func (q *inquiries) advance(members *recognitions) bool {
 		in.offline = t.now
 	}
 	switch {
-	case time.Since(in.began) < maxInquiry:
+	case time.Since(in.began) < maxCatchUp:
 		for _, addr := range t.toAsk() {
-			q.ask(addr) // a change, so the inquiry goes on
+			q.ask(addr) // a change, so the catch-up goes on
 		}
 		if !t.isEnough() {
 			return true
 		}
-	case time.Since(in.offline) < maxInquiry/2:
+	case time.Since(in.offline) < maxCatchUp/2:
 		k.cfg.Gate.Shut()
 		return true
 	}
@@ -209,31 +210,31 @@ func (q *inquiries) advance(members *recognitions) bool {
 	return true
 }
 
-// recognitions remembers who is a member until the identity changes, since an inquiry asks that many times.
+// recognitions remembers who is a member until the identity changes, since a catch-up asks that many times.
 type recognitions struct {
 	until <-chan struct{}
 	names map[*x509.Certificate]string
 }
 
-func (r *recognitions) of(k *Keeper) func(*x509.Certificate) string {
+func (r *recognitions) of(k *Manager) func(*x509.Certificate) string {
 	if present := k.id.Changed(); r.until != present {
 		*r = recognitions{present, make(map[*x509.Certificate]string)}
 	}
 	return func(cert *x509.Certificate) string {
 		if cert != nil && r.names[cert] == "" {
-			r.names[cert], _ = k.member(k.holder.State(), cert)
+			r.names[cert], _ = k.member(k.store.State(), cert)
 		}
 		return r.names[cert]
 	}
 }
 
-// Doubt begins an inquiry, or makes the one that is under way look at the member list again. It does not wait, and
+// MarkStale begins a catch-up, or makes the one that is under way look at the member list again. It does not wait, and
 // does not call the node.
-func (k *Keeper) Doubt() { k.inquiries.change(k.inquiries.beginLocked) }
+func (k *Manager) MarkStale() { k.catchUps.change(k.catchUps.beginLocked) }
 
-// BeginJoin is Doubt for a node that is about to Greet its seeds. The inquiry waits for end as it does for an answer.
-func (k *Keeper) BeginJoin() (end func()) {
-	q := &k.inquiries
+// BeginJoin is Doubt for a node that is about to Greet its seeds. The catch-up waits for end as it does for an answer.
+func (k *Manager) BeginJoin() (end func()) {
+	q := &k.catchUps
 	var a *attempt
 	q.change(func() {
 		q.beginLocked()
@@ -245,8 +246,8 @@ func (k *Keeper) BeginJoin() (end func()) {
 // Greet precedes a join at addr. prolong is called now and then while the node there is answering.
 //
 // Errors: *DialError, *RenewalError, *Refusal, ErrEarlierRelease, the cause of ctx, and those of TLS.
-func (k *Keeper) Greet(ctx context.Context, addr netip.AddrPort, prolong func()) error {
-	q := &k.inquiries
+func (k *Manager) Greet(ctx context.Context, addr netip.AddrPort, prolong func()) error {
+	q := &k.catchUps
 	a := q.ask(addr)
 	for {
 		select {
@@ -271,23 +272,23 @@ func (k *Keeper) Greet(ctx context.Context, addr netip.AddrPort, prolong func())
 
 // isAnswering reports whether a join still waits for its greeting. Only a known member may take long. The greeting of
 // another node goes on, and serves the next attempt.
-func (k *Keeper) isAnswering(p progress, taken time.Duration) bool {
+func (k *Manager) isAnswering(p progress, taken time.Duration) bool {
 	switch {
 	case p.connected == nil:
 		return taken < p.handshakeTime(0)
 	case taken < pieceTime:
 		return true
 	}
-	_, err := k.member(k.holder.State(), p.connected)
+	_, err := k.member(k.store.State(), p.connected)
 	return err == nil
 }
 
 // Consult greets the node at addr, and does not wait.
-func (k *Keeper) Consult(addr netip.AddrPort) { k.inquiries.ask(addr) }
+func (k *Manager) Consult(addr netip.AddrPort) { k.catchUps.ask(addr) }
 
-// Answered returns where members have answered the latest inquiry.
-func (k *Keeper) Answered() []netip.AddrPort {
-	q := &k.inquiries
+// Answered returns where members have answered the latest catch-up.
+func (k *Manager) Answered() []netip.AddrPort {
+	q := &k.catchUps
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return slices.Clone(q.answered)

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// tally is an inquiry at one moment.
-type tally struct {
+// catchUpStatus is a snapshot of the members' answers during a catchUp. It decides whether the node may stop waiting.
+type catchUpStatus struct {
 	now             time.Time
 	patience, grace time.Duration
 	attempts        []attempt // in the order in which they began
@@ -19,7 +19,7 @@ type tally struct {
 	answers []attempt // the first of each member, in the order in which they ended
 }
 
-func (t *tally) count() {
+func (t *catchUpStatus) count() {
 	byEnd := slices.SortedFunc(slices.Values(t.attempts), func(a, b attempt) int { return a.ended.Compare(b.ended) })
 	counted := map[string]bool{"": true}
 	for _, a := range byEnd {
@@ -34,7 +34,7 @@ func (t *tally) count() {
 const enoughAnswers = 3
 
 // toAsk returns the nodes to greet now.
-func (t *tally) toAsk() (addrs []netip.AddrPort) {
+func (t *catchUpStatus) toAsk() (addrs []netip.AddrPort) {
 	latest := make(map[netip.AddrPort]attempt)
 	for _, a := range t.attempts {
 		if a.addr.IsValid() {
@@ -69,7 +69,7 @@ func (t *tally) toAsk() (addrs []netip.AddrPort) {
 }
 
 // further returns the listed members, and then those that members have named.
-func (t *tally) further() (addrs []netip.AddrPort) {
+func (t *catchUpStatus) further() (addrs []netip.AddrPort) {
 	for _, c := range t.listed {
 		addrs = append(addrs, c.Addr)
 	}
@@ -85,7 +85,7 @@ func (t *tally) further() (addrs []netip.AddrPort) {
 
 // needsRepeating reports whether an attempt may have failed only because this node had no network yet. Otherwise a
 // laptop would believe whichever node it reaches first.
-func (t *tally) needsRepeating(a attempt) bool {
+func (t *catchUpStatus) needsRepeating(a attempt) bool {
 	failed := !a.ended.IsZero()
 	switch {
 	case a.outcome.peer != nil, a.connected != nil && !failed:
@@ -101,7 +101,7 @@ func (t *tally) needsRepeating(a attempt) bool {
 }
 
 // isEnough reports whether the gate may open. The first answer starts no clock, since it may be the thief's.
-func (t *tally) isEnough() bool {
+func (t *catchUpStatus) isEnough() bool {
 	switch {
 	case len(t.answers) == 0 && len(t.listed) > 0:
 		return false
@@ -112,6 +112,6 @@ func (t *tally) isEnough() bool {
 }
 
 // isAwaited reports whether an attempt may still bring news. A member that is answering gets its time.
-func (t *tally) isAwaited(a attempt) bool {
+func (t *catchUpStatus) isAwaited(a attempt) bool {
 	return a.ended.IsZero() && (t.now.Sub(a.began) < a.handshakeTime(t.patience) || t.nameOf(a.connected) != "")
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// Pass is a certificate that an issuer signs. It has two forms, each of which determines the other: X.509 for TLS
-// (certificate.go), and about 190 bytes for gossip and the register. It is never changed.
-type Pass struct {
+// NodeCert is a node's certificate, signed by an issuer. It has two equivalent encodings: X.509 for TLS
+// (nodecert_x509.go), and about 190 bytes for gossip and the register. It is immutable.
+type NodeCert struct {
 	Cluster string
 	Name    string
 	Tags    []string
@@ -38,16 +38,16 @@ const (
 var errMalformed = errors.New("its certificate is malformed")
 
 // Until returns the end that the issuer has set.
-func (p *Pass) Until() time.Time { return time.Unix(int64(p.until), 0).UTC() }
+func (p *NodeCert) Until() time.Time { return time.Unix(int64(p.until), 0).UTC() }
 
 // admitted returns what the invitation signs.
-func (p *Pass) admitted() []byte {
+func (p *NodeCert) admitted() []byte {
 	digest := digestOf("admission", []byte(p.Cluster), []byte(p.Name), p.Key)
 	return digest[:]
 }
 
 // Bytes returns the short form, which lacks the cluster.
-func (p *Pass) Bytes() []byte {
+func (p *NodeCert) Bytes() []byte {
 	b := []byte{0}
 	if p.byECDSA {
 		b[0] = 1
@@ -58,14 +58,14 @@ func (p *Pass) Bytes() []byte {
 	return appendFields(b, p.Tags...)
 }
 
-// ParsePass reads the short form. It verifies nothing.
-func ParsePass(cluster string, b []byte) (*Pass, error) {
+// ParseNodeCert reads the short form. It verifies nothing.
+func ParseNodeCert(cluster string, b []byte) (*NodeCert, error) {
 	if len(b) > maxPass {
 		return nil, errMalformed
 	}
 	r := fieldReader{rest: bytes.Clone(b)}
 	kind := r.fixed(1)[0]
-	p := &Pass{Cluster: cluster, byECDSA: kind == 1}
+	p := &NodeCert{Cluster: cluster, byECDSA: kind == 1}
 	p.Grant = ID(r.fixed(len(p.Grant)))
 	p.issuer = ID(r.fixed(len(p.issuer)))
 	p.until = binary.BigEndian.Uint32(r.fixed(4))
@@ -80,7 +80,7 @@ func ParsePass(cluster string, b []byte) (*Pass, error) {
 	return p, nil
 }
 
-func (p *Pass) isWellFormed() bool {
+func (p *NodeCert) isWellFormed() bool {
 	return codec.ValidName(p.Cluster) == nil && codec.ValidName(p.Name) == nil && validTags(p.Tags) == nil &&
 		(p.Key.isEd25519() || len(p.Key) == p256Size) &&
 		(len(p.admission) == 0 || len(p.admission) == ed25519.SignatureSize) &&
@@ -94,13 +94,13 @@ const (
 	serialSize = 13
 )
 
-func (p *Pass) serial() []byte {
+func (p *NodeCert) serial() []byte {
 	key := p.Key.id()
 	return slices.Concat([]byte{serialMark}, p.Grant[:], key[:])[:serialSize]
 }
 
 // Serial returns the serial in hexadecimal digits.
-func (p *Pass) Serial() string { return hex.EncodeToString(p.serial()) }
+func (p *NodeCert) Serial() string { return hex.EncodeToString(p.serial()) }
 
 // grantOfSerial returns the zero ID for the serial of another kind of certificate.
 func grantOfSerial(serial string) (grant ID) {

@@ -19,7 +19,7 @@ type GossipKey struct {
 // ring makes the node's gossip keys follow the charter. A new key is accepted at once, and sent with once all nodes
 // can have it. The former one is accepted for a while longer. So no packet is lost, and no node must be asked.
 type ring struct {
-	keeper *Keeper
+	manager *Manager
 
 	mu       sync.Mutex
 	next     []byte // the charter's key
@@ -39,8 +39,8 @@ const maxAccepted = 6
 func (r *ring) follow() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	k := r.keeper
-	known := k.holder.State()
+	k := r.manager
+	known := k.store.State()
 	if !known.Exists() {
 		return
 	}
@@ -64,14 +64,14 @@ func (r *ring) follow() {
 func (r *ring) isChanging() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.keeper.holder.State().Exists() && (!r.useAt.IsZero() || len(r.accepted) > 0)
+	return r.manager.store.State().Exists() && (!r.useAt.IsZero() || len(r.accepted) > 0)
 }
 
 // addLocked accepts a key for a while. r.mu is held.
 func (r *ring) addLocked(secret []byte) {
 	if isKey(secret) {
 		r.accepted = slices.DeleteFunc(r.accepted, func(a acceptedKey) bool { return bytes.Equal(a.secret, secret) })
-		r.accepted = append(r.accepted, acceptedKey{secret, time.Now().Add(4 * r.keeper.settleTime())})
+		r.accepted = append(r.accepted, acceptedKey{secret, time.Now().Add(4 * r.manager.settleTime())})
 		r.accepted = r.accepted[max(0, len(r.accepted)-maxAccepted):]
 	}
 }
@@ -88,16 +88,16 @@ func (r *ring) installLocked(primary GossipKey) {
 		}
 	}
 	others = slices.DeleteFunc(append(others, r.next), func(secret []byte) bool { return secret == nil || bytes.Equal(secret, primary.Secret) })
-	r.keeper.node.SetGossipKeys(primary, others)
+	r.manager.node.SetGossipKeys(primary, others)
 }
 
 // accept takes the key that a member sends with, for a node that joins in the middle of a change.
 func (r *ring) accept(secret []byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.keeper.holder.State().Exists() {
+	if r.manager.store.State().Exists() {
 		r.addLocked(secret)
-		r.installLocked(r.keeper.node.GossipKey())
+		r.installLocked(r.manager.node.GossipKey())
 	}
 }
 
@@ -106,8 +106,8 @@ func (r *ring) accept(secret []byte) {
 func (r *ring) borrow(answers []attempt) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	k := r.keeper
-	known := k.holder.State()
+	k := r.manager
+	known := k.store.State()
 	if isCommand := k.cfg.Observer && !known.Exists(); !isCommand && !known.LacksGossipKey() {
 		return
 	}
@@ -140,11 +140,11 @@ func mostUsed(own GossipKey, answers []attempt) GossipKey {
 }
 
 // keepFollowing follows the charter and its key until the node stops. It waits for no peer.
-func (k *Keeper) keepFollowing() {
+func (k *Manager) keepFollowing() {
 	for {
-		changed := k.holder.Changed()
+		changed := k.store.Changed()
 		news := k.node.KeyNews()
-		k.spread(k.holder.TakeCarried())
+		k.spread(k.store.TakeCarried())
 		k.ring.follow()
 		var next <-chan time.Time
 		if k.ring.isChanging() {
@@ -158,7 +158,7 @@ func (k *Keeper) keepFollowing() {
 
 // awaitKeys waits for changed or next, and returns false when the node stops. Without next, news ends the wait after a
 // pause, since any host can cause it.
-func (k *Keeper) awaitKeys(changed, news <-chan struct{}, next <-chan time.Time) bool {
+func (k *Manager) awaitKeys(changed, news <-chan struct{}, next <-chan time.Time) bool {
 	for {
 		if next != nil {
 			news = nil
@@ -178,16 +178,16 @@ func (k *Keeper) awaitKeys(changed, news <-chan struct{}, next <-chan time.Time)
 
 // keepUp greets a member while the node lacks the charter's key, and when packets come that it cannot read: each
 // revocation replaces the key, so the node may have missed one.
-func (k *Keeper) keepUp() {
+func (k *Manager) keepUp() {
 	fetches := await.Backoff{Min: k.cfg.Grace / 4, Max: 5 * k.cfg.Patience}
 	doubts := await.Backoff{Min: k.cfg.Patience, Max: 30 * k.cfg.Patience} // a revoked node may send for ever
 	var foreign uint64
 	var rested time.Time
 	for {
-		changed := k.holder.Changed()
+		changed := k.store.Changed()
 		news := k.node.KeyNews()
 		next := time.After(k.cfg.Patience)
-		switch known := k.holder.State(); {
+		switch known := k.store.State(); {
 		case !known.Exists():
 			next = nil
 		case known.LacksGossipKey():
@@ -210,7 +210,7 @@ func (k *Keeper) keepUp() {
 }
 
 // greetAnyMember includes leaves, since the authority's file may have been carried to one.
-func (k *Keeper) greetAnyMember() {
+func (k *Manager) greetAnyMember() {
 	ctx, cancel := context.WithTimeout(k.ctx, briefGreeting)
 	defer cancel()
 	members := k.node.Members()

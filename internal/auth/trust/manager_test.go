@@ -40,16 +40,16 @@ func check(err error) {
 	}
 }
 
-// stub is a node without gossip, whose keeper does nothing by itself.
+// stub is a node without gossip, whose manager does nothing by itself.
 type stub struct {
-	*Keeper
+	*Manager
 	peers    []*stub
 	key      GossipKey
 	spread   [][]byte
 	trickles bool
 	trickled atomic.Int64                          // pieces
 	onKey    func()                                // runs when the gossip key is next read
-	override func(*x509.Certificate, hello) answer // in place of the keeper's
+	override func(*x509.Certificate, hello) answer // in place of the manager's
 }
 
 func (s *stub) Dial(ctx context.Context, to Contact) (net.Conn, error) {
@@ -108,8 +108,8 @@ func (s *stub) LastHeard() time.Time                    { return time.Now() }
 func (s *stub) Go(func()) bool                          { return false }
 
 // issuers returns nodes with the same charter.
-func issuers(t testing.TB, names ...string) (*charter.Desk, []*stub) {
-	desk := charter.NewDesk(friend.Of(must(identity.NewAuthority("shop", identity.AuthorityConfig{}))).Signer())
+func issuers(t testing.TB, names ...string) (*charter.Editor, []*stub) {
+	desk := charter.NewEditor(friend.Of(must(identity.NewAuthority("shop", identity.AuthorityConfig{}))).Signer())
 	var all []*stub
 	for _, name := range names {
 		all = append(all, founded(t, desk, name))
@@ -119,7 +119,7 @@ func issuers(t testing.TB, names ...string) (*charter.Desk, []*stub) {
 }
 
 // founded returns a further issuer. Only it has the edition that admits it.
-func founded(t testing.TB, desk *charter.Desk, name string) *stub {
+func founded(t testing.TB, desk *charter.Editor, name string) *stub {
 	dir := t.TempDir()
 	must(Found(desk, dir, name, nil))
 	return loaded(t, dir)
@@ -127,13 +127,13 @@ func founded(t testing.TB, desk *charter.Desk, name string) *stub {
 
 func loaded(t testing.TB, dir string) *stub {
 	s := new(stub)
-	s.Keeper = New(t.Context(), Config{
+	s.Manager = New(t.Context(), Config{
 		Node: s, Identity: must(identity.Load(dir)), Gate: gate.New(), Log: ratelog.New(slog.New(slog.DiscardHandler)), Patience: time.Minute,
 	})
 	return s
 }
 
-func publish(desk *charter.Desk, to ...*stub) {
+func publish(desk *charter.Editor, to ...*stub) {
 	b := must(charter.ParseBundle(must(desk.Sign())))
 	for _, s := range to {
 		check(s.take(b, nil))
@@ -155,10 +155,10 @@ func TestRevokedNodeNeverGetsTheNewKey(t *testing.T) {
 	if _, err := honest.greet(t.Context(), Contact{Name: "thief"}, hello{}, func(progress) {}); !errors.Is(err, identity.ErrRevoked) {
 		t.Errorf("greeting the thief: %v", err)
 	}
-	for _, public := range append(honest.spread, Shared{honest.Keeper}.Snapshot(), honest.holder.Export(), honest.Read(t.Context()).Bundle) {
-		check(Shared{thief.Keeper}.Merge(public))
+	for _, public := range append(honest.spread, Shared{honest.Manager}.Snapshot(), honest.store.Export(), honest.Read(t.Context()).Bundle) {
+		check(Shared{thief.Manager}.Merge(public))
 	}
-	if !thief.holder.State().LacksGossipKey() {
+	if !thief.store.State().LacksGossipKey() {
 		t.Error("the thief has the key")
 	}
 }
@@ -175,12 +175,12 @@ func TestBadIssuerIsPassedOver(t *testing.T) {
 	}
 	key := must(first.id.TLS().GetCertificate(nil)).PrivateKey.(crypto.Signer)
 	issuedAt := func(shift time.Duration) []byte {
-		return must(first.holder.State().Issue(node.holder.Pass(), key, time.Now().Add(shift))).Bytes()
+		return must(first.store.State().Issue(node.store.NodeCert(), key, time.Now().Add(shift))).Bytes()
 	}
 	for name, a := range map[string]answer{
 		"its clock is behind": {Pass: issuedAt(-charter.Lifetime)},
 		"its clock is ahead":  {Pass: issuedAt(charter.Lifetime)},
-		"it gives its own":    {Pass: first.holder.Pass().Bytes()},
+		"it gives its own":    {Pass: first.store.NodeCert().Bytes()},
 		"it lies":             {Refusal: &Refusal{Reason: "it is revoked", Final: true}},
 	} {
 		first.override = func(*x509.Certificate, hello) answer { return a }
@@ -222,7 +222,7 @@ func TestRevocationOutlastsItsFile(t *testing.T) {
 	node, dataDir := all[0], t.TempDir()
 	path := filepath.Join(node.id.Dir(), charter.FileTrust)
 	before := must(os.ReadFile(path))
-	node.holder.UseDataDir(dataDir)
+	node.store.UseDataDir(dataDir)
 	check(desk.Revoke("thief"))
 	publish(desk, node)
 	for i, accident := range []func() error{
@@ -260,7 +260,7 @@ func FuzzGreeting(f *testing.F) {
 			framed := append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...)
 			return channel{conn: recorded{in: bytes.NewReader(framed)}}.receive(into, smallMessage) == nil
 		}
-		before := node.holder.State().Digest()
+		before := node.store.State().Digest()
 		if h := new(hello); receive(h) {
 			toMember, toStranger := node.answer(t.Context(), all[1].id.Certificate(), *h), node.answer(t.Context(), strangers[0].id.Certificate(), *h)
 			if toMember.Knows == nil || !reflect.DeepEqual(toStranger, answer{Refusal: toStranger.Refusal}) {
@@ -273,7 +273,7 @@ func FuzzGreeting(f *testing.F) {
 		if a := new(answer); receive(a) {
 			_ = node.take(a.Update.Bundle, a.Update.Lists)
 		}
-		if node.holder.State().Digest() != before {
+		if node.store.State().Digest() != before {
 			t.Error("the charter has changed")
 		}
 	})

@@ -1,0 +1,197 @@
+package charter
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/parley-mesh/parley/internal/fsutil"
+)
+
+// Both files are secret, since they have the gossip key.
+const (
+	// FileSigned is the result of Editor.Sign, in the authority's directory. A node reads a copy of it in its identity's.
+	FileSigned = "charter.signed"
+
+	// FileTrust is all that changes about an identity. It is in the identity's directory, or else in the data directory.
+	FileTrust = "trust"
+)
+
+// Stored is the contents of FileTrust.
+type Stored struct {
+	Bundle
+	Pass         []byte         `json:"pass,omitempty"`         // the identity's own
+	Seeds        []string       `json:"seeds,omitempty"`        // of its invitation
+	Introduction *SignedCharter `json:"introduction,omitempty"` // see Editor.Introduce
+}
+
+// Encode returns the text of the file, which can also be read as a Bundle.
+func (f Stored) Encode() []byte {
+	text, _ := json.Marshal(f) // it has only bytes and strings
+	return append(text, '\n')
+}
+
+// ReadStored returns the contents of FileTrust in dir. A missing or damaged file counts as empty.
+func ReadStored(dir string) (Stored, error) {
+	text, err := fsutil.ReadRegular(filepath.Join(dir, FileTrust), MaxBundle)
+	if errors.Is(err, fs.ErrNotExist) {
+		return Stored{}, nil
+	}
+	var f Stored
+	if err != nil || Decode(text, &f) != nil {
+		return Stored{}, err
+	}
+	return f, nil
+}
+
+// storeFiles persists a Store, whose lock guards it. Several processes may share the files, so each merges their
+// contents before it writes.
+type storeFiles struct {
+	signed   string
+	paths    []string // of FileTrust, the preferred one first
+	fed      bool     // see Import
+	seen     map[string]fs.FileInfo
+	unusable map[string]error
+	stored   milestone
+	unstored error
+	carried  Bundle
+}
+
+// milestone is what is worth a write. The renewals of other nodes are not, and go along with the next one.
+type milestone struct {
+	rulings    uint64
+	secrets    int
+	registered int
+	own        *NodeCert
+}
+
+func (s *storeFiles) begin(dir string) {
+	s.signed = filepath.Join(dir, FileSigned)
+	s.paths = []string{filepath.Join(dir, FileTrust)}
+	s.seen = make(map[string]fs.FileInfo)
+	s.unusable = make(map[string]error)
+}
+
+func (h *Store) milestoneLocked() milestone {
+	s := h.State()
+	return milestone{s.rulings, len(s.secrets), len(s.register.passes), h.NodeCert()}
+}
+
+// UseDataDir reads the file of a data directory, and writes there while the identity's directory is read-only.
+func (h *Store) UseDataDir(dir string) {
+	h.change(func() {
+		if path := filepath.Join(dir, FileTrust); dir != "" && !slices.Contains(h.files.paths, path) {
+			h.files.paths = append(h.files.paths, path)
+			h.readFilesLocked()
+		}
+	})
+}
+
+// TakeCarried returns, once, the news that a copy of FileSigned has brought. No other node may have it yet.
+func (h *Store) TakeCarried() (news Bundle) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	news, h.files.carried = h.files.carried, Bundle{}
+	return news
+}
+
+// Problems returns why files cannot be read, and why the state is on no disk.
+func (h *Store) Problems() (unusable []error, unstored error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, path := range slices.Sorted(maps.Keys(h.files.unusable)) {
+		unusable = append(unusable, fmt.Errorf("%s: %w", path, h.files.unusable[path]))
+	}
+	return unusable, h.files.unstored
+}
+
+func (h *Store) readFilesLocked() {
+	for _, path := range h.files.paths {
+		if !h.files.hasChanged(path) {
+			continue
+		}
+		h.files.stored = milestone{}
+		if complete := h.readLocked(path, fromOwnFile); complete {
+			h.files.stored, h.files.unstored = h.milestoneLocked(), nil
+		}
+	}
+	if h.files.hasChanged(h.files.signed) {
+		h.readLocked(h.files.signed, fromAnybody)
+	}
+}
+
+// hasChanged reports whether a file has come, gone or changed since the last call.
+func (s *storeFiles) hasChanged(path string) bool {
+	before := s.seen[path]
+	now, _ := os.Stat(path) // nil after an error
+	s.seen[path] = now
+	if before == nil || now == nil {
+		return before != now
+	}
+	return !os.SameFile(before, now) || !before.ModTime().Equal(now.ModTime()) || before.Size() != now.Size()
+}
+
+// readLocked merges a file, and reports whether it has all that is worth a write.
+func (h *Store) readLocked(path string, from provenance) (complete bool) {
+	delete(h.files.unusable, path)
+	text, err := fsutil.ReadRegular(path, MaxBundle)
+	if errors.Is(err, fs.ErrPermission) {
+		delete(h.files.seen, path) // a new owner does not show as a change
+	}
+	if err == nil {
+		complete, err = h.takeLocked(text, from)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		h.files.unusable[path] = err
+	}
+	return complete
+}
+
+func (h *Store) takeLocked(text []byte, from provenance) (complete bool, err error) {
+	var f Stored
+	if err := Decode(text, &f); err != nil {
+		return false, err
+	}
+	news, err := h.mergeLocked(f.Bundle, from)
+	if from == fromAnybody {
+		h.files.carried = news
+		return false, err
+	}
+	if len(f.Seeds) > 0 && validSeeds(f.Seeds) == nil {
+		h.seeds = f.Seeds
+	}
+	if f.Introduction != nil {
+		h.introduction = f.Introduction
+	}
+	s, own := h.State(), h.NodeCert()
+	p, _ := ParseNodeCert(h.self.Cluster, f.Pass) // nil if there is none
+	if p != nil && h.isOwn(p) && (own == nil || s.RenewAt(p).After(s.RenewAt(own))) {
+		own = p
+		h.own.Store(p)
+	}
+	hasOwn := own == nil || p != nil && p.until == own.until
+	hasEditions := slices.EqualFunc(f.Editions, s.editions, func(a SignedCharter, b *edition) bool { return a.digest(s.cluster) == b.id })
+	return hasOwn && hasEditions && len(f.Secrets) == len(s.secrets) && len(f.Passes) >= len(s.register.passes), err
+}
+
+func (h *Store) writeIfDueLocked() {
+	if h.files.fed || !h.State().Exists() || h.files.stored == h.milestoneLocked() {
+		return
+	}
+	h.readFilesLocked() // another process may know more
+	text := Stored{Bundle: h.State().Beyond(nil), Pass: h.passBytes(), Seeds: h.seeds, Introduction: h.introduction}.Encode()
+	for _, path := range h.files.paths {
+		h.files.unstored = fsutil.WriteFileForOwner(path, 0o600, text)
+		if h.files.unstored == nil {
+			h.files.stored = h.milestoneLocked()
+			h.files.hasChanged(path)
+			delete(h.files.unusable, path)
+			return
+		}
+	}
+}
