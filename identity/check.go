@@ -93,13 +93,13 @@ func inTime(from, until, now time.Time) error {
 // Internal to Parley. Use [Identity.Peer].
 func (id *Identity) Known(text string) (*Peer, error) {
 	s := id.current.Load()
-	p, ok := s.peers.get(text)
+	p, ok := s.peers.Get(text, cacheSize)
 	if !ok {
 		var err error
 		if p, err = ParsePeer(text); err != nil {
 			return nil, &PeerError{Err: err}
 		}
-		s.peers.put(text, p)
+		s.peers.Put(text, p, cacheSize)
 	}
 	if s.isRevoked(s.charter.State(), p) {
 		return nil, &PeerError{Name: p.Name, Err: ErrRevoked}

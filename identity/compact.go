@@ -76,8 +76,8 @@ func (s *state) pack() ([]byte, error) {
 // a carrier can compress a certificate in thousands of ways, and no signature covers the choice.
 func (id *Identity) unpack(s *state, compact []byte) (checked, error) {
 	sum := sha256.Sum256(compact)
-	if f, ok := s.unpacked.get(sum); ok {
-		if der, ok := id.certificates.get(f); ok {
+	if f, ok := s.unpacked.Get(sum, cacheSize); ok {
+		if der, ok := id.certificates.Get(f, cacheSize); ok {
 			return id.verifyDER(s, der)
 		}
 	}
@@ -87,7 +87,7 @@ func (id *Identity) unpack(s *state, compact []byte) (checked, error) {
 	}
 	c, err := id.verifyDER(s, der)
 	if err == nil {
-		s.unpacked.put(sum, sha256.Sum256(der))
+		s.unpacked.Put(sum, sha256.Sum256(der), cacheSize)
 	}
 	return c, err
 }
@@ -95,12 +95,12 @@ func (id *Identity) unpack(s *state, compact []byte) (checked, error) {
 // verifyDER verifies a certificate and remembers a valid one. It keeps der.
 func (id *Identity) verifyDER(s *state, der []byte) (checked, error) {
 	now, sum := time.Now(), sha256.Sum256(der)
-	if c, ok := s.leaves.get(sum); ok {
+	if c, ok := s.leaves.Get(sum, cacheSize); ok {
 		if err := inTime(c.cert.NotBefore, c.until, now); err != nil {
 			return checked{}, &PeerError{Name: c.peer.Name, Err: err}
 		}
-		if _, ok := id.certificates.get(sum); !ok {
-			id.certificates.put(sum, der)
+		if _, ok := id.certificates.Get(sum, cacheSize); !ok {
+			id.certificates.Put(sum, der, cacheSize)
 		}
 		return c, nil
 	}
@@ -112,8 +112,8 @@ func (id *Identity) verifyDER(s *state, der []byte) (checked, error) {
 	if err != nil {
 		return checked{}, err
 	}
-	id.certificates.put(sum, der)
-	s.leaves.put(sum, c)
+	id.certificates.Put(sum, der, cacheSize)
+	s.leaves.Put(sum, c, cacheSize)
 	return c, nil
 }
 

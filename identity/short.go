@@ -39,7 +39,7 @@ func (id *Identity) ShortSeal(purpose string, message ...[]byte) ([]byte, error)
 		return nil, err
 	}
 	sum := sha256.Sum256(s.leaf.Raw)
-	id.certificates.put(sum, s.leaf.Raw)
+	id.certificates.Put(sum, s.leaf.Raw, cacheSize)
 	return slices.Concat([]byte{shortVersion}, sum[:], signature), nil
 }
 
@@ -58,7 +58,7 @@ func (id *Identity) Remember(der []byte) error {
 
 // Remembered returns the cached DER-encoded certificate with the given fingerprint, or nil.
 func (id *Identity) Remembered(f Fingerprint) []byte {
-	der, _ := id.certificates.get(f)
+	der, _ := id.certificates.Get(f, cacheSize)
 	return slices.Clone(der)
 }
 
@@ -75,7 +75,7 @@ func isShort(seal []byte) bool { return len(seal) >= shortHead && seal[0] == sho
 
 // verifyFingerprint is verifyDER for a remembered certificate.
 func (id *Identity) verifyFingerprint(s *state, f Fingerprint) (checked, error) {
-	der, ok := id.certificates.get(f)
+	der, ok := id.certificates.Get(f, cacheSize)
 	if !ok {
 		return checked{}, &PeerError{Err: &UnknownCertificateError{f}}
 	}

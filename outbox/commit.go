@@ -160,10 +160,10 @@ func (c *change) apply() {
 		}
 	}
 	if now := o.clock.now(); c.expiry != o.expiry || c.ages(now) && !o.ages(now) {
-		signal(o.swept)
+		await.Signal(o.swept)
 	}
 	if c.due != o.due {
-		signal(o.rescheduled)
+		await.Signal(o.rescheduled)
 	}
 	o.totals = c.totals
 	c.wakeWatchersLocked()
@@ -206,7 +206,7 @@ func (o *Outbox) submit(p *op) error {
 	o.reserved += p.size
 	o.ops = append(o.ops, p)
 	if !p.canWait || len(o.ops) == 1 {
-		signal(o.wake)
+		await.Signal(o.wake)
 	}
 	return nil
 }

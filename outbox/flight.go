@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -172,7 +173,7 @@ func (f *flight) run(first *batch) (last answer, err error) {
 			recorded = f.recording.done
 		}
 		// Answers come before further batches, since the pace is measured by when they are taken.
-		if !isClosed(answered) && !isClosed(recorded) {
+		if !await.IsClosed(answered) && !await.IsClosed(recorded) {
 			sent, err := f.sendAhead()
 			if err != nil {
 				return last, err
@@ -202,15 +203,6 @@ func (f *flight) run(first *batch) (last answer, err error) {
 		}
 	}
 	return last, nil
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }
 
 // sendAhead sends one more streamed batch, if there are messages and room for it.

@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -155,7 +156,7 @@ func (p *pool) scan() error {
 				break
 			}
 			if n == scanPage {
-				signal(p.q.wake)
+				await.Signal(p.q.wake)
 				return nil
 			}
 			n++

@@ -162,7 +162,7 @@ func (o *Outbox) wakeMessageLocked(id ID) {
 		return
 	}
 	if t := q.pool.bound[id.Seq]; t != nil {
-		signal(t.wake)
+		await.Signal(t.wake)
 	} else if r := q.pool.retries[id.Seq]; r != nil {
 		q.pool.makeDueLocked(r)
 		q.pool.endRestLocked(r.pace)

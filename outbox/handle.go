@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // handle runs the handler for a message that names this node, and reports whether it has succeeded.
@@ -56,7 +57,7 @@ func (g *sharedCommit) handle(j *inboxOp, seq uint64, it *codec.OutboxItem) (han
 			check := codec.OutboxCheck(it)
 			go func() { // counted in runs.handlers
 				b.finishRun(r, b.commitAlone(r, tx, check, <-returned))
-				signal(b.wake) // for the streamed batches that are parked for r
+				await.Signal(b.wake) // for the streamed batches that are parked for r
 			}()
 			return false
 		case err := <-returned:

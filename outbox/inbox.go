@@ -360,7 +360,7 @@ func (b *Inbox) runBatch(ctx context.Context, key string, j *inboxOp) (*run, err
 			cancel()
 		case <-ctx.Done():
 		case <-look.C:
-			signal(b.wake) // a parked batch has waited long enough
+			await.Signal(b.wake) // a parked batch has waited long enough
 			slow, _ = b.runs.find(key)
 			if slow != nil && slow.hasLeft.Load() && looks == 1 {
 				slow = nil // the worker answers now, and can tell of the messages before that one
@@ -406,7 +406,7 @@ func (b *Inbox) enqueue(j *inboxOp) error {
 	b.ops = append(b.ops, j)
 	b.calls.Add(1)
 	if follows := len(b.ops) > 1 && b.ops[len(b.ops)-2].canWait; !j.canWait || !follows {
-		signal(b.wake)
+		await.Signal(b.wake)
 	}
 	return nil
 }
@@ -504,13 +504,13 @@ func (b *Inbox) end() error {
 	b.mu.Lock()
 	b.closed = true
 	b.mu.Unlock()
-	signal(b.wake)
+	await.Signal(b.wake)
 	b.runs.cancelAll()
 	b.runs.handlers.Wait() // they may still need the worker
 	b.mu.Lock()
 	b.ended = true
 	b.mu.Unlock()
-	signal(b.wake)
+	await.Signal(b.wake)
 	b.worker.Wait()
 	b.calls.Wait()
 	return b.store.Close()

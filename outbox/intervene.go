@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // Remove deletes a queued message, a delayed message or a dead letter, and releases its idempotency key. The
@@ -74,7 +75,7 @@ func (c *change) withdraw(s stored) {
 	if st := c.state(s.Node); st != nil && s.Seq == st.acked+1 {
 		c.then(func() { // the next message need not wait out this one's back-off
 			c.o.queues[s.Node].problem = ""
-			signal(c.o.queues[s.Node].wake)
+			await.Signal(c.o.queues[s.Node].wake)
 		})
 	}
 	c.dequeue(s)
@@ -128,7 +129,7 @@ func (c *change) hurry(place ID) {
 		if q.paused.seq == place.Seq {
 			q.paused = headPause{}
 		}
-		signal(q.wake)
+		await.Signal(q.wake)
 	})
 }
 

@@ -195,7 +195,7 @@ func (o *Outbox) Close() (err error) {
 		o.closed = true
 		o.mu.Unlock()
 		o.cancel(ErrClosed)
-		signal(o.wake)
+		await.Signal(o.wake)
 		o.tasks.Wait()
 		// The commit saves the clock. Without it the next Open goes on from the previous commit.
 		err = o.commitOnce(nil, false)
@@ -210,13 +210,6 @@ func (o *Outbox) Close() (err error) {
 		err = errors.Join(err, o.store.Close())
 	})
 	return err
-}
-
-func signal(ch chan struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
 }
 
 func newStream() (s codec.OutboxStream) {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // queue is the state of one receiver in memory. Outbox.mu guards it.
@@ -53,10 +54,10 @@ func (o *Outbox) reachableLocked(node string) bool {
 func (o *Outbox) kickLocked(node string) {
 	q := o.queues[node]
 	if q != nil && q.pool != nil {
-		signal(q.wake)
+		await.Signal(q.wake)
 	}
 	if q != nil && q.flying {
-		signal(q.grown)
+		await.Signal(q.grown)
 	}
 	if q == nil || q.running || o.closed || q.state.count == 0 || !o.reachableLocked(node) {
 		return
@@ -89,7 +90,7 @@ func (o *Outbox) follow(d Directory) {
 		o.online = maps.Collect(maps.All(set))
 		for node, q := range o.queues {
 			if at, online := set[node]; before[node] != at && (online || q.running) {
-				signal(q.wake)
+				await.Signal(q.wake)
 			}
 			o.kickLocked(node)
 		}

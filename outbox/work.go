@@ -61,7 +61,7 @@ func (j *inboxOp) isDue() bool {
 	if !j.parked || !j.isFresh() || j.ctx.Err() != nil {
 		return true
 	}
-	return j.running != nil && isClosed(j.running.done)
+	return j.running != nil && await.IsClosed(j.running.done)
 }
 
 // isFresh reports whether j is a streamed batch that may still wait, or go on after a commit.

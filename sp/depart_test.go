@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/testutil/conntest"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp/internal/wire"
@@ -49,7 +50,7 @@ func TestPullerInterruptedTwice(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.in.Interrupt()
-	testwait.For(t, "the reader has seen it", func() bool { return !private[atomic.Bool](l.in, "interrupted").Load() || closed(l.done) })
+	testwait.For(t, "the reader has seen it", func() bool { return !private[atomic.Bool](l.in, "interrupted").Load() || await.IsClosed(l.done) })
 	if _, err := c.Write(conntest.Frame([]byte("last"))); err != nil {
 		t.Error(err)
 	}

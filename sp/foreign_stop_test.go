@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"go.nanomsg.org/mangos/v3"
+
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // bufferedPipe is a transport's pipe that holds written messages, as a kernel does, and discards them when it closes.
@@ -65,7 +67,7 @@ func TestPullerShutdownWithoutHalfClose(t *testing.T) {
 				written := 0
 				var writing sync.WaitGroup
 				writing.Go(func() {
-					for ; written < c.messages && !closed(peer.closed); written++ {
+					for ; written < c.messages && !await.IsClosed(peer.closed); written++ {
 						peer.written <- mangos.NewMessage(0)
 						time.Sleep(c.gap)
 					}

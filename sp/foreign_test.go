@@ -22,6 +22,7 @@ import (
 	_ "go.nanomsg.org/mangos/v3/transport/inproc"
 	_ "go.nanomsg.org/mangos/v3/transport/ipc"
 
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/ratelog"
 	"github.com/parley-mesh/parley/internal/testutil/freeport"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
@@ -373,7 +374,7 @@ func TestForeignDialEnds(t *testing.T) {
 	if !ok || !errors.Is(err, context.DeadlineExceeded) || time.Since(began) > patience {
 		t.Fatalf("%v", err)
 	}
-	if closed(late.done) {
+	if await.IsClosed(late.done) {
 		t.Error("it is said to be over")
 	}
 	close(letGo)

@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 
 	"go.nanomsg.org/mangos/v3"
+
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // Mangos returns a mangos socket that reports pipe events for accepted connections. Messages and dialed
@@ -128,7 +130,7 @@ func (h *hookSocket) addWhenAsked(ctx context.Context, p *hookPipe, asked <-chan
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	err := ErrClosed
-	if !closed(p.closed) {
+	if !await.IsClosed(p.closed) {
 		_, err = h.s.add(p.pipe, nil)
 	}
 	return err == nil

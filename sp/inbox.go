@@ -6,7 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/parley-mesh/parley/sp/internal/queue"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
@@ -43,8 +43,8 @@ type received struct {
 type sender struct {
 	Message // without a body
 	lane    *lane
-	credit  *queue.Budget // the connection's
-	freed   int           // bytes that have left the lane and are not yet released
+	credit  *await.ByteSemaphore // the connection's
+	freed   int                  // bytes that have left the lane and are not yet released
 }
 
 // keptSlots is for how many bodies an empty lane keeps its slice. The inbox keeps one larger

@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
-	"github.com/parley-mesh/parley/sp/internal/queue"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
@@ -34,7 +34,7 @@ func newTestInbox(t *testing.T, cfg Config) *inbox {
 }
 
 func (in *inbox) bringing(name string, last *lane) *link {
-	l := &link{s: in.s, remote: &net.UnixAddr{Name: name}, pipe: &pipe{}, credit: queue.NewBudget(in.s.cfg.QueueBytes)}
+	l := &link{s: in.s, remote: &net.UnixAddr{Name: name}, pipe: &pipe{}, credit: await.NewByteSemaphore(in.s.cfg.QueueBytes)}
 	l.ctx, l.cancel = context.WithCancelCause(context.Background())
 	if last == nil {
 		last = new(lane)
@@ -159,7 +159,7 @@ func TestInboxPressesBack(t *testing.T) {
 		wg.Go(func() { in.put(a, body()) })
 		wg.Go(func() { in.put(b, body()) })
 	}
-	testwait.For(t, "both wait", func() bool { return waiters(a.credit) == 2 && waiters(in.s.total) == 2 })
+	testwait.For(t, "both wait", func() bool { return a.credit.Waiting() == 2 && in.s.total.Waiting() == 2 })
 	if *private[int](in.s.total, "used") != 6*each {
 		t.Fatal(*private[int](in.s.total, "used"))
 	}
@@ -193,12 +193,6 @@ func (in *inbox) takeAllConcurrently(t *testing.T, n int) {
 		})
 	}
 	wg.Wait()
-}
-
-func waiters(b *queue.Budget) int {
-	private[sync.Mutex](b, "mu").Lock()
-	defer private[sync.Mutex](b, "mu").Unlock()
-	return len(*private[queue.Line[int]](b, "waiting"))
 }
 
 // Many bring, many receive: each message comes once, and those of a connection in order

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/sp/internal/queue"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
@@ -59,7 +58,7 @@ type link struct {
 	inBacklog    atomic.Bool  // its messages go to pullBacklog
 	backlogBytes atomic.Int64 // that were read since lingers was set
 
-	credit *queue.Budget // bytes of received messages
+	credit *await.ByteSemaphore // bytes of received messages
 	inlineHandler
 }
 
@@ -267,15 +266,6 @@ func (l *link) handling() int {
 		n++
 	}
 	return n
-}
-
-func closed(ch <-chan struct{}) bool {
-	select {
-	case <-ch:
-		return true
-	default:
-		return false
-	}
 }
 
 func stop(t *time.Timer) {

@@ -135,7 +135,7 @@ func (f *followedName) connection(ctx context.Context, node string, at codec.End
 	case <-ctx.Done():
 		if f.ctx.Err() == nil {
 			p.drop(f.ctx)
-		} else if p.awaitAttached(); !closed(p.added) { // else the closing socket closes it
+		} else if p.awaitAttached(); !await.IsClosed(p.added) { // else the closing socket closes it
 			_ = p.Close()
 		}
 	}

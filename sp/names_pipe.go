@@ -7,6 +7,7 @@ import (
 
 	"go.nanomsg.org/mangos/v3"
 
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp/internal/queue"
 )
 
@@ -43,7 +44,7 @@ func (p *namedPipe) markAttached() { p.adding.Do(func() { close(p.added) }) }
 // part for a dropped pipe.
 func (p *namedPipe) Close() error {
 	p.markAttached()
-	if !closed(p.dropped) {
+	if !await.IsClosed(p.dropped) {
 		_ = p.mangosPipe.Close()
 	}
 	p.closing.Do(func() { close(p.closed) })

@@ -207,7 +207,7 @@ func (p *Pusher) closeGracefully(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 		var err error
-		if !closed(l.member.c.done) { // it may be, when ctx has ended, too
+		if !await.IsClosed(l.member.c.done) { // it may be, when ctx has ended, too
 			err = await.Cause(ctx)
 		} else if err = l.pipe.endedBy(); errors.Is(err, wire.ErrHungUp) {
 			continue

@@ -131,7 +131,7 @@ func (sv *Survey) review() (changed <-chan struct{}) {
 // askLocked queues the question for a, unless a connection has it or none accepts it now. An error means
 // that a will not answer. The caller holds mu.
 func (sv *Survey) askLocked(a *asked) error {
-	if a.l != nil && !closed(a.l.done) || sv.ctx.Err() != nil {
+	if a.l != nil && !await.IsClosed(a.l.done) || sv.ctx.Err() != nil {
 		return nil
 	}
 	l, gone := a.conn, error(nil)
@@ -140,7 +140,7 @@ func (sv *Survey) askLocked(a *asked) error {
 		gone = a.d.retireCause()
 	case a.d != nil:
 		l, _ = a.d.current()
-	case closed(l.done):
+	case await.IsClosed(l.done):
 		gone = l.pipe.endedBy()
 	}
 	if a.l != nil && a.l.out.IsWritten(a.at) {

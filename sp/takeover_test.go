@@ -6,6 +6,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // Close waits for whoever reads a connection, also between the goroutine that was left
@@ -74,7 +76,7 @@ func TestTakeOverIsWaitedFor(t *testing.T) {
 	if _, err := q.Request(ctx, []byte("x")); err != nil {
 		t.Error(err)
 	}
-	if closed(over) {
+	if await.IsClosed(over) {
 		t.Error("Close would not have waited for the goroutine that reads on")
 	}
 	_ = rep.Close()

@@ -9,6 +9,7 @@ import (
 	"go.nanomsg.org/mangos/v3"
 	"go.nanomsg.org/mangos/v3/transport"
 
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 )
 
@@ -179,7 +180,7 @@ func (l *mangosListener) Listen() error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if closed(l.closed) {
+	if await.IsClosed(l.closed) {
 		return mangos.ErrClosed
 	}
 	ln, err := set.listenTCP(address{rest: strings.TrimPrefix(l.hostport, "*")})
@@ -197,7 +198,7 @@ func (l *mangosListener) Listen() error {
 }
 
 func (l *mangosListener) Accept() (mangos.TranPipe, error) {
-	if l.active.Load() != nil && !closed(l.closed) {
+	if l.active.Load() != nil && !await.IsClosed(l.closed) {
 		select {
 		case p := <-l.ready:
 			return mangosPipe{p}, nil
@@ -209,7 +210,7 @@ func (l *mangosListener) Accept() (mangos.TranPipe, error) {
 
 func (l *mangosListener) Close() error {
 	l.mu.Lock()
-	if !closed(l.closed) {
+	if !await.IsClosed(l.closed) {
 		close(l.closed)
 	}
 	l.mu.Unlock()

@@ -5,15 +5,15 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/lru"
 	"github.com/parley-mesh/parley/unicast/internal/once"
-	"github.com/parley-mesh/parley/unicast/internal/recent"
 )
 
 // process is what the Messengers of one process know of each other. A Directory has no
 // method to keep such state, and a node may have several Messengers in its life.
 var process struct {
 	mu        sync.Mutex
-	instances recent.Map[instanceKey, *instanceState]
+	instances lru.Map[instanceKey, *instanceState]
 	ranges    uint64 // of call numbers, given out so far
 
 	listening sync.Map // of Directory to the *Messenger that advertises there
@@ -28,8 +28,8 @@ type instanceKey struct {
 
 // instanceState is shared by the Messengers of one instance.
 type instanceState struct {
-	numbers  recent.Map[string, *atomic.Uint64] // by receiver; process.mu guards it
-	listened atomic.Bool                        // one of them has had a Handler
+	numbers  lru.Map[string, *atomic.Uint64] // by receiver; process.mu guards it
+	listened atomic.Bool                     // one of them has had a Handler
 }
 
 const (

@@ -5,8 +5,8 @@ import (
 	"sync"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/lru"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
-	"github.com/parley-mesh/parley/unicast/internal/recent"
 )
 
 // lossyPeers is of how many nodes at least it is known what was lost for them, and of as
@@ -18,8 +18,8 @@ const lossyPeers = 512
 type losses struct {
 	mu   sync.Mutex
 	all  LostPushes // for all receivers
-	to   recent.Map[string, *LostPushes]
-	from recent.Map[string, *DroppedPushes]
+	to   lru.Map[string, *LostPushes]
+	from lru.Map[string, *DroppedPushes]
 }
 
 // lost counts pushes that were accepted for node and will not get out, because of cause.
@@ -65,7 +65,7 @@ func (d *DroppedPushes) became(s codec.Status) {
 }
 
 // ofPeer returns what is counted for node.
-func ofPeer[V any](peers *recent.Map[string, *V], node string) *V {
+func ofPeer[V any](peers *lru.Map[string, *V], node string) *V {
 	v, known := peers.Get(node, lossyPeers)
 	if !known {
 		v = new(V)

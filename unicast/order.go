@@ -9,9 +9,9 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/lru"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
-	"github.com/parley-mesh/parley/unicast/internal/recent"
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
@@ -22,9 +22,9 @@ type order struct {
 	m *Messenger
 
 	mu       sync.Mutex
-	lanes    recent.Map[instanceKey, *lane] // the latest of each instance
-	added    int                            // instances, ever
-	reopened bool                           // an earlier Messenger of this instance may have had pushes
+	lanes    lru.Map[instanceKey, *lane] // the latest of each instance
+	added    int                         // instances, ever
+	reopened bool                        // an earlier Messenger of this instance may have had pushes
 }
 
 // orderedSenders is how many lanes are kept at least.

@@ -60,7 +60,7 @@ type Stream struct {
 	out      flow.Out
 	in       flow.In
 	windows  streamWindows
-	claim    *flow.Claim     // to memory for the message being received; nil: it needs none
+	claim    *await.Claim    // to memory for the message being received; nil: it needs none
 	progress await.Notifier  // notified when out changes
 	arrived  await.Notifier  // notified when in changes
 	reset    codec.StreamAck // why this side aborted it; zero: it did not
@@ -220,7 +220,7 @@ func (s *Stream) claimRoomLocked(whole bool) {
 		s.claim = s.set.room.Claim(lacks)
 	case s.claim != nil && lacks == 0 && !s.in.Room:
 		// The message was read or dropped, or has fitted the window after all.
-		s.set.room.Leave(s.claim)
+		s.set.room.ReleaseClaim(s.claim)
 		s.claim = nil
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/unicast/internal/flow"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
@@ -61,7 +62,7 @@ func (s *Stream) check() {
 		s.loseLocked()
 	case quiet > timeout && !s.framesMoveLocked(timeout):
 		s.endLocked(fmt.Errorf("%w for %v", ErrStreamTimeout, timeout))
-	case s.set.room.Overdue(s.claim, len(s.in.Part), timeout):
+	case s.isClaimOverdueLocked(timeout):
 		s.abortLocked(errNoRoom, codec.StreamResetProgram, errNoRoom.Error())
 	case quiet > timeout/3 && !s.awaitsAck, s.hasEbbedLocked():
 		// A frame without data gets a sign of life from a quiet peer, or returns the credit of a flow that has ebbed.
@@ -176,4 +177,11 @@ func (x *streams) probe(node string, p *streamPeer, ep codec.Endpoint) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	p.probing = false
+}
+
+// isClaimOverdueLocked reports whether a large message arrives too slowly while others wait for its memory.
+// The message gets the stream timeout for each full frame.
+func (s *Stream) isClaimOverdueLocked(timeout time.Duration) bool {
+	allowed := timeout * time.Duration(1+len(s.in.Part)/flow.MaxFrame)
+	return s.claim.IsGranted() && time.Since(s.claim.GrantedAt) > allowed && s.set.room.Waiting() > 0
 }

@@ -56,7 +56,7 @@ func (w *streamWindows) noteAnswer(took time.Duration) {
 // further stream the smallest windows. x.mu is held.
 func (x *streams) windowMemoryLocked() (free, spare int) {
 	cfg := &x.m.cfg
-	free = cfg.StreamBytes - x.room.Max - x.granted
+	free = cfg.StreamBytes - x.room.Limit() - x.granted
 	return free, free - 2*minStreamWindow*(cfg.MaxStreams-len(x.live))
 }
 

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/lru"
 	"github.com/parley-mesh/parley/internal/net/fairlimit"
-	"github.com/parley-mesh/parley/unicast/internal/flow"
-	"github.com/parley-mesh/parley/unicast/internal/recent"
 )
 
 const (
@@ -34,9 +34,9 @@ const (
 // A Stream's lock comes before mu.
 type streams struct {
 	m         *Messenger
-	handling  atomic.Int64 // handlers that run
-	accepting sync.Mutex   // lets only one copy of an open frame make the Stream
-	room      flow.Room
+	handling  atomic.Int64         // handlers that run
+	accepting sync.Mutex           // lets only one copy of an open frame make the Stream
+	room      *await.ByteSemaphore // for messages larger than their window; each claims its whole size, so claims cannot deadlock
 
 	// These change too often for counts and its lock.
 	messagesSent, bytesSent, messagesReceived, bytesReceived atomic.Uint64
@@ -50,7 +50,7 @@ type streams struct {
 	granted  int               // bytes of all windows
 	grown    int               // the part of those beyond the first windows
 	watching bool              // watch runs
-	ended    recent.Map[streamKey, *codec.StreamAck]
+	ended    lru.Map[streamKey, *codec.StreamAck]
 }
 
 // trusted is the owner of the streams that this node or an authenticated peer has opened.
@@ -68,7 +68,7 @@ func (x *streams) init(m *Messenger) {
 	x.live = make(map[streamKey]*Stream)
 	x.peers = make(map[string]*streamPeer)
 	x.owners = fairlimit.New(m.cfg.MaxStreams)
-	x.room.Max = m.cfg.StreamBytes / roomShare
+	x.room = await.NewByteSemaphore(m.cfg.StreamBytes / roomShare)
 }
 
 // instanceOf returns the instance of node that accepts streams.

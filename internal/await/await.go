@@ -118,3 +118,21 @@ func Cause(ctx context.Context) error {
 	}
 	return fmt.Errorf("%w: %w", err, cause)
 }
+
+// IsClosed reports whether c is closed, without blocking. Nothing may ever be sent on c.
+func IsClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
+// Signal wakes the goroutine that receives from c, without blocking. c should have a buffer of one.
+func Signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

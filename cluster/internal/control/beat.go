@@ -24,7 +24,7 @@ func (c *Conn) SetPace(pace Pace) {
 }
 
 // Check makes an end that rests beat now, or one beat after its last. Any other end beats that often anyway.
-func (c *Conn) Check() { signal(c.checks) }
+func (c *Conn) Check() { await.Signal(c.checks) }
 
 // IsLate reports whether the echo of this end's beat is overdue. The way may be full, or gone.
 func (c *Conn) IsLate() bool {

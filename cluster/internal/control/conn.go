@@ -164,14 +164,7 @@ func (c *Conn) Send(kind byte, body []byte) bool {
 }
 
 // Wake makes Run call Handler.More.
-func (c *Conn) Wake() { signal(c.wake) }
-
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
+func (c *Conn) Wake() { await.Signal(c.wake) }
 
 // Handler is what an end does with its connection.
 type Handler struct {

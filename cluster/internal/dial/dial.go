@@ -22,6 +22,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/net/dialrace"
 	"github.com/parley-mesh/parley/internal/ratelog"
 	"github.com/parley-mesh/parley/internal/underlay"
@@ -85,8 +86,8 @@ type Dialer struct {
 
 	relayOff     atomic.Bool
 	limiter      pace.Limiter
-	idlers       sync.Map // of *func(via string)
-	turns        turns
+	idlers       sync.Map                     // of *func(via string)
+	turns        await.KeyedSemaphore[string] // by the receiver of connect requests
 	requestsSeen requestsSeen
 	callBacks    chan struct{} // a token for each that is being dialed
 	copies       copies

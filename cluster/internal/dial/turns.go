@@ -3,7 +3,6 @@ package dial
 import (
 	"context"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
@@ -14,51 +13,13 @@ import (
 // turnRate keeps the dials that need a connect request below RequestRate, and leaves some of that to mailbox and gossip.
 var turnRate = pace.Rate{Every: 60 * time.Millisecond, Burst: 48}
 
-// turns has a line of dials for each receiver of connect requests. The zero value is ready for concurrent use.
-type turns struct {
-	mu    sync.Mutex
-	lines map[string]*line
-}
-
-type line struct {
-	head    chan struct{} // has a token while a dial is the first
-	waiting int
-}
-
-func (t *turns) enter(name string) (_ *line, leave func()) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.lines == nil {
-		t.lines = make(map[string]*line)
+// awaitHead returns when the caller is first in the named queue, or ctx is done.
+func (d *Dialer) awaitHead(ctx context.Context, name string) (done func()) {
+	release, err := d.turns.Acquire(ctx, name, 1)
+	if err != nil {
+		return func() {}
 	}
-	l := t.lines[name]
-	if l == nil {
-		l = &line{head: make(chan struct{}, 1)}
-		t.lines[name] = l
-	}
-	l.waiting++
-	return l, func() {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		l.waiting--
-		if l.waiting == 0 {
-			delete(t.lines, name)
-		}
-	}
-}
-
-// awaitHead returns when the caller is the first in a line, or ctx has ended.
-func (t *turns) awaitHead(ctx context.Context, name string) (done func()) {
-	l, leave := t.enter(name)
-	select {
-	case l.head <- struct{}{}:
-	case <-ctx.Done():
-		return leave
-	}
-	return func() {
-		<-l.head
-		leave()
-	}
+	return func() { release(nil) }
 }
 
 // thirdNodes is the line of all dials through homes and relays.
@@ -85,8 +46,8 @@ func (d *Dialer) awaitTurn(ctx context.Context, q Request, name string) error {
 	if name == "" || q.Mailbox || q.Port == Gossip {
 		return nil
 	}
-	defer d.turns.awaitHead(ctx, name+" "+q.To.Name)() // so the nodes in one line take turns
-	defer d.turns.awaitHead(ctx, name)()
+	defer d.awaitHead(ctx, name+" "+q.To.Name)() // so the nodes in one line take turns
+	defer d.awaitHead(ctx, name)()
 	for ctx.Err() == nil {
 		if d.limiter.Allow("turn "+name, turnRate) {
 			return nil

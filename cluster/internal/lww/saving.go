@@ -3,6 +3,8 @@ package lww
 import (
 	"bytes"
 	"iter"
+
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // savable is a store that can tell what has changed since it was saved; see mapfile.Source. Each entry has the number
@@ -25,7 +27,7 @@ func (s *savable) init(config Config) {
 func (s *savable) touchLocked() uint64 {
 	if s.latest == s.ended {
 		s.latest++
-		signal(s.unsaved)
+		await.Signal(s.unsaved)
 	}
 	return s.latest
 }

@@ -3,6 +3,8 @@ package lww
 import (
 	"bytes"
 	"slices"
+
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // A Watcher has room for at least minQueueLimit bytes of keys, each of which counts queuedCost more.
@@ -87,7 +89,7 @@ func (w *Watcher) noteChangeLocked(key []byte, after entry) {
 	w.queued[text] = true
 	w.cost += queuedCost + len(key)
 	w.peak = max(w.peak, w.cost)
-	signal(w.wake)
+	await.Signal(w.wake)
 }
 
 // queueLimit returns the cost at which a queue is too full for a change; see noteChangeLocked.
@@ -105,14 +107,7 @@ func (w *Watcher) queueLimit(after entry) int {
 func (w *Watcher) suspendLocked() {
 	if w.base == nil {
 		w.base = new(w.store.clone(w.prefix))
-		signal(w.wake)
-	}
-}
-
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
+		await.Signal(w.wake)
 	}
 }
 

@@ -67,7 +67,7 @@ func (sh *Shared) keepHandingOver(ctx context.Context) error {
 	pauses := await.Backoff{Min: 5 * time.Second, Max: 5 * time.Minute}
 	for {
 		err := sh.handOver(ctx)
-		if err == nil || isClosed(sh.sharer.draining) {
+		if err == nil || await.IsClosed(sh.sharer.draining) {
 			return err
 		}
 		sh.sharer.log.Warn("cannot hand over a shared state that this node has closed; retrying for as long as the node runs", "err", err)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // A fetch is an Ask and its Tell. It has a connection of its own, so that changes do not wait behind the answer.
@@ -99,11 +100,16 @@ func (sh *Shared) fetch(ctx context.Context, peer Peer) (fetched, error) {
 	return sh.takeTell(ctx, c, peer.Instance, answer)
 }
 
-// dial connects to a peer when it is the state's turn.
-func (sh *Shared) dial(ctx context.Context, turns *turns, peer Peer) (c *channel, endTurn func(), err error) {
+// maxFetches bounds the fetches from one peer. Each state has a connection of its own for that, and a joiner with
+// hundreds of states would use up the handshakes that the peer allows, also those of other nodes.
+const maxFetches = 16
+
+// dial connects to a peer once one of its maxFetches slots is free. If the dial fails, the dials that wait for a slot
+// fail too, so an unreachable peer costs all states together the time of one dial.
+func (sh *Shared) dial(ctx context.Context, turns *await.KeyedSemaphore[uint64], peer Peer) (c *channel, endTurn func(), err error) {
 	end := func(error) {}
 	if !IsReserved(sh.name) { // a revocation does not wait behind large states
-		if end, err = turns.take(ctx, peer); err != nil {
+		if end, err = turns.Acquire(ctx, peer.Instance, maxFetches); err != nil {
 			return nil, nil, err
 		}
 	}

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // endWriting waits for the writes under way, and makes later ones fail.
@@ -119,7 +121,7 @@ const reportTime = 10 * time.Millisecond
 // Drain ends all writing, and hands all states over at the same time. Its error names those that nobody has confirmed.
 func (s *Sharer) Drain(ctx context.Context) error {
 	s.mu.Lock()
-	if !isClosed(s.draining) {
+	if !await.IsClosed(s.draining) {
 		close(s.draining)
 	}
 	for _, sh := range s.states {

@@ -109,7 +109,7 @@ func (s *Sharer) Add(name string, state State, traits Traits) (*Shared, error) {
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if isClosed(s.draining) {
+	if await.IsClosed(s.draining) {
 		return nil, ErrClosed
 	}
 	if s.states[sh.id] != nil {
@@ -200,7 +200,7 @@ func (sh *Shared) peers() ring {
 	sh.mu.Lock()
 	r, outdated := sh.ring, sh.outdated
 	sh.mu.Unlock()
-	if outdated != nil && !isClosed(outdated) {
+	if outdated != nil && !await.IsClosed(outdated) {
 		return r
 	}
 	outdated = sh.sharer.cluster.Changed()
@@ -215,13 +215,4 @@ func (sh *Shared) peers() ring {
 func (sh *Shared) SomeWriters(count int) []Peer {
 	writers := sh.peers().writers()
 	return writers[:min(len(writers), count)]
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }

@@ -154,9 +154,9 @@ type Sharer struct {
 
 	spreader   spreader
 	farewells  farewells
-	fetchTurns turns
-	offerTurns turns        // apart, since a peer answers an offer only after its own fetch
-	accepted   atomic.Int64 // connections
+	fetchTurns await.KeyedSemaphore[uint64]
+	offerTurns await.KeyedSemaphore[uint64] // apart, since a peer answers an offer only after its own fetch
+	accepted   atomic.Int64                 // connections
 
 	mu          sync.Mutex         // after spreader.mu
 	states      map[uint64]*Shared // by ID
@@ -173,13 +173,11 @@ type Sharer struct {
 func New(cluster Cluster, self wire.Instance, interval time.Duration, log *ratelog.Log) *Sharer {
 	s := &Sharer{
 		cluster: cluster, self: self, interval: interval, log: log,
-		arrived:    make(chan wire.Digests, maxArrived),
-		fetchTurns: turns{queues: make(map[uint64]*queue)},
-		offerTurns: turns{queues: make(map[uint64]*queue)},
-		draining:   make(chan struct{}),
-		handings:   make(map[*handing]bool),
-		farewells:  farewells{searches: make(map[*search]bool), unsent: make(map[wire.Instance][]report)},
-		states:     make(map[uint64]*Shared),
+		arrived:   make(chan wire.Digests, maxArrived),
+		draining:  make(chan struct{}),
+		handings:  make(map[*handing]bool),
+		farewells: farewells{searches: make(map[*search]bool), unsent: make(map[wire.Instance][]report)},
+		states:    make(map[uint64]*Shared),
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.spreader.init(s)

@@ -4,6 +4,8 @@ import (
 	"crypto/x509"
 	"maps"
 	"sync"
+
+	"github.com/parley-mesh/parley/internal/lru"
 )
 
 // maxSuccessors bounds each of the two generations of successors.
@@ -12,8 +14,8 @@ const maxSuccessors = 8192
 // successors remembers the latest valid pass of each key. A renewal keeps the key, so a connection can go on when the
 // certificate of its handshake ends.
 type successors struct {
-	lock       sync.Mutex
-	young, old map[string]*x509.Certificate
+	lock   sync.Mutex
+	latest lru.Map[string, *x509.Certificate]
 }
 
 func holderOf(name string, cert *x509.Certificate) string {
@@ -25,18 +27,12 @@ func (s *successors) NoteValid(name string, cert *x509.Certificate) {
 	s.lock.Lock()
 	defer s.lock.Unlock()
 	holder := holderOf(name, cert)
-	latest := s.laterLocked(holder, cert)
-	if s.young == nil || len(s.young) >= maxSuccessors {
-		s.young, s.old = make(map[string]*x509.Certificate), s.young
-	}
-	s.young[holder] = latest
+	s.latest.Put(holder, s.laterLocked(holder, cert), maxSuccessors)
 }
 
 func (s *successors) laterLocked(holder string, cert *x509.Certificate) *x509.Certificate {
-	for _, known := range []*x509.Certificate{s.young[holder], s.old[holder]} {
-		if known != nil && known.NotAfter.After(cert.NotAfter) {
-			cert = known
-		}
+	if known, ok := s.latest.Peek(holder); ok && known.NotAfter.After(cert.NotAfter) {
+		return known
 	}
 	return cert
 }

@@ -8,6 +8,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"net"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/identity"
@@ -235,4 +236,27 @@ func (k *Manager) greetBriefly(ctx context.Context, to Contact, h hello, patienc
 			silence.Reset(p.handshakeTime(patience) - p.trip)
 		}
 	})
+}
+
+// largeAnswer is the size beyond which an answer needs its sender's turn.
+const largeAnswer = 256 << 10
+
+// reserveLargeAnswer bounds the memory for answers: the node reads one large answer per member at a time, and one for
+// all unrecognized nodes together, whose name is "". The reservation lasts until ctx is done.
+func (k *Manager) reserveLargeAnswer(ctx context.Context, name string) bool {
+	release, err := k.largeAnswers.Acquire(ctx, name, 1)
+	if err != nil {
+		return false
+	}
+	context.AfterFunc(ctx, func() { release(nil) })
+	return true
+}
+
+// limitAnswers makes a call wait for its peer's turn before it reads a large answer.
+func (k *Manager) limitAnswers(c *greetingClient) {
+	takeTurn := sync.OnceValue(func() bool {
+		name, _ := k.member(k.store.State(), c.peer)
+		return k.reserveLargeAnswer(c.ctx, name)
+	})
+	c.reserve = func(size int) bool { return size <= largeAnswer || takeTurn() }
 }

@@ -115,7 +115,7 @@ func TestSlowStrangerGetsBoundedTimeAndMemory(t *testing.T) {
 		if held > pieceTime || time.Since(begun) > maxGreeting {
 			t.Errorf("it holds a join for %v, and a greeting for %v: %v", held, time.Since(begun), err)
 		}
-		if !node.turns.take(t.Context(), "") {
+		if !node.reserveLargeAnswer(t.Context(), "") {
 			t.Error("the turn is not given back")
 		}
 	})

@@ -112,11 +112,11 @@ type Manager struct {
 
 	started time.Time
 
-	catchUps catchUps
-	renewals renewals
-	ring     ring
-	turns    turns
-	offers   offerBudget
+	catchUps     catchUps
+	renewals     renewals
+	ring         ring
+	largeAnswers await.KeyedSemaphore[string]
+	offers       offerBudget
 
 	applying await.Mutex
 	applied  <-chan struct{} // Identity.Changed at the last Apply

@@ -1,4 +1,4 @@
-// Package queue has the ways in which sockets wait: in line, for bytes, and until a deadline.
+// Package queue provides the ordered wait list and the deadline helpers of sockets.
 package queue
 
 import (
@@ -50,60 +50,6 @@ func (l *Line[T]) Await(w *Waiter[T], mu *sync.Mutex, deadline time.Time, stop1,
 func (l *Line[T]) Grant() {
 	close((*l)[0].granted)
 	*l = slices.Delete(*l, 0, 1)
-}
-
-// Budget is a number of bytes that messages share, first come first served.
-// An unused Budget admits a message of any size.
-type Budget struct {
-	mu          sync.Mutex
-	limit, used int
-	waiting     Line[int]
-}
-
-// NewBudget returns a Budget of limit bytes.
-func NewBudget(limit int) *Budget { return &Budget{limit: limit} }
-
-// Acquire waits for n bytes. It returns false if a stop channel is closed first.
-func (b *Budget) Acquire(n int, stop1, stop2 <-chan struct{}) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if len(b.waiting) == 0 && b.takeLocked(n) {
-		return true
-	}
-	defer b.grantLocked()
-	return b.waiting.Await(b.waiting.Join(0, n), &b.mu, time.Time{}, stop1, stop2)
-}
-
-// TryAcquire takes n bytes, if that needs no waiting.
-func (b *Budget) TryAcquire(n int) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return len(b.waiting) == 0 && b.takeLocked(n)
-}
-
-// Take takes n bytes at once, even over the limit.
-func (b *Budget) Take(n int) { b.Release(-n) }
-
-// Release returns n bytes.
-func (b *Budget) Release(n int) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.used -= n
-	b.grantLocked()
-}
-
-func (b *Budget) takeLocked(n int) bool {
-	if b.used > 0 && b.used+n > b.limit {
-		return false
-	}
-	b.used += n
-	return true
-}
-
-func (b *Budget) grantLocked() {
-	for len(b.waiting) > 0 && b.takeLocked(b.waiting[0].Value) {
-		b.waiting.Grant()
-	}
 }
 
 // Wait waits until ctx ends, done is closed or limit has passed.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/unicast/internal/recent"
+	"github.com/parley-mesh/parley/internal/lru"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
@@ -47,10 +47,10 @@ type Seen struct {
 	opened  time.Time            // earlier messages went to another Messenger of this node
 	gone    map[string]time.Time // by name, the last use of its evicted windows
 	others  time.Time            // the same for names that are not in gone
-	late    recent.Map[lateKey, struct{}]
+	late    lru.Map[lateKey, struct{}]
 
-	Reopened bool                        // an earlier Messenger of this instance may have handled messages
-	contacts recent.Map[string, Contact] // by name
+	Reopened bool                     // an earlier Messenger of this instance may have handled messages
+	contacts lru.Map[string, Contact] // by name
 }
 
 // shard serves the senders whose instances fall into it.

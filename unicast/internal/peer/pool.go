@@ -12,10 +12,10 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/lru"
 	"github.com/parley-mesh/parley/internal/ratelog"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
-	"github.com/parley-mesh/parley/unicast/internal/recent"
 )
 
 // Directory is the part of unicast.Directory that a Pool reads.
@@ -70,7 +70,7 @@ type Pool struct {
 	changed await.Notifier            // of listed
 	closed  Usage                     // the pushes of closed links
 
-	numberings recent.Map[string, *numbering] // by node
+	numberings lru.Map[string, *numbering] // by node
 }
 
 // maxPendingLines bounds the lines that wait for a blocked log. The counters miss no event.

@@ -1,4 +1,4 @@
-package queue
+package await
 
 import (
 	"sync"
@@ -7,9 +7,9 @@ import (
 	"testing/synctest"
 )
 
-func TestBudgetIsServedInOrder(t *testing.T) {
+func TestByteSemaphoreIsServedInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := NewBudget(10)
+		b := NewByteSemaphore(10)
 		b.Acquire(8, nil, nil)
 		var order []string
 		var mu sync.Mutex
@@ -35,8 +35,8 @@ func TestBudgetIsServedInOrder(t *testing.T) {
 	})
 }
 
-func TestBudgetAdmitsOneOversized(t *testing.T) {
-	b := NewBudget(10)
+func TestByteSemaphoreAdmitsOneOversized(t *testing.T) {
+	b := NewByteSemaphore(10)
 	if !b.Acquire(25, nil, nil) {
 		t.Fatal("an empty budget admits anything")
 	}
@@ -51,9 +51,9 @@ func TestBudgetAdmitsOneOversized(t *testing.T) {
 	}
 }
 
-func TestBudgetGivenUpMakesWay(t *testing.T) {
+func TestByteSemaphoreGivenUpMakesWay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := NewBudget(10)
+		b := NewByteSemaphore(10)
 		b.Acquire(8, nil, nil)
 		stop := make(chan struct{})
 		var large, small atomic.Bool
@@ -70,8 +70,8 @@ func TestBudgetGivenUpMakesWay(t *testing.T) {
 }
 
 // Whatever is granted and given up at the same moment, nothing gets lost.
-func TestBudgetAddsUp(t *testing.T) {
-	b := NewBudget(100)
+func TestByteSemaphoreAddsUp(t *testing.T) {
+	b := NewByteSemaphore(100)
 	var inUse atomic.Int64
 	var wg sync.WaitGroup
 	for i := range 8 {
@@ -96,5 +96,35 @@ func TestBudgetAddsUp(t *testing.T) {
 	wg.Wait()
 	if b.used != 0 || len(b.waiting) != 0 {
 		t.Errorf("left over: %d, %d waiting", b.used, len(b.waiting))
+	}
+}
+
+// Claims are granted whole and in order, and an oversized one when it is alone.
+func TestByteSemaphoreClaims(t *testing.T) {
+	r := NewByteSemaphore(100)
+	want := func(claims []*Claim, has ...bool) {
+		t.Helper()
+		for i, c := range claims {
+			if c.IsGranted() != has[i] {
+				t.Errorf("claim %d of %d bytes has room: %v", i, c.size, c.IsGranted())
+			}
+		}
+	}
+	var c []*Claim
+	for _, size := range []int{60, 40, 1000, 1, 50, 51} {
+		c = append(c, r.Claim(size))
+	}
+	want(c, true, true, false, false, false, false)
+	r.ReleaseClaim(c[0])
+	want(c[2:], false, false, false, false) // the small ones do not pass the large one
+	r.ReleaseClaim(c[1])
+	want(c[2:], true, false, false, false)
+	r.ReleaseClaim(c[2])
+	want(c[3:], true, true, false)
+	r.ReleaseClaim(c[5]) // it does not wait any more
+	r.ReleaseClaim(c[3])
+	r.ReleaseClaim(c[4])
+	if r.used != 0 || len(r.waiting) != 0 {
+		t.Errorf("%d bytes are left, and %d wait", r.used, len(r.waiting))
 	}
 }
