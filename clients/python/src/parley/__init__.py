@@ -3,6 +3,7 @@
 A failed call raises a subclass of Error. A timeout raises parley.TimeoutError, which "from parley import *" does not import.
 """
 
+from . import _errors, blocking
 from ._changes import Change
 from ._client import Client, connect
 from ._errors import (
@@ -17,7 +18,6 @@ from ._maps import Hold, Map, Watch
 from ._members import Member
 from ._messages import Message, Published, Receipt, Reply, Stored
 from ._subscription import Subscription
-from . import _errors, blocking  # last, since blocking uses the names above
 
 __version__ = "0.4.0"
 

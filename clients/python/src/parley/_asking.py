@@ -8,12 +8,12 @@ from typing import Callable
 from ._connection import Connection
 from ._dialer import FIRST_PAUSE
 from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, failure
-from ._session import Lost, Result
+from ._session import Lost, Result, Session
 from ._window import Lane, LaneKey
 
 
 async def ask(connection: Connection, what: str, key: LaneKey, size: int, deadline: float,
-              begin: Callable[[Lane], tuple[int, asyncio.Future[Result]]], may_repeat: bool) -> Result:
+              begin: Callable[[Lane[Session]], tuple[int, asyncio.Future[Result]]], may_repeat: bool) -> Result:
     """Make the call that begin writes, if need be in later sessions. One that may have taken effect is written again only with may_repeat."""
     loop = asyncio.get_running_loop()
     while True:

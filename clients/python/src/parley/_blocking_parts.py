@@ -4,28 +4,35 @@ from __future__ import annotations
 
 import itertools
 from collections import deque
-from typing import TYPE_CHECKING, Any, Callable, Coroutine, Iterator, TypeVar
+from typing import Any, Callable, Coroutine, Iterator, Protocol, TypeVar
 
-import parley
 from ._arguments import Timeout, text
 from ._changes import Change, Changes
+from ._client import Client as AsyncClient
+from ._engines import Engines
 from ._frames import DEFAULT_TIMEOUT
 from ._handler_threads import HandlerThreads, calling
-from ._jobs import JobStatus, StoredValue
+from ._jobs import Job as AsyncJob, JobStatus, StoredValue
+from ._listener import Listener as AsyncListener
+from ._maps import Hold as AsyncHold, Map as AsyncMap, Watch as AsyncWatch
 from ._messages import Message, Reply
-
-if TYPE_CHECKING:
-    from .blocking import Client
+from ._subscription import Subscription as AsyncSubscription
 
 _T = TypeVar("_T")
 
 _BATCH_CHANGES = 256  # that a watch takes with one change of threads
 
 
+class _Owner(Protocol):
+    """The blocking client that created an object of this module."""
+
+    _engines: Engines
+
+
 class _Part:
     """What a client has begun in one process. It keeps that client from being collected."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: _Owner) -> None:
         self._client = client
         self._loop = client._engines.current().loop
 
@@ -33,7 +40,7 @@ class _Part:
 class Listener(_Part):
     """A listener or subscription that calls a handler; see parley.Listener."""
 
-    def __init__(self, client: Client, threads: HandlerThreads, listener: parley.Listener) -> None:
+    def __init__(self, client: _Owner, threads: HandlerThreads, listener: AsyncListener) -> None:
         super().__init__(client)
         self._threads = threads
         self._listener = listener
@@ -59,7 +66,7 @@ class Listener(_Part):
 class Subscription(_Part):
     """A subscription to iterate over, from one thread; see parley.Subscription."""
 
-    def __init__(self, client: Client, subscription: parley.Subscription) -> None:
+    def __init__(self, client: _Owner, subscription: AsyncSubscription) -> None:
         super().__init__(client)
         self._subscription = subscription
         self._batch: deque[Message] = deque()  # saves a change of threads for each message
@@ -111,7 +118,7 @@ class Job:
 
     __slots__ = ("_client", "_node", "__dict__")  # so that vars() of a StoredJob has only the fields of Stored
 
-    def __init__(self, client: Client, id: str) -> None:
+    def __init__(self, client: _Owner, id: str) -> None:
         self.id = text("the job's id", id)
         self._client = client
         self._node: str | None = None
@@ -119,41 +126,41 @@ class Job:
     def __repr__(self) -> str:
         return f"<Job {self.id}>"
 
-    def _run(self, method: Callable[[parley.Job, Timeout], Coroutine[Any, Any, _T]], timeout: Timeout) -> _T:
+    def _run(self, method: Callable[[AsyncJob, Timeout], Coroutine[Any, Any, _T]], timeout: Timeout) -> _T:
         engine = self._client._engines.current()
-        return engine.loop.run(method(parley.Job(engine.connection, self.id, self._node), timeout))
+        return engine.loop.run(method(AsyncJob(engine.connection, self.id, self._node), timeout))
 
     def status(self, timeout: Timeout = DEFAULT_TIMEOUT) -> JobStatus:
         """Return the job's current status. See parley.Job.status."""
-        return self._run(parley.Job.status, timeout)
+        return self._run(AsyncJob.status, timeout)
 
     def wait(self, timeout: Timeout = None) -> JobStatus:
         """Wait until the job finishes or timeout expires, and return its status. The wait continues across agent restarts.
 
         See parley.Job.wait.
         """
-        return self._run(parley.Job.wait, timeout)
+        return self._run(AsyncJob.wait, timeout)
 
     def result(self, timeout: Timeout = None) -> Reply:
         """Wait for the job, and return its handler's reply. The reply's node is the node or group that the job was sent to.
 
         See parley.Job.result.
         """
-        return self._run(parley.Job.result, timeout)
+        return self._run(AsyncJob.result, timeout)
 
     def cancel(self, timeout: Timeout = DEFAULT_TIMEOUT) -> JobStatus:
         """Cancel the job, even if it is running, and return its new status. A job that is already done is unaffected.
 
         See parley.Job.cancel.
         """
-        return self._run(parley.Job.cancel, timeout)
+        return self._run(AsyncJob.cancel, timeout)
 
     def retry(self, timeout: Timeout = DEFAULT_TIMEOUT) -> JobStatus:
         """Start a failed or delayed job now, and return its new status. Raise RefusedError if the job is done or canceled.
 
         See parley.Job.retry.
         """
-        return self._run(parley.Job.retry, timeout)
+        return self._run(AsyncJob.retry, timeout)
 
 
 class StoredJob(StoredValue, Job):
@@ -163,12 +170,12 @@ class StoredJob(StoredValue, Job):
 class Map:
     """A map that the agent shares with other nodes; see parley.Map."""
 
-    def __init__(self, client: Client, open_map: Callable[[parley.Client], parley.Map]) -> None:
+    def __init__(self, client: _Owner, open_map: Callable[[AsyncClient], AsyncMap]) -> None:
         self._client = client
         self._open_map = open_map
         self._map = open_map(client._engines.model)  # which checks the arguments
 
-    def _run(self, call: Callable[[parley.Map], Coroutine[Any, Any, _T]]) -> _T:
+    def _run(self, call: Callable[[AsyncMap], Coroutine[Any, Any, _T]]) -> _T:
         engine = self._client._engines.current()
         if self._map._access.connection is not engine.connection:  # at the first use in this process
             self._map = self._open_map(engine.client)
@@ -220,7 +227,7 @@ class Map:
 class Watch(_Part):
     """An iterator over the changes to a map; see parley.Watch."""
 
-    def __init__(self, client: Client, watch: parley.Watch) -> None:
+    def __init__(self, client: _Owner, watch: AsyncWatch) -> None:
         super().__init__(client)
         self._watch = watch
         self._is_cancelled = False
@@ -249,7 +256,7 @@ class Watch(_Part):
 class Hold(_Part):
     """A held key; see parley.Hold."""
 
-    def __init__(self, client: Client, hold: parley.Hold) -> None:
+    def __init__(self, client: _Owner, hold: AsyncHold) -> None:
         super().__init__(client)
         self._hold = hold
 

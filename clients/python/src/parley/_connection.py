@@ -241,7 +241,7 @@ class Connection:
 
     # Sending.
 
-    def lane_with_room(self, key: LaneKey, size: int, is_first: bool = False) -> Lane | None:
+    def lane_with_room(self, key: LaneKey, size: int, is_first: bool = False) -> Lane[Session] | None:
         """Return the lane if it has room for a body of that size, and no other caller is first in its line."""
         session = self.session
         if session is None or size > session.message_bytes or self._lines and key in self._lines and not is_first:
@@ -253,7 +253,7 @@ class Connection:
             lane = window.lane(key)
         return lane if lane.bytes + size + OVERHEAD <= window.free_bytes else None
 
-    def publishes_with_room(self, size: int) -> Lane | None:
+    def publishes_with_room(self, size: int) -> Lane[Session] | None:
         """Do what lane_with_room does for the most frequent message, without a look-up, while no caller waits at all."""
         session = self.session
         if session is None or self._lines or size > session.message_bytes:
@@ -262,7 +262,8 @@ class Connection:
         lane = window.publishes
         return lane if lane.bytes + size + OVERHEAD <= window.free_bytes else None
 
-    async def wait_for_room(self, what: str, key: LaneKey, size: int, deadline: float, quiet: bool, has_own_timeout: bool = False) -> Lane:
+    async def wait_for_room(self, what: str, key: LaneKey, size: int, deadline: float, quiet: bool,
+                            has_own_timeout: bool = False) -> Lane[Session]:
         """Wait in the line of a lane until it has room.
 
         A quiet message has a deadline only while there is no session, or if it has its own timeout and the agent is frozen.

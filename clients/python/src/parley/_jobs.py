@@ -13,7 +13,7 @@ from ._connection import Connection
 from ._errors import HANDLER_FAILED, Error, drop_outcome
 from ._frames import DEFAULT_TIMEOUT, call_template, options, parse_time
 from ._messages import Reply, Stored
-from ._session import JOBS_VERSION, Frame, Result
+from ._session import JOBS_VERSION, Frame, Result, Session
 from ._window import Lane
 
 _ENDED = ("done", "failed", "cancelled")
@@ -106,7 +106,7 @@ class Job:
         end = loop.time() + timeout
         deadline = max(end, loop.time() + _CONNECT_SECONDS) if waits else end
 
-        def begin(lane: Lane) -> tuple[int, asyncio.Future[Result]]:
+        def begin(lane: Lane[Session]) -> tuple[int, asyncio.Future[Result]]:
             session = lane.session
             session.require_version(JOBS_VERSION, "job handles")
             if self._node not in (None, session.node):

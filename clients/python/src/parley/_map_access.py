@@ -51,7 +51,7 @@ class MapAccess:
         except (ValueError, RecursionError) as e:  # Python limits the depth, and the digits of an integer
             raise Error("too_large", f'Python cannot read the value of {key!r} in the map "{self.name}": {e}') from None
 
-    async def wait_for_room(self, kind: str, size: int, deadline: float) -> Lane:
+    async def wait_for_room(self, kind: str, size: int, deadline: float) -> Lane[Session]:
         """All frames of a map share a lane, so they leave in the order of their callers."""
         return await self.connection.wait_for_room(self.describe(kind), ("map", self.name), size, deadline, quiet=False)
 
@@ -61,7 +61,7 @@ class MapAccess:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self.timeout
 
-        def begin(lane: Lane) -> tuple[int, asyncio.Future[Result]]:
+        def begin(lane: Lane[Session]) -> tuple[int, asyncio.Future[Result]]:
             self.require_version(lane.session)
             form = call_template(kind, {**self.fields(deadline - loop.time()), **fields}, has_body=bool(body))
             return lane.session.call(lane, form, body, deadline)

@@ -9,7 +9,7 @@ from datetime import datetime
 from ._asking import ask
 from ._connection import Connection
 from ._frames import call_template, parse_time
-from ._session import JOBS_VERSION, Result
+from ._session import JOBS_VERSION, Result, Session
 from ._window import Lane
 
 
@@ -31,7 +31,7 @@ class Member:
 async def list_members(connection: Connection, timeout: float) -> list[Member]:
     deadline = asyncio.get_running_loop().time() + timeout
 
-    def begin(lane: Lane) -> tuple[int, asyncio.Future[Result]]:
+    def begin(lane: Lane[Session]) -> tuple[int, asyncio.Future[Result]]:
         lane.session.require_version(JOBS_VERSION, "members()")
         return lane.session.call(lane, call_template("members", {}), b"", deadline)
 

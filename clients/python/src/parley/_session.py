@@ -77,7 +77,7 @@ class Session:
     """A connection to the agent, from hello until it is lost. The windows bound its buffers."""
 
     _link: Link
-    window: Window  # from the welcome on
+    window: Window[Session]  # from the welcome on
 
     def __init__(self, owner: Owner) -> None:
         self._owner = owner
@@ -94,7 +94,8 @@ class Session:
         self._unprobed_bytes = 0
         self._last_ref = 0
         self._written_ref = 0  # frames with a higher ref have not left
-        self._calls: dict[int, tuple[asyncio.Future[Result], Lane | None, int, float]] = {}  # by ref: the answer, lane, cost and deadline
+        # By ref: the answer, lane, cost and deadline.
+        self._calls: dict[int, tuple[asyncio.Future[Result], Lane[Session] | None, int, float]] = {}
         self._receivers: dict[int, Receiver] = {}
         self._receipts: dict[int, asyncio.Future[None]] = {}  # by the ref of a hello, whose answer shows that earlier frames are read
         self._is_stalled = False  # a caller has waited in vain for one of them
@@ -264,7 +265,7 @@ class Session:
                 frames.append(_HELLO)
         return b"".join(frames)
 
-    def call(self, lane: Lane, template: bytes, body: bytes, deadline: float) -> tuple[int, asyncio.Future[Result]]:
+    def call(self, lane: Lane[Session], template: bytes, body: bytes, deadline: float) -> tuple[int, asyncio.Future[Result]]:
         """Begin a call that fits the window. Return its ref, and the future of its result."""
         size = len(body)
         ref = self._last_ref + 1
@@ -307,7 +308,7 @@ class Session:
 
     # Quiet messages.
 
-    def send_quiet(self, lane: Lane, template: bytes, body: bytes) -> bool:
+    def send_quiet(self, lane: Lane[Session], template: bytes, body: bytes) -> bool:
         """Queue a quiet message that fits the window. True asks the caller to let the event loop run."""
         size = len(body)
         if not self._output:

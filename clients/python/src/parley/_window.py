@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import TYPE_CHECKING, Callable, Optional
+from typing import Callable, Generic, Optional, Protocol, TypeVar
 
 from ._errors import UNKNOWN, UNREACHABLE, Error
-
-if TYPE_CHECKING:
-    from ._session import Session
 
 LaneKey = tuple[str, Optional[str]]  # the kind of its messages, and their node or group
 
@@ -23,12 +20,22 @@ _FLUSH_DELAY = 0.05  # after which a quiet message is confirmed, in seconds
 _BATCH_BYTES = 32 << 10  # after which a publisher lets the event loop run
 
 
-class Lane:
+class FlushWriter(Protocol):
+    """The part of a session that its window uses."""
+
+    def write_flush(self, key: LaneKey) -> int:
+        """Queue a flush for one lane, and return its ref."""
+
+
+_S = TypeVar("_S", bound=FlushWriter)
+
+
+class Lane(Generic[_S]):
     """The messages of one kind for one node or group that are under way."""
 
     __slots__ = ("key", "session", "calls", "bytes", "sent", "confirmed", "unflushed_bytes", "check_bytes", "flushes", "waiters")
 
-    def __init__(self, key: LaneKey, session: Session) -> None:
+    def __init__(self, key: LaneKey, session: _S) -> None:
         self.key = key
         self.session = session
         self.calls = 0
@@ -42,10 +49,10 @@ class Lane:
         self.waiters: deque[tuple[int, asyncio.Future[None]]] = deque()  # each for a value of confirmed
 
 
-class Window:
+class Window(Generic[_S]):
     """What a session may have under way. A lane may hold no more bytes than are still free, so a slow node leaves room for the others."""
 
-    def __init__(self, session: Session, limits: dict[str, int], on_doubt: Callable[[Error, int], None]) -> None:
+    def __init__(self, session: _S, limits: dict[str, int], on_doubt: Callable[[Error, int], None]) -> None:
         self._session = session
         self._on_doubt = on_doubt
         self._loop = asyncio.get_running_loop()
@@ -54,13 +61,13 @@ class Window:
         self.free_bytes = limits["window_bytes"] - limits["calls"] * OVERHEAD  # each call may be a flush
         self.publishes = Lane(PUBLISHES, session)
         self.lanes = {PUBLISHES: self.publishes}
-        self.flushes: dict[int, tuple[Lane, int, int]] = {}  # by ref: the lane, what it had sent, the bytes to free
-        self._unflushed: set[Lane] = set()
-        self._lack_a_call: deque[Lane] = deque()  # for their flush
-        self._due: set[Lane] = set()  # their flush could not leave yet
+        self.flushes: dict[int, tuple[Lane[_S], int, int]] = {}  # by ref: the lane, what it had sent, the bytes to free
+        self._unflushed: set[Lane[_S]] = set()
+        self._lack_a_call: deque[Lane[_S]] = deque()  # for their flush
+        self._due: set[Lane[_S]] = set()  # their flush could not leave yet
         self._timer: asyncio.TimerHandle | None = None
 
-    def lane(self, key: LaneKey) -> Lane:
+    def lane(self, key: LaneKey) -> Lane[_S]:
         """Return a lane, which is valid until the event loop runs again, or while it has messages."""
         if key not in self.lanes:
             self.lanes[key] = Lane(key, self._session)
@@ -69,10 +76,10 @@ class Window:
     def forget_idle_lanes(self) -> None:
         self.lanes = {key: lane for key, lane in self.lanes.items() if lane.bytes or lane is self.publishes}
 
-    def has_call_for(self, lane: Lane) -> bool:
+    def has_call_for(self, lane: Lane[_S]) -> bool:
         return lane.calls < _CALLS_SHARE * self.free_calls
 
-    def check_quiet(self, lane: Lane) -> bool:
+    def check_quiet(self, lane: Lane[_S]) -> bool:
         """Arrange for the flush, at a lane's first quiet message after one and then for each batch. Return whether a batch is full."""
         self._unflushed.add(lane)
         batch_bytes = _BATCH_BYTES // len(self._unflushed)
@@ -103,7 +110,7 @@ class Window:
         for lane in list(self._unflushed):
             self.flush_lane(lane)
 
-    def flush_lane(self, lane: Lane) -> None:
+    def flush_lane(self, lane: Lane[_S]) -> None:
         """Ask the agent to confirm the lane's quiet messages, now or when an earlier flush has its answer."""
         if not lane.unflushed_bytes or lane in self._due:
             return
@@ -135,7 +142,7 @@ class Window:
         while self._lack_a_call and self.free_calls > -_SPARE_CALLS:
             self._flush_if_due(self._lack_a_call.popleft())
 
-    def _flush_if_due(self, lane: Lane) -> None:
+    def _flush_if_due(self, lane: Lane[_S]) -> None:
         if lane in self._due:
             self._due.remove(lane)
             self.flush_lane(lane)
@@ -151,7 +158,7 @@ class Window:
             self._on_doubt(Error(UNREACHABLE, f"{count} of the last pushes and publishes may be lost ({UNKNOWN}): {doubt}", UNKNOWN), count)
 
 
-def _confirm(lane: Lane, sent: int) -> int:
+def _confirm(lane: Lane[_S], sent: int) -> int:
     """Settle a lane's quiet messages up to number sent, and return how many were open."""
     count = max(sent - lane.confirmed, 0)
     lane.confirmed += count

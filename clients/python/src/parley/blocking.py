@@ -14,13 +14,15 @@ import inspect
 import weakref
 from typing import TYPE_CHECKING, Any, Callable, Coroutine, Iterable, Literal, Mapping, TypeVar, overload
 
-import parley
 from ._arguments import Seconds, Timeout, call_timeout, require_plain, time_limit
 from ._blocking_parts import Hold, Job, Listener, Map, StoredJob, Subscription, Watch
+from ._client import Client as AsyncClient, connect as async_connect
 from ._engines import Engine, Engines
 from ._errors import Error
 from ._frames import DEFAULT_TIMEOUT, Encode, encode_body
 from ._handler_threads import HandlerThreads, calling
+from ._jobs import StoredJob as AsyncStoredJob
+from ._listener import Listener as AsyncListener
 from ._loop_thread import inherited_error
 from ._messages import Published
 from ._receivers import Handler, OnLagged
@@ -49,10 +51,10 @@ def connect(*, agent: str | None = None, socket: str | None = None, url: str | I
     """
     if lazy and wait:
         raise Error("usage", "wait has no effect with lazy=True, where each call waits for the agent within its timeout; omit wait")
-    return Client(parley.connect(agent=agent, socket=socket, url=url, token=token, ssl=ssl, wait=wait, on_error=on_error, encode=encode), lazy)
+    return Client(async_connect(agent=agent, socket=socket, url=url, token=token, ssl=ssl, wait=wait, on_error=on_error, encode=encode), lazy)
 
 
-def _blocking(method: Callable[Concatenate[parley.Client, _P], Coroutine[Any, Any, _T]],
+def _blocking(method: Callable[Concatenate[AsyncClient, _P], Coroutine[Any, Any, _T]],
               is_quiet: bool = False) -> Callable[Concatenate[Client, _P], _T]:
     names = list(inspect.signature(method).parameters)[1:]
     body_position = names.index("body") if "body" in names else len(names)
@@ -70,7 +72,7 @@ def _blocking(method: Callable[Concatenate[parley.Client, _P], Coroutine[Any, An
     return call
 
 
-def _with_handle(outbox: Callable[Concatenate[Client, _P], parley.StoredJob]) -> Callable[Concatenate[Client, _P], StoredJob]:
+def _with_handle(outbox: Callable[Concatenate[Client, _P], AsyncStoredJob]) -> Callable[Concatenate[Client, _P], StoredJob]:
     @functools.wraps(outbox)
     def call(self: Client, /, *args: _P.args, **options: _P.kwargs) -> StoredJob:
         stored = outbox(self, *args, **options)
@@ -99,7 +101,7 @@ def _lag_callback(engine: Engine, on_lagged: OnLagged | None) -> OnLagged | None
 class Client:
     """A connection to an agent; see connect and parley.Client."""
 
-    def __init__(self, client: parley.Client, lazy: bool = False) -> None:
+    def __init__(self, client: AsyncClient, lazy: bool = False) -> None:
         self._engines = Engines(client)
         if not lazy:
             self._engines.connect()
@@ -126,14 +128,14 @@ class Client:
         engine = self._engines.existing()
         return engine is not None and engine.client.connected
 
-    send = _blocking(parley.Client.send)
-    request = _blocking(parley.Client.request)
-    outbox = _with_handle(_blocking(parley.Client.outbox))
-    broadcast = _blocking(parley.Client.broadcast)
-    push = _blocking(parley.Client.push, is_quiet=True)
-    flush = _blocking(parley.Client.flush)
-    members = _blocking(parley.Client.members)
-    _publish: Callable[..., Published | None] = _blocking(parley.Client.publish, is_quiet=True)
+    send = _blocking(AsyncClient.send)
+    request = _blocking(AsyncClient.request)
+    outbox = _with_handle(_blocking(AsyncClient.outbox))
+    broadcast = _blocking(AsyncClient.broadcast)
+    push = _blocking(AsyncClient.push, is_quiet=True)
+    flush = _blocking(AsyncClient.flush)
+    members = _blocking(AsyncClient.members)
+    _publish: Callable[..., Published | None] = _blocking(AsyncClient.publish, is_quiet=True)
 
     @overload
     def publish(self, topic: str, body: object = ..., *, timeout: Timeout = ..., headers: Mapping[str, str] | None = ...,
@@ -202,8 +204,8 @@ class Client:
         threads = HandlerThreads(engine.loop, handler, engine.client._encode)
         return self._start(threads, engine.client.subscribe(topic, threads.handle, group=group, slots=slots, limit=limit, on_lagged=on_lagged))
 
-    def _start(self, threads: HandlerThreads, beginning: Coroutine[Any, Any, parley.Listener]) -> Listener:
-        async def begin() -> parley.Listener:
+    def _start(self, threads: HandlerThreads, beginning: Coroutine[Any, Any, AsyncListener]) -> Listener:
+        async def begin() -> AsyncListener:
             listener = await beginning
             listener._ended.add_done_callback(lambda _: threads.stop())
             return listener
