@@ -2,7 +2,6 @@ package api
 
 import (
 	"fmt"
-	"net/url"
 	"time"
 )
 
@@ -20,12 +19,11 @@ const (
 	MaxAttempts = 1_000_000
 )
 
-// NoDelay stands for a Delay that was given as 0. A program that computes its delay gets a job in that case too.
-const NoDelay = time.Nanosecond
+// noDelay stands for a Delay that was given as 0. A program that computes its delay gets a job in that case too.
+const noDelay = time.Nanosecond
 
-// ErrAttempts rejects a number of attempts that is out of range. Each entry point checks for a 0 itself,
-// since JobOptions takes that for an absent option.
-var ErrAttempts = fmt.Errorf("attempts must be from 1 to %d", MaxAttempts)
+// errAttempts rejects a number of attempts that is out of range.
+var errAttempts = fmt.Errorf("attempts must be from 1 to %d", MaxAttempts)
 
 // IsJob reports whether any of the options is set.
 func (o JobOptions) IsJob() bool { return o != JobOptions{} }
@@ -41,20 +39,6 @@ func (o JobOptions) Start() time.Time {
 	return time.Now().Add(o.Delay)
 }
 
-// checkGiven rejects the parameters that q has, and that would count as absent. An unset variable of a script
-// must not make a job begin at once.
-func (o JobOptions) checkGiven(q url.Values) error {
-	for _, option := range []Option{OptionResult, optionDelay, optionAt} {
-		if q.Has(option.Name) && q.Get(option.Name) == "" {
-			return fmt.Errorf("%s is empty; set a value, or omit it", option.Name)
-		}
-	}
-	if q.Has(OptionAttempts.Name) && o.Attempts == 0 {
-		return ErrAttempts
-	}
-	return nil
-}
-
 // findJobConflict is findConflict for the JobOptions of t.
 func (t Target) findJobConflict() (why string, next Advice) {
 	if !t.IsJob() {
@@ -63,15 +47,15 @@ func (t Target) findJobConflict() (why string, next Advice) {
 	at, err := time.Parse(time.RFC3339, t.At)
 	switch {
 	case t.At != "" && t.Delay != 0:
-		return "it has two start times", Advise("omit %s or %s", optionDelay, optionAt)
+		return "it has two start times", Advise("omit %s or %s", OptionDelay, OptionAt)
 	case t.At != "" && err != nil:
-		return fmt.Sprintf("%.40q is not a timestamp with a time zone", t.At), Advise("write %s as in 2031-03-01T09:30:00Z or 2031-03-01T10:30:00+01:00 (in a URL, + is %%2B)", optionAt)
+		return fmt.Sprintf("%.40q is not a timestamp with a time zone", t.At), Advise("write %s as in 2031-03-01T09:30:00Z or 2031-03-01T10:30:00+01:00 (in a URL, + is %%2B)", OptionAt)
 	case t.Delay < 0:
-		return "its delay is negative", Advise("omit %s to start now", optionDelay)
+		return "its delay is negative", Advise("omit %s to start now", OptionDelay)
 	case t.Delay > MaxDelay, time.Until(at) > MaxDelay:
-		return "it would start in more than 10 years", Advise("check %s or %s", optionDelay, optionAt)
+		return "it would start in more than 10 years", Advise("check %s or %s", OptionDelay, OptionAt)
 	case t.Attempts < 0, t.Attempts > MaxAttempts:
-		return ErrAttempts.Error(), Advise("correct %s", OptionAttempts)
+		return errAttempts.Error(), Advise("correct %s", OptionAttempts)
 	case t.Attempts > 1 && t.Once:
 		return "one option forbids a second attempt, and another allows it", Advise("omit %s or %s", optionOnce, OptionAttempts)
 	}

@@ -43,6 +43,13 @@ type Option struct {
 	public []string          // kinds of messages for which the gateway and sessions accept it
 	local  []string          // further kinds for which the commands have it
 	field  func(*Target) any // returns a *bool, *string, *int or *time.Duration
+
+	// An empty or zero value counts as an omitted option, except as these fields specify. The differences between
+	// the syntaxes are released behavior, which docs/reference/delivery.md lists.
+	rejectEmpty Syntax        // where an empty value is an error
+	rejectZero  Syntax        // where a zero number or duration is an error
+	zeroMeans   time.Duration // replaces a zero duration that is not rejected
+	emptyAdvice string        // completes the error for an empty flag
 }
 
 // Kinds of messages that have options in common.
@@ -60,22 +67,47 @@ var (
 	OptionSlots   = Option{Name: ParamSlots, long: "parallel"}
 
 	OptionWait     = Option{Name: "wait", public: direct, local: allKinds, field: func(t *Target) any { return &t.Wait }}
-	OptionTTL      = Option{Name: "ttl", public: remembered, field: func(t *Target) any { return &t.TTL }}
-	OptionKey      = Option{Name: "key", Header: "Idempotency-Key", long: "idempotency-key", public: remembered, field: func(t *Target) any { return &t.Key }}
-	OptionOwner    = Option{Name: "owner", public: direct, field: func(t *Target) any { return &t.Owner }}
 	OptionReliable = Option{Name: "reliable", public: []string{KindBroadcast}, field: func(t *Target) any { return &t.Reliable }}
 	OptionForce    = Option{Name: "force", public: []string{KindOutbox}, field: func(t *Target) any { return &t.Force }}
 	OptionAcked    = Option{Name: "acked", public: []string{KindPublish}, field: func(t *Target) any { return &t.Acked }}
 	OptionAlive    = Option{Name: "alive", public: []string{KindBroadcast}, field: func(t *Target) any { return &t.Alive }}
 
-	OptionResult   = Option{Name: "result", public: []string{KindOutbox}, field: func(t *Target) any { return &t.KeepResult }}
-	OptionAttempts = Option{Name: "attempts", public: []string{KindOutbox}, field: func(t *Target) any { return &t.Attempts }}
-	optionDelay    = Option{Name: "delay", public: []string{KindOutbox}, field: func(t *Target) any { return &t.Delay }}
-	optionAt       = Option{Name: "at", public: []string{KindOutbox}, field: func(t *Target) any { return &t.At }}
-
 	optionOutbox     = Option{Name: "outbox"}
 	optionOnce       = Option{Name: "once", public: []string{KindOutbox}, field: func(t *Target) any { return &t.Once }}
 	optionIdempotent = Option{Name: "idempotent", public: acknowledged, local: []string{KindOutbox}, field: func(t *Target) any { return &t.Idempotent }}
+)
+
+// Options with rules for empty and zero values. An unset variable in a script must not silently change who receives
+// a message, or when.
+var (
+	OptionTTL = Option{
+		Name: "ttl", public: remembered, field: func(t *Target) any { return &t.TTL },
+		rejectZero: InFlag | InFrame,
+	}
+	OptionKey = Option{
+		Name: "key", Header: "Idempotency-Key", long: "idempotency-key", public: remembered, field: func(t *Target) any { return &t.Key },
+		rejectEmpty: InHeader,
+	}
+	OptionOwner = Option{
+		Name: "owner", public: direct, field: func(t *Target) any { return &t.Owner },
+		rejectEmpty: everywhere, emptyAdvice: "specify a key, or omit the flag to use any free member",
+	}
+	OptionResult = Option{
+		Name: "result", public: []string{KindOutbox}, field: func(t *Target) any { return &t.KeepResult },
+		rejectEmpty: InQuery,
+	}
+	OptionAttempts = Option{
+		Name: "attempts", public: []string{KindOutbox}, field: func(t *Target) any { return &t.Attempts },
+		rejectEmpty: InQuery, rejectZero: everywhere,
+	}
+	OptionDelay = Option{
+		Name: "delay", public: []string{KindOutbox}, field: func(t *Target) any { return &t.Delay },
+		rejectEmpty: everywhere, rejectZero: InFrame, zeroMeans: noDelay,
+	}
+	OptionAt = Option{
+		Name: "at", public: []string{KindOutbox}, field: func(t *Target) any { return &t.At },
+		rejectEmpty: everywhere, emptyAdvice: "specify a time, or omit the flag to start now",
+	}
 )
 
 // options are the options of a Target. The client, the control socket, the gateway and sessions
@@ -83,7 +115,7 @@ var (
 // it does not know; those up to release 0.3 ignore it at their control socket.
 var options = []Option{
 	OptionWait, OptionTTL, OptionKey, OptionOwner, OptionReliable, OptionAlive, OptionForce, OptionAcked, optionIdempotent, optionOnce,
-	OptionResult, optionDelay, optionAt, OptionAttempts,
+	OptionResult, OptionDelay, OptionAt, OptionAttempts,
 	{Name: "keep", public: []string{KindPublish}, field: func(t *Target) any { return &t.Keep }},
 	{Name: "require", public: []string{KindPublish}, field: func(t *Target) any { return &t.Require }},
 }
@@ -157,17 +189,25 @@ func TargetParams() []string {
 func ParseTarget(q url.Values) (Target, error) {
 	t := Target{Node: q.Get(ParamNode), Topic: q.Get(ParamTopic)}
 	for _, o := range options {
-		if err := ParseParam(q, o.Name, o.field(&t)); err != nil {
+		if err := o.parseQuery(q, &t); err != nil {
 			return t, err
 		}
 	}
-	if q.Has(optionDelay.Name) {
-		t.Delay = max(t.Delay, NoDelay)
+	return t, nil
+}
+
+// parseQuery stores the option's parameter in t, if q has it.
+func (o Option) parseQuery(q url.Values, t *Target) error {
+	if !q.Has(o.Name) {
+		return nil
 	}
-	if q.Has(OptionOwner.Name) && t.Owner == "" { // it must not mean any member
-		return t, fmt.Errorf("%s is empty; set a value, or omit it", OptionOwner.Name)
+	if q.Get(o.Name) == "" {
+		return o.CheckEmpty(InQuery)
 	}
-	return t, t.checkGiven(q)
+	if err := ParseParam(q, o.Name, o.field(t)); err != nil {
+		return err
+	}
+	return o.Accept(t, InQuery)
 }
 
 // ParseParam stores a parameter in into, a *string, *bool, *int or *time.Duration. An absent or

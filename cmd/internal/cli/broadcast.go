@@ -9,7 +9,6 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/codec"
 )
 
 func broadcastCommand() *command.Command {
@@ -63,8 +62,8 @@ func (o *broadcastOptions) Run(ctx context.Context, c *command.Invocation) error
 	if err := checkTopicFlag(o.to.Topic); err != nil {
 		return err
 	}
-	if err := codec.ValidGroup(o.to.Node); err != nil && o.groupFrom.Given() {
-		return usage("--to: %v", err)
+	if err := api.CheckBroadcastGroup(o.to.Node, api.InFlag); err != nil && o.groupFrom.Given() {
+		return usage("%v", err)
 	}
 	d, err := o.message(c, api.KindBroadcast, o.to, 0)
 	if err != nil {

@@ -141,6 +141,9 @@ func TestEntryPointsAgree(t *testing.T) {
 		{name: "trace-join", kinds: all[:1], noKeys: true, deliver: m.command("trace", "--join", m.info.Addr)},
 		{name: "dry-run", kinds: all[:1], dryRun: true, noKeys: true, deliver: m.command("trace", "--dry-run", "--socket", m.info.Socket)},
 	})
+	checkRawOptions(t, m, "command", m.rawCommand)
+	checkRawOptions(t, m, "gateway", m.rawGateway)
+	checkRawOptions(t, m, "frame", m.rawFrame)
 }
 
 // So it does through each client, by the socket and by the gateway.
@@ -155,6 +158,7 @@ func TestClientsAgreeWithEntryPoints(t *testing.T) {
 				{name: "socket", kinds: allKinds, program: true, immortal: true, deliver: throughClient(local), result: clientResult(local)},
 				{name: "gateway", kinds: allKinds, program: true, immortal: true, deliver: throughClient(remote), result: clientResult(remote)},
 			})
+			checkRawOptions(t, m, string(language), rawClient(local))
 		})
 	}
 }
@@ -261,30 +265,38 @@ func options(d api.Delivery) url.Values {
 	q := d.Query()
 	q.Del(api.ParamNode)
 	q.Del(api.ParamTopic)
+	if d.Kind == api.KindBroadcast {
+		q.Set(api.ParamTo, d.Node)
+	}
 	return q
 }
 
 // command returns an entry point that runs the command name, or else that of the message's kind.
 func (m *mesh) command(name string, flags ...string) deliverFunc {
 	return func(ctx context.Context, d api.Delivery, timeout time.Duration) report {
-		args := append([]string{"parley", cmp.Or(name, d.Kind), "--timeout", timeout.String(), "--file", "-"}, flags...)
-		if d.Kind == api.KindOutbox {
-			args[1] = api.KindSend
-			args = append(args, "--outbox")
-		}
-		for option, value := range options(d) {
-			args = append(args, "--"+strings.Replace(option, "key", "idempotency-key", 1)+"="+value[0])
-		}
-		switch d.Kind {
-		case api.KindPublish:
-			args = append(args, d.Topic)
-		case api.KindBroadcast:
-			args = append(args, "--topic", d.Topic, "--to", d.Node)
-		default:
-			args = append(args, "--topic", d.Topic, d.Node)
-		}
-		return reportOfCommand(ctx, d.Body, args...)
+		return reportOfCommand(ctx, d.Body, commandLine(name, d, options(d), timeout, flags...)...)
 	}
+}
+
+// commandLine returns the arguments that send d with the options q.
+func commandLine(name string, d api.Delivery, q url.Values, timeout time.Duration, flags ...string) []string {
+	args := append([]string{"parley", cmp.Or(name, d.Kind), "--timeout", timeout.String(), "--file", "-"}, flags...)
+	if d.Kind == api.KindOutbox {
+		args[1] = api.KindSend
+		args = append(args, "--outbox")
+	}
+	for option, value := range q {
+		args = append(args, "--"+strings.Replace(option, "key", "idempotency-key", 1)+"="+value[0])
+	}
+	switch d.Kind {
+	case api.KindPublish:
+		args = append(args, d.Topic)
+	case api.KindBroadcast:
+		args = append(args, "--topic", d.Topic)
+	default:
+		args = append(args, "--topic", d.Topic, d.Node)
+	}
+	return args
 }
 
 // reportOfCommand runs the program. The body of the report is the last line of its output.
@@ -312,7 +324,12 @@ func reportOf(f *api.Fault) report {
 func brokenTest(err error) report { return report{exit: -1, message: err.Error()} }
 
 func (m *mesh) gateway(ctx context.Context, d api.Delivery, timeout time.Duration) report {
-	q := options(d)
+	return m.post(ctx, d, options(d), timeout)
+}
+
+// post sends d through the gateway with the options q.
+func (m *mesh) post(ctx context.Context, d api.Delivery, q url.Values, timeout time.Duration) report {
+	keys := q[api.OptionKey.Name]
 	q.Del(api.OptionKey.Name)
 	q.Set("timeout", timeout.String())
 	path := "/v1/nodes/" + d.Node + "/" + d.Kind
@@ -321,7 +338,6 @@ func (m *mesh) gateway(ctx context.Context, d api.Delivery, timeout time.Duratio
 		path = "/v1/topics/" + d.Topic
 	case api.KindBroadcast:
 		path = "/v1/broadcast"
-		q.Set("to", d.Node)
 		fallthrough
 	default:
 		q.Set("topic", d.Topic)
@@ -331,9 +347,7 @@ func (m *mesh) gateway(ctx context.Context, d api.Delivery, timeout time.Duratio
 		return brokenTest(err)
 	}
 	req.Header = m.authorization()
-	if d.Key != "" {
-		req.Header.Set(api.OptionKey.Header, d.Key)
-	}
+	req.Header[api.OptionKey.Header] = keys
 	req.Header.Set("Expect", "100-continue") // so that the rejection of a large body is not lost in a reset
 	got := m.reportOfRequest(req)
 	var stored api.Stored
@@ -375,7 +389,6 @@ func fields(d api.Delivery) (node string, set map[string]any) {
 		set["attempts"] = d.Attempts
 	}
 	if d.Kind == api.KindBroadcast {
-		set["to"] = d.Node
 		return "", set
 	}
 	return d.Node, set
@@ -409,6 +422,10 @@ func (m *mesh) websocket(ctx context.Context, d api.Delivery, timeout time.Durat
 	if node != "" {
 		frame["node"] = node
 	}
+	return m.reportOfFrame(ctx, frame)
+}
+
+func (m *mesh) reportOfFrame(ctx context.Context, frame any) report {
 	var answer struct {
 		Error  *api.Fault
 		Stored api.Stored

@@ -65,11 +65,10 @@ func (o *messageOptions) target(c *command.Invocation, op string) (api.Target, e
 	if err := cmp.Or(checkReceiver(to.Node), checkTopicFlag(to.Topic), o.lines.check()); err != nil {
 		return to, err
 	}
+	if err := cmp.Or(acceptFlag(api.OptionOwner, o.ownerFrom, &to), acceptFlag(api.OptionTTL, o.ttlFrom, &to)); err != nil {
+		return to, err
+	}
 	switch {
-	case o.ownerFrom.Given() && to.Owner == "":
-		return to, usage("--owner is empty; specify a key, or omit the flag to use any free member")
-	case o.ttlFrom.Given() && to.TTL <= 0:
-		return to, usage("--ttl is %v; it must be positive", to.TTL)
 	case to.Key != "" && len(o.Join) > 0:
 		return to, usage("--idempotency-key cannot be combined with --join, because keys are scoped to the sending node and each --join creates a new one")
 	case op == api.KindOutbox && len(o.Join) > 0:
@@ -79,6 +78,17 @@ func (o *messageOptions) target(c *command.Invocation, op string) (api.Target, e
 		return to, usage("--idempotency-key: %v", err)
 	}
 	return to, to.CheckOptions(op)
+}
+
+// acceptFlag applies an option's rules for empty and zero values, if its flag was given.
+func acceptFlag(option api.Option, from command.Source, to *api.Target) error {
+	if !from.Given() {
+		return nil
+	}
+	if err := option.Accept(to, api.InFlag); err != nil {
+		return usage("--%v", err)
+	}
+	return nil
 }
 
 func checkReceiver(name string) error {

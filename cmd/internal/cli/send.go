@@ -91,7 +91,7 @@ func (o *sendOptions) Run(ctx context.Context, c *command.Invocation) error {
 	} else if o.forceFrom != command.FromFlag { // a variable is a setting for the sends that store
 		o.to.Force = false
 	}
-	if err := o.job.complete(&o.to.JobOptions); err != nil {
+	if err := o.job.accept(&o.to); err != nil {
 		return err
 	}
 	to, err := o.target(c, kind)

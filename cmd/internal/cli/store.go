@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -24,17 +25,13 @@ func (j *jobFlags) declare(f *command.Flags, o *api.JobOptions) {
 	f.Int(&o.Attempts, "attempts", "make the job a dead letter after `N` failures (default: limited by the agent's --retry-for)").Heading(heading).CommandLineOnly().Source(&j.attempts)
 }
 
-// complete deals with the values that o would take for absent flags.
-func (j *jobFlags) complete(o *api.JobOptions) error {
-	switch {
-	case j.attempts.Given() && o.Attempts == 0:
-		return usage("--%v", api.ErrAttempts)
-	case j.at.Given() && o.At == "":
-		return usage("--at is empty; specify a time, or omit the flag to start now")
-	case j.delay.Given() && o.Delay == 0:
-		o.Delay = api.NoDelay
-	}
-	return nil
+// accept calls acceptFlag for each of the flags.
+func (j *jobFlags) accept(to *api.Target) error {
+	return cmp.Or(
+		acceptFlag(api.OptionAttempts, j.attempts, to),
+		acceptFlag(api.OptionAt, j.at, to),
+		acceptFlag(api.OptionDelay, j.delay, to),
+	)
 }
 
 // store puts a message into the agent's outbox.

@@ -16,6 +16,7 @@ type layout struct {
 type field struct {
 	name        string
 	in          func(*Client) any // returns a pointer to the value, a single, several or verdictFlag
+	option      *api.Option       // has the rules for an empty or zero value; may be nil
 	forCommands bool
 }
 
@@ -108,7 +109,7 @@ func messageLayout(kind, receiver string) layout {
 		field{name: "headers", in: func(f *Client) any { return &f.Headers }},
 	)
 	for _, o := range api.PublicOptions(kind) {
-		fields = append(fields, field{name: o.Name, in: func(f *Client) any { return o.In(&f.Target) }})
+		fields = append(fields, field{name: o.Name, option: &o, in: func(f *Client) any { return o.In(&f.Target) }})
 	}
 	return layout{fields: fields, hasBody: true}
 }
@@ -117,7 +118,7 @@ func answerLayout() layout {
 	fields := []field{
 		{name: "seq", in: func(f *Client) any { return &f.Seq }},
 		{name: "error", in: func(f *Client) any { return &f.Answer.Err }},
-		{name: "delay", in: func(f *Client) any { return &f.Answer.Delay }},
+		{name: "delay", option: &api.OptionDelay, in: func(f *Client) any { return &f.Answer.Delay }},
 		{name: "no_result", in: func(f *Client) any { return &f.Answer.NoResult }},
 	}
 	for v := range api.FlaggedVerdicts() {

@@ -89,12 +89,8 @@ func splitFields(line []byte) (given map[string]json.RawMessage, err error) {
 func (f *Client) takeFields(layout layout, given map[string]json.RawMessage) (err error) {
 	f.setDefaults()
 	namesGroup := isGiven(given, api.ParamTo)
-	namesAttempts := isGiven(given, api.OptionAttempts.Name)
 	for _, field := range layout.fields {
-		if field.restricts() && string(given[field.name]) == `""` {
-			err = cmp.Or[error](err, usage("%s is empty; set a value, or omit it", field.name))
-		}
-		err = cmp.Or(err, take(given, field.name, field.in(f)))
+		err = cmp.Or(err, f.takeField(given, field))
 	}
 	if layout.hasBody {
 		err = cmp.Or(err, f.takeBody(given))
@@ -107,21 +103,30 @@ func (f *Client) takeFields(layout layout, given map[string]json.RawMessage) (er
 		known := Fields(f.Type)
 		return usage("a frame of type %s has no field %.40q%s", f.Type, name, suggest.Hint(name, known, "it accepts "+strings.Join(known, ", ")))
 	}
-	if namesAttempts && f.Type == api.KindOutbox && f.Attempts == 0 {
-		return usage("%v", api.ErrAttempts)
-	}
-	if namesGroup && f.Type == api.KindBroadcast { // an empty one must not mean all nodes
-		if err := codec.ValidGroup(f.Node); err != nil {
-			return usage("invalid to: %v", err)
+	if namesGroup && f.Type == api.KindBroadcast {
+		if err := api.CheckBroadcastGroup(f.Node, api.InFrame); err != nil {
+			return usage("%v", err)
 		}
 	}
 	return nil
 }
 
-// restricts reports whether a field restricts who gets a message, or when. An empty value, as from an unset variable,
-// must not remove that restriction.
-func (f field) restricts() bool {
-	return f.name == api.OptionOwner.Name || f.name == "delay" || f.name == "at"
+// takeField is like take, but also applies the rules for empty and zero values if the field is an option.
+func (f *Client) takeField(given map[string]json.RawMessage, field field) error {
+	isPresent, isEmpty := isGiven(given, field.name), string(given[field.name]) == `""`
+	err := take(given, field.name, field.in(f))
+	switch {
+	case err != nil || !isPresent || field.option == nil:
+		return err
+	case isEmpty:
+		err = field.option.CheckEmpty(api.InFrame)
+	case f.IsMessage():
+		err = field.option.Accept(&f.Target, api.InFrame)
+	}
+	if err != nil {
+		return usage("%v", err)
+	}
+	return nil
 }
 
 func (f *Client) setDefaults() {

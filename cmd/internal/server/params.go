@@ -61,9 +61,9 @@ func parseArgs(p url.Values) (args, error) {
 	if err != nil {
 		return a, usage("%v", err)
 	}
-	if p.Has(api.ParamTo) { // an empty one must not mean all nodes
-		if err := codec.ValidGroup(a.group); err != nil {
-			return a, usage("invalid to: %v", err)
+	if p.Has(api.ParamTo) {
+		if err := api.CheckBroadcastGroup(a.group, api.InQuery); err != nil {
+			return a, usage("%v", err)
 		}
 	}
 	err = cmp.Or(
@@ -147,8 +147,11 @@ func (c *apiCall) addHeaders(query url.Values) error {
 	for _, key := range c.r.Header.Values(api.OptionKey.Header) {
 		key = strings.Trim(key, `"`) // clients send it with or without quotes
 		query.Add(api.OptionKey.Name, key)
-		if key == "" || key != query.Get(api.OptionKey.Name) {
-			return usage("the header %s must have a single nonempty value, such as a UUID", api.OptionKey.Header)
+		if err := api.OptionKey.Accept(&api.Target{Key: key}, api.InHeader); err != nil {
+			return usage("%v", err)
+		}
+		if key != query.Get(api.OptionKey.Name) {
+			return usage("%v", api.OptionKey.HeaderError())
 		}
 	}
 	return nil

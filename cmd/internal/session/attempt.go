@@ -52,6 +52,8 @@ func (s *session) mayStart(f *frame.Client, timeout time.Duration) bool {
 		return false
 	case f.Key != "" && s.Rights.IsNarrowed(): // the server binds such a key to its topic
 		return false
+	case f.CheckOptions(f.Type) != nil: // the slow path reports the error
+		return false
 	}
 	return timeout <= time.Hour // Check limits a long one
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/frame"
 	"github.com/parley-mesh/parley/cmd/internal/session"
 	"github.com/parley-mesh/parley/codec"
@@ -109,4 +110,33 @@ func TestCancelledListenerGetsNoFurtherPush(t *testing.T) {
 		p.say(`{"type":"cancel","ref":1}`)
 		p.hear(frame.TypeEnd)
 	})
+}
+
+// acceptingFastPath completes every call successfully, so it hides no missing check.
+type acceptingFastPath struct{ session.Direct }
+
+func (acceptingFastPath) StartCall(_ context.Context, _ *unicast.Call, _ *api.Delivery, _ time.Duration, then unicast.Completion, _ *flush.Batch) bool {
+	go then.Complete(nil, "", nil, nil)
+	return true
+}
+
+func TestFastPathValidatesOptions(t *testing.T) {
+	for _, c := range apitest.OptionCases(t) {
+		t.Run(c.Kind+" with "+c.Name, func(t *testing.T) {
+			slowPath := func(_ context.Context, d api.Delivery) (api.Result, error) {
+				err := d.CheckOptions(d.Kind)
+				if err == nil && (d.Kind == api.KindSend || d.Kind == api.KindRequest) {
+					t.Error("a valid call took the slow path")
+				}
+				return api.Result{Receipt: api.Receipt{Members: 1, Handled: []string{"b"}}}, err
+			}
+			p, _ := serveFakeWith(t, hello, slowPath, func(cfg *session.Config) { cfg.Direct = acceptingFastPath{} })
+			p.say("%s", c.Frame(nil))
+			if c.WantAt("frame") != apitest.Rejected {
+				p.hear(frame.TypeResult)
+			} else if f := p.hear(frame.TypeFault); f.Error.Code != api.CodeUsage {
+				t.Errorf("got %+v, want a usage error", f.Error)
+			}
+		})
+	}
 }

@@ -29,7 +29,8 @@ type Address struct {
 
 // MethodCall is a call of a client's method. A flush follows a push or a publish.
 //
-// The method "result" is that of the job whose ID is the Body. The option "delay" is in nanoseconds, and "at" in RFC 3339.
+// The method "result" is that of the job whose ID is the Body. The options "delay" and "ttl" are in nanoseconds,
+// and "at" is in RFC 3339 format. An empty string is passed to the client unchanged.
 type MethodCall struct {
 	Method  string         `json:"method"`
 	Node    string         `json:"node,omitempty"`

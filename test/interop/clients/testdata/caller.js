@@ -10,6 +10,7 @@ function make(client, { method, node, topic, body, timeout, options }) {
     return client.job(Buffer.from(body, "base64").toString()).result({ timeout: timeout / 1e6 });
   }
   if (options?.delay) options.delay /= 1e6;
+  if (options?.ttl) options.ttl /= 1e6;
   if (options?.at) options.at = new Date(options.at);
   const target = node ? [node, topic] : [topic];
   return client[method](...target, Buffer.from(body, "base64"), { timeout: timeout / 1e6, ...options });

@@ -15,9 +15,10 @@ async def make(client, call):
     if call["method"] == "result":
         return await client.job(base64.b64decode(call["body"]).decode()).result(call["timeout"] / 1e9)
     options = call.get("options", {})
-    if "delay" in options:
-        options["delay"] /= 1e9
-    if "at" in options:
+    for name in ("delay", "ttl"):
+        if options.get(name):
+            options[name] /= 1e9
+    if options.get("at"):
         options["at"] = datetime.datetime.fromisoformat(options["at"].replace("Z", "+00:00"))
     target = [call["node"], call["topic"]] if "node" in call else [call["topic"]]
     method = getattr(client, call["method"])
