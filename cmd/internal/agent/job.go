@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/protocol/jobid"
 	"github.com/parley-mesh/parley/outbox"
 )
 
@@ -109,7 +110,7 @@ func (a *Agent) describeJob(j *outbox.Job) api.Job {
 	out := api.Job{
 		ID: j.ID.String(), State: string(j.State), Why: j.Text, Topic: j.Topic, Attempts: j.Attempts, At: j.At, Ended: j.When,
 		Member: j.Member, MaybeHandled: j.MaybeHandled, HasResult: j.Result != nil, Result: j.Result,
-		HasOptions: j.ID.Seq >= firstJobNumber, IsBehind: j.Behind != outbox.ID{},
+		HasOptions: j.ID.Seq >= jobid.First, IsBehind: j.Behind != outbox.ID{},
 	}
 	switch {
 	case j.State == outbox.JobFailed:
@@ -119,6 +120,3 @@ func (a *Agent) describeJob(j *outbox.Job) api.Job {
 	}
 	return out
 }
-
-// firstJobNumber is the least number with 19 digits, which the outbox gives only to a message with api.JobOptions.
-const firstJobNumber = 1e18
