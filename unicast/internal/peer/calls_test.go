@@ -1,0 +1,118 @@
+package peer
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/sp"
+)
+
+func TestSlotsAreLimitedPerClassAndOutliveTheirLink(t *testing.T) {
+	withPool(t, func(f *fixture) {
+		f.start("a")
+		l := f.connect(Calls, "a")
+		take := func(topic string, want error) (release func()) {
+			f.Helper()
+			slot, err := l.TakeSlot(f.within(time.Second), ClassOf(topic, false), topic, 1)
+			f.wantErr("slot for "+topic, err, want)
+			return slot.Release
+		}
+		var release func()
+		for _, topic := range []string{"orders", "$line", "$stream.x", "$topics", "$broadcast", "$other", "$outbox.x"} {
+			for range testInFlight {
+				release = take(topic, nil)
+			}
+			take(topic, ErrBusy)
+		}
+
+		l.Retire(nil)
+		take("$outbox.x", sp.ErrConnectionLost)
+		l = f.connect(Calls, "a")
+		take("$outbox.x", ErrBusy)
+		release()
+		take("$outbox.x", nil)
+
+		f.start("a")
+		l = f.connect(Calls, "a")
+		take("$outbox.x", nil) // the new instance has no calls in flight
+	})
+}
+
+func TestTryCallRespectsTheSlotLimit(t *testing.T) {
+	withPool(t, func(f *fixture) {
+		f.start("a")
+		l := f.connect(Calls, "a")
+		l.Prepare(l.control().envelope(codec.KindRequest, "x", nil))
+		if target, _ := f.pool.TryCall("a", "x", largeCall+1); target != nil {
+			f.Error("a large call took the connection for small calls")
+		}
+		for i := range testInFlight + 1 {
+			if target, _ := f.pool.TryCall("a", "x", 1); (target != nil) != (i < testInFlight) {
+				f.Errorf("call %d: accepted = %v", i, target != nil)
+			}
+		}
+		if users := l.users.Count(); users != 1+testInFlight {
+			f.Errorf("the link has %d users, want %d", users, 1+testInFlight)
+		}
+	})
+}
+
+func TestEachClassGetsABulkConnectionWhileThereAreSpareOnes(t *testing.T) {
+	withPool(t, func(f *fixture) {
+		f.start("a")
+		l := f.connect(Calls, "a")
+		user, outbox := l.Bulk(f.Context(), User), l.Bulk(f.Context(), Outbox)
+		if user == nil || outbox == nil || user == outbox || l.OpenBulk(User) != user {
+			f.Fatal("two classes did not get one bulk connection each")
+		}
+		if l.Bulk(f.Context(), Topics) != nil {
+			f.Error("a bulk connection took the last quarter of MaxConnections")
+		}
+
+		l.NoteReply("report", largeCall+1)
+		if !l.WantsBulk(User, "report", 1) || l.WantsBulk(User, "ping", 1) {
+			f.Error("a large reply must move only its own topic to the bulk connection")
+		}
+		user.NoteReply("report", 1)
+		if l.WantsBulk(User, "report", 1) {
+			f.Error("a small reply did not move the topic back")
+		}
+	})
+}
+
+func TestProtocolIsAskedOncePerInstance(t *testing.T) {
+	withPool(t, func(f *fixture) {
+		for _, want := range []int{protocol.LevelLinks, protocol.LevelLinks - 1} {
+			r := f.start("a")
+			r.level.Store(int32(want))
+			for range 2 {
+				if level, _ := f.pool.Protocol(f.Context(), "a"); level != want || len(r.hellos.all()) != 1 {
+					f.Errorf("level %d after %d questions, want %d after one", level, len(r.hellos.all()), want)
+				}
+				f.router.breakConnections()
+			}
+		}
+		if f.connect(Calls, "a").Bulk(f.Context(), User) != nil {
+			f.Error("a peer without support for bulk connections got one")
+		}
+	})
+}
+
+func TestEveryCancellationIsSentOrCounted(t *testing.T) {
+	withPool(t, func(f *fixture) {
+		r := f.start("a")
+		for range 2 {
+			for seq := range uint64(3 * maxCancels) {
+				f.pool.Cancel("a", codec.NewID(1, seq))
+			}
+			sleep(time.Second)
+		}
+		sent, unsent := len(slices.Concat(r.cancels.all()...))/8, int(f.pool.Counters.CancelsUnsent.Load())
+		if sent < 2*maxCancels || unsent == 0 || sent+unsent != 6*maxCancels {
+			f.Errorf("%d sent and %d unsent of %d", sent, unsent, 6*maxCancels)
+		}
+	})
+}
