@@ -1,0 +1,202 @@
+package jobs
+
+import (
+	"context"
+	"errors"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+)
+
+func TestFreeMembersGetEqualShares(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		g.join("small", 1)
+		g.join("large", 100)
+		g.runSeries(20, Job{})
+		g.wantHandled("small", 10)
+		g.wantHandled("large", 10)
+	})
+}
+
+func TestWaitingJobsStartInOrderWithoutPolling(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		m := g.join("a", 1)
+		for i, label := range strings.Split("abcdef", "") {
+			go g.run(Job{Costly: i%2 == 1}, label, time.Second)
+			sleep(10 * time.Millisecond)
+		}
+		sleep(6 * time.Second)
+		g.wantHandled("a", 6)
+		if g.order() != "abcdef" || m.attempts.Load() != 6 {
+			g.Errorf("the order is %s, after %d attempts", g.order(), m.attempts.Load())
+		}
+	})
+}
+
+func TestWaitingJobTakesTheFirstFreeSlotOfAnyMember(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		for i := range 10 {
+			g.join(strconv.Itoa(i), 0)
+		}
+		go g.run(Job{}, "", 0)
+		sleep(time.Second)
+		g.member("9").Resize(1)
+		sleep(5 * memberRTT)
+		g.wantHandled("9", 1)
+		for name, m := range g.workers {
+			if _, waiting := m.Load(); waiting != 0 {
+				g.Errorf("the sender still waits at member %s", name)
+			}
+		}
+	})
+}
+
+func TestSurplusReservationIsReleased(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		a, b := g.join("a", 0), g.join("b", 0)
+		go g.run(Job{}, "", 0)
+		sleep(time.Second)
+		a.Resize(1)
+		b.Resize(1)
+		sleep(5 * memberRTT)
+		if a.Room(0) != 1 || b.Room(0) != 1 {
+			g.Errorf("the members have %d and %d free slots, want one each", a.Room(0), b.Room(0))
+		}
+	})
+}
+
+func TestLargeJobIsNotSentWithoutAReservation(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		m := g.join("a", 0)
+		_, err := g.run(Job{Size: LargeJob + 1}, "", 0)
+		if !errors.Is(err, peer.ErrBusy) || !errors.Is(err, context.DeadlineExceeded) {
+			g.Errorf("got %v, want a timeout because the members are busy", err)
+		}
+		sleep(5 * memberRTT)
+		if _, waiting := m.Load(); waiting != 0 || m.attempts.Load() != 0 {
+			g.Errorf("%d tickets remain after %d attempts, want none of either", waiting, m.attempts.Load())
+		}
+	})
+}
+
+func TestFailingMemberIsPausedUntilItRecovers(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		g.join("good", 1)
+		bad := g.join("bad", 1)
+		bad.failing.Store(true)
+		g.runSeries(40, Job{})
+		g.wantHandled("bad", pauseAfter)
+
+		bad.failing.Store(false)
+		sleep(minPause)
+		g.runSeries(10, Job{})
+		g.wantHandled("bad", pauseAfter+5)
+	})
+}
+
+func TestJobsThatFailEverywherePauseNoMember(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		g.join("a", 1).failing.Store(true)
+		g.join("b", 1).failing.Store(true)
+		start := time.Now()
+		g.runSeries(40, Job{})
+		if took := time.Since(start); took >= minPause {
+			g.Errorf("the jobs took %v", took)
+		}
+	})
+}
+
+func TestUnreachableMemberGetsOnlyProbesUntilItResponds(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		g.join("a", 1)
+		b := g.join("b", 1)
+		b.down.Store(true)
+		g.runSeries(20, Job{})
+		if attempts := b.attempts.Load(); attempts != 1 {
+			g.Errorf("%d attempts at the unreachable member, want 1", attempts)
+		}
+		g.leave("a")
+		if _, err := g.run(Job{}, "", 0); !errors.Is(err, errDown) {
+			g.Errorf("got %v, want %v", err, errDown)
+		}
+		b.down.Store(false)
+		g.runSeries(1, Job{})
+	})
+}
+
+func TestOnlyAWaitingJobOutlastsAnEmptyGroup(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		expectFailureAfter := func(want time.Duration) {
+			g.Helper()
+			start := time.Now()
+			if _, err := g.run(Job{Grace: 5 * time.Second}, "", 0); err != errNoMembers || time.Since(start) != want {
+				g.Errorf("got %v after %v, want %v after %v", err, time.Since(start), errNoMembers, want)
+			}
+		}
+		g.join("a", 0)
+		time.AfterFunc(time.Second, func() { g.leave("a") })
+		expectFailureAfter(6 * time.Second)
+		expectFailureAfter(0)
+	})
+}
+
+func TestAvoidedMemberIsTheLastResortAndExcludedMemberIsNone(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		g.join("a", 1)
+		b := g.join("b", 1)
+		g.runSeries(4, Job{Avoid: []string{"a"}})
+		g.wantHandled("a", 0)
+		b.down.Store(true)
+		g.runSeries(1, Job{Avoid: []string{"a"}})
+
+		var j Job
+		rejection := errors.New("too large")
+		j.Exclude("a", rejection)
+		time.AfterFunc(time.Second, func() { g.leave("b") })
+		if _, err := g.run(j, "", 0); err != rejection {
+			g.Errorf("got %v, want %v", err, rejection)
+		}
+	})
+}
+
+func TestJobWithAKeyWaitsForItsOwner(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		g.join("a", 1)
+		g.join("b", 1)
+		owner := g.members[Owner(g.members, "key")].Name
+		g.member(owner).Resize(0)
+		go g.run(Job{Owned: true, OwnerKey: "key"}, "k", 0)
+		sleep(time.Second)
+		g.run(Job{}, "x", 0)
+		g.leave(owner)
+		sleep(time.Second)
+		if g.order() != "xk" {
+			g.Errorf("the order is %q, want the keyed job to run after its owner has left", g.order())
+		}
+	})
+}
+
+type readyCounter struct{ atomic.Int32 }
+
+func (c *readyCounter) Ready() { c.Add(1) }
+
+func TestSubmittedJobIsNotifiedOnce(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		m, q := g.join("a", 0), g.queue("topic")
+		withdrawn, served := &Job{Costly: true}, &Job{Costly: true}
+		var ready readyCounter
+		q.Submit(withdrawn, &ready)
+		q.Submit(served, &ready)
+		q.Withdraw(withdrawn, context.Canceled)
+		m.Resize(1)
+		sleep(5 * memberRTT)
+		q.Withdraw(served, context.Canceled) // too late
+		if ready.Load() != 2 || !errors.Is(q.Refusal(withdrawn), context.Canceled) || served.Err() != nil {
+			g.Errorf("%d notifications, with the errors %v and %v", ready.Load(), withdrawn.Err(), served.Err())
+		}
+	})
+}
