@@ -23,7 +23,7 @@ func (b *Broadcaster) isInOrder(ctx context.Context, env *codec.Envelope) bool {
 		_, ok := x.seen.get(keyFor(instance))
 		return ok
 	}
-	from := wiring.Fence{Directory: b.gossip, Name: env.From, Instance: env.ID.Instance(), HasDelivered: isSeen}
+	from := wiring.Fence{Lineages: b.deps.lineages, Name: env.From, Instance: env.ID.Instance(), HasDelivered: isSeen}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if !isSeen(from.Instance) {

@@ -17,17 +17,12 @@ func identityOf(g Gossip) (*identity.Identity, error) {
 	return access.IdentityOf(g, func(ctx context.Context) { _ = g.WaitForNode(ctx, g.Name()) })
 }
 
-// policed is a Sender with a policy. It can only narrow the node's policy, which comes with the context.
-type policed interface {
-	Allows(ctx context.Context, kind, topic string) bool
-}
-
 // mayAccept reports whether the sender of a reliable broadcast may use topic, and counts and logs a rejection.
 // ctx is that of the function given to Reserve.
 func (b *Broadcaster) mayAccept(ctx context.Context, from, topic string) bool {
 	policy := access.Receiver{Identity: b.identity}
-	p, isPoliced := b.sender.(policed)
-	if (!isPoliced || p.Allows(ctx, "broadcast", topic)) && policy.Allows(ctx, "broadcast", topic) {
+	p := b.deps.authorizer
+	if (p == nil || p.Allows(ctx, "broadcast", topic)) && policy.Allows(ctx, "broadcast", topic) {
 		return true
 	}
 	message := rejectedByPolicy
@@ -136,8 +131,6 @@ const rejectedByPolicy = "broadcast rejected by the policy"
 
 func (b *Broadcaster) forbidden(message, from, topic string) {
 	b.count(&b.stats.Forbidden, 1)
-	if m, ok := b.sender.(observedSender); ok {
-		m.NoteForbidden(from, "broadcast", topic)
-	}
+	b.deps.results.NoteForbidden(from, "broadcast", topic)
 	b.log.Warn(message, slog.String("peer", from), slog.String("topic", topic))
 }

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
@@ -17,21 +16,10 @@ const (
 	downQueries = 3    // members that an observer tries
 )
 
-// requester is a Sender that also returns replies; *unicast.Messenger is one.
-type requester interface {
-	RequestReserved(ctx context.Context, node, topic string, body []byte) ([]byte, error)
-}
-
-// roster is a Gossip that also knows the members that are down; *cluster.Node is one.
-type roster interface {
-	Expected(group string, leftWithin time.Duration) map[string]error
-	IsObserver() bool
-}
-
 // members returns the recipients, and the expected members that are not among them.
 func (b *Broadcaster) members() (live map[string]bool, unreached map[string]error) {
-	if r, ok := b.gossip.(roster); ok {
-		unreached = r.Expected("", RestartWindow)
+	if b.deps.roster != nil {
+		unreached = b.deps.roster.Expected("", RestartWindow)
 	}
 	live = b.gossip.Recipients(mailboxService)
 	return live, notAmong(live, unreached)
@@ -70,12 +58,11 @@ func (b *Broadcaster) answerDown(ctx context.Context, _ string, group []byte) ([
 // queryDown completes r.Unreached on an observer. An observer has usually just joined, and
 // gossip does not tell it of members that went down before.
 func (b *Broadcaster) queryDown(ctx context.Context, r *Receipt, to audience) {
-	sender, canRequest := b.sender.(requester)
-	if g, ok := b.gossip.(roster); !ok || !g.IsObserver() || !canRequest {
+	if b.deps.roster == nil || !b.deps.roster.IsObserver() || b.deps.requester == nil {
 		return
 	}
 	for _, member := range r.Handled[:min(len(r.Handled), downQueries)] {
-		reply, err := sender.RequestReserved(ctx, member, protocol.TopicBroadcastDown, []byte(to.group))
+		reply, err := b.deps.requester.RequestReserved(ctx, member, protocol.TopicBroadcastDown, []byte(to.group))
 		if err != nil {
 			b.log.Debug("cannot fetch the list of members that are down", "peer", member, "err", err)
 			continue

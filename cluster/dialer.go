@@ -27,7 +27,11 @@ type dialer struct {
 	hearings sync.Map // of *underlay.Hearing
 }
 
-var _ underlay.Paths = (*dialer)(nil)
+var (
+	_ underlay.Paths       = (*dialer)(nil)
+	_ underlay.Lineages    = (*dialer)(nil)
+	_ underlay.Substituter = (*dialer)(nil)
+)
 
 func newDialer(n *Node) *dialer {
 	d := dial.New(dial.Config{Cluster: dialHost{n}, Log: n.quiet, Rate: n.settings.LeafRate, LeafDirect: !n.settings.NoLeafDirect})
@@ -187,7 +191,7 @@ func (d *dialer) drain(ctx context.Context) {
 	}
 }
 
-// Lineage tells the receivers of messages which instances of a name were replaced; see underlay.LineageOf.
+// Lineage implements underlay.Lineages.
 func (d *dialer) Lineage(name string, instance uint64) underlay.Lineage {
 	n := d.node
 	n.mu.RLock()

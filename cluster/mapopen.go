@@ -54,7 +54,8 @@ type openMap struct {
 	node    *Node
 	name    string
 	replica lww.Replica
-	file    *mapfile.File // nil if the map is not stored
+	expire  func() lww.Needs // the replica's Tend; nil if its entries never expire
+	file    *mapfile.File    // nil if the map is not stored
 	shared  *Shared
 }
 
@@ -84,12 +85,13 @@ func (m *openMap) makeReplica(options MapOptions) (kind string, err error) {
 	case options.Owned:
 		self := lww.Owner{Instance: m.node.instance, Opening: mapOpenings.Add(1)}
 		owners := &mapOwners{node: m.node, state: m.name}
-		m.replica = lww.NewOwned(config, self, owners.find)
+		owned := lww.NewOwned(config, self, owners.find)
+		m.replica, m.expire = owned, owned.Tend
 		m.warnOfOtherFiles("")
 		return wiretext.MapOwned, nil
 	case options.MaxAge > 0:
 		aged := lww.NewAged(config, options.MaxAge)
-		m.replica = aged
+		m.replica, m.expire = aged, aged.Tend
 		return wiretext.MapAged, m.load(aged, agedExtension)
 	}
 	config.MaxMerged = share.MaxMerged - 1 // a snapshot has a byte more
@@ -131,8 +133,8 @@ func (m *openMap) warnOfOtherFiles(own string) {
 func (m *openMap) run(ctx context.Context, sh *share.Shared) {
 	var tending sync.WaitGroup
 	defer tending.Wait()
-	if replica, forgets := m.replica.(interface{ Tend() lww.Needs }); forgets {
-		tending.Go(func() { m.tend(ctx, sh, replica.Tend) })
+	if m.expire != nil {
+		tending.Go(func() { m.tend(ctx, sh, m.expire) })
 	}
 	if m.file != nil {
 		m.file.Run(ctx)

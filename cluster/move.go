@@ -69,7 +69,7 @@ func (re *reachability) guessAgain(present netip.Addr, firstGuess string) netip.
 	if ip == present || !ip.IsValid() || ip.IsLoopback() {
 		return present // or the host is offline, and may get the same address again
 	}
-	if _, simulated := n.transport.Network.(underlay.Host); simulated || present.IsLoopback() {
+	if simulated := underlay.HostOf(n.transport.Network) != nil; simulated || present.IsLoopback() {
 		return ip
 	}
 

@@ -86,7 +86,7 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 
 // senderOf returns a publisher among the instances of its name. Its methods need x.mu held.
 func (x *subscriber) senderOf(from instance, s *source) wiring.Fence {
-	return wiring.Fence{Directory: x.node, Name: from.name, Instance: from.id, HasDelivered: s.hasDelivered}
+	return wiring.Fence{Lineages: x.deps.lineages, Name: from.name, Instance: from.id, HasDelivered: s.hasDelivered}
 }
 
 func (s *source) hasDelivered(instance uint64) bool {

@@ -148,8 +148,8 @@ func (k *Keys) do(c keyCall) (a answer, err error) {
 		err = fmt.Errorf("unknown key operation %.20q; check the versions of both nodes", c.Op)
 	}
 	a.IDs, a.Age = k.ring.IDs(), 1+int64(time.Since(k.opened)/time.Millisecond) // 0 is the age of who is not believed
-	if dir, ok := k.dir.(revoker); ok {
-		a.Revoked.Entries, a.Revoked.Digest = dir.Revocations()
+	if k.deps.revocations != nil {
+		a.Revoked.Entries, a.Revoked.Digest = k.deps.revocations.Revocations()
 	} else if k.identity != nil {
 		a.Revoked.Entries, a.Revoked.Digest = k.identity.Revocations()
 	}

@@ -31,14 +31,6 @@ const (
 	maxAhead = 5 * time.Minute
 )
 
-// leafKnower is a Directory that tells leaves from members; *cluster.Node is one.
-type leafKnower interface{ IsLeaf(name string) bool }
-
-func (k *Keys) isLeaf(name string) bool {
-	dir, ok := k.dir.(leafKnower)
-	return ok && dir.IsLeaf(name)
-}
-
 // chooseWitnesses returns some nodes with a mailbox, other than but. Members come before leaves, which may be asleep
 // or on a metered link, and which another leaf reaches only through a home.
 func (k *Keys) chooseWitnesses(but string, withLeaves bool) []string {
@@ -46,7 +38,7 @@ func (k *Keys) chooseWitnesses(but string, withLeaves bool) []string {
 	for name, can := range k.dir.Recipients(service) { // in no order
 		switch {
 		case !can || name == but:
-		case !k.isLeaf(name):
+		case !k.deps.leaves.IsLeaf(name):
 			members = append(members, name)
 		case withLeaves:
 			leaves = append(leaves, name)
@@ -143,7 +135,7 @@ func (k *Keys) CatchUp(ctx context.Context) (changed bool, err error) {
 		return false, err
 	}
 	// A leaf needs the present key to reach another leaf.
-	votes, err := k.witness(ctx, k.chooseWitnesses("", !k.isLeaf(k.dir.Name())))
+	votes, err := k.witness(ctx, k.chooseWitnesses("", !k.deps.leaves.IsLeaf(k.dir.Name())))
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.next = nil

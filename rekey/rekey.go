@@ -70,6 +70,7 @@ type Keys struct {
 	dir  Directory
 	mail Mail
 	ring Ring
+	deps deps
 	log  *slog.Logger
 
 	identity *identity.Identity // nil: the node has none
@@ -100,7 +101,7 @@ func Open(dir Directory, mail Mail, ring Ring, log *slog.Logger) (*Keys, error) 
 	if err != nil {
 		return nil, fmt.Errorf("rekey: open on %s: %w", dir.Name(), err)
 	}
-	k := &Keys{dir: dir, mail: mail, ring: ring, log: log, identity: id, opened: time.Now()}
+	k := &Keys{dir: dir, mail: mail, ring: ring, deps: resolveDeps(dir, ring), log: log, identity: id, opened: time.Now()}
 	if err := mail.Reserve(Topic, k.answer); err != nil {
 		return nil, fmt.Errorf("rekey: %w", err)
 	}

@@ -15,11 +15,6 @@ type RevocationList struct {
 	Digest  string `json:"digest"`  // equal for lists with the same entries
 }
 
-// revoker is a Directory that knows its node's revocation list; *cluster.Node is one.
-type revoker interface {
-	Revocations() (entries int, digest string)
-}
-
 // Revocations is a comparison of the nodes' revocation lists. All names are sorted.
 type Revocations struct {
 	Entries    int      // the length of the longest list

@@ -10,12 +10,14 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/access"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // following keeps a socket connected to all that offer a name.
 type following struct {
 	s       *Socket
 	dir     Directory
+	deps    directoryDeps
 	cfg     Config // the socket's, with the identity that dir has
 	service string
 	node    string // only that one; "" for all
@@ -64,7 +66,7 @@ func (s *Socket) follow(dir Directory, node, after, name string) error {
 		return &callError{"follow", service, err}
 	}
 	cfg.followed, cfg.service = name, service
-	f := &following{s: s, dir: dir, inCluster: isCluster(dir), cfg: cfg, service: service, node: node, after: after}
+	f := &following{s: s, dir: dir, deps: resolveDeps(dir), inCluster: isCluster(dir), cfg: cfg, service: service, node: node, after: after}
 	f.ctx, f.end = context.WithCancelCause(s.dialCtx)
 	s.mu.Lock()
 	s.followings = append(s.followings, f)
@@ -75,8 +77,7 @@ func (s *Socket) follow(dir Directory, node, after, name string) error {
 
 // isCluster reports whether the endpoints in dir come from the members of a cluster.
 func isCluster(dir Directory) bool {
-	_, isNode := dir.(Node)
-	return isNode || access.IsCluster(dir)
+	return resolveDeps(dir).node != nil || access.IsCluster(dir)
 }
 
 // run ends with the socket's work, or with the directory.
@@ -179,7 +180,7 @@ func (f *following) isDead(node string, was codec.Endpoint) bool {
 	if err == nil {
 		return now.Instance != was.Instance
 	}
-	var failed interface{ NodeFailed() bool }
+	var failed wiring.FailedNode
 	return errors.As(err, &failed) && failed.NodeFailed()
 }
 
@@ -248,8 +249,8 @@ func (s *Socket) withdraw(which func() []*listener) (offered bool) {
 
 // isReplaced reports whether another socket of this node than the one at bound offers the same now.
 func (o offer) isReplaced(bound string) bool {
-	node, ok := o.dir.(Node)
-	if !ok {
+	node := resolveDeps(o.dir).node
+	if node == nil {
 		return false
 	}
 	now, err := node.Lookup(node.Name(), o.service)

@@ -27,6 +27,7 @@ var errNoProvider = errors.New("the provider has withdrawn or moved the name")
 type followedName struct {
 	root    *namesDialer // the program's dialer, whose options apply to all
 	dir     Directory
+	deps    directoryDeps
 	service string
 	retry   await.Backoff
 
@@ -44,7 +45,7 @@ type followedName struct {
 
 func newFollowedName(root *namesDialer, dir Directory, service string, first bool) *followedName {
 	f := &followedName{
-		root: root, dir: dir, service: service, retry: redial,
+		root: root, dir: dir, deps: resolveDeps(dir), service: service, retry: redial,
 		idle: make(chan *namedPipe), first: make(chan *namedPipe, 1),
 	}
 	f.waits.Store(first)
@@ -82,7 +83,7 @@ func (f *followedName) run() {
 
 // joined is the name of this node if the socket offers what it follows, and else "".
 func (f *followedName) joined() string {
-	if node, ok := f.dir.(Node); ok {
+	if node := f.deps.node; node != nil {
 		if sock, _ := f.root.names.offers.Load(offer{f.dir, f.service}); sock == f.root.sock {
 			return node.Name()
 		}

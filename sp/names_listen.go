@@ -61,7 +61,7 @@ var errWildcardTLS = errors.New("a TLS endpoint is advertised by its address, bu
 func (l *namesListener) advertiseLocked(o offer, secure bool) error {
 	host := o.dir.BindHost()
 	ip := net.ParseIP(host)
-	if _, known := o.dir.(interface{ Addr() string }); secure && !known && (host == "" || ip != nil && ip.IsUnspecified()) {
+	if secure && resolveDeps(o.dir).address == nil && (host == "" || ip != nil && ip.IsUnspecified()) {
 		return errWildcardTLS
 	}
 	l.hostport = net.JoinHostPort(host, "0")

@@ -12,7 +12,6 @@ import (
 	"go.nanomsg.org/mangos/v3/transport"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/await"
 )
 
 // Options for mangos sockets whose addresses are names; see [RegisterNames].
@@ -186,7 +185,7 @@ func noProviders(dir Directory, name, role, node string) error {
 			continue
 		}
 		if other == role {
-			e.Overdue = slices.Sorted(maps.Keys(selectProviders(await.Overdue(dir, service), node, "")))
+			e.Overdue = slices.Sorted(maps.Keys(selectProviders(resolveDeps(dir).overdue.Overdue(service), node, "")))
 			continue
 		}
 		offered := providersNow(dir, service)

@@ -72,7 +72,7 @@ func (s *Socket) overdueNodes() (nodes []PeerInfo) {
 	followings := slices.Clone(s.followings)
 	s.mu.Unlock()
 	for _, f := range followings {
-		overdue := selectProviders(await.Overdue(f.dir, f.service), f.node, f.after)
+		overdue := selectProviders(f.deps.overdue.Overdue(f.service), f.node, f.after)
 		s.mu.Lock()
 		for d := range s.dialings {
 			if d.of == f {

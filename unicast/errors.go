@@ -8,6 +8,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/pattern"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
@@ -144,7 +145,7 @@ func isPassedOn(err error) bool {
 // reason is the text of a cause, without what the error around it says already,
 // when the cause can tell.
 func reason(err error) string {
-	if short, ok := err.(interface{ Reason() string }); ok {
+	if short, ok := err.(wiring.Reasoner); ok {
 		return short.Reason()
 	}
 	return err.Error()

@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
@@ -190,7 +191,7 @@ func (m *Messenger) cancelOrphans() {
 // listedInstance returns the instance of node that the Directory knows, or 0.
 func (m *Messenger) listedInstance(node string) (instance uint64, failed bool) {
 	ep, err := m.dir.Lookup(node, ServiceRep)
-	if about := interface{ NodeInstance() uint64 }(nil); errors.As(err, &about) {
+	if about := wiring.NodeInstance(nil); errors.As(err, &about) {
 		ep.Instance = about.NodeInstance()
 	}
 	return ep.Instance, peer.NodeFailed(err)

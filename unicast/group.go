@@ -66,7 +66,7 @@ func (m *Messenger) Watch(ctx context.Context, group string) iter.Seq[Group] {
 		var last Group
 		for first := true; ; first = false {
 			changed := g.dir.GroupsChanged()
-			present, err := await.Fetched(ctx, g.dir, group, func() (Group, error) {
+			present, err := await.Fetched(ctx, g.m.deps.fetcher, group, func() (Group, error) {
 				s := g.snapshot(group)
 				return s, s.err
 			})

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
@@ -27,7 +26,7 @@ func (g groupHost) Members(group string, names []string) (listed jobs.Membership
 	listed.Members, listed.Err = g.list(group, names)
 	// Members that the jobs name themselves leave no doubt about other nodes.
 	if len(names) == 0 {
-		listed.Overdue = await.Overdue(g.dir, group)
+		listed.Overdue = g.m.deps.overdue.Overdue(group)
 	}
 	return listed
 }

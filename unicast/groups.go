@@ -7,18 +7,18 @@ import (
 	"math/rand/v2"
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
 
 // groups sends and receives the messages for groups. Package jobs has the protocol and makes its decisions.
 type groups struct {
 	m      *Messenger
-	dir    groupDirectory // nil: the Directory has no groups
+	dir    wiring.GroupDirectory // nil: the Directory has no groups
 	sender *jobs.Sender
 	cache  groupCache
 
@@ -30,14 +30,6 @@ type groups struct {
 	counters    sync.Map // *groupCounters by group
 }
 
-// groupDirectory is a Directory that has groups; *cluster.Node is one.
-type groupDirectory interface {
-	GroupMembers(group string) ([]string, error)
-	GroupsChanged() <-chan struct{}
-	Groups() map[string][]string
-	InGroup(group string) bool
-}
-
 var (
 	errNoGroups     = errors.New("this node's Directory does not support groups")
 	errOwnerOfNode  = errors.New("the Owner option requires a group, such as @workers")
@@ -46,10 +38,8 @@ var (
 
 func (g *groups) init(m *Messenger) {
 	g.m = m
-	g.dir, _ = m.dir.(groupDirectory)
-	if d, ok := m.dir.(interface{ Generation(any) *atomic.Uint64 }); ok {
-		g.cache.enabled = g.dir != nil && d.Generation(d) != nil
-	}
+	g.dir = m.deps.groups
+	g.cache.enabled = g.dir != nil && m.deps.generation != nil
 	// Tickets are open calls. They leave most of Config.InFlight and Config.MaxConnections to messages.
 	g.tickets.each = m.cfg.InFlight / 4
 	g.sender = jobs.NewSender(jobs.Config{
@@ -91,7 +81,7 @@ func (g *groups) list(group string, names []string) (members []jobs.Member, err 
 
 // awaitList is list after the Directory has fetched what it lacks. It prefers an incomplete list to none.
 func (g *groups) awaitList(ctx context.Context, group string) ([]jobs.Member, error) {
-	members, err := await.Fetched(ctx, g.dir, group, func() ([]jobs.Member, error) { return g.list(group, nil) })
+	members, err := await.Fetched(ctx, g.m.deps.fetcher, group, func() ([]jobs.Member, error) { return g.list(group, nil) })
 	if len(members) == 0 {
 		return nil, err
 	}
@@ -121,10 +111,10 @@ func (g *groups) takeSnapshot(group string) Group {
 	group = withAt(group)
 	// Before the list, or a node that answers in between would be in neither.
 	overdue := make(map[string]error)
-	maps.Copy(overdue, await.Overdue(g.dir, group))
+	maps.Copy(overdue, g.m.deps.overdue.Overdue(group))
 	members, err := g.list(group, nil)
 	// And after it, for a node that the list has just gone on without.
-	maps.Copy(overdue, await.Overdue(g.dir, group))
+	maps.Copy(overdue, g.m.deps.overdue.Overdue(group))
 	return newGroup(group, members, overdue, err)
 }
 

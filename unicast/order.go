@@ -140,7 +140,7 @@ func (o *order) admitLane(ctx context.Context, next *lane) *lane {
 func (o *order) awaitLineage(ctx context.Context, from instanceKey) underlay.Lineage {
 	pauses := await.Backoff{Min: 10 * time.Millisecond, Max: overtakeWait / 10}
 	for begun := time.Now(); ; {
-		lineage := underlay.LineageOf(o.m.pool.Router, from.name, from.instance)
+		lineage := o.m.deps.lineages.Lineage(from.name, from.instance)
 		listed := o.lane(instanceKey{from.name, lineage.Current})
 		if !lineage.Unknown || listed == nil || listed.hasEnded() || time.Since(begun) >= overtakeWait || !pauses.Sleep(ctx) {
 			return lineage

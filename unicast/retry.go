@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
@@ -198,7 +199,7 @@ func (m *Messenger) expectedUntil(node string, err error, delay time.Duration) (
 		until = since.Add(delay)
 	}
 	var listed uint64 // the instance that the Directory knows
-	if about := interface{ NodeInstance() uint64 }(nil); errors.As(err, &about) {
+	if about := wiring.NodeInstance(nil); errors.As(err, &about) {
 		listed = about.NodeInstance()
 	}
 	if first, ok := m.seen.FirstContact(node); ok && first.Instance != listed {

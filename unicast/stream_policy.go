@@ -8,9 +8,6 @@ import (
 
 // A Stream lasts only as long as this node would open or accept it again.
 
-// enterPolicy is a Directory that knows who may be a member of a group; *cluster.Node is one.
-type enterPolicy interface{ MayEnter(node, group string) bool }
-
 // checkCaller aborts an accepted Stream that its opener may no longer have. caller names the connection of a frame.
 func (s *Stream) checkCaller(caller string) {
 	id := s.set.m.cfg.identity
@@ -47,8 +44,8 @@ func (s *Stream) checkPolicy() {
 // mayEnter reports whether the policy accepts node as a member of group. A decorator that has groups may still hide
 // MayEnter. The list of members applies the policy too, and is only stricter: it omits a node that has exited the group.
 func (m *Messenger) mayEnter(node, group string) bool {
-	if dir, ok := m.dir.(enterPolicy); ok {
-		return dir.MayEnter(node, group)
+	if m.deps.groupPolicy != nil {
+		return m.deps.groupPolicy.MayEnter(node, group)
 	}
 	if m.cfg.identity == nil {
 		return true

@@ -9,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
@@ -157,7 +158,7 @@ func (x *streams) followPeers() {
 
 // isGone reports whether an error of Lookup says that the node has failed or left.
 func isGone(err error) bool {
-	var gone interface{ GoneSince() (time.Time, bool) }
+	var gone wiring.DepartedNode
 	if errors.As(err, &gone) {
 		if _, ok := gone.GoneSince(); ok {
 			return true

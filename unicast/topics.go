@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/suggest"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -23,15 +24,11 @@ type TopicChecker interface {
 	CheckTopic(topic string) error
 }
 
-type groupTopicChecker interface {
-	CheckGroupTopic(group, topic string) error
-}
-
 // destination returns the handler that topic leads to, past muxes, middleware and wrappers.
 // Its error says that there is no listener.
 func destination(h Handler, group, topic string) (Handler, error) {
 	for h != nil {
-		if checker, ok := h.(groupTopicChecker); ok && group != "" {
+		if checker, ok := h.(wiring.GroupTopicChecker); ok && group != "" {
 			if err := checker.CheckGroupTopic(group, topic); err != nil {
 				return nil, err
 			}

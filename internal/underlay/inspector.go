@@ -27,9 +27,6 @@ type Inspector interface {
 	ManualCertificate(name string) (cert *x509.Certificate, expired bool)
 }
 
-// InspectorOf returns the Inspector of a cluster's router. It panics for any other.
-func InspectorOf(router Router) Inspector { return router.(Inspector) }
-
 // WayCheck is the result of Inspector.CheckWay. All but Via describes the way without a relay.
 type WayCheck struct {
 	Addr     netip.AddrPort // at which a member was dialed

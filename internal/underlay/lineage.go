@@ -7,12 +7,7 @@ type Lineage struct {
 	Unknown bool     // the instance that was asked about is none of these, and no known observer
 }
 
-// LineageOf returns the lineage of a name. It is zero unless router is that of a cluster.
-func LineageOf(router Router, name string, instance uint64) Lineage {
-	if r, ok := router.(interface {
-		Lineage(name string, instance uint64) Lineage
-	}); ok {
-		return r.Lineage(name, instance)
-	}
-	return Lineage{}
+// Lineages is a Router that knows which instances of a name were replaced.
+type Lineages interface {
+	Lineage(name string, instance uint64) Lineage
 }

@@ -53,12 +53,6 @@ type Paths interface {
 // It is called without locks of the cluster, and only for instances that are about to be listed as failed.
 type Hearing func(node string, instance uint64) time.Time
 
-// PathsOf returns router as Paths, or nil if it is not that of a cluster.
-func PathsOf(router Router) Paths {
-	paths, _ := router.(Paths)
-	return paths
-}
-
 // DialOptions are those of one dial. Its functions may be nil, may run concurrently, and are not called after the dial has returned.
 type DialOptions struct {
 	DirectOnly bool   // fail rather than ask a third node to copy. A load balancer may still lead to one
@@ -104,7 +98,7 @@ type Machine interface {
 
 // NetworksOf returns the Networks of a Machine, and else none.
 func NetworksOf(network Network) []netip.Prefix {
-	if machine, ok := network.(Machine); ok {
+	if machine := MachineOf(network); machine != nil {
 		return machine.Networks()
 	}
 	return nil

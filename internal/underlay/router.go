@@ -34,14 +34,6 @@ type Substituter interface {
 // ErrDirect means that a service is reached only at its own port.
 var ErrDirect = errors.New("the service is not shared through the gossip port")
 
-// RouterOf returns the Router of a directory, or nil.
-func RouterOf(directory any) Router {
-	if d, ok := directory.(interface{ Router() Router }); ok {
-		return d.Router()
-	}
-	return nil
-}
-
 // Spliced is a connection that ends at a third node or a proxy, which copies its bytes.
 type Spliced struct {
 	net.Conn
@@ -61,13 +53,16 @@ func CloseWrite(conn net.Conn) error {
 	return errors.ErrUnsupported
 }
 
+// ClosedConn is a stream of a Network that can report whether this end has closed it.
+type ClosedConn interface{ IsClosed() bool }
+
 // IsClosed reports whether this end has closed a connection that a Network made.
 // A connection that cannot tell counts as closed.
 func IsClosed(conn net.Conn) bool {
 	switch c := conn.(type) {
 	case *Spliced:
 		return IsClosed(c.Conn)
-	case interface{ IsClosed() bool }:
+	case ClosedConn:
 		return c.IsClosed()
 	case syscall.Conn:
 		raw, err := c.SyscallConn()

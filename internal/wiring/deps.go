@@ -1,18 +1,13 @@
 package wiring
 
 import (
+	"context"
+	"sync/atomic"
+
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
-
-// Node is what a *cluster.Node offers to the parts that run on it.
-type Node interface {
-	// Network returns the node's network, or nil for the system's.
-	Network() underlay.Network
-	// Ticker returns the schedule on which periodic work shares its wake-ups.
-	Ticker() await.AlignedTicker
-}
 
 // NodeOf returns the Node behind a directory, or defaults if the directory is a user's own.
 func NodeOf(directory any) Node {
@@ -22,24 +17,54 @@ func NodeOf(directory any) Node {
 	return standalone{}
 }
 
+// RouterOf returns the Router of a directory, or nil if services are reached only at their own ports.
+func RouterOf(directory any) underlay.Router {
+	if d, ok := directory.(Routed); ok {
+		return d.Router()
+	}
+	return nil
+}
+
+// LeafCheckerOf returns directory as a LeafChecker, or one for which every node is a member.
+func LeafCheckerOf(directory any) LeafChecker { return resolve[LeafChecker](directory, standalone{}) }
+
+// ServiceFetcherOf returns directory as a ServiceFetcher, or one that has nothing to fetch.
+func ServiceFetcherOf(directory any) ServiceFetcher {
+	return resolve[ServiceFetcher](directory, standalone{})
+}
+
+// OverdueListerOf returns directory as an OverdueLister, or one that lists no node.
+func OverdueListerOf(directory any) OverdueLister {
+	return resolve[OverdueLister](directory, standalone{})
+}
+
+// ResultRecorderOf returns mailbox as a ResultRecorder, or one that discards the results.
+func ResultRecorderOf(mailbox any) ResultRecorder {
+	return resolve[ResultRecorder](mailbox, standalone{})
+}
+
+// GenerationOf returns the counter of a Versioned directory, or nil if its lookups must not be cached.
+func GenerationOf(directory any) *atomic.Uint64 {
+	if d, ok := directory.(Versioned); ok {
+		return d.Generation(d)
+	}
+	return nil
+}
+
+func resolve[I any](v any, fallback I) I {
+	if implementation, ok := v.(I); ok {
+		return implementation
+	}
+	return fallback
+}
+
+// standalone provides the fallbacks for a user's own directory or mailbox.
 type standalone struct{}
 
-func (standalone) Network() underlay.Network   { return nil }
-func (standalone) Ticker() await.AlignedTicker { return await.NewAlignedTicker() }
-
-// GossipDigester is the internal API with which a *cluster.Node skips state exchanges between nodes that agree.
-type GossipDigester interface {
-	friend.Owned
-
-	// SetGossipDigest sets the function that summarizes the state of the attached gossip consumer.
-	// digest returns 0 for an empty state, and must not block.
-	SetGossipDigest(digest func() uint64)
-}
-
-// KeyWatcher is the internal API of a *cluster.Keyring.
-type KeyWatcher interface {
-	friend.Owned
-
-	// KeysChanged returns a channel that is closed when the keys change, or when none of them decrypts a packet.
-	KeysChanged() <-chan struct{}
-}
+func (standalone) Network() underlay.Network                           { return nil }
+func (standalone) Ticker() await.AlignedTicker                         { return await.NewAlignedTicker() }
+func (standalone) IsLeaf(string) bool                                  { return false }
+func (standalone) FetchServices(context.Context, string, string) error { return nil }
+func (standalone) Overdue(string) map[string]error                     { return nil }
+func (standalone) NoteForbidden(_, _, _ string)                        {}
+func (standalone) NoteHandled(string, error)                           {}

@@ -2,7 +2,8 @@
 // the agent share beyond their public APIs. It lies below all of them, so they can cooperate without importing each
 // other. A component exposes its side through package friend.
 //
-//   - deps.go: the capabilities of a cluster node, with fallbacks for a user's own directory
+//   - capabilities.go: the optional interfaces of directories, senders and handlers
+//   - deps.go: their fallbacks for a user's own implementation
 //   - options.go: settings and call options that only Parley itself may set
 //   - intercept.go: the implementation of parley.Config.Intercept
 //   - shutdown.go: draining all components concurrently

@@ -17,16 +17,16 @@ const gossipWait = time.Second
 // to send for a killed process, so its messages can arrive long after the node has restarted. A receiver creates a
 // Fence for the instance whose message has arrived.
 type Fence struct {
-	Directory any // of the receiver; only that of a cluster knows successors
-	Name      string
-	Instance  uint64
+	Lineages underlay.Lineages // of the receiver
+	Name     string
+	Instance uint64
 
 	// HasDelivered reports whether the receiver has accepted a message of an instance of Name.
 	HasDelivered func(instance uint64) bool
 }
 
 func (s Fence) lineage() underlay.Lineage {
-	return underlay.LineageOf(underlay.RouterOf(s.Directory), s.Name, s.Instance)
+	return s.Lineages.Lineage(s.Name, s.Instance)
 }
 
 // IsFenced reports whether the message must be dropped, since the sender's successor has delivered one.

@@ -104,7 +104,7 @@ func (d *Dialer) punch(ctx context.Context, m meeting, peer netip.AddrPort, limi
 		}
 		// The pause counts from here, since the own router admits the peer only while a connect is under way.
 		next := time.Now().Add(10*time.Millisecond + rand.N(30*time.Millisecond))
-		conn, err := d.Transport.Network.(underlay.Machine).DialFrom(ctx, AddrOf(m.via.LocalAddr()), peer)
+		conn, err := d.Transport.Machine.DialFrom(ctx, AddrOf(m.via.LocalAddr()), peer)
 		if err == nil {
 			return conn
 		}

@@ -77,8 +77,7 @@ func (plan meetingPlan) punchTime(opening time.Duration) time.Duration {
 }
 
 func (d *Dialer) mayMeet() bool {
-	_, isMachine := d.Transport.Network.(underlay.Machine)
-	return isMachine && d.LeafDirect && !d.isCalledBack()
+	return d.Transport.Machine != nil && d.LeafDirect && !d.isCalledBack()
 }
 
 // planMeeting also starts the retry of a meeting that has failed, if that is due.

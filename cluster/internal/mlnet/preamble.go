@@ -4,8 +4,6 @@ import (
 	"context"
 	"net"
 	"net/netip"
-
-	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // DialForPreamble connects to a gossip port, for a connection that will begin with a preamble. With reusable, its
@@ -33,8 +31,8 @@ func (t *Transport) DialForPreamble(ctx context.Context, addr netip.AddrPort, re
 }
 
 func (t *Transport) dialBare(ctx context.Context, addr netip.AddrPort, reusable bool) (net.Conn, error) {
-	if machine, ok := t.Network.(underlay.Machine); ok && reusable {
-		return machine.DialFrom(ctx, netip.AddrPort{}, addr)
+	if t.Machine != nil && reusable {
+		return t.Machine.DialFrom(ctx, netip.AddrPort{}, addr)
 	}
 	return t.Network.DialContext(ctx, addr.String())
 }

@@ -86,10 +86,11 @@ type Config struct {
 // Transport is the gossip port, TCP and UDP. It implements memberlist.NodeAwareTransport.
 type Transport struct {
 	Config
-	Bound  netip.AddrPort
-	Hidden atomic.Bool // while set, inbound packets and streams are dropped
-	Leaf   atomic.Bool // while set, memberlist neither sends nor receives by itself
-	Late   atomic.Bool // while set, most probes are skipped
+	Machine underlay.Machine // the Network, or nil if it cannot dial from a chosen port
+	Bound   netip.AddrPort
+	Hidden  atomic.Bool // while set, inbound packets and streams are dropped
+	Leaf    atomic.Bool // while set, memberlist neither sends nor receives by itself
+	Late    atomic.Bool // while set, most probes are skipped
 
 	Admitted atomic.Uint64 // inbound streams of other hosts that have passed the handshake
 	Heard    atomic.Int64  // when the latest valid packet came, in Unix seconds
@@ -123,7 +124,10 @@ type Transport struct {
 	tasks  await.TaskGroup
 }
 
-var _ memberlist.NodeAwareTransport = (*Transport)(nil)
+var (
+	_ memberlist.NodeAwareTransport = (*Transport)(nil)
+	_ underlay.Machine              = system{}
+)
 
 // Listen opens the ports. Nothing is delivered before Start.
 func Listen(bind netip.AddrPort, cfg Config) (*Transport, error) {
@@ -143,7 +147,8 @@ func Listen(bind netip.AddrPort, cfg Config) (*Transport, error) {
 	port := uint16(tcp.Addr().(*net.TCPAddr).Port)
 	cfg.Advertise = netip.AddrPortFrom(cfg.Advertise.Addr(), cmp.Or(cfg.Advertise.Port(), port))
 	t := &Transport{
-		Config: cfg, tcp: tcp, udp: udp,
+		Config:  cfg,
+		Machine: underlay.MachineOf(cfg.Network), tcp: tcp, udp: udp,
 		Bound:      netip.AddrPortFrom(bind.Addr(), port),
 		Handshakes: Slots{shares: fairlimit.New(MaxHandshakes)},
 		Streams:    Slots{shares: fairlimit.New(MaxStreams)},

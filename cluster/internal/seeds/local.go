@@ -34,7 +34,7 @@ func AdvertiseAddr(network underlay.Network, bind netip.Addr) (ip netip.Addr, gu
 	if !bind.IsUnspecified() {
 		return bind, ""
 	}
-	if host, simulated := network.(underlay.Host); simulated {
+	if host := underlay.HostOf(network); host != nil {
 		return host.Addr(), DefaultRoute
 	}
 	for _, probe := range defaultProbes {

@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // These calls lend the node's underlay.Router to the SP sockets of other processes. The agent neither sees their keys nor
@@ -27,7 +28,7 @@ const maxInTransit = 1024
 
 // dial connects the caller to a service of another node.
 func (c *apiCall) dial(ctx context.Context) (any, error) {
-	router := underlay.RouterOf(c.agent)
+	router := wiring.RouterOf(c.agent)
 	if router == nil {
 		return struct{}{}, nil
 	}
@@ -79,7 +80,7 @@ func (p *passedConn) Close() error {
 
 // acceptFor passes the caller the connections that come to the gossip port for a port of the caller's, until it hangs up.
 func (c *apiCall) acceptFor(ctx context.Context) (any, error) {
-	router := underlay.RouterOf(c.agent)
+	router := wiring.RouterOf(c.agent)
 	if router == nil || !socket.PassesDescriptors {
 		return struct{}{}, nil
 	}

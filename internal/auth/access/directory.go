@@ -40,8 +40,8 @@ var ErrHidden = errors.New("the node requires TLS, but the Directory hides its i
 // IdentityOfDirectory returns the identity of the node behind dir, which may be a decorator, or nil if there is none.
 // The only error is [ErrHidden].
 func IdentityOfDirectory(dir Directory) (*identity.Identity, error) {
-	if node, ok := dir.(identified); ok {
-		return node.Identity(), nil
+	if id, ok := forwardedIdentity(dir); ok {
+		return id, nil
 	}
 	if answer, found := probe(dir); found {
 		return answer.id, nil

@@ -28,8 +28,8 @@ func AnswerReserve(topic string, id *identity.Identity) error {
 
 // ReceiverOf returns the Receiver for the messages that mailbox delivers to node. Both may be decorators.
 func ReceiverOf(node any, mailbox Mailbox) Receiver {
-	if node, ok := node.(identified); ok {
-		return Receiver{Identity: node.Identity()}
+	if id, ok := forwardedIdentity(node); ok {
+		return Receiver{Identity: id}
 	}
 	err := mailbox.Reserve(protocol.TopicProbeIdentity, nil)
 	if answer, found := errors.AsType[*probeAnswer](err); found {

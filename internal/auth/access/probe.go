@@ -11,9 +11,6 @@ import (
 // ProbeName is not a valid name of a node or service, so a cluster node can tell a probe from any other call.
 const ProbeName = "(probe)"
 
-// identified is a node, or a decorator that forwards its identity.
-type identified interface{ Identity() *identity.Identity }
-
 // Roster is the part of broadcast.Gossip and rekey.Directory that can be probed without a context.
 // A cluster node that has an identity lists [ProbeName] among the recipients for the service [ProbeName].
 type Roster interface {
@@ -28,8 +25,8 @@ var errHiddenByContext = errors.New("the node has an identity, but a decorator h
 // If roster has no method Identity, IdentityOf calls probe, which must invoke a method that reaches [Answer].
 // It fails if the node has an identity and a decorator has replaced the context of probe.
 func IdentityOf(roster Roster, probe func(context.Context)) (*identity.Identity, error) {
-	if node, ok := roster.(identified); ok {
-		return node.Identity(), nil
+	if id, ok := forwardedIdentity(roster); ok {
+		return id, nil
 	}
 	if answer := askByContext(probe); answer != nil {
 		return answer.id, nil

@@ -46,17 +46,16 @@ func New(address Address, noProxy Exclusions, inner underlay.Network, lookup Loo
 // host's network is.
 func (p *Proxy) Network() underlay.Network {
 	plain := network{p.inner, p}
-	inner, isMachine := p.inner.(underlay.Machine)
-	host, isHost := p.inner.(underlay.Host)
+	inner, host := underlay.MachineOf(p.inner), underlay.HostOf(p.inner)
 	switch {
-	case isMachine && isHost:
+	case inner != nil && host != nil:
 		return struct {
 			machine
 			underlay.Host
 		}{machine{plain, inner}, host}
-	case isMachine:
+	case inner != nil:
 		return machine{plain, inner}
-	case isHost:
+	case host != nil:
 		return struct {
 			network
 			underlay.Host

@@ -24,6 +24,11 @@ type Process struct {
 var (
 	_ underlay.Network = (*Process)(nil)
 	_ underlay.Machine = (*Process)(nil)
+	_ underlay.Host    = (*Process)(nil)
+
+	_ underlay.ProgressConn       = (*stream)(nil)
+	_ underlay.RetransmittingConn = (*stream)(nil)
+	_ underlay.ClosedConn         = (*stream)(nil)
 )
 
 // socket is what the kernel closes when a process dies. The caller holds the network's mu.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/test/tools/internet"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -17,7 +18,7 @@ func TestDialDoesNotInheritTheFailureOfAnEarlierSearch(t *testing.T) {
 		w.Start("c", w.Server(), relayOff)
 		w.Settle()
 		heal := w.Net.Add(simnet.Fault{HitsHosts: func(from, to *simnet.Host) bool { return from == a.Host && to == b.Host }, Cut: true})
-		underlay.PathsOf(underlay.RouterOf(a.Cluster)).Doubt("b", "")
+		underlay.PathsOf(wiring.RouterOf(a.Cluster)).Doubt("b", "")
 		ctx, cancel := context.WithTimeout(t.Context(), 1500*time.Millisecond)
 		defer cancel()
 		if a.Cluster.ProbeTCP(ctx, "b", unicast.ServiceRep) == nil {

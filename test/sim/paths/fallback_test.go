@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/test/tools/internet"
 )
 
@@ -174,7 +175,7 @@ func TestDoubtedCallBackIsTakenAgainOnce(t *testing.T) {
 		caller := w.Start("caller", w.Server())
 		leaf := w.Start("leaf", internet.At(w.Site(simnet.NATDrops), "192.168.1.10/24"))
 		w.Settle()
-		underlay.PathsOf(underlay.RouterOf(caller.Cluster)).Doubt("leaf", "")
+		underlay.PathsOf(wiring.RouterOf(caller.Cluster)).Doubt("leaf", "")
 		for range 20 {
 			w.Must(caller.Reaches(leaf))
 			time.Sleep(500 * time.Millisecond)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/test/tools/internet"
 )
 
@@ -77,7 +78,7 @@ func TestBytesFromBeforeASuspicionDelayNoFailure(t *testing.T) {
 func TestBytesAloneKeepNoMemberListed(t *testing.T) {
 	internet.Simulate(t, func(_ *testing.T, w *world) {
 		a, b, _ := relayedPair(w)
-		underlay.PathsOf(underlay.RouterOf(b.Cluster)).AddHearing(func(string, uint64) time.Time { return time.Now() })
+		underlay.PathsOf(wiring.RouterOf(b.Cluster)).AddHearing(func(string, uint64) time.Time { return time.Now() })
 		a.Host.Power(false)
 		w.Within(25*time.Second, "the failure of a", func() bool { return !b.Lists(a) })
 	})

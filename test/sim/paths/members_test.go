@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/test/tools/internet"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -90,7 +91,7 @@ func TestCloudMachineKnowsWhereToInvite(t *testing.T) {
 		first := w.Start("first", w.Cloud("10.0.0.4/24"))
 		second := w.Start("second", w.Server())
 		w.Settle()
-		if got := underlay.PathsOf(underlay.RouterOf(first.Cluster)).OuterAddr(); got.Addr() != first.Public {
+		if got := underlay.PathsOf(wiring.RouterOf(first.Cluster)).OuterAddr(); got.Addr() != first.Public {
 			t.Errorf("got %v, want %v", got, first.Public)
 		}
 		w.Must(second.Reaches(first))

@@ -19,6 +19,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
@@ -157,4 +158,4 @@ func (w *world) hasLogged(text string) func() bool {
 }
 
 // stopRelaying keeps n from being the way around a cut link.
-func stopRelaying(n *parley.Node) { underlay.PathsOf(underlay.RouterOf(n.Cluster)).SetRelay(false) }
+func stopRelaying(n *parley.Node) { underlay.PathsOf(wiring.RouterOf(n.Cluster)).SetRelay(false) }

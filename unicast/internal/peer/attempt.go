@@ -94,7 +94,7 @@ func (a *attempt) connect(ctx context.Context) dialed {
 	l := a.link
 	p, n := l.pool, l.peer
 	p.Counters.Dials.Add(1)
-	toLeaf := p.isLeaf(n.name)
+	toLeaf := p.leaves.IsLeaf(n.name)
 	p.mu.Lock()
 	l.toLeaf = toLeaf
 	early := !n.cautious
@@ -168,7 +168,7 @@ func (a *attempt) judgeDial(isOverdue bool) (final bool) {
 		return false
 	}
 	l := a.link
-	if err == nil && l.pool.isLeaf(l.peer.name) {
+	if err == nil && l.pool.leaves.IsLeaf(l.peer.name) {
 		// A leaf is not dialed, so what is overdue is its call back.
 		err = errNoCallBack
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -40,7 +41,7 @@ type Failure struct {
 
 // NodeFailed reports whether a Lookup error says that the node is dead.
 func NodeFailed(err error) bool {
-	var dead interface{ NodeFailed() bool }
+	var dead wiring.FailedNode
 	return errors.As(err, &dead) && dead.NodeFailed()
 }
 

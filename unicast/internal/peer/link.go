@@ -300,7 +300,7 @@ func (l *Link) replace(grace time.Duration) {
 // isReserve reports whether a stream will need l again, and could not replace it while a leaf's homes are away.
 func (l *Link) isReserve() bool {
 	p, node := l.pool, l.peer.name
-	return l.kind == Calls && l.Way.Via == "" && p.isLeaf(node) && p.HasStreams(node)
+	return l.kind == Calls && l.Way.Via == "" && p.leaves.IsLeaf(node) && p.HasStreams(node)
 }
 
 func (l *Link) retireIfIdle() {

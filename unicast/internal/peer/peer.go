@@ -16,6 +16,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/slots"
 )
@@ -153,7 +154,7 @@ func (p *Pool) Changed() <-chan struct{} {
 // GoneSince returns when a node that was recently present disappeared, if err, the Directory's error for it, says so.
 // Otherwise it returns when Follow or a call first missed the node, which may be later.
 func (p *Pool) GoneSince(node string, err error) (time.Time, bool) {
-	var gone interface{ GoneSince() (time.Time, bool) }
+	var gone wiring.DepartedNode
 	if errors.As(err, &gone) {
 		if since, ok := gone.GoneSince(); ok {
 			return since, true

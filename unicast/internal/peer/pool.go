@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/lru"
 	"github.com/parley-mesh/parley/internal/ratelog"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -51,6 +52,8 @@ type Pool struct {
 
 	name       string
 	generation *atomic.Uint64 // of the Directory; nil: it has none, so no target is cached
+	leaves     wiring.LeafChecker
+	fetcher    wiring.ServiceFetcher
 	seed       maphash.Seed
 	targets    [1024]atomic.Pointer[Target]
 	epoch      atomic.Uint64 // see Link.touch
@@ -82,9 +85,10 @@ func NewPool(cfg Config) *Pool {
 		Config: cfg, Paths: underlay.PathsOf(cfg.Router), name: cfg.Directory.Name(), seed: maphash.MakeSeed(),
 		log: ratelog.New(cfg.SP.Logger), logSlots: make(chan struct{}, maxPendingLines),
 		peers: make(map[string]*peer),
-	}
-	if d, ok := cfg.Directory.(interface{ Generation(any) *atomic.Uint64 }); ok {
-		p.generation = d.Generation(d)
+
+		generation: wiring.GenerationOf(cfg.Directory),
+		leaves:     wiring.LeafCheckerOf(cfg.Directory),
+		fetcher:    wiring.ServiceFetcherOf(cfg.Directory),
 	}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	return p
@@ -119,7 +123,7 @@ func (p *Pool) Connect(ctx context.Context, kind Kind, node string, patience Pat
 		return l, nil
 	}
 	for sure := false; ; sure = true {
-		ep, err := await.Fetched(ctx, p.Directory, node, func() (codec.Endpoint, error) { return p.Directory.Lookup(node, kind.service()) })
+		ep, err := await.Fetched(ctx, p.fetcher, node, func() (codec.Endpoint, error) { return p.Directory.Lookup(node, kind.service()) })
 		if err != nil {
 			return nil, &Failure{"", err}
 		}

@@ -18,11 +18,6 @@ const (
 	balancedPause = time.Minute      // between two tries of an address that has led to a third node
 )
 
-func (p *Pool) isLeaf(node string) bool {
-	d, ok := p.Directory.(interface{ IsLeaf(string) bool })
-	return ok && d.IsLeaf(node)
-}
-
 // awaitDirectPath dials the peer of a spliced link, and replaces the link when that succeeds.
 // The dialer decides which of these dials reach the network.
 func (l *Link) awaitDirectPath() {
@@ -45,7 +40,7 @@ func (l *Link) awaitDirectPath() {
 func (l *Link) probeDirectPath() (path, error) {
 	p, node := l.pool, l.peer.name
 	limit := p.TimeFor(node, dialTrips, DialTimeout)
-	if p.isLeaf(node) {
+	if p.leaves.IsLeaf(node) {
 		limit = max(limit, meetingTime)
 	}
 	ctx, cancel := context.WithCancel(l.ctx)

@@ -1,0 +1,48 @@
+package broadcast
+
+import (
+	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// deps holds the optional interfaces of the Gossip, Sender and Handler that were passed to Open.
+type deps struct {
+	roster   wiring.Roster         // nil: members that are down are not reported
+	groups   wiring.GroupRoster    // nil: groups are not supported
+	digester wiring.GossipDigester // nil: nodes that agree still exchange their states
+	fetcher  wiring.ServiceFetcher
+	lineages underlay.Lineages
+
+	authorizer wiring.Authorizer    // nil: only the node's policy applies
+	headers    wiring.HeaderChecker // nil: every peer is assumed to read headers
+	requester  wiring.Requester     // nil: an observer cannot ask for the members that are down
+	results    wiring.ResultRecorder
+
+	taker wiring.BroadcastTaker[Message] // nil: the Broadcaster runs the handler itself
+}
+
+func resolveDeps(g Gossip, s Sender, h Handler) deps {
+	d := deps{
+		fetcher:  wiring.ServiceFetcherOf(g),
+		lineages: underlay.LineagesOf(wiring.RouterOf(g)),
+		results:  wiring.ResultRecorderOf(s),
+	}
+	d.roster, _ = g.(wiring.Roster)
+	d.groups, _ = g.(wiring.GroupRoster)
+	d.digester, _ = friend.AsExact[wiring.GossipDigester](g)
+	d.authorizer, _ = s.(wiring.Authorizer)
+	d.headers, _ = s.(wiring.HeaderChecker)
+	d.requester, _ = s.(wiring.Requester)
+	d.taker, _ = h.(wiring.BroadcastTaker[Message])
+	return d
+}
+
+// budgetOf returns the node's memory budget, or one of its own for a Sender that has none.
+func budgetOf(s Sender) *budget.Budget {
+	if m, ok := s.(wiring.Budgeted); ok {
+		return m.Budget()
+	}
+	return budget.New(2 * parts * maxQueuedBytes)
+}

@@ -1,0 +1,34 @@
+package underlay
+
+// PathsOf returns router as Paths, or nil if it is not that of a cluster.
+func PathsOf(router Router) Paths {
+	paths, _ := router.(Paths)
+	return paths
+}
+
+// InspectorOf returns the Inspector of a cluster's router. It panics for any other.
+func InspectorOf(router Router) Inspector { return router.(Inspector) }
+
+// LineagesOf returns router as Lineages. For a router that is not a cluster's, every lineage is empty.
+func LineagesOf(router Router) Lineages {
+	if lineages, ok := router.(Lineages); ok {
+		return lineages
+	}
+	return noLineages{}
+}
+
+type noLineages struct{}
+
+func (noLineages) Lineage(string, uint64) Lineage { return Lineage{} }
+
+// MachineOf returns network as a Machine, or nil if it is not one.
+func MachineOf(network Network) Machine {
+	machine, _ := network.(Machine)
+	return machine
+}
+
+// HostOf returns network as a Host, or nil if it is not one. Only simulated networks are.
+func HostOf(network Network) Host {
+	host, _ := network.(Host)
+	return host
+}

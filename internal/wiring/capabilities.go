@@ -1,0 +1,162 @@
+package wiring
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// The public interfaces between components, such as unicast.Directory and broadcast.Sender, cannot gain methods. The
+// interfaces below are their optional extensions. They are small, because a user's type may have only some of them.
+// Each implementation asserts them at compile time, and each consumer resolves them in its deps.go.
+
+// Extensions of a directory. *cluster.Node implements all of them, and documents their methods.
+type (
+	// Routed provides connections through the gossip port, homes and relays.
+	Routed interface{ Router() underlay.Router }
+
+	// Addressed knows the address at which other nodes reach this one.
+	Addressed interface{ Addr() string }
+
+	// Instanced knows the ID of the node's current run.
+	Instanced interface{ Instance() uint64 }
+
+	// Versioned has a counter that changes with the directory, so that lookups can be cached.
+	Versioned interface{ Generation(self any) *atomic.Uint64 }
+
+	// ChangeNotifier reports changes of the members and their groups.
+	ChangeNotifier interface{ GroupsChanged() <-chan struct{} }
+
+	// LeafChecker distinguishes leaves from members.
+	LeafChecker interface{ IsLeaf(name string) bool }
+
+	// ServiceFetcher fetches the services that do not fit into a node's gossip metadata.
+	ServiceFetcher = await.ServiceFetcher
+
+	// OverdueLister lists the nodes whose services could not be fetched in time.
+	OverdueLister interface {
+		Overdue(service string) map[string]error
+	}
+
+	// Roster also knows the members that are down.
+	Roster interface {
+		Expected(group string, leftWithin time.Duration) map[string]error
+		IsObserver() bool
+	}
+
+	// GroupRoster is a Roster that knows groups.
+	GroupRoster interface {
+		Roster
+		GroupMembers(group string) ([]string, error)
+	}
+
+	// GroupDirectory has what a Messenger needs to send to groups and to serve them.
+	GroupDirectory interface {
+		ChangeNotifier
+		GroupMembers(group string) ([]string, error)
+		Groups() map[string][]string
+		InGroup(group string) bool
+	}
+
+	// GroupPolicy knows which nodes may be members of a group.
+	GroupPolicy interface{ MayEnter(node, group string) bool }
+
+	// RevocationLister summarizes the node's revocation list.
+	RevocationLister interface {
+		Revocations() (entries int, digest string)
+	}
+)
+
+// Extensions of the errors of a directory's Lookup, for errors.As. unicast.Directory documents their methods.
+type (
+	// FailedNode reports that the node is considered dead.
+	FailedNode interface{ NodeFailed() bool }
+
+	// DepartedNode reports when the node left or failed.
+	DepartedNode interface{ GoneSince() (time.Time, bool) }
+
+	// NodeInstance reports the instance that the error refers to.
+	NodeInstance interface{ NodeInstance() uint64 }
+)
+
+// Reasoner is an error with a shorter text that omits the operation and the node, for an outer error that has both.
+type Reasoner interface{ Reason() string }
+
+// Extensions of a sender or mailbox. *unicast.Messenger implements all of them, and documents their methods.
+type (
+	// Budgeted has the node's memory budget.
+	Budgeted interface{ Budget() *budget.Budget }
+
+	// ResultRecorder collects handler results and policy rejections for the node's status report.
+	ResultRecorder interface {
+		NoteForbidden(from, kind, topic string)
+		NoteHandled(topic string, err error)
+	}
+
+	// Authorizer has a policy. It can only narrow the node's policy, which package access applies in any case.
+	Authorizer interface {
+		Allows(ctx context.Context, kind, topic string) bool
+	}
+
+	// HeaderChecker knows whether a peer's release reads headers.
+	HeaderChecker interface {
+		ReadsHeaders(ctx context.Context, node string) (bool, error)
+	}
+
+	// Requester sends requests on reserved topics.
+	Requester interface {
+		RequestReserved(ctx context.Context, node, topic string, body []byte) ([]byte, error)
+	}
+)
+
+// Extensions of a handler. The agent's hub implements all of them.
+type (
+	// Taker queues pushes itself. M is unicast.Message.
+	Taker[M any] interface {
+		// Take queues m, whose Body it owns, and calls done with the result. While the queue is full, it blocks until
+		// ctx is done. The messages of one sender arrive in order.
+		Take(ctx context.Context, m M, done HandoffDone)
+	}
+
+	// BroadcastTaker queues broadcasts itself. M is broadcast.Message.
+	BroadcastTaker[M any] interface {
+		// TakeBroadcast queues or rejects m without blocking, and calls done with the result.
+		// ctx is the context that HandleBroadcast would get.
+		TakeBroadcast(ctx context.Context, m M, done HandoffDone)
+	}
+
+	// GroupTopicChecker is unicast.TopicChecker for messages to a group.
+	GroupTopicChecker interface {
+		CheckGroupTopic(group, topic string) error
+	}
+)
+
+// Node is what a *cluster.Node offers to the parts that run on it.
+type Node interface {
+	// Network returns the node's network, or nil for the system's.
+	Network() underlay.Network
+	// Ticker returns the schedule on which periodic work shares its wake-ups.
+	Ticker() await.AlignedTicker
+}
+
+// GossipDigester is the internal API with which a *cluster.Node skips state exchanges between nodes that agree.
+type GossipDigester interface {
+	friend.Owned
+
+	// SetGossipDigest sets the function that summarizes the state of the attached gossip consumer.
+	// digest returns 0 for an empty state, and must not block.
+	SetGossipDigest(digest func() uint64)
+}
+
+// KeyWatcher is the internal API of a *cluster.Keyring.
+type KeyWatcher interface {
+	friend.Owned
+
+	// KeysChanged returns a channel that is closed when the keys change, or when none of them decrypts a packet.
+	KeysChanged() <-chan struct{}
+}

@@ -1,0 +1,22 @@
+package rekey
+
+import (
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// deps holds the optional interfaces of the Directory and Ring that were passed to Open.
+type deps struct {
+	leaves      wiring.LeafChecker
+	revocations wiring.RevocationLister // nil: the identity's list is reported, if there is one
+	members     wiring.ChangeNotifier   // nil: the node polls
+	keys        wiring.KeyWatcher       // nil: the node polls
+}
+
+func resolveDeps(dir Directory, ring Ring) deps {
+	d := deps{leaves: wiring.LeafCheckerOf(dir)}
+	d.revocations, _ = dir.(wiring.RevocationLister)
+	d.members, _ = dir.(wiring.ChangeNotifier)
+	d.keys, _ = friend.AsExact[wiring.KeyWatcher](ring)
+	return d
+}

@@ -1,0 +1,35 @@
+package unicast
+
+import (
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// deps holds the optional interfaces of the Directory that was passed to Listen.
+//
+// The optional interfaces of handlers are not here, because a Mux selects a handler for each topic at run time.
+type deps struct {
+	router     underlay.Router // nil: peers are dialed at their advertised ports
+	generation *atomic.Uint64  // nil: lookups are not cached
+	lineages   underlay.Lineages
+	fetcher    wiring.ServiceFetcher
+
+	groups      wiring.GroupDirectory // nil: groups are not supported
+	groupPolicy wiring.GroupPolicy    // nil: see Messenger.mayEnter
+	overdue     wiring.OverdueLister
+}
+
+func resolveDeps(dir Directory) deps {
+	d := deps{
+		router:     wiring.RouterOf(dir),
+		generation: wiring.GenerationOf(dir),
+		fetcher:    wiring.ServiceFetcherOf(dir),
+	}
+	d.lineages = underlay.LineagesOf(d.router)
+	d.groups, _ = dir.(wiring.GroupDirectory)
+	d.groupPolicy, _ = dir.(wiring.GroupPolicy)
+	d.overdue = wiring.OverdueListerOf(d.groups)
+	return d
+}
