@@ -16,9 +16,9 @@ import (
 // This file has what all control connections share: their beginning, and the user messages that they carry.
 
 // openControl connects to the node at addr, and returns the connection and the stream beneath it.
-func (d *dialer) openControl(ctx context.Context, addr netip.AddrPort, connected func()) (*control.Conn, *mlnet.ControlStream, error) {
+func (d *dialer) openControl(ctx context.Context, via mlnet.DialFunc, addr netip.AddrPort, connected func()) (*control.Conn, *mlnet.ControlStream, error) {
 	n := d.node
-	stream, err := n.transport.OpenControl(ctx, addr, connected)
+	stream, err := n.transport.OpenControl(ctx, via, addr, connected)
 	if err != nil {
 		if cause := endedIn(ctx, err); cause != nil {
 			return nil, nil, cause

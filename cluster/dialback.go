@@ -107,7 +107,7 @@ func (re *reachability) checkDialBack(ctx context.Context, member, own netip.Add
 // sendCheck adds a token and the round trips to check, and has the node at member execute it.
 func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, check wire.Check) (*checkResult, error) {
 	n := re.node
-	conn, stream, err := n.dialer.openControl(ctx, member, func() {})
+	conn, stream, err := n.dialer.openControl(ctx, nil, member, func() {})
 	if err != nil {
 		return nil, err
 	}
@@ -233,7 +233,7 @@ func (re *reachability) findDetour(check wire.Check) (outcome byte, allowed bool
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, min(check.Patience, maxDialBack))
 	defer cancel()
-	for n.transport.Ping(n.dialer.withDialOf(ctx, r), r.Addr, r.Name, r.Key, maxDialBack) != nil {
+	for n.transport.Ping(ctx, n.dialer.anyPath(r), r.Addr, r.Name, r.Key, maxDialBack) != nil {
 		if !await.Sleep(ctx, time.Second) { // the dialer may have been between two attempts
 			return wire.NoDetour, true
 		}

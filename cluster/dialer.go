@@ -79,14 +79,14 @@ func (d *dialer) dialGossip(ctx context.Context, r *roster.Record) (net.Conn, er
 	return d.Dialer.Dial(ctx, dial.Request{To: r})
 }
 
-// withDialOf returns a context whose streams reach r by the best way.
-func (d *dialer) withDialOf(ctx context.Context, r *roster.Record) context.Context {
-	return mlnet.WithDial(ctx, func(ctx context.Context) (net.Conn, error) { return d.dialGossip(ctx, r) })
+// anyPath returns a function that dials r over the best path, which may be a relay.
+func (d *dialer) anyPath(r *roster.Record) mlnet.DialFunc {
+	return func(ctx context.Context) (net.Conn, error) { return d.dialGossip(ctx, r) }
 }
 
-// withProbeOf is withDialOf for the streams that a relay must not carry.
-func (d *dialer) withProbeOf(ctx context.Context, r *roster.Record) context.Context {
-	return mlnet.WithDial(ctx, func(ctx context.Context) (net.Conn, error) { return d.Probe(ctx, r) })
+// directPath is anyPath for the streams that a relay must not carry.
+func (d *dialer) directPath(r *roster.Record) mlnet.DialFunc {
+	return func(ctx context.Context) (net.Conn, error) { return d.Probe(ctx, r) }
 }
 
 // named returns the instance that memberlist means by a key and an address, or nil.
@@ -107,11 +107,11 @@ func (d *dialer) locate(key, addr string) string {
 }
 
 // route is locate for a stream.
-func (d *dialer) route(ctx context.Context, key, addr string) context.Context {
+func (d *dialer) route(key, addr string) mlnet.DialFunc {
 	if r := d.named(key, addr); r != nil {
-		return d.withProbeOf(ctx, r)
+		return d.directPath(r)
 	}
-	return ctx
+	return nil
 }
 
 // OuterAddr implements underlay.Paths.

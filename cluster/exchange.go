@@ -28,7 +28,7 @@ func (j *joiner) exchange(ctx context.Context, addr netip.AddrPort) error {
 func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
 	n := j.node
 	n.publisher.flush()
-	ticket, end := n.transport.NewTicket(ctx)
+	ticket, end := n.transport.NewTicket(ctx, nil)
 	defer end()
 	certificate := n.certificate()
 	withSelf := j.selfExchanges.Load()

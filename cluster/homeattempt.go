@@ -96,7 +96,7 @@ func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, isSpare
 	dialing, cancel := mlnet.WithinTrips(ctx, attemptTime, exchangeTrips)
 	defer cancel()
 	a := &homeAttempt{trial: t, isSpare: isSpare, isFormer: slices.Contains(n.record(n.key).HomeList.Homes, r.Name)}
-	_, err := h.connect(n.dialer.withProbeOf(dialing, r), n.dialer.Addr(r), func() {
+	_, err := h.connect(dialing, n.dialer.directPath(r), n.dialer.Addr(r), func() {
 		mlnet.Prolong(dialing, n.timing.streamTimeout())
 		if !h.beginGreeting(a) {
 			cancel()

@@ -54,9 +54,9 @@ func (d *dialer) proveOn(ctx context.Context, conn net.Conn, r *roster.Record, r
 	limit := proofTime + proofTrips*max(roundTrip, d.node.homes.roundTrip()) // a tunnel accepts at once
 	proving, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	proving = mlnet.WithDial(proving, func(context.Context) (net.Conn, error) { return conn, nil })
+	via := func(context.Context) (net.Conn, error) { return conn, nil }
 	certificate := d.node.certificate()
-	err := d.Transport.PingForReason(proving, r.Addr, r.Name, r.Key, 2*limit)
+	err := d.Transport.PingForReason(proving, via, r.Addr, r.Name, r.Key, 2*limit)
 	rejection, isRejected := errors.AsType[mlnet.RejectedError](err)
 	switch {
 	case err == nil, ctx.Err() != nil:

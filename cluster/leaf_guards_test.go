@@ -490,7 +490,7 @@ func TestLeafOpensOnlySharedPorts(t *testing.T) {
 // hello opens a control connection of from that shows a record.
 func (s *guardSite) hello(from, home *Node, record []byte) (*control.Conn, error) {
 	s.t.Helper()
-	conn, _, err := from.dialer.openControl(s.t.Context(), home.address(), func() {})
+	conn, _, err := from.dialer.openControl(s.t.Context(), nil, home.address(), func() {})
 	must(s.t, err)
 	s.t.Cleanup(conn.Close)
 	hello := wire.Hello{Beat: maxBeat, Record: record}
@@ -625,7 +625,7 @@ func TestPolicySaysWhoIsAHome(t *testing.T) {
 			s.setFile(identity.FilePolicy, onlyHome1, s.a)
 			time.Sleep(time.Minute)
 			s.wantHomes(s.a, "home1")
-			if _, err := s.a.homes.connect(t.Context(), s.home2.address(), func() {}); err == nil || !strings.Contains(err.Error(), "policy") {
+			if _, err := s.a.homes.connect(t.Context(), nil, s.home2.address(), func() {}); err == nil || !strings.Contains(err.Error(), "policy") {
 				t.Errorf("connecting to home2: %v", err)
 			}
 		})

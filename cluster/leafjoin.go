@@ -39,7 +39,7 @@ func (h *homes) joinAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	var hc *homeConn
 	err = n.joiner.tryWithOthers(ctx, seed, func(addr netip.AddrPort) (err error) {
 		mlnet.Prolong(ctx, attemptTime)
-		hc, err = h.connect(ctx, addr, func() {})
+		hc, err = h.connect(ctx, nil, addr, func() {})
 		return err
 	})
 	if err == errAlreadyHome {

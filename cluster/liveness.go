@@ -153,7 +153,7 @@ func (l *liveness) check(ctx context.Context, r *roster.Record) bool {
 		return false
 	}
 	n.count(&n.stats.Asked)
-	return n.transport.Ping(n.dialer.withDialOf(ctx, member), member.Addr, member.Name, member.Key, n.timing.streamTimeout()) == nil
+	return n.transport.Ping(ctx, n.dialer.anyPath(member), member.Addr, member.Name, member.Key, n.timing.streamTimeout()) == nil
 }
 
 func (l *liveness) timeout() time.Duration {
@@ -182,7 +182,7 @@ func (l *liveness) isRunning(ctx context.Context, r *roster.Record, timeout time
 			if known := n.record(r.Key); known != nil && known.Stamp >= r.Stamp {
 				r = known // it may have moved
 			}
-			err := n.transport.Ping(n.dialer.withProbeOf(ctx, r), r.Addr, r.Name, r.Key, time.Until(deadline))
+			err := n.transport.Ping(ctx, n.dialer.directPath(r), r.Addr, r.Name, r.Key, time.Until(deadline))
 			if err == nil || err == mlnet.ErrOtherInstance || sockerr.Refused(err) {
 				// A certain result. Silence or another error may be a passing fault, and is retried.
 				return err == nil

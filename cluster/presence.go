@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/conns"
 	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/dial"
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
@@ -422,9 +423,9 @@ func (pr *presence) timeAt(member string) time.Time {
 var errAlreadyHome = errors.New("the node at that address is already a home of this leaf")
 
 // sayHello connects to a home, as its leaf or to watch it.
-func (pr *presence) sayHello(ctx context.Context, addr netip.AddrPort, connected func()) (*homeConn, wire.Welcome, error) {
+func (pr *presence) sayHello(ctx context.Context, via mlnet.DialFunc, addr netip.AddrPort, connected func()) (*homeConn, wire.Welcome, error) {
 	n := pr.node
-	conn, stream, err := n.dialer.openControl(ctx, addr, connected)
+	conn, stream, err := n.dialer.openControl(ctx, via, addr, connected)
 	if err != nil {
 		return nil, wire.Welcome{}, err
 	}

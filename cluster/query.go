@@ -26,7 +26,7 @@ type queryResult struct {
 // query asks the member at addr.
 func (j *joiner) query(ctx context.Context, addr netip.AddrPort, wantDeparted bool) (*queryResult, error) {
 	n := j.node
-	conn, _, err := n.dialer.openControl(ctx, addr, func() {})
+	conn, _, err := n.dialer.openControl(ctx, nil, addr, func() {})
 	if err != nil {
 		return nil, err
 	}

@@ -98,7 +98,7 @@ func (n *Node) sendAnyWay(r *roster.Record, msg []byte) error {
 
 // sendStream writes a user message over a new connection, which ends with ctx.
 func (n *Node) sendStream(ctx context.Context, r *roster.Record, msg []byte) error {
-	ticket, end := n.transport.NewTicket(n.dialer.withDialOf(ctx, r))
+	ticket, end := n.transport.NewTicket(ctx, n.dialer.anyPath(r))
 	defer end()
 	addr := n.dialer.Addr(r)
 	to := &memberlist.Node{Name: ticket.Name, Addr: addr.Addr().AsSlice(), Port: addr.Port()}

@@ -70,7 +70,7 @@ func (pr *presence) connectAsWatcher(ctx context.Context, key string, w *homeWat
 	dialing, cancel := mlnet.WithinTrips(ctx, n.timing.scaled(attemptTime), exchangeTrips)
 	defer cancel()
 	connected := false
-	hc, _, err := pr.sayHello(n.dialer.withDialOf(dialing, home), n.dialer.Addr(home), func() {
+	hc, _, err := pr.sayHello(dialing, n.dialer.anyPath(home), n.dialer.Addr(home), func() {
 		connected = true
 		mlnet.Prolong(dialing, n.timing.streamTimeout())
 	})

@@ -180,11 +180,11 @@ func (d *Dialer) proveAt(ctx context.Context, r *roster.Record, addr netip.AddrP
 
 // ping returns nil if r proves its name and instance on the connection that dial makes.
 func (d *Dialer) ping(ctx context.Context, r *roster.Record, timeout time.Duration, dial func(context.Context) (found, error)) error {
-	ctx = mlnet.WithDial(ctx, func(ctx context.Context) (net.Conn, error) {
+	via := func(ctx context.Context) (net.Conn, error) {
 		f, err := dial(ctx)
 		return f.Conn, err
-	})
-	err := d.Transport.Ping(ctx, r.Addr, r.Name, r.Key, timeout)
+	}
+	err := d.Transport.Ping(ctx, via, r.Addr, r.Name, r.Key, timeout)
 	if errors.Is(err, context.Canceled) {
 		return mlnet.ErrNoAnswer
 	}

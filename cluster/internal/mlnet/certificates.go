@@ -26,7 +26,7 @@ const MaxFingerprints = 4096
 
 // FetchCertificates makes the identity remember those of the wanted certificates that the node at addr has.
 func (t *Transport) FetchCertificates(ctx context.Context, addr netip.AddrPort, wanted []identity.Fingerprint) error {
-	s, err := t.open(ctx, addr.String(), t.StreamTimeout, protocolCertificates)
+	s, err := t.open(ctx, nil, addr.String(), t.StreamTimeout, protocolCertificates)
 	if err != nil {
 		return err
 	}

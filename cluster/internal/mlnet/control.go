@@ -49,9 +49,9 @@ func newControlStream(s *stream) *ControlStream {
 }
 
 // OpenControl connects to addr within ctx, and calls connected after TCP's handshake. The result outlasts ctx.
-func (t *Transport) OpenControl(ctx context.Context, addr netip.AddrPort, connected func()) (*ControlStream, error) {
+func (t *Transport) OpenControl(ctx context.Context, via DialFunc, addr netip.AddrPort, connected func()) (*ControlStream, error) {
 	var roundTrip time.Duration
-	conn, raw, err := t.connect(ctx, addr.String(), t.StreamTimeout, func(took time.Duration) {
+	conn, raw, err := t.connect(ctx, via, addr.String(), t.StreamTimeout, func(took time.Duration) {
 		roundTrip = took
 		connected()
 	})
@@ -61,7 +61,7 @@ func (t *Transport) OpenControl(ctx context.Context, addr netip.AddrPort, connec
 	stream := newControlStream(t.newStream(t.ctx, conn, raw))
 	stream.RoundTrip = roundTrip
 	_, stream.Spliced = raw.(*underlay.Spliced)
-	t.noteMet(ctx, conn, addr)
+	t.noteMet(via, conn, addr)
 	_, _ = conn.Write(wire.ControlOpening(t.Label)) // a failure shows at the first read, which may also have the reason
 	return stream, nil
 }

@@ -12,18 +12,23 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
+// DialFunc makes the connection of a stream, for example through a relay or to another address of the peer.
+// A nil DialFunc means a direct connection to the stream's address.
+type DialFunc func(context.Context) (net.Conn, error)
+
 // DialTicket gives a context to one stream that memberlist dials. memberlist takes no context, but it passes the peer's
 // node name to its transport; the caller puts the ticket's Name there.
 type DialTicket struct {
 	Name    string
 	DialErr error // before memberlist turned it into text
 	ctx     context.Context
+	via     DialFunc
 	stream  *stream
 }
 
 // NewTicket registers a ticket. The caller must call end, which closes the stream.
-func (t *Transport) NewTicket(ctx context.Context) (ticket *DialTicket, end func()) {
-	ticket = &DialTicket{ctx: ctx, Name: fmt.Sprint("call-", t.Tickets.Add(1))}
+func (t *Transport) NewTicket(ctx context.Context, via DialFunc) (ticket *DialTicket, end func()) {
+	ticket = &DialTicket{ctx: ctx, via: via, Name: fmt.Sprint("call-", t.Tickets.Add(1))}
 	t.tickets.Store(ticket.Name, ticket)
 	return ticket, func() {
 		t.tickets.Delete(ticket.Name)
@@ -49,7 +54,7 @@ var ErrAgreed = errors.New("skipped because the digests match")
 
 // DialTimeout is DialAddressTimeout without a node name.
 func (t *Transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
-	return t.open(t.ctx, addr, timeout)
+	return t.open(t.ctx, nil, addr, timeout)
 }
 
 // DialAddressTimeout opens an authenticated stream for memberlist.
@@ -59,9 +64,9 @@ func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 	if !hasTicket && t.Leaf.Load() {
 		return nil, ErrLeaf
 	}
-	ctx := t.ctx
+	var via DialFunc
 	if t.Route != nil {
-		ctx = t.Route(ctx, a.Name, a.Addr)
+		via = t.Route(a.Name, a.Addr)
 	}
 	if !hasTicket && timeout != t.StreamTimeout { // a probe, with the rest of its interval
 		if conn := t.awaitLateAck(a.Name); conn != nil {
@@ -70,7 +75,7 @@ func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 		if t.OnMissedAck != nil {
 			t.OnMissedAck()
 		}
-		s, err := t.openProbe(ctx, a.Addr, a.Name, timeout)
+		s, err := t.openProbe(t.ctx, via, a.Addr, a.Name, timeout)
 		return probeConn{s}, err
 	}
 	if !hasTicket && t.NeedsExchange != nil && !t.NeedsExchange() {
@@ -81,32 +86,32 @@ func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 	}
 	if !hasTicket {
 		// A routine exchange that takes place.
-		return t.open(ctx, a.Addr, timeout)
+		return t.open(t.ctx, via, a.Addr, timeout)
 	}
 	ticket := registered.(*DialTicket)
-	ticket.stream, ticket.DialErr = t.open(ticket.ctx, a.Addr, timeout)
+	ticket.stream, ticket.DialErr = t.open(ticket.ctx, ticket.via, a.Addr, timeout)
 	return ticketConn{ticket.stream}, ticket.DialErr
 }
 
 // open dials and authenticates within timeout. The stream ends with ctx.
-func (t *Transport) open(ctx context.Context, addr string, timeout time.Duration, protocols ...string) (*stream, error) {
-	conn, raw, err := t.connect(ctx, addr, timeout, func(time.Duration) {}, protocols...)
+func (t *Transport) open(ctx context.Context, via DialFunc, addr string, timeout time.Duration, protocols ...string) (*stream, error) {
+	conn, raw, err := t.connect(ctx, via, addr, timeout, func(time.Duration) {}, protocols...)
 	if err != nil {
 		return nil, err
 	}
 	s := t.newStream(ctx, conn, raw)
 	s.dialed, _ = netip.ParseAddrPort(addr)
-	t.noteMet(ctx, conn, s.dialed)
+	t.noteMet(via, conn, s.dialed)
 	return s, nil
 }
 
 // connect dials and authenticates within timeout. connected is told how long TCP's handshake took.
-func (t *Transport) connect(ctx context.Context, addr string, timeout time.Duration, connected func(time.Duration), protocols ...string) (conn, raw net.Conn, err error) {
+func (t *Transport) connect(ctx context.Context, via DialFunc, addr string, timeout time.Duration, connected func(time.Duration), protocols ...string) (conn, raw net.Conn, err error) {
 	dialing, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	defer context.AfterFunc(t.ctx, cancel)()
 	begun := time.Now()
-	if raw, err = t.dial(dialing, addr); err != nil {
+	if raw, err = t.dial(dialing, via, addr); err != nil {
 		return nil, nil, err
 	}
 	connected(time.Since(begun))
@@ -117,20 +122,9 @@ func (t *Transport) connect(ctx context.Context, addr string, timeout time.Durat
 	return conn, raw, err
 }
 
-// dialKey is the key of the function that WithDial puts into a context.
-type dialKey struct{}
-
-// WithDial returns a context whose streams are made by dial, and not to their address.
-func WithDial(ctx context.Context, dial func(context.Context) (net.Conn, error)) context.Context {
-	return context.WithValue(ctx, dialKey{}, dial)
-}
-
-// HasDial reports whether ctx is one of WithDial.
-func HasDial(ctx context.Context) bool { return ctx.Value(dialKey{}) != nil }
-
 // noteMet follows a handshake that has succeeded.
-func (t *Transport) noteMet(ctx context.Context, conn net.Conn, addr netip.AddrPort) {
-	if t.OnMet == nil || t.Identity == nil || HasDial(ctx) {
+func (t *Transport) noteMet(via DialFunc, conn net.Conn, addr netip.AddrPort) {
+	if t.OnMet == nil || t.Identity == nil || via != nil {
 		// Nobody is to be told, no certificate names the peer, or the connection may not have gone to addr.
 		return
 	}
@@ -139,9 +133,10 @@ func (t *Transport) noteMet(ctx context.Context, conn net.Conn, addr netip.AddrP
 	}
 }
 
-func (t *Transport) dial(ctx context.Context, addr string) (net.Conn, error) {
-	if dial, ok := ctx.Value(dialKey{}).(func(context.Context) (net.Conn, error)); ok {
-		return dial(ctx)
+// dial connects with via, or directly to addr if via is nil.
+func (t *Transport) dial(ctx context.Context, via DialFunc, addr string) (net.Conn, error) {
+	if via != nil {
+		return via(ctx)
 	}
 	return t.Network.DialContext(ctx, addr)
 }

@@ -39,7 +39,7 @@ const probeTrips = 4
 //   - A host that does not answer has timeout, or two round trips if the instance key is known to be far.
 //   - An accepted connection has Config.Patience more: the process exists, and may be short of CPU.
 //     On a far link it gets probeTrips round trips instead of timeout.
-func (t *Transport) openProbe(ctx context.Context, addr, key string, timeout time.Duration) (*stream, error) {
+func (t *Transport) openProbe(ctx context.Context, via DialFunc, addr, key string, timeout time.Duration) (*stream, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	begun := time.Now()
 	known, _ := t.RoundTrip(key)
@@ -53,7 +53,7 @@ func (t *Transport) openProbe(ctx context.Context, addr, key string, timeout tim
 			sleepAwake(ctx, t.Patience()+max(probeTrips*max(took, known)-timeout, 0))
 		}
 	}()
-	raw, err := t.dial(ctx, addr)
+	raw, err := t.dial(ctx, via, addr)
 	conn := raw
 	if err == nil {
 		connectTime.Store(int64(max(time.Since(begun), 1)))
@@ -87,8 +87,8 @@ var ErrOtherInstance = errors.New("another node or instance has the address")
 
 // Ping sends memberlist's own probe over a stream, and returns nil if the instance key acknowledges it. memberlist
 // hangs up on a probe for another instance. With certificates, the peer must also prove the name.
-func (t *Transport) Ping(ctx context.Context, addr netip.AddrPort, name, key string, timeout time.Duration) error {
-	err := t.PingForReason(ctx, addr, name, key, timeout)
+func (t *Transport) Ping(ctx context.Context, via DialFunc, addr netip.AddrPort, name, key string, timeout time.Duration) error {
+	err := t.PingForReason(ctx, via, addr, name, key, timeout)
 	if errors.As(err, new(RejectedError)) {
 		return ErrOtherInstance
 	}
@@ -101,8 +101,8 @@ type RejectedError string
 func (e RejectedError) Error() string { return string(e) }
 
 // PingForReason is Ping, with a RejectedError if the peer says why it does not acknowledge.
-func (t *Transport) PingForReason(ctx context.Context, addr netip.AddrPort, name, key string, timeout time.Duration) error {
-	s, err := t.openProbe(ctx, addr.String(), key, timeout)
+func (t *Transport) PingForReason(ctx context.Context, via DialFunc, addr netip.AddrPort, name, key string, timeout time.Duration) error {
+	s, err := t.openProbe(ctx, via, addr.String(), key, timeout)
 	if err != nil {
 		return err
 	}

@@ -74,8 +74,8 @@ type Config struct {
 	// Locate returns the present address of memberlist's node of that name, which memberlist knows at addr.
 	Locate func(key, addr string) string
 
-	// Route, if not nil, returns the context for a stream to that node; see WithDial.
-	Route func(ctx context.Context, key, addr string) context.Context
+	// Route, if not nil, returns how to dial a stream that memberlist opens to that node.
+	Route func(key, addr string) DialFunc
 
 	// OnMet, if not nil, is told whose certificate the dial of an address has found.
 	OnMet func(name string, addr netip.AddrPort)

@@ -64,7 +64,7 @@ func TestTransportStreams(t *testing.T) {
 	a, b := testTransport(t), testTransport(t)
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	ticket, end := a.NewTicket(ctx)
+	ticket, end := a.NewTicket(ctx, nil)
 	defer end()
 	out, err := a.DialAddressTimeout(memberlist.Address{Addr: b.Advertise.String(), Name: ticket.Name}, testwait.Limit)
 	if err != nil {
@@ -113,7 +113,7 @@ func TestTransportWaitsWithinTheCall(t *testing.T) {
 	a, b := testTransport(t), testTransport(t)
 	a.Memory.Acquire(t.Context(), nil, maxMemory)
 	ctx, cancel := context.WithCancel(t.Context())
-	ticket, end := a.NewTicket(ctx)
+	ticket, end := a.NewTicket(ctx, nil)
 	defer end()
 	out, err := a.DialAddressTimeout(memberlist.Address{Addr: b.Advertise.String(), Name: ticket.Name}, testwait.Limit)
 	if err != nil {
