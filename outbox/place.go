@@ -9,7 +9,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/parley-mesh/parley/internal/protocol/jobid"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -23,7 +23,7 @@ var bucketPlaces = []byte("places")
 func placeKey(handle, place ID) []byte { return append64(idKey(handle), place.Seq) }
 
 // firstHandle is above all places, and below all numbers of newHandle.
-const firstHandle = jobid.First
+const firstHandle = protocol.FirstJobNumber
 
 // newHandle returns the number for a job. It is made of the time and of chance: an ID that is taken to another
 // node, or to a restored file, must not find another job's result there.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/parley-mesh/parley/internal/protocol/jobid"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/outbox"
 )
 
@@ -110,7 +110,7 @@ func (a *Agent) describeJob(j *outbox.Job) api.Job {
 	out := api.Job{
 		ID: j.ID.String(), State: string(j.State), Why: j.Text, Topic: j.Topic, Attempts: j.Attempts, At: j.At, Ended: j.When,
 		Member: j.Member, MaybeHandled: j.MaybeHandled, HasResult: j.Result != nil, Result: j.Result,
-		HasOptions: j.ID.Seq >= jobid.First, IsBehind: j.Behind != outbox.ID{},
+		HasOptions: j.ID.Seq >= protocol.FirstJobNumber, IsBehind: j.Behind != outbox.ID{},
 	}
 	switch {
 	case j.State == outbox.JobFailed:
