@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/ratelog"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
@@ -79,7 +80,7 @@ func (c *client) unsent(ctx context.Context) error {
 	return notSent(await.Cause(ctx))
 }
 
-func notSent(cause error) error { return fmt.Errorf("%w: %w", ErrNotSent, cause) }
+func notSent(cause error) error { return wiring.Interrupted(ErrNotSent, cause) }
 
 func (c *client) close() {
 	_ = c.pipe.Close()

@@ -3,11 +3,11 @@ package unicast
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
 
@@ -92,7 +92,7 @@ func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream
 			return nil, failure
 		}
 		if !pause.Sleep(c.ctx) {
-			failure.Err = fmt.Errorf("%w: %w", failure.Err, await.Cause(c.ctx))
+			failure.Err = wiring.Interrupted(failure.Err, await.Cause(c.ctx))
 			return nil, failure
 		}
 	}

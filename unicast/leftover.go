@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // leftover is what a Shutdown could not finish.
@@ -59,7 +60,7 @@ func (l *leftover) err(ctx context.Context) error {
 	}
 	return &ShutdownError{
 		Handlers: l.handlers + l.stopped, Lost: l.received+l.accepted+l.unread+l.pushes+l.unconfirmed > 0,
-		Err: fmt.Errorf("%s: %w", strings.Join(parts, ", "), cause),
+		Err: &wiring.UnfinishedError{Work: strings.Join(parts, ", "), Cause: cause},
 	}
 }
 

@@ -121,7 +121,7 @@ func (m *Messenger) awaitRetry(c *callState, env *codec.Envelope, f retryClass, 
 	}
 	if f == absent && c.options.restartWait > 0 {
 		if _, wasListed := m.pool.GoneSince(env.To, nil); wasListed {
-			failure.Err = withdrawnError{failure.Err}
+			failure.Err = wiring.WithdrawnError{Err: failure.Err}
 		}
 	}
 	if env.Kind == codec.KindPing {
@@ -156,13 +156,6 @@ func (m *Messenger) awaitRetry(c *callState, env *codec.Envelope, f retryClass, 
 	}
 	return nil
 }
-
-// withdrawnError marks the lookup error of a node that accepted calls until recently. The agent detects it by its
-// method, to tell a node that is shutting down from one that never had a Messenger.
-type withdrawnError struct{ error }
-
-func (e withdrawnError) Unwrap() error    { return e.error }
-func (withdrawnError) EndpointWithdrawn() {}
 
 // retryUntil reports whether a call may be retried, and until when. Zero leaves that to its context.
 func (m *Messenger) retryUntil(c *callState, env *codec.Envelope, f retryClass, failure *Error) (until time.Time, ok bool) {
@@ -281,7 +274,7 @@ func (r *retry) finalError(ctx context.Context, failure *Error) *Error {
 		if r.attempts > 1 {
 			failure.Err = fmt.Errorf("%w, in the last of %d attempts", failure.Err, r.attempts)
 		}
-		failure.Err = fmt.Errorf("%w: %w", failure.Err, await.Cause(ctx))
+		failure.Err = wiring.Interrupted(failure.Err, await.Cause(ctx))
 	}
 	return failure
 }

@@ -2,12 +2,13 @@ package dial
 
 import (
 	"context"
-	"fmt"
+	"errors"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // turnRate keeps the dials that need a connect request below RequestRate, and leaves some of that to mailbox and gossip.
@@ -54,7 +55,7 @@ func (d *Dialer) awaitTurn(ctx context.Context, q Request, name string) error {
 		}
 		await.Sleep(ctx, turnRate.Every)
 	}
-	return fmt.Errorf("waiting for other dials to that node: %w", await.Cause(ctx))
+	return wiring.Interrupted(errors.New("waiting for other dials to that node"), await.Cause(ctx))
 }
 
 // awaitThirdsTurn is for a dial that turns to third nodes, and may not have expected to.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // A state is synced when it includes that of a synced peer. Where none is, as at the start of a cluster, it is synced
@@ -43,7 +44,7 @@ func (sh *Shared) Synced(ctx context.Context) error {
 		case <-progress:
 		case <-sh.ctx.Done():
 		case <-ctx.Done():
-			return fmt.Errorf("%w: %v", context.Cause(ctx), missing)
+			return &wiring.UnsyncedError{Cause: context.Cause(ctx), Missing: missing}
 		}
 	}
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/proxy"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -110,7 +111,7 @@ func explain(ctx context.Context, own sender, op string, to api.Target, err erro
 	case errors.Is(err, cluster.ErrNotFetched):
 		lookup, _ := errors.AsType[*cluster.LookupError](err)
 		return api.CodeNoReply, display.Word(lookup.Node) + " has not sent its services yet", api.Advise("try again, use %s, or check its gossip port with %s", api.OptionWait, api.Command("doctor"))
-	case errors.Is(err, cluster.ErrNoService) && errors.As(err, new(interface{ EndpointWithdrawn() })):
+	case errors.Is(err, cluster.ErrNoService) && errors.As(err, new(wiring.WithdrawnError)):
 		return api.CodeNoService, "it is shutting down or restarting", api.Advise("retry when it is back, or wait for it with %s", api.OptionWait)
 	case errors.Is(err, cluster.ErrNoService):
 		return api.CodeNoService, "it is alive but does not accept messages", api.Advise("it may be shutting down or starting (try %s), or be a program that only gossips. %s shows what it offers", api.OptionWait, api.Command("addr "+display.Word(to.Node)+" --all"))
@@ -120,7 +121,7 @@ func explain(ctx context.Context, own sender, op string, to api.Target, err erro
 		return api.CodeKeyReused, causeOf(err).Error(), api.Advise("use a unique %s for each message, and do not change a message when you retry it", api.OptionKey)
 	case errors.Is(err, unicast.ErrNoResult):
 		return api.CodeNoReply, causeOf(err).Error(), api.Advise("see %s for details", api.HandlerLog(display.Word(to.Node)))
-	case errors.Is(err, unicast.ErrNoListener) && strings.Contains(err.Error(), wiretext.NoBroadcasts):
+	case errors.Is(err, unicast.ErrNoListener) && peerRejectsBroadcasts(err):
 		return api.CodeNoListener, wiretext.NoBroadcasts, api.Advise("its program must call broadcast.Open")
 	case errors.Is(err, unicast.ErrNoListener) && peerCouldNotStart(err):
 		return api.CodeNoListener, noListenerReason(to.Topic, err), api.Advise("correct the command or its limits on that node, and retry")
@@ -182,11 +183,11 @@ func adviseUnknown(to api.Target) api.Advice {
 
 // timeoutReason is reason for a call that could not connect before its deadline, without Go's wording for that.
 func timeoutReason(err error) string {
-	text, ok := strings.CutSuffix(reason(err), ": "+context.DeadlineExceeded.Error())
-	if !ok {
-		return text
+	wait, ok := errors.AsType[*wiring.InterruptedError](err)
+	if !ok || wait.Cause != context.DeadlineExceeded {
+		return reason(err)
 	}
-	return strings.TrimSuffix(text, ", when last tried") + " (timed out)"
+	return strings.Replace(reason(err), wait.Error(), wait.State.Error()+" (timed out)", 1)
 }
 
 func adviseUnreachable() api.Advice {

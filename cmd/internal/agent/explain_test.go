@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -76,8 +77,11 @@ func testFaults(t *testing.T) {
 		{"forbidden", "send", wrap(unicast.NotDelivered, unicast.ErrForbidden), api.CodeRefused, api.NotDelivered, []string{`"node:n1 send t"`}},
 		{"forbidden stream", "pipe", wrap(unicast.NotDelivered, unicast.ErrForbidden), api.CodeRefused, api.NotDelivered, []string{`"node:n1 stream t"`}},
 		{"refused connection", "send", wrap(unicast.NotDelivered, syscall.ECONNREFUSED), api.CodeNoReply, api.NotDelivered, []string{"at 10.0.0.2: ", "connection refused"}},
-		{"refused until the end", "send", wrap(unicast.NotDelivered, fmt.Errorf("%w, in the last of 9 attempts: %w", syscall.ECONNREFUSED, context.DeadlineExceeded)),
+		{"refused until the end", "send", wrap(unicast.NotDelivered, wiring.Interrupted(fmt.Errorf("%w, in the last of 9 attempts", syscall.ECONNREFUSED), context.DeadlineExceeded)),
 			api.CodeTimeout, api.NotDelivered, []string{"at 10.0.0.2: ", "connection refused, in the last of 9 attempts (timed out);", "unreachable"}},
+		{"refused when last tried", "send", wrap(unicast.NotDelivered, &wiring.InterruptedError{State: syscall.ECONNREFUSED, Cause: context.DeadlineExceeded, IsStale: true}),
+			api.CodeTimeout, api.NotDelivered, []string{"connection refused (timed out);"}},
+		{"endpoint withdrawn", "send", wrap(unicast.NotDelivered, wiring.WithdrawnError{Err: cluster.ErrNoService}), api.CodeNoService, api.NotDelivered, []string{"shutting down or restarting"}},
 		{"lost connection", "send", wrap(unicast.Unknown, errors.New("connection lost")), api.CodeNoReply, api.Unknown, []string{"connection lost"}},
 		{"bad name", "send", wrap(unicast.NotDelivered, codec.ValidName("no/name")), api.CodeUsage, api.NotDelivered, []string{"no/name"}},
 		{"reserved topic", "send", wrap(unicast.NotDelivered, unicast.ErrReservedTopic), api.CodeUsage, api.NotDelivered, []string{"--topic"}},

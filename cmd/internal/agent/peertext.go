@@ -3,6 +3,7 @@ package agent
 import (
 	"strings"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
@@ -31,3 +32,14 @@ func peerNamesTopic(text string) bool {
 // peerCountsOtherMembers reports whether a node has refused a change of keys because too few of the
 // members that it knows agree.
 func peerCountsOtherMembers(text string) bool { return strings.Contains(text, wiretext.OtherNodes) }
+
+// peerRejectsBroadcasts reports whether a rejection for lack of a listener means that the node has not opened
+// package broadcast.
+func peerRejectsBroadcasts(err error) bool {
+	return strings.Contains(err.Error(), wiretext.NoBroadcasts)
+}
+
+// isCalledRevoked reports whether the last peer that rejected this node's certificate gave revocation as the reason.
+func isCalledRevoked(s cluster.Stats) bool {
+	return strings.Contains(s.Refusal.Reason, wiretext.Revoked)
+}

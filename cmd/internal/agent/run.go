@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // Defaults of Config.Grace.
@@ -183,17 +184,21 @@ func (a *Agent) shutDownNode(ctx context.Context, grace time.Duration) error {
 	if cut.Lost {
 		return err
 	}
-	a.log.Warn("the shutdown interrupted unfinished work", "err", describeCut(err, cut))
+	a.log.Warn("the shutdown interrupted unfinished work", "err", describeUnfinished(err))
 	return nil
 }
 
-// describeCut returns the text of err, which contains cut, in terms of the agent's flag instead of Go's context.
-func describeCut(err error, cut *parley.ShutdownError) string {
-	work, ok := strings.CutSuffix(cut.Err.Error(), ": "+context.DeadlineExceeded.Error())
+// describeUnfinished returns the text of a shutdown's error, in terms of the agent's flag instead of Go's context.
+func describeUnfinished(err error) string {
+	mail, ok := errors.AsType[*unicast.ShutdownError](err)
 	if !ok {
 		return err.Error()
 	}
-	return strings.Replace(err.Error(), cut.Error(), "--grace expired with "+strings.TrimPrefix(work, "unicast: shutdown: "), 1)
+	unfinished, ok := errors.AsType[*wiring.UnfinishedError](mail)
+	if !ok || unfinished.Cause != context.DeadlineExceeded {
+		return err.Error()
+	}
+	return strings.Replace(err.Error(), mail.Error(), "--grace expired with "+unfinished.Work, 1)
 }
 
 // awaitReaders gives clients the rest of the grace to read the published messages that are queued for them.

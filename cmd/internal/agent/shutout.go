@@ -2,12 +2,10 @@ package agent
 
 import (
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/display"
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
@@ -18,10 +16,6 @@ const (
 	shutOutInterval = time.Second // at least, between the checks for the log
 	hearsayInterval = time.Hour   // between the warnings while members still answer
 )
-
-func isCalledRevoked(s cluster.Stats) bool {
-	return strings.Contains(s.Refusal.Reason, identity.ErrRevoked.Error())
-}
 
 // isShutOut reports whether a peer calls this node revoked, and no member answers it.
 func isShutOut(s cluster.Stats) bool {

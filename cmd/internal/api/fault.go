@@ -106,8 +106,9 @@ type Fault struct {
 
 	Published *Published `json:"published,omitempty"` // the receipt of a publish
 
-	advice *Advice
-	cause  error
+	advice     *Advice
+	stopReason string // see AgentGone
+	cause      error
 }
 
 // NewFault makes a Fault with the exit code that belongs to code. outcome may be

@@ -1,14 +1,10 @@
 package api
 
 import (
-	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
-
-// RestartAdvice ends the message of a [Stopping] fault.
-const RestartAdvice = `; restart it with "parley agent"`
 
 // Stopping returns the fault of a call to an agent that is stopping. outcome is that of the call's
 // message, or empty.
@@ -17,20 +13,26 @@ func Stopping(outcome string, cause error) *Fault {
 	if outcome != "" {
 		what += " (" + outcome + ")"
 	}
-	return NewFault(CodeUnreachable, outcome, what+RestartAdvice, cause)
+	return AgentGone(outcome, what, cause)
+}
+
+// AgentGone returns the fault for an agent that is shutting down or has exited. Its message is the reason,
+// followed by the advice to restart the agent.
+func AgentGone(outcome, reason string, cause error) *Fault {
+	f := NewFault(CodeUnreachable, outcome, reason+wiretext.RestartAdvice, cause)
+	f.stopReason = reason
+	return f
+}
+
+// StopReason returns the reason of an [AgentGone] fault. It reports false for any other fault.
+func (f *Fault) StopReason() (reason string, ok bool) {
+	if f.stopReason != "" {
+		return f.stopReason, true
+	}
+	return remoteStopReason(f)
 }
 
 // StillLeaving returns the fault of a leave call that timed out while the agent needs up to longest to shut down.
 func StillLeaving(longest time.Duration, cause error) *Fault {
 	return NewFault(CodeTimeout, "", wiretext.StillLeaving+longest.String(), cause)
-}
-
-// TimeToLeave returns the duration in a [StillLeaving] fault. It reports false for any other error.
-func TimeToLeave(err error) (time.Duration, bool) {
-	if err == nil {
-		return 0, false
-	}
-	_, text, _ := strings.Cut(err.Error(), wiretext.StillLeaving)
-	longest, err := time.ParseDuration(text)
-	return longest, err == nil
 }

@@ -31,7 +31,8 @@ func (o *agentOptions) agentLog(c *command.Invocation, level *slog.LevelVar) (lo
 		log = slog.New(slog.NewTextHandler(redact.Writer(c.Stderr), opts))
 	case "json":
 		log = slog.New(slog.NewJSONHandler(redact.Writer(c.Stderr), opts))
-		c.Stderr = recordWriter{log.Handler()}
+		c.Stderr = recordWriter{log.Handler(), slog.LevelInfo}
+		c.ErrorLog = recordWriter{log.Handler(), slog.LevelError}
 	default:
 		return nil, usage("--log-format is %s; use text or json", quote(format))
 	}
@@ -47,16 +48,15 @@ func parseLogLevel(text string) (level slog.Level, err error) {
 	return level, nil
 }
 
-// recordWriter turns each write into a log record. The program's final error gets the level ERROR.
-type recordWriter struct{ handler slog.Handler }
+// recordWriter turns each write into a log record.
+type recordWriter struct {
+	handler slog.Handler
+	level   slog.Level
+}
 
 func (w recordWriter) Write(p []byte) (int, error) {
-	text, failed := strings.CutPrefix(strings.TrimSpace(string(p)), "parley: ")
-	level := slog.LevelInfo
-	if failed {
-		level = slog.LevelError
-	}
-	return len(p), w.handler.Handle(context.Background(), slog.NewRecord(time.Now(), level, text, 0))
+	text := strings.TrimSpace(string(p))
+	return len(p), w.handler.Handle(context.Background(), slog.NewRecord(time.Now(), w.level, text, 0))
 }
 
 // banner shows the node's name and addresses, and if that is known by now, how another node joins it.

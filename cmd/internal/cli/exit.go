@@ -14,7 +14,7 @@ func report(c *command.Console, err error) int {
 		return 0
 	}
 	if !errors.As(err, new(silentError)) {
-		c.Say("parley: %s", command.Conceal(display.Line(err.Error())))
+		c.SayError(command.Conceal(display.Line(err.Error())))
 	}
 	var sig *command.SignalError
 	if errors.As(err, &sig) {

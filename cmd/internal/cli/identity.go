@@ -52,7 +52,7 @@ func openMembership(ctx context.Context, c *command.Invocation, o command.Gossip
 	var err error
 	node.Proxy = o.Proxy
 	m.security, err = cluster.OpenSecurity(ctx, dir, secret, node)
-	if err != nil && i != nil && fileerr.File(err) == "" && !isLoadError(dir, err) {
+	if err != nil && i != nil && fileerr.File(err) == "" && !fileerr.IsLoading(err) {
 		return m, invitationFault(err)
 	}
 	if err != nil {
@@ -64,12 +64,6 @@ func openMembership(ctx context.Context, c *command.Invocation, o command.Gossip
 	}
 	m.name, m.cluster = id.Name(), id.Cluster()
 	return m, nil
-}
-
-// isLoadError reports whether err is what the identity in dir gives without any invitation.
-func isLoadError(dir string, err error) bool {
-	_, _, alone := trust.LoadUnchecked(dir)
-	return alone != nil && strings.Contains(err.Error(), alone.Error())
 }
 
 // checkCredentials rejects the flags that contradict an identity, or its invitation if there is one.

@@ -23,6 +23,7 @@ type linesReport struct {
 	advised    bool        // the look for other receivers is made only once
 	failed     lines.Range // consecutive lines that have failed alike, and are not yet named on standard error
 	failure    error       // of the first of them
+	note       string      // what is printed for them
 	blanks     int         // empty lines that stand for failed requests, and are not yet printed
 	succeeded  bool        // some line has
 	escaped    bool        // a line end in a reply was
@@ -142,18 +143,20 @@ func (r *linesReport) sayAdvice(accepted bool) {
 	}
 }
 
-// noteFailure joins l to the failed lines before it, if it has failed for the same reason.
+// noteFailure joins l to the failed lines before it, if the same note would be printed for it.
 func (r *linesReport) noteFailure(l lines.Result) {
 	err := l.Err
 	for _, f := range failureLines(l.Published.Failed) {
 		err = fmt.Errorf("%w; %s (%s): %s", err, f.Node, f.Outcome, f.Error)
 	}
-	if r.failure != nil && r.failed.Last == l.Line-1 && r.failure.Error() == err.Error() {
+	note := display.Line(err.Error())
+	if r.failure != nil && r.failed.Last == l.Line-1 && r.note == note {
 		r.failed.Last = l.Line
 		return
 	}
 	r.sayFailure()
 	r.failed, r.failure = lines.Range{First: l.Line, Last: l.Line}, err
+	r.note = note
 }
 
 func (r *linesReport) sayFailure() {
@@ -164,7 +167,7 @@ func (r *linesReport) sayFailure() {
 	if r.failed.First == r.failed.Last {
 		noun = "line"
 	}
-	r.call.Say("%s %s: %s", noun, r.failed, display.Line(r.failure.Error()))
+	r.call.Say("%s %s: %s", noun, r.failed, r.note)
 	if code, _ := lines.Classify(r.failure); isMiss(code) {
 		r.sayAdvice(false)
 	}

@@ -6,20 +6,16 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // ErrOldAgent is the cause of a fault for a call that the agent's release does not have.
 var ErrOldAgent = errors.New("the agent runs an older release")
 
 // explainOldAgent rewords the fault with which an agent rejects an unknown path, and returns any other err as it is.
-// The released agents have no code for that.
 func (c *Client) explainOldAgent(err error, outcome, lacks string) error {
-	f, ok := errors.AsType[*api.Fault](err)
-	if !ok || f.Code != api.CodeUsage || !strings.HasPrefix(f.Message, wiretext.UnknownRoute) {
+	if !isUnknownRoute(err) {
 		return err
 	}
 	message := fmt.Sprintf("the agent at %s runs an older release, which does not support %s%s; upgrade and restart it", c.path, lacks, inParens(outcome))

@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // OutboxList yields the messages in the agent's outbox.
@@ -48,17 +47,6 @@ func (c *Client) OutboxShow(ctx context.Context, id string) (e api.OutboxEntry, 
 		e.Behind = releasedBehind(e)
 	}
 	return e, err
-}
-
-// releasedBehind returns the message that holds up e, for an agent of a release without the field Behind.
-// Such an agent says it only in Why, as "behind node2/17: REASON".
-func releasedBehind(e api.OutboxEntry) string {
-	rest, found := strings.CutPrefix(e.Why, wiretext.Behind)
-	id, _, _ := strings.Cut(rest, ": ")
-	if !found || e.Attempts > 0 || !strings.HasPrefix(id, e.Node+"/") { // after an attempt Why is the handler's text
-		return ""
-	}
-	return id
 }
 
 // OutboxRemove deletes a message from the agent's outbox.

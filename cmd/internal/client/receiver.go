@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"iter"
-	"strings"
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -83,7 +82,7 @@ func (r *Receiver) records(ctx context.Context, kind string, opts api.ListenOpti
 		if !ok {
 			f = r.client.ended(err)
 		}
-		if hasSeveralPatterns(kind, opts) && f.Code == api.CodeUsage && strings.Contains(f.Message, `"topics"`) { // it does not know the field
+		if hasSeveralPatterns(kind, opts) && rejectsTopicsField(f) {
 			f = r.onePatternFault()
 		}
 		yield(api.Record{}, f)

@@ -156,8 +156,7 @@ func (c *Client) unreachable(ctx context.Context, err error, outcome string) *ap
 	case ctx.Err() != nil:
 		return api.NewFault(api.CodeCanceled, outcome, "interrupted"+inParens(outcome), ctx.Err())
 	}
-	return api.NewFault(api.CodeUnreachable, outcome, fmt.Sprintf(
-		`the agent at %s exited before it responded%s; restart it with "parley agent"`, c.path, inParens(outcome)), err)
+	return api.AgentGone(outcome, fmt.Sprintf("the agent at %s exited before it responded%s", c.path, inParens(outcome)), err)
 }
 
 // frozen returns the fault for an agent that keeps its connection and does not answer.
@@ -168,7 +167,7 @@ func (c *Client) frozen(err error, outcome string) *api.Fault {
 
 // ended returns the fault for a stream that has broken.
 func (c *Client) ended(err error) *api.Fault {
-	return api.NewFault(api.CodeUnreachable, "", fmt.Sprintf(`the agent at %s exited; restart it with "parley agent"`, c.path), err)
+	return api.AgentGone("", fmt.Sprintf("the agent at %s exited", c.path), err)
 }
 
 func notDeliveredIf(outcome string) string {

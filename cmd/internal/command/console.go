@@ -17,6 +17,7 @@ import (
 type Console struct {
 	Stdin          io.Reader
 	Stdout, Stderr io.Writer
+	ErrorLog       io.Writer // if set, it receives the program's final error instead of Stderr
 	LookupEnv      func(name string) (string, bool)
 
 	json      bool // the call has --json
@@ -63,6 +64,15 @@ func (c *Console) Getenv(name string) string {
 // Say writes a note for people to standard error, escaped except for newlines and tabs.
 func (c *Console) Say(format string, args ...any) {
 	_, _ = c.Stderr.Write(display.AppendText(nil, fmt.Appendf(nil, format+"\n", args...)))
+}
+
+// SayError writes the program's final error, escaped as by Say.
+func (c *Console) SayError(text string) {
+	if c.ErrorLog == nil {
+		c.Say("parley: %s", text)
+		return
+	}
+	_, _ = c.ErrorLog.Write(display.AppendText(nil, []byte(text+"\n")))
 }
 
 // Print writes s to standard output as it is.

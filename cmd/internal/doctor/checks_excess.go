@@ -1,14 +1,5 @@
 package doctor
 
-import (
-	"strings"
-
-	"github.com/parley-mesh/parley/internal/auth/policysyntax"
-)
-
-// isExcess reports whether a node's warning is about a rule that allows more than its author meant.
-func isExcess(warning string) bool { return strings.HasSuffix(warning, policysyntax.AllowsTooMuch) }
-
 // excessivePolicies lists those rules. Nodes often share a policy, so equal warnings are one finding.
 func excessivePolicies(e *evidence) (found []Finding) {
 	nodes := make(map[string][]string)
@@ -26,7 +17,7 @@ func excessivePolicies(e *evidence) (found []Finding) {
 			Do:      "Correct the file " + name("policy") + " in the identity directory; the node reloads it within ten seconds. To see the fix, run this on the node's machine:",
 			Command: "parley agent --check --identity DIRECTORY",
 		}
-		if strings.Contains(warning, policysyntax.PublishedPolicy) {
+		if isAboutPublishedPolicy(warning) {
 			f.Do = "Save the policy with " + name("parley ca policy > policy.txt") + ", correct that line, and publish the file. If the line is still wrong, this command prints the fix:"
 			f.Command = "parley ca policy policy.txt"
 		}

@@ -3,11 +3,9 @@ package doctor
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 func otherKeys(e *evidence) (found []Finding) {
@@ -54,7 +52,7 @@ func (e *evidence) rejectingSeeds(cause cluster.RejectionCause, problem, do, cmd
 			switch {
 			case s.Cause != cause, e.explained[n.Name], e.explainedAt(s.Addr):
 			case slices.ContainsFunc(e.byAddr[s.Addr], func(m *node) bool { return m.Addr == s.Addr && e.talk(n, m) }): // the error is old
-			case strings.Contains(s.Error, wiretext.PeerRefused+identity.ErrRevoked.Error()):
+			case isRevokedSeed(s.Error):
 				found = append(found, e.revokedSeed(n, s.Addr))
 			default:
 				e.explain(n.Name)

@@ -2,10 +2,8 @@ package doctor
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/internal/net/middlebox"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/status"
 )
@@ -27,14 +25,12 @@ var (
 		wiretext.CaptivePortal, "Log in to the node's network with a browser, or have the address exempted from TLS inspection. Then check again:", "parley doctor",
 	}
 	proxyProtocol = interference{
-		middlebox.ErrProxyProtocol.Error(), "Disable the PROXY protocol for the gossip port on the load balancer. Then check again:", "parley doctor",
+		wiretext.ProxyProtocol, "Disable the PROXY protocol for the gossip port on the load balancer. Then check again:", "parley doctor",
 	}
 	unwillingProxy = interference{
 		wiretext.Proxy, "Fix the proxy problem that the error describes. If the proxy's address or password is wrong, restart the node with:", "parley agent --proxy USER:PASSWORD@HOST:PORT",
 	}
 )
-
-func (i interference) isIn(errorText string) bool { return strings.Contains(errorText, i.phrase) }
 
 // adviseOn replaces the remedy of f if an error names an interference.
 func (f *Finding) adviseOn(errorText string) {

@@ -1,11 +1,8 @@
 package doctor
 
 import (
-	"strings"
-
 	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/rekey"
 )
 
@@ -43,11 +40,6 @@ func idleProtections(e *evidence) (found []Finding) {
 		found = append(found, f)
 	}
 	return found
-}
-
-// isAboutCharterFile reports whether a node's warning is about a missing or damaged file with the charter.
-func isAboutCharterFile(warning string) bool {
-	return strings.Contains(warning, wiretext.CharterFile) || strings.Contains(warning, wiretext.LostCharter)
 }
 
 // differingRevocations names the nodes that may still serve a revoked one.

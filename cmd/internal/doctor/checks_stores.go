@@ -2,7 +2,6 @@ package doctor
 
 import (
 	"fmt"
-	"regexp"
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/display"
@@ -33,10 +32,6 @@ func describeStore(n *node, s status.Store) string {
 	return text(s.Name) + " of " + name(n.Name)
 }
 
-// quotedMove matches the command in a remedy that sets a file aside. Inside a sentence it would be wrapped over
-// several lines, and could not be pasted.
-var quotedMove = regexp.MustCompile(`"mv (/\S+) (/\S+)"`)
-
 // failingStores finds the stores that are disabled or cannot be written.
 func failingStores(e *evidence) (found []Finding) {
 	for n := range e.reporters {
@@ -48,9 +43,9 @@ func failingStores(e *evidence) (found []Finding) {
 				f.Title = "The " + describeStore(n, s) + " is disabled"
 				f.Why = "The cause: " + text(s.Disabled) + ". " + effect + " The rest of the node keeps running."
 				f.Do = "On " + name(n.Name) + ", " + longText(s.Remedy) + ". Then check the result:"
-				if m := quotedMove.FindStringSubmatch(s.Remedy); m != nil && pathArgument(m[2]) == m[2] && strings.HasPrefix(m[2], m[1]+".damaged-") {
-					f.Do = "On " + name(n.Name) + ", " + longText(strings.Replace(s.Remedy, m[0], "the command below", 1)) + "."
-					f.Command = "mv " + m[1] + " " + m[2]
+				if sentence, move, ok := splitRemedy(s.Remedy); ok {
+					f.Do = "On " + name(n.Name) + ", " + longText(sentence) + "."
+					f.Command = move
 				}
 			case s.WriteError != "" && !n.hasFullDisk():
 				f.Title = "Writes to the " + describeStore(n, s) + " are failing"

@@ -4,12 +4,9 @@ import (
 	"cmp"
 	"net"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -26,18 +23,6 @@ func (d dispute) with(node, reason string, since time.Time) dispute {
 	return dispute{append(d.by, node), cmp.Or(reason, d.reason), earlier(d.since, since), d.listed}
 }
 
-func (d dispute) isRevocation() bool { return strings.Contains(d.reason, identity.ErrRevoked.Error()) }
-
-// isAboutCharter reports whether a certificate depends on a part of the charter that the rejecting node lacks.
-func (d dispute) isAboutCharter() bool {
-	return strings.Contains(d.reason, charter.ErrUnknownGrant.Error()) || strings.Contains(d.reason, charter.ErrUnknownIssuer.Error())
-}
-
-// isAboutTime reports whether a clock has decided the dispute.
-func (d dispute) isAboutTime() bool {
-	return strings.Contains(d.reason, identity.ErrExpired.Error()) || strings.Contains(d.reason, identity.ErrNotYetValid.Error())
-}
-
 // disputes returns the rejections with a cause that still matter, by peer.
 func (e *evidence) disputes(cause cluster.RejectionCause) map[string]dispute {
 	all := make(map[string]dispute)
@@ -52,12 +37,6 @@ func (e *evidence) disputes(cause cluster.RejectionCause) map[string]dispute {
 		}
 	}
 	return all
-}
-
-// isReusedInvitation reports whether r concerns a machine that tried to enroll with a used invitation. That machine
-// has the name of the node that used the invitation first, but is not that node.
-func isReusedInvitation(r status.Rejection) bool {
-	return r.Cause == cluster.CauseCertificate && !isOfMember(r) && strings.Contains(r.Reason, charter.ErrSpent.Error())
 }
 
 // isOfMember reports whether a rejection comes from the member list, and so is a state and no past event.

@@ -5,7 +5,6 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/parley-mesh/parley/internal/net/proxy"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -21,7 +20,7 @@ type obstacle struct {
 func obstacleOf(n *node) obstacle {
 	r, back := n.Reach, n.Reach.DialBack
 	switch {
-	case r.Forced && r.Reason == proxy.LeafReason:
+	case r.Forced && isBehindProxy(r.Reason):
 		return obstacle{": it dials through a proxy", "It was started with --proxy.", "let it and the members dial each other, and restart it with:", "parley agent --proxy="}
 	case r.Forced:
 		return obstacle{" by configuration", "It was started with --leaf.", "restart it with:", "parley agent --leaf=auto"}

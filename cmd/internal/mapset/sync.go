@@ -3,13 +3,13 @@ package mapset
 import (
 	"context"
 	"errors"
-	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // AwaitSync waits until the copy has caught up or has found nobody, and fails if ctx ends first.
@@ -54,11 +54,11 @@ func (m *Map) stateAfter(ctx context.Context) (api.MapState, error) {
 		conflict := fault(api.CodeRefused, "the map %s is not synchronized with another node's copy: %v", m.spec, reason(err))
 		return api.MapState{Sync: api.SyncConflict, Warning: conflict.Message}, conflict
 	}
-	missing := reason(err).Error()
-	if cause := context.Cause(ctx); cause != nil {
-		missing = strings.TrimPrefix(missing, cause.Error()+": ")
+	missing := reason(err)
+	if unsynced, ok := errors.AsType[*wiring.UnsyncedError](err); ok {
+		missing = unsynced.Missing
 	}
-	return api.MapState{Sync: api.SyncBehind, Warning: "this node's copy of the map " + m.spec.Name + " has not caught up: " + missing}, nil
+	return api.MapState{Sync: api.SyncBehind, Warning: "this node's copy of the map " + m.spec.Name + " has not caught up: " + missing.Error()}, nil
 }
 
 func (m *Map) stateNow() api.MapState {

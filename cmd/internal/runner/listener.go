@@ -55,16 +55,13 @@ func newListener(r *Runner, source Source) *listener {
 
 // withoutAdvice removes the advice to restart the agent from err, which becomes the reason why commands were stopped.
 func withoutAdvice(err error) error {
-	if err != nil && strings.HasSuffix(err.Error(), api.RestartAdvice) {
-		return agentStopping{err}
+	if f, ok := errors.AsType[*api.Fault](err); ok {
+		if reason, isGone := f.StopReason(); isGone {
+			return api.NewFault(f.Code, f.Outcome, reason, err)
+		}
 	}
 	return err
 }
-
-type agentStopping struct{ error }
-
-func (e agentStopping) Error() string { return strings.TrimSuffix(e.error.Error(), api.RestartAdvice) }
-func (e agentStopping) Unwrap() error { return e.error }
 
 func (l *listener) serve(ctx context.Context, opts api.ListenOptions) (err error) {
 	stream, cancel := context.WithCancelCause(context.WithoutCancel(ctx))

@@ -3,12 +3,10 @@ package server
 import (
 	"context"
 	"errors"
-	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/rights"
 	"github.com/parley-mesh/parley/internal/protocol"
-	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // deliverFor is deliver for a caller that may send d. It closes two side ways out of a caller's scopes: an idempotency
@@ -71,12 +69,4 @@ func (c *apiCall) callerFault(err error, isMessage bool, w api.Wording) *api.Fau
 		f.Message = withoutSuggestion(f.Message)
 	}
 	return f
-}
-
-// withoutSuggestion works on text, since that is how the suggestions of other nodes arrive.
-func withoutSuggestion(text string) string {
-	if before, _, found := strings.Cut(text, wiretext.DidYouMean); found {
-		return strings.TrimRight(before, " (;")
-	}
-	return text
 }

@@ -32,3 +32,16 @@ func HasCure(err error) bool {
 	_, ok := errors.AsType[withCure](err)
 	return ok
 }
+
+type loading struct{ error }
+
+func (e loading) Unwrap() error { return e.error }
+
+// Loading marks a failure to load an identity directory, as opposed to a failure to enroll with an invitation.
+func Loading(err error) error { return loading{err} }
+
+// IsLoading reports whether Loading has marked err.
+func IsLoading(err error) bool {
+	_, ok := errors.AsType[loading](err)
+	return ok
+}

@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/fileerr"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
 )
@@ -48,7 +49,7 @@ func Open(ctx context.Context, s Source) (*identity.Identity, error) {
 	}
 	id, expired, err := loadUnchecked(s.Dir)
 	if err != nil {
-		return nil, err
+		return nil, fileerr.Loading(err)
 	}
 	friend.Of(id).Charter.UseDataDir(s.DataDir)
 	if expired != nil && !renewsItself(id) && s.renewAdopted(ctx, id) != nil {

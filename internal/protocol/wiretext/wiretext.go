@@ -58,10 +58,12 @@ const (
 
 // Parts of the agent's responses, which the command line and the client libraries read.
 const (
-	UnknownRoute = "the agent has no "
-	Behind       = "behind "
-	StillLeaving = "the agent is still leaving; it should exit within " // followed by a duration
-	Failed       = "%s failed (%s): "                                   // a format: the operation, then the outcome
+	UnknownRoute  = "the agent has no "
+	TopicsField   = `"topics"` // in the rejection of a frame with an unknown field
+	RestartAdvice = `; restart it with "parley agent"`
+	Behind        = "behind "
+	StillLeaving  = "the agent is still leaving; it should exit within " // followed by a duration
+	Failed        = "%s failed (%s): "                                   // a format: the operation, then the outcome
 )
 
 // Parts of the errors and warnings in a node's status report, which the doctor of another node reads.

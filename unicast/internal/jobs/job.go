@@ -3,11 +3,11 @@ package jobs
 import (
 	"container/list"
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
@@ -161,7 +161,7 @@ func (q *Queue) awaitOwnerLocked(key string, wait WaitFunc) error {
 		case q.s.closed():
 			return peer.ErrClosed
 		case ctx.Err() != nil:
-			return fmt.Errorf("%w: %w", doubt, await.Cause(ctx))
+			return wiring.Interrupted(doubt, await.Cause(ctx))
 		}
 		q.sleepLocked(ctx, q.news)
 		q.refreshLocked(time.Now())

@@ -1,9 +1,9 @@
 package jobs
 
 import (
-	"fmt"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
@@ -46,7 +46,7 @@ func (q *Queue) giveUpLocked(j *Job, cause error) {
 	if cause == nil {
 		q.failLocked(j, peer.ErrClosed)
 	} else {
-		q.failLocked(j, fmt.Errorf("%w: %w", q.whyWaitingLocked(j, now), cause))
+		q.failLocked(j, wiring.Interrupted(q.whyWaitingLocked(j, now), cause))
 	}
 	q.scheduleLocked(now)
 }

@@ -3,12 +3,12 @@ package peer
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -175,9 +175,9 @@ func (l *Link) awaitOpen(ctx context.Context, patience Patience, failed <-chan s
 		case woken && (patience != UntilOpen || errors.Is(last, sp.ErrIdentity)):
 			return last
 		case ctx.Err() != nil && last != nil:
-			return fmt.Errorf("%w, when last tried: %w", last, await.Cause(ctx))
+			return &wiring.InterruptedError{State: last, Cause: await.Cause(ctx), IsStale: true}
 		case ctx.Err() != nil:
-			return fmt.Errorf("connecting: %w", await.Cause(ctx))
+			return wiring.Interrupted(errors.New("connecting"), await.Cause(ctx))
 		case !woken:
 			return errMoved
 		}

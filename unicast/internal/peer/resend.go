@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
@@ -106,7 +107,7 @@ func (b *resendBuffer) send(ctx context.Context, head, body []byte) error {
 // notQueued is the error of a push whose time or connection has ended during its wait.
 func notQueued(ctx context.Context) error {
 	if ctx.Err() != nil {
-		return fmt.Errorf("%w: %w", sp.ErrNotSent, await.Cause(ctx))
+		return wiring.Interrupted(sp.ErrNotSent, await.Cause(ctx))
 	}
 	return fmt.Errorf("%w: %w", sp.ErrNotSent, sp.ErrConnectionLost)
 }

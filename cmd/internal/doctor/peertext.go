@@ -1,0 +1,68 @@
+package doctor
+
+import (
+	"regexp"
+	"strings"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/status"
+)
+
+// This file parses text from the status reports of other nodes, which carry errors and warnings as strings.
+// Package wiretext pins the phrases.
+
+func (d dispute) isRevocation() bool { return strings.Contains(d.reason, wiretext.Revoked) }
+
+// isAboutCharter reports whether a certificate depends on a part of the charter that the rejecting node lacks.
+func (d dispute) isAboutCharter() bool {
+	return strings.Contains(d.reason, wiretext.UnknownInvitation) || strings.Contains(d.reason, wiretext.UnknownIssuer)
+}
+
+// isAboutTime reports whether a clock has decided the dispute.
+func (d dispute) isAboutTime() bool {
+	return strings.Contains(d.reason, wiretext.CertificateExpired) || strings.Contains(d.reason, wiretext.CertificateNotYetValid)
+}
+
+// isReusedInvitation reports whether r concerns a machine that tried to enroll with a used invitation. That machine
+// has the name of the node that used the invitation first, but is not that node.
+func isReusedInvitation(r status.Rejection) bool {
+	return r.Cause == cluster.CauseCertificate && !isOfMember(r) && strings.Contains(r.Reason, wiretext.InvitationUsed)
+}
+
+func (i interference) isIn(errorText string) bool { return strings.Contains(errorText, i.phrase) }
+
+// isAboutCharterFile reports whether a node's warning is about a missing or damaged file with the charter.
+func isAboutCharterFile(warning string) bool {
+	return strings.Contains(warning, wiretext.CharterFile) || strings.Contains(warning, wiretext.LostCharter)
+}
+
+// isExcess reports whether a node's warning is about a rule that allows more than its author meant.
+func isExcess(warning string) bool { return strings.HasSuffix(warning, wiretext.AllowsTooMuch) }
+
+// quotedMove matches the command in a remedy that sets a file aside. Inside a sentence it would be wrapped over
+// several lines, and could not be pasted.
+var quotedMove = regexp.MustCompile(`"mv (/\S+) (/\S+)"`)
+
+// splitRemedy separates the command that moves a damaged file aside from the rest of a store's remedy. It reports
+// false if there is no such command, or if the command is not safe to paste into a shell.
+func splitRemedy(remedy string) (sentence, move string, ok bool) {
+	m := quotedMove.FindStringSubmatch(remedy)
+	if m == nil || pathArgument(m[2]) != m[2] || !strings.HasPrefix(m[2], m[1]+".damaged-") {
+		return "", "", false
+	}
+	return strings.Replace(remedy, m[0], "the command below", 1), "mv " + m[1] + " " + m[2], true
+}
+
+// isAboutPublishedPolicy reports whether a warning concerns the cluster's policy rather than the node's own file.
+func isAboutPublishedPolicy(warning string) bool {
+	return strings.Contains(warning, wiretext.PublishedPolicy)
+}
+
+// isRevokedSeed reports whether a join failed because the reporting node considers the seed revoked.
+func isRevokedSeed(joinError string) bool {
+	return strings.Contains(joinError, wiretext.PeerRefused+wiretext.Revoked)
+}
+
+// isBehindProxy reports whether a node's reason for being a leaf is its proxy.
+func isBehindProxy(reason string) bool { return reason == wiretext.LeafBehindProxy }

@@ -1,0 +1,50 @@
+package wiring
+
+import "fmt"
+
+// The errors in this file expose the structure of the library's errors to the agent, which words them for the
+// command line and must not depend on their text.
+
+// InterruptedError reports how far an operation had come when it was stopped.
+type InterruptedError struct {
+	State   error // what the operation was waiting for, or had left undone
+	Cause   error // why it stopped; usually a context's error
+	IsStale bool  // State is the failure of an earlier attempt
+}
+
+// Interrupted returns an *InterruptedError.
+func Interrupted(state, cause error) error { return &InterruptedError{State: state, Cause: cause} }
+
+func (e *InterruptedError) Error() string {
+	if e.IsStale {
+		return fmt.Sprintf("%v, when last tried: %v", e.State, e.Cause)
+	}
+	return fmt.Sprintf("%v: %v", e.State, e.Cause)
+}
+
+func (e *InterruptedError) Unwrap() []error { return []error{e.State, e.Cause} }
+
+// UnsyncedError means that a wait for a shared state ended before the state had synchronized.
+type UnsyncedError struct {
+	Cause   error // the context's cause
+	Missing error // what the state was waiting for
+}
+
+func (e *UnsyncedError) Error() string { return fmt.Sprintf("%v: %v", e.Cause, e.Missing) }
+func (e *UnsyncedError) Unwrap() error { return e.Cause }
+
+// WithdrawnError wraps the lookup error of a node that accepted calls until recently. It distinguishes a node that
+// is shutting down from one that never had a Messenger.
+type WithdrawnError struct{ Err error }
+
+func (e WithdrawnError) Error() string { return e.Err.Error() }
+func (e WithdrawnError) Unwrap() error { return e.Err }
+
+// UnfinishedError lists the work that a Messenger's shutdown did not finish.
+type UnfinishedError struct {
+	Work  string // such as "1 handler running"
+	Cause error
+}
+
+func (e *UnfinishedError) Error() string { return fmt.Sprintf("%s: %v", e.Work, e.Cause) }
+func (e *UnfinishedError) Unwrap() error { return e.Cause }
