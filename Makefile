@@ -20,7 +20,7 @@ IDLE = 1m
 CLUSTERS = parley/sim/100,memberlist/sim/100,parley/sim/400,memberlist/sim/400,parley/sim/1000,parley/real/400,memberlist/real/400,parley/real/800
 
 # These runs also check the promised times on the real clock.
-TIMED = PARLEY_TEST_LONG=1 PARLEY_TEST_TIMED=1 go test -count=1 -v -p 1 -parallel 1 -timeout 8h
+TIMED = PARLEY_TEST_LONG=1 PARLEY_TEST_TIMED=1 go test -tags integration -count=1 -v -p 1 -parallel 1 -timeout 8h
 
 .PHONY: help build release check test ci nightly long stress mixed sim scale fuzz timed chaos faults resets soak kills links
 
@@ -58,13 +58,13 @@ release:
 check:
 	.ci/run format seeds vet
 	go test -vet=off . ./test/architecture
-	go test -vet=off -run '^Test(Help|Reference|APIList|Links|README|GoCode|.*HaveTests)' ./cmd/internal/cli ./test/released ./test/manual
+	go test -tags integration -vet=off -run '^Test(Help|Reference|APIList|Links|README|GoCode|.*HaveTests)' ./cmd/internal/cli ./test/released ./test/manual
 
 test:
 	go test ./...
 
 long:
-	PARLEY_TEST_LONG=1 go test -timeout 30m ./...
+	PARLEY_TEST_LONG=1 go test -tags integration -timeout 30m ./...
 
 ci:
 	.ci/run
@@ -76,13 +76,13 @@ stress:
 	.ci/stress $(RUNS)
 
 mixed:
-	PARLEY_TEST_LONG=1 PARLEY_TEST_EXTERNAL=1 go test -count=1 -v -timeout 1h -run TestMixedFaults ./test/released
+	PARLEY_TEST_LONG=1 PARLEY_TEST_EXTERNAL=1 go test -tags integration -count=1 -v -timeout 1h -run TestMixedFaults ./test/released
 
 sim:
-	PARLEY_TEST_COUNT=$(SEEDS) go test -count=1 -v -timeout 8h -run TestSeeds ./test/sim/seeds -nodes $(NODES) -rounds $(ROUNDS)
+	PARLEY_TEST_COUNT=$(SEEDS) go test -tags integration -count=1 -v -timeout 8h -run TestSeeds ./test/sim/seeds -nodes $(NODES) -rounds $(ROUNDS)
 
 scale:
-	go test -count=1 -v -timeout 8h -run TestScale ./test/sim/scale -columns $(CLUSTERS) -idle $(IDLE)
+	go test -tags integration -count=1 -v -timeout 8h -run TestScale ./test/sim/scale -columns $(CLUSTERS) -idle $(IDLE)
 
 # An input that fails stays in testdata/fuzz of its package.
 fuzz:

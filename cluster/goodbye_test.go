@@ -75,6 +75,7 @@ func leaveTogether(t *testing.T, leavers, others []*Node) time.Duration {
 }
 
 func TestLeaveReturnsWhenAcknowledged(t *testing.T) {
+	testwait.Heavy(t)
 	for _, c := range []struct{ nodes, leavers int }{{2, 1}, {2, 2}, {5, 1}, {5, 3}, {5, 5}, {smallCluster + 8, 4}} {
 		t.Run(fmt.Sprintf("%d of %d", c.leavers, c.nodes), func(t *testing.T) {
 			plainAndSecured(t, func(t *testing.T, start starter) {

@@ -619,6 +619,7 @@ func TestRevocationEndsALeafsConnections(t *testing.T) {
 }
 
 func TestPolicySaysWhoIsAHome(t *testing.T) {
+	testwait.Heavy(t)
 	const onlyHome1 = "node:home1 home *"
 	t.Run("at the leaf", func(t *testing.T) {
 		withGuardSite(t, func(t *testing.T, s *guardSite) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func countGossip(t *testing.T, n *Node) *atomic.Int64 {
@@ -21,6 +22,7 @@ func countGossip(t *testing.T, n *Node) *atomic.Int64 {
 }
 
 func TestInvalidCertificateHearsNoGossip(t *testing.T) {
+	testwait.Heavy(t)
 	for why, lifetime := range map[string]time.Duration{"revoked": time.Hour, "expired": 10 * time.Second} {
 		t.Run(why, func(t *testing.T) {
 			simulated(t, func(t *testing.T) {
@@ -105,6 +107,7 @@ func TestRevokedMemberLeavesTheList(t *testing.T) {
 }
 
 func TestExpiredNodesFindEachOtherAfterRenewal(t *testing.T) {
+	testwait.Heavy(t)
 	simulated(t, func(t *testing.T) {
 		w, brief := newPKI(t), identity.Leaf{Lifetime: 10 * time.Second}
 		seed := w.start(t, "seed")

@@ -1,16 +1,16 @@
+//go:build integration
+
 package examples
 
 import (
 	"path/filepath"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // The receiver comes later, both are killed on the way, and each deposit is there once.
 func TestExactlyOnce(t *testing.T) {
-	testwait.Heavy(t)
 	ex := newExample(t, "outbox")
 	dir := t.TempDir()
 	// The nodes find each other by one that stays.

@@ -1,3 +1,5 @@
+//go:build integration
+
 package examples
 
 import (
@@ -6,11 +8,9 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/testutil/freeport"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestPresenceEndsWithItsProcess(t *testing.T) {
-	testwait.Heavy(t)
 	e := newExample(t, "presence")
 	seed := freeport.Addr(t)
 	ada := e.Run("ada", seed)

@@ -1,3 +1,5 @@
+//go:build integration
+
 package examples
 
 import (
@@ -5,11 +7,9 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/examples/internal/readme"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestWebOutlivesAMember(t *testing.T) {
-	testwait.Heavy(t)
 	e := newExample(t, "web")
 	commands := readme.Arguments(t, "web/README.md", 2)
 	a, b := e.Run(commands[0]...), e.Run(commands[1]...)

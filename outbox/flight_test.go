@@ -142,6 +142,7 @@ func TestBacklogFillsAFarLink(t *testing.T) {
 }
 
 func TestBacklogCrossesAThinLinkOnce(t *testing.T) {
+	testwait.Heavy(t)
 	for _, c := range []struct{ count, size int }{{40, 60 << 10}, {2, 1 << 20}, {1000, 1 << 10}} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
 			onPair(t, func(t *testing.T, p *pair) {

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
@@ -113,6 +114,7 @@ func TestGroupJobsCrossAThinLinkOnce(t *testing.T) {
 }
 
 func TestGroupSparesAMemberBehindAThinLink(t *testing.T) {
+	testwait.Heavy(t)
 	onFarm(t, func(t *testing.T, f *farm) {
 		f.worker("thin", 1, takes(0))
 		f.worker("near", 1, takes(time.Second))

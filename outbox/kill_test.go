@@ -41,6 +41,7 @@ const (
 // PARLEY_TEST_COUNT says how often;
 // without it that is a few times.
 func TestKill(t *testing.T) {
+	testwait.Heavy(t)
 	if testing.Short() {
 		t.Skip("starts processes and kills them")
 	}

@@ -29,6 +29,7 @@ import (
 // handled, it is true. Each job that wants a result has that of the run which took effect.
 // PARLEY_TEST_DURATION=10m does it for so long.
 func TestMachine(t *testing.T) {
+	testwait.Heavy(t)
 	if flag.Lookup("rapid.checks").Value.String() == "100" { // the default
 		flag.Set("rapid.checks", "25")
 		defer flag.Set("rapid.checks", "100")

@@ -28,6 +28,7 @@ func putBack(t *testing.T, path string, content []byte) {
 // TestRandomRestores restores either side from any earlier backup, also from one that a later restore has
 // discarded. Simulated time starts in 2000, which counts as an unset clock, so half of the runs skip ahead.
 func TestRandomRestores(t *testing.T) {
+	testwait.Heavy(t)
 	for run := range testwait.Size(12, 400) {
 		synctest.Test(t, func(t *testing.T) {
 			if run%2 == 0 {

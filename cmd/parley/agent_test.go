@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
@@ -87,7 +87,6 @@ func TestSecondSignalEndsAtOnce(t *testing.T) {
 }
 
 func TestAgentIsKilled(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	one, two := h.pair()
 	two.dies()
@@ -330,7 +329,6 @@ func TestStartAgainAfterLeave(t *testing.T) {
 }
 
 func TestLeaveWaitsForTheGrace(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	config := filepath.Join(t.TempDir(), "agent.toml")
 	if err := os.WriteFile(config, []byte("[[handler]]\ntopic = \"slow\"\nexec = \"echo $((6*7))-begun >&2; sleep 60\"\n"), 0o600); err != nil {

@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // noAgent makes a "ca" command fail to reach the cluster.
@@ -90,7 +89,6 @@ func TestSyncRestoresTheCAsCharter(t *testing.T) {
 }
 
 func TestSyncCuresAnAgentWithoutItsCharter(t *testing.T) {
-	testwait.Heavy(t)
 	for _, way := range []string{"agent", "join"} {
 		t.Run(way, func(t *testing.T) {
 			h := newHost(t)
@@ -105,7 +103,6 @@ func TestSyncCuresAnAgentWithoutItsCharter(t *testing.T) {
 }
 
 func TestCAAuthenticatesItself(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	one, _ := h.founded("host1")
 	h.runs("laptop", "agent", "--leaf", "--join", h.invitation("laptop"))

@@ -1,12 +1,10 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
 import (
 	"os/exec"
 	"testing"
-
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // ownAuthority is where "parley init" puts that of a host.
@@ -85,7 +83,6 @@ func TestReplaceTheAuthority(t *testing.T) {
 }
 
 func TestAdoptARunningCluster(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.must("ca", "init")
 	h.script("ca/policy", "node:node2 * *\n")

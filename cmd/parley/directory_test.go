@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
@@ -16,7 +16,6 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -89,7 +88,6 @@ func (f *followed) sees(want ...string) {
 }
 
 func TestNamesThroughAnAgent(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	one, two := h.pair()
 	d1, d2 := h.names("node1"), h.names("node2")

@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
@@ -10,7 +10,6 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // These tests cause a finding about trust, run the command that the doctor suggests, and expect the finding to go away.
@@ -99,7 +98,6 @@ func (h *host) invited(name, invitation string, args ...string) *node {
 }
 
 func TestAdviceForIssuers(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	one, _ := h.founded("node1")
 	h.invited("laptop", h.invitation("laptop"), "--leaf")
@@ -123,7 +121,6 @@ func TestAdviceForIssuers(t *testing.T) {
 }
 
 func TestAdviceForAClonedDisk(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.founded("node1")
 	invitation := h.invitation("web1")
@@ -150,7 +147,6 @@ func TestAdviceForAClonedDisk(t *testing.T) {
 }
 
 func TestAdviceForTwoMachinesWithOneHostName(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.founded("node1")
 	invitation := h.invitation("worker-*")
@@ -173,7 +169,6 @@ func TestAdviceForTwoMachinesWithOneHostName(t *testing.T) {
 }
 
 func TestAdviceForACopiedCertificate(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.issued("node1", "web1")
 	one := h.secured("node1")
@@ -193,7 +188,6 @@ func TestAdviceForACopiedCertificate(t *testing.T) {
 }
 
 func TestAdviceForARevokedNode(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.founded("node1")
 	two := h.invited("node2", h.invitation("node2"))
@@ -206,7 +200,6 @@ func TestAdviceForARevokedNode(t *testing.T) {
 }
 
 func TestAdviceForAnInvitationThatWasUsedTwice(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	one, invitations := h.founded("node1", "node2")
 	two := h.invited("node2", invitations[0])
@@ -227,7 +220,6 @@ func TestAdviceForAnInvitationThatWasUsedTwice(t *testing.T) {
 }
 
 func TestAdviceForGoneNodes(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.env = append(h.env, "PARLEY_PROFILE=local")
 	_, invitations := h.founded("node1", "node2", "node3", "node4")
@@ -264,7 +256,6 @@ func forgetAdvice(t *testing.T, do, highlighted string) string {
 }
 
 func TestAdviceForGoneNodesOfAPattern(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.env = append(h.env, "PARLEY_PROFILE=local")
 	h.founded("node1")
@@ -296,7 +287,6 @@ func TestAdviceForGoneNodesOfAPattern(t *testing.T) {
 }
 
 func TestAdviceForPolicies(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	_, invitations := h.founded("node1", "node2")
 	two := h.invited("node2", invitations[0])
@@ -350,7 +340,6 @@ func TestAdviceForANodeWithoutTheGossipKey(t *testing.T) {
 }
 
 func TestAdviceForDifferingRevocationLists(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.issued("node1", "node2", "thief")
 	one := h.secured("node1")
@@ -364,7 +353,6 @@ func TestAdviceForDifferingRevocationLists(t *testing.T) {
 }
 
 func TestAdviceForALostTrustFile(t *testing.T) {
-	testwait.Heavy(t)
 	for name, damage := range map[string]func(*host){
 		"deleted": func(h *host) { h.remove("node1/trust") },
 		"damaged": func(h *host) { h.identityFile("node1", "trust", "{") },
@@ -399,7 +387,6 @@ func TestAdviceForADamagedCopyOfTheCharter(t *testing.T) {
 }
 
 func TestAdviceForAnInvitationThatIsNotKnown(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	one, _ := h.founded("node1")
 	r := h.do("ca", "invite", noAgent, "--seed", one.addr, "node2") // the CA alone knows this invitation
@@ -414,7 +401,6 @@ func TestAdviceForAnInvitationThatIsNotKnown(t *testing.T) {
 }
 
 func TestAdviceForCopiesOfTheCAThatHaveDiverged(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	one := h.runs("node1", "init", "node1", "--identity", "node1")
 	h.copy(ownAuthority, "copy")
@@ -440,7 +426,6 @@ func TestAdviceForAPolicyThatAllowsTooMuch(t *testing.T) {
 }
 
 func TestAdviceForARevokedCertificate(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.issued("node1", "node2")
 	one := h.secured("node1")
@@ -471,7 +456,6 @@ func TestAdviceForAClusterWithOnlyAGossipKey(t *testing.T) {
 }
 
 func TestAdviceForAMissingGossipKeyOfTheCharter(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.runs("node1", "init", "node1", "--identity", "node1")
 	desk := h.desk()
@@ -487,7 +471,6 @@ func TestAdviceForAMissingGossipKeyOfTheCharter(t *testing.T) {
 }
 
 func TestAdviceForARevokedSeed(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.issued("node1", "node2", "stolen")
 	h.identityFile("node2", "revoked", "node:stolen\n")

@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func (h *host) authority(dir string) *identity.Authority {
@@ -45,7 +44,6 @@ func (h *host) shortenCertificate(ca, name string) {
 }
 
 func TestAdviceForAnExpiringCertificate(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.issued("node1", "node2", "node3")
 	h.shortenCertificate("ca", "node2")
@@ -64,7 +62,6 @@ func TestAdviceForAnExpiringCertificate(t *testing.T) {
 }
 
 func TestAdviceForAnExpiringCertificateAmongInvitedNodes(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	one, _ := h.founded("node1")
 	h.must("ca", "issue", "node2")
@@ -76,7 +73,6 @@ func TestAdviceForAnExpiringCertificateAmongInvitedNodes(t *testing.T) {
 }
 
 func TestAdviceForAnExpiringCAAmongInvitedNodes(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.must("ca", "init", "--days", "5")
 	one, _ := h.founded("node1")
@@ -88,7 +84,6 @@ func TestAdviceForAnExpiringCAAmongInvitedNodes(t *testing.T) {
 }
 
 func TestAdviceForAnExpiringCA(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.must("ca", "init", "--days", "5")
 	h.must("ca", "issue", "node1")
@@ -102,7 +97,6 @@ func TestAdviceForAnExpiringCA(t *testing.T) {
 }
 
 func TestAdviceForAnOverdueRenewal(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.runs("node1", "init", "node1", "--identity", "node1")
 	h.invited("node2", h.invitation("node2"))
@@ -124,7 +118,6 @@ func TestAdviceForAnOverdueRenewal(t *testing.T) {
 }
 
 func TestAdviceForACertificateOfAnotherCA(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.issued("node1")
 	h.must("ca", "issue", "--init", "--ca", "otherca", "node2")

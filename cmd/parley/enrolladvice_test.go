@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
@@ -10,7 +10,6 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/auth/charter"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // These tests cause an error of a node that is not admitted, run the commands that it quotes, and expect the node to join.
@@ -47,7 +46,6 @@ func (h *host) enrolled(dir, invitation string, args ...string) {
 }
 
 func TestAdviceForARejectedInvitation(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.founded("server")
 
@@ -77,7 +75,6 @@ func TestAdviceForARejectedInvitation(t *testing.T) {
 }
 
 func TestAdviceForAnUnpublishedInvitation(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	server, _ := h.founded("server")
 	invitation := strings.TrimSpace(h.do("ca", "invite", "--agent", "absent", "--seed", server.addr, "laptop").out)
@@ -88,7 +85,6 @@ func TestAdviceForAnUnpublishedInvitation(t *testing.T) {
 }
 
 func TestAdviceWithoutALiveIssuer(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	issuer, _ := h.founded("issuer")
 	other := h.runs("other", "agent", "--join", h.invitation("other"))
@@ -102,7 +98,6 @@ func TestAdviceWithoutALiveIssuer(t *testing.T) {
 }
 
 func TestAdviceForALostCharter(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.must("init", "--setup", "--data-dir", "server", "--bind", "127.0.0.1:0", "server")
 	if err := os.Remove(filepath.Join(h.dir, "server", "identity", charter.FileTrust)); err != nil {
@@ -114,7 +109,6 @@ func TestAdviceForALostCharter(t *testing.T) {
 }
 
 func TestAdviceForARevokedAgent(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.founded("server")
 	laptop := h.runs("laptop", "agent", "--data-dir", "laptop", "--join", h.invitation("laptop"))
@@ -128,7 +122,6 @@ func TestAdviceForARevokedAgent(t *testing.T) {
 
 // Each node was admitted by another copy of the server and its CA, so neither may show the other its charter.
 func TestAdviceForNodesThatDoNotKnowEachOther(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.must("init", "--setup", "--data-dir", "server", "--bind", "127.0.0.1:0", "--seed", "127.0.0.1:1", "server")
 	h.copy(ownAuthority, "ca-backup")

@@ -1,3 +1,5 @@
+//go:build integration
+
 package main
 
 import (
@@ -9,7 +11,6 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/testutil/browsertest"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // The page has no code for reconnecting.
@@ -26,7 +27,6 @@ follow("/v1/events", events);
 </script>`
 
 func TestEventSourceResumesInChromium(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	b := browsertest.New(t)
 	h.agent("web", "--http", "127.0.0.1:0")

@@ -1,11 +1,10 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -21,38 +20,6 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/history"
 )
-
-// playWorker makes the test binary the long-lived worker of the node that it names.
-const playWorker = "PARLEY_CHILD_PLAY_WORKER"
-
-// recordingWorker answers the messages on standard input, and records them in a file of its own.
-func recordingWorker(node string) (exitCode int) {
-	process := fmt.Sprint(node, "-", os.Getpid())
-	log, err := history.OpenLog(process+".history", process)
-	if err != nil {
-		panic(err)
-	}
-	self := log.Node(node, uint64(os.Getpid()))
-	self.Enter("@workers")
-	for in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout); ; {
-		var line struct {
-			ID     string `json:"id"`
-			Text   string `json:"body,omitempty"`
-			Binary []byte `json:"body_base64"`
-		}
-		if in.Decode(&line) != nil {
-			return 0
-		}
-		m, handling, ok := self.Handle(append(line.Binary, line.Text...))
-		if !ok {
-			return 1
-		}
-		time.Sleep(20 * time.Millisecond)
-		handling.Done(nil)
-		line.Text, line.Binary = "", m.Reply(node, history.MinSize).Append(nil)
-		_ = out.Encode(line) // if the agent is gone, so is the next line
-	}
-}
 
 // requestUntil makes one request after the other through an agent, and records them.
 func requestUntil(stop context.Context, agent *client.Client, s *history.Sender) {

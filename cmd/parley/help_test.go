@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
@@ -15,7 +15,6 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/cli"
 	"github.com/parley-mesh/parley/internal/testutil/freeport"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
@@ -32,15 +31,6 @@ func helpSection(t *testing.T, heading string, verb ...string) (lines []string) 
 	return lines
 }
 
-// printedBy runs a verb that only prints in this process.
-func printedBy(t *testing.T, args ...string) string {
-	var out strings.Builder
-	if code := cli.Run(t.Context(), append([]string{"parley"}, args...), cli.Streams{Stdout: &out, Stderr: &out}); code != 0 {
-		t.Fatalf("%q: %s", args, &out)
-	}
-	return out.String()
-}
-
 // TestHelpExamples runs the examples of each help page from top to bottom, in a new
 // directory. Each must succeed. One that ends in "&" or "# until Ctrl-C" keeps
 // running, and must print something when it is up. Examples can rely on:
@@ -53,7 +43,6 @@ func printedBy(t *testing.T, args ...string) string {
 // All addresses are replaced by free loopback ports. The short form has the
 // pages that a new user reads first.
 func TestHelpExamples(t *testing.T) {
-	testwait.Heavy(t)
 	t.Parallel()
 	pages := [][]string{nil}
 	for _, m := range regexp.MustCompile(`(?m)^\.SH PARLEY (.*)`).FindAllStringSubmatch(printedBy(t, "man"), -1) {

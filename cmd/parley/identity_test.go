@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
@@ -464,7 +464,6 @@ func (h *host) gossipKey(name string) string {
 
 // Gossip keys are replaced while nodes run.
 func TestGossipKeys(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	one, two, three := h.securedTrio()
 	key := h.gossipKey
@@ -523,7 +522,6 @@ func TestGossipKeys(t *testing.T) {
 
 // A node that was just revoked gets no new gossip key.
 func TestGossipKeysAfterRevocation(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.securedTrio()
 	key := h.gossipKey

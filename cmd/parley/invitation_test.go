@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
@@ -13,7 +13,6 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/auth/charter"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // runs starts a command that runs an agent, and waits until that is ready.
@@ -79,7 +78,6 @@ func TestOneCommandOnEachMachine(t *testing.T) {
 }
 
 func TestWorkersOfOnePatternShareAMachine(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.founded("host1")
 	h.script("invitation", "\ufeff\""+h.invitation("--tag", "role=worker", "--for", "365d", "*")+"\"\r\n") // it matches the host's name

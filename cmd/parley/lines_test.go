@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
@@ -17,7 +17,6 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // numbered returns the lines first to last.
@@ -103,7 +102,6 @@ func (r result) ended(t *testing.T, code int, texts ...string) {
 }
 
 func TestLinesArriveInOrder(t *testing.T) {
-	testwait.Heavy(t)
 	h := linesHost(t)
 	one := h.agent("node1", "--data-dir", "data")
 	h.agent("node2", "--join", one.addr)
@@ -132,7 +130,6 @@ func TestLinesArriveInOrder(t *testing.T) {
 }
 
 func TestRequestLines(t *testing.T) {
-	testwait.Heavy(t)
 	h := linesHost(t)
 	h.agent("node1")
 	h.listen("node1", "--topic", "default", "--exec", "cat")

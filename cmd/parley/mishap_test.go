@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
@@ -7,12 +7,9 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestRevokedAgentSaysSoAndIsNotReady(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	_, lines := h.founded("host1", "host2")
 	two := h.runs("host2", "agent", "--join", lines[0], "--monitor", "127.0.0.1:0", "--profile", "local")

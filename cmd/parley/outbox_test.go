@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
@@ -12,8 +12,6 @@ import (
 	"syscall"
 	"testing"
 	"time"
-
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // entry is a line of "parley outbox ls --json", of "show", or of "rm".
@@ -71,7 +69,6 @@ func (h *host) stores(args ...string) string {
 // A message for a node that never was is delivered when it joins, in order, although the
 // sender was killed in between; and once, although the receiver was.
 func TestOutboxOutlivesItsNodes(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	one := h.agent("node1", "--data-dir", h.dataDir("node1"))
 	if said := h.stores("node2", "first"); !strings.Contains(said, "stored as node2/1; no node named node2 is known") ||

@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
@@ -90,7 +90,6 @@ func TestPipe(t *testing.T) {
 }
 
 func TestCopy(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	incoming := filepath.Join(h.dir, "incoming")
 	if err := os.Mkdir(incoming, 0o700); err != nil {

@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
@@ -60,7 +60,6 @@ func (h *host) addr(args ...string) string {
 
 // TestPlainRequests: what other programs ask, a listener answers.
 func TestPlainRequests(t *testing.T) {
-	testwait.Heavy(t)
 	t.Parallel()
 	eachCat(t, func(t *testing.T, c cat) {
 		h := newHost(t)

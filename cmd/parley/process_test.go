@@ -17,6 +17,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/cli"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
@@ -329,4 +330,13 @@ func (h *host) listen(agent string, args ...string) *process {
 	p := h.start("", append([]string{"listen", "--agent", agent}, args...)...)
 	p.says("listening at " + agent)
 	return p
+}
+
+// printedBy runs a verb that only prints in this process.
+func printedBy(t *testing.T, args ...string) string {
+	var out strings.Builder
+	if code := cli.Run(t.Context(), append([]string{"parley"}, args...), cli.Streams{Stdout: &out, Stderr: &out}); code != 0 {
+		t.Fatalf("%q: %s", args, &out)
+	}
+	return out.String()
 }

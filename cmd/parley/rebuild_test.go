@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
@@ -8,12 +8,9 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestFirstMachineIsRebuiltThroughAnotherServer(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.env = append(h.env, "PARLEY_PROFILE=local")
 	one, lines := h.founded("host1", "--data-dir=lost", "host2", "host3")
@@ -59,7 +56,6 @@ func TestInitDoesNotCreateAClusterNextToItsSeed(t *testing.T) {
 
 // All servers may share one list of seeds, none of which runs before the first.
 func TestInitCreatesAClusterIfNoSeedAnswers(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.says(0, []string{"warning: no --join seed", "is the identity of host1"}, "init", "--setup", "--bind", "127.0.0.1:1", "--join", "127.0.0.1:1", "host1")
 }
@@ -94,7 +90,6 @@ func TestRebuiltServerKeepsItsTags(t *testing.T) {
 }
 
 func TestOnlyServerIsRebuiltFromAnOldBackup(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	one, lines := h.founded("host1", "laptop")
 	h.copy(ownAuthority, "backup")
@@ -153,7 +148,6 @@ func TestInitGivesARestoredServerTheCAsChanges(t *testing.T) {
 }
 
 func TestCABelievesNoRevokedHost(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.env = append(h.env, "PARLEY_PROFILE=local")
 	one, lines := h.founded("host1", "stolen")

@@ -1,3 +1,5 @@
+//go:build integration
+
 package main
 
 import (
@@ -27,7 +29,6 @@ const (
 // order while orders are sent. What was sent, what was handled and the exit codes must agree.
 // The short form has one order for each way of ending, the long form all six.
 func TestDayOfRestarts(t *testing.T) {
-	testwait.Heavy(t)
 	t.Parallel()
 	sequences := []string{
 		"shop plant workers", "plant workers shop", "workers shop plant",

@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
@@ -8,8 +8,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // says runs a command that must end with the code, and must print the words.
@@ -24,7 +22,6 @@ func (h *host) says(code int, words []string, args ...string) {
 }
 
 func TestRevokePublishesTheList(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	one, two, three := h.securedTrio()
 	h.issued("admin")

@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
@@ -89,7 +89,6 @@ func publishCompletely(ctx context.Context, c *client.Client, topic string, body
 // A sixth, which stays, is the subscriber and the receiver of pushes: neither outlasts its node.
 // What was accepted must be handled once, and what was NOT DELIVERED never.
 func TestAgentsRestartInTurn(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	h.create("steady.toml", steadyConfig)
 	seed := h.agent("steady", "--config", "steady.toml").addr

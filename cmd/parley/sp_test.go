@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
@@ -237,7 +237,6 @@ func TestSPTLS(t *testing.T) {
 }
 
 func TestSPNames(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	one, two := h.pair()
 	// Who follows may come first.

@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package main
 
@@ -6,13 +6,10 @@ import (
 	"syscall"
 	"testing"
 	"time"
-
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // An agent that was stopped asks the members for revocations, and holds its messages until they have had their time.
 func TestWokenAgentAsksBeforeItSends(t *testing.T) {
-	testwait.Heavy(t)
 	h := newHost(t)
 	one, two, laptop := h.securedTrio()
 	h.becomes("node3", "node2", "alive")

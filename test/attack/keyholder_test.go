@@ -1,3 +1,5 @@
+//go:build integration
+
 package attack
 
 import (
@@ -99,7 +101,6 @@ func TestKeyHolder(t *testing.T) {
 // An attacker that has the key says that a node is dead or has left, and can never be contradicted in
 // memberlist. The node is asked, and stays where it is.
 func TestForgedDeath(t *testing.T) {
-	testwait.Heavy(t)
 	t.Parallel()
 	for _, tt := range []struct {
 		name string

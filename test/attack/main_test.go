@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package attack shows from outside the process what is promised about strangers, and about
 // members that mean harm: README.md says which attack is where.
 //

@@ -1,3 +1,5 @@
+//go:build integration
+
 package manual
 
 // The tests that hold the claims of the manual, each as DIRECTORY.TestName.

@@ -1,3 +1,5 @@
+//go:build integration
+
 package manual
 
 import (
@@ -13,7 +15,6 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/testutil/freeport"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/manual/internal/clipboard"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
@@ -41,7 +42,6 @@ func captures(t *testing.T, pattern, text string) (all []string) {
 
 func TestComposeCommands(t *testing.T) {
 	needLinux(t)
-	testwait.Heavy(t)
 	t.Parallel()
 	s, seed := machines{}.add(t, "engine"), freeport.Addr(t)
 	file := strings.NewReplacer("node1,node2,node3", seed, `"--seed", "node1"`, `"--seed", "`+seed+`"`).Replace(readPage(t, "docker-compose.yml"))
@@ -131,7 +131,6 @@ func (p pod) join(invitation string) {
 
 func TestKubernetesCommands(t *testing.T) {
 	needLinux(t)
-	testwait.Heavy(t)
 	t.Parallel()
 	service := freeport.Addr(t)
 	first := newPod(t, "authority.yaml", "parley-first-0", service, service)
@@ -177,7 +176,6 @@ func TestKubernetesCommands(t *testing.T) {
 
 func TestKubernetesRebuildsItsOnlyPod(t *testing.T) {
 	needLinux(t)
-	testwait.Heavy(t)
 	t.Parallel()
 	service := freeport.Addr(t)
 	first := newPod(t, "authority.yaml", "parley-first-0", service, service)

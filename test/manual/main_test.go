@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package manual checks the pages: it runs their commands, follows their links and finds the tests of their claims.
 package manual
 

@@ -1,3 +1,5 @@
+//go:build integration
+
 package released
 
 import (
@@ -66,7 +68,7 @@ func TestAPIList(t *testing.T) {
 		t.Errorf("gone: %s", line)
 	}
 	if t.Failed() {
-		t.Log("if the API is meant to change, run: go test ./test/released -run TestAPIList -update")
+		t.Log("if the API is meant to change, run: go test -tags integration ./test/released -run TestAPIList -update")
 	}
 }
 

@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package released checks that everything a release offered still works.
 //
 // A release is one line in [releases] and one folder in testdata, named after its commit:

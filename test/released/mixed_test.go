@@ -1,3 +1,5 @@
+//go:build integration
+
 package released
 
 import (
@@ -126,9 +128,9 @@ func TestMixedFaults(t *testing.T) {
 			if r.version < v03 {
 				faults = "./test/faults"
 			}
-			tool(t, r.source(t), "go", "test", "-c", "-buildvcs=false", "-o", worker, faults)
+			tool(t, r.source(t), "go", "test", "-tags=integration", "-c", "-buildvcs=false", "-o", worker, faults)
 			t.Setenv("PARLEY_CHILD_RELEASED_WORKER", worker)
-			out := tool(t, root, "go", "test", "-count=1", "-v", "-run", "^Test(RollingRestart|Kill|Suspend|Partition|Loss|Resets)$", "./test/faults/processes")
+			out := tool(t, root, "go", "test", "-tags=integration", "-count=1", "-v", "-run", "^Test(RollingRestart|Kill|Suspend|Partition|Loss|Resets)$", "./test/faults/processes")
 			contains(t, string(out), "runs the release")
 			t.Logf("%s", out)
 		})

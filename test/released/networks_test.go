@@ -1,4 +1,4 @@
-//go:build linux
+//go:build integration && linux
 
 package released
 
@@ -16,7 +16,7 @@ func TestMixedNetworks(t *testing.T) {
 	testwait.LongOnly(t)
 	eachReleaseSince(t, v03, func(t *testing.T, r release) {
 		out := string(tool(t, root, "env", "PARLEY_CHILD_RELEASED_PROGRAM="+r.build(t),
-			"go", "test", "-count=1", "-v", "-run", "^TestUpgradeAcrossSites$", "./test/faults/netns"))
+			"go", "test", "-tags=integration", "-count=1", "-v", "-run", "^TestUpgradeAcrossSites$", "./test/faults/netns"))
 		if strings.Contains(out, "--- SKIP") {
 			t.Skip(out)
 		}

@@ -1,3 +1,5 @@
+//go:build integration
+
 package released
 
 import (
@@ -12,14 +14,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // Flags are given to the parser, which rejects an unknown one also beside --help. The help itself
 // proves nothing about them: it omits hidden flags, and its examples may name a flag that is gone.
 func TestVerbsFlagsAndVariables(t *testing.T) {
-	testwait.Heavy(t)
 	t.Parallel()
 	flags, variables := make(map[string][]string), make(map[string][]string) // by verb, of all releases
 	for _, r := range releases {

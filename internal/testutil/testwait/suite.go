@@ -5,7 +5,10 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"runtime/debug"
+	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 )
@@ -35,14 +38,23 @@ func LongOnly(t testing.TB) {
 	}
 }
 
-// Heavy marks a test that takes seconds even in its short form, and keeps it out of a plain "go test".
-// It runs with PARLEY_TEST_HEAVY, which the gate sets, with the long forms, and whenever -run selects it.
+// Heavy makes a single slow test an integration test, in a file whose other tests are quick.
+// The test runs with -tags integration, with the long forms, and whenever -run selects it.
 func Heavy(t testing.TB) {
 	t.Helper()
 	isSelected := flag.Lookup("test.run").Value.String() != ""
-	if !isSelected && !Long() && !enabled("PARLEY_TEST_HEAVY") {
-		t.Skip("heavy: set PARLEY_TEST_HEAVY=1, or name it with -run")
+	if !isSelected && !Long() && !hasIntegrationTag() {
+		t.Skip("slow: use -tags integration, or select it with -run")
 	}
+}
+
+// hasIntegrationTag reads the tag from the build information. A build constraint in this
+// package would make the go command compile nearly every test twice, with and without the tag.
+func hasIntegrationTag() bool {
+	info, ok := debug.ReadBuildInfo()
+	return ok && slices.ContainsFunc(info.Settings, func(s debug.BuildSetting) bool {
+		return s.Key == "-tags" && slices.Contains(strings.Split(s.Value, ","), "integration")
+	})
 }
 
 // Size returns long if [Long] is true, and short otherwise.

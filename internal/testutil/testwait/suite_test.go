@@ -14,20 +14,21 @@ type skipRecorder struct {
 
 func (r *skipRecorder) Skip(...any) { r.skipped = true }
 
+// builtWithTag is set by integration_test.go.
+var builtWithTag bool
+
 func TestHeavyTestsRunOnRequest(t *testing.T) {
 	run := flag.Lookup("test.run").Value
 	defer run.Set(run.String())
 	for _, c := range []struct {
-		heavy, long, run string
+		long, run string
 		wantSkip         bool
 	}{
-		{wantSkip: true},
-		{heavy: "0", wantSkip: true},
-		{heavy: "1"},
+		{wantSkip: !builtWithTag},
+		{long: "0", wantSkip: !builtWithTag},
 		{long: "1"},
 		{run: "TestSeeds"},
 	} {
-		t.Setenv("PARLEY_TEST_HEAVY", c.heavy)
 		t.Setenv("PARLEY_TEST_LONG", c.long)
 		if err := run.Set(c.run); err != nil {
 			t.Fatal(err)

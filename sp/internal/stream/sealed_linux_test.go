@@ -54,6 +54,7 @@ func TestKeyUpdate(t *testing.T) {
 // When it does not read the answers, neither who reads nor who sends waits for it, and they take no more memory
 // than a message.
 func TestKeyUpdatesUnread(t *testing.T) {
+	testwait.Heavy(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		raw     func(net.Conn) syscall.RawConn

@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package chaos_test checks the promises of sp and unicast while the proxy of test/tools/chaos breaks their connections.
 package chaos_test
 

@@ -1,3 +1,5 @@
+//go:build integration
+
 package chaos_test
 
 import (
@@ -24,7 +26,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/history"
 )
 
-// short is the least time of a run in "go test ./...". A run goes on until its floor is reached.
+// short is the default minimum duration of a run. A run goes on until its floor is reached.
 const short = 200 * time.Millisecond
 
 // socketBuffer is the Proxy's, each way, on each of its sockets. The system takes

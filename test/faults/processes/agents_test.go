@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package processes
 
@@ -7,14 +7,12 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // One of three agents is killed, hangs or leaves. The others notice, and a message
 // for it fails with the reason. When it is back, messages reach it again.
 func TestProcesses(t *testing.T) {
-	testwait.Heavy(t)
 	t.Parallel()
 	for _, tt := range []struct {
 		name   string

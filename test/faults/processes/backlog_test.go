@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package processes
 
@@ -121,7 +121,6 @@ func receive(a *harness.Agent, pushes, events backlog) (listener, subscriber *ha
 
 // The pushes are more than the listener's queue takes, so the others lie in the buffers of a home when it stops.
 func TestHomesRestartUnderABacklog(t *testing.T) {
-	testwait.Heavy(t)
 	t.Parallel()
 	m := harness.NewMachine(t)
 	m.Parley("ca", "issue", "--init", "home0", "home1", "from", "to").End(0)

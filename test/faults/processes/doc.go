@@ -6,7 +6,7 @@
 // All nodes are started by parley.Start. Each scenario has nodes with the settings of the agent
 // (package preset) and nodes with the library's defaults.
 //
-// They are short in "go test ./...". PARLEY_TEST_COUNT=200 sets the number of restarts,
+// They are short by default. PARLEY_TEST_COUNT=200 sets the number of restarts,
 // suspensions or partitions, and PARLEY_TEST_DURATION=10m the time of resets and loss.
 // PARLEY_TEST_TIMED=1 also checks the promised times, which needs an idle machine.
 // Partitions need Linux, root, iproute2 and iptables, and skip where one is missing.

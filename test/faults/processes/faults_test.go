@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package processes
 
@@ -16,7 +16,6 @@ import (
 // Each node leaves, ends and comes back, one after the other, and all go on
 // sending to all: no call fails.
 func TestRollingRestart(t *testing.T) {
-	testwait.Heavy(t)
 	t.Parallel()
 	n, _ := cycles(1)
 	nodes := testwait.Size(3, 5)

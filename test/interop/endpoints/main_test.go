@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package endpoints connects stock mangos sockets to running nodes, by name and at plain endpoints.
 package endpoints
 

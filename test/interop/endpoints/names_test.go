@@ -1,3 +1,5 @@
+//go:build integration
+
 package endpoints
 
 import (
@@ -94,7 +96,6 @@ func listenAt(t *testing.T, s mangos.Socket, url string) {
 // A stock SUB follows every publisher of a name, whether it joins, dies, comes back
 // elsewhere or leaves.
 func TestMangosFollowsNames(t *testing.T) {
-	testwait.Heavy(t)
 	t.Parallel()
 	nodes := harness.Start(t, 3, harness.Options{})
 	s := stock(t, sub.NewSocket)
@@ -148,7 +149,6 @@ func TestMangosFollowsNames(t *testing.T) {
 
 // A stock REQ gets an answer to everything it asks while its providers are killed.
 func TestMangosRequestsByName(t *testing.T) {
-	testwait.Heavy(t)
 	t.Parallel()
 	nodes := harness.Start(t, 4, harness.Options{})
 	q := stock(t, req.NewSocket)

@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package mangos_test runs mangos' own tests on our transport.
 //
 // It copies the module of mangos that we use, puts ours in the place of its packages

@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package matrix_test holds every role against the SP programs of others: stock mangos,
 // nngcat of NNG and nanocat of nanomsg, over every transport, listening and dialing, with
 // messages of all sizes that matter. docs/reference/interop.md shows the result.

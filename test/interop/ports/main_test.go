@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 // Package ports reaches ordinary programs by name, through real agents and commands.
 package ports

@@ -1,4 +1,4 @@
-//go:build unix
+//go:build integration && unix
 
 package ports
 
@@ -23,7 +23,6 @@ import (
 
 // need returns the path of a program, or skips the test. Debian keeps servers outside the PATH.
 func need(t *testing.T, program string) string {
-	testwait.Heavy(t)
 	places, _ := filepath.Glob("/usr/lib/postgresql/*/bin/" + program)
 	for _, place := range append(places, program, "/usr/sbin/"+program) {
 		if path, err := exec.LookPath(place); err == nil {

@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package compose_test proves the Dockerfile and docker-compose.yml on a real engine.
 package compose_test
 

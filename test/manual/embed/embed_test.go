@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package embed_test uses Parley from outside its module: it installs the program,
 // and builds and runs examples/embed.
 package embed_test

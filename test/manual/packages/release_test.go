@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package packages_test checks what "make release" builds: the files themselves, and the install and deployment pages
 // on machines with systemd and without Go. The tests take minutes, so they need PARLEY_TEST_EXTERNAL=1.
 package packages_test

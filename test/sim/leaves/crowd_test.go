@@ -1,3 +1,5 @@
+//go:build integration
+
 package leaves
 
 import (
@@ -146,7 +148,6 @@ func measureCrowd(t *testing.T, memberCount, leafCount int) (f crowdFigures) {
 // PARLEY_TEST_COUNT sets the size of the large crowd. A thousand take about 15 GB and twenty minutes, since
 // each of them verifies every other's certificate.
 func TestCrowdVanishesAndReturns(t *testing.T) {
-	testwait.Heavy(t)
 	members, few, many := testwait.Size(4, 10), testwait.Size(20, 30), testwait.Size(40, 150)
 	if size := testwait.Count(0); size > 0 {
 		members, few, many = 10, size/10, size
@@ -168,7 +169,6 @@ func TestCrowdVanishesAndReturns(t *testing.T) {
 
 // Members that take no leaves, or that have failed, are not asked again and again.
 func TestIdleLeafIsQuiet(t *testing.T) {
-	testwait.Heavy(t)
 	for _, homes := range []int{1, 2} {
 		t.Run(fmt.Sprint(homes, " homes"), func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {

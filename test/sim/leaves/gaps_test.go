@@ -1,3 +1,5 @@
+//go:build integration
+
 package leaves
 
 import (
@@ -12,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
@@ -185,7 +186,6 @@ func TestMemberWithoutIdentityMoves(t *testing.T) {
 
 // A host may have its new address some seconds before its switch forwards anything.
 func TestMemberMovesBeforeTheNetworkWorks(t *testing.T) {
-	testwait.Heavy(t)
 	for name, change := range map[string]func(*parley.Config){
 		"with identities": func(*parley.Config) {},
 		"without":         func(cfg *parley.Config) { cfg.Cluster.Security = nil },
@@ -257,7 +257,6 @@ func TestSilentLeafFails(t *testing.T) {
 }
 
 func TestSlowLeafIsNotDead(t *testing.T) {
-	testwait.Heavy(t)
 	for name, link := range map[string]simnet.Fault{
 		"thin":  {Rate: 250_000, Buffer: 2 * time.Second},
 		"far":   {Latency: 300 * time.Millisecond},
@@ -351,7 +350,6 @@ func TestLeafBecomesAMemberThoughItsSeedIsALeafNow(t *testing.T) {
 }
 
 func TestLeafDoesNotRejoinADeadSeed(t *testing.T) {
-	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, w *world) {
 		s := w.site()
 		before := len(s.a.log.String())

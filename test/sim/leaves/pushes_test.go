@@ -1,3 +1,5 @@
+//go:build integration
+
 package leaves
 
 import (
@@ -12,7 +14,6 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -61,7 +62,6 @@ func (w *world) separate(a, b *node) (heal func()) {
 
 // The backlog takes far longer than the grace of the nodes that copy it.
 func TestPushesSurviveARollingRestart(t *testing.T) {
-	testwait.Heavy(t)
 	const count = 150
 	for _, through := range []string{"homes", "relays"} {
 		for _, end := range []string{"stop", "crash"} {

@@ -1,3 +1,5 @@
+//go:build integration
+
 package leaves
 
 import (
@@ -10,7 +12,6 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/pubsub"
 )
 
@@ -30,7 +31,6 @@ func wantHandled(t *testing.T, from *node, topic string, want int) {
 
 // Leaves would be the first witnesses by hash here, and some are older than a member.
 func TestIdleLeavesAreLeftAlone(t *testing.T) {
-	testwait.Heavy(t)
 	for _, count := range []int{3, 12} { // a small cluster, and a large one
 		t.Run(fmt.Sprint(count), func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
@@ -80,7 +80,6 @@ func TestLeavesMeetAtTheMembers(t *testing.T) {
 }
 
 func TestLeafCatchesUpWithARotation(t *testing.T) {
-	testwait.Heavy(t)
 	for members := 1; members <= 3; members++ {
 		for _, starter := range []string{"hub0", "awake"} {
 			t.Run(fmt.Sprint(members, " members, by ", starter), func(t *testing.T) {
@@ -125,7 +124,6 @@ func TestLeafFollowsARotationThatPassedItBy(t *testing.T) {
 
 // A node that goes silent is the same to the others, whether it is a leaf or a member.
 func TestSleepingLeafIsLikeAFailedMember(t *testing.T) {
-	testwait.Heavy(t)
 	for _, subscribes := range []bool{false, true} {
 		var outcomes [2][]string
 		for i, isLeaf := range []bool{false, true} {

@@ -1,3 +1,5 @@
+//go:build integration
+
 package leaves
 
 import (
@@ -17,7 +19,6 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -67,7 +68,6 @@ func (w *world) limitLink(n *node, rate int64, buffer time.Duration) {
 }
 
 func TestWorkBetweenLeavesOutlastsChanges(t *testing.T) {
-	testwait.Heavy(t)
 	for name, change := range map[string]func(w *world, from, to *node){
 		"the sender moves":   func(w *world, from, _ *node) { from.process.Move(w.newAddress(true)) },
 		"the receiver moves": func(w *world, _, to *node) { to.process.Move(w.newAddress(true)) },

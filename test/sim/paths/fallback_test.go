@@ -1,3 +1,5 @@
+//go:build integration
+
 package paths
 
 import (
@@ -11,7 +13,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/test/tools/internet"
@@ -140,7 +141,6 @@ func TestFarLaptopJoins(t *testing.T) {
 }
 
 func TestDialsThatCallALeafTwiceKeepItsRate(t *testing.T) {
-	testwait.Heavy(t)
 	internet.Simulate(t, func(t *testing.T, w *world) {
 		w.Start("server", w.Server())
 		caller := w.Start("caller", w.Server())

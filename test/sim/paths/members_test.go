@@ -1,3 +1,5 @@
+//go:build integration
+
 package paths
 
 import (
@@ -9,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/test/tools/internet"
@@ -113,7 +114,6 @@ func TestSilentRelayHoldsUpARefusalOnlyBriefly(t *testing.T) {
 }
 
 func TestBastionIsFoundAmongManyMembers(t *testing.T) {
-	testwait.Heavy(t)
 	internet.Simulate(t, func(_ *testing.T, w *world) {
 		site, _ := vpc(w, 2)
 		inner := w.Nodes[1]

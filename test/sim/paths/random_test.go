@@ -1,3 +1,5 @@
+//go:build integration
+
 package paths
 
 import (
@@ -155,7 +157,6 @@ func (d *drawing) sendMeanwhile(event func()) {
 // Whatever the machines and routers are, all nodes list each other, and a node that is listed can be reached.
 // No node has a setting beside its seed.
 func TestListedNodesAreReachedInRandomNetworks(t *testing.T) {
-	testwait.Heavy(t)
 	for i := range testwait.Size(4, 150) {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			t.Parallel()

@@ -1,3 +1,5 @@
+//go:build integration
+
 package restart
 
 import (
@@ -161,7 +163,6 @@ func TestLeafKeepsAHomeAtTheAddressOfAFailedMember(t *testing.T) {
 
 // The link of a node behind a firewall goes down at each stage of its join in turn.
 func TestInterruptedJoinLeavesNoUnreachableMember(t *testing.T) {
-	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, w *world) {
 		server := w.run("server", withFiles)
 		for i := range 60 { // a list of several segments
@@ -203,7 +204,6 @@ func TestInterruptedJoinLeavesNoUnreachableMember(t *testing.T) {
 }
 
 func TestIdleTrafficAfterAScaleIn(t *testing.T) {
-	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, w *world) {
 		all := w.cluster(3)
 		traffic := func() (bytes int) {

@@ -11,5 +11,5 @@
 // A simulated column of Parley fails if a scenario does not end or a live node is listed as failed. Times are
 // printed and not asserted, since gossip is random. For example:
 //
-//	go test ./test/sim/scale -v -columns parley/sim/400,memberlist/sim/400 -scenarios kill,cut
+//	go test -tags integration ./test/sim/scale -v -columns parley/sim/400,memberlist/sim/400 -scenarios kill,cut
 package scale

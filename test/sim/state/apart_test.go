@@ -1,3 +1,5 @@
+//go:build integration
+
 package state
 
 import (
@@ -9,7 +11,6 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/status"
 )
@@ -76,7 +77,6 @@ func TestStuckStateHoldsUpNoOtherAndNoRevocation(t *testing.T) {
 
 // The changes wait in the link to one peer, and for the Merge of another.
 func TestQueuesAreWithinTheBudgetAndSlowPeersCatchUp(t *testing.T) {
-	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, w *world) {
 		const budget = 16 << 20
 		nodes, states := make(map[string]*parley.Node), make(map[string]*stored)

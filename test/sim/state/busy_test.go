@@ -1,3 +1,5 @@
+//go:build integration
+
 package state
 
 import (
@@ -71,7 +73,6 @@ func mapWrites(w *world, nodes []node) func(int) int {
 
 // A busy state fetches nothing while nothing is lost. docs/internals/benchmarks.md has the figures that the long form logs.
 func TestBytesOfABusyState(t *testing.T) {
-	testwait.Heavy(t)
 	for _, tt := range []struct {
 		name     string
 		prepare  workload
@@ -249,7 +250,6 @@ func TestOverwrittenValueIsNotSent(t *testing.T) {
 }
 
 func TestBusyMapGetsTheKeyOfAWriterThatLeftDuringALongPartition(t *testing.T) {
-	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(4)
 		w.fill(nodes[0])

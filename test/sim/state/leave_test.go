@@ -1,3 +1,5 @@
+//go:build integration
+
 package state
 
 import (
@@ -11,7 +13,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -210,7 +211,6 @@ func (w *world) shareMany(n node, count int) (all []*parley.Map[string]) {
 
 // The offers wait for their turns, and gossip has not yet named all maps of the successor.
 func TestTwoNodesHandManyMapsOver(t *testing.T) {
-	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, w *world) {
 		const count = 100
 		old := w.startAll(2)
@@ -229,7 +229,6 @@ func TestTwoNodesHandManyMapsOver(t *testing.T) {
 }
 
 func TestManyFarNodesFindTheOneThatStays(t *testing.T) {
-	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(20)
 		must(t, nodes[0].flags.Set("k", "v"))

@@ -1,3 +1,5 @@
+//go:build integration
+
 package state
 
 import (
@@ -6,7 +8,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
@@ -64,7 +65,6 @@ func TestRaisedAgeBringsNoExpiredKeyBack(t *testing.T) {
 
 // The sessions together have more than a map's 16 MiB.
 func TestSessionsNeitherFillAMapNorCauseRepairs(t *testing.T) {
-	testwait.Heavy(t)
 	for name, options := range map[string]parley.MapOptions{"aged": aMinute, "owned": ownedKeys} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {

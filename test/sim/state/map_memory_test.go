@@ -1,3 +1,5 @@
+//go:build integration
+
 package state
 
 import (
@@ -25,7 +27,6 @@ func liveHeapKiB() uint64 {
 // Ten million logins pass through two nodes with disks, past a watcher that is stalled.
 // The test measures the heap of the process, so it runs beside no other.
 func TestLoginsLeaveMemoryLevel(t *testing.T) {
-	testwait.Heavy(t)
 	for name, options := range map[string]parley.MapOptions{"aged": aMinute, "owned": ownedKeys} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()

@@ -1,3 +1,5 @@
+//go:build integration
+
 package state
 
 import (
@@ -9,7 +11,6 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
@@ -128,7 +129,6 @@ func TestObserverOnlyReadsOwnedKeys(t *testing.T) {
 }
 
 func TestBytesOfABusyOwnedMap(t *testing.T) {
-	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("")
 		w.SetLinks(parleytest.Link{RoundTrip: 120 * time.Millisecond})

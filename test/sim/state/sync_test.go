@@ -1,3 +1,5 @@
+//go:build integration
+
 package state
 
 import (
@@ -12,7 +14,6 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
@@ -207,7 +208,6 @@ func TestSyncedWaitsForTheFirstAttemptOfRetryJoin(t *testing.T) {
 }
 
 func TestJoinerWithManyStatesDoesNotFloodItsPeer(t *testing.T) {
-	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, w *world) {
 		const count = 300
 		shareAll := func(n node) (all []*parley.Map[int]) {

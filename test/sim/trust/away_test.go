@@ -1,3 +1,5 @@
+//go:build integration
+
 package trust
 
 import (
@@ -5,12 +7,10 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/auth/access"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // In a cluster of this size, a node without a network lists members as alive for minutes.
 func TestNetworkComesLongAfterWaking(t *testing.T) {
-	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, w *world) {
 		all := w.found("host")
 		host := all[0]
@@ -49,7 +49,6 @@ func TestNetworkComesLongAfterWaking(t *testing.T) {
 
 // The later node has the address of the one that was away, which has never heard of it.
 func TestNodeWhoseAcquaintancesAreGoneIsFoundByALaterOne(t *testing.T) {
-	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, w *world) {
 		hosts := w.found("away", "gone")
 		away, gone := hosts[0], hosts[1]

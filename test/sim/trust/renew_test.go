@@ -1,3 +1,5 @@
+//go:build integration
+
 package trust
 
 import (
@@ -14,7 +16,6 @@ import (
 // certificates of two minutes for thirty days, and the other has the true calendar and nodes that are mostly off.
 
 func TestThreeYearsOfRenewals(t *testing.T) {
-	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, w *world) {
 		const month = 2 * time.Minute
 		w.desk.SetLifetime(month)
@@ -33,7 +34,6 @@ func TestThreeYearsOfRenewals(t *testing.T) {
 }
 
 func TestThreeYearsByTheCalendar(t *testing.T) {
-	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, w *world) {
 		all := w.found("a", "b")
 		all = append(all, w.invited(w.invite("plain", all[0])).on())

@@ -1,3 +1,5 @@
+//go:build integration
+
 package history
 
 // Stray is n as one that records to r without having said there that it is up.

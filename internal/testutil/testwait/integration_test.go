@@ -1,0 +1,5 @@
+//go:build integration
+
+package testwait
+
+func init() { builtWithTag = true }
