@@ -242,7 +242,7 @@ func (hs *homeServer) admitClient(c *client) *wire.Refusal {
 		return forNow(errDeparted.Error())
 	case r.Leaf && n.table.Get(r.Key) == nil && n.isStaleLocked(r):
 		// A replaced instance, or a new one whose clock went back; see refuseHello.
-		return forNow(errStale.Error())
+		return staleRefusal
 	case earlier != nil:
 		// The client has reconnected before this node noticed the loss. It keeps its place, whatever the limits.
 		earlier.conn.Close()
@@ -290,11 +290,14 @@ func (hs *homeServer) checkReleases(leaf *roster.Record) *wire.Refusal {
 	return nil
 }
 
+// staleRefusal rejects a leaf that seems to be an earlier instance of its name.
+var staleRefusal = &wire.Refusal{Cause: wire.RefusedForNow, Text: errStale.Error()}
+
 // refuseHello tells a leaf why it is not admitted. A stale one may have a clock that went back, and then raises its epoch.
 func (hs *homeServer) refuseHello(conn *control.Conn, r *roster.Record, refusal *wire.Refusal) error {
 	n := hs.node
 	n.count(&n.stats.Leaves.Refused)
-	if current := n.current(r.Name); refusal.Text == errStale.Error() && current != nil {
+	if current := n.current(r.Name); refusal == staleRefusal && current != nil {
 		_ = conn.Write(wire.FrameRecord, current.Raw) // the refusal fails too
 	}
 	if refusal.Cause == wire.RefusedForRelease {

@@ -96,7 +96,7 @@ func (q *Begun) Abandon(cause error) {
 // no longer uses the request's body.
 func (q *Begun) Err() error {
 	q.reclaim()
-	return &callError{"request to", q.conn.c.url, q.conn.withTransit(q.call.err, &q.call, q.size)}
+	return callError("request to", q.conn.c.url, q.conn.withTransit(q.call.err, &q.call, q.size))
 }
 
 // replied passes on the reply. The caller holds the read token.

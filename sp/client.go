@@ -2,7 +2,6 @@ package sp
 
 import (
 	"context"
-	"fmt"
 	"sync"
 	"sync/atomic"
 
@@ -35,13 +34,13 @@ func dial(ctx context.Context, url string, info wire.Protocol, headerRoom int, c
 		addr, err = parseOffered(url, cfg.TLS)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("sp: dial: %w", err)
+		return nil, &wiring.SocketError{Op: "dial", Err: err}
 	}
 	c := &client{url: url, cfg: cfg, stats: new(counters), log: ratelog.New(cfg.Logger.With("addr", url)), done: make(chan struct{})}
 	register()
 	c.pipe, err = newSettings(cfg, info, cfg.MaxMessage+headerRoom, c.stats, c.log).connect(ctx, addr)
 	if err != nil {
-		return nil, &callError{"dial", url, err}
+		return nil, callError("dial", url, err)
 	}
 	c.pipe.onClose = c.markEnded
 	return c, nil

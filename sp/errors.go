@@ -7,6 +7,7 @@ import (
 	"net"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
@@ -82,18 +83,10 @@ func (e *DrainError) Error() string {
 // Unwrap returns Err.
 func (e *DrainError) Unwrap() error { return e.Err }
 
-// callError names the operation and the address of an error.
-type callError struct {
-	op  string // with its preposition
-	url string
-	err error
+// callError adds the operation, with its preposition, and the address to err.
+func callError(op, url string, err error) error {
+	return &wiring.SocketError{Op: op + " " + url, Err: err}
 }
-
-func (e *callError) Error() string { return "sp: " + e.op + " " + e.url + ": " + e.err.Error() }
-func (e *callError) Unwrap() error { return e.err }
-
-// Reason returns the text without the operation and the address.
-func (e *callError) Reason() string { return e.err.Error() }
 
 var errStalled = errors.New("stalled")
 
@@ -110,5 +103,5 @@ func (s *Socket) wrapCall(op string, err error) error {
 	if err == nil {
 		return nil
 	}
-	return &callError{op, s.label(), err}
+	return callError(op, s.label(), err)
 }

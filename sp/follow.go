@@ -59,11 +59,11 @@ func (s *Socket) follow(dir Directory, node, after, name string) error {
 	s.endpoints.Lock()
 	defer s.endpoints.Unlock()
 	if s.isDraining() {
-		return &callError{"follow", service, ErrClosed}
+		return callError("follow", service, ErrClosed)
 	}
 	cfg, err := s.cfg.withNodeOf(dir)
 	if err != nil {
-		return &callError{"follow", service, err}
+		return callError("follow", service, err)
 	}
 	cfg.followed, cfg.service = name, service
 	f := &following{s: s, dir: dir, deps: resolveDeps(dir), inCluster: isCluster(dir), cfg: cfg, service: service, node: node, after: after}
@@ -204,7 +204,7 @@ func (s *Socket) Offer(dir Directory, name string) (bound string, err error) {
 	}
 	cfg, err := s.cfg.withNodeOf(dir)
 	if err != nil {
-		return "", &callError{"offer", service, err}
+		return "", callError("offer", service, err)
 	}
 	cfg.offered = name
 	url := cfg.scheme() + "://" + net.JoinHostPort(dir.BindHost(), "0")
@@ -216,11 +216,11 @@ func (s *Socket) Offer(dir Directory, name string) (bound string, err error) {
 	defer s.endpoints.Unlock()
 	l, err := s.listenLocked(addr, cfg)
 	if err != nil {
-		return "", &callError{"offer " + service + " at", url, err}
+		return "", callError("offer "+service+" at", url, err)
 	}
 	if err := dir.Advertise(service, Advertised(dir, l.url)); err != nil {
 		s.removeListener(l)
-		return "", &callError{"offer " + service + " at", l.url, err}
+		return "", callError("offer "+service+" at", l.url, err)
 	}
 	l.offer = &offer{dir, service}
 	return l.url, nil

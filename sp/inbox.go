@@ -103,7 +103,7 @@ func (in *inbox) Recv(ctx context.Context) (Message, error) {
 		in.waiting--
 	}
 	in.unlock()
-	return Message{}, &callError{"receive at", in.s.label(), causeOrClosed(ctx)}
+	return Message{}, callError("receive at", in.s.label(), causeOrClosed(ctx))
 }
 
 // unlock unlocks mu, and wakes one receiver if messages remain.

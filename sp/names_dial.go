@@ -34,7 +34,7 @@ func (d *namesDialer) Dial() (mangos.TranPipe, error) {
 	if err == mangos.ErrClosed { // unwrapped, it stops the core's redialing
 		return nil, err
 	} else if err != nil {
-		return nil, &callError{"dial", d.url, err}
+		return nil, callError("dial", d.url, err)
 	}
 	if p == nil {
 		select {

@@ -28,7 +28,7 @@ func (l *namesListener) Listen() error {
 		return mangos.ErrClosed
 	}
 	if err := l.beginLocked(); err != nil {
-		return &callError{"listen on", l.url, err}
+		return callError("listen on", l.url, err)
 	}
 	return nil
 }

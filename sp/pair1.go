@@ -77,7 +77,7 @@ var errNoSource = errors.New("not a source of this socket")
 // connection's error.
 func (p *Peer) SendTo(ctx context.Context, to Source, parts ...[]byte) error {
 	if err := p.sendTo(ctx, to, parts); err != nil {
-		return &callError{"send to", to.String(), err}
+		return callError("send to", to.String(), err)
 	}
 	return nil
 }

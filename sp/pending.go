@@ -25,7 +25,7 @@ type Pending struct {
 func (r *RequestConn) Start(ctx context.Context, head, body []byte) (*Pending, error) {
 	p, _, err := r.start(ctx, &Exchange{Head: head, Body: body})
 	if err != nil {
-		return nil, &callError{"request to", r.c.url, err}
+		return nil, callError("request to", r.c.url, err)
 	}
 	r.wakeReader() // no caller waits that could read the reply
 	return p, nil
@@ -39,7 +39,7 @@ func (r *RequestConn) Start(ctx context.Context, head, body []byte) (*Pending, e
 func (r *RequestConn) Run(ctx context.Context, head, body []byte) (*Pending, error) {
 	p, alone, err := r.start(ctx, &Exchange{Head: head, Body: body})
 	if err != nil {
-		return nil, &callError{"request to", r.c.url, err}
+		return nil, callError("request to", r.c.url, err)
 	}
 	if err := r.await(ctx, &p.call, alone); !p.isDone() {
 		r.finish(&p.call, err) // await has abandoned it
@@ -91,7 +91,7 @@ func (p *Pending) Result() ([]byte, error) {
 		r.c.pipe.out.Reclaim(c.endOffset.Load(), 0)
 	}
 	if c.err != nil {
-		return nil, &callError{"request to", r.c.url, c.err}
+		return nil, callError("request to", r.c.url, c.err)
 	}
 	return c.reply, nil
 }

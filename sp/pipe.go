@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/net/tcp"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
@@ -70,9 +71,7 @@ func (p *pipe) broken(err error) {
 
 // closeWrite half-closes the connection.
 func (p *pipe) closeWrite() {
-	if c, ok := p.conn.(interface{ CloseWrite() error }); ok {
-		_ = c.CloseWrite()
-	}
+	_ = underlay.CloseWrite(p.conn) // not every transport can
 }
 
 // fail records the pipe's first error as the cause of its end, counts and logs it,

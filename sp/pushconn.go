@@ -49,7 +49,7 @@ func (p *PushConn) Send(ctx context.Context, parts ...[]byte) error {
 		}
 	}
 	if err := p.send(ctx, parts...); err != nil {
-		return &callError{"push to", p.c.url, err}
+		return callError("push to", p.c.url, err)
 	}
 	return nil
 }
@@ -174,7 +174,7 @@ func (p *PushConn) Shutdown(ctx context.Context) error {
 	case <-ctx.Done():
 		err = await.Cause(ctx)
 	}
-	return &callError{"shutdown of push to", p.c.url, err}
+	return callError("shutdown of push to", p.c.url, err)
 }
 
 // Close closes the connection. Queued messages are lost and counted; to avoid that, call Drain or Shutdown, or

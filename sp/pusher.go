@@ -218,8 +218,8 @@ func (p *Pusher) closeGracefully(ctx context.Context) error {
 	if failed == 0 {
 		return nil
 	}
-	return &callError{"shutdown of push to", p.label(), fmt.Errorf(
-		"all messages were written, but %d of %d peers did not confirm reading them: %w", failed, len(links), cause)}
+	return callError("shutdown of push to", p.label(), fmt.Errorf(
+		"all messages were written, but %d of %d peers did not confirm reading them: %w", failed, len(links), cause))
 }
 
 // Close closes all connections immediately. Messages that were queued but not written are lost and counted in

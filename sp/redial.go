@@ -45,7 +45,7 @@ func (s *Socket) Dial(url string) error {
 	s.endpoints.Lock()
 	defer s.endpoints.Unlock()
 	if s.isDraining() {
-		return &callError{"dial", url, ErrClosed}
+		return callError("dial", url, ErrClosed)
 	}
 	s.startDialing(s.dialCtx, &dialing{url: url, addr: addr, cfg: s.cfg})
 	return nil

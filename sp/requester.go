@@ -183,7 +183,7 @@ func (r *Requester) failed(m *member, err error) error {
 	if m != nil {
 		whom = m.c.url
 	}
-	return &callError{"request to", whom, err}
+	return callError("request to", whom, err)
 }
 
 // Shutdown fails new and queued requests with ErrClosed, waits for outstanding replies and closes the socket.
@@ -195,7 +195,7 @@ func (r *Requester) Shutdown(ctx context.Context) error {
 	err := r.rotation.await(ctx, func() bool { left = r.rotation.total; return left == 0 })
 	_ = r.Close()
 	if err != nil {
-		return &callError{"shutdown of requester of", r.label(), fmt.Errorf("%d requests outstanding: %w", left, err)}
+		return callError("shutdown of requester of", r.label(), fmt.Errorf("%d requests outstanding: %w", left, err))
 	}
 	return nil
 }

@@ -113,7 +113,7 @@ func (s *Socket) WaitConnected(ctx context.Context, n int) error {
 	case err != ErrClosed:
 		err = fmt.Errorf("%d of %d connections: %w%s", have, n, err, s.obstacle())
 	}
-	return &callError{"wait for peers of", s.label(), err}
+	return callError("wait for peers of", s.label(), err)
 }
 
 // awaitDirectories waits until the providers of every followed name are listed.

@@ -47,11 +47,11 @@ func DialTunnel(ctx context.Context, url string, cfg Config) (*Tunnel, error) {
 	set := newSettings(cfg, wire.Tunnel, 0, new(counters), ratelog.New(cfg.Logger))
 	conn, roundTrip, err := set.dialConn(ctx, addr)
 	if err != nil {
-		return nil, &callError{"dial", url, err}
+		return nil, callError("dial", url, err)
 	}
 	secured, peer, err := set.dialedHandshake(ctx, conn, addr.rest, roundTrip)
 	if err != nil {
-		return nil, &callError{"dial", url, err}
+		return nil, callError("dial", url, err)
 	}
 	unwatch := tcp.Watch(conn, set.vanishTime, func() { _ = conn.Close() })
 	return newTunnel(secured, peer, set, unwatch), nil
@@ -98,7 +98,7 @@ func (t *Tunnel) Progress() (_ Progress, known bool) { return tcp.Progress(strea
 
 // CloseWrite shuts down the sending side of the connection.
 func (t *Tunnel) CloseWrite() error {
-	if half, ok := t.Conn.(interface{ CloseWrite() error }); ok {
+	if half, ok := t.Conn.(underlay.HalfCloser); ok {
 		return half.CloseWrite()
 	}
 	return nil

@@ -91,9 +91,9 @@ func (s *Socket) removeListener(l *listener) {
 func (s *Socket) undoError(op, what string, found bool) error {
 	switch {
 	case s.isDraining():
-		return &callError{op, what, ErrClosed}
+		return callError(op, what, ErrClosed)
 	case !found:
-		return &callError{op, what, ErrNoEndpoint}
+		return callError(op, what, ErrNoEndpoint)
 	}
 	return nil
 }

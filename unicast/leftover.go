@@ -20,33 +20,27 @@ type leftover struct {
 	unread                             int // connections that closed before their pushes were read
 }
 
-// singular corrects the noun that follows a count of one.
-var singular = strings.NewReplacer("1 calls", "1 call", "1 handlers", "1 handler", "1 streams", "1 stream", "1 received pushes", "1 received push",
-	"1 connections", "1 connection", "1 accepted messages", "1 accepted message", "1 replies", "1 reply", "1 pushes", "1 push", "by their", "by its")
-
 func (l *leftover) err(ctx context.Context) error {
 	var parts []string
-	for _, p := range []struct {
-		n    int
-		text string
-	}{
-		{l.calls, fmt.Sprintf("%d calls in flight", l.calls)},
-		{l.handlers + l.stopped, fmt.Sprintf("%d handlers running", l.handlers+l.stopped)},
-		{l.streams, fmt.Sprintf("%d streams unfinished", l.streams)},
-		{l.received, fmt.Sprintf("%d received pushes not handled", l.received)},
-		{l.unread, fmt.Sprintf("%d connections with unread pushes", l.unread)},
-		{l.accepted, fmt.Sprintf("%d accepted messages not handled", l.accepted)},
-		{l.replies, fmt.Sprintf("%d replies not written", l.replies)},
-		{l.pushes, fmt.Sprintf("%d pushes (%d bytes) not written", l.pushes, l.bytes)},
-		{l.unconfirmed, fmt.Sprintf("%d pushes not confirmed by their receiver", l.unconfirmed)},
-	} {
-		if p.n == 1 {
-			p.text = singular.Replace(p.text)
-		}
-		if p.n > 0 {
-			parts = append(parts, p.text)
+	add := func(n int, one, many string) {
+		switch {
+		case n == 1:
+			parts = append(parts, "1 "+one)
+		case n > 1:
+			parts = append(parts, fmt.Sprintf("%d %s", n, many))
 		}
 	}
+	unwritten := fmt.Sprintf(" (%d bytes) not written", l.bytes)
+	add(l.calls, "call in flight", "calls in flight")
+	add(l.handlers+l.stopped, "handler running", "handlers running")
+	add(l.streams, "stream unfinished", "streams unfinished")
+	add(l.received, "received push not handled", "received pushes not handled")
+	add(l.unread, "connection with unread pushes", "connections with unread pushes")
+	add(l.accepted, "accepted message not handled", "accepted messages not handled")
+	add(l.replies, "reply not written", "replies not written")
+	add(l.pushes, "push"+unwritten, "pushes"+unwritten)
+	add(l.unconfirmed, "push not confirmed by its receiver", "pushes not confirmed by their receiver")
+
 	cause := ErrPushesLost
 	switch {
 	case len(parts) == 0:

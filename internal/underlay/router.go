@@ -45,9 +45,14 @@ type Spliced struct {
 // CloseWrite ends the sending direction.
 func (s *Spliced) CloseWrite() error { return CloseWrite(s.Conn) }
 
+// HalfCloser is a connection that can close its sending direction.
+type HalfCloser interface{ CloseWrite() error }
+
+var _ HalfCloser = (*Spliced)(nil)
+
 // CloseWrite ends the sending direction of conn, or else returns errors.ErrUnsupported.
 func CloseWrite(conn net.Conn) error {
-	if half, ok := conn.(interface{ CloseWrite() error }); ok {
+	if half, ok := conn.(HalfCloser); ok {
 		return half.CloseWrite()
 	}
 	return errors.ErrUnsupported

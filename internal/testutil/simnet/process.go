@@ -29,6 +29,7 @@ var (
 	_ underlay.ProgressConn       = (*stream)(nil)
 	_ underlay.RetransmittingConn = (*stream)(nil)
 	_ underlay.ClosedConn         = (*stream)(nil)
+	_ underlay.HalfCloser         = (*stream)(nil)
 )
 
 // socket is what the kernel closes when a process dies. The caller holds the network's mu.

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"sync"
 	"time"
 
@@ -215,7 +214,7 @@ func (a *attempt) judgeFailure(err error) {
 // withThirds adds what third nodes have said, unless package sp has left it in err. It is only text, since their
 // claims must not decide about retries.
 func withThirds(err, thirdsErr error) error {
-	if thirdsErr == nil || strings.Contains(err.Error(), thirdsErr.Error()) {
+	if thirdsErr == nil || errors.Is(err, thirdsErr) {
 		return err
 	}
 	return fmt.Errorf("%w; %v", err, thirdsErr)

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"strings"
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
@@ -52,8 +51,11 @@ func IsLocal(err error) bool {
 
 // Cause strips the operation and address from an error of package sp. The caller's error names both.
 func Cause(err error) error {
-	if inner := errors.Unwrap(err); inner != nil && strings.HasPrefix(err.Error(), "sp: ") {
-		err = inner
+	switch e := err.(type) {
+	case *wiring.SocketError:
+		err = e.Err
+	case *sp.DrainError:
+		err = e.Err
 	}
 	if call, ok := err.(*os.SyscallError); ok {
 		err = call.Err // not "connect: connection refused"
