@@ -60,7 +60,7 @@ func (c connTo) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(c.ho
 func introduced(home, peer, seal string) (*Dialer, *recorder, meeting) {
 	host := new(recorder)
 	d := New(Config{Cluster: farHome{}, Transport: new(mlnet.Transport)})
-	d.Transport.Network = host
+	d.Transport.Network, d.Transport.Machine = host, host
 	d.Transport.Keys = func() mlnet.Ring { return nil }
 	at := netip.MustParseAddrPort(peer)
 	introduction := wire.Introduction{Caller: at, Leaf: at, Seal: []byte(seal)}
