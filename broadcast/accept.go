@@ -150,7 +150,7 @@ func (b *Broadcaster) refuse(j *job, err error) {
 
 // written takes a reliable broadcast that another node wrote with SendReliable,
 // because this one has no mailbox. Its sender does not wait.
-func (b *Broadcaster) written(l *letter) {
+func (b *Broadcaster) written(l *signedEnvelope) {
 	msg := b.message(l.env)
 	if b.handler == nil {
 		b.dropped(msg, errNoHandler)

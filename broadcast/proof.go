@@ -36,17 +36,17 @@ func (b *Broadcaster) mayAccept(ctx context.Context, from, topic string) bool {
 // purpose is what an envelope is signed for that others carry, see package identity.
 const purpose = "broadcast"
 
-// letter is an envelope that others have carried. Where names are proven, the seal of its
-// sender is around it.
-type letter struct {
+// signedEnvelope is an envelope that other nodes have forwarded. In a secured cluster, it carries its sender's
+// signature.
+type signedEnvelope struct {
 	env  codec.Envelope
 	text []byte // of env
 	seal []byte
 	peer *identity.Peer // who has signed it, after prove; nil where names are claims
 }
 
-// parseLetter reads one whose body has up to maxBody bytes.
-func parseLetter(payload []byte, sealed bool, maxBody int) (l letter, err error) {
+// parseSigned reads one whose body has up to maxBody bytes.
+func parseSigned(payload []byte, sealed bool, maxBody int) (l signedEnvelope, err error) {
 	l.text = payload
 	if sealed {
 		if l.seal, l.text, err = codec.ParseSealed(payload); err != nil {
@@ -57,8 +57,8 @@ func parseLetter(payload []byte, sealed bool, maxBody int) (l letter, err error)
 	return l, err
 }
 
-// sign makes of an envelope what others are to carry. What is for one node alone is signed
-// with its name: no other one takes it from whoever kept it.
+// sign signs an envelope for forwarding. If to is given, the signature covers the recipient, so no other node accepts
+// it.
 func (b *Broadcaster) sign(text []byte, to ...[]byte) ([]byte, error) {
 	if b.identity == nil {
 		return text, nil
@@ -70,8 +70,8 @@ func (b *Broadcaster) sign(text []byte, to ...[]byte) ([]byte, error) {
 	return codec.AppendSealed(make([]byte, 0, codec.SealedOverhead+len(seal)+len(text)), seal, text), nil
 }
 
-// prove holds l to its signature; to is as for sign.
-func (b *Broadcaster) prove(l *letter, to ...[]byte) error {
+// verify checks the signature of l. to has the same meaning as for sign.
+func (b *Broadcaster) verify(l *signedEnvelope, to ...[]byte) error {
 	if b.identity == nil {
 		return nil
 	}
@@ -93,10 +93,9 @@ const maxSkew = 5 * time.Minute
 
 var errForgotten = errors.New("possible replay: later messages from the same sender are no longer remembered")
 
-// proveNews holds gossip to its signature, and to the clock: whoever carries it may have kept
-// it until it does harm.
-func (b *Broadcaster) proveNews(l *letter) error {
-	if err := b.prove(l); err != nil || b.identity == nil {
+// verifyGossip checks the signature and rejects old messages, which a forwarding node could be replaying.
+func (b *Broadcaster) verifyGossip(l *signedEnvelope) error {
+	if err := b.verify(l); err != nil || b.identity == nil {
 		return err
 	}
 	b.mu.Lock()
@@ -119,7 +118,7 @@ func (b *Broadcaster) proveNews(l *letter) error {
 
 // mayHear reports whether the policy lets the sender of l broadcast on its topic. It counts
 // and logs it when not.
-func (b *Broadcaster) mayHear(l *letter) bool {
+func (b *Broadcaster) mayHear(l *signedEnvelope) bool {
 	if b.identity == nil || b.identity.Allows(l.peer, "broadcast", l.env.Topic) {
 		return true
 	}

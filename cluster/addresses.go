@@ -16,11 +16,11 @@ type addresses struct {
 	other  netip.Addr // the host's in the other family
 }
 
-// mapping is an address at which a witness has seen and reached this node, such as the public one of a cloud machine.
+// mapping is an address at which a prober has seen and reached this node, such as the public one of a cloud machine.
 type mapping struct {
 	ip    netip.Addr // zero: there is none
-	scope scope      // of the witnesses that can judge it
-	sole  string     // the only witness so far; "" once a second has agreed
+	scope scope      // of the probers that can judge it
+	sole  string     // the only prober so far; "" once a second has agreed
 
 	// main makes it the record's first address, the only one that earlier releases dial. A member that they may be
 	// dialing at its local address keeps that one first.
@@ -77,7 +77,7 @@ func (re *reachability) setMappingLocked(m mapping) error {
 	before := own.mapped
 	own.mapped = m
 	if err := re.signLocked(own, n.publisher.saysLeafLocked()); err != nil || re.own.mapped.ip == before.ip {
-		// The same address, perhaps with other witnesses, is no news for the peers.
+		// The same address, perhaps with other probers, is no news for the peers.
 		return err
 	}
 	n.spawn(n.publisher.announceRecord)
@@ -99,7 +99,7 @@ func (re *reachability) setMappingLocked(m mapping) error {
 func (re *reachability) dropMapping(ip netip.Addr) error {
 	return re.node.publisher.update("withdraw the mapped address", func() error {
 		if re.own.mapped.ip != ip {
-			// A move or another witness has replaced the mapping during the check.
+			// A move or another prober has replaced the mapping during the check.
 			return nil
 		}
 		re.proven = scopeHost

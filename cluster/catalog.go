@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// catalog keeps the services that do not fit the metadata of members. It fetches those of peers and answers their
-// queries, by package sync. It decides when a fetch is needed (demand.go), and follows providers (providers.go).
+// catalog holds the services that do not fit into gossip metadata. It uses package servicesync to fetch them from peers
+// and to answer their queries, decides when a fetch is needed, and notifies the watchers of a service's providers.
 type catalog struct {
 	node     *Node
 	fetcher  *servicesync.Fetcher

@@ -12,25 +12,25 @@ import (
 
 // A member can be undialable and not notice: a firewall goes up, its router gets another address, or it has met only
 // neighbours so far. Its own exchanges refute every suspicion, so it would stay listed as alive and receive nothing.
-// This file has the two reasons for doubt, and the dial backs of witnesses that follow both.
+// This file has the two reasons for doubt, and the dial backs of probers that follow both.
 
 // Packets say nothing here, since a firewall lets in those that look like answers. So a member at which no stream has
 // arrived asks for a dial back. These times are in intervals of state exchanges.
 const (
 	quietExchanges = 10 // without a stream, before it asks
-	doubtExchanges = 4  // between a failed dial back and askWitnesses, so that a passing fault makes no leaf
+	doubtExchanges = 4  // between a failed dial back and askProbers, so that a passing fault makes no leaf
 )
 
 // demotionChecks is how many dial backs must fail before a member becomes a leaf, which sends its own leaves away.
 const demotionChecks = 3
 
 const (
-	witnessPoll    = time.Second      // between looks at the member list, for each smallCluster of members
+	proberPoll     = time.Second      // between looks at the member list, for each smallCluster of members
 	mappingRecheck = 30 * time.Second // between checks of a mapped address
 	outsideRecheck = 2 * time.Minute  // between checks of a member whose neighbours keep it from being quiet
 )
 
-// errLeavesDepend is why a member that witnesses cannot dial stays one.
+// errLeavesDepend is why a member that probers cannot dial stays one.
 var errLeavesDepend = errors.New("the node remains a full member, because leaves depend on it and no second member has tried to dial it")
 
 // watchInbound has members dial back when no node has dialed this one for a while.
@@ -58,22 +58,22 @@ func (re *reachability) watchInbound() {
 	}
 }
 
-// missesDialBack asks one witness, if there is any, and reports whether its dial has failed to arrive.
+// missesDialBack asks one prober, if there is any, and reports whether its dial has failed to arrive.
 func (re *reachability) missesDialBack() bool {
-	witnesses := re.witnesses()
-	if len(witnesses) == 0 {
+	probers := re.probers()
+	if len(probers) == 0 {
 		return false
 	}
-	report, err := re.ask(re.node.ctx, witnesses[0].Record)
+	report, err := re.ask(re.node.ctx, probers[0].Record)
 	return err != nil || !report.reached()
 }
 
 // checkInbound makes a leaf of this member if no dial back arrives, and the count of inbound streams stays at admitted.
 func (re *reachability) checkInbound(admitted uint64) error {
 	n := re.node
-	failed, err := re.askWitnesses(re.witnesses())
+	failed, err := re.askProbers(re.probers())
 	if failed == nil || n.transport.Admitted.Load() != admitted {
-		// The witnesses have no verdict, or a stream has arrived while they were asked.
+		// The probers have no verdict, or a stream has arrived while they were asked.
 		return err
 	}
 	return re.demote(failed)
@@ -84,7 +84,7 @@ func (re *reachability) watchOutside() {
 	n := re.node
 	pauses := await.Backoff{Min: recheckMin, Max: recheckMax}
 	var retry time.Time // of an open question
-	var asked []witness
+	var asked []prober
 	checked := time.Now()
 	var news <-chan struct{} // nil while a question is open
 	for re.awaitPoll(news, checked) {
@@ -97,7 +97,7 @@ func (re *reachability) watchOutside() {
 			asked = nil
 			continue
 		}
-		all := re.witnesses()
+		all := re.probers()
 		far := farthest(all)
 		if len(far) == 0 {
 			// No member on another host can dial back.
@@ -106,7 +106,7 @@ func (re *reachability) watchOutside() {
 		isUnconfirmed := slices.ContainsFunc(all, mapped.needs)
 		isOpen := isUnconfirmed || far[0].scope > proven
 		if !isOpen || mayDiffer(asked, far) {
-			// The pauses so far belong to a question that is settled, or to other witnesses.
+			// The pauses so far belong to a question that is settled, or to other probers.
 			pauses.Reset()
 			retry = time.Time{}
 		}
@@ -118,7 +118,7 @@ func (re *reachability) watchOutside() {
 		var err error
 		switch mayRetry := time.Now().After(retry); {
 		case mayRetry && isUnconfirmed:
-			// The mapped address rests on one witness, and a second one is listed now.
+			// The mapped address rests on one prober, and a second one is listed now.
 			err = re.reviewMapping(mapped)
 		case mayRetry && isOpen,
 			far[0].scope == mapped.scope && time.Since(checked) > mappingRecheck,
@@ -140,8 +140,8 @@ func (re *reachability) watchOutside() {
 	}
 }
 
-// mayDiffer reports whether the farthest witnesses have changed so much that a question is worth asking again at once.
-func mayDiffer(before, now []witness) bool {
+// mayDiffer reports whether the farthest probers have changed so much that a question is worth asking again at once.
+func mayDiffer(before, now []prober) bool {
 	if len(before) == 0 || before[0].scope != now[0].scope {
 		return true
 	}
@@ -166,9 +166,9 @@ func (re *reachability) awaitPoll(news <-chan struct{}, checked time.Time) bool 
 			case <-n.ctx.Done():
 			}
 		}
-		return await.Sleep(n.ctx, n.timing.ticker.Until(witnessPoll*time.Duration(1+members/smallCluster)))
+		return await.Sleep(n.ctx, n.timing.ticker.Until(proberPoll*time.Duration(1+members/smallCluster)))
 	}
-	// No other member is alive, so there is no witness.
+	// No other member is alive, so there is no prober.
 	for {
 		changed := n.view.nextChange()
 		if n.view.gossiping() > 1 {
@@ -182,10 +182,10 @@ func (re *reachability) awaitPoll(news <-chan struct{}, checked time.Time) bool 
 	}
 }
 
-// checkOutside makes a leaf of this member if the witnesses find no way to it. In one flat network that is more
+// checkOutside makes a leaf of this member if the probers find no way to it. In one flat network that is more
 // likely a passing fault of a link, and is left to watchInbound.
-func (re *reachability) checkOutside(far []witness, hasNearer bool) error {
-	failed, err := re.askWitnesses(far)
+func (re *reachability) checkOutside(far []prober, hasNearer bool) error {
+	failed, err := re.askProbers(far)
 	if failed == nil || !failed.noDetour || !hasNearer && failed.SeenAs == failed.Addr.Addr() {
 		// A node that others may still reach through a relay stays a member.
 		return err
@@ -193,23 +193,23 @@ func (re *reachability) checkOutside(far []witness, hasNearer bool) error {
 	return re.demote(failed)
 }
 
-// failure is the result of askWitnesses if no witness has reached this node.
+// failure is the result of askProbers if no prober has reached this node.
 type failure struct {
-	*witnessReport      // the last
-	witnesses      int  // different ones
-	noDetour       bool // one has tried through other members too
+	*proberReport      // the last
+	probers       int  // different ones
+	noDetour      bool // one has tried through other members too
 }
 
-// askWitnesses asks witnesses until one reaches this node, and accepts its report.
-// It returns a failure only on the word of two witnesses, where there are two.
-func (re *reachability) askWitnesses(witnesses []witness) (*failure, error) {
+// askProbers asks probers until one reaches this node, and accepts its report.
+// It returns a failure only on the word of two probers, where there are two.
+func (re *reachability) askProbers(probers []prober) (*failure, error) {
 	n := re.node
 	mapped := re.addresses().mapped
-	var last *witnessReport
-	byName := make(map[string]*witnessReport)
+	var last *proberReport
+	byName := make(map[string]*proberReport)
 	failures := 0
-	for i := 0; i < 2*demotionChecks && failures < demotionChecks && len(witnesses) > 0 && !n.isLeaf(); i++ {
-		report, err := re.ask(n.ctx, witnesses[i%len(witnesses)].Record)
+	for i := 0; i < 2*demotionChecks && failures < demotionChecks && len(probers) > 0 && !n.isLeaf(); i++ {
+		report, err := re.ask(n.ctx, probers[i%len(probers)].Record)
 		if err != nil {
 			continue
 		}
@@ -220,18 +220,18 @@ func (re *reachability) askWitnesses(witnesses []witness) (*failure, error) {
 		byName[report.Member] = report
 		failures++
 	}
-	if failures < demotionChecks || len(byName) < min(2, len(witnesses)) {
-		// Too few witnesses could be asked.
+	if failures < demotionChecks || len(byName) < min(2, len(probers)) {
+		// Too few probers could be asked.
 		return nil, nil
 	}
-	f := &failure{witnessReport: last, witnesses: len(byName)}
+	f := &failure{proberReport: last, probers: len(byName)}
 	if mapped.scope == f.scope && !re.isOutweighed(f) {
-		// The witnesses that can judge the mapped address no longer reach it.
+		// The probers that can judge the mapped address no longer reach it.
 		if err := re.dropMapping(mapped.ip); err != nil {
 			return nil, err
 		}
 	}
-	// No direct dial arrives. The first witness that can tell decides whether one through a relay does.
+	// No direct dial arrives. The first prober that can tell decides whether one through a relay does.
 	for _, report := range byName {
 		switch re.askForDetour(n.ctx, report.at) {
 		case wire.Connected: // as behind a load balancer or a bastion
@@ -244,10 +244,10 @@ func (re *reachability) askWitnesses(witnesses []witness) (*failure, error) {
 	return f, nil
 }
 
-// isOutweighed reports whether a single witness stands against leaves that have dialed this node from as far away.
+// isOutweighed reports whether a single prober stands against leaves that have dialed this node from as far away.
 func (re *reachability) isOutweighed(f *failure) bool {
 	local := f.Addr.Addr()
-	return f.witnesses < 2 && re.node.homeServer.anyComesFrom(func(source, own netip.Addr) bool {
+	return f.probers < 2 && re.node.homeServer.anyComesFrom(func(source, own netip.Addr) bool {
 		isTranslated := source != own && source.Is4() == own.Is4() // by a router, a load balancer or a tunnel
 		return isTranslated || re.scopeOf(source, local) >= min(f.scope, scopeOtherFamily)
 	})

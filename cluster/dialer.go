@@ -18,8 +18,9 @@ import (
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
-// dialer makes and accepts the connections between nodes. It is the node's underlay.Paths, and leaves the choice of
-// each way to package dial. Each of its fields is safe for concurrent use by itself.
+// dialer makes and accepts all connections between nodes. Packages sp, unicast and netconn use it as their
+// underlay.Paths. It looks up the peer's record, and leaves the choice between a direct connection, a callback, hole
+// punching and a relay to package dial. Each of its fields is safe for concurrent use.
 type dialer struct {
 	*dial.Dialer
 	node     *Node

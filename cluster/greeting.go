@@ -59,21 +59,21 @@ func (j *joiner) explainByGreeting(err, greeting error) error {
 	return err
 }
 
-// inquireAround runs the attempts of a join. A node that was alone asks for revocations meanwhile, and waits for the
+// catchUpAround runs the attempts of a join. A node that was alone asks for revocations meanwhile, and waits for the
 // answers unless ctx interrupts that.
-func (j *joiner) inquireAround(ctx context.Context, attempts func() []error) (errs []error, interrupted bool) {
+func (j *joiner) catchUpAround(ctx context.Context, attempts func() []error) (errs []error, interrupted bool) {
 	if j.node.trust == nil || !j.node.view.isAlone() {
 		return attempts(), false
 	}
 	end := j.node.trust.BeginJoin()
 	errs = attempts()
 	end()
-	return errs, slices.Contains(errs, nil) && j.awaitInquiry(ctx) != nil
+	return errs, slices.Contains(errs, nil) && j.awaitCatchUp(ctx) != nil
 }
 
-// awaitInquiry ends the join of a node that was alone. It then joins the members that have answered and are not
+// awaitCatchUp ends the join of a node that was alone. It then joins the members that have answered and are not
 // listed: the seed may have turned out to be revoked, or have started apart from the others.
-func (j *joiner) awaitInquiry(ctx context.Context) error {
+func (j *joiner) awaitCatchUp(ctx context.Context) error {
 	n := j.node
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

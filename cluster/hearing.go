@@ -9,8 +9,8 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// The word of homes is not the only sign of life. An instance that none vouches for stays listed while its bytes
-// arrive, or while it answers as a leaf at this leaf's own site. So direct traffic outlasts a home, and an uplink.
+// A leaf normally counts as alive while a home reports it. Direct traffic counts too, as do answers from a leaf on the
+// same site, so that losing a home or an uplink does not fail a working peer.
 
 const (
 	// silentBeats is after how many beats without a byte such an instance has failed.

@@ -43,8 +43,9 @@ var (
 	otherRate = pace.Rate{Every: 100 * time.Millisecond, Burst: 32}
 )
 
-// homeServer is this node as a home. Its clients are its leaves, and the watchers: members that follow which leaves it has.
-// It admits and serves them (this file), and feeds them (feed.go).
+// homeServer implements this node's role as a home, which represents leaves that other nodes cannot dial. Its clients
+// are those leaves, and watchers: members that track which leaves are connected. It admits them, serves their control
+// connections, and sends them membership changes (feed.go).
 type homeServer struct {
 	node *Node
 

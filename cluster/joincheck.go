@@ -38,7 +38,7 @@ func (j *joiner) joinChecked(ctx context.Context, seed netip.AddrPort, dialsBack
 		return j.joinUnchecked(ctx, seed)
 	}
 	mlnet.Restart(ctx) // on a far link the checks take most of the round trips of a join
-	// A node is no witness for itself. The exchange tells whether the seed is this instance or another one.
+	// A node is no prober for itself. The exchange tells whether the seed is this instance or another one.
 	if err == nil && (report.Member != n.name || n.settings.Observer) {
 		err = n.reachability.applyFirstReport(ctx, report)
 	}
@@ -115,7 +115,7 @@ func (j *joiner) joinAsObserver(ctx context.Context, addr netip.AddrPort) error 
 	n := j.node
 	if n.reachability.advertisesLoopbackTo(addr) {
 		v := &checkResult{DialBackError: DialBackError{Addr: n.address(), Cause: errLoopback}}
-		return n.reachability.applyFirstReport(ctx, &witnessReport{checkResult: v, at: addr})
+		return n.reachability.applyFirstReport(ctx, &proberReport{checkResult: v, at: addr})
 	}
 	if n.reachability.whyNoLeaf() != nil {
 		return j.exchangeAndAwaitLeaves(ctx, addr)
@@ -129,7 +129,7 @@ func (j *joiner) joinAsObserver(ctx context.Context, addr netip.AddrPort) error 
 	if v := <-checked; err == nil && v != nil && v.SeenAs != n.address().Addr() {
 		v.Addr = n.address()
 		v.Cause = errNotTried
-		_ = n.reachability.applyFirstReport(ctx, &witnessReport{checkResult: v, at: addr}) // it can send without a home, too
+		_ = n.reachability.applyFirstReport(ctx, &proberReport{checkResult: v, at: addr}) // it can send without a home, too
 	}
 	return err
 }

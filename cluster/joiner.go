@@ -137,7 +137,7 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 	}
 	defer j.afterJoin()
 	defer j.beginSeedJoin()()
-	errs, interrupted := j.inquireAround(ctx, func() []error { return j.trySeeds(ctx, seeds, fallback) })
+	errs, interrupted := j.catchUpAround(ctx, func() []error { return j.trySeeds(ctx, seeds, fallback) })
 	if slices.Contains(errs, nil) && n.conflicts.outranked() {
 		// The cluster knows a newer instance of this name. The caller must learn now if that one runs.
 		if err := n.conflicts.resolveAll(ctx); errors.Is(err, ErrNameTaken) {

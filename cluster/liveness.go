@@ -37,7 +37,8 @@ const (
 	checkPause       = 10 * time.Millisecond
 )
 
-// liveness runs the liveness checks.
+// liveness confirms memberlist's failure reports with direct probes before the node lists a member as failed. It costs
+// a little detection time, and prevents false failures caused by a stalled or dishonest third node.
 type liveness struct {
 	node   *Node
 	checks map[checkKey]checked // guarded by Node.mu

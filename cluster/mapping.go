@@ -12,21 +12,21 @@ import (
 )
 
 // A node behind NAT may be reached at the address that its connections come from. This file decides whether to sign
-// that address. It uses ordinary dial backs, so a member of an earlier release can be the witness.
+// that address. It uses ordinary dial backs, so a member of an earlier release can be the prober.
 
 // repeatedProofs is how many dial backs must arrive after the first. A load balancer gives some to other nodes.
 const repeatedProofs = 8
 
-// secondOpinions is how many further witnesses are asked until one agrees.
+// secondOpinions is how many further probers are asked until one agrees.
 const secondOpinions = 3
 
-// mayMap reports whether this node signs an address that witnesses find.
+// mayMap reports whether this node signs an address that probers find.
 func (re *reachability) mayMap() bool {
 	s := re.node.settings
 	return s.advertise.Host == "" && !s.Observer && !re.addresses().local.IsLoopback()
 }
 
-// isPlausible reports whether the witness at addr may see this node at a mapped address seen. A witness on the
+// isPlausible reports whether the prober at addr may see this node at a mapped address seen. A prober on the
 // internet cannot aim the cluster at a private network, nor a neighbour at the internet.
 func (re *reachability) isPlausible(addr netip.AddrPort, seen netip.Addr) bool {
 	local := re.addresses().local
@@ -37,7 +37,7 @@ func (re *reachability) isPlausible(addr netip.AddrPort, seen netip.Addr) bool {
 	return alike || re.isOfHost(seen)
 }
 
-// searchMapping returns seen as a mapping if it leads the witness at addr to this node, and else none. It asks for
+// searchMapping returns seen as a mapping if it leads the prober at addr to this node, and else none. It asks for
 // seen if that is zero.
 func (re *reachability) searchMapping(ctx context.Context, addr netip.AddrPort, seen netip.Addr) mapping {
 	if !seen.IsValid() {
@@ -61,7 +61,7 @@ func (re *reachability) searchMapping(ctx context.Context, addr netip.AddrPort, 
 	}
 	m := mapping{ip: seen, scope: re.scopeOf(addr.Addr(), re.addresses().local)}
 	if re.isOfHost(seen) {
-		// Another interface of this host. No load balancer is in between, and no witness can have made it up.
+		// Another interface of this host. No load balancer is in between, and no prober can have made it up.
 		return m
 	}
 	if !re.alwaysArrives(ctx, addr, seen) {
@@ -78,7 +78,7 @@ func (re *reachability) isClaimed(ip netip.Addr) bool {
 	})
 }
 
-// alwaysArrives reports whether repeatedProofs dials to ip by the witness at addr all reach this node.
+// alwaysArrives reports whether repeatedProofs dials to ip by the prober at addr all reach this node.
 func (re *reachability) alwaysArrives(ctx context.Context, addr netip.AddrPort, ip netip.Addr) bool {
 	var arrived atomic.Int64
 	var checks sync.WaitGroup
@@ -94,13 +94,13 @@ func (re *reachability) alwaysArrives(ctx context.Context, addr netip.AddrPort, 
 }
 
 // needs reports whether m lacks a second opinion that w can give.
-func (m mapping) needs(w witness) bool { return m.sole != "" && w.Name != m.sole && w.scope == m.scope }
+func (m mapping) needs(w prober) bool { return m.sole != "" && w.Name != m.sole && w.scope == m.scope }
 
-// corroborate asks other witnesses about m, since its sole one can name any address and bring the proof itself.
+// corroborate asks other probers about m, since its sole one can name any address and bring the proof itself.
 // It returns m without sole if one sees or reaches this node there, none if they object, and m if none can tell.
 func (re *reachability) corroborate(ctx context.Context, m mapping) mapping {
 	n := re.node
-	others := slices.DeleteFunc(re.witnesses(), func(w witness) bool { return !m.needs(w) })
+	others := slices.DeleteFunc(re.probers(), func(w prober) bool { return !m.needs(w) })
 	result := m
 	for _, w := range others[:min(len(others), secondOpinions)] {
 		addr := n.dialer.AwaitAddr(ctx, w.Record)
@@ -112,7 +112,7 @@ func (re *reachability) corroborate(ctx context.Context, m mapping) mapping {
 			continue
 		}
 		if v.Cause == nil || v.SeenAs == m.ip && v.Cause != errOtherAnswer {
-			// The witness reaches this node there, or sees it there and has found nobody else at that address.
+			// The prober reaches this node there, or sees it there and has found nobody else at that address.
 			m.sole = ""
 			return m
 		}

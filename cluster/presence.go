@@ -20,12 +20,13 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// presence decides who is alive by what homes say. It reads each homeConn, whether a leaf has dialed that
-// (homeconn.go) or a member (watching.go). Node.mu guards its fields.
+// presence derives liveness from the reports of homes, for the nodes that memberlist does not probe. It reads each
+// homeConn, whether this node dialed it as a leaf (homeconn.go) or as a member (watching.go). Node.mu guards its
+// fields.
 //
-// An instance that memberlist does not watch for this node is alive while some home vouches for it. A member takes
-// that word only about leaves, and only from a home that the leaf's newest HomeList names. A leaf takes it about all
-// instances, from either of its homes, so one of them can neither hide a member nor call it failed.
+// Such a node is alive while some home vouches for it. A member accepts these reports only about leaves, and only from
+// a home in the leaf's newest HomeList. A leaf accepts them about all nodes and from either of its homes, so one home
+// can neither hide a member nor declare it failed.
 type presence struct {
 	node      *Node
 	conns     []*homeConn

@@ -80,7 +80,7 @@ func (re *reachability) mayStandIn(from netip.Addr) bool {
 
 // findDialable returns a report if all homes can dial this leaf, and also the member that could not. A home may be
 // in the same network as the leaf.
-func (re *reachability) findDialable() *witnessReport {
+func (re *reachability) findDialable() *proberReport {
 	n := re.node
 	n.mu.RLock()
 	homes := n.homes.allLocked()
@@ -97,7 +97,7 @@ func (re *reachability) findDialable() *witnessReport {
 		// The member whose failed dial made a leaf of this node is no home, and must agree too.
 		asked = append(asked, n.dialer.AwaitAddr(n.ctx, judge))
 	}
-	var best *witnessReport
+	var best *proberReport
 	for _, addr := range asked {
 		report, err := re.examine(n.ctx, addr)
 		if err != nil || !report.reached() {
@@ -119,7 +119,7 @@ func (re *reachability) isDialedBy(hc *homeConn) bool {
 }
 
 // becomeMember ends this node's time as a leaf, and reports whether it has. report is nil if no member has dialed back.
-func (re *reachability) becomeMember(report *witnessReport) bool {
+func (re *reachability) becomeMember(report *proberReport) bool {
 	n := re.node
 	err := n.publisher.update("become a member", func() error {
 		if report != nil && report.Addr.Addr() != re.own.local {

@@ -64,24 +64,25 @@ type Reach struct {
 //	from              to         when
 //	unchecked, moved  dialable   a dial back arrives
 //	unchecked, moved  undialable the first dial back fails, in a join or after a move
-//	any member        demoted    witnesses find no way to it (demotion.go)
+//	any member        demoted    probers find no way to it (demotion.go)
 //	any member        moved      its host has another address
 //	any leaf          dialable   its homes dial it
 //	any leaf          unchecked  no home takes it, or it stands in for homes that are gone
 type standing uint8
 
 const (
-	unchecked  standing = iota // a member that no witness has dialed
-	moved                      // a member that no witness has dialed at its new address
-	dialable                   // a member that a witness has dialed
+	unchecked  standing = iota // a member that no prober has dialed
+	moved                      // a member that no prober has dialed at its new address
+	dialable                   // a member that a prober has dialed
 	undialable                 // a leaf
 	demoted                    // a leaf that was a settled member
 )
 
 func (s standing) isLeaf() bool { return s == undialable || s == demoted }
 
-// reachability finds out where this node can be dialed, makes a leaf or a member of it, and follows its host to another
-// address.
+// reachability detects NAT and firewalls. It asks other members to dial this node back (dialback.go), and uses the
+// results to choose the addresses that the publisher signs, and to run the node as a member or as a leaf. It repeats
+// that when the host's address changes (move.go).
 type reachability struct {
 	node   *Node
 	sought chan netip.Addr // buffered: a node that wanted to join at this leaf
@@ -169,8 +170,8 @@ func (re *reachability) isUnchecked() bool {
 
 // checkAtMember has some member dial back, and applies the result. It is no error if none can be asked.
 func (re *reachability) checkAtMember(ctx context.Context) error {
-	witnesses := re.witnesses()
-	for _, w := range witnesses[:min(len(witnesses), demotionChecks)] {
+	probers := re.probers()
+	for _, w := range probers[:min(len(probers), demotionChecks)] {
 		if !re.isUnchecked() {
 			// A concurrent check has settled it.
 			break
@@ -192,7 +193,7 @@ func (re *reachability) finishFirstCheck() {
 	n.spawn(func() {
 		defer re.isFinishing.Store(false)
 		pauses := await.Backoff{Min: time.Second, Max: recheckMax}
-		for !re.isReachable() && len(re.witnesses()) > 0 {
+		for !re.isReachable() && len(re.probers()) > 0 {
 			err := re.checkAtMember(n.ctx)
 			if err != nil && !n.stopping() {
 				n.log.Warn("this node has joined, but receives no inbound traffic", "err", err)
@@ -204,23 +205,23 @@ func (re *reachability) finishFirstCheck() {
 	})
 }
 
-// applyFirstReport acts on the word of one witness, for a node that joins or has moved.
-func (re *reachability) applyFirstReport(ctx context.Context, report *witnessReport) error {
+// applyFirstReport acts on the word of one prober, for a node that joins or has moved.
+func (re *reachability) applyFirstReport(ctx context.Context, report *proberReport) error {
 	if report.reached() {
 		return re.accept(report)
 	}
-	return re.becomeLeaf(ctx, &failure{witnessReport: report, witnesses: 1}, undialable)
+	return re.becomeLeaf(ctx, &failure{proberReport: report, probers: 1}, undialable)
 }
 
-// accept records that a witness has reached this member.
-func (re *reachability) accept(report *witnessReport) error {
+// accept records that a prober has reached this member.
+func (re *reachability) accept(report *proberReport) error {
 	return re.node.publisher.update("sign the mapped address", func() error { return re.acceptLocked(report) })
 }
 
 // acceptLocked is accept while Node.mu is held.
-func (re *reachability) acceptLocked(report *witnessReport) error {
+func (re *reachability) acceptLocked(report *proberReport) error {
 	if re.standing.isLeaf() || report.Addr.Addr() != re.own.local {
-		return nil // another witness or a move was sooner
+		return nil // another prober or a move was sooner
 	}
 	if err := re.setMappingLocked(re.mappingOfLocked(report)); err != nil {
 		return err
@@ -231,10 +232,10 @@ func (re *reachability) acceptLocked(report *witnessReport) error {
 }
 
 // mappingOfLocked returns the mapping that this node has after a report in its favour. Node.mu is held.
-func (re *reachability) mappingOfLocked(report *witnessReport) mapping {
+func (re *reachability) mappingOfLocked(report *proberReport) mapping {
 	m, present := report.mapped, re.own.mapped
 	if !m.ip.IsValid() || m.ip == present.ip || m.scope < present.scope {
-		// The witness has found nothing new, or is nearer than those that the present mapping serves.
+		// The prober has found nothing new, or is nearer than those that the present mapping serves.
 		return present
 	}
 	isNew := re.needsCheckLocked() || re.standing.isLeaf()
@@ -245,7 +246,7 @@ func (re *reachability) mappingOfLocked(report *witnessReport) mapping {
 // errOverruled ends a change to a leaf that a dial back or a move has overtaken.
 var errOverruled = errors.New("the check is out of date")
 
-// becomeLeaf makes this node a leaf of the witness that could not dial it. It returns a [*DialBackError] if the node
+// becomeLeaf makes this node a leaf of the prober that could not dial it. It returns a [*DialBackError] if the node
 // cannot be a leaf.
 func (re *reachability) becomeLeaf(ctx context.Context, f *failure, as standing) error {
 	n := re.node

@@ -24,8 +24,8 @@ import (
 // With certificates, a node accepts only what a peer has signed about itself. A holder of the gossip key can replay
 // signed messages, so each has a growing number or a token that the receiver chose.
 
-// verifier decides what this node believes: it checks the records, seals and requests of peers, and checks again
-// when the identity's files change (reload.go). It also remembers who failed authentication (rejections.go).
+// verifier authenticates the records, signatures and requests of peers against the node's identity, and checks them
+// again when the identity changes (reload.go). It also records authentication failures for diagnostics (rejections.go).
 type verifier struct {
 	node         *Node
 	requestsSent atomic.Uint64

@@ -41,14 +41,14 @@ func (re *reachability) scopeOf(ip, local netip.Addr) scope {
 	return scopePrivate
 }
 
-// witness is a live member on another host that can dial back.
-type witness struct {
+// prober is a live member on another host that can test whether this node accepts connections, by dialing it back.
+type prober struct {
 	*roster.Record
 	scope scope
 }
 
-// witnesses returns all in random order.
-func (re *reachability) witnesses() (all []witness) {
+// probers returns all in random order.
+func (re *reachability) probers() (all []prober) {
 	n := re.node
 	local := re.addresses().local
 	for _, r := range n.live() {
@@ -56,36 +56,36 @@ func (re *reachability) witnesses() (all []witness) {
 			continue
 		}
 		if s := re.scopeOf(n.dialer.Addr(r).Addr(), local); s > scopeHost {
-			all = append(all, witness{r, s})
+			all = append(all, prober{r, s})
 		}
 	}
 	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	return all
 }
 
-// farthest returns the witnesses of the widest scope.
-func farthest(all []witness) []witness {
+// farthest returns the probers of the widest scope.
+func farthest(all []prober) []prober {
 	var widest scope
 	for _, w := range all {
 		widest = max(widest, w.scope)
 	}
-	return slices.DeleteFunc(slices.Clone(all), func(w witness) bool { return w.scope < widest })
+	return slices.DeleteFunc(slices.Clone(all), func(w prober) bool { return w.scope < widest })
 }
 
-// witnessReport is what one witness has found.
-type witnessReport struct {
+// proberReport is what one prober has found.
+type proberReport struct {
 	*checkResult // about the local address
 
-	at     netip.AddrPort // where the witness was asked
-	scope  scope          // of the witness
+	at     netip.AddrPort // where the prober was asked
+	scope  scope          // of the prober
 	mapped mapping        // another address at which it has reached this node
 }
 
-func (report *witnessReport) reached() bool { return report.Cause == nil || report.mapped.ip.IsValid() }
+func (report *proberReport) reached() bool { return report.Cause == nil || report.mapped.ip.IsValid() }
 
-// proves returns the scope from which this node is reached. A witness that reaches a private address is in the same
+// proves returns the scope from which this node is reached. A prober that reaches a private address is in the same
 // private network, wherever it was asked.
-func (report *witnessReport) proves() scope {
+func (report *proberReport) proves() scope {
 	if report.mapped.ip.IsValid() || seeds.IsPublic(report.Addr.Addr()) {
 		return report.scope
 	}
@@ -93,7 +93,7 @@ func (report *witnessReport) proves() scope {
 }
 
 // ask is examine for a listed member.
-func (re *reachability) ask(ctx context.Context, r *roster.Record) (*witnessReport, error) {
+func (re *reachability) ask(ctx context.Context, r *roster.Record) (*proberReport, error) {
 	report, err := re.examine(ctx, re.node.dialer.AwaitAddr(ctx, r))
 	if err == nil && report.Member == re.node.name { // a load balancer, or the same private address at two sites
 		return nil, ErrSelf
@@ -102,7 +102,7 @@ func (re *reachability) ask(ctx context.Context, r *roster.Record) (*witnessRepo
 }
 
 // examine has the node at addr dial this one, at the addresses that this node has when the result comes.
-func (re *reachability) examine(ctx context.Context, addr netip.AddrPort) (*witnessReport, error) {
+func (re *reachability) examine(ctx context.Context, addr netip.AddrPort) (*proberReport, error) {
 	for {
 		own := re.addresses()
 		report, err := re.examineAddresses(ctx, addr, own)
@@ -113,8 +113,8 @@ func (re *reachability) examine(ctx context.Context, addr netip.AddrPort) (*witn
 	}
 }
 
-func (re *reachability) examineAddresses(ctx context.Context, addr netip.AddrPort, own addresses) (*witnessReport, error) {
-	report := &witnessReport{at: addr, scope: re.scopeOf(addr.Addr(), own.local)}
+func (re *reachability) examineAddresses(ctx context.Context, addr netip.AddrPort, own addresses) (*proberReport, error) {
+	report := &proberReport{at: addr, scope: re.scopeOf(addr.Addr(), own.local)}
 	local := re.withPort(own.local)
 	patience := quickDialBack
 	if re.whyNoLeaf() != nil {
@@ -122,7 +122,7 @@ func (re *reachability) examineAddresses(ctx context.Context, addr netip.AddrPor
 	}
 	var err error
 	if own.mapped.ip.IsValid() && own.mapped.scope == report.scope {
-		// The witness can judge the mapped address, so that is tried first.
+		// The prober can judge the mapped address, so that is tried first.
 		report.checkResult, err = re.checkDialBack(ctx, addr, re.withPort(own.mapped.ip), patience)
 		if err != nil {
 			return nil, err
@@ -141,7 +141,7 @@ func (re *reachability) examineAddresses(ctx context.Context, addr netip.AddrPor
 	}
 	report.checkResult, err = re.checkDialBack(ctx, addr, local, patience)
 	if err == nil && report.Cause != nil && re.mayMap() {
-		// The local address has failed, but a router may forward the one that the witness sees.
+		// The local address has failed, but a router may forward the one that the prober sees.
 		report.mapped = re.searchMapping(ctx, addr, report.SeenAs)
 	}
 	return report, cmp.Or(err, context.Cause(ctx))
@@ -168,10 +168,10 @@ func (re *reachability) checkBesideSearch(ctx context.Context, addr, local netip
 	return result, m, err
 }
 
-// detourTime is how long a witness looks for a way through other members.
+// detourTime is how long a prober looks for a way through other members.
 const detourTime = 4 * time.Second
 
-// askForDetour returns wire.Connected if a witness reaches this node by any way of its dialer, and wire.NoDetour if it
+// askForDetour returns wire.Connected if a prober reaches this node by any way of its dialer, and wire.NoDetour if it
 // finds none. One of an earlier release says neither.
 func (re *reachability) askForDetour(ctx context.Context, addr netip.AddrPort) (outcome byte) {
 	v, err := re.sendCheck(ctx, addr, wire.Check{Key: re.node.key, Patience: detourTime})

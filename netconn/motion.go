@@ -12,8 +12,8 @@ import (
 // process gives them too, but at this rate not for long: its buffer fills.
 const livelyRate = 4 << 10
 
-// motion remembers when the peer of a Conn last showed life. It samples counters, so Read and Write need no clock.
-type motion struct {
+// activity remembers when the peer of a Conn last showed life. It samples counters, so Read and Write need no clock.
+type activity struct {
 	broken atomic.Bool // a Read or Write has failed
 
 	mu                     sync.Mutex
@@ -24,7 +24,7 @@ type motion struct {
 
 // lastMoved takes a sample, and returns a time since which the peer has shown life, or zero.
 func (c *Conn) lastMoved() time.Time {
-	m := &c.motion
+	m := &c.activity
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	elapsed := time.Since(m.sampled)
@@ -45,7 +45,7 @@ func (c *Conn) lastMoved() time.Time {
 // lastHeard is an underlay.Hearing.
 func (n *Network) lastHeard(node string, instance uint64) (last time.Time) {
 	for _, c := range n.allConns() {
-		if c.remote.Node != node || c.life.instance != instance || c.motion.broken.Load() {
+		if c.remote.Node != node || c.life.instance != instance || c.activity.broken.Load() {
 			continue
 		}
 		if moved := c.lastMoved(); moved.After(last) {

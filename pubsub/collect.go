@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// maxCollects is how many results are asked for at once from a released node, one call each.
+// maxCollects is how many results are asked for at once from a peer without batched results, one call each.
 // They wait for handlers, so more of them would take the slots that fetches and notifications need.
 const maxCollects = 64
 
@@ -20,7 +20,7 @@ type awaitedResults struct {
 	confirmed      uint64                    // how many results of the peer have arrived
 	stopCollecting context.CancelFunc        // nil unless a goroutine collects
 
-	collects semaphore // of a released node; nil until needed
+	collects semaphore // of a peer without batched results; nil until needed
 }
 
 type awaitedResult struct {
@@ -178,7 +178,7 @@ func (r *awaitedResults) deliver(results codec.TopicResults) {
 	r.stopIfIdle()
 }
 
-// collectOne asks a released node for the result of a delivered message.
+// collectOne asks a peer without batched results for the result of a delivered message.
 func (x *publisher) collectOne(ctx context.Context, p *peer, ack uint64) (handledBy string, err error) {
 	if !p.collects.acquire(ctx) {
 		return "", failure(p.name, unicast.Unknown, ctx.Err())

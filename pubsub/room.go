@@ -27,11 +27,11 @@ const (
 type waiter struct {
 	number uint64 // lines are sorted by it
 	size   int
-	lines  []*line
+	lines  []*waitQueue
 }
 
-// line is the waiters at the queue of a peer, or at a backlog of a group.
-type line struct {
+// waitQueue holds the publishers that are blocked because a peer's queue or a group's backlog is full.
+type waitQueue struct {
 	waiters []*waiter
 	bytes   int // of their messages
 }
@@ -153,13 +153,13 @@ func (x *publisher) backlogHasRoomLocked(b *groupBacklog, ahead int) bool {
 }
 
 // place returns where w stands in l, or would stand.
-func (l *line) place(w *waiter) (i int, found bool) {
+func (l *waitQueue) place(w *waiter) (i int, found bool) {
 	return slices.BinarySearchFunc(l.waiters, w.number, func(other *waiter, number uint64) int { return cmp.Compare(other.number, number) })
 }
 
 // bytesBefore returns the size of the messages that wait in l before w, or before a new one if w is nil.
 // It may stop counting at enough.
-func (l *line) bytesBefore(w *waiter, enough int) (bytes int) {
+func (l *waitQueue) bytesBefore(w *waiter, enough int) (bytes int) {
 	if w == nil {
 		return l.bytes
 	}
@@ -174,7 +174,7 @@ func (l *line) bytesBefore(w *waiter, enough int) (bytes int) {
 }
 
 // standInLocked puts w into l unless it stands there, and returns it. If w is nil, it makes one for size bytes.
-func (x *publisher) standInLocked(l *line, w *waiter, size int) *waiter {
+func (x *publisher) standInLocked(l *waitQueue, w *waiter, size int) *waiter {
 	if w == nil {
 		w = &waiter{number: x.nextNumberLocked(), size: size}
 	}

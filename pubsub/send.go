@@ -10,7 +10,7 @@ import (
 )
 
 // sender delivers the batches of one peer. It has several in flight, each of which names its predecessor.
-// A released node knows no predecessors, and gets one at a time.
+// Peers without the extended batch format cannot reorder batches, so they get one at a time.
 //
 // A batch is sent again only after its pipeline has failed. The receiver recognizes a copy by its number.
 type sender struct {

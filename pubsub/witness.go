@@ -14,11 +14,12 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Gossip tells publishers which members subscribe, but not when all of them have heard. Witnesses bridge that
-// time. Publishers and new subscribers call the same few members, and whichever of two nodes calls a witness
-// later learns of the other. A node that cannot rely on the witnesses calls all members instead.
+// Gossip tells publishers which members subscribe, but a subscriber cannot know when all publishers have heard.
+// Rendezvous nodes close that gap. Publishers and new subscribers call the same few members, and the node that calls
+// second learns about the first. A node that cannot rely on the rendezvous nodes calls all members instead.
 //
-// Leaves are no witnesses: they may sleep, and nodes of earlier releases, which must choose the same ones, do not list them.
+// Leaves are never rendezvous nodes: they may sleep, and older releases, which must choose the same nodes, do not list
+// them.
 
 const (
 	witnessesPerRank = 3

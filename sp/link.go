@@ -19,7 +19,8 @@ const (
 	handlerCost = 16 << 10 // bytes charged for a handler's goroutine
 )
 
-// link is one connection of a socket.
+// link is one connection of a Socket. It adds the reading goroutine, the receive budget and the role's state to a pipe,
+// which only moves messages.
 type link struct {
 	s      *Socket
 	from   *dialing  // nil: it came to a listener

@@ -13,8 +13,7 @@ import (
 // redial spaces the attempts to connect. Each user has a copy.
 var redial = await.Backoff{Min: 100 * time.Millisecond, Max: 10 * time.Second}
 
-// dialing makes the connection to one address, and again when it is lost, for as long as
-// it is wanted.
+// dialing maintains the connection to one address, and reconnects with backoff until the socket no longer needs it.
 type dialing struct {
 	s    *Socket
 	url  string

@@ -159,9 +159,9 @@ func (m *Messenger) callUnchecked(ctx context.Context, kind codec.Kind, node, to
 	case codec.IsGroup(node):
 		reply, failure = m.groups.call(c, env)
 	case toSelf && kind == codec.KindPush:
-		failure = m.own.push(c.ctx, m, &env)
+		failure = m.loopback.push(c.ctx, m, &env)
 	case toSelf:
-		reply, failure = m.own.exchange(c, m, env)
+		reply, failure = m.loopback.exchange(c, m, env)
 	case kind == codec.KindPush:
 		failure = m.push(c, &env)
 	default:

@@ -275,7 +275,7 @@ func (g *groups) send(c *callState, env *codec.Envelope, r *memberCall) {
 	c.retry, c.via = retry{}, ""
 	switch {
 	case g.isSelf(env.To):
-		r.body, r.failure = m.own.exchange(c, m, *env)
+		r.body, r.failure = m.loopback.exchange(c, m, *env)
 		r.room = int(g.room(env)) - 1
 		return
 	case r.Legacy && env.Kind == codec.KindPush:

@@ -9,8 +9,8 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// leftover is what a Shutdown could not finish.
-type leftover struct {
+// undrained counts the work that a Shutdown could not finish.
+type undrained struct {
 	calls, handlers, received, replies int
 	accepted                           int // Accepted messages that were queued
 	streams                            int
@@ -20,7 +20,7 @@ type leftover struct {
 	unread                             int // connections that closed before their pushes were read
 }
 
-func (l *leftover) err(ctx context.Context) error {
+func (l *undrained) err(ctx context.Context) error {
 	var parts []string
 	add := func(n int, one, many string) {
 		switch {

@@ -27,7 +27,8 @@ type Lingerer interface {
 	Drain(ctx context.Context) int
 }
 
-// lingering is what a closing mailbox still serves: the Lingerer, and the node's other parts.
+// lingering tracks what a Messenger still serves during its shutdown: the inbox, through Lingerer, and the calls of the
+// node's other components while they drain.
 type lingering struct {
 	lingerer   atomic.Pointer[Lingerer]
 	otherParts atomic.Pointer[wiring.ShutdownPlan] // while they drain

@@ -11,23 +11,22 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
-// own is the way from a Messenger to its own Handler: without the network, and
-// otherwise as over it, with bodies that are copies, the same limits, and
-// handlers that run in goroutines of their own.
-type own struct {
+// loopback delivers a Messenger's messages to its own Handler without the network. It behaves like a connection: bodies
+// are copied, the same limits apply, and each handler runs in a separate goroutine.
+type loopback struct {
 	slots   slots.Pool // of the sends and requests being handled
 	pushes  backlogs
 	pushing wait.Gate // those pushes, until they are handled
 }
 
 // FarRoundTrip implements slots.Path.
-func (*own) FarRoundTrip() time.Duration { return 0 }
+func (*loopback) FarRoundTrip() time.Duration { return 0 }
 
 // HasSpare implements slots.Path.
-func (*own) HasSpare() bool { return true }
+func (*loopback) HasSpare() bool { return true }
 
 // exchange is a Send, Request or Ping to this node.
-func (o *own) exchange(c *callState, m *Messenger, env codec.Envelope) ([]byte, *Error) {
+func (o *loopback) exchange(c *callState, m *Messenger, env codec.Envelope) ([]byte, *Error) {
 	ctx := c.ctx
 	var slot slots.Slot
 	if env.Kind != codec.KindPing {
@@ -83,7 +82,7 @@ func (o *own) exchange(c *callState, m *Messenger, env codec.Envelope) ([]byte, 
 }
 
 // push queues a push to this node.
-func (o *own) push(ctx context.Context, m *Messenger, env *codec.Envelope) *Error {
+func (o *loopback) push(ctx context.Context, m *Messenger, env *codec.Envelope) *Error {
 	if !o.pushing.Enter() {
 		return notDelivered("", ErrClosed)
 	}

@@ -228,7 +228,7 @@ func (p *Pipeline) startOwn(call *pipelined) *Error {
 		defer close(done)
 		c := m.newCallState(ctx)
 		defer m.releaseCallState(c)
-		call.reply, call.failure = m.own.exchange(c, m, call.env)
+		call.reply, call.failure = m.loopback.exchange(c, m, call.env)
 	})
 	if !started {
 		cancel()

@@ -14,9 +14,9 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// prove checks env against the connection's certificate and the policy. All state that is kept by
+// verify checks env against the connection's certificate and the policy. All state that is kept by
 // sender relies on it. After a rejection From is the authenticated name, if there is one.
-func (m *Messenger) prove(env *codec.Envelope, in *sp.Inbound) (codec.Status, string) {
+func (m *Messenger) verify(env *codec.Envelope, in *sp.Inbound) (codec.Status, string) {
 	id := m.cfg.identity
 	if id == nil {
 		// Without certificates a name is only a claim, and there is no policy.

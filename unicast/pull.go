@@ -58,7 +58,7 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 		}
 		defer conn.endPush()
 	}
-	if status, text := m.prove(&env, &in); status != codec.StatusOK || !isAuthentic {
+	if status, text := m.verify(&env, &in); status != codec.StatusOK || !isAuthentic {
 		m.reportUnhandledPush(&env, cmp.Or(status, codec.StatusUnproven), text)
 		return
 	}

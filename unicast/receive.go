@@ -31,7 +31,7 @@ func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.I
 		return encode(in, &codec.Reply{ID: id, Status: codec.StatusMalformed, Text: err.Error()})
 	}
 	r, rules := codec.Reply{ID: env.ID}, m.rules()
-	r.Status, r.Text = m.prove(&env, in)
+	r.Status, r.Text = m.verify(&env, in)
 	if r.Status == codec.StatusOK {
 		conn.noteSender(&env)
 	}

@@ -7,9 +7,9 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// handOverLocked continues c on the general way, in a goroutine. frame is its reply, or nil. unattended.mu is held.
+// handOverLocked continues c on the general way, in a goroutine. frame is its reply, or nil. asyncCalls.mu is held.
 func (c *Call) handOverLocked(frame []byte) {
-	m, u := c.m, &c.m.unattended
+	m, u := c.m, &c.m.asyncCalls
 	ctx, stop := context.WithDeadline(c.ctx, m.started.Add(c.deadline))
 	if c.canceled {
 		stop()

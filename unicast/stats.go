@@ -215,7 +215,7 @@ func (m *Messenger) Stats() Stats {
 	s.Push.Sent += u.Pushed
 	s.Push.OK += u.Pushed
 	s.Push.BytesSent += u.PushedBytes
-	messages, bytes := m.own.pushes.queued()
+	messages, bytes := m.loopback.pushes.queued()
 	s.PushesQueued += messages
 	s.PushesQueuedBytes += bytes
 	fields := map[string]*sp.Stats{ServiceRep: &s.RepListener, ServicePull: &s.PullListener, ServicePlainRep: &s.PlainRepListener, ServicePlainPull: &s.PlainPullListener}

@@ -64,7 +64,7 @@ func (r *route) open(ctx context.Context) error {
 	s := r.s
 	switch {
 	case s.node == s.set.m.name:
-		r.carrier = &ownCarrier{set: s.set}
+		r.carrier = &loopbackCarrier{set: s.set}
 	case s.poll == nil:
 		// This is the opener, which has dialed the peer before.
 		return r.use(s.dial(ctx))
@@ -214,22 +214,22 @@ func (c *oneAtATime) InFlight() int {
 	return 1
 }
 
-// ownCarrier is the carrier of a stream whose ends are both at this node.
-type ownCarrier struct {
+// loopbackCarrier is the carrier of a stream whose ends are both at this node.
+type loopbackCarrier struct {
 	oneAtATime
 	set     *streams
 	reply   []byte
 	failure *Error
 }
 
-func (c *ownCarrier) Send(_ context.Context, frame []byte) error {
+func (c *loopbackCarrier) Send(_ context.Context, frame []byte) error {
 	c.reply, c.failure = c.set.receiveOwn(frame, codec.Headers{})
 	c.answered = make(chan struct{})
 	close(c.answered)
 	return nil
 }
 
-func (c *ownCarrier) Receive() ([]byte, error) {
+func (c *loopbackCarrier) Receive() ([]byte, error) {
 	c.answered = nil
 	if c.failure != nil {
 		return nil, c.failure
@@ -237,7 +237,7 @@ func (c *ownCarrier) Receive() ([]byte, error) {
 	return c.reply, nil
 }
 
-func (c *ownCarrier) Close() {}
+func (c *loopbackCarrier) Close() {}
 
 // receiveOwn answers a frame of this node to itself.
 func (x *streams) receiveOwn(frame []byte, headers codec.Headers) ([]byte, *Error) {

@@ -8,13 +8,13 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// sweepPeriod is how often the contexts and links of unattended calls are looked at.
+// sweepPeriod is how often the contexts and links of asynchronous calls are looked at.
 const sweepPeriod = 25 * time.Millisecond
 
-// unattended is the calls of [Messenger.Start]. One goroutine, run, does for all of them what each caller of Send does
-// for its own: it goes on when a wait has ended, and watches the deadline and the context.
-// Their number is bounded by their callers, whose memory they are.
-type unattended struct {
+// asyncCalls tracks the calls of [Messenger.Start], with which the agent avoids a goroutine per call. One goroutine,
+// run, does for all of them what a caller of Send does for its own call: it resumes after a wait, and checks the
+// deadline and the context. The callers own the calls' memory, and limit their number.
+type asyncCalls struct {
 	m *Messenger
 
 	// mu guards the calls too. It comes before the locks of queues, lines and connections.
@@ -33,10 +33,10 @@ type unattended struct {
 	news    chan struct{}
 }
 
-func (u *unattended) init(m *Messenger) { u.m, u.news = m, make(chan struct{}, 1) }
+func (u *asyncCalls) init(m *Messenger) { u.m, u.news = m, make(chan struct{}, 1) }
 
 // isServingLocked reports whether run will see to a further call. u.mu is held.
-func (u *unattended) isServingLocked() bool {
+func (u *asyncCalls) isServingLocked() bool {
 	if u.alarm == nil && u.m.tasks.Start(u.run) {
 		// The first started call starts the goroutine.
 		u.alarm = time.NewTimer(sweepPeriod)
@@ -45,7 +45,7 @@ func (u *unattended) isServingLocked() bool {
 }
 
 // addLocked lists c, and returns how many calls there have been. u.mu is held.
-func (u *unattended) addLocked(c *Call, now time.Duration) uint64 {
+func (u *asyncCalls) addLocked(c *Call, now time.Duration) uint64 {
 	c.next, u.first = u.first, c
 	if c.next != nil {
 		c.next.prev = c
@@ -56,7 +56,7 @@ func (u *unattended) addLocked(c *Call, now time.Duration) uint64 {
 }
 
 // removeLocked takes c off the list. From then on only the caller uses it. u.mu is held.
-func (u *unattended) removeLocked(c *Call) {
+func (u *asyncCalls) removeLocked(c *Call) {
 	if c.prev == nil {
 		u.first = c.next
 	} else {
@@ -73,7 +73,7 @@ func (u *unattended) removeLocked(c *Call) {
 }
 
 // sweepByLocked sets the alarm for a deadline or the next period, unless it is set for sooner. u.mu is held.
-func (u *unattended) sweepByLocked(deadline, now time.Duration) {
+func (u *asyncCalls) sweepByLocked(deadline, now time.Duration) {
 	if due := min(deadline, now+sweepPeriod); u.due == 0 || due < u.due {
 		u.due = due
 		u.alarm.Reset(due - now)
@@ -81,7 +81,7 @@ func (u *unattended) sweepByLocked(deadline, now time.Duration) {
 }
 
 // wake has run advance c, whose wait has ended.
-func (u *unattended) wake(c *Call) {
+func (u *asyncCalls) wake(c *Call) {
 	u.readyMu.Lock()
 	u.ready = append(u.ready, c)
 	first := len(u.ready) == 1
@@ -92,7 +92,7 @@ func (u *unattended) wake(c *Call) {
 	}
 }
 
-func (u *unattended) ring() {
+func (u *asyncCalls) ring() {
 	select {
 	case u.news <- struct{}{}:
 	default:
@@ -100,7 +100,7 @@ func (u *unattended) ring() {
 }
 
 // run ends when the Messenger is closed and all calls are complete.
-func (u *unattended) run() {
+func (u *asyncCalls) run() {
 	defer u.general.Wait()
 	u.mu.Lock()
 	alarm, closed := u.alarm, u.m.ctx.Done()
@@ -123,14 +123,14 @@ func (u *unattended) run() {
 	}
 }
 
-func (u *unattended) isEmpty() bool {
+func (u *asyncCalls) isEmpty() bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return u.first == nil
 }
 
 // advanceReady advances the calls whose wait has ended. spare is memory for the next ones, and so is the result.
-func (u *unattended) advanceReady(spare []*Call, b *flush.Batch) []*Call {
+func (u *asyncCalls) advanceReady(spare []*Call, b *flush.Batch) []*Call {
 	u.readyMu.Lock()
 	ready := u.ready
 	u.ready = spare
@@ -149,7 +149,7 @@ func (u *unattended) advanceReady(spare []*Call, b *flush.Batch) []*Call {
 }
 
 // sweep interrupts the calls whose wait would have ended in Send. A closed connection fails its requests itself.
-func (u *unattended) sweep() {
+func (u *asyncCalls) sweep() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	now, closed := time.Since(u.m.started), u.m.ctx.Err() != nil

@@ -1,4 +1,4 @@
-// Package failing remembers the topics whose handlers have not succeeded lately, for a node's status report.
+// Package failing tracks the topics whose handlers fail repeatedly, for a node's status report.
 package failing
 
 import (

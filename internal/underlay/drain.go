@@ -20,7 +20,7 @@ const (
 // UndrainedWarning is the log line for the connections that Drain leaves unfinished.
 const UndrainedWarning = "stopping before other nodes' pushes are relayed; a running sender resends them, unless it or its receiver runs release 0.3 or older"
 
-// PushSplices are the connections for pushes that a node copies for others. Released senders repeat no push that
+// PushSplices are the connections for pushes that a node copies for others. Older senders repeat no push that
 // they have written, so these connections are drained before the node stops. The zero value is ready for concurrent use.
 type PushSplices struct {
 	mu       sync.Mutex

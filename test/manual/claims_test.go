@@ -298,7 +298,7 @@ var securityClaims = map[string][]string{
 	},
 	"A leaf's address":     {"test/sim/paths.TestOneSettingKeepsLeavesApart"},
 	"Additional addresses": {"cluster.TestSearchesAtAFurtherAddressBackOff"},
-	"Witnesses": {
+	"Probers": {
 		"test/sim/reach.TestPublicWitnessCannotNameAnInnerAddress", "test/sim/reach.TestLiarCannotChangeAConfirmedAddress",
 		"test/sim/reach.TestSecondWitnessEndsALie", "test/sim/reach.TestOneWitnessMakesNoLeafOfAHome",
 	},

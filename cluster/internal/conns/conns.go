@@ -1,4 +1,5 @@
-// Package conns remembers the connections that a node has made for others, and those that it waits for.
+// Package conns tracks the connections that the dialer has handed to other packages, so that it can close them when
+// their path is lost, and the callbacks that it is waiting for.
 package conns
 
 import (

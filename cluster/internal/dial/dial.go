@@ -1,5 +1,6 @@
-// Package dial finds the way to a node, and serves the ways of others. It decides before the first byte of its user,
-// and a connection never changes its way.
+// Package dial connects to other nodes directly, by a leaf's callback, by hole punching or through a relay, and serves
+// as a relay for others. Package cluster gives its [Dialer] the member list and the transport. The path, which the code
+// also calls a way, is chosen before the first byte and never changes.
 //
 //	to a member   the address that has proved it (addresses.go, direct.go); else through another member (relay.go)
 //	to a leaf     its address in this node's network; a call-back (callback.go), or between leaves a meeting

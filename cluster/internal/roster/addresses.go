@@ -26,7 +26,7 @@ func (r *Record) HasIP(ip netip.Addr) bool {
 }
 
 // cost orders the instance's addresses. Clouds charge for traffic to a public one. That of the other family comes
-// last, since no witness may have tried it.
+// last, since no prober may have tried it.
 func (r *Record) cost(ip netip.Addr) int {
 	switch {
 	case ip.Is4() != r.Addr.Addr().Is4():

@@ -41,7 +41,7 @@ func (sh *Shared) closedCopy(m measurement) *Shared {
 	}
 	closed.ctx, closed.final = sh.sharer.ctx, &m
 	closed.synced = sh.isSynced()
-	closed.witness = witness{sh.witnessOf(m), m.digest}
+	closed.lastMatch = lastMatch{sh.lastMatchOf(m), m.digest}
 	closed.ledger = sh.ledger
 	sh.mu.Lock()
 	defer sh.mu.Unlock()

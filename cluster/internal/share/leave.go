@@ -47,7 +47,7 @@ func (sh *Shared) handOver(ctx context.Context) error {
 	if err == errNoRecipient {
 		sh.offerToReaders(ctx)
 	}
-	isLast := err == errNoRecipient || err == errWitnessed
+	isLast := err == errNoRecipient || err == errLastMatchSilent
 	switch {
 	case sh.traits.Save == nil && isLast:
 		// More time would not have helped, so the stop does not fail.

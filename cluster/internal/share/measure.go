@@ -100,23 +100,23 @@ func (sh *Shared) includes(digest uint64) bool {
 	return digest == 0 || slices.Contains(sh.included, digest)
 }
 
-// witness is the last writer that has shown this node's own digest.
-type witness struct{ instance, digest uint64 }
+// lastMatch is the latest writer whose digest equaled this node's, which proves that it had the complete state.
+type lastMatch struct{ instance, digest uint64 }
 
 // noteEqual says that a writer has the state that was measured.
 func (sh *Shared) noteEqual(m measurement, writer uint64) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
-	sh.witness = witness{writer, m.digest}
+	sh.lastMatch = lastMatch{writer, m.digest}
 	sh.lastAudit = time.Now()
 }
 
-// witnessOf returns the instance of a writer that has shown that it has a measured state, or 0.
-func (sh *Shared) witnessOf(m measurement) uint64 {
+// lastMatchOf returns the instance of a writer that has shown that it has a measured state, or 0.
+func (sh *Shared) lastMatchOf(m measurement) uint64 {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
-	if sh.witness.digest != m.digest {
+	if sh.lastMatch.digest != m.digest {
 		return 0
 	}
-	return sh.witness.instance
+	return sh.lastMatch.instance
 }

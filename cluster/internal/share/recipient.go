@@ -28,18 +28,18 @@ const (
 
 // The results of a search that loses nothing which more time could have saved.
 var (
-	errNoRecipient = errors.New("no other node with write access remains")
-	errWitnessed   = errors.New("no writer responds, but one had the complete state when it last responded")
+	errNoRecipient     = errors.New("no other node with write access remains")
+	errLastMatchSilent = errors.New("no writer responds, but one had the complete state when it last responded")
 )
 
 // search looks for a recipient: a writer that has all of a state, and stays. Only findRecipient's goroutine changes it.
 type search struct {
-	state    *Shared
-	writers  ring // when the farewell was made
-	farewell report
-	witness  uint64 // see Shared.witnessOf
-	answers  chan answer
-	results  chan offerResult
+	state     *Shared
+	writers   ring // when the farewell was made
+	farewell  report
+	lastMatch uint64 // see Shared.lastMatchOf
+	answers   chan answer
+	results   chan offerResult
 
 	begun, lastOffer time.Time
 	lastHope         time.Time    // of the last round that had a hopeful candidate
@@ -81,14 +81,14 @@ type offerResult struct {
 	err       error
 }
 
-// findRecipient returns nil once a writer has kept the state. Errors: errNoRecipient, errWitnessed, or why none has.
+// findRecipient returns nil once a writer has kept the state. Errors: errNoRecipient, errLastMatchSilent, or why none has.
 func (sh *Shared) findRecipient(ctx context.Context, m measurement) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	writers := sh.peers()
 	s := &search{
 		state: sh, writers: writers, farewell: sh.farewell(m, writers),
-		witness: sh.witnessOf(m), begun: time.Now(), lastHope: time.Now(),
+		lastMatch: sh.lastMatchOf(m), begun: time.Now(), lastHope: time.Now(),
 		answers:         make(chan answer, maxFarewells),
 		results:         make(chan offerResult),
 		byInstance:      make(map[uint64]*candidate),
@@ -142,7 +142,7 @@ func (s *search) candidateOf(peer Peer) *candidate {
 	}
 	c := &candidate{Peer: peer, isAlive: true, pauses: await.Backoff{Min: offerTime, Max: 10 * time.Second}}
 	s.byInstance[peer.Instance] = c
-	if peer.Instance == s.witness {
+	if peer.Instance == s.lastMatch {
 		// The writer that last had all of the state probably needs no transfer.
 		s.candidates = slices.Insert(s.candidates, 0, c)
 	} else {
@@ -256,7 +256,7 @@ func (s *search) nextOf(matches func(*candidate) bool) (next *candidate, running
 }
 
 func (s *search) isOver() bool {
-	if time.Since(s.begun) >= silenceTime && s.isCutOffFromWitness() {
+	if time.Since(s.begun) >= silenceTime && s.isCutOffFromLastMatch() {
 		return true
 	}
 	if slices.ContainsFunc(s.candidates, (*candidate).isHopeful) {
@@ -269,10 +269,10 @@ func (s *search) isOver() bool {
 	return !s.awaitsNonSharers()
 }
 
-// isCutOffFromWitness reports whether a writer that had the state cannot be reached, and no other that stays answers.
-func (s *search) isCutOffFromWitness() bool {
-	witness := s.byInstance[s.witness]
-	if witness == nil || witness.stance != silent || witness.err == nil {
+// isCutOffFromLastMatch reports whether a writer that had the state cannot be reached, and no other that stays answers.
+func (s *search) isCutOffFromLastMatch() bool {
+	lastMatch := s.byInstance[s.lastMatch]
+	if lastMatch == nil || lastMatch.stance != silent || lastMatch.err == nil {
 		return false
 	}
 	return !slices.ContainsFunc(s.candidates, (*candidate).stays)
@@ -306,8 +306,8 @@ func (s *search) outcome(ctx context.Context) error {
 	case best == nil:
 		// No other writer is known, or all have declined.
 		return errNoRecipient
-	case s.isCutOffFromWitness():
-		return errWitnessed
+	case s.isCutOffFromLastMatch():
+		return errLastMatchSilent
 	case best.err != nil:
 		return fmt.Errorf("offer it to %s: %w", best.Name, best.err)
 	case best.stance == covering && s.doOriginsStay():

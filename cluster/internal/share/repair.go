@@ -55,7 +55,7 @@ func (sh *Shared) keepEqual() {
 
 // countBrought gives the data that a state began with a number, once, unless a peer is known to have it.
 func (sh *Shared) countBrought(m measurement) {
-	if sh.hasBrought.Swap(false) && sh.witnessOf(m) == 0 {
+	if sh.hasBrought.Swap(false) && sh.lastMatchOf(m) == 0 {
 		sh.sharer.spreader.countUnsent(sh)
 	}
 }

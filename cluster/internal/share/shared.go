@@ -70,7 +70,7 @@ type Shared struct {
 	syncErr   error               // why it is not
 	fetching  map[uint64]bool     // see beginFetch
 	conflicts map[uint64]conflict // by instance
-	witness   witness
+	lastMatch lastMatch
 	lastAudit time.Time // when the state was last known to include a peer's
 
 	snapshotSize  int       // of the last snapshot

@@ -1,5 +1,4 @@
-// Package flow is the state of the two directions of a stream, and of the memory that streams
-// share for large messages. It does no I/O.
+// Package flow implements flow control and retransmission for the two directions of a stream. It does no I/O.
 //
 // A direction is a sequence of bytes, in which each message is its length and its body. An [Out] cuts the bytes
 // into frames, and keeps each until it is acknowledged. An [In] puts the frames in order by their offsets, drops

@@ -88,11 +88,11 @@ type memberView struct {
 	pinned int // waiting jobs that it owns
 	barred int // waiting jobs without an owner that it must not get
 
-	line        *line     // in which the queue stands at this member; nil: none
-	sharesUntil time.Time // then it asks again whether the shared line is still the right one
-	alone       bool      // its next ticket must not be shared
-	awaitsQuota bool      // it is in quota.waiting
-	poll        bool      // it rejected the last ticket, so the next job goes without one
+	line        *waitQueue // in which the queue stands at this member; nil: none
+	sharesUntil time.Time  // then it asks again whether the shared line is still the right one
+	alone       bool       // its next ticket must not be shared
+	awaitsQuota bool       // it is in quota.waiting
+	poll        bool       // it rejected the last ticket, so the next job goes without one
 
 	trouble   error // why it rejected the last job or ticket
 	down      bool  // unreachable, until a probe is answered

@@ -17,9 +17,9 @@ const (
 	minSharing = time.Second
 )
 
-// line is this node's place in the line of one Slots of a member. It has one ticket out at a time, on behalf of
-// all queues that the member has said use those Slots. s.mu guards it.
-type line struct {
+// waitQueue is the sender's side of waiting for one Slots of a busy member. It has at most one outstanding request,
+// called a ticket, on behalf of all the job queues that use those Slots. s.mu guards it.
+type waitQueue struct {
 	views    []*memberView // one for each queue
 	ticket   ticket
 	previous uint32 // the ticket before; an answer that names it may still be on its way
@@ -57,7 +57,7 @@ func (q *Queue) joinLineLocked(w *memberView, now time.Time) bool {
 		return false
 	}
 	if !w.poll && s.hasQuotaLocked(w.Name) {
-		w.line = &line{views: []*memberView{w}}
+		w.line = &waitQueue{views: []*memberView{w}}
 		s.sendTicketLocked(w.line, now)
 		return true
 	}
@@ -84,7 +84,7 @@ func (s *Sender) hasQuotaLocked(member string) bool {
 }
 
 // sendTicketLocked asks the member for slots on behalf of all queues of l.
-func (s *Sender) sendTicketLocked(l *line, now time.Time) {
+func (s *Sender) sendTicketLocked(l *waitQueue, now time.Time) {
 	w := l.views[0]
 	at := s.quotas[w.Name]
 	if at == nil {
@@ -120,7 +120,7 @@ func (s *Sender) callLine(member string, route Route, t ticket, request codec.Li
 }
 
 // wantLocked returns how many slots to ask for.
-func (l *line) wantLocked(now time.Time) uint8 {
+func (l *waitQueue) wantLocked(now time.Time) uint8 {
 	want, bytes := 0, 0
 	for _, w := range l.views {
 		share := w.queue.shareLocked(w, now)
@@ -139,7 +139,7 @@ func (l *line) wantLocked(now time.Time) uint8 {
 }
 
 // answered acts on the answer to the ticket of l, which was sent for the view asker.
-func (s *Sender) answered(l *line, asker *memberView, answer codec.LineAnswer, r *Result, sent time.Time) {
+func (s *Sender) answered(l *waitQueue, asker *memberView, answer codec.LineAnswer, r *Result, sent time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
@@ -165,7 +165,7 @@ func (s *Sender) answered(l *line, asker *memberView, answer codec.LineAnswer, r
 	s.passQuotaOnLocked(asker.Name, now)
 }
 
-func (s *Sender) ticketFailedLocked(l *line, asker *memberView, r *Result, now time.Time) {
+func (s *Sender) ticketFailedLocked(l *waitQueue, asker *memberView, r *Result, now time.Time) {
 	for _, w := range l.views {
 		w.Route = r.Route
 		// An earlier release cannot read a ticket, which is no reason to let it rest.
@@ -182,7 +182,7 @@ func (s *Sender) ticketFailedLocked(l *line, asker *memberView, r *Result, now t
 }
 
 // mergeLocked moves the queues of l to the line whose ticket waits for the same slots.
-func (s *Sender) mergeLocked(l, into *line, now time.Time) {
+func (s *Sender) mergeLocked(l, into *waitQueue, now time.Time) {
 	if into == nil || into == l || into.views[0].Name != l.views[0].Name || !into.ticket.key.hasTermsOf(l.ticket.key) {
 		// That ticket has ended meanwhile, belongs to another mailbox with this node's name, or asks on other terms.
 		for _, w := range l.views {
@@ -209,7 +209,7 @@ func (s *Sender) mergeLocked(l, into *line, now time.Time) {
 
 // dealLocked assigns jobs to the slots that the member has reserved, and releases the rest. The queues take turns.
 // A ticket that was released is answered too, so slots that crossed the release are not lost.
-func (s *Sender) dealLocked(l *line, asker *memberView, slots int, now time.Time) {
+func (s *Sender) dealLocked(l *waitQueue, asker *memberView, slots int, now time.Time) {
 	for granted := slots; slots > 0; {
 		l.ticket.dealt = uint8(granted - slots)
 		w := l.nextInTurnLocked(now)
@@ -237,7 +237,7 @@ func (s *Sender) dealLocked(l *line, asker *memberView, slots int, now time.Time
 }
 
 // nextInTurnLocked returns the view of the queue that has waited longest for a slot, or nil.
-func (l *line) nextInTurnLocked(now time.Time) (next *memberView) {
+func (l *waitQueue) nextInTurnLocked(now time.Time) (next *memberView) {
 	for _, w := range l.views {
 		if (next == nil || w.queue.rank < next.queue.rank) && w.queue.demandLocked(w, now) > 0 {
 			next = w
@@ -247,7 +247,7 @@ func (l *line) nextInTurnLocked(now time.Time) (next *memberView) {
 }
 
 // dissolveLocked ends a line that has no ticket out. Each of its queues decides anew where to stand.
-func (s *Sender) dissolveLocked(l *line, now time.Time) {
+func (s *Sender) dissolveLocked(l *waitQueue, now time.Time) {
 	views := l.views
 	s.forgetLocked(l)
 	for _, w := range views {
@@ -256,7 +256,7 @@ func (s *Sender) dissolveLocked(l *line, now time.Time) {
 	}
 }
 
-func (s *Sender) forgetLocked(l *line) {
+func (s *Sender) forgetLocked(l *waitQueue) {
 	delete(s.lines, l.previous)
 	delete(s.lines, l.ticket.number)
 	for _, w := range l.views {

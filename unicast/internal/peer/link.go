@@ -36,14 +36,14 @@ type Link struct {
 	numbering *numbering      // of the pushes
 	resend    *resendBuffer   // nil: written pushes are forgotten
 
-	pool    *Pool
-	peer    *peer
-	kind    Kind
-	numbers *atomic.Uint64       // of the calls to the peer
-	slots   *[Classes]slots.Pool // shared by the links to this endpoint
-	motion  motion
-	target  Target
-	topics  topics
+	pool     *Pool
+	peer     *peer
+	kind     Kind
+	numbers  *atomic.Uint64       // of the calls to the peer
+	slots    *[Classes]slots.Pool // shared by the links to this endpoint
+	activity activity
+	target   Target
+	topics   topics
 
 	ctx     context.Context // its cause says why the link was cut off
 	cancel  context.CancelCauseFunc

@@ -10,9 +10,9 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// motion remembers when the peer last acknowledged bytes of a link. The kernel only has a counter, so
+// activity remembers when the peer last acknowledged bytes of a link. The kernel only has a counter, so
 // the time is that of the look which found it changed.
-type motion struct {
+type activity struct {
 	mu           sync.Mutex
 	acknowledged uint64
 	at           time.Time
@@ -28,7 +28,7 @@ func (l *Link) Progress() sp.Progress {
 
 // LastProgress returns when bytes last moved on an open link, in either direction.
 func (l *Link) LastProgress() time.Time {
-	m := &l.motion
+	m := &l.activity
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if acknowledged := l.Progress().Acknowledged; acknowledged != m.acknowledged {
