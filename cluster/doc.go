@@ -161,6 +161,6 @@
 // # Reading the source
 //
 // Within the library, only this package and its internal packages import hashicorp/memberlist. Start with the
-// components of a Node in node.go, continue with memberlist.go, publisher.go and liveness.go, and see
-// reachability.go for leaves.
+// components of a Node in node.go, continue with gossip_memberlist.go, member_self.go and member_liveness.go, and see
+// reach.go for leaves.
 package cluster

@@ -3,9 +3,20 @@ package cluster
 import (
 	"context"
 	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/peercache"
+	"github.com/parley-mesh/parley/cluster/internal/redial"
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // Join makes one attempt to join a cluster through the given seeds, and fails if none accepts this node. It
@@ -148,3 +159,318 @@ type SeedStatus struct {
 // Seeds returns the seeds that the node tries in the background, in the order they were added. They come from
 // [Config.RetryJoin], [Node.RetryJoin], [Node.Bootstrap] and successful calls of [Node.Join].
 func (n *Node) Seeds() []SeedStatus { return n.joiner.seedStatus() }
+
+const (
+	// joinParallel bounds the concurrent state exchanges of one Join.
+	joinParallel = 64
+
+	// firstAddresses is how many seeds, or addresses of one seed, are dialled without delay.
+	firstAddresses = 3
+
+	// hangUpRetries is how often an address that hung up is dialled again within one Join.
+	// memberlist hangs up while it has 128 state exchanges under way, as in a mass start.
+	hangUpRetries = 2
+)
+
+// joiner makes this node part of a cluster, and keeps it there. It joins through seeds, redials missing members
+// (join_retry.go), remembers members across restarts (join_peercache.go), and repairs member lists that differ
+// (gossip_antientropy.go).
+type joiner struct {
+	node *Node
+
+	// These fields are safe for concurrent use.
+	seeds             seeds.Book
+	targets           redial.Set
+	memory            *peercache.Memory
+	revocationSources atomic.Pointer[[]netip.AddrPort] // for trustHost.Remembered
+	firstJoin         atomic.Pointer[time.Time]        // when the node first tried a seed
+	seedJoins         atomic.Int32                     // see beginSeedJoin
+	caughtUp          atomic.Bool                      // see catchUpAt
+	responders        sync.Map                         // a CancelFunc for each name that the node answers mDNS queries for
+	rejoinNow         chan struct{}                    // buffered: wakes rejoin
+	exchangeNow       chan netip.AddrPort              // buffered: the peer for the next exchange of rejoin
+	selfExchanges     atomic.Uint64                    // state exchanges that reached this node itself
+	comparison        comparison
+
+	// Node.mu guards this block.
+	absent      absent
+	formerPeers []peercache.Peer // from before the restart, until noticeMove has used them
+
+	// Only the goroutine of rejoin uses this block.
+	checkedIdentity <-chan struct{} // see revokedAbsent
+	queriedAt       time.Time       // see catchUpIfDue
+
+	saving sync.Mutex // held while the memory is written; comes before Node.mu
+	saved  saved
+}
+
+func newJoiner(n *Node) *joiner {
+	j := &joiner{
+		node:        n,
+		memory:      peercache.Load(n.name, n.settings.Cluster, n.settings.memoryDir()),
+		rejoinNow:   make(chan struct{}, 1),
+		exchangeNow: make(chan netip.AddrPort, 1),
+		comparison:  comparison{agreed: time.Now()},
+	}
+	j.absent = loadAbsent(j.memory, n.settings)
+	j.formerPeers = slices.Collect(maps.Values(j.absent.peers))
+	_ = j.seeds.Add(n.settings.seeds) // Config.check has bounded them
+	if n.identity != nil {
+		for _, text := range friend.Of(n.identity).Charter.Seeds() {
+			if s, err := seeds.Parse(text, DefaultPort); err == nil {
+				j.seeds.AddImplicit(s)
+			}
+		}
+	}
+	return j
+}
+
+// addSeeds has rejoin try the seeds from now on.
+func (j *joiner) addSeeds(seeds []seed) error {
+	if err := j.seeds.Add(seeds); err != nil {
+		return fmt.Errorf("cluster: join: %w", err)
+	}
+	if len(seeds) > 0 && j.node.view.isAlone() {
+		j.node.sharing.setUntried(true)
+	}
+	j.wakeRejoin()
+	return nil
+}
+
+// allSeeds returns the seeds of Node.Seeds.
+func (j *joiner) allSeeds() (all []seed) {
+	for _, e := range j.seeds.Explicit() {
+		all = append(all, e.Seed)
+	}
+	return all
+}
+
+// prepare parses the seeds and ends Config.Hidden.
+func (j *joiner) prepare(seeds []string) ([]seed, error) {
+	n := j.node
+	if n.stopping() {
+		return nil, n.closedError("join")
+	}
+	parsed, err := n.settings.parseSeeds(seeds)
+	if err != nil {
+		return nil, fmt.Errorf("cluster: join: %w", err)
+	}
+	if len(parsed)+len(n.settings.seeds) > 0 {
+		j.firstJoin.CompareAndSwap(nil, new(time.Now()))
+	}
+	n.publisher.flush() // peers see the node together with its services
+	if n.transport.Hidden.Swap(false) {
+		j.wakeRejoin()
+	}
+	j.node.view.noteChange() // for shared states, which wait for that
+	return parsed, nil
+}
+
+func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error) {
+	n := j.node
+	var fallback []seed
+	wasAlone := n.view.isAlone()
+	if wasAlone {
+		fallback = j.fallbackSeeds(seeds)
+	}
+	if len(seeds)+len(fallback) == 0 {
+		return 0, &JoinError{Cause: errors.New("no seeds were given")}
+	}
+	defer j.afterJoin()
+	defer j.beginSeedJoin()()
+	errs, interrupted := j.catchUpAround(ctx, func() []error { return j.trySeeds(ctx, seeds, fallback) })
+	if slices.Contains(errs, nil) && n.conflicts.outranked() {
+		// The cluster knows a newer instance of this name. The caller must learn now if that one runs.
+		if err := n.conflicts.resolveAll(ctx); errors.Is(err, ErrNameTaken) {
+			return 0, err
+		}
+	}
+	if n.stopping() {
+		return 0, n.closedError("join")
+	}
+	var failed []*SeedError
+	for i, s := range seeds {
+		err := errs[i]
+		if err == nil && n.view.isAlone() {
+			err = ErrRefused // the seed answered and is not listed
+		}
+		if err == nil {
+			j.seeds.Keep(s)
+			j.seeds.Answered(s)
+			joined++
+			continue
+		}
+		// An interrupted attempt says nothing about the seed.
+		if ctx.Err() == nil {
+			j.seeds.Failed(s, err)
+		}
+		failed = append(failed, &SeedError{Seed: s.Text, Err: err})
+	}
+	// The remembered members count as one seed together.
+	for i, err := range errs[len(seeds):] {
+		switch {
+		case joined > 0:
+			// A seed or an earlier one of them has admitted this node.
+		case (err == nil || err == errNotNeeded) && !n.view.isAlone():
+			joined = 1
+		case err != nil && len(seeds) == 0:
+			// Where the caller has given seeds, only their errors are reported.
+			failed = append(failed, &SeedError{Seed: fallback[i].Text, Err: fallbackError(err)})
+		}
+	}
+	if joined == 0 || interrupted {
+		return 0, &JoinError{Seeds: failed, Cause: context.Cause(ctx)}
+	}
+	n.sharing.setUntried(false)
+	for i, s := range seeds {
+		// The node runs although these seeds are down. They may return with an empty disk, and no address of any member.
+		if wasAlone && errs[i] != nil {
+			j.seeds.Keep(s)
+			j.seeds.Failed(s, errs[i])
+		}
+	}
+	for _, f := range failed {
+		if !errors.Is(f.Err, ErrSelf) && len(seeds) > 0 {
+			n.logQueue.To.Warn("a seed did not respond", "seed", f.Seed, "err", f.Err)
+		}
+	}
+	return joined, nil
+}
+
+// afterJoin reconciles the remembered members with the result of an attempt to join.
+func (j *joiner) afterJoin() {
+	j.listExpectedAsFailed()
+	j.remember()
+}
+
+// errOutrun ends the attempts that still run when the grace after a success is over.
+var errOutrun = errors.New("other seeds responded first")
+
+// staggered runs count attempts concurrently and returns their results. A few go first, and their number doubles
+// after each short delay. The rest follow the first success: the member list is then known, and not fetched again.
+// Attempts end with the node, and grace after the first success.
+func (j *joiner) staggered(ctx context.Context, count int, grace time.Duration, try func(context.Context, int) error) []error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(j.node.ctx, func() { cancel(ErrClosed) })()
+	untilSuccess, end := context.WithCancel(ctx)
+	defer end()
+	var wg sync.WaitGroup
+	errs := make([]error, count)
+	started := firstAddresses
+	for i := range errs {
+		if i == started && await.Sleep(untilSuccess, j.node.settings.profile.joinGrace/4) {
+			started *= 2
+		}
+		wg.Go(func() {
+			errs[i] = try(ctx, i)
+			if errs[i] == nil {
+				end()
+				timer := time.AfterFunc(grace, func() { cancel(errOutrun) })
+				context.AfterFunc(ctx, func() { timer.Stop() })
+			}
+		})
+	}
+	wg.Wait()
+	return errs
+}
+
+// joinFunc is joinAt or rejoinAt.
+type joinFunc func(context.Context, netip.AddrPort) error
+
+// trySeed exchanges states with the addresses of s and returns nil if one answered.
+// It skips the addresses that an earlier answer listed. The others are tried, so nodes that started apart meet.
+func (j *joiner) trySeed(ctx context.Context, s seed, slots chan struct{}, join joinFunc) error {
+	limit := j.node.settings.profile.dial
+	grace := j.node.settings.profile.joinGrace / 4
+	addrs, err := j.resolveSeed(ctx, s) // it has time limits of its own
+	if err != nil {
+		return err
+	}
+	ctx, stop := mlnet.WithinTrips(ctx, limit, exchangeTrips)
+	defer stop()
+	var listed atomic.Pointer[map[netip.AddrPort]bool]
+	errs := j.staggered(ctx, len(addrs), grace, func(ctx context.Context, i int) error {
+		if members := listed.Load(); members != nil && (*members)[addrs[i]] {
+			return nil
+		}
+		err := j.tryAddress(ctx, addrs[i], slots, join)
+		if err == nil {
+			listed.Store(new(j.census().alive))
+		}
+		return err
+	})
+	if slices.Contains(errs, nil) {
+		return nil
+	}
+	if i := slices.IndexFunc(errs, permanent); i >= 0 {
+		return errs[i]
+	}
+	return errs[0]
+}
+
+// tryAddress exchanges states with addr when one of the slots is free.
+func (j *joiner) tryAddress(ctx context.Context, addr netip.AddrPort, slots chan struct{}, join joinFunc) error {
+	select {
+	case slots <- struct{}{}:
+		defer func() { <-slots }()
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	pause := await.Backoff{Min: j.node.settings.profile.rejoinMin / 4, Max: j.node.settings.profile.rejoinMax}
+	for retry := 0; ; retry++ {
+		err := join(ctx, addr)
+		if err != nil && j.node.isSelf(addr) { // another seed has shown meanwhile that it is the mapped address
+			return ErrSelf
+		}
+		if !errors.Is(err, ErrHungUp) || retry == hangUpRetries || !pause.Sleep(ctx) {
+			return err
+		}
+	}
+}
+
+// joinAt joins the cluster of the node at addr: as a leaf if this node is one or turns out to be one, else by a
+// state exchange. A leaf cannot be joined, and names members instead.
+func (j *joiner) joinAt(ctx context.Context, addr netip.AddrPort) error {
+	n := j.node
+	return j.tryWithOthers(ctx, addr, func(addr netip.AddrPort) error {
+		err := j.greetAndJoin(ctx, addr, func(dialsBack bool) error { return j.joinAtMember(ctx, addr, dialsBack) })
+		if err == ErrHungUp && n.identity != nil && !n.isLeaf() {
+			// A leaf hangs up on a state exchange, but answers a check with a refusal that names members.
+			if _, why := n.reachability.askWhereSeen(ctx, addr); isRefusal(why) {
+				return why
+			}
+		}
+		return err
+	})
+}
+
+// tryWithOthers calls try for addr, and after a refusal for the members that this names. Its error names no further ones.
+func (j *joiner) tryWithOthers(ctx context.Context, addr netip.AddrPort, try func(netip.AddrPort) error) error {
+	err := try(addr)
+	if !isRefusal(err) {
+		return err
+	}
+	for _, other := range err.(*refusedError).Others {
+		if seeds.CheckHost(other.Addr()) != nil || other == j.node.address() || ctx.Err() != nil {
+			continue
+		}
+		mlnet.Prolong(ctx, attemptTime)
+		err = try(other)
+		if err == nil || permanent(err) {
+			break
+		}
+	}
+	if isRefusal(err) {
+		// A caller that is within tryWithOthers itself must not follow them.
+		err.(*refusedError).Others = nil
+	}
+	return err
+}
+
+// permanent reports whether a failure to join lasts until a configuration changes. ErrHungUp and
+// ErrRefused do not: a seed that is starting or leaving causes them.
+func permanent(err error) bool {
+	_, certificate := errors.AsType[*CertificateError](err)
+	return certificate || errors.Is(err, ErrNeedsUpgrade) || errors.Is(err, ErrKeyMismatch) || errors.Is(err, ErrUnreachableFrom)
+}

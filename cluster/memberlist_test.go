@@ -454,7 +454,7 @@ func TestMemberlistConfirmations(t *testing.T) {
 	}, probing)
 }
 
-// digest.go: above 32 members, each doubling adds an interval between two state exchanges.
+// gossip_antientropy.go: above 32 members, each doubling adds an interval between two state exchanges.
 func TestMemberlistExchangesLessOftenInLargeClusters(t *testing.T) {
 	withRig(t, func(r *rig) {
 		dialed := make(chan time.Time, 64)
@@ -537,7 +537,7 @@ func TestMemberlistLogTexts(t *testing.T) {
 		t.Skip("needs the go command: ", err)
 	}
 	var source []byte
-	for _, file := range []string{"memberlist.go", "net.go", "state.go"} {
+	for _, file := range []string{"gossip_memberlist.go", "net.go", "state.go"} {
 		b, err := os.ReadFile(filepath.Join(strings.TrimSpace(string(dir)), file))
 		must(t, err)
 		source = append(source, b...)

@@ -53,10 +53,10 @@
 // gossip. In a cluster of up to 16 members with no leaves, a publisher registers with every member.
 //
 // Gossip cannot confirm that all publishers have learned of a new subscriber. Publishers therefore also register with
-// up to six witness nodes, which every node derives from its member list. The first call to [Subscription.Known] on a
-// node contacts the witnesses. They return the registered publishers, and report the subscriber to publishers that
-// register later. If nearly all witnesses have just failed, have just joined or do not run this package, the node
-// contacts all members instead. Leaves cannot be witnesses, so this also happens if all nodes but one are leaves. In
+// up to six rendezvous node nodes, which every node derives from its member list. The first call to [Subscription.Known] on a
+// node contacts the rendezvous nodes. They return the registered publishers, and report the subscriber to publishers that
+// register later. If nearly all rendezvous nodes have just failed, have just joined or do not run this package, the node
+// contacts all members instead. Leaves cannot be rendezvous nodes, so this also happens if all nodes but one are leaves. In
 // all other cases, a leaf that neither subscribes nor publishes is not contacted.
 //
 // An observer cannot receive notifications, so it caches fetched interest for one second or four round trips, whichever

@@ -7,7 +7,7 @@ import (
 
 // Witnesses returns the names of the members that are witnesses in this node's view.
 func (t *Topics) Witnesses() (names []string) {
-	for i := range t.witnesses() {
+	for i := range t.rendezvousNodes() {
 		names = append(names, i.name)
 	}
 	return names

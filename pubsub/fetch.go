@@ -26,7 +26,7 @@ type peerInterest struct {
 
 	// Signs of subscriptions, for a peer that does not answer; see excuseLocked.
 	offers  bool // its metadata has Service; of a peer that is down, the last known
-	named   bool // a witness has named it, or it has notified this node
+	named   bool // a rendezvous node has named it, or it has notified this node
 	excused bool
 
 	// Of an observer.
@@ -109,7 +109,7 @@ func (x *publisher) interestPauseLocked(began time.Time) (pause time.Duration) {
 // excuseLocked stops counting silent peers as lacking if they cannot be hiding a subscriber. Otherwise one member
 // that cannot be reached would make every receipt incomplete. The fetches go on.
 func (x *publisher) excuseLocked() {
-	// A subscriber has met two witnesses before Known returns. If one peer alone is silent, the other has named it.
+	// A subscriber has met two rendezvous nodes before Known returns. If one peer alone is silent, the other has named it.
 	isAlone := len(x.lacking) == 1 && len(x.peers) > 1
 	for p, since := range x.lacking {
 		if p.offers || len(p.selectors) > 0 || p.presence != alive || p.instance == x.self() {
@@ -303,10 +303,10 @@ func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 		}
 	}
 	if in.Newcomers.Cut {
-		// The witness knows more new subscribers than its reply holds, so any member may be one.
+		// The rendezvous node knows more new subscribers than its reply holds, so any member may be one.
 		x.addPeersLocked(unicast.ServiceRep)
 	} else if in.Newcomers.Unsteady && had == 0 {
-		// The peer doubts that others take it for a witness, so subscribers may not have called it.
+		// The peer doubts that others take it for a rendezvous node, so subscribers may not have called it.
 		x.relied = slices.DeleteFunc(x.relied, func(w *peer) bool { return w == p })
 	}
 

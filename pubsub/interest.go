@@ -23,7 +23,7 @@ const (
 )
 
 // interest is the set of patterns that this node subscribes to, and all that makes publishers learn of it:
-// the offer of Service (offer.go), the notification of publishers (known.go), and the witnesses (witness.go).
+// the offer of Service (offer.go), the notification of publishers (known.go), and the rendezvous nodes (rendezvous.go).
 type interest struct {
 	*Topics
 
@@ -49,7 +49,7 @@ type interest struct {
 	newcomers   map[instance]*contact
 	swept       time.Time
 	leasedUntil time.Time      // by this node itself
-	leases      []lease        // of this node and of its witnesses
+	leases      []lease        // of this node and of its rendezvous nodes
 	progress    await.Notifier // of a watcher
 }
 

@@ -31,11 +31,11 @@ type watcher struct {
 }
 
 // Known blocks until every publisher among the live members sends to this subscription. The guarantee extends
-// to nodes that publish for the first time later, unless their receipt lists this node or a witness in
+// to nodes that publish for the first time later, unless their receipt lists this node or a rendezvous node in
 // Lacking. Call Known after the node has joined the cluster.
 //
 // Known normally takes a few round trips. If a publisher has crashed, Known waits until it is marked as
-// failed. During this node's first 40 s, it also waits for a crashed witness. If ctx is done first, the error
+// failed. During this node's first 40 s, it also waits for a crashed rendezvous node. If ctx is done first, the error
 // lists the nodes that have not responded, and the subscription remains active.
 func (s *Subscription) Known(ctx context.Context) error {
 	x := &s.t.interest

@@ -59,7 +59,7 @@ func (x *interest) keepOffer() {
 }
 
 // withdrawOfferLocked needs x.offering. Later publishers will not hear of this node, so the next subscription
-// has to meet the witnesses again.
+// has to meet the rendezvous nodes again.
 func (x *interest) withdrawOfferLocked() {
 	x.introducing <- struct{}{} // a Known that holds it ends with its subscription
 	x.introduction = introduction{}

@@ -13,7 +13,7 @@ type Stats struct {
 	Sent       uint64 // copies delivered to a node or a group
 	Dropped    uint64 // copies dropped because the queue was full or the receiver went away
 	Fetches    uint64 // requests for a member's subscriptions
-	Notified   uint64 // notifications of this node's subscriptions sent to publishers and witnesses
+	Notified   uint64 // notifications of this node's subscriptions sent to publishers and rendezvous nodes
 
 	Received  uint64 // copies that arrived for a subscription
 	Unmatched uint64 // copies that arrived after the last matching subscription was closed

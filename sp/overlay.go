@@ -1,12 +1,20 @@
 package sp
 
 import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
 	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/sp/internal/stream"
+	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
 // Offer queues head followed by body as one message, provided that the message is small and can be queued
@@ -153,4 +161,144 @@ func (cfg Config) WithOverlay(o Overlay) Config {
 func (cfg Config) WithRouter(router underlay.Router, service string) Config {
 	cfg.router, cfg.service = router, service
 	return cfg
+}
+
+// With Overlay.Early a RequestConn sends requests before the listener's SP header has arrived, which saves one of
+// four round trips. TLS has authenticated the listener by then, but the listener may still reject the dialer.
+//
+// A listener sends its header before it reads any request. So if TLS itself ends first, no request was handled.
+// After any other end the header may have been lost, and written requests count as lost with the connection.
+
+// earlyRoundTrip is the least round trip that is worth that doubt.
+const earlyRoundTrip = 5 * time.Millisecond
+
+// discardEarlyRequests precedes the close of a rejected connection. Requests that arrived after the close would cause
+// a reset, which can overtake the rejection.
+func (set *settings) discardEarlyRequests(conn net.Conn) {
+	const (
+		behindTime  = 100 * time.Millisecond // they travel right behind the handshake
+		behindBytes = 1 << 20
+	)
+	if set.overlay.AnyPace && set.TLS != nil && roundTripOf(conn, 0) >= earlyRoundTrip {
+		_ = conn.SetReadDeadline(time.Now().Add(behindTime))
+		_, _ = io.CopyN(io.Discard, conn, behindBytes)
+	}
+}
+
+// readLateHeader completes the handshake of an early connection. The background reader calls it before any reply.
+func (r *RequestConn) readLateHeader() {
+	p := r.c.pipe
+	if p.peer.headerDue.IsZero() {
+		return
+	}
+	_ = p.conn.SetReadDeadline(p.peer.headerDue)
+	err := wire.ReadHeader(listenerEnd{r}, p.set.info)
+	if err != nil {
+		p.abort(err)
+		return
+	}
+	p.in.Resume() // clears the deadline
+	r.admitted.Store(true)
+}
+
+// listenerEnd reads from the connection, and notes a rejection.
+type listenerEnd struct{ r *RequestConn }
+
+func (l listenerEnd) Read(b []byte) (int, error) {
+	for {
+		p := l.r.c.pipe
+		n, err := p.conn.Read(b)
+		if errors.Is(err, os.ErrDeadlineExceeded) && n == 0 && time.Now().Before(p.peer.headerDue) {
+			p.in.Resume() // a request has expired, and interrupted the reader
+			_ = p.conn.SetReadDeadline(p.peer.headerDue)
+			continue
+		}
+		// crypto/tls reports close_notify as io.EOF, and other alerts as this operation.
+		alert, _ := errors.AsType[*net.OpError](err)
+		if n == 0 && (err == io.EOF || alert != nil && alert.Op == "remote error") {
+			l.r.rejected.Store(true)
+		}
+		return n, err
+	}
+}
+
+// Admitted reports whether the listener has completed the handshake and accepted the connection. It always
+// returns true unless Overlay.Early is set.
+//
+// Deprecated:
+// Internal to Parley. Use [DialRequestConn], which returns once the listener has accepted the connection.
+func (r *RequestConn) Admitted() bool { return r.c.pipe.peer.headerDue.IsZero() || r.admitted.Load() }
+
+// SP has no message for "busy" or "failed". A Replier sends these as notices, and only to a
+// Requester that has announced that it understands them.
+//
+// The announcement is the id of the connection's first request, so other repliers see plain SP.
+// It counts only without hops before it, because a bridge would not pass notices on.
+//
+// A notice is one byte of kind and a 32-bit value. Its first bit is clear and that of every
+// request id is set. So a notice matches no request, even at a peer whose random first id
+// happens to be announceID (one connection in 2^31).
+const (
+	announceID    uint32 = 0xd09a17e5
+	declinableBit uint32 = 1 << 30 // in a request id: decline the request rather than queue it
+
+	noticeSize = 1 + wire.WordSize
+
+	noticeDeclined = 1 // value: the request's id. A noticeFree follows.
+	noticeFree     = 2 // value: Config.Handling. A handler has returned.
+	noticePanicked = 3 // value: the request's id
+)
+
+var errDeclined = errors.New("the provider is busy")
+
+// readAnnouncement examines the header of a connection's first request.
+func (l *link) readAnnouncement(header []byte) {
+	l.hadRequest = true
+	l.takesNotices = l.s.role.info.Self == wire.Rep.Self && binary.BigEndian.Uint32(header) == announceID
+}
+
+// notify sends a notice about the request with the given header. It waits for room as a reply does.
+func (l *link) notify(kind byte, header []byte) {
+	l.reply(stream.Together, append([]byte{kind}, header[:wire.WordSize]...), nil, nil)
+}
+
+// takeNotice acts on a frame that is not a reply.
+func (r *RequestConn) takeNotice(frame []byte) error {
+	if r.onCapacity == nil || len(frame) != noticeSize {
+		return errNoID
+	}
+	value := binary.BigEndian.Uint32(frame[1:])
+	switch frame[0] {
+	case noticeDeclined:
+		r.c.stats.declined.Add(1)
+		r.setCapacity(0)
+		r.failCall(value, errDeclined)
+	case noticeFree:
+		r.setCapacity(int(min(int64(max(value, 1)), int64(r.c.cfg.InFlight))))
+	case noticePanicked:
+		r.failCall(value, ErrPanicked)
+	default:
+		return errNoID
+	}
+	return nil
+}
+
+var errNoID = fmt.Errorf("%w: a reply without an id", ErrMalformed)
+
+// setCapacity records how many requests the peer takes at once; 0 means none until further notice.
+func (r *RequestConn) setCapacity(n int) {
+	r.mu.Lock()
+	r.awaitsNotice = n == 0
+	r.mu.Unlock()
+	r.onCapacity(n)
+}
+
+// failCall ends the request with the given id, if it is still outstanding.
+func (r *RequestConn) failCall(id uint32, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if c := r.calls[id&uint32(len(r.calls)-1)]; c != nil && c.id == id {
+		r.removeLocked(c)
+		r.finish(c, err)
+	}
 }

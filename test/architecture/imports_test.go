@@ -231,7 +231,7 @@ func TestImportRules(t *testing.T) {
 		{"unicast/send.go", "unicast", "github.com/hashicorp/memberlist", false},
 		{"cluster/node_test.go", "cluster_test", "github.com/hashicorp/memberlist", true},
 		{"unicast/x_test.go", "unicast", "github.com/hashicorp/memberlist", false},
-		{"sp/dial.go", "sp", "go.nanomsg.org/mangos/v3/protocol/req", true},
+		{"sp/conn_dial.go", "sp", "go.nanomsg.org/mangos/v3/protocol/req", true},
 		{"unicast/send.go", "unicast", "go.nanomsg.org/mangos/v3", false},
 		{"unicast/send_test.go", "unicast", "go.nanomsg.org/mangos/v3", false},
 		{"test/interop/matrix/mangos_test.go", "matrix", "go.nanomsg.org/mangos/v3/protocol/req", true},

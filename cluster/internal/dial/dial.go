@@ -4,9 +4,9 @@
 //
 //	to a member   the address that has proved it (addresses.go, direct.go); else through another member (relay.go)
 //	to a leaf     its address in this node's network; a call-back (callback.go), or between leaves a meeting
-//	              (meeting.go); else through a home (leaf.go)
+//	              (holepunch.go); else through a home (leaf.go)
 //
-// Each way has a head start, after which the next is tried beside it. Homes and relays copy by copier.go.
+// Each way has a head start, after which the next is tried beside it. Homes and relays copy by relay_serve.go.
 package dial
 
 import (

@@ -112,7 +112,7 @@ func (l *Link) touch() {
 func (l *Link) Prepare(env *codec.Envelope) {
 	p, s := l.pool, &l.topics
 	if p.generation == nil || l.Via != "" || p.cached(l.kind, env.To, env.Topic) != nil {
-		// The Directory announces no changes, the general way must count relayed calls, or the target is ready.
+		// The Directory announces no changes, the slow path must count relayed calls, or the target is ready.
 		return
 	}
 	s.mu.Lock()

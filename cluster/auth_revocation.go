@@ -1,0 +1,244 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/netip"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/share"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/fsutil"
+)
+
+// revocations is the part of a node with an identity that shares the published revocation lists. It is a State.
+// Package identity verifies and orders the lists, so any node may pass them on.
+type revocations struct {
+	node   *Node
+	shared *share.Shared
+
+	storing  sync.Mutex
+	unstored atomic.Pointer[identity.Warning] // why the lists in force are on no disk
+}
+
+const revocationsState = wire.ReservedState + "revoked"
+
+// start loads the lists of the data directory and shares them. The node accepts no peer yet.
+func (v *revocations) start() {
+	n := v.node
+	if dir := n.settings.DataDir; dir != "" {
+		path := filepath.Join(dir, identity.FilePublished)
+		signed, err := fsutil.ReadRegular(path, identity.MaxPublished)
+		if err == nil {
+			_, err = n.identity.AcceptPublished(signed)
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			n.log.Warn("cannot use a stored revocation list; fetching the current list from the cluster", "file", path, "err", err)
+		}
+	}
+	v.shared, _ = n.sharing.Add(revocationsState, v, share.Traits{}) // it is the first state, and within the limit
+}
+
+func (v *revocations) Snapshot() []byte { return v.node.identity.Published() }
+
+// Merge returns when new lists are stored, and no member that they reject is listed as alive.
+func (v *revocations) Merge(signed []byte) error {
+	changed, err := v.node.identity.AcceptPublished(signed)
+	if changed {
+		entries, _ := v.node.identity.Revocations()
+		v.node.log.Info("applied a published revocation list", "entries", entries)
+		v.node.verifier.checkCertificates()
+		_, _ = v.store()
+	}
+	return err
+}
+
+// store writes the lists to the identity's directory, or else to the data directory, unless one of them has the lists.
+// It reports whether it has written them, and why it could not use what the identity's directory had.
+func (v *revocations) store() (written bool, unusable error) {
+	v.storing.Lock()
+	defer v.storing.Unlock()
+	n := v.node
+	paths := []string{filepath.Join(n.identity.Dir(), identity.FilePublished)}
+	if dir := n.settings.DataDir; dir != "" {
+		paths = append(paths, filepath.Join(dir, identity.FilePublished))
+	}
+	var stored []byte
+	for i, path := range paths {
+		signed, _ := fsutil.ReadRegular(path, identity.MaxPublished) // as if there were none
+		stored = slices.Concat(stored, signed, []byte("\n"))
+		if i == 0 && !bytes.Equal(signed, v.Snapshot()) { // it may be a later one, which has just been copied
+			_, unusable = n.identity.AcceptPublished(signed)
+		}
+	}
+	signed := v.Snapshot()
+	if len(signed) == 0 || identity.HasPublished(stored, signed) {
+		v.unstored.Store(nil)
+		return false, unusable
+	}
+
+	var err error
+	for _, path := range paths {
+		if err = identity.Replace(path, 0o644, signed); err == nil {
+			v.unstored.Store(nil)
+			return true, unusable
+		}
+	}
+	warning := identity.Warning{
+		Problem: "cannot store the published revocation list, so after a restart it applies only once a peer has sent it",
+		Detail:  fmt.Sprintf("%v; make the identity directory writable, or give the node a data directory", err),
+	}
+	if v.unstored.Swap(&warning) == nil {
+		n.log.Warn(warning.String())
+	}
+	return false, unusable
+}
+
+// restore follows a reload. A file that was deleted or put back would take effect at the next start.
+func (v *revocations) restore() {
+	const text = identity.FilePublished + " did not contain the current revocation list, and was rewritten"
+	switch written, unusable := v.store(); {
+	case written && unusable != nil:
+		v.node.log.Warn(text, "err", unusable)
+	case written:
+		v.node.log.Warn(text)
+	}
+}
+
+// askAt fetches the lists of the member at addr, for one whose release knows no greetings.
+func (v *revocations) askAt(ctx context.Context, addr netip.AddrPort) {
+	for _, r := range v.node.live() {
+		if slices.Contains(v.node.dialer.Candidates(r), addr) && wire.HasOnePort(r.Instance) {
+			_, _, _ = v.shared.Ask(ctx, v.node.sharing.peerOf(r, revocationsState)) // digests lead to another attempt
+		}
+	}
+}
+
+// warnings returns the warning of store, if it still holds.
+func (v *revocations) warnings() []identity.Warning {
+	if w := v.unstored.Load(); w != nil {
+		return []identity.Warning{*w}
+	}
+	return nil
+}
+
+// Reasons why a member does not have a published revocation list; see [Node.PublishRevocations].
+var (
+	ErrTakesNoList  = errors.New(`the node's release does not support published revocation lists; copy the file "revoked" to it`)
+	errKeepsItsList = errors.New("the node rejects the list; check that the CA is in its " + identity.FileAuthority + "?")
+)
+
+// confirmParallel bounds the members that are asked at once.
+const confirmParallel = 64
+
+func (v *revocations) confirmAll(ctx context.Context, signed []byte) map[string]error {
+	n := v.node
+	results := make(map[string]error)
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	slots := make(chan struct{}, confirmParallel)
+	for _, r := range n.records() {
+		if r.Key == n.key || r.Status == roster.Left || n.verifier.certificateError(r) != nil {
+			continue
+		}
+		slots <- struct{}{} // each is given back soon after ctx has ended
+		wg.Go(func() {
+			defer func() { <-slots }()
+			err := v.confirm(ctx, r, signed)
+			mu.Lock()
+			defer mu.Unlock()
+			results[r.Name] = err
+		})
+	}
+	wg.Wait()
+	return results
+}
+
+// confirm asks a member until it has the list.
+func (v *revocations) confirm(ctx context.Context, r *roster.Record, signed []byte) error {
+	switch {
+	case !wire.HasOnePort(r.Instance):
+		return ErrTakesNoList
+	case !r.Alive():
+		return ErrFailed
+	}
+	pauses := await.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
+	for begun := time.Now(); ; {
+		theirs, same, err := v.shared.Ask(ctx, v.node.sharing.peerOf(r, revocationsState))
+		if same || identity.HasPublished(theirs, signed) {
+			return nil
+		}
+		if err == nil {
+			err = errKeepsItsList
+		} else if cause := ended(ctx); cause != nil {
+			err = fmt.Errorf("%w in time: %w", mlnet.ErrNoAnswer, cause)
+		}
+		if time.Since(begun) >= v.node.settings.profile.dial || !pauses.Sleep(ctx) {
+			return err
+		}
+	}
+}
+
+// Handshakes keep a node with an invalid certificate out of all streams. The code below keeps it out of the packets, which
+// have no handshake, and takes a revoked one off the member list.
+
+// revokedRetention is how long a revoked member is listed as failed.
+const revokedRetention = 30 * time.Second
+
+// audience tells the transport what the instance key may read at addr. The sender of a probe chooses both.
+func (v *verifier) audience(key string, addr netip.AddrPort) mlnet.Audience {
+	if v.node.identity == nil {
+		return mlnet.Trusted
+	}
+	switch r := v.node.record(key); {
+	case r == nil:
+		return mlnet.Unknown
+	case r.CertificateErr != nil, v.certificateError(r) != nil: // the first is quicker, but set only for those that were alive
+		return mlnet.Rejected
+	case r.Leaf, v.node.dialer.PacketAddr(r) != addr: // the address of a leaf may be that of another node
+		return mlnet.Unknown
+	}
+	return mlnet.Trusted
+}
+
+// unlistRevoked forgets the revoked members in time. It also marks those that had failed before their revocation.
+func (v *verifier) unlistRevoked() {
+	n := v.node
+	if n.identity == nil {
+		return
+	}
+	for _, r := range n.collect(n.table.Listed) {
+		due := time.Since(r.Since) >= revokedRetention
+		if r.Status != roster.Failed || isRevoked(r) && !due {
+			continue
+		}
+		err := v.certificateError(r)
+		if !errors.Is(err, identity.ErrRevoked) {
+			continue
+		}
+		revoked := new(*r)
+		if !isRevoked(r) {
+			revoked = v.withInvalidCertificate(r, err)
+		}
+		revoked.Since, revoked.Forgotten = r.Since, due
+		n.mu.Lock()
+		// The record may have changed while its certificate was checked. The next round sees the new one.
+		if n.table.Get(r.Key) == r {
+			n.storeLocked(revoked)
+		}
+		n.mu.Unlock()
+	}
+}
+
+func isRevoked(r *roster.Record) bool { return errors.Is(r.CertificateErr, identity.ErrRevoked) }

@@ -1,0 +1,183 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/peercache"
+	"github.com/parley-mesh/parley/cluster/internal/share"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/trust"
+)
+
+// This file connects a node with an identity to package trust.
+
+// trustHost is a Node as a trust.Node.
+type trustHost struct {
+	n      *Node
+	shared *share.Shared
+}
+
+func (t *trustHost) Dial(ctx context.Context, to trust.Contact) (net.Conn, error) {
+	switch r := t.n.current(to.Name); {
+	case r != nil && (r.Leaf || r.Alive() && r.Key != t.n.key && slices.Contains(t.n.dialer.Candidates(r), to.Addr)):
+		// A listed node, to which the dialer knows the best way.
+		return t.n.dialer.dialGossip(ctx, r)
+	case t.n.isSelf(to.Addr):
+		return nil, ErrSelf
+	}
+	return t.n.transport.Network.DialContext(ctx, to.Addr.String())
+}
+
+func (t *trustHost) Members() (members []trust.Member) {
+	for _, r := range t.n.collect(t.n.table.Listed) {
+		if r.Key != t.n.key {
+			contact := trust.Contact{Name: r.Name, Addr: t.n.dialer.Addr(r), Leaf: r.Leaf}
+			members = append(members, trust.Member{Contact: contact, Status: string(r.Status), Alive: r.Alive(), Seal: r.Seal})
+		}
+	}
+	rand.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
+	return members
+}
+
+// Remembered adds the missing seeds and the failed members, which are all that a node without a data directory has.
+func (t *trustHost) Remembered() (contacts []trust.Contact) {
+	for _, m := range t.n.joiner.memory.Members() {
+		contacts = append(contacts, trust.Contact{Name: m.Name, Addr: m.Addr})
+	}
+	if missing := t.n.joiner.revocationSources.Load(); missing != nil {
+		for _, addr := range *missing {
+			contacts = append(contacts, trust.Contact{Addr: addr})
+		}
+	}
+	return contacts
+}
+
+func (t *trustHost) Apply() { t.n.verifier.applyIdentity() }
+
+func (t *trustHost) MergeLists(signed []byte) {
+	_ = t.n.revocations.Merge(signed) // the sender may be a stranger. A member's list comes again as a shared state
+}
+
+func (t *trustHost) Spread(change []byte) {
+	if t.shared != nil {
+		_ = t.shared.Write(func() ([]byte, error) { return change, nil }) // fails only if the node is stopping
+	}
+}
+
+func (t *trustHost) GossipKey() trust.GossipKey {
+	keys := t.n.Keys().load()
+	return trust.GossipKey{Secret: keys.keys[0].Secret, Since: keys.since}
+}
+
+func (t *trustHost) SetGossipKeys(primary trust.GossipKey, others [][]byte) {
+	ring, secrets := t.n.Keys(), append([][]byte{primary.Secret}, others...)
+	if slices.EqualFunc(ring.Secrets(), secrets, slices.Equal) && ring.Since().Equal(primary.Since) {
+		return
+	}
+	ring.changing.Lock()
+	ring.path = "" // gossip.key is only where the node has begun
+	ring.changing.Unlock()
+	_ = ring.Replace(primary.Since, secrets...) // their number and sizes are checked
+}
+
+func (t *trustHost) LastHeard() time.Time {
+	t.n.mu.RLock()
+	defer t.n.mu.RUnlock()
+	if len(t.n.homes.conns) > 0 { // a silent home is given up
+		return time.Now()
+	}
+	return time.Unix(t.n.transport.Heard.Load(), 0)
+}
+
+func (t *trustHost) ForeignPackets() uint64   { return t.n.counts().Strangers.ForeignPackets }
+func (t *trustHost) KeyNews() <-chan struct{} { return t.n.Keys().news.Next() }
+func (t *trustHost) Go(f func()) bool         { return t.n.spawn(f) }
+
+// The code below has the steps of a join at which a node with an identity learns who is revoked.
+
+// greetAndJoin greets the node at addr, and then calls join. Most failures of the greeting are left for that to explain.
+// The argument of join is true if the node is known to be of a release that dials back.
+func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join func(dialsBack bool) error) error {
+	n := j.node
+	if n.trust == nil {
+		return join(false)
+	}
+	prolong := func() { mlnet.Prolong(ctx, n.settings.profile.retryDial) }
+	greeting := n.trust.Greet(ctx, addr, prolong)
+	if cause := endedIn(ctx, greeting); cause != nil {
+		return cause
+	}
+	switch err := greeting.(type) {
+	case *trust.DialError:
+		return mlnet.Cause(err.Err)
+	case *trust.RenewalError:
+		return err
+	}
+	mlnet.Restart(ctx)
+	err := join(greeting == nil || n.settings.hasCharter())
+	if err == nil && greeting == trust.ErrEarlierRelease && !n.gate.IsOpen() {
+		// The seed knows no greetings, so its revocation lists are fetched as a shared state.
+		n.revocations.askAt(ctx, addr)
+	}
+	if errors.As(err, new(*CertificateError)) {
+		return j.explainByGreeting(err, greeting)
+	}
+	return err
+}
+
+// explainByGreeting corrects the error of a join that has failed over a certificate.
+func (j *joiner) explainByGreeting(err, greeting error) error {
+	n := j.node
+	refusal, refused := greeting.(*trust.Refusal)
+	if refused && (errors.Is(err, charter.ErrUnknownGrant) || errors.Is(err, charter.ErrUnknownIssuer)) {
+		// This node cannot check the peer only because that has not given it the charter.
+		err = explainRejection(n.identity, mlnet.TextRejected+refusal.Reason)
+	}
+	if n.settings.hasCharter() && (greeting == nil || errors.Is(greeting, identity.ErrRevoked)) {
+		return errors.New(err.Error()) // not permanent: a renewal, a clock that is set or another seed will end it
+	}
+	return err
+}
+
+// catchUpAround runs the attempts of a join. A node that was alone asks for revocations meanwhile, and waits for the
+// answers unless ctx interrupts that.
+func (j *joiner) catchUpAround(ctx context.Context, attempts func() []error) (errs []error, interrupted bool) {
+	if j.node.trust == nil || !j.node.view.isAlone() {
+		return attempts(), false
+	}
+	end := j.node.trust.BeginJoin()
+	errs = attempts()
+	end()
+	return errs, slices.Contains(errs, nil) && j.awaitCatchUp(ctx) != nil
+}
+
+// awaitCatchUp ends the join of a node that was alone. It then joins the members that have answered and are not
+// listed: the seed may have turned out to be revoked, or have started apart from the others.
+func (j *joiner) awaitCatchUp(ctx context.Context) error {
+	n := j.node
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(n.ctx, cancel)()
+	if err := n.gate.Await(ctx); err != nil {
+		return err
+	}
+	c := j.census()
+	alive, others := c.alive, c.peers
+	if others > 0 && (n.settings.Observer || n.isLeaf()) {
+		// Only a member could unite two parts of a cluster.
+		return nil
+	}
+	remembered := j.memory.Members()
+	j.attempt(ctx, slices.DeleteFunc(n.trust.Answered(), func(addr netip.AddrPort) bool {
+		return alive[addr] || others > 0 && !slices.ContainsFunc(remembered, func(m peercache.Member) bool { return slices.Contains(m.Addrs(), addr) })
+	})...)
+	return n.gate.Await(ctx)
+}

@@ -1,0 +1,303 @@
+package cluster
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+)
+
+// With certificates, a node accepts only what a peer has signed about itself. A holder of the gossip key can replay
+// signed messages, so each has a growing number or a token that the receiver chose.
+
+// verifier authenticates the records, signatures and requests of peers against the node's identity, and checks them
+// again when the identity changes (auth_reload.go). It also records authentication failures for diagnostics (auth_rejections.go).
+type verifier struct {
+	node         *Node
+	requestsSent atomic.Uint64
+	requestsSeen map[string]uint64 // the latest number, by kind and instance; guarded by Node.mu
+	guards       sync.Map          // func() error by closer; see guard
+	lastRefusal  atomic.Pointer[certificateRefusal]
+
+	mu         sync.Mutex                         // guards this block
+	missing    map[identity.Fingerprint]time.Time // see noteMissing
+	rejections []listedRejection                  // the latest last
+}
+
+func newVerifier(n *Node) *verifier {
+	return &verifier{node: n, requestsSeen: make(map[string]uint64)}
+}
+
+// The purposes of seals. Their values are part of the wire format.
+const (
+	purposeRecord   = "node record"
+	purposeServices = "services"
+	purposeRequest  = "question"
+	purposeAlive    = "alive"
+	purposeHomeList = "stay"
+)
+
+var (
+	errUnsigned = errors.New("the record is not signed, but this cluster requires certificates; start the peer with a certificate")
+	errSigned   = errors.New("the record is signed, but this node has no certificate to verify it; start this node with a certificate")
+)
+
+// parseRecord decodes and verifies what an instance says about itself, and counts a rejection. A signed record
+// includes its address; an unsigned one gets addr.
+func (v *verifier) parseRecord(raw []byte, addr netip.AddrPort) (_ *roster.Record, err error) {
+	n := v.node
+	rejected := &n.stats.Rejected
+	signed := codec.IsRecord(raw)
+	envelope := codec.Record{Addr: addr, Metadata: raw}
+	if signed {
+		envelope, err = codec.ParseRecord(raw)
+	}
+	md, invalid := codec.ParseMetadata(envelope.Metadata)
+	fault := cmp.Or(seeds.CheckHost(envelope.Addr.Addr()), seeds.CheckHost(cmp.Or(md.At, envelope.Addr.Addr())))
+	switch {
+	case signed && n.identity == nil:
+		return nil, n.counted(&rejected.Unsigned, errSigned)
+	case err != nil || invalid != nil:
+		return nil, n.counted(&rejected.Metadata, cmp.Or(err, invalid))
+	case !signed && n.identity != nil:
+		return nil, n.counted(&rejected.Unsigned, errUnsigned)
+	case !signed && md.Leaf:
+		return nil, n.counted(&rejected.Unsigned, ErrLeafNeedsIdentity)
+	case md.Epoch > maxEpoch:
+		return nil, n.counted(&rejected.Metadata, fmt.Errorf("epoch %d exceeds the maximum of %d", md.Epoch, uint64(maxEpoch)))
+	case fault != nil || envelope.Addr.Port() == 0:
+		return nil, n.counted(&rejected.Address, fmt.Errorf("address %v %w", envelope.Addr, cmp.Or(fault, errors.New("has port 0"))))
+	case signed:
+		if known := n.record(roster.Key(md.Name, md.Instance)); known != nil && known.Status != roster.Failed && bytes.Equal(known.Raw, raw) {
+			break // verified before
+		}
+		if err := v.verifySeal(md.Name, envelope.Seal, purposeRecord, envelope.Signed(nil)); err != nil {
+			return nil, err
+		}
+	}
+	return roster.New(envelope.Addr, bytes.Clone(raw), md, &n.settings.hosts), nil
+}
+
+// verifySeal returns nil if the named node has sealed the message, or if the cluster has no certificates.
+func (v *verifier) verifySeal(name string, seal []byte, purpose string, message ...[]byte) error {
+	n := v.node
+	if n.identity == nil {
+		return nil
+	}
+	signer, err := n.identity.Open(seal, purpose, message...)
+	unknown, ok := errors.AsType[*identity.UnknownCertificateError](err)
+	switch {
+	case ok:
+		v.noteMissing(unknown.Fingerprint)
+		return n.counted(&n.stats.Rejected.Certificate, err)
+	case err != nil:
+		return n.counted(&n.stats.Rejected.Proof, err)
+	case signer.Name != name:
+		return n.counted(&n.stats.Rejected.Proof, fmt.Errorf("the signature belongs to another node, %s", signer.Name))
+	}
+	return nil
+}
+
+// replyRate limits the replies of one kind to one peer.
+var replyRate = pace.Rate{Every: 40 * time.Millisecond, Burst: 1}
+
+// signRequest returns the payload of a signed request. A holder of the gossip key could otherwise use up this node's
+// replyRate.
+func (v *verifier) signRequest(kind byte, body []byte) (_ []byte, err error) {
+	q := wire.Request{Kind: kind, Number: v.requestsSent.Add(1), Body: body}
+	q.Seal, err = v.node.publisher.newSeal(purposeRequest, q.Signed()...)
+	return q.Payload(), err
+}
+
+// parseRequest returns a request without verifying it. Without certificates, the payload is the body.
+func (v *verifier) parseRequest(kind byte, payload []byte) wire.Request {
+	if v.node.identity == nil {
+		return wire.Request{Kind: kind, Body: payload}
+	}
+	return wire.ParseRequest(kind, payload)
+}
+
+// acceptRequest reports whether q is authentic, is no replay, and is within replyRate.
+func (v *verifier) acceptRequest(q wire.Request, from *roster.Record) bool {
+	n := v.node
+	if v.verifySeal(from.Name, q.Seal, purposeRequest, q.Signed()...) != nil {
+		return false
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	key := fmt.Sprintf("%02x%s", q.Kind, from.Key)
+	if n.identity != nil {
+		if q.Number <= v.requestsSeen[key] {
+			// A replay, or a request that a later one has overtaken.
+			return false
+		}
+		if len(v.requestsSeen) > 4*n.table.Live+1024 {
+			maps.DeleteFunc(v.requestsSeen, func(key string, _ uint64) bool { return !n.table.Get(key[2:]).Alive() })
+		}
+		v.requestsSeen[key] = q.Number
+	}
+	if current := n.table.Current(from.Name); current != nil && current.Key == from.Key {
+		return n.limiter.Allow(key, replyRate)
+	}
+	// The other instances of a name share one limit, or many of them could aim the replies at a third party.
+	// The burst is for observers that share a certificate.
+	return n.limiter.Allow(key[:2]+from.Name, pace.Rate{Every: replyRate.Every, Burst: 8})
+}
+
+// parseHomeList decodes and verifies the HomeList of a leaf.
+func (v *verifier) parseHomeList(leaf *roster.Record, b []byte) (wire.HomeList, error) {
+	list, err := wire.ParseHomeList(b)
+	if err != nil {
+		return list, err
+	}
+	if known := v.node.record(leaf.Key); known != nil && bytes.Equal(known.HomeList.Append(nil), b) && known.HomeList.Seal != nil {
+		return known.HomeList, nil // verified before
+	}
+	return list, v.verifySeal(leaf.Name, list.Seal, purposeHomeList, []byte(leaf.Key), list.Signed())
+}
+
+// parseAlive returns the record in an alive message, if it agrees with memberlist's unsigned fields around it.
+func (v *verifier) parseAlive(peer *memberlist.Node) (*roster.Record, error) {
+	n := v.node
+	addr := peerAddr(peer)
+	rejected := &n.stats.Rejected
+	var err error
+	r := n.record(peer.Name) // most messages repeat the stored record
+	if unchanged := r.Alive() && r.FirstAddr == addr && bytes.Equal(r.Raw, peer.Meta); !unchanged {
+		r, err = v.parseRecord(peer.Meta, addr)
+	}
+	switch {
+	case err != nil:
+		return nil, err
+	case r.Key != peer.Name:
+		return nil, n.counted(&rejected.Name, fmt.Errorf("the metadata belongs to %s", r.Key))
+	case r.FirstAddr != addr:
+		return nil, n.counted(&rejected.Address, fmt.Errorf("the gossiped address %v differs from the signed one, %v", addr, r.FirstAddr))
+	case peer.PCur != memberlistProtocol || peer.PMin > peer.PCur || peer.PMax < peer.PCur || peer.DMin != 0 || peer.DCur != 0:
+		return nil, n.counted(&rejected.Protocol, fmt.Errorf("memberlist protocol %d (%d to %d), delegate protocol %d (%d to %d)",
+			peer.PCur, peer.PMin, peer.PMax, peer.DCur, peer.DMin, peer.DMax))
+	}
+	return r, nil
+}
+
+func peerAddr(peer *memberlist.Node) netip.AddrPort {
+	ip, _ := netip.AddrFromSlice(peer.Addr)
+	return netip.AddrPortFrom(ip.Unmap(), peer.Port)
+}
+
+// A node's signed record normally includes its certificate. Certificates of many PKIs are too large for the 512
+// bytes of metadata. Such a node signs with short seals, which name the certificate by its fingerprint.
+// Peers get the certificate in three ways:
+//
+//   - from every TLS handshake with the node;
+//   - from a packet that the node sends to each new member, and to all members after a renewal;
+//   - from the peer of a state exchange that named an unknown certificate. This completes a join, and
+//     makes up for a lost packet when the member lists are repaired (gossip_antientropy.go).
+//
+// The address in a record that cannot be verified yet is never dialled.
+
+// largeSeal is the size of a full seal, in bytes, above which a node may switch to short seals.
+// Versions without short seals reject such a node, so tags alone never cause the switch.
+const largeSeal = 320
+
+// noteMissing records when a record named an unknown certificate.
+func (v *verifier) noteMissing(f identity.Fingerprint) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.missing == nil || len(v.missing) >= mlnet.MaxFingerprints {
+		// Peers can name any number of certificates. One that is still needed will be named again.
+		v.missing = make(map[identity.Fingerprint]time.Time)
+	}
+	v.missing[f] = time.Now()
+}
+
+func isUnknownCertificate(err error) bool {
+	return errors.As(err, new(*identity.UnknownCertificateError))
+}
+
+// newSeal signs a message with the form of seal that this node's record has.
+func (p *publisher) newSeal(purpose string, message ...[]byte) ([]byte, error) {
+	if p.shortSeals.Load() {
+		return p.node.identity.ShortSeal(purpose, message...)
+	}
+	return p.node.identity.Seal(purpose, message...)
+}
+
+// certificatePacket carries this node's certificate, compressed in a full seal.
+type certificatePacket struct{ certificate, msg []byte }
+
+// spreadCertificate sends the certificate to all members, if the node uses short seals and has not sent it yet.
+func (p *publisher) spreadCertificate() {
+	n := p.node
+	certificate := n.certificate()
+	sent := p.certificatePacket.Load()
+	if !p.shortSeals.Load() || sent != nil && bytes.Equal(sent.certificate, certificate) {
+		return
+	}
+	seal, err := n.identity.Seal("certificate")
+	if err != nil {
+		n.quiet.Warn("cannot send the certificate", "err", err)
+		return
+	}
+	p.certificatePacket.Store(&certificatePacket{certificate, wire.UserMsg(wire.MsgCertificate, seal)})
+	for _, r := range n.livePeers() {
+		p.sendCertificate(r)
+	}
+}
+
+// sendCertificate sends the certificate to r, if the node uses short seals.
+func (p *publisher) sendCertificate(r *roster.Record) {
+	if packet := p.certificatePacket.Load(); packet != nil && !r.Leaf { // a home sends it with the record
+		_ = p.node.sendPacket(r, packet.msg)
+	}
+}
+
+// handleCertificate handles a wire.MsgCertificate.
+func (v *verifier) handleCertificate(seal []byte) {
+	n := v.node
+	if n.identity == nil {
+		n.count(&n.stats.Rejected.Unsigned)
+	} else if _, err := n.identity.Sealer(seal); err != nil { // which remembers a valid one
+		n.count(&n.stats.Rejected.Proof)
+		n.quiet.Warn("rejected a certificate", "err", err)
+	}
+}
+
+// fetchCertificates requests the certificates that records have named since began from the node at addr. It reports
+// whether any of them is known afterwards.
+func (v *verifier) fetchCertificates(ctx context.Context, addr netip.AddrPort, began time.Time) bool {
+	n := v.node
+	v.mu.Lock()
+	var wanted []identity.Fingerprint
+	for f, named := range v.missing {
+		if !named.Before(began) {
+			wanted = append(wanted, f)
+		}
+	}
+	v.mu.Unlock()
+	known := func(f identity.Fingerprint) bool { return n.identity.Remembered(f) != nil }
+	// A handshake or a packet may have brought some of them meanwhile.
+	if unknown := slices.DeleteFunc(slices.Clone(wanted), known); len(unknown) > 0 {
+		if err := n.transport.FetchCertificates(ctx, addr, unknown); err != nil && ctx.Err() == nil {
+			n.quiet.Warn("cannot fetch the certificates of members", "addr", addr.String(), "err", err)
+		}
+	}
+	return slices.ContainsFunc(wanted, known)
+}

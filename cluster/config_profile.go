@@ -1,0 +1,122 @@
+package cluster
+
+import (
+	"time"
+
+	"github.com/hashicorp/memberlist"
+)
+
+// Profile is a set of gossip and failure detection timings for a type of network.
+type Profile string
+
+const (
+	LAN   Profile = "lan"   // a single data center; detects a failure in about 6 s
+	WAN   Profile = "wan"   // high-latency or lossy links; about 40 s
+	Local Profile = "local" // loopback and tests; about 3 s
+)
+
+// profile is what a Profile means.
+type profile struct {
+	memberlist memberlist.Config
+
+	publishGap time.Duration // between two publications of the metadata, after the first few
+
+	answer time.Duration // timeout of a service query, and of a liveness check without certificates
+
+	dial      time.Duration // timeout of one exchange with a seed
+	retryDial time.Duration // of one in the background, and of a liveness check with certificates
+	joinGrace time.Duration // how long Join waits for the other seeds once one has admitted the node
+
+	rejoinMin time.Duration // first and last pause between two rounds of rejoin
+	rejoinMax time.Duration
+	recheck   time.Duration // how often seeds that are no members are resolved again
+	asleep    time.Duration // a timer that is late by this much means that the process was stopped
+}
+
+// profiles returns the timings of a Profile. They differ from memberlist's defaults as follows:
+//   - No compression. Metadata is small and binary, and LZW takes most of the CPU of a large join.
+//   - A deeper handoff queue. The default of 1,024 overflows when hundreds of nodes join at once.
+//   - SuspicionMaxTimeoutMult 3. The default doubles the time to detect several failures in a small cluster.
+//   - Frequent state exchanges, which deliver the refutations and broadcasts that gossip missed. gossip_antientropy.go
+//     leaves out the needless ones.
+//
+// gossip_timing.go adapts them to the size of the cluster.
+func profiles(name Profile) (p profile, ok bool) {
+	c := memberlist.DefaultLANConfig()
+	switch name {
+	case LAN, "":
+		c.PushPullInterval = 5 * time.Second
+		c.SuspicionMaxTimeoutMult = 3
+		p = profile{
+			publishGap: time.Second,
+			answer:     time.Second,
+			dial:       5 * time.Second,
+			retryDial:  2 * time.Second,
+			joinGrace:  time.Second,
+			rejoinMin:  500 * time.Millisecond,
+			rejoinMax:  8 * time.Second, // with its jitter a heal takes 10 s at most
+			recheck:    time.Minute,
+			asleep:     5 * time.Second,
+		}
+	case WAN:
+		c = memberlist.DefaultWANConfig()
+		c.PushPullInterval = 30 * time.Second
+		c.SuspicionMaxTimeoutMult = 3
+		p = profile{
+			publishGap: 2 * time.Second,
+			answer:     3 * time.Second,
+			dial:       15 * time.Second,
+			retryDial:  8 * time.Second,
+			joinGrace:  3 * time.Second,
+			rejoinMin:  time.Second,
+			rejoinMax:  20 * time.Second,
+			recheck:    2 * time.Minute,
+			asleep:     20 * time.Second,
+		}
+	case Local:
+		// Not memberlist's own "local": that one halves the retransmissions,
+		// which loses broadcasts, and its TCPTimeout of 1 s fails on a busy machine.
+		c.PushPullInterval = 5 * time.Second
+		c.SuspicionMaxTimeoutMult = 2
+		c.ProbeInterval = 500 * time.Millisecond
+		c.ProbeTimeout = 300 * time.Millisecond
+		c.GossipInterval = 100 * time.Millisecond
+		c.GossipToTheDeadTime = 15 * time.Second
+		c.AwarenessMaxMultiplier = 4 // a probe, and memberlist's end with it, takes at most 2 s
+		p = profile{
+			publishGap: 200 * time.Millisecond,
+			answer:     500 * time.Millisecond,
+			dial:       5 * time.Second,
+			retryDial:  time.Second,
+			joinGrace:  500 * time.Millisecond,
+			rejoinMin:  200 * time.Millisecond,
+			rejoinMax:  2 * time.Second,
+			recheck:    5 * time.Second,
+			asleep:     3 * time.Second,
+		}
+	default:
+		return p, false
+	}
+	c.EnableCompression = false
+	c.HandoffQueueDepth = 8192
+	p.memberlist = *c
+	return p, true
+}
+
+// MinMTU is the smallest valid Config.MTU. A packet of this size can hold any member's record.
+const MinMTU = 1000
+
+// What a gossip packet has beyond memberlist's UDPBufferSize, in bytes.
+const (
+	checksumSize = 5
+	headersIPv4  = 20 + 8 // with UDP's
+	headersIPv6  = 40 + 8
+)
+
+// fitMTU lowers memberlist's UDPBufferSize so that packets fit Config.MTU.
+func (s *settings) fitMTU(bufferSize int) int {
+	if s.MTU == 0 {
+		return bufferSize
+	}
+	return min(bufferSize, s.MTU-headersIPv6-checksumSize)
+}

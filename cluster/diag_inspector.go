@@ -1,0 +1,174 @@
+package cluster
+
+import (
+	"context"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/dial"
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/net/dialrace"
+	"github.com/parley-mesh/parley/internal/net/middlebox"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+var _ underlay.Inspector = (*dialer)(nil)
+
+const (
+	// A node has proofTime and proofTrips round trips to prove its name on a connection.
+	proofTime  = 2500 * time.Millisecond
+	proofTrips = 4
+
+	relayCheckGap = 250 * time.Millisecond // the head start of each relay
+)
+
+// CheckWay implements underlay.Inspector.
+func (d *dialer) CheckWay(ctx context.Context, node string, patience time.Duration) underlay.WayCheck {
+	r := d.node.current(node)
+	if r == nil {
+		return underlay.WayCheck{DialErr: &LookupError{Node: node, Err: ErrUnknownNode}}
+	}
+	dialing, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	begun := time.Now()
+	conn, err := d.Probe(dialing, r)
+	check := underlay.WayCheck{Addr: d.Addr(r), Took: max(time.Since(begun), time.Microsecond), DialErr: err}
+	check.Unsigned = !slices.Contains(r.Addrs(), check.Addr)
+	if err == nil {
+		check.ProofErr = d.proveOn(ctx, conn, r, check.Took)
+	}
+	if (err != nil || check.ProofErr != nil) && r.Alive() && !r.Leaf {
+		// Users' connections would now try a relay. For a leaf, Probe has tried the homes already.
+		check.Via = d.findRelay(ctx, r, patience)
+	}
+	return check
+}
+
+// proveOn returns nil if r proves its name and instance on conn, which it closes.
+func (d *dialer) proveOn(ctx context.Context, conn net.Conn, r *roster.Record, roundTrip time.Duration) error {
+	defer conn.Close()
+	limit := proofTime + proofTrips*max(roundTrip, d.node.homes.roundTrip()) // a tunnel accepts at once
+	proving, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	via := func(context.Context) (net.Conn, error) { return conn, nil }
+	certificate := d.node.certificate()
+	err := d.Transport.PingForReason(proving, via, r.Addr, r.Name, r.Key, 2*limit)
+	rejection, isRejected := errors.AsType[mlnet.RejectedError](err)
+	switch {
+	case err == nil, ctx.Err() != nil:
+		return err
+	case isRejected:
+		err = explainRejection(d.node.identity, string(rejection))
+		if why, ok := errors.AsType[*CertificateError](err); ok && certificate != nil {
+			d.node.verifier.noteRefusal(r.Addr, certificate, why)
+		}
+		return err
+	case proving.Err() != nil:
+		// TCP has connected and then nothing came, as behind some firewalls and proxies.
+		return &middlebox.StallError{Err: context.DeadlineExceeded}
+	case mlnet.HungUp(err):
+		return errors.New("the peer closed the connection")
+	}
+	return mlnet.Cause(d.node.verifier.explainHandshake(err))
+}
+
+// findRelay returns a relay through which r proves its name, or "".
+func (d *dialer) findRelay(ctx context.Context, r *roster.Record, patience time.Duration) string {
+	relays := d.Relays(r.Name)
+	var attempts []dialrace.Attempt[net.Conn]
+	for _, relay := range relays {
+		run := func(ctx context.Context) (net.Conn, error) {
+			roundTrip := d.node.homes.roundTrip()
+			if member := d.node.current(relay); member != nil && !d.node.isLeaf() {
+				roundTrip, _ = d.Transport.RoundTrip(member.Key)
+			}
+			ctx, cancel := context.WithTimeout(ctx, patience+2*proofTrips*roundTrip)
+			defer cancel()
+			begun := time.Now()
+			conn, err := d.Dialer.Dial(ctx, dial.Request{To: r, DialOptions: underlay.DialOptions{Via: relay}})
+			if err != nil {
+				return nil, err
+			}
+			return conn, d.proveOn(ctx, conn, r, time.Since(begun))
+		}
+		attempts = append(attempts, dialrace.Attempt[net.Conn]{Run: run, Patience: relayCheckGap})
+	}
+	if _, winner, _ := dialrace.First(ctx, attempts); winner >= 0 {
+		return relays[winner]
+	}
+	return ""
+}
+
+// WhyHomeless implements underlay.Inspector.
+func (d *dialer) WhyHomeless() error {
+	n := d.node
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	if !n.homes.isHomelessLocked() {
+		return nil
+	}
+	return n.homes.latestFailureLocked()
+}
+
+// Away implements underlay.Inspector.
+func (d *dialer) Away() map[string]bool {
+	n := d.node
+	away := make(map[string]bool)
+	for _, r := range n.collect(n.table.Listed) {
+		if r.Leaf && r.Status == roster.Failed && n.verifier.whyInvalid(r) == nil {
+			away[r.Name] = true
+		}
+	}
+	return away
+}
+
+func (d *dialer) dialForProbe(ctx context.Context, name, service string) (net.Conn, error) {
+	n := d.node
+	n.mu.RLock()
+	r := n.findLocked(name)
+	n.mu.RUnlock()
+	if service != "" || r == nil {
+		return n.DialService(ctx, name, service)
+	}
+	dial := d.Probe
+	if r.Key == n.key {
+		dial = d.dialGossip
+	}
+	conn, err := dial(ctx, r)
+	if err != nil {
+		return nil, fmt.Errorf("cluster: probe %s: %w", name, err)
+	}
+	return conn, nil
+}
+
+// Forgotten implements underlay.Inspector.
+func (d *dialer) Forgotten(name string) bool { return d.node.isForgotten(name) }
+
+// ManualCertificate implements underlay.Inspector.
+func (d *dialer) ManualCertificate(name string) (cert *x509.Certificate, expired bool) {
+	n := d.node
+	n.mu.RLock()
+	r := n.findLocked(name)
+	n.mu.RUnlock()
+	if r == nil || !r.Signed() {
+		return nil, false
+	}
+	holder := friend.Of(n.identity).Charter
+	if err := n.verifier.certificateError(r); err != nil {
+		// An expired certificate is not available, so only a cluster without a charter knows that it is a manual one.
+		return nil, errors.Is(err, identity.ErrExpired) && !holder.State().Exists()
+	}
+	cert = holder.SealedBy(r.Seal)
+	if cert == nil || charter.IsNodeCert(cert) || holder.State().Adopted(name, cert) != nil {
+		return nil, false
+	}
+	return cert, false
+}

@@ -1,0 +1,325 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/conns"
+	"github.com/parley-mesh/parley/cluster/internal/dial"
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/ports"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// dialer makes and accepts all connections between nodes. Packages sp, unicast and netconn use it as their
+// underlay.Paths. It looks up the peer's record, and leaves the choice between a direct connection, a callback, hole
+// punching and a relay to package dial. Each of its fields is safe for concurrent use.
+type dialer struct {
+	*dial.Dialer
+	node     *Node
+	ports    ports.Table
+	hearings sync.Map // of *underlay.Hearing
+}
+
+var (
+	_ underlay.Paths       = (*dialer)(nil)
+	_ underlay.Lineages    = (*dialer)(nil)
+	_ underlay.Substituter = (*dialer)(nil)
+)
+
+func newDialer(n *Node) *dialer {
+	d := dial.New(dial.Config{Cluster: dialHost{n}, Log: n.quiet, Rate: n.settings.LeafRate, LeafDirect: !n.settings.NoLeafDirect})
+	return &dialer{Dialer: d, node: n}
+}
+
+// Dial implements underlay.Router.
+func (d *dialer) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
+	return d.DialWith(ctx, node, service, address, underlay.DialOptions{})
+}
+
+// DialWith implements underlay.Paths.
+func (d *dialer) DialWith(ctx context.Context, node, service, address string, o underlay.DialOptions) (net.Conn, error) {
+	n := d.node
+	n.mu.RLock()
+	r := n.findLocked(node)
+	n.mu.RUnlock()
+	to, _ := netip.ParseAddrPort(address)
+	if r == nil || !wire.HasOnePort(r.Instance) || to.Addr() != r.Addr.Addr() || to.Port() == dial.Gossip {
+		// The node is unknown or of a release without one port, or the service is not at its own address.
+		return nil, underlay.ErrDirect
+	}
+	if at := r.Endpoint(service); at.URL != "" && at.HostPort() != address {
+		return nil, underlay.ErrDirect // a Directory around this node has its own idea
+	}
+	if r.Key != n.key {
+		isMailbox := service == underlay.ServiceCalls || service == underlay.ServicePushes
+		return d.Dialer.Dial(ctx, dial.Request{To: r, Port: to.Port(), Mailbox: isMailbox, DialOptions: o})
+	}
+	// The rest is a dial of this node to itself.
+	if o.Begun != nil {
+		o.Begun()
+	}
+	if to.Port() == underlay.PortConnections { // no socket is bound to it
+		return d.dialOwnGossipPort(ctx, wire.Port{Instance: r.Instance, Number: to.Port(), Confirm: true})
+	}
+	return d.dialOwnPort(ctx, to.Port())
+}
+
+// dialGossip connects to the gossip port of r by the best way.
+func (d *dialer) dialGossip(ctx context.Context, r *roster.Record) (net.Conn, error) {
+	if r.Key == d.node.key {
+		return d.dialOwnPort(ctx, d.Transport.Bound.Port())
+	}
+	return d.Dialer.Dial(ctx, dial.Request{To: r})
+}
+
+// anyPath returns a function that dials r over the best path, which may be a relay.
+func (d *dialer) anyPath(r *roster.Record) mlnet.DialFunc {
+	return func(ctx context.Context) (net.Conn, error) { return d.dialGossip(ctx, r) }
+}
+
+// directPath is anyPath for the streams that a relay must not carry.
+func (d *dialer) directPath(r *roster.Record) mlnet.DialFunc {
+	return func(ctx context.Context) (net.Conn, error) { return d.Probe(ctx, r) }
+}
+
+// named returns the instance that memberlist means by a key and an address, or nil.
+func (d *dialer) named(key, addr string) *roster.Record {
+	r := d.node.record(key)
+	if r == nil || r.Leaf || r.Key == d.node.key || addr != r.FirstAddr.String() && addr != r.Addr.String() {
+		return nil
+	}
+	return r
+}
+
+// locate translates memberlist's address of an instance, for a packet.
+func (d *dialer) locate(key, addr string) string {
+	if r := d.named(key, addr); r != nil {
+		return d.PacketAddr(r).String()
+	}
+	return addr
+}
+
+// route is locate for a stream.
+func (d *dialer) route(key, addr string) mlnet.DialFunc {
+	if r := d.named(key, addr); r != nil {
+		return d.directPath(r)
+	}
+	return nil
+}
+
+// OuterAddr implements underlay.Paths.
+func (d *dialer) OuterAddr() netip.AddrPort {
+	if mapped := d.node.reachability.addresses().mapped.ip; mapped.Is4() {
+		return d.node.reachability.withPort(mapped)
+	}
+	return d.node.address()
+}
+
+// expect returns the connection that will bring the proof of token, unless done is called first.
+func (d *dialer) expect(token wire.Token) (arrived <-chan net.Conn, done func()) {
+	return d.Expected.Expect(token)
+}
+
+// dialWithPreamble connects to a gossip address, and waits for no answer.
+func (d *dialer) dialWithPreamble(ctx context.Context, addr netip.AddrPort, preamble []byte) (net.Conn, error) {
+	conn, err := d.Transport.DialForPreamble(ctx, addr, false)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := conn.Write(preamble); err != nil {
+		_ = conn.Close()
+		return nil, err
+	}
+	return conn, nil
+}
+
+// Substitute implements underlay.Substituter.
+func (d *dialer) Substitute(conn, standIn net.Conn) { d.Conns.Substitute(conn, standIn) }
+
+// closeConns closes the chosen connections of mailboxes and sockets, whose users then dial again. Node.mu may be held.
+func (d *dialer) closeConns(chosen func(conns.Way) bool) {
+	if taken := d.Conns.Take(chosen); len(taken) > 0 {
+		d.node.spawn(func() { // Close waits for reads and writes under way
+			for _, conn := range taken {
+				_ = conn.Close()
+			}
+		})
+	}
+}
+
+// noteRecordLocked closes the connections to an instance that has moved, and those of a leaf that has failed.
+// previous is the instance's record before r, or nil. Node.mu is held.
+func (d *dialer) noteRecordLocked(previous, r *roster.Record) {
+	n := d.node
+	if r.Key == n.key || r.Observer || n.isReplacedLocked(r) {
+		// Connections are tracked by the name of a peer, and this instance stands for none.
+		return
+	}
+	d.NoteRecord(previous, r)
+	if previous != nil && !slices.Equal(previous.Addrs(), r.Addrs()) {
+		// Connections within the site end only if the peer has lost their very address.
+		d.closeConns(func(way conns.Way) bool { return way.Peer == r.Name && !way.LeavesSite() && !r.HasIP(way.Remote) })
+	}
+	switch {
+	case previous == nil:
+		// A new instance has no connections yet.
+	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.publisher.saysLeafLocked()): // members go by a leaf's HomeList
+		d.closeConns(func(way conns.Way) bool {
+			return way.Peer == r.Name && way.LeavesSite() && (!r.Leaf || way.Home == "") || way.Home == r.Name
+		})
+		n.presence.hangUpOnLocked(r.Name)
+	case r.Leaf && previous.Alive() && r.Status == roster.Failed && !n.homes.isHomelessLocked():
+		// A leaf without a home skips this, since it lists all others as failed.
+		d.closeConns(func(way conns.Way) bool { return way.Peer == r.Name && !way.Watched })
+	}
+}
+
+// drain precedes a goodbye. It passes on the pushes that this node holds, in the time that the goodbye can spare.
+func (d *dialer) drain(ctx context.Context) {
+	n := d.node
+	ctx, cancel := await.Reserve(ctx, n.goodbyeTime()+n.timing.gossipInterval(), 1)
+	defer cancel()
+	if unfinished := d.Drain(ctx); unfinished > 0 {
+		n.log.Warn(underlay.UndrainedWarning, "connections", unfinished)
+	}
+}
+
+// Lineage implements underlay.Lineages.
+func (d *dialer) Lineage(name string, instance uint64) underlay.Lineage {
+	n := d.node
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	lineage := underlay.Lineage{Former: n.table.Former(name)}
+	if r := n.table.Current(name); r != nil {
+		lineage.Current = r.Instance
+	}
+	lineage.Unknown = n.table.Get(roster.Key(name, instance)) == nil && !slices.Contains(lineage.Former, instance)
+	return lineage
+}
+
+// addCounts adds the dialer's counts to s.
+func (d *dialer) addCounts(s *Stats) {
+	c := &d.Counts
+	s.Ways = WayStats{
+		Direct:        c.Direct.Load(),
+		CallBack:      c.CalledBack.Load(),
+		Punched:       c.Punched.Load(),
+		Relayed:       c.Relayed.Load(),
+		PunchesFailed: c.PunchesFailed.Load(),
+		Searches:      c.Searches.Load(),
+	}
+	s.Leaves.CallBacks = c.CallBacks.Load()
+	s.Leaves.CallsRejected = c.CallsRejected.Load()
+	s.Malformed += c.Malformed.Load()
+	s.StreamsRefused += c.StreamsRefused.Load()
+}
+
+// MayOffer implements underlay.Paths.
+func (d *dialer) MayOffer(node, name string) bool {
+	n := d.node
+	if n.identity == nil {
+		return true
+	}
+	n.mu.RLock()
+	r := n.findLocked(node)
+	n.mu.RUnlock()
+	if r == nil {
+		return false
+	}
+	peer, err := n.identity.Sealer(r.Seal)
+	return err == nil && n.identity.MayOffer(peer, name)
+}
+
+// AddHearing implements underlay.Paths.
+func (d *dialer) AddHearing(heard underlay.Hearing) (remove func()) {
+	d.hearings.Store(&heard, nil)
+	return func() { d.hearings.Delete(&heard) }
+}
+
+// hasHeard reports whether bytes of r have arrived within that time. Node.mu is not held.
+func (d *dialer) hasHeard(r *roster.Record, within time.Duration) bool {
+	for heard := range d.hearings.Range {
+		if time.Since((*heard.(*underlay.Hearing))(r.Name, r.Instance)) < within {
+			return true
+		}
+	}
+	return false
+}
+
+// dialHost is a Node as a dial.Cluster.
+type dialHost struct{ n *Node }
+
+func (h dialHost) Self() *roster.Record               { return h.n.record(h.n.key) }
+func (h dialHost) Record(key string) *roster.Record   { return h.n.record(key) }
+func (h dialHost) Current(name string) *roster.Record { return h.n.current(name) }
+func (h dialHost) Live() []*roster.Record             { return h.n.live() }
+func (h dialHost) AgeOf(t time.Time) time.Duration    { return h.n.homes.ageOf(t) }
+func (h dialHost) MayBeHome(r *roster.Record) bool    { return h.n.verifier.mayBeHome(r) }
+
+func (h dialHost) Homes(leaf *roster.Record) []dial.Home { return h.n.presence.homesOf(leaf) }
+
+func (h dialHost) Port(number uint16) func(context.Context, net.Conn) { return h.n.dialer.port(number) }
+
+func (h dialHost) CloseConns(chosen func(conns.Way) bool) { h.n.dialer.closeConns(chosen) }
+
+func (h dialHost) SendToLeaf(leaf *roster.Record, msg []byte) bool {
+	h.n.mu.RLock()
+	defer h.n.mu.RUnlock()
+	conns := h.n.dialer.controlConnsToLocked(leaf)
+	for _, conn := range conns {
+		conn.Send(wire.FrameMsg, wire.Addressed(leaf.Key, msg))
+	}
+	return len(conns) > 0 || h.n.table.Get(leaf.Key).Alive()
+}
+
+func (h dialHost) Now(member string) time.Time { return h.n.presence.timeAt(member) }
+
+func (h dialHost) VerifySeal(name string, seal []byte, purpose string, message ...[]byte) error {
+	return h.n.verifier.verifySeal(name, seal, purpose, message...)
+}
+
+func (h dialHost) CheckCopy(request wire.ConnectRequest, to *roster.Record) error {
+	n := h.n
+	if n.identity == nil {
+		return nil
+	}
+	// A copied connection may outlast the certificate that its connect request was sealed with.
+	if _, err := n.identity.Sealer(request.Seal); err != nil && !h.isRenewed(request.From, err) {
+		return err
+	}
+	// The target may have renewed its certificate too, so its latest record counts.
+	if now := n.record(to.Key); now != nil {
+		if err := n.verifier.certificateError(now); err != nil && !isUnknownCertificate(err) {
+			return err
+		}
+	}
+	if to.Leaf {
+		return n.homeServer.checkOwnRole()
+	}
+	return nil
+}
+
+// isRenewed reports whether err is only the expiry of a certificate whose owner has a valid one now.
+func (h dialHost) isRenewed(name string, err error) bool {
+	r := h.n.current(name)
+	return errors.Is(err, identity.ErrExpired) && r != nil && h.n.verifier.certificateError(r) == nil
+}
+
+func (h dialHost) Guard(end func(), check func() error) (release func()) {
+	return h.n.verifier.guard(&ender{end}, check)
+}
+
+// ender adapts a function to the closer that verifier.guard takes. It is a struct because a func cannot be a map key.
+type ender struct{ end func() }
+
+func (e *ender) Close() { e.end() }

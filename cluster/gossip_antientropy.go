@@ -1,0 +1,342 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+// exchangeTrips bounds the round trips of exchange: up to three streams of three each, and some to spare.
+const exchangeTrips = 12
+
+// exchange swaps states with the node at addr, which memberlist calls both a join and a push/pull.
+// After a nil error this node has the peer's list, and the peer lists this node unless it is very slow.
+func (j *joiner) exchange(ctx context.Context, addr netip.AddrPort) error {
+	began := time.Now()
+	err := j.pushPull(ctx, addr)
+	if err == nil && j.node.verifier.fetchCertificates(ctx, addr, began) {
+		err = j.pushPull(ctx, addr) // memberlist has dropped the records that could not be verified
+	}
+	return err
+}
+
+func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
+	n := j.node
+	n.publisher.flush()
+	ticket, end := n.transport.NewTicket(ctx, nil)
+	defer end()
+	certificate := n.certificate()
+	withSelf := j.selfExchanges.Load()
+	_, err := n.ml.Join([]string{ticket.Name + "/" + addr.String()})
+	if err == nil {
+		// memberlist replies first, then merges, then closes the connection.
+		ticket.AwaitClose(n.settings.profile.retryDial)
+		if j.selfExchanges.Load() != withSelf && n.view.isAlone() {
+			return ErrSelf // addr is an alias, such as a forwarded port
+		}
+		return nil
+	}
+	if cause := endedIn(ctx, ticket.DialErr); cause != nil {
+		return cause
+	}
+	err = explainExchange(n.identity, n.verifier.explainHandshake(ticket.DialErr), err)
+	if rejected, ok := errors.AsType[*CertificateError](err); ok && ticket.DialErr == nil && certificate != nil {
+		n.verifier.noteRefusal(addr, certificate, rejected) // with a DialErr it is this node that rejects the peer
+	}
+	return err
+}
+
+// ended returns the cause of ctx, also when its deadline has just passed and
+// the network has noticed first.
+func ended(ctx context.Context) error {
+	if deadline, ok := ctx.Deadline(); ok && !time.Now().Before(deadline) {
+		<-ctx.Done()
+	}
+	return context.Cause(ctx)
+}
+
+// MaxGossipState is the maximum size in bytes of the state that the consumer registered with
+// [Node.AttachGossip] can add to a state exchange. A larger state is omitted and counted in
+// Stats.StateTooLarge.
+//
+// Deprecated:
+// Internal to Parley. Use package broadcast, or [Node.Share] for state.
+const MaxGossipState = 192 << 10
+
+// localState returns this node's part of a state exchange.
+func (j *joiner) localState() []byte {
+	n := j.node
+	s := wire.State{From: wire.Instance{Name: n.name, ID: n.instance}, Signed: n.identity != nil, Consumer: n.inbox.state()}
+	var left []*roster.Record
+	n.mu.RLock()
+	records := []*roster.Record{n.table.Get(n.key)}
+	for r := range n.table.Listed() {
+		if r.Leaf {
+			continue // homes tell of them, and earlier releases would reject their records
+		}
+		if r.Status == roster.Left {
+			left = append(left, r)
+		} else if s.Signed && r.Alive() && r.Key != n.key && r.Stamp > n.table.InMemberlist[r.Key] {
+			records = append(records, r) // memberlist has an older record, or none
+		}
+	}
+	n.mu.RUnlock()
+	slices.SortFunc(left, func(a, b *roster.Record) int { return b.Since.Compare(a.Since) })
+	records = append(records, left...)
+	if s.Signed {
+		// A goodbye counts only as the signed record of the node that has left.
+		for _, r := range records[:min(len(records), wire.MaxRecords)] {
+			s.Records = append(s.Records, r.Raw)
+		}
+	} else {
+		for _, r := range left[:min(len(left), wire.MaxDeparted)] {
+			s.Departed = append(s.Departed, wire.Instance{Name: r.Name, ID: r.Instance})
+		}
+	}
+	return s.Append(nil)
+}
+
+// mergeState applies a peer's part of a state exchange.
+func (j *joiner) mergeState(b []byte) {
+	n := j.node
+	s, err := wire.ParseState(b)
+	if err == nil && s.Signed != (n.identity != nil) {
+		// Only one of the two nodes has a certificate.
+		err = errUnsigned
+		if s.Signed {
+			err = errSigned
+		}
+	}
+	if err != nil {
+		n.count(&n.stats.Malformed)
+		n.quiet.Warn("rejected a peer's state", "err", err)
+		return
+	}
+	if s.From.ID == n.instance {
+		// This node has dialed itself under another address. pushPull reports that.
+		j.selfExchanges.Add(1)
+		return
+	}
+	n.transport.NoteExchange(roster.Key(s.From.Name, s.From.ID))
+	n.verifier.noteAccepted()
+	for _, id := range s.Departed {
+		n.applyGoodbye(roster.Key(id.Name, id.ID))
+	}
+	for _, r := range s.Records {
+		n.mergeRecord(r)
+	}
+	n.inbox.mergeState(s.Consumer)
+}
+
+// Gossip reaches each node only with high probability. When many nodes join at once, a few pairs miss each other
+// until memberlist's next state exchange: every 5 s in a small cluster, every 30 s at 1,000 nodes. To repair sooner,
+// each ack of a probe carries a digest of the live members. A node whose digest keeps differing exchanges states
+// with a peer.
+//
+// An ack has a byte for its form, and the digest in 8 bytes. What follows depends on the form.
+const (
+	ackChanging = 1 // with certificates, the node's record. Earlier releases send only this form, and ignore others
+	ackSettled  = 2 // the digest of the consumer's state, in 8 bytes; see agreement
+
+	digestSize  = 1 + 8
+	settledSize = digestSize + 8
+
+	digestIntervals = 10 // gossip intervals without an agreement before a difference counts
+	digestMisses    = 2  // differences in a row
+)
+
+// comparison is what a node remembers of its peers' digests.
+type comparison struct {
+	mu     sync.Mutex
+	agreed time.Time // of the latest match
+	misses int
+	next   time.Time // no repair before
+	pause  time.Duration
+}
+
+// ackPayload returns what this node adds to the ack of a probe.
+func (j *joiner) ackPayload() []byte {
+	n := j.node
+	recent, known := n.inbox.digest()
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	if known && n.agreement.isSettled() {
+		b := binary.BigEndian.AppendUint64([]byte{ackSettled}, n.table.Digest)
+		return binary.BigEndian.AppendUint64(b, recent)
+	}
+	b := binary.BigEndian.AppendUint64([]byte{ackChanging}, n.table.Digest)
+	if n.identity != nil {
+		b = append(b, n.table.Get(n.key).Raw...)
+	}
+	return b
+}
+
+// handleAck compares a peer's digest with this node's.
+func (j *joiner) handleAck(other *memberlist.Node, took time.Duration, payload []byte) {
+	n := j.node
+	n.timing.noteRoundTrip(other.Name, took)
+	n.agreement.noteAck(payload)
+	isChanging := len(payload) >= digestSize && payload[0] == ackChanging && (len(payload) > digestSize) == (n.identity != nil)
+	if !isSettledAck(payload) && !isChanging {
+		return // not a Parley node, or an unknown form
+	}
+	if isChanging && n.identity != nil {
+		// The ack carries the peer's record, in case gossip has not delivered it.
+		n.mergeRecord(payload[digestSize:])
+	}
+	n.mu.RLock()
+	same := n.table.Digest == binary.BigEndian.Uint64(payload[1:digestSize])
+	n.mu.RUnlock()
+	if !same {
+		n.agreement.noteChange()
+	}
+	if j.comparison.repairDue(same, time.Now(), j.repairDelay(), n.settings.profile.recheck) {
+		if r := n.record(other.Name); r != nil {
+			j.requestExchange(n.dialer.Addr(r))
+		}
+	}
+}
+
+// handleLateAck takes an ack that memberlist has ceased to wait for.
+func (j *joiner) handleLateAck(key string, took time.Duration, payload []byte) {
+	j.node.timing.noteLateAck(key, took)
+	j.node.agreement.noteAck(payload)
+}
+
+func isSettledAck(payload []byte) bool {
+	return len(payload) >= settledSize && payload[0] == ackSettled
+}
+
+// repairDelay is the time that gossip gets before a difference counts.
+func (j *joiner) repairDelay() time.Duration {
+	return j.node.timing.scaled(digestIntervals * j.node.timing.gossipInterval())
+}
+
+// repairDue records a comparison of member lists and reports whether to exchange states now. That is so after
+// two mismatches in a row, and no sooner than delay after the last match. While repairs do not help, the pause
+// between them doubles up to most.
+//
+// The time counts from the last match because tags and observers may never stop changing. A mismatch can be
+// permanent, as when one node rejects a member that others accept.
+func (c *comparison) repairDue(same bool, now time.Time, delay, most time.Duration) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if same {
+		c.misses = 0
+		c.agreed = now
+		return false
+	}
+	c.misses++
+	if now.Sub(c.agreed) < delay || c.misses < digestMisses || now.Before(c.next) {
+		// Gossip may still be on its way, or the last repair was too recent.
+		return false
+	}
+	if now.Sub(c.next) > most { // nothing to repair for so long: the last one helped
+		c.pause = 0
+	}
+	c.misses = 0
+	first := 2 * delay
+	c.pause = min(max(2*c.pause, first), max(most, first))
+	c.next = now.Add(pace.Jitter(c.pause))
+	return true
+}
+
+// repair exchanges states with a member whose list differs, or that has to refute a verdict.
+func (j *joiner) repair(addr netip.AddrPort) {
+	n := j.node
+	n.count(&n.stats.Repairs)
+	before := n.view.version()
+	err := j.attempt(n.ctx, addr)[0]
+	n.log.Debug("exchanged states to repair a member list", "addr", addr.String(), "err", err)
+	if n.view.version() != before {
+		j.comparison.noteHelped(time.Now().Add(j.repairDelay()))
+	}
+}
+
+// noteHelped follows a repair that has changed the member list. The pause does not grow, and ends at next.
+func (c *comparison) noteHelped(next time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.pause = 0
+	c.next = next
+}
+
+// settleExchanges is for how many intervals of state exchanges the member list counts as changing after its last news.
+const settleExchanges = 3
+
+// agreement decides whether memberlist's routine state exchanges take place. Each costs a TLS handshake, so they are
+// left out while the acks of probes show that they would bring nothing. They go on in these cases:
+//   - A digest differs: that of the member list, or that of the consumer's recent messages.
+//   - An ack is missing, as where UDP is blocked, so nothing is known.
+//   - The list of this node or of a peer has just changed. No digest covers suspicions, refutations and goodbyes.
+//   - A peer is of an earlier release, whose ack does not cover the recent messages.
+//   - A peer has rejected this node's certificate. Only a handshake shows the end of that.
+type agreement struct {
+	node *Node
+
+	mu       sync.Mutex
+	changed  time.Time // when the member list last changed, or differed from a peer's
+	evidence evidence  // since the last routine exchange was due
+}
+
+// evidence is what some probes have shown together.
+type evidence uint8
+
+const (
+	noAcks evidence = iota
+	allAgree
+	inDoubt
+)
+
+// noteChange follows news about a member. Any lock may be held.
+func (a *agreement) noteChange() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.changed = time.Now()
+}
+
+// isSettled reports whether the member list has been at rest for a while.
+func (a *agreement) isSettled() bool {
+	t := a.node.timing
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return time.Since(a.changed) > settleExchanges*t.exchangeInterval()
+}
+
+// noteAck compares a peer's ack with the one that this node would send.
+func (a *agreement) noteAck(payload []byte) {
+	if isSettledAck(payload) && bytes.Equal(payload[:settledSize], a.node.joiner.ackPayload()) {
+		a.note(allAgree)
+	} else {
+		a.note(inDoubt)
+	}
+}
+
+// noteDoubt follows a probe without an ack.
+func (a *agreement) noteDoubt() { a.note(inDoubt) }
+
+func (a *agreement) note(e evidence) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.evidence = max(a.evidence, e)
+}
+
+// needsExchange is called once for each routine exchange that is due.
+func (a *agreement) needsExchange() bool {
+	a.mu.Lock()
+	shown := a.evidence
+	a.evidence = noAcks
+	a.mu.Unlock()
+	return shown != allAgree || !a.isSettled() || a.node.verifier.refusal().Node != ""
+}

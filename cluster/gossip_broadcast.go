@@ -1,0 +1,327 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+)
+
+// This file sends the payloads of package broadcast, the gossip consumer. gossip_receive.go receives them.
+
+// AttachGossip registers the callbacks that consume application gossip. A node can have only one consumer.
+//
+//   - receive is called with each payload that a peer sent with Gossip or SendReliable, and takes ownership of
+//     the slice. Calls are made from a single goroutine. Payloads are unordered, because memberlist delivers a
+//     backlog of packets newest first. Up to 4,096 messages or 4 MiB are queued for receive, and further
+//     messages are dropped and counted.
+//   - state is called during each state exchange, and returns up to [MaxGossipState] bytes to send to the
+//     peer.
+//   - merge is called with the peer's state, unless that is empty, and takes ownership of the slice. fresh is
+//     true for the first exchange since this node started.
+//
+// state and merge may be nil. The three callbacks may run concurrently. They must not block, or call Close,
+// Leave or detach. No callback runs after detach has returned or the node has closed.
+//
+// Errors: [ErrAttached], [ErrClosed].
+//
+// Deprecated:
+// Internal to Parley. Use package broadcast, or [Node.Share] for state.
+func (n *Node) AttachGossip(receive func(payload []byte), state func() []byte, merge func(state []byte, fresh bool)) (detach func(), err error) {
+	return n.inbox.attach(receive, &consumer{state: state, merge: merge, hasState: state != nil})
+}
+
+// Gossip queues a copy of payload for transmission to random members. memberlist does not forward the payload,
+// so a receiver that sees it for the first time must call Gossip with relay set to true. If the node has no
+// peers, Gossip sends nothing and returns nil.
+//
+// The whole cluster shares a small amount of gossip bandwidth: about 11 messages of 200 bytes per second for
+// 50 nodes on a LAN. The node's own messages are rejected if they exceed that rate or if 1,024 messages are
+// queued. Relayed messages count toward the rate but are always accepted. If the queue is full, a relayed
+// message evicts the message that has been transmitted most often, and the eviction is counted.
+//
+// Errors: [*codec.LimitError] above [Node.MaxGossip], [*GossipBusyError], [ErrEmpty], [ErrClosed].
+//
+// Deprecated:
+// Internal to Parley. Use package broadcast, or [Node.Share] for state.
+func (n *Node) Gossip(payload []byte, relay bool) error {
+	g := n.gossip
+	switch {
+	case n.stopping():
+		return n.closedError("gossip")
+	case len(payload) == 0:
+		return fmt.Errorf("cluster: gossip: %w", ErrEmpty)
+	case len(payload) > g.limit():
+		return fmt.Errorf("cluster: gossip: %w", &codec.LimitError{What: "gossip payload", Size: len(payload), Limit: g.limit()})
+	case n.view.isAlone():
+		n.count(&n.stats.GossipAlone)
+		return nil
+	}
+	dropped, busy := g.enqueue(payload, relay, !n.isLeaf() && n.view.gossiping() > 1, time.Now())
+	if busy != nil {
+		return n.counted(&n.stats.GossipBusy, busy)
+	}
+	n.rounds.wake()
+	msg := wire.UserMsg(wire.MsgGossip, payload)
+	n.whenOpen(len(msg), func() { n.gossipOverControl(msg, relay) })
+	if dropped {
+		n.count(&n.stats.GossipDropped)
+		n.quiet.Warn("gossip dropped: relayed traffic exceeds the cluster's capacity", "queued", gossipQueue)
+	}
+	if relay {
+		n.count(&n.stats.GossipRelayed)
+	} else {
+		n.count(&n.stats.GossipSent)
+	}
+	return nil
+}
+
+// gossipOverControl sends a user message to the homes of a leaf, or to the leaves of a home.
+func (n *Node) gossipOverControl(msg []byte, relay bool) {
+	// What a leaf relays has come from its homes.
+	if !relay {
+		n.homes.gossip(msg)
+	}
+	if missed := n.homeServer.gossip(msg); missed > 0 {
+		n.count(&n.stats.GossipDropped)
+		n.quiet.Warn("gossip not forwarded to some leaves: their send queues are full", "leaves", missed)
+	}
+}
+
+// MaxGossip returns the maximum payload size of [Node.Gossip] in bytes. A payload of that size fills one
+// packet.
+//
+// Deprecated:
+// Internal to Parley. Use package broadcast, or [Node.Share] for state.
+func (n *Node) MaxGossip() int { return n.gossip.limit() }
+
+// MaxReliable is the maximum payload size of [Node.SendReliable] in bytes. It allows for the largest message
+// body plus its envelope.
+//
+// Deprecated:
+// Internal to Parley. Use package broadcast, or [Node.Share] for state.
+const MaxReliable = 16<<20 + codec.EnvelopeOverhead
+
+// reliableTimeout bounds SendReliable for a context without a deadline.
+const reliableTimeout = 30 * time.Second
+
+// SendReliable is an internal transport and does not send application messages. To send a message to a node,
+// call [github.com/parley-mesh/parley/unicast.Messenger.Send] or [github.com/parley-mesh/parley.Send].
+//
+// It writes payload to the gossip consumer of node over a new TCP connection. A nil error means only that the
+// bytes were written: the receiver may still reject or drop them, and they do not reach its unicast handler. A
+// payload for this node is delivered directly.
+//
+// If ctx has no deadline, the timeout is 30 s. The receiver allows 10 s for each 64 KiB (30 s with WAN).
+//
+// Errors:
+//   - [*LookupError], [*codec.LimitError] above [MaxReliable], [ErrEmpty], [ErrClosed].
+//   - The cause of ctx, or a network error. The payload may still have arrived.
+//
+// Deprecated:
+// Internal to Parley. Use unicast.Messenger.Send, package broadcast, or [Node.Share] for state.
+func (n *Node) SendReliable(ctx context.Context, node string, payload []byte) (err error) {
+	op := "send to " + node
+	switch {
+	case n.stopping():
+		return n.closedError(op)
+	case len(payload) == 0:
+		return fmt.Errorf("cluster: %s: %w", op, ErrEmpty)
+	case len(payload) > MaxReliable:
+		return fmt.Errorf("cluster: %s: %w", op, &codec.LimitError{What: "payload", Size: len(payload), Limit: MaxReliable})
+	case ctx.Err() != nil:
+		return fmt.Errorf("cluster: %s: %w", op, context.Cause(ctx))
+	}
+	if node != n.name {
+		if err := n.gate.Await(ctx); err != nil {
+			return fmt.Errorf("cluster: %s: %w", op, err)
+		}
+	}
+	r, err := n.liveMember(node)
+	if err != nil {
+		return err
+	}
+	if r.Key == n.key {
+		n.inbox.deliver(payload)
+		n.count(&n.stats.ReliableSent)
+		return nil
+	}
+	if _, bounded := ctx.Deadline(); !bounded {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, reliableTimeout, fmt.Errorf("not written within %v", reliableTimeout))
+		defer cancel()
+	}
+	if err := n.sendStream(ctx, r, wire.UserMsg(wire.MsgDirect, payload)); err != nil {
+		n.count(&n.stats.ReliableFailed)
+		if n.stopping() {
+			return n.closedError(op)
+		}
+		return fmt.Errorf("cluster: %s at %v: %w", op, r.Addr, cmp.Or(ended(ctx), err))
+	}
+	n.count(&n.stats.ReliableSent)
+	return nil
+}
+
+// maxHeld bounds the bytes of the gossip that waits for the gate. Each step counts as heldCost more.
+const (
+	maxHeld  = 4 << 20
+	heldCost = 256
+)
+
+// heldGossip has the steps that would give the consumer's data to a peer, or take a peer's, while the node may have
+// missed a revocation. Their callers serve the membership too, and cannot wait.
+type heldGossip struct {
+	mu    sync.Mutex
+	steps []func()
+	bytes int
+}
+
+// whenOpen runs step now, or else when the gate opens. size is the bytes that it keeps. Node.mu is not held.
+func (n *Node) whenOpen(size int, step func()) {
+	if n.gate.IsOpen() {
+		step()
+		return
+	}
+	h := &n.gossip.held
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.bytes+size+heldCost > maxHeld {
+		n.count(&n.stats.GossipDropped)
+		n.quiet.Warn("gossip dropped: the buffer filled while this node was fetching revocations from other members", "bytes", maxHeld)
+		return
+	}
+	h.bytes += size + heldCost
+	h.steps = append(h.steps, step)
+	if len(h.steps) == 1 && !n.spawn(n.runHeld) {
+		n.count(&n.stats.GossipDropped)
+		h.steps, h.bytes = nil, 0
+	}
+}
+
+func (n *Node) runHeld() {
+	_ = n.gate.Await(n.ctx) // if the node stops first, the steps are counted below
+	for _, step := range n.gossip.held.take() {
+		if n.gate.Await(n.ctx) == nil {
+			step()
+		} else {
+			n.count(&n.stats.GossipDropped)
+		}
+	}
+}
+
+func (h *heldGossip) take() []func() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	steps := h.steps
+	h.steps, h.bytes = nil, 0
+	return steps
+}
+
+// What memberlist adds, in bytes. A message that does not fit a packet would stay in its queue for ever.
+const (
+	packetHeader  = 2
+	lengthSize    = 2
+	messageHeader = lengthSize + 1 // and the kind
+)
+
+const (
+	// gossipQueue bounds the messages being transmitted, to 1.4 MiB at most.
+	gossipQueue = 1024
+
+	// gossipBurst is how far a node may run ahead of the budget, but at least gossipBurstPackets.
+	gossipBurst        = 4 * time.Second
+	gossipBurstPackets = 8
+)
+
+// gossip is the queue that memberlist takes user messages from, and the budget
+// that keeps it from growing: memberlist sends every message T times from every
+// node, so the cluster as a whole carries
+//
+//	GossipNodes/GossipInterval × floor(packet/(size+3)) / T
+//
+// messages a second and not one more, however many nodes it has.
+type gossip struct {
+	queue  memberlist.TransmitLimitedQueue
+	packet int // bytes of a packet that messages can use
+	config *memberlist.Config
+	held   heldGossip
+
+	mu     sync.Mutex
+	tokens float64 // packets
+	last   time.Time
+}
+
+func newGossip(c *memberlist.Config, members func() int64) *gossip {
+	g := &gossip{config: c, packet: c.UDPBufferSize - packetHeader - len(wire.Labeled(c.Label, nil))}
+	g.queue.RetransmitMult = c.RetransmitMult
+	g.queue.NumNodes = func() int { return int(members()) } // memberlist's own count would take its node lock
+	return g
+}
+
+// limit is the largest payload, in bytes.
+func (g *gossip) limit() int { return g.packet - messageHeader - wire.MsgHeader }
+
+// rate is the packets a second that the cluster has for new messages.
+func (g *gossip) rate(members int) float64 {
+	targets := min(g.config.GossipNodes, max(1, members-1))
+	transmissions := g.config.RetransmitMult * int(math.Ceil(math.Log10(float64(members+1))))
+	return float64(targets) / g.config.GossipInterval.Seconds() / float64(transmissions)
+}
+
+// perPacket is how many messages with a payload of size bytes share a packet.
+func (g *gossip) perPacket(size int) int {
+	return max(1, g.packet/(size+wire.MsgHeader+messageHeader))
+}
+
+// enqueue charges payload to the budget and, if transmit is set, queues it. A relay is never rejected: it takes what
+// is left of the budget, and in a full queue it replaces the message transmitted most often.
+func (g *gossip) enqueue(payload []byte, relay, transmit bool, now time.Time) (dropped bool, busy *GossipBusyError) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	members := g.queue.NumNodes()
+	full := g.queue.NumQueued() >= gossipQueue
+	rate := g.rate(members)
+	cost := 1 / float64(g.perPacket(len(payload)))
+	g.tokens = min(g.tokens+now.Sub(g.last).Seconds()*rate, max(gossipBurstPackets, gossipBurst.Seconds()*rate))
+	g.last = now
+	missing := cost - g.tokens
+	if full {
+		// The budget does not matter then. The caller may retry after the time of one packet.
+		missing = 1
+	}
+	if missing > 1e-9 && !relay { // sixths do not add up to one exactly
+		wait := max(time.Millisecond, time.Duration(missing/rate*float64(time.Second)))
+		return false, &GossipBusyError{Size: len(payload), Rate: rate / cost, Members: members, RetryAfter: wait}
+	}
+	g.tokens = max(0, g.tokens-cost)
+	if !transmit {
+		// No peer gossips with this node, so the payload goes only to its homes or its leaves.
+		return false, nil
+	}
+	if full {
+		g.queue.Prune(gossipQueue - 1)
+	}
+	g.queue.QueueBroadcast(queuedMsg(wire.UserMsg(wire.MsgGossip, payload)))
+	return full, nil
+}
+
+// next returns the user messages for one packet of limit bytes, each of which costs overhead.
+func (g *gossip) next(overhead, limit int) [][]byte { return g.queue.GetBroadcasts(overhead, limit) }
+
+// queued returns the number of messages being transmitted.
+func (g *gossip) queued() int { return g.queue.NumQueued() }
+
+// queuedMsg is a message on memberlist's queue.
+type queuedMsg []byte
+
+func (m queuedMsg) Invalidates(memberlist.Broadcast) bool { return false }
+func (m queuedMsg) Message() []byte                       { return m }
+func (m queuedMsg) Finished()                             {}
+func (m queuedMsg) UniqueBroadcast()                      {}

@@ -1,0 +1,296 @@
+package cluster
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+
+	"github.com/parley-mesh/parley/cluster/internal/control"
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// Limits of the consumer's queue. An empty queue accepts a payload of any size.
+const (
+	inboxMessages = 4096
+	inboxBytes    = 4 << 20
+)
+
+// inbox queues the broadcasts and states that arrive by gossip for the attached consumer, which is normally package
+// broadcast. Its locks are in the consumer type.
+type inbox struct {
+	node     *Node
+	consumer atomic.Pointer[consumer] // nil while none is attached
+	merged   atomic.Bool              // a peer's state was merged
+}
+
+// attach makes c the consumer, and calls receive for its payloads.
+func (in *inbox) attach(receive func(payload []byte), c *consumer) (detach func(), err error) {
+	n := in.node
+	ctx, stop := context.WithCancel(context.Background())
+	var receiving sync.WaitGroup
+	c.detach = func() {
+		stop()
+		receiving.Wait()
+		c.calling.Lock()
+		defer c.calling.Unlock()
+		c.state, c.merge = nil, nil
+		in.consumer.CompareAndSwap(c, nil)
+	}
+	n.mu.Lock() // against stop, so that tearDown finds the consumer
+	defer n.mu.Unlock()
+	if n.stopping() {
+		return nil, n.closedError("attach")
+	}
+	if !in.consumer.CompareAndSwap(nil, c) {
+		return nil, fmt.Errorf("cluster: attach: %w", ErrAttached)
+	}
+	receiving.Go(func() {
+		for payload := c.next(ctx); payload != nil; payload = c.next(ctx) {
+			// The gate is closed while this node may have missed a revocation, perhaps that of the sender.
+			if n.gate.Await(ctx) != nil {
+				return
+			}
+			n.count(&n.stats.GossipReceived)
+			receive(payload)
+		}
+	})
+	return c.detach, nil
+}
+
+// detach detaches the consumer, if there is one.
+func (in *inbox) detach() {
+	if c := in.consumer.Load(); c != nil {
+		c.detach()
+	}
+}
+
+// consumer holds the callbacks of AttachGossip and the payloads that wait for them.
+type consumer struct {
+	detach   func()
+	hasState bool
+	digest   atomic.Pointer[func() uint64] // of the state; nil if the consumer gives none
+
+	calling sync.RWMutex // held while merge runs, and for reading while state does
+	state   func() []byte
+	merge   func([]byte, bool)
+
+	mu     sync.Mutex
+	queued await.Notifier
+	queue  [][]byte
+	bytes  int
+}
+
+// deliver queues a copy of payload for the consumer.
+func (in *inbox) deliver(payload []byte) {
+	n := in.node
+	c := in.consumer.Load()
+	if c == nil {
+		n.count(&n.stats.InboundIgnored)
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.queue) > 0 && (len(c.queue) >= inboxMessages || c.bytes+len(payload) > inboxBytes) {
+		n.count(&n.stats.InboundDropped)
+		n.quiet.Warn("gossip dropped: the consumer is too slow", "messages", inboxMessages, "bytes", inboxBytes)
+		return
+	}
+	c.queue = append(c.queue, bytes.Clone(payload))
+	c.bytes += len(payload)
+	c.queued.Notify()
+}
+
+// next waits for the oldest payload. It returns nil once ctx has ended.
+func (c *consumer) next(ctx context.Context) []byte {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.queued.Await(&c.mu, ctx.Done(), nil, func() bool { return len(c.queue) > 0 })
+	if ctx.Err() != nil {
+		return nil
+	}
+	payload := c.queue[0]
+	c.queue[0] = nil
+	c.queue = c.queue[1:]
+	c.bytes -= len(payload)
+	return payload
+}
+
+func (in *inbox) queued() int {
+	c := cmp.Or(in.consumer.Load(), new(consumer))
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.queue)
+}
+
+// state returns the consumer's part of a state exchange.
+func (in *inbox) state() (state []byte) {
+	n := in.node
+	c := cmp.Or(in.consumer.Load(), new(consumer))
+	c.calling.RLock()
+	defer c.calling.RUnlock()
+	if c.state != nil && n.gate.IsOpen() {
+		state = c.state()
+	}
+	if len(state) > MaxGossipState {
+		n.count(&n.stats.StateTooLarge)
+		n.quiet.Warn("gossip state not sent: it is too large", "size", len(state), "limit", MaxGossipState)
+		return nil
+	}
+	return state
+}
+
+func (in *inbox) setDigest(digest func() uint64) {
+	if c := in.consumer.Load(); c != nil {
+		c.digest.Store(&digest)
+	}
+}
+
+// digest returns that of the consumer's state, if it is known. It does not wait for a merge.
+func (in *inbox) digest() (_ uint64, known bool) {
+	c := in.consumer.Load()
+	if c == nil || !c.hasState {
+		// There is nothing to exchange, so all such nodes agree.
+		return 0, true
+	}
+	if digest := c.digest.Load(); digest != nil {
+		return (*digest)(), true
+	}
+	return 0, false
+}
+
+// sendState sends the consumer's part over a control connection, which has only one exchange. Node.mu is not held.
+func (in *inbox) sendState(conn *control.Conn) {
+	in.node.whenOpen(0, func() { conn.Send(wire.FrameState, in.state()) })
+}
+
+// mergeState passes a peer's part to the consumer. The first exchange is merged before any other. It only tells what
+// was said before this instance came, so it does not wait for the gate.
+func (in *inbox) mergeState(state []byte) {
+	state = bytes.Clone(state)
+	if !in.mergeFirst(state) && len(state) > 0 {
+		in.node.whenOpen(len(state), func() { in.mergeLater(state) })
+	}
+}
+
+// mergeFirst merges a state if it is the first, and reports that.
+func (in *inbox) mergeFirst(state []byte) bool {
+	c := cmp.Or(in.consumer.Load(), new(consumer))
+	c.calling.Lock()
+	defer c.calling.Unlock()
+	fresh := !in.merged.Swap(true)
+	if fresh && c.merge != nil && len(state) > 0 {
+		c.merge(state, true)
+	}
+	return fresh
+}
+
+func (in *inbox) mergeLater(state []byte) {
+	c := cmp.Or(in.consumer.Load(), new(consumer))
+	c.calling.Lock()
+	defer c.calling.Unlock()
+	if c.merge != nil {
+		c.merge(state, false)
+	}
+}
+
+// handleMsg dispatches a user message from a peer.
+func (n *Node) handleMsg(msg []byte) {
+	if len(msg) <= wire.MsgHeader || msg[0] != wire.MsgVersion {
+		n.count(&n.stats.Malformed)
+		return
+	}
+	switch payload := msg[wire.MsgHeader:]; msg[1] {
+	case wire.MsgGossip, wire.MsgDirect:
+		n.inbox.deliver(payload)
+	case wire.MsgGoodbye:
+		if len(payload) < 8 || len(payload) > 8+codec.MaxName {
+			n.count(&n.stats.Malformed)
+			return
+		}
+		n.applyGoodbye(roster.Key(string(payload[8:]), binary.BigEndian.Uint64(payload)))
+	case wire.MsgRecord:
+		n.mergeRecord(payload)
+	case wire.MsgCertificate:
+		n.verifier.handleCertificate(payload)
+	case wire.MsgCheck:
+		n.liveness.handleCheck(payload)
+	case wire.MsgFull:
+		err := errFull
+		if payload[0] == wire.FullName {
+			err = errInstances
+		}
+		if !n.settings.Observer { // an observer works without being listed
+			n.quiet.Warn("a peer does not list this node; retrying with the next state exchange", "err", err)
+		}
+	case wire.MsgQuery:
+		n.catalog.handleQuery(nil, payload)
+	case wire.MsgQueryWithRecord:
+		n.catalog.handleQuery(wire.CutSized(payload))
+	case wire.MsgAnswer:
+		n.catalog.handleAnswer(payload)
+	case wire.MsgConnect:
+		n.dialer.HandleConnectRequest(payload)
+	case wire.MsgDigests:
+		if n.sharing.HandleDigests(payload) != nil {
+			n.count(&n.stats.Malformed)
+		}
+	default:
+		n.count(&n.stats.Malformed)
+	}
+}
+
+// sendPacket sends a user message in one packet, which may get lost. It does not wait.
+func (n *Node) sendPacket(r *roster.Record, msg []byte) error {
+	if r.Leaf || n.isLeaf() {
+		return n.dialer.sendByHome(r, msg)
+	}
+	to := &memberlist.Node{Name: r.Key, Addr: r.Addr.Addr().AsSlice(), Port: r.Addr.Port()}
+	return n.ml.SendBestEffort(to, msg)
+}
+
+// The streams that stand in for packets: of one kind of user message to one node, and all together.
+var (
+	standInRate     = pace.Rate{Every: 3 * time.Second, Burst: 3}
+	allStandInsRate = pace.Rate{Every: 50 * time.Millisecond, Burst: 32}
+)
+
+// sendAnyWay is sendPacket for the user messages that nothing else makes up for. Where packets do not get through, as
+// behind a relay or between neighbours without a home, some of them take a stream. Node.mu is not held.
+func (n *Node) sendAnyWay(r *roster.Record, msg []byte) error {
+	err := n.sendPacket(r, msg)
+	isLost := err != nil
+	if !r.Leaf && !n.isLeaf() {
+		// The loss of a UDP packet causes no error, so it is inferred from the probes and from the latest dial.
+		isLost = n.transport.LosesPackets(r.Key) || n.dialer.Way(r.Name).Kind == underlay.WayRelayed
+	}
+	if !isLost || !n.limiter.Allow(fmt.Sprint("stand-in ", msg[1], r.Key), standInRate) || !n.limiter.Allow("stand-ins", allStandInsRate) {
+		return err
+	}
+	n.spawn(func() {
+		ctx, cancel := context.WithTimeout(n.ctx, n.settings.profile.dial)
+		defer cancel()
+		_ = n.sendStream(ctx, r, msg) // an error is a lost packet
+	})
+	return nil
+}
+
+// sendStream writes a user message over a new connection, which ends with ctx.
+func (n *Node) sendStream(ctx context.Context, r *roster.Record, msg []byte) error {
+	ticket, end := n.transport.NewTicket(ctx, n.dialer.anyPath(r))
+	defer end()
+	addr := n.dialer.Addr(r)
+	to := &memberlist.Node{Name: ticket.Name, Addr: addr.Addr().AsSlice(), Port: addr.Port()}
+	return n.verifier.explainHandshake(n.ml.SendReliable(to, msg))
+}

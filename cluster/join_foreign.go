@@ -1,0 +1,278 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/control"
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/peercache"
+	"github.com/parley-mesh/parley/cluster/internal/redial"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+// Without certificates, any node with the same cluster name and key accepts a join. This file keeps retries from
+// merging two such clusters after a node was moved from one to the other, or an address was reused.
+
+// foreignError means that the node at a remembered address does not belong to this node's cluster.
+type foreignError struct {
+	name string
+	addr netip.AddrPort
+}
+
+func (e *foreignError) Error() string {
+	return fmt.Sprintf("the node at that address, %s, belongs to another cluster; to merge the two clusters, join %v explicitly", e.name, e.addr)
+}
+
+// rejoinAt is joinAt for an address that this node only remembers.
+func (j *joiner) rejoinAt(ctx context.Context, addr netip.AddrPort) error {
+	return j.joinTarget(ctx, redial.Target{Addr: addr})
+}
+
+// joinTarget joins at a target unless another cluster answers there.
+func (j *joiner) joinTarget(ctx context.Context, t redial.Target) error {
+	if j.node.identity != nil || t.Seed && t.Name == "" {
+		return j.joinAt(ctx, t.Addr)
+	}
+	result, err := j.query(ctx, t.Addr, false)
+	switch {
+	case errors.Is(err, ErrHungUp):
+		// The first releases hang up on a query.
+	case err != nil:
+		return err
+	case j.isForeign(t, result):
+		return &foreignError{name: result.member, addr: t.Addr}
+	}
+	mlnet.Restart(ctx)
+	return j.joinAt(ctx, t.Addr)
+}
+
+// isForeign reports whether the node that answered at a target belongs to another cluster. Names alone prove little,
+// because separate clusters often use the same ones.
+func (j *joiner) isForeign(t redial.Target, result *queryResult) bool {
+	ownSeeds, alive := j.seedAddresses(), j.census().alive
+	j.node.mu.RLock()
+	defer j.node.mu.RUnlock()
+	view := result.view // empty from an earlier release
+	isUnknown := func(m wire.ViewMember) bool { return !j.knowsLocked(m.Name) && !j.knowsAddressLocked(m.Addr) }
+	isKnownSeed := func(addr netip.AddrPort) bool {
+		isKnownMember := func(m wire.ViewMember) bool { return m.Addr == addr && j.knowsLocked(m.Name) }
+		return slices.Contains(ownSeeds, addr) || alive[addr] || j.knowsAddressLocked(addr) || slices.ContainsFunc(view.Members, isKnownMember)
+	}
+
+	// A former member that runs alone, or was only joined by others, has not moved.
+	mayHaveMoved := !view.KnowsAsker && view.HasJoined
+	hasOtherSeeds := mayHaveMoved && !slices.ContainsFunc(view.Seeds, isKnownSeed)
+	if t.Seed {
+		return hasOtherSeeds && result.member == t.Name // the operator has chosen the address, so any new node there is joined
+	}
+	return !j.knowsLocked(result.member) || hasOtherSeeds || mayHaveMoved && slices.ContainsFunc(view.Members, isUnknown) ||
+		slices.ContainsFunc(view.Members, j.conflictsLocked)
+}
+
+// conflictsLocked reports whether another instance with the name of m is alive in this cluster. A merge would stop one
+// of the two. Node.mu is held.
+func (j *joiner) conflictsLocked(m wire.ViewMember) bool {
+	own := j.node.table.Current(m.Name)
+	if !own.Alive() || own.Instance == m.ID {
+		return false
+	}
+	// At the node's present or former address, m is an instance that has crashed unnoticed.
+	_, isVacated := j.absent.vacated[m.Addr]
+	return own.Addr != m.Addr && !isVacated
+}
+
+// knowsLocked reports whether a node of that name is or was in this node's cluster. Node.mu is held.
+func (j *joiner) knowsLocked(name string) bool {
+	_, isAbsent := j.absent.peers[name]
+	return isAbsent || j.node.table.Current(name) != nil || slices.ContainsFunc(j.memory.Members(), func(m peercache.Member) bool { return m.Name == name })
+}
+
+// knowsAddressLocked reports whether a member that is gone had the address. A rebuilt server keeps its address, but not
+// always its name. Node.mu is held.
+func (j *joiner) knowsAddressLocked(addr netip.AddrPort) bool {
+	for _, p := range j.absent.peers {
+		if slices.Contains(p.Addrs, addr) {
+			return true
+		}
+	}
+	for r := range j.node.table.Listed() {
+		if !r.Alive() && !r.Leaf && r.Addr == addr {
+			return true
+		}
+	}
+	return false
+}
+
+// seedAddresses returns what the configured seeds last resolved to.
+func (j *joiner) seedAddresses() (addrs []netip.AddrPort) {
+	for _, e := range j.seeds.Explicit() {
+		addrs = append(addrs, e.Addrs...)
+	}
+	return addrs
+}
+
+// hasJoinedSeed reports whether a configured seed has ever admitted this instance or been a live member.
+func (j *joiner) hasJoinedSeed() bool {
+	return slices.ContainsFunc(j.seeds.Explicit(), func(e seeds.Entry) bool { return e.HasAnswered() })
+}
+
+// isJoining reports whether this node may be about to have joined a seed. Its former cluster must not take it for a node
+// that runs alone in that moment.
+func (j *joiner) isJoining() bool {
+	begun := j.firstJoin.Load()
+	return begun != nil && time.Since(*begun) < j.node.settings.profile.joinGrace || j.seedJoins.Load() > 0 && !j.node.view.isAlone()
+}
+
+// beginSeedJoin is called before a join that may lead this node into another cluster. The caller calls end when it has
+// updated the status of the seeds.
+func (j *joiner) beginSeedJoin() (end func()) {
+	j.seedJoins.Add(1)
+	return func() {
+		j.seedJoins.Add(-1)
+		j.noticeMove()
+	}
+}
+
+// mayBeMovingToLocked reports whether this node may just be moving to the cluster of the named node, which must then
+// not learn the former members. Node.mu is held.
+func (j *joiner) mayBeMovingToLocked(name string) bool {
+	return j.node.identity == nil && j.seedJoins.Load() > 0 && len(j.formerPeers) > 0 && !hasPeer(j.formerPeers, name, netip.AddrPort{})
+}
+
+// hasPeer reports whether one of peers has the name or the address.
+func hasPeer(peers []peercache.Peer, name string, addr netip.AddrPort) bool {
+	return slices.ContainsFunc(peers, func(p peercache.Peer) bool { return p.Name == name || slices.Contains(p.Addrs, addr) })
+}
+
+// noticeMove forgets the peers from before the restart if a seed has led this node into a cluster whose oldest member
+// is not among them. It decides once, when the node has its first peer.
+func (j *joiner) noticeMove() {
+	n := j.node
+	if n.identity != nil || j.seedJoins.Load() > 0 {
+		return
+	}
+	hasJoined := j.hasJoinedSeed()
+	n.mu.Lock()
+	former, oldest := j.formerPeers, j.oldestPeerLocked()
+	if oldest != nil {
+		j.formerPeers = nil
+	}
+	hasMoved := hasJoined && len(former) > 0 && oldest != nil && !hasPeer(former, oldest.Name, oldest.Addr)
+	if hasMoved {
+		j.stopExpectingLocked()
+		for _, p := range former {
+			if r := n.table.Current(p.Name); r != nil && !r.Alive() {
+				n.table.Remove(r.Key)
+			}
+		}
+		clear(j.absent.peers)
+		clear(j.absent.vacated)
+	}
+	n.mu.Unlock()
+	if hasMoved {
+		j.forgetContacts(func(name string) bool { return hasPeer(former, name, netip.AddrPort{}) })
+		n.log.Info("the seed belongs to a different cluster than before the restart, so this node has forgotten its former members")
+	}
+}
+
+// oldestPeerLocked returns the other live member that has run longest, or nil. Node.mu is held.
+func (j *joiner) oldestPeerLocked() (oldest *roster.Record) {
+	for r := range j.node.table.Listed() {
+		if r.Alive() && !r.Leaf && r.Key != j.node.key && (oldest == nil || oldest.Outranks(r)) {
+			oldest = r
+		}
+	}
+	return oldest
+}
+
+// A query asks a member about its cluster without joining it. It has two uses:
+//   - Before a node rejoins at an address that it only remembers, it checks that its own cluster answers there.
+//   - After a node has joined, it learns which nodes are down (join_departed.go).
+
+// queryResult is a member's answer to a query.
+type queryResult struct {
+	member   string
+	view     wire.View // empty from an earlier release
+	departed []wire.Departed
+}
+
+// query asks the member at addr.
+func (j *joiner) query(ctx context.Context, addr netip.AddrPort, wantDeparted bool) (*queryResult, error) {
+	n := j.node
+	conn, _, err := n.dialer.openControl(ctx, nil, addr, func() {})
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, conn.Close)()
+	request := wire.Query{Asker: n.name, WantDeparted: wantDeparted}.Append(nil)
+	body, err := n.dialer.greet(ctx, conn, addr, wire.FrameCheck, request, wire.FrameChecked)
+	if err != nil {
+		return nil, err
+	}
+	checked, err := wire.ParseChecked(body)
+	if err != nil {
+		return nil, fmt.Errorf("responded, but not as a Parley node: %w", err)
+	}
+	result := &queryResult{member: checked.Member}
+	view, err := readFrame(conn, wire.FrameView, wire.ParseView)
+	if mlnet.HungUp(err) && ended(ctx) == nil {
+		return result, nil
+	}
+	result.view = view
+	for err == nil && len(result.departed) < min(int(view.Departed), 2*n.settings.MaxMembers) {
+		var d wire.Departed
+		d, err = readFrame(conn, wire.FrameDeparted, wire.ParseDeparted)
+		result.departed = append(result.departed, d)
+		mlnet.Prolong(ctx, n.settings.profile.answer)
+	}
+	return result, err
+}
+
+// maxQueryFrame bounds the memory of an answer. A record and a certificate are much smaller.
+const maxQueryFrame = 16 << 10
+
+func readFrame[T any](conn *control.Conn, kind byte, parse func([]byte) (T, error)) (value T, err error) {
+	got, body, err := conn.Read()
+	if err != nil {
+		return value, err
+	}
+	if got != kind || len(body) > maxQueryFrame {
+		return value, errors.New("responded, but not as a Parley node")
+	}
+	return parse(body)
+}
+
+// answerQuery writes the frames that follow FrameChecked.
+func (j *joiner) answerQuery(conn *control.Conn, q wire.Query) error {
+	n := j.node
+	isJoining := j.isJoining()
+	view := wire.View{HasJoined: j.hasJoinedSeed() || isJoining, Seeds: pick(j.seedAddresses(), wire.MaxViewEntries)}
+	for _, r := range n.records() {
+		if r.Alive() && !r.Leaf && len(view.Members) < wire.MaxViewEntries {
+			view.Members = append(view.Members, wire.ViewMember{Instance: wire.Instance{Name: r.Name, ID: r.Instance}, Addr: r.Addr})
+		}
+	}
+	n.mu.RLock()
+	view.KnowsAsker = j.knowsLocked(q.Asker) && !(isJoining && len(j.formerPeers) > 0) // noticeMove may yet forget it
+	isMoving := j.mayBeMovingToLocked(q.Asker)
+	n.mu.RUnlock()
+	var departed []wire.Departed
+	if q.WantDeparted && !isMoving {
+		departed = j.departedNodes()
+	}
+	view.Departed = uint32(len(departed))
+	defer time.AfterFunc(n.timing.streamTimeout()*time.Duration(1+len(departed)/largeCluster), conn.Close).Stop()
+	err := conn.Write(wire.FrameView, view.Append(nil))
+	for i := 0; i < len(departed) && err == nil; i++ {
+		err = conn.Write(wire.FrameDeparted, departed[i].Append(nil))
+	}
+	return err
+}

@@ -1,0 +1,371 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/peercache"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/friend"
+)
+
+// This file stores the member list, so that a restarted node can rejoin its cluster when its seeds are gone.
+
+// memoryDir returns where the node remembers members, or "". Commands and invited nodes need no data directory for it.
+func (s *settings) memoryDir() string {
+	if s.DataDir == "" && s.identity != nil && (s.Observer || s.hasCharter()) {
+		return s.identity.Dir()
+	}
+	return s.DataDir
+}
+
+func (s *settings) hasCharter() bool {
+	return s.identity != nil && (friend.Of(s.identity).Charter.State().Exists() || charter.IsNodeCert(s.identity.Certificate()))
+}
+
+// remember stores the contacts and the roster if they have changed.
+func (j *joiner) remember() {
+	n := j.node
+	dir := n.settings.memoryDir()
+	if dir == "" {
+		return
+	}
+	j.saving.Lock()
+	defer j.saving.Unlock()
+	version := n.view.version()
+	if j.saved.contacts != version || j.hasNewWay() {
+		j.saved.contacts = version
+		j.noteSaveError(j.memory.Update(dir, j.contactCandidates()))
+	}
+	// A large roster changes all the time, and is costly to write.
+	isDue := j.saved.rosterSize <= largeCluster || n.stopping() || time.Since(j.saved.rosterAt) >= n.settings.profile.recheck
+	if j.saved.roster != version && isDue && !n.settings.Observer {
+		peers := j.rosterPeers()
+		j.saved.roster, j.saved.rosterAt, j.saved.rosterSize = version, time.Now(), len(peers)
+		j.noteSaveError(j.memory.SaveRoster(dir, n.address(), peers))
+	}
+}
+
+// saved has the versions of the member list that remember last stored.
+type saved struct {
+	contacts, roster uint64
+	rosterAt         time.Time
+	rosterSize       int
+}
+
+func (j *joiner) noteSaveError(err error) {
+	if err != nil && j.node.settings.DataDir != "" { // the directory of an identity may be read-only
+		j.node.quiet.Warn("cannot store the member list, so the next start depends on the seeds", "err", err)
+	}
+}
+
+// forgetContacts removes the contacts whose names match.
+func (j *joiner) forgetContacts(matches func(name string) bool) {
+	j.saving.Lock()
+	defer j.saving.Unlock()
+	j.noteSaveError(j.memory.Forget(j.node.settings.memoryDir(), matches))
+}
+
+// contactOf returns the addresses of a member, beginning with the one that the dialer prefers.
+func (j *joiner) contactOf(r *roster.Record) peercache.Member {
+	m := peercache.Member{Name: r.Name, Addr: j.node.dialer.Addr(r)}
+	for _, addr := range r.Addrs() {
+		m.Add(addr)
+	}
+	return m
+}
+
+// contactCandidates returns the members among which the memory chooses the contacts.
+func (j *joiner) contactCandidates() (listed []peercache.Listed) {
+	n := j.node
+	var issuers []string
+	if n.identity != nil {
+		issuers = friend.Of(n.identity).Charter.State().Issuers()
+	}
+	for _, r := range n.collect(n.table.Listed) {
+		rank := peercache.Departed
+		switch {
+		case r.Leaf || r.Key == n.key:
+			continue
+		case isRevoked(r):
+			rank = peercache.Revoked
+		case slices.Contains(issuers, r.Name):
+			rank = peercache.Issuer
+		case r.Alive():
+			rank = peercache.Alive
+		}
+		listed = append(listed, peercache.Listed{Member: j.contactOf(r), Rank: rank, Alive: r.Alive()})
+	}
+	return listed
+}
+
+// rosterPeers returns the peers to store. A leaf stores none, because its homes send it the member list.
+func (j *joiner) rosterPeers() []peercache.Peer {
+	n := j.node
+	if n.isLeaf() {
+		return nil
+	}
+	n.mu.RLock()
+	peers := maps.Clone(j.absent.peers)
+	records := slices.Collect(n.table.Listed())
+	n.mu.RUnlock()
+	for _, r := range records {
+		if r.Name == n.name || r.Status == roster.Left || isRevoked(r) {
+			continue
+		}
+		p := peercache.Peer{Name: r.Name, Status: peercache.StatusAlive, Epoch: r.Epoch, Record: r.Raw, RecordAddr: r.FirstAddr, Certificate: j.certificateOf(r)}
+		if !r.Leaf {
+			p.Addrs = j.contactOf(r).Addrs()
+		}
+		if !r.Alive() && !r.Presumed {
+			p.Status, p.Since = peercache.StatusFailed, r.Since
+		}
+		peers[r.Name] = p
+	}
+	return slices.Collect(maps.Values(peers))
+}
+
+// certificateOf returns the certificate that a node needs to verify r, unless r contains it.
+func (j *joiner) certificateOf(r *roster.Record) []byte {
+	if !r.Signed() {
+		return nil
+	}
+	return j.node.identity.CertificateOf(r.Seal)
+}
+
+// hasNewWay reports whether a remembered member is dialed at an address that is not remembered.
+func (j *joiner) hasNewWay() bool {
+	return slices.ContainsFunc(j.memory.Members(), func(m peercache.Member) bool {
+		r := j.node.current(m.Name)
+		return r.Alive() && !r.Leaf && !slices.Contains(m.Addrs(), j.node.dialer.Addr(r))
+	})
+}
+
+// fallbackSeeds returns the remembered members and the seeds of the invitation, apart from those given.
+func (j *joiner) fallbackSeeds(given []seed) (fallback []seed) {
+	var texts []string
+	for _, m := range j.memory.Members() {
+		for _, addr := range m.Addrs() {
+			texts = append(texts, addr.String())
+		}
+	}
+	for _, e := range j.seeds.Entries() {
+		if e.Implicit {
+			texts = append(texts, e.Text)
+		}
+	}
+	for _, text := range texts {
+		if s, err := seeds.Parse(text, DefaultPort); err == nil && !slices.Contains(given, s) && !slices.Contains(fallback, s) {
+			fallback = append(fallback, s)
+		}
+	}
+	return fallback
+}
+
+// trySeeds returns the result of each seed, and then of each fallback. Those are tried once the seeds have failed, or
+// are slow. So a node that is given the seeds of another cluster does not unite the two.
+func (j *joiner) trySeeds(ctx context.Context, given, fallback []seed) []error {
+	grace := j.node.settings.profile.joinGrace
+	all := slices.Concat(given, fallback)
+	slots := make(chan struct{}, joinParallel)
+	seedsOver, endSeeds := context.WithTimeout(ctx, grace)
+	defer endSeeds()
+	var failed atomic.Int64
+	var admitted atomic.Bool
+	return j.staggered(ctx, len(all), grace, func(ctx context.Context, i int) error {
+		if i >= len(given) {
+			if len(given) > 0 {
+				<-seedsOver.Done()
+			}
+			if admitted.Load() || j.census().alive[addressOf(all[i])] {
+				// A seed has admitted this node, or another remembered member has listed this one.
+				return errNotNeeded
+			}
+			return j.trySeed(ctx, all[i], slots, j.rejoinAt)
+		}
+		err := j.trySeed(ctx, all[i], slots, j.joinAt)
+		if err == nil {
+			admitted.Store(true)
+		}
+		if err == nil || failed.Add(1) == int64(len(given)) {
+			endSeeds()
+		}
+		return err
+	})
+}
+
+var errNotNeeded = errors.New("was not needed")
+
+// fallbackError keeps an error from being permanent, unless it says that this node is revoked. A remembered address
+// may belong to anybody by now.
+func fallbackError(err error) error {
+	if errors.Is(err, identity.ErrRevoked) && !errors.As(err, new(*identity.PeerError)) {
+		return err
+	}
+	return errors.New(err.Error())
+}
+
+// addressOf returns the zero address unless the seed is one.
+func addressOf(s seed) netip.AddrPort {
+	addr, _ := netip.ParseAddrPort(s.Text)
+	return addr
+}
+
+// absent holds what the node knows about peers beyond its member list: for a day, those that left or were forgotten, and
+// those of the list before a restart. A peer is removed as soon as it is alive again. Node.mu guards the fields.
+type absent struct {
+	peers map[string]peercache.Peer // by name
+
+	// vacated has the latest addresses that members, including this node, used before they restarted elsewhere.
+	// Containers that restart together often swap addresses.
+	vacated map[netip.AddrPort]time.Time
+
+	loaded    time.Time
+	survivors map[string]bool // the keys of the members that have kept running since before this node restarted
+}
+
+const maxVacated = 16
+
+func (a *absent) noteVacated(addr netip.AddrPort) {
+	a.vacated[addr] = time.Now()
+	if len(a.vacated) > maxVacated {
+		delete(a.vacated, slices.MinFunc(slices.Collect(maps.Keys(a.vacated)), func(x, y netip.AddrPort) int { return a.vacated[x].Compare(a.vacated[y]) }))
+	}
+}
+
+// loadAbsent returns what the node stored before its restart.
+func loadAbsent(memory *peercache.Memory, s *settings) absent {
+	a := absent{
+		peers:     make(map[string]peercache.Peer),
+		vacated:   make(map[netip.AddrPort]time.Time),
+		survivors: make(map[string]bool),
+		loaded:    time.Now(),
+	}
+	for _, m := range memory.Members() {
+		a.peers[m.Name] = peercache.Peer{Name: m.Name, Addrs: m.Addrs(), Status: peercache.StatusUnknown, Since: a.loaded}
+	}
+	if s.Observer {
+		return a
+	}
+	stored := memory.LoadRoster(s.memoryDir())
+	if stored.Self.IsValid() {
+		a.noteVacated(stored.Self)
+	}
+	for _, p := range stored.Peers[:min(len(stored.Peers), s.MaxMembers)] {
+		if p.Status == peercache.StatusAlive || p.Since.After(a.loaded) {
+			p.Since = a.loaded
+		}
+		a.peers[p.Name] = p
+	}
+	delete(a.peers, s.Name)
+	return a
+}
+
+// noteRecordLocked follows each change of the record that a name stands for. Either record may be nil.
+// Node.mu is held.
+func (j *joiner) noteRecordLocked(before, r *roster.Record) {
+	n, a := j.node, &j.absent
+	if r == nil || r.Name == n.name {
+		return
+	}
+	if r.Alive() && !r.Leaf && (!before.Alive() || before.Key != r.Key) {
+		if p, ok := a.peers[r.Name]; ok && p.Epoch == r.Epoch {
+			a.survivors[r.Key] = true
+		}
+		former := a.peers[r.Name].Addrs
+		if before != nil && !before.Leaf && before.Key != r.Key {
+			former = before.Addrs()
+		}
+		for _, addr := range former {
+			if !slices.Contains(r.Addrs(), addr) {
+				a.noteVacated(addr)
+			}
+		}
+	}
+	switch {
+	case r.Forgotten:
+		j.noteAbsentLocked(peercache.Peer{Name: r.Name, Status: peercache.StatusForgotten, Since: time.Now()})
+	case r.Alive(), isRevoked(r), r.Leaf:
+		delete(a.peers, r.Name)
+	case r.Status == roster.Left:
+		j.noteAbsentLocked(peercache.Peer{Name: r.Name, Addrs: j.contactOf(r).Addrs(), Status: peercache.StatusLeft, Since: r.Since})
+		j.wakeRejoin()
+	}
+}
+
+// noteAbsentLocked stores p. At the member limit it replaces the peer that has been gone longest. Node.mu is held.
+func (j *joiner) noteAbsentLocked(p peercache.Peer) {
+	peers := j.absent.peers
+	peers[p.Name] = p
+	if len(peers) <= j.node.settings.MaxMembers {
+		return
+	}
+	for _, other := range peers {
+		if other.Since.Before(p.Since) {
+			p = other
+		}
+	}
+	delete(peers, p.Name)
+}
+
+// forgetAbsentLocked marks the chosen peers as forgotten, and returns the names of those that were not yet.
+// Node.mu is held.
+func (j *joiner) forgetAbsentLocked(isChosen func(name string) bool) (names []string) {
+	for name, p := range j.absent.peers {
+		if p.Status != peercache.StatusForgotten && isChosen(name) {
+			j.absent.peers[name] = peercache.Peer{Name: name, Status: peercache.StatusForgotten, Since: time.Now()}
+			names = append(names, name)
+		}
+	}
+	j.node.view.advance()
+	return names
+}
+
+// remembersLocked reports whether name is an absent peer that was not forgotten. Node.mu is held.
+func (j *joiner) remembersLocked(name string) bool {
+	p, ok := j.absent.peers[name]
+	return ok && p.Status != peercache.StatusForgotten
+}
+
+// wasForgottenLocked reports whether an operator has removed the named peer. Node.mu is held.
+func (j *joiner) wasForgottenLocked(name string) bool {
+	return j.absent.peers[name].Status == peercache.StatusForgotten
+}
+
+// expireAbsent drops the peers that are revoked, or have been gone for FailedRetention. Nothing expires in the first
+// hour after a start, so that a cluster that was switched off for days still reunites.
+func (j *joiner) expireAbsent() {
+	n, a := j.node, &j.absent
+	revoked := j.revokedAbsent()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	isOld := func(since time.Time) bool {
+		return time.Since(since) > FailedRetention && time.Since(a.loaded) > LeftRetention
+	}
+	maps.DeleteFunc(a.peers, func(name string, p peercache.Peer) bool { return revoked[name] || isOld(p.Since) })
+	maps.DeleteFunc(a.vacated, func(_ netip.AddrPort, since time.Time) bool { return isOld(since) })
+}
+
+// revokedAbsent returns the members that left and were then revoked. It checks them only after the identity has changed.
+func (j *joiner) revokedAbsent() map[string]bool {
+	n := j.node
+	if n.identity == nil || j.checkedIdentity == n.identity.Changed() {
+		return nil
+	}
+	j.checkedIdentity = n.identity.Changed()
+	revoked := make(map[string]bool)
+	for _, r := range n.collect(n.table.Listed) {
+		if r.Status == roster.Left && !r.Leaf {
+			revoked[r.Name] = errors.Is(n.verifier.certificateError(r), identity.ErrRevoked)
+		}
+	}
+	return revoked
+}

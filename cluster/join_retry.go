@@ -1,0 +1,439 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/redial"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/sockerr"
+)
+
+// This file is the retry loop. memberlist never dials a node that it considers dead, so without the loop a restarted
+// seed or the two sides of a partition would stay apart. updateTargets collects the addresses, and package redial
+// schedules them.
+
+const (
+	// routineProbes is the time between a node's routine dials, in probe intervals. It keeps the cost of members that
+	// have left for good below a tenth of the idle traffic.
+	routineProbes = 10
+
+	// savingInterval replaces that time on a leaf that saves power.
+	savingInterval = 10 * time.Minute
+)
+
+// rejoin runs rounds of retries until the node stops. While a round has work, the pause before the next one doubles
+// from rejoinMin to rejoinMax. Otherwise the loop sleeps until the member list changes or routine work is due.
+//
+// The same goroutine serves requestExchange, stores the member list, and expires departed members.
+func (j *joiner) rejoin() {
+	n := j.node
+	p := n.settings.profile
+	pauses := await.Backoff{Min: p.rejoinMin, Max: p.rejoinMax}
+	next := time.Now().Add(pauses.Next())
+	wake := next
+	changed := n.view.nextVersion()
+	for {
+		select {
+		case <-time.After(time.Until(wake)):
+		case <-changed:
+			changed = nil
+			wake = time.Now().Add(min(time.Until(wake), p.rejoinMin)) // changes come in bursts
+			continue
+		case <-j.rejoinNow:
+			// Something is newly missing or may work now, so the backoff restarts.
+			pauses = await.Backoff{Min: n.timing.scaled(p.rejoinMin), Max: p.rejoinMax}
+			if soon := time.Now().Add(pauses.Next()); soon.Before(next) || next.Before(time.Now()) {
+				next = soon
+			}
+		case addr := <-j.exchangeNow:
+			j.repair(addr)
+		case <-n.ctx.Done():
+			return
+		}
+		changed = n.view.nextVersion()
+		j.remember()
+		n.homes.seekSecondOpinion()
+		if n.transport.Hidden.Load() {
+			wake = time.Now().Add(p.recheck) // prepare signals rejoinNow
+			continue
+		}
+		if time.Now().Before(next) {
+			// A change or a repair interrupted the pause, and the next round is not due yet.
+			wake = next
+			continue
+		}
+		n.expire()
+		round := j.retry(n.ctx)
+		if !round.Busy && n.view.gossiping() <= smallCluster { // a large census is costly, and a departure signals rejoinNow
+			pauses.Reset()
+		}
+		pause := pauses.Next()
+		if round.Restarting {
+			pause = min(pause, pace.Jitter(n.timing.scaled(p.rejoinMax/3)))
+		}
+		next = time.Now().Add(pause)
+		switch {
+		case n.homes.isResting():
+			// A resting leaf tries its seeds when it wakes for its homes.
+			wake = n.timing.ticker.After(time.Now(), restBeat)
+		case round.Busy:
+			wake = next
+		default:
+			wake = time.Now().Add(j.restTime(round))
+		}
+	}
+}
+
+// retry runs one round.
+func (j *joiner) retry(ctx context.Context) redial.Round {
+	n := j.node
+	defer n.sharing.beginRetry()()
+	n.homes.forgetUnlisted()
+	c := j.census()
+	needsSeed := j.needsSeed(c)
+	j.resolveDueSeeds(ctx, needsSeed)
+	j.updateTargets()
+	j.noticeMove()
+	round := j.targets.Next(j.retryBudget(c))
+	if len(round.Dial) > 0 {
+		j.dialTargets(ctx, round.Dial)
+	}
+	j.catchUpIfDue(ctx)
+	j.listExpectedAsFailed()
+	apart := n.homes.introduce()
+	round.Busy = round.Busy || apart || needsSeed && j.hasUnresolvedSeed()
+	return round
+}
+
+// needsSeed reports whether the node must dial its seeds itself: it is alone, or none of its new seeds has answered.
+func (j *joiner) needsSeed(c census) bool { return c.peers == 0 || j.seeds.Waiting() }
+
+func (j *joiner) retryBudget(c census) redial.Cluster {
+	n := j.node
+	budget := redial.Cluster{Nodes: c.peers + 1, Interval: routineProbes * n.timing.probeInterval()}
+	if n.isLeaf() {
+		budget.Nodes = max(1, n.view.living())
+	}
+	if n.savesPower() {
+		budget.Interval = savingInterval
+	}
+	return budget
+}
+
+// restTime returns how long rejoin has nothing to do if the member list does not change.
+func (j *joiner) restTime(round redial.Round) time.Duration {
+	n := j.node
+	rest := j.seeds.UntilDue(j.seedSchedule(false))
+	if round.Rest > 0 {
+		rest = min(rest, round.Rest)
+	}
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	if n.homes.countLocked() == 1 {
+		rest = min(rest, opinionsOfLoneHome.Every)
+	}
+	for r := range n.table.Listed() {
+		if isRevoked(r) {
+			rest = min(rest, revokedRetention-time.Since(r.Since))
+		}
+	}
+	return rest
+}
+
+func (j *joiner) wakeRejoin() { trySend(j.rejoinNow, struct{}{}) }
+
+// requestExchange has rejoin exchange states with addr, unless a request is pending.
+func (j *joiner) requestExchange(addr netip.AddrPort) { trySend(j.exchangeNow, addr) }
+
+// trySend sends v unless c is full.
+func trySend[T any](c chan T, v T) {
+	select {
+	case c <- v:
+	default:
+	}
+}
+
+// dialTargets tries to join the cluster at each target, and records the results.
+func (j *joiner) dialTargets(ctx context.Context, targets []redial.Target) {
+	n := j.node
+	wasAlone := n.view.isAlone()
+	if slices.ContainsFunc(targets, func(t redial.Target) bool { return t.Seed }) {
+		defer j.beginSeedJoin()()
+	}
+	defer j.updateTargets() // for the status of the seeds
+	errs := j.inBackground(ctx, len(targets), func(ctx context.Context, i int) error { return j.joinTarget(ctx, targets[i]) })
+	alive := j.census().alive
+	for i, err := range errs {
+		t := targets[i]
+		if ctx.Err() != nil || errors.Is(err, errOutrun) {
+			continue // an interrupted attempt says nothing about the address
+		}
+		j.targets.Record(t.Addr, outcomeOf(err), err)
+		attrs := []any{"addr", t.Addr.String()}
+		if t.Name != "" {
+			attrs = append(attrs, "peer", t.Name)
+		}
+		member := n.current(t.Name)
+		switch {
+		case err == nil && (t.Seed && alive[t.Addr] || wasAlone && !n.view.isAlone()):
+			n.log.Info("rejoined", attrs...)
+		case err == nil, errors.Is(err, ErrSelf):
+		case t.Seed || t.Failed || errors.As(err, new(*foreignError)): // a member that left is expected to be gone
+			n.rejoinLog.Line(t.Addr.String(), slog.LevelInfo, "cannot reach a node; retrying", append(attrs, "err", err)...)
+		}
+		if err != nil && t.Failed && member != nil {
+			n.dialer.Search(member) // the member may answer at another of its addresses
+		}
+	}
+}
+
+func outcomeOf(err error) redial.Outcome {
+	switch {
+	case err == nil:
+		return redial.Joined
+	case errors.As(err, new(*foreignError)), permanent(err), errors.Is(err, ErrHungUp), errors.Is(err, ErrSelf), isRefusal(err), sockerr.Reset(err):
+		return redial.Rejected
+	}
+	return redial.Unreachable
+}
+
+// attempt exchanges states with addresses that are known to belong to this cluster, and returns the result of each.
+func (j *joiner) attempt(ctx context.Context, addrs ...netip.AddrPort) []error {
+	return j.inBackground(ctx, len(addrs), func(ctx context.Context, i int) error { return j.joinAt(ctx, addrs[i]) })
+}
+
+// inBackground runs count joins with the time limit of a background attempt, counts them, and returns their results.
+func (j *joiner) inBackground(ctx context.Context, count int, join func(context.Context, int) error) []error {
+	n := j.node
+	limit := n.timing.scaled(n.settings.profile.retryDial)
+	return j.staggered(ctx, count, limit, func(ctx context.Context, i int) error {
+		n.count(&n.stats.RejoinAttempts)
+		ctx, cancel := mlnet.WithinTrips(ctx, limit, exchangeTrips)
+		defer cancel()
+		err := join(ctx, i)
+		if err == nil {
+			n.count(&n.stats.RejoinSuccesses)
+		}
+		return err
+	})
+}
+
+// The code below collects the addresses at which the node expects a member and has none: those of its seeds, of failed
+// members, and of the members that it only remembers. It also derives the status of the seeds from them.
+
+// census is a summary of the live members. Leaves do not count, because their addresses may be those of other nodes.
+type census struct {
+	alive map[netip.AddrPort]bool // all their addresses, including this node's
+	peers int
+}
+
+func (j *joiner) census() census {
+	j.node.mu.RLock()
+	defer j.node.mu.RUnlock()
+	return j.censusLocked()
+}
+
+// censusLocked is census while Node.mu is held.
+func (j *joiner) censusLocked() census {
+	n := j.node
+	c := census{alive: make(map[netip.AddrPort]bool)}
+	for r := range n.table.Listed() {
+		if !r.Alive() || r.Leaf && r.Key != n.key {
+			continue
+		}
+		for _, addr := range append(n.dialer.Candidates(r), n.dialer.Addr(r)) {
+			c.alive[addr] = true
+		}
+		if r.Key != n.key {
+			c.peers++
+		}
+	}
+	return c
+}
+
+// departedAddresses returns the addresses of the members that failed, left or are only remembered, and the census.
+func (j *joiner) departedAddresses() (map[netip.AddrPort]redial.Target, census) {
+	n := j.node
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	c := j.censusLocked()
+	targets := make(map[netip.AddrPort]redial.Target)
+	isAnyDisplaced := false // a live member has the address of a departed one
+	add := func(t redial.Target) {
+		isAnyDisplaced = isAnyDisplaced || c.alive[t.Addr]
+		// Of several members that have used an address, the latest counts.
+		if known, ok := targets[t.Addr]; !c.alive[t.Addr] && (!ok || t.Since.After(known.Since) || t.Name == known.Name) {
+			targets[t.Addr] = t
+		}
+	}
+	for _, p := range j.absent.peers {
+		for _, addr := range p.Addrs {
+			add(redial.Target{Addr: addr, Name: p.Name, Since: p.Since})
+		}
+	}
+	for r := range n.table.Listed() {
+		if r.Status == roster.Failed && !r.Leaf && !isRevoked(r) {
+			add(redial.Target{Addr: n.dialer.Addr(r), Name: r.Name, Since: r.Since, Failed: true})
+		}
+	}
+	for addr, since := range j.absent.vacated {
+		if _, known := targets[addr]; isAnyDisplaced && !known {
+			add(redial.Target{Addr: addr, Since: since})
+		}
+	}
+	return targets, c
+}
+
+// updateTargets brings the set of targets and the status of the seeds up to date.
+func (j *joiner) updateTargets() {
+	n := j.node
+	departed, c := j.departedAddresses()
+	targets := make(map[netip.AddrPort]redial.Target)
+	for addr, t := range departed {
+		if j.isOwnTask(t, c) && !j.isOwnAddress(addr) {
+			targets[addr] = t
+		}
+	}
+	if c.peers == 0 {
+		// The stored contacts never expire, so a node finds its cluster after any time alone.
+		for _, m := range j.memory.Members() {
+			for _, addr := range slices.DeleteFunc(m.Addrs(), func(addr netip.AddrPort) bool { return c.alive[addr] }) {
+				t := departed[addr]
+				t.Addr, t.Name, t.Urgent = addr, cmp.Or(t.Name, m.Name), true
+				targets[addr] = t
+			}
+		}
+	}
+	entries, needsSeed := j.seeds.Entries(), j.needsSeed(c)
+	for _, e := range entries {
+		for _, addr := range e.Addrs {
+			if !c.alive[addr] && (!e.Implicit || !n.settings.Observer || c.peers == 0) {
+				t := departed[addr]
+				t.Addr, t.Seed, t.Urgent = addr, true, needsSeed
+				targets[addr] = t
+			}
+		}
+	}
+	j.targets.Update(targets)
+	for _, e := range entries {
+		j.updateSeedStatus(e, c, departed)
+	}
+	j.revocationSources.Store(new(chooseRevocationSources(entries, targets)))
+}
+
+// isOwnAddress is Node.isSelf without its system calls for the addresses that cannot be this node's.
+func (j *joiner) isOwnAddress(addr netip.AddrPort) bool {
+	return addr.Port() == j.node.transport.Bound.Port() && addr.Addr().IsLoopback() && j.node.isSelf(addr)
+}
+
+// isOwnTask reports whether this node dials a departed member, or relies on others to do so.
+func (j *joiner) isOwnTask(t redial.Target, c census) bool {
+	n := j.node
+	switch {
+	case n.isLeaf():
+		return n.homes.mustDial(t.Name, t.Failed, t.Since)
+	case n.settings.Observer:
+		return t.Failed || c.peers == 0
+	}
+	return true
+}
+
+// updateSeedStatus records whether a seed works. In a large cluster few nodes dial a given address, so the departure of
+// its member counts as a failed attempt.
+func (j *joiner) updateSeedStatus(e seeds.Entry, c census, departed map[netip.AddrPort]redial.Target) {
+	var failure error
+	for _, addr := range e.Addrs {
+		tried, err := j.targets.Result(addr)
+		if c.alive[addr] || !tried.IsZero() && err == nil {
+			j.seeds.Answered(e.Seed)
+			return
+		}
+		member := departed[addr]
+		if member.Name != "" {
+			j.seeds.SetRetired(e.Seed, !member.Failed)
+		}
+		if err == nil && member.Name != "" && e.Err == nil && e.Tried.Before(member.Since) {
+			err = fmt.Errorf("%s was last seen at this address, and is not alive", member.Name)
+		}
+		if failure == nil && (err != e.Err || tried.After(e.Tried)) {
+			failure = err
+		}
+	}
+	if failure != nil {
+		j.seeds.Failed(e.Seed, failure)
+	}
+}
+
+// chooseRevocationSources returns a few of the missing seeds and failed members, for trustHost.Remembered.
+func chooseRevocationSources(entries []seeds.Entry, targets map[netip.AddrPort]redial.Target) []netip.AddrPort {
+	const mostSeeds, mostFailed = 4, 8
+	var missingSeeds, failed []netip.AddrPort
+	for _, e := range entries {
+		for _, addr := range e.Addrs {
+			if _, isMissing := targets[addr]; isMissing && !e.Implicit {
+				missingSeeds = append(missingSeeds, addr)
+			}
+		}
+	}
+	for addr, t := range targets {
+		if t.Failed {
+			failed = append(failed, addr)
+		}
+	}
+	return slices.Concat(pick(missingSeeds, mostSeeds), pick(failed, mostFailed))
+}
+
+// pick returns up to most of addrs, chosen at random.
+func pick(addrs []netip.AddrPort, most int) []netip.AddrPort {
+	rand.Shuffle(len(addrs), func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })
+	return addrs[:min(most, len(addrs))]
+}
+
+// seedSchedule returns how often seeds are resolved. A seed that has just failed may return at another address, but in
+// a large cluster only some nodes hurry, because a lookup can be a call to a cloud's API.
+func (j *joiner) seedSchedule(needsSeed bool) seeds.Schedule {
+	s := seeds.Schedule{Always: needsSeed, Routine: j.node.settings.profile.recheck}
+	if rand.IntN(max(1, j.node.view.living())) < smallCluster {
+		s.Restart = redial.RestartWindow
+	}
+	return s
+}
+
+// resolveDueSeeds looks up the seeds that are due, concurrently.
+func (j *joiner) resolveDueSeeds(ctx context.Context, needsSeed bool) {
+	var wg sync.WaitGroup
+	for _, s := range j.seeds.Due(j.seedSchedule(needsSeed)) {
+		wg.Go(func() {
+			addrs, err := j.resolveSeed(ctx, s)
+			if ctx.Err() != nil {
+				return
+			}
+			j.seeds.Resolved(s, addrs, err)
+			if err != nil && !errors.Is(err, ErrSelf) {
+				j.node.rejoinLog.Line("seed "+s.Text, slog.LevelInfo, "cannot use a seed; retrying", "seed", s.Text, "err", err)
+			}
+		})
+	}
+	wg.Wait()
+}
+
+// hasUnresolvedSeed reports whether some seed has no address at present. A name that resolves only to this node counts,
+// since other nodes may appear under it.
+func (j *joiner) hasUnresolvedSeed() bool {
+	return slices.ContainsFunc(j.seeds.Entries(), func(e seeds.Entry) bool {
+		return len(e.Addrs) == 0 && !(errors.Is(e.Err, ErrSelf) && addressOf(e.Seed).IsValid())
+	})
+}

@@ -1,0 +1,513 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/control"
+	"github.com/parley-mesh/parley/cluster/internal/dial"
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// DefaultMaxLeaves is the default for Config.MaxLeaves.
+const DefaultMaxLeaves = 1024
+
+const (
+	// The connections of one name. Observers share names, and a restart leaves a silent connection behind.
+	maxConnsOfName       = 4
+	maxConnsOfObserver   = 64
+	maxWatchesOfObserver = 512
+
+	// The beats that a dialer may announce. A longer one would keep a dead leaf listed.
+	minBeat = 100 * time.Millisecond
+	maxBeat = 30 * time.Second
+
+	// homeLinger is how long a node says that it is a home after its last leaf has gone.
+	homeLinger = 10 * time.Minute
+)
+
+// What one control connection may send. Beyond that its frames wait, and so only it is slowed.
+var (
+	msgRate   = pace.Rate{Every: 2 * time.Millisecond, Burst: 1024}
+	otherRate = pace.Rate{Every: 100 * time.Millisecond, Burst: 32}
+)
+
+// homeServer implements this node's role as a home, which represents leaves that other nodes cannot dial. Its clients
+// are those leaves, and watchers: members that track which leaves are connected. It admits them, serves their control
+// connections, and sends them membership changes (leaf_homefeed.go).
+type homeServer struct {
+	node *Node
+
+	// Node.mu guards this block.
+	leaves   map[string]*client // its leaves
+	watchers map[string]*client
+	lastLeft time.Time // when a leaf last went
+}
+
+func newHomeServer(n *Node) *homeServer {
+	return &homeServer{
+		node:     n,
+		leaves:   make(map[string]*client),
+		watchers: make(map[string]*client),
+	}
+}
+
+// countLocked returns the number of leaves that this node is a home to. Node.mu is held.
+func (hs *homeServer) countLocked() int { return len(hs.leaves) }
+
+// hadLeavesLocked reports whether this node has a leaf, or has had one within the last d. Node.mu is held.
+func (hs *homeServer) hadLeavesLocked(d time.Duration) bool {
+	return len(hs.leaves) > 0 || time.Since(hs.lastLeft) < d
+}
+
+// vouchesForLocked reports whether a leaf has named this node as a home. Node.mu is held.
+func (hs *homeServer) vouchesForLocked(key string) bool {
+	leaf := hs.leaves[key]
+	return leaf != nil && leaf.vouched
+}
+
+// connOfLocked returns the connection of a leaf, or nil. Node.mu is held.
+func (hs *homeServer) connOfLocked(key string) *control.Conn {
+	if leaf := hs.leaves[key]; leaf != nil {
+		return leaf.conn
+	}
+	return nil
+}
+
+// beatOfLocked returns the time between the beats of a leaf, or 0. Node.mu is held.
+func (hs *homeServer) beatOfLocked(key string) time.Duration {
+	if leaf := hs.leaves[key]; leaf != nil {
+		return leaf.beat
+	}
+	return 0
+}
+
+// leafSavesPower reports whether r is a leaf of this node that saves power. Node.mu is not held.
+func (hs *homeServer) leafSavesPower(r *roster.Record) bool {
+	if !r.Leaf {
+		return false
+	}
+	hs.node.mu.RLock()
+	defer hs.node.mu.RUnlock()
+	return hs.beatOfLocked(r.Key) >= restBeat
+}
+
+// anyComesFrom reports whether match holds for a leaf, given the source of its connection and the address in its record.
+func (hs *homeServer) anyComesFrom(match func(source, own netip.Addr) bool) bool {
+	hs.node.mu.RLock()
+	defer hs.node.mu.RUnlock()
+	for _, c := range hs.leaves {
+		if match(dial.AddrOf(c.conn.RemoteAddr()).Addr(), cmp.Or(c.latest, c.record).Addr.Addr()) {
+			return true
+		}
+	}
+	return false
+}
+
+// serveControl takes an inbound control connection, and returns when it has ended.
+func (hs *homeServer) serveControl(stream *mlnet.ControlStream, release func()) {
+	n := hs.node
+	conn := control.New(stream, stream.End, n.timing.streamTimeout()/2, 0)
+	kind, body, err := conn.Read()
+	switch {
+	case err != nil:
+		// The peer has sent nothing usable. That is logged below, unless it has merely gone.
+	case kind == wire.FrameShare:
+		n.sharing.serve(conn, stream, release)
+	case kind == wire.FrameCheck:
+		err = n.reachability.serveCheck(conn, stream, body)
+	case kind == wire.FrameHello && n.identity != nil:
+		err = hs.serveHello(conn, stream, body, release)
+	default:
+		err = errors.New("the first frame is neither a dial-back check nor a hello from a node with a certificate")
+	}
+	if err != nil && !mlnet.HungUp(err) && !errors.Is(err, control.ErrSilent) && !n.stopping() {
+		n.count(&n.stats.StreamsRefused)
+		n.quiet.Warn("closed a control connection from a leaf or a watching member", "from", stream.RemoteAddr().String(), "err", err)
+	}
+}
+
+// serveHello admits a leaf or a watcher, and serves it.
+func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream, body []byte, release func()) error {
+	n := hs.node
+	hello, err := wire.ParseHello(body)
+	if err != nil {
+		return err
+	}
+	r, err := n.verifier.parseRecord(hello.Record, netip.AddrPort{})
+	if err != nil {
+		return err
+	}
+	checkPeer := func() error {
+		peer, err := n.identity.Peer(stream.TLS)
+		if err == nil && peer.Name != r.Name {
+			return fmt.Errorf("%s presented the record of %s", peer.Name, r.Name)
+		}
+		return err
+	}
+	if err := checkPeer(); err != nil {
+		return err
+	}
+	if r.Leaf && n.isLeaf() {
+		// The leaf is refused below. If no member is left, this node may become one for it.
+		n.reachability.noteSought(dial.AddrOf(conn.RemoteAddr()).Addr())
+	}
+	c := &client{conn: conn, record: r, beat: min(max(hello.Beat, minBeat), maxBeat)}
+	if refusal := hs.admitClient(c); refusal != nil {
+		return hs.refuseHello(conn, r, refusal)
+	}
+	defer hs.dropClient(c)
+	release()
+	n.verifier.guardControl(conn, stream, func() error { return cmp.Or(checkPeer(), hs.checkOwnRole()) })
+	conn.SetBeat(c.beat)
+	welcome := wire.Welcome{SeenAs: dial.AddrOf(conn.RemoteAddr()), Time: time.Now(), KeyID: n.Keys().IDs()[0]}
+	if err := conn.Write(wire.FrameWelcome, welcome.Append(nil)); err != nil {
+		return err
+	}
+	err = conn.Run(control.Handler{
+		Frame: func(kind byte, body []byte) error { return hs.handleFrame(stream.Context, c, kind, body) },
+		More: func(b []byte) []byte { // also after each beat
+			// A rotation passes a leaf by if it is started on a node that does not list it.
+			if id := n.Keys().IDs()[0]; r.Leaf && id != welcome.KeyID {
+				welcome.KeyID = id
+				b = control.AppendFrame(b, wire.FrameKey, []byte(id))
+			}
+			return hs.appendEntries(b, c)
+		},
+	})
+	if err == errHangUp {
+		return nil
+	}
+	return err
+}
+
+// checkOwnRole returns why this node may not be a home, or nil.
+func (hs *homeServer) checkOwnRole() error {
+	n := hs.node
+	own := n.record(n.key)
+	switch {
+	case own.Leaf:
+		return errors.New("the node is a leaf")
+	case own.Observer:
+		return errors.New("the node is an observer")
+	case n.settings.MaxLeaves < 0:
+		return errors.New("the node is configured not to accept leaves")
+	case !n.verifier.mayBeHome(own):
+		return errors.New(`the node's policy has no "home" line for it`)
+	}
+	return nil
+}
+
+// admitClient registers c, in place of an earlier connection of its instance, or returns why not.
+func (hs *homeServer) admitClient(c *client) *wire.Refusal {
+	n := hs.node
+	forNow := func(text string) *wire.Refusal { return &wire.Refusal{Cause: wire.RefusedForNow, Text: text} }
+	if err := hs.checkOwnRole(); err != nil {
+		return &wire.Refusal{Cause: wire.RefusedForGood, Text: err.Error()}
+	}
+	r := c.record
+	if r.Leaf && !n.limiter.Allow("hello "+r.Name, instanceRate) { // each is news for all members
+		return forNow("too many connection attempts from this name")
+	}
+	if refusal := hs.checkReleases(r); refusal != nil {
+		return refusal
+	}
+	if r.Leaf {
+		if err := hs.becomeHome(); err != nil {
+			return forNow(err.Error())
+		}
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	all, limit := hs.watchers, n.settings.MaxMembers
+	if r.Leaf {
+		all, limit = hs.leaves, n.settings.MaxLeaves
+	}
+	earlier := all[r.Key]
+	switch {
+	case n.stopping() || n.publisher.saysLeafLocked():
+		// This node has begun to stop, or has become a leaf, since checkOwnRole.
+		return forNow("the node is leaving")
+	case n.table.HasLeft(r.Key):
+		return forNow(errDeparted.Error())
+	case r.Leaf && n.table.Get(r.Key) == nil && n.isStaleLocked(r):
+		// A replaced instance, or a new one whose clock went back; see refuseHello.
+		return staleRefusal
+	case earlier != nil:
+		// The client has reconnected before this node noticed the loss. It keeps its place, whatever the limits.
+		earlier.conn.Close()
+	case len(all) >= limit:
+		return forNow(fmt.Sprintf("the node has reached its limit of %d", limit))
+	case r.Leaf && !n.table.MayList(r.Name):
+		return forNow(errFull.Error())
+	case countConns(all, r) >= connsAllowed(r):
+		return forNow(errInstances.Error())
+	}
+	all[r.Key] = c
+	c.vouched = earlier != nil && earlier.vouched
+	return nil
+}
+
+func countConns(all map[string]*client, like *roster.Record) (count int) {
+	for _, c := range all {
+		if c.record.Name == like.Name && c.record.Observer == like.Observer {
+			count++
+		}
+	}
+	return count
+}
+
+func connsAllowed(r *roster.Record) int {
+	switch {
+	case r.Observer && r.Leaf:
+		return maxConnsOfObserver
+	case r.Observer:
+		return maxWatchesOfObserver
+	}
+	return maxConnsOfName
+}
+
+// checkReleases refuses a new leaf while a member could not list it. Leaves that were there first stay.
+func (hs *homeServer) checkReleases(leaf *roster.Record) *wire.Refusal {
+	if known := hs.node.record(leaf.Key); !leaf.Leaf || known != nil && known.Leaf {
+		return nil
+	}
+	for _, r := range hs.node.records() {
+		if r.Alive() && !wire.HasOnePort(r.Instance) {
+			return &wire.Refusal{Cause: wire.RefusedForRelease, Text: r.Name}
+		}
+	}
+	return nil
+}
+
+// staleRefusal rejects a leaf that seems to be an earlier instance of its name.
+var staleRefusal = &wire.Refusal{Cause: wire.RefusedForNow, Text: errStale.Error()}
+
+// refuseHello tells a leaf why it is not admitted. A stale one may have a clock that went back, and then raises its epoch.
+func (hs *homeServer) refuseHello(conn *control.Conn, r *roster.Record, refusal *wire.Refusal) error {
+	n := hs.node
+	n.count(&n.stats.Leaves.Refused)
+	if current := n.current(r.Name); refusal == staleRefusal && current != nil {
+		_ = conn.Write(wire.FrameRecord, current.Raw) // the refusal fails too
+	}
+	if refusal.Cause == wire.RefusedForRelease {
+		// The text must stay the bare name of that member, and no other home would take the leaf.
+		n.quiet.Warn("rejected a leaf because a member runs an older release; upgrade that member", "peer", r.Name, "member", refusal.Text)
+		return conn.Write(wire.FrameRefusal, refusal.Append(nil))
+	}
+	if refusal.Cause == wire.RefusedForNow && !n.stopping() {
+		n.quiet.Warn("rejected a leaf or a watching member", "peer", r.Name, "reason", refusal.Text)
+	}
+	return hs.refuse(conn, refusal.Cause, refusal.Text)
+}
+
+// refuse sends a refusal that names other members.
+func (hs *homeServer) refuse(conn *control.Conn, cause byte, reason string) error {
+	n := hs.node
+	refusal := wire.Refusal{Cause: cause, Text: n.name + ": " + reason}
+	if n.identity != nil {
+		others := slices.DeleteFunc(n.homes.candidates(), func(r *roster.Record) bool { return !r.Alive() })
+		pool := others[:min(len(others), 2*homePool)]
+		rand.Shuffle(len(pool), func(i, j int) { pool[i], pool[j] = pool[j], pool[i] })
+		for _, r := range pool[:min(len(pool), wire.MaxOthers)] {
+			refusal.Others = append(refusal.Others, r.AddrFor(dial.AddrOf(conn.RemoteAddr()).Addr()))
+		}
+	}
+	return conn.Write(wire.FrameRefusal, refusal.Append(nil))
+}
+
+// becomeHome tells the members, once, that they have to watch this node.
+func (hs *homeServer) becomeHome() error {
+	n := hs.node
+	n.mu.Lock()
+	hs.lastLeft = time.Now() // keeps retireAsHome away
+	was := n.publisher.saysHomeLocked()
+	n.mu.Unlock()
+	if was {
+		return nil
+	}
+	err := n.publisher.update("become a home", func() error { return n.publisher.fitLocked(func(md *codec.Metadata) { md.Home = !md.Leaf }) })
+	if err == nil {
+		n.publisher.announceRecord()
+	}
+	return err
+}
+
+// retireAsHome lets the members end their watches when no leaf has come for a while.
+func (hs *homeServer) retireAsHome() {
+	n := hs.node
+	_ = n.publisher.update("cease to be a home", func() error { // after an error it stays one
+		if !n.publisher.saysHomeLocked() || len(hs.leaves) > 0 || time.Since(hs.lastLeft) < homeLinger {
+			return nil
+		}
+		return n.publisher.setLocked(func(md *codec.Metadata) { md.Home = false })
+	})
+}
+
+// dropClient forgets c after its connection has ended, unless a newer one has taken its place.
+func (hs *homeServer) dropClient(c *client) {
+	n := hs.node
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	key := c.record.Key
+	switch c {
+	case hs.watchers[key]:
+		delete(hs.watchers, key)
+	case hs.leaves[key]:
+		delete(hs.leaves, key)
+		hs.lastLeft = time.Now()
+		hs.tellWatchersLocked(key)
+		n.presence.failUnlessVouchedLocked(key)
+	}
+}
+
+// dropAllLocked closes the connections to this node. Node.mu is held.
+func (hs *homeServer) dropAllLocked() {
+	for _, all := range []map[string]*client{hs.leaves, hs.watchers} {
+		for _, c := range all {
+			c.conn.Close()
+		}
+	}
+}
+
+// errHangUp ends a control connection that has done nothing wrong.
+var errHangUp = errors.New("the home closed the connection")
+
+// handleFrame takes a frame from a leaf or a watcher. ctx ends with the connection.
+func (hs *homeServer) handleFrame(ctx context.Context, c *client, kind byte, body []byte) error {
+	n := hs.node
+	limit, rate := "frames "+c.record.Key, otherRate
+	if kind == wire.FrameMsg {
+		limit, rate = "user messages "+c.record.Key, msgRate
+	}
+	// A client that sends too fast is not read for a while, which slows only that client.
+	for !n.limiter.Allow(limit, rate) {
+		if !await.Sleep(ctx, rate.Every) {
+			break
+		}
+	}
+	switch {
+	case kind == wire.FrameMsg:
+		hs.forwardMsg(c, body)
+	case kind == wire.FrameFollow:
+		follow, err := wire.ParseFollow(body)
+		if err != nil {
+			return err
+		}
+		hs.startFeed(c, follow)
+	case !c.record.Leaf:
+		// The remaining kinds are for leaves. A watcher's are ignored.
+	case kind == wire.FrameRecord:
+		return hs.takeRecord(c, body)
+	case kind == wire.FrameHomeList:
+		return hs.takeHomeList(c, body)
+	case kind == wire.FrameState && len(body) <= MaxGossipState && !c.merged:
+		// The one exchange of the gossip consumers' states on this connection.
+		c.merged = true
+		n.inbox.sendState(c.conn)
+		n.inbox.mergeState(body)
+	case kind == wire.FrameCheck:
+		// The leaf wants to know whether it could be a member by now.
+		check, err := wire.ParseCheck(body)
+		if err == nil && n.limiter.Allow("check "+c.record.Name, checkRate) {
+			n.spawn(func() { n.reachability.dialBack(check, dial.AddrOf(c.conn.RemoteAddr()).Addr()) }) // the leaf sees it arrive, or not
+		}
+		return err
+	}
+	return nil
+}
+
+// takeRecord applies a leaf's new record.
+func (hs *homeServer) takeRecord(c *client, raw []byte) error {
+	n := hs.node
+	r, err := n.verifier.parseRecord(raw, netip.AddrPort{})
+	if isUnknownCertificate(err) { // it was renewed; the handshake of the next connection brings it
+		return errHangUp
+	}
+	if err != nil || r.Key != c.record.Key {
+		return cmp.Or(err, errors.New("the peer sent the record of another instance"))
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	c.latest = r
+	// Before the leaf has named this node as a home, the record waits for takeHomeList.
+	if c.vouched {
+		n.presence.vouchLocked(r)
+		hs.tellWatchersLocked(r.Key)
+	}
+	if r.Leaving { // so the leaf learns that it was heard
+		return errHangUp
+	}
+	return nil
+}
+
+// takeHomeList begins to vouch for a leaf that has named this node as a home.
+func (hs *homeServer) takeHomeList(c *client, body []byte) error {
+	n := hs.node
+	list, err := n.verifier.parseHomeList(c.record, body)
+	if err != nil {
+		return err
+	}
+	if !slices.Contains(list.Homes, n.name) {
+		return errors.New("the leaf does not list this node as a home")
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	r := cmp.Or(c.latest, c.record)
+	c.vouched = true
+	n.presence.vouchLocked(r.WithHomeList(list))
+	n.presence.applyHomeListLocked(r.Key, list)
+	hs.tellWatchersLocked(r.Key)
+	return nil
+}
+
+// forwardMsg takes a FrameMsg one step further.
+// A leaf's goes to any live instance, and a watcher's only to a leaf of this home.
+func (hs *homeServer) forwardMsg(from *client, body []byte) {
+	n := hs.node
+	key, msg := wire.CutAddressed(body)
+	if key == n.key {
+		n.handleMsg(msg)
+		return
+	}
+	n.mu.RLock()
+	to := n.table.Get(key)
+	next := hs.leaves[key]
+	if next == nil && from.record.Leaf {
+		next = hs.watchers[key]
+	}
+	n.mu.RUnlock()
+	switch {
+	case len(msg) > wire.MaxPacket:
+		n.count(&n.stats.Malformed)
+	case next != nil:
+		// The receiver is a client of this home too.
+		next.conn.Send(wire.FrameMsg, body)
+	case from.record.Leaf && to.Alive():
+		// A member, which gets a packet, or a leaf of another home.
+		_ = n.sendPacket(to, msg)
+	}
+}
+
+// gossip passes a payload of Gossip on to this home's leaves, and reports how many could not take it.
+func (hs *homeServer) gossip(msg []byte) (dropped int) {
+	hs.node.mu.RLock()
+	defer hs.node.mu.RUnlock()
+	for key, c := range hs.leaves {
+		if !c.record.Observer && !c.conn.Send(wire.FrameMsg, wire.Addressed(key, msg)) {
+			dropped++
+		}
+	}
+	return dropped
+}

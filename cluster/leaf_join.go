@@ -1,0 +1,223 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+// This file is the join of a leaf: its first home is a seed, or a member that the seed names.
+
+// joinAtSeed is a leaf's state exchange. It returns when the leaf has the member list.
+func (h *homes) joinAtSeed(ctx context.Context, seed netip.AddrPort) error {
+	n := h.node
+	release, err := h.awaitTurnAt(ctx, seed)
+	if err != nil {
+		return err
+	}
+	defer release()
+	n.mu.RLock()
+	admitted, online := h.admitted, h.isOnlineLocked()
+	n.mu.RUnlock()
+	listed := h.candidatesAt(seed)
+	if admitted && (len(listed) > 0 && !online || slices.ContainsFunc(listed, (*roster.Record).Alive)) {
+		// keep dials the live members, and also the failed ones while no home answers.
+		return h.awaitKnownSeed(ctx, seed)
+	}
+	n.mu.Lock()
+	if h.joining == 0 {
+		h.wasAlone = n.view.isAlone()
+	}
+	h.joining++
+	n.mu.Unlock()
+	defer h.endJoinAtSeed()
+	var hc *homeConn
+	err = n.joiner.tryWithOthers(ctx, seed, func(addr netip.AddrPort) (err error) {
+		mlnet.Prolong(ctx, attemptTime)
+		hc, err = h.connect(ctx, nil, addr, func() {})
+		return err
+	})
+	if err == errAlreadyHome {
+		return h.awaitList(ctx, nil)
+	}
+	if errors.Is(err, ErrHungUp) {
+		return errSeedKnowsNoLeaves
+	}
+	if err == nil {
+		err = h.awaitList(ctx, hc)
+	}
+	if err == nil {
+		h.spreadFromSeed(hc)
+	}
+	return err
+}
+
+// awaitTurnAt keeps a join and a round of rejoin from connecting to one seed together. A home takes a second connection
+// of an instance in place of the first, so on a far link each would end the other's.
+func (h *homes) awaitTurnAt(ctx context.Context, seed netip.AddrPort) (release func(), err error) {
+	done := make(chan struct{})
+	for {
+		other, isTaken := h.turns.LoadOrStore(seed, done)
+		if !isTaken {
+			return func() {
+				h.turns.Delete(seed)
+				close(done)
+			}, nil
+		}
+		mlnet.Prolong(ctx, 2*attemptGap) // the other attempt has a limit of its own
+		select {
+		case <-other.(chan struct{}):
+		case <-time.After(attemptGap):
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+}
+
+func (h *homes) candidatesAt(addr netip.AddrPort) []*roster.Record {
+	return slices.DeleteFunc(h.candidates(), func(r *roster.Record) bool { return !slices.Contains(h.node.dialer.Candidates(r), addr) })
+}
+
+// awaitKnownSeed is the join at a seed that is listed. keep dials it, when its turn has come.
+func (h *homes) awaitKnownSeed(ctx context.Context, seed netip.AddrPort) error {
+	if err := h.awaitList(ctx, nil); err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(h.candidatesAt(seed), (*roster.Record).Alive) {
+		return errors.New("this leaf's homes do not list it as alive")
+	}
+	return nil
+}
+
+// endJoinAtSeed makes a member again of a node that no seed has taken as a leaf. Its next join begins with a check.
+func (h *homes) endJoinAtSeed() {
+	n := h.node
+	_ = n.publisher.update("cease to be a leaf", func() error { // fails only if the node is stopping
+		h.joining--
+		if h.joining > 0 || h.admitted || n.settings.Leaf == LeafAlways {
+			// Another seed may still take this leaf, one has, or the node may not be a member.
+			return nil
+		}
+		if h.wasAlone {
+			// Part of a member list may have arrived. A member with live peers would skip the check at its next join.
+			for _, r := range slices.Collect(n.table.All()) {
+				if r.Key != n.key {
+					n.markFailedLocked(r.Key)
+				}
+			}
+		}
+		return n.reachability.setLeafLocked(false)
+	})
+}
+
+var errSeedKnowsNoLeaves = &hungUpError{"closed this leaf's connection: it belongs to another cluster, is still starting, or runs an older release (in that case, upgrade all members)"}
+
+// hungUpError is ErrHungUp in other words.
+type hungUpError struct{ text string }
+
+func (e *hungUpError) Error() string { return e.text }
+func (e *hungUpError) Unwrap() error { return ErrHungUp }
+
+// awaitList waits until some home has sent the whole member list, and for as long as the list of hc keeps coming.
+func (h *homes) awaitList(ctx context.Context, hc *homeConn) error {
+	for {
+		h.node.mu.RLock()
+		changed := h.node.presence.nextChange()
+		listed := slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return hc.listed })
+		lost := hc != nil && len(h.conns) == 0
+		h.node.mu.RUnlock()
+		switch {
+		case listed:
+			return nil
+		case lost:
+			// The home has hung up before the end of its list.
+			return ErrHungUp
+		case hc != nil: // its connection ends if nothing arrives
+			mlnet.Prolong(ctx, 2*attemptGap)
+		}
+		select {
+		case <-changed:
+		case <-time.After(attemptGap):
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// spreadFromSeed marks the connection to a seed for replacement, unless the leaf would have chosen it anyway. Otherwise
+// the seed would be a home of all leaves.
+func (h *homes) spreadFromSeed(hc *homeConn) {
+	n := h.node
+	candidates := slices.DeleteFunc(h.candidates(), func(r *roster.Record) bool { return !r.Alive() })
+	rank := slices.IndexFunc(candidates, func(r *roster.Record) bool { return r.Name == hc.name })
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	hc.temporary = rank >= wantedHomes && !n.settings.Observer
+	h.wake()
+}
+
+// After servers restart with new addresses or empty disks, a leaf may be the only node that knows them all. It then
+// looks for them itself, and introduces the homes that do not list each other.
+
+// mustDial reports whether this leaf has to look for a member that departed at the given time. It relies on a home
+// that was running then, because that home dials the member already.
+func (h *homes) mustDial(name string, failed bool, since time.Time) bool {
+	// The margin covers the delay of failure detection, and small offsets of the clocks.
+	const margin = time.Minute
+	n := h.node
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	if len(h.conns) == 0 {
+		return !failed // keep dials the failed members while the leaf has no home
+	}
+	for _, hc := range h.conns {
+		home := n.table.Current(hc.name)
+		if home != nil && n.table.Current(name) != nil && since.Sub(time.UnixMilli(int64(home.Epoch))) > margin {
+			return false
+		}
+	}
+	return true
+}
+
+// introductionRate limits the introductions of one home to another.
+var introductionRate = pace.Rate{Every: 4 * time.Second, Burst: 2}
+
+// introduce sends each home the signed records of the other homes that it does not list as alive. A home checks such a
+// record by dialing the node, and then exchanges states with it. introduce reports whether any homes are apart.
+func (h *homes) introduce() (apart bool) {
+	h.node.mu.RLock()
+	defer h.node.mu.RUnlock()
+	return h.introduceLocked()
+}
+
+// introduceLocked is introduce while Node.mu is held.
+func (h *homes) introduceLocked() (apart bool) {
+	n := h.node
+	// The table has the instance that a connection leads to once that home has sent its list.
+	instanceOf := func(hc *homeConn) *roster.Record {
+		if r := n.table.Current(hc.name); hc.listed && !hc.conn.IsLate() && r.Alive() && hc.vouches[r.Key] {
+			return r
+		}
+		return nil
+	}
+	for _, hc := range h.conns {
+		for _, otherConn := range h.conns {
+			home, other := instanceOf(hc), instanceOf(otherConn)
+			if home == nil || other == nil || hc.vouches[other.Key] {
+				continue
+			}
+			apart = true
+			if n.limiter.Allow("introduce "+home.Key+other.Key, introductionRate) {
+				hc.conn.Send(wire.FrameMsg, wire.Addressed(home.Key, wire.UserMsg(wire.MsgRecord, other.Raw)))
+			}
+		}
+	}
+	return apart
+}

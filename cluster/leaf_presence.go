@@ -1,0 +1,572 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/conns"
+	"github.com/parley-mesh/parley/cluster/internal/control"
+	"github.com/parley-mesh/parley/cluster/internal/dial"
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// presence derives liveness from the reports of homes, for the nodes that memberlist does not probe. It reads each
+// homeConn, whether this node dialed it as a leaf (leaf_connect.go) or as a member (leaf_watcher.go). Node.mu guards its
+// fields.
+//
+// Such a node is alive while some home vouches for it. A member accepts these reports only about leaves, and only from
+// a home in the leaf's newest HomeList. A leaf accepts them about all nodes and from either of its homes, so one home
+// can neither hide a member nor declare it failed.
+type presence struct {
+	node      *Node
+	conns     []*homeConn
+	watches   map[string]*homeWatch         // by the home's key
+	unvouched map[string]int                // the instances in their grace time, and how many steps of it have passed
+	listening map[string]context.CancelFunc // the instances that are judged by their own signs of life
+	failing   bool                          // failUnvouched runs
+	changed   await.Notifier                // a home has sent its list, or its connection has ended
+}
+
+func newPresence(n *Node) *presence {
+	return &presence{
+		node:      n,
+		watches:   make(map[string]*homeWatch),
+		unvouched: make(map[string]int),
+		listening: make(map[string]context.CancelFunc),
+	}
+}
+
+// nextChange returns a channel that is closed when a home has sent its list, or its connection has ended.
+func (pr *presence) nextChange() <-chan struct{} { return pr.changed.Next() }
+
+// noteChange closes that channel.
+func (pr *presence) noteChange() { pr.changed.Notify() }
+
+// grace is how long an instance stays alive without a home's word. A leaf finds another home in that time.
+func (pr *presence) grace() time.Duration { return 3 * pr.node.timing.beat() / 2 }
+
+// followLocked returns the FrameFollow of a leaf. Node.mu is held.
+func (pr *presence) followLocked(hc *homeConn) *wire.Follow {
+	n := pr.node
+	follow := &wire.Follow{Sums: bucketSumsLocked(n.table, n.key)}
+	hc.claimed = make(map[string]*roster.Record)
+	for r := range n.table.All() {
+		switch {
+		case !isFed(r, n.key) || r.Status == roster.Left:
+			// It is in no sum, so the home assumes nothing about it.
+		case r.Alive() || n.homes.wasLastAliveLocked(r.Key) && r.CertificateErr == nil:
+			// What has failed only for lack of a home counts as alive, so the home need not send it again.
+			hc.claimed[r.Key] = r
+		default:
+			follow.Failed = append(follow.Failed, r.Instance)
+		}
+	}
+	return follow
+}
+
+// handleFrame takes a frame on a control connection that this node has dialed.
+func (pr *presence) handleFrame(hc *homeConn, kind byte, body []byte) error {
+	switch kind {
+	case wire.FrameMsg:
+		pr.handleMsg(body)
+	case wire.FrameEntry:
+		entry, err := wire.ParseEntry(body)
+		if err != nil {
+			return err
+		}
+		pr.takeEntry(hc, entry)
+	case wire.FrameListed:
+		pr.takeListed(hc, wire.ParseListed(body))
+	case wire.FrameKey:
+		pr.node.homes.noteKey(string(body))
+	case wire.FrameState:
+		pr.node.inbox.mergeState(body[:min(len(body), MaxGossipState)])
+	}
+	return nil
+}
+
+// listAgainRate limits the new connections for a missing record, which this node may also have rejected.
+var listAgainRate = pace.Rate{Every: 10 * time.Minute, Burst: 1}
+
+// listAgainAfterNewCharter closes the connections whose entries were rejected under an earlier charter.
+// A home does not repeat an entry, but the next connection compares the lists.
+func (pr *presence) listAgainAfterNewCharter() {
+	pr.node.mu.Lock()
+	defer pr.node.mu.Unlock()
+	for _, hc := range pr.conns {
+		select {
+		case <-hc.listAgain:
+			hc.listAgain = nil
+			hc.conn.Close()
+		default:
+		}
+	}
+}
+
+// takeEntry verifies and applies a home's word about one instance.
+func (pr *presence) takeEntry(hc *homeConn, entry wire.Entry) {
+	n := pr.node
+	var identityChanged <-chan struct{}
+	if n.identity != nil {
+		identityChanged = n.identity.Changed()
+	}
+	r, list, err := pr.verifyEntry(entry)
+	if err != nil {
+		n.quiet.Warn("rejected a home's report about a node", "home", hc.name, "err", err)
+		entry.Alive = false
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if !slices.Contains(pr.conns, hc) || entry.Key == n.key {
+		// The connection was dropped while the entry was verified, or the entry is about this node.
+		return
+	}
+	if hc.listAgain == nil && (errors.Is(err, charter.ErrUnknownGrant) || errors.Is(err, charter.ErrUnknownIssuer)) {
+		hc.listAgain = identityChanged
+	}
+	delete(hc.claimed, entry.Key)
+	delete(hc.unlisted, entry.Key)
+	delete(hc.vouches, entry.Key)
+	r = cmp.Or(r, n.table.Get(entry.Key))
+	if r == nil && entry.Alive && n.limiter.Allow("list again "+hc.name, listAgainRate) {
+		hc.conn.Close() // this node has forgotten the record sooner than the home; the next connection compares the lists
+	}
+	if r == nil || !pr.isVouchedForLocked(r) {
+		// There is no record to apply the word to, or the instance is a member, which memberlist judges.
+		return
+	}
+	n.conflicts.noteOwnNameLocked(r)
+	if n.publisher.saysLeafLocked() {
+		pr.takeEntryAsLeafLocked(hc, r, entry)
+	} else {
+		pr.takeEntryAsMemberLocked(hc, r, entry.Alive, list)
+	}
+	if !n.table.Get(r.Key).Alive() { // also if it was rejected, so that a home cannot fill the map
+		delete(hc.vouches, r.Key)
+	}
+}
+
+// verifyEntry returns the record and the HomeList of an entry, where it has them.
+func (pr *presence) verifyEntry(entry wire.Entry) (r *roster.Record, list wire.HomeList, err error) {
+	n := pr.node
+	if len(entry.Record) == 0 {
+		return nil, list, nil
+	}
+	if len(entry.Certificate) > 0 {
+		_ = n.identity.Remember(entry.Certificate) // the record's seal then fails, with the same reason
+	}
+	r, err = n.verifier.parseRecord(entry.Record, netip.AddrPort{})
+	if err == nil && r.Key != entry.Key {
+		err = errors.New("the record belongs to another instance")
+	}
+	if err == nil && len(entry.HomeList) > 0 {
+		list, err = n.verifier.parseHomeList(r, entry.HomeList)
+	}
+	if err != nil {
+		return nil, wire.HomeList{}, err
+	}
+	return r, list, nil
+}
+
+// takeEntryAsMemberLocked applies a home's word about its leaf r. Node.mu is held.
+func (pr *presence) takeEntryAsMemberLocked(hc *homeConn, r *roster.Record, alive bool, list wire.HomeList) {
+	if known := pr.node.table.Get(r.Key); known != nil && known.HomeList.Number > list.Number {
+		// Another home has brought a newer list, which may no longer name this one.
+		list = known.HomeList
+	}
+	switch {
+	case r.Leaving:
+		// The leaf has signed its goodbye, so any home may bring it.
+		pr.vouchLocked(r)
+	case alive && slices.Contains(list.Homes, hc.name):
+		hc.vouches[r.Key] = true
+		pr.vouchLocked(r.WithHomeList(list))
+		pr.applyHomeListLocked(r.Key, list)
+	default:
+		// The home has lost the leaf, or the leaf has chosen others.
+		pr.failUnlessVouchedLocked(r.Key)
+	}
+}
+
+// takeEntryAsLeafLocked applies a home's word about r. The home has waited for the grace time already. Node.mu is held.
+func (pr *presence) takeEntryAsLeafLocked(hc *homeConn, r *roster.Record, entry wire.Entry) {
+	n := pr.node
+	list := wire.HomeList{Homes: entry.Homes}
+	known := n.table.Get(r.Key)
+	switch {
+	case entry.Alive || r.Leaving:
+		hc.vouches[r.Key] = true
+		pr.vouchLocked(r.WithHomeList(list))
+	case pr.hasVoucherLocked(r.Key):
+		// Another home still holds it alive, and one is enough.
+		if r.Home { // the other word may be that of the failed home itself
+			n.homes.checkLocked()
+		}
+		return
+	case known == nil && !n.isStaleLocked(r) && n.table.MayList(r.Name):
+		// It had failed before this leaf heard of it.
+		n.storeLocked(r.With(roster.Failed))
+	case known != nil && known.Status != roster.Left && r.Stamp > known.Stamp && !r.Contradicts(known):
+		// It has changed its record and then failed, and this leaf has missed both.
+		n.storeLocked(r.With(roster.Failed).Inherit(known))
+	default:
+		// The usual failure: the last home has withdrawn its word.
+		pr.failUnheardLocked(r.Key)
+	}
+	if now := n.table.Get(r.Key); now != nil && now.Leaf && !slices.Equal(now.HomeList.Homes, list.Homes) {
+		n.storeLocked(now.WithHomeList(list))
+	}
+}
+
+// takeListed follows the last entry of the whole list. The home agrees with the leaf's claims in the equal buckets.
+func (pr *presence) takeListed(hc *homeConn, equal uint64) {
+	n := pr.node
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if hc.listed || !slices.Contains(pr.conns, hc) {
+		// The home repeats itself, or its connection was dropped meanwhile.
+		return
+	}
+	for key, r := range hc.claimed {
+		if now := n.table.Get(key); now != nil && equal&(1<<bucketOf(r)) != 0 {
+			hc.vouches[key] = true
+			pr.vouchLocked(now)
+		}
+	}
+	n.homes.noteUnlistedLocked(hc)
+	hc.claimed = nil
+	hc.listed = true
+	n.homes.noteListedLocked()
+	pr.changed.Notify()
+}
+
+// vouchLocked applies the record of an instance that a home has vouched for, or whose goodbye it has passed on.
+// Node.mu is held.
+func (pr *presence) vouchLocked(r *roster.Record) {
+	n := pr.node
+	known := n.table.Get(r.Key)
+	switch {
+	case n.table.HasLeft(r.Key), r.CertificateErr != nil:
+		// No home can undo a goodbye, or make a certificate valid.
+	case known == nil && n.isStaleLocked(r):
+		// A newer instance of the name is known.
+		n.count(&n.stats.Rejected.Stale)
+	case known == nil && !n.table.MayList(r.Name):
+		// MaxMembers is reached.
+		n.count(&n.stats.Rejected.Members)
+	case known != nil && !pr.isVouchedForLocked(known) && r.Stamp <= known.Stamp: // it has become a member since
+	case r.Leaving:
+		n.applyLocked(r)
+	default:
+		delete(pr.unvouched, r.Key)
+		pr.stopListeningLocked(r.Key)
+		n.applyLocked(r.With(roster.Alive))
+	}
+}
+
+// applyHomeListLocked stores a leaf's verified HomeList if it is the newest, and draws the consequences. Node.mu is held.
+func (pr *presence) applyHomeListLocked(key string, list wire.HomeList) {
+	n := pr.node
+	known := n.table.Get(key)
+	if known == nil || !known.Leaf || list.Number <= known.HomeList.Number {
+		// Each home brings a copy, and a late one may be older.
+		return
+	}
+	n.storeLocked(known.WithHomeList(list))
+	for _, hc := range pr.conns {
+		if !slices.Contains(list.Homes, hc.name) {
+			// A former home cannot keep the leaf alive.
+			delete(hc.vouches, key)
+		}
+	}
+	if list.Moves != known.HomeList.Moves && known.HomeList.Number != 0 && !known.Observer {
+		// The leaf or its router has another address, so the connections to the old one are dead.
+		n.dialer.closeConns(func(way conns.Way) bool { return way.Peer == known.Name && way.LeavesSite() })
+	}
+}
+
+// hasVoucherLocked reports whether some home vouches for an instance now. Node.mu is held.
+func (pr *presence) hasVoucherLocked(key string) bool {
+	return pr.node.homeServer.vouchesForLocked(key) || slices.ContainsFunc(pr.conns, func(hc *homeConn) bool { return hc.vouches[key] })
+}
+
+// failUnlessVouchedLocked lists a live instance as failed after the grace time, unless a home vouches for it by then.
+// Node.mu is held.
+func (pr *presence) failUnlessVouchedLocked(key string) {
+	if _, waits := pr.unvouched[key]; waits || !pr.node.table.Get(key).Alive() || pr.hasVoucherLocked(key) {
+		return
+	}
+	pr.unvouched[key] = 0
+	if !pr.failing {
+		pr.failing = pr.node.spawn(pr.failUnvouched)
+	}
+}
+
+// failUnvouched runs while instances are in their grace time.
+func (pr *presence) failUnvouched() {
+	n := pr.node
+	const steps = 12 // a stall of this process uses up only one
+	for await.Sleep(n.ctx, pr.grace()/steps) {
+		n.mu.Lock()
+		for key := range pr.unvouched {
+			pr.unvouched[key]++
+			if pr.hasVoucherLocked(key) {
+				delete(pr.unvouched, key)
+			} else if pr.unvouched[key] > steps {
+				delete(pr.unvouched, key)
+				pr.failUnheardLocked(key)
+			}
+		}
+		pr.failing = len(pr.unvouched) > 0
+		done := !pr.failing
+		n.mu.Unlock()
+		if done {
+			return
+		}
+	}
+}
+
+// addConnLocked begins to take the word of a home. Node.mu is held.
+func (pr *presence) addConnLocked(hc *homeConn) { pr.conns = append(pr.conns, hc) }
+
+// controlConnsToLocked returns the connections to the homes that can pass a user message on to an instance, the late
+// ones last.
+// Node.mu is held.
+func (pr *presence) controlConnsToLocked(key string) []*control.Conn {
+	var prompt, late []*control.Conn
+	for _, hc := range pr.conns {
+		switch {
+		case !pr.node.publisher.saysLeafLocked() && !hc.vouches[key]:
+			// A home passes a member's messages only to its own leaves.
+		case hc.conn.IsLate():
+			late = append(late, hc.conn)
+		default:
+			prompt = append(prompt, hc.conn)
+		}
+	}
+	return append(prompt, late...)
+}
+
+// hangUpLocked closes the connections to all homes, which their owners then make anew. Node.mu is held.
+func (pr *presence) hangUpLocked() {
+	for _, hc := range pr.conns {
+		hc.conn.Close()
+	}
+}
+
+// hangUpOnLocked is hangUpLocked for one home. Node.mu is held.
+func (pr *presence) hangUpOnLocked(name string) {
+	for _, hc := range pr.conns {
+		if hc.name == name {
+			hc.conn.Close()
+		}
+	}
+}
+
+// dropConnLocked closes a control connection, and ends its word. Node.mu is held.
+func (pr *presence) dropConnLocked(hc *homeConn) {
+	hc.conn.Close()
+	pr.conns = slices.DeleteFunc(pr.conns, func(other *homeConn) bool { return other == hc })
+	for key := range hc.vouches {
+		pr.failUnlessVouchedLocked(key)
+	}
+}
+
+// dropConnsLocked closes all control connections that this node has dialed. Node.mu is held.
+func (pr *presence) dropConnsLocked() {
+	for _, hc := range slices.Clone(pr.conns) {
+		pr.dropConnLocked(hc)
+	}
+	pr.changed.Notify()
+}
+
+// homesOf returns the homes that can connect this node to a leaf.
+func (pr *presence) homesOf(leaf *roster.Record) (homes []dial.Home) {
+	n := pr.node
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	n.homes.checkLocked()
+	for _, hc := range pr.conns {
+		if n.publisher.saysLeafLocked() || hc.vouches[leaf.Key] {
+			homes = append(homes, dial.Home{Name: hc.name, RoundTrip: hc.conn.RoundTrip(), Late: hc.conn.IsLate()})
+		}
+	}
+	return homes
+}
+
+// timeAt returns the time by a member's clock, as well as this node knows it. A leaf trusts any home's more than its own.
+func (pr *presence) timeAt(member string) time.Time {
+	n := pr.node
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	for _, hc := range pr.conns {
+		if hc.name == member {
+			return hc.now()
+		}
+	}
+	if n.publisher.saysLeafLocked() && len(pr.conns) > 0 {
+		return pr.conns[0].now()
+	}
+	return time.Now()
+}
+
+// errAlreadyHome means that the node at an address is a home of this leaf already.
+var errAlreadyHome = errors.New("the node at that address is already a home of this leaf")
+
+// sayHello connects to a home, as its leaf or to watch it.
+func (pr *presence) sayHello(ctx context.Context, via mlnet.DialFunc, addr netip.AddrPort, connected func()) (*homeConn, wire.Welcome, error) {
+	n := pr.node
+	conn, stream, err := n.dialer.openControl(ctx, via, addr, connected)
+	if err != nil {
+		return nil, wire.Welcome{}, err
+	}
+	if peer, err := n.identity.Peer(stream.TLS); err == nil && n.homes.isHome(peer.Name) {
+		// The home would replace the working connection with this one.
+		conn.Close()
+		return nil, wire.Welcome{}, errAlreadyHome
+	}
+	stop := context.AfterFunc(ctx, conn.Close)
+	beats := n.timing.controlPace()
+	hello := wire.Hello{Beat: max(n.timing.beat(), beats.Rest), Record: n.record(n.key).Raw}
+	var welcome wire.Welcome
+	var home *identity.Peer
+	body, err := n.dialer.greet(ctx, conn, addr, wire.FrameHello, hello.Append(nil), wire.FrameWelcome)
+	if err == nil {
+		welcome, err = wire.ParseWelcome(body)
+	}
+	if err == nil {
+		home, err = n.verifier.checkHome(stream)
+	}
+	if !stop() && err == nil {
+		// ctx has ended just after the welcome, and has closed the connection.
+		err = context.Cause(ctx)
+	}
+	if err != nil {
+		conn.Close()
+		return nil, welcome, err
+	}
+	conn.SetPace(beats)
+	n.verifier.guardControl(conn, stream, func() error {
+		_, err := n.verifier.checkHome(stream)
+		return err
+	})
+	if stream.Spliced { // the home sees whichever node or proxy has copied it
+		welcome.SeenAs = netip.AddrPort{}
+	}
+	welcomed := time.Now()
+	now := func() time.Time { return welcome.Time.Add(time.Since(welcomed)) } // setting this host's clock changes nothing
+	return &homeConn{name: home.Name, addr: addr, conn: conn, now: now, vouches: make(map[string]bool)}, welcome, nil
+}
+
+// handleMsg takes a FrameMsg at the end of its way.
+func (pr *presence) handleMsg(body []byte) {
+	if key, msg := wire.CutAddressed(body); key == pr.node.key {
+		pr.node.handleMsg(msg)
+	}
+}
+
+// isVouchedForLocked reports whether homes tell this node if r is alive, and not memberlist and liveness checks.
+// Node.mu is held.
+func (pr *presence) isVouchedForLocked(r *roster.Record) bool {
+	return (r.Leaf || pr.node.publisher.saysLeafLocked()) && r.Key != pr.node.key
+}
+
+// A leaf normally counts as alive while a home reports it. Direct traffic counts too, as do answers from a leaf on the
+// same site, so that losing a home or an uplink does not fail a working peer.
+
+const (
+	// silentBeats is after how many beats without a byte such an instance has failed.
+	silentBeats = 4
+
+	// returnTime is for how long after its last byte a further one lists it as alive again.
+	returnTime = time.Minute
+
+	// neighbourPause, for each such instance, spreads the handshakes of a large site.
+	neighbourPause = 100 * time.Millisecond
+)
+
+// failUnheardLocked lists an instance that has lost the word of homes as failed, unless it shows life by itself.
+// Node.mu is held.
+func (pr *presence) failUnheardLocked(key string) {
+	n := pr.node
+	r := n.table.Get(key)
+	cutOff := n.publisher.saysLeafLocked() && !n.homes.isOnlineLocked()
+	switch {
+	case !r.Alive() || !pr.isVouchedForLocked(r) || pr.listening[key] != nil:
+		// It is gone already, memberlist judges it by now, or listenFor does.
+	case r.Observer || !r.Leaf && !cutOff: // a home has made its own checks of that member
+		n.storeLocked(r.With(roster.Failed))
+	default:
+		// A leaf may still have direct connections. So may a member, if it is this node that has lost its homes.
+		ctx, stop := context.WithCancel(n.ctx)
+		pr.listening[key] = stop
+		n.spawn(func() { pr.listenFor(ctx, r, cutOff) })
+	}
+}
+
+// stopListeningLocked hands an instance back to the word of homes. Node.mu is held.
+func (pr *presence) stopListeningLocked(key string) {
+	if stop := pr.listening[key]; stop != nil {
+		stop()
+		delete(pr.listening, key)
+	}
+}
+
+// listenFor judges r by its own signs of life, until stopListeningLocked. While homes answer, the first verdict waits for
+// no dial and counts no bytes from before their word ended. So a crash is noticed no later.
+func (pr *presence) listenFor(ctx context.Context, r *roster.Record, cutOff bool) {
+	n := pr.node
+	isNeighbour := func() bool { return r.Leaf && n.isLeaf() && n.dialer.IsNeighbour(ctx, r) }
+	isHeard := func() bool { return n.dialer.hasHeard(r, silentBeats*n.timing.beat()) }
+	alive := n.dialer.hasHeard(r, pr.grace()) || cutOff && isNeighbour()
+	for {
+		heardLately := n.dialer.hasHeard(r, returnTime)
+		pause := pr.applySigns(ctx, r.Key, alive, heardLately)
+		if !await.Sleep(ctx, pause) {
+			return
+		}
+		if !alive && !heardLately {
+			// Nothing suggests a quick return, so a resting leaf does not dial for it at each beat.
+			n.homes.restUnless(ctx, isHeard)
+		}
+		alive = isHeard() || isNeighbour()
+	}
+}
+
+// applySigns lists an instance as alive or failed, and returns the pause before the next verdict. A neighbour that
+// has failed may wake up, and a connection may move again. Without a home nobody else would tell.
+func (pr *presence) applySigns(ctx context.Context, key string, alive, heardLately bool) time.Duration {
+	n := pr.node
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	switch r := n.table.Get(key); {
+	case ctx.Err() != nil:
+		// stopListeningLocked was called while the signs were gathered.
+	case r == nil || r.Status == roster.Left || r.CertificateErr != nil || !pr.isVouchedForLocked(r) || pr.hasVoucherLocked(key):
+		// The instance is gone for good, or memberlist or a home judges it again.
+		pr.stopListeningLocked(key)
+	case alive && !n.isReplacedLocked(r):
+		if !r.Alive() {
+			n.applyLocked(r.With(roster.Alive))
+		}
+	default:
+		if r.Alive() {
+			n.storeLocked(r.With(roster.Failed))
+		}
+		if !r.Leaf || !n.homes.isHomelessLocked() || len(n.dialer.Candidates(r)) == 0 && !heardLately {
+			// A home will tell of its return, or this node has no way to notice one.
+			pr.stopListeningLocked(key)
+		}
+	}
+	return pace.Jitter(max(n.timing.beat(), time.Duration(len(pr.listening))*neighbourPause))
+}

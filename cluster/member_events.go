@@ -1,0 +1,203 @@
+package cluster
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// EventType is the kind of an [Event].
+type EventType string
+
+const (
+	// EventJoined means that the member became alive, or that it restarted, possibly at a different address.
+	// After a restart, no EventFailed is reported for the replaced instance.
+	EventJoined EventType = "joined"
+	// EventUpdated means that the member's tags, services or address changed.
+	EventUpdated EventType = "updated"
+	// EventLeft means that the member left gracefully. It follows EventFailed if the announcement arrives
+	// late.
+	EventLeft EventType = "left"
+	// EventFailed means that the member stopped responding, or that its certificate is no longer valid.
+	EventFailed EventType = "failed"
+	// EventConflict means that Member is running under this node's name. The node with the lower epoch stops.
+	EventConflict EventType = "conflict"
+	// EventLagged means that the reader was too slow and the oldest events were dropped.
+	EventLagged EventType = "lagged"
+)
+
+// Event is a change in cluster membership; see [Node.Events].
+type Event struct {
+	Type   EventType
+	Member Member // zero for EventLagged
+	Lost   int    // for EventLagged, the number of dropped events
+	Time   time.Time
+}
+
+// eventQueue is how many events wait for a slow reader.
+const eventQueue = 1024
+
+// subscription is the queue of one reader.
+type subscription struct {
+	mu     sync.Mutex
+	queued await.Notifier
+	queue  []change
+	lost   int
+}
+
+// change is a queued event. Its Member is copied only when it is read.
+type change struct {
+	kind   EventType
+	record *roster.Record
+	time   time.Time
+}
+
+// subscribe returns a queue that gets all events until unsubscribe is called.
+func (v *view) subscribe() (_ *subscription, unsubscribe func()) {
+	n := v.node
+	sub := new(subscription)
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	v.subscribers[sub] = struct{}{}
+	return sub, func() {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		delete(v.subscribers, sub)
+	}
+}
+
+// emitLocked logs an event and queues it for every subscriber. Node.mu is held.
+func (v *view) emitLocked(kind EventType, r *roster.Record) {
+	n := v.node
+	if n.ended.Load() {
+		return
+	}
+	v.logEvent(kind, r)
+	for s := range v.subscribers {
+		s.mu.Lock()
+		s.queue = append(s.queue, change{kind, r, time.Now()})
+		if len(s.queue) > eventQueue {
+			// The reader is too slow. It loses the oldest event, and gets an EventLagged.
+			s.queue = s.queue[1:]
+			s.lost++
+			n.count(&n.stats.EventsDropped)
+		}
+		s.mu.Unlock()
+		s.queued.Notify()
+	}
+}
+
+// next returns the oldest event. With an empty queue it waits, until ctx ends or done is closed.
+func (s *subscription) next(ctx context.Context, done <-chan struct{}) (Event, bool) {
+	s.mu.Lock()
+	s.queued.Await(&s.mu, ctx.Done(), done, func() bool { return len(s.queue) > 0 })
+	if lost := s.lost; lost > 0 || len(s.queue) == 0 {
+		// A loss is reported before the events behind it. An empty queue means that the wait was ended.
+		s.lost = 0
+		s.mu.Unlock()
+		return Event{Type: EventLagged, Lost: lost, Time: time.Now()}, lost > 0
+	}
+	c := s.queue[0]
+	s.queue[0] = change{}
+	s.queue = s.queue[1:]
+	s.mu.Unlock()
+	return Event{Type: c.kind, Member: newMember(c.record), Time: c.time}, true
+}
+
+// logEvent logs the event of a peer. The lines are limited by name, since a node can restart as often as it likes.
+func (v *view) logEvent(kind EventType, r *roster.Record) {
+	n := v.node
+	attrs := []any{"peer", r.Name, "addr", r.Addr.String()}
+	if r.Leaf { // which explains an address such as 127.0.0.1
+		attrs = append(attrs, "leaf", true)
+	}
+	line := func(level slog.Level, msg string) { n.memberLog.Line(r.Name, level, msg, attrs...) }
+	switch {
+	case r.Key == n.key:
+		// This node is no peer.
+	case kind == EventJoined:
+		line(slog.LevelInfo, "member joined")
+		if r.Addr.Addr().IsLoopback() && !r.Leaf && !n.transport.Advertise.Addr().IsLoopback() {
+			line(slog.LevelWarn, "member advertises a loopback address, which only its own host can reach")
+		}
+	case kind == EventLeft:
+		line(slog.LevelInfo, "member left")
+	case kind == EventFailed:
+		line(slog.LevelWarn, "member failed")
+	case kind == EventUpdated:
+		n.log.Debug("member updated", attrs...)
+	}
+}
+
+// view is what readers learn about the member table without holding its lock: two counts, that it has changed, and
+// the membership events. Node.storeLocked keeps it up to date.
+type view struct {
+	node       *Node
+	members    atomic.Int64   // live instances that gossip
+	alive      atomic.Int64   // those and the leaves
+	metPeer    atomic.Bool    // another node was alive at some time
+	generation atomic.Uint64  // see Node.Generation
+	advanced   await.Notifier // generation has grown
+	changed    await.Notifier // see Node.GroupsChanged
+
+	subscribers map[*subscription]struct{} // guarded by Node.mu
+}
+
+func newView(n *Node) *view {
+	return &view{node: n, subscribers: make(map[*subscription]struct{})}
+}
+
+// gossiping returns the number of live instances that gossip, which is at least 1.
+func (v *view) gossiping() int64 { return v.members.Load() }
+
+// living returns the number of live instances, including leaves.
+func (v *view) living() int { return int(v.alive.Load()) }
+
+// hasMetPeer reports whether another member or leaf has been alive since this node started.
+func (v *view) hasMetPeer() bool { return v.metPeer.Load() }
+
+// noteRecord follows each change of the record that a name stands for.
+func (v *view) noteRecord(r *roster.Record) {
+	if r.Alive() && r.Key != v.node.key {
+		v.metPeer.Store(true)
+	}
+}
+
+// isAlone reports whether no other instance is alive.
+func (v *view) isAlone() bool { return v.alive.Load() < 2 }
+
+// countMembersLocked updates the counts that need no lock. Node.mu is held.
+func (v *view) countMembersLocked() {
+	v.members.Store(int64(max(v.node.table.Gossiping(), 1)))
+	wasAlone := v.isAlone()
+	v.alive.Store(int64(v.node.table.Live))
+	if wasAlone && !v.isAlone() && v.node.trust != nil {
+		v.node.trust.MarkStale() // the first peer may be one that was revoked meanwhile
+	}
+}
+
+// version returns a number that grows whenever the table changes.
+func (v *view) version() uint64 { return v.generation.Load() }
+
+// counter returns the counter behind version, for Node.Generation.
+func (v *view) counter() *atomic.Uint64 { return &v.generation }
+
+// advance makes version grow.
+func (v *view) advance() {
+	v.generation.Add(1)
+	v.advanced.Notify()
+}
+
+// nextVersion returns a channel that is closed when version grows.
+func (v *view) nextVersion() <-chan struct{} { return v.advanced.Next() }
+
+// nextChange returns a channel that the next call of noteChange closes.
+func (v *view) nextChange() <-chan struct{} { return v.changed.Next() }
+
+// noteChange wakes the readers that wait for a change of a member, of the policy or of the Refusal.
+func (v *view) noteChange() { v.changed.Notify() }

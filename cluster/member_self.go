@@ -1,0 +1,273 @@
+package cluster
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/servicesync"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// publisher keeps this node's own record: it changes it, signs it, and hands it to memberlist and to the homes.
+// This file follows a change from the caller to memberlist. service.go and auth_verifier.go have the rest.
+type publisher struct {
+	node *Node
+
+	// Node.mu guards this block, which changes together with the record in the table.
+	metadata codec.Metadata
+	own      servicesync.Own // the services outside the metadata
+	encoded  []byte          // metadata
+	signer   []byte          // the certificate that the record is signed with
+
+	publishing        chan struct{}          // the lock of flush
+	published         atomic.Pointer[[]byte] // memberlist's copy of the record
+	flushPending      atomic.Bool
+	shortSeals        atomic.Bool // see auth_verifier.go
+	certificatePacket atomic.Pointer[certificatePacket]
+	offeredOpenly     atomic.Bool // see warnOfKeyAlone
+}
+
+func newPublisher(n *Node) *publisher {
+	return &publisher{node: n, metadata: n.settings.metadata, publishing: make(chan struct{}, 1)}
+}
+
+// saysLeafLocked reports whether the record is that of a leaf. Node.mu is held; Node.isLeaf needs no lock.
+func (p *publisher) saysLeafLocked() bool { return p.metadata.Leaf }
+
+// saysHomeLocked reports whether the record is that of a home. Node.mu is held.
+func (p *publisher) saysHomeLocked() bool { return p.metadata.Home }
+
+// signedWithLocked returns the certificate that the record is signed with, or nil. Node.mu is held.
+func (p *publisher) signedWithLocked() []byte { return p.signer }
+
+// furtherServicesLocked returns the services outside the metadata. Node.mu is held.
+func (p *publisher) furtherServicesLocked() servicesync.Own { return p.own }
+
+// serviceCountLocked returns the number of all services. Node.mu is held.
+func (p *publisher) serviceCountLocked() int { return len(p.metadata.Services) + p.own.Len() }
+
+// publishBurst is how many changes in a row are published at once. Later ones are batched, one batch per publishGap.
+const publishBurst = 8
+
+// update runs change with Node.mu held, and publishes the result. Within the rate limit it does so before it returns,
+// so that nodes which join through this one see the change. An error names op.
+func (p *publisher) update(op string, change func() error) (err error) {
+	n := p.node
+	n.mu.Lock()
+	if n.stopping() {
+		err = n.closedError(op)
+	} else if cause := change(); cause != nil {
+		err = fmt.Errorf("cluster: %s: %w", op, cause)
+	}
+	n.mu.Unlock()
+	if n.stopping() || p.isPublished() {
+		return err
+	}
+	p.spreadCertificate()
+	// A node that is alone causes no gossip, and so has no limit.
+	if n.view.isAlone() || n.limiter.Allow("publish", pace.Rate{Every: n.timing.scaled(n.settings.profile.publishGap), Burst: publishBurst}) {
+		p.flush()
+	} else {
+		p.flushLater()
+	}
+	return err
+}
+
+// fitLocked is setLocked for changes that may overfill signed metadata. It then moves the services out of the metadata,
+// and after them a large certificate. Node.mu is held.
+func (p *publisher) fitLocked(change func(*codec.Metadata)) error {
+	n := p.node
+	err := p.setLocked(change)
+	if n.identity == nil || !overLimit(err) {
+		// The change is made, or moving things out would not help.
+		return err
+	}
+	var moved []codec.Service
+	for name, endpoint := range p.metadata.Services {
+		moved = append(moved, codec.Service{Name: name, Endpoint: endpoint})
+	}
+	if len(moved) > 0 && p.changeOwnLocked(moved...) == nil {
+		return p.fitLocked(change)
+	}
+	if n.identity.SealSize() > largeSeal && !p.shortSeals.Swap(true) {
+		err = p.fitLocked(change)
+		if err == nil {
+			n.log.Info("the certificate does not fit the gossip metadata and is sent separately")
+		}
+		p.shortSeals.Store(err == nil)
+	}
+	return err
+}
+
+// signAnewLocked stores a new record if there is none yet, or the certificate has changed. Node.mu is held.
+func (p *publisher) signAnewLocked() error { return p.fitLocked(func(*codec.Metadata) {}) }
+
+func overLimit(err error) bool { return errors.As(err, new(*codec.LimitError)) }
+
+// setLocked changes the metadata, and stores this node's new record. Node.mu is held.
+func (p *publisher) setLocked(change func(*codec.Metadata)) error {
+	return p.setWithLocked(p.own, change)
+}
+
+// setWithLocked changes the metadata and the services outside it, and stores this node's new record. A new certificate
+// alone is a change too. After an error nothing has changed. Node.mu is held.
+func (p *publisher) setWithLocked(own servicesync.Own, change func(*codec.Metadata)) error {
+	n := p.node
+	md := p.metadata
+	signer := n.certificate()
+	md.Services = maps.Clone(md.Services)
+	change(&md)
+	also := md.Also
+	md.Also = p.fittingAddresses(md)
+	if n.settings.FetchOnDemand {
+		md.SetFilter(own.All, own.Len(), codec.MaxMetadata-p.signingOverhead())
+	}
+	encoded, err := md.Append(nil)
+	if err != nil {
+		return err
+	}
+	if bytes.Equal(encoded, p.encoded) && bytes.Equal(signer, p.signer) {
+		// The peers would see no difference, so nothing is signed. Only addresses without room can have changed.
+		p.metadata.Also = also
+		return nil
+	}
+	previous := cmp.Or(n.table.Get(n.key), new(roster.Record))
+	raw, err := p.sign(encoded, md.Revision != 0, previous.Stamp)
+	if err != nil {
+		return err
+	}
+	p.metadata = md
+	p.metadata.Also = also // a later record may have room for all
+	p.own = own
+	p.encoded = encoded
+	p.signer = signer
+	r := roster.New(n.transport.Advertise, raw, md, anyHost).Inherit(previous)
+	r.Fetched = own.Services
+	n.storeLocked(r)
+	return nil
+}
+
+// fittingAddresses returns as many of md.Also as the record has room for. They give way to tags and services.
+func (p *publisher) fittingAddresses(md codec.Metadata) []netip.Addr {
+	md.Revision = 0 // which also leaves out the filter
+	room := codec.MaxMetadata - p.signingOverhead() - revisionSize
+	for ; len(md.Also) > 0; md.Also = md.Also[:len(md.Also)-1] {
+		if encoded, err := md.Append(nil); err == nil && len(encoded) <= room {
+			return md.Also
+		}
+	}
+	return nil
+}
+
+// revisionSize is the size of Metadata.Revision in bytes. sign reserves it, so that a service can always be added.
+const revisionSize = 36
+
+// signingOverhead returns the bytes that sign adds at most.
+func (p *publisher) signingOverhead() int {
+	n := p.node
+	addr := n.transport.Advertise.Addr()
+	switch {
+	case n.identity == nil:
+		return 0
+	case p.shortSeals.Load():
+		return codec.RecordSize(addr, 0, identity.MaxShortSeal)
+	default:
+		return codec.RecordSize(addr, 0, n.identity.SealSize())
+	}
+}
+
+// sign wraps encoded metadata in a signed record, if the node has a certificate.
+func (p *publisher) sign(encoded []byte, hasRevision bool, lastStamp uint64) ([]byte, error) {
+	if p.node.identity == nil {
+		return encoded, nil
+	}
+	r := codec.Record{Addr: p.node.transport.Advertise, Stamp: max(lastStamp+1, uint64(time.Now().UnixMilli())), Metadata: encoded}
+	size := len(encoded) + p.signingOverhead()
+	if !hasRevision {
+		size += revisionSize
+	}
+	if size > codec.MaxMetadata {
+		return nil, &codec.LimitError{What: "signed metadata", Size: size, Limit: codec.MaxMetadata}
+	}
+	var err error
+	if r.Seal, err = p.newSeal(purposeRecord, r.Signed(nil)); err != nil {
+		return nil, fmt.Errorf("sign: %w", err)
+	}
+	return r.Append(nil)
+}
+
+// flush hands changed metadata to memberlist, and to the homes of a leaf.
+// It precedes a state exchange, which carries memberlist's copy.
+//
+// The lock is a channel because flush waits for a timer, and simulated time stands still while a goroutine waits
+// for a mutex.
+func (p *publisher) flush() {
+	p.publishing <- struct{}{}
+	defer func() { <-p.publishing }()
+	if p.isPublished() {
+		return
+	}
+	p.node.homes.sendRecord()
+	// UpdateNode queues the news and then waits for their last transmission,
+	// which is of no interest; only a timeout above 0 ends that.
+	_ = p.node.ml.UpdateNode(time.Nanosecond)
+
+	// UpdateNode drops the update without an error if a refutation takes the next incarnation meanwhile.
+	if !p.isPublished() {
+		p.flushLater()
+	}
+}
+
+// gossipAgain has memberlist spread this node's record anew. It transmits news only a few times, also into a dead link.
+func (p *publisher) gossipAgain() {
+	p.publishing <- struct{}{}
+	defer func() { <-p.publishing }()
+	_ = p.node.ml.UpdateNode(time.Nanosecond) // as in flush
+}
+
+// notePublished records memberlist's copy of this node's record.
+func (p *publisher) notePublished(raw []byte) { p.published.Store(&raw) }
+
+// isPublished reports whether memberlist has this node's latest record.
+func (p *publisher) isPublished() bool {
+	return bytes.Equal(*p.published.Load(), p.node.record(p.node.key).Raw)
+}
+
+// flushLater calls flush after publishGap, unless such a call is pending.
+func (p *publisher) flushLater() {
+	n := p.node
+	if !p.flushPending.Swap(true) {
+		n.spawn(func() {
+			if await.Sleep(n.ctx, n.timing.scaled(n.settings.profile.publishGap)) {
+				p.flushPending.Store(false)
+				p.flush()
+			}
+		})
+	}
+}
+
+// announceRecord sends this node's record to all members, for news that should not wait for gossip.
+func (p *publisher) announceRecord() {
+	n := p.node
+	p.flush()
+	if n.identity == nil { // only memberlist orders unsigned records
+		return
+	}
+	msg := wire.UserMsg(wire.MsgRecord, n.record(n.key).Raw)
+	for _, r := range n.livePeers() {
+		if !r.Leaf {
+			_ = n.sendPacket(r, msg)
+		}
+	}
+}

@@ -1,0 +1,372 @@
+package cluster
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"iter"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+)
+
+// This file has the way of a record into the table of instances, and then its readers. A record comes from memberlist
+// (admit), past it (mergeRecord) or from a home (leaf_presence.go), and goes through applyLocked to storeLocked.
+
+// admit returns why memberlist may not accept the record, or nil. A goodbye is applied here already, because
+// memberlist ignores that of an instance which it holds dead.
+func (n *Node) admit(r *roster.Record) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.timing.tuneLocked() // a change of the load can be applied only under the node lock
+	known := n.table.Get(r.Key)
+	rejected := &n.stats.Rejected
+	if n.presence.isVouchedForLocked(r) || known != nil && known.Leaf && known.Stamp >= r.Stamp {
+		// One of the two nodes is a leaf, or this is late gossip from the time before the peer became one.
+		return errLeafRecord
+	}
+	if known != nil && r.Leaving {
+		n.applyLocked(r)
+	}
+	stale := known == nil && n.isStaleLocked(r)
+	switch {
+	case n.table.HasLeft(r.Key) && (!r.Leaving || stale): // the goodbye itself passes, for memberlist to gossip it
+		return n.counted(&rejected.Departed, errDeparted)
+	case r.Contradicts(known):
+		return n.counted(&rejected.Address, errors.New("the instance previously signed a different address or role"))
+	case stale:
+		return n.counted(&rejected.Stale, errStale)
+	case !n.table.MayHold(r.Key):
+		return n.counted(&rejected.Members, errFull)
+	case known == nil && !n.table.MemberlistHolds(r.Key) && !n.limiter.Allow(fmt.Sprint("instance ", r.Observer, " ", r.Name), instanceRate):
+		// The name restarts too often; see instanceRate.
+		return n.counted(&rejected.Members, errInstances)
+	}
+	return nil
+}
+
+var (
+	errDeparted   = errors.New("the instance has left")
+	errLeafRecord = errors.New("a leaf's record is not valid in memberlist gossip")
+	errStale      = errors.New(wiretext.StaleInstance)
+	errFull       = errors.New("the member limit has been reached")
+	errInstances  = errors.New("the name has too many live or recent instances")
+)
+
+// instanceRate limits the new instances of one name, and separately its new observers. memberlist keeps a dead
+// instance in every state exchange for half a minute, and then until its round of probes is complete.
+var instanceRate = pace.Rate{Every: 500 * time.Millisecond, Burst: 64}
+
+// isStaleLocked reports whether a signed record is older than the current instance of its name, as a replay is. An
+// instance with a revoked certificate does not count: a thief could have given it the highest epoch. Instances of
+// this node's own name are left to member_conflict.go. n.mu is held.
+func (n *Node) isStaleLocked(r *roster.Record) bool {
+	current := n.table.Current(r.Name)
+	return r.Signed() && !r.Observer && r.Name != n.name && current != nil && current.Epoch > r.Epoch && n.verifier.certificateError(current) == nil
+}
+
+// tellRejected sends an instance the reason why admit rejected it, where that helps.
+func (n *Node) tellRejected(r *roster.Record, err error) {
+	if err == nil || err == errDeparted || err == errLeafRecord || !n.limiter.Allow("rejected "+r.Name, replyRate) {
+		return
+	}
+	current := n.current(r.Name)
+	switch {
+	case err == errStale && current != nil: // if its clock went back, it raises its epoch
+		_ = n.sendPacket(r, wire.UserMsg(wire.MsgRecord, current.Raw))
+	case err == errFull: // for its log
+		_ = n.sendPacket(r, wire.UserMsg(wire.MsgFull, []byte{wire.FullCluster}))
+	case err == errInstances:
+		_ = n.sendPacket(r, wire.UserMsg(wire.MsgFull, []byte{wire.FullName}))
+	}
+}
+
+// mergeRecord takes a signed record from an ack, a state exchange or a user message. These ways bypass memberlist, whose
+// alive messages a forged incarnation can block. It returns the record, or nil if it is invalid or this node's own.
+func (n *Node) mergeRecord(raw []byte) *roster.Record {
+	if n.identity == nil {
+		n.count(&n.stats.Rejected.Unsigned)
+		return nil
+	}
+	r, err := n.verifier.parseRecord(raw, netip.AddrPort{})
+	if err != nil && !isUnknownCertificate(err) {
+		n.quiet.Warn("rejected a record", "err", err)
+	}
+	if err != nil || r.Key == n.key {
+		return nil
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	ownName := n.conflicts.noteOwnNameLocked(r)
+	known := n.table.Get(r.Key)
+	switch {
+	case known.Alive(), known != nil && r.Leaving:
+		// An update or a goodbye, which needs no proof that the instance runs.
+		n.applyLocked(r)
+	case r.Leaving:
+		// The goodbye of an unknown instance keeps late gossip from listing it.
+		n.noteGoodbyeLocked(r.Key)
+	case n.table.HasLeft(r.Key), ownName:
+		// A record from before the goodbye, or one of this node's name, which member_conflict.go checks.
+	case n.isStaleLocked(r):
+		n.count(&n.stats.Rejected.Stale)
+	case n.table.MayList(r.Name) && n.liveness.hasRoomLocked():
+		n.liveness.startLocked(r) // the record alone could be a replay
+	}
+	return r
+}
+
+// applyLocked combines a peer's valid record with what is known about the instance, and stores the result. n.mu is held.
+func (n *Node) applyLocked(r *roster.Record) {
+	known := n.table.Get(r.Key)
+	switch {
+	case known == nil: // its first record
+	case known.Status == roster.Left, r.Contradicts(known):
+		return // only a new instance can come back or move
+	case known.Alive() && known.Addr == r.Addr && bytes.Equal(known.Raw, r.Raw):
+		return // nothing has changed, as after a refuted verdict
+	case !r.Signed() || r.Stamp > known.Stamp || r.Leaving: // newer; memberlist has ordered the unsigned ones
+		if known.Alive() && r.Stamp > known.Stamp {
+			n.gossipAges.Observe(time.Since(time.UnixMilli(int64(r.Stamp))))
+		}
+		r = r.Inherit(known)
+	case known.Alive():
+		return // an older record, or a replay
+	default:
+		r = known.With(roster.Alive) // a failed instance is back, with a signed record that is not newer
+	}
+	for service, endpoint := range r.Services {
+		n.catalog.noteIfDisallowed(r, service, endpoint)
+	}
+	if r.Leaving {
+		n.noteGoodbyeLocked(r.Key)
+	} else if err := n.verifier.certificateError(r); err != nil { // revoked or expired since it was parsed
+		r = n.verifier.withInvalidCertificate(r, err)
+	}
+	n.storeLocked(r)
+	if n.presence.isVouchedForLocked(r) {
+		// The record alone does not keep it alive. A home has to vouch for it within the grace time.
+		n.liveness.stopLocked(r)
+		n.presence.failUnlessVouchedLocked(r.Key)
+	} else if known != nil && known.Leaf {
+		// A leaf has become a member. Liveness checks keep it listed until memberlist has heard of it.
+		n.liveness.checkOrFailLocked(r.Key)
+	}
+	if r.Alive() && r.Name == n.name {
+		// Another instance of this node's name.
+		n.conflicts.wake()
+	}
+}
+
+// storeLocked puts a record into the table. If its name then stands for another record, it emits the event and wakes
+// the watchers. Every change of the member list, expiry aside, passes through here. n.mu is held.
+func (n *Node) storeLocked(r *roster.Record) {
+	previous := n.table.Get(r.Key)
+	before, after := n.table.Put(r)
+	n.homeServer.tellLocked(previous, r)
+	n.presence.updateWatchLocked(r)
+	n.dialer.noteRecordLocked(previous, r)
+	if !r.Leaf {
+		n.agreement.noteChange()
+	}
+	if n.publisher.saysLeafLocked() && !r.Leaf {
+		n.homes.wake() // a home may have left, or a member have come that can be one
+	}
+	if r.Observer && !r.Alive() && r.Key != n.key {
+		// A departed observer is not listed, so its record is of no use.
+		n.table.Remove(r.Key)
+	}
+	n.view.countMembersLocked()
+	n.view.advance()
+	if before == after {
+		// The record is that of an observer, or of an instance that does not stand for its name.
+		return
+	}
+	n.view.noteRecord(after)
+	n.joiner.noteRecordLocked(before, after)
+	switch {
+	case after.Alive() && before.Alive() && before.Key == after.Key:
+		n.view.emitLocked(EventUpdated, after)
+	case after.Alive():
+		// A new name, a restart, or the return of a failed instance.
+		n.view.emitLocked(EventJoined, after)
+	case before == nil, after == nil: // never seen alive, or no longer listed
+	case before.Key == after.Key && before.Status == after.Status:
+		// A departed member has only changed in detail, as by Forget.
+	case after.Status == roster.Left:
+		n.view.emitLocked(EventLeft, after)
+	default:
+		n.view.emitLocked(EventFailed, after)
+	}
+	n.catalog.updateFetchLocked(r.Name, after)
+	n.view.noteChange()
+	n.catalog.updateWatchersLocked(r.Name, after)
+}
+
+// markFailedLocked lists a live instance as failed, unless memberlist holds it alive. n.mu is held.
+func (n *Node) markFailedLocked(key string) {
+	if r := n.table.Get(key); r.Alive() && (n.presence.isVouchedForLocked(r) || !n.table.MemberlistHolds(key)) {
+		n.storeLocked(r.With(roster.Failed))
+		n.joiner.wakeRejoin()
+	}
+}
+
+// applyGoodbye applies a peer's unsigned goodbye. It may correct Failed to Left.
+func (n *Node) applyGoodbye(key string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	r := n.table.Get(key)
+	switch {
+	case key == n.key:
+		// A peer cannot say goodbye for this node.
+	case n.identity != nil: // only the instance's signed record counts
+		n.count(&n.stats.Rejected.Unsigned)
+	case r == nil:
+		// The goodbye may have overtaken the alive message, which is then rejected.
+		n.noteGoodbyeLocked(key)
+	case r.Status != roster.Left:
+		n.noteGoodbyeLocked(key)
+		n.storeLocked(r.With(roster.Left))
+	}
+}
+
+// noteGoodbyeLocked is called when an instance leaves, before its record changes. n.mu is held.
+func (n *Node) noteGoodbyeLocked(key string) {
+	if !n.table.NoteGoodbye(key) {
+		// The goodbye is a repeat, or the instance was not listed as alive.
+		return
+	}
+	r := n.table.Get(key)
+	n.liveness.stopLocked(r)
+	if winner := n.table.Current(r.Name); !r.Observer && r.Name != n.name && winner.Addr != r.Addr {
+		n.quiet.Line("conflict "+r.Name, slog.LevelWarn, "two nodes ran under the same name, and the older one has stopped; give each node a unique name",
+			"peer", r.Name, "addr", winner.Addr.String(), "stopped", r.Addr.String())
+	}
+	// memberlist's own leave message gets lost when many leave at once. It would then probe the departed,
+	// take their silence for this node's bad health, and probe up to eight times more slowly.
+	if r.Observer {
+		// An observer does not gossip its own leave, so there is nothing to wait for.
+		n.declareLeftAfter(key, 0)
+	} else {
+		n.declareLeftAfter(key, spreadIntervals)
+	}
+}
+
+// declareLeftAfter calls declareLeft after some gossip intervals.
+func (n *Node) declareLeftAfter(key string, intervals time.Duration) {
+	n.spawn(func() {
+		if await.Sleep(n.ctx, intervals*n.timing.gossipInterval()) {
+			n.declareLeft(key)
+		}
+	})
+}
+
+// declareLeft hands memberlist a leave message for the instance, which memberlist gossips. Its incarnation is higher
+// than any real one, and low enough for a running instance to refute.
+func (n *Node) declareLeft(key string) {
+	// From = Node means "left", which gets no more gossip.
+	n.transport.Inject(wire.Message(wire.KindDead, "Incarnation", uint32(1<<30), "Node", key, "From", key))
+}
+
+// expire removes the members that departed long ago, and the revoked ones.
+func (n *Node) expire() {
+	n.verifier.unlistRevoked()
+	n.joiner.expireAbsent()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.table.Expire(time.Now(), LeftRetention, FailedRetention) {
+		n.view.advance()
+	}
+	n.timing.forgetExpiredLocked()
+	n.dialer.ExpireLocked(n.table)
+}
+
+// findLocked returns the listed record of a name, or nil. This node's name stands for this node until it stops. n.mu is
+// held.
+func (n *Node) findLocked(name string) *roster.Record {
+	if name == n.name && !n.settings.Observer {
+		return n.table.Get(n.key)
+	}
+	if r := n.table.Current(name); r != nil && !r.Forgotten {
+		return r
+	}
+	if name == n.name {
+		// An observer finds itself only if no member has its name.
+		return n.table.Get(n.key)
+	}
+	return nil
+}
+
+// findOrRevokedLocked is findLocked, but also returns a revoked member that is no longer listed. n.mu is held.
+func (n *Node) findOrRevokedLocked(name string) *roster.Record {
+	if r := n.findLocked(name); r != nil {
+		return r
+	}
+	if r := n.table.Current(name); r != nil && isRevoked(r) {
+		return r
+	}
+	return nil
+}
+
+// collect returns the records that a method of n.table yields.
+func (n *Node) collect(records func() iter.Seq[*roster.Record]) []*roster.Record {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	return slices.AppendSeq(make([]*roster.Record, 0, n.table.Len()), records())
+}
+
+// records returns the listed members, sorted by name.
+func (n *Node) records() []*roster.Record {
+	records := n.collect(n.table.Listed)
+	slices.SortFunc(records, func(a, b *roster.Record) int { return strings.Compare(a.Name, b.Name) })
+	return records
+}
+
+// live returns the listed members that are alive, in no order.
+func (n *Node) live() []*roster.Record {
+	return slices.DeleteFunc(n.collect(n.table.Listed), func(r *roster.Record) bool { return !r.Alive() })
+}
+
+// livePeers returns the other live instances, observers included.
+func (n *Node) livePeers() []*roster.Record {
+	return slices.DeleteFunc(n.collect(n.table.All), func(r *roster.Record) bool { return !r.Alive() || r.Key == n.key })
+}
+
+// record returns the record of an instance, or nil.
+func (n *Node) record(key string) *roster.Record {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	return n.table.Get(key)
+}
+
+// current returns the current record of a name, or nil.
+func (n *Node) current(name string) *roster.Record {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	return n.table.Current(name)
+}
+
+// isReplacedLocked reports whether a newer instance of the name is alive. n.mu is held.
+func (n *Node) isReplacedLocked(r *roster.Record) bool {
+	current := n.table.Current(r.Name)
+	return current.Alive() && current.Key != r.Key && current.Outranks(r)
+}
+
+// isAloneLocked reports whether this node lists no other member as alive. n.mu is held.
+func (n *Node) isAloneLocked() bool { return n.table.Live-n.table.Observers <= 1 }
+
+// isMember tells the transport which instances may be probed. memberlist goes on probing briefly after a goodbye.
+func (n *Node) isMember(key string, addr netip.AddrPort) bool {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	r := n.table.Get(key)
+	return n.table.HasAddress(key, addr) || r != nil && !r.Leaf && n.dialer.PacketAddr(r) == addr
+}

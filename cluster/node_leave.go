@@ -1,0 +1,284 @@
+package cluster
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// Leave leaves the cluster gracefully and closes the node. Other members immediately list it as [Left]. If the
+// node has a unicast.Messenger, call its Shutdown method first, because calls in progress need the cluster.
+//
+// Before announcing its departure, Leave does two things, as far as the deadline of ctx leaves time for them:
+//   - If the node is a home, it forwards the pushes that it is relaying between leaves, for up to 30 s if ctx
+//     has no deadline. It logs a warning if it runs out of time.
+//   - It hands each shared state over to a remaining node that may write it. If such nodes exist but none
+//     confirms, the node still leaves, and the returned error identifies the state.
+//
+// Leave returns as soon as every live member has acknowledged the announcement, typically after one or two
+// round trips. It waits up to five gossip intervals (1 s with LAN, 2.5 s with WAN, 0.5 s with Local) if a
+// member does not respond, best-effort broadcasts are still queued, or leaves need to move to another home.
+// Reaching that limit is not an error. In the first seconds after restarting from a crash, Leave takes five
+// more gossip intervals. An observer does not wait for acknowledgments.
+//
+// If ctx is done or Close is called, the announcement is interrupted, and some members may list the node as
+// [Failed] until their next full state exchange. The node is closed in either case. If ctx was done, Leave
+// returns its cause.
+//
+// It is safe to call Leave more than once, or after Close.
+func (n *Node) Leave(ctx context.Context) error {
+	n.dialer.drain(ctx)
+	unconfirmed := n.sharing.drain(ctx)
+	return cmp.Or(unconfirmed, n.depart(ctx))
+}
+
+// depart says goodbye and closes the node.
+func (n *Node) depart(ctx context.Context) error {
+	if !n.stop(ErrClosed) {
+		// The node is stopping already, and whoever began that tears it down.
+		select {
+		case <-n.done:
+			return nil
+		case <-ctx.Done():
+			return fmt.Errorf("cluster: leave: %w", context.Cause(ctx))
+		}
+	}
+	defer n.tearDown()
+	if ctx.Err() != nil {
+		// AfterFunc runs on another goroutine, which could be too late.
+		n.cutGoodbye()
+	}
+	defer context.AfterFunc(ctx, n.cutGoodbye)()
+	n.conflicts.retireEarlierInstances(n.goodbye)
+	if !n.sayGoodbye(n.goodbye) && ctx.Err() != nil {
+		return fmt.Errorf("cluster: leave: %w", context.Cause(ctx))
+	}
+	return nil
+}
+
+// Close stops the node without notifying the cluster, so other members will list it as [Failed]. Use
+// [Node.Leave] for a graceful shutdown. Close unblocks all calls that are waiting on the node, and waits for
+// the node's goroutines to exit. It is safe to call more than once.
+//
+// The callbacks of [Node.AttachGossip] must not call Close.
+func (n *Node) Close() error {
+	if n.stop(ErrClosed) {
+		n.tearDown()
+	}
+	n.cutGoodbye()
+	<-n.done
+	return nil
+}
+
+// surrender stops the node because its name belongs to another one. It says
+// goodbye for this instance only, so that no member waits for its failure.
+func (n *Node) surrender(cause error) {
+	if !n.stop(cause) {
+		return
+	}
+	n.log.Error("stopping", "err", cause)
+	go func() { // Close and Leave wait for it by n.done
+		// Members that hear of the winner first see a conflict, not a node that left.
+		const headStart = 3 // gossip intervals
+		await.Sleep(n.goodbye, headStart*n.timing.gossipInterval())
+		n.sayGoodbye(n.goodbye)
+		n.tearDown()
+	}()
+}
+
+// stop ends n.ctx. It reports true to the first caller, who must call tearDown.
+func (n *Node) stop(cause error) bool {
+	n.mu.Lock() // no publisher.update follows
+	defer n.mu.Unlock()
+	first := !n.stopping()
+	n.gate.End() // first, so that a greeting that is cut short does not open it
+	n.cancel(cause)
+	n.tasks.Close()
+	return first
+}
+
+// tearDown closes the ports, wakes all waiting calls, and waits for the goroutines.
+func (n *Node) tearDown() {
+	n.adapter.muted.Store(true)
+	_ = n.ml.Shutdown()
+	n.ended.Store(true)
+	n.view.advance()
+	n.view.noteChange()
+	n.inbox.detach()
+	n.sharing.Close()
+	n.tasks.Wait()
+	n.joiner.remember()
+	n.logQueue.Close()
+	close(n.done)
+}
+
+// goodbyeTime returns how long sayGoodbye takes at most. A leaf waits for the answer of a home, which may be far.
+func (n *Node) goodbyeTime() time.Duration {
+	limit := n.spreadTime()
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	for _, hc := range n.homes.conns {
+		limit = max(limit, 2*hc.conn.RoundTrip())
+	}
+	return limit
+}
+
+// memberlist reports a leave like a crash, so a node announces its goodbye itself. It sends each member a packet, and
+// retransmits that until the member acknowledges it. Members that the packets do not reach learn of the goodbye from
+// gossiped metadata, or from the list of the departed in every state exchange.
+
+// spreadIntervals is the time that gossip needs to reach all members, in gossip intervals. It limits the wait for acks.
+const spreadIntervals = 5
+
+// hastyGoodbyes is how many members get a packet even when there is no time left. They tell the others.
+const hastyGoodbyes = 64
+
+// sayGoodbye announces that this node leaves. It reports false if ctx cut that short.
+func (n *Node) sayGoodbye(ctx context.Context) bool {
+	n.mu.Lock()
+	if err := n.publisher.setLocked(func(md *codec.Metadata) { md.Leaving = true }); err != nil {
+		n.log.Error("cannot sign the leave announcement; other members will list this node as failed", "err", err)
+	}
+	n.mu.Unlock()
+	if n.isLeaf() {
+		return n.homes.sayGoodbye(ctx)
+	}
+	msg := wire.Goodbye(n.name, n.instance)
+	if n.identity != nil {
+		// Peers accept only a signed goodbye, which is the record with Leaving set.
+		msg = wire.UserMsg(wire.MsgRecord, n.record(n.key).Raw)
+	}
+	if len(n.livePeers()) == 0 {
+		n.tellLeavingPeers(msg)
+		return true
+	}
+	if n.settings.Observer || ctx.Err() != nil {
+		for i, r := range n.liveMembers() {
+			if i < hastyGoodbyes || ctx.Err() == nil {
+				_ = n.sendPacket(r, msg)
+			}
+		}
+		// No member lists an observer. Each that gets the packet gossips its end, so there is nothing to wait for.
+		return n.settings.Observer
+	}
+	n.publisher.flush()
+	n.tellLeavingPeers(msg)
+	if !n.deliverGoodbye(ctx, msg) && ctx.Err() != nil {
+		return false
+	}
+	// memberlist's own leave message stops the probes. It is last, since it looks like a crash without the goodbye.
+	_ = n.ml.Leave(time.Nanosecond) // only queues the message; its own wait cannot be interrupted
+	n.rounds.send()
+	return true
+}
+
+// liveMembers returns the live peers that get packets. Leaves learn of a goodbye from their homes.
+func (n *Node) liveMembers() []*roster.Record {
+	return slices.DeleteFunc(n.livePeers(), func(r *roster.Record) bool { return r.Leaf })
+}
+
+// tellLeavingPeers sends the goodbye to the members that have just said theirs. They may still wait for this node's ack.
+func (n *Node) tellLeavingPeers(msg []byte) {
+	for _, r := range n.collect(n.table.All) {
+		if r.Status == roster.Left && !r.Leaf && r.Key != n.key && time.Since(r.Since) < n.spreadTime() {
+			_ = n.sendPacket(r, msg)
+		}
+	}
+}
+
+// spreadTime returns the duration of spreadIntervals.
+func (n *Node) spreadTime() time.Duration { return spreadIntervals * n.timing.gossipInterval() }
+
+// deliverGoodbye retransmits the goodbye until no peer needs this node any more, and reports whether that happened
+// within the spread time and ctx.
+func (n *Node) deliverGoodbye(ctx context.Context, msg []byte) bool {
+	ctx, cancel := context.WithTimeout(ctx, n.spreadTime())
+	defer cancel()
+	receipts, news := n.transport.NewReceipts(n.key), n.drawOwnRecord()
+	interval := n.timing.gossipInterval()
+	timeout, pause := interval, await.Backoff{Min: time.Millisecond, Max: interval / 4}
+	if len(n.liveMembers()) <= smallCluster {
+		timeout /= 4 // retransmissions are cheap
+	}
+	for pending := n.unconfirmed(receipts); ; {
+		for _, r := range pending {
+			receipts.Send(r.Key, r.Addr, msg, news, n.timing.packetSize())
+		}
+		n.awaitAcks(ctx, receipts, pending, timeout)
+		timeout = min(2*timeout, interval)
+		if len(n.unconfirmed(receipts)) == 0 && !n.isNeeded() {
+			return true
+		}
+		if !pause.Sleep(ctx) {
+			return false
+		}
+		pending = n.unconfirmed(receipts)
+	}
+}
+
+// drawOwnRecord returns memberlist's message with this node's latest record, or nil if other news is ahead of it. A
+// member that gets the message gossips it, also to new members that this node does not know yet.
+func (n *Node) drawOwnRecord() []byte {
+	for _, m := range n.transport.DrawNews(n.ml) {
+		if m[0] == wire.KindAlive && bytes.Contains(m, n.record(n.key).Raw) {
+			return m
+		}
+	}
+	return nil
+}
+
+// unconfirmed returns the live members that have not confirmed the goodbye.
+//
+// In a small cluster gossip is transmitted only a few times, and can miss a member that has just joined. So there
+// an ack counts only if its digest shows the same live members as this node has. That also proves that the member has
+// applied the goodbye. In a large cluster the lists rarely agree, and gossip is reliable enough.
+func (n *Node) unconfirmed(receipts *mlnet.Receipts) []*roster.Record {
+	members := n.liveMembers()
+	n.mu.RLock()
+	digest := binary.BigEndian.AppendUint64(nil, n.table.Digest)
+	n.mu.RUnlock()
+	isLarge := len(members) > smallCluster
+	return slices.DeleteFunc(members, func(r *roster.Record) bool {
+		ack, ok := receipts.Ack(r.Key)
+		return ok && (isLarge || len(ack) >= digestSize && bytes.Equal(ack[1:digestSize], digest))
+	})
+}
+
+// awaitAcks waits until each of the members has answered or is no longer alive, for at most timeout.
+func (n *Node) awaitAcks(ctx context.Context, receipts *mlnet.Receipts, members []*roster.Record, timeout time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	for len(members) > 0 && ctx.Err() == nil {
+		arrived, changed := receipts.Next(), n.view.nextChange()
+		if _, ok := receipts.Ack(members[0].Key); ok || !n.record(members[0].Key).Alive() {
+			members = members[1:]
+			continue
+		}
+		select {
+		case <-arrived:
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// isNeeded reports whether this node still has work for peers that send no ack: best-effort broadcasts to transmit,
+// or leaves. Those need time to move to another home, and the members must learn of a leaf that has just left.
+func (n *Node) isNeeded() bool {
+	if n.gossip.queued() > 0 && len(n.liveMembers()) > 0 {
+		return true
+	}
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	return n.homeServer.hadLeavesLocked(n.spreadTime())
+}

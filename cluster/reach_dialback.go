@@ -1,0 +1,438 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/control"
+	"github.com/parley-mesh/parley/cluster/internal/dial"
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/sockerr"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// To learn whether it can be dialed, a node asks a member to connect to its address and write the proof of a token.
+// The node believes only the connection that arrives.
+
+// The time that a dial back gets, beside three round trips. TCP repeats a lost SYN after one second and after three.
+const (
+	hastyDialBack   = 250 * time.Millisecond  // at the address of a router, which most joins try in vain
+	quickDialBack   = 1500 * time.Millisecond // a mistake only makes a leaf for a moment
+	patientDialBack = 3500 * time.Millisecond // a mistake fails the join
+	maxDialBack     = 20 * time.Second
+)
+
+// dialBackRate limits the dials to one host, which a node could have named to trouble it.
+var dialBackRate = pace.Rate{Every: 100 * time.Millisecond, Burst: 64}
+
+// checkRate limits the dials for one name at other hosts than its own, since their outcomes show which ports are open.
+var checkRate = pace.Rate{Every: recheckMin / 2, Burst: 16}
+
+// Why a dial back has failed.
+var (
+	errPortRefused = errors.New("connection refused")
+	errOtherAnswer = errors.New("another program is listening there")
+	errLoopback    = errors.New("only this host can reach that address")
+	errNotTried    = errors.New("not tried")
+)
+
+// DialBackError reports that this node cannot accept inbound connections, and why it did not become a leaf. It
+// wraps [ErrUnreachableFrom] and NoLeaf.
+type DialBackError struct {
+	Member string         // the member that tried to connect
+	Addr   netip.AddrPort // this node's advertised address
+	SeenAs netip.Addr     // source address of this node's connection as seen by Member; differs from Addr behind NAT
+	Cause  error          // why the connection attempt failed
+	NoLeaf error          // ErrLeafForbidden, ErrLeafNeedsIdentity, ErrNeedsUpgrade with the member's name, or why no home accepted the node
+}
+
+func (e *DialBackError) Error() string {
+	advice := "open that TCP port and advertise an address that reaches it"
+	if e.Cause == errLoopback {
+		advice = "bind or advertise a non-loopback address of this host"
+	}
+	if e.NoLeaf == ErrLeafNeedsIdentity {
+		advice += ", or " + adviceIdentity
+	}
+	return fmt.Sprintf("%v %s, and %v; %s", ErrUnreachableFrom, e.where(), e.NoLeaf, advice)
+}
+
+func (e *DialBackError) Unwrap() []error { return []error{ErrUnreachableFrom, e.NoLeaf} }
+
+// Reason describes the failed check, such as "hub cannot dial it at 192.168.1.2:7946 (no response)".
+func (e *DialBackError) Reason() string {
+	if e.Member == "" {
+		return "it cannot be dialed " + e.where()
+	}
+	return e.Member + " cannot dial it " + e.where()
+}
+
+func (e *DialBackError) where() string {
+	if e.Cause != errLoopback && e.SeenAs.IsValid() && e.SeenAs != e.Addr.Addr() {
+		return fmt.Sprintf("at %v (it is behind NAT, and its connections come from %v)", e.Addr, e.SeenAs)
+	}
+	return fmt.Sprintf("at %v (%v)", e.Addr, e.Cause)
+}
+
+// advertisesLoopbackTo reports whether the node at addr is on another host, and this node's address is of no use there.
+func (re *reachability) advertisesLoopbackTo(addr netip.AddrPort) bool {
+	return re.node.address().Addr().IsLoopback() && !addr.Addr().IsLoopback()
+}
+
+// checkResult is the result of one check. Its Cause is nil if the dial back has arrived, or if none was asked for.
+type checkResult struct {
+	DialBackError
+	outcome byte // as the member reports it
+	copied  bool // the member sees another address or port than the connection has on this host
+}
+
+// askWhereSeen asks the node at member for no dial.
+func (re *reachability) askWhereSeen(ctx context.Context, member netip.AddrPort) (*checkResult, error) {
+	return re.sendCheck(ctx, member, wire.Check{})
+}
+
+// checkDialBack has the node at member dial own.
+func (re *reachability) checkDialBack(ctx context.Context, member, own netip.AddrPort, patience time.Duration) (*checkResult, error) {
+	return re.sendCheck(ctx, member, wire.Check{Addr: own, Patience: patience})
+}
+
+// sendCheck adds a token and the round trips to check, and has the node at member execute it.
+func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, check wire.Check) (*checkResult, error) {
+	n := re.node
+	conn, stream, err := n.dialer.openControl(ctx, nil, member, func() {})
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, conn.Close)()
+	v := &checkResult{DialBackError: DialBackError{Addr: check.Addr}}
+	check.Token = wire.NewToken()
+	check.Patience += 3 * conn.RoundTrip()
+	if check.Addr.Addr().IsLoopback() && !member.Addr().IsLoopback() {
+		// The member would dial its own host. The check then only asks where this node is seen.
+		check.Addr = netip.AddrPort{}
+		v.Cause = errLoopback
+	}
+	arrived, done := n.dialer.expect(check.Token)
+	defer done()
+	mlnet.Prolong(ctx, check.Patience+n.settings.profile.dial)
+	conn.SetBeat(check.Patience + n.timing.beat()) // no beats flow, so this is the time for the answer
+	body, err := n.dialer.greet(ctx, conn, member, wire.FrameCheck, check.Append(nil), wire.FrameChecked)
+	if err != nil {
+		return nil, err
+	}
+	checked, err := wire.ParseChecked(body)
+	if err != nil {
+		return nil, fmt.Errorf("responded, but not as a Parley node: %w", err)
+	}
+	if n.identity == nil {
+		// Only the answer names the member. With certificates the handshake has told the dialer.
+		n.dialer.Met(checked.Member, member)
+	} else if peer, err := n.identity.Peer(stream.TLS); err != nil || peer.Name != checked.Member { // it would count as several probers
+		return nil, cmp.Or(err, fmt.Errorf("responded as %s with the certificate of another node", checked.Member))
+	}
+	v.Member = checked.Member
+	v.SeenAs = checked.SeenAs.Addr()
+	v.outcome = checked.Outcome
+	v.copied = checked.SeenAs != dial.AddrOf(conn.LocalAddr())
+	switch {
+	case !check.Addr.IsValid():
+		// No dial was asked for.
+	case checked.Outcome == wire.PortRefused:
+		v.Cause = errPortRefused
+	case checked.Outcome != wire.Connected:
+		v.Cause = mlnet.ErrNoAnswer
+	case !awaitArrival(ctx, arrived, check.Patience):
+		// The member has connected to something, but the token has not arrived here.
+		v.Cause = errOtherAnswer
+	}
+	return v, context.Cause(ctx)
+}
+
+// awaitArrival reports whether a dial back arrives within d, and closes it.
+func awaitArrival(ctx context.Context, arrived <-chan net.Conn, d time.Duration) bool {
+	mlnet.Prolong(ctx, 2*d)
+	select {
+	case conn := <-arrived:
+		_ = conn.Close()
+		return true
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return false
+}
+
+// checkOverControl reports whether a home can dial this leaf at own.
+func (re *reachability) checkOverControl(home *control.Conn, own netip.AddrPort) bool {
+	n := re.node
+	check := wire.Check{Addr: own, Token: wire.NewToken(), Patience: quickDialBack + 3*home.RoundTrip()}
+	arrived, done := n.dialer.expect(check.Token)
+	defer done()
+	return home.Send(wire.FrameCheck, check.Append(nil)) && awaitArrival(n.ctx, arrived, check.Patience+2*home.RoundTrip())
+}
+
+// serveCheck answers a stream that begins with a FrameCheck.
+func (re *reachability) serveCheck(conn *control.Conn, stream *mlnet.ControlStream, body []byte) error {
+	n := re.node
+	check, err := wire.ParseCheck(body)
+	if err != nil {
+		return err
+	}
+	from := dial.AddrOf(conn.RemoteAddr())
+	if n.isLeaf() {
+		// The asker has this leaf as its seed. The refusal names members to try instead.
+		re.noteSought(from.Addr())
+		return n.homeServer.refuse(conn, wire.RefusedForGood, "the node is a leaf")
+	}
+	if n.identity != nil && (check.Key != "" || check.Addr.IsValid() && check.Addr.Addr() != from.Addr()) {
+		// The dial goes to another host than the asker's, so a series of them could be a port scan.
+		peer, err := n.identity.Peer(stream.TLS)
+		if err != nil {
+			return err
+		}
+		if !n.limiter.Allow("check "+peer.Name, checkRate) {
+			return n.homeServer.refuse(conn, wire.RefusedForNow, "too many dial-back requests from this name")
+		}
+	}
+	var outcome byte
+	var allowed bool
+	if check.Key != "" {
+		outcome, allowed = re.findDetour(check)
+	} else {
+		outcome, allowed = re.dialBack(check, from.Addr())
+	}
+	if !allowed {
+		return n.homeServer.refuse(conn, wire.RefusedForNow, "too many dial-back requests for this host")
+	}
+	if err := conn.Write(wire.FrameChecked, wire.Checked{Member: n.name, SeenAs: from, Outcome: outcome}.Append(nil)); err != nil {
+		return err
+	}
+	if query, err := wire.ParseQuery(body); err == nil {
+		return n.joiner.answerQuery(conn, query)
+	}
+	return nil
+}
+
+// findDetour executes a check that names a member.
+func (re *reachability) findDetour(check wire.Check) (outcome byte, allowed bool) {
+	n := re.node
+	r := n.record(check.Key)
+	if r == nil || r.Leaf {
+		return wire.NoAnswer, true
+	}
+	if !n.limiter.Allow("detour "+r.Name, checkRate) {
+		return 0, false
+	}
+	ctx, cancel := context.WithTimeout(n.ctx, min(check.Patience, maxDialBack))
+	defer cancel()
+	for n.transport.Ping(ctx, n.dialer.anyPath(r), r.Addr, r.Name, r.Key, maxDialBack) != nil {
+		if !await.Sleep(ctx, time.Second) { // the dialer may have been between two attempts
+			return wire.NoDetour, true
+		}
+	}
+	return wire.Connected, true
+}
+
+// dialBack executes the check of a node at the host from.
+func (re *reachability) dialBack(check wire.Check, from netip.Addr) (outcome byte, allowed bool) {
+	n := re.node
+	host := check.Addr.Addr()
+	if seeds.CheckHost(host) != nil || host.IsLoopback() && !from.IsLoopback() || host.IsLinkLocalUnicast() && !from.IsLinkLocalUnicast() {
+		// The address is of no single host, or would aim this node at its own host or link.
+		return wire.NoAnswer, true
+	}
+	if !n.limiter.Allow("dial back "+host.String(), dialBackRate) {
+		return 0, false
+	}
+	ctx, cancel := context.WithTimeout(n.ctx, min(check.Patience, maxDialBack))
+	defer cancel()
+	proof := check.Token.Proof()
+	conn, err := n.dialer.dialWithPreamble(ctx, check.Addr, wire.Preamble(wire.PreambleToken, proof[:]))
+	switch {
+	case err == nil:
+		_ = conn.Close()
+		return wire.Connected, true
+	case sockerr.Refused(err):
+		return wire.PortRefused, true
+	}
+	return wire.NoAnswer, true
+}
+
+// scope says how far away another node is. Its dial proves nothing about nodes of a wider scope.
+type scope uint8
+
+const (
+	scopeHost        scope = iota
+	scopeLink              // in one of this host's networks
+	scopePrivate           // behind a router, at a private address
+	scopeOtherFamily       // cannot dial the local address at all
+	scopePublic
+)
+
+// scopeOf returns the scope of ip for a node whose address is local.
+func (re *reachability) scopeOf(ip, local netip.Addr) scope {
+	switch {
+	case ip == local:
+		return scopeHost
+	case !ip.IsGlobalUnicast() || underlay.IsOnLink(re.node.transport.Network, ip):
+		return scopeLink
+	case ip.Is4() != local.Is4():
+		return scopeOtherFamily
+	case seeds.IsPublic(ip):
+		return scopePublic
+	}
+	return scopePrivate
+}
+
+// prober is a live member on another host that can test whether this node accepts connections, by dialing it back.
+type prober struct {
+	*roster.Record
+	scope scope
+}
+
+// probers returns all in random order.
+func (re *reachability) probers() (all []prober) {
+	n := re.node
+	local := re.addresses().local
+	for _, r := range n.live() {
+		if r.Leaf || r.Name == n.name || !wire.HasOnePort(r.Instance) {
+			continue
+		}
+		if s := re.scopeOf(n.dialer.Addr(r).Addr(), local); s > scopeHost {
+			all = append(all, prober{r, s})
+		}
+	}
+	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	return all
+}
+
+// farthest returns the probers of the widest scope.
+func farthest(all []prober) []prober {
+	var widest scope
+	for _, w := range all {
+		widest = max(widest, w.scope)
+	}
+	return slices.DeleteFunc(slices.Clone(all), func(w prober) bool { return w.scope < widest })
+}
+
+// proberReport is what one prober has found.
+type proberReport struct {
+	*checkResult // about the local address
+
+	at     netip.AddrPort // where the prober was asked
+	scope  scope          // of the prober
+	mapped mapping        // another address at which it has reached this node
+}
+
+func (report *proberReport) reached() bool { return report.Cause == nil || report.mapped.ip.IsValid() }
+
+// proves returns the scope from which this node is reached. A prober that reaches a private address is in the same
+// private network, wherever it was asked.
+func (report *proberReport) proves() scope {
+	if report.mapped.ip.IsValid() || seeds.IsPublic(report.Addr.Addr()) {
+		return report.scope
+	}
+	return min(report.scope, scopePrivate)
+}
+
+// ask is examine for a listed member.
+func (re *reachability) ask(ctx context.Context, r *roster.Record) (*proberReport, error) {
+	report, err := re.examine(ctx, re.node.dialer.AwaitAddr(ctx, r))
+	if err == nil && report.Member == re.node.name { // a load balancer, or the same private address at two sites
+		return nil, ErrSelf
+	}
+	return report, err
+}
+
+// examine has the node at addr dial this one, at the addresses that this node has when the result comes.
+func (re *reachability) examine(ctx context.Context, addr netip.AddrPort) (*proberReport, error) {
+	for {
+		own := re.addresses()
+		report, err := re.examineAddresses(ctx, addr, own)
+		// After a move during the check, the result is about the old address.
+		if own.local == re.addresses().local || ctx.Err() != nil {
+			return report, err
+		}
+	}
+}
+
+func (re *reachability) examineAddresses(ctx context.Context, addr netip.AddrPort, own addresses) (*proberReport, error) {
+	report := &proberReport{at: addr, scope: re.scopeOf(addr.Addr(), own.local)}
+	local := re.withPort(own.local)
+	patience := quickDialBack
+	if re.whyNoLeaf() != nil {
+		patience = patientDialBack
+	}
+	var err error
+	if own.mapped.ip.IsValid() && own.mapped.scope == report.scope {
+		// The prober can judge the mapped address, so that is tried first.
+		report.checkResult, err = re.checkDialBack(ctx, addr, re.withPort(own.mapped.ip), patience)
+		if err != nil {
+			return nil, err
+		}
+		if report.Cause == nil {
+			report.Addr = local
+			report.Cause = errNotTried
+			report.mapped = own.mapped
+			return report, nil
+		}
+	}
+
+	if re.mayMap() && report.scope >= scopeOtherFamily && !seeds.IsPublic(own.local) {
+		report.checkResult, report.mapped, err = re.checkBesideSearch(ctx, addr, local, patience)
+		return report, cmp.Or(err, context.Cause(ctx))
+	}
+	report.checkResult, err = re.checkDialBack(ctx, addr, local, patience)
+	if err == nil && report.Cause != nil && re.mayMap() {
+		// The local address has failed, but a router may forward the one that the prober sees.
+		report.mapped = re.searchMapping(ctx, addr, report.SeenAs)
+	}
+	return report, cmp.Or(err, context.Cause(ctx))
+}
+
+// checkBesideSearch runs checkDialBack and searchMapping at once, since the internet answers a dial to a private
+// address with silence. So a laptop waits only once, and a cloud machine not at all.
+func (re *reachability) checkBesideSearch(ctx context.Context, addr, local netip.AddrPort, patience time.Duration) (*checkResult, mapping, error) {
+	checking, stop := context.WithCancel(ctx)
+	defer stop()
+	var m mapping
+	var search sync.WaitGroup
+	search.Go(func() {
+		m = re.searchMapping(ctx, addr, netip.Addr{})
+		if m.ip.IsValid() {
+			stop()
+		}
+	})
+	result, err := re.checkDialBack(checking, addr, local, patience)
+	search.Wait()
+	if err != nil && m.ip.IsValid() {
+		return &checkResult{DialBackError: DialBackError{Addr: local, SeenAs: m.ip, Cause: errNotTried}}, m, nil
+	}
+	return result, m, err
+}
+
+// detourTime is how long a prober looks for a way through other members.
+const detourTime = 4 * time.Second
+
+// askForDetour returns wire.Connected if a prober reaches this node by any way of its dialer, and wire.NoDetour if it
+// finds none. One of an earlier release says neither.
+func (re *reachability) askForDetour(ctx context.Context, addr netip.AddrPort) (outcome byte) {
+	v, err := re.sendCheck(ctx, addr, wire.Check{Key: re.node.key, Patience: detourTime})
+	if err != nil {
+		return wire.NoAnswer
+	}
+	return v.outcome
+}

@@ -1,0 +1,207 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"strings"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// Advertise registers a service of this node for discovery with [Node.Lookup] and [Node.Providers], replacing
+// any earlier endpoint for that service. The change is visible on this node immediately, and on other members
+// within about a second.
+//
+// A service name consists of 1 to 63 ASCII letters, digits, dots, underscores, hyphens and slashes, and starts
+// with a letter or digit. The endpoint has one of these forms (see [codec.ValidEndpoint] for details):
+//   - ":PORT", which members see as tcp://ADDRESS:PORT, or as tls+tcp://ADDRESS:PORT with [Config.Security];
+//   - a URL with any scheme, such as tcp://10.0.0.5:41234, grpc://0.0.0.0:9000 or https://10.0.0.5/api;
+//   - "HOST:PORT".
+//
+// The host 0.0.0.0 or [::] is replaced with the node's advertised address. Members accept other hosts only if
+// their [Config.Endpoints] or [Config.EndpointDomains] allow them. Every member can read the endpoint, so a
+// URL with a user name or password is rejected, and the path and query should not contain secrets.
+//
+// The first few services that use ":PORT", tcp:// or tls+tcp:// are carried in the node's gossip metadata, so
+// peers see them as soon as they see the node. Peers fetch the remaining services shortly afterward or, with
+// [Config.FetchOnDemand], when they need them; [Node.WaitForNode] and [Node.Providers] wait for that. Fetched
+// services are limited to 4,096 entries and 256 KiB of names and endpoints. Nodes that run earlier versions
+// see only services that use ":PORT", tcp:// or tls+tcp://.
+//
+// On error, the previously advertised services are unchanged. Errors:
+//   - [*codec.NameError] for an invalid service name or endpoint.
+//   - [*codec.LimitError] if there are too many services, or if tags fill the 512 bytes of metadata.
+//   - [ErrClosed].
+func (n *Node) Advertise(service, endpoint string) error {
+	n.publisher.warnOfKeyAlone()
+	endpoint = n.publisher.atOwnAddress(endpoint)
+	return n.publisher.update("advertise "+service, func() error { return n.publisher.offerLocked(service, endpoint) })
+}
+
+// Withdraw deregisters a service, if it is advertised. The only possible error is [ErrClosed].
+func (n *Node) Withdraw(service string) error {
+	return n.publisher.update("withdraw "+service, func() error { return n.publisher.retractLocked(service) })
+}
+
+// SetTags replaces all of this node's tags, which are key-value metadata that every member can read. A key
+// consists of 1 to 63 ASCII letters, digits, dots, underscores, hyphens and slashes, and starts with a letter
+// or digit; "parley/services" is reserved. A value is up to 128 bytes of printable UTF-8.
+//
+// Keep tags short, because every member gossips them. They share 512 bytes of metadata with the first few
+// services and, with [Config.Security], a signature of about 290 bytes.
+//
+// On error, the tags are unchanged. Errors: [*codec.NameError], [*codec.LimitError], [ErrClosed].
+func (n *Node) SetTags(tags map[string]string) error {
+	return n.publisher.update("set tags", func() error {
+		return n.publisher.fitLocked(func(md *codec.Metadata) { md.Tags = maps.Clone(tags) })
+	})
+}
+
+// DialService connects to a service of a live member over the best available route: through the member's
+// gossip port, either directly or relayed by a third node, or otherwise at the advertised address. The
+// connection carries raw bytes, so the caller is responsible for TLS and any application protocol such as SP.
+// The context applies only to connecting.
+//
+// Errors: [*LookupError], [ErrClosed], network errors, the cause of ctx.
+func (n *Node) DialService(ctx context.Context, node, service string) (net.Conn, error) {
+	at, err := await.Fetched(ctx, n, node, func() (Endpoint, error) { return n.Lookup(node, service) })
+	if err != nil {
+		return nil, err
+	}
+	conn, err := n.dialer.Dial(ctx, node, service, at.HostPort())
+	if err == underlay.ErrDirect {
+		conn, err = n.transport.Network.DialContext(ctx, at.HostPort())
+	}
+	if err != nil {
+		return nil, fmt.Errorf("cluster: dial %s of %s: %w", service, node, err)
+	}
+	return conn, nil
+}
+
+// SharePort lets other nodes reach a port on this host through the gossip port, until stop is called. Use it
+// for services that another process serves on [Node.BindHost]. Sockets of package sp share their ports
+// automatically.
+//
+// This bypasses any firewall that protects the port, so share only services that authenticate their clients.
+func (n *Node) SharePort(port uint16) (stop func()) { return n.dialer.shareForeign(port) }
+
+// Router returns the router that finds routes to the services of other nodes and connects to them.
+//
+// Deprecated:
+// Internal to Parley. Use parley.Node.Dial and parley.Node.Listen, or [Node.DialService].
+func (n *Node) Router() underlay.Router { return n.dialer }
+
+// The code below places this node's own services: in the metadata while they fit, and else in the set that peers fetch.
+
+// anyHost lets this node see all of its own services.
+var anyHost = &roster.Hosts{Any: true}
+
+// atOwnAddress replaces the host 0.0.0.0 or [::] with this node's address.
+func (p *publisher) atOwnAddress(endpoint string) string {
+	n := p.node
+	first := n.transport.Advertise.Addr() // it stands for the present address
+	host, err := netip.ParseAddr(Endpoint{URL: endpoint}.Host())
+	if err != nil || !host.IsUnspecified() {
+		return roster.Rehost(endpoint, n.address().Addr(), first)
+	}
+	hostport, isTCP := strings.CutPrefix(endpoint, "tcp://")
+	if at, err := netip.ParseAddrPort(hostport); err == nil && isTCP && n.identity == nil {
+		return fmt.Sprint(":", at.Port())
+	}
+	return roster.Rehost(endpoint, host, first)
+}
+
+// offerLocked puts a service into the metadata if it fits there, else into p.own. Node.mu is held.
+func (p *publisher) offerLocked(service, endpoint string) error {
+	if err := cmp.Or(codec.ValidService(service), codec.ValidEndpoint(endpoint)); err != nil || p.own.Get(service) == endpoint {
+		// Without an error, the service is offered there already.
+		return err
+	}
+	hasRoom := p.metadata.Services[service] != "" || p.own.Get(service) == "" && p.fitsMetadataLocked(service, endpoint)
+	// An earlier release would reject this node for any other endpoint in its metadata.
+	if hasRoom && (Endpoint{URL: endpoint}).IsSP() {
+		if err := p.setLocked(func(md *codec.Metadata) { md.Services[service] = endpoint }); !overLimit(err) {
+			return err
+		}
+	}
+	return p.changeOwnLocked(codec.Service{Name: service, Endpoint: endpoint})
+}
+
+// retractLocked is the opposite of offerLocked. Node.mu is held.
+func (p *publisher) retractLocked(service string) error {
+	if p.own.Get(service) != "" {
+		return p.changeOwnLocked(codec.Service{Name: service})
+	}
+	return p.setLocked(func(md *codec.Metadata) { delete(md.Services, service) })
+}
+
+// changeOwnLocked changes services outside the metadata. After an error nothing has changed. Node.mu is held.
+func (p *publisher) changeOwnLocked(changes ...codec.Service) error {
+	own, err := p.own.Change(changes...)
+	if err != nil {
+		return err
+	}
+	return p.setWithLocked(own, func(md *codec.Metadata) {
+		for _, c := range changes {
+			delete(md.Services, c.Name)
+		}
+		md.Revision = own.Revision
+		if own.Len() == 0 {
+			// Revision 0 tells the peers that there is nothing to fetch.
+			md.Revision = 0
+		}
+	})
+}
+
+// fitsMetadataLocked reports whether a new service is within the metadata's budget, which is small because every alive
+// message carries it. Names with a slash, as package sp gives to users' services, get only a part: the remainder is
+// for the node's mailbox. Node.mu is held.
+func (p *publisher) fitsMetadataLocked(service, endpoint string) bool {
+	all, withSlash := 192, 96 // bytes
+	if p.node.identity != nil {
+		all, withSlash = 96, 32 // the seal takes more than half of the metadata
+	}
+	spend := func(service, endpoint string) {
+		size := 2 + len(service) + 2 + len(endpoint)
+		if strings.HasPrefix(endpoint, ":") {
+			size = 2 + len(service) + 3
+		}
+		all -= size
+		if strings.Contains(service, "/") {
+			withSlash -= size
+		}
+	}
+	spend(service, endpoint)
+	for service, endpoint := range p.metadata.Services {
+		spend(service, endpoint)
+	}
+	return all >= 0 && withSlash >= 0
+}
+
+// keyAlone is the warning for a node that offers services beyond loopback with a gossip key and no identity.
+var keyAlone = identity.Warning{
+	Problem: "a gossip key protects only the member list, so messages are neither authenticated nor encrypted",
+	Detail:  "any host that can reach this node can send messages under any name; " + adviceIdentity,
+}
+
+// warnOfKeyAlone is called for each offer, and warns once. A node that offers nothing has only gossip to protect.
+func (p *publisher) warnOfKeyAlone() {
+	n := p.node
+	if n.identity != nil || n.Keys() == nil || n.transport.Bound.Addr().IsLoopback() {
+		return
+	}
+	if p.offeredOpenly.CompareAndSwap(false, true) {
+		n.logQueue.To.Warn(keyAlone.String(), "bind", n.transport.Bound.String()) // written before Advertise returns
+	}
+}
+
+// hasOfferedOpenly reports whether warnOfKeyAlone has warned.
+func (p *publisher) hasOfferedOpenly() bool { return p.offeredOpenly.Load() }

@@ -1,0 +1,428 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/control"
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/share"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// MaxState is the maximum size of a shared state's snapshot, in bytes.
+const MaxState = share.MaxState
+
+var (
+	// ErrShared means that the node already shares a state with that name.
+	ErrShared = share.ErrShared
+
+	// ErrMayNotWrite means that this node's policy has no "write" rule that allows this node to write the
+	// state.
+	ErrMayNotWrite = share.ErrMayNotWrite
+
+	// ErrOtherOptions means that another node has a map with the same name but different options, or runs a
+	// version that does not support options. The two copies are not merged.
+	ErrOtherOptions = share.ErrOtherOptions
+)
+
+// State is a custom CRDT: data that nodes replicate by merging each other's copies. See [Node.Share].
+//
+// Its methods are called from multiple goroutines. They must not call methods of the [Shared] or stop the
+// node.
+type State interface {
+	// Snapshot encodes the whole state. Equal states must produce equal bytes, unless the state is a [Differ].
+	Snapshot() []byte
+
+	// Merge merges a snapshot or a change into the state, and may retain the slice. It must be idempotent and
+	// commutative, because data can arrive more than once and in any order.
+	Merge(b []byte) error
+}
+
+// Differ is a [State] that supports delta synchronization. A node that has missed a change then fetches only
+// the difference instead of a full snapshot. This is worthwhile for states of about a megabyte or more.
+type Differ interface {
+	State
+
+	// Summary returns a digest of the state, at most a few kilobytes long. Two summaries must be equal if and
+	// only if the states are equal.
+	Summary() []byte
+
+	// Diff returns the data that a state with the given summary must merge to include this state. The summary
+	// comes from a peer and may be malformed.
+	Diff(summary []byte) []byte
+}
+
+// Shared is the handle of a replicated [State], as returned by [Node.Share]. Its methods are safe for
+// concurrent use.
+type Shared struct {
+	node   *Node
+	name   string
+	state  *share.Shared
+	closed atomic.Bool
+}
+
+// Share replicates state among all nodes that share a state with the same name, until [Shared.Close] is called
+// or the node stops. A name consists of 1 to 63 ASCII letters, digits, dots, underscores, hyphens and slashes.
+// It must start with a letter or digit. For a ready-made key-value state, use [ShareMap].
+//
+// Replication is eventually consistent. Each node reads and writes its own copy, even during a partition, and
+// the copies converge once the nodes can reach each other. A shared state therefore cannot be used as a lock,
+// or to assign a job to exactly one node.
+//
+// The state is kept only in memory. It survives as long as at least one node that may write it is running;
+// [Node.Leave] hands it over to such a node.
+//
+// Errors: [*codec.NameError], [ErrShared], [ErrClosed], or [*codec.LimitError] if the state exceeds [MaxState]
+// or if tags do not leave the 28 bytes of metadata that a node's first shared state needs.
+func (n *Node) Share(name string, state State) (*Shared, error) {
+	return n.share(name, state, share.Traits{})
+}
+
+func (n *Node) share(name string, state State, traits share.Traits) (*Shared, error) {
+	if err := codec.ValidService(name); err != nil {
+		return nil, fmt.Errorf("cluster: share: %w", err)
+	}
+	s := &Shared{node: n, name: name}
+	var err error
+	if s.state, err = n.sharing.Add(name, state, traits); err != nil {
+		return nil, s.explain("share", err)
+	}
+	if err := n.sharing.announce("share " + name); err != nil {
+		s.state.Close()
+		return nil, err
+	}
+	return s, nil
+}
+
+func (n *Node) openMap(name string, options MapOptions) (*openMap, error) {
+	if err := codec.ValidService(name); err != nil {
+		return nil, fmt.Errorf("cluster: share: %w", err)
+	}
+	if err := options.check(); err != nil {
+		return nil, fmt.Errorf("cluster: share %s: %w", name, err)
+	}
+	// The name is taken from before the file is read until after its last write, which is longer than it is shared.
+	if _, taken := n.mapNames.LoadOrStore(name, true); taken {
+		return nil, fmt.Errorf("cluster: share %s: %w", name, ErrShared)
+	}
+	release := sync.OnceFunc(func() { n.mapNames.Delete(name) })
+
+	m := &openMap{node: n, name: name}
+	kind, err := m.makeReplica(options)
+	if err != nil {
+		release()
+		return nil, fmt.Errorf("cluster: share %s: %w", name, err)
+	}
+	traits := share.Traits{
+		Kind: kind, Transient: options.Owned, Outlasts: true,
+		Identify: m.replica.Identify, Slices: m.replica.Slices, Size: m.replica.Size,
+	}
+	if m.file != nil {
+		traits.Save = m.file.Save
+	}
+	traits.Run = func(ctx context.Context, sh *share.Shared) {
+		defer release()
+		m.run(ctx, sh)
+	}
+	m.shared, err = n.share(name, m.replica, traits)
+	if err != nil {
+		release()
+		return nil, err
+	}
+	return m, nil
+}
+
+// Send merges a change into the local state and sends it to the other nodes. It does not wait for delivery,
+// but [Node.Leave] does. The caller must not modify change afterward.
+//
+// On error, nothing is sent. Errors:
+//   - An error from the state's Merge method.
+//   - [*codec.LimitError] if the snapshot and the change together exceed [MaxState].
+//   - [ErrMayNotWrite], [ErrClosed].
+func (s *Shared) Send(change []byte) error {
+	return s.explain("change", s.state.Send(change))
+}
+
+// Synced blocks until the node has joined the cluster and merged the state of a node that is itself up to
+// date. If no node is up to date yet, as in a new cluster, the nodes merge each other's states. If the node
+// finds no other node that shares the state, Synced returns without waiting, unless this node may not write
+// the state; it then waits for a node that may.
+//
+// Each seed in [Config.RetryJoin] is tried once first. On a node that has no such seeds and is not
+// [Config.Hidden], call Synced after [Node.Join]: before that, it does not wait for a join.
+//
+// Errors: [ErrClosed], [ErrOtherOptions], or the cause of ctx together with a description of what was missing.
+func (s *Shared) Synced(ctx context.Context) error {
+	return s.explain("sync", s.state.Synced(ctx))
+}
+
+// CaughtUp distinguishes the two cases in which [Shared.Synced] succeeds. It returns true if this node has
+// synchronized with another node, and false if it found none, because it is the first node or its seeds are
+// down. It becomes true once the node reaches the others.
+func (s *Shared) CaughtUp() bool { return s.state.CaughtUp() }
+
+// Close stops replicating the state on this node, and waits for running calls to the State's methods. Other
+// nodes keep their copies, and receive any remaining changes in the background; [Node.Leave] waits for that.
+// It is safe to call Close more than once.
+func (s *Shared) Close() error {
+	s.closed.Store(true)
+	s.state.Close()
+	_ = s.node.sharing.announce("") // a node that has stopped has nothing to withdraw
+	return nil
+}
+
+// explain words an error of package share. It returns nil for nil.
+func (s *Shared) explain(verb string, err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, share.ErrClosed) && s.closed.Load():
+		return fmt.Errorf("cluster: %s %s: %w", verb, s.name, stateClosedError{})
+	case errors.Is(err, share.ErrClosed):
+		return s.node.closedError(verb + " " + s.name)
+	}
+	return fmt.Errorf("cluster: %s %s: %w", verb, s.name, err)
+}
+
+// stateClosedError is ErrClosed after Shared.Close.
+type stateClosedError struct{}
+
+func (stateClosedError) Error() string { return "this node no longer shares the state" }
+func (stateClosedError) Unwrap() error { return ErrClosed }
+
+// sharing connects the node to package share, which replicates shared states and maps. It implements share.Cluster,
+// which provides the member list, the policy and connections.
+type sharing struct {
+	*share.Sharer
+	node *Node
+
+	mu      sync.Mutex
+	joins   int  // calls of Join and its kin that are under way
+	untried bool // RetryJoin has seeds whose first attempt has not begun
+}
+
+// maxDigestInterval lets a healed partition agree within seconds also under WAN, whose probes are rarer.
+const maxDigestInterval = time.Second
+
+func newSharing(n *Node) *sharing {
+	s := &sharing{node: n, untried: len(n.settings.seeds) > 0}
+	s.Sharer = share.New(s, wire.Instance{Name: n.name, ID: n.instance}, min(n.timing.probeInterval(), maxDigestInterval), n.quiet)
+	return s
+}
+
+// announce puts the names of the states into the node's record. An error names op.
+func (s *sharing) announce(op string) error {
+	n := s.node
+	return n.publisher.update(op, func() error {
+		return n.publisher.fitLocked(func(md *codec.Metadata) {
+			md.SetStates(s.Names(), codec.MaxMetadata-n.publisher.signingOverhead()-revisionSize)
+		})
+	})
+}
+
+// beginJoin keeps states from counting as synced until end is called.
+func (s *sharing) beginJoin() (end func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.joins++
+	return s.endJoin
+}
+
+// beginRetry is beginJoin for a round of attempts in the background. Only the first one after new seeds counts.
+func (s *sharing) beginRetry() (end func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.untried {
+		return func() {}
+	}
+	s.untried = false
+	s.joins++
+	return s.endJoin
+}
+
+func (s *sharing) endJoin() {
+	s.mu.Lock()
+	s.joins--
+	s.mu.Unlock()
+	s.node.view.noteChange()
+}
+
+// setUntried says whether states wait for the next round in the background. It is called within a join.
+func (s *sharing) setUntried(untried bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.untried = untried
+}
+
+// drain precedes a goodbye. It hands the states over, and waits for the changes on their way.
+func (s *sharing) drain(ctx context.Context) error {
+	if s.node.stopping() {
+		return nil
+	}
+	ctx, cancel := await.Share(ctx, s.drainShare(ctx))
+	defer cancel()
+	flushing, cancel := await.Share(ctx, 0.5) // nothing is lost without it
+	defer cancel()
+	if err := s.Drain(ctx); err != nil {
+		return wiring.DataLoss(fmt.Errorf("cluster: leave: %w", err))
+	}
+	if !s.Flush(flushing) && flushing.Err() != nil {
+		s.node.log.Warn("leaving before all peers have received the latest shared state changes; they can fetch the changes from other peers")
+	}
+	return nil
+}
+
+// drainShare returns drain's share of ctx's time: what the goodbye can spare, and at least a tenth.
+func (s *sharing) drainShare(ctx context.Context) float64 {
+	const least = 0.1
+	end, _ := ctx.Deadline()
+	left := time.Until(end)
+	if left <= 0 { // any share of no deadline, or of no time, is the same
+		return least
+	}
+	spare := left - s.node.goodbyeTime() - s.node.timing.gossipInterval()
+	spare -= min(spare/4, s.node.goodbyeTime()) // a frozen peer delays the goodbye as well
+	return max(float64(spare)/float64(left), least)
+}
+
+// Rest halves the digests of a leaf that saves power, and puts them beside its beats, when its radio is on anyway.
+func (s *sharing) Rest(least time.Duration) time.Duration {
+	if !s.node.savesPower() {
+		return least
+	}
+	return time.Until(s.node.timing.ticker.After(time.Now().Add(2*least), restBeat))
+}
+
+func (s *sharing) Changed() <-chan struct{} { return s.node.view.nextChange() }
+
+// IsJoining reads Hidden first, since a join is counted before it ends that.
+func (s *sharing) IsJoining() bool {
+	if s.node.transport.Hidden.Load() {
+		return true
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.joins > 0 || s.untried
+}
+
+func (s *sharing) Self(state string) share.Peer { return s.peerOf(s.node.record(s.node.key), state) }
+
+func (s *sharing) Peers(state string) (peers []share.Peer) {
+	has := make(map[codec.ServiceFilter]bool) // most nodes have the same filter
+	for _, r := range s.node.live() {
+		if _, known := has[r.States]; !known {
+			has[r.States] = share.IsReserved(state) || r.States != "" && r.States.MayHave(state)
+		}
+		if has[r.States] && r.Name != s.node.name && wire.HasOnePort(r.Instance) {
+			peers = append(peers, s.peerOf(r, state))
+		}
+	}
+	return peers
+}
+
+func (s *sharing) Find(state string, who wire.Instance) (share.Peer, bool) {
+	r := s.node.record(roster.Key(who.Name, who.ID))
+	if !r.Alive() || r.Observer || r.Key == s.node.key {
+		return share.Peer{}, false
+	}
+	return s.peerOf(r, state), true
+}
+
+func (s *sharing) HasLeft(peer share.Peer) bool {
+	r := s.node.record(roster.Key(peer.Name, peer.Instance))
+	return r != nil && r.Status == roster.Left
+}
+
+// peerOf may verify a certificate, so n.mu is not held.
+func (s *sharing) peerOf(r *roster.Record, state string) share.Peer {
+	peer := share.Peer{Name: r.Name, Instance: r.Instance, Epoch: r.Epoch, Leaf: r.Leaf, Rests: s.node.homeServer.leafSavesPower(r), Writes: true}
+	if id := s.node.identity; id != nil && !share.IsReserved(state) {
+		certified, err := id.Sealer(r.Seal)
+		peer.Writes = err == nil && id.Allows(certified, writeKind, state)
+	}
+	return peer
+}
+
+// writeKind is the word of policies for writing a shared state.
+const writeKind = "write"
+
+func (s *sharing) SendPacket(to wire.Instance, msg []byte) {
+	if r := s.node.record(roster.Key(to.Name, to.ID)); r.Alive() && wire.HasOnePort(r.Instance) && !s.node.stopping() {
+		_ = s.node.sendAnyWay(r, msg) // an error is a lost packet
+	}
+}
+
+func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
+	n := s.node
+	r := n.record(roster.Key(to.Name, to.Instance))
+	if !r.Alive() {
+		return share.Conn{}, errors.New("the peer is no longer a live member")
+	}
+	ctx, stop := mlnet.WithinTrips(ctx, n.settings.profile.dial, exchangeTrips)
+	defer stop()
+	connected := false
+	stream, err := n.transport.OpenControl(ctx, n.dialer.anyPath(r), n.dialer.Addr(r), func() { connected = true })
+	if err != nil {
+		if connected {
+			// TCP has connected and the handshake has failed, so another node may have that address.
+			n.dialer.Doubt(r.Name, "")
+		}
+		return share.Conn{}, cmp.Or(ended(ctx), mlnet.Cause(n.verifier.explainHandshake(err)))
+	}
+	conn := s.connOf(control.New(stream, stream.End, share.Beat, stream.RoundTrip), stream)
+	if n.identity != nil && conn.Peer != r.Name {
+		stream.End()
+		n.dialer.Doubt(r.Name, "")
+		return share.Conn{}, fmt.Errorf("%s responded at the peer's address", conn.Peer)
+	}
+	conn.Peer = r.Name
+	_ = conn.Control.Write(wire.FrameShare, nil) // a failure shows at the first read
+	return conn, nil
+}
+
+func (s *sharing) Explain(err error) error {
+	if rejected, ok := errors.AsType[*control.RejectedError](err); ok {
+		return explainRejection(s.node.identity, wire.ErrorText([]byte(rejected.Text)))
+	}
+	return err
+}
+
+// serve serves a control connection that has begun with FrameShare. release frees its slot among the gossip streams.
+func (s *sharing) serve(conn *control.Conn, stream *mlnet.ControlStream, release func()) {
+	release()
+	conn.SetBeat(share.Beat)
+	c := s.connOf(conn, stream)
+	if err := s.Serve(c); err != nil && !mlnet.HungUp(err) && !errors.Is(err, control.ErrSilent) && !s.node.stopping() {
+		s.node.quiet.Warn("closed a shared state connection", "peer", c.Peer, "err", err)
+	}
+}
+
+func (s *sharing) connOf(conn *control.Conn, stream *mlnet.ControlStream) share.Conn {
+	c := share.Conn{Control: conn, Peer: stream.RemoteAddr().String(), Writes: func(string) (bool, error) { return true, nil }}
+	id := s.node.identity
+	if id == nil {
+		return c
+	}
+	if peer, err := id.Peer(stream.TLS); err == nil {
+		c.Peer = peer.Name
+	}
+	c.Pass = s.node.gate.Permit(func() error {
+		_, err := id.Peer(stream.TLS)
+		return err
+	})
+	c.Writes = func(state string) (bool, error) {
+		peer, err := id.Peer(stream.TLS) // anew, for revocation and expiry
+		return err == nil && (share.IsReserved(state) || id.Allows(peer, writeKind, state)), err
+	}
+	return c
+}

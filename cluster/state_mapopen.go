@@ -1,0 +1,229 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/lww"
+	"github.com/parley-mesh/parley/cluster/internal/mapfile"
+	"github.com/parley-mesh/parley/cluster/internal/share"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+)
+
+// MapOptions makes a [Map] remove keys automatically, which suits short-lived keys. At most one field may be
+// set, and all nodes must set the same one; see [ErrOtherOptions].
+type MapOptions struct {
+	// Owned makes keys ephemeral: each belongs to the instance that set it. The key is removed when that
+	// instance closes the map, leaves or is listed as failed, and reappears if the instance returns after a
+	// partition. Deleted keys use no space.
+	//
+	// Several instances may set the same key. Readers see the latest write, and the key is removed with its
+	// last owner. The map is never persisted, and observers can only read it.
+	Owned bool
+
+	// MaxAge is a time to live (TTL): each key expires this long after its last write. A deleted key uses
+	// space for the same duration. The minimum is one millisecond. By default, keys do not expire.
+	//
+	// A write expires according to the MaxAge of the node that made it, but never before the value that it
+	// replaced. You can therefore change MaxAge in a rolling restart, which does not affect when earlier
+	// writes expire. Of two concurrent writes or deletions, the one that expires later wins.
+	//
+	// Clock skew must be much smaller than MaxAge. A node logs writes that have already expired on arrival,
+	// and rejects writes that are ahead of its clock by more than both their MaxAge and one minute.
+	MaxAge time.Duration
+}
+
+func (o MapOptions) check() error {
+	switch {
+	case o.Owned && o.MaxAge != 0:
+		return errors.New("a map cannot have both owned keys and a maximum age; choose one")
+	case o.MaxAge != 0 && o.MaxAge < lww.MinAge:
+		return fmt.Errorf("the maximum age is %v; set at least %v, or 0 for no limit", o.MaxAge, lww.MinAge)
+	}
+	return nil
+}
+
+// openMap is the part of a Map that does not depend on the type of its values.
+type openMap struct {
+	node    *Node
+	name    string
+	replica lww.Replica
+	expire  func() lww.Needs // the replica's Tend; nil if its entries never expire
+	file    *mapfile.File    // nil if the map is not stored
+	shared  *Shared
+}
+
+// mapOpenings orders the openings of owned maps.
+var mapOpenings atomic.Uint64
+
+// The extensions of the files of maps. Each kind has its own, so a change of options destroys no file.
+const (
+	plainExtension = "plain"
+	agedExtension  = "aged"
+)
+
+// headroom is the part of share.MaxMerged that a map with options leaves for what a snapshot has besides entries.
+const headroom = 1 << 20
+
+// makeReplica makes the replica and loads its file. It returns share.Traits.Kind.
+func (m *openMap) makeReplica(options MapOptions) (kind string, err error) {
+	opened := time.Now()
+	config := lww.Config{
+		MaxWritten: share.MaxState,
+		MaxMerged:  share.MaxMerged - headroom,
+		Now:        time.Now,
+		Uptime:     func() time.Duration { return time.Since(opened) },
+		Warn:       m.warn,
+	}
+	switch {
+	case options.Owned:
+		self := lww.Owner{Instance: m.node.instance, Opening: mapOpenings.Add(1)}
+		owners := &mapOwners{node: m.node, state: m.name}
+		owned := lww.NewOwned(config, self, owners.find)
+		m.replica, m.expire = owned, owned.Tend
+		m.warnOfOtherFiles("")
+		return wiretext.MapOwned, nil
+	case options.MaxAge > 0:
+		aged := lww.NewAged(config, options.MaxAge)
+		m.replica, m.expire = aged, aged.Tend
+		return wiretext.MapAged, m.load(aged, agedExtension)
+	}
+	config.MaxMerged = share.MaxMerged - 1 // a snapshot has a byte more
+	plain := lww.NewPlain(config)
+	m.replica = plain
+	return "", m.load(plain, plainExtension)
+}
+
+// warn logs a line that peers can cause.
+func (m *openMap) warn(msg string, args ...any) {
+	m.node.quiet.Warn(msg, append([]any{"state", m.name}, args...)...)
+}
+
+func (m *openMap) load(source mapfile.Source, extension string) (err error) {
+	dir := m.node.settings.DataDir
+	if dir == "" {
+		return nil
+	}
+	m.warnOfOtherFiles(extension)
+	m.file, err = mapfile.Load(mapfile.Path(dir, m.name, extension), source, m.node.log.With("state", m.name).Warn)
+	return err
+}
+
+func (m *openMap) warnOfOtherFiles(own string) {
+	dir := m.node.settings.DataDir
+	for _, extension := range []string{plainExtension, agedExtension} {
+		if dir == "" || extension == own {
+			continue
+		}
+		path := mapfile.Path(dir, m.name, extension)
+		if _, err := os.Stat(path); err == nil {
+			m.node.log.Warn("a shared map was stored with different options, so its stored keys were not loaded; restore those options, or delete the file",
+				"state", m.name, "file", path)
+		}
+	}
+}
+
+// run is share.Traits.Run. The file has a goroutine of its own, so that a slow disk delays no expiry.
+func (m *openMap) run(ctx context.Context, sh *share.Shared) {
+	var tending sync.WaitGroup
+	defer tending.Wait()
+	if m.expire != nil {
+		tending.Go(func() { m.tend(ctx, sh, m.expire) })
+	}
+	if m.file != nil {
+		m.file.Run(ctx)
+	}
+	<-ctx.Done()
+}
+
+// tendPause gathers the expiries and changes of members that follow each other closely.
+const tendPause = 20 * time.Millisecond
+
+// tend lets a replica forget, and does what it needs, until ctx ends.
+func (m *openMap) tend(ctx context.Context, sh *share.Shared, tend func() lww.Needs) {
+	fetches := await.Backoff{Min: time.Second, Max: 30 * time.Second}
+	var nextFetch time.Time
+	for ctx.Err() == nil {
+		members := m.node.view.nextChange()
+		needs := tend()
+		if needs.Forgotten {
+			sh.NoteForgotten()
+		}
+		if needs.Change != nil {
+			_ = sh.Write(func() ([]byte, error) { return needs.Change, nil }) // it fails only if the node can own nothing
+		}
+		if !needs.Lacking || needs.Forgotten {
+			fetches.Reset()
+			nextFetch = time.Time{}
+		}
+		if needs.Lacking && !time.Now().Before(nextFetch) {
+			sh.Recheck()
+			nextFetch = time.Now().Add(fetches.Next())
+		}
+
+		select {
+		case <-time.After(max(needs.Next, tendPause)):
+		case <-members:
+			await.Sleep(ctx, tendPause)
+		case <-ctx.Done():
+		}
+	}
+}
+
+var errObserverOwns = errors.New("an observer cannot own keys because it is not a member; write through a member")
+
+// write applies a change and spreads it. An error names verb.
+func (m *openMap) write(verb string, apply func() ([]byte, error)) error {
+	if _, owned := m.replica.(*lww.Owned); owned && m.node.settings.Observer {
+		return m.shared.explain(verb, errObserverOwns)
+	}
+	err := m.shared.state.Write(apply)
+	if errors.Is(err, lww.ErrResigned) {
+		err = stateClosedError{}
+	}
+	return m.shared.explain(verb, err)
+}
+
+func (m *openMap) close() error {
+	if owned, ok := m.replica.(*lww.Owned); ok {
+		// Gossip tells the others too, but later, and not if the map is shared again at once.
+		_ = m.shared.state.Write(func() ([]byte, error) { return owned.Resign(), nil })
+	}
+	again := m.shared.closed.Load()
+	if err := m.shared.Close(); err != nil || again || m.file == nil {
+		return err
+	}
+	return m.shared.explain("store", m.file.Save())
+}
+
+// mapOwners finds the live members that share a map by their instances, so that a change need not carry a name.
+// The replica's lock guards it.
+type mapOwners struct {
+	node  *Node
+	state string
+
+	names   map[uint64]string
+	version uint64 // of the view that names is from
+}
+
+// find is a lww.Roster.
+func (o *mapOwners) find(instance uint64) (name string, listed bool) {
+	o.node.mu.RLock()
+	defer o.node.mu.RUnlock()
+	if version := o.node.view.version(); o.names == nil || version != o.version {
+		o.names, o.version = make(map[uint64]string, len(o.names)), version
+		for r := range o.node.table.Listed() {
+			if r.Alive() && !r.Observer && r.States != "" && r.States.MayHave(o.state) {
+				o.names[r.Instance] = r.Name
+			}
+		}
+	}
+	name, listed = o.names[instance]
+	return name, listed
+}

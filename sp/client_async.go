@@ -1,0 +1,205 @@
+package sp
+
+import (
+	"context"
+	"encoding/binary"
+	"math"
+
+	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/sp/internal/wire"
+)
+
+// Recipient is notified once of the outcome of a request queued by [RequestConn.Begin]. Its methods must not
+// block.
+//
+// Deprecated:
+// Internal to Parley. Use [RequestConn.Do].
+type Recipient interface {
+	// Replied is called with the reply, on the goroutine that reads the connection. That goroutine flushes b
+	// afterward. Replied must not retain reply.
+	Replied(reply []byte, b *flush.Batch)
+
+	// Failed is called when the request fails, while the connection's lock is held. The Recipient must call
+	// [Begun.Err] afterward, but not from within Failed.
+	Failed()
+}
+
+// Begun holds the state of an asynchronous request started by [RequestConn.Begin]. It may be reused once
+// Recipient.Replied or [Begun.Err] has been called.
+//
+// Deprecated:
+// Internal to Parley. Use [RequestConn.Do].
+type Begun struct {
+	conn *RequestConn
+	call pendingCall
+	to   Recipient
+	size int  // of the body
+	lent bool // the connection uses the memory of the body
+}
+
+// Begin queues an asynchronous request with no deadline, and reports the outcome to the given Recipient. If
+// the request cannot be queued without blocking, Begin does nothing and returns false. Otherwise, the caller
+// must call [RequestConn.Flush] to send it.
+//
+// The request consists of head followed by body. head is copied and should be small. body must not be modified
+// until q can be reused.
+//
+// Deprecated:
+// Internal to Parley. Use [RequestConn.Do].
+func (r *RequestConn) Begin(q *Begun, head, body []byte, to Recipient) bool {
+	if len(head)+len(body) > r.c.cfg.MaxMessage {
+		return false
+	}
+	r.mu.Lock() // until q is complete, since its reply may come at once
+	defer r.mu.Unlock()
+	if r.ended.Load() || r.c.ended() || r.inFlight >= r.c.cfg.InFlight || r.onCapacity != nil {
+		return false
+	}
+	c := &q.call
+	q.conn, q.to, q.size = r, to, len(body)
+	c.begun, c.due, c.err = q, math.MaxInt64, nil
+	r.inFlight++
+	r.registerLocked(c)
+
+	var id [wire.WordSize]byte
+	binary.BigEndian.PutUint32(id[:], c.id)
+	end, lent := r.c.pipe.out.TryLend(id[:], head, body)
+	if end == 0 {
+		r.removeLocked(c)
+		return false
+	}
+	c.endOffset.Store(end)
+	q.lent, r.staysReading = lent, true
+	if !r.reading {
+		r.reading = true
+		r.readToken <- struct{}{}
+	}
+	return true
+}
+
+// Flush writes the requests that [RequestConn.Begin] has queued. It never blocks on the peer.
+//
+// Deprecated:
+// Internal to Parley. Use [RequestConn.Do].
+func (r *RequestConn) Flush() { r.c.pipe.out.Flush() }
+
+// Abandon fails the request with cause, unless it has already finished. A reply that arrives later is dropped.
+func (q *Begun) Abandon(cause error) {
+	r := q.conn
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.removeLocked(&q.call) {
+		r.finish(&q.call, cause)
+	}
+}
+
+// Err returns the error of a failed request, as [RequestConn.Request] would. After Err returns, the connection
+// no longer uses the request's body.
+func (q *Begun) Err() error {
+	q.reclaim()
+	return callError("request to", q.conn.c.url, q.conn.withTransit(q.call.err, &q.call, q.size))
+}
+
+// replied passes on the reply. The caller holds the read token.
+func (q *Begun) replied(reply []byte) {
+	q.reclaim()
+	q.conn.c.pipe.in.Widen()
+	q.to.Replied(reply, &q.conn.batch)
+}
+
+func (q *Begun) reclaim() {
+	if q.lent {
+		q.conn.c.pipe.out.Reclaim(q.call.endOffset.Load(), 0)
+	}
+}
+
+// Pending is a request that was queued by [RequestConn.Start] or [RequestConn.Run]. It is not safe for
+// concurrent use. The caller must call Result exactly once.
+//
+// Deprecated:
+// Internal to Parley. Use [RequestConn.Do], from several goroutines for concurrent requests.
+type Pending struct {
+	conn *RequestConn
+	call pendingCall
+	lent bool // the connection uses the memory of the request's body
+}
+
+// Start queues a request after any earlier ones, and returns without waiting for the reply. ctx limits only
+// the wait for queue space. body must not be modified until [Pending.Result] returns. Any error matches
+// ErrNotSent.
+//
+// Deprecated:
+// Internal to Parley. Use [RequestConn.Do], from several goroutines for concurrent requests.
+func (r *RequestConn) Start(ctx context.Context, head, body []byte) (*Pending, error) {
+	p, _, err := r.start(ctx, &Exchange{Head: head, Body: body})
+	if err != nil {
+		return nil, callError("request to", r.c.url, err)
+	}
+	r.wakeReader() // no caller waits that could read the reply
+	return p, nil
+}
+
+// Run is like [RequestConn.Start], but blocks until the request has finished or ctx is done. If no other
+// request is outstanding, the calling goroutine reads the reply itself, which avoids a goroutine handoff.
+//
+// Deprecated:
+// Internal to Parley. Use [RequestConn.Do], from several goroutines for concurrent requests.
+func (r *RequestConn) Run(ctx context.Context, head, body []byte) (*Pending, error) {
+	p, alone, err := r.start(ctx, &Exchange{Head: head, Body: body})
+	if err != nil {
+		return nil, callError("request to", r.c.url, err)
+	}
+	if err := r.await(ctx, &p.call, alone); !p.isDone() {
+		r.finish(&p.call, err) // await has abandoned it
+	}
+	return p, nil
+}
+
+func (r *RequestConn) start(ctx context.Context, x *Exchange) (p *Pending, alone bool, err error) {
+	if err := r.check(ctx, x); err != nil {
+		return nil, false, err
+	}
+	p = &Pending{conn: r, call: pendingCall{due: math.MaxInt64, done: make(chan struct{}), unattended: true}}
+	alone, err = r.open(ctx, &p.call)
+	if err != nil {
+		return nil, false, err
+	}
+	p.lent, err = r.write(ctx, &p.call, x, alone)
+	if err != nil {
+		r.forget(&p.call)
+		return nil, false, err
+	}
+	return p, alone, nil
+}
+
+// Done returns a channel that is closed when the reply has arrived or the connection has closed.
+func (p *Pending) Done() <-chan struct{} { return p.call.done }
+
+func (p *Pending) isDone() bool {
+	select {
+	case <-p.call.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// Failed reports whether the request has finished without a reply.
+func (p *Pending) Failed() bool { return p.isDone() && p.call.err != nil }
+
+// Result returns the reply, or one of the errors of [RequestConn.Request]. If the request has not finished
+// yet, Result abandons it and returns an error that matches context.Canceled.
+func (p *Pending) Result() ([]byte, error) {
+	r, c := p.conn, &p.call
+	if r.forget(c) {
+		r.finish(c, context.Canceled)
+	}
+	<-c.done
+	if p.lent {
+		r.c.pipe.out.Reclaim(c.endOffset.Load(), 0)
+	}
+	if c.err != nil {
+		return nil, callError("request to", r.c.url, c.err)
+	}
+	return c.reply, nil
+}

@@ -1,0 +1,163 @@
+package sp
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/tcp"
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/sp/internal/stream"
+	"github.com/parley-mesh/parley/sp/internal/wire"
+)
+
+// pipe is one connection after the handshake. Its first error ends it.
+type pipe struct {
+	conn   net.Conn
+	remote net.Addr
+	set    *settings
+	in     *stream.Reader
+	out    *stream.Writer
+	peer   peerInfo
+
+	cause     atomic.Pointer[error]
+	closeOnce await.Once
+	closed    chan struct{}
+	onClose   func() // nil, or the last step of Close: at first newPipe's freeSlot
+	unwatch   func() // nil: TCP_USER_TIMEOUT notices a vanished host
+	guard     sync.WaitGroup
+}
+
+// newPipe makes a pipe of conn. freeSlot releases the listener's slot, and is nil for a dialed connection.
+// A dialed peer may stop reading for any time: that is back-pressure, and the callers' contexts bound its cost.
+func newPipe(conn net.Conn, peer peerInfo, set *settings, freeSlot func()) *pipe {
+	p := &pipe{conn: conn, remote: conn.RemoteAddr(), peer: peer, set: set, onClose: freeSlot, closed: make(chan struct{})}
+	raw, stall := stream.RawConn(conn), set.StallTimeout
+	if freeSlot == nil || set.backPressure {
+		stall = 0
+		p.unwatch = tcp.Watch(stream.Underlying(conn), set.vanishTime, func() { p.broken(tcp.ErrVanished) })
+	}
+	stream.Hold(conn, set.permitFor(peer.tls))
+	p.in = stream.NewReader(conn, raw, set.maxFrame, set.StallTimeout, set.Poll, &set.stats.traffic)
+	p.out = stream.NewWriter(conn, raw, set.QueueBytes, stall, &set.stats.traffic, p.broken)
+	p.out.Acknowledged = func() uint64 {
+		progress, _ := tcp.Progress(stream.Underlying(conn))
+		return progress.Acknowledged
+	}
+	if set.overlay.Budget != nil {
+		p.out.Share(set.overlay.Budget)
+	}
+	if set.overlay.AnyPace || peer.name != "" {
+		p.in.AllowSlowPeer()
+		p.out.AllowSlowPeer()
+	}
+	if set.Identity != nil {
+		p.guard.Go(p.reauthenticate)
+	}
+	return p
+}
+
+// broken ends the connection without waiting. Its reader then closes the pipe.
+func (p *pipe) broken(err error) {
+	_ = p.fail(err)
+	_ = p.conn.Close()
+}
+
+// closeWrite half-closes the connection.
+func (p *pipe) closeWrite() {
+	_ = underlay.CloseWrite(p.conn) // not every transport can
+}
+
+// fail records the pipe's first error as the cause of its end, counts and logs it,
+// and returns that cause.
+func (p *pipe) fail(err error) error {
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		err = fmt.Errorf("%w for %v", errStalled, p.set.StallTimeout)
+	} else {
+		err = wire.NetError(err)
+	}
+	if !p.cause.CompareAndSwap(nil, &err) {
+		return p.endedBy()
+	}
+	switch {
+	case errors.Is(err, errStalled):
+		p.set.stats.stall.Add(1)
+		p.set.log.Warn("sp: peer disconnected, it stalled", "peer", p.remote, "err", err)
+	case errors.Is(err, ErrOversized):
+		p.set.stats.tooLarge.Add(1)
+		p.set.log.Warn("sp: peer disconnected, its message is too large", "peer", p.remote, "err", err)
+	case errors.Is(err, ErrMalformed):
+		p.set.stats.malformed.Add(1)
+		p.set.log.Warn("sp: peer disconnected, its message is malformed", "peer", p.remote, "err", err)
+	case errors.Is(err, ErrIdentity):
+		p.set.stats.unidentified.Add(1)
+		p.set.log.Warn("sp: peer disconnected, its certificate or the policy no longer allows the connection", "peer", p.remote, "err", err)
+	default:
+		p.set.log.Debug("sp: connection closed", "peer", p.remote, "err", err)
+	}
+	return err
+}
+
+// endedBy returns the cause of an ended pipe, which is ErrClosed after a local Close.
+func (p *pipe) endedBy() error {
+	if err := p.cause.Load(); err != nil {
+		return *err
+	}
+	return ErrClosed
+}
+
+// hasEnded reports whether the pipe has ended, or is about to.
+func (p *pipe) hasEnded() bool { return p.cause.Load() != nil }
+
+// rtt returns PeerInfo.RTT.
+func (p *pipe) rtt() time.Duration {
+	// The mean would include the handler's time, because acknowledgements travel with replies.
+	progress, _ := tcp.Progress(stream.Underlying(p.conn))
+	return cmp.Or(progress.MinRoundTrip, p.peer.handshakeRTT)
+}
+
+// lingerTime is how long an orderly end waits for the peer.
+const lingerTime = time.Second
+
+// Close ends the connection and waits for the writer. What was written before still
+// reaches the peer.
+func (p *pipe) Close() error {
+	p.closeOnce.Do(func() {
+		closed := ErrClosed
+		p.cause.CompareAndSwap(nil, &closed)
+		p.out.Close(p.endedBy())
+		_ = p.conn.Close()
+		p.out.Wait()
+		if p.unwatch != nil {
+			p.unwatch()
+		}
+		close(p.closed)
+		p.guard.Wait()
+		if p.onClose != nil {
+			p.onClose()
+		}
+	})
+	return nil
+}
+
+// abort closes the pipe because of err, unless it has ended already.
+func (p *pipe) abort(err error) {
+	_ = p.fail(err)
+	_ = p.Close()
+}
+
+// WatchHost detects, within about 30 seconds, that the remote host of a raw connection has become unreachable.
+// If the connection is idle, TCP keep-alive makes it fail. If it has unacknowledged data, WatchHost calls
+// vanished. Call stop to stop watching.
+//
+// Deprecated:
+// Internal to Parley. Use parley.Node.Dial and parley.Node.Listen.
+func WatchHost(conn net.Conn, vanished func()) (stop func()) {
+	return tcp.WatchHost(conn, vanished)
+}

@@ -1,0 +1,385 @@
+package sp
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.nanomsg.org/mangos/v3"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/sp/internal/queue"
+)
+
+// namesDialer is a mangos dialer of a name. The program's dialer starts the following and gets the
+// first pipe. followedName makes the others, because a dialer holds one pipe at a time.
+type namesDialer struct {
+	options
+	url        string
+	node, name string
+
+	asked     bool // Dial was called before
+	following *followedName
+
+	// Of a dialer that a followedName made.
+	root *namesDialer
+	born *namedPipe // its first pipe, until Dial
+}
+
+// Dial is called by mangos' core. Every call after the first runs in the background and may wait.
+func (d *namesDialer) Dial() (mangos.TranPipe, error) {
+	p, err := d.born, error(nil)
+	if d.born = nil; d.following == nil {
+		p, err = d.begin()
+	}
+	if err == mangos.ErrClosed { // unwrapped, it stops the core's redialing
+		return nil, err
+	} else if err != nil {
+		return nil, callError("dial", d.url, err)
+	}
+	if p == nil {
+		select {
+		case p = <-d.following.idle:
+		case <-d.following.ctx.Done():
+		}
+	}
+	if d.following.ctx.Err() != nil {
+		return nil, mangos.ErrClosed
+	}
+	return p, nil
+}
+
+// begin starts following. The first attempt returns the first pipe, and fails if no provider is reached.
+func (d *namesDialer) begin() (p *namedPipe, err error) {
+	first := !d.asked
+	d.asked = true
+	dir, _, err := d.useDirectory("")
+	if err != nil {
+		return nil, err
+	}
+	if _, err := d.settings(); err != nil {
+		return nil, err
+	}
+	info := d.sock.Info()
+	service, err := ServiceName(d.name, info.PeerName)
+	if err != nil {
+		return nil, err
+	}
+	f := newFollowedName(d, dir, service, first)
+	if self := f.joined(); first && len(selectProviders(providersNow(dir, service), d.node, self)) == 0 {
+		f.cancel()
+		if self != "" && d.node == "" {
+			return nil, fmt.Errorf("this socket has joined %s, but no node there sorts after %s, and nodes that sort earlier connect to it; dial with OptionDialAsynch", d.name, self)
+		}
+		return nil, noProviders(dir, d.name, info.PeerName, d.node)
+	}
+	watch, err := onSocketClose(d.sock, func() { f.cancel(); f.wg.Wait() })
+	if err != nil {
+		f.cancel()
+		return nil, err
+	}
+	if f.wg.Go(f.run); first {
+		if p, err = f.awaitFirst(); err != nil {
+			_ = watch.Close()
+			return nil, err
+		}
+	}
+	d.following = f
+	return p, nil
+}
+
+// providersNow returns the present providers of service.
+func providersNow(dir Directory, service string) map[string]codec.Endpoint {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	for set := range dir.Providers(ctx, service) {
+		return set
+	}
+	return nil
+}
+
+func (d *namesDialer) SetOption(name string, value any) error {
+	if name == optFollowed {
+		value.(func(*namesDialer))(d)
+		return nil
+	}
+	return d.options.SetOption(name, value)
+}
+
+func (d *namesDialer) GetOption(name string) (any, error) {
+	return cmp.Or(d.root, d).options.GetOption(name)
+}
+
+// errNoProvider is the end of a connection to a node that offers the name no more, or
+// elsewhere.
+var errNoProvider = errors.New("the provider has withdrawn or moved the name")
+
+// followedName keeps a mangos socket connected to all providers of a name.
+//
+// Each provider has a goroutine, which connects and waits until mangos' core closes the pipe.
+// mangos never frees a dialer, so a new one is made only when none is idle.
+type followedName struct {
+	root    *namesDialer // the program's dialer, whose options apply to all
+	dir     Directory
+	deps    directoryDeps
+	service string
+	retry   await.Backoff
+
+	ctx    context.Context // ends when the socket is closed
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+	idle   chan *namedPipe // idle dialers wait here
+	one    chan struct{}   // a pair's single slot; nil for other protocols
+	first  chan *namedPipe // buffered: for the root that waits; nil if no provider was reached
+
+	waits    atomic.Bool  // the root waits for the first pipe
+	untried  atomic.Int32 // providers to be tried once, plus one until the directory has listed them
+	failures sync.Map     // their errors meanwhile, by node
+}
+
+func newFollowedName(root *namesDialer, dir Directory, service string, first bool) *followedName {
+	f := &followedName{
+		root: root, dir: dir, deps: resolveDeps(dir), service: service, retry: redial,
+		idle: make(chan *namedPipe), first: make(chan *namedPipe, 1),
+	}
+	f.waits.Store(first)
+	f.untried.Store(1)
+	if v, err := root.sock.GetOption(mangos.OptionReconnectTime); err == nil {
+		f.retry.Min = max(v.(time.Duration), time.Millisecond)
+	}
+	if v, err := root.sock.GetOption(mangos.OptionMaxReconnectTime); err == nil && v.(time.Duration) > 0 {
+		f.retry.Max = v.(time.Duration)
+	}
+	f.retry.Max = max(f.retry.Min, f.retry.Max)
+	switch root.sock.Info().Self {
+	case mangos.ProtoPair, mangos.ProtoPair1:
+		f.one = make(chan struct{}, 1)
+	}
+	f.ctx, f.cancel = context.WithCancel(context.Background())
+	return f
+}
+
+// run follows the directory. When that ends, what it said last remains.
+func (f *followedName) run() {
+	known := providers{}
+	listed := sync.OnceFunc(func() { f.countUntried(-1) })
+	defer listed()
+	for set := range f.dir.Providers(f.ctx, f.service) {
+		known.reconcile(selectProviders(set, f.root.node, f.joined()), func(node string, at codec.Endpoint) func() {
+			ctx, cancel := context.WithCancel(f.ctx)
+			f.countUntried(1)
+			f.wg.Go(func() { f.keepConnected(ctx, node, at) })
+			return cancel
+		})
+		listed()
+	}
+}
+
+// joined is the name of this node if the socket offers what it follows, and else "".
+func (f *followedName) joined() string {
+	if node := f.deps.node; node != nil {
+		if sock, _ := f.root.names.offers.Load(offer{f.dir, f.service}); sock == f.root.sock {
+			return node.Name()
+		}
+	}
+	return ""
+}
+
+// keepConnected keeps up the connection to one provider, until ctx ends.
+func (f *followedName) keepConnected(ctx context.Context, node string, at codec.Endpoint) {
+	retry := f.retry
+	for first := true; first || retry.Sleep(ctx); first = false {
+		lasted, err := f.connection(ctx, node, at)
+		if err != nil && f.waits.Load() { // the program's Dial reports it
+			f.failures.Store(node, fmt.Errorf("%s at %s: %w", node, at.URL, err))
+		} else if err != nil && ctx.Err() == nil {
+			f.root.log.Warn("sp: cannot connect to a provider; retrying",
+				"name", f.root.url, "node", node, "addr", at.URL, "err", err, "retry_within", retry.Pause())
+		}
+		if first {
+			f.countUntried(-1)
+		}
+		if lasted > retry.Pause() {
+			retry.Reset()
+		}
+	}
+}
+
+// connection makes one connection and returns its lifetime when the next may be made.
+func (f *followedName) connection(ctx context.Context, node string, at codec.Endpoint) (lasted time.Duration, err error) {
+	if f.one != nil {
+		select {
+		case f.one <- struct{}{}:
+			defer func() { <-f.one }()
+		case <-ctx.Done():
+			return 0, nil
+		}
+	}
+	tp, err := f.connect(ctx, node, at)
+	if err != nil {
+		if ctx.Err() == nil {
+			f.root.stats.dialFailures.Add(1)
+		}
+		return 0, err
+	}
+	f.root.stats.dialed.Add(1)
+	p, begun := newNamedPipe(tp), time.Now()
+	f.offer(p)
+	select {
+	case <-p.closed:
+	case <-ctx.Done():
+		if f.ctx.Err() == nil {
+			p.drop(f.ctx)
+		} else if p.awaitAttached(); !await.IsClosed(p.added) { // else the closing socket closes it
+			_ = p.Close()
+		}
+	}
+	return time.Since(begun), nil
+}
+
+// connect dials one provider.
+func (f *followedName) connect(ctx context.Context, node string, at codec.Endpoint) (*pipe, error) {
+	set, err := f.root.settings()
+	if err != nil {
+		return nil, err
+	}
+	set.Node, set.followed, set.service = node, f.root.name, f.service
+	addr, err := parseOffered(at.URL, set.TLS)
+	if err != nil {
+		return nil, err
+	}
+	return set.connect(ctx, addr)
+}
+
+// offer gives p to the waiting root, to an idle dialer, or else to a new one.
+func (f *followedName) offer(p *namedPipe) {
+	if f.waits.Swap(false) {
+		f.first <- p
+		return
+	}
+	select {
+	case f.idle <- p:
+		return
+	default:
+	}
+	if d, err := f.root.sock.NewDialer(f.root.url, map[string]any{
+		optFollowed:                   func(d *namesDialer) { d.following, d.root, d.born = f, f.root, p },
+		mangos.OptionDialAsynch:       true,
+		mangos.OptionReconnectTime:    time.Duration(0),
+		mangos.OptionMaxReconnectTime: time.Duration(0),
+	}); err == nil { // else the socket is closed
+		_ = d.Dial()
+	}
+}
+
+// countUntried adds to untried. At zero the program's waiting Dial has failed.
+func (f *followedName) countUntried(n int32) {
+	if f.untried.Add(n) == 0 && f.waits.Swap(false) {
+		f.first <- nil
+	}
+}
+
+// awaitFirst returns the first pipe, or the errors of all providers.
+func (f *followedName) awaitFirst() (*namedPipe, error) {
+	if p := <-f.first; p != nil {
+		return p, nil
+	}
+	var errs []error
+	for _, err := range f.failures.Range {
+		errs = append(errs, err.(error))
+	}
+	slices.SortFunc(errs, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
+	switch {
+	case f.ctx.Err() != nil:
+		return nil, mangos.ErrClosed
+	case errs == nil: // they have gone
+		return nil, noProviders(f.dir, f.root.name, f.root.sock.Info().PeerName, f.root.node)
+	}
+	return nil, &unreachedError{errs}
+}
+
+// unreachedError has one error for each provider.
+type unreachedError struct{ errs []error }
+
+func (e *unreachedError) Error() string {
+	const most = 3
+	var texts []string
+	for _, err := range e.errs[:min(most, len(e.errs))] {
+		texts = append(texts, err.Error())
+	}
+	if n := len(e.errs) - most; n > 0 {
+		texts = append(texts, fmt.Sprintf("and %d more", n))
+	}
+	return "no provider can be reached: " + strings.Join(texts, "; ")
+}
+
+func (e *unreachedError) Unwrap() []error { return e.errs }
+
+// handTime is for what mangos is in the middle of: a message on its way to a pipe that
+// was just taken from its protocol, or a pipe on its way to that.
+const handTime = 100 * time.Millisecond
+
+// namedPipe is a connection to a provider of a name.
+type namedPipe struct {
+	mangosPipe
+
+	dropped chan struct{} // the provider is gone
+	closing sync.Once
+	closed  chan struct{} // by mangos' core
+	adding  sync.Once
+	added   chan struct{} // its protocol has it, or it is closed
+}
+
+func newNamedPipe(p *pipe) *namedPipe {
+	return &namedPipe{
+		mangosPipe: mangosPipe{p},
+		dropped:    make(chan struct{}), closed: make(chan struct{}), added: make(chan struct{}),
+	}
+}
+
+func (p *namedPipe) Recv() (*mangos.Message, error) {
+	p.markAttached()
+	return p.mangosPipe.Recv()
+}
+
+func (p *namedPipe) markAttached() { p.adding.Do(func() { close(p.added) }) }
+
+// Close is called by mangos' core, which sends on the pipe until Close returns. So drop does the slow
+// part for a dropped pipe.
+func (p *namedPipe) Close() error {
+	p.markAttached()
+	if !await.IsClosed(p.dropped) {
+		_ = p.mangosPipe.Close()
+	}
+	p.closing.Do(func() { close(p.closed) })
+	return nil
+}
+
+// drop has mangos' core close the pipe, by an end of what there is to receive. What was
+// sent is written, if the peer takes it.
+func (p *namedPipe) drop(ctx context.Context) {
+	_ = p.fail(errNoProvider)
+	close(p.dropped)
+	p.in.Interrupt()
+	queue.Wait(ctx, p.closed, lingerTime) // longer, and its protocol does not receive now
+	queue.Wait(ctx, nil, handTime)
+	_ = p.mangosPipe.Close()
+}
+
+// awaitAttached waits until the protocol of a socket that is being closed has the pipe: mangos'
+// core deadlocks when it closes one that it is just adding.
+func (p *namedPipe) awaitAttached() { queue.Wait(context.Background(), p.added, handTime) }
+
+func (p *namedPipe) GetOption(name string) (any, error) {
+	if name == OptionNode {
+		return p.peer.node, nil
+	}
+	return p.mangosPipe.GetOption(name)
+}

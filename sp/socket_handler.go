@@ -1,0 +1,407 @@
+package sp
+
+import (
+	"encoding/binary"
+	"fmt"
+	"math"
+	"net"
+	"runtime/debug"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/sp/internal/stream"
+	"github.com/parley-mesh/parley/sp/internal/wire"
+)
+
+// handlerSlots enforces Config.Handling.
+type handlerSlots struct {
+	used chan struct{} // one element for each running handler
+
+	mu       sync.Mutex
+	declined map[*link]struct{} // connections that are owed a noticeFree
+}
+
+func (h *handlerSlots) isFull() bool { return len(h.used) == cap(h.used) }
+
+func (h *handlerSlots) tryAcquire() bool {
+	select {
+	case h.used <- struct{}{}:
+		return true
+	default:
+		return false
+	}
+}
+
+// acquire waits in line for a slot. It drops the request and returns false when l ends first.
+func (h *handlerSlots) acquire(l *link) bool {
+	select {
+	case h.used <- struct{}{}:
+		return true
+	case <-l.ctx.Done():
+		l.s.stats.dropped.Add(1)
+		l.s.log.Warn("sp: request dropped, its connection closed before a handler was free", "peer", l.remote)
+		return false
+	}
+}
+
+// release frees a slot. It notifies the declined peers even when a waiting request takes the
+// slot: a request joins that line only after it was declined several times.
+func (h *handlerSlots) release() {
+	<-h.used
+	h.notifyDeclined()
+}
+
+// decline rejects the request with the given header.
+func (h *handlerSlots) decline(l *link, header []byte) {
+	l.s.stats.declined.Add(1)
+	l.notify(noticeDeclined, header) // first, so that the noticeFree follows it
+	h.mu.Lock()
+	if h.declined == nil {
+		h.declined = make(map[*link]struct{})
+	}
+	h.declined[l] = struct{}{}
+	h.mu.Unlock()
+	if !h.isFull() {
+		h.notifyDeclined()
+	}
+}
+
+// notifyDeclined waits for no peer. Its notices are bounded, since each follows a noticeDeclined.
+func (h *handlerSlots) notifyDeclined() {
+	h.mu.Lock()
+	declined := h.declined
+	h.declined = nil
+	h.mu.Unlock()
+	for l := range declined {
+		l.out.SendOverLimit(binary.BigEndian.AppendUint32([]byte{noticeFree}, uint32(min(cap(h.used), math.MaxInt32))))
+	}
+}
+
+func (h *handlerSlots) forget(l *link) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	delete(h.declined, l)
+}
+
+// callHandler returns the handler's reply, or reports that the handler panicked. It releases
+// the request's slot before the reply is sent, so the peer's next request finds it free.
+func (l *link) callHandler(handle handler, in *Inbound) (reply []byte, panicked bool) {
+	panicked = true
+	defer func() {
+		if l.s.slots != nil {
+			l.s.slots.release()
+		}
+		if panicked {
+			l.pipe.set.reportPanic("handler", l.remote, recover())
+		}
+	}()
+	return handle(l.ctx, *in), false
+}
+
+// reportPanic counts and logs the result of recover, unless that is nil.
+func (set *settings) reportPanic(in string, peer net.Addr, value any) {
+	if value == nil {
+		return
+	}
+	set.stats.panics.Add(1)
+	set.log.Error("sp: "+in+" panicked", "peer", peer, "panic", fmt.Sprint(value), "stack", string(debug.Stack()))
+}
+
+// inlineHandler is the state of a Replier's or Respondent's connection.
+//
+// One goroutine reads the connection and runs the handler in between, so a quick handler needs no
+// queue. When a watchdog finds the handler slow, another goroutine takes over the reading, and
+// further handlers get goroutines of their own. This is the leader/followers pattern, with a
+// change of leader only when it pays.
+type inlineHandler struct {
+	departs      atomic.Bool // it ends as in a Shutdown
+	hadRequest   bool
+	takesNotices bool          // set with the first request; see announceID
+	turn         atomic.Uint64 // odd while the reading goroutine runs the handler
+	size         int           // of that request, bytes
+	taking       sync.Mutex    // held while another goroutine takes over
+	watching     atomic.Bool
+	several      atomic.Bool    // requests came together since the last check
+	seen         uint64         // turn at the last check
+	slow         atomic.Int32   // so many quick handlers in goroutines of their own, and they run here again
+	running      atomic.Int32   // handlers in goroutines of their own
+	owed         atomic.Int32   // replies; see Later
+	handlers     sync.WaitGroup // running and owed
+	slots        chan struct{}  // the same as running, to wait for
+
+	mu       sync.Mutex
+	watchdog *time.Timer   // nil: not yet needed
+	charged  int           // messages in total
+	idle     chan struct{} // closed when charged returns to 0; nil without a waiter
+}
+
+// A handler is slow after one to two periods of the watchdog. Handlers run inline again after
+// slowHandlers calls that are each shorter than quickHandler. The short period applies only while
+// several requests are outstanding, because a timer that is due soon slows every wait for the network.
+const (
+	watchPeriod  = time.Millisecond
+	lonePeriod   = 10 * time.Millisecond
+	quickHandler = 100 * time.Microsecond
+	slowHandlers = 64
+)
+
+// endTurn ends a turn. It reports whether the goroutine still is the one that reads. If
+// not, the other has taken over when it returns: what this one lets go of now must not
+// be what takeOver is at yet.
+func (l *link) endTurn(g *reading) bool {
+	turn := g.turn
+	g.turn = 0
+	if l.turn.CompareAndSwap(turn, turn+1) {
+		return true
+	}
+	l.taking.Lock()
+	defer l.taking.Unlock()
+	return false
+}
+
+// startWatchdog starts the checks unless they are running.
+func (l *link) startWatchdog() {
+	if l.watching.CompareAndSwap(false, true) {
+		l.scheduleCheck()
+	}
+}
+
+func (l *link) scheduleCheck() {
+	period := lonePeriod
+	if l.several.Swap(false) {
+		period = watchPeriod
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.watchdog == nil {
+		l.watchdog = time.AfterFunc(period, l.checkHandler)
+	} else {
+		l.watchdog.Reset(period)
+	}
+}
+
+func (l *link) stopWatchdog() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.watchdog != nil {
+		l.watchdog.Stop()
+	}
+}
+
+// checkHandler is the watchdog: it runs from time to time while there are requests. When it finds
+// the reading goroutine in the same handler as before, it has another one read on.
+func (l *link) checkHandler() {
+	turn := l.turn.Load()
+	same := turn == l.seen
+	l.seen = turn
+	switch {
+	case turn%2 == 0 && same:
+		l.watching.Store(false)
+		if l.turn.Load() == turn || !l.watching.CompareAndSwap(false, true) {
+			return
+		}
+	case same:
+		l.takeOver(turn)
+	}
+	l.scheduleCheck()
+}
+
+// takeOver starts a new reading goroutine if the handler of turn is still running. It owns the reader
+// from winning the turn until it unlocks taking.
+func (l *link) takeOver(turn uint64) {
+	l.taking.Lock()
+	if !l.turn.CompareAndSwap(turn, turn+1) {
+		l.taking.Unlock()
+		return
+	}
+	l.slow.Store(slowHandlers)
+	l.handlers.Add(1)
+	l.admitRunning(l.size)
+	l.in.Split()
+	l.s.wg.Go(l.runReader) // before the old goroutine can end, so Close always has one to wait for
+	l.taking.Unlock()
+	l.out.Flush() // replies that are finished
+}
+
+// admit waits until a request of that size may be handled in a goroutine of its own.
+// False means that it will not be, because the server is ending; it is counted. Only
+// the reading goroutine calls it.
+func (l *link) admit(size int) bool {
+	select {
+	case l.slots <- struct{}{}:
+	case <-l.s.draining:
+		l.drop()
+		return false
+	}
+	if !l.credit.Acquire(messageCost+size, l.s.draining, nil) {
+		<-l.slots
+		l.drop()
+		return false
+	}
+	if !l.chargeSocket(handlerCost + size) {
+		l.credit.Release(messageCost + size)
+		<-l.slots
+		l.drop()
+		return false
+	}
+	l.running.Add(1)
+	return true
+}
+
+// chargeSocket takes the cost from what all links share, at once for a link of which nothing
+// is being handled.
+func (l *link) chargeSocket(cost int) bool {
+	l.mu.Lock()
+	if l.charged == 0 {
+		l.charged++
+		l.mu.Unlock()
+		l.s.total.Take(cost)
+		return true
+	}
+	alone := make(chan struct{})
+	l.idle = alone
+	l.mu.Unlock()
+
+	granted := l.s.total.Acquire(cost, l.s.draining, alone)
+	if !granted {
+		if l.s.isDraining() {
+			return false
+		}
+		l.s.total.Take(cost)
+	}
+	l.mu.Lock()
+	l.charged++
+	l.idle = nil
+	l.mu.Unlock()
+	return true
+}
+
+// admitRunning is admit for a request that is being handled already, by a goroutine that is
+// left alone with it.
+func (l *link) admitRunning(size int) {
+	l.slots <- struct{}{} // all are free
+	l.mu.Lock()
+	l.charged++
+	l.mu.Unlock()
+	l.running.Add(1)
+	l.charge(size)
+	l.credit.Take(messageCost)
+	l.s.total.Take(handlerCost)
+}
+
+// charge adds to the size of a message being handled.
+func (l *link) charge(size int) {
+	l.credit.Take(size)
+	l.s.total.Take(size)
+}
+
+// releaseRequest ends what admit or admitRunning began, with all that was charged.
+func (l *link) releaseRequest(size int) {
+	l.mu.Lock()
+	if l.charged--; l.charged == 0 && l.idle != nil {
+		close(l.idle)
+		l.idle = nil
+	}
+	l.mu.Unlock()
+	l.credit.Release(messageCost + size)
+	l.s.total.Release(handlerCost + size)
+	l.running.Add(-1)
+	<-l.slots
+}
+
+// intake offers the requests of one reading goroutine to Overlay.Intake.
+type intake struct {
+	in    Inbound
+	run   reading
+	batch flush.Batch
+}
+
+// offer reports whether Overlay.Intake has taken a request. If not, the batch is flushed, since a handler may wait.
+func (t *intake) offer(l *link, header, body []byte) bool {
+	take := l.s.cfg.overlay.Intake
+	if take == nil {
+		return false
+	}
+	if t.in.run == nil {
+		t.run.link = l
+		t.in = Inbound{Remote: l.remote, Peer: l.pipe.peer.name, Node: l.pipe.peer.node, run: &t.run}
+	}
+	t.in.Body, t.run.header, t.run.readAt = body, header, l.in.ReadAt
+	taken := take(&t.in, &t.batch)
+	t.in.Body, t.run.header = nil, nil
+	if taken {
+		l.in.Widen()
+	} else {
+		t.batch.Flush()
+	}
+	return taken
+}
+
+// Later represents a request that will be answered asynchronously. It counts as a running handler until Reply
+// or Drop is called.
+//
+// Deprecated:
+// Internal to Parley. Return the reply from the handler, which may block.
+type Later struct {
+	link   *link
+	cost   int
+	header [wire.WordSize]byte
+}
+
+// Later takes over the request that was passed to Overlay.Intake, so that it can be answered asynchronously.
+// ok is false if a limit has been reached or the request came through a bridge.
+//
+// Deprecated:
+// Internal to Parley. Return the reply from the handler, which may block.
+func (in *Inbound) Later() (_ Later, ok bool) {
+	l, cost := in.run.link, messageCost+len(in.Body)
+	if len(in.run.header) != wire.WordSize || int(l.owed.Load()+l.running.Load()) >= l.s.cfg.InFlight || !l.credit.TryAcquire(cost) {
+		return Later{}, false
+	}
+	if !l.s.total.TryAcquire(cost) {
+		l.credit.Release(cost)
+		return Later{}, false
+	}
+	l.owed.Add(1)
+	l.handlers.Add(1)
+	return Later{l, cost, [wire.WordSize]byte(in.run.header)}, true
+}
+
+// Reply queues head and body as the reply, which is sent when b is flushed. It never blocks and retains
+// neither slice. Their combined size must not exceed Config.MaxMessage.
+func (r Later) Reply(head, body []byte, b *flush.Batch) {
+	l := r.link
+	queued, err := l.out.OfferCopy(r.header[:], head, body)
+	switch {
+	case queued:
+		b.Add(l.out)
+	case err != nil:
+		l.loseReply(err)
+	default:
+		r.awaitRoom(slices.Concat(head, body))
+		return
+	}
+	r.Drop()
+}
+
+// awaitRoom sends reply in a goroutine, which counts as the request's handler.
+func (r Later) awaitRoom(reply []byte) {
+	r.link.charge(len(reply))
+	r.cost += len(reply)
+	go func() {
+		defer r.Drop()
+		r.link.reply(stream.Together, r.header[:], reply, nil)
+	}()
+}
+
+// Drop completes the request without a reply.
+func (r Later) Drop() {
+	l := r.link
+	l.credit.Release(r.cost)
+	l.s.total.Release(r.cost)
+	l.owed.Add(-1)
+	l.handlers.Done()
+}

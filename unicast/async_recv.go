@@ -1,0 +1,313 @@
+package unicast
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/internal/meter"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/timeout"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/jobs"
+	"github.com/parley-mesh/parley/unicast/internal/once"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+)
+
+// Starter is a [Handler] that can answer messages asynchronously, without a blocked goroutine for each one.
+// Its Handle method may block for a long time, so the Messenger never calls Handle on the goroutine that reads
+// a connection.
+//
+// Some messages go to Handle instead of Start: the first message that the Messenger receives, [Accepted]
+// messages, messages that have to wait, and messages from this node or through a relay. A Starter that is
+// wrapped in middleware or another Handler is treated as an ordinary Handler.
+//
+// Deprecated:
+// Internal to Parley. Use a [Handler].
+type Starter interface {
+	// Start begins handling a Send or Request whose sender is waiting for the result. If it returns true, it
+	// must arrange for [Pending.Finish] to be called. If it returns false, it must have done nothing, and the
+	// message is passed to Handle. Start must not block, or retain m or m.Body.
+	Start(p *Pending, m *Message, b *flush.Batch) bool
+}
+
+// startRoute is what a connection's messages of one kind and topic have in common; see knownRoute.
+type startRoute struct {
+	rules   rules
+	env     codec.Envelope // only kind, sender and topic
+	handler Handler
+	starter Starter // nil: the messages take the slow path
+}
+
+// intake is the state of an inbound connection for a Starter. Only the goroutine that reads the connection uses it.
+type intake struct {
+	routes [maxCallRoutes]*startRoute
+	added  int // routes, ever
+	env    codec.Envelope
+	msg    Message
+}
+
+// makeWay lets the connection be read on for a Starter's messages, if env may wait for another process before or
+// without its Handle: for the answer to a first copy, or at the handlers of outboxes, broadcasts and topics' groups.
+func makeWay(env *codec.Envelope, in *sp.Inbound) {
+	class := peer.ClassOf(env.Topic, isJob(env))
+	if env.Extras.Resent || env.Extras.Key != "" || class == peer.Outbox || class == peer.Broadcast || class == peer.Jobs && protocol.IsReserved(env.Topic) {
+		in.Detach()
+	}
+}
+
+func isStarter(h Handler) bool {
+	_, ok := h.(Starter)
+	return ok
+}
+
+// onIntake gives a message to its Starter, if it passes all checks and needs no waiting. It runs on the goroutine
+// that reads the connection. After false nothing has been counted or recorded, and onRequest gets the message.
+func (m *Messenger) onIntake(in *sp.Inbound, b *flush.Batch) bool {
+	if !m.hasStarter.Load() {
+		// A node without a Starter does not pay for parsing its calls twice.
+		return false
+	}
+	conn := inboundConnOf(in)
+	if conn.intake == nil {
+		conn.intake = new(intake)
+	}
+	env, msg := &conn.intake.env, &conn.intake.msg
+	defer func() { env.Body, *msg = nil, Message{} }()
+	if m.readEnvelope(env, in) != nil || !m.isStartable(env) || conn.relayed.Load() != nil {
+		return false
+	}
+	r := m.startRouteFor(conn.intake, env, in)
+	if r.starter == nil {
+		// The topic has a plain Handler or none, or the sender may not use it.
+		return false
+	}
+	p := &Pending{m: m, route: r, id: env.ID}
+	if !p.admit(conn, env, in) {
+		return false
+	}
+	conn.noteSender(env)
+	msg.fill(env, in)
+	p.start(msg, b)
+	return true
+}
+
+// isStartable reports whether env is the first copy of a user's call to this instance, whose sender waits for the handler.
+func (m *Messenger) isStartable(env *codec.Envelope) bool {
+	switch x := &env.Extras; {
+	case env.Kind != codec.KindSend && env.Kind != codec.KindRequest, x.Resent, x.Accept:
+		return false
+	case x.Key != "" && isJob(env): // a repeat must not take a slot
+		return false
+	}
+	return !protocol.IsReserved(env.Topic) && m.isReceiver(env) && !m.cfg.exceedsLimit(env.Timeout)
+}
+
+// startRouteFor returns the route of env. A new one replaces the oldest.
+func (m *Messenger) startRouteFor(t *intake, env *codec.Envelope, in *sp.Inbound) *startRoute {
+	rules := m.rules()
+	for _, r := range t.routes {
+		if r != nil && r.env.Topic == env.Topic && r.env.Kind == env.Kind && r.env.From == env.From && r.rules == rules {
+			return r
+		}
+	}
+	r := &startRoute{rules: rules, env: codec.Envelope{Kind: env.Kind, From: env.From, Topic: env.Topic}}
+	if m.isProven(env, in) {
+		r.handler, _ = find(m.handler, env.Topic)
+		r.starter, _ = r.handler.(Starter)
+	}
+	t.routes[t.added%len(t.routes)] = r
+	t.added++
+	return r
+}
+
+// admit takes all that the slow path takes for a handler, or nothing.
+func (p *Pending) admit(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) (ok bool) {
+	m := p.m
+	p.later, ok = in.Later()
+	if !ok {
+		return false
+	}
+	if !m.handlers.Enter() {
+		p.later.Drop()
+		return false
+	}
+	p.ctx.Parent, p.ctx.Until, p.ctx.run.Context = m.ctx, in.ReadAt().Add(m.cfg.handlingTime(env.Timeout)), &p.ctx.Lazy
+	if isJob(env) {
+		ok = p.takeSlot(env)
+	} else if ok = conn.tryTurn(m.cfg.InFlight); ok {
+		p.turn = conn
+	}
+	if ok && p.beginNew(env) {
+		return true
+	}
+	if ok {
+		// The number or the key was seen before. The slow path answers repeats.
+		p.release(0)
+	}
+	m.handlers.Leave()
+	p.later.Drop()
+	return false
+}
+
+// beginNew records the number and the key of env if both are new, and otherwise neither.
+func (p *Pending) beginNew(env *codec.Envelope) bool {
+	beginNumber := func() bool { return p.m.seen.BeginNew(&p.ctx.run, env, env.ID.Seq(), len(env.Body)) }
+	if env.Extras.Key == "" {
+		return beginNumber()
+	}
+	first, isFirst := p.m.keys.BeginIf(env.From, env.Extras.Key, once.ContentOf(env), beginNumber)
+	if isFirst {
+		p.keyed = first
+	}
+	return isFirst
+}
+
+// takeSlot admits a job if this node is a member and has a free slot.
+func (p *Pending) takeSlot(env *codec.Envelope) bool {
+	g, j := &p.m.groups, &env.Extras.Job
+	count := g.countersOf(j)
+	count.active.Add(1) // before the membership is checked, or DrainGroup could miss the job
+	if g.serves(j, env.Topic) {
+		slots := g.slotsFor(j, env.Topic)
+		if slots == nil || slots.AdmitNow(jobs.TicketID{From: env.From, Number: j.Ticket}, j.RTT) {
+			count.running.Add(1)
+			p.job, p.count, p.begun = runningJob{j.Group, jobs.BoundRTT(j.RTT), slots}, count, time.Since(p.m.started)
+			p.ctx.job = &p.job
+			return true
+		}
+	}
+	count.active.Add(-1)
+	return false
+}
+
+// Pending is a message that a [Starter] has accepted but not yet answered. It counts as a running handler, so
+// Shutdown and Close wait for it.
+//
+// Deprecated:
+// Internal to Parley. Use a [Handler].
+type Pending struct {
+	m        *Messenger
+	route    *startRoute
+	id       codec.ID
+	ctx      execution
+	later    sp.Later
+	span     meter.Span
+	answered atomic.Bool // a Start that panics may have passed p on
+
+	turn  *inboundConn // of a message that names this node
+	keyed *once.Keyed  // nil: it has no key
+
+	// Of a job.
+	job   runningJob
+	count *groupCounters
+	begun time.Duration // after Messenger.started
+}
+
+// Finish answers the message. The arguments reply and err have the same meaning as the results of
+// Handler.Handle. The answer is sent when b is flushed.
+//
+// Finish must be called exactly once, from any goroutine, and p must not be used afterward. It never blocks,
+// calls the Handler or retains reply.
+func (p *Pending) Finish(reply []byte, err error, b *flush.Batch) {
+	if p.answered.Swap(true) {
+		// Start has panicked after it passed p on, and survive has answered.
+		return
+	}
+	env := &p.route.env
+	p.m.timings.handlers[env.Kind].Stop(p.span)
+	if len(reply) == 0 {
+		reply = nil // its record takes only a bit
+	}
+	status, text, body := p.m.answerFor(&p.ctx, env, nil, reply, err)
+	p.answer(once.Answer{Status: status, Text: text, Body: body}, b)
+}
+
+// Err returns nil while the message's context is active, and the context's cause once it is done. That context
+// is the one that Handler.Handle would have received. Err does not acquire any lock that is held during a call
+// to Starter.Start.
+func (p *Pending) Err() error {
+	if p.ctx.Err() == nil {
+		return nil
+	}
+	return context.Cause(&p.ctx)
+}
+
+// start gives an admitted message to the Starter, or else to its Handle.
+func (p *Pending) start(msg *Message, b *flush.Batch) {
+	m := p.m
+	m.watchSenders()
+	p.span = m.timings.handlers[msg.Kind].Start(p.id.Seq())
+	returned := false
+	defer p.survive(&returned)
+	if !p.route.starter.Start(p, msg, b) {
+		// The message needs a wait. Its memory belongs to the connection, which reads on.
+		own := *msg
+		own.Body = copied(msg.Body)
+		go p.handle(own) // the connection waits for it, by p.later
+	}
+	returned = true
+}
+
+func (p *Pending) handle(msg Message) {
+	returned := false
+	defer p.survive(&returned)
+	reply, err := handleWithin(&p.ctx, p.route.handler, timeout.None, msg)
+	returned = true
+	p.Finish(reply, err, nil)
+}
+
+// survive answers for a handler that has not returned. It must be deferred.
+func (p *Pending) survive(returned *bool) {
+	if *returned {
+		return
+	}
+	text := p.m.reportPanic(&p.route.env, nil, recover())
+	if !p.answered.Swap(true) {
+		p.answer(once.Answer{Status: codec.StatusHandlerPanic, Text: text}, nil)
+	}
+}
+
+// answer counts and records a, frees what admit took, and queues the reply.
+func (p *Pending) answer(a once.Answer, b *flush.Batch) {
+	m := p.m
+	r := codec.Reply{ID: p.id, Status: a.Status, Text: a.Text, Body: a.Body}
+	if a.Status != codec.StatusOK {
+		m.countResult(&p.route.env, a.Status)
+	}
+	p.ctx.Stop()
+	if p.count == nil {
+		p.release(0)
+	} else {
+		// The answer to a job reports the room that is left.
+		p.release(p.count.note(a.Status, time.Since(m.started)-p.begun))
+		r.Room = uint16(1 + p.job.slots.Room(p.job.roundTrip))
+	}
+	if p.keyed != nil {
+		m.keys.Finish(p.keyed, once.Answer{Status: a.Status, Text: a.Text, Body: copied(a.Body)})
+	}
+	m.seen.Finish(&p.ctx.run, a, true)
+	m.handlers.Leave()
+	if m.wasCutOff(a.Status) {
+		p.later.Drop()
+		return
+	}
+	var memory [replyHead]byte
+	head, _ := r.AppendHead(memory[:0]) // answerFor keeps it within the bounds of the format
+	p.later.Reply(head, a.Body, b)
+}
+
+// release frees the turn or the slot. took is as for jobs.Slots.Finish.
+func (p *Pending) release(took time.Duration) {
+	if p.count == nil {
+		p.turn.endTurn()
+		return
+	}
+	p.count.running.Add(-1)
+	if p.job.slots != nil {
+		p.job.slots.Finish(took)
+	}
+	p.count.active.Add(-1)
+}

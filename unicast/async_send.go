@@ -1,0 +1,469 @@
+package unicast
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/internal/meter"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/jobs"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+	"github.com/parley-mesh/parley/unicast/internal/slots"
+)
+
+// Completion receives the result of a call made with [Messenger.Start].
+//
+// Deprecated:
+// Internal to Parley. Use [Messenger.Request].
+type Completion interface {
+	// Complete is called once with the result, while the Messenger holds no locks. It must not block or retain
+	// reply. For a call to a group, member is the name that [ReportNode] would report; otherwise it is "". b
+	// may be nil.
+	Complete(reply []byte, member string, err error, b *flush.Batch)
+}
+
+// Call holds the state of a call made with [Messenger.Start]. It may be reused once Complete has been called.
+//
+// Deprecated:
+// Internal to Parley. Use [Messenger.Request].
+type Call struct {
+	// A late Cancel reads these two.
+	m     *Messenger
+	stage stage
+
+	startedCall
+}
+
+// startedCall is the state of a Call. asyncCalls.mu guards it until its reply has come or a goroutine has taken over.
+type startedCall struct {
+	ctx      context.Context
+	env      codec.Envelope // To is the member, once a job has one
+	deadline time.Duration  // after Messenger.started
+	expires  time.Duration  // the end of options.TTL, likewise
+	options  wiring.CallOptions
+	then     Completion
+	span     meter.Span
+
+	canceled   bool
+	stop       context.CancelFunc // of the slow path
+	prev, next *Call              // in asyncCalls
+
+	link    *peer.Link // for calls; nil: not yet entered
+	carrier *peer.Link // link, or the bulk connection beside it; nil: the message was not queued
+	waiter  slots.Waiter
+	request sp.Begun
+	sent    time.Duration // after Messenger.started
+
+	// Of a job.
+	group string
+	queue *jobs.Queue
+	job   jobs.Job
+	route jobs.Route
+}
+
+// stage is how far a Call has got.
+type stage uint8
+
+const (
+	idle         stage = iota // it is not started, or complete
+	awaitsMember              // in its group's queue
+	awaitsSlot                // in line for one of Config.InFlight
+	awaitsReply
+	handedOver // to the slow path
+)
+
+// Start is an internal call and does not start the Messenger, which is already running when [Listen] returns.
+// To send a message, call [Messenger.Request], [Messenger.Send] or [Messenger.Push].
+//
+// Start initiates an asynchronous Send or Request. It never blocks, and never invokes the Completion
+// synchronously. If it returns false, nothing was done, and the caller must use Send or Request.
+//
+// ctx must have no deadline. Its headers are sent with the message, and canceling it cancels the
+// call within 25 ms. body must not be modified until Complete is called. The message is sent when b is
+// flushed, or once it has a member and a slot. The results are those of Send or Request with the given
+// timeout.
+//
+// Deprecated:
+// Internal to Parley. Use [Listen] to start a Messenger, and [Messenger.Request] or [Messenger.Send] to send.
+func (m *Messenger) Start(ctx context.Context, c *Call, kind codec.Kind, node, topic string, body []byte, timeout time.Duration, then Completion, b *flush.Batch) bool {
+	return m.startCall(ctx, c, kind, node, topic, body, timeout, wiring.CallOptions{}, then, b)
+}
+
+func (m *Messenger) startCall(ctx context.Context, c *Call, kind codec.Kind, node, topic string, body []byte, timeout time.Duration, options wiring.CallOptions, then Completion, b *flush.Batch) bool {
+	if _, limited := ctx.Deadline(); limited || ctx.Err() != nil || timeout <= 0 {
+		return false
+	}
+	if !m.mayStart(kind, topic, body) || !mayStartWith(options, node) || !m.calls.Enter() {
+		return false
+	}
+	u, now := &m.asyncCalls, time.Since(m.started)
+	c.m, c.ctx, c.then, c.deadline = m, ctx, then, now+min(timeout, maxStartTimeout)
+	c.env = codec.Envelope{Kind: kind, From: m.name, To: node, Topic: topic, Body: body, Headers: codec.HeadersFrom(ctx)}
+	c.options, c.expires = options, now+options.TTL
+	c.env.Extras.Key = options.Key
+
+	u.mu.Lock()
+	var conn *sp.RequestConn
+	accepted := u.isServingLocked() && c.findWayLocked()
+	if accepted {
+		c.span = m.timings.calls[kind].Start(u.addLocked(c, now))
+		// A job that waits for a member goes on when its queue wakes it.
+		if c.stage == idle {
+			conn = c.advanceLocked(now)
+		}
+	}
+	u.mu.Unlock()
+
+	if !accepted {
+		c.startedCall = startedCall{}
+		m.calls.Leave()
+	} else if conn != nil {
+		b.Add(conn)
+	}
+	return accepted
+}
+
+// maxStartTimeout keeps a deadline from overflowing.
+const maxStartTimeout = 100 * 365 * 24 * time.Hour
+
+// mayStart reports whether a message needs neither an interceptor, a wait for the gate, nor an error.
+func (m *Messenger) mayStart(kind codec.Kind, topic string, body []byte) bool {
+	if m.cfg.wired().Interceptor != nil || !m.cfg.trustGate.IsOpen() {
+		return false
+	}
+	return (kind == codec.KindSend || kind == codec.KindRequest) && len(body) <= m.cfg.MaxMessage && userTopic(topic) == nil
+}
+
+// mayStartWith reports whether the options of a call to node need no error. A TTL below the millisecond that an
+// envelope can state may be over before the message is queued.
+func mayStartWith(o wiring.CallOptions, node string) bool {
+	if o.Key != "" && (codec.IsGroup(node) || codec.ValidKey(o.Key) != nil) {
+		return false
+	}
+	return o.TTL == 0 || time.Millisecond <= o.TTL && o.TTL <= maxStartTimeout
+}
+
+// findWayLocked enters the link to the node of c, or the queue of its group. False means that nothing was done.
+func (c *Call) findWayLocked() bool {
+	m, env := c.m, &c.env
+	if !codec.IsGroup(env.To) {
+		return c.enterLinkLocked()
+	}
+	c.group, c.queue = env.To, m.groups.sender.Queue(jobs.Key{Group: env.To, Topic: env.Topic, Kind: env.Kind})
+	c.job.Size, c.job.Grace = len(env.Body), m.cfg.RestartWait
+	waits, ok := c.queue.Submit(&c.job, (*listener)(c))
+	if !ok {
+		c.queue.Release()
+	} else if waits {
+		c.stage = awaitsMember
+	}
+	return ok
+}
+
+// enterLinkLocked enters the link to env.To, if that is open and direct and the peer is known to read the message.
+func (c *Call) enterLinkLocked() bool {
+	if c.m.groups.isSelf(c.env.To) {
+		return false
+	}
+	l := c.m.pool.Enter(peer.Calls, c.env.To)
+	if l == nil {
+		return false
+	}
+	if l.Via != "" || !c.env.Headers.IsZero() && l.KnownProtocol() < protocol.LevelHeaders {
+		l.Release()
+		return false
+	}
+	c.link = l
+	return true
+}
+
+// advanceLocked takes a call that is new, or whose wait has ended, to its next wait. It returns the connection to flush, or nil.
+func (c *Call) advanceLocked(now time.Duration) *sp.RequestConn {
+	if c.stage == awaitsReply || c.link == nil && !c.addressMemberLocked(now) {
+		// The request has failed or was abandoned, or the job has no member with an open link.
+		c.handOverLocked(nil)
+		return nil
+	}
+	if c.stage != awaitsSlot && !c.link.RequestSlot(&c.waiter, c.class(), c.env.Topic, len(c.env.Body), (*listener)(c)) {
+		c.stage = awaitsSlot
+		return nil
+	}
+	if !c.waiter.IsHeld() || c.causeLocked(now) != nil || c.link.IsRetired() || !c.sendLocked(now) {
+		// The wait was interrupted, the link was retired, or the message needs a dial or a wait.
+		c.handOverLocked(nil)
+		return nil
+	}
+	c.stage = awaitsReply
+	return c.carrier.Conn
+}
+
+// addressMemberLocked addresses a job to the member that its queue has chosen, and enters the link.
+func (c *Call) addressMemberLocked(now time.Duration) bool {
+	a := &c.job.Attempt
+	if c.job.Err() != nil || a.Legacy || c.hasExpired(now) {
+		// The slow path reports the error, or makes the plain envelope for an earlier release.
+		return false
+	}
+	c.env.To, c.route = a.Member(), a.Route
+	if !c.enterLinkLocked() {
+		return false
+	}
+	if c.route.RTT == 0 {
+		c.route.RTT = roundTripOf(c.link)
+	}
+	c.env.Extras.Job = codec.Job{Group: c.group, RTT: c.route.RTT, Ticket: a.Ticket()}
+	return true
+}
+
+func (c *Call) class() peer.Class {
+	if c.queue != nil {
+		return peer.Jobs
+	}
+	return peer.User
+}
+
+// sendLocked queues the message of a call that has its slot, if that needs no dial and no waiting.
+func (c *Call) sendLocked(now time.Duration) bool {
+	l, env, e := c.link, &c.env, &c.m.asyncCalls.encoder
+	if class, ok := l.BulkFor(&c.waiter.Slot, c.class(), env.Topic, len(env.Body)); ok {
+		l = l.OpenBulk(class)
+		if l == nil {
+			// The slow path dials the bulk connection.
+			return false
+		}
+	}
+	env.ID, env.ToInstance = codec.NewID(c.m.instance, l.NextNumber()), l.Endpoint.Instance
+	env.Timeout = max(c.deadline-now, time.Millisecond)
+	if c.options.TTL > 0 {
+		env.Extras.TTL = c.expires - now
+	}
+	c.carrier, c.sent, e.Head = l, now, e.Head[:0]
+	if l.Spliced {
+		l.EnterRelay(len(env.Body)) // for the time of other calls; this one has a deadline
+	}
+	if l.Via != "" || e.Append(env) != nil || !l.Conn.Begin(&c.request, e.Head, env.Body, (*listener)(c)) {
+		c.leaveCarrier()
+		return false
+	}
+	return true
+}
+
+// leaveCarrier undoes what send took.
+func (c *Call) leaveCarrier() {
+	if c.carrier.Spliced {
+		c.carrier.LeaveRelay(len(c.env.Body))
+	}
+	if c.carrier != c.link {
+		c.carrier.Release()
+	}
+	c.carrier = nil
+}
+
+// listener is a Call as its queue, its line and its connection see it.
+type listener Call
+
+func (l *listener) Ready()  { l.m.asyncCalls.wake((*Call)(l)) }
+func (l *listener) Failed() { l.Ready() }
+
+// Replied completes the call after plain success, and hands it over otherwise.
+func (l *listener) Replied(frame []byte, b *flush.Batch) {
+	c, m := (*Call)(l), l.m
+	reply, err := codec.ParseReply(frame, m.cfg.MaxMessage)
+	m.asyncCalls.mu.Lock()
+	c.carrier.NoteReply(c.env.Topic, len(frame))
+	if err != nil || reply.Status != codec.StatusOK || reply.ID != c.env.ID {
+		// The frame belongs to the connection. Its copy is never nil, which would mean no reply.
+		c.handOverLocked(append([]byte{}, frame...))
+		m.asyncCalls.mu.Unlock()
+		return
+	}
+	m.asyncCalls.removeLocked(c)
+	m.asyncCalls.mu.Unlock()
+
+	c.waiter.Release()
+	c.leaveCarrier()
+	c.link.Release()
+	member := ""
+	if c.queue != nil {
+		member = c.env.To
+		c.queue.Finish(&c.job.Attempt, &jobs.Result{Route: c.route, Verdict: jobs.Answered, Room: int(reply.Room) - 1})
+	}
+	if c.env.Kind != codec.KindRequest {
+		reply.Body = nil
+	}
+	c.complete(reply.Body, member, nil, b)
+}
+
+// complete counts the result of a call that has left asyncCalls, and passes it on.
+func (c *Call) complete(reply []byte, member string, failure *Error, b *flush.Batch) {
+	m, then, to := c.m, c.then, c.env.To
+	if c.queue != nil {
+		to = c.group
+		c.queue.Release()
+	}
+	m.timings.calls[c.env.Kind].Stop(c.span)
+	reply, err := m.counters.addCall(c.env.Kind, to, c.env.Body, reply, failure)
+	c.startedCall = startedCall{}
+	then.Complete(reply, member, err, b)
+	m.calls.Leave() // Shutdown waits for this
+}
+
+// Cancel cancels the call, like canceling the context of Send or Request. It never calls Complete
+// synchronously. It may be called concurrently with the call's completion, but not with the next Start that
+// uses c.
+func (c *Call) Cancel() {
+	if c.m == nil {
+		// The Call was never started.
+		return
+	}
+	c.m.asyncCalls.mu.Lock()
+	defer c.m.asyncCalls.mu.Unlock()
+	if c.stage != idle {
+		c.canceled = true
+		c.interruptLocked(context.Canceled)
+	}
+}
+
+// causeLocked returns why the present wait of Send or Request would have ended by now, or nil.
+func (c *Call) causeLocked(now time.Duration) error {
+	switch {
+	case c.canceled:
+		return context.Canceled
+	case c.ctx.Err() != nil:
+		return await.Cause(c.ctx)
+	case c.hasExpired(now):
+		return errExpiredInLine
+	case now >= c.deadline:
+		return context.DeadlineExceeded
+	}
+	return nil
+}
+
+// errExpiredInLine is await.Cause for the context of callState.waiting.
+var errExpiredInLine = fmt.Errorf("%w: %w", context.DeadlineExceeded, ErrExpired)
+
+// mayExpire reports whether the TTL limits the present wait. It does not limit the wait for a reply.
+func (c *Call) mayExpire() bool {
+	return c.options.TTL > 0 && c.expires < c.deadline && c.stage != awaitsReply
+}
+
+func (c *Call) hasExpired(now time.Duration) bool { return c.mayExpire() && now >= c.expires }
+
+// due returns when the present wait ends at the latest, after Messenger.started.
+func (c *Call) due() time.Duration {
+	if c.mayExpire() {
+		return c.expires
+	}
+	return c.deadline
+}
+
+// interruptLocked ends the present wait, unless it has just ended. Its listener is told in either case.
+func (c *Call) interruptLocked(cause error) {
+	switch c.stage {
+	case awaitsMember:
+		c.queue.Withdraw(&c.job, cause)
+	case awaitsSlot:
+		c.waiter.Withdraw()
+	case awaitsReply:
+		c.request.Abandon(cause)
+	case handedOver:
+		c.stop()
+	}
+}
+
+// handOverLocked continues c on the slow path, in a goroutine. frame is its reply, or nil. asyncCalls.mu is held.
+func (c *Call) handOverLocked(frame []byte) {
+	m, u := c.m, &c.m.asyncCalls
+	ctx, stop := context.WithDeadline(c.ctx, m.started.Add(c.deadline))
+	if c.canceled {
+		stop()
+	}
+	c.stage, c.stop = handedOver, stop
+	u.handedOver++
+	u.general.Go(func() {
+		reply, member, failure := c.resume(ctx, frame)
+		stop()
+		u.mu.Lock()
+		u.removeLocked(c)
+		u.mu.Unlock()
+		c.complete(reply, member, failure, nil)
+	})
+}
+
+// resume is the rest of Send or Request, from where c has got to.
+func (c *Call) resume(ctx context.Context, frame []byte) (reply []byte, member string, failure *Error) {
+	m, env := c.m, c.env
+	general := m.newCallState(ctx)
+	defer m.releaseCallState(general)
+	general.options, general.used = c.generalOptions(), true
+	c.waiter.Release()
+	if c.queue == nil {
+		// The call names a node, and no group.
+		reply, failure, class := c.attempt(general, &env, frame)
+		if failure != nil {
+			reply, failure = m.retryAfter(general, &env, class, failure)
+		}
+		return reply, "", failure
+	}
+	general.options.node = &member
+	reply, failure = c.resumeJob(general, &env, frame)
+	reply, failure = m.groups.report(general, c.group, &env, reply, failure)
+	return reply, member, failure
+}
+
+// generalOptions returns the options that Send or Request would have had.
+func (c *Call) generalOptions() callOptions {
+	return callOptions{
+		restartWait: c.m.cfg.RestartWait,
+		idempotent:  c.options.Idempotent,
+		extras:      codec.Extras{Key: c.options.Key},
+		ttl:         c.options.TTL,
+		hasTTL:      c.options.TTL > 0,
+		expires:     c.m.started.Add(c.expires),
+	}
+}
+
+// attempt returns the result of the message that c has queued, or else sends it. It releases the links.
+func (c *Call) attempt(general *callState, env *codec.Envelope, frame []byte) ([]byte, *Error, retryClass) {
+	m, l := c.m, c.carrier
+	defer c.link.Release()
+	if l == nil {
+		// The message was never queued.
+		return m.exchangeOn(general, c.link, env)
+	}
+	defer c.leaveCarrier()
+	general.retry = retry{addressed: true, instance: l.Endpoint.Instance, first: m.started.Add(c.sent)}
+	if frame == nil {
+		// The connection has broken, or the wait for the reply was interrupted.
+		return m.notAnswered(general.ctx, l, general.retry.first, peer.Cause(c.request.Err()))
+	}
+	return m.decodeReply(general, l, env, frame)
+}
+
+// resumeJob is the rest of dispatch.
+func (c *Call) resumeJob(general *callState, env *codec.Envelope, frame []byte) ([]byte, *Error) {
+	g, spec := &c.m.groups, &Job{Group: c.group}
+	if err := c.queue.Refusal(&c.job); err != nil {
+		return nil, waitFailure(err)
+	}
+	loss := general.options.narrowToMember()
+	first := memberCall{afterLoss: loss}
+	if c.link == nil {
+		// The job has its member, but no link to it.
+		g.attempt(general, env, spec, &c.job.Attempt, &first)
+	} else {
+		var class retryClass
+		first.Route, general.note = c.route, replyNote{}
+		first.body, first.failure, class = c.attempt(general, env, frame)
+		first.learn(general.note, class)
+		g.followUp(general, env, &first, class)
+		first.blame(env.To)
+	}
+	return g.tryMembers(general, env, spec, c.queue, &c.job, loss, &first)
+}

@@ -1,0 +1,184 @@
+package unicast
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/series"
+)
+
+// This file receives pushes. push_order.go keeps them in order.
+
+// onPush handles a message at the endpoint for pushes. Package sp calls it one at a time for each connection.
+func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
+	conn := inboundConnOf(&in)
+	r, rules := conn.pushRoute(in.Body), m.rules()
+	if r != nil && r.rules == rules && ctx.Err() == nil && conn.lane.carries(&r.env) && conn.lane.begin() { // the fast path
+		defer conn.endPush()
+		m.handleRun(ctx, conn, r, &in)
+		return
+	}
+	if start, ok := series.ParseStart(in.Body); ok && conn.pushFrames() == 0 && m.cfg.level >= protocol.LevelPushSeries {
+		// The connection continues the numbering of an earlier one.
+		conn.start = start
+		return
+	}
+	var env codec.Envelope
+	err := m.readPush(conn, r, &env, &in)
+	if err == nil && m.isControl(&env) && env.Topic == protocol.TopicHello {
+		// A relayed connection begins by naming its relay. That is no push, and has no number.
+		conn.hello(&env, &in)
+		return
+	}
+	// pushRoute has counted a short frame.
+	if r == nil {
+		conn.wholes++
+	}
+	if err == nil && (env.Kind != codec.KindPush || isJob(&env)) {
+		err = fmt.Errorf("a %v is not accepted at this endpoint", env.Kind)
+	}
+	if err != nil {
+		// The sender has numbered this push too, and it must not count as missing later.
+		m.countUnread(in.Remote, err)
+		conn.passPush()
+		return
+	}
+
+	// The lane of an authenticated sender also has the pushes that the policy rejects, or they would count as missing.
+	isAuthentic := m.isAuthentic(&env, &in)
+	if isAuthentic {
+		if !m.order.beginTurn(ctx, conn, &env, &in) {
+			return
+		}
+		defer conn.endPush()
+	}
+	if status, text := m.verify(&env, &in); status != codec.StatusOK || !isAuthentic {
+		m.reportUnhandledPush(&env, cmp.Or(status, codec.StatusUnproven), text)
+		return
+	}
+	m.noteRelay(conn, &in)
+	if r != nil {
+		// Its position on the connection gives a short frame its id.
+		env.ID = codec.NewID(env.ID.Instance(), conn.base+conn.shorts)
+	}
+	if r != nil && m.isReceiver(&env) && ctx.Err() == nil {
+		// The route is new or its rules have changed, and it has passed all checks. Further frames can take the fast path.
+		m.resolveRoute(r, &in, rules)
+		m.handleRun(ctx, conn, r, &in)
+	} else if status, text, _ := m.receive(ctx, &env, &in); status != codec.StatusOK && status != noReply {
+		m.reportUnhandledPush(&env, status, text)
+	}
+}
+
+// pushFrames returns how many pushes the connection has brought, including those that were not understood.
+func (conn *inboundConn) pushFrames() uint64 { return conn.wholes + conn.shorts }
+
+// endPush ends the turn of the connection's lane.
+func (conn *inboundConn) endPush() { conn.lane.end(conn.pushFrames()) }
+
+// passPush moves the connection's lane past a push that has no turn.
+func (conn *inboundConn) passPush() {
+	if conn.lane != nil && conn.lane.begin() {
+		conn.endPush()
+	}
+}
+
+// pushRoute counts a short frame and returns its route. It returns nil for any other frame.
+func (conn *inboundConn) pushRoute(frame []byte) *knownRoute {
+	index, _, ok := codec.ParseShort(frame)
+	if !ok || int(index) >= len(conn.pushes) || conn.pushes[index] == nil {
+		return nil
+	}
+	conn.shorts++
+	return conn.pushes[index]
+}
+
+// readPush decodes an envelope, a definition or a short frame of r. A short frame gets the id of its
+// definition, by which the sender's connections are ordered.
+func (m *Messenger) readPush(conn *inboundConn, r *knownRoute, env *codec.Envelope, in *sp.Inbound) error {
+	if r != nil {
+		*env = r.env
+		_, env.Body, _ = codec.ParseShort(in.Body)
+		return m.cfg.checkSize(env.Body)
+	}
+	d, defines := codec.ParseDefinition(in.Body)
+	if !defines {
+		return m.readEnvelope(env, in)
+	}
+	if err := m.parser.Envelope(env, d.Envelope, codec.MaxBody); err != nil {
+		return err
+	}
+	if protocol.IsReserved(env.Topic) || !env.Headers.IsZero() {
+		// Short frames would inherit them, and the fast path handles neither.
+		return errors.New("a definition has headers or a reserved topic")
+	}
+	for len(conn.pushes) <= int(d.Index) {
+		conn.pushes = append(conn.pushes, nil)
+	}
+	conn.base, conn.pushes[d.Index] = d.Base, &knownRoute{env: *env}
+	conn.pushes[d.Index].env.Body = nil
+	return m.cfg.checkSize(env.Body) // the index stays defined for smaller pushes
+}
+
+// maxPushRun is how many pushes share one update of the counters.
+const maxPushRun = 64
+
+// handleRun handles a short frame of r, and those of its topic that have arrived right behind it.
+// Short frames are numbered by their position and never resent, so they need no check for copies.
+func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRoute, in *sp.Inbound) {
+	var received, size, handled uint64
+	returned := false
+	m.noteHandler()
+	m.handling.Add(1)
+	defer func() {
+		c := &m.counters.kinds[codec.KindPush]
+		c.received.Add(received)
+		c.bytesReceived.Add(size)
+		c.became[codec.StatusOK].Add(handled)
+		m.handling.Add(-1)
+		if !returned {
+			// The handler has panicked, or has ended its goroutine.
+			m.reportUnhandledPush(&r.env, m.countResult(&r.env, codec.StatusHandlerPanic), m.reportPanic(&r.env, in, recover()))
+		}
+	}()
+	head, timing := [2]byte(in.Body), &m.timings.handlers[codec.KindPush]
+	msg, id := r.msg, codec.NewID(r.env.ID.Instance(), conn.base+conn.shorts)
+	for ; ; conn.shorts++ {
+		_, body, _ := codec.ParseShort(in.Body)
+		if len(body) > m.cfg.MaxMessage {
+			m.countUnread(in.Remote, m.cfg.checkSize(body))
+			break
+		}
+		received, size = received+1, size+uint64(len(body))
+		if !r.borrows {
+			body = conn.own(in, body)
+		}
+		msg.ID, msg.Body = id, body
+		binary.BigEndian.PutUint64(id[8:], conn.base+conn.shorts+1) // early: copying it right after this store would stall
+		span := timing.Start(conn.shorts)
+		_, err := r.handle(ctx, msg)
+		switch err {
+		case nil:
+			timing.Stop(span)
+			handled++
+			m.failing.Handled(r.env.Topic)
+		case errHandedOff: // give counts and times it
+		default:
+			timing.Stop(span)
+			status := statusOf(ctx, &r.env, err)
+			m.noteResult(r.env.Topic, status, err)
+			m.reportUnhandledPush(&r.env, m.countResult(&r.env, status), errorText(err))
+		}
+		if received == maxPushRun || r.rules != m.rules() || !in.Next(head) {
+			// The counters are due, the routes or the policy have changed, or no further frame of this topic is there.
+			break
+		}
+	}
+	returned = true
+}

@@ -1,0 +1,217 @@
+package unicast
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+)
+
+// CallOption configures a single Send or Request. The options are [Idempotent], [Accepted], [Key], [TTL],
+// [Owner], [Trace], [ReportNode] and [ReportVia]. A receiver that runs a version without Accepted, Key and TTL
+// rejects messages that use them with [ErrNotUnderstood].
+type CallOption interface{ setIn(*callOptions) }
+
+// callOptions are those of one call.
+type callOptions struct {
+	idempotent  bool
+	restartWait time.Duration
+	ttl         time.Duration
+	hasTTL      bool
+	via         *string   // of ReportVia, or nil
+	expires     time.Time // the end of ttl
+	extras      codec.Extras
+	node        *string // of ReportNode, or nil
+	owner       string  // the key of Owner
+	owned       bool
+	job         *Job   // see Dispatch
+	claim       *Claim // see Claim.Send
+	trace       Trace
+}
+
+// option is a CallOption that has an argument.
+type option func(*callOptions)
+
+func (set option) setIn(o *callOptions) { set(o) }
+
+type callFlag uint8
+
+// Idempotent is a [CallOption] that allows the handler to receive the message more than once.
+//
+// If the receiver may have handled the message but then restarts or loses its record of it, the message is
+// sent again as a new one. Without Idempotent, such a call fails with the Outcome Unknown.
+const Idempotent callFlag = 1
+
+// Accepted is a [CallOption] that makes Send return as soon as the peer has queued the message, without
+// waiting for the handler. It cannot be used with Request.
+//
+// If the topic is routed to an [Inbox], that is the queue. Otherwise, the queue holds Config.QueueBytes per
+// sender, and four times that in total. Send fails with [ErrBusy] if the queue is full, and with
+// [ErrNoListener] if the topic has no route or a [TopicChecker] rejects it.
+//
+// Messages from one sender are handled once, one at a time, in order and without a deadline. The peer counts
+// and logs handler errors.
+const Accepted callFlag = 2
+
+func (f callFlag) setIn(o *callOptions) {
+	switch f {
+	case Idempotent:
+		o.idempotent = true
+	case Accepted:
+		o.extras.Accept = true
+	}
+}
+
+// Key sets an idempotency key, which makes it safe to retry a call whose outcome is Unknown. A key is up to 64
+// bytes of UTF-8 without control characters.
+//
+// Keys are scoped to the sender's node name, and the receiver forgets them when it restarts. The receiver
+// handles the first message
+// with a given key, and responds to duplicates with the same result. That includes a failure or timeout,
+// because the handler may already have had side effects. A rejected message does not consume its key.
+//
+// A message is a duplicate if its kind, topic, body and use of [Accepted] match the first; headers may differ.
+// Any other message with the same key is rejected with [ErrKeyReused], which reports the outcome of the first.
+// A receiver that runs a version without ErrKeyReused treats every message with the same key as a duplicate.
+//
+// The receiver remembers the keys of running handlers, plus 32 MiB of results (thousands of keys). Beyond
+// that, it evicts the oldest keys of the senders that have the most.
+func Key(k string) CallOption {
+	return option(func(o *callOptions) { o.extras.Key = k })
+}
+
+// TTL sets a time to live: the message expires if its handler has not started within d of the call.
+//
+// If the message expires at the sender, or while the call is waiting for a slot of a [Limit], the call fails
+// with [ErrExpired]. If it expires in a queue at the receiver, it is dropped and counted there. Because nodes
+// do not share a clock, the time between writing the message and the receiver reading it is not counted, even
+// if slow handlers delay the read.
+func TTL(d time.Duration) CallOption {
+	return option(func(o *callOptions) { o.ttl, o.hasTTL = d, true })
+}
+
+var errAcceptedRequest = errors.New("the Accepted option applies only to Send, because a Request waits for a reply")
+
+// begin checks the options of a call that begins now.
+func (o *callOptions) begin(kind codec.Kind, node string) error {
+	if codec.IsGroup(node) {
+		node = "" // until a member has the message
+	} else if o.owned {
+		return errOwnerOfNode
+	}
+	o.reportNode(node)
+	if o.extras.Accept && kind != codec.KindSend {
+		return errAcceptedRequest
+	}
+	if err := codec.ValidKey(o.extras.Key); err != nil {
+		return err
+	}
+	if o.hasTTL {
+		o.expires = time.Now().Add(o.ttl)
+		if o.ttl <= 0 {
+			return ErrExpired
+		}
+	}
+	return nil
+}
+
+func (o *callOptions) reportNode(node string) {
+	if o.node != nil {
+		*o.node = node
+	}
+}
+
+// expired reports whether the time to live is over. The message is told what is left.
+func (o *callOptions) expired(now time.Time, env *codec.Envelope) bool {
+	if !o.hasTTL {
+		return false
+	}
+	env.Extras.TTL = o.expires.Sub(now)
+	return env.Extras.TTL <= 0
+}
+
+// markExpired adds ErrExpired to the failure of a message that was rejected as busy after its time to live.
+// The receiver has no status for that.
+func (o *callOptions) markExpired(failure *Error) {
+	if failure != nil && o.hasTTL && errors.Is(failure, ErrBusy) && failure.Outcome == NotDelivered && !time.Now().Before(o.expires) {
+		failure.Err = &refusal{failure.Err.Error(), errors.Join(failure.Err, ErrExpired)}
+	}
+}
+
+// waiting is the context for what a call waits for before its message is written: that of
+// the call, and until its time to live is over. stop must follow.
+func (c *callState) waiting() (ctx context.Context, stop context.CancelFunc) {
+	if !c.options.hasTTL {
+		return c.ctx, func() {}
+	}
+	return context.WithDeadlineCause(c.ctx, c.options.expires, ErrExpired)
+}
+
+// ReportVia stores in *to the name of the relay that a successful Send, Request or Ping used, or "" if the
+// connection was direct.
+func ReportVia(to *string) CallOption {
+	return option(func(o *callOptions) { o.via = to })
+}
+
+// WithHeaders returns a context that attaches h to every Push, Send, Request and Stream made with it,
+// replacing any headers in ctx.
+//
+//	h, err := codec.NewHeaders("traceparent", parent)
+//	…
+//	err = mail.Send(unicast.WithHeaders(ctx, h), "node2", "orders.create", body)
+//
+// The handler reads them from [Message].Headers or [Stream.Headers]. The handler's context does not carry
+// them, so they propagate to further calls only if the handler forwards them.
+//
+// A receiver that runs a version without header support gets the message without them, which is counted in
+// [Stats].
+func WithHeaders(ctx context.Context, h codec.Headers) context.Context {
+	return codec.WithHeaders(ctx, h)
+}
+
+// headerBytes is what h counts in a queue.
+func headerBytes(h codec.Headers) int { return h.Size() - codec.Headers{}.Size() }
+
+// Trace is a [CallOption] for Send, Request and Ping. The function is called on the caller's goroutine after
+// each step of the call, with the step's error if it failed. The steps are:
+//
+//	connect  a connection to the node was reused or opened; the detail is the URL that the node advertises
+//	way      the route, after connect in a cluster: "direct", "call-back" or "punched", and the address in use
+//	relay    instead of connect and way: the connection goes through the named relay or home
+//	slot     the call acquired one of the Config.InFlight slots
+//	encode   the envelope was encoded
+//	reply    the message was written, and the node responded
+//	retry    the attempt failed, and the backoff before the next attempt has elapsed
+//
+// Steps repeat when a call is retried. A call to the local node has no steps. Later versions may add steps.
+type Trace func(step, detail string, err error)
+
+func (t Trace) setIn(o *callOptions) { o.trace = t }
+
+// step reports to the call's Trace, if it has one.
+func (c *callState) step(name, detail string, failure *Error) {
+	switch trace := c.options.trace; {
+	case trace == nil:
+		// The call is not traced.
+	case failure == nil:
+		trace(name, detail, nil)
+	default:
+		trace(name, detail, failure.Err)
+	}
+}
+
+// traceWay reports the connection that the call has got.
+func (c *callState) traceWay(l *peer.Link) {
+	way := l.Way
+	if way.Via != "" {
+		c.step("relay", way.Via, nil)
+		return
+	}
+	c.step("connect", l.Endpoint.URL, nil)
+	if way.Addr.IsValid() {
+		c.step("way", fmt.Sprintf("%s, %s", way.Kind, way.Addr), nil)
+	}
+}

@@ -1,0 +1,277 @@
+package unicast
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/failing"
+	"github.com/parley-mesh/parley/internal/lru"
+	"github.com/parley-mesh/parley/internal/meter"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+)
+
+// This file records what becomes of messages: in counters, in the log, and for the status report. stats.go reads
+// the counters.
+
+// counters is where Stats come from.
+type counters struct {
+	kinds [codec.KindPing + 1]kindCounters    // by codec.Kind
+	plain [codec.KindRequest + 1]kindCounters // the same of plain messages
+
+	notUnderstood, foreign     atomic.Uint64
+	canceled, headersDropped   atomic.Uint64
+	acceptedLost               atomic.Uint64
+	relayed                    atomic.Uint64
+	relayRefused, relayArrived atomic.Uint64
+
+	losses losses
+}
+
+type kindCounters struct {
+	ok, bytesSent           atomic.Uint64
+	retried, resent         atomic.Uint64
+	keyReused               atomic.Uint64
+	failed                  [Handled + 1]atomic.Uint64 // by Outcome
+	received, bytesReceived atomic.Uint64
+	duplicates, forgotten   atomic.Uint64
+	expired                 atomic.Uint64
+	overtaken, missing      atomic.Uint64
+	became                  [codec.StatusForbidden + 1]atomic.Uint64 // by codec.Status
+}
+
+// timings are the durations of users' calls and handlers, by codec.Kind.
+type timings struct {
+	calls, handlers [codec.KindPing + 1]meter.Histogram
+}
+
+// of is where a message that arrived counts.
+func (c *counters) of(env *codec.Envelope) *kindCounters {
+	if env.From == "" {
+		return &c.plain[env.Kind]
+	}
+	if env.Topic == protocol.TopicStatus { // counts as a ping, so that monitoring a node does not show as traffic
+		return &c.kinds[codec.KindPing]
+	}
+	return &c.kinds[env.Kind]
+}
+
+// addCall counts a call, and completes its error.
+func (c *counters) addCall(kind codec.Kind, node string, body, reply []byte, failure *Error) ([]byte, error) {
+	k := &c.kinds[kind]
+	if failure == nil || failure.Outcome != NotDelivered {
+		k.bytesSent.Add(uint64(len(body)))
+	}
+	if failure == nil {
+		k.ok.Add(1)
+		return reply, nil
+	}
+	k.failed[failure.Outcome].Add(1)
+	failure.Op, failure.Node = kind.String(), cmp.Or(failure.Node, node)
+	return nil, failure
+}
+
+func (c *counters) addArrival(env *codec.Envelope) {
+	k := c.of(env)
+	k.received.Add(1)
+	k.bytesReceived.Add(uint64(len(env.Body)))
+}
+
+// countResult counts the result of a message.
+func (m *Messenger) countResult(env *codec.Envelope, s codec.Status) codec.Status {
+	m.counters.of(env).became[s].Add(1)
+	if s == codec.StatusNoHandler {
+		m.noteNoListener(env)
+	}
+	return s
+}
+
+// countUnread counts a frame that readEnvelope rejected. A foreign one is no envelope, and gets no reply.
+func (m *Messenger) countUnread(from net.Addr, err error) (foreign bool) {
+	if errors.Is(err, codec.ErrNotEnvelope) {
+		m.counters.foreign.Add(1)
+		m.quiet.Warn("foreign message rejected", slog.String("from", fmt.Sprint(from)), slog.Any("err", err))
+		return true
+	}
+	m.counters.notUnderstood.Add(1)
+	m.quiet.Warn("message rejected", slog.String("from", fmt.Sprint(from)), slog.Any("err", err))
+	return false
+}
+
+// reportUnhandledPush counts and logs a push that failed or was rejected. Its sender is not told.
+func (m *Messenger) reportUnhandledPush(env *codec.Envelope, s codec.Status, text string) {
+	m.counters.losses.dropped(env.From, func(d *DroppedPushes) { d.became(s) })
+	m.quiet.Warn("push was not handled", slog.String("peer", env.From),
+		slog.String("topic", env.Topic), slog.String("status", s.String()), slog.String("err", text))
+}
+
+// reportUnawaited logs a result that no caller waits for, unless it is a success.
+func (m *Messenger) reportUnawaited(env *codec.Envelope, s codec.Status, text string) {
+	switch {
+	case s == codec.StatusOK:
+		// A success is only counted.
+	case env.Kind == codec.KindPush:
+		m.reportUnhandledPush(env, s, text)
+	default:
+		m.quiet.Warn("accepted message was not handled", slog.String("peer", env.From),
+			slog.String("topic", env.Topic), slog.String("status", s.String()), slog.String("err", text))
+	}
+}
+
+// OnNoListener sets a function that is called whenever a message from a node has no listener for its topic.
+// The function must not block or retain its arguments.
+//
+// Deprecated:
+// Internal to Parley. Use [Messenger.Stats], which counts such messages.
+func (m *Messenger) OnNoListener(f func(from, topic string)) { m.onNoListener.Store(&f) }
+
+func (m *Messenger) noteNoListener(env *codec.Envelope) {
+	if f := m.onNoListener.Load(); f != nil && env.From != "" && !protocol.IsReserved(env.Topic) {
+		(*f)(env.From, env.Topic)
+	}
+}
+
+// OnForbidden sets a function that is called whenever the policy rejects a message. The function must not
+// block or retain its arguments.
+//
+// Deprecated:
+// Internal to Parley. Use [Messenger.Stats], which counts such messages.
+func (m *Messenger) OnForbidden(f func(from, kind, topic string)) { m.onForbidden.Store(&f) }
+
+// NoteForbidden reports a message that another package rejected because of the policy. It calls the function
+// that was set with OnForbidden, if any.
+//
+// Deprecated:
+// Internal to Parley. Use [Messenger.Stats], which counts such messages.
+func (m *Messenger) NoteForbidden(from, kind, topic string) {
+	if f := m.onForbidden.Load(); f != nil {
+		(*f)(from, kind, topic)
+	}
+}
+
+// Failing returns the table that tracks failing handlers. All components of the node record their handlers'
+// results in it.
+//
+// Deprecated:
+// Internal to Parley. Use [Mux.Use] to observe the results of handlers.
+func (m *Messenger) Failing() *failing.Table { return &m.failing }
+
+// NoteHandled records the result of a handler that another package called. Rejections (see [IsRejection]) are
+// not recorded.
+//
+// Deprecated:
+// Internal to Parley. Use [Mux.Use] to observe the results of handlers.
+func (m *Messenger) NoteHandled(topic string, err error) {
+	switch {
+	case err == nil:
+		m.failing.Handled(topic)
+	case !IsRejection(err):
+		m.noteResult(topic, codec.StatusHandlerError, err)
+	}
+}
+
+// noteResult records the result of the Handler. A Failure is an answer, such as "not found".
+func (m *Messenger) noteResult(topic string, s codec.Status, err error) {
+	switch {
+	case protocol.IsReserved(topic):
+		// Parley's own packages record their results under the user's topic.
+	case s == codec.StatusOK || errors.As(err, new(*Failure)):
+		m.failing.Handled(topic)
+	case s == codec.StatusHandlerError, s == codec.StatusTimeout:
+		m.failing.Failed(topic, fmt.Sprint(err), false)
+	}
+}
+
+// lossyPeers is of how many nodes at least it is known what was lost for them, and of as
+// many what they sent in vain.
+const lossyPeers = 512
+
+// losses counts the pushes that were lost or dropped without an error to their sender. Senders have a
+// map of their own, so that invented names cannot evict the counts of receivers.
+type losses struct {
+	mu   sync.Mutex
+	all  LostPushes // for all receivers
+	to   lru.Map[string, *LostPushes]
+	from lru.Map[string, *DroppedPushes]
+}
+
+// lost counts pushes that were accepted for node and will not get out, because of cause.
+func (l *losses) lost(node string, cause error, messages, bytes int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, sum := range []*LostPushes{&l.all, ofPeer(&l.to, node)} {
+		switch {
+		case errors.Is(cause, ErrClosed):
+			sum.Closed += uint64(messages)
+		case peer.IsGone(cause):
+			sum.NodeGone += uint64(messages)
+		default:
+			sum.ConnectionLost += uint64(messages)
+		}
+		sum.Bytes += uint64(bytes)
+	}
+}
+
+// dropped has count count a push that arrived from node.
+func (l *losses) dropped(node string, count func(*DroppedPushes)) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	count(ofPeer(&l.from, node))
+}
+
+// became counts a push whose end was s.
+func (d *DroppedPushes) became(s codec.Status) {
+	switch s {
+	case codec.StatusNoHandler:
+		d.NoListener++
+	case codec.StatusBusy:
+		d.Busy++
+	case codec.StatusWrongNode:
+		d.WrongNode++
+	case codec.StatusUnproven:
+		d.Unproven++
+	case codec.StatusForbidden:
+		d.Forbidden++
+	default:
+		d.HandlerFailed++
+	}
+}
+
+// ofPeer returns what is counted for node.
+func ofPeer[V any](peers *lru.Map[string, *V], node string) *V {
+	v, known := peers.Get(node, lossyPeers)
+	if !known {
+		v = new(V)
+		peers.Put(node, v, lossyPeers)
+	}
+	return v
+}
+
+// sum is what was lost on its way out so far.
+func (l *losses) sum() LostPushes {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.all
+}
+
+// addTo writes what is known of each node to peers.
+func (l *losses) addTo(peers map[string]PeerStats) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for node, lost := range l.to.All() {
+		s := peers[node]
+		s.Node, s.PushesLost = node, *lost
+		peers[node] = s
+	}
+	for node, dropped := range l.from.All() {
+		s := peers[node]
+		s.Node, s.PushesDropped = node, *dropped
+		peers[node] = s
+	}
+}

@@ -1,0 +1,346 @@
+package unicast
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/unicast/internal/flow"
+)
+
+// streamBackoff spaces the attempts to reach the peer of a stream. Each user has a copy.
+var streamBackoff = await.Backoff{Min: 10 * time.Millisecond, Max: time.Second}
+
+// pump sends the frames of one Stream and applies their acknowledgements. Its fields belong to its goroutine.
+//
+// It has no clock: a frame is sent again only after its carrier has failed, or the peer has rejected it.
+type pump struct {
+	s       *Stream
+	route   route
+	pause   await.Backoff
+	frames  []sentFrame // not acknowledged, oldest first
+	carried int         // how many of them the present carrier has; the rest are to be sent again
+}
+
+type sentFrame struct {
+	chunk  *flow.Chunk
+	window uint8 // see codec.StreamFrame
+	at     time.Time
+}
+
+var errFrameRejected = errors.New("the peer has no buffer space for a frame")
+
+// startPumpLocked starts the pump of s, unless it runs. The caller holds mu.
+func (s *Stream) startPumpLocked() {
+	if !s.pumping {
+		p := &pump{s: s, route: route{s: s}, pause: streamBackoff}
+		s.pumping = s.holdLocked(p.run)
+	}
+}
+
+// advanceLocked follows each change of the Stream's state. It wakes the pump if a frame is due, and ends
+// a Stream whose directions are both over. The caller holds mu.
+func (s *Stream) advanceLocked() {
+	switch {
+	case s.updateIsDueLocked() || !s.congested && s.out.Due():
+		select {
+		case s.wake <- struct{}{}:
+		default:
+		}
+	case !s.handling && s.update == nil && len(s.out.Flying) == 0 && s.out.Over() && s.in.Over():
+		// The handler has returned, both directions have ended, and all frames are acknowledged.
+		s.endLocked(errStreamOver)
+	}
+}
+
+// updateIsDueLocked reports whether a frame without data should be sent. The caller holds mu.
+func (s *Stream) updateIsDueLocked() bool {
+	return s.update == nil && (s.checkDue || s.in.NeedsWindowUpdate())
+}
+
+func (p *pump) run() {
+	defer p.route.close()
+	for p.s.ctx.Err() == nil {
+		if err := p.step(); err != nil {
+			p.recover(err)
+		}
+	}
+	p.sendReset()
+}
+
+// step sends the frames that are due, and then waits for one event.
+func (p *pump) step() error {
+	s := p.s
+	if p.route.carrier == nil {
+		// This is the first step, or the last carrier has failed.
+		if len(p.frames) == 0 {
+			select { // a stream that only receives may never need a connection of its own
+			case <-s.wake:
+			case <-s.poll.wanted():
+			case <-s.ctx.Done():
+				return nil
+			}
+		}
+		if err := p.route.open(s.ctx); err != nil {
+			return err
+		}
+	}
+	if p.route.upgrade() {
+		// The Pipeline has none of the unacknowledged frames yet.
+		p.carried = 0
+	}
+	carrier := p.route.carrier
+	for frame := p.next(carrier); frame != nil; frame = p.next(carrier) {
+		if err := carrier.Send(s.ctx, frame); err != nil {
+			return err
+		}
+	}
+	select {
+	case <-carrier.Ready():
+		return p.receive(carrier)
+	case result := <-p.route.dialing:
+		p.route.dialEnded(result)
+	case <-s.wake:
+		// A frame has become due, which the next step sends.
+	case <-s.ctx.Done():
+	}
+	return nil
+}
+
+// next returns the next frame for c, encoded, or nil.
+func (p *pump) next(c carrier) []byte {
+	s := p.s
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.congested = !c.HasRoom()
+	s.awaitsAck = p.carried > 0
+	switch {
+	case s.ctx.Err() != nil:
+		return nil
+	case p.carried < len(p.frames):
+		// The frames of an earlier carrier go before any new one.
+		if s.congested {
+			return nil
+		}
+		s.set.framesResent.Add(1)
+	case !p.addFrameLocked(c):
+		return nil
+	}
+	frame := &p.frames[p.carried]
+	p.carried++
+	s.awaitsAck = true
+	s.set.framesSent.Add(1)
+
+	// Each frame has the latest credit for the other direction, also when it is sent again.
+	chunk := frame.chunk
+	frame.at = time.Now()
+	s.encode(chunk.Buf[:0], codec.StreamFrame{
+		Offset: chunk.Offset, Sum: chunk.Sum, Fin: chunk.Fin, Window: frame.window, Credit: s.in.TakeWindowUpdate(),
+	})
+	return chunk.Buf
+}
+
+// addFrameLocked appends a new frame to p.frames, if one is due. The caller holds s.mu.
+func (p *pump) addFrameLocked(c carrier) bool {
+	s := p.s
+	s.out.Batch = c.BatchSize()
+	s.out.MaxFlying = flow.MaxFlyingBefore3
+	if c.Protocol() >= protocol.LevelLinks {
+		s.out.MaxFlying = flow.MaxFlying
+	}
+	var frame sentFrame
+	switch {
+	case !s.congested && s.out.Due():
+		frame.chunk = s.out.Next()
+		if frame.chunk.Size() > 0 {
+			s.noteDataLocked(outward)
+			frame.window = s.fitWindowsLocked(c)
+		}
+	case s.updateIsDueLocked() && (!s.congested || c.InFlight() > 1):
+		// An update does not wait for room, since the peer's direction may wait for the update.
+		// Only a carrier with room for a single frame cannot take it.
+		s.update = flow.NewEmptyChunk()
+		frame.chunk = s.update
+		frame.window, frame.chunk.Offset = s.releaseWindowsLocked(c)
+	default:
+		return false
+	}
+	s.checkDue = false
+	p.frames = append(p.frames, frame)
+	return true
+}
+
+// receive applies the acknowledgement of the oldest frame.
+func (p *pump) receive(c carrier) error {
+	reply, err := c.Receive()
+	if err != nil {
+		return err
+	}
+	ack, err := codec.ParseStreamAck(reply)
+	if err != nil {
+		return &Error{Outcome: Unknown, Err: err}
+	}
+	s, frame := p.s, p.frames[0]
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.applyAckLocked(ack) {
+		// The Stream has ended, and run stops.
+		return nil
+	}
+	if ack.State != codec.StreamTaken {
+		return errFrameRejected
+	}
+	p.frames[0] = sentFrame{}
+	p.frames = p.frames[1:]
+	p.carried--
+	p.pause.Reset()
+	s.windows.noteAnswer(time.Since(frame.at))
+	if frame.chunk == s.update {
+		s.update = nil
+	} else {
+		s.out.Arrived(frame.chunk)
+	}
+	s.congested = true // until next has asked the carrier; the pump is awake anyway
+	s.advanceLocked()
+	return nil
+}
+
+// recover gives up the carrier after err. The next one gets all frames that are not acknowledged.
+func (p *pump) recover(err error) {
+	s := p.s
+	p.route.dropCarrier()
+	p.carried = 0
+	fatal := s.fatalError(err)
+
+	s.mu.Lock()
+	s.awaitsAck, s.carrierFailed = false, true
+	if fatal != nil {
+		s.endLocked(fatal)
+	}
+	s.congested = false
+	s.advanceLocked() // the frame for which the pump woke is still due
+	s.mu.Unlock()
+	p.pause.Sleep(s.ctx)
+}
+
+// sendReset tells the peer that this side has aborted the Stream, if it has. It tries for StreamTimeout.
+func (p *pump) sendReset() {
+	s, m := p.s, p.s.set.m
+	s.mu.Lock()
+	reset := s.reset
+	s.mu.Unlock()
+	if reset.Reset == codec.StreamResetNone {
+		// The stream has ended in order, was reset by the peer, or has lost its peer.
+		return
+	}
+	frame := s.encode(nil, codec.StreamFrame{Reset: reset.Reset, Text: reset.Text})
+	ctx, cancel := context.WithTimeout(m.ctx, m.cfg.StreamTimeout)
+	defer cancel()
+	for pause := streamBackoff; ; {
+		p.route.dropCarrier() // on a new one the reset does not wait behind the data
+		err := p.route.open(ctx)
+		if err == nil {
+			s.set.framesSent.Add(1)
+			err = p.route.deliver(ctx, frame)
+		}
+		if err == nil || s.fatalError(err) != nil || !pause.Sleep(ctx) {
+			return
+		}
+	}
+}
+
+// encode appends f as a frame of s. Its topic has been checked, so that cannot fail.
+func (s *Stream) encode(dst []byte, f codec.StreamFrame) []byte {
+	f.ID, f.Opener, f.ToInstance = s.id, s.opener, s.instance
+	dst, _ = f.Append(dst)
+	return dst
+}
+
+// receive applies a frame of this Stream and returns its acknowledgement.
+func (s *Stream) receive(f *codec.StreamFrame, owned bool) codec.StreamAck {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.applyAckLocked(codec.StreamAck{Credit: f.Credit, Reset: f.Reset, Text: f.Text}) {
+		// The frame is a reset or has false credit, or the Stream had ended before.
+		return s.finalAckLocked()
+	}
+	if f.Window != 0 {
+		s.resizeReceiveWindowLocked(f)
+	}
+	state, err := s.in.Accept(f, owned)
+	switch {
+	case err != nil:
+		s.damagedLocked(err)
+		return s.finalAckLocked()
+	case s.in.Fresh:
+		s.noteDataLocked(inward)
+		s.arrived.Notify()
+	case state == codec.StreamTaken && f.Data != nil && !s.in.Stopped:
+		// The peer has repeated a frame whose acknowledgement it did not get.
+		s.set.count(func(n *StreamStats) { n.FramesAgain++ })
+	}
+	ack := codec.StreamAck{State: state, Credit: s.in.AckCredit()}
+	s.advanceLocked() // after AckCredit, which may have made a window update needless
+	return ack
+}
+
+// applyAckLocked applies the peer's state, and reports whether the Stream goes on. The caller holds mu.
+func (s *Stream) applyAckLocked(ack codec.StreamAck) bool {
+	s.heard, s.carrierFailed = time.Now(), false
+	switch {
+	case ack.State == codec.StreamUnknown:
+		// The peer has restarted, or has given the stream up.
+		s.endLocked(ErrStreamLost)
+	case ack.Reset != codec.StreamResetNone:
+		s.endLocked(resetError(s.node, s.topic, ack.Reset, ack.Text))
+	default:
+		if err := s.out.Learn(ack.Credit); err != nil {
+			s.damagedLocked(err)
+		}
+	}
+	s.progress.Notify()
+	return s.ctx.Err() == nil
+}
+
+// finalAckLocked answers the frames that arrive after the end. The caller holds mu.
+func (s *Stream) finalAckLocked() codec.StreamAck {
+	switch {
+	case s.failure() == nil:
+		// The stream has ended in order, and the peer may still need the last credit.
+		return codec.StreamAck{Credit: s.in.Credit()}
+	case s.reset.Reset != codec.StreamResetNone:
+		// This side has aborted it, and its reset may not have arrived.
+		return s.reset
+	}
+	return codec.StreamAck{State: codec.StreamUnknown}
+}
+
+// fatalError returns the error with which a failed frame ends the Stream, or nil if a retry may help.
+func (s *Stream) fatalError(err error) error {
+	failure, ok := errors.AsType[*Error](err)
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, ErrClosed):
+		return ErrClosed
+	case errors.Is(err, ErrClosing):
+		return ErrClosing // the peer has closed all its streams
+	case ok && rejectsFrames(failure, s.node):
+		return failure
+	case s.peerRestarted():
+		return ErrStreamLost
+	}
+	return nil
+}
+
+// rejectsFrames reports whether node would answer each further frame with the same failure.
+func rejectsFrames(failure *Error, node string) bool {
+	return failure.Outcome == Handled || isDistrust(failure, node) ||
+		errors.Is(failure, ErrNoListener) || errors.Is(failure, ErrNotUnderstood) ||
+		errors.As(failure, new(*codec.LimitError)) ||
+		errors.As(failure, new(*codec.FormatError)) ||
+		errors.As(failure, new(*codec.VersionError))
+}
