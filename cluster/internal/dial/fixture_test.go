@@ -116,7 +116,7 @@ func (c *testCluster) start(md codec.Metadata, host *simnet.Host, advertise neti
 	n := &testNode{cluster: c, host: host, policyChanged: make(chan struct{})}
 	n.record = roster.New(netip.AddrPortFrom(advertise, gossipPort), nil, md, nil)
 	n.dialer = New(Config{Cluster: n, Log: ratelog.New(log), LeafDirect: true})
-	transport, err := mlnet.Listen(netip.AddrPortFrom(netip.IPv4Unspecified(), gossipPort), mlnet.Config{
+	transport, err := mlnet.Listen(netip.AddrPortFrom(netip.IPv6Unspecified(), gossipPort), mlnet.Config{
 		Name: n.record.Key, Label: "test", Advertise: n.record.Addr, Network: host.Start(), Log: log,
 		Security:      mlnet.Security{Identity: id, Keys: func() mlnet.Ring { return mlnet.Ring{key} }},
 		StreamTimeout: 10 * time.Second,

@@ -1,11 +1,13 @@
 package dial
 
 import (
+	"net/netip"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
@@ -106,5 +108,44 @@ func TestMoveOfALeafEndsTheHolePunchingBackoff(t *testing.T) {
 		b.dialer.AnnounceMove()
 		synctest.Wait()
 		a.wantPath(b, underlay.WayPunched, "")
+	})
+}
+
+func TestHomeWithRelayingOffDoesNotRelayAfterAnIntroduction(t *testing.T) {
+	withCluster(t, func(c *testCluster) {
+		home := c.home()
+		home.dialer.SetRelay(false)
+		caller, leaf := c.leaf("a", c.site(simnet.NATDrops)).dialer, c.leaf("b", c.site(simnet.NATDrops))
+		request, err := caller.NewConnectRequest(leaf.record, echoPort, "home")
+		c.check(err)
+		request.Wishes |= wire.WishMeeting
+		conn, err := caller.Transport.DialForPreamble(c.Context(), home.record.Addr, true)
+		c.check(err)
+		defer conn.Close()
+		c.check(write(conn, wire.Preamble(wire.PreambleSplice, caller.Transport.Keys().Encrypt(request.Append(nil)))))
+		_, err = caller.AwaitAccepted(c.Context(), conn)
+		c.check(err)
+
+		c.check(write(conn, []byte{wire.Accepted})) // selects the relayed connection, which the home did not offer
+		if _, err := conn.Read(make([]byte, 1)); err == nil {
+			c.Error("the home relayed the leaf's response")
+		}
+	})
+}
+
+func TestDualStackLeafFallsBackToIPv4ForHolePunching(t *testing.T) {
+	withCluster(t, func(c *testCluster) {
+		home4, home6 := c.publicAddr(), netip.MustParsePrefix("2001:db8:1::1/64")
+		homeHost := c.network.AddHost(home6, netip.PrefixFrom(home4, 32))
+		c.start(codec.Metadata{Name: "home", Home: true, Also: []netip.Addr{home4}}, homeHost, home6.Addr())
+		leaf4, leaf6 := netip.MustParsePrefix("10.0.0.2/24"), netip.MustParsePrefix("2001:db8:2::1/64")
+		dualStack := c.start(codec.Metadata{Name: "dual", Leaf: true}, c.site(simnet.NATDrops).AddHost(leaf4, leaf6), leaf4.Addr())
+		onlyIPv4 := c.leaf("ipv4", c.site(simnet.NATDrops))
+
+		for range 2 { // the second dial starts a retry in the background
+			dualStack.wantPath(onlyIPv4, underlay.WayRelayed, "home")
+			sleep(time.Minute)
+		}
+		dualStack.wantPath(onlyIPv4, underlay.WayPunched, "")
 	})
 }

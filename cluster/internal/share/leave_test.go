@@ -68,3 +68,16 @@ func TestClosedStateIsHandedOverAfterALongPartition(t *testing.T) {
 		c.wantState("a", b)
 	})
 }
+
+func TestIsolatedNodeDrainsOnlyIfAPeerHadItsState(t *testing.T) {
+	for lastChange, want := range map[string]error{"a": nil, "new": errUnreachable} {
+		withCluster(t, func(c *testCluster) {
+			a := c.newNode().share("a", Traits{})
+			c.start(1)
+			sleep(10 * time.Second)
+			a.isolated.Store(true)
+			a.send(lastChange)
+			c.wantErr("Drain after the change "+lastChange, a.sharer.Drain(c.within(10*time.Second)), want)
+		})
+	}
+}

@@ -54,3 +54,13 @@ func TestAuditFindsAnUnsentChangeOfABusyState(t *testing.T) {
 		c.wantState("busy unsent", b)
 	})
 }
+
+func TestDigestFindsAnUnsentChangeOfAnIdleState(t *testing.T) {
+	withCluster(t, func(c *testCluster) {
+		a, b := c.startPair()
+		sleep(10 * time.Second)
+		a.state.Merge([]byte("unsent"))
+		sleep(10 * time.Second)
+		c.wantState("unsent", b)
+	})
+}

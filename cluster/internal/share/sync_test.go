@@ -58,3 +58,14 @@ func TestSingleNodeIsSyncedOnlyAsAWriterThatHasJoined(t *testing.T) {
 		}
 	})
 }
+
+func TestWriterDoesNotWaitForReaders(t *testing.T) {
+	withCluster(t, func(c *testCluster) {
+		reader := c.newNode()
+		reader.reader.Store(true)
+		reader.share("stale", Traits{})
+		writer := c.newNode().share("", Traits{})
+		c.wantErr("Synced", writer.shared.Synced(c.within(time.Second)), nil)
+		c.wantState("", writer)
+	})
+}

@@ -134,3 +134,16 @@ func TestNewInvitationReplacesOnlyTheIdentityOfTheSameName(t *testing.T) {
 		}
 	})
 }
+
+func TestCertificateForAnotherKeyIsNotAccepted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEnrollment(t, "web-*")
+		issuer, namesake := e.seed.node, must(e.open(t, t.TempDir(), "web-1"))
+		issuer.override = func(_ *x509.Certificate, h hello) answer {
+			return issuer.answer(t.Context(), namesake.Certificate(), h)
+		}
+		if err := Enroll(t.Context(), e.seed, t.TempDir(), "web-1", e.invitation, nil); !errors.Is(err, ErrNoSeed) {
+			t.Errorf("got %v, want %v", err, ErrNoSeed)
+		}
+	})
+}

@@ -5,6 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
@@ -46,6 +47,22 @@ func TestFailedRenewalIsReportedUntilAnIssuerReturns(t *testing.T) {
 		check(run(node).Greet(t.Context(), must(e.seed.Resolve(t.Context(), ""))[0], func() {}))
 		if s := node.Status(); node.Invalid() != nil || s.RenewalErr != nil || s.Overdue {
 			t.Errorf("after rejoining: %v, %+v", node.Invalid(), s)
+		}
+	})
+}
+
+func TestExpiredCertificateLoadsOnlyIfItRenewsAutomatically(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		manual := t.TempDir()
+		must(must(identity.NewAuthority("shop", identity.AuthorityConfig{})).Issue(manual, "web", identity.Leaf{Lifetime: time.Hour}))
+		_, all := issuers(t, "web")
+		time.Sleep(2 * charter.Lifetime)
+		for dir, renews := range map[string]bool{manual: false, all[0].id.Dir(): true} {
+			_, openErr := Open(t.Context(), Source{Dir: dir})
+			_, loadErr := LoadFed(dir, nil)
+			if (openErr == nil) != renews || (loadErr == nil) != renews {
+				t.Errorf("renews = %v: the agent gets %v, and a command %v", renews, openErr, loadErr)
+			}
 		}
 	})
 }

@@ -26,17 +26,26 @@ type fakeGroup struct {
 	*testing.T
 	sender *Sender
 
-	mu      sync.Mutex
-	members []Member
-	workers map[string]*fakeMember
-	changed await.Notifier
-	begun   []string // the labels of the jobs, in the order in which their handlers started
+	mu        sync.Mutex
+	members   []Member
+	unfetched []Member // FetchMembers adds them to members
+	workers   map[string]*fakeMember
+	changed   await.Notifier
+	begun     []string // the labels of the jobs, in the order in which their handlers started
 }
 
 type fakeMember struct {
 	Slots
 	failing, down     atomic.Bool
 	attempts, handled atomic.Int64
+	dedicated         sync.Map // of *Slots, for the tickets of a topic
+}
+
+func (m *fakeMember) slotsFor(topic string) *Slots {
+	if s, ok := m.dedicated.Load(topic); ok {
+		return s.(*Slots)
+	}
+	return &m.Slots
 }
 
 // memberRTT is the round trip to every member.
@@ -98,10 +107,17 @@ func (g *fakeGroup) Members(string, []string) Membership {
 	if len(m.Members) == 0 {
 		m.Err = errNoMembers
 	}
+	if len(g.unfetched) > 0 {
+		m.Err = await.ErrNotFetched
+	}
 	return m
 }
 
-func (g *fakeGroup) FetchMembers(context.Context, string) {}
+func (g *fakeGroup) FetchMembers(context.Context, string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.members, g.unfetched = append(g.members, g.unfetched...), nil
+}
 
 func (g *fakeGroup) Probe(member string) Result {
 	time.Sleep(memberRTT)
@@ -112,17 +128,17 @@ func (g *fakeGroup) Probe(member string) Result {
 }
 
 func (g *fakeGroup) CallLine(member string, _ Route, job codec.Job, request codec.Line, _ bool) (codec.LineAnswer, Result) {
-	m, id, r := g.member(member), TicketID{"sender", job.Ticket}, g.Probe(member)
+	slots, id, r := g.member(member).slotsFor(job.Topic), TicketID{"sender", job.Ticket}, g.Probe(member)
 	if r.Verdict != Answered {
 		return codec.LineAnswer{}, r
 	}
 	if request.Release {
 		time.Sleep(time.Microsecond) // it must not overtake a ticket that was sent at the same instant
-		m.Release(id, int(request.Slots))
+		slots.Release(id, int(request.Slots))
 		return codec.LineAnswer{}, r
 	}
 	t := &Ticket{TicketID: id, Group: job.Group, Want: int(request.Slots), RTT: memberRTT, Sender: g.Context(), MayShare: request.MayShare}
-	if shared := m.Enqueue(t); shared != 0 {
+	if shared := slots.Enqueue(t); shared != 0 {
 		return codec.LineAnswer{Shared: shared}, r
 	}
 	select {
@@ -169,18 +185,18 @@ func (g *fakeGroup) waitAMinute() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(g.Context(), time.Minute)
 }
 
-// run repeats the attempts of a job until a handler has run, and returns that handler's member.
-func (g *fakeGroup) run(j Job, label string, takes time.Duration) (member string, _ error) {
+// run repeats the attempts of a job until a handler has run.
+func (g *fakeGroup) run(j Job, label string, takes time.Duration) error {
 	q := g.queue("topic")
 	defer q.Release()
 	for {
 		if err := q.Next(&j, g.waitAMinute); err != nil {
-			return "", err
+			return err
 		}
 		r := g.deliver(&j.Attempt, label, takes)
 		q.Finish(&j.Attempt, r)
 		if r.Verdict == Answered || r.Verdict == Failed {
-			return j.Attempt.Member(), nil
+			return nil
 		}
 	}
 }
@@ -189,7 +205,7 @@ func (g *fakeGroup) run(j Job, label string, takes time.Duration) (member string
 func (g *fakeGroup) runSeries(n int, j Job) {
 	g.Helper()
 	for range n {
-		if _, err := g.run(j, "", 10*time.Millisecond); err != nil {
+		if err := g.run(j, "", 10*time.Millisecond); err != nil {
 			g.Fatal(err)
 		}
 	}

@@ -72,7 +72,7 @@ func TestSurplusReservationIsReleased(t *testing.T) {
 func TestLargeJobIsNotSentWithoutAReservation(t *testing.T) {
 	withGroup(t, func(g *fakeGroup) {
 		m := g.join("a", 0)
-		_, err := g.run(Job{Size: LargeJob + 1}, "", 0)
+		err := g.run(Job{Size: LargeJob + 1}, "", 0)
 		if !errors.Is(err, peer.ErrBusy) || !errors.Is(err, context.DeadlineExceeded) {
 			g.Errorf("got %v, want a timeout because the members are busy", err)
 		}
@@ -120,7 +120,7 @@ func TestUnreachableMemberGetsOnlyProbesUntilItResponds(t *testing.T) {
 			g.Errorf("%d attempts at the unreachable member, want 1", attempts)
 		}
 		g.leave("a")
-		if _, err := g.run(Job{}, "", 0); !errors.Is(err, errDown) {
+		if err := g.run(Job{}, "", 0); !errors.Is(err, errDown) {
 			g.Errorf("got %v, want %v", err, errDown)
 		}
 		b.down.Store(false)
@@ -133,7 +133,7 @@ func TestOnlyAWaitingJobOutlastsAnEmptyGroup(t *testing.T) {
 		expectFailureAfter := func(want time.Duration) {
 			g.Helper()
 			start := time.Now()
-			if _, err := g.run(Job{Grace: 5 * time.Second}, "", 0); err != errNoMembers || time.Since(start) != want {
+			if err := g.run(Job{Grace: 5 * time.Second}, "", 0); err != errNoMembers || time.Since(start) != want {
 				g.Errorf("got %v after %v, want %v after %v", err, time.Since(start), errNoMembers, want)
 			}
 		}
@@ -157,7 +157,7 @@ func TestAvoidedMemberIsTheLastResortAndExcludedMemberIsNone(t *testing.T) {
 		rejection := errors.New("too large")
 		j.Exclude("a", rejection)
 		time.AfterFunc(time.Second, func() { g.leave("b") })
-		if _, err := g.run(j, "", 0); err != rejection {
+		if err := g.run(j, "", 0); err != rejection {
 			g.Errorf("got %v, want %v", err, rejection)
 		}
 	})
@@ -197,6 +197,48 @@ func TestSubmittedJobIsNotifiedOnce(t *testing.T) {
 		q.Withdraw(served, context.Canceled) // too late
 		if ready.Load() != 2 || !errors.Is(q.Refusal(withdrawn), context.Canceled) || served.Err() != nil {
 			g.Errorf("%d notifications, with the errors %v and %v", ready.Load(), withdrawn.Err(), served.Err())
+		}
+	})
+}
+
+func TestOnlyReachableMemberIsNotPaused(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		g.join("a", 1).down.Store(true)
+		g.join("b", 1).failing.Store(true)
+		start := time.Now()
+		g.runSeries(2*pauseAfter, Job{})
+		if took := time.Since(start); took >= minPause {
+			g.Errorf("the jobs took %v", took)
+		}
+	})
+}
+
+func TestIncompleteMemberListIsFetchedFirst(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		g.join("known", 0)
+		g.join("unfetched", 1)
+		g.members, g.unfetched = g.members[:1], g.members[1:]
+		if _, ok := g.queue("topic").Submit(new(Job), new(readyCounter)); ok {
+			g.Error("Submit accepted a job, although it cannot wait for the fetch")
+		}
+		g.runSeries(1, Job{})
+		g.wantHandled("unfetched", 1)
+	})
+}
+
+func TestTopicStopsSharingATicketWhenItGetsDedicatedSlots(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		m := g.join("a", 0)
+		var ready readyCounter
+		// The job for "busy" is much older, so its queue asks again much later.
+		g.queue("busy").Submit(&Job{Costly: true}, new(readyCounter))
+		sleep(time.Minute)
+		g.queue("other").Submit(&Job{Costly: true}, &ready)
+		sleep(10 * memberRTT)
+		m.dedicated.Store("other", &Slots{size: 1})
+		sleep(2 * minSharing)
+		if ready.Load() != 1 {
+			g.Error("the job still waits behind the busy topic")
 		}
 	})
 }

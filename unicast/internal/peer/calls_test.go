@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -104,6 +105,7 @@ func TestProtocolIsAskedOncePerInstance(t *testing.T) {
 func TestEveryCancellationIsSentOrCounted(t *testing.T) {
 	withPool(t, func(f *fixture) {
 		r := f.start("a")
+		f.degrade(r.host, simnet.Fault{Latency: time.Millisecond}) // so that the queue fills while a batch is in flight
 		for range 2 {
 			for seq := range uint64(3 * maxCancels) {
 				f.pool.Cancel("a", codec.NewID(1, seq))

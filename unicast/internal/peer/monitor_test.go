@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"strconv"
 	"testing"
 	"time"
 
@@ -71,5 +72,37 @@ func TestSuspectPingsAfterAShortCallAndRetiresAfterALongOne(t *testing.T) {
 			f.Error("a long call did not retire the link")
 		}
 		f.wantErr("call in flight", <-f.call(l, 0), nil)
+	})
+}
+
+func TestSuspectRetiresARelayedLinkOnlyIfAPingFails(t *testing.T) {
+	withPool(t, func(f *fixture) {
+		f.router.needsRelay.Store(true)
+		r := f.start("a")
+		l := f.connect(Calls, "a")
+		l.Suspect(suspectTime)
+		sleep(2 * suspectTime)
+		if l.IsRetired() {
+			f.Error("a link that responds was retired")
+		}
+		f.partition(r.host)
+		l.Suspect(suspectTime)
+		sleep(2 * suspectTime)
+		if !l.IsRetired() {
+			f.Error("a silent link was not retired")
+		}
+	})
+}
+
+func TestLivenessChecksEvictNoConnection(t *testing.T) {
+	withPool(t, func(f *fixture) {
+		for i := range testConnections {
+			f.start(strconv.Itoa(i))
+			f.push(strconv.Itoa(i), 0, "x")
+		}
+		sleep(10 * testHeartbeat)
+		if dials := f.pool.Counters.Dials.Load(); dials != testConnections || f.pool.Usage().Connections != testConnections {
+			f.Errorf("%d dials; %+v", dials, f.pool.Usage())
+		}
 	})
 }

@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -115,5 +116,26 @@ func TestCloseFailsCallsAndDials(t *testing.T) {
 		time.AfterFunc(time.Second, f.pool.Close)
 		f.wantErr("dial", f.connectErr("b", UntilOpen, time.Minute), ErrClosed)
 		f.wantErr("open link", l.Err(), ErrClosed)
+	})
+}
+
+func TestOnlyFailuresOfThePoolAreLocal(t *testing.T) {
+	withPool(t, func(f *fixture) {
+		f.start("down").host.Kill()
+		expect := func(situation string, want bool) {
+			f.Helper()
+			if err := f.connectErr("down", NextDial, time.Minute); IsLocal(err) != want {
+				f.Errorf("%s: IsLocal(%v) = %v", situation, err, !want)
+			}
+			synctest.Wait()
+		}
+		expect("refused dial", false)
+		for i := range testConnections {
+			f.start(strconv.Itoa(i))
+			f.connect(Calls, strconv.Itoa(i))
+		}
+		expect("full pool", true)
+		f.pool.Close()
+		expect("closed pool", true)
 	})
 }

@@ -134,3 +134,21 @@ func TestFullResendBufferBlocksUntilAConfirmation(t *testing.T) {
 		f.push("a", size, "x")
 	})
 }
+
+// A push may itself be what breaks the connection, so it must not be resent forever.
+func TestResendsStopAfterSeveralConnectionsWithoutProgress(t *testing.T) {
+	withPool(t, func(f *fixture) {
+		f.router.needsRelay.Store(true)
+		r := f.start("a")
+		f.push("a", 0, "x")
+		for range 1 + maxRepeats {
+			sleep(confirmAfter / 2)
+			f.router.breakConnections()
+		}
+		if u := f.pool.Usage(); u.Queued != 0 || u.QueuedBytes != 0 {
+			f.Errorf("the abandoned push is still counted: %+v", u)
+		}
+		sleep(10 * time.Second)
+		f.wantPushes(r, slices.Repeat([]string{"x"}, 1+maxRepeats)...)
+	})
+}
