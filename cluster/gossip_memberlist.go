@@ -11,7 +11,7 @@ import (
 
 // delegate has all of memberlist's callbacks. An alive message goes from here to member_table.go, which emits the event.
 // Before that, mlnet's readPackets has decrypted the packet and dropped copies of gossip that this node has passed on.
-// memberlist's Node.Name is the key of an instance, "name~instance". memberlist_test.go tests each rule below.
+// memberlist's Node.Name is the key of an instance, "name~instance". gossip_memberlist_test.go tests each rule below.
 //
 // Locks are taken in this order: memberlist's node lock, Node.mu, then any other lock of this package.
 // The exceptions come before all of these: the locks of conflicts.resolveAll, publisher.flush, joiner.remember and the
