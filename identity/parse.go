@@ -116,7 +116,12 @@ func usable(public any) bool {
 	return false
 }
 
+// publicKey has the method that all public keys of the standard library share.
+type publicKey interface{ Equal(crypto.PublicKey) bool }
+
+var _ publicKey = ed25519.PublicKey(nil)
+
 func matches(cert *x509.Certificate, key crypto.Signer) bool {
-	public, ok := cert.PublicKey.(interface{ Equal(crypto.PublicKey) bool })
+	public, ok := cert.PublicKey.(publicKey)
 	return ok && public.Equal(key.Public())
 }

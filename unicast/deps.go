@@ -9,7 +9,7 @@ import (
 
 // deps holds the optional interfaces of the Directory that was passed to Listen.
 //
-// The optional interfaces of handlers are not here, because a Mux selects a handler for each topic at run time.
+// The optional interfaces of handlers are not resolved here, because a Mux selects a handler for each topic at run time.
 type deps struct {
 	router     underlay.Router // nil: peers are dialed at their advertised ports
 	generation *atomic.Uint64  // nil: lookups are not cached
@@ -33,3 +33,11 @@ func resolveDeps(dir Directory) deps {
 	d.overdue = wiring.OverdueListerOf(d.groups)
 	return d
 }
+
+// The optional interfaces of this package's own handlers.
+var (
+	_ Limiter       = (*limited)(nil)
+	_ wrapper       = (*limited)(nil)
+	_ wrapper       = borrowed{}
+	_ StreamHandler = (*Mux)(nil)
+)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // GroupStats describes one node's work for a group.
@@ -70,9 +71,7 @@ func (st *GroupStats) addLimits(h Handler, group string, counted map[*Slots]bool
 	switch x := h.(type) {
 	case *limited:
 		st.Slots += addLine(x.slots)
-	case interface {
-		GroupLoad(group string) (slots, running int, lines []*Slots)
-	}:
+	case wiring.GroupLoader[*Slots]:
 		slots, running, lines := x.GroupLoad(group)
 		st.Slots += slots
 		st.Running = max(st.Running, running)

@@ -130,6 +130,11 @@ type (
 		TakeBroadcast(ctx context.Context, m M, done HandoffDone)
 	}
 
+	// GroupLoader reports the load of a group's listeners, for unicast.GroupStats. S is *unicast.Slots.
+	GroupLoader[S any] interface {
+		GroupLoad(group string) (slots, running int, queues []S)
+	}
+
 	// GroupTopicChecker is unicast.TopicChecker for messages to a group.
 	GroupTopicChecker interface {
 		CheckGroupTopic(group, topic string) error
