@@ -537,7 +537,7 @@ func TestMemberlistLogTexts(t *testing.T) {
 		t.Skip("needs the go command: ", err)
 	}
 	var source []byte
-	for _, file := range []string{"gossip_memberlist.go", "net.go", "state.go"} {
+	for _, file := range []string{"memberlist.go", "net.go", "state.go"} {
 		b, err := os.ReadFile(filepath.Join(strings.TrimSpace(string(dir)), file))
 		must(t, err)
 		source = append(source, b...)
