@@ -61,8 +61,6 @@ type Agent struct {
 	err     error         // why it ended; set before left is closed
 }
 
-var _ server.Backend = (*Agent)(nil)
-
 // Forget removes members that have left or failed from this agent's list and returns their names.
 // Without names it removes all of them.
 func (a *Agent) Forget(_ context.Context, names []string) ([]string, error) {

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// Maps implements session.Direct.
+// Maps implements server.Backend.
 func (a *Agent) Maps() *mapset.Set { return a.maps }
 
 func (a *Agent) reportedMaps() (all []status.Map) {

@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/cmd/internal/mapset"
 	"github.com/parley-mesh/parley/cmd/internal/server"
-	"github.com/parley-mesh/parley/cmd/internal/session"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -150,7 +149,7 @@ func (a *Agent) serve() {
 	a.systemd = newSupervisor(os.LookupEnv, a.cfg.Cluster.Logger)
 	a.handlers.init(a, a.cfg.Cluster.Logger, a.ports.control.Current())
 	a.parts.AddLimits(a.limits)
-	backend := served{a, session.NewMemory(a.Mail.Budget())}
+	backend := newBackend(a)
 	if a.ports.gateway != nil {
 		a.gateway = server.ServeHTTP(a.ports.gateway, backend, a.log)
 	}

@@ -54,7 +54,7 @@ func (o *doctorOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
 		report := bugReport{Program: version()}
 		path := o.gather
-		if agent, ok := m.(api.Agent); ok && path != "" {
+		if agent, ok := m.(*client.Client); ok && path != "" {
 			info, err := agent.Info(ctx)
 			if err != nil {
 				return err

@@ -15,9 +15,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/cli"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/socket/sockettest"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
@@ -49,7 +49,7 @@ type mesh struct {
 func startMesh(t *testing.T) *mesh {
 	ctx, cancel := context.WithCancel(context.Background())
 	m := &mesh{
-		t: t, ctx: ctx, dir: apitest.ShortDir(t), agents: make(map[string]*client.Client), received: make(map[string][]string),
+		t: t, ctx: ctx, dir: sockettest.ShortDir(t), agents: make(map[string]*client.Client), received: make(map[string][]string),
 		http: &http.Client{Transport: &http.Transport{DisableKeepAlives: true, ExpectContinueTimeout: time.Minute}},
 	}
 	t.Cleanup(func() {

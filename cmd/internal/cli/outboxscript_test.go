@@ -12,13 +12,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/cli"
+	"github.com/parley-mesh/parley/cmd/internal/socket/sockettest"
 )
 
 // runAgainst runs a command against a socket at which agent answers, and returns the exit code.
 func runAgainst(t *testing.T, agent http.HandlerFunc, stdout io.Writer, args ...string) int {
-	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	l, err := net.Listen("unix", path)
 	if err != nil {
 		t.Fatal(err)

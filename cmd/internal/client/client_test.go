@@ -19,11 +19,12 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/server"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/cmd/internal/socket/sockettest"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func serve(t *testing.T, a server.Backend) *Client {
-	s, err := socket.Listen(filepath.Join(apitest.ShortDir(t), "a.sock"))
+	s, err := socket.Listen(filepath.Join(sockettest.ShortDir(t), "a.sock"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -156,7 +157,7 @@ func TestCancelEndsACall(t *testing.T) {
 
 // An agent that is stopped accepts (its kernel does) and says nothing.
 func TestMuteAgent(t *testing.T) {
-	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	l, err := net.Listen("unix", path)
 	if err != nil {
 		t.Fatal(err)
@@ -175,7 +176,7 @@ func TestMuteAgent(t *testing.T) {
 }
 
 func TestNoAgent(t *testing.T) {
-	c := New(filepath.Join(apitest.ShortDir(t), "a.sock"))
+	c := New(filepath.Join(sockettest.ShortDir(t), "a.sock"))
 	err := send(t.Context(), c, "n", nil)
 	var f *api.Fault
 	if !errors.As(err, &f) || f.Code != api.CodeUnreachable || f.Outcome != api.NotDelivered {
@@ -308,7 +309,7 @@ func TestBadCalls(t *testing.T) {
 // "parley leave && parley agent" works while a stream delays the end of the old agent.
 func TestSocketIsFreeAfterWaitGone(t *testing.T) {
 	t.Parallel()
-	s, err := socket.Listen(socket.PathIn(apitest.ShortDir(t), "a"))
+	s, err := socket.Listen(socket.PathIn(sockettest.ShortDir(t), "a"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -9,12 +9,12 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
+	"github.com/parley-mesh/parley/cmd/internal/socket/sockettest"
 )
 
 func TestMessageThatTheAgentNeverAskedFor(t *testing.T) {
 	t.Parallel()
-	l, err := net.Listen("unix", filepath.Join(apitest.ShortDir(t), "a.sock"))
+	l, err := net.Listen("unix", filepath.Join(sockettest.ShortDir(t), "a.sock"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/server"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/cmd/internal/socket/sockettest"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
@@ -164,7 +165,7 @@ func TestDirectoryKnowsOverdueNodes(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
 	r.overdue = []string{"node2"}
-	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	defer r.start(t, path)()
 	d, _ := openDirectory(t, path)
 	for range d.Providers(t.Context(), "load/respondent") {
@@ -180,7 +181,7 @@ func TestDirectoryKnowsOverdueNodes(t *testing.T) {
 func TestDirectoryOffers(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	defer r.start(t, path)()
 	d, _ := openDirectory(t, path)
 	if d.BindHost() != "127.0.0.9" || d.Name() != "self" {
@@ -227,7 +228,7 @@ func TestDirectoryOffers(t *testing.T) {
 func TestDirectoryOffersAtOnce(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	defer r.start(t, path)()
 	d, _ := openDirectory(t, path)
 	var wg sync.WaitGroup
@@ -273,7 +274,7 @@ func (s *sets) names() string {
 func TestDirectoryFollows(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	defer r.start(t, path)()
 	d, _ := openDirectory(t, path)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -303,7 +304,7 @@ func TestDirectoryFollows(t *testing.T) {
 func TestDirectoryLooksUp(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	stop := r.start(t, path)
 	defer stop()
 	d, _ := openDirectory(t, path)
@@ -327,7 +328,7 @@ func TestDirectoryOutlivesTheAgent(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
 	r.others["n2"] = api.Provider{URL: "tcp://10.0.0.2:5", Instance: "2a"}
-	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	stop := r.start(t, path)
 	defer stop()
 	d, said := openDirectory(t, path)
@@ -360,7 +361,7 @@ func TestDirectorySettles(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
 	r.others["n2"] = api.Provider{URL: "tcp://10.0.0.2:5", Instance: "2a"}
-	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	stop := r.start(t, path)
 	defer stop()
 	d, _ := openDirectory(t, path)
@@ -380,7 +381,7 @@ func TestDirectorySettles(t *testing.T) {
 func TestDirectoryLosesItsPlace(t *testing.T) {
 	t.Parallel()
 	r := newRegistry()
-	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	stop := r.start(t, path)
 	defer stop()
 	d, said := openDirectory(t, path)
@@ -400,7 +401,7 @@ func TestDirectoryLosesItsPlace(t *testing.T) {
 
 func TestDirectoryWithoutAgent(t *testing.T) {
 	t.Parallel()
-	c := New(filepath.Join(apitest.ShortDir(t), "a.sock"))
+	c := New(filepath.Join(sockettest.ShortDir(t), "a.sock"))
 	_, err := OpenDirectory(t.Context(), c, nil)
 	var f *api.Fault
 	if !errors.As(err, &f) || f.Code != api.CodeUnreachable {

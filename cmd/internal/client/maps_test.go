@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
+	"github.com/parley-mesh/parley/cmd/internal/socket/sockettest"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -21,7 +21,7 @@ func TestSetAtAnOlderOrDyingAgent(t *testing.T) {
 		upgraded + `{"type":"welcome","version":3}` + "\n":    "older release",
 		upgraded + `{"type":"welcome","version":4}` + "\n":    api.Unknown,
 	} {
-		l, err := net.Listen("unix", filepath.Join(apitest.ShortDir(t), "a.sock"))
+		l, err := net.Listen("unix", filepath.Join(sockettest.ShortDir(t), "a.sock"))
 		if err != nil {
 			t.Fatal(err)
 		}

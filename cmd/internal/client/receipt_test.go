@@ -13,15 +13,15 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/cmd/internal/socket/sockettest"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // startPassing makes the agent pass a connection. It returns the control connection, and the far end of the passed one.
 func startPassing(t *testing.T, route, header string) (control *net.UnixConn, far net.Conn) {
 	t.Helper()
-	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	r, _ := startRouting(t, path)
 	control, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: path})
 	if err != nil {

@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/server"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/cmd/internal/socket/sockettest"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
@@ -125,7 +125,7 @@ func needDescriptors(t *testing.T) {
 
 func TestDialedConnectionsOutliveTheAgent(t *testing.T) {
 	needDescriptors(t)
-	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	r, stop := startRouting(t, path)
 	d, _ := openDirectory(t, path)
 	plain, spliced := dialThrough(t, d, "member"), dialThrough(t, d, "spliced")
@@ -142,7 +142,7 @@ func TestDialedConnectionsOutliveTheAgent(t *testing.T) {
 
 func TestDialedConnectionEndsWithItsWay(t *testing.T) {
 	needDescriptors(t)
-	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	r, _ := startRouting(t, path)
 	d, _ := openDirectory(t, path)
 	for _, node := range []string{"member", "spliced"} {
@@ -157,7 +157,7 @@ func TestDialedConnectionEndsWithItsWay(t *testing.T) {
 func TestStandInEndsWithItsConnection(t *testing.T) {
 	needDescriptors(t)
 	t.Parallel()
-	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	r, _ := startRouting(t, path)
 	d, _ := openDirectory(t, path)
 	exchange(t, dialThrough(t, d, "member"), r.peer)
@@ -166,7 +166,7 @@ func TestStandInEndsWithItsConnection(t *testing.T) {
 }
 
 func TestAgentCopiesWhatItCannotPass(t *testing.T) {
-	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	r, stop := startRouting(t, path)
 	d, _ := openDirectory(t, path)
 	conn := dialThrough(t, d, "wrapped")
@@ -185,7 +185,7 @@ func TestAgentCopiesWhatItCannotPass(t *testing.T) {
 
 // A socket that ssh forwards carries bytes, and drops descriptors.
 func TestDialThroughAForwardedSocket(t *testing.T) {
-	dir := apitest.ShortDir(t)
+	dir := sockettest.ShortDir(t)
 	r, _ := startRouting(t, filepath.Join(dir, "a.sock"))
 	var forwarding sync.WaitGroup
 	t.Cleanup(forwarding.Wait)
@@ -216,7 +216,7 @@ func TestDialThroughAForwardedSocket(t *testing.T) {
 }
 
 func TestDialsThatTheAgentDoesNotMake(t *testing.T) {
-	dir := apitest.ShortDir(t)
+	dir := sockettest.ShortDir(t)
 	path := filepath.Join(dir, "a.sock")
 	_, stop := startRouting(t, path)
 	d, _ := openDirectory(t, path)
@@ -249,7 +249,7 @@ func TestDialsThatTheAgentDoesNotMake(t *testing.T) {
 
 func TestSharedListenerGetsConnectionsAcrossRestarts(t *testing.T) {
 	needDescriptors(t)
-	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	r, stop := startRouting(t, path)
 	d, _ := openDirectory(t, path)
 	ln := d.Router().Share(listen(t, "tcp", "127.0.0.1:0"))
@@ -279,7 +279,7 @@ func TestSharedListenerGetsConnectionsAcrossRestarts(t *testing.T) {
 
 // A plain program that is exposed has no listener in this process.
 func TestOnlyOffersOfSharedListenersAreShared(t *testing.T) {
-	path := filepath.Join(apitest.ShortDir(t), "a.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	r, _ := startRouting(t, path)
 	d, _ := openDirectory(t, path)
 	ln := d.Router().Share(listen(t, "tcp", "127.0.0.1:0"))

@@ -3,11 +3,16 @@ package server
 import (
 	"context"
 	"errors"
+	"iter"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
+	"github.com/parley-mesh/parley/cmd/internal/mapset"
+	"github.com/parley-mesh/parley/cmd/internal/session"
+	"github.com/parley-mesh/parley/cmd/internal/tunnel"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -34,6 +39,21 @@ type Backend interface {
 	Job(ctx context.Context, call api.JobCall) (api.Job, error)
 	// OutboxCounts counts the stored messages of each receiver without reading them, sorted by name.
 	OutboxCounts(ctx context.Context) ([]api.OutboxCount, error)
+
+	// IdentityFeed yields the state that other processes need to use the agent's identity, and then each change.
+	IdentityFeed(ctx context.Context) iter.Seq2[api.IdentityFeed, error]
+
+	// Ports returns the agent's forwarded ports, or nil if it cannot forward any.
+	Ports() *tunnel.Set
+	// Router returns the node's router. If it is nil, other processes make their connections without the agent.
+	Router() underlay.Router
+	// Substituter is told about each of the router's connections that is passed to another process.
+	underlay.Substituter
+
+	// FastPath, SessionMemory and Maps return what the sessions of all servers share. Each may be nil; see session.Config.
+	FastPath() session.Direct
+	SessionMemory() *session.Memory
+	Maps() *mapset.Set
 
 	// AwaitJoin waits until the agent has tried its seeds. If ctx ends first, or the agent stops,
 	// the fault says so.

@@ -40,7 +40,9 @@ func serveSocket(s *socket.Socket, a Backend, log *slog.Logger, lim limits) *Ser
 	return srv
 }
 
-// rightsKey is the key of a connection's rights.Rights in its context.
+// rightsKey is the key of a connection's rights.Rights in its context. Package net/http gives a handler no other
+// access to the state of its connection, and Unix sockets have no distinct remote addresses to look it up by. Only
+// ServeHTTP reads the value.
 type rightsKey struct{}
 
 func withRights(ctx context.Context, r rights.Rights) context.Context {

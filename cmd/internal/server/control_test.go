@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/cmd/internal/socket/sockettest"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -19,7 +20,7 @@ func TestOlderAgentRejectsWatch(t *testing.T) {
 	all := routes
 	t.Cleanup(func() { routes = all })
 	routes = slices.DeleteFunc(slices.Clone(all), func(rt route) bool { return rt.local != api.PathListen })
-	s, err := socket.Listen(socket.PathIn(apitest.ShortDir(t), "a"))
+	s, err := socket.Listen(socket.PathIn(sockettest.ShortDir(t), "a"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,7 +35,7 @@ func TestOlderAgentRejectsWatch(t *testing.T) {
 }
 
 func TestServerRestoresItsSocket(t *testing.T) {
-	s, err := socket.Listen(socket.PathIn(apitest.ShortDir(t), "a"))
+	s, err := socket.Listen(socket.PathIn(sockettest.ShortDir(t), "a"))
 	if err != nil {
 		t.Fatal(err)
 	}

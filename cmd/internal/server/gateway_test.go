@@ -19,7 +19,9 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/mapset"
 	"github.com/parley-mesh/parley/cmd/internal/rights"
+	"github.com/parley-mesh/parley/cmd/internal/session"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -49,6 +51,10 @@ type puppet struct {
 	answers chan string
 	ended   error // what streams end with when their channel is closed
 }
+
+func (*puppet) FastPath() session.Direct       { return nil }
+func (*puppet) SessionMemory() *session.Memory { return nil }
+func (*puppet) Maps() *mapset.Set              { return nil }
 
 func newPuppet() *puppet {
 	return &puppet{events: make(chan api.Event), records: make(chan api.Record), answers: make(chan string, 1024)}

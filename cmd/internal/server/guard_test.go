@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/cmd/internal/socket/sockettest"
 )
 
 // A page can make its own name point at this machine; that name is refused whatever
@@ -235,7 +235,7 @@ func TestPaths(t *testing.T) {
 
 func TestListen(t *testing.T) {
 	t.Parallel()
-	dir := apitest.ShortDir(t)
+	dir := sockettest.ShortDir(t)
 	control, err := socket.Listen(socket.PathIn(dir, "node1"))
 	noError(t, err)
 	defer control.Close()

@@ -125,3 +125,7 @@ func (c *apiCall) subscribe(ctx context.Context) (any, error) {
 }
 
 func (c *apiCall) recipients(ctx context.Context) (any, error) { return c.agent.Recipients(ctx, c.to) }
+
+func (c *apiCall) identityFeed(ctx context.Context) (any, error) {
+	return streamLines(c, c.agent.IdentityFeed(ctx))
+}

@@ -17,11 +17,11 @@ import (
 // withPorts makes a handler of a call that needs the agent's ports.
 func withPorts(handle func(*apiCall, context.Context, *tunnel.Set) (any, error)) func(*apiCall, context.Context) (any, error) {
 	return func(c *apiCall, ctx context.Context) (any, error) {
-		agent, ok := c.agent.(interface{ Ports() *tunnel.Set })
-		if !ok {
+		ports := c.agent.Ports()
+		if ports == nil {
 			return nil, usage("this agent has no ports")
 		}
-		return handle(c, ctx, agent.Ports())
+		return handle(c, ctx, ports)
 	}
 }
 

@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/internal/underlay"
-	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // These calls lend the node's underlay.Router to the SP sockets of other processes. The agent neither sees their keys nor
@@ -28,7 +27,7 @@ const maxInTransit = 1024
 
 // dial connects the caller to a service of another node.
 func (c *apiCall) dial(ctx context.Context) (any, error) {
-	router := wiring.RouterOf(c.agent)
+	router := c.agent.Router()
 	if router == nil {
 		return struct{}{}, nil
 	}
@@ -47,19 +46,17 @@ func (c *apiCall) dial(ctx context.Context) (any, error) {
 	header := http.Header{"Upgrade": {api.UpgradeBytes}, api.HeaderRemote: {conn.RemoteAddr().String()}}
 	if c.r.Header.Get("Upgrade") == api.UpgradeDescriptors && socket.CanPass(conn) {
 		header.Set("Upgrade", api.UpgradeDescriptors)
-		return nil, c.upgrade(ctx, header, func(control net.Conn) { c.passDialed(router, control, conn) })
+		return nil, c.upgrade(ctx, header, func(control net.Conn) { c.passDialed(control, conn) })
 	}
 	return nil, c.upgrade(ctx, header, func(control net.Conn) { underlay.Splice(control, conn, io.Copy) })
 }
 
 // passDialed passes conn, and returns when the caller hangs up or the node has lost the way of conn.
-func (c *apiCall) passDialed(router underlay.Router, control, conn net.Conn) {
+func (c *apiCall) passDialed(control, conn net.Conn) {
 	if socket.Pass(control, conn) != nil { // the caller sees a failure
 		return
 	}
-	if node, ok := router.(underlay.Substituter); ok {
-		node.Substitute(conn, &passedConn{control.(*net.UnixConn)})
-	}
+	c.agent.Substitute(conn, &passedConn{control.(*net.UnixConn)})
 	if c.sendsReceipts() {
 		_ = socket.AwaitReceipt(control) // fails if the caller has gone
 	}
@@ -80,7 +77,7 @@ func (p *passedConn) Close() error {
 
 // acceptFor passes the caller the connections that come to the gossip port for a port of the caller's, until it hangs up.
 func (c *apiCall) acceptFor(ctx context.Context) (any, error) {
-	router := wiring.RouterOf(c.agent)
+	router := c.agent.Router()
 	if router == nil || !socket.PassesDescriptors {
 		return struct{}{}, nil
 	}

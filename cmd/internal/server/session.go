@@ -10,7 +10,6 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/frame"
-	"github.com/parley-mesh/parley/cmd/internal/mapset"
 	"github.com/parley-mesh/parley/cmd/internal/rights"
 	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/cmd/internal/session"
@@ -52,15 +51,9 @@ func (c *apiCall) session(ctx context.Context) (any, error) {
 
 // sessionConfig returns what the sessions of the control socket and the gateway have in common.
 func (b *base) sessionConfig(caller rights.Rights) session.Config {
-	direct, _ := b.agent.(session.Direct)
-	var memory *session.Memory
-	var maps *mapset.Set
-	if direct != nil {
-		memory = direct.SessionMemory()
-		maps = direct.Maps()
-	}
 	return session.Config{
-		Agent: joinedAgent{b.agent, b, caller}, Direct: direct, Memory: memory, Maps: maps, Log: b.log, Rights: caller,
+		Agent: joinedAgent{b.agent, b, caller}, Log: b.log, Rights: caller,
+		Direct: b.agent.FastPath(), Memory: b.agent.SessionMemory(), Maps: b.agent.Maps(),
 		Calls: b.limits.inFlight, Window: b.limits.window, Timeout: callTime, HandlerTimeout: runner.DefaultTimeout,
 		Waits: waitBudget{b}, Detached: b.ctx, Closing: b.closing,
 	}

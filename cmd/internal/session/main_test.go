@@ -18,10 +18,10 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/cli"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/cmd/internal/socket/sockettest"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -38,7 +38,7 @@ type agent struct {
 }
 
 func startAgent(t *testing.T, name string, flags ...string) *agent {
-	path := filepath.Join(apitest.ShortDir(t), name+".sock")
+	path := filepath.Join(sockettest.ShortDir(t), name+".sock")
 	args := append([]string{"parley", "agent", "--name", name, "--bind", "127.0.0.1:0", "--socket", path, "--http", "127.0.0.1:0"}, flags...)
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})

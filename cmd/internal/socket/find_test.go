@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
+	"github.com/parley-mesh/parley/cmd/internal/socket/sockettest"
 )
 
 // fakeMachine moves every directory that is searched below a new one, and returns that.
@@ -16,7 +16,7 @@ func fakeMachine(t *testing.T) string {
 		t.Skip("Windows has one directory for sockets")
 	}
 	t.Setenv("TMPDIR", "/tmp") // short enough for socket paths
-	root := apitest.ShortDir(t)
+	root := sockettest.ShortDir(t)
 	systemRoot = root
 	t.Cleanup(func() { systemRoot = "/" })
 	must(t, os.Mkdir(root+"/tmp", 0o700))

@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
+	"github.com/parley-mesh/parley/cmd/internal/socket/sockettest"
 )
 
 func TestGroupCountsOnlyWhileTheModeHolds(t *testing.T) {
@@ -13,7 +13,7 @@ func TestGroupCountsOnlyWhileTheModeHolds(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	dir := apitest.ShortDir(t)
+	dir := sockettest.ShortDir(t)
 	s, err := ListenFor(PathIn(dir, "n"), group)
 	if err != nil {
 		t.Fatal(err)

@@ -11,14 +11,14 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
+	"github.com/parley-mesh/parley/cmd/internal/socket/sockettest"
 )
 
 func TestSocketModes(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("Windows has no modes")
 	}
-	path := filepath.Join(apitest.ShortDir(t), "new", "n.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "new", "n.sock")
 	s, err := Listen(path)
 	if err != nil {
 		t.Fatal(err)
@@ -36,7 +36,7 @@ func TestSocketModes(t *testing.T) {
 }
 
 func TestLiveSocketIsReported(t *testing.T) {
-	path := filepath.Join(apitest.ShortDir(t), "n.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "n.sock")
 	s, err := Listen(path)
 	if err != nil {
 		t.Fatal(err)
@@ -68,7 +68,7 @@ func TestLiveSocketIsReported(t *testing.T) {
 
 // A process that was killed leaves its files behind, and nobody behind them.
 func TestStaleSocketIsTakenOver(t *testing.T) {
-	path := filepath.Join(apitest.ShortDir(t), "n.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "n.sock")
 	l, err := net.Listen("unix", path)
 	if err != nil {
 		t.Fatal(err)
@@ -92,7 +92,7 @@ func TestStaleSocketIsTakenOver(t *testing.T) {
 }
 
 func TestOtherProgramsSocketIsLeftAlone(t *testing.T) {
-	path := filepath.Join(apitest.ShortDir(t), "n.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "n.sock")
 	l, err := net.Listen("unix", path)
 	if err != nil {
 		t.Fatal(err)
@@ -108,7 +108,7 @@ func TestOtherProgramsSocketIsLeftAlone(t *testing.T) {
 }
 
 func TestOtherFileIsLeftAlone(t *testing.T) {
-	path := filepath.Join(apitest.ShortDir(t), "n.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "n.sock")
 	if err := os.WriteFile(path, []byte("precious"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -122,7 +122,7 @@ func TestOtherFileIsLeftAlone(t *testing.T) {
 
 // Of many that start at once with one stale socket before them, one wins.
 func TestOneWinner(t *testing.T) {
-	path := filepath.Join(apitest.ShortDir(t), "n.sock")
+	path := filepath.Join(sockettest.ShortDir(t), "n.sock")
 	for range 20 {
 		l, err := net.Listen("unix", path)
 		if err != nil {
@@ -162,7 +162,7 @@ func TestOneWinner(t *testing.T) {
 }
 
 func TestPathTooLong(t *testing.T) {
-	path := filepath.Join(apitest.ShortDir(t), strings.Repeat("x", 120)+".sock")
+	path := filepath.Join(sockettest.ShortDir(t), strings.Repeat("x", 120)+".sock")
 	_, err := Listen(path)
 	if err == nil || !strings.Contains(err.Error(), "shorter") {
 		t.Errorf("Listen: %v", err)
@@ -218,7 +218,7 @@ func TestDirOfAnotherUser(t *testing.T) {
 
 func TestDirWithoutRuntimeDir(t *testing.T) {
 	fakeMachine(t)
-	for _, xdg := range []string{"", "relative", filepath.Join(apitest.ShortDir(t), "absent")} {
+	for _, xdg := range []string{"", "relative", filepath.Join(sockettest.ShortDir(t), "absent")} {
 		t.Setenv("XDG_RUNTIME_DIR", xdg)
 		if got := Dir(); filepath.Dir(got) != filepath.Clean(os.TempDir()) || !strings.HasPrefix(filepath.Base(got), "parley-") {
 			t.Errorf("with XDG_RUNTIME_DIR=%q Dir() = %s", xdg, got)

@@ -8,6 +8,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -68,10 +69,8 @@ func (s *socketRun) explain(ctx context.Context, err error) error {
 
 // reasonOf returns an error's text without the operation and the address, if it can.
 func reasonOf(err error) string {
-	if r, ok := errors.AsType[interface {
-		error
-		Reason() string
-	}](err); ok {
+	var r wiring.Reasoner
+	if errors.As(err, &r) {
 		return r.Reason()
 	}
 	return err.Error()

@@ -104,6 +104,8 @@ func (f *framedEnd) writeFrame(kind byte, content []byte) error {
 
 func (f *framedEnd) closeWrite() error { return f.writeFrame(frameEnd, nil) }
 
+func (f *framedEnd) poller() func([]byte) (int, error) { return nil }
+
 func (f *framedEnd) wire() net.Conn { return f.control }
 
 func (f *framedEnd) lost(error) error { return ErrHungUp }

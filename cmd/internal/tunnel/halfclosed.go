@@ -1,7 +1,6 @@
 package tunnel
 
 import (
-	"net"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
@@ -10,14 +9,6 @@ import (
 
 // Nothing reads an End that has ended its direction. If it then goes away, only a write shows that,
 // and the program at the other End may never make one.
-
-// wired is an End with a socket of the system.
-type wired interface {
-	// wire returns that socket, or nil.
-	wire() net.Conn
-	// lost returns the failure that an error of the socket stands for.
-	lost(error) error
-}
 
 // awaitEndOrLoss waits for the remaining direction. It returns an error if the receiver goes away first, but not
 // while the last bytes of that receiver wait for a slow reader.
@@ -37,15 +28,15 @@ func (f *flow) awaitEndOrLoss() error {
 
 // probe makes a write that sends nothing.
 func probe(e End) error {
-	if end, ok := e.(wired); ok && end.wire() != nil {
-		if _, err := end.wire().Write(nil); err != nil {
-			return end.lost(err)
+	if wire := e.wire(); wire != nil {
+		if _, err := wire.Write(nil); err != nil {
+			return e.lost(err)
 		}
 	}
 	return nil
 }
 
 func hasPending(e End) bool {
-	end, ok := e.(wired)
-	return ok && tcp.Undelivered(end.wire()) > 0
+	wire := e.wire()
+	return wire != nil && tcp.Undelivered(wire) > 0
 }

@@ -3,6 +3,7 @@ package tunnel
 import (
 	"context"
 	"io"
+	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,6 +20,13 @@ type End interface {
 	// finish closes the End. After a failure its reader gets the bytes that were written, unless ctx
 	// has ended, and then an error.
 	finish(ctx context.Context, failure error)
+
+	// poller returns a Read that fails with os.ErrDeadlineExceeded instead of blocking, or nil if the End has none.
+	poller() func([]byte) (int, error)
+	// wire returns the End's operating system socket, or nil if it has none.
+	wire() net.Conn
+	// lost converts an error of that socket into the End's failure.
+	lost(error) error
 }
 
 // stallTime is how long the last bytes of a broken connection wait for a reader that takes none.

@@ -56,9 +56,12 @@ func (g goneEnd) Write([]byte) (int, error) {
 	close(g.rejected)
 	return 0, errGone
 }
-func (goneEnd) closeWrite() error             { return nil }
-func (goneEnd) interrupt()                    {}
-func (goneEnd) finish(context.Context, error) {}
+func (goneEnd) poller() func([]byte) (int, error) { return nil }
+func (goneEnd) wire() net.Conn                    { return nil }
+func (goneEnd) lost(err error) error              { return err }
+func (goneEnd) closeWrite() error                 { return nil }
+func (goneEnd) interrupt()                        {}
+func (goneEnd) finish(context.Context, error)     {}
 
 func TestNoSizeWaitsForMore(t *testing.T) {
 	client, a := programAndEnd(t)

@@ -16,18 +16,8 @@ type source struct {
 	taken []byte // while bytes keep coming
 }
 
-// pollable is an End that may be able to read without waiting.
-type pollable interface {
-	// poller returns a Read that fails with os.ErrDeadlineExceeded where it would wait, or nil.
-	poller() func([]byte) (int, error)
-}
-
 func sourceOf(from End) *source {
-	s := &source{from: from}
-	if end, ok := from.(pollable); ok {
-		s.poll = end.poller()
-	}
-	return s
+	return &source{from: from, poll: from.poller()}
 }
 
 // next returns bytes that are valid until the next call. There may be none.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net"
 )
 
 // stdioEnd is the standard input and output of a command. Calls on those cannot be interrupted, so two goroutines
@@ -57,6 +58,10 @@ func (s *stdioEnd) writeOutput(out io.Writer, output *io.PipeReader) {
 
 func (s *stdioEnd) Read(b []byte) (int, error)  { return s.in.Read(b) }
 func (s *stdioEnd) Write(b []byte) (int, error) { return s.out.Write(b) }
+
+func (s *stdioEnd) poller() func([]byte) (int, error) { return nil }
+func (s *stdioEnd) wire() net.Conn                    { return nil }
+func (s *stdioEnd) lost(err error) error              { return err }
 
 func (s *stdioEnd) closeWrite() error {
 	_ = s.out.Close()

@@ -6,12 +6,15 @@ import (
 	"fmt"
 	"io"
 	"iter"
-	"os"
-	"testing"
+	"net"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
+	"github.com/parley-mesh/parley/cmd/internal/mapset"
+	"github.com/parley-mesh/parley/cmd/internal/session"
+	"github.com/parley-mesh/parley/cmd/internal/tunnel"
+	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -235,12 +238,18 @@ func (*Scripted) AwaitJoin(context.Context) error { return nil }
 
 func (*Scripted) CheckJoined() error { return nil }
 
-// ShortDir is a directory whose path leaves room for a socket's.
-func ShortDir(t *testing.T) string {
-	dir, err := os.MkdirTemp("", "pc")
-	if err != nil {
-		t.Fatal(err)
+// IdentityFeed fails as it does for an agent without an identity.
+func (*Scripted) IdentityFeed(context.Context) iter.Seq2[api.IdentityFeed, error] {
+	return func(yield func(api.IdentityFeed, error) bool) {
+		yield(api.IdentityFeed{}, api.NewFault(api.CodeUsage, "", "the agent has no identity", nil))
 	}
-	t.Cleanup(func() { os.RemoveAll(dir) })
-	return dir
 }
+
+// A Scripted agent has none of the components that need a real node.
+
+func (*Scripted) Ports() *tunnel.Set             { return nil }
+func (*Scripted) Router() underlay.Router        { return nil }
+func (*Scripted) Substitute(_, _ net.Conn)       {}
+func (*Scripted) FastPath() session.Direct       { return nil }
+func (*Scripted) SessionMemory() *session.Memory { return nil }
+func (*Scripted) Maps() *mapset.Set              { return nil }

@@ -1,0 +1,31 @@
+package agent
+
+import (
+	"github.com/parley-mesh/parley/cmd/internal/server"
+	"github.com/parley-mesh/parley/cmd/internal/session"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// backend is an Agent with the additional dependencies of its control socket and gateway.
+type backend struct {
+	*Agent
+	underlay.Substituter
+	memory *session.Memory
+}
+
+var _ server.Backend = backend{}
+
+// newBackend resolves those dependencies. The agent's node must have started.
+func newBackend(a *Agent) backend {
+	return backend{
+		Agent:       a,
+		Substituter: a.Router().(underlay.Substituter), // package cluster asserts this at compile time
+		memory:      session.NewMemory(a.Mail.Budget()),
+	}
+}
+
+// FastPath implements server.Backend.
+func (b backend) FastPath() session.Direct { return b.Agent }
+
+// SessionMemory implements server.Backend.
+func (b backend) SessionMemory() *session.Memory { return b.memory }
