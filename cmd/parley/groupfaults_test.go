@@ -26,10 +26,10 @@ func requestUntil(stop context.Context, agent *client.Client, s *history.Sender)
 	defer agent.Close()
 	outcomes := map[string]history.Outcome{api.NotDelivered: history.Refused, api.Unknown: history.Unknown, api.HandlerFailed: history.Failed}
 	for stop.Err() == nil {
-		to := api.Target{Node: "@workers", Topic: "job", Idempotent: s.Config().Repeats}
+		to := api.SendOptions{Node: "@workers", Topic: "job", Idempotent: s.Config().Repeats}
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
 		m := s.Next(0, 100)
-		r, err := agent.Deliver(ctx, api.Delivery{Kind: api.KindRequest, Target: to, Body: m.Append(nil)})
+		r, err := agent.Deliver(ctx, api.Delivery{Kind: api.KindRequest, SendOptions: to, Body: m.Append(nil)})
 		cancel()
 		ret := history.Return{Outcome: history.OK, Reply: r.Reply, By: cmp.Or(r.Member, to.Node), Err: err}
 		if f, ok := errors.AsType[*api.Fault](err); ok {

@@ -72,13 +72,13 @@ var rollingWays = map[string]func(ctx context.Context, c *client.Client, next st
 }
 
 func deliverJob(ctx context.Context, c *client.Client, kind, receiver string, body []byte) error {
-	_, err := c.Deliver(ctx, api.Delivery{Kind: kind, Target: api.Target{Node: receiver, Topic: "job"}, Body: body})
+	_, err := c.Deliver(ctx, api.Delivery{Kind: kind, SendOptions: api.SendOptions{Node: receiver, Topic: "job"}, Body: body})
 	return err
 }
 
 // publishCompletely fails if the receipt admits that subscribers may have been missed, as on a starved machine.
 func publishCompletely(ctx context.Context, c *client.Client, topic string, body []byte) error {
-	r, err := c.Deliver(ctx, api.Delivery{Kind: api.KindPublish, Target: api.Target{Topic: topic}, Body: body})
+	r, err := c.Deliver(ctx, api.Delivery{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: topic}, Body: body})
 	if p := r.Published; err == nil && !p.Complete {
 		return api.NewFault(api.CodePartial, api.Unknown, fmt.Sprintf("incomplete: %+v", p), nil)
 	}

@@ -158,24 +158,24 @@ func (a *Agent) Self() (name, instance string) {
 func (a *Agent) LinkIsFull(node string) bool { return a.Mail.LinkIsFull(node) }
 
 // Listen attaches a listener.
-func (a *Agent) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
+func (a *Agent) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	return a.hub.Listen(ctx, a.Cluster.Name(), opts)
 }
 
 // Subscribe attaches a subscriber.
-func (a *Agent) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
+func (a *Agent) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	return a.hub.Subscribe(ctx, a.Cluster.Name(), opts)
 }
 
 // Answer records a listener's answer. An answer that comes too late is no error.
-func (a *Agent) Answer(_ context.Context, session string, seq uint64, ans api.Answer) error {
-	a.hub.Answer(session, seq, ans)
+func (a *Agent) Answer(_ context.Context, listenerID string, seq uint64, ans api.Answer) error {
+	a.hub.Answer(listenerID, seq, ans)
 	return nil
 }
 
 // Report records the slots and the state of a listener.
-func (a *Agent) Report(_ context.Context, session string, r api.ListenerReport) error {
-	return a.hub.Report(session, r)
+func (a *Agent) Report(_ context.Context, listenerID string, r api.ListenerReport) error {
+	return a.hub.Report(listenerID, r)
 }
 
 // Info describes the agent.

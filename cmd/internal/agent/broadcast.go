@@ -17,19 +17,19 @@ func (n *Node) broadcast(ctx context.Context, d api.Delivery) (api.Receipt, erro
 	switch {
 	case d.IsGossip():
 		if err := n.Cast.BestEffort(d.Topic, d.Body); err != nil {
-			return api.Receipt{}, fault(ctx, senderOf(n.Cluster), "broadcast", d.Target, err)
+			return api.Receipt{}, fault(ctx, senderOf(n.Cluster), "broadcast", d.SendOptions, err)
 		}
 		return api.Receipt{Members: len(n.Cluster.Recipients(unicast.ServiceRep))}, nil
 	case d.Node == "":
 		receipt, err := n.Cast.Reliable(ctx, d.Topic, d.Body)
-		return n.receipt(ctx, d.Target, receipt, err)
+		return n.receipt(ctx, d.SendOptions, receipt, err)
 	}
 	receipt, err := n.Cast.To(ctx, d.Node, d.Topic, d.Body)
-	return n.receipt(ctx, d.Target, receipt, err)
+	return n.receipt(ctx, d.SendOptions, receipt, err)
 }
 
 // Recipients lists the members of a group that a file is to be copied to.
-func (n *Node) Recipients(ctx context.Context, to api.Target) (api.Recipients, error) {
+func (n *Node) Recipients(ctx context.Context, to api.SendOptions) (api.Recipients, error) {
 	if err := n.await(ctx, "cp", to, unicast.ServiceRep); err != nil {
 		return api.Recipients{}, err
 	}
@@ -43,7 +43,7 @@ func (n *Node) Recipients(ctx context.Context, to api.Target) (api.Recipients, e
 }
 
 // receipt converts the result of a reliable broadcast.
-func (n *Node) receipt(ctx context.Context, to api.Target, receipt broadcast.Receipt, err error) (api.Receipt, error) {
+func (n *Node) receipt(ctx context.Context, to api.SendOptions, receipt broadcast.Receipt, err error) (api.Receipt, error) {
 	// api.Delivery.Check finds these two errors in the receipt.
 	if err != nil && !errors.As(err, new(*broadcast.PartialError)) && !errors.Is(err, broadcast.ErrAlone) {
 		return api.Receipt{}, fault(ctx, senderOf(n.Cluster), "broadcast", to, err)
@@ -64,7 +64,7 @@ func (n *Node) failures(ctx context.Context, topic string, errs map[string]error
 	}
 	all := make(map[string]api.Failure, len(errs))
 	for name, err := range errs {
-		code, why, _ := explain(ctx, senderOf(n.Cluster), "broadcast", api.Target{Node: name, Topic: topic}, err)
+		code, why, _ := explain(ctx, senderOf(n.Cluster), "broadcast", api.SendOptions{Node: name, Topic: topic}, err)
 		if errors.Is(err, broadcast.ErrListedDown) {
 			code, why = api.CodeNodeFailed, err.Error()
 		}

@@ -48,7 +48,7 @@ func explainDial(ctx context.Context, own sender, to api.PortTarget, err error) 
 		}
 		return why
 	}
-	target := api.Target{Node: to.Node, Topic: to.Name}
+	target := api.SendOptions{Node: to.Node, Topic: to.Name}
 	reserved, isReserved := errors.AsType[*wiring.ReservedListenerError](err)
 	switch {
 	case isReserved && codec.IsGroup(to.Node): // not final, since a member that may offer the port can still appear
@@ -90,7 +90,7 @@ func (c *Temporary) Connector(to api.PortTarget) tunnel.Connect {
 	return func(ctx context.Context, local func() tunnel.End) error {
 		dialing, cancel := context.WithTimeout(ctx, to.Timeout)
 		defer cancel()
-		c.awaitTarget(dialing, api.Target{Node: to.Node, Wait: to.Wait})
+		c.awaitTarget(dialing, api.SendOptions{Node: to.Node, Wait: to.Wait})
 		remote, err := c.dialPort(dialing, to)
 		if err != nil {
 			return err

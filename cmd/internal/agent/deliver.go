@@ -14,7 +14,7 @@ func (a *Agent) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err 
 	if d.Kind != api.KindOutbox {
 		return a.Node.Deliver(ctx, d)
 	}
-	r.Stored, err = a.OutboxPut(codec.WithHeaders(ctx, d.Headers), d.Target, d.Body, d.Put)
+	r.Stored, err = a.OutboxPut(codec.WithHeaders(ctx, d.Headers), d.SendOptions, d.Body, d.Put)
 	return r, err
 }
 
@@ -49,9 +49,9 @@ func (n *Node) deliverToOne(ctx context.Context, d api.Delivery) (r api.Result, 
 	}
 	var trace *tracer // nil records nothing
 	if d.Trace {
-		trace = n.startTrace(d.Target)
+		trace = n.startTrace(d.SendOptions)
 	}
-	err = n.untilListened(ctx, d.Kind, d.Target, begun, func(to api.Target) (err error) {
+	err = n.untilListened(ctx, d.Kind, d.SendOptions, begun, func(to api.SendOptions) (err error) {
 		options := append(callOptions(to, &r.Member), trace.options()...)
 		switch {
 		case d.First != nil:
@@ -69,7 +69,7 @@ func (n *Node) deliverToOne(ctx context.Context, d api.Delivery) (r api.Result, 
 		return err
 	})
 	if err != nil {
-		f := fault(ctx, senderOf(n.Cluster), op, d.Target, err)
+		f := fault(ctx, senderOf(n.Cluster), op, d.SendOptions, err)
 		r.Steps = trace.failed(f)
 		return r, f
 	}
@@ -82,12 +82,12 @@ func (n *Node) awaitReceiver(ctx context.Context, op string, d *api.Delivery, se
 	if d.First != nil {
 		return d.First.Begun(), nil
 	}
-	err := n.await(ctx, op, d.Target, service)
+	err := n.await(ctx, op, d.SendOptions, service)
 	return time.Now(), err
 }
 
 // callOptions returns the library's options for to. A call to a group stores the chosen member in member.
-func callOptions(to api.Target, member *string) (all []unicast.CallOption) {
+func callOptions(to api.SendOptions, member *string) (all []unicast.CallOption) {
 	if to.TTL > 0 {
 		all = append(all, unicast.TTL(to.TTL))
 	}
@@ -108,7 +108,7 @@ func callOptions(to api.Target, member *string) (all []unicast.CallOption) {
 
 // push queues a message for the peer, unless the peer says that the topic has no listener.
 // A listener that ended within the last second may go unnoticed.
-func (n *Node) push(ctx context.Context, to api.Target, body []byte) error {
+func (n *Node) push(ctx context.Context, to api.SendOptions, body []byte) error {
 	to, err := n.resolveOwner(ctx, to)
 	if err != nil {
 		return err

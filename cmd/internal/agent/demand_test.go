@@ -35,11 +35,11 @@ func TestRoutesFetchServices(t *testing.T) {
 			return len(members) == 1, err
 		},
 		"recipients": func(ctx context.Context, a *Agent, _ *parley.Node) (bool, error) {
-			r, err := a.Recipients(ctx, api.Target{Node: "@workers"})
+			r, err := a.Recipients(ctx, api.SendOptions{Node: "@workers"})
 			return len(r.Alive) == 1, err
 		},
 		"owner": func(ctx context.Context, a *Agent, _ *parley.Node) (bool, error) {
-			to, err := a.resolveOwner(ctx, api.Target{Node: "@workers", Owner: "key"})
+			to, err := a.resolveOwner(ctx, api.SendOptions{Node: "@workers", Owner: "key"})
 			return to.Node == "owner", err
 		},
 		"events, which begin before the fetch": func(ctx context.Context, a *Agent, _ *parley.Node) (bool, error) {
@@ -92,7 +92,7 @@ func TestRoutesFetchServices(t *testing.T) {
 // no_service would say that the service does not exist.
 func TestUnfetchedServicesAreNoReply(t *testing.T) {
 	err := &cluster.LookupError{Node: "owner", Err: cluster.ErrNotFetched}
-	if code, _, _ := explain(t.Context(), sender{name: "node"}, "lookup", api.Target{Node: "owner"}, err); code != api.CodeNoReply {
+	if code, _, _ := explain(t.Context(), sender{name: "node"}, "lookup", api.SendOptions{Node: "owner"}, err); code != api.CodeNoReply {
 		t.Errorf("the code is %s", code)
 	}
 }

@@ -25,7 +25,7 @@ func newBackend(a *Agent) backend {
 }
 
 // FastPath implements server.Backend.
-func (b backend) FastPath() session.Direct { return b.Agent }
+func (b backend) FastPath() session.FastPath { return b.Agent }
 
 // SessionMemory implements server.Backend.
 func (b backend) SessionMemory() *session.Memory { return b.memory }

@@ -50,7 +50,7 @@ func (n *Node) reportOf(ctx context.Context, node string) (doctor.View, error) {
 	case errors.Is(err, status.ErrUnsupported):
 		return view, api.NewFault(api.CodeNoService, "", display.Word(node)+` does not send status reports: it runs an older version of Parley, or only package cluster; for an agent, run "parley info" on its machine`, err)
 	case err != nil:
-		return view, fault(ctx, senderOf(n.Cluster), "status query", api.Target{Node: node}, err)
+		return view, fault(ctx, senderOf(n.Cluster), "status query", api.SendOptions{Node: node}, err)
 	}
 	return view, nil
 }
@@ -87,7 +87,7 @@ func (n *Node) RoundTrip(ctx context.Context, between api.Pair) (status.Link, er
 	case errors.Is(err, status.ErrUnsupported):
 		err = api.NewFault(api.CodeNoService, "", fmt.Sprintf(`%s and %s run an older version of Parley, which does not record round-trip times; use "parley ping" there`, q.Peer, from), err)
 	case err != nil:
-		err = fault(ctx, senderOf(n.Cluster), "status query", api.Target{Node: from}, err)
+		err = fault(ctx, senderOf(n.Cluster), "status query", api.SendOptions{Node: from}, err)
 	case len(answer.Links) == 0:
 		err = api.NewFault(api.CodeNoReply, "", fmt.Sprintf(`%s does not respond to probes from %s; run "parley doctor %[1]s" to find the cause`, q.Peer, from), nil)
 	default:

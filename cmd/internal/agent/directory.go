@@ -140,7 +140,7 @@ func (a *Agent) Lookup(ctx context.Context, node, service string) (api.Provider,
 	if err == nil {
 		return provider(e), nil
 	}
-	code, why, next := explain(ctx, senderOf(a.Cluster), "lookup", api.Target{Node: node}, err)
+	code, why, next := explain(ctx, senderOf(a.Cluster), "lookup", api.SendOptions{Node: node}, err)
 	if errors.Is(err, cluster.ErrNoService) {
 		why, next = "the node is alive but does not offer that service", api.Advise("%s shows what it offers", api.Command("addr "+display.Word(node)))
 	}

@@ -28,7 +28,7 @@ import (
 
 // fault turns the error of op into a sentence with an exit code: what was tried
 // and on whom, what became of it, why, and what to do next.
-func fault(ctx context.Context, own sender, op string, to api.Target, err error) *api.Fault {
+func fault(ctx context.Context, own sender, op string, to api.SendOptions, err error) *api.Fault {
 	outcome := outcomeOf(err)
 	what := op
 	if to.Node != "" {
@@ -55,7 +55,7 @@ func outcomeOf(err error) string {
 }
 
 // explain classifies err: its code, why it happened, and what to do.
-func explain(ctx context.Context, own sender, op string, to api.Target, err error) (code api.Code, why string, next api.Advice) {
+func explain(ctx context.Context, own sender, op string, to api.SendOptions, err error) (code api.Code, why string, next api.Advice) {
 	var (
 		remote *unicast.RemoteError
 		limit  *codec.LimitError
@@ -177,7 +177,7 @@ func explain(ctx context.Context, own sender, op string, to api.Target, err erro
 }
 
 // adviseUnknown is the advice for a message whose receiver went away without replying.
-func adviseUnknown(to api.Target) api.Advice {
+func adviseUnknown(to api.SendOptions) api.Advice {
 	return api.Advise("the handler may have run, so check %s before you retry", api.HandlerLog(display.Word(to.Node)))
 }
 

@@ -91,7 +91,7 @@ func testFaults(t *testing.T) {
 		{"ping", "ping", wrap(unicast.Unknown, context.DeadlineExceeded), api.CodeTimeout, "", []string{"ping to n2 failed: "}},
 		{"unheard of", "broadcast", os.ErrProcessDone, api.CodeInternal, api.NotDelivered, []string{"log"}},
 	} {
-		to := api.Target{Node: "n2", Topic: "t"}
+		to := api.SendOptions{Node: "n2", Topic: "t"}
 		if c.op == "broadcast" {
 			to.Node = ""
 		}
@@ -115,7 +115,7 @@ func testFaults(t *testing.T) {
 
 func TestStreamOfARevokedNodeIsRefused(t *testing.T) {
 	cause := &unicast.Error{Op: "request", Node: "n2", Outcome: unicast.NotDelivered, Err: unicast.ErrIdentity}
-	got := pipeFault(t.Context(), sender{name: "n1"}, api.Target{Node: "n2"}, &unicast.StreamError{Bytes: 100, Err: cause})
+	got := pipeFault(t.Context(), sender{name: "n1"}, api.SendOptions{Node: "n2"}, &unicast.StreamError{Bytes: 100, Err: cause})
 	if got.Code != api.CodeRefused || strings.Contains(got.Message, api.NotDelivered) {
 		t.Errorf("%s: %s", got.Code, got.Message)
 	}

@@ -30,7 +30,7 @@ func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, err
 	if group != "" {
 		names, err := n.Cluster.GroupMembers(group)
 		if len(names) == 0 {
-			code, why, next := explain(ctx, senderOf(n.Cluster), "groups", api.Target{Node: group}, err)
+			code, why, next := explain(ctx, senderOf(n.Cluster), "groups", api.SendOptions{Node: group}, err)
 			return nil, api.Explain(code, "", display.Word(group)+": "+why, next, err)
 		}
 		groups = map[string][]string{group: names}
@@ -61,7 +61,7 @@ func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, err
 				if errors.Is(err, unicast.ErrNoListener) {
 					all[i].Error = "its version does not report statistics"
 				} else if err != nil {
-					_, all[i].Error, _ = explain(ctx, senderOf(n.Cluster), "ping", api.Target{Node: node}, err)
+					_, all[i].Error, _ = explain(ctx, senderOf(n.Cluster), "ping", api.SendOptions{Node: node}, err)
 				}
 			}
 		})
@@ -87,7 +87,7 @@ func (n *Node) fetchMembership(ctx context.Context, group string) (unknown []str
 }
 
 // resolveOwner replaces a group by the owner of to.Owner, for the calls that take no options.
-func (n *Node) resolveOwner(ctx context.Context, to api.Target) (_ api.Target, err error) {
+func (n *Node) resolveOwner(ctx context.Context, to api.SendOptions) (_ api.SendOptions, err error) {
 	if to.Owner != "" {
 		to.Node, err = await.Fetched(ctx, n.Cluster, to.Node, func() (string, error) { return n.Mail.OwnerOf(to.Node, to.Owner) })
 	}

@@ -214,7 +214,7 @@ func (s *handlerSet) close() {
 func (a *Agent) describeHandlers() (configured, attached []api.Handler) {
 	counts := make(map[string]api.HandlerCounts)
 	for _, h := range a.hub.Handlers() {
-		counts[h.Session] = h.HandlerCounts
+		counts[h.ListenerID] = h.HandlerCounts
 		if !h.Configured {
 			attached = append(attached, h.Handler)
 		}
@@ -223,7 +223,7 @@ func (a *Agent) describeHandlers() (configured, attached []api.Handler) {
 		scope := h.Scope()
 		configured = append(configured, api.Handler{
 			Subscribes: scope.Subscribes, Topics: scope.Topics, Groups: scope.Groups,
-			CommandState: h.State(), HandlerCounts: counts[h.Session()],
+			CommandState: h.State(), HandlerCounts: counts[h.ListenerID()],
 		})
 	}
 	return configured, attached

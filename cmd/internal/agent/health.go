@@ -42,7 +42,7 @@ func (a *Agent) checkReady(ctx context.Context, handlers bool) error {
 			return err
 		}
 	}
-	if why := a.whyShutOut(); why != "" {
+	if why := a.whyRevoked(); why != "" {
 		return errors.New(why)
 	}
 	if !a.hasJoined() {

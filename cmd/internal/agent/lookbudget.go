@@ -12,15 +12,15 @@ const (
 	minLookPause    = time.Second
 )
 
-// lookBudget rations the looks for receivers that only add a hint to a command that has succeeded. The zero value allows one.
-type lookBudget struct {
+// hintLimiter rations the looks for receivers that only add a hint to a command that has succeeded. The zero value allows one.
+type hintLimiter struct {
 	mu      sync.Mutex
 	looking bool
 	next    time.Time
 }
 
 // spend calls look, unless another look is under way or its pause has not ended.
-func (b *lookBudget) spend(look func()) {
+func (b *hintLimiter) spend(look func()) {
 	b.mu.Lock()
 	begun := time.Now()
 	if b.looking || begun.Before(b.next) {

@@ -41,7 +41,7 @@ func (n *Node) fetchServices(ctx context.Context, target string) {
 }
 
 // Ping measures a round trip over the overlay.
-func (n *Node) Ping(ctx context.Context, to api.Target) (pong api.Pong, err error) {
+func (n *Node) Ping(ctx context.Context, to api.SendOptions) (pong api.Pong, err error) {
 	if err := n.await(ctx, "ping", to, unicast.ServiceRep); err != nil {
 		return pong, err
 	}
@@ -57,7 +57,7 @@ func (n *Node) Ping(ctx context.Context, to api.Target) (pong api.Pong, err erro
 }
 
 // await checks the target's options, and waits for the node or a member of the group if to.Wait is set.
-func (n *Node) await(ctx context.Context, op string, to api.Target, service string) error {
+func (n *Node) await(ctx context.Context, op string, to api.SendOptions, service string) error {
 	if err := to.CheckOptions(op); err != nil || !to.Wait {
 		return err
 	}

@@ -155,7 +155,7 @@ func isReachable(s api.Subscription) bool {
 func (n *Node) listenedAt(ctx context.Context, nodes []string, miss api.Miss) []string {
 	ctx, cancel := await.Share(ctx, 0.5)
 	defer cancel()
-	body := queryBody(miss.Kind, miss.Topic, api.Target{Node: miss.Node}.Group())
+	body := queryBody(miss.Kind, miss.Topic, api.SendOptions{Node: miss.Node}.Group())
 	replies := make([][]string, len(nodes))
 	var asking sync.WaitGroup
 	for i, node := range nodes {

@@ -17,7 +17,7 @@ func TestALoopOfPublishesSeldomLooks(t *testing.T) {
 		want     int           // looks in a minute
 	}{{0, 60}, {750 * time.Millisecond, 4}} {
 		synctest.Test(t, func(t *testing.T) {
-			var budget lookBudget
+			var budget hintLimiter
 			looks := 0
 			for begun := time.Now(); time.Since(begun) < time.Minute; time.Sleep(10 * time.Millisecond) {
 				budget.spend(func() {

@@ -14,7 +14,7 @@ import (
 )
 
 // Node is the part that an Agent and a Temporary have in common.
-// Its methods of api.Mail return *api.Fault.
+// Its methods of api.Sender return *api.Fault.
 type Node struct {
 	Cluster *cluster.Node          // members and services
 	Mail    *unicast.Messenger     // messages to one node
@@ -22,11 +22,11 @@ type Node struct {
 
 	parts    *parley.Node
 	routes   routeCache
-	looks    lookBudget
+	looks    hintLimiter
 	examiner *doctor.Examiner
 }
 
-var _ api.Mail = (*Node)(nil)
+var _ api.Sender = (*Node)(nil)
 
 // NodeConfig describes a node that only sends.
 type NodeConfig struct {

@@ -83,7 +83,7 @@ func (a *Agent) outboxInfo() *api.OutboxInfo {
 // OutboxPut stores a message. A topic without a listener is stored with a warning, since its
 // worker may be restarting. A topic that looks misspelt is rejected unless to.Force is set:
 // the message would hold up all later ones for that node.
-func (a *Agent) OutboxPut(ctx context.Context, to api.Target, body []byte, extra wiring.PutOptions) (api.Stored, error) {
+func (a *Agent) OutboxPut(ctx context.Context, to api.SendOptions, body []byte, extra wiring.PutOptions) (api.Stored, error) {
 	if a.parts.Outbox == nil {
 		return api.Stored{}, a.noOutbox(api.NotDelivered)
 	}
@@ -117,7 +117,7 @@ func (a *Agent) OutboxPut(ctx context.Context, to api.Target, body []byte, extra
 }
 
 // queryReceivers is queryListener for a node, or for all members of a small group.
-func (a *Agent) queryReceivers(ctx context.Context, to api.Target) (missing *hub.NoListenerError) {
+func (a *Agent) queryReceivers(ctx context.Context, to api.SendOptions) (missing *hub.NoListenerError) {
 	const maxQueries = 16
 	nodes := []string{to.Node}
 	if codec.IsGroup(to.Node) {

@@ -22,7 +22,7 @@ func (a *Agent) noOutbox(outcome string) *api.Fault {
 }
 
 // putFault explains why a message was not stored.
-func putFault(ctx context.Context, to api.Target, err error) *api.Fault {
+func putFault(ctx context.Context, to api.SendOptions, err error) *api.Fault {
 	outcome, state := api.NotDelivered, "is not in the outbox"
 	if errors.Is(err, outbox.ErrUncertain) {
 		outcome, state = api.Unknown, "may or may not be in the outbox"

@@ -19,7 +19,7 @@ import (
 // Pipe connects in and out to a stream, and returns when both directions have ended. With
 // to.Node it opens the stream. Without, it waits for the next incoming stream on the topic
 // until ctx ends.
-func (a *Agent) Pipe(ctx context.Context, to api.Target, within time.Duration, in io.ReadCloser, out io.Writer, begun func(node string)) error {
+func (a *Agent) Pipe(ctx context.Context, to api.SendOptions, within time.Duration, in io.ReadCloser, out io.Writer, begun func(node string)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(a.ctx, cancel)()
@@ -45,7 +45,7 @@ func (a *Agent) Pipe(ctx context.Context, to api.Target, within time.Duration, i
 
 // openStream opens a stream. With to.Wait it also waits for a pipe to be started there, and for the
 // next instance of a node that is stopping.
-func (a *Agent) openStream(ctx context.Context, to api.Target) (*unicast.Stream, error) {
+func (a *Agent) openStream(ctx context.Context, to api.SendOptions) (*unicast.Stream, error) {
 	for {
 		to, err := a.resolveOwner(ctx, to)
 		if err != nil {
@@ -65,7 +65,7 @@ func (a *Agent) openStream(ctx context.Context, to api.Target) (*unicast.Stream,
 }
 
 // awaitPipe accepts the next stream on the topic.
-func (a *Agent) awaitPipe(ctx context.Context, to api.Target, in io.ReadCloser, out io.Writer, begun func(node string)) error {
+func (a *Agent) awaitPipe(ctx context.Context, to api.SendOptions, in io.ReadCloser, out io.Writer, begun func(node string)) error {
 	accepted := make(chan *unicast.Stream)
 	result := make(chan error, 1)
 	ended := make(chan struct{})
@@ -111,7 +111,7 @@ func (a *Agent) awaitPipe(ctx context.Context, to api.Target, in io.ReadCloser, 
 }
 
 // pipeError returns the fault for the end of a pipe, or nil.
-func (a *Agent) pipeError(ctx context.Context, to api.Target, err error) error {
+func (a *Agent) pipeError(ctx context.Context, to api.SendOptions, err error) error {
 	switch {
 	case err == nil:
 		return nil
@@ -156,7 +156,7 @@ func copyBothWays(ctx context.Context, s *unicast.Stream, in io.ReadCloser, out 
 }
 
 // pipeCommand returns the command that has opened the stream.
-func pipeCommand(to api.Target) string {
+func pipeCommand(to api.SendOptions) string {
 	if to.Topic == files.Topic {
 		return "cp"
 	}
@@ -168,7 +168,7 @@ var anotherTopic = api.Advise("choose another %s", api.OptionTopic)
 var errInput = errors.New("the input was interrupted")
 
 // pipeFault turns the error of a stream into a sentence with an exit code.
-func pipeFault(ctx context.Context, own sender, to api.Target, err error) *api.Fault {
+func pipeFault(ctx context.Context, own sender, to api.SendOptions, err error) *api.Fault {
 	failed, isStream := errors.AsType[*unicast.StreamError](err)
 	var remote *unicast.RemoteError
 	node := display.Word(to.Node)

@@ -27,11 +27,11 @@ func (n *Node) publish(ctx context.Context, d api.Delivery) (api.Published, erro
 		options |= pubsub.RequireSubscribers
 	}
 	r, err := n.parts.Topics.Publish(ctx, d.Topic, d.Body, options)
-	return n.receiptOf(ctx, d.Target, r, err)
+	return n.receiptOf(ctx, d.SendOptions, r, err)
 }
 
 // receiptOf converts the results of pubsub.Topics.Publish.
-func (n *Node) receiptOf(ctx context.Context, to api.Target, r pubsub.Receipt, err error) (api.Published, error) {
+func (n *Node) receiptOf(ctx context.Context, to api.SendOptions, r pubsub.Receipt, err error) (api.Published, error) {
 	topic := to.Topic
 	if errors.Is(err, pubsub.ErrNoSubscribers) {
 		err = nil // api.Delivery.Check reports it
@@ -44,7 +44,7 @@ func (n *Node) receiptOf(ctx context.Context, to api.Target, r pubsub.Receipt, e
 		Failed: make(map[string]api.Failure), Lacking: r.Lacking, Down: r.Down, Denied: r.Denied,
 	}
 	for name, err := range r.Failed {
-		code, why, next := explain(ctx, senderOf(n.Cluster), "publish", api.Target{Node: name, Topic: topic}, err)
+		code, why, next := explain(ctx, senderOf(n.Cluster), "publish", api.SendOptions{Node: name, Topic: topic}, err)
 		if errors.Is(err, pubsub.ErrLagged) {
 			code, why = api.CodeBusy, reason(err)
 		} else if errors.Is(err, pubsub.ErrUnseen) {
@@ -92,7 +92,7 @@ func (n *Node) topicFault(ctx context.Context, op, outcome string, err error) *a
 	case errors.Is(err, pubsub.ErrClosed):
 		return api.Stopping(outcome, err)
 	default:
-		return fault(ctx, senderOf(n.Cluster), op, api.Target{}, err)
+		return fault(ctx, senderOf(n.Cluster), op, api.SendOptions{}, err)
 	}
 	return api.NewFault(code, outcome, fmt.Sprintf("cannot %s: %v", op, errors.Unwrap(err)), err)
 }

@@ -18,29 +18,29 @@ func TestMessageForAnAbsentClientIsNotUndelivered(t *testing.T) {
 	defer func() { cancel(); <-done }()
 	go func() {
 		defer close(done)
-		var session string
+		var listenerID string
 		for rec := range a.Subscribe(ctx, api.ListenOptions{Topics: []string{"t"}}) {
-			if rec.Type == api.RecordAttached {
-				session = rec.Session
-			} else if rec.Type == api.RecordMessage {
-				_ = a.Answer(ctx, session, rec.Seq, api.Answer{Verdict: api.Deferred})
+			if rec.Type == api.ListenerAttached {
+				listenerID = rec.ListenerID
+			} else if rec.Type == api.ListenerMessage {
+				_ = a.Answer(ctx, listenerID, rec.Seq, api.Answer{Verdict: api.Deferred})
 			}
 		}
 	}()
-	publish := func(to api.Target) api.Published {
+	publish := func(to api.SendOptions) api.Published {
 		to.Topic = "t"
-		r, err := a.Deliver(ctx, api.Delivery{Kind: api.KindPublish, Target: to})
+		r, err := a.Deliver(ctx, api.Delivery{Kind: api.KindPublish, SendOptions: to})
 		if err != nil {
 			t.Fatal(err)
 		}
 		return r.Published
 	}
-	testwait.For(t, "the subscription counts", func() bool { return publish(api.Target{}).Nodes == 1 })
+	testwait.For(t, "the subscription counts", func() bool { return publish(api.SendOptions{}).Nodes == 1 })
 
-	if p := publish(api.Target{Acked: true}); p.Nodes != 0 || p.Failed["agent"].Outcome != "" {
+	if p := publish(api.SendOptions{Acked: true}); p.Nodes != 0 || p.Failed["agent"].Outcome != "" {
 		t.Errorf("acked: %+v", p)
 	}
-	p := publish(api.Target{Acked: true, Require: true})
+	p := publish(api.SendOptions{Acked: true, Require: true})
 	if f := p.Failed["agent"]; p.Nodes != 1 || f.Outcome != api.Unknown || !strings.Contains(f.Error, "disconnected") {
 		t.Errorf("acked and required: %+v", p)
 	}

@@ -130,7 +130,7 @@ func (c *routeCache) set(r route, s routeState) {
 
 // queryListener returns an error if the target says that the topic has no listener. It takes
 // at most half of the time that ctx has left. A call that waits does not rely on earlier results.
-func (n *Node) queryListener(ctx context.Context, kind string, to api.Target) *hub.NoListenerError {
+func (n *Node) queryListener(ctx context.Context, kind string, to api.SendOptions) *hub.NoListenerError {
 	peer, err := n.Cluster.Lookup(to.Node, unicast.ServiceRep)
 	if err != nil || protocol.IsReserved(to.Topic) {
 		return nil // the call itself reports these
@@ -172,7 +172,7 @@ func (n *Node) queryListener(ctx context.Context, kind string, to api.Target) *h
 // untilListened makes a call. With to.Wait it repeats a call that found no listener or member, or a node
 // that is stopping, once there may be one.
 // It waits for three quarters of the time of ctx or of the time to live, counted from begun, and then returns the rejection.
-func (n *Node) untilListened(ctx context.Context, kind string, to api.Target, begun time.Time, call func(api.Target) error) error {
+func (n *Node) untilListened(ctx context.Context, kind string, to api.SendOptions, begun time.Time, call func(api.SendOptions) error) error {
 	if !to.Wait {
 		return call(to)
 	}
@@ -209,7 +209,7 @@ func isStopping(err error) bool {
 
 // awaitListener waits while the target is away or says that the topic has no listener.
 // It returns false when ctx ends first.
-func (n *Node) awaitListener(ctx context.Context, kind string, to api.Target) bool {
+func (n *Node) awaitListener(ctx context.Context, kind string, to api.SendOptions) bool {
 	for {
 		select {
 		case <-time.After(queryPause):

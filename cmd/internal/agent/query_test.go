@@ -74,7 +74,7 @@ func TestEmbeddingPeer(t *testing.T) {
 	if !errors.Is(err, unicast.ErrNoListener) || !strings.Contains(err.Error(), "did you mean orders.new?") {
 		t.Errorf("an accepted send with a typo: %v", err)
 	}
-	if _, err := a.Deliver(t.Context(), api.Delivery{Kind: api.KindPush, Target: api.Target{Node: "service", Topic: "t", Wait: true}}); err != nil {
+	if _, err := a.Deliver(t.Context(), api.Delivery{Kind: api.KindPush, SendOptions: api.SendOptions{Node: "service", Topic: "t", Wait: true}}); err != nil {
 		t.Fatal(err)
 	}
 	if topic := testwait.Receive(t, "the push", pushed); topic != "t" {
@@ -87,7 +87,7 @@ func TestWaitOutlastsAStoppingNode(t *testing.T) {
 	a := startAgent(t)
 	a.Listen(t.Context(), api.ListenOptions{Topics: []string{"t"}})
 	steps := []error{unicast.ErrClosing, cluster.ErrNoService, cluster.ErrLeft}
-	err := a.untilListened(t.Context(), api.KindSend, api.Target{Node: "agent", Topic: "t", Wait: true}, time.Now(), func(api.Target) error {
+	err := a.untilListened(t.Context(), api.KindSend, api.SendOptions{Node: "agent", Topic: "t", Wait: true}, time.Now(), func(api.SendOptions) error {
 		if len(steps) == 0 {
 			return nil
 		}
@@ -133,7 +133,7 @@ func TestPingWaitsWhileTheNodeStops(t *testing.T) {
 
 	ctx, cancel := context.WithCancel(t.Context())
 	time.AfterFunc(200*time.Millisecond, cancel)
-	if _, err := a.Ping(ctx, api.Target{Node: "service", Wait: true}); ctx.Err() == nil {
+	if _, err := a.Ping(ctx, api.SendOptions{Node: "service", Wait: true}); ctx.Err() == nil {
 		t.Errorf("it did not wait: %v", err)
 	}
 }

@@ -13,19 +13,19 @@ import (
 // until a member accepts it.
 
 const (
-	shutOutInterval = time.Second // at least, between the checks for the log
+	revokedInterval = time.Second // at least, between the checks for the log
 	hearsayInterval = time.Hour   // between the warnings while members still answer
 )
 
-// isShutOut reports whether a peer calls this node revoked, and no member answers it.
-func isShutOut(s cluster.Stats) bool {
+// isRevoked reports whether a peer calls this node revoked, and no member answers it.
+func isRevoked(s cluster.Stats) bool {
 	return s.Alive <= 1 && isCalledRevoked(s)
 }
 
-// whyShutOut returns the cause and its remedy, or "".
-func (a *Agent) whyShutOut() string {
+// whyRevoked returns the cause and its remedy, or "".
+func (a *Agent) whyRevoked() string {
 	s := a.Cluster.Stats()
-	if !isShutOut(s) {
+	if !isRevoked(s) {
 		return ""
 	}
 	remedy := s.Refusal.Remedy
@@ -35,42 +35,42 @@ func (a *Agent) whyShutOut() string {
 	return fmt.Sprintf("%s reports that this node is revoked, and no member accepts it; %s", display.Word(s.Refusal.Node), remedy)
 }
 
-// watchShutOut tells the log and systemd when that state begins and ends, until a.ctx ends.
-func (a *Agent) watchShutOut() {
-	wasShutOut := false
+// watchRevoked tells the log and systemd when that state begins and ends, until a.ctx ends.
+func (a *Agent) watchRevoked() {
+	wasRevoked := false
 	var warned time.Time
 	var checked time.Time
-	for changed := a.Cluster.GroupsChanged(); a.awaitShutOutNews(changed, checked); {
+	for changed := a.Cluster.GroupsChanged(); a.awaitRevokedNews(changed, checked); {
 		changed = a.Cluster.GroupsChanged()
 		checked = time.Now()
 
 		// Nodes that were revoked together still answer each other.
-		if s := a.Cluster.Stats(); isCalledRevoked(s) && !isShutOut(s) && time.Since(warned) > hearsayInterval {
+		if s := a.Cluster.Stats(); isCalledRevoked(s) && !isRevoked(s) && time.Since(warned) > hearsayInterval {
 			a.log.Warn(`a peer reports that this node is revoked; check with "parley ca list"`, "peer", s.Refusal.Node)
 			warned = time.Now()
 		}
-		why := a.whyShutOut()
+		why := a.whyRevoked()
 		switch {
-		case why != "" && !wasShutOut:
+		case why != "" && !wasRevoked:
 			a.log.Error(why)
-		case why == "" && wasShutOut:
+		case why == "" && wasRevoked:
 			a.log.Info("this node is no longer considered revoked")
 		default:
 			continue
 		}
 		a.systemd.send(statusLine(why))
-		wasShutOut = !wasShutOut
+		wasRevoked = !wasRevoked
 	}
 }
 
-// awaitShutOutNews waits until a check is due after the one at checked. It returns false when a.ctx ends.
+// awaitRevokedNews waits until a check is due after the one at checked. It returns false when a.ctx ends.
 // The cluster closes changed for a refusal too.
-func (a *Agent) awaitShutOutNews(changed <-chan struct{}, checked time.Time) bool {
+func (a *Agent) awaitRevokedNews(changed <-chan struct{}, checked time.Time) bool {
 	if !checked.IsZero() {
 		select {
 		case <-changed:
 		case <-a.ctx.Done():
 		}
 	}
-	return await.Sleep(a.ctx, shutOutInterval-time.Since(checked))
+	return await.Sleep(a.ctx, revokedInterval-time.Since(checked))
 }

@@ -8,10 +8,10 @@ import (
 
 func TestOnePeersWordShutsNoMemberOut(t *testing.T) {
 	revoked := cluster.Refusal{Node: "liar", Reason: `rejects this node's certificate: "it is revoked"`}
-	if isShutOut(cluster.Stats{Alive: 2, Refusal: revoked}) {
+	if isRevoked(cluster.Stats{Alive: 2, Refusal: revoked}) {
 		t.Error("a node that a member accepts is shut out")
 	}
-	if isShutOut(cluster.Stats{Alive: 1}) {
+	if isRevoked(cluster.Stats{Alive: 1}) {
 		t.Error("a node that is only alone is shut out")
 	}
 }

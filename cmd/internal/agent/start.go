@@ -166,7 +166,7 @@ func (a *Agent) serve() {
 	a.watchers.Go(func() { a.awaitFirstPeer(events) })
 	if a.HasIdentity() {
 		a.watchers.Go(a.watchExpiry)
-		a.watchers.Go(a.watchShutOut)
+		a.watchers.Go(a.watchRevoked)
 	}
 	if a.cfg.Started != nil {
 		info, _ := a.Info(a.ctx) // it cannot fail

@@ -26,7 +26,7 @@ type Temporary struct {
 	seeds []string
 }
 
-var _ api.Mail = (*Temporary)(nil)
+var _ api.Sender = (*Temporary)(nil)
 
 // TemporaryConfig says how a temporary node joins.
 type TemporaryConfig struct {
@@ -46,7 +46,7 @@ type TemporaryConfig struct {
 
 // Limits on the steps around the call.
 const (
-	knowTime  = 500 * time.Millisecond // until the target is known, without Target.Wait
+	knowTime  = 500 * time.Millisecond // until the target is known, without SendOptions.Wait
 	flushTime = 2 * time.Second        // for a best-effort broadcast to be gossiped
 	leaveFast = 500 * time.Millisecond // to announce the leave
 )
@@ -167,7 +167,7 @@ func (c *Temporary) Deliver(ctx context.Context, d api.Delivery) (api.Result, er
 		return api.Result{}, api.NewFault(api.CodeUsage, api.NotDelivered, "--keep requires a local agent, because the temporary node of --join exits with this command", nil)
 	}
 	if d.Node != "" {
-		c.awaitTarget(ctx, d.Target)
+		c.awaitTarget(ctx, d.SendOptions)
 	}
 	dropped := c.parts.Topics.Stats().Dropped
 	r, err := c.Node.Deliver(ctx, d)
@@ -203,14 +203,14 @@ func (c *Temporary) flushPublished(ctx context.Context, topic string, dropped ui
 }
 
 // Ping waits for the target as Deliver does.
-func (c *Temporary) Ping(ctx context.Context, to api.Target) (api.Pong, error) {
+func (c *Temporary) Ping(ctx context.Context, to api.SendOptions) (api.Pong, error) {
 	c.awaitTarget(ctx, to)
 	return c.Node.Ping(ctx, to)
 }
 
 // awaitTarget waits briefly for an unknown target, which a seed that has just
 // started may still learn of. The call itself reports a target that stays unknown.
-func (c *Temporary) awaitTarget(ctx context.Context, to api.Target) {
+func (c *Temporary) awaitTarget(ctx context.Context, to api.SendOptions) {
 	if _, ok := c.Cluster.Member(to.Node); ok || to.Wait {
 		return
 	}

@@ -48,14 +48,14 @@ func (t *tracer) step(name, detail string, err error) {
 }
 
 // startTrace returns a tracer whose first step is the lookup of the receiver.
-func (n *Node) startTrace(to api.Target) *tracer {
+func (n *Node) startTrace(to api.SendOptions) *tracer {
 	t := &tracer{begun: time.Now()}
 	found, err := n.describeReceiver(to)
 	t.step("lookup", found, err)
 	return t
 }
 
-func (n *Node) describeReceiver(to api.Target) (string, error) {
+func (n *Node) describeReceiver(to api.SendOptions) (string, error) {
 	if to.Group() != "" {
 		members, err := n.Cluster.GroupMembers(to.Node)
 		if len(members) == 0 {
@@ -106,7 +106,7 @@ func (t *tracer) succeeded(dryRun bool, member string) []api.Step {
 
 // dryRun takes the steps of a send with a ping, and then makes a listener query. As a send does, it goes
 // on to the other members of a group if one rejects the topic. It returns the member that would accept it.
-func (n *Node) dryRun(ctx context.Context, to api.Target, t *tracer) (member string, err error) {
+func (n *Node) dryRun(ctx context.Context, to api.SendOptions, t *tracer) (member string, err error) {
 	if protocol.IsReserved(to.Topic) {
 		return "", unicast.ErrReservedTopic
 	}
@@ -134,7 +134,7 @@ func (n *Node) dryRun(ctx context.Context, to api.Target, t *tracer) (member str
 }
 
 // traceListener asks node whether it would accept a send to the topic, and records that as a step.
-func (n *Node) traceListener(ctx context.Context, node string, to api.Target, t *tracer) error {
+func (n *Node) traceListener(ctx context.Context, node string, to api.SendOptions, t *tracer) error {
 	reply, err := n.Mail.RequestReserved(ctx, node, queryFor(to.Group()), queryBody(api.KindSend, to.Topic, to.Group()))
 	if to.Group() != "" && errors.Is(err, unicast.ErrNoListener) {
 		// An older agent answers only for the whole node. Its "no" holds for the group too.

@@ -1,4 +1,4 @@
-// Package api declares what an agent offers: the calls ([Agent], [Mail]), their types, and the
+// Package api declares what an agent offers: the calls ([Agent], [Sender]), their types, and the
 // codes of a [Fault]. Package server serves the calls, package client makes them, and package agent
 // implements them.
 //
@@ -15,9 +15,9 @@ import (
 // MaxMessage is the largest body of a message, in bytes.
 const MaxMessage = 1 << 20
 
-// Mail has the calls that any member can serve, with or without an agent.
+// Sender has the calls that any member can serve, with or without an agent.
 // Each call ends with its context. Every error is a *Fault.
-type Mail interface {
+type Sender interface {
 	// Members lists the known nodes, sorted by name.
 	Members(ctx context.Context) ([]Member, error)
 	// Groups lists the members of one group, or of all if group is empty.
@@ -26,19 +26,19 @@ type Mail interface {
 	// handled. [Delivery.Check] judges the receipt of a broadcast or publish.
 	Deliver(ctx context.Context, d Delivery) (Result, error)
 	// Ping measures a round trip to a node.
-	Ping(ctx context.Context, to Target) (Pong, error)
+	Ping(ctx context.Context, to SendOptions) (Pong, error)
 }
 
 // Agent is a running node. Its sequences end without an error when ctx ends,
 // and with one when the agent stops. The caller must end ctx.
 type Agent interface {
-	Mail
+	Sender
 	Outbox
 
 	// Info describes the agent.
 	Info(ctx context.Context) (Info, error)
 	// Recipients lists the members of the group to.Node.
-	Recipients(ctx context.Context, to Target) (Recipients, error)
+	Recipients(ctx context.Context, to SendOptions) (Recipients, error)
 	// Join contacts seeds and returns how many answered.
 	Join(ctx context.Context, seeds []string) (int, error)
 	// Forget removes members that left or failed from the list and returns their names.
@@ -58,15 +58,15 @@ type Agent interface {
 
 	// Events yields the cluster's changes. It subscribes when called, before the loop begins.
 	Events(ctx context.Context) iter.Seq2[Event, error]
-	// Listen yields a listener's records. It attaches when called, before the loop begins.
-	Listen(ctx context.Context, opts ListenOptions) iter.Seq2[Record, error]
+	// Listen yields a listener's events. It attaches when called, before the loop begins.
+	Listen(ctx context.Context, opts ListenOptions) iter.Seq2[ListenerEvent, error]
 	// Subscribe is Listen for published messages, with several patterns, or one pattern in one group.
-	// Its first record follows when all publishers know of it.
-	Subscribe(ctx context.Context, opts ListenOptions) iter.Seq2[Record, error]
+	// Its first event follows when all publishers know of it.
+	Subscribe(ctx context.Context, opts ListenOptions) iter.Seq2[ListenerEvent, error]
 	// Answer acknowledges or fails message seq of a listener.
-	Answer(ctx context.Context, session string, seq uint64, a Answer) error
-	// Report changes the slots and the state of a listener whose first record has Reports set.
-	Report(ctx context.Context, session string, r ListenerReport) error
+	Answer(ctx context.Context, listenerID string, seq uint64, a Answer) error
+	// Report changes the slots and the state of a listener whose first event has Reports set.
+	Report(ctx context.Context, listenerID string, r ListenerReport) error
 
 	// Providers yields all nodes that offer service, this one included, now and after each change.
 	Providers(ctx context.Context, service string) iter.Seq2[Providers, error]
@@ -82,5 +82,5 @@ type Agent interface {
 	//
 	// Pipe returns when ctx ends, or when both directions have ended and the peer has received
 	// all that was read from in. It closes in when the peer accepts no more.
-	Pipe(ctx context.Context, to Target, within time.Duration, in io.ReadCloser, out io.Writer, begun func(node string)) error
+	Pipe(ctx context.Context, to SendOptions, within time.Duration, in io.ReadCloser, out io.Writer, begun func(node string)) error
 }

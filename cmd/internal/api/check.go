@@ -48,7 +48,7 @@ func (o Option) HeaderError() error {
 // Accept applies the option's rules for empty and zero values to the parsed value in t, which it may replace.
 // An entry point calls it for each option that the caller specified, because t alone cannot distinguish such a
 // value from an omitted option. The error starts with the option's name.
-func (o Option) Accept(t *Target, in Syntax) error {
+func (o Option) Accept(t *SendOptions, in Syntax) error {
 	rejectsZero := o.rejectZero&in != 0
 	switch v := o.field(t).(type) {
 	case *string:
@@ -86,7 +86,7 @@ func CheckBroadcastGroup(group string, in Syntax) error {
 // CheckOptions returns a fault if the options of t do not go together, or do not fit op. Every entry point uses it.
 //
 // op is the kind of a message, or another call to one receiver, such as "ping", which has the options of a send.
-func (t Target) CheckOptions(op string) error {
+func (t SendOptions) CheckOptions(op string) error {
 	if !t.HasOptions() {
 		return nil
 	}
@@ -101,7 +101,7 @@ func (t Target) CheckOptions(op string) error {
 }
 
 // findConflict returns an empty reason if there is none.
-func (t Target) findConflict(kind string) (why string, next Advice) {
+func (t SendOptions) findConflict(kind string) (why string, next Advice) {
 	if !slices.Contains(allKinds, kind) {
 		kind = KindSend
 	}
@@ -142,4 +142,4 @@ func (o Option) fits(kind string) bool {
 }
 
 // isSet reports whether the option has a nonzero value in t.
-func (o *Option) isSet(t *Target) bool { return !reflect.ValueOf(o.field(t)).Elem().IsZero() }
+func (o *Option) isSet(t *SendOptions) bool { return !reflect.ValueOf(o.field(t)).Elem().IsZero() }

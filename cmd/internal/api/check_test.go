@@ -10,30 +10,30 @@ import (
 func TestOptionsThatGoTogether(t *testing.T) {
 	for _, c := range []struct {
 		op    string
-		to    Target
+		to    SendOptions
 		words string // of the error; empty: none
 	}{
-		{KindSend, Target{Node: "n", Wait: true, TTL: time.Hour, Key: "k", Idempotent: true}, ""},
-		{KindRequest, Target{Node: "@g", Key: "k", Owner: "k"}, ""},
-		{KindPush, Target{Node: "@g", Wait: true, Owner: "k"}, ""},
-		{KindOutbox, Target{Node: "@g", Wait: true, TTL: time.Hour, Key: "k", Once: true, Force: true}, ""},
-		{KindOutbox, Target{Node: "n", Idempotent: true}, ""},
-		{KindBroadcast, Target{Node: "@g", Reliable: true, Alive: true}, ""},
-		{KindPublish, Target{Wait: true, Acked: true, Keep: true, Require: true}, ""},
-		{"ping", Target{Node: "@g", Wait: true, Owner: "k"}, ""},
+		{KindSend, SendOptions{Node: "n", Wait: true, TTL: time.Hour, Key: "k", Idempotent: true}, ""},
+		{KindRequest, SendOptions{Node: "@g", Key: "k", Owner: "k"}, ""},
+		{KindPush, SendOptions{Node: "@g", Wait: true, Owner: "k"}, ""},
+		{KindOutbox, SendOptions{Node: "@g", Wait: true, TTL: time.Hour, Key: "k", Once: true, Force: true}, ""},
+		{KindOutbox, SendOptions{Node: "n", Idempotent: true}, ""},
+		{KindBroadcast, SendOptions{Node: "@g", Reliable: true, Alive: true}, ""},
+		{KindPublish, SendOptions{Wait: true, Acked: true, Keep: true, Require: true}, ""},
+		{"ping", SendOptions{Node: "@g", Wait: true, Owner: "k"}, ""},
 
-		{KindSend, Target{Node: "n", Force: true}, "--force requires --outbox"},
-		{KindSend, Target{Node: "@g", Once: true}, "--once requires --outbox"},
-		{KindOutbox, Target{Node: "n", Once: true}, "--once requires a group"},
-		{KindOutbox, Target{Node: "@g", Once: true, Idempotent: true}, "--once or --idempotent"},
-		{KindOutbox, Target{Node: "@g", Owner: "k"}, "omit --owner"},
-		{KindSend, Target{Node: "n", Owner: "k"}, "not a group"},
-		{"ping", Target{Node: "n", Owner: "k"}, "ping to n failed"},
-		{KindRequest, Target{Node: "@g", Key: "k"}, "also set --owner"},
-		{KindPush, Target{Node: "n", Key: "k"}, "a repeated push"},
-		{KindPublish, Target{Key: "k"}, "a repeated publish"},
-		{KindPush, Target{Node: "n", TTL: time.Hour}, "--ttl is only for send, request, outbox"},
-		{KindSend, Target{Node: "n", Keep: true}, "--keep is only for publish"},
+		{KindSend, SendOptions{Node: "n", Force: true}, "--force requires --outbox"},
+		{KindSend, SendOptions{Node: "@g", Once: true}, "--once requires --outbox"},
+		{KindOutbox, SendOptions{Node: "n", Once: true}, "--once requires a group"},
+		{KindOutbox, SendOptions{Node: "@g", Once: true, Idempotent: true}, "--once or --idempotent"},
+		{KindOutbox, SendOptions{Node: "@g", Owner: "k"}, "omit --owner"},
+		{KindSend, SendOptions{Node: "n", Owner: "k"}, "not a group"},
+		{"ping", SendOptions{Node: "n", Owner: "k"}, "ping to n failed"},
+		{KindRequest, SendOptions{Node: "@g", Key: "k"}, "also set --owner"},
+		{KindPush, SendOptions{Node: "n", Key: "k"}, "a repeated push"},
+		{KindPublish, SendOptions{Key: "k"}, "a repeated publish"},
+		{KindPush, SendOptions{Node: "n", TTL: time.Hour}, "--ttl is only for send, request, outbox"},
+		{KindSend, SendOptions{Node: "n", Keep: true}, "--keep is only for publish"},
 	} {
 		err := c.to.CheckOptions(c.op)
 		f, _ := errors.AsType[*Fault](err)

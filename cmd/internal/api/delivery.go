@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// Delivery is a message to be sent. Its Kind says when Mail.Deliver returns:
+// Delivery is a message to be sent. Its Kind says when Sender.Deliver returns:
 //
 //	KindSend       when the receiver has handled it
 //	KindRequest    with the receiver's reply
@@ -17,7 +17,7 @@ import (
 //	KindPublish    when it is queued for the subscribers, or with Acked when they have answered
 type Delivery struct {
 	Kind string
-	Target
+	SendOptions
 	Headers codec.Headers
 	Body    []byte
 
@@ -49,9 +49,9 @@ type Result struct {
 func (d Delivery) Check(r Result) error {
 	switch d.Kind {
 	case KindBroadcast:
-		return r.Receipt.check(d.Target)
+		return r.Receipt.check(d.SendOptions)
 	case KindPublish:
-		return r.Published.check(d.Target)
+		return r.Published.check(d.SendOptions)
 	}
 	return nil
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// Heard is the JSON form of a Message for users, with the same fields.
+// MessageJSON is the JSON form of a Message for users, with the same fields.
 // Exactly one of Body and Base64 is set.
-type Heard struct {
+type MessageJSON struct {
 	Time   time.Time `json:"time"`
 	Kind   string    `json:"kind"`
 	ID     string    `json:"id"`
@@ -33,16 +33,16 @@ type Heard struct {
 	Base64 *string `json:"body_base64,omitempty"`
 }
 
-// Heard returns m for JSON.
-func (m Message) Heard() Heard {
+// JSON returns m for JSON.
+func (m Message) JSON() MessageJSON {
 	h := m.head()
 	h.Body, h.Base64 = BodyText(m.Body)
 	return h
 }
 
 // head is m for JSON without its body.
-func (m Message) head() Heard {
-	return Heard{
+func (m Message) head() MessageJSON {
+	return MessageJSON{
 		Time: m.Time, Kind: m.Kind, ID: m.ID, From: m.From, Proven: m.Proven, Plain: m.Plain, Remote: m.Remote, Group: m.Group,
 		Topic: m.Topic, Size: len(m.Body), Headers: m.Headers, Attempt: m.Attempt, WantsResult: m.WantsResult,
 	}
@@ -52,7 +52,7 @@ func (m Message) head() Heard {
 // so that base64 has no padding in the middle.
 const piece = 24 << 10
 
-// WriteJSON writes m.Heard() as JSON. It encodes the body in pieces, so a slow reader holds
+// WriteJSON writes m.JSON() as JSON. It encodes the body in pieces, so a slow reader holds
 // no copy of a body that all listeners share.
 func (m Message) WriteJSON(w io.Writer) error {
 	start, err := json.Marshal(m.head())

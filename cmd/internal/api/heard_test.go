@@ -7,13 +7,13 @@ import (
 	"testing"
 )
 
-func TestHeard(t *testing.T) {
+func TestMessageJSON(t *testing.T) {
 	for body, want := range map[string]string{
 		"":          `{"time":"0001-01-01T00:00:00Z","kind":"send","id":"","from":"n1","topic":"t","size":0,"body":""}`,
 		"h\u00e9\n": `{"time":"0001-01-01T00:00:00Z","kind":"send","id":"","from":"n1","topic":"t","size":4,"body":"hé\n"}`,
 		"\xff\x00":  `{"time":"0001-01-01T00:00:00Z","kind":"send","id":"","from":"n1","topic":"t","size":2,"body_base64":"/wA="}`,
 	} {
-		got, err := json.Marshal(Message{Kind: "send", From: "n1", Topic: "t", Body: []byte(body)}.Heard())
+		got, err := json.Marshal(Message{Kind: "send", From: "n1", Topic: "t", Body: []byte(body)}.JSON())
 		if err != nil || string(got) != want {
 			t.Errorf("%q: got %s (%v), want %s", body, got, err, want)
 		}
@@ -27,7 +27,7 @@ func TestWriteJSON(t *testing.T) {
 		strings.Repeat("x", piece), strings.Repeat("\xff", piece), strings.Repeat("\xff", 2*piece+1), strings.Repeat("\u2028", piece) + "\xff",
 	} {
 		m := Message{Kind: "send", From: "n1", Topic: "t", Body: []byte(body)}
-		want, err := json.Marshal(m.Heard())
+		want, err := json.Marshal(m.JSON())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -39,8 +39,8 @@ func TestWriteJSON(t *testing.T) {
 }
 
 // One that no node has sent says so, and where it came from.
-func TestHeardPlain(t *testing.T) {
-	got, err := json.Marshal(Message{Kind: "push", Plain: true, Remote: "192.0.2.1:4000"}.Heard())
+func TestMessageJSONPlain(t *testing.T) {
+	got, err := json.Marshal(Message{Kind: "push", Plain: true, Remote: "192.0.2.1:4000"}.JSON())
 	want := `{"time":"0001-01-01T00:00:00Z","kind":"push","id":"","from":"","plain":true,"remote":"192.0.2.1:4000","topic":"","size":0,"body":""}`
 	if err != nil || string(got) != want {
 		t.Errorf("got %s (%v), want %s", got, err, want)

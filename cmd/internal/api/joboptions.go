@@ -40,7 +40,7 @@ func (o JobOptions) Start() time.Time {
 }
 
 // findJobConflict is findConflict for the JobOptions of t.
-func (t Target) findJobConflict() (why string, next Advice) {
+func (t SendOptions) findJobConflict() (why string, next Advice) {
 	if !t.IsJob() {
 		return "", Advice{}
 	}

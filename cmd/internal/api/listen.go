@@ -8,7 +8,7 @@ import (
 )
 
 // SeqDrain is the seq of an Answer with which a listener asks for no further messages. It still gets those
-// that wait for it. With the verdict Declined it ends at once, after a RecordLagged that counts them.
+// that wait for it. With the verdict Declined it ends at once, after a ListenerLagged that counts them.
 const SeqDrain = 0
 
 // MaxSlots bounds how many messages one listener answers at a time.
@@ -35,7 +35,7 @@ type ListenOptions struct {
 	Held       []string      // IDs of the jobs that its client has; not nil if the client returns
 	ReturnTime time.Duration // for which its jobs wait for the successor, unless it ends with ErrListenerCancelled
 
-	// Sink may get messages in place of the sequence of records. It cannot cross the socket.
+	// Sink may get messages in place of the sequence of events. It cannot cross the socket.
 	// With it, a subscription without Answer and Groups streams: only messages with a Seq are answered.
 	Sink Sink
 }
@@ -43,31 +43,31 @@ type ListenOptions struct {
 // ErrListenerCancelled is the cause that ends the context of a listener whose client has asked for that.
 var ErrListenerCancelled = errors.New("the client canceled the listener")
 
-// Record is one line of a listener's stream.
-type Record struct {
-	Type    string   `json:"type"`              // attached, message, cancel, lagged, end
-	Session string   `json:"session,omitempty"` // attached: identifies the listener in Answer
-	Agent   string   `json:"agent,omitempty"`   // attached: the node's name
-	Warning string   `json:"warning,omitempty"` // attached: a publisher has not confirmed the subscription
-	Reports bool     `json:"reports,omitempty"` // attached: the agent knows ListenerReport and the verdict Returned
-	Reason  string   `json:"reason,omitempty"`  // cancel: why the work is to stop at once; empty if only its sender gave up
-	Seq     uint64   `json:"seq,omitempty"`     // of the message, for Answer
-	Message *Message `json:"message,omitempty"` // set for RecordMessage
-	Lost    int      `json:"lost,omitempty"`    // lagged: messages this listener missed
+// ListenerEvent is one line of a listener's stream.
+type ListenerEvent struct {
+	Type       string   `json:"type"`              // attached, message, cancel, lagged, end
+	ListenerID string   `json:"session,omitempty"` // attached: identifies the listener in Answer
+	Agent      string   `json:"agent,omitempty"`   // attached: the node's name
+	Warning    string   `json:"warning,omitempty"` // attached: a publisher has not confirmed the subscription
+	Reports    bool     `json:"reports,omitempty"` // attached: the agent knows ListenerReport and the verdict Returned
+	Reason     string   `json:"reason,omitempty"`  // cancel: why the work is to stop at once; empty if only its sender gave up
+	Seq        uint64   `json:"seq,omitempty"`     // of the message, for Answer
+	Message    *Message `json:"message,omitempty"` // set for ListenerMessage
+	Lost       int      `json:"lost,omitempty"`    // lagged: messages this listener missed
 }
 
-// Types of Record.
+// Types of ListenerEvent.
 const (
-	RecordAttached = "attached" // first; has Session and Agent
-	RecordMessage  = "message"  // to be answered with Seq
-	RecordCancel   = "cancel"   // the sender no longer waits for the answer to Seq
-	RecordLagged   = "lagged"   // messages were missed because the listener was slow
-	RecordMark     = "mark"     // to be answered with Seq when the earlier messages of a stream are handled
-	RecordEnd      = "end"      // the limit was reached; nothing follows
+	ListenerAttached = "attached" // first; has ListenerID and Agent
+	ListenerMessage  = "message"  // to be answered with Seq
+	ListenerCancel   = "cancel"   // the sender no longer waits for the answer to Seq
+	ListenerLagged   = "lagged"   // messages were missed because the listener was slow
+	ListenerMark     = "mark"     // to be answered with Seq when the earlier messages of a stream are handled
+	ListenerEnd      = "end"      // the limit was reached; nothing follows
 
 	// A client makes these for its own reader. They never cross the socket.
-	RecordIdle    = "idle"    // no further record is ready
-	RecordWarning = "warning" // the agent has rejected an answer or a report, or has broken off; has Warning
+	ListenerIdle    = "idle"    // no further event is ready
+	ListenerWarning = "warning" // the agent has rejected an answer or a report, or has broken off; has Warning
 )
 
 // Message is a message that has arrived at the agent.

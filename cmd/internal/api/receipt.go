@@ -50,7 +50,7 @@ func (f Failure) isDown() bool { return f.Code != CodeNoReply }
 
 // check returns CodeNoListener if no member listens to the topic, and CodePartial if any has missed the broadcast.
 // A reliable broadcast that no handler has confirmed always fails.
-func (r Receipt) check(to Target) error {
+func (r Receipt) check(to SendOptions) error {
 	unreached := Missed(r.Unreached, to.Alive)
 	missed := len(r.Failed) + len(unreached)
 	if missed == 0 {

@@ -23,7 +23,7 @@ func TestVerdictOnABroadcast(t *testing.T) {
 		{"one is down, with alive", Receipt{Members: 1, Unreached: with(CodeNodeFailed)}, true, "", ""},
 		{"a live one is unreached, with alive", Receipt{Members: 1, Unreached: with(CodeNoReply)}, true, CodePartial, "to reach one of them individually"},
 	} {
-		err := Delivery{Kind: KindBroadcast, Target: Target{Alive: c.alive}}.Check(Result{Receipt: c.receipt})
+		err := Delivery{Kind: KindBroadcast, SendOptions: SendOptions{Alive: c.alive}}.Check(Result{Receipt: c.receipt})
 		f, failed := errors.AsType[*Fault](err)
 		if failed != (c.code != "") || failed && (f.Code != c.code || f.Receipt == nil || !strings.Contains(f.Message, c.words)) {
 			t.Errorf("%s: %v", c.name, err)
@@ -44,7 +44,7 @@ func TestReliableBroadcastNeedsAHandler(t *testing.T) {
 		"alone":               {Receipt{Reliable: true}, CodeEmptyGroup, NotDelivered},
 		"all others are down": {Receipt{Reliable: true, Unreached: down}, CodeEmptyGroup, NotDelivered},
 	} {
-		err := c.receipt.check(Target{Alive: true})
+		err := c.receipt.check(SendOptions{Alive: true})
 		f, failed := errors.AsType[*Fault](err)
 		if failed != (c.code != "") || failed && (f.Code != c.code || f.Outcome != c.outcome || f.Receipt == nil) {
 			t.Errorf("%s: %#v", name, err)

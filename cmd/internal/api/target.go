@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// Target is the receiver of a message, with the options for sending it.
-type Target struct {
+// SendOptions is the receiver of a message, with the options for sending it.
+type SendOptions struct {
 	Node  string // a node, or a group: "@workers", "@role=web". Empty for a publish, and a broadcast to all nodes
 	Topic string // selects the handler
 
@@ -39,10 +39,10 @@ type Option struct {
 	Name   string
 	Header string // the HTTP header that carries it at the gateway, in place of the parameter
 
-	long   string            // its name on the command line, if that differs
-	public []string          // kinds of messages for which the gateway and sessions accept it
-	local  []string          // further kinds for which the commands have it
-	field  func(*Target) any // returns a *bool, *string, *int or *time.Duration
+	long   string                 // its name on the command line, if that differs
+	public []string               // kinds of messages for which the gateway and sessions accept it
+	local  []string               // further kinds for which the commands have it
+	field  func(*SendOptions) any // returns a *bool, *string, *int or *time.Duration
 
 	// An empty or zero value counts as an omitted option, except as these fields specify. The differences between
 	// the syntaxes are released behavior, which docs/reference/delivery.md lists.
@@ -66,58 +66,58 @@ var (
 	OptionTimeout = Option{Name: ParamTimeout}
 	OptionSlots   = Option{Name: ParamSlots, long: "parallel"}
 
-	OptionWait     = Option{Name: "wait", public: direct, local: allKinds, field: func(t *Target) any { return &t.Wait }}
-	OptionReliable = Option{Name: "reliable", public: []string{KindBroadcast}, field: func(t *Target) any { return &t.Reliable }}
-	OptionForce    = Option{Name: "force", public: []string{KindOutbox}, field: func(t *Target) any { return &t.Force }}
-	OptionAcked    = Option{Name: "acked", public: []string{KindPublish}, field: func(t *Target) any { return &t.Acked }}
-	OptionAlive    = Option{Name: "alive", public: []string{KindBroadcast}, field: func(t *Target) any { return &t.Alive }}
+	OptionWait     = Option{Name: "wait", public: direct, local: allKinds, field: func(t *SendOptions) any { return &t.Wait }}
+	OptionReliable = Option{Name: "reliable", public: []string{KindBroadcast}, field: func(t *SendOptions) any { return &t.Reliable }}
+	OptionForce    = Option{Name: "force", public: []string{KindOutbox}, field: func(t *SendOptions) any { return &t.Force }}
+	OptionAcked    = Option{Name: "acked", public: []string{KindPublish}, field: func(t *SendOptions) any { return &t.Acked }}
+	OptionAlive    = Option{Name: "alive", public: []string{KindBroadcast}, field: func(t *SendOptions) any { return &t.Alive }}
 
 	optionOutbox     = Option{Name: "outbox"}
-	optionOnce       = Option{Name: "once", public: []string{KindOutbox}, field: func(t *Target) any { return &t.Once }}
-	optionIdempotent = Option{Name: "idempotent", public: acknowledged, local: []string{KindOutbox}, field: func(t *Target) any { return &t.Idempotent }}
+	optionOnce       = Option{Name: "once", public: []string{KindOutbox}, field: func(t *SendOptions) any { return &t.Once }}
+	optionIdempotent = Option{Name: "idempotent", public: acknowledged, local: []string{KindOutbox}, field: func(t *SendOptions) any { return &t.Idempotent }}
 )
 
 // Options with rules for empty and zero values. An unset variable in a script must not silently change who receives
 // a message, or when.
 var (
 	OptionTTL = Option{
-		Name: "ttl", public: remembered, field: func(t *Target) any { return &t.TTL },
+		Name: "ttl", public: remembered, field: func(t *SendOptions) any { return &t.TTL },
 		rejectZero: InFlag | InFrame,
 	}
 	OptionKey = Option{
-		Name: "key", Header: "Idempotency-Key", long: "idempotency-key", public: remembered, field: func(t *Target) any { return &t.Key },
+		Name: "key", Header: "Idempotency-Key", long: "idempotency-key", public: remembered, field: func(t *SendOptions) any { return &t.Key },
 		rejectEmpty: InHeader,
 	}
 	OptionOwner = Option{
-		Name: "owner", public: direct, field: func(t *Target) any { return &t.Owner },
+		Name: "owner", public: direct, field: func(t *SendOptions) any { return &t.Owner },
 		rejectEmpty: everywhere, emptyAdvice: "specify a key, or omit the flag to use any free member",
 	}
 	OptionResult = Option{
-		Name: "result", public: []string{KindOutbox}, field: func(t *Target) any { return &t.KeepResult },
+		Name: "result", public: []string{KindOutbox}, field: func(t *SendOptions) any { return &t.KeepResult },
 		rejectEmpty: InQuery,
 	}
 	OptionAttempts = Option{
-		Name: "attempts", public: []string{KindOutbox}, field: func(t *Target) any { return &t.Attempts },
+		Name: "attempts", public: []string{KindOutbox}, field: func(t *SendOptions) any { return &t.Attempts },
 		rejectEmpty: InQuery, rejectZero: everywhere,
 	}
 	OptionDelay = Option{
-		Name: "delay", public: []string{KindOutbox}, field: func(t *Target) any { return &t.Delay },
+		Name: "delay", public: []string{KindOutbox}, field: func(t *SendOptions) any { return &t.Delay },
 		rejectEmpty: everywhere, rejectZero: InFrame, zeroMeans: noDelay,
 	}
 	OptionAt = Option{
-		Name: "at", public: []string{KindOutbox}, field: func(t *Target) any { return &t.At },
+		Name: "at", public: []string{KindOutbox}, field: func(t *SendOptions) any { return &t.At },
 		rejectEmpty: everywhere, emptyAdvice: "specify a time, or omit the flag to start now",
 	}
 )
 
-// options are the options of a Target. The client, the control socket, the gateway and sessions
-// all read this list, and Target.CheckOptions says which go together. An agent rejects an option that
+// options are the options of SendOptions. The client, the control socket, the gateway and sessions
+// all read this list, and SendOptions.CheckOptions says which go together. An agent rejects an option that
 // it does not know; those up to release 0.3 ignore it at their control socket.
 var options = []Option{
 	OptionWait, OptionTTL, OptionKey, OptionOwner, OptionReliable, OptionAlive, OptionForce, OptionAcked, optionIdempotent, optionOnce,
 	OptionResult, OptionDelay, OptionAt, OptionAttempts,
-	{Name: "keep", public: []string{KindPublish}, field: func(t *Target) any { return &t.Keep }},
-	{Name: "require", public: []string{KindPublish}, field: func(t *Target) any { return &t.Require }},
+	{Name: "keep", public: []string{KindPublish}, field: func(t *SendOptions) any { return &t.Keep }},
+	{Name: "require", public: []string{KindPublish}, field: func(t *SendOptions) any { return &t.Require }},
 }
 
 // PublicOptions returns the options that the gateway and sessions accept for a kind of message.
@@ -130,20 +130,20 @@ func (o Option) IsSwitch() bool {
 	if o.field == nil {
 		return false
 	}
-	_, isBool := o.field(new(Target)).(*bool)
+	_, isBool := o.field(new(SendOptions)).(*bool)
 	return isBool
 }
 
 // In returns the option's field of t: a *bool, *string, *int or *time.Duration.
-func (o Option) In(t *Target) any { return o.field(t) }
+func (o Option) In(t *SendOptions) any { return o.field(t) }
 
 func (o Option) longName() string { return cmp.Or(o.long, o.Name) }
 
 // HasOptions reports whether any option is set.
-func (t *Target) HasOptions() bool { return *t != Target{Node: t.Node, Topic: t.Topic} }
+func (t *SendOptions) HasOptions() bool { return *t != SendOptions{Node: t.Node, Topic: t.Topic} }
 
 // Group returns Node if it is a group, and "" otherwise.
-func (t Target) Group() string {
+func (t SendOptions) Group() string {
 	if codec.IsGroup(t.Node) {
 		return t.Node
 	}
@@ -151,7 +151,7 @@ func (t Target) Group() string {
 }
 
 // Query returns t as parameters, without the options that are not set.
-func (t Target) Query() url.Values {
+func (t SendOptions) Query() url.Values {
 	q := url.Values{ParamNode: {t.Node}, ParamTopic: {t.Topic}}
 	for _, o := range options {
 		switch v := o.field(&t).(type) {
@@ -176,8 +176,8 @@ func (t Target) Query() url.Values {
 	return q
 }
 
-// TargetParams returns the names of all parameters that Target.Query can have.
-func TargetParams() []string {
+// SendParams returns the names of all parameters that SendOptions.Query can have.
+func SendParams() []string {
 	names := []string{ParamNode, ParamTopic}
 	for _, o := range options {
 		names = append(names, o.Name)
@@ -185,9 +185,9 @@ func TargetParams() []string {
 	return names
 }
 
-// ParseTarget is the inverse of Target.Query. It ignores other parameters.
-func ParseTarget(q url.Values) (Target, error) {
-	t := Target{Node: q.Get(ParamNode), Topic: q.Get(ParamTopic)}
+// ParseSendOptions is the inverse of SendOptions.Query. It ignores other parameters.
+func ParseSendOptions(q url.Values) (SendOptions, error) {
+	t := SendOptions{Node: q.Get(ParamNode), Topic: q.Get(ParamTopic)}
 	for _, o := range options {
 		if err := o.parseQuery(q, &t); err != nil {
 			return t, err
@@ -197,7 +197,7 @@ func ParseTarget(q url.Values) (Target, error) {
 }
 
 // parseQuery stores the option's parameter in t, if q has it.
-func (o Option) parseQuery(q url.Values, t *Target) error {
+func (o Option) parseQuery(q url.Values, t *SendOptions) error {
 	if !q.Has(o.Name) {
 		return nil
 	}

@@ -9,10 +9,10 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// Every field of a Target is declared as an option, and survives the query.
+// Every field of SendOptions is declared as an option, and survives the query.
 func TestEveryOptionTravels(t *testing.T) {
-	for _, declared := range reflect.VisibleFields(reflect.TypeFor[Target]()) {
-		var want Target
+	for _, declared := range reflect.VisibleFields(reflect.TypeFor[SendOptions]()) {
+		var want SendOptions
 		switch field := reflect.ValueOf(&want).Elem().FieldByIndex(declared.Index); field.Kind() {
 		case reflect.Struct: // its fields follow
 		case reflect.Bool:
@@ -22,7 +22,7 @@ func TestEveryOptionTravels(t *testing.T) {
 		default:
 			field.SetInt(int64(time.Second))
 		}
-		if got, err := ParseTarget(want.Query()); err != nil || got != want {
+		if got, err := ParseSendOptions(want.Query()); err != nil || got != want {
 			t.Errorf("%+v arrives as %+v, %v", want, got, err)
 		}
 	}
@@ -34,11 +34,11 @@ func FuzzTarget(f *testing.F) {
 	fuzzing.Add(f, "result=1&delay=1h&at=2031-03-01T09:30:00Z&attempts=3")
 	f.Fuzz(func(t *testing.T, query string) {
 		q, _ := url.ParseQuery(query)
-		to, err := ParseTarget(q)
+		to, err := ParseSendOptions(q)
 		if err != nil {
 			return
 		}
-		if again, err := ParseTarget(to.Query()); err != nil || again != to {
+		if again, err := ParseSendOptions(to.Query()); err != nil || again != to {
 			t.Errorf("%+v, and then %+v, %v", to, again, err)
 		}
 	})
@@ -46,7 +46,7 @@ func FuzzTarget(f *testing.F) {
 
 func TestTimeThatMeansNowMakesAJob(t *testing.T) {
 	for name, value := range map[string]string{"delay": "0s", "at": "0001-01-01T00:00:00Z"} {
-		if to, err := ParseTarget(map[string][]string{name: {value}}); err != nil || to.Start().IsZero() {
+		if to, err := ParseSendOptions(map[string][]string{name: {value}}); err != nil || to.Start().IsZero() {
 			t.Errorf("%s=%s: %+v, %v", name, value, to.JobOptions, err)
 		}
 	}

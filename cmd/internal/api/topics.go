@@ -56,7 +56,7 @@ func ListenerAdvice(node, topic string) string {
 }
 
 // check returns the fault that the receipt amounts to, or nil.
-func (p Published) check(o Target) error {
+func (p Published) check(o SendOptions) error {
 	var f *Fault
 	switch {
 	case o.Acked && len(p.Failed) > 0:

@@ -18,7 +18,7 @@ func TestRequiredSubscriberIsMissing(t *testing.T) {
 		{Published{Similar: "u", Denied: []string{"b"}}, false, NotDelivered, "policy"},
 		{Published{}, true, Unknown, "retained for later"},
 	} {
-		f, ok := errors.AsType[*Fault](c.p.check(Target{Require: true, Keep: c.keep}))
+		f, ok := errors.AsType[*Fault](c.p.check(SendOptions{Require: true, Keep: c.keep}))
 		if !ok || f.Code != CodeNoListener || f.Outcome != c.outcome || !strings.Contains(f.Message, c.text) {
 			t.Errorf("%+v: %+v", c, f)
 		}

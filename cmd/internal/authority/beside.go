@@ -11,7 +11,7 @@ import (
 )
 
 // "parley init" has both the CA and the identity of a node, so it needs no link: the node's charter is the replica
-// that the office compares and updates.
+// that the editor compares and updates.
 
 // ErrOtherCluster means that a node does not belong to the CA.
 var ErrOtherCluster = errors.New("the node belongs to another CA")
@@ -19,63 +19,63 @@ var ErrOtherCluster = errors.New("the node belongs to another CA")
 // SyncBeside is Sync for the process that has the identity of a node. It updates only the CA and that node.
 //
 // Errors: ErrOtherCluster, charter.ErrReplaced, or that the CA has revoked the node.
-func (o *Office) SyncBeside(id *identity.Identity) error {
-	if err := o.compareBeside(id); err != nil {
+func (ed *Editor) SyncBeside(id *identity.Identity) error {
+	if err := ed.compareBeside(id); err != nil {
 		return err
 	}
-	if o.desk.State().Forked() {
-		if _, err := o.sign(); err != nil {
+	if ed.draft.State().Forked() {
+		if _, err := ed.sign(); err != nil {
 			return err
 		}
-		_ = o.save() // the node stores it too
+		_ = ed.save() // the node stores it too
 	}
-	if _, err := friend.Of(id).Charter.Merge(o.desk.State().Beyond(nil)); err != nil {
+	if _, err := friend.Of(id).Charter.Merge(ed.draft.State().Beyond(nil)); err != nil {
 		return err
 	}
-	if changes := o.Pending(); len(changes) > 0 {
-		o.say("%s received the pending changes from %s: %s", id.Name(), o.dir, display.Some(changes))
+	if changes := ed.Pending(); len(changes) > 0 {
+		ed.say("%s received the pending changes from %s: %s", id.Name(), ed.dir, display.Some(changes))
 	}
 	return nil
 }
 
 // InviteBeside is Invite for the process that has the identity of a node, which then has the charter.
-func (o *Office) InviteBeside(id *identity.Identity, r Request) ([]charter.Invitation, error) {
-	if err := o.compareBeside(id); err != nil {
-		return nil, usage("no invitation was created with the CA in %s: %v; use --ca to select another CA", o.dir, err)
+func (ed *Editor) InviteBeside(id *identity.Identity, r Request) ([]charter.Invitation, error) {
+	if err := ed.compareBeside(id); err != nil {
+		return nil, usage("no invitation was created with the CA in %s: %v; use --ca to select another CA", ed.dir, err)
 	}
-	invitations, err := o.invite(r)
+	invitations, err := ed.invite(r)
 	if err != nil {
 		return nil, err
 	}
-	signed, err := o.sign()
+	signed, err := ed.sign()
 	if err != nil {
 		return nil, err
 	}
-	if err := o.store(signed); err != nil {
+	if err := ed.store(signed); err != nil {
 		return nil, err
 	}
-	_, err = friend.Of(id).Charter.Merge(o.desk.State().Beyond(nil))
+	_, err = friend.Of(id).Charter.Merge(ed.draft.State().Beyond(nil))
 	return invitations, err
 }
 
 // compareBeside fails unless the node may have the gossip key.
-func (o *Office) compareBeside(id *identity.Identity) error {
+func (ed *Editor) compareBeside(id *identity.Identity) error {
 	bundle := friend.Of(id).Charter.State().Beyond(nil).Encode()
-	switch err := o.desk.Learn(bundle); {
+	switch err := ed.draft.Learn(bundle); {
 	case errors.Is(err, charter.ErrNotSigned):
 		return ErrOtherCluster
 	case errors.Is(err, charter.ErrReplaced):
-		return o.replaced()
+		return ed.replaced()
 	}
-	if err := o.compare(bundle); err != nil {
+	if err := ed.compare(bundle); err != nil {
 		return err
 	}
 	own, err := issued.Parse(id.Certificate().Raw)
 	if err != nil {
 		return err
 	}
-	if o.desk.State().Revokes(own.Name, own.Serial) {
-		return usage("the CA in %s has revoked this identity of %s; to rebuild the node, stop it, delete %s and repeat this command", o.dir, own.Name, id.Dir())
+	if ed.draft.State().Revokes(own.Name, own.Serial) {
+		return usage("the CA in %s has revoked this identity of %s; to rebuild the node, stop it, delete %s and repeat this command", ed.dir, own.Name, id.Dir())
 	}
-	return o.checkOrigin(own)
+	return ed.checkOrigin(own)
 }

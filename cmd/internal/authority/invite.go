@@ -21,86 +21,86 @@ type Request struct {
 }
 
 // Invite commits the invitations.
-func (o *Office) Invite(ctx context.Context, r Request) ([]charter.Invitation, Outcome, error) {
-	if err := o.begin(); err != nil {
+func (ed *Editor) Invite(ctx context.Context, r Request) ([]charter.Invitation, Outcome, error) {
+	if err := ed.begin(); err != nil {
 		return nil, Outcome{}, err
 	}
-	if len(o.desk.State().Issuers()) == 0 {
-		return nil, Outcome{}, o.noIssuer()
+	if len(ed.draft.State().Issuers()) == 0 {
+		return nil, Outcome{}, ed.noIssuer()
 	}
-	before := o.desk.State().List(time.Now())
-	invitations, err := o.invite(r)
+	before := ed.draft.State().List(time.Now())
+	invitations, err := ed.invite(r)
 	if err != nil {
 		return nil, Outcome{}, err
 	}
-	outcome, err := o.commit(ctx)
+	outcome, err := ed.commit(ctx)
 	if err != nil {
 		return nil, outcome, err
 	}
-	if outcome.Unpublished == nil && o.confirmedIssuers() == 0 {
-		o.say(`warning: no issuer responded, so no node can join until one of %s is back; to appoint another, run "parley ca issuer NAME"`, display.Some(o.desk.State().Issuers()))
+	if outcome.Unpublished == nil && ed.confirmedIssuers() == 0 {
+		ed.say(`warning: no issuer responded, so no node can join until one of %s is back; to appoint another, run "parley ca issuer NAME"`, display.Some(ed.draft.State().Issuers()))
 	}
 	for _, name := range r.Names {
 		if charter.IsPattern(name) {
-			o.sayReachOf(name, before)
+			ed.sayReachOf(name, before)
 		}
 	}
-	o.sayDefaultRights()
+	ed.sayDefaultRights()
 	return invitations, outcome, nil
 }
 
 // sayDefaultRights reports what an invited node may do while no policy is published.
-func (o *Office) sayDefaultRights() {
-	if len(o.Policy()) > 0 {
+func (ed *Editor) sayDefaultRights() {
+	if len(ed.Policy()) > 0 {
 		return
 	}
 	condition := "no policy is published, so"
-	if o.offline != nil {
+	if ed.offline != nil {
 		condition = "unless the cluster has a policy,"
 	}
-	o.say("%s a new node may send anything, dial every port, and receive a share of any group's\n"+
+	ed.say("%s a new node may send anything, dial every port, and receive a share of any group's\n"+
 		`jobs and connections; restrict that with "parley ca policy FILE"`, condition)
-	if copied, _ := o.readFile(identity.FilePolicy); len(copied) > 0 {
-		o.say(`warning: an invited node does not get a copy of %s, and accepts all messages from members until you publish it with "parley ca policy %[1]s"`, o.file(identity.FilePolicy))
+	if copied, _ := ed.readFile(identity.FilePolicy); len(copied) > 0 {
+		ed.say(`warning: an invited node does not get a copy of %s, and accepts all messages from members until you publish it with "parley ca policy %[1]s"`, ed.file(identity.FilePolicy))
 	}
 }
 
-func (o *Office) noIssuer() error {
-	if o.offline == nil {
+func (ed *Editor) noIssuer() error {
+	if ed.offline == nil {
 		return usage(`an invitation requires an issuer, and the cluster has none; appoint one with "parley ca issuer NAME"`)
 	}
-	return usage("an invitation requires an issuer, but %s lists none, and the cluster was not queried; add --join HOST with the address of a running server", o.dir)
+	return usage("an invitation requires an issuer, but %s lists none, and the cluster was not queried; add --join HOST with the address of a running server", ed.dir)
 }
 
-func (o *Office) invite(r Request) (invitations []charter.Invitation, err error) {
-	rows := o.List()
+func (ed *Editor) invite(r Request) (invitations []charter.Invitation, err error) {
+	rows := ed.List()
 	for i, name := range r.Names {
 		if slices.Contains(r.Names[:i], name) {
 			return nil, usage("no invitation was created: %.80q is listed twice", name)
 		}
-		if err := o.checkFree(name, rows); err != nil {
+		if err := ed.checkFree(name, rows); err != nil {
 			return nil, usage("no invitation was created: %v", err)
 		}
 	}
-	seeds, err := o.chooseSeeds(r.Seeds, r.Reached)
+	seeds, err := ed.chooseSeeds(r.Seeds, r.Reached)
 	if err != nil {
 		return nil, err
 	}
 	for _, name := range r.Names {
-		terms := o.termsFor(name, r)
+		terms := ed.termsFor(name, r)
 		terms.Seeds = seeds
-		invitation, err := o.desk.Invite(terms)
+		invitation, err := ed.draft.Invite(terms)
 		if err != nil {
 			return nil, usage("no invitation was created: %v", err)
 		}
 		invitations = append(invitations, invitation)
 	}
-	o.rememberSeeds(r.Seeds)
+	ed.rememberSeeds(r.Seeds)
 	return invitations, nil
 }
 
 // checkFree fails if an invitation would take a name from the machine that has it.
-func (o *Office) checkFree(name string, rows []Row) error {
+func (ed *Editor) checkFree(name string, rows []Row) error {
 	next := fmt.Sprintf(`choose another name, or first run "parley ca revoke %s", which evicts the machine that has it`, name)
 	for _, row := range rows {
 		switch {
@@ -109,14 +109,14 @@ func (o *Office) checkFree(name string, rows []Row) error {
 			if row.Files && row.holdsName() {
 				return fmt.Errorf(`anyone with the invitation for %s could impersonate %s, which has a manually issued certificate; choose another pattern, or first run "parley ca adopt"`, name, row.Name)
 			}
-		case row.holdsName() && o.offline != nil:
-			return fmt.Errorf("according to %s, a node named %s already exists; %s", o.dir, name, next)
+		case row.holdsName() && ed.offline != nil:
+			return fmt.Errorf("according to %s, a node named %s already exists; %s", ed.dir, name, next)
 		case row.holdsName():
 			return fmt.Errorf("a node named %s already exists; %s", name, next)
-		case row.isUnused() && o.confirmedIssuers() == 0:
+		case row.isUnused() && ed.confirmedIssuers() == 0:
 			return fmt.Errorf("%s has an invitation, and no issuer could be reached to check whether it was used; add --join HOST with an issuer's address, %s", name, next)
 		case row.State == string(charter.Invited):
-			o.say("this replaces the earlier invitation for %s", name)
+			ed.say("this replaces the earlier invitation for %s", name)
 		}
 	}
 	return nil

@@ -13,7 +13,7 @@ func TestRepeatedInvitationKeepsItsTerms(t *testing.T) {
 	db, web := map[string]string{"role": "db"}, map[string]string{"role": "web"}
 	expect := func(r Request, tags map[string]string, issuer bool, notes ...string) {
 		t.Helper()
-		c.online(dir, func(o *Office) {
+		c.online(dir, func(o *Editor) {
 			c.invite(o, r)
 			if row := rowOf(o, "db1"); !maps.Equal(row.Tags, tags) || row.Issuer != issuer {
 				t.Errorf("got %+v", row)
@@ -36,7 +36,7 @@ func TestRepeatedInvitationKeepsItsTerms(t *testing.T) {
 	c.online(dir, c.revoke("db1"))
 	expect(request("db1"), nil, false, "previously had --tag role=web")
 	expect(retagged, web, false)
-	c.online(dir, func(o *Office) { must(o.Withdraw(t.Context(), []string{"db1"})) })
+	c.online(dir, func(o *Editor) { must(o.Withdraw(t.Context(), []string{"db1"})) })
 	expect(request("db1"), nil, false, "previously had --tag role=web")
 }
 
@@ -48,7 +48,7 @@ func TestRevokedPatternListsWhatItSpares(t *testing.T) {
 	c.online(dir, c.revoke("w-*"))
 	c.noted(`"parley ca revoke 'w-gpu-*'"`, "for w-*: w-gpu-1, w-named\n")
 	c.online(dir, c.revoke("w-gpu-*"))
-	c.online(dir, func(o *Office) {
+	c.online(dir, func(o *Editor) {
 		if row := rowOf(o, "w-gpu-1"); row.State != stateRevoked {
 			t.Errorf("got %+v", row)
 		}
@@ -62,7 +62,7 @@ func TestFailedNodesOfAPatternAreNotCounted(t *testing.T) {
 	for i := range c.nodes {
 		c.nodes[i].Status, c.nodes[i].Confirmed = stateFailed, false
 	}
-	c.online(dir, func(o *Office) {
+	c.online(dir, func(o *Editor) {
 		outcome := must(o.Revoke(t.Context(), nil))
 		if !slices.Equal(outcome.Lacking(), []string{"db1"}) || !slices.Equal(outcome.Departed, []string{"w-1"}) {
 			t.Errorf("got %+v", outcome)
@@ -77,13 +77,13 @@ func TestWithdrawalListsTheIssuersThatDoNotEnforceIt(t *testing.T) {
 		r.Issuer = true
 		c.join(dir, r, name)
 	}
-	c.online(dir, func(o *Office) { c.invite(o, request("w-*")) })
+	c.online(dir, func(o *Editor) { c.invite(o, request("w-*")) })
 	withdraw := func() (unenforced error) {
-		c.online(dir, func(o *Office) { unenforced = must(o.Withdraw(t.Context(), []string{"w-*"})).Unenforced })
+		c.online(dir, func(o *Editor) { unenforced = must(o.Withdraw(t.Context(), []string{"w-*"})).Unenforced })
 		return unenforced
 	}
-	c.offline(dir, func(o *Office) { must(o.Withdraw(t.Context(), []string{"w-*"})) })
-	c.online(dir, func(o *Office) {
+	c.offline(dir, func(o *Editor) { must(o.Withdraw(t.Context(), []string{"w-*"})) })
+	c.online(dir, func(o *Editor) {
 		if row := rowOf(o, "w-*"); !row.Pending {
 			t.Errorf("got %+v", row)
 		}
@@ -94,7 +94,7 @@ func TestWithdrawalListsTheIssuersThatDoNotEnforceIt(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), `"parley ca issuer --dismiss outdated"`) || !strings.Contains(err.Error(), "reconnect: silent;") {
 		t.Errorf("got %v", err)
 	}
-	c.online(dir, func(o *Office) { must(o.SetIssuers(t.Context(), []string{"outdated"}, false)) })
+	c.online(dir, func(o *Editor) { must(o.SetIssuers(t.Context(), []string{"outdated"}, false)) })
 	c.nodes[1].Confirmed, c.nodes[1].Started = true, time.Now()
 	if err := withdraw(); err != nil {
 		t.Errorf("after the advice: %v", err)

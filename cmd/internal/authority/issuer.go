@@ -10,35 +10,35 @@ import (
 )
 
 // SetIssuers commits that the nodes issue, or that they no longer do.
-func (o *Office) SetIssuers(ctx context.Context, names []string, issue bool) (Outcome, error) {
-	if err := o.begin(); err != nil {
+func (ed *Editor) SetIssuers(ctx context.Context, names []string, issue bool) (Outcome, error) {
+	if err := ed.begin(); err != nil {
 		return Outcome{}, err
 	}
-	if err := o.setIssuers(names, issue); err != nil {
+	if err := ed.setIssuers(names, issue); err != nil {
 		return Outcome{}, err
 	}
-	outcome, err := o.commit(ctx)
+	outcome, err := ed.commit(ctx)
 	if err == nil {
-		o.warnWithoutIssuer()
+		ed.warnWithoutIssuer()
 	}
 	return outcome, err
 }
 
-func (o *Office) setIssuers(names []string, issue bool) error {
+func (ed *Editor) setIssuers(names []string, issue bool) error {
 	for _, name := range names {
-		if o.desk.SetIssuer(name, issue) != nil {
-			return usage("nothing was changed: %s", o.whyNoIssuer(name))
+		if ed.draft.SetIssuer(name, issue) != nil {
+			return usage("nothing was changed: %s", ed.whyNoIssuer(name))
 		}
 	}
 	return nil
 }
 
-func (o *Office) whyNoIssuer(name string) string {
-	rows := o.List()
+func (ed *Editor) whyNoIssuer(name string) string {
+	rows := ed.List()
 	names := namesOf(rows)
 	switch i := slices.Index(names, name); {
-	case i < 0 && o.offline != nil:
-		return fmt.Sprintf("%s lists no node named %.80q, and the cluster was not queried; add --join HOST", o.dir, name)
+	case i < 0 && ed.offline != nil:
+		return fmt.Sprintf("%s lists no node named %.80q, and the cluster was not queried; add --join HOST", ed.dir, name)
 	case i < 0:
 		return fmt.Sprintf("no node is named %.80q%s", name, suggest.Hint(name, names, `"parley ca list" shows the names`))
 	case rows[i].State == stateRevoked, rows[i].State == stateExpired:
@@ -49,13 +49,13 @@ func (o *Office) whyNoIssuer(name string) string {
 	return fmt.Sprintf("an issuer needs an individual invitation, but %s joined with a pattern; choose another node", name)
 }
 
-func (o *Office) warnWithoutIssuer() {
-	switch known := o.desk.State(); {
+func (ed *Editor) warnWithoutIssuer() {
+	switch known := ed.draft.State(); {
 	case len(known.Issuers()) > 0:
-	case o.offline != nil:
-		o.say(`%s lists no other issuer, but the cluster was not queried; "parley ca list --join HOST" shows its issuers`, o.dir)
+	case ed.offline != nil:
+		ed.say(`%s lists no other issuer, but the cluster was not queried; "parley ca list --join HOST" shows its issuers`, ed.dir)
 	default:
-		o.say(`warning: no issuer is left, so no node can join, and all certificates expire within %d days; appoint one with "parley ca issuer NAME"`,
+		ed.say(`warning: no issuer is left, so no node can join, and all certificates expire within %d days; appoint one with "parley ca issuer NAME"`,
 			known.Charter().Lifetime/(24*time.Hour))
 	}
 }

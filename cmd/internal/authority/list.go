@@ -69,7 +69,7 @@ func (r Row) Describe() string {
 
 // listing gathers rows from the most exact source to the least.
 type listing struct {
-	*Office
+	*Editor
 	rows    []Row
 	index   map[string]int  // of rows, by name
 	alive   map[string]bool // by name
@@ -77,20 +77,20 @@ type listing struct {
 }
 
 // List returns all that the charter, the members and the authority's record name, sorted.
-func (o *Office) List() []Row {
-	l := listing{Office: o, index: make(map[string]int), alive: make(map[string]bool)}
+func (ed *Editor) List() []Row {
+	l := listing{Editor: ed, index: make(map[string]int), alive: make(map[string]bool)}
 	var err error
-	if l.revoked, err = o.oldRevocations(); err != nil {
-		o.say("warning: %v", err)
+	if l.revoked, err = ed.oldRevocations(); err != nil {
+		ed.say("warning: %v", err)
 	}
-	for _, m := range o.members() {
+	for _, m := range ed.members() {
 		l.alive[m.Name] = m.Status == stateAlive
 	}
-	l.alive[o.cluster.Self.Name] = true
-	for _, e := range o.desk.State().List(time.Now()) {
+	l.alive[ed.cluster.Self.Name] = true
+	for _, e := range ed.draft.State().List(time.Now()) {
 		l.addEntry(e)
 	}
-	for _, cert := range slices.Concat(o.certificates(), o.recorded()) {
+	for _, cert := range slices.Concat(ed.certificates(), ed.recorded()) {
 		l.addCertificate(cert)
 	}
 	for _, entry := range l.revoked {
@@ -117,17 +117,17 @@ func (l *listing) markPending() {
 }
 
 // recorded returns the latest certificate of each name in the record, unless a former authority has signed it.
-func (o *Office) recorded() (all []issued.Certificate) {
-	for _, name := range o.record.Names() {
-		if cert, _ := o.record.Latest(name); o.hasSigned(cert) {
+func (ed *Editor) recorded() (all []issued.Certificate) {
+	for _, name := range ed.record.Names() {
+		if cert, _ := ed.record.Latest(name); ed.hasSigned(cert) {
 			all = append(all, cert)
 		}
 	}
 	return all
 }
 
-func (o *Office) hasSigned(cert issued.Certificate) bool {
-	return cert.X509.CheckSignatureFrom(o.signer.Certificate()) == nil
+func (ed *Editor) hasSigned(cert issued.Certificate) bool {
+	return cert.X509.CheckSignatureFrom(ed.signer.Certificate()) == nil
 }
 
 func (l *listing) add(row Row) {
@@ -160,7 +160,7 @@ func (l *listing) addEntry(e charter.Entry) {
 }
 
 func (l *listing) addCertificate(cert issued.Certificate) {
-	known := l.desk.State()
+	known := l.draft.State()
 	row := Row{Name: cert.Name, Tags: cert.Tags, Until: cert.X509.NotAfter, State: l.presence(cert.Name)}
 	grant, isPass := known.GrantOf(cert.Serial)
 	row.Files = !isPass

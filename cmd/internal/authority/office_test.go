@@ -40,8 +40,8 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-// founded returns the office of a new cluster, and its first node.
-func founded(t *testing.T) (*Office, *identity.Identity) {
+// founded returns the editor of a new cluster, and its first node.
+func founded(t *testing.T) (*Editor, *identity.Identity) {
 	dir, node := t.TempDir(), t.TempDir()
 	if err := issued.Begin(dir); err != nil {
 		t.Fatal(err)
@@ -78,8 +78,8 @@ func TestNewAuthorityTrustsOnlyThePKIsOfItsFile(t *testing.T) {
 	newAuthority := func() *identity.Authority { return must(identity.NewAuthority("shop", identity.AuthorityConfig{})) }
 	o, _ := founded(t)
 	kept, dropped := newAuthority().Certificate(), newAuthority().Certificate()
-	o.desk.Trust(kept)
-	o.desk.Trust(dropped)
+	o.draft.Trust(kept)
+	o.draft.Trust(dropped)
 	must(o.sign())
 	dir, text := t.TempDir(), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: kept.Raw})
 	must(0, os.WriteFile(o.file(identity.FileAuthority), text, 0o600))
@@ -87,7 +87,7 @@ func TestNewAuthorityTrustsOnlyThePKIsOfItsFile(t *testing.T) {
 	next := must(Open(t.Context(), dir, newAuthority(), t.Logf))
 	defer next.Close()
 	must(o.handOver(next))
-	trusted, _ := o.desk.State().Authorities(nil)
+	trusted, _ := o.draft.State().Authorities(nil)
 	if !slices.ContainsFunc(trusted, kept.Equal) || slices.ContainsFunc(trusted, dropped.Equal) || len(next.furtherAuthorities()) != 1 {
 		t.Errorf("the charter trusts %d authorities, and the new file has %d further ones", len(trusted), len(next.furtherAuthorities()))
 	}

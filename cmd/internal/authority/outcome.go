@@ -40,25 +40,25 @@ func (r Outcome) Lacking() (names []string) {
 	return names
 }
 
-func (o *Office) publish(ctx context.Context, signed []byte) Outcome {
-	return o.outcomeOf(o.ask(ctx, api.CharterCall{Step: api.StepPublish, Signed: signed}))
+func (ed *Editor) publish(ctx context.Context, signed []byte) Outcome {
+	return ed.outcomeOf(ed.ask(ctx, api.CharterCall{Step: api.StepPublish, Signed: signed}))
 }
 
 // outcomeOf evaluates the answer to a publication, or its failure.
-func (o *Office) outcomeOf(failure error) (r Outcome) {
+func (ed *Editor) outcomeOf(failure error) (r Outcome) {
 	if failure != nil {
-		return Outcome{Unpublished: o.unpublished(failure)}
+		return Outcome{Unpublished: ed.unpublished(failure)}
 	}
-	o.learn(o.cluster.Bundle)
-	_ = o.save() // the next command learns it again
-	counted := map[string]bool{o.cluster.Self.Name: true}
-	for _, m := range o.members() {
+	ed.learn(ed.cluster.Bundle)
+	_ = ed.save() // the next command learns it again
+	counted := map[string]bool{ed.cluster.Self.Name: true}
+	for _, m := range ed.members() {
 		row := api.NodeList{Node: m.Name, Status: m.Status}
 		switch {
 		case m.Confirmed:
 		case m.Status == stateAlive:
 			row.Error = cmp.Or(m.Error, "it does not have the charter's gossip key")
-		case m.Status == stateFailed && o.isOfPattern(m):
+		case m.Status == stateFailed && ed.isOfPattern(m):
 			r.Departed = append(r.Departed, m.Name)
 			continue
 		case m.Status == stateFailed && m.Certificate != nil:
@@ -70,32 +70,32 @@ func (o *Office) outcomeOf(failure error) (r Outcome) {
 		r.Nodes = append(r.Nodes, row)
 	}
 	slices.SortFunc(r.Nodes, func(a, b api.NodeList) int { return cmp.Compare(a.Node, b.Node) })
-	for _, e := range o.desk.State().List(time.Now()) {
+	for _, e := range ed.draft.State().List(time.Now()) {
 		if e.Condition == charter.Admitted && !counted[e.Name] {
 			r.Away = append(r.Away, e.Name)
 		}
 	}
 	if len(r.Lacking()) == len(r.Nodes) {
-		r.Unpublished = o.unpublished(api.NewFault(api.CodeNoReply, "", "no member has confirmed it", nil))
+		r.Unpublished = ed.unpublished(api.NewFault(api.CodeNoReply, "", "no member has confirmed it", nil))
 		return r
 	}
-	o.notePublished()
+	ed.notePublished()
 	return r
 }
 
-func (o *Office) isOfPattern(m trust.Report) bool {
+func (ed *Editor) isOfPattern(m trust.Report) bool {
 	cert, err := issued.Parse(m.Certificate)
 	if err != nil {
 		return false
 	}
-	grant, _ := o.desk.State().GrantOf(cert.Serial)
+	grant, _ := ed.draft.State().GrantOf(cert.Serial)
 	return charter.IsPattern(grant.Name)
 }
 
 // unpublished says how a stored charter gets to the cluster. The fault has the code of its cause.
-func (o *Office) unpublished(cause error) error {
-	o.say(`the change is saved, but not in effect yet; publish it with "%s", adding --join HOST if no agent runs here`, o.syncCommand())
-	o.say("if the CA is kept offline, copy the secret file %s into the identity directory of a running node, owned by the agent's user", o.file(charter.FileSigned))
+func (ed *Editor) unpublished(cause error) error {
+	ed.say(`the change is saved, but not in effect yet; publish it with "%s", adding --join HOST if no agent runs here`, ed.syncCommand())
+	ed.say("if the CA is kept offline, copy the secret file %s into the identity directory of a running node, owned by the agent's user", ed.file(charter.FileSigned))
 	code := api.CodeUnreachable
 	if f, ok := errors.AsType[*api.Fault](cause); ok {
 		code = f.Code

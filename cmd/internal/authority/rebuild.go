@@ -14,16 +14,16 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// MustRevoke returns the nodes that have to be revoked before an offline office rebuilds the named one. Without the
+// MustRevoke returns the nodes that have to be revoked before an offline editor rebuilds the named one. Without the
 // cluster, a revocation is the only evidence that the operator knows that a server is lost.
-func (o *Office) MustRevoke(name string) []string {
-	switch entry, listed := o.entryOf(name); {
-	case o.offline == nil, entry.Condition == charter.Revoked:
+func (ed *Editor) MustRevoke(name string) []string {
+	switch entry, listed := ed.entryOf(name); {
+	case ed.offline == nil, entry.Condition == charter.Revoked:
 		return nil
 	case listed:
 		return []string{name}
 	}
-	return o.desk.State().Issuers()
+	return ed.draft.State().Issuers()
 }
 
 // Rebuild makes a new identity in dir for a lost server of an existing cluster, and revokes its old identity. The new
@@ -31,42 +31,42 @@ func (o *Office) MustRevoke(name string) []string {
 // the call succeeds even if the CA cannot store or publish that.
 //
 // Rebuild fails if a node of that name is running, or if the result of MustRevoke is not empty.
-func (o *Office) Rebuild(ctx context.Context, dir, name string, seeds []string) error {
-	if err := o.begin(); err != nil {
+func (ed *Editor) Rebuild(ctx context.Context, dir, name string, seeds []string) error {
+	if err := ed.begin(); err != nil {
 		return err
 	}
-	if len(o.MustRevoke(name)) > 0 {
-		return fmt.Errorf("cannot rebuild %s without reaching the cluster: %w", name, o.offline)
+	if len(ed.MustRevoke(name)) > 0 {
+		return fmt.Errorf("cannot rebuild %s without reaching the cluster: %w", name, ed.offline)
 	}
-	if err := o.awaitDown(ctx, name); err != nil {
+	if err := ed.awaitDown(ctx, name); err != nil {
 		return err
 	}
-	rows := o.List()
-	tags, revokes := o.formerTerms(name).Tags, false
+	rows := ed.List()
+	tags, revokes := ed.formerTerms(name).Tags, false
 	if i := slices.Index(namesOf(rows), name); i >= 0 && rows[i].State != stateRevoked {
 		tags, revokes = rows[i].Tags, true
-		if err := o.desk.Revoke(name); err != nil {
+		if err := ed.draft.Revoke(name); err != nil {
 			return usage("cannot rebuild %s: %v", name, err)
 		}
 	}
-	signed, err := trust.Rebuild(o.desk, dir, name, tags, slices.Concat(seeds, o.liveAddresses()))
+	signed, err := trust.Rebuild(ed.draft, dir, name, tags, slices.Concat(seeds, ed.liveAddresses()))
 	if err != nil {
 		return usage("cannot rebuild %s: %v", name, err)
 	}
-	o.sayRebuilt(name, tags, revokes)
-	if err := o.store(signed); err != nil {
-		o.say("warning: cannot write to %s; it will learn about the new identity from the cluster", o.dir)
+	ed.sayRebuilt(name, tags, revokes)
+	if err := ed.store(signed); err != nil {
+		ed.say("warning: cannot write to %s; it will learn about the new identity from the cluster", ed.dir)
 	}
-	o.announce(ctx, name, signed)
+	ed.announce(ctx, name, signed)
 	return nil
 }
 
 // awaitDown fails if the named node answers. A node that has just died is listed as alive for some seconds more.
-func (o *Office) awaitDown(ctx context.Context, name string) error {
+func (ed *Editor) awaitDown(ctx context.Context, name string) error {
 	ctx, cancel := await.Share(ctx, 0.75) // the rest is for the publication
 	defer cancel()
 	for said := false; ; said = true {
-		members := o.members()
+		members := ed.members()
 		i := slices.IndexFunc(members, func(r trust.Report) bool { return r.Name == name && r.Status == stateAlive })
 		switch {
 		case i < 0:
@@ -75,41 +75,41 @@ func (o *Office) awaitDown(ctx context.Context, name string) error {
 			return api.NewFault(api.CodeRefused, "", fmt.Sprintf(
 				"cannot rebuild %s, because a node with that name is running; stop it first, or give this machine another name", name), nil)
 		case !said:
-			o.say("%s is still listed as alive; waiting until it responds or the cluster marks it as failed", name)
+			ed.say("%s is still listed as alive; waiting until it responds or the cluster marks it as failed", name)
 		case !await.Sleep(ctx, 500*time.Millisecond):
 			return api.NewFault(api.CodeTimeout, "", fmt.Sprintf(
 				`cannot rebuild %s, because the cluster still lists it as alive; stop that node, or evict it with "parley ca revoke --join HOST %[1]s", and repeat this command`, name), ctx.Err())
 		}
-		if o.ask(ctx, api.CharterCall{Step: api.StepPublish}) == nil { // without a charter, this only asks each member
-			o.learn(o.cluster.Bundle)
+		if ed.ask(ctx, api.CharterCall{Step: api.StepPublish}) == nil { // without a charter, this only asks each member
+			ed.learn(ed.cluster.Bundle)
 		}
 	}
 }
 
-func (o *Office) sayRebuilt(name string, tags map[string]string, revoked bool) {
-	text := fmt.Sprintf("%s has a new identity from the CA in %s, and is an issuer", name, o.dir)
+func (ed *Editor) sayRebuilt(name string, tags map[string]string, revoked bool) {
+	text := fmt.Sprintf("%s has a new identity from the CA in %s, and is an issuer", name, ed.dir)
 	if len(tags) > 0 {
 		text += " with the tags " + strings.Join(tagWords(tags), ", ")
 	}
 	if revoked {
 		text += "; its old identity is revoked"
 	}
-	o.say("%s", text)
+	ed.say("%s", text)
 }
 
 // announce publishes the charter of a rebuilt node, as far as that is possible.
-func (o *Office) announce(ctx context.Context, name string, signed []byte) {
-	if o.offline != nil {
-		o.say(`the cluster was not queried. Nodes that return will send %s the changes made since the CA's backup. Once one has returned, run "parley ca sync" to merge them into the CA`, name)
+func (ed *Editor) announce(ctx context.Context, name string, signed []byte) {
+	if ed.offline != nil {
+		ed.say(`the cluster was not queried. Nodes that return will send %s the changes made since the CA's backup. Once one has returned, run "parley ca sync" to merge them into the CA`, name)
 		return
 	}
-	err := o.ask(ctx, api.CharterCall{Step: api.StepPublish, Signed: signed})
-	if err == nil && !slices.ContainsFunc(o.members(), func(r trust.Report) bool { return r.Confirmed }) {
+	err := ed.ask(ctx, api.CharterCall{Step: api.StepPublish, Signed: signed})
+	if err == nil && !slices.ContainsFunc(ed.members(), func(r trust.Report) bool { return r.Confirmed }) {
 		err = errors.New("no member has confirmed it")
 	}
 	if err != nil {
-		o.say("warning: the change takes effect only once %s has started and joined, because it could not be published: %v", name, err)
+		ed.say("warning: the change takes effect only once %s has started and joined, because it could not be published: %v", name, err)
 		return
 	}
-	o.notePublished()
+	ed.notePublished()
 }

@@ -13,57 +13,57 @@ import (
 
 // Revoke commits the end of names, patterns and serial:SERIAL, and a new gossip key. A name that nobody knows must be
 // written node:NAME.
-func (o *Office) Revoke(ctx context.Context, subjects []string) (Outcome, error) {
-	if err := o.begin(); err != nil {
+func (ed *Editor) Revoke(ctx context.Context, subjects []string) (Outcome, error) {
+	if err := ed.begin(); err != nil {
 		return Outcome{}, err
 	}
-	rows := o.List()
+	rows := ed.List()
 	known := namesOf(rows)
-	for _, m := range o.members() {
+	for _, m := range ed.members() {
 		known = append(known, m.Name)
 	}
 	for _, subject := range subjects {
 		if !strings.Contains(subject, ":") && !slices.Contains(known, subject) {
-			return Outcome{}, o.unknownSubject(subject, known)
+			return Outcome{}, ed.unknownSubject(subject, known)
 		}
-		if err := o.revoke(subject); err != nil {
+		if err := ed.revoke(subject); err != nil {
 			return Outcome{}, usage("nothing was revoked: %v", err)
 		}
 	}
-	o.desk.ReplaceGossipKey()
-	issuers := o.desk.State().Issuers()
-	outcome, err := o.commit(ctx)
+	ed.draft.ReplaceGossipKey()
+	issuers := ed.draft.State().Issuers()
+	outcome, err := ed.commit(ctx)
 	if err != nil {
 		return outcome, err
 	}
-	rows = o.List()
+	rows = ed.List()
 	for _, subject := range subjects {
-		o.sayWhatRemains(strings.TrimPrefix(subject, "node:"), rows)
+		ed.sayWhatRemains(strings.TrimPrefix(subject, "node:"), rows)
 	}
-	o.sayLostIssuers(issuers)
+	ed.sayLostIssuers(issuers)
 	return outcome, nil
 }
 
 // sayLostIssuers explains how to replace those of the former issuers that were revoked.
-func (o *Office) sayLostIssuers(former []string) {
-	remaining := o.desk.State().Issuers()
+func (ed *Editor) sayLostIssuers(former []string) {
+	remaining := ed.draft.State().Issuers()
 	for _, name := range former {
 		switch {
 		case slices.Contains(remaining, name):
 		case len(remaining) > 0:
-			o.say(`%s was an issuer; to give its replacement that role, run "parley ca invite %s %[1]s"`, name, flagsOf(o.formerTerms(name)))
-		case o.offline != nil:
-			o.say(`if %s was the only server, rebuild it now with "parley init %[1]s" and the original flags, which also applies this change`, name)
+			ed.say(`%s was an issuer; to give its replacement that role, run "parley ca invite %s %[1]s"`, name, flagsOf(ed.formerTerms(name)))
+		case ed.offline != nil:
+			ed.say(`if %s was the only server, rebuild it now with "parley init %[1]s" and the original flags, which also applies this change`, name)
 		}
 	}
 	if len(former) > 0 {
-		o.warnWithoutIssuer()
+		ed.warnWithoutIssuer()
 	}
 }
 
-func (o *Office) unknownSubject(subject string, known []string) error {
-	if o.offline != nil {
-		return usage("nothing was revoked: %s lists no node or invitation named %.80q, and the cluster was not queried%s", o.dir, subject,
+func (ed *Editor) unknownSubject(subject string, known []string) error {
+	if ed.offline != nil {
+		return usage("nothing was revoked: %s lists no node or invitation named %.80q, and the cluster was not queried%s", ed.dir, subject,
 			suggest.Hint(subject, known, "add --join HOST, or use node:NAME to revoke the name anyway"))
 	}
 	if charter.IsPattern(subject) {
@@ -73,18 +73,18 @@ func (o *Office) unknownSubject(subject string, known []string) error {
 		suggest.Hint(subject, known, `"parley ca list" shows the names, and node:NAME revokes an unlisted name`))
 }
 
-func (o *Office) revoke(subject string) error {
+func (ed *Editor) revoke(subject string) error {
 	if serial, ok := strings.CutPrefix(subject, "serial:"); ok {
-		return o.desk.RevokeSerial(serial)
+		return ed.draft.RevokeSerial(serial)
 	}
-	return o.desk.Revoke(strings.TrimPrefix(subject, "node:"))
+	return ed.draft.Revoke(strings.TrimPrefix(subject, "node:"))
 }
 
 // oldRevocations returns the entries of the file "revoked" and of the published list that the charter lacks.
-func (o *Office) oldRevocations() (entries []string, err error) {
-	text, err := o.readFile(identity.FileRevoked)
-	c := o.desk.State().Charter()
-	for _, entry := range slices.Concat(words(text), o.signer.Revoked(o.oldLists)) {
+func (ed *Editor) oldRevocations() (entries []string, err error) {
+	text, err := ed.readFile(identity.FileRevoked)
+	c := ed.draft.State().Charter()
+	for _, entry := range slices.Concat(words(text), ed.signer.Revoked(ed.oldLists)) {
 		has := c.Revoked[strings.TrimPrefix(entry, "node:")] != 0
 		if serial, ok := strings.CutPrefix(entry, "serial:"); ok {
 			serial = strings.TrimLeft(strings.ToLower(serial), "0")
@@ -100,18 +100,18 @@ func (o *Office) oldRevocations() (entries []string, err error) {
 }
 
 // takeOldRevocations takes each entry once, so a name that is invited again stays admitted.
-func (o *Office) takeOldRevocations() error {
-	entries, err := o.oldRevocations()
+func (ed *Editor) takeOldRevocations() error {
+	entries, err := ed.oldRevocations()
 	if err != nil {
 		return err
 	}
 	for _, entry := range entries {
-		if line, err := identity.RevokedLine(entry); err != nil || line != entry || o.revoke(entry) != nil {
-			return usage("nothing was changed: %s contains %.80q, which is neither node:NAME nor serial:SERIAL; correct that line", o.file(identity.FileRevoked), entry)
+		if line, err := identity.RevokedLine(entry); err != nil || line != entry || ed.revoke(entry) != nil {
+			return usage("nothing was changed: %s contains %.80q, which is neither node:NAME nor serial:SERIAL; correct that line", ed.file(identity.FileRevoked), entry)
 		}
 	}
 	if len(entries) > 0 {
-		o.say("the charter now includes the revocation of %s", display.Some(entries))
+		ed.say("the charter now includes the revocation of %s", display.Some(entries))
 	}
 	return nil
 }

@@ -20,21 +20,21 @@ const enoughSeeds = 3
 
 // chooseSeeds returns the given seeds. Without any it takes those given earlier, those that the command has come by,
 // and the live members.
-func (o *Office) chooseSeeds(given, reached []string) ([]string, error) {
+func (ed *Editor) chooseSeeds(given, reached []string) ([]string, error) {
 	if len(given) > 0 {
 		return given, nil
 	}
-	text, err := o.readFile(fileSeeds)
+	text, err := ed.readFile(fileSeeds)
 	if err != nil {
 		return nil, err
 	}
 	seeds := words(text)
 	for _, seed := range seeds {
 		if err := cluster.CheckSeed(seed); err != nil {
-			return nil, usage("%s: %v; use --seed to replace that file", o.file(fileSeeds), err)
+			return nil, usage("%s: %v; use --seed to replace that file", ed.file(fileSeeds), err)
 		}
 	}
-	found := slices.DeleteFunc(slices.Concat(reached, o.liveAddresses()), func(seed string) bool { return strings.HasPrefix(seed, "exec:") })
+	found := slices.DeleteFunc(slices.Concat(reached, ed.liveAddresses()), func(seed string) bool { return strings.HasPrefix(seed, "exec:") })
 	if widestScope(found) > scopeMachine {
 		found = slices.DeleteFunc(found, func(seed string) bool { return scopeOf(seed) == scopeMachine })
 	}
@@ -46,24 +46,24 @@ func (o *Office) chooseSeeds(given, reached []string) ([]string, error) {
 	}
 	const other = `specify an address that the new node can reach: "parley ca invite --seed HOST:PORT NAME"`
 	switch list := strings.Join(seeds, ", "); {
-	case len(seeds) == 0 && o.offline != nil:
-		return nil, fmt.Errorf("no invitation was created, because that requires --seed or a connection to the cluster: %w", o.offline)
+	case len(seeds) == 0 && ed.offline != nil:
+		return nil, fmt.Errorf("no invitation was created, because that requires --seed or a connection to the cluster: %w", ed.offline)
 	case len(seeds) == 0:
 		return nil, usage("no invitation was created, because no live member accepts inbound connections; %s", other)
 	case len(text) > 0: // the user has chosen
 	case widestScope(seeds) == scopeMachine:
-		o.say("the seeds are loopback addresses (%s); for another machine, %s", list, other)
+		ed.say("the seeds are loopback addresses (%s); for another machine, %s", list, other)
 	case widestScope(seeds) == scopeNetwork:
-		o.say(`the seeds are private addresses (%s); to join from another network, add "--join HOST:PORT" with a member's public address. Use --seed to include that address in new invitations`, list)
+		ed.say(`the seeds are private addresses (%s); to join from another network, add "--join HOST:PORT" with a member's public address. Use --seed to include that address in new invitations`, list)
 	}
 	return seeds, nil
 }
 
 // liveAddresses returns those of the members, the issuers first.
-func (o *Office) liveAddresses() []string {
-	issuers := o.desk.State().Issuers()
+func (ed *Editor) liveAddresses() []string {
+	issuers := ed.draft.State().Issuers()
 	var first, rest []string
-	for _, m := range o.members() {
+	for _, m := range ed.members() {
 		switch {
 		case m.Status != stateAlive || m.Addr == "":
 		case slices.Contains(issuers, m.Name):
@@ -75,12 +75,12 @@ func (o *Office) liveAddresses() []string {
 	return append(first, rest...)
 }
 
-func (o *Office) rememberSeeds(given []string) {
+func (ed *Editor) rememberSeeds(given []string) {
 	if len(given) == 0 {
 		return
 	}
-	if err := fsutil.WriteFileForOwner(o.file(fileSeeds), 0o644, []byte(strings.Join(given, "\n")+"\n")); err != nil {
-		o.say("warning: the next invitation needs --seed again: %v", err)
+	if err := fsutil.WriteFileForOwner(ed.file(fileSeeds), 0o644, []byte(strings.Join(given, "\n")+"\n")); err != nil {
+		ed.say("warning: the next invitation needs --seed again: %v", err)
 	}
 }
 

@@ -49,7 +49,7 @@ func (c *fakeCluster) Charter(ctx context.Context, call api.CharterCall) (api.Ch
 }
 
 // offline runs a command with the CA in dir that reaches no node.
-func (c *fakeCluster) offline(dir string, command func(*Office)) {
+func (c *fakeCluster) offline(dir string, command func(*Editor)) {
 	c.notes.Reset()
 	o := must(Open(c.t.Context(), dir, c.signer, func(format string, args ...any) { fmt.Fprintf(&c.notes, format+"\n", args...) }))
 	defer o.Close()
@@ -57,8 +57,8 @@ func (c *fakeCluster) offline(dir string, command func(*Office)) {
 	command(o)
 }
 
-func (c *fakeCluster) online(dir string, command func(*Office)) {
-	c.offline(dir, func(o *Office) {
+func (c *fakeCluster) online(dir string, command func(*Editor)) {
+	c.offline(dir, func(o *Editor) {
 		o.offline = nil
 		must(0, o.Connect(c.t.Context(), c))
 		must(0, o.Offline())
@@ -75,24 +75,24 @@ func (c *fakeCluster) noted(words ...string) {
 	}
 }
 
-func (c *fakeCluster) sync(o *Office) { must(0, must(o.Sync(c.t.Context())).Unpublished) }
+func (c *fakeCluster) sync(o *Editor) { must(0, must(o.Sync(c.t.Context())).Unpublished) }
 
-func (c *fakeCluster) revoke(names ...string) func(*Office) {
-	return func(o *Office) { must(o.Revoke(c.t.Context(), names)) }
+func (c *fakeCluster) revoke(names ...string) func(*Editor) {
+	return func(o *Editor) { must(o.Revoke(c.t.Context(), names)) }
 }
 
 func request(name string) Request {
 	return Request{Terms: charter.Terms{Until: time.Now().Add(time.Hour), Seeds: []string{"seed.test"}}, Names: []string{name}}
 }
 
-func (c *fakeCluster) invite(o *Office, r Request) charter.Invitation {
+func (c *fakeCluster) invite(o *Editor, r Request) charter.Invitation {
 	invitations, _, err := o.Invite(c.t.Context(), r)
 	return must(invitations, err)[0]
 }
 
 // join admits a node by a new invitation for a name or a pattern, and returns its pass.
 func (c *fakeCluster) join(dir string, r Request, name string) (pass *charter.NodeCert) {
-	c.online(dir, func(o *Office) {
+	c.online(dir, func(o *Editor) {
 		_, key, _ := ed25519.GenerateKey(nil)
 		application := c.invite(o, r).Apply(name, charter.KeyOf(key.Public()))
 		issued, _, err := friend.Of(c.own).Charter.Issue(application)
@@ -108,7 +108,7 @@ func copyOf(t *testing.T, dir string) string {
 	return copied
 }
 
-func rowOf(o *Office, name string) Row {
+func rowOf(o *Editor, name string) Row {
 	rows := o.List()
 	return rows[slices.Index(namesOf(rows), name)]
 }
@@ -126,8 +126,8 @@ func TestPendingInvitationNeverTakesAUsedName(t *testing.T) {
 				c.nodes = nil
 			}
 			var conflicting, harmless charter.Invitation
-			c.offline(stale, func(o *Office) { conflicting = c.invite(o, request("db1")) })
-			c.offline(stale, func(o *Office) { harmless = c.invite(o, request("db2")) })
+			c.offline(stale, func(o *Editor) { conflicting = c.invite(o, request("db1")) })
+			c.offline(stale, func(o *Editor) { harmless = c.invite(o, request("db2")) })
 			c.offline(stale, c.revoke("node:thief"))
 
 			c.online(stale, c.sync)
@@ -148,7 +148,7 @@ func TestPendingInvitationReplacesARevokedNode(t *testing.T) {
 	c.join(dir, request("db1"), "db1")
 	var replacement charter.Invitation
 	c.offline(dir, c.revoke("db1"))
-	c.offline(dir, func(o *Office) { replacement = c.invite(o, request("db1")) })
+	c.offline(dir, func(o *Editor) { replacement = c.invite(o, request("db1")) })
 	c.online(dir, c.sync)
 	if _, published := c.state().Charter().Grants[replacement.Grant()]; !published {
 		t.Errorf("the invitation was dropped:\n%s", &c.notes)
@@ -160,10 +160,10 @@ func TestReadingPublishesNothingAndStoresWhatItLearns(t *testing.T) {
 	stale := copyOf(t, dir)
 	c.join(dir, request("w-*"), "w-1")
 	c.join(dir, request("db1"), "db1")
-	c.online(stale, func(*Office) {})
+	c.online(stale, func(*Editor) {})
 	c.offline(stale, c.revoke("db1", "w-*"))
 	before := c.state().Digest()
-	c.online(stale, func(o *Office) {
+	c.online(stale, func(o *Editor) {
 		for name, want := range map[string]bool{"db1": true, "w-*": true, "w-1": true, "host1": false} {
 			if row := rowOf(o, name); row.Pending != want {
 				t.Errorf("got %+v", row)
@@ -173,7 +173,7 @@ func TestReadingPublishesNothingAndStoresWhatItLearns(t *testing.T) {
 	if c.state().Digest() != before {
 		t.Error("reading has published")
 	}
-	c.online(stale, func(o *Office) { c.invite(o, request("other")) })
+	c.online(stale, func(o *Editor) { c.invite(o, request("other")) })
 	c.noted("published the pending", "the revocation of db1")
 }
 
@@ -193,9 +193,9 @@ func TestSyncSignsOnlyIfNeeded(t *testing.T) {
 		t.Errorf("after a fork the cluster revokes %v", revoked)
 	}
 
-	c.offline(second, func(o *Office) {
+	c.offline(second, func(o *Editor) {
 		c.revoke("node:c")(o)
-		must(friend.Of(c.own).Charter.Merge(o.desk.State().Beyond(nil).Public()))
+		must(friend.Of(c.own).Charter.Merge(o.draft.State().Beyond(nil).Public()))
 	})
 	c.online(dir, c.sync)
 	if c.state().LacksGossipKey() {
@@ -207,7 +207,7 @@ func TestOfflineCommandsMakeNoClaimsAboutTheCluster(t *testing.T) {
 	c, dir := newFakeCluster(t)
 	c.offline(dir, c.revoke("host1"))
 	c.noted("the cluster was not queried")
-	c.offline(dir, func(o *Office) {
+	c.offline(dir, func(o *Editor) {
 		_, _, err := o.Invite(t.Context(), request("host1"))
 		if err == nil || !strings.Contains(err.Error(), "the cluster was not queried") {
 			t.Error(err)

@@ -11,13 +11,13 @@ import (
 )
 
 // entriesOf returns the charter's entries for a name or a pattern, the oldest first. Only a pattern has several.
-func (o *Office) entriesOf(name string) []charter.Entry {
-	return slices.DeleteFunc(o.desk.State().List(time.Now()), func(e charter.Entry) bool { return e.Name != name })
+func (ed *Editor) entriesOf(name string) []charter.Entry {
+	return slices.DeleteFunc(ed.draft.State().List(time.Now()), func(e charter.Entry) bool { return e.Name != name })
 }
 
 // entryOf returns the latest of entriesOf.
-func (o *Office) entryOf(name string) (latest charter.Entry, listed bool) {
-	entries := o.entriesOf(name)
+func (ed *Editor) entryOf(name string) (latest charter.Entry, listed bool) {
+	entries := ed.entriesOf(name)
 	if len(entries) == 0 {
 		return latest, false
 	}
@@ -25,8 +25,8 @@ func (o *Office) entryOf(name string) (latest charter.Entry, listed bool) {
 }
 
 // repeatedEntry returns the invitation that a new one for the name repeats. A revoked or withdrawn one is never repeated.
-func (o *Office) repeatedEntry(name string) (charter.Entry, bool) {
-	entries := o.entriesOf(name)
+func (ed *Editor) repeatedEntry(name string) (charter.Entry, bool) {
+	entries := ed.entriesOf(name)
 	for i, e := range slices.Backward(entries) {
 		isLatest := i == len(entries)-1
 		if e.Condition == charter.Invited || isLatest && (e.Condition == charter.Ended || e.Condition == charter.Contested) {
@@ -37,9 +37,9 @@ func (o *Office) repeatedEntry(name string) (charter.Entry, bool) {
 }
 
 // formerTerms returns the tags and the role of the latest grant for a name, even if it was revoked.
-func (o *Office) formerTerms(name string) charter.Terms {
+func (ed *Editor) formerTerms(name string) charter.Terms {
 	var latest charter.Grant
-	for _, g := range o.desk.State().Charter().Grants {
+	for _, g := range ed.draft.State().Charter().Grants {
 		if g.Name == name && g.Stamp > latest.Stamp {
 			latest = g
 		}
@@ -48,13 +48,13 @@ func (o *Office) formerTerms(name string) charter.Terms {
 }
 
 // termsFor completes a request with the tags and the role of the invitation that it repeats.
-func (o *Office) termsFor(name string, r Request) charter.Terms {
+func (ed *Editor) termsFor(name string, r Request) charter.Terms {
 	terms := r.Terms
 	terms.Name = name
-	earlier, repeats := o.repeatedEntry(name)
+	earlier, repeats := ed.repeatedEntry(name)
 	if !repeats {
-		if former := flagsOf(r.unspecified(o.formerTerms(name))); former != "" {
-			o.say("%s previously had %s; settings are not inherited from a revoked or withdrawn invitation, so repeat the command with those flags to keep them", name, former)
+		if former := flagsOf(r.unspecified(ed.formerTerms(name))); former != "" {
+			ed.say("%s previously had %s; settings are not inherited from a revoked or withdrawn invitation, so repeat the command with those flags to keep them", name, former)
 		}
 		return terms
 	}
@@ -64,7 +64,7 @@ func (o *Office) termsFor(name string, r Request) charter.Terms {
 	}
 	terms.Issuer = terms.Issuer || kept.Issuer
 	if flags := flagsOf(kept); flags != "" {
-		o.say("%s keeps the settings of its earlier invitation: %s", name, flags)
+		ed.say("%s keeps the settings of its earlier invitation: %s", name, flags)
 	}
 	return terms
 }

@@ -8,8 +8,8 @@ import (
 )
 
 // issuersRunningSince returns when the last of the issuers started, if all of them have reported that.
-func (o *Office) issuersRunningSince() (since time.Time, known bool) {
-	members, issuers := o.members(), o.desk.State().Issuers()
+func (ed *Editor) issuersRunningSince() (since time.Time, known bool) {
+	members, issuers := ed.members(), ed.draft.State().Issuers()
 	for _, name := range issuers {
 		i := slices.IndexFunc(members, func(r trust.Report) bool { return r.Name == name })
 		if i < 0 || !members[i].Confirmed || members[i].Started.IsZero() {

@@ -22,40 +22,40 @@ func shortID(grant charter.ID) string { return grant.String()[:8] }
 
 // Withdraw commits that invitations admit no further nodes. The nodes that have joined stay. A subject is a name, a
 // pattern with all its invitations, or invitation:ID. The call can be repeated.
-func (o *Office) Withdraw(ctx context.Context, subjects []string) (Outcome, error) {
-	if err := o.begin(); err != nil {
+func (ed *Editor) Withdraw(ctx context.Context, subjects []string) (Outcome, error) {
+	if err := ed.begin(); err != nil {
 		return Outcome{}, err
 	}
 	hasPattern := false
 	for _, subject := range subjects {
-		entries := o.invitationsOf(subject)
+		entries := ed.invitationsOf(subject)
 		if len(entries) == 0 {
-			return Outcome{}, o.unknownInvitation(subject)
+			return Outcome{}, ed.unknownInvitation(subject)
 		}
 		for _, e := range entries {
-			if err := o.withdraw(e); err != nil {
+			if err := ed.withdraw(e); err != nil {
 				return Outcome{}, err
 			}
 			hasPattern = hasPattern || charter.IsPattern(e.Name)
 		}
 	}
-	outcome, err := o.commit(ctx)
+	outcome, err := ed.commit(ctx)
 	if err == nil && outcome.Unpublished == nil && hasPattern {
-		outcome.Unenforced = o.checkEnforcement()
+		outcome.Unenforced = ed.checkEnforcement()
 	}
 	return outcome, err
 }
 
-func (o *Office) invitationsOf(subject string) []charter.Entry {
+func (ed *Editor) invitationsOf(subject string) []charter.Entry {
 	id, byID := strings.CutPrefix(subject, invitationPrefix)
-	return slices.DeleteFunc(o.desk.State().List(time.Now()), func(e charter.Entry) bool {
+	return slices.DeleteFunc(ed.draft.State().List(time.Now()), func(e charter.Entry) bool {
 		isSelected := e.Name == subject || byID && shortID(e.Grant) == id
 		return !isSelected || e.Condition == charter.Revoked
 	})
 }
 
-func (o *Office) unknownInvitation(subject string) error {
-	rows := o.List()
+func (ed *Editor) unknownInvitation(subject string) error {
+	rows := ed.List()
 	names := namesOf(rows)
 	switch i := slices.Index(names, subject); {
 	case i >= 0 && rows[i].State == stateRevoked:
@@ -63,21 +63,21 @@ func (o *Office) unknownInvitation(subject string) error {
 	case i >= 0 && rows[i].Pattern != "":
 		return usage(`nothing was withdrawn: %s joined with a pattern; withdraw that invitation with "parley ca withdraw '%s'", or evict the node with "parley ca revoke %[1]s"`,
 			subject, rows[i].Pattern)
-	case o.offline != nil:
-		return usage("nothing was withdrawn: %s lists no invitation %.80q, and the cluster was not queried; add --join HOST", o.dir, subject)
+	case ed.offline != nil:
+		return usage("nothing was withdrawn: %s lists no invitation %.80q, and the cluster was not queried; add --join HOST", ed.dir, subject)
 	}
 	return usage("nothing was withdrawn: there is no invitation %.80q%s", subject, suggest.Hint(subject, names, `"parley ca list" shows the invitations`))
 }
 
-func (o *Office) withdraw(e charter.Entry) (err error) {
+func (ed *Editor) withdraw(e charter.Entry) (err error) {
 	grants := []charter.ID{e.Grant}
 	if !charter.IsPattern(e.Name) {
-		if grants, err = o.unusedInvitations(e); err != nil {
+		if grants, err = ed.unusedInvitations(e); err != nil {
 			return err
 		}
 	}
 	for _, grant := range grants {
-		if err := o.desk.Withdraw(grant); err != nil {
+		if err := ed.draft.Withdraw(grant); err != nil {
 			return usage("nothing was withdrawn: %s: %v", e.Name, err)
 		}
 	}
@@ -86,8 +86,8 @@ func (o *Office) withdraw(e charter.Entry) (err error) {
 
 // unusedInvitations returns all those for a single name. It fails unless the issuers can vouch that nobody has used
 // them, because the withdrawal would evict that node.
-func (o *Office) unusedInvitations(e charter.Entry) ([]charter.ID, error) {
-	known := o.desk.State()
+func (ed *Editor) unusedInvitations(e charter.Entry) ([]charter.ID, error) {
+	known := ed.draft.State()
 	unused := known.Unused(e.Name)
 	isUsed := e.Condition == charter.Admitted || e.Condition == charter.Contested
 	switch {
@@ -97,7 +97,7 @@ func (o *Office) unusedInvitations(e charter.Entry) ([]charter.ID, error) {
 		return unused, nil
 	}
 	doubt := ""
-	since, answered := o.issuersRunningSince()
+	since, answered := ed.issuersRunningSince()
 	switch oldest := known.Charter().Grants[unused[len(unused)-1]]; {
 	case !answered:
 		doubt = "an issuer did not respond or runs release 0.4"
@@ -111,10 +111,10 @@ func (o *Office) unusedInvitations(e charter.Entry) ([]charter.ID, error) {
 }
 
 // checkEnforcement returns a fault that lists the issuers which may still honour a withdrawn pattern invitation.
-func (o *Office) checkEnforcement() error {
+func (ed *Editor) checkEnforcement() error {
 	var outdated, silent, problems []string
-	members := o.members()
-	for _, name := range o.desk.State().Issuers() {
+	members := ed.members()
+	for _, name := range ed.draft.State().Issuers() {
 		switch i := slices.IndexFunc(members, func(r trust.Report) bool { return r.Name == name }); {
 		case i < 0 || !members[i].Confirmed:
 			silent = append(silent, name)
@@ -122,7 +122,7 @@ func (o *Office) checkEnforcement() error {
 			outdated = append(outdated, name)
 		}
 	}
-	switch self := o.cluster.Self; {
+	switch self := ed.cluster.Self; {
 	case len(outdated) == 0:
 	case self.Started.IsZero():
 		problems = append(problems, fmt.Sprintf("issuers of release 0.4 still admit new nodes, and %s is too old to identify them; repeat the command with --join HOST", self.Name))

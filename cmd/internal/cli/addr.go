@@ -223,7 +223,7 @@ func findMember(ctx context.Context, m client.Cluster, name string) (api.Member,
 // findMemberAfterJoin is findMember for an agent that may still be joining. Its list of members comes
 // at once, while a ping waits for the join or says that the agent is not ready.
 func findMemberAfterJoin(ctx context.Context, m client.Cluster, node string) (api.Member, error) {
-	_, pingErr := m.Ping(ctx, api.Target{Node: node})
+	_, pingErr := m.Ping(ctx, api.SendOptions{Node: node})
 	member, err := findMember(ctx, m, node)
 	f, isFault := errors.AsType[*api.Fault](pingErr)
 	isDenied := isFault && (f.Code == api.CodeUnknownNode || f.Code == api.CodeUsage)

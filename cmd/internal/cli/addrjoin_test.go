@@ -17,7 +17,9 @@ type loneAgent struct {
 
 func (loneAgent) Members(context.Context) ([]api.Member, error) { return nil, nil }
 
-func (a loneAgent) Ping(context.Context, api.Target) (api.Pong, error) { return api.Pong{}, a.pingErr }
+func (a loneAgent) Ping(context.Context, api.SendOptions) (api.Pong, error) {
+	return api.Pong{}, a.pingErr
+}
 
 func TestAddrDeniesANodeOnlyIfTheAgentDoes(t *testing.T) {
 	for _, want := range []*api.Fault{{Code: api.CodeTimeout}, {Code: api.CodeUnreachable}, {Code: api.CodeUnknownNode}} {

@@ -28,13 +28,13 @@ $ parley ca adopt --issuer node1`,
 }
 
 type caAdoptOptions struct {
-	officeOptions
+	editorOptions
 	issuers []string
 }
 
 func (o *caAdoptOptions) Flags(f *command.Flags) {
 	f.List(&o.issuers, "issuer", "comma-separated `NAMES` of two or three always-on nodes that will renew all certificates").CommandLineOnly()
-	o.officeOptions.Flags(f)
+	o.editorOptions.Flags(f)
 }
 
 func (o *caAdoptOptions) Run(ctx context.Context, c *command.Invocation) error {
@@ -42,8 +42,8 @@ func (o *caAdoptOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if len(issuers) == 0 && len(o.issuers) > 0 {
 		return usage("--issuer requires at least one node name")
 	}
-	return o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
-		outcome, err := office.Adopt(ctx, issuers)
+	return o.withEditor(ctx, c, func(ctx context.Context, editor *authority.Editor) error {
+		outcome, err := editor.Adopt(ctx, issuers)
 		if err != nil {
 			return err
 		}

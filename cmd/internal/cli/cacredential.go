@@ -25,13 +25,13 @@ import (
 const credentialLifetime = time.Hour
 
 // authenticatesAsCA reports whether the command joins the cluster without credentials of its own.
-func (o *officeOptions) authenticatesAsCA() bool {
+func (o *editorOptions) authenticatesAsCA() bool {
 	return len(o.Join) > 0 && o.Identity == "" && o.KeyFile == "" && o.Key == ""
 }
 
 // dialAsCA joins the cluster with a temporary certificate of the CA. The caller must call disconnect.
-func (o *officeOptions) dialAsCA(ctx context.Context, c *command.Invocation) (node *agent.Temporary, disconnect func(), err error) {
-	// A node that has the CA's charter passes it on at its first greeting, before the office has compared the two.
+func (o *editorOptions) dialAsCA(ctx context.Context, c *command.Invocation) (node *agent.Temporary, disconnect func(), err error) {
+	// A node that has the CA's charter passes it on at its first greeting, before the editor has compared the two.
 	// So the node gets it only if the seed has no charter by which its own certificate could be verified.
 	node, disconnect, err = o.dialWithCredential(ctx, c, false)
 	if errors.Is(err, charter.ErrUnknownGrant) && authority.HasCharter(o.ca) {
@@ -40,7 +40,7 @@ func (o *officeOptions) dialAsCA(ctx context.Context, c *command.Invocation) (no
 	return node, disconnect, o.explainRejection(err)
 }
 
-func (o *officeOptions) dialWithCredential(ctx context.Context, c *command.Invocation, withCharter bool) (*agent.Temporary, func(), error) {
+func (o *editorOptions) dialWithCredential(ctx context.Context, c *command.Invocation, withCharter bool) (*agent.Temporary, func(), error) {
 	options, remove, err := o.withCredential(withCharter)
 	if err != nil {
 		return nil, nil, err
@@ -59,7 +59,7 @@ func (o *officeOptions) dialWithCredential(ctx context.Context, c *command.Invoc
 }
 
 // explainRejection replaces the advice about identities, since the user has given none.
-func (o *officeOptions) explainRejection(err error) error {
+func (o *editorOptions) explainRejection(err error) error {
 	rejection, isRejection := errors.AsType[*cluster.CertificateError](err)
 	if !isRejection {
 		return err
@@ -69,7 +69,7 @@ func (o *officeOptions) explainRejection(err error) error {
 
 // withCredential returns the command's options with a new, short-lived identity that the CA has signed and not recorded.
 // remove deletes that identity.
-func (o *officeOptions) withCredential(withCharter bool) (options clusterOptions, remove func(), err error) {
+func (o *editorOptions) withCredential(withCharter bool) (options clusterOptions, remove func(), err error) {
 	signer, err := openAuthority(o.ca, o.Cluster)
 	if err != nil {
 		return options, nil, err
@@ -91,7 +91,7 @@ func (o *officeOptions) withCredential(withCharter bool) (options clusterOptions
 	return options, remove, nil
 }
 
-func (o *officeOptions) writeCredential(signer *identity.Authority, dir string, withCharter bool) error {
+func (o *editorOptions) writeCredential(signer *identity.Authority, dir string, withCharter bool) error {
 	files := []string{identity.FileAuthority, identity.FileGossipKeys, identity.FileRevoked}
 	if withCharter {
 		files = append(files, charter.FileSigned)
@@ -116,6 +116,6 @@ func (o *officeOptions) writeCredential(signer *identity.Authority, dir string, 
 }
 
 // rejectsCA reports whether a failed join shows that the CA is the wrong one. Its change must then not be kept for later.
-func (o *officeOptions) rejectsCA(err error) bool {
+func (o *editorOptions) rejectsCA(err error) bool {
 	return o.authenticatesAsCA() && faultOf(err).Code == api.CodeRefused
 }

@@ -33,7 +33,7 @@ $ parley ca invite --tag role=worker --for 365d 'worker-*' > invitation`,
 const invitationTime = time.Hour
 
 type caInviteOptions struct {
-	officeOptions
+	editorOptions
 	tags, seeds []string
 	lasts       time.Duration
 	issuer      bool
@@ -45,7 +45,7 @@ func (o *caInviteOptions) Flags(f *command.Flags) {
 	f.Duration(&o.lasts, "for", "the invitation expires after `TIME`, such as 10m or 365d").Default(invitationTime)
 	f.Bool(&o.issuer, "issuer", "make the node an issuer, which renews the certificates of other nodes").CommandLineOnly().Source(&o.issuerFrom)
 	seedFlag(f, &o.seeds)
-	o.officeOptions.Flags(f)
+	o.editorOptions.Flags(f)
 }
 
 func seedFlag(f *command.Flags, seeds *[]string) command.Flag[[]string] {
@@ -68,10 +68,10 @@ func (o *caInviteOptions) Run(ctx context.Context, c *command.Invocation) error 
 	if o.lasts < time.Second {
 		return usage("--for is %v; it must be at least 1s", o.lasts)
 	}
-	return o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
+	return o.withEditor(ctx, c, func(ctx context.Context, editor *authority.Editor) error {
 		terms := charter.Terms{Tags: tags, Until: time.Now().Add(o.lasts).UTC().Truncate(time.Second), Issuer: o.issuer, Seeds: o.seeds}
 		request := authority.Request{Terms: terms, NoIssuer: o.issuerFrom.Given() && !o.issuer, Names: c.Args, Reached: o.Join}
-		invitations, outcome, err := office.Invite(ctx, request)
+		invitations, outcome, err := editor.Invite(ctx, request)
 		if err != nil {
 			return err
 		}

@@ -22,18 +22,18 @@ $ parley ca issuer --dismiss host2`,
 }
 
 type caIssuerOptions struct {
-	officeOptions
+	editorOptions
 	dismiss bool
 }
 
 func (o *caIssuerOptions) Flags(f *command.Flags) {
 	f.Bool(&o.dismiss, "dismiss", "dismiss the nodes as issuers; they remain members").CommandLineOnly()
-	o.officeOptions.Flags(f)
+	o.editorOptions.Flags(f)
 }
 
 func (o *caIssuerOptions) Run(ctx context.Context, c *command.Invocation) error {
-	return o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
-		outcome, err := office.SetIssuers(ctx, c.Args, !o.dismiss)
+	return o.withEditor(ctx, c, func(ctx context.Context, editor *authority.Editor) error {
+		outcome, err := editor.SetIssuers(ctx, c.Args, !o.dismiss)
 		if err != nil {
 			return err
 		}

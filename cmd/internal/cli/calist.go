@@ -24,18 +24,18 @@ $ parley ca list --json | jq -r 'select(.issuer).name'`,
 	}
 }
 
-type caListOptions struct{ officeOptions }
+type caListOptions struct{ editorOptions }
 
 func (o *caListOptions) Run(ctx context.Context, c *command.Invocation) error {
-	return o.withOffice(ctx, c, func(_ context.Context, office *authority.Office) error {
-		if err := o.checkRead(c, office); err != nil {
+	return o.withEditor(ctx, c, func(_ context.Context, editor *authority.Editor) error {
+		if err := o.checkRead(c, editor); err != nil {
 			return err
 		}
 		if o.json {
-			return printEach(c, office.List())
+			return printEach(c, editor.List())
 		}
 		rows := [][]cell{{{"NAME", faint}, {"TAGS", faint}, {"ENDS", faint}, {"STATE", faint}}}
-		for _, r := range office.List() {
+		for _, r := range editor.List() {
 			rows = append(rows, []cell{{r.Name, bold}, {cmp.Or(tagText(r.Tags), "-"), plain}, {endText(r.Until), plain}, {r.Describe(), plain}})
 		}
 		printTable(c, rows)
@@ -44,15 +44,15 @@ func (o *caListOptions) Run(ctx context.Context, c *command.Invocation) error {
 }
 
 // checkRead fails if a way to the cluster was named, and has failed. Without one, the directory is enough for reading.
-func (o *officeOptions) checkRead(c *command.Invocation, office *authority.Office) error {
-	err := office.Offline()
+func (o *editorOptions) checkRead(c *command.Invocation, editor *authority.Editor) error {
+	err := editor.Offline()
 	if err != nil && o.way().Given() {
 		return err
 	}
 	if err != nil {
 		c.Say("this list comes only from the directory %s and may differ from the cluster, because no local agent of this cluster could be queried; use --join HOST or --context to query the cluster", o.ca)
 	}
-	if pending := office.Pending(); len(pending) > 0 {
+	if pending := editor.Pending(); len(pending) > 0 {
 		c.Say(`warning: not in effect, because the cluster has not received it: %s; publish it with "%s"`, display.Some(pending), o.syncCommand(c))
 	}
 	return nil

@@ -15,56 +15,56 @@ import (
 	"github.com/parley-mesh/parley/identity"
 )
 
-// officeOptions are the flags of the commands that work on the charter.
-type officeOptions struct {
+// editorOptions are the flags of the commands that work on the charter.
+type editorOptions struct {
 	clusterOptions
 	ca   string
 	json bool
 }
 
-// officeTime lets a publication outlast the members that do not answer.
-const officeTime = 30 * time.Second
+// editorTime lets a publication outlast the members that do not answer.
+const editorTime = 30 * time.Second
 
-func (o *officeOptions) Flags(f *command.Flags) {
+func (o *editorOptions) Flags(f *command.Flags) {
 	authorityFlag(f, &o.ca)
 	f.JSON(&o.json)
-	f.Timeout(&o.timeout).Default(officeTime)
+	f.Timeout(&o.timeout).Default(editorTime)
 	o.AgentOptions.Flags(f)
 	o.JoinOptions.Flags(f)
 }
 
 // way returns who has named a way to the cluster. An agent that merely runs on this machine is none.
-func (o *officeOptions) way() command.Source { return max(o.AgentFrom, o.SocketFrom, o.JoinFrom) }
+func (o *editorOptions) way() command.Source { return max(o.AgentFrom, o.SocketFrom, o.JoinFrom) }
 
-// withOffice runs do with the authority, which knows what the cluster knows unless it is offline.
-func (o *officeOptions) withOffice(ctx context.Context, c *command.Invocation, do func(context.Context, *authority.Office) error) error {
+// withEditor runs do with the authority, which knows what the cluster knows unless it is offline.
+func (o *editorOptions) withEditor(ctx context.Context, c *command.Invocation, do func(context.Context, *authority.Editor) error) error {
 	o.ca = findAuthority(c, o.ca)
 	return command.Timed(ctx, o.timeout, func(ctx context.Context) error {
-		office, err := openOffice(ctx, c, o.ca, o.Cluster)
+		editor, err := openEditor(ctx, c, o.ca, o.Cluster)
 		if err != nil {
 			return err
 		}
-		defer office.Close()
+		defer editor.Close()
 		links, disconnect, err := o.links(ctx, c)
 		if err != nil {
 			if code := faultOf(err).Code; code == api.CodeUsage || o.rejectsCA(err) || errors.Is(ctx.Err(), context.Canceled) {
 				return err
 			}
-			office.GoOffline(err)
-			return do(ctx, office)
+			editor.GoOffline(err)
+			return do(ctx, editor)
 		}
 		defer disconnect()
-		if err := office.Connect(ctx, links...); err != nil {
+		if err := editor.Connect(ctx, links...); err != nil {
 			return err
 		}
 		if errors.Is(ctx.Err(), context.Canceled) {
 			return ctx.Err()
 		}
-		return do(ctx, office)
+		return do(ctx, editor)
 	})
 }
 
-func openOffice(ctx context.Context, c *command.Invocation, dir, cluster string) (*authority.Office, error) {
+func openEditor(ctx context.Context, c *command.Invocation, dir, cluster string) (*authority.Editor, error) {
 	signer, err := openAuthority(dir, cluster)
 	if err != nil {
 		return nil, err
@@ -72,16 +72,16 @@ func openOffice(ctx context.Context, c *command.Invocation, dir, cluster string)
 	return authority.Open(ctx, dir, signer, c.Say)
 }
 
-// newOffice makes an authority in dir, unless an earlier attempt has.
-func newOffice(ctx context.Context, c *command.Invocation, dir, cluster string, cfg identity.AuthorityConfig) (*authority.Office, error) {
+// newEditor makes an authority in dir, unless an earlier attempt has.
+func newEditor(ctx context.Context, c *command.Invocation, dir, cluster string, cfg identity.AuthorityConfig) (*authority.Editor, error) {
 	if _, err := makeAuthority(dir, cluster, cfg); err != nil && !errors.Is(err, fs.ErrExist) {
 		return nil, err
 	}
-	return openOffice(ctx, c, dir, cluster)
+	return openEditor(ctx, c, dir, cluster)
 }
 
 // links returns the way to the cluster that the flags name, or else all local agents.
-func (o *officeOptions) links(ctx context.Context, c *command.Invocation) (links []authority.Link, disconnect func(), err error) {
+func (o *editorOptions) links(ctx context.Context, c *command.Invocation) (links []authority.Link, disconnect func(), err error) {
 	if o.authenticatesAsCA() {
 		node, disconnect, err := o.dialAsCA(ctx, c)
 		return []authority.Link{node}, disconnect, err
@@ -115,7 +115,7 @@ func (o *officeOptions) links(ctx context.Context, c *command.Invocation) (links
 }
 
 // confirm reports at how many nodes something is so, and fails unless that is all members.
-func (o *officeOptions) confirm(c *command.Invocation, r authority.Outcome, what, also string) error {
+func (o *editorOptions) confirm(c *command.Invocation, r authority.Outcome, what, also string) error {
 	if r.Unpublished != nil {
 		return r.Unpublished
 	}

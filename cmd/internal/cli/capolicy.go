@@ -25,11 +25,11 @@ $ parley ca policy`,
 	}
 }
 
-type caPolicyOptions struct{ officeOptions }
+type caPolicyOptions struct{ editorOptions }
 
 func (o *caPolicyOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if len(c.Args) == 0 {
-		return o.withOffice(ctx, c, func(_ context.Context, office *authority.Office) error { return o.print(c, office) })
+		return o.withEditor(ctx, c, func(_ context.Context, editor *authority.Editor) error { return o.print(c, editor) })
 	}
 	content, err := fsutil.Read(c.Arg(0), charter.MaxPolicy)
 	if err != nil {
@@ -39,8 +39,8 @@ func (o *caPolicyOptions) Run(ctx context.Context, c *command.Invocation) error 
 	if err != nil {
 		return usage("cannot read the policy in %s: %v", c.Arg(0), err)
 	}
-	return o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
-		outcome, err := office.SetPolicy(ctx, c.Arg(0), []byte(text))
+	return o.withEditor(ctx, c, func(ctx context.Context, editor *authority.Editor) error {
+		outcome, err := editor.SetPolicy(ctx, c.Arg(0), []byte(text))
 		if err != nil {
 			return err
 		}
@@ -48,15 +48,15 @@ func (o *caPolicyOptions) Run(ctx context.Context, c *command.Invocation) error 
 	})
 }
 
-func (o *caPolicyOptions) print(c *command.Invocation, office *authority.Office) error {
-	if err := o.checkRead(c, office); err != nil {
+func (o *caPolicyOptions) print(c *command.Invocation, editor *authority.Editor) error {
+	if err := o.checkRead(c, editor); err != nil {
 		return err
 	}
 	if o.json {
-		return c.PrintJSON(printedPolicy{string(office.Policy()), office.PolicyIsPending()})
+		return c.PrintJSON(printedPolicy{string(editor.Policy()), editor.PolicyIsPending()})
 	}
-	if len(office.Policy()) == 0 {
+	if len(editor.Policy()) == 0 {
 		c.Say(`no policy is published; publish one with "parley ca policy FILE"`)
 	}
-	return c.PrintBody(office.Policy())
+	return c.PrintBody(editor.Policy())
 }

@@ -26,7 +26,7 @@ $ parley ca list --ca new-ca`,
 	}
 }
 
-type caReplaceOptions struct{ officeOptions }
+type caReplaceOptions struct{ editorOptions }
 
 func (o *caReplaceOptions) Run(ctx context.Context, c *command.Invocation) error {
 	dir := c.Arg(0)
@@ -48,9 +48,9 @@ func (o *caReplaceOptions) Run(ctx context.Context, c *command.Invocation) error
 }
 
 func (o *caReplaceOptions) replace(ctx context.Context, c *command.Invocation, dir string) (outcome authority.Outcome, err error) {
-	err = o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
-		outcome, err = office.Replace(ctx, func(cluster string, cfg identity.AuthorityConfig) (*authority.Office, error) {
-			return newOffice(ctx, c, dir, cluster, cfg)
+	err = o.withEditor(ctx, c, func(ctx context.Context, editor *authority.Editor) error {
+		outcome, err = editor.Replace(ctx, func(cluster string, cfg identity.AuthorityConfig) (*authority.Editor, error) {
+			return newEditor(ctx, c, dir, cluster, cfg)
 		})
 		return err
 	})
@@ -64,8 +64,8 @@ func (o *caReplaceOptions) finish(ctx context.Context, c *command.Invocation, di
 		return outcome, err
 	}
 	o.ca = dir
-	err = o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
-		outcome, err = office.FinishReplacing(ctx, old)
+	err = o.withEditor(ctx, c, func(ctx context.Context, editor *authority.Editor) error {
+		outcome, err = editor.FinishReplacing(ctx, old)
 		return err
 	})
 	return outcome, err

@@ -30,7 +30,7 @@ $ parley ca revoke serial:4f2ac10b93d5e677`,
 }
 
 type caRevokeOptions struct {
-	officeOptions
+	editorOptions
 	record *issued.Record // read by revokeByList
 }
 
@@ -43,8 +43,8 @@ func (o *caRevokeOptions) Run(ctx context.Context, c *command.Invocation) error 
 }
 
 func (o *caRevokeOptions) revokeByCharter(ctx context.Context, c *command.Invocation) error {
-	return o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
-		outcome, err := office.Revoke(ctx, c.Args)
+	return o.withEditor(ctx, c, func(ctx context.Context, editor *authority.Editor) error {
+		outcome, err := editor.Revoke(ctx, c.Args)
 		if err != nil {
 			return err
 		}

@@ -23,11 +23,11 @@ $ parley ca sync`,
 	}
 }
 
-type caSyncOptions struct{ officeOptions }
+type caSyncOptions struct{ editorOptions }
 
 func (o *caSyncOptions) Run(ctx context.Context, c *command.Invocation) error {
-	return o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
-		outcome, err := office.Sync(ctx)
+	return o.withEditor(ctx, c, func(ctx context.Context, editor *authority.Editor) error {
+		outcome, err := editor.Sync(ctx)
 		if err != nil {
 			return err
 		}
@@ -36,7 +36,7 @@ func (o *caSyncOptions) Run(ctx context.Context, c *command.Invocation) error {
 }
 
 // syncCommand returns "parley ca sync" with the flags by which this command has selected the CA and the cluster.
-func (o *officeOptions) syncCommand(c *command.Invocation) string {
+func (o *editorOptions) syncCommand(c *command.Invocation) string {
 	line := "parley ca sync"
 	flags := []string{"ca", "agent", "socket", "join", "identity"}
 	if c.Settings()["context"].From == command.FromFlag {

@@ -27,11 +27,11 @@ $ parley ca withdraw 'batch-*'`,
 	}
 }
 
-type caWithdrawOptions struct{ officeOptions }
+type caWithdrawOptions struct{ editorOptions }
 
 func (o *caWithdrawOptions) Run(ctx context.Context, c *command.Invocation) error {
-	return o.withOffice(ctx, c, func(ctx context.Context, office *authority.Office) error {
-		outcome, err := office.Withdraw(ctx, c.Args)
+	return o.withEditor(ctx, c, func(ctx context.Context, editor *authority.Editor) error {
+		outcome, err := editor.Withdraw(ctx, c.Args)
 		if err != nil {
 			return err
 		}

@@ -51,8 +51,8 @@ func jobCases() []jobCase {
 type resultFunc func(id string, timeout time.Duration) report
 
 func (c jobCase) check(t *testing.T, m *mesh, e entryPoint) {
-	to := api.Target{Node: "@role=web", Topic: cmp.Or(c.topic, "ok"), JobOptions: c.options, Once: c.once}
-	d := api.Delivery{Kind: api.KindOutbox, Target: to, Body: []byte(t.Name())}
+	to := api.SendOptions{Node: "@role=web", Topic: cmp.Or(c.topic, "ok"), JobOptions: c.options, Once: c.once}
+	d := api.Delivery{Kind: api.KindOutbox, SendOptions: to, Body: []byte(t.Name())}
 	got := e.deliver(m.ctx, d, testwait.Limit)
 	if isStored := got.exit == 0; isStored == (c.code == api.CodeUsage) {
 		t.Fatalf("storing: %+v", got)

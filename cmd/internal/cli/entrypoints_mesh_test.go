@@ -106,7 +106,7 @@ func (m *mesh) startAgent(name string, flags ...string) (info api.Info) {
 }
 
 func (m *mesh) hasSubscriber(topic string) bool {
-	r, _ := m.agents["a"].Deliver(m.ctx, api.Delivery{Kind: api.KindPublish, Target: api.Target{Topic: topic}})
+	r, _ := m.agents["a"].Deliver(m.ctx, api.Delivery{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: topic}})
 	return r.Published.Nodes == 1
 }
 
@@ -114,7 +114,7 @@ func (m *mesh) hasSubscriber(topic string) bool {
 func (m *mesh) keyOwnedBy(member string) string {
 	for i := range 100 {
 		key := strconv.Itoa(i)
-		if pong, _ := m.agents["a"].Ping(m.ctx, api.Target{Node: "@pair", Owner: key}); pong.Member == member {
+		if pong, _ := m.agents["a"].Ping(m.ctx, api.SendOptions{Node: "@pair", Owner: key}); pong.Member == member {
 			return key
 		}
 	}
@@ -129,17 +129,17 @@ func (m *mesh) listen(node string, opts api.ListenOptions) {
 }
 
 // answer records each message of a listener, and answers it as its topic says.
-func (m *mesh) answer(node string, records iter.Seq2[api.Record, error]) {
+func (m *mesh) answer(node string, records iter.Seq2[api.ListenerEvent, error]) {
 	m.running.Go(func() {
 		var session string
 		for r, err := range records {
 			if err != nil && m.ctx.Err() == nil {
 				m.t.Errorf("listener at %s: %v", node, err)
 			}
-			if r.Type == api.RecordAttached {
-				session = r.Session
+			if r.Type == api.ListenerAttached {
+				session = r.ListenerID
 			}
-			if r.Type != api.RecordMessage {
+			if r.Type != api.ListenerMessage {
 				continue
 			}
 			m.mu.Lock()
@@ -160,7 +160,7 @@ func (m *mesh) answer(node string, records iter.Seq2[api.Record, error]) {
 
 func (m *mesh) release(body []byte) { m.released.Store(string(body), true) }
 
-func (m *mesh) answerWhenReleased(node, session string, r api.Record) {
+func (m *mesh) answerWhenReleased(node, session string, r api.ListenerEvent) {
 	for await.Sleep(m.ctx, 5*time.Millisecond) {
 		if _, ok := m.released.Load(string(r.Message.Body)); ok {
 			_ = m.agents[node].Answer(m.ctx, session, r.Seq, api.Answer{})

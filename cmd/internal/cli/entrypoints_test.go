@@ -29,11 +29,11 @@ import (
 type deliveryCase struct {
 	name     string
 	kind     string // default: send
-	to       api.Target
+	to       api.SendOptions
 	timeout  time.Duration // default: testwait.Limit
 	tooLarge bool
-	killed   bool                         // its first caller goes away while the handler runs, and the message is sent again
-	meantime func(m *mesh, to api.Target) // runs while the call is under way; to has a topic and group of its own
+	killed   bool                              // its first caller goes away while the handler runs, and the message is sent again
+	meantime func(m *mesh, to api.SendOptions) // runs while the call is under way; to has a topic and group of its own
 
 	code    api.Code // empty: success
 	outcome string
@@ -45,58 +45,58 @@ type deliveryCase struct {
 func deliveryCases(m *mesh) []deliveryCase {
 	const broadcast, publish, push, outbox = api.KindBroadcast, api.KindPublish, api.KindPush, api.KindOutbox
 	const shortTimeout = 150 * time.Millisecond
-	listenLate := func(m *mesh, to api.Target) {
+	listenLate := func(m *mesh, to api.SendOptions) {
 		m.listen("c", api.ListenOptions{Topics: []string{to.Topic}, Groups: []string{to.Node}})
 	}
 	return []deliveryCase{
 		// These come first: a node that has left counts as down only within broadcast.RestartWindow.
-		{name: "broadcast with a member down", kind: broadcast, to: api.Target{Node: "@role=web", Topic: "ok"}, code: api.CodePartial, words: "1 of 2 nodes", ran: "b"},
-		{name: "broadcast with a member down, alive", kind: broadcast, to: api.Target{Node: "@role=web", Topic: "ok", Alive: true}, ran: "b"},
+		{name: "broadcast with a member down", kind: broadcast, to: api.SendOptions{Node: "@role=web", Topic: "ok"}, code: api.CodePartial, words: "1 of 2 nodes", ran: "b"},
+		{name: "broadcast with a member down, alive", kind: broadcast, to: api.SendOptions{Node: "@role=web", Topic: "ok", Alive: true}, ran: "b"},
 
-		{name: "handled", to: api.Target{Node: "b", Topic: "ok"}, ran: "b"},
-		{name: "handled by a member", to: api.Target{Node: "@pair", Topic: "only-c"}, ran: "c"},
-		{name: "unknown node", to: api.Target{Node: "nobody", Topic: "ok"}, code: api.CodeUnknownNode, outcome: api.NotDelivered, words: "no node with that name"},
-		{name: "empty group", to: api.Target{Node: "@nobody", Topic: "ok"}, code: api.CodeEmptyGroup, outcome: api.NotDelivered},
-		{name: "no listener", to: api.Target{Node: "b", Topic: "unheard"}, code: api.CodeNoListener, outcome: api.NotDelivered, words: "no listener for topic unheard", mixUp: true},
-		{name: "listener outside the group", to: api.Target{Node: "@pair", Topic: "ok"}, code: api.CodeNoListener, outcome: api.NotDelivered, words: "no listener for topic ok"},
-		{name: "reserved topic", to: api.Target{Node: "b", Topic: "$x"}, code: api.CodeUsage, outcome: api.NotDelivered, words: "reserved"},
-		{name: "handler failed", to: api.Target{Node: "b", Topic: "fails"}, code: api.CodeHandlerFailed, outcome: api.HandlerFailed, words: handlerError, ran: "b"},
-		{name: "timeout", to: api.Target{Node: "b", Topic: "hangs"}, timeout: shortTimeout, code: api.CodeTimeout, outcome: api.Unknown, ran: "b"},
-		{name: "too large", to: api.Target{Node: "b", Topic: "ok"}, tooLarge: true, code: api.CodeTooLarge, outcome: api.NotDelivered, words: "too large"},
-		{name: "owner b", to: api.Target{Node: "@pair", Topic: "job", Owner: m.keyOwnedBy("b")}, ran: "b"},
-		{name: "owner c", to: api.Target{Node: "@pair", Topic: "job", Owner: m.keyOwnedBy("c")}, ran: "c"},
-		{name: "owner without a listener", to: api.Target{Node: "@pair", Topic: "only-c", Owner: m.keyOwnedBy("b")}, code: api.CodeNoListener, outcome: api.NotDelivered},
-		{name: "owner without a group", to: api.Target{Node: "b", Topic: "ok", Owner: "k"}, code: api.CodeUsage, outcome: api.NotDelivered, words: "not a group"},
-		{name: "key for a group", to: api.Target{Node: "@pair", Topic: "job", Key: "k"}, code: api.CodeUsage, outcome: api.NotDelivered, words: "its own idempotency keys"},
-		{name: "key, killed and repeated", to: api.Target{Node: "b", Topic: "held", Key: "k"}, killed: true, ran: "b"},
-		{name: "request with a key, killed and repeated", kind: api.KindRequest, to: api.Target{Node: "b", Topic: "held", Key: "k"}, killed: true, ran: "b"},
-		{name: "wait for a member", to: api.Target{Wait: true}, meantime: listenLate, ran: "c"},
-		{name: "wait in vain", to: api.Target{Node: "nobody", Topic: "ok", Wait: true}, timeout: shortTimeout, code: api.CodeTimeout, outcome: api.NotDelivered, words: "the node did not appear"},
+		{name: "handled", to: api.SendOptions{Node: "b", Topic: "ok"}, ran: "b"},
+		{name: "handled by a member", to: api.SendOptions{Node: "@pair", Topic: "only-c"}, ran: "c"},
+		{name: "unknown node", to: api.SendOptions{Node: "nobody", Topic: "ok"}, code: api.CodeUnknownNode, outcome: api.NotDelivered, words: "no node with that name"},
+		{name: "empty group", to: api.SendOptions{Node: "@nobody", Topic: "ok"}, code: api.CodeEmptyGroup, outcome: api.NotDelivered},
+		{name: "no listener", to: api.SendOptions{Node: "b", Topic: "unheard"}, code: api.CodeNoListener, outcome: api.NotDelivered, words: "no listener for topic unheard", mixUp: true},
+		{name: "listener outside the group", to: api.SendOptions{Node: "@pair", Topic: "ok"}, code: api.CodeNoListener, outcome: api.NotDelivered, words: "no listener for topic ok"},
+		{name: "reserved topic", to: api.SendOptions{Node: "b", Topic: "$x"}, code: api.CodeUsage, outcome: api.NotDelivered, words: "reserved"},
+		{name: "handler failed", to: api.SendOptions{Node: "b", Topic: "fails"}, code: api.CodeHandlerFailed, outcome: api.HandlerFailed, words: handlerError, ran: "b"},
+		{name: "timeout", to: api.SendOptions{Node: "b", Topic: "hangs"}, timeout: shortTimeout, code: api.CodeTimeout, outcome: api.Unknown, ran: "b"},
+		{name: "too large", to: api.SendOptions{Node: "b", Topic: "ok"}, tooLarge: true, code: api.CodeTooLarge, outcome: api.NotDelivered, words: "too large"},
+		{name: "owner b", to: api.SendOptions{Node: "@pair", Topic: "job", Owner: m.keyOwnedBy("b")}, ran: "b"},
+		{name: "owner c", to: api.SendOptions{Node: "@pair", Topic: "job", Owner: m.keyOwnedBy("c")}, ran: "c"},
+		{name: "owner without a listener", to: api.SendOptions{Node: "@pair", Topic: "only-c", Owner: m.keyOwnedBy("b")}, code: api.CodeNoListener, outcome: api.NotDelivered},
+		{name: "owner without a group", to: api.SendOptions{Node: "b", Topic: "ok", Owner: "k"}, code: api.CodeUsage, outcome: api.NotDelivered, words: "not a group"},
+		{name: "key for a group", to: api.SendOptions{Node: "@pair", Topic: "job", Key: "k"}, code: api.CodeUsage, outcome: api.NotDelivered, words: "its own idempotency keys"},
+		{name: "key, killed and repeated", to: api.SendOptions{Node: "b", Topic: "held", Key: "k"}, killed: true, ran: "b"},
+		{name: "request with a key, killed and repeated", kind: api.KindRequest, to: api.SendOptions{Node: "b", Topic: "held", Key: "k"}, killed: true, ran: "b"},
+		{name: "wait for a member", to: api.SendOptions{Wait: true}, meantime: listenLate, ran: "c"},
+		{name: "wait in vain", to: api.SendOptions{Node: "nobody", Topic: "ok", Wait: true}, timeout: shortTimeout, code: api.CodeTimeout, outcome: api.NotDelivered, words: "the node did not appear"},
 
-		{name: "request", kind: api.KindRequest, to: api.Target{Node: "@pair", Topic: "only-c"}, ran: "c"},
-		{name: "request that fails", kind: api.KindRequest, to: api.Target{Node: "b", Topic: "fails"}, code: api.CodeHandlerFailed, outcome: api.HandlerFailed, words: handlerError, ran: "b"},
+		{name: "request", kind: api.KindRequest, to: api.SendOptions{Node: "@pair", Topic: "only-c"}, ran: "c"},
+		{name: "request that fails", kind: api.KindRequest, to: api.SendOptions{Node: "b", Topic: "fails"}, code: api.CodeHandlerFailed, outcome: api.HandlerFailed, words: handlerError, ran: "b"},
 
-		{name: "push", kind: push, to: api.Target{Node: "b", Topic: "ok"}, ran: "b"},
-		{name: "push whose handler fails", kind: push, to: api.Target{Node: "b", Topic: "fails"}, ran: "b"},
-		{name: "push to an owner", kind: push, to: api.Target{Node: "@pair", Topic: "job", Owner: m.keyOwnedBy("c")}, ran: "c"},
-		{name: "push to an unknown node", kind: push, to: api.Target{Node: "nobody", Topic: "ok"}, code: api.CodeUnknownNode, outcome: api.NotDelivered},
-		{name: "push too large", kind: push, to: api.Target{Node: "b", Topic: "ok"}, tooLarge: true, code: api.CodeTooLarge, outcome: api.NotDelivered, words: "too large"},
+		{name: "push", kind: push, to: api.SendOptions{Node: "b", Topic: "ok"}, ran: "b"},
+		{name: "push whose handler fails", kind: push, to: api.SendOptions{Node: "b", Topic: "fails"}, ran: "b"},
+		{name: "push to an owner", kind: push, to: api.SendOptions{Node: "@pair", Topic: "job", Owner: m.keyOwnedBy("c")}, ran: "c"},
+		{name: "push to an unknown node", kind: push, to: api.SendOptions{Node: "nobody", Topic: "ok"}, code: api.CodeUnknownNode, outcome: api.NotDelivered},
+		{name: "push too large", kind: push, to: api.SendOptions{Node: "b", Topic: "ok"}, tooLarge: true, code: api.CodeTooLarge, outcome: api.NotDelivered, words: "too large"},
 
-		{name: "outbox", kind: outbox, to: api.Target{Node: "b", Topic: "ok"}, ran: "b"},
-		{name: "outbox for a group", kind: outbox, to: api.Target{Node: "@pair", Topic: "only-c", Once: true}, ran: "c"},
-		{name: "outbox for an absent node", kind: outbox, to: api.Target{Node: "away", Topic: "ok"}},
-		{name: "outbox with a reserved topic", kind: outbox, to: api.Target{Node: "b", Topic: "$x"}, code: api.CodeUsage, outcome: api.NotDelivered, words: "reserved"},
+		{name: "outbox", kind: outbox, to: api.SendOptions{Node: "b", Topic: "ok"}, ran: "b"},
+		{name: "outbox for a group", kind: outbox, to: api.SendOptions{Node: "@pair", Topic: "only-c", Once: true}, ran: "c"},
+		{name: "outbox for an absent node", kind: outbox, to: api.SendOptions{Node: "away", Topic: "ok"}},
+		{name: "outbox with a reserved topic", kind: outbox, to: api.SendOptions{Node: "b", Topic: "$x"}, code: api.CodeUsage, outcome: api.NotDelivered, words: "reserved"},
 
-		{name: "broadcast", kind: broadcast, to: api.Target{Node: "@pair", Topic: "job"}, ran: "b c"},
-		{name: "broadcast that one misses", kind: broadcast, to: api.Target{Node: "@pair", Topic: "only-c"}, code: api.CodePartial, words: "1 of 2 nodes", ran: "c"},
-		{name: "broadcast that one misses, alive", kind: broadcast, to: api.Target{Node: "@pair", Topic: "only-c", Alive: true}, code: api.CodePartial, words: "1 of 2 nodes", ran: "c"},
-		{name: "broadcast without listeners", kind: broadcast, to: api.Target{Node: "@pair", Topic: "unheard"}, code: api.CodeNoListener, outcome: api.NotDelivered},
-		{name: "broadcast to an empty group", kind: broadcast, to: api.Target{Node: "@nobody", Topic: "ok"}, code: api.CodeEmptyGroup, outcome: api.NotDelivered},
+		{name: "broadcast", kind: broadcast, to: api.SendOptions{Node: "@pair", Topic: "job"}, ran: "b c"},
+		{name: "broadcast that one misses", kind: broadcast, to: api.SendOptions{Node: "@pair", Topic: "only-c"}, code: api.CodePartial, words: "1 of 2 nodes", ran: "c"},
+		{name: "broadcast that one misses, alive", kind: broadcast, to: api.SendOptions{Node: "@pair", Topic: "only-c", Alive: true}, code: api.CodePartial, words: "1 of 2 nodes", ran: "c"},
+		{name: "broadcast without listeners", kind: broadcast, to: api.SendOptions{Node: "@pair", Topic: "unheard"}, code: api.CodeNoListener, outcome: api.NotDelivered},
+		{name: "broadcast to an empty group", kind: broadcast, to: api.SendOptions{Node: "@nobody", Topic: "ok"}, code: api.CodeEmptyGroup, outcome: api.NotDelivered},
 
-		{name: "publish", kind: publish, to: api.Target{Topic: "news", Acked: true}, ran: "b"},
-		{name: "publish that fails", kind: publish, to: api.Target{Topic: "fails", Acked: true}, code: api.CodePartial, words: "1 of 1", ran: "b"},
-		{name: "publish to nobody", kind: publish, to: api.Target{Topic: "unheard"}},
-		{name: "publish that requires a subscriber", kind: publish, to: api.Target{Topic: "unheard", Require: true}, code: api.CodeNoListener, outcome: api.NotDelivered, mixUp: true},
+		{name: "publish", kind: publish, to: api.SendOptions{Topic: "news", Acked: true}, ran: "b"},
+		{name: "publish that fails", kind: publish, to: api.SendOptions{Topic: "fails", Acked: true}, code: api.CodePartial, words: "1 of 1", ran: "b"},
+		{name: "publish to nobody", kind: publish, to: api.SendOptions{Topic: "unheard"}},
+		{name: "publish that requires a subscriber", kind: publish, to: api.SendOptions{Topic: "unheard", Require: true}, code: api.CodeNoListener, outcome: api.NotDelivered, mixUp: true},
 	}
 }
 
@@ -212,7 +212,7 @@ func (e entryPoint) killCaller(t *testing.T, m *mesh, d api.Delivery) {
 }
 
 func (c deliveryCase) check(t *testing.T, m *mesh, e entryPoint) {
-	d := api.Delivery{Kind: cmp.Or(c.kind, api.KindSend), Target: c.to, Body: []byte(t.Name())}
+	d := api.Delivery{Kind: cmp.Or(c.kind, api.KindSend), SendOptions: c.to, Body: []byte(t.Name())}
 	if c.tooLarge {
 		d.Body = make([]byte, api.MaxMessage+1)
 	}
@@ -222,7 +222,7 @@ func (c deliveryCase) check(t *testing.T, m *mesh, e entryPoint) {
 	}
 	if c.meantime != nil {
 		d.Node, d.Topic = "@late-"+e.name, "late-"+e.name
-		to, meantime, done := d.Target, c.meantime, make(chan struct{})
+		to, meantime, done := d.SendOptions, c.meantime, make(chan struct{})
 		defer func() { <-done }()
 		time.AfterFunc(100*time.Millisecond, func() {
 			defer close(done)

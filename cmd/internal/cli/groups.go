@@ -128,7 +128,7 @@ func oneNode(ctx context.Context, c *command.Invocation, m client.Cluster, targe
 	if !codec.IsGroup(target) {
 		return target, nil
 	}
-	pong, err := m.Ping(ctx, api.Target{Node: target})
+	pong, err := m.Ping(ctx, api.SendOptions{Node: target})
 	if err != nil {
 		return "", err
 	}

@@ -16,13 +16,13 @@ func messagePrinter(c *command.Invocation, asJSON bool) func(api.Message) error 
 	return func(m api.Message) error {
 		line, ok := appendPlainJSON(make([]byte, 0, 256), &m)
 		if !ok {
-			return c.PrintJSON(m.Heard())
+			return c.PrintJSON(m.JSON())
 		}
 		return c.PrintEncoded(line)
 	}
 }
 
-// appendPlainJSON appends the line that PrintJSON prints for m.Heard(), several times as fast.
+// appendPlainJSON appends the line that PrintJSON prints for m.JSON(), several times as fast.
 // It gives up at headers, and at any byte that is not printable ASCII.
 func appendPlainJSON(b []byte, m *api.Message) (_ []byte, ok bool) {
 	if !m.Headers.IsZero() || m.Plain || !isPrintableASCII(m.Body) {

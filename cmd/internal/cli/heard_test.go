@@ -12,12 +12,12 @@ import (
 )
 
 func TestPlainJSONKnowsEachField(t *testing.T) {
-	if n := reflect.TypeFor[api.Heard]().NumField(); n != 15 {
-		t.Errorf("api.Heard has %d fields; teach appendPlainJSON the new ones", n)
+	if n := reflect.TypeFor[api.MessageJSON]().NumField(); n != 15 {
+		t.Errorf("api.MessageJSON has %d fields; teach appendPlainJSON the new ones", n)
 	}
 }
 
-// FuzzPlainJSON compares the fast way to print a message with the general one.
+// FuzzPlainJSON compares the fast path to print a message with the general one.
 func FuzzPlainJSON(f *testing.F) {
 	fuzzing.Add(f, []byte(`publish|7|node1|10.0.0.5:1|@g|a.b|{"x":"\\ <&>"}`))
 	fuzzing.Add(f, []byte("||||||"))
@@ -30,7 +30,7 @@ func FuzzPlainJSON(f *testing.F) {
 		}
 		var got, want strings.Builder
 		_ = messagePrinter(&command.Invocation{Console: &command.Console{Stdout: &got}}, true)(m)
-		_ = (&command.Console{Stdout: &want}).PrintJSON(m.Heard())
+		_ = (&command.Console{Stdout: &want}).PrintJSON(m.JSON())
 		if got.String() != want.String() {
 			t.Errorf("got  %swant %s", &got, &want)
 		}

@@ -31,31 +31,31 @@ var errNoSeed = errors.New("no --join was given")
 func (o *initOptions) rebuild(ctx context.Context, c *command.Invocation, dir string) error {
 	ctx, cancel := context.WithTimeout(ctx, rebuildTime)
 	defer cancel()
-	office, err := openOffice(ctx, c, dir, o.Cluster)
+	editor, err := openEditor(ctx, c, dir, o.Cluster)
 	if err != nil {
 		return fmt.Errorf("%w; choose another directory with --ca", err)
 	}
-	defer office.Close()
+	defer editor.Close()
 	seeds := slices.Concat(o.join, o.retryJoin)
-	disconnect, err := o.connectToRebuild(ctx, c, office, dir, seeds)
+	disconnect, err := o.connectToRebuild(ctx, c, editor, dir, seeds)
 	if err != nil {
 		return err
 	}
 	defer disconnect()
-	if lost := office.MustRevoke(o.name); len(lost) > 0 {
-		return o.explainRebuild(dir, lost, office.Offline())
+	if lost := editor.MustRevoke(o.name); len(lost) > 0 {
+		return o.explainRebuild(dir, lost, editor.Offline())
 	}
-	if err := office.Rebuild(ctx, o.Identity, o.name, seeds); err != nil {
+	if err := editor.Rebuild(ctx, o.Identity, o.name, seeds); err != nil {
 		return err
 	}
-	o.askedCluster = office.Offline() == nil
+	o.askedCluster = editor.Offline() == nil
 	return nil
 }
 
-// connectToRebuild leaves the office offline if there are no seeds, or if only those of --retry-join are silent.
-func (o *initOptions) connectToRebuild(ctx context.Context, c *command.Invocation, office *authority.Office, dir string, seeds []string) (disconnect func(), err error) {
+// connectToRebuild leaves the editor offline if there are no seeds, or if only those of --retry-join are silent.
+func (o *initOptions) connectToRebuild(ctx context.Context, c *command.Invocation, editor *authority.Editor, dir string, seeds []string) (disconnect func(), err error) {
 	if len(seeds) == 0 {
-		office.GoOffline(errNoSeed)
+		editor.GoOffline(errNoSeed)
 		return func() {}, nil
 	}
 	way := o.wayAsCA(dir, seeds)
@@ -66,10 +66,10 @@ func (o *initOptions) connectToRebuild(ctx context.Context, c *command.Invocatio
 		if len(o.join) > 0 || way.rejectsCA(err) || ctx.Err() != nil {
 			return nil, fmt.Errorf("cannot rebuild %s: %w", o.name, err)
 		}
-		office.GoOffline(err)
+		editor.GoOffline(err)
 		return func() {}, nil
 	}
-	if err := cmp.Or(office.Connect(ctx, node), office.Offline()); err != nil {
+	if err := cmp.Or(editor.Connect(ctx, node), editor.Offline()); err != nil {
 		disconnect()
 		return nil, fmt.Errorf("cannot rebuild %s: %w", o.name, err)
 	}
@@ -77,8 +77,8 @@ func (o *initOptions) connectToRebuild(ctx context.Context, c *command.Invocatio
 }
 
 // wayAsCA returns the options with which the CA in dir connects to the seeds.
-func (o *initOptions) wayAsCA(dir string, seeds []string) *officeOptions {
-	way := &officeOptions{ca: dir}
+func (o *initOptions) wayAsCA(dir string, seeds []string) *editorOptions {
+	way := &editorOptions{ca: dir}
 	way.Join, way.Cluster, way.Profile, way.DialOptions = seeds, o.Cluster, o.Profile, o.DialOptions
 	return way
 }
@@ -115,10 +115,10 @@ func (o *initOptions) syncAtStart(ctx context.Context, c *command.Invocation, id
 	}
 	ctx, cancel := context.WithTimeout(ctx, startSyncTime)
 	defer cancel()
-	office, err := authority.Open(ctx, dir, signer, c.Say)
+	editor, err := authority.Open(ctx, dir, signer, c.Say)
 	if err == nil {
-		defer office.Close()
-		err = office.SyncBeside(id)
+		defer editor.Close()
+		err = editor.SyncBeside(id)
 	}
 	switch {
 	case errors.Is(err, authority.ErrOtherCluster):

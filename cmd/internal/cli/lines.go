@@ -67,7 +67,7 @@ func (o *linesOptions) check() error {
 }
 
 // sendLines sends a message for each line of the input. A BODY would be the argument at position bodyAt.
-func (o *messageOptions) sendLines(ctx context.Context, c *command.Invocation, kind string, to api.Target, bodyAt int) error {
+func (o *messageOptions) sendLines(ctx context.Context, c *command.Invocation, kind string, to api.SendOptions, bodyAt int) error {
 	d, err := o.emptyMessage(kind, to)
 	switch {
 	case err != nil:

@@ -16,7 +16,7 @@ import (
 // those that it has, mostly bound to the fields of to.
 type messageOptions struct {
 	clusterOptions
-	to      api.Target
+	to      api.SendOptions
 	file    string
 	headers []string
 	json    bool
@@ -58,8 +58,8 @@ func (o *messageOptions) waitFlag(f *command.Flags) {
 	f.Bool(&o.wait, "wait", "wait up to --timeout for the local agent, the receiver and its listener").Alias("w")
 }
 
-// target returns the node or group of the first argument, with the checked options. op is as for api.Target.CheckOptions.
-func (o *messageOptions) target(c *command.Invocation, op string) (api.Target, error) {
+// target returns the node or group of the first argument, with the checked options. op is as for api.SendOptions.CheckOptions.
+func (o *messageOptions) target(c *command.Invocation, op string) (api.SendOptions, error) {
 	to := o.to
 	to.Node, to.Wait = c.Arg(0), o.wait
 	if err := cmp.Or(checkReceiver(to.Node), checkTopicFlag(to.Topic), o.lines.check()); err != nil {
@@ -81,7 +81,7 @@ func (o *messageOptions) target(c *command.Invocation, op string) (api.Target, e
 }
 
 // acceptFlag applies an option's rules for empty and zero values, if its flag was given.
-func acceptFlag(option api.Option, from command.Source, to *api.Target) error {
+func acceptFlag(option api.Option, from command.Source, to *api.SendOptions) error {
 	if !from.Given() {
 		return nil
 	}
@@ -106,7 +106,7 @@ func checkTopicFlag(topic string) error {
 }
 
 // message returns a message with the headers of --header. Its body is the argument at position bodyAt; see messageBody.
-func (o *messageOptions) message(c *command.Invocation, kind string, to api.Target, bodyAt int) (api.Delivery, error) {
+func (o *messageOptions) message(c *command.Invocation, kind string, to api.SendOptions, bodyAt int) (api.Delivery, error) {
 	d, err := o.emptyMessage(kind, to)
 	if err != nil {
 		return d, err
@@ -116,7 +116,7 @@ func (o *messageOptions) message(c *command.Invocation, kind string, to api.Targ
 }
 
 // emptyMessage is message without a body.
-func (o *messageOptions) emptyMessage(kind string, to api.Target) (api.Delivery, error) {
+func (o *messageOptions) emptyMessage(kind string, to api.SendOptions) (api.Delivery, error) {
 	var lines []string
 	for _, line := range o.headers {
 		// A name has no blanks, and a value no line end, such as that of a file with CRLF.
@@ -126,7 +126,7 @@ func (o *messageOptions) emptyMessage(kind string, to api.Target) (api.Delivery,
 	if err != nil {
 		return api.Delivery{}, usage("--header: %v", err)
 	}
-	return api.Delivery{Kind: kind, Target: to, Headers: headers}, nil
+	return api.Delivery{Kind: kind, SendOptions: to, Headers: headers}, nil
 }
 
 // messageBody returns the message's body: the argument at position at, --file, or standard

@@ -85,7 +85,7 @@ func (o *pingOptions) completeFrom(ctx context.Context, c *command.Invocation) [
 	return o.fromMembers(ctx, c, targetsOf)
 }
 
-func (o *pingOptions) showProbes(ctx context.Context, c *command.Invocation, to api.Target) error {
+func (o *pingOptions) showProbes(ctx context.Context, c *command.Invocation, to api.SendOptions) error {
 	if max(o.countFrom, o.intervalFrom, o.ownerFrom) == command.FromFlag {
 		return usage("--probes and --from show one measurement and send no pings; omit --count, --interval and --owner")
 	}
@@ -94,7 +94,7 @@ func (o *pingOptions) showProbes(ctx context.Context, c *command.Invocation, to 
 }
 
 // pingAll pings until --count or an interrupt, and prints the statistics.
-func (o *pingOptions) pingAll(ctx context.Context, c *command.Invocation, m client.Cluster, to api.Target) error {
+func (o *pingOptions) pingAll(ctx context.Context, c *command.Invocation, m client.Cluster, to api.SendOptions) error {
 	if !o.json {
 		c.Say("PING %s", to.Node)
 	}
@@ -127,7 +127,7 @@ func (o *pingOptions) pingAll(ctx context.Context, c *command.Invocation, m clie
 }
 
 // pingOnce sends one ping. It returns only errors that end the run.
-func (o *pingOptions) pingOnce(ctx context.Context, c *command.Invocation, m client.Cluster, to api.Target, stats *pings) error {
+func (o *pingOptions) pingOnce(ctx context.Context, c *command.Invocation, m client.Cluster, to api.SendOptions, stats *pings) error {
 	seq := stats.sent + 1
 	one, cancel := context.WithTimeout(ctx, o.timeout)
 	defer cancel()

@@ -26,7 +26,7 @@ func (j *jobFlags) declare(f *command.Flags, o *api.JobOptions) {
 }
 
 // accept calls acceptFlag for each of the flags.
-func (j *jobFlags) accept(to *api.Target) error {
+func (j *jobFlags) accept(to *api.SendOptions) error {
 	return cmp.Or(
 		acceptFlag(api.OptionAttempts, j.attempts, to),
 		acceptFlag(api.OptionAt, j.at, to),

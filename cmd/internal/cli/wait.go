@@ -24,7 +24,7 @@ func pauseBeforeRepeat(ctx context.Context) bool {
 }
 
 // awaitingSubscriber returns m.Deliver, except that it repeats a publish with Wait until there is a subscriber.
-func awaitingSubscriber(m api.Mail) func(context.Context, api.Delivery) (api.Result, error) {
+func awaitingSubscriber(m api.Sender) func(context.Context, api.Delivery) (api.Result, error) {
 	return func(ctx context.Context, d api.Delivery) (api.Result, error) {
 		for {
 			r, err := m.Deliver(ctx, d)

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/frame"
 )
 
-// attachment turns the frames of a session into the records of one listener or subscription.
+// attachment turns the frames of a session into the events of one listener or subscription.
 type attachment struct {
 	session *session
 	answers bool   // the reader answers at any time, and keeps the messages until then
@@ -21,7 +21,7 @@ type attachment struct {
 
 	isAttached bool
 	messages   int
-	message    api.Message // of the latest record, unless answers
+	message    api.Message // of the latest event, unless answers
 }
 
 // attachmentRef is the ref of the one attachment of a session.
@@ -32,7 +32,7 @@ func attach(s *session, kind string, opts api.ListenOptions) *attachment {
 	if !opts.Answer {
 		opts.Slots = 0
 	}
-	s.send(&frame.Client{Type: kind, Ref: attachmentRef, Listener: opts})
+	s.send(&frame.FromClient{Type: kind, Ref: attachmentRef, Listener: opts})
 	return &attachment{session: s, answers: opts.Answer, name: rand.Text()[:8]}
 }
 
@@ -42,13 +42,13 @@ func (a *attachment) answer(seq uint64, answer api.Answer) {
 	if seq == api.SeqDrain {
 		kind = frame.TypeDrain
 	}
-	a.session.send(&frame.Client{Type: kind, Ref: attachmentRef, Seq: seq, Answer: answer, Body: answer.Reply})
+	a.session.send(&frame.FromClient{Type: kind, Ref: attachmentRef, Seq: seq, Answer: answer, Body: answer.Reply})
 }
 
-var errUnwanted = errors.New("no further records are wanted")
+var errUnwanted = errors.New("no further events are wanted")
 
-// run yields records until the last one, an error or the end of ctx, and closes the session.
-func (a *attachment) run(ctx context.Context, yield func(api.Record) bool) error {
+// run yields events until the last one, an error or the end of ctx, and closes the session.
+func (a *attachment) run(ctx context.Context, yield func(api.ListenerEvent) bool) error {
 	s := a.session
 	defer s.close(grace)
 	var pulse sync.WaitGroup
@@ -58,12 +58,12 @@ func (a *attachment) run(ctx context.Context, yield func(api.Record) bool) error
 	pulse.Go(func() { s.showLife(ctx) })
 	defer context.AfterFunc(ctx, func() { _ = s.conn.SetReadDeadline(time.Now()) })()
 	frames := frame.NewReader(readerFunc(func(b []byte) (int, error) {
-		if !yield(api.Record{Type: api.RecordIdle}) {
+		if !yield(api.ListenerEvent{Type: api.ListenerIdle}) {
 			return 0, errUnwanted
 		}
 		return s.in.Read(b)
 	}))
-	var f frame.Agent
+	var f frame.FromAgent
 	for {
 		err := frames.ReadAgent(&f)
 		if errors.Is(err, errUnwanted) || ctx.Err() != nil {
@@ -72,43 +72,43 @@ func (a *attachment) run(ctx context.Context, yield func(api.Record) bool) error
 		if err != nil {
 			return err
 		}
-		rec, err := a.record(&f)
+		ev, err := a.event(&f)
 		if err != nil {
 			return err
 		}
-		if rec.Type != "" && !yield(rec) || rec.Type == api.RecordEnd {
+		if ev.Type != "" && !yield(ev) || ev.Type == api.ListenerEnd {
 			return nil
 		}
 	}
 }
 
-// record returns the record for f. It has no Type if there is none.
-func (a *attachment) record(f *frame.Agent) (rec api.Record, err error) {
+// event returns the event for f. It has no Type if there is none.
+func (a *attachment) event(f *frame.FromAgent) (ev api.ListenerEvent, err error) {
 	switch f.Type {
 	case frame.TypeAttached:
 		a.isAttached = true
-		rec = api.Record{Type: api.RecordAttached, Session: a.name, Agent: f.Node, Warning: f.Warning, Reports: true}
+		ev = api.ListenerEvent{Type: api.ListenerAttached, ListenerID: a.name, Agent: f.Node, Warning: f.Warning, Reports: true}
 	case frame.TypeMessage:
-		rec = a.messageRecord(f)
+		ev = a.messageEvent(f)
 	case frame.TypeCancel:
-		rec = api.Record{Type: api.RecordCancel, Seq: f.Seq, Reason: f.Reason}
+		ev = api.ListenerEvent{Type: api.ListenerCancel, Seq: f.Seq, Reason: f.Reason}
 	case frame.TypeLagged:
-		rec = api.Record{Type: api.RecordLagged, Lost: f.Lost}
+		ev = api.ListenerEvent{Type: api.ListenerLagged, Lost: f.Lost}
 	case frame.TypeFault:
 		if !a.isAttached || f.Ref.IsZero() {
-			return rec, faultIn(f)
+			return ev, faultIn(f)
 		}
-		rec = api.Record{Type: api.RecordWarning, Warning: faultIn(f).Message} // about an answer or a report
+		ev = api.ListenerEvent{Type: api.ListenerWarning, Warning: faultIn(f).Message} // about an answer or a report
 	case frame.TypeEnd:
 		if f.Error != nil {
-			return rec, faultIn(f)
+			return ev, faultIn(f)
 		}
-		rec.Type = api.RecordEnd
+		ev.Type = api.ListenerEnd
 	}
-	return rec, nil
+	return ev, nil
 }
 
-func (a *attachment) messageRecord(f *frame.Agent) api.Record {
+func (a *attachment) messageEvent(f *frame.FromAgent) api.ListenerEvent {
 	a.messages++
 	m := &a.message
 	if a.answers {
@@ -123,5 +123,5 @@ func (a *attachment) messageRecord(f *frame.Agent) api.Record {
 	if m.ID == "" {
 		m.ID = a.name + "-" + strconv.Itoa(a.messages)
 	}
-	return api.Record{Type: api.RecordMessage, Seq: f.Seq, Message: m}
+	return api.ListenerEvent{Type: api.ListenerMessage, Seq: f.Seq, Message: m}
 }

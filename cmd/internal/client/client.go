@@ -153,13 +153,13 @@ func (c *Client) Groups(ctx context.Context, group string) ([]api.GroupMember, e
 	return postJSON[[]api.GroupMember](ctx, c, api.PathGroups, group)
 }
 
-// Subscribe yields the records of a subscription until ctx ends.
-func (c *Client) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
-	return c.records(ctx, api.PathSubscribe, opts)
+// Subscribe yields the events of a subscription until ctx ends.
+func (c *Client) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
+	return c.events(ctx, api.PathSubscribe, opts)
 }
 
 // Recipients lists the members of the group to.Node.
-func (c *Client) Recipients(ctx context.Context, to api.Target) (r api.Recipients, err error) {
+func (c *Client) Recipients(ctx context.Context, to api.SendOptions) (r api.Recipients, err error) {
 	err = c.call(ctx, api.NotDelivered, http.MethodGet, api.PathRecipients, to.Query(), nil, &r)
 	return r, err
 }

@@ -45,7 +45,7 @@ func TestCallsCrossTheSocket(t *testing.T) {
 	c := serve(t, a)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	defer cancel()
-	to := api.Target{Node: "n 2&=?", Topic: "tö/pic", Wait: true, TTL: 90 * time.Second, Key: "k&=?", Force: true}
+	to := api.SendOptions{Node: "n 2&=?", Topic: "tö/pic", Wait: true, TTL: 90 * time.Second, Key: "k&=?", Force: true}
 	for _, test := range []struct {
 		name  string
 		call  func() (any, error)
@@ -206,13 +206,13 @@ func TestStreams(t *testing.T) {
 		}
 	})
 	t.Run("the agent ends it with a fault", func(t *testing.T) {
-		records := []api.Record{
-			{Type: api.RecordAttached, Session: "s"},
-			{Type: api.RecordMessage, Seq: 1, Message: &api.Message{From: "n2", Body: bytes.Repeat([]byte{0xff}, 300_000)}},
+		records := []api.ListenerEvent{
+			{Type: api.ListenerAttached, ListenerID: "s"},
+			{Type: api.ListenerMessage, Seq: 1, Message: &api.Message{From: "n2", Body: bytes.Repeat([]byte{0xff}, 300_000)}},
 		}
-		a := &apitest.Scripted{Records: records, Err: stopping}
+		a := &apitest.Scripted{ListenerEvents: records, Err: stopping}
 		c := serve(t, a)
-		var got []api.Record
+		var got []api.ListenerEvent
 		var last error
 		for r, err := range c.Listen(t.Context(), api.ListenOptions{Topics: []string{"a", "b.*"}, Answer: true, Slots: 3, Limit: 5, Watch: true}) {
 			if err != nil {

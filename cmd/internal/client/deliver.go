@@ -89,7 +89,7 @@ func tracePath(d api.Delivery) string {
 
 // Ping returns the time of a round trip from the agent to the other node. With to.Wait it outlasts
 // a restart of the agent.
-func (c *Client) Ping(ctx context.Context, to api.Target) (pong api.Pong, err error) {
+func (c *Client) Ping(ctx context.Context, to api.SendOptions) (pong api.Pong, err error) {
 	if !to.Wait {
 		return c.ping(ctx, to)
 	}
@@ -103,7 +103,7 @@ func (c *Client) Ping(ctx context.Context, to api.Target) (pong api.Pong, err er
 	return pong, err
 }
 
-func (c *Client) ping(ctx context.Context, to api.Target) (pong api.Pong, err error) {
+func (c *Client) ping(ctx context.Context, to api.SendOptions) (pong api.Pong, err error) {
 	err = c.call(ctx, "", http.MethodPost, api.PathPing, to.Query(), nil, withMember{&pong, &pong.Member})
 	return pong, err
 }

@@ -12,7 +12,7 @@ import (
 )
 
 func send(ctx context.Context, c *Client, node string, body []byte) error {
-	_, err := c.Deliver(ctx, api.Delivery{Kind: api.KindSend, Target: api.Target{Node: node}, Body: body})
+	_, err := c.Deliver(ctx, api.Delivery{Kind: api.KindSend, SendOptions: api.SendOptions{Node: node}, Body: body})
 	return err
 }
 
@@ -24,24 +24,24 @@ func TestDeliveriesCrossTheSocket(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	node := api.Target{Node: "n 2&=?", Topic: "tö/pic", Wait: true, TTL: 90 * time.Second, Key: "k&=?"}
-	stored := api.Target{Node: "@w", TTL: time.Hour, Key: "k", Force: true, Once: true}
-	group := api.Target{Node: "@w", Topic: "t"}
-	owned := api.Target{Node: "@w", Topic: "t", Owner: "o"}
+	node := api.SendOptions{Node: "n 2&=?", Topic: "tö/pic", Wait: true, TTL: 90 * time.Second, Key: "k&=?"}
+	stored := api.SendOptions{Node: "@w", TTL: time.Hour, Key: "k", Force: true, Once: true}
+	group := api.SendOptions{Node: "@w", Topic: "t"}
+	owned := api.SendOptions{Node: "@w", Topic: "t", Owner: "o"}
 	body := []byte{0, 1, 2, 255, '\n'}
 	for _, d := range []api.Delivery{
-		{Kind: api.KindSend, Target: node, Body: body, Headers: headers},
-		{Kind: api.KindSend, Target: group, Body: []byte{}},
-		{Kind: api.KindSend, Target: group, Body: body, Trace: true},
-		{Kind: api.KindSend, Target: owned, Body: body, Trace: true},
-		{Kind: api.KindSend, Target: group, Trace: true, DryRun: true},
-		{Kind: api.KindSend, Target: owned, Trace: true, DryRun: true},
-		{Kind: api.KindRequest, Target: owned, Body: body, Headers: headers},
-		{Kind: api.KindPush, Target: owned, Body: body, Headers: headers},
-		{Kind: api.KindOutbox, Target: stored, Body: body, Headers: headers},
-		{Kind: api.KindBroadcast, Target: api.Target{Topic: "t"}, Body: body},
-		{Kind: api.KindBroadcast, Target: api.Target{Node: "@w", Reliable: true, Alive: true}, Body: body, Headers: headers},
-		{Kind: api.KindPublish, Target: api.Target{Topic: "t", Acked: true, Keep: true}, Body: body, Headers: headers},
+		{Kind: api.KindSend, SendOptions: node, Body: body, Headers: headers},
+		{Kind: api.KindSend, SendOptions: group, Body: []byte{}},
+		{Kind: api.KindSend, SendOptions: group, Body: body, Trace: true},
+		{Kind: api.KindSend, SendOptions: owned, Body: body, Trace: true},
+		{Kind: api.KindSend, SendOptions: group, Trace: true, DryRun: true},
+		{Kind: api.KindSend, SendOptions: owned, Trace: true, DryRun: true},
+		{Kind: api.KindRequest, SendOptions: owned, Body: body, Headers: headers},
+		{Kind: api.KindPush, SendOptions: owned, Body: body, Headers: headers},
+		{Kind: api.KindOutbox, SendOptions: stored, Body: body, Headers: headers},
+		{Kind: api.KindBroadcast, SendOptions: api.SendOptions{Topic: "t"}, Body: body},
+		{Kind: api.KindBroadcast, SendOptions: api.SendOptions{Node: "@w", Reliable: true, Alive: true}, Body: body, Headers: headers},
+		{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: "t", Acked: true, Keep: true}, Body: body, Headers: headers},
 	} {
 		want, _ := new(apitest.Scripted).Deliver(t.Context(), d)
 		got, err := c.Deliver(t.Context(), d)

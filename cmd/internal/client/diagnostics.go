@@ -10,7 +10,7 @@ import (
 
 // Cluster has the calls that work through a Client as well as through a temporary node.
 type Cluster interface {
-	api.Mail
+	api.Sender
 
 	// Examine asks the nodes for their reports and diagnoses them.
 	Examine(ctx context.Context, q doctor.Query) (doctor.View, error)

@@ -26,49 +26,49 @@ type Map struct {
 
 // Maps describes the maps that the agent holds.
 func (c *Client) Maps(ctx context.Context, timeout time.Duration) ([]api.MapInfo, error) {
-	result, err := Map{Agent: c, Timeout: timeout}.call(ctx, frame.Client{Type: frame.TypeMaps})
+	result, err := Map{Agent: c, Timeout: timeout}.call(ctx, frame.FromClient{Type: frame.TypeMaps})
 	return result.Maps, err
 }
 
 // Get returns the value of a key, or nil.
 func (m Map) Get(ctx context.Context, key string) (json.RawMessage, error) {
-	result, err := m.call(ctx, frame.Client{Type: frame.TypeMapGet, Map: frame.MapFields{Key: &key}})
+	result, err := m.call(ctx, frame.FromClient{Type: frame.TypeMapGet, Map: frame.MapFields{Key: &key}})
 	return result.Reply, err
 }
 
 // Set gives a key a value, or a default.
 func (m Map) Set(ctx context.Context, key string, value []byte, isDefault bool) error {
-	_, err := m.call(ctx, frame.Client{Type: frame.TypeMapSet, Map: frame.MapFields{Key: &key, Default: isDefault}, Body: value})
+	_, err := m.call(ctx, frame.FromClient{Type: frame.TypeMapSet, Map: frame.MapFields{Key: &key, Default: isDefault}, Body: value})
 	return err
 }
 
 // Delete deletes a key.
 func (m Map) Delete(ctx context.Context, key string) error {
-	_, err := m.call(ctx, frame.Client{Type: frame.TypeMapDelete, Map: frame.MapFields{Key: &key}})
+	_, err := m.call(ctx, frame.FromClient{Type: frame.TypeMapDelete, Map: frame.MapFields{Key: &key}})
 	return err
 }
 
 // List yields the keys that begin with prefix, sorted. A value is valid until the next entry.
 func (m Map) List(ctx context.Context, prefix string) iter.Seq2[api.MapEntry, error] {
-	return m.entries(ctx, frame.Client{Type: frame.TypeMapList, Map: frame.MapFields{Prefix: prefix}})
+	return m.entries(ctx, frame.FromClient{Type: frame.TypeMapList, Map: frame.MapFields{Prefix: prefix}})
 }
 
 // Watch is List, followed by the mark and the changes. It ends with an error.
 func (m Map) Watch(ctx context.Context, prefix string) iter.Seq2[api.MapEntry, error] {
-	return m.entries(ctx, frame.Client{Type: frame.TypeMapWatch, Map: frame.MapFields{Prefix: prefix}})
+	return m.entries(ctx, frame.FromClient{Type: frame.TypeMapWatch, Map: frame.MapFields{Prefix: prefix}})
 }
 
-func (m Map) call(ctx context.Context, request frame.Client) (result frame.Agent, err error) {
-	err = m.exchange(ctx, request, func(f *frame.Agent) bool {
+func (m Map) call(ctx context.Context, request frame.FromClient) (result frame.FromAgent, err error) {
+	err = m.exchange(ctx, request, func(f *frame.FromAgent) bool {
 		result = *f
 		return f.Type != frame.TypeResult
 	})
 	return result, err
 }
 
-func (m Map) entries(ctx context.Context, request frame.Client) iter.Seq2[api.MapEntry, error] {
+func (m Map) entries(ctx context.Context, request frame.FromClient) iter.Seq2[api.MapEntry, error] {
 	return func(yield func(api.MapEntry, error) bool) {
-		err := m.exchange(ctx, request, func(f *frame.Agent) bool {
+		err := m.exchange(ctx, request, func(f *frame.FromAgent) bool {
 			switch {
 			case f.Type == frame.TypeReady:
 				return yield(api.MapEntry{Ready: true}, nil)
@@ -84,7 +84,7 @@ func (m Map) entries(ctx context.Context, request frame.Client) iter.Seq2[api.Ma
 }
 
 // exchange sends a request, and passes the agent's frames to take until that returns false or the request fails.
-func (m Map) exchange(ctx context.Context, request frame.Client, take func(*frame.Agent) (more bool)) error {
+func (m Map) exchange(ctx context.Context, request frame.FromClient, take func(*frame.FromAgent) (more bool)) error {
 	s, err := m.open(ctx)
 	if err != nil {
 		return err
@@ -108,7 +108,7 @@ func (m Map) exchange(ctx context.Context, request frame.Client, take func(*fram
 		_ = s.conn.SetReadDeadline(deadline)
 		return s.in.Read(b)
 	}))
-	var f frame.Agent
+	var f frame.FromAgent
 	for {
 		if err := frames.ReadAgent(&f); err != nil {
 			return m.explainBreak(ctx, request.Type, err)
@@ -125,7 +125,7 @@ func (m Map) exchange(ctx context.Context, request frame.Client, take func(*fram
 			return nil
 		}
 		if f.Seq != 0 {
-			s.send(&frame.Client{Type: frame.TypeAnswer, Ref: f.Ref, Seq: f.Seq})
+			s.send(&frame.FromClient{Type: frame.TypeAnswer, Ref: f.Ref, Seq: f.Seq})
 		}
 	}
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // Pipe joins in and out to a stream. It may return while a Read of in is under way.
-func (c *Client) Pipe(ctx context.Context, to api.Target, within time.Duration, in io.ReadCloser, out io.Writer, begun func(node string)) error {
+func (c *Client) Pipe(ctx context.Context, to api.SendOptions, within time.Duration, in io.ReadCloser, out io.Writer, begun func(node string)) error {
 	q := to.Query()
 	q.Set(api.ParamTimeout, max(within, 0).String())
 	u := url.URL{Scheme: "http", Host: "parley", Path: api.PathPipe, RawQuery: q.Encode()}

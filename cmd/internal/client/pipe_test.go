@@ -17,7 +17,7 @@ import (
 func TestPipe(t *testing.T) {
 	a := &apitest.Scripted{}
 	c := serve(t, a)
-	to := api.Target{Node: "n2", Topic: "x y", Wait: true}
+	to := api.SendOptions{Node: "n2", Topic: "x y", Wait: true}
 	body := strings.Repeat("0123456789abcdef", 64<<10)
 	var out bytes.Buffer
 	node := ""
@@ -29,7 +29,7 @@ func TestPipe(t *testing.T) {
 	// Before it is there, and after it.
 	a.Err = api.NewFault(api.CodeNoListener, "", "nobody there \u00fc", nil)
 	for _, node := range []string{"nobody", "n2"} {
-		err := c.Pipe(t.Context(), api.Target{Node: node}, time.Minute, io.NopCloser(strings.NewReader("")), io.Discard, func(string) {})
+		err := c.Pipe(t.Context(), api.SendOptions{Node: node}, time.Minute, io.NopCloser(strings.NewReader("")), io.Discard, func(string) {})
 		if f, ok := err.(*api.Fault); !ok || f.Code != api.CodeNoListener || f.Message != "nobody there \u00fc" || f.Exit != 7 {
 			t.Errorf("to %s: %v", node, err)
 		}
@@ -49,7 +49,7 @@ func TestPipe(t *testing.T) {
 // hasty ends a pipe that is still being written to.
 type hasty struct{ apitest.Scripted }
 
-func (a *hasty) Pipe(_ context.Context, _ api.Target, _ time.Duration, in io.ReadCloser, _ io.Writer, begun func(string)) error {
+func (a *hasty) Pipe(_ context.Context, _ api.SendOptions, _ time.Duration, in io.ReadCloser, _ io.Writer, begun func(string)) error {
 	begun("n2")
 	_, _ = io.CopyN(io.Discard, in, 1<<20)
 	_ = in.Close()
@@ -60,7 +60,7 @@ func (a *hasty) Pipe(_ context.Context, _ api.Target, _ time.Duration, in io.Rea
 func TestPipeEndsWhileItIsWritten(t *testing.T) {
 	c := serve(t, &hasty{})
 	for range testwait.Size(40, 200) {
-		err := c.Pipe(t.Context(), api.Target{Node: "n2"}, time.Minute, io.NopCloser(endless{}), io.Discard, func(string) {})
+		err := c.Pipe(t.Context(), api.SendOptions{Node: "n2"}, time.Minute, io.NopCloser(endless{}), io.Discard, func(string) {})
 		if f, ok := err.(*api.Fault); !ok || f.Code != api.CodeHandlerFailed {
 			t.Fatal(err)
 		}

@@ -94,12 +94,12 @@ func (p *Pipeline) Quiet(d api.Delivery) (number uint64) {
 
 // Flush queues a call whose Result follows the faults of all earlier quiet messages.
 func (p *Pipeline) Flush(ref uint64) {
-	p.session.queue(&frame.Client{Type: frame.TypeFlush, Ref: frame.NumberRef(ref)})
+	p.session.queue(&frame.FromClient{Type: frame.TypeFlush, Ref: frame.NumberRef(ref)})
 }
 
 // Cancel gives up a call, which still gets its Result.
 func (p *Pipeline) Cancel(ref uint64) {
-	p.session.queue(&frame.Client{Type: frame.TypeCancel, Ref: frame.NumberRef(ref)})
+	p.session.queue(&frame.FromClient{Type: frame.TypeCancel, Ref: frame.NumberRef(ref)})
 }
 
 // Transmit sends what is queued.
@@ -130,7 +130,7 @@ func (p *Pipeline) Close() {
 func (p *Pipeline) read() {
 	defer close(p.results)
 	frames := frame.NewReader(readerFunc(p.readUnlessFrozen))
-	var f frame.Agent
+	var f frame.FromAgent
 	for {
 		p.ended = frames.ReadAgent(&f)
 		if p.ended != nil {
@@ -160,12 +160,12 @@ func (p *Pipeline) readUnlessFrozen(b []byte) (int, error) {
 	if !errors.Is(err, os.ErrDeadlineExceeded) {
 		return n, err
 	}
-	s.send(&frame.Client{Type: frame.TypeHello})
+	s.send(&frame.FromClient{Type: frame.TypeHello})
 	_ = s.conn.SetReadDeadline(time.Now().Add(helloTime))
 	return s.in.Read(b)
 }
 
-func resultIn(f *frame.Agent) Result {
+func resultIn(f *frame.FromAgent) Result {
 	r := Result{Number: f.Number, Result: api.Result{Member: f.Node, Reply: bytes.Clone(f.Reply)}}
 	if ref, ok := f.Ref.Number(); ok {
 		r.Ref = ref

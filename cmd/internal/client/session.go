@@ -77,12 +77,12 @@ func (c *Client) greet(ctx context.Context, s *session) error {
 		return c.fault(resp, "")
 	}
 
-	hello := frame.Client{Type: frame.TypeHello, Raw: true, Pings: true, Results: true, Wording: frame.WordingCommand}
+	hello := frame.FromClient{Type: frame.TypeHello, Raw: true, Pings: true, Results: true, Wording: frame.WordingCommand}
 	if _, err := s.conn.Write(hello.Append(nil)); err != nil {
 		return c.unreachable(ctx, err, "")
 	}
 	// The agent sends nothing behind its welcome until it is asked, so this Reader takes no later frame.
-	var welcome frame.Agent
+	var welcome frame.FromAgent
 	if err := frame.NewReader(in).ReadAgent(&welcome); err != nil {
 		return c.unreachable(ctx, err, "")
 	}
@@ -94,7 +94,7 @@ func (c *Client) greet(ctx context.Context, s *session) error {
 }
 
 // faultIn returns the error of a frame.
-func faultIn(f *frame.Agent) *api.Fault {
+func faultIn(f *frame.FromAgent) *api.Fault {
 	if f.Error == nil {
 		return api.NewFault(api.CodeInternal, "", `the agent sent an unexpected frame; check its version with "parley info"`, nil)
 	}
@@ -102,7 +102,7 @@ func faultIn(f *frame.Agent) *api.Fault {
 }
 
 // queue adds a frame to those that the next transmit sends.
-func (s *session) queue(f *frame.Client) {
+func (s *session) queue(f *frame.FromClient) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.closing {
@@ -118,7 +118,7 @@ func (s *session) transmit() {
 	}
 }
 
-func (s *session) send(f *frame.Client) {
+func (s *session) send(f *frame.FromClient) {
 	s.queue(f)
 	s.transmit()
 }

@@ -20,7 +20,7 @@ func TestListenerWithASlowOutputShowsLife(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		a := &attachment{session: s}
-		go a.run(ctx, func(api.Record) bool {
+		go a.run(ctx, func(api.ListenerEvent) bool {
 			<-ctx.Done()
 			return false
 		})

@@ -21,7 +21,7 @@ type GroupResult struct {
 // SendToGroup sends the file to each member of a group. An error means that no transfer was tried.
 func (s *Sender) SendToGroup(ctx context.Context, group string) (GroupResult, error) {
 	lookup, cancel := context.WithTimeout(ctx, s.Timeout)
-	members, err := s.Agent.Recipients(lookup, api.Target{Node: group, Topic: Topic, Wait: s.Wait})
+	members, err := s.Agent.Recipients(lookup, api.SendOptions{Node: group, Topic: Topic, Wait: s.Wait})
 	cancel()
 	if err != nil {
 		return GroupResult{}, err

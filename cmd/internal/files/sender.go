@@ -21,8 +21,8 @@ import (
 
 // Agent is the part of api.Agent that a Sender uses.
 type Agent interface {
-	Pipe(ctx context.Context, to api.Target, within time.Duration, in io.ReadCloser, out io.Writer, begun func(node string)) error
-	Recipients(ctx context.Context, to api.Target) (api.Recipients, error)
+	Pipe(ctx context.Context, to api.SendOptions, within time.Duration, in io.ReadCloser, out io.Writer, begun func(node string)) error
+	Recipients(ctx context.Context, to api.SendOptions) (api.Recipients, error)
 }
 
 // Sender sends one file through an agent.
@@ -169,7 +169,7 @@ func (t *transfer) attempt(ctx context.Context) error {
 		})
 	}
 
-	to := api.Target{Node: t.node, Topic: Topic, Wait: t.Wait}
+	to := api.SendOptions{Node: t.node, Topic: Topic, Wait: t.Wait}
 	streamErr := t.Agent.Pipe(ctx, to, t.Timeout, outgoing, incoming, begun)
 	cancel(errStreamEnded)
 	_ = outgoing.CloseWithError(errStreamEnded)

@@ -34,11 +34,11 @@ type link struct {
 	reasons  []string      // given to Retrying
 }
 
-func (l *link) Recipients(context.Context, api.Target) (api.Recipients, error) {
+func (l *link) Recipients(context.Context, api.SendOptions) (api.Recipients, error) {
 	return api.Recipients{Alive: []string{"away", "b"}, Unreached: map[string]api.Failure{"c": {}}}, nil
 }
 
-func (l *link) Pipe(ctx context.Context, to api.Target, _ time.Duration, in io.ReadCloser, out io.Writer, begun func(string)) error {
+func (l *link) Pipe(ctx context.Context, to api.SendOptions, _ time.Duration, in io.ReadCloser, out io.Writer, begun func(string)) error {
 	if to.Node == "away" || len(l.breaks) > 0 && l.breaks[0] < 0 {
 		return errAway
 	}
@@ -218,7 +218,7 @@ func TestSleepOfTheSenderDoesNotCount(t *testing.T) {
 // stoppedAgent never answers.
 type stoppedAgent struct{ Agent }
 
-func (stoppedAgent) Pipe(ctx context.Context, _ api.Target, _ time.Duration, _ io.ReadCloser, _ io.Writer, _ func(string)) error {
+func (stoppedAgent) Pipe(ctx context.Context, _ api.SendOptions, _ time.Duration, _ io.ReadCloser, _ io.Writer, _ func(string)) error {
 	<-ctx.Done()
 	return api.NewFault(api.CodeCanceled, "", "interrupted", ctx.Err())
 }

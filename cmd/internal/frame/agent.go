@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 )
 
-// Agent is a frame from the agent. Its type says which fields it has.
-type Agent struct {
+// FromAgent is a frame from the agent. Its type says which fields it has.
+type FromAgent struct {
 	Type    string `json:"type"`
 	Ref     Ref    `json:"ref,omitzero"`
 	Version int    `json:"version,omitempty"` // welcome
@@ -42,7 +42,7 @@ type Agent struct {
 	Reason  string `json:"reason,omitempty"`  // cancel
 	Lost    int    `json:"lost,omitempty"`    // lagged
 
-	// Only reading sets these. [AppendReply], [AppendMessage] and [Agent.AppendValue] write the frames that have them.
+	// Only reading sets these. [AppendReply], [AppendMessage] and [FromAgent.AppendValue] write the frames that have them.
 	Reply   []byte      `json:"-"` // result of request or job, or the value of a key
 	Message api.Message `json:"-"` // message
 }
@@ -55,7 +55,7 @@ type Limits struct {
 }
 
 // Append appends a frame that has no body.
-func (f *Agent) Append(b []byte) []byte { return append(appendJSON(b, f), '\n') }
+func (f *FromAgent) Append(b []byte) []byte { return append(appendJSON(b, f), '\n') }
 
 func beginHandled(b []byte, ref Ref, member string) []byte {
 	b = append(begin(b, TypeResult, ref), `,"outcome":"`+api.OutcomeHandled+`"`...)
@@ -86,7 +86,7 @@ func AppendStored(b []byte, ref Ref, s api.Stored) []byte {
 	return end(append(b, '}'))
 }
 
-// AppendMessage appends a frame of TypeMessage, whose object has the fields of api.Heard. It leaves out
+// AppendMessage appends a frame of TypeMessage, whose object has the fields of api.MessageJSON. It leaves out
 // a seq of 0, and the time and ID of a message that has none.
 func AppendMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byte {
 	b = beginMessage(b, ref, seq, m, raw)
@@ -132,13 +132,13 @@ func beginMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byt
 // repeat is the latest line from the agent, and what it means. A stream of published messages repeats one line.
 type repeat struct {
 	line  []byte
-	frame Agent
+	frame FromAgent
 	size  int64
 }
 
 // ReadAgent reads the agent's next frame. f.Reply and f.Message.Body are valid until the next call.
 // No frame can be read after an error.
-func (r *Reader) ReadAgent(f *Agent) error {
+func (r *Reader) ReadAgent(f *FromAgent) error {
 	line, err := r.line()
 	if err != nil {
 		return err
@@ -165,15 +165,15 @@ func (r *Reader) ReadAgent(f *Agent) error {
 }
 
 // parseAgent reads the line of a frame, and returns the size of the raw body that follows it.
-func parseAgent(line []byte, f *Agent) (size int64, err error) {
-	*f = Agent{}
+func parseAgent(line []byte, f *FromAgent) (size int64, err error) {
+	*f = FromAgent{}
 	whole := struct {
-		*Agent
-		Size    int64     `json:"size"`
-		Text    *string   `json:"body"`
-		Base64  *string   `json:"body_base64"`
-		Message api.Heard `json:"message"`
-	}{Agent: f, Size: noSize}
+		*FromAgent
+		Size    int64           `json:"size"`
+		Text    *string         `json:"body"`
+		Base64  *string         `json:"body_base64"`
+		Message api.MessageJSON `json:"message"`
+	}{FromAgent: f, Size: noSize}
 	if err := json.Unmarshal(line, &whole); err != nil {
 		return noSize, err
 	}

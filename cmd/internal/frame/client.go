@@ -9,14 +9,14 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// Client is a frame from a client. Its type says which fields it has.
-type Client struct {
+// FromClient is a frame from a client. Its type says which fields it has.
+type FromClient struct {
 	Type string
 	Ref  Ref
 	Body []byte // of a message or an answer, or the value for a map
 
 	// Of a message. Node is the field "to" of a broadcast.
-	api.Target
+	api.SendOptions
 	Headers codec.Headers
 	Timeout time.Duration // 0: the default
 
@@ -48,12 +48,12 @@ type Client struct {
 const WordingCommand = "command"
 
 // Message returns a frame that sends d.
-func Message(ref Ref, d api.Delivery, timeout time.Duration) Client {
-	return Client{Type: d.Kind, Ref: ref, Body: d.Body, Target: d.Target, Headers: d.Headers, Timeout: timeout}
+func Message(ref Ref, d api.Delivery, timeout time.Duration) FromClient {
+	return FromClient{Type: d.Kind, Ref: ref, Body: d.Body, SendOptions: d.SendOptions, Headers: d.Headers, Timeout: timeout}
 }
 
 // IsMessage reports whether f has a message for other nodes.
-func (f *Client) IsMessage() bool {
+func (f *FromClient) IsMessage() bool {
 	switch f.Type {
 	case api.KindSend, api.KindRequest, api.KindPush, api.KindOutbox, api.KindBroadcast, api.KindPublish:
 		return true
@@ -62,23 +62,23 @@ func (f *Client) IsMessage() bool {
 }
 
 // IsQuiet reports whether f is a message that gets no result.
-func (f *Client) IsQuiet() bool {
+func (f *FromClient) IsQuiet() bool {
 	return f.Ref.IsZero() && (f.Type == api.KindPush || f.Type == api.KindPublish && !f.Acked)
 }
 
 // IsForCommands reports whether f uses what only the commands of the program may.
-func (f *Client) IsForCommands() bool {
+func (f *FromClient) IsForCommands() bool {
 	return f.Type == TypeReport || f.Wording != "" || f.Listener.Paused || f.Type == TypeAnswer && !f.Answer.Verdict.HasRun() ||
 		f.Type == TypeSubscribe && len(f.Listener.Topics) > 1
 }
 
 // Delivery returns the message of f, which shares its Body.
-func (f *Client) Delivery() api.Delivery {
-	return api.Delivery{Kind: f.Type, Target: f.Target, Headers: f.Headers, Body: f.Body}
+func (f *FromClient) Delivery() api.Delivery {
+	return api.Delivery{Kind: f.Type, SendOptions: f.SendOptions, Headers: f.Headers, Body: f.Body}
 }
 
 // Append appends f to b, with its body raw. It leaves out the fields that its type does not have.
-func (f *Client) Append(b []byte) []byte {
+func (f *FromClient) Append(b []byte) []byte {
 	b = begin(b, f.Type, f.Ref)
 	layout := layouts[f.Type]
 	for _, field := range layout.fields {

@@ -1,6 +1,6 @@
 // Package frame reads and writes the frames of the client protocol, which docs/reference/protocol.md specifies.
 //
-// A [Client] is a frame from a client, and an [Agent] one from the agent. A [Reader] cuts either from a
+// A [FromClient] is a frame from a client, and a [FromAgent] one from the agent. A [Reader] cuts either from a
 // stream of bytes. Errors in frames are *api.Faults, so the agent can report them as they are.
 package frame
 
@@ -13,7 +13,7 @@ import (
 // Version is that of the protocol. It grows with each addition that a client may want to check for.
 const Version = 5
 
-// Types of a [Client], beside the kinds of messages: api.KindSend and so on.
+// Types of a [FromClient], beside the kinds of messages: api.KindSend and so on.
 const (
 	TypeHello     = "hello"
 	TypeJob       = "job"
@@ -24,20 +24,20 @@ const (
 	TypeAnswer    = "answer"
 	TypeReport    = "report"
 	TypeDrain     = "drain"
-	TypeCancel    = "cancel" // also of an Agent
+	TypeCancel    = "cancel" // also of a FromAgent
 )
 
-// Types of an [Agent]. Those about a listener equal the types of an api.Record.
+// Types of a [FromAgent]. Those about a listener equal the types of an api.ListenerEvent.
 const (
 	TypeWelcome  = "welcome"
 	TypePing     = "ping"
 	TypeResult   = "result"
 	TypeFault    = "fault"
-	TypeAttached = api.RecordAttached
-	TypeMessage  = api.RecordMessage
-	TypeLagged   = api.RecordLagged
-	TypeMark     = api.RecordMark
-	TypeEnd      = api.RecordEnd
+	TypeAttached = api.ListenerAttached
+	TypeMessage  = api.ListenerMessage
+	TypeLagged   = api.ListenerLagged
+	TypeMark     = api.ListenerMark
+	TypeEnd      = api.ListenerEnd
 )
 
 const (

@@ -21,7 +21,7 @@ import (
 func readAll(source io.Reader) (frames []string) {
 	r := NewReader(source)
 	for {
-		var f Client
+		var f FromClient
 		err := r.ReadClient(&f)
 		fault, isFault := errors.AsType[*api.Fault](err)
 		switch {
@@ -99,7 +99,7 @@ func TestErrorsSayWhatToWrite(t *testing.T) {
 		`{"type":"flush","ref":90071992547409930}`: "integer from 0",
 		`{"type":"send","size":0}`:                 "a text message cannot have a raw body",
 	} {
-		err := ParseText([]byte(line), new(Client))
+		err := ParseText([]byte(line), new(FromClient))
 		if err == nil || !strings.Contains(err.Error(), want) || errors.As(err, new(BrokenError)) {
 			t.Errorf("%s: got %v, want %q", line, err, want)
 		}
@@ -113,7 +113,7 @@ func TestBodiesSurviveTheBuffer(t *testing.T) {
 	var bodies [][]byte
 	for i := range 300 {
 		body := bytes.Repeat([]byte{byte(i)}, random.IntN(1<<random.IntN(19)))
-		f := Client{Type: TypeAnswer, Seq: 1, Body: body}
+		f := FromClient{Type: TypeAnswer, Seq: 1, Body: body}
 		stream, bodies = f.Append(stream), append(bodies, body)
 	}
 	r := NewReader(readerFunc(func(b []byte) (int, error) {
@@ -122,7 +122,7 @@ func TestBodiesSurviveTheBuffer(t *testing.T) {
 		return n, nil
 	}))
 	for i, want := range bodies {
-		var f Client
+		var f FromClient
 		if err := r.ReadClient(&f); err != nil || !bytes.Equal(f.Body, want) {
 			t.Fatalf("frame %d has %d bytes, want %d: %v", i, len(f.Body), len(want), err)
 		}
@@ -147,9 +147,9 @@ func fullMessage(t *testing.T, body string) api.Message {
 func TestMessageIsHeard(t *testing.T) {
 	for _, body := range []string{"", "tea\n", "\xff"} {
 		m := fullMessage(t, body)
-		var got struct{ Message api.Heard }
-		if err := json.Unmarshal(AppendMessage(nil, Ref{}, 1, &m, false), &got); err != nil || !reflect.DeepEqual(got.Message, m.Heard()) {
-			t.Errorf("got %+v, want %+v: %v", got.Message, m.Heard(), err)
+		var got struct{ Message api.MessageJSON }
+		if err := json.Unmarshal(AppendMessage(nil, Ref{}, 1, &m, false), &got); err != nil || !reflect.DeepEqual(got.Message, m.JSON()) {
+			t.Errorf("got %+v, want %+v: %v", got.Message, m.JSON(), err)
 		}
 	}
 }
@@ -157,7 +157,7 @@ func TestMessageIsHeard(t *testing.T) {
 func TestAgentFramesAreRead(t *testing.T) {
 	for _, raw := range []bool{false, true} {
 		first, second := fullMessage(t, "ab"), fullMessage(t, "\xff\n")
-		want := []Agent{
+		want := []FromAgent{
 			{Type: TypeMessage, Ref: NumberRef(0), Seq: 1, Message: first},
 			{Type: TypeMessage, Ref: NumberRef(0), Seq: 1, Message: second}, // raw, it has the same line
 			{Type: TypeResult, Ref: TextRef("r"), Outcome: api.OutcomeHandled, Node: "w", Reply: []byte("\xff")},
@@ -170,7 +170,7 @@ func TestAgentFramesAreRead(t *testing.T) {
 		stream = AppendHandled(stream, Ref{}, "")
 		r := NewReader(bytes.NewReader(want[4].Append(stream)))
 		for _, want := range want {
-			var got Agent
+			var got FromAgent
 			if err := r.ReadAgent(&got); err != nil || !reflect.DeepEqual(got, want) {
 				t.Errorf("raw %v: got %+v, want %+v: %v", raw, got, want, err)
 			}
@@ -180,12 +180,12 @@ func TestAgentFramesAreRead(t *testing.T) {
 
 // The frames of a flood take the scanner, and cost no memory.
 func TestFrequentFramesAreScanned(t *testing.T) {
-	request := Message(NumberRef(7), api.Delivery{Kind: api.KindRequest, Target: api.Target{Node: "@g", Topic: "t"}, Body: []byte("x")}, time.Minute)
-	publish := Message(Ref{}, api.Delivery{Kind: api.KindPublish, Target: api.Target{Topic: "news"}}, 0)
-	answer := Client{Type: TypeAnswer, Ref: NumberRef(1), Seq: 2, Body: []byte("y")}
+	request := Message(NumberRef(7), api.Delivery{Kind: api.KindRequest, SendOptions: api.SendOptions{Node: "@g", Topic: "t"}, Body: []byte("x")}, time.Minute)
+	publish := Message(Ref{}, api.Delivery{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: "news"}}, 0)
+	answer := FromClient{Type: TypeAnswer, Ref: NumberRef(1), Seq: 2, Body: []byte("y")}
 	stream := answer.Append(publish.Append(request.Append(nil)))
 	r := NewReader(readerFunc(func(b []byte) (int, error) { return copy(b, stream), nil }))
-	var f Client
+	var f FromClient
 	allocs := testing.AllocsPerRun(100, func() {
 		for range 3 {
 			if err := r.ReadClient(&f); err != nil {

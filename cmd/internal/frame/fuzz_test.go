@@ -53,7 +53,7 @@ func FuzzScan(f *testing.F) {
 }
 
 func compareScan(t *testing.T, line []byte) (isScanned bool) {
-	var scanned, parsed Client
+	var scanned, parsed FromClient
 	size, ok := new(scanner).scan(line, &scanned)
 	if !ok {
 		return false
@@ -117,7 +117,7 @@ func FuzzAppend(f *testing.F) {
 			return
 		}
 		stored := api.Stored{ID: texts[0], Receiver: texts[1], Warning: texts[2], Similar: texts[3:]}
-		result := Agent{Type: TypeResult, Ref: TextRef(texts[0]), Outcome: api.OutcomeStored, Stored: &stored}
+		result := FromAgent{Type: TypeResult, Ref: TextRef(texts[0]), Outcome: api.OutcomeStored, Stored: &stored}
 		compare(AppendStored(nil, result.Ref, stored), result.Append(nil))
 	})
 }
@@ -128,7 +128,7 @@ func FuzzSkim(f *testing.F) {
 		fuzzing.Add(f, []byte(line))
 	}
 	f.Fuzz(func(t *testing.T, line []byte) {
-		var skimmed, parsed Client
+		var skimmed, parsed FromClient
 		var s skimmer
 		fuzzing.LibraryAllocs(t, len(line), func() {
 			s = skimmer{}
@@ -151,7 +151,7 @@ func FuzzText(f *testing.F) {
 		fuzzing.Add(f, []byte(line))
 	}
 	f.Fuzz(func(t *testing.T, text []byte) {
-		var first, second Client
+		var first, second FromClient
 		fuzzing.LibraryAllocs(t, len(text), func() { _ = ParseText(text, &first) })
 		if ParseText(text, &first) != nil {
 			return
@@ -183,7 +183,7 @@ func FuzzAgent(f *testing.F) {
 	f.Fuzz(func(t *testing.T, stream []byte) {
 		remembering, forgetting := NewReader(bytes.NewReader(slices.Repeat(stream, 2))), NewReader(bytes.NewReader(slices.Repeat(stream, 2)))
 		for range 2*len(stream) + 1 {
-			var got, want Agent
+			var got, want FromAgent
 			forgetting.repeat = repeat{}
 			err, wantErr := remembering.ReadAgent(&got), forgetting.ReadAgent(&want)
 			if (err == nil) != (wantErr == nil) || !reflect.DeepEqual(got, want) {

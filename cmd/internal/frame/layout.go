@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 )
 
-// layout is what a type of Client may have beside its type and ref.
+// layout is what a type of FromClient may have beside its type and ref.
 type layout struct {
 	fields  []field
 	hasBody bool
@@ -15,8 +15,8 @@ type layout struct {
 
 type field struct {
 	name        string
-	in          func(*Client) any // returns a pointer to the value, a single, several or verdictFlag
-	option      *api.Option       // has the rules for an empty or zero value; may be nil
+	in          func(*FromClient) any // returns a pointer to the value, a single, several or verdictFlag
+	option      *api.Option           // has the rules for an empty or zero value; may be nil
 	forCommands bool
 }
 
@@ -28,11 +28,11 @@ const (
 )
 
 var (
-	fieldTimeout = field{name: api.ParamTimeout, in: func(f *Client) any { return &f.Timeout }}
-	fieldAnswers = field{name: "answer", in: func(f *Client) any { return &f.Listener.Answer }}
-	fieldSlots   = field{name: "slots", in: func(f *Client) any { return &f.Listener.Slots }}
-	fieldLimit   = field{name: "limit", in: func(f *Client) any { return &f.Listener.Limit }}
-	fieldPaused  = field{name: "paused", forCommands: true, in: func(f *Client) any { return &f.Listener.Paused }}
+	fieldTimeout = field{name: api.ParamTimeout, in: func(f *FromClient) any { return &f.Timeout }}
+	fieldAnswers = field{name: "answer", in: func(f *FromClient) any { return &f.Listener.Answer }}
+	fieldSlots   = field{name: "slots", in: func(f *FromClient) any { return &f.Listener.Slots }}
+	fieldLimit   = field{name: "limit", in: func(f *FromClient) any { return &f.Listener.Limit }}
+	fieldPaused  = field{name: "paused", forCommands: true, in: func(f *FromClient) any { return &f.Listener.Paused }}
 )
 
 // layouts declares the frames of clients, for reading and writing.
@@ -45,46 +45,46 @@ var layouts = map[string]layout{
 	api.KindPublish:   messageLayout(api.KindPublish, ""),
 
 	TypeHello: {fields: []field{
-		{name: "raw", in: func(f *Client) any { return &f.Raw }},
-		{name: "pings", in: func(f *Client) any { return &f.Pings }},
-		{name: "marks", in: func(f *Client) any { return &f.Marks }},
-		{name: "results", in: func(f *Client) any { return &f.Results }},
-		{name: "language", in: func(f *Client) any { return &f.Language }},
-		{name: "wording", forCommands: true, in: func(f *Client) any { return &f.Wording }},
+		{name: "raw", in: func(f *FromClient) any { return &f.Raw }},
+		{name: "pings", in: func(f *FromClient) any { return &f.Pings }},
+		{name: "marks", in: func(f *FromClient) any { return &f.Marks }},
+		{name: "results", in: func(f *FromClient) any { return &f.Results }},
+		{name: "language", in: func(f *FromClient) any { return &f.Language }},
+		{name: "wording", forCommands: true, in: func(f *FromClient) any { return &f.Wording }},
 	}},
 	TypeListen: {fields: []field{
-		{name: "topics", in: func(f *Client) any { return &f.Listener.Topics }},
-		{name: "groups", in: func(f *Client) any { return &f.Listener.Groups }},
-		{name: "watch", in: func(f *Client) any { return &f.Listener.Watch }},
-		{name: api.ParamTimeout, in: func(f *Client) any { return &f.Listener.Timeout }},
-		{name: "resume", in: func(f *Client) any { return &f.Listener.Resume }},
-		{name: "held", in: func(f *Client) any { return &f.Listener.Held }},
+		{name: "topics", in: func(f *FromClient) any { return &f.Listener.Topics }},
+		{name: "groups", in: func(f *FromClient) any { return &f.Listener.Groups }},
+		{name: "watch", in: func(f *FromClient) any { return &f.Listener.Watch }},
+		{name: api.ParamTimeout, in: func(f *FromClient) any { return &f.Listener.Timeout }},
+		{name: "resume", in: func(f *FromClient) any { return &f.Listener.Resume }},
+		{name: "held", in: func(f *FromClient) any { return &f.Listener.Held }},
 		fieldAnswers, fieldSlots, fieldLimit, fieldPaused,
 	}},
 	TypeSubscribe: {fields: []field{
-		{name: "topic", in: func(f *Client) any { return single{&f.Listener.Topics} }},
-		{name: "topics", forCommands: true, in: func(f *Client) any { return several{&f.Listener.Topics} }},
-		{name: "group", in: func(f *Client) any { return single{&f.Listener.Groups} }},
+		{name: "topic", in: func(f *FromClient) any { return single{&f.Listener.Topics} }},
+		{name: "topics", forCommands: true, in: func(f *FromClient) any { return several{&f.Listener.Topics} }},
+		{name: "group", in: func(f *FromClient) any { return single{&f.Listener.Groups} }},
 		fieldAnswers, fieldSlots, fieldLimit, fieldPaused,
 	}},
 	TypeAnswer: answerLayout(),
 	TypeReport: {fields: []field{
-		{name: "report", forCommands: true, in: func(f *Client) any { return &f.Report }},
+		{name: "report", forCommands: true, in: func(f *FromClient) any { return &f.Report }},
 	}},
 	TypeFlush: {fields: []field{
-		{name: "kind", in: func(f *Client) any { return &f.Kind }},
-		{name: api.ParamNode, in: func(f *Client) any { return &f.Node }},
+		{name: "kind", in: func(f *FromClient) any { return &f.Kind }},
+		{name: api.ParamNode, in: func(f *FromClient) any { return &f.Node }},
 	}},
 	TypeDrain: {fields: []field{
-		{name: api.Declined.Flag(), in: func(f *Client) any { return verdictFlag{&f.Answer.Verdict, api.Declined} }},
+		{name: api.Declined.Flag(), in: func(f *FromClient) any { return verdictFlag{&f.Answer.Verdict, api.Declined} }},
 	}},
 	TypeCancel:  {},
 	TypeMembers: {fields: []field{fieldTimeout}},
 	TypeJob: {fields: []field{
-		{name: "id", in: func(f *Client) any { return &f.Job.ID }},
-		{name: "action", in: func(f *Client) any { return &f.Job.Action }},
-		{name: "wait", in: func(f *Client) any { return &f.Job.Wait }},
-		{name: "result", in: func(f *Client) any { return &f.WithResult }},
+		{name: "id", in: func(f *FromClient) any { return &f.Job.ID }},
+		{name: "action", in: func(f *FromClient) any { return &f.Job.Action }},
+		{name: "wait", in: func(f *FromClient) any { return &f.Job.Wait }},
+		{name: "result", in: func(f *FromClient) any { return &f.WithResult }},
 		fieldTimeout,
 	}},
 
@@ -101,28 +101,28 @@ var layouts = map[string]layout{
 func messageLayout(kind, receiver string) layout {
 	var fields []field
 	if receiver != "" {
-		fields = append(fields, field{name: receiver, in: func(f *Client) any { return &f.Node }})
+		fields = append(fields, field{name: receiver, in: func(f *FromClient) any { return &f.Node }})
 	}
 	fields = append(fields,
-		field{name: api.ParamTopic, in: func(f *Client) any { return &f.Topic }},
+		field{name: api.ParamTopic, in: func(f *FromClient) any { return &f.Topic }},
 		fieldTimeout,
-		field{name: "headers", in: func(f *Client) any { return &f.Headers }},
+		field{name: "headers", in: func(f *FromClient) any { return &f.Headers }},
 	)
 	for _, o := range api.PublicOptions(kind) {
-		fields = append(fields, field{name: o.Name, option: &o, in: func(f *Client) any { return o.In(&f.Target) }})
+		fields = append(fields, field{name: o.Name, option: &o, in: func(f *FromClient) any { return o.In(&f.SendOptions) }})
 	}
 	return layout{fields: fields, hasBody: true}
 }
 
 func answerLayout() layout {
 	fields := []field{
-		{name: "seq", in: func(f *Client) any { return &f.Seq }},
-		{name: "error", in: func(f *Client) any { return &f.Answer.Err }},
-		{name: "delay", option: &api.OptionDelay, in: func(f *Client) any { return &f.Answer.Delay }},
-		{name: "no_result", in: func(f *Client) any { return &f.Answer.NoResult }},
+		{name: "seq", in: func(f *FromClient) any { return &f.Seq }},
+		{name: "error", in: func(f *FromClient) any { return &f.Answer.Err }},
+		{name: "delay", option: &api.OptionDelay, in: func(f *FromClient) any { return &f.Answer.Delay }},
+		{name: "no_result", in: func(f *FromClient) any { return &f.Answer.NoResult }},
 	}
 	for v := range api.FlaggedVerdicts() {
-		fields = append(fields, field{name: v.Flag(), forCommands: !v.HasRun(), in: func(f *Client) any { return verdictFlag{&f.Answer.Verdict, v} }})
+		fields = append(fields, field{name: v.Flag(), forCommands: !v.HasRun(), in: func(f *FromClient) any { return verdictFlag{&f.Answer.Verdict, v} }})
 	}
 	return layout{fields: fields, hasBody: true}
 }

@@ -5,7 +5,7 @@ import "bytes"
 // VersionMaps is the first Version that has the frames of maps.
 const VersionMaps = 4
 
-// Types of a [Client] about maps.
+// Types of a [FromClient] about maps.
 const (
 	TypeMaps      = "maps"
 	TypeMapGet    = "map_get"
@@ -16,13 +16,13 @@ const (
 	TypeMapHold   = "map_hold"
 )
 
-// Types of an [Agent] for a list or watch.
+// Types of a [FromAgent] for a list or watch.
 const (
 	TypeEntry = "entry"
 	TypeReady = "ready"
 )
 
-// MapFields are the fields of a [Client] about one map. Its value is the Body, and it also has Timeout and Wait.
+// MapFields are the fields of a [FromClient] about one map. Its value is the Body, and it also has Timeout and Wait.
 type MapFields struct {
 	Name    string
 	Key     *string // nil if absent, since a key may be empty
@@ -32,23 +32,23 @@ type MapFields struct {
 }
 
 var (
-	fieldMapKey  = field{name: "key", in: func(f *Client) any { return &f.Map.Key }}
-	fieldPrefix  = field{name: "prefix", in: func(f *Client) any { return &f.Map.Prefix }}
-	fieldDefault = field{name: "default", in: func(f *Client) any { return &f.Map.Default }}
-	fieldAgain   = field{name: "again", in: func(f *Client) any { return &f.Map.Again }}
+	fieldMapKey  = field{name: "key", in: func(f *FromClient) any { return &f.Map.Key }}
+	fieldPrefix  = field{name: "prefix", in: func(f *FromClient) any { return &f.Map.Prefix }}
+	fieldDefault = field{name: "default", in: func(f *FromClient) any { return &f.Map.Default }}
+	fieldAgain   = field{name: "again", in: func(f *FromClient) any { return &f.Map.Again }}
 )
 
 // mapFields returns the fields that each frame about one map has, and more.
 func mapFields(more ...field) []field {
 	return append([]field{
-		{name: "map", in: func(f *Client) any { return &f.Map.Name }},
+		{name: "map", in: func(f *FromClient) any { return &f.Map.Name }},
 		fieldTimeout,
-		{name: "wait", in: func(f *Client) any { return &f.Wait }},
+		{name: "wait", in: func(f *FromClient) any { return &f.Wait }},
 	}, more...)
 }
 
 // AppendValue appends f with a map's value or a job's result as its body. With a nil value it has none.
-func (f *Agent) AppendValue(b, value []byte, raw bool) []byte {
+func (f *FromAgent) AppendValue(b, value []byte, raw bool) []byte {
 	switch {
 	case value == nil:
 		return f.Append(b)
@@ -58,10 +58,12 @@ func (f *Agent) AppendValue(b, value []byte, raw bool) []byte {
 	return end(appendBody(f.appendOpen(b), value))
 }
 
-// ValuePieces is [Agent.AppendValue] in pieces.
-func (f *Agent) ValuePieces(value []byte, raw bool) Pieces {
+// ValuePieces is [FromAgent.AppendValue] in pieces.
+func (f *FromAgent) ValuePieces(value []byte, raw bool) Pieces {
 	return newPieces(f.appendOpen(nil), value, raw, "}\n")
 }
 
 // appendOpen appends f without its closing brace.
-func (f *Agent) appendOpen(b []byte) []byte { return bytes.TrimSuffix(appendJSON(b, f), []byte("}")) }
+func (f *FromAgent) appendOpen(b []byte) []byte {
+	return bytes.TrimSuffix(appendJSON(b, f), []byte("}"))
+}

@@ -23,7 +23,7 @@ const noSize = -1
 
 // ParseText reads a frame that is a text message of a websocket. With an error, f still has the Type,
 // Ref and Seq that were readable.
-func ParseText(data []byte, f *Client) error {
+func ParseText(data []byte, f *FromClient) error {
 	size, err := parse(data, f)
 	if broken, ok := errors.AsType[BrokenError](err); ok {
 		return broken.Fault // the next message is the next frame
@@ -36,8 +36,8 @@ func ParseText(data []byte, f *Client) error {
 
 // parse reads the line of a frame, and returns the size of the raw body that follows it.
 // The size is valid with any error but a BrokenError.
-func parse(line []byte, f *Client) (size int64, err error) {
-	*f = Client{}
+func parse(line []byte, f *FromClient) (size int64, err error) {
+	*f = FromClient{}
 	if !utf8.Valid(line) {
 		return noSize, BrokenError{usage("the frame is not UTF-8; put binary data into body_base64, or send it raw with size")}
 	}
@@ -86,7 +86,7 @@ func splitFields(line []byte) (given map[string]json.RawMessage, err error) {
 }
 
 // takeFields reads all fields, also after a wrong one, and returns the first error.
-func (f *Client) takeFields(layout layout, given map[string]json.RawMessage) (err error) {
+func (f *FromClient) takeFields(layout layout, given map[string]json.RawMessage) (err error) {
 	f.setDefaults()
 	namesGroup := isGiven(given, api.ParamTo)
 	for _, field := range layout.fields {
@@ -112,7 +112,7 @@ func (f *Client) takeFields(layout layout, given map[string]json.RawMessage) (er
 }
 
 // takeField is like take, but also applies the rules for empty and zero values if the field is an option.
-func (f *Client) takeField(given map[string]json.RawMessage, field field) error {
+func (f *FromClient) takeField(given map[string]json.RawMessage, field field) error {
 	isPresent, isEmpty := isGiven(given, field.name), string(given[field.name]) == `""`
 	err := take(given, field.name, field.in(f))
 	switch {
@@ -121,7 +121,7 @@ func (f *Client) takeField(given map[string]json.RawMessage, field field) error 
 	case isEmpty:
 		err = field.option.CheckEmpty(api.InFrame)
 	case f.IsMessage():
-		err = field.option.Accept(&f.Target, api.InFrame)
+		err = field.option.Accept(&f.SendOptions, api.InFrame)
 	}
 	if err != nil {
 		return usage("%v", err)
@@ -129,14 +129,14 @@ func (f *Client) takeField(given map[string]json.RawMessage, field field) error 
 	return nil
 }
 
-func (f *Client) setDefaults() {
+func (f *FromClient) setDefaults() {
 	if f.IsMessage() && f.Type != api.KindPublish {
 		f.Topic = api.DefaultTopic
 	}
 }
 
 // takeBody decodes a body that is in the line.
-func (f *Client) takeBody(given map[string]json.RawMessage) error {
+func (f *FromClient) takeBody(given map[string]json.RawMessage) error {
 	isRaw, isText, isBase64 := isGiven(given, fieldSize), isGiven(given, fieldText), isGiven(given, fieldBase64)
 	delete(given, fieldSize)
 	var text string

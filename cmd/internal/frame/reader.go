@@ -71,7 +71,7 @@ func (r *Reader) Trim() {
 //
 // An *api.Fault reports a wrong frame, of which f has the Type, Ref and Seq that were readable. Reading may
 // go on unless it is a [BrokenError]. Any other error is that of the source.
-func (r *Reader) ReadClient(f *Client) (err error) {
+func (r *Reader) ReadClient(f *FromClient) (err error) {
 	size, wrong := r.readHead(f)
 	if size == noSize {
 		return wrong
@@ -90,13 +90,13 @@ func (r *Reader) ReadClient(f *Client) (err error) {
 }
 
 // readHead is parse for the next line. With an error of the source, the size is noSize.
-func (r *Reader) readHead(f *Client) (size int64, err error) {
+func (r *Reader) readHead(f *FromClient) (size int64, err error) {
 	line, err := r.line()
 	if err == errLongLine {
 		return r.skipLongLine(f)
 	}
 	if err != nil {
-		*f = Client{}
+		*f = FromClient{}
 		return noSize, err
 	}
 	if size, ok := r.scanner.scan(line, f); ok {
@@ -106,12 +106,12 @@ func (r *Reader) readHead(f *Client) (size int64, err error) {
 }
 
 // skipLongLine is readHead for a line of more than MaxLine bytes, which it does not hold in memory.
-func (r *Reader) skipLongLine(f *Client) (size int64, err error) {
+func (r *Reader) skipLongLine(f *FromClient) (size int64, err error) {
 	why := api.NewFault(api.CodeTooLarge, "", fmt.Sprintf("%v; a body can be up to %d bytes", errLongLine, api.MaxMessage), nil)
 	var s skimmer
 	for skipped := 0; s.state != skimLost && skipped < maxSkippedLine; {
 		if err := r.fill(1, 1); err != nil {
-			*f = Client{}
+			*f = FromClient{}
 			return noSize, err
 		}
 		piece, rest, isLast := bytes.Cut(r.unread, []byte{'\n'})
@@ -122,7 +122,7 @@ func (r *Reader) skipLongLine(f *Client) (size int64, err error) {
 			return s.reject(f, why)
 		}
 	}
-	*f = Client{}
+	*f = FromClient{}
 	return noSize, BrokenError{why}
 }
 

@@ -21,7 +21,7 @@ func TestFramesOfReleases(t *testing.T) {
 		}
 		frames := NewReader(bytes.NewReader(text))
 		for number := 1; err != io.EOF; number++ {
-			err = frames.ReadClient(new(Client))
+			err = frames.ReadClient(new(FromClient))
 			if err != nil && err != io.EOF {
 				t.Fatalf("%s: frame %d: %v", list, number, err)
 			}

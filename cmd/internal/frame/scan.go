@@ -22,8 +22,8 @@ type scanner struct {
 }
 
 // scan is parse for the lines that it knows.
-func (s *scanner) scan(line []byte, f *Client) (size int64, ok bool) {
-	*f = Client{}
+func (s *scanner) scan(line []byte, f *FromClient) (size int64, ok bool) {
+	*f = FromClient{}
 	s.rest = line
 	if !s.skip(`{"type":`) || !s.scanType(f) {
 		return 0, false
@@ -39,7 +39,7 @@ func (s *scanner) scan(line []byte, f *Client) (size int64, ok bool) {
 	return size, string(s.rest) == "}"
 }
 
-func (s *scanner) scanType(f *Client) bool {
+func (s *scanner) scanType(f *FromClient) bool {
 	name, _ := s.quoted()
 	switch string(name) {
 	case api.KindPublish:
@@ -59,7 +59,7 @@ func (s *scanner) scanType(f *Client) bool {
 }
 
 // scanValue reads the value of a field. Those that nearly all frames have need no search in the layout.
-func (s *scanner) scanValue(name []byte, f *Client, size *int64) (ok bool) {
+func (s *scanner) scanValue(name []byte, f *FromClient, size *int64) (ok bool) {
 	isAnswer := f.Type == TypeAnswer
 	switch string(name) {
 	case "ref":

@@ -91,8 +91,8 @@ func (s *skimmer) endMember() {
 }
 
 // reject is parse for the line that s was given. It sets the fields of f that were readable, and returns why.
-func (s *skimmer) reject(f *Client, why *api.Fault) (size int64, err error) {
-	*f = Client{}
+func (s *skimmer) reject(f *FromClient, why *api.Fault) (size int64, err error) {
+	*f = FromClient{}
 	if s.state != skimBehind {
 		return noSize, BrokenError{why}
 	}

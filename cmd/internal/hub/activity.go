@@ -120,16 +120,16 @@ func jobID(m *api.Message) string {
 
 // Handler is the state of one attached listener or subscriber that answers messages.
 type Handler struct {
-	Session string
+	ListenerID string
 	api.Handler
 
 	attached time.Time
 }
 
-func (a *activity) describe(session string, opts api.ListenOptions, running int) Handler {
+func (a *activity) describe(listenerID string, opts api.ListenOptions, running int) Handler {
 	h := api.Handler{Topics: opts.Topics, Groups: opts.Groups, CommandState: a.command, HandlerCounts: a.counts}
 	h.Running = running
-	return Handler{Session: session, Handler: h, attached: a.attached}
+	return Handler{ListenerID: listenerID, Handler: h, attached: a.attached}
 }
 
 // Handlers describes the listeners and subscribers that answer messages, and others that hold messages up.
@@ -147,14 +147,14 @@ func (h *Hub) Handlers() (all []Handler) {
 		isAtWork := l.presence.isAttached() && (l.role == answers || l.role == prints && l.isFrozen())
 		isFull := l.blocked > 0 && l.waiting.len > 0
 		if isAtWork || isFull {
-			described := l.describe(l.session, l.opts, l.load())
+			described := l.describe(l.listenerID, l.opts, l.load())
 			described.Waiting, described.Full = l.waiting.len, isFull
 			described.FrozenSince = cmp.Or(described.FrozenSince, l.stuckSince())
 			all = append(all, described)
 		}
 	}
 	slices.SortFunc(all, func(a, b Handler) int {
-		return cmp.Or(a.attached.Compare(b.attached), cmp.Compare(a.Session, b.Session))
+		return cmp.Or(a.attached.Compare(b.attached), cmp.Compare(a.ListenerID, b.ListenerID))
 	})
 	return all
 }

@@ -70,7 +70,7 @@ func TestListenerWhoseHandlersNeverEndIsReportedAsFrozen(t *testing.T) {
 		expect(t, "with a message within its time", isReported(), false)
 		<-second
 		expect(t, "with all slots stuck", isReported(), true)
-		w.Answer(l.session, stuck.Seq, api.Answer{})
+		w.Answer(l.listenerID, stuck.Seq, api.Answer{})
 		expect(t, "after an answer", isReported(), false)
 	})
 }

@@ -20,9 +20,9 @@ func TestWhoDecides(t *testing.T) {
 	watcher := func(h *Hub) { with(h, api.ListenOptions{Watch: true}) }
 	handler := func(h *Hub) { oneSlot(h, "t") }
 	downHandler := func(h *Hub) {
-		_ = h.Report(oneSlot(h, "t").session, api.ListenerReport{CommandState: api.CommandState{Down: true}})
+		_ = h.Report(oneSlot(h, "t").listenerID, api.ListenerReport{CommandState: api.CommandState{Down: true}})
 	}
-	drainingHandler := func(h *Hub) { h.Answer(oneSlot(h, "t").session, api.SeqDrain, api.Answer{}) }
+	drainingHandler := func(h *Hub) { h.Answer(oneSlot(h, "t").listenerID, api.SeqDrain, api.Answer{}) }
 	endedHandler := func(h *Hub) { h.detach(oneSlot(h, "t")) }
 	configured := func(s Scope) func(*Hub) { return func(h *Hub) { h.Reserve([]Scope{s}) } }
 	type present = []func(*Hub)
@@ -66,7 +66,7 @@ func TestLookAtAFailingJobDoesNotHandleIt(t *testing.T) {
 		w := newWorld()
 		w.mode = PrintOff
 		job := outbox.Message{ID: "n2/s/1", From: "n2", Topic: "t"}
-		w.attach(t.Context(), api.ListenOptions{Answer: true, Limit: 1}, func(api.Record) *api.Answer {
+		w.attach(t.Context(), api.ListenOptions{Answer: true, Limit: 1}, func(api.ListenerEvent) *api.Answer {
 			return &api.Answer{Verdict: api.NotNow, Err: "no database"}
 		})
 		looked := w.attach(t.Context(), api.ListenOptions{Limit: 1}, say(""))

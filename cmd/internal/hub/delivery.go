@@ -41,20 +41,20 @@ var errListenerStuck = fmt.Errorf("%w: the listener did not reply within its tim
 
 func (d *delivery) size() int { return len(d.msg.Body) + messageBytes }
 
-func (d *delivery) record() api.Record {
-	return api.Record{Type: api.RecordMessage, Seq: d.seq, Message: new(d.msg.Message)}
+func (d *delivery) event() api.ListenerEvent {
+	return api.ListenerEvent{Type: api.ListenerMessage, Seq: d.seq, Message: new(d.msg.Message)}
 }
 
 // maxOffered is the size of the largest body that send lets a Sink encode under the Hub's mutex, in bytes.
 const maxOffered = 4 << 10
 
-// sendLocked passes d to the client of its listener: straight to the connection if no record is ahead of it, and
+// sendLocked passes d to the client of its listener: straight to the connection if no event is ahead of it, and
 // otherwise by the goroutine of Listen.
 func (h *Hub) sendLocked(d *delivery) {
 	l, m := d.to, &d.msg.Message
 	l.enter(d)
 	isNext := !l.isYielding && len(l.notes) == 0 && l.lost == 0
-	if isNext && l.takesDirectly() && len(m.Body) <= maxOffered && l.opts.Sink.Offer(d.seq, m, h.batch) {
+	if isNext && l.takesFastPath() && len(m.Body) <= maxOffered && l.opts.Sink.Offer(d.seq, m, h.batch) {
 		l.given[d.seq] = d
 		return
 	}
@@ -87,7 +87,7 @@ func (h *Hub) finishLocked(d *delivery, r result) {
 	case r.err != errUnseen:
 		h.settleLocked(m, r)
 		m.isReusable = m.pending != nil
-	case m.pending != nil: // the fast way has not kept its body
+	case m.pending != nil: // the fast path has not kept its body
 		h.settleLocked(m, result{err: errGivenBack})
 	default:
 		m.at = nil
@@ -125,7 +125,7 @@ func (h *Hub) stopWorkLocked(d *delivery, s stop) {
 }
 
 func (l *listener) sendCancel(d *delivery, reason string) {
-	l.notes = append(l.notes, api.Record{Type: api.RecordCancel, Seq: d.seq, Reason: reason})
+	l.notes = append(l.notes, api.ListenerEvent{Type: api.ListenerCancel, Seq: d.seq, Reason: reason})
 	l.signal()
 }
 

@@ -20,10 +20,10 @@ func (s offerSink) Offer(_ uint64, m *api.Message, _ *flush.Batch) bool {
 	return true
 }
 
-func TestOfferOvertakesNoRecord(t *testing.T) {
+func TestOfferOvertakesNoEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, heard, room := newWorld(), make(chan string, 4), make(chan struct{})
-		w.attach(t.Context(), api.ListenOptions{Sink: offerSink{heard: heard}}, func(r api.Record) *api.Answer {
+		w.attach(t.Context(), api.ListenOptions{Sink: offerSink{heard: heard}}, func(r api.ListenerEvent) *api.Answer {
 			if r.Message != nil {
 				<-room
 				heard <- "yielded " + r.Message.Topic

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// This file is the fast way of a send or request: from the goroutine that reads a peer straight to the
+// This file is the fast path of a send or request: from the goroutine that reads a peer straight to the
 // connection of a listener, and back. No goroutine waits for the answer, and no timer runs for it.
 
 // sweepTime is how often the hub looks for such messages whose senders have given up.
@@ -19,13 +19,13 @@ const sweepTime = 25 * time.Millisecond
 
 var errGivenBack = fmt.Errorf("%w: %w", unicast.ErrBusy, errUnseen)
 
-// directMessages has zeroed messages for the fast way, whose garbage would otherwise cost a twentieth of its speed.
-var directMessages = sync.Pool{New: func() any { return new(message) }}
+// fastMessages has zeroed messages for the fast path, whose garbage would otherwise cost a twentieth of its speed.
+var fastMessages = sync.Pool{New: func() any { return new(message) }}
 
 // Start implements unicast.Starter. It takes a message only if nothing speaks against giving it to a listener at once.
 func (h *Hub) Start(p *unicast.Pending, um *unicast.Message, b *flush.Batch) bool {
 	id, now := um.ID.String(), time.Now()
-	m := directMessages.Get().(*message)
+	m := fastMessages.Get().(*message)
 	m.Kind, m.Topic, m.Group = kindName(um.Kind), um.Topic, um.Group
 	m.pending, m.lane.plain = p, um.Plain
 	h.mu.Lock()
@@ -34,7 +34,7 @@ func (h *Hub) Start(p *unicast.Pending, um *unicast.Message, b *flush.Batch) boo
 	m.number = h.arrivals
 	a := h.audienceOfLocked(m.Group, m.Topic)
 	l := nextFree(a.listeners, m)
-	if l == nil || !l.takesDirectly() || a.find((*listener).getsCopies) != nil {
+	if l == nil || !l.takesFastPath() || a.find((*listener).getsCopies) != nil {
 		return false
 	}
 	h.offered = api.Message{
@@ -54,9 +54,9 @@ func (h *Hub) Start(p *unicast.Pending, um *unicast.Message, b *flush.Batch) boo
 	return true
 }
 
-// takesDirectly reports whether l may be given a message whose body the hub does not keep. A listener that
+// takesFastPath reports whether l may be given a message whose body the hub does not keep. A listener that
 // runs commands may give one back, and then another needs the body.
-func (l *listener) takesDirectly() bool {
+func (l *listener) takesFastPath() bool {
 	return l.opts.Sink != nil && !l.opts.Paused && len(l.unsent) == 0
 }
 
@@ -72,7 +72,7 @@ func (h *Hub) sweepSoonLocked(l *listener) {
 	}
 }
 
-// sweep cancels the messages on the fast way whose senders have given up. It repeats while any are left.
+// sweep cancels the messages on the fast path whose senders have given up. It repeats while any are left.
 func (h *Hub) sweep() {
 	var b flush.Batch
 	defer b.Flush()

@@ -62,7 +62,7 @@ func TestMembershipFollowsListeners(t *testing.T) {
 	if h.detach(one); !in["@g"] || !in["@own"] || in["@new"] {
 		t.Errorf("with one listener left the node is in %v", in)
 	}
-	if h.Answer(two.session, api.SeqDrain, api.Answer{}); in["@g"] {
+	if h.Answer(two.listenerID, api.SeqDrain, api.Answer{}); in["@g"] {
 		t.Error("a draining listener keeps the node in its group")
 	}
 }
@@ -106,7 +106,7 @@ func TestSlotsCountAllWork(t *testing.T) {
 		offers("a", 2, "idle")
 		for group, own := range map[string]int{"": 0, "@g": 1} { // the mailbox itself counts a job
 			done := submit(t, h, group, "b")
-			rec, _ := h.next(wide)
+			ev, _ := h.next(wide)
 			offers("a", 1, "busy")
 			offers("b", own, "busy")
 			if err := <-submit(t, h, "@g", "b"); !errors.Is(err, unicast.ErrBusy) {
@@ -115,7 +115,7 @@ func TestSlotsCountAllWork(t *testing.T) {
 			<-done
 			h.next(wide)
 			offers("b", 0, "the sender gave up and the command still runs")
-			h.Answer(wide.session, rec.Seq, api.Answer{})
+			h.Answer(wide.listenerID, ev.Seq, api.Answer{})
 			offers("b", 1, "answered")
 		}
 		if h.detach(wide); len(wide.pools)+len(narrow.pools) != 0 {
@@ -130,11 +130,11 @@ func TestDeclinedMessageIsNotDelivered(t *testing.T) {
 		listeners := []*listener{oneSlot(h, "*", "@g"), oneSlot(h, "*", "@g")}
 		done := submit(t, h, "@g", "t")
 		for i, l := range listeners {
-			rec, ok := h.next(l)
+			ev, ok := h.next(l)
 			if !ok {
 				t.Fatalf("listener %d did not get the message", i)
 			}
-			h.Answer(l.session, rec.Seq, api.Answer{Err: "broken", Verdict: api.Declined})
+			h.Answer(l.listenerID, ev.Seq, api.Answer{Err: "broken", Verdict: api.Declined})
 			synctest.Wait()
 		}
 		if err := <-done; !errors.Is(err, unicast.ErrNoListener) || in["@g"] {

@@ -52,13 +52,13 @@ type Hub struct {
 	copyMemory budget.Account    // of unconfirmed copies
 	shown      map[string]*shown // by retryKey
 
-	// Of the fast way.
+	// Of the fast path.
 	offered api.Message  // here so that it is not allocated each time
 	batch   *flush.Batch // that of unlock, while it moves messages on
 	remote  addrText
 	swept   []*listener // that may have such messages; a sweep is due while there are any
 
-	subscribers sync.Map // *subscriber by session
+	subscribers sync.Map // *subscriber by listenerID
 
 	draining context.Context // ends with Drain
 	drain    context.CancelFunc
@@ -118,7 +118,7 @@ func (h *Hub) touchLocked(l *listener) {
 }
 
 // unlock moves the messages of the touched listeners on, releases h.mu, and tells the senders of the settled
-// messages. Replies on the fast way leave when b is flushed, or at once if it is nil.
+// messages. Replies on the fast path leave when b is flushed, or at once if it is nil.
 func (h *Hub) unlock(b *flush.Batch) {
 	h.batch = b
 	for i := 0; i < len(h.touched); i++ { // follow may touch further ones

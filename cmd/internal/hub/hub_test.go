@@ -42,29 +42,29 @@ func (w *world) hasPrinted() []string {
 
 // attach starts a listener that answers each message with what fn says; a nil
 // answer means that it keeps the message.
-func (w *world) attach(ctx context.Context, opts api.ListenOptions, fn func(api.Record) *api.Answer) (gone <-chan struct{}) {
-	records := w.Listen(ctx, "n", opts)
+func (w *world) attach(ctx context.Context, opts api.ListenOptions, fn func(api.ListenerEvent) *api.Answer) (gone <-chan struct{}) {
+	events := w.Listen(ctx, "n", opts)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		var session string
-		for rec, err := range records {
+		var listenerID string
+		for ev, err := range events {
 			if err != nil {
 				return
 			}
-			if rec.Type == api.RecordAttached {
-				session = rec.Session
+			if ev.Type == api.ListenerAttached {
+				listenerID = ev.ListenerID
 			}
-			if a := fn(rec); a != nil && rec.Type == api.RecordMessage {
-				w.Answer(session, rec.Seq, *a)
+			if a := fn(ev); a != nil && ev.Type == api.ListenerMessage {
+				w.Answer(listenerID, ev.Seq, *a)
 			}
 		}
 	}()
 	return done
 }
 
-func say(s string) func(api.Record) *api.Answer {
-	return func(r api.Record) *api.Answer {
+func say(s string) func(api.ListenerEvent) *api.Answer {
+	return func(r api.ListenerEvent) *api.Answer {
 		if r.Message == nil {
 			return nil
 		}
@@ -121,8 +121,8 @@ func TestPrintingListeners(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var mu sync.Mutex
 		heard := map[string][]string{}
-		keep := func(who string) func(api.Record) *api.Answer {
-			return func(r api.Record) *api.Answer {
+		keep := func(who string) func(api.ListenerEvent) *api.Answer {
+			return func(r api.ListenerEvent) *api.Answer {
 				if r.Message == nil {
 					return nil
 				}
@@ -177,7 +177,7 @@ func TestPrintingListenerFails(t *testing.T) {
 			w := newWorld()
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			w.attach(ctx, api.ListenOptions{}, func(r api.Record) *api.Answer {
+			w.attach(ctx, api.ListenOptions{}, func(r api.ListenerEvent) *api.Answer {
 				if r.Message == nil {
 					return nil
 				}
@@ -234,7 +234,7 @@ func TestAnswerIsAnError(t *testing.T) {
 		w := newWorld()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		w.attach(ctx, api.ListenOptions{Answer: true}, func(api.Record) *api.Answer { return &api.Answer{Err: "no such order"} })
+		w.attach(ctx, api.ListenOptions{Answer: true}, func(api.ListenerEvent) *api.Answer { return &api.Answer{Err: "no such order"} })
 		synctest.Wait()
 		for _, kind := range []codec.Kind{codec.KindSend, codec.KindRequest} {
 			if _, err := w.Handle(t.Context(), mail(kind, "t", "x")); err == nil || err.Error() != "no such order" {
@@ -253,7 +253,7 @@ func TestWaitingMessagesKeepTheirOrder(t *testing.T) {
 		defer cancel()
 		release := make(chan struct{})
 		var got, want []string
-		gone := w.attach(ctx, api.ListenOptions{Answer: true}, func(r api.Record) *api.Answer {
+		gone := w.attach(ctx, api.ListenOptions{Answer: true}, func(r api.ListenerEvent) *api.Answer {
 			if r.Message != nil {
 				<-release
 				got = append(got, string(r.Message.Body))

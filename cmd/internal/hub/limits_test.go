@@ -24,15 +24,15 @@ func TestSlots(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		var mu sync.Mutex
-		var given []api.Record
-		session := ""
-		w.attach(ctx, api.ListenOptions{Answer: true, Slots: 2}, func(r api.Record) *api.Answer {
+		var given []api.ListenerEvent
+		listenerID := ""
+		w.attach(ctx, api.ListenOptions{Answer: true, Slots: 2}, func(r api.ListenerEvent) *api.Answer {
 			mu.Lock()
 			defer mu.Unlock()
-			if r.Type == api.RecordAttached {
-				session = r.Session
+			if r.Type == api.ListenerAttached {
+				listenerID = r.ListenerID
 			}
-			if r.Type == api.RecordMessage {
+			if r.Type == api.ListenerMessage {
 				given = append(given, r)
 			}
 			return nil
@@ -53,7 +53,7 @@ func TestSlots(t *testing.T) {
 			}
 			seq := given[done].Seq
 			mu.Unlock()
-			w.Answer(session, seq, api.Answer{})
+			w.Answer(listenerID, seq, api.Answer{})
 			if err := <-results; err != nil {
 				t.Error(err)
 			}
@@ -69,7 +69,7 @@ func TestWaitEndsWithTheSender(t *testing.T) {
 		defer cancel()
 		var mu sync.Mutex
 		var types []string
-		w.attach(ctx, api.ListenOptions{Answer: true, Slots: 1}, func(r api.Record) *api.Answer {
+		w.attach(ctx, api.ListenOptions{Answer: true, Slots: 1}, func(r api.ListenerEvent) *api.Answer {
 			mu.Lock()
 			defer mu.Unlock()
 			types = append(types, r.Type)
@@ -89,7 +89,7 @@ func TestWaitEndsWithTheSender(t *testing.T) {
 		synctest.Wait()
 		mu.Lock()
 		defer mu.Unlock()
-		if want := []string{api.RecordAttached, api.RecordMessage, api.RecordCancel}; !slices.Equal(types, want) {
+		if want := []string{api.ListenerAttached, api.ListenerMessage, api.ListenerCancel}; !slices.Equal(types, want) {
 			t.Errorf("the listener was told %q, want %q", types, want)
 		}
 	})
@@ -101,7 +101,7 @@ func TestListenerGoesAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		ctx, leave := context.WithCancel(t.Context())
-		w.attach(ctx, api.ListenOptions{Answer: true, Slots: 1}, func(api.Record) *api.Answer { return nil })
+		w.attach(ctx, api.ListenOptions{Answer: true, Slots: 1}, func(api.ListenerEvent) *api.Answer { return nil })
 		synctest.Wait()
 
 		type result struct {
@@ -135,7 +135,7 @@ func TestLastListenerGoesAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		ctx, leave := context.WithCancel(t.Context())
-		w.attach(ctx, api.ListenOptions{Answer: true, Slots: 1}, func(api.Record) *api.Answer { return nil })
+		w.attach(ctx, api.ListenOptions{Answer: true, Slots: 1}, func(api.ListenerEvent) *api.Answer { return nil })
 		synctest.Wait()
 		go w.Handle(t.Context(), mail(codec.KindRequest, "t", "keeps it busy"))
 		synctest.Wait()
@@ -162,7 +162,7 @@ func TestLimit(t *testing.T) {
 			w := newWorld()
 			var mu sync.Mutex
 			var types []string
-			gone := w.attach(t.Context(), api.ListenOptions{Answer: answer, Slots: 9, Limit: 2}, func(r api.Record) *api.Answer {
+			gone := w.attach(t.Context(), api.ListenOptions{Answer: answer, Slots: 9, Limit: 2}, func(r api.ListenerEvent) *api.Answer {
 				mu.Lock()
 				defer mu.Unlock()
 				types = append(types, r.Type)
@@ -175,7 +175,7 @@ func TestLimit(t *testing.T) {
 				}
 			}
 			<-gone
-			want := []string{api.RecordAttached, api.RecordMessage, api.RecordMessage, api.RecordEnd}
+			want := []string{api.ListenerAttached, api.ListenerMessage, api.ListenerMessage, api.ListenerEnd}
 			if !slices.Equal(types, want) {
 				t.Errorf("answer %v: told %q, want %q", answer, types, want)
 			}
@@ -196,7 +196,7 @@ func TestSlowPrintingListener(t *testing.T) {
 		resume := make(chan struct{})
 		var mu sync.Mutex
 		lost, heard := 0, 0
-		w.attach(ctx, api.ListenOptions{}, func(r api.Record) *api.Answer {
+		w.attach(ctx, api.ListenOptions{}, func(r api.ListenerEvent) *api.Answer {
 			if r.Message != nil && r.Seq == 1 {
 				<-resume
 			}
@@ -242,7 +242,7 @@ func TestStoppedListenerHoldsUpNobody(t *testing.T) {
 		w := newWorld()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		w.attach(ctx, api.ListenOptions{}, func(api.Record) *api.Answer {
+		w.attach(ctx, api.ListenOptions{}, func(api.ListenerEvent) *api.Answer {
 			<-ctx.Done()
 			return nil
 		})
@@ -276,8 +276,8 @@ func TestPushesWaitForListenerThatWorks(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		const pushes = 40
 		got := 0
-		gone := w.attach(ctx, api.ListenOptions{}, func(r api.Record) *api.Answer {
-			if r.Type == api.RecordMessage {
+		gone := w.attach(ctx, api.ListenOptions{}, func(r api.ListenerEvent) *api.Answer {
+			if r.Type == api.ListenerMessage {
 				got++
 				time.Sleep(stallTime / 2)
 			}
@@ -307,16 +307,16 @@ func TestQueuesOfAllAreBounded(t *testing.T) {
 		topics := func(i int) []string { return []string{fmt.Sprint("own", i), "all"} }
 		var gone []<-chan struct{}
 		for i := range listeners {
-			gone = append(gone, w.attach(ctx, api.ListenOptions{Topics: topics(i)}, func(r api.Record) *api.Answer {
-				if r.Type == api.RecordMessage {
+			gone = append(gone, w.attach(ctx, api.ListenOptions{Topics: topics(i)}, func(r api.ListenerEvent) *api.Answer {
+				if r.Type == api.ListenerMessage {
 					<-ctx.Done()
 				}
 				return nil
 			}))
 		}
 		heard := 0
-		w.attach(t.Context(), api.ListenOptions{}, func(r api.Record) *api.Answer {
-			if r.Type != api.RecordMessage {
+		w.attach(t.Context(), api.ListenOptions{}, func(r api.ListenerEvent) *api.Answer {
+			if r.Type != api.ListenerMessage {
 				return nil
 			}
 			heard++
@@ -347,8 +347,8 @@ func TestQueuesOfAllAreBounded(t *testing.T) {
 			t.Errorf("all hold %d bytes", got)
 		}
 		late, stop := context.WithCancel(t.Context())
-		gone = append(gone, w.attach(late, api.ListenOptions{Topics: []string{"late"}}, func(r api.Record) *api.Answer {
-			if r.Type == api.RecordMessage {
+		gone = append(gone, w.attach(late, api.ListenOptions{Topics: []string{"late"}}, func(r api.ListenerEvent) *api.Answer {
+			if r.Type == api.ListenerMessage {
 				<-late.Done()
 			}
 			return nil
@@ -377,7 +377,7 @@ func TestQueuesOfAllAreBounded(t *testing.T) {
 func TestClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
-		gone := w.attach(t.Context(), api.ListenOptions{Answer: true}, func(api.Record) *api.Answer { return nil })
+		gone := w.attach(t.Context(), api.ListenOptions{Answer: true}, func(api.ListenerEvent) *api.Answer { return nil })
 		synctest.Wait()
 		got := make(chan error, 1)
 		go func() { _, err := w.Handle(t.Context(), mail(codec.KindRequest, "t", "x")); got <- err }()

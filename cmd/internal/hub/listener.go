@@ -36,10 +36,10 @@ func roleOf(opts api.ListenOptions) role {
 
 // listener is the Hub's side of a listener. The Hub's mutex guards it.
 type listener struct {
-	session string
-	number  uint64 // counts the listeners of the Hub
-	opts    api.ListenOptions
-	role    role
+	listenerID string
+	number     uint64 // counts the listeners of the Hub
+	opts       api.ListenOptions
+	role       role
 	activity
 	resumption
 
@@ -61,11 +61,11 @@ type listener struct {
 	bytes      int                  // of unsent and given
 	answered   uint64               // deliveries, ever
 	isStalled  bool                 // a push has waited for it in vain, and it has confirmed nothing since
-	isYielding bool                 // Listen has taken a record that may not be at the Sink yet
+	isYielding bool                 // Listen has taken an event that may not be at the Sink yet
 	overdue    overdueTimer
-	notes      []api.Record  // about given messages: cancels, and the jobs that were handed over
-	lost       int           // messages missed since the last RecordLagged
-	wake       chan struct{} // has an element when there may be a new record
+	notes      []api.ListenerEvent // about given messages: cancels, and the jobs that were handed over
+	lost       int                 // messages missed since the last ListenerLagged
+	wake       chan struct{}       // has an element when there may be a new event
 
 	isTouched, hasMoved bool // see Hub.touchLocked
 	isSwept             bool // it is in Hub.swept
@@ -81,7 +81,7 @@ func newListener(opts api.ListenOptions, memory *budget.Budget) *listener {
 		opts.Topics = []string{"*"}
 	}
 	return &listener{
-		session: rand.Text(), opts: opts, role: roleOf(opts), activity: newActivity(opts),
+		listenerID: rand.Text(), opts: opts, role: roleOf(opts), activity: newActivity(opts),
 		waiting: newQueue(memory), given: make(map[uint64]*delivery), wake: make(chan struct{}, 1),
 	}
 }
@@ -136,26 +136,26 @@ func (l *listener) enter(d *delivery) {
 	l.bytes += d.size()
 }
 
-// pop removes and returns the listener's next record.
-func (l *listener) pop() (rec api.Record, ok bool) {
+// pop removes and returns the listener's next event.
+func (l *listener) pop() (ev api.ListenerEvent, ok bool) {
 	if len(l.notes) > 0 {
-		rec = l.notes[0]
+		ev = l.notes[0]
 		l.notes = l.notes[1:]
-		return rec, true
+		return ev, true
 	}
 	if l.lost > 0 {
-		rec.Type, rec.Lost = api.RecordLagged, l.lost
+		ev.Type, ev.Lost = api.ListenerLagged, l.lost
 		l.lost = 0
-		return rec, true
+		return ev, true
 	}
 	if len(l.unsent) == 0 {
-		return rec, false
+		return ev, false
 	}
 	d := l.unsent[0]
 	l.unsent[0] = nil
 	l.unsent = l.unsent[1:]
 	l.given[d.seq] = d
-	return d.record(), true
+	return d.event(), true
 }
 
 func (l *listener) signal() {

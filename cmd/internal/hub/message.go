@@ -22,7 +22,7 @@ type message struct {
 	acknowledged bool            // its sender has stopped waiting, so a rejection would lose it
 	lane         laneKey
 
-	// One of these gets the result. On the fast way the message has no body.
+	// One of these gets the result. On the fast path the message has no body.
 	done    func(result)
 	pending *unicast.Pending
 
@@ -45,7 +45,7 @@ type message struct {
 
 	result      result
 	nextSettled *message
-	isReusable  bool // it took the fast way and was answered, so nothing refers to it once its sender is told
+	isReusable  bool // it took the fast path and was answered, so nothing refers to it once its sender is told
 }
 
 // stage says where a message is.
@@ -147,6 +147,6 @@ func (m *message) tellSender(b *flush.Batch) {
 	}
 	if m.isReusable {
 		*m = message{}
-		directMessages.Put(m)
+		fastMessages.Put(m)
 	}
 }

@@ -14,11 +14,11 @@ import (
 )
 
 // attachReporting attaches an answering listener, and returns the function by which it reports.
-func (w *world) attachReporting(t *testing.T, fn func(api.Record) *api.Answer) func(slots int, state api.CommandState) {
+func (w *world) attachReporting(t *testing.T, fn func(api.ListenerEvent) *api.Answer) func(slots int, state api.CommandState) {
 	w.attach(t.Context(), api.ListenOptions{Answer: true, Paused: true}, fn)
-	session := w.Handlers()[0].Session
+	listenerID := w.Handlers()[0].ListenerID
 	return func(slots int, state api.CommandState) {
-		if err := w.Report(session, api.ListenerReport{Slots: slots, CommandState: state}); err != nil {
+		if err := w.Report(listenerID, api.ListenerReport{Slots: slots, CommandState: state}); err != nil {
 			t.Error(err)
 		}
 	}
@@ -62,7 +62,7 @@ func TestPushWaitsForACommandThatIsDown(t *testing.T) {
 func TestSuspendedListenerDoesNotKeepAStoredJob(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
-		report := w.attachReporting(t, func(api.Record) *api.Answer { return nil })
+		report := w.attachReporting(t, func(api.ListenerEvent) *api.Answer { return nil })
 		report(1, api.CommandState{Timeout: time.Hour})
 		began := time.Now()
 		err := w.HandleOutbox(t.Context(), nil, outbox.Message{Topic: "t"})

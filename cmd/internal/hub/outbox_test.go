@@ -38,10 +38,10 @@ func TestOutboxMessages(t *testing.T) {
 			t.Errorf("it says %v", err)
 		}
 	}
-	answer := func(text string) func(api.Record) *api.Answer {
-		return func(api.Record) *api.Answer { return &api.Answer{Err: text} }
+	answer := func(text string) func(api.ListenerEvent) *api.Answer {
+		return func(api.ListenerEvent) *api.Answer { return &api.Answer{Err: text} }
 	}
-	silent := func(api.Record) *api.Answer { return nil }
+	silent := func(api.ListenerEvent) *api.Answer { return nil }
 
 	run("nobody listens, with --print on", func(t *testing.T, w *world, ctx context.Context) {
 		if err := bring(ctx, w.Hub); err != nil || !slices.Equal(w.hasPrinted(), []string{"outbox x"}) {
@@ -76,8 +76,8 @@ func TestOutboxMessages(t *testing.T) {
 		done := make(chan error, 1)
 		go func() { done <- w.HandleOutbox(ctx, nil, outbox.Message{ID: "n2/s/1", From: "n2"}) }()
 		time.Sleep(time.Hour)
-		rec, _ := w.next(l)
-		w.Answer(l.session, rec.Seq, api.Answer{})
+		ev, _ := w.next(l)
+		w.Answer(l.listenerID, ev.Seq, api.Answer{})
 		if err := <-done; err != nil || len(w.hasPrinted()) > 0 {
 			t.Errorf("it says %v, and printed %q", err, w.hasPrinted())
 		}
@@ -86,8 +86,8 @@ func TestOutboxMessages(t *testing.T) {
 		w.mode = PrintOff
 		l, _ := w.Hub.attach(api.ListenOptions{Limit: 1})
 		notNow(t, bring(ctx, w.Hub))
-		rec, _ := w.next(l)
-		w.Answer(l.session, rec.Seq, api.Answer{})
+		ev, _ := w.next(l)
+		w.Answer(l.listenerID, ev.Seq, api.Answer{})
 		w.detach(l)
 		notNow(t, bring(ctx, w.Hub))
 	})
@@ -98,9 +98,9 @@ func TestOutboxMessages(t *testing.T) {
 		synctest.Wait()
 		handler, _ := w.Hub.attach(api.ListenOptions{Answer: true})
 		copied, _ := w.next(printer)
-		w.Answer(printer.session, copied.Seq, api.Answer{})
+		w.Answer(printer.listenerID, copied.Seq, api.Answer{})
 		job, _ := w.next(handler)
-		w.Answer(handler.session, job.Seq, api.Answer{Err: "no"})
+		w.Answer(handler.listenerID, job.Seq, api.Answer{Err: "no"})
 		if err := <-done; err == nil || err.Error() != "no" {
 			t.Errorf("it says %v", err)
 		}
@@ -129,8 +129,8 @@ func TestOutboxMessages(t *testing.T) {
 	})
 	run("a listener fails again and again", func(t *testing.T, w *world, ctx context.Context) {
 		heard := 0
-		w.attach(ctx, api.ListenOptions{}, func(r api.Record) *api.Answer {
-			if r.Type == api.RecordMessage {
+		w.attach(ctx, api.ListenOptions{}, func(r api.ListenerEvent) *api.Answer {
+			if r.Type == api.ListenerMessage {
 				heard++
 			}
 			return &api.Answer{}

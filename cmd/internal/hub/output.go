@@ -30,17 +30,17 @@ func (h *Hub) printAssigned() {
 	l := h.output.listener
 	for {
 		h.mu.Lock()
-		rec, ok := l.pop()
-		d := l.given[rec.Seq]
+		ev, ok := l.pop()
+		d := l.given[ev.Seq]
 		h.output.isAtWork = ok
 		h.mu.Unlock()
 		if !ok {
 			return
 		}
-		if rec.Type != api.RecordMessage {
+		if ev.Type != api.ListenerMessage {
 			continue
 		}
-		err := h.print(d.msg.ctx, *rec.Message)
+		err := h.print(d.msg.ctx, *ev.Message)
 		h.mu.Lock()
 		if l.given[d.seq] == d {
 			h.finishLocked(d, result{err: err})

@@ -29,7 +29,7 @@ func TestPlainMessages(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var mu sync.Mutex
 		var heard []string
-		keep := func(r api.Record) *api.Answer {
+		keep := func(r api.ListenerEvent) *api.Answer {
 			if r.Message != nil {
 				mu.Lock()
 				defer mu.Unlock()
@@ -76,13 +76,13 @@ func TestNodesGoFirst(t *testing.T) {
 		w := newWorld()
 		ctx, cancel := context.WithCancel(t.Context())
 		var mu sync.Mutex
-		var session string
-		var held []api.Record
-		gone := w.attach(ctx, api.ListenOptions{Answer: true}, func(r api.Record) *api.Answer {
+		var listenerID string
+		var held []api.ListenerEvent
+		gone := w.attach(ctx, api.ListenOptions{Answer: true}, func(r api.ListenerEvent) *api.Answer {
 			mu.Lock()
 			defer mu.Unlock()
-			if r.Type == api.RecordAttached {
-				session = r.Session
+			if r.Type == api.ListenerAttached {
+				listenerID = r.ListenerID
 			} else {
 				held = append(held, r)
 			}
@@ -123,7 +123,7 @@ func TestNodesGoFirst(t *testing.T) {
 			r := held[len(held)-1]
 			mu.Unlock()
 			order = append(order, string(r.Message.Body))
-			w.Answer(session, r.Seq, api.Answer{Reply: []byte("ok")})
+			w.Answer(listenerID, r.Seq, api.Answer{Reply: []byte("ok")})
 		}
 		for i, who := range order {
 			if want := i >= 1 && i <= nodes; want != (who == "node") {

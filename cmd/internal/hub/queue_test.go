@@ -33,31 +33,31 @@ func (w *world) withSlots(slots int, topics ...string) *listener {
 	return l
 }
 
-// take returns the records that are ready for l.
-func take(h *Hub, l *listener) (all []api.Record) {
+// take returns the events that are ready for l.
+func take(h *Hub, l *listener) (all []api.ListenerEvent) {
 	for {
-		rec, ok := h.next(l)
+		ev, ok := h.next(l)
 		if !ok {
 			return all
 		}
-		all = append(all, rec)
-		if rec.Type == api.RecordEnd {
+		all = append(all, ev)
+		if ev.Type == api.ListenerEnd {
 			return all
 		}
 	}
 }
 
-// text shows the bodies of messages, and the types of other records.
-func text(records []api.Record) string {
+// text shows the bodies of messages, and the types of other events.
+func text(events []api.ListenerEvent) string {
 	var words []string
-	for _, rec := range records {
-		switch rec.Type {
-		case api.RecordMessage:
-			words = append(words, string(rec.Message.Body))
-		case api.RecordLagged:
-			words = append(words, fmt.Sprint("lagged:", rec.Lost))
+	for _, ev := range events {
+		switch ev.Type {
+		case api.ListenerMessage:
+			words = append(words, string(ev.Message.Body))
+		case api.ListenerLagged:
+			words = append(words, fmt.Sprint("lagged:", ev.Lost))
 		default:
-			words = append(words, rec.Type)
+			words = append(words, ev.Type)
 		}
 	}
 	return strings.Join(words, " ")
@@ -65,16 +65,16 @@ func text(records []api.Record) string {
 
 // workOff answers all that l gets, and returns its text.
 func (w *world) workOff(l *listener) string {
-	var all []api.Record
+	var all []api.ListenerEvent
 	for {
-		records := take(w.Hub, l)
-		all = append(all, records...)
-		if len(records) == 0 || records[len(records)-1].Type == api.RecordEnd {
+		events := take(w.Hub, l)
+		all = append(all, events...)
+		if len(events) == 0 || events[len(events)-1].Type == api.ListenerEnd {
 			return text(all)
 		}
-		for _, rec := range records {
-			if rec.Type == api.RecordMessage {
-				w.Answer(l.session, rec.Seq, api.Answer{})
+		for _, ev := range events {
+			if ev.Type == api.ListenerMessage {
+				w.Answer(l.listenerID, ev.Seq, api.Answer{})
 			}
 		}
 	}
@@ -89,7 +89,7 @@ func (w *world) pushAll(from, topic string, bodies ...string) (results []<-chan 
 
 func (w *world) described(l *listener) Handler {
 	all := w.Handlers()
-	return all[slices.IndexFunc(all, func(h Handler) bool { return h.Session == l.session })]
+	return all[slices.IndexFunc(all, func(h Handler) bool { return h.ListenerID == l.listenerID })]
 }
 
 func expect[T comparable](t *testing.T, what string, got, want T) {
@@ -110,7 +110,7 @@ func TestEachListenerKeepsASendersOrder(t *testing.T) {
 		first := take(w.Hub, both)
 		expect(t, "at once", text(first), "1 x")
 		expect(t, "the other listener", w.workOff(other), "3")
-		w.Answer(both.session, first[0].Seq, api.Answer{Err: "failed"})
+		w.Answer(both.listenerID, first[0].Seq, api.Answer{Err: "failed"})
 		expect(t, "later", w.workOff(both), "2 4")
 	})
 }
@@ -141,14 +141,14 @@ func TestFrozenListenerLeavesItsTopicToAnother(t *testing.T) {
 		frozen, well := w.withSlots(4, "t"), w.withSlots(1, "t")
 		w.pushAll("n2", "t", "1", "2", "3", "4")
 		expect(t, "the listener that is well", w.workOff(well), "2 3 4")
-		w.SetFrozen(frozen.session, true)
+		w.SetFrozen(frozen.listenerID, true)
 		w.pushAll("n3", "t", "5", "6")
 		expect(t, "once the other is known to be frozen", w.workOff(well), "5 6")
 		expect(t, "the report says so", w.described(frozen).FrozenSince.IsZero(), false)
 		w.detach(well)
 		w.push("n3", "t", "7")
 		expect(t, "the frozen one", text(take(w.Hub, frozen)), "1")
-		w.SetFrozen(frozen.session, false)
+		w.SetFrozen(frozen.listenerID, false)
 		expect(t, "after its thaw", w.workOff(frozen), "7")
 	})
 }
@@ -158,7 +158,7 @@ func TestFrozenListenerIsNoFreeMember(t *testing.T) {
 		l := oneSlot(w.Hub, "t", "@g")
 		slots := w.Slots("@g", "t")
 		for _, frozen := range []bool{true, false} {
-			w.SetFrozen(l.session, frozen)
+			w.SetFrozen(l.listenerID, frozen)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			_, err := slots.Acquire(ctx)
 			cancel()
@@ -172,10 +172,10 @@ func TestGivenBackPushOvertakesNothing(t *testing.T) {
 		first, second := w.withSlots(1, "t"), w.withSlots(1, "t")
 		w.pushAll("n2", "t", "1", "2")
 		expect(t, "the second listener", w.workOff(second), "2")
-		_ = w.Report(first.session, api.ListenerReport{})
-		w.Answer(first.session, take(w.Hub, first)[0].Seq, api.Answer{Verdict: api.Returned, Err: "the worker has ended"})
+		_ = w.Report(first.listenerID, api.ListenerReport{})
+		w.Answer(first.listenerID, take(w.Hub, first)[0].Seq, api.Answer{Verdict: api.Returned, Err: "the worker has ended"})
 		expect(t, "the second listener", w.workOff(second), "")
-		_ = w.Report(first.session, api.ListenerReport{Slots: 1})
+		_ = w.Report(first.listenerID, api.ListenerReport{Slots: 1})
 		expect(t, "the first listener", w.workOff(first), "1")
 	})
 }
@@ -247,7 +247,7 @@ func TestDrainGetsWhatHadArrived(t *testing.T) {
 		l := w.withSlots(1, "t")
 		w.pushAll("n2", "t", "1", "2", "3")
 		awaited := submit(t, w.Hub, "", "t")
-		w.Answer(l.session, api.SeqDrain, api.Answer{})
+		w.Answer(l.listenerID, api.SeqDrain, api.Answer{})
 		if err := <-awaited; !errors.Is(err, unicast.ErrNoListener) {
 			t.Errorf("a send that its sender can repeat: %v", err)
 		}
@@ -268,7 +268,7 @@ func TestDrainLeavesItsQueueToASuccessor(t *testing.T) {
 		w.pushAll("n2", "a", "1", "2", "3")
 		w.push("n2", "b", "4")
 		successor := w.withSlots(1, "a")
-		w.Answer(old.session, api.SeqDrain, api.Answer{})
+		w.Answer(old.listenerID, api.SeqDrain, api.Answer{})
 		expect(t, "the old listener", w.workOff(old), "1 4 end")
 		expect(t, "its successor", w.workOff(successor), "2 3")
 	})
@@ -277,9 +277,9 @@ func TestDrainLeavesItsQueueToASuccessor(t *testing.T) {
 func TestDrainLeavesNothingToAFrozenListener(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		old := w.withSlots(1, "t")
-		w.SetFrozen(w.withSlots(1, "t").session, true)
+		w.SetFrozen(w.withSlots(1, "t").listenerID, true)
 		w.pushAll("n2", "t", "1", "2", "3")
-		w.Answer(old.session, api.SeqDrain, api.Answer{})
+		w.Answer(old.listenerID, api.SeqDrain, api.Answer{})
 		expect(t, "the draining listener", w.workOff(old), "1 2 3 end")
 	})
 }
@@ -288,7 +288,7 @@ func TestGivenBackMessageDoesNotCountTowardTheLimit(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		l, _ := w.Hub.attach(api.ListenOptions{Answer: true, Limit: 1})
 		w.pushAll("n2", "t", "1", "2")
-		w.Answer(l.session, take(w.Hub, l)[0].Seq, api.Answer{Verdict: api.Returned, Err: "the worker has ended"})
+		w.Answer(l.listenerID, take(w.Hub, l)[0].Seq, api.Answer{Verdict: api.Returned, Err: "the worker has ended"})
 		expect(t, "it then gets", w.workOff(l), "1 end")
 	})
 }
@@ -303,7 +303,7 @@ func TestReplyIsNotKept(t *testing.T) {
 		}()
 		synctest.Wait()
 		buffer := []byte("tea")
-		w.AnswerNow(l.session, take(w.Hub, l)[0].Seq, api.Answer{Reply: buffer}, nil)
+		w.AnswerNow(l.listenerID, take(w.Hub, l)[0].Seq, api.Answer{Reply: buffer}, nil)
 		copy(buffer, "the next frame")
 		expect(t, "the reply", string(<-replies), "tea")
 	})
@@ -314,9 +314,9 @@ func TestEndOfADrainCountsWhatIsLeft(t *testing.T) {
 		l := w.withSlots(1, "t")
 		results := w.pushAll("n2", "t", "1", "2", "3")
 		take(w.Hub, l)
-		w.Answer(l.session, api.SeqDrain, api.Answer{})
-		w.Answer(l.session, api.SeqDrain, api.Answer{Verdict: api.Declined})
-		expect(t, "its last records", text(take(w.Hub, l)), "lagged:2 end")
+		w.Answer(l.listenerID, api.SeqDrain, api.Answer{})
+		w.Answer(l.listenerID, api.SeqDrain, api.Answer{Verdict: api.Declined})
+		expect(t, "its last events", text(take(w.Hub, l)), "lagged:2 end")
 		expect(t, "the push that ran", <-results[0], errListenerGone)
 		expect(t, "listeners", w.Size(), 0)
 		began := time.Now()
@@ -348,7 +348,7 @@ func TestStopCountsWhatWaitedForAnEndedListener(t *testing.T) {
 		w.pushAll("n2", "b", "3", "4", "5")
 		w.Drain()
 		w.push("n2", "nobody", "6")
-		w.Answer(working.session, take(w.Hub, working)[0].Seq, api.Answer{Err: "its own failure"})
+		w.Answer(working.listenerID, take(w.Hub, working)[0].Seq, api.Answer{Err: "its own failure"})
 		expect(t, "a listener that goes on", w.workOff(working), "4 5")
 		expect(t, "lost", w.Lost(), 2)
 	})
@@ -361,11 +361,11 @@ func TestEndedListenersAreForgotten(t *testing.T) {
 		for i := range 10 * maxEnded {
 			w.detach(w.withSlots(1, fmt.Sprint("reply", i)))
 		}
-		expect(t, "remembered", len(w.roster.bySession), maxEnded)
+		expect(t, "remembered", len(w.roster.byID), maxEnded)
 		expect(t, "the successor of the first", w.workOff(w.withSlots(1, "t")), "1")
 		time.Sleep(recoveryTime)
 		synctest.Wait()
-		expect(t, "remembered later", len(w.roster.bySession), 1)
+		expect(t, "remembered later", len(w.roster.byID), 1)
 	})
 }
 
@@ -390,14 +390,14 @@ func TestTimeoutOfAClient(t *testing.T) {
 			synctest.Wait()
 			job := take(w.Hub, l)[0]
 			time.Sleep(time.Minute - time.Second)
-			expect(t, "records before the timeout", text(take(w.Hub, l)), "")
+			expect(t, "events before the timeout", text(take(w.Hub, l)), "")
 			time.Sleep(time.Second)
 			synctest.Wait()
-			if !slices.ContainsFunc(take(w.Hub, l), func(r api.Record) bool { return r.Seq == job.Seq && r.Reason != "" }) {
+			if !slices.ContainsFunc(take(w.Hub, l), func(r api.ListenerEvent) bool { return r.Seq == job.Seq && r.Reason != "" }) {
 				t.Errorf("%s: the client is not told to stop", name)
 			}
 			if c.answer != nil {
-				w.Answer(l.session, job.Seq, *c.answer)
+				w.Answer(l.listenerID, job.Seq, *c.answer)
 			}
 			if err := <-done; !strings.Contains(fmt.Sprint(err), c.want) || errors.Is(err, outbox.ErrNotNow) || time.Since(began) != c.took {
 				t.Errorf("%s: got %v after %v", name, err, time.Since(began))

@@ -16,9 +16,9 @@ import (
 func (w *resumeWorld) obey(l *listener) {
 	go func() {
 		for w.Context().Err() == nil {
-			rec, ok := w.next(l)
-			if rec.Type == api.RecordCancel {
-				w.Answer(l.session, rec.Seq, api.Answer{Err: "cancelled"})
+			ev, ok := w.next(l)
+			if ev.Type == api.ListenerCancel {
+				w.Answer(l.listenerID, ev.Seq, api.Answer{Err: "cancelled"})
 				return
 			}
 			if !ok {

@@ -139,7 +139,7 @@ func (h *Hub) handOverLocked(d *delivery, l *listener) {
 	d.to = l
 	l.enter(d)
 	l.given[d.seq] = d
-	l.notes = append(l.notes, d.record())
+	l.notes = append(l.notes, d.event())
 	if d.stopped != nil {
 		l.sendCancel(d, d.stopped.answered.Error())
 	}

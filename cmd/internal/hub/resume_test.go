@@ -39,18 +39,18 @@ func (w *resumeWorld) bring(ctx context.Context, topic, id string) <-chan error 
 func (w *resumeWorld) gets(l *listener, id string) (seq uint64) {
 	w.Helper()
 	synctest.Wait()
-	rec, _ := w.next(l)
-	if rec.Message == nil || rec.Message.ID != id {
-		w.Fatalf("the listener got %+v, want the job %s", rec, id)
+	ev, _ := w.next(l)
+	if ev.Message == nil || ev.Message.ID != id {
+		w.Fatalf("the listener got %+v, want the job %s", ev, id)
 	}
-	return rec.Seq
+	return ev.Seq
 }
 
 func (w *resumeWorld) getsNothing(l *listener) {
 	w.Helper()
 	synctest.Wait()
-	if rec, ok := w.next(l); ok {
-		w.Fatalf("the listener got %+v", rec)
+	if ev, ok := w.next(l); ok {
+		w.Fatalf("the listener got %+v", ev)
 	}
 }
 
@@ -70,13 +70,13 @@ func TestStoredJobOfAReturningClient(t *testing.T) {
 			l := w.listen("t", "mine")
 			seq := w.gets(l, "1")
 			time.Sleep(time.Minute)
-			w.Answer(l.session, seq, api.Answer{})
+			w.Answer(l.listenerID, seq, api.Answer{})
 			w.ends(nil, 0)
 		},
 		"it returns before it is missed": func(w *resumeWorld) {
 			l := w.listen("t", "mine")
 			w.lose(w.first)
-			w.Answer(l.session, w.gets(l, "1"), api.Answer{})
+			w.Answer(l.listenerID, w.gets(l, "1"), api.Answer{})
 			w.ends(nil, 0)
 		},
 		"it is lost again before it reads": func(w *resumeWorld) {
@@ -105,8 +105,8 @@ func TestStoredJobOfAReturningClient(t *testing.T) {
 			w.lose(w.first)
 			l := w.listen("t", "mine", "1")
 			seq := w.gets(l, "1")
-			if rec, _ := w.next(l); rec.Type != api.RecordCancel || rec.Seq != seq {
-				w.Errorf("the listener got %+v", rec)
+			if ev, _ := w.next(l); ev.Type != api.ListenerCancel || ev.Seq != seq {
+				w.Errorf("the listener got %+v", ev)
 			}
 		},
 		"it does not hold the removed job": func(w *resumeWorld) {

@@ -13,7 +13,7 @@ import (
 
 // roster finds the listeners of a message, at a cost that does not grow with the number of other listeners.
 type roster struct {
-	bySession map[string]*listener // also those that have ended and are not forgotten
+	byID      map[string]*listener // also those that have ended and are not forgotten
 	byPattern pattern.Index[*listener]
 	attached  uint64      // numbers the listeners
 	ended     []*listener // the oldest first
@@ -37,15 +37,15 @@ type audience struct {
 }
 
 func newRoster() roster {
-	return roster{bySession: make(map[string]*listener), audiences: make(map[address]*audience)}
+	return roster{byID: make(map[string]*listener), audiences: make(map[address]*audience)}
 }
 
-func (r *roster) all() iter.Seq[*listener] { return maps.Values(r.bySession) }
+func (r *roster) all() iter.Seq[*listener] { return maps.Values(r.byID) }
 
 func (r *roster) add(l *listener) {
 	r.attached++
 	l.number = r.attached
-	r.bySession[l.session] = l
+	r.byID[l.listenerID] = l
 	for p := range indexable(l.opts.Topics) {
 		r.byPattern.Add(p, l)
 	}
@@ -53,10 +53,10 @@ func (r *roster) add(l *listener) {
 }
 
 func (r *roster) remove(l *listener) {
-	if r.bySession[l.session] != l {
+	if r.byID[l.listenerID] != l {
 		return
 	}
-	delete(r.bySession, l.session)
+	delete(r.byID, l.listenerID)
 	for p := range indexable(l.opts.Topics) {
 		r.byPattern.Remove(p, l)
 	}

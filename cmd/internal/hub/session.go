@@ -39,7 +39,7 @@ func (h *Hub) detach(l *listener) {
 	h.detachLocked(l)
 }
 
-// disconnect ends a listener whose records nobody reads any more. ctx is that of Listen.
+// disconnect ends a listener whose events nobody reads any more. ctx is that of Listen.
 func (h *Hub) disconnect(ctx context.Context, l *listener) {
 	if errors.Is(context.Cause(ctx), api.ErrListenerCancelled) {
 		h.detach(l)
@@ -59,33 +59,33 @@ func (h *Hub) detachLocked(l *listener) {
 	}
 }
 
-// Listen attaches a listener and yields its records, until ctx or the loop ends.
-func (h *Hub) Listen(ctx context.Context, agent string, opts api.ListenOptions) iter.Seq2[api.Record, error] {
+// Listen attaches a listener and yields its events, until ctx or the loop ends.
+func (h *Hub) Listen(ctx context.Context, agent string, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	l, err := h.attach(opts)
 	if err == nil {
 		context.AfterFunc(ctx, func() { h.disconnect(ctx, l) })
 	}
-	return func(yield func(api.Record, error) bool) {
+	return func(yield func(api.ListenerEvent, error) bool) {
 		if err != nil {
-			yield(api.Record{}, err)
+			yield(api.ListenerEvent{}, err)
 			return
 		}
 		defer h.disconnect(ctx, l)
-		if !yield(api.Record{Type: api.RecordAttached, Session: l.session, Agent: agent, Reports: true}, nil) {
+		if !yield(api.ListenerEvent{Type: api.ListenerAttached, ListenerID: l.listenerID, Agent: agent, Reports: true}, nil) {
 			return
 		}
 		for {
-			rec, ok := h.next(l)
+			ev, ok := h.next(l)
 			switch {
-			case ok && rec.Type == api.RecordEnd:
-				yield(rec, nil)
+			case ok && ev.Type == api.ListenerEnd:
+				yield(ev, nil)
 				return
 			case ok:
-				if !yield(rec, nil) {
+				if !yield(ev, nil) {
 					return
 				}
 			case h.isClosed():
-				yield(api.Record{}, api.Stopping("", ErrStopping))
+				yield(api.ListenerEvent{}, api.Stopping("", ErrStopping))
 				return
 			default:
 				select {
@@ -98,19 +98,19 @@ func (h *Hub) Listen(ctx context.Context, agent string, opts api.ListenOptions) 
 	}
 }
 
-// next returns a listener's next record, if there is one.
-func (h *Hub) next(l *listener) (api.Record, bool) {
+// next returns a listener's next event, if there is one.
+func (h *Hub) next(l *listener) (api.ListenerEvent, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	rec, ok := l.pop()
+	ev, ok := l.pop()
 	l.isYielding = ok
 	if ok {
-		return rec, true
+		return ev, true
 	}
 	if l.isFinished() || !l.presence.isAttached() && h.state != closed {
-		return api.Record{Type: api.RecordEnd}, true
+		return api.ListenerEvent{Type: api.ListenerEnd}, true
 	}
-	return api.Record{}, false
+	return api.ListenerEvent{}, false
 }
 
 func (h *Hub) isClosed() bool {
@@ -155,18 +155,20 @@ func errorOf(a api.Answer, topic string) error {
 
 // Answer records the answer of a listener or subscriber. An answer that comes too late is ignored.
 // An answer to api.SeqDrain says that the listener wants no further messages.
-func (h *Hub) Answer(session string, seq uint64, a api.Answer) { h.AnswerNow(session, seq, a, nil) }
+func (h *Hub) Answer(listenerID string, seq uint64, a api.Answer) {
+	h.AnswerNow(listenerID, seq, a, nil)
+}
 
 // AnswerNow is Answer on a goroutine that reads a connection. It does not keep a.Reply.
-func (h *Hub) AnswerNow(session string, seq uint64, a api.Answer, b *flush.Batch) {
-	if s := h.findSubscriber(session); s != nil {
+func (h *Hub) AnswerNow(listenerID string, seq uint64, a api.Answer, b *flush.Batch) {
+	if s := h.findSubscriber(listenerID); s != nil {
 		a.Reply = nil // a published message has none
 		s.answer(seq, a)
 		return
 	}
 	h.mu.Lock()
 	defer h.unlock(b)
-	l := h.findLocked(session)
+	l := h.findLocked(listenerID)
 	if l == nil {
 		return
 	}
@@ -210,14 +212,14 @@ func (h *Hub) dismissLocked(l *listener) {
 
 // Report changes the slots and the state of a listener or subscriber. While the command of a
 // listener is down, the node is out of its groups. The error says that it cannot enter them again.
-func (h *Hub) Report(session string, r api.ListenerReport) error {
-	if s := h.findSubscriber(session); s != nil {
+func (h *Hub) Report(listenerID string, r api.ListenerReport) error {
+	if s := h.findSubscriber(listenerID); s != nil {
 		s.change(func() { s.apply(r) })
 		return nil
 	}
 	h.mu.Lock()
 	defer h.unlock(nil)
-	l := h.findLocked(session)
+	l := h.findLocked(listenerID)
 	if l == nil {
 		return nil
 	}
@@ -235,29 +237,29 @@ func (h *Hub) Report(session string, r api.ListenerReport) error {
 }
 
 // SetFrozen says whether the client of a listener or subscriber has stopped working. A frozen one has no free slots.
-func (h *Hub) SetFrozen(session string, frozen bool) {
-	if s := h.findSubscriber(session); s != nil {
+func (h *Hub) SetFrozen(listenerID string, frozen bool) {
+	if s := h.findSubscriber(listenerID); s != nil {
 		s.change(func() { s.setFrozen(frozen) })
 		return
 	}
 	h.mu.Lock()
 	defer h.unlock(nil)
-	if l := h.findLocked(session); l != nil {
+	if l := h.findLocked(listenerID); l != nil {
 		l.setFrozen(frozen)
 		h.touchLocked(l)
 	}
 }
 
-// findLocked returns the attached listener of a session, or nil.
-func (h *Hub) findLocked(session string) *listener {
-	if l := h.roster.bySession[session]; l != nil && l.presence.isAttached() {
+// findLocked returns the attached listener with an ID, or nil.
+func (h *Hub) findLocked(listenerID string) *listener {
+	if l := h.roster.byID[listenerID]; l != nil && l.presence.isAttached() {
 		return l
 	}
 	return nil
 }
 
-func (h *Hub) findSubscriber(session string) *subscriber {
-	value, _ := h.subscribers.Load(session)
+func (h *Hub) findSubscriber(listenerID string) *subscriber {
+	value, _ := h.subscribers.Load(listenerID)
 	s, _ := value.(*subscriber)
 	return s
 }
@@ -266,7 +268,7 @@ func (h *Hub) findSubscriber(session string) *subscriber {
 func (h *Hub) Size() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return len(h.roster.bySession) - len(h.roster.ended)
+	return len(h.roster.byID) - len(h.roster.ended)
 }
 
 // Limits returns how full the queues of listeners are.

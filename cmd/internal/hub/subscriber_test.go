@@ -16,18 +16,18 @@ import (
 )
 
 // subscribe subscribes at a new node, and returns that and the name of the subscriber.
-func (w *world) subscribe(t *testing.T, opts api.ListenOptions, fn func(api.Record)) (node *parley.Node, session string) {
+func (w *world) subscribe(t *testing.T, opts api.ListenOptions, fn func(api.ListenerEvent)) (node *parley.Node, listenerID string) {
 	node = parleytest.New(t).Start(parley.Config{Name: "a"})
 	if err := w.Bind(node.Cluster, node.Topics, nil); err != nil {
 		t.Fatal(err)
 	}
 	attached := make(chan string)
 	go func() {
-		for rec := range w.Subscribe(t.Context(), "a", opts) {
-			if rec.Type == api.RecordAttached {
-				attached <- rec.Session
+		for ev := range w.Subscribe(t.Context(), "a", opts) {
+			if ev.Type == api.ListenerAttached {
+				attached <- ev.ListenerID
 			} else {
-				fn(rec)
+				fn(ev)
 			}
 		}
 	}()
@@ -45,10 +45,10 @@ func (s *countingSink) Abandon() int                                  { return 0
 func (s *countingSink) AnswersMarks() bool                            { return false }
 func (s *countingSink) AwaitWritten(context.Context) bool             { return true }
 
-func (s *countingSink) Put(_ context.Context, rec api.Record) bool {
+func (s *countingSink) Put(_ context.Context, ev api.ListenerEvent) bool {
 	s.messages.Add(1)
-	if rec.Seq != 0 {
-		s.marks <- rec.Seq
+	if ev.Seq != 0 {
+		s.marks <- ev.Seq
 	}
 	return true
 }
@@ -57,7 +57,7 @@ func TestStreamGoesOnAsItsMarksAreAnswered(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		const messages, window = 3 * maxMarks, maxMarks
 		sink := &countingSink{marks: make(chan uint64, messages)}
-		node, session := w.subscribe(t, api.ListenOptions{Topics: []string{"t"}, Sink: sink}, func(api.Record) {})
+		node, listenerID := w.subscribe(t, api.ListenOptions{Topics: []string{"t"}, Sink: sink}, func(api.ListenerEvent) {})
 		for range messages {
 			if _, err := node.Topics.Publish(t.Context(), "t", make([]byte, markBytes)); err != nil {
 				t.Fatal(err)
@@ -67,7 +67,7 @@ func TestStreamGoesOnAsItsMarksAreAnswered(t *testing.T) {
 			time.Sleep(time.Second)
 			expect(t, "messages", int(sink.messages.Load()), answered+window)
 			for range len(sink.marks) {
-				w.Answer(session, <-sink.marks, api.Answer{})
+				w.Answer(listenerID, <-sink.marks, api.Answer{})
 			}
 		}
 	})
@@ -77,14 +77,14 @@ func TestFrozenSubscriberIsNoFreeMember(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		var got atomic.Int32
 		opts := api.ListenOptions{Topics: []string{"t"}, Groups: []string{"@g"}, Answer: true}
-		node, session := w.subscribe(t, opts, func(api.Record) { got.Add(1) })
-		w.SetFrozen(session, true)
+		node, listenerID := w.subscribe(t, opts, func(api.ListenerEvent) { got.Add(1) })
+		w.SetFrozen(listenerID, true)
 		if _, err := node.Topics.Publish(t.Context(), "t", nil); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Minute)
 		expect(t, "messages while it is frozen", got.Load(), 0)
-		w.SetFrozen(session, false)
+		w.SetFrozen(listenerID, false)
 		time.Sleep(time.Minute)
 		expect(t, "messages after its thaw", got.Load(), 1)
 	})
@@ -92,8 +92,8 @@ func TestFrozenSubscriberIsNoFreeMember(t *testing.T) {
 
 func TestSuspendedSubscriberDoesNotKeepAMessage(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
-		node, session := w.subscribe(t, api.ListenOptions{Topics: []string{"t"}, Answer: true, Paused: true}, func(api.Record) {})
-		_ = w.Report(session, api.ListenerReport{Slots: 1, CommandState: api.CommandState{Timeout: time.Minute}})
+		node, listenerID := w.subscribe(t, api.ListenOptions{Topics: []string{"t"}, Answer: true, Paused: true}, func(api.ListenerEvent) {})
+		_ = w.Report(listenerID, api.ListenerReport{Slots: 1, CommandState: api.CommandState{Timeout: time.Minute}})
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()

@@ -62,7 +62,7 @@ func TestWatchingIsNotHandling(t *testing.T) {
 		w := newWorld()
 		w.mode = PrintLog
 		seen := 0
-		w.attach(t.Context(), api.ListenOptions{Watch: true}, func(r api.Record) *api.Answer {
+		w.attach(t.Context(), api.ListenOptions{Watch: true}, func(r api.ListenerEvent) *api.Answer {
 			if r.Message != nil {
 				seen++
 			}
@@ -91,7 +91,7 @@ func TestReceivedCopyIsNoMissingListener(t *testing.T) {
 		w.mode = PrintLog
 		ctx, leave := context.WithCancel(t.Context())
 		defer leave()
-		w.attach(ctx, api.ListenOptions{}, func(r api.Record) *api.Answer {
+		w.attach(ctx, api.ListenOptions{}, func(r api.ListenerEvent) *api.Answer {
 			if r.Message != nil {
 				leave()
 			}

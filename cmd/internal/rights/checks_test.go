@@ -18,7 +18,7 @@ func scoped(t *testing.T, lines ...string) Rights {
 		}
 		scopes = append(scopes, scope)
 	}
-	return Narrowed(scopes...)
+	return Scoped(scopes...)
 }
 
 // tryEverything returns the result of each kind of check, for the topic, group or map "a".

@@ -1,7 +1,7 @@
 // Package rights says what a caller of an agent may do.
 //
 // Each caller has [Rights]: the agent's user and root are the [Owner]. A member of the socket's group is a [Program],
-// as is the holder of a token or ticket, unless scopes narrow that ([Narrowed]). Each route and each frame asks
+// as is the holder of a token or ticket, unless scopes narrow that ([Scoped]). Each route and each frame asks
 // one of the Check methods before it is carried out.
 package rights
 
@@ -16,13 +16,13 @@ import (
 // Rights are what one caller may do. The zero value allows nothing. Errors of its methods are faults with api.CodeForbidden.
 type Rights struct {
 	level  level
-	scopes []Scope // of the level narrowed
+	scopes []Scope // of the level restricted
 }
 
 type level int
 
 const (
-	narrowed level = iota
+	restricted level = iota
 	program
 	owner
 )
@@ -34,14 +34,14 @@ var (
 	Program = Rights{level: program}
 )
 
-// Narrowed returns the rights to do what any of the scopes allows, and nothing else.
-func Narrowed(scopes ...Scope) Rights { return Rights{scopes: scopes} }
+// Scoped returns the rights to do what any of the scopes allows, and nothing else.
+func Scoped(scopes ...Scope) Rights { return Rights{scopes: scopes} }
 
 // IsOwner reports whether r may administer the agent.
 func (r Rights) IsOwner() bool { return r.level == owner }
 
-// IsNarrowed reports whether scopes limit r.
-func (r Rights) IsNarrowed() bool { return r.level == narrowed }
+// IsScoped reports whether scopes limit r.
+func (r Rights) IsScoped() bool { return r.level == restricted }
 
 // CheckOwner requires the rights of the Owner for the call that what names.
 func (r Rights) CheckOwner(what string) error {
@@ -53,7 +53,7 @@ func (r Rights) CheckOwner(what string) error {
 
 // CheckProgram requires the rights of a Program, for a call that no scope can name.
 func (r Rights) CheckProgram(what string) error {
-	if r.IsNarrowed() {
+	if r.IsScoped() {
 		return forbidden("no scope allows %s; use a token without scopes", what)
 	}
 	return nil
@@ -61,7 +61,7 @@ func (r Rights) CheckProgram(what string) error {
 
 // Check requires the right to do kind on name. If name is a pattern, one word of a scope must cover all that it matches.
 func (r Rights) Check(kind, name string) error {
-	if !r.IsNarrowed() || slices.ContainsFunc(r.scopes, func(s Scope) bool { return s.allows(kind, name) }) {
+	if !r.IsScoped() || slices.ContainsFunc(r.scopes, func(s Scope) bool { return s.allows(kind, name) }) {
 		return nil
 	}
 	return forbidden("this token or ticket does not have the scope %.300q; ask its issuer for one that does", kind+" "+name)

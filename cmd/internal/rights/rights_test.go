@@ -66,7 +66,7 @@ func TestAllowedPatternMatchesOnlyAllowedTopics(t *testing.T) {
 func TestScopesOfTopicsGiveNoRightToMaps(t *testing.T) {
 	for _, line := range []string{"* *", "watch,listen *", "subscribe read write *"} {
 		scope, err := ParseScope(line)
-		if r := Narrowed(scope); err != nil || r.CheckReadMap("flags") == nil || r.CheckWriteMap("flags") == nil {
+		if r := Scoped(scope); err != nil || r.CheckReadMap("flags") == nil || r.CheckWriteMap("flags") == nil {
 			t.Errorf("%q is rejected, or allows a map: %v", line, err)
 		}
 	}

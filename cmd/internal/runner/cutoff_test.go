@@ -16,9 +16,9 @@ import (
 // distantAgent gets each answer after 400 ms.
 type distantAgent struct{ *testAgent }
 
-func (a distantAgent) Answer(ctx context.Context, session string, seq uint64, answer api.Answer) error {
+func (a distantAgent) Answer(ctx context.Context, listenerID string, seq uint64, answer api.Answer) error {
 	time.Sleep(400 * time.Millisecond)
-	return a.testAgent.Answer(ctx, session, seq, answer)
+	return a.testAgent.Answer(ctx, listenerID, seq, answer)
 }
 
 func TestCommandsGoOnUntilTheAgentLearnsThatTheGraceIsOver(t *testing.T) {

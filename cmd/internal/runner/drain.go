@@ -37,7 +37,7 @@ func (l *listener) drain(stream context.Context) {
 	case <-ctx.Done():
 		return
 	}
-	if l.source.Answer(stream, l.name, api.SeqDrain, api.Answer{}) != nil {
+	if l.source.Answer(stream, l.id, api.SeqDrain, api.Answer{}) != nil {
 		return
 	}
 	if await.Sleep(ctx, 100*time.Millisecond) { // a shorter wait is not worth a note
@@ -51,7 +51,7 @@ func (l *listener) drain(stream context.Context) {
 	}
 }
 
-// cutOff ends the session after its grace. The agent's last records say how many messages were left.
+// cutOff ends the session after its grace. The agent's last events say how many messages were left.
 func (l *listener) cutOff(stream context.Context) {
 	l.mu.Lock()
 	running := len(l.running)
@@ -62,7 +62,7 @@ func (l *listener) cutOff(stream context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(stream, countTime)
 	defer cancel()
-	if l.source.Answer(ctx, l.name, api.SeqDrain, api.Answer{Verdict: api.Declined}) == nil {
+	if l.source.Answer(ctx, l.id, api.SeqDrain, api.Answer{Verdict: api.Declined}) == nil {
 		<-ctx.Done()
 	}
 	if stream.Err() == nil && l.hasQueue() { // the agent is older, or this process does not get to read

@@ -23,7 +23,7 @@ type listener struct {
 	*Runner
 	source   Source
 	attached chan struct{} // closed when name and reports are set
-	name     string
+	id       string
 	reports  bool // the agent knows reports; with an older one, messages wait here for a slot
 	tasks    sync.WaitGroup
 
@@ -84,11 +84,11 @@ func (l *listener) serve(ctx context.Context, opts api.ListenOptions) (err error
 	if l.scope.Subscribes {
 		attach = l.source.Subscribe
 	}
-	for rec, err := range attach(stream, opts) {
-		if err != nil || rec.Type == api.RecordEnd {
+	for ev, err := range attach(stream, opts) {
+		if err != nil || ev.Type == api.ListenerEnd {
 			return cmp.Or(l.flush(stream), err)
 		}
-		if err := l.handleRecord(stream, rec); err != nil {
+		if err := l.handleEvent(stream, ev); err != nil {
 			return err
 		}
 	}
@@ -97,39 +97,39 @@ func (l *listener) serve(ctx context.Context, opts api.ListenOptions) (err error
 
 func (l *listener) warn(format string, args ...any) { l.cfg.Warn(fmt.Sprintf(format, args...)) }
 
-func (l *listener) handleRecord(ctx context.Context, rec api.Record) error {
+func (l *listener) handleEvent(ctx context.Context, ev api.ListenerEvent) error {
 	switch {
-	case rec.Type == api.RecordAttached && !isClosed(l.attached):
-		l.begin(ctx, rec)
-	case rec.Type == api.RecordLagged:
-		l.noteLagged(rec.Lost)
-	case rec.Type == api.RecordCancel:
-		l.cancel(rec)
-	case rec.Type == api.RecordWarning:
-		l.noteRejection(rec.Warning)
-	case rec.Type == api.RecordIdle:
+	case ev.Type == api.ListenerAttached && !isClosed(l.attached):
+		l.begin(ctx, ev)
+	case ev.Type == api.ListenerLagged:
+		l.noteLagged(ev.Lost)
+	case ev.Type == api.ListenerCancel:
+		l.cancel(ev)
+	case ev.Type == api.ListenerWarning:
+		l.noteRejection(ev.Warning)
+	case ev.Type == api.ListenerIdle:
 		return l.flush(ctx)
-	case rec.Type == api.RecordMessage && l.pool == nil:
-		return l.print(ctx, rec.Seq, *rec.Message)
-	case rec.Type == api.RecordMessage:
-		return l.accept(ctx, rec.Seq, *rec.Message)
+	case ev.Type == api.ListenerMessage && l.pool == nil:
+		return l.print(ctx, ev.Seq, *ev.Message)
+	case ev.Type == api.ListenerMessage:
+		return l.accept(ctx, ev.Seq, *ev.Message)
 	}
 	return nil
 }
 
-func (l *listener) begin(ctx context.Context, rec api.Record) {
-	l.name, l.reports = rec.Session, rec.Reports && l.pool != nil
+func (l *listener) begin(ctx context.Context, ev api.ListenerEvent) {
+	l.id, l.reports = ev.ListenerID, ev.Reports && l.pool != nil
 	l.rejected.Store(nil)
 	close(l.attached)
 	if l.reports {
 		_ = l.report(ctx) // keepReporting tries again
 		l.tasks.Go(func() { l.keepReporting(ctx) })
 	}
-	l.session.Store(&l.name)
-	if rec.Warning != "" {
-		l.warn("%s", display.Line(rec.Warning))
+	l.listenerID.Store(&l.id)
+	if ev.Warning != "" {
+		l.warn("%s", display.Line(ev.Warning))
 	}
-	l.cfg.Attached(rec.Agent)
+	l.cfg.Attached(ev.Agent)
 }
 
 // keepReporting tells the agent of each change of the pool, until ctx ends.
@@ -180,7 +180,7 @@ func (l *listener) report(ctx context.Context) error {
 	l.reported = nil // after an error the agent may have either
 	ctx, cancel := context.WithTimeout(ctx, callTime)
 	defer cancel()
-	if err := l.source.Report(ctx, l.name, r); err != nil {
+	if err := l.source.Report(ctx, l.id, r); err != nil {
 		return err
 	}
 	l.reported = &r
@@ -198,16 +198,16 @@ func (l *listener) retry(ctx context.Context, what string, call func(context.Con
 	}
 }
 
-func (l *listener) cancel(rec api.Record) {
+func (l *listener) cancel(ev api.ListenerEvent) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	t, ok := l.running[rec.Seq]
+	t, ok := l.running[ev.Seq]
 	switch {
 	case !ok:
-	case rec.Reason == "":
+	case ev.Reason == "":
 		t.abandon()
 	default:
-		t.stop(errors.New(rec.Reason))
+		t.stop(errors.New(ev.Reason))
 	}
 }
 
@@ -331,5 +331,5 @@ func (l *listener) send(ctx context.Context, seq uint64, a api.Answer) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTime)
 	defer cancel()
-	return l.source.Answer(ctx, l.name, seq, a)
+	return l.source.Answer(ctx, l.id, seq, a)
 }

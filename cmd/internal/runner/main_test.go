@@ -33,10 +33,10 @@ type testAgent struct {
 
 func newTestAgent() *testAgent { return &testAgent{hub: hub.New(hub.Config{Mode: hub.PrintOff})} }
 
-func (a *testAgent) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
+func (a *testAgent) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	opts.Paused = opts.Paused && !a.old
 	records := a.hub.Listen(ctx, "n", opts)
-	return func(yield func(api.Record, error) bool) {
+	return func(yield func(api.ListenerEvent, error) bool) {
 		for rec, err := range records {
 			rec.Reports = rec.Reports && !a.old
 			if !yield(rec, err) {
@@ -46,17 +46,17 @@ func (a *testAgent) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq
 	}
 }
 
-func (a *testAgent) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
+func (a *testAgent) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	return a.hub.Subscribe(ctx, "n", opts)
 }
 
-func (a *testAgent) Answer(_ context.Context, session string, seq uint64, answer api.Answer) error {
-	a.hub.Answer(session, seq, answer)
+func (a *testAgent) Answer(_ context.Context, listenerID string, seq uint64, answer api.Answer) error {
+	a.hub.Answer(listenerID, seq, answer)
 	return nil
 }
 
-func (a *testAgent) Report(_ context.Context, session string, r api.ListenerReport) error {
-	return a.hub.Report(session, r)
+func (a *testAgent) Report(_ context.Context, listenerID string, r api.ListenerReport) error {
+	return a.hub.Report(listenerID, r)
 }
 
 func (a *testAgent) log(line string) {

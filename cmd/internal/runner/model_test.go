@@ -84,9 +84,9 @@ func (l *modelListener) awaitThaw(ctx context.Context) {
 	}
 }
 
-func (l *modelListener) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
+func (l *modelListener) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	records := l.testAgent.Listen(ctx, opts)
-	return func(yield func(api.Record, error) bool) {
+	return func(yield func(api.ListenerEvent, error) bool) {
 		for rec, err := range records {
 			if rec.Message != nil && opts.Answer {
 				l.model.change(rec.Message, func(n *note) { n.sentTo = l })
@@ -99,9 +99,9 @@ func (l *modelListener) Listen(ctx context.Context, opts api.ListenOptions) iter
 	}
 }
 
-func (l *modelListener) Answer(ctx context.Context, session string, seq uint64, a api.Answer) error {
+func (l *modelListener) Answer(ctx context.Context, listenerID string, seq uint64, a api.Answer) error {
 	l.awaitThaw(ctx)
-	return l.testAgent.Answer(ctx, session, seq, a)
+	return l.testAgent.Answer(ctx, listenerID, seq, a)
 }
 
 // modelWorker takes a second to start, and ends by itself after some messages.
@@ -202,13 +202,13 @@ func (m *model) freeze(l *modelListener) {
 	if l.thawed != nil {
 		return
 	}
-	thawed, session, frozenFor := make(chan struct{}), l.runner.Session(), time.Duration(m.rand.IntN(300))*time.Second
+	thawed, listenerID, frozenFor := make(chan struct{}), l.runner.ListenerID(), time.Duration(m.rand.IntN(300))*time.Second
 	l.thawed = thawed
 	m.tasks.Go(func() {
-		time.Sleep(10 * time.Second) // until its session notices
-		m.agent.hub.SetFrozen(session, true)
+		time.Sleep(10 * time.Second) // until its listenerID notices
+		m.agent.hub.SetFrozen(listenerID, true)
 		time.Sleep(frozenFor)
-		m.agent.hub.SetFrozen(session, false)
+		m.agent.hub.SetFrozen(listenerID, false)
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		l.thawed = nil
@@ -296,7 +296,7 @@ func (m *model) pass(most time.Duration) {
 	time.Sleep(time.Duration(m.rand.Int64N(int64(most))))
 	synctest.Wait()
 	for _, h := range m.agent.hub.Handlers() {
-		if h.Session == m.well.runner.Session() && h.Waiting > 0 {
+		if h.ListenerID == m.well.runner.ListenerID() && h.Waiting > 0 {
 			m.Errorf("P18: %d messages wait for a listener that is well and idle", h.Waiting)
 		}
 	}

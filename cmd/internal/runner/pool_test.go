@@ -531,8 +531,8 @@ func TestSuccessEndsARowOfFailures(t *testing.T) {
 // refusingAgent rejects all listeners.
 type refusingAgent struct{ Source }
 
-func (refusingAgent) Listen(context.Context, api.ListenOptions) iter.Seq2[api.Record, error] {
-	return func(yield func(api.Record, error) bool) { yield(api.Record{}, errors.New("forbidden")) }
+func (refusingAgent) Listen(context.Context, api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
+	return func(yield func(api.ListenerEvent, error) bool) { yield(api.ListenerEvent{}, errors.New("forbidden")) }
 }
 
 func TestRejectedRunnerIsDown(t *testing.T) {

@@ -17,13 +17,13 @@ import (
 // script is a Source that yields fixed records, and notes the answers.
 type script struct {
 	Source
-	records []api.Record
+	records []api.ListenerEvent
 	steps   []string
 	reports atomic.Int32
 }
 
-func (s *script) Listen(context.Context, api.ListenOptions) iter.Seq2[api.Record, error] {
-	return func(yield func(api.Record, error) bool) {
+func (s *script) Listen(context.Context, api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
+	return func(yield func(api.ListenerEvent, error) bool) {
 		for _, rec := range s.records {
 			if !yield(rec, nil) {
 				return
@@ -43,10 +43,10 @@ func (s *script) Report(context.Context, string, api.ListenerReport) error {
 }
 
 func TestPrintedMessagesAreAnsweredAfterTheFlush(t *testing.T) {
-	message := func(seq uint64) api.Record {
-		return api.Record{Type: api.RecordMessage, Seq: seq, Message: new(api.Message)}
+	message := func(seq uint64) api.ListenerEvent {
+		return api.ListenerEvent{Type: api.ListenerMessage, Seq: seq, Message: new(api.Message)}
 	}
-	records := []api.Record{{Type: api.RecordAttached}, message(1), message(0), {Type: api.RecordIdle}, message(0), {Type: api.RecordEnd}}
+	records := []api.ListenerEvent{{Type: api.ListenerAttached}, message(1), message(0), {Type: api.ListenerIdle}, message(0), {Type: api.ListenerEnd}}
 	for failure, want := range map[error][]string{
 		nil:                     {"print", "print", "flush", "answer 1 true", "print", "flush"},
 		errors.New("disk full"): {"print", "print", "flush", "answer 1 false"},
@@ -69,7 +69,7 @@ func TestPrintedMessagesAreAnsweredAfterTheFlush(t *testing.T) {
 
 func TestRejectedReportIsSentAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		rejection := api.Record{Type: api.RecordWarning, Warning: "too many groups"}
+		rejection := api.ListenerEvent{Type: api.ListenerWarning, Warning: "too many groups"}
 		source := &script{}
 		var warnings atomic.Int32
 		r := &Runner{cfg: Config{Attached: func(string) {}, Warn: func(string) { warnings.Add(1) }}}
@@ -79,8 +79,8 @@ func TestRejectedReportIsSentAgain(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer l.tasks.Wait()
 		defer cancel()
-		for i, rec := range []api.Record{{Type: api.RecordAttached, Reports: true}, rejection, rejection} {
-			_ = l.handleRecord(ctx, rec)
+		for i, rec := range []api.ListenerEvent{{Type: api.ListenerAttached, Reports: true}, rejection, rejection} {
+			_ = l.handleEvent(ctx, rec)
 			time.Sleep(time.Minute)
 			if got := source.reports.Load(); int(got) != i+1 {
 				t.Errorf("%d reports after record %d", got, i)

@@ -17,10 +17,10 @@ import (
 
 // Source is an agent, in this process or behind its socket.
 type Source interface {
-	Listen(context.Context, api.ListenOptions) iter.Seq2[api.Record, error]
-	Subscribe(context.Context, api.ListenOptions) iter.Seq2[api.Record, error]
-	Answer(ctx context.Context, session string, seq uint64, a api.Answer) error
-	Report(ctx context.Context, session string, r api.ListenerReport) error
+	Listen(context.Context, api.ListenOptions) iter.Seq2[api.ListenerEvent, error]
+	Subscribe(context.Context, api.ListenOptions) iter.Seq2[api.ListenerEvent, error]
+	Answer(ctx context.Context, listenerID string, seq uint64, a api.Answer) error
+	Report(ctx context.Context, listenerID string, r api.ListenerReport) error
 }
 
 // Config has the settings that last as long as a Runner. All functions but Flush are required, and may be
@@ -37,18 +37,18 @@ type Config struct {
 	Warn     func(text string)
 
 	// Flush lets Print buffer its output, for a Runner without a command. Printed messages are then
-	// answered after the next Flush, which each api.RecordIdle of the Source causes.
+	// answered after the next Flush, which each api.ListenerIdle of the Source causes.
 	Flush func() error
 }
 
 // Runner handles the messages of one Spec.
 type Runner struct {
-	cfg      Config
-	scope    Scope
-	pool     *pool        // nil without a command
-	finished atomic.Int64 // messages that count toward Scope.Limit
-	session  atomic.Pointer[string]
-	rejected atomic.Pointer[error] // why the agent does not let it attach; nil if it does
+	cfg        Config
+	scope      Scope
+	pool       *pool        // nil without a command
+	finished   atomic.Int64 // messages that count toward Scope.Limit
+	listenerID atomic.Pointer[string]
+	rejected   atomic.Pointer[error] // why the agent does not let it attach; nil if it does
 }
 
 // Start starts the commands of spec. The caller must call Close.
@@ -74,7 +74,7 @@ func (r *Runner) Serve(ctx context.Context, source Source) error {
 		r.pool.awaitCheck(ctx)
 		opts.Answer, opts.Paused, opts.Slots = true, true, r.State().Parallel
 	}
-	defer r.session.Store(nil)
+	defer r.listenerID.Store(nil)
 	l := newListener(r, source)
 	err := l.serve(ctx, opts)
 	if err != nil && !isClosed(l.attached) {
@@ -86,9 +86,9 @@ func (r *Runner) Serve(ctx context.Context, source Source) error {
 // Done reports whether the Runner has had all messages of its limit.
 func (r *Runner) Done() bool { return r.scope.Limit > 0 && r.finished.Load() >= int64(r.scope.Limit) }
 
-// Session returns the agent's name for the present session, or "" if there is none.
-func (r *Runner) Session() string {
-	if name := r.session.Load(); name != nil {
+// ListenerID returns the agent's name for the present session, or "" if there is none.
+func (r *Runner) ListenerID() string {
+	if name := r.listenerID.Load(); name != nil {
 		return *name
 	}
 	return ""

@@ -135,7 +135,7 @@ func (w *worker) retire() { w.retireOnce.Do(func() { close(w.retiring) }) }
 
 // run passes m to the worker and waits for the answer.
 func (w *worker) run(ctx context.Context, m job) ([]byte, error) {
-	line, err := json.Marshal(m.Heard())
+	line, err := json.Marshal(m.JSON())
 	if err != nil {
 		return nil, err
 	}

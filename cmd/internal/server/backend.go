@@ -51,7 +51,7 @@ type Backend interface {
 	underlay.Substituter
 
 	// FastPath, SessionMemory and Maps return what the sessions of all servers share. Each may be nil; see session.Config.
-	FastPath() session.Direct
+	FastPath() session.FastPath
 	SessionMemory() *session.Memory
 	Maps() *mapset.Set
 

@@ -105,7 +105,7 @@ func (g *HTTPServer) acquireFeed(id, pattern string) *feed {
 		g.feeds.all = make(map[string]*feed)
 	}
 	g.feeds.all[f.id] = f
-	records := make(chan api.Record)
+	records := make(chan api.ListenerEvent)
 	g.calls.Go(func() {
 		defer close(records)
 		for rec, err := range g.agent.Subscribe(ctx, api.ListenOptions{Topics: []string{pattern}}) {
@@ -156,12 +156,12 @@ func (x *feeds) expire(f *feed, after time.Duration) {
 }
 
 // run does all the writing for f, until records is closed.
-func (f *feed) run(ctx context.Context, g *HTTPServer, records <-chan api.Record) {
+func (f *feed) run(ctx context.Context, g *HTTPServer, records <-chan api.ListenerEvent) {
 	defer f.end(g)
 	tick := time.NewTicker(g.limits.alive)
 	defer tick.Stop()
 	var clients chan feedClient // nil until the subscription is known
-	var attached api.Record
+	var attached api.ListenerEvent
 	for closing := g.closing; ; {
 		var gone <-chan struct{}
 		if f.client != nil {
@@ -172,17 +172,17 @@ func (f *feed) run(ctx context.Context, g *HTTPServer, records <-chan api.Record
 			switch {
 			case !ok:
 				return
-			case rec.Type == api.RecordAttached:
+			case rec.Type == api.ListenerAttached:
 				attached, clients = rec, f.clients
-			case rec.Type == api.RecordLagged:
+			case rec.Type == api.ListenerLagged:
 				f.add(g, rec.Lost, feedEvent{name: rec.Type, data: g.missed(rec.Lost), size: bodyCost})
-			case rec.Type == api.RecordMessage:
+			case rec.Type == api.ListenerMessage:
 				f.add(g, 1, feedEvent{name: rec.Type, data: rec.Message, size: bodyCost + len(rec.Message.Body)})
 				var answer api.Answer
 				if f.client == nil {
 					answer.Verdict = api.Deferred
 				}
-				_ = g.agent.Answer(ctx, attached.Session, rec.Seq, answer) // it cannot fail in this process
+				_ = g.agent.Answer(ctx, attached.ListenerID, rec.Seq, answer) // it cannot fail in this process
 			}
 		case client := <-clients:
 			client.lost = client.lost || attached.Warning != "" && client.n == 0
@@ -223,10 +223,10 @@ func (f *feed) attach(c *feedClient) {
 		f.detach()
 	}
 	if c.lost {
-		f.write(feedEvent{through: last, name: api.RecordLagged, data: c.gateway.missed(0)})
+		f.write(feedEvent{through: last, name: api.ListenerLagged, data: c.gateway.missed(0)})
 	}
 	if f.forgotten > last {
-		f.write(feedEvent{through: f.forgotten, name: api.RecordLagged, data: c.gateway.missed(f.forgotten - last)})
+		f.write(feedEvent{through: f.forgotten, name: api.ListenerLagged, data: c.gateway.missed(f.forgotten - last)})
 	}
 	for _, e := range f.history {
 		if e.through > last {

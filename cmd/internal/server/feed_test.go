@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-func (s *puppet) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
+func (s *puppet) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	return s.Listen(ctx, opts)
 }
 
@@ -22,7 +22,7 @@ func (s *puppet) publish(ctx context.Context, d api.Delivery) (api.Published, er
 	if some := []string{"a"}; string(d.Body) == "partial" {
 		p = api.Published{Handled: some, Lacking: some, Down: some, Denied: some, Similar: "t", Failed: map[string]api.Failure{"b": {Error: "why", Outcome: api.Unknown}}}
 	}
-	return p, s.note(ctx, "publish %+v %q", d.Target, d.Body)
+	return p, s.note(ctx, "publish %+v %q", d.SendOptions, d.Body)
 }
 
 func (s *stream) expect(name, part string) (id string) {
@@ -71,7 +71,7 @@ func TestFeedsShareTheirHistory(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, func(_ *HTTPConfig, l *limits) { l.histories, l.resume = 2*bodyCost, time.Hour })
 	r.stream("/v1/topics/quiet")
-	r.agent.feed(make(chan api.Record))
+	r.agent.feed(make(chan api.ListenerEvent))
 	s := r.stream("/v1/topics/t")
 	r.agent.records <- message(1, "one")
 	first := s.expect("message", "one")
@@ -102,7 +102,7 @@ func (w *witness) topics() {
 	w.call(publish, 202, "?keep=true&require=true", "x")
 	w.call(publish, 200, "?acked=true", "x")
 	w.call(publish, 424, "?acked=true", "partial")
-	records := make(chan api.Record)
+	records := make(chan api.ListenerEvent)
 	defer w.agent.feed(w.agent.feed(records))
 	s := w.watch("GET " + pathTopic)
 	defer s.close()
@@ -110,7 +110,7 @@ func (w *witness) topics() {
 	kept.Message.Kind = "kept"
 	records <- kept
 	w.event(s, "message")
-	records <- api.Record{Type: api.RecordLagged, Lost: 1}
+	records <- api.ListenerEvent{Type: api.ListenerLagged, Lost: 1}
 	w.event(s, "lagged")
 	close(records)
 	w.event(s, "fault")

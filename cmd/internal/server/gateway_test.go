@@ -47,17 +47,17 @@ type puppet struct {
 	block   chan struct{} // calls wait for it, within their contexts
 
 	events  chan api.Event
-	records chan api.Record
+	records chan api.ListenerEvent
 	answers chan string
 	ended   error // what streams end with when their channel is closed
 }
 
-func (*puppet) FastPath() session.Direct       { return nil }
+func (*puppet) FastPath() session.FastPath     { return nil }
 func (*puppet) SessionMemory() *session.Memory { return nil }
 func (*puppet) Maps() *mapset.Set              { return nil }
 
 func newPuppet() *puppet {
-	return &puppet{events: make(chan api.Event), records: make(chan api.Record), answers: make(chan string, 1024)}
+	return &puppet{events: make(chan api.Event), records: make(chan api.ListenerEvent), answers: make(chan string, 1024)}
 }
 
 func (s *puppet) say(err error) {
@@ -125,21 +125,21 @@ func (s *puppet) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 	return fromChannel(ctx, s, s.events)
 }
 
-func (s *puppet) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
+func (s *puppet) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	opts.Sink = nil
 	_ = s.note(context.Background(), "listen %+v", opts)
 	s.mu.Lock()
 	rest := fromChannel(ctx, s, s.records)
 	s.mu.Unlock()
-	return func(yield func(api.Record, error) bool) {
-		if yield(api.Record{Type: api.RecordAttached, Session: "session", Agent: "node1"}, nil) {
+	return func(yield func(api.ListenerEvent, error) bool) {
+		if yield(api.ListenerEvent{Type: api.ListenerAttached, ListenerID: "session", Agent: "node1"}, nil) {
 			rest(yield)
 		}
 	}
 }
 
 // feed changes where listeners that come get their records from.
-func (s *puppet) feed(records chan api.Record) (before chan api.Record) {
+func (s *puppet) feed(records chan api.ListenerEvent) (before chan api.ListenerEvent) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	before, s.records = s.records, records
@@ -165,14 +165,14 @@ func fromChannel[T any](ctx context.Context, s *puppet, in chan T) iter.Seq2[T, 
 	}
 }
 
-func (s *puppet) Answer(_ context.Context, session string, seq uint64, a api.Answer) error {
-	s.answers <- fmt.Sprintf("%s %d %q %q", session, seq, a.Reply, a.Err)
+func (s *puppet) Answer(_ context.Context, listenerID string, seq uint64, a api.Answer) error {
+	s.answers <- fmt.Sprintf("%s %d %q %q", listenerID, seq, a.Reply, a.Err)
 	return nil
 }
 
 // message is a record for streams.
-func message(seq uint64, body string) api.Record {
-	return api.Record{Type: api.RecordMessage, Seq: seq, Message: &api.Message{
+func message(seq uint64, body string) api.ListenerEvent {
+	return api.ListenerEvent{Type: api.ListenerMessage, Seq: seq, Message: &api.Message{
 		Time: time.Now(), Kind: "send", ID: "id", From: "node2", Topic: "orders", Body: []byte(body),
 	}}
 }

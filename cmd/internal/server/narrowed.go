@@ -12,7 +12,7 @@ import (
 // deliverFor is deliver for a caller that may send d. It closes two side ways out of a caller's scopes: an idempotency
 // key could block or stand in for a message on another topic, and suggestions name other topics, groups and nodes.
 func (b *base) deliverFor(ctx context.Context, caller rights.Rights, d api.Delivery) (api.Result, error) {
-	if !caller.IsNarrowed() {
+	if !caller.IsScoped() {
 		return b.deliver(ctx, d)
 	}
 	if d.Key != "" { // not by token, since a retry may come with a new one
@@ -36,7 +36,7 @@ var errJobHidden = api.Explain(api.CodeNoMessage, "", "no such job is visible to
 // jobFor makes a call on a job within the caller's rights. Scopes do not reach a message without api.JobOptions:
 // its number counts from 1, and a token that was issued only to store such messages must not cancel those of others.
 func (b *base) jobFor(ctx context.Context, caller rights.Rights, call api.JobCall) (api.Job, error) {
-	if !caller.IsNarrowed() {
+	if !caller.IsScoped() {
 		return b.agent.Job(ctx, call)
 	}
 	job, err := b.agent.Job(ctx, api.JobCall{ID: call.ID})
@@ -65,7 +65,7 @@ func (b *base) jobFor(ctx context.Context, caller rights.Rights, call api.JobCal
 func (c *apiCall) callerFault(err error, isMessage bool, w api.Wording) *api.Fault {
 	f := c.gateway.publicFault(err, isMessage, w)
 	// Any undelivered message can carry a suggestion, for example after waiting for a node until its timeout.
-	if c.rights.IsNarrowed() && (f.Outcome == api.NotDelivered || deniesReceiver(f) || f.Code == api.CodeNoListener) {
+	if c.rights.IsScoped() && (f.Outcome == api.NotDelivered || deniesReceiver(f) || f.Code == api.CodeNoListener) {
 		f.Message = withoutSuggestion(f.Message)
 	}
 	return f

@@ -39,7 +39,7 @@ func (w *witness) frames() {
 	}
 	say(`{"type":"hello","ref":0,"raw":false,"pings":false,"marks":true,"results":true,"language":"python"}`)
 	hear("welcome")
-	ping := frame.Agent{Type: frame.TypePing} // a real one takes seconds
+	ping := frame.FromAgent{Type: frame.TypePing} // a real one takes seconds
 	w.valid("ServerFrame", ping.Append(nil))
 
 	const acknowledged = `"node":"@g","owner":"o","idempotent":true,"wait":true,"key":"k","ttl":"1m"`
@@ -73,33 +73,33 @@ func (w *witness) frames() {
 	w.jobFrames(say, hear)
 
 	// The stream beside it takes records too, so the listeners get their own.
-	records := make(chan api.Record)
+	records := make(chan api.ListenerEvent)
 	defer a.feed(a.feed(records))
 	say(`{"type":"subscribe","ref":3,"topic":"t.*","group":"@g","answer":true,"slots":3,"limit":9}`)
 	hear("attached")
 	headers, _ := api.ParseHeaders([]string{"a=b"})
 	for seq, body := range []string{"text", "\xff"} {
 		streamed := api.Message{Kind: api.KindPublish, From: "node2", Proven: true, Topic: "t.1", Headers: headers, Body: []byte(body)}
-		records <- api.Record{Type: api.RecordMessage, Seq: uint64(seq), Message: &streamed}
+		records <- api.ListenerEvent{Type: api.ListenerMessage, Seq: uint64(seq), Message: &streamed}
 		hear("message")
 	}
-	records <- api.Record{Type: api.RecordMark, Seq: 2}
+	records <- api.ListenerEvent{Type: api.ListenerMark, Seq: 2}
 	hear("mark")
 	say(`{"type":"drain","ref":3,"declined":true}`)
 	say(`{"type":"cancel","ref":3}`)
 	hear("end")
 	say(`{"type":"listen","ref":4,"topics":["t.*"],"groups":["@g"],"answer":true,"watch":false,"resume":"0123456789abcdef","held":["id"],"timeout":"1m","slots":3,"limit":9}`)
 	hear("attached")
-	records <- api.Record{Type: api.RecordAttached, Session: "session", Agent: "node1", Warning: "why"}
+	records <- api.ListenerEvent{Type: api.ListenerAttached, ListenerID: "session", Agent: "node1", Warning: "why"}
 	hear("attached")
 	records <- message(1, "x")
 	hear("message")
 	say(`{"type":"answer","ref":4,"seq":1,"body":"x"}`)
 	say(`{"type":"answer","ref":4,"seq":1,"body_base64":"/w=="}`)
 	say(`{"type":"answer","ref":4,"seq":1,"error":"no","not_now":true,"never":false,"delay":"1s","no_result":false}`)
-	records <- api.Record{Type: api.RecordCancel, Seq: 1, Reason: "why"}
+	records <- api.ListenerEvent{Type: api.ListenerCancel, Seq: 1, Reason: "why"}
 	hear("cancel")
-	records <- api.Record{Type: api.RecordLagged, Lost: 1}
+	records <- api.ListenerEvent{Type: api.ListenerLagged, Lost: 1}
 	hear("lagged")
 	close(records)
 	hear("end")
@@ -117,18 +117,18 @@ func (w *witness) mapFrames(say, hear func(string)) {
 		say(`{"type":` + fields + `,"ref":1,"map":"m","timeout":"1s","wait":true}`)
 		hear("fault")
 	}
-	valid := func(f frame.Agent, value []byte) {
+	valid := func(f frame.FromAgent, value []byte) {
 		f.Ref = frame.NumberRef(1)
 		w.valid("ServerFrame", f.AppendValue(nil, value, false))
 	}
 	behind := api.MapState{Sync: api.SyncBehind, Warning: "why"}
-	valid(frame.Agent{Type: frame.TypeResult, Maps: []api.MapInfo{{Name: "m", Owned: true, MaxAge: "1h", MapState: behind}}}, nil)
-	valid(frame.Agent{Type: frame.TypeAttached, Node: "n", Sync: api.SyncAlone}, nil)
-	valid(frame.Agent{Type: frame.TypeReady}, nil)
-	valid(frame.Agent{Type: frame.TypeEntry, Key: new(""), Deleted: true}, nil)
-	valid(frame.Agent{Type: frame.TypeEntry, Key: new("k"), Error: &api.Fault{Code: api.CodeTooLarge, Message: "why"}}, nil)
+	valid(frame.FromAgent{Type: frame.TypeResult, Maps: []api.MapInfo{{Name: "m", Owned: true, MaxAge: "1h", MapState: behind}}}, nil)
+	valid(frame.FromAgent{Type: frame.TypeAttached, Node: "n", Sync: api.SyncAlone}, nil)
+	valid(frame.FromAgent{Type: frame.TypeReady}, nil)
+	valid(frame.FromAgent{Type: frame.TypeEntry, Key: new(""), Deleted: true}, nil)
+	valid(frame.FromAgent{Type: frame.TypeEntry, Key: new("k"), Error: &api.Fault{Code: api.CodeTooLarge, Message: "why"}}, nil)
 	for _, value := range []string{"1", "\"\xff\""} {
-		valid(frame.Agent{Type: frame.TypeResult, Sync: behind.Sync, Warning: behind.Warning, Found: true}, []byte(value))
-		valid(frame.Agent{Type: frame.TypeEntry, Key: new("k"), Seq: 1}, []byte(value))
+		valid(frame.FromAgent{Type: frame.TypeResult, Sync: behind.Sync, Warning: behind.Warning, Found: true}, []byte(value))
+		valid(frame.FromAgent{Type: frame.TypeEntry, Key: new("k"), Seq: 1}, []byte(value))
 	}
 }

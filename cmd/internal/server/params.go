@@ -27,7 +27,7 @@ const (
 
 // args are the typed parameters of a request.
 type args struct {
-	to       api.Target
+	to       api.SendOptions
 	group    string // of a broadcast
 	headers  codec.Headers
 	timeout  time.Duration
@@ -38,7 +38,7 @@ type args struct {
 
 // delivery returns the message of that kind which a describes.
 func (a args) delivery(kind string, body []byte) api.Delivery {
-	d := api.Delivery{Kind: kind, Target: a.to, Headers: a.headers, Body: body}
+	d := api.Delivery{Kind: kind, SendOptions: a.to, Headers: a.headers, Body: body}
 	if kind == api.KindBroadcast {
 		d.Node = a.group
 	}
@@ -53,7 +53,7 @@ func parseArgs(p url.Values) (args, error) {
 		listener: api.ListenOptions{Topics: p[api.ParamTopic], Groups: p[api.ParamGroup]},
 	}
 	var err error
-	a.to, err = api.ParseTarget(p)
+	a.to, err = api.ParseSendOptions(p)
 	if err != nil {
 		return a, usage("%v", err)
 	}
@@ -147,7 +147,7 @@ func (c *apiCall) addHeaders(query url.Values) error {
 	for _, key := range c.r.Header.Values(api.OptionKey.Header) {
 		key = strings.Trim(key, `"`) // clients send it with or without quotes
 		query.Add(api.OptionKey.Name, key)
-		if err := api.OptionKey.Accept(&api.Target{Key: key}, api.InHeader); err != nil {
+		if err := api.OptionKey.Accept(&api.SendOptions{Key: key}, api.InHeader); err != nil {
 			return usage("%v", err)
 		}
 		if key != query.Get(api.OptionKey.Name) {

@@ -49,8 +49,8 @@ var streamQuery = []string{paramTicket, paramLastEventID}
 
 // Parameters at the control socket.
 var (
-	targetQuery   = api.TargetParams()
-	deliveryQuery = append(api.TargetParams(), api.ParamHeader, api.ParamTo)
+	targetQuery   = api.SendParams()
+	deliveryQuery = append(api.SendParams(), api.ParamHeader, api.ParamTo)
 	listenQuery   = []string{api.ParamTopic, api.ParamGroup, api.ParamAnswer, api.ParamWatch, api.ParamPaused, api.ParamSlots, api.ParamLimit}
 	offerQuery    = []string{api.ParamSession, api.ParamService, api.ParamEndpoint, api.ParamShared}
 	connectQuery  = []string{api.ParamNode, api.ParamPort, api.OptionWait.Name}

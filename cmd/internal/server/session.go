@@ -53,7 +53,7 @@ func (c *apiCall) session(ctx context.Context) (any, error) {
 func (b *base) sessionConfig(caller rights.Rights) session.Config {
 	return session.Config{
 		Agent: joinedAgent{b.agent, b, caller}, Log: b.log, Rights: caller,
-		Direct: b.agent.FastPath(), Memory: b.agent.SessionMemory(), Maps: b.agent.Maps(),
+		FastPath: b.agent.FastPath(), Memory: b.agent.SessionMemory(), Maps: b.agent.Maps(),
 		Calls: b.limits.inFlight, Window: b.limits.window, Timeout: callTime, HandlerTimeout: runner.DefaultTimeout,
 		Waits: waitBudget{b}, Detached: b.ctx, Closing: b.closing,
 	}
@@ -74,11 +74,11 @@ func (a joinedAgent) Job(ctx context.Context, call api.JobCall) (api.Job, error)
 	return a.base.jobFor(ctx, a.caller, call)
 }
 
-func (a joinedAgent) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
-	return func(yield func(api.Record, error) bool) {
+func (a joinedAgent) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
+	return func(yield func(api.ListenerEvent, error) bool) {
 		if err := a.AwaitJoin(ctx); err != nil {
 			if ctx.Err() == nil {
-				yield(api.Record{}, err)
+				yield(api.ListenerEvent{}, err)
 			}
 			return
 		}

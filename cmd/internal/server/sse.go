@@ -26,7 +26,7 @@ type lagged struct {
 // missed counts n events that a stream was too slow for.
 func (g *HTTPServer) missed(n int) lagged {
 	g.stats.streamsLost.Add(uint64(n))
-	return lagged{Type: api.RecordLagged, Time: time.Now(), Lost: n}
+	return lagged{Type: api.ListenerLagged, Time: time.Now(), Lost: n}
 }
 
 func (s *sse) clusterEvent(e api.Event) error {
@@ -42,19 +42,19 @@ func (c *apiCall) messages(ctx context.Context) (any, error) {
 	if err := api.CheckTopics(c.listener.Topics); err != nil {
 		return nil, err
 	}
-	listen := func(ctx context.Context) iter.Seq2[api.Record, error] { return c.agent.Listen(ctx, c.listener) }
-	session := ""
-	return nil, streamEvents(ctx, c, listen, func(s *sse, rec api.Record) error {
+	listen := func(ctx context.Context) iter.Seq2[api.ListenerEvent, error] { return c.agent.Listen(ctx, c.listener) }
+	listenerID := ""
+	return nil, streamEvents(ctx, c, listen, func(s *sse, rec api.ListenerEvent) error {
 		switch rec.Type {
-		case api.RecordAttached:
-			session = rec.Session
-		case api.RecordLagged:
+		case api.ListenerAttached:
+			listenerID = rec.ListenerID
+		case api.ListenerLagged:
 			return s.event(rec.Type, c.gateway.missed(rec.Lost))
-		case api.RecordMessage:
+		case api.ListenerMessage:
 			if err := s.event(rec.Type, rec.Message); err != nil {
 				return err
 			}
-			_ = c.agent.Answer(ctx, session, rec.Seq, api.Answer{}) // the sender may have given up
+			_ = c.agent.Answer(ctx, listenerID, rec.Seq, api.Answer{}) // the sender may have given up
 		}
 		return nil
 	})
@@ -120,7 +120,7 @@ func (s *sse) begin(resumed bool) error {
 	if err := s.text(fmt.Sprintf(":\nretry: 2000\nid: %s-%d\n\n", s.stream, s.n)); err != nil || !resumed {
 		return err
 	}
-	return s.event(api.RecordLagged, lagged{Type: api.RecordLagged, Time: time.Now()})
+	return s.event(api.ListenerLagged, lagged{Type: api.ListenerLagged, Time: time.Now()})
 }
 
 func (s *sse) event(name string, data any) error {

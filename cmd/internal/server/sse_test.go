@@ -54,7 +54,7 @@ func TestMessages(t *testing.T) {
 	for i, body := range []string{"hello\n\ndata: not ours\nid: 9", "\xff", ""} {
 		r.agent.records <- message(uint64(i+1), body)
 		e, ok := s.next()
-		var heard api.Heard
+		var heard api.MessageJSON
 		if err := json.Unmarshal([]byte(e.data), &heard); err != nil || !ok || e.name != "message" || heard.From != "node2" || heard.Size != len(body) {
 			t.Fatalf("%+v: %v", e, err)
 		}
@@ -65,8 +65,8 @@ func TestMessages(t *testing.T) {
 			t.Errorf("it was confirmed with %s", got)
 		}
 	}
-	r.agent.records <- api.Record{Type: api.RecordCancel, Seq: 2}
-	r.agent.records <- api.Record{Type: api.RecordLagged, Lost: 3}
+	r.agent.records <- api.ListenerEvent{Type: api.ListenerCancel, Seq: 2}
+	r.agent.records <- api.ListenerEvent{Type: api.ListenerLagged, Lost: 3}
 	if e, _ := s.next(); e.name != "lagged" || !strings.Contains(e.data, `"lost":3`) {
 		t.Errorf("%+v", e)
 	}

@@ -188,7 +188,7 @@ func (c *apiCall) ticketRights() (none rights.Rights, err error) {
 			return none, usage("%.100q: %v", line, err)
 		}
 	}
-	asked := rights.Narrowed(scopes...)
+	asked := rights.Scoped(scopes...)
 	return asked, c.rights.CheckCovers(asked)
 }
 

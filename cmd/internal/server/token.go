@@ -47,7 +47,7 @@ func ParseTokens(text string) (_ Tokens, warnings []string, _ error) {
 	for s, own := range scopes {
 		tokens[s] = rights.Program
 		if own != nil {
-			tokens[s] = rights.Narrowed(own...)
+			tokens[s] = rights.Scoped(own...)
 		}
 	}
 	return tokens, warnings, nil

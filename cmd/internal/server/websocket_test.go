@@ -16,17 +16,17 @@ import (
 
 // serverFrame is what a client of the first releases reads of a frame.
 type serverFrame struct {
-	Type    string       `json:"type"`
-	Ref     string       `json:"ref,omitempty"`
-	Outcome string       `json:"outcome,omitempty"`
-	Body    *string      `json:"body,omitempty"`
-	Base64  *string      `json:"body_base64,omitempty"`
-	Receipt *api.Receipt `json:"receipt,omitempty"`
-	Error   *api.Fault   `json:"error,omitempty"`
-	Node    string       `json:"node,omitempty"`
-	Seq     uint64       `json:"seq,omitempty"`
-	Message *api.Heard   `json:"message,omitempty"`
-	Lost    int          `json:"lost,omitempty"`
+	Type    string           `json:"type"`
+	Ref     string           `json:"ref,omitempty"`
+	Outcome string           `json:"outcome,omitempty"`
+	Body    *string          `json:"body,omitempty"`
+	Base64  *string          `json:"body_base64,omitempty"`
+	Receipt *api.Receipt     `json:"receipt,omitempty"`
+	Error   *api.Fault       `json:"error,omitempty"`
+	Node    string           `json:"node,omitempty"`
+	Seq     uint64           `json:"seq,omitempty"`
+	Message *api.MessageJSON `json:"message,omitempty"`
+	Lost    int              `json:"lost,omitempty"`
 }
 
 // maxRef bounds a ref, in bytes.
@@ -135,7 +135,7 @@ func TestWebsocketListens(t *testing.T) {
 	if got := <-r.agent.answers; got != `session 1 "" ""` {
 		t.Errorf("it was confirmed with %s", got)
 	}
-	r.agent.records <- api.Record{Type: api.RecordLagged, Lost: 3}
+	r.agent.records <- api.ListenerEvent{Type: api.ListenerLagged, Lost: 3}
 	if got := c.hear(); got.Type != "lagged" || got.Lost != 3 || r.g.Stats().StreamsLost != 3 {
 		t.Errorf("%+v", got)
 	}
@@ -177,7 +177,7 @@ func TestWebsocketAnswers(t *testing.T) {
 			t.Errorf("it was answered with %s", got)
 		}
 	}
-	r.agent.records <- api.Record{Type: api.RecordCancel, Seq: 9}
+	r.agent.records <- api.ListenerEvent{Type: api.ListenerCancel, Seq: 9}
 	if got := c.hear(); got.Type != "cancel" || got.Seq != 9 {
 		t.Errorf("%+v", got)
 	}

@@ -58,7 +58,7 @@ func (c *websocketConn) CarriesRaw() bool { return c.isBinary.Load() }
 
 func (c *websocketConn) AllowSilence() { c.cancel() }
 
-func (c *websocketConn) ReadClient(f *frame.Client) error {
+func (c *websocketConn) ReadClient(f *frame.FromClient) error {
 	if c.form != websocket.MessageBinary {
 		c.idle()
 		if err := c.nextMessage(); err != nil {

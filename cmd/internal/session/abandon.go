@@ -56,7 +56,7 @@ func (o *output) abandon() map[frame.Ref]int {
 func countStreamed(frames []byte) map[frame.Ref]int {
 	counts := make(map[frame.Ref]int)
 	r := frame.NewReader(bytes.NewReader(frames))
-	var f frame.Agent
+	var f frame.FromAgent
 	for r.ReadAgent(&f) == nil {
 		if f.Type == frame.TypeMessage && f.Message.ID == "" {
 			counts[f.Ref]++

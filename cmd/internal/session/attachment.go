@@ -29,7 +29,7 @@ const (
 )
 
 // attachment is a listener or subscription of a session, and the api.Sink of its messages.
-// Or it is a list, watch or hold of a map, which has no name at the agent.
+// Or it is a list, watch or hold of a map, which has no listener ID.
 type attachment struct {
 	*session
 	ref    frame.Ref
@@ -37,7 +37,7 @@ type attachment struct {
 	life   context.Context // ends with cancel; only of a listener or subscription
 
 	confirmsItself bool                   // the client does not answer: a message is handled once it is queued
-	name           atomic.Pointer[string] // at the agent; set once it is attached
+	listenerID     atomic.Pointer[string] // at the agent; set once it is attached
 	isAnnounced    atomic.Bool            // the frame "attached" is queued
 
 	entries *entryWindow // only of a list or watch
@@ -52,7 +52,7 @@ type attachments struct {
 }
 
 // attach begins a listener or subscription.
-func (s *session) attach(f *frame.Client) error {
+func (s *session) attach(f *frame.FromClient) error {
 	opts, isSubscription := f.Listener, f.Type == frame.TypeSubscribe
 	if err := checkAttachment(&opts, isSubscription); err != nil {
 		return err
@@ -66,7 +66,7 @@ func (s *session) attach(f *frame.Client) error {
 		cancel(nil)
 		return err
 	}
-	s.wantPulse()
+	s.wantHeartbeat()
 	if opts.Answer && !isSubscription && !s.forCommand { // a command reports its own timeout, which may be none
 		opts.Timeout = cmp.Or(opts.Timeout, s.HandlerTimeout)
 	}
@@ -81,13 +81,13 @@ func (s *session) attach(f *frame.Client) error {
 	if isSubscription {
 		open = s.Agent.Subscribe
 	}
-	records := open(ctx, opts)
+	events := open(ctx, opts)
 	go func() { // ends with ctx, as a piece of the session's work
 		defer s.work.done()
 		var failure error
-		for rec, err := range records {
+		for ev, err := range events {
 			failure = err
-			if err != nil || rec.Type == api.RecordEnd || !a.Put(ctx, rec) {
+			if err != nil || ev.Type == api.ListenerEnd || !a.Put(ctx, ev) {
 				break
 			}
 		}
@@ -178,27 +178,27 @@ func (s *session) find(ref frame.Ref) *attachment {
 	return s.attachments.byRef[s.key(ref)]
 }
 
-// findAttached returns the agent's name for the attachment of ref, unless it has ended or is still to be attached.
-func (s *session) findAttached(ref frame.Ref) (a *attachment, name string) {
+// findAttached returns the listener ID of the attachment of ref, unless it has ended or is still to be attached.
+func (s *session) findAttached(ref frame.Ref) (a *attachment, id string) {
 	a = s.find(ref)
 	if a != nil {
-		if name := a.name.Load(); name != nil {
-			return a, *name
+		if id := a.listenerID.Load(); id != nil {
+			return a, *id
 		}
 	}
 	return nil, ""
 }
 
-// names returns the agent's names for those that are attached.
-func (as *attachments) names() (names []string) {
+// listenerIDs returns the agent's names for those that are attached.
+func (as *attachments) listenerIDs() (ids []string) {
 	as.mu.Lock()
 	defer as.mu.Unlock()
 	for _, a := range as.byRef {
-		if name := a.name.Load(); name != nil {
-			names = append(names, *name)
+		if id := a.listenerID.Load(); id != nil {
+			ids = append(ids, *id)
 		}
 	}
-	return names
+	return ids
 }
 
 func (as *attachments) endAll(why error) {
@@ -212,7 +212,7 @@ func (as *attachments) endAll(why error) {
 // finish sends the last frame of a. err is nil if it has reached its limit or was drained.
 func (a *attachment) finish(err error) {
 	wasAnnounced := a.isAnnounced.Swap(false)
-	last := frame.Agent{Type: frame.TypeEnd, Ref: a.ref}
+	last := frame.FromAgent{Type: frame.TypeEnd, Ref: a.ref}
 	isRefused := err != nil && err != api.ErrListenerCancelled && !wasAnnounced
 	if err != nil && err != api.ErrListenerCancelled {
 		last.Error = a.fault(err, false)
@@ -246,15 +246,15 @@ func (a *attachment) Offer(seq uint64, m *api.Message, b *flush.Batch) bool {
 	return true
 }
 
-// Put implements api.Sink. It also takes the records that the agent yields.
-func (a *attachment) Put(ctx context.Context, rec api.Record) bool {
-	if rec.Type != api.RecordMessage {
-		return a.putNote(ctx, rec)
+// Put implements api.Sink. It also takes the events that the agent yields.
+func (a *attachment) Put(ctx context.Context, ev api.ListenerEvent) bool {
+	if ev.Type != api.ListenerMessage {
+		return a.putNote(ctx, ev)
 	}
-	if !a.queueWhenRoom(ctx, rec.Seq, rec.Message) {
+	if !a.queueWhenRoom(ctx, ev.Seq, ev.Message) {
 		return false
 	}
-	if rec.Message.ID == "" { // it streams, so more are likely to follow
+	if ev.Message.ID == "" { // it streams, so more are likely to follow
 		a.out.unlockAndFlushSoon()
 		return true
 	}
@@ -266,7 +266,7 @@ func (a *attachment) Put(ctx context.Context, rec api.Record) bool {
 	if a.out.awaitRoom(1) != nil {
 		return false
 	}
-	_ = a.Agent.Answer(ctx, *a.name.Load(), rec.Seq, api.Answer{}) // the sender may have given up
+	_ = a.Agent.Answer(ctx, *a.listenerID.Load(), ev.Seq, api.Answer{}) // the sender may have given up
 	return true
 }
 
@@ -298,29 +298,29 @@ func (a *attachment) AwaitWritten(ctx context.Context) bool { return a.out.await
 // AnswersMarks implements api.Sink.
 func (a *attachment) AnswersMarks() bool { return a.answersMarks }
 
-// putNote is Put for a record without a message.
-func (a *attachment) putNote(ctx context.Context, rec api.Record) bool {
+// putNote is Put for an event without a message.
+func (a *attachment) putNote(ctx context.Context, ev api.ListenerEvent) bool {
 	if a.out.lockWhenRoom(ctx, readBacklog) != nil {
 		return false
 	}
 	defer a.out.Flush()
 	defer a.out.unlock()
-	if rec.Type == api.RecordAttached {
-		a.name.Store(&rec.Session)
+	if ev.Type == api.ListenerAttached {
+		a.listenerID.Store(&ev.ListenerID)
 		a.isAnnounced.Store(true)
 	}
 	if !a.isAnnounced.Load() {
 		return false
 	}
-	a.Lost(rec.Lost)
-	note := frame.Agent{Type: rec.Type, Ref: a.ref, Node: rec.Agent, Warning: rec.Warning, Seq: rec.Seq, Reason: rec.Reason, Lost: rec.Lost}
+	a.Lost(ev.Lost)
+	note := frame.FromAgent{Type: ev.Type, Ref: a.ref, Node: ev.Agent, Warning: ev.Warning, Seq: ev.Seq, Reason: ev.Reason, Lost: ev.Lost}
 	a.out.buf = note.Append(a.out.buf)
 	return true
 }
 
 // answer passes the client's answer to the agent. With hello, one for a listener that has ended is merely late.
-func (s *session) answer(f *frame.Client) error {
-	a, name := s.findAttached(f.Ref)
+func (s *session) answer(f *frame.FromClient) error {
+	a, id := s.findAttached(f.Ref)
 	switch {
 	case s.greeted && f.Ref.IsZero():
 		return usage("an answer requires the ref and the seq of its message")
@@ -343,43 +343,43 @@ func (s *session) answer(f *frame.Client) error {
 	if !s.givesResults && len(f.Body) == 0 { // an older client drops its handler's reply to a stored message
 		answer.NoResult = true
 	}
-	if s.Direct != nil {
-		end := s.Direct.ProlongHandler()
+	if s.FastPath != nil {
+		end := s.FastPath.ProlongHandler()
 		if end != nil { // the node stops, and the answer overtakes what its handler has pushed or published
-			s.lanes.afterFlush(new(frame.Client), end)
+			s.lanes.afterFlush(new(frame.FromClient), end)
 		}
-		s.Direct.AnswerNow(name, f.Seq, answer, &s.batch)
+		s.FastPath.AnswerNow(id, f.Seq, answer, &s.batch)
 		return nil
 	}
 	answer.Reply = bytes.Clone(answer.Reply)
-	return s.Agent.Answer(s.ctx, name, f.Seq, answer)
+	return s.Agent.Answer(s.ctx, id, f.Seq, answer)
 }
 
 // failAnswer fails the message whose answer was rejected, since its client will not answer again.
 // A client without hello may.
-func (s *session) failAnswer(f *frame.Client, why error) {
-	if a, name := s.findAttached(f.Ref); a != nil && s.greeted && f.Seq != 0 {
+func (s *session) failAnswer(f *frame.FromClient, why error) {
+	if a, id := s.findAttached(f.Ref); a != nil && s.greeted && f.Seq != 0 {
 		failure := api.Answer{Err: "its answer was rejected: " + why.Error()}
 		if fault, ok := errors.AsType[*api.Fault](why); ok && fault.Code == api.CodeTooLarge {
 			failure.Err = "its reply exceeds the message size limit" // the fault's own outcome would mislead the sender
 			failure.Oversize = f.Answer.Err == ""
 		}
-		_ = s.Agent.Answer(s.ctx, name, f.Seq, failure) // the sender may have given up
+		_ = s.Agent.Answer(s.ctx, id, f.Seq, failure) // the sender may have given up
 	}
 }
 
-func (s *session) report(f *frame.Client) error {
-	a, name := s.findAttached(f.Ref)
+func (s *session) report(f *frame.FromClient) error {
+	a, id := s.findAttached(f.Ref)
 	if a == nil || f.Report == nil {
 		return nil
 	}
-	return s.Agent.Report(s.ctx, name, *f.Report)
+	return s.Agent.Report(s.ctx, id, *f.Report)
 }
 
 // drain ends a listener or subscription after its accepted messages.
 func (s *session) drain(ref frame.Ref, how api.Answer) error {
-	if a, name := s.findAttached(ref); a != nil {
-		return s.Agent.Answer(s.ctx, name, api.SeqDrain, how)
+	if a, id := s.findAttached(ref); a != nil {
+		return s.Agent.Answer(s.ctx, id, api.SeqDrain, how)
 	}
 	if s.find(ref) != nil {
 		return usage("drain is valid only after attached, and not for maps; use cancel to stop immediately")

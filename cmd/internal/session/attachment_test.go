@@ -24,7 +24,7 @@ func TestListenersOfOneSession(t *testing.T) {
 	service.say(`{"type":"listen","ref":"watcher","watch":true,"limit":1}`)
 	service.hear(frame.TypeAttached)
 	caller.call(1, api.KindRequest, "b", "t", nil)
-	messages := []frame.Agent{service.hear(frame.TypeMessage), service.hear(frame.TypeMessage)}
+	messages := []frame.FromAgent{service.hear(frame.TypeMessage), service.hear(frame.TypeMessage)}
 	service.say(`{"type":"drain","ref":1}`)
 	service.sync() // neither ends before its answer
 	for _, m := range messages {
@@ -98,7 +98,7 @@ func TestWrongAttachments(t *testing.T) {
 func publishNumbers(p *peer, from, to int) {
 	var frames []byte
 	for i := from; i < to; i++ {
-		f := frame.Message(frame.Ref{}, api.Delivery{Kind: api.KindPublish, Target: api.Target{Topic: "n"}, Body: fmt.Append(nil, i)}, 0)
+		f := frame.Message(frame.Ref{}, api.Delivery{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: "n"}, Body: fmt.Append(nil, i)}, 0)
 		frames = f.Append(frames)
 	}
 	p.write(frames)
@@ -113,7 +113,7 @@ func TestStreamWaitsForAnswers(t *testing.T) {
 	const window, count = 8192 + 255, 20_000
 	publishNumbers(publisher, 0, count)
 	publisher.conn.Close() // without a flush
-	var marks []frame.Agent
+	var marks []frame.FromAgent
 	for i := range count {
 		if i == window {
 			subscriber.sync()
@@ -136,7 +136,7 @@ func TestStreamOfLargeMessagesWaitsSooner(t *testing.T) {
 	p := startAgent(t, "a").connect()
 	p.say(`{"type":"subscribe","ref":1,"topic":"n"}`)
 	p.hear(frame.TypeAttached)
-	large := frame.Message(frame.Ref{}, api.Delivery{Kind: api.KindPublish, Target: api.Target{Topic: "n"}, Body: make([]byte, api.MaxMessage)}, 0)
+	large := frame.Message(frame.Ref{}, api.Delivery{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: "n"}, Body: make([]byte, api.MaxMessage)}, 0)
 	p.write(slices.Repeat(large.Append(nil), 3))
 	first, _ := p.hear(frame.TypeMessage), p.hear(frame.TypeMessage)
 	p.sync()

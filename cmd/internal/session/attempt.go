@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// attempt is a send or request on the fast way, which decides only about success. When it fails or the client
-// gives up, the general way takes it over as its own first attempt. So the rules for waiting, for keys and for
+// attempt is a send or request on the fast path, which decides only about success. When it fails or the client
+// gives up, the slow path takes it over as its own first attempt. So the rules for waiting, for keys and for
 // the wording of faults exist once.
 type attempt struct {
 	call     *clientCall
@@ -25,8 +25,8 @@ type attempt struct {
 
 	mu      sync.Mutex
 	state   attemptState
-	cancel  context.CancelFunc // of the general way
-	outcome chan outcome       // for the general way; it has room for the only one
+	cancel  context.CancelFunc // of the slow path
+	outcome chan outcome       // for the slow path; it has room for the only one
 }
 
 type attemptState int
@@ -46,11 +46,11 @@ type outcome struct {
 var bodies = sync.Pool{New: func() any { return new([]byte) }}
 
 // mayStart reports whether f is a send or request that the server would pass to the agent as it is.
-func (s *session) mayStart(f *frame.Client, timeout time.Duration) bool {
+func (s *session) mayStart(f *frame.FromClient, timeout time.Duration) bool {
 	switch {
-	case s.Direct == nil, f.Type != api.KindRequest && f.Type != api.KindSend:
+	case s.FastPath == nil, f.Type != api.KindRequest && f.Type != api.KindSend:
 		return false
-	case f.Key != "" && s.Rights.IsNarrowed(): // the server binds such a key to its topic
+	case f.Key != "" && s.Rights.IsScoped(): // the server binds such a key to its topic
 		return false
 	case f.CheckOptions(f.Type) != nil: // the slow path reports the error
 		return false
@@ -58,8 +58,8 @@ func (s *session) mayStart(f *frame.Client, timeout time.Duration) bool {
 	return timeout <= time.Hour // Check limits a long one
 }
 
-// start begins the call on the fast way, if the agent takes it there.
-func (c *clientCall) start(f *frame.Client, timeout time.Duration) bool {
+// start begins the call on the fast path, if the agent takes it there.
+func (c *clientCall) start(f *frame.FromClient, timeout time.Duration) bool {
 	if c.attempt == nil || c.attempt.state == attemptHandedOver {
 		c.attempt = &attempt{call: c}
 	}
@@ -75,7 +75,7 @@ func (c *clientCall) start(f *frame.Client, timeout time.Duration) bool {
 	if f.Key != "" { // it goes on without its client, so that a repeat gets its result
 		ctx = c.Detached
 	}
-	c.isStarted = c.Direct.StartCall(ctx, &a.fast, &a.delivery, timeout, a, &c.batch)
+	c.isStarted = c.FastPath.StartCall(ctx, &a.fast, &a.delivery, timeout, a, &c.batch)
 	if !c.isStarted {
 		a.state = attemptIdle
 		bodies.Put(a.takeBody())
@@ -113,7 +113,7 @@ func (a *attempt) giveUp() {
 	}
 }
 
-// handOverLocked continues the call on the general way, unless it is there already.
+// handOverLocked continues the call on the slow path, unless it is there already.
 func (a *attempt) handOverLocked() {
 	if a.state == attemptHandedOver {
 		return

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// A timeout of more than an hour keeps a call off the sender's fast way.
+// A timeout of more than an hour keeps a call off the sender's fast path.
 const fastTimeout, generalTimeout = "1h", "2h"
 
 // optionStories returns all that a caller hears of requests with options.
@@ -20,7 +20,7 @@ func optionStories(a, b *agent, timeout string) (heard []string) {
 	ask := func(p *peer, topic, fields, body string) {
 		p.say(`{"type":"request","ref":1,"node":"b","topic":%q,"timeout":%q,%s,"size":%d}`+"\n%s", topic, timeout, fields, len(body), body)
 	}
-	note := func(f frame.Agent) { heard = append(heard, string(f.Append(f.Reply))) }
+	note := func(f frame.FromAgent) { heard = append(heard, string(f.Append(f.Reply))) }
 
 	// A message with a key outlives a cancel, while its place in the window is used again.
 	ask(caller, "t", `"key":"1"`, "x")

@@ -233,7 +233,7 @@ func TestQuietPushWaitsWhileItsLinkMoves(t *testing.T) {
 			t.Errorf("%+v", got)
 		}
 		p.conn.SetReadDeadline(time.Time{})
-		var got frame.Agent
+		var got frame.FromAgent
 		if err := p.frames.ReadAgent(&got); err != nil || got.Type != frame.TypeResult {
 			t.Errorf("%+v, %v", got, err)
 		}

@@ -27,7 +27,7 @@ type clientCall struct {
 }
 
 // deliver passes on a message. The error says that it was rejected.
-func (s *session) deliver(f *frame.Client) error {
+func (s *session) deliver(f *frame.FromClient) error {
 	if f.IsQuiet() {
 		return s.deliverQuiet(f)
 	}
@@ -103,7 +103,7 @@ func notBegun(err error, kind string) error {
 	return api.Explain(code, api.NotDelivered, reason, api.Advise("retry with a longer %s, or send fewer messages concurrently", api.OptionTimeout), err)
 }
 
-// run makes the call on the general way.
+// run makes the call on the slow path.
 func (c *clientCall) run(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
 	defer cancel()
 	r, err := c.deliverNow(ctx, d)
@@ -111,7 +111,7 @@ func (c *clientCall) run(ctx context.Context, cancel context.CancelFunc, d api.D
 		c.fail(r.Member, err)
 		return
 	}
-	result := frame.Agent{Type: frame.TypeResult, Outcome: d.Outcome()}
+	result := frame.FromAgent{Type: frame.TypeResult, Outcome: d.Outcome()}
 	switch d.Kind {
 	case api.KindSend, api.KindRequest:
 		c.handled(r.Member, r.Reply, nil)
@@ -173,11 +173,11 @@ func (c *clientCall) stored(stored api.Stored) {
 }
 
 func (c *clientCall) fail(member string, err error) {
-	c.finish(frame.Agent{Type: frame.TypeFault, Node: member, Error: c.fault(err, true)})
+	c.finish(frame.FromAgent{Type: frame.TypeFault, Node: member, Error: c.fault(err, true)})
 }
 
 // finish ends the call with a frame that has no body.
-func (c *clientCall) finish(f frame.Agent) {
+func (c *clientCall) finish(f frame.FromAgent) {
 	s := c.session
 	defer s.work.done()
 	f.Ref = c.ref

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// The fast way, by name and by group, and the general way give the same outcomes.
+// The fast path, by name and by group, and the slow path give the same outcomes.
 func TestOutcomes(t *testing.T) {
 	t.Parallel()
 	for _, way := range []struct{ name, to, fields string }{
@@ -25,7 +25,7 @@ func TestOutcomes(t *testing.T) {
 			askWithin := func(ref int, timeout any) {
 				caller.say(`{"type":"request","ref":%d,"node":%q,"topic":"t","timeout":"%v"%s,"size":1}`+"\n%d", ref, way.to, timeout, way.fields, ref)
 			}
-			ask := func(ref int) frame.Agent {
+			ask := func(ref int) frame.FromAgent {
 				askWithin(ref, testwait.Limit)
 				return service.hear(frame.TypeMessage)
 			}
@@ -170,7 +170,7 @@ func TestQuietMessagesAreNumbered(t *testing.T) {
 		`{"type":"flush","ref":2}`,
 	}, "\n"))
 	failed := make(map[uint64]api.Code)
-	for f := (frame.Agent{}); f.Ref != frame.NumberRef(2); {
+	for f := (frame.FromAgent{}); f.Ref != frame.NumberRef(2); {
 		if f = p.hear(frame.TypeFault, frame.TypeResult); f.Error != nil && f.Error.Outcome == api.NotDelivered {
 			failed[f.Number] = f.Error.Code
 		}

@@ -56,7 +56,7 @@ func (a *attachment) queueLarge(ctx context.Context, seq uint64, m api.Message) 
 }
 
 // offerLargeValue is offerValue for a value that needs a place. It waits for that within ctx.
-func (s *session) offerLargeValue(ctx context.Context, f *frame.Agent, value []byte) bool {
+func (s *session) offerLargeValue(ctx context.Context, f *frame.FromAgent, value []byte) bool {
 	room := s.Memory.largeMessages
 	p := room.take(ctx, s.holder, room.loadOf(value))
 	if p == nil {
@@ -73,7 +73,7 @@ func (s *session) offerLargeValue(ctx context.Context, f *frame.Agent, value []b
 
 // unparkLargeLocked queues a reply that needs a place, or else the fault for its loss.
 func (o *output) unparkLargeLocked(r parkedReply) {
-	p := o.parking.large.takeNow(r.to.holder, load{size: len(r.body)})
+	p := o.replyBuffer.large.takeNow(r.to.holder, load{size: len(r.body)})
 	if p == nil {
 		o.buf = r.loss("large replies for other clients are using the agent's memory; try again later").Append(o.buf)
 		return

@@ -16,61 +16,61 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// fakeDirect takes all messages, and leaves the completion of calls to the test.
-type fakeDirect struct {
-	session.Direct
+// fakeFastPath takes all messages, and leaves the completion of calls to the test.
+type fakeFastPath struct {
+	session.FastPath
 	calls chan unicast.Completion
 	quiet chan context.Context
 }
 
-func (d fakeDirect) StartCall(_ context.Context, _ *unicast.Call, _ *api.Delivery, _ time.Duration, then unicast.Completion, _ *flush.Batch) bool {
+func (d fakeFastPath) StartCall(_ context.Context, _ *unicast.Call, _ *api.Delivery, _ time.Duration, then unicast.Completion, _ *flush.Batch) bool {
 	d.calls <- then
 	return true
 }
 
-func (d fakeDirect) PublishQuiet(ctx context.Context, _ string, _ codec.Headers, _ []byte) (bool, error) {
+func (d fakeFastPath) PublishQuiet(ctx context.Context, _ string, _ codec.Headers, _ []byte) (bool, error) {
 	d.quiet <- ctx
 	return true, nil
 }
 
-func (d fakeDirect) PushQuiet(ctx context.Context, _, _ string, _ codec.Headers, _ []byte) (bool, error) {
+func (d fakeFastPath) PushQuiet(ctx context.Context, _, _ string, _ codec.Headers, _ []byte) (bool, error) {
 	d.quiet <- ctx
 	return true, nil
 }
 
-// serveDirect is serveFake with a fakeDirect.
-func serveDirect(t *testing.T, deliver deliverFunc) (p *peer, d fakeDirect, end func() string) {
-	d = fakeDirect{calls: make(chan unicast.Completion), quiet: make(chan context.Context)}
-	p, end = serveFakeWith(t, hello, deliver, func(c *session.Config) { c.Direct = d })
+// serveFastPath is serveFake with a fakeFastPath.
+func serveFastPath(t *testing.T, deliver deliverFunc) (p *peer, d fakeFastPath, end func() string) {
+	d = fakeFastPath{calls: make(chan unicast.Completion), quiet: make(chan context.Context)}
+	p, end = serveFakeWith(t, hello, deliver, func(c *session.Config) { c.FastPath = d })
 	return p, d, end
 }
 
-func TestHeadersAndOptionsTakeTheFastWay(t *testing.T) {
+func TestHeadersAndOptionsTakeTheFastPath(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, direct, _ := serveDirect(t, func(_ context.Context, d api.Delivery) (api.Result, error) {
-			t.Errorf("%+v has taken the general way", d)
+		p, fast, _ := serveFastPath(t, func(_ context.Context, d api.Delivery) (api.Result, error) {
+			t.Errorf("%+v has taken the slow path", d)
 			return api.Result{}, nil
 		})
 		p.say(`{"type":"request","ref":1,"node":"b","headers":{"a":"b"},"wait":true,"ttl":"1s","key":"k","idempotent":true}`)
-		(<-direct.calls).Complete(nil, "", nil, nil)
+		(<-fast.calls).Complete(nil, "", nil, nil)
 		p.hear(frame.TypeResult)
 		p.say(`{"type":"publish","topic":"t","headers":{"a":"b"}}`)
-		<-direct.quiet
+		<-fast.quiet
 		p.say(`{"type":"push","node":"b","headers":{"a":"b"}}`)
-		<-direct.quiet
+		<-fast.quiet
 	})
 }
 
 func TestPushesShareOnlyAnEqualLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, direct, _ := serveDirect(t, nil)
+		p, fast, _ := serveFastPath(t, nil)
 		const push = `{"type":"push","node":"b","timeout":%q}` + "\n"
 		p.say(push+push+push+push, "2s", "2s", "1s", "3s")
-		if first, second := <-direct.quiet, <-direct.quiet; first != second {
+		if first, second := <-fast.quiet, <-fast.quiet; first != second {
 			t.Error("each push has its own context")
 		}
 		for _, want := range []time.Duration{time.Second, 3 * time.Second} {
-			if deadline, _ := (<-direct.quiet).Deadline(); time.Until(deadline) != want {
+			if deadline, _ := (<-fast.quiet).Deadline(); time.Until(deadline) != want {
 				t.Errorf("a push has %v, want %v", time.Until(deadline), want)
 			}
 		}
@@ -81,12 +81,12 @@ func TestPushesShareOnlyAnEqualLimit(t *testing.T) {
 func TestSessionEndsBeforeItsKeyedAttempt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var isTakenOver atomic.Bool
-		p, direct, end := serveDirect(t, func(ctx context.Context, d api.Delivery) (api.Result, error) {
+		p, fast, end := serveFastPath(t, func(ctx context.Context, d api.Delivery) (api.Result, error) {
 			isTakenOver.Store(d.First != nil)
 			return api.Result{}, ctx.Err()
 		})
 		p.say(`{"type":"send","ref":1,"node":"b","key":"k"}`)
-		attempt := <-direct.calls
+		attempt := <-fast.calls
 		end()
 		if !isTakenOver.Load() {
 			t.Error("Deliver has not got the attempt")
@@ -113,7 +113,7 @@ func TestCancelledListenerGetsNoFurtherPush(t *testing.T) {
 }
 
 // acceptingFastPath completes every call successfully, so it hides no missing check.
-type acceptingFastPath struct{ session.Direct }
+type acceptingFastPath struct{ session.FastPath }
 
 func (acceptingFastPath) StartCall(_ context.Context, _ *unicast.Call, _ *api.Delivery, _ time.Duration, then unicast.Completion, _ *flush.Batch) bool {
 	go then.Complete(nil, "", nil, nil)
@@ -130,7 +130,7 @@ func TestFastPathValidatesOptions(t *testing.T) {
 				}
 				return api.Result{Receipt: api.Receipt{Members: 1, Handled: []string{"b"}}}, err
 			}
-			p, _ := serveFakeWith(t, hello, slowPath, func(cfg *session.Config) { cfg.Direct = acceptingFastPath{} })
+			p, _ := serveFakeWith(t, hello, slowPath, func(cfg *session.Config) { cfg.FastPath = acceptingFastPath{} })
 			p.say("%s", c.Frame(nil))
 			if c.WantAt("frame") != apitest.Rejected {
 				p.hear(frame.TypeResult)

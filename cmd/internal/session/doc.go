@@ -11,6 +11,6 @@
 // All frames for the client go through one buffer (output.go). All sessions share one [Memory].
 // A client that stops working gets no further messages (pulse.go).
 //
-// The fast way needs no goroutine for a message: see [Direct] and attempt.go. It serves only success.
-// Everything else takes the general way, Agent.Deliver and the records of a listener, like an HTTP request.
+// The fast path needs no goroutine for a message: see [FastPath] and attempt.go. It serves only success.
+// Everything else takes the slow path, Agent.Deliver and the events of a listener, like an HTTP request.
 package session

@@ -24,7 +24,7 @@ type jobs struct {
 }
 
 // callJob begins the call of a job frame.
-func (s *session) callJob(f *frame.Client) error {
+func (s *session) callJob(f *frame.FromClient) error {
 	if err := checkJobCall(f); err != nil {
 		return err
 	}
@@ -44,13 +44,13 @@ func (s *session) callJob(f *frame.Client) error {
 		defer s.work.done()
 		defer cancel()
 		if err := c.run(ctx, asked); err != nil {
-			s.send(frame.Agent{Type: frame.TypeFault, Ref: c.ref, Error: s.fault(err, false)})
+			s.send(frame.FromAgent{Type: frame.TypeFault, Ref: c.ref, Error: s.fault(err, false)})
 		}
 	}()
 	return nil
 }
 
-func checkJobCall(f *frame.Client) error {
+func checkJobCall(f *frame.FromClient) error {
 	const maxJobID = 1 << 10 // bytes; beyond any valid one
 	switch action := f.Job.Action; {
 	case len(f.Job.ID) > maxJobID:
@@ -134,7 +134,7 @@ func (c *jobCall) run(ctx context.Context, asked api.JobCall) (err error) {
 		return c.sendLarge(job.ID)
 	}
 	c.release()
-	f := frame.Agent{Type: frame.TypeResult, Ref: c.ref, Job: &job}
+	f := frame.FromAgent{Type: frame.TypeResult, Ref: c.ref, Job: &job}
 	c.out.lock()
 	c.out.buf = f.AppendValue(c.out.buf, result, c.raw)
 	c.out.unlockAndFlushSoon()
@@ -151,7 +151,7 @@ func (c *jobCall) sendLarge(id string) error {
 		if err != nil {
 			return err
 		}
-		if c.offerValue(c.ctx, &frame.Agent{Type: frame.TypeResult, Ref: c.ref, Job: &job}, job.Result) {
+		if c.offerValue(c.ctx, &frame.FromAgent{Type: frame.TypeResult, Ref: c.ref, Job: &job}, job.Result) {
 			return nil
 		}
 	}

@@ -40,7 +40,7 @@ func (p *peer) askJob(id, fields string) {
 }
 
 // expectJob is askJob that returns the result, which must have that state.
-func (p *peer) expectJob(id, fields, state string) frame.Agent {
+func (p *peer) expectJob(id, fields, state string) frame.FromAgent {
 	p.t.Helper()
 	p.askJob(id, fields)
 	f := p.hear(frame.TypeResult)
@@ -172,14 +172,14 @@ func TestEachWaitGetsALargeResult(t *testing.T) {
 
 func TestScopesReachOnlyJobsOfTheirTopics(t *testing.T) {
 	a := startWithOutbox(t)
-	program, narrowed := a.connectWebsocket(), a.connectNarrowed("outbox mine")
+	program, scoped := a.connectWebsocket(), a.connectScoped("outbox mine")
 	other := program.store(`"node":"a","topic":"secret","result":true`)
 	plain := program.store(`"node":"a","topic":"mine"`)
-	own := narrowed.store(`"node":"a","topic":"mine","attempts":3,"key":"secret","body":"secret"`)
+	own := scoped.store(`"node":"a","topic":"mine","attempts":3,"key":"secret","body":"secret"`)
 	refusals := make(map[string]bool)
 	for _, id := range []string{other, plain, "a/99"} {
-		narrowed.askJob(id, `,"action":"cancel"`)
-		refusals[narrowed.hearFault(api.CodeNoMessage, "").Error.Message] = true
+		scoped.askJob(id, `,"action":"cancel"`)
+		refusals[scoped.hearFault(api.CodeNoMessage, "").Error.Message] = true
 	}
 	if len(refusals) != 1 {
 		t.Errorf("the refusals differ: %v", refusals)
@@ -187,7 +187,7 @@ func TestScopesReachOnlyJobsOfTheirTopics(t *testing.T) {
 	testwait.For(t, "the job waits behind the other topic", func() bool {
 		return strings.Contains(program.expectJob(own, "", api.StateWaiting).Job.Why, "secret")
 	})
-	for _, f := range []frame.Agent{narrowed.expectJob(own, "", api.StateWaiting), narrowed.expectJob(own, `,"action":"cancel"`, api.StateCancelled)} {
+	for _, f := range []frame.FromAgent{scoped.expectJob(own, "", api.StateWaiting), scoped.expectJob(own, `,"action":"cancel"`, api.StateCancelled)} {
 		if text := f.Append(nil); bytes.Contains(text, []byte("secret")) {
 			t.Errorf("%s", text)
 		}

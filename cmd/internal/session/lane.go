@@ -92,7 +92,7 @@ func (ls *lanes) init(s *session) {
 }
 
 // flush gets its result when each lane that it covers has reached its present end.
-func (s *session) flush(f *frame.Client) error {
+func (s *session) flush(f *frame.FromClient) error {
 	if f.Kind != api.KindPush && (f.Node != "" || f.Kind != "" && f.Kind != api.KindPublish) {
 		return usage(`a flush must have the kind "push" and a node, the kind "publish", or neither`)
 	}
@@ -100,12 +100,12 @@ func (s *session) flush(f *frame.Client) error {
 	if err != nil {
 		return err
 	}
-	s.lanes.afterFlush(f, func() { c.finish(frame.Agent{Type: frame.TypeResult}) })
+	s.lanes.afterFlush(f, func() { c.finish(frame.FromAgent{Type: frame.TypeResult}) })
 	return nil
 }
 
 // afterFlush calls then when the lanes that flush names have reached their present ends. An empty one names all.
-func (ls *lanes) afterFlush(flush *frame.Client, then func()) {
+func (ls *lanes) afterFlush(flush *frame.FromClient, then func()) {
 	var left atomic.Int64
 	arrive := func(*lane) {
 		if left.Add(-1) == 0 {
@@ -125,7 +125,7 @@ func (ls *lanes) afterFlush(flush *frame.Client, then func()) {
 }
 
 // coveredLocked returns the lanes that a flush names. One for pushes without a node covers all.
-func (ls *lanes) coveredLocked(flush *frame.Client) []*lane {
+func (ls *lanes) coveredLocked(flush *frame.FromClient) []*lane {
 	if flush.Kind != api.KindPublish && flush.Node == "" {
 		return slices.Collect(maps.Values(ls.all))
 	}
@@ -155,7 +155,7 @@ func (ls *lanes) addJob(key laneKey, size int, job func(*lane)) {
 }
 
 // addPublish queues a quiet publish without options.
-func (ls *lanes) addPublish(f *frame.Client, number uint64) error {
+func (ls *lanes) addPublish(f *frame.FromClient, number uint64) error {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	for !ls.hasRoomLocked() {
@@ -193,9 +193,9 @@ func (ls *lanes) awaitLocked() {
 	ls.s.batch.Flush()
 	ls.mu.Lock()
 	if ls.bytes == bytes && len(ls.all) == count {
-		ls.s.pulse.reader.Store(awaitsRoom)
+		ls.s.heartbeat.reader.Store(awaitsRoom)
 		ls.room.Wait()
-		ls.s.pulse.reader.Store(awaitsFrames)
+		ls.s.heartbeat.reader.Store(awaitsFrames)
 	}
 }
 

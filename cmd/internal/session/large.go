@@ -33,7 +33,7 @@ type largeRoom struct {
 	first chan struct{} // has an element while a frame is the first in line
 	freed chan struct{} // wakes that one; buffered
 
-	mu       sync.Mutex // comes after output.mu and parking.mu
+	mu       sync.Mutex // comes after output.mu and replyBuffer.mu
 	memory   budget.Account
 	places   map[*place]struct{}
 	byHash   map[uint64]*load // those with a body
@@ -59,15 +59,15 @@ type place struct {
 
 // holder is what the rooms know of a session.
 type holder struct {
-	pulse   *pulse
-	began   time.Time
-	moved   atomic.Int64  // the time.Duration after began at which the client last moved bytes
-	hasJobs atomic.Bool   // it has had a listener or subscription that answers
-	evicted chan struct{} // has an element once the session is to end; buffered
+	heartbeat *heartbeat
+	began     time.Time
+	moved     atomic.Int64  // the time.Duration after began at which the client last moved bytes
+	hasJobs   atomic.Bool   // it has had a listener or subscription that answers
+	evicted   chan struct{} // has an element once the session is to end; buffered
 }
 
-func newHolder(p *pulse) *holder {
-	return &holder{pulse: p, began: time.Now(), evicted: make(chan struct{}, 1)}
+func newHolder(p *heartbeat) *holder {
+	return &holder{heartbeat: p, began: time.Now(), evicted: make(chan struct{}, 1)}
 }
 
 func (h *holder) noteMove() { h.moved.Store(int64(time.Since(h.began))) }
@@ -75,7 +75,7 @@ func (h *holder) noteMove() { h.moved.Store(int64(time.Since(h.began))) }
 // stalledFor returns how long the client has kept p without moving bytes.
 func (p *place) stalledFor() time.Duration {
 	h := p.holder
-	if h.pulse.reader.Load() == awaitsRoom {
+	if h.heartbeat.reader.Load() == awaitsRoom {
 		return 0
 	}
 	return min(time.Since(p.taken), time.Since(h.began)-time.Duration(h.moved.Load()))

@@ -58,9 +58,9 @@ func inCrowdWith(t *testing.T, memory int, test func(*testing.T, *crowd)) {
 	})
 }
 
-func (c *crowd) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
-	return func(yield func(api.Record, error) bool) {
-		if yield(api.Record{Type: api.RecordAttached}, nil) {
+func (c *crowd) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
+	return func(yield func(api.ListenerEvent, error) bool) {
+		if yield(api.ListenerEvent{Type: api.ListenerAttached}, nil) {
 			c.sinks <- opts.Sink
 			<-ctx.Done()
 		}
@@ -80,7 +80,7 @@ func (c *crowd) subscribe(answers bool, bodies ...[]byte) (*peer, api.Sink) {
 	sink := <-c.sinks
 	go func() {
 		for _, body := range bodies {
-			sink.Put(c.t.Context(), api.Record{Type: api.RecordMessage, Message: &api.Message{Body: body}})
+			sink.Put(c.t.Context(), api.ListenerEvent{Type: api.ListenerMessage, Message: &api.Message{Body: body}})
 		}
 	}()
 	synctest.Wait()

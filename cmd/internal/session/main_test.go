@@ -135,17 +135,17 @@ func (p *peer) write(b []byte) {
 // call writes a message whose time does not end in a test.
 func (p *peer) call(ref uint64, kind, node, topic string, body []byte) {
 	p.t.Helper()
-	f := frame.Message(frame.NumberRef(ref), api.Delivery{Kind: kind, Target: api.Target{Node: node, Topic: topic}, Body: body}, testwait.Limit)
+	f := frame.Message(frame.NumberRef(ref), api.Delivery{Kind: kind, SendOptions: api.SendOptions{Node: node, Topic: topic}, Body: body}, testwait.Limit)
 	p.write(f.Append(nil))
 }
 
-func (p *peer) answer(to frame.Agent, reply []byte) {
+func (p *peer) answer(to frame.FromAgent, reply []byte) {
 	p.t.Helper()
-	f := frame.Client{Type: frame.TypeAnswer, Ref: to.Ref, Seq: to.Seq, Body: reply}
+	f := frame.FromClient{Type: frame.TypeAnswer, Ref: to.Ref, Seq: to.Seq, Body: reply}
 	p.write(f.Append(nil))
 }
 
-func (p *peer) read() (f frame.Agent, err error) {
+func (p *peer) read() (f frame.FromAgent, err error) {
 	p.conn.SetReadDeadline(time.Now().Add(testwait.Limit))
 	err = p.frames.ReadAgent(&f)
 	f.Reply, f.Message.Body = slices.Clone(f.Reply), slices.Clone(f.Message.Body)
@@ -153,7 +153,7 @@ func (p *peer) read() (f frame.Agent, err error) {
 }
 
 // hear returns the next frame, which must be of one of these types.
-func (p *peer) hear(kinds ...string) frame.Agent {
+func (p *peer) hear(kinds ...string) frame.FromAgent {
 	p.t.Helper()
 	f, err := p.read()
 	if err != nil || !slices.Contains(kinds, f.Type) {
@@ -163,7 +163,7 @@ func (p *peer) hear(kinds ...string) frame.Agent {
 }
 
 // hearFault returns the next frame, which must be this fault.
-func (p *peer) hearFault(code api.Code, outcome string) frame.Agent {
+func (p *peer) hearFault(code api.Code, outcome string) frame.FromAgent {
 	p.t.Helper()
 	f := p.hear(frame.TypeFault)
 	if f.Error.Code != code || f.Error.Outcome != outcome {
@@ -188,7 +188,7 @@ func (p *peer) awaitInterest() {
 	})
 }
 
-// serve makes service answer topic "t" with so many slots, also in @g, and opens the fast way from caller to it.
+// serve makes service answer topic "t" with so many slots, also in @g, and opens the fast path from caller to it.
 func serve(caller, service *peer, to string, slots int) {
 	caller.t.Helper()
 	service.say(`{"type":"listen","ref":1,"topics":["t"],"groups":["@g"],"answer":true,"slots":%d}`, slots)

@@ -21,7 +21,7 @@ const (
 const maxGrace = 30 * time.Second
 
 // attachMap begins a list, watch or hold.
-func (s *session) attachMap(f *frame.Client) error {
+func (s *session) attachMap(f *frame.FromClient) error {
 	if !s.greeted || f.Ref.IsZero() {
 		return usage("a frame of type %s requires a ref, and a connection that started with hello", f.Type)
 	}
@@ -63,7 +63,7 @@ func (s *session) attachMap(f *frame.Client) error {
 func (a *attachment) announceMap(state api.MapState) {
 	node, _ := a.Agent.Self()
 	a.isAnnounced.Store(true)
-	a.send(frame.Agent{Type: frame.TypeAttached, Ref: a.ref, Node: node, Sync: state.Sync, Warning: state.Warning})
+	a.send(frame.FromAgent{Type: frame.TypeAttached, Ref: a.ref, Node: node, Sync: state.Sync, Warning: state.Warning})
 }
 
 // hold sets the key until ctx ends. It needs no goroutine meanwhile, so a client can hold a key for each of its users.
@@ -106,10 +106,10 @@ func (u *mapUse) entries(ctx context.Context) iter.Seq2[api.MapEntry, error] {
 // putEntry queues an entry, and waits until the window has room for the next.
 func (a *attachment) putEntry(ctx context.Context, u *mapUse, e api.MapEntry) error {
 	if e.Ready {
-		a.send(frame.Agent{Type: frame.TypeReady, Ref: a.ref})
+		a.send(frame.FromAgent{Type: frame.TypeReady, Ref: a.ref})
 		return nil
 	}
-	f := frame.Agent{Type: frame.TypeEntry, Ref: a.ref, Key: &e.Key, Deleted: e.Value == nil, Error: a.checkValue(e.Key, e.Value)}
+	f := frame.FromAgent{Type: frame.TypeEntry, Ref: a.ref, Key: &e.Key, Deleted: e.Value == nil, Error: a.checkValue(e.Key, e.Value)}
 	if f.Error != nil {
 		e.Value = nil
 	}

@@ -31,13 +31,13 @@ type mapUse struct {
 func (s *session) mayReadMap(name string) bool { return s.Rights.CheckReadMap(name) == nil }
 
 // describeMaps answers with the maps that the client may read.
-func (s *session) describeMaps(f *frame.Client) error {
+func (s *session) describeMaps(f *frame.FromClient) error {
 	visible := slices.DeleteFunc(s.Maps.Describe(), func(m api.MapInfo) bool { return !s.mayReadMap(m.Name) })
-	s.send(frame.Agent{Type: frame.TypeResult, Ref: f.Ref, Maps: visible})
+	s.send(frame.FromAgent{Type: frame.TypeResult, Ref: f.Ref, Maps: visible})
 	return nil
 }
 
-func (s *session) checkMapUse(f *frame.Client) (*mapUse, error) {
+func (s *session) checkMapUse(f *frame.FromClient) (*mapUse, error) {
 	u := &mapUse{
 		kind: f.Type, name: f.Map.Name, prefix: f.Map.Prefix, value: bytes.Clone(f.Body),
 		isDefault: f.Map.Default, isAgain: f.Map.Again, mustSync: f.Wait, timeout: cmp.Or(f.Timeout, s.Timeout),
@@ -93,7 +93,7 @@ func (u *mapUse) await(ctx context.Context) (api.MapState, error) {
 }
 
 // callMap begins a get, set or delete.
-func (s *session) callMap(f *frame.Client) error {
+func (s *session) callMap(f *frame.FromClient) error {
 	u, err := s.checkMapUse(f)
 	if err != nil {
 		return err
@@ -108,7 +108,7 @@ func (s *session) callMap(f *frame.Client) error {
 	}
 	s.awaitMap(ctx, u, len(u.key), func(state api.MapState, err error) {
 		defer cancel(nil)
-		result := frame.Agent{Type: frame.TypeResult, Ref: c.ref, Sync: state.Sync, Warning: state.Warning}
+		result := frame.FromAgent{Type: frame.TypeResult, Ref: c.ref, Sync: state.Sync, Warning: state.Warning}
 		if err == nil && u.kind == frame.TypeMapGet {
 			c.finishGet(u, result)
 			return
@@ -117,7 +117,7 @@ func (s *session) callMap(f *frame.Client) error {
 			err = u.write()
 		}
 		if err != nil {
-			result = frame.Agent{Type: frame.TypeFault, Error: s.fault(err, false)}
+			result = frame.FromAgent{Type: frame.TypeFault, Error: s.fault(err, false)}
 		}
 		c.finish(result)
 	})
@@ -135,14 +135,14 @@ func (u *mapUse) write() error {
 }
 
 // finishGet ends the call with the key's value. It keeps no value while it waits for the client to read.
-func (c *clientCall) finishGet(u *mapUse, result frame.Agent) {
+func (c *clientCall) finishGet(u *mapUse, result frame.FromAgent) {
 	s := c.session
 	defer s.work.done()
 	s.calls.remove(c)
 	for s.awaitValueRoom(s.ctx) == nil {
 		value := u.Get(u.key)
 		if tooLarge := s.checkValue(u.key, value); tooLarge != nil {
-			s.send(frame.Agent{Type: frame.TypeFault, Ref: result.Ref, Error: tooLarge})
+			s.send(frame.FromAgent{Type: frame.TypeFault, Ref: result.Ref, Error: tooLarge})
 			return
 		}
 		result.Found = value != nil
@@ -171,7 +171,7 @@ func (s *session) awaitValueRoom(ctx context.Context) error {
 }
 
 // offerValue queues f with a value or nil, unless the client has too much to read.
-func (s *session) offerValue(ctx context.Context, f *frame.Agent, value []byte) bool {
+func (s *session) offerValue(ctx context.Context, f *frame.FromAgent, value []byte) bool {
 	if !s.out.lockIfRoom(messageBacklog) {
 		return false
 	}

@@ -86,7 +86,7 @@ func TestWrongMapFrames(t *testing.T) {
 
 func TestScopesHideOtherMaps(t *testing.T) {
 	t.Parallel()
-	p := startAgent(t, "a", "--map", "m", "--map", "salaries").connectNarrowed("read m salariez")
+	p := startAgent(t, "a", "--map", "m", "--map", "salaries").connectScoped("read m salariez")
 	p.say(`{"type":"maps"}`)
 	if maps := p.hear(frame.TypeResult).Maps; len(maps) != 1 || maps[0].Name != "m" {
 		t.Errorf("it sees %+v", maps)
@@ -105,7 +105,7 @@ func TestSlowWatcherGetsTheLatestValue(t *testing.T) {
 	for ref := range 4 {
 		frozen.watchEmpty(ref)
 	}
-	var last frame.Agent
+	var last frame.FromAgent
 	for i := range 4 { // each is a quarter of the window
 		writer.set(fmt.Sprint(i), jsonText(256<<10))
 		last = slow.hear(frame.TypeEntry)

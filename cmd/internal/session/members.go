@@ -8,7 +8,7 @@ import (
 )
 
 // listMembers answers with the nodes of the cluster.
-func (s *session) listMembers(f *frame.Client) error {
+func (s *session) listMembers(f *frame.FromClient) error {
 	c, err := s.openCall(f.Ref, f.Type, 0)
 	if err != nil {
 		return err
@@ -21,10 +21,10 @@ func (s *session) listMembers(f *frame.Client) error {
 		_ = s.awaitValueRoom(s.ctx) // it fails only when nobody reads the result
 		members, err := s.Agent.Members(ctx)
 		if err != nil {
-			c.finish(frame.Agent{Type: frame.TypeFault, Error: s.fault(err, false)})
+			c.finish(frame.FromAgent{Type: frame.TypeFault, Error: s.fault(err, false)})
 			return
 		}
-		c.finish(frame.Agent{Type: frame.TypeResult, Members: members})
+		c.finish(frame.FromAgent{Type: frame.TypeResult, Members: members})
 	})
 	return nil
 }

@@ -14,7 +14,7 @@ const assuredBytes = 64 << 10
 type Memory struct {
 	bodies  *budget.Budget // of calls and quiet messages; beyond it a call is refused, and a quiet message is not read
 	frames  *budget.Budget // on their way to clients; beyond it messages wait in their queues, and replies are parked
-	replies parking
+	replies replyBuffer
 
 	remote        atomic.Int64 // sessions; see crowd.go
 	arriving      *largeRoom   // within bodies; see upload.go
@@ -29,7 +29,7 @@ func NewMemory(node *budget.Budget) *Memory {
 	return &Memory{
 		bodies:        bodies,
 		frames:        frames,
-		replies:       parking{memory: node.Account(2 * eighth), large: newLargeRoom(node, eighth/2*3), lastRead: make(map[*output]uint64)},
+		replies:       replyBuffer{memory: node.Account(2 * eighth), large: newLargeRoom(node, eighth/2*3), lastRead: make(map[*output]uint64)},
 		arriving:      newLargeRoom(bodies, eighth),
 		reserved:      newLargeRoom(bodies, eighth),
 		largeMessages: newLargeRoom(frames, eighth/4*3),

@@ -4,7 +4,7 @@ import "github.com/parley-mesh/parley/cmd/internal/frame"
 
 // authorize checks the client's rights for a frame, before it takes either way. A type that is not named here is only for
 // the agent's owner.
-func (s *session) authorize(f *frame.Client) error {
+func (s *session) authorize(f *frame.FromClient) error {
 	if f.IsMessage() {
 		return s.Rights.Check(f.Type, f.Topic)
 	}

@@ -20,8 +20,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// connectNarrowed opens a websocket by a ticket with those scopes.
-func (a *agent) connectNarrowed(scopes ...string) *peer {
+// connectScoped opens a websocket by a ticket with those scopes.
+func (a *agent) connectScoped(scopes ...string) *peer {
 	token, readErr := os.ReadFile(a.info.HTTP.TokenFile)
 	req, err := http.NewRequest("POST", a.info.HTTP.URL+"/v1/tickets?"+url.Values{"scope": scopes}.Encode(), nil)
 	if err := cmp.Or(readErr, err); err != nil {
@@ -71,7 +71,7 @@ func TestScopesAgainstEveryFrame(t *testing.T) {
 		kind, fields string
 		allowedBy    []string
 	}{
-		// The fast way.
+		// The fast path.
 		{"send", `"ref":1,"node":"b","topic":"t"`, []string{"send t*", "* t*"}},
 		{"request", `"ref":2,"node":"b","topic":"t"`, []string{"request t*", "* t*"}},
 		{"publish", `"topic":"t"`, []string{"publish t*", "* t*"}},
@@ -112,7 +112,7 @@ func TestScopesAgainstEveryFrame(t *testing.T) {
 	serve(a.connect(), b.connect(), "b", 1)
 	untested := frame.ClientTypes()
 	for _, scope := range scopes {
-		p := a.connectNarrowed(strings.Split(scope, ";")...)
+		p := a.connectScoped(strings.Split(scope, ";")...)
 		for _, row := range rows {
 			untested = slices.DeleteFunc(untested, func(kind string) bool { return kind == row.kind })
 			line := `{"type":"` + row.kind + `",` + row.fields + "}"
@@ -126,22 +126,22 @@ func TestScopesAgainstEveryFrame(t *testing.T) {
 	}
 }
 
-func TestNarrowedClientCannotUseUpOthersKeys(t *testing.T) {
+func TestScopedClientCannotUseUpOthersKeys(t *testing.T) {
 	a, b := startPair(t)
 	service := b.connect()
 	service.say(`{"type":"listen","ref":1,"answer":true}`)
 	service.hear(frame.TypeAttached)
-	first := a.connect() // its message opens the fast way
+	first := a.connect() // its message opens the fast path
 	first.say(`{"type":"send","ref":1,"node":"b","wait":true,"timeout":%q}`, testwait.Limit)
 	service.answer(service.hear(frame.TypeMessage), nil)
 	first.hear(frame.TypeResult)
 	const send = `{"type":"send","ref":1,"node":"b","topic":%q,"key":"order-17","wait":true,"timeout":%q}`
-	for topic, p := range map[string]*peer{"chat": a.connectNarrowed("send chat"), "orders": a.connect()} {
+	for topic, p := range map[string]*peer{"chat": a.connectScoped("send chat"), "orders": a.connect()} {
 		p.say(send, topic, testwait.Limit)
 		service.answer(service.hear(frame.TypeMessage), nil)
 		p.hear(frame.TypeResult)
 	}
-	retry := a.connectNarrowed("send chat") // nobody answers a second time
+	retry := a.connectScoped("send chat") // nobody answers a second time
 	retry.say(send, "chat", testwait.Limit)
 	retry.hear(frame.TypeResult)
 }
@@ -151,8 +151,8 @@ func TestRetryWithOtherRightsIsNotHandledAgain(t *testing.T) {
 	service := b.connect()
 	service.say(`{"type":"listen","ref":1,"topics":["t"],"groups":["@g"],"answer":true}`)
 	service.hear(frame.TypeAttached)
-	whole, narrowed := a.connectWebsocket(), a.connectNarrowed("* t")
-	for i, tries := range [][2]*peer{{whole, narrowed}, {narrowed, whole}} {
+	whole, scoped := a.connectWebsocket(), a.connectScoped("* t")
+	for i, tries := range [][2]*peer{{whole, scoped}, {scoped, whole}} {
 		var ids []string
 		for _, p := range tries {
 			p.say(`{"type":"outbox","ref":1,"node":"away","topic":"t","key":"%d","timeout":%q}`, i, testwait.Limit)
@@ -165,7 +165,7 @@ func TestRetryWithOtherRightsIsNotHandledAgain(t *testing.T) {
 
 	var retries []func()
 	for _, fields := range []string{`"type":"send","node":"b"`, `"type":"request","node":"b"`, `"type":"request","node":"@g","owner":"o"`} {
-		for _, tries := range [][2]*peer{{whole, narrowed}, {narrowed, whole}} {
+		for _, tries := range [][2]*peer{{whole, scoped}, {scoped, whole}} {
 			line := fmt.Sprintf(`{%s,"ref":1,"topic":"t","key":"%d","wait":true,"timeout":%q}`, fields, len(retries), testwait.Limit)
 			tries[0].say("%s", line)
 			service.answer(service.hear(frame.TypeMessage), nil)
@@ -185,7 +185,7 @@ func TestRetryWithOtherRightsIsNotHandledAgain(t *testing.T) {
 	}
 }
 
-func TestNarrowedClientGetsNoSuggestions(t *testing.T) {
+func TestScopedClientGetsNoSuggestions(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "payroll", "--data-dir", t.TempDir(), "--group", "auditors")
 	service := a.connect()
@@ -193,7 +193,7 @@ func TestNarrowedClientGetsNoSuggestions(t *testing.T) {
 	service.hear(frame.TypeAttached)
 	service.say(`{"type":"subscribe","ref":2,"topic":"salaries"}`)
 	service.hear(frame.TypeAttached)
-	whole, narrowed := a.connectWebsocket(), a.connectNarrowed("* salariez")
+	whole, scoped := a.connectWebsocket(), a.connectScoped("* salariez")
 	for fields, name := range map[string]string{
 		`"type":"send","node":"payrolk"`:    "payroll",
 		`"type":"outbox","node":"payrolk"`:  "payroll",
@@ -218,7 +218,7 @@ func TestNarrowedClientGetsNoSuggestions(t *testing.T) {
 		}
 		// An outbox does without its suggestion if the receiver is slow to give one.
 		testwait.For(t, fields+" suggests "+name, func() bool { return strings.Contains(answerTo(whole), name) })
-		if text := answerTo(narrowed); strings.Contains(text, name) {
+		if text := answerTo(scoped); strings.Contains(text, name) {
 			t.Errorf("%s: %s", fields, text)
 		}
 	}

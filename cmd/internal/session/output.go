@@ -22,9 +22,9 @@ var errOutputClosed = errors.New("the connection to the client is closed")
 //
 // To queue frames, call lock or one of its variants, append to buf, and call unlock. Then call Flush or flushSoon.
 type output struct {
-	conn    Conn
-	parking *parking
-	wake    chan struct{} // for run; buffered
+	conn        Conn
+	replyBuffer *replyBuffer
+	wake        chan struct{} // for run; buffered
 
 	mu      sync.Mutex
 	room    sync.Cond // on mu: unread has fallen, or closed is set
@@ -48,7 +48,7 @@ type output struct {
 }
 
 func newOutput(conn Conn, m *Memory) *output {
-	o := &output{conn: conn, parking: &m.replies, memory: newShare(m.frames), wake: make(chan struct{}, 1)}
+	o := &output{conn: conn, replyBuffer: &m.replies, memory: newShare(m.frames), wake: make(chan struct{}, 1)}
 	o.room.L = &o.mu
 	o.kept = trimmer{mu: &o.mu, trim: o.trimLocked}
 	return o

@@ -13,10 +13,10 @@ import (
 // smallReply is the size up to which a reply is never parked, since the fault for its loss would be no smaller.
 const smallReply = 256
 
-// parking is the memory for the replies of all clients that are behind with reading. A reply cannot wait at its
+// replyBuffer is the memory for the replies of all clients that are behind with reading. A reply cannot wait at its
 // sender as a message does. When the memory is full, the client that has not read for longest loses its replies,
 // so frozen clients take nothing from those that read.
-type parking struct {
+type replyBuffer struct {
 	large *largeRoom // of those that have left for a crowd; they count against the limit of memory
 
 	mu       sync.Mutex // comes after output.mu
@@ -57,7 +57,7 @@ func (o *output) tryPark(r parkedReply) (loser *output) {
 	if o.closed || o.unreadLocked() >= replyBacklog {
 		return o
 	}
-	if loser := o.parking.take(o, len(r.body)); loser != nil {
+	if loser := o.replyBuffer.take(o, len(r.body)); loser != nil {
 		return loser
 	}
 	r.body = bytes.Clone(r.body)
@@ -82,7 +82,7 @@ func (o *output) unparkLocked() {
 		return // the buffer would grow with each piece
 	}
 	for moved := 0; len(o.parked) > 0 && moved < assuredBytes && !o.hasLargeReplyLocked(); {
-		o.parking.noteRead(o)
+		o.replyBuffer.noteRead(o)
 		r := o.popParkedLocked()
 		if r.to.needsPlace(r.body) {
 			o.unparkLargeLocked(r)
@@ -98,7 +98,7 @@ func (o *output) popParkedLocked() parkedReply {
 	o.parked[0] = parkedReply{}
 	o.parked = o.parked[1:]
 	o.parkedBytes -= len(r.body)
-	o.parking.give(o, len(r.body), len(o.parked) == 0)
+	o.replyBuffer.give(o, len(r.body), len(o.parked) == 0)
 	return r
 }
 
@@ -106,13 +106,13 @@ func (r parkedReply) reportLoss() {
 	r.to.send(*r.loss("this connection has more unread data than the agent can buffer; read faster, or make fewer concurrent requests"))
 }
 
-func (r parkedReply) loss(reason string) *frame.Agent {
+func (r parkedReply) loss(reason string) *frame.FromAgent {
 	why := api.NewFault(api.CodeBusy, api.Unknown, fmt.Sprintf("the request was handled and its reply dropped (%s): %s", api.Unknown, reason), nil)
-	return &frame.Agent{Type: frame.TypeFault, Ref: r.ref, Node: r.member, Error: r.to.fault(why, true)}
+	return &frame.FromAgent{Type: frame.TypeFault, Ref: r.ref, Node: r.member, Error: r.to.fault(why, true)}
 }
 
 // take reserves size bytes for o. If they do not fit, it returns the output that has not read for longest.
-func (p *parking) take(o *output, size int) (stalest *output) {
+func (p *replyBuffer) take(o *output, size int) (stalest *output) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	fits := p.memory.Fits(size + p.large.used())
@@ -132,7 +132,7 @@ func (p *parking) take(o *output, size int) (stalest *output) {
 	return nil
 }
 
-func (p *parking) give(o *output, size int, isLast bool) {
+func (p *replyBuffer) give(o *output, size int, isLast bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.memory.Give(size)
@@ -141,7 +141,7 @@ func (p *parking) give(o *output, size int, isLast bool) {
 	}
 }
 
-func (p *parking) noteRead(o *output) {
+func (p *replyBuffer) noteRead(o *output) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.clock++

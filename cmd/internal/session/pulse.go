@@ -26,9 +26,9 @@ const (
 	awaitsRoom               // in the lanes or for a large frame, which is not the client's doing
 )
 
-// pulse tells whether a client that has promised to answer pings still works. Any byte from it is a sign of life.
+// heartbeat tells whether a client that has promised to answer pings still works. Any byte from it is a sign of life.
 // A frozen client has a ping to read, so it thaws as soon as it works again.
-type pulse struct {
+type heartbeat struct {
 	wanted chan struct{} // has an element once the client is to be watched; buffered
 
 	reader   atomic.Int32 // a readerState
@@ -38,19 +38,19 @@ type pulse struct {
 	telling sync.Mutex // keeps the calls of SetFrozen in order
 }
 
-// wantPulse has the client watched from now on, if it answers pings. A local client needs that only when it receives.
-func (s *session) wantPulse() {
+// wantHeartbeat has the client watched from now on, if it answers pings. A local client needs that only when it receives.
+func (s *session) wantHeartbeat() {
 	if !s.answersPings {
 		return
 	}
 	s.conn.AllowSilence()
-	notify(s.pulse.wanted)
+	notify(s.heartbeat.wanted)
 }
 
-// watchPulse runs until the session ends.
-func (s *session) watchPulse() {
+// watchHeartbeat runs until the session ends.
+func (s *session) watchHeartbeat() {
 	select {
-	case <-s.pulse.wanted:
+	case <-s.heartbeat.wanted:
 	case <-s.ctx.Done():
 		return
 	}
@@ -59,10 +59,10 @@ func (s *session) watchPulse() {
 	for beats := 1; await.Sleep(s.ctx, beat); beats++ {
 		writtenBefore := written
 		written = s.out.writtenBytes()
-		isHeard, reader := s.pulse.isHeard.Swap(false), s.pulse.reader.Load()
+		isHeard, reader := s.heartbeat.isHeard.Swap(false), s.heartbeat.reader.Load()
 		if reader == awaitsRoom && !s.IsLocal && beats%pingBeats == 0 && written > pingedAt { // or it takes the agent for dead
 			pingedAt = written
-			s.send(frame.Agent{Type: frame.TypePing})
+			s.send(frame.FromAgent{Type: frame.TypePing})
 		}
 		// While the session does not read, the client's answer may wait in the connection.
 		if isHeard || reader == awaitsRoom || reader == awaitsOutput && written > writtenBefore {
@@ -74,9 +74,9 @@ func (s *session) watchPulse() {
 		isPingDue := !s.IsLocal && silentBeats%pingBeats == 0 && written > pingedAt // none pile up in the output
 		if silentBeats == 1 || isPingDue {
 			pingedAt = written
-			s.send(frame.Agent{Type: frame.TypePing})
+			s.send(frame.FromAgent{Type: frame.TypePing})
 		}
-		if silentBeats >= frozenBeats && s.Direct != nil { // at each beat, since a subscription may have been attached meanwhile
+		if silentBeats >= frozenBeats && s.FastPath != nil { // at each beat, since a subscription may have been attached meanwhile
 			s.setFrozen(true)
 		}
 	}
@@ -84,21 +84,21 @@ func (s *session) watchPulse() {
 
 // heard records that bytes have come from the client.
 func (s *session) heard() {
-	s.pulse.isHeard.Store(true)
+	s.heartbeat.isHeard.Store(true)
 	s.thaw()
 }
 
 func (s *session) thaw() {
-	if s.pulse.isFrozen.Load() {
+	if s.heartbeat.isFrozen.Load() {
 		s.setFrozen(false)
 	}
 }
 
 func (s *session) setFrozen(frozen bool) {
-	s.pulse.telling.Lock()
-	defer s.pulse.telling.Unlock()
-	s.pulse.isFrozen.Store(frozen)
-	for _, name := range s.attachments.names() {
-		s.Direct.SetFrozen(name, frozen)
+	s.heartbeat.telling.Lock()
+	defer s.heartbeat.telling.Unlock()
+	s.heartbeat.isFrozen.Store(frozen)
+	for _, id := range s.attachments.listenerIDs() {
+		s.FastPath.SetFrozen(id, frozen)
 	}
 }

@@ -20,17 +20,17 @@ const helloWithPings = `{"type":"hello","pings":true}`
 // fakeHub has one listener, which gets no messages.
 type fakeHub struct {
 	fakeAgent
-	session.Direct
+	session.FastPath
 	timeout  time.Duration
 	isFrozen atomic.Bool
 	freezes  atomic.Int32
 	onCancel func(api.Sink) // may be nil
 }
 
-func (h *fakeHub) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
+func (h *fakeHub) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	h.timeout = opts.Timeout
-	return func(yield func(api.Record, error) bool) {
-		if yield(api.Record{Type: api.RecordAttached, Session: "listener"}, nil) {
+	return func(yield func(api.ListenerEvent, error) bool) {
+		if yield(api.ListenerEvent{Type: api.ListenerAttached, ListenerID: "listener"}, nil) {
 			<-ctx.Done()
 		}
 		if h.onCancel != nil {
@@ -53,7 +53,7 @@ func (h *fakeHub) SetFrozen(_ string, frozen bool) {
 func listenAtFake(t *testing.T, hello, fields string, deliver deliverFunc) (*peer, *fakeHub) {
 	h := &fakeHub{fakeAgent: fakeAgent{deliver: deliver}}
 	p, _ := serveFakeWith(t, hello, deliver, func(c *session.Config) {
-		c.Agent, c.Direct, c.IsLocal, c.HandlerTimeout = h, h, true, time.Hour
+		c.Agent, c.FastPath, c.IsLocal, c.HandlerTimeout = h, h, true, time.Hour
 	})
 	p.say(`{"type":"listen","ref":1,"answer":true%s}`, fields)
 	p.hear(frame.TypeAttached)
@@ -137,7 +137,7 @@ func TestTimeoutOfAListener(t *testing.T) {
 // A proxy closes a connection on which nothing moves, also that of a client that only sends.
 func TestSilentRemoteClientKeepsGettingPings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, _ := serveFakeWith(t, helloWithPings, nil, func(c *session.Config) { c.Direct, c.IsLocal = new(fakeHub), false })
+		p, _ := serveFakeWith(t, helloWithPings, nil, func(c *session.Config) { c.FastPath, c.IsLocal = new(fakeHub), false })
 		for range 5 {
 			begun := time.Now()
 			p.hear(frame.TypePing)

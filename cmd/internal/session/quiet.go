@@ -12,7 +12,7 @@ import (
 )
 
 // deliverQuiet queues a message that gets no result.
-func (s *session) deliverQuiet(f *frame.Client) error {
+func (s *session) deliverQuiet(f *frame.FromClient) error {
 	if f.Type == api.KindPublish && f.Timeout == 0 && !f.HasOptions() {
 		return s.lanes.addPublish(f, s.quiet)
 	}
@@ -74,8 +74,8 @@ func (l *lane) sendQuiet(d *api.Delivery, now time.Time, timeout time.Duration, 
 // tryQuiet gives a quiet message to the agent once.
 func (s *session) tryQuiet(ctx context.Context, d *api.Delivery) (err error) {
 	defer s.recoverPanic(&err)
-	if s.Direct != nil && d.Kind == api.KindPush && !d.HasOptions() {
-		if done, err := s.Direct.PushQuiet(ctx, d.Node, d.Topic, d.Headers, d.Body); done {
+	if s.FastPath != nil && d.Kind == api.KindPush && !d.HasOptions() {
+		if done, err := s.FastPath.PushQuiet(ctx, d.Node, d.Topic, d.Headers, d.Body); done {
 			return err
 		}
 	}
@@ -118,11 +118,11 @@ func (s *session) waitsForLink(d *api.Delivery, err error) bool {
 func (l *lane) publish(it *item, body []byte) {
 	s := l.s
 	done, err := false, error(nil)
-	if s.Direct != nil {
-		done, err = s.Direct.PublishQuiet(s.Detached, it.topic, it.headers, body)
+	if s.FastPath != nil {
+		done, err = s.FastPath.PublishQuiet(s.Detached, it.topic, it.headers, body)
 	}
 	if !done {
-		d := api.Delivery{Kind: api.KindPublish, Target: api.Target{Topic: it.topic}, Headers: it.headers, Body: bytes.Clone(body)}
+		d := api.Delivery{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: it.topic}, Headers: it.headers, Body: bytes.Clone(body)}
 		if err = s.Check(&d, s.Timeout); err == nil {
 			l.sendQuiet(&d, time.Now(), s.Timeout, it.number)
 		}
@@ -134,7 +134,7 @@ func (l *lane) publish(it *item, body []byte) {
 
 // failQuiet reports the failure of a quiet message to the client, or else for the log.
 func (s *session) failQuiet(number uint64, err error) {
-	fault := frame.Agent{Type: frame.TypeFault, Number: number, Error: s.fault(err, true)}
+	fault := frame.FromAgent{Type: frame.TypeFault, Number: number, Error: s.fault(err, true)}
 	if s.out.lockWhenRoom(s.ctx, readBacklog) == nil {
 		s.out.buf = fault.Append(s.out.buf)
 		s.out.unlockAndFlushSoon()

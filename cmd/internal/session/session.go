@@ -46,7 +46,7 @@ type session struct {
 	abandoning sync.Once
 	unwritten  map[frame.Ref]int // see Abandon
 
-	pulse         pulse
+	heartbeat     heartbeat
 	holder        *holder
 	work          work
 	goroutinePool goroutinePool
@@ -70,8 +70,8 @@ func Serve(ctx context.Context, conn Conn, cfg Config) {
 		cfg.Memory.remote.Add(1)
 		defer cfg.Memory.remote.Add(-1)
 	}
-	s.holder = newHolder(&s.pulse)
-	s.pulse.wanted = make(chan struct{}, 1)
+	s.holder = newHolder(&s.heartbeat)
+	s.heartbeat.wanted = make(chan struct{}, 1)
 	s.goroutinePool.tasks = make(chan func())
 	s.lanes.init(s)
 	s.jobs = jobs{waits: make(map[frame.Ref]context.CancelFunc), largeTurn: make(chan struct{}, 1)}
@@ -79,8 +79,8 @@ func Serve(ctx context.Context, conn Conn, cfg Config) {
 	var helpers sync.WaitGroup
 	defer helpers.Wait()
 	ended := make(chan struct{})
-	helpers.Go(s.out.run)    // ends with s.out.close
-	helpers.Go(s.watchPulse) // ends with ctx
+	helpers.Go(s.out.run)        // ends with s.out.close
+	helpers.Go(s.watchHeartbeat) // ends with ctx
 	helpers.Go(func() {
 		select {
 		case <-s.Closing:
@@ -98,7 +98,7 @@ func Serve(ctx context.Context, conn Conn, cfg Config) {
 	cancel()
 	s.calls.cancel(func(c *clientCall) bool { return c.isStarted }) // an attempt with a key does not watch ctx
 	if broken != nil {
-		s.send(frame.Agent{Type: frame.TypeFault, Error: s.fault(broken, false)})
+		s.send(frame.FromAgent{Type: frame.TypeFault, Error: s.fault(broken, false)})
 		s.end(false)
 	}
 	s.out.close()
@@ -119,7 +119,7 @@ func (s *session) read() (broken error) {
 		gate = s.admit
 	}
 	source := s.conn.Frames(s.idle, gate)
-	var f frame.Client
+	var f frame.FromClient
 	for {
 		err := source.ReadClient(&f)
 		if err != nil && !errors.As(err, new(*api.Fault)) {
@@ -139,7 +139,7 @@ func (s *session) read() (broken error) {
 		}
 		s.begun = true
 		if s.isInCrowd() {
-			f = frame.Client{} // its body is a part of the buffer
+			f = frame.FromClient{} // its body is a part of the buffer
 			source.Trim()
 		}
 		s.endUpload()
@@ -158,12 +158,12 @@ func (s *session) recoverPanic(err *error) {
 func (s *session) idle() {
 	s.batch.Flush()
 	s.heard()
-	s.pulse.reader.Store(awaitsOutput)
+	s.heartbeat.reader.Store(awaitsOutput)
 	_ = s.out.awaitRoom(readBacklog) // a client that has gone may have left frames to read
-	s.pulse.reader.Store(awaitsFrames)
+	s.heartbeat.reader.Store(awaitsFrames)
 }
 
-func (s *session) dispatch(f *frame.Client) error {
+func (s *session) dispatch(f *frame.FromClient) error {
 	if !s.IsLocal && f.IsForCommands() {
 		return usage(`this frame has fields that only "parley listen" may send, over the agent's Unix socket`)
 	}
@@ -205,21 +205,21 @@ func (s *session) dispatch(f *frame.Client) error {
 }
 
 // hello answers with welcome. Only as the first frame does it change the session.
-func (s *session) hello(f *frame.Client) error {
+func (s *session) hello(f *frame.FromClient) error {
 	if !s.begun {
 		s.greeted, s.raw, s.forCommand = true, f.Raw && s.conn.CarriesRaw(), f.Wording == frame.WordingCommand
 		s.answersPings, s.answersMarks = f.Pings, f.Marks
 		s.givesResults = f.Results
 		s.wording = cmp.Or(f.Wording, f.Language)
 		if !s.IsLocal {
-			s.wantPulse()
+			s.wantHeartbeat()
 		}
 	}
 	if !s.greeted {
 		return usage("hello must be the first frame")
 	}
 	node, instance := s.Agent.Self()
-	s.send(frame.Agent{
+	s.send(frame.FromAgent{
 		Type: frame.TypeWelcome, Ref: f.Ref, Version: frame.Version, Node: node, Instance: instance,
 		Limits: frame.Limits{Message: api.MaxMessage, Calls: s.Calls, Window: s.Window},
 	})
@@ -227,7 +227,7 @@ func (s *session) hello(f *frame.Client) error {
 }
 
 // reject reports a frame that was not carried out.
-func (s *session) reject(f *frame.Client, err error) {
+func (s *session) reject(f *frame.FromClient, err error) {
 	if f.Type == frame.TypeAnswer {
 		s.failAnswer(f, err)
 	}
@@ -236,7 +236,7 @@ func (s *session) reject(f *frame.Client, err error) {
 		rejected.Outcome = api.NotDelivered
 		err = &rejected
 	}
-	fault := frame.Agent{Type: frame.TypeFault, Ref: f.Ref, Error: s.fault(err, f.IsMessage())}
+	fault := frame.FromAgent{Type: frame.TypeFault, Ref: f.Ref, Error: s.fault(err, f.IsMessage())}
 	if f.IsQuiet() {
 		fault.Number = s.quiet
 	}
@@ -249,14 +249,14 @@ func (s *session) fault(err error, isMessage bool) *api.Fault {
 }
 
 // queue adds a frame without a body to the output.
-func (s *session) queue(f frame.Agent) {
+func (s *session) queue(f frame.FromAgent) {
 	s.out.lock()
 	defer s.out.unlock()
 	s.out.buf = f.Append(s.out.buf)
 }
 
 // send queues and flushes a frame without a body.
-func (s *session) send(f frame.Agent) {
+func (s *session) send(f frame.FromAgent) {
 	s.queue(f)
 	s.out.Flush()
 }

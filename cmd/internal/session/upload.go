@@ -69,8 +69,8 @@ func (s *session) admit(has, most int) (allowed int, err error) {
 func (s *session) growUpload(has, size, most int) {
 	s.batch.Flush()
 	u, asked := &s.upload, time.Now()
-	s.pulse.reader.Store(awaitsRoom)
-	defer s.pulse.reader.Store(awaitsFrames)
+	s.heartbeat.reader.Store(awaitsRoom)
+	defer s.heartbeat.reader.Store(awaitsFrames)
 
 	waiting, done := context.WithCancel(s.ctx)
 	defer done()

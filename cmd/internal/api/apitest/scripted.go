@@ -20,18 +20,18 @@ import (
 
 // Scripted is an Agent that returns what its fields say, and records its latest call.
 type Scripted struct {
-	api.Agent // nil: the methods that these tests do not call
-	Err       error
-	Delivery  api.Delivery
-	Asked     string
-	Body      []byte
-	Time      time.Duration // that the call was given
-	Block     bool          // until the context ends
-	Blocked   func()        // called when a call blocks
-	EventList []api.Event
-	Records   []api.Record
-	Sets      []map[string]api.Provider
-	Entries   []api.OutboxEntry
+	api.Agent      // nil: the methods that these tests do not call
+	Err            error
+	Delivery       api.Delivery
+	Asked          string
+	Body           []byte
+	Time           time.Duration // that the call was given
+	Block          bool          // until the context ends
+	Blocked        func()        // called when a call blocks
+	EventList      []api.Event
+	ListenerEvents []api.ListenerEvent
+	Sets           []map[string]api.Provider
+	Entries        []api.OutboxEntry
 }
 
 func (s *Scripted) note(ctx context.Context, format string, args ...any) error {
@@ -85,10 +85,10 @@ func (s *Scripted) Deliver(ctx context.Context, d api.Delivery) (r api.Result, e
 	if d.Trace {
 		r.Steps = []api.Step{{Name: "lookup"}}
 	}
-	return r, s.note(ctx, "%s %+v", d.Kind, d.Target)
+	return r, s.note(ctx, "%s %+v", d.Kind, d.SendOptions)
 }
 
-func (s *Scripted) Ping(ctx context.Context, to api.Target) (api.Pong, error) {
+func (s *Scripted) Ping(ctx context.Context, to api.SendOptions) (api.Pong, error) {
 	return api.Pong{Took: 123 * time.Microsecond, Via: "n3"}, s.note(ctx, "ping %+v", to)
 }
 
@@ -125,22 +125,22 @@ func (s *Scripted) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 	}
 }
 
-func (s *Scripted) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.Record, error] {
+func (s *Scripted) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	s.Asked = fmt.Sprintf("listen %+v", opts)
-	return func(yield func(api.Record, error) bool) {
-		for _, r := range s.Records {
+	return func(yield func(api.ListenerEvent, error) bool) {
+		for _, r := range s.ListenerEvents {
 			if !yield(r, nil) {
 				return
 			}
 		}
 		if s.Err != nil {
-			yield(api.Record{}, s.Err)
+			yield(api.ListenerEvent{}, s.Err)
 		}
 	}
 }
 
-func (s *Scripted) Answer(ctx context.Context, session string, seq uint64, a api.Answer) error {
-	return s.note(ctx, "answer %s %d %q %q", session, seq, a.Reply, a.Err)
+func (s *Scripted) Answer(ctx context.Context, listenerID string, seq uint64, a api.Answer) error {
+	return s.note(ctx, "answer %s %d %q %q", listenerID, seq, a.Reply, a.Err)
 }
 
 func (s *Scripted) Providers(ctx context.Context, service string) iter.Seq2[api.Providers, error] {
@@ -163,7 +163,7 @@ func (s *Scripted) Lookup(ctx context.Context, node, service string) (api.Provid
 	return api.Provider{URL: "tcp://127.0.0.1:1", Instance: "7"}, s.note(ctx, "lookup %s %s", node, service)
 }
 
-func (s *Scripted) Pipe(ctx context.Context, to api.Target, within time.Duration, in io.ReadCloser, out io.Writer, begun func(string)) error {
+func (s *Scripted) Pipe(ctx context.Context, to api.SendOptions, within time.Duration, in io.ReadCloser, out io.Writer, begun func(string)) error {
 	if to.Node == "nobody" {
 		return s.note(ctx, "pipe %+v %v", to, within)
 	}
@@ -250,6 +250,6 @@ func (*Scripted) IdentityFeed(context.Context) iter.Seq2[api.IdentityFeed, error
 func (*Scripted) Ports() *tunnel.Set             { return nil }
 func (*Scripted) Router() underlay.Router        { return nil }
 func (*Scripted) Substitute(_, _ net.Conn)       {}
-func (*Scripted) FastPath() session.Direct       { return nil }
+func (*Scripted) FastPath() session.FastPath     { return nil }
 func (*Scripted) SessionMemory() *session.Memory { return nil }
 func (*Scripted) Maps() *mapset.Set              { return nil }

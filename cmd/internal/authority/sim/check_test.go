@@ -83,7 +83,7 @@ func (w *world) expectRecovery() {
 }
 
 func (w *world) list(through *machine) (rows []authority.Row) {
-	must(w.t, w.command(through, func(_ context.Context, o *authority.Office) error {
+	must(w.t, w.command(through, func(_ context.Context, o *authority.Editor) error {
 		rows = o.List()
 		return o.Offline()
 	}))
@@ -122,7 +122,7 @@ func (w *world) expectExactList(through *machine) {
 }
 
 func (w *world) sync(through *machine) {
-	must(w.t, w.command(through, func(ctx context.Context, o *authority.Office) error {
+	must(w.t, w.command(through, func(ctx context.Context, o *authority.Editor) error {
 		outcome, err := o.Sync(ctx)
 		if err != nil {
 			return err

@@ -198,7 +198,7 @@ func TestInvitationByNameEvictsNoRunningNodeOfAPattern(t *testing.T) {
 		_, err := w.enroll("worker-1", w.newAddress(), true, w.mustInvite(server, "worker-*"))
 		must(w.t, err)
 		offline, _ := w.invite(nil, "worker-1", false)
-		must(w.t, w.command(nil, func(_ context.Context, o *authority.Office) error {
+		must(w.t, w.command(nil, func(_ context.Context, o *authority.Editor) error {
 			return o.SyncBeside(server.node.Cluster.Identity())
 		}))
 		if _, err := w.enroll("worker-1", w.newAddress(), true, offline); err == nil || !strings.Contains(err.Error(), "has that name already") {

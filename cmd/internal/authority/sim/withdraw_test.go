@@ -13,7 +13,7 @@ import (
 )
 
 func (w *world) withdraw(through *machine, subject string) error {
-	return w.command(through, func(ctx context.Context, o *authority.Office) error {
+	return w.command(through, func(ctx context.Context, o *authority.Editor) error {
 		_, err := o.Withdraw(ctx, []string{subject})
 		return err
 	})

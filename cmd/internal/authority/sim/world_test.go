@@ -173,24 +173,24 @@ func (w *world) where(test func(*machine) bool) []*machine {
 func (w *world) valid() []*machine { return w.where(func(*machine) bool { return true }) }
 
 // command runs the work of a "parley ca" command through a node, or offline if that is nil.
-func (w *world) command(through *machine, work func(context.Context, *authority.Office) error) error {
+func (w *world) command(through *machine, work func(context.Context, *authority.Editor) error) error {
 	ctx, cancel := context.WithTimeout(w.t.Context(), commandTime)
 	defer cancel()
-	office, err := authority.Open(ctx, w.ca, w.signer, func(format string, args ...any) { w.note("  ca: "+format, args...) })
+	editor, err := authority.Open(ctx, w.ca, w.signer, func(format string, args ...any) { w.note("  ca: "+format, args...) })
 	must(w.t, err)
-	defer office.Close()
+	defer editor.Close()
 	if through == nil {
-		office.GoOffline(fmt.Errorf("no agent is running"))
+		editor.GoOffline(fmt.Errorf("no agent is running"))
 	} else {
-		must(w.t, office.Connect(ctx, &agent.Node{Cluster: through.node.Cluster}))
+		must(w.t, editor.Connect(ctx, &agent.Node{Cluster: through.node.Cluster}))
 	}
-	return work(ctx, office)
+	return work(ctx, editor)
 }
 
 // found starts the first server.
 func (w *world) found(name string) *machine {
 	m := w.newMachine(name, w.newAddress())
-	must(w.t, w.command(nil, func(_ context.Context, o *authority.Office) error {
+	must(w.t, w.command(nil, func(_ context.Context, o *authority.Editor) error {
 		return o.Found(m.cfg.Identity, name, []string{m.ip.String()})
 	}))
 	must(w.t, m.on())
@@ -199,7 +199,7 @@ func (w *world) found(name string) *machine {
 
 // invite returns an invitation for an hour. It also returns an error if no node has the invitation.
 func (w *world) invite(through *machine, name string, issuer bool) (invitation string, err error) {
-	err = w.command(through, func(ctx context.Context, o *authority.Office) error {
+	err = w.command(through, func(ctx context.Context, o *authority.Editor) error {
 		terms := charter.Terms{Until: time.Now().Add(time.Hour), Issuer: issuer}
 		invitations, outcome, err := o.Invite(ctx, authority.Request{Terms: terms, Names: []string{name}})
 		if err != nil {
@@ -244,7 +244,7 @@ func (w *world) add(through *machine, name string, issuer, leaf bool) *machine {
 
 // revoke succeeds once the CA directory has the revocation, whether a node has it or not.
 func (w *world) revoke(through, victim *machine) error {
-	err := w.command(through, func(ctx context.Context, o *authority.Office) error {
+	err := w.command(through, func(ctx context.Context, o *authority.Editor) error {
 		_, err := o.Revoke(ctx, []string{"node:" + victim.name})
 		return err
 	})
@@ -261,7 +261,7 @@ func (w *world) rebuild(lost *machine) *machine {
 	lost.off()
 	must(w.t, w.revoke(nil, lost))
 	m := w.newMachine(lost.name, lost.ip)
-	must(w.t, w.command(nil, func(ctx context.Context, o *authority.Office) error {
+	must(w.t, w.command(nil, func(ctx context.Context, o *authority.Editor) error {
 		return o.Rebuild(ctx, m.cfg.Identity, m.name, nil)
 	}))
 	must(w.t, m.on())
