@@ -7,7 +7,9 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/shell"
 	"github.com/parley-mesh/parley/cmd/internal/spcat"
+	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
 // Streams are the program's standard streams. Data goes to Stdout, everything else to Stderr.
@@ -54,3 +56,16 @@ func newProgram() *command.Program {
 		ForeignFlag:     foreignFlagAdvice,
 	}
 }
+
+// Main runs the program as the whole process, and exits.
+func Main() {
+	shell.ReapOrphans()
+	os.Exit(Run(context.Background(), os.Args, Streams{Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr}))
+}
+
+// The limits of the files that the program reads whole. docs/reference/limits.md lists them.
+const (
+	maxTokenFile    = 64 * fsutil.KiB
+	maxIdentityFile = 1 * fsutil.MiB // as in package identity
+	maxPEMFile      = 4 * fsutil.MiB // a system's bundle of authorities has about 250 KiB
+)

@@ -4,7 +4,7 @@
 //
 // # The way of a message
 //
-// A message enters in entry.go, or on the fast path of direct.go. decide.go says who decides it, from the role and
+// A message enters in entry.go, or on the fast path of fastpath.go. decide.go says who decides it, from the role and
 // the presence of each listener. route.go then gives it to a listener, or lets it wait in the queues of those that
 // could take it (queue.go). No goroutine waits for it there: each change of a listener moves its messages on.
 // resume.go brings a stored job back to the client that had it before a reconnect.

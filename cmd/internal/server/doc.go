@@ -9,7 +9,7 @@
 // The control socket and the gateway share the routes (routes.go), their parameters (params.go) and
 // the handlers (handlers.go). Message bodies travel raw; all other bodies are JSON.
 //
-// Each caller has rights, by its user or by its token (keyring.go) or ticket, and each route names those that it needs (needs.go).
+// Each caller has rights, by its user or by its token (keyring.go) or ticket, and each route names those that it needs (authorize.go).
 //
 // Each server also has a door to the client protocol of package session: an upgrade (session.go) and a websocket.
 //

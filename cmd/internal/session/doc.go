@@ -9,8 +9,8 @@
 //   - the frames for a map to its lane (maps.go), where lists, watches and holds become attachments (mapattach.go)
 //
 // All frames for the client go through one buffer (output.go). All sessions share one [Memory].
-// A client that stops working gets no further messages (pulse.go).
+// A client that stops working gets no further messages (heartbeat.go).
 //
-// The fast path needs no goroutine for a message: see [FastPath] and attempt.go. It serves only success.
+// The fast path needs no goroutine for a message: see [FastPath] and fastpath.go. It serves only success.
 // Everything else takes the slow path, Agent.Deliver and the events of a listener, like an HTTP request.
 package session

@@ -16,7 +16,7 @@ type Memory struct {
 	frames  *budget.Budget // on their way to clients; beyond it messages wait in their queues, and replies are parked
 	replies replyBuffer
 
-	remote        atomic.Int64 // sessions; see crowd.go
+	remote        atomic.Int64 // sessions; see admission.go
 	arriving      *largeRoom   // within bodies; see upload.go
 	reserved      *largeRoom   // likewise
 	largeMessages *largeRoom   // within frames

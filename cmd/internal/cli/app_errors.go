@@ -6,6 +6,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/display"
 )
 
 // usage returns the fault for a wrong command line or setting: exit code 1.
@@ -56,3 +57,27 @@ var exitCodes = []string{
 	9:  "too large",
 	10: "another node took the agent's name",
 }
+
+// report prints err as one sentence and returns the exit code.
+func report(c *command.Console, err error) int {
+	if err == nil {
+		return 0
+	}
+	if !errors.As(err, new(silentError)) {
+		c.SayError(command.Conceal(display.Line(err.Error())))
+	}
+	var sig *command.SignalError
+	if errors.As(err, &sig) {
+		return sig.ExitCode()
+	}
+	var f *api.Fault
+	if errors.As(err, &f) {
+		return f.Exit
+	}
+	return 1
+}
+
+// silentError only sets the exit code.
+type silentError struct{ error }
+
+func (e silentError) Unwrap() error { return e.error }

@@ -1,11 +1,13 @@
 package cli
 
 import (
+	"context"
 	"errors"
 	"strings"
 	"testing"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/client"
 )
 
 func TestFindEndpoint(t *testing.T) {
@@ -47,6 +49,27 @@ func TestFindEndpointInStaleServices(t *testing.T) {
 		e, err := findEndpoint(m, name)
 		if f, ok := errors.AsType[*api.Fault](err); !ok || f.Code != api.CodeNoReply {
 			t.Errorf("%s is at %s, %v", name, e.URL, err)
+		}
+	}
+}
+
+// loneAgent lists no member, and fails each ping.
+type loneAgent struct {
+	client.Cluster
+	pingErr error
+}
+
+func (loneAgent) Members(context.Context) ([]api.Member, error) { return nil, nil }
+
+func (a loneAgent) Ping(context.Context, api.SendOptions) (api.Pong, error) {
+	return api.Pong{}, a.pingErr
+}
+
+func TestAddrDeniesANodeOnlyIfTheAgentDoes(t *testing.T) {
+	for _, want := range []*api.Fault{{Code: api.CodeTimeout}, {Code: api.CodeUnreachable}, {Code: api.CodeUnknownNode}} {
+		_, err := findMemberAfterJoin(t.Context(), loneAgent{pingErr: want}, "b")
+		if got, ok := errors.AsType[*api.Fault](err); !ok || got.Code != want.Code {
+			t.Errorf("after a ping with %v: %v", want.Code, err)
 		}
 	}
 }
