@@ -62,21 +62,15 @@ type batchSpec struct {
 // errNoMemory says that too many bytes are in flight to other receivers.
 var errNoMemory = errors.New("no memory for a batch")
 
-// headerSender is a Sender that knows whether a node's release reads headers; *unicast.Messenger is one.
-type headerSender interface {
-	ReadsHeaders(ctx context.Context, node string) (bool, error)
-}
-
 // nextBatch is build, without headers for a receiver that would reject them.
 func (o *Outbox) nextBatch(q *queue, spec batchSpec) (*batch, error) {
 	b, err := o.build(q, spec)
-	s, canAsk := o.sender.(headerSender)
-	if err != nil || !b.headers || !canAsk || spec.streamed {
+	if err != nil || !b.headers || o.headers == nil || spec.streamed {
 		return b, err
 	}
 	ctx, cancel := context.WithTimeout(o.delivering, o.timeFor(q.node, attemptTimeout))
 	defer cancel()
-	reads, err := s.ReadsHeaders(ctx, q.node)
+	reads, err := o.headers.ReadsHeaders(ctx, q.node)
 	if reads && err == nil {
 		return b, nil
 	}

@@ -23,13 +23,6 @@ type carrier interface {
 	Close()
 }
 
-// messengerOf returns s if it is a Messenger. A type that only embeds one may have a RequestReserved
-// of its own, which a pipeline would bypass.
-func messengerOf(s Sender) *unicast.Messenger {
-	m, _ := s.(*unicast.Messenger)
-	return m
-}
-
 // openCarrier returns a carrier to the receiver of q.
 func (o *Outbox) openCarrier(q *queue) (carrier, error) {
 	if o.mail == nil {
@@ -54,8 +47,8 @@ func (o *Outbox) timeFor(node string, d time.Duration) time.Duration {
 // maxReply returns the largest answer that this node accepts, rounded down to KiB.
 func (o *Outbox) maxReply() int {
 	const kib = 1 << 10
-	if m, ok := o.sender.(interface{ MaxReserved() int }); ok {
-		return m.MaxReserved() / kib * kib
+	if o.sizeLimit != nil {
+		return o.sizeLimit.MaxReserved() / kib * kib
 	}
 	return (o.cfg.MaxMessage/kib + 2) * kib
 }

@@ -10,7 +10,6 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol"
-	"github.com/parley-mesh/parley/unicast"
 )
 
 const (
@@ -27,16 +26,10 @@ const (
 	stoppedBucket = "\x00stopped"
 )
 
-// lingeringMailbox is a Mailbox whose shutdown waits for an Inbox; *unicast.Messenger is one.
-type lingeringMailbox interface {
-	Linger(unicast.Lingerer)
-	RoundTrip(node string) time.Duration
-}
-
 // serveRuns lets senders ask about running handlers, also while the mailbox shuts down.
 func (b *Inbox) serveRuns() error {
-	m, ok := b.mailbox.(lingeringMailbox)
-	if !ok {
+	m := b.deps.lingering
+	if m == nil {
 		return nil
 	}
 	m.Linger(lingerer{b, m})
@@ -45,7 +38,7 @@ func (b *Inbox) serveRuns() error {
 
 // stopServingRuns undoes serveRuns.
 func (b *Inbox) stopServingRuns() {
-	if m, ok := b.mailbox.(lingeringMailbox); ok {
+	if m := b.deps.lingering; m != nil {
 		m.Linger(nil)
 		_ = b.mailbox.Reserve(protocol.TopicOutboxRun, nil)
 	}

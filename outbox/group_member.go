@@ -23,12 +23,6 @@ const (
 
 var errNoFreeSlot = errors.New(wiretext.NoFreeSlot)
 
-// groupMailbox is a Mailbox that receives the jobs of groups; *unicast.Messenger is one.
-type groupMailbox interface {
-	Slots(group, topic string) *unicast.Slots
-	ReserveSlots(topic string, l unicast.Limiter)
-}
-
 // groupMember is the part of an Inbox that handles messages for groups.
 //
 // A handled message leaves a receipt on disk. All other results are kept in memory only: a job is
@@ -70,10 +64,9 @@ func newGroupMember(b *Inbox, limits groupMailbox, instance uint64) *groupMember
 }
 
 // serveGroups makes b accept jobs, if its mailbox and node support groups.
-func (b *Inbox) serveGroups(n Named) error {
-	limits, ok := b.mailbox.(groupMailbox)
-	node, numbered := n.(interface{ Instance() uint64 })
-	if !ok || !numbered {
+func (b *Inbox) serveGroups() error {
+	limits, node := b.deps.groups, b.deps.node
+	if limits == nil || node == nil {
 		return nil
 	}
 	m := newGroupMember(b, limits, node.Instance())
@@ -90,7 +83,7 @@ func (b *Inbox) serveGroups(n Named) error {
 
 // stopServingGroups undoes serveGroups.
 func (b *Inbox) stopServingGroups() {
-	if limits, ok := b.mailbox.(groupMailbox); ok {
+	if limits := b.deps.groups; limits != nil {
 		_ = b.mailbox.Reserve(protocol.TopicOutboxJob, nil)
 		_ = b.mailbox.Reserve(protocol.TopicOutboxResult, nil)
 		limits.ReserveSlots(protocol.TopicOutboxJob, nil)

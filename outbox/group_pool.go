@@ -10,7 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/unicast"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 const (
@@ -18,33 +18,10 @@ const (
 	scanPage = 1024 // records read in one transaction
 )
 
-// groupSender is a Sender that finds the free members of a group; *unicast.Messenger is one.
-type groupSender interface {
-	Feed(cfg unicast.FeedConfig) *unicast.Feed
-	RoundTrip(node string) time.Duration
-	LastProgress(node string) time.Time
-}
-
-// groupDirectory is a Directory that knows groups; *cluster.Node is one.
-type groupDirectory interface {
-	GroupMembers(group string) ([]string, error)
-	GroupsChanged() <-chan struct{}
-}
-
 // groups is what delivery to groups needs beyond Sender and Directory.
 type groups struct {
 	groupSender
-	groupDirectory
-}
-
-// groupsOf returns nil if s or d does not support groups.
-func groupsOf(s Sender, d Directory) *groups {
-	sender, feeds := s.(groupSender)
-	directory, lists := d.(groupDirectory)
-	if !feeds || !lists {
-		return nil
-	}
-	return &groups{sender, directory}
+	wiring.GroupWatcher
 }
 
 // members returns the live members of group.

@@ -39,8 +39,8 @@ type Mailbox interface {
 
 // most returns the largest batch that the mailbox accepts, in bytes, or 0 if it does not say.
 func (b *Inbox) most() uint32 {
-	if m, ok := b.mailbox.(interface{ MaxReserved() int }); ok {
-		return uint32(m.MaxReserved())
+	if b.deps.sizeLimit != nil {
+		return uint32(b.deps.sizeLimit.MaxReserved())
 	}
 	return 0
 }
@@ -114,6 +114,7 @@ func (f HandlerFunc) Handle(ctx context.Context, tx *Tx, m Message) error { retu
 // one with [OpenInbox], and call [Inbox.Close] when done. It is safe for concurrent use.
 type Inbox struct {
 	mailbox Mailbox
+	deps    inboxDeps
 	policy  access.Receiver
 	handler Handler
 	cfg     InboxConfig
@@ -206,7 +207,7 @@ func OpenInbox(dir string, m Mailbox, n Named, h Handler, cfg InboxConfig) (*Inb
 		return nil, errors.New("outbox: open inbox: no handler given")
 	}
 	b := &Inbox{
-		mailbox: m, handler: h, cfg: cfg, name: node, policy: access.ReceiverOf(n, m),
+		mailbox: m, deps: resolveInboxDeps(m, n), handler: h, cfg: cfg, name: node, policy: access.ReceiverOf(n, m),
 		runs:   runs{active: make(map[string]*run), unreported: make(map[string]*run)},
 		served: make(map[string]uint64),
 		shares: make(map[string]int),
@@ -221,7 +222,7 @@ func OpenInbox(dir string, m Mailbox, n Named, h Handler, cfg InboxConfig) (*Inb
 		_ = b.end()
 		return nil, fmt.Errorf("outbox: open inbox: %w", err)
 	}
-	if err := errors.Join(b.serveRuns(), b.serveGroups(n)); err != nil {
+	if err := errors.Join(b.serveRuns(), b.serveGroups()); err != nil {
 		_ = b.Close()
 		return nil, fmt.Errorf("outbox: open inbox: %w", err)
 	}

@@ -16,7 +16,6 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/outbox/internal/store"
-	"github.com/parley-mesh/parley/unicast"
 )
 
 // Sender is the transport over which an Outbox sends batches. *unicast.Messenger implements it, and can have
@@ -66,12 +65,11 @@ func ParseID(s string) (ID, error) {
 // contexts.
 type Outbox struct {
 	sender Sender
-	mail   *unicast.Messenger // the sender, if it is one
-	groups *groups            // nil: not supported
-	name   string
-	cfg    Config
-	store  *store.Store
-	clock  clock
+	deps
+	name  string
+	cfg   Config
+	store *store.Store
+	clock clock
 	ledger[Stats]
 
 	ctx      context.Context // ends with Close, with cause ErrClosed
@@ -148,7 +146,7 @@ func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
 		return nil, err
 	}
 	o := &Outbox{
-		sender: s, mail: messengerOf(s), groups: groupsOf(s, d), name: d.Name(), cfg: cfg,
+		sender: s, deps: resolveDeps(s, d), name: d.Name(), cfg: cfg,
 		wake:        make(chan struct{}, 1),
 		swept:       make(chan struct{}, 1),
 		rescheduled: make(chan struct{}, 1),

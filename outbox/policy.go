@@ -28,10 +28,7 @@ func (b *Inbox) checkPolicy(ctx context.Context, from string, it *codec.OutboxIt
 // allows reports whether this node's policy lets a sender use topic for a kind of message. ctx is that of the function
 // given to Reserve, and carries the policy. A Mailbox with a method Allows can only narrow it.
 func (b *Inbox) allows(ctx context.Context, kind, topic string) bool {
-	p, ok := b.mailbox.(interface {
-		Allows(ctx context.Context, kind, topic string) bool
-	})
-	if ok && !p.Allows(ctx, kind, topic) {
+	if p := b.deps.authorizer; p != nil && !p.Allows(ctx, kind, topic) {
 		return false
 	}
 	return b.policy.Allows(ctx, kind, topic)
@@ -39,10 +36,7 @@ func (b *Inbox) allows(ctx context.Context, kind, topic string) bool {
 
 // allowsSome reports whether there is any topic that the sender may use.
 func (b *Inbox) allowsSome(ctx context.Context) bool {
-	p, ok := b.mailbox.(interface {
-		AllowsSome(ctx context.Context, kind string) bool
-	})
-	if ok && !p.AllowsSome(ctx, "outbox") {
+	if p := b.deps.senderAuthorizer; p != nil && !p.AllowsSome(ctx, "outbox") {
 		return false
 	}
 	return b.policy.AllowsSome(ctx, "outbox")
@@ -51,7 +45,7 @@ func (b *Inbox) allowsSome(ctx context.Context) bool {
 // countForbidden counts and logs a message that the policy rejects.
 func (b *Inbox) countForbidden(ctx context.Context, from, kind, topic string) {
 	b.count(&b.stats.Forbidden, 1)
-	if m, ok := b.mailbox.(observedMailbox); ok {
+	if m := b.deps.recorder; m != nil {
 		m.NoteForbidden(from, kind, topic)
 	}
 	message := "message rejected by the policy"

@@ -241,16 +241,9 @@ func (r *run) jobID() string {
 	return r.key
 }
 
-// observedMailbox is a Mailbox that collects what a node's status report says of its handlers and
-// its policy; *unicast.Messenger is one.
-type observedMailbox interface {
-	Failing() *failing.Table
-	NoteForbidden(from, kind, topic string)
-}
-
 // failing returns the mailbox's table, or nil.
 func (b *Inbox) failing() *failing.Table {
-	if m, ok := b.mailbox.(observedMailbox); ok {
+	if m := b.deps.recorder; m != nil {
 		return m.Failing()
 	}
 	return nil
