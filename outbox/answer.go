@@ -48,7 +48,7 @@ func (c *change) applyReply(q *queue, a *answer) error {
 	if reply.Verdict == codec.OutboxFailed && reply.Last+1 <= a.last {
 		if st.failed != reply.Last+1 {
 			st.failed, st.attempts = reply.Last+1, 0
-			c.log(o.quiet.Warn, "the receiver's handler failed", slog.String("peer", q.node), slog.Uint64("seq", queued(c.tx, ID{q.node, st.failed}).handle().Seq),
+			c.log(o.quiet.Warn, "the receiver's handler failed", slog.String("peer", q.node), slog.Uint64("seq", queued(c.tx, ID{q.node, st.failed}).jobID().Seq),
 				slog.String("err", reply.Text))
 		}
 		st.attempts++
@@ -78,7 +78,7 @@ func (c *change) dequeueUpTo(node string, st *state, reply *codec.OutboxReply) {
 	}
 	for _, s := range all {
 		if slices.ContainsFunc(reply.Skipped, func(r codec.OutboxRange) bool { return r.From <= s.Seq && s.Seq <= r.To }) {
-			c.setAsideSkipped(s, st, int64(reply.Most))
+			c.deadLetterSkipped(s, st, int64(reply.Most))
 		} else {
 			c.delivered(s, st.failuresOf(s.Seq)&^never, outputOf(reply, s.Seq))
 		}
@@ -101,28 +101,28 @@ func outputOf(reply *codec.OutboxReply, seq uint64) *codec.OutboxOutput {
 // whySkippedEarlier is for a message that the receiver was told to skip, for a reason that the file does not show.
 const whySkippedEarlier = "an earlier run abandoned or removed it, probably before this outbox was restored from a backup"
 
-// setAsideSkipped finds out why a message was skipped, and makes it a dead letter.
-func (c *change) setAsideSkipped(s stored, st *state, peerLimit int64) {
+// deadLetterSkipped finds out why a message was skipped, and makes it a dead letter.
+func (c *change) deadLetterSkipped(s stored, st *state, peerLimit int64) {
 	r, _ := s.decode()
 	switch it := r.itemWithAttempt(0, 0, 0); {
 	case tooLarge(&it, c.o.ownLimit.Load()):
-		c.setAside(s, Failed, fmt.Sprintf("its size of %d bytes exceeds this node's current limit", len(r.body)))
+		c.makeDeadLetter(s, Failed, fmt.Sprintf("its size of %d bytes exceeds this node's current limit", len(r.body)))
 	case peerLimit > 0 && tooLarge(&it, peerLimit):
-		c.setAside(s, Failed, fmt.Sprintf("its size of %d bytes exceeds the limit of %s", len(r.body), s.Node))
+		c.makeDeadLetter(s, Failed, fmt.Sprintf("its size of %d bytes exceeds the limit of %s", len(r.body), s.Node))
 	case s.Seq != st.failed && r.ttl > 0:
-		c.setAside(s, Expired, "its time to live expired before it could be handled")
+		c.makeDeadLetter(s, Expired, "its time to live expired before it could be handled")
 	case s.Seq != st.failed:
-		c.setAside(s, Failed, whySkippedEarlier)
+		c.makeDeadLetter(s, Failed, whySkippedEarlier)
 	case st.attempts&never != 0:
-		c.setAside(s, Failed, "its handler rejected it permanently: "+st.text)
+		c.makeDeadLetter(s, Failed, "its handler rejected it permanently: "+st.text)
 	case st.attempts == 1 && r.attempts == 1:
-		c.setAside(s, Failed, "its handler failed: "+st.text)
+		c.makeDeadLetter(s, Failed, "its handler failed: "+st.text)
 	case int64(st.attempts) >= r.attemptLimit(c.o.cfg.nodeAttempts):
-		c.setAside(s, Failed, fmt.Sprintf("its handler failed %d times: %s", st.attempts, st.text))
+		c.makeDeadLetter(s, Failed, fmt.Sprintf("its handler failed %d times: %s", st.attempts, st.text))
 	case r.ttl == 0:
-		c.setAside(s, Failed, whySkippedEarlier+"; its handler had failed: "+st.text)
+		c.makeDeadLetter(s, Failed, whySkippedEarlier+"; its handler had failed: "+st.text)
 	default:
-		c.setAside(s, Expired, "its time to live expired; its handler had failed: "+st.text)
+		c.makeDeadLetter(s, Expired, "its time to live expired; its handler had failed: "+st.text)
 	}
 }
 

@@ -33,8 +33,8 @@ func (r Reason) String() string {
 	return [...]string{Expired: "expired", Failed: "failed", Damaged: "damaged", Unknown: "unknown"}[r]
 }
 
-// aside is a message that was set aside, on disk.
-type aside struct {
+// deadLetter is a message that was dead-lettered, on disk.
+type deadLetter struct {
 	order  uint64 // grows with each
 	when   time.Time
 	reason Reason
@@ -42,25 +42,25 @@ type aside struct {
 	value  []byte // of the record, as it was
 }
 
-const asideHeader = sealSize + 8 + 8 + 1 + 2
+const deadLetterHeader = headerSize + 8 + 8 + 1 + 2
 
-func (a *aside) encode(id ID) []byte {
-	b := make([]byte, sealSize, asideHeader+len(a.text)+len(a.value))
+func (a *deadLetter) encode(id ID) []byte {
+	b := make([]byte, headerSize, deadLetterHeader+len(a.text)+len(a.value))
 	b = append64(b, a.order, uint64(a.when.UnixMilli()))
 	b = append(b, byte(a.reason))
 	b = binary.BigEndian.AppendUint16(b, uint16(len(a.text)))
 	b = append(b, a.text...)
-	return seal("aside "+id.String(), append(b, a.value...))
+	return addChecksum("aside "+id.String(), append(b, a.value...))
 }
 
-// decodeAside returns something to show even of what is damaged.
-func decodeAside(id ID, value []byte) (aside, error) {
-	b, err := unseal(fmt.Sprintf("dead letter %v", id), "aside "+id.String(), value, asideHeader-sealSize)
+// decodeDeadLetter returns something to show even of what is damaged.
+func decodeDeadLetter(id ID, value []byte) (deadLetter, error) {
+	b, err := verifyChecksum(fmt.Sprintf("dead letter %v", id), "aside "+id.String(), value, deadLetterHeader-headerSize)
 	if err != nil {
-		return aside{reason: Damaged, text: err.Error(), value: value}, err
+		return deadLetter{reason: Damaged, text: err.Error(), value: value}, err
 	}
 	n := int(binary.BigEndian.Uint16(b[17:]))
-	a := aside{
+	a := deadLetter{
 		order:  binary.BigEndian.Uint64(b),
 		when:   time.UnixMilli(int64(binary.BigEndian.Uint64(b[8:]))),
 		reason: Reason(b[16]),
@@ -70,24 +70,24 @@ func decodeAside(id ID, value []byte) (aside, error) {
 	return a, nil
 }
 
-// setAside makes a dead letter of a waiting message.
-func (c *change) setAside(s stored, reason Reason, text string) {
+// makeDeadLetter makes a dead letter of a waiting message.
+func (c *change) makeDeadLetter(s stored, reason Reason, text string) {
 	failures := c.failuresOf(s.ID)
 	c.dequeue(s)
 	o, id := c.o, ID{s.Node, cmp.Or(s.Seq, 1<<62)}
 	c.dead++
-	if _, left := leftoverOf(c.tx, s.ID); left {
-		c.leave(id, reason, text)
+	if _, covered := tombstoneOf(c.tx, s.ID); covered {
+		c.cover(id, reason, text)
 	} else {
-		if failures > 0 && s.handle() != s.ID { // the released format of a letter has no room for them
+		if failures > 0 && s.jobID() != s.ID { // the released format of a letter has no room for them
 			c.writeAssignment(id, assignment{failures: failures})
 		}
-		id = c.storeLetter(id, aside{when: time.Now(), reason: reason, text: text, value: s.value})
+		id = c.storeDeadLetter(id, deadLetter{when: time.Now(), reason: reason, text: text, value: s.value})
 	}
-	if reason == Damaged && locate(c.tx, handleOf(id, s.value)).shelf == nowhere { // the damage has hit its handle or its key
-		c.notePlace(id, s.value)
+	if reason == Damaged && locate(c.tx, jobIDOf(id, s.value)).shelf == nowhere { // the damage has hit its job ID or its key
+		c.indexJob(id, s.value)
 	}
-	id = handleOf(id, s.value)
+	id = jobIDOf(id, s.value)
 	c.ended = append(c.ended, id)
 	if reason == Failed {
 		c.count(&o.stats.Failed, 1)
@@ -98,17 +98,17 @@ func (c *change) setAside(s stored, reason Reason, text string) {
 }
 
 // failuresOf returns how often the handler of a waiting message has failed.
-func (c *change) failuresOf(place ID) uint32 {
-	if st := c.state(place.Node); st != nil && !codec.IsGroup(place.Node) {
-		return st.failuresOf(place.Seq) &^ never
+func (c *change) failuresOf(seqID ID) uint32 {
+	if st := c.state(seqID.Node); st != nil && !codec.IsGroup(seqID.Node) {
+		return st.failuresOf(seqID.Seq) &^ never
 	}
-	return readAssignment(c.tx, place).failures
+	return readAssignment(c.tx, seqID).failures
 }
 
-// storeLetter writes a dead letter, and drops the oldest ones beyond their bound. It returns the
+// storeDeadLetter writes a dead letter, and drops the oldest ones beyond their bound. It returns the
 // letter's ID, which is id unless that is taken.
-func (c *change) storeLetter(id ID, a aside) ID {
-	o, dead, order := c.o, c.tx.Bucket(bucketAside), c.tx.Bucket(bucketOrder)
+func (c *change) storeDeadLetter(id ID, a deadLetter) ID {
+	o, dead, order := c.o, c.tx.Bucket(bucketDeadLetters), c.tx.Bucket(bucketOrder)
 	number, err := order.NextSequence()
 	store.Must(err)
 	for n := uint64(1); dead.Get(idKey(id)) != nil; n++ {
@@ -120,36 +120,36 @@ func (c *change) storeLetter(id ID, a aside) ID {
 	store.Must(order.Put(seqKey(number), idKey(id)))
 	c.deadSize += cost(len(v))
 	for k, v := order.Cursor().First(); k != nil && c.deadSize > o.cfg.MaxDeadBytes; k, v = order.Cursor().First() {
-		place, _ := parseIDKey(v)
-		letter, _, _ := findAside(c.tx, place)
-		oldest := o.asideEntry(c.tx, place, &letter)
-		c.rekey(place, letter.value, 0)
-		c.dropAside(place, k)
-		c.dropped(place, &oldest)
+		seqID, _ := parseIDKey(v)
+		letter, _, _ := findDeadLetter(c.tx, seqID)
+		oldest := o.deadLetterEntry(c.tx, seqID, &letter)
+		c.rekey(seqID, letter.value, 0)
+		c.dropDeadLetter(seqID, k)
+		c.dropped(seqID, &oldest)
 		c.count(&o.stats.Dropped, 1)
 		c.log(o.quiet.Error, "dead letter evicted to make space for newer ones", slog.String("id", oldest.ID.String()))
 	}
 	return id
 }
 
-// dropAside removes a dead letter and its place in the order.
-func (c *change) dropAside(id ID, order []byte) {
+// dropDeadLetter removes a dead letter and its place in the order.
+func (c *change) dropDeadLetter(id ID, order []byte) {
 	store.Must(c.tx.Bucket(bucketOrder).Delete(order))
-	a, _, err := findAside(c.tx, id)
+	a, _, err := findDeadLetter(c.tx, id)
 	if err != nil {
 		return
 	}
 	c.dead--
-	c.dropPlace(id, a.value)
+	c.unindexJob(id, a.value)
 	c.takeAssignment(id)
-	if _, left := leftoverOf(c.tx, id); left {
-		c.leave(id, 0, "")
+	if _, covered := tombstoneOf(c.tx, id); covered {
+		c.cover(id, 0, "")
 		return
 	}
-	dead := c.tx.Bucket(bucketAside)
+	dead := c.tx.Bucket(bucketDeadLetters)
 	c.deadSize -= cost(len(dead.Get(idKey(id))))
 	if st := c.state(id.Node); c.inPlace && st != nil && id.Seq < st.next {
-		c.leave(id, 0, "")
+		c.cover(id, 0, "")
 	} else {
 		store.Must(dead.Delete(idKey(id)))
 	}
@@ -167,7 +167,7 @@ func (c *change) dequeue(s stored) {
 		c.then(func() { c.o.noteGoneLocked(s.ID) })
 	}
 	if c.inPlace && s.Seq > 0 && s.Seq < st.next { // a damaged key must not cover a later message
-		c.leave(s.ID, 0, "")
+		c.cover(s.ID, 0, "")
 	} else {
 		c.erase(s)
 	}
@@ -182,28 +182,28 @@ func (c *change) erase(s stored) {
 	store.Must(queueOf(c.tx, s.Node).Delete(s.key))
 }
 
-// damagedRecord sets aside a record that is not what was written.
+// damagedRecord dead-letters a record that is not what was written.
 func (c *change) damagedRecord(s stored, err error) {
 	c.damaged(err)
-	c.setAside(s, Damaged, err.Error())
+	c.makeDeadLetter(s, Damaged, err.Error())
 }
 
-// storedLetters yields the keys and values of bucketAside from first on, without those that are gone.
-func storedLetters(tx *bbolt.Tx, first []byte) iter.Seq2[[]byte, []byte] {
+// storedDeadLetters yields the keys and values of bucketDeadLetters from first on, without those that are gone.
+func storedDeadLetters(tx *bbolt.Tx, first []byte) iter.Seq2[[]byte, []byte] {
 	return func(yield func(k, v []byte) bool) {
-		for k, v := range store.Pairs(tx.Bucket(bucketAside), first) {
+		for k, v := range store.Pairs(tx.Bucket(bucketDeadLetters), first) {
 			id, _ := parseIDKey(k)
-			if _, left := leftoverOf(tx, id); !left && !yield(k, v) {
+			if _, covered := tombstoneOf(tx, id); !covered && !yield(k, v) {
 				return
 			}
 		}
 	}
 }
 
-// loadLetters counts the dead letters, and reports those that bucketOrder lists but the file has lost.
-func (c *change) loadLetters() {
+// loadDeadLetters counts the dead letters, and reports those that bucketOrder lists but the file has lost.
+func (c *change) loadDeadLetters() {
 	var present, listed uint64
-	for _, v := range storedLetters(c.tx, nil) {
+	for _, v := range storedDeadLetters(c.tx, nil) {
 		present++
 		c.deadSize += cost(len(v))
 	}
@@ -211,7 +211,7 @@ func (c *change) loadLetters() {
 	var lost [][]byte
 	for k, v := range store.Pairs(c.tx.Bucket(bucketOrder), nil) {
 		listed++
-		if c.tx.Bucket(bucketAside).Get(v) == nil {
+		if c.tx.Bucket(bucketDeadLetters).Get(v) == nil {
 			lost = append(lost, k)
 		}
 	}
@@ -225,20 +225,20 @@ func (c *change) loadLetters() {
 	c.damaged(&DamagedError{"list of dead letters", fmt.Sprintf("%d of its %d records cannot be found", len(lost), listed)})
 }
 
-// findAside returns a dead letter, and its key in bucketOrder if it has one.
-func findAside(tx *bbolt.Tx, id ID) (a aside, order []byte, err error) {
-	if l, left := leftoverOf(tx, id); left {
+// findDeadLetter returns a dead letter, and its key in bucketOrder if it has one.
+func findDeadLetter(tx *bbolt.Tx, id ID) (a deadLetter, order []byte, err error) {
+	if l, covered := tombstoneOf(tx, id); covered {
 		s := recordInFile(tx, id)
 		if l.reason == 0 || s.value == nil {
-			return aside{}, nil, ErrNotFound
+			return deadLetter{}, nil, ErrNotFound
 		}
 		return l.letter(s), nil, nil
 	}
-	v := tx.Bucket(bucketAside).Get(idKey(id))
+	v := tx.Bucket(bucketDeadLetters).Get(idKey(id))
 	if v == nil {
-		return aside{}, nil, ErrNotFound
+		return deadLetter{}, nil, ErrNotFound
 	}
-	a, damaged := decodeAside(id, v)
+	a, damaged := decodeDeadLetter(id, v)
 	if damaged == nil {
 		return a, seqKey(a.order), nil
 	}

@@ -141,8 +141,8 @@ func (o *Outbox) newBuilder(q *queue, spec batchSpec) (b *builder, isOnline bool
 	b.at, isOnline = o.online[q.node]
 
 	// The first batch for an instance is a small probe: a batch over the receiver's limit would break
-	// the connection, and only its answer states that limit. A probe may be empty, so it can also ask for the mark.
-	b.probe = q.peerLimit == 0 || q.limitOf != b.at || st.awaitsMark
+	// the connection, and only its answer states that limit. A probe may be empty, so it can also ask for the watermark.
+	b.probe = q.peerLimit == 0 || q.limitOf != b.at || st.awaitsWatermark
 	b.limit = codec.OutboxOverhead + min(o.cfg.MaxMessage, batchBytes)
 	if b.probe {
 		b.limit = min(b.limit, firstBytes)

@@ -30,7 +30,7 @@ func startClock(saved []byte, now time.Time) (clock, error) {
 	if saved == nil {
 		return c, nil
 	}
-	b, err := unseal("clock", "clock", saved, clockSize)
+	b, err := verifyChecksum("clock", "clock", saved, clockSize)
 	if err != nil {
 		return c, err
 	}
@@ -45,6 +45,6 @@ func (c *clock) now() instant { return c.base.add(time.Since(c.started)) }
 
 // save is what startClock takes; wall is what the machine's clock says now.
 func (c *clock) save(wall time.Time) []byte {
-	b := binary.BigEndian.AppendUint64(make([]byte, sealSize, sealSize+clockSize), uint64(c.now()))
-	return seal("clock", binary.BigEndian.AppendUint64(b, uint64(wall.UnixMilli())))
+	b := binary.BigEndian.AppendUint64(make([]byte, headerSize, headerSize+clockSize), uint64(c.now()))
+	return addChecksum("clock", binary.BigEndian.AppendUint64(b, uint64(wall.UnixMilli())))
 }

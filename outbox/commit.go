@@ -60,12 +60,12 @@ type change struct {
 	o  *Outbox
 	tx *bbolt.Tx
 	totals
-	inPlace bool              // records stay where they are, and leftovers cover them
+	inPlace bool              // records stay where they are, and tombstones cover them
 	states  map[string]*state // nil: that receiver is deleted
 	after   []func()          // see then
 	lines   []func()          // see log
 
-	ended       []ID // handles of the jobs that it ends
+	ended       []ID // IDs of the jobs that it ends
 	foundDamage bool
 }
 
@@ -81,16 +81,16 @@ type totals struct {
 
 	delayed      uint64
 	due          int64 // the earliest record.begin among them; 0: none
-	endings      uint64
-	endingsSize  int64
-	oldestEnding instant // 0: none
+	results      uint64
+	resultsSize  int64
+	oldestResult instant // 0: none
 
-	leftovers int   // see leftover
-	fileSize  int64 // bytes up to the last page that was ever used
+	tombstones int   // see tombstone
+	fileSize   int64 // bytes up to the last page that was ever used
 }
 
 func (o *Outbox) newChange(tx *bbolt.Tx) *change {
-	return &change{o: o, tx: tx, totals: o.totals, inPlace: o.leftovers > 0, states: make(map[string]*state)}
+	return &change{o: o, tx: tx, totals: o.totals, inPlace: o.tombstones > 0, states: make(map[string]*state)}
 }
 
 // then runs f after the commit, with o.mu held.
@@ -136,13 +136,13 @@ func (c *change) write() error {
 			store.Must(c.tx.Bucket(bucketQueues).DeleteBucket([]byte(node)))
 		}
 	}
-	if c.leftovers == 0 && c.tx.Bucket(bucketLeftovers) != nil {
-		store.Must(c.tx.DeleteBucket(bucketLeftovers))
+	if c.tombstones == 0 && c.tx.Bucket(bucketTombstones) != nil {
+		store.Must(c.tx.DeleteBucket(bucketTombstones))
 	}
 	c.fileSize = c.tx.Size()
 	c.expiry = firstTime(c.tx, bucketExpiry)
 	c.due = int64(firstTime(c.tx, bucketDue))
-	c.oldestEnding = firstTime(c.tx, bucketEndTimes)
+	c.oldestResult = firstTime(c.tx, bucketResultTimes)
 	return c.tx.Bucket(bucketMeta).Put(keyClock, c.o.clock.save(time.Now()))
 }
 

@@ -51,7 +51,7 @@ func spoil(t testing.TB, path, text string, all bool) {
 	}
 }
 
-// A record that is damaged while nobody looks is found at Open, set aside, and shown. The
+// A record that is damaged while nobody looks is found at Open, dead-lettered, and shown. The
 // others are delivered, in order.
 func TestDamagedRecord(t *testing.T) {
 	t.Parallel()
@@ -240,7 +240,7 @@ func TestFileWithoutPages(t *testing.T) {
 }
 
 // Whatever byte of a file is changed: Open and deliveries end, each message is delivered,
-// set aside or counted, none twice, and nothing that is delivered is not what was put.
+// dead-lettered or counted, none twice, and nothing that is delivered is not what was put.
 // PARLEY_TEST_DURATION=10m does it for about so long; PARLEY_TEST_SEED chooses other bytes.
 func TestAnyByteDamaged(t *testing.T) {
 	t.Parallel()

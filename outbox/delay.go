@@ -12,7 +12,7 @@ import (
 
 // A delayed job is in no queue, and takes no memory. When it is due, it joins the end of its queue.
 var (
-	bucketDelayed = []byte("delayed") // idKey of its handle → record
+	bucketDelayed = []byte("delayed") // idKey of its job ID → record
 	bucketDue     = []byte("due")     // index of dueKeys
 )
 
@@ -37,7 +37,7 @@ func hasDelayed(tx *bbolt.Tx, node string) bool {
 
 // delay keeps an encoded record until begin.
 func (c *change) delay(id ID, begin int64, value []byte) {
-	store.Must(growingBucket(c.tx, bucketDelayed).Put(idKey(id), sealRecord(id, value)))
+	store.Must(growingBucket(c.tx, bucketDelayed).Put(idKey(id), addRecordChecksum(id, value)))
 	store.Must(store.EnsureBucket(c.tx, bucketDue).Put(dueKey(begin, id), nil))
 	c.delayed++
 	c.used += cost(len(value))
@@ -57,10 +57,10 @@ func (c *change) putOff(s stored, r *record, a assignment, pause time.Duration) 
 	if r.expires > 0 {
 		pause = min(pause, r.expires.sub(c.o.clock.now()))
 	}
-	id := s.handle()
-	r.handle, r.begin = id.Seq, beginOf(time.Now().Add(pause))
+	id := s.jobID()
+	r.jobID, r.begin = id.Seq, beginOf(time.Now().Add(pause))
 	c.dequeue(s)
-	c.dropPlace(s.ID, s.value)
+	c.unindexJob(s.ID, s.value)
 	c.delay(id, r.begin, r.encode(id))
 	c.writeAssignment(id, a)
 }
@@ -82,9 +82,9 @@ func (c *change) begin(s stored) {
 	if c.state(s.Node) == nil { // damage has taken it
 		c.addReceiver(s.Node)
 	}
-	place := c.enqueue(s.Node, r.expires, r.encode(s.ID))
+	seqID := c.enqueue(s.Node, r.expires, r.encode(s.ID))
 	if a != (assignment{}) {
-		c.writeAssignment(place, a)
+		c.writeAssignment(seqID, a)
 	}
 }
 
@@ -92,7 +92,7 @@ func (c *change) begin(s stored) {
 func (c *change) damagedDelayed(s stored, err error) {
 	c.damaged(err)
 	c.dead++
-	c.notePlace(c.storeLetter(s.ID, aside{when: time.Now(), reason: Damaged, text: err.Error(), value: s.value}), s.value)
+	c.indexJob(c.storeDeadLetter(s.ID, deadLetter{when: time.Now(), reason: Damaged, text: err.Error(), value: s.value}), s.value)
 }
 
 // beginDue begins up to limit of the jobs that are due.
@@ -184,7 +184,7 @@ func (c *change) loadDelayed() {
 		_, err := s.decode()
 		c.undelay(s, 0)
 		if codec.ValidTarget(s.Node) != nil || s.Seq == 0 { // its letter needs an ID that a user can type
-			s.ID = ID{"damaged", firstHandle}
+			s.ID = ID{"damaged", firstJobID}
 		}
 		c.damagedDelayed(s, err)
 	}

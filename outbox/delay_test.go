@@ -117,7 +117,7 @@ func TestDamageAmongJobs(t *testing.T) {
 		o.Close()
 		spoil(t, filepath.Join(dir, fileName), "spoilt", true)
 		edit(t, dir, func(tx *bbolt.Tx) error {
-			return errors.Join(tx.DeleteBucket(bucketDue), tx.DeleteBucket(bucketPlaces))
+			return errors.Join(tx.DeleteBucket(bucketDue), tx.DeleteBucket(bucketJobIndex))
 		})
 
 		o = w.node("node1").open(t, dir, forJobs)

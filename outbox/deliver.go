@@ -60,11 +60,11 @@ func (o *Outbox) deliver(q *queue) {
 	}
 }
 
-// peek returns the record at place without its body. It is empty if it is gone or cannot be read.
-func (o *Outbox) peek(place ID) *record {
+// peek returns the record at seqID without its body. It is empty if it is gone or cannot be read.
+func (o *Outbox) peek(seqID ID) *record {
 	var r record
 	_ = o.store.View(func(tx *bbolt.Tx) (err error) { // the next batch meets the error
-		r, err = queued(tx, place).decode()
+		r, err = queued(tx, seqID).decode()
 		return err
 	})
 	r.body = nil
@@ -97,11 +97,11 @@ func (o *Outbox) setPause(q *queue, p headPause) {
 	q.paused = p
 }
 
-func (o *Outbox) isPaused(place ID) bool {
+func (o *Outbox) isPaused(seqID ID) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	q := o.queues[place.Node]
-	return q != nil && q.paused.seq == place.Seq && time.Now().Before(q.paused.until)
+	q := o.queues[seqID.Node]
+	return q != nil && q.paused.seq == seqID.Seq && time.Now().Before(q.paused.until)
 }
 
 func (o *Outbox) stateOf(q *queue) state {
@@ -113,7 +113,7 @@ func (o *Outbox) stateOf(q *queue) state {
 // offer records that the receiver may see all queued messages, before it can. A message beyond
 // state.offered is certainly unhandled and can expire at once.
 func (o *Outbox) offer(q *queue) error {
-	if st := o.stateOf(q); st.offered+1 >= st.next || st.awaitsMark {
+	if st := o.stateOf(q); st.offered+1 >= st.next || st.awaitsWatermark {
 		return nil
 	}
 	return o.do(o.ctx, func(c *change) error {

@@ -82,7 +82,7 @@ func TestOnlyADeliveredMessageIsDone(t *testing.T) {
 	})
 }
 
-func TestPlaceOfAJobIsNoID(t *testing.T) {
+func TestSequenceNumberOfAJobIsNoID(t *testing.T) {
 	w := newNetwork()
 	o := w.node("node1").open(t, t.TempDir(), forJobs)
 	places := []JobState{forgotten, JobDone, JobDone, forgotten, forgotten, JobDone, forgotten}
@@ -133,7 +133,7 @@ func TestMessageThatAnEarlierReleaseRemovedIsNotDone(t *testing.T) {
 	edit(t, dir, func(tx *bbolt.Tx) error {
 		st := o.queues["node2"].state
 		st.tracedFrom = 0
-		return errors.Join(tx.DeleteBucket(bucketEndings), tx.DeleteBucket(bucketEndTimes), tx.Bucket(bucketReceivers).Put([]byte("node2"), st.encode("node2")))
+		return errors.Join(tx.DeleteBucket(bucketResults), tx.DeleteBucket(bucketResultTimes), tx.Bucket(bucketReceivers).Put([]byte("node2"), st.encode("node2")))
 	})
 	o = w.node("node1").open(t, dir, forJobs)
 	w.node("node2").inbox(t, "", echo)
@@ -207,7 +207,7 @@ func TestInboxEvictsTheResultsOfTheSenderWithTheMost(t *testing.T) {
 	b := newNetwork().node("node2").inbox(t, "", echo)
 	b.cfg.maxOutputBytes = 8 << 10
 	for seq := range uint64(20) {
-		key := markKey([]string{"modest", "greedy"}[min(seq, 1)], codec.OutboxStream{})
+		key := watermarkKey([]string{"modest", "greedy"}[min(seq, 1)], codec.OutboxStream{})
 		err := b.Update(t.Context(), func(tx *Tx) error {
 			b.writeOutput(tx, key, &codec.OutboxOutput{Seq: seq})
 			return nil
@@ -219,12 +219,12 @@ func TestInboxEvictsTheResultsOfTheSenderWithTheMost(t *testing.T) {
 	}
 }
 
-func FuzzEnding(f *testing.F) {
-	id, sample := ID{"node2", 1}, ending{at: 5, topic: "t", hasResult: true, body: []byte("9")}
-	fuzzing.Add(f, sample.encode(id)[sealSize:])
+func FuzzJobResult(f *testing.F) {
+	id, sample := ID{"node2", 1}, jobResult{at: 5, topic: "t", hasResult: true, body: []byte("9")}
+	fuzzing.Add(f, sample.encode(id)[headerSize:])
 	f.Fuzz(func(t *testing.T, content []byte) {
-		value := seal("ending "+id.String(), append(make([]byte, sealSize), content...))
-		if e, err := decodeEnding(id, value); err == nil && !bytes.Equal(e.encode(id), value) {
+		value := addChecksum("ending "+id.String(), append(make([]byte, headerSize), content...))
+		if e, err := decodeJobResult(id, value); err == nil && !bytes.Equal(e.encode(id), value) {
 			t.Errorf("%x is read as %+v", value, e)
 		}
 	})

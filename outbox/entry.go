@@ -41,7 +41,7 @@ type Entry struct {
 func (o *Outbox) entryOf(tx *bbolt.Tx, m *located) Entry {
 	switch m.shelf {
 	case amongDead:
-		return o.asideEntry(tx, m.ID, &m.letter)
+		return o.deadLetterEntry(tx, m.ID, &m.letter)
 	case amongDelayed:
 		return o.delayedEntry(tx, m.stored)
 	}
@@ -71,7 +71,7 @@ func (o *Outbox) delayedEntry(tx *bbolt.Tx, s stored) Entry {
 // entry describes a record in a queue.
 func (o *Outbox) entry(tx *bbolt.Tx, s stored) Entry {
 	r, err := s.decode()
-	id, e := s.ID, o.describe(s.handle(), &r)
+	id, e := s.ID, o.describe(s.jobID(), &r)
 	if err != nil {
 		e.Text = err.Error()
 		return e
@@ -110,15 +110,15 @@ func (o *Outbox) entry(tx *bbolt.Tx, s stored) Entry {
 	case q.handling.seq == 0 && queued(tx, head).value == nil: // it is gone, and the receiver has not answered since
 		e.Text = problem
 	default:
-		e.Behind = queued(tx, head).handle()
+		e.Behind = queued(tx, head).jobID()
 		e.Text = fmt.Sprintf(wiretext.Behind+"%v: %s", e.Behind, problem)
 	}
 	return e
 }
 
-func (o *Outbox) asideEntry(tx *bbolt.Tx, id ID, a *aside) Entry {
+func (o *Outbox) deadLetterEntry(tx *bbolt.Tx, id ID, a *deadLetter) Entry {
 	r, err := decodeRecord(id, a.value)
-	e := o.describe(handleOf(id, a.value), &r)
+	e := o.describe(jobIDOf(id, a.value), &r)
 	e.Reason, e.When, e.Text = a.reason, a.when, a.text
 	e.Attempts = int(readAssignment(tx, id).failures)
 	e.MaybeHandled = err != nil || a.reason == Damaged || a.reason == Unknown
@@ -134,12 +134,12 @@ func (o *Outbox) describe(id ID, r *record) Entry {
 }
 
 // describeAttempt completes the entry of a message that waits for a group.
-func (o *Outbox) describeAttempt(e *Entry, place ID, a assignment) {
+func (o *Outbox) describeAttempt(e *Entry, seqID ID, a assignment) {
 	e.Member, e.Attempts = a.member, int(a.failures)
 	e.MaybeHandled = a.member != "" || a.doubtful
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	switch q, t := o.queues[e.ID.Node], o.taskOfLocked(place); {
+	switch q, t := o.queues[e.ID.Node], o.taskOfLocked(seqID); {
 	case a.member != "" && t != nil:
 		e.Text = t.problem
 		if t.isRunningLocked() {

@@ -15,10 +15,10 @@ const clockLook = 10 * time.Second
 
 // ages reports whether the file has anything whose end depends on the Outbox's clock.
 func (t *totals) ages(now instant) bool {
-	return t.expiry > 0 || t.delayed > 0 || t.endings > 0 || t.keysEnd > now
+	return t.expiry > 0 || t.delayed > 0 || t.results > 0 || t.keysEnd > now
 }
 
-// sweep sets aside what expires and forgets old endings, until the Outbox is closed.
+// sweep dead-letters what expires and forgets old job results, until the Outbox is closed.
 func (o *Outbox) sweep() {
 	// The clock goes to disk with each change. When the machine's is set anew it must,
 	// lest the difference be taken for time that has passed.
@@ -26,7 +26,7 @@ func (o *Outbox) sweep() {
 	offset := time.Now().UnixMilli() - int64(o.clock.now())
 	for {
 		if time.Since(forgotten) >= clockLook {
-			o.forgetOldEndings()
+			o.forgetOldResults()
 			forgotten = time.Now()
 		}
 		o.mu.Lock()
@@ -59,7 +59,7 @@ func (o *Outbox) sweep() {
 	}
 }
 
-// expire sets aside the messages whose time to live has ended.
+// expire dead-letters the messages whose time to live has ended.
 func (c *change) expire() error {
 	expiry := c.tx.Bucket(bucketExpiry)
 	for range commitOps {
@@ -77,7 +77,7 @@ func (c *change) expire() error {
 }
 
 // expireOne leaves a message that its receiver may have seen to the next batch, since only the answer
-// says whether it was handled. If the receiver stays away, the message is set aside as Unknown.
+// says whether it was handled. If the receiver stays away, the message is dead-lettered as Unknown.
 // Should the receiver return, it is told to skip that number, which it does unless it is past it.
 func (c *change) expireOne(at instant, s stored) {
 	r, err := s.decode()
@@ -88,7 +88,7 @@ func (c *change) expireOne(at instant, s stored) {
 		c.damagedRecord(s, err)
 	case r.expires == 0 || r.expires > at: // the entry is that of an earlier message with its number
 	case s.Seq > st.offered:
-		c.setAside(s, Expired, fmt.Sprintf("its time to live of %v expired before %s was reachable", r.ttl, s.Node))
+		c.makeDeadLetter(s, Expired, fmt.Sprintf("its time to live of %v expired before %s was reachable", r.ttl, s.Node))
 	case r.expires == at, c.o.mayAnswer(s.Node):
 		c.expireAt(c.o.clock.now().add(c.o.cfg.grace), s.ID)
 	default:
@@ -96,7 +96,7 @@ func (c *change) expireOne(at instant, s stored) {
 		if s.Seq == st.failed {
 			text += "; its handler had failed before: " + st.text
 		}
-		c.setAside(s, Unknown, text)
+		c.makeDeadLetter(s, Unknown, text)
 	}
 }
 

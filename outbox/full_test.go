@@ -147,9 +147,9 @@ func TestOpenWithoutRoomForAnyCommit(t *testing.T) {
 	wantEffects(t, b, "1")
 }
 
-// onlyInPlace fails each commit that leaves no leftover.
+// onlyInPlace fails each commit that leaves no tombstone.
 func onlyInPlace(tx *bbolt.Tx) error {
-	if tx.Bucket(bucketLeftovers) == nil {
+	if tx.Bucket(bucketTombstones) == nil {
 		return syscall.ENOSPC
 	}
 	return tx.Commit()
@@ -165,7 +165,7 @@ func crashCopy(t *testing.T, o *Outbox) string {
 	return dir
 }
 
-func TestLeftoversBehaveLikeDeletions(t *testing.T) {
+func TestTombstonesBehaveLikeDeletions(t *testing.T) {
 	t.Parallel()
 	w, cfg := newNetwork(), Config{noSync: true}
 	o := w.node("node1").open(t, t.TempDir(), cfg)
@@ -179,7 +179,7 @@ func TestLeftoversBehaveLikeDeletions(t *testing.T) {
 	remove(t, o, ID{"node2", 2})
 	if err := o.do(t.Context(), func(c *change) error {
 		for seq := uint64(3); seq <= 6; seq++ {
-			c.setAside(queued(c.tx, ID{"node2", seq}), Failed, "it failed")
+			c.makeDeadLetter(queued(c.tx, ID{"node2", seq}), Failed, "it failed")
 		}
 		return nil
 	}); err != nil {
@@ -211,9 +211,9 @@ func TestLeftoversBehaveLikeDeletions(t *testing.T) {
 	o.Close()
 	o = w.node("node1").open(t, dir, cfg)
 	check(o)
-	o.Close() // with room, this clears the leftovers away
+	o.Close() // with room, this clears the tombstones away
 	edit(t, dir, func(tx *bbolt.Tx) error {
-		if records := queueOf(tx, "node2").Stats().KeyN; tx.Bucket(bucketLeftovers) != nil || records != 3 {
+		if records := queueOf(tx, "node2").Stats().KeyN; tx.Bucket(bucketTombstones) != nil || records != 3 {
 			t.Errorf("the queue has %d records, or there are leftovers", records)
 		}
 		return nil
@@ -225,8 +225,8 @@ func TestLeftoversBehaveLikeDeletions(t *testing.T) {
 	wantEffects(t, b, "7", "5", "4")
 }
 
-// With the state of its receiver lost, a new message must not vanish under a leftover.
-func TestLeftoverOutlivesADamagedState(t *testing.T) {
+// With the state of its receiver lost, a new message must not vanish under a tombstone.
+func TestTombstoneOutlivesADamagedState(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
 	o := w.node("node1").open(t, t.TempDir(), Config{noSync: true})
@@ -279,18 +279,18 @@ func TestTemporaryInboxOnAFullDisk(t *testing.T) {
 	wantEffects(t, b, "1")
 }
 
-func FuzzLeftover(f *testing.F) {
-	l := leftover{node: "node2", first: 1, last: 7, reason: Expired, text: "late"}
-	fuzzing.Add(f, l.key(), l.encode()[sealSize:])
+func FuzzTombstone(f *testing.F) {
+	l := rangeTombstone{node: "node2", first: 1, last: 7, reason: Expired, text: "late"}
+	fuzzing.Add(f, l.key(), l.encode()[headerSize:])
 	f.Fuzz(func(t *testing.T, key, content []byte) {
-		value := seal("leftover "+string(key), append(make([]byte, sealSize), content...))
-		if l, err := decodeLeftover(key, value); err == nil && !slices.Equal(l.encode(), value) {
+		value := addChecksum("leftover "+string(key), append(make([]byte, headerSize), content...))
+		if l, err := decodeTombstone(key, value); err == nil && !slices.Equal(l.encode(), value) {
 			t.Errorf("%x is read as %+v", value, l)
 		}
 	})
 }
 
-// Each dead letter interrupts a run of delivered messages, so there are many leftovers. They need a little room.
+// Each dead letter interrupts a run of delivered messages, so there are many tombstones. They need a little room.
 func TestDeliveryAmongDeadLettersOnAFullDisk(t *testing.T) {
 	testwait.Heavy(t)
 	for _, size := range []int{10, 20_000} {

@@ -29,12 +29,12 @@ type assignment struct {
 const assignmentSize = 8 + 8 + 4 + 1 + 1
 
 func (a *assignment) encode(id ID) []byte {
-	b := binary.BigEndian.AppendUint64(make([]byte, sealSize), a.instance)
+	b := binary.BigEndian.AppendUint64(make([]byte, headerSize), a.instance)
 	b = binary.BigEndian.AppendUint64(b, a.attempt)
 	b = binary.BigEndian.AppendUint32(b, a.failures)
 	b = append(b, bitIf(a.doubtful, 1), byte(len(a.member)))
 	b = append(append(b, a.member...), a.text[:min(len(a.text), maxFailText)]...)
-	return seal("assignment "+id.String(), b)
+	return addChecksum("assignment "+id.String(), b)
 }
 
 // readAssignment returns the zero assignment for a message that has none, and a doubtful one
@@ -44,7 +44,7 @@ func readAssignment(tx *bbolt.Tx, id ID) assignment {
 	if value == nil {
 		return assignment{}
 	}
-	b, err := unseal("the record of its member", "assignment "+id.String(), value, assignmentSize)
+	b, err := verifyChecksum("the record of its member", "assignment "+id.String(), value, assignmentSize)
 	if err != nil {
 		return assignment{doubtful: true, text: err.Error()}
 	}
@@ -75,7 +75,7 @@ func (c *change) takeAssignment(id ID) assignment {
 }
 
 // deliverable returns a copy of a message that no member has, if it is due another attempt.
-// Otherwise it sets the message aside, if that is still in its queue, and returns nil.
+// Otherwise it dead-letters the message, if that is still in its queue, and returns nil.
 func (c *change) deliverable(id ID, a assignment) *record {
 	s := queued(c.tx, id)
 	if s.value == nil {
@@ -118,7 +118,7 @@ func (c *change) giveUp(s stored, a assignment, reason Reason, text string) {
 		reason, text = Unknown, text+"; it may have been handled"
 	}
 	c.writeAssignment(s.ID, a) // with its last failure
-	c.setAside(s, reason, text)
+	c.makeDeadLetter(s, reason, text)
 }
 
 // assign records that the message goes to member, and returns it. nil means that it has left its queue.
@@ -170,7 +170,7 @@ func (c *change) endAttempt(id ID, member string, result codec.OutboxResult) (ag
 	return true
 }
 
-// expireUnassigned sets aside an expired message, unless only a member knows whether it was handled.
+// expireUnassigned dead-letters an expired message, unless only a member knows whether it was handled.
 func (c *change) expireUnassigned(id ID) {
 	if a := readAssignment(c.tx, id); a.member == "" {
 		c.deliverable(id, a)

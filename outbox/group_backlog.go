@@ -16,10 +16,10 @@ const (
 	probes   = 16   // messages in a row that show that their topic is put off, and that then try whether it still is
 )
 
-// pace is the state of a topic's new messages, or of its retries. They are kept apart so that failing messages
+// topicState is the state of a topic's new messages, or of its retries. They are kept apart so that failing messages
 // hold up no new ones. Outbox.mu guards it.
-type pace struct {
-	paceKey
+type topicState struct {
+	topicKey
 	backlogs   map[backlogKey]*backlog
 	retries    int // entries of pool.retries that belong to it
 	tasks      int
@@ -32,7 +32,7 @@ type pace struct {
 	pause      await.Backoff
 }
 
-type paceKey struct {
+type topicKey struct {
 	topic   string
 	isRetry bool
 }
@@ -43,16 +43,16 @@ type backlogKey struct {
 	crashSensitive bool   // see isCrashSensitive
 }
 
-// backlog is the messages of one pace that are due and are sent alike. The mailbox pulls them one by one.
+// backlog is the messages of one topicState that are due and are sent alike. The mailbox pulls them one by one.
 // Outbox.mu guards it.
 type backlog struct {
-	key      backlogKey
-	pace     *pace
-	avoid    []string
-	messages []dueMessage // in the order of their turns; some may have left the queue
-	bytes    int
-	supply   *supply // nil: none of them is offered
-	blocked  bool    // it is in pool.blocked
+	key        backlogKey
+	topicState *topicState
+	avoid      []string
+	messages   []dueMessage // in the order of their turns; some may have left the queue
+	bytes      int
+	supply     *supply // nil: none of them is offered
+	blocked    bool    // it is in pool.blocked
 }
 
 type dueMessage struct {
@@ -68,27 +68,27 @@ type supply struct {
 	offered int // messages that the feed was told of and has not pulled
 }
 
-// paceOfLocked returns the pace for key, which it adds if need be. o.mu is held.
-func (p *pool) paceOfLocked(key paceKey) *pace {
-	if p.paces[key] == nil {
-		p.paces[key] = &pace{paceKey: key, backlogs: make(map[backlogKey]*backlog), pause: whileNotNow}
+// topicStateLocked returns the topicState for key, which it adds if need be. o.mu is held.
+func (p *pool) topicStateLocked(key topicKey) *topicState {
+	if p.topics[key] == nil {
+		p.topics[key] = &topicState{topicKey: key, backlogs: make(map[backlogKey]*backlog), pause: whileNotNow}
 	}
-	return p.paces[key]
+	return p.topics[key]
 }
 
-// backlogOf returns the backlog of pc for m, which avoids those members. It adds it if need be.
-func (pc *pace) backlogOf(m dueMessage, avoid []string) *backlog {
+// backlogOf returns the backlog of ts for m, which avoids those members. It adds it if need be.
+func (ts *topicState) backlogOf(m dueMessage, avoid []string) *backlog {
 	key := backlogKey{strings.Join(slices.Sorted(slices.Values(avoid)), " "), m.crashSensitive}
-	if pc.backlogs[key] == nil {
-		pc.backlogs[key] = &backlog{key: key, pace: pc, avoid: slices.Clone(avoid)}
+	if ts.backlogs[key] == nil {
+		ts.backlogs[key] = &backlog{key: key, topicState: ts, avoid: slices.Clone(avoid)}
 	}
-	return pc.backlogs[key]
+	return ts.backlogs[key]
 }
 
 // pushLocked adds a message to the end of b. o.mu is held.
 func (p *pool) pushLocked(b *backlog, m dueMessage) { p.insertLocked(b, len(b.messages), m) }
 
-// putBackLocked returns a message that a busy member has rejected to its place. o.mu is held.
+// putBackLocked returns a message that a busy member has rejected to its position. o.mu is held.
 func (p *pool) putBackLocked(b *backlog, m dueMessage) {
 	at := 0
 	for at < len(b.messages) && b.messages[at].seq < m.seq {
@@ -107,12 +107,12 @@ func (p *pool) insertLocked(b *backlog, at int, m dueMessage) {
 // offerLocked tells the feed of b how many of its messages may be sent now. It opens and closes that feed, and forgets
 // a backlog that is empty. o.mu is held.
 func (p *pool) offerLocked(b *backlog) {
-	pc := b.pace
+	ts := b.topicState
 	due := len(b.messages)
-	if pc.resting != nil || pc.unrecorded > 0 || p.ended {
+	if ts.resting != nil || ts.unrecorded > 0 || p.ended {
 		due = 0
-	} else if pc.rejections > probes {
-		due = min(due, probes-pc.tasks)
+	} else if ts.rejections > probes {
+		due = min(due, probes-ts.tasks)
 	}
 	allowed := min(due, p.o.cfg.maxTasks-p.tasks)
 	if b.supply == nil && (p.feeds == maxFeeds || b.blocked) {
@@ -128,8 +128,8 @@ func (p *pool) offerLocked(b *backlog) {
 		b.blocked = true
 		p.blocked = append(p.blocked, b)
 	}
-	if len(b.messages) == 0 && pc.backlogs[b.key] == b {
-		delete(pc.backlogs, b.key)
+	if len(b.messages) == 0 && ts.backlogs[b.key] == b {
+		delete(ts.backlogs, b.key)
 	}
 }
 
@@ -139,7 +139,7 @@ func (p *pool) openFeedLocked(b *backlog) {
 	}
 	s := new(supply)
 	s.feed = p.o.groups.Feed(unicast.FeedConfig{
-		Group: p.q.node, Topic: b.pace.topic, Reserved: protocol.TopicOutboxJob, Avoid: b.avoid, Stored: true, NotAhead: b.key.crashSensitive,
+		Group: p.q.node, Topic: b.topicState.topic, Reserved: protocol.TopicOutboxJob, Avoid: b.avoid, Stored: true, NotAhead: b.key.crashSensitive,
 		Pull: func(claim *unicast.Claim) { p.pull(b, s, claim) },
 	})
 	b.supply = s
@@ -154,14 +154,14 @@ func (p *pool) closeFeedLocked(b *backlog) {
 	}
 }
 
-// reviewLocked offers the messages of pc anew after a change, and forgets a pace that has none. Then it gives the
+// reviewLocked offers the messages of ts anew after a change, and forgets a topicState that has none. Then it gives the
 // tasks and feeds that are free to the blocked backlogs. o.mu is held.
-func (p *pool) reviewLocked(pc *pace) {
-	for _, b := range pc.backlogs {
+func (p *pool) reviewLocked(ts *topicState) {
+	for _, b := range ts.backlogs {
 		p.offerLocked(b)
 	}
-	if len(pc.backlogs)+pc.tasks+pc.retries == 0 && pc.resting == nil && p.paces[pc.paceKey] == pc {
-		delete(p.paces, pc.paceKey)
+	if len(ts.backlogs)+ts.tasks+ts.retries == 0 && ts.resting == nil && p.topics[ts.topicKey] == ts {
+		delete(p.topics, ts.topicKey)
 	}
 	for len(p.blocked) > 0 && p.tasks < p.o.cfg.maxTasks && p.feeds < maxFeeds {
 		b := p.blocked[0]
@@ -181,7 +181,7 @@ func (p *pool) pull(b *backlog, s *supply, claim *unicast.Claim) {
 	if !p.ended && p.tasks < o.cfg.maxTasks {
 		t = p.bindOldestLocked(b)
 	}
-	p.reviewLocked(b.pace)
+	p.reviewLocked(b.topicState)
 	if t == nil {
 		o.mu.Unlock()
 		return
@@ -211,7 +211,7 @@ func (p *pool) bindOldestLocked(b *backlog) *task {
 			delete(p.gone, m.seq)
 			p.forgetRetryLocked(m.seq)
 		default:
-			t := p.newTaskLocked(m, b.pace)
+			t := p.newTaskLocked(m, b.topicState)
 			if r := p.retries[m.seq]; r != nil {
 				r.stop()
 				t.avoid = r.avoid
@@ -239,11 +239,11 @@ func (o *Outbox) noteGoneLocked(id ID) {
 // whyWaitingLocked returns what keeps the new messages of topic from being sent, or "" if members are merely busy
 // or there are none. o.mu is held.
 func (p *pool) whyWaitingLocked(topic string) string {
-	pc := p.paces[paceKey{topic: topic}]
-	if pc == nil {
+	ts := p.topics[topicKey{topic: topic}]
+	if ts == nil {
 		return ""
 	}
-	for key, b := range pc.backlogs {
+	for key, b := range ts.backlogs {
 		if key.avoid != "" || b.supply == nil || !p.hasMembers {
 			continue
 		}
@@ -251,5 +251,5 @@ func (p *pool) whyWaitingLocked(topic string) string {
 			return why.Error()
 		}
 	}
-	return pc.problem
+	return ts.problem
 }

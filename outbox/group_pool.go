@@ -50,7 +50,7 @@ type pool struct {
 	hasMembers bool
 	scanned    uint64 // the messages up to this one are in a backlog, or have a task or a retry
 	due        int    // messages in all backlogs
-	paces      map[paceKey]*pace
+	topics     map[topicKey]*topicState
 	blocked    []*backlog // that wait for a task or a feed to end, in the order of their turns
 	feeds      int
 	tasks      int
@@ -62,7 +62,7 @@ type pool struct {
 // deliverToGroup runs a pool until q is empty or delivery stops.
 func (o *Outbox) deliverToGroup(q *queue) {
 	ctx, cancel := context.WithCancel(o.delivering)
-	p := &pool{o: o, q: q, ctx: ctx, paces: make(map[paceKey]*pace), bound: make(map[uint64]*task), retries: make(map[uint64]*retry)}
+	p := &pool{o: o, q: q, ctx: ctx, topics: make(map[topicKey]*topicState), bound: make(map[uint64]*task), retries: make(map[uint64]*retry)}
 	defer p.end()
 	defer cancel()
 	o.mu.Lock()
@@ -95,9 +95,9 @@ func (p *pool) end() {
 	for _, r := range p.retries {
 		r.stop()
 	}
-	for _, pc := range p.paces {
-		p.endRestLocked(pc)
-		p.reviewLocked(pc)
+	for _, ts := range p.topics {
+		p.endRestLocked(ts)
+		p.reviewLocked(ts)
 	}
 }
 
@@ -137,7 +137,7 @@ func (p *pool) scan() error {
 				return nil
 			}
 			n++
-			r, _ := s.decode() // its task sets a damaged one aside
+			r, _ := s.decode() // its task dead-letters a damaged one
 			a := readAssignment(tx, id)
 			p.add(dueMessage{seq: id.Seq, size: len(s.value), crashSensitive: o.isCrashSensitive(&r, a), result: r.result}, &r, a)
 			p.scanned = id.Seq
@@ -149,14 +149,14 @@ func (p *pool) scan() error {
 
 // startOverLocked empties all backlogs, so that the next scans fill them with the messages that are left. o.mu is held.
 func (p *pool) startOverLocked() {
-	for _, pc := range p.paces {
-		for _, b := range pc.backlogs {
+	for _, ts := range p.topics {
+		for _, b := range ts.backlogs {
 			b.messages, b.bytes = nil, 0
 		}
 	}
 	p.scanned, p.due, p.gone = 0, 0, nil
-	for _, pc := range p.paces {
-		p.reviewLocked(pc)
+	for _, ts := range p.topics {
+		p.reviewLocked(ts)
 	}
 }
 
@@ -166,7 +166,7 @@ func (p *pool) add(m dueMessage, r *record, a assignment) {
 	switch known := p.retries[m.seq]; {
 	case p.bound[m.seq] != nil, known != nil && known.timer != nil: // the scan has started over
 	case a.member != "": // only that member knows what became of it
-		t := p.newTaskLocked(m, p.paceOfLocked(paceKey{r.topic, false}))
+		t := p.newTaskLocked(m, p.topicStateLocked(topicKey{r.topic, false}))
 		t.at, t.since, t.resumed = newAttempt(m.seq, r, a), time.Now(), true
 		p.o.tasks.Go(func() {
 			t.conclude(codec.OutboxResult{State: codec.AttemptPending})
@@ -174,9 +174,9 @@ func (p *pool) add(m dueMessage, r *record, a assignment) {
 		})
 	case a.text != "": // an attempt has ended
 		retry := p.retryOfLocked(m, r.topic)
-		p.pushLocked(retry.pace.backlogOf(m, retry.avoid), m)
+		p.pushLocked(retry.topicState.backlogOf(m, retry.avoid), m)
 	default:
-		p.pushLocked(p.paceOfLocked(paceKey{r.topic, false}).backlogOf(m, nil), m)
+		p.pushLocked(p.topicStateLocked(topicKey{r.topic, false}).backlogOf(m, nil), m)
 	}
 }
 

@@ -63,7 +63,7 @@ func TestGroupTopicsThatBackOffLeaveRoom(t *testing.T) {
 	}
 }
 
-func TestGroupSetsAsideWhatThePolicyRejects(t *testing.T) {
+func TestGroupDeadLettersWhatThePolicyRejects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &farm{Cluster: parleytest.New(t), t: t, dir: t.TempDir()}
 		ca, err := identity.NewAuthority("test", identity.AuthorityConfig{})

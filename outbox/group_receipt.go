@@ -49,7 +49,7 @@ func (m *groupMember) commitReceipt(r *run, tx *deferredTx, j *codec.OutboxJob, 
 	return receipt.err
 }
 
-func receiptKey(from string, id [16]byte) string { return markKey(from, id) }
+func receiptKey(from string, id [16]byte) string { return watermarkKey(from, id) }
 
 func (m *groupMember) hasReceipt(from string, id [16]byte) (bool, error) {
 	value, err := readCommitted(m.store, receiptBucket, []byte(receiptKey(from, id)))

@@ -11,20 +11,20 @@ import (
 // retry is what a pool remembers of a message between its attempts. Such a message has no task, so any
 // number of them holds up no other. Outbox.mu guards it, unless a task has the message.
 type retry struct {
-	message dueMessage
-	pace    *pace       // of its topic's retries
-	timer   *time.Timer // nil: it is in a backlog, or has a task
-	putOff  bool        // its last attempt was rejected or put off, and has not failed
-	notNow  await.Backoff
-	avoid   []string // members at which it has not succeeded
+	message    dueMessage
+	topicState *topicState // of its topic's retries
+	timer      *time.Timer // nil: it is in a backlog, or has a task
+	putOff     bool        // its last attempt was rejected or put off, and has not failed
+	notNow     await.Backoff
+	avoid      []string // members at which it has not succeeded
 }
 
 // retryOfLocked returns the retry of a message, which it adds if need be. o.mu is held.
 func (p *pool) retryOfLocked(m dueMessage, topic string) *retry {
 	r := p.retries[m.seq]
 	if r == nil {
-		r = &retry{message: m, pace: p.paceOfLocked(paceKey{topic, true}), notNow: whileNotNow}
-		r.pace.retries++
+		r = &retry{message: m, topicState: p.topicStateLocked(topicKey{topic, true}), notNow: whileNotNow}
+		r.topicState.retries++
 		p.retries[m.seq] = r
 	}
 	return r
@@ -35,8 +35,8 @@ func (p *pool) forgetRetryLocked(seq uint64) {
 	if r := p.retries[seq]; r != nil {
 		r.stop()
 		delete(p.retries, seq)
-		r.pace.retries--
-		p.reviewLocked(r.pace)
+		r.topicState.retries--
+		p.reviewLocked(r.topicState)
 	}
 }
 
@@ -49,19 +49,19 @@ func (r *retry) stop() {
 
 // postponeLocked arranges the next attempt for the message of t, which has ended. o.mu is held.
 func (p *pool) postponeLocked(t *task) {
-	r := p.retryOfLocked(t.dueMessage, t.pace.topic)
+	r := p.retryOfLocked(t.dueMessage, t.topicState.topic)
 	r.message, r.avoid, r.putOff = t.dueMessage, t.avoid, t.next == afterPutOff
 	pause := t.pause
 	switch {
 	case len(t.wake) > 0: // Retry was called during the attempt
 		pause = 0
-	case r.putOff && t.pace == r.pace:
+	case r.putOff && t.topicState == r.topicState:
 		pause = r.notNow.Next()
 		// When many in a row are put off, the cause is the topic's. A few retries are then enough to see it end.
-		r.pace.rejections++
-		r.pace.putOffAt = time.Now()
-		if r.pace.rejections > probes {
-			p.restLocked(r.pace)
+		r.topicState.rejections++
+		r.topicState.putOffAt = time.Now()
+		if r.topicState.rejections > probes {
+			p.restLocked(r.topicState)
 		}
 	}
 	var timer *time.Timer
@@ -79,63 +79,63 @@ func (p *pool) postponeLocked(t *task) {
 func (p *pool) makeDueLocked(r *retry) {
 	if r.timer != nil {
 		r.stop()
-		p.pushLocked(r.pace.backlogOf(r.message, r.avoid), r.message)
+		p.pushLocked(r.topicState.backlogOf(r.message, r.avoid), r.message)
 	}
 }
 
-// restLocked keeps the messages of pc from being sent for a while. o.mu is held.
-func (p *pool) restLocked(pc *pace) {
-	if pc.resting != nil || p.ended {
+// restLocked keeps the messages of ts from being sent for a while. o.mu is held.
+func (p *pool) restLocked(ts *topicState) {
+	if ts.resting != nil || p.ended {
 		return
 	}
 	var timer *time.Timer
-	timer = time.AfterFunc(pc.pause.Next(), func() {
+	timer = time.AfterFunc(ts.pause.Next(), func() {
 		p.o.mu.Lock()
 		defer p.o.mu.Unlock()
-		if pc.resting == timer {
-			p.endRestLocked(pc)
+		if ts.resting == timer {
+			p.endRestLocked(ts)
 		}
 	})
-	pc.resting = timer
-	p.reviewLocked(pc)
+	ts.resting = timer
+	p.reviewLocked(ts)
 }
 
-// endRestLocked lets the messages of pc be sent again. o.mu is held.
-func (p *pool) endRestLocked(pc *pace) {
-	if pc.resting != nil {
-		pc.resting.Stop()
-		pc.resting = nil
-		p.reviewLocked(pc)
+// endRestLocked lets the messages of ts be sent again. o.mu is held.
+func (p *pool) endRestLocked(ts *topicState) {
+	if ts.resting != nil {
+		ts.resting.Stop()
+		ts.resting = nil
+		p.reviewLocked(ts)
 	}
 }
 
 // progressedLocked notes that a member has accepted a message of topic. o.mu is held.
 func (p *pool) progressedLocked(topic string) {
 	for _, isRetry := range []bool{false, true} {
-		pc := p.paces[paceKey{topic, isRetry}]
-		if pc == nil {
+		ts := p.topics[topicKey{topic, isRetry}]
+		if ts == nil {
 			continue
 		}
-		if pc.pause.Pause() == pc.pause.Max { // an outage has ended
-			p.resumeLocked(pc)
+		if ts.pause.Pause() == ts.pause.Max { // an outage has ended
+			p.resumeLocked(ts)
 		}
-		pc.problem = ""
-		pc.rejections, pc.putOffAt = 0, time.Time{}
-		pc.pause.Reset()
-		p.endRestLocked(pc)
+		ts.problem = ""
+		ts.rejections, ts.putOffAt = 0, time.Time{}
+		ts.pause.Reset()
+		p.endRestLocked(ts)
 	}
 }
 
-// resumeLocked retries the messages that were put off at once, oldest first. A nil pc stands for all paces.
+// resumeLocked retries the messages that were put off at once, oldest first. A nil ts stands for all topicStates.
 // o.mu is held.
-func (p *pool) resumeLocked(pc *pace) {
+func (p *pool) resumeLocked(ts *topicState) {
 	for _, r := range p.retries {
-		if r.putOff && (pc == nil || r.pace == pc) {
+		if r.putOff && (ts == nil || r.topicState == ts) {
 			p.makeDueLocked(r)
 		}
 	}
-	for _, other := range p.paces {
-		if pc != nil && other != pc {
+	for _, other := range p.topics {
+		if ts != nil && other != ts {
 			continue
 		}
 		for _, b := range other.backlogs {
@@ -147,8 +147,8 @@ func (p *pool) resumeLocked(pc *pace) {
 
 // isPutOffLocked reports whether no member takes the messages of some topic. o.mu is held.
 func (p *pool) isPutOffLocked() bool {
-	for _, pc := range p.paces {
-		if pc.retries > 0 && time.Since(pc.putOffAt) < attemptTimeout {
+	for _, ts := range p.topics {
+		if ts.retries > 0 && time.Since(ts.putOffAt) < attemptTimeout {
 			return true
 		}
 	}
@@ -165,7 +165,7 @@ func (o *Outbox) wakeMessageLocked(id ID) {
 		await.Signal(t.wake)
 	} else if r := q.pool.retries[id.Seq]; r != nil {
 		q.pool.makeDueLocked(r)
-		q.pool.endRestLocked(r.pace)
+		q.pool.endRestLocked(r.topicState)
 	}
 }
 

@@ -21,8 +21,8 @@ var errGone = errors.New("the message has left its queue")
 type task struct {
 	*pool
 	dueMessage
-	pace *pace
-	wake chan struct{} // buffered: the message was removed, or is to be retried at once
+	topicState *topicState
+	wake       chan struct{} // buffered: the message was removed, or is to be retried at once
 
 	// Written with Outbox.mu held.
 	since   time.Time // when a member got it; zero: none has it
@@ -62,18 +62,18 @@ type attempt struct {
 func newAttempt(seq uint64, r *record, a assignment) *attempt {
 	return &attempt{
 		member: a.member, once: r.once, expires: r.expires,
-		query: codec.OutboxJob{ID: r.stream, Seq: cmp.Or(r.handle, seq), Attempt: a.attempt, Instance: a.instance},
+		query: codec.OutboxJob{ID: r.stream, Seq: cmp.Or(r.jobID, seq), Attempt: a.attempt, Instance: a.instance},
 	}
 }
 
 func (t *task) id() ID { return ID{t.q.node, t.seq} }
 
 // newTaskLocked counts a task for a message. Its end must follow. o.mu is held.
-func (p *pool) newTaskLocked(m dueMessage, pc *pace) *task {
-	t := &task{pool: p, dueMessage: m, pace: pc, wake: make(chan struct{}, 1)}
+func (p *pool) newTaskLocked(m dueMessage, ts *topicState) *task {
+	t := &task{pool: p, dueMessage: m, topicState: ts, wake: make(chan struct{}, 1)}
 	p.bound[m.seq] = t
 	p.tasks++
-	pc.tasks++
+	ts.tasks++
 	return t
 }
 
@@ -83,16 +83,16 @@ func (t *task) end() {
 	defer t.o.mu.Unlock()
 	delete(t.bound, t.seq)
 	t.tasks--
-	t.pace.tasks--
+	t.topicState.tasks--
 	switch {
 	case t.next == noAttempt || t.ctx.Err() != nil:
 		t.forgetRetryLocked(t.seq)
 	case t.next == inItsPlace:
-		t.putBackLocked(t.pace.backlogOf(t.dueMessage, t.avoid), t.dueMessage)
+		t.putBackLocked(t.topicState.backlogOf(t.dueMessage, t.avoid), t.dueMessage)
 	default:
 		t.postponeLocked(t)
 	}
-	t.reviewLocked(t.pace)
+	t.reviewLocked(t.topicState)
 }
 
 // send makes the attempt at the member of claim, and returns the function that waits for its result and records it.
@@ -111,7 +111,7 @@ func (t *task) send(claim *unicast.Claim) (finish func()) {
 	if err != nil {
 		return func() { t.notSent(err) }
 	}
-	reply, failure := claim.Send(t.ctx, t.pace.topic, body, 0)
+	reply, failure := claim.Send(t.ctx, t.topicState.topic, body, 0)
 	final := claim.Final()
 	return func() { t.answered(reply, failure, final) }
 }
@@ -149,8 +149,8 @@ func (t *task) notSent(cause error) {
 	}
 	t.o.mu.Lock()
 	defer t.o.mu.Unlock()
-	t.pace.problem = cause.Error()
-	t.restLocked(t.pace)
+	t.topicState.problem = cause.Error()
+	t.restLocked(t.topicState)
 }
 
 // rejected ends an attempt at a member that would reject the message again. The other members get it in turn.
@@ -168,7 +168,7 @@ func (t *task) rejected(cause error) {
 	case othersLeft && !repeated:
 		t.record(result, afterPause)
 	case !othersLeft && isPermanent(cause):
-		result.State = codec.AttemptFailed // so that it is set aside in the end
+		result.State = codec.AttemptFailed // so that it is dead-lettered in the end
 		t.record(result, afterPause)
 	default:
 		t.pause = whileNotNow.Min
@@ -275,7 +275,7 @@ func (t *task) record(result codec.OutboxResult, next nextStep) {
 			t.since, t.crashSensitive = time.Time{}, crashSensitive
 			t.handled = result.State == codec.AttemptHandled
 			if result.State != codec.AttemptNotBegun {
-				t.progressedLocked(t.pace.topic)
+				t.progressedLocked(t.topicState.topic)
 			}
 		})
 		return nil
@@ -327,8 +327,8 @@ func (t *task) commitResult(result codec.OutboxResult, apply func(*change) error
 func (t *task) addUnrecorded(n int) {
 	t.o.mu.Lock()
 	defer t.o.mu.Unlock()
-	t.pace.unrecorded += n
-	t.reviewLocked(t.pace)
+	t.topicState.unrecorded += n
+	t.reviewLocked(t.topicState)
 }
 
 // avoidMember makes the next attempt go to another member, if one can take it.

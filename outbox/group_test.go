@@ -320,7 +320,7 @@ func TestGroupMemberWithoutAListenerHoldsNothing(t *testing.T) {
 	})
 }
 
-func TestGroupSetsAsideWhatIsTooLargeForItsMembers(t *testing.T) {
+func TestGroupDeadLettersWhatIsTooLargeForItsMembers(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		cfg := f.config("w1")
 		cfg.Mail.MaxMessage, cfg.Handler = 1024, unicast.NewMux()

@@ -15,7 +15,7 @@ import (
 // Otherwise j has the verdict, or the run that goes on without the worker.
 func (g *sharedCommit) handle(j *inboxOp, seq uint64, it *codec.OutboxItem) (handled bool) {
 	b := g.inbox
-	r := &run{key: markKey(j.from, j.batch.Stream), from: j.from, topic: it.Topic, seq: seq, expires: expiryOf(it, j.arrived), maxOutput: it.MaxOutput}
+	r := &run{key: watermarkKey(j.from, j.batch.Stream), from: j.from, topic: it.Topic, seq: seq, expires: expiryOf(it, j.arrived), maxOutput: it.MaxOutput}
 	if _, last := b.runs.find(r.key); last != nil && last.seq == seq && last.result != resultHandled {
 		j.setVerdict(last.result) // the request that began it had ended
 		return false
@@ -87,7 +87,7 @@ func (j *inboxOp) setVerdict(result codec.OutboxResult) {
 	}
 }
 
-var errMarkMoved = errors.New("the sender's recorded position has changed")
+var errWatermarkMoved = errors.New("the sender's recorded position has changed")
 
 // commitAlone ends the transaction of a handler that has left the worker and returned err.
 func (b *Inbox) commitAlone(r *run, tx *deferredTx, check uint32, err error) codec.OutboxResult {
@@ -98,12 +98,12 @@ func (b *Inbox) commitAlone(r *run, tx *deferredTx, check uint32, err error) cod
 	b.runs.claimCommit(r) // even one that was given up may commit: no other node gets this message
 	out := b.outputFor(r.seq, r.maxOutput, tx.result)
 	err = tx.commit(func(tx *Tx) error {
-		m, err := decodeMark(r.key, tx.Get(markBucket, []byte(r.key)))
+		m, err := decodeWatermark(r.key, tx.Get(watermarkBucket, []byte(r.key)))
 		if err != nil || m.last+1 != r.seq { // an earlier commit has failed, or the sender was forgotten
-			return errMarkMoved
+			return errWatermarkMoved
 		}
 		m.last, m.at, m.check, m.used = r.seq, r.seq, check, time.Now()
-		tx.top().put(markBucket, r.key, m.encode(r.key))
+		tx.top().put(watermarkBucket, r.key, m.encode(r.key))
 		b.writeOutput(tx, r.key, out)
 		return nil
 	})

@@ -120,7 +120,7 @@ type Inbox struct {
 	cfg     InboxConfig
 	store   *store.Store
 	id      [16]byte
-	ledger[InboxStats]
+	counters[InboxStats]
 
 	name string // of the node
 	runs runs
@@ -177,8 +177,8 @@ type inboxOp struct {
 
 // Buckets of the file.
 var (
-	bucketUser  = []byte(store.UserBucket) // bucket of the program's buckets
-	bucketMarks = []byte("marks")          // sender, 0, stream → mark
+	bucketUser       = []byte(store.UserBucket) // bucket of the program's buckets
+	bucketWatermarks = []byte("marks")          // sender, 0, stream → watermark
 
 	keyInbox = []byte("inbox")
 )
@@ -269,12 +269,12 @@ func (b *Inbox) load(node string) error {
 		store.Must(checkOwner(meta, node, b.damaged))
 		if meta.Get(keyInbox) == nil {
 			rand.Read(b.id[:])
-			store.Must(meta.Put(keyInbox, seal("inbox", append(make([]byte, sealSize), b.id[:]...))))
+			store.Must(meta.Put(keyInbox, addChecksum("inbox", append(make([]byte, headerSize), b.id[:]...))))
 		}
-		id, err := unseal("number of the inbox", "inbox", meta.Get(keyInbox), 16)
+		id, err := verifyChecksum("number of the inbox", "inbox", meta.Get(keyInbox), 16)
 		copy(b.id[:], id)
-		for k, v := range store.Pairs(store.EnsureBucket(tx, bucketMarks), nil) {
-			if _, err := decodeMark(string(k), v); err != nil {
+		for k, v := range store.Pairs(store.EnsureBucket(tx, bucketWatermarks), nil) {
+			if _, err := decodeWatermark(string(k), v); err != nil {
 				b.damaged(err) // its sender is told, and starts a new stream
 			}
 			b.streams++
@@ -310,7 +310,7 @@ func (b *Inbox) accept(ctx context.Context, from string, body []byte) ([]byte, e
 		b.count(&b.stats.Malformed, 1)
 		return nil, &refusal{codec.StatusMalformed, err}
 	}
-	key, arrived := markKey(from, batch.Stream), time.Now()
+	key, arrived := watermarkKey(from, batch.Stream), time.Now()
 	active, unreported := b.runs.find(key)
 	if active == nil && unreported == nil && b.runs.isShut() {
 		return nil, &refusal{codec.StatusClosing, ErrClosed}
@@ -473,8 +473,8 @@ func (b *Inbox) withdraw(j *inboxOp) bool {
 func (b *Inbox) Forget(ctx context.Context, sender string) (streams int, err error) {
 	err = b.Update(ctx, func(tx *Tx) error {
 		streams = 0
-		for k := range tx.Range(markBucket, append([]byte(sender), 0)) {
-			tx.top().put(markBucket, string(k), nil)
+		for k := range tx.Range(watermarkBucket, append([]byte(sender), 0)) {
+			tx.top().put(watermarkBucket, string(k), nil)
 			streams++
 		}
 		return tx.err

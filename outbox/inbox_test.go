@@ -416,8 +416,8 @@ func TestOutboxIsAnOlderCopy(t *testing.T) {
 	}
 }
 
-// A sender answers a damaged mark with a new stream, which replaces that mark.
-func TestDamagedMark(t *testing.T) {
+// A sender answers a damaged watermark with a new stream, which replaces that watermark.
+func TestDamagedWatermark(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
 	o := w.node("node1").open(t, t.TempDir(), Config{})
@@ -431,10 +431,10 @@ func TestDamagedMark(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := s.Update(func(tx *bbolt.Tx) error {
-		k, v := tx.Bucket(bucketMarks).Cursor().First()
+		k, v := tx.Bucket(bucketWatermarks).Cursor().First()
 		v = bytes.Clone(v)
 		v[len(v)-1] ^= 1
-		return tx.Bucket(bucketMarks).Put(bytes.Clone(k), v)
+		return tx.Bucket(bucketWatermarks).Put(bytes.Clone(k), v)
 	}); err != nil {
 		t.Fatal(err)
 	}

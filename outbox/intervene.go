@@ -46,9 +46,9 @@ func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 		case amongDelayed:
 			c.undelay(m.stored, e.At.UnixMilli())
 		case amongDead:
-			c.dropAside(m.ID, m.order)
+			c.dropDeadLetter(m.ID, m.order)
 		}
-		c.end(id, endingOf(&e, fateRemoved))
+		c.storeResult(id, jobResultOf(&e, fateRemoved))
 		return nil
 	})
 	if err != nil {
@@ -79,7 +79,7 @@ func (c *change) withdraw(s stored) {
 		})
 	}
 	c.dequeue(s)
-	c.dropPlace(s.ID, s.value)
+	c.unindexJob(s.ID, s.value)
 }
 
 // Retry moves a dead letter to the end of its queue, resets its attempts and TTL, and returns its ID. The ID
@@ -116,17 +116,17 @@ func (o *Outbox) Retry(ctx context.Context, id ID) (ID, error) {
 }
 
 // hurry is Retry for a waiting message.
-func (c *change) hurry(place ID) {
-	if codec.IsGroup(place.Node) {
-		c.resetFailures(place)
+func (c *change) hurry(seqID ID) {
+	if codec.IsGroup(seqID.Node) {
+		c.resetFailures(seqID)
 		return
 	}
-	if st := c.state(place.Node); st.failed == place.Seq {
+	if st := c.state(seqID.Node); st.failed == seqID.Seq {
 		st.attempts = 0
 	}
 	c.then(func() {
-		q := c.o.queues[place.Node]
-		if q.paused.seq == place.Seq {
+		q := c.o.queues[seqID.Node]
+		if q.paused.seq == seqID.Seq {
 			q.paused = headPause{}
 		}
 		await.Signal(q.wake)
@@ -152,11 +152,11 @@ func (c *change) revive(m *located) (ID, error) {
 	if err := c.admitReceiver(m.Node); err != nil {
 		return ID{}, err
 	}
-	id := handleOf(c.enqueue(m.Node, r.expires, value), value)
-	c.dropAside(m.ID, m.order)
-	if id != m.handle() {
+	id := jobIDOf(c.enqueue(m.Node, r.expires, value), value)
+	c.dropDeadLetter(m.ID, m.order)
+	if id != m.jobID() {
 		c.rekey(m.ID, m.value, id.Seq)
-		c.end(m.ID, ending{fate: fateRetried, detail: id.Seq})
+		c.storeResult(m.ID, jobResult{fate: fateRetried, detail: id.Seq})
 	}
 	return id, nil
 }

@@ -69,11 +69,11 @@ func (o *Outbox) job(tx *bbolt.Tx, id ID) (Job, error) {
 			e := o.entryOf(tx, &m)
 			return Job{Entry: e, State: e.state()}, nil
 		}
-		value := store.Lookup(tx.Bucket(bucketEndings), idKey(id))
+		value := store.Lookup(tx.Bucket(bucketResults), idKey(id))
 		if value == nil {
 			return tracelessJob(tx, id)
 		}
-		e, err := decodeEnding(id, value)
+		e, err := decodeJobResult(id, value)
 		switch {
 		case err != nil:
 			return Job{}, err
@@ -100,7 +100,7 @@ func (e *Entry) state() JobState {
 	return JobWaiting
 }
 
-func (e *ending) job(id ID) Job {
+func (e *jobResult) job(id ID) Job {
 	j := Job{State: JobDone, Entry: Entry{
 		ID: id, Topic: e.topic, Put: e.put, When: e.when, Attempts: int(e.failures), MaybeHandled: e.maybeHandled, WantsResult: e.wantsResult,
 	}}

@@ -278,7 +278,7 @@ func TestNotNowForATime(t *testing.T) {
 	})
 }
 
-func TestRunningJobIsCancelledByItsHandle(t *testing.T) {
+func TestRunningJobIsCancelledByItsID(t *testing.T) {
 	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
 		f.worker("w1", 1, takes(time.Hour))
 		id := f.put(to, "job", "a", withResult)

@@ -36,7 +36,7 @@ func (c *change) readKey(node, key string) (keyEntry, error) {
 	if v == nil {
 		return e, nil
 	}
-	b, err := unseal("idempotency key", "key "+string(e.key), v, 16)
+	b, err := verifyChecksum("idempotency key", "key "+string(e.key), v, 16)
 	if err == nil {
 		e.seq, e.until = binary.BigEndian.Uint64(b), instant(binary.BigEndian.Uint64(b[8:]))
 		copy(e.sum[:], b[16:])
@@ -45,8 +45,8 @@ func (c *change) readKey(node, key string) (keyEntry, error) {
 }
 
 func (c *change) writeKey(e keyEntry) {
-	value := append(append64(make([]byte, sealSize), e.seq, uint64(e.until)), e.sum[:]...)
-	store.Must(c.tx.Bucket(bucketKeys).Put(e.key, seal("key "+string(e.key), value)))
+	value := append(append64(make([]byte, headerSize), e.seq, uint64(e.until)), e.sum[:]...)
+	store.Must(c.tx.Bucket(bucketKeys).Put(e.key, addChecksum("key "+string(e.key), value)))
 	store.Must(c.tx.Bucket(bucketKeyTimes).Put(e.timeKey(), nil))
 	c.keys++
 }
@@ -107,7 +107,7 @@ func (c *change) remember(id ID, key string, sum fingerprint) {
 // rekey moves the key of the record at id to message seq, if it still stands for that record. With 0 it is forgotten.
 func (c *change) rekey(id ID, record []byte, seq uint64) {
 	r, _ := decodeRecord(id, record)
-	if e, _ := c.readKey(id.Node, r.key); e.seq > 0 && e.seq == handleOf(id, record).Seq {
+	if e, _ := c.readKey(id.Node, r.key); e.seq > 0 && e.seq == jobIDOf(id, record).Seq {
 		c.forgetKey(e.timeKey())
 		if seq > 0 {
 			e.seq = seq

@@ -11,17 +11,17 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// bucketLeftovers maps the idKey of a leftover's last message to the leftover. The bucket exists
-// only while there are leftovers.
-var bucketLeftovers = []byte("leftovers")
+// bucketTombstones maps the idKey of a tombstone's last message to the tombstone. The bucket exists
+// only while there are tombstones.
+var bucketTombstones = []byte("leftovers")
 
-// leftover is a run of messages that have left the outbox or their queue, but whose records are
+// rangeTombstone is a run of messages that have left the outbox or their queue, but whose records are
 // still in place.
 //
 // bbolt deletes a record by writing its neighbours to new pages, which takes up to several
-// megabytes that a full disk does not have. A leftover is small enough for the pages that the
+// megabytes that a full disk does not have. A tombstone is small enough for the pages that the
 // previous commit has freed. Readers skip the records that it covers, and tidy deletes them later.
-type leftover struct {
+type rangeTombstone struct {
 	node        string
 	first, last uint64
 
@@ -32,40 +32,40 @@ type leftover struct {
 	text   string
 }
 
-const leftoverSize = 8 + 8 + 1
+const tombstoneSize = 8 + 8 + 1
 
-func (l leftover) key() []byte { return idKey(ID{l.node, l.last}) }
+func (l rangeTombstone) key() []byte { return idKey(ID{l.node, l.last}) }
 
-func (l leftover) encode() []byte {
-	b := append64(make([]byte, sealSize), l.first, uint64(l.when.UnixMilli()))
+func (l rangeTombstone) encode() []byte {
+	b := append64(make([]byte, headerSize), l.first, uint64(l.when.UnixMilli()))
 	b = append(append(b, byte(l.reason)), l.text...)
-	return seal("leftover "+string(l.key()), b)
+	return addChecksum("leftover "+string(l.key()), b)
 }
 
-// decodeLeftover returns a leftover, or a *DamagedError.
-func decodeLeftover(key, value []byte) (leftover, error) {
+// decodeTombstone returns a tombstone, or a *DamagedError.
+func decodeTombstone(key, value []byte) (rangeTombstone, error) {
 	const what = "the record of messages removed while the disk was full"
-	b, err := unseal(what, "leftover "+string(key), value, leftoverSize)
+	b, err := verifyChecksum(what, "leftover "+string(key), value, tombstoneSize)
 	if err != nil {
-		return leftover{}, err
+		return rangeTombstone{}, err
 	}
 	id, ok := parseIDKey(key)
 	if !ok {
-		return leftover{}, &DamagedError{what, "its key does not identify a message"}
+		return rangeTombstone{}, &DamagedError{what, "its key does not identify a message"}
 	}
-	return leftover{
+	return rangeTombstone{
 		node: id.Node, first: binary.BigEndian.Uint64(b), last: id.Seq,
-		when: time.UnixMilli(int64(binary.BigEndian.Uint64(b[8:]))), reason: Reason(b[16]), text: string(b[leftoverSize:]),
+		when: time.UnixMilli(int64(binary.BigEndian.Uint64(b[8:]))), reason: Reason(b[16]), text: string(b[tombstoneSize:]),
 	}, nil
 }
 
 // letter returns the dead letter for a record that l covers.
-func (l leftover) letter(s stored) aside {
-	return aside{when: l.when, reason: l.reason, text: l.text, value: s.value}
+func (l rangeTombstone) letter(s stored) deadLetter {
+	return deadLetter{when: l.when, reason: l.reason, text: l.text, value: s.value}
 }
 
 // records yields the records in the queue that l covers.
-func (l leftover) records(tx *bbolt.Tx) iter.Seq[stored] {
+func (l rangeTombstone) records(tx *bbolt.Tx) iter.Seq[stored] {
 	return func(yield func(stored) bool) {
 		for s := range recordsInFile(tx, l.node, seqKey(l.first)) {
 			if s.Seq < l.first || s.Seq > l.last || !yield(s) {
@@ -75,29 +75,29 @@ func (l leftover) records(tx *bbolt.Tx) iter.Seq[stored] {
 	}
 }
 
-// leftovers yields the undamaged leftovers of all receivers that end at from or later.
-func leftovers(tx *bbolt.Tx, from ID) iter.Seq[leftover] {
-	return func(yield func(leftover) bool) {
-		for k, v := range store.Pairs(tx.Bucket(bucketLeftovers), idKey(from)) {
-			if l, err := decodeLeftover(k, v); err == nil && !yield(l) {
+// tombstones yields the undamaged tombstones of all receivers that end at from or later.
+func tombstones(tx *bbolt.Tx, from ID) iter.Seq[rangeTombstone] {
+	return func(yield func(rangeTombstone) bool) {
+		for k, v := range store.Pairs(tx.Bucket(bucketTombstones), idKey(from)) {
+			if l, err := decodeTombstone(k, v); err == nil && !yield(l) {
 				return
 			}
 		}
 	}
 }
 
-// leftoverOf returns the leftover that covers id.
-func leftoverOf(tx *bbolt.Tx, id ID) (leftover, bool) {
-	for l := range leftovers(tx, id) {
+// tombstoneOf returns the tombstone that covers id.
+func tombstoneOf(tx *bbolt.Tx, id ID) (rangeTombstone, bool) {
+	for l := range tombstones(tx, id) {
 		return l, l.node == id.Node && l.first <= id.Seq
 	}
-	return leftover{}, false
+	return rangeTombstone{}, false
 }
 
-// lettersInPlace yields the dead letters that leftovers cover, beginning at from.
-func lettersInPlace(tx *bbolt.Tx, from ID) iter.Seq2[ID, aside] {
-	return func(yield func(ID, aside) bool) {
-		for l := range leftovers(tx, from) {
+// deadLettersInPlace yields the dead letters that tombstones cover, beginning at from.
+func deadLettersInPlace(tx *bbolt.Tx, from ID) iter.Seq2[ID, deadLetter] {
+	return func(yield func(ID, deadLetter) bool) {
+		for l := range tombstones(tx, from) {
 			if l.reason == 0 {
 				continue
 			}
@@ -113,67 +113,67 @@ func lettersInPlace(tx *bbolt.Tx, from ID) iter.Seq2[ID, aside] {
 	}
 }
 
-// leave covers id by a leftover, in place of the one that may cover it now. It joins neighbours
+// cover covers id by a tombstone, in place of the one that may cover it now. It joins neighbours
 // that say the same, so that a whole queue takes a few bytes.
-func (c *change) leave(id ID, reason Reason, text string) {
+func (c *change) cover(id ID, reason Reason, text string) {
 	c.uncover(id)
-	l := leftover{node: id.Node, first: id.Seq, last: id.Seq, reason: reason, when: time.Now(), text: text}
+	l := rangeTombstone{node: id.Node, first: id.Seq, last: id.Seq, reason: reason, when: time.Now(), text: text}
 	for _, seq := range []uint64{id.Seq - 1, min(id.Seq, math.MaxUint64-1) + 1} {
-		if other, ok := leftoverOf(c.tx, ID{id.Node, seq}); ok && other.reason == reason && other.text == text {
-			c.deleteLeftover(other)
+		if other, ok := tombstoneOf(c.tx, ID{id.Node, seq}); ok && other.reason == reason && other.text == text {
+			c.deleteTombstone(other)
 			l.first, l.last = min(l.first, other.first), max(l.last, other.last)
 		}
 	}
-	c.writeLeftover(l)
+	c.writeTombstone(l)
 }
 
-// uncover cuts id out of its leftover, if it has one.
+// uncover cuts id out of its tombstone, if it has one.
 func (c *change) uncover(id ID) {
-	l, ok := leftoverOf(c.tx, id)
+	l, ok := tombstoneOf(c.tx, id)
 	if !ok {
 		return
 	}
-	c.deleteLeftover(l)
+	c.deleteTombstone(l)
 	before, after := l, l
 	before.last, after.first = id.Seq-1, id.Seq+1
 	if l.first < id.Seq {
-		c.writeLeftover(before)
+		c.writeTombstone(before)
 	}
 	if l.last > id.Seq {
-		c.writeLeftover(after)
+		c.writeTombstone(after)
 	}
 }
 
-func (c *change) writeLeftover(l leftover) {
-	store.Must(store.EnsureBucket(c.tx, bucketLeftovers).Put(l.key(), l.encode()))
-	c.leftovers++
+func (c *change) writeTombstone(l rangeTombstone) {
+	store.Must(store.EnsureBucket(c.tx, bucketTombstones).Put(l.key(), l.encode()))
+	c.tombstones++
 }
 
-func (c *change) deleteLeftover(l leftover) {
-	store.Must(c.tx.Bucket(bucketLeftovers).Delete(l.key()))
-	c.leftovers--
+func (c *change) deleteTombstone(l rangeTombstone) {
+	store.Must(c.tx.Bucket(bucketTombstones).Delete(l.key()))
+	c.tombstones--
 }
 
-// loadLeftovers counts the leftovers and their dead letters, and deletes the damaged ones. The
-// records of those reappear, and are delivered again or set aside. It returns the last number
+// loadTombstones counts the tombstones and their dead letters, and deletes the damaged ones. The
+// records of those reappear, and are delivered again or dead-lettered. It returns the last number
 // that is covered for each receiver.
-func (c *change) loadLeftovers() (last map[string]uint64) {
+func (c *change) loadTombstones() (last map[string]uint64) {
 	last = make(map[string]uint64)
 	var damaged [][]byte
-	for k, v := range store.Pairs(c.tx.Bucket(bucketLeftovers), nil) {
-		l, err := decodeLeftover(k, v)
+	for k, v := range store.Pairs(c.tx.Bucket(bucketTombstones), nil) {
+		l, err := decodeTombstone(k, v)
 		if err != nil {
 			c.damaged(err)
 			damaged = append(damaged, k)
 			continue
 		}
-		c.leftovers++
+		c.tombstones++
 		last[l.node] = l.last
 	}
 	for _, k := range damaged {
-		store.Must(c.tx.Bucket(bucketLeftovers).Delete(k))
+		store.Must(c.tx.Bucket(bucketTombstones).Delete(k))
 	}
-	for range lettersInPlace(c.tx, ID{}) {
+	for range deadLettersInPlace(c.tx, ID{}) {
 		c.dead++
 	}
 	return last

@@ -30,14 +30,14 @@ func (o *Outbox) List(node string, after ID, limit int) ([]Entry, error) {
 	var all []Entry
 	for more := true; more && len(all) < limit; {
 		err := o.store.View(func(tx *bbolt.Tx) error {
-			keys := firstListed(node, append(placedMessages(tx, from), handles(tx, bucketDelayed, from), handles(tx, bucketPlaces, from)))
+			keys := firstListed(node, append(messagesBySeq(tx, from), jobIDs(tx, bucketDelayed, from), jobIDs(tx, bucketJobIndex, from)))
 			more = len(keys) == listChunk
 			for _, k := range keys {
 				from = k.key.successor()
-				if k.key != k.handle || len(all) == limit { // such a place is listed under its handle
+				if k.key != k.jobID || len(all) == limit { // such a sequence number is listed under its job ID
 					continue
 				}
-				if m := locate(tx, k.handle); m.shelf != nowhere {
+				if m := locate(tx, k.jobID); m.shelf != nowhere {
 					all = append(all, o.entryOf(tx, &m))
 				}
 			}
@@ -61,12 +61,12 @@ func (o *Outbox) DeadLetters(node string) iter.Seq2[Entry, error] {
 		for more := true; more; {
 			var page []Entry
 			err := o.store.View(func(tx *bbolt.Tx) error {
-				keys := firstListed(node, placedLetters(tx, from))
+				keys := firstListed(node, deadLettersBySeq(tx, from))
 				more = len(keys) == listChunk
 				for _, k := range keys {
 					from = k.key.successor()
-					if a, _, err := findAside(tx, k.key); err == nil {
-						page = append(page, o.asideEntry(tx, k.key, &a))
+					if a, _, err := findDeadLetter(tx, k.key); err == nil {
+						page = append(page, o.deadLetterEntry(tx, k.key, &a))
 					}
 				}
 				return nil
@@ -93,17 +93,17 @@ func (id ID) successor() ID {
 }
 
 // listed is a message under its key in some part of the file.
-type listed struct{ key, handle ID }
+type listed struct{ key, jobID ID }
 
-// firstListed merges sorted sequences of keys and handles, up to listChunk. A non-empty node is the last receiver.
+// firstListed merges sorted sequences of keys and job IDs, up to listChunk. A non-empty node is the last receiver.
 func firstListed(node string, parts []iter.Seq2[ID, ID]) (all []listed) {
 	for _, part := range parts {
 		end := len(all) + listChunk
-		for key, handle := range part {
+		for key, jobID := range part {
 			if node != "" && key.Node != node || len(all) == end {
 				break
 			}
-			all = append(all, listed{key, handle})
+			all = append(all, listed{key, jobID})
 		}
 	}
 	slices.SortFunc(all, func(a, b listed) int {
@@ -112,9 +112,9 @@ func firstListed(node string, parts []iter.Seq2[ID, ID]) (all []listed) {
 	return all[:min(len(all), listChunk)]
 }
 
-// handles is a part for firstListed, of a bucket whose keys begin with the idKey of a handle.
-func handles(tx *bbolt.Tx, bucket []byte, from ID) iter.Seq2[ID, ID] {
-	return func(yield func(key, handle ID) bool) {
+// jobIDs is a part for firstListed, of a bucket whose keys begin with the idKey of a job ID.
+func jobIDs(tx *bbolt.Tx, bucket []byte, from ID) iter.Seq2[ID, ID] {
+	return func(yield func(key, jobID ID) bool) {
 		for k := range store.Pairs(tx.Bucket(bucket), idKey(from)) {
 			id, ok := parseIDKey(k[:min(bytes.IndexByte(k, 0)+9, len(k))])
 			if ok && !yield(id, id) {

@@ -36,9 +36,9 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 		store.Must(checkOwner(tx.Bucket(bucketMeta), o.name, c.damaged))
 		var clockErr error
 		o.clock, clockErr = startClock(tx.Bucket(bucketMeta).Get(keyClock), time.Now())
-		c.loadEndings() // before damaged records can add to them
-		covered := c.loadLeftovers()
-		c.loadLetters()
+		c.loadResults() // before damaged records can add to them
+		covered := c.loadTombstones()
+		c.loadDeadLetters()
 		for range store.Pairs(tx.Bucket(bucketKeyTimes), nil) {
 			c.keys++
 		}
@@ -77,7 +77,7 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 // loadJobs verifies what lets IDs lead to their jobs.
 func (c *change) loadJobs() {
 	c.loadDelayed()
-	c.verifyPlaces()
+	c.verifyJobIndex()
 	if !c.foundDamage && c.o.counted().Salvaged == 0 {
 		return
 	}
@@ -91,12 +91,12 @@ func (c *change) loadJobs() {
 // checkOwner writes or compares the name of the node whose file it is.
 func checkOwner(meta *bbolt.Bucket, name string, damaged func(error)) error {
 	owner := meta.Get(keyNode)
-	b, err := unseal("name of the node", "node", owner, 1)
+	b, err := verifyChecksum("name of the node", "node", owner, 1)
 	if owner != nil && err != nil {
 		damaged(err)
 	}
 	if owner == nil || err != nil {
-		return meta.Put(keyNode, seal("node", append(make([]byte, sealSize), name...)))
+		return meta.Put(keyNode, addChecksum("node", append(make([]byte, headerSize), name...)))
 	}
 	if string(b) != name {
 		return fmt.Errorf("%w: %s", ErrOtherNode, b)
@@ -104,8 +104,8 @@ func checkOwner(meta *bbolt.Bucket, name string, damaged func(error)) error {
 	return nil
 }
 
-// loadQueue reads the state and every record of a receiver, and sets aside the damaged records.
-// covered is the last number that a leftover of the receiver covers, or 0.
+// loadQueue reads the state and every record of a receiver, and dead-letters the damaged records.
+// covered is the last number that a tombstone of the receiver covers, or 0.
 func (c *change) loadQueue(node string, covered uint64) {
 	st, err := decodeState(node, c.tx.Bucket(bucketReceivers).Get([]byte(node)))
 	err = cmp.Or(err, codec.ValidTarget(node))
@@ -116,7 +116,7 @@ func (c *change) loadQueue(node string, covered uint64) {
 			return
 		}
 	}
-	st.mustJump, st.awaitsMark = true, true
+	st.mustJump, st.awaitsWatermark = true, true
 	c.states[node], c.pending, c.used = &st, c.pending+st.count, c.used+int64(st.bytes)
 	if st.tracedFrom == 0 {
 		c.restartTraces(node)
@@ -124,7 +124,7 @@ func (c *change) loadQueue(node string, covered uint64) {
 	c.verifyQueue(node)
 }
 
-// verifyQueue corrects the size of a queue, and sets aside its damaged records.
+// verifyQueue corrects the size of a queue, and dead-letters its damaged records.
 func (c *change) verifyQueue(node string) {
 	st := c.state(node)
 	had, bad, causes := st.count, []stored(nil), []error(nil)
@@ -164,7 +164,7 @@ func (c *change) rebuildState(node string, covered uint64) (st state) {
 			st.stream, st.next, st.offered = r.stream, s.Seq+1, s.Seq+1
 		}
 	}
-	// A new message must not get a number that a leftover covers.
+	// A new message must not get a number that a tombstone covers.
 	if covered > 0 && covered >= st.next {
 		if st.next == 0 {
 			st.stream, st.acked = newStream(), covered

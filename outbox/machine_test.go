@@ -25,7 +25,7 @@ import (
 
 // TestMachine compares an Outbox and an Inbox with a list: whatever is lost, repeated, comes
 // late, fails, expires or crashes, the effects are the messages that were put, in their order, each once.
-// Those with a time to live may be missing, and then they were set aside; if that says that they were not
+// Those with a time to live may be missing, and then they were dead-lettered; if that says that they were not
 // handled, it is true. Each job that wants a result has that of the run which took effect.
 // PARLEY_TEST_DURATION=10m does it for so long.
 func TestMachine(t *testing.T) {
@@ -281,10 +281,10 @@ func (m *machine) check() {
 	}
 }
 
-// checkMissing: in the end, what has had no effect was set aside, and what was set aside as
+// checkMissing: in the end, what has had no effect was dead-lettered, and what was dead-lettered as
 // certainly not handled has had none.
 func (m *machine) checkMissing() {
-	aside := make(map[string]Reason)
+	reasons := make(map[string]Reason)
 	all, err := m.out.List("", ID{}, len(m.want)+1)
 	if err != nil {
 		m.rt.Fatal(err)
@@ -293,11 +293,11 @@ func (m *machine) checkMissing() {
 		if e, err = m.out.Show(e.ID); err != nil {
 			m.rt.Fatal(err)
 		}
-		aside[string(e.Body)] = e.Reason
+		reasons[string(e.Body)] = e.Reason
 	}
 	got := effects(m.t, m.in)
 	for _, body := range m.want {
-		reason, dead := aside[body]
+		reason, dead := reasons[body]
 		if handled := slices.Contains(got, body); !handled && !dead || handled && dead && reason != Unknown {
 			m.rt.Fatalf("%s: handled %v, set aside %v as %v", body, handled, dead, reason)
 		}
@@ -312,7 +312,7 @@ func (m *machine) checkJobs() {
 			continue
 		}
 		var want []byte
-		if id.Seq >= firstHandle {
+		if id.Seq >= firstJobID {
 			want, _ = readCommitted(m.in.store, "results", []byte(m.want[i]))
 		}
 		if err != nil || j.State != JobDone || !bytes.Equal(j.Result, want) {

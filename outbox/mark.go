@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// mark is what an Inbox stores for a stream: how far it is settled, which is handled or skipped.
-type mark struct {
+// watermark is what an Inbox stores for a stream: how far it is settled, which is handled or skipped.
+type watermark struct {
 	last    uint64              // all items up to this one are settled
 	at      uint64              // the last item that was handled; 0: none
 	check   uint32              // of that item; see codec.OutboxCheck
@@ -21,14 +21,14 @@ type mark struct {
 	trimmed bool                // forget has dropped ranges from skipped
 }
 
-const markSize = 8 + 8 + 4
+const watermarkSize = 8 + 8 + 4
 
-// knows reports whether b agrees with the mark. If b has the number of the last handled message, it must
+// knows reports whether b agrees with the watermark. If b has the number of the last handled message, it must
 // have that message. Otherwise the sender's file is an older copy that has used the number again.
 //
 // The same is true if b asks about ranges that its sender had acknowledged long ago. An answer would
 // report the messages in the dropped ones as handled.
-func (m *mark) knows(b *codec.OutboxBatch) bool {
+func (m *watermark) knows(b *codec.OutboxBatch) bool {
 	if m.trimmed && m.skipsUpTo(b.Acked) == 0 {
 		return false
 	}
@@ -47,7 +47,7 @@ func (m *mark) knows(b *codec.OutboxBatch) bool {
 }
 
 // answer enters what is settled into r, for a sender that knows the fate of the items up to acked.
-func (m *mark) answer(r *codec.OutboxReply, acked uint64) {
+func (m *watermark) answer(r *codec.OutboxReply, acked uint64) {
 	r.Last, r.Skipped = m.last, nil
 	for _, s := range m.skipped[m.skipsUpTo(acked):] {
 		r.Skipped = append(r.Skipped, codec.OutboxRange{From: max(s.From, acked+1), To: s.To})
@@ -57,34 +57,34 @@ func (m *mark) answer(r *codec.OutboxReply, acked uint64) {
 	}
 }
 
-// markKey is the sender, a zero, and the stream.
-func markKey(from string, stream codec.OutboxStream) string {
+// watermarkKey is the sender, a zero, and the stream.
+func watermarkKey(from string, stream codec.OutboxStream) string {
 	return from + "\x00" + string(stream[:])
 }
 
-func (m *mark) encode(key string) []byte {
-	b := make([]byte, sealSize, sealSize+markSize+16*len(m.skipped)+9)
+func (m *watermark) encode(key string) []byte {
+	b := make([]byte, headerSize, headerSize+watermarkSize+16*len(m.skipped)+9)
 	b = append64(b, m.last, m.at)
 	b = binary.BigEndian.AppendUint32(b, m.check)
 	for _, r := range m.skipped {
 		b = append64(b, r.From, r.To)
 	}
 	b = append64(b, uint64(m.used.UnixNano()))
-	if m.trimmed { // an earlier release reads such a mark as one without a time
+	if m.trimmed { // an earlier release reads such a watermark as one without a time
 		b = append(b, 1)
 	}
-	return seal("mark "+key, b)
+	return addChecksum("mark "+key, b)
 }
 
-// decodeMark decodes a stored mark. Its error is a *DamagedError.
-func decodeMark(key string, value []byte) (m mark, err error) {
+// decodeWatermark decodes a stored watermark. Its error is a *DamagedError.
+func decodeWatermark(key string, value []byte) (m watermark, err error) {
 	sender := key[:max(len(key)-17, 0)]
-	b, err := unseal("mark of "+shown(sender), "mark "+key, value, markSize)
+	b, err := verifyChecksum("mark of "+shown(sender), "mark "+key, value, watermarkSize)
 	if err != nil {
-		return mark{last: math.MaxUint64}, err
+		return watermark{last: math.MaxUint64}, err
 	}
 	m.last, m.at, m.check = binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:]), binary.BigEndian.Uint32(b[16:])
-	for b = b[markSize:]; len(b) >= 16; b = b[16:] {
+	for b = b[watermarkSize:]; len(b) >= 16; b = b[16:] {
 		m.skipped = append(m.skipped, codec.OutboxRange{From: binary.BigEndian.Uint64(b), To: binary.BigEndian.Uint64(b[8:])})
 	}
 	if len(b) >= 8 {
@@ -93,13 +93,13 @@ func decodeMark(key string, value []byte) (m mark, err error) {
 	return m, nil
 }
 
-// keptSkips is how many skipped ranges a mark keeps although their sender knows of them. A sender that is restored
+// keptSkips is how many skipped ranges a watermark keeps although their sender knows of them. A sender that is restored
 // from a backup asks about them again, and makes dead letters of their messages. With an older backup it starts
 // a new stream instead; see knows.
 const keptSkips = 32
 
 // skipsUpTo returns the number of ranges that end at acked or earlier.
-func (m *mark) skipsUpTo(acked uint64) (n int) {
+func (m *watermark) skipsUpTo(acked uint64) (n int) {
 	for n < len(m.skipped) && m.skipped[n].To <= acked {
 		n++
 	}
@@ -107,14 +107,14 @@ func (m *mark) skipsUpTo(acked uint64) (n int) {
 }
 
 // forget drops the ranges that the sender knows of, except for the latest keptSkips.
-func (m *mark) forget(acked uint64) {
+func (m *watermark) forget(acked uint64) {
 	if n := m.skipsUpTo(acked) - keptSkips; n > 0 {
 		m.skipped, m.trimmed = m.skipped[n:], true
 	}
 }
 
 // skip settles the items up to last without handling them.
-func (m *mark) skip(last uint64) {
+func (m *watermark) skip(last uint64) {
 	first := m.last + 1
 	if n := len(m.skipped); n > 0 && m.skipped[n-1].To == m.last {
 		m.skipped[n-1].To = last
@@ -124,14 +124,14 @@ func (m *mark) skip(last uint64) {
 	m.last = last
 }
 
-// mark returns what is remembered of a stream.
-func (g *sharedCommit) mark(key string) (m mark, found bool, err error) {
+// watermark returns what is remembered of a stream.
+func (g *sharedCommit) watermark(key string) (m watermark, found bool, err error) {
 	tx := &Tx{base: g.base, layers: []*layer{g.layer}}
-	v := tx.Get(markBucket, []byte(key))
+	v := tx.Get(watermarkBucket, []byte(key))
 	if v == nil {
-		return mark{}, false, tx.err
+		return watermark{}, false, tx.err
 	}
-	m, err = decodeMark(key, v)
+	m, err = decodeWatermark(key, v)
 	return m, true, err
 }
 
@@ -143,7 +143,7 @@ func (g *sharedCommit) claimSlot(from string) (oldest []stream, err error) {
 	if err != nil {
 		return nil, err
 	}
-	damaged := 0 // a sender answers a damaged mark with a new stream, so that mark has served its purpose
+	damaged := 0 // a sender answers a damaged watermark with a new stream, so that watermark has served its purpose
 	for damaged < len(own) && own[damaged].damaged {
 		damaged++
 	}
@@ -171,7 +171,7 @@ func (g *sharedCommit) full() bool {
 }
 
 // sweep frees some of the slots of streams that have not been used for streamMemory, the
-// oldest first. It reads all marks, so it does nothing when it has just done so.
+// oldest first. It reads all watermarks, so it does nothing when it has just done so.
 func (g *sharedCommit) sweep() error {
 	in := g.inbox
 	if time.Since(in.swept) < sweepInterval {
@@ -190,19 +190,19 @@ func (g *sharedCommit) sweep() error {
 	return nil
 }
 
-// stream is a stream that has a mark.
+// stream is a stream that has a watermark.
 type stream struct {
-	key     string // of the mark
+	key     string // of the watermark
 	used    time.Time
 	damaged bool
 }
 
 // listStreams returns the streams whose key begins with prefix, least recently used first.
-// Those with damaged marks come before all others.
+// Those with damaged watermarks come before all others.
 func (g *sharedCommit) listStreams(prefix string) (all []stream, err error) {
 	tx := &Tx{base: g.base, layers: []*layer{g.layer}}
-	for k, v := range tx.Range(markBucket, []byte(prefix)) {
-		m, err := decodeMark(string(k), v)
+	for k, v := range tx.Range(watermarkBucket, []byte(prefix)) {
+		m, err := decodeWatermark(string(k), v)
 		all = append(all, stream{string(k), m.used, err != nil})
 	}
 	slices.SortFunc(all, func(a, b stream) int {
@@ -211,10 +211,10 @@ func (g *sharedCommit) listStreams(prefix string) (all []stream, err error) {
 	return all, tx.err
 }
 
-// forget removes the marks of streams.
+// forget removes the watermarks of streams.
 func (g *sharedCommit) forget(all []stream) {
 	for _, s := range all {
-		g.layer.put(markBucket, s.key, nil)
+		g.layer.put(watermarkBucket, s.key, nil)
 	}
 	g.streams -= len(all)
 	g.tally[&g.inbox.stats.Forgotten] += uint64(len(all))

@@ -114,13 +114,13 @@ func TestQuietStreamsGiveWay(t *testing.T) {
 	}
 	_, err = s.Update(func(tx *bbolt.Tx) error {
 		for i, quiet := range []time.Duration{3 * streamMemory, 5 * streamMemory, 4 * streamMemory, 2 * streamMemory} {
-			key := markKey(fmt.Sprint("node", i), streams[i])
-			m, err := decodeMark(key, tx.Bucket(bucketMarks).Get([]byte(key)))
+			key := watermarkKey(fmt.Sprint("node", i), streams[i])
+			m, err := decodeWatermark(key, tx.Bucket(bucketWatermarks).Get([]byte(key)))
 			if err != nil {
 				return err
 			}
 			m.used = time.Now().Add(-quiet)
-			if err := tx.Bucket(bucketMarks).Put([]byte(key), m.encode(key)); err != nil {
+			if err := tx.Bucket(bucketWatermarks).Put([]byte(key), m.encode(key)); err != nil {
 				return err
 			}
 		}

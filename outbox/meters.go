@@ -22,7 +22,7 @@ func (o *Outbox) Oldest() (put time.Time, err error) {
 				if o.isRunning(s.ID) || o.isPaused(s.ID) {
 					continue
 				}
-				// Delivery sets a damaged record aside.
+				// Delivery dead-letters a damaged record.
 				if r, err := s.decode(); err == nil && (put.IsZero() || r.queuedAt().Before(put)) {
 					put = r.queuedAt()
 				}

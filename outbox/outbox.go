@@ -70,7 +70,7 @@ type Outbox struct {
 	cfg   Config
 	store *store.Store
 	clock clock
-	ledger[Stats]
+	counters[Stats]
 
 	ctx      context.Context // ends with Close, with cause ErrClosed
 	cancel   context.CancelCauseFunc
@@ -99,9 +99,9 @@ type Outbox struct {
 	reserved int64          // bytes of Puts that are not yet in a queue
 	changed  await.Notifier // notified after each commit
 
-	watched    map[ID]*watchers
-	beginErr   error // why the jobs that are due have not begun
-	lastHandle uint64
+	watched   map[ID]*watchers
+	beginErr  error // why the jobs that are due have not begun
+	lastJobID uint64
 
 	closing await.Once
 
@@ -110,21 +110,21 @@ type Outbox struct {
 
 // Buckets of the file.
 var (
-	bucketMeta      = []byte("meta")             // "node": the name; "clock"
-	bucketReceivers = []byte("receivers")        // node → state
-	bucketQueues    = []byte(store.QueuesBucket) // node → bucket of seqKey → record
-	bucketExpiry    = []byte("expiry")           // timeKey → nothing: messages with a time to live
-	bucketAside     = []byte("aside")            // idKey → aside
-	bucketOrder     = []byte("order")            // number, growing → idKey of one set aside
-	bucketKeys      = []byte("keys")             // node, 0, idempotency key → keyEntry
-	bucketKeyTimes  = []byte("keytimes")         // instant, key in bucketKeys → nothing
+	bucketMeta        = []byte("meta")             // "node": the name; "clock"
+	bucketReceivers   = []byte("receivers")        // node → state
+	bucketQueues      = []byte(store.QueuesBucket) // node → bucket of seqKey → record
+	bucketExpiry      = []byte("expiry")           // timeKey → nothing: messages with a time to live
+	bucketDeadLetters = []byte("aside")            // idKey → deadLetter
+	bucketOrder       = []byte("order")            // number, growing → idKey of a dead letter
+	bucketKeys        = []byte("keys")             // node, 0, idempotency key → keyEntry
+	bucketKeyTimes    = []byte("keytimes")         // instant, key in bucketKeys → nothing
 
 	keyNode  = []byte("node")
 	keyClock = []byte("clock")
 )
 
 func allBuckets() [][]byte {
-	return [][]byte{bucketMeta, bucketReceivers, bucketQueues, bucketExpiry, bucketAside, bucketOrder, bucketKeys, bucketKeyTimes}
+	return [][]byte{bucketMeta, bucketReceivers, bucketQueues, bucketExpiry, bucketDeadLetters, bucketOrder, bucketKeys, bucketKeyTimes}
 }
 
 const fileName = "outbox.db"
@@ -199,7 +199,7 @@ func (o *Outbox) Close() (err error) {
 		err = o.commitOnce(nil, false)
 		if isDisabled(err) {
 			o.logWriteError(o.log.Error, err)
-		} else if o.leftovers > 0 || o.pending == 0 && o.oversized() {
+		} else if o.tombstones > 0 || o.pending == 0 && o.oversized() {
 			o.tidyInClose()
 		}
 		if isDisabled(err) || errors.Is(err, ErrDiskFull) {

@@ -193,8 +193,8 @@ func TestPutRefuses(t *testing.T) {
 	}
 }
 
-// A message that its handler fails on is tried again, holds up those behind it, and is set
-// aside in the end. Those behind it keep their order.
+// A message that its handler fails on is tried again, holds up those behind it, and is
+// dead-lettered in the end. Those behind it keep their order.
 func TestPoison(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
@@ -246,7 +246,7 @@ func TestPoison(t *testing.T) {
 	}
 }
 
-// What the receiver's policy refuses is set aside, with the reason, and holds up nobody.
+// What the receiver's policy refuses is dead-lettered, with the reason, and holds up nobody.
 func TestPolicy(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
@@ -269,7 +269,7 @@ func TestPolicy(t *testing.T) {
 	}
 }
 
-// What is larger than the node sends since it was started with other limits is set aside and
+// What is larger than the node sends since it was started with other limits is dead-lettered and
 // holds up nobody, unless it was handled before.
 func TestLimitIsLowered(t *testing.T) {
 	t.Parallel()

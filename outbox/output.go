@@ -14,13 +14,13 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// An output is a handler's result at the receiver. It is committed with the mark or the receipt of its message, and
+// An output is a handler's result at the receiver. It is committed with the watermark or the receipt of its message, and
 // stays until the sender acknowledges that. So a handled message has its result whichever side crashes.
 const (
-	outputBucket = "\x00outputs" // outputKey → seal:5 time:8 missing:1 body; no program's bucket can have this name
+	outputBucket = "\x00outputs" // outputKey → header:5 time:8 missing:1 body; no program's bucket can have this name
 	outputTotal  = "\x00"        // the key of the sum of their costs
 
-	outputHeader = sealSize + 8 + 1
+	outputHeader = headerSize + 8 + 1
 
 	// maxOutputBytes bounds the outputs whose acknowledgements never come, as those of removed messages.
 	maxOutputBytes = 256 << 20
@@ -44,7 +44,7 @@ func (tx *Tx) SetResult(body []byte) {
 	}
 }
 
-// outputKey is the markKey of a stream and a number, or the receiptKey of a job and 0.
+// outputKey is the watermarkKey of a stream and a number, or the receiptKey of a job and 0.
 func outputKey(key string, seq uint64) string { return key + string(seqKey(seq)) }
 
 // outputCost is at least a KiB, which bounds their number too.
@@ -55,7 +55,7 @@ func (b *Inbox) decodeOutput(key string, seq uint64, value []byte) *codec.Outbox
 	if value == nil {
 		return nil
 	}
-	content, err := unseal("its result at "+b.name, "output "+outputKey(key, seq), value, outputHeader-sealSize)
+	content, err := verifyChecksum("its result at "+b.name, "output "+outputKey(key, seq), value, outputHeader-headerSize)
 	if err != nil {
 		b.damaged(err)
 		return &codec.OutboxOutput{Seq: seq, Missing: true, Body: []byte(err.Error())}
@@ -92,12 +92,12 @@ func (b *Inbox) writeOutput(tx *Tx, key string, out *codec.OutboxOutput) {
 	if out == nil {
 		return
 	}
-	value := append(append64(make([]byte, sealSize), uint64(time.Now().UnixNano())), bitIf(out.Missing, 1))
-	value = seal("output "+outputKey(key, out.Seq), append(value, out.Body...))
+	value := append(append64(make([]byte, headerSize), uint64(time.Now().UnixNano())), bitIf(out.Missing, 1))
+	value = addChecksum("output "+outputKey(key, out.Seq), append(value, out.Body...))
 	if total := addToOutputs(tx, outputCost(value)); total > b.cfg.maxOutputBytes {
 		b.evictOutputs(tx, total-b.cfg.maxOutputBytes*3/4)
 	}
-	deleteOutput(tx, outputKey(key, out.Seq)) // a message is handled again if its mark was forgotten
+	deleteOutput(tx, outputKey(key, out.Seq)) // a message is handled again if its watermark was forgotten
 	tx.top().put(outputBucket, outputKey(key, out.Seq), value)
 }
 
@@ -125,7 +125,7 @@ func (b *Inbox) evictOutputs(tx *Tx, size int64) {
 	var all []candidate
 	for k, v := range tx.Range(outputBucket, nil) {
 		if string(k) != outputTotal && len(v) >= outputHeader {
-			all = append(all, candidate{key: string(k), time: binary.BigEndian.Uint64(v[sealSize:]), cost: outputCost(v)})
+			all = append(all, candidate{key: string(k), time: binary.BigEndian.Uint64(v[headerSize:]), cost: outputCost(v)})
 		}
 	}
 	slices.SortFunc(all, func(x, y candidate) int { return cmp.Or(cmp.Compare(y.time, x.time), cmp.Compare(y.key, x.key)) })
@@ -155,7 +155,7 @@ func (b *Inbox) layerWithUnstored() *layer {
 	return l
 }
 
-// commitOrHold commits l. On a full disk it holds the outputs in memory and commits the rest: marks and receipts
+// commitOrHold commits l. On a full disk it holds the outputs in memory and commits the rest: watermarks and receipts
 // need next to no room, and without them the handlers would run again and again.
 func (b *Inbox) commitOrHold(l *layer) error {
 	var held map[string][]byte

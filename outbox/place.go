@@ -13,56 +13,56 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// A message has a place, which is its number in its queue, and a handle, which is the ID that users have.
-// Delivery knows only places. A job that is delayed or retried gets a new one at the end of its queue, and keeps
-// its handle. For a plain message the two are the same.
+// A message has a sequence number, which is its number in its queue, and a job ID, which is the ID that users have.
+// Delivery knows only sequence numbers. A job that is delayed or retried gets a new one at the end of its queue, and keeps
+// its job ID. For a plain message the two are the same.
 
-// bucketPlaces has the placeKey of each waiting message and dead letter whose handle is not its place.
-var bucketPlaces = []byte("places")
+// bucketJobIndex has the jobIndexKey of each waiting message and dead letter whose job ID is not its sequence number.
+var bucketJobIndex = []byte("places")
 
-func placeKey(handle, place ID) []byte { return append64(idKey(handle), place.Seq) }
+func jobIndexKey(jobID, seqID ID) []byte { return append64(idKey(jobID), seqID.Seq) }
 
-// firstHandle is above all places, and below all numbers of newHandle.
-const firstHandle = protocol.FirstJobNumber
+// firstJobID is above all sequence numbers, and below all numbers of newJobID.
+const firstJobID = protocol.FirstJobNumber
 
-// newHandle returns the number for a job. It is made of the time and of chance: an ID that is taken to another
+// newJobID returns the number for a job. It is made of the time and of chance: an ID that is taken to another
 // node, or to a restored file, must not find another job's result there.
-func (o *Outbox) newHandle() uint64 {
+func (o *Outbox) newJobID() uint64 {
 	const randomBits, maxStep = 20, 1 << 10
 	now := time.Now()
 	fresh := uint64(now.UnixMilli())<<randomBits + rand.Uint64N(1<<randomBits)
 	if !clockIsSet(now) {
-		fresh = firstHandle + rand.Uint64N(firstHandle/4)
+		fresh = firstJobID + rand.Uint64N(firstJobID/4)
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.lastHandle = max(fresh, o.lastHandle+1+rand.Uint64N(maxStep))
-	return o.lastHandle
+	o.lastJobID = max(fresh, o.lastJobID+1+rand.Uint64N(maxStep))
+	return o.lastJobID
 }
 
 // clockIsSet reports whether now is after 2004. A clock that is not set may show the same time after each boot.
-func clockIsSet(now time.Time) bool { return now.UnixMilli() >= firstHandle>>20 }
+func clockIsSet(now time.Time) bool { return now.UnixMilli() >= firstJobID>>20 }
 
-// notePlace lets the handle of a record lead to place.
-func (c *change) notePlace(place ID, value []byte) {
-	if handle := handleOf(place, value); handle != place {
-		store.Must(growingBucket(c.tx, bucketPlaces).Put(placeKey(handle, place), nil))
+// indexJob lets the job ID of a record lead to seqID.
+func (c *change) indexJob(seqID ID, value []byte) {
+	if jobID := jobIDOf(seqID, value); jobID != seqID {
+		store.Must(growingBucket(c.tx, bucketJobIndex).Put(jobIndexKey(jobID, seqID), nil))
 	}
 }
 
-// dropPlace undoes notePlace.
-func (c *change) dropPlace(place ID, value []byte) {
-	if handle := handleOf(place, value); handle != place {
-		store.Must(growingBucket(c.tx, bucketPlaces).Delete(placeKey(handle, place)))
+// unindexJob undoes indexJob.
+func (c *change) unindexJob(seqID ID, value []byte) {
+	if jobID := jobIDOf(seqID, value); jobID != seqID {
+		store.Must(growingBucket(c.tx, bucketJobIndex).Delete(jobIndexKey(jobID, seqID)))
 	}
 }
 
-func placeOf(tx *bbolt.Tx, handle ID) ID {
-	prefix := idKey(handle)
-	if seq, ok := bytes.CutPrefix(firstKey(tx.Bucket(bucketPlaces), prefix), prefix); ok && len(seq) == 8 {
-		return ID{handle.Node, binary.BigEndian.Uint64(seq)}
+func seqIDOf(tx *bbolt.Tx, jobID ID) ID {
+	prefix := idKey(jobID)
+	if seq, ok := bytes.CutPrefix(firstKey(tx.Bucket(bucketJobIndex), prefix), prefix); ok && len(seq) == 8 {
+		return ID{jobID.Node, binary.BigEndian.Uint64(seq)}
 	}
-	return handle
+	return jobID
 }
 
 // shelf is the part of the file that has a message.
@@ -75,13 +75,13 @@ const (
 	amongDead
 )
 
-// located is a message that was looked up by its handle.
+// located is a message that was looked up by its job ID.
 type located struct {
 	shelf shelf
 	stored
 
-	// Of a dead letter; see findAside.
-	letter aside
+	// Of a dead letter; see findDeadLetter.
+	letter deadLetter
 	order  []byte
 }
 
@@ -90,67 +90,67 @@ func locate(tx *bbolt.Tx, id ID) located {
 	if s := delayedRecord(tx, id); s.value != nil {
 		return located{shelf: amongDelayed, stored: s}
 	}
-	m := located{shelf: inQueue, stored: queued(tx, placeOf(tx, id))}
+	m := located{shelf: inQueue, stored: queued(tx, seqIDOf(tx, id))}
 	if m.value == nil {
 		var err error
-		m.letter, m.order, err = findAside(tx, m.ID)
+		m.letter, m.order, err = findDeadLetter(tx, m.ID)
 		if err != nil {
 			return located{}
 		}
 		m.shelf, m.value = amongDead, m.letter.value
 	}
-	if m.handle() != id {
+	if m.jobID() != id {
 		return located{}
 	}
 	return m
 }
 
-// verifyPlaces makes bucketPlaces agree with the messages.
-func (c *change) verifyPlaces() {
-	c.verifyIndex(bucketPlaces, func(add func(key []byte)) {
-		for _, messages := range placedMessages(c.tx, ID{}) {
-			for place, handle := range messages {
-				if handle != place {
-					add(placeKey(handle, place))
+// verifyJobIndex makes bucketJobIndex agree with the messages.
+func (c *change) verifyJobIndex() {
+	c.verifyIndex(bucketJobIndex, func(add func(key []byte)) {
+		for _, messages := range messagesBySeq(c.tx, ID{}) {
+			for seqID, jobID := range messages {
+				if jobID != seqID {
+					add(jobIndexKey(jobID, seqID))
 				}
 			}
 		}
 	})
 }
 
-// placedMessages returns the waiting messages and the two kinds of dead letters. Each sequence
-// yields places and their handles, sorted by place, beginning at from.
-func placedMessages(tx *bbolt.Tx, from ID) []iter.Seq2[ID, ID] {
-	waiting := func(yield func(place, handle ID) bool) {
+// messagesBySeq returns the waiting messages and the two kinds of dead letters. Each sequence
+// yields sequence numbers and their job IDs, sorted by sequence number, beginning at from.
+func messagesBySeq(tx *bbolt.Tx, from ID) []iter.Seq2[ID, ID] {
+	waiting := func(yield func(seqID, jobID ID) bool) {
 		for name := range store.Pairs(tx.Bucket(bucketQueues), []byte(from.Node)) {
 			var first []byte
 			if string(name) == from.Node {
 				first = seqKey(from.Seq)
 			}
 			for s := range records(tx, string(name), first) {
-				if s.Seq != 0 && !yield(s.ID, s.handle()) {
+				if s.Seq != 0 && !yield(s.ID, s.jobID()) {
 					return
 				}
 			}
 		}
 	}
-	return append(placedLetters(tx, from), waiting)
+	return append(deadLettersBySeq(tx, from), waiting)
 }
 
-// placedLetters is placedMessages without the waiting ones.
-func placedLetters(tx *bbolt.Tx, from ID) []iter.Seq2[ID, ID] {
-	moved := func(yield func(place, handle ID) bool) {
-		for k, v := range storedLetters(tx, idKey(from)) {
-			place, ok := parseIDKey(k)
-			a, _ := decodeAside(place, v)
-			if ok && !yield(place, handleOf(place, a.value)) {
+// deadLettersBySeq is messagesBySeq without the waiting ones.
+func deadLettersBySeq(tx *bbolt.Tx, from ID) []iter.Seq2[ID, ID] {
+	moved := func(yield func(seqID, jobID ID) bool) {
+		for k, v := range storedDeadLetters(tx, idKey(from)) {
+			seqID, ok := parseIDKey(k)
+			a, _ := decodeDeadLetter(seqID, v)
+			if ok && !yield(seqID, jobIDOf(seqID, a.value)) {
 				return
 			}
 		}
 	}
-	inPlace := func(yield func(place, handle ID) bool) {
-		for place, a := range lettersInPlace(tx, from) {
-			if !yield(place, handleOf(place, a.value)) {
+	inPlace := func(yield func(seqID, jobID ID) bool) {
+		for seqID, a := range deadLettersInPlace(tx, from) {
+			if !yield(seqID, jobIDOf(seqID, a.value)) {
 				return
 			}
 		}

@@ -6,14 +6,14 @@ import (
 )
 
 // The simulated clock begins in 2000, as that of a device without a battery may at each start.
-func TestHandlesDifferAcrossStartsWithAClockThatIsNotSet(t *testing.T) {
+func TestJobIDsDifferAcrossStartsWithAClockThatIsNotSet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		seen := make(map[uint64]bool)
 		for start := range 20 {
 			o := new(Outbox)
 			for range 500 {
-				handle := o.newHandle()
-				if seen[handle] || handle < firstHandle {
+				handle := o.newJobID()
+				if seen[handle] || handle < firstJobID {
 					t.Fatalf("start %d has made the handle %d", start, handle)
 				}
 				seen[handle] = true

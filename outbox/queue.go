@@ -138,7 +138,7 @@ func (o *Outbox) warnIfStalled(q *queue, s *stall, why string) {
 	}
 	if now.After(s.warnAt) {
 		s.warnAt = now.Add(time.Hour)
-		head.Seq = cmp.Or(o.peek(head).handle, head.Seq)
+		head.Seq = cmp.Or(o.peek(head).jobID, head.Seq)
 		o.log.Warn("a message blocks its queue until it is handled, is removed or expires", slog.String("id", head.String()),
 			slog.Uint64("waiting", waiting), slog.Duration("for", now.Sub(s.since).Round(time.Second)), slog.String("err", why))
 	}

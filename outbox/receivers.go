@@ -121,10 +121,10 @@ func (o *Outbox) Counts() ([]Count, error) {
 		for k := range store.Pairs(tx.Bucket(bucketDelayed), nil) {
 			of(nodeOfKey(k)).Delayed++
 		}
-		for k := range storedLetters(tx, nil) {
+		for k := range storedDeadLetters(tx, nil) {
 			of(nodeOfKey(k)).Dead++
 		}
-		for id := range lettersInPlace(tx, ID{}) {
+		for id := range deadLettersInPlace(tx, ID{}) {
 			of([]byte(id.Node)).Dead++
 		}
 		return nil

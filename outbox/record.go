@@ -18,9 +18,9 @@ import (
 //
 // It is written in the lowest format that holds it, so that an earlier release reads what it can deliver:
 //
-//	format 1   seal:5 stream:16 put:8 ttl:8 expires:8 topic-length:1 key-length:1 topic key body
+//	format 1   header:5 stream:16 put:8 ttl:8 expires:8 topic-length:1 key-length:1 topic key body
 //	format 2   has recordExtended, and flags:1 headers before the body
-//	format 3   has jobFormat in its seal too, and handle:8 begin:8 attempts:4 behind the flags
+//	format 3   has jobFormat in its header too, and jobID:8 begin:8 attempts:4 behind the flags
 type record struct {
 	stream  codec.OutboxStream // when it was put, to rebuild a damaged state; for a group, the message's own id
 	put     time.Time          // by the machine's clock, for people
@@ -32,7 +32,7 @@ type record struct {
 	once    bool
 	headers codec.Headers
 
-	handle   uint64 // the number in its ID, whatever its place in the queue; 0: they are the same, and the rest is not set
+	jobID    uint64 // the number in its ID, whatever its sequence number; 0: they are the same, and the rest is not set
 	begin    int64  // its time to begin, in Unix milliseconds; 0: none
 	attempts uint32 // failures that make it a dead letter; 0: as configured
 	result   bool   // its sender wants the result
@@ -50,7 +50,7 @@ const (
 // jobFields is what format 3 adds, in bytes.
 const jobFields = 8 + 8 + 4
 
-func (r *record) extended() bool { return r.once || !r.headers.IsZero() || r.handle != 0 }
+func (r *record) extended() bool { return r.once || !r.headers.IsZero() || r.jobID != 0 }
 
 func (r *record) flags() byte { return bitIf(r.once, flagOnce) | bitIf(r.result, flagResult) }
 
@@ -60,7 +60,7 @@ func (r *record) queuedAt() time.Time { return time.UnixMilli(max(r.put.UnixMill
 // attemptLimit returns the failures that make r a dead letter.
 func (r *record) attemptLimit(configured int64) int64 { return cmp.Or(int64(r.attempts), configured) }
 
-const recordHeader = sealSize + 16 + 8 + 8 + 8 + 2
+const recordHeader = headerSize + 16 + 8 + 8 + 8 + 2
 
 // recordOverhead is about what bbolt takes for a record beside its value, in bytes.
 const recordOverhead = 32
@@ -79,9 +79,9 @@ func recordFormat(value []byte) int {
 	return jobFormat
 }
 
-// sealing returns the version of a record's seal, and what its checksum covers beside the content. That differs
-// for each format, so that an older release sets a record aside rather than misreading it.
-func (id ID) sealing(value []byte) (version byte, key string) {
+// checksumScope returns the version of a record's header, and what its checksum covers beside the content. That differs
+// for each format, so that an older release dead-letters a record rather than misreading it.
+func (id ID) checksumScope(value []byte) (version byte, key string) {
 	switch recordFormat(value) {
 	case 1:
 		return formatVersion, "record " + id.String()
@@ -91,15 +91,15 @@ func (id ID) sealing(value []byte) (version byte, key string) {
 	return jobFormat, "job record " + id.String()
 }
 
-// sealRecord seals an encoded record for the key of id.
-func sealRecord(id ID, value []byte) []byte {
-	version, key := id.sealing(value)
-	seal(key, value)[0] = version
+// addRecordChecksum adds the checksum to an encoded record for the key of id.
+func addRecordChecksum(id ID, value []byte) []byte {
+	version, key := id.checksumScope(value)
+	addChecksum(key, value)[0] = version
 	return value
 }
 
 func (r *record) encode(id ID) []byte {
-	b := make([]byte, sealSize, recordHeader+len(r.topic)+len(r.key)+1+jobFields+r.headers.Size()+len(r.body))
+	b := make([]byte, headerSize, recordHeader+len(r.topic)+len(r.key)+1+jobFields+r.headers.Size()+len(r.body))
 	b = append(b, r.stream[:]...)
 	b = append64(b, uint64(r.put.UnixMilli()), uint64(r.ttl.Milliseconds()), uint64(r.expires))
 	b = append(b, byte(len(r.topic)), byte(len(r.key))|bitIf(r.extended(), recordExtended))
@@ -107,20 +107,20 @@ func (r *record) encode(id ID) []byte {
 	b = append(b, r.key...)
 	if r.extended() {
 		b = append(b, r.flags())
-		if r.handle != 0 {
+		if r.jobID != 0 {
 			b[0] = jobFormat
-			b = binary.BigEndian.AppendUint32(append64(b, r.handle, uint64(r.begin)), r.attempts)
+			b = binary.BigEndian.AppendUint32(append64(b, r.jobID, uint64(r.begin)), r.attempts)
 		}
 		b = r.headers.Append(b)
 	}
-	return sealRecord(id, append(b, r.body...))
+	return addRecordChecksum(id, append(b, r.body...))
 }
 
 // decodeRecord returns a record whose body aliases value. Errors: *DamagedError.
 func decodeRecord(id ID, value []byte) (record, error) {
 	what := fmt.Sprintf("record %d for %s", id.Seq, id.Node)
-	version, covered := id.sealing(value)
-	b, err := unsealVersion(version, what, covered, value, recordHeader-sealSize)
+	version, covered := id.checksumScope(value)
+	b, err := verifyVersion(version, what, covered, value, recordHeader-headerSize)
 	if err != nil {
 		return record{}, err
 	}
@@ -152,7 +152,7 @@ func (r *record) cutExtension(format int) (err error) {
 		if len(b) < jobFields || binary.BigEndian.Uint64(b) == 0 {
 			return errors.New("it has no handle")
 		}
-		r.handle = binary.BigEndian.Uint64(b)
+		r.jobID = binary.BigEndian.Uint64(b)
 		r.begin = int64(binary.BigEndian.Uint64(b[8:]))
 		r.attempts = binary.BigEndian.Uint32(b[16:])
 		known, b = known|flagResult, b[jobFields:]
@@ -165,28 +165,28 @@ func (r *record) cutExtension(format int) (err error) {
 	return err
 }
 
-// handleOf returns the ID by which users know the record at place. It verifies nothing, so it is quick,
+// jobIDOf returns the ID by which users know the record at seqID. It verifies nothing, so it is quick,
 // and a record with a damaged body keeps its ID.
-func handleOf(place ID, value []byte) ID {
+func jobIDOf(seqID ID, value []byte) ID {
 	if recordFormat(value) != jobFormat {
-		return place
+		return seqID
 	}
 	at := recordHeader + int(value[recordHeader-2]) + int(value[recordHeader-1]&^recordExtended) + 1
 	if len(value) < at+jobFields {
-		return place
+		return seqID
 	}
-	return ID{place.Node, cmp.Or(binary.BigEndian.Uint64(value[at:]), place.Seq)}
+	return ID{seqID.Node, cmp.Or(binary.BigEndian.Uint64(value[at:]), seqID.Seq)}
 }
 
 // stored is a record as its queue has it.
 type stored struct {
-	ID         // its place; Seq is 0 if the key is damaged
+	ID         // its sequence number; Seq is 0 if the key is damaged
 	key, value []byte
 }
 
 func (s stored) decode() (record, error) { return decodeRecord(s.ID, s.value) }
 
-func (s stored) handle() ID { return handleOf(s.ID, s.value) }
+func (s stored) jobID() ID { return jobIDOf(s.ID, s.value) }
 
 // queueOf returns the queue of node, or nil.
 func queueOf(tx *bbolt.Tx, node string) *bbolt.Bucket {
@@ -195,32 +195,32 @@ func queueOf(tx *bbolt.Tx, node string) *bbolt.Bucket {
 
 // queued returns the record of a waiting message. Its value is nil if there is none.
 func queued(tx *bbolt.Tx, id ID) stored {
-	if _, left := leftoverOf(tx, id); left {
+	if _, covered := tombstoneOf(tx, id); covered {
 		return stored{id, seqKey(id.Seq), nil}
 	}
 	return recordInFile(tx, id)
 }
 
-// recordInFile is queued, but also finds a record that a leftover covers.
+// recordInFile is queued, but also finds a record that a tombstone covers.
 func recordInFile(tx *bbolt.Tx, id ID) stored {
 	return stored{id, seqKey(id.Seq), store.Lookup(queueOf(tx, id.Node), seqKey(id.Seq))}
 }
 
 // records yields the waiting messages of node from the key first on.
 func records(tx *bbolt.Tx, node string, first []byte) iter.Seq[stored] {
-	if tx.Bucket(bucketLeftovers) == nil {
+	if tx.Bucket(bucketTombstones) == nil {
 		return recordsInFile(tx, node, first)
 	}
 	return func(yield func(stored) bool) {
 		for s := range recordsInFile(tx, node, first) {
-			if _, left := leftoverOf(tx, s.ID); !left && !yield(s) {
+			if _, covered := tombstoneOf(tx, s.ID); !covered && !yield(s) {
 				return
 			}
 		}
 	}
 }
 
-// recordsInFile is records, with those that leftovers cover.
+// recordsInFile is records, with those that tombstones cover.
 func recordsInFile(tx *bbolt.Tx, node string, first []byte) iter.Seq[stored] {
 	return func(yield func(stored) bool) {
 		for k, v := range store.Pairs(queueOf(tx, node), first) {

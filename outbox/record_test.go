@@ -12,7 +12,7 @@ import (
 var sampleRecords = []record{
 	{topic: "t", key: "k", body: []byte("x")},
 	{topic: "t", key: "k", body: []byte("x"), once: true},
-	{topic: "t", key: "k", body: []byte("x"), once: true, result: true, handle: 7, begin: 8, attempts: 9},
+	{topic: "t", key: "k", body: []byte("x"), once: true, result: true, jobID: 7, begin: 8, attempts: 9},
 }
 
 func TestRecordHasTheLowestFormat(t *testing.T) {
@@ -31,7 +31,7 @@ func TestRecordWithUnknownFlagsIsRejected(t *testing.T) {
 		for bit := range 8 {
 			value := r.encode(id)
 			value[recordHeader+2] |= 1 << bit
-			_, err := decodeRecord(id, sealRecord(id, value))
+			_, err := decodeRecord(id, addRecordChecksum(id, value))
 			if known := r.flags()&(1<<bit) != 0; known != (err == nil) {
 				t.Errorf("format %d with bit %d: %v", recordFormat(value), bit, err)
 			}
@@ -45,16 +45,16 @@ func FuzzRecord(f *testing.F) {
 		fuzzing.Add(f, r.encode(id))
 	}
 	f.Fuzz(func(t *testing.T, value []byte) {
-		handle := handleOf(id, value)
-		if len(value) < sealSize {
+		handle := jobIDOf(id, value)
+		if len(value) < headerSize {
 			return
 		}
-		r, err := decodeRecord(id, sealRecord(id, bytes.Clone(value)))
+		r, err := decodeRecord(id, addRecordChecksum(id, bytes.Clone(value)))
 		if err != nil {
 			return
 		}
 		again, err := decodeRecord(id, r.encode(id))
-		if err != nil || again.fingerprint() != r.fingerprint() || again.begin != r.begin || handle.Seq != cmp.Or(r.handle, id.Seq) {
+		if err != nil || again.fingerprint() != r.fingerprint() || again.begin != r.begin || handle.Seq != cmp.Or(r.jobID, id.Seq) {
 			t.Errorf("%x has the handle %v, and is read as %+v and %+v: %v", value, handle, r, again, err)
 		}
 	})

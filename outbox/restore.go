@@ -17,14 +17,14 @@ import (
 //  1. It never reuses a number. The first message for each receiver jumps past all numbers that a lost run may
 //     have issued. Both ID and Message.ID contain the number, so both stay unique with receivers of any release,
 //     which see the jump as an ordinary skip.
-//  2. It offers nothing new to a receiver until that receiver has reported its mark. A mark above state.offered
+//  2. It offers nothing new to a receiver until that receiver has reported its watermark. A watermark above state.offered
 //     proves a restore, and the queue then moves to a new stream.
 
 const (
 	// minJump is the smallest jump. It lets both sides tell a jump from a run of real messages.
 	minJump = 1 << 24
 
-	// maxClockNumber keeps a clock that is far in the future from producing numbers that look like handles.
+	// maxClockNumber keeps a clock that is far in the future from producing numbers that look like job IDs.
 	maxClockNumber = 1e17
 )
 
@@ -50,7 +50,7 @@ func (c *change) jump(queue *bbolt.Bucket, st *state) {
 	switch {
 	case st.tracedFrom >= st.next:
 		st.tracedFrom = first
-	case queue.Sequence() == 0: // the skipped numbers must not count as delivered; see tracePlace
+	case queue.Sequence() == 0: // the skipped numbers must not count as delivered; see traceSeq
 		store.Must(queue.SetSequence(st.next))
 	}
 	st.next, st.mustJump = first, false
@@ -77,7 +77,7 @@ func (c *change) diverged(node string, st *state, reply *codec.OutboxReply) bool
 
 // reconcile applies the second rule to an answer. It reports false if the answer has ended the stream.
 func (c *change) reconcile(q *queue, st *state, reply *codec.OutboxReply) bool {
-	st.awaitsMark = false
+	st.awaitsWatermark = false
 	switch peer := slog.String("peer", q.node); {
 	case reply.Verdict == codec.OutboxDamaged:
 		c.log(c.o.quiet.Error, "the receiver's record of this outbox is damaged; unacknowledged messages will be redelivered", peer)

@@ -121,9 +121,9 @@ func testRandomRestores(t *testing.T, name string) {
 	deliver()
 }
 
-// If the clock was set back, new numbers can lie below the receiver's mark, and later ones above it.
-// The sender must learn that mark before it offers them.
-func TestRestoredOutboxAsksForTheMarkFirst(t *testing.T) {
+// If the clock was set back, new numbers can lie below the receiver's watermark, and later ones above it.
+// The sender must learn that watermark before it offers them.
+func TestRestoredOutboxAsksForTheWatermarkFirst(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
 	o, b := w.node("node1").open(t, dir, Config{noSync: true}), w.node("node2").inbox(t, "", journal)

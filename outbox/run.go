@@ -25,7 +25,7 @@ const (
 
 // run is one call of the handler, from its start until its result is known.
 type run struct {
-	key   string // markKey of its stream, or receiptKey of its job
+	key   string // watermarkKey of its stream, or receiptKey of its job
 	from  string
 	topic string
 	seq   uint64
@@ -207,7 +207,7 @@ func (b *Inbox) judge(r *run, err error) codec.OutboxResult {
 		return resultStopped
 	case cause == ErrRemoved:
 		return result
-	case cause == errExpired: // its sender sets it aside
+	case cause == errExpired: // its sender dead-letters it
 		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: errExpired.Error()}
 	case errors.Is(err, ErrNotNow):
 		b.count(&b.stats.NotNow, 1)
@@ -298,7 +298,7 @@ func (b *Inbox) answerRun(ctx context.Context, from string, body []byte) ([]byte
 		return nil, &refusal{codec.StatusForbidden, errForbidden}
 	}
 	none := codec.OutboxRun{ID: asked.ID}.Append(nil)
-	r, _ := b.runs.find(markKey(from, asked.ID))
+	r, _ := b.runs.find(watermarkKey(from, asked.ID))
 	switch {
 	case r == nil:
 		return none, nil

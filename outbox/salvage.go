@@ -52,54 +52,54 @@ func (r *rescuer) offer(k, v []byte) {
 		r.restoreIndexed(id, v)
 	} else if len(k) == 8 {
 		for node, q := range r.lacking {
-			r.setAside(q, ID{node, binary.BigEndian.Uint64(k)}, v)
+			r.makeDeadLetter(q, ID{node, binary.BigEndian.Uint64(k)}, v)
 		}
 	}
 }
 
-// restoreIndexed restores a delayed job, a dead letter or an ending.
+// restoreIndexed restores a delayed job, a dead letter or a job result.
 func (r *rescuer) restoreIndexed(id ID, value []byte) {
 	hasKey := func(index, key []byte) bool { return bytes.Equal(firstKey(r.tx.Bucket(index), key), key) }
 	var bucket []byte
 	if job, err := decodeRecord(id, value); err == nil && hasKey(bucketDue, dueKey(job.begin, id)) {
 		bucket = bucketDelayed
-	} else if a, err := decodeAside(id, value); err == nil && bytes.Equal(r.tx.Bucket(bucketOrder).Get(seqKey(a.order)), idKey(id)) {
-		bucket = bucketAside
-	} else if e, err := decodeEnding(id, value); err == nil && hasKey(bucketEndTimes, timeKey(e.at, id)) {
-		bucket = bucketEndings
+	} else if a, err := decodeDeadLetter(id, value); err == nil && bytes.Equal(r.tx.Bucket(bucketOrder).Get(seqKey(a.order)), idKey(id)) {
+		bucket = bucketDeadLetters
+	} else if e, err := decodeJobResult(id, value); err == nil && hasKey(bucketResultTimes, timeKey(e.at, id)) {
+		bucket = bucketResults
 	}
 	if bucket != nil && store.Lookup(r.tx.Bucket(bucket), idKey(id)) == nil {
 		store.Must(store.EnsureBucket(r.tx, bucket).Put(idKey(id), bytes.Clone(value)))
 	}
 }
 
-// setAside makes a dead letter of value if it is the record at place, and nothing says that it has left q.
-func (r *rescuer) setAside(q *lackingQueue, place ID, value []byte) {
-	if place.Seq <= q.acked || place.Seq >= q.next {
+// makeDeadLetter makes a dead letter of value if it is the record at seqID, and nothing says that it has left q.
+func (r *rescuer) makeDeadLetter(q *lackingQueue, seqID ID, value []byte) {
+	if seqID.Seq <= q.acked || seqID.Seq >= q.next {
 		return
 	}
-	if _, err := decodeRecord(place, value); err != nil || r.isAccountedFor(place, handleOf(place, value)) {
+	if _, err := decodeRecord(seqID, value); err != nil || r.isAccountedFor(seqID, jobIDOf(seqID, value)) {
 		return
 	}
 	order := r.tx.Bucket(bucketOrder)
 	number, err := order.NextSequence()
 	store.Must(err)
-	letter := aside{order: number, when: time.Now(), reason: Unknown, text: whyRescued, value: value}
-	store.Must(r.tx.Bucket(bucketAside).Put(idKey(place), letter.encode(place)))
-	store.Must(order.Put(seqKey(number), idKey(place)))
+	letter := deadLetter{order: number, when: time.Now(), reason: Unknown, text: whyRescued, value: value}
+	store.Must(r.tx.Bucket(bucketDeadLetters).Put(idKey(seqID), letter.encode(seqID)))
+	store.Must(order.Put(seqKey(number), idKey(seqID)))
 
 	q.count = max(q.count-1, q.present) // load counts the rest as vanished
 	q.tracedFrom = 0                    // an outdated record may stand in for one that is lost
-	store.Must(r.tx.Bucket(bucketReceivers).Put([]byte(place.Node), q.encode(place.Node)))
+	store.Must(r.tx.Bucket(bucketReceivers).Put([]byte(seqID.Node), q.encode(seqID.Node)))
 }
 
-// isAccountedFor reports whether the file has the message that was at place, or knows how it ended.
-func (r *rescuer) isAccountedFor(place, handle ID) bool {
-	_, isLeftover := leftoverOf(r.tx, place)
-	now := placeOf(r.tx, handle)
-	return isLeftover || now != place && now != handle ||
-		recordInFile(r.tx, place).value != nil ||
-		delayedRecord(r.tx, handle).value != nil ||
-		r.tx.Bucket(bucketAside).Get(idKey(place)) != nil ||
-		store.Lookup(r.tx.Bucket(bucketEndings), idKey(handle)) != nil
+// isAccountedFor reports whether the file has the message that was at seqID, or knows how it ended.
+func (r *rescuer) isAccountedFor(seqID, jobID ID) bool {
+	_, isCovered := tombstoneOf(r.tx, seqID)
+	now := seqIDOf(r.tx, jobID)
+	return isCovered || now != seqID && now != jobID ||
+		recordInFile(r.tx, seqID).value != nil ||
+		delayedRecord(r.tx, jobID).value != nil ||
+		r.tx.Bucket(bucketDeadLetters).Get(idKey(seqID)) != nil ||
+		store.Lookup(r.tx.Bucket(bucketResults), idKey(jobID)) != nil
 }

@@ -36,7 +36,7 @@ func TestSalvageTruncatedFile(t *testing.T) {
 	var size int64
 	edit(t, dir, func(tx *bbolt.Tx) error { // too large for the free pages, so it goes to the end
 		size = tx.Size()
-		return tx.Bucket(bucketAside).Put([]byte("filler"), make([]byte, 2*size))
+		return tx.Bucket(bucketDeadLetters).Put([]byte("filler"), make([]byte, 2*size))
 	})
 	edit(t, dir, func(tx *bbolt.Tx) error { return nil })
 	if err := os.Truncate(filepath.Join(dir, fileName), 2*size); err != nil {
@@ -202,7 +202,7 @@ func TestVanishedDeadLetterIsNotDone(t *testing.T) {
 	t.Parallel()
 	dir, lost := t.TempDir(), ID{"node3", 2}
 	putBack(t, filepath.Join(dir, fileName), newMixedOutbox(t).content)
-	edit(t, dir, func(tx *bbolt.Tx) error { return tx.Bucket(bucketAside).Delete(idKey(lost)) })
+	edit(t, dir, func(tx *bbolt.Tx) error { return tx.Bucket(bucketDeadLetters).Delete(idKey(lost)) })
 	for _, want := range []uint64{1, 0} { // it is reported once
 		o := newNetwork().node("node1").open(t, dir, Config{noSync: true})
 		if j, err := o.Job(lost); !errors.Is(err, ErrNotFound) || o.Stats().Vanished != want {

@@ -10,8 +10,8 @@ import (
 // key and of what follows, so a value that is whole and in the wrong place is damaged too.
 const (
 	formatVersion = 1
-	jobFormat     = 3 // of a record with a handle
-	sealSize      = 5
+	jobFormat     = 3 // of a record with a job ID
+	headerSize    = 5
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -20,29 +20,29 @@ func checksum(key string, content []byte) uint32 {
 	return crc32.Update(crc32.Checksum([]byte(key), castagnoli), castagnoli, content)
 }
 
-// seal fills in the first sealSize bytes of value.
-func seal(key string, value []byte) []byte {
+// addChecksum fills in the first headerSize bytes of value.
+func addChecksum(key string, value []byte) []byte {
 	value[0] = formatVersion
-	binary.BigEndian.PutUint32(value[1:], checksum(key, value[sealSize:]))
+	binary.BigEndian.PutUint32(value[1:], checksum(key, value[headerSize:]))
 	return value
 }
 
-// unseal returns what follows the first sealSize bytes, if it is what was sealed, and has
+// verifyChecksum returns what follows the first headerSize bytes, if it is what was sealed, and has
 // at least so many bytes.
-func unseal(what, key string, value []byte, least int) ([]byte, error) {
-	return unsealVersion(formatVersion, what, key, value, least)
+func verifyChecksum(what, key string, value []byte, least int) ([]byte, error) {
+	return verifyVersion(formatVersion, what, key, value, least)
 }
 
-func unsealVersion(version byte, what, key string, value []byte, least int) ([]byte, error) {
+func verifyVersion(version byte, what, key string, value []byte, least int) ([]byte, error) {
 	switch {
-	case len(value) < sealSize+least:
+	case len(value) < headerSize+least:
 		return nil, &DamagedError{what, fmt.Sprintf("it has %d bytes", len(value))}
 	case value[0] != version:
 		return nil, &DamagedError{what, fmt.Sprintf("its format version is %d", value[0])}
-	case binary.BigEndian.Uint32(value[1:]) != checksum(key, value[sealSize:]):
+	case binary.BigEndian.Uint32(value[1:]) != checksum(key, value[headerSize:]):
 		return nil, &DamagedError{what, "its checksum is wrong"}
 	}
-	return value[sealSize:], nil
+	return value[headerSize:], nil
 }
 
 func append64(b []byte, numbers ...uint64) []byte {

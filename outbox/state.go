@@ -25,8 +25,8 @@ type state struct {
 	tracedFrom uint64
 
 	// These are not stored; see restore.go.
-	mustJump   bool // an earlier run may have issued the numbers from next on
-	awaitsMark bool // the receiver has not answered since Open, so offered must not rise
+	mustJump        bool // an earlier run may have issued the numbers from next on
+	awaitsWatermark bool // the receiver has not answered since Open, so offered must not rise
 }
 
 const (
@@ -43,17 +43,17 @@ func (s *state) failuresOf(seq uint64) uint32 {
 }
 
 func (s *state) encode(node string) []byte {
-	b := make([]byte, sealSize, sealSize+stateSize+len(s.text))
+	b := make([]byte, headerSize, headerSize+stateSize+len(s.text))
 	b = append(b, s.stream[:]...)
 	b = append(b, s.inbox[:]...)
 	b = append64(b, s.next, s.acked, s.offered, s.count, s.bytes, s.failed, s.tracedFrom)
 	b = binary.BigEndian.AppendUint32(b, s.attempts)
-	return seal("receiver "+node, append(b, s.text...))
+	return addChecksum("receiver "+node, append(b, s.text...))
 }
 
 // decodeState: errors are *DamagedErrors.
 func decodeState(node string, value []byte) (state, error) {
-	b, err := unseal("state of receiver "+node, "receiver "+node, value, stateSize)
+	b, err := verifyChecksum("state of receiver "+node, "receiver "+node, value, stateSize)
 	if err != nil {
 		return state{}, err
 	}
@@ -86,12 +86,12 @@ func (c *change) addReceiver(node string) {
 
 // lastNumber returns the highest number that an earlier stream to node has left outside its queue, or 0.
 func lastNumber(tx *bbolt.Tx, node string) (last uint64) {
-	for _, name := range [][]byte{bucketAside, bucketDelayed, bucketEndings} {
+	for _, name := range [][]byte{bucketDeadLetters, bucketDelayed, bucketResults} {
 		if tx.Bucket(name) == nil {
 			continue
 		}
 		cursor := tx.Bucket(name).Cursor()
-		k, _ := cursor.Seek(idKey(ID{node, firstHandle}))
+		k, _ := cursor.Seek(idKey(ID{node, firstJobID}))
 		if k != nil {
 			k, _ = cursor.Prev()
 		} else if firstKey(tx.Bucket(name), nil) != nil { // Last never returns once a transaction has emptied all pages
@@ -106,7 +106,7 @@ func lastNumber(tx *bbolt.Tx, node string) (last uint64) {
 
 // evictReceiver deletes an absent receiver without messages, if there is one. Its next message begins a new stream.
 func (c *change) evictReceiver() bool {
-	if c.leftovers > 0 {
+	if c.tombstones > 0 {
 		return false // a queue without messages may hold dead letters
 	}
 	c.o.mu.Lock()

@@ -44,8 +44,8 @@ type Stats struct {
 	WriteError string
 }
 
-// ledger has the counters and the logs of an Outbox or Inbox.
-type ledger[S any] struct {
+// counters has the counters and the logs of an Outbox or Inbox.
+type counters[S any] struct {
 	log   *slog.Logger
 	quiet *ratelog.Log // for what peers cause
 
@@ -53,19 +53,19 @@ type ledger[S any] struct {
 	stats    S // without the gauges
 }
 
-func (l *ledger[S]) openLog(to *slog.Logger, node, service string) {
+func (l *counters[S]) openLog(to *slog.Logger, node, service string) {
 	l.log = to.With(slog.String("node", node), slog.String("service", service))
 	l.quiet = ratelog.New(l.log)
 }
 
 // count adds n to a field of l.stats.
-func (l *ledger[S]) count(field *uint64, n uint64) {
+func (l *counters[S]) count(field *uint64, n uint64) {
 	l.counting.Lock()
 	defer l.counting.Unlock()
 	*field += n
 }
 
-func (l *ledger[S]) counted() S {
+func (l *counters[S]) counted() S {
 	l.counting.Lock()
 	defer l.counting.Unlock()
 	return l.stats
@@ -79,7 +79,7 @@ func (o *Outbox) Stats() Stats {
 	defer o.mu.Unlock()
 	s.Pending, s.PendingBytes = o.pending, uint64(o.used)
 	s.Dead, s.DeadBytes = o.dead, uint64(o.deadSize)
-	s.Delayed, s.Results, s.ResultBytes = o.delayed, o.endings, uint64(o.endingsSize)
+	s.Delayed, s.Results, s.ResultBytes = o.delayed, o.results, uint64(o.resultsSize)
 	s.Keys = uint64(o.keys)
 	for _, q := range o.queues {
 		if q.state.count > 0 {

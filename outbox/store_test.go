@@ -94,7 +94,7 @@ func TestNoWriteAfterFailedSync(t *testing.T) {
 	wantEffects(t, b, "1", "2", "3")
 }
 
-// A repeated batch finds its mark in the page cache, which proves nothing about the disk.
+// A repeated batch finds its watermark in the page cache, which proves nothing about the disk.
 func TestNoAcknowledgementAfterFailedSync(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
@@ -153,7 +153,7 @@ func TestReopenIsTriedAgain(t *testing.T) {
 	wantEffects(t, b, "1", "2")
 }
 
-// An inbox reads a mark before each write, so a read has to reopen the file too.
+// An inbox reads a watermark before each write, so a read has to reopen the file too.
 func TestReadReopens(t *testing.T) {
 	t.Parallel()
 	b := newNetwork().node("node2").inbox(t, t.TempDir(), journal)

@@ -32,30 +32,30 @@ const (
 var tidyPauses = await.Backoff{Min: 2 * time.Second, Max: time.Minute}
 
 // untidy reports whether tidy has work. Like tidy, it belongs to the committing goroutine.
-func (o *Outbox) untidy() bool { return o.leftovers > 0 || o.oversized() }
+func (o *Outbox) untidy() bool { return o.tombstones > 0 || o.oversized() }
 
 // oversized reports whether most of the file is unused.
 func (o *Outbox) oversized() bool {
-	content := o.used + o.deadSize + o.endingsSize + int64(o.keys+len(o.queues)+int(o.delayed))*entryBytes
+	content := o.used + o.deadSize + o.resultsSize + int64(o.keys+len(o.queues)+int(o.delayed))*entryBytes
 	return o.fileSize > 3*content+shrinkGain
 }
 
-// tidy clears leftovers away and then shrinks the file, as far as there is room for that. After
+// tidy clears tombstones away and then shrinks the file, as far as there is room for that. After
 // each step that moves dead letters it asks interrupt whether to stop. It reports whether it made
 // progress and nothing failed.
 //
 // Each failed commit verifies the whole file, so erasing and moving each end at their first failure.
 func (o *Outbox) tidy(interrupt func() bool) (progress bool) {
-	nodes := o.nodesWithLeftovers()
+	nodes := o.nodesWithTombstones()
 	if len(nodes) > 0 { // no receiver is always behind one that fails
 		o.tidyRounds++
 		first := o.tidyRounds % len(nodes)
 		nodes = slices.Concat(nodes[first:], nodes[:first])
 	}
 	erased, eraseErr := o.eraseAllGone(nodes)
-	moved, moveErr := o.moveAllLetters(nodes, interrupt)
+	moved, moveErr := o.moveAllDeadLetters(nodes, interrupt)
 	progress = (erased || moved) && eraseErr == nil && moveErr == nil
-	if o.leftovers > 0 || !o.oversized() {
+	if o.tombstones > 0 || !o.oversized() {
 		return progress
 	}
 	// Once its unused pages are given back, the file needs room for each commit. Another writer
@@ -79,7 +79,7 @@ func (o *Outbox) tidyInClose() {
 		moves++
 		return moves == movesInClose
 	})
-	if o.leftovers > 0 {
+	if o.tombstones > 0 {
 		o.log.Warn("cleanup after a full disk is incomplete and resumes at the next start; until then, an older release would misread the file")
 	}
 }
@@ -95,10 +95,10 @@ func (o *Outbox) eraseAllGone(nodes []string) (changed bool, err error) {
 	return changed, nil
 }
 
-func (o *Outbox) moveAllLetters(nodes []string, interrupt func() bool) (changed bool, err error) {
+func (o *Outbox) moveAllDeadLetters(nodes []string, interrupt func() bool) (changed bool, err error) {
 	for _, node := range nodes {
 		for {
-			moved, err := o.tidyStep(func(c *change) bool { return c.moveLetters(node) })
+			moved, err := o.tidyStep(func(c *change) bool { return c.moveDeadLetters(node) })
 			if err != nil {
 				return changed, err
 			}
@@ -121,9 +121,9 @@ func (o *Outbox) awaited() bool {
 	return len(o.ops) > 0 || o.closed
 }
 
-func (o *Outbox) nodesWithLeftovers() (nodes []string) {
+func (o *Outbox) nodesWithTombstones() (nodes []string) {
 	_ = o.store.View(func(tx *bbolt.Tx) error { // the next commit reports the error
-		for l := range leftovers(tx, ID{}) {
+		for l := range tombstones(tx, ID{}) {
 			nodes = append(nodes, l.node)
 		}
 		return nil
@@ -153,8 +153,8 @@ func (o *Outbox) tidyStep(step func(*change) (changed bool)) (changed bool, err 
 
 // eraseGone deletes the records of node that are gone.
 func (c *change) eraseGone(node string) (changed bool) {
-	var gone []leftover
-	for l := range leftovers(c.tx, ID{Node: node}) {
+	var gone []rangeTombstone
+	for l := range tombstones(c.tx, ID{Node: node}) {
 		if l.node != node {
 			break
 		}
@@ -162,7 +162,7 @@ func (c *change) eraseGone(node string) (changed bool) {
 			gone = append(gone, l)
 		}
 	}
-	dead := c.tx.Bucket(bucketAside)
+	dead := c.tx.Bucket(bucketDeadLetters)
 	for _, l := range gone {
 		for _, s := range slices.Collect(l.records(c.tx)) {
 			c.erase(s)
@@ -177,15 +177,15 @@ func (c *change) eraseGone(node string) (changed bool) {
 		for _, k := range letters {
 			store.Must(dead.Delete(k))
 		}
-		c.deleteLeftover(l)
+		c.deleteTombstone(l)
 	}
 	return len(gone) > 0
 }
 
-// moveLetters moves some dead letters of node from its queue to the other dead letters.
-func (c *change) moveLetters(node string) (changed bool) {
+// moveDeadLetters moves some dead letters of node from its queue to the other dead letters.
+func (c *change) moveDeadLetters(node string) (changed bool) {
 	for size := 0; size < moveBytes; changed = true {
-		l, ok := c.firstLetters(node)
+		l, ok := c.firstDeadRange(node)
 		if !ok {
 			break
 		}
@@ -195,18 +195,18 @@ func (c *change) moveLetters(node string) (changed bool) {
 		size += int(cost(len(s.value)))
 		if s.value != nil { // a salvaged file may lack it
 			c.erase(s)
-			c.storeLetter(id, l.letter(s))
+			c.storeDeadLetter(id, l.letter(s))
 		}
 	}
 	return changed
 }
 
-// firstLetters returns the first leftover of node that stands for dead letters.
-func (c *change) firstLetters(node string) (leftover, bool) {
-	for l := range leftovers(c.tx, ID{Node: node}) {
+// firstDeadRange returns the first tombstone of node that stands for dead letters.
+func (c *change) firstDeadRange(node string) (rangeTombstone, bool) {
+	for l := range tombstones(c.tx, ID{Node: node}) {
 		if l.node != node || l.reason != 0 {
 			return l, l.node == node
 		}
 	}
-	return leftover{}, false
+	return rangeTombstone{}, false
 }

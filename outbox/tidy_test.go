@@ -14,15 +14,15 @@ import (
 
 // movesLetters reports whether a commit has moved a dead letter out of its queue.
 func movesLetters(tx *bbolt.Tx) bool {
-	k, _ := tx.Bucket(bucketAside).Cursor().First()
+	k, _ := tx.Bucket(bucketDeadLetters).Cursor().First()
 	return k != nil
 }
 
-func setAllAside(t *testing.T, o *Outbox, ids []ID) {
+func deadLetterAll(t *testing.T, o *Outbox, ids []ID) {
 	t.Helper()
 	if err := o.do(t.Context(), func(c *change) error {
 		for _, id := range ids {
-			c.setAside(queued(c.tx, id), Failed, "it failed")
+			c.makeDeadLetter(queued(c.tx, id), Failed, "it failed")
 		}
 		return nil
 	}); err != nil {
@@ -48,7 +48,7 @@ func TestTidyingDoesNotFailOnceForEachReceiver(t *testing.T) {
 		}
 		return syscall.ENOSPC
 	})
-	setAllAside(t, o, ids)
+	deadLetterAll(t, o, ids)
 	if err := o.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -76,7 +76,7 @@ func TestCloseLeavesManyLettersToTheNextOutbox(t *testing.T) {
 		}
 		return tx.Commit()
 	})
-	setAllAside(t, o, ids)
+	deadLetterAll(t, o, ids)
 	if err := o.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -88,7 +88,7 @@ func TestCloseLeavesManyLettersToTheNextOutbox(t *testing.T) {
 	testwait.For(t, "the other letters are moved", func() bool {
 		o.mu.Lock()
 		defer o.mu.Unlock()
-		return o.leftovers == 0
+		return o.tombstones == 0
 	})
 	if all := states(t, o); len(all) != len(ids) || o.Stats().Dead != uint64(len(ids)) {
 		t.Errorf("%d entries, want %d; %+v", len(all), len(ids), o.Stats())

@@ -7,10 +7,10 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// The usual message is plain and gets delivered. It leaves no ending, and so costs nothing: it is known by the
+// The usual message is plain and gets delivered. It leaves no job result, and so costs nothing: it is known by the
 // lack of any trace. That holds from state.tracedFrom on, which moves past each trace that is lost.
 
-// tracelessJob returns the Job for an ID that has no message and no ending.
+// tracelessJob returns the Job for an ID that has no message and no job result.
 func tracelessJob(tx *bbolt.Tx, id ID) (Job, error) {
 	st, _ := decodeState(id.Node, tx.Bucket(bucketReceivers).Get([]byte(id.Node)))
 	if st.tracedFrom == 0 || id.Seq < st.tracedFrom || id.Seq >= st.next || isUnused(tx, id) {
@@ -22,27 +22,27 @@ func tracelessJob(tx *bbolt.Tx, id ID) (Job, error) {
 	return Job{Entry: Entry{ID: id, MaybeHandled: true}, State: JobDone}, nil
 }
 
-// tracePlace notes whether a new place is an ID, which that of a job with a handle is not. The sequence of
-// the queue's bucket is where the present run of such jobs began, or 0. A plain message makes an ending of that run.
-func (c *change) tracePlace(queue *bbolt.Bucket, place ID, isID bool) {
+// traceSeq notes whether a new sequence number is an ID, which that of a message with a job ID is not. The sequence of
+// the queue's bucket is where the present run of such jobs began, or 0. A plain message makes a job result of that run.
+func (c *change) traceSeq(queue *bbolt.Bucket, seqID ID, isID bool) {
 	switch first := queue.Sequence(); {
 	case first == 0 && !isID:
-		store.Must(queue.SetSequence(place.Seq))
+		store.Must(queue.SetSequence(seqID.Seq))
 	case first != 0 && isID:
 		store.Must(queue.SetSequence(0))
-		c.end(ID{place.Node, place.Seq - 1}, ending{fate: fateUnused, detail: first})
+		c.storeResult(ID{seqID.Node, seqID.Seq - 1}, jobResult{fate: fateUnused, detail: first})
 	}
 }
 
-// isUnused reports whether place is in a run of tracePlace.
-func isUnused(tx *bbolt.Tx, place ID) bool {
-	if queue := queueOf(tx, place.Node); queue != nil && queue.Sequence() != 0 && place.Seq >= queue.Sequence() {
+// isUnused reports whether seqID is in a run of traceSeq.
+func isUnused(tx *bbolt.Tx, seqID ID) bool {
+	if queue := queueOf(tx, seqID.Node); queue != nil && queue.Sequence() != 0 && seqID.Seq >= queue.Sequence() {
 		return true
 	}
-	for k, v := range store.Pairs(tx.Bucket(bucketEndings), idKey(place)) {
+	for k, v := range store.Pairs(tx.Bucket(bucketResults), idKey(seqID)) {
 		last, _ := parseIDKey(k)
-		e, _ := decodeEnding(last, v)
-		return last.Node == place.Node && e.fate == fateUnused && e.firstUnused() <= place.Seq
+		e, _ := decodeJobResult(last, v)
+		return last.Node == seqID.Node && e.fate == fateUnused && e.firstUnused() <= seqID.Seq
 	}
 	return false
 }

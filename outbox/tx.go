@@ -85,8 +85,8 @@ func (tx *Tx) Get(bucket string, key []byte) []byte {
 	return v
 }
 
-// markBucket is the name that the marks have here: no program's bucket can have it.
-const markBucket = "\x00marks"
+// watermarkBucket is the name that the watermarks have here: no program's bucket can have it.
+const watermarkBucket = "\x00marks"
 
 // Put sets the value of key.
 //

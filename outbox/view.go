@@ -93,8 +93,8 @@ func (v *view) get(bucket string, key []byte) ([]byte, error) {
 
 // bucketOf returns a bucket of a Tx, or nil.
 func bucketOf(tx *bbolt.Tx, name string) *bbolt.Bucket {
-	if name == markBucket {
-		return tx.Bucket(bucketMarks)
+	if name == watermarkBucket {
+		return tx.Bucket(bucketWatermarks)
 	}
 	return tx.Bucket(bucketUser).Bucket([]byte(name))
 }

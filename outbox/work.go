@@ -243,7 +243,7 @@ func (g *sharedCommit) run(j *inboxOp) {
 	default:
 		g.batch(j)
 		if j.batch.Streamed && !j.parked && (j.reply.Verdict != codec.OutboxTaken || j.hasFullReply()) {
-			g.stopped = append(g.stopped, markKey(j.from, j.batch.Stream))
+			g.stopped = append(g.stopped, watermarkKey(j.from, j.batch.Stream))
 		}
 	}
 }
@@ -266,7 +266,7 @@ func (g *sharedCommit) update(j *inboxOp) (err error) {
 // batch handles the items of a batch, until one fails or the commit is due.
 func (g *sharedCommit) batch(j *inboxOp) {
 	in, batch := g.inbox, &j.batch
-	key := markKey(j.from, batch.Stream)
+	key := watermarkKey(j.from, batch.Stream)
 	awaited := j.running
 	j.running, _ = in.runs.find(key)
 	if j.running != nil {
@@ -276,7 +276,7 @@ func (g *sharedCommit) batch(j *inboxOp) {
 	if awaited != nil && awaited.seq == batch.First && awaited.result == resultHandled && len(batch.Items) > 0 {
 		batch.First, batch.Items = batch.First+1, batch.Items[1:] // that message is no duplicate
 	}
-	m, found, err := g.mark(key)
+	m, found, err := g.watermark(key)
 	j.reply = codec.OutboxReply{Inbox: in.id, Most: in.most()}
 	if err != nil {
 		if errors.As(err, new(*StoreError)) {
@@ -290,8 +290,8 @@ func (g *sharedCommit) batch(j *inboxOp) {
 	switch {
 	case found:
 	case !in.allowsSome(j.ctx):
-		// The policy lets this sender send nothing, so it gets no mark. Its batch alone is enough
-		// for an answer, after which it sets its messages aside.
+		// The policy lets this sender send nothing, so it gets no watermark. Its batch alone is enough
+		// for an answer, after which it dead-letters its messages.
 		j.stranger = true
 		m.last, j.reply.Inbox = batch.First-1, [16]byte{}
 	default:
@@ -317,11 +317,11 @@ func (g *sharedCommit) batch(j *inboxOp) {
 	saved := m.last
 	m.forget(batch.Acked)
 	g.items(j, &m)
-	if j.stranger || m.last == saved && (found || j.running == nil) { // a handler that goes on needs a mark to commit
+	if j.stranger || m.last == saved && (found || j.running == nil) { // a handler that goes on needs a watermark to commit
 		return
 	}
 	m.used = time.Now()
-	g.layer.put(markBucket, key, m.encode(key))
+	g.layer.put(watermarkBucket, key, m.encode(key))
 	if !found {
 		g.streams++
 		g.forget(oldest)
@@ -330,7 +330,7 @@ func (g *sharedCommit) batch(j *inboxOp) {
 
 // items settles the items of a batch. The sender repeats those that are left, except that a fresh
 // streamed batch goes on after the commit.
-func (g *sharedCommit) items(j *inboxOp, m *mark) {
+func (g *sharedCommit) items(j *inboxOp, m *watermark) {
 	batch := &j.batch
 	seq := batch.First
 	for i := range batch.Items {
@@ -354,7 +354,7 @@ func (g *sharedCommit) items(j *inboxOp, m *mark) {
 }
 
 // item settles the item of that number, or says in j.reply why not.
-func (g *sharedCommit) item(j *inboxOp, m *mark, seq uint64, it *codec.OutboxItem) (settled bool) {
+func (g *sharedCommit) item(j *inboxOp, m *watermark, seq uint64, it *codec.OutboxItem) (settled bool) {
 	in := g.inbox
 	if it.Skip > 0 {
 		last := seq + it.Skip - 1
@@ -382,7 +382,7 @@ func (g *sharedCommit) item(j *inboxOp, m *mark, seq uint64, it *codec.OutboxIte
 		return true
 	}
 	if err := in.checkPolicy(j.ctx, j.from, it); err != nil || j.stranger {
-		// It counts as a failure, so that it is set aside in the end and holds up no other.
+		// It counts as a failure, so that it is dead-lettered in the end and holds up no other.
 		j.reply.Verdict, j.reply.Text = codec.OutboxFailed, cmp.Or(err, errForbidden).Error()
 		return false
 	}
