@@ -8,6 +8,8 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // answer is the reply to a batch.
@@ -55,7 +57,7 @@ func (c *change) applyReply(q *queue, a *answer) error {
 		if reply.Note == codec.NoteNever {
 			st.attempts |= never
 		}
-		st.text = reply.Text[:min(len(reply.Text), maxFailText)]
+		st.text = reply.Text[:min(len(reply.Text), delivery.MaxFailText)]
 		c.count(&o.stats.Failures, 1)
 	}
 	c.then(func() {
@@ -70,7 +72,7 @@ func (c *change) applyReply(q *queue, a *answer) error {
 // dequeueUpTo removes the messages that the receiver has handled or skipped.
 func (c *change) dequeueUpTo(node string, st *state, reply *codec.OutboxReply) {
 	var all []stored
-	for s := range records(c.tx, node, seqKey(st.acked+1)) {
+	for s := range records(c.tx, node, store.SeqKey(st.acked+1)) {
 		if s.Seq == 0 || s.Seq > reply.Last {
 			break
 		}
@@ -138,7 +140,7 @@ func (c *change) fellBehind(q *queue, st *state, reply *codec.OutboxReply) error
 	// a new inbox for one that has lost messages.
 	lost := st.inbox == reply.Inbox
 	c.then(func() { q.rewound, q.peerLostState, q.rewindTo = true, lost, reply.Last })
-	if missing := messagesIn(st.acked-reply.Last, 1); lost {
+	if missing := delivery.MessagesIn(st.acked-reply.Last, 1); lost {
 		c.count(&c.o.stats.Missed, missing)
 		c.log(c.o.quiet.Error, "the receiver lost messages that it had acknowledged: its file was replaced by an older copy, or it evicted its record of this node",
 			slog.String("peer", q.node), slog.Uint64("messages", missing),

@@ -42,20 +42,20 @@ type deadLetter struct {
 	value  []byte // of the record, as it was
 }
 
-const deadLetterHeader = headerSize + 8 + 8 + 1 + 2
+const deadLetterHeader = store.HeaderSize + 8 + 8 + 1 + 2
 
 func (a *deadLetter) encode(id ID) []byte {
-	b := make([]byte, headerSize, deadLetterHeader+len(a.text)+len(a.value))
-	b = append64(b, a.order, uint64(a.when.UnixMilli()))
+	b := make([]byte, store.HeaderSize, deadLetterHeader+len(a.text)+len(a.value))
+	b = store.Append64(b, a.order, uint64(a.when.UnixMilli()))
 	b = append(b, byte(a.reason))
 	b = binary.BigEndian.AppendUint16(b, uint16(len(a.text)))
 	b = append(b, a.text...)
-	return addChecksum("aside "+id.String(), append(b, a.value...))
+	return store.AddChecksum("aside "+id.String(), append(b, a.value...))
 }
 
 // decodeDeadLetter returns something to show even of what is damaged.
 func decodeDeadLetter(id ID, value []byte) (deadLetter, error) {
-	b, err := verifyChecksum(fmt.Sprintf("dead letter %v", id), "aside "+id.String(), value, deadLetterHeader-headerSize)
+	b, err := verifyChecksum(fmt.Sprintf("dead letter %v", id), "aside "+id.String(), value, deadLetterHeader-store.HeaderSize)
 	if err != nil {
 		return deadLetter{reason: Damaged, text: err.Error(), value: value}, err
 	}
@@ -117,8 +117,8 @@ func (c *change) storeDeadLetter(id ID, a deadLetter) ID {
 	a.order = number
 	v := a.encode(id)
 	store.Must(dead.Put(idKey(id), v))
-	store.Must(order.Put(seqKey(number), idKey(id)))
-	c.deadSize += cost(len(v))
+	store.Must(order.Put(store.SeqKey(number), idKey(id)))
+	c.deadSize += store.Cost(len(v))
 	for k, v := order.Cursor().First(); k != nil && c.deadSize > o.cfg.MaxDeadBytes; k, v = order.Cursor().First() {
 		seqID, _ := parseIDKey(v)
 		letter, _, _ := findDeadLetter(c.tx, seqID)
@@ -147,7 +147,7 @@ func (c *change) dropDeadLetter(id ID, order []byte) {
 		return
 	}
 	dead := c.tx.Bucket(bucketDeadLetters)
-	c.deadSize -= cost(len(dead.Get(idKey(id))))
+	c.deadSize -= store.Cost(len(dead.Get(idKey(id))))
 	if st := c.state(id.Node); c.inPlace && st != nil && id.Seq < st.next {
 		c.cover(id, 0, "")
 	} else {
@@ -161,7 +161,7 @@ func (c *change) dequeue(s stored) {
 	if st == nil || store.Lookup(queueOf(c.tx, s.Node), s.key) == nil { // a cursor has found it, and a search does not
 		store.Must(&DamagedError{"queue of receiver " + s.Node, "its keys are out of order"})
 	}
-	c.resize(st, -1, -cost(len(s.value)))
+	c.resize(st, -1, -store.Cost(len(s.value)))
 	if codec.IsGroup(s.Node) {
 		c.dropAssignment(s.ID)
 		c.then(func() { c.o.noteGoneLocked(s.ID) })
@@ -205,7 +205,7 @@ func (c *change) loadDeadLetters() {
 	var present, listed uint64
 	for _, v := range storedDeadLetters(c.tx, nil) {
 		present++
-		c.deadSize += cost(len(v))
+		c.deadSize += store.Cost(len(v))
 	}
 	c.dead += present
 	var lost [][]byte
@@ -240,7 +240,7 @@ func findDeadLetter(tx *bbolt.Tx, id ID) (a deadLetter, order []byte, err error)
 	}
 	a, damaged := decodeDeadLetter(id, v)
 	if damaged == nil {
-		return a, seqKey(a.order), nil
+		return a, store.SeqKey(a.order), nil
 	}
 	for k, v := range store.Pairs(tx.Bucket(bucketOrder), nil) {
 		if bytes.Equal(v, idKey(id)) {

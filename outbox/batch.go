@@ -8,6 +8,8 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // batch is consecutive items of a queue, encoded for its receiver.
@@ -68,7 +70,7 @@ func (o *Outbox) nextBatch(q *queue, spec batchSpec) (*batch, error) {
 	if err != nil || !b.headers || o.headers == nil || spec.streamed {
 		return b, err
 	}
-	ctx, cancel := context.WithTimeout(o.delivering, o.timeFor(q.node, attemptTimeout))
+	ctx, cancel := context.WithTimeout(o.delivering, o.timeFor(q.node, delivery.AttemptTimeout))
 	defer cancel()
 	reads, err := o.headers.ReadsHeaders(ctx, q.node)
 	if reads && err == nil {
@@ -108,7 +110,7 @@ func (o *Outbox) build(q *queue, spec batchSpec) (*batch, error) {
 	}
 	err := o.store.View(func(tx *bbolt.Tx) (err error) {
 		now := o.clock.now()
-		for s := range records(tx, q.node, seqKey(b.next)) {
+		for s := range records(tx, q.node, store.SeqKey(b.next)) {
 			if spec.empty || !b.add(s, now, o.cfg.nodeAttempts) {
 				break
 			}

@@ -8,6 +8,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -54,7 +55,7 @@ func (o *Outbox) maxReply() int {
 }
 
 // maxResult returns the largest result that this node accepts.
-func (o *Outbox) maxResult() int { return min(o.cfg.MaxMessage, o.maxReply()-answerOverhead) }
+func (o *Outbox) maxResult() int { return min(o.cfg.MaxMessage, o.maxReply()-delivery.AnswerOverhead) }
 
 // plainCarrier carries one batch at a time by any Sender.
 //
@@ -77,7 +78,7 @@ func (*plainCarrier) Close()          {}
 // Send waits for the answer, and keeps it for Receive.
 func (c *plainCarrier) Send(ctx context.Context, body []byte) error {
 	const maxDoublings = 7 // about an hour
-	limit := attemptTimeout << c.q.timeouts
+	limit := delivery.AttemptTimeout << c.q.timeouts
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	began := time.Now()

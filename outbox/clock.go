@@ -3,6 +3,8 @@ package outbox
 import (
 	"encoding/binary"
 	"time"
+
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // instant is a time of an Outbox's own clock, in milliseconds since its file was made, and
@@ -45,6 +47,6 @@ func (c *clock) now() instant { return c.base.add(time.Since(c.started)) }
 
 // save is what startClock takes; wall is what the machine's clock says now.
 func (c *clock) save(wall time.Time) []byte {
-	b := binary.BigEndian.AppendUint64(make([]byte, headerSize, headerSize+clockSize), uint64(c.now()))
-	return addChecksum("clock", binary.BigEndian.AppendUint64(b, uint64(wall.UnixMilli())))
+	b := binary.BigEndian.AppendUint64(make([]byte, store.HeaderSize, store.HeaderSize+clockSize), uint64(c.now()))
+	return store.AddChecksum("clock", binary.BigEndian.AppendUint64(b, uint64(wall.UnixMilli())))
 }

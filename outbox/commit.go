@@ -1,10 +1,8 @@
 package outbox
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"slices"
 	"time"
@@ -15,44 +13,17 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
+// outboxCommitDelay is the longest store.CommitDelay. A job can start that much later.
+const outboxCommitDelay = 3 * time.Millisecond
+
 // op is one change of the file. Ops that wait at the same time share a transaction, and its sync.
 type op struct {
-	result
+	store.Completion
 	size  int64                 // bytes of the quota that are reserved for it
 	room  int64                 // bytes that it adds beside those, or 1 if it may need some; on a full disk it holds up no other op
 	apply func(c *change) error // with an error it must have changed nothing
 
-	canWait bool // it may wait to share a commit; see commitDelay
-}
-
-// result is what a caller waits for, while its work is in line for a commit.
-type result struct {
-	err  error
-	done chan struct{} // closed when err is set
-}
-
-// finish ends the work. An error of its commit replaces its own.
-func (r *result) finish(err error) {
-	r.err = cmp.Or(err, r.err)
-	close(r.done)
-}
-
-// wait returns the result, or the error of ctx. That comes with ErrUncertain unless withdraw
-// has taken the work out of its line.
-func (r *result) wait(ctx context.Context, withdraw func() bool) error {
-	select {
-	case <-r.done:
-	case <-ctx.Done():
-		if withdraw() {
-			return await.Cause(ctx)
-		}
-	}
-	select {
-	case <-r.done:
-		return r.err
-	default:
-		return fmt.Errorf("%w: %w", ErrUncertain, await.Cause(ctx))
-	}
+	canWait bool // it may wait to share a commit; see store.CommitDelay
 }
 
 // change is a running transaction. It works on copies of the states and totals until it is committed.
@@ -143,7 +114,7 @@ func (c *change) write() error {
 	c.expiry = firstTime(c.tx, bucketExpiry)
 	c.due = int64(firstTime(c.tx, bucketDue))
 	c.oldestResult = firstTime(c.tx, bucketResultTimes)
-	return c.tx.Bucket(bucketMeta).Put(keyClock, c.o.clock.save(time.Now()))
+	return c.tx.Bucket(store.MetaBucket).Put(keyClock, c.o.clock.save(time.Now()))
 }
 
 // apply updates the memory after the commit.
@@ -180,7 +151,7 @@ func (c *change) apply() {
 	}
 }
 
-// do commits apply and waits for the disk. Errors: that of apply, ErrClosed, *StoreError, those of result.wait.
+// do commits apply and waits for the disk. Errors: that of apply, ErrClosed, *StoreError, those of Completion.Wait.
 func (o *Outbox) do(ctx context.Context, apply func(*change) error) error {
 	return o.doOp(ctx, &op{apply: apply})
 }
@@ -194,7 +165,7 @@ func (o *Outbox) doOp(ctx context.Context, p *op) error {
 
 // submit queues p for the next commit. Errors: ErrClosed, *FullError.
 func (o *Outbox) submit(p *op) error {
-	p.done = make(chan struct{})
+	p.Done = make(chan struct{})
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.closed {
@@ -213,7 +184,7 @@ func (o *Outbox) submit(p *op) error {
 
 // awaitOp returns the result of a submitted op. When ctx ends, it withdraws the op unless its commit has begun.
 func (o *Outbox) awaitOp(ctx context.Context, p *op) error {
-	return p.wait(ctx, func() bool {
+	return p.Wait(ctx, func() bool {
 		o.mu.Lock()
 		defer o.mu.Unlock()
 		i := slices.Index(o.ops, p)
@@ -229,7 +200,7 @@ func (o *Outbox) awaitOp(ctx context.Context, p *op) error {
 // one transaction, and drains them when the Outbox closes. In between it tidies the file.
 func (o *Outbox) commits() {
 	var tidyAt time.Time // zero: the file is tidy
-	delay := commitDelay{most: outboxCommitDelay}
+	delay := store.CommitDelay{Max: outboxCommitDelay}
 	pauses := tidyPauses
 	for {
 		switch {
@@ -242,8 +213,8 @@ func (o *Outbox) commits() {
 				tidyAt = time.Now().Add(pauses.Next())
 			}
 		}
-		if !delay.isOver() && o.allOpsCanWait() {
-			delay.await(o.wake)
+		if !delay.IsOver() && o.allOpsCanWait() {
+			delay.Await(o.wake)
 			continue
 		}
 		ops, closed := o.takeOps()
@@ -253,7 +224,7 @@ func (o *Outbox) commits() {
 			begun, canWait := time.Now(), slices.ContainsFunc(ops, func(p *op) bool { return p.canWait })
 			o.commitTogether(ops)
 			if canWait {
-				delay.committed(begun)
+				delay.Committed(begun)
 			}
 			if waited && o.pending == 0 && pauses.Pause() > 2*tidyPauses.Min { // what failed may succeed now
 				tidyAt, pauses = time.Time{}, tidyPauses
@@ -339,13 +310,13 @@ func (o *Outbox) refuse(ops []*op, err error, chosen func(*op) bool) []*op {
 func (o *Outbox) finish(ops []*op, err error) {
 	if err != nil {
 		o.count(&o.stats.CommitsFailed, 1)
-		o.logWriteError(o.log.Error, err, slog.Int("changes", len(ops)))
+		store.LogWriteError(o.log.Error, o.quiet, err, slog.Int("changes", len(ops)))
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for _, p := range ops {
 		o.reserved -= p.size
-		p.finish(err)
+		p.Finish(err)
 	}
 }
 
@@ -354,7 +325,7 @@ func (o *Outbox) commitOnce(ops []*op, inPlace bool) error {
 	return o.commit(func(c *change) error {
 		c.inPlace = c.inPlace || inPlace
 		for _, p := range ops {
-			p.err = p.apply(c)
+			p.Err = p.apply(c)
 		}
 		return nil
 	})

@@ -157,7 +157,7 @@ func TestVanishedRecords(t *testing.T) {
 	}
 	o.Close()
 	edit(t, dir, func(tx *bbolt.Tx) error {
-		return tx.Bucket(bucketQueues).Bucket([]byte("node2")).Delete(seqKey(2))
+		return tx.Bucket(bucketQueues).Bucket([]byte("node2")).Delete(store.SeqKey(2))
 	})
 	o = w.node("node1").open(t, dir, Config{})
 	if s := o.Stats(); s.Vanished != 1 || s.Damaged != 1 || s.Pending != 2 {
@@ -478,7 +478,7 @@ func TestDamagedClock(t *testing.T) {
 	put(t, o, "node2", "1", Options{TTL: time.Hour})
 	put(t, o, "node2", "2")
 	o.Close()
-	edit(t, dir, func(tx *bbolt.Tx) error { return tx.Bucket(bucketMeta).Put(keyClock, []byte("not a clock")) })
+	edit(t, dir, func(tx *bbolt.Tx) error { return tx.Bucket(store.MetaBucket).Put(keyClock, []byte("not a clock")) })
 	o = w.node("node1").open(t, dir, Config{})
 	if e, err := o.Show(ID{"node2", 1}); err != nil || e.Left < 59*time.Minute || e.Left > time.Hour {
 		t.Errorf("%+v, %v", e, err)

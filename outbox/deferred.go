@@ -38,8 +38,8 @@ func (d *deferredTx) borrowWorker() error {
 	case d.lent = <-lent:
 		d.op, d.base, d.layers = j, d.lent.base, d.lent.layers
 		return nil
-	case <-j.done:
-		return j.err
+	case <-j.Done:
+		return j.Err
 	}
 }
 
@@ -65,8 +65,8 @@ func (d *deferredTx) commit(last func(*Tx) error) error {
 	if err != nil {
 		return err
 	}
-	<-j.done
-	return j.err
+	<-j.Done
+	return j.Err
 }
 
 // rollback discards the writes, unless they are committed.

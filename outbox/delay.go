@@ -40,7 +40,7 @@ func (c *change) delay(id ID, begin int64, value []byte) {
 	store.Must(growingBucket(c.tx, bucketDelayed).Put(idKey(id), addRecordChecksum(id, value)))
 	store.Must(store.EnsureBucket(c.tx, bucketDue).Put(dueKey(begin, id), nil))
 	c.delayed++
-	c.used += cost(len(value))
+	c.used += store.Cost(len(value))
 }
 
 // undelay undoes delay, and returns what is known of the job's earlier attempts.
@@ -48,7 +48,7 @@ func (c *change) undelay(s stored, begin int64) assignment {
 	store.Must(c.tx.Bucket(bucketDelayed).Delete(s.key))
 	store.Must(store.EnsureBucket(c.tx, bucketDue).Delete(dueKey(begin, s.ID)))
 	c.delayed--
-	c.used -= cost(len(s.value))
+	c.used -= store.Cost(len(s.value))
 	return c.takeAssignment(s.ID)
 }
 
@@ -162,7 +162,7 @@ func (o *Outbox) awaitDue() bool {
 func (c *change) loadDelayed() {
 	for _, v := range store.Pairs(c.tx.Bucket(bucketDelayed), nil) {
 		c.delayed++
-		c.used += cost(len(v))
+		c.used += store.Cost(len(v))
 	}
 	var damaged []stored
 	had := c.verifyIndex(bucketDue, func(add func(key []byte)) {

@@ -63,13 +63,3 @@ func shellWord(path string) string {
 }
 
 func isDisabled(err error) bool { return errors.As(err, new(*store.DisabledError)) }
-
-// logWriteError logs a failed commit. A disabled store fails every commit, so its lines are rate-limited.
-func (l *counters[S]) logWriteError(to func(string, ...any), err error, args ...any) {
-	args = append(args, slog.Any("err", err))
-	if cause, ok := errors.AsType[*store.DisabledError](err); ok {
-		l.quiet.Error("this store is disabled", append(args, slog.String("remedy", cause.Advice))...)
-		return
-	}
-	to("writing to disk failed", args...)
-}

@@ -59,13 +59,13 @@ const (
 const jobResultSize = 4*8 + 4 + 3
 
 func (e *jobResult) encode(id ID) []byte {
-	flags := bitIf(e.maybeHandled, resultMaybeHandled) | bitIf(e.wantsResult, resultWanted) | bitIf(e.hasResult, resultPresent)
-	b := make([]byte, headerSize, headerSize+jobResultSize+len(e.topic)+len(e.body))
-	b = append64(b, uint64(e.at), uint64(e.when.UnixMilli()), uint64(e.put.UnixMilli()), e.detail)
+	flags := store.BitIf(e.maybeHandled, resultMaybeHandled) | store.BitIf(e.wantsResult, resultWanted) | store.BitIf(e.hasResult, resultPresent)
+	b := make([]byte, store.HeaderSize, store.HeaderSize+jobResultSize+len(e.topic)+len(e.body))
+	b = store.Append64(b, uint64(e.at), uint64(e.when.UnixMilli()), uint64(e.put.UnixMilli()), e.detail)
 	b = binary.BigEndian.AppendUint32(b, e.failures)
 	b = append(b, byte(e.fate), flags, byte(len(e.topic)))
 	b = append(b, e.topic...)
-	return addChecksum("ending "+id.String(), append(b, e.body...))
+	return store.AddChecksum("ending "+id.String(), append(b, e.body...))
 }
 
 // decodeJobResult returns a job result whose body aliases value. Errors: *DamagedError.
@@ -89,12 +89,14 @@ func decodeJobResult(id ID, value []byte) (jobResult, error) {
 }
 
 // resultCost is what a job result and its entry in the index count for in Config.MaxResultBytes.
-func resultCost(key, value []byte) int64 { return cost(len(key)+len(value)) + cost(len(key)) }
+func resultCost(key, value []byte) int64 {
+	return store.Cost(len(key)+len(value)) + store.Cost(len(key))
+}
 
 // roomFor returns op.room for storing outputs.
 func roomFor(outputs ...codec.OutboxOutput) (size int64) {
 	for _, out := range outputs {
-		size += cost(len(out.Body))
+		size += store.Cost(len(out.Body))
 	}
 	return size
 }

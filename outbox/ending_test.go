@@ -18,6 +18,7 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 var forJobs = Config{noSync: true, plainProtocol: protocol.LevelJobResults}
@@ -221,9 +222,9 @@ func TestInboxEvictsTheResultsOfTheSenderWithTheMost(t *testing.T) {
 
 func FuzzJobResult(f *testing.F) {
 	id, sample := ID{"node2", 1}, jobResult{at: 5, topic: "t", hasResult: true, body: []byte("9")}
-	fuzzing.Add(f, sample.encode(id)[headerSize:])
+	fuzzing.Add(f, sample.encode(id)[store.HeaderSize:])
 	f.Fuzz(func(t *testing.T, content []byte) {
-		value := addChecksum("ending "+id.String(), append(make([]byte, headerSize), content...))
+		value := store.AddChecksum("ending "+id.String(), append(make([]byte, store.HeaderSize), content...))
 		if e, err := decodeJobResult(id, value); err == nil && !bytes.Equal(e.encode(id), value) {
 			t.Errorf("%x is read as %+v", value, e)
 		}

@@ -37,7 +37,7 @@ var (
 	ErrInUse = store.ErrInUse
 
 	// ErrOtherNode means that the directory was created by a node with a different name.
-	ErrOtherNode = errors.New("the directory belongs to a node with a different name")
+	ErrOtherNode = store.ErrOtherNode
 
 	// ErrReservedTopic is returned for a topic that begins with '$'. It is the same error as
 	// unicast.ErrReservedTopic.
@@ -140,7 +140,7 @@ func wrapStoreError(path string, err error) error {
 		return err
 	}
 	if cause, ok := errors.AsType[*store.DamagedError](err); ok {
-		damage := brokenStructure(cause.Text)
+		damage := (*DamagedError)(cause)
 		if err == error(cause) {
 			err = damage
 		} else {

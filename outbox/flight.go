@@ -8,6 +8,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -16,8 +17,8 @@ const (
 	// maxFlightBytes is below the share that an Inbox of the default size has for one sender.
 	maxFlightBytes = 7 << 20
 
-	// leadTime is how much work may wait at the receiver. It is well below freshTime, after which the receiver discards it.
-	leadTime = freshTime / 4
+	// leadTime is how much work may wait at the receiver. It is well below delivery.FreshTime, after which the receiver discards it.
+	leadTime = delivery.FreshTime / 4
 )
 
 // linkState is what the deliveries of a queue have learnt about the way to its receiver.
@@ -170,7 +171,7 @@ func (f *flight) run(first *batch) (last answer, err error) {
 			answered = f.q.carrier.Ready()
 		}
 		if f.recording != nil {
-			recorded = f.recording.done
+			recorded = f.recording.Done
 		}
 		// Answers come before further batches, since the pace is measured by when they are taken.
 		if !await.IsClosed(answered) && !await.IsClosed(recorded) {

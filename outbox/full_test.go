@@ -281,9 +281,9 @@ func TestTemporaryInboxOnAFullDisk(t *testing.T) {
 
 func FuzzTombstone(f *testing.F) {
 	l := rangeTombstone{node: "node2", first: 1, last: 7, reason: Expired, text: "late"}
-	fuzzing.Add(f, l.key(), l.encode()[headerSize:])
+	fuzzing.Add(f, l.key(), l.encode()[store.HeaderSize:])
 	f.Fuzz(func(t *testing.T, key, content []byte) {
-		value := addChecksum("leftover "+string(key), append(make([]byte, headerSize), content...))
+		value := store.AddChecksum("leftover "+string(key), append(make([]byte, store.HeaderSize), content...))
 		if l, err := decodeTombstone(key, value); err == nil && !slices.Equal(l.encode(), value) {
 			t.Errorf("%x is read as %+v", value, l)
 		}
@@ -307,7 +307,7 @@ func TestDeliveryAmongDeadLettersOnAFullDisk(t *testing.T) {
 			}
 			o.Close()
 			edit(t, disk, func(tx *bbolt.Tx) error {
-				return tx.Bucket(bucketMeta).Put(keyClock, o.clock.save(time.Now().Add(-2*time.Hour)))
+				return tx.Bucket(store.MetaBucket).Put(keyClock, o.clock.save(time.Now().Add(-2*time.Hour)))
 			})
 			const room = 256 << 10
 			if err := os.Truncate(filepath.Join(disk, "filler"), int64(fill(t, disk)-room)); err != nil {

@@ -8,6 +8,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -29,12 +30,12 @@ type assignment struct {
 const assignmentSize = 8 + 8 + 4 + 1 + 1
 
 func (a *assignment) encode(id ID) []byte {
-	b := binary.BigEndian.AppendUint64(make([]byte, headerSize), a.instance)
+	b := binary.BigEndian.AppendUint64(make([]byte, store.HeaderSize), a.instance)
 	b = binary.BigEndian.AppendUint64(b, a.attempt)
 	b = binary.BigEndian.AppendUint32(b, a.failures)
-	b = append(b, bitIf(a.doubtful, 1), byte(len(a.member)))
-	b = append(append(b, a.member...), a.text[:min(len(a.text), maxFailText)]...)
-	return addChecksum("assignment "+id.String(), b)
+	b = append(b, store.BitIf(a.doubtful, 1), byte(len(a.member)))
+	b = append(append(b, a.member...), a.text[:min(len(a.text), delivery.MaxFailText)]...)
+	return store.AddChecksum("assignment "+id.String(), b)
 }
 
 // readAssignment returns the zero assignment for a message that has none, and a doubtful one

@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/timeout"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -83,7 +84,7 @@ func (o *Outbox) repeatCancel(at *attempt) cancelOutcome {
 	defer cancel()
 	pause := whileSilent
 	for !o.hasRestarted(at) {
-		answer, err := o.askRun(ctx, attemptTimeout, at.member, at.cancellation())
+		answer, err := o.askRun(ctx, delivery.AttemptTimeout, at.member, at.cancellation())
 		if err == nil && answer.Seq == at.query.Seq {
 			return handlerEnded
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -180,7 +181,7 @@ func (m *groupMember) rememberLocked(attempt attemptKey, result codec.OutboxResu
 	if len(m.results) == maxResults {
 		m.evictResultLocked()
 	}
-	result.Text = fmt.Sprintf("%.*s", maxFailText, result.Text)
+	result.Text = fmt.Sprintf("%.*s", delivery.MaxFailText, result.Text)
 	m.results[attempt] = result
 	m.order[attempt.from] = append(m.order[attempt.from], attempt)
 }
@@ -312,7 +313,7 @@ func (m *groupMember) answerQuery(ctx context.Context, from string, body []byte)
 		return nil, err
 	case found:
 		result = resultHandled
-		result.Output = limitOutput(m.decodeOutput(key, 0, output), m.maxAnswer()-answerOverhead)
+		result.Output = limitOutput(m.decodeOutput(key, 0, output), m.maxAnswer()-delivery.AnswerOverhead)
 	case stopped:
 		result = resultStopped
 	}

@@ -11,6 +11,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 const (
@@ -36,7 +38,7 @@ func (g *groups) members(group string) []string {
 // answerTime returns how long member may take over a request that it answers at once.
 // That holds a new connection too, which takes three round trips.
 func (g *groups) answerTime(member string) time.Duration {
-	return askTime + 4*g.RoundTrip(member)
+	return delivery.AskTime + 4*g.RoundTrip(member)
 }
 
 // pool delivers the queue of a group while it has messages. It sorts them into backlogs by topic, so that neither
@@ -127,7 +129,7 @@ func (p *pool) scan() error {
 	}
 	return o.store.View(func(tx *bbolt.Tx) error {
 		n := 0
-		for s := range records(tx, p.q.node, seqKey(p.scanned+1)) {
+		for s := range records(tx, p.q.node, store.SeqKey(p.scanned+1)) {
 			id := s.ID
 			if id.Seq > last {
 				break

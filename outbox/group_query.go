@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -63,7 +64,7 @@ func (t *task) query() (codec.OutboxResult, error) {
 	defer cancel()
 	watchdog.Go(func() {
 		defer cancel()
-		for await.Sleep(ctx, attemptTimeout) {
+		for await.Sleep(ctx, delivery.AttemptTimeout) {
 			if time.Since(t.o.groups.LastProgress(t.at.member)) > t.o.groups.answerTime(t.at.member) {
 				return
 			}

@@ -44,9 +44,9 @@ func (m *groupMember) commitReceipt(r *run, tx *deferredTx, j *codec.OutboxJob, 
 	if leaves {
 		slot.Free() // only now, or the transaction of the next job could hold up this receipt
 	}
-	<-receipt.done
-	m.diskFails.Store(receipt.err != nil)
-	return receipt.err
+	<-receipt.Done
+	m.diskFails.Store(receipt.Err != nil)
+	return receipt.Err
 }
 
 func receiptKey(from string, id [16]byte) string { return watermarkKey(from, id) }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 )
 
 // retry is what a pool remembers of a message between its attempts. Such a message has no task, so any
@@ -148,7 +149,7 @@ func (p *pool) resumeLocked(ts *topicState) {
 // isPutOffLocked reports whether no member takes the messages of some topic. o.mu is held.
 func (p *pool) isPutOffLocked() bool {
 	for _, ts := range p.topics {
-		if ts.retries > 0 && time.Since(ts.putOffAt) < attemptTimeout {
+		if ts.retries > 0 && time.Since(ts.putOffAt) < delivery.AttemptTimeout {
 			return true
 		}
 	}

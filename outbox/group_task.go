@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -100,7 +101,7 @@ func (t *task) end() {
 // The call has no clock: it stays open while the job crosses a thin link and while its handler runs. If the
 // connection breaks, the job is not sent again; the member is asked.
 func (t *task) send(claim *unicast.Claim) (finish func()) {
-	asking, cancel := context.WithTimeout(t.ctx, attemptTimeout)
+	asking, cancel := context.WithTimeout(t.ctx, delivery.AttemptTimeout)
 	level := claim.Protocol(asking)
 	cancel()
 	if level == protocol.LevelUnknown {

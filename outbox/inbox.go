@@ -19,6 +19,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/fsutil"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -161,7 +162,7 @@ type inboxOp struct {
 
 	ofHandler  bool // the update is the transaction of a running handler
 	noUserCode bool // the update runs none of the program's code, so it is quick
-	canWait    bool // it may wait to share a commit; see commitDelay
+	canWait    bool // it may wait to share a commit; see store.CommitDelay
 	collecting bool // the batch only gets the result of an earlier one, and begins no handler
 	running    *run // set by the worker: the handler for this stream goes on without it
 
@@ -172,7 +173,7 @@ type inboxOp struct {
 
 	ctx   context.Context // of its caller; once it has ended, the op is not begun
 	reply codec.OutboxReply
-	result
+	store.Completion
 }
 
 // Buckets of the file.
@@ -263,13 +264,13 @@ func openInboxStore(dir string, sync bool) (*store.Store, error) {
 func (b *Inbox) load(node string) error {
 	isNew := true
 	_, err := b.store.Update(func(tx *bbolt.Tx) error {
-		isNew = store.Lookup(tx.Bucket(bucketMeta), keyInbox) == nil
+		isNew = store.Lookup(tx.Bucket(store.MetaBucket), keyInbox) == nil
 		store.EnsureBucket(tx, bucketUser)
-		meta := store.EnsureBucket(tx, bucketMeta)
-		store.Must(checkOwner(meta, node, b.damaged))
+		meta := store.EnsureBucket(tx, store.MetaBucket)
+		store.Must(store.CheckOwner(meta, node, b.damaged))
 		if meta.Get(keyInbox) == nil {
 			rand.Read(b.id[:])
-			store.Must(meta.Put(keyInbox, addChecksum("inbox", append(make([]byte, headerSize), b.id[:]...))))
+			store.Must(meta.Put(keyInbox, store.AddChecksum("inbox", append(make([]byte, store.HeaderSize), b.id[:]...))))
 		}
 		id, err := verifyChecksum("number of the inbox", "inbox", meta.Get(keyInbox), 16)
 		copy(b.id[:], id)
@@ -325,7 +326,7 @@ func (b *Inbox) accept(ctx context.Context, from string, body []byte) ([]byte, e
 			}
 		}
 		// After a wait the batch is out of date: its other messages may have been removed.
-		j := &inboxOp{from: from, batch: batch, size: len(body) + recordOverhead, arrived: arrived, collecting: active != nil}
+		j := &inboxOp{from: from, batch: batch, size: len(body) + store.RecordOverhead, arrived: arrived, collecting: active != nil}
 		active, err = b.runBatch(ctx, key, j)
 		switch {
 		case err != nil:
@@ -352,12 +353,12 @@ func (b *Inbox) runBatch(ctx context.Context, key string, j *inboxOp) (*run, err
 	if err := b.enqueue(j); err != nil {
 		return nil, err
 	}
-	look := time.NewTicker(firstHold)
+	look := time.NewTicker(delivery.FirstHold)
 	defer look.Stop()
 	var slow *run
 	for looks := 1; slow == nil && waiting.Err() == nil; looks++ {
 		select {
-		case <-j.done:
+		case <-j.Done:
 			cancel()
 		case <-ctx.Done():
 		case <-look.C:
@@ -366,7 +367,7 @@ func (b *Inbox) runBatch(ctx context.Context, key string, j *inboxOp) (*run, err
 			if slow != nil && slow.hasLeft.Load() && looks == 1 {
 				slow = nil // the worker answers now, and can tell of the messages before that one
 			}
-			if slow == nil && looks >= int(queryHold/firstHold) && b.withdraw(j) {
+			if slow == nil && looks >= int(queryHold/delivery.FirstHold) && b.withdraw(j) {
 				b.calls.Done()
 				return nil, &refusal{codec.StatusBusy, fmt.Errorf("%w: the handler is processing messages from other senders", unicast.ErrBusy)}
 			}
@@ -402,7 +403,7 @@ func (b *Inbox) enqueue(j *inboxOp) error {
 		b.count(&b.stats.Busy, 1)
 		return &refusal{codec.StatusBusy, fmt.Errorf("%d bytes are waiting for the handler, %d of them from this node", b.waiting, share)}
 	}
-	j.done = make(chan struct{})
+	j.Done = make(chan struct{})
 	b.waitsLocked(j, j.size)
 	b.ops = append(b.ops, j)
 	b.calls.Add(1)
@@ -452,7 +453,7 @@ func (b *Inbox) runUpdate(j *inboxOp) error {
 // wait returns the result of a queued op, and ends its caller's count among b.calls.
 func (b *Inbox) wait(j *inboxOp) error {
 	defer b.calls.Done()
-	return j.wait(j.ctx, func() bool { return b.withdraw(j) })
+	return j.Wait(j.ctx, func() bool { return b.withdraw(j) })
 }
 
 // withdraw takes j out of the line, and reports whether it was there.

@@ -50,10 +50,10 @@ func keysUntil(tx *bbolt.Tx, name []byte, last instant, limit int) (keys [][]byt
 func (c *change) verifyIndex(name []byte, wanted func(add func(key []byte))) (had uint64) {
 	var sum uint64
 	for k := range store.Pairs(c.tx.Bucket(name), nil) {
-		sum += uint64(checksum("", k))
+		sum += uint64(store.Checksum("", k))
 		had++
 	}
-	wanted(func(k []byte) { sum -= uint64(checksum("", k)) })
+	wanted(func(k []byte) { sum -= uint64(store.Checksum("", k)) })
 	if sum == 0 {
 		return had
 	}

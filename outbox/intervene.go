@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // Remove deletes a queued message, a delayed message or a dead letter, and releases its idempotency key. The
@@ -146,8 +147,8 @@ func (c *change) revive(m *located) (ID, error) {
 	o.mu.Lock()
 	used := max(c.used, o.used+o.reserved)
 	o.mu.Unlock()
-	if used+cost(len(value)) > o.cfg.MaxBytes {
-		return ID{}, &FullError{What: "messages", Used: used, Size: cost(len(value)), Limit: o.cfg.MaxBytes}
+	if used+store.Cost(len(value)) > o.cfg.MaxBytes {
+		return ID{}, &FullError{What: "messages", Used: used, Size: store.Cost(len(value)), Limit: o.cfg.MaxBytes}
 	}
 	if err := c.admitReceiver(m.Node); err != nil {
 		return ID{}, err

@@ -28,7 +28,7 @@ type keyEntry struct {
 	sum   fingerprint // zero if an older release wrote the entry; those ignore the field
 }
 
-func (e keyEntry) timeKey() []byte { return append(seqKey(uint64(e.until)), e.key...) }
+func (e keyEntry) timeKey() []byte { return append(store.SeqKey(uint64(e.until)), e.key...) }
 
 func (c *change) readKey(node, key string) (keyEntry, error) {
 	e := keyEntry{key: []byte(node + "\x00" + key)}
@@ -45,8 +45,8 @@ func (c *change) readKey(node, key string) (keyEntry, error) {
 }
 
 func (c *change) writeKey(e keyEntry) {
-	value := append(append64(make([]byte, headerSize), e.seq, uint64(e.until)), e.sum[:]...)
-	store.Must(c.tx.Bucket(bucketKeys).Put(e.key, addChecksum("key "+string(e.key), value)))
+	value := append(store.Append64(make([]byte, store.HeaderSize), e.seq, uint64(e.until)), e.sum[:]...)
+	store.Must(c.tx.Bucket(bucketKeys).Put(e.key, store.AddChecksum("key "+string(e.key), value)))
 	store.Must(c.tx.Bucket(bucketKeyTimes).Put(e.timeKey(), nil))
 	c.keys++
 }

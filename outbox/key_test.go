@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -74,8 +75,8 @@ func TestKeyWithoutAFingerprint(t *testing.T) {
 	edit(t, dir, func(tx *bbolt.Tx) error {
 		const key = "node2\x00k"
 		keys := tx.Bucket(bucketKeys)
-		released := append([]byte(nil), keys.Get([]byte(key))[:headerSize+16]...)
-		return keys.Put([]byte(key), addChecksum("key "+key, released))
+		released := append([]byte(nil), keys.Get([]byte(key))[:store.HeaderSize+16]...)
+		return keys.Put([]byte(key), store.AddChecksum("key "+key, released))
 	})
 	o = w.node("node1").open(t, dir, Config{noSync: true})
 	wantReused(t, o, "node2", "topic", "other", "node2/1, which is waiting")

@@ -37,9 +37,9 @@ const tombstoneSize = 8 + 8 + 1
 func (l rangeTombstone) key() []byte { return idKey(ID{l.node, l.last}) }
 
 func (l rangeTombstone) encode() []byte {
-	b := append64(make([]byte, headerSize), l.first, uint64(l.when.UnixMilli()))
+	b := store.Append64(make([]byte, store.HeaderSize), l.first, uint64(l.when.UnixMilli()))
 	b = append(append(b, byte(l.reason)), l.text...)
-	return addChecksum("leftover "+string(l.key()), b)
+	return store.AddChecksum("leftover "+string(l.key()), b)
 }
 
 // decodeTombstone returns a tombstone, or a *DamagedError.
@@ -67,7 +67,7 @@ func (l rangeTombstone) letter(s stored) deadLetter {
 // records yields the records in the queue that l covers.
 func (l rangeTombstone) records(tx *bbolt.Tx) iter.Seq[stored] {
 	return func(yield func(stored) bool) {
-		for s := range recordsInFile(tx, l.node, seqKey(l.first)) {
+		for s := range recordsInFile(tx, l.node, store.SeqKey(l.first)) {
 			if s.Seq < l.first || s.Seq > l.last || !yield(s) {
 				return
 			}

@@ -27,15 +27,15 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 	var c *change
 	isNew := true
 	_, err := o.store.Update(func(tx *bbolt.Tx) (err error) {
-		isNew = tx.Bucket(bucketMeta) == nil
+		isNew = tx.Bucket(store.MetaBucket) == nil
 		for _, name := range allBuckets() {
 			store.EnsureBucket(tx, name)
 		}
 		c = o.newChange(tx)
 		c.inPlace = inPlace
-		store.Must(checkOwner(tx.Bucket(bucketMeta), o.name, c.damaged))
+		store.Must(store.CheckOwner(tx.Bucket(store.MetaBucket), o.name, c.damaged))
 		var clockErr error
-		o.clock, clockErr = startClock(tx.Bucket(bucketMeta).Get(keyClock), time.Now())
+		o.clock, clockErr = startClock(tx.Bucket(store.MetaBucket).Get(keyClock), time.Now())
 		c.loadResults() // before damaged records can add to them
 		covered := c.loadTombstones()
 		c.loadDeadLetters()
@@ -88,22 +88,6 @@ func (c *change) loadJobs() {
 	}
 }
 
-// checkOwner writes or compares the name of the node whose file it is.
-func checkOwner(meta *bbolt.Bucket, name string, damaged func(error)) error {
-	owner := meta.Get(keyNode)
-	b, err := verifyChecksum("name of the node", "node", owner, 1)
-	if owner != nil && err != nil {
-		damaged(err)
-	}
-	if owner == nil || err != nil {
-		return meta.Put(keyNode, addChecksum("node", append(make([]byte, headerSize), name...)))
-	}
-	if string(b) != name {
-		return fmt.Errorf("%w: %s", ErrOtherNode, b)
-	}
-	return nil
-}
-
 // loadQueue reads the state and every record of a receiver, and dead-letters the damaged records.
 // covered is the last number that a tombstone of the receiver covers, or 0.
 func (c *change) loadQueue(node string, covered uint64) {
@@ -130,7 +114,7 @@ func (c *change) verifyQueue(node string) {
 	had, bad, causes := st.count, []stored(nil), []error(nil)
 	c.resize(st, -int64(st.count), -int64(st.bytes))
 	for s := range records(c.tx, node, nil) {
-		c.resize(st, 1, cost(len(s.value)))
+		c.resize(st, 1, store.Cost(len(s.value)))
 		_, err := s.decode()
 		if s.Seq <= st.acked || s.Seq >= st.next {
 			if c.o.counted().Salvaged == 0 && c.o.ctx == nil { // a page is in the place of another, so Open must make a new file

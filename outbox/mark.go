@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // watermark is what an Inbox stores for a stream: how far it is settled, which is handled or skipped.
@@ -63,23 +65,23 @@ func watermarkKey(from string, stream codec.OutboxStream) string {
 }
 
 func (m *watermark) encode(key string) []byte {
-	b := make([]byte, headerSize, headerSize+watermarkSize+16*len(m.skipped)+9)
-	b = append64(b, m.last, m.at)
+	b := make([]byte, store.HeaderSize, store.HeaderSize+watermarkSize+16*len(m.skipped)+9)
+	b = store.Append64(b, m.last, m.at)
 	b = binary.BigEndian.AppendUint32(b, m.check)
 	for _, r := range m.skipped {
-		b = append64(b, r.From, r.To)
+		b = store.Append64(b, r.From, r.To)
 	}
-	b = append64(b, uint64(m.used.UnixNano()))
+	b = store.Append64(b, uint64(m.used.UnixNano()))
 	if m.trimmed { // an earlier release reads such a watermark as one without a time
 		b = append(b, 1)
 	}
-	return addChecksum("mark "+key, b)
+	return store.AddChecksum("mark "+key, b)
 }
 
 // decodeWatermark decodes a stored watermark. Its error is a *DamagedError.
 func decodeWatermark(key string, value []byte) (m watermark, err error) {
 	sender := key[:max(len(key)-17, 0)]
-	b, err := verifyChecksum("mark of "+shown(sender), "mark "+key, value, watermarkSize)
+	b, err := verifyChecksum("mark of "+delivery.DisplayName(sender), "mark "+key, value, watermarkSize)
 	if err != nil {
 		return watermark{last: math.MaxUint64}, err
 	}
@@ -206,7 +208,7 @@ func (g *sharedCommit) listStreams(prefix string) (all []stream, err error) {
 		all = append(all, stream{string(k), m.used, err != nil})
 	}
 	slices.SortFunc(all, func(a, b stream) int {
-		return cmp.Or(cmp.Compare(bitIf(b.damaged, 1), bitIf(a.damaged, 1)), a.used.Compare(b.used))
+		return cmp.Or(cmp.Compare(store.BitIf(b.damaged, 1), store.BitIf(a.damaged, 1)), a.used.Compare(b.used))
 	})
 	return all, tx.err
 }

@@ -110,21 +110,19 @@ type Outbox struct {
 
 // Buckets of the file.
 var (
-	bucketMeta        = []byte("meta")             // "node": the name; "clock"
 	bucketReceivers   = []byte("receivers")        // node → state
-	bucketQueues      = []byte(store.QueuesBucket) // node → bucket of seqKey → record
+	bucketQueues      = []byte(store.QueuesBucket) // node → bucket of store.SeqKey → record
 	bucketExpiry      = []byte("expiry")           // timeKey → nothing: messages with a time to live
 	bucketDeadLetters = []byte("aside")            // idKey → deadLetter
 	bucketOrder       = []byte("order")            // number, growing → idKey of a dead letter
 	bucketKeys        = []byte("keys")             // node, 0, idempotency key → keyEntry
 	bucketKeyTimes    = []byte("keytimes")         // instant, key in bucketKeys → nothing
 
-	keyNode  = []byte("node")
 	keyClock = []byte("clock")
 )
 
 func allBuckets() [][]byte {
-	return [][]byte{bucketMeta, bucketReceivers, bucketQueues, bucketExpiry, bucketDeadLetters, bucketOrder, bucketKeys, bucketKeyTimes}
+	return [][]byte{store.MetaBucket, bucketReceivers, bucketQueues, bucketExpiry, bucketDeadLetters, bucketOrder, bucketKeys, bucketKeyTimes}
 }
 
 const fileName = "outbox.db"
@@ -198,7 +196,7 @@ func (o *Outbox) Close() (err error) {
 		// The commit saves the clock. Without it the next Open goes on from the previous commit.
 		err = o.commitOnce(nil, false)
 		if isDisabled(err) {
-			o.logWriteError(o.log.Error, err)
+			store.LogWriteError(o.log.Error, o.quiet, err)
 		} else if o.tombstones > 0 || o.pending == 0 && o.oversized() {
 			o.tidyInClose()
 		}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // A message for a node that never was waits for it, through a restart of its sender, and
@@ -405,9 +406,9 @@ func TestExpiredInDoubt(t *testing.T) {
 func twoHoursLater(t *testing.T, dir string) {
 	t.Helper()
 	edit(t, dir, func(tx *bbolt.Tx) error {
-		c, err := startClock(tx.Bucket(bucketMeta).Get(keyClock), time.Now())
+		c, err := startClock(tx.Bucket(store.MetaBucket).Get(keyClock), time.Now())
 		c.base = c.base.add(2 * time.Hour)
-		return errors.Join(err, tx.Bucket(bucketMeta).Put(keyClock, c.save(time.Now())))
+		return errors.Join(err, tx.Bucket(store.MetaBucket).Put(keyClock, c.save(time.Now())))
 	})
 }
 

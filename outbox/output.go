@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // An output is a handler's result at the receiver. It is committed with the watermark or the receipt of its message, and
@@ -20,7 +22,7 @@ const (
 	outputBucket = "\x00outputs" // outputKey → header:5 time:8 missing:1 body; no program's bucket can have this name
 	outputTotal  = "\x00"        // the key of the sum of their costs
 
-	outputHeader = headerSize + 8 + 1
+	outputHeader = store.HeaderSize + 8 + 1
 
 	// maxOutputBytes bounds the outputs whose acknowledgements never come, as those of removed messages.
 	maxOutputBytes = 256 << 20
@@ -28,8 +30,7 @@ const (
 	// maxUnstoredBytes bounds the outputs that wait in memory on a full disk.
 	maxUnstoredBytes = 32 << 20
 
-	// answerOverhead is more than an answer adds to its only output, and outputOverhead is what each output adds.
-	answerOverhead = 128
+	// outputOverhead is what each output adds to a reply.
 	outputOverhead = 13
 )
 
@@ -45,17 +46,17 @@ func (tx *Tx) SetResult(body []byte) {
 }
 
 // outputKey is the watermarkKey of a stream and a number, or the receiptKey of a job and 0.
-func outputKey(key string, seq uint64) string { return key + string(seqKey(seq)) }
+func outputKey(key string, seq uint64) string { return key + string(store.SeqKey(seq)) }
 
 // outputCost is at least a KiB, which bounds their number too.
-func outputCost(value []byte) int64 { return max(cost(len(value)), 1<<10) }
+func outputCost(value []byte) int64 { return max(store.Cost(len(value)), 1<<10) }
 
 // decodeOutput returns nil for a nil value, and a missing output for a damaged one.
 func (b *Inbox) decodeOutput(key string, seq uint64, value []byte) *codec.OutboxOutput {
 	if value == nil {
 		return nil
 	}
-	content, err := verifyChecksum("its result at "+b.name, "output "+outputKey(key, seq), value, outputHeader-headerSize)
+	content, err := verifyChecksum("its result at "+b.name, "output "+outputKey(key, seq), value, outputHeader-store.HeaderSize)
 	if err != nil {
 		b.damaged(err)
 		return &codec.OutboxOutput{Seq: seq, Missing: true, Body: []byte(err.Error())}
@@ -72,7 +73,7 @@ func (b *Inbox) outputFor(seq uint64, wanted uint32, result []byte) *codec.Outbo
 		why := "its handler at " + b.name + " returned no result: the reply was too large or malformed (see that node's log), the listener only prints messages, or the node runs an older release"
 		return &codec.OutboxOutput{Seq: seq, Missing: true, Body: []byte(why)}
 	}
-	return limitOutput(&codec.OutboxOutput{Seq: seq, Body: result}, min(int64(wanted), b.maxAnswer()-answerOverhead))
+	return limitOutput(&codec.OutboxOutput{Seq: seq, Body: result}, min(int64(wanted), b.maxAnswer()-delivery.AnswerOverhead))
 }
 
 // limitOutput returns out, which may be nil, or the reason in its place if it exceeds limit.
@@ -92,8 +93,8 @@ func (b *Inbox) writeOutput(tx *Tx, key string, out *codec.OutboxOutput) {
 	if out == nil {
 		return
 	}
-	value := append(append64(make([]byte, headerSize), uint64(time.Now().UnixNano())), bitIf(out.Missing, 1))
-	value = addChecksum("output "+outputKey(key, out.Seq), append(value, out.Body...))
+	value := append(store.Append64(make([]byte, store.HeaderSize), uint64(time.Now().UnixNano())), store.BitIf(out.Missing, 1))
+	value = store.AddChecksum("output "+outputKey(key, out.Seq), append(value, out.Body...))
 	if total := addToOutputs(tx, outputCost(value)); total > b.cfg.maxOutputBytes {
 		b.evictOutputs(tx, total-b.cfg.maxOutputBytes*3/4)
 	}
@@ -125,7 +126,7 @@ func (b *Inbox) evictOutputs(tx *Tx, size int64) {
 	var all []candidate
 	for k, v := range tx.Range(outputBucket, nil) {
 		if string(k) != outputTotal && len(v) >= outputHeader {
-			all = append(all, candidate{key: string(k), time: binary.BigEndian.Uint64(v[headerSize:]), cost: outputCost(v)})
+			all = append(all, candidate{key: string(k), time: binary.BigEndian.Uint64(v[store.HeaderSize:]), cost: outputCost(v)})
 		}
 	}
 	slices.SortFunc(all, func(x, y candidate) int { return cmp.Or(cmp.Compare(y.time, x.time), cmp.Compare(y.key, x.key)) })
@@ -177,7 +178,7 @@ func (b *Inbox) commitOrHold(l *layer) error {
 func (b *Inbox) trimUnstored(held map[string][]byte) map[string][]byte {
 	var size int64
 	for key, value := range held {
-		size += cost(len(key) + len(value))
+		size += store.Cost(len(key) + len(value))
 	}
 	if size <= maxUnstoredBytes {
 		return held
@@ -192,7 +193,7 @@ func (b *Inbox) trimUnstored(held map[string][]byte) map[string][]byte {
 		}
 		held[key] = nil
 		total -= outputCost(value)
-		size -= cost(len(key)+len(value)) - cost(len(key))
+		size -= store.Cost(len(key)+len(value)) - store.Cost(len(key))
 		if size <= maxUnstoredBytes {
 			held[outputTotal] = binary.AppendVarint(nil, total)
 			return held

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 )
 
 // This file has how the outputs of a stream get into the replies to its batches.
@@ -31,7 +32,7 @@ func (g *sharedCommit) gatherOutputs(j *inboxOp, key string, last uint64) error 
 // addOutput adds out to the reply, unless it is nil.
 func (j *inboxOp) addOutput(out *codec.OutboxOutput) {
 	if out != nil && j.maxReply > 0 {
-		out = limitOutput(out, j.maxReply-answerOverhead) // a node may have restarted with a lower limit
+		out = limitOutput(out, j.maxReply-delivery.AnswerOverhead) // a node may have restarted with a lower limit
 		j.reply.Outputs = append(j.reply.Outputs, *out)
 		j.outputBytes += int64(len(out.Body)) + outputOverhead
 	}

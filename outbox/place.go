@@ -20,7 +20,7 @@ import (
 // bucketJobIndex has the jobIndexKey of each waiting message and dead letter whose job ID is not its sequence number.
 var bucketJobIndex = []byte("places")
 
-func jobIndexKey(jobID, seqID ID) []byte { return append64(idKey(jobID), seqID.Seq) }
+func jobIndexKey(jobID, seqID ID) []byte { return store.Append64(idKey(jobID), seqID.Seq) }
 
 // firstJobID is above all sequence numbers, and below all numbers of newJobID.
 const firstJobID = protocol.FirstJobNumber
@@ -125,7 +125,7 @@ func messagesBySeq(tx *bbolt.Tx, from ID) []iter.Seq2[ID, ID] {
 		for name := range store.Pairs(tx.Bucket(bucketQueues), []byte(from.Node)) {
 			var first []byte
 			if string(name) == from.Node {
-				first = seqKey(from.Seq)
+				first = store.SeqKey(from.Seq)
 			}
 			for s := range records(tx, string(name), first) {
 				if s.Seq != 0 && !yield(s.ID, s.jobID()) {

@@ -38,6 +38,9 @@ type record struct {
 	result   bool   // its sender wants the result
 }
 
+// jobFormat is the format version of a record with a job ID.
+const jobFormat = 3
+
 // recordExtended is a bit in a record's key length: flags and headers follow the key.
 const recordExtended = 0x80
 
@@ -52,7 +55,9 @@ const jobFields = 8 + 8 + 4
 
 func (r *record) extended() bool { return r.once || !r.headers.IsZero() || r.jobID != 0 }
 
-func (r *record) flags() byte { return bitIf(r.once, flagOnce) | bitIf(r.result, flagResult) }
+func (r *record) flags() byte {
+	return store.BitIf(r.once, flagOnce) | store.BitIf(r.result, flagResult)
+}
 
 // queuedAt returns since when r waits for its receiver.
 func (r *record) queuedAt() time.Time { return time.UnixMilli(max(r.put.UnixMilli(), r.begin)) }
@@ -60,13 +65,7 @@ func (r *record) queuedAt() time.Time { return time.UnixMilli(max(r.put.UnixMill
 // attemptLimit returns the failures that make r a dead letter.
 func (r *record) attemptLimit(configured int64) int64 { return cmp.Or(int64(r.attempts), configured) }
 
-const recordHeader = headerSize + 16 + 8 + 8 + 8 + 2
-
-// recordOverhead is about what bbolt takes for a record beside its value, in bytes.
-const recordOverhead = 32
-
-// cost is what a value of so many bytes counts for in the quota.
-func cost(size int) int64 { return int64(size) + recordOverhead }
+const recordHeader = store.HeaderSize + 16 + 8 + 8 + 8 + 2
 
 // recordFormat returns the format that a record claims to have.
 func recordFormat(value []byte) int {
@@ -84,9 +83,9 @@ func recordFormat(value []byte) int {
 func (id ID) checksumScope(value []byte) (version byte, key string) {
 	switch recordFormat(value) {
 	case 1:
-		return formatVersion, "record " + id.String()
+		return store.FormatVersion, "record " + id.String()
 	case 2:
-		return formatVersion, "extended record " + id.String()
+		return store.FormatVersion, "extended record " + id.String()
 	}
 	return jobFormat, "job record " + id.String()
 }
@@ -94,22 +93,22 @@ func (id ID) checksumScope(value []byte) (version byte, key string) {
 // addRecordChecksum adds the checksum to an encoded record for the key of id.
 func addRecordChecksum(id ID, value []byte) []byte {
 	version, key := id.checksumScope(value)
-	addChecksum(key, value)[0] = version
+	store.AddChecksum(key, value)[0] = version
 	return value
 }
 
 func (r *record) encode(id ID) []byte {
-	b := make([]byte, headerSize, recordHeader+len(r.topic)+len(r.key)+1+jobFields+r.headers.Size()+len(r.body))
+	b := make([]byte, store.HeaderSize, recordHeader+len(r.topic)+len(r.key)+1+jobFields+r.headers.Size()+len(r.body))
 	b = append(b, r.stream[:]...)
-	b = append64(b, uint64(r.put.UnixMilli()), uint64(r.ttl.Milliseconds()), uint64(r.expires))
-	b = append(b, byte(len(r.topic)), byte(len(r.key))|bitIf(r.extended(), recordExtended))
+	b = store.Append64(b, uint64(r.put.UnixMilli()), uint64(r.ttl.Milliseconds()), uint64(r.expires))
+	b = append(b, byte(len(r.topic)), byte(len(r.key))|store.BitIf(r.extended(), recordExtended))
 	b = append(b, r.topic...)
 	b = append(b, r.key...)
 	if r.extended() {
 		b = append(b, r.flags())
 		if r.jobID != 0 {
 			b[0] = jobFormat
-			b = binary.BigEndian.AppendUint32(append64(b, r.jobID, uint64(r.begin)), r.attempts)
+			b = binary.BigEndian.AppendUint32(store.Append64(b, r.jobID, uint64(r.begin)), r.attempts)
 		}
 		b = r.headers.Append(b)
 	}
@@ -120,7 +119,7 @@ func (r *record) encode(id ID) []byte {
 func decodeRecord(id ID, value []byte) (record, error) {
 	what := fmt.Sprintf("record %d for %s", id.Seq, id.Node)
 	version, covered := id.checksumScope(value)
-	b, err := verifyVersion(version, what, covered, value, recordHeader-headerSize)
+	b, err := verifyVersion(version, what, covered, value, recordHeader-store.HeaderSize)
 	if err != nil {
 		return record{}, err
 	}
@@ -196,14 +195,14 @@ func queueOf(tx *bbolt.Tx, node string) *bbolt.Bucket {
 // queued returns the record of a waiting message. Its value is nil if there is none.
 func queued(tx *bbolt.Tx, id ID) stored {
 	if _, covered := tombstoneOf(tx, id); covered {
-		return stored{id, seqKey(id.Seq), nil}
+		return stored{id, store.SeqKey(id.Seq), nil}
 	}
 	return recordInFile(tx, id)
 }
 
 // recordInFile is queued, but also finds a record that a tombstone covers.
 func recordInFile(tx *bbolt.Tx, id ID) stored {
-	return stored{id, seqKey(id.Seq), store.Lookup(queueOf(tx, id.Node), seqKey(id.Seq))}
+	return stored{id, store.SeqKey(id.Seq), store.Lookup(queueOf(tx, id.Node), store.SeqKey(id.Seq))}
 }
 
 // records yields the waiting messages of node from the key first on.

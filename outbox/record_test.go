@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 var sampleRecords = []record{
@@ -46,7 +47,7 @@ func FuzzRecord(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, value []byte) {
 		handle := jobIDOf(id, value)
-		if len(value) < headerSize {
+		if len(value) < store.HeaderSize {
 			return
 		}
 		r, err := decodeRecord(id, addRecordChecksum(id, bytes.Clone(value)))

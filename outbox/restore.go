@@ -8,6 +8,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -20,13 +21,8 @@ import (
 //  2. It offers nothing new to a receiver until that receiver has reported its watermark. A watermark above state.offered
 //     proves a restore, and the queue then moves to a new stream.
 
-const (
-	// minJump is the smallest jump. It lets both sides tell a jump from a run of real messages.
-	minJump = 1 << 24
-
-	// maxClockNumber keeps a clock that is far in the future from producing numbers that look like job IDs.
-	maxClockNumber = 1e17
-)
+// maxClockNumber keeps a clock that is far in the future from producing numbers that look like job IDs.
+const maxClockNumber = 1e17
 
 // numberAfterOpen returns the first number to issue when the file's next number is next.
 //
@@ -34,7 +30,7 @@ const (
 // fewer than a million messages a second. If the clock is unset or behind the file, a random jump makes a
 // collision improbable instead.
 func numberAfterOpen(next uint64, now time.Time) uint64 {
-	least := next + minJump
+	least := next + delivery.MinJump
 	if micros := uint64(now.UnixMicro()); clockIsSet(now) && least <= micros && micros < maxClockNumber {
 		return micros
 	}
@@ -54,15 +50,6 @@ func (c *change) jump(queue *bbolt.Bucket, st *state) {
 		store.Must(queue.SetSequence(st.next))
 	}
 	st.next, st.mustJump = first, false
-}
-
-// messagesIn returns how many messages a range of so many numbers had. If the range contains a jump, that is
-// unknown, and the result is ifUnknown.
-func messagesIn(numbers, ifUnknown uint64) uint64 {
-	if numbers >= minJump {
-		return ifUnknown
-	}
-	return numbers
 }
 
 // diverged reports whether the receiver has seen a message of this stream that the file does not know.

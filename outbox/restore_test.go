@@ -15,6 +15,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -291,7 +292,7 @@ func TestNumberAfterOpen(t *testing.T) {
 		t.Errorf("with a correct clock it is %d, want %d", got, micros)
 	}
 	for _, clock := range []time.Time{{}, time.Unix(60, 0), now.Add(-time.Hour), now, now.AddDate(40_000, 0, 0)} {
-		if got := numberAfterOpen(micros, clock); got < micros+minJump || got > 2*micros {
+		if got := numberAfterOpen(micros, clock); got < micros+delivery.MinJump || got > 2*micros {
 			t.Errorf("at %v it is %d", clock, got)
 		}
 	}

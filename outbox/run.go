@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/failing"
 	"github.com/parley-mesh/parley/internal/timeout"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -121,7 +122,7 @@ func (x *runs) endLocked(r *run, result codec.OutboxResult) {
 		x.named--
 	}
 	if len(x.unreported) == maxUnreported {
-		maps.DeleteFunc(x.unreported, func(_ string, old *run) bool { return time.Since(old.ended) > attemptTimeout })
+		maps.DeleteFunc(x.unreported, func(_ string, old *run) bool { return time.Since(old.ended) > delivery.AttemptTimeout })
 	}
 	if len(x.unreported) < maxUnreported {
 		x.unreported[r.key] = r
@@ -254,7 +255,7 @@ func (b *Inbox) failing() *failing.Table {
 // repeats its batch, and is held longer each time.
 func (b *Inbox) awaitRun(ctx context.Context, r *run, streamed bool) error {
 	b.runs.mu.Lock()
-	hold := min(firstHold<<min(r.refusals, 8), queryHold)
+	hold := min(delivery.FirstHold<<min(r.refusals, 8), queryHold)
 	if r.refusals == 0 && !streamed {
 		// A complete answer makes the sender stream, and no batch stays fresh behind a handler as slow as this.
 		elapsed, _ := r.ctx.Elapsed()
@@ -280,7 +281,7 @@ func (r *run) cancel(call context.Context) bool {
 		select {
 		case <-r.done:
 		case <-call.Done():
-		case <-time.After(askTime):
+		case <-time.After(delivery.AskTime):
 		}
 	}
 	return !r.ctx.IsRemote()
@@ -310,7 +311,7 @@ func (b *Inbox) answerRun(ctx context.Context, from string, body []byte) ([]byte
 	default:
 		hold := queryHold
 		if asked.Queued {
-			hold = firstHold // nothing signals the end of that wait
+			hold = delivery.FirstHold // nothing signals the end of that wait
 		}
 		select {
 		case <-r.done:

@@ -8,10 +8,8 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 )
-
-// askTime bounds a request to protocol.TopicOutboxRun that the receiver answers at once. The round trips come on top.
-const askTime = 2 * time.Second
 
 // running is the message of a queue that its receiver handles now.
 type running struct {
@@ -36,7 +34,7 @@ func (o *Outbox) followRun(q *queue) (ran bool) {
 	asked := codec.OutboxRun{ID: o.stateOf(q).stream}
 	var cancelled uint64
 	for {
-		answer, err := o.askRun(o.delivering, attemptTimeout, q.node, asked)
+		answer, err := o.askRun(o.delivering, delivery.AttemptTimeout, q.node, asked)
 		if err != nil || answer.Seq == 0 {
 			return ran
 		}
@@ -96,7 +94,7 @@ func (o *Outbox) whereRunning(tx *bbolt.Tx, s stored) (node string, cancel codec
 		return "", cancel
 	}
 	// The handler of the oldest message may run before the receiver has said so.
-	wasSent := s.Seq == oldest && (q.flying || time.Since(q.landed) <= 3*firstHold)
+	wasSent := s.Seq == oldest && (q.flying || time.Since(q.landed) <= 3*delivery.FirstHold)
 	if q.handling.seq != s.Seq && !wasSent {
 		return "", cancel
 	}
@@ -106,7 +104,7 @@ func (o *Outbox) whereRunning(tx *bbolt.Tx, s stored) (node string, cancel codec
 
 // cancelRun reports whether node has ended the context of a running handler.
 func (o *Outbox) cancelRun(ctx context.Context, node string, cancel codec.OutboxRun) bool {
-	answer, err := o.askRun(ctx, askTime, node, cancel)
+	answer, err := o.askRun(ctx, delivery.AskTime, node, cancel)
 	return err == nil && answer.Seq == cancel.Seq
 }
 

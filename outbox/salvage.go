@@ -63,7 +63,7 @@ func (r *rescuer) restoreIndexed(id ID, value []byte) {
 	var bucket []byte
 	if job, err := decodeRecord(id, value); err == nil && hasKey(bucketDue, dueKey(job.begin, id)) {
 		bucket = bucketDelayed
-	} else if a, err := decodeDeadLetter(id, value); err == nil && bytes.Equal(r.tx.Bucket(bucketOrder).Get(seqKey(a.order)), idKey(id)) {
+	} else if a, err := decodeDeadLetter(id, value); err == nil && bytes.Equal(r.tx.Bucket(bucketOrder).Get(store.SeqKey(a.order)), idKey(id)) {
 		bucket = bucketDeadLetters
 	} else if e, err := decodeJobResult(id, value); err == nil && hasKey(bucketResultTimes, timeKey(e.at, id)) {
 		bucket = bucketResults
@@ -86,7 +86,7 @@ func (r *rescuer) makeDeadLetter(q *lackingQueue, seqID ID, value []byte) {
 	store.Must(err)
 	letter := deadLetter{order: number, when: time.Now(), reason: Unknown, text: whyRescued, value: value}
 	store.Must(r.tx.Bucket(bucketDeadLetters).Put(idKey(seqID), letter.encode(seqID)))
-	store.Must(order.Put(seqKey(number), idKey(seqID)))
+	store.Must(order.Put(store.SeqKey(number), idKey(seqID)))
 
 	q.count = max(q.count-1, q.present) // load counts the rest as vanished
 	q.tracedFrom = 0                    // an outdated record may stand in for one that is lost

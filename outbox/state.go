@@ -6,6 +6,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // state is what an Outbox knows of a receiver, on disk.
@@ -19,7 +20,7 @@ type state struct {
 	bytes    uint64   // what they count for in the quota
 	failed   uint64   // number of the message that its handler failed on; 0: none
 	attempts uint32   // how often
-	text     string   // what it said the last time, at most maxFailText bytes
+	text     string   // what it said the last time, at most delivery.MaxFailText bytes
 
 	// From this number on, a message that has left no trace was delivered; see trace.go. Earlier releases write 0.
 	tracedFrom uint64
@@ -29,10 +30,7 @@ type state struct {
 	awaitsWatermark bool // the receiver has not answered since Open, so offered must not rise
 }
 
-const (
-	stateSize   = 16 + 16 + 7*8 + 4
-	maxFailText = 512
-)
+const stateSize = 16 + 16 + 7*8 + 4
 
 // failuresOf returns s.attempts if they are those of message seq.
 func (s *state) failuresOf(seq uint64) uint32 {
@@ -43,12 +41,12 @@ func (s *state) failuresOf(seq uint64) uint32 {
 }
 
 func (s *state) encode(node string) []byte {
-	b := make([]byte, headerSize, headerSize+stateSize+len(s.text))
+	b := make([]byte, store.HeaderSize, store.HeaderSize+stateSize+len(s.text))
 	b = append(b, s.stream[:]...)
 	b = append(b, s.inbox[:]...)
-	b = append64(b, s.next, s.acked, s.offered, s.count, s.bytes, s.failed, s.tracedFrom)
+	b = store.Append64(b, s.next, s.acked, s.offered, s.count, s.bytes, s.failed, s.tracedFrom)
 	b = binary.BigEndian.AppendUint32(b, s.attempts)
-	return addChecksum("receiver "+node, append(b, s.text...))
+	return store.AddChecksum("receiver "+node, append(b, s.text...))
 }
 
 // decodeState: errors are *DamagedErrors.

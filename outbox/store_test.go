@@ -121,7 +121,7 @@ func loseMapping(t *testing.T, s *store.Store) {
 	}
 	_, err := s.Update(func(tx *bbolt.Tx) error {
 		tx.DB().MmapFlags = 0xf
-		return tx.Bucket(bucketMeta).Put([]byte("large"), make([]byte, 1<<20))
+		return tx.Bucket(store.MetaBucket).Put([]byte("large"), make([]byte, 1<<20))
 	})
 	if !errors.Is(err, syscall.EINVAL) && (err == nil || !bytes.Contains([]byte(err.Error()), []byte("mmap"))) {
 		t.Fatal(err)

@@ -146,7 +146,7 @@ func (o *Outbox) tidyStep(step func(*change) (changed bool)) (changed bool, err 
 		return false, nil
 	}
 	if err != nil && !errors.Is(err, ErrDiskFull) {
-		o.logWriteError(o.quiet.Error, err)
+		store.LogWriteError(o.quiet.Error, o.quiet, err)
 	}
 	return err == nil, err
 }
@@ -192,7 +192,7 @@ func (c *change) moveDeadLetters(node string) (changed bool) {
 		id := ID{node, l.first}
 		c.uncover(id)
 		s := queued(c.tx, id)
-		size += int(cost(len(s.value)))
+		size += int(store.Cost(len(s.value)))
 		if s.value != nil { // a salvaged file may lack it
 			c.erase(s)
 			c.storeDeadLetter(id, l.letter(s))

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // Tx is a transaction on the application's key-value buckets, which are stored in the Inbox's file. Its writes
@@ -55,7 +56,7 @@ func (l *layer) put(bucket, key string, value []byte) {
 		l.buckets[bucket] = b
 	}
 	b[key] = value
-	l.bytes += len(bucket) + len(key) + len(value) + recordOverhead
+	l.bytes += len(bucket) + len(key) + len(value) + store.RecordOverhead
 }
 
 // merge takes over what is in top.

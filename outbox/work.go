@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -22,9 +23,12 @@ const (
 	shareBytes = 4 << 20
 )
 
+// inboxCommitDelay is the longest store.CommitDelay. It only delays the acknowledgment of a job.
+const inboxCommitDelay = 8 * time.Millisecond
+
 // work runs the ops until the Inbox is closed. Ops that wait at the same time share a commit.
 func (b *Inbox) work() {
-	delay := commitDelay{most: inboxCommitDelay}
+	delay := store.CommitDelay{Max: inboxCommitDelay}
 	for {
 		b.mu.Lock()
 		ops, closed, ended := b.ops, b.closed, b.ended
@@ -45,13 +49,13 @@ func (b *Inbox) work() {
 			}
 		case slices.ContainsFunc(ops, func(j *inboxOp) bool { return !j.canWait }):
 			b.commitSome(ops)
-		case !delay.isOver():
+		case !delay.IsOver():
 			b.putBack(ops)
-			delay.await(b.wake)
+			delay.Await(b.wake)
 		default:
 			begun := time.Now()
 			b.commitSome(ops)
-			delay.committed(begun)
+			delay.Committed(begun)
 		}
 	}
 }
@@ -66,7 +70,9 @@ func (j *inboxOp) isDue() bool {
 
 // isFresh reports whether j is a streamed batch that may still wait, or go on after a commit.
 // An answer before its last item would make the sender repeat all that it has in flight.
-func (j *inboxOp) isFresh() bool { return j.batch.Streamed && time.Since(j.arrived) < freshTime }
+func (j *inboxOp) isFresh() bool {
+	return j.batch.Streamed && time.Since(j.arrived) < delivery.FreshTime
+}
 
 // putBack puts ops at the head of the line.
 func (b *Inbox) putBack(ops []*inboxOp) {
@@ -93,7 +99,7 @@ func (b *Inbox) finish(ops []*inboxOp, err error) {
 	defer b.mu.Unlock()
 	for _, j := range ops {
 		b.waitsLocked(j, -j.size)
-		j.finish(err)
+		j.Finish(err)
 	}
 }
 
@@ -211,7 +217,7 @@ func (b *Inbox) commit(l *layer) error {
 	b.count(&b.stats.Commits, 1)
 	if err != nil {
 		b.count(&b.stats.CommitsFailed, 1)
-		b.logWriteError(b.quiet.Error, err)
+		store.LogWriteError(b.quiet.Error, b.quiet, err)
 	}
 	return err
 }
@@ -237,9 +243,9 @@ func (g *sharedCommit) run(j *inboxOp) {
 	j.parked, j.unfinished = false, false
 	switch {
 	case j.ctx.Err() != nil:
-		j.err = await.Cause(j.ctx) // its caller has gone
+		j.Err = await.Cause(j.ctx) // its caller has gone
 	case j.update != nil:
-		j.err = g.update(j)
+		j.Err = g.update(j)
 	default:
 		g.batch(j)
 		if j.batch.Streamed && !j.parked && (j.reply.Verdict != codec.OutboxTaken || j.hasFullReply()) {
@@ -280,7 +286,7 @@ func (g *sharedCommit) batch(j *inboxOp) {
 	j.reply = codec.OutboxReply{Inbox: in.id, Most: in.most()}
 	if err != nil {
 		if errors.As(err, new(*StoreError)) {
-			j.err = err
+			j.Err = err
 			return
 		}
 		j.reply.Verdict = codec.OutboxDamaged
@@ -295,8 +301,8 @@ func (g *sharedCommit) batch(j *inboxOp) {
 		j.stranger = true
 		m.last, j.reply.Inbox = batch.First-1, [16]byte{}
 	default:
-		oldest, j.err = g.claimSlot(j.from)
-		if j.err != nil {
+		oldest, j.Err = g.claimSlot(j.from)
+		if j.Err != nil {
 			return
 		}
 	}
@@ -310,8 +316,8 @@ func (g *sharedCommit) batch(j *inboxOp) {
 		j.reply.Verdict = codec.OutboxDiverged
 		return
 	}
-	j.err = g.gatherOutputs(j, key, m.last)
-	if j.err != nil {
+	j.Err = g.gatherOutputs(j, key, m.last)
+	if j.Err != nil {
 		return
 	}
 	saved := m.last
@@ -361,7 +367,7 @@ func (g *sharedCommit) item(j *inboxOp, m *watermark, seq uint64, it *codec.Outb
 		if last <= m.last {
 			return true
 		}
-		count := messagesIn(last-m.last, 0)
+		count := delivery.MessagesIn(last-m.last, 0)
 		if it.Reason == codec.SkipLost {
 			count = max(count, 1)
 			g.tally[&in.stats.Missed] += count

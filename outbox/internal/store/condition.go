@@ -4,11 +4,14 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"sync/atomic"
 
 	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/internal/ratelog"
 )
 
 // DisabledError is the error of every transaction of a Store whose file is unusable.
@@ -170,4 +173,14 @@ func (s *Store) noteWrite(err error) {
 	} else if !errors.As(err, new(*DisabledError)) && !errors.Is(err, ErrClosed) {
 		s.writeError.Store(new(err))
 	}
+}
+
+// LogWriteError logs a failed commit. A disabled store fails every commit, so its errors go to quiet instead.
+func LogWriteError(to func(string, ...any), quiet *ratelog.Log, err error, args ...any) {
+	args = append(args, slog.Any("err", err))
+	if cause, ok := errors.AsType[*DisabledError](err); ok {
+		quiet.Error("this store is disabled", append(args, slog.String("remedy", cause.Advice))...)
+		return
+	}
+	to("writing to disk failed", args...)
 }

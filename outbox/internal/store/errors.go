@@ -11,6 +11,7 @@ var (
 	ErrDiskFull  = errors.New("the disk is full")
 	ErrUncertain = errors.New("it is unknown whether the write was stored")
 	ErrInUse     = errors.New("another process is using the directory")
+	ErrOtherNode = errors.New("the directory belongs to a node with a different name")
 
 	ErrClosed error = closedError{}
 )
@@ -24,14 +25,14 @@ func (closedError) Is(target error) bool { return target == net.ErrClosed }
 // its own types. It also gets errors that it has returned before.
 type Wrap func(path string, err error) error
 
-// DamagedError says that the structure of a file is damaged.
-type DamagedError struct{ Text string }
+// DamagedError reports damage to the structure of a file or to one of its values.
+type DamagedError struct{ What, Text string }
 
-func (e *DamagedError) Error() string { return "file structure is damaged: " + e.Text }
+func (e *DamagedError) Error() string { return e.What + " is damaged: " + e.Text }
 
 // brokenStructure returns the error for a file whose structure is damaged.
 func brokenStructure(format string, args ...any) error {
-	return &DamagedError{Text: fmt.Sprintf(format, args...)}
+	return &DamagedError{What: "file structure", Text: fmt.Sprintf(format, args...)}
 }
 
 // isDamage reports whether err is a *DamagedError.

@@ -152,7 +152,7 @@ func openRaw(path string, opts *bbolt.Options, open func(string, int, os.FileMod
 	}
 	for _, bad := range []error{bolterrors.ErrInvalid, bolterrors.ErrChecksum, bolterrors.ErrVersionMismatch} {
 		if errors.Is(err, bad) {
-			err = &DamagedError{Text: bad.Error()}
+			err = brokenStructure("%v", bad)
 		}
 	}
 	if errors.Is(err, bolterrors.ErrTimeout) {

@@ -1,0 +1,54 @@
+// Package delivery defines the timeouts and limits on which the sender (package outbox) and the receiver
+// (package inbox) must agree. Package codec defines the messages that they exchange.
+package delivery
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+const (
+	// AttemptTimeout limits a request that has no other deadline. A handler that takes longer keeps running,
+	// and the sender asks again.
+	AttemptTimeout = 30 * time.Second
+
+	// AskTime limits a request on protocol.TopicOutboxRun that the receiver answers immediately. It excludes the round trips.
+	AskTime = 2 * time.Second
+
+	// FirstHold is how long a receiver waits for a handler before it tells the sender that the handler is still running.
+	FirstHold = time.Second
+
+	// FreshTime is how long a streamed batch may wait at the receiver. After that, its messages may have been removed.
+	FreshTime = FirstHold
+)
+
+const (
+	// MaxFailText is how much of a handler's error text is retained.
+	MaxFailText = 512
+
+	// AnswerOverhead is an upper bound on the bytes that a reply adds to a single handler result.
+	AnswerOverhead = 128
+
+	// MinJump is the least by which a sender advances its sequence numbers after a restart. It lets both sides
+	// distinguish that jump from a range of real messages.
+	MinJump = 1 << 24
+)
+
+// MessagesIn returns how many messages a range of so many numbers had. If the range contains a jump, that is
+// unknown, and the result is ifUnknown.
+func MessagesIn(numbers, ifUnknown uint64) uint64 {
+	if numbers >= MinJump {
+		return ifUnknown
+	}
+	return numbers
+}
+
+// DisplayName formats a node or group for an error message. It quotes and truncates an invalid name.
+func DisplayName(node string) string {
+	if codec.ValidTarget(node) != nil {
+		return fmt.Sprintf("%.64q", node)
+	}
+	return node
+}

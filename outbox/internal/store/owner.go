@@ -1,0 +1,28 @@
+package store
+
+import (
+	"fmt"
+
+	"go.etcd.io/bbolt"
+)
+
+// MetaBucket holds the values that describe a whole file, such as the name of its node.
+var MetaBucket = []byte("meta")
+
+var keyNode = []byte("node")
+
+// CheckOwner writes or compares the name of the node whose file it is.
+func CheckOwner(meta *bbolt.Bucket, name string, damaged func(error)) error {
+	owner := meta.Get(keyNode)
+	b, err := VerifyChecksum("name of the node", "node", owner, 1)
+	if owner != nil && err != nil {
+		damaged(err)
+	}
+	if owner == nil || err != nil {
+		return meta.Put(keyNode, AddChecksum("node", append(make([]byte, HeaderSize), name...)))
+	}
+	if string(b) != name {
+		return fmt.Errorf("%w: %s", ErrOtherNode, b)
+	}
+	return nil
+}
