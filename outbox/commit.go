@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// outboxCommitDelay is the longest store.CommitDelay. A job can start that much later.
-const outboxCommitDelay = 3 * time.Millisecond
+// maxCommitDelay is the longest store.CommitDelay. A job can start that much later.
+const maxCommitDelay = 3 * time.Millisecond
 
 // op is one change of the file. Ops that wait at the same time share a transaction, and its sync.
 type op struct {
@@ -200,7 +200,7 @@ func (o *Outbox) awaitOp(ctx context.Context, p *op) error {
 // one transaction, and drains them when the Outbox closes. In between it tidies the file.
 func (o *Outbox) commits() {
 	var tidyAt time.Time // zero: the file is tidy
-	delay := store.CommitDelay{Max: outboxCommitDelay}
+	delay := store.CommitDelay{Max: maxCommitDelay}
 	pauses := tidyPauses
 	for {
 		switch {

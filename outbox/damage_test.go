@@ -17,6 +17,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/outbox/internal/inbox"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -218,7 +219,7 @@ func TestFileWithoutPages(t *testing.T) {
 	r := newNetwork().node("node1")
 	for _, size := range []int64{0, 1, 4096} {
 		dir := t.TempDir()
-		for _, name := range []string{fileName, inboxFileName} {
+		for _, name := range []string{fileName, inbox.FileName} {
 			if err := os.WriteFile(filepath.Join(dir, name), make([]byte, size), 0o600); err != nil {
 				t.Fatal(err)
 			}
@@ -231,7 +232,7 @@ func TestFileWithoutPages(t *testing.T) {
 		if !errors.As(err, new(*StoreError)) || !errors.As(err, new(*DamagedError)) {
 			t.Errorf("an inbox of %d bytes: %v", size, err)
 		}
-		for _, name := range []string{fileName, inboxFileName} {
+		for _, name := range []string{fileName, inbox.FileName} {
 			if info, err := os.Stat(filepath.Join(dir, name)); err != nil || info.Size() != size {
 				t.Errorf("%s had %d bytes, and now: %v %v", name, size, info, err)
 			}
@@ -347,11 +348,11 @@ func TestCommitFails(t *testing.T) {
 	}
 
 	// The inbox has no room: the handler's effect is not there, and then once.
-	b.store.SetCommit(func(*bbolt.Tx) error { return syscall.ENOSPC })
+	b.impl.Store().SetCommit(func(*bbolt.Tx) error { return syscall.ENOSPC })
 	put(t, o, "node2", "5")
 	testwait.For(t, "commits fail", func() bool { return b.Stats().CommitsFailed > 1 })
 	wantEffects(t, b, "1", "3", "4")
-	b.store.SetCommit((*bbolt.Tx).Commit)
+	b.impl.Store().SetCommit((*bbolt.Tx).Commit)
 	flush(t, o)
 	wantEffects(t, b, "1", "3", "4", "5")
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/outbox/internal/inbox"
 )
 
 // fileChanges are what another program may do to an open file. older is an earlier copy of that file.
@@ -92,7 +93,7 @@ func TestSendersWaitForDisabledInbox(t *testing.T) {
 		t.Run(how, func(t *testing.T) {
 			t.Parallel()
 			w, dir := newNetwork(), t.TempDir()
-			path, receiver := filepath.Join(dir, inboxFileName), w.node("node2")
+			path, receiver := filepath.Join(dir, inbox.FileName), w.node("node2")
 			if how == "at the start" {
 				if err := os.WriteFile(path, nil, 0o600); err != nil {
 					t.Fatal(err)
@@ -113,7 +114,7 @@ func TestSendersWaitForDisabledInbox(t *testing.T) {
 			receiver.appear()
 			o := w.node("node1").open(t, t.TempDir(), Config{noSync: true, MaxAttempts: 1})
 			put(t, o, "node2", "1")
-			testwait.For(t, "the sender knows the cause", func() bool { return strings.Contains(o.Receivers()[0].Problem, inboxFileName) })
+			testwait.For(t, "the sender knows the cause", func() bool { return strings.Contains(o.Receivers()[0].Problem, inbox.FileName) })
 			if s := b.Stats(); s.Disabled == "" || s.Remedy == "" || s.Handled > 0 {
 				t.Errorf("%+v", s)
 			}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -14,10 +13,10 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/outbox/internal/inbox"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -196,27 +195,11 @@ func TestResultThatIsDamagedAtItsReceiverIsMissing(t *testing.T) {
 	id := put(t, o, "node2", "spoilt", Options{Result: true})
 	testwait.For(t, "it is handled", func() bool { return b.Stats().Handled == 1 })
 	b.Close()
-	spoil(t, filepath.Join(dir, inboxFileName), "spoilt", true)
+	spoil(t, filepath.Join(dir, inbox.FileName), "spoilt", true)
 	w.change(func() { w.fault = nil })
 	w.node("node2").inbox(t, dir, echo)
 	if j, err := o.Wait(t.Context(), id); j.State != JobDone || j.Result != nil || !strings.Contains(j.Text, "at node2 is damaged") {
 		t.Errorf("%+v, %v", j, err)
-	}
-}
-
-func TestInboxEvictsTheResultsOfTheSenderWithTheMost(t *testing.T) {
-	b := newNetwork().node("node2").inbox(t, "", echo)
-	b.cfg.maxOutputBytes = 8 << 10
-	for seq := range uint64(20) {
-		key := watermarkKey([]string{"modest", "greedy"}[min(seq, 1)], codec.OutboxStream{})
-		err := b.Update(t.Context(), func(tx *Tx) error {
-			b.writeOutput(tx, key, &codec.OutboxOutput{Seq: seq})
-			return nil
-		})
-		keys := Outputs(b)
-		if err != nil || len(keys) > 8 || !slices.Contains(keys, outputKey(key, seq)) || !strings.HasPrefix(keys[len(keys)-1], "modest") {
-			t.Fatalf("%q, %v", keys, err)
-		}
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/outbox/internal/inbox"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -14,14 +15,14 @@ import (
 var (
 	// ErrNotNow is returned by a Handler to postpone a message. The message is retried without counting a
 	// failure, and later messages wait behind it.
-	ErrNotNow = errors.New("not now")
+	ErrNotNow = inbox.ErrNotNow
 
 	// ErrNever is returned by a Handler to report a permanent failure. The message becomes a dead letter
 	// immediately. A sender whose release predates ErrNever counts an ordinary failure.
-	ErrNever = errors.New("the message can never be handled")
+	ErrNever = inbox.ErrNever
 
 	// ErrRemoved is the cancellation cause of a Handler's context when the sender has removed the message.
-	ErrRemoved = errors.New("the sender canceled the message")
+	ErrRemoved = inbox.ErrRemoved
 
 	// ErrDiskFull means that nothing was stored because the disk is full. A later attempt may succeed.
 	ErrDiskFull = store.ErrDiskFull
@@ -47,12 +48,10 @@ var (
 	ErrNoGroup = errors.New("the Once option requires a group as the receiver")
 
 	// ErrReadOnly is returned for a write within Inbox.View.
-	ErrReadOnly = errors.New("a View is read-only")
+	ErrReadOnly = inbox.ErrReadOnly
 
 	// ErrTxOver means that a Tx was used after its function returned.
-	ErrTxOver = errors.New("the transaction has finished")
-
-	errForbidden = unicast.ErrForbidden // said by an Inbox
+	ErrTxOver = inbox.ErrTxOver
 
 	// ErrClosed means that the Outbox or Inbox is closed. It also matches net.ErrClosed.
 	ErrClosed = store.ErrClosed
@@ -69,6 +68,12 @@ type notNowFor time.Duration
 
 func (notNowFor) Error() string { return ErrNotNow.Error() }
 func (notNowFor) Unwrap() error { return ErrNotNow }
+
+// requestedPause returns the duration of the NotNowFor in err, or 0.
+func requestedPause(err error) time.Duration {
+	pause, _ := errors.AsType[notNowFor](err)
+	return time.Duration(pause)
+}
 
 // boundedPause returns the pause that a sender makes for a NotNowFor.
 func boundedPause(asked time.Duration) time.Duration {

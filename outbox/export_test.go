@@ -12,6 +12,12 @@ func WithoutSync(out *Config, in *InboxConfig) { out.noSync, in.noSync = true, t
 // LimitTasks makes the pool of a group small.
 func LimitTasks(c *Config, n int) { c.maxTasks = n }
 
+// The names of buckets and keys in an inbox's file.
+const (
+	receiptBucket, receiptCount = "\x00receipts", "\x00"
+	outputBucket, outputTotal   = "\x00outputs", "\x00"
+)
+
 // Receipts returns the number of receipts in b.
 func Receipts(b *Inbox) (n int) {
 	_ = b.View(func(tx *Tx) error {
@@ -41,7 +47,7 @@ func Outputs(b *Inbox) (keys []string) {
 func BeforeCommit(o *Outbox, disk func() error) { o.store.SetCommit(commitAfter(disk)) }
 
 // BeforeInboxCommit is BeforeCommit for an Inbox.
-func BeforeInboxCommit(b *Inbox, disk func() error) { b.store.SetCommit(commitAfter(disk)) }
+func BeforeInboxCommit(b *Inbox, disk func() error) { b.impl.Store().SetCommit(commitAfter(disk)) }
 
 func commitAfter(disk func() error) func(*bbolt.Tx) error {
 	return func(tx *bbolt.Tx) error {

@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/fsutil"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/outbox/internal/inbox"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -127,7 +128,7 @@ func TestOpenWithoutRoomForAnyCommit(t *testing.T) {
 	if err := errors.Join(o.Close(), own.Close()); err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{fileName, inboxFileName} {
+	for _, name := range []string{fileName, inbox.FileName} {
 		if err := store.PunchUnused(filepath.Join(disk, name)); err != nil {
 			t.Fatal(err)
 		}

@@ -5,21 +5,21 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/outbox/internal/inbox"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -66,7 +66,7 @@ func TestTx(t *testing.T) {
 				t.Errorf("an empty value is %v", v)
 			}
 			for _, err := range []error{tx.Put("", []byte("k"), nil), tx.Put("b", nil, nil), tx.Put("\x00marks", []byte("k"), nil),
-				tx.Put("b", make([]byte, 40<<10), nil), tx.Put("b", []byte("k"), make([]byte, maxTxBytes+1))} {
+				tx.Put("b", make([]byte, 40<<10), nil), tx.Put("b", []byte("k"), make([]byte, 16<<20+1))} {
 				if err == nil {
 					t.Error("a bad key is accepted")
 				}
@@ -197,106 +197,6 @@ func TestHandleTimeout(t *testing.T) {
 	}
 }
 
-// What strangers send is refused, and what waits is bounded.
-func TestInboxRefuses(t *testing.T) { synctest.Test(t, testInboxRefuses) }
-
-func testInboxRefuses(t *testing.T) {
-	w := newNetwork()
-	stuck, at := make(chan struct{}), make(chan struct{}, 10)
-	node2 := w.node("node2")
-	b, err := OpenInbox("", node2, node2, HandlerFunc(func(context.Context, *Tx, Message) error {
-		at <- struct{}{}
-		<-stuck
-		return nil
-	}), InboxConfig{MaxWaiting: 1000, Logger: silent})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer b.Close()
-	wantStatus := func(err error, want codec.Status) {
-		t.Helper()
-		r, ok := errors.AsType[*refusal](err)
-		if !ok || r.ReplyStatus() != want {
-			t.Errorf("%v, want status %v", err, want)
-		}
-	}
-	_, err = b.accept(t.Context(), "node1", []byte("hello"))
-	wantStatus(err, codec.StatusMalformed)
-	batch := codec.OutboxBatch{Stream: codec.OutboxStream{1}, First: 1, Items: []codec.OutboxItem{{Put: time.Now(), Body: make([]byte, 800)}}}
-	body, err := batch.Append(nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	first := make(chan error)
-	go func() {
-		_, err := b.accept(t.Context(), "node1", body)
-		first <- err
-	}()
-	<-at
-	_, err = b.accept(t.Context(), "node3", body)
-	wantStatus(err, codec.StatusBusy)
-	close(stuck)
-	if err := <-first; err != nil {
-		t.Error(err)
-	}
-	over, cancel := context.WithCancel(t.Context())
-	cancel()
-	if _, err := b.accept(over, "node1", body); err == nil {
-		t.Error("an answer for a call that is over")
-	}
-	if s := b.Stats(); s.Malformed != 1 || s.Busy != 1 || s.Handled != 1 {
-		t.Errorf("%+v", s)
-	}
-	testwait.For(t, "nothing waits", func() bool { return b.Stats().Waiting == 0 })
-	b.Close()
-	_, err = b.accept(t.Context(), "node1", body)
-	wantStatus(err, codec.StatusClosing)
-	if _, err := OpenInbox("", node2, node2, nil, InboxConfig{}); err == nil {
-		t.Error("no handler")
-	}
-	for _, cfg := range []InboxConfig{{MaxWaiting: -1}} {
-		if _, err := OpenInbox("", node2, node2, HandlerFunc(journal), cfg); err == nil {
-			t.Errorf("%+v is accepted", cfg)
-		}
-	}
-}
-
-// Whoever sends many batches at once finds its share taken, and others find room.
-func TestSharesOfWaiting(t *testing.T) {
-	t.Parallel()
-	stuck, at := make(chan struct{}), make(chan struct{}, 10)
-	node2 := newNetwork().node("node2")
-	b, err := OpenInbox("", node2, node2, HandlerFunc(func(context.Context, *Tx, Message) error {
-		at <- struct{}{}
-		<-stuck
-		return nil
-	}), InboxConfig{MaxWaiting: 4000, Logger: silent})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer b.Close()
-	var calls sync.WaitGroup
-	defer calls.Wait()
-	defer close(stuck)
-	offer := func(from string) {
-		calls.Go(func() {
-			_, _ = offers(t, b, from, newStream(), message(strings.Repeat("x", 300)))
-		})
-	}
-	offer("mallory")
-	<-at
-	for range 9 {
-		offer("mallory")
-	}
-	testwait.For(t, "its share is taken", func() bool { return b.Stats().Busy == 8 })
-	offer("honest")
-	testwait.For(t, "another one finds room", func() bool {
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		return b.shares["honest"] > 0
-	})
-}
-
 // A second Inbox on one mailbox is refused, and leaves the first alone.
 func TestOneInbox(t *testing.T) {
 	t.Parallel()
@@ -362,7 +262,7 @@ func TestInboxIsAnOlderCopy(t *testing.T) {
 	put(t, o, "node2", "1")
 	flush(t, o)
 	b.Close()
-	copyFile(t, filepath.Join(dir, inboxFileName), filepath.Join(older, inboxFileName))
+	copyFile(t, filepath.Join(dir, inbox.FileName), filepath.Join(older, inbox.FileName))
 	b = w.node("node2").inbox(t, dir, journal)
 	put(t, o, "node2", "2")
 	put(t, o, "node2", "3")
@@ -426,15 +326,15 @@ func TestDamagedWatermark(t *testing.T) {
 	put(t, o, "node2", "1")
 	flush(t, o)
 	b.Close()
-	s, err := store.Open(dir, inboxFileName, true, wrapStoreError)
+	s, err := store.Open(dir, inbox.FileName, true, wrapStoreError)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := s.Update(func(tx *bbolt.Tx) error {
-		k, v := tx.Bucket(bucketWatermarks).Cursor().First()
+		k, v := tx.Bucket([]byte("marks")).Cursor().First()
 		v = bytes.Clone(v)
 		v[len(v)-1] ^= 1
-		return tx.Bucket(bucketWatermarks).Put(bytes.Clone(k), v)
+		return tx.Bucket([]byte("marks")).Put(bytes.Clone(k), v)
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -464,14 +364,14 @@ func TestDamagedWatermark(t *testing.T) {
 func TestDamagedInbox(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, inboxFileName), bytes.Repeat([]byte("not a database "), 2000), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, inbox.FileName), bytes.Repeat([]byte("not a database "), 2000), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	node := newNetwork().node("node2")
 	if _, err := OpenInbox(dir, node, node, HandlerFunc(journal), InboxConfig{Logger: silent}); !errors.As(err, new(*DamagedError)) {
 		t.Error(err)
 	}
-	if err := os.Rename(filepath.Join(dir, inboxFileName), filepath.Join(dir, fileName)); err != nil {
+	if err := os.Rename(filepath.Join(dir, inbox.FileName), filepath.Join(dir, fileName)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := Open(dir, node, node, Config{Logger: silent}); !errors.As(err, new(*DamagedError)) {
@@ -517,56 +417,81 @@ func TestVolatileInbox(t *testing.T) {
 	}
 }
 
-// Who has waited longest since its last turn comes first, so that a slow handler gets to
-// every sender, also to one that gave up waiting and came again.
-func TestSendersTakeTurns(t *testing.T) { synctest.Test(t, testSendersTakeTurns) }
-
-func testSendersTakeTurns(t *testing.T) {
-	begun, goOn := make(chan string), make(chan struct{})
-	b := newNetwork().node("node1").inbox(t, "", func(_ context.Context, _ *Tx, m Message) error {
-		begun <- m.From
-		<-goOn
-		return nil
-	})
-	var calls sync.WaitGroup
-	defer calls.Wait()
-	next := make(map[string]uint64)
-	waits := func(from string) {
-		t.Helper()
-		batch := codec.OutboxBatch{
-			Stream: codec.OutboxStream{1, byte(next[from])}, First: 1,
-			Items: []codec.OutboxItem{{Put: time.Now(), Topic: "topic"}},
-		}
-		next[from]++
-		body, err := batch.Append(nil)
-		if err != nil {
+// A node that may send nothing leaves no trace, and a line in the log now and then. Its own
+// outbox gets rid of what it holds all the same, and goes on when it is allowed to.
+func TestForbiddenSender(t *testing.T) {
+	t.Parallel()
+	w := newNetwork()
+	w.policy = func(string, string) bool { return false }
+	o := w.node("node1").open(t, t.TempDir(), Config{MaxAttempts: 2, MaxBackoff: time.Millisecond})
+	node2 := w.node("node2")
+	var log bytes.Buffer
+	b, err := OpenInbox("", node2, node2, HandlerFunc(journal), InboxConfig{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer b.Close()
+	items := make([]codec.OutboxItem, codec.MaxOutboxItems)
+	for i := range items {
+		items[i] = codec.OutboxItem{Skip: 1, Reason: codec.SkipLost}
+	}
+	for range 10 {
+		if _, err := offers(t, b, "mallory", newStream(), items...); err != nil {
 			t.Fatal(err)
 		}
-		b.mu.Lock()
-		before := b.waiting
-		b.mu.Unlock()
-		calls.Go(func() {
-			if _, err := b.accept(t.Context(), from, body); err != nil {
-				t.Errorf("%s: %v", from, err)
-			}
-		})
-		testwait.For(t, from+" waits", func() bool {
-			b.mu.Lock()
-			defer b.mu.Unlock()
-			return b.waiting > before
-		})
 	}
-	waits("first")
-	if from := <-begun; from != "first" {
-		t.Errorf("it is the turn of %s", from)
+	node2.appear()
+	for _, body := range []string{"1", "2", "3"} {
+		put(t, o, "node2", body)
 	}
-	waits("first")
-	waits("second")
-	for _, want := range []string{"second", "first"} {
-		goOn <- struct{}{}
-		if from := <-begun; from != want {
-			t.Errorf("it is the turn of %s, want %s", from, want)
+	flush(t, o)
+	if s := o.Stats(); s.Failed != 3 || s.Missed != 0 || s.Diverged != 0 {
+		t.Errorf("%+v", s)
+	}
+	if s := b.Stats(); s.Streams != 0 || s.Commits != 0 || s.Forbidden != 6 {
+		t.Errorf("%+v", s)
+	}
+	w.change(func() { w.policy = nil })
+	put(t, o, "node2", "4")
+	flush(t, o)
+	wantEffects(t, b, "4")
+	if s := o.Stats(); s.Missed != 0 || s.Delivered != 1 {
+		t.Errorf("%+v", s)
+	}
+	b.Close()
+	if n := strings.Count(log.String(), "acknowledged are missing"); n > 100 {
+		t.Errorf("the log has %d lines for %d messages", n, 10*len(items))
+	}
+}
+
+// offers brings a batch of a stream to b, as an outbox of that node does. The numbers of the
+// items begin with 1.
+func offers(t *testing.T, b *Inbox, from string, stream codec.OutboxStream, items ...codec.OutboxItem) (codec.OutboxReply, error) {
+	t.Helper()
+	batch := codec.OutboxBatch{Stream: stream, First: 1, Items: items}
+	body, err := batch.Append(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	answer, err := b.impl.Accept(t.Context(), from, body)
+	if err != nil {
+		return codec.OutboxReply{}, err
+	}
+	reply, err := codec.ParseOutboxReply(answer)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return reply, nil
+}
+
+func TestOpenInboxChecksItsArguments(t *testing.T) {
+	node2 := newNetwork().node("node2")
+	if _, err := OpenInbox("", node2, node2, nil, InboxConfig{}); err == nil {
+		t.Error("no handler")
+	}
+	for _, cfg := range []InboxConfig{{MaxWaiting: -1}} {
+		if _, err := OpenInbox("", node2, node2, HandlerFunc(journal), cfg); err == nil {
+			t.Errorf("%+v is accepted", cfg)
 		}
 	}
-	goOn <- struct{}{}
 }

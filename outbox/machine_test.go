@@ -105,7 +105,7 @@ func runMachine(t *testing.T, rt *rapid.T) {
 		},
 		"crashIn": func(*rapid.T) {
 			m.inAlive.Store(false)
-			m.inDir = m.crash(m.in.store)
+			m.inDir = m.crash(m.in.impl.Store())
 			m.in.Close()
 			m.openIn()
 		},
@@ -260,7 +260,7 @@ func (m *machine) late(rt *rapid.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), testwait.Limit)
 	defer cancel()
 	n := rapid.IntRange(0, 1000).Draw(rt, "copy") // how many there are is not the same each time
-	_, _ = m.in.accept(ctx, "node1", slices.Clone(copies[n%len(copies)]))
+	_, _ = m.in.impl.Accept(ctx, "node1", slices.Clone(copies[n%len(copies)]))
 }
 
 // check: what has had its effect is what was put, in order, but for some with a time to live.
@@ -313,7 +313,10 @@ func (m *machine) checkJobs() {
 		}
 		var want []byte
 		if id.Seq >= firstJobID {
-			want, _ = readCommitted(m.in.store, "results", []byte(m.want[i]))
+			_ = m.in.View(func(tx *Tx) error {
+				want = tx.Get("results", []byte(m.want[i]))
+				return nil
+			})
 		}
 		if err != nil || j.State != JobDone || !bytes.Equal(j.Result, want) {
 			m.rt.Fatalf("%s is %s with %q, want %q: %v %s", m.want[i], j.State, bytes.TrimSpace(j.Result), bytes.TrimSpace(want), err, j.Text)

@@ -51,15 +51,3 @@ func (o *Outbox) Usage() []meter.Limit {
 		meter.Count("outbox_receivers", int(s.Receivers), maxReceivers, ""),
 	}
 }
-
-// Usage returns the limits at which the Inbox makes senders wait, with their current usage.
-//
-// Deprecated:
-// Internal to Parley. Use parley.Node.Limits.
-func (b *Inbox) Usage() []meter.Limit {
-	s := b.Stats()
-	return []meter.Limit{
-		meter.Bytes("inbox_bytes", s.Waiting, b.cfg.MaxWaiting, "Config.Inbox.MaxWaiting"),
-		meter.Count("inbox_streams", s.Streams, b.cfg.maxStreams, ""),
-	}
-}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"log/slog"
 	"strconv"
 	"strings"
 	"sync"
@@ -15,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/ratelog"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -70,7 +72,9 @@ type Outbox struct {
 	cfg   Config
 	store *store.Store
 	clock clock
-	counters[Stats]
+	log   *slog.Logger
+	quiet *ratelog.Log // rate-limited, for events that peers can cause
+	counters
 
 	ctx      context.Context // ends with Close, with cause ErrClosed
 	cancel   context.CancelCauseFunc
@@ -153,7 +157,8 @@ func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
 		acks:        make(map[string][][16]byte),
 	}
 	friend.Of(o).o = o
-	o.openLog(cfg.Logger, o.name, "outbox")
+	o.log = cfg.Logger.With(slog.String("node", o.name), slog.String("service", "outbox"))
+	o.quiet = ratelog.New(o.log)
 	o.ownLimit.Store(codec.MaxBody)
 	o.memory.open(o.mail)
 	if err := o.openFile(dir); err != nil {

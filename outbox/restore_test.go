@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
+	"github.com/parley-mesh/parley/outbox/internal/inbox"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -42,7 +43,7 @@ func TestRandomRestores(t *testing.T) {
 
 func testRandomRestores(t *testing.T, name string) {
 	random, w := testwait.Rand(name), newNetwork()
-	outPath, inPath := filepath.Join(t.TempDir(), fileName), filepath.Join(t.TempDir(), inboxFileName)
+	outPath, inPath := filepath.Join(t.TempDir(), fileName), filepath.Join(t.TempDir(), inbox.FileName)
 	var (
 		o        *Outbox
 		b        *Inbox
@@ -194,7 +195,7 @@ func TestRestoredMessageWhoseSkipIsForgottenRunsAgain(t *testing.T) {
 		w, dir := newNetwork(), t.TempDir()
 		o := w.node("node1").open(t, dir, Config{noSync: true})
 		var removed []ID
-		for range keptSkips + 2 {
+		for range inbox.KeptSkips + 2 {
 			removed = append(removed, put(t, o, "node2", "removed"))
 			put(t, o, "node2", "kept")
 		}
@@ -248,7 +249,7 @@ func TestJumpIsNotCounted(t *testing.T) {
 	first := put(t, o, "node2", "1")
 	flush(t, o)
 	o.Close()
-	backup := contentOf(t, filepath.Join(inDir, inboxFileName))
+	backup := contentOf(t, filepath.Join(inDir, inbox.FileName))
 	o = w.node("node1").open(t, dir, Config{noSync: true})
 	second := put(t, o, "node2", "2")
 	flush(t, o)
@@ -261,7 +262,7 @@ func TestJumpIsNotCounted(t *testing.T) {
 		t.Errorf("%+v; %+v", s, o.Stats())
 	}
 	b.Close()
-	putBack(t, filepath.Join(inDir, inboxFileName), backup)
+	putBack(t, filepath.Join(inDir, inbox.FileName), backup)
 	b = w.node("node2").inbox(t, inDir, journal)
 	put(t, o, "node2", "3")
 	flush(t, o)

@@ -1,10 +1,7 @@
 package outbox
 
 import (
-	"log/slog"
 	"sync"
-
-	"github.com/parley-mesh/parley/internal/ratelog"
 )
 
 // Stats is a snapshot of an Outbox's state and counters. Counters start at zero on Open.
@@ -44,31 +41,23 @@ type Stats struct {
 	WriteError string
 }
 
-// counters has the counters and the logs of an Outbox or Inbox.
-type counters[S any] struct {
-	log   *slog.Logger
-	quiet *ratelog.Log // for what peers cause
-
+// counters accumulates the Stats. It has its own lock, so code that holds any other lock can count an event.
+type counters struct {
 	counting sync.Mutex
-	stats    S // without the gauges
+	stats    Stats // without the gauges
 }
 
-func (l *counters[S]) openLog(to *slog.Logger, node, service string) {
-	l.log = to.With(slog.String("node", node), slog.String("service", service))
-	l.quiet = ratelog.New(l.log)
-}
-
-// count adds n to a field of l.stats.
-func (l *counters[S]) count(field *uint64, n uint64) {
-	l.counting.Lock()
-	defer l.counting.Unlock()
+// count adds n to a field of c.stats.
+func (c *counters) count(field *uint64, n uint64) {
+	c.counting.Lock()
+	defer c.counting.Unlock()
 	*field += n
 }
 
-func (l *counters[S]) counted() S {
-	l.counting.Lock()
-	defer l.counting.Unlock()
-	return l.stats
+func (c *counters) counted() Stats {
+	c.counting.Lock()
+	defer c.counting.Unlock()
+	return c.stats
 }
 
 // Stats returns a snapshot.
@@ -86,43 +75,5 @@ func (o *Outbox) Stats() Stats {
 			s.Receivers++
 		}
 	}
-	return s
-}
-
-// InboxStats is a snapshot of an Inbox's state and counters. Counters start at zero on OpenInbox.
-type InboxStats struct {
-	Waiting int // bytes of batches that are queued or being handled
-	Streams int // sender streams remembered
-
-	Handled                uint64 // messages whose effect was committed
-	Duplicates             uint64 // copies of messages already handled or skipped
-	Failures, NotNow       uint64 // handler errors that count as failures, and ErrNotNow results
-	Forbidden              uint64 // rejections by this node's policy
-	Expired                uint64 // messages that expired before their turn
-	Skipped                uint64 // messages that their senders withdrew
-	Missed                 uint64 // included in Skipped: messages that this inbox acknowledged and then lost; see Stats.Missed
-	Forgotten              uint64 // streams, group message receipts and results that were evicted by newer ones
-	Busy, Malformed        uint64 // batches rejected
-	Commits, CommitsFailed uint64 // transactions
-	Damaged                uint64 // damaged items found on disk
-
-	// Disabled explains why the Inbox rejects all calls and includes the file's path. Remedy tells the
-	// operator how to fix it. Both are empty unless the file is unusable, or was replaced or truncated while
-	// open.
-	Disabled, Remedy string
-
-	// WriteError is the error from the latest write. It is empty if that write succeeded or if Disabled is
-	// set. While writes are failing, a test write is made at least every 30 seconds, so the error clears once
-	// its cause is fixed.
-	WriteError string
-}
-
-// Stats returns a snapshot.
-func (b *Inbox) Stats() InboxStats {
-	s := b.counted()
-	s.Disabled, s.Remedy, s.WriteError = b.store.Condition()
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	s.Waiting, s.Streams = b.waiting, b.streams
 	return s
 }

@@ -16,6 +16,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/outbox/internal/inbox"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -99,8 +100,8 @@ func TestNoAcknowledgementAfterFailedSync(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
 	o, b := w.node("node1").open(t, t.TempDir(), Config{}), w.node("node2").inbox(t, t.TempDir(), journal)
-	failMetaSync(t, b.store)
-	unblock := blockCopy(t, b.store)
+	failMetaSync(t, b.impl.Store())
+	unblock := blockCopy(t, b.impl.Store())
 	put(t, o, "node2", "1")
 	testwait.For(t, "a second attempt", func() bool { s := o.Stats(); return s.Unanswered+s.Delivered > 1 })
 	if o.Stats().Delivered > 0 {
@@ -157,7 +158,7 @@ func TestReopenIsTriedAgain(t *testing.T) {
 func TestReadReopens(t *testing.T) {
 	t.Parallel()
 	b := newNetwork().node("node2").inbox(t, t.TempDir(), journal)
-	loseMapping(t, b.store)
+	loseMapping(t, b.impl.Store())
 	wantEffects(t, b)
 }
 
@@ -165,7 +166,7 @@ func TestOtherPageSizes(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{1 << 10, 64 << 10} {
 		dir := t.TempDir()
-		path := filepath.Join(dir, inboxFileName)
+		path := filepath.Join(dir, inbox.FileName)
 		db, err := bbolt.Open(path, 0o600, &bbolt.Options{PageSize: size, NoFreelistSync: true})
 		if err != nil || db.Close() != nil {
 			t.Fatal(err)
@@ -174,7 +175,7 @@ func TestOtherPageSizes(t *testing.T) {
 		if err := os.Truncate(path, int64(2*size-1)); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := store.Open(dir, inboxFileName, false, wrapStoreError); !errors.As(err, new(*DamagedError)) {
+		if _, err := store.Open(dir, inbox.FileName, false, wrapStoreError); !errors.As(err, new(*DamagedError)) {
 			t.Errorf("less than two pages of %d bytes: %v", size, err)
 		}
 	}

@@ -167,7 +167,7 @@ var securityClaims = map[string][]string{
 	"Fair shares": {
 		"cluster.TestShortLivedInstances", "cluster.TestChecksOfOneNameAreLimited",
 		"cluster.TestInstancesShareLimits", "cluster.TestMemberThatComesAndGoes", "unicast/internal/once.TestKeysOfOthers",
-		"unicast/internal/once.TestStartsOfOthers", "broadcast.TestOneSenderLeavesRoom", "outbox.TestStreamsOfOneSender",
+		"unicast/internal/once.TestStartsOfOthers", "broadcast.TestOneSenderLeavesRoom", "outbox/internal/inbox.TestStreamsOfOneSender",
 		"outbox.TestForbiddenSender",
 	},
 	"Relays": {

@@ -1,10 +1,7 @@
-package outbox
+package inbox
 
 import (
-	"bytes"
 	"fmt"
-	"log/slog"
-	"strings"
 	"testing"
 	"time"
 
@@ -23,7 +20,7 @@ func offers(t *testing.T, b *Inbox, from string, stream codec.OutboxStream, item
 	if err != nil {
 		t.Fatal(err)
 	}
-	answer, err := b.accept(t.Context(), from, body)
+	answer, err := b.Accept(t.Context(), from, body)
 	if err != nil {
 		return codec.OutboxReply{}, err
 	}
@@ -41,13 +38,7 @@ func message(body string) codec.OutboxItem {
 // small opens an Inbox that knows so many streams.
 func small(t *testing.T, dir string, streams int) *Inbox {
 	t.Helper()
-	node := newNetwork().node("node2")
-	b, err := OpenInbox(dir, node, node, HandlerFunc(journal), InboxConfig{Logger: silent, noSync: true, maxStreams: streams})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { b.Close() })
-	return b
+	return new(fakeNode).open(t, dir, journal, Config{NoSync: true, maxStreams: streams})
 }
 
 // However many streams a member begins, it takes no place of others: neither who is new
@@ -108,7 +99,7 @@ func TestQuietStreamsGiveWay(t *testing.T) {
 	}
 	b.Close()
 
-	s, err := store.Open(dir, inboxFileName, false, wrapStoreError)
+	s, err := store.Open(dir, FileName, false, unwrapped)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -146,52 +137,5 @@ func TestQuietStreamsGiveWay(t *testing.T) {
 		if known := b.Stats().Duplicates > before; known == forgotten {
 			t.Errorf("the stream of node%d is known: %v", i, known)
 		}
-	}
-}
-
-// A node that may send nothing leaves no trace, and a line in the log now and then. Its own
-// outbox gets rid of what it holds all the same, and goes on when it is allowed to.
-func TestForbiddenSender(t *testing.T) {
-	t.Parallel()
-	w := newNetwork()
-	w.policy = func(string, string) bool { return false }
-	o := w.node("node1").open(t, t.TempDir(), Config{MaxAttempts: 2, MaxBackoff: time.Millisecond})
-	node2 := w.node("node2")
-	var log bytes.Buffer
-	b, err := OpenInbox("", node2, node2, HandlerFunc(journal), InboxConfig{Logger: slog.New(slog.NewTextHandler(&log, nil))})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer b.Close()
-	items := make([]codec.OutboxItem, codec.MaxOutboxItems)
-	for i := range items {
-		items[i] = codec.OutboxItem{Skip: 1, Reason: codec.SkipLost}
-	}
-	for range 10 {
-		if _, err := offers(t, b, "mallory", newStream(), items...); err != nil {
-			t.Fatal(err)
-		}
-	}
-	node2.appear()
-	for _, body := range []string{"1", "2", "3"} {
-		put(t, o, "node2", body)
-	}
-	flush(t, o)
-	if s := o.Stats(); s.Failed != 3 || s.Missed != 0 || s.Diverged != 0 {
-		t.Errorf("%+v", s)
-	}
-	if s := b.Stats(); s.Streams != 0 || s.Commits != 0 || s.Forbidden != 6 {
-		t.Errorf("%+v", s)
-	}
-	w.change(func() { w.policy = nil })
-	put(t, o, "node2", "4")
-	flush(t, o)
-	wantEffects(t, b, "4")
-	if s := o.Stats(); s.Missed != 0 || s.Delivered != 1 {
-		t.Errorf("%+v", s)
-	}
-	b.Close()
-	if n := strings.Count(log.String(), "acknowledged are missing"); n > 100 {
-		t.Errorf("the log has %d lines for %d messages", n, 10*len(items))
 	}
 }

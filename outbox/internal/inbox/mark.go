@@ -1,4 +1,4 @@
-package outbox
+package inbox
 
 import (
 	"cmp"
@@ -18,7 +18,7 @@ type watermark struct {
 	last    uint64              // all items up to this one are settled
 	at      uint64              // the last item that was handled; 0: none
 	check   uint32              // of that item; see codec.OutboxCheck
-	skipped []codec.OutboxRange // that the sender may not know of yet, and up to keptSkips before those
+	skipped []codec.OutboxRange // that the sender may not know of yet, and up to KeptSkips before those
 	used    time.Time           // when it was written, by the machine's clock; zero in older files
 	trimmed bool                // forget has dropped ranges from skipped
 }
@@ -78,10 +78,10 @@ func (m *watermark) encode(key string) []byte {
 	return store.AddChecksum("mark "+key, b)
 }
 
-// decodeWatermark decodes a stored watermark. Its error is a *DamagedError.
+// decodeWatermark decodes a stored watermark. Its error is a *store.DamagedError.
 func decodeWatermark(key string, value []byte) (m watermark, err error) {
 	sender := key[:max(len(key)-17, 0)]
-	b, err := verifyChecksum("mark of "+delivery.DisplayName(sender), "mark "+key, value, watermarkSize)
+	b, err := store.VerifyChecksum("mark of "+delivery.DisplayName(sender), "mark "+key, value, watermarkSize)
 	if err != nil {
 		return watermark{last: math.MaxUint64}, err
 	}
@@ -95,10 +95,10 @@ func decodeWatermark(key string, value []byte) (m watermark, err error) {
 	return m, nil
 }
 
-// keptSkips is how many skipped ranges a watermark keeps although their sender knows of them. A sender that is restored
+// KeptSkips is how many skipped ranges a watermark keeps although their sender knows of them. A sender that is restored
 // from a backup asks about them again, and makes dead letters of their messages. With an older backup it starts
 // a new stream instead; see knows.
-const keptSkips = 32
+const KeptSkips = 32
 
 // skipsUpTo returns the number of ranges that end at acked or earlier.
 func (m *watermark) skipsUpTo(acked uint64) (n int) {
@@ -108,9 +108,9 @@ func (m *watermark) skipsUpTo(acked uint64) (n int) {
 	return n
 }
 
-// forget drops the ranges that the sender knows of, except for the latest keptSkips.
+// forget drops the ranges that the sender knows of, except for the latest KeptSkips.
 func (m *watermark) forget(acked uint64) {
-	if n := m.skipsUpTo(acked) - keptSkips; n > 0 {
+	if n := m.skipsUpTo(acked) - KeptSkips; n > 0 {
 		m.skipped, m.trimmed = m.skipped[n:], true
 	}
 }
@@ -126,7 +126,7 @@ func (m *watermark) skip(last uint64) {
 	m.last = last
 }
 
-// watermark returns what is remembered of a stream.
+// watermark returns the watermark of a stream. An error with found means that the watermark is damaged.
 func (g *sharedCommit) watermark(key string) (m watermark, found bool, err error) {
 	tx := &Tx{base: g.base, layers: []*layer{g.layer}}
 	v := tx.Get(watermarkBucket, []byte(key))

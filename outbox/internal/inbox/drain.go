@@ -1,4 +1,4 @@
-package outbox
+package inbox
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 const (
@@ -180,7 +181,7 @@ func (b *Inbox) recordStopped(ctx context.Context, stopped []*run) {
 		}
 		return nil
 	})
-	if err != nil && !errors.Is(err, ErrClosed) {
+	if err != nil && !errors.Is(err, store.ErrClosed) {
 		b.log.Debug("cannot record the interrupted jobs", "err", err)
 	}
 }

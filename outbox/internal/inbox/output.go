@@ -1,4 +1,4 @@
-package outbox
+package inbox
 
 import (
 	"cmp"
@@ -34,11 +34,7 @@ const (
 	outputOverhead = 13
 )
 
-// SetResult sets the result of the message being handled. The sender stores the result if the Handler returns
-// nil and Message.WantsResult is set. SetResult copies body and does not begin the transaction.
-//
-// If SetResult is not called, or body exceeds the message size limit of either node, the job is done without a
-// result, and the sender is told the reason.
+// SetResult copies body as the handler's result. It does not begin the transaction.
 func (tx *Tx) SetResult(body []byte) {
 	if !tx.over {
 		tx.result = append([]byte{}, body...)
@@ -56,7 +52,7 @@ func (b *Inbox) decodeOutput(key string, seq uint64, value []byte) *codec.Outbox
 	if value == nil {
 		return nil
 	}
-	content, err := verifyChecksum("its result at "+b.name, "output "+outputKey(key, seq), value, outputHeader-store.HeaderSize)
+	content, err := store.VerifyChecksum("its result at "+b.name, "output "+outputKey(key, seq), value, outputHeader-store.HeaderSize)
 	if err != nil {
 		b.damaged(err)
 		return &codec.OutboxOutput{Seq: seq, Missing: true, Body: []byte(err.Error())}
@@ -161,12 +157,12 @@ func (b *Inbox) layerWithUnstored() *layer {
 func (b *Inbox) commitOrHold(l *layer) error {
 	var held map[string][]byte
 	err := b.commit(l)
-	if errors.Is(err, ErrDiskFull) && len(l.buckets[outputBucket]) > 0 {
+	if errors.Is(err, store.ErrDiskFull) && len(l.buckets[outputBucket]) > 0 {
 		held = l.buckets[outputBucket]
 		delete(l.buckets, outputBucket)
 		err = b.commit(l)
 	}
-	if err != nil && !errors.Is(err, ErrUncertain) {
+	if err != nil && !errors.Is(err, store.ErrUncertain) {
 		return err
 	}
 	b.unstored = b.trimUnstored(held)

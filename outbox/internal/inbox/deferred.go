@@ -1,8 +1,10 @@
-package outbox
+package inbox
 
 import (
 	"context"
 	"errors"
+
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 var errRollback = errors.New("rolled back")
@@ -12,7 +14,7 @@ var errRollback = errors.New("rolled back")
 type deferredTx struct {
 	Tx
 	inbox *Inbox
-	op    *inboxOp   // nil: not begun, or ended
+	op    *op        // nil: not begun, or ended
 	lent  *Tx        // the worker's, with the same layers
 	end   chan error // takes the result of the transaction to the worker
 }
@@ -26,12 +28,12 @@ func (b *Inbox) deferredTx() *deferredTx {
 func (d *deferredTx) borrowWorker() error {
 	lent := make(chan *Tx)
 	d.end = make(chan error)
-	j := &inboxOp{ctx: context.Background(), ofHandler: true, update: func(tx *Tx) error {
+	j := &op{ctx: context.Background(), ofHandler: true, update: func(tx *Tx) error {
 		lent <- tx
 		return <-d.end
 	}}
 	if d.inbox.enqueue(j) != nil {
-		return ErrClosed
+		return store.ErrClosed
 	}
 	defer d.inbox.calls.Done() // the owner of d is counted itself
 	select {
@@ -45,15 +47,15 @@ func (d *deferredTx) borrowWorker() error {
 
 // submit adds the writes of last, and returns the op that ends with their commit. With canWait, that commit
 // may wait for company if it has not begun.
-func (d *deferredTx) submit(canWait bool, last func(*Tx) error) (*inboxOp, error) {
+func (d *deferredTx) submit(canWait bool, last func(*Tx) error) (*op, error) {
 	if j := d.op; j != nil {
 		d.op = nil
 		d.end <- last(d.lent)
 		return j, nil
 	}
-	j := &inboxOp{ctx: context.Background(), ofHandler: true, noUserCode: true, canWait: canWait, update: last}
+	j := &op{ctx: context.Background(), ofHandler: true, noUserCode: true, canWait: canWait, update: last}
 	if d.inbox.enqueue(j) != nil {
-		return nil, ErrClosed
+		return nil, store.ErrClosed
 	}
 	d.inbox.calls.Done() // the owner of d is counted itself
 	return j, nil

@@ -1,4 +1,4 @@
-package outbox
+package inbox
 
 import (
 	"bytes"
@@ -12,12 +12,8 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// Tx is a transaction on the application's key-value buckets, which are stored in the Inbox's file. Its writes
-// are committed atomically with the record that the message was handled. Reads observe the transaction's own
-// writes.
-//
-// A Tx must be used by one goroutine, and is valid only until the function that received it returns. The
-// caller owns the slices that Get and Range return.
+// Tx is a transaction of a handler, an Update or a View. It is not a bbolt transaction: it buffers its writes in a
+// layer, which the worker later commits together with others. outbox.Tx documents the methods.
 type Tx struct {
 	base     *view
 	layers   []*layer // what was written and is not committed; the last is this one's
@@ -71,7 +67,7 @@ func (l *layer) merge(top *layer) {
 	l.bytes += top.bytes
 }
 
-// Get returns the value of key, or nil if there is none. An empty value is not nil.
+// Get returns a copy of the value of key, or nil.
 func (tx *Tx) Get(bucket string, key []byte) []byte {
 	if !tx.usable() {
 		return nil
@@ -89,12 +85,7 @@ func (tx *Tx) Get(bucket string, key []byte) []byte {
 // watermarkBucket is the name that the watermarks have here: no program's bucket can have it.
 const watermarkBucket = "\x00marks"
 
-// Put sets the value of key.
-//
-// Errors:
-//   - an empty key, or a bucket name that is empty or begins with a zero byte
-//   - *codec.LimitError: a key over 32 KiB, or a transaction over 16 MiB
-//   - ErrReadOnly, ErrTxOver
+// Put sets the value of key in one of the application's buckets.
 func (tx *Tx) Put(bucket string, key, value []byte) error {
 	top, err := tx.writes(bucket, key)
 	if err != nil {
@@ -107,7 +98,7 @@ func (tx *Tx) Put(bucket string, key, value []byte) error {
 	return nil
 }
 
-// Delete removes key if it exists. It returns the same errors as Put.
+// Delete removes key from one of the application's buckets.
 func (tx *Tx) Delete(bucket string, key []byte) error {
 	top, err := tx.writes(bucket, key)
 	if err != nil {
@@ -136,8 +127,7 @@ func (tx *Tx) writes(bucket string, key []byte) (*layer, error) {
 	return tx.top(), nil
 }
 
-// Range yields the pairs whose keys begin with prefix, in byte order. Writes during the
-// iteration do not appear.
+// Range yields copies of the pairs whose keys begin with prefix, in byte order.
 func (tx *Tx) Range(bucket string, prefix []byte) iter.Seq2[[]byte, []byte] {
 	return func(yield func(k, v []byte) bool) {
 		if !tx.usable() {

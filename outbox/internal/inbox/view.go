@@ -1,4 +1,4 @@
-package outbox
+package inbox
 
 import (
 	"bytes"
@@ -18,16 +18,10 @@ const (
 	chunkBytes   = 1 << 20
 )
 
-// View runs fn in a read-only transaction on a snapshot of the inbox. Messages continue to be handled while fn
-// runs. fn may call Update and View, but not Close.
-//
-// Errors:
-//   - the error returned by fn
-//   - *codec.LimitError: more than 64 MiB were overwritten while fn was reading
-//   - ErrClosed, *StoreError
+// View runs fn in a read-only transaction on a snapshot, without blocking the worker.
 func (b *Inbox) View(fn func(*Tx) error) error {
 	if !b.beginCall() {
-		return ErrClosed
+		return store.ErrClosed
 	}
 	defer b.calls.Done()
 

@@ -1,4 +1,4 @@
-package outbox
+package inbox
 
 import (
 	"cmp"
@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // Messages that are handled together share a commit, so the first one waits for the last.
@@ -23,12 +24,12 @@ const (
 	shareBytes = 4 << 20
 )
 
-// inboxCommitDelay is the longest store.CommitDelay. It only delays the acknowledgment of a job.
-const inboxCommitDelay = 8 * time.Millisecond
+// maxCommitDelay is the longest store.CommitDelay. It only delays the acknowledgment of a job.
+const maxCommitDelay = 8 * time.Millisecond
 
 // work runs the ops until the Inbox is closed. Ops that wait at the same time share a commit.
 func (b *Inbox) work() {
-	delay := store.CommitDelay{Max: inboxCommitDelay}
+	delay := store.CommitDelay{Max: maxCommitDelay}
 	for {
 		b.mu.Lock()
 		ops, closed, ended := b.ops, b.closed, b.ended
@@ -40,14 +41,14 @@ func (b *Inbox) work() {
 		switch {
 		case len(ops) == 0 && ended:
 			return
-		case !slices.ContainsFunc(ops, (*inboxOp).isDue):
+		case !slices.ContainsFunc(ops, (*op).isDue):
 			b.putBack(ops)
 			select {
 			case <-b.wake:
 			case <-b.store.RecheckDue():
 				b.store.Recheck()
 			}
-		case slices.ContainsFunc(ops, func(j *inboxOp) bool { return !j.canWait }):
+		case slices.ContainsFunc(ops, func(j *op) bool { return !j.canWait }):
 			b.commitSome(ops)
 		case !delay.IsOver():
 			b.putBack(ops)
@@ -61,7 +62,7 @@ func (b *Inbox) work() {
 }
 
 // isDue reports whether the worker has something to do for j, even if no other op comes.
-func (j *inboxOp) isDue() bool {
+func (j *op) isDue() bool {
 	if !j.parked || !j.isFresh() || j.ctx.Err() != nil {
 		return true
 	}
@@ -70,31 +71,31 @@ func (j *inboxOp) isDue() bool {
 
 // isFresh reports whether j is a streamed batch that may still wait, or go on after a commit.
 // An answer before its last item would make the sender repeat all that it has in flight.
-func (j *inboxOp) isFresh() bool {
+func (j *op) isFresh() bool {
 	return j.batch.Streamed && time.Since(j.arrived) < delivery.FreshTime
 }
 
 // putBack puts ops at the head of the line.
-func (b *Inbox) putBack(ops []*inboxOp) {
+func (b *Inbox) putBack(ops []*op) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.ops = slices.Concat(ops, b.ops)
 }
 
 // rejectNew fails all ops but the transactions of running handlers, which it returns.
-func (b *Inbox) rejectNew(ops []*inboxOp) (rest []*inboxOp) {
+func (b *Inbox) rejectNew(ops []*op) (rest []*op) {
 	for _, j := range ops {
 		if j.ofHandler {
 			rest = append(rest, j)
 		} else {
-			b.finish([]*inboxOp{j}, ErrClosed)
+			b.finish([]*op{j}, store.ErrClosed)
 		}
 	}
 	return rest
 }
 
 // finish ends ops with the error of their commit, which may be nil.
-func (b *Inbox) finish(ops []*inboxOp, err error) {
+func (b *Inbox) finish(ops []*op, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, j := range ops {
@@ -107,11 +108,11 @@ func (b *Inbox) finish(ops []*inboxOp, err error) {
 // again, and at the end of the line a slow handler would never get to it.
 //
 // The mailbox may pass on the batches of one sender in any order, so they are sorted too.
-func (b *Inbox) line(ops []*inboxOp) {
-	if len(b.served) > maxReceivers {
+func (b *Inbox) line(ops []*op) {
+	if len(b.served) > maxServed {
 		clear(b.served)
 	}
-	slices.SortStableFunc(ops, func(x, y *inboxOp) int { return cmp.Compare(b.served[x.from], b.served[y.from]) })
+	slices.SortStableFunc(ops, func(x, y *op) int { return cmp.Compare(b.served[x.from], b.served[y.from]) })
 
 	// Senders that have had no turn yet are mixed, so each sender's batches trade only their own places.
 	var places map[string][]int
@@ -124,11 +125,11 @@ func (b *Inbox) line(ops []*inboxOp) {
 		}
 	}
 	for _, own := range places {
-		sorted := make([]*inboxOp, len(own))
+		sorted := make([]*op, len(own))
 		for n, i := range own {
 			sorted[n] = ops[i]
 		}
-		slices.SortStableFunc(sorted, func(x, y *inboxOp) int { return cmp.Compare(x.batch.First, y.batch.First) })
+		slices.SortStableFunc(sorted, func(x, y *op) int { return cmp.Compare(x.batch.First, y.batch.First) })
 		for n, i := range own {
 			ops[i] = sorted[n]
 		}
@@ -136,13 +137,13 @@ func (b *Inbox) line(ops []*inboxOp) {
 }
 
 // commitSome runs as many of ops as may share a commit, commits, and puts the rest back.
-func (b *Inbox) commitSome(ops []*inboxOp) {
+func (b *Inbox) commitSome(ops []*op) {
 	g := &sharedCommit{
 		inbox: b, layer: b.layerWithUnstored(), base: &view{store: b.store, undo: newLayer()},
 		tally: make(map[*uint64]uint64), end: time.Now().Add(shareTime),
 	}
 	b.line(ops)
-	var ran, parked []*inboxOp
+	var ran, parked []*op
 	var awaited, hasReceipt bool
 	for len(ops) > 0 && (len(ran) == 0 || !g.over()) {
 		j := ops[0]
@@ -169,7 +170,7 @@ func (b *Inbox) commitSome(ops []*inboxOp) {
 	b.putBack(slices.Concat(parked, ops))
 
 	err := b.commitOrHold(g.layer)
-	if err == nil || errors.Is(err, ErrUncertain) { // readers see it either way
+	if err == nil || errors.Is(err, store.ErrUncertain) { // readers see it either way
 		for field, n := range g.tally {
 			b.count(field, n)
 		}
@@ -177,10 +178,10 @@ func (b *Inbox) commitSome(ops []*inboxOp) {
 		b.streams += g.streams
 		b.mu.Unlock()
 	}
-	var answered []*inboxOp
+	var answered []*op
 	for _, j := range ran {
 		if j.unfinished && err == nil {
-			b.putBack([]*inboxOp{j})
+			b.putBack([]*op{j})
 		} else {
 			answered = append(answered, j)
 		}
@@ -239,7 +240,7 @@ func (g *sharedCommit) over() bool {
 }
 
 // run does one operation. What it writes goes into g.layer when it succeeds.
-func (g *sharedCommit) run(j *inboxOp) {
+func (g *sharedCommit) run(j *op) {
 	j.parked, j.unfinished = false, false
 	switch {
 	case j.ctx.Err() != nil:
@@ -255,7 +256,7 @@ func (g *sharedCommit) run(j *inboxOp) {
 }
 
 // update runs the function of j with a Tx, and takes over its writes if it succeeds.
-func (g *sharedCommit) update(j *inboxOp) (err error) {
+func (g *sharedCommit) update(j *op) (err error) {
 	tx := &Tx{base: g.base, layers: []*layer{g.layer, newLayer()}}
 	if j.noUserCode {
 		err = j.update(tx)
@@ -270,7 +271,7 @@ func (g *sharedCommit) update(j *inboxOp) (err error) {
 }
 
 // batch handles the items of a batch, until one fails or the commit is due.
-func (g *sharedCommit) batch(j *inboxOp) {
+func (g *sharedCommit) batch(j *op) {
 	in, batch := g.inbox, &j.batch
 	key := watermarkKey(j.from, batch.Stream)
 	awaited := j.running
@@ -285,7 +286,7 @@ func (g *sharedCommit) batch(j *inboxOp) {
 	m, found, err := g.watermark(key)
 	j.reply = codec.OutboxReply{Inbox: in.id, Most: in.most()}
 	if err != nil {
-		if errors.As(err, new(*StoreError)) {
+		if !found { // the file could not be read
 			j.Err = err
 			return
 		}
@@ -336,7 +337,7 @@ func (g *sharedCommit) batch(j *inboxOp) {
 
 // items settles the items of a batch. The sender repeats those that are left, except that a fresh
 // streamed batch goes on after the commit.
-func (g *sharedCommit) items(j *inboxOp, m *watermark) {
+func (g *sharedCommit) items(j *op, m *watermark) {
 	batch := &j.batch
 	seq := batch.First
 	for i := range batch.Items {
@@ -360,7 +361,7 @@ func (g *sharedCommit) items(j *inboxOp, m *watermark) {
 }
 
 // item settles the item of that number, or says in j.reply why not.
-func (g *sharedCommit) item(j *inboxOp, m *watermark, seq uint64, it *codec.OutboxItem) (settled bool) {
+func (g *sharedCommit) item(j *op, m *watermark, seq uint64, it *codec.OutboxItem) (settled bool) {
 	in := g.inbox
 	if it.Skip > 0 {
 		last := seq + it.Skip - 1
@@ -389,7 +390,7 @@ func (g *sharedCommit) item(j *inboxOp, m *watermark, seq uint64, it *codec.Outb
 	}
 	if err := in.checkPolicy(j.ctx, j.from, it); err != nil || j.stranger {
 		// It counts as a failure, so that it is dead-lettered in the end and holds up no other.
-		j.reply.Verdict, j.reply.Text = codec.OutboxFailed, cmp.Or(err, errForbidden).Error()
+		j.reply.Verdict, j.reply.Text = codec.OutboxFailed, cmp.Or(err, unicast.ErrForbidden).Error()
 		return false
 	}
 	if j.hasFullReply() || !g.handle(j, seq, it) {

@@ -1,4 +1,4 @@
-package outbox
+package inbox
 
 import (
 	"context"
@@ -6,15 +6,11 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast"
 )
 
-func testMember(t *testing.T, w *network) *groupMember {
-	node := w.node("w1")
-	b, err := OpenInbox("", node, node, HandlerFunc(func(context.Context, *Tx, Message) error { return nil }), InboxConfig{Logger: silent, maxStreams: 16})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { b.Close() })
+func testMember(t *testing.T, node *fakeNode) *groupMember {
+	b := node.open(t, "", func(context.Context, *Tx, Message) error { return nil }, Config{maxStreams: 16})
 	return newGroupMember(b, nil, 0)
 }
 
@@ -30,8 +26,8 @@ func stateAt(t *testing.T, m *groupMember, from string, j codec.OutboxJob) codec
 }
 
 func TestQueryOvertakesItsJob(t *testing.T) {
-	w := newNetwork()
-	m := testMember(t, w)
+	node := new(fakeNode)
+	m := testMember(t, node)
 	job := codec.OutboxJob{ID: [16]byte{1}, Attempt: 7}
 	if state := stateAt(t, m, "front", job); state != codec.AttemptNotBegun || m.begin("front", &job) {
 		t.Errorf("the state is %d, or the job began after all", state)
@@ -39,15 +35,15 @@ func TestQueryOvertakesItsJob(t *testing.T) {
 	if !m.begin("other", &job) {
 		t.Error("one sender's query closed the attempt of another")
 	}
-	w.policy = func(string, string) bool { return false }
+	node.forbidsAll = true
 	query, _ := job.Append(nil)
-	if _, err := m.answerQuery(t.Context(), "front", query); !errors.Is(err, errForbidden) {
+	if _, err := m.answerQuery(t.Context(), "front", query); !errors.Is(err, unicast.ErrForbidden) {
 		t.Errorf("against the policy: %v", err)
 	}
 }
 
 func TestReceiptsAreEvictedFromTheSenderWithTheMost(t *testing.T) {
-	m := testMember(t, newNetwork())
+	m := testMember(t, new(fakeNode))
 	handle := func(from string, id byte) {
 		m.handle(t.Context(), from, &codec.OutboxJob{ID: [16]byte{id}, Item: &codec.OutboxItem{}})
 	}
@@ -56,8 +52,8 @@ func TestReceiptsAreEvictedFromTheSenderWithTheMost(t *testing.T) {
 		handle("flood", id)
 	}
 	handle("quiet", 0)
-	if s := m.Stats(); Receipts(m.Inbox) != 16 || s.Handled != 41 || s.Forgotten != 25 {
-		t.Errorf("%d receipts, %+v", Receipts(m.Inbox), s)
+	if s := m.Stats(); countReceipts(m.Inbox) != 16 || s.Handled != 41 || s.Forgotten != 25 {
+		t.Errorf("%d receipts, %+v", countReceipts(m.Inbox), s)
 	}
 	if stateAt(t, m, "quiet", codec.OutboxJob{}) != codec.AttemptHandled || stateAt(t, m, "flood", codec.OutboxJob{}) == codec.AttemptNotBegun {
 		t.Error("a handled message is reported as unhandled")
@@ -68,7 +64,7 @@ func TestReceiptsAreEvictedFromTheSenderWithTheMost(t *testing.T) {
 }
 
 func TestResultsAreEvictedFromTheSenderWithTheMost(t *testing.T) {
-	m := testMember(t, newNetwork())
+	m := testMember(t, new(fakeNode))
 	fail := func(from string, attempt uint64) {
 		job := &codec.OutboxJob{Attempt: attempt}
 		m.begin(from, job)
@@ -94,27 +90,15 @@ func TestResultsAreEvictedFromTheSenderWithTheMost(t *testing.T) {
 	}
 }
 
-// olderPeers is a Sender whose peers do not read headers.
-type olderPeers struct{ fakeNode }
-
-func (olderPeers) ReadsHeaders(context.Context, string) (bool, error) { return false, nil }
-
-func TestOlderReceiversGetNoHeaders(t *testing.T) {
-	w := newNetwork()
-	w.node("old").inbox(t, "", func(_ context.Context, _ *Tx, m Message) error {
-		if !m.Headers.IsZero() || string(m.Body) != "body" {
-			t.Errorf("%+v", m)
+// countReceipts returns the number of receipts in b.
+func countReceipts(b *Inbox) (n int) {
+	_ = b.View(func(tx *Tx) error {
+		for k := range tx.Range(receiptBucket, nil) {
+			if string(k) != receiptCount {
+				n++
+			}
 		}
 		return nil
 	})
-	o, err := Open(t.TempDir(), olderPeers{w.node("new")}, w.node("new"), Config{Logger: silent, noSync: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer o.Close()
-	headers, _ := codec.NewHeaders("a", "b")
-	if _, err := o.Put(codec.WithHeaders(t.Context(), headers), "old", "", []byte("body"), Options{}); err != nil {
-		t.Fatal(err)
-	}
-	flush(t, o)
+	return n
 }

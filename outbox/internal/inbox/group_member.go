@@ -1,4 +1,4 @@
-package outbox
+package inbox
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -114,7 +115,7 @@ func (m *groupMember) acceptJob(ctx context.Context, from string, body []byte) (
 		return nil, &refusal{codec.StatusForbidden, err}
 	}
 	if !m.beginCall() {
-		return nil, &refusal{codec.StatusClosing, ErrClosed}
+		return nil, &refusal{codec.StatusClosing, store.ErrClosed}
 	}
 	defer m.calls.Done()
 	result := codec.OutboxResult{State: codec.AttemptPending}
@@ -244,7 +245,7 @@ func (m *groupMember) handle(call context.Context, from string, j *codec.OutboxJ
 	msg.Group = unicast.GroupOf(call)
 	var handlerErr error
 	var out *codec.OutboxOutput // not a part of r, which may be kept for long
-	handle := func(tx *Tx) error { return m.handler.Handle(r.ctx, tx, msg) }
+	handle := func(tx *Tx) error { return m.handler(r.ctx, tx, msg) }
 	goWithTx(&tx.Tx, handle, func(err error) { // counted in runs.handlers; a shutdown may give the run up before the handler returns
 		handlerErr = err
 		out = m.outputFor(0, it.MaxOutput, tx.result)
@@ -281,7 +282,7 @@ func (m *groupMember) answerQuery(ctx context.Context, from string, body []byte)
 		return nil, &refusal{codec.StatusMalformed, err}
 	}
 	if !m.allowsSome(ctx) {
-		return nil, &refusal{codec.StatusForbidden, errForbidden}
+		return nil, &refusal{codec.StatusForbidden, unicast.ErrForbidden}
 	}
 	ctx, cancel := context.WithTimeout(ctx, queryHold)
 	defer cancel()

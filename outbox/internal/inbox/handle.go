@@ -1,4 +1,4 @@
-package outbox
+package inbox
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 
 // handle runs the handler for a message that names this node, and reports whether it has succeeded.
 // Otherwise j has the verdict, or the run that goes on without the worker.
-func (g *sharedCommit) handle(j *inboxOp, seq uint64, it *codec.OutboxItem) (handled bool) {
+func (g *sharedCommit) handle(j *op, seq uint64, it *codec.OutboxItem) (handled bool) {
 	b := g.inbox
 	r := &run{key: watermarkKey(j.from, j.batch.Stream), from: j.from, topic: it.Topic, seq: seq, expires: expiryOf(it, j.arrived), maxOutput: it.MaxOutput}
 	if _, last := b.runs.find(r.key); last != nil && last.seq == seq && last.result != resultHandled {
@@ -45,7 +45,7 @@ func (g *sharedCommit) handle(j *inboxOp, seq uint64, it *codec.OutboxItem) (han
 		slow = time.After(shareTime)
 	}
 	msg := newMessage(j.from, j.batch.Stream, seq, it)
-	returned := callWithTx(&tx.Tx, func(tx *Tx) error { return b.handler.Handle(r.ctx, tx, msg) })
+	returned := callWithTx(&tx.Tx, func(tx *Tx) error { return b.handler(r.ctx, tx, msg) })
 	for {
 		select {
 		case <-claimed:
@@ -79,7 +79,7 @@ func (g *sharedCommit) handle(j *inboxOp, seq uint64, it *codec.OutboxItem) (han
 }
 
 // setVerdict puts the result of a handler that has not succeeded into the reply.
-func (j *inboxOp) setVerdict(result codec.OutboxResult) {
+func (j *op) setVerdict(result codec.OutboxResult) {
 	j.reply.Verdict, j.reply.Note, j.reply.Text = codec.OutboxNotNow, result.Note, result.Text
 	j.reply.Pause = result.Pause
 	if result.State == codec.AttemptFailed {

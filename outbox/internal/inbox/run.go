@@ -1,4 +1,4 @@
-package outbox
+package inbox
 
 import (
 	"context"
@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/failing"
 	"github.com/parley-mesh/parley/internal/timeout"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -184,7 +185,7 @@ func (x *runs) cancelAll() (cancelled []*run) {
 	defer x.mu.Unlock()
 	x.shut = true
 	for _, r := range x.active {
-		r.ctx.Cancel(ErrClosed)
+		r.ctx.Cancel(store.ErrClosed)
 		cancelled = append(cancelled, r)
 	}
 	return cancelled
@@ -204,7 +205,7 @@ func (b *Inbox) judge(r *run, err error) codec.OutboxResult {
 	result := codec.OutboxResult{State: codec.AttemptFailed, Text: strings.ToValidUTF8(r.ctx.Explain(err).Error(), "\ufffd")}
 	interrupted := errors.Is(err, unicast.ErrNoResult) || errors.Is(err, context.Canceled)
 	switch cause := context.Cause(r.ctx); {
-	case cause == ErrClosed, interrupted && b.runs.isShut():
+	case cause == store.ErrClosed, interrupted && b.runs.isShut():
 		return resultStopped
 	case cause == ErrRemoved:
 		return result
@@ -213,8 +214,8 @@ func (b *Inbox) judge(r *run, err error) codec.OutboxResult {
 	case errors.Is(err, ErrNotNow):
 		b.count(&b.stats.NotNow, 1)
 		result.State = codec.AttemptNotBegun
-		if pause, _ := errors.AsType[notNowFor](err); pause > 0 {
-			result.Pause = time.Duration(pause)
+		if pause := b.cfg.PauseOf(err); pause > 0 {
+			result.Pause = pause
 		} else if errors.Is(err, unicast.ErrNoListener) {
 			result.Note = codec.NoteNoListener
 		} else if !errors.Is(err, unicast.ErrBusy) {
@@ -296,7 +297,7 @@ func (b *Inbox) answerRun(ctx context.Context, from string, body []byte) ([]byte
 		return nil, &refusal{codec.StatusMalformed, err}
 	}
 	if !b.allowsSome(ctx) {
-		return nil, &refusal{codec.StatusForbidden, errForbidden}
+		return nil, &refusal{codec.StatusForbidden, unicast.ErrForbidden}
 	}
 	none := codec.OutboxRun{ID: asked.ID}.Append(nil)
 	r, _ := b.runs.find(watermarkKey(from, asked.ID))

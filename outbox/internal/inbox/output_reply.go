@@ -1,4 +1,4 @@
-package outbox
+package inbox
 
 import (
 	"encoding/binary"
@@ -11,7 +11,7 @@ import (
 // This file has how the outputs of a stream get into the replies to its batches.
 
 // gatherOutputs deletes the outputs of a stream that its batch acknowledges, and puts the others into the reply.
-func (g *sharedCommit) gatherOutputs(j *inboxOp, key string, last uint64) error {
+func (g *sharedCommit) gatherOutputs(j *op, key string, last uint64) error {
 	j.outputBytes = 0
 	if j.batch.ReplyKiB == 0 {
 		return nil
@@ -30,7 +30,7 @@ func (g *sharedCommit) gatherOutputs(j *inboxOp, key string, last uint64) error 
 }
 
 // addOutput adds out to the reply, unless it is nil.
-func (j *inboxOp) addOutput(out *codec.OutboxOutput) {
+func (j *op) addOutput(out *codec.OutboxOutput) {
 	if out != nil && j.maxReply > 0 {
 		out = limitOutput(out, j.maxReply-delivery.AnswerOverhead) // a node may have restarted with a lower limit
 		j.reply.Outputs = append(j.reply.Outputs, *out)
@@ -39,11 +39,11 @@ func (j *inboxOp) addOutput(out *codec.OutboxOutput) {
 }
 
 // hasFullReply reports whether the sender must fetch the outputs before more messages are handled.
-func (j *inboxOp) hasFullReply() bool { return j.outputBytes > j.maxReply/2 }
+func (j *op) hasFullReply() bool { return j.outputBytes > j.maxReply/2 }
 
 // encodeReply returns the reply of j. If its outputs make it too large, it tells only of the earlier messages.
 // The sender then repeats the others, which are duplicates, and gets their outputs.
-func (j *inboxOp) encodeReply() ([]byte, error) {
+func (j *op) encodeReply() ([]byte, error) {
 	r := &j.reply
 	for {
 		body, err := r.Append(nil)

@@ -1,4 +1,4 @@
-package outbox
+package inbox
 
 import (
 	"errors"
@@ -12,7 +12,7 @@ import (
 // A View keeps its snapshot while updates change the file and make it grow.
 func TestUpdateWithinView(t *testing.T) {
 	t.Parallel()
-	b := newNetwork().node("node2").inbox(t, "", journal)
+	b := openTemporary(t, journal)
 	const n = 1000
 	key := func(i int) []byte { return fmt.Appendf(nil, "%04d", i) }
 	each := func(first, step int, do func(*Tx, []byte) error) {
@@ -58,7 +58,7 @@ func TestUpdateWithinView(t *testing.T) {
 
 func TestViewFallsTooFarBehind(t *testing.T) {
 	t.Parallel()
-	b := newNetwork().node("node2").inbox(t, "", journal)
+	b := openTemporary(t, journal)
 	err := b.View(func(tx *Tx) error {
 		tx.base.undo.bytes = maxUndoBytes
 		if err := b.Update(t.Context(), func(tx *Tx) error { return tx.Put("b", []byte("k"), []byte("new")) }); err != nil {
@@ -76,7 +76,7 @@ func TestViewFallsTooFarBehind(t *testing.T) {
 
 // A loop that moves entries does not meet them again.
 func TestRangeIgnoresItsOwnWrites(t *testing.T) {
-	b, visited := newNetwork().node("node2").inbox(t, "", journal), ""
+	b, visited := openTemporary(t, journal), ""
 	err := b.Update(t.Context(), func(tx *Tx) (err error) {
 		for _, k := range []byte("abcdefgh") {
 			err = errors.Join(err, tx.Put("b", []byte{k}, nil))

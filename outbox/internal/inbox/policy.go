@@ -1,4 +1,4 @@
-package outbox
+package inbox
 
 import (
 	"context"
@@ -7,9 +7,10 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/access"
+	"github.com/parley-mesh/parley/unicast"
 )
 
-var errResultForbidden = fmt.Errorf("%w; for a job with a result, the policy must also allow request on the topic", errForbidden)
+var errResultForbidden = fmt.Errorf("%w; for a job with a result, the policy must also allow request on the topic", unicast.ErrForbidden)
 
 // checkPolicy returns why this node's policy rejects a message, and counts that. A sender that may not
 // request gets no reply by way of a result either.
@@ -17,7 +18,7 @@ func (b *Inbox) checkPolicy(ctx context.Context, from string, it *codec.OutboxIt
 	switch {
 	case !b.allows(ctx, "outbox", it.Topic):
 		b.countForbidden(ctx, from, "outbox", it.Topic)
-		return errForbidden
+		return unicast.ErrForbidden
 	case it.MaxOutput > 0 && !b.allows(ctx, "request", it.Topic):
 		b.countForbidden(ctx, from, "request", it.Topic)
 		return errResultForbidden

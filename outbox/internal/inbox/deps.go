@@ -1,0 +1,64 @@
+package inbox
+
+import (
+	"context"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/auth/access"
+	"github.com/parley-mesh/parley/internal/failing"
+	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// deps holds the optional interfaces of an Inbox's mailbox and node.
+type deps struct {
+	sizeLimit        wiring.SizeLimited // nil: no limit is reported to senders
+	authorizer       wiring.Authorizer  // nil: only the node's policy applies to topics
+	senderAuthorizer senderAuthorizer   // nil: only the node's policy applies to senders
+	recorder         failureRecorder    // nil: failures do not appear in the node's status report
+	lingering        lingeringMailbox   // nil: senders cannot poll or cancel running handlers
+	groups           groupMailbox       // nil: groups are not supported
+	node             wiring.Instanced   // nil: groups are not supported
+}
+
+func resolveDeps(m access.Mailbox, n Named) deps {
+	var d deps
+	d.sizeLimit, _ = m.(wiring.SizeLimited)
+	d.authorizer, _ = m.(wiring.Authorizer)
+	d.senderAuthorizer, _ = m.(senderAuthorizer)
+	d.recorder, _ = m.(failureRecorder)
+	d.lingering, _ = m.(lingeringMailbox)
+	d.groups, _ = m.(groupMailbox)
+	d.node, _ = n.(wiring.Instanced)
+	return d
+}
+
+// senderAuthorizer is a mailbox that knows whether its policy allows a sender to use any topic at all.
+type senderAuthorizer interface {
+	AllowsSome(ctx context.Context, kind string) bool
+}
+
+// failureRecorder is a mailbox that collects policy rejections and failing jobs for the node's status report.
+type failureRecorder interface {
+	wiring.ResultRecorder
+	Failing() *failing.Table
+}
+
+// lingeringMailbox is a mailbox whose shutdown waits for an Inbox.
+type lingeringMailbox interface {
+	Linger(unicast.Lingerer)
+	RoundTrip(node string) time.Duration
+}
+
+// groupMailbox is a mailbox that receives the jobs of groups.
+type groupMailbox interface {
+	Slots(group, topic string) *unicast.Slots
+	ReserveSlots(topic string, l unicast.Limiter)
+}
+
+var (
+	_ senderAuthorizer = (*unicast.Messenger)(nil)
+	_ failureRecorder  = (*unicast.Messenger)(nil)
+	_ lingeringMailbox = (*unicast.Messenger)(nil)
+	_ groupMailbox     = (*unicast.Messenger)(nil)
+)

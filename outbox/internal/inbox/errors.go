@@ -1,0 +1,26 @@
+package inbox
+
+import (
+	"errors"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// Package outbox exports these errors, and documents them.
+var (
+	ErrNotNow   = errors.New("not now")
+	ErrNever    = errors.New("the message can never be handled")
+	ErrRemoved  = errors.New("the sender canceled the message")
+	ErrReadOnly = errors.New("a View is read-only")
+	ErrTxOver   = errors.New("the transaction has finished")
+)
+
+// refusal is an error that the mailbox answers with its status.
+type refusal struct {
+	status codec.Status
+	err    error
+}
+
+func (r *refusal) Error() string             { return r.err.Error() }
+func (r *refusal) Unwrap() error             { return r.err }
+func (r *refusal) ReplyStatus() codec.Status { return r.status }
