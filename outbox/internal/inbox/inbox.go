@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"math"
 	"os"
-	"slices"
 	"sync"
 	"time"
 
@@ -21,9 +20,7 @@ import (
 	"github.com/parley-mesh/parley/internal/fsutil"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/ratelog"
-	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
-	"github.com/parley-mesh/parley/unicast"
 )
 
 // most returns the largest batch that the mailbox accepts, in bytes, or 0 if it does not say.
@@ -103,34 +100,6 @@ type Inbox struct {
 	wake    chan struct{} // buffered
 	worker  sync.WaitGroup
 	closing await.Once
-}
-
-// op is a batch, or an Update.
-type op struct {
-	from    string
-	batch   codec.OutboxBatch
-	size    int
-	arrived time.Time
-	update  func(*Tx) error // not nil: it is an Update
-
-	// Of a streamed batch. The worker sets them, and keeps such an op in its line.
-	unfinished bool // its commit was due, or its handler left the worker, before its last item; batch has the rest
-	parked     bool // it waits for the batch before it, or for running
-
-	ofHandler  bool // the update is the transaction of a running handler
-	noUserCode bool // the update runs none of the program's code, so it is quick
-	canWait    bool // it may wait to share a commit; see store.CommitDelay
-	collecting bool // the batch only gets the result of an earlier one, and begins no handler
-	running    *run // set by the worker: the handler for this stream goes on without it
-
-	stranger bool // nothing is known of the stream, and its sender may send nothing
-
-	maxReply    int64 // in bytes; 0: the sender reads no outputs
-	outputBytes int64 // of the reply
-
-	ctx   context.Context // of its caller; once it has ended, the op is not begun
-	reply codec.OutboxReply
-	store.Completion
 }
 
 // Buckets of the file.
@@ -239,116 +208,6 @@ func (b *Inbox) damaged(err error) {
 	b.log.Error("damaged data found on disk", slog.Any("err", err))
 }
 
-// Accept takes a batch from the mailbox and answers what became of it. If ctx ends before the worker
-// has begun with the batch, it has no effect.
-func (b *Inbox) Accept(ctx context.Context, from string, body []byte) ([]byte, error) {
-	batch, err := codec.ParseOutboxBatch(body)
-	if err != nil {
-		b.count(&b.stats.Malformed, 1)
-		return nil, &refusal{codec.StatusMalformed, err}
-	}
-	key, arrived := watermarkKey(from, batch.Stream), time.Now()
-	active, unreported := b.runs.find(key)
-	if active == nil && unreported == nil && b.runs.isShut() {
-		return nil, &refusal{codec.StatusClosing, store.ErrClosed}
-	}
-	if batch.Streamed {
-		active = nil // the handler is at an earlier batch, and is likely to be quick
-	}
-	for {
-		if active != nil {
-			if err := b.awaitRun(ctx, active, batch.Streamed); err != nil {
-				return nil, err
-			}
-		}
-		// After a wait the batch is out of date: its other messages may have been removed.
-		j := &op{from: from, batch: batch, size: len(body) + store.RecordOverhead, arrived: arrived, collecting: active != nil}
-		active, err = b.runBatch(ctx, key, j)
-		switch {
-		case err != nil:
-			return nil, err
-		case active != nil: // the worker still has j
-		case j.running == nil:
-			reply, err := j.encodeReply()
-			b.runs.answered(ctx, key, &j.reply)
-			return reply, err
-		case j.reply.Last >= batch.First: // the sender learns of the earlier messages now
-			return j.encodeReply()
-		default:
-			active = j.running
-		}
-	}
-}
-
-// runBatch has the worker answer j. If a handler for its stream holds up the worker, it returns that run instead.
-// It rejects j if other senders hold up the worker for queryHold, since the batch would be out of date.
-func (b *Inbox) runBatch(ctx context.Context, key string, j *op) (*run, error) {
-	waiting, cancel := context.WithCancel(ctx)
-	defer cancel()
-	j.ctx = waiting
-	if err := b.enqueue(j); err != nil {
-		return nil, err
-	}
-	look := time.NewTicker(delivery.FirstHold)
-	defer look.Stop()
-	var slow *run
-	for looks := 1; slow == nil && waiting.Err() == nil; looks++ {
-		select {
-		case <-j.Done:
-			cancel()
-		case <-ctx.Done():
-		case <-look.C:
-			await.Signal(b.wake) // a parked batch has waited long enough
-			slow, _ = b.runs.find(key)
-			if slow != nil && slow.hasLeft.Load() && looks == 1 {
-				slow = nil // the worker answers now, and can tell of the messages before that one
-			}
-			if slow == nil && looks >= int(queryHold/delivery.FirstHold) && b.withdraw(j) {
-				b.calls.Done()
-				return nil, &refusal{codec.StatusBusy, fmt.Errorf("%w: the handler is processing messages from other senders", unicast.ErrBusy)}
-			}
-		}
-	}
-	cancel()
-	switch err := b.wait(j); {
-	case err == nil:
-		return nil, nil
-	case ctx.Err() != nil:
-		return nil, err
-	case slow != nil:
-		return slow, nil
-	default:
-		return nil, &refusal{codec.StatusBusy, err}
-	}
-}
-
-// enqueue queues j for the worker, and counts its caller among b.calls.
-func (b *Inbox) enqueue(j *op) error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.ended || b.closed && !j.ofHandler {
-		return &refusal{codec.StatusClosing, store.ErrClosed}
-	}
-	// Each sender has a share, so that the others find room.
-	share, maxShare := b.shares[j.from], b.cfg.MaxWaiting/4
-	if j.batch.Streamed {
-		maxShare = b.cfg.MaxWaiting / 2
-	}
-	isFull := b.waiting > 0 && b.waiting+j.size > b.cfg.MaxWaiting || share > 0 && share+j.size > maxShare
-	if j.update == nil && isFull {
-		b.count(&b.stats.Busy, 1)
-		return &refusal{codec.StatusBusy, fmt.Errorf("%d bytes are waiting for the handler, %d of them from this node", b.waiting, share)}
-	}
-	j.Done = make(chan struct{})
-	b.waitsLocked(j, j.size)
-	b.ops = append(b.ops, j)
-	b.calls.Add(1)
-	if follows := len(b.ops) > 1 && b.ops[len(b.ops)-2].canWait; !j.canWait || !follows {
-		await.Signal(b.wake)
-	}
-	return nil
-}
-
 // beginCall counts the caller among b.calls, unless the Inbox is closed.
 func (b *Inbox) beginCall() bool {
 	b.mu.Lock()
@@ -357,15 +216,6 @@ func (b *Inbox) beginCall() bool {
 		b.calls.Add(1)
 	}
 	return !b.closed
-}
-
-// waitsLocked adds bytes, which may be negative, to those that wait for the sender of j. b.mu is held.
-func (b *Inbox) waitsLocked(j *op, bytes int) {
-	b.waiting += bytes
-	b.shares[j.from] += bytes
-	if b.shares[j.from] == 0 {
-		delete(b.shares, j.from)
-	}
 }
 
 // Update has the worker run fn in a write transaction, and waits for the commit.
@@ -378,24 +228,6 @@ func (b *Inbox) runUpdate(j *op) error {
 		return store.ErrClosed
 	}
 	return b.wait(j)
-}
-
-// wait returns the result of a queued op, and ends its caller's count among b.calls.
-func (b *Inbox) wait(j *op) error {
-	defer b.calls.Done()
-	return j.Wait(j.ctx, func() bool { return b.withdraw(j) })
-}
-
-// withdraw takes j out of the line, and reports whether it was there.
-func (b *Inbox) withdraw(j *op) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	i := slices.Index(b.ops, j)
-	if i >= 0 {
-		b.ops = slices.Delete(b.ops, i, i+1)
-		b.waitsLocked(j, -j.size)
-	}
-	return i >= 0
 }
 
 // Forget deletes the watermarks of sender, and returns their number.

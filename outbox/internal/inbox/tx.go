@@ -3,9 +3,12 @@ package inbox
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"errors"
+	"fmt"
 	"iter"
 	"maps"
+	"runtime/debug"
 	"slices"
 
 	"github.com/parley-mesh/parley/codec"
@@ -154,5 +157,114 @@ func (tx *Tx) Range(bucket string, prefix []byte) iter.Seq2[[]byte, []byte] {
 				return
 			}
 		}
+	}
+}
+
+// SetResult copies body as the handler's result. It does not begin the transaction.
+func (tx *Tx) SetResult(body []byte) {
+	if !tx.over {
+		tx.result = append([]byte{}, body...)
+	}
+}
+
+// callWithTx is goWithTx for a caller that waits for the result.
+func callWithTx(tx *Tx, fn func(*Tx) error) <-chan error {
+	done := make(chan error, 1)
+	goWithTx(tx, fn, func(err error) { done <- err })
+	return done
+}
+
+// goWithTx runs fn in a goroutine of its own, which fn may end (runtime.Goexit). That goroutine then ends tx,
+// and passes the result to then.
+func goWithTx(tx *Tx, fn func(*Tx) error, then func(error)) {
+	go func() {
+		err := errors.New("the handler exited its goroutine")
+		defer func() {
+			if v := recover(); v != nil {
+				err = &panicError{fmt.Sprint(v), string(debug.Stack())}
+			}
+			tx.over = true
+			if err == nil {
+				err = tx.err
+			}
+			then(err)
+		}()
+		err = fn(tx)
+	}()
+}
+
+type panicError struct{ text, stack string }
+
+func (e *panicError) Error() string { return "the handler panicked: " + e.text }
+
+var errRollback = errors.New("rolled back")
+
+// deferredTx is a transaction that begins at its first use. From then until its end it
+// occupies the Inbox's worker, so transactions stay serial while handlers run concurrently.
+type deferredTx struct {
+	Tx
+	inbox *Inbox
+	op    *op        // nil: not begun, or ended
+	lent  *Tx        // the worker's, with the same layers
+	end   chan error // takes the result of the transaction to the worker
+}
+
+func (b *Inbox) deferredTx() *deferredTx {
+	d := &deferredTx{inbox: b}
+	d.begin = d.borrowWorker
+	return d
+}
+
+func (d *deferredTx) borrowWorker() error {
+	lent := make(chan *Tx)
+	d.end = make(chan error)
+	j := &op{ctx: context.Background(), ofHandler: true, update: func(tx *Tx) error {
+		lent <- tx
+		return <-d.end
+	}}
+	if d.inbox.enqueue(j) != nil {
+		return store.ErrClosed
+	}
+	defer d.inbox.calls.Done() // the owner of d is counted itself
+	select {
+	case d.lent = <-lent:
+		d.op, d.base, d.layers = j, d.lent.base, d.lent.layers
+		return nil
+	case <-j.Done:
+		return j.Err
+	}
+}
+
+// submit adds the writes of last, and returns the op that ends with their commit. With canWait, that commit
+// may wait for company if it has not begun.
+func (d *deferredTx) submit(canWait bool, last func(*Tx) error) (*op, error) {
+	if j := d.op; j != nil {
+		d.op = nil
+		d.end <- last(d.lent)
+		return j, nil
+	}
+	j := &op{ctx: context.Background(), ofHandler: true, noUserCode: true, canWait: canWait, update: last}
+	if d.inbox.enqueue(j) != nil {
+		return nil, store.ErrClosed
+	}
+	d.inbox.calls.Done() // the owner of d is counted itself
+	return j, nil
+}
+
+// commit is submit that waits for the disk.
+func (d *deferredTx) commit(last func(*Tx) error) error {
+	j, err := d.submit(false, last)
+	if err != nil {
+		return err
+	}
+	<-j.Done
+	return j.Err
+}
+
+// rollback discards the writes, unless they are committed.
+func (d *deferredTx) rollback() {
+	if d.op != nil {
+		d.op = nil
+		d.end <- errRollback
 	}
 }

@@ -1,14 +1,12 @@
 package outbox
 
 import (
-	"context"
 	"errors"
 	"time"
 
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -63,26 +61,6 @@ type batchSpec struct {
 
 // errNoMemory says that too many bytes are in flight to other receivers.
 var errNoMemory = errors.New("no memory for a batch")
-
-// nextBatch is build, without headers for a receiver that would reject them.
-func (o *Outbox) nextBatch(q *queue, spec batchSpec) (*batch, error) {
-	b, err := o.build(q, spec)
-	if err != nil || !b.headers || o.headers == nil || spec.streamed {
-		return b, err
-	}
-	ctx, cancel := context.WithTimeout(o.delivering, o.timeFor(q.node, delivery.AttemptTimeout))
-	defer cancel()
-	reads, err := o.headers.ReadsHeaders(ctx, q.node)
-	if reads && err == nil {
-		return b, nil
-	}
-	o.memory.give(len(b.body))
-	if err != nil {
-		return nil, err
-	}
-	spec.noHeaders = true
-	return o.build(q, spec)
-}
 
 // builder gathers the items of a batch.
 type builder struct {

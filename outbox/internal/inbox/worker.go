@@ -2,8 +2,9 @@ package inbox
 
 import (
 	"cmp"
+	"context"
 	"errors"
-	"log/slog"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -14,7 +15,6 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
-	"github.com/parley-mesh/parley/unicast"
 )
 
 // Messages that are handled together share a commit, so the first one waits for the last.
@@ -26,6 +26,88 @@ const (
 
 // maxCommitDelay is the longest store.CommitDelay. It only delays the acknowledgment of a job.
 const maxCommitDelay = 8 * time.Millisecond
+
+// op is a batch, or an Update.
+type op struct {
+	from    string
+	batch   codec.OutboxBatch
+	size    int
+	arrived time.Time
+	update  func(*Tx) error // not nil: it is an Update
+
+	// Of a streamed batch. The worker sets them, and keeps such an op in its line.
+	unfinished bool // its commit was due, or its handler left the worker, before its last item; batch has the rest
+	parked     bool // it waits for the batch before it, or for running
+
+	ofHandler  bool // the update is the transaction of a running handler
+	noUserCode bool // the update runs none of the program's code, so it is quick
+	canWait    bool // it may wait to share a commit; see store.CommitDelay
+	collecting bool // the batch only gets the result of an earlier one, and begins no handler
+	running    *run // set by the worker: the handler for this stream goes on without it
+
+	stranger bool // nothing is known of the stream, and its sender may send nothing
+
+	maxReply    int64 // in bytes; 0: the sender reads no outputs
+	outputBytes int64 // of the reply
+
+	ctx   context.Context // of its caller; once it has ended, the op is not begun
+	reply codec.OutboxReply
+	store.Completion
+}
+
+// enqueue queues j for the worker, and counts its caller among b.calls.
+func (b *Inbox) enqueue(j *op) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.ended || b.closed && !j.ofHandler {
+		return &refusal{codec.StatusClosing, store.ErrClosed}
+	}
+	// Each sender has a share, so that the others find room.
+	share, maxShare := b.shares[j.from], b.cfg.MaxWaiting/4
+	if j.batch.Streamed {
+		maxShare = b.cfg.MaxWaiting / 2
+	}
+	isFull := b.waiting > 0 && b.waiting+j.size > b.cfg.MaxWaiting || share > 0 && share+j.size > maxShare
+	if j.update == nil && isFull {
+		b.count(&b.stats.Busy, 1)
+		return &refusal{codec.StatusBusy, fmt.Errorf("%d bytes are waiting for the handler, %d of them from this node", b.waiting, share)}
+	}
+	j.Done = make(chan struct{})
+	b.waitsLocked(j, j.size)
+	b.ops = append(b.ops, j)
+	b.calls.Add(1)
+	if follows := len(b.ops) > 1 && b.ops[len(b.ops)-2].canWait; !j.canWait || !follows {
+		await.Signal(b.wake)
+	}
+	return nil
+}
+
+// waitsLocked adds bytes, which may be negative, to those that wait for the sender of j. b.mu is held.
+func (b *Inbox) waitsLocked(j *op, bytes int) {
+	b.waiting += bytes
+	b.shares[j.from] += bytes
+	if b.shares[j.from] == 0 {
+		delete(b.shares, j.from)
+	}
+}
+
+// wait returns the result of a queued op, and ends its caller's count among b.calls.
+func (b *Inbox) wait(j *op) error {
+	defer b.calls.Done()
+	return j.Wait(j.ctx, func() bool { return b.withdraw(j) })
+}
+
+// withdraw takes j out of the line, and reports whether it was there.
+func (b *Inbox) withdraw(j *op) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	i := slices.Index(b.ops, j)
+	if i >= 0 {
+		b.ops = slices.Delete(b.ops, i, i+1)
+		b.waitsLocked(j, -j.size)
+	}
+	return i >= 0
+}
 
 // work runs the ops until the Inbox is closed. Ops that wait at the same time share a commit.
 func (b *Inbox) work() {
@@ -268,135 +350,4 @@ func (g *sharedCommit) update(j *op) (err error) {
 		g.layer.merge(tx.layers[1])
 	}
 	return err
-}
-
-// batch handles the items of a batch, until one fails or the commit is due.
-func (g *sharedCommit) batch(j *op) {
-	in, batch := g.inbox, &j.batch
-	key := watermarkKey(j.from, batch.Stream)
-	awaited := j.running
-	j.running, _ = in.runs.find(key)
-	if j.running != nil {
-		j.parked = j.isFresh()
-		return
-	}
-	if awaited != nil && awaited.seq == batch.First && awaited.result == resultHandled && len(batch.Items) > 0 {
-		batch.First, batch.Items = batch.First+1, batch.Items[1:] // that message is no duplicate
-	}
-	m, found, err := g.watermark(key)
-	j.reply = codec.OutboxReply{Inbox: in.id, Most: in.most()}
-	if err != nil {
-		if !found { // the file could not be read
-			j.Err = err
-			return
-		}
-		j.reply.Verdict = codec.OutboxDamaged
-		return
-	}
-	var oldest []stream
-	switch {
-	case found:
-	case !in.allowsSome(j.ctx):
-		// The policy lets this sender send nothing, so it gets no watermark. Its batch alone is enough
-		// for an answer, after which it dead-letters its messages.
-		j.stranger = true
-		m.last, j.reply.Inbox = batch.First-1, [16]byte{}
-	default:
-		oldest, j.Err = g.claimSlot(j.from)
-		if j.Err != nil {
-			return
-		}
-	}
-	defer m.answer(&j.reply, batch.Acked)
-	if batch.First > m.last+1 {
-		j.reply.Verdict = codec.OutboxGap
-		j.parked = j.isFresh() && !slices.Contains(g.stopped, key)
-		return
-	}
-	if !m.knows(batch) {
-		j.reply.Verdict = codec.OutboxDiverged
-		return
-	}
-	j.Err = g.gatherOutputs(j, key, m.last)
-	if j.Err != nil {
-		return
-	}
-	saved := m.last
-	m.forget(batch.Acked)
-	g.items(j, &m)
-	if j.stranger || m.last == saved && (found || j.running == nil) { // a handler that goes on needs a watermark to commit
-		return
-	}
-	m.used = time.Now()
-	g.layer.put(watermarkBucket, key, m.encode(key))
-	if !found {
-		g.streams++
-		g.forget(oldest)
-	}
-}
-
-// items settles the items of a batch. The sender repeats those that are left, except that a fresh
-// streamed batch goes on after the commit.
-func (g *sharedCommit) items(j *op, m *watermark) {
-	batch := &j.batch
-	seq := batch.First
-	for i := range batch.Items {
-		if i > 0 && g.over() {
-			if j.isFresh() && !j.stranger {
-				j.unfinished = true
-				batch.First, batch.Items = seq, batch.Items[i:]
-			}
-			return
-		}
-		it := &batch.Items[i]
-		if len(m.skipped) >= codec.MaxOutboxItems || !g.item(j, m, seq, it) {
-			if j.running != nil && j.isFresh() {
-				j.unfinished, j.parked = true, true
-				batch.First, batch.Items = seq, batch.Items[i:]
-			}
-			return
-		}
-		seq += max(it.Skip, 1)
-	}
-}
-
-// item settles the item of that number, or says in j.reply why not.
-func (g *sharedCommit) item(j *op, m *watermark, seq uint64, it *codec.OutboxItem) (settled bool) {
-	in := g.inbox
-	if it.Skip > 0 {
-		last := seq + it.Skip - 1
-		if last <= m.last {
-			return true
-		}
-		count := delivery.MessagesIn(last-m.last, 0)
-		if it.Reason == codec.SkipLost {
-			count = max(count, 1)
-			g.tally[&in.stats.Missed] += count
-			in.quiet.Error("messages that this inbox had acknowledged are missing: its file was replaced by an older copy, or it evicted its record of their sender",
-				slog.String("peer", j.from), slog.Uint64("from", m.last+1), slog.Uint64("to", last))
-		}
-		g.tally[&in.stats.Skipped] += count
-		m.skip(last)
-		return true
-	}
-	if seq <= m.last {
-		g.tally[&in.stats.Duplicates]++
-		return true
-	}
-	if it.TTL > 0 && time.Since(j.arrived) >= it.TTL {
-		g.tally[&in.stats.Expired]++
-		m.skip(seq)
-		return true
-	}
-	if err := in.checkPolicy(j.ctx, j.from, it); err != nil || j.stranger {
-		// It counts as a failure, so that it is dead-lettered in the end and holds up no other.
-		j.reply.Verdict, j.reply.Text = codec.OutboxFailed, cmp.Or(err, unicast.ErrForbidden).Error()
-		return false
-	}
-	if j.hasFullReply() || !g.handle(j, seq, it) {
-		return false
-	}
-	g.tally[&in.stats.Handled]++
-	m.last, m.at, m.check = seq, seq, codec.OutboxCheck(it)
-	return true
 }

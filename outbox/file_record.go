@@ -252,3 +252,16 @@ func (r *record) itemWithAttempt(now instant, failures uint32, maxResult int) co
 	}
 	return it
 }
+
+// verifyChecksum is store.VerifyChecksum with this package's *DamagedError.
+func verifyChecksum(what, key string, value []byte, minSize int) ([]byte, error) {
+	return verifyVersion(store.FormatVersion, what, key, value, minSize)
+}
+
+func verifyVersion(version byte, what, key string, value []byte, minSize int) ([]byte, error) {
+	content, err := store.VerifyVersion(version, what, key, value, minSize)
+	if damage, ok := errors.AsType[*store.DamagedError](err); ok {
+		return nil, (*DamagedError)(damage)
+	}
+	return content, err
+}

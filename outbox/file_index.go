@@ -2,6 +2,7 @@ package outbox
 
 import (
 	"bytes"
+	"encoding/binary"
 	"log/slog"
 	"slices"
 
@@ -9,6 +10,34 @@ import (
 
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
+
+// idKey is the key of a message where those of all receivers are together.
+func idKey(id ID) []byte {
+	return binary.BigEndian.AppendUint64(append([]byte(id.Node), 0), id.Seq)
+}
+
+func parseIDKey(k []byte) (ID, bool) {
+	if len(k) < 10 || k[len(k)-9] != 0 {
+		return ID{}, false
+	}
+	return ID{Node: string(k[:len(k)-9]), Seq: binary.BigEndian.Uint64(k[len(k)-8:])}, true
+}
+
+// nodeOfKey returns the receiver's name in an idKey.
+func nodeOfKey(k []byte) []byte { return k[:max(len(k)-9, 0)] }
+
+// timeKey sorts by time, and names a message.
+func timeKey(at instant, id ID) []byte {
+	return append(binary.BigEndian.AppendUint64(nil, uint64(at)), idKey(id)...)
+}
+
+func parseTimeKey(k []byte) (at instant, id ID, ok bool) {
+	if len(k) < 8 {
+		return 0, ID{}, false
+	}
+	id, ok = parseIDKey(k[8:])
+	return instant(binary.BigEndian.Uint64(k)), id, ok
+}
 
 // An index is a bucket of keys without values, which follow from the records of other buckets.
 // The buckets of jobs and their indexes exist from their first use on, so readers must expect nil.

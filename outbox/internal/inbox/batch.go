@@ -1,0 +1,334 @@
+package inbox
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
+	"github.com/parley-mesh/parley/outbox/internal/store"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// Accept takes a batch from the mailbox and answers what became of it. If ctx ends before the worker
+// has begun with the batch, it has no effect.
+func (b *Inbox) Accept(ctx context.Context, from string, body []byte) ([]byte, error) {
+	batch, err := codec.ParseOutboxBatch(body)
+	if err != nil {
+		b.count(&b.stats.Malformed, 1)
+		return nil, &refusal{codec.StatusMalformed, err}
+	}
+	key, arrived := watermarkKey(from, batch.Stream), time.Now()
+	active, unreported := b.runs.find(key)
+	if active == nil && unreported == nil && b.runs.isShut() {
+		return nil, &refusal{codec.StatusClosing, store.ErrClosed}
+	}
+	if batch.Streamed {
+		active = nil // the handler is at an earlier batch, and is likely to be quick
+	}
+	for {
+		if active != nil {
+			if err := b.awaitRun(ctx, active, batch.Streamed); err != nil {
+				return nil, err
+			}
+		}
+		// After a wait the batch is out of date: its other messages may have been removed.
+		j := &op{from: from, batch: batch, size: len(body) + store.RecordOverhead, arrived: arrived, collecting: active != nil}
+		active, err = b.runBatch(ctx, key, j)
+		switch {
+		case err != nil:
+			return nil, err
+		case active != nil: // the worker still has j
+		case j.running == nil:
+			reply, err := j.encodeReply()
+			b.runs.answered(ctx, key, &j.reply)
+			return reply, err
+		case j.reply.Last >= batch.First: // the sender learns of the earlier messages now
+			return j.encodeReply()
+		default:
+			active = j.running
+		}
+	}
+}
+
+// runBatch has the worker answer j. If a handler for its stream holds up the worker, it returns that run instead.
+// It rejects j if other senders hold up the worker for queryHold, since the batch would be out of date.
+func (b *Inbox) runBatch(ctx context.Context, key string, j *op) (*run, error) {
+	waiting, cancel := context.WithCancel(ctx)
+	defer cancel()
+	j.ctx = waiting
+	if err := b.enqueue(j); err != nil {
+		return nil, err
+	}
+	look := time.NewTicker(delivery.FirstHold)
+	defer look.Stop()
+	var slow *run
+	for looks := 1; slow == nil && waiting.Err() == nil; looks++ {
+		select {
+		case <-j.Done:
+			cancel()
+		case <-ctx.Done():
+		case <-look.C:
+			await.Signal(b.wake) // a parked batch has waited long enough
+			slow, _ = b.runs.find(key)
+			if slow != nil && slow.hasLeft.Load() && looks == 1 {
+				slow = nil // the worker answers now, and can tell of the messages before that one
+			}
+			if slow == nil && looks >= int(queryHold/delivery.FirstHold) && b.withdraw(j) {
+				b.calls.Done()
+				return nil, &refusal{codec.StatusBusy, fmt.Errorf("%w: the handler is processing messages from other senders", unicast.ErrBusy)}
+			}
+		}
+	}
+	cancel()
+	switch err := b.wait(j); {
+	case err == nil:
+		return nil, nil
+	case ctx.Err() != nil:
+		return nil, err
+	case slow != nil:
+		return slow, nil
+	default:
+		return nil, &refusal{codec.StatusBusy, err}
+	}
+}
+
+// batch handles the items of a batch, until one fails or the commit is due.
+func (g *sharedCommit) batch(j *op) {
+	in, batch := g.inbox, &j.batch
+	key := watermarkKey(j.from, batch.Stream)
+	awaited := j.running
+	j.running, _ = in.runs.find(key)
+	if j.running != nil {
+		j.parked = j.isFresh()
+		return
+	}
+	if awaited != nil && awaited.seq == batch.First && awaited.result == resultHandled && len(batch.Items) > 0 {
+		batch.First, batch.Items = batch.First+1, batch.Items[1:] // that message is no duplicate
+	}
+	m, found, err := g.watermark(key)
+	j.reply = codec.OutboxReply{Inbox: in.id, Most: in.most()}
+	if err != nil {
+		if !found { // the file could not be read
+			j.Err = err
+			return
+		}
+		j.reply.Verdict = codec.OutboxDamaged
+		return
+	}
+	var oldest []stream
+	switch {
+	case found:
+	case !in.allowsSome(j.ctx):
+		// The policy lets this sender send nothing, so it gets no watermark. Its batch alone is enough
+		// for an answer, after which it dead-letters its messages.
+		j.stranger = true
+		m.last, j.reply.Inbox = batch.First-1, [16]byte{}
+	default:
+		oldest, j.Err = g.claimSlot(j.from)
+		if j.Err != nil {
+			return
+		}
+	}
+	defer m.answer(&j.reply, batch.Acked)
+	if batch.First > m.last+1 {
+		j.reply.Verdict = codec.OutboxGap
+		j.parked = j.isFresh() && !slices.Contains(g.stopped, key)
+		return
+	}
+	if !m.knows(batch) {
+		j.reply.Verdict = codec.OutboxDiverged
+		return
+	}
+	j.Err = g.gatherOutputs(j, key, m.last)
+	if j.Err != nil {
+		return
+	}
+	saved := m.last
+	m.forget(batch.Acked)
+	g.items(j, &m)
+	if j.stranger || m.last == saved && (found || j.running == nil) { // a handler that goes on needs a watermark to commit
+		return
+	}
+	m.used = time.Now()
+	g.layer.put(watermarkBucket, key, m.encode(key))
+	if !found {
+		g.streams++
+		g.forget(oldest)
+	}
+}
+
+// items settles the items of a batch. The sender repeats those that are left, except that a fresh
+// streamed batch goes on after the commit.
+func (g *sharedCommit) items(j *op, m *watermark) {
+	batch := &j.batch
+	seq := batch.First
+	for i := range batch.Items {
+		if i > 0 && g.over() {
+			if j.isFresh() && !j.stranger {
+				j.unfinished = true
+				batch.First, batch.Items = seq, batch.Items[i:]
+			}
+			return
+		}
+		it := &batch.Items[i]
+		if len(m.skipped) >= codec.MaxOutboxItems || !g.item(j, m, seq, it) {
+			if j.running != nil && j.isFresh() {
+				j.unfinished, j.parked = true, true
+				batch.First, batch.Items = seq, batch.Items[i:]
+			}
+			return
+		}
+		seq += max(it.Skip, 1)
+	}
+}
+
+// item settles the item of that number, or says in j.reply why not.
+func (g *sharedCommit) item(j *op, m *watermark, seq uint64, it *codec.OutboxItem) (settled bool) {
+	in := g.inbox
+	if it.Skip > 0 {
+		last := seq + it.Skip - 1
+		if last <= m.last {
+			return true
+		}
+		count := delivery.MessagesIn(last-m.last, 0)
+		if it.Reason == codec.SkipLost {
+			count = max(count, 1)
+			g.tally[&in.stats.Missed] += count
+			in.quiet.Error("messages that this inbox had acknowledged are missing: its file was replaced by an older copy, or it evicted its record of their sender",
+				slog.String("peer", j.from), slog.Uint64("from", m.last+1), slog.Uint64("to", last))
+		}
+		g.tally[&in.stats.Skipped] += count
+		m.skip(last)
+		return true
+	}
+	if seq <= m.last {
+		g.tally[&in.stats.Duplicates]++
+		return true
+	}
+	if it.TTL > 0 && time.Since(j.arrived) >= it.TTL {
+		g.tally[&in.stats.Expired]++
+		m.skip(seq)
+		return true
+	}
+	if err := in.checkPolicy(j.ctx, j.from, it); err != nil || j.stranger {
+		// It counts as a failure, so that it is dead-lettered in the end and holds up no other.
+		j.reply.Verdict, j.reply.Text = codec.OutboxFailed, cmp.Or(err, unicast.ErrForbidden).Error()
+		return false
+	}
+	if j.hasFullReply() || !g.handle(j, seq, it) {
+		return false
+	}
+	g.tally[&in.stats.Handled]++
+	m.last, m.at, m.check = seq, seq, codec.OutboxCheck(it)
+	return true
+}
+
+// handle runs the handler for a message that names this node, and reports whether it has succeeded.
+// Otherwise j has the verdict, or the run that goes on without the worker.
+func (g *sharedCommit) handle(j *op, seq uint64, it *codec.OutboxItem) (handled bool) {
+	b := g.inbox
+	r := &run{key: watermarkKey(j.from, j.batch.Stream), from: j.from, topic: it.Topic, seq: seq, expires: expiryOf(it, j.arrived), maxOutput: it.MaxOutput}
+	if _, last := b.runs.find(r.key); last != nil && last.seq == seq && last.result != resultHandled {
+		j.setVerdict(last.result) // the request that began it had ended
+		return false
+	}
+	if j.collecting {
+		return false
+	}
+	if err := b.beginRun(context.Background(), r); err != nil {
+		j.setVerdict(codec.OutboxResult{State: codec.AttemptNotBegun, Text: err.Error()})
+		return false
+	}
+
+	// The handler of a concurrent Inbox leaves the worker if it is slow and has not used its Tx.
+	// Other senders then go on, and so do the commits of jobs whose slot it may be waiting for.
+	tx, claimed, left := b.deferredTx(), make(chan struct{}), make(chan struct{})
+	tx.base, tx.layers = g.base, []*layer{g.layer, newLayer()}
+	tx.begin = func() error {
+		select {
+		case claimed <- struct{}{}:
+			return nil
+		case <-left:
+			return tx.borrowWorker()
+		}
+	}
+	var slow <-chan time.Time
+	if b.cfg.Concurrent {
+		slow = time.After(shareTime)
+	}
+	msg := newMessage(j.from, j.batch.Stream, seq, it)
+	returned := callWithTx(&tx.Tx, func(tx *Tx) error { return b.handler(r.ctx, tx, msg) })
+	for {
+		select {
+		case <-claimed:
+			slow = nil
+		case <-slow:
+			close(left)
+			j.running = r
+			r.hasLeft.Store(true)
+			check := codec.OutboxCheck(it)
+			go func() { // counted in runs.handlers
+				b.finishRun(r, b.commitAlone(r, tx, check, <-returned))
+				await.Signal(b.wake) // for the streamed batches that are parked for r
+			}()
+			return false
+		case err := <-returned:
+			if err != nil {
+				result := b.judge(r, err)
+				b.finishRun(r, result)
+				j.setVerdict(result)
+				return false
+			}
+			g.layer.merge(tx.layers[1])
+			if out := b.outputFor(seq, r.maxOutput, tx.result); out != nil {
+				b.writeOutput(&Tx{base: g.base, layers: []*layer{g.layer}}, r.key, out)
+				j.addOutput(out)
+			}
+			b.finishRun(r, resultHandled)
+			return true
+		}
+	}
+}
+
+// setVerdict puts the result of a handler that has not succeeded into the reply.
+func (j *op) setVerdict(result codec.OutboxResult) {
+	j.reply.Verdict, j.reply.Note, j.reply.Text = codec.OutboxNotNow, result.Note, result.Text
+	j.reply.Pause = result.Pause
+	if result.State == codec.AttemptFailed {
+		j.reply.Verdict = codec.OutboxFailed
+	}
+}
+
+var errWatermarkMoved = errors.New("the sender's recorded position has changed")
+
+// commitAlone ends the transaction of a handler that has left the worker and returned err.
+func (b *Inbox) commitAlone(r *run, tx *deferredTx, check uint32, err error) codec.OutboxResult {
+	defer tx.rollback()
+	if err != nil {
+		return b.judge(r, err)
+	}
+	b.runs.claimCommit(r) // even one that was given up may commit: no other node gets this message
+	out := b.outputFor(r.seq, r.maxOutput, tx.result)
+	err = tx.commit(func(tx *Tx) error {
+		m, err := decodeWatermark(r.key, tx.Get(watermarkBucket, []byte(r.key)))
+		if err != nil || m.last+1 != r.seq { // an earlier commit has failed, or the sender was forgotten
+			return errWatermarkMoved
+		}
+		m.last, m.at, m.check, m.used = r.seq, r.seq, check, time.Now()
+		tx.top().put(watermarkBucket, r.key, m.encode(r.key))
+		b.writeOutput(tx, r.key, out)
+		return nil
+	})
+	if err != nil {
+		return notStored(err)
+	}
+	b.count(&b.stats.Handled, 1)
+	return resultHandled
+}
