@@ -16,7 +16,8 @@ import (
 // maxCommitDelay is the longest store.CommitDelay. A job can start that much later.
 const maxCommitDelay = 3 * time.Millisecond
 
-// op is one change of the file. Ops that wait at the same time share a transaction, and its sync.
+// op is one queued change to the file. Any goroutine may submit an op. The committing goroutine (Outbox.commits)
+// applies all waiting ops in one transaction, so that they share a disk sync.
 type op struct {
 	store.Completion
 	size  int64                 // bytes of the quota that are reserved for it
@@ -26,7 +27,8 @@ type op struct {
 	canWait bool // it may wait to share a commit; see store.CommitDelay
 }
 
-// change is a running transaction. It works on copies of the states and totals until it is committed.
+// change is a write transaction in progress, and its methods implement all modifications of the file. It works on
+// copies of the receivers' states and of the totals, which replace the Outbox's own only if the commit succeeds.
 type change struct {
 	o  *Outbox
 	tx *bbolt.Tx

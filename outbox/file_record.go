@@ -177,7 +177,7 @@ func jobIDOf(seqID ID, value []byte) ID {
 	return ID{seqID.Node, cmp.Or(binary.BigEndian.Uint64(value[at:]), seqID.Seq)}
 }
 
-// stored is a record as its queue has it.
+// stored is an encoded record and its key. Its slices are valid only during the transaction that read them.
 type stored struct {
 	ID         // its sequence number; Seq is 0 if the key is damaged
 	key, value []byte

@@ -16,8 +16,8 @@ const (
 	probes   = 16   // messages in a row that show that their topic is put off, and that then try whether it still is
 )
 
-// topicState is the state of a topic's new messages, or of its retries. They are kept apart so that failing messages
-// hold up no new ones. Outbox.mu guards it.
+// topicState holds the backlogs and the backoff of one topic in a pool. A topic has one for new messages and one for
+// retries, so that failing messages do not block new ones. Outbox.mu guards it.
 type topicState struct {
 	topicKey
 	backlogs   map[backlogKey]*backlog
@@ -43,8 +43,8 @@ type backlogKey struct {
 	crashSensitive bool   // see isCrashSensitive
 }
 
-// backlog is the messages of one topicState that are due and are sent alike. The mailbox pulls them one by one.
-// Outbox.mu guards it.
+// backlog lists the messages of a topicState that are ready to send and have the same routing constraints. It offers
+// them to the Messenger through a unicast.Feed. Outbox.mu guards it.
 type backlog struct {
 	key        backlogKey
 	topicState *topicState

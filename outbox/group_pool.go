@@ -41,8 +41,9 @@ func (g *groups) answerTime(member string) time.Duration {
 	return delivery.AskTime + 4*g.RoundTrip(member)
 }
 
-// pool delivers the queue of a group while it has messages. It sorts them into backlogs by topic, so that neither
-// busy nor missing handlers hold up other topics. A message that a member has pulled is a task. Outbox.mu guards all.
+// pool schedules the messages of one group. It scans the queue into backlogs by topic, so that a busy or missing
+// handler does not block other topics. When a member has a free slot, the Messenger pulls a message from a backlog,
+// and a task delivers it. Outbox.mu guards the pool and all of its parts.
 type pool struct {
 	o   *Outbox
 	q   *queue

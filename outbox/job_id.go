@@ -13,9 +13,11 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// A message has a sequence number, which is its number in its queue, and a job ID, which is the ID that users have.
-// Delivery knows only sequence numbers. A job that is delayed or retried gets a new one at the end of its queue, and keeps
-// its job ID. For a plain message the two are the same.
+// A message has two identifiers. Its sequence number is its position in a queue, and is all that delivery uses.
+// Its job ID is the ID that users see. A job that is delayed or retried gets a new sequence number, but keeps its
+// job ID. A plain message, which has none of the options Result, At and Attempts, uses its sequence number as its ID.
+//
+// Both are held in the type ID, in variables called seqID and jobID.
 
 // bucketJobIndex has the jobIndexKey of each waiting message and dead letter whose job ID is not its sequence number.
 var bucketJobIndex = []byte("places")
@@ -43,7 +45,7 @@ func (o *Outbox) newJobID() uint64 {
 // clockIsSet reports whether now is after 2004. A clock that is not set may show the same time after each boot.
 func clockIsSet(now time.Time) bool { return now.UnixMilli() >= firstJobID>>20 }
 
-// indexJob lets the job ID of a record lead to seqID.
+// indexJob maps the job ID of a record, if it has one, to seqID.
 func (c *change) indexJob(seqID ID, value []byte) {
 	if jobID := jobIDOf(seqID, value); jobID != seqID {
 		store.Must(growingBucket(c.tx, bucketJobIndex).Put(jobIndexKey(jobID, seqID), nil))

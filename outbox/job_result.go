@@ -17,7 +17,8 @@ var (
 	bucketResultTimes = []byte("endtimes") // index of their timeKeys
 )
 
-// jobResult is what stays of a message that has left the outbox, for Config.KeepResults.
+// jobResult records the outcome of a message that has left the outbox, including the handler's result if one was
+// requested. Outbox.Job reads it. It is deleted after Config.KeepResults.
 type jobResult struct {
 	at        instant
 	when, put time.Time
@@ -40,6 +41,7 @@ func (e *jobResult) firstUnused() uint64 { return e.detail }
 // dropReason returns why a message with fateDropped had become a dead letter.
 func (e *jobResult) dropReason() Reason { return Reason(e.detail) }
 
+// fate is the reason why a message left the outbox. Its values are stored on disk.
 type fate uint8
 
 const (
@@ -143,7 +145,7 @@ func jobResultOf(e *Entry, how fate) jobResult {
 	return jobResult{fate: how, put: e.Put, topic: e.Topic, failures: uint32(e.Attempts), maybeHandled: e.MaybeHandled, wantsResult: e.WantsResult}
 }
 
-// storeResult stores the job result of a message. On a full disk only a result is worth waiting for room.
+// storeResult records the outcome of a message. On a full disk, it does so only if there is a handler's result to store.
 func (c *change) storeResult(id ID, e jobResult) {
 	if c.inPlace && !e.hasResult {
 		c.loseTrace(id)
@@ -241,8 +243,8 @@ func (c *change) loadResults() {
 	}
 }
 
-// The usual message is plain and gets delivered. It leaves no job result, and so costs nothing: it is known by the
-// lack of any trace. That holds from state.tracedFrom on, which moves past each trace that is lost.
+// Successful delivery of a plain message writes no jobResult. An issued ID with neither a message nor a jobResult
+// was therefore delivered. This holds from state.tracedFrom on, which advances whenever such a record is lost.
 
 // tracelessJob returns the Job for an ID that has no message and no job result.
 func tracelessJob(tx *bbolt.Tx, id ID) (Job, error) {
@@ -256,8 +258,9 @@ func tracelessJob(tx *bbolt.Tx, id ID) (Job, error) {
 	return Job{Entry: Entry{ID: id, MaybeHandled: true}, State: JobDone}, nil
 }
 
-// traceSeq notes whether a new sequence number is an ID, which that of a message with a job ID is not. The sequence of
-// the queue's bucket is where the present run of such jobs began, or 0. A plain message makes a job result of that run.
+// traceSeq records whether a new sequence number was issued as an ID, which is not the case if the message has a job ID.
+// The bbolt sequence of the queue's bucket holds the start of the current range of unissued numbers, or 0. The next
+// plain message closes that range, and stores it as a jobResult with fateUnused.
 func (c *change) traceSeq(queue *bbolt.Bucket, seqID ID, isID bool) {
 	switch first := queue.Sequence(); {
 	case first == 0 && !isID:

@@ -10,7 +10,8 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// batch is consecutive items of a queue, encoded for its receiver.
+// batch is one request to a node's inbox. It contains consecutive messages of a queue, and explicit skips for the
+// sequence numbers that must not be handled.
 type batch struct {
 	body    []byte // counted in Outbox.memory; nil: there is no next record, or it is damaged
 	stream  codec.OutboxStream

@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// carrier takes batches to one receiver, and returns their answers in order. *unicast.Pipeline is one,
-// and documents the methods.
+// carrier is the transport over which a flight sends batches to one receiver. It returns the replies in order.
+// *unicast.Pipeline implements and documents it, and plainCarrier adapts any other Sender.
 type carrier interface {
 	Protocol() int
 	HasRoom() bool

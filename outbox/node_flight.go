@@ -39,8 +39,9 @@ type linkState struct {
 	roundTripRead time.Time
 }
 
-// flight is one attempt to deliver: a single batch, or streamed batches for as long as the receiver takes
-// all of each. The next ones travel while the receiver commits one, and while this node records the answer.
+// flight is one attempt of Outbox.deliver to send a node's queue. It sends a single batch, or pipelines batches for as
+// long as the receiver accepts each completely. Sending, the receiver's commit and the local commit of the
+// acknowledgments overlap.
 type flight struct {
 	*Outbox
 	q        *queue

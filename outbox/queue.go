@@ -14,7 +14,9 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// queue is the state of one receiver in memory. Outbox.mu guards it.
+// queue is the in-memory state of one receiver, which is a node or a group. The messages themselves stay on disk.
+// While the receiver is reachable and has messages, one goroutine runs Outbox.deliver or Outbox.deliverToGroup for it.
+// Outbox.mu guards the fields.
 type queue struct {
 	node  string
 	state state // as it is on disk
@@ -148,7 +150,7 @@ func (o *Outbox) warnIfStalled(q *queue, s *stall, why string) {
 	}
 }
 
-// state is what an Outbox knows of a receiver, on disk.
+// state is the persistent part of a queue: its sequence numbers, its size, and the failures of its first message.
 type state struct {
 	stream   codec.OutboxStream
 	inbox    [16]byte // of the receiver; zero: not met yet

@@ -33,7 +33,8 @@ func (r Reason) String() string {
 	return [...]string{Expired: "expired", Failed: "failed", Damaged: "damaged", Unknown: "unknown"}[r]
 }
 
-// deadLetter is a message that was dead-lettered, on disk.
+// deadLetter is the stored form of a message whose delivery was abandoned. It contains the original record, so that
+// Retry can queue the message again.
 type deadLetter struct {
 	order  uint64 // grows with each
 	when   time.Time

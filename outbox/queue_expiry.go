@@ -11,8 +11,7 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// instant is a time of an Outbox's own clock, in milliseconds since its file was made, and
-// some. It goes on with the process, whatever the machine's clock is set to.
+// instant is a reading of an Outbox's clock, in milliseconds.
 type instant uint64
 
 func (t instant) sub(u instant) time.Duration {
@@ -21,8 +20,8 @@ func (t instant) sub(u instant) time.Duration {
 
 func (t instant) add(d time.Duration) instant { return t + instant(d.Milliseconds()) }
 
-// clock tells instants. Between two processes it goes on by what the machine's clock says
-// that has passed, and never back.
+// clock measures TTLs and retention periods. It is monotonic while the process runs, so changing the system clock
+// expires nothing. Every commit saves it. After a restart, it advances by the downtime that the system clock shows.
 type clock struct {
 	base    instant
 	started time.Time // with Go's monotonic reading

@@ -201,7 +201,7 @@ func (c *change) moveDeadLetters(node string) (changed bool) {
 	return changed
 }
 
-// firstDeadRange returns the first tombstone of node that stands for dead letters.
+// firstDeadRange returns node's first range tombstone whose records are dead letters.
 func (c *change) firstDeadRange(node string) (rangeTombstone, bool) {
 	for l := range tombstones(c.tx, ID{Node: node}) {
 		if l.node != node || l.reason != 0 {

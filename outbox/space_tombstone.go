@@ -15,8 +15,7 @@ import (
 // only while there are tombstones.
 var bucketTombstones = []byte("leftovers")
 
-// rangeTombstone is a run of messages that have left the outbox or their queue, but whose records are
-// still in place.
+// rangeTombstone hides a range of records that were logically removed from their queue while the disk was full.
 //
 // bbolt deletes a record by writing its neighbours to new pages, which takes up to several
 // megabytes that a full disk does not have. A tombstone is small enough for the pages that the

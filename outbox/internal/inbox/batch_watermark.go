@@ -13,7 +13,9 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// watermark is what an Inbox stores for a stream: how far it is settled, which is handled or skipped.
+// watermark is the deduplication state of a stream, which is the sequence of messages from one outbox to this node.
+// It records up to which sequence number the messages are settled, that is, handled or skipped. It is committed
+// in the same transaction as the handler's writes.
 type watermark struct {
 	last    uint64              // all items up to this one are settled
 	at      uint64              // the last item that was handled; 0: none

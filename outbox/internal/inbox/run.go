@@ -48,8 +48,8 @@ type run struct {
 	refusals   int  // batches that found it running
 }
 
-// runs has the calls of an Inbox's handler. They outlast the requests that began them, so senders ask
-// for their state and their results.
+// runs tracks the calls of an Inbox's handler. A call can outlive the request that started it, so senders use later
+// requests to poll it, cancel it or collect its result. A graceful shutdown waits for these calls.
 type runs struct {
 	mu         sync.Mutex
 	shut       bool // no run begins any more

@@ -27,7 +27,7 @@ const (
 // maxCommitDelay is the longest store.CommitDelay. It only delays the acknowledgment of a job.
 const maxCommitDelay = 8 * time.Millisecond
 
-// op is a batch, or an Update.
+// op is one unit of work in the worker's queue: a batch from a sender, or a function that needs a write transaction.
 type op struct {
 	from    string
 	batch   codec.OutboxBatch
@@ -305,7 +305,8 @@ func (b *Inbox) commit(l *layer) error {
 	return err
 }
 
-// sharedCommit is the transaction of the operations that are committed together.
+// sharedCommit is a group commit in progress. The worker runs several ops against it, and then writes their
+// combined changes in one bbolt transaction.
 type sharedCommit struct {
 	inbox *Inbox
 	layer *layer // what is to be committed

@@ -1,5 +1,8 @@
 // Package store is the file of an outbox or an inbox: a bbolt database that is verified before bbolt reads it,
 // and that survives a failed sync, a full disk and a lost mapping. It knows nothing of messages.
+//
+// Packages outbox and inbox each own one [Store], and write to it from a single goroutine. They also share this
+// package's checksummed value format and its helpers for group commits.
 package store
 
 import (
