@@ -137,9 +137,7 @@ func (n *Node) dryRun(ctx context.Context, to api.SendOptions, t *tracer) (membe
 func (n *Node) traceListener(ctx context.Context, node string, to api.SendOptions, t *tracer) error {
 	reply, err := n.Mail.RequestReserved(ctx, node, queryFor(to.Group()), queryBody(api.KindSend, to.Topic, to.Group()))
 	if to.Group() != "" && errors.Is(err, unicast.ErrNoListener) {
-		// An older agent answers only for the whole node. Its "no" holds for the group too.
-		forNode, failed := n.Mail.RequestReserved(ctx, node, queryTopic, queryBody(api.KindSend, to.Topic, ""))
-		if failed == nil && string(forNode) != "yes" {
+		if forNode, isRejected := n.queryWholeNode(ctx, node, to.Topic); isRejected {
 			reply, err = forNode, nil
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -162,9 +161,4 @@ func (c *Client) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq
 func (c *Client) Recipients(ctx context.Context, to api.SendOptions) (r api.Recipients, err error) {
 	err = c.call(ctx, api.NotDelivered, http.MethodGet, api.PathRecipients, to.Query(), nil, &r)
 	return r, err
-}
-
-// isLaterPattern reports whether p is beyond the agents of the first release, which know only "*" and a final ".*".
-func isLaterPattern(p string) bool {
-	return p != "*" && strings.Contains(strings.TrimSuffix(p, ".*"), "*")
 }

@@ -75,18 +75,6 @@ func (c *Client) deliver(ctx context.Context, d api.Delivery) (r api.Result, err
 	return r, nil
 }
 
-func tracePath(d api.Delivery) string {
-	switch {
-	case d.DryRun && d.Owner != "":
-		return api.PathDryRunOwner
-	case d.DryRun:
-		return api.PathDryRun
-	case d.Owner != "":
-		return api.PathTraceOwner
-	}
-	return api.PathTrace
-}
-
 // Ping returns the time of a round trip from the agent to the other node. With to.Wait it outlasts
 // a restart of the agent.
 func (c *Client) Ping(ctx context.Context, to api.SendOptions) (pong api.Pong, err error) {

@@ -5,7 +5,6 @@ import (
 	"iter"
 	"net/http"
 	"net/url"
-	"slices"
 	"strconv"
 
 	"github.com/parley-mesh/parley/cmd/internal/api"
@@ -13,13 +12,7 @@ import (
 
 // Listen attaches a listener and yields its events until ctx ends.
 func (c *Client) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
-	path := api.PathListen
-	if opts.Watch {
-		path = api.PathWatch // an older agent must reject the call, not count the copies as handled
-	} else if len(opts.Groups) > 0 || slices.ContainsFunc(opts.Topics, isLaterPattern) {
-		path = api.PathEnter // nor ignore the groups, nor take a star literally
-	}
-	return c.events(ctx, path, opts)
+	return c.events(ctx, listenPath(opts), opts)
 }
 
 func (c *Client) events(ctx context.Context, path string, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {

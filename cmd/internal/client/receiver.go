@@ -88,28 +88,3 @@ func (r *Receiver) events(ctx context.Context, kind string, opts api.ListenOptio
 		yield(api.ListenerEvent{}, f)
 	}
 }
-
-func (r *Receiver) releasedEvents(ctx context.Context, kind string, opts api.ListenOptions, yield func(api.ListenerEvent, error) bool) {
-	events := r.client.Listen
-	if kind == frame.TypeSubscribe {
-		events = r.client.Subscribe
-	}
-	if hasSeveralPatterns(kind, opts) {
-		yield(api.ListenerEvent{}, r.onePatternFault())
-		return
-	}
-	for ev, err := range events(ctx, opts) {
-		if !yield(ev, err) || err != nil || !yield(api.ListenerEvent{Type: api.ListenerIdle}, nil) {
-			return
-		}
-	}
-}
-
-func hasSeveralPatterns(kind string, opts api.ListenOptions) bool {
-	return kind == frame.TypeSubscribe && len(opts.Topics) > 1
-}
-
-func (r *Receiver) onePatternFault() *api.Fault {
-	return api.NewFault(api.CodeUsage, "",
-		"the agent at "+r.client.path+" runs an older release, which accepts only one pattern; upgrade it, or run a separate subscribe for each", nil)
-}

@@ -3,7 +3,6 @@ package client
 import (
 	"bufio"
 	"context"
-	"errors"
 	"io"
 	"net"
 	"net/http"
@@ -14,9 +13,6 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/frame"
 	"github.com/parley-mesh/parley/internal/await"
 )
-
-// ErrNoSessions says that the agent is of a release without the client protocol.
-var ErrNoSessions = errors.New("the agent runs an older release, which does not support sessions")
 
 const sessionRequest = "GET /v1/session HTTP/1.1\r\nHost: parley\r\nConnection: Upgrade\r\nUpgrade: parley\r\n\r\n"
 

@@ -13,8 +13,6 @@ import (
 const (
 	// completionPrefix begins a request: "parley __complete=WORD [words before it]".
 	completionPrefix = "__complete="
-	// completionFlag ends a request of a script that an earlier version installed.
-	completionFlag = "--generate-bash-completion"
 	// completionTime bounds the wait for the agent or the cluster.
 	completionTime = 2 * time.Second
 )
@@ -28,12 +26,7 @@ func completionRequest(args []string) (before []string, current string, ok bool)
 	if current, ok := strings.CutPrefix(args[1], completionPrefix); ok {
 		return args[2:], current, true
 	}
-	// The earlier scripts pass the word under the cursor only if it is a flag.
-	before = args[1 : len(args)-1]
-	if last := len(before) - 1; last >= 0 && strings.HasPrefix(before[last], "-") {
-		before, current = before[:last], before[last]
-	}
-	return before, current, args[len(args)-1] == completionFlag
+	return oldCompletionRequest(args)
 }
 
 // shellSafe matches what a shell takes literally. Other nodes choose the names

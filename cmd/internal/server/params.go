@@ -118,9 +118,7 @@ func (c *apiCall) parse() error {
 			return err
 		}
 	}
-	if c.route.local == api.PathSend {
-		query.Del(api.OptionForce.Name) // the commands up to release 0.3 pass on a --force that has no --outbox
-	}
+	c.route.dropStrayForce(query)
 	maps.Copy(query, c.params)
 	c.params = query
 	c.args, err = parseArgs(query)

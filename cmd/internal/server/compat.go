@@ -1,0 +1,15 @@
+package server
+
+import (
+	"net/url"
+
+	"github.com/parley-mesh/parley/cmd/internal/api"
+)
+
+// dropStrayForce removes the option force from a plain send. Commands up to release 0.3 pass --force on even
+// without --outbox, which would now be rejected.
+func (rt route) dropStrayForce(query url.Values) {
+	if rt.local == api.PathSend {
+		query.Del(api.OptionForce.Name)
+	}
+}
