@@ -23,7 +23,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Agent is a long-running node. It serves its control socket and delivers messages to the listeners there.
+// Agent is a long-running node that other processes use through its control socket or gateway. It implements
+// api.Agent by sending through its [Node] and receiving through a hub.Hub. Create one with [Start].
 type Agent struct {
 	*Node
 	hub     *hub.Hub

@@ -1,16 +1,19 @@
-// Package agent is the node behind the command line. An [Agent] is a parley.Node with a
-// control socket, an optional HTTP gateway, and a [hub.Hub] that delivers messages to listener
-// processes. A [Temporary] is the node of one command with --join. Both share [Node],
-// which turns the library's errors into faults with an exit code and a next step.
+// Package agent implements the long-running node behind "parley agent".
+//
+// An [Agent] combines a parley.Node with a control socket and an optional HTTP gateway (package server), a [hub.Hub]
+// that routes incoming messages to listeners, and the configured handlers (package runner), maps (package mapset) and
+// ports (package tunnel). A [Temporary] is the short-lived node of a command that uses --join. Both embed [Node],
+// which sends messages (deliver.go) and converts the library's errors into faults with an exit code and advice
+// (explain.go).
 //
 // # Life cycle
 //
-// [Start] checks the [Config], binds the ports, and starts the node and its configured handlers.
-// [Agent.Run] joins the cluster, tells systemd and the ready file, and stops the agent in the end.
-// [Agent.Reload] applies the configuration file meanwhile.
+// [Start] validates the [Config], binds the sockets, and starts the node and its handlers. [Agent.Run] joins the
+// cluster, reports readiness to systemd and the ready file, and eventually shuts the agent down. [Agent.Reload]
+// applies a changed configuration file to a running agent.
 //
 // # Services of other processes
 //
-// A process beside the agent offers a service by a call that lasts ([Agent.Offer]).
-// The offer ends with the connection, so a process that dies leaves nothing advertised.
+// A local process advertises a service with a long-lived call, [Agent.Offer]. The service is withdrawn when that
+// connection closes, so a crashed process leaves nothing advertised.
 package agent

@@ -5,35 +5,36 @@ import (
 	"time"
 )
 
-// After a look there is a pause of lookPauseFactor times its duration, and at least of minLookPause.
-// A loop of commands thus loses a twentieth of its time at most, even if a silent node delays each look.
+// A search is followed by a pause of searchPauseFactor times its duration, and at least of minSearchPause.
+// A loop of commands thus loses a twentieth of its time at most, even if a silent node delays each search.
 const (
-	lookPauseFactor = 20
-	minLookPause    = time.Second
+	searchPauseFactor = 20
+	minSearchPause    = time.Second
 )
 
-// hintLimiter rations the looks for receivers that only add a hint to a command that has succeeded. The zero value allows one.
+// hintLimiter rate-limits the searches for receivers whose only purpose is to add a hint to a successful command. The
+// zero value is ready to use.
 type hintLimiter struct {
-	mu      sync.Mutex
-	looking bool
-	next    time.Time
+	mu        sync.Mutex
+	searching bool
+	next      time.Time
 }
 
-// spend calls look, unless another look is under way or its pause has not ended.
-func (b *hintLimiter) spend(look func()) {
+// spend calls search, unless another search is under way or its pause has not ended.
+func (b *hintLimiter) spend(search func()) {
 	b.mu.Lock()
 	begun := time.Now()
-	if b.looking || begun.Before(b.next) {
+	if b.searching || begun.Before(b.next) {
 		b.mu.Unlock()
 		return
 	}
-	b.looking = true
+	b.searching = true
 	b.mu.Unlock()
 
-	look()
+	search()
 
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.looking = false
-	b.next = time.Now().Add(max(minLookPause, lookPauseFactor*time.Since(begun)))
+	b.searching = false
+	b.next = time.Now().Add(max(minSearchPause, searchPauseFactor*time.Since(begun)))
 }

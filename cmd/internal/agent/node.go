@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Node is the part that an Agent and a Temporary have in common.
-// Its methods of api.Sender return *api.Fault.
+// Node adapts the library to api.Sender, and converts the library's errors into *api.Fault values. Both [Agent] and
+// [Temporary] embed it.
 type Node struct {
 	Cluster *cluster.Node          // members and services
 	Mail    *unicast.Messenger     // messages to one node

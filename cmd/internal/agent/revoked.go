@@ -9,8 +9,8 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A revoked node gets no proof, only a peer's word. So its agent never ends for that. It says so, and is not ready
-// until a member accepts it.
+// A node learns of its revocation only from a peer's rejection, which it cannot verify. The agent therefore keeps
+// running, logs the rejection, and reports that it is not ready until a member accepts it.
 
 const (
 	revokedInterval = time.Second // at least, between the checks for the log

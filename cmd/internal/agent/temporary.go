@@ -19,8 +19,8 @@ import (
 	"github.com/parley-mesh/parley/internal/net/discover"
 )
 
-// Temporary is a node that joins for one call. Members do not list it, rely on it, or
-// broadcast to it.
+// Temporary is a node that joins the cluster for one command, so that --join works without a local agent. Members do
+// not list it, rely on it, or broadcast to it.
 type Temporary struct {
 	*Node
 	seeds []string

@@ -1,8 +1,11 @@
-// Package api declares what an agent offers: the calls ([Agent], [Sender]), their types, and the
-// codes of a [Fault]. Package server serves the calls, package client makes them, and package agent
-// implements them.
+// Package api defines the contract between an agent and its callers: the calls ([Agent], [Sender]), their types, and
+// the error codes of a [Fault]. Package agent implements the calls, package server exposes them over HTTP, and
+// package client makes them from another process.
 //
-// The JSON fields, paths and parameters (wire.go) are released: add to them, but change none.
+// Every entry point reads a message's options from the table in options.go, and validates them with options_check.go.
+//
+// Other releases depend on the JSON fields, and on the paths and parameters in wire.go. You can add to them, but must
+// not change them.
 package api
 
 import (
@@ -15,8 +18,9 @@ import (
 // MaxMessage is the largest body of a message, in bytes.
 const MaxMessage = 1 << 20
 
-// Sender has the calls that any member can serve, with or without an agent.
-// Each call ends with its context. Every error is a *Fault.
+// Sender is the part of the API that sends messages and lists their possible receivers. Both an agent and a temporary
+// node implement it, so a command that needs nothing more also works with --join. Every call honors its context, and
+// every error is a *Fault.
 type Sender interface {
 	// Members lists the known nodes, sorted by name.
 	Members(ctx context.Context) ([]Member, error)
@@ -29,8 +33,9 @@ type Sender interface {
 	Ping(ctx context.Context, to SendOptions) (Pong, error)
 }
 
-// Agent is a running node. Its sequences end without an error when ctx ends,
-// and with one when the agent stops. The caller must end ctx.
+// Agent is the API of a running agent. agent.Agent implements it, and client.Client forwards it over the control
+// socket. Its sequences finish without an error when ctx is canceled, and with an error when the agent stops. The
+// caller must eventually cancel ctx.
 type Agent interface {
 	Sender
 	Outbox

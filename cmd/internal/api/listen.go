@@ -43,7 +43,8 @@ type ListenOptions struct {
 // ErrListenerCancelled is the cause that ends the context of a listener whose client has asked for that.
 var ErrListenerCancelled = errors.New("the client canceled the listener")
 
-// ListenerEvent is one line of a listener's stream.
+// ListenerEvent is one item in the stream that the hub produces for a listener or subscriber: a message, or a notice
+// such as a cancellation. The control socket sends it as a JSON line, and a session as a frame.
 type ListenerEvent struct {
 	Type       string   `json:"type"`              // attached, message, cancel, lagged, end
 	ListenerID string   `json:"session,omitempty"` // attached: identifies the listener in Answer

@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// MessageJSON is the JSON form of a Message for users, with the same fields.
-// Exactly one of Body and Base64 is set.
+// MessageJSON is a [Message] in the JSON format that users see, as in the output of "parley listen --json" and the
+// gateway's event streams. Exactly one of Body and Base64 is set.
 type MessageJSON struct {
 	Time   time.Time `json:"time"`
 	Kind   string    `json:"kind"`

@@ -11,7 +11,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// SendOptions is the receiver of a message, with the options for sending it.
+// SendOptions specifies where and how to send a message. Each entry point fills it in from flags, query parameters or
+// a frame, and passes it to the agent in a [Delivery]. [SendOptions.CheckOptions] validates it.
 type SendOptions struct {
 	Node  string // a node, or a group: "@workers", "@role=web". Empty for a publish, and a broadcast to all nodes
 	Topic string // selects the handler

@@ -1,9 +1,11 @@
-// Package authority is the work of the commands that read and change a cluster's charter.
+// Package authority implements "parley init" and the "parley ca" commands that read and change a cluster's charter,
+// the signed record of its invitations, revocations and policy. Package cli parses their flags, and package charter
+// defines the format.
 //
-// The CA directory is one replica of the charter. Each command opens an [Editor] there and connects it to the cluster,
-// which compares the two replicas. A command that changes something then commits: the charter is signed, written to
-// the directory, and only then published. An editor that reaches no node does all but the last step, and its change
-// stays pending. Errors are faults that name the next step.
+// The CA directory holds one replica of the charter. Each command opens an [Editor] on that directory and connects it
+// to the cluster, to compare the two replicas. A change is signed, written to the directory, and only then published.
+// If no node is reachable, the change remains pending in the directory. Errors are *api.Fault values that include
+// advice.
 package authority
 
 import (
@@ -27,7 +29,9 @@ import (
 	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
-// Editor is an authority at work. It is for one goroutine.
+// Editor is a CA directory that one command has opened. It locks the directory, drafts changes with a charter.Editor,
+// signs and stores them, and publishes them through the nodes that [Editor.Connect] reached. It is not safe for
+// concurrent use.
 type Editor struct {
 	dir    string
 	signer *identity.Authority

@@ -16,8 +16,7 @@ import (
 // grace is how long a Client waits beyond a call's deadline for the agent to report the outcome.
 const grace = time.Second
 
-// Client is an Agent at the other end of a socket. Its methods may be called
-// concurrently.
+// Client implements api.Agent by making HTTP requests to an agent's control socket. It is safe for concurrent use.
 type Client struct {
 	path  string
 	dial  func(context.Context) (net.Conn, error)

@@ -1,6 +1,7 @@
-// Package command turns a command line into a struct of typed options, and runs it.
-// It derives variables, configuration keys, help, the manual page, the reference
-// and completion from one declaration of each flag. It is the only importer of urfave/cli.
+// Package command is the framework in which packages cli and spcat define their commands. It parses a command
+// line into a struct of typed options, and runs the command. Environment variables, configuration keys, help, the
+// man page, the reference and shell completion are all derived from one declaration of each flag. It is the only
+// package that imports urfave/cli.
 //
 // # Writing a command
 //

@@ -1,5 +1,5 @@
-// Package demo shows the main job in one process: three real nodes on loopback,
-// their messages and their end. Every line it prints is something that happened.
+// Package demo implements "parley demo". It uses the library to start three real nodes on the loopback interface,
+// exchanges messages between them and stops them, printing each event as it happens.
 package demo
 
 import (

@@ -1,10 +1,8 @@
-// Package display prepares text for people: it escapes what other nodes sent,
-// formats durations and counts, and wraps lines to the terminal.
+// Package display formats text for the commands' output and the agent's error messages. It escapes text from other
+// nodes, formats durations and counts, and wraps lines to the terminal's width.
 //
-// All escaping follows one rule. A character is written as it is when Unicode
-// calls it printable; control characters, direction marks and invalid UTF-8
-// become escapes in Go's syntax. Text from the network therefore cannot move the
-// cursor or hide other text.
+// Printable Unicode characters are written unchanged. Control characters, direction marks and invalid UTF-8 become Go
+// escape sequences, so text from the network cannot move the cursor or hide other text.
 package display
 
 import (

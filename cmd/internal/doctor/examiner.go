@@ -62,8 +62,8 @@ const (
 	liveGap      = 30 * time.Second // after this time without a live view, kept reports are outdated
 )
 
-// Examiner collects reports through one node. It asks only during calls of Examine,
-// which may be concurrent.
+// Examiner collects the status reports of a cluster through one node, and turns them into a [View]. It sends requests
+// only during calls to Examine, which may be concurrent.
 type Examiner struct {
 	node    *parley.Node
 	cluster string

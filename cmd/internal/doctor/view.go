@@ -1,11 +1,10 @@
-// Package doctor compares the status reports of a cluster's nodes and says what is wrong.
+// Package doctor diagnoses a cluster by comparing the reports that package status produces on each node.
 //
-// An [Examiner] collects the reports (examiner.go) as evidence, a table of checks turns the
-// evidence into findings (checks.go), and a [View] holds both. "parley doctor", "parley top"
-// and the [Page] show the same View, so they cannot disagree.
+// The agent's [Examiner] collects the reports, a table of checks derives findings from them (checks.go), and a [View]
+// holds both. "parley doctor", "parley top" and the live [Page] all display a View, so they cannot disagree.
 //
-// In sentences, names stand between backquotes. Text of other nodes never contains one, but is
-// otherwise unescaped: the terminal and the page each escape it in their own way.
+// Findings enclose names in backquotes. Backquotes in text from other nodes are replaced, but that text is otherwise
+// unescaped, because the terminal and the page need different escaping.
 package doctor
 
 import (

@@ -1,4 +1,5 @@
-// Package expiry says when the end of a certificate needs attention, for the log, the doctor and the commands.
+// Package expiry decides when a certificate is close enough to its expiry to warrant a warning. The agent's log,
+// package doctor and the commands share it, so that they use the same thresholds.
 package expiry
 
 import (

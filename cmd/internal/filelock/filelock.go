@@ -1,4 +1,5 @@
-// Package filelock gives one process at a time the right to a path.
+// Package filelock provides exclusive file locks between processes. Package socket uses one to keep two agents from
+// sharing a control socket, and package authority to serialize changes to a CA directory.
 package filelock
 
 import "errors"

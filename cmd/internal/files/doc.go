@@ -1,7 +1,7 @@
-// Package files copies a file from one node to another. It has both ends of the protocol: the
-// [Sender] of "parley cp", and the [Receiver] of an agent that accepts files.
+// Package files implements resumable file transfers between nodes. Package cli runs the [Sender] for "parley cp",
+// and package agent runs the [Receiver] if it is configured to accept files.
 //
-// A file travels over a stream on [Topic]. Header, Offset and Done are lines of JSON.
+// A file is sent over a unicast stream on [Topic]. Header, Offset and Done are JSON lines.
 //
 //  1. The sender writes a [Header].
 //  2. The receiver writes an [Offset]. If that has Compare set, the sender writes the file's

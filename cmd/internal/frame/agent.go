@@ -10,7 +10,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/api"
 )
 
-// FromAgent is a frame from the agent. Its type says which fields it has.
+// FromAgent is a frame that the agent sends to a client, such as a result or an incoming message. Type determines
+// which fields apply.
 type FromAgent struct {
 	Type    string `json:"type"`
 	Ref     Ref    `json:"ref,omitzero"`

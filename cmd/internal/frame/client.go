@@ -9,7 +9,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// FromClient is a frame from a client. Its type says which fields it has.
+// FromClient is a frame that a client sends to the agent, such as a message or an answer. Type determines which
+// fields apply; see layout.go.
 type FromClient struct {
 	Type string
 	Ref  Ref

@@ -1,7 +1,8 @@
-// Package frame reads and writes the frames of the client protocol, which docs/reference/protocol.md specifies.
+// Package frame encodes and decodes the frames of the client protocol, which docs/reference/protocol.md specifies.
+// Package session uses it in the agent, and package client in the commands.
 //
-// A [FromClient] is a frame from a client, and a [FromAgent] one from the agent. A [Reader] cuts either from a
-// stream of bytes. Errors in frames are *api.Faults, so the agent can report them as they are.
+// [FromClient] and [FromAgent] are the frames of the two directions, and a [Reader] reads either from a byte stream.
+// Parse errors are *api.Fault values, which the agent can return to the client unchanged.
 package frame
 
 import (

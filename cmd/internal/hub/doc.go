@@ -1,24 +1,25 @@
-// Package hub decides which listener of an agent gets a message, and what its sender is told.
-// A [Hub] is the handler of the agent's node. Listeners and subscribers attach to it, read events
-// and answer them; the hub does not know whether they run in this process or behind a socket.
+// Package hub routes an agent's incoming messages to its listeners, and returns their results to the senders.
 //
-// # The way of a message
+// Package agent installs a [Hub] as its node's message handler. Listeners and subscribers attach to the Hub, read
+// events from it and answer them (attach.go, subscriber.go). They may run in the agent (package runner) or in another
+// process (packages session and server); the Hub treats both alike.
 //
-// A message enters in entry.go, or on the fast path of fastpath.go. decide.go says who decides it, from the role and
-// the presence of each listener. route.go then gives it to a listener, or lets it wait in the queues of those that
-// could take it (queue.go). No goroutine waits for it there: each change of a listener moves its messages on.
-// resume.go brings a stored job back to the client that had it before a reconnect.
+// # The path of a message
+//
+// A message enters in entry.go or fastpath.go. decide.go selects the listeners that are responsible for its result,
+// based on their roles and states. route.go hands the message to a free listener, or queues it for all that could
+// take it (queue.go). A queued message has no goroutine, and is routed again whenever one of its listeners changes.
+// After a reconnect, resume.go returns a stored job to the client that was running it.
 //
 // # What "handled" means
 //
-// A message is handled when the listener that decides it has answered or confirmed it. The agent's own output
-// counts only as far as [Print] allows, since that output is often a log that nobody reads.
-// The sender learns of a missing listener in one of three ways:
+// A message is handled when the responsible listener has answered or confirmed it. Printing by the agent itself
+// counts only if [Print] allows it, because that output is often a log that nobody reads. If there is no listener:
 //
 //   - A send, a request or a reliable broadcast is rejected as NOT DELIVERED.
-//   - A message of an outbox stays in that outbox, which lists the reason.
-//   - A push has no answer, so its node queries the receiver first.
+//   - A stored message stays in the sender's outbox, which lists the reason.
+//   - A push has no reply, so the sending node queries the receiver first.
 //
-// A message whose sender no longer waits is acknowledged, and a rejection would lose it. So a draining listener still
-// gets those that have arrived, and they wait a minute for a command that is down or for a listener's successor.
+// Rejecting a message that has already been acknowledged would lose it. A draining listener therefore still receives
+// such messages, and they wait up to a minute for a failed command to recover or for a replacement listener.
 package hub

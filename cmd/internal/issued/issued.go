@@ -1,7 +1,8 @@
-// Package issued keeps an authority's record of the certificates that "parley ca issue" has made.
+// Package issued records the certificates that "parley ca issue" creates, so that packages cli and authority can list
+// them and revoke them by serial number.
 //
-// The record is the file "issued" in the authority's directory: certificates in PEM, the oldest first. It is only
-// appended to, so commands that run at once lose nothing.
+// The record is the file "issued" in the CA directory, which contains PEM certificates, oldest first. It is
+// append-only, so concurrent commands cannot lose entries.
 package issued
 
 import (

@@ -1,7 +1,8 @@
-// Package lines sends each line of an input as a message: the flag --lines.
+// Package lines implements --lines for package cli, which sends each line of the input as a message.
 //
-// [Send] keeps many messages under way, and reports their results in the order of the input. Its memory does
-// not grow with the input. The first line goes alone, so a wrong name or topic fails only that one.
+// [Send] keeps many messages in flight, using a client.Pipeline where possible, and reports their results in input
+// order. Its memory use is independent of the input's size. The first line is sent alone, so a wrong node name or
+// topic fails only one message.
 package lines
 
 import (

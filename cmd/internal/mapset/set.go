@@ -1,7 +1,8 @@
-// Package mapset has the shared maps that an agent holds for its clients.
+// Package mapset manages the replicated maps that an agent keeps for its clients.
 //
-// A [Set] follows the agent's configuration. Each [Map] is a cluster.Map of JSON values, whose errors are *api.Faults.
-// In an owned map, clients hold keys in the name of the agent's node (hold.go).
+// Package agent keeps a [Set] in line with its configuration, and package session reads and writes the maps on behalf
+// of clients. Each [Map] wraps a cluster.Map of JSON values, and returns errors as *api.Fault values. In an owned
+// map, the agent's node owns a key for as long as a client holds it (hold.go).
 package mapset
 
 import (

@@ -1,8 +1,8 @@
-// Package rights says what a caller of an agent may do.
+// Package rights implements authorization for the callers of an agent.
 //
-// Each caller has [Rights]: the agent's user and root are the [Owner]. A member of the socket's group is a [Program],
-// as is the holder of a token or ticket, unless scopes narrow that ([Scoped]). Each route and each frame asks
-// one of the Check methods before it is carried out.
+// Package server authenticates each caller and assigns it [Rights]. The agent's user and root get [Owner]. Members of
+// the socket's group and holders of a token or ticket get [Program], unless scopes restrict them ([Scoped]). Packages
+// server and session call one of the Check methods before they serve a request or frame.
 package rights
 
 import (

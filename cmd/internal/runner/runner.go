@@ -1,9 +1,9 @@
-// Package runner runs the commands of "parley listen", "parley subscribe" and [[handler]].
+// Package runner runs and supervises the handler processes of "parley listen", "parley subscribe" and [[handler]].
 //
-// A [Runner] has one session at an agent, which holds its subscription or its place in groups,
-// and a pool of commands that come and go. It reports to the agent how many messages the pool can
-// take, so a worker that starts, restarts or is replaced gets none. A message that no command has
-// read is returned to the agent. Without a command, a Runner only prints messages.
+// A [Runner] attaches to an agent as one listener or subscriber, either in the same process or through package
+// client. It passes each message to a pool of processes, which package shell starts. It reports the pool's free
+// capacity to the agent, so a worker that is starting or being replaced receives no messages, and returns any message
+// that no process has read. Without a command, a Runner only prints messages.
 package runner
 
 import (
@@ -41,7 +41,8 @@ type Config struct {
 	Flush func() error
 }
 
-// Runner handles the messages of one Spec.
+// Runner is one listener or subscriber, as described by a [Spec]. It reads messages from a [Source], runs the handler
+// for each, and sends the result back.
 type Runner struct {
 	cfg        Config
 	scope      Scope

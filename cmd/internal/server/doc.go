@@ -1,19 +1,18 @@
-// Package server serves an agent's API over HTTP.
+// Package server exposes an agent's API over HTTP. Package agent starts the servers and implements their [Backend].
 //
-//   - [Serve] answers on the control socket, for the agent's user, root and the socket's group.
-//     Streams are lines of JSON.
-//   - [ServeHTTP] is the gateway: a TCP port for holders of a token. It serves only the routes with a
-//     public path. Streams are server-sent events or a websocket.
-//   - [Monitor] is a read-only port without a token.
+//   - [Serve] serves the control socket, for the agent's user, root and the socket's group. Streams are JSON lines.
+//   - [ServeHTTP] serves the gateway, a TCP port that requires a token and offers only the public routes. Streams are
+//     server-sent events or a WebSocket.
+//   - [Monitor] serves a read-only port that requires no token.
 //
-// The control socket and the gateway share the routes (routes.go), their parameters (params.go) and
-// the handlers (handlers.go). Message bodies travel raw; all other bodies are JSON.
+// The control socket and the gateway share their routes (routes.go), parameters (params.go) and handlers
+// (handlers.go). Message bodies are sent raw, and all other bodies as JSON. Both can upgrade a connection to the
+// client protocol and hand it to package session (session.go, websocket.go).
 //
-// Each caller has rights, by its user or by its token (keyring.go) or ticket, and each route names those that it needs (authorize.go).
+// A caller's rights come from its user ID, token (keyring.go) or ticket, and each route declares the rights that it
+// requires (authorize.go).
 //
-// Each server also has a door to the client protocol of package session: an upgrade (session.go) and a websocket.
-//
-// At the gateway a request first passes the connection limit (conns.go) and the checks of host
-// name, origin and token (guard.go). Memory, streams and times are bounded (limits.go), and
-// api.HTTPStats counts the rejections. Tests compare openapi.json with every response of the gateway.
+// At the gateway, a request first passes the connection limit (conns.go) and the host, origin and token checks
+// (guard.go). Memory, streams and durations are limited (limits.go), and api.HTTPStats counts the rejections. The
+// tests compare every response of the gateway with openapi.json.
 package server

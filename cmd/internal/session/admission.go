@@ -8,8 +8,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/frame"
 )
 
-// This file has the ways of large frames while there is a crowd of remote clients. Each such frame needs a place in a
-// largeRoom. Small frames need none, so no client can hold up those of another.
+// This file implements admission control for large frames. While many remote clients are connected, each large frame
+// must reserve memory in a largeRoom. Small frames need no reservation, so one client cannot block those of another.
 
 const (
 	// fewClients is how many remote clients may each have buffers for the largest frames, which saves a third of the CPU time.

@@ -1,16 +1,18 @@
-// Package session is the agent's side of the client protocol, which docs/reference/protocol.md specifies.
+// Package session implements the agent's side of the client protocol, which docs/reference/protocol.md specifies. A
+// session is one long-lived connection from a client library or a command. Package server authenticates the
+// connection and calls [Serve], and package frame provides the encoding.
 //
-// One goroutine reads a session's frames and never waits for a call, since answers share the stream with calls.
-// It passes each frame on:
+// One goroutine reads a session's frames. It never waits for a call, because answers arrive on the same connection.
+// It dispatches each frame by type:
 //
-//   - a send, request or broadcast to a call, which runs beside the others (call.go)
-//   - a publish, push or message for the outbox to a lane, which keeps their order (lane.go, quiet.go)
-//   - the frames of listeners and subscriptions to their attachments (attachment.go)
-//   - the frames for a map to its lane (maps.go), where lists, watches and holds become attachments (mapattach.go)
+//   - A send, request or broadcast becomes a concurrent call (call.go).
+//   - A publish, push or stored message joins a queue, called a lane, that preserves its order (lane.go, quiet.go).
+//   - A frame for a listener or subscription goes to its attachment (attachment.go).
+//   - A map operation joins that map's lane (maps.go). Lists, watches and holds become attachments (mapattach.go).
 //
-// All frames for the client go through one buffer (output.go). All sessions share one [Memory].
-// A client that stops working gets no further messages (heartbeat.go).
+// All frames for the client go through one buffer (output.go), and all sessions share one [Memory] budget. A client
+// that stops answering pings receives no further messages (heartbeat.go).
 //
-// The fast path needs no goroutine for a message: see [FastPath] and fastpath.go. It serves only success.
-// Everything else takes the slow path, Agent.Deliver and the events of a listener, like an HTTP request.
+// The [FastPath] sends a message without a goroutine, but handles only success (fastpath.go). Everything else takes
+// the slow path through [Agent], as an HTTP request does.
 package session

@@ -26,8 +26,9 @@ const (
 	awaitsRoom               // in the lanes or for a large frame, which is not the client's doing
 )
 
-// heartbeat tells whether a client that has promised to answer pings still works. Any byte from it is a sign of life.
-// A frozen client has a ping to read, so it thaws as soon as it works again.
+// heartbeat detects a frozen client, so that the hub stops routing messages to it. It applies to clients that have
+// agreed to answer pings, and any byte counts as an answer. A frozen client always has an unread ping, so its
+// recovery is noticed immediately.
 type heartbeat struct {
 	wanted chan struct{} // has an element once the client is to be watched; buffered
 

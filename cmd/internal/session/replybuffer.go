@@ -13,9 +13,9 @@ import (
 // smallReply is the size up to which a reply is never parked, since the fault for its loss would be no smaller.
 const smallReply = 256
 
-// replyBuffer is the memory for the replies of all clients that are behind with reading. A reply cannot wait at its
-// sender as a message does. When the memory is full, the client that has not read for longest loses its replies,
-// so frozen clients take nothing from those that read.
+// replyBuffer limits the memory of the replies that are waiting (parked) for slow clients, across all sessions.
+// Unlike a message, a reply cannot wait at its sender. When the buffer is full, the client that has gone longest
+// without reading loses its replies, so frozen clients do not affect the others.
 type replyBuffer struct {
 	large *largeRoom // of those that have left for a crowd; they count against the limit of memory
 

@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/flush"
 )
 
-// session is one connection of a client.
+// session is the state of one client connection: its calls in flight, ordered queues, listeners and output buffer.
 type session struct {
 	Config
 	ctx  context.Context // ends with the connection

@@ -1,9 +1,9 @@
-// Package shell runs command lines with sh, or with cmd.exe on Windows.
+// Package shell runs command lines with sh, or with cmd.exe on Windows. Package runner uses it for handlers.
 //
-// A [Command] ends together with the programs that it has started: they get SIGTERM, and SIGKILL
-// after [KillAfter]. On Windows they are in a job object, which is terminated at once. [Check]
-// finds a missing program without running the line. Every child of the program is started here,
-// so that [ReapOrphans] can tell orphans from children.
+// Stopping a [Command] also stops the processes that it started: they receive SIGTERM, then SIGKILL after
+// [KillAfter]. On Windows, they belong to a job object that is terminated immediately. [Check] detects a missing
+// program without running the command. All child processes must be started through this package, so that
+// [ReapOrphans] can distinguish them from orphans.
 package shell
 
 import (

@@ -1,9 +1,9 @@
-// Package socket creates, keeps and finds the control sockets of agents.
+// Package socket creates and locates control sockets, the Unix sockets over which package client reaches an agent's
+// package server.
 //
-// An agent calls [Listen], which locks the path against other agents, and [Socket.Restore], which
-// creates the files again after a logout or a cleaner of /tmp has removed them. A command calls
-// [Choose] to select one of the agents on this machine. It trusts only directories that no other
-// user can write. With [ListenFor] the members of a [Group] may connect too.
+// An agent calls [Listen], which locks the path against other agents, or [ListenFor], which also admits the members
+// of a [Group]. [Socket.Restore] recreates the files if a logout or a /tmp cleaner removes them. A command calls
+// [Choose] to select one of the local agents, and trusts only directories that no other user can write to.
 //
-// [Pass] and [Take] hand a TCP connection from one process to the other over such a socket.
+// [Pass] and [Take] transfer a TCP connection between processes over such a socket.
 package socket

@@ -1,9 +1,9 @@
-// Package spcat has the commands that work with plain SP sockets: "parley sp", which
-// is compatible with nngcat and nanocat, and "survey", "expose" and "bridge".
+// Package spcat implements the commands for plain SP (nanomsg and NNG) sockets on top of package sp: "parley sp",
+// which is compatible with nngcat and nanocat, and "survey", "expose" and "bridge".
 //
-// In a run of "parley sp", a role (roles.go) opens the socket, and a loop
-// (loops.go) sends an [Input] and prints what arrives through an [Intake]. An address
-// may be a name in the cluster, which a [Host] resolves.
+// In "parley sp", the selected role opens the socket (roles.go). A loop then sends the [Input] and prints the
+// messages that an [Intake] receives (loops.go). An address can be a service name in the cluster, which is resolved
+// through the [Host] that package cli provides.
 package spcat
 
 import (

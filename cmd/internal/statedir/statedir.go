@@ -1,5 +1,5 @@
-// Package statedir has the default places of an authority, and of the nodes that begin with "parley init" or an
-// invitation. None depends on the working directory.
+// Package statedir defines the default directories of a CA, and of the nodes that are created by "parley init" or an
+// invitation. Package cli uses them when no flag specifies a directory. None depends on the working directory.
 package statedir
 
 import (

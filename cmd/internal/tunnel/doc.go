@@ -1,8 +1,9 @@
-// Package tunnel joins the sockets of local programs to connections by name.
+// Package tunnel implements port forwarding for "parley expose", "parley connect" and the agent's configured ports.
+// It links the sockets of local programs to the node-to-node connections of package netconn.
 //
-// A connection has two ends, each an [End], and [Join] copies between them. An agent's [Set] has the ports of its
-// configuration, those of commands, and all their connections.
+// [Join] copies data between the two sides of a connection, each of which is an [End]. An agent's [Set] tracks its
+// ports and their connections.
 //
-// A command opens its sockets itself, with its own rights and in its own namespaces, and lends each to the agent
-// ([Lend], [Borrow]). So no caller can make the agent open an address.
+// A command opens its sockets itself, with its own privileges and namespaces, and passes them to the agent ([Lend],
+// [Borrow]). A caller therefore cannot make the agent open an address.
 package tunnel
