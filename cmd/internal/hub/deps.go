@@ -1,0 +1,18 @@
+package hub
+
+import (
+	"github.com/parley-mesh/parley/broadcast"
+	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// The library detects these capabilities at run time, so only the assertions catch a changed method.
+var (
+	_ unicast.Starter                          = (*Hub)(nil)
+	_ unicast.Limiter                          = (*Hub)(nil)
+	_ unicast.TopicChecker                     = (*Hub)(nil)
+	_ wiring.Taker[unicast.Message]            = (*Hub)(nil)
+	_ wiring.BroadcastTaker[broadcast.Message] = (*Hub)(nil)
+	_ wiring.GroupTopicChecker                 = (*Hub)(nil)
+	_ wiring.GroupLoader[*unicast.Slots]       = (*Hub)(nil)
+)
