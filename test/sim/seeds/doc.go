@@ -19,19 +19,18 @@
 // Every third seed has identities, and three of its eight nodes cannot be dialed, so they are
 // leaves. Running nodes of those seeds also take other addresses. The flag -leaves makes all seeds so.
 //
-// A test run does some seeds, counting from PARLEY_TEST_SEED, for one round. The long form does
-// a thousand seeds of ten minutes, and prints a table:
+// With the integration tag, go test runs a few seeds for one round each, starting at PARLEY_TEST_SEED.
+// "make sim" runs a thousand seeds for ten minutes each, and prints a summary. The flags -nodes and
+// -rounds change the size of the cluster and the length of those runs.
 //
-//	PARLEY_TEST_COUNT=1000 go test ./test/sim/seeds -run TestSeeds -timeout 3h -v
+// # Replay
 //
-// and one seed is played again, with its plan and what the nodes logged, by
+// A seed determines the plan, the load and the behavior of the network. On the standard Go runtime it does
+// not determine goroutine scheduling, map order, or the peers that memberlist picks. "make sim" and the
+// nightly run therefore use .ci/sim, which builds the test with a deterministic runtime (see .ci/overlay)
+// and runs each seed in its own process. A failure prints the command that repeats it with the complete log:
 //
-//	go test ./test/sim/seeds -run TestSeeds -v -replay 17
+//	.ci/sim -replay=17 -nodes=8 -rounds=6
 //
-// The flags -nodes and -rounds change the size of the cluster and the length of those runs.
-//
-// The seed gives the plan, the load, and the fate of what each host sends to each other.
-// It does not give which of two goroutines runs first, which peer memberlist picks, and in
-// which order a map is ranged over: Go has no seed for those. So a failure may take some
-// attempts (-count) to come again.
+// The replay is exact for the same source code and Go version.
 package seeds

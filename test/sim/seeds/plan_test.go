@@ -64,7 +64,7 @@ func (w *world) faultStep(at time.Duration, begin beginFault, rnd *rand.Rand) st
 		if end == nil {
 			return // it could not be done
 		}
-		w.done.faults[what]++
+		w.done.Faults[what]++
 		w.insert(step{min(at+lasts, storm), end})
 	}}
 }
@@ -307,7 +307,7 @@ func (w *world) comeBack(i int, moves bool) bool {
 		w.slots[i].moves++
 	}
 	w.start(i)
-	w.done.restarts++
+	w.done.Restarts++
 	return w.slots[i].there()
 }
 

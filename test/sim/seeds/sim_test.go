@@ -6,7 +6,9 @@ import (
 	"bytes"
 	"flag"
 	"fmt"
+	"io"
 	"log/slog"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -34,23 +36,25 @@ var (
 	seedRounds = flag.Int("rounds", longRounds, "rounds of 100 s for each seed, with PARLEY_TEST_COUNT or -replay")
 )
 
-// outcome is what came of a seed.
+// outcome is the result of one seed. A child process returns it as JSON.
 type outcome struct {
-	seed    uint64
-	took    time.Duration // of real time
-	virtual time.Duration
-	report  history.Report
-	wrong   []string
-	trace   []string
-	counts  counts
-	reads   int // of the shared map, that were checked
-	net     simnet.Counts
+	Seed    uint64
+	Took    time.Duration // of real time
+	Virtual time.Duration
+	Report  history.Report
+	Wrong   []string
+	Trace   []string
+	Counts  counts
+	Reads   int // of the shared map, that were checked
+	Net     simnet.Counts
+
+	CollectedGarbage bool // in a child process, which makes its schedule unrepeatable
 }
 
 // simulate runs one seed.
 func simulate(t *testing.T, seed uint64, rounds int, log *slog.Logger) (out outcome) {
 	begun := time.Now()
-	out.seed = seed
+	out.Seed = seed
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(seed, log)
 		if w.leaves > 0 {
@@ -59,14 +63,14 @@ func simulate(t *testing.T, seed uint64, rounds int, log *slog.Logger) (out outc
 			}
 		}
 		w.run(rounds)
-		out.virtual = time.Since(w.began)
-		out.report = w.h.Check()
-		out.wrong = out.report.Violations()
-		out.reads = w.writes.checked
-		out.counts, out.net, out.trace = w.done, w.net.Counts(), w.trace
+		out.Virtual = time.Since(w.began)
+		out.Report = w.h.Check()
+		out.Wrong = out.Report.Violations()
+		out.Reads = w.writes.checked
+		out.Counts, out.Net, out.Trace = w.done, w.net.Counts(), w.trace
 		time.Sleep(2 * time.Minute) // memberlist's goroutines go by themselves
 	})
-	out.took = time.Since(begun)
+	out.Took = time.Since(begun)
 	return out
 }
 
@@ -100,11 +104,14 @@ func (w *world) settle() {
 }
 
 func TestSeeds(t *testing.T) {
-	testwait.Heavy(t)
+	if file := os.Getenv(outcomeVariable); file != "" {
+		runAsChild(t, file)
+		return
+	}
 	if *replay != 0 {
-		out := simulate(t, *replay, *seedRounds, slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug})))
-		out.judge(t)
-		t.Logf("%v\n%s", out.report, table([]outcome{out}))
+		defer explainReplay(t, *replay, *seedRounds)
+		out := runSeed(t, *replay, *seedRounds, t.Output(), slog.LevelDebug)
+		t.Logf("%v\n%s", out.Report, table([]outcome{out}))
 		return
 	}
 	seeds, rounds := testwait.Size(6, 40), shortRounds
@@ -120,9 +127,9 @@ func TestSeeds(t *testing.T) {
 			seed := testwait.Seed() + i
 			t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 				t.Parallel()
+				defer explainReplay(t, seed, rounds)
 				var tail logTail
-				out := simulate(t, seed, rounds, slog.New(slog.NewTextHandler(&tail, &slog.HandlerOptions{Level: slog.LevelWarn})))
-				out.judge(t)
+				out := runSeed(t, seed, rounds, &tail, slog.LevelWarn)
 				if t.Failed() {
 					t.Log("the end of what the nodes logged:\n" + tail.b.String())
 				}
@@ -135,24 +142,41 @@ func TestSeeds(t *testing.T) {
 	t.Log("\n" + table(all))
 }
 
+// runSeed simulates one seed, writes the log of its nodes to w, and checks the outcome.
+// With -exact the level is always debug, because logging can affect the schedule.
+func runSeed(t *testing.T, seed uint64, rounds int, w io.Writer, level slog.Level) (out outcome) {
+	if *exact {
+		var log string
+		out, log = simulateInChild(t, seed, rounds)
+		for line := range strings.Lines(strings.TrimSuffix(log, "PASS\n")) {
+			fmt.Fprint(w, line)
+		}
+	} else {
+		out = simulate(t, seed, rounds, newLogger(w, level))
+	}
+	out.judge(t)
+	return out
+}
+
+func newLogger(w io.Writer, level slog.Level) *slog.Logger {
+	return slog.New(slog.NewTextHandler(w, &slog.HandlerOptions{Level: level}))
+}
+
 // judge fails the test for what is wrong with a seed, and when too little has happened.
 func (o *outcome) judge(t *testing.T) {
-	for _, wrong := range o.wrong {
+	for _, wrong := range o.Wrong {
 		t.Error(wrong)
 	}
-	if len(o.wrong) > 0 {
-		t.Log("the plan:\n" + strings.Join(o.trace, "\n"))
+	if len(o.Wrong) > 0 {
+		t.Log("the plan:\n" + strings.Join(o.Trace, "\n"))
 	}
-	minutes := max(1, int(o.virtual/time.Minute))
+	minutes := max(1, int(o.Virtual/time.Minute))
 	floor := history.Floor{Handled: 500 * minutes, OK: 300 * minutes, Checked: map[history.Promise]int{history.Drained: 1}}
-	for _, short := range o.report.Short(floor) {
+	for _, short := range o.Report.Short(floor) {
 		t.Errorf("the run proves nothing: %s", short)
 	}
-	if o.reads < 100*minutes {
-		t.Errorf("the run proves nothing: %d reads of the shared map", o.reads)
-	}
-	if t.Failed() {
-		t.Logf("to see it again: go test ./test/sim/seeds -run TestSeeds -v -replay %d", o.seed)
+	if o.Reads < 100*minutes {
+		t.Errorf("the run proves nothing: %d reads of the shared map", o.Reads)
 	}
 }
 
@@ -167,25 +191,25 @@ func table(all []outcome) string {
 	rounds, restarts := 0, 0
 	var failed []uint64
 	for _, o := range all {
-		sum = sum.Add(o.report.Tally)
-		took, virtual, converge = took+o.took, virtual+o.virtual, max(converge, o.counts.converge)
-		rounds, restarts = rounds+o.counts.rounds, restarts+o.counts.restarts
-		for kind, n := range o.counts.faults {
+		sum = sum.Add(o.Report.Tally)
+		took, virtual, converge = took+o.Took, virtual+o.Virtual, max(converge, o.Counts.Converge)
+		rounds, restarts = rounds+o.Counts.Rounds, restarts+o.Counts.Restarts
+		for kind, n := range o.Counts.Faults {
 			faults[kind] += n
 		}
-		for _, r := range o.report.Rows {
+		for _, r := range o.Report.Rows {
 			if rows[r.Promise] == nil {
 				rows[r.Promise] = &history.Row{Promise: r.Promise}
 			}
 			rows[r.Promise].Checked += r.Checked
 			rows[r.Promise].More += r.More + len(r.Violations)
 		}
-		net.Packets, net.PacketsLost = net.Packets+o.net.Packets, net.PacketsLost+o.net.PacketsLost
-		net.Segments, net.Repeated = net.Segments+o.net.Segments, net.Repeated+o.net.Repeated
-		net.Dials, net.Refused = net.Dials+o.net.Dials, net.Refused+o.net.Refused
-		net.Resets, net.GivenUp = net.Resets+o.net.Resets, net.GivenUp+o.net.GivenUp
-		if len(o.wrong) > 0 {
-			failed = append(failed, o.seed)
+		net.Packets, net.PacketsLost = net.Packets+o.Net.Packets, net.PacketsLost+o.Net.PacketsLost
+		net.Segments, net.Repeated = net.Segments+o.Net.Segments, net.Repeated+o.Net.Repeated
+		net.Dials, net.Refused = net.Dials+o.Net.Dials, net.Refused+o.Net.Refused
+		net.Resets, net.GivenUp = net.Resets+o.Net.Resets, net.GivenUp+o.Net.GivenUp
+		if len(o.Wrong) > 0 {
+			failed = append(failed, o.Seed)
 		}
 	}
 	slices.Sort(failed)

@@ -74,17 +74,17 @@ type way struct{ from, to int }
 
 // counts are of what the driver did.
 type counts struct {
-	faults   map[string]int
-	rounds   int
-	converge time.Duration // the longest
-	restarts int
+	Faults   map[string]int
+	Rounds   int
+	Converge time.Duration // the longest
+	Restarts int
 }
 
 func newWorld(seed uint64, log *slog.Logger) *world {
 	w := &world{
 		seed: seed, leaves: leavesOf(seed), net: simnet.New(seed), h: history.New(history.Bounds{}), log: log, slots: make([]slot, nodes),
 		cuts: make(map[way]int), healed: make(map[way]time.Time),
-		began: time.Now(), done: counts{faults: make(map[string]int)},
+		began: time.Now(), done: counts{Faults: make(map[string]int)},
 	}
 	for i := range w.slots {
 		w.slots[i].name = fmt.Sprintf("node%d", i+1)
@@ -271,8 +271,8 @@ func (w *world) agree() {
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
-	w.done.rounds++
-	w.done.converge = max(w.done.converge, time.Since(begun))
+	w.done.Rounds++
+	w.done.Converge = max(w.done.Converge, time.Since(begun))
 	w.note("all %d agree after %v", len(live), time.Since(begun))
 }
 

@@ -1,0 +1,57 @@
+package main
+
+// Another version or platform may have new sources of randomness, even if all edits apply.
+// To port the overlay, change these constants and the edits until ".ci/sim -run TestReplayIsExact" passes.
+const (
+	supportedVersion  = "go1.26"
+	supportedPlatform = "linux/amd64"
+)
+
+// An edit replaces every occurrence of old in a file of GOROOT/src.
+type edit struct {
+	file, old, new string
+}
+
+func insertBefore(file, anchor, code string) edit { return edit{file, anchor, code + "\n" + anchor} }
+func insertAfter(file, anchor, code string) edit  { return edit{file, anchor, anchor + "\n" + code} }
+
+// generator is a wyrand generator that replaces the runtime's per-thread generators.
+const generator = `
+var simstate uint64
+
+//go:nosplit
+func simrand() uint64 {
+	simstate += 0xa0761d6478bd642f
+	hi, lo := math.Mul64(simstate, simstate^0xe7037ed1a0b428db)
+	return hi ^ lo
+}
+`
+
+var edits = []edit{
+	// Fix the hash keys, the iteration order of maps, and math/rand, with which memberlist picks its peers.
+	insertAfter("runtime/rand.go", "var readRandomFailed bool", generator),
+	insertBefore("runtime/rand.go", "globalRand.state.Init(*seed)", "clear(seed[:])"),
+	insertAfter("runtime/rand.go", "func rand() uint64 {", "if gp := getg(); gp.bubble != nil || gp == gp.m.curg { return simrand() }"),
+
+	// Start every bubble in the same state. The tick determines when the scheduler polls its global queue.
+	insertAfter("runtime/synctest.go", "gp.bubble = bubble\n", "simstate, gp.m.p.ptr().schedtick = 1, 0\n"),
+
+	// Fix the choice among the ready cases of a select, and the order of timers that fire at the same instant.
+	{"runtime/select.go", "cheaprandn(", "randn("},
+	{"runtime/time.go", "cheaprand()", "uint32(simrand())"},
+
+	// The caches of type assertions grow at random, which would change the addresses of later allocations.
+	{"runtime/iface.go", "cheaprand()", "rand32()"},
+
+	// Give all heap pointers the same hash, so that the order of a map with pointer keys, such as the children
+	// of a context, does not depend on addresses. Disabling AES selects the hash function that is written in Go.
+	// Colliding keys cannot be split across tables, so the largest table limits such a map to 7,168 keys.
+	{"runtime/alg.go", "cpu.X86.HasAES &&", "false &&"},
+	insertAfter("runtime/hash64.go", "uintptr {\n\ta := r8(p)", "if spanOf(a) != nil { a = 0 }"),
+	{"internal/runtime/maps/table.go", "maxTableCapacity = 1024", "maxTableCapacity = 8192"},
+
+	// Disable the starvation mode of mutexes and preemption, both of which depend on the real clock.
+	// Preemption stays on in the process that starts the seeds, which would otherwise deadlock in system calls.
+	insertAfter("runtime/sema.go", "func internal_sync_nanotime() int64 {", "return 1"),
+	insertAfter("runtime/proc.go", "func retake(now int64) uint32 {", "if gomaxprocs == 1 && gcController.gcPercent.Load() < 0 { return 0 }"),
+}
