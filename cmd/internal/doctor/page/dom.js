@@ -58,7 +58,7 @@ export const clock = time => new Date(time).toTimeString().slice(0, 8);
 
 // Times are the agent's: its clock and the browser's may differ.
 let skew = 0;
-export const setNow = time => { skew = Date.now() - new Date(time) };
+export const setNow = time => { skew = Date.now() - new Date(time); };
 
 export function ago(time) {
   const seconds = Math.max(0, (Date.now() - skew - new Date(time)) / 1000);

@@ -1,6 +1,9 @@
 // The page draws the View in status.json: the verdict, then what to do, then the evidence.
 
-import {$, ago, byUrgency, bytes, clean, clock, count, homesOf, html, isLeaf, kindOf, kinds, mark, millis, name, number, put, sentence, setNow, svg, wayOf, words} from './dom.js';
+import {
+  $, ago, byUrgency, bytes, clean, clock, count, homesOf, html, isLeaf, kindOf, kinds,
+  mark, millis, name, number, put, sentence, setNow, svg, wayOf, words,
+} from './dom.js';
 import {drawPicture} from './picture.js';
 
 const interval = 2000, timeout = 8000, shortList = 12;
@@ -42,7 +45,12 @@ function drawVerdict() {
 
   let rows = view.findings;
   if (lost) {
-    rows = [{since: view.now, why: 'The agent has exited, is suspended, or is unreachable from this browser.', do: 'Check on its machine whether it is running:', command: 'parley info'}];
+    rows = [{
+      since: view.now,
+      why: 'The agent has exited, is suspended, or is unreachable from this browser.',
+      do: 'Check on its machine whether it is running:',
+      command: 'parley info',
+    }];
   } else if (!rows.length && view.members.length === 1) {
     rows = [{why: 'No other node has joined yet.', do: 'Start a second node:', command: `parley agent --name NAME --join '${view.members[0].addr}'`}];
   }
@@ -85,7 +93,7 @@ function drawNodes() {
   for (const m of view.members) tally[kindOf(m)] = (tally[kindOf(m)] ?? 0) + 1;
   const present = Object.keys(kinds).filter(kind => tally[kind]);
   if (!tally[only] || present.length < 2) only = '';
-  const choose = kind => () => { only = only === kind ? '' : kind; drawNodes() };
+  const choose = kind => () => { only = only === kind ? '' : kind; drawNodes(); };
   put('keys', present.length > 1 && present.map(kind =>
     html('button', {value: kind, 'aria-pressed': only === kind, onclick: choose(kind)}, mark(kind), `${tally[kind]} ${kinds[kind].label}`)));
   put('nearby', 'from ', name(view.node));
@@ -94,13 +102,15 @@ function drawNodes() {
 
   const search = $('find').value.toLowerCase();
   $('find').hidden = view.members.length <= shortList && !search;
-  const found = view.members.filter(m => (!only || kindOf(m) === only) && [m.name, m.version, tagsOf(m), m.leaf ? 'leaf' : ''].join(' ').toLowerCase().includes(search)).sort(byUrgency);
+  const found = view.members
+    .filter(m => (!only || kindOf(m) === only) && [m.name, m.version, tagsOf(m), m.leaf ? 'leaf' : ''].join(' ').toLowerCase().includes(search))
+    .sort(byUrgency);
   const columns = {Name: 'n', 'Round trip': 'r', State: 's', Route: 'wide s', Version: 'wide', Tags: 'wide'};
   put('list',
     html('table', {}, html('tr', {}, Object.entries(columns).map(([title, className]) => html('th', {class: className, scope: 'col'}, title))),
       (showAll ? found : found.slice(0, shortList)).map(nodeRow)),
     !found.length && dim('No node matches.'),
-    found.length > shortList && html('button', {class: 'more', onclick: () => { showAll = !showAll; drawNodes() }},
+    found.length > shortList && html('button', {class: 'more', onclick: () => { showAll = !showAll; drawNodes(); }},
       showAll ? `Show ${shortList}` : `Show all ${found.length}`));
 }
 
@@ -128,7 +138,8 @@ function drawReach() {
   $('reach').hidden = !view.reach;
   if (!view.reach) return;
   const {groups, cells} = view.reach;
-  const label = (group, scope) => html('th', {scope, title: clean(group.slice(0, 50).join(' '))}, name(group[0]), group.length > 1 && ` and ${group.length - 1} more`);
+  const label = (group, scope) =>
+    html('th', {scope, title: clean(group.slice(0, 50).join(' '))}, name(group[0]), group.length > 1 && ` and ${group.length - 1} more`);
   const cell = ([kind, text]) => html('td', {class: kind === 'well' || kind === 'lost' ? 'dim' : 'broken'}, mark(kind), ' ', text);
   put('reach', heading('Connectivity', 'rows connect to columns'), html('div', {class: 'scroll'}, html('table', {},
     html('tr', {}, html('td', {class: 'blank'}), groups.map(group => label(group, 'col'))),
@@ -142,7 +153,8 @@ function chart(flows) {
   const good = flows.filter(f => f.outcome === 'ok'), bad = flows.filter(f => f.outcome !== 'ok'), steps = flows[0].counts;
   const bars = (some, y, height, colour) => {
     const values = steps.map((_, i) => sum(some.map(f => f.counts[i]))), top = Math.max(...values);
-    return svg('path', {fill: `var(--${colour})`, d: values.map((v, i) => v ? `M${i * 4} ${y}h3v${height * Math.max(v / top, .1)}h-3z` : '').join('')});
+    return svg('path', {fill: `var(--${colour})`,
+      d: values.map((v, i) => v ? `M${i * 4} ${y}h3v${height * Math.max(v / top, .1)}h-3z` : '').join('')});
   };
   return html('div', {class: 'c'},
     svg('svg', {viewBox: `0 0 ${steps.length * 4} 40`, preserveAspectRatio: 'none', height: 40, 'aria-hidden': true},
@@ -168,7 +180,8 @@ function gauge(above, kind, part, below) {
 function drawOutbox() {
   const most = Math.max(...view.waiting.map(w => w.messages));
   put('waits', heading('Outbox'), !view.waiting.length && dim('No messages are waiting.'), view.waiting.map(w =>
-    gauge([['for ', name(w.node)], count(w.messages, 'message')], w.stuck ? 'FAIL' : 'well', w.messages / most, [w.why, w.oldest && `oldest ${ago(w.oldest)}`])),
+    gauge([['for ', name(w.node)], count(w.messages, 'message')], w.stuck ? 'FAIL' : 'well', w.messages / most,
+      [w.why, w.oldest && `oldest ${ago(w.oldest)}`])),
     view.dead_letters > 0 && html('p', {class: 'WARN'}, mark('WARN'), ' ', count(view.dead_letters, 'dead letter')));
 }
 

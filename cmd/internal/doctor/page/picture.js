@@ -106,11 +106,12 @@ function pick(dot) {
   picked = dot?.member.name;
   $('pic').querySelector('.at')?.remove();
   if (!dot) return put('say', 'Point at a node, or use the arrow keys, to see its details.');
-  $('pic').append(svg('path', {class: 'at', d: 'M-3-3H15V15H-3z', fill: 'none', stroke: 'var(--ink)', 'stroke-width': 1.5, transform: dot.transform}));
+  $('pic').append(svg('path', {class: 'at', d: 'M-3-3H15V15H-3z', fill: 'none', stroke: 'var(--ink)', 'stroke-width': 1.5,
+    transform: dot.transform}));
   put('say', describe(dot.member));
 }
 
-$('pic').onpointerover = event => { if (event.target.dataset.i) pick(dots[event.target.dataset.i]) };
+$('pic').onpointerover = event => { if (event.target.dataset.i) pick(dots[event.target.dataset.i]); };
 $('pic').onkeydown = event => {
   const step = {ArrowRight: 1, ArrowDown: 1, ArrowLeft: -1, ArrowUp: -1}[event.key];
   if (!step) return;
