@@ -28,15 +28,15 @@ help:
 	@echo 'make build    build bin/parley'
 	@echo 'make release  archives, deb and rpm packages and checksums in dist/; VERSION=0.4.0 PLATFORMS=linux/amd64'
 	@echo 'make check    the quick checks: format, vet, imports, links, generated lists, and the root package'
-	@echo 'make test     go test ./...'
+	@echo 'make test     the quick tests: go test ./...'
 	@echo 'make ci       the gate: what must pass before a change lands, with a fixed seed'
 	@echo 'make nightly  the gate and the long runs, with a random seed; PARLEY_TEST_SEED=N repeats one'
 	@echo
 	@echo 'One kind of run, for as long as you like:'
-	@echo 'make long     go test ./... with the long forms of tests'
+	@echo 'make long     all tests, including the integration tests and the long forms'
 	@echo 'make stress   the tests RUNS=$(RUNS) times while all CPUs are busy, with the time of each run'
 	@echo 'make mixed    the fault scenarios with nodes of each release among them'
-	@echo 'make sim      SEEDS=$(SEEDS) clusters of NODES=$(NODES), for ROUNDS=$(ROUNDS) times 100 simulated seconds'
+	@echo 'make sim      SEEDS=$(SEEDS) clusters of NODES=$(NODES), for ROUNDS=$(ROUNDS) times 100 simulated seconds; a failure replays exactly'
 	@echo 'make fuzz     the fuzzing engine on all targets in turn, EXECS=$(EXECS) executions in all'
 	@echo
 	@echo 'These also check real time, so they need an idle machine:'
@@ -56,7 +56,8 @@ release:
 	@go run ./deploy/release -version '$(VERSION)' -platforms '$(PLATFORMS)' -out '$(DIST)'
 
 check:
-	.ci/run format seeds vet
+	.ci/run format seeds
+	go vet -tags integration ./...
 	go test -vet=off . ./test/architecture
 	go test -tags integration -vet=off -run '^Test(Help|Reference|APIList|Links|README|GoCode|.*HaveTests)' ./cmd/internal/cli ./test/released ./test/manual
 
@@ -79,7 +80,7 @@ mixed:
 	PARLEY_TEST_LONG=1 PARLEY_TEST_EXTERNAL=1 go test -tags integration -count=1 -v -timeout 1h -run TestMixedFaults ./test/released
 
 sim:
-	PARLEY_TEST_COUNT=$(SEEDS) go test -tags integration -count=1 -v -timeout 8h -run TestSeeds ./test/sim/seeds -nodes $(NODES) -rounds $(ROUNDS)
+	PARLEY_TEST_COUNT=$(SEEDS) .ci/sim -nodes $(NODES) -rounds $(ROUNDS)
 
 scale:
 	go test -tags integration -count=1 -v -timeout 8h -run TestScale ./test/sim/scale -columns $(CLUSTERS) -idle $(IDLE)

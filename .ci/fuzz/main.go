@@ -110,7 +110,7 @@ func build(ctx context.Context, dir string) (all []*target, err error) {
 		return nil, err
 	}
 	cache := filepath.Join(strings.TrimSpace(string(out)), "fuzz")
-	if out, err = exec.CommandContext(ctx, "go", "list", "-f", "{{.ImportPath}}\t{{.Dir}}", "./...").Output(); err != nil {
+	if out, err = exec.CommandContext(ctx, "go", "list", "-tags=integration", "-f", "{{.ImportPath}}\t{{.Dir}}", "./...").Output(); err != nil {
 		return nil, err
 	}
 	for line := range strings.Lines(string(out)) {
@@ -133,7 +133,7 @@ func build(ctx context.Context, dir string) (all []*target, err error) {
 			continue
 		}
 		binary := filepath.Join(dir, strings.ReplaceAll(pkg, "/", "_")+".test")
-		if out, err := exec.CommandContext(ctx, "go", "test", "-c", instrument, "-o", binary, pkg).CombinedOutput(); err != nil {
+		if out, err := exec.CommandContext(ctx, "go", "test", "-tags=integration", "-c", instrument, "-o", binary, pkg).CombinedOutput(); err != nil {
 			return nil, fmt.Errorf("%s: %w\n%s", pkg, err, out)
 		}
 		for _, name := range names {

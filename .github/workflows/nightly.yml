@@ -15,6 +15,7 @@ permissions:
 
 env:
   PARLEY_TEST_SEED: ${{ inputs.seed }}
+  PARLEY_TEST_RESULTS: results
 
 jobs:
   nightly:
@@ -30,6 +31,11 @@ jobs:
           persist-credentials: false
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run --nightly -compose -packages
+      - uses: actions/upload-artifact@v6
+        with:
+          name: results-nightly
+          path: results
+          overwrite: true
 
   # These two steps need a Docker engine, which the container above lacks.
   containers:
@@ -44,4 +50,29 @@ jobs:
           go-version: "1.26"
       - run: sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: sudo apt-get update && sudo apt-get install -y debian-archive-keyring
-      - run: sudo env "PATH=$PATH" CI=true .ci/run --nightly compose packages
+      - run: sudo env "PATH=$PATH" CI=true PARLEY_TEST_RESULTS=results .ci/run --nightly compose packages
+      - uses: actions/upload-artifact@v6
+        with:
+          name: results-containers
+          path: results
+          overwrite: true
+
+  # Fails if the jobs above left out a step or a test.
+  audit:
+    needs: [nightly, containers]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      - uses: actions/download-artifact@v7
+        with:
+          pattern: results-*
+          merge-multiple: true
+          path: results
+      - run: .ci/run --nightly audit

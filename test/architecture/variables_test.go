@@ -16,7 +16,7 @@ var releasedVariables = []string{"PARLEY_TEST_FAULTS_WORKER", "PARLEY_TEST_ROLE_
 
 func TestVariablesOfTestsAreListed(t *testing.T) {
 	listed := variablesIn(t, "test/README.md")
-	sources := []string{"Makefile", ".ci/run", ".ci/clients", ".ci/stress"}
+	sources := []string{"Makefile", ".ci/run", ".ci/clients", ".ci/sim", ".ci/stress"}
 	for _, f := range files(t, "../..") {
 		sources = append(sources, f.path)
 	}

@@ -21,7 +21,7 @@ import (
 func TestStrangerCalls(t *testing.T) {
 	path := os.Getenv("PARLEY_CHILD_CALL")
 	if path == "" {
-		t.Skip("is a part of TestOtherUsersAreRefused")
+		return // not started as the helper process
 	}
 	conn, err := net.Dial("unix", path)
 	if err != nil {

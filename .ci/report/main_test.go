@@ -1,0 +1,64 @@
+package main
+
+import (
+	"bytes"
+	"encoding/json"
+	"strings"
+	"testing"
+)
+
+func summarize(t *testing.T, events []event) (summary, passed string, err error) {
+	var input, out, record bytes.Buffer
+	for _, e := range events {
+		if err := json.NewEncoder(&input).Encode(e); err != nil {
+			t.Fatal(err)
+		}
+	}
+	r := reporter{out: &out, passed: &record}
+	err = r.read(&input)
+	return out.String(), record.String(), err
+}
+
+func TestOnlyPassesAreRecorded(t *testing.T) {
+	_, passed, err := summarize(t, []event{
+		{"pass", "p", "TestPassed", ""},
+		{"skip", "p", "TestSkipped", ""},
+		{"pass", "p", "TestFailed/a", ""},
+		{"fail", "p", "TestFailed", ""},
+		{"run", "p", "TestUnfinished", ""},
+		{"skip", "p", "TestAllSkipped/a/b", ""},
+		{"pass", "p", "TestAllSkipped/a", ""},
+		{"pass", "p", "TestAllSkipped", ""},
+		{"skip", "p", "TestSomeSkipped/a", ""},
+		{"pass", "p", "TestSomeSkipped/tcp://b", ""},
+		{"pass", "p", "TestSomeSkipped", ""},
+		{"pass", "q", "", ""},
+	})
+	if want := "p TestPassed\np TestSomeSkipped\n"; passed != want || err != nil {
+		t.Errorf("recorded %q with error %v, want %q", passed, err, want)
+	}
+}
+
+func TestSummaryExplainsFailuresAndSkips(t *testing.T) {
+	summary, _, err := summarize(t, []event{
+		{"output", "p", "TestPassed", "noise\n"},
+		{"pass", "p", "TestPassed", ""},
+		{"output", "p", "TestSkipped", "    a_test.go:7: needs root\n"},
+		{"skip", "p", "TestSkipped", ""},
+		{"output", "p", "TestFailed", "got 1\n"},
+		{"fail", "p", "TestFailed", ""},
+		{"output", "p", "TestUnfinished", "panic\n"},
+		{"output", "p", "", "FAIL p\n"},
+		{"fail", "p", "", ""},
+	})
+	if want := "got 1\npanic\nFAIL p\nSKIP: p TestSkipped: needs root\n"; summary != want || err != nil {
+		t.Errorf("printed %q with error %v, want %q", summary, err, want)
+	}
+}
+
+func TestRunWithoutTestsFails(t *testing.T) {
+	_, _, err := summarize(t, []event{{"pass", "p", "", ""}})
+	if err == nil || !strings.Contains(err.Error(), "no test ran") {
+		t.Errorf("got %v", err)
+	}
+}
