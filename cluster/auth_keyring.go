@@ -78,7 +78,7 @@ func (s *keyState) add(secret []byte) error {
 // NewKeyring returns a keyring with the given keys, each of 16, 24 or 32 bytes. The first is the primary key.
 func NewKeyring(keys ...[]byte) (*Keyring, error) {
 	k := new(Keyring)
-	friend.Of(k).k = k
+	friend.Own(&k.keyringFriend).k = k
 	if err := k.Replace(time.Time{}, keys...); err != nil {
 		return nil, err
 	}
@@ -130,7 +130,7 @@ func parseKeyring(text string) (*Keyring, error) {
 		keys = append(keys, key)
 	}
 	k := new(Keyring)
-	friend.Of(k).k = k
+	friend.Own(&k.keyringFriend).k = k
 	return k, k.Replace(since, keys...)
 }
 

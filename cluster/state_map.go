@@ -51,7 +51,7 @@ func ShareMapWith[V any](n *Node, name string, options MapOptions) (*Map[V], err
 		return nil, err
 	}
 	m := &Map[V]{open: open}
-	friend.Of(m).open = open
+	friend.Own(&m.mapFriend).open = open
 	return m, nil
 }
 

@@ -156,7 +156,7 @@ func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
 		queues:      make(map[string]*queue),
 		acks:        make(map[string][][16]byte),
 	}
-	friend.Of(o).o = o
+	friend.Own(&o.outboxFriend).o = o
 	o.log = cfg.Logger.With(slog.String("node", o.name), slog.String("service", "outbox"))
 	o.quiet = ratelog.New(o.log)
 	o.ownLimit.Store(codec.MaxBody)

@@ -115,7 +115,7 @@ func newRequestConn(c *client) *RequestConn {
 		c: c, lastID: rand.Uint32(), calls: make([]*pendingCall, 8), due: math.MaxInt64, began: time.Now(),
 		reading: true, readToken: make(chan struct{}, 1),
 	}
-	friend.Of(r).r = r
+	friend.Own(&r.requestFriend).r = r
 	r.idleCalls.New = func() any { return &pendingCall{done: make(chan struct{}, 1)} }
 	r.chain.enabled = runtime.GOMAXPROCS(0) <= chainCPUs
 	r.idle = time.AfterFunc(time.Hour, r.checkIdle)
