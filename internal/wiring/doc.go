@@ -4,6 +4,7 @@
 //
 //   - capabilities.go: the optional interfaces of directories, senders and handlers
 //   - deps.go: their fallbacks for a user's own implementation
+//   - errors.go, socketerror.go: the errors that one component recognizes in another
 //   - options.go: settings and call options that only Parley itself may set
 //   - intercept.go: the implementation of parley.Config.Intercept
 //   - shutdown.go: draining all components concurrently
