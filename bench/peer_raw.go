@@ -39,6 +39,8 @@ func (p raw) tls() *tls.Config {
 }
 
 // rawOwned keeps the last copy, so that it is allocated.
+//
+//lint:ignore U1000 the variable is only written, on purpose
 var rawOwned []byte
 
 // rawLarge is from which size a body is not copied to join others.
