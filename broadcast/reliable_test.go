@@ -12,6 +12,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 func TestReliableReceiptNamesEveryone(t *testing.T) {
@@ -201,7 +203,7 @@ func TestReliableDeadline(t *testing.T) {
 		if !errors.Is(err, context.DeadlineExceeded) || !slices.Equal(receipt.Handled, []string{"b"}) || len(receipt.Failed) != 3 {
 			t.Errorf("receipt %+v, error %v", receipt, err)
 		}
-		if e := receipt.Failed["e"]; e == nil || !strings.HasPrefix(e.Error(), "not sent: ") {
+		if e := receipt.Failed["e"]; !errors.As(e, new(*wiring.InterruptedError)) || !strings.HasPrefix(e.Error(), "not sent: ") {
 			t.Errorf("e: %v", e)
 		}
 		synctest.Wait()

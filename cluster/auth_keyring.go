@@ -17,8 +17,6 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/fsutil"
 )
 
@@ -42,7 +40,6 @@ type Keyring struct {
 	changing sync.Mutex               // held during a change, which may wait for the disk
 	path     string                   // empty: the ring is kept in memory only
 	state    atomic.Pointer[keyState] // read for every packet
-	news     await.Notifier           // see wiring.KeyWatcher
 
 	keyringFriend
 
@@ -78,7 +75,6 @@ func (s *keyState) add(secret []byte) error {
 // NewKeyring returns a keyring with the given keys, each of 16, 24 or 32 bytes. The first is the primary key.
 func NewKeyring(keys ...[]byte) (*Keyring, error) {
 	k := new(Keyring)
-	friend.Own(&k.keyringFriend).k = k
 	if err := k.Replace(time.Time{}, keys...); err != nil {
 		return nil, err
 	}
@@ -130,7 +126,6 @@ func parseKeyring(text string) (*Keyring, error) {
 		keys = append(keys, key)
 	}
 	k := new(Keyring)
-	friend.Own(&k.keyringFriend).k = k
 	return k, k.Replace(since, keys...)
 }
 
@@ -240,7 +235,7 @@ func (k *Keyring) change(f func(*keyState) error) error {
 		}
 	}
 	k.state.Store(s)
-	k.news.Notify()
+	k.notifyWatchers()
 	return nil
 }
 

@@ -107,7 +107,7 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 	}
 	n.count(counter)
 	if err == mlnet.ErrForeignPacket {
-		n.Keys().news.Notify()
+		n.Keys().notifyWatchers()
 	}
 	if err == mlnet.ErrNoMember || mlnet.HungUp(err) { // as a port scanner or a health check does
 		n.quiet.Debug("dropped a "+what+" at the gossip port", "peer", peer.String(), "err", err)

@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/trust"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // This file connects a node with an identity to package trust.
@@ -98,7 +99,7 @@ func (t *trustHost) LastHeard() time.Time {
 }
 
 func (t *trustHost) ForeignPackets() uint64   { return t.n.counts().Strangers.ForeignPackets }
-func (t *trustHost) KeyNews() <-chan struct{} { return t.n.Keys().news.Next() }
+func (t *trustHost) KeyNews() <-chan struct{} { return friend.Of(t.n.Keys()).KeysChanged() }
 func (t *trustHost) Go(f func()) bool         { return t.n.spawn(f) }
 
 // The code below has the steps of a join at which a node with an identity learns who is revoked.

@@ -27,3 +27,12 @@ func TestEmbeddingTypeInheritsOnlyTheNetwork(t *testing.T) {
 		t.Error("the node itself does not get the digest shortcut")
 	}
 }
+
+func TestOnlyAKeyringItselfReportsChanges(t *testing.T) {
+	if _, ok := friend.AsExact[wiring.KeyWatcher](new(Keyring)); !ok {
+		t.Error("a zero Keyring does not report changes")
+	}
+	if _, ok := friend.AsExact[wiring.KeyWatcher](new(struct{ *Keyring })); ok {
+		t.Error("a fake that embeds a nil Keyring reports changes")
+	}
+}

@@ -277,7 +277,7 @@ func (h *homes) noteKey(id string) {
 	n := h.node
 	if !slices.Contains(n.Keys().IDs(), id) {
 		n.count(&n.stats.Strangers.ForeignPackets)
-		n.Keys().news.Notify()
+		n.Keys().notifyWatchers()
 	}
 }
 

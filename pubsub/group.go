@@ -4,12 +4,12 @@ import (
 	"container/list"
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -144,7 +144,7 @@ func (x *publisher) withdrawJob(j *groupJob) {
 	case x.ctx.Err() != nil:
 		x.abandonLocked(j, ErrClosed)
 	default:
-		x.abandonLocked(j, fmt.Errorf("%w: %w", j.backlog.feed.Why(), await.Cause(j.ctx)))
+		x.abandonLocked(j, wiring.Interrupted(j.backlog.feed.Why(), await.Cause(j.ctx)))
 	}
 }
 

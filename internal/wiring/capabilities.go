@@ -7,7 +7,6 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/budget"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
@@ -151,8 +150,6 @@ type Node interface {
 
 // GossipDigester is the internal API with which a *cluster.Node skips state exchanges between nodes that agree.
 type GossipDigester interface {
-	friend.Owned
-
 	// SetGossipDigest sets the function that summarizes the state of the attached gossip consumer.
 	// digest returns 0 for an empty state, and must not block.
 	SetGossipDigest(digest func() uint64)
@@ -160,8 +157,6 @@ type GossipDigester interface {
 
 // KeyWatcher is the internal API of a *cluster.Keyring.
 type KeyWatcher interface {
-	friend.Owned
-
 	// KeysChanged returns a channel that is closed when the keys change, or when none of them decrypts a packet.
 	KeysChanged() <-chan struct{}
 }

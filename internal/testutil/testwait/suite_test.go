@@ -22,7 +22,7 @@ func TestHeavyTestsRunOnRequest(t *testing.T) {
 	defer run.Set(run.String())
 	for _, c := range []struct {
 		long, run string
-		wantSkip         bool
+		wantSkip  bool
 	}{
 		{wantSkip: !builtWithTag},
 		{long: "0", wantSkip: !builtWithTag},
