@@ -28,7 +28,7 @@ import (
 // signed messages, so each has a growing number or a token that the receiver chose.
 
 // verifier authenticates the records, signatures and requests of peers against the node's identity, and checks them
-// again when the identity changes (auth_reload.go). It also records authentication failures for diagnostics (auth_rejections.go).
+// again when the identity changes (auth_enforce.go). It also records authentication failures for diagnostics (auth_rejections.go).
 type verifier struct {
 	node         *Node
 	requestsSent atomic.Uint64

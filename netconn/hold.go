@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// While this node may have missed a revocation, a Conn writes nothing and keeps what arrives; see package vigil.
+// While this node may have missed a revocation, a Conn writes nothing and keeps what arrives; see package gate.
 
 // beginHolding follows the handshake, and returns nil once the peer is known to be trusted.
 func (c *Conn) beginHolding(ctx context.Context) error {

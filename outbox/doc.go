@@ -186,3 +186,7 @@
 // For sequence numbers, see Birrell and Nelson, Implementing Remote Procedure Calls, 1984. For committing the progress
 // and the effect in one transaction, see Gray and Reuter, Transaction Processing, 1992.
 package outbox
+
+// The node_ files deliver messages to one node, and the group_ files to a group. node_deliver.go and group_task.go
+// compute the backoff after a failure. node_answer.go and group_assignment.go turn a message that keeps failing into a
+// dead letter. The receiving side is in internal/inbox.

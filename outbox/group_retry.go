@@ -9,6 +9,9 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 )
 
+// This file schedules retries. task.record computes the backoff after a failure, and change.deliverable enforces the
+// attempt limit.
+
 // retry is what a pool remembers of a message between its attempts. Such a message has no task, so any
 // number of them holds up no other. Outbox.mu guards it, unless a task has the message.
 type retry struct {

@@ -29,7 +29,7 @@ func (m *Messenger) Dispatch(ctx context.Context, j Job, options ...CallOption) 
 		return nil, "", &Error{Op: "request", Node: j.Group, Group: j.Group, Err: err}
 	}
 	options = append([]CallOption{option(func(o *callOptions) { o.job, o.node = &j, &member })}, options...)
-	reply, err = m.callUnchecked(ctx, codec.KindRequest, j.Group, j.Reserved, j.Body, nil, m.cfg.maxReserved(), 0, options)
+	reply, err = m.callAnyTopic(ctx, codec.KindRequest, j.Group, j.Reserved, j.Body, nil, m.cfg.maxReserved(), 0, options)
 	return reply, member, err
 }
 

@@ -158,7 +158,7 @@ func (c *Claim) Send(ctx context.Context, topic string, body []byte, handlerTime
 	}
 	c.spec = Job{Group: cfg.Group, Topic: topic, Members: cfg.Members, Timeout: handlerTime}
 	claimed := option(func(o *callOptions) { o.job, o.claim = &c.spec, c })
-	reply, err := m.callUnchecked(ctx, codec.KindRequest, cfg.Group, cfg.Reserved, body, nil, m.cfg.maxReserved(), 0, []CallOption{claimed})
+	reply, err := m.callAnyTopic(ctx, codec.KindRequest, cfg.Group, cfg.Reserved, body, nil, m.cfg.maxReserved(), 0, []CallOption{claimed})
 	failure, _ := errors.AsType[*Error](err)
 	return reply, failure
 }

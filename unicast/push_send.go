@@ -43,7 +43,7 @@ func (m *Messenger) queuePush(ctx context.Context, node, topic string, body []by
 		// The fast path: an earlier push has prepared the connection and the topic.
 		return nil
 	}
-	_, err := m.callChecked(ctx, codec.KindPush, node, topic, body, nil, nil)
+	_, err := m.callUserTopic(ctx, codec.KindPush, node, topic, body, nil, nil)
 	return err
 }
 

@@ -53,7 +53,7 @@ func (m *Messenger) isAuthentic(env *codec.Envelope, in *sp.Inbound) bool {
 	return err == nil && p.Name == env.From
 }
 
-// isProven reports whether prove would accept env, a user's call. It counts nothing.
+// isProven reports whether verify would accept env, a user's call. It counts nothing.
 func (m *Messenger) isProven(env *codec.Envelope, in *sp.Inbound) bool {
 	id := m.cfg.identity
 	if id == nil {

@@ -68,7 +68,7 @@ func (m *Messenger) SendReserved(ctx context.Context, node, topic string, body [
 		_, err := m.counters.addCall(codec.KindSend, node, body, nil, notDelivered("", err))
 		return err
 	}
-	_, err := m.callUnchecked(ctx, codec.KindSend, node, topic, body, nil, m.cfg.maxReserved(), 0, nil)
+	_, err := m.callAnyTopic(ctx, codec.KindSend, node, topic, body, nil, m.cfg.maxReserved(), 0, nil)
 	return err
 }
 
@@ -80,7 +80,7 @@ func (m *Messenger) RequestReserved(ctx context.Context, node, topic string, bod
 	if err := checkReserved(topic); err != nil {
 		return m.counters.addCall(codec.KindRequest, node, body, nil, notDelivered("", err))
 	}
-	return m.callUnchecked(ctx, codec.KindRequest, node, topic, body, nil, m.cfg.maxReserved(), 0, nil)
+	return m.callAnyTopic(ctx, codec.KindRequest, node, topic, body, nil, m.cfg.maxReserved(), 0, nil)
 }
 
 // MaxReserved returns the maximum body size for a reserved topic, in bytes. It is Config.MaxMessage plus about

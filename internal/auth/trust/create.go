@@ -7,7 +7,7 @@ import (
 )
 
 // Found makes the identity of a cluster's first node in dir. That node is an issuer, and signs its own first pass.
-// Found signs the desk's decisions too, and returns the result of charter.Desk.Sign.
+// Found signs the desk's decisions too, and returns the result of charter.Editor.Sign.
 func Found(desk *charter.Editor, dir, name string, tags map[string]string) (signed []byte, err error) {
 	made, signed, err := admitIssuer(desk, dir, name, tags)
 	if err != nil {

@@ -5,7 +5,8 @@
 // catching up after a suspend and confirming a revocation all use it. A greeting precedes the usual certificate check,
 // because a returning node may have an expired certificate and may not know the current issuers.
 //
-// Package charter defines the rules. A [Manager] applies them for a running node.
+// Package charter defines the rules. A [Manager] applies them for a running node. Packages cluster, sp and netconn each
+// close their own connections to a revoked peer.
 package trust
 
 import (

@@ -47,7 +47,7 @@ func Open(ctx context.Context, s Source) (*identity.Identity, error) {
 			return nil, err
 		}
 	}
-	id, expired, err := loadUnchecked(s.Dir)
+	id, expired, err := LoadUnchecked(s.Dir)
 	if err != nil {
 		return nil, fileerr.Loading(err)
 	}
@@ -58,9 +58,9 @@ func Open(ctx context.Context, s Source) (*identity.Identity, error) {
 	return id, nil
 }
 
-// LoadFed loads the identity of an agent for a command beside it, with the result of the agent's Holder.Export.
+// LoadFed loads the identity of an agent for a command beside it, with the result of the agent's charter.Store.Export.
 func LoadFed(dir string, exported []byte) (*identity.Identity, error) {
-	id, expired, err := loadUnchecked(dir)
+	id, expired, err := LoadUnchecked(dir)
 	if err == nil {
 		err = friend.Of(id).Charter.Import(exported)
 	}
@@ -71,10 +71,6 @@ func LoadFed(dir string, exported []byte) (*identity.Identity, error) {
 		return nil, err
 	}
 	return id, nil
-}
-
-func loadUnchecked(dir string) (id *identity.Identity, expired, err error) {
-	return LoadUnchecked(dir)
 }
 
 // LoadUnchecked is identity.Load for a certificate that may have expired, in which case expired is the error of Load.
@@ -137,7 +133,7 @@ func (s Source) replace(ctx context.Context, i charter.Invitation, present *x509
 		return conflict("for " + i.Name + " in " + i.Cluster)
 	}
 	s.Name = self.Name
-	id, expired, err := loadUnchecked(s.Dir)
+	id, expired, err := LoadUnchecked(s.Dir)
 	if err != nil || expired != nil && !renewsItself(id) { // that identity is of no further use
 		return s.enroll(ctx, i)
 	}

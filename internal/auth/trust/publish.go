@@ -14,7 +14,7 @@ import (
 
 // Survey is what a node can tell an authority. It has no secret.
 type Survey struct {
-	Bundle []byte   `json:"bundle,omitempty"` // for charter.Desk.Learn
+	Bundle []byte   `json:"bundle,omitempty"` // for charter.Editor.Learn
 	Self   Report   `json:"self"`             // the node that has asked; without a Status for a command's
 	Nodes  []Report `json:"nodes"`            // the other members, by name
 }
@@ -54,7 +54,7 @@ func (k *Manager) Read(ctx context.Context) Survey {
 // ErrRevokesPublisher means that a charter would give its new gossip key to a node that it revokes.
 var ErrRevokesPublisher = errors.New("the charter revokes the node that would publish it; use another agent or identity")
 
-// Publish puts the result of charter.Desk.Sign in force, and brings it to each live member. Without a charter it only
+// Publish puts the result of charter.Editor.Sign in force, and brings it to each live member. Without a charter it only
 // asks them. A member that does not answer takes three times Config.Patience, within ctx.
 //
 // Errors: ErrRevokesPublisher, charter.ErrNotSigned, charter.ErrReplaced, or that the charter is damaged.

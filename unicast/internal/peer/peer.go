@@ -1,4 +1,4 @@
-// Package peer keeps a mailbox's outgoing connections.
+// Package peer keeps a Messenger's outgoing connections.
 //
 // A [Pool] has one peer for each node that it talks to. The peer holds all state about that node:
 // connections, unwritten pushes, liveness, presence and protocol level. One lock, the
