@@ -56,9 +56,10 @@ jobs:
           path: results
           overwrite: true
 
-  # Fails if the jobs above left out a step or a test.
+  # Fails if the jobs above failed, or left out a step or a test.
   audit:
     needs: gate
+    if: ${{ !cancelled() }} # a skipped job would count as a passed check
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     steps:
