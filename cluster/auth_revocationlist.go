@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"net/netip"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -116,15 +115,6 @@ func (v *revocations) restore() {
 		v.node.log.Warn(text, "err", unusable)
 	case written:
 		v.node.log.Warn(text)
-	}
-}
-
-// askAt fetches the lists of the member at addr, for one whose release knows no greetings.
-func (v *revocations) askAt(ctx context.Context, addr netip.AddrPort) {
-	for _, r := range v.node.live() {
-		if slices.Contains(v.node.dialer.Candidates(r), addr) && wire.HasOnePort(r.Instance) {
-			_, _, _ = v.shared.Ask(ctx, v.node.sharing.peerOf(r, revocationsState)) // digests lead to another attempt
-		}
 	}
 }
 

@@ -2,14 +2,12 @@ package cluster
 
 import (
 	"context"
-	"encoding/binary"
 	"math/rand/v2"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
@@ -214,26 +212,5 @@ func (l *liveness) applyCheck(ctx context.Context, r *roster.Record, running boo
 	if !n.table.Get(r.Key).Alive() || n.table.MemberlistHolds(r.Key) {
 		// The instance has failed, or memberlist probes it again.
 		l.stopLocked(r)
-	}
-}
-
-// handleCheck answers the signed packet that nodes of the first release send as their liveness check.
-func (l *liveness) handleCheck(payload []byte) {
-	n := l.node
-	q := n.verifier.parseRequest(wire.MsgCheck, payload)
-	if n.identity == nil || len(q.Body) < 16 {
-		n.count(&n.stats.Malformed)
-		return
-	}
-	token := q.Body[:8]
-	target := binary.BigEndian.Uint64(q.Body[8:])
-	own := n.record(n.key).Raw
-	if target != n.instance {
-		return // for an earlier instance at this address
-	}
-	if from := n.mergeRecord(q.Body[16:]); from != nil && n.verifier.acceptRequest(q, from) {
-		if seal, err := n.publisher.newSeal(purposeAlive, token, own); err == nil {
-			_ = n.sendPacket(from, wire.UserMsg(wire.MsgCheckReply, token, wire.Sized(seal), own))
-		}
 	}
 }

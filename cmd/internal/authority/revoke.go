@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/internal/suggest"
 )
 
-// Revoke commits the end of names, patterns and serial:SERIAL, and a new gossip key. A name that nobody knows must be
-// written node:NAME.
+// Revoke revokes the given names, patterns and serial:SERIAL subjects, rotates the gossip key, and publishes the
+// charter. An unknown name must be written as node:NAME.
 func (ed *Editor) Revoke(ctx context.Context, subjects []string) (Outcome, error) {
 	if err := ed.begin(); err != nil {
 		return Outcome{}, err

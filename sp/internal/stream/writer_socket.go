@@ -117,8 +117,7 @@ func (w *Writer) nextLocked(limit int) (v [][]byte, total int) {
 	return v, total
 }
 
-// writeSealed writes by way of TLS: what the socket takes now of what is sealed at once, or with
-// all of it everything.
+// writeSealed encrypts and writes queued data. If all is false, it writes only what the socket accepts immediately.
 func (w *Writer) writeSealed(all bool) error {
 	for wait := w.raw == nil; ; wait = w.raw == nil || !w.sealer.isIdle() {
 		w.mu.Lock()

@@ -1,0 +1,42 @@
+package cluster
+
+import (
+	"context"
+	"encoding/binary"
+	"net/netip"
+	"slices"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+// This file contains the requests and answers that only peers of earlier releases need.
+
+// handleCheck answers the signed packet that nodes of the first release send as their liveness check.
+func (l *liveness) handleCheck(payload []byte) {
+	n := l.node
+	q := n.verifier.parseRequest(wire.MsgCheck, payload)
+	if n.identity == nil || len(q.Body) < 16 {
+		n.count(&n.stats.Malformed)
+		return
+	}
+	token := q.Body[:8]
+	target := binary.BigEndian.Uint64(q.Body[8:])
+	own := n.record(n.key).Raw
+	if target != n.instance {
+		return // for an earlier instance at this address
+	}
+	if from := n.mergeRecord(q.Body[16:]); from != nil && n.verifier.acceptRequest(q, from) {
+		if seal, err := n.publisher.newSeal(purposeAlive, token, own); err == nil {
+			_ = n.sendPacket(from, wire.UserMsg(wire.MsgCheckReply, token, wire.Sized(seal), own))
+		}
+	}
+}
+
+// askAt fetches the lists of the member at addr, for one whose release knows no greetings.
+func (v *revocations) askAt(ctx context.Context, addr netip.AddrPort) {
+	for _, r := range v.node.live() {
+		if slices.Contains(v.node.dialer.Candidates(r), addr) && wire.HasOnePort(r.Instance) {
+			_, _, _ = v.shared.Ask(ctx, v.node.sharing.peerOf(r, revocationsState)) // digests lead to another attempt
+		}
+	}
+}
