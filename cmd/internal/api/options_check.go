@@ -86,7 +86,7 @@ func CheckBroadcastGroup(group string, in Syntax) error {
 // CheckOptions returns a fault if the options of t do not go together, or do not fit op. Every entry point uses it.
 //
 // op is the kind of a message, or another call to one receiver, such as "ping", which has the options of a send.
-func (t SendOptions) CheckOptions(op string) error {
+func (t *SendOptions) CheckOptions(op string) error {
 	if !t.HasOptions() {
 		return nil
 	}
@@ -101,7 +101,7 @@ func (t SendOptions) CheckOptions(op string) error {
 }
 
 // findConflict returns an empty reason if there is none.
-func (t SendOptions) findConflict(kind string) (why string, next Advice) {
+func (t *SendOptions) findConflict(kind string) (why string, next Advice) {
 	if !slices.Contains(allKinds, kind) {
 		kind = KindSend
 	}
@@ -119,7 +119,7 @@ func (t SendOptions) findConflict(kind string) (why string, next Advice) {
 		return "the message is not stored", Advise("%s, %s, %s and %s require %s", OptionResult, OptionDelay, OptionAt, OptionAttempts, optionOutbox)
 	}
 	for i := range options {
-		if o := &options[i]; o.isSet(&t) && !o.fits(kind) {
+		if o := &options[i]; !o.fits(kind) && o.isSet(t) {
 			return "an option does not apply to this kind of message", Advise("%s is only for %s", *o, strings.Join(o.public, ", "))
 		}
 	}
@@ -137,7 +137,7 @@ func (t SendOptions) findConflict(kind string) (why string, next Advice) {
 }
 
 // fits reports whether a kind of message may have o at any entry point.
-func (o Option) fits(kind string) bool {
+func (o *Option) fits(kind string) bool {
 	return slices.Contains(o.public, kind) || slices.Contains(o.local, kind)
 }
 

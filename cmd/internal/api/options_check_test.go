@@ -43,3 +43,11 @@ func TestOptionsThatGoTogether(t *testing.T) {
 		}
 	}
 }
+
+// The fast path checks the options of every frame.
+func TestCheckingValidOptionsDoesNotAllocate(t *testing.T) {
+	to := &SendOptions{Node: "b", Key: "k", TTL: time.Second}
+	if allocs := testing.AllocsPerRun(100, func() { _ = to.CheckOptions(KindSend) }); allocs != 0 {
+		t.Errorf("%v allocations", allocs)
+	}
+}
