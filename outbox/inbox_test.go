@@ -495,3 +495,23 @@ func TestOpenInboxChecksItsArguments(t *testing.T) {
 		}
 	}
 }
+
+// Package inbox has its own error types, which must not reach callers.
+func TestDamagedInboxValueHasPublicErrorTypes(t *testing.T) {
+	t.Parallel()
+	node, dir := newNetwork().node("node2"), t.TempDir()
+	node.inbox(t, dir, journal).Close()
+	s, err := store.Open(dir, inbox.FileName, false, wrapStoreError)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = s.Update(func(tx *bbolt.Tx) error { return tx.Bucket(store.MetaBucket).Put([]byte("inbox"), []byte("bad")) })
+	if err := errors.Join(err, s.Close()); err != nil {
+		t.Fatal(err)
+	}
+	_, err = OpenInbox(dir, node, node, HandlerFunc(journal), InboxConfig{Logger: silent})
+	damage, ok := errors.AsType[*DamagedError](err)
+	if !ok || *damage != (DamagedError{"number of the inbox", "it has 3 bytes"}) || !errors.As(err, new(*StoreError)) {
+		t.Errorf("got %v", err)
+	}
+}
