@@ -46,7 +46,10 @@ func scraper(t *testing.T, collectors ...prometheus.Collector) func(want ...stri
 }
 
 func TestEveryFieldIsExportedOrExcused(t *testing.T) {
-	seen := map[string]bool{"api.HTTPStats": true} // see TestEveryHTTPFieldIsExported in package agent
+	seen := map[string]bool{
+		"api.HTTPStats": true, // see TestEveryHTTPFieldIsExported in package agent
+		"inbox.Stats":   true, // converted to outbox.InboxStats, so the compiler checks that the fields are the same
+	}
 	synctest.Test(t, func(t *testing.T) {
 		node := parleytest.New(t).Start(parley.Config{Name: "a", DataDir: t.TempDir(), Handler: unicast.NewMux()})
 		for _, table := range slices.Concat(Collector(node).(*collector).tables, PeerCollector(node).(*collector).tables) {
