@@ -148,6 +148,7 @@ func TestWatchTellsBackPressureFromBlackHole(t *testing.T) {
 
 // A pipe that we dialed ends when its peer's host has vanished, and says so.
 func TestPipeToVanishedHost(t *testing.T) {
+	testwait.Heavy(t)
 	t.Parallel()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -189,6 +190,7 @@ func TestPipeToVanishedHost(t *testing.T) {
 
 // A listening role whose peers may stop reading notices a vanished host, too.
 func TestAcceptedPipeToVanishedHost(t *testing.T) {
+	testwait.Heavy(t)
 	t.Parallel()
 	set := quietSettings(wire.Push)
 	set.vanishTime, set.backPressure = 300*time.Millisecond, true

@@ -5,9 +5,12 @@ package main
 import (
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestBroadcastExitCodes(t *testing.T) {
+	testwait.Heavy(t)
 	h := newHost(t)
 	one := h.agent("node1")
 	two := h.agent("node2", "--join", one.addr, "--print", "off")

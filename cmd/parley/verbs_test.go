@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/testutil/freeport"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestSendAndRequest(t *testing.T) {
@@ -52,6 +53,7 @@ func TestSendAndRequest(t *testing.T) {
 }
 
 func TestErrors(t *testing.T) {
+	testwait.Heavy(t)
 	h := newHost(t)
 	h.fails(2, []string{"no agent is running here", "parley agent"}, "members")
 	h.fails(2, []string{"no agent named \"x\""}, "members", "--agent", "x")
@@ -310,6 +312,7 @@ func TestProgramVerbs(t *testing.T) {
 }
 
 func TestDemo(t *testing.T) {
+	testwait.Heavy(t)
 	h := newHost(t)
 	if out := h.must("demo"); !strings.Contains(out, "node3") || strings.Contains(out, "\x1b[") {
 		t.Errorf("the demo prints\n%s", out)

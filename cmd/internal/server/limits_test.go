@@ -210,6 +210,7 @@ func TestStreamsAreBounded(t *testing.T) {
 
 // Close ends everything: calls are told, streams end, nobody is let in.
 func TestClose(t *testing.T) {
+	testwait.Heavy(t)
 	t.Parallel()
 	r := newRig(t, func(_ *HTTPConfig, l *limits) { l.closeGrace = testwait.Limit })
 	events, messages := r.stream("/v1/events"), r.stream("/v1/messages")
