@@ -3,18 +3,24 @@
 package main
 
 import (
+	"os"
 	"os/exec"
+	"regexp"
 	"testing"
 )
 
 // ownAuthority is where "parley init" puts that of a host.
 const ownAuthority = ".state/parley/ca"
 
+// vanishedTemporaries matches the output of a cp that missed only temporary files, such as ".trust.123".
+var vanishedTemporaries = regexp.MustCompile(`^(cp: .*/\.[\w.-]+\.\d+\b.*: No such file or directory\n)+$`)
+
+// copy copies a file or directory. A running agent may rename its temporary files meanwhile.
 func (h *host) copy(from, to string) {
 	h.t.Helper()
 	cp := exec.Command("cp", "-Rp", from, to)
-	cp.Dir = h.dir
-	if out, err := cp.CombinedOutput(); err != nil {
+	cp.Dir, cp.Env = h.dir, append(os.Environ(), "LC_ALL=C")
+	if out, err := cp.CombinedOutput(); err != nil && !vanishedTemporaries.Match(out) {
 		h.t.Fatal(err, string(out))
 	}
 }
