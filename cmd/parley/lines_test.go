@@ -16,7 +16,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // numbered returns the lines first to last.

@@ -33,7 +33,7 @@ var importers = map[string][]string{
 	"go.opentelemetry.io/otel":            {"examples/embed"},
 	"golang.org/x/term":                   {"cmd"},
 	"golang.org/x/sys/windows":            {"cmd"},
-	"golang.org/x/sys/unix":               {"cmd", "outbox"},
+	"golang.org/x/sys/unix":               {"cmd", "outbox", "internal/control/socket"},
 }
 
 // flagUsers are the only packages that know about flags.
@@ -44,6 +44,7 @@ var flagUsers = []string{"cmd/internal/cli", "cmd/internal/command", "cmd/intern
 var layers = map[string][]string{
 	"internal":  {},
 	"codec":     {},
+	"control":   {"codec", "internal"},
 	"trust":     {"identity", "codec", "internal"},
 	"identity":  {"codec", "internal"},
 	"sp":        {"identity", "codec", "internal"},
@@ -90,10 +91,14 @@ func (f goFile) within(dirs []string) bool {
 }
 
 // layerOf returns the first element of a path. internal/preset configures a whole node, so it
-// counts as a part of the program. The packages in internal/auth use the lowest layers.
+// counts as a part of the program. The packages in internal/auth use the lowest layers, and those in
+// internal/control, which define the control socket, use codec.
 func layerOf(path string) string {
 	if strings.HasPrefix(path, "internal/preset/") {
 		return "cmd"
+	}
+	if strings.HasPrefix(path, "internal/control/") {
+		return "control"
 	}
 	if strings.HasPrefix(path, "internal/auth/") && !strings.HasPrefix(path, "internal/auth/redact/") {
 		return "trust"

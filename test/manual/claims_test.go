@@ -264,10 +264,10 @@ var securityClaims = map[string][]string{
 		"sp.TestExpiredPeersEnd", "unicast.TestRenewedInTime", "sp.TestPushesWhileReplaced",
 	},
 	"On the same machine": {
-		"cmd/internal/socket.TestSocketModes", "cmd/internal/server.TestOtherUsersAreRefused", "cmd/parley.TestBadIdentities",
+		"internal/control/socket.TestSocketModes", "cmd/internal/server.TestOtherUsersAreRefused", "cmd/parley.TestBadIdentities",
 	},
 	"In the socket's Unix group": {
-		"cmd/internal/server.TestGroupAgainstEveryRoute", "cmd/internal/socket.TestGroupCountsOnlyWhileTheModeHolds",
+		"cmd/internal/server.TestGroupAgainstEveryRoute", "internal/control/socket.TestGroupCountsOnlyWhileTheModeHolds",
 		"cmd/parley.TestProgramUnderItsOwnUser",
 	},
 	"With a scoped token or ticket": {

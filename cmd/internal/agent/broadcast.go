@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/broadcast"
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/unicast"
 )
 

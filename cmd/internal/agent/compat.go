@@ -3,7 +3,7 @@ package agent
 import (
 	"context"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // queryWholeNode asks an older agent, which cannot answer for a single group, whether it would accept a send on the

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/unicast"
 )
 

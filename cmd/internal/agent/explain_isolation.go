@@ -4,7 +4,7 @@ import (
 	"errors"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // explainIsolation says why this node is cut off from its cluster, if that is why a lookup failed with err.

@@ -10,9 +10,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/pattern"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/pubsub"

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )

@@ -3,8 +3,8 @@ package agent
 import (
 	"path/filepath"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // HasIdentity reports whether the node's name is proven.
@@ -25,7 +25,7 @@ func (a *Agent) identity() *api.Identity {
 	}
 	out := &api.Identity{
 		Dir: dir, Serial: serial(id), From: cert.NotBefore, Until: cert.NotAfter, Keys: a.cfg.Cluster.Security.Keys.IDs(),
-		Trust: a.parts.Status.Trust(),
+		Trust: (*api.Trust)(a.parts.Status.Trust()),
 	}
 	if r := a.Cluster.Stats().Refusal; r.Node != "" {
 		out.Refusal = &api.Refusal{Node: r.Node, Time: r.Time, Reason: r.Reason, Remedy: r.Remedy}

@@ -6,8 +6,8 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // printer prints messages one at a time. When its output blocks, as a stopped

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/internal/auth/redact"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // Reload reads the identity, the tokens and the configuration file again, and waits until the handlers that it

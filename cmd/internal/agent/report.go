@@ -3,7 +3,7 @@ package agent
 import (
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/failing"
 	"github.com/parley-mesh/parley/status"
 )

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 // A node learns of its revocation only from a peer's rejection, which it cannot verify. The agent therefore keeps

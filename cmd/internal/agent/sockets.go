@@ -4,9 +4,9 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/server"
-	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
 // ports are where programs call the agent.

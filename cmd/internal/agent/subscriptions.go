@@ -5,8 +5,8 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/pubsub"
 )
 

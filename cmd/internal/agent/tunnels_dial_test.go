@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/netconn"

@@ -7,13 +7,14 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
 	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 // Adopt commits a charter for a running cluster that is run by files. If that has issuers, it admits the certificates
@@ -50,7 +51,7 @@ func (ed *Editor) Adopt(ctx context.Context, issuers []string) (Outcome, error) 
 func (ed *Editor) askAll(ctx context.Context) error {
 	ctx, cancel := await.Share(ctx, 0.5)
 	defer cancel()
-	if err := ed.ask(ctx, api.CharterCall{Step: api.StepPublish}); err != nil {
+	if err := ed.ask(ctx, admin.CharterCall{Step: admin.StepPublish}); err != nil {
 		return fmt.Errorf("nothing was changed, because the cluster must be reachable for this command: %w", err)
 	}
 	if err := ed.compare(ed.cluster.Bundle); err != nil {

@@ -12,19 +12,20 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
 	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/trust"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 // Link leads to a node: a local agent, or the command's own.
 type Link interface {
-	Charter(context.Context, api.CharterCall) (api.CharterAnswer, error)
+	Charter(context.Context, admin.CharterCall) (admin.CharterAnswer, error)
 	Examine(context.Context, doctor.Query) (doctor.View, error)
 }
 
@@ -55,7 +56,7 @@ func (ed *Editor) Connect(ctx context.Context, links ...Link) error {
 		failure = ed.dropPublishers(ed.isRevoked)
 	}
 	if failure == nil {
-		failure = ed.ask(ctx, api.CharterCall{Step: api.StepRead})
+		failure = ed.ask(ctx, admin.CharterCall{Step: admin.StepRead})
 	}
 	if failure == nil {
 		failure = ed.checkInformants()
@@ -100,14 +101,14 @@ func (ed *Editor) checkInformants() error {
 
 // InUseAt reports whether a node says that its cluster has a charter.
 func InUseAt(ctx context.Context, link Link) bool {
-	answer, err := link.Charter(ctx, api.CharterCall{Step: api.StepIdentify})
+	answer, err := link.Charter(ctx, admin.CharterCall{Step: admin.StepIdentify})
 	return err == nil && len(answer.Bundle) > 0
 }
 
 // GoOffline says why the editor reaches no node.
 func (ed *Editor) GoOffline(why error) {
 	ed.publishers, ed.offline = nil, why
-	ed.cluster, ed.inForce, ed.pending = api.CharterAnswer{}, nil, nil
+	ed.cluster, ed.inForce, ed.pending = admin.CharterAnswer{}, nil, nil
 }
 
 // Offline returns why the editor reaches no node, or nil.
@@ -120,7 +121,7 @@ func (ed *Editor) learn(bundle []byte) {
 }
 
 func (ed *Editor) identify(ctx context.Context, link Link) (publisher, error) {
-	call := api.CharterCall{Step: api.StepIdentify, Nonce: rand.Text()}
+	call := admin.CharterCall{Step: admin.StepIdentify, Nonce: rand.Text()}
 	answer, err := link.Charter(ctx, call)
 	if err != nil {
 		return publisher{}, err
@@ -203,7 +204,7 @@ func (ed *Editor) dropPublishers(rejected func(publisher) bool) error {
 }
 
 // ask takes a step through the first publisher, and keeps the answer.
-func (ed *Editor) ask(ctx context.Context, call api.CharterCall) error {
+func (ed *Editor) ask(ctx context.Context, call admin.CharterCall) error {
 	if ed.offline != nil {
 		return ed.offline
 	}

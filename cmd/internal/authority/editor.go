@@ -19,12 +19,13 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/filelock"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/filelock"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/fsutil"
 )
@@ -44,11 +45,11 @@ type Editor struct {
 	unlocked error // why there is no lock, as in a read-only directory
 
 	publishers []publisher
-	offline    error             // why there are none
-	cluster    api.CharterAnswer // the latest
-	oldLists   []byte            // the revocation lists that the cluster has
-	inForce    *charter.State    // the cluster's replica; nil if it was not compared
-	pending    []charter.Change  // what that replica lacks
+	offline    error               // why there are none
+	cluster    admin.CharterAnswer // the latest
+	oldLists   []byte              // the revocation lists that the cluster has
+	inForce    *charter.State      // the cluster's replica; nil if it was not compared
+	pending    []charter.Change    // what that replica lacks
 }
 
 // HasCharter reports whether the authority in dir has signed one.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
@@ -23,7 +23,7 @@ type fakeAgent struct {
 	charters   int
 }
 
-func (a *fakeAgent) Charter(_ context.Context, call api.CharterCall) (answer api.CharterAnswer, err error) {
+func (a *fakeAgent) Charter(_ context.Context, call admin.CharterCall) (answer admin.CharterAnswer, err error) {
 	if call.Signed != nil {
 		a.charters++
 	}

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 // Request asks for one invitation for each name. An invitation that repeats an unused one, or one for the same

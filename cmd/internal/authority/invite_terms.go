@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 // entriesOf returns the charter's entries for a name or a pattern, the oldest first. Only a pattern has several.

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 // A decision about a pattern or one of its names affects less, or more, than its wording suggests. These notes report

@@ -8,10 +8,11 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/trust"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // The states of a node beside those of a member.
@@ -41,7 +42,7 @@ func (r Outcome) Lacking() (names []string) {
 }
 
 func (ed *Editor) publish(ctx context.Context, signed []byte) Outcome {
-	return ed.outcomeOf(ed.ask(ctx, api.CharterCall{Step: api.StepPublish, Signed: signed}))
+	return ed.outcomeOf(ed.ask(ctx, admin.CharterCall{Step: admin.StepPublish, Signed: signed}))
 }
 
 // outcomeOf evaluates the answer to a publication, or its failure.

@@ -8,10 +8,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/trust"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // MustRevoke returns the nodes that have to be revoked before an offline editor rebuilds the named one. Without the
@@ -80,7 +81,7 @@ func (ed *Editor) awaitDown(ctx context.Context, name string) error {
 			return api.NewFault(api.CodeTimeout, "", fmt.Sprintf(
 				`cannot rebuild %s, because the cluster still lists it as alive; stop that node, or evict it with "parley ca revoke --join HOST %[1]s", and repeat this command`, name), ctx.Err())
 		}
-		if ed.ask(ctx, api.CharterCall{Step: api.StepPublish}) == nil { // without a charter, this only asks each member
+		if ed.ask(ctx, admin.CharterCall{Step: admin.StepPublish}) == nil { // without a charter, this only asks each member
 			ed.learn(ed.cluster.Bundle)
 		}
 	}
@@ -103,7 +104,7 @@ func (ed *Editor) announce(ctx context.Context, name string, signed []byte) {
 		ed.say(`the cluster was not queried. Nodes that return will send %s the changes made since the CA's backup. Once one has returned, run "parley ca sync" to merge them into the CA`, name)
 		return
 	}
-	err := ed.ask(ctx, api.CharterCall{Step: api.StepPublish, Signed: signed})
+	err := ed.ask(ctx, admin.CharterCall{Step: admin.StepPublish, Signed: signed})
 	if err == nil && !slices.ContainsFunc(ed.members(), func(r trust.Report) bool { return r.Confirmed }) {
 		err = errors.New("no member has confirmed it")
 	}

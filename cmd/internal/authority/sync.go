@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/trust"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 // compare merges the cluster's replica of the charter into the CA's, and finds the changes that the cluster lacks.
@@ -85,7 +85,7 @@ func (ed *Editor) Sync(ctx context.Context) (Outcome, error) {
 	if ed.save() != nil {
 		ed.say("warning: cannot write to %s, so only the cluster is updated", ed.dir)
 	}
-	err := ed.ask(ctx, api.CharterCall{Step: api.StepPublish, Signed: ed.draft.State().Beyond(nil).Encode()})
+	err := ed.ask(ctx, admin.CharterCall{Step: admin.StepPublish, Signed: ed.draft.State().Beyond(nil).Encode()})
 	if err == nil && ed.gossipKeyIsLost() {
 		ed.say("neither the CA nor a live member has the gossip key, so it is replaced")
 		ed.learn(ed.cluster.Bundle)

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/trust"
@@ -38,7 +38,7 @@ func newFakeCluster(t *testing.T) (*fakeCluster, string) {
 
 func (c *fakeCluster) state() *charter.State { return friend.Of(c.own).Charter.State() }
 
-func (c *fakeCluster) Charter(ctx context.Context, call api.CharterCall) (api.CharterAnswer, error) {
+func (c *fakeCluster) Charter(ctx context.Context, call admin.CharterCall) (admin.CharterAnswer, error) {
 	answer := must(c.fakeAgent.Charter(ctx, call))
 	_, err := friend.Of(c.own).Charter.Merge(must(charter.ParseBundle(call.Signed)))
 	answer.Bundle = c.state().Beyond(nil).Public().Encode()

@@ -9,8 +9,8 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/shell"
+	"github.com/parley-mesh/parley/cmd/internal/terminal"
 )
 
 func agentCommand() *command.Command {
@@ -203,7 +203,7 @@ func (o *agentOptions) run(ctx context.Context, c *command.Invocation) (err erro
 	if o.founder != nil {
 		o.founder.inviteAtStart(ctx, c, &cfg)
 	}
-	interactive := display.IsTerminal(stderr) && len(cfg.Handlers) == 0
+	interactive := terminal.IsTerminal(stderr) && len(cfg.Handlers) == 0
 	nothingToReload := cfg.Reread == nil && cfg.RereadTokens == nil && cfg.Cluster.Security == nil
 	s := catchSignals(ctx, c, interactive || nothingToReload, stderr)
 	defer s.stop()

@@ -12,13 +12,13 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/agent"
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/cmd/internal/mapset"
-	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/cmd/internal/terminal"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/socket"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -79,7 +79,7 @@ func (o *agentOptions) configOf(c *command.Invocation, member membership, log *s
 	if err := o.readMail(&cfg); err != nil {
 		return cfg, err
 	}
-	cfg.Print, err = printMode(o.print, display.IsTerminal(c.Stdout))
+	cfg.Print, err = printMode(o.print, terminal.IsTerminal(c.Stdout))
 	if err != nil {
 		return cfg, err
 	}

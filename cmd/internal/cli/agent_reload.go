@@ -6,9 +6,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/status"
 )
 
 func reloadCommand() *command.Command {
@@ -59,7 +60,7 @@ func (o *reloadOptions) Run(ctx context.Context, c *command.Invocation) error {
 		}
 		c.Say("reloaded: %s added, %d replaced, %d removed, %d unchanged", counted(result.Added, "handler"), result.Replaced, result.Removed, result.Unchanged)
 		if id := result.Identity; id != nil && id.Trust != nil {
-			c.Say("in effect: certificate %s until %s; policy %s", id.Serial, id.Until.Format(time.DateOnly), policiesText(id.Trust))
+			c.Say("in effect: certificate %s until %s; policy %s", id.Serial, id.Until.Format(time.DateOnly), policiesText((*status.Trust)(id.Trust)))
 		}
 		if result.Tokens != nil {
 			sayTokenChange(c, *result.Tokens)

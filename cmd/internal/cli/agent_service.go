@@ -4,9 +4,9 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/statedir"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 // A node that first ran in a terminal has its files in a home directory. --setup prints the commands that move them to

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/shell"
+	"github.com/parley-mesh/parley/cmd/internal/terminal"
 )
 
 // signals of an agent. The first interrupt ends ctx, the second the process.
@@ -32,7 +32,7 @@ func catchSignals(ctx context.Context, c *command.Invocation, hangupEnds bool, s
 	case hangupEnds && !signal.Ignored(reloadSignal): // nohup ignores it
 		signal.Notify(ends, reloadSignal)
 	default:
-		if !signal.Ignored(reloadSignal) && display.IsTerminal(stderr) {
+		if !signal.Ignored(reloadSignal) && terminal.IsTerminal(stderr) {
 			signal.Notify(hangups, reloadSignal)
 		}
 		signal.Notify(reloads, reloadSignal)
@@ -48,7 +48,7 @@ func catchSignals(ctx context.Context, c *command.Invocation, hangupEnds bool, s
 			case <-hangups:
 				poll = time.Tick(200 * time.Millisecond)
 			case <-poll:
-				if !display.IsTerminal(stderr) {
+				if !terminal.IsTerminal(stderr) {
 					cancel()
 				}
 			case s := <-ends:

@@ -3,9 +3,9 @@ package cli
 import (
 	"context"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // completeNodes is a Completer for a first argument that names a node or a group.

@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 // usage returns the fault for a wrong command line or setting: exit code 1.

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 func TestFindEndpoint(t *testing.T) {

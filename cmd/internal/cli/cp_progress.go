@@ -7,8 +7,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/files"
+	"github.com/parley-mesh/parley/cmd/internal/terminal"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 const (
@@ -102,7 +103,7 @@ func (l *progressLine) outlookLocked(p files.Progress, missing int64) string {
 // drawLocked replaces the line without escape codes. l.mu is held.
 func (l *progressLine) drawLocked(text string) {
 	line := []rune(text)
-	if columns := display.Columns(l.terminal); columns > 1 && len(line) >= columns {
+	if columns := terminal.Columns(l.terminal); columns > 1 && len(line) >= columns {
 		line = line[len(line)-columns+1:] // a line that wraps cannot be replaced; the name is what goes
 	}
 	fmt.Fprintf(l.terminal, "\r%-*s", l.width, string(line))

@@ -8,11 +8,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/files"
+	"github.com/parley-mesh/parley/cmd/internal/terminal"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 // copying is one run of cp.
@@ -110,7 +111,7 @@ func (r *copying) copyOne(ctx context.Context, s *files.Sender) error {
 // showProgress makes s say why it waits or retries. It returns the line that a terminal also gets, or nil.
 func (r *copying) showProgress(s *files.Sender) (line *progressLine) {
 	c := r.call
-	if display.IsTerminal(c.Stderr) && !r.json {
+	if terminal.IsTerminal(c.Stderr) && !r.json {
 		line = newProgressLine(c.Stderr, s.Header.Name, s.Header.Size)
 		s.Progress = line.update
 	}

@@ -3,9 +3,9 @@ package cli
 import (
 	"context"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/demo"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 func demoCommand() *command.Command {

@@ -9,11 +9,12 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
+	"github.com/parley-mesh/parley/cmd/internal/terminal"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 func doctorCommand() *command.Command {
@@ -104,7 +105,7 @@ func (o *doctorOptions) printDiagnosis(c *command.Invocation, view doctor.View) 
 		return nil
 	}
 	const indent = 27 // of the third column
-	width := max(40, min(cmp.Or(display.Columns(c.Stdout), 100), 120)-indent)
+	width := max(40, min(cmp.Or(terminal.Columns(c.Stdout), 100), 120)-indent)
 	var rows [][]cell
 	for _, f := range view.Passed {
 		rows = append(rows, findingRow(f, faint))

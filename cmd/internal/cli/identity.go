@@ -13,13 +13,13 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/agent"
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/statedir"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/fileerr"
 	"github.com/parley-mesh/parley/internal/auth/trust"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // membership holds the cluster and the credentials that the flags name.

@@ -10,10 +10,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/status"
 )
 
 func infoCommand() *command.Command {
@@ -150,10 +151,11 @@ func infoRows(info api.Info) [][]cell {
 		rows = append(rows, []cell{{"outbox", faint}, {outboxText(*info.Outbox), plain}})
 	}
 	if info.Identity != nil {
-		left, colour := certificateLeft(info.Identity.From, info.Identity.Until, info.Identity.Trust)
+		trust := (*status.Trust)(info.Identity.Trust)
+		left, colour := certificateLeft(info.Identity.From, info.Identity.Until, trust)
 		rows = append(rows, []cell{{"identity", faint}, {sprintf("%s, certificate %s until %s (%s)", display.Line(info.Identity.Dir), info.Identity.Serial,
 			info.Identity.Until.Format(time.DateOnly), left), colour}})
-		rows = append(rows, trustRows(info.Identity.Trust)...)
+		rows = append(rows, trustRows(trust)...)
 		if r := info.Identity.Refusal; r != nil {
 			rows = append(rows, []cell{{"REFUSED", red}, {sprintf("%s %s (%s ago); %s", r.Node, r.Reason, age(r.Time), r.Remedy), red}})
 		}

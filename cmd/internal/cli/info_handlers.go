@@ -3,8 +3,8 @@ package cli
 import (
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/runner"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // handlerCell describes a handler for "parley info".

@@ -4,8 +4,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/expiry"
+	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/status"
 )
 

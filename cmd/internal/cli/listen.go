@@ -3,8 +3,8 @@ package cli
 import (
 	"context"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 func listenCommand() *command.Command {

@@ -4,8 +4,8 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // messagePrinter returns a function that writes a message to standard output.

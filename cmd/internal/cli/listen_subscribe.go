@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/runner"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/pubsub"
 )
 

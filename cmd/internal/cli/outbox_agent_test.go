@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/cli"
-	"github.com/parley-mesh/parley/cmd/internal/socket/sockettest"
+	"github.com/parley-mesh/parley/internal/control/socket/sockettest"
 )
 
 // runAgainst runs a command against a socket at which agent answers, and returns the exit code.

@@ -7,10 +7,10 @@ import (
 	"iter"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // outboxRows is the number of rows that are aligned together. The whole list may not fit into memory.

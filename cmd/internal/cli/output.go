@@ -10,7 +10,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/terminal"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 // Colours of table cells.
@@ -26,7 +27,7 @@ const (
 
 // colours reports whether standard output is coloured.
 func colours(c *command.Invocation) bool {
-	return c.Getenv("NO_COLOR") == "" && c.Getenv("TERM") != "dumb" && display.ShowsEscapes(c.Stdout)
+	return c.Getenv("NO_COLOR") == "" && c.Getenv("TERM") != "dumb" && terminal.ShowsEscapes(c.Stdout)
 }
 
 // cell is one field of a table.

@@ -7,10 +7,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/terminal"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // repeat calls update count times, or with 0 until an interrupt. Each call has --timeout.
@@ -41,13 +41,13 @@ func (o *clusterOptions) repeat(ctx context.Context, c *command.Invocation, coun
 
 // onScreen reports whether standard output is a terminal that can be redrawn.
 func onScreen(c *command.Invocation) bool {
-	return c.Getenv("TERM") != "dumb" && display.ShowsEscapes(c.Stdout)
+	return c.Getenv("TERM") != "dumb" && terminal.ShowsEscapes(c.Stdout)
 }
 
 // redraw replaces the screen's content by text. Other outputs get text and an empty line.
 func redraw(c *command.Invocation, text string) error {
 	if onScreen(c) {
-		text = screenFrame(text, display.Rows(c.Stdout))
+		text = screenFrame(text, terminal.Rows(c.Stdout))
 	}
 	return c.Print(text + "\n")
 }

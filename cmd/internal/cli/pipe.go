@@ -5,7 +5,7 @@ import (
 	"io"
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 func pipeCommand() *command.Command {

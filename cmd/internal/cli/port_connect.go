@@ -8,10 +8,11 @@ import (
 	"io"
 	"syscall"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/terminal"
 	"github.com/parley-mesh/parley/cmd/internal/tunnel"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 func connectCommand() *command.Command {
@@ -110,11 +111,11 @@ func (o *connectOptions) withConnector(ctx context.Context, c *command.Invocatio
 
 func stdioOf(c *command.Invocation) tunnel.End {
 	out := c.Stdout
-	if display.IsTerminal(out) {
+	if terminal.IsTerminal(out) {
 		out = escapingWriter{out}
 	}
 	keyboard, _ := c.Stdin.(io.Writer)
-	return tunnel.Stdio(c.Stdin, out, display.IsTerminal(keyboard))
+	return tunnel.Stdio(c.Stdin, out, terminal.IsTerminal(keyboard))
 }
 
 // escapingWriter keeps the bytes of another node from controlling a terminal.

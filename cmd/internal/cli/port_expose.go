@@ -7,7 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 // ExposePort runs "parley expose NAME ADDRESS".

@@ -7,9 +7,9 @@ import (
 	"os"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // messageOptions are the flags of the commands that send to a receiver. Each command declares

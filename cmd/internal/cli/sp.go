@@ -4,9 +4,9 @@ import (
 	"context"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/spcat"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/sp"
 )
 

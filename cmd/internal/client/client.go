@@ -9,8 +9,9 @@ import (
 	"net/url"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
 // grace is how long a Client waits beyond a call's deadline for the agent to report the outcome.
@@ -112,8 +113,8 @@ func (c *Client) Keys(ctx context.Context, change api.KeyChange) (api.KeyReport,
 }
 
 // Charter takes a step of a command of the authority.
-func (c *Client) Charter(ctx context.Context, call api.CharterCall) (api.CharterAnswer, error) {
-	return postJSON[api.CharterAnswer](ctx, c, api.PathCharter, call)
+func (c *Client) Charter(ctx context.Context, call admin.CharterCall) (admin.CharterAnswer, error) {
+	return postJSON[admin.CharterAnswer](ctx, c, api.PathCharter, call)
 }
 
 // Revocations publishes a signed revocation list, or returns the published ones.

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
 // This file supports agents that run an older release than the command.

@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
+	"github.com/parley-mesh/parley/cmd/internal/apitest"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 func send(ctx context.Context, c *Client, node string, body []byte) error {

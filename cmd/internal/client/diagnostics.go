@@ -3,8 +3,9 @@ package client
 import (
 	"context"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -23,7 +24,7 @@ type Cluster interface {
 	// Revocations publishes a signed revocation list, or returns the published ones.
 	Revocations(ctx context.Context, p api.Publication) (api.PublicationReport, error)
 	// Charter takes a step of a command of the authority.
-	Charter(ctx context.Context, call api.CharterCall) (api.CharterAnswer, error)
+	Charter(ctx context.Context, call admin.CharterCall) (admin.CharterAnswer, error)
 }
 
 // Examine returns the agent's diagnosis of the cluster.

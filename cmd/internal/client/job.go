@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"net/url"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 func jobPath(id string) string { return api.PathJobs + "/" + url.PathEscape(id) }

@@ -9,8 +9,8 @@ import (
 	"os"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
 // Map is a map of the agent. Each call has its own session. Errors are *api.Faults.

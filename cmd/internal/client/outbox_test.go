@@ -4,8 +4,8 @@ import (
 	"context"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
+	"github.com/parley-mesh/parley/cmd/internal/apitest"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // releasedOutbox answers as an agent that predates OutboxEntry.Behind.

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 

@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // Pipe joins in and out to a stream. It may return while a Read of in is under way.

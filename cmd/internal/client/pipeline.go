@@ -8,8 +8,8 @@ import (
 	"os"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
 // MaxCalls bounds the calls that a Pipeline has under way, whatever the agent allows.

@@ -9,8 +9,8 @@ import (
 	"strconv"
 	"sync"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/tunnel"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 

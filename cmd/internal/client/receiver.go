@@ -6,8 +6,8 @@ import (
 	"iter"
 	"sync/atomic"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
 // Receiver runs one listener or subscription over a session. With an agent that has no sessions it makes

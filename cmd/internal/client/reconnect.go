@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
 // Pauses between attempts to reach the agent. An attempt at a local socket costs little, so they stay short.

@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/frame"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
 const sessionRequest = "GET /v1/session HTTP/1.1\r\nHost: parley\r\nConnection: Upgrade\r\nUpgrade: parley\r\n\r\n"

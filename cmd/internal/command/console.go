@@ -9,7 +9,8 @@ import (
 	"os"
 	"sync/atomic"
 
-	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/terminal"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 // Console is the standard streams and the environment of one run of the program.
@@ -30,7 +31,7 @@ type Console struct {
 // BufferOutput makes the Print methods keep their output until Flush, or until much is waiting.
 // They must then not be called concurrently.
 func (c *Console) BufferOutput() {
-	c.buffer, c.terminal = bufio.NewWriterSize(c.Stdout, 64<<10), display.IsTerminal(c.Stdout)
+	c.buffer, c.terminal = bufio.NewWriterSize(c.Stdout, 64<<10), terminal.IsTerminal(c.Stdout)
 }
 
 // Flush writes the buffered output.
@@ -52,7 +53,7 @@ func (c *Console) printsToTerminal() bool {
 	if c.buffer != nil {
 		return c.terminal
 	}
-	return display.IsTerminal(c.Stdout)
+	return terminal.IsTerminal(c.Stdout)
 }
 
 // Getenv returns the value of a variable, or "".

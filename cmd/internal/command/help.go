@@ -7,7 +7,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/terminal"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 // HelpCommand returns the command "help".
@@ -53,7 +54,7 @@ func (*helpOptions) Run(_ context.Context, c *Invocation) error {
 // helpWidth returns the width of the terminal, within what reads well.
 func (c *Console) helpWidth() int {
 	columns, _ := strconv.Atoi(c.Getenv("COLUMNS"))
-	return min(max(cmp.Or(columns, display.Columns(c.Stdout), 80), 40), 100)
+	return min(max(cmp.Or(columns, terminal.Columns(c.Stdout), 80), 40), 100)
 }
 
 const helpIndent = "   "

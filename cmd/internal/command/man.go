@@ -11,7 +11,7 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/terminal"
 )
 
 // ManCommand returns the command "man". Its pages name this version and date of the program.
@@ -48,7 +48,7 @@ func (o *manOptions) Run(ctx context.Context, c *Invocation) error {
 		fmt.Fprintf(&b, ".SH %s\n%s\n", strings.ToUpper(command.fullName()), roff(command.Summary))
 		writeRoff(&b, ".SS", command.page())
 	}
-	if !display.IsTerminal(c.Stdout) {
+	if !terminal.IsTerminal(c.Stdout) {
 		_, err := b.WriteTo(c.Stdout)
 		return err
 	}

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/socket"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
 // This file has the flags that many commands share.

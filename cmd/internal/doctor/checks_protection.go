@@ -1,8 +1,8 @@
 package doctor
 
 import (
-	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/rekey"
 )
 

@@ -8,7 +8,7 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/failing"
 	"github.com/parley-mesh/parley/internal/pattern"
 	"github.com/parley-mesh/parley/status"

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"sync"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // fanout is how many members get a file at once.

@@ -14,7 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 var errAway = api.Explain(api.CodeNodeFailed, "", "b has failed; it is gone", api.Advise("start it again"), nil)

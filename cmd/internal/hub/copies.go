@@ -3,7 +3,7 @@ package hub
 import (
 	"slices"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // This file gives copies to the listeners that print or watch. One that is too far behind misses messages,

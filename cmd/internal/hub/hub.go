@@ -6,9 +6,9 @@ import (
 	"errors"
 	"sync"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/pubsub"
 )

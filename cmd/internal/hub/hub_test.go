@@ -11,8 +11,8 @@ import (
 	"testing/synctest"
 
 	"github.com/parley-mesh/parley/broadcast"
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/unicast"
 )
 

@@ -1,6 +1,6 @@
 package hub
 
-import "github.com/parley-mesh/parley/cmd/internal/api"
+import "github.com/parley-mesh/parley/internal/control/api"
 
 // output is the agent's own printing, as an answering listener that no audience has. So a terminal that is
 // stopped holds up only the messages for it.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
 )

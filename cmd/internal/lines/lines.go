@@ -11,8 +11,8 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // Config says how lines are sent. Send calls only Deliver concurrently.

@@ -3,8 +3,8 @@ package lines
 import (
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // MaxAutomatic bounds the messages that wait for a handler at a time, unless Config.Parallel is set.

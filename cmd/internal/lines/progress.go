@@ -6,7 +6,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // progress times the calls that begin behind others.

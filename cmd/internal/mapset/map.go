@@ -12,8 +12,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // Map is one map of a Set. Its methods are safe for concurrent use, and leave the map unchanged if they fail.

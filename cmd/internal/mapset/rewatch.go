@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // settleCheck is how often a watch looks at a copy that has not settled. No event tells of all that this depends on.

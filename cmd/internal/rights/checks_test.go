@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // scoped returns the rights of a token with the given scopes.

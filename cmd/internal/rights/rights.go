@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // Rights are what one caller may do. The zero value allows nothing. Errors of its methods are faults with api.CodeForbidden.

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 // The commands of a Runner may log this many lines in each period. journald has the same default.

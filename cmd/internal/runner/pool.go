@@ -8,8 +8,8 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // maxReportedLine bounds the command line in a report, in bytes.

@@ -14,8 +14,8 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/broadcast"
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/pubsub"

@@ -3,7 +3,7 @@ package runner
 import (
 	"context"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // This file has the listener of a Runner without a command. A message counts as handled once its output has left the process.

@@ -1,6 +1,6 @@
 package server
 
-import "github.com/parley-mesh/parley/cmd/internal/api"
+import "github.com/parley-mesh/parley/internal/control/api"
 
 // need checks the caller's rights for a route, once the parameters are parsed.
 type need func(*apiCall) error

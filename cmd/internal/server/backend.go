@@ -6,12 +6,13 @@ import (
 	"iter"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
 	"github.com/parley-mesh/parley/cmd/internal/mapset"
 	"github.com/parley-mesh/parley/cmd/internal/session"
 	"github.com/parley-mesh/parley/cmd/internal/tunnel"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/status"
 )
@@ -27,6 +28,8 @@ type Backend interface {
 	Self() (name, instance string)
 	// LinkIsFull reports whether bytes for node wait for a link that carries them.
 	LinkIsFull(node string) bool
+	// Charter serves one step of a CA command.
+	Charter(ctx context.Context, call admin.CharterCall) (admin.CharterAnswer, error)
 	// Examine asks the nodes for their reports and diagnoses them.
 	Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
 	// RoundTrip returns what the probes between two nodes have measured.

@@ -12,9 +12,9 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
-	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/cmd/internal/apitest"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
 // TestStrangerCalls is the process of another user in TestOtherUsersAreRefused.

@@ -3,7 +3,7 @@ package server
 import (
 	"net/url"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // dropStrayForce removes the option force from a plain send. Commands up to release 0.3 pass --force on even

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/rights"
-	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/internal/control/socket"
 	"github.com/parley-mesh/parley/internal/net/oswatch"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )

@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
+	"github.com/parley-mesh/parley/cmd/internal/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/client"
-	"github.com/parley-mesh/parley/cmd/internal/socket"
-	"github.com/parley-mesh/parley/cmd/internal/socket/sockettest"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/socket"
+	"github.com/parley-mesh/parley/internal/control/socket/sockettest"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 

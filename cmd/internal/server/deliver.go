@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // deliver passes a message from any route or frame to the agent.

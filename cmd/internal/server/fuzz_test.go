@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/api/apitest"
+	"github.com/parley-mesh/parley/cmd/internal/apitest"
 	"github.com/parley-mesh/parley/cmd/internal/rights"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 

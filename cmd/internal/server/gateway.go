@@ -14,9 +14,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/rights"
-	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
 // HTTPConfig configures a gateway.

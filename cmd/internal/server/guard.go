@@ -11,7 +11,7 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // guard checks host name, origin and token, in that order, and then runs the call.

@@ -9,7 +9,7 @@ import (
 	"io"
 	"net/http"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/jsonlimit"
 )
 

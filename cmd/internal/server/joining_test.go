@@ -4,7 +4,7 @@ import (
 	"context"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 var errJoining = api.NewFault(api.CodeUnreachable, api.NotDelivered, "still joining", nil)

@@ -4,8 +4,8 @@ import (
 	"context"
 	"sync"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/rights"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // grant is what a token or ticket gives its holder.

@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/net/fairlimit"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )

@@ -6,8 +6,8 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
 // frames has every kind of frame said and heard over a websocket.

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // pipe connects the bodies of request and response to a stream, in full duplex.

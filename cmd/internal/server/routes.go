@@ -5,7 +5,8 @@ import (
 	"net/url"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // pathTopic is served at the gateway only.
@@ -104,7 +105,7 @@ var routes = []route{
 	{method: "POST", local: api.PathGroups, joined: true, needs: isProgram, handle: withJSON(Backend.Groups)},
 	{method: "POST", local: api.PathTags, handle: withJSON(Backend.Tags)},
 	{method: "POST", local: api.PathKeys, joined: true, handle: withJSON(Backend.Keys)},
-	{method: "POST", local: api.PathCharter, handle: withJSONUpTo(api.MaxCharterCall, Backend.Charter)},
+	{method: "POST", local: api.PathCharter, handle: withJSONUpTo(admin.MaxCharterCall, Backend.Charter)},
 	{method: "POST", local: api.PathRevocations, joined: true, handle: withJSONUpTo(api.MaxPublication, Backend.Revocations)},
 	{method: "POST", local: api.PathLeave, handle: (*apiCall).leave},
 	{method: "POST", local: api.PathReload, stream: true, handle: withJSON(Backend.Reload)},

@@ -3,7 +3,7 @@ package server
 import (
 	"sync/atomic"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/status"
 )
 

@@ -11,8 +11,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/rights"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // tickets each authenticate one stream. Browsers cannot add a header to an EventSource or a

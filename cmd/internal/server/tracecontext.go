@@ -5,8 +5,8 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // traceParent is the form of W3C Trace Context, section 3.2. Later versions may add fields.

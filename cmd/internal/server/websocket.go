@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/coder/websocket"
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/session"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/sp"
 )
 

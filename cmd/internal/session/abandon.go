@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"slices"
 
-	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
 // Abandon implements api.Sink.

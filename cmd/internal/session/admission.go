@@ -4,8 +4,8 @@ import (
 	"context"
 	"slices"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
 // This file implements admission control for large frames. While many remote clients are connected, each large frame

@@ -1,6 +1,6 @@
 package session
 
-import "github.com/parley-mesh/parley/cmd/internal/frame"
+import "github.com/parley-mesh/parley/internal/control/frame"
 
 // authorize checks the client's rights for a frame, before it takes either way. A type that is not named here is only for
 // the agent's owner.

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/frame"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
 // A client that is silent for one beat gets a ping, and is frozen after frozenBeats. Silence is counted in beats and

@@ -17,11 +17,11 @@ import (
 	"github.com/coder/websocket"
 	"go.uber.org/goleak"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/cli"
 	"github.com/parley-mesh/parley/cmd/internal/client"
-	"github.com/parley-mesh/parley/cmd/internal/frame"
-	"github.com/parley-mesh/parley/cmd/internal/socket/sockettest"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
+	"github.com/parley-mesh/parley/internal/control/socket/sockettest"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/frame"
 	"github.com/parley-mesh/parley/cmd/internal/mapset"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
 // mapLane is the kind of the lanes that keep the order of the frames for one map.

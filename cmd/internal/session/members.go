@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"context"
 
-	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
 // listMembers answers with the nodes of the cluster.

@@ -5,7 +5,7 @@ import (
 	"net"
 	"syscall"
 
-	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/control/frame"
 	"github.com/parley-mesh/parley/internal/net/nonblock"
 )
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
 // This file has the way of a large frame from a client in a crowd. Its place in Memory.arriving grows with the bytes

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/parley-mesh/parley/cmd/internal/frame"
+	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
 // calls is the window of a session: the calls that have no result yet.

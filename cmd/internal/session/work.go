@@ -3,7 +3,7 @@ package session
 import (
 	"sync"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // work counts what a session has begun: its calls, running lanes and attachments. The zero value is open.

@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 
-	"github.com/parley-mesh/parley/cmd/internal/display"
 	"github.com/parley-mesh/parley/cmd/internal/shell"
+	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/sp"
 )
 

@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/display"
+	"github.com/parley-mesh/parley/cmd/internal/terminal"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -128,7 +128,7 @@ func (s *socketRun) read() (err error) {
 			return err
 		}
 		s.intake = &Intake{Idle: s.times.Receive, Printer: &Printer{
-			Out: s.Stdout, Format: format, Terminal: display.IsTerminal(s.Stdout), Kind: s.role.name,
+			Out: s.Stdout, Format: format, Terminal: terminal.IsTerminal(s.Stdout), Kind: s.role.name,
 			JSON: func(r Record) error { return s.PrintJSON(r) },
 		}}
 	}

@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/filelock"
+	"github.com/parley-mesh/parley/internal/filelock"
 	"github.com/parley-mesh/parley/internal/fsutil"
 )
 

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"iter"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // command is a "parley expose", which dials its program when the agent asks.

@@ -11,7 +11,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // A unix socket cannot tell an orderly end from a killed process. So bytes between a command and its agent travel

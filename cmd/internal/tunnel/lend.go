@@ -7,8 +7,8 @@ import (
 	"net"
 	"sync"
 
-	"github.com/parley-mesh/parley/cmd/internal/api"
-	"github.com/parley-mesh/parley/cmd/internal/socket"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
 // A command sends one byte, with its socket attached if it can. The agent answers with one of these.

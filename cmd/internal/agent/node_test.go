@@ -1,0 +1,15 @@
+package agent
+
+import (
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/preset"
+)
+
+// Package api repeats the constant, so that it does not import the node.
+func TestMaxMessageIsThatOfTheNode(t *testing.T) {
+	if api.MaxMessage != preset.MaxMessage {
+		t.Errorf("MaxMessage is %d, and the node's limit is %d", api.MaxMessage, preset.MaxMessage)
+	}
+}

@@ -1,0 +1,89 @@
+// Package api defines the contract between an agent and its callers: the calls ([Agent], [Sender]), their types, and
+// the error codes of a [Fault]. Package agent implements the calls, package server exposes them over HTTP, and
+// package client makes them from another process.
+//
+// Every entry point reads a message's options from the table in options.go, and validates them with options_check.go.
+//
+// Other releases depend on the JSON fields, and on the paths and parameters in wire.go. You can add to them, but must
+// not change them.
+package api
+
+import (
+	"context"
+	"io"
+	"iter"
+	"time"
+)
+
+// MaxMessage is the largest body of a message, in bytes.
+const MaxMessage = 1 << 20
+
+// Sender is the part of the API that sends messages and lists their possible receivers. Both an agent and a temporary
+// node implement it, so a command that needs nothing more also works with --join. Every call honors its context, and
+// every error is a *Fault.
+type Sender interface {
+	// Members lists the known nodes, sorted by name.
+	Members(ctx context.Context) ([]Member, error)
+	// Groups lists the members of one group, or of all if group is empty.
+	Groups(ctx context.Context, group string) ([]GroupMember, error)
+	// Deliver sends a message of any kind. The Outcome of an error says whether the message may have been
+	// handled. [Delivery.Check] judges the receipt of a broadcast or publish.
+	Deliver(ctx context.Context, d Delivery) (Result, error)
+	// Ping measures a round trip to a node.
+	Ping(ctx context.Context, to SendOptions) (Pong, error)
+}
+
+// Agent is the API of a running agent. agent.Agent implements it, and client.Client forwards it over the control
+// socket. Its sequences finish without an error when ctx is canceled, and with an error when the agent stops. The
+// caller must eventually cancel ctx.
+type Agent interface {
+	Sender
+	Outbox
+
+	// Info describes the agent.
+	Info(ctx context.Context) (Info, error)
+	// Recipients lists the members of the group to.Node.
+	Recipients(ctx context.Context, to SendOptions) (Recipients, error)
+	// Join contacts seeds and returns how many answered.
+	Join(ctx context.Context, seeds []string) (int, error)
+	// Forget removes members that left or failed from the list and returns their names.
+	Forget(ctx context.Context, names []string) ([]string, error)
+	// Leave leaves the cluster and stops the agent.
+	Leave(ctx context.Context) error
+	// Reload reads the identity and the configuration again, and waits until new handlers serve.
+	Reload(ctx context.Context, opts ReloadOptions) (Reload, error)
+	// Tags changes the node's tags and returns all of them.
+	Tags(ctx context.Context, change TagChange) (map[string]string, error)
+	// Keys changes or lists the gossip keys of all nodes.
+	Keys(ctx context.Context, change KeyChange) (KeyReport, error)
+	// Revocations publishes a signed revocation list, or returns the published ones.
+	Revocations(ctx context.Context, p Publication) (PublicationReport, error)
+
+	// Events yields the cluster's changes. It subscribes when called, before the loop begins.
+	Events(ctx context.Context) iter.Seq2[Event, error]
+	// Listen yields a listener's events. It attaches when called, before the loop begins.
+	Listen(ctx context.Context, opts ListenOptions) iter.Seq2[ListenerEvent, error]
+	// Subscribe is Listen for published messages, with several patterns, or one pattern in one group.
+	// Its first event follows when all publishers know of it.
+	Subscribe(ctx context.Context, opts ListenOptions) iter.Seq2[ListenerEvent, error]
+	// Answer acknowledges or fails message seq of a listener.
+	Answer(ctx context.Context, listenerID string, seq uint64, a Answer) error
+	// Report changes the slots and the state of a listener whose first event has Reports set.
+	Report(ctx context.Context, listenerID string, r ListenerReport) error
+
+	// Providers yields all nodes that offer service, this one included, now and after each change.
+	Providers(ctx context.Context, service string) iter.Seq2[Providers, error]
+	// Lookup returns where node offers service.
+	Lookup(ctx context.Context, node, service string) (Provider, error)
+	// Offer advertises a local process's service until ctx or the loop ends, and yields once when
+	// it is advertised. A service of another session fails with CodeTaken. An earlier offer of
+	// the same session is replaced and ends with CodeCanceled.
+	Offer(ctx context.Context, o Offer) iter.Seq2[Provider, error]
+
+	// Pipe connects in and out to a stream, which it opens to to.Node within the given time.
+	// Without a node it accepts the next stream on to.Topic. It calls begun once, with the peer.
+	//
+	// Pipe returns when ctx ends, or when both directions have ended and the peer has received
+	// all that was read from in. It closes in when the peer accepts no more.
+	Pipe(ctx context.Context, to SendOptions, within time.Duration, in io.ReadCloser, out io.Writer, begun func(node string)) error
+}

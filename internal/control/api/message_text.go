@@ -1,0 +1,66 @@
+package api
+
+import (
+	"strconv"
+	"unicode/utf8"
+
+	"github.com/parley-mesh/parley/internal/display"
+)
+
+// Kinds of a Message.
+const (
+	KindSend      = "send"
+	KindRequest   = "request"
+	KindPush      = "push"
+	KindBroadcast = "broadcast"
+	KindOutbox    = "outbox"
+	KindPublish   = "publish"
+	KindKept      = "kept" // published with Keep before the subscription began
+)
+
+// shown is how many bytes of a body a line shows.
+const shown = 256
+
+// Sender returns the name of the node that sent m, or plain@ADDRESS, which is no valid node name.
+func (m Message) Sender() string {
+	if m.Plain {
+		return "plain@" + m.Remote
+	}
+	return display.Word(m.From)
+}
+
+// Line formats m for people: time, kind, sender, topic, size and body.
+// The body is quoted, so that it cannot control a terminal, and cut when it is long.
+func (m Message) Line() string {
+	b := make([]byte, 0, 96+min(len(m.Body), shown))
+	b = m.Time.AppendFormat(b, "2006-01-02T15:04:05.000Z07:00")
+	b = append(b, ' ')
+	b = append(b, m.Kind...)
+	b = append(b, " from "...)
+	b = append(b, m.Sender()...)
+	b = append(b, ' ')
+	b = append(b, display.Word(m.Topic)...)
+	b = append(b, ' ')
+	b = strconv.AppendInt(b, int64(len(m.Body)), 10)
+	b = append(b, "B "...)
+	body := m.Body
+	if len(body) > shown {
+		body = body[:shown]
+		// Not in the middle of a character, if it is text.
+		for i := len(body) - 1; i >= len(body)-utf8.UTFMax; i-- {
+			if utf8.RuneStart(body[i]) {
+				if !utf8.FullRune(body[i:]) {
+					body = body[:i]
+				}
+				break
+			}
+		}
+	}
+	b = strconv.AppendQuote(b, string(body))
+	if rest := len(m.Body) - len(body); rest > 0 {
+		b = append(b, "… and "...)
+		b = strconv.AppendInt(b, int64(rest), 10)
+		b = append(b, "B more"...)
+	}
+	return string(b)
+}

@@ -1,0 +1,92 @@
+package api
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+)
+
+// Published is a pubsub.Receipt.
+type Published struct {
+	Topic    string             `json:"topic"`
+	Nodes    int                `json:"nodes"`
+	Groups   int                `json:"groups"`
+	Complete bool               `json:"complete"`
+	Handled  []string           `json:"handled,omitempty"`
+	Failed   map[string]Failure `json:"failed,omitempty"`
+	Lacking  []string           `json:"lacking,omitempty"`
+	Down     []string           `json:"down,omitempty"`
+	Denied   []string           `json:"denied,omitempty"`
+	Similar  string             `json:"similar,omitempty"` // without subscribers: a near topic that has some, or else a near pattern
+
+	Listener string `json:"-"` // without subscribers: a node that listens to the topic, if the command has looked for one
+}
+
+// HasNoSubscribers reports whether the topic has no subscriber, not even one that is down or denied.
+func (p Published) HasNoSubscribers() bool { return p.Nodes+p.Groups+len(p.Down)+len(p.Denied) == 0 }
+
+// Hint names Listener or Similar at the end of a sentence. It is empty if the topic has subscribers.
+func (p Published) Hint() string {
+	if advice := p.advice(); advice != "" {
+		return "; " + advice
+	}
+	return ""
+}
+
+func (p Published) advice() string {
+	switch {
+	case !p.HasNoSubscribers():
+		return ""
+	case p.Listener != "":
+		return ListenerAdvice(p.Listener, p.Topic)
+	case p.Similar == "":
+		return ""
+	case strings.Contains(p.Similar, "*"):
+		return fmt.Sprintf("it does not match %q, which has subscribers", p.Similar)
+	}
+	return fmt.Sprintf(wiretext.DidYouMean+"%q?", p.Similar)
+}
+
+// ListenerAdvice is for somebody who publishes on a topic that node listens to.
+func ListenerAdvice(node, topic string) string {
+	return fmt.Sprintf(`%s listens to %s, but listeners receive only messages sent to their node: use "parley send --topic %s %s", or run "parley subscribe %[3]s"`,
+		display.Word(node), display.Word(topic), display.Argument(topic, "TOPIC"), display.Argument(node, "NODE"))
+}
+
+// check returns the fault that the receipt amounts to, or nil.
+func (p Published) check(o SendOptions) error {
+	var f *Fault
+	switch {
+	case o.Acked && len(p.Failed) > 0:
+		reason := fmt.Sprintf("publish to %q failed for %d of %d receivers", p.Topic, len(p.Failed), p.Nodes+p.Groups)
+		f = Explain(CodePartial, "", reason, Advise("%s", SeeReceipt{}), nil)
+	case o.Acked && !p.Complete:
+		f = NewFault(CodePartial, "", fmt.Sprintf(`publish to %q may have missed subscribers at %s, which did not respond; run "parley doctor"`, p.Topic, strings.Join(p.Lacking, ", ")), nil)
+	case o.Require && p.Nodes+p.Groups == 0:
+		why, next := p.whyNobody()
+		if o.Keep {
+			f = Explain(CodeNoListener, Unknown, fmt.Sprintf("publish to %q has not reached any subscriber yet (%s), and is retained for later ones: %s", p.Topic, Unknown, why), next, nil)
+		} else {
+			f = Explain(CodeNoListener, NotDelivered, fmt.Sprintf("publish to %q failed (%s): %s", p.Topic, NotDelivered, why), next, nil)
+		}
+	default:
+		return nil
+	}
+	f.Published = &p
+	return f
+}
+
+// whyNobody explains a receipt without nodes and groups.
+func (p Published) whyNobody() (why string, next Advice) {
+	switch {
+	case len(p.Down) > 0:
+		return "its subscribers are listed as failed", Advise("see %s", Command("members"))
+	case len(p.Denied) > 0:
+		return "this node's policy excludes its subscribers", Advise(`add a "subscribe" line to the "policy" file, or to the published policy`)
+	case p.advice() != "":
+		return "it has no subscribers", Advise("%s", p.advice())
+	}
+	return "it has no subscribers", Advise("run %s on any node%s", Command("subscribe"), MixUp{})
+}

@@ -1,0 +1,98 @@
+package api
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/parley-mesh/parley/internal/display"
+)
+
+// Receipt is the result of a broadcast.
+type Receipt struct {
+	ID       string             `json:"id,omitempty"`      // of a reliable broadcast
+	Reliable bool               `json:"reliable"`          // false: gossiped, so only Members is set
+	Members  int                `json:"members"`           // other nodes that were alive
+	Handled  []string           `json:"handled,omitempty"` // nodes whose handler returned nil
+	Written  []string           `json:"written,omitempty"` // nodes without a mailbox, which do not acknowledge
+	Failed   map[string]Failure `json:"failed,omitempty"`  // by node name
+
+	// Unreached has the known members that a reliable broadcast was not sent to, by name.
+	// Missed says which of them count as failures.
+	Unreached map[string]Failure `json:"unreached,omitempty"`
+}
+
+// Failure says why a node has not handled a broadcast.
+type Failure struct {
+	Error   string `json:"error"`          // the reason, for people
+	Outcome string `json:"outcome"`        // NotDelivered, Unknown or HandlerFailed
+	Code    Code   `json:"code,omitempty"` // what a send to this node alone would have failed with
+}
+
+// Recipients are the nodes that something for all members of a group has to reach.
+type Recipients struct {
+	Alive     []string           `json:"alive"`               // sorted
+	Unreached map[string]Failure `json:"unreached,omitempty"` // members that have failed or just left
+}
+
+// Missed returns the unreached members that count as failures. With alive, members that are down
+// do not. A live node that has not yet said whether it is in the group always counts.
+func Missed(unreached map[string]Failure, alive bool) map[string]Failure {
+	missed := maps.Clone(unreached)
+	if alive {
+		maps.DeleteFunc(missed, func(_ string, f Failure) bool { return f.isDown() })
+	}
+	return missed
+}
+
+// isDown reports whether an unreached member has failed or left.
+func (f Failure) isDown() bool { return f.Code != CodeNoReply }
+
+// check returns CodeNoListener if no member listens to the topic, and CodePartial if any has missed the broadcast.
+// A reliable broadcast that no handler has confirmed always fails.
+func (r Receipt) check(to SendOptions) error {
+	unreached := Missed(r.Unreached, to.Alive)
+	missed := len(r.Failed) + len(unreached)
+	if missed == 0 {
+		return r.checkHandled()
+	}
+	notListening := 0
+	for _, failure := range r.Failed {
+		if failure.Code == CodeNoListener {
+			notListening++
+		}
+	}
+	var f *Fault
+	if notListening > 0 && notListening == r.Members {
+		reason := fmt.Sprintf("broadcast failed (%s): no node has a listener for topic %q", NotDelivered, to.Topic)
+		f = Explain(CodeNoListener, NotDelivered, reason, Advise("check %s, or run %s on the receivers", OptionTopic, Command("listen")), nil)
+	} else {
+		next := Advise("use %s to reach one of them individually", Command("send"))
+		if len(r.Failed) == 0 && slices.ContainsFunc(slices.Collect(maps.Values(unreached)), Failure.isDown) {
+			next = Advise("use %s to ignore members that are down, or %s to remove them", OptionAlive, Command("members --forget"))
+		}
+		reason := fmt.Sprintf("broadcast failed for %d of %s", missed, display.Count(r.Members+len(unreached), "node"))
+		f = Explain(CodePartial, "", reason, Advise("%s, %s", SeeReceipt{}, next), nil)
+	}
+	f.Receipt = &r
+	return f
+}
+
+// checkHandled returns the fault of a reliable broadcast that no member has missed, but no handler has confirmed either.
+func (r Receipt) checkHandled() error {
+	var f *Fault
+	switch {
+	case !r.Reliable || len(r.Handled) > 0:
+		return nil
+	case len(r.Written) == 0:
+		reason := fmt.Sprintf("broadcast failed (%s): no other node is alive", NotDelivered)
+		f = Explain(CodeEmptyGroup, NotDelivered, reason, Advise("see %s", Command("members")), nil)
+	default:
+		// Such a node may have a broadcast handler, so the message must not be reported as undelivered.
+		reason := fmt.Sprintf("broadcast failed (%s): no handler confirmed it, and it was only written to %s that cannot acknowledge",
+			Unknown, display.Count(len(r.Written), "node"))
+		f = Explain(CodePartial, Unknown, reason, Advise("%s. A receiver must be an agent, or a program that calls parley.Start", SeeReceipt{}), nil)
+	}
+	f.Receipt = &r
+	return f
+}

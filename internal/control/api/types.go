@@ -1,0 +1,144 @@
+package api
+
+import (
+	"time"
+
+	"github.com/parley-mesh/parley/internal/display"
+)
+
+// Identity describes a node's certificate and gossip keys.
+type Identity struct {
+	Dir    string            `json:"dir"`            // of the identity's files
+	Serial string            `json:"serial"`         // of the certificate
+	From   time.Time         `json:"from"`           // start of validity
+	Until  time.Time         `json:"until"`          // end of validity
+	Tags   map[string]string `json:"tags,omitempty"` // certified tags
+	Keys   []string          `json:"keys"`           // IDs of the gossip keys, the active one first
+
+	Trust   *Trust   `json:"trust,omitempty"`   // nil from earlier releases
+	Refusal *Refusal `json:"refusal,omitempty"` // the latest, until a peer accepts the certificate
+}
+
+// Trust mirrors status.Trust, which documents the fields. Importing that package would link the whole node into
+// every client. The agent converts between the two types, so the compiler keeps them in step.
+type Trust struct {
+	LocalPolicy     string `json:"local_policy,omitempty"`
+	PublishedPolicy string `json:"published_policy,omitempty"`
+
+	AuthorityEnd time.Time `json:"authority_end,omitzero"`
+	Renews       bool      `json:"renews,omitempty"`
+	Overdue      bool      `json:"overdue,omitempty"`
+	RenewalError string    `json:"renewal_error,omitempty"`
+
+	Charter        string    `json:"charter,omitempty"`
+	Signed         time.Time `json:"signed,omitzero"`
+	Forked         bool      `json:"forked,omitempty"`
+	LacksGossipKey bool      `json:"lacks_gossip_key,omitempty"`
+	Issuer         bool      `json:"issuer,omitempty"`
+	Issuers        []string  `json:"issuers,omitempty"`
+	Contested      []string  `json:"contested,omitempty"`
+}
+
+// Refusal reports that a peer has rejected this node's certificate.
+type Refusal struct {
+	Node   string    `json:"node"`   // the peer
+	Time   time.Time `json:"time"`   // of the rejection
+	Reason string    `json:"reason"` // the cause, for people
+	Remedy string    `json:"remedy"` // what to do next
+}
+
+// Gateway describes an agent's HTTP gateway.
+type Gateway struct {
+	URL       string `json:"url"`                  // for clients on this machine
+	Addr      string `json:"addr"`                 // the bound address
+	TokenFile string `json:"token_file,omitempty"` // empty unless the agent generated the token
+}
+
+// Limits are the largest bodies that an agent sends, in bytes.
+type Limits struct {
+	Message int `json:"message_bytes"`               // of any message
+	Gossip  int `json:"best_effort_broadcast_bytes"` // of a broadcast by gossip
+}
+
+// Member is one node of the cluster.
+type Member struct {
+	Name     string            `json:"name"`            // unique in the cluster
+	Addr     string            `json:"addr"`            // gossip address
+	Status   string            `json:"status"`          // alive, left, failed
+	Tags     map[string]string `json:"tags"`            // never nil
+	Services map[string]string `json:"services"`        // name to URL
+	Instance string            `json:"instance"`        // hexadecimal
+	Epoch    uint64            `json:"epoch"`           // orders the instances of one name
+	Since    time.Time         `json:"since"`           // when Status began, as this node saw it
+	Self     bool              `json:"self,omitempty"`  // the node that answered the call
+	Stale    bool              `json:"stale,omitempty"` // the node has changed its services since they were fetched
+	Leaf     bool              `json:"leaf,omitempty"`  // it cannot be dialed at Addr, and is reached through its homes
+	Homes    []string          `json:"homes,omitempty"` // of a leaf
+	Away     bool              `json:"away,omitempty"`  // a leaf whose Status is failed, and whose certificate is in order
+	Way      display.Way       `json:"way,omitzero"`    // of the latest connection that the answering node has dialed to it
+}
+
+// Pong is the answer to a ping.
+type Pong struct {
+	Took time.Duration `json:"took"`          // nanoseconds
+	Via  string        `json:"via,omitempty"` // the relay, if there was one
+
+	Member string `json:"-"` // of a group, if one was pinged; it travels as HeaderNode
+}
+
+// TagChange sets and deletes tags of the agent's node.
+type TagChange struct {
+	Set    map[string]string `json:"set,omitempty"`    // tags to add or replace
+	Delete []string          `json:"delete,omitempty"` // keys to remove
+}
+
+// Values of KeyChange.Do.
+const (
+	KeysList   = "list"
+	KeysAdd    = "add" // a new key, without using it yet
+	KeysUse    = "use"
+	KeysRemove = "remove"
+	KeysRotate = "rotate" // add, use, and remove the old keys
+)
+
+// KeyChange changes the gossip keys of all nodes.
+type KeyChange struct {
+	Do string `json:"do"`           // one of the Keys constants
+	ID string `json:"id,omitempty"` // of the key to use or to remove
+}
+
+// KeyReport lists each node's gossip keys and whether a KeyChange failed there.
+type KeyReport struct {
+	ID    string     `json:"id,omitempty"` // of the new key
+	Nodes []NodeKeys `json:"nodes"`        // by name
+
+	Warnings []string `json:"warnings,omitempty"` // about the nodes' revocation lists
+}
+
+// NodeKeys is one node in a KeyReport.
+type NodeKeys struct {
+	Node   string   `json:"node"`            // its name
+	Status string   `json:"status"`          // alive, left, failed
+	Keys   []string `json:"keys,omitempty"`  // IDs, the active one first
+	Error  string   `json:"error,omitempty"` // why the change failed on this node
+}
+
+// Providers are the live nodes that offer a service, by name.
+type Providers struct {
+	Providers map[string]Provider `json:"providers"`
+	Overdue   []string            `json:"overdue,omitempty"` // nodes that may offer it, and have not sent their services in time
+}
+
+// Provider is where a node offers a service.
+type Provider struct {
+	URL      string `json:"url"`      // to dial
+	Instance string `json:"instance"` // of the node, hexadecimal
+}
+
+// Offer is a service that a process beside the agent offers.
+type Offer struct {
+	Session  string // identifies the process, which may replace its own offers
+	Service  string // the service's name
+	Endpoint string // ":PORT" of the agent's host, or a URL
+	Shared   bool   // it may be reached through the gossip port; never a plain endpoint
+}

@@ -1,0 +1,206 @@
+package frame
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+)
+
+// FromAgent is a frame that the agent sends to a client, such as a result or an incoming message. Type determines
+// which fields apply.
+type FromAgent struct {
+	Type    string `json:"type"`
+	Ref     Ref    `json:"ref,omitzero"`
+	Version int    `json:"version,omitempty"` // welcome
+
+	Outcome string `json:"outcome,omitempty"` // result
+	Node    string `json:"node,omitempty"`    // welcome and attached: the agent; result and fault: the member of a group
+
+	Instance string `json:"instance,omitempty"` // welcome
+	Limits   Limits `json:"limits,omitzero"`    // welcome
+
+	Stored    *api.Stored    `json:"stored,omitempty"`    // result of outbox
+	Receipt   *api.Receipt   `json:"receipt,omitempty"`   // result of broadcast
+	Published *api.Published `json:"published,omitempty"` // result of publish
+	Job       *api.Job       `json:"job,omitempty"`       // result of job
+	Members   []api.Member   `json:"members,omitempty"`   // result of members
+
+	Maps    []api.MapInfo `json:"maps,omitempty"`    // result of maps
+	Sync    api.Sync      `json:"sync,omitempty"`    // result and attached, for one map
+	Found   bool          `json:"found,omitempty"`   // result of map_get
+	Key     *string       `json:"key,omitempty"`     // entry
+	Deleted bool          `json:"deleted,omitempty"` // entry
+
+	Number uint64     `json:"number,omitempty"` // fault: of a quiet message, from 1
+	Error  *api.Fault `json:"error,omitempty"`  // fault, end, entry
+
+	Warning string `json:"warning,omitempty"` // attached, and with Sync
+	Seq     uint64 `json:"seq,omitempty"`     // message, cancel, mark, entry
+	Reason  string `json:"reason,omitempty"`  // cancel
+	Lost    int    `json:"lost,omitempty"`    // lagged
+
+	// Only reading sets these. [AppendReply], [AppendMessage] and [FromAgent.AppendValue] write the frames that have them.
+	Reply   []byte      `json:"-"` // result of request or job, or the value of a key
+	Message api.Message `json:"-"` // message
+}
+
+// Limits are those of a session.
+type Limits struct {
+	Message int `json:"message_bytes"` // of a body
+	Calls   int `json:"calls"`         // without a result
+	Window  int `json:"window_bytes"`  // of the messages under way, each with Overhead
+}
+
+// Append appends a frame that has no body.
+func (f *FromAgent) Append(b []byte) []byte { return append(appendJSON(b, f), '\n') }
+
+func beginHandled(b []byte, ref Ref, member string) []byte {
+	b = append(begin(b, TypeResult, ref), `,"outcome":"`+api.OutcomeHandled+`"`...)
+	return appendText(b, `,"node":`, member)
+}
+
+// AppendHandled appends the result of a send. member may be empty.
+func AppendHandled(b []byte, ref Ref, member string) []byte { return end(beginHandled(b, ref, member)) }
+
+// AppendReply appends the result of a request.
+func AppendReply(b []byte, ref Ref, member string, reply []byte, raw bool) []byte {
+	b = beginHandled(b, ref, member)
+	if raw {
+		return endWithRaw(b, reply)
+	}
+	return end(appendBody(b, reply))
+}
+
+// AppendStored appends the result of a message for the outbox.
+func AppendStored(b []byte, ref Ref, s api.Stored) []byte {
+	b = append(begin(b, TypeResult, ref), `,"outcome":"`+api.OutcomeStored+`"`...)
+	b = appendString(append(b, `,"stored":{"id":`...), s.ID)
+	b = appendString(append(b, `,"receiver":`...), s.Receiver)
+	if len(s.Similar) > 0 {
+		b = appendJSON(append(b, `,"similar":`...), s.Similar)
+	}
+	b = appendText(b, `,"warning":`, s.Warning)
+	return end(append(b, '}'))
+}
+
+// AppendMessage appends a frame of TypeMessage, whose object has the fields of api.MessageJSON. It leaves out
+// a seq of 0, and the time and ID of a message that has none.
+func AppendMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byte {
+	b = beginMessage(b, ref, seq, m, raw)
+	if raw {
+		return endWithRaw(b, m.Body)
+	}
+	return end(append(appendBody(b, m.Body), '}'))
+}
+
+// beginMessage appends a message up to its body. That of a raw one is outside of the message's object.
+func beginMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byte {
+	b = appendNumber(begin(b, TypeMessage, ref), `,"seq":`, seq)
+	b = append(b, `,"message":{`...)
+	if !m.Time.IsZero() {
+		b = m.Time.AppendFormat(append(b, `"time":"`...), time.RFC3339Nano)
+		b = append(b, `",`...)
+	}
+	b = appendString(append(b, `"kind":`...), m.Kind)
+	b = appendText(b, `,"id":`, m.ID)
+	b = appendString(append(b, `,"from":`...), m.From)
+	if m.Proven {
+		b = append(b, `,"proven":true`...)
+	}
+	if m.Plain {
+		b = append(b, `,"plain":true`...)
+	}
+	b = appendText(b, `,"remote":`, m.Remote)
+	b = appendText(b, `,"group":`, m.Group)
+	b = appendString(append(b, `,"topic":`...), m.Topic)
+	if !m.Headers.IsZero() {
+		b = appendHeaders(append(b, `,"headers":`...), m.Headers)
+	}
+	b = appendNumber(b, `,"attempt":`, uint64(m.Attempt))
+	if m.WantsResult {
+		b = append(b, `,"wants_result":true`...)
+	}
+	if raw {
+		return append(b, '}')
+	}
+	return appendSize(b, m.Body)
+}
+
+// repeat is the latest line from the agent, and what it means. A stream of published messages repeats one line.
+type repeat struct {
+	line  []byte
+	frame FromAgent
+	size  int64
+}
+
+// ReadAgent reads the agent's next frame. f.Reply and f.Message.Body are valid until the next call.
+// No frame can be read after an error.
+func (r *Reader) ReadAgent(f *FromAgent) error {
+	line, err := r.line()
+	if err != nil {
+		return err
+	}
+	last := &r.repeat
+	if !bytes.Equal(line, last.line) {
+		last.line = last.line[:0]
+		if last.size, err = parseAgent(line, &last.frame); err != nil {
+			return fmt.Errorf("cannot parse a frame from the agent: %w", err)
+		}
+		last.line = append(last.line, line...)
+	}
+	*f = last.frame
+	if last.size == noSize {
+		return nil
+	}
+	body, err := r.raw(int(last.size))
+	if f.Type == TypeMessage {
+		f.Message.Body = body
+	} else {
+		f.Reply = body
+	}
+	return err
+}
+
+// parseAgent reads the line of a frame, and returns the size of the raw body that follows it.
+func parseAgent(line []byte, f *FromAgent) (size int64, err error) {
+	*f = FromAgent{}
+	whole := struct {
+		*FromAgent
+		Size    int64           `json:"size"`
+		Text    *string         `json:"body"`
+		Base64  *string         `json:"body_base64"`
+		Message api.MessageJSON `json:"message"`
+	}{FromAgent: f, Size: noSize}
+	if err := json.Unmarshal(line, &whole); err != nil {
+		return noSize, err
+	}
+	if whole.Size < noSize || whole.Size > api.MaxMessage {
+		return noSize, fmt.Errorf("its size is %d", whole.Size)
+	}
+	if f.Type != TypeMessage {
+		f.Reply, err = decodeBody(whole.Text, whole.Base64)
+		return whole.Size, err
+	}
+	h := whole.Message
+	f.Message = api.Message{
+		Time: h.Time, Kind: h.Kind, ID: h.ID, From: h.From, Topic: h.Topic,
+		Group: h.Group, Proven: h.Proven, Plain: h.Plain, Remote: h.Remote, Headers: h.Headers,
+		Attempt: h.Attempt, WantsResult: h.WantsResult,
+	}
+	f.Message.Body, err = decodeBody(h.Body, h.Base64)
+	return whole.Size, err
+}
+
+func decodeBody(text, encoded *string) ([]byte, error) {
+	switch {
+	case text != nil:
+		return []byte(*text), nil
+	case encoded != nil:
+		return base64.StdEncoding.DecodeString(*encoded)
+	}
+	return nil, nil
+}

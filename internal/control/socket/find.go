@@ -1,0 +1,244 @@
+package socket
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+)
+
+// EnvSocketDir is the variable that names the only directory for control sockets.
+// Agents create theirs in it, and commands search no other.
+const EnvSocketDir = "PARLEY_SOCKET_DIR"
+
+const suffix = ".sock"
+
+// systemRoot precedes the well-known directories. Tests replace it.
+var systemRoot = "/"
+
+// Dir returns the directory in which an agent creates its socket by default: $PARLEY_SOCKET_DIR,
+// else "parley" in $XDG_RUNTIME_DIR, else "parley-UID" in the directory for temporary files.
+func Dir() string {
+	if dir := os.Getenv(EnvSocketDir); dir != "" {
+		if abs, err := filepath.Abs(dir); err == nil {
+			return abs
+		}
+		return dir
+	}
+	if dir := os.Getenv("XDG_RUNTIME_DIR"); filepath.IsAbs(dir) {
+		if info, err := os.Stat(dir); err == nil && info.IsDir() {
+			return filepath.Join(dir, "parley")
+		}
+	}
+	return tempDir()
+}
+
+func tempDir() string { return filepath.Join(os.TempDir(), "parley-"+userID()) }
+
+// fallbackDir has room for the socket of every name. Commands search it, see userDirs.
+func fallbackDir() string { return filepath.Join(systemRoot, "tmp", "parley-"+userID()) }
+
+// DefaultPath returns where the agent name creates its socket: in Dir, or in /tmp/parley-UID if the
+// path would be too long and the user has not chosen Dir.
+func DefaultPath(name string) string { return fitting(PathIn(Dir(), name)) }
+
+// fitting returns path, or its counterpart in fallbackDir if it is too long for a socket.
+func fitting(path string) string {
+	if checkLength(path) == nil || os.Getenv(EnvSocketDir) != "" || runtime.GOOS == "windows" {
+		return path
+	}
+	return filepath.Join(fallbackDir(), filepath.Base(path))
+}
+
+func loginDir(uid string) string { return filepath.Join(systemRoot, "run/user", uid, "parley") }
+
+func serviceDir() string { return filepath.Join(systemRoot, "run/parley") }
+
+// PathIn returns the path of the socket of the agent name in dir.
+func PathIn(dir, name string) string { return filepath.Join(dir, name+suffix) }
+
+// sparePath returns where the socket at path moves when the user's last logout removes its
+// directory. It is empty for a socket outside the login's runtime directory.
+func sparePath(path string) string {
+	dir := filepath.Dir(path)
+	if os.Getenv(EnvSocketDir) != "" || dir == tempDir() || dir != Dir() && dir != loginDir(userID()) {
+		return ""
+	}
+	return fitting(filepath.Join(tempDir(), filepath.Base(path)))
+}
+
+// userDirs returns the existing directories that Dir yields for uid, which may be "*": in a
+// login, under cron or a service manager, and on macOS.
+func userDirs(uid string) (dirs []string) {
+	for _, pattern := range []string{
+		loginDir(uid), filepath.Join(systemRoot, "tmp", "parley-"+uid), filepath.Join(systemRoot, "var/folders/*/*/T", "parley-"+uid),
+	} {
+		matches, _ := filepath.Glob(pattern) // a bad pattern matches nothing
+		dirs = append(dirs, matches...)
+	}
+	return dirs
+}
+
+// trustedUsers returns the users whose agents a command selects by itself: this one and the
+// caller of sudo. Any other user could pose as an agent to read root's messages.
+func trustedUsers() []string {
+	if uid := os.Getenv("SUDO_UID"); os.Geteuid() == 0 && uid != "" && strings.Trim(uid, "0123456789") == "" {
+		return []string{userID(), uid}
+	}
+	return []string{userID()}
+}
+
+// searchDirs returns the directories that commands search, Dir first.
+func searchDirs() []string {
+	dirs := []string{Dir()}
+	if os.Getenv(EnvSocketDir) != "" || runtime.GOOS == "windows" {
+		return dirs
+	}
+	others := []string{tempDir()}
+	for _, uid := range trustedUsers() {
+		others = append(others, userDirs(uid)...)
+	}
+	for _, dir := range append(others, serviceDir()) {
+		if !slices.Contains(dirs, dir) {
+			dirs = append(dirs, dir)
+		}
+	}
+	return dirs
+}
+
+// checkDir verifies that dir, if it exists, is a directory that only its owner can write.
+// The owner must be one of owners, if any are given.
+func checkDir(dir string, owners ...string) error {
+	info, err := os.Lstat(dir)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	case err != nil:
+		return fmt.Errorf("control directory: %w", err)
+	case !info.IsDir():
+		return fmt.Errorf("control directory %s is not a directory; remove it, or choose a socket with --socket", dir)
+	}
+	if err := checkOwner(info, owners); err != nil {
+		return fmt.Errorf("control directory %s %w; choose a socket elsewhere with --socket", dir, err)
+	}
+	return nil
+}
+
+// Found is the name and the socket of a running agent.
+type Found struct{ Name, Path string }
+
+// Agents lists the running agents that Choose can select, those in Dir first. A name is listed
+// once. If Dir is unsafe or unreadable that is an error; other such directories are skipped.
+func Agents() (found []Found, err error) {
+	for i, dir := range searchDirs() {
+		owners := trustedUsers()
+		if dir == serviceDir() {
+			owners = nil // only root can create it and give it to a service
+		}
+		var entries []fs.DirEntry
+		err = checkDir(dir, owners...)
+		if err == nil {
+			entries, err = os.ReadDir(dir)
+		}
+		if i == 0 && err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, err
+		}
+		for _, e := range entries {
+			name, ok := strings.CutSuffix(e.Name(), suffix)
+			if ok && !slices.ContainsFunc(found, func(f Found) bool { return f.Name == name }) && Live(PathIn(dir, name)) {
+				found = append(found, Found{Name: name, Path: PathIn(dir, name)})
+			}
+		}
+	}
+	return found, nil
+}
+
+// Choose returns the socket that a command uses: path, else that of the agent with the given name,
+// else that of the only agent. Agents in Dir take precedence. Every error is a *Fault.
+func Choose(path, agent string) (string, error) {
+	if path != "" {
+		if err := checkLength(path); err != nil {
+			return "", api.NewFault(api.CodeUsage, "", err.Error(), err)
+		}
+		return path, nil
+	}
+	found, err := Agents()
+	if err != nil {
+		return "", api.NewFault(api.CodeUnreachable, "", err.Error(), err)
+	}
+	var names []string
+	own := 0
+	for _, f := range found {
+		if agent != "" && f.Name == agent {
+			return f.Path, nil
+		}
+		if filepath.Dir(f.Path) == Dir() {
+			own++
+		}
+		names = append(names, f.Name)
+	}
+	list := strings.Join(names, ", ")
+	switch {
+	case agent != "" && len(found) > 0:
+		return "", notFound(fmt.Sprintf("no agent named %q", agent), "running here: "+list)
+	case agent != "":
+		return "", notFound(fmt.Sprintf("no agent named %q", agent), `start it with "parley agent --name NAME"`)
+	case len(found) == 0:
+		return "", notFound("no agent", `start one with "parley agent", or use --join HOST:PORT to reach the cluster without an agent`)
+	case len(found) == 1 || own == 1:
+		return found[0].Path, nil
+	}
+	return "", api.NewFault(api.CodeAmbiguous, "", fmt.Sprintf(
+		"%d agents are running here: %s; select one with --agent NAME (or PARLEY_AGENT)", len(found), list), nil)
+}
+
+// isClosed reports whether dir exists and this user may not read it. Tests replace it, since root may read any.
+var isClosed = func(dir string) bool {
+	_, err := os.ReadDir(dir)
+	return errors.Is(err, fs.ErrPermission)
+}
+
+// deniedSocket returns a socket of the service that this user may not connect to, or "".
+func deniedSocket(searched []string) string {
+	if !slices.Contains(searched, serviceDir()) {
+		return ""
+	}
+	sockets, _ := filepath.Glob(PathIn(serviceDir(), "*")) // the pattern is valid
+	for _, path := range sockets {
+		if errors.Is(probe(path), fs.ErrPermission) {
+			return path
+		}
+	}
+	return ""
+}
+
+// notFound reports a failed search. It names a socket of another user, if this one can see any.
+func notFound(what, next string) *api.Fault {
+	searched := searchDirs()
+	if slices.Contains(searched, serviceDir()) && isClosed(serviceDir()) {
+		return api.NewFault(api.CodeUnreachable, "", fmt.Sprintf(
+			"%s is running here for this user, who cannot read %s; for the service's agent, repeat the command with sudo. Otherwise, %s",
+			what, serviceDir(), next), nil)
+	}
+	if path := deniedSocket(searched); path != "" {
+		return api.NewFault(api.CodeUnreachable, "", fmt.Sprintf(
+			"%s is running here for this user, who has no permission to use %s; %s. Otherwise, %s", what, path, AdviseDenied(path), next), nil)
+	}
+	text := fmt.Sprintf("%s is running here (looked in %s); %s. For an agent of another user or in another directory, set --socket or PARLEY_SOCKET",
+		what, strings.Join(searched, ", "), next)
+	if len(searched) > 1 {
+		for _, dir := range userDirs("*") {
+			if sockets, _ := filepath.Glob(PathIn(dir, "*")); len(sockets) > 0 && !slices.Contains(searched, dir) {
+				text += fmt.Sprintf(" (another user has %q)", sockets[0])
+				break
+			}
+		}
+	}
+	return api.NewFault(api.CodeUnreachable, "", text, nil)
+}
