@@ -12,24 +12,24 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/agent"
-	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/sp"
 )
 
 var (
-	_ sp.Node = (*client.Directory)(nil)
+	_ sp.Node = (*admin.Directory)(nil)
 	_ sp.Node = (*agent.ObserverDirectory)(nil)
 	_ sp.Node = (*cluster.Node)(nil)
 )
 
 // names are the names of a cluster, as the agent of this host sees them.
-func (h *host) names(agent string) *client.Directory {
+func (h *host) names(agent string) *admin.Directory {
 	h.t.Helper()
-	c := client.New(filepath.Join(h.dir, "parley", agent+".sock"))
-	d, err := client.OpenDirectory(h.t.Context(), c, func(s string) { h.t.Logf("directory of %s: %s", agent, s) })
+	c := admin.New(filepath.Join(h.dir, "parley", agent+".sock"))
+	d, err := admin.OpenDirectory(h.t.Context(), c, func(s string) { h.t.Logf("directory of %s: %s", agent, s) })
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -38,7 +38,7 @@ func (h *host) names(agent string) *client.Directory {
 }
 
 // lookup is d.Lookup, which gives the agent one second, repeated until the agent answers.
-func (h *host) lookup(d *client.Directory, node, service string) (e codec.Endpoint, err error) {
+func (h *host) lookup(d *admin.Directory, node, service string) (e codec.Endpoint, err error) {
 	h.t.Helper()
 	eventually(h.t, "the agent answers a lookup", func() bool {
 		e, err = d.Lookup(node, service)

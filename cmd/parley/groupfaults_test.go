@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
@@ -22,7 +22,7 @@ import (
 )
 
 // requestUntil makes one request after the other through an agent, and records them.
-func requestUntil(stop context.Context, agent *client.Client, s *history.Sender) {
+func requestUntil(stop context.Context, agent *admin.Client, s *history.Sender) {
 	defer agent.Close()
 	outcomes := map[string]history.Outcome{api.NotDelivered: history.Refused, api.Unknown: history.Unknown, api.HandlerFailed: history.Failed}
 	for stop.Err() == nil {
@@ -59,7 +59,7 @@ func TestGroupOfProcessesUnderFaults(t *testing.T) {
 	}
 	works := func(name string) { // waits until it has handled twenty more jobs
 		handled := func() uint64 {
-			agent := client.New(socket.PathIn(filepath.Join(h.dir, "parley"), name))
+			agent := admin.New(socket.PathIn(filepath.Join(h.dir, "parley"), name))
 			defer agent.Close()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second) // a stopped member does not report
 			defer cancel()
@@ -86,7 +86,7 @@ func TestGroupOfProcessesUnderFaults(t *testing.T) {
 	for i := range 12 {
 		front := fmt.Sprint("front", i%2)
 		s := log.Sender(history.SenderConfig{Name: fmt.Sprint(i), From: front, To: "@workers", Kind: history.Request, Repeats: i%3 == 0})
-		senders.Go(func() { requestUntil(load, client.New(socket.PathIn(filepath.Join(h.dir, "parley"), front)), s) })
+		senders.Go(func() { requestUntil(load, admin.New(socket.PathIn(filepath.Join(h.dir, "parley"), front)), s) })
 	}
 	for range 3 {
 		works("w1")

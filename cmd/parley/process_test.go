@@ -16,8 +16,8 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/cli"
-	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
@@ -268,7 +268,7 @@ func (h *host) seedLists(seed string, n *node) {
 		if text, _ := os.ReadFile(file); !slices.Contains(strings.Fields(string(text)), "addr="+seed) {
 			continue
 		}
-		c := client.New(filepath.Join(h.dir, "parley", strings.TrimSuffix(filepath.Base(file), ".ready")+".sock"))
+		c := admin.New(filepath.Join(h.dir, "parley", strings.TrimSuffix(filepath.Base(file), ".ready")+".sock"))
 		n.Until("its seed lists it", func() bool {
 			ctx, cancel := context.WithTimeout(h.t.Context(), patience)
 			defer cancel()

@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/testutil/freeport"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
@@ -47,37 +47,37 @@ worker = "tee -a steady.news.handled"
 )
 
 // rollingWays are the ways of sending. next is another of the restarting agents.
-var rollingWays = map[string]func(ctx context.Context, c *client.Client, next string, body []byte) error{
-	"send": func(ctx context.Context, c *client.Client, next string, body []byte) error {
+var rollingWays = map[string]func(ctx context.Context, c *admin.Client, next string, body []byte) error{
+	"send": func(ctx context.Context, c *admin.Client, next string, body []byte) error {
 		return deliverJob(ctx, c, api.KindSend, next, body)
 	},
-	"send-to-group": func(ctx context.Context, c *client.Client, _ string, body []byte) error {
+	"send-to-group": func(ctx context.Context, c *admin.Client, _ string, body []byte) error {
 		return deliverJob(ctx, c, api.KindSend, "@w", body)
 	},
-	"push": func(ctx context.Context, c *client.Client, _ string, body []byte) error {
+	"push": func(ctx context.Context, c *admin.Client, _ string, body []byte) error {
 		return deliverJob(ctx, c, api.KindPush, "steady", body)
 	},
-	"store": func(ctx context.Context, c *client.Client, next string, body []byte) error {
+	"store": func(ctx context.Context, c *admin.Client, next string, body []byte) error {
 		return deliverJob(ctx, c, api.KindOutbox, next, body)
 	},
-	"store-for-group": func(ctx context.Context, c *client.Client, _ string, body []byte) error {
+	"store-for-group": func(ctx context.Context, c *admin.Client, _ string, body []byte) error {
 		return deliverJob(ctx, c, api.KindOutbox, "@w", body)
 	},
-	"publish": func(ctx context.Context, c *client.Client, _ string, body []byte) error {
+	"publish": func(ctx context.Context, c *admin.Client, _ string, body []byte) error {
 		return publishCompletely(ctx, c, "news", body)
 	},
-	"publish-to-group": func(ctx context.Context, c *client.Client, _ string, body []byte) error {
+	"publish-to-group": func(ctx context.Context, c *admin.Client, _ string, body []byte) error {
 		return publishCompletely(ctx, c, "task", body)
 	},
 }
 
-func deliverJob(ctx context.Context, c *client.Client, kind, receiver string, body []byte) error {
+func deliverJob(ctx context.Context, c *admin.Client, kind, receiver string, body []byte) error {
 	_, err := c.Deliver(ctx, api.Delivery{Kind: kind, SendOptions: api.SendOptions{Node: receiver, Topic: "job"}, Body: body})
 	return err
 }
 
 // publishCompletely fails if the receipt admits that subscribers may have been missed, as on a starved machine.
-func publishCompletely(ctx context.Context, c *client.Client, topic string, body []byte) error {
+func publishCompletely(ctx context.Context, c *admin.Client, topic string, body []byte) error {
 	r, err := c.Deliver(ctx, api.Delivery{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: topic}, Body: body})
 	if p := r.Published; err == nil && !p.Complete {
 		return api.NewFault(api.CodePartial, api.Unknown, fmt.Sprintf("incomplete: %+v", p), nil)
@@ -112,7 +112,7 @@ func TestAgentsRestartInTurn(t *testing.T) {
 	for i, name := range names {
 		for way, send := range rollingWays {
 			senders.Go(func() {
-				c := client.New(filepath.Join(h.dir, "parley", name+".sock"))
+				c := admin.New(filepath.Join(h.dir, "parley", name+".sock"))
 				defer c.Close()
 				for load.Err() == nil {
 					body := fmt.Sprint(way, " ", name, " ", numbers.Add(1))

@@ -1,3 +1,9 @@
-// Package admin has the control socket's calls that need the node's own types, such as the charter. They are separate
-// from package api so that the public client does not depend on those types.
+// Package admin has the control socket's calls that need the node's own types: diagnostics, the charter, port
+// forwarding and SP sockets. They are separate from packages api and agentconn so that the public client does not
+// depend on those types.
+//
+// [Client] adds these calls to an agentconn.Client. A [Directory] lets a process that is not a node look up and
+// advertise services through the agent.
+//
+// The tests of agentconn that need a real server are also here, because only packages under cmd can import it.
 package admin

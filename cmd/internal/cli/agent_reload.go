@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/status"
@@ -76,7 +76,7 @@ func (o *reloadOptions) Run(ctx context.Context, c *command.Invocation) error {
 }
 
 // reload calls the agent, within --timeout. A long wait gets a note.
-func (o *reloadOptions) reload(ctx context.Context, c *command.Invocation, a *client.Client) (api.Reload, error) {
+func (o *reloadOptions) reload(ctx context.Context, c *command.Invocation, a *admin.Client) (api.Reload, error) {
 	waiting := ctx
 	if o.timeout > 0 {
 		var cancel context.CancelFunc

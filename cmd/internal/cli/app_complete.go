@@ -3,7 +3,7 @@ package cli
 import (
 	"context"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
@@ -42,7 +42,7 @@ func (o *clusterOptions) membersToComplete(ctx context.Context, c *command.Invoc
 	if ctx.Err() != nil {
 		return nil
 	}
-	_ = o.connect(ctx, c, func(ctx context.Context, m client.Cluster) (err error) {
+	_ = o.connect(ctx, c, func(ctx context.Context, m admin.Cluster) (err error) {
 		members, err = m.Members(ctx)
 		return err
 	})
@@ -55,7 +55,7 @@ func (o *localOptions) fromMembers(ctx context.Context, c *command.Invocation, p
 }
 
 // fromAgent returns the candidates that ask gets from the local agent.
-func (o *localOptions) fromAgent(ctx context.Context, c *command.Invocation, ask func(*client.Client) []string) []string {
+func (o *localOptions) fromAgent(ctx context.Context, c *command.Invocation, ask func(*admin.Client) []string) []string {
 	if ctx.Err() != nil {
 		return nil
 	}

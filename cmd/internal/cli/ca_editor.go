@@ -6,8 +6,8 @@ import (
 	"io/fs"
 	"time"
 
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/authority"
-	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/control/api"
@@ -90,11 +90,11 @@ func (o *editorOptions) links(ctx context.Context, c *command.Invocation) (links
 		node, err := o.dial(ctx, c)
 		return []authority.Link{node}, func() { leaveQuietly(ctx, node) }, err
 	}
-	var agents []*client.Client
+	var agents []*admin.Client
 	if !o.way().Given() {
 		found, _ := socket.Agents() // without any, the search below says why
 		for _, a := range found {
-			agents = append(agents, client.New(a.Path))
+			agents = append(agents, admin.New(a.Path))
 		}
 	}
 	if len(agents) == 0 {

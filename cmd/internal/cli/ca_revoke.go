@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/authority"
-	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/identity"
@@ -217,7 +217,7 @@ func (o *caRevokeOptions) publish(ctx context.Context, c *command.Invocation) er
 		defer remove()
 	}
 	published := false
-	err = options.withCluster(ctx, c, func(ctx context.Context, nodes client.Cluster) error {
+	err = options.withCluster(ctx, c, func(ctx context.Context, nodes admin.Cluster) error {
 		if authority.InUseAt(ctx, nodes) {
 			return errAdopted
 		}

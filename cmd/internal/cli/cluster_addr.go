@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
@@ -71,7 +71,7 @@ func (o *addrOptions) complete(ctx context.Context, c *command.Invocation) []str
 
 func (o *addrOptions) Run(ctx context.Context, c *command.Invocation) error {
 	node, name := c.Arg(0), c.Arg(1)
-	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+	return o.withCluster(ctx, c, func(ctx context.Context, m admin.Cluster) error {
 		node, err := oneNode(ctx, c, m, node)
 		if err != nil {
 			return err
@@ -204,7 +204,7 @@ func findListedEndpoint(m api.Member, name string) (endpoint, error) {
 }
 
 // findMember returns the member of that name.
-func findMember(ctx context.Context, m client.Cluster, name string) (api.Member, error) {
+func findMember(ctx context.Context, m admin.Cluster, name string) (api.Member, error) {
 	all, err := m.Members(ctx)
 	if err != nil {
 		return api.Member{}, err
@@ -222,7 +222,7 @@ func findMember(ctx context.Context, m client.Cluster, name string) (api.Member,
 
 // findMemberAfterJoin is findMember for an agent that may still be joining. Its list of members comes
 // at once, while a ping waits for the join or says that the agent is not ready.
-func findMemberAfterJoin(ctx context.Context, m client.Cluster, node string) (api.Member, error) {
+func findMemberAfterJoin(ctx context.Context, m admin.Cluster, node string) (api.Member, error) {
 	_, pingErr := m.Ping(ctx, api.SendOptions{Node: node})
 	member, err := findMember(ctx, m, node)
 	f, isFault := errors.AsType[*api.Fault](pingErr)

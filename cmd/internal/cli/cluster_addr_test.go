@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -55,7 +55,7 @@ func TestFindEndpointInStaleServices(t *testing.T) {
 
 // loneAgent lists no member, and fails each ping.
 type loneAgent struct {
-	client.Cluster
+	admin.Cluster
 	pingErr error
 }
 

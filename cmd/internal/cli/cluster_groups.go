@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
@@ -52,7 +52,7 @@ func (o *groupsOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if len(c.Args) > 0 {
 		group = "@" + strings.TrimPrefix(c.Arg(0), "@")
 	}
-	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+	return o.withCluster(ctx, c, func(ctx context.Context, m admin.Cluster) error {
 		members, err := m.Groups(ctx, group)
 		switch {
 		case err != nil:
@@ -124,7 +124,7 @@ func serviceText(service, url string) (label, value string) {
 
 // oneNode returns target if it is a node, and a member that answers if it is a group.
 // It serves the commands that look at a single node.
-func oneNode(ctx context.Context, c *command.Invocation, m client.Cluster, target string) (string, error) {
+func oneNode(ctx context.Context, c *command.Invocation, m admin.Cluster, target string) (string, error) {
 	if !codec.IsGroup(target) {
 		return target, nil
 	}

@@ -4,7 +4,7 @@ import (
 	"context"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 )
 
@@ -36,7 +36,7 @@ func (o *joinOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if err != nil {
 		return usage("join: %v", err)
 	}
-	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
+	return o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {
 		n, err := a.Join(ctx, seeds)
 		if err != nil {
 			return err

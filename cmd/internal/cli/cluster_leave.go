@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
@@ -34,7 +34,7 @@ func (o *leaveOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if !c.Settings()["timeout"].From.Given() {
 		return command.Interruptible(ctx, func(ctx context.Context) error { return o.leaveWithinGrace(ctx, c) })
 	}
-	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
+	return o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {
 		if err := a.Leave(ctx); err != nil {
 			return err
 		}
@@ -55,7 +55,7 @@ func (o *leaveOptions) leaveWithinGrace(ctx context.Context, c *command.Invocati
 		defer cancel()
 		return do(ctx)
 	}
-	var a *client.Client
+	var a *admin.Client
 	if err := within(o.timeout, func(ctx context.Context) (err error) { a, err = o.agent(ctx, c); return err }); err != nil {
 		return err
 	}

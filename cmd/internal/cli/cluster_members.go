@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
@@ -86,7 +86,7 @@ func (o *membersOptions) Run(ctx context.Context, c *command.Invocation) error {
 	case o.forget:
 		return o.forgetMembers(ctx, c, keep)
 	}
-	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+	return o.withCluster(ctx, c, func(ctx context.Context, m admin.Cluster) error {
 		all, err := m.Members(ctx)
 		if err != nil {
 			return err
@@ -100,7 +100,7 @@ func (o *membersOptions) forgetMembers(ctx context.Context, c *command.Invocatio
 	if len(o.Join) > 0 {
 		return usage("--forget cannot be combined with --join, because each agent has its own list; run it on the agent's machine")
 	}
-	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
+	return o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {
 		members, err := a.Members(ctx)
 		isListed := slices.ContainsFunc(members, func(m api.Member) bool { return m.Name == o.name })
 		if !isListed && codec.ValidName(o.name) == nil && len(o.status)+len(o.tags) == 0 {

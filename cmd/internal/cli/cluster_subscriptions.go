@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"context"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/pubsub"
@@ -44,7 +44,7 @@ func (o *subscriptionsOptions) Run(ctx context.Context, c *command.Invocation) e
 	if err := pubsub.CheckTopic(topic); len(c.Args) > 0 && err != nil {
 		return usage("the %v", err)
 	}
-	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+	return o.withCluster(ctx, c, func(ctx context.Context, m admin.Cluster) error {
 		all, err := m.Subscriptions(ctx, topic)
 		switch {
 		case err != nil:

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
 	"github.com/parley-mesh/parley/cmd/internal/terminal"
@@ -52,10 +52,10 @@ func (o *doctorOptions) Flags(f *command.Flags) {
 }
 
 func (o *doctorOptions) Run(ctx context.Context, c *command.Invocation) error {
-	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+	return o.withCluster(ctx, c, func(ctx context.Context, m admin.Cluster) error {
 		report := bugReport{Program: version()}
 		path := o.gather
-		if agent, ok := m.(*client.Client); ok && path != "" {
+		if agent, ok := m.(*admin.Client); ok && path != "" {
 			info, err := agent.Info(ctx)
 			if err != nil {
 				return err

@@ -7,7 +7,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
@@ -77,7 +77,7 @@ func (o *pingOptions) Run(ctx context.Context, c *command.Invocation) error {
 		return usage("--count must be at least 0, and --interval and --timeout must be greater than 0")
 	}
 	return command.Interruptible(ctx, func(ctx context.Context) error {
-		return o.connect(ctx, c, func(ctx context.Context, m client.Cluster) error { return o.pingAll(ctx, c, m, to) })
+		return o.connect(ctx, c, func(ctx context.Context, m admin.Cluster) error { return o.pingAll(ctx, c, m, to) })
 	})
 }
 
@@ -94,7 +94,7 @@ func (o *pingOptions) showProbes(ctx context.Context, c *command.Invocation, to 
 }
 
 // pingAll pings until --count or an interrupt, and prints the statistics.
-func (o *pingOptions) pingAll(ctx context.Context, c *command.Invocation, m client.Cluster, to api.SendOptions) error {
+func (o *pingOptions) pingAll(ctx context.Context, c *command.Invocation, m admin.Cluster, to api.SendOptions) error {
 	if !o.json {
 		c.Say("PING %s", to.Node)
 	}
@@ -127,7 +127,7 @@ func (o *pingOptions) pingAll(ctx context.Context, c *command.Invocation, m clie
 }
 
 // pingOnce sends one ping. It returns only errors that end the run.
-func (o *pingOptions) pingOnce(ctx context.Context, c *command.Invocation, m client.Cluster, to api.SendOptions, stats *pings) error {
+func (o *pingOptions) pingOnce(ctx context.Context, c *command.Invocation, m admin.Cluster, to api.SendOptions, stats *pings) error {
 	seq := stats.sent + 1
 	one, cancel := context.WithTimeout(ctx, o.timeout)
 	defer cancel()

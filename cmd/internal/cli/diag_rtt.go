@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"context"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
@@ -55,7 +55,7 @@ func (o *rttOptions) Run(ctx context.Context, c *command.Invocation) error {
 }
 
 func (o *rttOptions) show(ctx context.Context, c *command.Invocation, between api.Pair) error {
-	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) (err error) {
+	return o.withCluster(ctx, c, func(ctx context.Context, m admin.Cluster) (err error) {
 		for _, end := range []*string{&between.From, &between.To} {
 			*end, err = oneNode(ctx, c, m, *end)
 			if err != nil {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
 )
@@ -49,7 +49,7 @@ func (o *topOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if o.count < 0 || o.interval <= 0 {
 		return usage("--count must be at least 0, and --interval greater than 0")
 	}
-	return o.repeat(ctx, c, o.count, o.interval, func(ctx context.Context, m client.Cluster) error {
+	return o.repeat(ctx, c, o.count, o.interval, func(ctx context.Context, m admin.Cluster) error {
 		view, err := m.Examine(ctx, doctor.Query{Live: o.count != 1 && o.interval < 10*time.Second})
 		switch {
 		case err != nil:

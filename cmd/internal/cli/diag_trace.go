@@ -5,7 +5,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
@@ -60,7 +60,7 @@ func (o *traceOptions) Run(ctx context.Context, c *command.Invocation) error {
 			return err
 		}
 	}
-	return o.withReceiver(ctx, c, d, func(ctx context.Context, m client.Cluster) error {
+	return o.withReceiver(ctx, c, d, func(ctx context.Context, m admin.Cluster) error {
 		r, err := m.Deliver(ctx, d)
 		if len(r.Steps) == 0 {
 			return err

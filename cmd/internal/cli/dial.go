@@ -6,9 +6,10 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/agent"
-	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket"
 	"github.com/parley-mesh/parley/internal/display"
@@ -45,7 +46,7 @@ func (o *clusterOptions) Flags(f *command.Flags) {
 }
 
 // withAgent runs do with the local agent, within --timeout or until an interrupt.
-func (o *localOptions) withAgent(ctx context.Context, c *command.Invocation, do func(context.Context, *client.Client) error) error {
+func (o *localOptions) withAgent(ctx context.Context, c *command.Invocation, do func(context.Context, *admin.Client) error) error {
 	return command.Timed(ctx, o.timeout, func(ctx context.Context) error {
 		a, err := o.agent(ctx, c)
 		if err != nil {
@@ -57,12 +58,12 @@ func (o *localOptions) withAgent(ctx context.Context, c *command.Invocation, do 
 }
 
 // withCluster is connect within --timeout or until an interrupt.
-func (o *clusterOptions) withCluster(ctx context.Context, c *command.Invocation, do func(context.Context, client.Cluster) error) error {
+func (o *clusterOptions) withCluster(ctx context.Context, c *command.Invocation, do func(context.Context, admin.Cluster) error) error {
 	return command.Timed(ctx, o.timeout, func(ctx context.Context) error { return o.connect(ctx, c, do) })
 }
 
 // agent returns a client of the local agent. With --wait it waits for the agent, up to --timeout.
-func (o *localOptions) agent(ctx context.Context, c *command.Invocation) (*client.Client, error) {
+func (o *localOptions) agent(ctx context.Context, c *command.Invocation) (*admin.Client, error) {
 	if len(c.Selected.Join) > 0 {
 		return nil, usage("this command needs a local agent, but the context %s has only seeds; use --agent NAME instead", c.Selected.Name)
 	}
@@ -80,16 +81,16 @@ func (o *localOptions) agent(ctx context.Context, c *command.Invocation) (*clien
 	if o.wait && o.timeout > 0 {
 		ctx, cancel := context.WithTimeout(ctx, o.timeout)
 		defer cancel()
-		path, err = client.AwaitAgent(ctx, given, name)
+		path, err = agentconn.AwaitAgent(ctx, given, name)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return client.New(path), nil
+	return admin.New(path), nil
 }
 
 // connect runs do with the local agent or, with --join, a temporary node.
-func (o *clusterOptions) connect(ctx context.Context, c *command.Invocation, do func(context.Context, client.Cluster) error) error {
+func (o *clusterOptions) connect(ctx context.Context, c *command.Invocation, do func(context.Context, admin.Cluster) error) error {
 	if len(o.Join) == 0 {
 		a, err := o.agent(ctx, c)
 		if err != nil {
@@ -152,7 +153,7 @@ func (o *clusterOptions) directory(ctx context.Context, c *command.Invocation, d
 		return err
 	}
 	defer a.Close()
-	dir, err := client.OpenDirectory(first, a, func(s string) { c.Say("%s", display.Line(s)) })
+	dir, err := admin.OpenDirectory(first, a, func(s string) { c.Say("%s", display.Line(s)) })
 	if err != nil {
 		return err
 	}

@@ -1,7 +1,7 @@
 // Package cli implements the commands of the parley program. [Run] is its entry point.
 //
 // Package command parses the command line into a struct of options. Each command validates its options, calls the
-// local agent (package client) or a temporary node (package agent), and prints the result. Data goes to standard
+// local agent (package admin) or a temporary node (package agent), and prints the result. Data goes to standard
 // output and everything else to standard error. Tables, JSON and notes are escaped as they are written, so they can
 // safely contain text from other nodes.
 //

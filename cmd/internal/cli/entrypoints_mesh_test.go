@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/cli"
-	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket/sockettest"
@@ -36,7 +36,7 @@ type mesh struct {
 	ctx     context.Context
 	dir     string
 	running sync.WaitGroup
-	agents  map[string]*client.Client
+	agents  map[string]*admin.Client
 	info    api.Info // of a
 	token   string
 	http    *http.Client
@@ -49,7 +49,7 @@ type mesh struct {
 func startMesh(t *testing.T) *mesh {
 	ctx, cancel := context.WithCancel(context.Background())
 	m := &mesh{
-		t: t, ctx: ctx, dir: sockettest.ShortDir(t), agents: make(map[string]*client.Client), received: make(map[string][]string),
+		t: t, ctx: ctx, dir: sockettest.ShortDir(t), agents: make(map[string]*admin.Client), received: make(map[string][]string),
 		http: &http.Client{Transport: &http.Transport{DisableKeepAlives: true, ExpectContinueTimeout: time.Minute}},
 	}
 	t.Cleanup(func() {
@@ -96,7 +96,7 @@ func (m *mesh) startAgent(name string, flags ...string) (info api.Info) {
 	m.running.Go(func() {
 		cli.Run(m.ctx, args, cli.Streams{Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: io.Discard})
 	})
-	m.agents[name] = client.New(path)
+	m.agents[name] = admin.New(path)
 	testwait.For(m.t, name+" is ready", func() bool {
 		var err error
 		info, err = m.agents[name].Info(m.ctx)

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
@@ -60,7 +60,7 @@ func (o *infoOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if o.handlers {
 		return usage("--handlers requires --ready; without --ready, info always shows the handlers")
 	}
-	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
+	return o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {
 		info, err := infoWithMembers(ctx, a)
 		if err != nil {
 			return err
@@ -75,7 +75,7 @@ func (o *infoOptions) Run(ctx context.Context, c *command.Invocation) error {
 
 // checkReady fails only with exit code 1, since Docker reserves 2 in a health check.
 func (o *infoOptions) checkReady(ctx context.Context, c *command.Invocation) error {
-	err := o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
+	err := o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {
 		info, err := a.Info(ctx)
 		switch {
 		case err != nil:
@@ -111,7 +111,7 @@ func encryptedText(info api.Info) string {
 }
 
 // infoWithMembers returns the agent's info. If the agent predates Info.Members, it counts them by a further call.
-func infoWithMembers(ctx context.Context, a *client.Client) (api.Info, error) {
+func infoWithMembers(ctx context.Context, a *admin.Client) (api.Info, error) {
 	info, err := a.Info(ctx)
 	if err != nil || info.Members != nil {
 		return info, err

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
 	"github.com/parley-mesh/parley/cmd/internal/runner"
@@ -35,7 +35,7 @@ func (o *infoOptions) showNode(ctx context.Context, c *command.Invocation, targe
 	if err := codec.ValidTarget(target); err != nil {
 		return usage("%v", err)
 	}
-	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
+	return o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {
 		node, err := oneNode(ctx, c, a, target)
 		if err != nil {
 			return err
@@ -53,7 +53,7 @@ func (o *infoOptions) showNode(ctx context.Context, c *command.Invocation, targe
 }
 
 // askNode returns the report of a node with a valid name.
-func askNode(ctx context.Context, a *client.Client, node string) (nodeInfo, error) {
+func askNode(ctx context.Context, a *admin.Client, node string) (nodeInfo, error) {
 	view, err := a.Examine(ctx, doctor.Query{Node: node, Report: true})
 	// An agent of an earlier release rejects the field Report.
 	if f, ok := errors.AsType[*api.Fault](err); err != nil && (!ok || f.Code != api.CodeUsage) {

@@ -11,13 +11,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/status"
 )
 
 // cannedAgent answers each path with its text, which may be a fault.
-func cannedAgent(t *testing.T, answers map[string]string) *client.Client {
+func cannedAgent(t *testing.T, answers map[string]string) *admin.Client {
 	t.Helper()
 	t.Chdir(t.TempDir()) // the path of a socket is short
 	socket, err := net.Listen("unix", "agent.sock")
@@ -38,7 +38,7 @@ func cannedAgent(t *testing.T, answers map[string]string) *client.Client {
 	}}
 	server.Start()
 	t.Cleanup(server.Close)
-	client := client.New("agent.sock")
+	client := admin.New("agent.sock")
 	t.Cleanup(client.Close)
 	return client
 }

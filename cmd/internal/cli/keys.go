@@ -4,7 +4,7 @@ import (
 	"context"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
@@ -68,7 +68,7 @@ func (o *keysOptions) completeKeys(ctx context.Context, c *command.Invocation) [
 	if len(c.Args) > 0 {
 		return nil
 	}
-	return o.fromAgent(ctx, c, func(a *client.Client) []string {
+	return o.fromAgent(ctx, c, func(a *admin.Client) []string {
 		info, err := a.Info(ctx)
 		if err != nil || info.Identity == nil {
 			return nil
@@ -78,7 +78,7 @@ func (o *keysOptions) completeKeys(ctx context.Context, c *command.Invocation) [
 }
 
 func (o *keysOptions) Run(ctx context.Context, c *command.Invocation) error {
-	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
+	return o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {
 		r, err := a.Keys(ctx, api.KeyChange{Do: o.action, ID: c.Arg(0)})
 		if err != nil {
 			return err

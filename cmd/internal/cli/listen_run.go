@@ -10,10 +10,11 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/cmd/internal/shell"
+	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket"
 	"github.com/parley-mesh/parley/internal/display"
@@ -165,7 +166,7 @@ type follower struct {
 func (f *follower) stayAttached(ctx context.Context, r *runner.Runner) error {
 	first := true
 	var result error
-	_ = client.Reconnect(ctx, func(connected func()) (again bool, _ error) {
+	_ = agentconn.Reconnect(ctx, func(connected func()) (again bool, _ error) {
 		f.attached = false
 		err := f.attach(ctx, r)
 		fault, _ := errors.AsType[*api.Fault](err)
@@ -200,14 +201,14 @@ func (f *follower) attach(ctx context.Context, r *runner.Runner) error {
 
 // findAgent returns the agent to attach to. After the first time that is the agent of the
 // same name, whose socket is in another directory if it was restarted from another session.
-func (f *follower) findAgent(ctx context.Context) (*client.Client, error) {
+func (f *follower) findAgent(ctx context.Context) (*admin.Client, error) {
 	if f.name == "" {
 		return (&localOptions{AgentOptions: f.AgentOptions}).agent(ctx, f.call)
 	}
 	if f.Socket == "" {
 		if path, err := socket.Choose("", cmp.Or(f.Agent, f.name)); err == nil { // its socket may not be named after it
-			return client.New(path), nil
+			return admin.New(path), nil
 		}
 	}
-	return client.New(f.path), nil
+	return admin.New(f.path), nil
 }

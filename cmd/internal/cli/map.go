@@ -4,8 +4,9 @@ import (
 	"context"
 	"unicode/utf8"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
 )
@@ -115,7 +116,7 @@ func (o *mapOptions) completeMaps(ctx context.Context, c *command.Invocation) (n
 }
 
 func (o *mapOptions) heldMaps(ctx context.Context, c *command.Invocation) (maps []api.MapInfo, err error) {
-	err = o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
+	err = o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {
 		maps, err = a.Maps(ctx, o.timeout)
 		return err
 	})
@@ -133,7 +134,7 @@ func (o *mapOptions) check(c *command.Invocation) error {
 }
 
 // withAgentsMap runs do with the local agent's map that the first argument names, until an interrupt.
-func (o *mapOptions) withAgentsMap(ctx context.Context, c *command.Invocation, do func(context.Context, client.Map) error) error {
+func (o *mapOptions) withAgentsMap(ctx context.Context, c *command.Invocation, do func(context.Context, agentconn.Map) error) error {
 	if err := o.check(c); err != nil {
 		return err
 	}
@@ -144,7 +145,7 @@ func (o *mapOptions) withAgentsMap(ctx context.Context, c *command.Invocation, d
 		}
 		defer a.Close()
 		found := func(state api.MapState) { o.noteState(c, state) }
-		return do(ctx, client.Map{Agent: a, Name: c.Arg(0), Timeout: o.timeout, Wait: o.wait, Found: found, Idle: c.Flush})
+		return do(ctx, agentconn.Map{Agent: a.Client, Name: c.Arg(0), Timeout: o.timeout, Wait: o.wait, Found: found, Idle: c.Flush})
 	})
 }
 

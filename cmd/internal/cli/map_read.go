@@ -8,9 +8,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/mapset"
+	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
 )
@@ -32,7 +32,7 @@ func (m fetchedMap) Get(_ context.Context, key string) (json.RawMessage, error) 
 func (o *mapOptions) read(ctx context.Context, c *command.Invocation, do func(context.Context, mapReader) error) error {
 	if len(o.Join) == 0 {
 		c.BufferOutput()
-		err := o.withAgentsMap(ctx, c, func(ctx context.Context, m client.Map) error { return do(ctx, m) })
+		err := o.withAgentsMap(ctx, c, func(ctx context.Context, m agentconn.Map) error { return do(ctx, m) })
 		return cmp.Or(err, c.Flush())
 	}
 	spec, err := mapset.ParseSpec(c.Arg(0))

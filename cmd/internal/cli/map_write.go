@@ -7,8 +7,8 @@ import (
 	"io"
 	"unicode/utf8"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -28,7 +28,7 @@ func (o *mapSetOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if err != nil {
 		return err
 	}
-	return o.write(ctx, c, func(ctx context.Context, m client.Map) error { return m.Set(ctx, c.Arg(1), value, o.isDefault) })
+	return o.write(ctx, c, func(ctx context.Context, m agentconn.Map) error { return m.Set(ctx, c.Arg(1), value, o.isDefault) })
 }
 
 // value returns the JSON to set. It never guesses: 1.10 or true would otherwise change the type of a key that has text.
@@ -76,11 +76,11 @@ type mapDeleteOptions struct{ mapOptions }
 func (o *mapDeleteOptions) Flags(f *command.Flags) { o.localFlags(f) }
 
 func (o *mapDeleteOptions) Run(ctx context.Context, c *command.Invocation) error {
-	return o.write(ctx, c, func(ctx context.Context, m client.Map) error { return m.Delete(ctx, c.Arg(1)) })
+	return o.write(ctx, c, func(ctx context.Context, m agentconn.Map) error { return m.Delete(ctx, c.Arg(1)) })
 }
 
 // write makes a change, and with --json prints its record.
-func (o *mapOptions) write(ctx context.Context, c *command.Invocation, change func(context.Context, client.Map) error) error {
+func (o *mapOptions) write(ctx context.Context, c *command.Invocation, change func(context.Context, agentconn.Map) error) error {
 	err := o.withAgentsMap(ctx, c, change)
 	if err != nil || !o.json {
 		return err

@@ -5,7 +5,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
@@ -103,7 +103,7 @@ func (o *outboxShowOptions) Run(ctx context.Context, c *command.Invocation) erro
 	if err := checkMessageIDs(c.Args); err != nil {
 		return err
 	}
-	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
+	return o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {
 		e, err := a.OutboxShow(ctx, c.Arg(0))
 		if err != nil {
 			return err
@@ -131,7 +131,7 @@ func (o *outboxShowOptions) Run(ctx context.Context, c *command.Invocation) erro
 type outboxRemoveOptions struct{ outboxIDOptions }
 
 func (o *outboxRemoveOptions) Run(ctx context.Context, c *command.Invocation) error {
-	return o.eachMessage(ctx, c, "removed", func(ctx context.Context, a *client.Client, id string) (any, string, error) {
+	return o.eachMessage(ctx, c, "removed", func(ctx context.Context, a *admin.Client, id string) (any, string, error) {
 		e, err := a.OutboxRemove(ctx, id)
 		return e, removedText(id, &e), err
 	})
@@ -154,7 +154,7 @@ func removedText(id string, e *api.OutboxEntry) string {
 type outboxRetryOptions struct{ outboxIDOptions }
 
 func (o *outboxRetryOptions) Run(ctx context.Context, c *command.Invocation) error {
-	return o.eachMessage(ctx, c, "tried again", func(ctx context.Context, a *client.Client, id string) (any, string, error) {
+	return o.eachMessage(ctx, c, "tried again", func(ctx context.Context, a *admin.Client, id string) (any, string, error) {
 		now, err := a.OutboxRetry(ctx, id)
 		text := "trying " + id + " again"
 		if now != id {
@@ -169,11 +169,11 @@ func (o *outboxRetryOptions) Run(ctx context.Context, c *command.Invocation) err
 
 // eachMessage calls do for each ID among the arguments, and goes on after a failure.
 // do returns a JSON record and a note; done names the action in a summary.
-func (o *outboxIDOptions) eachMessage(ctx context.Context, c *command.Invocation, done string, do func(context.Context, *client.Client, string) (any, string, error)) error {
+func (o *outboxIDOptions) eachMessage(ctx context.Context, c *command.Invocation, done string, do func(context.Context, *admin.Client, string) (any, string, error)) error {
 	if err := checkMessageIDs(c.Args); err != nil {
 		return err
 	}
-	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
+	return o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {
 		var failed error
 		good := 0
 		for _, id := range c.Args {
@@ -238,7 +238,7 @@ func outboxText(o api.OutboxInfo) string {
 const maxCompleted = 200
 
 func (o *outboxIDOptions) completeIDs(ctx context.Context, c *command.Invocation) []string {
-	return o.fromAgent(ctx, c, func(a *client.Client) (ids []string) {
+	return o.fromAgent(ctx, c, func(a *admin.Client) (ids []string) {
 		for e, err := range a.OutboxList(ctx, "", false) {
 			if err != nil || len(ids) == maxCompleted {
 				break

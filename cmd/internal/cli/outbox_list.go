@@ -7,9 +7,10 @@ import (
 	"iter"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -27,11 +28,11 @@ func (o *outboxOptions) Run(ctx context.Context, c *command.Invocation) error {
 		return o.outboxListOptions.Run(ctx, c)
 	}
 	var counts []api.OutboxCount
-	err := o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) (err error) {
+	err := o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) (err error) {
 		counts, err = a.OutboxCounts(ctx)
 		return err
 	})
-	if err != nil && !errors.Is(err, client.ErrOldAgent) {
+	if err != nil && !errors.Is(err, agentconn.ErrOldAgent) {
 		return err
 	}
 	var total uint64
@@ -90,7 +91,7 @@ func (o *outboxListOptions) Run(ctx context.Context, c *command.Invocation) erro
 }
 
 // entries yields the list. --timeout limits each wait for the agent, so a long list or a slow reader does not end it.
-func (o *outboxListOptions) entries(ctx context.Context, a *client.Client) iter.Seq2[api.OutboxEntry, error] {
+func (o *outboxListOptions) entries(ctx context.Context, a *admin.Client) iter.Seq2[api.OutboxEntry, error] {
 	return func(yield func(api.OutboxEntry, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()

@@ -4,8 +4,9 @@ import (
 	"context"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -74,16 +75,16 @@ func (o *outboxResultOptions) Run(ctx context.Context, c *command.Invocation) er
 	return command.Interruptible(ctx, run)
 }
 
-func askForJob(ctx context.Context, a *client.Client, id string, wait bool) (api.Job, error) {
+func askForJob(ctx context.Context, a *admin.Client, id string, wait bool) (api.Job, error) {
 	ctx, cancel := context.WithTimeout(ctx, jobRound)
 	defer cancel()
 	return a.Job(ctx, id, wait)
 }
 
 // awaitJob returns the state of a job when that or ctx has ended. It waits for an agent that is away.
-func awaitJob(ctx context.Context, c *command.Invocation, a *client.Client, id string) (job api.Job, err error) {
+func awaitJob(ctx context.Context, c *command.Invocation, a *admin.Client, id string) (job api.Job, err error) {
 	wasAway := false
-	err = client.Reconnect(ctx, func(connected func()) (again bool, err error) {
+	err = agentconn.Reconnect(ctx, func(connected func()) (again bool, err error) {
 		job, err = askForJob(ctx, a, id, true)
 		isAway := err != nil && faultOf(err).Code == api.CodeUnreachable
 		if isAway && !wasAway {

@@ -7,19 +7,19 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/terminal"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // repeat calls update count times, or with 0 until an interrupt. Each call has --timeout.
-func (o *clusterOptions) repeat(ctx context.Context, c *command.Invocation, count int, interval time.Duration, update func(context.Context, client.Cluster) error) error {
+func (o *clusterOptions) repeat(ctx context.Context, c *command.Invocation, count int, interval time.Duration, update func(context.Context, admin.Cluster) error) error {
 	if o.timeout <= 0 {
 		return usage("--timeout is %v; it must be greater than 0", o.timeout)
 	}
 	return command.Interruptible(ctx, func(ctx context.Context) error {
-		return o.connect(ctx, c, func(ctx context.Context, m client.Cluster) error {
+		return o.connect(ctx, c, func(ctx context.Context, m admin.Cluster) error {
 			tick := time.NewTicker(interval)
 			defer tick.Stop()
 			for n := 1; ctx.Err() == nil; n++ {
@@ -70,7 +70,7 @@ func screenFrame(text string, height int) string {
 // each change, and with --json the members that changed.
 func (o *membersOptions) watchMembers(ctx context.Context, c *command.Invocation, keep func(api.Member) bool) error {
 	var shown map[string]api.Member
-	return o.repeat(ctx, c, 0, 500*time.Millisecond, func(ctx context.Context, m client.Cluster) error {
+	return o.repeat(ctx, c, 0, 500*time.Millisecond, func(ctx context.Context, m admin.Cluster) error {
 		all, err := m.Members(ctx)
 		if err != nil {
 			return err

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/display"
 )
@@ -23,7 +23,7 @@ func (spHost) ExposePort(ctx context.Context, c *command.Invocation, agent comma
 	defer a.Close()
 	notes := repeatedNotes{console: c.Console}
 	return command.Interruptible(ctx, func(ctx context.Context) error {
-		return a.Expose(ctx, client.Exposure{
+		return a.Expose(ctx, admin.Exposure{
 			Name: spec.Name, Groups: spec.Groups, Address: spec.Address,
 			Offered: func() { c.Say("offering %s, which is at %s", spec.Name, spec.Address) },
 			Lost:    func(err error) { c.Say("waiting for the agent: %s", display.Line(err.Error())) },

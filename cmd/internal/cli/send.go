@@ -5,7 +5,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
@@ -108,7 +108,7 @@ func (o *sendOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if o.outbox {
 		return o.store(ctx, c, d)
 	}
-	return o.withReceiver(ctx, c, d, func(ctx context.Context, m client.Cluster) error {
+	return o.withReceiver(ctx, c, d, func(ctx context.Context, m admin.Cluster) error {
 		start := time.Now()
 		r, err := m.Deliver(ctx, d)
 		if err != nil {

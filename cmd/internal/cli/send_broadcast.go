@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
@@ -69,7 +69,7 @@ func (o *broadcastOptions) Run(ctx context.Context, c *command.Invocation) error
 	if err != nil {
 		return err
 	}
-	return o.withReceiver(ctx, c, d, func(ctx context.Context, m client.Cluster) error {
+	return o.withReceiver(ctx, c, d, func(ctx context.Context, m admin.Cluster) error {
 		start := time.Now()
 		r, err := o.deliver(ctx, m, d)
 		switch {
@@ -88,7 +88,7 @@ func (o *broadcastOptions) Run(ctx context.Context, c *command.Invocation) error
 }
 
 // deliver sends d. With --wait it does so again for as long as no node has had it.
-func (o *broadcastOptions) deliver(ctx context.Context, m client.Cluster, d api.Delivery) (api.Result, error) {
+func (o *broadcastOptions) deliver(ctx context.Context, m admin.Cluster, d api.Delivery) (api.Result, error) {
 	d.Wait = o.wait
 	if o.wait && d.Node == "" {
 		if err := awaitOtherNode(ctx, m); err != nil {
@@ -104,7 +104,7 @@ func (o *broadcastOptions) deliver(ctx context.Context, m client.Cluster, d api.
 }
 
 // awaitOtherNode waits until the cluster has a second live member.
-func awaitOtherNode(ctx context.Context, m client.Cluster) error {
+func awaitOtherNode(ctx context.Context, m admin.Cluster) error {
 	for {
 		members, err := m.Members(ctx)
 		if err != nil && faultOf(err).Code == api.CodeUnreachable && pauseBeforeRepeat(ctx) {

@@ -8,10 +8,10 @@ import (
 	"os/signal"
 	"syscall"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/lines"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -58,8 +58,8 @@ func (o *linesOptions) check() error {
 	case !o.enabled && max(o.parallelFrom, o.keepGoingFrom, o.fromLineFrom) == command.FromFlag:
 		return usage("--parallel, --keep-going and --from-line require --lines")
 	case !o.enabled:
-	case o.parallelFrom.Given() && (o.parallel < 1 || o.parallel > client.MaxCalls):
-		return usage("--parallel is %d; it must be between 1 and %d", o.parallel, client.MaxCalls)
+	case o.parallelFrom.Given() && (o.parallel < 1 || o.parallel > agentconn.MaxCalls):
+		return usage("--parallel is %d; it must be between 1 and %d", o.parallel, agentconn.MaxCalls)
 	case o.fromLine < 1:
 		return usage("--from-line is %d; the first line is 1", o.fromLine)
 	}

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
@@ -21,7 +21,7 @@ import (
 const nearbyTime = time.Second
 
 // nearby returns what m finds in time. An agent that does not know the call finds nothing.
-func nearby(ctx context.Context, m client.Cluster, miss api.Miss) api.Nearby {
+func nearby(ctx context.Context, m admin.Cluster, miss api.Miss) api.Nearby {
 	ctx, cancel := context.WithTimeout(ctx, nearbyTime)
 	defer cancel()
 	near, _ := m.Nearby(ctx, miss)
@@ -29,8 +29,8 @@ func nearby(ctx context.Context, m client.Cluster, miss api.Miss) api.Nearby {
 }
 
 // withReceiver is withCluster for a command that sends d to listeners. If d finds none, the error says where it may belong.
-func (o *clusterOptions) withReceiver(ctx context.Context, c *command.Invocation, d api.Delivery, do func(context.Context, client.Cluster) error) error {
-	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+func (o *clusterOptions) withReceiver(ctx context.Context, c *command.Invocation, d api.Delivery, do func(context.Context, admin.Cluster) error) error {
+	return o.withCluster(ctx, c, func(ctx context.Context, m admin.Cluster) error {
 		return explainMiss(ctx, m, api.Miss{Kind: d.Kind, Node: d.Node, Topic: d.Topic}, do(ctx, m))
 	})
 }
@@ -45,7 +45,7 @@ func waitsForMiss(node string, s api.Stored) bool {
 
 // explainMiss replaces the advice of a fault for lack of a listener or member, if it finds a better one.
 // It returns any other err as it is.
-func explainMiss(ctx context.Context, m client.Cluster, miss api.Miss, err error) error {
+func explainMiss(ctx context.Context, m admin.Cluster, miss api.Miss, err error) error {
 	f, ok := errors.AsType[*api.Fault](err)
 	if !ok || f.Reason == "" || !isMiss(f.Code) {
 		return err
@@ -61,7 +61,7 @@ func explainMiss(ctx context.Context, m client.Cluster, miss api.Miss, err error
 
 // adviseAbout looks for the receivers that d may have been meant for, and returns advice or "".
 // accepted is that of api.Miss.
-func adviseAbout(ctx context.Context, m client.Cluster, d api.Delivery, accepted bool) string {
+func adviseAbout(ctx context.Context, m admin.Cluster, d api.Delivery, accepted bool) string {
 	miss := api.Miss{Kind: d.Kind, Node: d.Node, Topic: d.Topic, Accepted: accepted}
 	if d.Kind == api.KindOutbox { // the same listeners get it
 		miss.Kind = api.KindSend

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
@@ -36,7 +36,7 @@ func (j *jobFlags) accept(to *api.SendOptions) error {
 
 // store puts a message into the agent's outbox.
 func (o *sendOptions) store(ctx context.Context, c *command.Invocation, d api.Delivery) error {
-	return o.withAgent(ctx, c, func(ctx context.Context, a *client.Client) error {
+	return o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {
 		start := time.Now()
 		r, err := a.Deliver(ctx, d)
 		if err != nil {

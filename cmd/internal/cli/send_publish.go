@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/pubsub"
@@ -89,7 +89,7 @@ func (o *publishOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if err != nil {
 		return err
 	}
-	return o.withCluster(ctx, c, func(ctx context.Context, m client.Cluster) error {
+	return o.withCluster(ctx, c, func(ctx context.Context, m admin.Cluster) error {
 		r, err := awaitingSubscriber(m)(ctx, d)
 		if err != nil {
 			return err

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
@@ -57,7 +57,7 @@ func (o *pushOptions) Run(ctx context.Context, c *command.Invocation) error {
 		}
 		messages = append(messages, d)
 	}
-	return o.withReceiver(ctx, c, messages[0], func(ctx context.Context, m client.Cluster) error {
+	return o.withReceiver(ctx, c, messages[0], func(ctx context.Context, m admin.Cluster) error {
 		start, bytes := time.Now(), 0
 		for i, d := range messages {
 			if _, err := m.Deliver(ctx, d); err != nil {

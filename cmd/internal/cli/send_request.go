@@ -5,7 +5,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
@@ -68,7 +68,7 @@ func (o *requestOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if err != nil {
 		return err
 	}
-	return o.withReceiver(ctx, c, d, func(ctx context.Context, m client.Cluster) error {
+	return o.withReceiver(ctx, c, d, func(ctx context.Context, m admin.Cluster) error {
 		start := time.Now()
 		r, err := m.Deliver(ctx, d)
 		if err != nil {

@@ -1,6 +1,6 @@
 // Package lines implements --lines for package cli, which sends each line of the input as a message.
 //
-// [Send] keeps many messages in flight, using a client.Pipeline where possible, and reports their results in input
+// [Send] keeps many messages in flight, using an agentconn.Pipeline where possible, and reports their results in input
 // order. Its memory use is independent of the input's size. The first line is sent alone, so a wrong node name or
 // topic fails only one message.
 package lines
@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -20,14 +20,14 @@ type Config struct {
 	Message   api.Delivery  // each line is its Body; see Key
 	Skip      int64         // lines at the start of the input that are not sent; they keep their numbers
 	Timeout   time.Duration // of each message, from its beginning or from the latest answer to another
-	Parallel  int           // messages under way, up to client.MaxCalls; 0: as many as finish well within Timeout
+	Parallel  int           // messages under way, up to agentconn.MaxCalls; 0: as many as finish well within Timeout
 	KeepGoing bool          // after a line has failed
 	Brief     bool          // Report needs no successes after the first line, which makes pushes and publishes cheaper
 
 	// Deliver sends the first line, and all lines if there is no pipeline.
 	Deliver func(context.Context, api.Delivery) (api.Result, error)
 	// Open connects to the agent, also after it has restarted. It is nil if there is no agent.
-	Open func(context.Context, time.Duration) (*client.Pipeline, error)
+	Open func(context.Context, time.Duration) (*agentconn.Pipeline, error)
 
 	// Report gets the result of each line, in order. An error stops the sending.
 	Report func(Result) error

@@ -3,7 +3,7 @@ package lines
 import (
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -25,7 +25,7 @@ func newPace(cfg Config) pace {
 	case cfg.Parallel > 0:
 		return pace{window: cfg.Parallel, fixed: true}
 	case isOrdered(cfg.Message):
-		return pace{window: 1, most: client.MaxCalls, timeout: cfg.Timeout}
+		return pace{window: 1, most: agentconn.MaxCalls, timeout: cfg.Timeout}
 	}
 	return pace{window: 1, most: MaxAutomatic, timeout: cfg.Timeout}
 }

@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/internal/control/agentconn"
 )
 
 // This file has the sender's way from a result to its report.
 
-func (s *sender) pipelineResults() <-chan client.Result {
+func (s *sender) pipelineResults() <-chan agentconn.Result {
 	if s.pipeline == nil {
 		return nil
 	}
@@ -18,7 +18,7 @@ func (s *sender) pipelineResults() <-chan client.Result {
 
 // takeResults takes the results that are ready.
 func (s *sender) takeResults() {
-	for range client.MaxCalls {
+	for range agentconn.MaxCalls {
 		select {
 		case r, open := <-s.pipelineResults():
 			s.takeFromPipeline(r, open)
@@ -30,7 +30,7 @@ func (s *sender) takeResults() {
 	}
 }
 
-func (s *sender) takeFromPipeline(r client.Result, open bool) {
+func (s *sender) takeFromPipeline(r agentconn.Result, open bool) {
 	switch {
 	case !open:
 		s.dropPipeline(s.pipeline.Lost())
@@ -42,7 +42,7 @@ func (s *sender) takeFromPipeline(r client.Result, open bool) {
 }
 
 // take records the result of a flight.
-func (s *sender) take(r client.Result) {
+func (s *sender) take(r agentconn.Result) {
 	i := r.Ref - s.firstRef
 	if i >= uint64(len(s.flights)) || s.flights[i].done {
 		return
@@ -61,7 +61,7 @@ func (s *sender) take(r client.Result) {
 	}
 }
 
-func (s *sender) takeQuietFault(r client.Result) {
+func (s *sender) takeQuietFault(r agentconn.Result) {
 	for _, f := range s.flights {
 		if f.done || f.quiet == 0 || r.Number-f.quiet >= uint64(len(f.sizes)) {
 			continue
@@ -89,7 +89,7 @@ func (s *sender) dropPipeline(err error) {
 	s.pipeline.Close()
 	s.pipeline = nil
 	for i := range s.flights {
-		s.take(client.Result{Ref: s.firstRef + uint64(i), Err: err})
+		s.take(agentconn.Result{Ref: s.firstRef + uint64(i), Err: err})
 	}
 }
 

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
@@ -40,13 +40,13 @@ type sender struct {
 	calls    int       // flights without a result
 	held     int       // bytes of flights
 
-	pipeline *client.Pipeline // nil: none is open
+	pipeline *agentconn.Pipeline // nil: none is open
 
 	// The calls of Deliver run in goroutines, which cancelDirect ends.
 	direct        sync.WaitGroup
 	directCtx     context.Context
 	cancelDirect  context.CancelFunc
-	directResults chan client.Result // has room for all flights
+	directResults chan agentconn.Result // has room for all flights
 }
 
 // flight is a call of one line, or quiet lines with the flush behind them.
@@ -76,7 +76,7 @@ const (
 )
 
 func newSender(ctx context.Context, cfg Config, input <-chan batch) *sender {
-	s := &sender{Config: cfg, pace: newPace(cfg), input: input, directResults: make(chan client.Result, client.MaxCalls)}
+	s := &sender{Config: cfg, pace: newPace(cfg), input: input, directResults: make(chan agentconn.Result, agentconn.MaxCalls)}
 	s.summary.skipped = cfg.Skip
 	s.directCtx, s.cancelDirect = context.WithCancel(context.WithoutCancel(ctx))
 	return s
@@ -148,7 +148,7 @@ func (s *sender) begin(ctx context.Context) {
 			s.stop(context.Cause(ctx))
 		case s.waiting[0].size > api.MaxMessage:
 			ref, l := s.addCall()
-			s.take(client.Result{Ref: ref, Err: api.TooLarge("the line", fmt.Sprintf("%d bytes", l.size))})
+			s.take(agentconn.Result{Ref: ref, Err: api.TooLarge("the line", fmt.Sprintf("%d bytes", l.size))})
 		case s.begun == 0 || s.Open == nil:
 			s.beginDirect()
 		case s.pipeline == nil:
@@ -173,7 +173,7 @@ func (s *sender) hasRoom() bool {
 	switch {
 	case len(s.flights) == 0:
 		return true
-	case s.summary.Lines == 0, len(s.flights) == client.MaxCalls:
+	case s.summary.Lines == 0, len(s.flights) == agentconn.MaxCalls:
 		return false
 	case s.pipeline == nil && isOrdered(s.Message): // calls of Deliver would overtake each other
 		return false
@@ -194,7 +194,7 @@ func (s *sender) fits(l line) bool {
 func (s *sender) open(ctx context.Context) {
 	p, err := s.Open(ctx, s.Timeout)
 	switch {
-	case errors.Is(err, client.ErrNoSessions):
+	case errors.Is(err, agentconn.ErrNoSessions):
 		s.Open = nil
 	case err != nil:
 		s.stop(cmp.Or(context.Cause(ctx), err))
@@ -254,7 +254,7 @@ func (s *sender) beginDirect() {
 		if err == nil {
 			err = d.Check(r)
 		}
-		s.directResults <- client.Result{Ref: ref, Result: r, Err: err}
+		s.directResults <- agentconn.Result{Ref: ref, Result: r, Err: err}
 	})
 }
 

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/apitest"
-	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket"
 	"github.com/parley-mesh/parley/internal/control/socket/sockettest"
@@ -25,7 +25,7 @@ func TestOlderAgentRejectsWatch(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer Serve(s, &apitest.Scripted{}, slog.New(slog.DiscardHandler)).Close()
-	c := client.New(s.Path)
+	c := admin.New(s.Path)
 	defer c.Close()
 	for _, err := range c.Listen(t.Context(), api.ListenOptions{Watch: true}) {
 		if err == nil || !strings.Contains(err.Error(), "a different version") {
@@ -45,7 +45,7 @@ func TestServerRestoresItsSocket(t *testing.T) {
 	if err := os.Remove(s.Path); err != nil {
 		t.Fatal(err)
 	}
-	c := client.New(s.Path)
+	c := admin.New(s.Path)
 	defer c.Close()
 	testwait.For(t, "the agent answers again", func() bool {
 		_, err := c.Info(t.Context())

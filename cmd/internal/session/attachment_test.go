@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
@@ -53,7 +53,7 @@ func TestCopiesAreAnswered(t *testing.T) {
 
 func TestMembershipEndsWithItsListener(t *testing.T) {
 	a, b := startPair(t)
-	caller, control := a.connect(), client.New(a.info.Socket)
+	caller, control := a.connect(), admin.New(a.info.Socket)
 	defer control.Close()
 	for _, end := range []func(*peer){
 		func(p *peer) { p.say(`{"type":"drain","ref":1}`) },
@@ -212,7 +212,7 @@ func TestStoppingAgentWaitsForTheReaderOfAStream(t *testing.T) {
 			publisher.hear(frame.TypeAttached)
 			publisher.say(`{"type":"publish","topic":"later"}`)
 			publisher.hear(frame.TypeMessage)
-			control := client.New(a.info.Socket)
+			control := admin.New(a.info.Socket)
 			defer control.Close()
 			left := make(chan error, 1)
 			go func() { left <- control.Leave(t.Context()) }()
@@ -237,7 +237,7 @@ func TestStoppingAgentSaysThatPushesWereNotRead(t *testing.T) {
 	p.hear(frame.TypeAttached)
 	p.say(`{"type":"push","node":"a"}`)
 	p.hear(frame.TypeMessage)
-	control := client.New(a.info.Socket)
+	control := admin.New(a.info.Socket)
 	defer control.Close()
 	if err := control.Leave(t.Context()); err == nil || !strings.Contains(err.Error(), "1 received push") {
 		t.Errorf("the agent has left with %v", err)
@@ -304,7 +304,7 @@ func TestStopCountsWhatAFrozenSubscriberDoesNotGet(t *testing.T) {
 		publisher.call(i, api.KindPublish, "", "t", make([]byte, 20_000))
 		publisher.hear(frame.TypeResult)
 	}
-	control := client.New(a.info.Socket)
+	control := admin.New(a.info.Socket)
 	defer control.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit)
 	defer cancel()

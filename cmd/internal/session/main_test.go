@@ -17,8 +17,8 @@ import (
 	"github.com/coder/websocket"
 	"go.uber.org/goleak"
 
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/cli"
-	"github.com/parley-mesh/parley/cmd/internal/client"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
 	"github.com/parley-mesh/parley/internal/control/socket/sockettest"
@@ -51,7 +51,7 @@ func startAgent(t *testing.T, name string, flags ...string) *agent {
 		<-ended
 	}}
 	t.Cleanup(a.stop)
-	control := client.New(path)
+	control := admin.New(path)
 	defer control.Close()
 	testwait.For(t, name+" is ready", func() bool {
 		var err error

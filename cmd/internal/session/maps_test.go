@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/client"
+	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
@@ -154,7 +154,7 @@ func TestWatchEndsWithItsMapOrAgent(t *testing.T) {
 	}
 	configure(`map = ["m"]`)
 	a := startAgent(t, "a", "--config", path)
-	control := client.New(a.info.Socket)
+	control := admin.New(a.info.Socket)
 	defer control.Close()
 	reload := func(text string) (needRestart []string) {
 		configure(text)

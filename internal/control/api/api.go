@@ -1,6 +1,6 @@
 // Package api defines the contract between an agent and its callers: the calls ([Agent], [Sender]), their types, and
 // the error codes of a [Fault]. Package agent implements the calls, package server exposes them over HTTP, and
-// package client makes them from another process.
+// package agentconn makes them from another process.
 //
 // Every entry point reads a message's options from the table in options.go, and validates them with options_check.go.
 //
@@ -33,7 +33,7 @@ type Sender interface {
 	Ping(ctx context.Context, to SendOptions) (Pong, error)
 }
 
-// Agent is the API of a running agent. agent.Agent implements it, and client.Client forwards it over the control
+// Agent is the API of a running agent. agent.Agent implements it, and agentconn.Client forwards it over the control
 // socket. Its sequences finish without an error when ctx is canceled, and with an error when the agent stops. The
 // caller must eventually cancel ctx.
 type Agent interface {

@@ -1,5 +1,5 @@
 // Package frame encodes and decodes the frames of the client protocol, which docs/reference/protocol.md specifies.
-// Package session uses it in the agent, and package client in the commands.
+// Package session uses it in the agent, and package agentconn in its callers.
 //
 // [FromClient] and [FromAgent] are the frames of the two directions, and a [Reader] reads either from a byte stream.
 // Parse errors are *api.Fault values, which the agent can return to the client unchanged.

@@ -1,4 +1,4 @@
-// Package socket creates and locates control sockets, the Unix sockets over which package client reaches an agent's
+// Package socket creates and locates control sockets, the Unix sockets over which package agentconn reaches an agent's
 // package server.
 //
 // An agent calls [Listen], which locks the path against other agents, or [ListenFor], which also admits the members

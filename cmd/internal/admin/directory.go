@@ -1,0 +1,355 @@
+package admin
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"iter"
+	"maps"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/agentconn"
+	"github.com/parley-mesh/parley/internal/control/api"
+)
+
+const (
+	offerTime  = 5 * time.Second  // for the agent to accept an offer
+	lookupTime = 1 * time.Second  // for the agent to answer a lookup
+	rejoinTime = 10 * time.Second // for a restarted agent to find its cluster again
+)
+
+// Directory is the sp.Node of a process that is not a node: it looks up and advertises
+// services through an agent. Its methods may be called concurrently.
+//
+// A Directory survives a restart of the agent and then advertises its services again. It keeps
+// the known providers meanwhile, and for ten more seconds while the new instance rejoins.
+type Directory struct {
+	client   *Client
+	name     string
+	bindHost string
+	identity *identity.Identity // the agent's; nil when it has none
+	session  string
+	report   func(string)
+	rejoin   time.Duration // rejoinTime, shorter in tests
+
+	ctx     context.Context // ends with Close
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+
+	shared sync.Map // *sharedListener by port
+
+	mu      sync.Mutex
+	offers  map[string]*offering
+	overdue map[string][]string // by service, from the latest set of providers
+	outage  bool                // an outage of the agent was reported, and its end was not
+}
+
+// offering is an advertised service and the goroutine that holds it.
+type offering struct {
+	cancel context.CancelFunc
+	done   chan struct{}
+}
+
+// OpenDirectory returns the Directory of the agent behind c, or a *Fault. c must outlive it.
+//
+// report receives a sentence when the agent is lost, is back, or rejects a service that it
+// accepted before. report must not block.
+func OpenDirectory(ctx context.Context, c *Client, report func(string)) (*Directory, error) {
+	info, err := c.Info(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if info.Restricted {
+		const text = "permission denied: an SP socket uses the node's key and ports, which only the agent's user and root may do; repeat the command with sudo"
+		return nil, api.NewFault(api.CodeForbidden, "", text, nil)
+	}
+	d := &Directory{client: c, name: info.Name, bindHost: info.BindHost, session: rand.Text(), report: report, rejoin: rejoinTime, offers: make(map[string]*offering)}
+	d.overdue = make(map[string][]string)
+	if info.Identity != nil {
+		if err := d.loadIdentity(ctx, info.Identity.Dir); err != nil {
+			return nil, err
+		}
+	}
+	d.ctx, d.cancel = context.WithCancel(context.Background())
+	if d.identity != nil {
+		d.keepIdentity()
+	}
+	return d, nil
+}
+
+// Identity returns the identity of the agent's node, or nil if it has none.
+func (d *Directory) Identity() *identity.Identity { return d.identity }
+
+// Close withdraws all services and ends the sequences of Providers. It returns nil and
+// may be called again.
+func (d *Directory) Close() error {
+	d.mu.Lock() // orders additions to running
+	d.cancel()
+	d.mu.Unlock()
+	d.running.Wait()
+	return nil
+}
+
+// Name is the name of the agent's node.
+func (d *Directory) Name() string { return d.name }
+
+// BindHost is the IP address, or wildcard, that services of the agent's node listen on.
+func (d *Directory) BindHost() string { return d.bindHost }
+
+// Advertise offers service until Withdraw, Close or the end of this process. endpoint is a URL,
+// or ":PORT" on the agent's host. It replaces this Directory's earlier offer of service.
+//
+// The error is a *Fault: CodeTaken if another process offers service on this node,
+// CodeUnreachable without an agent.
+func (d *Directory) Advertise(service, endpoint string) error {
+	_ = d.Withdraw(service)
+	ctx, cancel := context.WithCancel(d.ctx)
+	o := &offering{cancel: cancel, done: make(chan struct{})}
+	d.mu.Lock()
+	if d.ctx.Err() != nil || d.offers[service] != nil {
+		d.mu.Unlock()
+		cancel()
+		return withdrawn(service)
+	}
+	d.offers[service] = o
+	first := make(chan error, 1)
+	d.running.Add(1)
+	d.mu.Unlock()
+	go func() { // ended by Withdraw and Close
+		defer d.running.Done()
+		defer close(o.done)
+		d.hold(ctx, api.Offer{Session: d.session, Service: service, Endpoint: endpoint, Shared: d.isShared(endpoint)}, first)
+		select {
+		case first <- withdrawn(service): // before the agent had answered
+		default:
+		}
+	}()
+	timer := time.NewTimer(offerTime)
+	defer timer.Stop()
+	var err error
+	select {
+	case err = <-first:
+		if err == nil {
+			return nil
+		}
+	case <-timer.C:
+		err = api.NewFault(api.CodeUnreachable, "", "offering "+strconv.Quote(service)+" failed: the agent at "+d.client.Path()+" does not respond; it may be stopped or overloaded", nil)
+	}
+	d.forget(service, o)
+	return err
+}
+
+func withdrawn(service string) *api.Fault {
+	return api.NewFault(api.CodeCanceled, "", "offering "+strconv.Quote(service)+" failed: it was withdrawn or offered again concurrently", nil)
+}
+
+// Withdraw ends the offer of service, if there is one. It does not wait for the agent.
+func (d *Directory) Withdraw(service string) error {
+	d.mu.Lock()
+	o := d.offers[service]
+	d.mu.Unlock()
+	if o != nil {
+		d.forget(service, o)
+	}
+	return nil
+}
+
+func (d *Directory) forget(service string, o *offering) {
+	o.cancel()
+	<-o.done
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.offers[service] == o {
+		delete(d.offers, service)
+	}
+}
+
+// hold keeps o advertised until ctx ends. first receives the result of the first attempt;
+// if that fails, hold returns.
+func (d *Directory) hold(ctx context.Context, o api.Offer, first chan<- error) {
+	accepted := false
+	d.keepConnected(ctx, func(connected func()) (bool, error) {
+		for _, err := range d.client.Offer(ctx, o) {
+			if err != nil {
+				if !accepted {
+					first <- err
+				}
+				return accepted, err
+			}
+			connected()
+			if !accepted {
+				accepted = true
+				first <- nil
+			}
+		}
+		return true, nil
+	})
+}
+
+// Providers yields all nodes that offer service, now and after each change, until ctx or
+// the Directory ends. The last set stays valid while the agent is away.
+func (d *Directory) Providers(ctx context.Context, service string) iter.Seq[map[string]codec.Endpoint] {
+	return func(yield func(map[string]codec.Endpoint) bool) {
+		ctx, cancel := context.WithCancel(ctx)
+		defer context.AfterFunc(d.ctx, cancel)()
+		sets := make(chan view)
+		done := make(chan struct{})
+		go func() { // ended by the cancel below, and waited for
+			defer close(done)
+			d.follow(ctx, service, sets)
+		}()
+		defer func() { cancel(); <-done }()
+		var shown, known, kept map[string]codec.Endpoint
+		var rejoined <-chan time.Time
+		for {
+			select {
+			case v := <-sets:
+				if v.first && shown != nil {
+					kept, rejoined = shown, time.After(d.rejoin)
+				}
+				known = v.set
+			case <-rejoined:
+				kept, rejoined = nil, nil
+			case <-ctx.Done():
+				return
+			}
+			next := make(map[string]codec.Endpoint, len(known)+len(kept))
+			maps.Copy(next, kept)
+			maps.Copy(next, known)
+			if shown != nil && maps.Equal(shown, next) {
+				continue
+			}
+			shown = next
+			if !yield(maps.Clone(next)) {
+				return
+			}
+		}
+	}
+}
+
+// Overdue returns the nodes that the latest set of Providers lacks because the agent could not fetch their services.
+func (d *Directory) Overdue(service string) map[string]error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	overdue := make(map[string]error)
+	for _, node := range d.overdue[service] {
+		overdue[node] = await.ErrNotFetched
+	}
+	return overdue
+}
+
+func (d *Directory) setOverdue(service string, nodes []string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if len(nodes) == 0 {
+		delete(d.overdue, service)
+	} else {
+		d.overdue[service] = nodes
+	}
+}
+
+// Lookup says where node offers service. The error is a *Fault; its method NodeFailed
+// reports whether the node died. An agent that does not answer within a second is
+// CodeUnreachable.
+func (d *Directory) Lookup(node, service string) (codec.Endpoint, error) {
+	ctx, cancel := context.WithTimeout(d.ctx, lookupTime)
+	defer cancel()
+	at, err := d.client.Lookup(ctx, node, service)
+	if err != nil {
+		return codec.Endpoint{}, err
+	}
+	return endpointOf(at)
+}
+
+// view is an agent's set of providers. first marks the first set of a connection.
+type view struct {
+	set   map[string]codec.Endpoint
+	first bool
+}
+
+func endpointOf(p api.Provider) (codec.Endpoint, error) {
+	instance, err := strconv.ParseUint(p.Instance, 16, 64)
+	if err != nil {
+		return codec.Endpoint{}, api.NewFault(api.CodeInternal, "", "the agent reported an invalid instance "+strconv.Quote(p.Instance)+`; check its version with "parley info"`, err)
+	}
+	return codec.Endpoint{URL: p.URL, Instance: instance}, nil
+}
+
+// follow sends the sets of providers to sets, across restarts of the agent.
+func (d *Directory) follow(ctx context.Context, service string, sets chan<- view) {
+	d.keepConnected(ctx, func(connected func()) (bool, error) {
+		first := true
+		for p, err := range d.client.Providers(ctx, service) {
+			if err != nil {
+				return true, err
+			}
+			connected()
+			v := view{first: first, set: make(map[string]codec.Endpoint, len(p.Providers))}
+			for node, at := range p.Providers {
+				e, err := endpointOf(at)
+				if err != nil {
+					return true, err
+				}
+				v.set[node] = e
+			}
+			first = false
+			d.setOverdue(service, p.Overdue)
+			select {
+			case sets <- v:
+			case <-ctx.Done():
+				return false, nil
+			}
+		}
+		return true, nil
+	})
+}
+
+// keepConnected is Reconnect that reports each outage of the agent, and each rejection, once.
+func (d *Directory) keepConnected(ctx context.Context, try func(connected func()) (again bool, err error)) {
+	rejectionReported := false
+	_ = agentconn.Reconnect(ctx, func(connected func()) (bool, error) { // its errors are reported here
+		again, err := try(func() {
+			connected()
+			rejectionReported = false
+			d.reportRecovery()
+		})
+		if !again || ctx.Err() != nil {
+			return false, nil
+		}
+		if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeUnreachable {
+			d.reportOutage(f)
+		} else if err != nil && !rejectionReported {
+			rejectionReported = true
+			d.reportRecovery()
+			d.report(err.Error() + "; retrying")
+		}
+		return true, nil
+	})
+}
+
+// reportOutage reports that the agent is unreachable, unless that was reported already.
+func (d *Directory) reportOutage(f *api.Fault) {
+	d.mu.Lock()
+	reported := d.outage
+	d.outage = true
+	d.mu.Unlock()
+	if !reported {
+		d.report(f.Message + "; retrying")
+	}
+}
+
+// reportRecovery reports the end of an outage that was reported.
+func (d *Directory) reportRecovery() {
+	d.mu.Lock()
+	reported := d.outage
+	d.outage = false
+	d.mu.Unlock()
+	if reported {
+		d.report("reconnected to the agent")
+	}
+}

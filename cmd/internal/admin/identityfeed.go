@@ -1,0 +1,112 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"iter"
+	"net/http"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/auth/gate"
+	"github.com/parley-mesh/parley/internal/auth/trust"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/agentconn"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
+)
+
+// A Directory uses the identity of its agent. It reads the files itself, and gets from the agent what the cluster has
+// published. After a sleep its sockets wait until the agent has answered anew.
+
+// identityEvery is how often the identity is reloaded.
+const identityEvery = 10 * time.Second
+
+func (c *Client) identityFeed(ctx context.Context) iter.Seq2[api.IdentityFeed, error] {
+	return agentconn.StreamOf[api.IdentityFeed](ctx, c.Client, http.MethodGet, api.PathIdentityFeed, nil)
+}
+
+// firstFeed returns the present feed. That of an earlier release, which lacks the route, is empty.
+func (c *Client) firstFeed(ctx context.Context) (api.IdentityFeed, error) {
+	for feed, err := range c.identityFeed(ctx) {
+		if lacksFeed(err) {
+			return api.IdentityFeed{}, nil
+		}
+		return feed, err
+	}
+	const text = `the agent did not report its revocations in time, and may still be joining; try again, and check its seeds with "parley info"`
+	return api.IdentityFeed{}, api.NewFault(api.CodeUnreachable, "", text, context.Cause(ctx))
+}
+
+// loadIdentity reads the identity in dir, and applies the agent's feed.
+func (d *Directory) loadIdentity(ctx context.Context, dir string) error {
+	feed, err := d.client.firstFeed(ctx)
+	if err != nil {
+		return err
+	}
+	d.identity, err = trust.LoadFed(dir, feed.Charter)
+	if err != nil {
+		return api.NewFault(api.CodeRefused, "", "the identity of "+d.name+" cannot be read: "+err.Error()+"; run this command as the agent's user", err)
+	}
+	d.applyFeed(feed)
+	return nil
+}
+
+func (d *Directory) applyFeed(feed api.IdentityFeed) {
+	var err error
+	if len(feed.Revoked) > 0 {
+		_, err = d.identity.AcceptPublished(feed.Revoked)
+	}
+	if err = cmp.Or(err, friend.Of(d.identity).Charter.Import(feed.Charter)); err != nil {
+		d.report("cannot use the agent's revocations: " + err.Error() + "; if the agent's identity has changed, restart this command")
+	}
+}
+
+// keepIdentity starts the goroutines that keep the identity up to date until Close.
+func (d *Directory) keepIdentity() {
+	g := gate.New()
+	friend.Of(d.identity).Gate.Store(g)
+	d.running.Go(func() { g.Watch(d.ctx, await.NewAlignedTicker()) })
+	d.running.Go(func() {
+		defer g.End()
+		_ = agentconn.Reconnect(d.ctx, func(connected func()) (bool, error) { // offers and followers report an outage
+			d.followFeed(g, connected)
+			return true, nil
+		})
+	})
+	d.running.Go(func() {
+		for await.Sleep(d.ctx, identityEvery) {
+			d.reloadIdentity()
+		}
+	})
+}
+
+// reloadIdentity reports no error: the agent reads the same files, and logs it.
+func (d *Directory) reloadIdentity() { _, _ = d.identity.Reload() }
+
+// followFeed applies one stream of feeds, until it ends or the gate is shut.
+func (d *Directory) followFeed(g *gate.Gate, connected func()) {
+	ctx, cancel := context.WithCancel(d.ctx)
+	watched := make(chan struct{})
+	defer func() { cancel(); <-watched }()
+	go func() {
+		defer close(watched)
+		select {
+		case <-g.Shuts():
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+
+	mark := g.Mark()
+	for feed, err := range d.client.identityFeed(ctx) {
+		if err == nil {
+			connected()
+			d.reloadIdentity()
+			d.applyFeed(feed)
+		}
+		g.Open(mark) // after an error too: sockets outlast their agent, and there is nobody else to ask
+		if lacksFeed(err) {
+			await.Sleep(ctx, identityEvery) // it may be upgraded
+		}
+	}
+}

@@ -1,0 +1,85 @@
+//go:build linux
+
+package admin_test
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/socket"
+	"github.com/parley-mesh/parley/internal/control/socket/sockettest"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
+)
+
+// startPassing makes the agent pass a connection. It returns the control connection, and the far end of the passed one.
+func startPassing(t *testing.T, route, header string) (control *net.UnixConn, far net.Conn) {
+	t.Helper()
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
+	r, _ := startRouting(t, path)
+	control, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: path})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = control.Close() })
+	query := map[string]string{api.PathDial: "node=member", api.PathAccept: "port=1"}[route]
+	fmt.Fprintf(control, "POST %s?%s HTTP/1.1\r\nHost: agent\r\nUpgrade: %s\r\n%s\r\n", route, query, api.UpgradeDescriptors, header)
+	if resp, err := http.ReadResponse(bufio.NewReader(control), nil); err != nil || resp.StatusCode != http.StatusSwitchingProtocols {
+		t.Fatal(resp, err)
+	}
+	_, _ = control.Write([]byte{0})
+	if route == api.PathDial {
+		far, err = r.peer.Accept()
+	} else {
+		far, err = net.Dial("tcp", testwait.Receive(t, "the port is shared", r.shared).Addr().String())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = far.Close() })
+	return control, far
+}
+
+func TestAgentKeepsItsCopyUntilTheReceipt(t *testing.T) {
+	const receipts = socket.HeaderReceipts + ": 1\r\n"
+	// On Linux a plain read discards the descriptor. The connection is then open only while the agent has its copy.
+	discard := func(control net.Conn) { _, _ = io.ReadFull(control, make([]byte, 8)) }
+	ends := func(far net.Conn, within time.Duration) bool {
+		_ = far.SetReadDeadline(time.Now().Add(within))
+		_, err := far.Read(make([]byte, 1))
+		return err == io.EOF
+	}
+	for _, route := range []string{api.PathDial, api.PathAccept} {
+		control, far := startPassing(t, route, receipts)
+		discard(control)
+		if ends(far, 20*time.Millisecond) {
+			t.Errorf("%s: the copy is closed before the receipt", route)
+		}
+		_ = control.Close()
+		if !ends(far, time.Minute) {
+			t.Errorf("%s: the copy outlives the caller", route)
+		}
+
+		control, far = startPassing(t, route, receipts)
+		conn, err := socket.Take(control)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = conn.Close()
+		if !ends(far, time.Minute) {
+			t.Errorf("%s: the copy outlives the receipt", route)
+		}
+
+		control, far = startPassing(t, route, "")
+		discard(control)
+		if !ends(far, time.Minute) {
+			t.Errorf("%s: the agent awaits the receipt of a released command", route)
+		}
+	}
+}

@@ -1,0 +1,95 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"net/url"
+	"os"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/socket"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// Router lets the sockets of this process reach, and be reached by, leaves and nodes with one open port.
+// The agent makes and accepts those connections, and passes them on.
+func (d *Directory) Router() underlay.Router { return router{d} }
+
+type router struct{ d *Directory }
+
+// Dial returns underlay.ErrDirect also if the agent is away, or is of a release that does not dial for others.
+func (r router) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
+	q := url.Values{api.ParamNode: {node}, api.ParamService: {service}, api.ParamEndpoint: {address}}
+	if deadline, ok := ctx.Deadline(); ok {
+		q.Set(api.ParamTimeout, max(time.Until(deadline), 0).String())
+	}
+	if !socket.PassesDescriptors {
+		return r.d.dialService(ctx, q, api.UpgradeBytes)
+	}
+	conn, err := r.d.dialService(ctx, q, api.UpgradeDescriptors)
+	if errors.Is(err, socket.ErrNoDescriptor) {
+		return r.d.dialService(ctx, q, api.UpgradeBytes)
+	}
+	return conn, err
+}
+
+func (d *Directory) dialService(ctx context.Context, q url.Values, protocol string) (net.Conn, error) {
+	control, header, err := d.client.Upgrade(ctx, api.PathDial, q, protocol)
+	if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeNoReply {
+		return nil, errors.New(f.Message) // the provider's fault, not the agent's
+	}
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return nil, context.Cause(ctx)
+	case err != nil:
+		return nil, underlay.ErrDirect
+	case header.Get("Upgrade") == api.UpgradeBytes:
+		remote, _ := netip.ParseAddrPort(header.Get(api.HeaderRemote))
+		return &copiedConn{control, net.TCPAddrFromAddrPort(remote)}, nil
+	}
+	defer context.AfterFunc(ctx, func() { _ = control.Close() })()
+	conn, err := socket.Take(control)
+	if err != nil {
+		_ = control.Close()
+		return nil, fmt.Errorf("receiving the connection from the agent at %s: %w", d.client.Path(), err)
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.ctx.Err() != nil {
+		_ = control.Close()
+		return conn, nil
+	}
+	d.running.Go(func() { d.closeWhenLost(conn, control) })
+	return conn, nil
+}
+
+// closedEvery is how often a passed connection is checked for its end. It is not wrapped, so nothing reports that.
+const closedEvery = 2 * time.Second
+
+// closeWhenLost closes conn if the agent says that its way is lost. It ends with conn, the agent or the Directory.
+func (d *Directory) closeWhenLost(conn, control net.Conn) {
+	defer control.Close()
+	defer context.AfterFunc(d.ctx, func() { _ = control.Close() })()
+	for !underlay.IsClosed(conn) {
+		_ = control.SetReadDeadline(time.Now().Add(closedEvery))
+		_, err := control.Read(make([]byte, 1))
+		if err == nil {
+			_ = conn.Close()
+		}
+		if !errors.Is(err, os.ErrDeadlineExceeded) {
+			return
+		}
+	}
+}
+
+// copiedConn is a connection to a peer whose bytes the agent copies.
+type copiedConn struct {
+	*net.UnixConn
+	remote net.Addr
+}
+
+func (c *copiedConn) RemoteAddr() net.Addr { return c.remote }

@@ -1,0 +1,84 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/url"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/control/agentconn"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/socket"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// shareTime is how long Share waits for the agent. Until that has answered, it copies the bytes of connections.
+const shareTime = time.Second
+
+// Share makes the offers at ln's port reachable through the agent's gossip port. Where the system can, the agent
+// passes those connections to the result. Otherwise it connects to ln and copies their bytes.
+func (r router) Share(ln net.Listener) net.Listener {
+	l := &sharedListener{d: r.d, port: strconv.Itoa(ln.Addr().(*net.TCPAddr).Port)}
+	l.ctx, l.cancel = context.WithCancel(context.Background())
+	l.Shared = underlay.Share(ln, l.stop)
+	r.d.shared.Store(l.port, l)
+	if socket.PassesDescriptors {
+		answered := make(chan struct{})
+		l.running.Go(func() { l.acceptPassed(sync.OnceFunc(func() { close(answered) })) })
+		select {
+		case <-answered:
+		case <-time.After(shareTime):
+		}
+	}
+	return l
+}
+
+// isShared reports whether an endpoint is at a listener that was given to Share.
+func (d *Directory) isShared(endpoint string) bool {
+	_, shared := d.shared.Load(endpoint[strings.LastIndexByte(endpoint, ':')+1:])
+	return shared
+}
+
+// sharedListener accepts the connections of its own port, and those that the agent passes.
+type sharedListener struct {
+	*underlay.Shared
+	d    *Directory
+	port string
+
+	ctx     context.Context // ends with Close
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+}
+
+// acceptPassed takes connections from the agent, across its restarts. It returns at Close, or if the agent passes none.
+func (l *sharedListener) acceptPassed(answered func()) {
+	_ = agentconn.Reconnect(l.ctx, func(connected func()) (again bool, _ error) { // the offer reports an agent that is away
+		control, _, err := l.d.client.Upgrade(l.ctx, api.PathAccept, url.Values{api.ParamPort: {l.port}}, api.UpgradeDescriptors)
+		answered()
+		if err != nil {
+			f, ok := errors.AsType[*api.Fault](err)
+			return ok && f.Code == api.CodeUnreachable, nil
+		}
+		connected()
+		defer control.Close()
+		defer context.AfterFunc(l.ctx, func() { _ = control.Close() })()
+		for {
+			conn, err := socket.Take(control)
+			if err != nil {
+				return !errors.Is(err, socket.ErrNoDescriptor), nil
+			}
+			l.Give(conn, nil)
+		}
+	})
+}
+
+// stop is the part of Close that ends the sharing.
+func (l *sharedListener) stop() {
+	l.d.shared.CompareAndDelete(l.port, l)
+	l.cancel()
+	l.running.Wait()
+}

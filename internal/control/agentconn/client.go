@@ -1,0 +1,161 @@
+package agentconn
+
+import (
+	"context"
+	"iter"
+	"math"
+	"net"
+	"net/http"
+	"net/url"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/socket"
+)
+
+// grace is the default of Client.Grace.
+const grace = time.Second
+
+// Client implements api.Agent by making HTTP requests to an agent's control socket. It is safe for concurrent use.
+type Client struct {
+	// Grace is how long a call waits beyond its deadline for the agent to report the outcome. It must not change
+	// after the first call.
+	Grace time.Duration
+
+	path string
+	dial func(context.Context) (net.Conn, error)
+	http *http.Client
+}
+
+// New returns a client of the agent whose socket is at path. It connects with the
+// first call, and follows a socket that has moved after a logout.
+func New(path string) *Client {
+	dial := socket.Dialer(path)
+	return &Client{path: path, dial: dial, Grace: grace, http: &http.Client{Transport: &http.Transport{
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			conn, err := dial(ctx)
+			if err != nil {
+				return nil, err
+			}
+			return &clientConn{Conn: conn, closed: make(chan struct{})}, nil
+		},
+		ExpectContinueTimeout: math.MaxInt64, // see heldBody; the call's context ends the wait
+		DisableCompression:    true,
+		MaxIdleConnsPerHost:   64,
+		IdleConnTimeout:       30 * time.Second,
+	}}}
+}
+
+var _ api.Agent = (*Client)(nil)
+
+// Path is the socket's path.
+func (c *Client) Path() string { return c.path }
+
+// Close drops idle connections.
+func (c *Client) Close() { c.http.CloseIdleConnections() }
+
+// WaitGone waits until the agent has released its socket, so that another agent can use it.
+// It returns a *Fault if ctx ends first.
+func (c *Client) WaitGone(ctx context.Context) error {
+	c.Close() // the agent waits for idle connections
+	tick := time.NewTicker(10 * time.Millisecond)
+	defer tick.Stop()
+	for {
+		if socket.Released(c.path) {
+			return nil
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return api.NewFault(api.CodeTimeout, "", "the agent has left the cluster, but is still shutting down; its socket "+c.path+" is not free yet", ctx.Err())
+		}
+	}
+}
+
+// Info describes the agent.
+func (c *Client) Info(ctx context.Context) (info api.Info, err error) {
+	err = c.Call(ctx, "", http.MethodGet, api.PathInfo, nil, nil, &info)
+	return info, err
+}
+
+// Members lists the nodes.
+func (c *Client) Members(ctx context.Context) (members []api.Member, err error) {
+	err = c.Call(ctx, "", http.MethodGet, api.PathMembers, nil, nil, &members)
+	return members, err
+}
+
+// Join makes the agent contact seeds; it returns how many answered.
+func (c *Client) Join(ctx context.Context, seeds []string) (int, error) {
+	return PostJSON[int](ctx, c, api.PathJoin, seeds)
+}
+
+// Forget removes members that left or failed from the agent's list and returns their names.
+func (c *Client) Forget(ctx context.Context, names []string) ([]string, error) {
+	return PostJSON[[]string](ctx, c, api.PathForget, names)
+}
+
+// Reload makes the agent read its files again, and waits until new handlers serve.
+func (c *Client) Reload(ctx context.Context, opts api.ReloadOptions) (api.Reload, error) {
+	return PostJSON[api.Reload](ctx, c, api.PathReload, opts)
+}
+
+// Leave makes the agent leave the cluster and end.
+func (c *Client) Leave(ctx context.Context) error {
+	return c.Call(ctx, "", http.MethodPost, api.PathLeave, nil, nil, nil)
+}
+
+// Tags changes the tags of the agent's node and returns all of them.
+func (c *Client) Tags(ctx context.Context, change api.TagChange) (map[string]string, error) {
+	return PostJSON[map[string]string](ctx, c, api.PathTags, change)
+}
+
+// Keys changes the gossip keys of all nodes.
+func (c *Client) Keys(ctx context.Context, change api.KeyChange) (api.KeyReport, error) {
+	return PostJSON[api.KeyReport](ctx, c, api.PathKeys, change)
+}
+
+// Revocations publishes a signed revocation list, or returns the published ones.
+func (c *Client) Revocations(ctx context.Context, p api.Publication) (api.PublicationReport, error) {
+	return PostJSON[api.PublicationReport](ctx, c, api.PathRevocations, p)
+}
+
+// Events yields the changes of the cluster until ctx ends.
+func (c *Client) Events(ctx context.Context) iter.Seq2[api.Event, error] {
+	return StreamOf[api.Event](ctx, c, http.MethodGet, api.PathEvents, nil)
+}
+
+// Providers yields the nodes that offer service, until ctx ends.
+func (c *Client) Providers(ctx context.Context, service string) iter.Seq2[api.Providers, error] {
+	return StreamOf[api.Providers](ctx, c, http.MethodGet, api.PathProviders, url.Values{api.ParamService: {service}})
+}
+
+// Lookup says where node offers service.
+func (c *Client) Lookup(ctx context.Context, node, service string) (at api.Provider, err error) {
+	err = c.Call(ctx, "", http.MethodGet, api.PathLookup, url.Values{api.ParamNode: {node}, api.ParamService: {service}}, nil, &at)
+	return at, err
+}
+
+// Offer makes the agent's node offer o until ctx ends.
+func (c *Client) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider, error] {
+	q := url.Values{api.ParamSession: {o.Session}, api.ParamService: {o.Service}, api.ParamEndpoint: {o.Endpoint}}
+	if o.Shared {
+		q.Set(api.ParamShared, "true")
+	}
+	return StreamOf[api.Provider](ctx, c, http.MethodPost, api.PathOffer, q)
+}
+
+// Groups lists the members of one group, or of all if group is empty.
+func (c *Client) Groups(ctx context.Context, group string) ([]api.GroupMember, error) {
+	return PostJSON[[]api.GroupMember](ctx, c, api.PathGroups, group)
+}
+
+// Subscribe yields the events of a subscription until ctx ends.
+func (c *Client) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
+	return c.events(ctx, api.PathSubscribe, opts)
+}
+
+// Recipients lists the members of the group to.Node.
+func (c *Client) Recipients(ctx context.Context, to api.SendOptions) (r api.Recipients, err error) {
+	err = c.Call(ctx, api.NotDelivered, http.MethodGet, api.PathRecipients, to.Query(), nil, &r)
+	return r, err
+}

@@ -1,0 +1,62 @@
+package agentconn
+
+import (
+	"context"
+	"iter"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+)
+
+// OutboxList yields the messages in the agent's outbox.
+func (c *Client) OutboxList(ctx context.Context, node string, dead bool) iter.Seq2[api.OutboxEntry, error] {
+	entries := StreamOf[api.OutboxEntry](ctx, c, http.MethodGet, api.PathOutbox, url.Values{
+		api.ParamNode: {node}, api.ParamDead: {strconv.FormatBool(dead)},
+	})
+	return func(yield func(api.OutboxEntry, error) bool) {
+		for e, err := range entries {
+			if err == nil && e.ID == "" || !yield(e, err) {
+				return
+			}
+		}
+		if ctx.Err() != nil { // the normal end of other streams, but not of a list
+			yield(api.OutboxEntry{}, api.NewFault(api.CodeTimeout, "", "the list is incomplete because it timed out; increase --timeout", ctx.Err()))
+		}
+	}
+}
+
+// OutboxCounts counts the messages of each receiver. The fault of an agent that cannot matches ErrOldAgent.
+func (c *Client) OutboxCounts(ctx context.Context) (counts []api.OutboxCount, err error) {
+	err = c.Call(ctx, "", http.MethodGet, api.PathOutboxCounts, nil, nil, &counts)
+	return counts, c.explainOldAgent(err, "", "counts")
+}
+
+// messagePath returns the path of a message. The tag of a group may have any character.
+func messagePath(id string) string {
+	slash := max(strings.LastIndexByte(id, '/'), 0)
+	return api.PathOutbox + "/" + url.PathEscape(id[:slash]) + id[slash:]
+}
+
+// OutboxShow returns a message of the agent's outbox.
+func (c *Client) OutboxShow(ctx context.Context, id string) (e api.OutboxEntry, err error) {
+	err = c.Call(ctx, "", http.MethodGet, messagePath(id), nil, nil, &e)
+	if e.Behind == "" {
+		e.Behind = releasedBehind(e)
+	}
+	return e, err
+}
+
+// OutboxRemove deletes a message from the agent's outbox.
+func (c *Client) OutboxRemove(ctx context.Context, id string) (e api.OutboxEntry, err error) {
+	err = c.Call(ctx, "", http.MethodDelete, messagePath(id), nil, nil, &e)
+	return e, err
+}
+
+// OutboxRetry makes the agent try a message again.
+func (c *Client) OutboxRetry(ctx context.Context, id string) (now string, err error) {
+	err = c.Call(ctx, "", http.MethodPost, messagePath(id), nil, nil, &now)
+	return now, err
+}

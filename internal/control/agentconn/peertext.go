@@ -1,0 +1,34 @@
+package agentconn
+
+import (
+	"errors"
+	"strings"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+)
+
+// This file parses text from older agents, whose responses have no code or field for these cases.
+// Package wiretext pins the phrases.
+
+// isUnknownRoute reports whether the agent rejected a call because it does not have the route.
+func isUnknownRoute(err error) bool {
+	f, ok := errors.AsType[*api.Fault](err)
+	return ok && f.Code == api.CodeUsage && strings.HasPrefix(f.Message, wiretext.UnknownRoute)
+}
+
+// rejectsTopicsField reports whether the agent rejected a subscribe frame because it does not know the field "topics".
+func rejectsTopicsField(f *api.Fault) bool {
+	return f.Code == api.CodeUsage && strings.Contains(f.Message, wiretext.TopicsField)
+}
+
+// releasedBehind returns the message that holds up e, for an agent of a release without the field Behind.
+// Such an agent says it only in Why, as "behind node2/17: REASON".
+func releasedBehind(e api.OutboxEntry) string {
+	rest, found := strings.CutPrefix(e.Why, wiretext.Behind)
+	id, _, _ := strings.Cut(rest, ": ")
+	if !found || e.Attempts > 0 || !strings.HasPrefix(id, e.Node+"/") { // after an attempt Why is the handler's text
+		return ""
+	}
+	return id
+}

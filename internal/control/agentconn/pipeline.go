@@ -1,0 +1,185 @@
+package agentconn
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
+)
+
+// MaxCalls bounds the calls that a Pipeline has under way, whatever the agent allows.
+const MaxCalls = 1024
+
+// defaultTimeout is that of a frame that names none.
+const defaultTimeout = 5 * time.Second
+
+// helloTime is how long a silent agent has to answer a hello, before a Pipeline takes it for frozen.
+const helloTime = 5 * time.Second
+
+// Pipeline sends many messages over one session, without waiting for their results.
+//
+// Its methods are for one goroutine, and only Close blocks. The caller stays within Limits, calls
+// Transmit before it waits, and reads Results.
+type Pipeline struct {
+	client  *Client
+	session *session
+	timeout time.Duration // of each quiet message
+	quiet   uint64        // messages so far
+
+	results chan Result
+	closed  chan struct{}
+	ended   error // why results is closed
+}
+
+// Result is the answer to a call or a flush, or the fault of a quiet message.
+type Result struct {
+	Ref    uint64 // of the call or flush
+	Number uint64 // of the quiet message; otherwise 0
+	api.Result
+	Err error // an *api.Fault
+}
+
+// OpenPipeline connects to the agent, and waits up to timeout for one that is away. Each quiet
+// message has the same timeout. The caller must call Close.
+//
+// Errors: ErrNoSessions, *api.Fault.
+func (c *Client) OpenPipeline(ctx context.Context, timeout time.Duration) (*Pipeline, error) {
+	p := &Pipeline{client: c, timeout: timeout, results: make(chan Result, MaxCalls), closed: make(chan struct{})}
+	opening, cancelOpening := context.WithTimeout(ctx, timeout+helloTime)
+	defer cancelOpening()
+	waiting, cancelWaiting := context.WithTimeout(ctx, timeout)
+	defer cancelWaiting()
+	err := whileAgentIsAway(waiting, func() (err error) {
+		p.session, err = c.openSession(opening)
+		if f, ok := errors.AsType[*api.Fault](err); ok {
+			f.Outcome = api.NotDelivered
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	go p.read() // Close ends it and waits for it
+	return p, nil
+}
+
+// Limits returns the window of the session.
+func (p *Pipeline) Limits() frame.Limits {
+	limits := p.session.limits
+	limits.Calls = min(limits.Calls, MaxCalls)
+	return limits
+}
+
+// Call queues a message that gets a Result. It copies the body.
+func (p *Pipeline) Call(ref uint64, d api.Delivery, timeout time.Duration) {
+	f := frame.Message(frame.NumberRef(ref), d, timeout)
+	p.session.queue(&f)
+}
+
+// Quiet queues a push or a publish that gets a Result only if it fails, and returns its number.
+func (p *Pipeline) Quiet(d api.Delivery) (number uint64) {
+	f := frame.Message(frame.Ref{}, d, p.timeout)
+	if f.Timeout == defaultTimeout {
+		f.Timeout = 0 // the agent has a faster way for a frame without options
+	}
+	p.session.queue(&f)
+	p.quiet++
+	return p.quiet
+}
+
+// Flush queues a call whose Result follows the faults of all earlier quiet messages.
+func (p *Pipeline) Flush(ref uint64) {
+	p.session.queue(&frame.FromClient{Type: frame.TypeFlush, Ref: frame.NumberRef(ref)})
+}
+
+// Cancel gives up a call, which still gets its Result.
+func (p *Pipeline) Cancel(ref uint64) {
+	p.session.queue(&frame.FromClient{Type: frame.TypeCancel, Ref: frame.NumberRef(ref)})
+}
+
+// Transmit sends what is queued.
+func (p *Pipeline) Transmit() { p.session.transmit() }
+
+// Results is closed when the session has ended.
+func (p *Pipeline) Results() <-chan Result { return p.results }
+
+// Lost returns the fault of each message that has no Result when Results is closed.
+func (p *Pipeline) Lost() error {
+	if f, ok := errors.AsType[*api.Fault](p.ended); ok {
+		return api.NewFault(f.Code, api.Unknown, fmt.Sprintf("the agent closed the session (%s): %s", api.Unknown, f.Message), f)
+	}
+	if errors.Is(p.ended, os.ErrDeadlineExceeded) {
+		return p.client.frozen(p.ended, api.Unknown)
+	}
+	return p.client.unreachable(context.Background(), p.ended, api.Unknown)
+}
+
+// Close ends the session, and drops what is not written yet.
+func (p *Pipeline) Close() {
+	close(p.closed)
+	p.session.close(0)
+	for range p.results {
+	}
+}
+
+func (p *Pipeline) read() {
+	defer close(p.results)
+	frames := frame.NewReader(readerFunc(p.readUnlessFrozen))
+	var f frame.FromAgent
+	for {
+		p.ended = frames.ReadAgent(&f)
+		if p.ended != nil {
+			return
+		}
+		if f.Type != frame.TypeResult && f.Type != frame.TypeFault {
+			continue
+		}
+		if f.Ref.IsZero() && f.Number == 0 {
+			p.ended = faultIn(&f)
+			return
+		}
+		select {
+		case p.results <- resultIn(&f):
+		case <-p.closed:
+			return
+		}
+	}
+}
+
+// readUnlessFrozen reads from the agent. Silence alone proves nothing: a quiet message has its timeout
+// only from its turn. So a silent agent is asked for a sign of life.
+func (p *Pipeline) readUnlessFrozen(b []byte) (int, error) {
+	s := p.session
+	_ = s.conn.SetReadDeadline(time.Now().Add(max(p.timeout, grace)))
+	n, err := s.in.Read(b)
+	if !errors.Is(err, os.ErrDeadlineExceeded) {
+		return n, err
+	}
+	s.send(&frame.FromClient{Type: frame.TypeHello})
+	_ = s.conn.SetReadDeadline(time.Now().Add(helloTime))
+	return s.in.Read(b)
+}
+
+func resultIn(f *frame.FromAgent) Result {
+	r := Result{Number: f.Number, Result: api.Result{Member: f.Node, Reply: bytes.Clone(f.Reply)}}
+	if ref, ok := f.Ref.Number(); ok {
+		r.Ref = ref
+	}
+	if f.Type == frame.TypeFault {
+		r.Err = faultIn(f)
+	}
+	if f.Stored != nil {
+		r.Stored = *f.Stored
+	}
+	if f.Published != nil {
+		r.Published = *f.Published
+	} else if f.Error != nil && f.Error.Published != nil {
+		r.Published = *f.Error.Published
+	}
+	return r
+}

@@ -1,0 +1,90 @@
+package agentconn
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
+)
+
+// Receiver runs one listener or subscription over a session. With an agent that has no sessions it makes
+// a request for each answer and report, as Client does. Its methods may be called concurrently.
+//
+// Its records differ from those of a Client:
+//   - An api.ListenerIdle comes before each wait for the agent.
+//   - A message without a Seq needs no answer.
+//   - Without opts.Answer, a message is valid only until the next event.
+type Receiver struct {
+	client   *Client
+	attached atomic.Pointer[attachment] // nil with an agent that has no sessions
+}
+
+// Receiver returns a new Receiver.
+func (c *Client) Receiver() *Receiver { return &Receiver{client: c} }
+
+// Listen attaches a listener and yields its events until ctx ends.
+func (r *Receiver) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
+	return r.events(ctx, frame.TypeListen, opts)
+}
+
+// Subscribe yields the events of a subscription until ctx ends. Without a group it
+// may have several patterns. A message that matches more than one of them comes once.
+func (r *Receiver) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
+	return r.events(ctx, frame.TypeSubscribe, opts)
+}
+
+// Answer acknowledges or fails message seq. A session does not confirm that: if it breaks, its events end.
+func (r *Receiver) Answer(ctx context.Context, listenerID string, seq uint64, answer api.Answer) error {
+	a := r.attached.Load()
+	if a == nil {
+		return r.client.Answer(ctx, listenerID, seq, answer)
+	}
+	a.answer(seq, answer)
+	return nil
+}
+
+// Report changes the slots and the state of the listener.
+func (r *Receiver) Report(ctx context.Context, listenerID string, report api.ListenerReport) error {
+	a := r.attached.Load()
+	if a == nil {
+		return r.client.Report(ctx, listenerID, report)
+	}
+	a.session.send(&frame.FromClient{Type: frame.TypeReport, Ref: attachmentRef, Report: &report})
+	return nil
+}
+
+// brokenOff is the warning for a stream without its last frame. No count fits into a connection that is full.
+const brokenOff = "messages may have been missed: the agent exited before this subscriber had read them all; after a graceful shutdown, the agent's last log line gives the count"
+
+func (r *Receiver) events(ctx context.Context, kind string, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
+	return func(yield func(api.ListenerEvent, error) bool) {
+		s, err := r.client.openSession(ctx)
+		switch {
+		case err == ErrNoSessions:
+			r.releasedEvents(ctx, kind, opts, yield)
+			return
+		case err == nil:
+			a := attach(s, kind, opts)
+			r.attached.Store(a)
+			err = a.run(ctx, func(ev api.ListenerEvent) bool { return yield(ev, nil) })
+			isBrokenOff := err != nil && a.isAttached && !errors.As(err, new(*api.Fault))
+			if isBrokenOff && kind == frame.TypeSubscribe && !opts.Answer && !yield(api.ListenerEvent{Type: api.ListenerWarning, Warning: brokenOff}, nil) {
+				return
+			}
+		}
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		f, ok := errors.AsType[*api.Fault](err)
+		if !ok {
+			f = r.client.ended(err)
+		}
+		if hasSeveralPatterns(kind, opts) && rejectsTopicsField(f) {
+			f = r.onePatternFault()
+		}
+		yield(api.ListenerEvent{}, f)
+	}
+}

@@ -1,0 +1,71 @@
+package agentconn
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/socket"
+)
+
+// Pauses between attempts to reach the agent. An attempt at a local socket costs little, so they stay short.
+const (
+	minPause = 50 * time.Millisecond
+	maxPause = 250 * time.Millisecond
+)
+
+// Reconnect calls try until it returns false or ctx ends, and returns the last error of try.
+// The pause between attempts grows. try calls connected once the agent has accepted it, which
+// makes the next pause a short one again.
+func Reconnect(ctx context.Context, try func(connected func()) (again bool, err error)) error {
+	pause := await.Backoff{Min: minPause, Max: maxPause}
+	for {
+		again, err := try(pause.Reset)
+		if !again || !pause.Sleep(ctx) {
+			return err
+		}
+	}
+}
+
+// whileAgentIsAway repeats try until ctx ends, as long as it fails because the agent is not
+// running or is stopping. It never repeats a message that may have been delivered.
+func whileAgentIsAway(ctx context.Context, try func() error) error {
+	err := Reconnect(ctx, func(func()) (bool, error) {
+		err := try()
+		return isAway(err), err
+	})
+	if isAway(err) {
+		return api.NewFault(api.CodeUnreachable, api.NotDelivered, "gave up waiting for the local agent: "+err.Error(), err)
+	}
+	return err
+}
+
+// IsUnreachable reports whether err means that the agent is not running, is shutting down or does not respond.
+func IsUnreachable(err error) bool {
+	f, ok := errors.AsType[*api.Fault](err)
+	return ok && f.Code == api.CodeUnreachable
+}
+
+func isAway(err error) bool {
+	f, ok := errors.AsType[*api.Fault](err)
+	return ok && f.Code == api.CodeUnreachable && f.Outcome == api.NotDelivered
+}
+
+// AwaitAgent is socket.Choose that waits until the agent accepts connections, or ctx ends.
+func AwaitAgent(ctx context.Context, given, name string) (path string, err error) {
+	err = whileAgentIsAway(ctx, func() error {
+		path, err = socket.Choose(given, name)
+		if f, ok := errors.AsType[*api.Fault](err); ok {
+			return api.NewFault(f.Code, api.NotDelivered, f.Message, err)
+		}
+		if err == nil && !socket.Live(path) {
+			return api.NewFault(api.CodeUnreachable, api.NotDelivered,
+				fmt.Sprintf(`no agent responds at %s (%s); start one with "parley agent"`, path, api.NotDelivered), nil)
+		}
+		return err
+	})
+	return path, err
+}

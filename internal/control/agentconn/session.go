@@ -1,0 +1,171 @@
+package agentconn
+
+import (
+	"bufio"
+	"context"
+	"io"
+	"net"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
+)
+
+const sessionRequest = "GET /v1/session HTTP/1.1\r\nHost: parley\r\nConnection: Upgrade\r\nUpgrade: parley\r\n\r\n"
+
+// session is a connection that speaks the client protocol of docs/reference/protocol.md.
+//
+// One goroutine reads its frames. Any may queue frames, which never blocks, so a reader that answers
+// cannot deadlock with the agent. The protocol's windows bound the queue.
+type session struct {
+	conn    net.Conn
+	in      io.Reader // conn, behind what was read with the response
+	limits  frame.Limits
+	version int           // of the agent's protocol
+	wake    chan struct{} // has an element when the writer has work
+	written chan struct{} // closed when the writer has ended
+
+	mu      sync.Mutex
+	queued  []byte
+	closing bool
+}
+
+// openSession connects and waits for the agent's welcome. ctx bounds only that.
+//
+// Errors: ErrNoSessions, *api.Fault.
+func (c *Client) openSession(ctx context.Context) (*session, error) {
+	conn, err := c.dial(ctx)
+	if err != nil {
+		return nil, c.unreachable(ctx, err, "")
+	}
+	s := &session{conn: conn, wake: make(chan struct{}, 1), written: make(chan struct{})}
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	err = c.greet(ctx, s)
+	if !stop() {
+		err = c.unreachable(ctx, ctx.Err(), "")
+	}
+	if err != nil {
+		_ = conn.Close()
+		return nil, err
+	}
+	go s.write() // close ends it and waits for it
+	return s, nil
+}
+
+func (c *Client) greet(ctx context.Context, s *session) error {
+	if _, err := io.WriteString(s.conn, sessionRequest); err != nil {
+		return c.unreachable(ctx, err, "")
+	}
+	in := bufio.NewReader(s.conn)
+	resp, err := http.ReadResponse(in, nil)
+	if err != nil {
+		return c.unreachable(ctx, err, "")
+	}
+	defer resp.Body.Close()
+	switch resp.StatusCode {
+	case http.StatusSwitchingProtocols:
+	case http.StatusBadRequest, http.StatusNotFound:
+		return ErrNoSessions
+	default:
+		return c.fault(resp, "")
+	}
+
+	hello := frame.FromClient{Type: frame.TypeHello, Raw: true, Pings: true, Results: true, Wording: frame.WordingCommand}
+	if _, err := s.conn.Write(hello.Append(nil)); err != nil {
+		return c.unreachable(ctx, err, "")
+	}
+	// The agent sends nothing behind its welcome until it is asked, so this Reader takes no later frame.
+	var welcome frame.FromAgent
+	if err := frame.NewReader(in).ReadAgent(&welcome); err != nil {
+		return c.unreachable(ctx, err, "")
+	}
+	if welcome.Type != frame.TypeWelcome {
+		return faultIn(&welcome)
+	}
+	s.in, s.limits, s.version = in, welcome.Limits, welcome.Version
+	return nil
+}
+
+// faultIn returns the error of a frame.
+func faultIn(f *frame.FromAgent) *api.Fault {
+	if f.Error == nil {
+		return api.NewFault(api.CodeInternal, "", `the agent sent an unexpected frame; check its version with "parley info"`, nil)
+	}
+	return withExitCode(f.Error)
+}
+
+// queue adds a frame to those that the next transmit sends.
+func (s *session) queue(f *frame.FromClient) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.closing {
+		s.queued = f.Append(s.queued)
+	}
+}
+
+// transmit has the queued frames written, without waiting for that.
+func (s *session) transmit() {
+	select {
+	case s.wake <- struct{}{}:
+	default:
+	}
+}
+
+func (s *session) send(f *frame.FromClient) {
+	s.queue(f)
+	s.transmit()
+}
+
+// pulseTime is the time between a listener's signs of life.
+const pulseTime = 2 * time.Second
+
+// showLife writes an empty line now and then, until ctx ends. That answers the agent's pings without reading them:
+// they may wait behind messages for an output that is merely slow.
+func (s *session) showLife(ctx context.Context) {
+	for await.Sleep(ctx, pulseTime) {
+		s.mu.Lock()
+		if len(s.queued) == 0 {
+			s.queued = append(s.queued, '\n')
+		}
+		s.mu.Unlock()
+		s.transmit()
+	}
+}
+
+// write runs until close or a failed write. The reader meets that failure too, behind the agent's last frames.
+func (s *session) write() {
+	defer close(s.written)
+	var out []byte
+	for closing := false; !closing; {
+		<-s.wake
+		s.mu.Lock()
+		out, s.queued = s.queued, out[:0]
+		closing = s.closing
+		s.mu.Unlock()
+		if len(out) == 0 {
+			continue
+		}
+		if _, err := s.conn.Write(out); err != nil {
+			return
+		}
+	}
+}
+
+// close writes the queued frames within patience, and closes the connection.
+func (s *session) close(patience time.Duration) {
+	s.mu.Lock()
+	s.closing = true
+	s.mu.Unlock()
+	_ = s.conn.SetWriteDeadline(time.Now().Add(patience))
+	s.transmit()
+	<-s.written
+	_ = s.conn.Close()
+}
+
+// readerFunc is a function as an io.Reader.
+type readerFunc func([]byte) (int, error)
+
+func (f readerFunc) Read(p []byte) (int, error) { return f(p) }

@@ -1,0 +1,260 @@
+package agentconn
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"iter"
+	"net"
+	"net/http"
+	"net/url"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/socket"
+	"github.com/parley-mesh/parley/internal/net/sockerr"
+)
+
+// clientConn lets an agent respond before it has read the whole request. The HTTP client
+// drops the response as soon as a Write fails, so a failed Write waits for Close.
+type clientConn struct {
+	net.Conn
+	once   sync.Once
+	closed chan struct{}
+}
+
+func (c *clientConn) Write(b []byte) (int, error) {
+	n, err := c.Conn.Write(b)
+	if err != nil {
+		<-c.closed
+	}
+	return n, err
+}
+
+func (c *clientConn) Close() error {
+	c.once.Do(func() { close(c.closed) })
+	return c.Conn.Close()
+}
+
+// PostJSON makes a call whose request and response are JSON.
+func PostJSON[Out any](ctx context.Context, c *Client, path string, in any) (out Out, err error) {
+	body, err := json.Marshal(in)
+	if err == nil {
+		err = c.Call(ctx, "", http.MethodPost, path, nil, body, &out)
+	}
+	return out, err
+}
+
+// withMember wraps the out of a call that also reports the member of a group.
+type withMember struct {
+	out    any
+	member *string
+}
+
+// Call makes one call. out is nil, a *[]byte for the raw response, or a target for JSON.
+// outcome is the message's outcome if the agent does not respond.
+func (c *Client) Call(ctx context.Context, outcome, method, path string, q url.Values, body []byte, out any) error {
+	ctx, cancel, q := c.WithGrace(ctx, q)
+	defer cancel()
+	req, err := newRequest(ctx, method, path, q, body)
+	if err != nil {
+		return c.unreachable(ctx, err, notDeliveredIf(outcome))
+	}
+	var message *heldBody
+	if outcome == api.Unknown {
+		message = holdBody(req, body)
+	}
+	resp, err := c.http.Do(req)
+	if err != nil {
+		if message != nil && message.withdraw() {
+			outcome = api.NotDelivered
+		}
+		return c.unreachable(ctx, err, outcome)
+	}
+	defer resp.Body.Close()
+	if w, ok := out.(withMember); ok {
+		out = w.out
+		*w.member = resp.Header.Get(api.HeaderNode)
+	}
+	if resp.StatusCode != http.StatusOK {
+		return c.fault(resp, outcome)
+	}
+	switch out := out.(type) {
+	case nil:
+		_, err = io.Copy(io.Discard, resp.Body)
+	case *[]byte:
+		*out, err = io.ReadAll(resp.Body)
+	default:
+		err = json.NewDecoder(resp.Body).Decode(out)
+	}
+	if err != nil {
+		return c.unreachable(ctx, err, outcome)
+	}
+	return nil
+}
+
+// WithGrace passes the deadline of ctx to the agent, and extends the call by c.Grace so that the agent
+// can report the outcome. A ctx that is cancelled ends the call at once.
+func (c *Client) WithGrace(ctx context.Context, q url.Values) (context.Context, context.CancelFunc, url.Values) {
+	deadline, ok := ctx.Deadline()
+	if !ok {
+		ctx, cancel := context.WithCancel(ctx)
+		return ctx, cancel, q
+	}
+	if q == nil {
+		q = url.Values{}
+	}
+	q.Set(api.ParamTimeout, max(time.Until(deadline), 0).String())
+	longer, cancel := context.WithDeadline(context.WithoutCancel(ctx), deadline.Add(c.Grace))
+	stop := context.AfterFunc(ctx, func() {
+		if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			cancel()
+		}
+	})
+	return longer, func() { stop(); cancel() }, q
+}
+
+func newRequest(ctx context.Context, method, path string, q url.Values, body []byte) (*http.Request, error) {
+	req, err := http.NewRequestWithContext(ctx, method, "http://parley"+path+"?"+q.Encode(), bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	req.Header.Set("Content-Type", api.TypeRaw)
+	return req, nil
+}
+
+func (c *Client) do(ctx context.Context, method, path string, q url.Values, body []byte) (*http.Response, error) {
+	req, err := newRequest(ctx, method, path, q, body)
+	if err != nil {
+		return nil, err
+	}
+	return c.http.Do(req)
+}
+
+// unreachable returns the fault for a call without a response.
+func (c *Client) unreachable(ctx context.Context, err error, outcome string) *api.Fault {
+	var op *net.OpError
+	switch {
+	case errors.As(err, &op) && op.Op == "dial" && sockerr.NoFiles(err):
+		return api.NewFault(api.CodeBusy, notDeliveredIf(outcome), fmt.Sprintf(
+			"this command has too many open files to call the agent at %s%s; %s", c.path, inParens(notDeliveredIf(outcome)), sockerr.RaiseFiles), err)
+	case errors.As(err, &op) && op.Op == "dial" && errors.Is(err, fs.ErrPermission):
+		return api.NewFault(api.CodeUnreachable, notDeliveredIf(outcome), fmt.Sprintf(
+			"this user has no permission to use the agent at %s%s; %s", c.path, inParens(notDeliveredIf(outcome)), socket.AdviseDenied(c.path)), err)
+	case errors.As(err, &op) && op.Op == "dial":
+		return api.NewFault(api.CodeUnreachable, notDeliveredIf(outcome), fmt.Sprintf(
+			`no agent responds at %s%s: %v; start one with "parley agent", or select another with --socket or --agent`,
+			c.path, inParens(notDeliveredIf(outcome)), op.Err), err)
+	case errors.Is(ctx.Err(), context.DeadlineExceeded):
+		return c.frozen(err, outcome)
+	case ctx.Err() != nil:
+		return api.NewFault(api.CodeCanceled, outcome, "interrupted"+inParens(outcome), ctx.Err())
+	}
+	return api.AgentGone(outcome, fmt.Sprintf("the agent at %s exited before it responded%s", c.path, inParens(outcome)), err)
+}
+
+// frozen returns the fault for an agent that keeps its connection and does not answer.
+func (c *Client) frozen(err error, outcome string) *api.Fault {
+	return api.NewFault(api.CodeUnreachable, outcome, fmt.Sprintf(
+		"the agent at %s does not respond%s: it may be stopped or overloaded; see its log for details", c.path, inParens(outcome)), err)
+}
+
+// ended returns the fault for a stream that has broken.
+func (c *Client) ended(err error) *api.Fault {
+	return api.AgentGone("", fmt.Sprintf("the agent at %s exited", c.path), err)
+}
+
+func notDeliveredIf(outcome string) string {
+	if outcome == "" {
+		return ""
+	}
+	return api.NotDelivered
+}
+
+func inParens(s string) string {
+	if s == "" {
+		return ""
+	}
+	return " (" + s + ")"
+}
+
+// fault reads the Fault in the body of a response.
+func (c *Client) fault(resp *http.Response, outcome string) *api.Fault {
+	f := &api.Fault{}
+	err := json.NewDecoder(io.LimitReader(resp.Body, api.MaxJSON)).Decode(f)
+	if err != nil || f.Message == "" {
+		return api.NewFault(api.CodeInternal, outcome, fmt.Sprintf(
+			"the program at %s responded with %s, and does not seem to be a parley agent; check --socket", c.path, resp.Status), err)
+	}
+	return withExitCode(f)
+}
+
+// withExitCode sets the exit code of the agent's fault. An agent of another version may know codes that this program does not.
+func withExitCode(f *api.Fault) *api.Fault {
+	if slices.Contains(api.Codes(), f.Code) {
+		f.Exit = api.ExitCode(f.Code)
+	} else if f.Exit < 1 || f.Exit > 125 {
+		f.Exit = 1
+	}
+	return f
+}
+
+// StreamOf begins a stream and yields its objects.
+func StreamOf[T any](ctx context.Context, c *Client, method, path string, q url.Values) iter.Seq2[T, error] {
+	resp, err := c.do(ctx, method, path, q, nil)
+	return func(yield func(T, error) bool) {
+		var zero T
+		if err != nil {
+			if ctx.Err() == nil {
+				yield(zero, c.unreachable(ctx, err, ""))
+			}
+			return
+		}
+		defer resp.Body.Close()
+		if resp.StatusCode != http.StatusOK {
+			yield(zero, c.fault(resp, ""))
+			return
+		}
+		for dec := json.NewDecoder(resp.Body); ; {
+			v, err := decode[T](dec)
+			var f *api.Fault
+			switch {
+			case ctx.Err() != nil:
+				return
+			case errors.As(err, &f):
+				yield(zero, f)
+				return
+			case err != nil:
+				yield(zero, c.ended(err))
+				return
+			}
+			if !yield(v, nil) {
+				return
+			}
+		}
+	}
+}
+
+// decode reads the next line of a stream. A StreamEnd is returned as its *Fault.
+func decode[T any](dec *json.Decoder) (v T, err error) {
+	var raw json.RawMessage
+	if err := dec.Decode(&raw); err != nil {
+		return v, err
+	}
+	if bytes.HasPrefix(raw, []byte(`{"fault":`)) {
+		var end api.StreamEnd
+		if err := json.Unmarshal(raw, &end); err == nil && end.Fault != nil {
+			return v, end.Fault
+		}
+	}
+	if err := json.Unmarshal(raw, &v); err != nil {
+		return v, api.NewFault(api.CodeInternal, "", fmt.Sprintf(`cannot read the agent's response: %v; check its version with "parley info"`, err), err)
+	}
+	return v, nil
+}

@@ -1,0 +1,64 @@
+package agentconn
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"net"
+	"net/http"
+	"net/url"
+
+	"github.com/parley-mesh/parley/internal/control/socket"
+)
+
+// errNoUpgrade is the answer of an agent that has no connection to give.
+var errNoUpgrade = errors.New("the agent responded without a protocol upgrade")
+
+// Upgrade makes a call that leaves HTTP; see api.PathDial. ctx bounds only the call.
+//
+// Errors: errNoUpgrade, *api.Fault.
+func (c *Client) Upgrade(ctx context.Context, path string, q url.Values, protocol string) (*net.UnixConn, http.Header, error) {
+	control, err := c.dial(ctx)
+	if err != nil {
+		return nil, nil, c.unreachable(ctx, err, "")
+	}
+	stop := context.AfterFunc(ctx, func() { _ = control.Close() })
+	header, err := c.requestUpgrade(ctx, control, path, q, protocol)
+	if !stop() {
+		err = c.unreachable(ctx, ctx.Err(), "")
+	}
+	if err != nil {
+		_ = control.Close()
+		return nil, nil, err
+	}
+	return control.(*net.UnixConn), header, nil
+}
+
+func (c *Client) requestUpgrade(ctx context.Context, control net.Conn, path string, q url.Values, protocol string) (http.Header, error) {
+	req, err := newRequest(ctx, http.MethodPost, path, q, nil)
+	if err != nil {
+		return nil, c.unreachable(ctx, err, "")
+	}
+	req.Header.Set("Connection", "Upgrade")
+	req.Header.Set("Upgrade", protocol)
+	req.Header.Set(socket.HeaderReceipts, "1")
+	if err := req.Write(control); err != nil {
+		return nil, c.unreachable(ctx, err, "")
+	}
+	resp, err := http.ReadResponse(bufio.NewReader(control), req)
+	if err != nil {
+		return nil, c.unreachable(ctx, err, "")
+	}
+	defer resp.Body.Close()
+	switch resp.StatusCode {
+	case http.StatusSwitchingProtocols:
+	case http.StatusOK:
+		return nil, errNoUpgrade
+	default:
+		return nil, c.fault(resp, "")
+	}
+	if _, err := control.Write([]byte{0}); err != nil {
+		return nil, c.unreachable(ctx, err, "")
+	}
+	return resp.Header, nil
+}
