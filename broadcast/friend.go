@@ -1,6 +1,8 @@
 package broadcast
 
 import (
+	"context"
+
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
@@ -9,3 +11,14 @@ import (
 type friendOptions = friend.Field[wiring.Options]
 
 func (c *Config) wired() *wiring.Options { return friend.Own(&c.friendOptions) }
+
+// broadcasterAPI is what Parley's other packages may do with a Broadcaster.
+type broadcasterAPI struct{ b *Broadcaster }
+
+type broadcasterFriend = friend.Field[broadcasterAPI]
+
+// Audience returns the nodes that a query is for: the members of group, or all members if group is empty, including
+// this node. The live ones are sorted. It fails if there is no such node, not even one that is down.
+func (a broadcasterAPI) Audience(ctx context.Context, group string) (live []string, unreached map[string]error, err error) {
+	return a.b.queryAudience(ctx, group)
+}

@@ -248,13 +248,6 @@ func TestQueueOrder(t *testing.T) {
 	})
 }
 
-func TestPlan(t *testing.T) {
-	got := plan(map[string]bool{"c": true, "a": false, "b": true})
-	if want := []hop{{"a", false}, {"b", true}, {"c", true}}; !reflect.DeepEqual(got, want) {
-		t.Errorf("plan %v, want %v", got, want)
-	}
-}
-
 // A handler's failure is in the log when nobody else is told, and a panic with
 // its stack in any case, but not as often as somebody likes.
 func TestHandlerFailuresAreLogged(t *testing.T) {

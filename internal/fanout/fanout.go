@@ -1,0 +1,168 @@
+// Package fanout makes one call to each of many nodes, with bounded concurrency. Reliable broadcasts and queries use it.
+package fanout
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// DefaultParallel is the number of concurrent calls if the user does not choose one.
+const DefaultParallel = 32
+
+// ErrSkipped is in the error of a node whose call was never started, because the context was done or another node
+// had failed.
+var ErrSkipped = errors.New("not sent")
+
+// Plan specifies which nodes to call, and how.
+type Plan struct {
+	Nodes     []string         // calls start in this order
+	Unreached map[string]error // nodes that are reported as failed without a call
+
+	Parallel int           // maximum number of concurrent calls; at least 1
+	Timeout  time.Duration // for each call, from its start; 0: none
+	FailFast bool          // start no further call after a failure
+
+	// MeetDeadline lets calls exceed Parallel if they would otherwise start too late for the context's deadline. The
+	// time is divided evenly among the batches of Parallel nodes, and each batch starts when its share begins at the
+	// latest. Unresponsive nodes then cannot occupy all slots until the deadline.
+	MeetDeadline bool
+}
+
+// Result is the result of one node.
+type Result[T any] struct {
+	Node  string
+	Value T
+	Err   error
+}
+
+// Run returns an iterator that calls each node of p, and yields exactly one Result for each: first the unreached
+// nodes, then the calls as they finish, and finally the skipped nodes.
+//
+// A call keeps its slot until the loop body has processed its result, so at most p.Parallel results are in memory.
+// Leaving the loop cancels the running calls and waits for them to return.
+func Run[T any](ctx context.Context, p Plan, call func(ctx context.Context, node string) (T, error)) iter.Seq[Result[T]] {
+	return func(yield func(Result[T]) bool) {
+		ctx, cancel := context.WithCancel(ctx)
+		r := &run[T]{Plan: p, call: call, results: make(chan Result[T]), abandoned: make(chan struct{})}
+		defer r.calls.Wait()
+		defer close(r.abandoned)
+		defer cancel()
+
+		for _, node := range slices.Sorted(maps.Keys(p.Unreached)) {
+			r.noteFailure(node)
+			if !yield(Result[T]{Node: node, Err: p.Unreached[node]}) {
+				return
+			}
+		}
+		if !r.callNodes(ctx, yield) {
+			return
+		}
+		skipped := wiring.Interrupted(ErrSkipped, r.stopCause(ctx))
+		for _, node := range p.Nodes[r.started:] {
+			if !yield(Result[T]{Node: node, Err: skipped}) {
+				return
+			}
+		}
+	}
+}
+
+// run is the state of one loop over the iterator.
+type run[T any] struct {
+	Plan
+	call func(context.Context, string) (T, error)
+
+	started   int // the number of nodes that have been called
+	calls     sync.WaitGroup
+	results   chan Result[T]
+	abandoned chan struct{} // closed when no more results are read
+
+	firstFailed atomic.Pointer[string] // set only with FailFast
+}
+
+// callNodes starts calls until all have started or the run stops, and yields their results. It returns false if yield does.
+func (r *run[T]) callNodes(ctx context.Context, yield func(Result[T]) bool) bool {
+	var nextBatch <-chan time.Time
+	if share := r.batchShare(ctx); share > 0 {
+		ticker := time.NewTicker(share)
+		defer ticker.Stop()
+		nextBatch = ticker.C
+	}
+	running, due := 0, r.Parallel // the first due nodes start even without a free slot
+	for {
+		for r.started < len(r.Nodes) && (running < r.Parallel || r.started < due) && r.stopCause(ctx) == nil {
+			r.start(ctx, r.Nodes[r.started])
+			r.started++
+			running++
+		}
+		if running == 0 {
+			return true
+		}
+		select {
+		case result := <-r.results:
+			running--
+			if !yield(result) {
+				return false
+			}
+		case <-nextBatch:
+			due += r.Parallel
+		}
+	}
+}
+
+// batchShare returns the time that each batch has under MeetDeadline, or 0 if that does not apply.
+func (r *run[T]) batchShare(ctx context.Context) time.Duration {
+	deadline, hasDeadline := ctx.Deadline()
+	if !r.MeetDeadline || !hasDeadline || len(r.Nodes) <= r.Parallel {
+		return 0
+	}
+	batches := (len(r.Nodes) + r.Parallel - 1) / r.Parallel
+	return time.Until(deadline) / time.Duration(batches)
+}
+
+func (r *run[T]) start(ctx context.Context, node string) {
+	r.calls.Go(func() {
+		value, err := r.callWithTimeout(ctx, node)
+		if err != nil {
+			r.noteFailure(node) // here, because the loop may read other results first
+		}
+		select {
+		case r.results <- Result[T]{node, value, err}:
+		case <-r.abandoned:
+		}
+	})
+}
+
+func (r *run[T]) callWithTimeout(ctx context.Context, node string) (T, error) {
+	if r.Timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, r.Timeout)
+		defer cancel()
+	}
+	return r.call(ctx, node)
+}
+
+func (r *run[T]) noteFailure(node string) {
+	if r.FailFast {
+		r.firstFailed.CompareAndSwap(nil, &node)
+	}
+}
+
+// stopCause returns why no further call may start, or nil.
+func (r *run[T]) stopCause(ctx context.Context) error {
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	if node := r.firstFailed.Load(); node != nil {
+		return fmt.Errorf("the query stopped after %s failed", *node)
+	}
+	return nil
+}
