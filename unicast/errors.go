@@ -82,7 +82,14 @@ type RemoteError struct {
 	Node, Topic string // receiver and topic of the message
 	Text        string // the handler's error or panic value, at most 4 KiB
 	Panic       bool   // the handler panicked; its node logged the stack
-	cause       error
+
+	// ExitCode and Output are set if the handler of a request was a command, as with "parley listen --exec". Output is
+	// its standard output, and Text includes the end of its standard error. ExitCode is 0 for other handlers, and for
+	// receivers that run an older version.
+	ExitCode int
+	Output   string
+
+	cause error
 }
 
 func (e *RemoteError) Error() string {

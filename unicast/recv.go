@@ -101,7 +101,7 @@ func (m *Messenger) finishCall(conn *inboundConn, r *knownRoute, in *sp.Inbound,
 	if m.wasCutOff(status) {
 		return nil
 	}
-	return encode(in, &codec.Reply{ID: *id, Status: status, Text: text})
+	return encode(in, &codec.Reply{ID: *id, Status: status, Text: text, Body: body})
 }
 
 // knownRoute is what a connection's messages of one kind and topic have in common. While its rules are

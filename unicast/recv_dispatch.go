@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/timeout"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -125,6 +126,9 @@ func (m *Messenger) answerFor(ctx context.Context, env *codec.Envelope, in *sp.I
 		}
 		if s == codec.StatusNoHandler && env.Kind != codec.KindPush { // no sender would read it
 			text += m.topicHint(err, env.Kind.String(), in)
+		}
+		if exit, ok := errors.AsType[*wiring.ExitError](err); ok && env.Kind == codec.KindRequest {
+			body = protocol.EncodeExit(exit.Code, exit.Output, limit)
 		}
 	case env.Kind != codec.KindRequest:
 		// Only a Request has a reply.

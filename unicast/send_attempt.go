@@ -269,6 +269,8 @@ func outcome(env *codec.Envelope, reply *codec.Reply) ([]byte, *Error) {
 		return nil, &Error{Outcome: Unknown, Err: ErrForgotten}
 	case codec.StatusHandlerError:
 		remote = handlerError(env.To, env.Topic, reply.Text)
+		code, output := protocol.ParseExit(reply.Body)
+		remote.ExitCode, remote.Output = code, string(output)
 	case codec.StatusTimeout:
 		// Work that the handler began may still complete.
 		remote.cause = context.DeadlineExceeded

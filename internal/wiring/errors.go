@@ -48,3 +48,13 @@ type UnfinishedError struct {
 
 func (e *UnfinishedError) Error() string { return fmt.Sprintf("%s: %v", e.Work, e.Cause) }
 func (e *UnfinishedError) Unwrap() error { return e.Cause }
+
+// ExitError is the error of a handler whose command has failed. A Messenger sends the exit code and the output to the
+// caller of a request, in addition to the text.
+type ExitError struct {
+	Text   string
+	Code   int // not 0
+	Output []byte
+}
+
+func (e *ExitError) Error() string { return e.Text }
