@@ -80,11 +80,21 @@ func Ask[Res, Req any](ctx context.Context, n *Node, node, topic string, req Req
 
 // AskWith is like [Ask], but uses the codec c. Pass Node.Mail as the Messenger.
 func AskWith[Res, Req any](ctx context.Context, mail *unicast.Messenger, c codec.Codec, node, topic string, req Req, opts ...CallOption) (Res, error) {
-	var none Res
 	body, err := c.Marshal(req)
 	if err != nil {
-		return none, &Error{Op: "request", Node: node, Outcome: NotDelivered, Err: err}
+		var none Res
+		return none, requestNotSent(node, err)
 	}
+	return askEncoded[Res](ctx, mail, c, node, topic, body, opts)
+}
+
+func requestNotSent(to string, cause error) *Error {
+	return &Error{Op: "request", Node: to, Outcome: NotDelivered, Err: cause}
+}
+
+// askEncoded sends a request that is already encoded, and decodes the reply.
+func askEncoded[Res any](ctx context.Context, mail *unicast.Messenger, c codec.Codec, node, topic string, body []byte, opts []CallOption) (Res, error) {
+	var none Res
 	reply, err := mail.Request(ctx, node, topic, body, opts...)
 	if err != nil {
 		return none, err
