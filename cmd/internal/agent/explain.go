@@ -42,7 +42,11 @@ func fault(ctx context.Context, own sender, op string, to api.SendOptions, err e
 		// A ping carries nothing of the user's that could be delivered.
 		return api.Explain(code, "", what+" failed: "+why, next, err)
 	}
-	return api.Explain(code, outcome, fmt.Sprintf(wiretext.Failed+"%s", what, outcome, why), next, err)
+	f := api.Explain(code, outcome, fmt.Sprintf(wiretext.Failed+"%s", what, outcome, why), next, err)
+	if remote, ok := errors.AsType[*unicast.RemoteError](err); ok && remote.ExitCode != 0 {
+		f.ExitCode, f.Output = remote.ExitCode, []byte(remote.Output)
+	}
+	return f
 }
 
 // outcomeOf is what is known about a message whose call returned err.

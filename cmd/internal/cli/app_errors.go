@@ -38,8 +38,8 @@ func reportJSON(c *command.Console, err error, exit int) {
 		return
 	}
 	f := faultOf(err)
-	out := api.Fault{Code: f.Code, Exit: exit, Message: command.Conceal(err.Error()), Outcome: f.Outcome}
-	_ = c.PrintJSON(map[string]api.Fault{"error": out}) // standard error has it too
+	out := api.Fault{Code: f.Code, Exit: exit, Message: command.Conceal(err.Error()), Outcome: f.Outcome, ExitCode: f.ExitCode, Output: f.Output}
+	_ = c.PrintJSON(map[string]api.FaultWithOutput{"error": out.WithOutput()}) // standard error has it too
 	_ = c.Flush()
 }
 

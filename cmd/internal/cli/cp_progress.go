@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/files"
-	"github.com/parley-mesh/parley/cmd/internal/terminal"
 	"github.com/parley-mesh/parley/internal/display"
 )
 
@@ -20,9 +19,8 @@ const (
 // progressLine keeps one line of a terminal up to date with the transfers of a file.
 // Its methods may be called concurrently. A nil progressLine shows nothing.
 type progressLine struct {
-	terminal io.Writer
-	name     string
-	size     int64 // of the file
+	name string
+	size int64 // of the file
 
 	mu      sync.Mutex
 	nodes   int                       // that get the file
@@ -30,7 +28,7 @@ type progressLine struct {
 	has     map[string]int64          // bytes, by node
 	copied  int64                     // bytes in this run, without those that were resumed
 	samples []progressSample          // of the last rateSpan
-	width   int                       // of the line on the terminal; 0: there is none
+	status  statusLine
 }
 
 type progressSample struct {
@@ -40,7 +38,7 @@ type progressSample struct {
 
 func newProgressLine(terminal io.Writer, name string, size int64) *progressLine {
 	return &progressLine{
-		terminal: terminal, name: display.Line(name), size: size,
+		status: statusLine{terminal: terminal}, name: display.Line(name), size: size,
 		latest: make(map[string]files.Progress), has: make(map[string]int64),
 	}
 }
@@ -63,7 +61,7 @@ func (l *progressLine) update(p files.Progress) {
 		l.samples = l.samples[1:]
 	}
 	l.samples = append(l.samples, progressSample{now, l.copied})
-	l.drawLocked(l.textLocked(p))
+	l.status.draw(l.textLocked(p))
 }
 
 func (l *progressLine) textLocked(p files.Progress) string {
@@ -100,25 +98,12 @@ func (l *progressLine) outlookLocked(p files.Progress, missing int64) string {
 	return fmt.Sprintf("%s/s  %v left", amount(int64(rate)), left)
 }
 
-// drawLocked replaces the line without escape codes. l.mu is held.
-func (l *progressLine) drawLocked(text string) {
-	line := []rune(text)
-	if columns := terminal.Columns(l.terminal); columns > 1 && len(line) >= columns {
-		line = line[len(line)-columns+1:] // a line that wraps cannot be replaced; the name is what goes
-	}
-	fmt.Fprintf(l.terminal, "\r%-*s", l.width, string(line))
-	l.width = len(line)
-}
-
 // without erases the line and calls print, which may write to the terminal.
 func (l *progressLine) without(print func()) {
 	if l != nil {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		if l.width > 0 {
-			l.drawLocked("")
-			fmt.Fprint(l.terminal, "\r")
-		}
+		l.status.clear()
 	}
 	print()
 }

@@ -41,12 +41,14 @@ type linesOptions struct {
 	keepGoing bool
 	fromLine  int
 
+	parallelAlso string // completes the help of --parallel, for a command that also uses it without --lines
+
 	parallelFrom, keepGoingFrom, fromLineFrom command.Source
 }
 
 func (o *linesOptions) Flags(f *command.Flags) {
 	f.Bool(&o.enabled, "lines", "send each line of the input as a message").Alias("l").Heading(linesHeading).CommandLineOnly()
-	f.Int(&o.parallel, "parallel", "keep up to `N` lines in flight; 1 preserves their order (default: as many as can finish well within --timeout)").
+	f.Int(&o.parallel, "parallel", "keep up to `N` lines in flight; 1 preserves their order (default: as many as can finish well within --timeout)"+o.parallelAlso).
 		Alias("p").Heading(linesHeading).Source(&o.parallelFrom)
 	f.Bool(&o.keepGoing, "keep-going", "continue after a line fails").Heading(linesHeading).Source(&o.keepGoingFrom)
 	f.Int(&o.fromLine, "from-line", "start at line `N`, to resume an earlier run").Default(1).

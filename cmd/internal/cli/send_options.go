@@ -60,24 +60,33 @@ func (o *messageOptions) waitFlag(f *command.Flags) {
 
 // target returns the node or group of the first argument, with the checked options. op is as for api.SendOptions.CheckOptions.
 func (o *messageOptions) target(c *command.Invocation, op string) (api.SendOptions, error) {
-	to := o.to
-	to.Node, to.Wait = c.Arg(0), o.wait
-	if err := cmp.Or(checkReceiver(to.Node), checkTopicFlag(to.Topic), o.lines.check()); err != nil {
+	if err := cmp.Or(checkReceiver(c.Arg(0)), o.lines.check()); err != nil {
+		return o.to, err
+	}
+	to, err := o.options(c.Arg(0))
+	if err != nil {
 		return to, err
 	}
-	if err := cmp.Or(acceptFlag(api.OptionOwner, o.ownerFrom, &to), acceptFlag(api.OptionTTL, o.ttlFrom, &to)); err != nil {
-		return to, err
-	}
-	switch {
-	case to.Key != "" && len(o.Join) > 0:
-		return to, usage("--idempotency-key cannot be combined with --join, because keys are scoped to the sending node and each --join creates a new one")
-	case op == api.KindOutbox && len(o.Join) > 0:
+	if op == api.KindOutbox && len(o.Join) > 0 {
 		return to, usage("--outbox cannot be combined with --join, because only a running agent stores messages; start one with --data-dir")
+	}
+	return to, to.CheckOptions(op)
+}
+
+// options returns the options for a receiver, after checking each flag on its own.
+func (o *messageOptions) options(receiver string) (api.SendOptions, error) {
+	to := o.to
+	to.Node, to.Wait = receiver, o.wait
+	if err := cmp.Or(checkTopicFlag(to.Topic), acceptFlag(api.OptionOwner, o.ownerFrom, &to), acceptFlag(api.OptionTTL, o.ttlFrom, &to)); err != nil {
+		return to, err
+	}
+	if to.Key != "" && len(o.Join) > 0 {
+		return to, usage("--idempotency-key cannot be combined with --join, because keys are scoped to the sending node and each --join creates a new one")
 	}
 	if err := codec.ValidKey(to.Key); err != nil {
 		return to, usage("--idempotency-key: %v", err)
 	}
-	return to, to.CheckOptions(op)
+	return to, nil
 }
 
 // acceptFlag applies an option's rules for empty and zero values, if its flag was given.

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"time"
@@ -12,8 +13,8 @@ import (
 
 func requestCommand() *command.Command {
 	return &command.Command{
-		Name: "request", Category: "Messages", Args: "NODE [BODY]", MinArgs: 1, MaxArgs: 2,
-		Summary: "send a request (RPC) to a node and print its reply",
+		Name: "request", Category: "Messages", Args: "NODE [BODY]", MaxArgs: 2,
+		Summary: "send a request (RPC) to a node, or to --all",
 		Description: `The reply comes from "parley listen --exec COMMAND" on NODE, or from a program that embeds
 Parley. If there is neither, the exit code is 7. If NODE is a group such as @workers, one
 free member replies, and its name is printed to standard error.
@@ -21,12 +22,16 @@ free member replies, and its name is printed to standard error.
 A file or pipe gets the exact bytes of the reply. On a terminal, control characters are
 escaped and a final newline is added. --json prints one object, with the reply as "body", or
 as "body_base64" if it is not text. PARLEY_JSON and the "json" key do not change the format
-of a single reply, only of a failure.` + linesHelp + linesOrderHelp + `
+of a single reply, only of a failure. If the handler's command fails, its output is printed to
+standard error; with --json, the error has it as "body", along with "exit_code".` + queryHelp + linesHelp + linesOrderHelp + `
 Each reply is printed on one line, with newlines escaped as \n. A failed line prints an empty line.`,
 		Examples: `
 $ parley request node2 "what time is it?"
 $ parley request node2 --topic thumbnail --file cat.jpg > cat-small.jpg
 $ parley request node2 --json status
+$ parley request --all --json status
+$ parley request --all @role=web --topic uptime
+$ parley request --all @role=web --topic restart --parallel 1 --fail-fast --timeout 2m
 $ seq 100 | parley request --lines node2
 $ parley request --join 10.0.0.5:7946 --identity alice node2 status`,
 		Options: command.New[requestOptions],
@@ -36,6 +41,7 @@ $ parley request --join 10.0.0.5:7946 --identity alice node2 status`,
 type requestOptions struct {
 	messageOptions
 	jsonFrom command.Source
+	all      queryOptions
 }
 
 func (o *requestOptions) Flags(f *command.Flags) {
@@ -48,6 +54,8 @@ func (o *requestOptions) Flags(f *command.Flags) {
 	o.headerFlag(f)
 	o.waitFlag(f)
 	f.JSON(&o.json).Source(&o.jsonFrom)
+	o.all.Flags(f)
+	o.lines.parallelAlso = "; with --all, ask up to N nodes concurrently (default: 32)"
 	o.lines.Flags(f)
 	o.clusterOptions.Flags(f)
 	f.CompleteArgs(o.completeNodes)
@@ -56,6 +64,16 @@ func (o *requestOptions) Flags(f *command.Flags) {
 func (o *requestOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if err := rejectServer(c, o.Socket); err != nil {
 		return err
+	}
+	switch {
+	case o.all.enabled:
+		return o.requestAll(ctx, c)
+	case len(c.Args) == 0:
+		return usage("missing argument; usage: parley request NODE [BODY], or parley request --all [@GROUP] [BODY]")
+	case o.all.failFast:
+		return usage("--fail-fast requires --all")
+	case o.lines.parallelFrom == command.FromFlag && !o.lines.enabled:
+		return usage("--parallel requires --lines or --all")
 	}
 	to, err := o.target(c, api.KindRequest)
 	if err != nil {
@@ -72,6 +90,10 @@ func (o *requestOptions) Run(ctx context.Context, c *command.Invocation) error {
 		start := time.Now()
 		r, err := m.Deliver(ctx, d)
 		if err != nil {
+			// Not to standard output, which scripts expect to hold nothing but a reply.
+			if output := faultOf(err).Output; len(output) > 0 && !o.json {
+				c.Say("%s", bytes.TrimRight(bytes.ReplaceAll(output, []byte("\r\n"), []byte("\n")), "\n"))
+			}
 			return err
 		}
 		// Released scripts set PARLEY_JSON for other commands, and read the bare reply here.

@@ -9,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/status"
 )
@@ -147,10 +148,13 @@ func errorOf(a api.Answer, topic string) error {
 	default:
 		return errUnseen
 	}
-	if a.Err != "" {
-		return errors.New(a.Err)
+	switch {
+	case a.Err == "":
+		return nil
+	case a.ExitCode != 0:
+		return &wiring.ExitError{Text: a.Err, Code: a.ExitCode, Output: bytes.Clone(a.Reply)}
 	}
-	return nil
+	return errors.New(a.Err)
 }
 
 // Answer records the answer of a listener or subscriber. An answer that comes too late is ignored.
@@ -188,6 +192,9 @@ func (h *Hub) AnswerNow(listenerID string, seq uint64, a api.Answer, b *flush.Ba
 		a = api.Answer{NoResult: true}
 	}
 	r := result{reply: a.Reply, isResult: !a.NoResult, err: errorOf(a, d.msg.Topic), attempted: a.Verdict.HasRun()}
+	if r.err != nil {
+		r.reply = nil
+	}
 	if d.msg.pending == nil {
 		r.reply = bytes.Clone(r.reply)
 	}

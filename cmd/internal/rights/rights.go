@@ -6,6 +6,7 @@
 package rights
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -69,6 +70,12 @@ func (r Rights) Check(kind, name string) error {
 
 // CheckMembers requires the right to see the nodes of the cluster.
 func (r Rights) CheckMembers() error { return r.Check(kindMembers, all) }
+
+// CheckQuery requires the rights to send a request to many nodes. The results list the nodes, so the right to send
+// requests is not enough.
+func (r Rights) CheckQuery(topic string) error {
+	return cmp.Or(r.Check(api.KindRequest, topic), r.CheckMembers())
+}
 
 // CheckReadMap requires the right to get, list and watch the keys of a map.
 func (r Rights) CheckReadMap(name string) error { return r.Check(kindRead, name) }

@@ -84,9 +84,9 @@ func (s *spawner) run(ctx context.Context, m job) (reply []byte, err error) {
 	case !unstarted && shell.CannotExecute(err):
 		s.stop(stoppedOver{err, m.storedID()}) // the message still fails: earlier lines of a script may have run
 	case shell.ExitCode(err) == exitNotNow:
-		return nil, &exitError{text: err.Error(), code: exitNotNow, delay: delayIn(stdout.String())}
+		return reply, &exitError{text: err.Error(), code: exitNotNow, delay: delayIn(stdout.String())}
 	}
-	return nil, err
+	return reply, err
 }
 
 var variableName = strings.NewReplacer("-", "_", ".", "_")

@@ -14,6 +14,7 @@ type executor interface {
 	// awaitReady waits until the executor can take messages. It returns false if that has stopped or ctx has ended.
 	awaitReady(ctx context.Context) bool
 	// run handles a message, and stops that when ctx ends. The error is errUnseen if no process has read any of it.
+	// If the command of a request fails, run returns its output along with the error.
 	run(ctx context.Context, j job) ([]byte, error)
 	// stopped is closed when the executor takes no further messages.
 	stopped() <-chan struct{}
@@ -69,7 +70,7 @@ func exitCode(err error) int {
 	if e, ok := errors.AsType[*exitError](err); ok {
 		return e.code
 	}
-	return shell.ExitCode(err)
+	return shell.ExitStatus(err)
 }
 
 // timeoutError returns the cause that ends a message after the timeout of c.

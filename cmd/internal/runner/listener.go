@@ -301,6 +301,8 @@ func (l *listener) answerFor(m api.Message, reply []byte, err error) api.Answer 
 	switch {
 	case errors.As(err, new(*shell.StartError)):
 		a.Verdict, what = api.NotStarted, "was rejected because the command could not start"
+	case m.Kind == api.KindRequest && exitCode(err) > 0:
+		a.ExitCode, a.Reply = exitCode(err), reply
 	case m.Kind != api.KindOutbox, !l.reports: // an older agent counts both exit codes as failures
 	case exitCode(err) == exitNotNow:
 		a.Verdict = api.NotNow

@@ -32,6 +32,8 @@ func byJob(*apiCall) error { return nil }
 
 func mayDeliver(c *apiCall) error { return c.rights.Check(c.route.kind, c.to.Topic) }
 
+func mayQuery(c *apiCall) error { return c.rights.CheckQuery(c.to.Topic) }
+
 func mayListen(c *apiCall) error { return c.rights.CheckListener(c.listener) }
 
 func maySubscribe(c *apiCall) error { return c.rights.CheckSubscription(c.listener) }

@@ -17,7 +17,7 @@ import (
 
 func TestGroupAgainstEveryRoute(t *testing.T) {
 	allowed := map[string]string{
-		"GET": "members events info session recipients listen subscribe watch enter providers lookup jobs/{job} jobs/{job}/result",
+		"GET": "members events info session recipients audience listen subscribe watch enter providers lookup jobs/{job} jobs/{job}/result",
 		"POST": "send request push outbox broadcast broadcast/group publish groups ping rtt subscriptions nearby " +
 			"trace trace/owner dry-run dry-run/owner listen/s listen/s/1 pipe connect expose expose/{id} jobs jobs/{job}/retry",
 		"DELETE": "jobs/{job}",
@@ -67,14 +67,17 @@ func (r *rig) setTokens(lines ...string) {
 
 func TestScopesAgainstEveryRoute(t *testing.T) {
 	t.Parallel()
+	const asker = "request a.*;members *"
 	scopes := []string{
 		"send a.*", "request a.*", "push a.*", "outbox a.*", "broadcast a.*", "publish a.*", "subscribe a.*", "* a.*",
-		"listen a.*", "watch a.*", "enter *", "members *", "* other", "listen other", "send default", "listen *",
+		"listen a.*", "watch a.*", "enter *", "members *", "* other", "listen other", "send default", "listen *", asker,
 	}
 	allowedBy := map[string][]string{
 		"POST /v1/nodes/n/send?topic=a.b":       {"send a.*", "* a.*"},
 		"POST /v1/nodes/n/send?":                {"send default"},
-		"POST /v1/nodes/n/request?topic=a.b":    {"request a.*", "* a.*"},
+		"POST /v1/nodes/n/request?topic=a.b":    {"request a.*", "* a.*", asker},
+		"POST /v1/request-all?topic=a.b":        {asker},
+		"POST /v1/request-all?topic=c":          nil,
 		"POST /v1/nodes/n/push?topic=a.b":       {"push a.*", "* a.*"},
 		"POST /v1/nodes/n/outbox?topic=a.b":     {"outbox a.*", "* a.*"},
 		"POST /v1/broadcast?topic=a.b":          {"broadcast a.*", "* a.*"},
@@ -89,8 +92,8 @@ func TestScopesAgainstEveryRoute(t *testing.T) {
 		"GET /v1/jobs/n/1/result?":              {"outbox a.*", "* a.*"},
 		"DELETE /v1/jobs/n/1?":                  {"outbox a.*", "* a.*"},
 		"POST /v1/jobs/n/1/retry?":              {"outbox a.*", "* a.*"},
-		"GET /v1/members?":                      {"members *"},
-		"GET /v1/events?":                       {"members *"},
+		"GET /v1/members?":                      {"members *", asker},
+		"GET /v1/events?":                       {"members *", asker},
 		"POST /v1/tickets?scope=subscribe+a.b":  {"subscribe a.*", "* a.*"},
 		"POST /v1/tickets?scope=subscribe+*":    nil,
 		"POST /v1/tickets?":                     scopes,
@@ -111,10 +114,11 @@ func TestScopesAgainstEveryRoute(t *testing.T) {
 			t.Errorf("%s without scopes: %d", request, unscoped)
 		}
 		for _, scope := range scopes {
-			r.setTokens(token, "a-token-with-one-scope "+scope)
+			parts := strings.Split(scope, ";")
+			r.setTokens(token, "a-token-with-one-scope "+strings.Join(parts, "\na-token-with-one-scope "))
 			got := map[string]int{"token": r.status(method, path, "Authorization", narrow)}
 			if c.route.stream {
-				got["ticket"] = r.status(method, path+"&ticket="+r.ticketFor("scope="+url.QueryEscape(scope)), "Authorization")
+				got["ticket"] = r.status(method, path+"&ticket="+r.ticketFor(url.Values{"scope": parts}.Encode()), "Authorization")
 				got["token's ticket"] = r.status(method, path+"&ticket="+r.ticketFor("", "Authorization", narrow), "Authorization")
 			}
 			want := http.StatusForbidden

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -101,7 +102,7 @@ func TestFaults(t *testing.T) {
 			r.agent.say(fmt.Errorf("wrapped: %w", api.NewFault(code, outcome, "what, whom\xff", errors.New("cause"))))
 			got := r.do("POST", "/v1/nodes/n/send", "x")
 			want := api.Fault{Code: code, Message: "what, whom\uFFFD", Outcome: outcome}
-			if f := got.fault(t); outcome == api.NotDelivered && got.status != statusOf(code) || f != want {
+			if f := got.fault(t); outcome == api.NotDelivered && got.status != statusOf(code) || !reflect.DeepEqual(f, want) {
 				t.Errorf("%s: %d %+v", code, got.status, f)
 			}
 		}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/rights"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket"
 	"github.com/parley-mesh/parley/internal/net/oswatch"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
@@ -105,7 +106,11 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if err != nil {
 		f := asFault(err, c.route.isMessage())
-		_ = c.respond(httpStatus(err, f), f)
+		var response any = f
+		if r.Header.Get(api.HeaderOutput) != "" {
+			response = f.WithOutput()
+		}
+		_ = c.respond(httpStatus(err, f), response)
 	}
 }
 

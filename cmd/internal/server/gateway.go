@@ -127,6 +127,7 @@ type HTTPServer struct {
 	*HTTPListener
 	conns   *connLimiter
 	bodies  *budget
+	queries *budget
 	streams *budget
 	tickets *tickets
 	feeds   feeds
@@ -147,7 +148,7 @@ func ServeHTTP(l *HTTPListener, a Backend, log *slog.Logger) *HTTPServer {
 }
 
 func serveGateway(l *HTTPListener, a Backend, log *slog.Logger, lim limits) *HTTPServer {
-	g := &HTTPServer{HTTPListener: l, bodies: newBudget(lim.bodies), streams: newBudget(lim.streams), tickets: newTickets(lim.tickets, lim.ticket)}
+	g := &HTTPServer{HTTPListener: l, bodies: newBudget(lim.bodies), queries: newBudget(lim.queries), streams: newBudget(lim.streams), tickets: newTickets(lim.tickets, lim.ticket)}
 	g.base = newBase(g, a, log, lim, maxHeader)
 	g.conns = newConnLimiter(l.tcp, lim.conns, &g.stats)
 	g.accept(g.conns)
@@ -189,7 +190,7 @@ func (g *HTTPServer) writeFault(c *apiCall, err error) {
 		h.Set("Connection", "close")
 	}
 	g.log.Debug("HTTP gateway: call failed", "method", c.r.Method, "path", c.r.URL.Path, "from", c.r.RemoteAddr, "status", status, "code", f.Code)
-	_ = c.respond(status, f)
+	_ = c.respond(status, f.WithOutput())
 }
 
 // publicFault is programFault at the gateway. It counts CodeBusy.

@@ -39,6 +39,7 @@ func TestCallsOfAJoiningAgent(t *testing.T) {
 	// These would succeed, and reach nobody.
 	wantNotReady("/v1/broadcast")
 	wantNotReady("/v1/topics/news")
+	wantNotReady("/v1/request-all")
 	if asked := r.agent.wasAsked(); len(asked) > 0 {
 		t.Errorf("the agent was asked %q", asked)
 	}

@@ -15,6 +15,7 @@ type limits struct {
 	streams   int           // event streams and websockets
 	bodies    int           // bytes of bodies in memory
 	tickets   int           // unused tickets
+	queries   int           // concurrent requests of all queries, each of which may hold a reply
 	header    time.Duration // for a request's header
 	body      time.Duration // for its body
 	write     time.Duration // for a response, or one event
@@ -37,7 +38,7 @@ type limits struct {
 
 func defaultLimits() limits {
 	return limits{
-		conns: 256, streams: 64, bodies: 64 << 20, tickets: 256,
+		conns: 256, streams: 64, bodies: 64 << 20, tickets: 256, queries: 2048,
 		header: 5 * time.Second, body: 20 * time.Second, write: 10 * time.Second,
 		idle:  90 * time.Second, // proxies reuse a connection for 60 s, and must be the side that closes it
 		alive: 15 * time.Second, ticket: 30 * time.Second, resume: 30 * time.Second, history: 2 << 20, histories: 128 << 20,

@@ -37,7 +37,7 @@ func (w *witness) frames() {
 			t.Errorf("%s, want %s", data, kind)
 		}
 	}
-	say(`{"type":"hello","ref":0,"raw":false,"pings":false,"marks":true,"results":true,"language":"python"}`)
+	say(`{"type":"hello","ref":0,"raw":false,"pings":false,"marks":true,"results":true,"outputs":true,"language":"python"}`)
 	hear("welcome")
 	ping := frame.FromAgent{Type: frame.TypePing} // a real one takes seconds
 	w.valid("ServerFrame", ping.Append(nil))
@@ -71,6 +71,7 @@ func (w *witness) frames() {
 
 	w.mapFrames(say, hear)
 	w.jobFrames(say, hear)
+	w.queryFrames(say, hear)
 
 	// The stream beside it takes records too, so the listeners get their own.
 	records := make(chan api.ListenerEvent)

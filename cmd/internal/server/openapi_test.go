@@ -233,6 +233,7 @@ func TestOpenAPIResponses(t *testing.T) {
 	w.call("POST /v1/tickets", 429, "", "")
 
 	w.jobs()
+	w.queries()
 
 	// What the gateway refuses.
 	for op := range w.ops {
@@ -242,7 +243,7 @@ func TestOpenAPIResponses(t *testing.T) {
 		w.call(op, 403, "", "", "Origin: https://evil.example")
 	}
 	w.call("GET /v1/ws", 426, "", "")
-	for _, op := range messages {
+	for _, op := range append(messages, "POST "+pathRequestAll) {
 		_, path, _ := strings.Cut(op, " ")
 		w.saw(op, r.say("POST "+strings.Replace(path, "{node}", "n", 1)+" HTTP/1.1\r\n"+auth+"Content-Length: 2000000\r\n\r\n")) // 413
 		w.saw(op, hasty.say("POST "+strings.Replace(path, "{node}", "n", 1)+" HTTP/1.1\r\n"+auth+"Content-Length: 10\r\n\r\nx")) // 408

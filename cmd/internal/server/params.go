@@ -28,7 +28,7 @@ const (
 // args are the typed parameters of a request.
 type args struct {
 	to       api.SendOptions
-	group    string // of a broadcast
+	group    string // of a broadcast or query
 	headers  codec.Headers
 	timeout  time.Duration
 	listener api.ListenOptions
@@ -129,6 +129,9 @@ func (c *apiCall) parse() error {
 		c.to.Topic = api.DefaultTopic
 	}
 	d := c.delivery(c.route.kind, nil)
+	if c.route.public == pathRequestAll {
+		d.Kind = api.KindBroadcast // like a broadcast, a query names no node
+	}
 	err = checkPublicMessage(&d, c.timeout)
 	c.to.Key = d.Key
 	return err

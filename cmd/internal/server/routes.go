@@ -94,6 +94,7 @@ var routes = []route{
 	// The gateway only.
 	{method: "GET", public: "/v1/messages", query: []string{api.ParamTopic, api.ParamWatch, paramTicket, paramLastEventID}, stream: true, needs: mayListen, handle: (*apiCall).messages},
 	{method: "GET", public: pathTopic, query: streamQuery, stream: true, joined: true, needs: maySubscribe, handle: (*apiCall).follow},
+	{method: "POST", public: pathRequestAll, kind: api.KindRequest, query: requestAllQuery(), needs: mayQuery, handle: (*apiCall).requestAll},
 	{method: "GET", public: "/v1/ws", query: []string{paramTicket}, stream: true, needs: anyCaller, handle: (*apiCall).websocket},
 	{method: "POST", public: "/v1/tickets", query: []string{paramScope}, needs: anyCaller, handle: (*apiCall).ticket},
 	{method: "GET", public: "/v1/openapi.json", needs: anyCaller, handle: (*apiCall).openapi},
@@ -112,6 +113,7 @@ var routes = []route{
 	{method: "GET", local: api.PathSession, stream: true, needs: anyCaller, handle: (*apiCall).session},
 	{method: "POST", local: api.PathBroadcastTo, kind: api.KindBroadcast, localQuery: deliveryQuery, needs: mayDeliver, handle: (*apiCall).deliverBody},
 	{method: "GET", local: api.PathRecipients, joined: true, localQuery: targetQuery, needs: isProgram, handle: (*apiCall).recipients},
+	{method: "GET", local: api.PathAudience, localQuery: targetQuery, needs: mayQuery, handle: (*apiCall).listAudience},
 	{method: "POST", local: api.PathPing, joined: true, localQuery: targetQuery, needs: isProgram, handle: (*apiCall).ping},
 	{method: "POST", local: api.PathExamine, handle: withJSON(Backend.Examine)},
 	{method: "POST", local: api.PathRoundTrip, joined: true, needs: isProgram, handle: withJSON(Backend.RoundTrip)},

@@ -24,7 +24,7 @@ func TestPublicRoutes(t *testing.T) {
 		"POST /v1/nodes/{node}/send", "POST /v1/nodes/{node}/request", "POST /v1/nodes/{node}/push", "POST /v1/nodes/{node}/outbox",
 		"POST /v1/broadcast", "POST /v1/topics/{topic}", "GET /v1/members", "GET /v1/events",
 		"GET /v1/jobs/{job}/result", "POST /v1/jobs/{job}/retry", "DELETE /v1/jobs/{job}", "GET /v1/jobs/{job}",
-		"GET /v1/messages", "GET /v1/topics/{topic}", "GET /v1/ws", "POST /v1/tickets", "GET /v1/openapi.json",
+		"GET /v1/messages", "GET /v1/topics/{topic}", "POST /v1/request-all", "GET /v1/ws", "POST /v1/tickets", "GET /v1/openapi.json",
 	}
 	r := newRig(t, nil)
 	local := &Server{base: &base{}}

@@ -70,6 +70,10 @@ func (a joinedAgent) Deliver(ctx context.Context, d api.Delivery) (api.Result, e
 	return a.base.deliverFor(ctx, a.caller, d)
 }
 
+func (a joinedAgent) Audience(ctx context.Context, to api.SendOptions) (api.Audience, error) {
+	return a.base.audience(ctx, to)
+}
+
 func (a joinedAgent) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
 	return a.base.jobFor(ctx, a.caller, call)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"reflect"
 	"strings"
 	"testing"
 
@@ -111,7 +112,7 @@ func TestWebsocketCalls(t *testing.T) {
 	}
 	r.agent.say(api.NewFault(api.CodeUnknownNode, api.NotDelivered, "no such node", nil))
 	c.say(`{"type":"send","ref":"e","node":"x"}`)
-	if got := c.hear(); got.Type != "fault" || got.Ref != "e" || *got.Error != (api.Fault{Code: api.CodeUnknownNode, Message: "no such node", Outcome: api.NotDelivered}) {
+	if got := c.hear(); got.Type != "fault" || got.Ref != "e" || !reflect.DeepEqual(*got.Error, api.Fault{Code: api.CodeUnknownNode, Message: "no such node", Outcome: api.NotDelivered}) {
 		t.Errorf("a fault: %+v", got.Error)
 	}
 }

@@ -78,7 +78,7 @@ func (o *output) unparkLargeLocked(r parkedReply) {
 		o.buf = r.loss("large replies for other clients are using the agent's memory; try again later").Append(o.buf)
 		return
 	}
-	o.addLargeLocked(&largeFrame{pieces: frame.ReplyPieces(r.ref, r.member, r.body, r.to.raw), place: p, isReply: true})
+	o.addLargeLocked(&largeFrame{pieces: r.pieces(), place: p, isReply: true})
 }
 
 func (o *output) hasLargeReplyLocked() bool {

@@ -19,6 +19,8 @@ func (s *session) authorize(f *frame.FromClient) error {
 		return s.Rights.CheckWriteMap(f.Map.Name)
 	case frame.TypeMembers:
 		return s.Rights.CheckMembers()
+	case frame.TypeAudience:
+		return s.Rights.CheckQuery(f.Topic)
 	case frame.TypeJob:
 		return nil // Agent.Job checks them
 	case frame.TypeMaps:

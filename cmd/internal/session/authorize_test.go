@@ -63,9 +63,10 @@ func (p *peer) isForbidden(line string) (forbidden bool) {
 
 func TestScopesAgainstEveryFrame(t *testing.T) {
 	const worker = "listen,subscribe t*;enter @g"
+	const asker = "request t*;members *"
 	scopes := []string{
 		"send t*", "request t*", "push t*", "outbox t*", "broadcast t*", "publish t*", "subscribe t*", "* t*",
-		"listen t*", "watch t*", "enter *", "members *", "* other;listen other", worker, "read t*", "write t*", "read,write other",
+		"listen t*", "watch t*", "enter *", "members *", "* other;listen other", worker, "read t*", "write t*", "read,write other", asker,
 	}
 	rows := []struct {
 		kind, fields string
@@ -73,7 +74,7 @@ func TestScopesAgainstEveryFrame(t *testing.T) {
 	}{
 		// The fast path.
 		{"send", `"ref":1,"node":"b","topic":"t"`, []string{"send t*", "* t*"}},
-		{"request", `"ref":2,"node":"b","topic":"t"`, []string{"request t*", "* t*"}},
+		{"request", `"ref":2,"node":"b","topic":"t"`, []string{"request t*", "* t*", asker}},
 		{"publish", `"topic":"t"`, []string{"publish t*", "* t*"}},
 
 		{"send", `"ref":3,"node":"b","topic":"t","wait":true`, []string{"send t*", "* t*"}},
@@ -100,7 +101,9 @@ func TestScopesAgainstEveryFrame(t *testing.T) {
 		{"map_set", `"ref":25,"map":"t","key":"k","body":"1"`, []string{"write t*"}},
 		{"map_hold", `"ref":26,"map":"t","key":"k","body":"1"`, []string{"write t*"}},
 		{"map_delete", `"ref":27,"map":"t","key":"k"`, []string{"write t*"}},
-		{"members", `"ref":28`, []string{"members *"}},
+		{"members", `"ref":28`, []string{"members *", asker}},
+		{"audience", `"ref":30,"topic":"t"`, []string{asker}},
+		{"audience", `"ref":31,"topic":"u"`, nil},
 		{"job", `"ref":29,"id":"c/1"`, scopes}, // see TestScopesReachOnlyJobsOfTheirTopics
 		{"hello", `"ref":19`, scopes},
 		{"flush", `"ref":20`, scopes},

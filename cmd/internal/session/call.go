@@ -173,7 +173,17 @@ func (c *clientCall) stored(stored api.Stored) {
 }
 
 func (c *clientCall) fail(member string, err error) {
-	c.finish(frame.FromAgent{Type: frame.TypeFault, Node: member, Error: c.fault(err, true)})
+	s, f := c.session, c.fault(err, true)
+	if !s.readsOutputs || len(f.Output) == 0 {
+		c.finish(frame.FromAgent{Type: frame.TypeFault, Node: member, Error: f})
+		return
+	}
+	// The output of a failed command can be as large as a reply, so it has the same bounds on memory.
+	failure := parkedReply{to: s, ref: c.ref, member: member, body: f.Output, fault: f}
+	f.Output = nil
+	defer s.work.done()
+	s.calls.remove(c)
+	s.out.park(failure)
 }
 
 // finish ends the call with a frame that has no body.

@@ -31,6 +31,25 @@ type parkedReply struct {
 	ref    frame.Ref
 	member string
 	body   []byte
+	fault  *api.Fault // if set, the request has failed, and body is the output of its command
+}
+
+func (r parkedReply) append(b []byte) []byte {
+	if r.fault != nil {
+		return r.faultFrame(r.fault).AppendValue(b, r.body, r.to.raw)
+	}
+	return frame.AppendReply(b, r.ref, r.member, r.body, r.to.raw)
+}
+
+func (r parkedReply) pieces() frame.Pieces {
+	if r.fault != nil {
+		return r.faultFrame(r.fault).ValuePieces(r.body, r.to.raw)
+	}
+	return frame.ReplyPieces(r.ref, r.member, r.body, r.to.raw)
+}
+
+func (r parkedReply) faultFrame(f *api.Fault) *frame.FromAgent {
+	return &frame.FromAgent{Type: frame.TypeFault, Ref: r.ref, Node: r.member, Error: f}
 }
 
 // park queues a reply for which the buffer has no room, or else the fault for its loss. It copies the body.
@@ -87,7 +106,7 @@ func (o *output) unparkLocked() {
 		if r.to.needsPlace(r.body) {
 			o.unparkLargeLocked(r)
 		} else {
-			o.buf = frame.AppendReply(o.buf, r.ref, r.member, r.body, r.to.raw)
+			o.buf = r.append(o.buf)
 		}
 		moved += len(r.body)
 	}
@@ -107,8 +126,13 @@ func (r parkedReply) reportLoss() {
 }
 
 func (r parkedReply) loss(reason string) *frame.FromAgent {
+	if r.fault != nil {
+		f := *r.fault
+		f.Message += " (the command's output was dropped: " + reason + ")"
+		return r.faultFrame(&f)
+	}
 	why := api.NewFault(api.CodeBusy, api.Unknown, fmt.Sprintf("the request was handled and its reply dropped (%s): %s", api.Unknown, reason), nil)
-	return &frame.FromAgent{Type: frame.TypeFault, Ref: r.ref, Node: r.member, Error: r.to.fault(why, true)}
+	return r.faultFrame(r.to.fault(why, true))
 }
 
 // take reserves size bytes for o. If they do not fit, it returns the output that has not read for longest.

@@ -29,6 +29,7 @@ type session struct {
 	forCommand   bool
 	wording      string // see Config.Fault
 	givesResults bool
+	readsOutputs bool
 	answersPings bool
 	answersMarks bool
 
@@ -192,6 +193,8 @@ func (s *session) dispatch(f *frame.FromClient) error {
 		return s.callJob(f)
 	case frame.TypeMembers:
 		return s.listMembers(f)
+	case frame.TypeAudience:
+		return s.listAudience(f)
 	case frame.TypeReport:
 		return s.report(f)
 	case frame.TypeDrain:
@@ -209,7 +212,7 @@ func (s *session) hello(f *frame.FromClient) error {
 	if !s.begun {
 		s.greeted, s.raw, s.forCommand = true, f.Raw && s.conn.CarriesRaw(), f.Wording == frame.WordingCommand
 		s.answersPings, s.answersMarks = f.Pings, f.Marks
-		s.givesResults = f.Results
+		s.givesResults, s.readsOutputs = f.Results, f.Outputs
 		s.wording = cmp.Or(f.Wording, f.Language)
 		if !s.IsLocal {
 			s.wantHeartbeat()

@@ -15,8 +15,8 @@ func Output(ctx context.Context, line string, input []byte, limit int, env ...st
 	return Command{Line: line, Env: env, Body: input}.Output(ctx, limit)
 }
 
-// Output is Explain that also returns the standard output, which is not nil. A command that
-// writes over limit bytes is stopped.
+// Output is Explain that also returns the standard output, which is not nil if the command succeeds. If the command
+// fails, it returns the output along with the error. A command that writes over limit bytes is stopped.
 func (c Command) Output(ctx context.Context, limit int) ([]byte, error) {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
@@ -26,10 +26,7 @@ func (c Command) Output(ctx context.Context, limit int) ([]byte, error) {
 	if out.err != nil {
 		return nil, out.err
 	}
-	if err != nil {
-		return nil, err
-	}
-	return out.bytes, nil
+	return out.bytes, err
 }
 
 // ErrOutputDropped says that a command has succeeded, and has written too much.

@@ -16,6 +16,7 @@ import (
 	"os/exec"
 	"runtime"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/auth/charter"
@@ -150,6 +151,16 @@ func ExitCode(err error) int {
 		return exit.ExitCode()
 	}
 	return -1
+}
+
+// ExitStatus is ExitCode as a shell reports it: for a command that a signal has killed, it is 128 plus the signal's number.
+func ExitStatus(err error) int {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+		if status, ok := exit.Sys().(syscall.WaitStatus); ok && status.Signaled() {
+			return 128 + int(status.Signal())
+		}
+	}
+	return ExitCode(err)
 }
 
 // CannotExecute reports whether a shell has ended as it does when it cannot execute a program.

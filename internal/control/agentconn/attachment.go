@@ -42,6 +42,9 @@ func (a *attachment) answer(seq uint64, answer api.Answer) {
 	if seq == api.SeqDrain {
 		kind = frame.TypeDrain
 	}
+	if a.session.version < frame.VersionQueries {
+		answer = withoutExit(answer)
+	}
 	a.session.send(&frame.FromClient{Type: kind, Ref: attachmentRef, Seq: seq, Answer: answer, Body: answer.Reply})
 }
 

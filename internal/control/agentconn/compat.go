@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 // This file supports agents that run an older release than the command.
@@ -82,4 +84,54 @@ func hasSeveralPatterns(kind string, opts api.ListenOptions) bool {
 func (r *Receiver) onePatternFault() *api.Fault {
 	return api.NewFault(api.CodeUsage, "",
 		"the agent at "+r.client.path+" runs an older release, which accepts only one pattern; upgrade it, or run a separate subscribe for each", nil)
+}
+
+// withoutExit returns the answer for an agent that cannot pass on the exit code and output of a failed command.
+func withoutExit(a api.Answer) api.Answer {
+	if a.ExitCode != 0 {
+		a.ExitCode, a.Reply = 0, nil
+	}
+	return a
+}
+
+// restartWindow repeats broadcast.RestartWindow, which this package cannot import.
+const restartWindow = 30 * time.Second
+
+// releasedAudience finds the audience of a query with the calls of an agent that lacks api.PathAudience.
+func (c *Client) releasedAudience(ctx context.Context, to api.SendOptions) (a api.Audience, err error) {
+	if to.Node == "" {
+		a, err = c.allMembers(ctx)
+	} else {
+		a, err = c.groupMembers(ctx, to)
+	}
+	if to.Wait {
+		a = a.IncludingDown()
+	}
+	return a, err
+}
+
+func (c *Client) allMembers(ctx context.Context) (api.Audience, error) {
+	members, err := c.Members(ctx)
+	a := api.Audience{Unreached: make(map[string]api.Failure)}
+	for _, m := range members {
+		switch {
+		case m.Status == "alive":
+			a.Nodes = append(a.Nodes, m.Name)
+		case m.Status == "failed":
+			a.Unreached[m.Name] = api.Failure{Error: "it has failed", Outcome: api.NotDelivered, Code: api.CodeNodeFailed}
+		case time.Since(m.Since) <= restartWindow:
+			a.Unreached[m.Name] = api.Failure{Error: "it left the cluster", Outcome: api.NotDelivered, Code: api.CodeNodeLeft}
+		}
+	}
+	return a, err
+}
+
+// groupMembers uses the call of "parley cp", which applies the agent's policy on who may enter the group.
+func (c *Client) groupMembers(ctx context.Context, to api.SendOptions) (api.Audience, error) {
+	r, err := c.Recipients(ctx, to)
+	if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeEmptyGroup { // its message names cp
+		reason := fmt.Sprintf("request to %s failed (%s): the group has no live member", display.Word(to.Node), api.NotDelivered)
+		err = api.Explain(f.Code, api.NotDelivered, reason, api.Advise("see %s", api.Command("members")), f)
+	}
+	return api.Audience{Nodes: r.Alive, Unreached: r.Unreached}, c.explainOldAgent(err, api.NotDelivered, "groups")
 }

@@ -2,6 +2,7 @@ package agentconn
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -126,6 +127,7 @@ func newRequest(ctx context.Context, method, path string, q url.Values, body []b
 		return nil, err
 	}
 	req.Header.Set("Content-Type", api.TypeRaw)
+	req.Header.Set(api.HeaderOutput, "1")
 	return req, nil
 }
 
@@ -186,8 +188,10 @@ func inParens(s string) string {
 
 // fault reads the Fault in the body of a response.
 func (c *Client) fault(resp *http.Response, outcome string) *api.Fault {
-	f := &api.Fault{}
-	err := json.NewDecoder(io.LimitReader(resp.Body, api.MaxJSON)).Decode(f)
+	response := api.FaultWithOutput{Fault: new(api.Fault)}
+	err := json.NewDecoder(io.LimitReader(resp.Body, api.MaxFaultWithOutput)).Decode(&response)
+	f, outputErr := response.Decode()
+	err = cmp.Or(err, outputErr)
 	if err != nil || f.Message == "" {
 		return api.NewFault(api.CodeInternal, outcome, fmt.Sprintf(
 			"the program at %s responded with %s, and does not seem to be a parley agent; check --socket", c.path, resp.Status), err)

@@ -11,6 +11,7 @@ type Answer struct {
 	Reply   []byte // to a request, or the result of a stored job
 	Err     string // why the message was not handled; every Verdict but Finished, Skipped and Deferred has one
 
+	ExitCode int           // with Err, of a command that has failed for a request; Reply is then its output
 	Delay    time.Duration // with NotNow: the time until the next attempt; 0: the sender chooses
 	NoResult bool          // Reply is not the job's result: the handler's reply was unusable, or its client sends none
 	Oversize bool          // Err says only that the reply was over the limit. It never crosses the socket

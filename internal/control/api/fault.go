@@ -106,6 +106,10 @@ type Fault struct {
 
 	Published *Published `json:"published,omitempty"` // the receipt of a publish
 
+	// If the handler of a request was a command that failed, these are its exit code and standard output.
+	ExitCode int    `json:"exit_code,omitempty"`
+	Output   []byte `json:"-"` // see FaultWithOutput
+
 	advice     *Advice
 	stopReason string // see AgentGone
 	cause      error

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"fmt"
 	"strings"
 	"time"
 
@@ -23,4 +24,17 @@ func TimeToLeave(err error) (time.Duration, bool) {
 // remoteStopReason returns the reason in an [AgentGone] fault that was decoded from JSON.
 func remoteStopReason(f *Fault) (reason string, ok bool) {
 	return strings.CutSuffix(f.Message, wiretext.RestartAdvice)
+}
+
+// Parts returns why a message has failed, without the words that name the call and its outcome, and the advice, which
+// may be empty.
+func (f *Fault) Parts() (why, advice string) {
+	why = f.Message
+	if rest, ok := strings.CutPrefix(f.Message, f.Reason+"; "); ok && f.Reason != "" {
+		why, advice = f.Reason, rest
+	}
+	if _, cause, ok := strings.Cut(why, fmt.Sprintf(wiretext.Failed, "", f.Outcome)); ok {
+		why = cause
+	}
+	return why, advice
 }

@@ -19,6 +19,7 @@ const (
 	PathPing        = "/v1/ping"
 	PathBroadcast   = "/v1/broadcast"
 	PathRecipients  = "/v1/recipients"
+	PathAudience    = "/v1/audience"
 	PathPublish     = "/v1/publish"
 	PathSubscribe   = "/v1/subscribe"
 	PathEvents      = "/v1/events"
@@ -98,6 +99,7 @@ const (
 const (
 	HeaderNode   = "Parley-Node"   // the peer of a stream, or the chosen member of a group
 	HeaderRemote = "Parley-Remote" // the address at the other end of a dialed connection
+	HeaderOutput = "Parley-Output" // in a request: the caller can read a FaultWithOutput
 	HeaderFault  = "Parley-Fault"  // in the trailer: a Fault, as JSON in quotes
 )
 

@@ -34,6 +34,7 @@ type FromClient struct {
 	Marks bool // of hello: the client answers frames of TypeMark
 
 	Results  bool   // of hello: an answer without a body is an empty result
+	Outputs  bool   // of hello: the fault of a request may have a body, the output of the command that failed
 	Language string // of hello: advice is worded for the client of this language
 
 	Kind string // of flush: it covers only the publishes, or only the pushes to Node
@@ -69,7 +70,8 @@ func (f *FromClient) IsQuiet() bool {
 
 // IsForCommands reports whether f uses what only the commands of the program may.
 func (f *FromClient) IsForCommands() bool {
-	return f.Type == TypeReport || f.Wording != "" || f.Listener.Paused || f.Type == TypeAnswer && !f.Answer.Verdict.HasRun() ||
+	return f.Type == TypeReport || f.Wording != "" || f.Listener.Paused ||
+		f.Type == TypeAnswer && (!f.Answer.Verdict.HasRun() || f.Answer.ExitCode != 0) ||
 		f.Type == TypeSubscribe && len(f.Listener.Topics) > 1
 }
 
@@ -85,7 +87,7 @@ func (f *FromClient) Append(b []byte) []byte {
 	for _, field := range layout.fields {
 		b = appendField(b, field.name, field.in(f))
 	}
-	if f.IsMessage() && f.Topic == "" { // without the field it would have the default topic
+	if (f.IsMessage() || f.Type == TypeAudience) && f.Topic == "" { // without the field it would have the default topic
 		b = append(b, `,"topic":""`...)
 	}
 	if !layout.hasBody || len(f.Body) == 0 {

@@ -12,13 +12,17 @@ import (
 )
 
 // Version is that of the protocol. It grows with each addition that a client may want to check for.
-const Version = 5
+const Version = 6
+
+// VersionQueries is the first Version with TypeAudience, and with the exit code and output of a failed command.
+const VersionQueries = 6
 
 // Types of a [FromClient], beside the kinds of messages: api.KindSend and so on.
 const (
 	TypeHello     = "hello"
 	TypeJob       = "job"
 	TypeMembers   = "members"
+	TypeAudience  = "audience"
 	TypeFlush     = "flush"
 	TypeListen    = "listen"
 	TypeSubscribe = "subscribe"

@@ -49,6 +49,7 @@ var layouts = map[string]layout{
 		{name: "pings", in: func(f *FromClient) any { return &f.Pings }},
 		{name: "marks", in: func(f *FromClient) any { return &f.Marks }},
 		{name: "results", in: func(f *FromClient) any { return &f.Results }},
+		{name: "outputs", in: func(f *FromClient) any { return &f.Outputs }},
 		{name: "language", in: func(f *FromClient) any { return &f.Language }},
 		{name: "wording", forCommands: true, in: func(f *FromClient) any { return &f.Wording }},
 	}},
@@ -80,6 +81,12 @@ var layouts = map[string]layout{
 	}},
 	TypeCancel:  {},
 	TypeMembers: {fields: []field{fieldTimeout}},
+	TypeAudience: {fields: []field{
+		{name: api.ParamTo, in: func(f *FromClient) any { return &f.Node }},
+		{name: api.ParamTopic, in: func(f *FromClient) any { return &f.Topic }},
+		{name: "wait", in: func(f *FromClient) any { return &f.Wait }},
+		fieldTimeout,
+	}},
 	TypeJob: {fields: []field{
 		{name: "id", in: func(f *FromClient) any { return &f.Job.ID }},
 		{name: "action", in: func(f *FromClient) any { return &f.Job.Action }},
@@ -119,6 +126,7 @@ func answerLayout() layout {
 		{name: "seq", in: func(f *FromClient) any { return &f.Seq }},
 		{name: "error", in: func(f *FromClient) any { return &f.Answer.Err }},
 		{name: "delay", option: &api.OptionDelay, in: func(f *FromClient) any { return &f.Answer.Delay }},
+		{name: "exit_code", forCommands: true, in: func(f *FromClient) any { return &f.Answer.ExitCode }},
 		{name: "no_result", in: func(f *FromClient) any { return &f.Answer.NoResult }},
 	}
 	for v := range api.FlaggedVerdicts() {

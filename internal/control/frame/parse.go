@@ -103,7 +103,7 @@ func (f *FromClient) takeFields(layout layout, given map[string]json.RawMessage)
 		known := Fields(f.Type)
 		return usage("a frame of type %s has no field %.40q%s", f.Type, name, suggest.Hint(name, known, "it accepts "+strings.Join(known, ", ")))
 	}
-	if namesGroup && f.Type == api.KindBroadcast {
+	if namesGroup && (f.Type == api.KindBroadcast || f.Type == TypeAudience) {
 		if err := api.CheckBroadcastGroup(f.Node, api.InFrame); err != nil {
 			return usage("%v", err)
 		}
@@ -130,7 +130,7 @@ func (f *FromClient) takeField(given map[string]json.RawMessage, field field) er
 }
 
 func (f *FromClient) setDefaults() {
-	if f.IsMessage() && f.Type != api.KindPublish {
+	if f.IsMessage() && f.Type != api.KindPublish || f.Type == TypeAudience {
 		f.Topic = api.DefaultTopic
 	}
 }

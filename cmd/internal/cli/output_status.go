@@ -1,0 +1,33 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+
+	"github.com/parley-mesh/parley/cmd/internal/terminal"
+)
+
+// statusLine is the last line of a terminal, which a command redraws to show its progress. It uses no escape codes, and
+// is not safe for concurrent use.
+type statusLine struct {
+	terminal io.Writer
+	width    int // of the line on the terminal; 0: there is none
+}
+
+// draw replaces the line. The text must be escaped.
+func (l *statusLine) draw(text string) {
+	line := []rune(text)
+	if columns := terminal.Columns(l.terminal); columns > 1 && len(line) >= columns {
+		line = line[len(line)-columns+1:] // a line that wraps cannot be replaced, so its beginning is cut off
+	}
+	fmt.Fprintf(l.terminal, "\r%-*s", l.width, string(line))
+	l.width = len(line)
+}
+
+// clear erases the line, so that other output can take its place.
+func (l *statusLine) clear() {
+	if l.width > 0 {
+		l.draw("")
+		fmt.Fprint(l.terminal, "\r")
+	}
+}

@@ -1,0 +1,157 @@
+package cli
+
+import (
+	"bytes"
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/terminal"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/display"
+)
+
+// queryReport prints the results of "parley request --all". On a terminal, it also shows progress and a summary.
+type queryReport struct {
+	call     *command.Invocation
+	target   string
+	total    int
+	asJSON   bool
+	coloured bool
+	start    time.Time
+
+	mu                       sync.Mutex  // requests start concurrently with printing
+	status                   *statusLine // nil unless standard error is a terminal
+	running                  map[string]bool
+	replied, failed, skipped int
+	advice                   string // for the first failure that needs some; completes the final error
+}
+
+func newQueryReport(c *command.Invocation, q api.Query, total int, asJSON bool) *queryReport {
+	r := &queryReport{call: c, target: q.Target(), total: total, asJSON: asJSON, coloured: colours(c), start: time.Now(), running: make(map[string]bool)}
+	if terminal.IsTerminal(c.Stderr) && !asJSON {
+		r.status = &statusLine{terminal: c.Stderr}
+	}
+	return r
+}
+
+type deliverFunc = func(context.Context, api.Delivery) (api.Result, error)
+
+// tracking wraps deliver, so that the progress line can name the nodes that have not replied yet.
+func (r *queryReport) tracking(deliver deliverFunc) deliverFunc {
+	if r.status == nil {
+		return deliver
+	}
+	return func(ctx context.Context, d api.Delivery) (api.Result, error) {
+		r.mu.Lock()
+		r.running[d.Node] = true
+		r.showProgressLocked()
+		r.mu.Unlock()
+		return deliver(ctx, d)
+	}
+}
+
+func (r *queryReport) showProgressLocked() {
+	if r.status == nil || len(r.running) == 0 {
+		return
+	}
+	text := sprintf("%d of %d done", r.replied+r.failed+r.skipped, r.total)
+	if r.failed > 0 {
+		text += sprintf(", %d failed", r.failed)
+	}
+	r.status.draw(text + "; waiting for " + display.Line(display.Some(slices.Sorted(maps.Keys(r.running)))))
+}
+
+// print writes the result of one node.
+func (r *queryReport) print(reply api.Reply) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.running, reply.Node)
+	switch {
+	case reply.Fault == nil:
+		r.replied++
+	case reply.IsSkipped():
+		r.skipped++
+	default:
+		r.failed++
+		// A handler's failure explains itself, in the lines of its node.
+		if _, advice := reply.Fault.Parts(); r.advice == "" && advice != "" && reply.Fault.Code != api.CodeHandlerFailed {
+			r.advice = sprintf("; for %s, %s", display.Word(reply.Node), advice)
+		}
+	}
+	if r.asJSON {
+		return r.call.PrintJSON(reply.JSON())
+	}
+	if r.status != nil {
+		r.status.clear()
+		defer r.showProgressLocked()
+	}
+	return r.printText(reply)
+}
+
+// printText writes a reply, or a failure after the output of its command.
+func (r *queryReport) printText(reply api.Reply) error {
+	f := reply.Fault
+	if f == nil {
+		return r.printLines(r.prefix(reply.Node, green), reply.Body)
+	}
+	prefix := r.prefix(reply.Node, red)
+	if len(f.Output) > 0 {
+		if err := r.printLines(prefix, f.Output); err != nil {
+			return err
+		}
+	}
+	why, _ := f.Parts()
+	return r.printLines(prefix, []byte(f.Outcome+": "+why))
+}
+
+func (r *queryReport) prefix(node, colour string) string {
+	if r.coloured {
+		return colour + display.Line(node) + ":" + reset
+	}
+	return display.Line(node) + ":"
+}
+
+// printLines writes each line of text after prefix, and an empty text as one line. It escapes the text even for a pipe,
+// because the lines of many nodes are meant for people, and a node must not be able to overwrite those of another.
+func (r *queryReport) printLines(prefix string, text []byte) error {
+	const chunk = 64 << 10 // bounds the memory for a reply of many short lines
+	var out []byte
+	for line := range bytes.SplitSeq(bytes.TrimSuffix(text, []byte("\n")), []byte("\n")) {
+		out = append(out, prefix...)
+		if line = bytes.TrimSuffix(line, []byte("\r")); len(line) > 0 {
+			out = display.AppendText(append(out, ' '), line)
+		}
+		out = append(out, '\n')
+		if len(out) >= chunk {
+			if err := r.call.Print(string(out)); err != nil {
+				return err
+			}
+			out = out[:0]
+		}
+	}
+	return r.call.Print(string(out))
+}
+
+// finish shows the summary, and returns a fault unless every node has replied.
+func (r *queryReport) finish() error {
+	if r.replied == r.total {
+		if r.status != nil {
+			r.call.Say("%s replied in %s", counted(r.total, "node"), short(time.Since(r.start)))
+		}
+		return nil
+	}
+	counts := []string{sprintf("%d of %s replied", r.replied, counted(r.total, "node"))}
+	if r.failed > 0 {
+		counts = append(counts, sprintf("%d failed", r.failed))
+	}
+	if r.skipped > 0 {
+		counts = append(counts, sprintf("%d skipped", r.skipped))
+	}
+	message := sprintf("request to %s is incomplete: %s", r.target, strings.Join(counts, ", "))
+	return api.NewFault(api.CodePartial, "", message+r.advice, nil)
+}

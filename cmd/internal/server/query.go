@@ -1,0 +1,107 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"net/http"
+	"strconv"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+)
+
+const (
+	pathRequestAll = "/v1/request-all"
+
+	// headerNodes is the number of lines that follow, so that a client can show progress and detect a broken stream.
+	headerNodes = "Parley-Nodes"
+)
+
+// requestAllQuery returns the parameters of a query at the gateway.
+func requestAllQuery() []string {
+	names := []string{api.ParamTo, api.ParamTopic, api.ParamTimeout, api.OptionParallel.Name, api.OptionFailFast.Name}
+	for _, name := range messageQuery(api.KindRequest) {
+		if name != api.OptionOwner.Name {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// audience lists the nodes that a query is for. An agent that has not seen its cluster knows only itself, so it refuses,
+// unless it remembers the members that are missing and can report them.
+func (b *base) audience(ctx context.Context, to api.SendOptions) (api.Audience, error) {
+	if err := b.awaitJoin(ctx, false); err != nil {
+		return api.Audience{}, err
+	}
+	notJoined := b.agent.CheckJoined()
+	a, err := b.agent.Audience(ctx, to)
+	knowsOnlyItself := err == nil && a.Size() == 1 && len(a.Nodes) == 1 && b.isSelf(a.Nodes[0])
+	if notJoined != nil && (knowsOnlyItself || deniesReceiver(err)) {
+		return api.Audience{}, notJoined
+	}
+	return a, err
+}
+
+func (b *base) isSelf(node string) bool {
+	name, _ := b.agent.Self()
+	return node == name
+}
+
+func (c *apiCall) listAudience(ctx context.Context) (any, error) { return c.audience(ctx, c.to) }
+
+// requestAll runs a query, and writes one line of JSON for each node as soon as it has a result.
+func (c *apiCall) requestAll(ctx context.Context) (any, error) {
+	q, err := c.query()
+	if err != nil {
+		return nil, err
+	}
+	audience, err := c.audience(ctx, q.SendOptions)
+	if err != nil {
+		return nil, err
+	}
+	slots := q.Concurrency(audience)
+	if !c.gateway.queries.take(slots) {
+		return nil, reject(api.CodeBusy, "the gateway's queries cannot run more than %d requests concurrently; try again in a moment, or lower parallel", c.limits.queries)
+	}
+	defer c.gateway.queries.give(slots)
+
+	// The timeout of ctx applies to each node instead. A query can take long, so it stops if its token is removed.
+	ctx, cancel := context.WithCancel(c.r.Context())
+	defer cancel()
+	defer context.AfterFunc(c.term, cancel)()
+
+	c.w.Header().Set("Content-Type", typeStream)
+	c.w.Header().Set("X-Accel-Buffering", "no") // proxies must not buffer the lines
+	c.w.Header().Set(headerNodes, strconv.Itoa(audience.Size()))
+	c.extendWriteDeadline()
+	c.w.WriteHeader(http.StatusOK)
+	_ = c.flush() // the first line reports a client that is gone
+	deliver := func(ctx context.Context, d api.Delivery) (api.Result, error) { return c.deliverFor(ctx, c.rights, d) }
+	lines := json.NewEncoder(c.w)
+	for reply := range q.Run(ctx, audience, deliver) {
+		if reply.Fault != nil {
+			reply.Fault = c.callerFault(reply.Fault, true, queryWording)
+		}
+		c.extendWriteDeadline()
+		if lines.Encode(reply.JSON()) != nil || c.flush() != nil {
+			break
+		}
+	}
+	return nil, nil
+}
+
+// query returns the query that the call's parameters and body describe.
+func (c *apiCall) query() (api.Query, error) {
+	d := c.message(api.KindRequest)
+	q := api.Query{SendOptions: d.SendOptions, Headers: d.Headers, Body: d.Body, Timeout: c.timeout}
+	q.Node = c.group
+	parallel := api.OptionParallel.Name
+	if err := cmp.Or(parseParam(c.params, parallel, &q.Parallel), parseParam(c.params, api.OptionFailFast.Name, &q.FailFast)); err != nil {
+		return q, err
+	}
+	if c.params.Has(parallel) && q.Parallel == 0 { // an unset variable must not turn a rolling restart into a concurrent one
+		return q, usage("%s is %.40q; use a number from 1 to %d", parallel, c.params.Get(parallel), api.MaxParallel)
+	}
+	return q, q.Check()
+}

@@ -1,0 +1,26 @@
+package agentconn
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+)
+
+// Audience lists the nodes that a query is for. With to.Wait it outlasts a restart of the agent.
+func (c *Client) Audience(ctx context.Context, to api.SendOptions) (a api.Audience, err error) {
+	to = api.SendOptions{Node: to.Node, Topic: to.Topic, Wait: to.Wait}
+	try := func() error {
+		err := c.Call(ctx, api.NotDelivered, http.MethodGet, api.PathAudience, to.Query(), nil, &a)
+		if isUnknownRoute(err) {
+			a, err = c.releasedAudience(ctx, to)
+		}
+		return err
+	}
+	if to.Wait {
+		err = whileAgentIsAway(ctx, try)
+	} else {
+		err = try()
+	}
+	return a, err
+}

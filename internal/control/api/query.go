@@ -1,0 +1,185 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/fanout"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+)
+
+// MaxParallel is the largest number of concurrent requests of one query.
+const MaxParallel = 1024
+
+// The options that only a query has.
+var (
+	OptionParallel = Option{Name: "parallel"}
+	OptionFailFast = Option{Name: "fail_fast", long: "fail-fast"}
+)
+
+// Query is a request to every member of a group, or of the cluster. Its caller asks for the [Audience], and then runs
+// it as ordinary requests. The caller therefore knows the outcome at every node, even if the agent exits meanwhile.
+type Query struct {
+	SendOptions // Node is the group, or empty for all nodes
+	Headers     codec.Headers
+	Body        []byte
+
+	Timeout  time.Duration // for each node, and for finding the audience
+	Parallel int           // 0: fanout.DefaultParallel
+	FailFast bool          // start no further request after a failure
+}
+
+// Audience lists the nodes that a query is for. It is never empty.
+type Audience struct {
+	Nodes     []string           `json:"nodes,omitempty"`     // to send to, in this order
+	Unreached map[string]Failure `json:"unreached,omitempty"` // to report as failed without sending
+}
+
+// Size returns the number of nodes.
+func (a Audience) Size() int { return len(a.Nodes) + len(a.Unreached) }
+
+// IncludingDown returns a with the members that are down among its Nodes, for a query that waits for each node. They
+// come first, so that a rolling restart does not begin while a member is missing.
+func (a Audience) IncludingDown() Audience {
+	unreached := Missed(a.Unreached, true)
+	var down []string
+	for node := range a.Unreached {
+		if _, stays := unreached[node]; !stays {
+			down = append(down, node)
+		}
+	}
+	slices.Sort(down)
+	return Audience{Nodes: append(down, a.Nodes...), Unreached: unreached}
+}
+
+// Reply is the result of a query at one node.
+type Reply struct {
+	Node  string
+	Body  []byte        // nil with a Fault, which may have an Output
+	Fault *Fault        // nil if the node has replied
+	Took  time.Duration // 0 if no request was made
+}
+
+// IsSkipped reports whether the query stopped before it reached the node.
+func (r Reply) IsSkipped() bool { return r.Fault != nil && errors.Is(r.Fault, fanout.ErrSkipped) }
+
+// Check returns a fault if the options of q are invalid.
+func (q Query) Check() error {
+	switch {
+	case q.Parallel < 0 || q.Parallel > MaxParallel:
+		return q.usage(fmt.Sprintf("it cannot run %d requests concurrently", q.Parallel), Advise("set %s to a number from 1 to %d", OptionParallel, MaxParallel))
+	case q.Owner != "":
+		return q.usage("it is for all members, not for the owner of a key", Advise("omit %s", OptionOwner))
+	case len(q.Body) > MaxMessage:
+		return TooLarge("the body", fmt.Sprintf("%d bytes", len(q.Body)))
+	}
+	each := q.SendOptions
+	each.Node = "" // each request names one node, so the rules for groups do not apply
+	return each.CheckOptions(KindRequest)
+}
+
+func (q Query) usage(why string, next Advice) *Fault {
+	return Explain(CodeUsage, NotDelivered, fmt.Sprintf(wiretext.Failed, "request to "+q.Target(), NotDelivered)+why, next, nil)
+}
+
+// Target names the addressed nodes for a message to the user.
+func (q Query) Target() string {
+	if q.Node == "" {
+		return "all nodes"
+	}
+	return display.Word(q.Node)
+}
+
+// Concurrency returns how many requests run at most concurrently for that audience.
+func (q Query) Concurrency(a Audience) int {
+	return max(min(cmp.Or(q.Parallel, fanout.DefaultParallel), len(a.Nodes)), 1)
+}
+
+// Run sends the request to each node of a by calling deliver, such as [Sender.Deliver]. It yields exactly one Reply for
+// each node, in the manner of [fanout.Run].
+func (q Query) Run(ctx context.Context, a Audience, deliver func(context.Context, Delivery) (Result, error)) iter.Seq[Reply] {
+	plan := fanout.Plan{Nodes: a.Nodes, Unreached: make(map[string]error), Parallel: q.Concurrency(a), Timeout: q.Timeout, FailFast: q.FailFast}
+	for node, failure := range a.Unreached {
+		plan.Unreached[node] = unreachedFault(node, failure)
+	}
+	request := func(ctx context.Context, node string) (Reply, error) {
+		d := Delivery{Kind: KindRequest, SendOptions: q.SendOptions, Headers: q.Headers, Body: q.Body}
+		d.Node = node
+		start := time.Now()
+		r, err := deliver(ctx, d)
+		return Reply{Body: r.Reply, Took: time.Since(start)}, err
+	}
+	return func(yield func(Reply) bool) {
+		for r := range fanout.Run(ctx, plan, request) {
+			r.Value.Node, r.Value.Fault = r.Node, faultAt(r.Node, r.Err)
+			if !yield(r.Value) {
+				return
+			}
+		}
+	}
+}
+
+func requestFailed(node, outcome, why string) string {
+	return fmt.Sprintf(wiretext.Failed, "request to "+display.Word(node), outcome) + why
+}
+
+func unreachedFault(node string, f Failure) *Fault {
+	next := Advise("try again in a moment")
+	if f.isDown() {
+		next = Advise("start that node, use %s to wait for it, or remove it with %s", OptionWait, Command("members --forget "+display.Argument(node, "NODE")))
+	}
+	return Explain(f.Code, f.Outcome, requestFailed(node, f.Outcome, f.Error), next, nil)
+}
+
+// faultAt returns the fault for the error of a query at one node, or nil.
+func faultAt(node string, err error) *Fault {
+	if err == nil {
+		return nil
+	}
+	if errors.Is(err, fanout.ErrSkipped) {
+		return Explain(CodeCanceled, NotDelivered, requestFailed(node, NotDelivered, err.Error()), Advise("repeat the request for that node"), err)
+	}
+	f, ok := errors.AsType[*Fault](err)
+	if !ok {
+		return NewFault(CodeInternal, Unknown, requestFailed(node, Unknown, err.Error()), err)
+	}
+	if f.Outcome == "" { // the agent has refused the call itself, as it does while it is joining
+		refused := *f
+		refused.Outcome = NotDelivered
+		return &refused
+	}
+	return f
+}
+
+// ReplyJSON is a [Reply] as "parley request --all --json" and the gateway write it. Body or Base64 is set for a reply,
+// and for the output of a command that has failed.
+type ReplyJSON struct {
+	Node     string  `json:"node"`
+	Outcome  string  `json:"outcome"` // handled, NOT DELIVERED, UNKNOWN or HANDLER FAILED
+	Code     Code    `json:"code,omitempty"`
+	Error    string  `json:"error,omitempty"`
+	ExitCode int     `json:"exit_code,omitempty"`
+	Millis   float64 `json:"time_ms"`
+
+	Body   *string `json:"body,omitempty"`
+	Base64 *string `json:"body_base64,omitempty"`
+}
+
+// JSON returns r for JSON.
+func (r Reply) JSON() ReplyJSON {
+	j := ReplyJSON{Node: r.Node, Outcome: OutcomeHandled, Millis: float64(r.Took.Microseconds()) / 1000}
+	if f := r.Fault; f != nil {
+		j.Outcome, j.Code, j.Error, j.ExitCode = f.Outcome, f.Code, f.Message, f.ExitCode
+		j.Body, j.Base64 = f.outputText()
+	} else {
+		j.Body, j.Base64 = BodyText(r.Body)
+	}
+	return j
+}
