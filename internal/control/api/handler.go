@@ -93,3 +93,20 @@ type TokenChange struct {
 
 	Warning string `json:"warning,omitempty"` // a token looks guessable, or the file was not read and the counts are 0
 }
+
+// EventHandler describes an [[event-handler]] of the agent's configuration.
+type EventHandler struct {
+	Command string `json:"command"`
+	EventHandlerState
+}
+
+// EventHandlerState reports the results of an event handler's runs.
+type EventHandlerState struct {
+	Runs         int       `json:"runs"`                   // that succeeded
+	RunningSince time.Time `json:"running_since,omitzero"` // zero between runs
+	Dropped      int       `json:"dropped,omitempty"`      // events that a snapshot of the member list replaced
+
+	// A successful run resets these.
+	FailedInARow int    `json:"failed_in_a_row,omitempty"`
+	Error        string `json:"error,omitempty"` // of the latest run
+}

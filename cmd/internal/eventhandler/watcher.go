@@ -1,0 +1,90 @@
+package eventhandler
+
+import (
+	"context"
+	"iter"
+	"maps"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/control/api"
+)
+
+// watcher fills a queue with the events of one Source that are relevant to a command.
+type watcher struct {
+	source Source
+	queue  *queue
+	alive  map[string]profile // by name, as last queued
+}
+
+// profile has the properties of a live member whose change causes a run.
+type profile struct {
+	instance, addr string
+	leaf           bool
+	tags           map[string]string
+}
+
+func profileOf(m *api.Member) profile { return profile{m.Instance, m.Addr, m.Leaf, m.Tags} }
+
+func (p profile) equal(other profile) bool {
+	return p.instance == other.instance && p.addr == other.addr && p.leaf == other.leaf && maps.Equal(p.tags, other.tags)
+}
+
+// follow queues events until they end, and returns the reason.
+func (w *watcher) follow(ctx context.Context, events iter.Seq2[api.Event, error]) error {
+	for e, err := range events {
+		if err != nil {
+			return err
+		}
+		missed := false
+		if cluster.EventType(e.Type) == cluster.EventLagged {
+			w.queue.noteLost(e.Lost)
+			missed = true
+		} else if w.apply(e) {
+			missed = !w.queue.add(e)
+		}
+		if missed {
+			if err := w.resync(ctx); err != nil {
+				return err
+			}
+		}
+	}
+	return errStreamEnded
+}
+
+// apply records e, and reports whether the command must receive it.
+func (w *watcher) apply(e api.Event) bool {
+	if e.Member == nil {
+		return false
+	}
+	switch cluster.EventType(e.Type) {
+	case cluster.EventJoined, cluster.EventUpdated:
+		// This also filters out a join that the snapshot already contains.
+		before, known := w.alive[e.Member.Name]
+		now := profileOf(e.Member)
+		w.alive[e.Member.Name] = now
+		return !known || !before.equal(now)
+	case cluster.EventLeft, cluster.EventFailed:
+		delete(w.alive, e.Member.Name)
+		return true
+	}
+	return false
+}
+
+// resync queues a snapshot of the member list, with one event for each member.
+func (w *watcher) resync(ctx context.Context) error {
+	members, err := w.source.Members(ctx)
+	if err != nil {
+		return err
+	}
+	w.alive = make(map[string]profile)
+	events := make([]api.Event, len(members))
+	for i, m := range members {
+		events[i] = api.Event{Type: m.Status, Time: m.Since, Member: &m} // "left" and "failed" are also event types
+		if cluster.Status(m.Status) == cluster.Alive {
+			events[i].Type = string(cluster.EventJoined)
+			w.alive[m.Name] = profileOf(&m)
+		}
+	}
+	w.queue.addSnapshot(events)
+	return nil
+}
