@@ -39,9 +39,10 @@ type Agent struct {
 	log     *slog.Logger
 	started time.Time
 
-	handlers  handlerSet
-	readyFile readyFile
-	systemd   *supervisor
+	handlers      handlerSet
+	eventHandlers eventHandlerSet
+	readyFile     readyFile
+	systemd       *supervisor
 
 	reloading sync.Mutex                 // one reload at a time, and none before the start is over
 	reloaded  atomic.Pointer[api.Reload] // the latest
@@ -135,12 +136,7 @@ func (a *Agent) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 			if e.Member.Stale || e.Type == cluster.EventLagged {
 				a.fetchServices(noWait, e.Member.Name)
 			}
-			out := api.Event{Type: string(e.Type), Time: e.Time, Lost: e.Lost}
-			if e.Type != cluster.EventLagged {
-				m := a.member(e.Member)
-				out.Member = &m
-			}
-			if !yield(out, nil) {
+			if !yield(a.event(e), nil) {
 				return
 			}
 		}
@@ -214,5 +210,6 @@ func (a *Agent) Info(ctx context.Context) (api.Info, error) {
 		Listeners: a.hub.Size(), Topics: a.hub.Topics(), Print: a.cfg.Print.String(), Seeds: a.seeds(),
 		NotReady: notReady != "", NotReadyReason: notReady, Handlers: configured, Attached: attached, Ports: a.tunnels.List(), Reload: a.lastReload(),
 		HTTP: http, Monitor: a.ports.monitor.URL(), DataDir: a.dataDir(), Outbox: a.outboxInfo(), Maps: a.maps.Describe(), Stats: stats,
+		EventHandlers: a.eventHandlers.describe(),
 	}, nil
 }

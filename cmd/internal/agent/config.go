@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/eventhandler"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/cmd/internal/mapset"
 	"github.com/parley-mesh/parley/cmd/internal/runner"
@@ -41,6 +42,8 @@ type Config struct {
 	ReadyFile    string            // empty: there is none
 	Files        string            // directory for received files; empty: files are rejected
 
+	EventHandlers []eventhandler.Spec
+
 	Handlers []runner.Spec
 	Ports    []tunnel.Spec
 	Maps     []mapset.Spec
@@ -70,6 +73,8 @@ type Settings struct {
 	Maps     []mapset.Spec
 	LogLevel slog.Level
 	Tags     map[string]string // nil: the file does not decide them
+
+	EventHandlers []eventhandler.Spec
 
 	NeedRestart []string // other keys that have changed
 }

@@ -19,6 +19,11 @@ import (
 // Members lists the nodes of the cluster, by name.
 func (n *Node) Members(ctx context.Context) ([]api.Member, error) {
 	n.fetchServices(ctx, "")
+	return n.knownMembers(), nil
+}
+
+// knownMembers is Members without fetching the services that have changed.
+func (n *Node) knownMembers() []api.Member {
 	all := n.Cluster.Members()
 	members := make([]api.Member, len(all))
 	away := n.awayLeaves()
@@ -27,7 +32,15 @@ func (n *Node) Members(ctx context.Context) ([]api.Member, error) {
 		members[i].Away = away[m.Name] && m.Status == cluster.Failed
 		members[i].Way = display.WayTo(n.Cluster.Router(), m.Name)
 	}
-	return members, nil
+	return members
+}
+
+func (n *Node) event(e cluster.Event) api.Event {
+	out := api.Event{Type: string(e.Type), Time: e.Time, Lost: e.Lost}
+	if e.Type != cluster.EventLagged {
+		out.Member = new(n.member(e.Member))
+	}
+	return out
 }
 
 func (n *Node) awayLeaves() map[string]bool { return underlay.InspectorOf(n.Cluster.Router()).Away() }

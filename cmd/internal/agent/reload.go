@@ -126,6 +126,9 @@ func (a *Agent) reloadFileLocked(ctx context.Context, opts api.ReloadOptions) (a
 	mapsBefore := a.maps.Specs()
 	s, err := a.cfg.Reread()
 	if err == nil {
+		err = a.eventHandlers.check(ctx, s.EventHandlers)
+	}
+	if err == nil {
 		err = a.applyFallibleLocked(s)
 	}
 	if err != nil {
@@ -138,9 +141,10 @@ func (a *Agent) reloadFileLocked(ctx context.Context, opts api.ReloadOptions) (a
 	}
 	a.cfg.LogLevel.Set(s.LogLevel)
 	result, started := a.handlers.apply(ctx, s.Handlers, opts.Workers)
+	a.eventHandlers.apply(s.EventHandlers, &result)
 	result.NeedRestart = s.NeedRestart
 	result.Maps = mapChange(mapsBefore, a.maps.Specs())
-	log.Info("configuration reloaded: handler, port, map, log-level and tag apply now, other keys after a restart", "log-level", s.LogLevel.String())
+	log.Info("configuration reloaded: handler, event-handler, port, map, log-level and tag apply now, other keys after a restart", "log-level", s.LogLevel.String())
 	if len(s.NeedRestart) > 0 {
 		log.Warn("changed keys require a restart", "keys", strings.Join(s.NeedRestart, ","))
 	}

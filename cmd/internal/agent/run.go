@@ -115,6 +115,7 @@ func (a *Agent) stop() {
 	// The control socket is still held, so no later agent can have written the ready file.
 	a.systemd.report(stateStopping)
 	a.readyFile.remove()
+	a.eventHandlers.drain() // before the node leaves, so that no run starts with the view of a departed node
 	a.cancel()
 	a.watchers.Wait()
 	a.examiner.Close()
@@ -130,6 +131,7 @@ func (a *Agent) stop() {
 		}
 	}
 	a.ports.monitor.Close()
+	a.eventHandlers.wait() // a command that could not reach the agent might take the cluster for empty
 	// The control socket goes last: the next agent may start as soon as it is free.
 	if err := a.server.Close(); err != nil {
 		a.log.Warn("control socket not closed cleanly", "err", err)

@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/cmd/internal/mapset"
 	"github.com/parley-mesh/parley/cmd/internal/server"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -90,6 +91,7 @@ func newAgent(cfg Config, ports ports) (*Agent, error) {
 		mux: unicast.NewMux(), leases: leases{held: make(map[string]*lease)}, readyFile: readyFile{path: cfg.ReadyFile},
 		started: time.Now(), ready: make(chan struct{}), left: make(chan struct{}), done: make(chan struct{}),
 	}
+	a.eventHandlers.agent = a
 	a.printer = newPrinter(cfg.Output, a.log)
 	a.ctx, a.cancel = context.WithCancel(context.Background())
 	a.hub = hub.New(hub.Config{Node: cfg.Cluster.Name, Mode: cfg.Print, Print: a.printer.print, Proven: a.HasIdentity(), Groups: cfg.Groups})
@@ -173,4 +175,5 @@ func (a *Agent) serve() {
 		a.cfg.Started(info)
 	}
 	a.handlers.apply(a.ctx, a.cfg.Handlers, false)
+	a.eventHandlers.apply(a.cfg.EventHandlers, new(api.Reload))
 }

@@ -53,6 +53,9 @@ topic, group, exec, worker, parallel and timeout flags of "parley listen" as key
 A handler whose command cannot run gets no messages, and is retried with a backoff of up to
 30 seconds. /readyz fails until every handler has started once.
 
+An [[event-handler]] table runs a command when membership changes, like
+"parley events --exec" (keys: exec, timeout).
+
 A [[port]] table works like "parley expose" (keys: name, to, group) or like
 "parley connect --listen" (keys: name, node, listen, wait, timeout).
 
@@ -203,7 +206,7 @@ func (o *agentOptions) run(ctx context.Context, c *command.Invocation) (err erro
 	if o.founder != nil {
 		o.founder.inviteAtStart(ctx, c, &cfg)
 	}
-	interactive := terminal.IsTerminal(stderr) && len(cfg.Handlers) == 0
+	interactive := terminal.IsTerminal(stderr) && len(cfg.Handlers)+len(cfg.EventHandlers) == 0
 	nothingToReload := cfg.Reread == nil && cfg.RereadTokens == nil && cfg.Cluster.Security == nil
 	s := catchSignals(ctx, c, interactive || nothingToReload, stderr)
 	defer s.stop()
@@ -236,12 +239,18 @@ func checkAgent(ctx context.Context, c *command.Invocation, cfg agent.Config) er
 			return usage("configuration file %s: %s cannot run: %v", c.ConfigPath, handlerTable(i), err)
 		}
 	}
+	for i, h := range cfg.EventHandlers {
+		if err := shell.Check(ctx, h.Line); err != nil {
+			return usage("configuration file %s: %s cannot run: %v", c.ConfigPath, eventHandlerTable(i), err)
+		}
+	}
+	handlers := len(cfg.Handlers) + len(cfg.EventHandlers)
 	for _, w := range cfg.Warnings() {
 		c.Say("warning: %s", w)
 	}
-	if cfg.Cluster.Security != nil && len(cfg.Handlers) > 0 {
+	if cfg.Cluster.Security != nil && handlers > 0 {
 		c.Say("handlers run as the agent's user, so they can read its private key and change its policy")
 	}
-	c.Say("%s is valid: node %s with %s", cmp.Or(c.ConfigPath, "the configuration"), cfg.Cluster.Name, counted(len(cfg.Handlers), "handler"))
+	c.Say("%s is valid: node %s with %s", cmp.Or(c.ConfigPath, "the configuration"), cfg.Cluster.Name, counted(handlers, "handler"))
 	return nil
 }

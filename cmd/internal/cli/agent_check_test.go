@@ -20,6 +20,16 @@ func TestAgentCheck(t *testing.T) {
 	for config, want := range map[string]string{
 		"\ufeffdata-dir = 'd'\r\n" + handler + "[[handler]]\r\nworker = 'while read m; do :; done'": "valid: node n with 2 handlers",
 
+		handler + "[[event-handler]]\nexec = 'touch ran'\ntimeout = '30s'": "valid: node n with 2 handlers",
+
+		"[event-handler]\nexec = 'cat'":                    "[[event-handler]], in double brackets",
+		"[[event-handler]]\nexec = ' '":                    "event-handler[1] has no command",
+		"[[event-handler]]\nexec = 'no-such-tool'":         "event-handler[1] cannot run",
+		"[[event-handler]]\nexec = 'cat'\ntimeout = '-1s'": "event-handler[1].timeout",
+		"[[event-handler]]\nexce = 'cat'":                  "event-handler.exec",
+		"[events]\nexec = 'cat'":                           "[[event-handler]]",
+		"[[events]]\nexec = 'cat'":                         "[[event-handler]]",
+
 		"[handler]\nexec = 'cat'":             "double brackets",
 		"[[handlers]]\nexec = 'cat'":          "[[handler]]",
 		handler + "[[handler]]":               "handler[2] has no command",

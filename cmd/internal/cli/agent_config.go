@@ -95,6 +95,10 @@ func (o *agentOptions) configOf(c *command.Invocation, member membership, log *s
 	if err != nil {
 		return cfg, err
 	}
+	cfg.EventHandlers, err = configuredEventHandlers(c)
+	if err != nil {
+		return cfg, err
+	}
 	if o.socketGroup != "" {
 		if cfg.SocketGroup, err = socket.LookupGroup(o.socketGroup); err != nil {
 			return cfg, usage("--socket-group: %v", err)
@@ -234,6 +238,10 @@ func rereadConfig(c *command.Invocation) (s agent.Settings, err error) {
 		return s, err
 	}
 	s.Handlers, err = configuredHandlers(again)
+	if err != nil {
+		return s, err
+	}
+	s.EventHandlers, err = configuredEventHandlers(again)
 	if err != nil {
 		return s, err
 	}

@@ -16,9 +16,10 @@ func reloadCommand() *command.Command {
 	return &command.Command{
 		Name: "reload", Category: "Cluster", ArgumentFlag: "agent",
 		Summary: "reload the local agent's configuration and report the result",
-		Description: `The agent reloads its identity, its --http-token-file, and the handlers, ports, maps, log
-level and tags in its --config file. An invalid file changes nothing. The command waits until
-every new or changed handler is in service, however long its workers take to start.
+		Description: `The agent reloads its identity, its --http-token-file, and the handlers, event handlers,
+ports, maps, log level and tags in its --config file. An invalid file changes nothing. The
+command waits until every new or changed [[handler]] is in service, however long its workers
+take to start.
 
 A changed handler takes over the old one's subscription or groups. Workers are replaced one
 at a time: an old worker exits once a new one is ready and its current message is answered.

@@ -51,7 +51,7 @@ func newProgram() *command.Program {
 		Description:     introduction,
 		Examples:        firstExamples,
 		Topics:          helpTopics(),
-		Tables:          []command.Table{handlerTables, portTables},
+		Tables:          []command.Table{handlerTables, eventHandlerTables, portTables},
 		ForeignCommands: foreignCommands,
 		ForeignFlag:     foreignFlagAdvice,
 	}

@@ -10,7 +10,7 @@ import (
 func eventsCommand() *command.Command {
 	return &command.Command{
 		Name: "events", Category: "Cluster", ArgumentFlag: "agent",
-		Summary: "watch nodes join, change, leave and fail",
+		Summary: "watch nodes join, change, leave and fail, or run a command when they do",
 		Description: `Prints one line for each membership event until it is interrupted.
 
    joined    a node joined or rejoined
@@ -18,35 +18,59 @@ func eventsCommand() *command.Command {
    left      a node left gracefully
    failed    a node stopped responding
    conflict  another running node has this agent's name; the older one stops
-   lagged    events were dropped because they were not read in time`,
+   lagged    events were dropped because they were not read in time
+
+With --exec, COMMAND runs when a node joins, leaves, fails, or changes its tags or address.
+It receives the events on standard input in the format of --json, and parley commands within
+it use the same agent. Events are coalesced into batches, and runs never overlap.
+
+COMMAND also runs at startup and after missed events, for example when the agent has
+restarted. Its input is then a lagged event, followed by a joined, left or failed event for
+every member. If COMMAND fails or runs for more than 5 minutes, it is retried with the same
+events and exponential backoff.
+
+To let the agent run the command, add this table to its --config file:
+
+   [[event-handler]]
+   exec = "./update-backends"`,
 		Examples: `
 $ parley events # until Ctrl-C
-$ parley events --json | jq -r 'select(.type == "failed") | .member.name' # until Ctrl-C`,
+$ parley events --json | jq -r 'select(.type == "failed") | .member.name' # until Ctrl-C
+$ parley events --exec ./update-backends # until Ctrl-C
+$ parley events --exec cat --count 1`,
 		Options: command.New[eventsOptions],
 	}
 }
 
 type eventsOptions struct {
 	localOptions
-	count int
-	json  bool
+	exec     string
+	execFrom command.Source
+	count    int
+	json     bool
 }
 
 func (o *eventsOptions) Flags(f *command.Flags) {
 	o.AgentOptions.Flags(f)
-	f.Int(&o.count, "count", "exit after `N` events; 0: no limit").Alias("c")
+	// A key in the table [events] would look like a setting of the agent, which would ignore it.
+	f.String(&o.exec, "exec", "run the shell `COMMAND` for each batch of events instead of printing them").
+		Alias("e").Verbatim().CommandLineOnly().Source(&o.execFrom)
+	f.Int(&o.count, "count", "exit after `N` events, or N successful runs of --exec; 0: no limit").Alias("c")
 	f.JSON(&o.json)
 }
 
 func (o *eventsOptions) Run(ctx context.Context, c *command.Invocation) error {
+	if o.count < 0 {
+		return usage("--count must be at least 0")
+	}
+	if o.execFrom.Given() {
+		return o.runCommand(ctx, c)
+	}
 	a, err := o.agent(ctx, c)
 	if err != nil {
 		return err
 	}
 	defer a.Close()
-	if o.count < 0 {
-		return usage("--count must be at least 0")
-	}
 	return command.Interruptible(ctx, func(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()

@@ -169,6 +169,9 @@ func infoRows(info api.Info) [][]cell {
 	for _, h := range info.Attached {
 		rows = append(rows, []cell{{labelUnlessSubscriber("listener", h.Subscribes), faint}, handlerCell(h)})
 	}
+	for _, h := range info.EventHandlers {
+		rows = append(rows, []cell{{"event-handler", faint}, eventHandlerCell(h)})
+	}
 	for _, p := range info.Ports {
 		rows = append(rows, portRow(p))
 	}

@@ -40,6 +40,18 @@ func handlerCell(h api.Handler) cell {
 	return cell{text, plain}
 }
 
+// eventHandlerCell describes an event handler for "parley info".
+func eventHandlerCell(h api.EventHandler) cell {
+	text := sprintf("%s, %s", quote(h.Command), counted(h.Runs, "successful run"))
+	if !h.RunningSince.IsZero() {
+		text += ", running for " + age(h.RunningSince)
+	}
+	if h.FailedInARow > 0 {
+		return cell{sprintf("%s; %s in a row, last error: %s", text, counted(h.FailedInARow, "failure"), h.Error), red}
+	}
+	return cell{text, plain}
+}
+
 // checkHandlersUp returns a fault if a configured handler has never been in service.
 func checkHandlersUp(info api.Info) error {
 	for _, h := range info.Handlers {

@@ -77,7 +77,7 @@ func (o *followOptions) follow(ctx context.Context, c *command.Invocation, spec 
 		if spec.Line != "" {
 			defer exitAtSecondSignal(ctx)()
 		}
-		f := &follower{followOptions: o, call: c}
+		f := &follower{AgentOptions: o.AgentOptions, wait: o.wait, call: c}
 		r := runner.Start(spec, runner.Config{
 			Env: o.agentVariables(c), Print: print, Flush: flush,
 			Grace: max(o.grace, time.Nanosecond), // to the runner, 0 means no limit
@@ -94,7 +94,9 @@ func (o *followOptions) follow(ctx context.Context, c *command.Invocation, spec 
 		defer r.Close()
 		ctx, stop := drainOnSIGTERM(ctx)
 		defer stop()
-		return f.stayAttached(ctx, r)
+		return f.stayAttached(ctx, r.Done, func(ctx context.Context, agent *admin.Client) error {
+			return r.Serve(ctx, agent.Receiver())
+		})
 	})
 }
 
@@ -153,28 +155,32 @@ func exitAtSecondSignal(ctx context.Context) (stop func()) {
 	}
 }
 
-// follower attaches a runner to each instance of the local agent.
+// follower attaches to each instance of the local agent.
 type follower struct {
-	*followOptions
+	command.AgentOptions
+	wait     bool // for an agent that has not started yet
 	call     *command.Invocation
 	path     string // of the agent's socket at the latest attempt
 	name     string // of the agent, once attached
 	attached bool   // in the latest attempt
 }
 
-// stayAttached serves r until ctx ends or r is done.
-func (f *follower) stayAttached(ctx context.Context, r *runner.Runner) error {
+// serveFunc uses one instance of the agent. It sets the follower's name and attached once the agent has accepted it.
+type serveFunc func(context.Context, *admin.Client) error
+
+// stayAttached calls serve for each instance of the agent, until ctx is cancelled or done returns true.
+func (f *follower) stayAttached(ctx context.Context, done func() bool, serve serveFunc) error {
 	first := true
 	var result error
 	_ = agentconn.Reconnect(ctx, func(connected func()) (again bool, _ error) {
 		f.attached = false
-		err := f.attach(ctx, r)
+		err := f.attach(ctx, serve)
 		fault, _ := errors.AsType[*api.Fault](err)
 		switch {
 		case fault == nil || fault.Code != api.CodeUnreachable || f.name == "" && !f.wait:
 			result = err
 			return false, nil
-		case ctx.Err() != nil, r.Done():
+		case ctx.Err() != nil, done():
 			return false, nil
 		case f.attached:
 			connected()
@@ -188,15 +194,15 @@ func (f *follower) stayAttached(ctx context.Context, r *runner.Runner) error {
 	return result
 }
 
-// attach serves r at one instance of the agent.
-func (f *follower) attach(ctx context.Context, r *runner.Runner) error {
+// attach calls serve for one instance of the agent.
+func (f *follower) attach(ctx context.Context, serve serveFunc) error {
 	agent, err := f.findAgent(ctx)
 	if err != nil {
 		return err
 	}
 	defer agent.Close()
 	f.path = agent.Path()
-	return r.Serve(ctx, agent.Receiver())
+	return serve(ctx, agent)
 }
 
 // findAgent returns the agent to attach to. After the first time that is the agent of the

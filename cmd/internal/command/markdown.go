@@ -46,7 +46,7 @@ func (m *markdown) row(cells ...string) {
 }
 
 // typed matches what a user types: a command in quotes, a flag, a variable, a group, a table, a URL.
-var typed = regexp.MustCompile(`"parley\b[^"]*"|--[a-z][a-z0-9-]*|PARLEY_[A-Z_]+|\B@[\w=]+|\[\[handler\]\]|[a-z+]+://[\w./:]*[\w/]`)
+var typed = regexp.MustCompile(`"parley\b[^"]*"|--[a-z][a-z0-9-]*|PARLEY_[A-Z_]+|\B@[\w=]+|\[\[[a-z-]*handler\]\]|[a-z+]+://[\w./:]*[\w/]`)
 
 var escapeMarkdown = strings.NewReplacer("*", `\*`, "<", `\<`, "$", `\$`, "~", `\~`).Replace
 

@@ -46,7 +46,7 @@ const hiddenText = "(shown to the agent's user and root)"
 // restrictedInfo returns info without command lines and the errors that may quote them, since those may hold passwords.
 func restrictedInfo(info api.Info) api.Info {
 	info.Restricted = true
-	info.Seeds, info.Reload = nil, nil
+	info.Seeds, info.Reload, info.EventHandlers = nil, nil, nil
 	info.Handlers, info.Attached = restrictedHandlers(info.Handlers), restrictedHandlers(info.Attached)
 	return info
 }

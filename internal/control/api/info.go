@@ -39,10 +39,14 @@ type Info struct {
 	Outbox    *OutboxInfo       `json:"outbox,omitempty"` // nil without a data directory
 	Stats     any               `json:"stats"`
 
+	// EventHandlers are the [[event-handler]] tables of the configuration.
+	EventHandlers []EventHandler `json:"event_handlers,omitempty"`
+
 	// NotReadyReason explains NotReady. Agents of earlier releases omit it.
 	NotReadyReason string `json:"not_ready_reason,omitempty"`
 
-	// Restricted says that the caller is only a member of the socket's group. It gets no command lines, Seeds or Reload.
+	// Restricted says that the caller is only a member of the socket's group. It gets no command lines, Seeds,
+	// Reload or EventHandlers.
 	Restricted bool `json:"restricted,omitempty"`
 }
 

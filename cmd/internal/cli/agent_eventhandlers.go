@@ -1,0 +1,49 @@
+package cli
+
+import (
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/eventhandler"
+)
+
+// eventHandlerKeys are the keys of an [[event-handler]].
+type eventHandlerKeys struct {
+	exec    string
+	timeout time.Duration
+}
+
+func (k *eventHandlerKeys) Flags(f *command.Flags) {
+	f.String(&k.exec, "exec", "run the shell `COMMAND` when membership changes")
+	f.Duration(&k.timeout, "timeout", "stop a run that takes longer than `TIME`; 0: no limit").Default(eventhandler.DefaultTimeout)
+}
+
+// eventHandlerTables describes the [[event-handler]] tables of the configuration file. They cannot be named after the
+// command, because [events] holds the defaults of its flags.
+var eventHandlerTables = command.Table{
+	Name:    "event-handler",
+	Keys:    func() command.FlagSet { return new(eventHandlerKeys) },
+	Guesses: []string{"event", "events", "events.exec", "event-handler", "event-handlers"}, // the last two with underscores
+}
+
+// eventHandlerTable returns how messages refer to the [[event-handler]] at index i.
+func eventHandlerTable(i int) string { return command.TableLabel(eventHandlerTables.Name, i) }
+
+// configuredEventHandlers returns the event handlers of --config.
+func configuredEventHandlers(c *command.Invocation) (specs []eventhandler.Spec, _ error) {
+	tables, err := command.Tables[eventHandlerKeys](c, eventHandlerTables.Name)
+	if err != nil {
+		return nil, err
+	}
+	for i, keys := range tables {
+		switch {
+		case strings.TrimSpace(keys.exec) == "":
+			return nil, usage(`configuration file %s: %s has no command; add exec = "COMMAND"`, c.ConfigPath, eventHandlerTable(i))
+		case keys.timeout < 0:
+			return nil, usage("configuration file %s: %s.timeout is %v; use a duration such as 30s, or 0 for no limit", c.ConfigPath, eventHandlerTable(i), keys.timeout)
+		}
+		specs = append(specs, eventhandler.Spec{Line: keys.exec, Timeout: keys.timeout})
+	}
+	return specs, nil
+}

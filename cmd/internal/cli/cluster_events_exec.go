@@ -1,0 +1,78 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/admin"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/eventhandler"
+	"github.com/parley-mesh/parley/cmd/internal/runner"
+	"github.com/parley-mesh/parley/cmd/internal/shell"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/display"
+)
+
+// runCommand runs --exec for the events of each instance of the local agent, until a signal or the end of --count.
+func (o *eventsOptions) runCommand(ctx context.Context, c *command.Invocation) error {
+	if strings.TrimSpace(o.exec) == "" {
+		return usage("--exec is empty; specify a shell command, or omit --exec to print the events")
+	}
+	return command.Interruptible(ctx, func(ctx context.Context) error {
+		if err := shell.Check(ctx, o.exec); err != nil {
+			return usage("--exec: %v", err)
+		}
+		defer exitAtSecondSignal(ctx)()
+		ctx, stop := drainOnSIGTERM(ctx)
+		defer stop()
+		h := eventhandler.New(eventhandler.Config{Limit: o.count, Failed: func(err error, pause time.Duration) {
+			c.Say("the command failed: %s; retrying in %s", display.Line(err.Error()), short(pause))
+		}})
+		f := &follower{AgentOptions: o.AgentOptions, call: c}
+		return f.stayAttached(ctx, h.Done, func(ctx context.Context, agent *admin.Client) error {
+			path, _ := filepath.Abs(agent.Path()) // the command may change its directory
+			script := runner.Script{
+				Line: o.exec, Timeout: eventhandler.DefaultTimeout,
+				Env:    []string{"PARLEY_SOCKET=" + path, "PARLEY_AGENT=", "PARLEY_CONTEXT="},
+				Stdout: c.Stdout, Log: func(line string) { c.Say("%s", line) },
+			}
+			return h.Serve(ctx, eventSource{agent, f}, script.Run)
+		})
+	})
+}
+
+// eventSource is the agent behind a control socket as an eventhandler.Source.
+type eventSource struct {
+	*admin.Client
+	follower *follower
+}
+
+// AwaitJoin polls the agent's readiness. An agent that is shutting down is not ready either, so the command does not
+// run again until the next instance has joined.
+func (s eventSource) AwaitJoin(ctx context.Context) error {
+	f := s.follower
+	pause := await.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
+	explainAt := time.Now().Add(time.Second) // an ordinary restart needs no explanation
+	for explained := false; ; {
+		info, err := s.Info(ctx)
+		if err != nil {
+			return err
+		}
+		f.name = info.Name
+		if !info.NotReady {
+			f.attached = true
+			f.call.Say("watching the cluster at %s; press Ctrl-C to stop", info.Name)
+			return nil
+		}
+		if !explained && time.Now().After(explainAt) {
+			explained = true
+			f.call.Say("waiting until %s is ready: %s", info.Name, display.Line(cmp.Or(info.NotReadyReason, "it is joining or shutting down")))
+		}
+		if !pause.Sleep(ctx) {
+			return ctx.Err()
+		}
+	}
+}
