@@ -101,7 +101,7 @@ func firstClusterSteps(t *testing.T) []step {
 
 var (
 	loopbackPort = regexp.MustCompile(`127\.0\.0\.1:\d+`)
-	barePort     = regexp.MustCompile(` 80[08]0$`)
+	barePort     = regexp.MustCompile(`[ =]80[08]\d$`)
 	firstAgent   = regexp.MustCompile(`--join (127\.0\.0\.1(:7946)?|host1)( |$)`)
 )
 
@@ -127,7 +127,7 @@ func newLoopbackShell(t *testing.T) *shell {
 		text = loopbackPort.ReplaceAllStringFunc(text, move)
 		text = barePort.ReplaceAllStringFunc(text, func(port string) string {
 			const host = "127.0.0.1:"
-			return " " + strings.TrimPrefix(move(host+port[1:]), host)
+			return port[:1] + strings.TrimPrefix(move(host+port[1:]), host)
 		})
 		return strings.NewReplacer(
 			"<seed>", s.seed,

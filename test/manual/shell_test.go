@@ -41,6 +41,7 @@ type shell struct {
 	terminals []*harness.Process  // foreground commands
 	agents    *[]agent            // of the whole page; the shells of its machines share them
 	clipboard clipboard.Clipboard // shared likewise
+	kills     bool                // the page has run "kill -9", so a foreground command may die of a signal
 }
 
 // An agent is one that a page has started.
@@ -95,6 +96,7 @@ func (s *shell) follow(next step) {
 	case keepsRunning(next):
 		s.start(next)
 	default:
+		s.kills = s.kills || strings.HasPrefix(next.command, "kill -9 ")
 		s.must(s.finish(next))
 	}
 }
@@ -165,7 +167,7 @@ func (s *shell) start(next step) {
 	p := s.Start("sh", "-c", script)
 	s.terminals = append(s.terminals, p)
 	s.t.Cleanup(func() {
-		if p.Ended() && p.Wait() != 0 {
+		if p.Ended() && p.Wait() != 0 && (p.Wait() != -1 || !s.kills) {
 			s.t.Errorf("%s: %s failed: %s", next.where, command, p.Out())
 		}
 	})
@@ -230,7 +232,7 @@ func (s *shell) asOnThePage(output string) string {
 }
 
 // optionalTools matches the programs that pages use and that a machine with only Go may lack.
-var optionalTools = regexp.MustCompile(`\b(curl|nngcat|nanocat|jq|python3|uptime|promtool)\b`)
+var optionalTools = regexp.MustCompile(`\b(curl|nngcat|nanocat|jq|python3|uptime|promtool|haproxy)\b`)
 
 // missingTool returns a program that the step needs and this machine lacks, or "".
 func missingTool(next step) string {
