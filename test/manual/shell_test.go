@@ -13,6 +13,7 @@ import (
 	"regexp"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -57,7 +58,21 @@ func newShell(t *testing.T) *shell {
 	s.must(os.Mkdir(filepath.Join(s.Dir, ".bin"), 0o700))
 	s.must(os.Symlink(harness.Build(t), filepath.Join(s.Dir, ".bin", "parley")))
 	s.Env = append(s.Env, "PATH="+filepath.Join(s.Dir, ".bin")+":"+os.Getenv("PATH"))
+	t.Cleanup(s.stopDaemons)
 	return s
+}
+
+// stopDaemons kills the processes whose PID files a page has left behind, which happens if a step fails.
+func (s *shell) stopDaemons() {
+	files, _ := filepath.Glob(filepath.Join(s.Dir, "*.pid"))
+	for _, file := range files {
+		text, _ := os.ReadFile(file)
+		if pid, _ := strconv.Atoi(strings.TrimSpace(string(text))); pid > 1 {
+			if p, err := os.FindProcess(pid); err == nil {
+				_ = p.Kill()
+			}
+		}
+	}
 }
 
 // machines has the shells of a page's machines, by their prompts.
