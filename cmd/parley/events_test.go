@@ -106,8 +106,13 @@ func TestEventsExecRetriesAndStops(t *testing.T) {
 	h := newHost(t)
 	h.fails(1, []string{"--exec is empty"}, "events", "--exec", " ")
 	h.fails(1, []string{"./missing does not exist"}, "events", "--exec", "./missing")
+	h.fails(1, []string{"applies only to the command"}, "events", "--timeout", "1s")
 	h.fails(2, []string{"no agent"}, "events", "--exec", "cat")
 	h.agent("node1")
+	slow := h.start("", "events", "--exec", "sleep 600", "--timeout", "10ms")
+	slow.says("exceeded its timeout of 10ms")
+	slow.signal(syscall.SIGINT)
+	slow.ends(0)
 
 	hung := h.start("", "events", "--exec", `trap "touch stopped; exit" TERM; touch started; for i in $(seq 600); do sleep 1; done`)
 	r := h.do("events", "--json", "--count", "1", "--exec", "test -e tried && exec cat; touch tried; echo no disk >&2; exit 3")

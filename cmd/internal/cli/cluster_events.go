@@ -2,8 +2,10 @@ package cli
 
 import (
 	"context"
+	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/eventhandler"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -26,8 +28,8 @@ it use the same agent. Events are coalesced into batches, and runs never overlap
 
 COMMAND also runs at startup and after missed events, for example when the agent has
 restarted. Its input is then a lagged event, followed by a joined, left or failed event for
-every member. If COMMAND fails or runs for more than 5 minutes, it is retried with the same
-events and exponential backoff.
+every member. If COMMAND fails or exceeds --timeout, it is retried with the same events and
+exponential backoff.
 
 To let the agent run the command, add this table to its --config file:
 
@@ -44,10 +46,12 @@ $ parley events --exec cat --count 1`,
 
 type eventsOptions struct {
 	localOptions
-	exec     string
-	execFrom command.Source
-	count    int
-	json     bool
+	exec           string
+	execFrom       command.Source
+	runTimeout     time.Duration
+	runTimeoutFrom command.Source
+	count          int
+	json           bool
 }
 
 func (o *eventsOptions) Flags(f *command.Flags) {
@@ -55,6 +59,8 @@ func (o *eventsOptions) Flags(f *command.Flags) {
 	// A key in the table [events] would look like a setting of the agent, which would ignore it.
 	f.String(&o.exec, "exec", "run the shell `COMMAND` for each batch of events instead of printing them").
 		Alias("e").Verbatim().CommandLineOnly().Source(&o.execFrom)
+	f.Duration(&o.runTimeout, "timeout", "with --exec: stop a run that takes longer than `TIME`; 0: no limit").
+		Default(eventhandler.DefaultTimeout).CommandLineOnly().Source(&o.runTimeoutFrom)
 	f.Int(&o.count, "count", "exit after `N` events, or N successful runs of --exec; 0: no limit").Alias("c")
 	f.JSON(&o.json)
 }
@@ -65,6 +71,9 @@ func (o *eventsOptions) Run(ctx context.Context, c *command.Invocation) error {
 	}
 	if o.execFrom.Given() {
 		return o.runCommand(ctx, c)
+	}
+	if o.runTimeoutFrom.Given() {
+		return usage(`--timeout applies only to the command of --exec; to stop watching after a while, use "timeout 5s parley events"`)
 	}
 	a, err := o.agent(ctx, c)
 	if err != nil {

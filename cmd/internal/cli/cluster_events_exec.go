@@ -21,6 +21,9 @@ func (o *eventsOptions) runCommand(ctx context.Context, c *command.Invocation) e
 	if strings.TrimSpace(o.exec) == "" {
 		return usage("--exec is empty; specify a shell command, or omit --exec to print the events")
 	}
+	if o.runTimeout < 0 {
+		return usage("--timeout is %v; use a duration such as 30s, or 0 for no limit", o.runTimeout)
+	}
 	return command.Interruptible(ctx, func(ctx context.Context) error {
 		if err := shell.Check(ctx, o.exec); err != nil {
 			return usage("--exec: %v", err)
@@ -35,7 +38,7 @@ func (o *eventsOptions) runCommand(ctx context.Context, c *command.Invocation) e
 		return f.stayAttached(ctx, h.Done, func(ctx context.Context, agent *admin.Client) error {
 			path, _ := filepath.Abs(agent.Path()) // the command may change its directory
 			script := runner.Script{
-				Line: o.exec, Timeout: eventhandler.DefaultTimeout,
+				Line: o.exec, Timeout: o.runTimeout,
 				Env:    []string{"PARLEY_SOCKET=" + path, "PARLEY_AGENT=", "PARLEY_CONTEXT="},
 				Stdout: c.Stdout, Log: func(line string) { c.Say("%s", line) },
 			}
