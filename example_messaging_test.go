@@ -170,6 +170,30 @@ func ExampleBroadcast() {
 	// handled by [shop] error: <nil>
 }
 
+// A query asks every member of a group, and yields each reply as it arrives.
+func ExampleAskAll() {
+	ctx := context.Background()
+	mux := parley.NewMux()
+	shop, till := shopAndTill(mux)
+	defer shop.Close()
+	defer till.Close()
+	check(shop.Enter("stores"))
+	check(till.Cluster.WaitForNode(ctx, "@stores"))
+
+	parley.Handle(mux, "stock", func(_ context.Context, _ parley.Message, item string) (int, error) {
+		return 12, nil
+	})
+	for reply, err := range parley.AskAll[int](ctx, till, "@stores", "stock", "tea", parley.QueryOptions{}) {
+		if err != nil {
+			fmt.Println(err) // the error names the node and the outcome
+			continue
+		}
+		fmt.Println(reply.Node, "has", reply.Value)
+	}
+	// Output:
+	// shop has 12
+}
+
 // A stored message waits for its receiver, whose writes to the inbox take effect exactly once.
 func ExamplePut() {
 	ctx := context.Background()

@@ -1,0 +1,44 @@
+package session_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
+)
+
+func TestAudienceFrame(t *testing.T) {
+	a, _ := startPair(t)
+	p := a.connect()
+	p.say(`{"type":"audience","ref":1}`)
+	if got := p.hear(frame.TypeResult).Audience; got == nil || !slices.Equal(got.Nodes, []string{"a", "b"}) {
+		t.Errorf("all nodes: got %+v", got)
+	}
+	p.say(`{"type":"audience","ref":2,"to":"@none"}`)
+	p.hearFault(api.CodeEmptyGroup, api.NotDelivered)
+	for _, to := range []string{"", "b"} {
+		p.say(`{"type":"audience","ref":3,"to":%q}`, to)
+		p.hearFault(api.CodeUsage, "")
+	}
+}
+
+func TestOutputOfAFailedCommandReachesOnlyClientsThatAskForIt(t *testing.T) {
+	a, b := startPair(t)
+	command := b.connect()
+	command.say(`{"type":"listen","ref":1,"answer":true}`)
+	command.hear(frame.TypeAttached)
+	output := strings.Repeat("x", 500_000)
+	for hello, want := range map[string]string{`{"type":"hello","raw":true,"outputs":true}`: output, `{"type":"hello","raw":true}`: ""} {
+		caller := a.connectWith(hello)
+		for range 3 { // later requests take the fast path
+			caller.call(1, api.KindRequest, "b", "t", nil)
+			command.say(`{"type":"answer","ref":1,"seq":%d,"error":"why","exit_code":3,"body":%q}`, command.hear(frame.TypeMessage).Seq, output)
+			got := caller.hearFault(api.CodeHandlerFailed, api.HandlerFailed)
+			if got.Error.ExitCode != 3 || string(got.Reply) != want {
+				t.Errorf("after %s: exit code %d and %d bytes", hello, got.Error.ExitCode, len(got.Reply))
+			}
+		}
+	}
+}

@@ -1,0 +1,49 @@
+//go:build integration
+
+package released
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+func TestQueriesWithAReleasedNode(t *testing.T) {
+	needHistory(t)
+	t.Parallel()
+	eachRelease(t, func(t *testing.T, r release) {
+		const command = `grep good || { head -c 500000 /dev/zero | tr '\0' x; echo why >&2; exit 3; }`
+		m, program := harness.NewMachine(t), r.build(t)
+		today := m.Agent("today", "--tag", "role=web")
+		releasedAgent(m, program, "old", "--tag", "role=web", "--join", today.Addr)
+		m.Start(program, "listen", "--agent", "old", "--topic", "t", "--exec", command).Await("listening")
+		m.Parley("listen", "--agent", "old", "--topic", "u", "--exec", command).Await("listening") // today's command at the released agent
+		today.Parley("listen", "--topic", "t", "--topic", "u", "--exec", command).Await("listening")
+
+		for _, topic := range []string{"t", "u"} {
+			query := []string{"request", "--all", "--wait", "--timeout", "1m", "--parallel", "1", "--topic", topic}
+			contains(t, today.Parley(append(query, "@role=web", "good")...).End(0), "old: good\ntoday: good\n")
+			fromOld, fromToday, _ := strings.Cut(today.Parley(append(query, "--json", "bad")...).End(6), "\n")
+			contains(t, fromOld, `"node":"old","outcome":"HANDLER FAILED"`, "exit status 3")
+			contains(t, fromToday, `"exit_code":3`, `"body":"xxx`)
+			if strings.Contains(fromOld, "exit_code") {
+				t.Errorf("the released node reports an exit code: %s", fromOld)
+			}
+		}
+
+		// Today's command asks through the released agent.
+		contains(t, m.Parley("request", "--agent", "old", "--all", "--timeout", "1m", "--parallel", "1", "--topic", "t", "good").End(0), "old: good\ntoday: good\n")
+		if r.version >= v02 {
+			contains(t, m.Parley("request", "--agent", "old", "--all", "--timeout", "1m", "--topic", "t", "@role=web", "good").End(0), "old: good\n", "today: good\n")
+			m.Parley("request", "--agent", "old", "--all", "@role=db", "good").End(3)
+		}
+
+		// The released node and the released command ignore the output.
+		for _, agent := range []string{"old", "today"} {
+			failed := m.Start(program, "request", "--agent", agent, "--timeout", "1m", "--topic", "t", "today", "bad")
+			failed.End(7)
+			contains(t, failed.Err(), "HANDLER FAILED", "why (exit status 3)")
+		}
+	})
+}
