@@ -17,6 +17,7 @@ from ._listener import Listener
 from ._maps import Hold, Map, Watch
 from ._members import Member
 from ._messages import Message, Published, Receipt, Reply, Stored
+from ._query import NodeResult
 from ._subscription import Subscription
 
 __version__ = "0.4.0"
@@ -27,7 +28,7 @@ __all__ = [
     "HANDLER_FAILED", "NOT_DELIVERED", "UNKNOWN",
     "AgentError", "Error", "HandlerError", "JobCancelledError", "JobFailedError", "NoReceiverError", "NoResultError", "NotFoundError",
     "PartialError", "RefusedError", "TooLargeError", "UsageError",
-    "Change", "Client", "Hold", "Job", "JobStatus", "Listener", "Map", "Member", "Message", "Never", "NotNow", "Published", "Receipt", "Reply",
-    "Stored", "StoredJob", "Subscription", "Watch",
+    "Change", "Client", "Hold", "Job", "JobStatus", "Listener", "Map", "Member", "Message", "Never", "NodeResult", "NotNow", "Published",
+    "Receipt", "Reply", "Stored", "StoredJob", "Subscription", "Watch",
     "blocking", "connect",
 ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Callable, Generator, Iterable, Literal, Mapping, Sequence, overload
+from typing import TYPE_CHECKING, Any, AsyncGenerator, Callable, Generator, Iterable, Literal, Mapping, Sequence, overload
 
 from ._arguments import (
     Key, Seconds, Timeout, call_timeout, duration, group_name, job_options, message_options, require_plain, seconds, text, texts, time_limit,
@@ -22,6 +22,7 @@ from ._map_access import MapAccess
 from ._maps import Map
 from ._members import Member, list_members
 from ._messages import Published, Receipt, Reply
+from ._query import DEFAULT_PARALLEL, NodeResult, Query
 from ._receivers import CLEANUP_SECONDS, Handler, OnLagged, Receiver
 from ._session import Frame
 from ._signals import stop_on_signals
@@ -128,6 +129,23 @@ class Client:
             more = message_options(headers, ttl, key, owner, wait=wait, idempotent=idempotent)
         result, reply = await self._connection.call("request", node, topic, encode_body(body, self._encode), timeout, more)
         return Reply(result.get("node", node), reply)
+
+    def request_all(self, topic: str, body: object = None, *, timeout: Timeout = DEFAULT_TIMEOUT,
+                    headers: Mapping[str, str] | None = None, to: str | None = None, wait: bool = False, ttl: Seconds | None = None,
+                    key: Key | None = None, idempotent: bool = False, parallel: int = DEFAULT_PARALLEL,
+                    fail_fast: bool = False) -> AsyncGenerator[NodeResult, None]:
+        """Send a request to all nodes, including the agent's own, or to every node in the group to, such as "@role=web".
+
+        Iterate over the result with "async for", which starts the query. It yields exactly one NodeResult for each
+        node: first the nodes that are known to be unreachable, then the requests as they finish, and finally the nodes
+        that were skipped. Only a failure of the whole query, such as an empty group, raises Error.
+
+        Up to parallel requests run concurrently, and timeout applies to each one. With fail_fast, no request starts
+        after a node has failed. Leaving the loop cancels the running requests; if you keep a reference to the
+        iterator, call its aclose method.
+        """
+        more = message_options(headers, ttl, key, wait=wait, idempotent=idempotent)
+        return Query(self._connection, to, topic, encode_body(body, self._encode), timeout, more, parallel, fail_fast).results()
 
     async def outbox(self, node: str, topic: str, body: object = None, *, timeout: Timeout = DEFAULT_TIMEOUT,
                      headers: Mapping[str, str] | None = None, ttl: Seconds | None = None, key: Key | None = None,

@@ -9,7 +9,7 @@ import weakref
 from collections import deque
 from typing import Any, Callable, Protocol, Sequence
 
-from ._arguments import Timeout, call_timeout, require_plain
+from ._arguments import FOREVER_SECONDS, Timeout, call_timeout, require_plain
 from ._dialer import FIRST_PAUSE, Dialer, jittered
 from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, ErrorLog, failure, log
 from ._frames import DEFAULT_TIMEOUT, plain_template, template
@@ -262,11 +262,17 @@ class Connection:
         lane = window.publishes
         return lane if lane.bytes + size + OVERHEAD <= window.free_bytes else None
 
+    async def wait_for_window(self, what: str, key: LaneKey, size: int, timeout: float) -> Lane[Session]:
+        """Wait until a lane has room for a call whose timeout has not started. timeout limits only the wait for a session."""
+        deadline = asyncio.get_running_loop().time() + timeout
+        return await self.wait_for_room(what, key, size, deadline, quiet=False, outage_timeout=timeout)
+
     async def wait_for_room(self, what: str, key: LaneKey, size: int, deadline: float, quiet: bool,
-                            has_own_timeout: bool = False) -> Lane[Session]:
+                            has_own_timeout: bool = False, outage_timeout: float | None = None) -> Lane[Session]:
         """Wait in the line of a lane until it has room.
 
         A quiet message has a deadline only while there is no session, or if it has its own timeout and the agent is frozen.
+        With outage_timeout, the only deadline is that long after each loss of the session.
         """
         self.require_own_loop()
         woken = asyncio.Event()
@@ -282,6 +288,11 @@ class Connection:
             timer = self._loop.call_at(deadline + 0.001, woken.set)
             while not self._closed:
                 session = self.session
+                if outage_timeout is not None:
+                    now = self._loop.time()
+                    deadline = now + FOREVER_SECONDS if session else min(deadline, now + outage_timeout)
+                    timer.cancel()
+                    timer = self._loop.call_at(deadline + 0.001, woken.set)
                 if session and size > session.message_bytes:
                     raise failure("too_large", what, NOT_DELIVERED, f"{size} bytes is too large; the limit is {session.message_bytes}")
                 if self._loop.time() >= deadline:
@@ -327,12 +338,13 @@ class Connection:
             for woken in line:
                 woken.set()
 
-    async def call(self, kind: str, node: str | None, topic: str, body: bytes, limit: Timeout, more: dict[str, Any] | None) -> Result:
-        """Make a call, by the rules for a connection that ends, and return its result."""
+    async def call(self, kind: str, node: str | None, topic: str, body: bytes, limit: Timeout, more: dict[str, Any] | None,
+                   lane: Lane[Session] | None = None) -> Result:
+        """Make a call, by the rules for a connection that ends, and return its result. Pass lane if wait_for_window has just returned it."""
         timeout = DEFAULT_TIMEOUT if limit is DEFAULT_TIMEOUT else call_timeout(limit)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout
-        lane = self.lane_with_room((kind, node), len(body))
+        lane = lane or self.lane_with_room((kind, node), len(body))
         if lane and loop is not self._loop:
             self.require_own_loop()
         maybe_handled_by = None  # the instance of the agent that got the call and gave no answer

@@ -27,6 +27,10 @@ class Error(Exception):
     """The group member that received the message."""
     failed: dict[str, Error]
     """If the code is "partial", the error for each node that failed."""
+    exit_code: int | None
+    """If a request failed because its handler's command did, the command's exit code. None if the agent or the receiver is too old."""
+    output: bytes | None
+    """The standard output of that command, which may be empty. None if exit_code is None."""
 
     def __new__(cls, *args: Any, **kwargs: Any) -> Error:
         chosen = _CLASSES.get(args[0] if args else kwargs.get("code", ""), cls) if cls is Error else cls
@@ -40,6 +44,8 @@ class Error(Exception):
         self.outcome = outcome
         self.node = None
         self.failed = {}
+        self.exit_code = None
+        self.output = None
 
     def __str__(self) -> str:
         return self.message
@@ -125,10 +131,13 @@ def drop_outcome(error: Error) -> None:
     error.args = (error.code, error.message, None)
 
 
-def decode_error(fields: dict[str, Any], node: str | None = None) -> Error:
-    """Return the Error for an error object of the protocol."""
+def decode_error(fields: dict[str, Any], node: str | None = None, body: bytes = b"") -> Error:
+    """Return the Error for an error object of the protocol. node and body are those of its fault frame."""
     error = Error(fields.get("code", "internal"), fields.get("message", ""), fields.get("outcome"))
     error.node = node
+    if "exit_code" in fields:
+        error.exit_code = fields["exit_code"]
+        error.output = body
     receipt = fields.get("receipt") or fields.get("published") or {}
     for name, at_node in {**receipt.get("unreached", {}), **receipt.get("failed", {})}.items():
         error.failed[name] = Error(at_node.get("code", "internal"), at_node.get("error", ""), at_node.get("outcome"))

@@ -14,6 +14,7 @@ from ._messages import Head, Message, received
 from ._window import OVERHEAD, Lane, LaneKey, Window
 
 JOBS_VERSION = 5  # the first of the protocol with results, delays, handles and members
+QUERIES_VERSION = 6  # the first with the audience frame
 PROBE_SECONDS = 1.0  # after which an agent that leaves a probe unanswered counts as frozen
 SILENT = "the agent is not responding; check whether it is suspended or overloaded"
 
@@ -22,7 +23,7 @@ _CACHED_HEADS = 1024
 FROZEN_SECONDS = 5  # after its timeout, a call no longer waits even for an agent that answers probes
 _TICKS_TO_PROBE = 15
 _TICKS_TO_GIVE_UP = 60
-_HELLO = frame("hello", raw=True, pings=True, marks=True, results=True, language="python")
+_HELLO = frame("hello", raw=True, pings=True, marks=True, results=True, outputs=True, language="python")
 _SIGN_OF_LIFE = b"\n"
 
 _parse = json.JSONDecoder().raw_decode
@@ -423,7 +424,7 @@ class Session:
             self.window.flushed(ref, decode_error(fields["error"]).message if "error" in fields else None)
         elif answer := self._finish_call(ref):
             if "error" in fields:
-                answer.set_exception(decode_error(fields["error"], fields.get("node")))
+                answer.set_exception(decode_error(fields["error"], fields.get("node"), body))
             else:
                 answer.set_result((fields, body))
 

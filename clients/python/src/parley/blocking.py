@@ -12,9 +12,9 @@ import contextlib
 import functools
 import inspect
 import weakref
-from typing import TYPE_CHECKING, Any, Callable, Coroutine, Iterable, Literal, Mapping, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Callable, Coroutine, Generator, Iterable, Literal, Mapping, TypeVar, overload
 
-from ._arguments import Seconds, Timeout, call_timeout, require_plain, time_limit
+from ._arguments import Key, Seconds, Timeout, call_timeout, message_options, require_plain, time_limit
 from ._blocking_parts import Hold, Job, Listener, Map, StoredJob, Subscription, Watch
 from ._client import Client as AsyncClient, connect as async_connect
 from ._engines import Engine, Engines
@@ -25,6 +25,7 @@ from ._jobs import StoredJob as AsyncStoredJob
 from ._listener import Listener as AsyncListener
 from ._loop_thread import inherited_error
 from ._messages import Published
+from ._query import DEFAULT_PARALLEL, NodeResult, Query
 from ._receivers import Handler, OnLagged
 from ._signals import stop_on_signals
 from ._token import Token
@@ -164,6 +165,28 @@ class Client:
         This returns once the message would survive the program's exit. Through a gateway, that takes one round trip.
         """
         return self._publish(topic, body, timeout=timeout, headers=headers, keep=keep, acked=acked, require=require, confirm=confirm)
+
+    def request_all(self, topic: str, body: object = None, *, timeout: Timeout = DEFAULT_TIMEOUT,
+                    headers: Mapping[str, str] | None = None, to: str | None = None, wait: bool = False, ttl: Seconds | None = None,
+                    key: Key | None = None, idempotent: bool = False, parallel: int = DEFAULT_PARALLEL,
+                    fail_fast: bool = False) -> Generator[NodeResult, None, None]:
+        """Send a request to all nodes, or to every node in the group to, and yield each node's result. See parley.Client.request_all.
+
+        Iterate with "for", which starts the query. Leaving the loop cancels the running requests; if you keep a
+        reference to the iterator, call its close method.
+        """
+        engine = self._engines.current()
+        more = message_options(headers, ttl, key, wait=wait, idempotent=idempotent)
+        query = Query(engine.connection, to, topic, encode_body(body, engine.client._encode), timeout, more, parallel, fail_fast)
+        return self._results(engine, query)
+
+    def _results(self, engine: Engine, query: Query) -> Generator[NodeResult, None, None]:
+        """Yield the results of a query. As a method, the generator keeps the client from being garbage collected."""
+        try:
+            while result := engine.loop.run(query.next()):
+                yield result
+        finally:
+            engine.loop.soon(query.cancel)
 
     def job(self, id: str) -> Job:
         """Return a handle for a job that was stored on this agent, by any program. This does not contact the agent.

@@ -1,0 +1,148 @@
+"""Queries, which send a request to every node of a group or of the cluster. Both clients use this scheduler."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from dataclasses import dataclass
+from typing import AsyncGenerator
+
+from ._arguments import Timeout, call_timeout, duration, text, wrong
+from ._asking import ask
+from ._connection import Connection
+from ._errors import NOT_DELIVERED, Error, failure
+from ._frames import call_template, options, template
+from ._messages import Reply
+from ._session import QUERIES_VERSION, Frame, Result, Session
+from ._window import Lane
+
+DEFAULT_PARALLEL = 32
+_MAX_PARALLEL = 1024
+
+
+@dataclass(frozen=True)
+class NodeResult:
+    """The result of request_all at one node. Exactly one of reply and error is None."""
+
+    node: str
+    reply: Reply | None
+    error: Error | None
+
+
+class Query:
+    """One run of request_all. The constructor validates the arguments in any thread, and the methods run in the event loop."""
+
+    _finished: asyncio.Queue[asyncio.Task[NodeResult]]  # created with the audience, because Python 3.9 binds it to the current loop
+
+    def __init__(self, connection: Connection, to: str | None, topic: str, body: bytes, timeout: Timeout, fields: Frame,
+                 parallel: int, fail_fast: bool) -> None:
+        if to is not None and not text("to", to).startswith("@"):
+            raise wrong("to", to, 'a group such as "@workers" or "@role=web", or None for all nodes')
+        if isinstance(parallel, bool) or not isinstance(parallel, int) or not 1 <= parallel <= _MAX_PARALLEL:
+            raise wrong("parallel", parallel, f"an int from 1 to {_MAX_PARALLEL}")
+        if fail_fast and fail_fast is not True:
+            raise wrong("fail_fast", fail_fast, "True or False")
+        self._timeout = call_timeout(timeout)
+        template("request", "", topic, self._timeout, False, fields)  # a frame that cannot be encoded fails the whole query
+        self._connection = connection
+        self._to = to
+        self._topic = topic
+        self._body = body
+        self._fields = fields
+        self._parallel = parallel
+        self._fail_fast = fail_fast
+
+        self._has_audience = False
+        self._unreached: deque[NodeResult] = deque()
+        self._pending: deque[str] = deque()  # the nodes that have not had a slot
+        self._slots: set[asyncio.Task[NodeResult]] = set()  # the requests whose results have not been returned
+        self._unsent: dict[str, asyncio.Task[NodeResult]] = {}  # the requests that have a slot, and wait for the session's window
+        self._stop_reason = ""
+
+    async def results(self) -> AsyncGenerator[NodeResult, None]:
+        try:
+            while result := await self.next():
+                yield result
+        finally:
+            self.cancel()
+
+    async def next(self) -> NodeResult | None:
+        """Return the next result, or None after the last.
+
+        Only this method fills free slots, so a request's successor cannot start before the caller has processed its result.
+        """
+        if not self._has_audience:
+            await self._find_audience()
+        if self._unreached:
+            return self._unreached.popleft()
+        while self._pending and len(self._slots) < self._parallel and not self._stop_reason:
+            self._start(self._pending.popleft())
+        while self._slots:
+            task = await self._finished.get()
+            self._slots.remove(task)
+            if not (task.cancelled() and task in self._unsent.values()):
+                return task.result()
+        self._pending.extendleft(reversed(self._unsent))
+        self._unsent.clear()
+        if not self._pending:
+            return None
+        node = self._pending.popleft()
+        return NodeResult(node, None, failure("canceled", f"request to {node}", NOT_DELIVERED, f"not sent: {self._stop_reason}"))
+
+    def cancel(self) -> None:
+        """Cancel the running requests. The caller must not call next afterwards."""
+        for task in self._slots:
+            task.cancel()
+
+    async def _find_audience(self) -> None:
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self._timeout
+        what = f"request to {self._to or 'all nodes'}"
+
+        def begin(lane: Lane[Session]) -> tuple[int, asyncio.Future[Result]]:
+            session = lane.session
+            session.require_version(QUERIES_VERSION, "request_all()")
+            if len(self._body) > session.message_bytes:
+                raise failure("too_large", what, NOT_DELIVERED, f"{len(self._body)} bytes is too large; the limit is {session.message_bytes}")
+            fields = options(to=self._to, topic=self._topic, wait=self._fields.get("wait"), timeout=duration(deadline - loop.time()))
+            return session.call(lane, call_template("audience", fields), b"", deadline)
+
+        try:
+            result, _ = await ask(self._connection, what, ("audience", None), 0, deadline, begin, may_repeat=True)
+        except Error as e:
+            if e.outcome in (None, NOT_DELIVERED):
+                raise
+            # No request has been sent yet, whatever happened to this call.
+            raise Error(e.code, e.message.replace(f"({e.outcome})", f"({NOT_DELIVERED})", 1), NOT_DELIVERED) from None
+        self._has_audience = True
+        self._finished = asyncio.Queue()
+        self._pending.extend(result["audience"].get("nodes", ()))
+        for node, cause in sorted(result["audience"].get("unreached", {}).items()):
+            error = failure(cause.get("code", "internal"), f"request to {node}", cause["outcome"], cause["error"])
+            self._unreached.append(self._failed(node, error))
+
+    def _start(self, node: str) -> None:
+        task = asyncio.create_task(self._request(node), name="parley query")
+        task.add_done_callback(self._finished.put_nowait)
+        self._slots.add(task)
+        self._unsent[node] = task
+
+    async def _request(self, node: str) -> NodeResult:
+        connection = self._connection
+        try:
+            lane = await connection.wait_for_window(f"request to {node}", ("request", node), len(self._body), self._timeout)
+            del self._unsent[node]
+            result, body = await connection.call("request", node, self._topic, self._body, self._timeout, self._fields, lane)
+        except Error as e:
+            self._unsent.pop(node, None)
+            e.outcome = e.outcome or NOT_DELIVERED  # the agent has refused the call itself, as it does while it is joining
+            return self._failed(node, e.with_traceback(None))  # the traceback's reference cycle would keep a large output in memory
+        return NodeResult(node, Reply(result.get("node", node), body), None)
+
+    def _failed(self, node: str, error: Error) -> NodeResult:
+        """Return the result for a failure. With fail_fast, stop the query now, because the caller may read other results first."""
+        if self._fail_fast and not self._stop_reason:
+            self._stop_reason = f"the query stopped after {node} failed"
+            for task in self._unsent.values():
+                task.cancel()
+        return NodeResult(node, None, error)

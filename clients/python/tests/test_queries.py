@@ -1,0 +1,264 @@
+"""request_all in both clients, and the exit code and output of a failed command."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import pickle
+import secrets
+import subprocess
+from typing import Any, AsyncIterator, Callable
+
+import parley
+from agents import LIMIT, TOKEN, Agent, AsyncCase, Gate, Machine, until, wait_for
+from parley import HANDLER_FAILED, NOT_DELIVERED, UNKNOWN, NodeResult
+
+MIB = 1 << 20
+BINARY = bytes(range(256)) * (MIB // 256)
+SKIPPED = ("canceled", NOT_DELIVERED)
+TIMEOUTS = (0.25, 1, 4, 16)  # a busy machine may miss a short timeout, so a test tries longer ones
+
+
+def start_cluster(cleanup: Callable[..., None]) -> dict[str, Agent]:
+    """Start the agent a, and b, c and d with the tag role=web."""
+    machine = Machine(cleanup)
+    agents = {"a": machine.agent("a")}
+    seed = agents["a"].info()["addr"]
+    for name in "bcd":
+        agents[name] = machine.agent(name, "--join", seed, "--tag", "role=web")
+    with parley.blocking.connect(agent="a") as client:
+        wait_for(lambda: sum("role" in member.tags for member in client.members(timeout=LIMIT)) == 3)
+    return agents
+
+
+def summary(result: NodeResult) -> tuple[str, object]:
+    if result.error:
+        assert result.reply is None
+        return result.node, (result.error.code, result.error.outcome)
+    assert result.reply and result.reply.node == result.node
+    return result.node, result.reply.text
+
+
+async def collect(results: AsyncIterator[NodeResult]) -> list[NodeResult]:
+    return [result async for result in results]
+
+
+async def summaries(results: AsyncIterator[NodeResult]) -> list[tuple[str, object]]:
+    return [summary(result) async for result in results]
+
+
+class QueryCase(AsyncCase):
+    agents: dict[str, Agent]
+
+    async def asyncSetUp(self) -> None:
+        await super().asyncSetUp()
+        self.clients = {name: await self.connect(agent=name) for name in self.agents}
+        self.client = self.clients["a"]
+        self.topic = secrets.token_hex(4)
+
+    def query(self, body: object = "ok", **options: Any) -> AsyncIterator[NodeResult]:
+        options = {"to": "@role=web", "timeout": LIMIT, **options}
+        return self.client.request_all(self.topic, body, **options)
+
+    async def echo(self, nodes: str) -> None:
+        for node in nodes:
+            await self.clients[node].listen(self.topic, lambda m: m.body)
+
+    async def gates(self, nodes: str) -> list[Gate]:
+        gates = [Gate() for _ in nodes]
+        for node, gate in zip(nodes, gates):
+            await self.clients[node].listen(self.topic, gate, slots=2)
+        return gates
+
+    async def assert_not_asked(self, node: str, gate: Gate) -> None:
+        """Check that a later request is the first to arrive at a node."""
+        gate.opened.set()
+        await self.client.request(node, self.topic, "later", timeout=LIMIT)
+        self.assertEqual([m.text for m in gate.began], ["later"])
+
+    def shrink_window(self) -> None:
+        """Leave room for one body of 1 MiB. Filling the real window would take 16 agents."""
+        assert self.client._connection.session
+        self.client._connection.session.window.free_bytes = MIB * 3 // 2
+
+
+class Queries(QueryCase):
+    @classmethod
+    def setUpClass(cls) -> None:
+        cls.agents = start_cluster(cls.addClassCleanup)
+
+    async def test_cluster_tag_and_group(self) -> None:
+        for client in self.clients.values():
+            await client.listen(self.topic, lambda m: m.json()["n"] + m.headers["trace"])
+        options: dict[str, Any] = {"body": {"n": "1"}, "headers": {"trace": "2"}, "ttl": LIMIT, "idempotent": True}
+        for to, nodes in [(None, "abcd"), ("@role=web", "bcd")]:
+            self.assertEqual(sorted(await summaries(self.query(to=to, **options))), [(node, "12") for node in nodes])
+        waiting = asyncio.create_task(summaries(self.query(to="@" + self.topic, wait=True, **options)))
+        await self.clients["c"].listen("other", print, group=self.topic)
+        self.assertEqual(await waiting, [("c", "12")])
+
+    async def test_key_applies_to_each_node(self) -> None:
+        runs: list[parley.Message] = []
+        for node in "bcd":
+            await self.clients[node].listen(self.topic, runs.append)
+        for _ in range(2):
+            self.assertEqual(sorted(await summaries(self.query(key=self.topic))), [(node, "") for node in "bcd"])
+        self.assertEqual(len(runs), 3)
+
+    async def test_failures_of_the_whole_query(self) -> None:
+        wrong: list[tuple[str, Any]] = [
+            ("to", ""), ("to", "b"), ("to", False), ("parallel", 0), ("parallel", 1025), ("parallel", 1.5), ("fail_fast", "no"), ("ttl", 0),
+        ]
+        for name, value in wrong:
+            with self.assertRaisesRegex(parley.UsageError, name):
+                self.query(**{name: value})
+        self.assertRaises(TypeError, self.query, owner="ada")
+        await self.fails(collect(self.query(to="@nobody")), "empty_group", NOT_DELIVERED)
+        await self.fails(collect(self.query(BINARY + b"!")), "too_large", NOT_DELIVERED)
+        assert self.client._connection.session
+        self.client._connection.session.version = 5
+        error = await self.fails(collect(self.query()), "agent_too_old", NOT_DELIVERED)
+        self.assertIn("too old for request_all()", error.message)
+
+    async def test_failed_command(self) -> None:
+        agent = self.agents["b"]
+        command = [agent.machine.program, "listen", "--socket", agent.socket, "--topic", self.topic, "--exec", "cat; exit 3"]
+        listener = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        self.addCleanup(listener.wait)
+        self.addCleanup(listener.kill)
+        await self.clients["c"].listen(self.topic, lambda m: 1 / 0)
+        await self.echo("d")
+        for self.client in (self.client, await self.connect(url=self.agents["a"].info()["http"]["url"], token=TOKEN)):
+            for body in (b"", b"text\n", BINARY[1024:]):  # the exit code shares the limit of 1 MiB
+                error = await self.fails(self.client.request("b", self.topic, body, wait=True, timeout=LIMIT), "handler_failed", HANDLER_FAILED)
+                errors = {r.node: r.error for r in await collect(self.query(body)) if r.error}
+                for e in (error, errors["b"], pickle.loads(pickle.dumps(error))):
+                    self.assertEqual((type(e), e.exit_code, e.output == body), (parley.HandlerError, 3, True))
+                self.assertEqual((sorted(errors), errors["c"].exit_code, errors["c"].output), (["b", "c"], None, None))
+
+    async def test_request_keeps_its_slot_until_its_result_is_taken(self) -> None:
+        b, c, d = await self.gates("bcd")
+        results = self.query(parallel=2)
+        first = asyncio.ensure_future(results.__anext__())
+        await until(lambda: b.began and c.began)
+        c.opened.set()
+        self.assertEqual(summary(await first), ("c", "ok"))
+        await self.assert_not_asked("d", d)
+        self.assertEqual(summary(await results.__anext__()), ("d", "ok"))
+        b.opened.set()
+        self.assertEqual(await summaries(results), [("b", "ok")])
+
+    async def test_fail_fast_lets_running_requests_finish(self) -> None:
+        b, d = await self.gates("bd")
+        results = self.query(parallel=2, fail_fast=True)
+        self.assertEqual(summary(await results.__anext__()), ("c", ("no_listener", NOT_DELIVERED)))
+        b.opened.set()
+        d.opened.set()
+        self.assertEqual(await summaries(results), [("b", "ok"), ("d", SKIPPED)])
+        await self.assert_not_asked("d", d)
+
+    async def test_fail_fast_skips_requests_that_wait_for_the_window(self) -> None:
+        await self.echo("cd")
+        self.shrink_window()
+        results = await summaries(self.query(bytes(MIB), fail_fast=True))
+        self.assertEqual(results, [("b", ("no_listener", NOT_DELIVERED)), ("c", SKIPPED), ("d", SKIPPED)])
+
+    async def test_leaving_the_loop(self) -> None:
+        await self.echo("b")
+        c, d = await self.gates("cd")
+        async for _ in self.query(parallel=2):
+            await until(lambda: c.began)
+            break
+        await until(lambda: c.cancelled)
+        await self.assert_not_asked("d", d)
+
+    async def test_client_closes(self) -> None:
+        gate, = await self.gates("b")
+        self.shrink_window()
+        results = asyncio.create_task(summaries(self.query(bytes(MIB), parallel=2)))
+        await until(lambda: gate.began)
+        await self.client.close()
+        self.assertEqual(sorted(await results), [("b", ("agent_unreachable", UNKNOWN)), ("c", SKIPPED), ("d", ("usage", NOT_DELIVERED))])
+
+    async def test_blocking_client(self) -> None:
+        await self.echo("b")
+        c, d = await self.gates("cd")
+        client = parley.blocking.connect(agent="a")
+        self.addCleanup(client.close)
+
+        def leave_early() -> None:
+            for _ in client.request_all(self.topic, to="@role=web", parallel=2, timeout=LIMIT):
+                wait_for(lambda: c.began)
+                break
+
+        await asyncio.to_thread(leave_early)
+        await until(lambda: c.cancelled)
+        await self.assert_not_asked("d", d)
+        c.opened.set()
+        results = await asyncio.to_thread(lambda: [summary(r) for r in client.request_all(self.topic, [1], parallel=1, timeout=LIMIT)])
+        self.assertEqual(results, [("a", ("no_listener", NOT_DELIVERED)), ("b", "[1]"), ("c", "[1]"), ("d", "[1]")])
+        self.assertRaises(parley.UsageError, client.request_all, self.topic, to="")
+        self.assertRaises(parley.NoReceiverError, list, client.request_all(self.topic, to="@nobody", timeout=LIMIT))
+
+    async def test_large_bodies_exceed_the_window(self) -> None:
+        await self.echo("abcd")
+        for results in await asyncio.gather(*(collect(self.query(BINARY, to=None)) for _ in range(8))):
+            self.assertEqual(sorted(r.node for r in results if r.reply and r.reply.body == BINARY), list("abcd"))
+
+    async def test_waiting_for_the_window_is_not_part_of_the_timeout(self) -> None:
+        await self.gates("b")
+        await self.echo("cd")
+        self.shrink_window()
+        for timeout in TIMEOUTS:
+            with contextlib.suppress(parley.TimeoutError):
+                if [r.node for r in await collect(self.query(BINARY, timeout=timeout)) if r.reply] == ["c", "d"]:
+                    return
+        self.fail("c and d did not answer")
+
+
+class Faults(QueryCase):
+    def setUp(self) -> None:
+        self.agents = start_cluster(self.addCleanup)
+
+    async def test_nodes_that_are_down(self) -> None:
+        await self.echo("b")
+        for name in "dc":
+            await asyncio.to_thread(self.agents[name].stop)
+        await until(lambda: self.agents["a"].run("members", "--json").count('"left"') == 2)
+        down = [(node, ("node_left", NOT_DELIVERED)) for node in "cd"]
+        results = await collect(self.query())
+        self.assertEqual([summary(r) for r in results], [*down, ("b", "ok")])
+        self.assertIsInstance(results[0].error, parley.NoReceiverError)
+        self.assertEqual(await summaries(self.query(fail_fast=True)), [*down, ("b", SKIPPED)])
+
+    async def test_frozen_node_does_not_use_up_the_time_of_others(self) -> None:
+        await self.echo("bcd")
+        self.agents["b"].freeze()
+        for timeout in TIMEOUTS:
+            with contextlib.suppress(parley.TimeoutError):
+                results = await collect(self.query(parallel=1, timeout=timeout))
+                if [(r.node, bool(r.reply)) for r in results] == [("b", False), ("c", True), ("d", True)]:
+                    return
+        self.fail("c and d did not answer")
+
+    async def test_agent_dies(self) -> None:
+        for timeout in TIMEOUTS:
+            results = self.query(parallel=1, timeout=timeout)
+            with contextlib.suppress(parley.TimeoutError):
+                await results.__anext__()
+                break
+        self.agents["a"].kill()
+        await until(lambda: not self.client.connected)
+        self.assertEqual(await summaries(results), [(node, ("agent_unreachable", NOT_DELIVERED)) for node in "cd"])
+
+    async def test_agent_restarts(self) -> None:
+        gate, = await self.gates("b")
+        await self.echo("cd")
+        self.shrink_window()
+        results = asyncio.create_task(collect(self.query(BINARY, parallel=2, wait=True)))
+        await until(lambda: gate.began)
+        self.agents["a"].kill()
+        self.agents["a"].flags = ("--join", self.agents["b"].info()["addr"])
+        self.agents["a"].start()
+        outcomes = sorted((r.node, r.error and r.error.outcome) for r in await results)
+        self.assertEqual(outcomes, [("b", UNKNOWN), ("c", None), ("d", None)])
