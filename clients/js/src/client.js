@@ -5,11 +5,12 @@ import { NO_BYTES, Reply } from "./classes.js";
 import { Connection, DEFAULT_TIMEOUT } from "./connection.js";
 import { HANDLER, Listener, Subscription } from "./consumers.js";
 import { NOT_DELIVERED, ParleyError, UNKNOWN, atCaller } from "./errors.js";
+import { Fanout } from "./fanout.js";
 import { JOBS_VERSION } from "./frames.js";
 import { Job, withHandle } from "./job-handle.js";
 import { MapAccess } from "./map-access.js";
 import { SharedMap } from "./maps.js";
-import { graceOf, listenFields, outgoing, queryOptions, subscribeFields } from "./options.js";
+import { fanoutPlan, graceOf, listenFields, outgoing, queryOptions, subscribeFields } from "./options.js";
 import { query } from "./queries.js";
 import { Receiver } from "./receivers.js";
 import { Deferred, waitAtMost } from "./waiting.js";
@@ -102,6 +103,11 @@ class Client {
   async request(node, topic, body, options) {
     const result = await this.#connection.call(outgoing({ type: "request", node, topic }, body, options, this.#encode));
     return new Reply(result.node ?? node, result.body);
+  }
+
+  /** @type {PublicClient["requestAll"]} */
+  requestAll(topic, body, options) {
+    return new Fanout(this.#connection, fanoutPlan(topic, body, options, this.#encode)).results();
   }
 
   /** @type {PublicClient["outbox"]} */

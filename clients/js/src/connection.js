@@ -284,13 +284,25 @@ export class Connection {
   }
 
   /**
+   * Like withRoom, for a call whose timeout has not started. The timeout limits only the wait for a session.
+   * @template T
+   * @param {Outgoing} message
+   * @param {(session: Session) => Promise<T>} write
+   * @returns {Promise<T>}
+   */
+  async withWindow(message, write) {
+    return await this.#waitForRoom(message, Infinity, false, write, message.timeout);
+  }
+
+  /**
    * @template T
    * @param {Outgoing} message
    * @param {number} deadline
    * @param {boolean} quiet
    * @param {(session: Session, hasWaited: boolean) => T} write
+   * @param {number} [outageTimeout] With this, the only deadline is that long after each loss of the session.
    */
-  async #waitForRoom({ fields, body, signal, hasOwnTimeout }, deadline, quiet, write) {
+  async #waitForRoom({ fields, body, signal, hasOwnTimeout }, deadline, quiet, write, outageTimeout) {
     /** @type {(code: string, reason: string) => ParleyError} */
     const refusal = (code, reason) => failure(code, fields, NOT_DELIVERED, reason);
     if (this.isClosed) throw refusal("usage", "the client is closed");
@@ -304,7 +316,10 @@ export class Connection {
     const forgetSignal = signal && onAbort(signal, wake);
     try {
       while (true) {
+        // A result that has just arrived may be a failure, whose caller must be able to abort this message before it is written.
+        if (outageTimeout) await new Promise((resolve) => this.#platform.defer(() => resolve(undefined)));
         const session = this.session;
+        if (outageTimeout) deadline = session ? Infinity : Math.min(deadline, performance.now() + outageTimeout);
         const left = deadline - performance.now();
         if (this.isClosed) throw refusal("canceled", "the client was closed");
         if (signal?.aborted) throw refusal("canceled", "its signal was aborted");
@@ -359,8 +374,9 @@ export class Connection {
   /**
    * Makes a call, by the rules for a connection that ends, and returns its result.
    * @param {Outgoing} message
+   * @param {Session} [admittedBy] The session that withWindow has just provided for the message.
    */
-  async call(message) {
+  async call(message, admittedBy) {
     const { fields, body, timeout, signal } = message;
     const deadline = performance.now() + timeout;
     let instance = ""; // of the agent that got the latest attempt
@@ -368,7 +384,8 @@ export class Connection {
     const key = fields.key && !fields.idempotent ? `${fields.node} ${fields.key}` : "";
     for (let isRepeat = false; ; isRepeat = true) {
       try {
-        return await this.withRoom(message, deadline, false, (session, hasWaited) => {
+        /** @type {(session: Session, hasWaited: boolean) => Promise<Frame>} */
+        const write = (session, hasWaited) => {
           if (fields.type === "outbox") checkJobOptions(session, fields);
           instance = session.instance;
           const other = key && this.#keys.usedElsewhere(key, session.node);
@@ -383,7 +400,8 @@ export class Connection {
           const { result } = session.call(withTimeout(fields, left), body, deadline, signal);
           if (key) this.#keys.track(key, session.node, result);
           return result;
-        });
+        };
+        return await (admittedBy && !isRepeat ? write(admittedBy, false) : this.withRoom(message, deadline, false, write));
       } catch (e) {
         if (e instanceof Lost) {
           if (e.written && !mayRepeat(fields, true)) throw failure(UNREACHABLE, fields, UNKNOWN, this.#outage);

@@ -1,6 +1,6 @@
 // Errors, and the log that gets those without a caller.
 
-import { ParleyError } from "./classes.js";
+import { NOT_DELIVERED, ParleyError } from "./classes.js";
 
 export { HANDLER_FAILED, NOT_DELIVERED, Never, NotNow, ParleyError, UNKNOWN } from "./classes.js";
 
@@ -14,7 +14,8 @@ export const UNREACHABLE = "agent_unreachable";
  * @param {Frame} fields
  * @returns {string}
  */
-export function describe({ type, node, topic, map, id, action }) {
+export function describe({ type, node, topic, map, id, action, to }) {
+  if (type === "audience") return `request to ${to ?? "all nodes"}`;
   if (type === "job") return `${action ?? "status"} of the job ${id}`;
   if (map !== undefined) return `${type.replace("map_", "")} in the map "${map}"`;
   return node ? `${type} to ${node}` : topic ? `${type} on ${topic}` : type;
@@ -30,6 +31,7 @@ export function describe({ type, node, topic, map, id, action }) {
 export function failure(code, fields, outcome, reason) {
   // An outcome would be taken for that of the job, which may still run.
   if (fields.type === "job") return new ParleyError(code, `${describe(fields)} failed: ${reason}`);
+  if (fields.type === "audience") outcome = NOT_DELIVERED; // this call precedes the requests of its query
   return new ParleyError(code, `${describe(fields)} failed (${outcome}): ${reason}`, outcome);
 }
 
@@ -48,13 +50,18 @@ export function textOf(thrown) {
  * Returns the ParleyError for an error object of the protocol.
  * @param {any} fields
  * @param {string} [node]
+ * @param {Uint8Array} [body] of the fault frame
  */
-export function decodeError(fields, node) {
+export function decodeError(fields, node, body) {
   const error = new ParleyError(fields.code ?? "internal", fields.message ?? "", fields.outcome);
   const receipt = fields.receipt ?? fields.published ?? {};
   const failures = Object.entries({ ...receipt.unreached, ...receipt.failed });
   error.failed = Object.fromEntries(failures.map(([name, f]) => [name, new ParleyError(f.code ?? "internal", f.error, f.outcome)]));
   error.node = node;
+  if (fields.exit_code !== undefined) {
+    error.exitCode = fields.exit_code;
+    error.output = body;
+  }
   return error;
 }
 

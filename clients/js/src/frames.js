@@ -6,6 +6,8 @@ import { NOT_DELIVERED, ParleyError } from "./errors.js";
 
 /** The first version of the protocol with the handles and options of jobs, and with members. */
 export const JOBS_VERSION = 5;
+/** The first version with the audience frame. */
+export const QUERIES_VERSION = 6;
 
 const NEWLINE = 10;
 const SMALLEST_BUFFER = 4096;

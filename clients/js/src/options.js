@@ -21,6 +21,17 @@ const MESSAGE_OPTIONS = new Map(Object.entries({
 /** The options that restrict who gets a message, or when. An empty string, as from an unset variable, must not remove that restriction. */
 const NEVER_EMPTY = new Set(["to", "owner", "delay", "at"]);
 
+const DEFAULT_PARALLEL = 32;
+const MAX_PARALLEL = 1024;
+
+/** @type {import("./checks.js").Kind} */
+const PARALLEL = { expected: `a whole number from 1 to ${MAX_PARALLEL}`, accepts: (value) => COUNT.accepts(value) && value <= MAX_PARALLEL };
+/** @type {import("./checks.js").Kind} */
+const AUDIENCE = { expected: 'a group such as "@workers" or "@role=web"', accepts: (value) => TEXT.accepts(value) && value.startsWith("@") };
+
+/** The fields of a message that requestAll passes on to each request. */
+const FANOUT_FIELDS = new Set(["topic", "headers", "ttl", "key", "wait", "idempotent"]);
+
 /**
  * Returns a message to send.
  * @param {Frame} fields its type, topic and perhaps node; the options are added
@@ -53,6 +64,29 @@ function addOption(fields, name, value) {
   if (!kind) throw new ParleyError("usage", `${type} has no option "${name}"`, NOT_DELIVERED);
   check(type, name, value, kind, NOT_DELIVERED);
   if (value || kind !== FLAG) fields[name] = kind.toField ? kind.toField(value) : value;
+}
+
+/**
+ * Validates the arguments of requestAll.
+ * @param {string} topic
+ * @param {unknown} body
+ * @param {import("./api.js").RequestAllOptions | undefined} options
+ * @param {import("./api.js").Encoder | undefined} encode
+ * @returns {import("./fanout.js").Plan}
+ */
+export function fanoutPlan(topic, body, options, encode) {
+  const method = "requestAll";
+  const { to, parallel, failFast, ...others } = optionsOf(method, options, NOT_DELIVERED);
+  const message = outgoing({ type: method, topic }, body, others, encode);
+  delete message.fields.type;
+  const unknown = Object.keys(message.fields).find((name) => !FANOUT_FIELDS.has(name));
+  if (unknown) throw new ParleyError("usage", `${method} has no option "${unknown}"`, NOT_DELIVERED);
+  return {
+    message,
+    to: to === undefined || to === null ? undefined : check(method, "to", to, AUDIENCE, NOT_DELIVERED),
+    parallel: check(method, "parallel", parallel ?? DEFAULT_PARALLEL, PARALLEL, NOT_DELIVERED),
+    failFast: Boolean(check(method, "failFast", failFast, FLAG, NOT_DELIVERED)),
+  };
 }
 
 /**

@@ -60,7 +60,7 @@ const TICK = 1000;
 const TICKS_TO_PROBE = 15;
 const TICKS_TO_GIVE_UP = 60;
 const PROBE_BYTES = 128 << 10; // of output, after which the agent is asked for a sign of life
-const HELLO = { type: "hello", raw: true, pings: true, marks: true, results: true, language: "javascript" };
+const HELLO = { type: "hello", raw: true, pings: true, marks: true, results: true, outputs: true, language: "javascript" };
 const SIGN_OF_LIFE = Uint8Array.of(10); // an empty line
 
 /** The session ended before a call had its answer. */
@@ -373,7 +373,7 @@ export class Session {
       this.#calls.delete(frame.ref);
       if (call.lane) this.window.removeCall(call.lane, call.size);
       frame.body = body;
-      if (frame.error) call.answer.reject(decodeError(frame.error, frame.node));
+      if (frame.error) call.answer.reject(decodeError(frame.error, frame.node, body));
       else call.answer.resolve(frame);
     } else if (frame.number !== undefined) {
       this.#owner.quietFailed(decodeError(frame.error), 1);

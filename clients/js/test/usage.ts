@@ -9,6 +9,11 @@ for await (const m of await p.subscribe("news", { limit: 1 })) console.log(m.sen
 await p.request("@pricing", "price", { item: "tea" }).catch((e) => e instanceof ParleyError && e.outcome === NOT_DELIVERED);
 // @ts-expect-error: a send cannot be acked.
 await p.send("billing", "invoice", "", { acked: true });
+for await (const r of p.requestAll("uptime", "", { to: "@role=web", parallel: 1, failFast: true })) {
+  console.log(r.node, r.error ? r.error.exitCode ?? r.error.output?.length : r.reply.text);
+}
+// @ts-expect-error: a query has no owner.
+p.requestAll("uptime", "", { owner: "ada" });
 await listener.drain();
 
 const limits = p.map<number>("limits");

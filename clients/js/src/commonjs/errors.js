@@ -9,6 +9,10 @@ class ParleyError extends Error {
   node;
   /** @type {Record<string, ParleyError>} */
   failed = {};
+  /** @type {number | undefined} */
+  exitCode;
+  /** @type {Uint8Array | undefined} */
+  output;
 
   /**
    * @param {string} code It chooses the subclass.

@@ -63,6 +63,10 @@ export class ParleyError extends Error {
   node: string | undefined;
   /** If the code is "partial", the error for each node that failed. */
   failed: Record<string, ParleyError>;
+  /** If a request failed because its handler's command did, the command's exit code. Undefined if the agent or the receiver is too old. */
+  exitCode: number | undefined;
+  /** The standard output of that command, which may be empty. Undefined if `exitCode` is undefined. */
+  output: Uint8Array | undefined;
 }
 
 /** The client's agent is unreachable, ambiguous, too old, or has been replaced by a different node. */
@@ -157,6 +161,18 @@ export interface SendOptions extends CallOptions {
   idempotent?: boolean;
 }
 
+/** The options of `requestAll`. Those that `request` also has apply to each node's request, including `timeout`. */
+export interface RequestAllOptions extends Omit<SendOptions, "owner"> {
+  /** A group, including its "@", such as "@role=web". The default is all nodes, including the agent's own. */
+  to?: string;
+  /** The maximum number of concurrent requests, from 1 to 1024. The default is 32. */
+  parallel?: number;
+  /** Start no further request after a node has failed. Running requests finish. */
+  failFast?: boolean;
+  /** Cancels the running requests and skips the remaining nodes. The loop still receives a result for every node. */
+  signal?: AbortSignal;
+}
+
 export interface OutboxOptions extends CallOptions {
   ttl?: number;
   key?: string;
@@ -235,6 +251,13 @@ export interface Client {
   send(node: string, topic: string, body?: Body, options?: SendOptions): Promise<string>;
   /** Sends a message, and returns the reply of its handler. */
   request(node: string, topic: string, body?: Body, options?: SendOptions): Promise<Reply>;
+  /**
+   * Sends a request to all nodes, or to every node in the group `to`. Iterate over the result with "for await", which starts the query.
+   * It yields exactly one result for each node: first the nodes that are known to be unreachable, then the requests as they finish,
+   * and finally the nodes that were skipped. Only a failure of the whole query, such as an empty group, throws.
+   * Exiting the loop cancels the running requests.
+   */
+  requestAll(topic: string, body?: Body, options?: RequestAllOptions): AsyncIterableIterator<NodeResult>;
   /** Stores a message in the agent's outbox. The agent delivers it when the receiver is available, and retries if the handler fails. */
   outbox(node: string, topic: string, body?: Body, options?: OutboxOptions): Promise<Stored & Job>;
   /** Returns a handle for a job that was stored on the current agent, by any program. This does not contact the agent. */
@@ -410,6 +433,11 @@ export interface Reply extends Content {
   /** The node that replied. For a job's result, this is the node or group that the job was sent to. */
   readonly node: string;
 }
+
+/** The result of `requestAll` at one node: either its reply, or the error that `request` would have thrown. */
+export type NodeResult =
+  | { node: string; reply: Reply; error: undefined }
+  | { node: string; reply: undefined; error: ParleyError };
 
 /** Constructs a message for testing a handler. By default it is a request on the topic "default", whose signal is never aborted. */
 export const Message: new (body?: Body, fields?: MessageFields) => Message;

@@ -1,0 +1,246 @@
+// requestAll, and the exit code and output of a failed command.
+
+import assert from "node:assert/strict";
+import { getEventListeners } from "node:events";
+import { after, afterEach, before, beforeEach, describe, it } from "node:test";
+import { HANDLER_FAILED, HandlerError, NOT_DELIVERED, NoReceiverError, TimeoutError, UNKNOWN } from "parley-mesh";
+import { Gate, LIMIT, MIB, Machine, TOKEN, collect, fails, randomName, range, startProxy, until } from "./agents.js";
+
+const timeout = LIMIT;
+const BINARY = Uint8Array.from(range(MIB));
+const SKIPPED = `canceled ${NOT_DELIVERED}`;
+const NO_LISTENER = `no_listener ${NOT_DELIVERED}`;
+
+let machine, agents, clients, client, topic;
+
+/** Starts the agent a, and b, c and d with the tag role=web. */
+async function startCluster() {
+  machine = new Machine();
+  agents = { a: await machine.agent("a") };
+  const seed = agents.a.info.addr;
+  for (const name of "bcd") agents[name] = await machine.agent(name, "--join", seed, "--tag", "role=web");
+  const observer = await machine.connect({ agent: "a" });
+  await until(async () => (await observer.members({ timeout })).filter((member) => member.tags.role).length === 3);
+}
+
+async function connectAll() {
+  clients = {};
+  for (const agent in agents) clients[agent] = await machine.connect({ agent });
+  client = clients.a;
+  topic = randomName();
+}
+
+const query = (options, body = "ok") => client.requestAll(topic, body, { to: "@role=web", timeout, ...options });
+
+function summary({ node, reply, error }) {
+  assert.equal(reply?.node, error ? undefined : node);
+  return `${node} ${error ? `${error.code} ${error.outcome}` : reply.text}`;
+}
+
+const summaries = async (results) => (await collect(results)).map(summary);
+const next = async (results) => summary((await results.next()).value);
+const echo = (nodes) => Promise.all([...nodes].map((node) => clients[node].listen(topic, (m) => m.body)));
+
+function gates(nodes) {
+  return Promise.all([...nodes].map(async (node) => {
+    const gate = new Gate();
+    await clients[node].listen(topic, { slots: 2 }, gate.handler);
+    return gate;
+  }));
+}
+
+/** Checks that a later request is the first to arrive at a node. */
+async function assertNotAsked(node, gate) {
+  gate.open();
+  await client.request(node, topic, "later", { timeout });
+  assert.deepEqual(gate.began.map((m) => m.text), ["later"]);
+}
+
+/** Switches to a client whose window has room for one body of 1 MiB. Filling the real window would take 16 agents. */
+async function shrinkWindow(t) {
+  const proxy = await startProxy(t, agents.a, (text) => text.replace(/"window_bytes":\d+/, `"window_bytes":${1.5 * MIB}`));
+  client = proxy.client;
+  return proxy;
+}
+
+/** Calls attempt with increasing timeouts until it returns true, because a busy machine may miss a short one. */
+async function withShortTimeout(attempt) {
+  for (const short of [250, 1000, 4000, 16000]) {
+    if (await attempt(short).catch((e) => assert.ok(e instanceof TimeoutError, e))) return;
+  }
+  assert.fail("no timeout was long enough");
+}
+
+const answered = async (results) => (await collect(results)).map(({ node, reply }) => reply ? node : "-").join("");
+
+describe("requestAll", { timeout }, () => {
+  before(startCluster);
+  beforeEach(connectAll);
+  afterEach(() => machine.closeClients());
+  after(() => machine.end());
+
+  it("asks the cluster, a tag or a group", async () => {
+    for (const each of Object.values(clients)) await each.listen(topic, (m) => m.json().n + m.headers.trace);
+    const ask = (options) => summaries(query({ headers: { trace: "2" }, ttl: LIMIT, idempotent: true, ...options }, { n: "1" }));
+    for (const [to, nodes] of [[undefined, "abcd"], [null, "abcd"], ["@role=web", "bcd"]]) {
+      assert.deepEqual((await ask({ to })).sort(), [...nodes].map((node) => `${node} 12`));
+    }
+    const waiting = ask({ to: `@${topic}`, wait: true });
+    await clients.c.listen("other", { group: topic }, () => {});
+    assert.deepEqual(await waiting, ["c 12"]);
+  });
+
+  it("applies the key to each node", async () => {
+    let runs = 0;
+    for (const node of "bcd") await clients[node].listen(topic, () => ++runs);
+    const first = (await summaries(query({ key: topic }))).sort();
+    assert.deepEqual([(await summaries(query({ key: topic }))).sort(), runs], [first, 3]);
+  });
+
+  it("throws if the whole query fails", async (t) => {
+    const wrong = [{ to: "" }, { to: "b" }, { to: false }, { parallel: 0 }, { parallel: 1025 }, { failFast: "no" }, { ttl: 0 }, { owner: "ada" }];
+    for (const options of wrong) assert.throws(() => query(options), { code: "usage", message: new RegExp(Object.keys(options)[0]) });
+    await fails(collect(query({ to: "@nobody" })), "empty_group", NOT_DELIVERED);
+    await fails(collect(query({}, new Uint8Array(MIB + 1))), "too_large", NOT_DELIVERED);
+    await fails(collect(query({ signal: AbortSignal.abort() })), "canceled", NOT_DELIVERED);
+    ({ client } = await startProxy(t, agents.a, (text) => text.replace(/"version":\d+/, '"version":5')));
+    assert.match((await fails(collect(query()), "agent_too_old", NOT_DELIVERED)).message, /too old for requestAll\(\)/);
+  });
+
+  it("has the exit code and output of a failed command, as request does", async () => {
+    const args = ["listen", "--socket", agents.b.socket, "--topic", topic, "--exec", "cat; exit 3"];
+    machine.spawn(process.env.PARLEY_TEST_PROGRAM, args, { stdio: "ignore" });
+    await clients.c.listen(topic, () => Promise.reject(new Error("no command")));
+    await echo("d");
+    for (client of [client, await machine.connect({ url: agents.a.info.http.url, token: TOKEN })]) {
+      for (const body of [new Uint8Array(0), new TextEncoder().encode("text\n"), BINARY.subarray(1024)]) { // the exit code shares the limit
+        const error = await fails(client.request("b", topic, body, { wait: true, timeout }), "handler_failed", HANDLER_FAILED);
+        const { b, c, d } = Object.fromEntries((await collect(query({}, body))).map((result) => [result.node, result.error]));
+        for (const e of [error, b]) assert.ok(e instanceof HandlerError && e.exitCode === 3 && Buffer.from(body).equals(e.output), e.message);
+        assert.deepEqual([c.code, c.exitCode, c.output, d], ["handler_failed", undefined, undefined, undefined]);
+      }
+    }
+  });
+
+  it("keeps a request's slot until its result is taken", async () => {
+    const [b, c, d] = await gates("bcd");
+    const results = query({ parallel: 2 });
+    const first = next(results);
+    await until(() => b.began.length > 0 && c.began.length > 0);
+    c.open();
+    assert.equal(await first, "c ok");
+    await assertNotAsked("d", d);
+    assert.equal(await next(results), "d ok");
+    b.open();
+    assert.deepEqual(await summaries(results), ["b ok"]);
+  });
+
+  it("lets running requests finish with failFast", async () => {
+    const [b, d] = await gates("bd");
+    const results = query({ parallel: 2, failFast: true });
+    assert.equal(await next(results), `c ${NO_LISTENER}`);
+    b.open();
+    d.open();
+    assert.deepEqual(await summaries(results), ["b ok", `d ${SKIPPED}`]);
+    await assertNotAsked("d", d);
+  });
+
+  it("skips requests that wait for the window with failFast", async (t) => {
+    await shrinkWindow(t);
+    assert.deepEqual(await summaries(query({ failFast: true }, BINARY)), [`b ${NO_LISTENER}`, `c ${SKIPPED}`, `d ${SKIPPED}`]);
+  });
+
+  it("cancels running requests when the loop exits", async () => {
+    await echo("b");
+    const [c, d] = await gates("cd");
+    for await (const { node } of query({ parallel: 2 })) {
+      assert.equal(node, "b");
+      await until(() => c.began.length > 0);
+      break;
+    }
+    await until(() => c.cancelled.length > 0);
+    await assertNotAsked("d", d);
+  });
+
+  it("reports every node after its signal aborts", async (t) => {
+    const [b] = await gates("b");
+    await shrinkWindow(t);
+    const controller = new AbortController();
+    const results = summaries(query({ parallel: 2, signal: controller.signal }, BINARY));
+    await until(() => b.began.length > 0);
+    controller.abort();
+    assert.deepEqual(await results, [`b canceled ${UNKNOWN}`, `c ${SKIPPED}`, `d ${SKIPPED}`]);
+    assert.deepEqual(getEventListeners(controller.signal, "abort"), []);
+  });
+
+  it("reports every node if a reply cannot be decoded", async (t) => {
+    await echo("bcd");
+    const proxy = await startProxy(t, agents.a, (text) => text.replace('"outcome":"handled"', () => {
+      proxy.forge = (same) => same;
+      return "invalid";
+    }));
+    client = proxy.client;
+    assert.deepEqual(await summaries(query({ parallel: 1 })), [`b agent_unreachable ${UNKNOWN}`, "c ok", "d ok"]);
+  });
+
+  it("sends more large bodies than the window holds", async () => {
+    await echo("abcd");
+    for (const results of await Promise.all(range(8).map(() => collect(query({ to: undefined }, BINARY))))) {
+      assert.deepEqual(results.filter(({ reply }) => reply && Buffer.compare(reply.body, BINARY) === 0).map(({ node }) => node).sort(), [..."abcd"]);
+    }
+  });
+
+  it("does not count the wait for the window toward the timeout", async (t) => {
+    await gates("b");
+    await echo("cd");
+    await shrinkWindow(t);
+    await withShortTimeout(async (short) => await answered(query({ timeout: short }, BINARY)) === "-cd");
+  });
+});
+
+describe("requestAll under faults", { timeout }, () => {
+  beforeEach(async () => {
+    await startCluster();
+    await connectAll();
+  });
+  afterEach(() => machine.end());
+
+  it("reports nodes that are down first", async () => {
+    await echo("b");
+    for (const name of "dc") await agents[name].kill("SIGTERM");
+    await until(async () => (await client.members({ timeout })).filter((member) => member.status === "left").length === 2);
+    const down = [`c node_left ${NOT_DELIVERED}`, `d node_left ${NOT_DELIVERED}`];
+    const results = await collect(query());
+    assert.deepEqual(results.map(summary), [...down, "b ok"]);
+    assert.ok(results[0].error instanceof NoReceiverError);
+    assert.deepEqual(await summaries(query({ failFast: true })), [...down, `b ${SKIPPED}`]);
+  });
+
+  it("does not let a frozen node use up the time of others", async () => {
+    await echo("bcd");
+    await agents.b.freeze();
+    await withShortTimeout(async (short) => await answered(query({ parallel: 1, timeout: short })) === "-cd");
+  });
+
+  it("reports every node if the agent dies", async () => {
+    let results;
+    await withShortTimeout((short) => {
+      results = query({ parallel: 1, timeout: short });
+      return results.next();
+    });
+    await agents.a.kill();
+    await until(() => !client.connected);
+    assert.deepEqual(await summaries(results), [`c agent_unreachable ${NOT_DELIVERED}`, `d agent_unreachable ${NOT_DELIVERED}`]);
+  });
+
+  it("continues after the agent restarts", async () => {
+    const [b] = await gates("b");
+    await echo("cd");
+    const results = summaries(query({ parallel: 1, wait: true }));
+    await until(() => b.began.length > 0);
+    await agents.a.kill();
+    agents.a.flags = ["--join", agents.b.info.addr];
+    await agents.a.start();
+    assert.deepEqual(await results, [`b agent_unreachable ${UNKNOWN}`, "c ok", "d ok"]);
+  });
+});
