@@ -21,6 +21,7 @@ type example struct{ source, output string }
 // Both pages end with the two of mapExamples.
 const (
 	script = iota
+	query
 	service
 	job
 	webPage
@@ -42,7 +43,7 @@ func examples(t *testing.T, l Language) (all []example) {
 			all[len(all)-1].output = output
 		}
 	}
-	if want := map[Language]int{Python: 6, JavaScript: 6}[l]; len(all) != want {
+	if want := map[Language]int{Python: 7, JavaScript: 7}[l]; len(all) != want {
 		t.Fatalf("the page of %s has %d examples, and the tests run %d", l, len(all), want)
 	}
 	return all
@@ -50,8 +51,13 @@ func examples(t *testing.T, l Language) (all []example) {
 
 func start(t *testing.T, m *harness.Machine, l Language, source string) *harness.Process {
 	t.Helper()
+	return startAt(t, m, l, "shop", source)
+}
+
+func startAt(t *testing.T, m *harness.Machine, l Language, agent, source string) *harness.Process {
+	t.Helper()
 	cmd := l.Command(t, source)
-	cmd.Env = append(m.Env, "PARLEY_AGENT=shop")
+	cmd.Env = append(m.Env, "PARLEY_AGENT="+agent)
 	return harness.Launch(t, cmd)
 }
 
@@ -96,15 +102,17 @@ func TestScriptOfTheManual(t *testing.T) {
 	t.Parallel()
 	for _, l := range []Language{Python, JavaScript} {
 		t.Run(string(l), func(t *testing.T) {
-			shown := examples(t, l)[script]
+			all := examples(t, l)
 			Dir(t)
 			t.Parallel()
 			m := harness.NewMachine(t)
-			shop := m.Agent("shop")
-			m.Agent("node2", "--join", shop.Addr).Parley("listen", "--topic", "shout", "--exec", "tr a-z A-Z").Await("listening at")
-			shop.Parley("ping", "--wait", "--count", "1", "node2").End(0)
-			if got := start(t, m, l, shown.source).End(0); got != shown.output {
-				t.Errorf("the script printed %q, and the page shows %q", got, shown.output)
+			node1 := m.Agent("node1")
+			m.Agent("node2", "--join", node1.Addr).Parley("listen", "--topic", "shout", "--exec", "tr a-z A-Z").Await("listening at")
+			node1.Parley("ping", "--wait", "--count", "1", "node2").End(0)
+			for _, shown := range []example{all[script], all[query]} {
+				if got := startAt(t, m, l, "node1", shown.source).End(0); got != shown.output {
+					t.Errorf("the script printed %q, and the page shows %q", got, shown.output)
+				}
 			}
 		})
 	}
