@@ -153,7 +153,7 @@ describe("requestAll", { timeout }, () => {
   it("cancels running requests when the loop exits", async () => {
     await echo("b");
     const [c, d] = await gates("cd");
-    for await (const { node } of query({ parallel: 2 })) {
+    for await (const { node } of query({ parallel: 2, timeout: 2 * LIMIT })) {
       assert.equal(node, "b");
       await until(() => c.began.length > 0);
       break;

@@ -166,7 +166,7 @@ class Queries(QueryCase):
     async def test_leaving_the_loop(self) -> None:
         await self.echo("b")
         c, d = await self.gates("cd")
-        async for _ in self.query(parallel=2):
+        async for _ in self.query(parallel=2, timeout=None):
             await until(lambda: c.began)
             break
         await until(lambda: c.cancelled)
@@ -187,7 +187,7 @@ class Queries(QueryCase):
         self.addCleanup(client.close)
 
         def leave_early() -> None:
-            for _ in client.request_all(self.topic, to="@role=web", parallel=2, timeout=LIMIT):
+            for _ in client.request_all(self.topic, to="@role=web", parallel=2, timeout=None):
                 wait_for(lambda: c.began)
                 break
 
