@@ -106,6 +106,9 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if err != nil {
 		f := asFault(err, c.route.isMessage())
+		if language := r.Header.Get(api.HeaderLanguage); language != "" {
+			f = programFault(err, c.route.isMessage(), sessionWording(language))
+		}
 		var response any = f
 		if r.Header.Get(api.HeaderOutput) != "" {
 			response = f.WithOutput()

@@ -2,8 +2,6 @@ package server
 
 import (
 	"cmp"
-	"crypto/sha256"
-	"fmt"
 	"maps"
 	"net/url"
 	"slices"
@@ -97,9 +95,7 @@ func checkMessage(d *api.Delivery, _ time.Duration) error {
 	if err := codec.ValidTarget(d.Node); err != nil && !toAll {
 		return usage("invalid node: %v", err)
 	}
-	if codec.ValidKey(d.Key) != nil { // HTTP clients make longer keys than a message can carry
-		d.Key = fmt.Sprintf("%x", sha256.Sum256([]byte(d.Key)))
-	}
+	d.Key = api.FitKey(d.Key)
 	return nil
 }
 

@@ -29,6 +29,8 @@ var frameWording = publicWording(api.CommandLine.Command, func(o api.Option) str
 // sessionWording returns the words of the client for a language, or else those of frames.
 func sessionWording(language string) api.Wording {
 	switch language {
+	case api.LanguageGo:
+		return api.GoClient
 	case "python":
 		return clientWording("=True")
 	case "javascript":

@@ -95,6 +95,8 @@ func (a *attachment) event(f *frame.FromAgent) (ev api.ListenerEvent, err error)
 		ev = a.messageEvent(f)
 	case frame.TypeCancel:
 		ev = api.ListenerEvent{Type: api.ListenerCancel, Seq: f.Seq, Reason: f.Reason}
+	case frame.TypeMark:
+		ev = api.ListenerEvent{Type: api.ListenerMark, Seq: f.Seq}
 	case frame.TypeLagged:
 		ev = api.ListenerEvent{Type: api.ListenerLagged, Lost: f.Lost}
 	case frame.TypeFault:

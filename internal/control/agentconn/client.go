@@ -22,18 +22,19 @@ type Client struct {
 	// after the first call.
 	Grace time.Duration
 
-	path string
-	dial func(context.Context) (net.Conn, error)
-	http *http.Client
+	path     func() string
+	language string // empty for a command
+	dial     func(context.Context) (net.Conn, error)
+	http     *http.Client
 }
 
 // New returns a client of the agent whose socket is at path. It connects with the
 // first call, and follows a socket that has moved after a logout.
 func New(path string) *Client {
-	dial := socket.Dialer(path)
-	return &Client{path: path, dial: dial, Grace: grace, http: &http.Client{Transport: &http.Transport{
+	c := &Client{path: func() string { return path }, dial: socket.Dialer(path), Grace: grace}
+	c.http = &http.Client{Transport: &http.Transport{
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			conn, err := dial(ctx)
+			conn, err := c.dial(ctx)
 			if err != nil {
 				return nil, err
 			}
@@ -43,13 +44,14 @@ func New(path string) *Client {
 		DisableCompression:    true,
 		MaxIdleConnsPerHost:   64,
 		IdleConnTimeout:       30 * time.Second,
-	}}}
+	}}
+	return c
 }
 
 var _ api.Agent = (*Client)(nil)
 
 // Path is the socket's path.
-func (c *Client) Path() string { return c.path }
+func (c *Client) Path() string { return c.path() }
 
 // Close drops idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
@@ -61,13 +63,13 @@ func (c *Client) WaitGone(ctx context.Context) error {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		if socket.Released(c.path) {
+		if socket.Released(c.path()) {
 			return nil
 		}
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return api.NewFault(api.CodeTimeout, "", "the agent has left the cluster, but is still shutting down; its socket "+c.path+" is not free yet", ctx.Err())
+			return api.NewFault(api.CodeTimeout, "", "the agent has left the cluster, but is still shutting down; its socket "+c.path()+" is not free yet", ctx.Err())
 		}
 	}
 }
@@ -122,6 +124,11 @@ func (c *Client) Revocations(ctx context.Context, p api.Publication) (api.Public
 // Events yields the changes of the cluster until ctx ends.
 func (c *Client) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 	return StreamOf[api.Event](ctx, c, http.MethodGet, api.PathEvents, nil)
+}
+
+// OpenEvents is Events that reports whether the subscription has started. The caller must cancel ctx.
+func (c *Client) OpenEvents(ctx context.Context) (iter.Seq2[api.Event, error], error) {
+	return openStream[api.Event](ctx, c, http.MethodGet, api.PathEvents, nil)
 }
 
 // Providers yields the nodes that offer service, until ctx ends.

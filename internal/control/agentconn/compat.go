@@ -29,8 +29,25 @@ func (c *Client) explainOldAgent(err error, outcome, lacks string) error {
 	if !isUnknownRoute(err) {
 		return err
 	}
-	message := fmt.Sprintf("the agent at %s runs an older release, which does not support %s%s; upgrade and restart it", c.path, lacks, inParens(outcome))
+	message := fmt.Sprintf("the agent at %s runs an older release, which does not support %s%s; upgrade and restart it", c.path(), lacks, inParens(outcome))
 	return api.NewFault(api.CodeUsage, outcome, message, ErrOldAgent)
+}
+
+// dropCommandAdvice removes advice about flags from a fault for a client library. An agent that ignores
+// api.HeaderLanguage words its advice for commands, and only such a fault has a Reason.
+func (c *Client) dropCommandAdvice(f *api.Fault) {
+	if c.language != "" && f.Reason != "" {
+		f.Message = f.Reason
+	}
+}
+
+// jobOptions names the options that an agent without jobs lacks.
+func (c *Client) jobOptions() string {
+	words := api.CommandLine
+	if c.language == api.LanguageGo {
+		words = api.GoClient
+	}
+	return api.Advise("%s, %s, %s and %s", api.OptionResult, api.OptionDelay, api.OptionAt, api.OptionAttempts).In(words)
 }
 
 func tracePath(d api.Delivery) string {
@@ -83,7 +100,7 @@ func hasSeveralPatterns(kind string, opts api.ListenOptions) bool {
 
 func (r *Receiver) onePatternFault() *api.Fault {
 	return api.NewFault(api.CodeUsage, "",
-		"the agent at "+r.client.path+" runs an older release, which accepts only one pattern; upgrade it, or run a separate subscribe for each", nil)
+		"the agent at "+r.client.path()+" runs an older release, which accepts only one pattern; upgrade it, or run a separate subscribe for each", nil)
 }
 
 // withoutExit returns the answer for an agent that cannot pass on the exit code and output of a failed command.

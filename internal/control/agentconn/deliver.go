@@ -64,7 +64,7 @@ func (c *Client) deliver(ctx context.Context, d api.Delivery) (r api.Result, err
 	}
 	if err := c.Call(ctx, outcome, http.MethodPost, path, q, body, withMember{out, &r.Member}); err != nil {
 		if path == api.PathJobs {
-			err = c.explainOldAgent(err, api.NotDelivered, "--result, --delay, --at and --attempts")
+			err = c.explainOldAgent(err, api.NotDelivered, c.jobOptions())
 		}
 		return r, err
 	}

@@ -58,6 +58,12 @@ func (m Map) Watch(ctx context.Context, prefix string) iter.Seq2[api.MapEntry, e
 	return m.entries(ctx, frame.FromClient{Type: frame.TypeMapWatch, Map: frame.MapFields{Prefix: prefix}})
 }
 
+// WatchAgain is Watch for a caller whose earlier watch has broken. The agent delays the mark while it may still be
+// fetching keys, so that the caller can infer deletions from the keys that are missing at the mark.
+func (m Map) WatchAgain(ctx context.Context, prefix string) iter.Seq2[api.MapEntry, error] {
+	return m.entries(ctx, frame.FromClient{Type: frame.TypeMapWatch, Map: frame.MapFields{Prefix: prefix, Again: true}})
+}
+
 func (m Map) call(ctx context.Context, request frame.FromClient) (result frame.FromAgent, err error) {
 	err = m.exchange(ctx, request, func(f *frame.FromAgent) bool {
 		result = *f
@@ -118,8 +124,9 @@ func (m Map) exchange(ctx context.Context, request frame.FromClient, take func(*
 			return faultIn(&f)
 		case f.Sync != "":
 			m.Found(api.MapState{Sync: f.Sync, Warning: f.Warning})
-		case f.Type == frame.TypeReady:
-			patience = 0 // the next change may take any time
+		}
+		if f.Type == frame.TypeReady || request.Map.Again {
+			patience = 0 // the next change, or a delayed mark, may take any time
 		}
 		if !take(&f) {
 			return nil
@@ -143,7 +150,7 @@ func (m Map) open(ctx context.Context) (*session, error) {
 		return nil, err
 	}
 	return nil, api.NewFault(api.CodeNoMap, "", fmt.Sprintf(
-		"the agent at %s runs an older release, which does not support maps; restart it with this version and --map", m.Agent.path), err)
+		"the agent at %s runs an older release, which does not support maps; restart it with this version and --map", m.Agent.path()), err)
 }
 
 // explainBreak returns the fault for a session that has ended before the request of that kind.

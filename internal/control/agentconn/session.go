@@ -74,6 +74,9 @@ func (c *Client) greet(ctx context.Context, s *session) error {
 	}
 
 	hello := frame.FromClient{Type: frame.TypeHello, Raw: true, Pings: true, Results: true, Wording: frame.WordingCommand}
+	if c.language != "" {
+		hello.Wording, hello.Language, hello.Marks = "", c.language, true
+	}
 	if _, err := s.conn.Write(hello.Append(nil)); err != nil {
 		return c.unreachable(ctx, err, "")
 	}

@@ -63,7 +63,7 @@ type withMember struct {
 func (c *Client) Call(ctx context.Context, outcome, method, path string, q url.Values, body []byte, out any) error {
 	ctx, cancel, q := c.WithGrace(ctx, q)
 	defer cancel()
-	req, err := newRequest(ctx, method, path, q, body)
+	req, err := c.newRequest(ctx, method, path, q, body)
 	if err != nil {
 		return c.unreachable(ctx, err, notDeliveredIf(outcome))
 	}
@@ -121,18 +121,21 @@ func (c *Client) WithGrace(ctx context.Context, q url.Values) (context.Context, 
 	return longer, func() { stop(); cancel() }, q
 }
 
-func newRequest(ctx context.Context, method, path string, q url.Values, body []byte) (*http.Request, error) {
+func (c *Client) newRequest(ctx context.Context, method, path string, q url.Values, body []byte) (*http.Request, error) {
 	req, err := http.NewRequestWithContext(ctx, method, "http://parley"+path+"?"+q.Encode(), bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
 	req.Header.Set("Content-Type", api.TypeRaw)
 	req.Header.Set(api.HeaderOutput, "1")
+	if c.language != "" {
+		req.Header.Set(api.HeaderLanguage, c.language)
+	}
 	return req, nil
 }
 
 func (c *Client) do(ctx context.Context, method, path string, q url.Values, body []byte) (*http.Response, error) {
-	req, err := newRequest(ctx, method, path, q, body)
+	req, err := c.newRequest(ctx, method, path, q, body)
 	if err != nil {
 		return nil, err
 	}
@@ -142,34 +145,39 @@ func (c *Client) do(ctx context.Context, method, path string, q url.Values, body
 // unreachable returns the fault for a call without a response.
 func (c *Client) unreachable(ctx context.Context, err error, outcome string) *api.Fault {
 	var op *net.OpError
+	var notFound *api.Fault
 	switch {
+	case errors.As(err, &notFound): // only a search for the agent fails with a fault
+		f := *notFound
+		f.Outcome = notDeliveredIf(outcome)
+		return c.reword(&f)
 	case errors.As(err, &op) && op.Op == "dial" && sockerr.NoFiles(err):
 		return api.NewFault(api.CodeBusy, notDeliveredIf(outcome), fmt.Sprintf(
-			"this command has too many open files to call the agent at %s%s; %s", c.path, inParens(notDeliveredIf(outcome)), sockerr.RaiseFiles), err)
+			"this process has too many open files to call the agent at %s%s; %s", c.path(), inParens(notDeliveredIf(outcome)), sockerr.RaiseFiles), err)
 	case errors.As(err, &op) && op.Op == "dial" && errors.Is(err, fs.ErrPermission):
 		return api.NewFault(api.CodeUnreachable, notDeliveredIf(outcome), fmt.Sprintf(
-			"this user has no permission to use the agent at %s%s; %s", c.path, inParens(notDeliveredIf(outcome)), socket.AdviseDenied(c.path)), err)
+			"this user has no permission to use the agent at %s%s; %s", c.path(), inParens(notDeliveredIf(outcome)), socket.AdviseDenied(c.path())), err)
 	case errors.As(err, &op) && op.Op == "dial":
-		return api.NewFault(api.CodeUnreachable, notDeliveredIf(outcome), fmt.Sprintf(
-			`no agent responds at %s%s: %v; start one with "parley agent", or select another with --socket or --agent`,
-			c.path, inParens(notDeliveredIf(outcome)), op.Err), err)
+		reason := fmt.Sprintf("no agent responds at %s%s: %v", c.path(), inParens(notDeliveredIf(outcome)), op.Err)
+		next := api.Advise("start one with %s, or select another with %s or %s", api.Command("agent"), api.OptionSocket, api.OptionAgent)
+		return c.reword(api.Explain(api.CodeUnreachable, notDeliveredIf(outcome), reason, next, err))
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return c.frozen(err, outcome)
 	case ctx.Err() != nil:
 		return api.NewFault(api.CodeCanceled, outcome, "interrupted"+inParens(outcome), ctx.Err())
 	}
-	return api.AgentGone(outcome, fmt.Sprintf("the agent at %s exited before it responded%s", c.path, inParens(outcome)), err)
+	return api.AgentGone(outcome, fmt.Sprintf("the agent at %s exited before it responded%s", c.path(), inParens(outcome)), err)
 }
 
 // frozen returns the fault for an agent that keeps its connection and does not answer.
 func (c *Client) frozen(err error, outcome string) *api.Fault {
 	return api.NewFault(api.CodeUnreachable, outcome, fmt.Sprintf(
-		"the agent at %s does not respond%s: it may be stopped or overloaded; see its log for details", c.path, inParens(outcome)), err)
+		"the agent at %s does not respond%s: it may be stopped or overloaded; see its log for details", c.path(), inParens(outcome)), err)
 }
 
 // ended returns the fault for a stream that has broken.
 func (c *Client) ended(err error) *api.Fault {
-	return api.AgentGone("", fmt.Sprintf("the agent at %s exited", c.path), err)
+	return api.AgentGone("", fmt.Sprintf("the agent at %s exited", c.path()), err)
 }
 
 func notDeliveredIf(outcome string) string {
@@ -193,9 +201,10 @@ func (c *Client) fault(resp *http.Response, outcome string) *api.Fault {
 	f, outputErr := response.Decode()
 	err = cmp.Or(err, outputErr)
 	if err != nil || f.Message == "" {
-		return api.NewFault(api.CodeInternal, outcome, fmt.Sprintf(
-			"the program at %s responded with %s, and does not seem to be a parley agent; check --socket", c.path, resp.Status), err)
+		reason := fmt.Sprintf("the program at %s responded with %s, and does not seem to be a parley agent", c.path(), resp.Status)
+		return c.reword(api.Explain(api.CodeInternal, outcome, reason, api.Advise("check %s", api.OptionSocket), err))
 	}
+	c.dropCommandAdvice(f)
 	return withExitCode(f)
 }
 
@@ -211,20 +220,31 @@ func withExitCode(f *api.Fault) *api.Fault {
 
 // StreamOf begins a stream and yields its objects.
 func StreamOf[T any](ctx context.Context, c *Client, method, path string, q url.Values) iter.Seq2[T, error] {
+	objects, err := openStream[T](ctx, c, method, path, q)
+	if err == nil {
+		return objects
+	}
+	return func(yield func(T, error) bool) {
+		if ctx.Err() == nil {
+			var zero T
+			yield(zero, err)
+		}
+	}
+}
+
+// openStream is StreamOf that returns the error if the stream cannot begin.
+func openStream[T any](ctx context.Context, c *Client, method, path string, q url.Values) (iter.Seq2[T, error], error) {
 	resp, err := c.do(ctx, method, path, q, nil)
+	if err != nil {
+		return nil, c.unreachable(ctx, err, "")
+	}
+	if resp.StatusCode != http.StatusOK {
+		defer resp.Body.Close()
+		return nil, c.fault(resp, "")
+	}
 	return func(yield func(T, error) bool) {
 		var zero T
-		if err != nil {
-			if ctx.Err() == nil {
-				yield(zero, c.unreachable(ctx, err, ""))
-			}
-			return
-		}
 		defer resp.Body.Close()
-		if resp.StatusCode != http.StatusOK {
-			yield(zero, c.fault(resp, ""))
-			return
-		}
 		for dec := json.NewDecoder(resp.Body); ; {
 			v, err := decode[T](dec)
 			var f *api.Fault
@@ -242,7 +262,7 @@ func StreamOf[T any](ctx context.Context, c *Client, method, path string, q url.
 				return
 			}
 		}
-	}
+	}, nil
 }
 
 // decode reads the next line of a stream. A StreamEnd is returned as its *Fault.

@@ -35,7 +35,7 @@ func (c *Client) Upgrade(ctx context.Context, path string, q url.Values, protoco
 }
 
 func (c *Client) requestUpgrade(ctx context.Context, control net.Conn, path string, q url.Values, protocol string) (http.Header, error) {
-	req, err := newRequest(ctx, http.MethodPost, path, q, nil)
+	req, err := c.newRequest(ctx, http.MethodPost, path, q, nil)
 	if err != nil {
 		return nil, c.unreachable(ctx, err, "")
 	}

@@ -13,7 +13,7 @@ type Advice struct {
 }
 
 // Advise returns advice in the manner of fmt.Sprintf. Arguments of the types Option, Command, SeeReceipt,
-// HandlerLog and MixUp are worded later, by a Wording. An argument may be an Advice itself. All other
+// HandlerLog, MixUp and CommandsOnly are worded later, by a Wording. An argument may be an Advice itself. All other
 // arguments stay as they are, so text of other programs belongs there.
 func Advise(format string, args ...any) Advice { return Advice{format, args} }
 
@@ -30,6 +30,9 @@ type HandlerLog string
 // or the reverse. A command looks whether that is so. A program's call does not wait for that, and is told the rule.
 type MixUp struct{}
 
+// CommandsOnly is advice that applies only to the command line. Other entry points omit it.
+type CommandsOnly string
+
 // Wording has the words of one entry point.
 type Wording struct {
 	Option     func(Option) string
@@ -37,6 +40,7 @@ type Wording struct {
 	SeeReceipt string
 	HandlerLog string // comes before the name of the node
 	MixUp      string
+	IsCommand  bool // it includes CommandsOnly advice
 }
 
 // CommandLine is the Wording of Fault.Message. The control socket sends it, since the commands
@@ -46,6 +50,7 @@ var CommandLine = Wording{
 	Command:    func(c Command) string { return `"parley ` + string(c) + `"` },
 	SeeReceipt: "see the lines above for the reasons",
 	HandlerLog: "the log of ",
+	IsCommand:  true,
 }
 
 // In returns the advice in the words of w.
@@ -63,6 +68,10 @@ func (a Advice) In(w Wording) string {
 			args[i] = w.HandlerLog + string(arg)
 		case MixUp:
 			args[i] = w.MixUp
+		case CommandsOnly:
+			if !w.IsCommand {
+				args[i] = ""
+			}
 		case Advice:
 			args[i] = arg.In(w)
 		}

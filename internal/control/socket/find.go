@@ -186,16 +186,17 @@ func Choose(path, agent string) (string, error) {
 	list := strings.Join(names, ", ")
 	switch {
 	case agent != "" && len(found) > 0:
-		return "", notFound(fmt.Sprintf("no agent named %q", agent), "running here: "+list)
+		return "", notFound(fmt.Sprintf("no agent named %q", agent), api.Advise("running here: %s", list))
 	case agent != "":
-		return "", notFound(fmt.Sprintf("no agent named %q", agent), `start it with "parley agent --name NAME"`)
+		return "", notFound(fmt.Sprintf("no agent named %q", agent), api.Advise(`start it with "parley agent --name NAME"`))
 	case len(found) == 0:
-		return "", notFound("no agent", `start one with "parley agent", or use --join HOST:PORT to reach the cluster without an agent`)
+		const orJoin = api.CommandsOnly(", or use --join HOST:PORT to reach the cluster without an agent")
+		return "", notFound("no agent", api.Advise(`start one with "parley agent"%s`, orJoin))
 	case len(found) == 1 || own == 1:
 		return found[0].Path, nil
 	}
-	return "", api.NewFault(api.CodeAmbiguous, "", fmt.Sprintf(
-		"%d agents are running here: %s; select one with --agent NAME (or PARLEY_AGENT)", len(found), list), nil)
+	next := api.Advise("select one with %s%s (or PARLEY_AGENT)", api.OptionAgent, api.CommandsOnly(" NAME"))
+	return "", api.Explain(api.CodeAmbiguous, "", fmt.Sprintf("%d agents are running here: %s", len(found), list), next, nil)
 }
 
 // isClosed reports whether dir exists and this user may not read it. Tests replace it, since root may read any.
@@ -219,26 +220,24 @@ func deniedSocket(searched []string) string {
 }
 
 // notFound reports a failed search. It names a socket of another user, if this one can see any.
-func notFound(what, next string) *api.Fault {
+func notFound(what string, next api.Advice) *api.Fault {
 	searched := searchDirs()
 	if slices.Contains(searched, serviceDir()) && isClosed(serviceDir()) {
-		return api.NewFault(api.CodeUnreachable, "", fmt.Sprintf(
-			"%s is running here for this user, who cannot read %s; for the service's agent, repeat the command with sudo. Otherwise, %s",
-			what, serviceDir(), next), nil)
+		reason := fmt.Sprintf("%s is running here for this user, who cannot read %s", what, serviceDir())
+		return api.Explain(api.CodeUnreachable, "", reason, api.Advise("for the service's agent, repeat the command with sudo. Otherwise, %s", next), nil)
 	}
 	if path := deniedSocket(searched); path != "" {
-		return api.NewFault(api.CodeUnreachable, "", fmt.Sprintf(
-			"%s is running here for this user, who has no permission to use %s; %s. Otherwise, %s", what, path, AdviseDenied(path), next), nil)
+		reason := fmt.Sprintf("%s is running here for this user, who has no permission to use %s", what, path)
+		return api.Explain(api.CodeUnreachable, "", reason, api.Advise("%s. Otherwise, %s", AdviseDenied(path), next), nil)
 	}
-	text := fmt.Sprintf("%s is running here (looked in %s); %s. For an agent of another user or in another directory, set --socket or PARLEY_SOCKET",
-		what, strings.Join(searched, ", "), next)
+	next = api.Advise("%s. For an agent of another user or in another directory, set %s or PARLEY_SOCKET", next, api.OptionSocket)
 	if len(searched) > 1 {
 		for _, dir := range userDirs("*") {
 			if sockets, _ := filepath.Glob(PathIn(dir, "*")); len(sockets) > 0 && !slices.Contains(searched, dir) {
-				text += fmt.Sprintf(" (another user has %q)", sockets[0])
+				next = api.Advise("%s (another user has %q)", next, sockets[0])
 				break
 			}
 		}
 	}
-	return api.NewFault(api.CodeUnreachable, "", text, nil)
+	return api.Explain(api.CodeUnreachable, "", fmt.Sprintf("%s is running here (looked in %s)", what, strings.Join(searched, ", ")), next, nil)
 }
